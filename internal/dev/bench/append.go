@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"outlog/node"
-	"outlog/outbox"
-	"outlog/store"
 )
 
 // concurrentCallers is the number of goroutines that append at the same time.
@@ -17,34 +15,26 @@ const callers = 64
 // benchAppend measures how fast concurrent callers commit orders, with synchronous = FULL.
 func (b *Bench) append(ctx context.Context) error {
 	n := b.size.appends
-	update := func(place func(context.Context, *node.Node, int) error) func(context.Context, string) (sample, error) {
-		return func(ctx context.Context, dir string) (s sample, err error) {
-			nd, err := openNode(ctx, dir, node.Options{})
-			if err != nil {
-				return s, err
-			}
-			s, err = timed(func() (int, error) {
-				return n, each(callers, n, func(i int) error { return place(ctx, nd, i) })
-			})
-			return s, errors.Join(err, nd.Close())
-		}
-	}
-	with := func(also func(*store.Tx, outbox.Event) error) func(context.Context, string) (sample, error) {
-		return update(func(ctx context.Context, nd *node.Node, i int) error { return placeWith(ctx, nd, i, also) })
-	}
-	outlog := side{"outlog", "orders/s", update(func(ctx context.Context, nd *node.Node, i int) error {
-		_, err := place(ctx, nd, i)
+	outlog := appendVariant("outlog", n, func(ctx context.Context, nd *node.Node, seq int) error {
+		_, err := place(ctx, nd, seq)
 		return err
-	})}
+	})
 	unchecked := side{"event without any check", "orders/s", func(ctx context.Context, dir string) (sample, error) {
 		if err := dropChecks(dir); err != nil {
 			return sample{}, err
 		}
 		return outlog.run(ctx, dir)
 	}}
-	orderOnly := side{"order without event", "orders/s", with(keepNothing)}
-	withRow := side{"order with a bare row", "orders/s", with(keepRow)}
-	byHand := side{"group commit by hand", "orders/s", func(_ context.Context, dir string) (sample, error) { return groupCommit(dir, n) }}
+	orderOnly := appendVariant("order without event", n, func(ctx context.Context, nd *node.Node, seq int) error {
+		return placeWith(ctx, nd, seq, keepNothing)
+	})
+	withRow := appendVariant("order with a bare row", n, func(ctx context.Context, nd *node.Node, seq int) error {
+		return placeWith(ctx, nd, seq, keepRow)
+	})
+
+	byHand := side{"group commit by hand", "orders/s", func(_ context.Context, dir string) (sample, error) {
+		return groupCommit(dir, n)
+	}}
 	alone := side{"one transaction each", "orders/s", func(_ context.Context, dir string) (sample, error) {
 		return commitEach(dir, callers, max(1, n/4/callers), 0)
 	}}
@@ -53,10 +43,36 @@ func (b *Bench) append(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.found("append", all.rates(outlog), all.rates(byHand), all.rates(orderOnly), all.rates(alone), all.cpu(outlog, "per order"),
-		all.ratio(outlog, byHand), all.ratio(outlog, alone), all.ratio(outlog, withRow),
-		all.ratio(unchecked, withRow), all.ratio(outlog, orderOnly), all.ratio(withRow, orderOnly))
+	b.found("append",
+		all.rates(outlog),
+		all.rates(byHand),
+		all.rates(orderOnly),
+		all.rates(alone),
+		all.cpu(outlog, "per order"),
+		all.ratio(outlog, byHand),
+		all.ratio(outlog, alone),
+		all.ratio(outlog, withRow),
+		all.ratio(unchecked, withRow),
+		all.ratio(outlog, orderOnly),
+		all.ratio(withRow, orderOnly),
+	)
 	return nil
+}
+
+// appendVariant returns a variant that opens a node, and calls commitOrder n times from
+// concurrent goroutines.
+func appendVariant(name string, n int, commitOrder func(ctx context.Context, nd *node.Node, seq int) error) side {
+	return side{name, "orders/s", func(ctx context.Context, dir string) (s sample, err error) {
+		nd, err := openNode(ctx, dir, node.Options{})
+		if err != nil {
+			return s, err
+		}
+
+		s, err = timed(func() (int, error) {
+			return n, each(callers, n, func(seq int) error { return commitOrder(ctx, nd, seq) })
+		})
+		return s, errors.Join(err, nd.Close())
+	}}
 }
 
 // dropChecks creates a log whose triggers validate nothing, and only record each aggregate's

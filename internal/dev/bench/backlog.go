@@ -26,7 +26,7 @@ func (b *Bench) backlog(ctx context.Context) error {
 			return s, err
 		}
 
-		return s, running(ctx, nd, func(ctx context.Context) error {
+		err = running(ctx, nd, func(ctx context.Context) error {
 			s, err = timed(func() (int, error) {
 				if err := applied(ctx, nd, int64(n)); err != nil {
 					return 0, err
@@ -35,12 +35,16 @@ func (b *Bench) backlog(ctx context.Context) error {
 			})
 			return err
 		})
+		return s, err
 	}}
 
 	all, err := b.compare(ctx, b.size.rounds, outlog)
 	if err != nil {
 		return err
 	}
-	b.found("backlog", all.rates(outlog), all.cpu(outlog, "per event"))
+	b.found("backlog",
+		all.rates(outlog),
+		all.cpu(outlog, "per event"),
+	)
 	return nil
 }

@@ -42,7 +42,15 @@ func openBare(dir, synchronous string) (*bare, error) {
 	if b.conn, err = b.db.Conn(ctx); err != nil {
 		return nil, errors.Join(err, b.db.Close())
 	}
-	for _, p := range []string{"journal_mode = WAL", "synchronous = " + synchronous, "foreign_keys = 1", "cache_size = -32768", "journal_size_limit = 67108864"} {
+
+	pragmas := []string{
+		"journal_mode = WAL",
+		"synchronous = " + synchronous,
+		"foreign_keys = 1",
+		"cache_size = -32768",
+		"journal_size_limit = 67108864",
+	}
+	for _, p := range pragmas {
 		if _, err := b.conn.ExecContext(ctx, "PRAGMA "+p); err != nil {
 			return nil, errors.Join(fmt.Errorf("%s: %w", p, err), b.close())
 		}

@@ -83,8 +83,9 @@ func writeSettings(dir, settings string) error {
 
 // openFile opens an application's file, and runs schema in it.
 func openFile(ctx context.Context, path string, busyTimeout time.Duration, schema string) (*application, error) {
-	db, err := sql.Open("sqlite", fmt.Sprintf("file:%s?_txlock=immediate&_pragma=journal_mode(wal)&_pragma=busy_timeout(%d)&_pragma=synchronous(normal)",
-		path, busyTimeout.Milliseconds()))
+	const dsn = "file:%s?_txlock=immediate" +
+		"&_pragma=journal_mode(wal)&_pragma=busy_timeout(%d)&_pragma=synchronous(normal)"
+	db, err := sql.Open("sqlite", fmt.Sprintf(dsn, path, busyTimeout.Milliseconds()))
 	if err != nil {
 		return nil, err
 	}
@@ -97,7 +98,8 @@ func openFile(ctx context.Context, path string, busyTimeout time.Duration, schem
 
 // openLog opens the log of the `outlog run` that was started in dir.
 func openLog(dir string) (*sql.DB, error) {
-	return sql.Open("sqlite", "file:"+node.DatabasePath(filepath.Join(dir, "app.db.outlog"))+"?_pragma=busy_timeout(60000)")
+	path := node.DatabasePath(filepath.Join(dir, "app.db.outlog"))
+	return sql.Open("sqlite", "file:"+path+"?_pragma=busy_timeout(60000)")
 }
 
 // reaches repeats a query until its result is true.
@@ -123,7 +125,9 @@ func (a *application) commit(ctx context.Context, from, to int) error {
 	defer tx.Rollback()
 
 	for n := from; n < to; n++ {
-		_, err := tx.ExecContext(ctx, `INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', ?, 'OrderPlaced', ?)`, n%aggregates, fmt.Sprintf(`{"seq":%d}`, n))
+		_, err := tx.ExecContext(ctx, `
+			INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+			VALUES ('order', ?, 'OrderPlaced', ?)`, n%aggregates, fmt.Sprintf(`{"seq":%d}`, n))
 		if err != nil {
 			return err
 		}
@@ -210,7 +214,7 @@ func (b *Bench) webhookLatency(
 		return nil, err
 	}
 
-	h = hdrhistogram.New(1, 60_000_000, 3)
+	h = newLatencyHistogram()
 	for i := range n {
 		_ = h.RecordValue(max(1, got.at[i].Sub(committed[i]).Microseconds()))
 	}
@@ -230,10 +234,10 @@ func (b *Bench) webhookBacklog(ctx context.Context) error {
 		defer t.close()
 
 		app, err := newApplication(ctx, dir, t.url)
-		if err == nil {
-			err = errors.Join(app.commit(ctx, 0, n), app.db.Close())
-		}
 		if err != nil {
+			return s, err
+		}
+		if err := errors.Join(app.commit(ctx, 0, n), app.db.Close()); err != nil {
 			return s, err
 		}
 
@@ -255,7 +259,11 @@ func (b *Bench) webhookBacklog(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.found("run", all.rates(outlog), all.rates(posts), all.ratio(outlog, posts).atLeast(0.2))
+	b.found("run",
+		all.rates(outlog),
+		all.rates(posts),
+		all.ratio(outlog, posts).atLeast(0.2),
+	)
 	return nil
 }
 
@@ -269,7 +277,8 @@ func sameRequests(n int) side {
 		}
 		defer t.close()
 
-		hook, err := (&webhook.Webhook{URL: t.url, Secrets: []string{webhook.NewSecret().Reveal()}}).Open(kind.Env{})
+		config := &webhook.Webhook{URL: t.url, Secrets: []string{webhook.NewSecret().Reveal()}}
+		hook, err := config.Open(kind.Env{})
 		if err != nil {
 			return s, err
 		}

@@ -35,7 +35,11 @@ const (
 func (b *Bench) capture(ctx context.Context) error {
 	for _, rows := range b.size.captured {
 		for _, wal := range []bool{true, false} {
-			name := fmt.Sprintf("capture of %d rows%s", rows, map[bool]string{false: " without WAL"}[wal])
+			name := fmt.Sprintf("capture of %d rows", rows)
+			if !wal {
+				name += " without WAL"
+			}
+
 			_, err := b.once(ctx, side{run: func(ctx context.Context, dir string) (sample, error) {
 				ctx, cancel := context.WithTimeout(ctx, captureLimit)
 				defer cancel()
@@ -132,17 +136,28 @@ func (b *Bench) captureTable(ctx context.Context, dir string, rows int, wal bool
 		return nil, err
 	}
 
+	goal := float64(aimWithoutWAL)
+	if wal {
+		goal = aimWithWAL
+	}
 	memory := watchMemory(c.pid)
-	figures, err = b.captureCommits(ctx, c, map[bool]float64{true: aimWithWAL, false: aimWithoutWAL}[wal])
+	figures, err = b.captureCommits(ctx, c, goal)
 	if own, peak := memory(); own > 0 {
-		figures = append(figures, one("most resident without files, after the first scan", "MiB", float64(own)/mib).atMost(64),
-			one("most resident, with the first scan", "MiB", float64(peak)/mib))
+		figures = append(figures,
+			one("most resident without files, after the first scan", "MiB", float64(own)/mib).atMost(64),
+			one("most resident, with the first scan", "MiB", float64(peak)/mib),
+		)
 	}
 
-	figures = append(figures, one("start to end of the first scan", "ms", ms(first)), one("size of the copy / the table", ratio, size))
+	figures = append(figures,
+		one("start to end of the first scan", "ms", ms(first)),
+		one("size of the copy / the table", ratio, size),
+	)
 	if wal {
-		figures = append(figures, one("committed without a busy timeout", "transactions", float64(c.transactions-c.failed)),
-			one("failed without a busy timeout", "failures", float64(c.failed)).atMost(0))
+		figures = append(figures,
+			one("committed without a busy timeout", "transactions", float64(c.transactions-c.failed)),
+			one("failed without a busy timeout", "failures", float64(c.failed)).atMost(0),
+		)
 	}
 	return figures, err
 }
@@ -202,7 +217,8 @@ func (c *captured) delays(ctx context.Context, n int) (delays []float64, err err
 			return nil, err
 		}
 		if ok {
-			committed[c.unused[0]], c.unused = time.Now(), c.unused[1:]
+			committed[c.unused[0]] = time.Now()
+			c.unused = c.unused[1:]
 		}
 	}
 
@@ -226,12 +242,14 @@ func (c *captured) delays(ctx context.Context, n int) (delays []float64, err err
 // together with its pause.
 func (c *captured) share(ctx context.Context, d time.Duration) (float64, error) {
 	var first mark
-	for last := time.Now().UnixMicro(); retry.Sleep(ctx, commitEvery); {
-		var scanned int64
-		_, err := c.commit(ctx, `INSERT INTO visits VALUES (?)`, last)
-		if err == nil {
-			err = c.log.QueryRowContext(ctx, `SELECT scanned_at FROM capture_tables`).Scan(&scanned)
+	last := time.Now().UnixMicro()
+	for retry.Sleep(ctx, commitEvery) {
+		if _, err := c.commit(ctx, `INSERT INTO visits VALUES (?)`, last); err != nil {
+			return 0, err
 		}
+
+		var scanned int64
+		err := c.log.QueryRowContext(ctx, `SELECT scanned_at FROM capture_tables`).Scan(&scanned)
 		if err != nil {
 			return 0, err
 		}
@@ -268,9 +286,13 @@ func watchMemory(pid int) (stop func() (own, peak int64)) {
 	var wg sync.WaitGroup
 	var own, peak int64
 	wg.Go(func() {
-		for more := true; more; more = retry.Sleep(ctx, 20*time.Millisecond) {
-			f, _ := platform.FootprintOf(pid)
-			own, peak = max(own, f.Own), max(peak, f.Peak)
+		for {
+			footprint, _ := platform.FootprintOf(pid)
+			own = max(own, footprint.Own)
+			peak = max(peak, footprint.Peak)
+			if !retry.Sleep(ctx, 20*time.Millisecond) {
+				return
+			}
 		}
 	})
 

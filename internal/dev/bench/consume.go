@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -21,8 +22,12 @@ func (b *Bench) consume(ctx context.Context) error {
 	}
 	defer os.RemoveAll(dir)
 
-	outlog := side{"outlog", "events/s", func(ctx context.Context, to string) (sample, error) { return applyAll(ctx, dir, to, n) }}
-	inserts := side{"bare inserts", "events/s", func(_ context.Context, to string) (sample, error) { return insertAll(to, rows) }}
+	outlog := side{"outlog", "events/s", func(ctx context.Context, to string) (sample, error) {
+		return applyAll(ctx, dir, to, n)
+	}}
+	inserts := side{"bare inserts", "events/s", func(_ context.Context, to string) (sample, error) {
+		return insertAll(to, rows)
+	}}
 	fetch := side{"bare Fetch and Ack", "events/s", func(ctx context.Context, to string) (sample, error) {
 		if err := copyLog(dir, to); err != nil {
 			return sample{}, err
@@ -39,8 +44,14 @@ func (b *Bench) consume(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.found("consume", all.rates(outlog).atLeast(40_000), all.rates(inserts), all.rates(fetch), all.cpu(outlog, "per event"),
-		all.ratio(outlog, inserts).atLeast(0.7), all.ratio(outlog, fetch))
+	b.found("consume",
+		all.rates(outlog).atLeast(40_000),
+		all.rates(inserts),
+		all.rates(fetch),
+		all.cpu(outlog, "per event"),
+		all.ratio(outlog, inserts).atLeast(0.7),
+		all.ratio(outlog, fetch),
+	)
 	return nil
 }
 
@@ -55,10 +66,10 @@ func (b *Bench) publishedLog(ctx context.Context, n int) (dir string, rows []out
 	if dir, err = os.MkdirTemp(b.opts.Dir, "published-"); err != nil {
 		return "", nil, err
 	}
-	if _, err = relayAll(ctx, log, dir, n); err == nil {
-		rows, err = readLog(ctx, dir)
+	if _, err := relayAll(ctx, log, dir, n); err != nil {
+		return "", nil, errors.Join(err, os.RemoveAll(dir))
 	}
-	if err != nil {
+	if rows, err = readLog(ctx, dir); err != nil {
 		return "", nil, errors.Join(err, os.RemoveAll(dir))
 	}
 	return dir, rows, nil
@@ -78,10 +89,11 @@ func applyAll(ctx context.Context, from, to string, n int) (s sample, err error)
 		return s, errors.Join(err, nd.Close())
 	}
 
-	return s, running(ctx, nd, func(ctx context.Context) error {
+	err = running(ctx, nd, func(ctx context.Context) error {
 		s, err = timed(func() (int, error) { return n, nd.WaitApplied(ctx, reserver, int64(n)) })
 		return err
 	})
+	return s, err
 }
 
 // readLog returns the whole log of a directory.
@@ -104,9 +116,7 @@ func insertAll(dir string, rows []outbox.Record) (s sample, err error) {
 	}
 
 	s, err = timed(func() (int, error) {
-		for left := rows; len(left) > 0; {
-			batch := left[:min(perCommit, len(left))]
-			left = left[len(batch):]
+		for batch := range slices.Chunk(rows, perCommit) {
 			err := db.transaction(func() error {
 				now := time.Now().UnixMicro()
 				for i := range batch {
@@ -129,4 +139,7 @@ func insertAll(dir string, rows []outbox.Record) (s sample, err error) {
 	return s, errors.Join(err, db.close())
 }
 
-const insertInbox = `INSERT INTO outlog_inbox (consumer, event_id, position, applied_at) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING`
+const insertInbox = `
+	INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
+	VALUES (?, ?, ?, ?)
+	ON CONFLICT DO NOTHING`

@@ -29,19 +29,30 @@ type delivery struct {
 // compares each with a bare Go client that has the same number of requests in flight.
 func (b *Bench) deliveries(ctx context.Context) error {
 	n := max(b.size.log/5, 4)
-	for _, d := range []delivery{
-		{"many aggregates", n, n, aggregates, 0.30},
-		{"during an import", n, 10 * n, aggregates, 0.22},
-		{"one aggregate", n / 2, n / 2, 1, 0.45},
-	} {
-		outlog := side{d.name, "events/s", func(ctx context.Context, dir string) (sample, error) { return b.deliver(ctx, dir, d) }}
-		bare := side{"bare client, " + d.name, "requests/s", func(ctx context.Context, _ string) (sample, error) { return d.bare(ctx) }}
+	cases := []delivery{
+		{name: "many aggregates", events: n, rows: n, aggregates: aggregates, aim: 0.30},
+		{name: "during an import", events: n, rows: 10 * n, aggregates: aggregates, aim: 0.22},
+		{name: "one aggregate", events: n / 2, rows: n / 2, aggregates: 1, aim: 0.45},
+	}
+
+	for _, d := range cases {
+		outlog := side{d.name, "events/s", func(ctx context.Context, dir string) (sample, error) {
+			return b.deliver(ctx, dir, d)
+		}}
+		bare := side{"bare client, " + d.name, "requests/s", func(ctx context.Context, _ string) (sample, error) {
+			return d.bare(ctx)
+		}}
 
 		all, err := b.compare(ctx, b.size.rounds, outlog, bare)
 		if err != nil {
 			return err
 		}
-		b.found("deliveries", all.rates(outlog), all.rates(bare), all.cpu(outlog, "per event, "+d.name), all.ratio(outlog, bare).atLeast(d.aim))
+		b.found("deliveries",
+			all.rates(outlog),
+			all.rates(bare),
+			all.cpu(outlog, "per event, "+d.name),
+			all.ratio(outlog, bare).atLeast(d.aim),
+		)
 	}
 	return nil
 }
@@ -94,7 +105,13 @@ func (w *stopwatch) wait(ctx context.Context) (sample, error) {
 			return sample{}, ctx.Err()
 		}
 	}
-	return sample{int(w.n) - 1, marks[1].at.Sub(marks[0].at).Abs(), (marks[1].cpu - marks[0].cpu).Abs()}, nil
+
+	// The handlers run concurrently, so the two readings may arrive in either order.
+	return sample{
+		n:    int(w.n) - 1,
+		took: marks[1].at.Sub(marks[0].at).Abs(),
+		cpu:  (marks[1].cpu - marks[0].cpu).Abs(),
+	}, nil
 }
 
 // deliver starts `outlog run`, gives it a backlog, and times its requests.
@@ -119,8 +136,10 @@ func (b *Bench) deliver(ctx context.Context, dir string, d delivery) (s sample, 
 	w.pid.Store(int64(p.PID()))
 
 	commit := func() error {
-		_, err := app.db.ExecContext(ctx, `WITH RECURSIVE seq (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM seq WHERE n + 1 < ?1)
-			INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', n % ?2, 'OrderPlaced', json_object('seq', n) FROM seq`, d.rows, d.aggregates)
+		_, err := app.db.ExecContext(ctx, `
+			WITH RECURSIVE seq (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM seq WHERE n + 1 < ?1)
+			INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+			SELECT 'order', n % ?2, 'OrderPlaced', json_object('seq', n) FROM seq`, d.rows, d.aggregates)
 		return err
 	}
 

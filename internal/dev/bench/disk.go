@@ -19,7 +19,10 @@ func (b *Bench) slowDisk(ctx context.Context) error {
 	perCaller := max(1, b.size.appends/200)
 	for _, callers := range []int{1, 8, 64} {
 		outlog := side{"outlog", "orders/s", func(ctx context.Context, dir string) (s sample, err error) {
-			slow := failpoint.At(failpoint.StoreSync, 0, func() error { time.Sleep(slowSync); return nil })
+			slow := failpoint.At(failpoint.StoreSync, 0, func() error {
+				time.Sleep(slowSync)
+				return nil
+			})
 			nd, err := openNode(ctx, dir, node.Options{Failpoint: slow})
 			if err != nil {
 				return s, err
@@ -27,7 +30,10 @@ func (b *Bench) slowDisk(ctx context.Context) error {
 
 			n := perCaller * callers
 			s, err = timed(func() (int, error) {
-				return n, each(callers, n, func(i int) error { _, err := place(ctx, nd, i); return err })
+				return n, each(callers, n, func(i int) error {
+					_, err := place(ctx, nd, i)
+					return err
+				})
 			})
 			return s, errors.Join(err, nd.Close())
 		}}
@@ -40,7 +46,11 @@ func (b *Bench) slowDisk(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		b.found(fmt.Sprintf("a disk with %v per sync, %d callers", slowSync, callers), all.rates(outlog), all.rates(alone), all.ratio(outlog, alone))
+		b.found(fmt.Sprintf("a disk with %v per sync, %d callers", slowSync, callers),
+			all.rates(outlog),
+			all.rates(alone),
+			all.ratio(outlog, alone),
+		)
 	}
 	return nil
 }

@@ -46,7 +46,12 @@ func (b *Bench) effects(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.found("effects", all.rates(outlog), all.rates(posts), all.cpu(outlog, "per event"), all.ratio(outlog, posts).atLeast(0.2))
+	b.found("effects",
+		all.rates(outlog),
+		all.rates(posts),
+		all.cpu(outlog, "per event"),
+		all.ratio(outlog, posts).atLeast(0.2),
+	)
 	return nil
 }
 
@@ -94,21 +99,30 @@ func postAll(ctx context.Context, dir string, n int) (s sample, err error) {
 	if err != nil {
 		return s, err
 	}
-	err = nd.Handle(consumer.Options{Name: notifier, Start: consumer.Beginning, Concurrency: webhooks,
-		Routes: []consumer.Route{consumer.DoAny([]string{"*"}, func(ctx context.Context, e consumer.Event[[]byte]) error { return t.post(ctx, e.Data) })}})
+	post := func(ctx context.Context, e consumer.Event[[]byte]) error { return t.post(ctx, e.Data) }
+	err = nd.Handle(consumer.Options{
+		Name:        notifier,
+		Start:       consumer.Beginning,
+		Concurrency: webhooks,
+		Routes:      []consumer.Route{consumer.DoAny([]string{"*"}, post)},
+	})
 	if err != nil {
 		return s, errors.Join(err, nd.Close())
 	}
 
-	return s, running(ctx, nd, func(ctx context.Context) error {
+	err = running(ctx, nd, func(ctx context.Context) error {
 		s, err = timed(func() (int, error) {
 			return n, until(ctx, func() bool { return nd.Status().Consumers[0].Applied >= int64(n) })
 		})
-		if got := t.got.Load(); err == nil && got != int64(n) {
-			err = fmt.Errorf("%d requests for %d events", got, n)
+		if err != nil {
+			return err
 		}
-		return err
+		if got := t.got.Load(); got != int64(n) {
+			return fmt.Errorf("%d requests for %d events", got, n)
+		}
+		return nil
 	})
+	return s, err
 }
 
 // okHandler responds to every request with 200.

@@ -69,7 +69,9 @@ func (b *Bench) ownCommit(ctx context.Context, dir string) (s sample, err error)
 		}
 	}
 	after, _ := platform.FootprintOf(os.Getpid())
-	b.found("growth with targets", one("written by the application's own commit", "KB", float64(after.Written-before.Written)/1000/commits))
+
+	kbPerCommit := float64(after.Written-before.Written) / 1000 / commits
+	b.found("growth with targets", one("written by the application's own commit", "KB", kbPerCommit))
 	return s, nil
 }
 
@@ -126,7 +128,9 @@ func (b *Bench) manyTables(ctx context.Context, in *installation, n int) ([]Figu
 		return nil, err
 	}
 	defer app.db.Close()
-	if err := writeSettings(in.dir, "database: app.db\n"+in.targets(1)+"capture:\n"+numbered("  table%d: { columns: all }\n", n)); err != nil {
+
+	settings := "database: app.db\n" + in.targets(1) + "capture:\n" + numbered("  table%d: { columns: all }\n", n)
+	if err := writeSettings(in.dir, settings); err != nil {
 		return nil, err
 	}
 	if in.process, err = b.opts.Beside(ctx, in.dir); err != nil {
@@ -156,7 +160,8 @@ func (b *Bench) manyTables(ctx context.Context, in *installation, n int) ([]Figu
 // manyFiles measures the first start and a restart with n application files. Each measurement
 // lasts until a new event from every file has arrived.
 func (b *Bench) manyFiles(ctx context.Context, in *installation, n int) (figures []Figure, err error) {
-	if err := writeSettings(in.dir, "dir: data\ndatabase:\n"+numbered("  - app%d.db\n", n)+in.targets(1)); err != nil {
+	settings := "dir: data\ndatabase:\n" + numbered("  - app%d.db\n", n) + in.targets(1)
+	if err := writeSettings(in.dir, settings); err != nil {
 		return nil, err
 	}
 	schema, err := appfile.Definition("sql")
@@ -166,7 +171,8 @@ func (b *Bench) manyFiles(ctx context.Context, in *installation, n int) (figures
 
 	for round, name := range []string{"first start", "restart"} {
 		for i := range n {
-			app, err := openFile(ctx, filepath.Join(in.dir, fmt.Sprintf("app%d.db", i)), patience, `PRAGMA synchronous = off;`+schema)
+			path := filepath.Join(in.dir, fmt.Sprintf("app%d.db", i))
+			app, err := openFile(ctx, path, patience, `PRAGMA synchronous = off;`+schema)
 			if err != nil {
 				return nil, err
 			}

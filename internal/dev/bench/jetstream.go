@@ -43,10 +43,11 @@ func openJet(dir string) (*jet, error) {
 	}
 
 	j := &jet{server: s}
-	if j.conn, err = nats.Connect("", nats.InProcessServer(s)); err == nil {
-		j.js, err = jetstream.New(j.conn, jetstream.WithPublishAsyncMaxPending(inFlight))
+	if j.conn, err = nats.Connect("", nats.InProcessServer(s)); err != nil {
+		j.close()
+		return nil, err
 	}
-	if err != nil {
+	if j.js, err = jetstream.New(j.conn, jetstream.WithPublishAsyncMaxPending(inFlight)); err != nil {
 		j.close()
 		return nil, err
 	}

@@ -18,25 +18,34 @@ import (
 // with random ids, which are inserted anywhere.
 func (b *Bench) large(ctx context.Context) error {
 	n, part := b.size.large, b.size.log
-	for _, ids := range []struct {
+	idKinds := []struct {
 		name string
 		make idMaker
-	}{{"ordered ids", orderedID}, {"random ids", randomID}} {
+	}{
+		{"ordered ids", orderedID},
+		{"random ids", randomID},
+	}
+
+	for _, ids := range idKinds {
 		var l onLog
-		_, err := b.once(ctx, side{name: fmt.Sprintf("log of %d", n), run: func(ctx context.Context, dir string) (s sample, err error) {
+		measure := func(ctx context.Context, dir string) (s sample, err error) {
 			l, err = b.measureLog(ctx, dir, ids.make)
 			return s, err
-		}})
-		if err != nil {
+		}
+		if _, err := b.once(ctx, side{name: fmt.Sprintf("log of %d", n), run: measure}); err != nil {
 			return err
 		}
 
 		over := fmt.Sprintf(" / on a log of %d", part)
 		scenario := fmt.Sprintf("log of %d, %s", n, ids.name)
-		b.found(scenario, one("appended at its end / at its beginning", ratio, l.slope),
-			figure("relay", "events/s", l.relay.rates), figure("relay"+over, ratio, l.relay.ratios).atLeast(0.9),
-			figure("consumer", "events/s", l.consumer.rates), figure("consumer"+over, ratio, l.consumer.ratios).atLeast(0.9),
-			one("start to first publish", "ms", ms(l.service.first)).atMost(1000))
+		b.found(scenario,
+			one("appended at its end / at its beginning", ratio, l.slope),
+			figure("relay", "events/s", l.relay.rates),
+			figure("relay"+over, ratio, l.relay.ratios).atLeast(0.9),
+			figure("consumer", "events/s", l.consumer.rates),
+			figure("consumer"+over, ratio, l.consumer.ratios).atLeast(0.9),
+			one("start to first publish", "ms", ms(l.service.first)).atMost(1000),
+		)
 		b.found(scenario, l.service.resident()...)
 	}
 	return nil
@@ -71,15 +80,20 @@ func (b *Bench) measureLog(ctx context.Context, dir string, id idMaker) (l onLog
 		return l, err
 	}
 
+	stages := []struct {
+		to      *besideShort
+		measure func(ctx context.Context, dir string, part int) (sample, error)
+	}{
+		{&l.relay, b.relayPart},
+		{&l.consumer, b.consumePart},
+	}
 	for round := range b.size.rounds {
 		again := filepath.Join(dir, fmt.Sprint("short-", round))
 		if err := copyLog(short, again); err != nil {
 			return l, err
 		}
-		for _, m := range []struct {
-			to      *besideShort
-			measure func(ctx context.Context, dir string, part int) (sample, error)
-		}{{&l.relay, b.relayPart}, {&l.consumer, b.consumePart}} {
+
+		for _, m := range stages {
 			onShort, err := m.measure(ctx, again, part)
 			if err != nil {
 				return l, err
@@ -119,7 +133,9 @@ func (b *Bench) relayPart(ctx context.Context, dir string, part int) (s sample, 
 	if err != nil {
 		return s, err
 	}
-	return advance(ctx, nd, part, `SELECT position FROM outlog_relay WHERE name = 'main'`, func() int64 { return nd.Status().Relay.Position })
+
+	const selectCursor = `SELECT position FROM outlog_relay WHERE name = 'main'`
+	return advance(ctx, nd, part, selectCursor, func() int64 { return nd.Status().Relay.Position })
 }
 
 // timeConsumerStep times a consumer while it applies the next count events of the log in dir.
@@ -128,15 +144,22 @@ func (b *Bench) consumePart(ctx context.Context, dir string, part int) (s sample
 	if err != nil {
 		return s, err
 	}
-	o := consumer.Options{Name: reserver, Start: consumer.Beginning, Routes: []consumer.Route{
-		consumer.Apply(b.opts.Service.Placed("", 0).Type, func(ctx context.Context, tx *store.Tx, e consumer.Event[[]byte]) error {
-			_, err := tx.ExecContext(ctx, insertReserved, e.ID, e.AggregateID, 1)
-			return err
-		})}}
+
+	apply := func(ctx context.Context, tx *store.Tx, e consumer.Event[[]byte]) error {
+		_, err := tx.ExecContext(ctx, insertReserved, e.ID, e.AggregateID, 1)
+		return err
+	}
+	o := consumer.Options{
+		Name:   reserver,
+		Start:  consumer.Beginning,
+		Routes: []consumer.Route{consumer.Apply(b.opts.Service.Placed("", 0).Type, apply)},
+	}
 	if err := nd.Handle(o); err != nil {
 		return s, errors.Join(err, nd.Close())
 	}
-	return advance(ctx, nd, part, `SELECT coalesce(max(position), 0) FROM outlog_consumers`, func() int64 { return nd.Status().Consumers[0].Position })
+
+	const selectCursor = `SELECT coalesce(max(position), 0) FROM outlog_consumers`
+	return advance(ctx, nd, part, selectCursor, func() int64 { return nd.Status().Consumers[0].Position })
 }
 
 // timeCursor runs a node until cursor is count events past the stored position, which the query
@@ -149,7 +172,7 @@ func advance(
 		return s, errors.Join(err, nd.Close())
 	}
 
-	return s, running(ctx, nd, func(ctx context.Context) error {
+	err = running(ctx, nd, func(ctx context.Context) error {
 		if err := until(ctx, func() bool { return cursor() > from }); err != nil {
 			return err
 		}
@@ -161,4 +184,5 @@ func advance(
 		})
 		return err
 	})
+	return s, err
 }

@@ -20,11 +20,15 @@ const perSecond = 1000
 // benchLatency measures latency in an open loop. Orders start on a fixed schedule, even if
 // earlier orders are slow, and each is measured from its scheduled time.
 func (b *Bench) latency(ctx context.Context) error {
-	type targets struct{ p50, p99, p999 float64 }
-	for _, m := range []struct {
-		synchronous string
-		targets
-	}{{"FULL", targets{1, 4, 15}}, {"NORMAL", targets{p50: 0.5}}} {
+	modes := []struct {
+		synchronous    string
+		p50, p99, p999 float64 // goals in ms, or 0 for none
+	}{
+		{synchronous: "FULL", p50: 1, p99: 4, p999: 15},
+		{synchronous: "NORMAL", p50: 0.5},
+	}
+
+	for _, m := range modes {
 		var h histograms
 		_, err := b.once(ctx, side{run: func(ctx context.Context, dir string) (s sample, err error) {
 			h, err = openLoop(ctx, dir, m.synchronous, int(b.size.latency/time.Second)*perSecond)
@@ -36,11 +40,16 @@ func (b *Bench) latency(ctx context.Context) error {
 
 		scenario := "latency at " + m.synchronous
 		b.found(scenario, percentiles("due to committed", h.commit, 0, 0, 0)...)
-		b.found(scenario, one("due to committed, p99.9 / p99", ratio, float64(h.commit.ValueAtQuantile(99.9))/float64(h.commit.ValueAtQuantile(99))).atMost(5))
+		tailRatio := float64(h.commit.ValueAtQuantile(99.9)) / float64(h.commit.ValueAtQuantile(99))
+		b.found(scenario, one("due to committed, p99.9 / p99", ratio, tailRatio).atMost(5))
 		b.found(scenario, percentiles("committed to both effects", h.effects, m.p50, m.p99, m.p999)...)
 	}
 	return nil
 }
+
+// newLatencyHistogram returns a histogram of microseconds, up to a minute, with 3 significant
+// digits.
+func newLatencyHistogram() *hdrhistogram.Histogram { return hdrhistogram.New(1, 60_000_000, 3) }
 
 // percentiles returns the figures p50, p99 and p99.9 of a latency histogram, in ms. goals has
 // the goal for each of the three, or 0 for none.
@@ -109,11 +118,12 @@ func openLoop(ctx context.Context, dir, synchronous string, n int) (h histograms
 	}
 
 	c := &clock{applied: make([]time.Time, n), left: 2 * n, done: make(chan struct{})}
-	if err := errors.Join(nd.Handle(c.consumer(reserver, reserve)), nd.Handle(c.consumer(notifier, notify))); err != nil {
+	err = errors.Join(nd.Handle(c.consumer(reserver, reserve)), nd.Handle(c.consumer(notifier, notify)))
+	if err != nil {
 		return h, errors.Join(err, nd.Close())
 	}
 
-	return h, running(ctx, nd, func(ctx context.Context) error {
+	err = running(ctx, nd, func(ctx context.Context) error {
 		if err := nd.Broker().WaitUp(ctx); err != nil {
 			return err
 		}
@@ -127,13 +137,14 @@ func openLoop(ctx context.Context, dir, synchronous string, n int) (h histograms
 			return ctx.Err()
 		}
 
-		h = histograms{hdrhistogram.New(1, 60_000_000, 3), hdrhistogram.New(1, 60_000_000, 3)}
+		h = histograms{commit: newLatencyHistogram(), effects: newLatencyHistogram()}
 		for i := range n {
 			_ = h.commit.RecordValue(max(1, committed[i].Sub(due[i]).Microseconds()))
 			_ = h.effects.RecordValue(max(1, c.applied[i].Sub(committed[i]).Microseconds()))
 		}
 		return nil
 	})
+	return h, err
 }
 
 // placeOnSchedule places n orders at ordersPerSecond, each in its own goroutine. It returns when

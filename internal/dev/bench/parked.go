@@ -13,11 +13,16 @@ import (
 // benchParked measures whether aggregates with a dead event slow down the other aggregates.
 func (b *Bench) parked(ctx context.Context) error {
 	n := b.size.log
-	var sides []side
-	for _, s := range []struct {
+	cases := []struct {
 		name string
 		fail bool
-	}{{"1000 aggregates parked", true}, {"no aggregate parked", false}} {
+	}{
+		{"1000 aggregates parked", true},
+		{"no aggregate parked", false},
+	}
+
+	var sides []side
+	for _, s := range cases {
 		dir, err := os.MkdirTemp(b.opts.Dir, "parked-")
 		if err != nil {
 			return err
@@ -39,7 +44,11 @@ func (b *Bench) parked(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.found("parked", all.rates(sides[0]), all.rates(sides[1]), all.ratio(sides[0], sides[1]).atLeast(0.95))
+	b.found("parked",
+		all.rates(sides[0]),
+		all.rates(sides[1]),
+		all.ratio(sides[0], sides[1]).atLeast(0.95),
+	)
 	return nil
 }
 
@@ -55,12 +64,14 @@ func parkSome(ctx context.Context, dir string, fail bool, n int) error {
 	if err := fill(ctx, dir, mixed); err != nil {
 		return err
 	}
-	_, err := pass(ctx, dir, func(ctx context.Context, tx *store.Tx, e consumer.Event[orderPlaced]) error {
+
+	handle := func(ctx context.Context, tx *store.Tx, e consumer.Event[orderPlaced]) error {
 		if fail && e.Data.Seq%2 == 0 {
 			return consumer.Permanent(errPoison)
 		}
 		return reserve(ctx, tx, e)
-	}, mixed, mixed)
+	}
+	_, err := pass(ctx, dir, handle, mixed, mixed)
 	return errors.Join(err, fill(ctx, dir, n))
 }
 
@@ -75,10 +86,11 @@ func pass(ctx context.Context, dir string, h handler, n, through int) (s sample,
 		return s, errors.Join(err, nd.Close())
 	}
 
-	return s, running(ctx, nd, func(ctx context.Context) error {
+	err = running(ctx, nd, func(ctx context.Context) error {
 		s, err = timed(func() (int, error) {
 			return n, until(ctx, func() bool { return nd.Status().Consumers[0].Position >= int64(through) })
 		})
 		return err
 	})
+	return s, err
 }

@@ -28,18 +28,26 @@ func (b *Bench) parts(ctx context.Context) error {
 		if err != nil {
 			return s, err
 		}
-		return s, running(ctx, nd, func(ctx context.Context) error {
+		err = running(ctx, nd, func(ctx context.Context) error {
 			s, err = timed(func() (int, error) {
-				err := each(crowd, n, func(i int) error { _, err := place(ctx, nd, i); return err })
+				err := each(crowd, n, func(i int) error {
+					_, err := place(ctx, nd, i)
+					return err
+				})
 				return n, errors.Join(err, applied(ctx, nd, int64(n)))
 			})
 			return err
 		})
+		return s, err
 	}}
 
-	commit := side{"group commit by hand", "orders/s", func(_ context.Context, dir string) (sample, error) { return groupCommit(dir, n) }}
+	commit := side{"group commit by hand", "orders/s", func(_ context.Context, dir string) (sample, error) {
+		return groupCommit(dir, n)
+	}}
 	publish := rawPublish(msgs, config, n)
-	inserts := side{"bare inserts", "events/s", func(_ context.Context, to string) (sample, error) { return insertAll(to, rows) }}
+	inserts := side{"bare inserts", "events/s", func(_ context.Context, to string) (sample, error) {
+		return insertAll(to, rows)
+	}}
 
 	all, err := b.compare(ctx, b.size.rounds, outlog, commit, publish, inserts)
 	if err != nil {
@@ -51,7 +59,12 @@ func (b *Bench) parts(ctx context.Context) error {
 		byHand := all[commit.name][i].cpu + all[publish.name][i].cpu + 2*all[inserts.name][i].cpu
 		ratios = append(ratios, float64(whole.cpu)/float64(byHand))
 	}
-	b.found("parts", all.cpu(outlog, "per order"), all.cpu(commit, "per commit by hand"), all.cpu(publish, "per raw publish"),
-		all.cpu(inserts, "per effect by hand"), figure("outlog / the sum by hand", ratio, ratios).atMost(1.3))
+	b.found("parts",
+		all.cpu(outlog, "per order"),
+		all.cpu(commit, "per commit by hand"),
+		all.cpu(publish, "per raw publish"),
+		all.cpu(inserts, "per effect by hand"),
+		figure("outlog / the sum by hand", ratio, ratios).atMost(1.3),
+	)
 	return nil
 }

@@ -47,11 +47,20 @@ func placeFor(ctx context.Context, nd *node.Node, d time.Duration, head *atomic.
 
 		position, err := place(ctx, nd, i)
 		placed.Add(1)
-		for was := head.Load(); position > was && !head.CompareAndSwap(was, position); was = head.Load() {
-		}
+		storeMax(head, position)
 		return err
 	})
 	return int(placed.Load()), err
+}
+
+// storeMax atomically raises dest to value, unless dest is already higher.
+func storeMax(dest *atomic.Int64, value int64) {
+	for {
+		current := dest.Load()
+		if value <= current || dest.CompareAndSwap(current, value) {
+			return
+		}
+	}
 }
 
 // benchPipeline measures the throughput of a whole node, with relay and broker. Callers place
@@ -64,7 +73,7 @@ func (b *Bench) pipeline(ctx context.Context) error {
 			return s, err
 		}
 
-		return s, running(ctx, nd, func(ctx context.Context) error {
+		err = running(ctx, nd, func(ctx context.Context) error {
 			var head atomic.Int64
 			stop := watchLag(nd, &head, &lags)
 			s, err = timed(func() (int, error) {
@@ -74,6 +83,7 @@ func (b *Bench) pipeline(ctx context.Context) error {
 			stop()
 			return err
 		})
+		return s, err
 	}}
 
 	appending := side{"append alone", "orders/s", func(ctx context.Context, dir string) (s sample, err error) {
@@ -91,8 +101,13 @@ func (b *Bench) pipeline(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.found("pipeline", all.rates(outlog).atLeast(25_000), all.rates(appending), all.cpu(outlog, "per order"),
-		all.ratio(outlog, appending), figure("most events behind", "events", lags))
+	b.found("pipeline",
+		all.rates(outlog).atLeast(25_000),
+		all.rates(appending),
+		all.cpu(outlog, "per order"),
+		all.ratio(outlog, appending),
+		figure("most events behind", "events", lags),
+	)
 	return nil
 }
 
@@ -116,5 +131,8 @@ func watchLag(nd *node.Node, head *atomic.Int64, lags *[]float64) (stop func()) 
 			}
 		}
 	})
-	return func() { close(over); wg.Wait() }
+	return func() {
+		close(over)
+		wg.Wait()
+	}
 }

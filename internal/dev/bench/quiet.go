@@ -22,11 +22,17 @@ func (b *Bench) quiet(ctx context.Context) error {
 		return err
 	}
 
-	if after.RSS != 0 { // otherwise the system does not say
-		b.found("quiet", one("processor time per event at one a second", "ms", ms(after.CPU-before.CPU)/float64(n)),
-			one("written per event at one a second", "KB", float64(after.Written-before.Written)/1000/float64(n)).atMost(45))
+	if after.RSS == 0 {
+		return nil // The system does not report resource usage.
 	}
-	return err
+
+	cpuPerEvent := ms(after.CPU-before.CPU) / float64(n)
+	kbPerEvent := float64(after.Written-before.Written) / 1000 / float64(n)
+	b.found("quiet",
+		one("processor time per event at one a second", "ms", cpuPerEvent),
+		one("written per event at one a second", "KB", kbPerEvent).atMost(45),
+	)
+	return nil
 }
 
 // trickle commits one event per second. It returns outlog's resource usage after warmUp events,

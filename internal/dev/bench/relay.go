@@ -43,14 +43,22 @@ func (b *Bench) relay(ctx context.Context) error {
 		return err
 	}
 
-	outlog := side{"outlog", "events/s", func(ctx context.Context, to string) (sample, error) { return relayAll(ctx, dir, to, n) }}
+	outlog := side{"outlog", "events/s", func(ctx context.Context, to string) (sample, error) {
+		return relayAll(ctx, dir, to, n)
+	}}
 	raw := rawPublish(msgs, config, n)
 
 	all, err := b.compare(ctx, b.size.rounds, outlog, raw)
 	if err != nil {
 		return err
 	}
-	b.found("relay", all.rates(outlog), all.rates(raw), all.cpu(outlog, "per event"), all.cpu(raw, "per raw event"), all.ratio(outlog, raw).atLeast(0.8))
+	b.found("relay",
+		all.rates(outlog),
+		all.rates(raw),
+		all.cpu(outlog, "per event"),
+		all.cpu(raw, "per raw event"),
+		all.ratio(outlog, raw).atLeast(0.8),
+	)
 	return nil
 }
 

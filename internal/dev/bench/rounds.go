@@ -35,7 +35,7 @@ func timed(fn func() (n int, err error)) (sample, error) {
 	runtime.GC() // fn should not pay for the garbage of the setup.
 	cpu, begin := processorTime(), time.Now()
 	n, err := fn()
-	return sample{n, time.Since(begin), processorTime() - cpu}, err
+	return sample{n: n, took: time.Since(begin), cpu: processorTime() - cpu}, err
 }
 
 // processorTime returns the processor time that this process has used so far.

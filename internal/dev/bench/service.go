@@ -50,13 +50,18 @@ func (b *Bench) idle(ctx context.Context) error {
 		b.found("idle", one("start to ready", "ms", ms(time.Since(begin))).atMost(150))
 
 		took, err := watchIdle(ctx, p.PID(), node.DatabasePath(dir), b.size.idle)
-		b.found("idle", append(took.figures("", 0.3), one("changes of the database files", "", took.changes))...)
+		b.found("idle", took.figures("", 0.3)...)
+		b.found("idle", one("changes of the database files", "", took.changes))
 		return s, errors.Join(err, p.Stop(ctx))
 	}})
 	if err != nil {
 		return err
 	}
-	if size, err := ownSize(); err == nil && stripped() {
+
+	if !stripped() {
+		return nil
+	}
+	if size, err := ownSize(); err == nil {
 		b.found("idle", one("binary, stripped", "MiB", size/mib).atMost(40))
 	}
 	return nil
@@ -154,8 +159,11 @@ func (b *Bench) pending(ctx context.Context) error {
 	}
 
 	scenario := fmt.Sprintf("start with %d pending", n)
-	b.found(scenario, one("start to ready", "ms", ms(d.ready)), one("start to first publish", "ms", ms(d.first)).atMost(2000),
-		one("published and applied by both", "events/s", d.rate))
+	b.found(scenario,
+		one("start to ready", "ms", ms(d.ready)),
+		one("start to first publish", "ms", ms(d.first)).atMost(2000),
+		one("published and applied by both", "events/s", d.rate),
+	)
 	b.found(scenario, d.resident()...)
 	return nil
 }
@@ -190,7 +198,8 @@ func (b *Bench) drain(ctx context.Context, dir string, n int) (d drain, err erro
 	if f, ok := platform.FootprintOf(p.PID()); ok {
 		d.peak = f.Peak
 	}
-	d.first, d.rate = first, float64(n)/all.Seconds()
+	d.first = first
+	d.rate = float64(n) / all.Seconds()
 	return d, errors.Join(err, p.Stop(ctx))
 }
 
@@ -208,16 +217,22 @@ func (b *Bench) fillService(ctx context.Context, dir string, n int, id idMaker) 
 
 	part := max(1, n/10)
 	var first, last sample
-	for done := 0; done < n && err == nil; done += part {
+	for done := 0; done < n; done += part {
 		size := min(part, n-done)
-		last, err = timed(func() (int, error) {
-			return size, fillWith(ctx, nd, size, func(_ string, seq int) outbox.Event { return b.opts.Service.Placed(id(nd, done+seq), done+seq) })
-		})
+		newEvent := func(_ string, i int) outbox.Event {
+			seq := done + i
+			return b.opts.Service.Placed(id(nd, seq), seq)
+		}
+
+		last, err = timed(func() (int, error) { return size, fillWith(ctx, nd, size, newEvent) })
+		if err != nil {
+			return 0, errors.Join(err, nd.Close())
+		}
 		if done == 0 {
 			first = last
 		}
 	}
-	return last.rate() / first.rate(), errors.Join(err, nd.Close())
+	return last.rate() / first.rate(), nd.Close()
 }
 
 // idMaker makes the id of an order.
@@ -241,13 +256,13 @@ func watchDrain(
 	}
 	defer db.Close()
 
+	const selectCursors = `
+		SELECT (SELECT coalesce(max(last_position), 0) FROM outlog_publications WHERE published_at >= ?),
+			coalesce((SELECT min(position) FROM outlog_consumers), 0)`
 	var relay, consumers int64
-	look := func() error {
-		return db.Reader().QueryRowContext(ctx, `SELECT (SELECT coalesce(max(last_position), 0) FROM outlog_publications WHERE published_at >= ?),
-			coalesce((SELECT min(position) FROM outlog_consumers), 0)`, begin.UnixMicro()).Scan(&relay, &consumers)
-	}
 	for min(relay, consumers) < int64(n) {
-		if err := look(); err != nil {
+		row := db.Reader().QueryRowContext(ctx, selectCursors, begin.UnixMicro())
+		if err := row.Scan(&relay, &consumers); err != nil {
 			return 0, 0, err
 		}
 		if relay > 0 && first == 0 {

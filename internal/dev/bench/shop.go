@@ -66,7 +66,8 @@ type orderPlaced struct {
 const (
 	aggregateType = "order"
 	eventType     = "OrderPlaced"
-	note          = "Please leave it with the neighbours on the ground floor, the bell does not work. Between nine and noon, or after six."
+	note          = "Please leave it with the neighbours on the ground floor, the bell does not work. " +
+		"Between nine and noon, or after six."
 )
 
 func newOrder(id string, seq int) orderPlaced {
@@ -96,7 +97,8 @@ func (o orderPlaced) event() outbox.Event {
 
 // openNode opens a node in dir, with the shop's tables.
 func openNode(ctx context.Context, dir string, o node.Options) (*node.Node, error) {
-	o.Dir, o.Migrations = dir, []store.Migrations{shopMigrations()}
+	o.Dir = dir
+	o.Migrations = []store.Migrations{shopMigrations()}
 	// Some scenarios cause dead events and abrupt stops on purpose, which should not be logged.
 	o.Logger = slog.New(slog.DiscardHandler)
 	return node.Open(ctx, o)
@@ -106,10 +108,11 @@ func openNode(ctx context.Context, dir string, o node.Options) (*node.Node, erro
 func place(ctx context.Context, n *node.Node, seq int) (position int64, err error) {
 	err = placeWith(ctx, n, seq, func(tx *store.Tx, e outbox.Event) error {
 		a, err := n.Append(ctx, tx, e)
-		if err == nil {
-			position = a[0].Position
+		if err != nil {
+			return err
 		}
-		return err
+		position = a[0].Position
+		return nil
 	})
 	return position, err
 }
@@ -119,7 +122,8 @@ func placeWith(ctx context.Context, n *node.Node, seq int, also func(*store.Tx, 
 	o := newOrder(n.Store().NewID(), seq)
 	e := o.event()
 	return n.Update(ctx, func(tx *store.Tx) error {
-		if _, err := tx.ExecContext(ctx, insertOrder, o.OrderID, o.Customer, o.TotalCents, tx.Now().UnixMicro()); err != nil {
+		_, err := tx.ExecContext(ctx, insertOrder, o.OrderID, o.Customer, o.TotalCents, tx.Now().UnixMicro())
+		if err != nil {
 			return err
 		}
 		return also(tx, e)

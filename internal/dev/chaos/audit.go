@@ -56,8 +56,13 @@ func AwaitQuiet(ctx context.Context, dir string, limit time.Duration) error {
 // awaitZero polls remaining until it returns 0, or until it has not reached a new minimum for
 // stallTimeout.
 func awaitNone(ctx context.Context, limit time.Duration, left func() (int64, error)) error {
-	lowest, since := int64(math.MaxInt64), time.Now()
-	for lowest > 0 && time.Since(since) < limit && retry.Sleep(ctx, 20*time.Millisecond) {
+	lowest := int64(math.MaxInt64)
+	since := time.Now()
+	for lowest > 0 && time.Since(since) < limit {
+		if !retry.Sleep(ctx, 20*time.Millisecond) {
+			break
+		}
+
 		n, err := left()
 		if err != nil {
 			return err
@@ -227,15 +232,21 @@ func countGhosts[V any](f *facts, byEvent map[string]V) (n int) {
 func (v *verdict) compareOrder(f *facts, o *order) {
 	events := f.byVersion[o.id]
 	created := events[1]
-	lost := created.id != o.eventID || !f.appliedByAll(created.id) || f.notices[created.id] == 0
+	lost := created.id != o.eventID || !f.isFullyHandled(created.id)
+
+	// A cancelled order must have no reservations, and any other order exactly those of its lines.
 	want := map[string]int64{}
-	if !o.cancel {
-		for _, l := range o.body.Lines {
-			want[l.SKU] += l.Qty
+	if o.cancel {
+		cancelled := events[2]
+		if !f.isFullyHandled(cancelled.id) || len(f.reserved[o.id]) > 0 {
+			v.Lost++
 		}
-	} else if cancelled := events[2]; !f.appliedByAll(cancelled.id) || f.notices[cancelled.id] == 0 || len(f.reserved[o.id]) > 0 {
-		v.Lost++
+	} else {
+		for _, line := range o.body.Lines {
+			want[line.SKU] += line.Qty
+		}
 	}
+
 	for sku, qty := range want {
 		switch have := f.reserved[o.id][sku].qty; {
 		case have < qty:
@@ -253,6 +264,11 @@ func (v *verdict) compareOrder(f *facts, o *order) {
 	if lost {
 		v.Lost++
 	}
+}
+
+// isFullyHandled reports whether all consumers have applied an event, and its notification exists.
+func (f *facts) isFullyHandled(eventID string) bool {
+	return f.appliedByAll(eventID) && f.notices[eventID] > 0
 }
 
 // appliedByAll reports whether every consumer has applied an event.
@@ -274,8 +290,13 @@ func (f *facts) outOfOrder() (n int) {
 			if e.version == 1 || !done {
 				continue
 			}
-			before, ok := applied[f.byVersion[e.order][e.version-1].id]
-			if !ok || (at < before && before-at < clockJump.Microseconds()/2) {
+
+			previous := f.byVersion[e.order][e.version-1]
+			previousAt, hasPrevious := applied[previous.id]
+			// An event that seems to be many hours early was applied after the clock was set back.
+			isClockJump := previousAt-at >= clockJump.Microseconds()/2
+			isEarly := at < previousAt && !isClockJump
+			if !hasPrevious || isEarly {
 				n++
 			}
 		}
@@ -339,7 +360,8 @@ func readFacts(ctx context.Context, db *store.DB) (*facts, error) {
 		notices:   map[string]int{},
 		reserved:  map[string]map[string]stock{},
 	}
-	for _, read := range []struct {
+
+	tables := []struct {
 		query string
 		row   func(scan func(...any) error) error
 	}{
@@ -383,7 +405,9 @@ func readFacts(ctx context.Context, db *store.DB) (*facts, error) {
 			put(f.reserved, order, sku, s)
 			return err
 		}},
-	} {
+	}
+
+	for _, read := range tables {
 		if err := eachRow(ctx, tx, read.query, read.row); err != nil {
 			return nil, err
 		}

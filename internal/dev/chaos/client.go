@@ -53,7 +53,8 @@ type client struct {
 const clients = 16
 
 func newClient(server *Server) *client {
-	return &client{server, &http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{MaxIdleConnsPerHost: clients}}}
+	transport := &http.Transport{MaxIdleConnsPerHost: clients}
+	return &client{server: server, http: &http.Client{Timeout: 10 * time.Second, Transport: transport}}
 }
 
 // runConcurrently runs fn in n goroutines. It cancels all of them if one fails, or if the server
@@ -124,21 +125,29 @@ func (c *client) send(ctx context.Context, path, key string, document any, want 
 		if err != nil {
 			return answer{}, err
 		}
+
 		status, text, err := c.post(ctx, p.base+path, key, body)
-		switch {
-		case err == nil && status == want:
-			a := answer{run: p.run}
-			if err := json.Unmarshal(text, &a.Receipt); err != nil {
-				return a, fmt.Errorf("answer %q: %w", text, err)
-			}
-			return a, nil
-		case err == nil && status < http.StatusInternalServerError:
-			return answer{}, &refusal{status, web.ProblemDetail(text)}
+		hasFinalResponse := err == nil && status < http.StatusInternalServerError
+		if hasFinalResponse {
+			return parseResponse(status, want, text, p.run)
 		}
+
 		if !retry.Sleep(ctx, sendAgain) {
 			return answer{}, ctx.Err()
 		}
 	}
+}
+
+func parseResponse(status, wantStatus int, body []byte, generation int) (answer, error) {
+	if status != wantStatus {
+		return answer{}, &refusal{status: status, detail: web.ProblemDetail(body)}
+	}
+
+	resp := answer{run: generation}
+	if err := json.Unmarshal(body, &resp.Receipt); err != nil {
+		return resp, fmt.Errorf("decode the response %q: %w", body, err)
+	}
+	return resp, nil
 }
 
 func (c *client) post(ctx context.Context, url, key string, body []byte) (int, []byte, error) {

@@ -53,8 +53,12 @@ func (c Demo) Run(ctx context.Context, dir string, bar io.Writer) (Result, error
 	d.Events = v.events
 	d.Consumers = v.consumers
 	d.checks = v.checks
-	d.OK = err == nil && v.kept() && d.cleanStop == nil
-	return d, err
+	if err != nil {
+		return d, err
+	}
+
+	d.OK = v.kept() && d.cleanStop == nil
+	return d, nil
 }
 
 func milliseconds(ds []time.Duration) []int64 {

@@ -67,7 +67,8 @@ func (l *demoLoad) placeAll(ctx context.Context, p terminal.Progress) error {
 		o.id, o.eventID = a.OrderID, a.EventID
 		p.Add()
 
-		if slices.Contains(l.killAt, l.accepted.Add(1)) {
+		acceptedCount := l.accepted.Add(1)
+		if slices.Contains(l.killAt, acceptedCount) {
 			if err := l.kill(ctx); err != nil {
 				return err
 			}

@@ -3,6 +3,7 @@ package chaos
 import (
 	"fmt"
 	"io"
+	"strconv"
 	"strings"
 
 	"outlog/internal/base/human"
@@ -60,12 +61,16 @@ func (d *demoDocument) Print(w io.Writer, kept string) error {
 }
 
 func joinInts(ns []int64) string {
-	return strings.Trim(strings.Join(strings.Fields(fmt.Sprint(ns)), ", "), "[]")
+	texts := make([]string, len(ns))
+	for i, n := range ns {
+		texts[i] = strconv.FormatInt(n, 10)
+	}
+	return strings.Join(texts, ", ")
 }
 
 // print writes one table row for each guarantee.
 func (p violations) print(t io.Writer) {
-	for _, row := range []struct {
+	rows := []struct {
 		name   string
 		broken int
 		what   string
@@ -74,7 +79,9 @@ func (p violations) print(t io.Writer) {
 		{"duplicated", p.Duplicated, "applied or published more than once"},
 		{"out of order", p.OutOfOrder, "version k+1 before k"},
 		{"ghosts", p.Ghosts, "applied or published, and not in the log"},
-	} {
+	}
+
+	for _, row := range rows {
 		verdict := "none"
 		if row.broken > 0 {
 			verdict = fmt.Sprintf("%d BROKEN", row.broken)

@@ -72,7 +72,8 @@ func (s *Server) Start(ctx context.Context, env ...string) error {
 		return err
 	}
 
-	args := slices.Concat([]string{"serve", "--dir", s.dir, "--http", "127.0.0.1:0", "--log-level", "warn"}, s.flags, s.extra)
+	baseArgs := []string{"serve", "--dir", s.dir, "--http", "127.0.0.1:0", "--log-level", "warn"}
+	args := slices.Concat(baseArgs, s.flags, s.extra)
 	p := &process{cmd: exec.Command(exe, args...), done: make(chan struct{})}
 	p.cmd.Args[0] = s.Name
 	p.cmd.Env = append(plainEnvironment(), env...)
@@ -216,7 +217,7 @@ func (s *Server) Stop(ctx context.Context) error {
 	case <-p.done:
 		s.set(nil)
 		if p.err != nil {
-			return errors.Join(fmt.Errorf("serve did not stop in order: %w", p.err), s.trouble())
+			return errors.Join(fmt.Errorf("serve did not stop cleanly: %w", p.err), s.trouble())
 		}
 		return nil
 	case <-timeout.C:

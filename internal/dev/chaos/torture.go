@@ -46,7 +46,8 @@ func (c Torture) Run(ctx context.Context, dir string, bar io.Writer) (Result, er
 	}
 
 	d := &tortureDocument{Seed: c.Seed, left: t.impossible}
-	d.failed(t.run(ctx, c.For, terminal.NewProgress(bar, int(c.For/time.Second), "torture")))
+	progressBar := terminal.NewProgress(bar, int(c.For/time.Second), "torture")
+	d.failed(t.run(ctx, c.For, progressBar))
 	d.Faults = t.counts
 	d.Recovery = spread(t.recoveries)
 	d.RSSMaxMB = t.memory.Load() >> 20

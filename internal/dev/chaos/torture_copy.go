@@ -72,13 +72,14 @@ func (t *faultInjector) startCopy(ctx context.Context, random *rand.Rand) (err e
 		return err
 	}
 	if err := original.stopAndAudit(ctx); err != nil {
-		return fmt.Errorf("the original beside its copy: %w", err)
+		return fmt.Errorf("the original, while its copy runs: %w", err)
 	}
 
 	if err := second.Stop(ctx); err != nil {
 		return err
 	}
-	if out, err := exec.CommandContext(ctx, os.Args[0], "identity", "new", "--dir", second.dir).CombinedOutput(); err != nil {
+	newIdentity := exec.CommandContext(ctx, os.Args[0], "identity", "new", "--dir", second.dir)
+	if out, err := newIdentity.CombinedOutput(); err != nil {
 		return fmt.Errorf("outlog identity new: %w: %s", err, out)
 	}
 	second.nats.Subject = "copy"
@@ -149,20 +150,25 @@ func (s *service) awaitRefusal(ctx context.Context) error {
 	said := ""
 	for retry.Sleep(limited, 20*time.Millisecond) {
 		status, err := peer.Status(limited)
-		if said = strings.Join(status.HeldUp, "; "); err == nil && strings.Contains(said, "outlog identity new") {
+		said = strings.Join(status.HeldUp, "; ")
+		if err != nil {
+			continue
+		}
+		if strings.Contains(said, "outlog identity new") {
 			return nil
 		}
 	}
-	return errors.Join(ctx.Err(), fmt.Errorf("a copy is not held up at the original's stream for %v; it says %q", backWithin, said))
+
+	return errors.Join(ctx.Err(),
+		fmt.Errorf("the copy did not refuse the original's stream within %v; it reports %q", backWithin, said))
 }
 
 // stopAndAudit stops the service when it has caught up, and audits it.
 func (s *service) stopAndAudit(ctx context.Context) error {
-	err := AwaitQuiet(ctx, s.dir, catchUp)
-	if err == nil {
-		err = s.Stop(ctx)
+	if err := AwaitQuiet(ctx, s.dir, catchUp); err != nil {
+		return err
 	}
-	if err != nil {
+	if err := s.Stop(ctx); err != nil {
 		return err
 	}
 

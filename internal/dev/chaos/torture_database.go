@@ -77,20 +77,11 @@ func (t *faultInjector) endsAfter(ctx context.Context, take func() error) error 
 	if err := take(); err != nil {
 		return err
 	}
-	ended := func(within time.Duration) bool {
-		timeout := time.NewTimer(within)
-		defer timeout.Stop()
-		select {
-		case <-p.done:
-			return true
-		case <-timeout.C:
-		case <-ctx.Done():
-		}
-		return false
-	}
-	if !ended(noticeWithin) {
+
+	if !p.awaitExit(ctx, noticeWithin) {
 		before := t.load.accepted.Load()
-		switch done := ended(endWithin); {
+		done := p.awaitExit(ctx, endWithin)
+		switch {
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
 		case t.load.accepted.Load() != before:
@@ -105,6 +96,18 @@ func (t *faultInjector) endsAfter(ctx context.Context, take func() error) error 
 		return errors.New("serve ended without an error")
 	}
 	return nil
+}
+
+// awaitExit reports whether the process exits before the timeout passes or ctx ends.
+func (p *process) awaitExit(ctx context.Context, timeout time.Duration) bool {
+	select {
+	case <-p.done:
+		return true
+	case <-time.After(timeout):
+		return false
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // backUpAndWait backs up the database, and then waits so that the service accepts more orders.

@@ -23,23 +23,96 @@ type faultKind struct {
 
 // faultKinds lists all faults. The first one, a kill, also ends every schedule.
 var faultKinds = []faultKind{
-	{"kill", "SIGKILL and a new start", (*faultInjector).restart, nil},
-	{"pause", "SIGSTOP, some time, SIGCONT", (*faultInjector).freeze, freezeImpossible},
-	{"disk_full", "no space left for some time", (*faultInjector).fillDisk, FillDiskImpossible},
-	{"stream_deleted", "the stream's directory is gone at a start", damage((*faultInjector).deleteStream), nil},
-	{"stream_deleted_live", "it is deleted under the running service", (*faultInjector).deleteStreamLive, nil},
-	{"tail_cut", "a file of the stream has lost its end at a start", damage((*faultInjector).cutTail), nil},
-	{"bit_flip", "bits of a file of the stream are wrong at a start", damage((*faultInjector).flipBits), nil},
-	{"stream_restored", "an older copy of the stream is there at a start", (*faultInjector).restoreStream, nil},
-	{"database_restored", "an older copy of the database is there at a start", (*faultInjector).restoreDatabase, nil},
-	{"database_emptied", "it is cut to nothing under the running service, which must end", (*faultInjector).emptyDatabase, openFilesLocked},
-	{"wal_removed", "its write-ahead log is removed under the running service, which must end", (*faultInjector).removeWAL, openFilesLocked},
-	{"second_name", "a second service is started on a hard link to the database, and must be refused", (*faultInjector).startSecondName, nil},
-	{"no_temp_dir", "a start without a temporary directory", (*faultInjector).startWithoutTempDir, nil},
-	{"clock_set", "the clock jumps a day ahead, and then two days back", startWithFault(JumpingClock), nil},
-	{"savepoint_open", "callbacks leave savepoints open, and roll back to those of others", startWithFault(OpenSavepoints), nil},
-	{"database_copied", "a copy is started on the original's NATS server, and must leave its stream alone", (*faultInjector).startCopy, nil},
-	{"no_descriptors", "no file can be opened for some time", (*faultInjector).takeDescriptors, takeDescriptorsImpossible},
+	{
+		name: "kill",
+		what: "SIGKILL and a new start",
+		do:   (*faultInjector).restart,
+	},
+	{
+		name:       "pause",
+		what:       "SIGSTOP, some time, SIGCONT",
+		do:         (*faultInjector).freeze,
+		impossible: freezeImpossible,
+	},
+	{
+		name:       "disk_full",
+		what:       "no space left for some time",
+		do:         (*faultInjector).fillDisk,
+		impossible: FillDiskImpossible,
+	},
+	{
+		name: "stream_deleted",
+		what: "the stream's directory is gone at a start",
+		do:   damage((*faultInjector).deleteStream),
+	},
+	{
+		name: "stream_deleted_live",
+		what: "the stream's directory is deleted while the service runs",
+		do:   (*faultInjector).deleteStreamLive,
+	},
+	{
+		name: "tail_cut",
+		what: "a file of the stream is truncated before a start",
+		do:   damage((*faultInjector).cutTail),
+	},
+	{
+		name: "bit_flip",
+		what: "bits of a file of the stream are wrong at a start",
+		do:   damage((*faultInjector).flipBits),
+	},
+	{
+		name: "stream_restored",
+		what: "an older copy of the stream is restored before a start",
+		do:   (*faultInjector).restoreStream,
+	},
+	{
+		name: "database_restored",
+		what: "an older copy of the database is restored before a start",
+		do:   (*faultInjector).restoreDatabase,
+	},
+	{
+		name:       "database_emptied",
+		what:       "the database is truncated while the service runs, which must then exit",
+		do:         (*faultInjector).emptyDatabase,
+		impossible: openFilesLocked,
+	},
+	{
+		name:       "wal_removed",
+		what:       "the write-ahead log is removed while the service runs, which must then exit",
+		do:         (*faultInjector).removeWAL,
+		impossible: openFilesLocked,
+	},
+	{
+		name: "second_name",
+		what: "a second service is started on a hard link to the database, and must be refused",
+		do:   (*faultInjector).startSecondName,
+	},
+	{
+		name: "no_temp_dir",
+		what: "a start without a temporary directory",
+		do:   (*faultInjector).startWithoutTempDir,
+	},
+	{
+		name: "clock_set",
+		what: "the clock jumps a day ahead, and then two days back",
+		do:   startWithFault(JumpingClock),
+	},
+	{
+		name: "savepoint_open",
+		what: "callbacks leave savepoints open, and roll back to those of others",
+		do:   startWithFault(OpenSavepoints),
+	},
+	{
+		name: "database_copied",
+		what: "a copy is started on the original's NATS server, and must leave its stream alone",
+		do:   (*faultInjector).startCopy,
+	},
+	{
+		name:       "no_descriptors",
+		what:       "no file can be opened for some time",
+		do:         (*faultInjector).takeDescriptors,
+		impossible: takeDescriptorsImpossible,
+	},
 }
 
 // stopOrKill stops the service cleanly one time in four, and kills it otherwise.
@@ -171,7 +244,8 @@ func (t *faultInjector) pick(random *rand.Rand) (name string, size int64, err er
 	}
 
 	from := others
-	if len(blocks) > 0 && (len(others) == 0 || random.IntN(2) == 0) {
+	pickBlock := len(blocks) > 0 && (len(others) == 0 || random.IntN(2) == 0)
+	if pickBlock {
 		from = blocks
 	}
 	name = from[random.IntN(len(from))]
@@ -185,7 +259,8 @@ func (t *faultInjector) restoreStream(ctx context.Context, random *rand.Rand) er
 	if err := t.down(ctx, random); err != nil {
 		return err
 	}
-	if err := errors.Join(os.RemoveAll(older), os.CopyFS(older, os.DirFS(t.stream()))); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	err := errors.Join(os.RemoveAll(older), os.CopyFS(older, os.DirFS(t.stream())))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 
@@ -200,7 +275,8 @@ func (t *faultInjector) restoreStream(ctx context.Context, random *rand.Rand) er
 	if err := t.down(ctx, random); err != nil {
 		return err
 	}
-	if err := errors.Join(os.RemoveAll(t.stream()), os.Rename(older, t.stream())); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	err = errors.Join(os.RemoveAll(t.stream()), os.Rename(older, t.stream()))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return t.server.Start(ctx)

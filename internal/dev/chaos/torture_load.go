@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"net/http"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -64,7 +66,12 @@ func (l *tortureLoad) placeAll(ctx context.Context, stop <-chan struct{}) error 
 		l.mu.Lock()
 		l.records = append(l.records, r)
 		l.mu.Unlock()
-		if err := l.placeAndCancel(ctx, r, rand.New(rand.NewPCG(l.seed^1, uint64(i)))); err != nil && ctx.Err() == nil {
+
+		random := rand.New(rand.NewPCG(l.seed^1, uint64(i)))
+		if err := l.placeAndCancel(ctx, r, random); err != nil {
+			if ctx.Err() != nil {
+				return nil
+			}
 			return fmt.Errorf("order %d: %w", i, err)
 		}
 	}
@@ -93,12 +100,14 @@ func (l *tortureLoad) placeAndCancel(ctx context.Context, r *record, random *ran
 	}
 	a, err := l.cancelOrder(ctx, &r.order)
 	if refused, ok := errors.AsType[*refusal](err); ok && refused.status == http.StatusNotFound {
-		return nil // an older copy does not have it; if it should, the check says so
+		// A restore may have removed the order. The audit checks whether the order should exist.
+		return nil
 	}
-	if err == nil {
-		r.cancelled = append(r.cancelled, receipt{a, time.Now()})
+	if err != nil {
+		return err
 	}
-	return err
+	r.cancelled = append(r.cancelled, receipt{a, time.Now()})
+	return nil
 }
 
 // restore describes a rollback of the database, either to a backup or by the loss of its WAL.
@@ -120,40 +129,44 @@ type expectation struct {
 // expected derives the expectation from the clients' responses and from the restores.
 func (l *tortureLoad) expected(restores []restore) (e expectation) {
 	gone := map[string]bool{}
-	survives := func(r receipt) bool {
-		ok := r.survives(restores)
-		gone[r.EventID] = gone[r.EventID] || !ok
-		return ok
+	// checkSurvives also records each event that does not survive.
+	checkSurvives := func(r receipt) bool {
+		if r.survives(restores) {
+			return true
+		}
+		gone[r.EventID] = true
+		return false
 	}
-	for _, r := range l.records {
-		o, cancel := r.order, false
-		o.id, o.cancel = "", false
-		for _, p := range r.placed {
-			if !survives(p) {
+
+	for _, record := range l.records {
+		// The order's id and its cancellation only count if their responses survive.
+		o := record.order
+		o.id = ""
+		o.cancel = false
+
+		for _, placed := range record.placed {
+			if !checkSurvives(placed) {
 				continue
 			}
-			if o.id != "" && o.id != p.OrderID {
+			if o.id != "" && o.id != placed.OrderID {
 				e.twice++
 			}
-			o.id, o.eventID = p.OrderID, p.EventID
+			o.id, o.eventID = placed.OrderID, placed.EventID
 		}
-		for _, c := range r.cancelled {
-			cancel = survives(c) && c.OrderID == o.id
+		for _, cancelled := range record.cancelled {
+			o.cancel = checkSurvives(cancelled) && cancelled.OrderID == o.id
 		}
 		if o.id == "" {
 			continue
 		}
-		o.cancel = cancel
-		if cancel {
+
+		if o.cancel {
 			e.cancelled++
 		}
 		e.orders = append(e.orders, o)
 	}
-	for id, is := range gone {
-		if is {
-			e.gone = append(e.gone, id)
-		}
-	}
+
+	e.gone = slices.Collect(maps.Keys(gone))
 	return e
 }
 
@@ -162,7 +175,9 @@ func (l *tortureLoad) expected(restores []restore) (e expectation) {
 // loss.
 func (r receipt) survives(restores []restore) bool {
 	for _, s := range restores {
-		if r.run <= s.run && (!r.at.Before(s.copied) || s.had[r.EventID]) && !s.holds[r.EventID] {
+		precedesRestore := r.run <= s.run
+		mayBeLost := !r.at.Before(s.copied) || s.had[r.EventID]
+		if precedesRestore && mayBeLost && !s.holds[r.EventID] {
 			return false
 		}
 	}

@@ -38,7 +38,7 @@ func spread(ds []time.Duration) recovered {
 		return recovered{}
 	}
 	sorted := slices.Sorted(slices.Values(ds))
-	return recovered{sorted[len(sorted)/2].Milliseconds(), sorted[len(sorted)-1].Milliseconds()}
+	return recovered{P50: sorted[len(sorted)/2].Milliseconds(), Max: sorted[len(sorted)-1].Milliseconds()}
 }
 
 // addFailure adds err to Reasons, unless it is nil.

@@ -78,7 +78,8 @@ func (t *faultInjector) run(ctx context.Context, long time.Duration, bar termina
 	defer t.disk.release(t)
 	go t.watchMemory(ctx, cancel)
 
-	stop, loaded := make(chan struct{}), make(chan error, 1)
+	stop := make(chan struct{})
+	loaded := make(chan error, 1)
 	go func() {
 		err := t.load.run(ctx, stop)
 		if err != nil {
@@ -92,8 +93,13 @@ func (t *faultInjector) run(ctx context.Context, long time.Duration, bar termina
 		cancel(err)
 	}
 	close(stop)
-	last := <-loaded // it may be the cause
-	return errors.Join(context.Cause(ctx), ignore(last, context.Cause(ctx)))
+	loadErr := <-loaded
+
+	cause := context.Cause(ctx)
+	if errors.Is(loadErr, cause) {
+		return cause // Do not report the same error twice.
+	}
+	return errors.Join(cause, loadErr)
 }
 
 // watchMemory polls the service's peak memory until ctx ends, and calls abort if it exceeds
@@ -114,20 +120,14 @@ func (t *faultInjector) watchMemory(ctx context.Context, giveUp func(error)) {
 	}
 }
 
-// ignore returns err, or nil if it matches known.
-func ignore(err, known error) error {
-	if known != nil && errors.Is(err, known) {
-		return nil
-	}
-	return err
-}
-
 // injectFaults follows the schedule for the given duration. It advances bar once for each second.
 func (t *faultInjector) injectFaults(ctx context.Context, long time.Duration, bar terminal.Progress) error {
-	began, shown := time.Now(), 0
+	began := time.Now()
+	shown := 0
 	s := newSchedule(t.seed)
 	for {
-		for ; shown < int(min(time.Since(began), long)/time.Second); shown++ {
+		elapsedSeconds := int(min(time.Since(began), long) / time.Second)
+		for ; shown < elapsedSeconds; shown++ {
 			bar.Add()
 		}
 
@@ -173,7 +173,8 @@ func (t *faultInjector) inject(ctx context.Context, s step) error {
 
 // awaitOrder waits until one more order is accepted, and returns how long that took.
 func (t *faultInjector) awaitOrder(ctx context.Context) (time.Duration, error) {
-	began, before := time.Now(), t.load.accepted.Load()
+	began := time.Now()
+	before := t.load.accepted.Load()
 	for t.load.accepted.Load() == before {
 		if time.Since(began) > backWithin {
 			return 0, errors.Join(fmt.Errorf("no order was accepted for %v", backWithin), t.server.trouble())
@@ -216,8 +217,12 @@ func (s *schedule) next() step {
 	kind := s.deck[0]
 	s.deck = s.deck[1:]
 	s.number++
-	return step{s.number, kind, time.Duration(s.random.Int64N(int64(800 * time.Millisecond))),
-		rand.New(rand.NewPCG(s.seed, 1<<61+uint64(s.number)))}
+	return step{
+		number: s.number,
+		kind:   kind,
+		pause:  between(s.random, 0, 800*time.Millisecond),
+		random: rand.New(rand.NewPCG(s.seed, 1<<61+uint64(s.number))),
+	}
 }
 
 // last turns a step into the kill that ends a schedule.

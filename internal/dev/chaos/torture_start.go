@@ -63,9 +63,11 @@ func startWithFault(fault string) func(*faultInjector, context.Context, *rand.Ra
 		t.server.extra = []string{"--fault", fault}
 		err := t.server.Start(ctx)
 		t.server.extra = nil
-		if err == nil {
-			retry.Sleep(ctx, between(random, time.Second, 5*time.Second))
+		if err != nil {
+			return err
 		}
-		return err
+
+		retry.Sleep(ctx, between(random, time.Second, 5*time.Second))
+		return nil
 	}
 }

@@ -2,7 +2,7 @@ package chaos
 
 import "errors"
 
-var errNoFreeze = errors.New("this system cannot stop a process and let it go on")
+var errNoFreeze = errors.New("this system cannot suspend and resume a process")
 
 var errOpenFilesLocked = errors.New("this system lets no program remove or empty a file that is open")
 

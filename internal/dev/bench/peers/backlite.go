@@ -41,10 +41,11 @@ func (s *backliteSystem) Place(ctx context.Context, o order) error {
 		_, err := s.client.Add(o).Ctx(ctx).Tx(tx).Save()
 		return err
 	})
-	if err == nil {
-		s.client.Notify()
+	if err != nil {
+		return err
 	}
-	return err
+	s.client.Notify()
+	return nil
 }
 
 func (s *backliteSystem) Fill(ctx context.Context, orders []order) error {

@@ -94,22 +94,7 @@ func (s *goqiteSystem) Work(ctx context.Context, done func(int)) error {
 // receive is the tuned worker. It polls every millisecond while the queue is empty.
 func (s *goqiteSystem) receive(ctx context.Context, done func(int)) {
 	for ctx.Err() == nil {
-		var batch []order
-		err := inTx(context.WithoutCancel(ctx), s.db, func(tx *sql.Tx) error {
-			for len(batch) < 100 {
-				m, err := s.queue.ReceiveTx(context.WithoutCancel(ctx), tx)
-				if err != nil || m == nil {
-					return err
-				}
-				var o order
-				err = errors.Join(json.Unmarshal(m.Body, &o), o.notify(context.WithoutCancel(ctx), tx), s.queue.DeleteTx(context.WithoutCancel(ctx), tx, m.ID))
-				if err != nil {
-					return err
-				}
-				batch = append(batch, o)
-			}
-			return nil
-		})
+		batch, err := s.runBatch(context.WithoutCancel(ctx))
 		if err != nil {
 			continue
 		}
@@ -120,6 +105,35 @@ func (s *goqiteSystem) receive(ctx context.Context, done func(int)) {
 			time.Sleep(time.Millisecond)
 		}
 	}
+}
+
+// runBatch receives, applies and deletes up to 100 messages in one transaction.
+func (s *goqiteSystem) runBatch(ctx context.Context) (batch []order, err error) {
+	err = inTx(ctx, s.db, func(tx *sql.Tx) error {
+		for len(batch) < 100 {
+			message, err := s.queue.ReceiveTx(ctx, tx)
+			if err != nil {
+				return err
+			}
+			if message == nil {
+				return nil
+			}
+
+			var o order
+			if err := json.Unmarshal(message.Body, &o); err != nil {
+				return err
+			}
+			if err := o.notify(ctx, tx); err != nil {
+				return err
+			}
+			if err := s.queue.DeleteTx(ctx, tx, message.ID); err != nil {
+				return err
+			}
+			batch = append(batch, o)
+		}
+		return nil
+	})
+	return batch, err
 }
 
 func (s *goqiteSystem) Close() error {

@@ -68,20 +68,28 @@ func (s *outlogSystem) Fill(ctx context.Context, orders []order) error {
 
 func (s *outlogSystem) Work(_ context.Context, done func(int)) error {
 	var batch []int
-	return s.node.Handle(consumer.Options{Name: "notify", Start: consumer.Beginning,
-		Routes: []consumer.Route{consumer.Apply("OrderPlaced", func(ctx context.Context, tx *store.Tx, e consumer.Event[order]) error {
-			batch = append(batch, e.Data.Seq)
-			return e.Data.notify(ctx, tx)
-		})},
-		Failpoint: func(point string) error { // the effects of a batch are there when it has committed
-			if point == "consumer.after-commit" {
-				for _, seq := range batch {
-					done(seq)
-				}
-				batch = batch[:0]
+	apply := func(ctx context.Context, tx *store.Tx, e consumer.Event[order]) error {
+		batch = append(batch, e.Data.Seq)
+		return e.Data.notify(ctx, tx)
+	}
+
+	// The effects only exist once their batch has committed. A failpoint serves as the hook for that.
+	afterCommit := func(point string) error {
+		if point == "consumer.after-commit" {
+			for _, seq := range batch {
+				done(seq)
 			}
-			return nil
-		}})
+			batch = batch[:0]
+		}
+		return nil
+	}
+
+	return s.node.Handle(consumer.Options{
+		Name:      "notify",
+		Start:     consumer.Beginning,
+		Routes:    []consumer.Route{consumer.Apply("OrderPlaced", apply)},
+		Failpoint: afterCommit,
+	})
 }
 
 func (s *outlogSystem) Close() error { return s.node.Close() }

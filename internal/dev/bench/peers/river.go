@@ -98,6 +98,6 @@ func (s *riverSystem) Work(ctx context.Context, done func(int)) error {
 func (s *riverSystem) Close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
-	_ = s.client.StopAndCancel(ctx) // an error where it was never started
+	_ = s.client.StopAndCancel(ctx) // This fails if Work was never called.
 	return s.db.Close()
 }

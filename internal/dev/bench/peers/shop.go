@@ -13,7 +13,7 @@ import (
 	"github.com/oklog/ulid/v2"
 )
 
-// order is what is placed, about 256 bytes of JSON.
+// order is the payload of a job, about 256 bytes of JSON.
 type order struct {
 	OrderID    string `json:"order_id"`
 	Customer   string `json:"customer"`
@@ -22,10 +22,17 @@ type order struct {
 	Note       string `json:"note"`
 }
 
-const note = "Please leave it with the neighbours on the ground floor, the bell does not work. Between nine and noon, or after six."
+const note = "Please leave it with the neighbours on the ground floor, the bell does not work. " +
+	"Between nine and noon, or after six."
 
 func newOrder(seq int) order {
-	return order{ulid.Make().String(), fmt.Sprintf("customer-%d", seq%500), seq, int64(100 + seq%9900), note}
+	return order{
+		OrderID:    ulid.Make().String(),
+		Customer:   fmt.Sprintf("customer-%d", seq%500),
+		Seq:        seq,
+		TotalCents: int64(100 + seq%9900),
+		Note:       note,
+	}
 }
 
 const (
