@@ -10,66 +10,66 @@ import (
 )
 
 // concurrentCallers is the number of goroutines that append at the same time.
-const callers = 64
+const concurrentCallers = 64
 
 // benchAppend measures how fast concurrent callers commit orders, with synchronous = FULL.
-func (b *Bench) append(ctx context.Context) error {
+func (b *Bench) benchAppend(ctx context.Context) error {
 	n := b.size.appends
 	outlog := appendVariant("outlog", n, func(ctx context.Context, nd *node.Node, seq int) error {
-		_, err := place(ctx, nd, seq)
+		_, err := placeOrder(ctx, nd, seq)
 		return err
 	})
-	unchecked := side{"event without any check", "orders/s", func(ctx context.Context, dir string) (sample, error) {
+	unchecked := variant{"event without any check", "orders/s", func(ctx context.Context, dir string) (sample, error) {
 		if err := dropChecks(dir); err != nil {
 			return sample{}, err
 		}
 		return outlog.run(ctx, dir)
 	}}
 	orderOnly := appendVariant("order without event", n, func(ctx context.Context, nd *node.Node, seq int) error {
-		return placeWith(ctx, nd, seq, keepNothing)
+		return placeOrderWith(ctx, nd, seq, skipEvent)
 	})
 	withRow := appendVariant("order with a bare row", n, func(ctx context.Context, nd *node.Node, seq int) error {
-		return placeWith(ctx, nd, seq, keepRow)
+		return placeOrderWith(ctx, nd, seq, storeAsPlainRow)
 	})
 
-	byHand := side{"group commit by hand", "orders/s", func(_ context.Context, dir string) (sample, error) {
-		return groupCommit(dir, n)
+	byHand := variant{"group commit by hand", "orders/s", func(_ context.Context, dir string) (sample, error) {
+		return timeGroupCommit(dir, n)
 	}}
-	alone := side{"one transaction each", "orders/s", func(_ context.Context, dir string) (sample, error) {
-		return commitEach(dir, callers, max(1, n/4/callers), 0)
+	singleCommits := variant{"one transaction each", "orders/s", func(_ context.Context, dir string) (sample, error) {
+		return timeSingleCommits(dir, concurrentCallers, max(1, n/4/concurrentCallers), 0)
 	}}
 
-	all, err := b.compare(ctx, b.size.rounds, outlog, unchecked, orderOnly, withRow, byHand, alone)
+	results, err := b.compare(ctx, b.size.rounds, outlog, unchecked, orderOnly, withRow, byHand, singleCommits)
 	if err != nil {
 		return err
 	}
-	b.found("append",
-		all.rates(outlog),
-		all.rates(byHand),
-		all.rates(orderOnly),
-		all.rates(alone),
-		all.cpu(outlog, "per order"),
-		all.ratio(outlog, byHand),
-		all.ratio(outlog, alone),
-		all.ratio(outlog, withRow),
-		all.ratio(unchecked, withRow),
-		all.ratio(outlog, orderOnly),
-		all.ratio(withRow, orderOnly),
+	b.addFigures("append",
+		results.rates(outlog),
+		results.rates(byHand),
+		results.rates(orderOnly),
+		results.rates(singleCommits),
+		results.cpu(outlog, "per order"),
+		results.ratio(outlog, byHand),
+		results.ratio(outlog, singleCommits),
+		results.ratio(outlog, withRow),
+		results.ratio(unchecked, withRow),
+		results.ratio(outlog, orderOnly),
+		results.ratio(withRow, orderOnly),
 	)
 	return nil
 }
 
 // appendVariant returns a variant that opens a node, and calls commitOrder n times from
 // concurrent goroutines.
-func appendVariant(name string, n int, commitOrder func(ctx context.Context, nd *node.Node, seq int) error) side {
-	return side{name, "orders/s", func(ctx context.Context, dir string) (s sample, err error) {
+func appendVariant(name string, n int, commitOrder func(ctx context.Context, nd *node.Node, seq int) error) variant {
+	return variant{name, "orders/s", func(ctx context.Context, dir string) (s sample, err error) {
 		nd, err := openNode(ctx, dir, node.Options{})
 		if err != nil {
 			return s, err
 		}
 
 		s, err = timed(func() (int, error) {
-			return n, each(callers, n, func(seq int) error { return commitOrder(ctx, nd, seq) })
+			return n, runConcurrently(concurrentCallers, n, func(seq int) error { return commitOrder(ctx, nd, seq) })
 		})
 		return s, errors.Join(err, nd.Close())
 	}}
@@ -78,7 +78,7 @@ func appendVariant(name string, n int, commitOrder func(ctx context.Context, nd 
 // dropChecks creates a log whose triggers validate nothing, and only record each aggregate's
 // version. That is the minimum for a log with unique ids and versions.
 func dropChecks(dir string) error {
-	db, err := openBare(dir, "FULL")
+	db, err := openBareDB(dir, "FULL")
 	if err != nil {
 		return err
 	}
@@ -91,19 +91,19 @@ func dropChecks(dir string) error {
 }
 
 // timeGroupCommit times n appends through a hand-written group commit, without outlog.
-func groupCommit(dir string, n int) (s sample, err error) {
-	db, err := openBare(dir, "FULL")
+func timeGroupCommit(dir string, n int) (s sample, err error) {
+	db, err := openBareDB(dir, "FULL")
 	if err != nil {
 		return s, err
 	}
 
-	orders := make(chan *order, callers)
+	orders := make(chan *pendingOrder, concurrentCallers)
 	var wg sync.WaitGroup
-	wg.Go(func() { db.group(orders) })
+	wg.Go(func() { db.commitGroups(orders) })
 
 	s, err = timed(func() (int, error) {
-		return n, each(callers, n, func(i int) error {
-			o := newBareOrder(i)
+		return n, runConcurrently(concurrentCallers, n, func(i int) error {
+			o := newPendingOrder(i)
 			orders <- o
 			return <-o.done
 		})
@@ -116,20 +116,20 @@ func groupCommit(dir string, n int) (s sample, err error) {
 
 // timeSingleCommits times appends without outlog, with one transaction for each order. To
 // simulate a slow disk, it holds the lock for syncDelay after each commit.
-func commitEach(dir string, callers, perCaller int, slower time.Duration) (s sample, err error) {
-	db, err := openBare(dir, "FULL")
+func timeSingleCommits(dir string, callers, perCaller int, syncDelay time.Duration) (s sample, err error) {
+	db, err := openBareDB(dir, "FULL")
 	if err != nil {
 		return s, err
 	}
 
 	n := callers * perCaller
 	s, err = timed(func() (int, error) {
-		return n, each(callers, n, func(i int) error {
-			o := newBareOrder(i)
+		return n, runConcurrently(callers, n, func(i int) error {
+			o := newPendingOrder(i)
 			db.Lock()
 			defer db.Unlock()
 			err := db.transaction(func() error { return db.write(o) })
-			time.Sleep(slower)
+			time.Sleep(syncDelay)
 			return err
 		})
 	})

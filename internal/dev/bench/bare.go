@@ -16,7 +16,7 @@ import (
 
 // bareDB is SQLite without outlog. It holds one connection with the store's settings, prepares
 // each statement once, and uses no cancellable contexts.
-type bare struct {
+type bareDB struct {
 	db    *sql.DB
 	conn  *sql.Conn
 	stmts map[string]*sql.Stmt
@@ -25,7 +25,7 @@ type bare struct {
 
 // openBareDB lets a node create the shop's database in dir, and then opens it directly.
 // synchronous is FULL or NORMAL.
-func openBare(dir, synchronous string) (*bare, error) {
+func openBareDB(dir, synchronous string) (*bareDB, error) {
 	n, err := openNode(context.Background(), dir, node.Options{})
 	if err != nil {
 		return nil, err
@@ -35,7 +35,7 @@ func openBare(dir, synchronous string) (*bare, error) {
 	}
 
 	ctx := context.Background()
-	b := &bare{stmts: map[string]*sql.Stmt{}}
+	b := &bareDB{stmts: map[string]*sql.Stmt{}}
 	if b.db, err = sql.Open("sqlite", "file:"+(&url.URL{Path: node.DatabasePath(dir)}).EscapedPath()); err != nil {
 		return nil, err
 	}
@@ -50,18 +50,18 @@ func openBare(dir, synchronous string) (*bare, error) {
 		"cache_size = -32768",
 		"journal_size_limit = 67108864",
 	}
-	for _, p := range pragmas {
-		if _, err := b.conn.ExecContext(ctx, "PRAGMA "+p); err != nil {
-			return nil, errors.Join(fmt.Errorf("%s: %w", p, err), b.close())
+	for _, pragma := range pragmas {
+		if _, err := b.conn.ExecContext(ctx, "PRAGMA "+pragma); err != nil {
+			return nil, errors.Join(fmt.Errorf("%s: %w", pragma, err), b.close())
 		}
 	}
 	return b, nil
 }
 
-func (b *bare) close() error { return errors.Join(b.conn.Close(), b.db.Close()) }
+func (b *bareDB) close() error { return errors.Join(b.conn.Close(), b.db.Close()) }
 
 // exec runs a statement, which is prepared at its first use.
-func (b *bare) exec(query string, args ...any) (sql.Result, error) {
+func (b *bareDB) exec(query string, args ...any) (sql.Result, error) {
 	s, err := b.stmt(query)
 	if err != nil {
 		return nil, err
@@ -69,7 +69,7 @@ func (b *bare) exec(query string, args ...any) (sql.Result, error) {
 	return s.Exec(args...)
 }
 
-func (b *bare) stmt(query string) (s *sql.Stmt, err error) {
+func (b *bareDB) stmt(query string) (s *sql.Stmt, err error) {
 	if s = b.stmts[query]; s == nil {
 		if s, err = b.conn.PrepareContext(context.Background(), query); err != nil {
 			return nil, err
@@ -80,28 +80,28 @@ func (b *bare) stmt(query string) (s *sql.Stmt, err error) {
 }
 
 // transaction runs fn in a write transaction, and rolls back if fn fails.
-func (b *bare) transaction(fn func() error) error {
+func (b *bareDB) transaction(fn func() error) error {
 	if _, err := b.exec("BEGIN IMMEDIATE"); err != nil {
 		return err
 	}
 	if err := fn(); err != nil {
-		_, undo := b.exec("ROLLBACK")
-		return errors.Join(err, undo)
+		_, rollbackErr := b.exec("ROLLBACK")
+		return errors.Join(err, rollbackErr)
 	}
 	_, err := b.exec("COMMIT")
 	return err
 }
 
 // pendingOrder is an order that waits to be committed.
-type order struct {
+type pendingOrder struct {
 	orderPlaced
 	eventID string
 	payload []byte
 	done    chan error // It receives the result of the group commit.
 }
 
-func newBareOrder(seq int) *order {
-	o := &order{
+func newPendingOrder(seq int) *pendingOrder {
+	o := &pendingOrder{
 		orderPlaced: newOrder(ulid.Make().String(), seq),
 		eventID:     ulid.Make().String(),
 		done:        make(chan error, 1),
@@ -115,7 +115,7 @@ const insertEvent = `INSERT INTO outbox (event_id, aggregate_type, aggregate_id,
 
 // write inserts an order and its event with the same statements and triggers as Append. This is
 // the minimum cost of an order.
-func (b *bare) write(o *order) error {
+func (b *bareDB) write(o *pendingOrder) error {
 	now := time.Now().UnixMicro()
 	if _, err := b.exec(insertOrder, o.OrderID, o.Customer, o.TotalCents, now); err != nil {
 		return err
@@ -132,15 +132,15 @@ func (b *bare) write(o *order) error {
 
 // commitGroups is a hand-written group commit. Each transaction includes all orders that are
 // waiting, up to 256. It returns when orders is closed.
-func (b *bare) group(orders <-chan *order) {
-	const most = 256
+func (b *bareDB) commitGroups(orders <-chan *pendingOrder) {
+	const maxGroupSize = 256
 	for first := range orders {
-		members := []*order{first}
+		members := []*pendingOrder{first}
 		err := b.transaction(func() error {
 			if err := b.write(first); err != nil {
 				return err
 			}
-			for len(members) < most {
+			for len(members) < maxGroupSize {
 				select {
 				case o, ok := <-orders:
 					if !ok {

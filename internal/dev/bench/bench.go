@@ -29,67 +29,67 @@ type Options struct {
 
 // Size sets the amount of work in each scenario.
 type Size struct {
-	rounds    int           // repetitions of each comparison
-	appends   int           // orders per round
-	log       int           // events in a backlog
-	load      time.Duration // per round
-	latency   time.Duration
-	idle      time.Duration
-	quiet     int      // events that are measured at one per second
-	pending   int      // events that are waiting when the service starts
-	large     int      // events in a large log
-	captured  []int    // table sizes for the scenario capture
-	steady    int      // the length of each phase of the scenario growth
-	many      []int    // numbers of targets, and of captured tables
-	files     []int    // numbers of application files
-	scenarios []string // the default for Options.Only
+	rounds         int           // repetitions of each comparison
+	appends        int           // orders per round
+	backlogEvents  int           // events in a backlog
+	pipelineTime   time.Duration // per round
+	latencyTime    time.Duration
+	idleTime       time.Duration
+	quietEvents    int      // events that are measured at one per second
+	pendingEvents  int      // events that are waiting when the service starts
+	largeLogEvents int      // events in a large log
+	capturedRows   []int    // table sizes for the scenario capture
+	growthSeconds  int      // the length of each phase of the scenario growth
+	growthCounts   []int    // numbers of targets, and of captured tables
+	fileCounts     []int    // numbers of application files
+	scenarios      []string // the default for Options.Only
 }
 
 // These are the available sizes.
 var (
 	// Smoke is short enough for CI. It only measures the ratios that reveal a clear regression.
 	Smoke = Size{
-		rounds:    3,
-		appends:   6000,
-		log:       20_000,
-		load:      2 * time.Second,
-		scenarios: []string{"append", "relay", "consume", "pipeline"},
+		rounds:        3,
+		appends:       6000,
+		backlogEvents: 20_000,
+		pipelineTime:  2 * time.Second,
+		scenarios:     []string{"append", "relay", "consume", "pipeline"},
 	}
 
 	// Quick takes minutes instead of half an hour.
 	Quick = Size{
-		rounds:    3,
-		appends:   20_000,
-		log:       50_000,
-		load:      5 * time.Second,
-		latency:   10 * time.Second,
-		idle:      10 * time.Second,
-		quiet:     20,
-		pending:   100_000,
-		large:     300_000,
-		captured:  []int{10_000, 100_000},
-		steady:    12,
-		many:      []int{1, 10, 100},
-		files:     []int{10, 100},
-		scenarios: Scenarios(),
+		rounds:         3,
+		appends:        20_000,
+		backlogEvents:  50_000,
+		pipelineTime:   5 * time.Second,
+		latencyTime:    10 * time.Second,
+		idleTime:       10 * time.Second,
+		quietEvents:    20,
+		pendingEvents:  100_000,
+		largeLogEvents: 300_000,
+		capturedRows:   []int{10_000, 100_000},
+		growthSeconds:  12,
+		growthCounts:   []int{1, 10, 100},
+		fileCounts:     []int{10, 100},
+		scenarios:      Scenarios(),
 	}
 
 	// Full produces the figures in the manual.
 	Full = Size{
-		rounds:    5,
-		appends:   50_000,
-		log:       100_000,
-		load:      60 * time.Second,
-		latency:   30 * time.Second,
-		idle:      60 * time.Second,
-		quiet:     120,
-		pending:   1_000_000,
-		large:     10_000_000,
-		captured:  []int{10_000, 100_000, 1_000_000},
-		steady:    60,
-		many:      []int{1, 10, 100},
-		files:     []int{10, 100, 1000},
-		scenarios: Scenarios(),
+		rounds:         5,
+		appends:        50_000,
+		backlogEvents:  100_000,
+		pipelineTime:   60 * time.Second,
+		latencyTime:    30 * time.Second,
+		idleTime:       60 * time.Second,
+		quietEvents:    120,
+		pendingEvents:  1_000_000,
+		largeLogEvents: 10_000_000,
+		capturedRows:   []int{10_000, 100_000, 1_000_000},
+		growthSeconds:  60,
+		growthCounts:   []int{1, 10, 100},
+		fileCounts:     []int{10, 100, 1000},
+		scenarios:      Scenarios(),
 	}
 )
 
@@ -109,47 +109,47 @@ type scenario struct {
 	run   func(ctx context.Context) error
 }
 
-func (b *Bench) all() []scenario {
+func (b *Bench) allScenarios() []scenario {
 	n := b.size.rounds
 	return []scenario{
-		{"append", 6 * n, b.append},
-		{"relay", 2 * n, b.relay},
-		{"consume", 3 * n, b.consume},
-		{"pipeline", 2 * n, b.pipeline},
-		{"parts", 4 * n, b.parts},
-		{"disk", 6 * n, b.slowDisk},
-		{"latency", 2, b.latency},
-		{"backlog", n, b.backlog},
-		{"parked", 2 * n, b.parked},
-		{"effects", 2 * n, b.effects},
-		{"run", 1 + 2*n, b.beside},
-		{"deliveries", 6 * n, b.deliveries},
-		{"quiet", 1, b.quiet},
-		{"capture", 2 * len(b.size.captured), b.capture},
-		{"growth", 2 + len(b.size.files), b.growth},
-		{"idle", 1, b.idle},
-		{"pending", 1, b.pending},
-		{"large", 2, b.large},
+		{"append", 6 * n, b.benchAppend},
+		{"relay", 2 * n, b.benchRelay},
+		{"consume", 3 * n, b.benchConsume},
+		{"pipeline", 2 * n, b.benchPipeline},
+		{"parts", 4 * n, b.benchParts},
+		{"disk", 6 * n, b.benchSlowDisk},
+		{"latency", 2, b.benchLatency},
+		{"backlog", n, b.benchBacklog},
+		{"parked", 2 * n, b.benchParked},
+		{"effects", 2 * n, b.benchEffects},
+		{"run", 1 + 2*n, b.benchRun},
+		{"deliveries", 6 * n, b.benchDeliveries},
+		{"quiet", 1, b.benchQuiet},
+		{"capture", 2 * len(b.size.capturedRows), b.benchCapture},
+		{"growth", 2 + len(b.size.fileCounts), b.benchGrowth},
+		{"idle", 1, b.benchIdle},
+		{"pending", 1, b.benchPending},
+		{"large", 2, b.benchLarge},
 	}
 }
 
 // Scenarios returns the names that Options.Only accepts.
 func Scenarios() (names []string) {
-	for _, s := range (&Bench{}).all() {
+	for _, s := range (&Bench{}).allScenarios() {
 		names = append(names, s.name)
 	}
 	return names
 }
 
 // New prepares a run. It does no I/O.
-func New(o Options) (*Bench, error) {
-	b := &Bench{opts: o, size: o.Size}
-	names := o.Only
+func New(opts Options) (*Bench, error) {
+	b := &Bench{opts: opts, size: opts.Size}
+	names := opts.Only
 	if len(names) == 0 {
-		names = o.Size.scenarios
+		names = opts.Size.scenarios
 	}
 
-	for _, s := range b.all() {
+	for _, s := range b.allScenarios() {
 		if slices.Contains(names, s.name) {
 			b.scenarios = append(b.scenarios, s)
 		}
@@ -176,7 +176,7 @@ func (b *Bench) Steps() (n int) {
 func (b *Bench) Run(ctx context.Context, step func()) (Report, error) {
 	b.step = step
 	var err error
-	if b.report.Machine, err = machine(b.opts.Dir); err != nil {
+	if b.report.Machine, err = describeMachine(b.opts.Dir); err != nil {
 		return b.report, err
 	}
 
@@ -189,7 +189,7 @@ func (b *Bench) Run(ctx context.Context, step func()) (Report, error) {
 }
 
 // addFigures adds a scenario's figures to the report.
-func (b *Bench) found(scenario string, figures ...Figure) {
+func (b *Bench) addFigures(scenario string, figures ...Figure) {
 	for _, f := range figures {
 		f.Scenario = scenario
 		b.report.Figures = append(b.report.Figures, f)

@@ -21,8 +21,8 @@ import (
 )
 
 // tiny does everything once and proves nothing about speed.
-var tiny = Size{rounds: 1, appends: 100, log: 300, load: 10 * time.Millisecond, latency: time.Second, quiet: 3, pending: 200, captured: []int{300},
-	steady: 1, many: []int{1, 2}, files: []int{2, 3}, large: 5000} // more than two windows of the relay
+var tiny = Size{rounds: 1, appends: 100, backlogEvents: 300, pipelineTime: 10 * time.Millisecond, latencyTime: time.Second, quietEvents: 3, pendingEvents: 200, capturedRows: []int{300},
+	growthSeconds: 1, growthCounts: []int{1, 2}, fileCounts: []int{2, 3}, largeLogEvents: 5000} // more than two windows of the relay
 
 // inside is the shop as a service, in the process of the test.
 type inside struct {
@@ -132,11 +132,11 @@ func TestGrowthMeasures(t *testing.T) {
 	require.Positive(t, values["growth with files: restart: time to an event of every file, with 3 / with 2"])
 }
 
-// TestGrowthIsLastByFirst, unless the first is zero, because JSON has no infinity.
-func TestGrowthIsLastByFirst(t *testing.T) {
-	d := dimension{counts: []int{1, 10}, figures: [][]Figure{{one("a", "KB", 2), one("b", "ms", 0)}, {one("a", "KB", 6), one("b", "ms", 1)}}}
-	require.Equal(t, []Figure{one("a, with 1", "KB", 2), one("a, with 10", "KB", 6), one("a, with 10 / with 1", ratio, 3),
-		one("b, with 1", "ms", 0), one("b, with 10", "ms", 1)}, d.compare())
+// TestGrowthComparesLastWithFirstCount, unless the first is zero, because JSON has no infinity.
+func TestGrowthComparesLastWithFirstCount(t *testing.T) {
+	d := dimension{counts: []int{1, 10}, figures: [][]Figure{{singleFigure("a", "KB", 2), singleFigure("b", "ms", 0)}, {singleFigure("a", "KB", 6), singleFigure("b", "ms", 1)}}}
+	require.Equal(t, []Figure{singleFigure("a, with 1", "KB", 2), singleFigure("a, with 10", "KB", 6), singleFigure("a, with 10 / with 1", ratioUnit, 3),
+		singleFigure("b, with 1", "ms", 0), singleFigure("b, with 10", "ms", 1)}, d.compare())
 }
 
 // TestCaptureCountsRefusedTransactions checks that only a locked file counts as a failure.
@@ -148,7 +148,7 @@ func TestCaptureCountsRefusedTransactions(t *testing.T) {
 		t.Cleanup(func() { require.NoError(t, app.db.Close()) })
 		return app.db
 	}
-	c := captured{app: open(`CREATE TABLE visits (at NOT NULL)`)}
+	c := captureFixture{app: open(`CREATE TABLE visits (at NOT NULL)`)}
 	const insert = `INSERT INTO visits VALUES (?)`
 	lock, err := open(`SELECT 1`).BeginTx(ctx, nil)
 	require.NoError(t, err)
@@ -171,16 +171,16 @@ func TestUnknownScenario(t *testing.T) {
 
 // TestRatioIsByRound: a machine that is slow for a whole round changes no ratio.
 func TestRatioIsByRound(t *testing.T) {
-	a, z := side{name: "a", unit: "things/s"}, side{name: "z", unit: "things/s"}
-	second := func(n int) sample { return sample{n: n, took: time.Second} }
+	a, z := variant{name: "a", unit: "things/s"}, variant{name: "z", unit: "things/s"}
+	second := func(n int) sample { return sample{n: n, elapsed: time.Second} }
 	all := samples{"a": {second(100), second(10), second(60)}, "z": {second(200), second(20), second(100)}}
 	require.Equal(t, Figure{Name: "a / z", Unit: "x", Value: 0.5, Low: 0.5, High: 0.6}, all.ratio(a, z))
 	require.Equal(t, Figure{Name: "a", Unit: "things/s", Value: 60, Low: 10, High: 100}, all.rates(a))
 }
 
 func TestMedian(t *testing.T) {
-	require.Equal(t, Figure{Value: 2, Low: 1, High: 3}, figure("", "", []float64{3, 1, 2}))
-	require.Equal(t, Figure{Value: 2.5, Low: 1, High: 4}, figure("", "", []float64{4, 1}))
+	require.Equal(t, Figure{Value: 2, Low: 1, High: 3}, newFigure("", "", []float64{3, 1, 2}))
+	require.Equal(t, Figure{Value: 2.5, Low: 1, High: 4}, newFigure("", "", []float64{4, 1}))
 }
 
 // TestFloors: a clear drop is found, and so is a floor that no figure has.
@@ -190,8 +190,8 @@ func TestFloors(t *testing.T) {
 	floors, err := ReadFloors(file)
 	require.NoError(t, err)
 	b := Bench{}
-	b.found("append", figure("a / z", ratio, []float64{0.59}))
-	b.found("relay", figure("a / z", ratio, []float64{0.5}))
+	b.addFigures("append", newFigure("a / z", ratioUnit, []float64{0.59}))
+	b.addFigures("relay", newFigure("a / z", ratioUnit, []float64{0.5}))
 	dropped, err := floors.Below(b.report)
 	require.NoError(t, err)
 	require.Len(t, dropped, 1)
@@ -220,7 +220,7 @@ func TestCommittedFloors(t *testing.T) {
 	require.NoError(t, err)
 	for _, f := range report.Figures {
 		if _, ok := floors[f.Key()]; ok {
-			require.Equal(t, ratio, f.Unit, f.Key())
+			require.Equal(t, ratioUnit, f.Unit, f.Key())
 		}
 	}
 }

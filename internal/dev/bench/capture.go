@@ -20,31 +20,31 @@ import (
 )
 
 const (
-	// commitEvery is the time between two commits to a busy file.
-	commitEvery = 50 * time.Millisecond
+	// commitInterval is the time between two commits to a busy file.
+	commitInterval = 50 * time.Millisecond
 
 	// These are the goals for the median latency from commit to webhook on a busy file, in ms.
-	aimWithWAL, aimWithoutWAL = 100, 1000
+	goalWithWAL, goalWithoutWAL = 100, 1000
 
-	// captureLimit ends the measurement of a table whose events do not arrive.
-	captureLimit = 20 * time.Minute
+	// captureTimeout ends the measurement of a table whose events do not arrive.
+	captureTimeout = 20 * time.Minute
 )
 
 // benchCapture measures how `outlog run` captures a table, for each table size, with and without
 // a write-ahead log.
-func (b *Bench) capture(ctx context.Context) error {
-	for _, rows := range b.size.captured {
+func (b *Bench) benchCapture(ctx context.Context) error {
+	for _, rows := range b.size.capturedRows {
 		for _, wal := range []bool{true, false} {
 			name := fmt.Sprintf("capture of %d rows", rows)
 			if !wal {
 				name += " without WAL"
 			}
 
-			_, err := b.once(ctx, side{run: func(ctx context.Context, dir string) (sample, error) {
-				ctx, cancel := context.WithTimeout(ctx, captureLimit)
+			_, err := b.runOnce(ctx, variant{run: func(ctx context.Context, dir string) (sample, error) {
+				ctx, cancel := context.WithTimeout(ctx, captureTimeout)
 				defer cancel()
 				figures, err := b.captureTable(ctx, dir, rows, wal)
-				b.found(name, figures...)
+				b.addFigures(name, figures...)
 				return sample{}, err
 			}})
 			if err != nil {
@@ -56,25 +56,25 @@ func (b *Bench) capture(ctx context.Context) error {
 }
 
 // captureFixture is an application whose table is captured, and also the handler of its webhooks.
-type captured struct {
+type captureFixture struct {
 	app, log *sql.DB
 	pid      int
 
 	// unchangedRows holds row ids in random order. Each row is only changed once, so that each
 	// commit gets its own event.
-	unused  []int
-	arrived chan change
+	unchangedRows []int
+	arrivals      chan rowArrival
 
 	transactions, failed int
 }
 
-// change is the arrival of a row's webhook.
-type change struct {
+// rowArrival is the arrival of a row's webhook.
+type rowArrival struct {
 	row int
 	at  time.Time
 }
 
-func (c *captured) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (c *captureFixture) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var e struct {
 		Payload struct{ Key struct{ ID int } }
 	}
@@ -84,24 +84,24 @@ func (c *captured) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 
 	select {
-	case c.arrived <- change{e.Payload.Key.ID, time.Now()}:
+	case c.arrivals <- rowArrival{e.Payload.Key.ID, time.Now()}:
 	case <-r.Context().Done():
 	}
 }
 
 // captureTable fills a table, starts outlog, and measures it.
 func (b *Bench) captureTable(ctx context.Context, dir string, rows int, wal bool) (figures []Figure, err error) {
-	c := &captured{
-		unused:  rand.New(rand.NewPCG(1, 1)).Perm(rows),
-		arrived: make(chan change, b.size.latency/commitEvery),
+	fixture := &captureFixture{
+		unchangedRows: rand.New(rand.NewPCG(1, 1)).Perm(rows),
+		arrivals:      make(chan rowArrival, b.size.latencyTime/commitInterval),
 	}
-	t, err := newTarget(c)
+	receiver, err := newReceiver(fixture)
 	if err != nil {
 		return nil, err
 	}
-	defer t.close()
+	defer receiver.close()
 
-	app, err := openApplication(ctx, dir, t.url, "capture: { orders: { columns: all } }\n", 0, fmt.Sprintf(`
+	app, err := openApplication(ctx, dir, receiver.url, "capture: { orders: { columns: all } }\n", 0, fmt.Sprintf(`
 		CREATE TABLE visits (at);
 		CREATE TABLE orders (id INTEGER PRIMARY KEY, name, email, state, total, note);
 		WITH RECURSIVE seq (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM seq WHERE n + 1 < %d)
@@ -116,57 +116,57 @@ func (b *Bench) captureTable(ctx context.Context, dir string, rows int, wal bool
 		}
 	}
 
-	begin := time.Now()
-	p, err := b.opts.Beside(ctx, dir)
+	start := time.Now()
+	process, err := b.opts.Beside(ctx, dir)
 	if err != nil {
 		return nil, err
 	}
-	c.app, c.pid = app.db, p.PID()
-	if c.log, err = openLog(dir); err != nil {
-		return nil, errors.Join(err, p.Stop(ctx))
+	fixture.app, fixture.pid = app.db, process.PID()
+	if fixture.log, err = openLog(dir); err != nil {
+		return nil, errors.Join(err, process.Stop(ctx))
 	}
-	defer func() { err = errors.Join(err, c.log.Close(), p.Stop(ctx)) }()
+	defer func() { err = errors.Join(err, fixture.log.Close(), process.Stop(ctx)) }()
 
-	if err := reaches(ctx, c.log, `SELECT first_scan = 'done' FROM capture_tables`); err != nil {
+	if err := awaitQuery(ctx, fixture.log, `SELECT first_scan = 'done' FROM capture_tables`); err != nil {
 		return nil, err
 	}
-	first := time.Since(begin)
-	size, err := c.sizeOfCopy(ctx)
+	firstScanTime := time.Since(start)
+	sizeRatio, err := fixture.copySizeRatio(ctx)
 	if err != nil {
 		return nil, err
 	}
 
-	goal := float64(aimWithoutWAL)
+	goal := float64(goalWithoutWAL)
 	if wal {
-		goal = aimWithWAL
+		goal = goalWithWAL
 	}
-	memory := watchMemory(c.pid)
-	figures, err = b.captureCommits(ctx, c, goal)
-	if own, peak := memory(); own > 0 {
+	stopWatching := watchMemory(fixture.pid)
+	figures, err = b.captureCommits(ctx, fixture, goal)
+	if own, peak := stopWatching(); own > 0 {
 		figures = append(figures,
-			one("most resident without files, after the first scan", "MiB", float64(own)/mib).atMost(64),
-			one("most resident, with the first scan", "MiB", float64(peak)/mib),
+			singleFigure("most resident without files, after the first scan", "MiB", float64(own)/mib).atMost(64),
+			singleFigure("most resident, with the first scan", "MiB", float64(peak)/mib),
 		)
 	}
 
 	figures = append(figures,
-		one("start to end of the first scan", "ms", ms(first)),
-		one("size of the copy / the table", ratio, size),
+		singleFigure("start to end of the first scan", "ms", milliseconds(firstScanTime)),
+		singleFigure("size of the copy / the table", ratioUnit, sizeRatio),
 	)
 	if wal {
 		figures = append(figures,
-			one("committed without a busy timeout", "transactions", float64(c.transactions-c.failed)),
-			one("failed without a busy timeout", "failures", float64(c.failed)).atMost(0),
+			singleFigure("committed without a busy timeout", "transactions", float64(fixture.transactions-fixture.failed)),
+			singleFigure("failed without a busy timeout", "failures", float64(fixture.failed)).atMost(0),
 		)
 	}
 	return figures, err
 }
 
 // captureCommits measures single commits to an idle file, and then steady commits.
-func (b *Bench) captureCommits(ctx context.Context, c *captured, aim float64) ([]Figure, error) {
+func (b *Bench) captureCommits(ctx context.Context, fixture *captureFixture, goal float64) ([]Figure, error) {
 	var idle []float64
 	for range b.size.rounds {
-		delay, err := c.delays(ctx, 1)
+		delay, err := fixture.measureLatencies(ctx, 1)
 		if err != nil {
 			return nil, err
 		}
@@ -176,61 +176,61 @@ func (b *Bench) captureCommits(ctx context.Context, c *captured, aim float64) ([
 		retry.Sleep(ctx, time.Duration(10*delay[0])*time.Millisecond)
 	}
 
-	busy, err := c.delays(ctx, int(b.size.latency/commitEvery))
+	busy, err := fixture.measureLatencies(ctx, int(b.size.latencyTime/commitInterval))
 	if err != nil {
 		return nil, err
 	}
 
 	figures := []Figure{
-		figure("idle file: committed to webhook", "ms", idle),
-		figure("busy file: committed to webhook", "ms", busy).atMost(aim),
-		one("busy file: committed to webhook, longest", "ms", slices.Max(busy)),
+		newFigure("idle file: committed to webhook", "ms", idle),
+		newFigure("busy file: committed to webhook", "ms", busy).atMost(goal),
+		singleFigure("busy file: committed to webhook, longest", "ms", slices.Max(busy)),
 	}
 
-	share, err := c.share(ctx, b.size.latency)
-	if share > 0 {
-		figures = append(figures, one("busy file: processor, without deliveries", "%", share).atMost(10))
+	cpuPercent, err := fixture.measureCPUPercent(ctx, b.size.latencyTime)
+	if cpuPercent > 0 {
+		figures = append(figures, singleFigure("busy file: processor, without deliveries", "%", cpuPercent).atMost(10))
 	}
 	return figures, err
 }
 
 // commit runs a statement in its own transaction. If the file is locked, it counts a failure and
 // returns false without an error.
-func (c *captured) commit(ctx context.Context, statement string, arg any) (ok bool, err error) {
+func (c *captureFixture) commit(ctx context.Context, statement string, arg any) (committed bool, err error) {
 	c.transactions++
 	_, err = c.app.ExecContext(ctx, statement, arg)
-	if e, is := errors.AsType[*sqlite.Error](err); is && e.Code()&0xff == sqlite3.SQLITE_BUSY {
+	if sqliteErr, isSQLite := errors.AsType[*sqlite.Error](err); isSQLite && sqliteErr.Code()&0xff == sqlite3.SQLITE_BUSY {
 		c.failed++
 		return false, nil
 	}
 	return err == nil, err
 }
 
-// delays changes n rows, each in its own transaction, and returns the milliseconds from each commit
+// measureLatencies changes n rows, each in its own transaction, and returns the milliseconds from each commit
 // to its webhook.
-func (c *captured) delays(ctx context.Context, n int) (delays []float64, err error) {
-	committed := map[int]time.Time{}
-	for due := time.Now(); len(committed) < n; due = due.Add(commitEvery) {
+func (c *captureFixture) measureLatencies(ctx context.Context, n int) (delays []float64, err error) {
+	committedAt := map[int]time.Time{}
+	for due := time.Now(); len(committedAt) < n; due = due.Add(commitInterval) {
 		time.Sleep(time.Until(due))
-		ok, err := c.commit(ctx, `UPDATE orders SET state = 'paid' WHERE id = ?`, c.unused[0])
+		ok, err := c.commit(ctx, `UPDATE orders SET state = 'paid' WHERE id = ?`, c.unchangedRows[0])
 		if err != nil {
 			return nil, err
 		}
 		if ok {
-			committed[c.unused[0]] = time.Now()
-			c.unused = c.unused[1:]
+			committedAt[c.unchangedRows[0]] = time.Now()
+			c.unchangedRows = c.unchangedRows[1:]
 		}
 	}
 
-	for len(committed) > 0 {
+	for len(committedAt) > 0 {
 		select {
-		case got := <-c.arrived:
-			if at, ok := committed[got.row]; ok {
-				delays = append(delays, max(0, ms(got.at.Sub(at))))
-				delete(committed, got.row)
+		case arrival := <-c.arrivals:
+			if at, ok := committedAt[arrival.row]; ok {
+				delays = append(delays, max(0, milliseconds(arrival.at.Sub(at))))
+				delete(committedAt, arrival.row)
 			}
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%d of %d webhooks did not arrive: %w", len(committed), n, ctx.Err())
+			return nil, fmt.Errorf("%d of %d webhooks did not arrive: %w", len(committedAt), n, ctx.Err())
 		}
 	}
 	return delays, nil
@@ -240,29 +240,29 @@ func (c *captured) delays(ctx context.Context, n int) (delays []float64, err err
 // that is not captured, or 0 if the system does not report it. It measures for at least
 // minDuration, from the end of one scan to the end of another, so that each scan is counted
 // together with its pause.
-func (c *captured) share(ctx context.Context, d time.Duration) (float64, error) {
-	var first mark
-	last := time.Now().UnixMicro()
-	for retry.Sleep(ctx, commitEvery) {
-		if _, err := c.commit(ctx, `INSERT INTO visits VALUES (?)`, last); err != nil {
+func (c *captureFixture) measureCPUPercent(ctx context.Context, minDuration time.Duration) (float64, error) {
+	var first cpuReading
+	lastScanAt := time.Now().UnixMicro()
+	for retry.Sleep(ctx, commitInterval) {
+		if _, err := c.commit(ctx, `INSERT INTO visits VALUES (?)`, lastScanAt); err != nil {
 			return 0, err
 		}
 
-		var scanned int64
-		err := c.log.QueryRowContext(ctx, `SELECT scanned_at FROM capture_tables`).Scan(&scanned)
+		var scannedAt int64
+		err := c.log.QueryRowContext(ctx, `SELECT scanned_at FROM capture_tables`).Scan(&scannedAt)
 		if err != nil {
 			return 0, err
 		}
-		if scanned <= last {
+		if scannedAt <= lastScanAt {
 			continue
 		}
-		last = scanned
+		lastScanAt = scannedAt
 
-		f, _ := platform.FootprintOf(c.pid)
+		footprint, _ := platform.FootprintOf(c.pid)
 		if first.at.IsZero() {
-			first = mark{time.Now(), f.CPU}
-		} else if took := time.Since(first.at); took >= d {
-			return 100 * (f.CPU - first.cpu).Seconds() / took.Seconds(), nil
+			first = cpuReading{time.Now(), footprint.CPU}
+		} else if elapsed := time.Since(first.at); elapsed >= minDuration {
+			return 100 * (footprint.CPU - first.cpu).Seconds() / elapsed.Seconds(), nil
 		}
 	}
 	return 0, ctx.Err()
@@ -270,12 +270,12 @@ func (c *captured) share(ctx context.Context, d time.Duration) (float64, error) 
 
 // copySizeRatio returns the size of outlog's copy, including its index, divided by the table's
 // size.
-func (c *captured) sizeOfCopy(ctx context.Context) (float64, error) {
+func (c *captureFixture) copySizeRatio(ctx context.Context) (float64, error) {
 	const query = `SELECT sum(pgsize) FROM dbstat WHERE name IN (SELECT name FROM sqlite_schema WHERE tbl_name = ?)`
-	var copied, table float64
-	err := errors.Join(c.log.QueryRowContext(ctx, query, "capture_rows").Scan(&copied),
-		c.app.QueryRowContext(ctx, query, "orders").Scan(&table))
-	return copied / table, err
+	var copyBytes, tableBytes float64
+	err := errors.Join(c.log.QueryRowContext(ctx, query, "capture_rows").Scan(&copyBytes),
+		c.app.QueryRowContext(ctx, query, "orders").Scan(&tableBytes))
+	return copyBytes / tableBytes, err
 }
 
 // watchMemory samples a process's memory until stop is called. stop returns the largest sample

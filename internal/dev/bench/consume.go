@@ -13,26 +13,26 @@ import (
 	"outlog/outbox"
 )
 
-// consume measures how fast a consumer applies a published log.
-func (b *Bench) consume(ctx context.Context) error {
-	n := b.size.log
-	dir, rows, err := b.publishedLog(ctx, n)
+// benchConsume measures how fast a consumer applies a published log.
+func (b *Bench) benchConsume(ctx context.Context) error {
+	n := b.size.backlogEvents
+	dir, rows, err := b.newPublishedLog(ctx, n)
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
 
-	outlog := side{"outlog", "events/s", func(ctx context.Context, to string) (sample, error) {
-		return applyAll(ctx, dir, to, n)
+	outlog := variant{"outlog", "events/s", func(ctx context.Context, runDir string) (sample, error) {
+		return timeApply(ctx, dir, runDir, n)
 	}}
-	inserts := side{"bare inserts", "events/s", func(_ context.Context, to string) (sample, error) {
-		return insertAll(to, rows)
+	inserts := variant{"bare inserts", "events/s", func(_ context.Context, runDir string) (sample, error) {
+		return timeBareInserts(runDir, rows)
 	}}
-	fetch := side{"bare Fetch and Ack", "events/s", func(ctx context.Context, to string) (sample, error) {
-		if err := copyLog(dir, to); err != nil {
+	fetch := variant{"bare Fetch and Ack", "events/s", func(ctx context.Context, runDir string) (sample, error) {
+		if err := copyLog(dir, runDir); err != nil {
 			return sample{}, err
 		}
-		j, err := openJet(streamDir(to))
+		j, err := openBareJetStream(streamDir(runDir))
 		if err != nil {
 			return sample{}, err
 		}
@@ -40,33 +40,33 @@ func (b *Bench) consume(ctx context.Context) error {
 		return timed(func() (int, error) { return n, j.fetchAll(ctx, n, func(jetstream.Msg) {}) })
 	}}
 
-	all, err := b.compare(ctx, b.size.rounds, outlog, inserts, fetch)
+	results, err := b.compare(ctx, b.size.rounds, outlog, inserts, fetch)
 	if err != nil {
 		return err
 	}
-	b.found("consume",
-		all.rates(outlog).atLeast(40_000),
-		all.rates(inserts),
-		all.rates(fetch),
-		all.cpu(outlog, "per event"),
-		all.ratio(outlog, inserts).atLeast(0.7),
-		all.ratio(outlog, fetch),
+	b.addFigures("consume",
+		results.rates(outlog).atLeast(40_000),
+		results.rates(inserts),
+		results.rates(fetch),
+		results.cpu(outlog, "per event"),
+		results.ratio(outlog, inserts).atLeast(0.7),
+		results.ratio(outlog, fetch),
 	)
 	return nil
 }
 
 // newPublishedLog creates a data directory with n published events, and also returns the events.
-func (b *Bench) publishedLog(ctx context.Context, n int) (dir string, rows []outbox.Record, err error) {
-	log, err := b.newLog(ctx, n)
+func (b *Bench) newPublishedLog(ctx context.Context, n int) (dir string, rows []outbox.Record, err error) {
+	logDir, err := b.newLog(ctx, n)
 	if err != nil {
 		return "", nil, err
 	}
-	defer os.RemoveAll(log)
+	defer os.RemoveAll(logDir)
 
 	if dir, err = os.MkdirTemp(b.opts.Dir, "published-"); err != nil {
 		return "", nil, err
 	}
-	if _, err := relayAll(ctx, log, dir, n); err != nil {
+	if _, err := timeRelay(ctx, logDir, dir, n); err != nil {
 		return "", nil, errors.Join(err, os.RemoveAll(dir))
 	}
 	if rows, err = readLog(ctx, dir); err != nil {
@@ -77,20 +77,20 @@ func (b *Bench) publishedLog(ctx context.Context, n int) (dir string, rows []out
 
 // timeApply copies the data directory source to runDir, and times one consumer that applies the
 // log's n events there.
-func applyAll(ctx context.Context, from, to string, n int) (s sample, err error) {
-	if err := copyLog(from, to); err != nil {
+func timeApply(ctx context.Context, source, runDir string, n int) (s sample, err error) {
+	if err := copyLog(source, runDir); err != nil {
 		return s, err
 	}
-	nd, err := openNode(ctx, to, node.Options{})
+	nd, err := openNode(ctx, runDir, node.Options{})
 	if err != nil {
 		return s, err
 	}
-	if err := nd.Handle(consumerOf(reserver, reserve)); err != nil {
+	if err := nd.Handle(consumerOptions(reserveConsumer, reserve)); err != nil {
 		return s, errors.Join(err, nd.Close())
 	}
 
-	err = running(ctx, nd, func(ctx context.Context) error {
-		s, err = timed(func() (int, error) { return n, nd.WaitApplied(ctx, reserver, int64(n)) })
+	err = withRunningNode(ctx, nd, func(ctx context.Context) error {
+		s, err = timed(func() (int, error) { return n, nd.WaitApplied(ctx, reserveConsumer, int64(n)) })
 		return err
 	})
 	return s, err
@@ -108,9 +108,9 @@ func readLog(ctx context.Context, dir string) ([]outbox.Record, error) {
 
 // timeBareInserts times a consumer's inserts without outlog: an inbox row and an effect for each
 // event. Like a consumer, it commits 256 events at a time, without an fsync.
-func insertAll(dir string, rows []outbox.Record) (s sample, err error) {
+func timeBareInserts(dir string, rows []outbox.Record) (s sample, err error) {
 	const perCommit = 256
-	db, err := openBare(dir, "NORMAL")
+	db, err := openBareDB(dir, "NORMAL")
 	if err != nil {
 		return s, err
 	}
@@ -121,7 +121,7 @@ func insertAll(dir string, rows []outbox.Record) (s sample, err error) {
 				now := time.Now().UnixMicro()
 				for i := range batch {
 					r := &batch[i]
-					if _, err := db.exec(insertInbox, reserver, r.EventID, r.Position, now); err != nil {
+					if _, err := db.exec(insertInbox, reserveConsumer, r.EventID, r.Position, now); err != nil {
 						return err
 					}
 					if _, err := db.exec(insertReserved, r.EventID, r.AggregateID, 1); err != nil {

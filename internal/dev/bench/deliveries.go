@@ -14,7 +14,7 @@ import (
 )
 
 // deliveryCase describes one backlog of the scenario deliveries.
-type delivery struct {
+type deliveryCase struct {
 	name   string
 	events int // how many deliveries are timed
 
@@ -22,36 +22,36 @@ type delivery struct {
 	// while the import is still running.
 	rows       int
 	aggregates int
-	aim        float64 // for outlog's rate divided by a bare client's
+	goal       float64 // for outlog's rate divided by a bare client's
 }
 
 // benchDeliveries measures the webhook throughput of `outlog run` for three backlogs. It
 // compares each with a bare Go client that has the same number of requests in flight.
-func (b *Bench) deliveries(ctx context.Context) error {
-	n := max(b.size.log/5, 4)
-	cases := []delivery{
-		{name: "many aggregates", events: n, rows: n, aggregates: aggregates, aim: 0.30},
-		{name: "during an import", events: n, rows: 10 * n, aggregates: aggregates, aim: 0.22},
-		{name: "one aggregate", events: n / 2, rows: n / 2, aggregates: 1, aim: 0.45},
+func (b *Bench) benchDeliveries(ctx context.Context) error {
+	n := max(b.size.backlogEvents/5, 4)
+	cases := []deliveryCase{
+		{name: "many aggregates", events: n, rows: n, aggregates: aggregateCount, goal: 0.30},
+		{name: "during an import", events: n, rows: 10 * n, aggregates: aggregateCount, goal: 0.22},
+		{name: "one aggregate", events: n / 2, rows: n / 2, aggregates: 1, goal: 0.45},
 	}
 
-	for _, d := range cases {
-		outlog := side{d.name, "events/s", func(ctx context.Context, dir string) (sample, error) {
-			return b.deliver(ctx, dir, d)
+	for _, c := range cases {
+		outlog := variant{c.name, "events/s", func(ctx context.Context, dir string) (sample, error) {
+			return b.timeDeliveries(ctx, dir, c)
 		}}
-		bare := side{"bare client, " + d.name, "requests/s", func(ctx context.Context, _ string) (sample, error) {
-			return d.bare(ctx)
+		bare := variant{"bare client, " + c.name, "requests/s", func(ctx context.Context, _ string) (sample, error) {
+			return c.timeBareClient(ctx)
 		}}
 
-		all, err := b.compare(ctx, b.size.rounds, outlog, bare)
+		results, err := b.compare(ctx, b.size.rounds, outlog, bare)
 		if err != nil {
 			return err
 		}
-		b.found("deliveries",
-			all.rates(outlog),
-			all.rates(bare),
-			all.cpu(outlog, "per event, "+d.name),
-			all.ratio(outlog, bare).atLeast(d.aim),
+		b.addFigures("deliveries",
+			results.rates(outlog),
+			results.rates(bare),
+			results.cpu(outlog, "per event, "+c.name),
+			results.ratio(outlog, bare).atLeast(c.goal),
 		)
 	}
 	return nil
@@ -59,16 +59,16 @@ func (b *Bench) deliveries(ctx context.Context) error {
 
 // timeBareClient times the same number of requests without outlog. Each body has the size of an
 // event's document.
-func (d delivery) bare(ctx context.Context) (sample, error) {
-	t, err := newTarget(accept{})
+func (c deliveryCase) timeBareClient(ctx context.Context) (sample, error) {
+	receiver, err := newReceiver(okHandler{})
 	if err != nil {
 		return sample{}, err
 	}
-	defer t.close()
+	defer receiver.close()
 
 	body := make([]byte, 300)
 	return timed(func() (int, error) {
-		return d.events, each(min(webhooks, d.aggregates), d.events, func(int) error { return t.post(ctx, body) })
+		return c.events, runConcurrently(min(webhookConcurrency, c.aggregates), c.events, func(int) error { return receiver.post(ctx, body) })
 	})
 }
 
@@ -78,11 +78,11 @@ type stopwatch struct {
 	n        int64
 	pid      atomic.Int64
 	requests atomic.Int64
-	marks    chan mark // It must have a capacity of 2.
+	readings chan cpuReading // It must have a capacity of 2.
 }
 
 // cpuReading is the processor time that a process had used at a point in time.
-type mark struct {
+type cpuReading struct {
 	at  time.Time
 	cpu time.Duration
 }
@@ -91,16 +91,16 @@ func (w *stopwatch) ServeHTTP(_ http.ResponseWriter, r *http.Request) {
 	_, _ = io.Copy(io.Discard, r.Body)
 	if i := w.requests.Add(1); i == 1 || i == w.n {
 		f, _ := platform.FootprintOf(int(w.pid.Load()))
-		w.marks <- mark{time.Now(), f.CPU}
+		w.readings <- cpuReading{time.Now(), f.CPU}
 	}
 }
 
 // wait blocks until the nth request has arrived, and returns the measurement.
 func (w *stopwatch) wait(ctx context.Context) (sample, error) {
-	var marks [2]mark
-	for i := range marks {
+	var readings [2]cpuReading
+	for i := range readings {
 		select {
-		case marks[i] = <-w.marks:
+		case readings[i] = <-w.readings:
 		case <-ctx.Done():
 			return sample{}, ctx.Err()
 		}
@@ -108,61 +108,61 @@ func (w *stopwatch) wait(ctx context.Context) (sample, error) {
 
 	// The handlers run concurrently, so the two readings may arrive in either order.
 	return sample{
-		n:    int(w.n) - 1,
-		took: marks[1].at.Sub(marks[0].at).Abs(),
-		cpu:  (marks[1].cpu - marks[0].cpu).Abs(),
+		n:       int(w.n) - 1,
+		elapsed: readings[1].at.Sub(readings[0].at).Abs(),
+		cpu:     (readings[1].cpu - readings[0].cpu).Abs(),
 	}, nil
 }
 
-// deliver starts `outlog run`, gives it a backlog, and times its requests.
-func (b *Bench) deliver(ctx context.Context, dir string, d delivery) (s sample, err error) {
-	w := &stopwatch{n: int64(d.events), marks: make(chan mark, 2)}
-	t, err := newTarget(w)
+// timeDeliveries starts `outlog run`, gives it a backlog, and times its requests.
+func (b *Bench) timeDeliveries(ctx context.Context, dir string, c deliveryCase) (s sample, err error) {
+	watch := &stopwatch{n: int64(c.events), readings: make(chan cpuReading, 2)}
+	receiver, err := newReceiver(watch)
 	if err != nil {
 		return s, err
 	}
-	defer t.close()
+	defer receiver.close()
 
-	app, err := newApplication(ctx, dir, t.url)
+	app, err := newApplication(ctx, dir, receiver.url)
 	if err != nil {
 		return s, err
 	}
 	defer app.db.Close()
 
-	p, err := b.opts.Beside(ctx, dir)
+	process, err := b.opts.Beside(ctx, dir)
 	if err != nil {
 		return s, err
 	}
-	w.pid.Store(int64(p.PID()))
+	watch.pid.Store(int64(process.PID()))
 
 	commit := func() error {
 		_, err := app.db.ExecContext(ctx, `
 			WITH RECURSIVE seq (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM seq WHERE n + 1 < ?1)
 			INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
-			SELECT 'order', n % ?2, 'OrderPlaced', json_object('seq', n) FROM seq`, d.rows, d.aggregates)
+			SELECT 'order', n % ?2, 'OrderPlaced', json_object('seq', n) FROM seq`, c.rows, c.aggregates)
 		return err
 	}
 
 	log, err := openLog(dir)
 	if err != nil {
-		return s, errors.Join(err, p.Stop(ctx))
+		return s, errors.Join(err, process.Stop(ctx))
 	}
-	defer func() { err = errors.Join(err, p.Stop(ctx), log.Close()) }()
+	defer func() { err = errors.Join(err, process.Stop(ctx), log.Close()) }()
 
-	if d.rows > d.events {
+	if c.rows > c.events {
 		err = commit()
 	} else {
-		err = importPaused(ctx, log, d.rows, commit)
+		err = importPaused(ctx, log, c.rows, commit)
 	}
 	if err != nil {
 		return s, err
 	}
-	return w.wait(ctx)
+	return watch.wait(ctx)
 }
 
 // importPaused pauses the target, calls commit, and resumes the target when the log has n events.
 func importPaused(ctx context.Context, log *sql.DB, n int, commit func() error) error {
-	if err := reaches(ctx, log, `SELECT count(*) FROM outlog_consumers`); err != nil {
+	if err := awaitQuery(ctx, log, `SELECT count(*) FROM outlog_consumers`); err != nil {
 		return err
 	}
 	if _, err := log.ExecContext(ctx, `UPDATE outlog_consumers SET paused = 1`); err != nil {
@@ -172,7 +172,7 @@ func importPaused(ctx context.Context, log *sql.DB, n int, commit func() error) 
 	if err := commit(); err != nil {
 		return err
 	}
-	if err := reaches(ctx, log, fmt.Sprint(`SELECT max(position) >= `, n, ` FROM outbox`)); err != nil {
+	if err := awaitQuery(ctx, log, fmt.Sprint(`SELECT max(position) >= `, n, ` FROM outbox`)); err != nil {
 		return err
 	}
 

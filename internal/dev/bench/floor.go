@@ -30,14 +30,14 @@ func ReadFloors(file string) (f Floors, err error) {
 
 // Below returns the figures that are below their floor. It fails if a floor's figure was not
 // measured, because a regression would otherwise go unnoticed.
-func (f Floors) Below(r Report) (dropped []Figure, err error) {
+func (f Floors) Below(report Report) (dropped []Figure, err error) {
 	for _, key := range slices.Sorted(maps.Keys(f)) {
-		i := slices.IndexFunc(r.Figures, func(x Figure) bool { return x.Key() == key })
+		i := slices.IndexFunc(report.Figures, func(figure Figure) bool { return figure.Key() == key })
 		if i < 0 {
 			return nil, fmt.Errorf("no figure %q was measured", key)
 		}
-		if r.Figures[i].Value < f[key] {
-			dropped = append(dropped, r.Figures[i].atLeast(f[key]))
+		if report.Figures[i].Value < f[key] {
+			dropped = append(dropped, report.Figures[i].atLeast(f[key]))
 		}
 	}
 	return dropped, nil
@@ -45,9 +45,9 @@ func (f Floors) Below(r Report) (dropped []Figure, err error) {
 
 // Subset returns the floors for the given figures only.
 func (f Floors) Of(figures []Figure) Floors {
-	some := Floors{}
-	for _, x := range figures {
-		some[x.Key()] = f[x.Key()]
+	subset := Floors{}
+	for _, figure := range figures {
+		subset[figure.Key()] = f[figure.Key()]
 	}
-	return some
+	return subset
 }

@@ -15,39 +15,39 @@ import (
 	"outlog/internal/base/retry"
 )
 
-// growthLimit ends a measurement whose events do not arrive.
-const growthLimit = 10 * time.Minute
+// growthTimeout ends a measurement whose events do not arrive.
+const growthTimeout = 10 * time.Minute
 
 // dimension is a quantity that the scenario growth scales up, such as the number of targets.
 type dimension struct {
 	name    string
 	counts  []int
-	measure func(ctx context.Context, in *installation, n int) ([]Figure, error)
+	measure func(ctx context.Context, inst *installation, n int) ([]Figure, error)
 	figures [][]Figure // the results for each element of counts
 }
 
-// growth measures how the costs of `outlog run` grow with its targets, captured tables and files.
+// benchGrowth measures how the costs of `outlog run` grow with its targets, captured tables and files.
 // It reports nothing on a system that does not expose a process's resource usage.
-func (b *Bench) growth(ctx context.Context) error {
+func (b *Bench) benchGrowth(ctx context.Context) error {
 	if _, known := platform.FootprintOf(os.Getpid()); !known {
-		for range 2 + len(b.size.files) {
+		for range 2 + len(b.size.fileCounts) {
 			b.step()
 		}
 		return nil
 	}
 
-	if _, err := b.once(ctx, side{run: b.ownCommit}); err != nil {
+	if _, err := b.runOnce(ctx, variant{run: b.measureAppCommit}); err != nil {
 		return err
 	}
 
-	targets := &dimension{name: "targets", counts: b.size.many, measure: b.manyTargets}
-	tables := &dimension{name: "captured tables", counts: b.size.many, measure: b.manyTables}
+	targets := &dimension{name: "targets", counts: b.size.growthCounts, measure: b.manyTargets}
+	tables := &dimension{name: "captured tables", counts: b.size.growthCounts, measure: b.manyTables}
 	if err := b.measureTogether(ctx, targets, tables); err != nil {
 		return err
 	}
 	b.step()
 
-	files := &dimension{name: "files", counts: b.size.files, measure: b.manyFiles}
+	files := &dimension{name: "files", counts: b.size.fileCounts, measure: b.manyFiles}
 	for _, n := range files.counts {
 		figures, err := b.measureWith(ctx, files, n)
 		if err != nil {
@@ -58,7 +58,7 @@ func (b *Bench) growth(ctx context.Context) error {
 	}
 
 	for _, d := range []*dimension{targets, tables, files} {
-		b.found("growth with "+d.name, d.compare()...)
+		b.addFigures("growth with "+d.name, d.compare()...)
 	}
 	return nil
 }
@@ -68,11 +68,11 @@ func (b *Bench) measureTogether(ctx context.Context, dimensions ...*dimension) e
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
-	var running sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, d := range dimensions {
 		d.figures = make([][]Figure, len(d.counts))
 		for i, n := range d.counts {
-			running.Go(func() {
+			wg.Go(func() {
 				var err error
 				if d.figures[i], err = b.measureWith(ctx, d, n); err != nil {
 					cancel(err)
@@ -80,27 +80,27 @@ func (b *Bench) measureTogether(ctx context.Context, dimensions ...*dimension) e
 			})
 		}
 	}
-	running.Wait()
+	wg.Wait()
 	return context.Cause(ctx)
 }
 
 // measureWith measures a dimension at the count n, in a new installation.
 func (b *Bench) measureWith(ctx context.Context, d *dimension, n int) (figures []Figure, err error) {
-	ctx, cancel := context.WithTimeout(ctx, growthLimit)
+	ctx, cancel := context.WithTimeout(ctx, growthTimeout)
 	defer cancel()
 
-	in := &installation{}
-	if in.dir, err = os.MkdirTemp(b.opts.Dir, "run-"); err != nil {
+	inst := &installation{}
+	if inst.dir, err = os.MkdirTemp(b.opts.Dir, "run-"); err != nil {
 		return nil, err
 	}
-	defer os.RemoveAll(in.dir)
-	if in.receiver, err = newTarget(in); err != nil {
+	defer os.RemoveAll(inst.dir)
+	if inst.receiver, err = newReceiver(inst); err != nil {
 		return nil, err
 	}
-	defer in.receiver.close()
+	defer inst.receiver.close()
 
-	figures, err = d.measure(ctx, in, n)
-	if err = errors.Join(err, in.stop(ctx)); err != nil {
+	figures, err = d.measure(ctx, inst, n)
+	if err = errors.Join(err, inst.stop(ctx)); err != nil {
 		return nil, fmt.Errorf("%d %s: %w", n, d.name, err)
 	}
 	return figures, nil
@@ -111,12 +111,12 @@ func (b *Bench) measureWith(ctx context.Context, d *dimension, n int) (figures [
 func (d *dimension) compare() (list []Figure) {
 	last := len(d.counts) - 1
 	for i, first := range d.figures[0] {
-		for at, n := range d.counts {
-			list = append(list, one(fmt.Sprintf("%s, with %d", first.Name, n), first.Unit, d.figures[at][i].Value))
+		for countIndex, n := range d.counts {
+			list = append(list, singleFigure(fmt.Sprintf("%s, with %d", first.Name, n), first.Unit, d.figures[countIndex][i].Value))
 		}
 		if first.Value > 0 {
 			name := fmt.Sprintf("%s, with %d / with %d", first.Name, d.counts[last], d.counts[0])
-			list = append(list, one(name, ratio, d.figures[last][i].Value/first.Value))
+			list = append(list, singleFigure(name, ratioUnit, d.figures[last][i].Value/first.Value))
 		}
 	}
 	return list
@@ -125,39 +125,39 @@ func (d *dimension) compare() (list []Figure) {
 // installation is a directory, its `outlog run`, and the receiver of all its webhooks.
 type installation struct {
 	dir      string
-	receiver *target
+	receiver *receiver
 	process  Process // nil while outlog is stopped
 
-	delivered atomic.Int64
-	received  atomic.Int64 // It counts the current process's requests only.
+	delivered    atomic.Int64
+	requestBytes atomic.Int64 // It counts the current process's requests only.
 }
 
-func (in *installation) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (inst *installation) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	request, err := httputil.DumpRequest(r, true)
-	in.received.Add(int64(len(request)))
+	inst.requestBytes.Add(int64(len(request)))
 	if err != nil {
 		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
-	in.delivered.Add(1)
+	inst.delivered.Add(1)
 }
 
-func (in *installation) stop(ctx context.Context) error {
-	if in.process == nil {
+func (inst *installation) stop(ctx context.Context) error {
+	if inst.process == nil {
 		return nil
 	}
 
-	err := in.process.Stop(ctx)
-	in.process = nil
-	in.received.Store(0)
+	err := inst.process.Stop(ctx)
+	inst.process = nil
+	inst.requestBytes.Store(0)
 	return err
 }
 
 // awaitDelivered waits until the receiver has accepted a total of n requests.
-func (in *installation) await(ctx context.Context, n int) error {
-	for in.delivered.Load() < int64(n) {
+func (inst *installation) awaitDelivered(ctx context.Context, n int) error {
+	for inst.delivered.Load() < int64(n) {
 		if !retry.Sleep(ctx, 5*time.Millisecond) {
-			return fmt.Errorf("only %d of %d webhooks arrived: %w", in.delivered.Load(), n, ctx.Err())
+			return fmt.Errorf("only %d of %d webhooks arrived: %w", inst.delivered.Load(), n, ctx.Err())
 		}
 	}
 	return nil
@@ -166,36 +166,36 @@ func (in *installation) await(ctx context.Context, n int) error {
 // costSince returns the resources that the process has used since an earlier reading, or since
 // its start if earlier is zero. The system counts HTTP requests as written bytes, so they are
 // subtracted.
-func (in *installation) costSince(earlier platform.Footprint) (platform.Footprint, error) {
-	f, _ := platform.FootprintOf(in.process.PID())
-	if f.RSS == 0 {
-		return f, errors.New("outlog run has ended")
+func (inst *installation) costSince(earlier platform.Footprint) (platform.Footprint, error) {
+	cost, _ := platform.FootprintOf(inst.process.PID())
+	if cost.RSS == 0 {
+		return cost, errors.New("outlog run has ended")
 	}
 
-	f.CPU -= earlier.CPU
-	f.Written = max(0, f.Written-in.received.Load()-earlier.Written)
-	return f, nil
+	cost.CPU -= earlier.CPU
+	cost.Written = max(0, cost.Written-inst.requestBytes.Load()-earlier.Written)
+	return cost, nil
 }
 
 // eachSecond calls fn once per second, warmUp + n times. It returns outlog's resource usage
 // during the last n seconds.
-func (in *installation) eachSecond(
-	ctx context.Context, warmUp, n int, do func(i int) error,
+func (inst *installation) eachSecond(
+	ctx context.Context, warmUp, n int, fn func(i int) error,
 ) (cost platform.Footprint, err error) {
-	begin := time.Now()
+	start := time.Now()
 	for i := range warmUp + n {
 		if i == warmUp {
-			if cost, err = in.costSince(platform.Footprint{}); err != nil {
+			if cost, err = inst.costSince(platform.Footprint{}); err != nil {
 				return cost, err
 			}
 		}
-		if err := do(i); err != nil {
+		if err := fn(i); err != nil {
 			return cost, err
 		}
-		retry.Sleep(ctx, time.Until(begin.Add(time.Duration(i+1)*time.Second)))
+		retry.Sleep(ctx, time.Until(start.Add(time.Duration(i+1)*time.Second)))
 		if ctx.Err() != nil {
 			return cost, ctx.Err()
 		}
 	}
-	return in.costSince(cost)
+	return inst.costSince(cost)
 }

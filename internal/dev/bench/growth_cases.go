@@ -15,7 +15,7 @@ import (
 
 // This file has the measurements of the scenario growth.
 
-const patience = 5 * time.Second
+const appBusyTimeout = 5 * time.Second
 
 // newOutboxFile creates a file with an outbox table.
 func newOutboxFile(ctx context.Context, path string) (*application, error) {
@@ -23,11 +23,11 @@ func newOutboxFile(ctx context.Context, path string) (*application, error) {
 	if err != nil {
 		return nil, err
 	}
-	return openFile(ctx, path, patience, table)
+	return openFile(ctx, path, appBusyTimeout, table)
 }
 
 // repeatNumbered formats each number from 0 to n-1 with format, and concatenates the results.
-func numbered(format string, n int) string {
+func repeatNumbered(format string, n int) string {
 	var text strings.Builder
 	for i := range n {
 		fmt.Fprintf(&text, format, i)
@@ -35,26 +35,26 @@ func numbered(format string, n int) string {
 	return text.String()
 }
 
-// targets returns the settings of n webhooks.
-func (in *installation) targets(n int) string {
-	return "deliver:\n" + numbered("  hook%[1]d: { webhook: '"+in.receiver.url+"/%[1]d' }\n", n)
+// targetSettings returns the settings of n webhooks.
+func (inst *installation) targetSettings(n int) string {
+	return "deliver:\n" + repeatNumbered("  hook%[1]d: { webhook: '"+inst.receiver.url+"/%[1]d' }\n", n)
 }
 
 // perUnitFigures returns the processor time and the written bytes for each of n units of work.
-func per(what string, n int, cost platform.Footprint) []Figure {
+func perUnitFigures(unitName string, n int, cost platform.Footprint) []Figure {
 	return []Figure{
-		one("processor time per "+what, "ms", ms(cost.CPU)/float64(n)),
-		one("written per "+what, "KB", float64(cost.Written)/1000/float64(n)),
+		singleFigure("processor time per "+unitName, "ms", milliseconds(cost.CPU)/float64(n)),
+		singleFigure("written per "+unitName, "KB", float64(cost.Written)/1000/float64(n)),
 	}
 }
 
-func mostResident(cost platform.Footprint) Figure {
-	return one("most resident", "MiB", float64(cost.Peak)/mib)
+func peakMemoryFigure(cost platform.Footprint) Figure {
+	return singleFigure("most resident", "MiB", float64(cost.Peak)/mib)
 }
 
 // measureAppCommit measures the bytes that an application writes for one event without outlog,
 // including its WAL checkpoints.
-func (b *Bench) ownCommit(ctx context.Context, dir string) (s sample, err error) {
+func (b *Bench) measureAppCommit(ctx context.Context, dir string) (s sample, err error) {
 	const commits = 2000
 	app, err := newOutboxFile(ctx, filepath.Join(dir, "app.db"))
 	if err != nil {
@@ -71,56 +71,56 @@ func (b *Bench) ownCommit(ctx context.Context, dir string) (s sample, err error)
 	after, _ := platform.FootprintOf(os.Getpid())
 
 	kbPerCommit := float64(after.Written-before.Written) / 1000 / commits
-	b.found("growth with targets", one("written by the application's own commit", "KB", kbPerCommit))
+	b.addFigures("growth with targets", singleFigure("written by the application's own commit", "KB", kbPerCommit))
 	return s, nil
 }
 
 // manyTargets measures the cost of n targets: first at one event per second, and then during an
 // outage in which one event is waiting.
-func (b *Bench) manyTargets(ctx context.Context, in *installation, n int) ([]Figure, error) {
-	app, err := newOutboxFile(ctx, filepath.Join(in.dir, "app.db"))
+func (b *Bench) manyTargets(ctx context.Context, inst *installation, n int) ([]Figure, error) {
+	app, err := newOutboxFile(ctx, filepath.Join(inst.dir, "app.db"))
 	if err != nil {
 		return nil, err
 	}
 	defer app.db.Close()
 
-	if err := writeSettings(in.dir, "database: app.db\n"+in.targets(n)); err != nil {
+	if err := writeSettings(inst.dir, "database: app.db\n"+inst.targetSettings(n)); err != nil {
 		return nil, err
 	}
-	if in.process, err = b.opts.Beside(ctx, in.dir); err != nil {
+	if inst.process, err = b.opts.Beside(ctx, inst.dir); err != nil {
 		return nil, err
 	}
 
-	seconds := b.size.steady
-	steady, err := in.eachSecond(ctx, seconds/2, seconds, func(i int) error {
+	seconds := b.size.growthSeconds
+	steady, err := inst.eachSecond(ctx, seconds/2, seconds, func(i int) error {
 		if err := app.commit(ctx, i, i+1); err != nil {
 			return err
 		}
-		return in.await(ctx, (i+1)*n)
+		return inst.awaitDelivered(ctx, (i+1)*n)
 	})
 	if err != nil {
 		return nil, err
 	}
 
-	in.receiver.close()
+	inst.receiver.close()
 	if err := app.commit(ctx, 0, 1); err != nil {
 		return nil, err
 	}
 	// The cost of an outage takes about 75 s to settle, so a shorter warm-up overstates the daily
 	// cost. The measurement misses the statistics that are stored every 10 minutes.
-	waiting, err := in.eachSecond(ctx, seconds*3/2, seconds, func(int) error { return nil })
+	outage, err := inst.eachSecond(ctx, seconds*3/2, seconds, func(int) error { return nil })
 
 	perDay := (24 * time.Hour).Seconds() / float64(seconds)
-	return append(per("event", seconds, steady),
-		one("processor time per day of outage", "s", waiting.CPU.Seconds()*perDay),
-		one("written per day of outage", "MB", float64(waiting.Written)/1e6*perDay),
-		mostResident(waiting)), err
+	return append(perUnitFigures("event", seconds, steady),
+		singleFigure("processor time per day of outage", "s", outage.CPU.Seconds()*perDay),
+		singleFigure("written per day of outage", "MB", float64(outage.Written)/1e6*perDay),
+		peakMemoryFigure(outage)), err
 }
 
 // manyTables measures the cost of n captured tables: first at one commit per second to a
 // captured table, and then to a table that is not captured.
-func (b *Bench) manyTables(ctx context.Context, in *installation, n int) ([]Figure, error) {
-	app, err := openFile(ctx, filepath.Join(in.dir, "app.db"), patience, `CREATE TABLE visits (at);`+numbered(`
+func (b *Bench) manyTables(ctx context.Context, inst *installation, n int) ([]Figure, error) {
+	app, err := openFile(ctx, filepath.Join(inst.dir, "app.db"), appBusyTimeout, `CREATE TABLE visits (at);`+repeatNumbered(`
 		CREATE TABLE table%[1]d (id INTEGER PRIMARY KEY, name, total);
 		WITH RECURSIVE seq (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM seq WHERE n < 100)
 		INSERT INTO table%[1]d SELECT n, 'name ' || n, 0 FROM seq;`, n))
@@ -129,39 +129,39 @@ func (b *Bench) manyTables(ctx context.Context, in *installation, n int) ([]Figu
 	}
 	defer app.db.Close()
 
-	settings := "database: app.db\n" + in.targets(1) + "capture:\n" + numbered("  table%d: { columns: all }\n", n)
-	if err := writeSettings(in.dir, settings); err != nil {
+	settings := "database: app.db\n" + inst.targetSettings(1) + "capture:\n" + repeatNumbered("  table%d: { columns: all }\n", n)
+	if err := writeSettings(inst.dir, settings); err != nil {
 		return nil, err
 	}
-	if in.process, err = b.opts.Beside(ctx, in.dir); err != nil {
+	if inst.process, err = b.opts.Beside(ctx, inst.dir); err != nil {
 		return nil, err
 	}
 
-	seconds := b.size.steady
-	steady, err := in.eachSecond(ctx, seconds/2, seconds, func(i int) error {
+	seconds := b.size.growthSeconds
+	steady, err := inst.eachSecond(ctx, seconds/2, seconds, func(i int) error {
 		if _, err := app.db.ExecContext(ctx, `UPDATE table0 SET total = total + 1 WHERE id = 1`); err != nil {
 			return err
 		}
-		return in.await(ctx, i+1)
+		return inst.awaitDelivered(ctx, i+1)
 	})
 	if err != nil {
 		return nil, err
 	}
 
-	uncaptured, err := in.eachSecond(ctx, seconds, seconds, func(i int) error {
+	uncaptured, err := inst.eachSecond(ctx, seconds, seconds, func(i int) error {
 		_, err := app.db.ExecContext(ctx, `INSERT INTO visits VALUES (?)`, i)
 		return err
 	})
 
-	figures := append(per("event", seconds, steady), per("uncaptured commit", seconds, uncaptured)...)
-	return append(figures, mostResident(uncaptured)), err
+	figures := append(perUnitFigures("event", seconds, steady), perUnitFigures("uncaptured commit", seconds, uncaptured)...)
+	return append(figures, peakMemoryFigure(uncaptured)), err
 }
 
 // manyFiles measures the first start and a restart with n application files. Each measurement
 // lasts until a new event from every file has arrived.
-func (b *Bench) manyFiles(ctx context.Context, in *installation, n int) (figures []Figure, err error) {
-	settings := "dir: data\ndatabase:\n" + numbered("  - app%d.db\n", n) + in.targets(1)
-	if err := writeSettings(in.dir, settings); err != nil {
+func (b *Bench) manyFiles(ctx context.Context, inst *installation, n int) (figures []Figure, err error) {
+	settings := "dir: data\ndatabase:\n" + repeatNumbered("  - app%d.db\n", n) + inst.targetSettings(1)
+	if err := writeSettings(inst.dir, settings); err != nil {
 		return nil, err
 	}
 	schema, err := appfile.Definition("sql")
@@ -171,8 +171,8 @@ func (b *Bench) manyFiles(ctx context.Context, in *installation, n int) (figures
 
 	for round, name := range []string{"first start", "restart"} {
 		for i := range n {
-			path := filepath.Join(in.dir, fmt.Sprintf("app%d.db", i))
-			app, err := openFile(ctx, path, patience, `PRAGMA synchronous = off;`+schema)
+			path := filepath.Join(inst.dir, fmt.Sprintf("app%d.db", i))
+			app, err := openFile(ctx, path, appBusyTimeout, `PRAGMA synchronous = off;`+schema)
 			if err != nil {
 				return nil, err
 			}
@@ -183,11 +183,11 @@ func (b *Bench) manyFiles(ctx context.Context, in *installation, n int) (figures
 		}
 		schema = "" // The tables exist now.
 
-		start, err := b.startUntil(ctx, in, n)
+		startFigures, err := b.measureStart(ctx, inst, n)
 		if err != nil {
 			return nil, err
 		}
-		for _, f := range start {
+		for _, f := range startFigures {
 			f.Name = name + ": " + f.Name
 			figures = append(figures, f)
 		}
@@ -197,22 +197,22 @@ func (b *Bench) manyFiles(ctx context.Context, in *installation, n int) (figures
 
 // measureStart starts the service, measures it until the given number of events have arrived,
 // and stops it.
-func (b *Bench) startUntil(ctx context.Context, in *installation, events int) (figures []Figure, err error) {
-	in.delivered.Store(0)
-	begin := time.Now()
-	if in.process, err = b.opts.Beside(ctx, in.dir); err != nil {
+func (b *Bench) measureStart(ctx context.Context, inst *installation, events int) (figures []Figure, err error) {
+	inst.delivered.Store(0)
+	start := time.Now()
+	if inst.process, err = b.opts.Beside(ctx, inst.dir); err != nil {
 		return nil, err
 	}
-	if err := in.await(ctx, events); err != nil {
+	if err := inst.awaitDelivered(ctx, events); err != nil {
 		return nil, err
 	}
 
-	took := time.Since(begin)
-	cost, err := in.costSince(platform.Footprint{})
+	took := time.Since(start)
+	cost, err := inst.costSince(platform.Footprint{})
 	return []Figure{
-		one("time to an event of every file", "ms", ms(took)),
-		one("processor time", "ms", ms(cost.CPU)),
-		one("written", "MB", float64(cost.Written)/1e6),
-		mostResident(cost),
-	}, errors.Join(err, in.stop(ctx))
+		singleFigure("time to an event of every file", "ms", milliseconds(took)),
+		singleFigure("processor time", "ms", milliseconds(cost.CPU)),
+		singleFigure("written", "MB", float64(cost.Written)/1e6),
+		peakMemoryFigure(cost),
+	}, errors.Join(err, inst.stop(ctx))
 }

@@ -13,15 +13,15 @@ import (
 
 // bareJetStream is JetStream without outlog: an in-process server with the same settings as
 // outlog's embedded server, and one connection.
-type jet struct {
+type bareJetStream struct {
 	server *server.Server
 	conn   *nats.Conn
 	js     jetstream.JetStream
 }
 
-var errServer = errors.New("the NATS server does not start")
+var errServerStart = errors.New("the NATS server does not start")
 
-func openJet(dir string) (*jet, error) {
+func openBareJetStream(dir string) (*bareJetStream, error) {
 	s, err := server.NewServer(&server.Options{
 		DontListen:   true,
 		NoSigs:       true,
@@ -39,15 +39,15 @@ func openJet(dir string) (*jet, error) {
 	s.Start()
 	if !s.ReadyForConnections(10 * time.Second) {
 		s.Shutdown()
-		return nil, errServer
+		return nil, errServerStart
 	}
 
-	j := &jet{server: s}
+	j := &bareJetStream{server: s}
 	if j.conn, err = nats.Connect("", nats.InProcessServer(s)); err != nil {
 		j.close()
 		return nil, err
 	}
-	if j.js, err = jetstream.New(j.conn, jetstream.WithPublishAsyncMaxPending(inFlight)); err != nil {
+	if j.js, err = jetstream.New(j.conn, jetstream.WithPublishAsyncMaxPending(maxPendingPublishes)); err != nil {
 		j.close()
 		return nil, err
 	}
@@ -55,9 +55,9 @@ func openJet(dir string) (*jet, error) {
 }
 
 // maxPendingPublishes limits the publishes that wait for their acknowledgement.
-const inFlight = 512
+const maxPendingPublishes = 512
 
-func (j *jet) close() {
+func (j *bareJetStream) close() {
 	if j.conn != nil {
 		j.conn.Close()
 	}
@@ -66,7 +66,7 @@ func (j *jet) close() {
 }
 
 // stream returns the only stream of the server.
-func (j *jet) stream(ctx context.Context) (jetstream.Stream, error) {
+func (j *bareJetStream) stream(ctx context.Context) (jetstream.Stream, error) {
 	names := j.js.StreamNames(ctx)
 	for name := range names.Name() {
 		return j.js.Stream(ctx, name)
@@ -76,12 +76,12 @@ func (j *jet) stream(ctx context.Context) (jetstream.Stream, error) {
 
 // fetchAll fetches the first n messages of the stream. It calls handle for each, and
 // acknowledges it.
-func (j *jet) fetchAll(ctx context.Context, n int, each func(jetstream.Msg)) error {
+func (j *bareJetStream) fetchAll(ctx context.Context, n int, handle func(jetstream.Msg)) error {
 	s, err := j.stream(ctx)
 	if err != nil {
 		return err
 	}
-	c, err := s.CreateConsumer(ctx, jetstream.ConsumerConfig{
+	consumer, err := s.CreateConsumer(ctx, jetstream.ConsumerConfig{
 		Durable:       "bench",
 		AckPolicy:     jetstream.AckExplicitPolicy,
 		MaxAckPending: 2 * fetchSize,
@@ -90,17 +90,17 @@ func (j *jet) fetchAll(ctx context.Context, n int, each func(jetstream.Msg)) err
 		return err
 	}
 
-	for got := 0; got < n; {
-		batch, err := c.Fetch(min(fetchSize, n-got))
+	for fetched := 0; fetched < n; {
+		batch, err := consumer.Fetch(min(fetchSize, n-fetched))
 		if err != nil {
 			return err
 		}
 		for m := range batch.Messages() {
-			each(m)
+			handle(m)
 			if err := m.Ack(); err != nil {
 				return err
 			}
-			got++
+			fetched++
 		}
 		if err := batch.Error(); err != nil {
 			return err
@@ -119,18 +119,18 @@ func streamDir(dir string) string { return filepath.Join(dir, "jetstream") }
 
 // readPublished returns the first n messages that a relay has published in dir, and the stream's
 // configuration. It removes their expected sequence, so that they can be published repeatedly.
-func published(
+func readPublished(
 	ctx context.Context, dir string, n int,
-) (msgs []*nats.Msg, c jetstream.StreamConfig, err error) {
-	j, err := openJet(streamDir(dir))
+) (msgs []*nats.Msg, config jetstream.StreamConfig, err error) {
+	j, err := openBareJetStream(streamDir(dir))
 	if err != nil {
-		return nil, c, err
+		return nil, config, err
 	}
 	defer j.close()
 
-	s, err := j.stream(ctx)
+	stream, err := j.stream(ctx)
 	if err != nil {
-		return nil, c, err
+		return nil, config, err
 	}
 
 	err = j.fetchAll(ctx, n, func(m jetstream.Msg) {
@@ -138,12 +138,12 @@ func published(
 		header.Del("Nats-Expected-Last-Sequence")
 		msgs = append(msgs, &nats.Msg{Subject: m.Subject(), Header: header, Data: m.Data()})
 	})
-	return msgs, s.CachedInfo().Config, err
+	return msgs, stream.CachedInfo().Config, err
 }
 
 // publishAll publishes n messages asynchronously, cycling through msgs, and then waits for all
 // acknowledgements.
-func (j *jet) publishAll(ctx context.Context, msgs []*nats.Msg, n int) error {
+func (j *bareJetStream) publishAll(ctx context.Context, msgs []*nats.Msg, n int) error {
 	futures := make([]jetstream.PubAckFuture, 0, n)
 	for i := range n {
 		f, err := j.js.PublishMsgAsync(msgs[i%len(msgs)], jetstream.WithStallWait(10*time.Second))

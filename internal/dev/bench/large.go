@@ -16,53 +16,53 @@ import (
 // benchLarge measures whether a large log slows down appends, the relay or a consumer. It runs
 // with ordered aggregate ids such as ULIDs, which are inserted at the end of their table, and
 // with random ids, which are inserted anywhere.
-func (b *Bench) large(ctx context.Context) error {
-	n, part := b.size.large, b.size.log
+func (b *Bench) benchLarge(ctx context.Context) error {
+	n, shortSize := b.size.largeLogEvents, b.size.backlogEvents
 	idKinds := []struct {
-		name string
-		make idMaker
+		name  string
+		newID idMaker
 	}{
 		{"ordered ids", orderedID},
 		{"random ids", randomID},
 	}
 
 	for _, ids := range idKinds {
-		var l onLog
+		var result largeLogResult
 		measure := func(ctx context.Context, dir string) (s sample, err error) {
-			l, err = b.measureLog(ctx, dir, ids.make)
+			result, err = b.measureLargeLog(ctx, dir, ids.newID)
 			return s, err
 		}
-		if _, err := b.once(ctx, side{name: fmt.Sprintf("log of %d", n), run: measure}); err != nil {
+		if _, err := b.runOnce(ctx, variant{name: fmt.Sprintf("log of %d", n), run: measure}); err != nil {
 			return err
 		}
 
-		over := fmt.Sprintf(" / on a log of %d", part)
+		ratioSuffix := fmt.Sprintf(" / on a log of %d", shortSize)
 		scenario := fmt.Sprintf("log of %d, %s", n, ids.name)
-		b.found(scenario,
-			one("appended at its end / at its beginning", ratio, l.slope),
-			figure("relay", "events/s", l.relay.rates),
-			figure("relay"+over, ratio, l.relay.ratios).atLeast(0.9),
-			figure("consumer", "events/s", l.consumer.rates),
-			figure("consumer"+over, ratio, l.consumer.ratios).atLeast(0.9),
-			one("start to first publish", "ms", ms(l.service.first)).atMost(1000),
+		b.addFigures(scenario,
+			singleFigure("appended at its end / at its beginning", ratioUnit, result.appendRatio),
+			newFigure("relay", "events/s", result.relay.rates),
+			newFigure("relay"+ratioSuffix, ratioUnit, result.relay.ratios).atLeast(0.9),
+			newFigure("consumer", "events/s", result.consumer.rates),
+			newFigure("consumer"+ratioSuffix, ratioUnit, result.consumer.ratios).atLeast(0.9),
+			singleFigure("start to first publish", "ms", milliseconds(result.service.firstPublish)).atMost(1000),
 		)
-		b.found(scenario, l.service.resident()...)
+		b.addFigures(scenario, result.service.memoryFigures()...)
 	}
 	return nil
 }
 
 // largeLogResult holds the measurements of one large log.
-type onLog struct {
-	slope           float64 // the append rate at the log's end, divided by that at its beginning
-	relay, consumer besideShort
-	service         drain
+type largeLogResult struct {
+	appendRatio     float64 // the append rate at the log's end, divided by that at its beginning
+	relay, consumer rateComparison
+	service         drainResult
 }
 
 // rateComparison holds each round's rate on the large log, and its ratio to the rate on a short
 // log.
-type besideShort struct{ rates, ratios []float64 }
+type rateComparison struct{ rates, ratios []float64 }
 
-func (r *besideShort) add(long, short sample) {
+func (r *rateComparison) add(long, short sample) {
 	r.rates = append(r.rates, long.rate())
 	r.ratios = append(r.ratios, long.rate()/short.rate())
 }
@@ -70,76 +70,76 @@ func (r *besideShort) add(long, short sample) {
 // measureLargeLog creates a large and a short log. In each round, the relay and a consumer each
 // process a fresh copy of the short log, and the same number of further events of the large log.
 // Finally it measures the service's start with the large log.
-func (b *Bench) measureLog(ctx context.Context, dir string, id idMaker) (l onLog, err error) {
-	part := b.size.log
-	short, long := filepath.Join(dir, "short"), filepath.Join(dir, "long")
-	if _, err = b.fillService(ctx, short, part, id); err != nil {
-		return l, err
+func (b *Bench) measureLargeLog(ctx context.Context, dir string, newID idMaker) (result largeLogResult, err error) {
+	eventsPerRound := b.size.backlogEvents
+	shortDir, largeDir := filepath.Join(dir, "short"), filepath.Join(dir, "long")
+	if _, err = b.fillServiceLog(ctx, shortDir, eventsPerRound, newID); err != nil {
+		return result, err
 	}
-	if l.slope, err = b.fillService(ctx, long, b.size.large, id); err != nil {
-		return l, err
+	if result.appendRatio, err = b.fillServiceLog(ctx, largeDir, b.size.largeLogEvents, newID); err != nil {
+		return result, err
 	}
 
 	stages := []struct {
-		to      *besideShort
-		measure func(ctx context.Context, dir string, part int) (sample, error)
+		comparison *rateComparison
+		measure    func(ctx context.Context, dir string, eventsPerRound int) (sample, error)
 	}{
-		{&l.relay, b.relayPart},
-		{&l.consumer, b.consumePart},
+		{&result.relay, b.timeRelayStep},
+		{&result.consumer, b.timeConsumerStep},
 	}
 	for round := range b.size.rounds {
-		again := filepath.Join(dir, fmt.Sprint("short-", round))
-		if err := copyLog(short, again); err != nil {
-			return l, err
+		shortCopy := filepath.Join(dir, fmt.Sprint("short-", round))
+		if err := copyLog(shortDir, shortCopy); err != nil {
+			return result, err
 		}
 
-		for _, m := range stages {
-			onShort, err := m.measure(ctx, again, part)
+		for _, stage := range stages {
+			onShort, err := stage.measure(ctx, shortCopy, eventsPerRound)
 			if err != nil {
-				return l, err
+				return result, err
 			}
-			onLong, err := m.measure(ctx, long, part)
+			onLarge, err := stage.measure(ctx, largeDir, eventsPerRound)
 			if err != nil {
-				return l, err
+				return result, err
 			}
-			m.to.add(onLong, onShort)
+			stage.comparison.add(onLarge, onShort)
 		}
 	}
 
-	l.service, err = b.drain(ctx, long, part)
-	return l, err
+	result.service, err = b.measureDrain(ctx, largeDir, eventsPerRound)
+	return result, err
 }
 
 // openServiceLog opens the service's database, and adds the benchmark's tables.
 func (b *Bench) openServiceLog(ctx context.Context, dir string, noBroker bool) (*node.Node, error) {
 	// At shutdown, a relay must not publish the rest of the log, but a consumer finishes its batch.
-	drain := time.Millisecond
+	drainTimeout := time.Millisecond
 	if noBroker {
-		drain = 5 * time.Second
+		drainTimeout = 5 * time.Second
 	}
 
 	return node.Open(ctx, node.Options{
 		Dir:          dir,
 		NoBroker:     noBroker,
-		DrainTimeout: drain,
+		DrainTimeout: drainTimeout,
 		Logger:       slog.New(slog.DiscardHandler),
 		Migrations:   []store.Migrations{b.opts.Service.Migrations, shopMigrations()},
 	})
 }
 
 // timeRelayStep times the relay while it publishes the next count events of the log in dir.
-func (b *Bench) relayPart(ctx context.Context, dir string, part int) (s sample, err error) {
+func (b *Bench) timeRelayStep(ctx context.Context, dir string, count int) (s sample, err error) {
 	nd, err := b.openServiceLog(ctx, dir, false)
 	if err != nil {
 		return s, err
 	}
 
 	const selectCursor = `SELECT position FROM outlog_relay WHERE name = 'main'`
-	return advance(ctx, nd, part, selectCursor, func() int64 { return nd.Status().Relay.Position })
+	return timeCursor(ctx, nd, count, selectCursor, func() int64 { return nd.Status().Relay.Position })
 }
 
 // timeConsumerStep times a consumer while it applies the next count events of the log in dir.
-func (b *Bench) consumePart(ctx context.Context, dir string, part int) (s sample, err error) {
+func (b *Bench) timeConsumerStep(ctx context.Context, dir string, count int) (s sample, err error) {
 	nd, err := b.openServiceLog(ctx, dir, true)
 	if err != nil {
 		return s, err
@@ -149,38 +149,38 @@ func (b *Bench) consumePart(ctx context.Context, dir string, part int) (s sample
 		_, err := tx.ExecContext(ctx, insertReserved, e.ID, e.AggregateID, 1)
 		return err
 	}
-	o := consumer.Options{
-		Name:   reserver,
+	opts := consumer.Options{
+		Name:   reserveConsumer,
 		Start:  consumer.Beginning,
 		Routes: []consumer.Route{consumer.Apply(b.opts.Service.Placed("", 0).Type, apply)},
 	}
-	if err := nd.Handle(o); err != nil {
+	if err := nd.Handle(opts); err != nil {
 		return s, errors.Join(err, nd.Close())
 	}
 
 	const selectCursor = `SELECT coalesce(max(position), 0) FROM outlog_consumers`
-	return advance(ctx, nd, part, selectCursor, func() int64 { return nd.Status().Consumers[0].Position })
+	return timeCursor(ctx, nd, count, selectCursor, func() int64 { return nd.Status().Consumers[0].Position })
 }
 
 // timeCursor runs a node until cursor is count events past the stored position, which the query
 // selectCursor returns. The timing begins when the cursor first moves.
-func advance(
-	ctx context.Context, nd *node.Node, part int, stored string, cursor func() int64,
+func timeCursor(
+	ctx context.Context, nd *node.Node, count int, selectCursor string, cursor func() int64,
 ) (s sample, err error) {
-	var from int64
-	if err := nd.Store().Reader().QueryRowContext(ctx, stored).Scan(&from); err != nil {
+	var storedPosition int64
+	if err := nd.Store().Reader().QueryRowContext(ctx, selectCursor).Scan(&storedPosition); err != nil {
 		return s, errors.Join(err, nd.Close())
 	}
 
-	err = running(ctx, nd, func(ctx context.Context) error {
-		if err := until(ctx, func() bool { return cursor() > from }); err != nil {
+	err = withRunningNode(ctx, nd, func(ctx context.Context) error {
+		if err := pollUntil(ctx, func() bool { return cursor() > storedPosition }); err != nil {
 			return err
 		}
 
-		begin := cursor()
+		startPosition := cursor()
 		s, err = timed(func() (int, error) {
-			err := until(ctx, func() bool { return cursor() >= from+int64(part) })
-			return max(1, int(cursor()-begin)), err
+			err := pollUntil(ctx, func() bool { return cursor() >= storedPosition+int64(count) })
+			return max(1, int(cursor()-startPosition)), err
 		})
 		return err
 	})

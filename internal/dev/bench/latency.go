@@ -15,11 +15,11 @@ import (
 )
 
 // ordersPerSecond is the load while latency is measured.
-const perSecond = 1000
+const ordersPerSecond = 1000
 
 // benchLatency measures latency in an open loop. Orders start on a fixed schedule, even if
 // earlier orders are slow, and each is measured from its scheduled time.
-func (b *Bench) latency(ctx context.Context) error {
+func (b *Bench) benchLatency(ctx context.Context) error {
 	modes := []struct {
 		synchronous    string
 		p50, p99, p999 float64 // goals in ms, or 0 for none
@@ -28,21 +28,21 @@ func (b *Bench) latency(ctx context.Context) error {
 		{synchronous: "NORMAL", p50: 0.5},
 	}
 
-	for _, m := range modes {
-		var h histograms
-		_, err := b.once(ctx, side{run: func(ctx context.Context, dir string) (s sample, err error) {
-			h, err = openLoop(ctx, dir, m.synchronous, int(b.size.latency/time.Second)*perSecond)
+	for _, mode := range modes {
+		var latencies latencyHistograms
+		_, err := b.runOnce(ctx, variant{run: func(ctx context.Context, dir string) (s sample, err error) {
+			latencies, err = runOpenLoop(ctx, dir, mode.synchronous, int(b.size.latencyTime/time.Second)*ordersPerSecond)
 			return s, err
 		}})
 		if err != nil {
 			return err
 		}
 
-		scenario := "latency at " + m.synchronous
-		b.found(scenario, percentiles("due to committed", h.commit, 0, 0, 0)...)
-		tailRatio := float64(h.commit.ValueAtQuantile(99.9)) / float64(h.commit.ValueAtQuantile(99))
-		b.found(scenario, one("due to committed, p99.9 / p99", ratio, tailRatio).atMost(5))
-		b.found(scenario, percentiles("committed to both effects", h.effects, m.p50, m.p99, m.p999)...)
+		scenario := "latency at " + mode.synchronous
+		b.addFigures(scenario, percentiles("due to committed", latencies.commit, 0, 0, 0)...)
+		tailRatio := float64(latencies.commit.ValueAtQuantile(99.9)) / float64(latencies.commit.ValueAtQuantile(99))
+		b.addFigures(scenario, singleFigure("due to committed, p99.9 / p99", ratioUnit, tailRatio).atMost(5))
+		b.addFigures(scenario, percentiles("committed to both effects", latencies.effects, mode.p50, mode.p99, mode.p999)...)
 	}
 	return nil
 }
@@ -53,113 +53,113 @@ func newLatencyHistogram() *hdrhistogram.Histogram { return hdrhistogram.New(1, 
 
 // percentiles returns the figures p50, p99 and p99.9 of a latency histogram, in ms. goals has
 // the goal for each of the three, or 0 for none.
-func percentiles(name string, h *hdrhistogram.Histogram, targets ...float64) (out []Figure) {
+func percentiles(name string, h *hdrhistogram.Histogram, goals ...float64) (out []Figure) {
 	for i, q := range []float64{50, 99, 99.9} {
-		f := figure(fmt.Sprintf("%s, p%v", name, q), "ms", []float64{float64(h.ValueAtQuantile(q)) / 1000})
-		out = append(out, f.atMost(targets[i]))
+		f := newFigure(fmt.Sprintf("%s, p%v", name, q), "ms", []float64{float64(h.ValueAtQuantile(q)) / 1000})
+		out = append(out, f.atMost(goals[i]))
 	}
 	return out
 }
 
 // latencyHistograms hold microseconds.
-type histograms struct {
+type latencyHistograms struct {
 	commit  *hdrhistogram.Histogram // from the order's scheduled time until Update returns
 	effects *hdrhistogram.Histogram // from Update's return until both consumers have committed
 }
 
 // effectTracker records when the consumers have committed the effects of each order.
-type clock struct {
-	mu      sync.Mutex
-	applied []time.Time // the later consumer's commit, by the order's sequence number
-	left    int         // effects that are not committed yet
-	done    chan struct{}
+type effectTracker struct {
+	mu        sync.Mutex
+	appliedAt []time.Time // the later consumer's commit, by the order's sequence number
+	remaining int         // effects that are not committed yet
+	done      chan struct{}
 }
 
 // trackedConsumer returns a consumer that runs handle, and reports each commit to the tracker.
 // It uses a failpoint as the hook that runs after a commit.
-func (c *clock) consumer(name string, h handler) consumer.Options {
+func (t *effectTracker) trackedConsumer(name string, handle handler) consumer.Options {
 	var batch []int
-	o := consumerOf(name, func(ctx context.Context, tx *store.Tx, e consumer.Event[orderPlaced]) error {
+	opts := consumerOptions(name, func(ctx context.Context, tx *store.Tx, e consumer.Event[orderPlaced]) error {
 		batch = append(batch, e.Data.Seq)
-		return h(ctx, tx, e)
+		return handle(ctx, tx, e)
 	})
 
-	o.Failpoint = func(point string) error {
+	opts.Failpoint = func(point string) error {
 		if point == "consumer.after-commit" {
-			c.committed(batch)
+			t.recordCommit(batch)
 			batch = batch[:0]
 		}
 		return nil
 	}
-	return o
+	return opts
 }
 
-func (c *clock) committed(batch []int) {
+func (t *effectTracker) recordCommit(batch []int) {
 	now := time.Now()
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	t.mu.Lock()
+	defer t.mu.Unlock()
 
 	for _, i := range batch {
-		c.applied[i] = now
+		t.appliedAt[i] = now
 	}
-	if c.left > 0 {
-		c.left -= len(batch)
-		if c.left <= 0 {
-			close(c.done)
+	if t.remaining > 0 {
+		t.remaining -= len(batch)
+		if t.remaining <= 0 {
+			close(t.done)
 		}
 	}
 }
 
 // runOpenLoop places n orders on schedule, waits for their effects, and returns the latencies.
-func openLoop(ctx context.Context, dir, synchronous string, n int) (h histograms, err error) {
+func runOpenLoop(ctx context.Context, dir, synchronous string, n int) (latencies latencyHistograms, err error) {
 	nd, err := openNode(ctx, dir, node.Options{Synchronous: synchronous})
 	if err != nil {
-		return h, err
+		return latencies, err
 	}
 
-	c := &clock{applied: make([]time.Time, n), left: 2 * n, done: make(chan struct{})}
-	err = errors.Join(nd.Handle(c.consumer(reserver, reserve)), nd.Handle(c.consumer(notifier, notify)))
+	tracker := &effectTracker{appliedAt: make([]time.Time, n), remaining: 2 * n, done: make(chan struct{})}
+	err = errors.Join(nd.Handle(tracker.trackedConsumer(reserveConsumer, reserve)), nd.Handle(tracker.trackedConsumer(notifyConsumer, notify)))
 	if err != nil {
-		return h, errors.Join(err, nd.Close())
+		return latencies, errors.Join(err, nd.Close())
 	}
 
-	err = running(ctx, nd, func(ctx context.Context) error {
+	err = withRunningNode(ctx, nd, func(ctx context.Context) error {
 		if err := nd.Broker().WaitUp(ctx); err != nil {
 			return err
 		}
-		due, committed, err := placeAtTimes(ctx, nd, n)
+		due, committed, err := placeOnSchedule(ctx, nd, n)
 		if err != nil {
 			return err
 		}
 		select {
-		case <-c.done:
+		case <-tracker.done:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 
-		h = histograms{commit: newLatencyHistogram(), effects: newLatencyHistogram()}
+		latencies = latencyHistograms{commit: newLatencyHistogram(), effects: newLatencyHistogram()}
 		for i := range n {
-			_ = h.commit.RecordValue(max(1, committed[i].Sub(due[i]).Microseconds()))
-			_ = h.effects.RecordValue(max(1, c.applied[i].Sub(committed[i]).Microseconds()))
+			_ = latencies.commit.RecordValue(max(1, committed[i].Sub(due[i]).Microseconds()))
+			_ = latencies.effects.RecordValue(max(1, tracker.appliedAt[i].Sub(committed[i]).Microseconds()))
 		}
 		return nil
 	})
-	return h, err
+	return latencies, err
 }
 
 // placeOnSchedule places n orders at ordersPerSecond, each in its own goroutine. It returns when
 // each order was due, and when it was committed.
-func placeAtTimes(ctx context.Context, nd *node.Node, n int) (due, committed []time.Time, err error) {
+func placeOnSchedule(ctx context.Context, nd *node.Node, n int) (due, committed []time.Time, err error) {
 	due, committed = make([]time.Time, n), make([]time.Time, n)
 	errs := make([]error, n)
 
 	var wg sync.WaitGroup
-	begin := time.Now().Add(100 * time.Millisecond)
+	start := time.Now().Add(100 * time.Millisecond)
 	for i := range n {
-		due[i] = begin.Add(time.Duration(i) * time.Second / perSecond)
+		due[i] = start.Add(time.Duration(i) * time.Second / ordersPerSecond)
 		time.Sleep(time.Until(due[i]))
 		wg.Go(func() {
-			_, errs[i] = place(ctx, nd, i)
+			_, errs[i] = placeOrder(ctx, nd, i)
 			committed[i] = time.Now()
 		})
 	}

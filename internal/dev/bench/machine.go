@@ -22,7 +22,7 @@ type Machine struct {
 	SyncMS     float64 `json:"sync_ms"` // see medianSyncTime
 }
 
-func machine(dir string) (Machine, error) {
+func describeMachine(dir string) (Machine, error) {
 	m := Machine{
 		OS:         runtime.GOOS + "/" + runtime.GOARCH,
 		Processors: runtime.GOMAXPROCS(0),
@@ -31,13 +31,13 @@ func machine(dir string) (Machine, error) {
 		NATS:       broker.ServerVersion,
 	}
 
-	took, err := syncTime(filepath.Join(dir, "sync"))
-	m.SyncMS = ms(took)
+	syncTime, err := medianSyncTime(filepath.Join(dir, "sync"))
+	m.SyncMS = milliseconds(syncTime)
 	return m, err
 }
 
 // medianSyncTime measures how long it takes to append 4 KiB to a file and sync it.
-func syncTime(path string) (time.Duration, error) {
+func medianSyncTime(path string) (time.Duration, error) {
 	f, err := os.Create(path)
 	if err != nil {
 		return 0, err
@@ -45,18 +45,18 @@ func syncTime(path string) (time.Duration, error) {
 	defer os.Remove(path)
 	defer f.Close()
 
-	took := make([]time.Duration, 101)
-	for i := range took {
-		begin := time.Now()
+	durations := make([]time.Duration, 101)
+	for i := range durations {
+		start := time.Now()
 		if _, err := f.Write(make([]byte, 4096)); err != nil {
 			return 0, err
 		}
 		if err := f.Sync(); err != nil {
 			return 0, err
 		}
-		took[i] = time.Since(begin)
+		durations[i] = time.Since(start)
 	}
 
-	slices.Sort(took)
-	return took[len(took)/2], nil
+	slices.Sort(durations)
+	return durations[len(durations)/2], nil
 }

@@ -11,8 +11,8 @@ import (
 )
 
 // benchParked measures whether aggregates with a dead event slow down the other aggregates.
-func (b *Bench) parked(ctx context.Context) error {
-	n := b.size.log
+func (b *Bench) benchParked(ctx context.Context) error {
+	n := b.size.backlogEvents
 	cases := []struct {
 		name string
 		fail bool
@@ -21,47 +21,47 @@ func (b *Bench) parked(ctx context.Context) error {
 		{"no aggregate parked", false},
 	}
 
-	var sides []side
-	for _, s := range cases {
+	var variants []variant
+	for _, c := range cases {
 		dir, err := os.MkdirTemp(b.opts.Dir, "parked-")
 		if err != nil {
 			return err
 		}
 		defer os.RemoveAll(dir)
-		if err := parkSome(ctx, dir, s.fail, n); err != nil {
+		if err := prepareParkedLog(ctx, dir, c.fail, n); err != nil {
 			return err
 		}
 
-		sides = append(sides, side{s.name, "events/s", func(ctx context.Context, to string) (sample, error) {
-			if err := copyLog(dir, to); err != nil {
+		variants = append(variants, variant{c.name, "events/s", func(ctx context.Context, runDir string) (sample, error) {
+			if err := copyLog(dir, runDir); err != nil {
 				return sample{}, err
 			}
-			return pass(ctx, to, reserve, n, mixed+n)
+			return timeConsumer(ctx, runDir, reserve, n, setupEvents+n)
 		}})
 	}
 
-	all, err := b.compare(ctx, b.size.rounds, sides...)
+	results, err := b.compare(ctx, b.size.rounds, variants...)
 	if err != nil {
 		return err
 	}
-	b.found("parked",
-		all.rates(sides[0]),
-		all.rates(sides[1]),
-		all.ratio(sides[0], sides[1]).atLeast(0.95),
+	b.addFigures("parked",
+		results.rates(variants[0]),
+		results.rates(variants[1]),
+		results.ratio(variants[0], variants[1]).atLeast(0.95),
 	)
 	return nil
 }
 
 // setupEvents is the number of events that are handled before the measurement. Only every second
 // one may fail, because a consumer pauses if all its events fail.
-const mixed = 2000
+const setupEvents = 2000
 
 var errPoison = errors.New("this order cannot be reserved")
 
 // prepareParkedLog creates a log with setupEvents handled events, followed by n unhandled
 // events. If fail is true, half of the handled events are dead.
-func parkSome(ctx context.Context, dir string, fail bool, n int) error {
-	if err := fill(ctx, dir, mixed); err != nil {
+func prepareParkedLog(ctx context.Context, dir string, fail bool, n int) error {
+	if err := fillLog(ctx, dir, setupEvents); err != nil {
 		return err
 	}
 
@@ -71,24 +71,24 @@ func parkSome(ctx context.Context, dir string, fail bool, n int) error {
 		}
 		return reserve(ctx, tx, e)
 	}
-	_, err := pass(ctx, dir, handle, mixed, mixed)
-	return errors.Join(err, fill(ctx, dir, n))
+	_, err := timeConsumer(ctx, dir, handle, setupEvents, setupEvents)
+	return errors.Join(err, fillLog(ctx, dir, n))
 }
 
 // timeConsumer times a consumer, without a broker, until its cursor reaches the position
 // through. n is the number of events that it handles on the way.
-func pass(ctx context.Context, dir string, h handler, n, through int) (s sample, err error) {
+func timeConsumer(ctx context.Context, dir string, handle handler, n, through int) (s sample, err error) {
 	nd, err := openNode(ctx, dir, node.Options{NoBroker: true})
 	if err != nil {
 		return s, err
 	}
-	if err := nd.Handle(consumerOf(reserver, h)); err != nil {
+	if err := nd.Handle(consumerOptions(reserveConsumer, handle)); err != nil {
 		return s, errors.Join(err, nd.Close())
 	}
 
-	err = running(ctx, nd, func(ctx context.Context) error {
+	err = withRunningNode(ctx, nd, func(ctx context.Context) error {
 		s, err = timed(func() (int, error) {
-			return n, until(ctx, func() bool { return nd.Status().Consumers[0].Position >= int64(through) })
+			return n, pollUntil(ctx, func() bool { return nd.Status().Consumers[0].Position >= int64(through) })
 		})
 		return err
 	})

@@ -12,40 +12,40 @@ import (
 )
 
 // openShop opens a node with both consumers.
-func openShop(ctx context.Context, dir string, o node.Options) (*node.Node, error) {
-	nd, err := openNode(ctx, dir, o)
+func openShop(ctx context.Context, dir string, opts node.Options) (*node.Node, error) {
+	nd, err := openNode(ctx, dir, opts)
 	if err != nil {
 		return nil, err
 	}
 
-	err = errors.Join(nd.Handle(consumerOf(reserver, reserve)), nd.Handle(consumerOf(notifier, notify)))
+	err = errors.Join(nd.Handle(consumerOptions(reserveConsumer, reserve)), nd.Handle(consumerOptions(notifyConsumer, notify)))
 	if err != nil {
 		return nil, errors.Join(err, nd.Close())
 	}
 	return nd, nil
 }
 
-// applied waits until both consumers have applied the event at position.
-func applied(ctx context.Context, nd *node.Node, position int64) error {
-	return errors.Join(nd.WaitApplied(ctx, reserver, position), nd.WaitApplied(ctx, notifier, position))
+// awaitApplied waits until both consumers have applied the event at position.
+func awaitApplied(ctx context.Context, nd *node.Node, position int64) error {
+	return errors.Join(nd.WaitApplied(ctx, reserveConsumer, position), nd.WaitApplied(ctx, notifyConsumer, position))
 }
 
 // pipelineCallers is the number of goroutines that place orders, and equals the size of a full
 // commit group. With only 64, all of them would be waiting for the disk a fifth of the time.
-const crowd = 256
+const pipelineCallers = 256
 
 // placeFor places orders concurrently for the given duration, and returns their number. It keeps
 // head at the highest position so far.
-func placeFor(ctx context.Context, nd *node.Node, d time.Duration, head *atomic.Int64) (int, error) {
-	deadline := time.Now().Add(d)
+func placeFor(ctx context.Context, nd *node.Node, duration time.Duration, head *atomic.Int64) (int, error) {
+	deadline := time.Now().Add(duration)
 	var placed atomic.Int64
-	err := each(crowd, math.MaxInt, func(i int) error {
+	err := runConcurrently(pipelineCallers, math.MaxInt, func(i int) error {
 		// Place at least one order, because a ratio needs a rate above 0.
 		if placed.Load() > 0 && time.Now().After(deadline) {
-			return errOver
+			return errStop
 		}
 
-		position, err := place(ctx, nd, i)
+		position, err := placeOrder(ctx, nd, i)
 		placed.Add(1)
 		storeMax(head, position)
 		return err
@@ -65,20 +65,20 @@ func storeMax(dest *atomic.Int64, value int64) {
 
 // benchPipeline measures the throughput of a whole node, with relay and broker. Callers place
 // orders for a fixed time, and the measurement ends when both consumers have applied them all.
-func (b *Bench) pipeline(ctx context.Context) error {
+func (b *Bench) benchPipeline(ctx context.Context) error {
 	var lags []float64
-	outlog := side{"outlog", "orders/s", func(ctx context.Context, dir string) (s sample, err error) {
+	outlog := variant{"outlog", "orders/s", func(ctx context.Context, dir string) (s sample, err error) {
 		nd, err := openShop(ctx, dir, node.Options{})
 		if err != nil {
 			return s, err
 		}
 
-		err = running(ctx, nd, func(ctx context.Context) error {
+		err = withRunningNode(ctx, nd, func(ctx context.Context) error {
 			var head atomic.Int64
 			stop := watchLag(nd, &head, &lags)
 			s, err = timed(func() (int, error) {
-				n, err := placeFor(ctx, nd, b.size.load, &head)
-				return n, errors.Join(err, applied(ctx, nd, head.Load()))
+				n, err := placeFor(ctx, nd, b.size.pipelineTime, &head)
+				return n, errors.Join(err, awaitApplied(ctx, nd, head.Load()))
 			})
 			stop()
 			return err
@@ -86,53 +86,53 @@ func (b *Bench) pipeline(ctx context.Context) error {
 		return s, err
 	}}
 
-	appending := side{"append alone", "orders/s", func(ctx context.Context, dir string) (s sample, err error) {
+	appending := variant{"append alone", "orders/s", func(ctx context.Context, dir string) (s sample, err error) {
 		nd, err := openNode(ctx, dir, node.Options{})
 		if err != nil {
 			return s, err
 		}
 		s, err = timed(func() (int, error) {
-			return placeFor(ctx, nd, min(b.size.load, 5*time.Second), new(atomic.Int64))
+			return placeFor(ctx, nd, min(b.size.pipelineTime, 5*time.Second), new(atomic.Int64))
 		})
 		return s, errors.Join(err, nd.Close())
 	}}
 
-	all, err := b.compare(ctx, b.size.rounds, outlog, appending)
+	results, err := b.compare(ctx, b.size.rounds, outlog, appending)
 	if err != nil {
 		return err
 	}
-	b.found("pipeline",
-		all.rates(outlog).atLeast(25_000),
-		all.rates(appending),
-		all.cpu(outlog, "per order"),
-		all.ratio(outlog, appending),
-		figure("most events behind", "events", lags),
+	b.addFigures("pipeline",
+		results.rates(outlog).atLeast(25_000),
+		results.rates(appending),
+		results.cpu(outlog, "per order"),
+		results.ratio(outlog, appending),
+		newFigure("most events behind", "events", lags),
 	)
 	return nil
 }
 
 // watchLag samples the consumers' lag every 50 ms. Calling stop appends the largest lag to lags.
 func watchLag(nd *node.Node, head *atomic.Int64, lags *[]float64) (stop func()) {
-	over := make(chan struct{})
+	stopped := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		most := int64(0)
+		maxLag := int64(0)
 		for {
 			select {
-			case <-over:
-				*lags = append(*lags, float64(most))
+			case <-stopped:
+				*lags = append(*lags, float64(maxLag))
 				return
 			case <-time.After(50 * time.Millisecond):
 			}
 
-			at := head.Load()
+			headPosition := head.Load()
 			for _, c := range nd.Status().Consumers {
-				most = max(most, at-c.Position)
+				maxLag = max(maxLag, headPosition-c.Position)
 			}
 		}
 	})
 	return func() {
-		close(over)
+		close(stopped)
 		wg.Wait()
 	}
 }

@@ -9,11 +9,11 @@ import (
 	"outlog/internal/base/retry"
 )
 
-// quiet measures what `outlog run` costs at one event a second.
-func (b *Bench) quiet(ctx context.Context) error {
-	n := b.size.quiet
+// benchQuiet measures what `outlog run` costs at one event a second.
+func (b *Bench) benchQuiet(ctx context.Context) error {
+	n := b.size.quietEvents
 	var before, after platform.Footprint
-	_, err := b.once(ctx, side{run: func(ctx context.Context, dir string) (s sample, err error) {
+	_, err := b.runOnce(ctx, variant{run: func(ctx context.Context, dir string) (s sample, err error) {
 		// The warm-up skips the first seconds, in which outlog is still busy with its start.
 		before, after, err = b.trickle(ctx, dir, n/3, n)
 		return s, err
@@ -26,11 +26,11 @@ func (b *Bench) quiet(ctx context.Context) error {
 		return nil // The system does not report resource usage.
 	}
 
-	cpuPerEvent := ms(after.CPU-before.CPU) / float64(n)
+	cpuPerEvent := milliseconds(after.CPU-before.CPU) / float64(n)
 	kbPerEvent := float64(after.Written-before.Written) / 1000 / float64(n)
-	b.found("quiet",
-		one("processor time per event at one a second", "ms", cpuPerEvent),
-		one("written per event at one a second", "KB", kbPerEvent).atMost(45),
+	b.addFigures("quiet",
+		singleFigure("processor time per event at one a second", "ms", cpuPerEvent),
+		singleFigure("written per event at one a second", "KB", kbPerEvent).atMost(45),
 	)
 	return nil
 }
@@ -38,28 +38,28 @@ func (b *Bench) quiet(ctx context.Context) error {
 // trickle commits one event per second. It returns outlog's resource usage after warmUp events,
 // and again after n more.
 func (b *Bench) trickle(ctx context.Context, dir string, warmUp, n int) (before, after platform.Footprint, err error) {
-	got := newArrivals(warmUp + n)
-	t, err := newTarget(got)
+	arrivals := newArrivalRecorder(warmUp + n)
+	receiver, err := newReceiver(arrivals)
 	if err != nil {
 		return before, after, err
 	}
-	defer t.close()
+	defer receiver.close()
 
-	app, err := newApplication(ctx, dir, t.url)
+	app, err := newApplication(ctx, dir, receiver.url)
 	if err != nil {
 		return before, after, err
 	}
 	defer app.db.Close()
 
-	p, err := b.opts.Beside(ctx, dir)
+	process, err := b.opts.Beside(ctx, dir)
 	if err != nil {
 		return before, after, err
 	}
-	defer func() { err = errors.Join(err, p.Stop(ctx)) }()
+	defer func() { err = errors.Join(err, process.Stop(ctx)) }()
 
 	for i := range warmUp + n {
 		if i == warmUp {
-			before, _ = platform.FootprintOf(p.PID())
+			before, _ = platform.FootprintOf(process.PID())
 		}
 		if err := app.commit(ctx, i, i+1); err != nil {
 			return before, after, err
@@ -67,7 +67,7 @@ func (b *Bench) trickle(ctx context.Context, dir string, warmUp, n int) (before,
 		retry.Sleep(ctx, time.Second)
 	}
 
-	err = got.wait(ctx)
-	after, _ = platform.FootprintOf(p.PID())
+	err = arrivals.wait(ctx)
+	after, _ = platform.FootprintOf(process.PID())
 	return before, after, err
 }

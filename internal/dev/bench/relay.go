@@ -17,12 +17,12 @@ func (b *Bench) newLog(ctx context.Context, n int) (dir string, err error) {
 	if err := os.RemoveAll(dir); err != nil {
 		return "", err
 	}
-	return dir, fill(ctx, dir, n)
+	return dir, fillLog(ctx, dir, n)
 }
 
 // benchRelay measures how fast the relay publishes a backlog, compared with bare JetStream.
-func (b *Bench) relay(ctx context.Context) error {
-	n := b.size.log
+func (b *Bench) benchRelay(ctx context.Context) error {
+	n := b.size.backlogEvents
 	dir, err := b.newLog(ctx, n)
 	if err != nil {
 		return err
@@ -35,37 +35,37 @@ func (b *Bench) relay(ctx context.Context) error {
 		return err
 	}
 	defer os.RemoveAll(sampleDir)
-	if _, err := relayAll(ctx, dir, sampleDir, n); err != nil {
+	if _, err := timeRelay(ctx, dir, sampleDir, n); err != nil {
 		return err
 	}
-	msgs, config, err := published(ctx, sampleDir, min(inFlight, n))
+	msgs, config, err := readPublished(ctx, sampleDir, min(maxPendingPublishes, n))
 	if err != nil {
 		return err
 	}
 
-	outlog := side{"outlog", "events/s", func(ctx context.Context, to string) (sample, error) {
-		return relayAll(ctx, dir, to, n)
+	outlog := variant{"outlog", "events/s", func(ctx context.Context, runDir string) (sample, error) {
+		return timeRelay(ctx, dir, runDir, n)
 	}}
-	raw := rawPublish(msgs, config, n)
+	raw := rawPublishVariant(msgs, config, n)
 
-	all, err := b.compare(ctx, b.size.rounds, outlog, raw)
+	results, err := b.compare(ctx, b.size.rounds, outlog, raw)
 	if err != nil {
 		return err
 	}
-	b.found("relay",
-		all.rates(outlog),
-		all.rates(raw),
-		all.cpu(outlog, "per event"),
-		all.cpu(raw, "per raw event"),
-		all.ratio(outlog, raw).atLeast(0.8),
+	b.addFigures("relay",
+		results.rates(outlog),
+		results.rates(raw),
+		results.cpu(outlog, "per event"),
+		results.cpu(raw, "per raw event"),
+		results.ratio(outlog, raw).atLeast(0.8),
 	)
 	return nil
 }
 
 // rawPublishVariant returns a variant that publishes n messages without outlog.
-func rawPublish(msgs []*nats.Msg, config jetstream.StreamConfig, n int) side {
-	return side{"raw PublishAsync", "events/s", func(ctx context.Context, to string) (sample, error) {
-		j, err := openJet(to)
+func rawPublishVariant(msgs []*nats.Msg, config jetstream.StreamConfig, n int) variant {
+	return variant{"raw PublishAsync", "events/s", func(ctx context.Context, runDir string) (sample, error) {
+		j, err := openBareJetStream(runDir)
 		if err != nil {
 			return sample{}, err
 		}
@@ -80,21 +80,21 @@ func rawPublish(msgs []*nats.Msg, config jetstream.StreamConfig, n int) side {
 
 // timeRelay copies the data directory source to runDir, and times the relay while it publishes
 // the log's n events there. The timing begins when the broker is up.
-func relayAll(ctx context.Context, from, to string, n int) (s sample, err error) {
-	if err := copyLog(from, to); err != nil {
+func timeRelay(ctx context.Context, source, runDir string, n int) (s sample, err error) {
+	if err := copyLog(source, runDir); err != nil {
 		return s, err
 	}
-	nd, err := openNode(ctx, to, node.Options{})
+	nd, err := openNode(ctx, runDir, node.Options{})
 	if err != nil {
 		return s, err
 	}
 
-	err = running(ctx, nd, func(ctx context.Context) error {
+	err = withRunningNode(ctx, nd, func(ctx context.Context) error {
 		if err := nd.Broker().WaitUp(ctx); err != nil {
 			return err
 		}
 		s, err = timed(func() (int, error) {
-			return n, until(ctx, func() bool { return nd.Status().Relay.Position >= int64(n) })
+			return n, pollUntil(ctx, func() bool { return nd.Status().Relay.Position >= int64(n) })
 		})
 		return err
 	})

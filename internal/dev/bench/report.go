@@ -28,13 +28,13 @@ type Figure struct {
 // Key names a figure in a file of floors.
 func (f Figure) Key() string { return f.Scenario + ": " + f.Name }
 
-// ratio is the unit of one figure divided by another.
-const ratio = "x"
+// ratioUnit is the unit of one figure divided by another.
+const ratioUnit = "x"
 
-// figure summarises the values of the rounds.
-func figure(name, unit string, values []float64) Figure {
-	v := slices.Sorted(slices.Values(values))
-	return Figure{Name: name, Unit: unit, Value: median(v), Low: v[0], High: v[len(v)-1]}
+// newFigure summarises the values of the rounds.
+func newFigure(name, unit string, values []float64) Figure {
+	sorted := slices.Sorted(slices.Values(values))
+	return Figure{Name: name, Unit: unit, Value: median(sorted), Low: sorted[0], High: sorted[len(sorted)-1]}
 }
 
 // atLeast returns the figure with a minimum as its goal.
@@ -49,11 +49,11 @@ func (f Figure) atMost(target float64) Figure {
 	return f
 }
 
-func median(v []float64) float64 {
-	if n := len(v); n%2 == 0 {
-		return (v[n/2-1] + v[n/2]) / 2
+func median(sorted []float64) float64 {
+	if n := len(sorted); n%2 == 0 {
+		return (sorted[n/2-1] + sorted[n/2]) / 2
 	}
-	return v[len(v)/2]
+	return sorted[len(sorted)/2]
 }
 
-func ms(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
+func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }

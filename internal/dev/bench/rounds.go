@@ -12,7 +12,7 @@ import (
 )
 
 // variant is one way to do the work of a scenario, such as with or without outlog.
-type side struct {
+type variant struct {
 	name string
 	unit string // the unit of the variant's rate
 
@@ -22,20 +22,20 @@ type side struct {
 
 // sample is the result of one run of a variant.
 type sample struct {
-	n    int // the number of operations
-	took time.Duration
-	cpu  time.Duration // 0 if the system does not report processor time
+	n       int // the number of operations
+	elapsed time.Duration
+	cpu     time.Duration // 0 if the system does not report processor time
 }
 
-func (s sample) rate() float64 { return float64(s.n) / s.took.Seconds() }
+func (s sample) rate() float64 { return float64(s.n) / s.elapsed.Seconds() }
 
 // timed measures the elapsed time and processor time of fn, which returns its number of
 // operations.
 func timed(fn func() (n int, err error)) (sample, error) {
 	runtime.GC() // fn should not pay for the garbage of the setup.
-	cpu, begin := processorTime(), time.Now()
+	cpuBefore, start := processorTime(), time.Now()
 	n, err := fn()
-	return sample{n: n, took: time.Since(begin), cpu: processorTime() - cpu}, err
+	return sample{n: n, elapsed: time.Since(start), cpu: processorTime() - cpuBefore}, err
 }
 
 // processorTime returns the processor time that this process has used so far.
@@ -48,23 +48,23 @@ func processorTime() time.Duration {
 type samples map[string][]sample
 
 // compare runs each variant once per round. Each round begins with a different variant.
-func (b *Bench) compare(ctx context.Context, rounds int, sides ...side) (samples, error) {
-	all := samples{}
-	for r := range rounds {
-		for i := range sides {
-			s := sides[(r+i)%len(sides)]
-			one, err := b.once(ctx, s)
+func (b *Bench) compare(ctx context.Context, rounds int, variants ...variant) (samples, error) {
+	results := samples{}
+	for round := range rounds {
+		for i := range variants {
+			v := variants[(round+i)%len(variants)]
+			result, err := b.runOnce(ctx, v)
 			if err != nil {
-				return nil, fmt.Errorf("%s: %w", s.name, err)
+				return nil, fmt.Errorf("%s: %w", v.name, err)
 			}
-			all[s.name] = append(all[s.name], one)
+			results[v.name] = append(results[v.name], result)
 		}
 	}
-	return all, nil
+	return results, nil
 }
 
 // runOnce runs a variant in a new temporary directory, and advances the progress bar.
-func (b *Bench) once(ctx context.Context, s side) (sample, error) {
+func (b *Bench) runOnce(ctx context.Context, v variant) (sample, error) {
 	defer b.step()
 	dir, err := os.MkdirTemp(b.opts.Dir, "run-")
 	if err != nil {
@@ -72,35 +72,35 @@ func (b *Bench) once(ctx context.Context, s side) (sample, error) {
 	}
 	defer os.RemoveAll(dir)
 
-	var one sample
-	pprof.Do(ctx, pprof.Labels("side", s.name), func(ctx context.Context) { one, err = s.run(ctx, dir) })
-	return one, err
+	var result sample
+	pprof.Do(ctx, pprof.Labels("side", v.name), func(ctx context.Context) { result, err = v.run(ctx, dir) })
+	return result, err
 }
 
 // rates returns the figure for a variant's operations per second.
-func (all samples) rates(s side) Figure {
-	var v []float64
-	for _, one := range all[s.name] {
-		v = append(v, one.rate())
+func (s samples) rates(v variant) Figure {
+	var values []float64
+	for _, round := range s[v.name] {
+		values = append(values, round.rate())
 	}
-	return figure(s.name, s.unit, v)
+	return newFigure(v.name, v.unit, values)
 }
 
 // ratio returns the figure for one variant's rate divided by the baseline's rate in the same
 // round.
-func (all samples) ratio(of, over side) Figure {
-	var v []float64
-	for i, one := range all[of.name] {
-		v = append(v, one.rate()/all[over.name][i].rate())
+func (s samples) ratio(v, baseline variant) Figure {
+	var values []float64
+	for i, round := range s[v.name] {
+		values = append(values, round.rate()/s[baseline.name][i].rate())
 	}
-	return figure(of.name+" / "+over.name, ratio, v)
+	return newFigure(v.name+" / "+baseline.name, ratioUnit, values)
 }
 
 // cpu returns the figure for a variant's processor time per operation, in microseconds.
-func (all samples) cpu(s side, what string) Figure {
-	var v []float64
-	for _, one := range all[s.name] {
-		v = append(v, float64(one.cpu.Microseconds())/float64(one.n))
+func (s samples) cpu(v variant, label string) Figure {
+	var values []float64
+	for _, round := range s[v.name] {
+		values = append(values, float64(round.cpu.Microseconds())/float64(round.n))
 	}
-	return figure("processor time "+what, "µs", v)
+	return newFigure("processor time "+label, "µs", values)
 }

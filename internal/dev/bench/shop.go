@@ -66,7 +66,7 @@ type orderPlaced struct {
 const (
 	aggregateType = "order"
 	eventType     = "OrderPlaced"
-	note          = "Please leave it with the neighbours on the ground floor, the bell does not work. " +
+	orderNote     = "Please leave it with the neighbours on the ground floor, the bell does not work. " +
 		"Between nine and noon, or after six."
 )
 
@@ -76,7 +76,7 @@ func newOrder(id string, seq int) orderPlaced {
 		Customer:   fmt.Sprintf("customer-%d", seq%500),
 		Seq:        seq,
 		TotalCents: int64(100 + seq%9900),
-		Note:       note,
+		Note:       orderNote,
 	}
 }
 
@@ -96,29 +96,29 @@ func (o orderPlaced) event() outbox.Event {
 }
 
 // openNode opens a node in dir, with the shop's tables.
-func openNode(ctx context.Context, dir string, o node.Options) (*node.Node, error) {
-	o.Dir = dir
-	o.Migrations = []store.Migrations{shopMigrations()}
+func openNode(ctx context.Context, dir string, opts node.Options) (*node.Node, error) {
+	opts.Dir = dir
+	opts.Migrations = []store.Migrations{shopMigrations()}
 	// Some scenarios cause dead events and abrupt stops on purpose, which should not be logged.
-	o.Logger = slog.New(slog.DiscardHandler)
-	return node.Open(ctx, o)
+	opts.Logger = slog.New(slog.DiscardHandler)
+	return node.Open(ctx, opts)
 }
 
-// place commits one order with its event.
-func place(ctx context.Context, n *node.Node, seq int) (position int64, err error) {
-	err = placeWith(ctx, n, seq, func(tx *store.Tx, e outbox.Event) error {
-		a, err := n.Append(ctx, tx, e)
+// placeOrder commits one order with its event.
+func placeOrder(ctx context.Context, n *node.Node, seq int) (position int64, err error) {
+	err = placeOrderWith(ctx, n, seq, func(tx *store.Tx, e outbox.Event) error {
+		appended, err := n.Append(ctx, tx, e)
 		if err != nil {
 			return err
 		}
-		position = a[0].Position
+		position = appended[0].Position
 		return nil
 	})
 	return position, err
 }
 
 // placeOrderWith commits one order, and calls storeEvent for its event in the same transaction.
-func placeWith(ctx context.Context, n *node.Node, seq int, also func(*store.Tx, outbox.Event) error) error {
+func placeOrderWith(ctx context.Context, n *node.Node, seq int, storeEvent func(*store.Tx, outbox.Event) error) error {
 	o := newOrder(n.Store().NewID(), seq)
 	e := o.event()
 	return n.Update(ctx, func(tx *store.Tx) error {
@@ -126,16 +126,16 @@ func placeWith(ctx context.Context, n *node.Node, seq int, also func(*store.Tx, 
 		if err != nil {
 			return err
 		}
-		return also(tx, e)
+		return storeEvent(tx, e)
 	})
 }
 
 // skipEvent stores nothing, to measure an order without an event.
-func keepNothing(*store.Tx, outbox.Event) error { return nil }
+func skipEvent(*store.Tx, outbox.Event) error { return nil }
 
 // storeAsPlainRow inserts an event into a table without indexes, checks or triggers. This is the
 // lower bound for the cost of an event.
-func keepRow(tx *store.Tx, e outbox.Event) error {
+func storeAsPlainRow(tx *store.Tx, e outbox.Event) error {
 	_, err := tx.ExecContext(context.Background(), insertRow, e.AggregateID, e.AggregateType, e.AggregateID, 1, 0,
 		e.Type, 1, "application/json", e.Payload, "{}", tx.Now().UnixMicro())
 	return err
@@ -143,8 +143,8 @@ func keepRow(tx *store.Tx, e outbox.Event) error {
 
 // These are the names of the shop's consumers.
 const (
-	reserver = "reserve"
-	notifier = "notify"
+	reserveConsumer = "reserve"
+	notifyConsumer  = "notify"
 )
 
 func reserve(ctx context.Context, tx *store.Tx, e consumer.Event[orderPlaced]) error {
@@ -153,40 +153,42 @@ func reserve(ctx context.Context, tx *store.Tx, e consumer.Event[orderPlaced]) e
 }
 
 func notify(ctx context.Context, tx *store.Tx, e consumer.Event[orderPlaced]) error {
-	_, err := tx.ExecContext(ctx, insertNotified, e.ID, e.Data.OrderID, body(e.Data.Customer))
+	_, err := tx.ExecContext(ctx, insertNotified, e.ID, e.Data.OrderID, notificationText(e.Data.Customer))
 	return err
 }
 
-func body(customer string) string { return "Dear " + customer + ", your order was received." }
+func notificationText(customer string) string {
+	return "Dear " + customer + ", your order was received."
+}
 
 type handler func(context.Context, *store.Tx, consumer.Event[orderPlaced]) error
 
 // consumerOptions describes a consumer that applies handle to every order.
-func consumerOf(name string, h handler) consumer.Options {
+func consumerOptions(name string, handle handler) consumer.Options {
 	return consumer.Options{
 		Name:   name,
 		Start:  consumer.Beginning,
-		Routes: []consumer.Route{consumer.Apply(eventType, h)},
+		Routes: []consumer.Route{consumer.Apply(eventType, handle)},
 	}
 }
 
 // fillLog appends n orders to the log in dir, and creates the log if necessary.
-func fill(ctx context.Context, dir string, n int) error {
+func fillLog(ctx context.Context, dir string, n int) error {
 	nd, err := openNode(ctx, dir, node.Options{Synchronous: "NORMAL"})
 	if err != nil {
 		return err
 	}
-	placed := func(id string, seq int) outbox.Event { return newOrder(id, seq).event() }
-	return errors.Join(fillWith(ctx, nd, n, placed), nd.Close())
+	newEvent := func(id string, seq int) outbox.Event { return newOrder(id, seq).event() }
+	return errors.Join(appendEvents(ctx, nd, n, newEvent), nd.Close())
 }
 
 // appendEvents appends n events in large transactions.
-func fillWith(ctx context.Context, nd *node.Node, n int, placed func(id string, seq int) outbox.Event) error {
+func appendEvents(ctx context.Context, nd *node.Node, n int, newEvent func(id string, seq int) outbox.Event) error {
 	const perCommit = 250 // On a slow machine, more would be reported as a slow callback.
 	for done := 0; done < n; done += perCommit {
 		events := make([]outbox.Event, min(perCommit, n-done))
 		for i := range events {
-			events[i] = placed(nd.Store().NewID(), done+i)
+			events[i] = newEvent(nd.Store().NewID(), done+i)
 		}
 
 		err := nd.Update(ctx, func(tx *store.Tx) error {
@@ -201,26 +203,26 @@ func fillWith(ctx context.Context, nd *node.Node, n int, placed func(id string, 
 }
 
 // withRunningNode runs a node while fn works, and then stops and closes the node.
-func running(ctx context.Context, n *node.Node, fn func(ctx context.Context) error) error {
+func withRunningNode(ctx context.Context, n *node.Node, fn func(ctx context.Context) error) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 
 	var wg sync.WaitGroup
-	var ran error
+	var runErr error
 	wg.Go(func() {
-		ran = n.Run(ctx)
+		runErr = n.Run(ctx)
 		stop()
 	})
 
 	err := fn(ctx)
 	stop()
 	wg.Wait()
-	return errors.Join(ran, err, n.Close())
+	return errors.Join(runErr, err, n.Close())
 }
 
 // pollUntil waits until done returns true. It polls, because a notification would add to the
 // work that is measured.
-func until(ctx context.Context, done func() bool) error {
+func pollUntil(ctx context.Context, done func() bool) error {
 	for !done() {
 		if !retry.Sleep(ctx, 200*time.Microsecond) {
 			return ctx.Err()
@@ -230,26 +232,26 @@ func until(ctx context.Context, done func() bool) error {
 }
 
 // errStop ends a goroutine of runConcurrently without an error.
-var errOver = errors.New("over")
+var errStop = errors.New("over")
 
 // runConcurrently calls fn with the numbers from 1 to n, from the given number of goroutines. A
 // goroutine stops at its first error, and the others continue.
-func each(callers, n int, do func(i int) error) error {
+func runConcurrently(goroutines, n int, fn func(i int) error) error {
 	var next atomic.Int64
-	errs := make([]error, callers)
+	errs := make([]error, goroutines)
 
 	var wg sync.WaitGroup
-	for c := range callers {
+	for g := range goroutines {
 		wg.Go(func() {
-			for errs[c] == nil {
+			for errs[g] == nil {
 				i := int(next.Add(1))
 				if i > n {
 					return
 				}
-				errs[c] = do(i)
+				errs[g] = fn(i)
 			}
-			if errs[c] == errOver {
-				errs[c] = nil
+			if errs[g] == errStop {
+				errs[g] = nil
 			}
 		})
 	}

@@ -34,17 +34,17 @@ func finished(t *testing.T) (string, []order) {
 	var list []order
 	for i := range 20 {
 		o := newOrder(1, i)
-		o.cancel = i == 0
+		o.shouldCancel = i == 0
 		r, err := s.Place(ctx, o.key, o.body)
 		require.NoError(t, err)
 		o.id, o.eventID = r.OrderID, r.EventID
-		if o.cancel {
+		if o.shouldCancel {
 			_, err := s.Cancel(ctx, "", o.id)
 			require.NoError(t, err)
 		}
 		list = append(list, o)
 	}
-	require.NoError(t, AwaitQuiet(ctx, dir, catchUp))
+	require.NoError(t, AwaitQuiet(ctx, dir, stallTimeout))
 	stop()
 	require.NoError(t, testkit.Receive(t, ended))
 	require.NoError(t, n.Close())
@@ -114,7 +114,7 @@ func TestAuditFindsDamage(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, c.want, v.violations)
 			require.Equal(t, c.checks, allOK(v.checks), "%+v", v.checks)
-			require.Equal(t, name == "nothing", v.kept())
+			require.Equal(t, name == "nothing", v.passed())
 		})
 	}
 }

@@ -18,23 +18,23 @@ import (
 
 // order is an order that a client places, together with the ids from the response.
 type order struct {
-	body    orders.Order
-	key     string // the Idempotency-Key header
-	cancel  bool   // The client cancels the order once it is accepted.
-	id      string // empty until the order is accepted
-	eventID string // the id of the OrderCreated event
+	body         orders.Order
+	key          string // the Idempotency-Key header
+	shouldCancel bool   // The client cancels the order once it is accepted.
+	id           string // empty until the order is accepted
+	eventID      string // the id of the OrderCreated event
 }
 
 // newOrder returns a random order that only depends on seed and i.
 func newOrder(seed uint64, i int) order {
-	r := rand.New(rand.NewPCG(seed, uint64(i)))
-	o := order{key: fmt.Sprintf("demo-%d-%d", seed, i), cancel: r.IntN(10) == 0}
-	o.body.CustomerID = fmt.Sprintf("customer-%d", r.IntN(500))
-	for range 1 + r.IntN(3) {
+	random := rand.New(rand.NewPCG(seed, uint64(i)))
+	o := order{key: fmt.Sprintf("demo-%d-%d", seed, i), shouldCancel: random.IntN(10) == 0}
+	o.body.CustomerID = fmt.Sprintf("customer-%d", random.IntN(500))
+	for range 1 + random.IntN(3) {
 		o.body.Lines = append(o.body.Lines, orders.Line{
-			SKU:            fmt.Sprintf("SKU-%02d", r.IntN(40)),
-			Qty:            1 + r.Int64N(5),
-			UnitPriceCents: 100 + r.Int64N(9900),
+			SKU:            fmt.Sprintf("SKU-%02d", random.IntN(40)),
+			Qty:            1 + random.Int64N(5),
+			UnitPriceCents: 100 + random.Int64N(9900),
 		})
 	}
 	return o
@@ -50,16 +50,16 @@ type client struct {
 }
 
 // clientCount is the number of clients that send requests concurrently.
-const clients = 16
+const clientCount = 16
 
 func newClient(server *Server) *client {
-	transport := &http.Transport{MaxIdleConnsPerHost: clients}
+	transport := &http.Transport{MaxIdleConnsPerHost: clientCount}
 	return &client{server: server, http: &http.Client{Timeout: 10 * time.Second, Transport: transport}}
 }
 
 // runConcurrently runs fn in n goroutines. It cancels all of them if one fails, or if the server
 // exits unexpectedly.
-func (c *client) runConcurrently(ctx context.Context, n int, do func(context.Context) error) error {
+func (c *client) runConcurrently(ctx context.Context, n int, fn func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
@@ -71,79 +71,79 @@ func (c *client) runConcurrently(ctx context.Context, n int, do func(context.Con
 		}
 	}()
 
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for range n {
-		all.Go(func() {
-			if err := do(ctx); err != nil {
+		wg.Go(func() {
+			if err := fn(ctx); err != nil {
 				cancel(err)
 			}
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	return context.Cause(ctx)
 }
 
 // response is the successful response to a request.
-type answer struct {
+type response struct {
 	orders.Receipt
-	run int // the process.generation that responded
+	generation int // the process.generation that responded
 }
 
 // rejectedError is an unexpected response that a retry would not change.
-type refusal struct {
+type rejectedError struct {
 	status int
 	detail string
 }
 
-func (r *refusal) Error() string { return fmt.Sprintf("answered %d: %s", r.status, r.detail) }
+func (e *rejectedError) Error() string { return fmt.Sprintf("answered %d: %s", e.status, e.detail) }
 
 // place sends an order until the server responds. The idempotency key ensures that the order is
 // placed only once.
-func (c *client) place(ctx context.Context, o *order) (answer, error) {
+func (c *client) place(ctx context.Context, o *order) (response, error) {
 	return c.send(ctx, "/orders", o.key, o.body, http.StatusCreated)
 }
 
 // cancelOrder cancels an accepted order.
-func (c *client) cancelOrder(ctx context.Context, o *order) (answer, error) {
+func (c *client) cancelOrder(ctx context.Context, o *order) (response, error) {
 	return c.send(ctx, "/orders/"+o.id+"/cancel", o.key+"-cancel", struct{}{}, http.StatusOK)
 }
 
 // retryDelay is the pause before a failed request is repeated.
-const sendAgain = 10 * time.Millisecond
+const retryDelay = 10 * time.Millisecond
 
 // send posts document as JSON. After a network or server error it retries with the same key.
 //
 // Errors: *rejectedError if the status is not wantStatus, or ctx's error.
-func (c *client) send(ctx context.Context, path, key string, document any, want int) (answer, error) {
+func (c *client) send(ctx context.Context, path, key string, document any, wantStatus int) (response, error) {
 	body, err := json.Marshal(document)
 	if err != nil {
-		return answer{}, err
+		return response{}, err
 	}
 
 	for {
-		p, err := c.server.up(ctx)
+		process, err := c.server.awaitUp(ctx)
 		if err != nil {
-			return answer{}, err
+			return response{}, err
 		}
 
-		status, text, err := c.post(ctx, p.base+path, key, body)
+		status, respBody, err := c.post(ctx, process.baseURL+path, key, body)
 		hasFinalResponse := err == nil && status < http.StatusInternalServerError
 		if hasFinalResponse {
-			return parseResponse(status, want, text, p.run)
+			return parseResponse(status, wantStatus, respBody, process.generation)
 		}
 
-		if !retry.Sleep(ctx, sendAgain) {
-			return answer{}, ctx.Err()
+		if !retry.Sleep(ctx, retryDelay) {
+			return response{}, ctx.Err()
 		}
 	}
 }
 
-func parseResponse(status, wantStatus int, body []byte, generation int) (answer, error) {
+func parseResponse(status, wantStatus int, body []byte, generation int) (response, error) {
 	if status != wantStatus {
-		return answer{}, &refusal{status: status, detail: web.ProblemDetail(body)}
+		return response{}, &rejectedError{status: status, detail: web.ProblemDetail(body)}
 	}
 
-	resp := answer{run: generation}
+	resp := response{generation: generation}
 	if err := json.Unmarshal(body, &resp.Receipt); err != nil {
 		return resp, fmt.Errorf("decode the response %q: %w", body, err)
 	}
@@ -164,6 +164,6 @@ func (c *client) post(ctx context.Context, url, key string, body []byte) (int, [
 	}
 	defer resp.Body.Close()
 
-	text, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
-	return resp.StatusCode, text, err
+	respBody, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
+	return resp.StatusCode, respBody, err
 }

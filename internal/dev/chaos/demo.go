@@ -19,51 +19,51 @@ type Demo struct {
 
 // stallTimeout is how long the relay and the consumers may make no progress before the service
 // is stopped. An event that is not applied by then counts as lost.
-const catchUp = 20 * time.Second
+const stallTimeout = 20 * time.Second
 
 // Run runs the demo in the empty directory dir, and draws a progress bar on progress. A violated
 // guarantee is part of the Result. An error means that the demo could not be completed.
-func (c Demo) Run(ctx context.Context, dir string, bar io.Writer) (Result, error) {
-	d := &demoDocument{}
-	server := NewServer(dir, keepInbox)
+func (d Demo) Run(ctx context.Context, dir string, progress io.Writer) (Result, error) {
+	report := &demoReport{}
+	server := NewServer(dir, keepInboxFlag)
 	defer server.Kill()
 	if err := server.Start(ctx); err != nil {
-		return d, err
+		return report, err
 	}
 
-	load := newDemoLoad(c.Seed, c.Orders, c.Kills, server)
-	if err := load.run(ctx, terminal.NewProgress(bar, c.Orders, "orders")); err != nil {
-		return d, errors.Join(err, server.trouble())
+	load := newDemoLoad(d.Seed, d.Orders, d.Kills, server)
+	if err := load.run(ctx, terminal.NewProgress(progress, d.Orders, "orders")); err != nil {
+		return report, errors.Join(err, server.stderrAsError())
 	}
-	if err := AwaitQuiet(ctx, dir, catchUp); err != nil {
-		return d, errors.Join(err, server.trouble())
+	if err := AwaitQuiet(ctx, dir, stallTimeout); err != nil {
+		return report, errors.Join(err, server.stderrAsError())
 	}
 
 	// The server's shutdown would wait for a connection that has never been used.
 	load.http.CloseIdleConnections()
-	d.cleanStop = server.Stop(ctx)
+	report.stopErr = server.Stop(ctx)
 
-	d.Orders = c.Orders
-	d.Kills = len(load.recoveries)
-	d.Recovery = milliseconds(load.recoveries)
-	d.cancelled = load.cancelled()
+	report.Orders = d.Orders
+	report.Kills = len(load.recoveries)
+	report.Recovery = milliseconds(load.recoveries)
+	report.cancelled = load.countCancelled()
 
-	v, err := audit(ctx, node.Options{Dir: dir}, load.list, nil)
-	d.violations = v.violations
-	d.Events = v.events
-	d.Consumers = v.consumers
-	d.checks = v.checks
+	result, err := audit(ctx, node.Options{Dir: dir}, load.orders, nil)
+	report.violations = result.violations
+	report.Events = result.eventCount
+	report.Consumers = result.consumers
+	report.checks = result.checks
 	if err != nil {
-		return d, err
+		return report, err
 	}
 
-	d.OK = v.kept() && d.cleanStop == nil
-	return d, nil
+	report.OK = result.passed() && report.stopErr == nil
+	return report, nil
 }
 
-func milliseconds(ds []time.Duration) []int64 {
-	out := make([]int64, len(ds))
-	for i, d := range ds {
+func milliseconds(durations []time.Duration) []int64 {
+	out := make([]int64, len(durations))
+	for i, d := range durations {
 		out[i] = d.Milliseconds()
 	}
 	return out

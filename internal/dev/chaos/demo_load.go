@@ -16,26 +16,26 @@ import (
 // server when certain counts of accepted orders are reached.
 type demoLoad struct {
 	*client
-	list   []order
+	orders []order
 	killAt []int64 // counts of accepted orders, sorted
 
 	next       atomic.Int64
 	accepted   atomic.Int64
-	killing    sync.Mutex
+	killMu     sync.Mutex
 	recoveries []time.Duration // the time from each kill until the server was ready
 }
 
 func newDemoLoad(seed uint64, count, kills int, server *Server) *demoLoad {
-	l := &demoLoad{client: newClient(server), list: make([]order, count)}
-	for i := range l.list {
-		l.list[i] = newOrder(seed, i)
+	l := &demoLoad{client: newClient(server), orders: make([]order, count)}
+	for i := range l.orders {
+		l.orders[i] = newOrder(seed, i)
 	}
 
 	// The kills fall into the first 95% of the orders, so that each happens under load.
-	r := rand.New(rand.NewPCG(seed, 1<<63))
-	last := max(kills, (count-1)*19/20)
+	random := rand.New(rand.NewPCG(seed, 1<<63))
+	lastKillAt := max(kills, (count-1)*19/20)
 	for len(l.killAt) < kills {
-		if at := 1 + r.Int64N(int64(last)); !slices.Contains(l.killAt, at) {
+		if at := 1 + random.Int64N(int64(lastKillAt)); !slices.Contains(l.killAt, at) {
 			l.killAt = append(l.killAt, at)
 		}
 	}
@@ -44,28 +44,28 @@ func newDemoLoad(seed uint64, count, kills int, server *Server) *demoLoad {
 }
 
 // run returns when every order is accepted and every kill is done.
-func (l *demoLoad) run(ctx context.Context, p terminal.Progress) error {
-	defer p.Finish()
-	return l.runConcurrently(ctx, min(clients, len(l.list)), func(ctx context.Context) error {
-		return l.placeAll(ctx, p)
+func (l *demoLoad) run(ctx context.Context, progress terminal.Progress) error {
+	defer progress.Finish()
+	return l.runConcurrently(ctx, min(clientCount, len(l.orders)), func(ctx context.Context) error {
+		return l.runClient(ctx, progress)
 	})
 }
 
 // runClient places the next unclaimed order until none is left.
-func (l *demoLoad) placeAll(ctx context.Context, p terminal.Progress) error {
+func (l *demoLoad) runClient(ctx context.Context, progress terminal.Progress) error {
 	for {
 		i := l.next.Add(1) - 1
-		if i >= int64(len(l.list)) {
+		if i >= int64(len(l.orders)) {
 			return nil
 		}
 
-		o := &l.list[i]
-		a, err := l.place(ctx, o)
+		o := &l.orders[i]
+		resp, err := l.place(ctx, o)
 		if err != nil {
 			return fmt.Errorf("order %d: %w", i, err)
 		}
-		o.id, o.eventID = a.OrderID, a.EventID
-		p.Add()
+		o.id, o.eventID = resp.OrderID, resp.EventID
+		progress.Add()
 
 		acceptedCount := l.accepted.Add(1)
 		if slices.Contains(l.killAt, acceptedCount) {
@@ -74,7 +74,7 @@ func (l *demoLoad) placeAll(ctx context.Context, p terminal.Progress) error {
 			}
 		}
 
-		if o.cancel {
+		if o.shouldCancel {
 			if _, err := l.cancelOrder(ctx, o); err != nil {
 				return fmt.Errorf("cancel order %d: %w", i, err)
 			}
@@ -84,21 +84,21 @@ func (l *demoLoad) placeAll(ctx context.Context, p terminal.Progress) error {
 
 // kill kills the server while the other clients keep sending, and starts it again.
 func (l *demoLoad) kill(ctx context.Context) error {
-	l.killing.Lock()
-	defer l.killing.Unlock()
+	l.killMu.Lock()
+	defer l.killMu.Unlock()
 
-	killed := time.Now()
+	killedAt := time.Now()
 	l.server.Kill()
 	if err := l.server.Start(ctx); err != nil {
 		return fmt.Errorf("start after a kill: %w", err)
 	}
-	l.recoveries = append(l.recoveries, time.Since(killed))
+	l.recoveries = append(l.recoveries, time.Since(killedAt))
 	return nil
 }
 
-func (l *demoLoad) cancelled() (n int) {
-	for i := range l.list {
-		if l.list[i].cancel {
+func (l *demoLoad) countCancelled() (n int) {
+	for i := range l.orders {
+		if l.orders[i].shouldCancel {
 			n++
 		}
 	}

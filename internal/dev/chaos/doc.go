@@ -15,5 +15,5 @@ type Result interface {
 	Kept() bool
 
 	// Print writes a readable summary. keptDir is the data directory, or "" if it was deleted.
-	Print(w io.Writer, kept string) error
+	Print(w io.Writer, keptDir string) error
 }

@@ -20,35 +20,35 @@ import (
 )
 
 const (
-	childReady = 30 * time.Second
-	childStop  = 30 * time.Second
+	startTimeout = 30 * time.Second
+	stopTimeout  = 30 * time.Second
 )
 
 // Server runs `outlog serve` as a child process, which can be killed and started again. Each
 // process listens on a new port.
 type Server struct {
-	dir     string
-	flags   []string // passed at every start
-	extra   []string // set by a fault, for some starts
-	Name    string   // the child's argv[0]
-	stderr  lastBytes
-	log     io.Writer  // It gets a copy of stderr.
-	crashed chan error // It receives an error if a process exits unexpectedly.
+	dir        string
+	flags      []string // passed at every start
+	extraFlags []string // set by a fault, for some starts
+	Name       string   // the child's argv[0]
+	stderr     tailBuffer
+	log        io.Writer  // It gets a copy of stderr.
+	crashed    chan error // It receives an error if a process exits unexpectedly.
 
-	mu      sync.Mutex
-	runs    int           // the number of successful starts
-	process *process      // nil while the server is down
-	changed chan struct{} // It is closed and replaced whenever process changes.
+	mu         sync.Mutex
+	generation int           // the number of successful starts
+	process    *process      // nil while the server is down
+	changed    chan struct{} // It is closed and replaced whenever process changes.
 }
 
 // process is one run of serve.
 type process struct {
-	cmd      *exec.Cmd
-	run      int    // 1 for the server's first process
-	base     string // http://host:port
-	expected atomic.Bool
-	done     chan struct{} // It is closed when the process has exited.
-	err      error         // It is valid once exited is closed.
+	cmd          *exec.Cmd
+	generation   int    // 1 for the server's first process
+	baseURL      string // http://host:port
+	exitExpected atomic.Bool
+	exited       chan struct{} // It is closed when the process has exited.
+	exitErr      error         // It is valid once exited is closed.
 }
 
 // NewServer returns a server for a data directory, without starting it. flags are passed to
@@ -73,10 +73,10 @@ func (s *Server) Start(ctx context.Context, env ...string) error {
 	}
 
 	baseArgs := []string{"serve", "--dir", s.dir, "--http", "127.0.0.1:0", "--log-level", "warn"}
-	args := slices.Concat(baseArgs, s.flags, s.extra)
-	p := &process{cmd: exec.Command(exe, args...), done: make(chan struct{})}
+	args := slices.Concat(baseArgs, s.flags, s.extraFlags)
+	p := &process{cmd: exec.Command(exe, args...), exited: make(chan struct{})}
 	p.cmd.Args[0] = s.Name
-	p.cmd.Env = append(plainEnvironment(), env...)
+	p.cmd.Env = append(childEnvironment(), env...)
 	p.cmd.Stderr = io.MultiWriter(&s.stderr, s.log)
 
 	stdout, err := p.cmd.StdoutPipe()
@@ -88,53 +88,53 @@ func (s *Server) Start(ctx context.Context, env ...string) error {
 	}
 
 	ready := make(chan string, 1)
-	go s.follow(p, stdout, ready)
-	timeout := time.NewTimer(childReady)
+	go s.monitor(p, stdout, ready)
+	timeout := time.NewTimer(startTimeout)
 	defer timeout.Stop()
 	select {
 	case address := <-ready:
-		p.base = "http://" + address
-		s.set(p)
+		p.baseURL = "http://" + address
+		s.setProcess(p)
 		return nil
 	case err = <-s.crashed:
 		return err
 	case <-timeout.C:
-		err = fmt.Errorf("serve is not ready after %v", childReady)
+		err = fmt.Errorf("serve is not ready after %v", startTimeout)
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
 
-	p.end(os.Kill)
-	return errors.Join(err, s.trouble())
+	p.terminate(os.Kill)
+	return errors.Join(err, s.stderrAsError())
 }
 
 // monitor sends the address from the process's ready line to ready. It then waits for the
 // process to exit, and reports an unexpected exit on s.crashed.
-func (s *Server) follow(p *process, stdout io.Reader, ready chan<- string) {
+func (s *Server) monitor(p *process, stdout io.Reader, ready chan<- string) {
 	lines := bufio.NewReader(stdout)
 	line, _ := lines.ReadBytes('\n')
-	var d struct{ Event, HTTP string }
-	if json.Unmarshal(line, &d) == nil && d.Event == "ready" {
-		ready <- d.HTTP
+	var readyLine struct{ Event, HTTP string }
+	if json.Unmarshal(line, &readyLine) == nil && readyLine.Event == "ready" {
+		ready <- readyLine.HTTP
 	}
 
 	_, _ = io.Copy(io.Discard, lines)
-	p.err = p.cmd.Wait()
-	close(p.done)
-	if !p.expected.Load() {
-		s.crashed <- errors.Join(fmt.Errorf("serve ended by itself: %v", p.cmd.ProcessState), s.trouble())
+	p.exitErr = p.cmd.Wait()
+	close(p.exited)
+	if !p.exitExpected.Load() {
+		s.crashed <- errors.Join(fmt.Errorf("serve ended by itself: %v", p.cmd.ProcessState), s.stderrAsError())
 	}
 }
 
 // terminate sends the process a signal, and marks its exit as expected.
-func (p *process) end(signal os.Signal) {
-	p.expected.Store(true)
+func (p *process) terminate(signal os.Signal) {
+	p.exitExpected.Store(true)
 	_ = p.cmd.Process.Signal(signal) // This fails if the process has already exited.
 }
 
 // childEnvironment returns this process's environment without the settings for outlog and for
 // tracing, which the user has made for their own service.
-func plainEnvironment() []string {
+func childEnvironment() []string {
 	var env []string
 	for _, e := range os.Environ() {
 		if !strings.HasPrefix(e, "OUTLOG_") && !strings.HasPrefix(e, "OTEL_") {
@@ -147,7 +147,7 @@ func plainEnvironment() []string {
 // Address returns the running process's URL, as http://host:port.
 func (s *Server) Address() string {
 	p, _ := s.current()
-	return p.base
+	return p.baseURL
 }
 
 // PID returns the id of the running process.
@@ -157,13 +157,13 @@ func (s *Server) PID() int {
 }
 
 // setProcess records the running process, or nil, and wakes the callers of awaitUp.
-func (s *Server) set(p *process) {
+func (s *Server) setProcess(p *process) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	if p != nil {
-		s.runs++
-		p.run = s.runs
+		s.generation++
+		p.generation = s.generation
 	}
 	s.process = p
 	close(s.changed)
@@ -176,8 +176,8 @@ func (s *Server) current() (p *process, changed <-chan struct{}) {
 	return s.process, s.changed
 }
 
-// up waits until the server is up.
-func (s *Server) up(ctx context.Context) (*process, error) {
+// awaitUp waits until the server is up.
+func (s *Server) awaitUp(ctx context.Context) (*process, error) {
 	for {
 		p, changed := s.current()
 		if p != nil {
@@ -195,9 +195,9 @@ func (s *Server) up(ctx context.Context) (*process, error) {
 // Kill sends SIGKILL to the running process, if there is one, and waits for it to exit.
 func (s *Server) Kill() {
 	if p, _ := s.current(); p != nil {
-		p.end(os.Kill)
-		<-p.done
-		s.set(nil)
+		p.terminate(os.Kill)
+		<-p.exited
+		s.setProcess(nil)
 	}
 }
 
@@ -209,19 +209,19 @@ func (s *Server) Stop(ctx context.Context) error {
 	}
 
 	p, _ := s.current()
-	p.end(syscall.SIGTERM)
+	p.terminate(syscall.SIGTERM)
 
-	timeout := time.NewTimer(childStop)
+	timeout := time.NewTimer(stopTimeout)
 	defer timeout.Stop()
 	select {
-	case <-p.done:
-		s.set(nil)
-		if p.err != nil {
-			return errors.Join(fmt.Errorf("serve did not stop cleanly: %w", p.err), s.trouble())
+	case <-p.exited:
+		s.setProcess(nil)
+		if p.exitErr != nil {
+			return errors.Join(fmt.Errorf("serve did not stop cleanly: %w", p.exitErr), s.stderrAsError())
 		}
 		return nil
 	case <-timeout.C:
-		return errors.Join(fmt.Errorf("serve has not stopped after %v", childStop), s.trouble())
+		return errors.Join(fmt.Errorf("serve has not stopped after %v", stopTimeout), s.stderrAsError())
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -229,7 +229,7 @@ func (s *Server) Stop(ctx context.Context) error {
 
 // stderrAsError returns the recent stderr output of the server's processes, or nil if there is
 // none.
-func (s *Server) trouble() error {
+func (s *Server) stderrAsError() error {
 	if text := s.stderr.String(); text != "" {
 		return fmt.Errorf("serve wrote:\n%s", text)
 	}
@@ -237,26 +237,26 @@ func (s *Server) trouble() error {
 }
 
 // tailBuffer is a writer that only keeps the last tailBufferSize bytes.
-type lastBytes struct {
+type tailBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
 }
 
-const lastBytesKept = 16 << 10
+const tailBufferSize = 16 << 10
 
-func (l *lastBytes) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (b *tailBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
 
-	l.buf.Write(p)
-	if over := l.buf.Len() - lastBytesKept; over > 0 {
-		l.buf.Next(over)
+	b.buf.Write(p)
+	if excess := b.buf.Len() - tailBufferSize; excess > 0 {
+		b.buf.Next(excess)
 	}
 	return len(p), nil
 }
 
-func (l *lastBytes) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return strings.TrimSpace(l.buf.String())
+func (b *tailBuffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return strings.TrimSpace(b.buf.String())
 }

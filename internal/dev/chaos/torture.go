@@ -25,63 +25,63 @@ const tortureLog = "torture.log"
 // Run runs the test in the empty directory dir, and draws a progress bar on progress. An error
 // means that the test could not be run. A service that does not recover is a failed Result
 // instead.
-func (c Torture) Run(ctx context.Context, dir string, bar io.Writer) (Result, error) {
-	file, err := os.OpenFile(filepath.Join(dir, tortureLog), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+func (t Torture) Run(ctx context.Context, dir string, progress io.Writer) (Result, error) {
+	logFile, err := os.OpenFile(filepath.Join(dir, tortureLog), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	defer file.Close()
+	defer logFile.Close()
 
-	copies, err := os.MkdirTemp("", "outlog-torture-copies-")
+	backupRoot, err := os.MkdirTemp("", "outlog-torture-copies-")
 	if err != nil {
 		return nil, err
 	}
-	defer os.RemoveAll(copies)
+	defer os.RemoveAll(backupRoot)
 
-	t := newTorment(c.Seed, dir, copies, slog.New(slog.NewTextHandler(file, nil)))
-	t.server.log = file
-	defer t.server.Kill()
-	if err := t.server.Start(ctx); err != nil {
+	injector := newFaultInjector(t.Seed, dir, backupRoot, slog.New(slog.NewTextHandler(logFile, nil)))
+	injector.server.log = logFile
+	defer injector.server.Kill()
+	if err := injector.server.Start(ctx); err != nil {
 		return nil, err
 	}
 
-	d := &tortureDocument{Seed: c.Seed, left: t.impossible}
-	progressBar := terminal.NewProgress(bar, int(c.For/time.Second), "torture")
-	d.failed(t.run(ctx, c.For, progressBar))
-	d.Faults = t.counts
-	d.Recovery = spread(t.recoveries)
-	d.RSSMaxMB = t.memory.Load() >> 20
-	if ctx.Err() != nil || len(d.Reasons) > 0 {
-		return d, ctx.Err()
+	report := &tortureReport{Seed: t.Seed, unsupported: injector.unsupported}
+	progressBar := terminal.NewProgress(progress, int(t.For/time.Second), "torture")
+	report.addFailure(injector.run(ctx, t.For, progressBar))
+	report.Faults = injector.counts
+	report.Recovery = newRecoveryStats(injector.recoveries)
+	report.RSSMaxMB = injector.peakMemory.Load() >> 20
+	if ctx.Err() != nil || len(report.Reasons) > 0 {
+		return report, ctx.Err()
 	}
 
-	if err := AwaitQuiet(ctx, dir, catchUp); err != nil {
+	if err := AwaitQuiet(ctx, dir, stallTimeout); err != nil {
 		return nil, err
 	}
-	t.load.http.CloseIdleConnections()
-	d.failed(t.server.Stop(ctx))
-	return d, d.auditDirectory(ctx, dir, t)
+	injector.load.http.CloseIdleConnections()
+	report.addFailure(injector.server.Stop(ctx))
+	return report, report.auditDirectory(ctx, dir, injector)
 }
 
 // auditDirectory audits the directory of the stopped service, and adds the result to the report.
-func (d *tortureDocument) auditDirectory(ctx context.Context, dir string, t *faultInjector) error {
-	e := t.load.expected(t.restores)
-	v, err := audit(ctx, node.Options{Dir: dir}, e.orders, e.gone)
+func (r *tortureReport) auditDirectory(ctx context.Context, dir string, injector *faultInjector) error {
+	expected := injector.load.expected(injector.restores)
+	result, err := audit(ctx, node.Options{Dir: dir}, expected.orders, expected.rolledBack)
 	if err != nil {
 		return err
 	}
 
-	v.Duplicated += e.twice
-	for _, c := range v.checks {
+	result.Duplicated += expected.duplicates
+	for _, c := range result.checks {
 		if !c.OK {
-			d.failed(fmt.Errorf("verify: %s: %s", c.Name, c.Detail))
+			r.addFailure(fmt.Errorf("verify: %s: %s", c.Name, c.Detail))
 		}
 	}
 
-	d.violations, d.Events = v.violations, v.events
-	d.Orders = len(e.orders)
-	d.Cancelled = e.cancelled
-	d.RolledBack = len(e.gone)
-	d.OK = v.kept() && len(d.Reasons) == 0
+	r.violations, r.Events = result.violations, result.eventCount
+	r.Orders = len(expected.orders)
+	r.Cancelled = expected.cancelled
+	r.RolledBack = len(expected.rolledBack)
+	r.OK = result.passed() && len(r.Reasons) == 0
 	return nil
 }

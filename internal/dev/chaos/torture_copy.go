@@ -24,8 +24,8 @@ import (
 // startCopy runs a separate service with an external NATS server, copies its data directory, and
 // starts the copy with the same server. The copy's relay must be blocked until `outlog identity
 // new` gives the copy its own stream. The original must keep working.
-func (t *faultInjector) startCopy(ctx context.Context, random *rand.Rand) (err error) {
-	dir, err := os.MkdirTemp(t.dir, "copy-")
+func (f *faultInjector) startCopy(ctx context.Context, random *rand.Rand) (err error) {
+	dir, err := os.MkdirTemp(f.dir, "copy-")
 	if err != nil {
 		return err
 	}
@@ -44,49 +44,49 @@ func (t *faultInjector) startCopy(ctx context.Context, random *rand.Rand) (err e
 		nats.WaitForShutdown()
 	}()
 
-	original := t.beside(filepath.Join(dir, "original"), nats.ClientURL())
+	original := f.newSideService(filepath.Join(dir, "original"), nats.ClientURL())
 	defer original.Kill()
-	if err := original.serve(ctx, random.Uint64()); err != nil {
+	if err := original.startAndPlaceOrders(ctx, random.Uint64()); err != nil {
 		return err
 	}
 	if err := original.Stop(ctx); err != nil {
 		return err
 	}
 
-	second := t.beside(filepath.Join(dir, "copy"), nats.ClientURL())
-	defer second.Kill()
-	second.orders = slices.Clone(original.orders)
-	if err := os.CopyFS(second.dir, os.DirFS(original.dir)); err != nil {
+	clone := f.newSideService(filepath.Join(dir, "copy"), nats.ClientURL())
+	defer clone.Kill()
+	clone.orders = slices.Clone(original.orders)
+	if err := os.CopyFS(clone.dir, os.DirFS(original.dir)); err != nil {
 		return err
 	}
 
 	// It must not matter which of the two starts first.
-	both := []*service{original, second}
+	both := []*sideService{original, clone}
 	random.Shuffle(len(both), func(i, j int) { both[i], both[j] = both[j], both[i] })
 	for _, s := range both {
-		if err := s.serve(ctx, random.Uint64()); err != nil {
+		if err := s.startAndPlaceOrders(ctx, random.Uint64()); err != nil {
 			return err
 		}
 	}
-	if err := second.awaitRefusal(ctx); err != nil {
+	if err := clone.awaitRefusal(ctx); err != nil {
 		return err
 	}
 	if err := original.stopAndAudit(ctx); err != nil {
 		return fmt.Errorf("the original, while its copy runs: %w", err)
 	}
 
-	if err := second.Stop(ctx); err != nil {
+	if err := clone.Stop(ctx); err != nil {
 		return err
 	}
-	newIdentity := exec.CommandContext(ctx, os.Args[0], "identity", "new", "--dir", second.dir)
+	newIdentity := exec.CommandContext(ctx, os.Args[0], "identity", "new", "--dir", clone.dir)
 	if out, err := newIdentity.CombinedOutput(); err != nil {
 		return fmt.Errorf("outlog identity new: %w: %s", err, out)
 	}
-	second.nats.Subject = "copy"
-	if err := second.serve(ctx, random.Uint64()); err != nil {
+	clone.nats.Subject = "copy"
+	if err := clone.startAndPlaceOrders(ctx, random.Uint64()); err != nil {
 		return err
 	}
-	if err := second.stopAndAudit(ctx); err != nil {
+	if err := clone.stopAndAudit(ctx); err != nil {
 		return fmt.Errorf("the copy with a stream of its own: %w", err)
 	}
 	return nil
@@ -115,21 +115,21 @@ func startNATS(dir string) (*server.Server, error) {
 }
 
 // sideService is a service that runs in addition to the main one, with the orders it has accepted.
-type service struct {
+type sideService struct {
 	*Server
 	nats   broker.NATS
 	orders []order
 }
 
-func (t *faultInjector) beside(dir, url string) *service {
-	s := &service{Server: NewServer(dir, keepInbox), nats: broker.NATS{URL: url, Subject: "outlog"}}
-	s.log = t.server.log
+func (f *faultInjector) newSideService(dir, url string) *sideService {
+	s := &sideService{Server: NewServer(dir, keepInboxFlag), nats: broker.NATS{URL: url, Subject: "outlog"}}
+	s.log = f.server.log
 	return s
 }
 
-// serve starts the service and places some orders.
-func (s *service) serve(ctx context.Context, seed uint64) error {
-	s.extra = []string{"--nats-url", s.nats.URL, "--nats-subject", s.nats.Subject}
+// startAndPlaceOrders starts the service and places some orders.
+func (s *sideService) startAndPlaceOrders(ctx context.Context, seed uint64) error {
+	s.extraFlags = []string{"--nats-url", s.nats.URL, "--nats-subject", s.nats.Subject}
 	if err := s.Start(ctx); err != nil {
 		return err
 	}
@@ -137,47 +137,47 @@ func (s *service) serve(ctx context.Context, seed uint64) error {
 	load := newDemoLoad(seed, 50, 0, s.Server)
 	defer load.http.CloseIdleConnections()
 	err := load.run(ctx, terminal.Progress{})
-	s.orders = append(s.orders, load.list...)
+	s.orders = append(s.orders, load.orders...)
 	return err
 }
 
 // awaitRefusal waits until the service reports that its stream belongs to another node.
-func (s *service) awaitRefusal(ctx context.Context) error {
-	limited, cancel := context.WithTimeout(ctx, backWithin)
+func (s *sideService) awaitRefusal(ctx context.Context) error {
+	waitCtx, cancel := context.WithTimeout(ctx, recoveryTimeout)
 	defer cancel()
 
 	peer := serviceclient.Peer{Address: strings.TrimPrefix(s.Address(), "http://")}
-	said := ""
-	for retry.Sleep(limited, 20*time.Millisecond) {
-		status, err := peer.Status(limited)
-		said = strings.Join(status.HeldUp, "; ")
+	reported := ""
+	for retry.Sleep(waitCtx, 20*time.Millisecond) {
+		status, err := peer.Status(waitCtx)
+		reported = strings.Join(status.HeldUp, "; ")
 		if err != nil {
 			continue
 		}
-		if strings.Contains(said, "outlog identity new") {
+		if strings.Contains(reported, "outlog identity new") {
 			return nil
 		}
 	}
 
 	return errors.Join(ctx.Err(),
-		fmt.Errorf("the copy did not refuse the original's stream within %v; it reports %q", backWithin, said))
+		fmt.Errorf("the copy did not refuse the original's stream within %v; it reports %q", recoveryTimeout, reported))
 }
 
 // stopAndAudit stops the service when it has caught up, and audits it.
-func (s *service) stopAndAudit(ctx context.Context) error {
-	if err := AwaitQuiet(ctx, s.dir, catchUp); err != nil {
+func (s *sideService) stopAndAudit(ctx context.Context) error {
+	if err := AwaitQuiet(ctx, s.dir, stallTimeout); err != nil {
 		return err
 	}
 	if err := s.Stop(ctx); err != nil {
 		return err
 	}
 
-	v, err := audit(ctx, node.Options{Dir: s.dir, NATS: s.nats}, s.orders, nil)
+	result, err := audit(ctx, node.Options{Dir: s.dir, NATS: s.nats}, s.orders, nil)
 	if err != nil {
 		return err
 	}
-	if !v.kept() {
-		return fmt.Errorf("a promise is broken: %+v", v)
+	if !result.passed() {
+		return fmt.Errorf("a promise is broken: %+v", result)
 	}
 	return nil
 }

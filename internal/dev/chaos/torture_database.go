@@ -18,81 +18,81 @@ import (
 const (
 	// detectionTimeout is how long the service may still accept orders after its database was
 	// destroyed. It checks at each sync, and this time allows for responses in flight.
-	noticeWithin = 2 * time.Second
+	detectionTimeout = 2 * time.Second
 
 	// exitTimeout is how much longer the service may run, to report the problem to its clients.
-	endWithin = 20 * time.Second
+	exitTimeout = 20 * time.Second
 )
 
 // restoreDatabase backs up the running service's database, lets the service accept more orders,
 // and then restores the backup. One time in three, it restores the previous backup again
 // instead.
-func (t *faultInjector) restoreDatabase(ctx context.Context, random *rand.Rand) error {
-	if t.lastCopy == nil || random.IntN(3) > 0 {
-		if err := t.copyAndGoOn(ctx, random); err != nil {
+func (f *faultInjector) restoreDatabase(ctx context.Context, random *rand.Rand) error {
+	if f.lastBackup == nil || random.IntN(3) > 0 {
+		if err := f.backUpAndWait(ctx, random); err != nil {
 			return err
 		}
 	}
-	if err := t.down(ctx, random); err != nil {
+	if err := f.stopOrKill(ctx, random); err != nil {
 		return err
 	}
-	return t.putBack(ctx)
+	return f.restoreAndStart(ctx)
 }
 
 // emptyDatabase truncates the running service's database, as a command that creates a fresh one
 // would. After the service has exited, it restores a backup.
-func (t *faultInjector) emptyDatabase(ctx context.Context, random *rand.Rand) error {
-	if err := t.copyAndGoOn(ctx, random); err != nil {
+func (f *faultInjector) emptyDatabase(ctx context.Context, random *rand.Rand) error {
+	if err := f.backUpAndWait(ctx, random); err != nil {
 		return err
 	}
-	if err := t.endsAfter(ctx, func() error { return os.Truncate(t.database(), 0) }); err != nil {
+	if err := f.expectExitAfter(ctx, func() error { return os.Truncate(f.databasePath(), 0) }); err != nil {
 		return fmt.Errorf("the database was emptied: %w", err)
 	}
-	return t.putBack(ctx)
+	return f.restoreAndStart(ctx)
 }
 
 // removeWAL deletes the running service's write-ahead log. After the service has exited, it
 // restarts the service with the remaining database file.
-func (t *faultInjector) removeWAL(ctx context.Context, random *rand.Rand) error {
-	if err := t.copyAndGoOn(ctx, random); err != nil {
+func (f *faultInjector) removeWAL(ctx context.Context, random *rand.Rand) error {
+	if err := f.backUpAndWait(ctx, random); err != nil {
 		return err
 	}
-	if err := t.endsAfter(ctx, func() error { return os.Remove(t.database() + "-wal") }); err != nil {
+	if err := f.expectExitAfter(ctx, func() error { return os.Remove(f.databasePath() + "-wal") }); err != nil {
 		return fmt.Errorf("the write-ahead log was removed: %w", err)
 	}
 
-	left, err := eventIDs(ctx, t.database())
+	remaining, err := eventIDs(ctx, f.databasePath())
 	if err != nil {
 		return fmt.Errorf("read what is left: %w", err)
 	}
-	t.undo(restore{copied: t.lastCopy.copied, had: t.lastCopy.holds, holds: left})
-	return t.server.Start(ctx)
+	f.recordRestore(restore{backupStartedAt: f.lastBackup.backupStartedAt, atRisk: f.lastBackup.remaining, remaining: remaining})
+	return f.server.Start(ctx)
 }
 
 // expectExitAfter calls destroy while the service is running. It returns an error unless the
 // service then stops accepting orders, and exits with an error.
-func (t *faultInjector) endsAfter(ctx context.Context, take func() error) error {
-	p, _ := t.server.current()
-	p.expected.Store(true)
-	if err := take(); err != nil {
+func (f *faultInjector) expectExitAfter(ctx context.Context, destroy func() error) error {
+	p, _ := f.server.current()
+	p.exitExpected.Store(true)
+	if err := destroy(); err != nil {
 		return err
 	}
 
-	if !p.awaitExit(ctx, noticeWithin) {
-		before := t.load.accepted.Load()
-		done := p.awaitExit(ctx, endWithin)
+	if !p.awaitExit(ctx, detectionTimeout) {
+		acceptedBefore := f.load.accepted.Load()
+		hasExited := p.awaitExit(ctx, exitTimeout)
 		switch {
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
-		case t.load.accepted.Load() != before:
-			return fmt.Errorf("serve accepted orders for more than %v", noticeWithin)
-		case !done:
-			return fmt.Errorf("serve still runs after %v", noticeWithin+endWithin)
+		case f.load.accepted.Load() != acceptedBefore:
+			return fmt.Errorf("serve accepted orders for more than %v", detectionTimeout)
+		case !hasExited:
+			return fmt.Errorf("serve still runs after %v", detectionTimeout+exitTimeout)
 		}
 	}
 
-	t.server.set(nil)
-	if p.err == nil {
+	f.server.setProcess(nil)
+	if p.exitErr == nil {
 		return errors.New("serve ended without an error")
 	}
 	return nil
@@ -101,7 +101,7 @@ func (t *faultInjector) endsAfter(ctx context.Context, take func() error) error 
 // awaitExit reports whether the process exits before the timeout passes or ctx ends.
 func (p *process) awaitExit(ctx context.Context, timeout time.Duration) bool {
 	select {
-	case <-p.done:
+	case <-p.exited:
 		return true
 	case <-time.After(timeout):
 		return false
@@ -111,26 +111,26 @@ func (p *process) awaitExit(ctx context.Context, timeout time.Duration) bool {
 }
 
 // backUpAndWait backs up the database, and then waits so that the service accepts more orders.
-func (t *faultInjector) copyAndGoOn(ctx context.Context, random *rand.Rand) error {
-	if err := t.copyDatabase(ctx, t.older()); err != nil {
+func (f *faultInjector) backUpAndWait(ctx context.Context, random *rand.Rand) error {
+	if err := f.backUpDatabase(ctx, f.backupDir()); err != nil {
 		return fmt.Errorf("copy the database: %w", err)
 	}
-	retry.Sleep(ctx, between(random, 100*time.Millisecond, time.Second))
+	retry.Sleep(ctx, randomDuration(random, 100*time.Millisecond, time.Second))
 	return nil
 }
 
 // backupDir returns the directory of the database's latest backup.
-func (t *faultInjector) older() string { return filepath.Join(t.copies, "database") }
+func (f *faultInjector) backupDir() string { return filepath.Join(f.backupRoot, "database") }
 
 // backUpDatabase writes a backup into dir, and records its events in lastBackup.
-func (t *faultInjector) copyDatabase(ctx context.Context, dir string) error {
-	r := restore{copied: time.Now()}
+func (f *faultInjector) backUpDatabase(ctx context.Context, dir string) error {
+	backup := restore{backupStartedAt: time.Now()}
 	if err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)); err != nil {
 		return err
 	}
 
 	path := node.DatabasePath(dir)
-	db, err := store.OpenReader(ctx, t.database())
+	db, err := store.OpenReader(ctx, f.databasePath())
 	if err != nil {
 		return err
 	}
@@ -138,8 +138,8 @@ func (t *faultInjector) copyDatabase(ctx context.Context, dir string) error {
 		return err
 	}
 
-	r.holds, err = eventIDs(ctx, path)
-	t.lastCopy = &r
+	backup.remaining, err = eventIDs(ctx, path)
+	f.lastBackup = &backup
 	return err
 }
 
@@ -161,25 +161,25 @@ func eventIDs(ctx context.Context, path string) (map[string]bool, error) {
 }
 
 // restoreAndStart replaces the stopped service's database by the latest backup, and starts it.
-func (t *faultInjector) putBack(ctx context.Context) error {
-	t.undo(*t.lastCopy)
+func (f *faultInjector) restoreAndStart(ctx context.Context) error {
+	f.recordRestore(*f.lastBackup)
 
 	for _, suffix := range []string{"", "-wal", "-shm"} {
-		if err := os.Remove(t.database() + suffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := os.Remove(f.databasePath() + suffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
 
-	if err := os.CopyFS(t.dir, os.DirFS(t.older())); err != nil {
+	if err := os.CopyFS(f.dir, os.DirFS(f.backupDir())); err != nil {
 		return err
 	}
-	return t.server.Start(ctx)
+	return f.server.Start(ctx)
 }
 
 // recordRestore records that the database was rolled back to the state r.
-func (t *faultInjector) undo(r restore) {
-	t.server.mu.Lock()
-	r.run = t.server.runs
-	t.server.mu.Unlock()
-	t.restores = append(t.restores, r)
+func (f *faultInjector) recordRestore(r restore) {
+	f.server.mu.Lock()
+	r.generation = f.server.generation
+	f.server.mu.Unlock()
+	f.restores = append(f.restores, r)
 }

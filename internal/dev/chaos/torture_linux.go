@@ -17,13 +17,13 @@ import (
 	"outlog/internal/base/retry"
 )
 
-// fullDisk is a small tmpfs that is temporarily mounted over the data directory.
-type fullDisk struct {
-	memory string // empty while the tmpfs does not exist
-	over   bool   // The tmpfs is also bind-mounted over the data directory.
+// smallDisk is a small tmpfs that is temporarily mounted over the data directory.
+type smallDisk struct {
+	mountPoint    string // empty while the tmpfs does not exist
+	coversDataDir bool   // The tmpfs is also bind-mounted over the data directory.
 }
 
-const roomy = "size=512m"
+const normalSizeOption = "size=512m"
 
 // CheckTmpfsSupport returns an error if this process may not mount a tmpfs. It caches the result.
 var FillDiskImpossible = sync.OnceValue(func() error {
@@ -42,72 +42,72 @@ var FillDiskImpossible = sync.OnceValue(func() error {
 // fillDisk moves the data directory to a tmpfs, and shrinks the tmpfs under load. It then
 // restores the free space, waits until the service accepts orders again, and moves the directory
 // back.
-func (t *faultInjector) fillDisk(ctx context.Context, random *rand.Rand) error {
-	t.server.Kill()
-	if err := t.disk.mount(t); err != nil {
-		return errors.Join(err, t.disk.unmount(t))
+func (f *faultInjector) fillDisk(ctx context.Context, random *rand.Rand) error {
+	f.server.Kill()
+	if err := f.disk.mount(f); err != nil {
+		return errors.Join(err, f.disk.unmount(f))
 	}
-	if err := t.server.Start(ctx); err != nil {
+	if err := f.server.Start(ctx); err != nil {
 		return err
 	}
-	if _, err := t.awaitOrder(ctx); err != nil {
+	if _, err := f.awaitOrder(ctx); err != nil {
 		return err
 	}
 
-	if err := t.disk.squeeze(); err != nil {
+	if err := f.disk.shrink(); err != nil {
 		return err
 	}
-	before := t.load.accepted.Load()
-	retry.Sleep(ctx, between(random, 300*time.Millisecond, 3*time.Second))
-	t.log.Info("disk was full", "accepted meanwhile", t.load.accepted.Load()-before)
+	acceptedBefore := f.load.accepted.Load()
+	retry.Sleep(ctx, randomDuration(random, 300*time.Millisecond, 3*time.Second))
+	f.log.Info("disk was full", "accepted meanwhile", f.load.accepted.Load()-acceptedBefore)
 
-	if err := t.disk.resize(roomy); err != nil {
+	if err := f.disk.resize(normalSizeOption); err != nil {
 		return err
 	}
-	took, err := t.awaitOrder(ctx)
+	recoveryTime, err := f.awaitOrder(ctx)
 	if err != nil {
 		return fmt.Errorf("with space again: %w", err)
 	}
-	t.recoveries = append(t.recoveries, took)
-	retry.Sleep(ctx, between(random, 0, time.Second))
+	f.recoveries = append(f.recoveries, recoveryTime)
+	retry.Sleep(ctx, randomDuration(random, 0, time.Second))
 
-	t.server.Kill()
-	if err := t.disk.unmount(t); err != nil {
+	f.server.Kill()
+	if err := f.disk.unmount(f); err != nil {
 		return err
 	}
-	return t.server.Start(ctx)
+	return f.server.Start(ctx)
 }
 
 // mount copies the data directory into a new tmpfs, and mounts the tmpfs over the directory.
-func (d *fullDisk) mount(t *faultInjector) (err error) {
-	if d.memory, err = os.MkdirTemp("", "outlog-torture-disk-"); err != nil {
+func (d *smallDisk) mount(injector *faultInjector) (err error) {
+	if d.mountPoint, err = os.MkdirTemp("", "outlog-torture-disk-"); err != nil {
 		return err
 	}
-	if err := syscall.Mount("tmpfs", d.memory, "tmpfs", 0, roomy); err != nil {
+	if err := syscall.Mount("tmpfs", d.mountPoint, "tmpfs", 0, normalSizeOption); err != nil {
 		return fmt.Errorf("mount tmpfs: %w", err)
 	}
 
-	if err := os.CopyFS(d.memory, os.DirFS(t.dir)); err != nil {
+	if err := os.CopyFS(d.mountPoint, os.DirFS(injector.dir)); err != nil {
 		return err
 	}
-	if err := syscall.Mount(d.memory, t.dir, "", syscall.MS_BIND, ""); err != nil {
-		return fmt.Errorf("mount over %s: %w", t.dir, err)
+	if err := syscall.Mount(d.mountPoint, injector.dir, "", syscall.MS_BIND, ""); err != nil {
+		return fmt.Errorf("mount over %s: %w", injector.dir, err)
 	}
-	d.over = true
+	d.coversDataDir = true
 	return nil
 }
 
-func (d *fullDisk) resize(size string) error {
-	return syscall.Mount("tmpfs", d.memory, "tmpfs", syscall.MS_REMOUNT, size)
+func (d *smallDisk) resize(size string) error {
+	return syscall.Mount("tmpfs", d.mountPoint, "tmpfs", syscall.MS_REMOUNT, size)
 }
 
 // shrink resizes the tmpfs so that 64 KiB are free. It retries, because the resize fails if the
 // service has written more than that in the meantime.
-func (d *fullDisk) squeeze() error {
+func (d *smallDisk) shrink() error {
 	var err error
 	for range 1000 {
 		var st syscall.Statfs_t
-		if err = syscall.Statfs(d.memory, &st); err != nil {
+		if err = syscall.Statfs(d.mountPoint, &st); err != nil {
 			return err
 		}
 		used := (st.Blocks - st.Bfree) * uint64(st.Bsize)
@@ -119,34 +119,34 @@ func (d *fullDisk) squeeze() error {
 }
 
 // unmount copies the files back into the real data directory, and removes the tmpfs.
-func (d *fullDisk) unmount(t *faultInjector) error {
-	if d.over {
-		if err := syscall.Unmount(t.dir, syscall.MNT_DETACH); err != nil {
-			return fmt.Errorf("unmount %s: %w", t.dir, err)
+func (d *smallDisk) unmount(injector *faultInjector) error {
+	if d.coversDataDir {
+		if err := syscall.Unmount(injector.dir, syscall.MNT_DETACH); err != nil {
+			return fmt.Errorf("unmount %s: %w", injector.dir, err)
 		}
-		d.over = false
-		if err := replaceFiles(d.memory, t.dir); err != nil {
+		d.coversDataDir = false
+		if err := replaceFiles(d.mountPoint, injector.dir); err != nil {
 			return err
 		}
 	}
-	if d.memory == "" {
+	if d.mountPoint == "" {
 		return nil
 	}
 
-	err := errors.Join(syscall.Unmount(d.memory, syscall.MNT_DETACH), os.Remove(d.memory))
-	d.memory = ""
+	err := errors.Join(syscall.Unmount(d.mountPoint, syscall.MNT_DETACH), os.Remove(d.mountPoint))
+	d.mountPoint = ""
 	return err
 }
 
 // release removes the tmpfs if an interrupted fault has left it mounted.
-func (d *fullDisk) release(t *faultInjector) {
-	if d.memory == "" {
+func (d *smallDisk) release(injector *faultInjector) {
+	if d.mountPoint == "" {
 		return
 	}
 
-	t.server.Kill()
-	if err := d.unmount(t); err != nil {
-		t.log.Error("the small disk is still there", "error", err)
+	injector.server.Kill()
+	if err := d.unmount(injector); err != nil {
+		injector.log.Error("the small disk is still there", "error", err)
 	}
 }
 
@@ -172,11 +172,11 @@ func replaceFiles(from, to string) error {
 	return os.CopyFS(to, os.DirFS(from))
 }
 
-func takeDescriptorsImpossible() error { return nil }
+func checkPrlimitSupport() error { return nil }
 
-// takeDescriptors keeps the running service from opening file descriptors for a while.
-func (t *faultInjector) takeDescriptors(ctx context.Context, random *rand.Rand) error {
-	p, _ := t.server.current()
+// exhaustDescriptors keeps the running service from opening file descriptors for a while.
+func (f *faultInjector) exhaustDescriptors(ctx context.Context, random *rand.Rand) error {
+	p, _ := f.server.current()
 	var limit unix.Rlimit
 	if err := unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_NOFILE, nil, &limit); err != nil {
 		return fmt.Errorf("read the limit of open files: %w", err)
@@ -185,11 +185,11 @@ func (t *faultInjector) takeDescriptors(ctx context.Context, random *rand.Rand) 
 	if err := unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_NOFILE, &unix.Rlimit{Max: limit.Max}, nil); err != nil {
 		return fmt.Errorf("allow no open files: %w", err)
 	}
-	t.load.http.CloseIdleConnections() // New connections make the service ask for descriptors.
+	f.load.http.CloseIdleConnections() // New connections make the service ask for descriptors.
 
-	before := t.load.accepted.Load()
-	retry.Sleep(ctx, between(random, 300*time.Millisecond, 3*time.Second))
-	t.log.Info("no file could be opened", "accepted meanwhile", t.load.accepted.Load()-before)
+	acceptedBefore := f.load.accepted.Load()
+	retry.Sleep(ctx, randomDuration(random, 300*time.Millisecond, 3*time.Second))
+	f.log.Info("no file could be opened", "accepted meanwhile", f.load.accepted.Load()-acceptedBefore)
 
 	if err := unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_NOFILE, &limit, nil); err != nil {
 		return fmt.Errorf("allow open files again: %w", err)

@@ -14,7 +14,7 @@ import (
 )
 
 // orderRecord is an order together with every response about it, for the audit.
-type record struct {
+type orderRecord struct {
 	order
 	placed    []receipt // It has two entries if the order was sent twice with the same key.
 	cancelled []receipt
@@ -22,7 +22,7 @@ type record struct {
 
 // receipt is a response together with the time at which it arrived.
 type receipt struct {
-	answer
+	response
 	at time.Time
 }
 
@@ -34,35 +34,35 @@ type tortureLoad struct {
 	accepted atomic.Int64
 
 	mu      sync.Mutex
-	records []*record
+	records []*orderRecord
 }
 
 const (
 	// thinkTime is how long a client waits between two orders. The resulting 500 orders per second
 	// leave the machine enough capacity to recover at full speed.
-	thinking = 30 * time.Millisecond
+	thinkTime = 30 * time.Millisecond
 
 	// One in duplicateOneIn orders is sent a second time, with the same idempotency key.
-	again = 8
+	duplicateOneIn = 8
 )
 
 // run places orders until stop is closed, and then finishes the orders in flight.
 func (l *tortureLoad) run(ctx context.Context, stop <-chan struct{}) error {
-	return l.runConcurrently(ctx, clients, func(ctx context.Context) error { return l.placeAll(ctx, stop) })
+	return l.runConcurrently(ctx, clientCount, func(ctx context.Context) error { return l.runClient(ctx, stop) })
 }
 
-func (l *tortureLoad) placeAll(ctx context.Context, stop <-chan struct{}) error {
+func (l *tortureLoad) runClient(ctx context.Context, stop <-chan struct{}) error {
 	for {
 		select {
 		case <-stop:
 			return nil
 		case <-ctx.Done():
 			return nil
-		case <-time.After(thinking):
+		case <-time.After(thinkTime):
 		}
 
 		i := int(l.next.Add(1) - 1)
-		r := &record{order: newOrder(l.seed, i)}
+		r := &orderRecord{order: newOrder(l.seed, i)}
 		l.mu.Lock()
 		l.records = append(l.records, r)
 		l.mu.Unlock()
@@ -79,62 +79,62 @@ func (l *tortureLoad) placeAll(ctx context.Context, stop <-chan struct{}) error 
 
 // placeAndCancel places an order once or twice, and cancels it if the order says so. It needs no
 // lock, because no other goroutine writes this record.
-func (l *tortureLoad) placeAndCancel(ctx context.Context, r *record, random *rand.Rand) error {
+func (l *tortureLoad) placeAndCancel(ctx context.Context, record *orderRecord, random *rand.Rand) error {
 	times := 1
-	if random.IntN(again) == 0 {
+	if random.IntN(duplicateOneIn) == 0 {
 		times = 2
 	}
 
 	for range times {
-		a, err := l.place(ctx, &r.order)
+		resp, err := l.place(ctx, &record.order)
 		if err != nil {
 			return err
 		}
-		r.placed = append(r.placed, receipt{a, time.Now()})
-		r.id = a.OrderID
+		record.placed = append(record.placed, receipt{resp, time.Now()})
+		record.id = resp.OrderID
 		l.accepted.Add(1)
 	}
 
-	if !r.cancel {
+	if !record.shouldCancel {
 		return nil
 	}
-	a, err := l.cancelOrder(ctx, &r.order)
-	if refused, ok := errors.AsType[*refusal](err); ok && refused.status == http.StatusNotFound {
+	resp, err := l.cancelOrder(ctx, &record.order)
+	if rejected, ok := errors.AsType[*rejectedError](err); ok && rejected.status == http.StatusNotFound {
 		// A restore may have removed the order. The audit checks whether the order should exist.
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	r.cancelled = append(r.cancelled, receipt{a, time.Now()})
+	record.cancelled = append(record.cancelled, receipt{resp, time.Now()})
 	return nil
 }
 
 // restore describes a rollback of the database, either to a backup or by the loss of its WAL.
 type restore struct {
-	run    int             // the generation of the last process before the rollback
-	copied time.Time       // when the latest backup began
-	holds  map[string]bool // the ids of the events that exist after the rollback
-	had    map[string]bool // the ids of events from before the backup that may be lost anyway
+	generation      int             // the generation of the last process before the rollback
+	backupStartedAt time.Time       // when the latest backup began
+	remaining       map[string]bool // the ids of the events that exist after the rollback
+	atRisk          map[string]bool // the ids of events from before the backup that may be lost anyway
 }
 
 // expectation is the content that the directory must have in the end.
 type expectation struct {
-	orders    []order
-	cancelled int      // how many of the orders were cancelled
-	gone      []string // the ids of accepted events that a restore has removed
-	twice     int      // how many idempotency keys led to two different orders
+	orders     []order
+	cancelled  int      // how many of the orders were cancelled
+	rolledBack []string // the ids of accepted events that a restore has removed
+	duplicates int      // how many idempotency keys led to two different orders
 }
 
 // expected derives the expectation from the clients' responses and from the restores.
-func (l *tortureLoad) expected(restores []restore) (e expectation) {
-	gone := map[string]bool{}
+func (l *tortureLoad) expected(restores []restore) (want expectation) {
+	rolledBack := map[string]bool{}
 	// checkSurvives also records each event that does not survive.
 	checkSurvives := func(r receipt) bool {
 		if r.survives(restores) {
 			return true
 		}
-		gone[r.EventID] = true
+		rolledBack[r.EventID] = true
 		return false
 	}
 
@@ -142,42 +142,42 @@ func (l *tortureLoad) expected(restores []restore) (e expectation) {
 		// The order's id and its cancellation only count if their responses survive.
 		o := record.order
 		o.id = ""
-		o.cancel = false
+		o.shouldCancel = false
 
 		for _, placed := range record.placed {
 			if !checkSurvives(placed) {
 				continue
 			}
 			if o.id != "" && o.id != placed.OrderID {
-				e.twice++
+				want.duplicates++
 			}
 			o.id, o.eventID = placed.OrderID, placed.EventID
 		}
 		for _, cancelled := range record.cancelled {
-			o.cancel = checkSurvives(cancelled) && cancelled.OrderID == o.id
+			o.shouldCancel = checkSurvives(cancelled) && cancelled.OrderID == o.id
 		}
 		if o.id == "" {
 			continue
 		}
 
-		if o.cancel {
-			e.cancelled++
+		if o.shouldCancel {
+			want.cancelled++
 		}
-		e.orders = append(e.orders, o)
+		want.orders = append(want.orders, o)
 	}
 
-	e.gone = slices.Collect(maps.Keys(gone))
-	return e
+	want.rolledBack = slices.Collect(maps.Keys(rolledBack))
+	return want
 }
 
 // survives reports whether the receipt's event must still exist after all restores. An event
 // that was confirmed before a backup began must be in that backup, so its absence counts as a
 // loss.
 func (r receipt) survives(restores []restore) bool {
-	for _, s := range restores {
-		precedesRestore := r.run <= s.run
-		mayBeLost := !r.at.Before(s.copied) || s.had[r.EventID]
-		if precedesRestore && mayBeLost && !s.holds[r.EventID] {
+	for _, restore := range restores {
+		precedesRestore := r.generation <= restore.generation
+		mayBeLost := !r.at.Before(restore.backupStartedAt) || restore.atRisk[r.EventID]
+		if precedesRestore && mayBeLost && !restore.remaining[r.EventID] {
 			return false
 		}
 	}

@@ -12,15 +12,15 @@ var errNoSmallDisk = errors.New("it needs a tmpfs, which only Linux has")
 
 var errNoPrlimit = errors.New("it needs prlimit, which only Linux has")
 
-func takeDescriptorsImpossible() error { return errNoPrlimit }
+func checkPrlimitSupport() error { return errNoPrlimit }
 
-func (t *faultInjector) takeDescriptors(context.Context, *rand.Rand) error { return errNoPrlimit }
+func (f *faultInjector) exhaustDescriptors(context.Context, *rand.Rand) error { return errNoPrlimit }
 
 // smallDisk is only implemented on Linux.
-type fullDisk struct{}
+type smallDisk struct{}
 
 func FillDiskImpossible() error { return errNoSmallDisk }
 
-func (t *faultInjector) fillDisk(context.Context, *rand.Rand) error { return errNoSmallDisk }
+func (f *faultInjector) fillDisk(context.Context, *rand.Rand) error { return errNoSmallDisk }
 
-func (d *fullDisk) release(*faultInjector) {}
+func (d *smallDisk) release(*faultInjector) {}

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// backWithin is how long the service may take to accept orders after a fault.
-	backWithin = 30 * time.Second
+	// recoveryTimeout is how long the service may take to accept orders after a fault.
+	recoveryTimeout = 30 * time.Second
 
 	// rssLimit is the most resident memory that the service may ever use.
 	rssLimit = 512 << 20
@@ -26,74 +26,74 @@ const (
 
 // faultInjector injects faults into a service under load.
 type faultInjector struct {
-	seed       uint64
-	dir        string
-	copies     string // holds the backups of the database and the stream
-	server     *Server
-	load       *tortureLoad
-	log        *slog.Logger
-	memory     atomic.Int64
-	disk       fullDisk
-	impossible []string // the faults that this system cannot inject, each with the reason
+	seed        uint64
+	dir         string
+	backupRoot  string // holds the backups of the database and the stream
+	server      *Server
+	load        *tortureLoad
+	log         *slog.Logger
+	peakMemory  atomic.Int64
+	disk        smallDisk
+	unsupported []string // the faults that this system cannot inject, each with the reason
 
 	counts     map[string]int // injected faults, by kind
 	recoveries []time.Duration
 	restores   []restore
-	lastCopy   *restore // It describes the database in backupDir.
+	lastBackup *restore // It describes the database in backupDir.
 }
 
-func newTorment(seed uint64, dir, copies string, log *slog.Logger) *faultInjector {
-	server := NewServer(dir, keepInbox)
-	t := &faultInjector{
-		seed:   seed,
-		dir:    dir,
-		copies: copies,
-		server: server,
-		log:    log,
-		counts: map[string]int{},
-		load:   &tortureLoad{client: newClient(server), seed: seed},
+func newFaultInjector(seed uint64, dir, backupRoot string, log *slog.Logger) *faultInjector {
+	server := NewServer(dir, keepInboxFlag)
+	injector := &faultInjector{
+		seed:       seed,
+		dir:        dir,
+		backupRoot: backupRoot,
+		server:     server,
+		log:        log,
+		counts:     map[string]int{},
+		load:       &tortureLoad{client: newClient(server), seed: seed},
 	}
 
-	for _, k := range faultKinds {
-		t.counts[k.name] = 0
-		if k.impossible == nil {
+	for _, kind := range faultKinds {
+		injector.counts[kind.name] = 0
+		if kind.checkSupported == nil {
 			continue
 		}
-		if err := k.impossible(); err != nil {
-			t.impossible = append(t.impossible, fmt.Sprintf("%s: %v", k.name, err))
+		if err := kind.checkSupported(); err != nil {
+			injector.unsupported = append(injector.unsupported, fmt.Sprintf("%s: %v", kind.name, err))
 		}
 	}
-	return t
+	return injector
 }
 
-func (t *faultInjector) stream() string   { return filepath.Join(t.dir, "jetstream") }
-func (t *faultInjector) database() string { return node.DatabasePath(t.dir) }
+func (f *faultInjector) streamDir() string    { return filepath.Join(f.dir, "jetstream") }
+func (f *faultInjector) databasePath() string { return node.DatabasePath(f.dir) }
 
 // run injects faults under load for the given duration. It ends with a kill and a restart, so
 // that the service has checked all its files before the audit.
-func (t *faultInjector) run(ctx context.Context, long time.Duration, bar terminal.Progress) error {
+func (f *faultInjector) run(ctx context.Context, duration time.Duration, bar terminal.Progress) error {
 	defer bar.Finish()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer t.disk.release(t)
-	go t.watchMemory(ctx, cancel)
+	defer f.disk.release(f)
+	go f.watchMemory(ctx, cancel)
 
 	stop := make(chan struct{})
-	loaded := make(chan error, 1)
+	loadDone := make(chan error, 1)
 	go func() {
-		err := t.load.run(ctx, stop)
+		err := f.load.run(ctx, stop)
 		if err != nil {
 			cancel(err)
 		}
-		loaded <- err
+		loadDone <- err
 	}()
 
-	err := t.injectFaults(ctx, long, bar)
+	err := f.injectFaults(ctx, duration, bar)
 	if err != nil {
 		cancel(err)
 	}
 	close(stop)
-	loadErr := <-loaded
+	loadErr := <-loadDone
 
 	cause := context.Cause(ctx)
 	if errors.Is(loadErr, cause) {
@@ -104,41 +104,41 @@ func (t *faultInjector) run(ctx context.Context, long time.Duration, bar termina
 
 // watchMemory polls the service's peak memory until ctx ends, and calls abort if it exceeds
 // rssLimit. One flipped bit in a file must not make the service exhaust the machine's memory.
-func (t *faultInjector) watchMemory(ctx context.Context, giveUp func(error)) {
+func (f *faultInjector) watchMemory(ctx context.Context, abort func(error)) {
 	for retry.Sleep(ctx, 50*time.Millisecond) {
-		p, _ := t.server.current()
+		p, _ := f.server.current()
 		if p == nil {
 			continue
 		}
 
-		now, _ := platform.FootprintOf(p.cmd.Process.Pid) // It is zero if the process has just exited.
-		t.memory.Store(max(t.memory.Load(), now.Peak))
-		if now.Peak > rssLimit {
-			giveUp(fmt.Errorf("the service has taken %d MiB of memory, more than %d", now.Peak>>20, rssLimit>>20))
+		footprint, _ := platform.FootprintOf(p.cmd.Process.Pid) // It is zero if the process has just exited.
+		f.peakMemory.Store(max(f.peakMemory.Load(), footprint.Peak))
+		if footprint.Peak > rssLimit {
+			abort(fmt.Errorf("the service has taken %d MiB of memory, more than %d", footprint.Peak>>20, rssLimit>>20))
 			return
 		}
 	}
 }
 
 // injectFaults follows the schedule for the given duration. It advances bar once for each second.
-func (t *faultInjector) injectFaults(ctx context.Context, long time.Duration, bar terminal.Progress) error {
-	began := time.Now()
-	shown := 0
-	s := newSchedule(t.seed)
+func (f *faultInjector) injectFaults(ctx context.Context, duration time.Duration, bar terminal.Progress) error {
+	start := time.Now()
+	shownSeconds := 0
+	schedule := newSchedule(f.seed)
 	for {
-		elapsedSeconds := int(min(time.Since(began), long) / time.Second)
-		for ; shown < elapsedSeconds; shown++ {
+		elapsedSeconds := int(min(time.Since(start), duration) / time.Second)
+		for ; shownSeconds < elapsedSeconds; shownSeconds++ {
 			bar.Add()
 		}
 
-		step := s.next()
-		if time.Since(began)+step.pause > long {
-			return t.inject(ctx, step.last())
+		step := schedule.next()
+		if time.Since(start)+step.pause > duration {
+			return f.inject(ctx, step.asFinalKill())
 		}
 		if !retry.Sleep(ctx, step.pause) {
 			return context.Cause(ctx)
 		}
-		if err := t.inject(ctx, step); err != nil {
+		if err := f.inject(ctx, step); err != nil {
 			return err
 		}
 	}
@@ -146,44 +146,44 @@ func (t *faultInjector) injectFaults(ctx context.Context, long time.Duration, ba
 
 // inject injects one fault, and waits until orders are accepted again. It skips unsupported
 // faults.
-func (t *faultInjector) inject(ctx context.Context, s step) error {
-	if s.kind.impossible != nil && s.kind.impossible() != nil {
+func (f *faultInjector) inject(ctx context.Context, s step) error {
+	if s.kind.checkSupported != nil && s.kind.checkSupported() != nil {
 		return nil
 	}
 
-	t.log.Info("fault", "kind", s.kind.name, "step", s.number)
-	err := s.kind.do(t, ctx, s.random)
+	f.log.Info("fault", "kind", s.kind.name, "step", s.number)
+	err := s.kind.inject(f, ctx, s.random)
 	if errors.Is(err, errors.ErrUnsupported) { // The file system does not support the fault.
-		t.log.Warn("left out", "kind", s.kind.name, "error", err)
+		f.log.Warn("left out", "kind", s.kind.name, "error", err)
 		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("step %d, %s: %w", s.number, s.kind.name, err)
 	}
-	t.counts[s.kind.name]++
+	f.counts[s.kind.name]++
 
-	took, err := t.awaitOrder(ctx)
+	recoveryTime, err := f.awaitOrder(ctx)
 	if err != nil {
 		return fmt.Errorf("after step %d, %s: %w", s.number, s.kind.name, err)
 	}
-	t.recoveries = append(t.recoveries, took)
-	t.log.Info("orders are accepted", "after", took, "accepted", t.load.accepted.Load())
+	f.recoveries = append(f.recoveries, recoveryTime)
+	f.log.Info("orders are accepted", "after", recoveryTime, "accepted", f.load.accepted.Load())
 	return nil
 }
 
 // awaitOrder waits until one more order is accepted, and returns how long that took.
-func (t *faultInjector) awaitOrder(ctx context.Context) (time.Duration, error) {
-	began := time.Now()
-	before := t.load.accepted.Load()
-	for t.load.accepted.Load() == before {
-		if time.Since(began) > backWithin {
-			return 0, errors.Join(fmt.Errorf("no order was accepted for %v", backWithin), t.server.trouble())
+func (f *faultInjector) awaitOrder(ctx context.Context) (time.Duration, error) {
+	start := time.Now()
+	acceptedBefore := f.load.accepted.Load()
+	for f.load.accepted.Load() == acceptedBefore {
+		if time.Since(start) > recoveryTimeout {
+			return 0, errors.Join(fmt.Errorf("no order was accepted for %v", recoveryTimeout), f.server.stderrAsError())
 		}
 		if !retry.Sleep(ctx, time.Millisecond) {
 			return 0, context.Cause(ctx)
 		}
 	}
-	return time.Since(began), nil
+	return time.Since(start), nil
 }
 
 // schedule is a sequence of faults that depends on nothing but the seed.
@@ -220,13 +220,13 @@ func (s *schedule) next() step {
 	return step{
 		number: s.number,
 		kind:   kind,
-		pause:  between(s.random, 0, 800*time.Millisecond),
+		pause:  randomDuration(s.random, 0, 800*time.Millisecond),
 		random: rand.New(rand.NewPCG(s.seed, 1<<61+uint64(s.number))),
 	}
 }
 
-// last turns a step into the kill that ends a schedule.
-func (s step) last() step {
+// asFinalKill turns a step into the kill that ends a schedule.
+func (s step) asFinalKill() step {
 	s.kind = faultKinds[0]
 	return s
 }

@@ -17,18 +17,18 @@ import (
 // startOnHardLink starts a second service on a hard link to the database. Each name would get
 // its own write-ahead log, so the second service must refuse to start, and the first must keep
 // working.
-func (t *faultInjector) startSecondName(ctx context.Context, _ *rand.Rand) (err error) {
-	dir, err := os.MkdirTemp(t.dir, "second-name-")
+func (f *faultInjector) startOnHardLink(ctx context.Context, _ *rand.Rand) (err error) {
+	dir, err := os.MkdirTemp(f.dir, "second-name-")
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	if err := os.Link(t.database(), node.DatabasePath(dir)); err != nil {
+	if err := os.Link(f.databasePath(), node.DatabasePath(dir)); err != nil {
 		return errors.Join(errors.ErrUnsupported, err)
 	}
 
 	second := NewServer(dir)
-	second.log = t.server.log
+	second.log = f.server.log
 	defer second.Kill()
 	err = second.Start(ctx)
 	switch {
@@ -44,30 +44,30 @@ func (t *faultInjector) startSecondName(ctx context.Context, _ *rand.Rand) (err 
 
 // startWithoutTempDir restarts the service with a temporary directory that cannot be created,
 // because its parent is a file.
-func (t *faultInjector) startWithoutTempDir(ctx context.Context, random *rand.Rand) error {
-	if err := t.down(ctx, random); err != nil {
+func (f *faultInjector) startWithoutTempDir(ctx context.Context, random *rand.Rand) error {
+	if err := f.stopOrKill(ctx, random); err != nil {
 		return err
 	}
-	none := filepath.Join(t.dir, tortureLog, "none")
-	return t.server.Start(ctx, "TMPDIR="+none, "TMP="+none, "TEMP="+none)
+	badDir := filepath.Join(f.dir, tortureLog, "none")
+	return f.server.Start(ctx, "TMPDIR="+badDir, "TMP="+badDir, "TEMP="+badDir)
 }
 
 // startWithFault returns a fault that restarts the service with --fault. The fault stays active
 // until the next restart.
 func startWithFault(fault string) func(*faultInjector, context.Context, *rand.Rand) error {
-	return func(t *faultInjector, ctx context.Context, random *rand.Rand) error {
-		if err := t.down(ctx, random); err != nil {
+	return func(f *faultInjector, ctx context.Context, random *rand.Rand) error {
+		if err := f.stopOrKill(ctx, random); err != nil {
 			return err
 		}
 
-		t.server.extra = []string{"--fault", fault}
-		err := t.server.Start(ctx)
-		t.server.extra = nil
+		f.server.extraFlags = []string{"--fault", fault}
+		err := f.server.Start(ctx)
+		f.server.extraFlags = nil
 		if err != nil {
 			return err
 		}
 
-		retry.Sleep(ctx, between(random, time.Second, 5*time.Second))
+		retry.Sleep(ctx, randomDuration(random, time.Second, 5*time.Second))
 		return nil
 	}
 }

@@ -17,19 +17,19 @@ import (
 func TestExpectedAfterRestore(t *testing.T) {
 	at := func(second int) time.Time { return time.Unix(int64(second), 0) }
 	told := func(event, order string, run, second int) receipt {
-		return receipt{answer{orders.Receipt{OrderID: order, EventID: event}, run}, at(second)}
+		return receipt{response{orders.Receipt{OrderID: order, EventID: event}, run}, at(second)}
 	}
-	rec := func(placed []receipt, cancelled ...receipt) *record {
-		return &record{placed: placed, cancelled: cancelled}
+	rec := func(placed []receipt, cancelled ...receipt) *orderRecord {
+		return &orderRecord{placed: placed, cancelled: cancelled}
 	}
 	// Run 1 ends with a restore of a copy that was begun at second 10, run 3 with the
 	// loss of a file that held an event older than the copy of second 20.
 	restores := []restore{
-		{run: 1, copied: at(10), holds: map[string]bool{"in the copy": true}},
-		{run: 3, copied: at(20), holds: map[string]bool{"left": true}, had: map[string]bool{"left": true, "taken": true}},
+		{generation: 1, backupStartedAt: at(10), remaining: map[string]bool{"in the copy": true}},
+		{generation: 3, backupStartedAt: at(20), remaining: map[string]bool{"left": true}, atRisk: map[string]bool{"left": true, "taken": true}},
 	}
 	for name, c := range map[string]struct {
-		record *record
+		record *orderRecord
 		want   string // of the order that is expected: its id and event id
 		cancel bool
 		gone   []string
@@ -50,22 +50,22 @@ func TestExpectedAfterRestore(t *testing.T) {
 		"after the loss":       {record: rec([]receipt{told("e", "o", 4, 22)}), want: "o e"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			e := (&tortureLoad{records: []*record{c.record}}).expected(restores)
+			e := (&tortureLoad{records: []*orderRecord{c.record}}).expected(restores)
 			var got []string
 			for _, o := range e.orders {
 				got = append(got, o.id+" "+o.eventID)
-				require.Equal(t, c.cancel, o.cancel)
+				require.Equal(t, c.cancel, o.shouldCancel)
 			}
 			require.Equal(t, c.want, strings.Join(got, ", "))
-			require.ElementsMatch(t, c.gone, e.gone)
-			require.Equal(t, c.twice, e.twice)
+			require.ElementsMatch(t, c.gone, e.rolledBack)
+			require.Equal(t, c.twice, e.duplicates)
 		})
 	}
 }
 
-// TestEndsAfter: a service that has lost its database must accept nothing more and
+// TestExpectExitAfter: a service that has lost its database must accept nothing more and
 // end with an error.
-func TestEndsAfter(t *testing.T) {
+func TestExpectExitAfter(t *testing.T) {
 	for name, c := range map[string]struct {
 		goOn time.Duration // how long the service accepts orders
 		end  time.Duration // when it ends
@@ -83,12 +83,12 @@ func TestEndsAfter(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				server := NewServer(t.TempDir())
 				trial := &faultInjector{server: server, load: &tortureLoad{}}
-				p := &process{done: make(chan struct{}), err: c.err}
-				server.set(p)
+				p := &process{exited: make(chan struct{}), exitErr: c.err}
+				server.setProcess(p)
 				taken := false
-				err := trial.endsAfter(t.Context(), func() error {
+				err := trial.expectExitAfter(t.Context(), func() error {
 					taken = true
-					time.AfterFunc(c.end, func() { close(p.done) })
+					time.AfterFunc(c.end, func() { close(p.exited) })
 					for at := 300 * time.Millisecond; at < c.goOn; at += 300 * time.Millisecond {
 						time.AfterFunc(at, func() { trial.load.accepted.Add(1) })
 					}

@@ -5,9 +5,9 @@ package chaos
 import "syscall"
 
 // checkOpenFileRemoval returns nil, because Unix can remove or truncate a file that is open.
-func openFilesLocked() error { return nil }
+func checkOpenFileRemoval() error { return nil }
 
-func freezeImpossible() error { return nil }
+func checkFreezeSupport() error { return nil }
 
 func (p *process) freeze() error { return p.cmd.Process.Signal(syscall.SIGSTOP) }
 

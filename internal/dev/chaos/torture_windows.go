@@ -7,9 +7,9 @@ var errNoFreeze = errors.New("this system cannot suspend and resume a process")
 var errOpenFilesLocked = errors.New("this system lets no program remove or empty a file that is open")
 
 // checkOpenFileRemoval returns an error, because Windows cannot remove or truncate an open file.
-func openFilesLocked() error { return errOpenFilesLocked }
+func checkOpenFileRemoval() error { return errOpenFilesLocked }
 
-func freezeImpossible() error { return errNoFreeze }
+func checkFreezeSupport() error { return errNoFreeze }
 
 func (p *process) freeze() error { return errNoFreeze }
 

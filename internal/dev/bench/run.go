@@ -29,15 +29,15 @@ const eventsPerSecond = 200
 
 // benchRun measures `outlog run`: the latency from an application's commit to the webhook, the
 // cost while idle, and the throughput from a backlog.
-func (b *Bench) beside(ctx context.Context) error {
+func (b *Bench) benchRun(ctx context.Context) error {
 	var latency *hdrhistogram.Histogram
 	var idle idleCost
-	_, err := b.once(ctx, side{run: func(ctx context.Context, dir string) (s sample, err error) {
-		latency, err = b.webhookLatency(ctx, dir, func(p Process) (err error) {
-			if b.size.idle == 0 {
+	_, err := b.runOnce(ctx, variant{run: func(ctx context.Context, dir string) (s sample, err error) {
+		latency, err = b.webhookLatency(ctx, dir, func(process Process) (err error) {
+			if b.size.idleTime == 0 {
 				return nil
 			}
-			idle, err = watchIdle(ctx, p.PID(), node.DatabasePath(filepath.Join(dir, "app.db.outlog")), b.size.idle)
+			idle, err = watchIdle(ctx, process.PID(), node.DatabasePath(filepath.Join(dir, "app.db.outlog")), b.size.idleTime)
 			return err
 		})
 		return s, err
@@ -46,8 +46,8 @@ func (b *Bench) beside(ctx context.Context) error {
 		return err
 	}
 
-	b.found("run", percentiles("committed to webhook", latency, 5, 25, 0)...)
-	b.found("run", idle.figures("idle: ", 0.5)...)
+	b.addFigures("run", percentiles("committed to webhook", latency, 5, 25, 0)...)
+	b.addFigures("run", idle.figures("idle: ", 0.5)...)
 	return b.webhookBacklog(ctx)
 }
 
@@ -70,7 +70,7 @@ func newApplication(ctx context.Context, dir, webhook string) (*application, err
 func openApplication(
 	ctx context.Context, dir, webhook, settings string, busyTimeout time.Duration, schema string,
 ) (*application, error) {
-	config := fmt.Sprintf("database: app.db\ndeliver: { crm: { webhook: %q, concurrency: %d } }\n", webhook, webhooks)
+	config := fmt.Sprintf("database: app.db\ndeliver: { crm: { webhook: %q, concurrency: %d } }\n", webhook, webhookConcurrency)
 	if err := writeSettings(dir, config+settings); err != nil {
 		return nil, err
 	}
@@ -102,8 +102,8 @@ func openLog(dir string) (*sql.DB, error) {
 	return sql.Open("sqlite", "file:"+path+"?_pragma=busy_timeout(60000)")
 }
 
-// reaches repeats a query until its result is true.
-func reaches(ctx context.Context, log *sql.DB, query string) error {
+// awaitQuery repeats a query until its result is true.
+func awaitQuery(ctx context.Context, log *sql.DB, query string) error {
 	for {
 		var done sql.NullBool
 		if err := log.QueryRowContext(ctx, query).Scan(&done); err != nil {
@@ -127,7 +127,7 @@ func (a *application) commit(ctx context.Context, from, to int) error {
 	for n := from; n < to; n++ {
 		_, err := tx.ExecContext(ctx, `
 			INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
-			VALUES ('order', ?, 'OrderPlaced', ?)`, n%aggregates, fmt.Sprintf(`{"seq":%d}`, n))
+			VALUES ('order', ?, 'OrderPlaced', ?)`, n%aggregateCount, fmt.Sprintf(`{"seq":%d}`, n))
 		if err != nil {
 			return err
 		}
@@ -136,40 +136,40 @@ func (a *application) commit(ctx context.Context, from, to int) error {
 }
 
 // arrivalRecorder is a webhook handler that records when each event first arrives.
-type arrivals struct {
-	mu   sync.Mutex
-	at   []time.Time // by sequence number
-	left int
-	all  chan struct{} // It is closed when all events have arrived.
+type arrivalRecorder struct {
+	mu        sync.Mutex
+	arrivedAt []time.Time // by sequence number
+	remaining int
+	done      chan struct{} // It is closed when all events have arrived.
 }
 
-func newArrivals(n int) *arrivals {
-	return &arrivals{at: make([]time.Time, n), left: n, all: make(chan struct{})}
+func newArrivalRecorder(n int) *arrivalRecorder {
+	return &arrivalRecorder{arrivedAt: make([]time.Time, n), remaining: n, done: make(chan struct{})}
 }
 
-func (a *arrivals) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (a *arrivalRecorder) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var e struct {
 		Payload struct{ Seq int }
 	}
-	if json.NewDecoder(r.Body).Decode(&e) != nil || e.Payload.Seq >= len(a.at) {
+	if json.NewDecoder(r.Body).Decode(&e) != nil || e.Payload.Seq >= len(a.arrivedAt) {
 		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
 
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.at[e.Payload.Seq].IsZero() {
-		a.at[e.Payload.Seq] = time.Now()
-		a.left--
-		if a.left == 0 {
-			close(a.all)
+	if a.arrivedAt[e.Payload.Seq].IsZero() {
+		a.arrivedAt[e.Payload.Seq] = time.Now()
+		a.remaining--
+		if a.remaining == 0 {
+			close(a.done)
 		}
 	}
 }
 
-func (a *arrivals) wait(ctx context.Context) error {
+func (a *arrivalRecorder) wait(ctx context.Context) error {
 	select {
-	case <-a.all:
+	case <-a.done:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
@@ -179,61 +179,61 @@ func (a *arrivals) wait(ctx context.Context) error {
 // webhookLatency commits events at a steady rate, and returns the latencies from commit to
 // webhook. It calls beforeStop when all events have arrived, while outlog is still running.
 func (b *Bench) webhookLatency(
-	ctx context.Context, dir string, after func(Process) error,
-) (h *hdrhistogram.Histogram, err error) {
-	n := int(b.size.latency/time.Second) * eventsPerSecond
-	got := newArrivals(n)
-	t, err := newTarget(got)
+	ctx context.Context, dir string, beforeStop func(Process) error,
+) (histogram *hdrhistogram.Histogram, err error) {
+	n := int(b.size.latencyTime/time.Second) * eventsPerSecond
+	arrivals := newArrivalRecorder(n)
+	receiver, err := newReceiver(arrivals)
 	if err != nil {
 		return nil, err
 	}
-	defer t.close()
+	defer receiver.close()
 
-	app, err := newApplication(ctx, dir, t.url)
+	app, err := newApplication(ctx, dir, receiver.url)
 	if err != nil {
 		return nil, err
 	}
 	defer app.db.Close()
 
-	p, err := b.opts.Beside(ctx, dir)
+	process, err := b.opts.Beside(ctx, dir)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, p.Stop(ctx)) }()
+	defer func() { err = errors.Join(err, process.Stop(ctx)) }()
 
 	committed := make([]time.Time, n)
-	begin := time.Now()
+	start := time.Now()
 	for i := range n {
-		time.Sleep(time.Until(begin.Add(time.Duration(i) * time.Second / eventsPerSecond)))
+		time.Sleep(time.Until(start.Add(time.Duration(i) * time.Second / eventsPerSecond)))
 		if err := app.commit(ctx, i, i+1); err != nil {
 			return nil, err
 		}
 		committed[i] = time.Now()
 	}
-	if err := got.wait(ctx); err != nil {
+	if err := arrivals.wait(ctx); err != nil {
 		return nil, err
 	}
 
-	h = newLatencyHistogram()
+	histogram = newLatencyHistogram()
 	for i := range n {
-		_ = h.RecordValue(max(1, got.at[i].Sub(committed[i]).Microseconds()))
+		_ = histogram.RecordValue(max(1, arrivals.arrivedAt[i].Sub(committed[i]).Microseconds()))
 	}
-	return h, after(p)
+	return histogram, beforeStop(process)
 }
 
 // webhookBacklog measures how fast outlog starts and delivers a backlog, compared with sending
 // the same requests directly.
 func (b *Bench) webhookBacklog(ctx context.Context) error {
-	n := max(b.size.log/5, 1)
-	outlog := side{"outlog run from a backlog", "events/s", func(ctx context.Context, dir string) (s sample, err error) {
-		got := newArrivals(n)
-		t, err := newTarget(got)
+	n := max(b.size.backlogEvents/5, 1)
+	outlog := variant{"outlog run from a backlog", "events/s", func(ctx context.Context, dir string) (s sample, err error) {
+		arrivals := newArrivalRecorder(n)
+		receiver, err := newReceiver(arrivals)
 		if err != nil {
 			return s, err
 		}
-		defer t.close()
+		defer receiver.close()
 
-		app, err := newApplication(ctx, dir, t.url)
+		app, err := newApplication(ctx, dir, receiver.url)
 		if err != nil {
 			return s, err
 		}
@@ -241,43 +241,43 @@ func (b *Bench) webhookBacklog(ctx context.Context) error {
 			return s, err
 		}
 
-		var p Process
+		var process Process
 		s, err = timed(func() (int, error) {
-			if p, err = b.opts.Beside(ctx, dir); err != nil {
+			if process, err = b.opts.Beside(ctx, dir); err != nil {
 				return 0, err
 			}
-			return n, got.wait(ctx)
+			return n, arrivals.wait(ctx)
 		})
-		if p != nil {
-			err = errors.Join(err, p.Stop(ctx))
+		if process != nil {
+			err = errors.Join(err, process.Stop(ctx))
 		}
 		return s, err
 	}}
-	posts := sameRequests(n)
+	posts := directWebhookVariant(n)
 
-	all, err := b.compare(ctx, b.size.rounds, outlog, posts)
+	results, err := b.compare(ctx, b.size.rounds, outlog, posts)
 	if err != nil {
 		return err
 	}
-	b.found("run",
-		all.rates(outlog),
-		all.rates(posts),
-		all.ratio(outlog, posts).atLeast(0.2),
+	b.addFigures("run",
+		results.rates(outlog),
+		results.rates(posts),
+		results.ratio(outlog, posts).atLeast(0.2),
 	)
 	return nil
 }
 
 // directWebhookVariant returns a variant that sends n requests with outlog's webhook client, but
 // without a log or a dispatcher.
-func sameRequests(n int) side {
-	return side{"the same requests without outlog", "requests/s", func(ctx context.Context, _ string) (s sample, err error) {
-		t, err := newTarget(newArrivals(n))
+func directWebhookVariant(n int) variant {
+	return variant{"the same requests without outlog", "requests/s", func(ctx context.Context, _ string) (s sample, err error) {
+		receiver, err := newReceiver(newArrivalRecorder(n))
 		if err != nil {
 			return s, err
 		}
-		defer t.close()
+		defer receiver.close()
 
-		config := &webhook.Webhook{URL: t.url, Secrets: []string{webhook.NewSecret().Reveal()}}
+		config := &webhook.Webhook{URL: receiver.url, Secrets: []string{webhook.NewSecret().Reveal()}}
 		hook, err := config.Open(kind.Env{})
 		if err != nil {
 			return s, err
@@ -285,12 +285,12 @@ func sameRequests(n int) side {
 		defer hook.Close()
 
 		return timed(func() (int, error) {
-			return n, each(webhooks, n, func(i int) error {
+			return n, runConcurrently(webhookConcurrency, n, func(i int) error {
 				e, err := deliver.NewEvent(outbox.Record{
 					EventID:          ulid.Make().String(),
 					Position:         int64(i),
 					AggregateType:    "order",
-					AggregateID:      fmt.Sprint(i % aggregates),
+					AggregateID:      fmt.Sprint(i % aggregateCount),
 					AggregateVersion: 1,
 					Type:             "OrderPlaced",
 					SchemaVersion:    1,

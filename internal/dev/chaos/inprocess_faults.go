@@ -17,9 +17,9 @@ const (
 )
 
 // Inject changes a node's options to cause the given fault.
-func Inject(fault string, o *node.Options) {
+func Inject(fault string, opts *node.Options) {
 	if fault == JumpingClock {
-		o.Now = jumpingClock(time.Now())
+		opts.Now = jumpingClock(time.Now())
 	}
 }
 
@@ -28,10 +28,10 @@ func Inject(fault string, o *node.Options) {
 func jumpingClock(start time.Time) func() time.Time {
 	return func() time.Time {
 		now := time.Now()
-		switch up := now.Sub(start); {
-		case up < time.Second:
+		switch uptime := now.Sub(start); {
+		case uptime < time.Second:
 			return now
-		case up < 3*time.Second:
+		case uptime < 3*time.Second:
 			return now.Add(clockJump)
 		default:
 			return now.Add(-clockJump)
@@ -44,7 +44,7 @@ const clockJump = 24 * time.Hour
 // Wrap returns n, wrapped if necessary so that the order service's calls cause the given fault.
 func Wrap(fault string, n orders.Outlog) orders.Outlog {
 	if fault == OpenSavepoints {
-		return savepoints{n}
+		return savepointLeaker{n}
 	}
 	return n
 }
@@ -52,9 +52,9 @@ func Wrap(fault string, n orders.Outlog) orders.Outlog {
 // savepointLeaker leaves a savepoint open in each callback, and tries to roll back to the
 // previous callback's savepoint. If the store allowed that, it would undo the previous
 // callback's order.
-type savepoints struct{ orders.Outlog }
+type savepointLeaker struct{ orders.Outlog }
 
-func (s savepoints) Update(ctx context.Context, fn func(tx *store.Tx) error) error {
+func (s savepointLeaker) Update(ctx context.Context, fn func(tx *store.Tx) error) error {
 	return s.Outlog.Update(ctx, func(tx *store.Tx) error {
 		_, _ = tx.ExecContext(ctx, `ROLLBACK TO left_open`) // This is expected to fail.
 		if _, err := tx.ExecContext(ctx, `SAVEPOINT left_open`); err != nil {
