@@ -75,8 +75,8 @@ func (s *goqiteSystem) Work(ctx context.Context, done func(int)) error {
 		return nil
 	}
 
-	r := jobs.NewRunner(jobs.NewRunnerOpts{Queue: s.queue})
-	r.Register("notify", func(ctx context.Context, body []byte) error {
+	runner := jobs.NewRunner(jobs.NewRunnerOpts{Queue: s.queue})
+	runner.Register("notify", func(ctx context.Context, body []byte) error {
 		var o order
 		if err := json.Unmarshal(body, &o); err != nil {
 			return err
@@ -87,7 +87,7 @@ func (s *goqiteSystem) Work(ctx context.Context, done func(int)) error {
 		done(o.Seq)
 		return nil
 	})
-	s.wg.Go(func() { r.Start(ctx) })
+	s.wg.Go(func() { runner.Start(ctx) })
 	return nil
 }
 

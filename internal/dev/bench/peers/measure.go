@@ -24,19 +24,19 @@ func (o options) appendConcurrently(ctx context.Context, s system, r *result) er
 func (o options) append(ctx context.Context, s system, callers int, rates *[]float64) error {
 	var next atomic.Int64
 	errs := make([]error, callers)
-	begin := time.Now()
+	start := time.Now()
 
 	var wg sync.WaitGroup
 	for c := range callers {
 		wg.Go(func() {
-			for errs[c] == nil && time.Since(begin) < o.length {
+			for errs[c] == nil && time.Since(start) < o.duration {
 				errs[c] = s.Place(ctx, newOrder(int(next.Add(1))))
 			}
 		})
 	}
 	wg.Wait()
 
-	*rates = append(*rates, float64(next.Load())/time.Since(begin).Seconds())
+	*rates = append(*rates, float64(next.Load())/time.Since(start).Seconds())
 	return errors.Join(errs...)
 }
 
@@ -56,11 +56,11 @@ func (o options) drain(ctx context.Context, s system, r *result) error {
 	}
 
 	var done atomic.Int64
-	all := make(chan struct{})
-	begin := time.Now()
+	allDone := make(chan struct{})
+	start := time.Now()
 	err := s.Work(ctx, func(int) {
 		if done.Add(1) == backlog {
-			close(all)
+			close(allDone)
 		}
 	})
 	if err != nil {
@@ -68,37 +68,37 @@ func (o options) drain(ctx context.Context, s system, r *result) error {
 	}
 
 	select {
-	case <-all:
-	case <-time.After(o.length):
+	case <-allDone:
+	case <-time.After(o.duration):
 	}
-	r.drain = append(r.drain, float64(done.Load())/time.Since(begin).Seconds())
+	r.drain = append(r.drain, float64(done.Load())/time.Since(start).Seconds())
 	return nil
 }
 
 // latency places orders on a fixed schedule. It measures the time from the return of Place to
 // the commit of the effect.
 func (o options) latency(ctx context.Context, s system, r *result) error {
-	n := int(o.length.Seconds() * float64(o.rate))
+	n := int(o.duration.Seconds() * float64(o.rate))
 	applied, committed := make([]time.Time, n), make([]time.Time, n)
 
-	var left sync.WaitGroup
-	left.Add(n)
+	var pendingEffects sync.WaitGroup
+	pendingEffects.Add(n)
 	var mu sync.Mutex
 	err := s.Work(ctx, func(seq int) {
 		mu.Lock()
 		defer mu.Unlock()
 		applied[seq] = time.Now()
-		left.Done()
+		pendingEffects.Done()
 	})
 	if err != nil {
 		return err
 	}
 
 	errs := make([]error, n)
-	begin := time.Now().Add(200 * time.Millisecond)
+	start := time.Now().Add(200 * time.Millisecond)
 	var wg sync.WaitGroup
 	for i := range n {
-		time.Sleep(time.Until(begin.Add(time.Duration(i) * time.Second / time.Duration(o.rate))))
+		time.Sleep(time.Until(start.Add(time.Duration(i) * time.Second / time.Duration(o.rate))))
 		wg.Go(func() {
 			errs[i] = s.Place(ctx, newOrder(i))
 			committed[i] = time.Now()
@@ -109,14 +109,14 @@ func (o options) latency(ctx context.Context, s system, r *result) error {
 		return err
 	}
 
-	left.Wait()
+	pendingEffects.Wait()
 	mu.Lock()
 	defer mu.Unlock()
-	h := hdrhistogram.New(1, 600_000_000, 3) // µs
+	histogram := hdrhistogram.New(1, 600_000_000, 3) // µs
 	for i := range n {
-		_ = h.RecordValue(max(1, applied[i].Sub(committed[i]).Microseconds()))
+		_ = histogram.RecordValue(max(1, applied[i].Sub(committed[i]).Microseconds()))
 	}
-	r.p50 = append(r.p50, quantile(h, 50))
-	r.p99 = append(r.p99, quantile(h, 99))
+	r.p50 = append(r.p50, quantileMillis(histogram, 50))
+	r.p99 = append(r.p99, quantileMillis(histogram, 99))
 	return nil
 }

@@ -35,7 +35,7 @@ func (w *riverWorker) Work(ctx context.Context, job *river.Job[order]) error {
 	return nil
 }
 
-func openRiver(workers int, fetch time.Duration) func(context.Context, string, string) (system, error) {
+func openRiver(workers int, fetchInterval time.Duration) func(context.Context, string, string) (system, error) {
 	return func(ctx context.Context, dir, synchronous string) (system, error) {
 		db, err := openDB(dir, synchronous)
 		if err != nil {
@@ -44,25 +44,25 @@ func openRiver(workers int, fetch time.Duration) func(context.Context, string, s
 
 		driver := riversqlite.New(db)
 		logger := slog.New(slog.NewTextHandler(io.Discard, nil))
-		m, err := rivermigrate.New(driver, &rivermigrate.Config{Logger: logger})
+		migrator, err := rivermigrate.New(driver, &rivermigrate.Config{Logger: logger})
 		if err != nil {
 			return nil, err
 		}
-		if _, err := m.Migrate(ctx, rivermigrate.DirectionUp, nil); err != nil {
+		if _, err := migrator.Migrate(ctx, rivermigrate.DirectionUp, nil); err != nil {
 			return nil, err
 		}
 
-		w := &riverWorker{db: db}
-		all := river.NewWorkers()
-		river.AddWorker(all, w)
-		c, err := river.NewClient(driver, &river.Config{
+		worker := &riverWorker{db: db}
+		registry := river.NewWorkers()
+		river.AddWorker(registry, worker)
+		client, err := river.NewClient(driver, &river.Config{
 			Queues:            map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: workers}},
-			Workers:           all,
-			FetchCooldown:     fetch,
-			FetchPollInterval: fetch,
+			Workers:           registry,
+			FetchCooldown:     fetchInterval,
+			FetchPollInterval: fetchInterval,
 			Logger:            logger,
 		})
-		return &riverSystem{db, c, w}, err
+		return &riverSystem{db, client, worker}, err
 	}
 }
 
@@ -78,10 +78,10 @@ func (s *riverSystem) Place(ctx context.Context, o order) error {
 
 func (s *riverSystem) Fill(ctx context.Context, orders []order) error {
 	const perCommit = 1000
-	for left := orders; len(left) > 0; left = left[perCommit:] {
+	for remaining := orders; len(remaining) > 0; remaining = remaining[perCommit:] {
 		params := make([]river.InsertManyParams, perCommit)
 		for i := range params {
-			params[i].Args = left[i]
+			params[i].Args = remaining[i]
 		}
 		if _, err := s.client.InsertManyFast(ctx, params); err != nil {
 			return err

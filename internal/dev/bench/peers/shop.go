@@ -48,14 +48,14 @@ type execer interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
 }
 
-func (o order) insert(ctx context.Context, to execer) error {
-	_, err := to.ExecContext(ctx, insertOrder, o.OrderID, o.Customer, o.TotalCents, time.Now().UnixMicro())
+func (o order) insert(ctx context.Context, db execer) error {
+	_, err := db.ExecContext(ctx, insertOrder, o.OrderID, o.Customer, o.TotalCents, time.Now().UnixMicro())
 	return err
 }
 
 // notify is the effect of the job.
-func (o order) notify(ctx context.Context, to execer) error {
-	_, err := to.ExecContext(ctx, insertNotified, o.OrderID, "Dear "+o.Customer+", your order was received.")
+func (o order) notify(ctx context.Context, db execer) error {
+	_, err := db.ExecContext(ctx, insertNotified, o.OrderID, "Dear "+o.Customer+", your order was received.")
 	return err
 }
 
