@@ -37,6 +37,8 @@ func (b *bulkAction) run(ctx context.Context, db *store.DB, events []selectedDel
 	if len(events) == 0 {
 		return b.changedCount, nil
 	}
+
+	// The service interrupts a handler that keeps this action from getting the write lock.
 	defer platform.RequestInterrupt(db.Path())()
 
 	if b.changedCount == 0 {
@@ -81,12 +83,14 @@ func (b *bulkAction) commitBatch(ctx context.Context, db *store.DB, batch []sele
 	var changed int
 	var entry parked.HistoryEntry
 	err := db.Update(ctx, func(tx *store.Tx) error {
+		// Work on a copy, because the transaction may be rolled back.
 		entry = b.entry
 		queue, err := parked.LoadQueue(ctx, tx, batch[0].consumer)
 		if err != nil {
 			return fmt.Errorf("at %s: %w", queue.Consumer, err)
 		}
 
+		// The first batch creates the entry for the whole action, and each event's entry refers to it.
 		if b.hasSeveralEvents && b.changedCount == 0 {
 			entry.PartOf, err = b.historyQueue.RecordBulkAction(ctx, tx, b.outcome, entry.Reason, 0)
 			if err != nil {

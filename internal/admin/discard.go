@@ -146,7 +146,9 @@ func discardEvents(
 ) (result Discarded, err error) {
 	var claimed []selectedDelivery
 	action := bulkAction{outcome: "discarded", entry: parked.HistoryEntry{Reason: reason}}
-	action.apply = func(tx *store.Tx, queue parked.Queue, entry parked.HistoryEntry, batch []selectedDelivery) (int, error) {
+	action.apply = func(
+		tx *store.Tx, queue parked.Queue, entry parked.HistoryEntry, batch []selectedDelivery,
+	) (int, error) {
 		discarded, err := discardUnclaimed(ctx, db, tx, queue, s.sqlCondition(), entry, batch)
 		if err != nil {
 			return discarded, err
@@ -211,7 +213,9 @@ func discardUnclaimed(
 
 // requestRelease asks the dispatcher to release the given events that it has claimed for a
 // retry, and returns those events. The dispatcher keeps an event whose request is in flight.
-func requestRelease(ctx context.Context, tx *store.Tx, queue parked.Queue, events []selectedDelivery) ([]selectedDelivery, error) {
+func requestRelease(
+	ctx context.Context, tx *store.Tx, queue parked.Queue, events []selectedDelivery,
+) ([]selectedDelivery, error) {
 	running, err := delivery.FailureSelector{Consumer: queue.Consumer, Condition: delivery.IsRerunningSQL}.Keys(ctx, tx)
 	if err != nil {
 		return nil, err

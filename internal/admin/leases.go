@@ -43,8 +43,9 @@ func revokeLease(ctx context.Context, db *store.DB, s Selector, reason string) (
 	}
 
 	entry := parked.HistoryEntry{Reason: strings.TrimSuffix(delivery.LeaseRevokedPrefix+": "+reason, ": ")}
-	action := bulkAction{apply: func(tx *store.Tx, queue parked.Queue, _ parked.HistoryEntry, _ []selectedDelivery) (int, error) {
+	var action bulkAction
+	action.apply = func(tx *store.Tx, queue parked.Queue, _ parked.HistoryEntry, _ []selectedDelivery) (int, error) {
 		return queue.RecordRetryRequest(ctx, tx, entry, s.EventID)
-	}}
+	}
 	return action.run(ctx, db, []selectedDelivery{{consumer: s.Consumer, eventID: s.EventID}})
 }

@@ -43,7 +43,9 @@ type PendingReset struct {
 // within consumer.Options.Poll, and a stopped program at its next start.
 //
 // Errors: consumer.ErrUnknown, or the store's.
-func RequestReset(ctx context.Context, db *store.DB, name string, request consumer.ResetRequest) (*PendingReset, error) {
+func RequestReset(
+	ctx context.Context, db *store.DB, name string, request consumer.ResetRequest,
+) (*PendingReset, error) {
 	return RequestResetAsOf(ctx, db, name, request, math.MaxInt64)
 }
 

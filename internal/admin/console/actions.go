@@ -333,7 +333,9 @@ func boolToInt(ok bool) int {
 // describeResult returns the message for an action that changed count events and returned err.
 // The %s in format stands for a phrase such as "3 events". If nothing changed, the message says
 // why.
-func (a action) describeResult(ctx context.Context, db *store.DB, count int, format string, err error) (flashMessage, error) {
+func (a action) describeResult(
+	ctx context.Context, db *store.DB, count int, format string, err error,
+) (flashMessage, error) {
 	switch {
 	case err != nil:
 		return flashMessage{}, err

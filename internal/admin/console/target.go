@@ -113,7 +113,9 @@ func (c *console) handleTarget(w http.ResponseWriter, r *http.Request) {
 		c.renderError(w, r, err)
 		return
 	}
-	c.render(w, r, http.StatusOK, "target", titlePrefixes[page.StatusClass()]+page.Name+": "+page.Label()+" – outlog", page)
+
+	title := titlePrefixes[page.StatusClass()] + page.Name + ": " + page.Label() + " – outlog"
+	c.render(w, r, http.StatusOK, "target", title, page)
 }
 
 func (c *console) readTarget(r *http.Request) (*targetPage, error) {

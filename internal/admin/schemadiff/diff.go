@@ -368,7 +368,9 @@ func (d *differ) compareOtherKeywords(path string, old, new map[string]any) {
 
 	for _, key := range slices.Sorted(maps.Keys(keywords)) {
 		_, isNumber := keywords[key].(json.Number) // In draft 4, exclusiveMinimum is a boolean.
-		isBound := isNumber && slices.ContainsFunc(numericBounds, func(bound numericBound) bool { return bound.keyword == key })
+		isBound := isNumber && slices.ContainsFunc(numericBounds, func(bound numericBound) bool {
+			return bound.keyword == key
+		})
 		isTuple := key == "items" && (hasTupleItems(old) || hasTupleItems(new))
 		isHandled := isBound || (slices.Contains(handledKeywords, key) && !isTuple)
 		if isHandled || isUnchanged(old[key], new[key]) {

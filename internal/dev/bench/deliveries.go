@@ -68,7 +68,8 @@ func (c deliveryCase) timeBareClient(ctx context.Context) (sample, error) {
 
 	body := make([]byte, 300)
 	return timed(func() (int, error) {
-		return c.events, runConcurrently(min(webhookConcurrency, c.aggregates), c.events, func(int) error { return receiver.post(ctx, body) })
+		concurrency := min(webhookConcurrency, c.aggregates)
+		return c.events, runConcurrently(concurrency, c.events, func(int) error { return receiver.post(ctx, body) })
 	})
 }
 

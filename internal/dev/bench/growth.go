@@ -112,7 +112,8 @@ func (d *dimension) compare() (list []Figure) {
 	last := len(d.counts) - 1
 	for i, first := range d.figures[0] {
 		for countIndex, n := range d.counts {
-			list = append(list, singleFigure(fmt.Sprintf("%s, with %d", first.Name, n), first.Unit, d.figures[countIndex][i].Value))
+			name := fmt.Sprintf("%s, with %d", first.Name, n)
+			list = append(list, singleFigure(name, first.Unit, d.figures[countIndex][i].Value))
 		}
 		if first.Value > 0 {
 			name := fmt.Sprintf("%s, with %d / with %d", first.Name, d.counts[last], d.counts[0])

@@ -120,16 +120,18 @@ func (b *Bench) manyTargets(ctx context.Context, inst *installation, n int) ([]F
 // manyTables measures the cost of n captured tables: first at one commit per second to a
 // captured table, and then to a table that is not captured.
 func (b *Bench) manyTables(ctx context.Context, inst *installation, n int) ([]Figure, error) {
-	app, err := openFile(ctx, filepath.Join(inst.dir, "app.db"), appBusyTimeout, `CREATE TABLE visits (at);`+repeatNumbered(`
+	schema := `CREATE TABLE visits (at);` + repeatNumbered(`
 		CREATE TABLE table%[1]d (id INTEGER PRIMARY KEY, name, total);
 		WITH RECURSIVE seq (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM seq WHERE n < 100)
-		INSERT INTO table%[1]d SELECT n, 'name ' || n, 0 FROM seq;`, n))
+		INSERT INTO table%[1]d SELECT n, 'name ' || n, 0 FROM seq;`, n)
+	app, err := openFile(ctx, filepath.Join(inst.dir, "app.db"), appBusyTimeout, schema)
 	if err != nil {
 		return nil, err
 	}
 	defer app.db.Close()
 
-	settings := "database: app.db\n" + inst.targetSettings(1) + "capture:\n" + repeatNumbered("  table%d: { columns: all }\n", n)
+	settings := "database: app.db\n" + inst.targetSettings(1) +
+		"capture:\n" + repeatNumbered("  table%d: { columns: all }\n", n)
 	if err := writeSettings(inst.dir, settings); err != nil {
 		return nil, err
 	}

@@ -118,7 +118,10 @@ func runOpenLoop(ctx context.Context, dir, synchronous string, n int) (latencies
 	}
 
 	tracker := &effectTracker{appliedAt: make([]time.Time, n), remaining: 2 * n, done: make(chan struct{})}
-	err = errors.Join(nd.Handle(tracker.trackedConsumer(reserveConsumer, reserve)), nd.Handle(tracker.trackedConsumer(notifyConsumer, notify)))
+	err = errors.Join(
+		nd.Handle(tracker.trackedConsumer(reserveConsumer, reserve)),
+		nd.Handle(tracker.trackedConsumer(notifyConsumer, notify)),
+	)
 	if err != nil {
 		return latencies, errors.Join(err, nd.Close())
 	}

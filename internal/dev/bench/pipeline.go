@@ -18,7 +18,10 @@ func openShop(ctx context.Context, dir string, opts node.Options) (*node.Node, e
 		return nil, err
 	}
 
-	err = errors.Join(nd.Handle(consumerOptions(reserveConsumer, reserve)), nd.Handle(consumerOptions(notifyConsumer, notify)))
+	err = errors.Join(
+		nd.Handle(consumerOptions(reserveConsumer, reserve)),
+		nd.Handle(consumerOptions(notifyConsumer, notify)),
+	)
 	if err != nil {
 		return nil, errors.Join(err, nd.Close())
 	}

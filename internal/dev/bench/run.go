@@ -37,7 +37,8 @@ func (b *Bench) benchRun(ctx context.Context) error {
 			if b.size.idleTime == 0 {
 				return nil
 			}
-			idle, err = watchIdle(ctx, process.PID(), node.DatabasePath(filepath.Join(dir, "app.db.outlog")), b.size.idleTime)
+			logPath := node.DatabasePath(filepath.Join(dir, "app.db.outlog"))
+			idle, err = watchIdle(ctx, process.PID(), logPath, b.size.idleTime)
 			return err
 		})
 		return s, err
@@ -70,7 +71,8 @@ func newApplication(ctx context.Context, dir, webhook string) (*application, err
 func openApplication(
 	ctx context.Context, dir, webhook, settings string, busyTimeout time.Duration, schema string,
 ) (*application, error) {
-	config := fmt.Sprintf("database: app.db\ndeliver: { crm: { webhook: %q, concurrency: %d } }\n", webhook, webhookConcurrency)
+	config := fmt.Sprintf("database: app.db\ndeliver: { crm: { webhook: %q, concurrency: %d } }\n",
+		webhook, webhookConcurrency)
 	if err := writeSettings(dir, config+settings); err != nil {
 		return nil, err
 	}

@@ -65,7 +65,11 @@ func (f *faultInjector) removeWAL(ctx context.Context, random *rand.Rand) error 
 	if err != nil {
 		return fmt.Errorf("read what is left: %w", err)
 	}
-	f.recordRestore(restore{backupStartedAt: f.lastBackup.backupStartedAt, atRisk: f.lastBackup.remaining, remaining: remaining})
+	f.recordRestore(restore{
+		backupStartedAt: f.lastBackup.backupStartedAt,
+		atRisk:          f.lastBackup.remaining, // Any of these events may have been only in the WAL.
+		remaining:       remaining,
+	})
 	return f.server.Start(ctx)
 }
 
