@@ -17,7 +17,7 @@ import (
 // HTTP describes the HTTP server of a node.
 type HTTP struct {
 	Access web.Access
-	// Listen opens the port. nil: net.Listen.
+	// Listen opens the port. If it is nil, net.Listen is used.
 	Listen func(network, address string) (net.Listener, error)
 	// Routes adds the routes. GET / redirects to /status.
 	Routes func(*http.ServeMux)
@@ -31,7 +31,7 @@ type HTTP struct {
 	Traces trace.TracerProvider
 }
 
-// Serve answers requests until ctx ends, for a node that the caller runs.
+// Serve handles requests until ctx ends. The caller runs the node.
 func (h HTTP) Serve(ctx context.Context, n *node.Node) error {
 	ln, err := h.listen(n)
 	if err != nil {
@@ -45,6 +45,7 @@ func (h HTTP) Handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET /{$}", web.RedirectHandler("status"))
 	h.Routes(mux)
+
 	routes := web.Trace(h.Traces, web.Mux(mux))
 	if h.Wrap != nil {
 		routes = h.Wrap(routes)
@@ -63,6 +64,7 @@ func (h HTTP) listen(n *node.Node) (net.Listener, error) {
 	if err := web.CheckListen(h.Access.Addr, h.Access.Token); err != nil {
 		return nil, err
 	}
+
 	if h.Listen == nil {
 		h.Listen = net.Listen
 	}
@@ -70,6 +72,7 @@ func (h HTTP) listen(n *node.Node) (net.Listener, error) {
 	if err != nil {
 		return nil, &ListenError{err}
 	}
+
 	if ln, err = web.Announce(ln, n.Announce); err != nil {
 		h.Logger.Warn("other commands cannot find this server", "error", err)
 	}

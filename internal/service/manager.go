@@ -19,7 +19,7 @@ const (
 	stateAlive     = "WATCHDOG=1"
 )
 
-// notifyManager reports a state to the service manager, if one has asked for it.
+// notifyManager reports a state to a service manager such as systemd, if one has set NOTIFY_SOCKET.
 func notifyManager(log *slog.Logger, state string) {
 	socket := os.Getenv("NOTIFY_SOCKET")
 	if socket == "" {
@@ -35,8 +35,9 @@ func notifyManager(log *slog.Logger, state string) {
 	}
 }
 
-// feedWatchdog reports to the service manager that the process makes progress, for as long as hung
-// returns "" and ctx lasts. It returns at once unless the manager has a watchdog for this process.
+// feedWatchdog pings the service manager's watchdog until ctx ends. It skips the ping while
+// hungReason returns a reason, so that the manager restarts a hung process. It returns at once if
+// this process has no watchdog.
 func feedWatchdog(ctx context.Context, log *slog.Logger, hung func(time.Time) string) {
 	micros, _ := strconv.ParseInt(os.Getenv("WATCHDOG_USEC"), 10, 64)
 	pid := os.Getenv("WATCHDOG_PID")
@@ -53,7 +54,8 @@ func feedWatchdog(ctx context.Context, log *slog.Logger, hung func(time.Time) st
 	}
 }
 
-// KeepAlive tells the service manager that the process is up although it runs no node, until ctx ends.
+// KeepAlive reports the process as ready and feeds the watchdog until ctx ends. Use it while the
+// process must stay up without a running node.
 func KeepAlive(ctx context.Context, log *slog.Logger) {
 	notifyManager(log, stateReady)
 	feedWatchdog(ctx, log, func(time.Time) string { return "" })

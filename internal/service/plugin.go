@@ -13,12 +13,12 @@ import (
 // Plugin is an application that is built into the program, such as the example shop. It applies
 // only to data directories in which its migrations have run.
 type Plugin struct {
-	Title      string // for messages, such as "the order service"
-	Command    string // that runs it
+	Title      string // Its name in messages, such as "the order service".
+	Command    string // The outlog command that runs it.
 	Migrations store.Migrations
 	Consumers  func() []consumer.Options
 	Routes     func(mux *http.ServeMux, n *node.Node, log *slog.Logger)
-	Checks     func() []store.Check // for verify
+	Checks     func() []store.Check // Additional checks for `outlog verify`.
 }
 
 // Consumer returns the plug-in's consumer of that name. A nil plug-in has none.

@@ -26,8 +26,8 @@ import (
 	"outlog/store"
 )
 
-// Open opens the node of a service, and logs the guarantee that it gives. With Standby it waits
-// until the directory is free.
+// Open opens the node of a service, and logs its durability guarantee. If Standby is set, Open
+// waits until no other process owns the data directory.
 func Open(ctx context.Context, o node.Options, log *slog.Logger) (*node.Node, error) {
 	if o.Standby {
 		logStandby(o.Dir, log)
@@ -36,6 +36,7 @@ func Open(ctx context.Context, o node.Options, log *slog.Logger) (*node.Node, er
 	if err != nil {
 		return nil, err
 	}
+
 	on := platform.FileSystemOf(o.Dir)
 	if text, full := n.Guarantee(); full {
 		log.Info("the guarantee in force", "guarantee", text, "file_system", on.Name)
@@ -80,16 +81,16 @@ type Options struct {
 	// Release is called at a stop, after the tasks have ended. It must end requests that would
 	// otherwise wait, such as long polls.
 	Release func()
-	// Continues reports at a stop whether the process will start the service again. A service manager
-	// is then not told of the stop.
+	// WillRestart is called at a stop, and reports whether the process will start the service again. If
+	// so, the stop is not reported to the service manager.
 	Continues func() bool
 	// Log receives the messages of the service itself. Required.
 	Log *slog.Logger
 }
 
-// lastAnswers is how long requests are still answered, with 503 and the reason, after the
-// database file has disappeared or the disk has failed to write. A restart does not fix those,
-// so clients and monitors should learn the cause.
+// lostLogGracePeriod is how long the HTTP server keeps responding, with 503 and the reason, after
+// the log is lost (see IsLogLost). A restart does not fix that, so clients and monitors should
+// learn the cause.
 const lastAnswers = 5 * time.Second
 
 // LogIsLost reports whether a node has ended because its database file has disappeared or the disk
@@ -105,19 +106,23 @@ func Run(ctx context.Context, n *node.Node, o Options) error {
 	if err != nil {
 		return err
 	}
+
+	// The node has a context of its own, because it must outlive the requests and the tasks.
 	serving, stopServing := context.WithCancelCause(ctx)
 	defer stopServing(nil)
 	running, stopNode := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopNode()
+
 	var nodeErr, httpErr error
 	var nodeDone, httpDone, tasks sync.WaitGroup
 	nodeDone.Go(func() {
-		nodeErr = n.Run(running) // it ends early only with an error
+		nodeErr = n.Run(running) // Before stopNode, it returns only with an error.
 		if LogIsLost(nodeErr) {
 			retry.Sleep(serving, lastAnswers)
 		}
 		stopServing(nodeErr)
 	})
+
 	if o.Begin != nil {
 		err = o.Begin(serving)
 	}
@@ -130,16 +135,20 @@ func Run(ctx context.Context, n *node.Node, o Options) error {
 			httpErr = o.serve(serving, ln, n)
 			stopServing(nil)
 		})
+
 		tasks.Go(func() { feedWatchdog(serving, o.Log, n.Watch().Hung) })
 		for _, task := range o.Tasks {
 			tasks.Go(func() { task(serving) })
 		}
+
 		private.AwaitStream(serving, n)
 		err = o.work(serving, web.LocalAddress(ln.Addr()))
 	}
 	if serving.Err() != nil && errors.Is(err, context.Canceled) {
 		err = nil // it was stopped before it was ready
 	}
+
+	// Stop the tasks first, then the requests, and the node last.
 	stopServing(nil)
 	tasks.Wait()
 	if o.Release != nil {
@@ -159,6 +168,7 @@ func (o Options) work(ctx context.Context, address string) error {
 		}
 	}
 	notifyManager(o.Log, stateReady)
+
 	for {
 		select {
 		case <-ctx.Done():

@@ -23,25 +23,29 @@ import (
 type Result struct {
 	Dir     string         `json:"dir"`
 	LogID   string         `json:"log_id"`
-	Head    int64          `json:"head"` // position of the last event in it
+	Head    int64          `json:"head"` // The position of the backup's last event.
 	Bytes   int64          `json:"bytes"`
 	Seconds float64        `json:"seconds"`
 	Checks  []store.Result `json:"checks"`
 }
 
-// Options are the application's part in a backup, and the caller's view of its progress.
+// Options has the additional checks and the progress callbacks of a backup. Both callbacks are
+// required.
 type Options struct {
-	Checks []store.Check // those of the application
-	// Copying is called about ten times a second, with the bytes so far and an estimate of all.
+	Checks []store.Check // Checks of the application's own tables.
+	// OnProgress is called about ten times a second, with the bytes copied so far and the estimated
+	// total.
 	Copying func(done, total int64)
 	// Checking is called when the copy is complete, and its checks begin.
 	Checking func()
 }
 
-// Take copies the database into an empty directory, checks the copy, and only then gives it its
-// final name. It adds the secrets and the record of the last start. The stream is left out: it is rebuilt.
+// Create copies the database into an empty directory, verifies the copy, and only then gives it its
+// final name. It also copies the signing secrets and the start record. It does not copy the stream,
+// because a node rebuilds that from the log.
 //
-// If the copy is readable but fails a check, Take keeps it as outlog.db.failed-verify, and returns an error.
+// If the copy is readable but fails a check, Create keeps it as outlog.db.failed-verify, and
+// returns an error.
 func Take(ctx context.Context, db *store.DB, dir string, o Options) (Result, error) {
 	size, err := copySize(ctx, db)
 	if err != nil {
@@ -82,17 +86,18 @@ func Take(ctx context.Context, db *store.DB, dir string, o Options) (Result, err
 	return r, err
 }
 
-// copySize is about how large a copy will be.
+// estimateCopySize returns the size of the database without its free pages.
 func copySize(ctx context.Context, db *store.DB) (bytes int64, err error) {
 	err = private.Reader(db).QueryRowContext(ctx, `SELECT (page_count - freelist_count) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size`).Scan(&bytes)
 	return bytes, err
 }
 
-// copyDatabase copies, and reports the size of the copy meanwhile.
+// copyDatabase copies the database to a file, and regularly passes that file's size to progress.
 func copyDatabase(ctx context.Context, db *store.DB, to string, progress func(bytes int64)) error {
 	progress(0)
 	done := make(chan error, 1)
 	go func() { done <- db.Backup(ctx, to) }()
+
 	look := time.NewTicker(100 * time.Millisecond)
 	defer look.Stop()
 	for {
@@ -107,19 +112,22 @@ func copyDatabase(ctx context.Context, db *store.DB, to string, progress func(by
 	}
 }
 
-// check runs all checks on a copy, and notes what is in it.
+// verifyCopy runs all checks on the copy, and stores their results in r. If they pass, it also
+// fills in LogID and Head. A failed check is not an error.
 func (r *Result) check(ctx context.Context, path string, application []store.Check) error {
 	db, err := store.OpenReader(ctx, path)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+
 	if r.Checks, err = admin.Verify(ctx, db, application...); err != nil {
 		return err
 	}
 	if r.failedCheck() != nil {
-		return nil // Take reports it.
+		return nil
 	}
+
 	s, err := admin.ReadStatus(ctx, db)
 	r.LogID, r.Head = s.LogID, s.Head
 	return err

@@ -23,8 +23,11 @@ func tryBatchBodies(targets []deliver.Spec, samples ...sample) (warnings []strin
 	return warnings
 }
 
-// tryBatchBody tries batches of one event and of two. A test event lacks the fields of a real one,
-// so its failure alone says nothing.
+// dryRunBatchBody runs a target's `batch_body` on a batch of one event, and on a batch that has the
+// same event twice. It returns a warning, or "".
+//
+// If the samples have no event for the target, it uses a test event. That lacks the fields of a
+// real event, so a failure on the single test event is no reason for a warning.
 func tryBatchBody(t deliver.Spec, samples []sample) (doubt string) {
 	e, isReal := firstEvent(t, samples)
 	if !isReal {

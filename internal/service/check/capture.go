@@ -18,11 +18,11 @@ import (
 	"outlog/store"
 )
 
-// CaptureReport is about a captured table.
+// CaptureReport is the result of checking a captured table.
 type CaptureReport struct {
 	Table       string   `json:"table"`
 	Path        string   `json:"path"`
-	OK          bool     `json:"ok"` // it can be scanned, or may appear later
+	OK          bool     `json:"ok"` // The table can be scanned, or may be created later.
 	State       string   `json:"state"`
 	Rows        int64    `json:"rows"`
 	Columns     []string `json:"columns"`
@@ -30,17 +30,17 @@ type CaptureReport struct {
 	ScanSeconds float64  `json:"scan_seconds"`
 	// Method is how a scan finds the rows that have changed.
 	Method capture.Method `json:"method,omitempty"`
-	// The expected time from a commit to its event.
+	// The two delays are the expected time from a commit to its event, for an idle and a busy file.
 	IdleDelaySeconds float64 `json:"idle_delay_seconds"`
 	BusyDelaySeconds float64 `json:"busy_delay_seconds"`
-	// The events of the next scan. They are only set if it finds a difference, or if the columns or
-	// the key have changed.
+	// The three counts predict the events of the next scan. They are nil unless the table differs from
+	// its copy, or its columns or key have changed.
 	Creations *int64   `json:"creations,omitempty"`
 	Updates   *int64   `json:"updates,omitempty"`
 	Deletions *int64   `json:"deletions,omitempty"`
 	Advice    []string `json:"advice,omitempty"`
 
-	cost time.Duration // of the scan after a small commit
+	cost time.Duration // The estimated duration of the scan after a small commit.
 }
 
 // checkCaptured scans the captured tables of a file, without storing anything. It does not claim
@@ -52,6 +52,7 @@ func checkCaptured(ctx context.Context, c *settings.Config, path string, db *sto
 			return nil, err
 		}
 	}
+
 	file, err := appfile.New(appfile.Options{Path: path, AllowNetworkFS: c.AllowNetworkFS, Trim: true})
 	if err != nil {
 		return nil, err
@@ -81,12 +82,14 @@ func checkCaptured(ctx context.Context, c *settings.Config, path string, db *sto
 	return list, reader.Close()
 }
 
-// formerTables tells how a new table continues with each copy that has rows and is no longer used.
+// renamedTableAdvice returns a hint for each stored copy that has rows, but belongs to no
+// configured table. Its table may have been renamed, so the hints are shown with each new table.
 func formerTables(c *settings.Config, known []capturestate.Record) (advice []string) {
 	used := map[int64]bool{}
 	for _, s := range c.Capture {
 		used[capture.RecordFor(known, c.Capture, s).ID] = true
 	}
+
 	for _, r := range known {
 		if r.Rows > 0 && !used[r.ID] {
 			advice = append(advice, fmt.Sprintf("if this is the table %s under a new name, add `as: %s` before the start; otherwise its changes since the last scan are not sent", r.Name, r.As))
@@ -95,7 +98,12 @@ func formerTables(c *settings.Config, known []capturestate.Record) (advice []str
 	return advice
 }
 
-func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, db *store.DB, known capturestate.Record, peers []capture.Peer) CaptureReport {
+// checkTable scans one table without storing anything, and reports what capturing it would do.
+// record is the table's stored state, and peers are the other captured tables of the file.
+func checkTable(
+	ctx context.Context, reader *appfile.Reader, spec capture.Spec,
+	db *store.DB, known capturestate.Record, peers []capture.Peer,
+) CaptureReport {
 	r := CaptureReport{Table: spec.Table, Path: spec.Database, OK: true}
 	m, err := capture.Measure(ctx, reader, spec, db, known, peers...)
 	switch {
@@ -110,12 +118,14 @@ func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, 
 		r.State, r.OK = err.Error(), false
 		return r
 	}
+
 	r.Rows = m.Rows
 	r.Columns = m.Columns
 	r.Key = m.Key
 	r.ScanSeconds = m.ReadTime.Seconds()
 	r.Method = m.Method
 	r.cost = m.ScanCost
+
 	r.State = fmt.Sprintf("%s scanned in %s", human.Count(m.Rows, "row", "rows"), human.Duration(m.ReadTime))
 	first := map[bool]string{true: "; the first scan sends each row as a snapshot", false: "; the rows of the first scan make no events"}[spec.Existing == capture.Send]
 	if known.Since != nil {
@@ -137,12 +147,14 @@ func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, 
 		r.Deletions = &m.Deletions
 		r.Advice = append(r.Advice, eventsAdvice(spec, m))
 	}
+
 	r.Advice = append(r.Advice, renameAdvice(spec, m)...)
 	r.Advice = append(r.Advice, storedAdvice(m, known)...)
 	return r
 }
 
-// storedAdvice says where values of columns that are not captured are stored anyway.
+// retainedValuesAdvice points out columns that are not captured, but whose values outlog's files
+// still contain.
 func storedAdvice(m capture.Measurement, known capturestate.Record) (advice []string) {
 	if m.Rowid != "" {
 		advice = append(advice, "the column "+m.Rowid+" is in no event, but outlog's copy and its backups have it, because it is the table's rowid")
@@ -174,6 +186,7 @@ func eventsAdvice(spec capture.Spec, m capture.Measurement) string {
 	verb := map[bool]string{false: "sends", true: "finds"}[m.NeedsAccept]
 	text := fmt.Sprintf("the next scan %s %s, %s and %s", verb, human.Count(m.Updates, "update", "updates"),
 		human.Count(m.Creations, "creation", "creations"), human.Count(m.Deletions, "deletion", "deletions"))
+
 	if m.Migrated {
 		text = "the captured columns or the key have changed, and " + text
 	}
@@ -186,11 +199,13 @@ func eventsAdvice(spec capture.Spec, m capture.Measurement) string {
 	return text
 }
 
-// renameAdvice says what follows from a change of the captured columns.
+// renamedColumnAdvice points out entries of the setting `renamed` that are ignored, and column
+// changes that may need such an entry.
 func renameAdvice(spec capture.Spec, m capture.Measurement) (advice []string) {
 	for _, entry := range m.IgnoredRenames {
 		advice = append(advice, "renamed: { "+entry+" } is ignored, because the old column was not captured or the table lacks the new one; correct or remove it")
 	}
+
 	if m.Lost != nil {
 		doubt := fmt.Sprintf("the table has lost %s and gained %s, so a row gets an update unless it is unchanged under every possible rename; ", strings.Join(m.Lost, ", "), strings.Join(m.Gained, ", "))
 		if spec.Renamed == nil {

@@ -17,7 +17,7 @@ import (
 	"outlog/store"
 )
 
-// SourceReport is about an application's file.
+// SourceReport is the result of checking one of the application's files.
 type SourceReport struct {
 	Path   string   `json:"path"`
 	Tenant string   `json:"tenant,omitempty"`
@@ -35,7 +35,8 @@ func FirstRows(ctx context.Context, c *settings.Config, path string) (intake.Bat
 	return batch, errors.Join(c.WithoutOutbox(path, err), source.Close())
 }
 
-// checkSource reads a file once, as a start would.
+// checkSource reads an application's file once, as a start would. It also reports whether the file
+// is usable, which includes a file that may be created later.
 func checkSource(ctx context.Context, c *settings.Config, path string) (SourceReport, bool) {
 	s := SourceReport{Path: path}
 	var batch intake.Batch
@@ -83,7 +84,8 @@ func checkSource(ctx context.Context, c *settings.Config, path string) (SourceRe
 	return s, true
 }
 
-// firstStart says what a first start does with the oldest rows of a file, or is "" if it delivers them.
+// firstStartAdvice warns if the first start would skip a file's existing rows, or needs --from to
+// decide. Otherwise it returns "".
 func firstStart(c *settings.Config, oldest intake.Batch) string {
 	switch {
 	case len(oldest.Rows) == 0 || platform.Exists(node.DatabasePath(c.Dir)):
@@ -96,13 +98,14 @@ func firstStart(c *settings.Config, oldest intake.Batch) string {
 	return ""
 }
 
-// outboxWasRead reports whether the log expects a file to have an outbox table.
+// outboxWasRead reports whether the log shows that a file's outbox table has been read before.
 func outboxWasRead(ctx context.Context, c *settings.Config, path string) bool {
 	db, err := store.OpenReader(ctx, node.DatabasePath(c.Dir))
-	if err != nil { // Config reports that
-		return false
+	if err != nil {
+		return false // ConfigAfterOverlap reports a log that cannot be opened.
 	}
 	defer db.Close()
+
 	read, _ := intake.WasRead(ctx, db, platform.Absolute(path))
 	return read
 }
@@ -113,9 +116,9 @@ func withoutAdvice(err error) string {
 	return text
 }
 
-// FolderExists returns an error if the folder of an application's file is missing. The
-// file may come later, but a folder made for outlog's own files would be inaccessible
-// to an application that runs as another user.
+// FolderExists returns an error if the folder of an application's file is missing. outlog can wait
+// for the file, but must not create the folder along with its data directory: an application that
+// runs as another user could not access that folder.
 func FolderExists(path string) error {
 	if folder := filepath.Dir(path); !platform.Exists(folder) {
 		return fmt.Errorf("there is no folder %s for the application's %s; correct the path, or start the application first", folder, filepath.Base(path))

@@ -11,18 +11,20 @@ import (
 	"outlog/store"
 )
 
-// checkTenants adds a report on the pattern, and one on each tenant. db is nil before the first start.
-// Trouble with a tenant is a warning, because it does not prevent a start.
+// checkTenants adds a source report for the pattern, and one for each tenant. A problem with a
+// tenant is only a warning, because it does not prevent a start. db is nil before the first start.
 func (r *Report) checkTenants(ctx context.Context, c *settings.Config, db *store.DB) (err error) {
 	if c.Pattern == nil {
 		return nil
 	}
+
 	var known []intake.Tenant
 	if db != nil {
 		if known, err = intake.ListTenants(ctx, db); err != nil {
 			return err
 		}
 	}
+
 	files, err := c.TenantFiles()
 	if err != nil {
 		r.Warnings = append(r.Warnings, "some tenants may not be found: "+err.Error())
@@ -30,7 +32,12 @@ func (r *Report) checkTenants(ctx context.Context, c *settings.Config, db *store
 	if err := c.Pattern.CheckFolder(); err != nil {
 		r.Warnings = append(r.Warnings, err.Error()+"; outlog waits for it")
 	}
-	r.Sources = append(r.Sources, SourceReport{Path: c.Pattern.String(), State: "matches " + human.Count(int64(len(files)), "file", "files") + "; others are read when they appear"})
+	r.Sources = append(r.Sources, SourceReport{
+		Path:  c.Pattern.String(),
+		State: "matches " + human.Count(int64(len(files)), "file", "files") + "; others are read when they appear",
+	})
+
+	// Missing tenants and held copies are described from the log. All other files are read.
 	reports := map[string]SourceReport{}
 	for _, t := range known {
 		if files[t.Name] == "" && t.State == intake.Following {
@@ -42,12 +49,14 @@ func (r *Report) checkTenants(ctx context.Context, c *settings.Config, db *store
 			reports[t.Name] = SourceReport{Path: t.File, State: t.Note()}
 		}
 	}
+
 	usable := map[string]bool{}
 	for name, path := range files {
 		if _, held := reports[name]; !held {
 			reports[name], usable[name] = checkSource(ctx, c, path)
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(reports)) {
 		s := reports[name]
 		s.Tenant = name

@@ -17,12 +17,15 @@ import (
 	"outlog/store"
 )
 
-// This file finds entries of a target's types, webhook and method that match no event.
+// This file finds type patterns that match no event. A target has such patterns in its `types`, and
+// as the keys of `webhook` and `method` if those differ by event type.
 
-// UnmatchedType is such an entry.
+// UnmatchedType describes a type pattern that matches no recent event.
 type UnmatchedType struct {
 	Warning string
-	Advice  string // for a running service; "" unless a recent type is spelled almost the same
+	// Advice says how to correct the pattern in a running service. It is empty unless the pattern looks
+	// like a misspelling of a recent type.
+	Advice string
 }
 
 const (
@@ -30,8 +33,8 @@ const (
 	misspelledEntryAdvice = "correct the entry and run `outlog reload`; `outlog resend --target NAME --since TIME` can then send the earlier events with the right URL and method"
 )
 
-// FindUnmatched returns each entry of a target's types that matches none of the recent events, and
-// each misspelled entry of its webhook and method. An empty log causes no warning.
+// FindUnmatched returns the patterns in the targets' `types` that match no recent event, and the
+// misspelled patterns in their `webhook` and `method`. It returns nothing for an empty log.
 func FindUnmatched(ctx context.Context, db *store.DB, targets []deliver.Spec) (list []UnmatchedType, err error) {
 	if !slices.ContainsFunc(targets, func(t deliver.Spec) bool { return len(t.Types)+len(entriesByType(t)) > 0 }) {
 		return nil, nil
@@ -44,6 +47,7 @@ func FindUnmatched(ctx context.Context, db *store.DB, targets []deliver.Spec) (l
 	if len(recent) == 0 {
 		return nil, nil
 	}
+
 	for _, t := range targets {
 		skipped := slices.DeleteFunc(slices.Clone(recent), typepattern.Matcher(t.Types...))
 		for _, pattern := range t.Types {
@@ -61,7 +65,8 @@ func FindUnmatched(ctx context.Context, db *store.DB, targets []deliver.Spec) (l
 	return list, nil
 }
 
-// misspelledEntries returns the entries of a target's webhook and method that match no recent type, but resemble one.
+// misspelledWebhookPatterns returns the patterns in a target's `webhook` and `method` that match no
+// recent type, but resemble a type that has no entry of its own.
 func misspelledEntries(t deliver.Spec, recent []string) (list []UnmatchedType) {
 	entries := entriesByType(t)
 	for _, key := range slices.Sorted(maps.Keys(entries)) {
@@ -76,12 +81,14 @@ func misspelledEntries(t deliver.Spec, recent []string) (list []UnmatchedType) {
 	return list
 }
 
-// entriesByType returns the patterns of the types that have a URL or a method of their own, by the setting's key.
+// webhookPatterns returns the type patterns for which a webhook has a separate URL or HTTP method.
+// The result's keys are the two settings, "webhook" and "method".
 func entriesByType(t deliver.Spec) map[string][]string {
 	hook, ok := t.To.(*webhook.Webhook)
 	if !ok {
 		return nil
 	}
+
 	entries := map[string][]string{}
 	for key, byType := range map[string]map[string]string{"webhook": hook.URLs, "method": hook.Methods} {
 		for _, pattern := range slices.Sorted(maps.Keys(byType)) {
@@ -108,7 +115,7 @@ func resembles(pattern, name string) bool {
 	return typepattern.Match(pattern, name) || isSwapped(pattern, name) || settings.Distance(pattern, name) <= min(len(pattern)/5, 2)
 }
 
-// isSwapped reports whether two texts are equal once two neighbouring letters change places.
+// isTransposition reports whether swapping two adjacent bytes of a yields b.
 func isSwapped(a, b string) bool {
 	for i := 1; i < len(a); i++ {
 		if a[:i-1]+a[i:i+1]+a[i-1:i]+a[i+1:] == b {

@@ -10,13 +10,19 @@ import (
 	"outlog/store"
 )
 
-// checkSpaceForUpgrade returns the error with which a start would refuse to copy an older log.
+// checkSpaceForUpgrade returns an error if the disk is too full for the copy that a start makes
+// before it migrates an older log.
 func checkSpaceForUpgrade(ctx context.Context, c *settings.Config, db *store.DB) error {
 	space, err := db.Space(ctx)
 	if err != nil {
 		return err
 	}
-	options := store.Options{Path: db.Path(), AllowNetworkFS: c.AllowNetworkFS, Migrations: []store.Migrations{intake.Migrations}}
+
+	options := store.Options{
+		Path:           db.Path(),
+		AllowNetworkFS: c.AllowNetworkFS,
+		Migrations:     []store.Migrations{intake.Migrations},
+	}
 	if c.Hub != "" || c.Collect.URL != "" {
 		options.Migrations = append(options.Migrations, headquarters.Migrations)
 	}

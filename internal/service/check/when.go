@@ -23,19 +23,21 @@ import (
 	"outlog/store"
 )
 
-// This file checks the effect of each target's when.
+// This file runs each target's `when` expression on sample events, to find mistakes in it.
 
-// trialTime limits the trials of all targets together. Each gets an equal share.
+// dryRunTimeout limits the dry runs of all targets together. Each target gets an equal share.
 const trialTime = 4 * time.Second
 
-// sample yields events of the types that a function takes.
+// eventSample is a source of events for dry runs. It yields only the events whose type matchesType
+// accepts.
 type sample func(takes func(string) bool) iter.Seq[document.Event]
 
-// tryWhens tries each target's when on the first of the samples that has events for it. It returns
-// the trials by the target's name, and their warnings.
+// dryRunWhens runs each target's `when` on the first sample that has events for that target. It
+// returns the results by target name, and their warnings.
 func tryWhens(targets []deliver.Spec, samples ...sample) (trials map[string]*jq.DryRunResult, warnings []string, err error) {
 	trials = map[string]*jq.DryRunResult{}
 	filtered := slices.DeleteFunc(slices.Clone(targets), func(t deliver.Spec) bool { return t.When == "" })
+
 	for _, t := range filtered {
 		var trial jq.DryRunResult
 		deadline := time.Now().Add(trialTime / time.Duration(len(filtered)))
@@ -44,6 +46,7 @@ func tryWhens(targets []deliver.Spec, samples ...sample) (trials map[string]*jq.
 				return nil, nil, fmt.Errorf("deliver.%s.when: %w", t.Name, err)
 			}
 		}
+
 		trials[t.Name] = &trial
 		for _, doubt := range trial.Warnings {
 			warnings = append(warnings, fmt.Sprintf("deliver.%s.when: %s", t.Name, doubt))
@@ -52,8 +55,8 @@ func tryWhens(targets []deliver.Spec, samples ...sample) (trials map[string]*jq.
 	return trials, warnings, nil
 }
 
-// recentEvents is the latest 10,000 events of a log, newest first. It leaves out those that cannot
-// be read, because they may have been pruned meanwhile, and health checks report a damaged log.
+// recentEvents returns a sample of the log's latest 10,000 events, newest first. It skips events
+// that cannot be read: they may just have been pruned, and health checks report a damaged log.
 func recentEvents(ctx context.Context, db *store.DB) sample {
 	return func(takes func(string) bool) iter.Seq[document.Event] {
 		return func(yield func(document.Event) bool) {
@@ -71,7 +74,8 @@ func recentEvents(ctx context.Context, db *store.DB) sample {
 	}
 }
 
-// waitingRows is the first rows of each application's table, as the events that they would become.
+// waitingRows returns a sample of the oldest rows of each outbox table, converted to the events
+// that they would become.
 func waitingRows(ctx context.Context, c *settings.Config) sample {
 	tenants, _ := c.TenantFiles() // checkTenants reports a folder that cannot be read
 	paths, tenantOf := c.Files(), map[string]string{}
@@ -79,6 +83,7 @@ func waitingRows(ctx context.Context, c *settings.Config) sample {
 		paths = append(paths, tenants[name])
 		tenantOf[tenants[name]] = name
 	}
+
 	return func(takes func(string) bool) iter.Seq[document.Event] {
 		return func(yield func(document.Event) bool) {
 			versions := map[outbox.Aggregate]int64{}
@@ -99,12 +104,22 @@ func waitingRows(ctx context.Context, c *settings.Config) sample {
 	}
 }
 
-// eventOf returns the document that a row would get, without its id and version.
+// previewEvent returns the event document that a row would become, without an id and an aggregate
+// version. It also reports whether the row is valid.
 func eventOf(row intake.Row) (e document.Event, valid bool) {
 	from := row.Event
-	r := outbox.Record{Position: row.Number, AggregateType: from.AggregateType, AggregateID: from.AggregateID, Type: from.Type,
-		SchemaVersion: max(from.SchemaVersion, 1), ContentType: cmp.Or(from.ContentType, "application/json"), Payload: from.Payload, CreatedAt: time.Now().UTC()}
+	r := outbox.Record{
+		Position:      row.Number,
+		AggregateType: from.AggregateType,
+		AggregateID:   from.AggregateID,
+		Type:          from.Type,
+		SchemaVersion: max(from.SchemaVersion, 1),
+		ContentType:   cmp.Or(from.ContentType, "application/json"),
+		Payload:       from.Payload,
+		CreatedAt:     time.Now().UTC(),
+	}
 	e = document.NewEvent(&r, true)
+
 	e.Headers = map[string]string{outbox.SourceRow: strconv.FormatInt(row.Number, 10)}
 	if !row.CreatedAt.IsZero() {
 		e.Headers[outbox.OccurredAt] = row.CreatedAt.UTC().Format(time.RFC3339Nano)
@@ -116,7 +131,8 @@ func eventOf(row intake.Row) (e document.Event, valid bool) {
 	return e, row.Invalid == "" && (e.Payload != nil || !mediatype.IsJSON(e.ContentType))
 }
 
-// DoubtfulWhens returns warnings about each target's when, from a trial on recent events.
+// WhenWarnings runs each target's `when` on the recent events, and returns warnings about likely
+// mistakes.
 func DoubtfulWhens(ctx context.Context, db *store.DB, targets []deliver.Spec) ([]string, error) {
 	_, doubts, err := tryWhens(targets, recentEvents(ctx, db))
 	return doubts, err

@@ -3,9 +3,12 @@
 // The application stays in outlog's process group, so a terminal treats both as one job: the
 // application can read it, and gets Ctrl-C and Ctrl-Z from it directly.
 //
-// On Unix a second outlog process, the keeper, is the application's parent. It outlives a killed
-// outlog, and on Linux it inherits the application's orphans, so it can end all of them. On Windows a
-// job object does that. The tests need whole processes, and are in package cli.
+// On Unix, the application's parent is a second outlog process, called the keeper. If outlog is
+// killed, the keeper survives and kills the application. On Linux the keeper is also a subreaper:
+// it inherits the application's orphans, so it can stop all of them. On Windows, a job object does
+// the same work.
+//
+// The tests of this package need real processes, and are in package cli.
 package child
 
 import (
@@ -21,16 +24,19 @@ import (
 	"golang.org/x/term"
 )
 
-// KeeperArg is the first argument of a keeper. The program must pass the others to Keep.
+// KeeperArg is the first command-line argument of a keeper process. When the program finds it, it
+// must call RunKeeper with the remaining arguments.
 const KeeperArg = "keep-child"
 
-// Command is an application.
+// Command describes how to run an application.
 type Command struct {
-	Args []string // the program and its arguments
-	Env  []string // is added to outlog's environment
-	// Grace is the time until the processes that the application leaves behind are killed.
+	Args []string // The program and its arguments.
+	Env  []string // These variables are added to outlog's own environment.
+	// GracePeriod is how long the processes that the application leaves behind may take to stop, before
+	// they are killed.
 	Grace time.Duration
-	// Limited makes Grace apply to the application too, from its first stop signal on. On Windows it always does.
+	// LimitStopTime also kills the application itself if it is still running GracePeriod after the
+	// first stop signal. On Windows that always happens.
 	Limited bool
 }
 
@@ -52,7 +58,8 @@ func (e *StartError) Status() int {
 	return 126
 }
 
-// ExitError is the status of an application that has not ended with 0. After signal n it is 128+n.
+// ExitError is an application's non-zero exit status. If signal n killed the application, it is
+// 128+n.
 type ExitError int
 
 // Killed is the status after SIGKILL.
@@ -74,17 +81,22 @@ func Find(program string) error {
 	return &StartError{err}
 }
 
-// Run returns when the application and the processes that it has left behind have ended. It passes
-// signals on. Errors: *StartError and ExitError.
+// Run starts the application, and forwards signals to it. It returns when the application and all
+// processes that it has left behind have exited. The error is a *StartError or an ExitError.
 func (c Command) Run(signals <-chan os.Signal) error {
 	stdin := int(os.Stdin.Fd())
-	modes, _ := term.GetState(stdin) // nil without a terminal
+	modes, _ := term.GetState(stdin) // It is nil without a terminal.
+
 	status, err := c.run(signals)
+
+	// A killed application cannot restore the terminal's modes, and a shell restores them only if its
+	// own child was killed.
 	now, _ := term.GetState(stdin)
 	changed := modes != nil && now != nil && *now != *modes
 	if changed && ExitError(status) == Killed {
-		_ = term.Restore(stdin, modes) // the application could not, and a shell does so only for its own killed child
+		_ = term.Restore(stdin, modes)
 	}
+
 	if err != nil {
 		return &StartError{err}
 	}
@@ -94,7 +106,7 @@ func (c Command) Run(signals <-chan os.Signal) error {
 	return nil
 }
 
-// attached returns a command with the standard files of this process.
+// commandWithStdio returns a command that shares this process's stdin, stdout and stderr.
 func attached(program string, args ...string) *exec.Cmd {
 	cmd := exec.Command(program, args...)
 	cmd.Stdin = os.Stdin

@@ -15,34 +15,39 @@ import (
 )
 
 const (
-	// requestsFile is the descriptor of the pipe from outlog.
+	// requestsFD is the descriptor of the pipe on which outlog asks the keeper to forward signals.
 	requestsFile = 3
-	// copyWait is how long the keeper waits for its own copy of a signal that outlog reports, and copyAge how
-	// long before the report that copy may have come.
+
+	// A forwarded signal counts as coming from the terminal if the keeper receives it directly too. The
+	// keeper waits directSignalWait for that, and then looks back by directSignalMaxAge.
 	copyWait = 100 * time.Millisecond
 	copyAge  = time.Second
-	// orphanPoll is how often it checks for new orphans after the application's end. No signal reports them.
+
+	// orphanPollInterval is how often the keeper checks for new orphans after the application has
+	// exited. No signal announces them.
 	orphanPoll = 50 * time.Millisecond
 )
 
-// ofTerminal lists the signals that a terminal sends to the whole process group. If the keeper gets one
-// too, the application has it already.
+// terminalSignals lists the signals that a terminal sends to the whole process group. If the keeper
+// receives such a signal directly, so has the application, and forwarding would duplicate it.
 var ofTerminal = []os.Signal{syscall.SIGINT, syscall.SIGQUIT, syscall.SIGWINCH}
 
-// keeper sends signals from the goroutine that collects its children. So it never uses the id of a child
-// that another process has taken over.
+// keeper supervises the application and its orphans. One goroutine both reaps the children and
+// signals them, so it never signals a child's process id after the system has reused it.
 type keeper struct {
-	application int // its process id, or 0 once it has ended
-	status      int // 1 until then
-	grace       time.Duration
-	limited     bool
-	deadline    <-chan time.Time        // nil until the grace begins
-	copies      map[os.Signal]time.Time // when the keeper has last got a signal itself
-	stops       map[syscall.Signal]bool // the stop signals that outlog has reported
-	asked       map[int]bool            // the processes that were asked to stop
+	application int // It is 0 once the application has exited.
+	status      int // It is 1 until the application has exited.
+
+	grace    time.Duration
+	limited  bool             // See Command.LimitStopTime.
+	deadline <-chan time.Time // It is nil until the grace period starts.
+
+	copies map[os.Signal]time.Time // When the keeper itself last received each terminal signal.
+	stops  map[syscall.Signal]bool // The stop signals that outlog has asked it to forward.
+	asked  map[int]bool            // The processes that have been sent a stop signal, by id.
 }
 
-// Keep is the main function of a keeper. It returns the application's status.
+// RunKeeper is the main function of a keeper process. It returns the application's exit status.
 func Keep(args []string) int {
 	flags := flag.NewFlagSet(KeeperArg, flag.ContinueOnError)
 	grace := flags.Duration("grace", 0, "time until the processes are killed")
@@ -53,12 +58,15 @@ func Keep(args []string) int {
 	}
 	ended := catch(syscall.SIGCHLD)
 	copies := catch(ofTerminal...)
-	catch(append(Passed, syscall.SIGHUP, syscall.SIGPIPE)...) // the application would inherit ignored ones
+	// The keeper must survive these signals. It catches them, because the application would inherit an
+	// ignored signal.
+	catch(append(Passed, syscall.SIGHUP, syscall.SIGPIPE)...)
 	if *nohup {
 		signal.Ignore(syscall.SIGHUP)
 	}
+
 	syscall.CloseOnExec(requestsFile)
-	runtime.LockOSThread() // Linux ties the application to the thread that starts it
+	runtime.LockOSThread() // On Linux, the application is killed when the thread that started it exits.
 	cmd := attached(flags.Arg(0), flags.Args()[1:]...)
 	adopt(cmd)
 	if err := cmd.Start(); err != nil {
@@ -66,8 +74,16 @@ func Keep(args []string) int {
 		fmt.Fprintln(os.Stderr, "outlog:", failure)
 		return failure.Status()
 	}
-	k := keeper{application: cmd.Process.Pid, grace: *grace, limited: *limited, status: 1,
-		copies: map[os.Signal]time.Time{}, stops: map[syscall.Signal]bool{}, asked: map[int]bool{}}
+
+	k := keeper{
+		application: cmd.Process.Pid,
+		grace:       *grace,
+		limited:     *limited,
+		status:      1,
+		copies:      map[os.Signal]time.Time{},
+		stops:       map[syscall.Signal]bool{},
+		asked:       map[int]bool{},
+	}
 	k.watch(ended, copies)
 	return k.status
 }
@@ -78,7 +94,8 @@ func catch(signals ...os.Signal) <-chan os.Signal {
 	return caught
 }
 
-// readRequests passes on the signals that outlog asks for, and SIGKILL once outlog is gone.
+// readRequests reads the signals to forward from outlog's pipe, and sends them to requests. When
+// the pipe closes, outlog is gone, and readRequests sends SIGKILL.
 func readRequests(requests chan<- syscall.Signal) {
 	pipe := os.NewFile(requestsFile, "requests")
 	for {
@@ -91,17 +108,20 @@ func readRequests(requests chan<- syscall.Signal) {
 	}
 }
 
-// watch returns when no child is left that the keeper could end.
+// supervise is the keeper's main loop. It returns when all children have exited, or after it has
+// killed all that it can.
 func (k *keeper) watch(ended, copies <-chan os.Signal) {
 	requests, due := make(chan syscall.Signal), make(chan syscall.Signal)
 	go readRequests(requests)
+
 	var poll <-chan time.Time
 	for k.collect() {
 		if k.application == 0 && poll == nil {
 			poll = time.Tick(orphanPoll)
 		}
+
 		select {
-		case <-ended:
+		case <-ended: // The loop's condition reaps the child.
 		case s := <-copies:
 			k.copies[s] = time.Now()
 		case s := <-requests:
@@ -111,6 +131,7 @@ func (k *keeper) watch(ended, copies <-chan os.Signal) {
 			}
 			k.note(s)
 			if slices.Contains(ofTerminal, os.Signal(s)) {
+				// Wait to see whether the terminal has sent this signal to the whole group.
 				time.AfterFunc(copyWait, func() { due <- s })
 			} else {
 				k.pass(s)
@@ -129,7 +150,8 @@ func (k *keeper) watch(ended, copies <-chan os.Signal) {
 	}
 }
 
-// note records a signal that outlog reports.
+// recordStopRequest remembers that outlog has received a stop signal, and starts the grace period
+// if the application's stop time is limited. It ignores other signals.
 func (k *keeper) note(s syscall.Signal) {
 	if !IsStop(s) {
 		return
@@ -146,11 +168,13 @@ func (k *keeper) beginGrace() {
 	}
 }
 
-// pass sends a signal to the application, or to the processes that its shells would keep it from.
+// forward sends a signal to the application's processes (see signalRecipients), except those that
+// have just received it from the terminal.
 func (k *keeper) pass(s syscall.Signal) {
 	if k.application == 0 {
 		return
 	}
+
 	for _, pid := range recipients(k.application, s) {
 		if IsStop(s) && !ignores(pid, s) {
 			k.asked[pid] = true
@@ -164,14 +188,20 @@ func (k *keeper) pass(s syscall.Signal) {
 	}
 }
 
-// hasHad reports whether the terminal has sent a signal to a process recently.
+// gotFromTerminal reports whether a process has recently received a signal from the terminal. That
+// is assumed if the keeper has received the signal directly, and both are in the same process
+// group.
 func (k *keeper) hasHad(pid int, s syscall.Signal, within time.Duration) bool {
 	group, _ := syscall.Getpgid(pid)
 	return time.Since(k.copies[s]) < within && group == syscall.Getpgrp()
 }
 
-// stopOrphans asks each process that the application has left behind to stop, once. If the application has
-// died of a stop signal, it was probably a shell or npm. Those that heed the request then have no time limit.
+// stopOrphans sends SIGTERM once to each process that the application has left behind, and normally
+// starts the grace period.
+//
+// If the application died of a stop signal, it was probably a wrapper such as a shell or npm, and
+// the real server is among the orphans. They then get unlimited time to stop, unless all of them
+// ignore SIGTERM.
 func (k *keeper) stopOrphans() {
 	diedOf := syscall.Signal(k.status - 128)
 	wasWrapper := k.stops[diedOf] || (IsStop(diedOf) && !k.copies[diedOf].IsZero())
@@ -189,7 +219,8 @@ func (k *keeper) stopOrphans() {
 	}
 }
 
-// killAll kills one generation after the other, as each becomes the keeper's own.
+// killAll kills the whole process tree, one generation at a time: when a child dies, the keeper
+// inherits its children. It returns when no child is left that it may kill.
 func (k *keeper) killAll() {
 	for killed := true; killed && k.collect(); time.Sleep(time.Millisecond) {
 		killed = false
@@ -201,7 +232,7 @@ func (k *keeper) killAll() {
 	}
 }
 
-// collect reaps the children that have ended, and reports whether others remain.
+// reapChildren collects the children that have exited, and reports whether any child remains.
 func (k *keeper) collect() bool {
 	for {
 		var status syscall.WaitStatus
@@ -209,6 +240,7 @@ func (k *keeper) collect() bool {
 		if pid <= 0 {
 			return !errors.Is(err, syscall.ECHILD)
 		}
+
 		delete(k.asked, pid)
 		if pid == k.application {
 			k.application = 0

@@ -10,13 +10,14 @@ import (
 
 func executable() (string, error) { return os.Executable() }
 
-// adopt does nothing: on these systems, orphans go to process 1.
+// adoptOrphans does nothing: on these systems, orphans go to process 1.
 func adopt(*exec.Cmd) {}
 
-// childrenOf returns none, because the keeper has no child besides the application.
+// childrenOf returns nil, because here the keeper has no child other than the application.
 func childrenOf(int) []int { return nil }
 
-// recipients knows only the application, because these systems have no /proc.
+// signalRecipients returns only the application, because these systems have no /proc in which to
+// find its descendants.
 func recipients(application int, _ syscall.Signal) []int { return []int{application} }
 
 func ignores(int, syscall.Signal) bool { return false }

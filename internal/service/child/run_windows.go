@@ -8,11 +8,11 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// Passed lists the signals that the caller should catch for the application.
+// ForwardedSignals lists the signals that the caller should catch and pass to Command.Run.
 var Passed = []os.Signal{syscall.SIGINT, syscall.SIGTERM}
 
-// run runs the application in a job. Windows has no signal to pass on: the console sends Ctrl-C to
-// the application itself.
+// run runs the application in a job object. It forwards no signals, because the console sends
+// Ctrl-C to the application directly. The first signal only starts the grace period.
 func (c Command) run(signals <-chan os.Signal) (status int, err error) {
 	cmd := attached(c.Args[0], c.Args[1:]...)
 	cmd.Env = append(os.Environ(), c.Env...)
@@ -21,8 +21,10 @@ func (c Command) run(signals <-chan os.Signal) (status int, err error) {
 		return 0, err
 	}
 	defer job.Close()
+
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
+
 	var deadline <-chan time.Time
 	for {
 		select {

@@ -21,7 +21,8 @@ const (
 	fullLater = 30 * 24 * time.Hour
 )
 
-// diagnose turns a status into findings. start says how to start the log's program.
+// diagnose turns a status and a disk forecast into findings. startAdvice says how to start the
+// log's program.
 func diagnose(s *status.Document, f admin.Forecast, start string) []health.Reason {
 	list := slices.Concat(diagnoseProcess(s, start), s.Health)
 	if s.Running != nil && !s.Program.HasTargets { // `outlog run` reports its removed targets itself
@@ -30,7 +31,7 @@ func diagnose(s *status.Document, f admin.Forecast, start string) []health.Reaso
 	return append(list, diagnoseDisk(s, f)...)
 }
 
-// diagnoseProcess reports a node that could not be asked.
+// diagnoseProcess reports a node that is not running, or whose status could not be fetched.
 func diagnoseProcess(s *status.Document, start string) []health.Reason {
 	switch {
 	case s.IsWaiting(): // s.Health has the reason.
@@ -47,8 +48,8 @@ func diagnoseProcess(s *status.Document, start string) []health.Reason {
 	return nil
 }
 
-// abandoned reports consumers that the running program does not have, and that keep events
-// from being pruned.
+// diagnoseRemovedConsumers reports consumers that the running program no longer has, and whose
+// cursors keep events from being pruned.
 func abandoned(consumers []health.Consumer) (list []health.Reason) {
 	for _, c := range consumers {
 		if !c.Running && c.LagEvents > 0 {
@@ -60,12 +61,14 @@ func abandoned(consumers []health.Consumer) (list []health.Reason) {
 	return list
 }
 
-// diagnoseDisk reports what the files say, whether a node runs or not.
+// diagnoseDisk reports a large WAL, a disk that will be full soon, and a quarantined store of the
+// broker. It needs no running node.
 func diagnoseDisk(s *status.Document, f admin.Forecast) (list []health.Reason) {
 	add := func(kind *health.Kind, detail, advice string) {
 		list = append(list, kind.Reason(health.DiskStage, detail, advice))
 	}
 	log := locate.Log(s.Dir)
+
 	if s.Bytes.WAL > largeWAL {
 		detail := "the write-ahead log has " + human.Size(s.Bytes.WAL)
 		if r := s.WAL.Oldest; r != nil {
@@ -73,6 +76,7 @@ func diagnoseDisk(s *status.Document, f admin.Forecast) (list []health.Reason) {
 		}
 		add(health.WALLarge, detail, health.OpenFilesTool+" shows the programs that have "+human.ShellQuote(log.Database())+" open")
 	}
+
 	room := fmt.Sprintf("%s free; %s", human.Size(s.Bytes.Free), ForecastText(f))
 	switch {
 	case f.Full > 0 && f.Full < fullSoon:
@@ -80,6 +84,7 @@ func diagnoseDisk(s *status.Document, f admin.Forecast) (list []health.Reason) {
 	case f.Full > 0 && f.Full < fullLater:
 		add(health.FullLater, room, "set retention and forget; see docs/reference/retention.md")
 	}
+
 	if bad := log.Stream() + ".bad"; s.Bytes.Quarantine > 0 {
 		add(health.StoreQuarantined, human.Size(s.Bytes.Quarantine)+" in "+filepath.Base(bad),
 			"`"+platform.ByShell("rm -r ", "cmd /c rmdir /s ")+human.ShellQuote(bad)+"` after you have examined it")
@@ -93,6 +98,7 @@ func ForecastText(f admin.Forecast) string {
 	if f.MaxDisk {
 		full = "max_disk is reached"
 	}
+
 	switch {
 	case f.Estimate > 0 && f.Estimate < time.Second:
 		return full

@@ -1,6 +1,6 @@
-// Package doctor examines a service's settings, its directories and its log, whether or not a node is
-// running. Its findings are the node's own reasons, and those that take too long for a regular check or
-// look far ahead. It leaves no files.
+// Package doctor examines a service's settings, directories and log, whether or not a node is
+// running. It reports the node's own health reasons, and adds forecasts and the checks that are too
+// slow to run regularly. It leaves no files behind.
 package doctor
 
 import (
@@ -30,9 +30,9 @@ import (
 // Request says what to examine.
 type Request struct {
 	Config  *settings.Config
-	Invalid error             // why the settings are refused, or nil
-	Ignored error             // names the variables of OpenTelemetry that are ignored, or is nil
-	Plugins []*service.Plugin // the built-in applications, to which the log may belong
+	Invalid error             // The error from loading the settings, or nil.
+	Ignored error             // It lists the OpenTelemetry variables that are ignored, or is nil.
+	Plugins []*service.Plugin // The built-in applications to which the log may belong.
 }
 
 func (r Request) log() locate.Log { return locate.Log(r.Config.Dir) }
@@ -41,17 +41,19 @@ func (r Request) log() locate.Log { return locate.Log(r.Config.Dir) }
 type Report struct {
 	Healthy   bool            `json:"healthy"` // no finding needs attention
 	Guarantee string          `json:"guarantee"`
-	Places    []Place         `json:"places"` // that the service writes to
+	Places    []Place         `json:"places"`
 	Forecast  admin.Forecast  `json:"forecast"`
 	Findings  []health.Reason `json:"findings"`
-	// Words are those of the program that the directory belongs to.
+	// Words is the vocabulary of the program that the log belongs to.
 	Words program.Words `json:"-"`
 }
 
-// Examine returns its findings. Trouble of the database is a finding, and no error.
+// Examine runs all checks. If the log cannot be read for a known reason, such as damage, that is a
+// finding and not an error.
 func Examine(ctx context.Context, r Request) (Report, error) {
 	d := Report{Findings: r.examineSettings(), Words: program.Embedding().Words}
 	d.Guarantee, _ = r.Config.Guarantee()
+
 	if r.isUnstartedSite() {
 		unstarted := fleet.NotConnectedReason("the site has not been started")
 		unstarted.Advice = "start it with outlog run"
@@ -64,6 +66,7 @@ func Examine(ctx context.Context, r Request) (Report, error) {
 		}
 		d.Findings = append(d.Findings, findings...)
 	}
+
 	d.Places = placesOf(r.Config)
 	d.Findings = append(d.Findings, diagnosePlaces(d.Places)...)
 	d.Healthy = health.WorstLevel(d.Findings) == health.OK
@@ -81,6 +84,7 @@ func (r Request) explainUnreadable(err error) (list []health.Reason) {
 	return list
 }
 
+// isUnstartedSite reports whether the settings describe a site of a fleet that has no log yet.
 func (r Request) isUnstartedSite() bool {
 	if run.WhyWaiting(r.Config.Dir) != nil {
 		return false
@@ -102,6 +106,7 @@ func (r Request) examineSettings() []health.Reason {
 		}
 		list = append(list, kind.Reason(health.SettingsStage, oneLine(r.Invalid), advice))
 	}
+
 	list = append(list, suspectSettings(r.Config.Warnings)...)
 	if r.Ignored != nil {
 		list = append(list, health.VariableIgnored.Reason(health.SettingsStage, oneLine(r.Ignored), "if it is meant for other programs, leave it; else see docs/reference/metrics.md, Tracing"))
@@ -115,6 +120,7 @@ func (r Request) examinePattern() []health.Reason {
 	if c.Pattern == nil {
 		return nil
 	}
+
 	if err := c.Pattern.CheckFolder(); err != nil {
 		stage := health.Stage(health.SourceStage, c.Redact(c.Pattern.String()))
 		return []health.Reason{health.FileUnreadable.Reason(stage, c.Redact(err.Error()), "create it, or correct database in the configuration")}
@@ -131,33 +137,44 @@ func suspectSettings(warnings []string) (list []health.Reason) {
 	return list
 }
 
-// examineLog completes the report with what the log and its node say.
+// examineLog adds the findings from the log, and from its node if that is running.
 func (r Request) examineLog(ctx context.Context, d *Report) error {
 	db, err := r.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
-	s, err := status.Read(ctx, db, status.Request{Log: r.log(), Token: r.Config.Access.Token, Config: &run.Config{Config: r.Config}, Plugins: r.Plugins})
+
+	s, err := status.Read(ctx, db, status.Request{
+		Log:     r.log(),
+		Token:   r.Config.Access.Token,
+		Config:  &run.Config{Config: r.Config},
+		Plugins: r.Plugins,
+	})
 	if err != nil {
 		return err
 	}
+
 	d.Words = s.Program.Words
 	if s.Running != nil {
-		d.Guarantee = s.Running.Guarantee // of the settings it was started with
+		d.Guarantee = s.Running.Guarantee // The node may have been started with other settings.
 	} else {
 		d.Findings = append(d.Findings, r.examinePattern()...)
 	}
+
 	if err := r.forecast(ctx, db, &s, d); err != nil {
 		return err
 	}
+
 	unmatched, err := check.SuspectFilters(ctx, db, r.Config.Targets)
 	if err != nil {
 		return err
 	}
-	unmatched = slices.DeleteFunc(unmatched, func(warning string) bool { // a running service reports some itself
+	// Drop the warnings that the running service already reports.
+	unmatched = slices.DeleteFunc(unmatched, func(warning string) bool {
 		return slices.ContainsFunc(s.Health, func(r health.Reason) bool { return r.Detail == warning })
 	})
+
 	start, err := s.Program.StartAdvice(ctx, db)
 	if err != nil {
 		return err
@@ -174,15 +191,24 @@ func (r Request) examineLog(ctx context.Context, d *Report) error {
 	return nil
 }
 
-// forecast adds when the disk will be full.
+// addForecast estimates when the disk will be full, and adds that to the report.
 func (r Request) forecast(ctx context.Context, db *store.DB, s *status.Document, d *Report) error {
 	growth, err := admin.ReadGrowth(ctx, db)
 	if err != nil {
 		return err
 	}
+
 	c := r.Config
-	u := admin.Usage{Used: s.Bytes.Database + s.Bytes.Stream, Events: growth.Kept, Free: s.Bytes.Free,
-		Retention: c.Retention, Forget: c.Forget, RetentionBytes: c.RetentionBytes, MaxDisk: c.MaxDisk}
+	u := admin.Usage{
+		Used:           s.Bytes.Database + s.Bytes.Stream,
+		Events:         growth.Kept,
+		Free:           s.Bytes.Free,
+		Retention:      c.Retention,
+		Forget:         c.Forget,
+		RetentionBytes: c.RetentionBytes,
+		MaxDisk:        c.MaxDisk,
+	}
+
 	if u.Records, u.Recorded, err = retention.MeasureRecords(ctx, private.Reader(db)); err != nil {
 		return err
 	}
@@ -193,6 +219,7 @@ func (r Request) forecast(ctx context.Context, db *store.DB, s *status.Document,
 		u.Retention, u.RetentionBytes = 0, 0
 		d.Findings = append(d.Findings, health.PruningBlocked.Reason(health.PruningStage, s.HeldBy.String()+", so retention keeps them", retention.NoTargetAdvice))
 	}
+
 	d.Forecast = growth.Forecast(u)
 	return nil
 }

@@ -23,7 +23,7 @@ import (
 	"outlog/store"
 )
 
-// log has the examinations that read a log.
+// logChecker has the checks that read a log and its folder directly.
 type log struct {
 	db     *store.DB
 	folder string
@@ -39,6 +39,7 @@ func (l log) unofferedRows(ctx context.Context) (list []health.Reason, err error
 	if !current {
 		return nil, nil
 	}
+
 	files, err := intake.KnownSources(ctx, l.db)
 	if err != nil {
 		return list, err
@@ -57,7 +58,7 @@ func (l log) unofferedRows(ctx context.Context) (list []health.Reason, err error
 	return list, nil
 }
 
-// pages runs SQLite's quick check. Cost: it reads the whole file.
+// checkPages runs SQLite's quick check, which reads the whole file.
 func (l log) pages(ctx context.Context) ([]health.Reason, error) {
 	var first string
 	err := private.Reader(l.db).QueryRowContext(ctx, `PRAGMA quick_check(1)`).Scan(&first)
@@ -67,6 +68,7 @@ func (l log) pages(ctx context.Context) ([]health.Reason, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if first == "ok" {
 		return nil, nil
 	}
@@ -102,28 +104,33 @@ func (l log) types(ctx context.Context) ([]health.Reason, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if types == "" {
 		return nil, nil
 	}
 	return []health.Reason{health.TypeUnrouted.Reason("consumers", l.words.Untaken+" "+types, l.words.UntakenAdvice)}, nil
 }
 
-// clock compares the clock with the last event's time.
+// checkClock reports a clock that is a minute or more behind the time of the last event.
 func (l log) clock(ctx context.Context) ([]health.Reason, error) {
-	var ahead int64 // microseconds
-	err := private.Reader(l.db).QueryRowContext(ctx, `SELECT coalesce((SELECT created_at FROM outbox ORDER BY position DESC LIMIT 1), 0) - ?`, l.db.Now().UnixMicro()).Scan(&ahead)
+	var ahead int64
+	err := private.Reader(l.db).QueryRowContext(ctx,
+		`SELECT coalesce((SELECT created_at FROM outbox ORDER BY position DESC LIMIT 1), 0) - ?`,
+		l.db.Now().UnixMicro()).Scan(&ahead)
 	if err != nil {
 		return nil, err
 	}
+
 	if ahead < time.Minute.Microseconds() {
 		return nil, nil
 	}
+
 	detail := fmt.Sprintf("the last event was committed %s in the future", human.Duration(time.Duration(ahead)*time.Microsecond))
 	tool := platform.BySystem("`timedatectl status`", "`sntp time.apple.com`", "`w32tm /query /status`")
 	return []health.Reason{health.ClockBehind.Reason("clock", detail, tool+" shows whether the clock is synchronised")}, nil
 }
 
-// modes reports a directory that other users may enter.
+// checkPermissions reports a data directory that other users can access.
 func (l log) modes(context.Context) ([]health.Reason, error) {
 	info, err := os.Stat(l.folder)
 	if err != nil {
@@ -132,6 +139,7 @@ func (l log) modes(context.Context) ([]health.Reason, error) {
 	if runtime.GOOS == "windows" || info.Mode().Perm()&0o077 == 0 {
 		return nil, nil
 	}
+
 	detail := fmt.Sprintf("%s has mode %#o", l.folder, info.Mode().Perm())
 	return []health.Reason{health.DirectoryExposed.Reason(directory, detail, "`chmod 700 "+human.ShellQuote(l.folder)+"`")}, nil
 }
@@ -142,10 +150,12 @@ func (l log) upgradeCopies(context.Context) (list []health.Reason, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, entry := range entries {
 		if !strings.HasPrefix(entry.Name(), filepath.Base(l.db.Path())+".before-migration-") {
 			continue
 		}
+
 		path := filepath.Join(l.folder, entry.Name())
 		size, err := platform.DiskUsage(path)
 		if err != nil {

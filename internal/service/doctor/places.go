@@ -16,19 +16,20 @@ import (
 	"outlog/store"
 )
 
-// Place is a directory that the service writes to.
+// Directory describes a directory that the service writes to.
 type Place struct {
 	Dir string `json:"dir"`
 	platform.FileSystem
-	Refused string `json:"refused,omitempty"` // why nothing can be written there
+	Refused string `json:"refused,omitempty"` // It is empty if a test write has succeeded.
 
-	full bool // that is because its disk is full
+	full bool // The test write has failed because the disk is full.
 }
 
-// directory is the component of the findings about places.
+// directoryComponent is the health component of the findings about directories.
 const directory = "directory"
 
-// placesOf returns the existing directories that a service writes to.
+// probeDirectories tries a write in each existing directory that the service writes to, and
+// identifies its file system.
 func placesOf(c *settings.Config) (list []Place) {
 	log := locate.Log(c.Dir)
 	dirs := []string{log.Folder()}
@@ -38,10 +39,12 @@ func placesOf(c *settings.Config) (list []Place) {
 	if c.Archive != "" {
 		dirs = append(dirs, c.Archive)
 	}
+
 	for _, dir := range dirs {
 		if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
+
 		p := Place{Dir: dir, FileSystem: platform.FileSystemOf(dir)}
 		if err := platform.TryWrite(dir); err != nil {
 			p.Refused, p.full = err.Error(), store.IsFull(err)
@@ -51,7 +54,7 @@ func placesOf(c *settings.Config) (list []Place) {
 	return list
 }
 
-// diagnosePlaces turns places into findings.
+// diagnoseDirectories reports the directories that are full, not writable, or held in memory.
 func diagnosePlaces(list []Place) (found []health.Reason) {
 	for _, p := range list {
 		if p.full {
@@ -61,6 +64,7 @@ func diagnosePlaces(list []Place) (found []health.Reason) {
 				"`ls -ld %s` shows whose it is, `mount` how it is mounted", "`icacls %s` shows who may use it")
 			found = append(found, health.NotWritable.Reason(directory, p.Refused, fmt.Sprintf(advice, human.ShellQuote(p.Dir))))
 		}
+
 		if p.Memory {
 			found = append(found, health.DirectoryInRAM.Reason(directory, p.Dir+" is on "+p.Name, "move the data directory to a disk"))
 		}
@@ -68,7 +72,8 @@ func diagnosePlaces(list []Place) (found []health.Reason) {
 	return found
 }
 
-// PlacesText names the file system, or that of each place when they differ.
+// FileSystemsText returns the name of the directories' file system. If they are on different file
+// systems, it lists each directory with its own.
 func PlacesText(list []Place) string {
 	var texts []string
 	same := true
@@ -76,6 +81,7 @@ func PlacesText(list []Place) string {
 		texts = append(texts, p.Dir+": "+p.name())
 		same = same && p.Name == list[0].Name
 	}
+
 	if same && len(list) > 0 {
 		return list[0].name()
 	}

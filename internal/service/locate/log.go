@@ -20,13 +20,11 @@ import (
 	"outlog/store"
 )
 
-// Log is what a user gives for a log: a data directory, the application's database, or the database
-// of a program that embeds outlog.
+// Log is a path by which a user refers to a log. It can be a data directory, the application's
+// database, or the database of a program that embeds outlog.
 type Log string
 
-// Options returns the options of a node on the directory, or on the database file that
-// was named instead. A file with a stream next to it belongs to a data directory; a
-// file with a data directory next to it belongs to an application.
+// Options resolves the path, and returns node options with either Dir or DB set.
 func (l Log) Options() node.Options {
 	if info, err := os.Stat(string(l)); err != nil || !info.Mode().IsRegular() {
 		return node.Options{Dir: string(l)}
@@ -43,19 +41,20 @@ func (l Log) Options() node.Options {
 	return node.Options{DB: file}
 }
 
-// Database is the path of the log's database.
+// Database returns the path of the log's database. It resolves symbolic links, because the log's
+// other files are next to the real file.
 func (l Log) Database() string {
 	database, _ := l.Options().Paths()
-	return platform.Resolve(database) // beside which its other files are
+	return platform.Resolve(database)
 }
 
-// Stream is the directory of its stream.
+// Stream returns the directory of the log's stream.
 func (l Log) Stream() string {
 	_, stream := l.Options().Paths()
 	return stream
 }
 
-// Folder is the directory that the database is in.
+// Folder returns the directory that contains the database.
 func (l Log) Folder() string { return filepath.Dir(l.Database()) }
 
 // OpenReader opens the directory's database for reading, whether or not a node is running.
@@ -66,18 +65,21 @@ func (l Log) OpenReader(ctx context.Context, migrations ...store.Migrations) (*s
 // ErrNothingHere says that the command line names no log, and that the working directory has none.
 var ErrNothingHere = errors.New("this folder has no " + run.FileName + " and no log")
 
-// opened says that a log is damaged. It replaces the error for a missing log where its advice, to create one
-// there, would mislead: UsualDir is only a fallback, and a project's folder has its log elsewhere.
+// explainOpenError makes an error from opening the log more helpful. It recognizes a damaged log.
+// It also replaces the advice to create a missing log, if the user has probably meant another
+// directory.
 func (l Log) opened(db *store.DB, err error) (*store.DB, error) {
 	if err == nil {
 		return db, nil
 	}
+
 	if dir := l.Options().Dir; dir != "" {
 		err = run.WhyNotOpened(dir, err)
 	}
 	if !errors.Is(err, store.ErrMissing) {
 		return nil, err
 	}
+
 	if l == UsualDir && fileHere() == "" && len(LogsHere()) == 0 {
 		return nil, ErrNothingHere
 	}
@@ -98,11 +100,11 @@ const dirVariable = "OUTLOG_DIR"
 // UsualDir is the data directory if none is configured.
 const UsualDir = settings.ServeDir
 
-// DefaultDir is the data directory of a command line that does not name it.
+// DefaultDir returns the data directory for a command line without --dir.
 func DefaultDir() string { return cmp.Or(os.Getenv(dirVariable), FindDir()) }
 
-// FindDir finds the log if no directory is given: first that of the variable for --db, then one
-// here, then that of the installed service.
+// FindDir searches for the data directory if the user has named none. It tries OUTLOG_RUN_DB, then
+// the working directory, and then the installed service. If all fail, it returns FallbackDir.
 func FindDir() string {
 	if dir, _ := dirOfVariable(); dir != "" { // Doubt reports the error
 		return dir
@@ -116,12 +118,14 @@ func FindDir() string {
 	return cmp.Or(dir, UsualDir)
 }
 
-// dirOfVariable returns the data directory that a start would use because the variable for --db is
-// set, or "". The directory need not have a log: a command such as clear must not turn to another.
+// dataDirFromEnv returns the data directory that a start would use if OUTLOG_RUN_DB is set, and ""
+// otherwise. It returns the directory even if that has no log, because a command such as `outlog
+// clear` must not fall back to another log.
 func dirOfVariable() (string, error) {
 	if !(Request{}).has("db") {
 		return "", nil
 	}
+
 	dir, err := run.DirOfStart(fileHere())
 	if err != nil {
 		return "", errUnknownDir
@@ -132,9 +136,9 @@ func dirOfVariable() (string, error) {
 // errUnknownDir leaves out the cause, whose text may hold the values of variables.
 var errUnknownDir = errors.New("OUTLOG_RUN_DB is set, but the data directory of a start here is unknown; `outlog check` says why, and --dir names a log")
 
-// dirHere returns the data directory of the configuration in the working directory. If that cannot
-// be read, it returns the only one that it has led to, or else the only one next to a database here.
-// It returns "" if there is no such log.
+// localDataDir returns the data directory of the configuration file in the working directory, or ""
+// if that directory has no log. If there is no readable configuration, it guesses, but only if
+// there is a single candidate.
 func dirHere() string {
 	dir, err := run.FindDir(fileHere())
 	if err == nil {
@@ -143,6 +147,7 @@ func dirHere() string {
 		}
 		return ""
 	}
+
 	if dirs := run.LogsOf(fileHere()); len(dirs) == 1 {
 		return dirs[0]
 	}
@@ -152,12 +157,13 @@ func dirHere() string {
 	return ""
 }
 
-// Doubt says why the directory that was found for a command line may not be the one that the user
-// means, or is "". After an error, the command must not use that directory.
+// AmbiguityWarning returns a warning if the data directory that was found may not be the one that
+// the user means, and "" otherwise. If it returns an error, the command must not use the directory.
 func (r Request) Doubt(found string) (string, error) {
 	if r.File != "" || r.NamedDir() != "" || len(r.Flags["db"]) > 0 {
 		return "", nil
 	}
+
 	dir, err := dirOfVariable()
 	if err != nil {
 		return "", err
@@ -168,7 +174,8 @@ func (r Request) Doubt(found string) (string, error) {
 	return doubtHere(found), nil
 }
 
-// doubtHere compares a directory with the other logs and the configuration in the working directory.
+// localAmbiguityWarning returns a warning if the working directory's configuration file or its
+// other logs suggest a different data directory than foundDir.
 func doubtHere(found string) string {
 	file := fileHere()
 	former := run.LogsOf(file)
@@ -178,9 +185,11 @@ func doubtHere(found string) string {
 			return fmt.Sprintf("%s no longer leads to the log in %s, which it has used; --dir names that log", file, dir)
 		}
 	}
+
 	if others := LogsHere(); found == UsualDir && len(others) > 0 {
 		return fmt.Sprintf("using %s; --dir names another log, such as %s", found, strings.Join(others, " or "))
 	}
+
 	if file == "" || slices.ContainsFunc(former, isFound) {
 		return ""
 	}
@@ -190,8 +199,9 @@ func doubtHere(found string) string {
 	return ""
 }
 
-// dirInstalled returns the data directory of the installed service, or "". If this user cannot
-// access it, the command reports that.
+// installedDataDir returns the data directory of the installed service, or "" if it has no log. It
+// also returns a directory that this user may not access, so that the command reports the
+// permission error.
 func dirInstalled() string {
 	dir, err := run.FindDir(InstalledFile)
 	if err == nil {
@@ -203,9 +213,10 @@ func dirInstalled() string {
 	return ""
 }
 
-// LogsHere returns the data directories that are beside applications' files here.
+// localLogDirs returns the data directories in the working directory that are named after an
+// application's file and have a log.
 func LogsHere() []string {
-	dirs, _ := filepath.Glob("*" + appfile.DirSuffix) // fails for a bad pattern
+	dirs, _ := filepath.Glob("*" + appfile.DirSuffix) // Glob fails only for an invalid pattern.
 	return slices.DeleteFunc(dirs, func(dir string) bool { return !IsLog(dir) })
 }
 

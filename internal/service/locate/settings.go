@@ -17,25 +17,27 @@ import (
 	"outlog/internal/service/settings"
 )
 
-// Purpose is what a command needs the settings for. It is a set.
+// Purpose says what a command needs the settings for. The values are bits, so that they can be
+// combined.
 type Purpose int
 
-// The purposes.
+// The purposes, each with its commands.
 const (
-	Start   Purpose = 1 << iota // run
-	Check                       // check, send-test and secret
-	Examine                     // config and doctor, which also know the order service
-	Operate                     // the commands that work on a log
+	Start   Purpose = 1 << iota // `run`
+	Check                       // `check`, `send-test` and `secret`
+	Examine                     // `config` and `doctor`, which also work for `outlog serve`
+	Operate                     // All commands that work on a log
 )
 
-// Request is a command line, as far as it decides which settings are meant.
+// Request holds the parts of a command line that decide which settings are used.
 type Request struct {
 	Purpose Purpose
-	File    string              // --file
-	Flags   map[string][]string // the flags of the settings table that were given
+	File    string              // The value of --file.
+	Flags   map[string][]string // The given flags that are settings, by name.
 }
 
-// precedence has the sources of settings. The first that serves the purpose and is found wins.
+// precedence lists the possible sources of settings. Find uses the first source that applies to the
+// command's purpose and exists.
 var precedence = []struct {
 	purposes Purpose
 	find     func(Request) (settings.Input, bool)
@@ -71,6 +73,7 @@ func Load(r Request) (*run.Config, error) {
 	if !found {
 		return nil, ErrNoSettings
 	}
+
 	c, err := run.Load(in)
 	if c == nil && errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%w; --file names the configuration, which is %s by default", err, run.FileName)
@@ -84,7 +87,8 @@ func Load(r Request) (*run.Config, error) {
 	return c, err
 }
 
-// filesPassedOver warns of a configuration in the working directory that is not the one being read.
+// ignoredFileWarnings warns of a configuration file in the working directory that is not being
+// read. usedFile is the file that is read instead, or "".
 func filesPassedOver(read string) []string {
 	if here := fileHere(); read == "" && here != "" {
 		return []string{fmt.Sprintf("%s is not read, because the flags describe the service; add --file %[1]s to combine both", here)}
@@ -97,17 +101,21 @@ func filesPassedOver(read string) []string {
 
 func (r Request) namedFile() (settings.Input, bool) { return r.input(r.File), r.File != "" }
 
+// fromLocalFile uses the configuration file in the working directory, unless the flags alone
+// describe a service.
 func (r Request) fileHere() (settings.Input, bool) {
 	file := fileHere()
 	return r.input(file), file != "" && !r.IsWholeService()
 }
 
-// flagsWithATarget leaves out a lone --db or its variable, which only says whose service is meant.
+// fromFlagsWithTarget uses the flags if they name both a database and a webhook. --db alone is not
+// enough, because it may just select an existing service.
 func (r Request) flagsWithATarget() (settings.Input, bool) {
 	return r.input(""), r.has("db") && r.has("webhook")
 }
 
-// flagsOfRun finds flags that the order service does not have, with the file that a start would add.
+// fromRunFlags uses the flags if any of them exists only for `outlog run`, and not for `outlog
+// serve`. It adds the local configuration file if a start would read that too.
 func (r Request) flagsOfRun() (settings.Input, bool) {
 	in, found := r.fileHere()
 	if !found {
@@ -125,27 +133,35 @@ func (r Request) installedFile() (settings.Input, bool) {
 	return r.input(InstalledFile), !errors.Is(err, fs.ErrNotExist)
 }
 
-// serviceOfTheLog finds the `outlog run` that the command line's log belongs to.
+// fromLogsService finds the log that the command line refers to, and uses the settings of that
+// log's service.
 func (r Request) serviceOfTheLog() (settings.Input, bool) {
 	named := r.NamedDir()
 	if db := r.Flags["db"]; named == "" && len(db) > 0 {
 		named = db[0]
 	}
+
 	in, found := settingsOf(Log(cmp.Or(named, FindDir())), named != "")
 	in.Flags = r.flagsWithDataDir()
 	return in, found
 }
 
-// settingsOf returns the source of the settings for a log. named says that the user has chosen it.
+// settingsOfLog finds the settings that belong to a log. isExplicit says that the user has named
+// the log.
+//
+// For a running service, the record of its start wins. Otherwise a configuration file that uses the
+// log's directory wins, and the record is the last resort.
 func settingsOf(log Log, named bool) (settings.Input, bool) {
 	dir := log.Options().Dir
 	if dir == "" {
 		return settings.Input{}, false
 	}
+
 	started, recorded := run.Started(dir)
 	if recorded && serviceclient.Running(log.Database()) {
 		return started, true
 	}
+
 	here := fileHere()
 	for _, file := range []string{here, InstalledFile} {
 		if run.Describes(file, dir) {
@@ -161,7 +177,7 @@ func settingsOf(log Log, named bool) (settings.Input, bool) {
 	return started, recorded
 }
 
-// input combines a file, or "", with the flags.
+// input combines a configuration file with the request's flags. file may be empty.
 func (r Request) input(file string) settings.Input {
 	if r.Purpose&(Examine|Operate) != 0 {
 		return settings.Input{File: file, Flags: r.flagsWithDataDir()}
@@ -169,7 +185,8 @@ func (r Request) input(file string) settings.Input {
 	return settings.Input{File: file, Flags: r.Flags}
 }
 
-// flagsWithDataDir returns the flags with the data directory as --dir, which may have named a database file.
+// flagsWithDataDir returns a copy of the flags in which --dir is a data directory. The user may
+// have given the path of a database file instead.
 func (r Request) flagsWithDataDir() map[string][]string {
 	flags := map[string][]string{}
 	maps.Copy(flags, r.Flags)
@@ -190,7 +207,8 @@ func (r Request) IsWholeService() bool {
 	return len(r.Flags["db"])+len(r.Flags["webhook"]) > 0 || (r.has("dir") && r.has("site", "upstream", "collect"))
 }
 
-// has reports whether one of some flags of run, or its variable, is set.
+// isAnySet reports whether any of the named flags of `outlog run` is set, on the command line or
+// through its environment variable.
 func (r Request) has(names ...string) bool {
 	return slices.ContainsFunc(settings.Rows(settings.Run), func(row *settings.Row) bool {
 		return slices.Contains(names, row.Flag) && strings.Join(r.Flags[row.Flag], "")+os.Getenv(row.Variable(settings.Run)) != ""
@@ -212,8 +230,9 @@ func fileHere() string {
 	return ""
 }
 
-// notHere reports whether err says that the working directory has no such file. A directory that
-// this user may not enter has none, as after `sudo -u` in root's home.
+// isMissingLocally reports whether an error of os.Stat means that the working directory has no such
+// file. A working directory that this user may not enter counts as empty. That happens after `sudo
+// -u` in root's home directory.
 func notHere(err error) bool {
 	_, closed := os.Stat(".")
 	return errors.Is(err, fs.ErrNotExist) || (err != nil && closed != nil)

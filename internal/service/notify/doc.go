@@ -3,7 +3,9 @@
 //
 // # Invariants, each with its test
 //
-//  1. A restart repeats no message and forgets none, because the log has what was told (TestNotify).
-//  2. A message that cannot be sent is a health reason itself (TestFailedNotificationShows).
-//  3. A service that exits because it has lost its log tries once to send an alarm (TestLastAlarm).
+//  1. A restart neither repeats nor loses a message, because the log records which messages were
+//     sent (TestNotify).
+//  2. A message that cannot be sent becomes a health reason itself (TestFailedNotificationShows).
+//  3. A service that exits because it has lost its log tries once to send an alarm
+//     (TestLastAlarm).
 package notify

@@ -12,18 +12,20 @@ import (
 	"outlog/node"
 )
 
-// smallerSizes are the sizes in bytes at which a refused document is sent again. They are just below the
-// limits of ntfy and Telegram, of Discord, and of Pushover.
+// fallbackSizes are the sizes in bytes to which a refused notification is shortened, in order. They
+// are just below the limits of ntfy and Telegram (4000), Discord (2000) and Pushover (1000).
 var smallerSizes = []int{4000, 2000, 1000}
 
 // leftOut ends a text that was shortened.
 const leftOut = "Shortened; `outlog status` shows everything."
 
-// post adds the time and the origin to a message, and sends it. After a refusal that may concern its size,
-// it sends shorter forms. It returns the size in bytes of the last form, or 0 if it shortened nothing.
+// sendMessage adds the time and the host name to a message, and sends it. While the recipient
+// refuses it in a way that may mean "too large", sendMessage tries shorter versions. shortenedTo is
+// the size in bytes of the last version, or 0 if the message was not shortened.
 func (to *Recipient) post(ctx context.Context, m message) (shortenedTo int, err error) {
 	m.At = time.Now().UTC()
 	m.Host, _ = os.Hostname() // the message is useful without it
+
 	d := m.document()
 	err = to.Send(ctx, d)
 	for _, size := range smallerSizes {
@@ -33,15 +35,16 @@ func (to *Recipient) post(ctx context.Context, m message) (shortenedTo int, err 
 		if len(d.JSON) <= size {
 			continue
 		}
+
 		d = m.within(size)
-		d.Unconditional = true // notify_when has accepted the whole message
+		d.Unconditional = true // The full message has already passed `notify_when`.
 		shortenedTo = len(d.JSON)
 		err = to.Send(ctx, d)
 	}
 	return shortenedTo, err
 }
 
-// document returns the message as it is sent, with its origin in the last line.
+// document encodes the message. It appends a line with the host and the log's path to the text.
 func (m message) document() Document {
 	m.Text += "\n" + strings.Trim(m.Host+", "+m.Log, ", ")
 	if m.Health == nil {
@@ -51,7 +54,8 @@ func (m message) document() Document {
 	return Document{JSON: body, Text: m.Text, Unconditional: m.Test}
 }
 
-// within returns a document of at most size bytes, unless its host and log alone need more.
+// documentWithin shortens the message in steps of 10%, until its JSON has at most maxBytes. The
+// result is larger only if the parts that cannot be shortened, such as the log's path, need more.
 func (m message) within(size int) Document {
 	for room := size; ; room = room * 9 / 10 {
 		d := m.shortened(room).document()
@@ -61,13 +65,15 @@ func (m message) within(size int) Document {
 	}
 }
 
-// shortened returns the message with the same keys, room bytes of text, and a reason for each 1,000 of them.
-// The text gets the most, because people read it. Both begin with what matters most.
+// shortened returns a copy of the message whose text is cut to textBytes. The other fields get
+// smaller shares, because people read the text. Cutting at the end is safe, because both the text
+// and the list of reasons begin with the most important part.
 func (m message) shortened(room int) message {
 	if len(m.Text) > room {
 		m.Text = clip(m.Text, room) + "\n" + leftOut
 	}
 	m.Summary = clip(m.Summary, room/4)
+
 	m.Health = slices.Clone(m.Health[:min(len(m.Health), 1+room/1000)])
 	for i := range m.Health {
 		r := &m.Health[i]
@@ -77,13 +83,14 @@ func (m message) shortened(room int) message {
 	return m
 }
 
-// clip cuts a text after n bytes, and marks the cut. It leaves no part of a command, which might do
-// something else than the whole.
+// truncate cuts a text after maxBytes, and appends an ellipsis. It never leaves half of a command
+// in backticks, because a partial command might do something different.
 func clip(text string, n int) string {
 	if len(text) <= n {
 		return text
 	}
 	text = strings.ToValidUTF8(text[:n], "")
+
 	lastLine := text[strings.LastIndexByte(text, '\n')+1:]
 	if strings.Count(lastLine, "`")%2 == 1 {
 		text = text[:strings.LastIndexByte(text, '`')]

@@ -12,17 +12,19 @@ import (
 	"outlog/node"
 )
 
-// A heartbeat follows the first health check after beatEvery, so one is sent each minute.
+// minHeartbeatInterval is just under a minute. A heartbeat is sent at the first health check after
+// this interval, which makes one heartbeat a minute.
 const beatEvery = 58 * time.Second
 
-// Run sends a heartbeat once a minute until ctx ends. It is driven by the node's health checks, so it
-// stops when they hang, and it leaves out the minutes that the rules forbid.
+// Run sends a heartbeat once a minute until ctx ends. The node's health checks drive it, so the
+// heartbeats stop if those checks hang. They also stop while health.AllowsHeartbeat is false.
 func (m *Monitor) Run(ctx context.Context, n *node.Node) {
-	var result atomic.Pointer[error] // of the last heartbeat
+	var result atomic.Pointer[error]
 	health.Register(n.Watch(), func(_ context.Context, r *health.Report) error {
 		report(r, result.Load())
 		return nil
 	})
+
 	var last time.Time
 	for check, ok := n.Watch().Next(ctx); ok; check, ok = n.Watch().Next(ctx) {
 		if check.At.Sub(last) >= beatEvery && health.AllowsHeartbeat(check) {
@@ -32,8 +34,8 @@ func (m *Monitor) Run(ctx context.Context, n *node.Node) {
 	}
 }
 
-// report adds the result of the last heartbeat, which is nil before the first. Only an answer shows
-// whether the monitor knows the URL.
+// reportHeartbeat adds the result of the last heartbeat to a health report. result is nil before
+// the first heartbeat, and points to a nil error after a success.
 func report(r *health.Report, result *error) {
 	if result == nil {
 		r.MarkUnchecked(MonitorKey)
@@ -42,11 +44,15 @@ func report(r *health.Report, result *error) {
 	if *result == nil {
 		return
 	}
+
 	detail := "the last request failed: " + human.Printable(retry.FirstLine((*result).Error()))
-	if errors.Is(*result, ErrUnknownCheck) { // the monitor will never miss a heartbeat, so outlog must tell
+	if errors.Is(*result, ErrUnknownCheck) {
+		// The monitor would never notice a missing heartbeat, so outlog has to warn.
 		r.Add(health.HeartbeatUnwatched.Reason(MonitorKey, detail, "copy the URL from the monitor again and restart; until then, nothing notices if outlog stops"))
 		return
 	}
+
+	// After any other failure, it remains unknown whether the monitor knows the URL.
 	r.MarkUnchecked(MonitorKey)
 	r.Add(health.HeartbeatLost.Reason(MonitorKey, detail, "check the URL and this machine's connection; outlog tries again each minute"))
 }

@@ -20,20 +20,21 @@ import (
 
 // message is the JSON document of a notification.
 type message struct {
-	Text    string            `json:"text"` // the summary, then a line for each reason
+	Text    string            `json:"text"` // The summary, followed by a line for each reason.
 	Summary string            `json:"summary"`
 	Kind    rules.MessageKind `json:"kind"`
 	Well    bool              `json:"well"`
-	Alarm   bool              `json:"alarm"`         // it reports trouble
-	URL     string            `json:"url,omitempty"` // the console's page for the first reason
+	Alarm   bool              `json:"alarm"`         // The message reports a problem.
+	URL     string            `json:"url,omitempty"` // The console's page for the first reason.
 	At      time.Time         `json:"at"`
 	Host    string            `json:"host"`
-	Log     string            `json:"log"` // path of the database
+	Log     string            `json:"log"` // The path of the database.
 	Health  []node.Reason     `json:"health"`
 	Test    bool              `json:"test,omitempty"`
 }
 
-// kinds has what precedes the summary in each kind of message, and whether it reports trouble.
+// messageKinds has, for each kind of message, the text before the summary and whether the message
+// is an alarm.
 var kinds = map[rules.MessageKind]struct {
 	lead  string
 	alarm bool
@@ -46,18 +47,36 @@ var kinds = map[rules.MessageKind]struct {
 	rules.AllClear: {"", false},
 }
 
-// inert keeps ids and responses from becoming mentions or links in a chat. It changes them visibly,
-// because people copy from alarms. Advice quotes neither, and stays as it is.
-var inert = strings.NewReplacer("<", "‹", ">", "›", "@", "(at)", "](", "] (", "://", "[:]//", "ww.", "ww[.]", "wW.", "wW[.]", "Ww.", "Ww[.]", "WW.", "WW[.]")
+// chatEscaper keeps ids and receivers' responses from becoming mentions or links in a chat. It uses
+// visible replacements rather than invisible characters, because people copy text from alarms.
+// Advice is not escaped, because it quotes neither ids nor responses.
+var inert = strings.NewReplacer(
+	"<", "‹",
+	">", "›",
+	"@", "(at)",
+	"](", "] (",
+	"://", "[:]//",
+	"ww.", "ww[.]", "wW.", "wW[.]", "Ww.", "Ww[.]", "WW.", "WW[.]",
+)
 
-// described is how many reasons the text has of what has changed, and of the rest. Chats limit its length.
+// maxReasonsPerSection limits the new reasons that a text describes, and likewise the ongoing ones,
+// because chats limit the length of a message.
 const described = 5
 
-// compose puts a message into words: first what has changed, then what has not. all has every reason
-// of the node, and host is the console's public name, or "".
+// compose builds the notification for a message that is due. Its text lists the new problems, then
+// the improvements, and then the ongoing problems. publicHost is the console's host name for links,
+// and may be empty.
 func compose(ctx context.Context, db *store.DB, due health.Message, all []node.Reason, host string) message {
 	kind := kinds[due.Kind]
-	m := message{Summary: inert.Replace(health.Headline(all)), Kind: due.Kind, Well: due.Kind == rules.AllClear, Alarm: kind.alarm, Log: db.Path(), Health: all}
+	m := message{
+		Summary: inert.Replace(health.Headline(all)),
+		Kind:    due.Kind,
+		Well:    due.Kind == rules.AllClear,
+		Alarm:   kind.alarm,
+		Log:     db.Path(),
+		Health:  all,
+	}
+
 	lines := []string{kind.lead + m.Summary}
 	describe := func(reasons []node.Reason) {
 		for i, r := range reasons {
@@ -65,6 +84,7 @@ func compose(ctx context.Context, db *store.DB, due health.Message, all []node.R
 				lines = append(lines, fmt.Sprintf("And %d more, which `outlog status` shows.", len(reasons)-i))
 				return
 			}
+
 			lines = append(lines, inert.Replace(sentence(r.String()))+" What to do: "+r.Advice)
 			if response := lastResponse(ctx, db, r); response != "" {
 				lines = append(lines, inert.Replace(fmt.Sprintf("Its last response: %q", response)))
@@ -75,6 +95,7 @@ func compose(ctx context.Context, db *store.DB, due health.Message, all []node.R
 			}
 		}
 	}
+
 	describe(due.News)
 	for _, better := range due.Improvements {
 		lines = append(lines, inert.Replace(improvement(better)))
@@ -86,11 +107,12 @@ func compose(ctx context.Context, db *store.DB, due health.Message, all []node.R
 	if due.Kind == rules.Update && len(due.Ongoing) == 0 {
 		lines = append(lines, "The all-clear follows once the other trouble has stayed away: for an hour, if it kept coming back.")
 	}
+
 	m.Text = strings.Join(lines, "\n")
 	return m
 }
 
-// sentence ends a text with a full stop, unless it has a mark of its own.
+// withFullStop appends a full stop, unless the text ends with one or with a question mark.
 func sentence(text string) string {
 	if strings.HasSuffix(text, "?") || strings.HasSuffix(text, ".") {
 		return text
@@ -98,6 +120,7 @@ func sentence(text string) string {
 	return text + "."
 }
 
+// describeImprovement returns the line for an incident that has ended, or is no longer critical.
 func improvement(i health.Improvement) string {
 	subject, _ := health.ConsumerName(i.Component)
 	cause := i.Cause
@@ -107,6 +130,7 @@ func improvement(i health.Improvement) string {
 			cause = "invalid rows"
 		}
 	}
+
 	if i.Ended {
 		return fmt.Sprintf("Ended: %s (%s).", subject, cause)
 	}
@@ -124,12 +148,14 @@ func linkTo(host string, r node.Reason) string {
 	return "https://" + host + "/status"
 }
 
-// lastResponse returns what the last response to a reason's event says, or else the last response of its
-// target. It returns "" unless that was a failure and had a body.
+// lastResponse returns a summary of the response body that explains a reason, or "". For failing or
+// dead events, that is the response to those events. For other problems of a target, it is the
+// target's last response, if that was a failure with a body.
 func lastResponse(ctx context.Context, db *store.DB, r node.Reason) string {
 	if health.EventsFail.Is(r) || health.EventsDead.Is(r) {
 		return health.ResponseOf(r)
 	}
+
 	name, isTarget := health.ConsumerName(r.Component)
 	if !isTarget || health.TargetSilent.Is(r) {
 		return ""
@@ -142,13 +168,20 @@ func lastResponse(ctx context.Context, db *store.DB, r node.Reason) string {
 	return summary
 }
 
-// Test sends a notification that is marked as a test, and returns what post does. It is as large as an
-// alarm that describes as many reasons as it can.
+// SendTest sends a test notification. It is padded to the size of the largest alarm, so that it
+// reveals the recipient's size limit. shortenedTo is 0 unless the message had to be shortened.
 func (to *Recipient) Test(ctx context.Context) (shortenedTo int, err error) {
 	const summary = "This is a test notification from outlog."
 	filler := strings.Repeat("This text only makes the test as large as the largest alarm. ", 5)
 	sample := health.SettingSuspicious.Reason(health.NotifyStage, filler, filler)
-	m := message{Text: summary, Summary: summary, Kind: "test", Well: true, Test: true}
+
+	m := message{
+		Text:    summary,
+		Summary: summary,
+		Kind:    "test",
+		Well:    true,
+		Test:    true,
+	}
 	for range 2 * described {
 		m.Text += "\n" + sample.Detail + sample.Advice
 		m.Health = append(m.Health, sample)
@@ -156,11 +189,20 @@ func (to *Recipient) Test(ctx context.Context) (shortenedTo int, err error) {
 	return to.post(ctx, m)
 }
 
-// Waiting sends the alarm of a service that cannot start, and so has no log that could store it.
+// SendStartFailure sends the alarm for a service that cannot start. It sends it directly, because
+// there is no open log in which to store an incident.
 func (to *Recipient) Waiting(ctx context.Context, database, why string, since time.Time) error {
 	const summary = "outlog cannot start, so no events are delivered."
 	r := health.NotStarted.ReasonSince(health.ProcessStage, since, why, "remove the cause; the application runs, its rows wait, and outlog tries again by itself")
 	text := summary + "\n" + inert.Replace(sentence(why)) + " What to do: " + r.Advice
-	_, err := to.post(ctx, message{Text: text, Summary: summary, Kind: rules.Alarm, Alarm: true, Log: database, Health: []node.Reason{r}})
+
+	_, err := to.post(ctx, message{
+		Text:    text,
+		Summary: summary,
+		Kind:    rules.Alarm,
+		Alarm:   true,
+		Log:     database,
+		Health:  []node.Reason{r},
+	})
 	return err
 }

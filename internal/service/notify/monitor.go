@@ -15,10 +15,10 @@ import (
 	"outlog/internal/service/settings"
 )
 
-// MonitorKey is the setting of the monitor.
+// MonitorKey is the configuration key of the heartbeat monitor.
 const MonitorKey = "heartbeat"
 
-// pingWithin bounds one heartbeat.
+// pingTimeout limits the request of one heartbeat.
 const pingWithin = 10 * time.Second
 
 // Errors of Monitor.Ping, for errors.Is.
@@ -29,8 +29,8 @@ var (
 	ErrRateLimited = errors.New(`answered "OK (rate limited)", so the monitor has ignored the request`)
 )
 
-// refusals are the bodies with which Healthchecks refuses a request under the status 200; see
-// https://healthchecks.io/docs/http_api/. Uptime Kuma refuses with an error status.
+// errorsByBody lists the response bodies with which Healthchecks refuses a request despite the
+// status 200; see https://healthchecks.io/docs/http_api/. Uptime Kuma uses error statuses instead.
 var refusals = map[string]error{
 	"OK (not found)":    ErrUnknownCheck,
 	"OK (rate limited)": ErrRateLimited,
@@ -47,18 +47,20 @@ func NewMonitor(c *settings.Config) *Monitor {
 	if !ok {
 		return nil
 	}
+
 	known := append(c.Secrets(), hook.URL)
 	return &Monitor{deliver.Spec{Name: MonitorKey, To: webhook.Ping{Webhook: hook}, Timeout: pingWithin, KnownSecrets: known}}
 }
 
-// Ping sends one heartbeat. Only the first line of its error may be logged, because the others
-// quote the monitor.
+// Ping sends one heartbeat. Only the first line of its error may be logged, because the remaining
+// lines quote the monitor's response.
 func (m *Monitor) Ping(ctx context.Context) error {
 	e := kind.Event{ID: ulid.Make().String(), Type: "outlog.heartbeat"}
 	r, err := deliver.SendOnce(ctx, m.spec, "", e)
 	if err != nil {
 		return err
 	}
+
 	if r.Code == http.StatusOK {
 		return refusals[strings.TrimSpace(r.Response)]
 	}

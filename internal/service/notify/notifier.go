@@ -19,10 +19,10 @@ import (
 )
 
 const (
-	// A failed message is retried after firstRetry, doubling up to lastRetry.
+	// A failed message is retried after minRetryDelay, doubling up to maxRetryDelay.
 	firstRetry = 10 * time.Second
 	lastRetry  = 10 * time.Minute
-	// failureShown is how long a failed notification remains a note after it became obsolete.
+	// failureLifetime is how long the node's health shows a failed attempt to send a notification.
 	failureShown = 24 * time.Hour
 	// lastAlarmWithin bounds how long an alarm delays the exit of the process.
 	lastAlarmWithin = 10 * time.Second
@@ -30,8 +30,8 @@ const (
 
 // Options is what Run needs besides its node and its recipient.
 type Options struct {
-	Host     string // the console's public name, or ""
-	Restored bool   // the log is a backup that this start has opened first
+	Host     string // The console's host name for links. It may be empty.
+	Restored bool   // Send an all-clear once the node is healthy, even without a recorded alarm.
 	Logger   *slog.Logger
 }
 
@@ -42,14 +42,19 @@ type notifier struct {
 	to       *Recipient
 	audience health.NotificationState
 
-	failure atomic.Pointer[failure] // of the latest attempt
+	failure atomic.Pointer[failure] // A successful attempt resets it to nil.
 	retryAt time.Time
 	retryIn time.Duration
 }
 
 // Run sends a node's messages to the recipient until ctx ends.
 func Run(ctx context.Context, n *node.Node, to *Recipient, o Options) {
-	s := &notifier{Options: o, node: n, to: to, audience: health.NotificationStateOf(n.Watch())}
+	s := &notifier{
+		Options:  o,
+		node:     n,
+		to:       to,
+		audience: health.NotificationStateOf(n.Watch()),
+	}
 	defer s.sendLastAlarm(ctx)
 	n.AddReasons(func(context.Context) []node.Reason { return s.failure.Load().reasons(to.Name) })
 	for c, ok := n.Watch().Next(ctx); ok; c, ok = n.Watch().Next(ctx) {
@@ -61,8 +66,8 @@ func Run(ctx context.Context, n *node.Node, to *Recipient, o Options) {
 	}
 }
 
-// follow sends the message that is due after a check. A message describes the present, so an alarm that
-// is still unsent when its trouble ends is dropped.
+// handleCheck sends the message that is due after a health check, if any. Messages always describe
+// the current state, so an unsent alarm is dropped when its problem ends.
 func (s *notifier) follow(ctx context.Context, c health.Check) {
 	c.Reasons = slices.DeleteFunc(slices.Clone(c.Reasons), func(r node.Reason) bool { return r.Component == health.NotifyStage })
 	due := s.audience.DueMessage(c)
@@ -72,6 +77,7 @@ func (s *notifier) follow(ctx context.Context, c health.Check) {
 	if due.Kind == "" || c.At.Before(s.retryAt) {
 		return
 	}
+
 	db := s.node.Store()
 	m := compose(ctx, db, due, c.Reasons, s.Host)
 	switch err := s.send(ctx, m); {
@@ -79,7 +85,7 @@ func (s *notifier) follow(ctx context.Context, c health.Check) {
 		s.failure.Store(nil)
 		s.retryIn = 0
 		s.audience.MarkSent(due, db.Now(), m.Summary)
-		_ = health.Save(ctx, db, s.node.Watch()) // each check tries again
+		_ = health.Save(ctx, db, s.node.Watch()) // After an error, the next health check saves it.
 	case errors.Is(err, ErrSkipped):
 		s.audience.MarkSkipped(due)
 	case ctx.Err() == nil:
@@ -90,13 +96,16 @@ func (s *notifier) follow(ctx context.Context, c health.Check) {
 	}
 }
 
-// send makes one attempt, and logs it unless it fails.
+// send makes one attempt. It logs a message that was sent or skipped, and leaves failures to the
+// caller.
 func (s *notifier) send(ctx context.Context, m message) error {
 	shortenedTo, err := s.to.post(ctx, m)
+
 	about := []any{"to", s.to.Name, "kind", m.Kind, "summary", m.Summary}
 	if shortenedTo > 0 {
 		about = append(about, "shortened_to_bytes", shortenedTo)
 	}
+
 	switch {
 	case err == nil:
 		s.Logger.Info("notification sent", about...)
@@ -106,15 +115,17 @@ func (s *notifier) send(ctx context.Context, m message) error {
 	return err
 }
 
-// sendLastAlarm sends an alarm if ctx has ended because the log is lost. The service then ends before
-// an incident can open. The message has no link, because the console ends too.
+// sendLastAlarm sends an alarm if ctx has ended because the log is lost. In that case the service
+// stops before a regular incident can open. The message has no link, because the console stops too.
 func (s *notifier) sendLastAlarm(ctx context.Context) {
 	cause := context.Cause(ctx)
 	if !service.LogIsLost(cause) {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastAlarmWithin)
 	defer cancel()
+
 	db := s.node.Store()
 	since, trouble := db.Trouble()
 	reasons := health.Evaluate(health.Facts{Now: time.Now(), Database: health.Database{FailingSince: since, WriteError: cmp.Or(trouble, cause)}}, rules.State{})
@@ -125,29 +136,33 @@ func (s *notifier) sendLastAlarm(ctx context.Context) {
 	}
 }
 
-// failure is an attempt to send a notification that has failed.
+// sendFailure describes a failed attempt to send a notification.
 type failure struct {
 	at      time.Time
 	err     error
-	pending bool // the message will be sent again
+	pending bool
 }
 
-// reasons reports the failure. It needs attention while the message is pending, and remains a note once
-// the message is obsolete, because the next alarm would probably be lost too.
+// reasons returns the health reason for the failure. f may be nil. While the message is being
+// retried, the reason needs attention. Once the message is obsolete, the reason remains as a note,
+// because the next alarm would probably fail too.
 func (f *failure) reasons(recipient string) []node.Reason {
 	if f == nil || time.Since(f.at) > failureShown {
 		return nil
 	}
+
 	kind := health.NotifyFailed
 	if f.pending {
 		kind = health.NotifyFails
 	}
+
 	advice := "fix the webhook or command that receives notifications"
 	if errors.Is(f.err, ErrWhen) {
 		advice = "correct notify_when and restart"
 	} else if errors.Is(f.err, ErrBody) {
 		advice = "correct notify_body and restart"
 	}
+
 	detail := fmt.Sprintf("the last notification to %s failed: %s", human.Printable(recipient), human.Printable(retry.FirstLine(f.err.Error())))
 	return []node.Reason{kind.Reason(health.NotifyStage, detail, advice+"; alarms do not reach you until then")}
 }

@@ -17,10 +17,11 @@ import (
 	"outlog/internal/service/settings"
 )
 
-// sendWithin bounds one attempt to send a notification.
+// sendTimeout limits one attempt to send a notification.
 const sendWithin = 30 * time.Second
 
-// RecipientKey is the setting of the recipient, and the name under which its signing secret is kept.
+// RecipientKey is the configuration key of the recipient. It is also the name under which the
+// recipient's signing secret is stored.
 const RecipientKey = "notify"
 
 // Errors of Recipient.Send, for errors.Is.
@@ -44,24 +45,31 @@ func (sizeRefusal) Is(target error) bool { return target == errMaybeTooLarge }
 // Document is a notification as it is sent.
 type Document struct {
 	JSON []byte
-	Text string // a command gets it as EVENT_TEXT
-	// Unconditional says that it is sent whatever notify_when says.
+	Text string // A command receives it in the variable EVENT_TEXT.
+	// BypassWhen sends the document regardless of `notify_when`.
 	Unconditional bool
 }
 
 // Recipient is the receiver of notifications: a webhook or a command.
 type Recipient struct {
-	Name  string // host or program, without anything that may be a secret
-	Signs bool   // it is a webhook
-	// Send makes one attempt. Only the first line of its error may be logged, because the others
-	// quote the receiver.
+	Name  string // The host or the program, without anything that may be a secret.
+	Signs bool   // Requests are signed, which is true for a webhook.
+	// Send makes one attempt. Only the first line of its error may be logged, because the remaining
+	// lines quote the recipient's response.
 	Send func(ctx context.Context, d Document) error
 }
 
 // NewRecipient returns the recipient of the setting notify, or nil if that is not set. A webhook's
 // requests are signed with secret.
 func NewRecipient(c *settings.Config, secret webhook.Secret) *Recipient {
-	spec := deliver.Spec{Name: RecipientKey, When: c.NotifyWhen, Body: c.NotifyBody, Timeout: sendWithin, KnownSecrets: c.Secrets()}
+	spec := deliver.Spec{
+		Name:         RecipientKey,
+		When:         c.NotifyWhen,
+		Body:         c.NotifyBody,
+		Timeout:      sendWithin,
+		KnownSecrets: c.Secrets(),
+	}
+
 	switch to := c.Notify.(type) {
 	case *webhook.Webhook:
 		signed := *to
@@ -85,7 +93,13 @@ func NewRecipient(c *settings.Config, secret webhook.Secret) *Recipient {
 // sendOnce makes one attempt to deliver a notification.
 func sendOnce(ctx context.Context, spec deliver.Spec, to kind.Target, d Document) error {
 	spec.To = to
-	e := kind.Event{ID: ulid.Make().String(), Type: "outlog.health", Body: d.JSON, BypassWhen: d.Unconditional}
+	e := kind.Event{
+		ID:         ulid.Make().String(),
+		Type:       "outlog.health",
+		Body:       d.JSON,
+		BypassWhen: d.Unconditional,
+	}
+
 	r, err := deliver.SendOnce(ctx, spec, "", e)
 	switch {
 	case err != nil:
@@ -102,8 +116,9 @@ func sendOnce(ctx context.Context, spec deliver.Spec, to kind.Target, d Document
 	return r.Err()
 }
 
-// mayConcernSize reports whether the recipient has refused a document without giving another cause. Few
-// answer 413: ntfy and Discord answer 400, and a command only has an exit status.
+// mayBeTooLarge reports whether a refusal may be due to the document's size. That includes every
+// refusal without another evident cause, because few recipients answer 413: ntfy and Discord answer
+// 400, and a command has only an exit status.
 func mayConcernSize(r dispatch.Result) bool {
 	refused := r.Code != 0 && (r.Verdict == dispatch.Failed || r.Verdict == dispatch.Dead)
 	return r.Code == http.StatusRequestEntityTooLarge || (refused && !r.Unauthorized)

@@ -15,9 +15,13 @@ import (
 	"outlog/node"
 )
 
-// TryWhen returns why notify_when is probably a mistake, or "".
+// LintWhen runs `notify_when` on sample notifications. It returns a warning if the expression reads
+// a key that notifications do not have, or rejects all sample alarms. Otherwise it returns "".
 func TryWhen(c *settings.Config) string {
-	alarms := []message{sampleAlarm(health.DiskFull, health.DiskStage), sampleAlarm(health.FileUnreadable, health.Stage(health.SourceStage, "app.db"))}
+	alarms := []message{
+		sampleAlarm(health.DiskFull, health.DiskStage),
+		sampleAlarm(health.FileUnreadable, health.Stage(health.SourceStage, "app.db")),
+	}
 	for _, t := range c.Targets {
 		alarms = append(alarms, sampleAlarm(health.ReceiverFails, health.ConsumerComponent(t.Name)))
 	}
@@ -38,11 +42,20 @@ func TryWhen(c *settings.Config) string {
 func sampleAlarm(kind *health.Kind, component string) message {
 	now := time.Now().UTC()
 	list := []node.Reason{kind.ReasonSince(component, now, "", "")}
-	host, _ := os.Hostname() // as in post
-	return message{Text: health.Headline(list), Summary: health.Headline(list), Kind: rules.Alarm, Alarm: true, At: now, Host: host, Health: list}
+	host, _ := os.Hostname() // A real message may lack the host name too.
+	return message{
+		Text:    health.Headline(list),
+		Summary: health.Headline(list),
+		Kind:    rules.Alarm,
+		Alarm:   true,
+		At:      now,
+		Host:    host,
+		Health:  list,
+	}
 }
 
-// tryOnMessages tries an expression on messages. A trial takes events, so each message is the payload of one.
+// dryRunOnMessages runs an expression on messages. jq.DryRunWhen expects events, so each message
+// becomes an event's payload, and the expression is applied to that payload.
 func tryOnMessages(when string, messages []message) jq.DryRunResult {
 	events := make([]document.Event, len(messages))
 	for i, m := range messages {

@@ -15,10 +15,12 @@ import (
 )
 
 const (
-	// A target with more than feedLines attempts in a feedPeriod gets one sum for each period.
+	// The feed shows at most maxLinesPerPeriod attempts of a target in each feedPeriod. It summarizes
+	// the others in one line.
 	feedLines  = 10
 	feedPeriod = time.Second
-	// probePeriod is how often the probes of a target that backs off are shown, while they fail alike.
+	// repeatedProbeInterval is how often the feed shows a circuit breaker's probes while they keep
+	// failing with the same status.
 	probePeriod = 5 * time.Second
 )
 
@@ -28,19 +30,20 @@ type Feed struct {
 
 	mu      sync.Mutex
 	targets map[string]*tally
-	timer   *time.Timer // ends the period; nil while nothing happens
+	timer   *time.Timer // It ends the current period, and is nil while the feed is idle.
 }
 
-// tally is what a Feed knows about one target.
+// targetActivity is a Feed's state for one target.
 type tally struct {
-	attempts int  // in this period
-	busy     bool // the last period had too many
+	attempts int
+	busy     bool // The previous period had too many attempts, so this period shows only a summary.
 	unshown  sum
 
-	probe   string // the status of the last attempt, if that was a probe
+	probe   string // It is empty unless the last attempt was a probe.
 	probeAt time.Time
 }
 
+// attemptSummary counts the attempts that did not get a line of their own.
 type sum struct {
 	delivered, failed, dead int64
 	lastFailure             dispatch.Attempt
@@ -49,10 +52,11 @@ type sum struct {
 // NewFeed returns a feed that writes to log, which must not block.
 func NewFeed(log *slog.Logger) *Feed { return &Feed{log: log, targets: map[string]*tally{}} }
 
-// Add shows an attempt, or counts it for the next sum.
+// Add shows an attempt, or counts it for the next summary.
 func (f *Feed) Add(target string, a dispatch.Attempt) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	t := f.targets[target]
 	if t == nil {
 		t = &tally{}
@@ -61,9 +65,11 @@ func (f *Feed) Add(target string, a dispatch.Attempt) {
 	if t.repeatsProbe(a) {
 		return
 	}
+
 	if f.timer == nil {
 		f.timer = time.AfterFunc(feedPeriod, f.endPeriod)
 	}
+
 	t.attempts++
 	switch {
 	case t.busy || t.attempts > feedLines:
@@ -77,7 +83,8 @@ func (f *Feed) Add(target string, a dispatch.Attempt) {
 	}
 }
 
-// repeatsProbe reports whether a probe like this one was shown a moment ago.
+// suppressProbe reports whether to hide an attempt, because it is a probe with the same status as a
+// probe that was just shown. It remembers each probe that it lets through.
 func (t *tally) repeatsProbe(a dispatch.Attempt) bool {
 	if !a.Probing || a.Dead {
 		t.probe = ""
@@ -86,6 +93,7 @@ func (t *tally) repeatsProbe(a dispatch.Attempt) bool {
 	if a.Status == t.probe && time.Since(t.probeAt) < probePeriod {
 		return true
 	}
+
 	t.probe = a.Status
 	t.probeAt = time.Now()
 	return false
@@ -96,6 +104,7 @@ func (s *sum) add(a dispatch.Attempt) {
 		s.delivered++
 		return
 	}
+
 	s.lastFailure = a
 	if a.Dead {
 		s.dead++
@@ -104,9 +113,12 @@ func (s *sum) add(a dispatch.Attempt) {
 	}
 }
 
+// endPeriod shows the summaries and resets the counts. The timer keeps running only while a target
+// is busy.
 func (f *Feed) endPeriod() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	f.showSums()
 	f.timer = nil
 	for _, t := range f.targets {
@@ -118,17 +130,19 @@ func (f *Feed) endPeriod() {
 	}
 }
 
-// Flush shows the sums of the current period.
+// Flush shows the summaries of the current period.
 func (f *Feed) Flush() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.showSums()
 }
 
+// showSummaries logs and resets each target's summary. The caller holds f.mu.
 func (f *Feed) showSums() {
 	for _, target := range slices.Sorted(maps.Keys(f.targets)) {
 		s := f.targets[target].unshown
 		f.targets[target].unshown = sum{}
+
 		text := fmt.Sprintf("… → %s %s delivered", human.Printable(target), human.Number(s.delivered))
 		failures := fmt.Sprintf("%s, %s failed, %s dead; last: %s", text, human.Number(s.failed), human.Number(s.dead), describe(target, s.lastFailure))
 		switch {
@@ -142,7 +156,8 @@ func (f *Feed) showSums() {
 	}
 }
 
-// describe returns the line of an attempt. Like the log, it has no payload and nothing of the response's body.
+// describeAttempt formats an attempt as one line. Like all log output, the line includes neither
+// the payload nor the response body.
 func describe(target string, a dispatch.Attempt) string {
 	aggregate := human.Printable(a.Aggregate.Type + "/" + a.Aggregate.ID)
 	route := fmt.Sprintf("%s %s → %s", human.Printable(a.Type), aggregate, human.Printable(target))
@@ -153,6 +168,7 @@ func describe(target string, a dispatch.Attempt) string {
 		}
 		return fmt.Sprintf("%s %s %d ms", route, status, a.Duration.Milliseconds())
 	}
+
 	next := "next attempt in " + human.Duration(a.Next)
 	switch {
 	case a.Dead:

@@ -6,21 +6,21 @@ import (
 	"time"
 )
 
-// LogQueue passes writes on to a service's stderr from a goroutine of its own, so that no part of the
-// service waits for a pipe that is not read. Lines that do not fit are dropped and counted.
+// LogQueue is an asynchronous writer for a service's stderr. It keeps the service from blocking on
+// a pipe that is not being read. If its buffer of 1 MiB is full, it drops lines and counts them.
 type LogQueue struct {
 	out io.Writer
 
 	mu      sync.Mutex
 	pending []byte
 	dropped int
-	flushed chan struct{} // closed when the goroutine has ended; nil while none runs
+	flushed chan struct{} // The drain goroutine closes it on exit. It is nil while none runs.
 	report  func(dropped int)
 }
 
 const (
 	logQueueBytes = 1 << 20
-	// flushWithin is how long a service that ends waits for its last lines.
+	// flushTimeout is how long a stopping service waits for its last lines to be written.
 	flushWithin = time.Second
 )
 
@@ -31,10 +31,12 @@ func NewLogQueue(out io.Writer) *LogQueue { return &LogQueue{out: out} }
 func (q *LogQueue) Write(line []byte) (int, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if len(q.pending) > 0 && len(q.pending)+len(line) > logQueueBytes {
 		q.dropped++
 		return len(line), nil
 	}
+
 	q.pending = append(q.pending, line...)
 	if q.flushed == nil {
 		q.flushed = make(chan struct{})
@@ -43,6 +45,7 @@ func (q *LogQueue) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
+// drain writes the pending lines, and returns when there are none left.
 func (q *LogQueue) drain() {
 	for {
 		q.mu.Lock()
@@ -57,25 +60,28 @@ func (q *LogQueue) drain() {
 			return
 		}
 		q.mu.Unlock()
-		_, _ = q.out.Write(lines) // there is no other place for an error
+
+		_, _ = q.out.Write(lines) // There is nowhere to report an error.
 		if dropped > 0 && report != nil {
 			report(dropped)
 		}
 	}
 }
 
-// OnDrop makes the queue call report once it has room again after it has dropped lines.
+// OnDrop sets a function that receives the number of dropped lines, once the output accepts writes
+// again.
 func (q *LogQueue) OnDrop(report func(dropped int)) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.report = report
 }
 
-// Flush waits until all lines are written, but no longer than flushWithin.
+// Flush waits until all lines are written, but no longer than flushTimeout.
 func (q *LogQueue) Flush() {
 	q.mu.Lock()
 	flushed := q.flushed
 	q.mu.Unlock()
+
 	if flushed != nil {
 		select {
 		case <-flushed:

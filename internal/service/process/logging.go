@@ -1,5 +1,5 @@
-// Package process sets up what a long-running process needs besides its work: its log, the export
-// of traces, and the return of idle memory.
+// Package process sets up the infrastructure of a long-running process: logging, the export of
+// traces, and the tuning of the garbage collector.
 package process
 
 import (
@@ -46,7 +46,8 @@ func readableDuration(d time.Duration) string {
 	return d.Round(unit).String()
 }
 
-// IsWatched reports whether w is a terminal on which `outlog run` writes for a person.
+// IsInteractive reports whether to log in the plain format for people: the service is `outlog run`,
+// no format is configured, and w is a terminal.
 func IsWatched(w io.Writer, c *settings.Config) bool {
 	return c.Service() == settings.Run && c.LogFormat == "auto" && isTerminal(w)
 }

@@ -29,8 +29,8 @@ type otlp struct {
 	header http.Header
 }
 
-// otlpVariable is a setting of the exporter: the variable for traces wins over
-// that for all signals.
+// otlpVariable returns the name and the value of the environment variable for one of the exporter's
+// settings. The variable for traces takes precedence over the general one.
 func otlpVariable(name string) (variable, value string) {
 	variable = "OTEL_EXPORTER_OTLP_TRACES_" + name
 	if value = os.Getenv(variable); value == "" {
@@ -40,8 +40,8 @@ func otlpVariable(name string) (variable, value string) {
 	return variable, value
 }
 
-// otlpURL is where spans are sent. given is false when no variable sets it. An
-// error is an errTracingVariable, and the URL is then the default.
+// otlpURL returns the URL to which spans are sent, and whether a variable sets it. If that variable
+// is invalid, otlpURL returns the default URL together with an errTracingVariable.
 func otlpURL() (u *url.URL, given bool, err error) {
 	variable, endpoint := otlpVariable("ENDPOINT")
 	u, err = url.Parse(endpoint)
@@ -58,8 +58,8 @@ func otlpURL() (u *url.URL, given bool, err error) {
 	return &url.URL{Scheme: "http", Host: "localhost:4318", Path: "/v1/traces"}, endpoint != "", err
 }
 
-// newOTLP returns the client that the variables ask for. Its error names those
-// that are ignored, each an errTracingVariable; the client works without them.
+// newOTLPClient configures a client from the environment. It always returns a working client. The
+// error lists the invalid variables that it has ignored, each as an errTracingVariable.
 func newOTLP() (*otlp, error) {
 	var errs []error
 	ignore := func(wrong bool, variable, reason string) {
@@ -96,6 +96,8 @@ func newOTLP() (*otlp, error) {
 	}}, errors.Join(append(errs, err)...)
 }
 
+// parseHeaders parses a list such as "a=1,b=x%20y". If any entry is invalid, it returns an empty
+// header and false.
 func parseHeaders(text string) (http.Header, bool) {
 	h := http.Header{}
 	for entry := range strings.SplitSeq(text, ",") {
@@ -123,6 +125,7 @@ func otlpTLS() (*tls.Config, error) {
 		}
 		c.RootCAs = roots
 	}
+
 	variable, file := otlpVariable("CLIENT_CERTIFICATE")
 	_, key := otlpVariable("CLIENT_KEY")
 	if file != "" || key != "" {
@@ -135,17 +138,17 @@ func otlpTLS() (*tls.Config, error) {
 	return c, nil
 }
 
-// Start does nothing: each upload connects.
+// Start does nothing, because uploads connect on demand.
 func (o *otlp) Start(context.Context) error { return nil }
 
-// Stop closes what is open.
+// Stop closes the idle connections.
 func (o *otlp) Stop(context.Context) error {
 	o.client.CloseIdleConnections()
 	return nil
 }
 
-// UploadTraces sends spans once. On the wire a request equals a TracesData: one repeated
-// field, of the same type and number.
+// UploadTraces makes one attempt to send spans. It encodes a TracesData in place of OTLP's request
+// type. Both have the same wire format: one repeated field with the same type and number.
 func (o *otlp) UploadTraces(ctx context.Context, spans []*tracepb.ResourceSpans) error {
 	body, err := proto.Marshal(&tracepb.TracesData{ResourceSpans: spans})
 	if err != nil {
@@ -156,15 +159,18 @@ func (o *otlp) UploadTraces(ctx context.Context, spans []*tracepb.ResourceSpans)
 		return err
 	}
 	req.Header = o.header.Clone()
+
 	resp, err := o.client.Do(req)
 	if e, ok := errors.AsType[*url.Error](err); ok {
-		err = e.Err // without the URL, which may hold a secret: it is logged
+		err = e.Err // The error is logged, so drop the URL, which may hold a secret.
 	}
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
-	_, _ = io.Copy(io.Discard, io.LimitReader(resp.Body, 64<<10)) // so that the connection is used again
+
+	// Read the body, so that the connection can be reused.
+	_, _ = io.Copy(io.Discard, io.LimitReader(resp.Body, 64<<10))
 	if resp.StatusCode/100 != 2 {
 		return fmt.Errorf("the collector answers %s", resp.Status)
 	}

@@ -12,11 +12,11 @@ import (
 	"outlog/internal/service/program"
 )
 
-// plainHandler writes log lines for a person, between those of the application:
+// plainHandler formats log lines for a terminal that outlog may share with the application:
 //
 //	14:03:07 outlog WARN message (key: value, key: value)
 type plainHandler struct {
-	out     io.Writer // takes concurrent writes
+	out     io.Writer // It must be safe for concurrent use.
 	options *slog.HandlerOptions
 	words   program.Words
 	attrs   []slog.Attr
@@ -39,10 +39,12 @@ func (h plainHandler) Handle(_ context.Context, r slog.Record) error {
 		line += r.Level.String() + " "
 	}
 	line += h.text(slog.String(slog.MessageKey, r.Message))
+
 	var details []string
 	for _, a := range slices.AppendSeq(slices.Clone(h.attrs), r.Attrs) {
 		text := h.text(a)
 		if a.Key == "what" {
+			// The value of this key is one of the engine's terms, such as "redriven".
 			text = h.words.Term(text)
 		}
 		if text != "" && a.Key != "component" {
@@ -52,10 +54,12 @@ func (h plainHandler) Handle(_ context.Context, r slog.Record) error {
 	if len(details) > 0 {
 		line += " (" + strings.Join(details, ", ") + ")"
 	}
+
 	_, err := io.WriteString(h.out, line+"\n")
 	return err
 }
 
+// formatValue returns an attribute's value, redacted and without control characters.
 func (h plainHandler) text(a slog.Attr) string {
 	a.Value = a.Value.Resolve()
 	return human.Printable(h.options.ReplaceAttr(nil, a).Value.String())

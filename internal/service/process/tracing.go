@@ -21,11 +21,12 @@ import (
 	"outlog/internal/service/settings"
 )
 
+// TracingErrorMessage is the log message for errors of the OpenTelemetry SDK.
 const LogTraceTrouble = "trouble with traces"
 
-// serve traces when the standard variables of OpenTelemetry say so: where an endpoint for OTLP
-// is set, or OTEL_TRACES_EXPORTER=otlp. otlp.go reads the exporter's variables; the SDK reads
-// the others. There are no flags: these names are standard.
+// Tracing is configured only through OpenTelemetry's standard environment variables. It is on if an
+// OTLP endpoint is set, or with OTEL_TRACES_EXPORTER=otlp. otlp.go reads the exporter's variables,
+// and the SDK reads the others.
 
 const (
 	otelDisabled = "OTEL_SDK_DISABLED"
@@ -33,12 +34,13 @@ const (
 	otlpTraces   = "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"
 )
 
-// errTracingVariable marks a variable whose value this program does not know. It
-// is ignored, as OpenTelemetry asks: the variables are meant for all programs.
-// Values that may hold a secret are not shown.
+// errTracingVariable marks a variable whose value outlog does not support. OpenTelemetry asks
+// programs to ignore such a value, because the variables are shared with other programs. The errors
+// do not quote values that may hold a secret.
 var errTracingVariable = errors.New("environment variable ignored")
 
-// exporters are the names in OTEL_TRACES_EXPORTER, which may be a list.
+// parseExporters reads the comma-separated list in OTEL_TRACES_EXPORTER. It returns an error if the
+// list has a name other than "otlp" and "none", but its other results are still valid.
 func exporters() (otlp, none bool, unknown error) {
 	for name := range strings.SplitSeq(os.Getenv(otelExporter), ",") {
 		switch strings.ToLower(strings.TrimSpace(name)) {
@@ -54,7 +56,7 @@ func exporters() (otlp, none bool, unknown error) {
 	return otlp, none, unknown
 }
 
-// tracingOn reports whether the variables ask for spans.
+// isTracingEnabled reports whether the environment variables turn tracing on.
 func tracingOn() bool {
 	if strings.EqualFold(os.Getenv(otelDisabled), "true") {
 		return false
@@ -73,6 +75,7 @@ func IgnoredVariables() error {
 	if none {
 		return unknown
 	}
+
 	_, given, err := otlpURL()
 	if tracingOn() {
 		_, err = newOTLP()
@@ -82,8 +85,8 @@ func IgnoredVariables() error {
 	return errors.Join(unknown, err)
 }
 
-// StartTracing returns the provider of spans, nil if none are asked for, and a stop
-// function that sends the remaining spans within limit.
+// StartTracing returns a tracer provider, or nil if tracing is off. It also returns a stop
+// function, which sends the remaining spans within stopTimeout.
 func StartTracing(ctx context.Context, log *slog.Logger, version string, limit time.Duration) (trace.TracerProvider, func(), error) {
 	if err := IgnoredVariables(); err != nil {
 		log.Warn("variables of OpenTelemetry are ignored", "error", err)
@@ -91,20 +94,26 @@ func StartTracing(ctx context.Context, log *slog.Logger, version string, limit t
 	if !tracingOn() {
 		return nil, func() {}, nil
 	}
+
 	otel.SetLogger(logr.FromSlogHandler(log.Handler()))
 	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { log.Warn(LogTraceTrouble, "error", err) }))
-	client, _ := newOTLP() // the error is logged
+	client, _ := newOTLP() // Its error was logged above.
 	otlp, err := otlptrace.New(ctx, client)
 	if err != nil {
 		return nil, nil, fmt.Errorf("export traces: %w", err)
 	}
-	res, err := resource.New(ctx, resource.WithTelemetrySDK(),
-		resource.WithAttributes(semconv.ServiceName("outlog"), semconv.ServiceVersion(version)), resource.WithFromEnv())
-	if err != nil { // it holds the attributes that could be read
+
+	res, err := resource.New(ctx,
+		resource.WithTelemetrySDK(),
+		resource.WithAttributes(semconv.ServiceName("outlog"), semconv.ServiceVersion(version)),
+		resource.WithFromEnv())
+	if err != nil {
+		// The resource still has the attributes that could be read.
 		log.Warn(LogTraceTrouble, "error", err)
 	}
 	provider := sdk.NewTracerProvider(sdk.WithBatcher(&exporter{SpanExporter: otlp, log: log}), sdk.WithResource(res))
 	log.Info("traces are exported", "endpoint", settings.Hosts(client.url))
+
 	return provider, func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
 		defer cancel()
@@ -123,7 +132,7 @@ type exporter struct {
 
 func (e *exporter) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) error {
 	err := e.SpanExporter.ExportSpans(ctx, spans)
-	// A time-out is logged too.
+	// Report ignores errors once its context has ended, but a timeout should be logged too.
 	e.outage.Report(context.WithoutCancel(ctx), e.log, err, "traces are not exported and are lost", "traces are exported again")
 	return nil
 }

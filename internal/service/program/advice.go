@@ -13,12 +13,14 @@ import (
 	"outlog/store"
 )
 
-// Other describes the program by what it has left in its log. It returns "" for a built-in
-// application, and for an unused log, which such an application may take.
+// DescribeForeign returns a phrase for messages, such as "the program with the consumers a, b", if
+// the log belongs to a program that is not built in. It returns "" for the log of a built-in
+// application, and for an unused log, which a built-in application may still claim.
 func (p Program) Other(ctx context.Context, db *store.DB) (string, error) {
 	if p.builtIn != nil {
 		return "", nil
 	}
+
 	names, err := consumerstate.Names(ctx, private.Reader(db))
 	if err != nil {
 		return "", err
@@ -26,8 +28,11 @@ func (p Program) Other(ctx context.Context, db *store.DB) (string, error) {
 	if len(names) > 0 {
 		return "the program with the consumers " + human.Printable(strings.Join(names, ", ")), nil
 	}
+
 	var used bool
-	err = private.Reader(db).QueryRowContext(ctx, `SELECT pruned_through > 0 OR EXISTS (SELECT 1 FROM outbox) FROM outlog_meta`).Scan(&used)
+	err = private.Reader(db).
+		QueryRowContext(ctx, `SELECT pruned_through > 0 OR EXISTS (SELECT 1 FROM outbox) FROM outlog_meta`).
+		Scan(&used)
 	if err != nil {
 		return "", err
 	}
@@ -37,7 +42,8 @@ func (p Program) Other(ctx context.Context, db *store.DB) (string, error) {
 	return "a program without consumers", nil
 }
 
-// MayRun refuses `outlog run` the log of a built-in application, whose events it would begin to deliver.
+// CheckUsableByRun returns an error if the log belongs to a built-in application. `outlog run` must
+// not use such a log, because it would begin to deliver that application's events.
 func (p Program) MayRun(dir string) error {
 	if p.builtIn == nil {
 		return nil

@@ -1,5 +1,5 @@
-// Package program decides which program a log belongs to: `outlog run`, an application that is built
-// in, or a user's own. Commands take their words, checks and advice from the result.
+// Package program detects which program a log belongs to: `outlog run`, a built-in application, or
+// a user's own Go program. Commands adapt their wording, checks and advice to the result.
 package program
 
 import (
@@ -18,12 +18,12 @@ type Program struct {
 	Words Words
 	// HasTargets says that the log's consumers are the targets of a configuration, which can be reloaded.
 	HasTargets bool
-	// Title and Migrations are those of a built-in application, and otherwise empty.
+	// Title and Migrations are set only for a built-in application.
 	Title      string
 	Migrations []store.Migrations
-	Checks     []store.Check // of its own tables
+	Checks     []store.Check // Consistency checks for the program's own tables.
 
-	builtIn *service.Plugin // or nil
+	builtIn *service.Plugin // It is nil unless the program is a built-in application.
 }
 
 // Run returns the program `outlog run`.
@@ -31,10 +31,11 @@ func Run() Program {
 	return Program{Words: targetWords, HasTargets: true, Checks: []store.Check{intake.Check}}
 }
 
-// Embedding returns a Go program of which nothing more is known.
+// Embedding returns the description of an unknown Go program that embeds outlog.
 func Embedding() Program { return Program{Words: consumerWords} }
 
-// Of returns the program of a log. It reads only the schema, so it also works if tables are damaged.
+// Detect finds the program that a log belongs to, by looking for each program's table of
+// migrations. It reads only the schema, so it also works if tables are damaged.
 func Of(ctx context.Context, db *store.DB, builtIn []*service.Plugin) (Program, error) {
 	p := Embedding()
 	isRun, err := parked.HasTable(ctx, private.Reader(db), intake.Migrations.Table)
@@ -44,6 +45,7 @@ func Of(ctx context.Context, db *store.DB, builtIn []*service.Plugin) (Program, 
 	if isRun {
 		p = Run()
 	}
+
 	for _, app := range builtIn {
 		owns, err := parked.HasTable(ctx, private.Reader(db), app.Migrations.Table)
 		if err != nil {

@@ -11,19 +11,22 @@ import (
 
 // Words has the texts that differ between the targets of `outlog run` and the consumers of a Go program.
 type Words struct {
-	Stored        string // an event has entered the log
-	Finished      string // a consumer has succeeded with it
-	Relay         string // the row of the stream's relay in a table
-	Untaken       string // precedes the types that no consumer takes
+	Stored        string // The word for an event that has entered the log.
+	Finished      string // The word for an event that a consumer has handled successfully.
+	Relay         string // The label of the stream's relay in tables.
+	Untaken       string // The text before a list of event types that no consumer receives.
 	UntakenAdvice string
 
-	Behind  func(outbox.Holder) string // a consumer keeps events from being pruned
-	Finding func(health.Reason) string // a reason with its component
+	// DescribeHolder describes a consumer whose cursor keeps events from being pruned.
+	Behind func(outbox.Holder) string
+	// DescribeReason formats a health reason together with its component.
+	Finding func(health.Reason) string
 
 	terms map[string]string
 }
 
-// Term returns the words for one of the engine's keys or values. Output that programs read keeps the original.
+// Term translates one of the engine's terms for people, for example "consumer" to "target".
+// Machine-readable output keeps the engine's terms.
 func (w Words) Term(name string) string { return cmp.Or(w.terms[name], name) }
 
 var targetTerms = map[string]string{

@@ -14,14 +14,16 @@ import (
 	"outlog/internal/engine/dispatch"
 )
 
-// scopedToken returns the function that finds the token of a request's route: a pull target's
-// own, or post for POST /events. It uses a mux, so that it reads a path as the routes do.
+// routeTokenFinder returns a function that finds the extra token that a request's route accepts: a
+// pull target's own token, or postToken for POST /events. Other routes have none. It matches
+// requests with a ServeMux, so that it parses paths exactly as the real routes do.
 func scopedToken(targets *deliver.Set, post string) func(*http.Request) string {
 	const postEvents = "POST /events"
 	mux := http.NewServeMux()
 	for _, pattern := range []string{postEvents, "POST /pull/{name}", "POST /pull/{name}/{verb}"} {
 		mux.Handle(pattern, http.NotFoundHandler())
 	}
+
 	return func(r *http.Request) string {
 		switch _, pattern := mux.Handler(r); pattern {
 		case "":
@@ -29,6 +31,7 @@ func scopedToken(targets *deliver.Set, post string) func(*http.Request) string {
 		case postEvents:
 			return post
 		}
+
 		segment, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/pull/"), "/")
 		return targets.Token(segment)
 	}
@@ -41,7 +44,7 @@ func (r *Runner) warnOfShortTokens(c *Config) {
 	}
 }
 
-// withTargets gives the console the configured targets.
+// withConsoleTargets is middleware that makes the configured targets available to the console.
 func (r *Runner) withTargets(next http.Handler) http.Handler {
 	return console.WithService(next, consoleTargets{r.targets, r.config})
 }
@@ -49,14 +52,22 @@ func (r *Runner) withTargets(next http.Handler) http.Handler {
 // consoleTargets implements console.Service.
 type consoleTargets struct {
 	set     *deliver.Set
-	started *Config // paths do not change at a reload
+	started *Config // It is only used to redact paths, which a reload cannot change.
 }
 
 func (c consoleTargets) Redact(text string) string { return c.started.Redact(text) }
 
 func (c consoleTargets) Targets() (list []console.Target) {
 	for _, t := range c.set.List() {
-		list = append(list, console.Target{Name: t.Name, Kind: t.Kind, To: t.Host, Types: t.Types, Rate: t.Rate, Testable: t.CanTest, Skipped: c.set.Skipped(t.Name)})
+		list = append(list, console.Target{
+			Name:     t.Name,
+			Kind:     t.Kind,
+			To:       t.Host,
+			Types:    t.Types,
+			Rate:     t.Rate,
+			Testable: t.CanTest,
+			Skipped:  c.set.Skipped(t.Name),
+		})
 	}
 	return list
 }
@@ -66,6 +77,7 @@ func (c consoleTargets) SendTest(ctx context.Context, name string) (string, erro
 	if err != nil {
 		return "", err
 	}
+
 	text := fmt.Sprintf("%s after %s", r.Status, human.Duration(r.Duration))
 	if r.Response != "" {
 		text += ": " + r.Response

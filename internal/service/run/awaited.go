@@ -12,8 +12,9 @@ import (
 	"outlog/node"
 )
 
-// migrationTime is how long an application may take to create its file or its tables, in all its starts
-// together. After that, a mistake in the settings or a failing migration is the more likely cause.
+// migrationGracePeriod is how long an application may take to create its file or its tables, summed
+// over all its starts. After that, a mistake in the settings or a failing migration is the more
+// likely reason why they are missing.
 const migrationTime = 5 * time.Minute
 
 const expectedAdvice = "outlog waits for the application's migrations"
@@ -27,11 +28,13 @@ func awaitedPath(dir string) string { return node.DatabasePath(dir) + ".awaited"
 
 func readAwaited(dir string) time.Duration {
 	var a awaited
-	_ = readJSON(awaitedPath(dir), &a) // without it, the time begins again
+	_ = readJSON(awaitedPath(dir), &a) // Without the file, the grace period starts over.
 	return a.Time
 }
 
-// countAwaited returns since when a source is missing, as if the earlier starts had been part of this one.
+// includeEarlierWait adjusts the time since which a file or table has been missing. If the
+// application is expected to create it, the time is moved back by the wait of earlier starts, so
+// that a restart does not renew the grace period.
 func (r *Runner) countAwaited(expected bool, since time.Time) time.Time {
 	if expected {
 		return since.Add(-r.awaited)
@@ -44,19 +47,23 @@ func (r *Runner) awaitsMigrations() bool {
 	if p := r.currentConfig().Pattern; p != nil && p.CheckFolder() != nil {
 		return true
 	}
+
 	for _, c := range r.captures {
 		if slices.ContainsFunc(c.Status(), func(s capture.Status) bool { return s.Expected }) {
 			return true
 		}
 	}
+
 	return slices.ContainsFunc(r.intakes, func(in *intake.Intake) bool { return in.Status().Expected })
 }
 
-// recordAwaited keeps the record up to date until the migrations are done, or ctx ends.
+// trackMigrationWait regularly saves the total time spent waiting for the application's migrations,
+// and once more when ctx ends. When the migrations are done, it deletes the file and returns.
 func (r *Runner) recordAwaited(ctx context.Context) {
 	path := awaitedPath(r.currentConfig().Dir)
 	began := time.Now()
 	stored := r.awaited
+
 	for running := true; running; {
 		running = retry.Sleep(ctx, 15*time.Second)
 		if !r.awaitsMigrations() {

@@ -42,14 +42,15 @@ func (c *Config) checkCapture() error {
 		}
 		c.warnOfCapturedTypes(*s)
 	}
+
 	if c.Outbox != nil && !*c.Outbox && len(c.Capture) == 0 {
 		errs = append(errs, c.Errorf("outbox", "no table is captured, so there would be no events; remove this setting, or add tables under capture"))
 	}
 	return errors.Join(errs...)
 }
 
-// warnOfCapturedTypes warns of an entry of a target's types that is about a captured table, but
-// matches none of its events.
+// warnOfCapturedTypes warns of each pattern in a target's `types` that begins with the name of a
+// captured table, but matches no event type of any captured table.
 func (c *Config) warnOfCapturedTypes(s capture.Spec) {
 	for _, t := range c.Targets {
 		for _, pattern := range t.Types {
@@ -64,9 +65,12 @@ func (c *Config) warnOfCapturedTypes(s capture.Spec) {
 	}
 }
 
-// mayCapture refuses a table that was never captured and cannot be. Trouble with a known table
-// does not prevent a start, because the other tables and the deliveries must continue.
-func mayCapture(ctx context.Context, file *appfile.File, specs []capture.Spec, known []capturestate.Table) (err error) {
+// validateNewTables returns an error for each newly listed table that cannot be captured. It skips
+// the tables that were captured before: a problem with one of them must not prevent a start,
+// because the other tables and the deliveries must continue.
+func mayCapture(
+	ctx context.Context, file *appfile.File, specs []capture.Spec, known []capturestate.Table,
+) (err error) {
 	reader := file.Reader()
 	for _, s := range specs {
 		if knownAs(known, s).Since == nil {
@@ -76,7 +80,7 @@ func mayCapture(ctx context.Context, file *appfile.File, specs []capture.Spec, k
 	return errors.Join(err, reader.Close())
 }
 
-// knownAs returns what the log knows about a table, or the zero value.
+// findStoredTable returns the stored state of a table, or the zero value if there is none.
 func knownAs(known []capturestate.Table, s capture.Spec) (t capturestate.Table) {
 	if i := slices.IndexFunc(known, func(t capturestate.Table) bool { return strings.EqualFold(t.Name, s.Table) }); i >= 0 {
 		t = known[i]
@@ -84,7 +88,8 @@ func knownAs(known []capturestate.Table, s capture.Spec) (t capturestate.Table) 
 	return t
 }
 
-// openCaptures creates a capture for each of the files that has captured tables.
+// openCaptures creates a capture for each file that has captured tables. The files are in the order
+// of Config.Files.
 func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error {
 	c, db := r.config, r.node.Store()
 	paths := c.Files()
@@ -92,6 +97,7 @@ func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error 
 	if err != nil {
 		return err
 	}
+
 	for i, file := range files {
 		if err := mayCapture(ctx, file, c.Captured(paths[i]), known); err != nil {
 			return err
@@ -100,7 +106,13 @@ func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error 
 	if err := capture.Register(ctx, db, c.Capture); err != nil {
 		return err
 	}
-	o := capture.Options{Restored: r.restored, Expected: r.o.Application != nil, Redact: c.Redact, Logger: r.o.Logger.With("component", "capture")}
+
+	o := capture.Options{
+		Restored: r.restored,
+		Expected: r.o.Application != nil,
+		Redact:   c.Redact,
+		Logger:   r.o.Logger.With("component", "capture"),
+	}
 	for i := range files {
 		if specs := c.Captured(paths[i]); len(specs) > 0 {
 			var next *capture.Capture

@@ -15,12 +15,13 @@ import (
 	"outlog/node"
 )
 
-// reportTables reports on the captured tables.
+// reportTables adds the problems of the captured tables to a health report.
 func (r *Runner) reportTables(ctx context.Context, report *health.Report) error {
 	var all []capture.Status
 	for _, c := range r.captures {
 		all = append(all, c.Status()...)
 	}
+
 	for _, s := range all {
 		if s.State == capturestate.Starting {
 			report.MarkUnchecked(capturestate.Component(s.Table))
@@ -29,6 +30,7 @@ func (r *Runner) reportTables(ctx context.Context, report *health.Report) error 
 		report.Add(slices.Concat(uncaptured(s), partlyCaptured(s))...)
 	}
 	report.Add(slices.Concat(gaps(all, capture.NewCopy), gaps(all, capture.RestoredCopy))...)
+
 	known, err := capturestate.List(ctx, private.Reader(r.node.Store()))
 	for _, t := range known {
 		if !t.Listed && t.Rows > 0 {
@@ -40,7 +42,8 @@ func (r *Runner) reportTables(ctx context.Context, report *health.Report) error 
 	return err
 }
 
-// uncaptured reports a table from which no events come, or no deletions.
+// notCapturedReasons reports a table that produces no events, or whose deletions wait for an
+// operator.
 func uncaptured(s capture.Status) []node.Reason {
 	var kind *health.Kind
 	var advice string
@@ -68,10 +71,11 @@ func uncaptured(s capture.Status) []node.Reason {
 	return []node.Reason{kind.ReasonSince(capturestate.Component(s.Table), s.Since, s.Reason, advice)}
 }
 
-// partlyCaptured reports changes of a table that make no events.
+// partlyCapturedReasons reports the columns and rows of a table whose changes produce no events.
 func partlyCaptured(s capture.Status) []node.Reason {
 	var details, advice []string
 	kind := health.CaptureIncomplete
+
 	if len(s.Dropped) > 0 {
 		details = []string{"these listed columns have left the table: " + human.Printable(strings.Join(s.Dropped, ", "))}
 		advice = []string{s.DroppedAdvice}
@@ -85,22 +89,26 @@ func partlyCaptured(s capture.Status) []node.Reason {
 		details = append(details, fmt.Sprintf("%s no events, because another row has the same key, such as %s", human.Count(s.Skipped, "row makes", "rows make"), s.SkippedID))
 		advice = append(advice, "give each row a key of its own")
 	}
+
 	if len(details) == 0 {
 		return nil
 	}
 	return []node.Reason{kind.Reason(capturestate.Component(s.Table), strings.Join(details, "; "), strings.Join(advice, "; "))}
 }
 
-// gaps reports, in one reason, the tables that recently had a kind of gap.
+// gapReasons returns one reason for all tables that recently had the given kind of gap. A gap is a
+// period whose changes are unknown, because outlog's copy of the table is new or was restored.
 func gaps(all []capture.Status, gap capture.Gap) []node.Reason {
 	all = slices.DeleteFunc(slices.Clone(all), func(s capture.Status) bool { return s.Gap != gap || time.Since(s.GapAt) >= noticeShown })
 	if len(all) == 0 {
 		return nil
 	}
+
 	component, table := capturestate.Component(all[0].Table), human.ShellQuote(all[0].Table)
 	if len(all) > 1 {
 		component, table = fmt.Sprint(len(all), " captured tables"), "TABLE"
 	}
+
 	advice := "`outlog capture resend " + table + "` sends every row as it is now, but no deletions"
 	kind := health.DirectoryFresh
 	if gap == capture.NewCopy {

@@ -15,13 +15,15 @@ import (
 	"outlog/internal/service"
 )
 
-// crashAlarmTime bounds how long the alarm about a crash loop delays the exit. It has to wait for a check.
+// crashAlarmTimeout limits how long the alarm about a crash loop delays the exit. The alarm is only
+// sent after a health check.
 const crashAlarmTime = 4 * rules.CheckInterval
 
-// serveApplication runs the service until the application has ended, and its last events are delivered.
+// serveApplication runs the service until the child has exited and its last events are delivered.
 func (r *Runner) serveApplication(ctx context.Context, o service.Options) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
+
 	a, ready := r.o.Application, o.Ready
 	o.Listen = a.listener
 	o.Continues = func() bool { return a.running.Err() == nil }
@@ -47,14 +49,16 @@ func (r *Runner) serveApplication(ctx context.Context, o service.Options) error 
 	return service.Run(ctx, r.node, o)
 }
 
-// noteFailure counts an application that has failed by itself towards a crash loop. Such starts may all be
-// shorter than a health check, so one of them stays for the alarm.
+// recordChildCrash counts a child that has failed without a stop signal towards a crash loop. In a
+// crash loop, every run may end before its first health check. So if an alarm is due,
+// recordChildCrash keeps this run alive until the alarm has been sent.
 func (r *Runner) noteFailure(ctx context.Context) {
 	a := r.o.Application
 	if a.result == nil || a.unasked.Err() != nil {
 		return
 	}
 	health.MarkApplicationFailed(r.node.Watch())
+
 	ctx, cancel := context.WithTimeout(ctx, crashAlarmTime)
 	defer cancel()
 	defer context.AfterFunc(a.unasked, cancel)()
@@ -62,25 +66,28 @@ func (r *Runner) noteFailure(ctx context.Context) {
 	}
 }
 
-// deliverLast imports the application's last changes and waits for their deliveries, within
-// drain_timeout. The next start does what remains.
+// deliverFinalEvents imports the application's last changes, and waits up to drain_timeout for
+// their delivery. The next start delivers the rest.
 func (r *Runner) deliverLast(ctx context.Context) {
 	c := r.currentConfig()
 	ctx, cancel := context.WithTimeout(ctx, c.DrainTimeout)
 	defer cancel()
+
 	r.drainSources(ctx)
 	for _, t := range c.Targets {
 		for !t.Describe().IsPull && r.isDelivering(ctx, t.Name) {
-			dispatch.Flush(ctx, r.node.Store()) // many targets would store their results only after seconds
+			// With many targets, the results would otherwise be stored only after seconds.
+			dispatch.Flush(ctx, r.node.Store())
 			retry.Sleep(ctx, 20*time.Millisecond)
 		}
 	}
+
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		r.log.Info("drain_timeout is over; the next start delivers the remaining events")
 	}
 }
 
-// drainSources reads each source once more. The sources log their own trouble.
+// drainSources reads each source one last time. The sources log their own errors.
 func (r *Runner) drainSources(ctx context.Context) {
 	var draining sync.WaitGroup
 	for _, in := range r.intakes {
@@ -93,8 +100,8 @@ func (r *Runner) drainSources(ctx context.Context) {
 	draining.Wait()
 }
 
-// isDelivering reports whether a target has events that are due, and does not back off. Its receiver
-// is often the application, which will not come back.
+// isDelivering reports whether a target has due events and is not backing off. A target that backs
+// off is not worth waiting for, because its receiver is often the application that has just exited.
 func (r *Runner) isDelivering(ctx context.Context, name string) bool {
 	head, err := r.Head(ctx)
 	if err != nil || !r.live(name).PausedSince.IsZero() {

@@ -19,12 +19,22 @@ func DeleteLog(lock *platform.Lock, database, stream string) error {
 	if err := deleteDerived(lock, database, stream); err != nil {
 		return err
 	}
+
 	dir := filepath.Dir(stream)
-	return deleteAll(database, database+"-wal", database+"-shm", damage.MarkerPath(database), stakesPath(database), consumerstate.StreamClaimPath(database),
-		recoveryPath(dir), marksPath(dir), awaitedPath(dir), overlapPath(dir))
+	return deleteAll(
+		database, database+"-wal", database+"-shm",
+		damage.MarkerPath(database),
+		stakesPath(database),
+		consumerstate.StreamClaimPath(database),
+		recoveryPath(dir),
+		marksPath(dir),
+		awaitedPath(dir),
+		overlapPath(dir),
+	)
 }
 
-// deleteDerived deletes the files that would mislead a new log.
+// deleteDerivedFiles deletes the leases, the ack logs, the stream and the pruning progress. They
+// refer to the old log's events, and would mislead a new log.
 func deleteDerived(lock *platform.Lock, database, stream string) error {
 	leases, err := withPrefix(filepath.Join(filepath.Dir(stream), targetfile.Leases+"-"))
 	if err != nil {
@@ -34,7 +44,10 @@ func deleteDerived(lock *platform.Lock, database, stream string) error {
 	if err != nil {
 		return err
 	}
-	if runtime.GOOS == "windows" { // there an open file cannot be deleted, which also protects a new owner
+
+	// Windows cannot delete an open file, so the lock must be released first. The same rule protects
+	// the files of a process that takes the lock in the meantime.
+	if runtime.GOOS == "windows" {
 		if err := lock.Release(); err != nil {
 			return err
 		}
@@ -51,7 +64,8 @@ func deleteAll(paths ...string) error {
 	return nil
 }
 
-// withPrefix returns the paths that begin with a prefix, in which no character is special.
+// pathsWithPrefix returns the existing paths that begin with prefix. Unlike filepath.Glob, it
+// treats no character as special.
 func withPrefix(prefix string) (paths []string, err error) {
 	dir := filepath.Dir(prefix)
 	entries, err := os.ReadDir(dir)

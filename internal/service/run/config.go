@@ -26,7 +26,7 @@ const FileName = "outlog.yaml"
 // file checks them against each other.
 type Config struct {
 	*settings.Config
-	choice recovery // as it was when the settings were read
+	choice recovery // The recovery record at the time when the settings were read.
 }
 
 // Read returns the settings of a configuration file, or an error.
@@ -38,8 +38,8 @@ func Read(path string) (*Config, error) {
 	return c, nil
 }
 
-// Load is settings.Load for run. Like that, it may return both an error and a Config with the
-// valid settings.
+// Load reads the settings of `outlog run`, and checks them against each other. Like settings.Load,
+// it may return both an error and a Config that has the valid settings.
 func Load(in settings.Input) (*Config, error) {
 	in.Service = settings.Run
 	loaded, err := settings.Load(in)
@@ -67,6 +67,7 @@ func Load(in settings.Input) (*Config, error) {
 			errs = append(errs, check.run())
 		}
 	}
+
 	c.takeChoice()
 	c.warnOfSyntax()
 	c.warnOfFormerLogs()
@@ -84,11 +85,14 @@ func FindDir(path string) (string, error) {
 	return readDir(settings.Input{File: path})
 }
 
-// DirOfStart is FindDir with the variables that override the file at a start. path may be "".
+// FindDirWithEnv is like FindDir, but lets environment variables override the file, as they do at a
+// start. path may be empty.
 func DirOfStart(path string) (string, error) {
 	return readDir(settings.Input{File: path, Variables: true})
 }
 
+// loadDataDir returns the data directory that follows from the settings `database` and `dir`. If
+// `dir` could be read, an error in the rest of the input does not hide it.
 func readDir(in settings.Input) (string, error) {
 	in.Service = settings.Run
 	in.Only = []string{"database", "dir"}
@@ -96,18 +100,21 @@ func readDir(in settings.Input) (string, error) {
 	if loaded == nil || (err != nil && loaded.Dir == "") {
 		return "", err
 	}
+
 	c := &Config{Config: loaded}
 	err = c.findDir()
 	return c.Dir, err
 }
 
-// Streams reports whether other programs may read the stream. If not, there is no stream, and
-// targets read the log directly.
+// HasStream reports whether the service publishes a NATS stream for other programs. Targets do not
+// need a stream, because they can read the log directly.
 func (c *Config) Streams() bool { return c.Given("nats") }
 
-// pageBytes returns the size of a new log's pages. An event changes a few hundred bytes on each of about ten
-// pages, and each is written whole. The copy of a captured table needs larger ones: with rows of 500 bytes it would
-// be twice as large, and each scan would take half as long again.
+// pageBytes returns the SQLite page size for a new log.
+//
+// Small pages reduce disk writes: an event changes a few hundred bytes on each of about ten pages,
+// and each page is written whole. Captured tables need larger pages. With small pages, the copy of
+// a table with 500-byte rows would be twice as large, and each scan would take 50% longer.
 func (c *Config) pageBytes() int {
 	if len(c.Capture) > 0 {
 		return 4096
@@ -121,7 +128,8 @@ func (c *Config) isFromPipe() bool {
 	return err == nil && !info.Mode().IsRegular()
 }
 
-// ReadAgain returns the settings for another start of the same process.
+// ReadAgain returns the settings for another start of the service in the same process. It reuses c
+// if the configuration came from a pipe.
 func (c *Config) ReadAgain(read func() (*Config, error)) (*Config, error) {
 	if !c.isFromPipe() {
 		return read()
@@ -130,11 +138,13 @@ func (c *Config) ReadAgain(read func() (*Config, error)) (*Config, error) {
 	return c, nil
 }
 
-// findDir checks the application's files, and sets the default data directory.
+// resolveDataDir checks the settings `database` and `dir`. If `dir` is not set, it derives the data
+// directory from the application's files.
 func (c *Config) findDir() error {
 	if err := c.findPattern(); err != nil {
 		return err
 	}
+
 	var errs []error
 	listed := map[string]bool{}
 	for i, path := range c.Databases {
@@ -144,6 +154,7 @@ func (c *Config) findDir() error {
 		}
 		listed[file] = true
 	}
+
 	switch {
 	case c.Dir != "":
 		if info, err := os.Stat(c.Dir); err == nil && !info.IsDir() {
@@ -169,6 +180,7 @@ func (c *Config) findDir() error {
 	return errors.Join(errs...)
 }
 
+// checkAccess checks the HTTP server's address, public host name and tokens.
 func (c *Config) checkAccess() error {
 	a := c.Access
 	if strings.ContainsAny(a.PublicHost, "/ ,") {
@@ -179,6 +191,7 @@ func (c *Config) checkAccess() error {
 			return c.Errorf(key, "the token cannot be sent in a header; use printable ASCII without spaces")
 		}
 	}
+
 	if err := web.CheckListen(a.Addr, a.Token); err != nil {
 		return c.Errorf("http", "%v", err)
 	}
@@ -188,10 +201,12 @@ func (c *Config) checkAccess() error {
 	return nil
 }
 
+// checkDisk checks that the retention settings fit each other and max_disk.
 func (c *Config) checkDisk() error {
 	if c.MaxDisk != 0 && c.RetentionBytes > c.MaxDisk {
 		return c.Errorf("retention_bytes", "must not be larger than max_disk, or events would be refused before any is deleted")
 	}
+
 	if c.MaxDisk != 0 && c.Retention == 0 && c.RetentionBytes > c.MaxDisk/2 {
 		c.Warnings = append(c.Warnings, c.Errorf("retention_bytes", "events can take twice their size on the disk, so max_disk may stop the import before any is deleted; set this to a third of max_disk").Error())
 	}
@@ -210,12 +225,14 @@ func (c *Config) checkArchive() error {
 
 // checkStream checks the settings of the stream as the broker does at a start.
 func (c *Config) checkStream() error {
-	if _, err := broker.New(broker.Options{Dir: "jetstream", LogID: "log", NATS: c.NATS}); err != nil { // New does no I/O
+	// broker.New does no I/O, so placeholders suffice for the directory and the log id.
+	if _, err := broker.New(broker.Options{Dir: "jetstream", LogID: "log", NATS: c.NATS}); err != nil {
 		return c.Errorf("nats", "%v", err)
 	}
 	return nil
 }
 
+// checkSite checks the settings with which a site connects to headquarters, if there are any.
 func (c *Config) checkSite() error {
 	if c.Given("join") {
 		return c.checkJoin()
@@ -223,6 +240,7 @@ func (c *Config) checkSite() error {
 	if !c.Given("upstream") {
 		return nil
 	}
+
 	if err := c.checkHub("upstream", "--upstream", c.Upstream); err != nil {
 		return err
 	}
@@ -232,7 +250,8 @@ func (c *Config) checkSite() error {
 	return nil
 }
 
-// checkJoin checks a site's token, and the keys that may accompany it.
+// checkJoin checks a site's join token and the settings that may accompany it. It takes the site's
+// name from the token.
 func (c *Config) checkJoin() error {
 	t, err := fleet.ParseToken(c.Join)
 	switch u := c.Upstream; {
@@ -247,10 +266,13 @@ func (c *Config) checkJoin() error {
 	case u.URL != "" && fleet.CheckURL(u.URL) != nil:
 		return c.Errorf("upstream.url", "with a token this can only be the hub's new address, such as wss://hq.example:8443; otherwise remove it")
 	}
+
 	c.Site = t.Site
 	return nil
 }
 
+// checkHeadquarters checks the settings for collecting events from sites. It also fills in
+// CollectSubjects and KeepIDs.
 func (c *Config) checkHeadquarters() error {
 	if !c.Collects && c.Hub == "" {
 		if c.SilentAfter > 0 {
@@ -258,12 +280,14 @@ func (c *Config) checkHeadquarters() error {
 		}
 		return nil
 	}
+
 	if c.SilentAfter > 0 && c.SilentAfter < headquarters.SilentAfter {
 		c.Warnings = append(c.Warnings, c.Errorf("silent_after", "an idle site sends a request only once a minute, so less than 3min causes false alarms").Error())
 	}
 	if _, err := headquarters.ParseHub(c.Hub); c.Hub != "" && err != nil {
 		return c.Errorf("hub", "%v", err)
 	}
+
 	for subject := range strings.SplitSeq(c.CollectSubject, ",") {
 		subject = strings.TrimSpace(subject)
 		if !fleet.SubjectPattern.MatchString(subject) {
@@ -272,6 +296,7 @@ func (c *Config) checkHeadquarters() error {
 		c.CollectSubjects = append(c.CollectSubjects, subject)
 	}
 	c.KeepIDs = c.CollectIDs == "keep"
+
 	switch {
 	case c.Collect != (broker.NATS{}):
 		return c.checkHub("collect", "--nats-url", c.Collect)
@@ -282,7 +307,8 @@ func (c *Config) checkHeadquarters() error {
 	}
 }
 
-// checkHub checks a connection to the NATS servers between sites and headquarters.
+// checkHubConnection checks the settings for connecting to the NATS servers between sites and
+// headquarters. It does not connect. key and flag name the setting in errors.
 func (c *Config) checkHub(key, flag string, n broker.NATS) error {
 	if n.URL == "" {
 		return c.Errorf(key, "the NATS servers are missing; set url (%s) to nats://host:port or tls://host:port", flag)
@@ -293,14 +319,17 @@ func (c *Config) checkHub(key, flag string, n broker.NATS) error {
 	return nil
 }
 
+// realPath returns the absolute form of a path, with symbolic links resolved.
 func realPath(path string) string { return platform.Resolve(platform.Absolute(path)) }
 
-// relativePath returns a path relative to the working directory, if it is below it.
+// relativePath shortens a path for messages. A path below the working directory becomes relative,
+// and any other path is returned unchanged.
 func relativePath(path string) string {
 	here, err := os.Getwd()
 	if err != nil || here == filepath.Dir(here) { // a service runs in /, and its messages are read elsewhere
 		return path
 	}
+
 	below, err := filepath.Rel(platform.Resolve(here), path)
 	if err != nil || !filepath.IsLocal(below) {
 		return path
@@ -308,8 +337,8 @@ func relativePath(path string) string {
 	return below
 }
 
-// warnOfSyntax adds a warning for each filter that has an assignment or a constant where it probably
-// meant to compare. It also tries notify_when, which needs no events.
+// lintFilters warns of likely mistakes in each target's `when`, and in `notify_when`. It also runs
+// `notify_when` on sample notifications, which is possible without a log.
 func (c *Config) warnOfSyntax() {
 	warn := func(key, when string) {
 		if operator := jq.FindAssignment(when); operator != "" {
@@ -321,6 +350,7 @@ func (c *Config) warnOfSyntax() {
 			c.Warnings = append(c.Warnings, c.Errorf(key, `an operand of %[1]s is a constant, which always counts as true; write a whole comparison on each side, as in .a == "x" %[1]s .b == "y"`, operator).Error())
 		}
 	}
+
 	for _, t := range c.Targets {
 		warn("deliver."+t.Name+".when", t.When)
 	}

@@ -11,17 +11,19 @@ import (
 	"outlog/node"
 )
 
-// This file reports filters, which are a target's types and when, that do not fit the recent events.
+// This file warns of filters that do not fit the recent events. A target's filters are its settings
+// `types` and `when`.
 
 const (
 	// filtersInterval is how often a running service compares the filters with the log.
 	filtersInterval = 10 * time.Second
-	// filtersRest is how many times its own duration a scan waits before the next one.
+	// filterScanPauseFactor is the minimum pause after a scan, as a multiple of the scan's duration.
 	filtersRest = 50
 )
 
-// watchFilters calls scanFilters whenever the log or the configuration has changed. New events
-// alone make it use at most 2% of a processor.
+// watchFilters calls scanFilters whenever the log or the configuration has changed, until ctx ends.
+// Scans for new events are spaced out, so that they use at most 2% of a processor. A failed scan is
+// simply repeated, because the node itself reports an unreadable log.
 func (r *Runner) watchFilters(ctx context.Context) {
 	var scanned *Config
 	var scannedHead int64
@@ -41,8 +43,11 @@ func (r *Runner) watchFilters(ctx context.Context) {
 	}
 }
 
-// scanFilters updates the warnings about filters. An entry of types that resembles no recent type
-// is left to check and doctor: its events may just be rare, and the warning would never end.
+// scanFilters compares the filters with the recent events, and updates the health warnings.
+//
+// It reports an unmatched type pattern only if that looks like a misspelling of a recent type.
+// Otherwise the pattern's events may just be rare, and the warning would never end. `outlog check`
+// and `outlog doctor` report all unmatched patterns.
 func (r *Runner) scanFilters(ctx context.Context, c *Config) error {
 	db := r.node.Store()
 	unmatched, err := check.FindUnmatched(ctx, db, c.Targets)
@@ -53,6 +58,7 @@ func (r *Runner) scanFilters(ctx context.Context, c *Config) error {
 	if err != nil {
 		return err
 	}
+
 	var reasons []node.Reason
 	warn := func(detail, advice string) {
 		reasons = withReason(reasons, health.SettingSuspicious.Reason(health.SettingsStage, detail, advice))
@@ -65,6 +71,7 @@ func (r *Runner) scanFilters(ctx context.Context, c *Config) error {
 	for _, doubt := range doubts {
 		warn(doubt, "correct the expression and run `outlog reload`; `outlog resend --target NAME --since TIME` can then send the events that it has skipped")
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.suspect = reasons
@@ -78,7 +85,8 @@ func (r *Runner) filterReasons(context.Context) []node.Reason {
 	return slices.Clone(r.suspect)
 }
 
-// logFilters logs the warnings that the health of a running service would have.
+// logFilterWarnings scans the filters and logs the warnings. Once uses it instead of health
+// reasons.
 func (r *Runner) logFilters(ctx context.Context) {
 	_ = r.scanFilters(ctx, r.config) // the node itself reports an unreadable log
 	for _, reason := range r.filterReasons(ctx) {

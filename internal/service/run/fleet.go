@@ -5,7 +5,8 @@ import (
 	"outlog/internal/maintenance/health"
 )
 
-// openFleet lets a site read its token again, and a headquarters report silent and stopped sites.
+// openFleet sets up the node's role in a fleet. A headquarters gets a health check for silent and
+// stopped sites. A site gets the function with which it rereads its join token.
 func (r *Runner) openFleet() error {
 	if limit := r.config.SilentAfter; limit > 0 {
 		health.Register(r.node.Watch(), headquarters.InactiveSitesReporter(r.node.Store(), limit))

@@ -15,10 +15,12 @@ import (
 	"outlog/store"
 )
 
-// This file has what the clients' test helpers need besides Once.
+// This file has the functions that the test helpers of the Python and TypeScript clients need in
+// addition to Once. They work on the first target of the configuration.
 
-// HurryDelayed is Once, and then ends the waits of the delayed events that are due within a time. The
-// next Runner sends them. Setting the clock ahead instead would also release the events that handlers emit later.
+// ReleaseDelayed calls Once, and then makes the delayed events due that would become due within the
+// given time. The next Runner sends them. It does not set the clock ahead, because that would also
+// release the events that handlers emit later.
 func (r *Runner) HurryDelayed(ctx context.Context, within time.Duration) error {
 	if _, err := r.Once(ctx); err != nil {
 		return err
@@ -52,7 +54,9 @@ func (r *Runner) HurryDelayed(ctx context.Context, within time.Duration) error {
 
 // Position returns the position of an event in the log, or 0 if there is no event with this id.
 func (r *Runner) Position(ctx context.Context, eventID string) (position int64, err error) {
-	err = private.Reader(r.node.Store()).QueryRowContext(ctx, `SELECT coalesce(max(position), 0) FROM outbox WHERE event_id = ?`, eventID).Scan(&position)
+	err = private.Reader(r.node.Store()).
+		QueryRowContext(ctx, `SELECT coalesce(max(position), 0) FROM outbox WHERE event_id = ?`, eventID).
+		Scan(&position)
 	return position, err
 }
 
@@ -73,6 +77,7 @@ func (r *Runner) Undelivered(ctx context.Context, s Summary) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	var text strings.Builder
 	fmt.Fprintf(&text, "%d of the committed events did not arrive:", count)
 	for _, d := range list {

@@ -13,10 +13,14 @@ import (
 	"outlog/node"
 )
 
-// Two files say where a log begins in a file that it does not know: the record of `outlog recover` has the
-// choice, and the marks say what "now" means. Both apply until every file has been read.
+// This file decides where the import starts in an application's file that is new to the log. Two
+// files in the data directory control that, until every source has been read:
+//
+//   - The recovery record has the operator's choice of --from: beginning or now.
+//   - The marks file says what "now" means. A mark is the last row that a source had at that time.
 
-// markTime bounds how long the marks delay an application's start. A file without one is judged by its rows' times.
+// markTimeout limits how long taking the marks may delay the application's start. For a file
+// without a mark, the intake uses the timestamps of the rows instead.
 const markTime = 10 * time.Second
 
 func marksPath(dir string) string { return node.DatabasePath(dir) + ".marks" }
@@ -30,7 +34,8 @@ func readMarks(dir string) *intake.Marks {
 	return &m
 }
 
-// keepMarks stores marks, unless there are earlier ones: the rows since then are the application's too.
+// saveMarksIfAbsent stores the marks unless some are stored already. The earlier marks must win,
+// because the rows that the application has written since then must be delivered too.
 func keepMarks(dir string, m *intake.Marks) error {
 	if readMarks(dir) != nil {
 		return nil
@@ -38,16 +43,19 @@ func keepMarks(dir string, m *intake.Marks) error {
 	return writeJSON(marksPath(dir), m)
 }
 
-// mark returns the marks of the application's files as they are now.
+// markSources returns marks for the current last row of each of the application's files. It skips
+// the files that it cannot read.
 func (c *Config) mark(ctx context.Context) *intake.Marks {
 	ctx, cancel := context.WithTimeout(ctx, markTime)
 	defer cancel()
+
 	m := &intake.Marks{At: time.Now()}
 	paths := c.outboxFiles()
 	if c.Pattern != nil {
 		tenants, _ := c.TenantFiles() // the start reports a folder that cannot be read
 		paths = slices.AppendSeq(paths, maps.Values(tenants))
 	}
+
 	for _, path := range paths {
 		if source, err := c.Source(path, nil); err == nil {
 			m.Add(ctx, source)
@@ -57,7 +65,8 @@ func (c *Config) mark(ctx context.Context) *intake.Marks {
 	return m
 }
 
-// ChooseFrom makes the choice of --from for the next start. No service may be running. c may be nil.
+// ChooseFrom saves an operator's choice of --from for the next start. The service must not be
+// running. c is nil if the settings are unknown.
 func ChooseFrom(ctx context.Context, c *Config, dir, from string) error {
 	if !platform.Exists(marksPath(dir)) {
 		marks := &intake.Marks{At: time.Now()}
@@ -68,25 +77,28 @@ func ChooseFrom(ctx context.Context, c *Config, dir, from string) error {
 			return err
 		}
 	}
+
 	last := readRecovery(dir)
 	last.From = from
 	return writeJSON(recoveryPath(dir), last)
 }
 
-// takeChoice lets the choice of a recovery replace the setting, because a forgotten `--from now` would skip
-// the rows that a damaged log has not delivered.
+// applyRecoveryChoice overrides the setting `from` with the choice of a pending recovery. Otherwise
+// a `--from now` that was left on the command line would skip the rows that the damaged log has not
+// delivered.
 func (c *Config) takeChoice() {
 	c.choice = readRecovery(c.Dir)
 	c.From = cmp.Or(c.choice.From, c.From)
 }
 
-// hasNewChoice reports whether `outlog recover` has been run since takeChoice.
+// hasNewRecoveryChoice reports whether `outlog recover` has run since applyRecoveryChoice.
 func (c *Config) hasNewChoice() bool {
 	now := readRecovery(c.Dir)
 	return now.From != "" && (now.From != c.choice.From || now.File != c.choice.File)
 }
 
-// endChoice gives --from its usual meaning again, once the log knows every file.
+// finishRecovery removes the recovery's choice and the marks, if every source has been read. Later
+// starts then use the setting `from` again.
 func (r *Runner) endChoice() {
 	for _, in := range r.intakes {
 		if s := in.Status(); !s.HasBegun && s.State != intake.Unused {

@@ -21,10 +21,11 @@ import (
 	"outlog/node"
 )
 
-// recovers reports whether on_damage is recover.
+// autoRecovers reports whether the configuration says `on_damage: recover`.
 func (c *Config) recovers() bool { return c.OnDamage == "recover" }
 
-// checkOnDamage refuses a recovery without a person where the log holds more than the rows do.
+// checkOnDamage refuses `on_damage: recover` if the log holds data that cannot be rebuilt from the
+// application's rows.
 func (c *Config) checkOnDamage() error {
 	var loses string
 	switch {
@@ -44,13 +45,17 @@ func (c *Config) checkOnDamage() error {
 	return c.Errorf("on_damage", "a new log would lose %s, so a person has to decide; remove this setting, and use `outlog recover`", loses)
 }
 
-// recoverEvery is the least time between two recoveries without a person. Health warns for that long.
+// minAutoRecoveryInterval is the minimum time between two automatic recoveries. The node's health
+// shows a warning for the same time after each.
 const recoverEvery = 24 * time.Hour
 
-// isRecent reports whether outlog has recovered by itself within recoverEvery.
-func (r recovery) isRecent() bool { return r.ByItself && time.Since(r.At).Abs() < recoverEvery }
+// isRecentAutomatic reports whether the recovery was automatic, and happened within the last day.
+func (r recovery) isRecent() bool {
+	return r.ByItself && time.Since(r.At).Abs() < recoverEvery
+}
 
-// needsPerson says why the service must not recover by itself, or returns "".
+// autoRecoveryBlocker returns the reason why outlog must not replace the log automatically, or ""
+// if it may. The text continues noAutoRecoveryPrefix.
 func (c *Config) needsPerson() string {
 	s := ReadStakes(logIn(c.Dir))
 	switch {
@@ -69,6 +74,7 @@ func (c *Config) needsPerson() string {
 	case len(s.Paused) > 0:
 		return human.Printable(s.Paused[0]) + " is paused, and would be resumed"
 	}
+
 	for _, name := range s.Targets {
 		if _, err := c.Target(name); err != nil {
 			return human.Printable(name) + " is no longer in the configuration, and would lose its events"
@@ -79,36 +85,45 @@ func (c *Config) needsPerson() string {
 
 const notByItself = "outlog does not recover by itself, because "
 
-// ErrStartAgain is returned by Guard.After when the caller should repeat the start.
+// ErrStartAgain is returned by DamageGuard.HandleExit when the caller should start the service
+// again.
 var ErrStartAgain = errors.New("it has made way for a recovery")
 
-// Guard carries out on_damage for the successive runs of one process. The zero value is ready.
+// DamageGuard implements the setting on_damage. A process uses one guard for all its runs of the
+// service. The zero value is ready to use.
 type Guard struct {
-	notBefore time.Time // of the next try, after one has failed
+	notBefore time.Time // It is set after a recovery has failed.
 }
 
-// wants reports whether a damaged log should be set aside now.
+// mayRecover reports whether a damaged log may be replaced automatically now.
 func (g *Guard) wants(c *Config) bool {
 	return c.recovers() && time.Now().After(g.notBefore) && c.needsPerson() == ""
 }
 
 const (
-	// briefLook bounds the search for damage behind an error that does not suggest any.
+	// quickDamageCheckTimeout limits the check of the log after an error that does not itself indicate
+	// damage.
 	briefLook = 5 * time.Second
-	// secondLook is the pause before the last check of a recovery.
+	// damageRecheckDelay is the pause before a recovery checks the log for the last time.
 	secondLook = 2 * time.Second
 )
 
-// After takes the error with which a start or a run has ended, once the Runner is closed. If the cause is a
-// damaged log, it recovers or says so.
+// HandleExit decides what follows after a start or a run of the service has ended with err. The
+// Runner must be closed. HandleExit returns:
+//
+//   - ErrStartAgain, if the service stopped for a recovery, or the guard has recovered the log;
+//   - a *DamagedError, if the log is damaged and was not replaced;
+//   - err, if the log is not damaged.
 func (g *Guard) After(ctx context.Context, c *Config, log *slog.Logger, err error) error {
-	if errors.Is(err, errRecover) { // the service continues, with a new log or with its old one
+	if errors.Is(err, errRecover) {
+		// If the recovery fails, the service continues with its old log.
 		g.try(ctx, c, log)
 		return ErrStartAgain
 	}
 	if errors.Is(err, errRelease) {
 		return ErrStartAgain
 	}
+
 	found := damageBehind(ctx, c.Dir, err)
 	if found == nil {
 		return err
@@ -116,6 +131,7 @@ func (g *Guard) After(ctx context.Context, c *Config, log *slog.Logger, err erro
 	if g.wants(c) && g.try(ctx, c, log) {
 		return ErrStartAgain
 	}
+
 	damage.MarkIfDamaged(logIn(c.Dir), found)
 	if why := c.needsPerson(); c.recovers() && why != "" {
 		return fmt.Errorf("%w; %s%s", damaged(c.Dir, found), notByItself, why)
@@ -123,22 +139,25 @@ func (g *Guard) After(ctx context.Context, c *Config, log *slog.Logger, err erro
 	return damaged(c.Dir, found)
 }
 
-// damageBehind examines the log after an error, because a damaged page can cause almost any.
+// findDamageAfter checks the log after the service has ended with an error, because a damaged page
+// can cause almost any error. It returns the damage, or nil if it finds none.
 func damageBehind(ctx context.Context, dir string, err error) (found error) {
 	otherCause := errors.Is(err, ErrTakeOver) || errors.Is(err, platform.ErrOwned) || len(settings.Errors(err)) > 0
 	if err == nil || otherCause || !HasRunIn(dir) {
 		return nil
 	}
+
 	if !sqlcode.IsDamaged(err) {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, briefLook)
 		defer cancel()
 	}
-	found, _ = examine(ctx, dir) // the caller reports the first error
+	found, _ = examine(ctx, dir) // If the check fails, the caller reports the original error.
 	return found
 }
 
-// try reports whether the log is sound now, or set aside. Otherwise the next try waits for an hour.
+// tryRecovery quarantines the log if it is damaged. It returns true if it has done that, or if the
+// log has turned out to be intact. After a failure, the guard allows no recovery for an hour.
 func (g *Guard) try(ctx context.Context, c *Config, log *slog.Logger) bool {
 	err := recoverIfDamaged(ctx, c.Dir, log)
 	if err != nil {
@@ -148,8 +167,11 @@ func (g *Guard) try(ctx context.Context, c *Config, log *slog.Logger) bool {
 	return err == nil
 }
 
-// recoverIfDamaged sets the log aside if it is still damaged after a moment. It fails while the disk refuses to
-// read the file, because SQLite reports that as damage too, and the disk may work again.
+// recoverIfDamaged checks the log again after a short pause, and quarantines it if it is still
+// damaged.
+//
+// SQLite also reports a read error of the disk as damage, although the disk may work again later.
+// So recoverIfDamaged fails unless the files are readable both before and after the check.
 func recoverIfDamaged(ctx context.Context, dir string, log *slog.Logger) error {
 	database := logIn(dir)
 	lock, err := platform.Own(database)
@@ -157,6 +179,7 @@ func recoverIfDamaged(ctx context.Context, dir string, log *slog.Logger) error {
 		return err
 	}
 	defer lock.Release()
+
 	if err := readThrough(database, database+"-wal"); err != nil {
 		return err
 	}
@@ -168,6 +191,7 @@ func recoverIfDamaged(ctx context.Context, dir string, log *slog.Logger) error {
 	if found == nil {
 		return damage.RemoveMarker(database)
 	}
+
 	if err := readThrough(database, database+"-wal"); err != nil {
 		return err
 	}
@@ -179,8 +203,8 @@ func recoverIfDamaged(ctx context.Context, dir string, log *slog.Logger) error {
 	return nil
 }
 
-// readThrough reads those files to their ends that exist. The process must not have them open as a
-// database, because closing a file releases its locks on some systems.
+// checkReadable reads each file to its end, and skips missing files. The process must not have the
+// files open as a database, because on some systems closing a file releases all its locks.
 func readThrough(paths ...string) error {
 	for _, path := range paths {
 		f, err := os.Open(path)
@@ -190,6 +214,7 @@ func readThrough(paths ...string) error {
 		if err != nil {
 			return err
 		}
+
 		_, err = io.Copy(io.Discard, f)
 		if err = errors.Join(err, f.Close()); err != nil {
 			return err
@@ -198,7 +223,7 @@ func readThrough(paths ...string) error {
 	return nil
 }
 
-// These errors end a run so that Guard.After or `outlog recover` can recover.
+// These errors end a run, so that the DamageGuard or `outlog recover` can replace the log.
 var (
 	errRecover = errors.New("the service has stopped for a recovery")
 	errRelease = errors.New("the service has stopped for a command")
@@ -206,7 +231,7 @@ var (
 
 func isForRecovery(err error) bool { return errors.Is(err, errRecover) || errors.Is(err, errRelease) }
 
-// confirmedDamage returns why the node has found its log damaged, or nil.
+// confirmedDamage returns a *DamagedError if the node has confirmed that its log is damaged.
 func (r *Runner) confirmedDamage() error {
 	note := damage.ReadMarker(r.node.Store().Path())
 	if note == nil || !note.Confirmed {
@@ -215,13 +240,14 @@ func (r *Runner) confirmedDamage() error {
 	return damaged(r.currentConfig().Dir, damage.Errorf("%s", note.Reason))
 }
 
-// untilRecovery returns a context that ends with one of those causes when the service should stop for a
-// recovery. The caller must call stop.
+// untilRecovery returns a context that is cancelled when the service should stop for a recovery.
+// Its cause is then errStopForRecovery or errStopForCommand. The caller must call stop.
 func (r *Runner) untilRecovery(ctx context.Context) (_ context.Context, stop func()) {
 	releases := r.o.Application != nil // its user cannot stop outlog alone
 	if r.o.Guard == nil || (!r.config.recovers() && !releases) {
 		return ctx, func() {}
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	ended := make(chan struct{})
 	go func() {
@@ -234,18 +260,21 @@ func (r *Runner) untilRecovery(ctx context.Context) (_ context.Context, stop fun
 			}
 		}
 	}()
+
 	return ctx, func() {
 		cancel(nil)
 		<-ended
 	}
 }
 
-// recoveryReasons reports a recovery of the last day, and why there is none.
+// recoveryReasons reports an automatic recovery within the last day. If the log is damaged now, it
+// also reports what prevents an automatic recovery.
 func (r *Runner) recoveryReasons(context.Context) (list []node.Reason) {
 	c := r.currentConfig()
 	if !c.recovers() {
 		return nil
 	}
+
 	last := readRecovery(c.Dir)
 	old := filepath.Join(filepath.Dir(r.node.Store().Path()), last.File)
 	if last.isRecent() && platform.Exists(old) {
@@ -253,6 +282,7 @@ func (r *Runner) recoveryReasons(context.Context) (list []node.Reason) {
 			"the log was damaged, so a new one has continued from the application's rows; events may have been sent again, and only the old log has the posted events and the history",
 			"check the disk; this warning ends after a day, or when you move or delete "+human.Printable(c.Redact(old))))
 	}
+
 	if r.confirmedDamage() == nil {
 		return list
 	}

@@ -9,13 +9,14 @@ import (
 	"syscall"
 )
 
-// ownerBesideRoot returns the owner of a file if the process runs as root and the file is
-// another user's, else "".
+// otherOwnerIfRoot returns the name of a file's owner if this process runs as root and the file
+// belongs to another user. Otherwise it returns "".
 func ownerBesideRoot(path string) string {
 	info, err := os.Stat(path)
 	if err != nil || os.Geteuid() != 0 {
 		return ""
 	}
+
 	uid := strconv.Itoa(int(info.Sys().(*syscall.Stat_t).Uid))
 	if uid == "0" {
 		return ""

@@ -7,18 +7,20 @@ import (
 	"outlog/internal/base/web"
 )
 
-// The application's OUTLOG_URL always names a socket of this process, because a port that is taken may
-// belong to another project.
+// The child's OUTLOG_URL always points to a socket of this process. If the configured port is in
+// use, the child gets another port, because the server on that port may belong to another project.
 
 const (
 	anyFreePort = "127.0.0.1:0"
 
-	// portHandOverTime is how long a predecessor may keep its port after it has released the data directory.
+	// portHandOverTimeout is how long the previous outlog may keep its port after it has released the
+	// data directory.
 	portHandOverTime = time.Second
 )
 
-// openPort listens on the configured address, and returns an error if it cannot. If that socket does not
-// serve the application, openPort also opens a spare one. Both stay open from one start to the next.
+// openPort listens on the configured address, and returns an error if it cannot. If the child
+// cannot use that address, openPort also opens a spare socket for the child. Both sockets stay open
+// across restarts of the service.
 func (a *Application) openPort() error {
 	err := a.port.Listen(a.config.Access.Addr)
 
@@ -31,16 +33,16 @@ func (a *Application) openPort() error {
 	return err
 }
 
-// address returns where programs on this machine reach this process.
+// address returns the address at which programs on this machine reach this process.
 func (a *Application) address() string {
 	if a.port.Addr() == nil {
-		return anyFreePort // No server can have port 0.
+		return anyFreePort // No server can have port 0, so the child cannot reach a wrong one.
 	}
 	return web.LocalAddress(a.port.Addr())
 }
 
-// listener is service.HTTP.Listen. It fails if an explicit address is taken, but not if another
-// program has the default.
+// listen implements service.HTTP.Listen. It fails if an explicitly configured address is in use. If
+// another program uses the default address, it falls back to a free port.
 func (a *Application) listener(string, string) (net.Listener, error) {
 	err := a.openPort()
 	deadline := time.Now().Add(portHandOverTime)

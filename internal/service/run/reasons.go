@@ -16,13 +16,17 @@ import (
 	"outlog/node"
 )
 
-// withReason adds a reason to a list, or its texts to the one with the same component and symptom.
-// Health shows only the first of such reasons.
+// mergeReason adds a reason to a list. If the list has a reason with the same component and
+// symptom, it appends the texts to that reason instead, because health would show only the first of
+// the two.
 func withReason(list []node.Reason, r node.Reason) []node.Reason {
-	i := slices.IndexFunc(list, func(other node.Reason) bool { return other.Component == r.Component && other.Symptom == r.Symptom })
+	i := slices.IndexFunc(list, func(other node.Reason) bool {
+		return other.Component == r.Component && other.Symptom == r.Symptom
+	})
 	if i < 0 {
 		return append(list, r)
 	}
+
 	list[i].Detail += "; " + r.Detail
 	if !strings.Contains(list[i].Advice, r.Advice) {
 		list[i].Advice += "; " + r.Advice
@@ -30,11 +34,13 @@ func withReason(list []node.Reason, r node.Reason) []node.Reason {
 	return list
 }
 
-// everyMinute returns a function that repeats the reasons of read for a minute.
+// cacheForAMinute returns a function that calls read at most once a minute, and otherwise returns
+// the last result.
 func everyMinute(read func() []node.Reason) func(context.Context) []node.Reason {
 	var mu sync.Mutex
 	var list []node.Reason
 	var readAt time.Time
+
 	return func(context.Context) []node.Reason {
 		mu.Lock()
 		defer mu.Unlock()
@@ -45,13 +51,15 @@ func everyMinute(read func() []node.Reason) func(context.Context) []node.Reason 
 	}
 }
 
-// fileReasons reports the files of targets, notify and heartbeat that are gone, broken or about to expire.
+// fileReasons checks the files that the targets, `notify` and `heartbeat` depend on, such as
+// certificates and signing secrets. It reports those that are missing, invalid or about to expire.
 func (r *Runner) fileReasons() (list []node.Reason) {
 	c := r.currentConfig()
 	checkFiles := func(section string, t deliver.Spec) {
 		add := func(what *health.Kind, e kind.SettingError, advice string) {
 			list = withReason(list, what.Reason(human.Printable(section+"."+e.Key), human.Printable(e.Text), advice))
 		}
+
 		for _, e := range kind.SettingErrors(t.To.Check()) {
 			add(health.SettingSuspicious, *e, "put the file back; outlog may still work with what it has read, but its next start fails")
 		}
@@ -63,6 +71,7 @@ func (r *Runner) fileReasons() (list []node.Reason) {
 			add(what, e.SettingError, deliver.RenewalAdvice)
 		}
 	}
+
 	for _, t := range c.Targets {
 		checkFiles("deliver."+t.Name, t)
 		if HasMadeSecret(t) {
@@ -75,7 +84,8 @@ func (r *Runner) fileReasons() (list []node.Reason) {
 	return c.redacted(list)
 }
 
-// redacted shows ${NAME} instead of the values of variables in reasons that name files.
+// redactReasons replaces the values of environment variables with ${NAME}, in place. Such values
+// can occur in the file paths of a reason.
 func (c *Config) redacted(list []node.Reason) []node.Reason {
 	for i := range list {
 		r := &list[i]
@@ -86,7 +96,8 @@ func (c *Config) redacted(list []node.Reason) []node.Reason {
 	return list
 }
 
-// reportLeftovers reports the targets that have left the configuration, but not the log.
+// reportUnconfiguredTargets reports the targets that were removed from the configuration, but still
+// have a cursor in the log.
 func (r *Runner) reportLeftovers(ctx context.Context, report *health.Report) error {
 	names, err := consumerstate.Names(ctx, private.Reader(r.node.Store()))
 	for _, name := range names {

@@ -18,12 +18,13 @@ import (
 	"outlog/store"
 )
 
-// recovery is the record of the last time that a damaged log was set aside, or a person chose where to begin.
+// recoveryRecord describes the last recovery: the quarantine of a damaged log, or an operator's
+// choice of where a new log starts. It is stored in a file next to the log.
 type recovery struct {
 	At       time.Time `json:"at,omitzero"`
-	File     string    `json:"file,omitempty"` // the old log's name
+	File     string    `json:"file,omitempty"` // The name of the quarantined log.
 	ByItself bool      `json:"by_itself"`
-	// From replaces that setting while the log does not know the application's files.
+	// From overrides the setting `from` until the new log has read all the application's files.
 	From string `json:"from,omitempty"`
 	// Unreported is true until the new log has the recovery in its history.
 	Unreported bool `json:"unreported,omitempty"`
@@ -33,7 +34,7 @@ func recoveryPath(dir string) string { return node.DatabasePath(dir) + ".recover
 
 // readRecovery returns the zero value if there is no record.
 func readRecovery(dir string) (r recovery) {
-	_ = readJSON(recoveryPath(dir), &r) // without it, the start asks where to begin
+	_ = readJSON(recoveryPath(dir), &r) // Without the record, the start asks for --from.
 	return r
 }
 
@@ -53,12 +54,15 @@ func writeJSON(path string, value any) error {
 	return platform.ReplaceFileDurably(path, append(text, '\n'))
 }
 
-// logIn returns the path of a directory's log, next to which its other files are.
+// resolvedLogPath returns the path of a data directory's database, with symbolic links resolved.
+// Files such as the lock and the damage marker are next to that path.
 func logIn(dir string) string { return platform.Resolve(node.DatabasePath(dir)) }
 
-// SetLogAside renames a damaged log, and lets the next start import every row that is in the application's
-// tables. It returns the new path. The caller holds the log's lock, and has closed the database. After
-// a crash it can be repeated.
+// QuarantineLog renames a damaged log, and returns its new path. The next start then imports every
+// row of the application's tables into a new log.
+//
+// The caller must hold the log's lock, and must have closed the database. It is safe to call
+// QuarantineLog again after a crash.
 func SetLogAside(lock *platform.Lock, dir string) (string, error) {
 	return setLogAside(lock, dir, false)
 }
@@ -70,6 +74,7 @@ func setLogAside(lock *platform.Lock, dir string, byItself bool) (string, error)
 	if err := writeJSON(recoveryPath(dir), recovery{At: now, File: filepath.Base(aside), ByItself: byItself, From: intake.Beginning, Unreported: true}); err != nil {
 		return "", err
 	}
+
 	if err := deleteDerived(lock, database, stream); err != nil {
 		return "", err
 	}
@@ -78,6 +83,7 @@ func setLogAside(lock *platform.Lock, dir string, byItself bool) (string, error)
 			return "", err
 		}
 	}
+
 	if err := deleteAll(database+"-shm", damage.MarkerPath(database), stakesPath(database)); err != nil {
 		return "", err
 	}
@@ -96,7 +102,9 @@ func (r *Runner) reportRecovery(ctx context.Context) {
 	if last.File != "" {
 		detail = "a new log has replaced the one in " + last.File
 	}
-	err := r.node.Store().Update(ctx, func(tx *store.Tx) error { return health.AppendHistory(ctx, tx, last.At, "recovered", detail) })
+	err := r.node.Store().Update(ctx, func(tx *store.Tx) error {
+		return health.AppendHistory(ctx, tx, last.At, "recovered", detail)
+	})
 	if err != nil {
 		r.log.Warn("could not add the recovery to the history", "error", err)
 		return
@@ -106,7 +114,8 @@ func (r *Runner) reportRecovery(ctx context.Context) {
 	_ = writeJSON(recoveryPath(dir), last) // health.AppendHistory ignores a repeat.
 }
 
-// HasRunIn reports whether a directory is one of `outlog run`, without reading its log.
+// HasRunIn reports whether `outlog run` has used a directory. It does not read the log, which may
+// be damaged.
 func HasRunIn(dir string) bool {
 	started, _ := readRecord(dir)
 	return started.Dir != "" || platform.Exists(stakesPath(logIn(dir)))
@@ -115,7 +124,8 @@ func HasRunIn(dir string) bool {
 // IsRecovering reports whether a recovery waits for the next start.
 func IsRecovering(dir string) bool { return readRecovery(dir).From != "" }
 
-// CanRelease reports whether the last service in a directory gives its log up when a command asks for it.
+// ReleasesOnRequest reports whether the service that last started in a directory releases its log
+// when a command asks for it. Only a service with a child process does.
 func CanRelease(dir string) bool {
 	started, _ := readRecord(dir)
 	return started.Application
@@ -124,7 +134,7 @@ func CanRelease(dir string) bool {
 // DamagedError says that a log is damaged.
 type DamagedError struct {
 	Database string
-	Found    error // matches sqlcode.ErrDamaged
+	Found    error // It matches sqlcode.ErrDamaged.
 }
 
 func (e *DamagedError) Error() string { return fmt.Sprintf("%s is damaged: %v", e.Database, e.Found) }
@@ -132,8 +142,9 @@ func (e *DamagedError) Unwrap() error { return e.Found }
 
 func damaged(dir string, found error) error { return &DamagedError{node.DatabasePath(dir), found} }
 
-// WhyNotOpened returns the error of opening the log in a directory. If `outlog run` has used the directory, a
-// file that is no log any more is damaged, and not another program's.
+// ClassifyOpenError refines an error from opening the log in a directory. If `outlog run` has used
+// the directory, a file that is empty or not recognized as a log must be damaged, so the result is
+// a *DamagedError. Any other error is returned unchanged.
 func WhyNotOpened(dir string, err error) error {
 	if !HasRunIn(dir) {
 		return err
@@ -154,7 +165,8 @@ func isEmptied(dir string) bool {
 	return err == nil && info.Size() == 0
 }
 
-// examine is health.CheckFile for the log in a directory of `outlog run`.
+// checkLogFile checks the whole log in a directory for damage. damageErr describes the damage, and
+// err is set if the log could not be checked.
 func examine(ctx context.Context, dir string) (found, err error) {
 	if isEmptied(dir) {
 		return errEmptied, nil

@@ -27,12 +27,14 @@ type restoreWatch struct {
 	// empty until that file has been seen.
 	lockID string
 
-	pending   bool // The directory has disappeared, and is not back yet.
-	listing   string
+	pending   bool   // The directory has disappeared, and is not back yet.
+	listing   string // The last result of listFiles.
 	changedAt time.Time
 }
 
-// poll updates pending.
+// poll checks the data directory, and updates pending. A restore becomes pending when the lock file
+// disappears or is replaced. It ends when the directory is usable and has stopped changing, or when
+// another outlog runs there.
 func (w *restoreWatch) poll(dir string, now time.Time) {
 	lockID := ""
 	lock := logIn(dir) + ".lock"
@@ -58,7 +60,8 @@ func (w *restoreWatch) poll(dir string, now time.Time) {
 	}
 }
 
-// listFiles returns a text that changes while files are copied into a directory.
+// listFiles lists the path, size and modification time of everything below a directory. The text
+// keeps changing while files are copied into the directory.
 func listFiles(dir string) string {
 	var listing strings.Builder
 	_ = fs.WalkDir(os.DirFS(dir), ".", func(path string, entry fs.DirEntry, err error) error {
@@ -81,5 +84,9 @@ func AllowNewLog(dir, from string) error {
 		}
 		platform.IgnoreInGit(dir)
 	}
-	return writeJSON(recoveryPath(dir), recovery{At: time.Now(), From: cmp.Or(from, intake.Beginning), Unreported: true})
+	return writeJSON(recoveryPath(dir), recovery{
+		At:         time.Now(),
+		From:       cmp.Or(from, intake.Beginning),
+		Unreported: true,
+	})
 }

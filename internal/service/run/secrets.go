@@ -19,14 +19,15 @@ import (
 	"outlog/node"
 )
 
-// keyring holds the generated signing secrets of a service, for targets and notify alike.
+// keyring caches the signing secrets that outlog generates for targets and for notifications.
 //
-// The service reads each secret once, and records its hash in the data directory. CheckSecret compares the
-// secret's file with that record: for the service's health, for the commands, and at the next start.
+// The service reads each secret once, and records its hash in the data directory. CheckSecret
+// compares the secret's file with that hash. In this way the health check, other commands and the
+// next start all notice a secret that was lost or replaced.
 type keyring struct {
 	node  *node.Node
 	dir   string
-	inUse sync.Map // of webhook.Secret, by name
+	inUse sync.Map // It maps a name to its webhook.Secret.
 }
 
 // SecretAdvice says what to do about an error of CheckSecret.
@@ -43,56 +44,67 @@ func CheckSecret(dir, name string) error {
 	file := targetfile.Path(dir, targetfile.Secret, name)
 	text, _ := os.ReadFile(file) // an unreadable file has no valid secret either
 	kept, _ := webhook.ParseSecret(string(text))
+
 	if hash := recordedHash(dir, name); hash != "" && hash != hashOf(kept) {
 		return fmt.Errorf("%s in the data directory no longer has the signing secret that outlog has used for %s", filepath.Base(file), name)
 	}
 	return nil
 }
 
-func hashOf(s webhook.Secret) string { return fmt.Sprintf("%x\n", sha256.Sum256([]byte(s.Reveal()))) }
+func hashOf(s webhook.Secret) string {
+	return fmt.Sprintf("%x\n", sha256.Sum256([]byte(s.Reveal())))
+}
 
-// recordedHash returns "" if there is no record.
+// recordedHash returns the hash of the secret that the service last signed with, or "" if none is
+// recorded.
 func recordedHash(dir, name string) string {
 	hash, _ := os.ReadFile(targetfile.Path(dir, targetfile.Signed, name))
 	return string(hash)
 }
 
-// secret returns the secret that the service signs with. It warns if the receiver may know another one.
+// secret returns the signing secret for a name, and generates it on first use. It logs a warning if
+// the secret has been replaced, because the receiver may still expect the old one.
 func (k *keyring) secret(name string) (webhook.Secret, error) {
 	if s, ok := k.inUse.Load(name); ok {
 		return s.(webhook.Secret), nil
 	}
+
+	// The recorded hash may have been lost together with the secret. So a missing secret also counts as
+	// lost if the log shows that its target has run before.
 	isNew := !platform.Exists(targetfile.Path(k.dir, targetfile.Secret, name))
-	lost := isNew && admin.CheckKnown(context.Background(), private.Reader(k.node.Store()), name) == nil // the record may be lost too
+	lost := isNew && admin.CheckKnown(context.Background(), private.Reader(k.node.Store()), name) == nil
 	s, err := webhook.GeneratedSecret(k.dir, name)
 	if err != nil {
 		return s, err
 	}
+
 	if lost || CheckSecret(k.dir, name) != nil {
 		k.node.Logger("run").Warn("the generated signing secret was replaced", "target", name,
 			"advice", "give the receiver the secret that `outlog secret NAME` prints, or restore the old secret's file and restart")
 	} else if isNew {
 		k.node.Logger("run").Info("generated a signing secret", "target", name, "advice", "if the receiver checks signatures, give it the secret that `outlog secret NAME` prints")
 	}
+
 	k.inUse.Store(name, s)
 	k.record(name)
 	return s, nil
 }
 
-// text is secret as kind.Env takes it.
+// revealSecret returns a secret as plain text, which is the form that targets need.
 func (k *keyring) text(name string) (string, error) {
 	s, err := k.secret(name)
 	return s.Reveal(), err
 }
 
-// record writes the hash of a secret that is in use, unless it is recorded.
+// recordHash writes the hash of a secret that is in use, unless that hash is recorded already.
 func (k *keyring) record(name string) {
 	if s, ok := k.inUse.Load(name); ok && recordedHash(k.dir, name) != hashOf(s.(webhook.Secret)) {
 		_ = platform.ReplaceFileDurably(targetfile.Path(k.dir, targetfile.Signed, name), []byte(hashOf(s.(webhook.Secret)))) // reasons tries again
 	}
 }
 
-// reasons reports a secret in use that is no longer in its file, below a key of the configuration.
+// reasons reports a secret that is in use, but is no longer in its file. configKey is the section
+// of the configuration that the reason refers to, such as "deliver.crm".
 func (k *keyring) reasons(key, name string) []node.Reason {
 	k.record(name)
 	if err := CheckSecret(k.dir, name); err != nil {

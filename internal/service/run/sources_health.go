@@ -17,18 +17,21 @@ import (
 )
 
 const (
-	// noticeShown is how long a notice of an intake stays a warning.
+	// noticeLifetime is how long a notice of a source is shown as a health warning.
 	noticeShown = time.Hour
-	// Finished rows that cannot be deleted are a warning from so many on, after so long.
+
+	// Delivered rows that cannot be deleted cause a warning once there are blockedRemovalMinRows of
+	// them, and the deletion has failed for blockedRemovalMinAge.
 	stuckRows     = 100
 	stuckPatience = 10 * time.Second
 )
 
-// reportSources reports on the application's files and their rows.
+// reportSources adds the state of the import from each application file to a health report.
 func (r *Runner) reportSources(ctx context.Context, report *health.Report) error {
 	if len(r.intakes)+len(r.captures) == 0 && r.tenants == nil {
 		return nil
 	}
+
 	c := r.currentConfig()
 	db := r.node.Store()
 	invalid, err := intake.CountHeld(ctx, db)
@@ -39,12 +42,14 @@ func (r *Runner) reportSources(ctx context.Context, report *health.Report) error
 	if err != nil {
 		return err
 	}
+
 	for _, in := range r.allIntakes() {
 		s := source{Status: in.Status(), busySince: in.StepStartedAt()}
 		s.Since = r.countAwaited(s.Expected, s.Since)
 		s.stage = c.sourceStage(s.Source)
 		s.invalid = invalid[s.Source]
 		s.progress = progress[s.Source]
+
 		report.SetFacts(s.stage, s.facts())
 		if s.State == intake.Starting && !s.hangs() {
 			report.MarkUnchecked(s.stage)
@@ -52,6 +57,8 @@ func (r *Runner) reportSources(ctx context.Context, report *health.Report) error
 		report.Add(c.redacted(slices.Concat(s.unread(), s.invalidRows(), s.notices(), s.keptRows()))...)
 		delete(invalid, s.Source)
 	}
+
+	// The remaining held rows belong to files that no longer have an intake.
 	for path, held := range invalid {
 		report.Add(health.RowsUnlisted.ReasonSince(c.sourceStage(path), held.Since,
 			"it has rows that were never imported, but is gone or no longer listed under database",
@@ -60,29 +67,37 @@ func (r *Runner) reportSources(ctx context.Context, report *health.Report) error
 	return nil
 }
 
-// sourceStage returns the component of an application's file.
+// sourceStage returns the name under which an application's file appears in health reports.
 func (c *Config) sourceStage(path string) string {
 	return health.Stage(health.SourceStage, c.Redact(path))
 }
 
-// source is what a check knows about the import from one file.
+// sourceHealth is the input of the health check for the import from one file.
 type source struct {
 	intake.Status
 	stage     string
-	busySince *time.Time // of the running step
+	busySince *time.Time // It is nil unless a step of the import is running.
 	invalid   intake.HeldCount
 	progress  intake.Progress
 }
 
-// facts counts a row that is being tried again as set aside, because that takes only a moment.
+// facts returns the source's counts for the health rules. An invalid row that is being retried
+// still counts as dead, because the retry takes only a moment.
 func (s source) facts() rules.Facts {
-	return rules.Facts{Successes: s.progress.Imported, Stuck: min(s.progress.HeldSinceImport, s.Held), Dead: s.invalid.Dead + s.invalid.Retrying}
+	return rules.Facts{
+		Successes: s.progress.Imported,
+		Stuck:     min(s.progress.HeldSinceImport, s.Held),
+		Dead:      s.invalid.Dead + s.invalid.Retrying,
+	}
 }
 
-// hangs reports whether a step of the import does not end.
-func (s source) hangs() bool { return s.busySince != nil && time.Since(*s.busySince) >= time.Minute }
+// isHung reports whether one step of the import has been running for a minute or more.
+func (s source) hangs() bool {
+	return s.busySince != nil && time.Since(*s.busySince) >= time.Minute
+}
 
-// unread reports a source from which nothing is imported.
+// notImportingReasons reports why nothing is imported from the source. It returns nil if the import
+// works.
 func (s source) unread() []node.Reason {
 	kind, detail := health.FileUnreadable, s.Reason
 	advice := "rows wait in the table until the cause is fixed; a change of the configuration requires a restart"
@@ -120,6 +135,7 @@ func (s source) invalidRows() []node.Reason {
 	if facts.Dead == 0 {
 		return nil
 	}
+
 	advice := "`outlog intake list` shows the reasons; correct the rows in the table, then `outlog retry ID`"
 	if facts.Dead > 1 {
 		advice += ", or `outlog retry --target " + parked.InvalidRows + "` for all"
@@ -128,6 +144,7 @@ func (s source) invalidRows() []node.Reason {
 	if later := s.Held - facts.Dead; later > 0 {
 		detail += ", and " + human.Count(later, "later row of the same aggregate waits", "later rows of the same aggregates wait")
 	}
+
 	list := []node.Reason{health.RowsInvalid.ReasonSince(s.stage, s.invalid.Since, detail, advice)}
 	if facts.Has(rules.AllFailing) {
 		list = append(list, health.RowsAllInvalid.Reason(s.stage, "none of its last "+human.Number(facts.Stuck)+" rows has become an event; "+detail, advice))
@@ -135,26 +152,46 @@ func (s source) invalidRows() []node.Reason {
 	return list
 }
 
-// noticeTexts has the kind and the advice for each kind of notice.
+// noticeTexts maps each kind of intake notice to its kind of health reason and its advice.
 var noticeTexts = map[intake.NoticeKind]struct {
 	kind   *health.Kind
 	advice string
 }{
-	intake.NoticeNewDataDir:    {health.DirectoryFresh, "receivers must skip each event_id that they know; if they now refuse the signature, give them the secret that `outlog secret NAME` prints"},
-	intake.NoticeReread:        {health.TableReread, "check that this was intended; rows that were imported before are skipped, and all others are delivered; if you have reset a development database, `outlog clear` resets the log too"},
-	intake.NoticeReusedKey:     {health.RowWarning, "give each row an event_id of its own, or leave the column to its default"},
-	intake.NoticeDuplicate:     {health.RowWarning, "if it was meant as another event, insert it with an event_id of its own"},
-	intake.NoticeLateRow:       {health.RowWarning, "leave the column id to SQLite, and do not change a row after its commit"},
-	intake.NoticeUnparsedValue: {health.RowWarning, "correct what the application writes"},
+	intake.NoticeNewDataDir: {
+		health.DirectoryFresh,
+		"receivers must skip each event_id that they know; if they now refuse the signature, give them the secret that `outlog secret NAME` prints",
+	},
+	intake.NoticeReread: {
+		health.TableReread,
+		"check that this was intended; rows that were imported before are skipped, and all others are delivered; if you have reset a development database, `outlog clear` resets the log too",
+	},
+	intake.NoticeReusedKey: {
+		health.RowWarning,
+		"give each row an event_id of its own, or leave the column to its default",
+	},
+	intake.NoticeDuplicate: {
+		health.RowWarning,
+		"if it was meant as another event, insert it with an event_id of its own",
+	},
+	intake.NoticeLateRow: {
+		health.RowWarning,
+		"leave the column id to SQLite, and do not change a row after its commit",
+	},
+	intake.NoticeUnparsedValue: {
+		health.RowWarning,
+		"correct what the application writes",
+	},
 }
 
-// notices reports recent notices. Those with one symptom become one reason.
+// noticeReasons reports the intake's notices of the last hour, and merges those with the same
+// symptom. It also warns while events from an earlier version may exist only in the log.
 func (s source) notices() (list []node.Reason) {
 	for _, n := range s.Notices {
 		if text := noticeTexts[n.Kind]; time.Since(n.At) < noticeShown {
 			list = withReason(list, text.kind.ReasonSince(s.stage, n.At, n.Text, text.advice))
 		}
 	}
+
 	if s.HasLegacyBacklog && !slices.ContainsFunc(list, health.DirectoryFresh.Is) {
 		list = append(list, health.DirectoryFresh.Reason(s.stage,
 			"events from before the upgrade are not delivered yet, and the earlier version may have deleted their rows",

@@ -15,20 +15,21 @@ import (
 	"outlog/store"
 )
 
-// Stakes are the facts that decide whether a new log may replace a damaged one. They are stored in a file
-// next to the log, because a damaged log may not tell them.
+// RecoveryPreconditions are the facts that decide whether a new log can replace a damaged log
+// without loss. They are stored in a file next to the log, because a damaged log cannot be trusted
+// to provide them.
 type Stakes struct {
 	Targets      []string `json:"targets"`
 	Paused       []string `json:"paused"`
-	Skipped      bool     `json:"skipped"` // a table has rows that --from now has skipped
-	Kept         bool     `json:"kept"`    // a table keeps its delivered rows
-	Rowless      bool     `json:"rowless"` // an unfinished event has lost its row
+	Skipped      bool     `json:"skipped"` // A table has rows that --from now has skipped.
+	Kept         bool     `json:"kept"`    // A table keeps its delivered rows.
+	Rowless      bool     `json:"rowless"` // The row of an unfinished event is gone.
 	Headquarters bool     `json:"headquarters"`
 }
 
 func stakesPath(database string) string { return database + ".stakes" }
 
-// ReadStakes returns the stakes of a log as they were last stored, or nil if they are unknown.
+// ReadPreconditions returns the stored recovery preconditions of a log, or nil if they are unknown.
 func ReadStakes(database string) *Stakes {
 	var s Stakes
 	if readJSON(stakesPath(database), &s) != nil {
@@ -37,8 +38,9 @@ func ReadStakes(database string) *Stakes {
 	return &s
 }
 
-// StoreStakes brings the stakes of a log up to date after a command has changed it. It leaves the
-// first record to the service, which knows whether rows are kept.
+// RefreshPreconditions updates the stored preconditions after a command has changed the log. It
+// does nothing if none are stored yet, because only the service knows whether a table keeps its
+// rows.
 func StoreStakes(ctx context.Context, db *store.DB) error {
 	before := ReadStakes(db.Path())
 	if before == nil {
@@ -47,6 +49,8 @@ func StoreStakes(ctx context.Context, db *store.DB) error {
 	return storeStakes(ctx, db, before, before.Kept)
 }
 
+// updatePreconditions reads the preconditions from the log, and stores them if they have changed.
+// previous is the stored value, or nil.
 func storeStakes(ctx context.Context, db *store.DB, before *Stakes, kept bool) error {
 	s := Stakes{Kept: kept}
 	var errs [5]error
@@ -79,16 +83,25 @@ func (s Stakes) union(other Stakes) Stakes {
 		slices.Sort(all)
 		return slices.Compact(all)
 	}
-	return Stakes{Targets: both(s.Targets, other.Targets), Paused: both(s.Paused, other.Paused),
-		Skipped: s.Skipped || other.Skipped, Kept: s.Kept || other.Kept, Rowless: s.Rowless || other.Rowless, Headquarters: s.Headquarters || other.Headquarters}
+
+	return Stakes{
+		Targets:      both(s.Targets, other.Targets),
+		Paused:       both(s.Paused, other.Paused),
+		Skipped:      s.Skipped || other.Skipped,
+		Kept:         s.Kept || other.Kept,
+		Rowless:      s.Rowless || other.Rowless,
+		Headquarters: s.Headquarters || other.Headquarters,
+	}
 }
 
-// noteStakes stores the stakes of the running service, and reports whether it could.
+// savePreconditions stores the running service's recovery preconditions, and reports whether that
+// has succeeded.
 func (r *Runner) noteStakes(ctx context.Context) bool {
 	db := r.node.Store()
-	if db.Replaced() != nil { // The directory may be a backup by now.
-		return false
+	if db.Replaced() != nil {
+		return false // The directory may hold a restored backup by now, which must not be changed.
 	}
+
 	before := ReadStakes(db.Path())
 	err := storeStakes(ctx, db, before, r.anyKeepsRows(before != nil && before.Kept))
 	if err != nil {
@@ -97,15 +110,19 @@ func (r *Runner) noteStakes(ctx context.Context) bool {
 	return err == nil
 }
 
-// anyKeepsRows is keepsRows for all tables.
+// anyTableKeepsRows reports whether keepsRows is true for any outbox table.
 func (r *Runner) anyKeepsRows(before bool) bool {
-	return slices.ContainsFunc(r.allIntakes(), func(in *intake.Intake) bool { return keepsRows(in.Status(), before) })
+	return slices.ContainsFunc(r.allIntakes(), func(in *intake.Intake) bool {
+		return keepsRows(in.Status(), before)
+	})
 }
 
-// keepsRows reports whether a table keeps its delivered rows. If this run cannot tell yet, that is as before.
+// keepsRows reports whether an outbox table keeps its delivered rows. While this run has no
+// evidence either way, it returns the stored answer, keptBefore.
 func keepsRows(s intake.Status, before bool) bool {
 	switch {
 	case s.LastRow == 0:
+		// If the intake is following the table, the table is empty. Otherwise it may just be unread.
 		return before && s.State != intake.Following
 	case !s.RemovesRows:
 		return true
@@ -115,7 +132,8 @@ func keepsRows(s intake.Status, before bool) bool {
 	return before && !s.HasSwept
 }
 
-// watchStakes keeps the stakes up to date until ctx ends.
+// watchPreconditions keeps the stored preconditions up to date until ctx ends, and then saves them
+// once more.
 func (r *Runner) watchStakes(ctx context.Context) {
 	commits, stop := r.node.Store().SubscribeAll()
 	defer stop()

@@ -16,17 +16,22 @@ import (
 // Other commands read it, so that they see the same settings from any working directory.
 const startedName = "settings.json"
 
-// startRecord is the content of that file. It holds no secrets.
+// startRecord describes how the service was last started. It holds no secrets.
 type startRecord struct {
-	Dir      string              `json:"dir"` // differs in a copy of the directory
-	File     string              `json:"file,omitempty"`
-	Flags    map[string][]string `json:"flags"`              // also those that were given as variables
-	Archives bool                `json:"archives,omitempty"` // it wrote events to an archive before deleting them
-	// Application says that it runs one as its child.
+	// Dir is the real path of the data directory. A mismatch reveals a copied or moved directory.
+	Dir string `json:"dir"`
+	// File is the absolute path of the configuration file, if there was one.
+	File string `json:"file,omitempty"`
+	// Flags also includes the settings that were given as environment variables.
+	Flags map[string][]string `json:"flags"`
+	// Archives is true if the service writes events to an archive before it deletes them.
+	Archives bool `json:"archives,omitempty"`
+	// HasChild is true if the service runs the application as its child process.
 	Application bool `json:"application,omitempty"`
 }
 
-// recordStart writes the record, unless a file of the user has its name. The caller owns the directory.
+// recordStart writes the start record. It refuses to overwrite a user's file of the same name. The
+// caller must own the data directory.
 func (c *Config) recordStart(hasApplication bool) error {
 	path := filepath.Join(c.Dir, startedName)
 	if hasForeignRecord(c.Dir) {
@@ -36,13 +41,15 @@ func (c *Config) recordStart(hasApplication bool) error {
 	if err != nil {
 		return err
 	}
+
 	if err = platform.ReplaceFile(path, append(text, '\n')); err != nil {
-		_ = os.Remove(path) // no record is better than that of an earlier start
+		_ = os.Remove(path) // An outdated record would be worse than none.
 	}
 	return err
 }
 
-// hasForeignRecord reports whether the record's file holds other JSON. A damaged record is not foreign.
+// hasForeignRecord reports whether settings.json holds valid JSON that is not a start record. A
+// file with invalid JSON counts as outlog's own, damaged record.
 func hasForeignRecord(dir string) bool {
 	r, err := readRecord(dir)
 	if err != nil {
@@ -51,27 +58,27 @@ func hasForeignRecord(dir string) bool {
 	return r.Dir == ""
 }
 
-// refuseEmptiedLog returns an error if the log of a recorded start has no bytes, which SQLite would
-// take for a new database. It removes the record of a deleted log, because a new log is empty at first.
+// refuseEmptiedLog returns an error if outlog has run in the data directory, but the log's file has
+// a size of zero. SQLite would mistake that file for a new database.
 func (c *Config) refuseEmptiedLog() error {
 	if !HasRunIn(c.Dir) {
 		return nil
 	}
+
+	// If the log was deleted, forget the earlier start, because the new log is empty at first.
 	if _, err := os.Stat(node.DatabasePath(c.Dir)); errors.Is(err, os.ErrNotExist) {
 		_ = os.Remove(filepath.Join(c.Dir, startedName)) // the node reports a directory that cannot be written
 		_ = os.Remove(stakesPath(logIn(c.Dir)))
 	}
+
 	if isEmptied(c.Dir) {
 		return damaged(c.Dir, errEmptied)
 	}
 	return nil
 }
 
-// Started returns where the settings of the last start in a data directory came from.
-//
-// It ignores the record in a copy of the directory, which would lead to the original's files and
-// servers. Root also ignores the record of another user, who could use it to make root read and
-// write any file.
+// LastStartInput returns the configuration file and the flags of the last start in a data
+// directory.
 func Started(dir string) (in settings.Input, found bool) {
 	r, err := readRecord(dir)
 	if err != nil || r.Dir != realPath(dir) || ownerBesideRoot(filepath.Join(dir, startedName)) != "" {
@@ -89,13 +96,14 @@ func Started(dir string) (in settings.Input, found bool) {
 	return settings.Input{File: relativePath(r.File), Started: r.Flags}, true
 }
 
-// LogsOf returns the data directories next to a configuration file that the file has led to at
-// their last start. It does not read the file, which may have been edited since.
+// DirsUsedBy returns the data directories next to a configuration file that were last started from
+// that file. It relies on their start records, because the file may have been edited since.
 func LogsOf(file string) (dirs []string) {
 	if file == "" {
 		return nil
 	}
-	entries, _ := os.ReadDir(filepath.Dir(file)) // a folder that cannot be listed shows none
+
+	entries, _ := os.ReadDir(filepath.Dir(file)) // An unreadable folder counts as empty.
 	for _, entry := range entries {
 		if !entry.IsDir() {
 			continue
@@ -112,21 +120,24 @@ func LogsOf(file string) (dirs []string) {
 	return dirs
 }
 
-// chosenByFlag reports whether the command line, and not the file, has led to the data directory.
+// isDirFromFlags reports whether a flag or its variable determined the data directory, rather than
+// the configuration file.
 func (r startRecord) chosenByFlag() bool { return len(r.Flags["dir"])+len(r.Flags["db"]) > 0 }
 
-// warnOfFormerLogs warns if an edit of the file is about to begin an empty log.
+// warnOfFormerLogs warns if a start would create a new log although the configuration file has used
+// another log before. That happens after an edit of `database` or `dir`.
 func (c *Config) warnOfFormerLogs() {
 	start := startRecord{Flags: c.Overrides()}
 	if c.Dir == "" || start.chosenByFlag() || platform.Exists(node.DatabasePath(c.Dir)) {
 		return
 	}
+
 	for _, dir := range LogsOf(c.File) {
 		c.Warnings = append(c.Warnings, c.Errorf("dir", "a start begins an empty log, but this file has used the log in %s, which keeps its undelivered events and signing secrets; to continue there, set dir to it", dir).Error())
 	}
 }
 
-// warnOfLostFile warns if the settings of the last start lack its configuration file.
+// warnOfMissingConfigFile warns if the configuration file of the last start no longer exists.
 func (c *Config) warnOfLostFile() {
 	if c.File != "" {
 		return
@@ -141,15 +152,15 @@ func readRecord(dir string) (r startRecord, err error) {
 	return r, err
 }
 
-// Archived reports whether the service last ran with an archive. Unlike Started, it also uses the
-// record of a copy or of another user, because the result names no file.
+// UsesArchive reports whether the service last ran with an archive. Unlike LastStartInput, it also
+// trusts the record of a copy or of another user, because the result leads to no file.
 func Archived(dir string) bool {
 	r, _ := readRecord(dir)
 	return r.Archives
 }
 
-// CopyRecord copies the record into a backup, if there is one. It applies again once the backup
-// is restored to the original's path. It also copies the times of an overlapping deployment.
+// CopyStartRecord copies the start record and the times of a deployment overlap into a backup, if
+// they exist. The record applies again once the backup is restored to the original path.
 func CopyRecord(from, to string) error {
 	for _, name := range []string{startedName, filepath.Base(overlapPath(from))} {
 		text, err := os.ReadFile(filepath.Join(from, name))
@@ -166,15 +177,15 @@ func CopyRecord(from, to string) error {
 	return nil
 }
 
-// Describes reports whether a configuration file has this data directory.
+// UsesDataDir reports whether dir is the data directory of a configuration file.
 func Describes(file, dir string) bool {
 	its, err := FindDir(file)
 	return err == nil && realPath(its) == realPath(dir)
 }
 
-// FileNextTo returns the configuration file in the folder that contains a data directory, or ""
-// if no file there describes that directory. It ignores another user's file, because the folder
-// may be one that all users can write to.
+// ConfigFileNextTo looks in a data directory's parent folder for a configuration file that uses the
+// directory. It returns "" if there is none. It ignores another user's file, because the parent
+// folder may be writable by all users.
 func FileNextTo(dir string) string {
 	for _, name := range []string{FileName, "outlog.yml"} {
 		if file := filepath.Join(filepath.Dir(platform.Absolute(dir)), name); platform.IsTrusted(file) && Describes(file, dir) {

@@ -17,7 +17,8 @@ import (
 	"outlog/node"
 )
 
-// findPattern sets Pattern, if an item of database is one.
+// resolvePattern sets Pattern if an item of `database` is a glob. Each file that matches the glob
+// is a tenant.
 func (c *Config) findPattern() error {
 	for _, path := range c.Databases {
 		p := appfile.ParsePattern(path)
@@ -36,20 +37,22 @@ func (c *Config) findPattern() error {
 			c.Pattern = p
 		}
 	}
+
 	for i := range c.Targets {
 		c.Targets[i].MultiTenant = c.Pattern != nil
 	}
 	return nil
 }
 
-// warnOfLiteralStar warns of a file that has a pattern as its name, which a mistyped command easily creates.
+// warnOfLiteralStar warns of an existing file whose name contains a *. A mistyped command easily
+// creates such a file, and its name is then no longer treated as a pattern.
 func (c *Config) warnOfLiteralStar(path string) {
 	if strings.Contains(filepath.Base(path), "*") {
 		c.Warnings = append(c.Warnings, c.Errorf("database", "a file has the name %s, so only that file is read; if this is meant as a pattern, remove the file", path).Error())
 	}
 }
 
-// tenantFolder is the intake.Folder of a configuration's pattern.
+// tenantFolder implements intake.Folder for the files that match a configuration's pattern.
 type tenantFolder struct {
 	config *settings.Config
 	log    *slog.Logger
@@ -58,6 +61,8 @@ type tenantFolder struct {
 func (f tenantFolder) Files() (map[string]string, error)       { return f.config.TenantFiles() }
 func (f tenantFolder) Open(path string) (intake.Source, error) { return f.config.Source(path, f.log) }
 
+// Capacity returns how many tenants' files can be open at once, after reserving file descriptors
+// for the targets' connections.
 func (f tenantFolder) Capacity() int {
 	connections := 0
 	for _, t := range f.config.Targets {
@@ -76,7 +81,7 @@ func (r *Runner) beginTenants(ctx context.Context) error {
 	return r.tenants.Begin(ctx)
 }
 
-// allIntakes returns those of the listed files, and those of the present tenants.
+// allIntakes returns the intakes of the listed files and of the current tenants.
 func (r *Runner) allIntakes() []*intake.Intake {
 	if r.tenants == nil {
 		return r.intakes
@@ -84,13 +89,15 @@ func (r *Runner) allIntakes() []*intake.Intake {
 	return slices.Concat(r.intakes, r.tenants.Intakes())
 }
 
-// reportTenants reports on the pattern, and on the tenants that wait for an operator.
+// reportTenants adds the problems of the pattern and of its tenants to a health report.
 func (r *Runner) reportTenants(ctx context.Context, report *health.Report) error {
 	if r.tenants == nil {
 		return nil
 	}
+
 	reasons, err := r.tenantReasons(ctx)
 	report.Add(reasons...)
+
 	c := r.currentConfig()
 	scanned, _ := r.tenants.LastScan()
 	if scanned && len(reasons) == 0 && len(r.tenants.Intakes()) == 0 {
@@ -103,6 +110,8 @@ func (r *Runner) reportTenants(ctx context.Context, report *health.Report) error
 	if scanned {
 		return nil
 	}
+
+	// Before the first scan of the folder, the health of all tenants is unknown.
 	report.MarkUnchecked(c.sourceStage(c.Pattern.String()))
 	known, err := intake.ListTenants(ctx, r.node.Store())
 	for _, t := range known {
@@ -111,6 +120,8 @@ func (r *Runner) reportTenants(ctx context.Context, report *health.Report) error
 	return err
 }
 
+// tenantReasons reports a folder that is missing or cannot be scanned, and each tenant that needs
+// an operator.
 func (r *Runner) tenantReasons(ctx context.Context) (list []node.Reason, err error) {
 	c := r.currentConfig()
 	if _, trouble := r.tenants.LastScan(); trouble != nil {

@@ -18,9 +18,9 @@ import (
 	"outlog/node"
 )
 
-// waitNote reports to commands why an outlog is waiting. Each waiting process has a file of its own, which
-// counts only while the process holds its lock. The file is in the data directory, or else in the folder for
-// temporary files.
+// waitStatus says why an outlog process is waiting instead of running the service. Each waiting
+// process writes it to a file of its own, which commands such as `outlog status` read. The file is
+// valid only while its process holds a lock on it.
 type waitNote struct {
 	Reason        string    `json:"reason"`
 	Since         time.Time `json:"since"`
@@ -28,7 +28,8 @@ type waitNote struct {
 	Address       string    `json:"http"`
 }
 
-// lockedByte begins the file, because on Windows other processes cannot read the byte that is locked.
+// lockedByte is padding at the start of the file, because on Windows other processes cannot read
+// the byte that is locked.
 const lockedByte = "\n"
 
 func waitNotePrefix(dir string) string { return node.DatabasePath(dir) + ".waiter-" }
@@ -38,7 +39,9 @@ func temporaryWaitNotePrefix(dir string) string {
 	return filepath.Join(os.TempDir(), fmt.Sprintf("outlog-waiter-%x-", hash[:8]))
 }
 
-// publish writes the note about a data directory. The caller passes the result to withdrawWaitNote.
+// publish writes the status file into the data directory. It uses the system's temporary folder
+// instead if that fails, or if the directory is being restored. The caller must pass the returned
+// lock to withdrawWaitStatus.
 func (n waitNote) publish(dir string) (*flock.Flock, error) {
 	if !n.AwaitsRestore {
 		if lock, err := n.write(waitNotePrefix(dir)); err == nil {
@@ -48,11 +51,13 @@ func (n waitNote) publish(dir string) (*flock.Flock, error) {
 	return n.write(temporaryWaitNotePrefix(dir))
 }
 
+// write creates and locks a status file whose path begins with prefix. It first deletes the files
+// that killed processes have left there.
 func (n waitNote) write(prefix string) (*flock.Flock, error) {
 	others, _ := withPrefix(prefix) // CreateTemp reports a missing folder.
 	for _, path := range others {
 		if platform.IsTrusted(path) && !isLocked(path) {
-			_ = os.Remove(path) // Its process was killed.
+			_ = os.Remove(path)
 		}
 	}
 
@@ -74,7 +79,7 @@ func (n waitNote) write(prefix string) (*flock.Flock, error) {
 	return lock, nil
 }
 
-// withdrawWaitNote deletes a published note. lock may be nil.
+// withdrawWaitStatus deletes a published status file. lock may be nil.
 func withdrawWaitNote(lock *flock.Flock) {
 	if lock != nil {
 		_ = lock.Close()
@@ -93,7 +98,7 @@ func isLocked(path string) bool {
 	return !free
 }
 
-// readWaitNotes returns the notes of the processes that wait for a data directory.
+// readWaitStatuses returns the status of each process that waits for a data directory.
 func readWaitNotes(dir string) (notes []waitNote) {
 	if dir == "" {
 		return nil
@@ -149,7 +154,8 @@ func AwaitsRestore(dir string) bool {
 	return slices.ContainsFunc(readWaitNotes(dir), func(n waitNote) bool { return n.AwaitsRestore })
 }
 
-// waiterListensOn reports whether an outlog that waits for a data directory has an address.
+// waiterListensOn reports whether an outlog that waits for a data directory listens on the given
+// address.
 func waiterListensOn(dir, address string) bool {
 	return slices.ContainsFunc(readWaitNotes(dir), func(n waitNote) bool { return n.Address == address })
 }

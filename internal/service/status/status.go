@@ -30,43 +30,43 @@ import (
 // Request says which log to read.
 type Request struct {
 	Log     locate.Log
-	Token   string            // of its service
-	Config  *run.Config       // nil if the settings are not known
+	Token   string            // The token for the HTTP server of the log's service.
+	Config  *run.Config       // It is nil if the settings are unknown.
 	Plugins []*service.Plugin // the built-in applications, to which the log may belong
 }
 
-// Document is the output of status.
+// Document is the output of `outlog status`.
 type Document struct {
 	Dir   string          `json:"dir"`
-	Owner *platform.Owner `json:"owner"` // null: no node is running
-	// Running is null when no node runs, or it cannot be asked: RunningError.
+	Owner *platform.Owner `json:"owner"` // It is nil if no node is running.
+	// Running is the node's live status. It is nil if no node is running, or if the request for it has
+	// failed. In the second case, RunningError says why.
 	Running      *serviceclient.Status `json:"running"`
 	RunningError string                `json:"running_error,omitempty"`
 	admin.Snapshot
 	// Tenants counts the tenants in each state.
 	Tenants map[intake.State]int64 `json:"tenants,omitempty"`
 	Bytes   Sizes                  `json:"bytes"`
-	// WAL names the oldest read of the running node.
+	// WAL describes the write-ahead log, including the running node's oldest open read.
 	WAL store.WAL `json:"wal"`
 
-	Waiting *health.Reason  `json:"-"` // why an outlog waits, or nil; Health has it too
+	Waiting *health.Reason  `json:"-"` // Why an outlog is waiting to start, or nil. Health includes it.
 	Program program.Program `json:"-"`
 	At      time.Time       `json:"-"`
-	Silent  bool            `json:"-"` // a process owns the log and announced an address, but gave no response
+	Silent  bool            `json:"-"` // The log's owner has announced an address, but did not respond.
 }
 
-// Sizes are the bytes on disk.
+// Sizes has the disk usage of a log's files, in bytes.
 type Sizes struct {
 	Database int64 `json:"database"`
 	WAL      int64 `json:"wal"`
-	Stream   int64 `json:"stream"` // -1: it is another user's
-	// Quarantine is a store of the broker that could not be started, and was moved
-	// away.
+	Stream   int64 `json:"stream"` // It is -1 if this user may not read the directory.
+	// Quarantine is the size of a store that the broker could not start from, and has moved away.
 	Quarantine int64 `json:"quarantine"`
-	Free       int64 `json:"disk_free"` // -1: not known
+	Free       int64 `json:"disk_free"` // It is -1 if unknown.
 }
 
-// Read returns the status of a log, which db has open.
+// Read returns the status of a log. db must be that log's database.
 func Read(ctx context.Context, db *store.DB, r Request) (Document, error) {
 	d := Document{Dir: string(r.Log), At: time.Now()}
 	stored, err := readStored(ctx, db, r.Log)
@@ -76,6 +76,7 @@ func Read(ctx context.Context, db *store.DB, r Request) (Document, error) {
 	if d.Program, err = program.Of(ctx, db, r.Plugins); err != nil {
 		return d, err
 	}
+
 	d.Owner, err = serviceclient.Owner(r.Log.Database())
 	if err != nil {
 		return d, err
@@ -83,30 +84,36 @@ func Read(ctx context.Context, db *store.DB, r Request) (Document, error) {
 	if d.Owner != nil {
 		d.ask(ctx, r.Token)
 	}
+
 	var reasons []health.Reason
 	if d.Running != nil {
 		reasons = slices.Clone(d.Running.Health)
-		for i := range reasons { // the caller names the directory, as seen from its own folder
+		// The caller adds its own --dir to the advice, relative to its working directory.
+		for i := range reasons {
 			reasons[i].Advice = human.RemoveDirFlag(reasons[i].Advice)
 		}
 	} else if reasons, err = savedReasons(ctx, db, stored, d.Owner, r.Config); err != nil {
 		return d, err
 	}
+
 	d.Waiting = run.WhyWaiting(r.Log.Options().Dir)
 	if d.Waiting != nil {
 		reasons = slices.Insert(reasons, 0, *d.Waiting)
 		slices.SortStableFunc(reasons, func(a, b health.Reason) int { return cmp.Compare(b.Level(), a.Level()) })
 	}
 	d.Snapshot = stored.With(reasons)
+
 	if d.Tenants, err = countTenants(ctx, db, reasons, r.Config); err != nil {
 		return d, err
 	}
 	if d.Bytes, err = SizesOf(r.Log); err != nil {
 		return d, err
 	}
+
+	// The oldest read of interest is the running node's, and not this command's.
 	d.WAL, err = db.WAL(ctx)
 	d.WAL.Oldest = nil
-	if d.Running != nil { // not what this command reads
+	if d.Running != nil {
 		d.WAL.Oldest = d.Running.OldestReading
 	}
 	return d, err
@@ -117,6 +124,7 @@ func countTenants(ctx context.Context, db *store.DB, reasons []health.Reason, co
 	if config != nil {
 		redact = config.Redact
 	}
+
 	stored, err := intake.ListTenants(ctx, db)
 	counts := map[intake.State]int64{}
 	for _, t := range admin.TenantsWith(stored, reasons, redact) {
@@ -125,7 +133,8 @@ func countTenants(ctx context.Context, db *store.DB, reasons []health.Reason, co
 	return counts, err
 }
 
-// readStored is admin.ReadStatus, and also knows that `outlog run` keeps the events that no target has had.
+// readStoredStatus returns admin.ReadStatus with one correction: unless it has an archive, `outlog
+// run` does not prune events that were never offered to a target.
 func readStored(ctx context.Context, db *store.DB, log locate.Log) (admin.Status, error) {
 	s, err := admin.ReadStatus(ctx, db)
 	if err != nil {
@@ -134,6 +143,7 @@ func readStored(ctx context.Context, db *store.DB, log locate.Log) (admin.Status
 	if !s.Run || run.Archived(log.Folder()) {
 		return s, nil
 	}
+
 	h, err := retention.NoTargetHolder(ctx, private.Reader(db))
 	if h != nil && h.Position < s.PrunableThrough {
 		s.HeldBy, s.PrunableThrough = h, h.Position
@@ -141,20 +151,22 @@ func readStored(ctx context.Context, db *store.DB, log locate.Log) (admin.Status
 	return s, err
 }
 
-// IsWaiting reports whether an outlog waits, and no other one delivers.
+// IsWaiting reports whether an outlog is waiting to start, while no other outlog is delivering.
 func (d *Document) IsWaiting() bool { return d.Waiting != nil && d.Waiting.Level() == health.Critical }
 
-// AwaitsTarget reports whether events cannot be pruned because no target has had them.
+// AwaitsTarget reports whether pruning is blocked by events that were never offered to a target.
 func (d *Document) AwaitsTarget() bool {
 	return d.HeldBy != nil && d.HeldBy.Kind == retention.KindNoTarget
 }
 
-// ask completes the document with what the running node says.
+// fetchLiveStatus requests the running node's status over HTTP. It sets either Running or
+// RunningError.
 func (d *Document) ask(ctx context.Context, token string) {
 	if d.Owner.Address == "" {
 		d.RunningError = "it serves no HTTP to ask"
 		return
 	}
+
 	r, err := serviceclient.Peer{Address: d.Owner.Address, Token: token}.Status(ctx)
 	if err != nil {
 		_, d.Silent = errors.AsType[*url.Error](err)
@@ -181,6 +193,7 @@ func SizesOf(log locate.Log) (s Sizes, err error) {
 			return s, err
 		}
 	}
+
 	s.Free = -1
 	if room, err := platform.SpaceOf(log.Folder()); err == nil {
 		s.Free = room.Free
@@ -188,7 +201,8 @@ func SizesOf(log locate.Log) (s Sizes, err error) {
 	return s, nil
 }
 
-// RateAdvice returns a note for each of some targets whose receiver has a limit that the target does not keep.
+// RateAdvice returns a note for each target that has recently hit its receiver's rate limit, unless
+// its configured `rate` is below that limit.
 func (d *Document) RateAdvice(targets []deliver.Spec) (notes []health.Reason) {
 	for _, c := range d.Consumers {
 		if i := slices.IndexFunc(targets, func(t deliver.Spec) bool { return t.Name == c.Name }); i >= 0 {
