@@ -80,6 +80,7 @@ func (h HTTP) listen(n *node.Node) (net.Listener, error) {
 }
 
 func (h HTTP) serve(ctx context.Context, ln net.Listener, n *node.Node) error {
-	h.Access.Dir, h.Access.Log = filepath.Dir(n.Store().Path()), h.Logger
+	h.Access.Dir = filepath.Dir(n.Store().Path())
+	h.Access.Log = h.Logger
 	return web.Serve(ctx, ln, h.Handler(), h.Drain, h.Logger)
 }

@@ -25,14 +25,20 @@ func notifyManager(log *slog.Logger, state string) {
 	if socket == "" {
 		return
 	}
-	conn, err := net.Dial("unixgram", socket)
-	if err == nil {
-		defer conn.Close()
-		_, err = conn.Write([]byte(state))
-	}
-	if err != nil {
+	if err := sendDatagram(socket, state); err != nil {
 		log.Warn("could not report the state to the service manager", "state", state, "error", err)
 	}
+}
+
+func sendDatagram(socket, text string) error {
+	conn, err := net.Dial("unixgram", socket)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+
+	_, err = conn.Write([]byte(text))
+	return err
 }
 
 // feedWatchdog pings the service manager's watchdog until ctx ends. It skips the ping while
@@ -45,7 +51,10 @@ func feedWatchdog(ctx context.Context, log *slog.Logger, hung func(time.Time) st
 	if micros <= 0 || forOtherProcess {
 		return
 	}
-	for retry.Sleep(ctx, time.Duration(micros)*time.Microsecond/4) {
+
+	const pingsPerTimeout = 4
+	interval := time.Duration(micros) * time.Microsecond / pingsPerTimeout
+	for retry.Sleep(ctx, interval) {
 		if why := hung(time.Now()); why != "" {
 			log.Error("outlog makes no progress, so the service manager will restart it", "reason", why)
 		} else {

@@ -3,7 +3,6 @@ package service
 import (
 	"log/slog"
 	"net/http"
-	"slices"
 
 	"outlog/consumer"
 	"outlog/node"
@@ -23,10 +22,12 @@ type Plugin struct {
 
 // Consumer returns the plug-in's consumer of that name. A nil plug-in has none.
 func (p *Plugin) Consumer(name string) (consumer.Options, bool) {
-	if p != nil {
-		all := p.Consumers()
-		if i := slices.IndexFunc(all, func(o consumer.Options) bool { return o.Name == name }); i >= 0 {
-			return all[i], true
+	if p == nil {
+		return consumer.Options{}, false
+	}
+	for _, opts := range p.Consumers() {
+		if opts.Name == name {
+			return opts, true
 		}
 	}
 	return consumer.Options{}, false

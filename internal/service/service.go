@@ -144,8 +144,10 @@ func Run(ctx context.Context, n *node.Node, o Options) error {
 		private.AwaitStream(serving, n)
 		err = o.work(serving, web.LocalAddress(ln.Addr()))
 	}
-	if serving.Err() != nil && errors.Is(err, context.Canceled) {
-		err = nil // it was stopped before it was ready
+
+	stoppedBeforeReady := serving.Err() != nil && errors.Is(err, context.Canceled)
+	if stoppedBeforeReady {
+		err = nil
 	}
 
 	// Stop the tasks first, then the requests, and the node last.
@@ -172,7 +174,8 @@ func (o Options) work(ctx context.Context, address string) error {
 	for {
 		select {
 		case <-ctx.Done():
-			if o.Continues == nil || !o.Continues() {
+			willRestart := o.Continues != nil && o.Continues()
+			if !willRestart {
 				notifyManager(o.Log, stateStopping)
 			}
 			return nil

@@ -51,44 +51,70 @@ func Take(ctx context.Context, db *store.DB, dir string, o Options) (Result, err
 	if err != nil {
 		return Result{}, err
 	}
-	if room, err := platform.SpaceOf(dir); err == nil && room.Free < size {
-		return Result{}, fmt.Errorf("%s has %s free, the backup needs %s", dir, human.Size(room.Free), human.Size(size))
+	if err := checkFreeSpace(dir, size); err != nil {
+		return Result{}, err
 	}
-	from := filepath.Dir(db.Path())
-	final := node.DatabasePath(dir)
-	partial := final + ".partial"
-	began := time.Now()
-	r := Result{Dir: dir}
-	err = copyDatabase(ctx, db, partial, func(done int64) { o.Copying(min(done, size), size) })
-	if err == nil {
-		o.Checking()
-		err = r.check(ctx, partial, o.Checks)
-	}
-	failed := r.failedCheck()
-	if failed != nil {
-		final += ".failed-verify"
-	}
-	if err == nil {
-		err = errors.Join(webhook.CopySecrets(from, dir), run.CopyRecord(from, dir))
-	}
-	if err == nil {
-		err = errors.Join(platform.Rename(partial, final), platform.SyncDir(dir), platform.SyncDir(filepath.Dir(dir)))
-	}
-	if err != nil {
-		_ = os.Remove(partial)
+
+	finalPath := node.DatabasePath(dir)
+	partialPath := finalPath + ".partial"
+	abort := func(err error) (Result, error) {
+		_ = os.Remove(partialPath)
 		return Result{}, fmt.Errorf("backup to %s: %w", dir, err)
 	}
-	if failed != nil {
-		return Result{}, fmt.Errorf("the copy does not pass %q: %s; it is kept as %s; `outlog verify` shows whether the database passes", failed.Name, failed.Detail, final)
+
+	startedAt := time.Now()
+	progress := func(done int64) { o.Copying(min(done, size), size) }
+	if err := copyDatabase(ctx, db, partialPath, progress); err != nil {
+		return abort(err)
 	}
-	r.Seconds = time.Since(began).Seconds()
-	r.Bytes, err = platform.DiskUsage(final)
-	return r, err
+
+	o.Checking()
+	result := Result{Dir: dir}
+	if err := result.check(ctx, partialPath, o.Checks); err != nil {
+		return abort(err)
+	}
+	failedCheck := result.failedCheck()
+	if failedCheck != nil {
+		finalPath += ".failed-verify"
+	}
+
+	sourceDir := filepath.Dir(db.Path())
+	if err := errors.Join(webhook.CopySecrets(sourceDir, dir), run.CopyRecord(sourceDir, dir)); err != nil {
+		return abort(err)
+	}
+	err = errors.Join(platform.Rename(partialPath, finalPath), platform.SyncDir(dir), platform.SyncDir(filepath.Dir(dir)))
+	if err != nil {
+		return abort(err)
+	}
+
+	if failedCheck != nil {
+		return Result{}, fmt.Errorf(
+			"the copy does not pass %q: %s; it is kept as %s; `outlog verify` shows whether the database passes",
+			failedCheck.Name, failedCheck.Detail, finalPath)
+	}
+	result.Seconds = time.Since(startedAt).Seconds()
+	result.Bytes, err = platform.DiskUsage(finalPath)
+	return result, err
+}
+
+// checkFreeSpace returns an error if a directory's disk is known to have fewer than size bytes
+// free.
+func checkFreeSpace(dir string, size int64) error {
+	space, err := platform.SpaceOf(dir)
+	if err != nil {
+		return nil // The backup may still fit.
+	}
+	if space.Free < size {
+		return fmt.Errorf("%s has %s free, the backup needs %s", dir, human.Size(space.Free), human.Size(size))
+	}
+	return nil
 }
 
 // estimateCopySize returns the size of the database without its free pages.
 func copySize(ctx context.Context, db *store.DB) (bytes int64, err error) {
-	err = private.Reader(db).QueryRowContext(ctx, `SELECT (page_count - freelist_count) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size`).Scan(&bytes)
+	err = private.Reader(db).QueryRowContext(ctx, `
+		SELECT (page_count - freelist_count) * page_size
+		FROM pragma_page_count, pragma_freelist_count, pragma_page_size`).Scan(&bytes)
 	return bytes, err
 }
 

@@ -33,17 +33,23 @@ func tryBatchBody(t deliver.Spec, samples []sample) (doubt string) {
 	if !isReal {
 		e, _ = deliver.NewTestEvent(deliver.TestEventType, nil) // the default payload always encodes
 	}
-	one, failsAlone := t.TryBatchBody(e, 1)
-	two, fails := t.TryBatchBody(e, 2)
+
+	bodyOfOne, failsForOne := t.TryBatchBody(e, 1)
+	bodyOfTwo, failsForTwo := t.TryBatchBody(e, 2)
+	ignoresSecondEvent := bodyOfOne != nil && bytes.Equal(bodyOfOne, bodyOfTwo)
+	// An expression may filter out the test event on purpose, and then both bodies are equal too.
+	isConclusive := isReal || bytes.Contains(bodyOfOne, []byte(e.ID))
+
 	switch {
-	case failsAlone && isReal:
+	case failsForOne && isReal:
 		return "it fails for a recent event; its input is an array, and `outlog send-test NAME --payload JSON` shows the error"
-	case failsAlone || t.Batch < 2:
+	case failsForOne || t.Batch < 2:
 		return ""
-	case fails:
-		return `it fails for two events, so each would be sent alone; it must yield one value, as map(tojson + "\n") | add does`
-	case one != nil && bytes.Equal(one, two) && (isReal || bytes.Contains(one, []byte(e.ID))):
-		return "it yields the same for an event twice as for that event once; the events that it leaves out of a batch would count as delivered"
+	case failsForTwo:
+		return `it fails for two events, so each would be sent alone; ` +
+			`it must yield one value, as map(tojson + "\n") | add does`
+	case ignoresSecondEvent && isConclusive:
+		return "it yields the same body for one event as for two copies of that event; the events that it leaves out of a batch would count as delivered"
 	}
 	return ""
 }

@@ -58,28 +58,49 @@ func checkCaptured(ctx context.Context, c *settings.Config, path string, db *sto
 		return nil, err
 	}
 	reader := file.Reader()
-	var total time.Duration
+
 	var tables []capture.Peer
 	for _, spec := range c.Captured(path) {
 		tables = append(tables, capture.Peer{Spec: spec, Record: capture.RecordFor(known, c.Capture, spec)})
 	}
-	former := formerTables(c, known)
-	for i, t := range tables {
-		r := checkTable(ctx, reader, t.Spec, db, t.Record, slices.Concat(tables[:i], tables[i+1:]))
-		if t.Record.Since == nil && r.Columns != nil {
-			r.Advice = append(r.Advice, former...)
+
+	renameHints := formerTables(c, known)
+	for i, table := range tables {
+		otherTables := slices.Concat(tables[:i], tables[i+1:])
+		report := checkTable(ctx, reader, table.Spec, db, table.Record, otherTables)
+		isNew := table.Record.Since == nil
+		if isNew && report.wasScanned() {
+			report.Advice = append(report.Advice, renameHints...)
 		}
-		list = append(list, r)
-		total += r.cost
+		list = append(list, report)
 	}
-	for i := range list {
-		if r := &list[i]; r.Columns != nil {
-			idle, busy := capture.EstimateDelays(r.cost, total, len(list))
-			r.IdleDelaySeconds, r.BusyDelaySeconds = idle.Seconds(), busy.Seconds()
-			r.State += fmt.Sprintf("; expect an event %s after its commit, or up to %s while the file is busy", human.Duration(idle), human.Duration(busy))
-		}
-	}
+
+	addDelayEstimates(list)
 	return list, reader.Close()
+}
+
+func (r *CaptureReport) wasScanned() bool { return r.Columns != nil }
+
+// addDelayEstimates fills in the expected delays for the tables of one file. A table's delay also
+// depends on the cost of scanning the other tables.
+func addDelayEstimates(reports []CaptureReport) {
+	var totalCost time.Duration
+	for _, report := range reports {
+		totalCost += report.cost
+	}
+
+	for i := range reports {
+		report := &reports[i]
+		if !report.wasScanned() {
+			continue
+		}
+
+		idle, busy := capture.EstimateDelays(report.cost, totalCost, len(reports))
+		report.IdleDelaySeconds = idle.Seconds()
+		report.BusyDelaySeconds = busy.Seconds()
+		report.State += fmt.Sprintf("; expect an event %s after its commit, or up to %s while the file is busy",
+			human.Duration(idle), human.Duration(busy))
+	}
 }
 
 // renamedTableAdvice returns a hint for each stored copy that has rows, but belongs to no
@@ -115,7 +136,8 @@ func checkTable(
 		}
 		return r
 	case err != nil:
-		r.State, r.OK = err.Error(), false
+		r.State = err.Error()
+		r.OK = false
 		return r
 	}
 
@@ -127,21 +149,11 @@ func checkTable(
 	r.cost = m.ScanCost
 
 	r.State = fmt.Sprintf("%s scanned in %s", human.Count(m.Rows, "row", "rows"), human.Duration(m.ReadTime))
-	first := map[bool]string{true: "; the first scan sends each row as a snapshot", false: "; the rows of the first scan make no events"}[spec.Existing == capture.Send]
-	if known.Since != nil {
-		first = ""
-	}
-	r.Advice = []string{fmt.Sprintf("events %s.* have the columns %s, and the key is %s%s", spec.Name(), strings.Join(m.Columns, ", "), strings.Join(m.Key, ", "), first), methodAdvice(m)}
-	if m.Dropped != nil {
-		r.Advice = append(r.Advice, "these listed columns have left the table, and the others are still captured: "+strings.Join(m.Dropped, ", ")+"; "+spec.DroppedAdvice())
-	}
-	if len(m.SecretColumns) > 0 {
-		r.Advice = append(r.Advice, "these columns may hold secrets, which every target would get: "+strings.Join(m.SecretColumns, ", "))
-	}
-	if spec.All && len(m.Uncaptured) > 0 {
-		r.Advice = append(r.Advice, "these columns were added after the first scan, and are not captured until you list them: "+strings.Join(m.Uncaptured, ", "))
-	}
-	if m.Migrated || m.Creations+m.Updates+m.Deletions+m.IgnoredDeletions > 0 {
+	r.Advice = []string{eventFormatAdvice(spec, m, known), methodAdvice(m)}
+	r.Advice = append(r.Advice, columnAdvice(spec, m)...)
+
+	hasChanges := m.Migrated || m.Creations+m.Updates+m.Deletions+m.IgnoredDeletions > 0
+	if hasChanges {
 		r.Creations = &m.Creations
 		r.Updates = &m.Updates
 		r.Deletions = &m.Deletions
@@ -151,6 +163,40 @@ func checkTable(
 	r.Advice = append(r.Advice, renameAdvice(spec, m)...)
 	r.Advice = append(r.Advice, storedAdvice(m, known)...)
 	return r
+}
+
+// eventFormatAdvice describes a table's events. For a new table, it also says what the first scan
+// does with the existing rows.
+func eventFormatAdvice(spec capture.Spec, scan capture.Measurement, record capturestate.Record) string {
+	text := fmt.Sprintf("events %s.* have the columns %s, and the key is %s",
+		spec.Name(), strings.Join(scan.Columns, ", "), strings.Join(scan.Key, ", "))
+
+	isNew := record.Since == nil
+	if !isNew {
+		return text
+	}
+	if spec.Existing == capture.Send {
+		return text + "; the first scan sends each row as a snapshot"
+	}
+	return text + "; the rows of the first scan make no events"
+}
+
+// columnAdvice points out columns that were dropped, may hold secrets, or are not captured.
+func columnAdvice(spec capture.Spec, scan capture.Measurement) (advice []string) {
+	if scan.Dropped != nil {
+		advice = append(advice, "these listed columns have left the table, and the others are still captured: "+
+			strings.Join(scan.Dropped, ", ")+"; "+spec.DroppedAdvice())
+	}
+	if len(scan.SecretColumns) > 0 {
+		advice = append(advice, "these columns may hold secrets, which every target would get: "+
+			strings.Join(scan.SecretColumns, ", "))
+	}
+	if spec.All && len(scan.Uncaptured) > 0 {
+		advice = append(advice,
+			"these columns were added after the first scan, and are not captured until you list them: "+
+				strings.Join(scan.Uncaptured, ", "))
+	}
+	return advice
 }
 
 // retainedValuesAdvice points out columns that are not captured, but whose values outlog's files
@@ -183,7 +229,10 @@ func methodAdvice(m capture.Measurement) string {
 
 // eventsAdvice says how many events the next scan makes.
 func eventsAdvice(spec capture.Spec, m capture.Measurement) string {
-	verb := map[bool]string{false: "sends", true: "finds"}[m.NeedsAccept]
+	verb := "sends"
+	if m.NeedsAccept {
+		verb = "finds"
+	}
 	text := fmt.Sprintf("the next scan %s %s, %s and %s", verb, human.Count(m.Updates, "update", "updates"),
 		human.Count(m.Creations, "creation", "creations"), human.Count(m.Deletions, "deletion", "deletions"))
 

@@ -38,50 +38,91 @@ func FirstRows(ctx context.Context, c *settings.Config, path string) (intake.Bat
 // checkSource reads an application's file once, as a start would. It also reports whether the file
 // is usable, which includes a file that may be created later.
 func checkSource(ctx context.Context, c *settings.Config, path string) (SourceReport, bool) {
-	s := SourceReport{Path: path}
-	var batch intake.Batch
-	var unused bool // there is no outbox table, and none is needed
-	err := FolderExists(path)
+	if err := FolderExists(path); err != nil {
+		return SourceReport{Path: path, State: err.Error()}, false
+	}
+	if !c.ReadsOutbox(path) {
+		return captureOnlyReport(path, "outbox is false"), true
+	}
+
+	report := SourceReport{Path: path}
+	batch, err := FirstRows(ctx, c, path)
+	if advice := firstStart(c, batch); advice != "" {
+		report.Advice = append(report.Advice, advice)
+	}
+
 	switch {
-	case err == nil && !c.ReadsOutbox(path):
-		s.State, unused = "only its captured tables are read, because outbox is false", true
-	case err == nil:
-		batch, err = FirstRows(ctx, c, path)
+	case errors.Is(err, appfile.ErrOwned):
+		report.State = "is being read by a running outlog, so it was not checked; `outlog status` shows its state"
+		if !c.OutboxOptional(path) { // An optional outbox table may not exist at all.
+			report.Advice = append(report.Advice, keptRowsAdvice(c, batch)...)
+		}
+	case errors.Is(err, intake.ErrAbsent):
+		return missingOutboxReport(ctx, c, path, err), true
+	case err != nil:
+		report.State = err.Error()
+		return report, false
+	default:
 		rows := human.Count(int64(len(batch.Rows)), "row", "rows")
 		if batch.HasMore() {
 			rows = "more than " + rows
 		}
-		s.State = "can be read; " + rows + " in the outbox table"
-		if advice := firstStart(c, batch); advice != "" {
-			s.Advice = append(s.Advice, advice)
-		}
+		report.State = "can be read; " + rows + " in the outbox table"
+		report.Advice = append(report.Advice, keptRowsAdvice(c, batch)...)
 	}
+
+	report.Advice = append(report.Advice, journalModeAdvice(path)...)
+	return report, true
+}
+
+// missingOutboxReport describes a file that does not exist, or has no outbox table. readErr says
+// which of the two.
+func missingOutboxReport(ctx context.Context, config *settings.Config, path string, readErr error) SourceReport {
+	lacksOptionalTable := config.OutboxOptional(path) && platform.Exists(path)
+	if !lacksOptionalTable {
+		return SourceReport{Path: path, State: readErr.Error() + "; outlog waits for it"}
+	}
+
+	problem := withoutAdvice(readErr)
+	if outboxWasRead(ctx, config, path) {
+		state := problem + "; outlog has read that table before, and waits for it. " + settings.OnlyCapture
+		return SourceReport{Path: path, State: state}
+	}
+	return captureOnlyReport(path, problem)
+}
+
+// captureOnlyReport describes a file from which no outbox table is read, for the given reason.
+func captureOnlyReport(path, reason string) SourceReport {
+	return SourceReport{
+		Path:   path,
+		State:  "only its captured tables are read, because " + reason,
+		Advice: journalModeAdvice(path),
+	}
+}
+
+// keptRowsAdvice says why delivered rows stay in the outbox table. It returns nil if outlog deletes
+// them.
+func keptRowsAdvice(config *settings.Config, batch intake.Batch) []string {
+	const prefix = "delivered rows stay in the table, because "
 	switch {
-	case errors.Is(err, appfile.ErrOwned):
-		s.State = "is being read by a running outlog, so it was not checked; `outlog status` shows its state"
-	case errors.Is(err, intake.ErrAbsent) && c.OutboxOptional(path) && platform.Exists(path) && outboxWasRead(ctx, c, path):
-		s.State = withoutAdvice(err) + "; outlog has read that table before, and waits for it. " + settings.OnlyCapture
-		return s, true
-	case errors.Is(err, intake.ErrAbsent) && c.OutboxOptional(path) && platform.Exists(path):
-		s.State, unused = "only its captured tables are read, because "+withoutAdvice(err), true
-	case errors.Is(err, intake.ErrAbsent):
-		s.State = err.Error() + "; outlog waits for it"
-		return s, true
-	case err != nil:
-		s.State = err.Error()
-		return s, false
+	case config.RemoveRows != nil && !*config.RemoveRows:
+		return []string{prefix + "remove_rows is false"}
+	case config.RemoveRows == nil && batch.Shared != "":
+		return []string{prefix + batch.Shared + "; `remove_rows: true` lets outlog delete them"}
 	}
-	mayBeUnused := unused || (errors.Is(err, appfile.ErrOwned) && c.OutboxOptional(path))
-	switch {
-	case !mayBeUnused && c.RemoveRows != nil && !*c.RemoveRows:
-		s.Advice = append(s.Advice, "delivered rows stay in the table, because remove_rows is false")
-	case !mayBeUnused && c.RemoveRows == nil && batch.Shared != "":
-		s.Advice = append(s.Advice, "delivered rows stay in the table, because "+batch.Shared+"; `remove_rows: true` lets outlog delete them")
+	return nil
+}
+
+// journalModeAdvice recommends WAL mode for a file that uses a rollback journal.
+func journalModeAdvice(path string) []string {
+	if platform.JournalFormat(path) != platform.RollbackJournal {
+		return nil
 	}
-	if platform.JournalFormat(path) == platform.RollbackJournal {
-		s.Advice = append(s.Advice, "it has a rollback journal: `sqlite3 -cmd "+human.ShellQuote(".timeout 5000")+" "+human.ShellQuote(path)+" "+human.ShellQuote("PRAGMA journal_mode=wal")+"` lets the application write while others read, and a busy timeout of 5 s in the application makes it wait instead of fail")
-	}
-	return s, true
+
+	command := fmt.Sprintf("sqlite3 -cmd %s %s %s",
+		human.ShellQuote(".timeout 5000"), human.ShellQuote(path), human.ShellQuote("PRAGMA journal_mode=wal"))
+	return []string{"it has a rollback journal: `" + command + "` lets the application write while others read, " +
+		"and a busy timeout of 5 s in the application makes it wait instead of fail"}
 }
 
 // firstStartAdvice warns if the first start would skip a file's existing rows, or needs --from to

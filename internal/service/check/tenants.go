@@ -40,12 +40,13 @@ func (r *Report) checkTenants(ctx context.Context, c *settings.Config, db *store
 	// Missing tenants and held copies are described from the log. All other files are read.
 	reports := map[string]SourceReport{}
 	for _, t := range known {
-		if files[t.Name] == "" && t.State == intake.Following {
+		hasFile := files[t.Name] != ""
+		if !hasFile && t.State == intake.Following {
 			t.State = intake.Missing
 		}
-		missing := t.State == intake.Missing && files[t.Name] == ""
-		held := t.State == intake.Copy && files[t.Name] != ""
-		if missing || held {
+		isMissing := t.State == intake.Missing && !hasFile
+		isHeldCopy := t.State == intake.Copy && hasFile
+		if isMissing || isHeldCopy {
 			reports[t.Name] = SourceReport{Path: t.File, State: t.Note()}
 		}
 	}

@@ -2,7 +2,6 @@ package check
 
 import (
 	"context"
-	"database/sql"
 	"fmt"
 	"maps"
 	"slices"
@@ -36,11 +35,15 @@ const (
 // FindUnmatched returns the patterns in the targets' `types` that match no recent event, and the
 // misspelled patterns in their `webhook` and `method`. It returns nothing for an empty log.
 func FindUnmatched(ctx context.Context, db *store.DB, targets []deliver.Spec) (list []UnmatchedType, err error) {
-	if !slices.ContainsFunc(targets, func(t deliver.Spec) bool { return len(t.Types)+len(entriesByType(t)) > 0 }) {
+	hasPatterns := func(t deliver.Spec) bool { return len(t.Types) > 0 || len(entriesByType(t)) > 0 }
+	if !slices.ContainsFunc(targets, hasPatterns) {
 		return nil, nil
 	}
-	recent, err := store.All(ctx, private.Reader(db), func(r *sql.Rows, s *string) error { return r.Scan(s) },
-		`SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT ?) ORDER BY type`, recentLimit)
+
+	recent, err := store.All(ctx, private.Reader(db), scanText, `
+		SELECT DISTINCT type
+		FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT ?)
+		ORDER BY type`, recentLimit)
 	if err != nil {
 		return nil, err
 	}
@@ -49,20 +52,36 @@ func FindUnmatched(ctx context.Context, db *store.DB, targets []deliver.Spec) (l
 	}
 
 	for _, t := range targets {
-		skipped := slices.DeleteFunc(slices.Clone(recent), typepattern.Matcher(t.Types...))
-		for _, pattern := range t.Types {
-			if slices.ContainsFunc(recent, typepattern.Matcher(pattern)) {
-				continue
-			}
-			hint, advice := "check its spelling and case. Recent types include "+strings.Join(recent[:min(len(recent), 10)], ", "), ""
-			if i := slices.IndexFunc(skipped, func(name string) bool { return resembles(pattern, name) }); i >= 0 {
-				hint, advice = fmt.Sprintf("did you mean %q?", skipped[i]), misspelledTypeAdvice
-			}
-			list = append(list, UnmatchedType{fmt.Sprintf("deliver.%s.types: %q matches no recent event; %s", t.Name, pattern, hint), advice})
-		}
+		list = append(list, unmatchedTypes(t, recent)...)
 		list = append(list, misspelledEntries(t, recent)...)
 	}
 	return list, nil
+}
+
+// unmatchedTypes returns the patterns in a target's `types` that match no recent type. If a pattern
+// resembles a type that the target skips, the warning suggests that type.
+func unmatchedTypes(target deliver.Spec, recentTypes []string) (unmatched []UnmatchedType) {
+	const maxExamples = 10
+	examples := recentTypes[:min(len(recentTypes), maxExamples)]
+	skippedTypes := slices.DeleteFunc(slices.Clone(recentTypes), typepattern.Matcher(target.Types...))
+
+	for _, pattern := range target.Types {
+		if slices.ContainsFunc(recentTypes, typepattern.Matcher(pattern)) {
+			continue
+		}
+
+		hint := "check its spelling and case. Recent types include " + strings.Join(examples, ", ")
+		advice := ""
+		i := slices.IndexFunc(skippedTypes, func(eventType string) bool { return resembles(pattern, eventType) })
+		if i >= 0 {
+			hint = fmt.Sprintf("did you mean %q?", skippedTypes[i])
+			advice = misspelledTypeAdvice
+		}
+
+		warning := fmt.Sprintf("deliver.%s.types: %q matches no recent event; %s", target.Name, pattern, hint)
+		unmatched = append(unmatched, UnmatchedType{Warning: warning, Advice: advice})
+	}
+	return unmatched
 }
 
 // misspelledWebhookPatterns returns the patterns in a target's `webhook` and `method` that match no
@@ -72,9 +91,17 @@ func misspelledEntries(t deliver.Spec, recent []string) (list []UnmatchedType) {
 	for _, key := range slices.Sorted(maps.Keys(entries)) {
 		patterns := entries[key]
 		for _, pattern := range patterns {
-			i := slices.IndexFunc(recent, func(name string) bool { return resembles(pattern, name) && !slices.Contains(patterns, name) })
-			if i >= 0 && !slices.ContainsFunc(recent, typepattern.Matcher(pattern)) {
-				list = append(list, UnmatchedType{fmt.Sprintf("deliver.%s.%s: %q matches no recent event; did you mean %q?", t.Name, key, pattern, recent[i]), misspelledEntryAdvice})
+			if slices.ContainsFunc(recent, typepattern.Matcher(pattern)) {
+				continue
+			}
+
+			i := slices.IndexFunc(recent, func(eventType string) bool {
+				return resembles(pattern, eventType) && !slices.Contains(patterns, eventType)
+			})
+			if i >= 0 {
+				warning := fmt.Sprintf("deliver.%s.%s: %q matches no recent event; did you mean %q?",
+					t.Name, key, pattern, recent[i])
+				list = append(list, UnmatchedType{Warning: warning, Advice: misspelledEntryAdvice})
 			}
 		}
 	}
@@ -112,13 +139,19 @@ func resembles(pattern, name string) bool {
 		}, text)
 	}
 	pattern, name = plain(pattern), plain(name)
-	return typepattern.Match(pattern, name) || isSwapped(pattern, name) || settings.Distance(pattern, name) <= min(len(pattern)/5, 2)
+
+	maxEdits := min(len(pattern)/5, 2) // Allow one edit for every five characters, and two at most.
+	return typepattern.Match(pattern, name) ||
+		isSwapped(pattern, name) ||
+		settings.Distance(pattern, name) <= maxEdits
 }
 
 // isTransposition reports whether swapping two adjacent bytes of a yields b.
 func isSwapped(a, b string) bool {
 	for i := 1; i < len(a); i++ {
-		if a[:i-1]+a[i:i+1]+a[i-1:i]+a[i+1:] == b {
+		swapped := []byte(a)
+		swapped[i-1], swapped[i] = swapped[i], swapped[i-1]
+		if string(swapped) == b {
 			return true
 		}
 	}

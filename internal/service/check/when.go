@@ -41,9 +41,13 @@ func tryWhens(targets []deliver.Spec, samples ...sample) (trials map[string]*jq.
 	for _, t := range filtered {
 		var trial jq.DryRunResult
 		deadline := time.Now().Add(trialTime / time.Duration(len(filtered)))
-		for i := 0; i < len(samples) && trial.Tried == 0; i++ {
-			if trial, err = jq.DryRunWhen(t.When, samples[i](typepattern.Matcher(t.Types...)), deadline); err != nil {
+		for _, events := range samples {
+			trial, err = jq.DryRunWhen(t.When, events(typepattern.Matcher(t.Types...)), deadline)
+			if err != nil {
 				return nil, nil, fmt.Errorf("deliver.%s.when: %w", t.Name, err)
+			}
+			if trial.Tried > 0 {
+				break
 			}
 		}
 
@@ -60,13 +64,23 @@ func tryWhens(targets []deliver.Spec, samples ...sample) (trials map[string]*jq.
 func recentEvents(ctx context.Context, db *store.DB) sample {
 	return func(takes func(string) bool) iter.Seq[document.Event] {
 		return func(yield func(document.Event) bool) {
-			recent, _ := store.All(ctx, private.Reader(db), func(rows *sql.Rows, r *outbox.Record) error { return rows.Scan(&r.Position, &r.Type) },
+			scan := func(rows *sql.Rows, r *outbox.Record) error { return rows.Scan(&r.Position, &r.Type) }
+			recent, _ := store.All(ctx, private.Reader(db), scan,
 				`SELECT position, type FROM outbox ORDER BY position DESC LIMIT ?`, recentLimit)
+
 			for _, e := range recent {
 				if !takes(e.Type) {
 					continue
 				}
-				if r, err := outbox.AtFrom(ctx, private.Reader(db), e.Position); ctx.Err() != nil || (err == nil && !yield(document.NewEvent(&r, true))) {
+
+				record, err := outbox.AtFrom(ctx, private.Reader(db), e.Position)
+				if ctx.Err() != nil {
+					return
+				}
+				if err != nil {
+					continue
+				}
+				if !yield(document.NewEvent(&record, true)) {
 					return
 				}
 			}
@@ -78,7 +92,8 @@ func recentEvents(ctx context.Context, db *store.DB) sample {
 // that they would become.
 func waitingRows(ctx context.Context, c *settings.Config) sample {
 	tenants, _ := c.TenantFiles() // checkTenants reports a folder that cannot be read
-	paths, tenantOf := c.Files(), map[string]string{}
+	paths := c.Files()
+	tenantOf := map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(tenants)) {
 		paths = append(paths, tenants[name])
 		tenantOf[tenants[name]] = name
@@ -95,7 +110,11 @@ func waitingRows(ctx context.Context, c *settings.Config) sample {
 					aggregate := outbox.Aggregate{Type: e.AggregateType, ID: e.AggregateID}
 					versions[aggregate]++
 					e.AggregateVersion = versions[aggregate]
-					if valid && takes(e.Type) && !yield(e) {
+
+					if !valid || !takes(e.Type) {
+						continue
+					}
+					if !yield(e) {
 						return
 					}
 				}
@@ -128,7 +147,9 @@ func eventOf(row intake.Row) (e document.Event, valid bool) {
 		e.Headers[outbox.SourceEventID] = row.KeyText
 	}
 	maps.Copy(e.Headers, from.Headers)
-	return e, row.Invalid == "" && (e.Payload != nil || !mediatype.IsJSON(e.ContentType))
+
+	hasInvalidJSON := mediatype.IsJSON(e.ContentType) && e.Payload == nil
+	return e, row.Invalid == "" && !hasInvalidJSON
 }
 
 // WhenWarnings runs each target's `when` on the recent events, and returns warnings about likely

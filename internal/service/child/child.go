@@ -53,17 +53,25 @@ func (e *StartError) Error() string { return "cannot start the application: " + 
 // Status returns the exit status that a shell has for the same failure.
 func (e *StartError) Status() int {
 	if errors.Is(e.Err, exec.ErrNotFound) || errors.Is(e.Err, fs.ErrNotExist) {
-		return 127
+		return statusNotFound
 	}
-	return 126
+	return statusNotExecutable
 }
+
+// These exit statuses follow the conventions of shells.
+const (
+	statusUsage         = 2
+	statusNotExecutable = 126
+	statusNotFound      = 127
+	statusSignalBase    = 128 // The number of the fatal signal is added to it.
+)
 
 // ExitError is an application's non-zero exit status. If signal n killed the application, it is
 // 128+n.
 type ExitError int
 
 // Killed is the status after SIGKILL.
-const Killed ExitError = 137
+const Killed ExitError = statusSignalBase + 9
 
 func (e ExitError) Error() string {
 	return fmt.Sprintf("the application ended with status %d", int(e))

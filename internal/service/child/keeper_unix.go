@@ -53,9 +53,13 @@ func Keep(args []string) int {
 	grace := flags.Duration("grace", 0, "time until the processes are killed")
 	limited := flags.Bool("limited", false, "begin the grace with a stop signal")
 	nohup := flags.Bool("nohup", false, "ignore SIGHUP")
-	if err := flags.Parse(args); err != nil || flags.NArg() == 0 {
-		return 2
+	if err := flags.Parse(args); err != nil {
+		return statusUsage
 	}
+	if flags.NArg() == 0 {
+		return statusUsage
+	}
+
 	ended := catch(syscall.SIGCHLD)
 	copies := catch(ofTerminal...)
 	// The keeper must survive these signals. It catches them, because the application would inherit an
@@ -203,8 +207,10 @@ func (k *keeper) hasHad(pid int, s syscall.Signal, within time.Duration) bool {
 // the real server is among the orphans. They then get unlimited time to stop, unless all of them
 // ignore SIGTERM.
 func (k *keeper) stopOrphans() {
-	diedOf := syscall.Signal(k.status - 128)
-	wasWrapper := k.stops[diedOf] || (IsStop(diedOf) && !k.copies[diedOf].IsZero())
+	diedOf := syscall.Signal(k.status - statusSignalBase)
+	wasStoppedByTerminal := IsStop(diedOf) && !k.copies[diedOf].IsZero()
+	wasWrapper := k.stops[diedOf] || wasStoppedByTerminal
+
 	finishing := false
 	for _, pid := range childrenOf(os.Getpid()) {
 		interrupted := k.hasHad(pid, syscall.SIGINT, k.grace) && !ignores(pid, syscall.SIGINT)
@@ -214,7 +220,9 @@ func (k *keeper) stopOrphans() {
 		k.asked[pid] = true
 		finishing = finishing || !ignores(pid, syscall.SIGTERM)
 	}
-	if !wasWrapper || !finishing {
+
+	waitsWithoutLimit := wasWrapper && finishing
+	if !waitsWithoutLimit {
 		k.beginGrace()
 	}
 }
@@ -222,13 +230,15 @@ func (k *keeper) stopOrphans() {
 // killAll kills the whole process tree, one generation at a time: when a child dies, the keeper
 // inherits its children. It returns when no child is left that it may kill.
 func (k *keeper) killAll() {
-	for killed := true; killed && k.collect(); time.Sleep(time.Millisecond) {
-		killed = false
+	killedAny := true
+	for killedAny && k.collect() {
+		killedAny = false
 		for _, pid := range append(childrenOf(os.Getpid()), k.application) {
 			if pid != 0 && syscall.Kill(pid, syscall.SIGKILL) == nil {
-				killed = true
+				killedAny = true
 			}
 		}
+		time.Sleep(time.Millisecond)
 	}
 }
 

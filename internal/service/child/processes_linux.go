@@ -66,13 +66,25 @@ func ignores(pid int, s syscall.Signal) bool { return inMask(pid, "SigIgn", s) }
 // application may be a wrapper, such as a shell or npm, that does not forward signals to the real
 // server.
 func recipients(application int, s syscall.Signal) []int {
-	pids := append(behindShells(application), application)
-	switch {
-	case s == syscall.SIGTERM:
+	// On SIGTERM a shell dies or runs its trap, and stopOrphans then handles its children.
+	if s == syscall.SIGTERM {
 		return []int{application}
-	case IsStop(s), !isShell(application) && !isNPM(application):
+	}
+
+	// A shell defers SIGINT until its command has exited, and may ignore SIGQUIT. So these signals go
+	// to its commands too.
+	pids := append(behindShells(application), application)
+	if IsStop(s) {
 		return pids
 	}
+
+	isWrapper := isShell(application) || isNPM(application)
+	if !isWrapper {
+		return pids
+	}
+
+	// Any other signal is meant for a server that handles it, and must not kill the server's wrapper or
+	// helpers.
 	return slices.DeleteFunc(pids, func(pid int) bool { return isNPM(pid) || !handles(pid, s) })
 }
 

@@ -73,7 +73,7 @@ func (c Command) run(signals <-chan os.Signal) (status int, err error) {
 // statusOf returns the status that a shell would report.
 func statusOf(s syscall.WaitStatus) int {
 	if s.Signaled() {
-		return 128 + int(s.Signal())
+		return statusSignalBase + int(s.Signal())
 	}
 	return s.ExitStatus()
 }
@@ -85,7 +85,7 @@ func statusOf(s syscall.WaitStatus) int {
 // After a stop, supervisors accept death by the signal, but treat the exit status 143 as a failure.
 // Litestream, for example, then skips its last replication.
 func DieAlike(status int) {
-	s := syscall.Signal(status - 128)
+	s := syscall.Signal(status - statusSignalBase)
 	isStop := s == syscall.SIGTERM || s == syscall.SIGINT
 	if !isStop || os.Getpid() == 1 {
 		return

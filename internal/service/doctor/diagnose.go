@@ -41,7 +41,7 @@ func diagnoseProcess(s *status.Document, start string) []health.Reason {
 	case s.Owner.Address == "":
 		command := fmt.Sprintf(platform.ByShell("`ps -p %d`", "`tasklist /fi \"pid eq %d\"`"), s.Owner.PID)
 		return []health.Reason{health.ServesNoHTTP.Reason(health.ProcessStage, fmt.Sprintf("process %d owns the directory, and serves no HTTP", s.Owner.PID),
-			command+" shows the process; a program of your own answers with ops.Serve, see docs/go/embedding.md")}
+			command+" shows the process; if it is your own Go program, call ops.Serve in it, see docs/go/embedding.md")}
 	case s.Running == nil:
 		return []health.Reason{health.NotAnswering.Reason(health.ProcessStage, s.RunningError, "if the service has a token, set OUTLOG_TOKEN; otherwise check its log")}
 	}
@@ -94,7 +94,8 @@ func diagnoseDisk(s *status.Document, f admin.Forecast) (list []health.Reason) {
 
 // ForecastText says when the disk will be full.
 func ForecastText(f admin.Forecast) string {
-	rate, full := human.Size(f.BytesPerHour), "the disk is full"
+	rate := human.Size(f.BytesPerHour)
+	full := "the disk is full"
 	if f.MaxDisk {
 		full = "max_disk is reached"
 	}
@@ -105,7 +106,7 @@ func ForecastText(f admin.Forecast) string {
 	case f.Full > 0:
 		return fmt.Sprintf("at %s/h %s in %s", rate, full, human.Duration(f.Full))
 	case f.Estimate > 0:
-		return fmt.Sprintf("at %s/h %s in %s, if the rate of this short time lasts", rate, full, human.Duration(f.Estimate))
+		return fmt.Sprintf("at %s/h %s in %s, if the rate of this short period continues", rate, full, human.Duration(f.Estimate))
 	case f.BytesPerHour == 0:
 		return "too few recent events to predict when it will be full"
 	}

@@ -89,20 +89,27 @@ func (r Request) isUnstartedSite() bool {
 	if run.WhyWaiting(r.Config.Dir) != nil {
 		return false
 	}
+
+	isSite := r.Config.Site != "" || r.Config.Join != ""
 	_, err := os.Stat(r.log().Database())
-	return errors.Is(err, fs.ErrNotExist) && (r.Config.Site != "" || r.Config.Join != "")
+	return isSite && errors.Is(err, fs.ErrNotExist)
 }
 
 // examineSettings turns the errors and warnings of the settings into findings.
 func (r Request) examineSettings() []health.Reason {
 	list := []health.Reason{}
 	if r.Invalid != nil {
-		kind, advice := health.SettingsRefused, "`outlog config` shows where each setting comes from"
-		running := serviceclient.Running(r.log().Database())
+		kind := health.SettingsRefused
+		advice := "`outlog config` shows where each setting comes from"
+
+		// A running service may have access to variables and files that this command lacks.
+		isRunning := serviceclient.Running(r.log().Database())
 		errs := settings.Errors(r.Invalid)
-		onlyUnavailable := len(errs) > 0 && !slices.ContainsFunc(errs, func(e *settings.Error) bool { return !e.Unavailable })
-		if running && onlyUnavailable {
-			kind, advice = health.SettingSuspicious, "ignore this if the service has its own variables, working directory or user; otherwise its next start fails"
+		hasOtherError := slices.ContainsFunc(errs, func(e *settings.Error) bool { return !e.Unavailable })
+		onlyLacksAccess := len(errs) > 0 && !hasOtherError
+		if isRunning && onlyLacksAccess {
+			kind = health.SettingSuspicious
+			advice = "ignore this if the service has its own variables, working directory or user; otherwise its next start fails"
 		}
 		list = append(list, kind.Reason(health.SettingsStage, oneLine(r.Invalid), advice))
 	}
@@ -179,16 +186,17 @@ func (r Request) examineLog(ctx context.Context, d *Report) error {
 	if err != nil {
 		return err
 	}
-	d.Findings = slices.Concat(d.Findings, suspectSettings(unmatched), diagnose(&s, d.Forecast, start), s.RateAdvice(r.Config.Targets))
-	l := log{db, r.log().Folder(), d.Words}
-	for _, look := range []func(context.Context) ([]health.Reason, error){l.unofferedRows, l.pages, l.changedEvents, l.types, l.clock, l.modes, l.upgradeCopies} {
-		found, err := look(ctx)
-		if err != nil {
-			return err
-		}
-		d.Findings = append(d.Findings, found...)
-	}
-	return nil
+	d.Findings = slices.Concat(
+		d.Findings,
+		suspectSettings(unmatched),
+		diagnose(&s, d.Forecast, start),
+		s.RateAdvice(r.Config.Targets),
+	)
+
+	checker := log{db: db, folder: r.log().Folder(), words: d.Words}
+	findings, err := checker.checkAll(ctx)
+	d.Findings = append(d.Findings, findings...)
+	return err
 }
 
 // addForecast estimates when the disk will be full, and adds that to the report.
@@ -215,7 +223,10 @@ func (r Request) forecast(ctx context.Context, db *store.DB, s *status.Document,
 	if u.Recorded == 0 || u.Forget == 0 {
 		u.Recorded = s.PrunedThrough + growth.Kept
 	}
-	if s.AwaitsTarget() && (u.Retention > 0 || u.RetentionBytes > 0) {
+
+	// Retention frees nothing while the events wait for their first target.
+	hasRetention := u.Retention > 0 || u.RetentionBytes > 0
+	if hasRetention && s.AwaitsTarget() {
 		u.Retention, u.RetentionBytes = 0, 0
 		d.Findings = append(d.Findings, health.PruningBlocked.Reason(health.PruningStage, s.HeldBy.String()+", so retention keeps them", retention.NoTargetAdvice))
 	}

@@ -30,6 +30,28 @@ type log struct {
 	words  program.Words
 }
 
+// checkAll runs all checks. It stops at the first error, and returns the findings up to then.
+func (l log) checkAll(ctx context.Context) (all []health.Reason, err error) {
+	checks := []func(context.Context) ([]health.Reason, error){
+		l.unofferedRows,
+		l.pages,
+		l.changedEvents,
+		l.types,
+		l.clock,
+		l.modes,
+		l.upgradeCopies,
+	}
+
+	for _, check := range checks {
+		findings, err := check(ctx)
+		if err != nil {
+			return all, err
+		}
+		all = append(all, findings...)
+	}
+	return all, nil
+}
+
 // unofferedRows reports the rows that stay in the application's tables because no target was offered their events.
 func (l log) unofferedRows(ctx context.Context) (list []health.Reason, err error) {
 	current, err := intake.IsMigrated(ctx, l.db)
@@ -44,15 +66,15 @@ func (l log) unofferedRows(ctx context.Context) (list []health.Reason, err error
 	if err != nil {
 		return list, err
 	}
-	for i := range files {
-		var n int64
-		if _, n, err = files[i].Remaining(ctx, l.db); n > 0 && !files[i].KeepsRows {
-			list = append(list, health.RowsKept.Reason(health.Stage(health.SourceStage, files[i].Path),
-				human.Count(n, "row stays", "rows stay")+", because no target was offered the events",
-				"a new target with `from: beginning` gets those that are still in the log; delete the rows yourself if no target needs them"))
-		}
+	for _, file := range files {
+		_, unoffered, err := file.Remaining(ctx, l.db)
 		if err != nil {
 			return list, err
+		}
+		if unoffered > 0 && !file.KeepsRows {
+			list = append(list, health.RowsKept.Reason(health.Stage(health.SourceStage, file.Path),
+				human.Count(unoffered, "row stays", "rows stay")+", because no target was offered the events",
+				"a new target with `from: beginning` gets those that are still in the log; delete the rows yourself if no target needs them"))
 		}
 	}
 	return list, nil
@@ -62,8 +84,10 @@ func (l log) unofferedRows(ctx context.Context) (list []health.Reason, err error
 func (l log) pages(ctx context.Context) ([]health.Reason, error) {
 	var first string
 	err := private.Reader(l.db).QueryRowContext(ctx, `PRAGMA quick_check(1)`).Scan(&first)
-	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
-		return nil, nil // a table needs a collation or function of the application: it cannot be checked here
+	primaryCode := sqlcode.Of(err) & 0xff
+	if primaryCode == sqlite3.SQLITE_ERROR {
+		// A table needs a collation or function of the application, so it cannot be checked here.
+		return nil, nil
 	}
 	if err != nil {
 		return nil, err
@@ -97,10 +121,16 @@ func (l log) changedEvents(ctx context.Context) (list []health.Reason, err error
 // types reports the types of recent events that no consumer has a route for.
 func (l log) types(ctx context.Context) ([]health.Reason, error) {
 	var types string
-	err := private.Reader(l.db).QueryRowContext(ctx, `SELECT coalesce(group_concat(e.type, ', '), '') FROM (
-			SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000) ORDER BY type) e
+	err := private.Reader(l.db).QueryRowContext(ctx, `
+		SELECT coalesce(group_concat(e.type, ', '), '')
+		FROM (
+			SELECT DISTINCT type
+			FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000)
+			ORDER BY type) e
 		WHERE EXISTS (SELECT 1 FROM outlog_consumers)
-			AND NOT EXISTS (SELECT 1 FROM outlog_consumers c WHERE `+consumerstate.RoutesType("e.type", "c.types")+`)`).Scan(&types)
+		  AND NOT EXISTS (
+			SELECT 1 FROM outlog_consumers c
+			WHERE `+consumerstate.RoutesType("e.type", "c.types")+`)`).Scan(&types)
 	if err != nil {
 		return nil, err
 	}
@@ -136,7 +166,8 @@ func (l log) modes(context.Context) ([]health.Reason, error) {
 	if err != nil {
 		return nil, err
 	}
-	if runtime.GOOS == "windows" || info.Mode().Perm()&0o077 == 0 {
+	isOwnerOnly := info.Mode().Perm()&0o077 == 0
+	if runtime.GOOS == "windows" || isOwnerOnly {
 		return nil, nil
 	}
 

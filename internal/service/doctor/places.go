@@ -47,7 +47,8 @@ func placesOf(c *settings.Config) (list []Place) {
 
 		p := Place{Dir: dir, FileSystem: platform.FileSystemOf(dir)}
 		if err := platform.TryWrite(dir); err != nil {
-			p.Refused, p.full = err.Error(), store.IsFull(err)
+			p.Refused = err.Error()
+			p.full = store.IsFull(err)
 		}
 		list = append(list, p)
 	}

@@ -26,18 +26,28 @@ type Log string
 
 // Options resolves the path, and returns node options with either Dir or DB set.
 func (l Log) Options() node.Options {
-	if info, err := os.Stat(string(l)); err != nil || !info.Mode().IsRegular() {
+	info, err := os.Stat(string(l))
+	if err != nil {
 		return node.Options{Dir: string(l)}
 	}
+	if !info.Mode().IsRegular() {
+		return node.Options{Dir: string(l)}
+	}
+
+	// An application's database has a data directory next to it.
 	file := platform.Resolve(string(l))
-	if beside := appfile.Dir(file); IsLog(beside) {
-		return node.Options{Dir: beside}
+	if dataDir := appfile.Dir(file); IsLog(dataDir) {
+		return node.Options{Dir: dataDir}
 	}
-	o := node.Options{Dir: filepath.Dir(file)}
-	database, stream := o.Paths()
-	if _, err := os.Stat(stream); err == nil && database == file {
-		return o
+
+	// The database inside a data directory has a stream next to it.
+	parent := node.Options{Dir: filepath.Dir(file)}
+	database, stream := parent.Paths()
+	if database == file && exists(stream) {
+		return parent
 	}
+
+	// Any other file belongs to a program that embeds outlog.
 	return node.Options{DB: file}
 }
 
@@ -59,7 +69,11 @@ func (l Log) Folder() string { return filepath.Dir(l.Database()) }
 
 // OpenReader opens the directory's database for reading, whether or not a node is running.
 func (l Log) OpenReader(ctx context.Context, migrations ...store.Migrations) (*store.DB, error) {
-	return l.opened(store.OpenReader(ctx, l.Database(), migrations...))
+	db, err := store.OpenReader(ctx, l.Database(), migrations...)
+	if err != nil {
+		return nil, l.opened(err)
+	}
+	return db, nil
 }
 
 // ErrNothingHere says that the command line names no log, and that the working directory has none.
@@ -68,31 +82,34 @@ var ErrNothingHere = errors.New("this folder has no " + run.FileName + " and no 
 // explainOpenError makes an error from opening the log more helpful. It recognizes a damaged log.
 // It also replaces the advice to create a missing log, if the user has probably meant another
 // directory.
-func (l Log) opened(db *store.DB, err error) (*store.DB, error) {
-	if err == nil {
-		return db, nil
-	}
-
+func (l Log) opened(err error) error {
 	if dir := l.Options().Dir; dir != "" {
 		err = run.WhyNotOpened(dir, err)
 	}
 	if !errors.Is(err, store.ErrMissing) {
-		return nil, err
+		return err
 	}
 
-	if l == UsualDir && fileHere() == "" && len(LogsHere()) == 0 {
-		return nil, ErrNothingHere
+	foundNothing := l == UsualDir && fileHere() == "" && len(LogsHere()) == 0
+	if foundNothing {
+		return ErrNothingHere
 	}
+
+	// The user may have named the project's folder instead of the data directory inside it.
 	if dirs := run.LogsOf(filepath.Join(string(l), run.FileName)); len(dirs) > 0 {
-		return nil, fmt.Errorf("%s is not a data directory, but has one; give --dir %s", l, dirs[0])
+		return fmt.Errorf("%s is not a data directory, but has one; give --dir %s", l, dirs[0])
 	}
-	return nil, err
+	return err
 }
 
 // OpenWriter opens the directory's database for writing, whether or not a node is
 // running. The database must be at this program's version.
 func (l Log) OpenWriter(ctx context.Context) (*store.DB, error) {
-	return l.opened(serviceclient.OpenTables(ctx, l.Database()))
+	db, err := serviceclient.OpenTables(ctx, l.Database())
+	if err != nil {
+		return nil, l.opened(err)
+	}
+	return db, nil
 }
 
 const dirVariable = "OUTLOG_DIR"
@@ -106,15 +123,22 @@ func DefaultDir() string { return cmp.Or(os.Getenv(dirVariable), FindDir()) }
 // FindDir searches for the data directory if the user has named none. It tries OUTLOG_RUN_DB, then
 // the working directory, and then the installed service. If all fail, it returns FallbackDir.
 func FindDir() string {
-	if dir, _ := dirOfVariable(); dir != "" { // Doubt reports the error
+	if dir, _ := dirOfVariable(); dir != "" { // Request.AmbiguityWarning reports the error.
 		return dir
 	}
-	dir := dirHere()
-	if dir == "" && fileHere() == "" && !IsLog(UsualDir) {
-		dir = dirInstalled()
-	} else if dir == "" && !IsLog(UsualDir) { // then an error names the log that outlog.yaml means
-		dir, _ = run.FindDir(fileHere())
+	if dir := dirHere(); dir != "" {
+		return dir
 	}
+	if IsLog(UsualDir) {
+		return UsualDir
+	}
+	if fileHere() == "" {
+		return cmp.Or(dirInstalled(), UsualDir)
+	}
+
+	// The local configuration has no log yet. Use its directory anyway, so that the command's error
+	// shows the right path.
+	dir, _ := run.FindDir(fileHere())
 	return cmp.Or(dir, UsualDir)
 }
 
@@ -160,7 +184,8 @@ func dirHere() string {
 // AmbiguityWarning returns a warning if the data directory that was found may not be the one that
 // the user means, and "" otherwise. If it returns an error, the command must not use the directory.
 func (r Request) Doubt(found string) (string, error) {
-	if r.File != "" || r.NamedDir() != "" || len(r.Flags["db"]) > 0 {
+	isExplicit := r.File != "" || r.NamedDir() != "" || len(r.Flags["db"]) > 0
+	if isExplicit {
 		return "", nil
 	}
 
@@ -180,8 +205,13 @@ func doubtHere(found string) string {
 	file := fileHere()
 	former := run.LogsOf(file)
 	isFound := func(dir string) bool { return platform.Absolute(dir) == platform.Absolute(found) }
+
+	// After an edit of the file, its earlier log may be the only one, or may still be in use.
 	for _, dir := range former {
-		if !isFound(dir) && (!IsLog(found) || serviceclient.Running(node.DatabasePath(dir))) {
+		if isFound(dir) {
+			continue
+		}
+		if !IsLog(found) || serviceclient.Running(node.DatabasePath(dir)) {
 			return fmt.Sprintf("%s no longer leads to the log in %s, which it has used; --dir names that log", file, dir)
 		}
 	}
@@ -204,13 +234,15 @@ func doubtHere(found string) string {
 // permission error.
 func dirInstalled() string {
 	dir, err := run.FindDir(InstalledFile)
-	if err == nil {
-		_, err = os.Stat(node.DatabasePath(dir))
+	if err != nil {
+		return ""
 	}
-	if errors.Is(err, fs.ErrPermission) || err == nil {
-		return dir
+
+	_, err = os.Stat(node.DatabasePath(dir))
+	if err != nil && !errors.Is(err, fs.ErrPermission) {
+		return ""
 	}
-	return ""
+	return dir
 }
 
 // localLogDirs returns the data directories in the working directory that are named after an
@@ -221,7 +253,10 @@ func LogsHere() []string {
 }
 
 // IsLog reports whether a data directory has a log.
-func IsLog(dir string) bool {
-	_, err := os.Stat(node.DatabasePath(dir))
+func IsLog(dir string) bool { return exists(node.DatabasePath(dir)) }
+
+// exists reports whether a path exists and is visible to this user.
+func exists(path string) bool {
+	_, err := os.Stat(path)
 	return err == nil
 }

@@ -81,7 +81,9 @@ func Load(r Request) (*run.Config, error) {
 	if err != nil {
 		return c, err
 	}
-	if r.Purpose&(Start|Check) != 0 && r.File == "" && in.Started == nil {
+
+	isImplicitChoice := r.File == "" && in.Started == nil
+	if r.Purpose&(Start|Check) != 0 && isImplicitChoice {
 		c.Warnings = append(c.Warnings, filesPassedOver(in.File)...)
 	}
 	return c, err
@@ -93,7 +95,7 @@ func filesPassedOver(read string) []string {
 	if here := fileHere(); read == "" && here != "" {
 		return []string{fmt.Sprintf("%s is not read, because the flags describe the service; add --file %[1]s to combine both", here)}
 	}
-	if _, err := os.Stat(shortFileName); read == run.FileName && err == nil {
+	if read == run.FileName && exists(shortFileName) {
 		return []string{"outlog.yml is not read, because outlog.yaml exists; remove one of them"}
 	}
 	return nil
@@ -168,10 +170,13 @@ func settingsOf(log Log, named bool) (settings.Input, bool) {
 			return settings.Input{File: file}, true
 		}
 	}
-	if here != "" && !named && !IsLog(dir) { // before the first start
+	isBeforeFirstStart := here != "" && !named && !IsLog(dir)
+	if isBeforeFirstStart {
 		return settings.Input{File: here}, true
 	}
-	if file := run.FileNextTo(dir); !recorded && file != "" { // the folder was moved or copied
+
+	// A directory that was moved or copied has no valid record.
+	if file := run.FileNextTo(dir); !recorded && file != "" {
 		return settings.Input{File: file}, true
 	}
 	return started, recorded
@@ -204,14 +209,20 @@ func (r Request) NamedDir() string {
 // IsWholeService reports whether the command line describes a whole service. A file that happens to
 // be in the working directory must not add targets to such a start.
 func (r Request) IsWholeService() bool {
-	return len(r.Flags["db"])+len(r.Flags["webhook"]) > 0 || (r.has("dir") && r.has("site", "upstream", "collect"))
+	hasDatabaseOrTarget := len(r.Flags["db"]) > 0 || len(r.Flags["webhook"]) > 0
+	isFleetNode := r.has("dir") && r.has("site", "upstream", "collect")
+	return hasDatabaseOrTarget || isFleetNode
 }
 
 // isAnySet reports whether any of the named flags of `outlog run` is set, on the command line or
 // through its environment variable.
 func (r Request) has(names ...string) bool {
 	return slices.ContainsFunc(settings.Rows(settings.Run), func(row *settings.Row) bool {
-		return slices.Contains(names, row.Flag) && strings.Join(r.Flags[row.Flag], "")+os.Getenv(row.Variable(settings.Run)) != ""
+		if !slices.Contains(names, row.Flag) {
+			return false
+		}
+		hasFlag := strings.Join(r.Flags[row.Flag], "") != ""
+		return hasFlag || os.Getenv(row.Variable(settings.Run)) != ""
 	})
 }
 
@@ -234,6 +245,8 @@ func fileHere() string {
 // file. A working directory that this user may not enter counts as empty. That happens after `sudo
 // -u` in root's home directory.
 func notHere(err error) bool {
-	_, closed := os.Stat(".")
-	return errors.Is(err, fs.ErrNotExist) || (err != nil && closed != nil)
+	if err == nil {
+		return false
+	}
+	return errors.Is(err, fs.ErrNotExist) || !exists(".")
 }

@@ -74,7 +74,8 @@ func (m message) shortened(room int) message {
 	}
 	m.Summary = clip(m.Summary, room/4)
 
-	m.Health = slices.Clone(m.Health[:min(len(m.Health), 1+room/1000)])
+	maxReasons := 1 + room/1000
+	m.Health = slices.Clone(m.Health[:min(len(m.Health), maxReasons)])
 	for i := range m.Health {
 		r := &m.Health[i]
 		r.Detail = clip(r.Detail, room/8)
@@ -92,7 +93,8 @@ func clip(text string, n int) string {
 	text = strings.ToValidUTF8(text[:n], "")
 
 	lastLine := text[strings.LastIndexByte(text, '\n')+1:]
-	if strings.Count(lastLine, "`")%2 == 1 {
+	endsInsideCommand := strings.Count(lastLine, "`")%2 == 1
+	if endsInsideCommand {
 		text = text[:strings.LastIndexByte(text, '`')]
 	}
 	return text + "…"

@@ -26,7 +26,11 @@ func (m *Monitor) Run(ctx context.Context, n *node.Node) {
 	})
 
 	var last time.Time
-	for check, ok := n.Watch().Next(ctx); ok; check, ok = n.Watch().Next(ctx) {
+	for {
+		check, ok := n.Watch().Next(ctx)
+		if !ok {
+			return
+		}
 		if check.At.Sub(last) >= beatEvery && health.AllowsHeartbeat(check) {
 			last = check.At
 			result.Store(new(m.Ping(ctx)))

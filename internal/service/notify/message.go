@@ -105,7 +105,7 @@ func compose(ctx context.Context, db *store.DB, due health.Message, all []node.R
 	}
 	describe(due.Ongoing)
 	if due.Kind == rules.Update && len(due.Ongoing) == 0 {
-		lines = append(lines, "The all-clear follows once the other trouble has stayed away: for an hour, if it kept coming back.")
+		lines = append(lines, "The all-clear follows once the other problem has stayed away. If it kept coming back, that takes an hour.")
 	}
 
 	m.Text = strings.Join(lines, "\n")
@@ -160,9 +160,14 @@ func lastResponse(ctx context.Context, db *store.DB, r node.Reason) string {
 	if !isTarget || health.TargetSilent.Is(r) {
 		return ""
 	}
-	p, err := parked.ReadProgress(ctx, private.Reader(db), name)
-	summary := parked.Summary(p.Last.Answer)
-	if err != nil || !p.Last.Failed || summary == retry.FirstLine(p.Last.Answer) {
+
+	progress, err := parked.ReadProgress(ctx, private.Reader(db), name)
+	if err != nil {
+		return ""
+	}
+	summary := parked.Summary(progress.Last.Answer)
+	hasBody := summary != retry.FirstLine(progress.Last.Answer)
+	if !progress.Last.Failed || !hasBody {
 		return ""
 	}
 	return summary

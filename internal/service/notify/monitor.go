@@ -48,8 +48,12 @@ func NewMonitor(c *settings.Config) *Monitor {
 		return nil
 	}
 
-	known := append(c.Secrets(), hook.URL)
-	return &Monitor{deliver.Spec{Name: MonitorKey, To: webhook.Ping{Webhook: hook}, Timeout: pingWithin, KnownSecrets: known}}
+	return &Monitor{spec: deliver.Spec{
+		Name:         MonitorKey,
+		To:           webhook.Ping{Webhook: hook},
+		Timeout:      pingWithin,
+		KnownSecrets: append(c.Secrets(), hook.URL),
+	}}
 }
 
 // Ping sends one heartbeat. Only the first line of its error may be logged, because the remaining

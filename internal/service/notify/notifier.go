@@ -57,7 +57,12 @@ func Run(ctx context.Context, n *node.Node, to *Recipient, o Options) {
 	}
 	defer s.sendLastAlarm(ctx)
 	n.AddReasons(func(context.Context) []node.Reason { return s.failure.Load().reasons(to.Name) })
-	for c, ok := n.Watch().Next(ctx); ok; c, ok = n.Watch().Next(ctx) {
+
+	for {
+		c, ok := n.Watch().Next(ctx)
+		if !ok {
+			return
+		}
 		if s.Restored {
 			s.audience.RequestAllClear()
 			s.Restored = false
@@ -69,12 +74,20 @@ func Run(ctx context.Context, n *node.Node, to *Recipient, o Options) {
 // handleCheck sends the message that is due after a health check, if any. Messages always describe
 // the current state, so an unsent alarm is dropped when its problem ends.
 func (s *notifier) follow(ctx context.Context, c health.Check) {
-	c.Reasons = slices.DeleteFunc(slices.Clone(c.Reasons), func(r node.Reason) bool { return r.Component == health.NotifyStage })
+	// The notifier does not report its own failures to the recipient.
+	c.Reasons = slices.DeleteFunc(slices.Clone(c.Reasons), func(r node.Reason) bool {
+		return r.Component == health.NotifyStage
+	})
+
 	due := s.audience.DueMessage(c)
-	if f := s.failure.Load(); f != nil && due.Kind == "" {
-		s.failure.Store(&failure{at: f.at, err: f.err})
+	if due.Kind == "" {
+		// Nothing is due, so a message that failed earlier is obsolete.
+		if last := s.failure.Load(); last != nil {
+			s.failure.Store(&failure{at: last.at, err: last.err, pending: false})
+		}
+		return
 	}
-	if due.Kind == "" || c.At.Before(s.retryAt) {
+	if c.At.Before(s.retryAt) {
 		return
 	}
 
@@ -128,7 +141,12 @@ func (s *notifier) sendLastAlarm(ctx context.Context) {
 
 	db := s.node.Store()
 	since, trouble := db.Trouble()
-	reasons := health.Evaluate(health.Facts{Now: time.Now(), Database: health.Database{FailingSince: since, WriteError: cmp.Or(trouble, cause)}}, rules.State{})
+	facts := health.Facts{
+		Now:      time.Now(),
+		Database: health.Database{FailingSince: since, WriteError: cmp.Or(trouble, cause)},
+	}
+	reasons := health.Evaluate(facts, rules.State{})
+
 	m := compose(ctx, db, health.Message{Kind: rules.Alarm, News: reasons}, reasons, "")
 	m.Text = "outlog has stopped delivering. " + m.Text
 	if err := s.send(ctx, m); err != nil && !errors.Is(err, ErrSkipped) {

@@ -101,9 +101,11 @@ func sendOnce(ctx context.Context, spec deliver.Spec, to kind.Target, d Document
 	}
 
 	r, err := deliver.SendOnce(ctx, spec, "", e)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
+	}
+
+	switch {
 	case r.Verdict == dispatch.Skipped:
 		return ErrSkipped
 	case r.Expression == "when":

@@ -25,14 +25,25 @@ func TryWhen(c *settings.Config) string {
 	for _, t := range c.Targets {
 		alarms = append(alarms, sampleAlarm(health.ReceiverFails, health.ConsumerComponent(t.Name)))
 	}
-	optionalKeys := message{Test: true, URL: "https://outlog.example/status", Health: []node.Reason{health.EventsFail.Reason("", "", "")}}
-	const copies = 20 // a trial reports a key only if this many events lack it
-	for _, doubt := range tryOnMessages(c.NotifyWhen, slices.Repeat([]message{optionalKeys, alarms[0]}, copies)).Warnings {
-		if reads, _, ok := strings.Cut(doubt, ", which no recent event has"); ok {
-			return reads + ", which notifications do not have; check the spelling"
+
+	// A dry run reports a missing key only if enough events lack it, so the samples are repeated. One
+	// sample has the optional keys, so that those are not reported.
+	const copies = 20
+	withOptionalKeys := message{
+		Test:   true,
+		URL:    "https://outlog.example/status",
+		Health: []node.Reason{health.EventsFail.Reason("", "", "")},
+	}
+	samples := slices.Repeat([]message{withOptionalKeys, alarms[0]}, copies)
+	for _, warning := range tryOnMessages(c.NotifyWhen, samples).Warnings {
+		if prefix, _, isMissingKey := strings.Cut(warning, ", which no recent event has"); isMissingKey {
+			return prefix + ", which notifications do not have; check the spelling"
 		}
 	}
-	if t := tryOnMessages(c.NotifyWhen, alarms); t.Tried == int64(len(alarms)) && t.Passed == 0 {
+
+	result := tryOnMessages(c.NotifyWhen, alarms)
+	rejectsAll := result.Tried == int64(len(alarms)) && result.Passed == 0
+	if rejectsAll {
 		return "it passes no sample alarm for a stalled target, an unreadable file or a full disk; to get all alarms, write .alarm"
 	}
 	return ""
@@ -61,6 +72,10 @@ func tryOnMessages(when string, messages []message) jq.DryRunResult {
 	for i, m := range messages {
 		events[i].Payload, _ = json.Marshal(m) // a message always encodes
 	}
-	t, _ := jq.DryRunWhen(`getpath(["payload"]) | (`+when+"\n)", slices.Values(events), time.Now().Add(time.Second)) // the settings report an invalid expression
-	return t
+
+	expression := `getpath(["payload"]) | (` + when + "\n)"
+	deadline := time.Now().Add(time.Second)
+	// Package settings reports an invalid expression.
+	result, _ := jq.DryRunWhen(expression, slices.Values(events), deadline)
+	return result
 }

@@ -32,7 +32,8 @@ func (q *LogQueue) Write(line []byte) (int, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	if len(q.pending) > 0 && len(q.pending)+len(line) > logQueueBytes {
+	isFull := len(q.pending) > 0 && len(q.pending)+len(line) > logQueueBytes
+	if isFull {
 		q.dropped++
 		return len(line), nil
 	}

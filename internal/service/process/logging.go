@@ -18,7 +18,7 @@ import (
 // NewLogger returns the logger of a service. It passes every text and error through redact.
 // Each part of the program adds its component.
 func NewLogger(w io.Writer, c *settings.Config, redact func(string) string) *slog.Logger {
-	o := &slog.HandlerOptions{Level: c.Level(), ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+	formatAttr := func(_ []string, a slog.Attr) slog.Attr {
 		switch v := a.Value.Any().(type) {
 		case time.Duration:
 			return slog.String(a.Key, readableDuration(v))
@@ -26,11 +26,14 @@ func NewLogger(w io.Writer, c *settings.Config, redact func(string) string) *slo
 			return slog.String(a.Key, redact(fmt.Sprint(v)))
 		}
 		return a
-	}}
+	}
+	o := &slog.HandlerOptions{Level: c.Level(), ReplaceAttr: formatAttr}
+
 	if IsWatched(w, c) {
 		return slog.New(plainHandler{out: w, options: o, words: program.Run().Words})
 	}
-	if c.LogFormat == "text" || (c.LogFormat == "auto" && isTerminal(w)) {
+	wantsText := c.LogFormat == "text" || (c.LogFormat == "auto" && isTerminal(w))
+	if wantsText {
 		return slog.New(slog.NewTextHandler(w, o))
 	}
 	return slog.New(slog.NewJSONHandler(w, o))

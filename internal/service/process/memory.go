@@ -80,8 +80,11 @@ func afterWork(stop <-chan struct{}, allocated func() uint64, do func()) {
 			return
 		case <-tick.C:
 		}
+
 		now := allocated()
-		if now-atLook < idleBelow && now-atDo >= workFrom {
+		isIdle := now-atLook < idleBelow
+		hasWorked := now-atDo >= workFrom
+		if isIdle && hasWorked {
 			do()
 			atDo = now
 		}

@@ -43,57 +43,89 @@ func otlpVariable(name string) (variable, value string) {
 // otlpURL returns the URL to which spans are sent, and whether a variable sets it. If that variable
 // is invalid, otlpURL returns the default URL together with an errTracingVariable.
 func otlpURL() (u *url.URL, given bool, err error) {
+	defaultURL := &url.URL{Scheme: "http", Host: "localhost:4318", Path: "/v1/traces"}
 	variable, endpoint := otlpVariable("ENDPOINT")
-	u, err = url.Parse(endpoint)
-	switch {
-	case endpoint == "":
-		err = nil
-	case err != nil, u.Host == "", u.Scheme != "http" && u.Scheme != "https":
-		err = fmt.Errorf("%w: %s must be an http or https URL", errTracingVariable, variable)
-	case variable == otlpTraces:
-		return u, true, nil
-	default:
-		return u.JoinPath("v1", "traces"), true, nil
+	if endpoint == "" {
+		return defaultURL, false, nil
 	}
-	return &url.URL{Scheme: "http", Host: "localhost:4318", Path: "/v1/traces"}, endpoint != "", err
+
+	u, ok := parseHTTPURL(endpoint)
+	if !ok {
+		return defaultURL, true, fmt.Errorf("%w: %s must be an http or https URL", errTracingVariable, variable)
+	}
+	if variable == otlpTraces {
+		return u, true, nil
+	}
+	return u.JoinPath("v1", "traces"), true, nil // The general variable holds only a base URL.
+}
+
+func parseHTTPURL(text string) (*url.URL, bool) {
+	u, err := url.Parse(text)
+	if err != nil {
+		return nil, false
+	}
+	isHTTP := u.Scheme == "http" || u.Scheme == "https"
+	return u, isHTTP && u.Host != ""
 }
 
 // newOTLPClient configures a client from the environment. It always returns a working client. The
 // error lists the invalid variables that it has ignored, each as an errTracingVariable.
 func newOTLP() (*otlp, error) {
 	var errs []error
-	ignore := func(wrong bool, variable, reason string) {
-		if wrong {
-			errs = append(errs, fmt.Errorf("%w: %s %s", errTracingVariable, variable, reason))
-		}
+	ignore := func(variable, reason string) {
+		errs = append(errs, fmt.Errorf("%w: %s %s", errTracingVariable, variable, reason))
 	}
-	variable, protocol := otlpVariable("PROTOCOL")
-	ignore(protocol != "" && protocol != "http/protobuf", variable, "must be http/protobuf: others are not in this program")
 
-	u, _, err := otlpURL()
+	variable, protocol := otlpVariable("PROTOCOL")
+	if protocol != "" && protocol != "http/protobuf" {
+		ignore(variable, "must be http/protobuf; other protocols are not supported")
+	}
+
+	endpoint, _, err := otlpURL()
 	errs = append(errs, err)
 
 	variable, text := otlpVariable("TIMEOUT")
-	timeout := 10 * time.Second
-	if text != "" {
-		ms, err := strconv.Atoi(text)
-		wrong := err != nil || ms <= 0
-		ignore(wrong, variable, "must be a number of milliseconds")
-		if !wrong {
-			timeout = time.Duration(ms) * time.Millisecond
-		}
+	timeout, ok := parseTimeout(text)
+	if !ok {
+		ignore(variable, "must be a number of milliseconds")
 	}
 
 	variable, text = otlpVariable("HEADERS")
 	header, ok := parseHeaders(text)
-	ignore(!ok, variable, "must be name=value, separated by commas, with % escapes")
+	if !ok {
+		ignore(variable, "must be name=value, separated by commas, with % escapes")
+	}
 	header.Set("Content-Type", "application/x-protobuf")
 
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.TLSClientConfig, err = otlpTLS()
-	return &otlp{url: u.String(), header: header, client: &http.Client{Transport: transport, Timeout: timeout,
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // a redirect could leak the headers
-	}}, errors.Join(append(errs, err)...)
+	errs = append(errs, err)
+
+	client := &http.Client{
+		Transport: transport,
+		Timeout:   timeout,
+		// Following a redirect could leak the headers.
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
+	return &otlp{client: client, url: endpoint.String(), header: header}, errors.Join(errs...)
+}
+
+// parseTimeout parses a positive number of milliseconds. It returns the default of 10 s if the text
+// is empty or invalid.
+func parseTimeout(text string) (timeout time.Duration, valid bool) {
+	const defaultTimeout = 10 * time.Second
+	if text == "" {
+		return defaultTimeout, true
+	}
+
+	millis, err := strconv.Atoi(text)
+	if err != nil {
+		return defaultTimeout, false
+	}
+	if millis <= 0 {
+		return defaultTimeout, false
+	}
+	return time.Duration(millis) * time.Millisecond, true
 }
 
 // parseHeaders parses a list such as "a=1,b=x%20y". If any entry is invalid, it returns an empty
@@ -101,15 +133,20 @@ func newOTLP() (*otlp, error) {
 func parseHeaders(text string) (http.Header, bool) {
 	h := http.Header{}
 	for entry := range strings.SplitSeq(text, ",") {
-		name, value, found := strings.Cut(entry, "=")
-		value, err := url.PathUnescape(strings.TrimSpace(value))
 		if strings.TrimSpace(entry) == "" {
 			continue
 		}
-		if !found || err != nil || strings.TrimSpace(name) == "" {
+
+		name, escapedValue, found := strings.Cut(entry, "=")
+		name = strings.TrimSpace(name)
+		if !found || name == "" {
 			return http.Header{}, false
 		}
-		h.Set(strings.TrimSpace(name), value)
+		value, err := url.PathUnescape(strings.TrimSpace(escapedValue))
+		if err != nil {
+			return http.Header{}, false
+		}
+		h.Set(name, value)
 	}
 	return h, true
 }
@@ -120,7 +157,8 @@ func otlpTLS() (*tls.Config, error) {
 	if variable, file := otlpVariable("CERTIFICATE"); file != "" {
 		pem, err := os.ReadFile(file)
 		roots := x509.NewCertPool()
-		if err != nil || !roots.AppendCertsFromPEM(pem) {
+		hasCertificates := err == nil && roots.AppendCertsFromPEM(pem)
+		if !hasCertificates {
 			return c, fmt.Errorf("%w: %s must be a file with certificates in PEM: %v", errTracingVariable, variable, err)
 		}
 		c.RootCAs = roots

@@ -22,7 +22,7 @@ import (
 )
 
 // TracingErrorMessage is the log message for errors of the OpenTelemetry SDK.
-const LogTraceTrouble = "trouble with traces"
+const LogTraceTrouble = "tracing error"
 
 // Tracing is configured only through OpenTelemetry's standard environment variables. It is on if an
 // OTLP endpoint is set, or with OTEL_TRACES_EXPORTER=otlp. otlp.go reads the exporter's variables,
@@ -49,6 +49,7 @@ func exporters() (otlp, none bool, unknown error) {
 		case "none":
 			none = true
 		case "":
+			continue
 		default:
 			unknown = fmt.Errorf("%w: %s names an unsupported exporter; only otlp is supported", errTracingVariable, otelExporter)
 		}
@@ -61,9 +62,20 @@ func tracingOn() bool {
 	if strings.EqualFold(os.Getenv(otelDisabled), "true") {
 		return false
 	}
+
 	otlp, none, _ := exporters()
-	_, given, err := otlpURL()
-	return otlp || (!none && given && err == nil)
+	if otlp {
+		return true
+	}
+	if none {
+		return false
+	}
+
+	_, hasEndpoint, err := otlpURL()
+	if err != nil {
+		return false
+	}
+	return hasEndpoint
 }
 
 // IgnoredVariables returns an error for each variable of tracing that is ignored.
@@ -76,11 +88,11 @@ func IgnoredVariables() error {
 		return unknown
 	}
 
-	_, given, err := otlpURL()
+	var err error
 	if tracingOn() {
 		_, err = newOTLP()
-	} else if !given {
-		err = nil
+	} else {
+		_, _, err = otlpURL() // An invalid endpoint may be the reason why tracing is off.
 	}
 	return errors.Join(unknown, err)
 }

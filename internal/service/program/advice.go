@@ -54,11 +54,15 @@ func (p Program) MayRun(dir string) error {
 // StartAdvice says how to start the program.
 func (p Program) StartAdvice(ctx context.Context, db *store.DB) (string, error) {
 	other, err := p.Other(ctx, db)
-	switch {
-	case err != nil:
+	if err != nil {
 		return "", err
+	}
+
+	switch {
 	case p.HasTargets:
-		return "start it again with outlog run, or with `" + platform.BySystem("systemctl start outlog", "sudo launchctl kickstart system/outlog", "schtasks /run /tn outlog") + "`", nil
+		command := platform.BySystem(
+			"systemctl start outlog", "sudo launchctl kickstart system/outlog", "schtasks /run /tn outlog")
+		return "start it again with outlog run, or with `" + command + "`", nil
 	case other != "":
 		return "start " + other, nil
 	}
@@ -68,9 +72,11 @@ func (p Program) StartAdvice(ctx context.Context, db *store.DB) (string, error) 
 // RestoreAdvice says how to start from a backup of the data directory dir.
 func (p Program) RestoreAdvice(ctx context.Context, db *store.DB, dir, backup string) (string, error) {
 	other, err := p.Other(ctx, db)
-	switch {
-	case err != nil:
+	if err != nil {
 		return "", err
+	}
+
+	switch {
 	case p.HasTargets:
 		return "to restore it, stop outlog, rename the directory " + human.ShellQuote(dir) + ", and put a copy of the backup in its place", nil
 	case other != "":

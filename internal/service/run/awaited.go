@@ -17,6 +17,9 @@ import (
 // likely reason why they are missing.
 const migrationTime = 5 * time.Minute
 
+// migrationWaitSaveInterval is how often the time spent waiting for migrations is saved.
+const migrationWaitSaveInterval = 15 * time.Second
+
 const expectedAdvice = "outlog waits for the application's migrations"
 
 // awaited records how long earlier starts have waited for the migrations.
@@ -65,14 +68,15 @@ func (r *Runner) recordAwaited(ctx context.Context) {
 	stored := r.awaited
 
 	for running := true; running; {
-		running = retry.Sleep(ctx, 15*time.Second)
+		running = retry.Sleep(ctx, migrationWaitSaveInterval)
 		if !r.awaitsMigrations() {
-			_ = os.Remove(path) // usually there is none
+			_ = os.Remove(path) // Usually the file does not exist.
 			return
 		}
+
 		if stored < migrationTime {
 			stored = r.awaited + time.Since(began)
-			_ = writeJSON(path, awaited{stored}) // the node reports a disk that cannot be written
+			_ = writeJSON(path, awaited{stored}) // The node reports a disk that cannot be written.
 		}
 	}
 }

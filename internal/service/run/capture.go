@@ -17,34 +17,45 @@ import (
 
 // checkCapture assigns each captured table to one of the application's files.
 func (c *Config) checkCapture() error {
-	var errs []error
 	paths := c.Files()
 	realPaths := make([]string, len(paths))
-	for i := 0; i < len(paths) && len(c.Capture) > 0; i++ {
-		realPaths[i] = realPath(paths[i])
-	}
-	for i := range c.Capture {
-		s := &c.Capture[i]
-		at := slices.Index(realPaths, realPath(s.Database))
-		switch {
-		case s.Database != "" && at >= 0:
-			s.Database = paths[at]
-		case c.Pattern != nil && (len(paths) == 0 || s.Database == c.Pattern.String()):
-			return c.Errorf("capture", "a table is captured in one file, and not in those of a pattern; list its file under database, too")
-		case len(paths) == 0:
-			return c.Errorf("capture", "the application's file is missing; add database: FILE at the top level")
-		case s.Database != "":
-			errs = append(errs, c.Errorf(settings.CaptureKey(s.Table, "database"), "the top-level key database does not list this file; add it there"))
-		case len(c.Databases) > 1:
-			errs = append(errs, c.Errorf(settings.CaptureKey(s.Table, ""), "database lists several files; add database: FILE to say which has this table"))
-		default:
-			s.Database = paths[0]
+	if len(c.Capture) > 0 {
+		for i, path := range paths {
+			realPaths[i] = realPath(path)
 		}
-		c.warnOfCapturedTypes(*s)
 	}
 
-	if c.Outbox != nil && !*c.Outbox && len(c.Capture) == 0 {
-		errs = append(errs, c.Errorf("outbox", "no table is captured, so there would be no events; remove this setting, or add tables under capture"))
+	var errs []error
+	for i := range c.Capture {
+		spec := &c.Capture[i]
+		fileIndex := slices.Index(realPaths, realPath(spec.Database))
+		namesListedFile := spec.Database != "" && fileIndex >= 0
+		refersToPattern := c.Pattern != nil && (len(paths) == 0 || spec.Database == c.Pattern.String())
+
+		switch {
+		case namesListedFile:
+			spec.Database = paths[fileIndex]
+		case refersToPattern:
+			return c.Errorf("capture",
+				"a table is captured in one file, and not in those of a pattern; list its file under database, too")
+		case len(paths) == 0:
+			return c.Errorf("capture", "the application's file is missing; add database: FILE at the top level")
+		case spec.Database != "":
+			errs = append(errs, c.Errorf(settings.CaptureKey(spec.Table, "database"),
+				"the top-level key database does not list this file; add it there"))
+		case len(c.Databases) > 1:
+			errs = append(errs, c.Errorf(settings.CaptureKey(spec.Table, ""),
+				"database lists several files; add database: FILE to say which has this table"))
+		default:
+			spec.Database = paths[0]
+		}
+		c.warnOfCapturedTypes(*spec)
+	}
+
+	isOutboxDisabled := c.Outbox != nil && !*c.Outbox
+	if isOutboxDisabled && len(c.Capture) == 0 {
+		errs = append(errs, c.Errorf("outbox",
+			"no table is captured, so there would be no events; remove this setting, or add tables under capture"))
 	}
 	return errors.Join(errs...)
 }
@@ -57,10 +68,16 @@ func (c *Config) warnOfCapturedTypes(s capture.Spec) {
 			matches := func(other capture.Spec) bool {
 				return slices.ContainsFunc(other.Types(), typepattern.Matcher(pattern))
 			}
-			if about := strings.HasPrefix(pattern, s.Table+".") || strings.HasPrefix(pattern, s.Name()+"."); about && !slices.ContainsFunc(c.Capture, matches) {
-				types := s.Types()
-				c.Warnings = append(c.Warnings, fmt.Sprintf("deliver.%s.types: %q matches no event of table %s; those are %s and %s", t.Name, pattern, s.Table, strings.Join(types[:3], ", "), types[3]))
+			namesTable := strings.HasPrefix(pattern, s.Table+".") || strings.HasPrefix(pattern, s.Name()+".")
+			if !namesTable || slices.ContainsFunc(c.Capture, matches) {
+				continue
 			}
+
+			types := s.Types()
+			last := len(types) - 1
+			c.Warnings = append(c.Warnings, fmt.Sprintf(
+				"deliver.%s.types: %q matches no event of table %s; those are %s and %s",
+				t.Name, pattern, s.Table, strings.Join(types[:last], ", "), types[last]))
 		}
 	}
 }
@@ -73,7 +90,8 @@ func mayCapture(
 ) (err error) {
 	reader := file.Reader()
 	for _, s := range specs {
-		if knownAs(known, s).Since == nil {
+		isNew := knownAs(known, s).Since == nil
+		if isNew {
 			err = errors.Join(err, capture.Validate(ctx, reader, s))
 		}
 	}
@@ -81,11 +99,13 @@ func mayCapture(
 }
 
 // findStoredTable returns the stored state of a table, or the zero value if there is none.
-func knownAs(known []capturestate.Table, s capture.Spec) (t capturestate.Table) {
-	if i := slices.IndexFunc(known, func(t capturestate.Table) bool { return strings.EqualFold(t.Name, s.Table) }); i >= 0 {
-		t = known[i]
+func knownAs(known []capturestate.Table, s capture.Spec) capturestate.Table {
+	for _, table := range known {
+		if strings.EqualFold(table.Name, s.Table) {
+			return table
+		}
 	}
-	return t
+	return capturestate.Table{}
 }
 
 // openCaptures creates a capture for each file that has captured tables. The files are in the order
@@ -114,11 +134,13 @@ func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error 
 		Logger:   r.o.Logger.With("component", "capture"),
 	}
 	for i := range files {
-		if specs := c.Captured(paths[i]); len(specs) > 0 {
-			var next *capture.Capture
-			next, err = capture.New(ctx, r.node, files[i].Reader(), specs, o)
-			r.captures = append(r.captures, next)
+		specs := c.Captured(paths[i])
+		if len(specs) == 0 {
+			continue
 		}
+
+		fileCapture, err := capture.New(ctx, r.node, files[i].Reader(), specs, o)
+		r.captures = append(r.captures, fileCapture)
 		if err != nil {
 			return err
 		}

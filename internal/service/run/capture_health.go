@@ -61,7 +61,7 @@ func uncaptured(s capture.Status) []node.Reason {
 		advice = "outlog continues 5 s after the last change of the schema"
 	case s.LogUnavailable:
 		kind = health.ChangesNotStored
-		advice = "make room: the copy of the table counts towards max_disk, and pruning does not shrink it, so raise max_disk or capture fewer columns if it does not fit"
+		advice = "free some space: the copy of the table counts towards max_disk, and pruning does not shrink it, so raise max_disk or capture fewer columns if it does not fit"
 	case s.State == capturestate.Failing:
 		kind = health.TableNotCaptured
 		advice = "the changes in between become events once the cause is fixed; a change of the configuration requires a restart"
@@ -99,21 +99,25 @@ func partlyCaptured(s capture.Status) []node.Reason {
 // gapReasons returns one reason for all tables that recently had the given kind of gap. A gap is a
 // period whose changes are unknown, because outlog's copy of the table is new or was restored.
 func gaps(all []capture.Status, gap capture.Gap) []node.Reason {
-	all = slices.DeleteFunc(slices.Clone(all), func(s capture.Status) bool { return s.Gap != gap || time.Since(s.GapAt) >= noticeShown })
-	if len(all) == 0 {
+	affected := slices.DeleteFunc(slices.Clone(all), func(s capture.Status) bool {
+		return s.Gap != gap || time.Since(s.GapAt) >= noticeShown
+	})
+	if len(affected) == 0 {
 		return nil
 	}
 
-	component, table := capturestate.Component(all[0].Table), human.ShellQuote(all[0].Table)
-	if len(all) > 1 {
-		component, table = fmt.Sprint(len(all), " captured tables"), "TABLE"
+	component := capturestate.Component(affected[0].Table)
+	tableArg := human.ShellQuote(affected[0].Table)
+	if len(affected) > 1 {
+		component = fmt.Sprint(len(affected), " captured tables")
+		tableArg = "TABLE"
 	}
 
-	advice := "`outlog capture resend " + table + "` sends every row as it is now, but no deletions"
+	advice := "`outlog capture resend " + tableArg + "` sends every row as it is now, but no deletions"
 	kind := health.DirectoryFresh
 	if gap == capture.NewCopy {
 		kind = health.CaptureBegun
 		advice = "on a first start this needs no action; otherwise " + advice
 	}
-	return []node.Reason{kind.ReasonSince(component, all[0].GapAt, string(gap), advice)}
+	return []node.Reason{kind.ReasonSince(component, affected[0].GapAt, string(gap), advice)}
 }

@@ -28,25 +28,35 @@ func (r *Runner) serveApplication(ctx context.Context, o service.Options) error 
 	o.Listen = a.listener
 	o.Continues = func() bool { return a.running.Err() == nil }
 	o.Ready = func(address string) error {
-		err := ready(address)
-		if err == nil {
-			a.serviceIsReady()
+		if err := ready(address); err != nil {
+			return err
 		}
-		return err
+		a.serviceIsReady()
+		return nil
 	}
+
 	o.Tasks = append(o.Tasks, r.recordAwaited, func(ctx context.Context) {
 		defer stop()
-		importing, stopImport := context.WithCancel(ctx)
-		defer stopImport()
-		defer context.AfterFunc(a.running, stopImport)()
-		r.runSources(importing)
-		<-importing.Done()
-		if ctx.Err() == nil {
-			r.deliverLast(ctx)
-			r.noteFailure(ctx)
-		}
+		r.importUntilChildExits(ctx)
 	})
 	return service.Run(ctx, r.node, o)
+}
+
+// importUntilChildExits runs the sources until ctx ends or the child exits. If the child has
+// exited, it then delivers the child's last events.
+func (r *Runner) importUntilChildExits(ctx context.Context) {
+	importCtx, stopImport := context.WithCancel(ctx)
+	defer stopImport()
+	unregister := context.AfterFunc(r.o.Application.running, stopImport)
+	defer unregister()
+
+	r.runSources(importCtx)
+	<-importCtx.Done() // Without any source, runSources returns at once.
+
+	if ctx.Err() == nil {
+		r.deliverLast(ctx)
+		r.noteFailure(ctx)
+	}
 }
 
 // recordChildCrash counts a child that has failed without a stop signal towards a crash loop. In a
@@ -54,15 +64,21 @@ func (r *Runner) serveApplication(ctx context.Context, o service.Options) error 
 // recordChildCrash keeps this run alive until the alarm has been sent.
 func (r *Runner) noteFailure(ctx context.Context) {
 	a := r.o.Application
-	if a.result == nil || a.unasked.Err() != nil {
+	hasCrashed := a.result != nil && a.unasked.Err() == nil
+	if !hasCrashed {
 		return
 	}
 	health.MarkApplicationFailed(r.node.Watch())
 
 	ctx, cancel := context.WithTimeout(ctx, crashAlarmTime)
 	defer cancel()
-	defer context.AfterFunc(a.unasked, cancel)()
-	for r.currentConfig().Notify != nil && health.IsCrashAlarmPending(r.node.Watch()) && retry.Sleep(ctx, 100*time.Millisecond) {
+	unregister := context.AfterFunc(a.unasked, cancel)
+	defer unregister()
+
+	for r.currentConfig().Notify != nil && health.IsCrashAlarmPending(r.node.Watch()) {
+		if !retry.Sleep(ctx, 100*time.Millisecond) {
+			return
+		}
 	}
 }
 
@@ -104,10 +120,18 @@ func (r *Runner) drainSources(ctx context.Context) {
 // off is not worth waiting for, because its receiver is often the application that has just exited.
 func (r *Runner) isDelivering(ctx context.Context, name string) bool {
 	head, err := r.Head(ctx)
-	if err != nil || !r.live(name).PausedSince.IsZero() {
+	if err != nil {
 		return false
 	}
+	isBackingOff := !r.live(name).PausedSince.IsZero()
+	if isBackingOff {
+		return false
+	}
+
 	db := r.node.Store()
 	busy, err := delivery.IsBusy(ctx, private.Reader(db), name, head, db.Now())
-	return err == nil && busy
+	if err != nil {
+		return false
+	}
+	return busy
 }

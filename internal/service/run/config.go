@@ -46,11 +46,24 @@ func Load(in settings.Input) (*Config, error) {
 	if loaded == nil {
 		return nil, err
 	}
+
 	c := &Config{Config: loaded}
-	invalid := settings.Errors(err)
-	errs := []error{err}
-	for _, check := range []struct {
-		keys []string // it is skipped if one of these is invalid
+	errs := append([]error{err}, c.crossCheck(settings.Errors(err))...)
+
+	c.takeChoice()
+	c.warnOfSyntax()
+	c.warnOfFormerLogs()
+	if in.Started != nil {
+		c.warnOfLostFile()
+	}
+	return c, errors.Join(errs...)
+}
+
+// crossCheck checks the settings against each other, and fills in the values that follow from them.
+// It skips each check that depends on a setting that is already known to be invalid.
+func (c *Config) crossCheck(invalid []*settings.Error) (errs []error) {
+	checks := []struct {
+		keys []string // The top-level keys that the check depends on.
 		run  func() error
 	}{
 		{[]string{"database", "dir"}, c.findDir},
@@ -62,19 +75,23 @@ func Load(in settings.Input) (*Config, error) {
 		{[]string{"upstream", "join"}, c.checkSite},
 		{[]string{"collect", "hub"}, c.checkHeadquarters},
 		{[]string{"on_damage", "database", "capture"}, c.checkOnDamage},
-	} {
-		if !slices.ContainsFunc(invalid, func(e *settings.Error) bool { return slices.Contains(check.keys, strings.Split(e.Key, ".")[0]) }) {
+	}
+
+	for _, check := range checks {
+		dependsOnInvalidKey := slices.ContainsFunc(invalid, func(e *settings.Error) bool {
+			topLevelKey, _, _ := strings.Cut(e.Key, ".")
+			return slices.Contains(check.keys, topLevelKey)
+		})
+		if !dependsOnInvalidKey {
 			errs = append(errs, check.run())
 		}
 	}
+	return errs
+}
 
-	c.takeChoice()
-	c.warnOfSyntax()
-	c.warnOfFormerLogs()
-	if in.Started != nil {
-		c.warnOfLostFile()
-	}
-	return c, errors.Join(errs...)
+// warnf adds a warning about the setting with the given key.
+func (c *Config) warnf(key, format string, args ...any) {
+	c.Warnings = append(c.Warnings, c.Errorf(key, format, args...).Error())
 }
 
 // FindDir returns the data directory of a configuration file, and ignores the rest of the file.
@@ -97,8 +114,13 @@ func readDir(in settings.Input) (string, error) {
 	in.Service = settings.Run
 	in.Only = []string{"database", "dir"}
 	loaded, err := settings.Load(in)
-	if loaded == nil || (err != nil && loaded.Dir == "") {
+	if loaded == nil {
 		return "", err
+	}
+	if loaded.Dir == "" {
+		if err != nil {
+			return "", err
+		}
 	}
 
 	c := &Config{Config: loaded}
@@ -125,7 +147,10 @@ func (c *Config) pageBytes() int {
 // isFromPipe reports whether the configuration file can be read only once.
 func (c *Config) isFromPipe() bool {
 	info, err := os.Stat(c.File)
-	return err == nil && !info.Mode().IsRegular()
+	if err != nil {
+		return false
+	}
+	return !info.Mode().IsRegular()
 }
 
 // ReadAgain returns the settings for another start of the service in the same process. It reuses c
@@ -157,21 +182,11 @@ func (c *Config) findDir() error {
 
 	switch {
 	case c.Dir != "":
-		if info, err := os.Stat(c.Dir); err == nil && !info.IsDir() {
+		if isNonDirectory(c.Dir) {
 			errs = append(errs, c.Errorf("dir", "%s is not a directory; name the application's file with --db or the key database", c.Dir))
 		}
 	case len(c.Databases) > 0:
-		var err error
-		if c.Dir, err = dataDirOf(c.Databases); err != nil {
-			errs = append(errs, c.Errorf("database", "%v", err))
-		}
-		if c.Redact(c.Dir) == c.Dir { // Redact would not recognize a part of a variable's value
-			c.Dir = relativePath(c.Dir)
-		}
-		c.warnOfLinks()
-		if len(c.Databases) > 1 {
-			c.Warnings = append(c.Warnings, c.Errorf("database", "the data directory is named after one of these files, so taking that file out of the list begins an empty log; set dir to the directory to keep").Error())
-		}
+		errs = append(errs, c.useDefaultDataDir())
 	case c.File == "":
 		errs = append(errs, c.Errorf("database", "name the application's SQLite file, or use --dir for a log without one"))
 	default:
@@ -180,13 +195,48 @@ func (c *Config) findDir() error {
 	return errors.Join(errs...)
 }
 
+// useDefaultDataDir sets Dir to the directory that is named after one of the application's files.
+// If the choice is ambiguous, it sets Dir anyway, and returns an error.
+func (c *Config) useDefaultDataDir() error {
+	var err error
+	c.Dir, err = dataDirOf(c.Databases)
+
+	// A relative path may contain only a part of a variable's value, which Redact would not hide.
+	containsVariable := c.Redact(c.Dir) != c.Dir
+	if !containsVariable {
+		c.Dir = relativePath(c.Dir)
+	}
+
+	c.warnOfLinks()
+	if len(c.Databases) > 1 {
+		c.warnf("database", "the data directory is named after one of these files, so removing that file from the list begins an empty log; set dir to the directory to keep")
+	}
+
+	if err != nil {
+		return c.Errorf("database", "%v", err)
+	}
+	return nil
+}
+
+// isNonDirectory reports whether a path exists, and is something other than a directory.
+func isNonDirectory(path string) bool {
+	info, err := os.Stat(path)
+	if err != nil {
+		return false
+	}
+	return !info.IsDir()
+}
+
 // checkAccess checks the HTTP server's address, public host name and tokens.
 func (c *Config) checkAccess() error {
 	a := c.Access
 	if strings.ContainsAny(a.PublicHost, "/ ,") {
 		return c.Errorf("public_host", "invalid host name %q; write the name alone, such as shop.example.com", a.PublicHost)
 	}
-	for key, token := range map[string]string{"token": a.Token, "read_token": a.ReadToken, "post_token": c.PostToken} {
+
+	tokens := map[string]string{"token": a.Token, "read_token": a.ReadToken, "post_token": c.PostToken}
+	for key, token := range tokens {
+		// The default address is always valid, so this checks only the token.
 		if web.CheckListen(settings.DefaultHTTP, token) != nil {
 			return c.Errorf(key, "the token cannot be sent in a header; use printable ASCII without spaces")
 		}
@@ -207,17 +257,20 @@ func (c *Config) checkDisk() error {
 		return c.Errorf("retention_bytes", "must not be larger than max_disk, or events would be refused before any is deleted")
 	}
 
-	if c.MaxDisk != 0 && c.Retention == 0 && c.RetentionBytes > c.MaxDisk/2 {
-		c.Warnings = append(c.Warnings, c.Errorf("retention_bytes", "events can take twice their size on the disk, so max_disk may stop the import before any is deleted; set this to a third of max_disk").Error())
+	mayFillBeforePruning := c.MaxDisk != 0 && c.Retention == 0 && c.RetentionBytes > c.MaxDisk/2
+	if mayFillBeforePruning {
+		c.warnf("retention_bytes", "events can take twice their size on the disk, so max_disk may stop the import before any is deleted; set this to a third of max_disk")
 	}
-	if c.Forget > 0 && c.Retention == 0 && c.RetentionBytes == 0 {
-		c.Warnings = append(c.Warnings, c.Errorf("forget", "only the records of pruned events are forgotten, and no setting prunes events; set retention or retention_bytes too").Error())
+
+	neverPrunes := c.Retention == 0 && c.RetentionBytes == 0
+	if c.Forget > 0 && neverPrunes {
+		c.warnf("forget", "only the records of pruned events are forgotten, and no setting prunes events; set retention or retention_bytes too")
 	}
 	return nil
 }
 
 func (c *Config) checkArchive() error {
-	if info, err := os.Stat(c.Archive); err == nil && !info.IsDir() {
+	if isNonDirectory(c.Archive) {
 		return c.Errorf("archive", "%s is not a directory; name the directory for the archive's files", c.Archive)
 	}
 	return nil
@@ -253,12 +306,16 @@ func (c *Config) checkSite() error {
 // checkJoin checks a site's join token and the settings that may accompany it. It takes the site's
 // name from the token.
 func (c *Config) checkJoin() error {
+	if c.Join == settings.Hidden {
+		return nil // Another command is reading the recorded settings of a running site.
+	}
 	t, err := fleet.ParseToken(c.Join)
-	switch u := c.Upstream; {
-	case c.Join == settings.Hidden: // another command reads the settings of a running site
-		return nil
-	case err != nil:
+	if err != nil {
 		return c.Errorf("join", "%v; for a file, write file:PATH", err)
+	}
+
+	u := c.Upstream
+	switch {
 	case c.Site != "" && c.Site != t.Site:
 		return c.Errorf("upstream.site", "the token is for %s; remove this setting, or get a token for %s", t.Site, human.Printable(c.Site))
 	case u.Creds != "" || u.Token != "":
@@ -274,7 +331,8 @@ func (c *Config) checkJoin() error {
 // checkHeadquarters checks the settings for collecting events from sites. It also fills in
 // CollectSubjects and KeepIDs.
 func (c *Config) checkHeadquarters() error {
-	if !c.Collects && c.Hub == "" {
+	isHeadquarters := c.Collects || c.Hub != ""
+	if !isHeadquarters {
 		if c.SilentAfter > 0 {
 			return c.Errorf("silent_after", "only a headquarters has sites; remove this setting, or add hub or collect")
 		}
@@ -282,10 +340,12 @@ func (c *Config) checkHeadquarters() error {
 	}
 
 	if c.SilentAfter > 0 && c.SilentAfter < headquarters.SilentAfter {
-		c.Warnings = append(c.Warnings, c.Errorf("silent_after", "an idle site sends a request only once a minute, so less than 3min causes false alarms").Error())
+		c.warnf("silent_after", "an idle site sends a request only once a minute, so less than 3min causes false alarms")
 	}
-	if _, err := headquarters.ParseHub(c.Hub); c.Hub != "" && err != nil {
-		return c.Errorf("hub", "%v", err)
+	if c.Hub != "" {
+		if _, err := headquarters.ParseHub(c.Hub); err != nil {
+			return c.Errorf("hub", "%v", err)
+		}
 	}
 
 	for subject := range strings.SplitSeq(c.CollectSubject, ",") {
@@ -326,12 +386,19 @@ func realPath(path string) string { return platform.Resolve(platform.Absolute(pa
 // and any other path is returned unchanged.
 func relativePath(path string) string {
 	here, err := os.Getwd()
-	if err != nil || here == filepath.Dir(here) { // a service runs in /, and its messages are read elsewhere
+	if err != nil {
 		return path
+	}
+	isRoot := here == filepath.Dir(here)
+	if isRoot {
+		return path // A system service runs in /, but its messages are read in other directories.
 	}
 
 	below, err := filepath.Rel(platform.Resolve(here), path)
-	if err != nil || !filepath.IsLocal(below) {
+	if err != nil {
+		return path
+	}
+	if !filepath.IsLocal(below) {
 		return path
 	}
 	return below
@@ -340,25 +407,33 @@ func relativePath(path string) string {
 // lintFilters warns of likely mistakes in each target's `when`, and in `notify_when`. It also runs
 // `notify_when` on sample notifications, which is possible without a log.
 func (c *Config) warnOfSyntax() {
-	warn := func(key, when string) {
-		if operator := jq.FindAssignment(when); operator != "" {
-			c.Warnings = append(c.Warnings, c.Errorf(key, "%s is an assignment, whose result counts as true whatever the value was; to compare, write ==, !=, <= or >=", operator).Error())
-		}
-		if jq.IsConstant(when) {
-			c.Warnings = append(c.Warnings, c.Errorf(key, "it is a constant, so every event passes; write a comparison, and remove any second pair of quotes around it").Error())
-		} else if operator := jq.FindConstantOperand(when); operator != "" {
-			c.Warnings = append(c.Warnings, c.Errorf(key, `an operand of %[1]s is a constant, which always counts as true; write a whole comparison on each side, as in .a == "x" %[1]s .b == "y"`, operator).Error())
-		}
+	for _, t := range c.Targets {
+		c.lintWhen("deliver."+t.Name+".when", t.When)
 	}
 
-	for _, t := range c.Targets {
-		warn("deliver."+t.Name+".when", t.When)
+	warningsBefore := len(c.Warnings)
+	c.lintWhen("notify_when", c.NotifyWhen)
+	hasWarned := len(c.Warnings) > warningsBefore
+	if c.NotifyWhen == "" || hasWarned {
+		return
 	}
-	before := len(c.Warnings)
-	warn("notify_when", c.NotifyWhen)
-	if c.NotifyWhen != "" && len(c.Warnings) == before {
-		if doubt := notify.TryWhen(c.Config); doubt != "" {
-			c.Warnings = append(c.Warnings, c.Errorf("notify_when", "%s", doubt).Error())
-		}
+
+	if warning := notify.TryWhen(c.Config); warning != "" {
+		c.warnf("notify_when", "%s", warning)
+	}
+}
+
+// lintWhen warns if a jq expression has an assignment or a constant where its author probably meant
+// a comparison.
+func (c *Config) lintWhen(key, expression string) {
+	if operator := jq.FindAssignment(expression); operator != "" {
+		c.warnf(key, "%s is an assignment, whose result counts as true whatever the value was; to compare, write ==, !=, <= or >=", operator)
+	}
+
+	if jq.IsConstant(expression) {
+		c.warnf(key, "it is a constant, so every event passes; write a comparison, and remove any second pair of quotes around it")
+	} else if operator := jq.FindConstantOperand(expression); operator != "" {
+		c.warnf(key, `an operand of %[1]s is a constant, which always counts as true; `+
+			`write a whole comparison on each side, as in .a == "x" %[1]s .b == "y"`, operator)
 	}
 }

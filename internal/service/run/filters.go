@@ -28,18 +28,27 @@ func (r *Runner) watchFilters(ctx context.Context) {
 	var scanned *Config
 	var scannedHead int64
 	var rested time.Time
-	for more := true; more; more = retry.Sleep(ctx, filtersInterval) {
-		r.mu.Lock()
-		c := r.config
-		r.mu.Unlock()
-		head, err := r.Head(ctx) // the node itself reports an unreadable log
-		began := time.Now()
-		hasNewEvents := head != scannedHead && began.After(rested)
-		if err == nil && (c != scanned || hasNewEvents) && r.scanFilters(ctx, c) == nil {
-			scanned = c
-			scannedHead = head
-			rested = time.Now().Add(filtersRest * time.Since(began))
+
+	for running := true; running; running = retry.Sleep(ctx, filtersInterval) {
+		c := r.currentConfig()
+		head, err := r.Head(ctx)
+		if err != nil {
+			continue
 		}
+
+		began := time.Now()
+		wasReloaded := c != scanned
+		isDueForNewEvents := head != scannedHead && began.After(rested)
+		if !wasReloaded && !isDueForNewEvents {
+			continue
+		}
+		if err := r.scanFilters(ctx, c); err != nil {
+			continue
+		}
+
+		scanned = c
+		scannedHead = head
+		rested = time.Now().Add(filtersRest * time.Since(began))
 	}
 }
 
@@ -64,7 +73,8 @@ func (r *Runner) scanFilters(ctx context.Context, c *Config) error {
 		reasons = withReason(reasons, health.SettingSuspicious.Reason(health.SettingsStage, detail, advice))
 	}
 	for _, u := range unmatched {
-		if u.Advice != "" {
+		isMisspelled := u.Advice != ""
+		if isMisspelled {
 			warn(u.Warning, u.Advice)
 		}
 	}

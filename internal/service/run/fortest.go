@@ -25,8 +25,10 @@ func (r *Runner) HurryDelayed(ctx context.Context, within time.Duration) error {
 	if _, err := r.Once(ctx); err != nil {
 		return err
 	}
+
 	q := parked.Queue{Consumer: r.config.Targets[0].Name}
-	for after := int64(0); ; {
+	var after int64
+	for {
 		page, err := r.node.Log().Read(ctx, after, outbox.Page{Rows: 100})
 		if err != nil {
 			return err
@@ -34,12 +36,13 @@ func (r *Runner) HurryDelayed(ctx context.Context, within time.Duration) error {
 		if len(page) == 0 {
 			return nil
 		}
-		err = r.node.Store().UpdateLazy(ctx, func(tx *store.Tx) (err error) {
+
+		err = r.node.Store().UpdateLazy(ctx, func(tx *store.Tx) error {
 			for i := range page {
-				if page[i].Wait(tx.Now()) <= within {
-					_, err = q.SendNow(ctx, tx, parked.HistoryEntry{}, &page[i])
+				if page[i].Wait(tx.Now()) > within {
+					continue
 				}
-				if err != nil {
+				if _, err := q.SendNow(ctx, tx, parked.HistoryEntry{}, &page[i]); err != nil {
 					return err
 				}
 			}
@@ -81,11 +84,23 @@ func (r *Runner) Undelivered(ctx context.Context, s Summary) (string, error) {
 	var text strings.Builder
 	fmt.Fprintf(&text, "%d of the committed events did not arrive:", count)
 	for _, d := range list {
-		// A delivery's history has its whole error. An invalid row has no history.
-		if p, err := admin.ShowParked(ctx, r.node.Store(), d.EventID, d.Consumer); err == nil && len(p.Places) > 0 && len(p.Places[0].History) > 0 {
-			d.Error = p.Places[0].History[0].Error
+		if fullError, found := r.errorFromHistory(ctx, d.EventID, d.Consumer); found {
+			d.Error = fullError
 		}
 		fmt.Fprintf(&text, "\n%s of %s %s: %s", d.Type, d.AggregateType, d.AggregateID, d.Error)
 	}
 	return text.String(), nil
+}
+
+// errorFromHistory returns the full error of a failed delivery, of which lists have only a summary.
+// It finds none for an invalid row, because that has no history.
+func (r *Runner) errorFromHistory(ctx context.Context, eventID, target string) (text string, found bool) {
+	event, err := admin.ShowParked(ctx, r.node.Store(), eventID, target)
+	if err != nil {
+		return "", false
+	}
+	if len(event.Places) == 0 || len(event.Places[0].History) == 0 {
+		return "", false
+	}
+	return event.Places[0].History[0].Error, true
 }

@@ -57,10 +57,12 @@ func (c *Config) mark(ctx context.Context) *intake.Marks {
 	}
 
 	for _, path := range paths {
-		if source, err := c.Source(path, nil); err == nil {
-			m.Add(ctx, source)
-			_ = source.Close() // it was only read
+		source, err := c.Source(path, nil)
+		if err != nil {
+			continue
 		}
+		m.Add(ctx, source)
+		_ = source.Close() // The file was only read.
 	}
 	return m
 }
@@ -105,16 +107,22 @@ func (r *Runner) endChoice() {
 			return
 		}
 	}
-	dir := r.currentConfig().Dir
-	var err error
-	if last := readRecovery(dir); last.From != "" {
-		last.From = ""
-		err = writeJSON(recoveryPath(dir), last)
-	}
-	if err == nil && platform.Exists(marksPath(dir)) {
-		err = os.Remove(marksPath(dir))
-	}
-	if err != nil {
+
+	if err := clearRecoveryChoice(r.currentConfig().Dir); err != nil {
 		r.log.Warn("could not record the end of the recovery", "error", err)
 	}
+}
+
+func clearRecoveryChoice(dir string) error {
+	if record := readRecovery(dir); record.From != "" {
+		record.From = ""
+		if err := writeJSON(recoveryPath(dir), record); err != nil {
+			return err
+		}
+	}
+
+	if !platform.Exists(marksPath(dir)) {
+		return nil
+	}
+	return os.Remove(marksPath(dir))
 }

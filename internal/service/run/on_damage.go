@@ -27,14 +27,16 @@ func (c *Config) recovers() bool { return c.OnDamage == "recover" }
 // checkOnDamage refuses `on_damage: recover` if the log holds data that cannot be rebuilt from the
 // application's rows.
 func (c *Config) checkOnDamage() error {
+	if !c.recovers() {
+		return nil
+	}
+
 	var loses string
 	switch {
-	case !c.recovers():
-		return nil
 	case len(c.Capture) > 0:
 		loses = "the changes of captured tables"
 	case c.Pattern != nil:
-		loses = "what tells tenants from their copies"
+		loses = "the records that distinguish tenants from their copies"
 	case c.IsSite() || c.Collects || c.Hub != "":
 		loses = "the cursors of a fleet"
 	case len(c.Databases) == 0:
@@ -42,7 +44,7 @@ func (c *Config) checkOnDamage() error {
 	default:
 		return nil
 	}
-	return c.Errorf("on_damage", "a new log would lose %s, so a person has to decide; remove this setting, and use `outlog recover`", loses)
+	return c.Errorf("on_damage", "a new log would lose %s, so an operator has to decide; remove this setting, and use `outlog recover`", loses)
 }
 
 // minAutoRecoveryInterval is the minimum time between two automatic recoveries. The node's health
@@ -58,6 +60,7 @@ func (r recovery) isRecent() bool {
 // if it may. The text continues noAutoRecoveryPrefix.
 func (c *Config) needsPerson() string {
 	s := ReadStakes(logIn(c.Dir))
+	isRemovalDisabled := c.RemoveRows != nil && !*c.RemoveRows
 	switch {
 	case readRecovery(c.Dir).isRecent():
 		return "it has done so within the last day"
@@ -67,7 +70,7 @@ func (c *Config) needsPerson() string {
 		return "the log has the tokens and cursors of a fleet's sites"
 	case s.Skipped:
 		return "rows that --from now has skipped would be delivered"
-	case s.Kept || (c.RemoveRows != nil && !*c.RemoveRows):
+	case s.Kept || isRemovalDisabled:
 		return "the table keeps its delivered rows, which would all be sent again"
 	case s.Rowless:
 		return "undelivered events have no row any more, and would be lost"
@@ -87,7 +90,7 @@ const notByItself = "outlog does not recover by itself, because "
 
 // ErrStartAgain is returned by DamageGuard.HandleExit when the caller should start the service
 // again.
-var ErrStartAgain = errors.New("it has made way for a recovery")
+var ErrStartAgain = errors.New("the service has released the log for a recovery")
 
 // DamageGuard implements the setting on_damage. A process uses one guard for all its runs of the
 // service. The zero value is ready to use.
@@ -106,6 +109,10 @@ const (
 	briefLook = 5 * time.Second
 	// damageRecheckDelay is the pause before a recovery checks the log for the last time.
 	secondLook = 2 * time.Second
+	// recoveryRetryDelay is the minimum time between a failed recovery and the next attempt.
+	recoveryRetryDelay = time.Hour
+	// recoveryPollInterval is how often a running service checks whether to stop for a recovery.
+	recoveryPollInterval = 2 * time.Second
 )
 
 // HandleExit decides what follows after a start or a run of the service has ended with err. The
@@ -142,8 +149,11 @@ func (g *Guard) After(ctx context.Context, c *Config, log *slog.Logger, err erro
 // findDamageAfter checks the log after the service has ended with an error, because a damaged page
 // can cause almost any error. It returns the damage, or nil if it finds none.
 func damageBehind(ctx context.Context, dir string, err error) (found error) {
-	otherCause := errors.Is(err, ErrTakeOver) || errors.Is(err, platform.ErrOwned) || len(settings.Errors(err)) > 0
-	if err == nil || otherCause || !HasRunIn(dir) {
+	if err == nil {
+		return nil
+	}
+	hasOtherCause := errors.Is(err, ErrTakeOver) || errors.Is(err, platform.ErrOwned) || len(settings.Errors(err)) > 0
+	if hasOtherCause || !HasRunIn(dir) {
 		return nil
 	}
 
@@ -159,12 +169,12 @@ func damageBehind(ctx context.Context, dir string, err error) (found error) {
 // tryRecovery quarantines the log if it is damaged. It returns true if it has done that, or if the
 // log has turned out to be intact. After a failure, the guard allows no recovery for an hour.
 func (g *Guard) try(ctx context.Context, c *Config, log *slog.Logger) bool {
-	err := recoverIfDamaged(ctx, c.Dir, log)
-	if err != nil {
-		g.notBefore = time.Now().Add(time.Hour)
+	if err := recoverIfDamaged(ctx, c.Dir, log); err != nil {
+		g.notBefore = time.Now().Add(recoveryRetryDelay)
 		log.Error("could not recover from the damaged log", "error", err, "advice", health.AdviceDamaged)
+		return false
 	}
-	return err == nil
+	return true
 }
 
 // recoverIfDamaged checks the log again after a short pause, and quarantines it if it is still
@@ -243,8 +253,11 @@ func (r *Runner) confirmedDamage() error {
 // untilRecovery returns a context that is cancelled when the service should stop for a recovery.
 // Its cause is then errStopForRecovery or errStopForCommand. The caller must call stop.
 func (r *Runner) untilRecovery(ctx context.Context) (_ context.Context, stop func()) {
-	releases := r.o.Application != nil // its user cannot stop outlog alone
-	if r.o.Guard == nil || (!r.config.recovers() && !releases) {
+	// With a child, an operator cannot stop outlog without stopping the application too. So the service
+	// releases the log when `outlog recover` asks for it.
+	releases := r.o.Application != nil
+	mayNeedToStop := r.o.Guard != nil && (r.config.recovers() || releases)
+	if !mayNeedToStop {
 		return ctx, func() {}
 	}
 
@@ -252,7 +265,7 @@ func (r *Runner) untilRecovery(ctx context.Context) (_ context.Context, stop fun
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		for retry.Sleep(ctx, 2*time.Second) {
+		for retry.Sleep(ctx, recoveryPollInterval) {
 			if releases && platform.IsReleaseRequested(r.node.Store().Path()) {
 				cancel(errRelease)
 			} else if r.confirmedDamage() != nil && r.o.Guard.wants(r.currentConfig()) {

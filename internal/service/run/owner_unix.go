@@ -13,7 +13,10 @@ import (
 // belongs to another user. Otherwise it returns "".
 func ownerBesideRoot(path string) string {
 	info, err := os.Stat(path)
-	if err != nil || os.Geteuid() != 0 {
+	if err != nil {
+		return ""
+	}
+	if os.Geteuid() != 0 {
 		return ""
 	}
 

@@ -24,10 +24,13 @@ const (
 func (a *Application) openPort() error {
 	err := a.port.Listen(a.config.Access.Addr)
 
-	if a.childAddress == "" && err != nil {
-		a.port.ListenOnSpare(anyFreePort)
-	}
-	if a.childAddress != "" && a.childAddress != a.address() { // http may have been edited.
+	if a.childAddress == "" {
+		// The child has not started yet, so any port will do.
+		if err != nil {
+			a.port.ListenOnSpare(anyFreePort)
+		}
+	} else if a.childAddress != a.address() {
+		// The setting `http` may have been edited, but the child still uses the old address.
 		a.port.ListenOnSpare(a.childAddress)
 	}
 	return err
@@ -44,21 +47,36 @@ func (a *Application) address() string {
 // listen implements service.HTTP.Listen. It fails if an explicitly configured address is in use. If
 // another program uses the default address, it falls back to a free port.
 func (a *Application) listener(string, string) (net.Listener, error) {
+	err := a.openPortWithRetry()
+	if err == nil {
+		return a.port.Listener(), nil
+	}
+
+	// If the previous outlog still has the port, other programs know that port. So it is better to fail
+	// and try again than to move.
+	predecessorHasPort := waiterListensOn(a.config.Dir, a.config.Access.Addr)
+	canUseSpare := !a.config.Given("http") && !predecessorHasPort && a.port.Addr() != nil
+	if !canUseSpare {
+		return nil, err
+	}
+
+	a.Log.Warn("the default port is taken, so outlog uses a free one", "http", a.address(),
+		"advice", "set http if programs other than the application connect to outlog")
+	return a.port.Listener(), nil
+}
+
+// openPortWithRetry calls openPort. After a hand-over it retries for a moment, because the previous
+// outlog may not have closed the port yet.
+func (a *Application) openPortWithRetry() error {
 	err := a.openPort()
 	deadline := time.Now().Add(portHandOverTime)
-	for err != nil && a.afterHandOver && time.Now().Before(deadline) {
+	for err != nil {
+		mayRetry := a.afterHandOver && time.Now().Before(deadline)
+		if !mayRetry {
+			return err
+		}
 		time.Sleep(waitPoll)
 		err = a.openPort()
 	}
-
-	if err != nil {
-		// Other programs know a predecessor's port, so it is worth waiting for.
-		predecessorHasPort := waiterListensOn(a.config.Dir, a.config.Access.Addr)
-		if a.config.Given("http") || predecessorHasPort || a.port.Addr() == nil {
-			return nil, err
-		}
-		a.Log.Warn("the default port is taken, so outlog uses a free one", "http", a.address(),
-			"advice", "set http if programs other than the application connect to outlog")
-	}
-	return a.port.Listener(), nil
+	return nil
 }

@@ -71,15 +71,26 @@ func setLogAside(lock *platform.Lock, dir string, byItself bool) (string, error)
 	_, stream := node.Options{Dir: dir}.Paths()
 	database, now := logIn(dir), time.Now()
 	aside := database + ".damaged-" + now.UTC().Format("20060102T150405.000")
-	if err := writeJSON(recoveryPath(dir), recovery{At: now, File: filepath.Base(aside), ByItself: byItself, From: intake.Beginning, Unreported: true}); err != nil {
+
+	record := recovery{
+		At:         now,
+		File:       filepath.Base(aside),
+		ByItself:   byItself,
+		From:       intake.Beginning,
+		Unreported: true,
+	}
+	if err := writeJSON(recoveryPath(dir), record); err != nil {
 		return "", err
 	}
 
 	if err := deleteDerived(lock, database, stream); err != nil {
 		return "", err
 	}
-	for _, suffix := range []string{"-wal", ""} { // a start refuses a -wal without its database
-		if err := platform.Rename(database+suffix, aside+suffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
+
+	// The WAL moves first, because a start refuses a WAL without its database.
+	for _, suffix := range []string{"-wal", ""} {
+		err := platform.Rename(database+suffix, aside+suffix)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return "", err
 		}
 	}
@@ -162,7 +173,10 @@ var errEmptied = damage.Errorf("it is empty, although outlog has run there")
 
 func isEmptied(dir string) bool {
 	info, err := os.Stat(node.DatabasePath(dir))
-	return err == nil && info.Size() == 0
+	if err != nil {
+		return false
+	}
+	return info.Size() == 0
 }
 
 // checkLogFile checks the whole log in a directory for damage. damageErr describes the damage, and

@@ -41,7 +41,8 @@ func (w *restoreWatch) poll(dir string, now time.Time) {
 	if _, err := os.Stat(lock); err == nil {
 		lockID = cmp.Or(platform.FileID(lock), "unknown")
 	}
-	if w.lockID != "" && w.lockID != lockID {
+	hasDisappeared := w.lockID != "" && w.lockID != lockID
+	if hasDisappeared {
 		w.pending = true
 	}
 	w.lockID = lockID

@@ -98,9 +98,17 @@ func (k *keyring) text(name string) (string, error) {
 
 // recordHash writes the hash of a secret that is in use, unless that hash is recorded already.
 func (k *keyring) record(name string) {
-	if s, ok := k.inUse.Load(name); ok && recordedHash(k.dir, name) != hashOf(s.(webhook.Secret)) {
-		_ = platform.ReplaceFileDurably(targetfile.Path(k.dir, targetfile.Signed, name), []byte(hashOf(s.(webhook.Secret)))) // reasons tries again
+	secret, isInUse := k.inUse.Load(name)
+	if !isInUse {
+		return
 	}
+	hash := hashOf(secret.(webhook.Secret))
+	if recordedHash(k.dir, name) == hash {
+		return
+	}
+
+	// After an error, the next call of reasons tries again.
+	_ = platform.ReplaceFileDurably(targetfile.Path(k.dir, targetfile.Signed, name), []byte(hash))
 }
 
 // reasons reports a secret that is in use, but is no longer in its file. configKey is the section
@@ -108,7 +116,8 @@ func (k *keyring) record(name string) {
 func (k *keyring) reasons(key, name string) []node.Reason {
 	k.record(name)
 	if err := CheckSecret(k.dir, name); err != nil {
-		return []node.Reason{health.SettingSuspicious.Reason(human.Printable(key+".secrets"), human.Printable(err.Error()), SecretAdvice)}
+		component := human.Printable(key + ".secrets")
+		return []node.Reason{health.SettingSuspicious.Reason(component, human.Printable(err.Error()), SecretAdvice)}
 	}
 	return nil
 }

@@ -99,31 +99,46 @@ func (s source) hangs() bool {
 // notImportingReasons reports why nothing is imported from the source. It returns nil if the import
 // works.
 func (s source) unread() []node.Reason {
-	kind, detail := health.FileUnreadable, s.Reason
+	isTenant := s.Tenant != ""
+	isMissing := s.State == intake.Waiting
+	isFailing := s.State == intake.Failing
+	wasNeverReadable := isFailing && !s.LogUnavailable && !s.WasRead
+	awaitsMigrations := s.Expected && time.Since(s.Since) < migrationTime
+	// An optional table is only waited for if it was read before.
+	hasDisappeared := isMissing && (s.HasBegun || s.Optional)
+
+	kind := health.FileUnreadable
+	detail := s.Reason
 	advice := "rows wait in the table until the cause is fixed; a change of the configuration requires a restart"
+
 	switch {
-	case s.Tenant != "" && s.State == intake.Waiting:
-		kind, advice = health.TenantNotReady, "put the file or the table back; outlog continues as soon as it is there"
-	case s.Tenant != "" && s.State == intake.Failing && !s.LogUnavailable && !s.WasRead:
-		kind, advice = health.TenantNotReady, "if the file is not just being copied, repair it or move it out of the pattern"
-	case s.Expected && time.Since(s.Since) < migrationTime:
-		kind, advice = health.FileExpected, expectedAdvice
-	case s.State == intake.Waiting && (s.HasBegun || s.Optional):
+	case isTenant && isMissing:
+		kind = health.TenantNotReady
+		advice = "put the file or the table back; outlog continues as soon as it is there"
+	case isTenant && wasNeverReadable:
+		kind = health.TenantNotReady
+		advice = "if the file is not just being copied, repair it or move it out of the pattern"
+	case awaitsMigrations:
+		kind = health.FileExpected
+		advice = expectedAdvice
+	case hasDisappeared:
 		advice = "put the file or the table back, or correct database in the configuration; outlog continues as soon as it is there"
 		if s.Optional {
 			advice += ". " + settings.OnlyCapture + " and restart"
 		}
-	case s.State == intake.Waiting:
-		detail, advice = "waiting for the application: "+s.Reason, "start the application or run its migrations; or correct database and table in the configuration, and restart"
+	case isMissing:
+		detail = "waiting for the application: " + s.Reason
+		advice = "start the application or run its migrations; or correct database and table in the configuration, and restart"
 		if time.Since(s.Since) < rules.StallTimeout {
 			kind = health.FileAwaited
 		}
 	case s.LogUnavailable:
 		kind = health.RowsNotStored
-	case s.State != intake.Failing && s.hangs():
-		return []node.Reason{health.ImportHangs.ReasonSince(s.stage, *s.busySince, "one step of the import has been running for "+human.Duration(time.Since(*s.busySince)),
-			"check the disk that the file is on; restarting loses nothing")}
-	case s.State != intake.Failing:
+	case !isFailing && s.hangs():
+		detail = "one step of the import has been running for " + human.Duration(time.Since(*s.busySince))
+		advice = "check the disk that the file is on; restarting loses nothing"
+		return []node.Reason{health.ImportHangs.ReasonSince(s.stage, *s.busySince, detail, advice)}
+	case !isFailing:
 		return nil
 	}
 	return []node.Reason{kind.ReasonSince(s.stage, s.Since, detail, advice)}
@@ -202,18 +217,36 @@ func (s source) notices() (list []node.Reason) {
 
 // keptRows reports why delivered rows stay in a table although the settings do not keep them.
 func (s source) keptRows() []node.Reason {
-	switch {
-	case s.SharedReason != "" && s.SharedReason != appfile.SharedBySettings:
-		return []node.Reason{health.RowsKept.Reason(s.stage, "delivered rows are not deleted, because "+human.Printable(s.SharedReason),
-			"if no other program needs the rows, set `remove_rows: true` and restart; `remove_rows: false` keeps them without this note")}
-	case s.BlockedRemoval != nil && s.BlockedRemoval.LocksNotShared:
-		return []node.Reason{health.RowsKept.ReasonSince(s.stage, s.BlockedRemoval.Since, "delivered rows cannot be deleted: "+s.BlockedRemoval.Reason,
-			"run outlog on the same side of a virtual machine as the application; otherwise stop the application before you run `outlog trim`, or set `remove_rows: false`")}
-	case s.BlockedRemoval == nil || s.BlockedRemoval.Rows < stuckRows || time.Since(s.BlockedRemoval.Since) < stuckPatience:
+	isSharedTable := s.SharedReason != "" && s.SharedReason != appfile.SharedBySettings
+	if isSharedTable {
+		detail := "delivered rows are not deleted, because " + human.Printable(s.SharedReason)
+		advice := "if no other program needs the rows, set `remove_rows: true` and restart; `remove_rows: false` keeps them without this note"
+		return []node.Reason{health.RowsKept.Reason(s.stage, detail, advice)}
+	}
+
+	blocked := s.BlockedRemoval
+	if blocked == nil {
 		return nil
 	}
-	return []node.Reason{health.RowsKept.ReasonSince(s.stage, s.BlockedRemoval.Since, fmt.Sprintf("at least %d delivered rows cannot be deleted: %s", s.BlockedRemoval.Rows, s.BlockedRemoval.Reason),
-		trimAdvice+"; `remove_rows: false` keeps them without this note")}
+
+	var detail, advice string
+	switch {
+	case blocked.LocksNotShared:
+		detail = "delivered rows cannot be deleted: " + blocked.Reason
+		advice = "run outlog on the same side of a virtual machine as the application; otherwise stop the application before you run `outlog trim`, or set `remove_rows: false`"
+	case isRemovalStalled(blocked):
+		detail = fmt.Sprintf("at least %d delivered rows cannot be deleted: %s", blocked.Rows, blocked.Reason)
+		advice = trimAdvice + "; `remove_rows: false` keeps them without this note"
+	default:
+		return nil
+	}
+	return []node.Reason{health.RowsKept.ReasonSince(s.stage, blocked.Since, detail, advice)}
+}
+
+// isRemovalStalled reports whether the deletion of delivered rows has failed for long enough, and
+// for enough rows, to matter.
+func isRemovalStalled(blocked *intake.BlockedRemoval) bool {
+	return blocked.Rows >= stuckRows && time.Since(blocked.Since) >= stuckPatience
 }
 
 const trimAdvice = "`outlog trim` deletes them (first stop an application that runs in a virtual machine or does not use SQLite's default locks)"

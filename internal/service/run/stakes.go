@@ -52,20 +52,18 @@ func StoreStakes(ctx context.Context, db *store.DB) error {
 // updatePreconditions reads the preconditions from the log, and stores them if they have changed.
 // previous is the stored value, or nil.
 func storeStakes(ctx context.Context, db *store.DB, before *Stakes, kept bool) error {
-	s := Stakes{Kept: kept}
-	var errs [5]error
-	s.Targets, errs[0] = consumerstate.Names(ctx, private.Reader(db))
-	s.Paused, errs[1] = store.All(ctx, private.Reader(db), scanText, `SELECT name FROM outlog_consumers WHERE paused ORDER BY name`)
-	s.Skipped, errs[2] = intake.HasSkippedRows(ctx, private.Reader(db))
-	s.Headquarters, errs[3] = headquarters.IsHeadquarters(ctx, private.Reader(db))
-	s.Rowless, errs[4] = intake.HasEventsWithoutRows(ctx, private.Reader(db))
-	if err := errors.Join(errs[:]...); err != nil {
+	s, err := queryPreconditions(ctx, db)
+	if err != nil {
 		return err
 	}
+	s.Kept = kept
 	if before != nil && reflect.DeepEqual(*before, s) {
 		return nil
 	}
-	if _, err := intake.Prove(ctx, db); err != nil { // a damaged log may have lost a pause, so it can only add to them
+
+	// Prove fails if the log may be damaged. Such a log may have lost a fact, for example that a target
+	// is paused. So it may add to the stored facts, but not remove any.
+	if _, err := intake.Prove(ctx, db); err != nil {
 		if before == nil {
 			return err
 		}
@@ -75,6 +73,28 @@ func storeStakes(ctx context.Context, db *store.DB, before *Stakes, kept bool) e
 		}
 	}
 	return writeJSON(stakesPath(db.Path()), s)
+}
+
+// queryPreconditions reads all preconditions from the log except KeepsRows, which is not stored
+// there.
+func queryPreconditions(ctx context.Context, db *store.DB) (Stakes, error) {
+	reader := private.Reader(db)
+	targets, targetsErr := consumerstate.Names(ctx, reader)
+	paused, pausedErr := store.All(ctx, reader, scanText, `SELECT name FROM outlog_consumers WHERE paused ORDER BY name`)
+	hasSkippedRows, skippedErr := intake.HasSkippedRows(ctx, reader)
+	isHeadquarters, fleetErr := headquarters.IsHeadquarters(ctx, reader)
+	hasEventsWithoutRows, rowsErr := intake.HasEventsWithoutRows(ctx, reader)
+	if err := errors.Join(targetsErr, pausedErr, skippedErr, fleetErr, rowsErr); err != nil {
+		return Stakes{}, err
+	}
+
+	return Stakes{
+		Targets:      targets,
+		Paused:       paused,
+		Skipped:      hasSkippedRows,
+		Rowless:      hasEventsWithoutRows,
+		Headquarters: isHeadquarters,
+	}, nil
 }
 
 func (s Stakes) union(other Stakes) Stakes {
@@ -103,11 +123,12 @@ func (r *Runner) noteStakes(ctx context.Context) bool {
 	}
 
 	before := ReadStakes(db.Path())
-	err := storeStakes(ctx, db, before, r.anyKeepsRows(before != nil && before.Kept))
-	if err != nil {
-		r.log.Debug("the facts for a recovery are not stored yet", "error", err)
+	keptRowsBefore := before != nil && before.Kept
+	if err := storeStakes(ctx, db, before, r.anyKeepsRows(keptRowsBefore)); err != nil {
+		r.log.Debug("could not store the recovery preconditions yet", "error", err)
+		return false
 	}
-	return err == nil
+	return true
 }
 
 // anyTableKeepsRows reports whether keepsRows is true for any outbox table.
@@ -127,7 +148,7 @@ func keepsRows(s intake.Status, before bool) bool {
 	case !s.RemovesRows:
 		return true
 	case s.BlockedRemoval != nil:
-		return before || s.BlockedRemoval.LocksNotShared || (s.BlockedRemoval.Rows >= stuckRows && time.Since(s.BlockedRemoval.Since) >= stuckPatience)
+		return before || s.BlockedRemoval.LocksNotShared || isRemovalStalled(s.BlockedRemoval)
 	}
 	return before && !s.HasSwept
 }
@@ -138,19 +159,25 @@ func (r *Runner) watchStakes(ctx context.Context) {
 	commits, stop := r.node.Store().SubscribeAll()
 	defer stop()
 	defer r.noteStakes(context.WithoutCancel(ctx))
-	hasReadLog := false // since its last commit
-	for rest := time.Second; retry.Sleep(ctx, rest); {
+
+	savedSinceCommit := false
+	pause := time.Second
+	for retry.Sleep(ctx, pause) {
 		began := time.Now()
-		stakes := ReadStakes(r.node.Store().Path())
-		isCurrent := hasReadLog && stakes != nil && stakes.Kept == r.anyKeepsRows(stakes.Kept)
+		stored := ReadStakes(r.node.Store().Path())
+		isCurrent := savedSinceCommit && stored != nil && stored.Kept == r.anyKeepsRows(stored.Kept)
 		if !isCurrent {
-			hasReadLog = r.noteStakes(ctx)
+			savedSinceCommit = r.noteStakes(ctx)
 		}
-		rest = min(max(time.Second, 50*time.Since(began)), time.Minute) // the cost grows with the backlog
+
+		// The queries get slower as the backlog grows, so limit them to about 2% of the time.
+		const pauseFactor = 50
+		pause = min(max(time.Second, pauseFactor*time.Since(began)), time.Minute)
+
 		select {
 		case <-commits:
-			hasReadLog = false
-		case <-time.After(time.Minute): // rows that stay cause no commit
+			savedSinceCommit = false
+		case <-time.After(time.Minute): // KeepsRows can change without a commit.
 		case <-ctx.Done():
 		}
 	}

@@ -37,7 +37,15 @@ func (c *Config) recordStart(hasApplication bool) error {
 	if hasForeignRecord(c.Dir) {
 		return fmt.Errorf("%s is not outlog's file, so it was kept; give outlog a directory of its own with dir", path)
 	}
-	text, err := json.MarshalIndent(startRecord{realPath(c.Dir), platform.Absolute(c.File), c.Overrides(), c.Archive != "", hasApplication}, "", "  ")
+
+	record := startRecord{
+		Dir:         realPath(c.Dir),
+		File:        platform.Absolute(c.File),
+		Flags:       c.Overrides(),
+		Archives:    c.Archive != "",
+		Application: hasApplication,
+	}
+	text, err := json.MarshalIndent(record, "", "  ")
 	if err != nil {
 		return err
 	}
@@ -81,19 +89,37 @@ func (c *Config) refuseEmptiedLog() error {
 // directory.
 func Started(dir string) (in settings.Input, found bool) {
 	r, err := readRecord(dir)
-	if err != nil || r.Dir != realPath(dir) || ownerBesideRoot(filepath.Join(dir, startedName)) != "" {
+	if err != nil {
 		return in, false
 	}
-	if info, err := os.Stat(r.File); r.File != "" && (err != nil || !info.Mode().IsRegular()) {
-		r.File = "" // it was removed, or was a pipe
+
+	// The record in a copy would lead to the original's files and servers.
+	isCopy := r.Dir != realPath(dir)
+	// With a forged record, another user could make root read and write any file.
+	isUntrusted := ownerBesideRoot(filepath.Join(dir, startedName)) != ""
+	if isCopy || isUntrusted {
+		return in, false
+	}
+
+	if !isRegularFile(r.File) {
+		r.File = "" // The file was removed, or was a pipe.
 	}
 	if r.Flags == nil {
 		r.Flags = map[string][]string{}
 	}
-	if r.chosenByFlag() || !Describes(r.File, dir) { // otherwise the file is its source
+	isDirFromFile := !r.chosenByFlag() && Describes(r.File, dir)
+	if !isDirFromFile {
 		r.Flags["dir"] = []string{dir}
 	}
 	return settings.Input{File: relativePath(r.File), Started: r.Flags}, true
+}
+
+func isRegularFile(path string) bool {
+	info, err := os.Stat(path)
+	if err != nil {
+		return false
+	}
+	return info.Mode().IsRegular()
 }
 
 // DirsUsedBy returns the data directories next to a configuration file that were last started from
@@ -112,8 +138,14 @@ func LogsOf(file string) (dirs []string) {
 		if !platform.Exists(node.DatabasePath(dir)) {
 			continue
 		}
+
 		r, err := readRecord(dir)
-		if err == nil && r.Dir == realPath(dir) && realPath(r.File) == realPath(file) && !r.chosenByFlag() {
+		if err != nil {
+			continue
+		}
+		isCopy := r.Dir != realPath(dir)
+		isDirFromFile := realPath(r.File) == realPath(file) && !r.chosenByFlag()
+		if isDirFromFile && !isCopy {
 			dirs = append(dirs, dir)
 		}
 	}
@@ -133,7 +165,7 @@ func (c *Config) warnOfFormerLogs() {
 	}
 
 	for _, dir := range LogsOf(c.File) {
-		c.Warnings = append(c.Warnings, c.Errorf("dir", "a start begins an empty log, but this file has used the log in %s, which keeps its undelivered events and signing secrets; to continue there, set dir to it", dir).Error())
+		c.warnf("dir", "a start begins an empty log, but this file has used the log in %s, which keeps its undelivered events and signing secrets; to continue there, set dir to it", dir)
 	}
 }
 
@@ -179,8 +211,11 @@ func CopyRecord(from, to string) error {
 
 // UsesDataDir reports whether dir is the data directory of a configuration file.
 func Describes(file, dir string) bool {
-	its, err := FindDir(file)
-	return err == nil && realPath(its) == realPath(dir)
+	configuredDir, err := FindDir(file)
+	if err != nil {
+		return false
+	}
+	return realPath(configuredDir) == realPath(dir)
 }
 
 // ConfigFileNextTo looks in a data directory's parent folder for a configuration file that uses the
@@ -188,7 +223,8 @@ func Describes(file, dir string) bool {
 // folder may be writable by all users.
 func FileNextTo(dir string) string {
 	for _, name := range []string{FileName, "outlog.yml"} {
-		if file := filepath.Join(filepath.Dir(platform.Absolute(dir)), name); platform.IsTrusted(file) && Describes(file, dir) {
+		file := filepath.Join(filepath.Dir(platform.Absolute(dir)), name)
+		if platform.IsTrusted(file) && Describes(file, dir) {
 			return relativePath(file)
 		}
 	}

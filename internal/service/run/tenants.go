@@ -48,7 +48,7 @@ func (c *Config) findPattern() error {
 // creates such a file, and its name is then no longer treated as a pattern.
 func (c *Config) warnOfLiteralStar(path string) {
 	if strings.Contains(filepath.Base(path), "*") {
-		c.Warnings = append(c.Warnings, c.Errorf("database", "a file has the name %s, so only that file is read; if this is meant as a pattern, remove the file", path).Error())
+		c.warnf("database", "a file has the name %s, so only that file is read; if this is meant as a pattern, remove the file", path)
 	}
 }
 
@@ -100,7 +100,8 @@ func (r *Runner) reportTenants(ctx context.Context, report *health.Report) error
 
 	c := r.currentConfig()
 	scanned, _ := r.tenants.LastScan()
-	if scanned && len(reasons) == 0 && len(r.tenants.Intakes()) == 0 {
+	matchesNoFile := scanned && len(reasons) == 0 && len(r.tenants.Intakes()) == 0
+	if matchesNoFile {
 		report.Add(health.FileExpected.Reason(c.sourceStage(c.Pattern.String()), "no file matches the pattern yet",
 			"files are read as soon as they appear; if there are some already, correct database in the configuration, and restart"))
 	}
@@ -124,33 +125,55 @@ func (r *Runner) reportTenants(ctx context.Context, report *health.Report) error
 // an operator.
 func (r *Runner) tenantReasons(ctx context.Context) (list []node.Reason, err error) {
 	c := r.currentConfig()
-	if _, trouble := r.tenants.LastScan(); trouble != nil {
-		list = append(list, health.TenantsNotRead.Reason(c.sourceStage(c.Pattern.String()), trouble.Error(), "rows wait in their files until the cause is fixed"))
+	patternStage := c.sourceStage(c.Pattern.String())
+	if _, scanErr := r.tenants.LastScan(); scanErr != nil {
+		list = append(list, health.TenantsNotRead.Reason(patternStage, scanErr.Error(),
+			"rows wait in their files until the cause is fixed"))
 	}
-	if err := c.Pattern.CheckFolder(); err != nil { // reported like a listed file that is missing
-		folder := intake.Status{State: intake.Waiting, Reason: err.Error(), Since: r.tenants.LastMatch(), Expected: r.o.Application != nil}
-		folder.Since = r.countAwaited(folder.Expected, folder.Since)
-		list = append(list, source{Status: folder, stage: c.sourceStage(c.Pattern.String())}.unread()...)
+
+	// A missing folder is reported like a missing file.
+	if err := c.Pattern.CheckFolder(); err != nil {
+		isExpected := r.o.Application != nil
+		folder := source{
+			stage: patternStage,
+			Status: intake.Status{
+				State:    intake.Waiting,
+				Reason:   err.Error(),
+				Since:    r.countAwaited(isExpected, r.tenants.LastMatch()),
+				Expected: isExpected,
+			},
+		}
+		list = append(list, folder.unread()...)
 	}
-	troubled, err := intake.TenantsNeedingOperator(ctx, r.node.Store())
-	for _, t := range troubled {
-		stage, name := c.sourceStage(t.File), human.ShellQuote(t.Name)
-		if strings.HasPrefix(t.Name, "-") {
-			name = "-- " + name
-		}
-		if t.State == intake.Copy && t.MovedAside {
-			list = append(list, health.TenantCopied.Reason(stage, human.Printable(t.Note()),
-				"move it out of the pattern, or give its name a leading dot; if the tenant was renamed, `outlog tenants accept "+name+"` continues with it"))
-			continue
-		}
-		if t.State == intake.Missing {
-			list = append(list, health.TenantMissing.ReasonSince(stage, t.MissingSince, t.Note(),
-				"put the file or the pattern back, or confirm that the tenant has left with `outlog tenants remove "+name+"`"))
-			continue
-		}
-		list = append(list, health.TenantCopied.Reason(stage, human.Printable(t.Note()),
-			"move a backup out of the pattern, and undo a mistaken rename or overwrite; for a real tenant, delete the rows that the other file has had from its outbox table; "+
-				"`outlog tenants accept "+name+"` sends those again with new ids, unless the other file is missing"))
+
+	tenants, err := intake.TenantsNeedingOperator(ctx, r.node.Store())
+	for _, tenant := range tenants {
+		list = append(list, tenantReason(c.sourceStage(tenant.File), tenant))
 	}
 	return c.redacted(list), err
+}
+
+// tenantReason returns the health reason for a tenant whose file is missing, or is a copy of
+// another file.
+func tenantReason(stage string, tenant intake.Tenant) node.Reason {
+	nameArg := human.ShellQuote(tenant.Name)
+	if strings.HasPrefix(tenant.Name, "-") {
+		nameArg = "-- " + nameArg // The command would otherwise parse the name as a flag.
+	}
+
+	switch {
+	case tenant.State == intake.Copy && tenant.MovedAside:
+		return health.TenantCopied.Reason(stage, human.Printable(tenant.Note()),
+			"move it out of the pattern, or give its name a leading dot; "+
+				"if the tenant was renamed, `outlog tenants accept "+nameArg+"` continues with it")
+	case tenant.State == intake.Missing:
+		return health.TenantMissing.ReasonSince(stage, tenant.MissingSince, tenant.Note(),
+			"put the file or the pattern back, "+
+				"or confirm that the tenant has left with `outlog tenants remove "+nameArg+"`")
+	default:
+		return health.TenantCopied.Reason(stage, human.Printable(tenant.Note()),
+			"move a backup out of the pattern, and undo a mistaken rename or overwrite; "+
+				"for a real tenant, delete the rows that came from the other file from its outbox table; "+
+				"`outlog tenants accept "+nameArg+"` sends those again with new ids, unless the other file is missing")
+	}
 }

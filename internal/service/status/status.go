@@ -146,7 +146,8 @@ func readStored(ctx context.Context, db *store.DB, log locate.Log) (admin.Status
 
 	h, err := retention.NoTargetHolder(ctx, private.Reader(db))
 	if h != nil && h.Position < s.PrunableThrough {
-		s.HeldBy, s.PrunableThrough = h, h.Position
+		s.HeldBy = h
+		s.PrunableThrough = h.Position
 	}
 	return s, err
 }
@@ -163,7 +164,7 @@ func (d *Document) AwaitsTarget() bool {
 // RunningError.
 func (d *Document) ask(ctx context.Context, token string) {
 	if d.Owner.Address == "" {
-		d.RunningError = "it serves no HTTP to ask"
+		d.RunningError = "it serves no HTTP"
 		return
 	}
 
@@ -178,7 +179,7 @@ func (d *Document) ask(ctx context.Context, token string) {
 
 // SizesOf measures the files of a log.
 func SizesOf(log locate.Log) (s Sizes, err error) {
-	for _, f := range []struct {
+	files := []struct {
 		path string
 		size *int64
 	}{
@@ -186,8 +187,10 @@ func SizesOf(log locate.Log) (s Sizes, err error) {
 		{log.Database() + "-wal", &s.WAL},
 		{log.Stream(), &s.Stream},
 		{log.Stream() + ".bad", &s.Quarantine},
-	} {
-		if *f.size, err = platform.DiskUsage(f.path); errors.Is(err, fs.ErrPermission) {
+	}
+	for _, f := range files {
+		*f.size, err = platform.DiskUsage(f.path)
+		if errors.Is(err, fs.ErrPermission) {
 			*f.size = -1
 		} else if err != nil {
 			return s, err
