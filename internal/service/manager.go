@@ -44,19 +44,19 @@ func sendDatagram(socket, text string) error {
 // feedWatchdog pings the service manager's watchdog until ctx ends. It skips the ping while
 // hungReason returns a reason, so that the manager restarts a hung process. It returns at once if
 // this process has no watchdog.
-func feedWatchdog(ctx context.Context, log *slog.Logger, hung func(time.Time) string) {
-	micros, _ := strconv.ParseInt(os.Getenv("WATCHDOG_USEC"), 10, 64)
+func feedWatchdog(ctx context.Context, log *slog.Logger, hungReason func(time.Time) string) {
+	timeoutMicros, _ := strconv.ParseInt(os.Getenv("WATCHDOG_USEC"), 10, 64)
 	pid := os.Getenv("WATCHDOG_PID")
 	forOtherProcess := pid != "" && pid != strconv.Itoa(os.Getpid())
-	if micros <= 0 || forOtherProcess {
+	if timeoutMicros <= 0 || forOtherProcess {
 		return
 	}
 
 	const pingsPerTimeout = 4
-	interval := time.Duration(micros) * time.Microsecond / pingsPerTimeout
+	interval := time.Duration(timeoutMicros) * time.Microsecond / pingsPerTimeout
 	for retry.Sleep(ctx, interval) {
-		if why := hung(time.Now()); why != "" {
-			log.Error("outlog makes no progress, so the service manager will restart it", "reason", why)
+		if reason := hungReason(time.Now()); reason != "" {
+			log.Error("outlog makes no progress, so the service manager will restart it", "reason", reason)
 		} else {
 			notifyManager(log, stateAlive)
 		}

@@ -28,20 +28,20 @@ import (
 
 // Open opens the node of a service, and logs its durability guarantee. If Standby is set, Open
 // waits until no other process owns the data directory.
-func Open(ctx context.Context, o node.Options, log *slog.Logger) (*node.Node, error) {
-	if o.Standby {
-		logStandby(o.Dir, log)
+func Open(ctx context.Context, opts node.Options, log *slog.Logger) (*node.Node, error) {
+	if opts.Standby {
+		logStandby(opts.Dir, log)
 	}
-	n, err := node.Open(ctx, o)
+	n, err := node.Open(ctx, opts)
 	if err != nil {
 		return nil, err
 	}
 
-	on := platform.FileSystemOf(o.Dir)
-	if text, full := n.Guarantee(); full {
-		log.Info("the guarantee in force", "guarantee", text, "file_system", on.Name)
+	fileSystem := platform.FileSystemOf(opts.Dir)
+	if text, isFull := n.Guarantee(); isFull {
+		log.Info("the guarantee in force", "guarantee", text, "file_system", fileSystem.Name)
 	} else {
-		log.Warn("the durability guarantee is reduced", "guarantee", text, "file_system", on.Name)
+		log.Warn("the durability guarantee is reduced", "guarantee", text, "file_system", fileSystem.Name)
 	}
 	return n, nil
 }
@@ -83,7 +83,7 @@ type Options struct {
 	Release func()
 	// WillRestart is called at a stop, and reports whether the process will start the service again. If
 	// so, the stop is not reported to the service manager.
-	Continues func() bool
+	WillRestart func() bool
 	// Log receives the messages of the service itself. Required.
 	Log *slog.Logger
 }
@@ -91,61 +91,61 @@ type Options struct {
 // lostLogGracePeriod is how long the HTTP server keeps responding, with 503 and the reason, after
 // the log is lost (see IsLogLost). A restart does not fix that, so clients and monitors should
 // learn the cause.
-const lastAnswers = 5 * time.Second
+const lostLogGracePeriod = 5 * time.Second
 
-// LogIsLost reports whether a node has ended because its database file has disappeared or the disk
+// IsLogLost reports whether a node has ended because its database file has disappeared or the disk
 // has failed to write.
-func LogIsLost(err error) bool {
+func IsLogLost(err error) bool {
 	return errors.Is(err, store.ErrReplaced) || errors.Is(err, store.ErrNotSynced)
 }
 
 // Run runs the node and its HTTP server until ctx ends or one of them fails. It returns nil
 // after a requested stop. The caller closes the node.
-func Run(ctx context.Context, n *node.Node, o Options) error {
-	ln, err := o.listen(n)
+func Run(ctx context.Context, n *node.Node, opts Options) error {
+	listener, err := opts.listen(n)
 	if err != nil {
 		return err
 	}
 
 	// The node has a context of its own, because it must outlive the requests and the tasks.
-	serving, stopServing := context.WithCancelCause(ctx)
+	serveCtx, stopServing := context.WithCancelCause(ctx)
 	defer stopServing(nil)
-	running, stopNode := context.WithCancel(context.WithoutCancel(ctx))
+	nodeCtx, stopNode := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopNode()
 
 	var nodeErr, httpErr error
 	var nodeDone, httpDone, tasks sync.WaitGroup
 	nodeDone.Go(func() {
-		nodeErr = n.Run(running) // Before stopNode, it returns only with an error.
-		if LogIsLost(nodeErr) {
-			retry.Sleep(serving, lastAnswers)
+		nodeErr = n.Run(nodeCtx) // Before stopNode, it returns only with an error.
+		if IsLogLost(nodeErr) {
+			retry.Sleep(serveCtx, lostLogGracePeriod)
 		}
 		stopServing(nodeErr)
 	})
 
-	if o.Begin != nil {
-		err = o.Begin(serving)
+	if opts.Begin != nil {
+		err = opts.Begin(serveCtx)
 	}
 	if err != nil {
-		_ = ln.Close()
+		_ = listener.Close()
 	} else {
-		web.Activate(ln)
+		web.Activate(listener)
 		httpDone.Go(func() {
-			defer ln.Close()
-			httpErr = o.serve(serving, ln, n)
+			defer listener.Close()
+			httpErr = opts.serve(serveCtx, listener, n)
 			stopServing(nil)
 		})
 
-		tasks.Go(func() { feedWatchdog(serving, o.Log, n.Watch().Hung) })
-		for _, task := range o.Tasks {
-			tasks.Go(func() { task(serving) })
+		tasks.Go(func() { feedWatchdog(serveCtx, opts.Log, n.Watch().Hung) })
+		for _, task := range opts.Tasks {
+			tasks.Go(func() { task(serveCtx) })
 		}
 
-		private.AwaitStream(serving, n)
-		err = o.work(serving, web.LocalAddress(ln.Addr()))
+		private.AwaitStream(serveCtx, n)
+		err = opts.announceAndHandleReloads(serveCtx, web.LocalAddress(listener.Addr()))
 	}
 
-	stoppedBeforeReady := serving.Err() != nil && errors.Is(err, context.Canceled)
+	stoppedBeforeReady := serveCtx.Err() != nil && errors.Is(err, context.Canceled)
 	if stoppedBeforeReady {
 		err = nil
 	}
@@ -153,8 +153,8 @@ func Run(ctx context.Context, n *node.Node, o Options) error {
 	// Stop the tasks first, then the requests, and the node last.
 	stopServing(nil)
 	tasks.Wait()
-	if o.Release != nil {
-		o.Release()
+	if opts.Release != nil {
+		opts.Release()
 	}
 	httpDone.Wait()
 	stopNode()
@@ -162,8 +162,8 @@ func Run(ctx context.Context, n *node.Node, o Options) error {
 	return errors.Join(err, httpErr, nodeErr)
 }
 
-// work reports that the service is ready, and then handles reloads until ctx ends.
-func (o Options) work(ctx context.Context, address string) error {
+// announceAndHandleReloads reports that the service is ready, and then handles reloads until ctx ends.
+func (o Options) announceAndHandleReloads(ctx context.Context, address string) error {
 	if o.Ready != nil {
 		if err := o.Ready(address); err != nil {
 			return err
@@ -174,7 +174,7 @@ func (o Options) work(ctx context.Context, address string) error {
 	for {
 		select {
 		case <-ctx.Done():
-			willRestart := o.Continues != nil && o.Continues()
+			willRestart := o.WillRestart != nil && o.WillRestart()
 			if !willRestart {
 				notifyManager(o.Log, stateStopping)
 			}

@@ -46,8 +46,8 @@ type Options struct {
 //
 // If the copy is readable but fails a check, Create keeps it as outlog.db.failed-verify, and
 // returns an error.
-func Take(ctx context.Context, db *store.DB, dir string, o Options) (Result, error) {
-	size, err := copySize(ctx, db)
+func Take(ctx context.Context, db *store.DB, dir string, opts Options) (Result, error) {
+	size, err := estimateCopySize(ctx, db)
 	if err != nil {
 		return Result{}, err
 	}
@@ -63,14 +63,14 @@ func Take(ctx context.Context, db *store.DB, dir string, o Options) (Result, err
 	}
 
 	startedAt := time.Now()
-	progress := func(done int64) { o.Copying(min(done, size), size) }
+	progress := func(done int64) { opts.Copying(min(done, size), size) }
 	if err := copyDatabase(ctx, db, partialPath, progress); err != nil {
 		return abort(err)
 	}
 
-	o.Checking()
+	opts.Checking()
 	result := Result{Dir: dir}
-	if err := result.check(ctx, partialPath, o.Checks); err != nil {
+	if err := result.verifyCopy(ctx, partialPath, opts.Checks); err != nil {
 		return abort(err)
 	}
 	failedCheck := result.failedCheck()
@@ -79,7 +79,7 @@ func Take(ctx context.Context, db *store.DB, dir string, o Options) (Result, err
 	}
 
 	sourceDir := filepath.Dir(db.Path())
-	if err := errors.Join(webhook.CopySecrets(sourceDir, dir), run.CopyRecord(sourceDir, dir)); err != nil {
+	if err := errors.Join(webhook.CopySecrets(sourceDir, dir), run.CopyStartRecord(sourceDir, dir)); err != nil {
 		return abort(err)
 	}
 	err = errors.Join(platform.Rename(partialPath, finalPath), platform.SyncDir(dir), platform.SyncDir(filepath.Dir(dir)))
@@ -111,7 +111,7 @@ func checkFreeSpace(dir string, size int64) error {
 }
 
 // estimateCopySize returns the size of the database without its free pages.
-func copySize(ctx context.Context, db *store.DB) (bytes int64, err error) {
+func estimateCopySize(ctx context.Context, db *store.DB) (bytes int64, err error) {
 	err = private.Reader(db).QueryRowContext(ctx, `
 		SELECT (page_count - freelist_count) * page_size
 		FROM pragma_page_count, pragma_freelist_count, pragma_page_size`).Scan(&bytes)
@@ -119,20 +119,20 @@ func copySize(ctx context.Context, db *store.DB) (bytes int64, err error) {
 }
 
 // copyDatabase copies the database to a file, and regularly passes that file's size to progress.
-func copyDatabase(ctx context.Context, db *store.DB, to string, progress func(bytes int64)) error {
+func copyDatabase(ctx context.Context, db *store.DB, path string, progress func(bytes int64)) error {
 	progress(0)
 	done := make(chan error, 1)
-	go func() { done <- db.Backup(ctx, to) }()
+	go func() { done <- db.Backup(ctx, path) }()
 
-	look := time.NewTicker(100 * time.Millisecond)
-	defer look.Stop()
+	ticker := time.NewTicker(100 * time.Millisecond)
+	defer ticker.Stop()
 	for {
 		select {
 		case err := <-done:
 			return err
-		case <-look.C:
-			if now, err := platform.DiskUsage(to); err == nil {
-				progress(now)
+		case <-ticker.C:
+			if size, err := platform.DiskUsage(path); err == nil {
+				progress(size)
 			}
 		}
 	}
@@ -140,22 +140,22 @@ func copyDatabase(ctx context.Context, db *store.DB, to string, progress func(by
 
 // verifyCopy runs all checks on the copy, and stores their results in r. If they pass, it also
 // fills in LogID and Head. A failed check is not an error.
-func (r *Result) check(ctx context.Context, path string, application []store.Check) error {
+func (r *Result) verifyCopy(ctx context.Context, path string, appChecks []store.Check) error {
 	db, err := store.OpenReader(ctx, path)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
 
-	if r.Checks, err = admin.Verify(ctx, db, application...); err != nil {
+	if r.Checks, err = admin.Verify(ctx, db, appChecks...); err != nil {
 		return err
 	}
 	if r.failedCheck() != nil {
 		return nil
 	}
 
-	s, err := admin.ReadStatus(ctx, db)
-	r.LogID, r.Head = s.LogID, s.Head
+	status, err := admin.ReadStatus(ctx, db)
+	r.LogID, r.Head = status.LogID, status.Head
 	return err
 }
 

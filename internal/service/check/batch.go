@@ -10,14 +10,14 @@ import (
 	"outlog/internal/deliver/kind"
 )
 
-// tryBatchBodies returns a warning for each target whose batch_body fails, or drops events.
-func tryBatchBodies(targets []deliver.Spec, samples ...sample) (warnings []string) {
-	for _, t := range targets {
-		if t.BatchBody == "" {
+// dryRunBatchBodies returns a warning for each target whose batch_body fails, or drops events.
+func dryRunBatchBodies(targets []deliver.Spec, samples ...eventSample) (warnings []string) {
+	for _, target := range targets {
+		if target.BatchBody == "" {
 			continue
 		}
-		if doubt := tryBatchBody(t, samples); doubt != "" {
-			warnings = append(warnings, fmt.Sprintf("deliver.%s.batch_body: %s", t.Name, doubt))
+		if warning := dryRunBatchBody(target, samples); warning != "" {
+			warnings = append(warnings, fmt.Sprintf("deliver.%s.batch_body: %s", target.Name, warning))
 		}
 	}
 	return warnings
@@ -28,22 +28,22 @@ func tryBatchBodies(targets []deliver.Spec, samples ...sample) (warnings []strin
 //
 // If the samples have no event for the target, it uses a test event. That lacks the fields of a
 // real event, so a failure on the single test event is no reason for a warning.
-func tryBatchBody(t deliver.Spec, samples []sample) (doubt string) {
-	e, isReal := firstEvent(t, samples)
+func dryRunBatchBody(target deliver.Spec, samples []eventSample) (warning string) {
+	event, isReal := firstEvent(target, samples)
 	if !isReal {
-		e, _ = deliver.NewTestEvent(deliver.TestEventType, nil) // the default payload always encodes
+		event, _ = deliver.NewTestEvent(deliver.TestEventType, nil) // the default payload always encodes
 	}
 
-	bodyOfOne, failsForOne := t.TryBatchBody(e, 1)
-	bodyOfTwo, failsForTwo := t.TryBatchBody(e, 2)
+	bodyOfOne, failsForOne := target.TryBatchBody(event, 1)
+	bodyOfTwo, failsForTwo := target.TryBatchBody(event, 2)
 	ignoresSecondEvent := bodyOfOne != nil && bytes.Equal(bodyOfOne, bodyOfTwo)
 	// An expression may filter out the test event on purpose, and then both bodies are equal too.
-	isConclusive := isReal || bytes.Contains(bodyOfOne, []byte(e.ID))
+	isConclusive := isReal || bytes.Contains(bodyOfOne, []byte(event.ID))
 
 	switch {
 	case failsForOne && isReal:
 		return "it fails for a recent event; its input is an array, and `outlog send-test NAME --payload JSON` shows the error"
-	case failsForOne || t.Batch < 2:
+	case failsForOne || target.Batch < 2:
 		return ""
 	case failsForTwo:
 		return `it fails for two events, so each would be sent alone; ` +
@@ -55,7 +55,7 @@ func tryBatchBody(t deliver.Spec, samples []sample) (doubt string) {
 }
 
 // firstEvent returns the first event of the samples that has one of the target's types.
-func firstEvent(t deliver.Spec, samples []sample) (e kind.Event, found bool) {
+func firstEvent(t deliver.Spec, samples []eventSample) (e kind.Event, found bool) {
 	for _, events := range samples {
 		for document := range events(typepattern.Matcher(t.Types...)) {
 			body, err := json.Marshal(document)

@@ -14,13 +14,13 @@ import (
 	"outlog/outbox"
 )
 
-func TestBatchBodyIsTried(t *testing.T) {
+func TestBatchBodyDryRun(t *testing.T) {
 	e := document.NewEvent(&outbox.Record{Type: "OrderPlaced", ContentType: "application/json", Payload: []byte(`{"sku":"A"}`)}, true)
 	recent := func(func(string) bool) iter.Seq[document.Event] {
 		return slices.Values([]document.Event{e})
 	}
-	try := func(batchBody string, samples ...sample) string {
-		return tryBatchBody(deliver.Spec{To: &webhook.Webhook{}, BatchBody: batchBody, Schedule: dispatch.Schedule{Batch: 10}}, samples)
+	try := func(batchBody string, samples ...eventSample) string {
+		return dryRunBatchBody(deliver.Spec{To: &webhook.Webhook{}, BatchBody: batchBody, Schedule: dispatch.Schedule{Batch: 10}}, samples)
 	}
 	require.Contains(t, try(".[] | tojson"), "fails for two events")
 	require.Contains(t, try(".payload", recent), "fails for a recent event")

@@ -40,31 +40,31 @@ type CaptureReport struct {
 	Deletions *int64   `json:"deletions,omitempty"`
 	Advice    []string `json:"advice,omitempty"`
 
-	cost time.Duration // The estimated duration of the scan after a small commit.
+	scanCost time.Duration // The estimated duration of the scan after a small commit.
 }
 
 // checkCaptured scans the captured tables of a file, without storing anything. It does not claim
 // the file, so it also works while the service runs. db is nil before the first start.
-func checkCaptured(ctx context.Context, c *settings.Config, path string, db *store.DB) (list []CaptureReport, err error) {
-	var known []capturestate.Record
+func checkCaptured(ctx context.Context, config *settings.Config, path string, db *store.DB) (reports []CaptureReport, err error) {
+	var records []capturestate.Record
 	if db != nil {
-		if known, err = capturestate.RecordsIfAny(ctx, private.Reader(db)); err != nil {
+		if records, err = capturestate.RecordsIfAny(ctx, private.Reader(db)); err != nil {
 			return nil, err
 		}
 	}
 
-	file, err := appfile.New(appfile.Options{Path: path, AllowNetworkFS: c.AllowNetworkFS, Trim: true})
+	file, err := appfile.New(appfile.Options{Path: path, AllowNetworkFS: config.AllowNetworkFS, Trim: true})
 	if err != nil {
 		return nil, err
 	}
 	reader := file.Reader()
 
 	var tables []capture.Peer
-	for _, spec := range c.Captured(path) {
-		tables = append(tables, capture.Peer{Spec: spec, Record: capture.RecordFor(known, c.Capture, spec)})
+	for _, spec := range config.Captured(path) {
+		tables = append(tables, capture.Peer{Spec: spec, Record: capture.RecordFor(records, config.Capture, spec)})
 	}
 
-	renameHints := formerTables(c, known)
+	renameHints := renamedTableAdvice(config, records)
 	for i, table := range tables {
 		otherTables := slices.Concat(tables[:i], tables[i+1:])
 		report := checkTable(ctx, reader, table.Spec, db, table.Record, otherTables)
@@ -72,11 +72,11 @@ func checkCaptured(ctx context.Context, c *settings.Config, path string, db *sto
 		if isNew && report.wasScanned() {
 			report.Advice = append(report.Advice, renameHints...)
 		}
-		list = append(list, report)
+		reports = append(reports, report)
 	}
 
-	addDelayEstimates(list)
-	return list, reader.Close()
+	addDelayEstimates(reports)
+	return reports, reader.Close()
 }
 
 func (r *CaptureReport) wasScanned() bool { return r.Columns != nil }
@@ -86,7 +86,7 @@ func (r *CaptureReport) wasScanned() bool { return r.Columns != nil }
 func addDelayEstimates(reports []CaptureReport) {
 	var totalCost time.Duration
 	for _, report := range reports {
-		totalCost += report.cost
+		totalCost += report.scanCost
 	}
 
 	for i := range reports {
@@ -95,7 +95,7 @@ func addDelayEstimates(reports []CaptureReport) {
 			continue
 		}
 
-		idle, busy := capture.EstimateDelays(report.cost, totalCost, len(reports))
+		idle, busy := capture.EstimateDelays(report.scanCost, totalCost, len(reports))
 		report.IdleDelaySeconds = idle.Seconds()
 		report.BusyDelaySeconds = busy.Seconds()
 		report.State += fmt.Sprintf("; expect an event %s after its commit, or up to %s while the file is busy",
@@ -105,13 +105,13 @@ func addDelayEstimates(reports []CaptureReport) {
 
 // renamedTableAdvice returns a hint for each stored copy that has rows, but belongs to no
 // configured table. Its table may have been renamed, so the hints are shown with each new table.
-func formerTables(c *settings.Config, known []capturestate.Record) (advice []string) {
+func renamedTableAdvice(config *settings.Config, records []capturestate.Record) (advice []string) {
 	used := map[int64]bool{}
-	for _, s := range c.Capture {
-		used[capture.RecordFor(known, c.Capture, s).ID] = true
+	for _, s := range config.Capture {
+		used[capture.RecordFor(records, config.Capture, s).ID] = true
 	}
 
-	for _, r := range known {
+	for _, r := range records {
 		if r.Rows > 0 && !used[r.ID] {
 			advice = append(advice, fmt.Sprintf("if this is the table %s under a new name, add `as: %s` before the start; otherwise its changes since the last scan are not sent", r.Name, r.As))
 		}
@@ -123,46 +123,46 @@ func formerTables(c *settings.Config, known []capturestate.Record) (advice []str
 // record is the table's stored state, and peers are the other captured tables of the file.
 func checkTable(
 	ctx context.Context, reader *appfile.Reader, spec capture.Spec,
-	db *store.DB, known capturestate.Record, peers []capture.Peer,
+	db *store.DB, record capturestate.Record, peers []capture.Peer,
 ) CaptureReport {
-	r := CaptureReport{Table: spec.Table, Path: spec.Database, OK: true}
-	m, err := capture.Measure(ctx, reader, spec, db, known, peers...)
+	report := CaptureReport{Table: spec.Table, Path: spec.Database, OK: true}
+	scan, err := capture.Measure(ctx, reader, spec, db, record, peers...)
 	switch {
 	case errors.Is(err, intake.ErrAbsent):
-		r.State = err.Error() + "; outlog waits for it"
+		report.State = err.Error() + "; outlog waits for it"
 		names, _ := capture.TableNames(ctx, reader) // there are none if the file is missing
-		if near := settings.Nearest(spec.Table, names); near != "" {
-			r.Advice = []string{"did you mean " + near + "?"}
+		if similar := settings.Nearest(spec.Table, names); similar != "" {
+			report.Advice = []string{"did you mean " + similar + "?"}
 		}
-		return r
+		return report
 	case err != nil:
-		r.State = err.Error()
-		r.OK = false
-		return r
+		report.State = err.Error()
+		report.OK = false
+		return report
 	}
 
-	r.Rows = m.Rows
-	r.Columns = m.Columns
-	r.Key = m.Key
-	r.ScanSeconds = m.ReadTime.Seconds()
-	r.Method = m.Method
-	r.cost = m.ScanCost
+	report.Rows = scan.Rows
+	report.Columns = scan.Columns
+	report.Key = scan.Key
+	report.ScanSeconds = scan.ReadTime.Seconds()
+	report.Method = scan.Method
+	report.scanCost = scan.ScanCost
 
-	r.State = fmt.Sprintf("%s scanned in %s", human.Count(m.Rows, "row", "rows"), human.Duration(m.ReadTime))
-	r.Advice = []string{eventFormatAdvice(spec, m, known), methodAdvice(m)}
-	r.Advice = append(r.Advice, columnAdvice(spec, m)...)
+	report.State = fmt.Sprintf("%s scanned in %s", human.Count(scan.Rows, "row", "rows"), human.Duration(scan.ReadTime))
+	report.Advice = []string{eventFormatAdvice(spec, scan, record), methodAdvice(scan)}
+	report.Advice = append(report.Advice, columnAdvice(spec, scan)...)
 
-	hasChanges := m.Migrated || m.Creations+m.Updates+m.Deletions+m.IgnoredDeletions > 0
+	hasChanges := scan.Migrated || scan.Creations+scan.Updates+scan.Deletions+scan.IgnoredDeletions > 0
 	if hasChanges {
-		r.Creations = &m.Creations
-		r.Updates = &m.Updates
-		r.Deletions = &m.Deletions
-		r.Advice = append(r.Advice, eventsAdvice(spec, m))
+		report.Creations = &scan.Creations
+		report.Updates = &scan.Updates
+		report.Deletions = &scan.Deletions
+		report.Advice = append(report.Advice, eventsAdvice(spec, scan))
 	}
 
-	r.Advice = append(r.Advice, renameAdvice(spec, m)...)
-	r.Advice = append(r.Advice, storedAdvice(m, known)...)
-	return r
+	report.Advice = append(report.Advice, renamedColumnAdvice(spec, scan)...)
+	report.Advice = append(report.Advice, retainedValuesAdvice(scan, record)...)
+	return report
 }
 
 // eventFormatAdvice describes a table's events. For a new table, it also says what the first scan
@@ -201,48 +201,48 @@ func columnAdvice(spec capture.Spec, scan capture.Measurement) (advice []string)
 
 // retainedValuesAdvice points out columns that are not captured, but whose values outlog's files
 // still contain.
-func storedAdvice(m capture.Measurement, known capturestate.Record) (advice []string) {
-	if m.Rowid != "" {
-		advice = append(advice, "the column "+m.Rowid+" is in no event, but outlog's copy and its backups have it, because it is the table's rowid")
+func retainedValuesAdvice(scan capture.Measurement, record capturestate.Record) (advice []string) {
+	if scan.Rowid != "" {
+		advice = append(advice, "the column "+scan.Rowid+" is in no event, but outlog's copy and its backups have it, because it is the table's rowid")
 	}
-	if m.UnstoredKey != nil && known.Since != nil {
+	if scan.UnstoredKey != nil && record.Since != nil {
 		advice = append(advice, "if an earlier version of outlog has captured this table, its backups and outlog.db.before-migration-* have the values of "+
-			strings.Join(m.UnstoredKey, ", ")+", and so has the copy until the next scan")
+			strings.Join(scan.UnstoredKey, ", ")+", and so has the copy until the next scan")
 	}
-	if m.Unlisted != nil {
+	if scan.Unlisted != nil {
 		advice = append(advice, "these columns leave the copy with the next scan and its deletions, but stay in backups, and in earlier events until retention deletes them: "+
-			strings.Join(m.Unlisted, ", "))
+			strings.Join(scan.Unlisted, ", "))
 	}
 	return advice
 }
 
 // methodAdvice says how the changes of a table are found.
-func methodAdvice(m capture.Measurement) string {
-	switch m.Method {
+func methodAdvice(scan capture.Measurement) string {
+	switch scan.Method {
 	case capture.ByWAL:
 		return "after a commit, outlog reads only the pages that the write-ahead log has gained; if the application closes the file after each request, it hashes all pages of the table instead"
 	case capture.BySweep:
 		return "the file has no write-ahead log, so after a commit outlog hashes all pages of the table, and reads only those that differ"
 	}
-	return "after a commit, outlog reads every row of the table, because " + m.FallbackReason
+	return "after a commit, outlog reads every row of the table, because " + scan.FallbackReason
 }
 
 // eventsAdvice says how many events the next scan makes.
-func eventsAdvice(spec capture.Spec, m capture.Measurement) string {
+func eventsAdvice(spec capture.Spec, scan capture.Measurement) string {
 	verb := "sends"
-	if m.NeedsAccept {
+	if scan.NeedsAccept {
 		verb = "finds"
 	}
-	text := fmt.Sprintf("the next scan %s %s, %s and %s", verb, human.Count(m.Updates, "update", "updates"),
-		human.Count(m.Creations, "creation", "creations"), human.Count(m.Deletions, "deletion", "deletions"))
+	text := fmt.Sprintf("the next scan %s %s, %s and %s", verb, human.Count(scan.Updates, "update", "updates"),
+		human.Count(scan.Creations, "creation", "creations"), human.Count(scan.Deletions, "deletion", "deletions"))
 
-	if m.Migrated {
+	if scan.Migrated {
 		text = "the captured columns or the key have changed, and " + text
 	}
-	if m.IgnoredDeletions > 0 {
-		text += "; " + human.Count(m.IgnoredDeletions, "row leaves", "rows leave") + " the copy without a deletion, because of `deletions: ignore`"
+	if scan.IgnoredDeletions > 0 {
+		text += "; " + human.Count(scan.IgnoredDeletions, "row leaves", "rows leave") + " the copy without a deletion, because of `deletions: ignore`"
 	}
-	if m.NeedsAccept {
+	if scan.NeedsAccept {
 		text += "; the deletions wait for `outlog capture accept " + human.ShellQuote(spec.Table) + "`"
 	}
 	return text
@@ -250,19 +250,19 @@ func eventsAdvice(spec capture.Spec, m capture.Measurement) string {
 
 // renamedColumnAdvice points out entries of the setting `renamed` that are ignored, and column
 // changes that may need such an entry.
-func renameAdvice(spec capture.Spec, m capture.Measurement) (advice []string) {
-	for _, entry := range m.IgnoredRenames {
+func renamedColumnAdvice(spec capture.Spec, scan capture.Measurement) (advice []string) {
+	for _, entry := range scan.IgnoredRenames {
 		advice = append(advice, "renamed: { "+entry+" } is ignored, because the old column was not captured or the table lacks the new one; correct or remove it")
 	}
 
-	if m.Lost != nil {
-		doubt := fmt.Sprintf("the table has lost %s and gained %s, so a row gets an update unless it is unchanged under every possible rename; ", strings.Join(m.Lost, ", "), strings.Join(m.Gained, ", "))
+	if scan.Lost != nil {
+		warning := fmt.Sprintf("the table has lost %s and gained %s, so a row gets an update unless it is unchanged under every possible rename; ", strings.Join(scan.Lost, ", "), strings.Join(scan.Gained, ", "))
 		if spec.Renamed == nil {
-			doubt += "add renamed: { OLD: NEW }, or renamed: {} if nothing was renamed"
+			warning += "add renamed: { OLD: NEW }, or renamed: {} if nothing was renamed"
 		} else {
-			doubt += "renamed applies only once, so add OLD: NEW to it for a renamed column, and OLD: null for a dropped one"
+			warning += "renamed applies only once, so add OLD: NEW to it for a renamed column, and OLD: null for a dropped one"
 		}
-		advice = append(advice, doubt)
+		advice = append(advice, warning)
 	}
 	return advice
 }

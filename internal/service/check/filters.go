@@ -14,7 +14,7 @@ const recentLimit = 10_000
 
 // FilterWarnings tests the targets' `types`, `when` and `batch_body` against the recent events, and
 // returns warnings about likely mistakes.
-func SuspectFilters(ctx context.Context, db *store.DB, targets []deliver.Spec) (warnings []string, err error) {
+func FilterWarnings(ctx context.Context, db *store.DB, targets []deliver.Spec) (warnings []string, err error) {
 	_, warnings, err = checkFilters(ctx, db, targets)
 	return warnings, err
 }
@@ -22,7 +22,7 @@ func SuspectFilters(ctx context.Context, db *store.DB, targets []deliver.Spec) (
 // checkFilters is like FilterWarnings, but also returns the dry run of each `when`, by target. If
 // the log has no event for a target, it uses the given samples instead. db is nil before the first
 // start.
-func checkFilters(ctx context.Context, db *store.DB, targets []deliver.Spec, samples ...sample) (trials map[string]*jq.DryRunResult, warnings []string, err error) {
+func checkFilters(ctx context.Context, db *store.DB, targets []deliver.Spec, samples ...eventSample) (dryRuns map[string]*jq.DryRunResult, warnings []string, err error) {
 	if db != nil {
 		unmatched, err := FindUnmatched(ctx, db, targets)
 		if err != nil {
@@ -31,9 +31,9 @@ func checkFilters(ctx context.Context, db *store.DB, targets []deliver.Spec, sam
 		for _, u := range unmatched {
 			warnings = append(warnings, u.Warning)
 		}
-		samples = append([]sample{recentEvents(ctx, db)}, samples...)
+		samples = append([]eventSample{recentEvents(ctx, db)}, samples...)
 	}
 
-	trials, doubts, err := tryWhens(targets, samples...)
-	return trials, slices.Concat(warnings, doubts, tryBatchBodies(targets, samples...)), err
+	dryRuns, whenWarnings, err := dryRunWhens(targets, samples...)
+	return dryRuns, slices.Concat(warnings, whenWarnings, dryRunBatchBodies(targets, samples...)), err
 }

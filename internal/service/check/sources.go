@@ -26,39 +26,39 @@ type SourceReport struct {
 }
 
 // FirstRows reads the oldest rows of an application's file, and closes it.
-func FirstRows(ctx context.Context, c *settings.Config, path string) (intake.Batch, error) {
-	source, err := c.Source(path, nil)
+func FirstRows(ctx context.Context, config *settings.Config, path string) (intake.Batch, error) {
+	source, err := config.Source(path, nil)
 	if err != nil {
 		return intake.Batch{}, err
 	}
 	batch, err := source.Read(ctx, math.MinInt64)
-	return batch, errors.Join(c.WithoutOutbox(path, err), source.Close())
+	return batch, errors.Join(config.WithoutOutbox(path, err), source.Close())
 }
 
 // checkSource reads an application's file once, as a start would. It also reports whether the file
 // is usable, which includes a file that may be created later.
-func checkSource(ctx context.Context, c *settings.Config, path string) (SourceReport, bool) {
+func checkSource(ctx context.Context, config *settings.Config, path string) (SourceReport, bool) {
 	if err := FolderExists(path); err != nil {
 		return SourceReport{Path: path, State: err.Error()}, false
 	}
-	if !c.ReadsOutbox(path) {
+	if !config.ReadsOutbox(path) {
 		return captureOnlyReport(path, "outbox is false"), true
 	}
 
 	report := SourceReport{Path: path}
-	batch, err := FirstRows(ctx, c, path)
-	if advice := firstStart(c, batch); advice != "" {
+	batch, err := FirstRows(ctx, config, path)
+	if advice := firstStartAdvice(config, batch); advice != "" {
 		report.Advice = append(report.Advice, advice)
 	}
 
 	switch {
 	case errors.Is(err, appfile.ErrOwned):
 		report.State = "is being read by a running outlog, so it was not checked; `outlog status` shows its state"
-		if !c.OutboxOptional(path) { // An optional outbox table may not exist at all.
-			report.Advice = append(report.Advice, keptRowsAdvice(c, batch)...)
+		if !config.OutboxOptional(path) { // An optional outbox table may not exist at all.
+			report.Advice = append(report.Advice, keptRowsAdvice(config, batch)...)
 		}
 	case errors.Is(err, intake.ErrAbsent):
-		return missingOutboxReport(ctx, c, path, err), true
+		return missingOutboxReport(ctx, config, path, err), true
 	case err != nil:
 		report.State = err.Error()
 		return report, false
@@ -68,7 +68,7 @@ func checkSource(ctx context.Context, c *settings.Config, path string) (SourceRe
 			rows = "more than " + rows
 		}
 		report.State = "can be read; " + rows + " in the outbox table"
-		report.Advice = append(report.Advice, keptRowsAdvice(c, batch)...)
+		report.Advice = append(report.Advice, keptRowsAdvice(config, batch)...)
 	}
 
 	report.Advice = append(report.Advice, journalModeAdvice(path)...)
@@ -127,21 +127,21 @@ func journalModeAdvice(path string) []string {
 
 // firstStartAdvice warns if the first start would skip a file's existing rows, or needs --from to
 // decide. Otherwise it returns "".
-func firstStart(c *settings.Config, oldest intake.Batch) string {
+func firstStartAdvice(config *settings.Config, oldestRows intake.Batch) string {
 	switch {
-	case len(oldest.Rows) == 0 || platform.Exists(node.DatabasePath(c.Dir)):
+	case len(oldestRows.Rows) == 0 || platform.Exists(node.DatabasePath(config.Dir)):
 		return ""
-	case c.From == intake.Now:
+	case config.From == intake.Now:
 		return "the first start skips these rows, because of --from now"
-	case c.From == "" && oldest.HasManyRows():
+	case config.From == "" && oldestRows.HasManyRows():
 		return "the first start needs --from beginning to deliver these rows, or --from now to skip them"
 	}
 	return ""
 }
 
 // outboxWasRead reports whether the log shows that a file's outbox table has been read before.
-func outboxWasRead(ctx context.Context, c *settings.Config, path string) bool {
-	db, err := store.OpenReader(ctx, node.DatabasePath(c.Dir))
+func outboxWasRead(ctx context.Context, config *settings.Config, path string) bool {
+	db, err := store.OpenReader(ctx, node.DatabasePath(config.Dir))
 	if err != nil {
 		return false // ConfigAfterOverlap reports a log that cannot be opened.
 	}

@@ -28,32 +28,32 @@ type UnmatchedType struct {
 }
 
 const (
-	misspelledTypeAdvice  = "correct the entry and run `outlog reload`; the target then receives new events of that type, and `outlog targets reset NAME --to POSITION` sends the earlier ones, along with all others after that position"
-	misspelledEntryAdvice = "correct the entry and run `outlog reload`; `outlog resend --target NAME --since TIME` can then send the earlier events with the right URL and method"
+	misspelledTypeAdvice    = "correct the entry and run `outlog reload`; the target then receives new events of that type, and `outlog targets reset NAME --to POSITION` sends the earlier ones, along with all others after that position"
+	misspelledWebhookAdvice = "correct the entry and run `outlog reload`; `outlog resend --target NAME --since TIME` can then send the earlier events with the right URL and method"
 )
 
 // FindUnmatched returns the patterns in the targets' `types` that match no recent event, and the
 // misspelled patterns in their `webhook` and `method`. It returns nothing for an empty log.
 func FindUnmatched(ctx context.Context, db *store.DB, targets []deliver.Spec) (list []UnmatchedType, err error) {
-	hasPatterns := func(t deliver.Spec) bool { return len(t.Types) > 0 || len(entriesByType(t)) > 0 }
+	hasPatterns := func(target deliver.Spec) bool { return len(target.Types) > 0 || len(webhookPatterns(target)) > 0 }
 	if !slices.ContainsFunc(targets, hasPatterns) {
 		return nil, nil
 	}
 
-	recent, err := store.All(ctx, private.Reader(db), scanText, `
+	recentTypes, err := store.All(ctx, private.Reader(db), scanText, `
 		SELECT DISTINCT type
 		FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT ?)
 		ORDER BY type`, recentLimit)
 	if err != nil {
 		return nil, err
 	}
-	if len(recent) == 0 {
+	if len(recentTypes) == 0 {
 		return nil, nil
 	}
 
-	for _, t := range targets {
-		list = append(list, unmatchedTypes(t, recent)...)
-		list = append(list, misspelledEntries(t, recent)...)
+	for _, target := range targets {
+		list = append(list, unmatchedTypes(target, recentTypes)...)
+		list = append(list, misspelledWebhookPatterns(target, recentTypes)...)
 	}
 	return list, nil
 }
@@ -86,22 +86,22 @@ func unmatchedTypes(target deliver.Spec, recentTypes []string) (unmatched []Unma
 
 // misspelledWebhookPatterns returns the patterns in a target's `webhook` and `method` that match no
 // recent type, but resemble a type that has no entry of its own.
-func misspelledEntries(t deliver.Spec, recent []string) (list []UnmatchedType) {
-	entries := entriesByType(t)
+func misspelledWebhookPatterns(target deliver.Spec, recentTypes []string) (list []UnmatchedType) {
+	entries := webhookPatterns(target)
 	for _, key := range slices.Sorted(maps.Keys(entries)) {
 		patterns := entries[key]
 		for _, pattern := range patterns {
-			if slices.ContainsFunc(recent, typepattern.Matcher(pattern)) {
+			if slices.ContainsFunc(recentTypes, typepattern.Matcher(pattern)) {
 				continue
 			}
 
-			i := slices.IndexFunc(recent, func(eventType string) bool {
+			i := slices.IndexFunc(recentTypes, func(eventType string) bool {
 				return resembles(pattern, eventType) && !slices.Contains(patterns, eventType)
 			})
 			if i >= 0 {
 				warning := fmt.Sprintf("deliver.%s.%s: %q matches no recent event; did you mean %q?",
-					t.Name, key, pattern, recent[i])
-				list = append(list, UnmatchedType{Warning: warning, Advice: misspelledEntryAdvice})
+					target.Name, key, pattern, recentTypes[i])
+				list = append(list, UnmatchedType{Warning: warning, Advice: misspelledWebhookAdvice})
 			}
 		}
 	}
@@ -110,8 +110,8 @@ func misspelledEntries(t deliver.Spec, recent []string) (list []UnmatchedType) {
 
 // webhookPatterns returns the type patterns for which a webhook has a separate URL or HTTP method.
 // The result's keys are the two settings, "webhook" and "method".
-func entriesByType(t deliver.Spec) map[string][]string {
-	hook, ok := t.To.(*webhook.Webhook)
+func webhookPatterns(target deliver.Spec) map[string][]string {
+	hook, ok := target.To.(*webhook.Webhook)
 	if !ok {
 		return nil
 	}
@@ -129,8 +129,8 @@ func entriesByType(t deliver.Spec) map[string][]string {
 
 // resembles reports whether a pattern differs from an event type only in case and punctuation,
 // or by a typing error.
-func resembles(pattern, name string) bool {
-	plain := func(text string) string {
+func resembles(pattern, eventType string) bool {
+	normalize := func(text string) string {
 		return strings.Map(func(r rune) rune {
 			if unicode.IsLetter(r) || unicode.IsDigit(r) || r == '*' {
 				return unicode.ToLower(r)
@@ -138,16 +138,16 @@ func resembles(pattern, name string) bool {
 			return -1
 		}, text)
 	}
-	pattern, name = plain(pattern), plain(name)
+	pattern, eventType = normalize(pattern), normalize(eventType)
 
 	maxEdits := min(len(pattern)/5, 2) // Allow one edit for every five characters, and two at most.
-	return typepattern.Match(pattern, name) ||
-		isSwapped(pattern, name) ||
-		settings.Distance(pattern, name) <= maxEdits
+	return typepattern.Match(pattern, eventType) ||
+		isTransposition(pattern, eventType) ||
+		settings.Distance(pattern, eventType) <= maxEdits
 }
 
 // isTransposition reports whether swapping two adjacent bytes of a yields b.
-func isSwapped(a, b string) bool {
+func isTransposition(a, b string) bool {
 	for i := 1; i < len(a); i++ {
 		swapped := []byte(a)
 		swapped[i-1], swapped[i] = swapped[i], swapped[i-1]

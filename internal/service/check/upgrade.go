@@ -12,7 +12,7 @@ import (
 
 // checkSpaceForUpgrade returns an error if the disk is too full for the copy that a start makes
 // before it migrates an older log.
-func checkSpaceForUpgrade(ctx context.Context, c *settings.Config, db *store.DB) error {
+func checkSpaceForUpgrade(ctx context.Context, config *settings.Config, db *store.DB) error {
 	space, err := db.Space(ctx)
 	if err != nil {
 		return err
@@ -20,10 +20,10 @@ func checkSpaceForUpgrade(ctx context.Context, c *settings.Config, db *store.DB)
 
 	options := store.Options{
 		Path:           db.Path(),
-		AllowNetworkFS: c.AllowNetworkFS,
+		AllowNetworkFS: config.AllowNetworkFS,
 		Migrations:     []store.Migrations{intake.Migrations},
 	}
-	if c.Hub != "" || c.Collect.URL != "" {
+	if config.Hub != "" || config.Collect.URL != "" {
 		options.Migrations = append(options.Migrations, headquarters.Migrations)
 	}
 

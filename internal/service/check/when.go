@@ -26,50 +26,50 @@ import (
 // This file runs each target's `when` expression on sample events, to find mistakes in it.
 
 // dryRunTimeout limits the dry runs of all targets together. Each target gets an equal share.
-const trialTime = 4 * time.Second
+const dryRunTimeout = 4 * time.Second
 
 // eventSample is a source of events for dry runs. It yields only the events whose type matchesType
 // accepts.
-type sample func(takes func(string) bool) iter.Seq[document.Event]
+type eventSample func(matchesType func(string) bool) iter.Seq[document.Event]
 
 // dryRunWhens runs each target's `when` on the first sample that has events for that target. It
 // returns the results by target name, and their warnings.
-func tryWhens(targets []deliver.Spec, samples ...sample) (trials map[string]*jq.DryRunResult, warnings []string, err error) {
-	trials = map[string]*jq.DryRunResult{}
-	filtered := slices.DeleteFunc(slices.Clone(targets), func(t deliver.Spec) bool { return t.When == "" })
+func dryRunWhens(targets []deliver.Spec, samples ...eventSample) (dryRuns map[string]*jq.DryRunResult, warnings []string, err error) {
+	dryRuns = map[string]*jq.DryRunResult{}
+	targetsWithWhen := slices.DeleteFunc(slices.Clone(targets), func(target deliver.Spec) bool { return target.When == "" })
 
-	for _, t := range filtered {
-		var trial jq.DryRunResult
-		deadline := time.Now().Add(trialTime / time.Duration(len(filtered)))
+	for _, target := range targetsWithWhen {
+		var result jq.DryRunResult
+		deadline := time.Now().Add(dryRunTimeout / time.Duration(len(targetsWithWhen)))
 		for _, events := range samples {
-			trial, err = jq.DryRunWhen(t.When, events(typepattern.Matcher(t.Types...)), deadline)
+			result, err = jq.DryRunWhen(target.When, events(typepattern.Matcher(target.Types...)), deadline)
 			if err != nil {
-				return nil, nil, fmt.Errorf("deliver.%s.when: %w", t.Name, err)
+				return nil, nil, fmt.Errorf("deliver.%s.when: %w", target.Name, err)
 			}
-			if trial.Tried > 0 {
+			if result.Tried > 0 {
 				break
 			}
 		}
 
-		trials[t.Name] = &trial
-		for _, doubt := range trial.Warnings {
-			warnings = append(warnings, fmt.Sprintf("deliver.%s.when: %s", t.Name, doubt))
+		dryRuns[target.Name] = &result
+		for _, warning := range result.Warnings {
+			warnings = append(warnings, fmt.Sprintf("deliver.%s.when: %s", target.Name, warning))
 		}
 	}
-	return trials, warnings, nil
+	return dryRuns, warnings, nil
 }
 
 // recentEvents returns a sample of the log's latest 10,000 events, newest first. It skips events
 // that cannot be read: they may just have been pruned, and health checks report a damaged log.
-func recentEvents(ctx context.Context, db *store.DB) sample {
-	return func(takes func(string) bool) iter.Seq[document.Event] {
+func recentEvents(ctx context.Context, db *store.DB) eventSample {
+	return func(matchesType func(string) bool) iter.Seq[document.Event] {
 		return func(yield func(document.Event) bool) {
 			scan := func(rows *sql.Rows, r *outbox.Record) error { return rows.Scan(&r.Position, &r.Type) }
 			recent, _ := store.All(ctx, private.Reader(db), scan,
 				`SELECT position, type FROM outbox ORDER BY position DESC LIMIT ?`, recentLimit)
 
 			for _, e := range recent {
-				if !takes(e.Type) {
+				if !matchesType(e.Type) {
 					continue
 				}
 
@@ -90,31 +90,31 @@ func recentEvents(ctx context.Context, db *store.DB) sample {
 
 // waitingRows returns a sample of the oldest rows of each outbox table, converted to the events
 // that they would become.
-func waitingRows(ctx context.Context, c *settings.Config) sample {
-	tenants, _ := c.TenantFiles() // checkTenants reports a folder that cannot be read
-	paths := c.Files()
+func waitingRows(ctx context.Context, config *settings.Config) eventSample {
+	tenants, _ := config.TenantFiles() // checkTenants reports a folder that cannot be read
+	paths := config.Files()
 	tenantOf := map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(tenants)) {
 		paths = append(paths, tenants[name])
 		tenantOf[tenants[name]] = name
 	}
 
-	return func(takes func(string) bool) iter.Seq[document.Event] {
+	return func(matchesType func(string) bool) iter.Seq[document.Event] {
 		return func(yield func(document.Event) bool) {
 			versions := map[outbox.Aggregate]int64{}
 			for _, path := range paths {
-				batch, _ := FirstRows(ctx, c, path) // checkSource reports a file that cannot be read
+				batch, _ := FirstRows(ctx, config, path) // checkSource reports a file that cannot be read
 				for _, row := range batch.Rows {
 					row.Event = intake.WithTenant(row.Event, tenantOf[path])
-					e, valid := eventOf(row)
-					aggregate := outbox.Aggregate{Type: e.AggregateType, ID: e.AggregateID}
+					event, valid := previewEvent(row)
+					aggregate := outbox.Aggregate{Type: event.AggregateType, ID: event.AggregateID}
 					versions[aggregate]++
-					e.AggregateVersion = versions[aggregate]
+					event.AggregateVersion = versions[aggregate]
 
-					if !valid || !takes(e.Type) {
+					if !valid || !matchesType(event.Type) {
 						continue
 					}
-					if !yield(e) {
+					if !yield(event) {
 						return
 					}
 				}
@@ -125,36 +125,36 @@ func waitingRows(ctx context.Context, c *settings.Config) sample {
 
 // previewEvent returns the event document that a row would become, without an id and an aggregate
 // version. It also reports whether the row is valid.
-func eventOf(row intake.Row) (e document.Event, valid bool) {
-	from := row.Event
-	r := outbox.Record{
+func previewEvent(row intake.Row) (event document.Event, valid bool) {
+	input := row.Event
+	record := outbox.Record{
 		Position:      row.Number,
-		AggregateType: from.AggregateType,
-		AggregateID:   from.AggregateID,
-		Type:          from.Type,
-		SchemaVersion: max(from.SchemaVersion, 1),
-		ContentType:   cmp.Or(from.ContentType, "application/json"),
-		Payload:       from.Payload,
+		AggregateType: input.AggregateType,
+		AggregateID:   input.AggregateID,
+		Type:          input.Type,
+		SchemaVersion: max(input.SchemaVersion, 1),
+		ContentType:   cmp.Or(input.ContentType, "application/json"),
+		Payload:       input.Payload,
 		CreatedAt:     time.Now().UTC(),
 	}
-	e = document.NewEvent(&r, true)
+	event = document.NewEvent(&record, true)
 
-	e.Headers = map[string]string{outbox.SourceRow: strconv.FormatInt(row.Number, 10)}
+	event.Headers = map[string]string{outbox.SourceRow: strconv.FormatInt(row.Number, 10)}
 	if !row.CreatedAt.IsZero() {
-		e.Headers[outbox.OccurredAt] = row.CreatedAt.UTC().Format(time.RFC3339Nano)
+		event.Headers[outbox.OccurredAt] = row.CreatedAt.UTC().Format(time.RFC3339Nano)
 	}
 	if row.KeyText != "" {
-		e.Headers[outbox.SourceEventID] = row.KeyText
+		event.Headers[outbox.SourceEventID] = row.KeyText
 	}
-	maps.Copy(e.Headers, from.Headers)
+	maps.Copy(event.Headers, input.Headers)
 
-	hasInvalidJSON := mediatype.IsJSON(e.ContentType) && e.Payload == nil
-	return e, row.Invalid == "" && !hasInvalidJSON
+	hasInvalidJSON := mediatype.IsJSON(event.ContentType) && event.Payload == nil
+	return event, row.Invalid == "" && !hasInvalidJSON
 }
 
 // WhenWarnings runs each target's `when` on the recent events, and returns warnings about likely
 // mistakes.
-func DoubtfulWhens(ctx context.Context, db *store.DB, targets []deliver.Spec) ([]string, error) {
-	_, doubts, err := tryWhens(targets, recentEvents(ctx, db))
-	return doubts, err
+func WhenWarnings(ctx context.Context, db *store.DB, targets []deliver.Spec) ([]string, error) {
+	_, warnings, err := dryRunWhens(targets, recentEvents(ctx, db))
+	return warnings, err
 }

@@ -34,15 +34,15 @@ type Command struct {
 	Env  []string // These variables are added to outlog's own environment.
 	// GracePeriod is how long the processes that the application leaves behind may take to stop, before
 	// they are killed.
-	Grace time.Duration
+	GracePeriod time.Duration
 	// LimitStopTime also kills the application itself if it is still running GracePeriod after the
 	// first stop signal. On Windows that always happens.
-	Limited bool
+	LimitStopTime bool
 }
 
 // IsStop reports whether a signal asks a process to end.
-func IsStop(s os.Signal) bool {
-	return s == syscall.SIGINT || s == syscall.SIGTERM || s == syscall.SIGQUIT
+func IsStop(sig os.Signal) bool {
+	return sig == syscall.SIGINT || sig == syscall.SIGTERM || sig == syscall.SIGQUIT
 }
 
 // StartError is returned when the application cannot be started.
@@ -93,16 +93,16 @@ func Find(program string) error {
 // processes that it has left behind have exited. The error is a *StartError or an ExitError.
 func (c Command) Run(signals <-chan os.Signal) error {
 	stdin := int(os.Stdin.Fd())
-	modes, _ := term.GetState(stdin) // It is nil without a terminal.
+	modesBefore, _ := term.GetState(stdin) // It is nil without a terminal.
 
 	status, err := c.run(signals)
 
 	// A killed application cannot restore the terminal's modes, and a shell restores them only if its
 	// own child was killed.
-	now, _ := term.GetState(stdin)
-	changed := modes != nil && now != nil && *now != *modes
+	modesAfter, _ := term.GetState(stdin)
+	changed := modesBefore != nil && modesAfter != nil && *modesAfter != *modesBefore
 	if changed && ExitError(status) == Killed {
-		_ = term.Restore(stdin, modes)
+		_ = term.Restore(stdin, modesBefore)
 	}
 
 	if err != nil {
@@ -115,7 +115,7 @@ func (c Command) Run(signals <-chan os.Signal) error {
 }
 
 // commandWithStdio returns a command that shares this process's stdin, stdout and stderr.
-func attached(program string, args ...string) *exec.Cmd {
+func commandWithStdio(program string, args ...string) *exec.Cmd {
 	cmd := exec.Command(program, args...)
 	cmd.Stdin = os.Stdin
 	cmd.Stdout = os.Stdout

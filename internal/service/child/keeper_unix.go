@@ -16,35 +16,35 @@ import (
 
 const (
 	// requestsFD is the descriptor of the pipe on which outlog asks the keeper to forward signals.
-	requestsFile = 3
+	requestsFD = 3
 
 	// A forwarded signal counts as coming from the terminal if the keeper receives it directly too. The
 	// keeper waits directSignalWait for that, and then looks back by directSignalMaxAge.
-	copyWait = 100 * time.Millisecond
-	copyAge  = time.Second
+	directSignalWait   = 100 * time.Millisecond
+	directSignalMaxAge = time.Second
 
 	// orphanPollInterval is how often the keeper checks for new orphans after the application has
 	// exited. No signal announces them.
-	orphanPoll = 50 * time.Millisecond
+	orphanPollInterval = 50 * time.Millisecond
 )
 
 // terminalSignals lists the signals that a terminal sends to the whole process group. If the keeper
 // receives such a signal directly, so has the application, and forwarding would duplicate it.
-var ofTerminal = []os.Signal{syscall.SIGINT, syscall.SIGQUIT, syscall.SIGWINCH}
+var terminalSignals = []os.Signal{syscall.SIGINT, syscall.SIGQUIT, syscall.SIGWINCH}
 
 // keeper supervises the application and its orphans. One goroutine both reaps the children and
 // signals them, so it never signals a child's process id after the system has reused it.
 type keeper struct {
-	application int // It is 0 once the application has exited.
-	status      int // It is 1 until the application has exited.
+	appPID    int // It is 0 once the application has exited.
+	appStatus int // It is 1 until the application has exited.
 
-	grace    time.Duration
-	limited  bool             // See Command.LimitStopTime.
-	deadline <-chan time.Time // It is nil until the grace period starts.
+	gracePeriod   time.Duration
+	limitStopTime bool             // See Command.LimitStopTime.
+	killDeadline  <-chan time.Time // It is nil until the grace period starts.
 
-	copies map[os.Signal]time.Time // When the keeper itself last received each terminal signal.
-	stops  map[syscall.Signal]bool // The stop signals that outlog has asked it to forward.
-	asked  map[int]bool            // The processes that have been sent a stop signal, by id.
+	receivedDirectlyAt map[os.Signal]time.Time // When the keeper itself last received each terminal signal.
+	stopRequests       map[syscall.Signal]bool // The stop signals that outlog has asked it to forward.
+	askedToStop        map[int]bool            // The processes that have been sent a stop signal, by id.
 }
 
 // RunKeeper is the main function of a keeper process. It returns the application's exit status.
@@ -60,19 +60,19 @@ func Keep(args []string) int {
 		return statusUsage
 	}
 
-	ended := catch(syscall.SIGCHLD)
-	copies := catch(ofTerminal...)
+	childExits := catchSignals(syscall.SIGCHLD)
+	directSignals := catchSignals(terminalSignals...)
 	// The keeper must survive these signals. It catches them, because the application would inherit an
 	// ignored signal.
-	catch(append(Passed, syscall.SIGHUP, syscall.SIGPIPE)...)
+	catchSignals(append(Passed, syscall.SIGHUP, syscall.SIGPIPE)...)
 	if *nohup {
 		signal.Ignore(syscall.SIGHUP)
 	}
 
-	syscall.CloseOnExec(requestsFile)
+	syscall.CloseOnExec(requestsFD)
 	runtime.LockOSThread() // On Linux, the application is killed when the thread that started it exits.
-	cmd := attached(flags.Arg(0), flags.Args()[1:]...)
-	adopt(cmd)
+	cmd := commandWithStdio(flags.Arg(0), flags.Args()[1:]...)
+	adoptOrphans(cmd)
 	if err := cmd.Start(); err != nil {
 		failure := &StartError{err}
 		fmt.Fprintln(os.Stderr, "outlog:", failure)
@@ -80,19 +80,19 @@ func Keep(args []string) int {
 	}
 
 	k := keeper{
-		application: cmd.Process.Pid,
-		grace:       *grace,
-		limited:     *limited,
-		status:      1,
-		copies:      map[os.Signal]time.Time{},
-		stops:       map[syscall.Signal]bool{},
-		asked:       map[int]bool{},
+		appPID:             cmd.Process.Pid,
+		gracePeriod:        *grace,
+		limitStopTime:      *limited,
+		appStatus:          1,
+		receivedDirectlyAt: map[os.Signal]time.Time{},
+		stopRequests:       map[syscall.Signal]bool{},
+		askedToStop:        map[int]bool{},
 	}
-	k.watch(ended, copies)
-	return k.status
+	k.supervise(childExits, directSignals)
+	return k.appStatus
 }
 
-func catch(signals ...os.Signal) <-chan os.Signal {
+func catchSignals(signals ...os.Signal) <-chan os.Signal {
 	caught := make(chan os.Signal, 8)
 	signal.Notify(caught, signals...)
 	return caught
@@ -101,7 +101,7 @@ func catch(signals ...os.Signal) <-chan os.Signal {
 // readRequests reads the signals to forward from outlog's pipe, and sends them to requests. When
 // the pipe closes, outlog is gone, and readRequests sends SIGKILL.
 func readRequests(requests chan<- syscall.Signal) {
-	pipe := os.NewFile(requestsFile, "requests")
+	pipe := os.NewFile(requestsFD, "requests")
 	for {
 		var request [1]byte
 		if _, err := pipe.Read(request[:]); err != nil {
@@ -114,40 +114,40 @@ func readRequests(requests chan<- syscall.Signal) {
 
 // supervise is the keeper's main loop. It returns when all children have exited, or after it has
 // killed all that it can.
-func (k *keeper) watch(ended, copies <-chan os.Signal) {
-	requests, due := make(chan syscall.Signal), make(chan syscall.Signal)
+func (k *keeper) supervise(childExits, directSignals <-chan os.Signal) {
+	requests, delayedRequests := make(chan syscall.Signal), make(chan syscall.Signal)
 	go readRequests(requests)
 
-	var poll <-chan time.Time
-	for k.collect() {
-		if k.application == 0 && poll == nil {
-			poll = time.Tick(orphanPoll)
+	var orphanPoll <-chan time.Time
+	for k.reapChildren() {
+		if k.appPID == 0 && orphanPoll == nil {
+			orphanPoll = time.Tick(orphanPollInterval)
 		}
 
 		select {
-		case <-ended: // The loop's condition reaps the child.
-		case s := <-copies:
-			k.copies[s] = time.Now()
-		case s := <-requests:
-			if s == syscall.SIGKILL {
+		case <-childExits: // The loop's condition reaps the child.
+		case sig := <-directSignals:
+			k.receivedDirectlyAt[sig] = time.Now()
+		case sig := <-requests:
+			if sig == syscall.SIGKILL {
 				k.killAll()
 				return
 			}
-			k.note(s)
-			if slices.Contains(ofTerminal, os.Signal(s)) {
+			k.recordStopRequest(sig)
+			if slices.Contains(terminalSignals, os.Signal(sig)) {
 				// Wait to see whether the terminal has sent this signal to the whole group.
-				time.AfterFunc(copyWait, func() { due <- s })
+				time.AfterFunc(directSignalWait, func() { delayedRequests <- sig })
 			} else {
-				k.pass(s)
+				k.forward(sig)
 			}
-		case s := <-due:
-			for len(copies) > 0 {
-				k.copies[<-copies] = time.Now()
+		case sig := <-delayedRequests:
+			for len(directSignals) > 0 {
+				k.receivedDirectlyAt[<-directSignals] = time.Now()
 			}
-			k.pass(s)
-		case <-poll:
+			k.forward(sig)
+		case <-orphanPoll:
 			k.stopOrphans()
-		case <-k.deadline:
+		case <-k.killDeadline:
 			k.killAll()
 			return
 		}
@@ -156,37 +156,37 @@ func (k *keeper) watch(ended, copies <-chan os.Signal) {
 
 // recordStopRequest remembers that outlog has received a stop signal, and starts the grace period
 // if the application's stop time is limited. It ignores other signals.
-func (k *keeper) note(s syscall.Signal) {
-	if !IsStop(s) {
+func (k *keeper) recordStopRequest(sig syscall.Signal) {
+	if !IsStop(sig) {
 		return
 	}
-	k.stops[s] = true
-	if k.limited {
-		k.beginGrace()
+	k.stopRequests[sig] = true
+	if k.limitStopTime {
+		k.startGracePeriod()
 	}
 }
 
-func (k *keeper) beginGrace() {
-	if k.deadline == nil {
-		k.deadline = time.After(k.grace)
+func (k *keeper) startGracePeriod() {
+	if k.killDeadline == nil {
+		k.killDeadline = time.After(k.gracePeriod)
 	}
 }
 
 // forward sends a signal to the application's processes (see signalRecipients), except those that
 // have just received it from the terminal.
-func (k *keeper) pass(s syscall.Signal) {
-	if k.application == 0 {
+func (k *keeper) forward(sig syscall.Signal) {
+	if k.appPID == 0 {
 		return
 	}
 
-	for _, pid := range recipients(k.application, s) {
-		if IsStop(s) && !ignores(pid, s) {
-			k.asked[pid] = true
+	for _, pid := range signalRecipients(k.appPID, sig) {
+		if IsStop(sig) && !ignoresSignal(pid, sig) {
+			k.askedToStop[pid] = true
 		}
-		if k.hasHad(pid, s, copyAge) {
+		if k.gotFromTerminal(pid, sig, directSignalMaxAge) {
 			continue
 		}
-		if err := syscall.Kill(pid, s); errors.Is(err, syscall.EPERM) {
+		if err := syscall.Kill(pid, sig); errors.Is(err, syscall.EPERM) {
 			fmt.Fprintf(os.Stderr, "outlog: cannot pass a signal on to process %d, which runs as another user; that needs the capability KILL\n", pid)
 		}
 	}
@@ -195,9 +195,9 @@ func (k *keeper) pass(s syscall.Signal) {
 // gotFromTerminal reports whether a process has recently received a signal from the terminal. That
 // is assumed if the keeper has received the signal directly, and both are in the same process
 // group.
-func (k *keeper) hasHad(pid int, s syscall.Signal, within time.Duration) bool {
+func (k *keeper) gotFromTerminal(pid int, sig syscall.Signal, within time.Duration) bool {
 	group, _ := syscall.Getpgid(pid)
-	return time.Since(k.copies[s]) < within && group == syscall.Getpgrp()
+	return time.Since(k.receivedDirectlyAt[sig]) < within && group == syscall.Getpgrp()
 }
 
 // stopOrphans sends SIGTERM once to each process that the application has left behind, and normally
@@ -207,23 +207,23 @@ func (k *keeper) hasHad(pid int, s syscall.Signal, within time.Duration) bool {
 // the real server is among the orphans. They then get unlimited time to stop, unless all of them
 // ignore SIGTERM.
 func (k *keeper) stopOrphans() {
-	diedOf := syscall.Signal(k.status - statusSignalBase)
-	wasStoppedByTerminal := IsStop(diedOf) && !k.copies[diedOf].IsZero()
-	wasWrapper := k.stops[diedOf] || wasStoppedByTerminal
+	fatalSignal := syscall.Signal(k.appStatus - statusSignalBase)
+	wasStoppedByTerminal := IsStop(fatalSignal) && !k.receivedDirectlyAt[fatalSignal].IsZero()
+	wasWrapper := k.stopRequests[fatalSignal] || wasStoppedByTerminal
 
-	finishing := false
+	anyHonorsSIGTERM := false
 	for _, pid := range childrenOf(os.Getpid()) {
-		interrupted := k.hasHad(pid, syscall.SIGINT, k.grace) && !ignores(pid, syscall.SIGINT)
-		if !k.asked[pid] && !interrupted {
+		gotCtrlC := k.gotFromTerminal(pid, syscall.SIGINT, k.gracePeriod) && !ignoresSignal(pid, syscall.SIGINT)
+		if !k.askedToStop[pid] && !gotCtrlC {
 			_ = syscall.Kill(pid, syscall.SIGTERM) // a process of another user cannot be stopped
 		}
-		k.asked[pid] = true
-		finishing = finishing || !ignores(pid, syscall.SIGTERM)
+		k.askedToStop[pid] = true
+		anyHonorsSIGTERM = anyHonorsSIGTERM || !ignoresSignal(pid, syscall.SIGTERM)
 	}
 
-	waitsWithoutLimit := wasWrapper && finishing
+	waitsWithoutLimit := wasWrapper && anyHonorsSIGTERM
 	if !waitsWithoutLimit {
-		k.beginGrace()
+		k.startGracePeriod()
 	}
 }
 
@@ -231,9 +231,9 @@ func (k *keeper) stopOrphans() {
 // inherits its children. It returns when no child is left that it may kill.
 func (k *keeper) killAll() {
 	killedAny := true
-	for killedAny && k.collect() {
+	for killedAny && k.reapChildren() {
 		killedAny = false
-		for _, pid := range append(childrenOf(os.Getpid()), k.application) {
+		for _, pid := range append(childrenOf(os.Getpid()), k.appPID) {
 			if pid != 0 && syscall.Kill(pid, syscall.SIGKILL) == nil {
 				killedAny = true
 			}
@@ -243,7 +243,7 @@ func (k *keeper) killAll() {
 }
 
 // reapChildren collects the children that have exited, and reports whether any child remains.
-func (k *keeper) collect() bool {
+func (k *keeper) reapChildren() bool {
 	for {
 		var status syscall.WaitStatus
 		pid, err := syscall.Wait4(-1, &status, syscall.WNOHANG, nil)
@@ -251,10 +251,10 @@ func (k *keeper) collect() bool {
 			return !errors.Is(err, syscall.ECHILD)
 		}
 
-		delete(k.asked, pid)
-		if pid == k.application {
-			k.application = 0
-			k.status = statusOf(status)
+		delete(k.askedToStop, pid)
+		if pid == k.appPID {
+			k.appPID = 0
+			k.appStatus = shellStatus(status)
 		}
 	}
 }

@@ -17,14 +17,14 @@ func executable() (string, error) { return "/proc/self/exe", nil }
 
 // adoptOrphans makes this process a subreaper, which inherits the orphans of its descendants. It
 // also arranges for the command to be killed when the calling thread exits.
-func adopt(cmd *exec.Cmd) {
+func adoptOrphans(cmd *exec.Cmd) {
 	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) // If a sandbox refuses, orphans go to process 1.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 }
 
 // childrenOf returns the ids of a process's children.
 func childrenOf(parent int) (pids []int) {
-	if seen, _ := os.Readlink("/proc/self"); seen != strconv.Itoa(os.Getpid()) {
+	if ownPID, _ := os.Readlink("/proc/self"); ownPID != strconv.Itoa(os.Getpid()) {
 		return nil // This /proc belongs to another PID namespace.
 	}
 
@@ -53,52 +53,52 @@ func readProc(pid int, name string) string {
 
 // inSignalMask reports whether a signal is in one of the masks of /proc/PID/status: SigIgn for
 // ignored signals, or SigCgt for caught signals.
-func inMask(pid int, set string, s syscall.Signal) bool {
-	_, line, _ := strings.Cut(readProc(pid, "status"), "\n"+set+":\t")
+func inSignalMask(pid int, maskName string, sig syscall.Signal) bool {
+	_, line, _ := strings.Cut(readProc(pid, "status"), "\n"+maskName+":\t")
 	digits, _, _ := strings.Cut(line, "\n")
 	mask, _ := strconv.ParseUint(digits, 16, 64)
-	return mask&(1<<(s-1)) != 0
+	return mask&(1<<(sig-1)) != 0
 }
 
-func ignores(pid int, s syscall.Signal) bool { return inMask(pid, "SigIgn", s) }
+func ignoresSignal(pid int, sig syscall.Signal) bool { return inSignalMask(pid, "SigIgn", sig) }
 
 // signalRecipients returns the processes to which a signal for the application is sent. The
 // application may be a wrapper, such as a shell or npm, that does not forward signals to the real
 // server.
-func recipients(application int, s syscall.Signal) []int {
+func signalRecipients(appPID int, sig syscall.Signal) []int {
 	// On SIGTERM a shell dies or runs its trap, and stopOrphans then handles its children.
-	if s == syscall.SIGTERM {
-		return []int{application}
+	if sig == syscall.SIGTERM {
+		return []int{appPID}
 	}
 
 	// A shell defers SIGINT until its command has exited, and may ignore SIGQUIT. So these signals go
 	// to its commands too.
-	pids := append(behindShells(application), application)
-	if IsStop(s) {
+	pids := append(descendantsBehindShells(appPID), appPID)
+	if IsStop(sig) {
 		return pids
 	}
 
-	isWrapper := isShell(application) || isNPM(application)
+	isWrapper := isShell(appPID) || isNPM(appPID)
 	if !isWrapper {
 		return pids
 	}
 
 	// Any other signal is meant for a server that handles it, and must not kill the server's wrapper or
 	// helpers.
-	return slices.DeleteFunc(pids, func(pid int) bool { return isNPM(pid) || !handles(pid, s) })
+	return slices.DeleteFunc(pids, func(pid int) bool { return isNPM(pid) || !handlesSignal(pid, sig) })
 }
 
 // descendantsBehindShells returns the descendants that a signal to pid would not reach, because
 // their parent is a shell that forwards no signals. npm does forward signals, but only to the shell
 // that runs its script. A shell with a trap for SIGTERM is trusted to manage its own children.
-func behindShells(pid int) (pids []int) {
-	isPlainShell := isShell(pid) && !handles(pid, syscall.SIGTERM) && !ignores(pid, syscall.SIGTERM)
+func descendantsBehindShells(pid int) (pids []int) {
+	isPlainShell := isShell(pid) && !handlesSignal(pid, syscall.SIGTERM) && !ignoresSignal(pid, syscall.SIGTERM)
 	if !isPlainShell && !isNPM(pid) {
 		return nil
 	}
 
 	for _, child := range childrenOf(pid) {
-		pids = append(pids, behindShells(child)...)
+		pids = append(pids, descendantsBehindShells(child)...)
 		if isPlainShell {
 			pids = append(pids, child)
 		}
@@ -119,9 +119,9 @@ func isShell(pid int) bool {
 func isNPM(pid int) bool { return strings.HasPrefix(programOf(pid), "npm ") }
 
 // handlesSignal reports whether a process has a handler or a trap for a signal.
-func handles(pid int, s syscall.Signal) bool {
+func handlesSignal(pid int, sig syscall.Signal) bool {
 	// With a trap on EXIT, bash catches every fatal signal, but still dies of it. Such a shell is
 	// recognized by catching even the rarely used SIGVTALRM.
-	trapsExit := isShell(pid) && inMask(pid, "SigCgt", syscall.SIGVTALRM)
-	return inMask(pid, "SigCgt", s) && !trapsExit
+	trapsExit := isShell(pid) && inSignalMask(pid, "SigCgt", syscall.SIGVTALRM)
+	return inSignalMask(pid, "SigCgt", sig) && !trapsExit
 }

@@ -29,35 +29,35 @@ func (c Command) run(signals <-chan os.Signal) (status int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	keepersEnd, requests, err := os.Pipe()
+	pipeReader, pipeWriter, err := os.Pipe()
 	if err != nil {
 		return 0, err
 	}
-	defer keepersEnd.Close()
-	defer requests.Close()
+	defer pipeReader.Close()
+	defer pipeWriter.Close()
 
-	cmd := attached(self)
+	cmd := commandWithStdio(self)
 	flags := []string{
-		fmt.Sprint("-grace=", c.Grace),
-		fmt.Sprint("-limited=", c.Limited),
+		fmt.Sprint("-grace=", c.GracePeriod),
+		fmt.Sprint("-limited=", c.LimitStopTime),
 		fmt.Sprint("-nohup=", underNohup),
 	}
 	cmd.Args = slices.Concat([]string{os.Args[0], KeeperArg}, flags, []string{"--"}, c.Args)
 	cmd.Env = append(os.Environ(), c.Env...)
-	cmd.ExtraFiles = []*os.File{keepersEnd}
+	cmd.ExtraFiles = []*os.File{pipeReader}
 	if err := cmd.Start(); err != nil {
 		return 0, err
 	}
 
-	ended := make(chan struct{})
-	defer close(ended)
+	keeperExited := make(chan struct{})
+	defer close(keeperExited)
 	go func() {
 		for {
 			select {
-			case s := <-signals:
+			case sig := <-signals:
 				// The write fails only after the keeper has exited.
-				_, _ = requests.Write([]byte{byte(s.(syscall.Signal))})
-			case <-ended:
+				_, _ = pipeWriter.Write([]byte{byte(sig.(syscall.Signal))})
+			case <-keeperExited:
 				return
 			}
 		}
@@ -67,15 +67,15 @@ func (c Command) run(signals <-chan os.Signal) (status int, err error) {
 	if cmd.ProcessState == nil {
 		return 0, err
 	}
-	return statusOf(cmd.ProcessState.Sys().(syscall.WaitStatus)), nil
+	return shellStatus(cmd.ProcessState.Sys().(syscall.WaitStatus)), nil
 }
 
-// statusOf returns the status that a shell would report.
-func statusOf(s syscall.WaitStatus) int {
-	if s.Signaled() {
-		return statusSignalBase + int(s.Signal())
+// shellStatus returns the status that a shell would report.
+func shellStatus(status syscall.WaitStatus) int {
+	if status.Signaled() {
+		return statusSignalBase + int(status.Signal())
 	}
-	return s.ExitStatus()
+	return status.ExitStatus()
 }
 
 // ReraiseStopSignal kills this process with SIGTERM or SIGINT, if status says that the application
@@ -85,14 +85,14 @@ func statusOf(s syscall.WaitStatus) int {
 // After a stop, supervisors accept death by the signal, but treat the exit status 143 as a failure.
 // Litestream, for example, then skips its last replication.
 func DieAlike(status int) {
-	s := syscall.Signal(status - statusSignalBase)
-	isStop := s == syscall.SIGTERM || s == syscall.SIGINT
+	sig := syscall.Signal(status - statusSignalBase)
+	isStop := sig == syscall.SIGTERM || sig == syscall.SIGINT
 	if !isStop || os.Getpid() == 1 {
 		return
 	}
 
-	signal.Reset(s)
-	if syscall.Kill(os.Getpid(), s) == nil {
+	signal.Reset(sig)
+	if syscall.Kill(os.Getpid(), sig) == nil {
 		time.Sleep(time.Second) // The signal may be delivered to another thread, so wait for it.
 	}
 }

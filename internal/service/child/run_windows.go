@@ -14,7 +14,7 @@ var Passed = []os.Signal{syscall.SIGINT, syscall.SIGTERM}
 // run runs the application in a job object. It forwards no signals, because the console sends
 // Ctrl-C to the application directly. The first signal only starts the grace period.
 func (c Command) run(signals <-chan os.Signal) (status int, err error) {
-	cmd := attached(c.Args[0], c.Args[1:]...)
+	cmd := commandWithStdio(c.Args[0], c.Args[1:]...)
 	cmd.Env = append(os.Environ(), c.Env...)
 	job, err := platform.StartJob(cmd, 0)
 	if err != nil {
@@ -30,7 +30,7 @@ func (c Command) run(signals <-chan os.Signal) (status int, err error) {
 		select {
 		case <-signals:
 			signals = nil
-			deadline = time.After(c.Grace)
+			deadline = time.After(c.GracePeriod)
 		case <-deadline:
 			job.Kill()
 		case err := <-ended:

@@ -41,7 +41,7 @@ func (r Request) log() locate.Log { return locate.Log(r.Config.Dir) }
 type Report struct {
 	Healthy   bool            `json:"healthy"` // no finding needs attention
 	Guarantee string          `json:"guarantee"`
-	Places    []Place         `json:"places"`
+	Places    []Directory     `json:"places"`
 	Forecast  admin.Forecast  `json:"forecast"`
 	Findings  []health.Reason `json:"findings"`
 	// Words is the vocabulary of the program that the log belongs to.
@@ -50,38 +50,38 @@ type Report struct {
 
 // Examine runs all checks. If the log cannot be read for a known reason, such as damage, that is a
 // finding and not an error.
-func Examine(ctx context.Context, r Request) (Report, error) {
-	d := Report{Findings: r.examineSettings(), Words: program.Embedding().Words}
-	d.Guarantee, _ = r.Config.Guarantee()
+func Examine(ctx context.Context, req Request) (Report, error) {
+	report := Report{Findings: req.examineSettings(), Words: program.Embedding().Words}
+	report.Guarantee, _ = req.Config.Guarantee()
 
-	if r.isUnstartedSite() {
+	if req.isUnstartedSite() {
 		unstarted := fleet.NotConnectedReason("the site has not been started")
 		unstarted.Advice = "start it with outlog run"
-		d.Findings = append(d.Findings, unstarted)
-		d.Words = program.Run().Words
-	} else if err := r.examineLog(ctx, &d); err != nil {
-		findings := r.explainUnreadable(err)
+		report.Findings = append(report.Findings, unstarted)
+		report.Words = program.Run().Words
+	} else if err := req.examineLog(ctx, &report); err != nil {
+		findings := req.explainUnreadable(err)
 		if len(findings) == 0 {
-			return d, errors.Join(r.Invalid, err)
+			return report, errors.Join(req.Invalid, err)
 		}
-		d.Findings = append(d.Findings, findings...)
+		report.Findings = append(report.Findings, findings...)
 	}
 
-	d.Places = placesOf(r.Config)
-	d.Findings = append(d.Findings, diagnosePlaces(d.Places)...)
-	d.Healthy = health.WorstLevel(d.Findings) == health.OK
-	return d, nil
+	report.Places = probeDirectories(req.Config)
+	report.Findings = append(report.Findings, diagnoseDirectories(report.Places)...)
+	report.Healthy = health.WorstLevel(report.Findings) == health.OK
+	return report, nil
 }
 
 // explainUnreadable returns the findings for a log that could not be examined, or none if the cause is unknown.
-func (r Request) explainUnreadable(err error) (list []health.Reason) {
+func (r Request) explainUnreadable(err error) (findings []health.Reason) {
 	if waiting := run.WhyWaiting(r.Config.Dir); waiting != nil && waiting.Level() == health.Critical {
-		list = append(list, *waiting)
+		findings = append(findings, *waiting)
 	}
 	if kind, advice := health.ClassifyError(err); kind != nil {
-		list = append(list, kind.Reason(health.DatabaseStage, err.Error(), advice))
+		findings = append(findings, kind.Reason(health.DatabaseStage, err.Error(), advice))
 	}
-	return list
+	return findings
 }
 
 // isUnstartedSite reports whether the settings describe a site of a fleet that has no log yet.
@@ -97,7 +97,7 @@ func (r Request) isUnstartedSite() bool {
 
 // examineSettings turns the errors and warnings of the settings into findings.
 func (r Request) examineSettings() []health.Reason {
-	list := []health.Reason{}
+	findings := []health.Reason{}
 	if r.Invalid != nil {
 		kind := health.SettingsRefused
 		advice := "`outlog config` shows where each setting comes from"
@@ -111,48 +111,48 @@ func (r Request) examineSettings() []health.Reason {
 			kind = health.SettingSuspicious
 			advice = "ignore this if the service has its own variables, working directory or user; otherwise its next start fails"
 		}
-		list = append(list, kind.Reason(health.SettingsStage, oneLine(r.Invalid), advice))
+		findings = append(findings, kind.Reason(health.SettingsStage, oneLine(r.Invalid), advice))
 	}
 
-	list = append(list, suspectSettings(r.Config.Warnings)...)
+	findings = append(findings, warningsToFindings(r.Config.Warnings)...)
 	if r.Ignored != nil {
-		list = append(list, health.VariableIgnored.Reason(health.SettingsStage, oneLine(r.Ignored), "if it is meant for other programs, leave it; else see docs/reference/metrics.md, Tracing"))
+		findings = append(findings, health.VariableIgnored.Reason(health.SettingsStage, oneLine(r.Ignored), "if it is meant for other programs, leave it; else see docs/reference/metrics.md, Tracing"))
 	}
-	return list
+	return findings
 }
 
 // examinePattern reports a pattern whose folder is missing. A running service does that itself.
 func (r Request) examinePattern() []health.Reason {
-	c := r.Config
-	if c.Pattern == nil {
+	config := r.Config
+	if config.Pattern == nil {
 		return nil
 	}
 
-	if err := c.Pattern.CheckFolder(); err != nil {
-		stage := health.Stage(health.SourceStage, c.Redact(c.Pattern.String()))
-		return []health.Reason{health.FileUnreadable.Reason(stage, c.Redact(err.Error()), "create it, or correct database in the configuration")}
+	if err := config.Pattern.CheckFolder(); err != nil {
+		stage := health.Stage(health.SourceStage, config.Redact(config.Pattern.String()))
+		return []health.Reason{health.FileUnreadable.Reason(stage, config.Redact(err.Error()), "create it, or correct database in the configuration")}
 	}
 	return nil
 }
 
 func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }
 
-func suspectSettings(warnings []string) (list []health.Reason) {
+func warningsToFindings(warnings []string) (findings []health.Reason) {
 	for _, warning := range warnings {
-		list = append(list, health.SettingSuspicious.Reason(health.SettingsStage, warning, "change the setting if this is not what you meant"))
+		findings = append(findings, health.SettingSuspicious.Reason(health.SettingsStage, warning, "change the setting if this is not what you meant"))
 	}
-	return list
+	return findings
 }
 
 // examineLog adds the findings from the log, and from its node if that is running.
-func (r Request) examineLog(ctx context.Context, d *Report) error {
+func (r Request) examineLog(ctx context.Context, report *Report) error {
 	db, err := r.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
 
-	s, err := status.Read(ctx, db, status.Request{
+	snapshot, err := status.Read(ctx, db, status.Request{
 		Log:     r.log(),
 		Token:   r.Config.Access.Token,
 		Config:  &run.Config{Config: r.Config},
@@ -162,75 +162,75 @@ func (r Request) examineLog(ctx context.Context, d *Report) error {
 		return err
 	}
 
-	d.Words = s.Program.Words
-	if s.Running != nil {
-		d.Guarantee = s.Running.Guarantee // The node may have been started with other settings.
+	report.Words = snapshot.Program.Words
+	if snapshot.Running != nil {
+		report.Guarantee = snapshot.Running.Guarantee // The node may have been started with other settings.
 	} else {
-		d.Findings = append(d.Findings, r.examinePattern()...)
+		report.Findings = append(report.Findings, r.examinePattern()...)
 	}
 
-	if err := r.forecast(ctx, db, &s, d); err != nil {
+	if err := r.addForecast(ctx, db, &snapshot, report); err != nil {
 		return err
 	}
 
-	unmatched, err := check.SuspectFilters(ctx, db, r.Config.Targets)
+	filterWarnings, err := check.FilterWarnings(ctx, db, r.Config.Targets)
 	if err != nil {
 		return err
 	}
 	// Drop the warnings that the running service already reports.
-	unmatched = slices.DeleteFunc(unmatched, func(warning string) bool {
-		return slices.ContainsFunc(s.Health, func(r health.Reason) bool { return r.Detail == warning })
+	filterWarnings = slices.DeleteFunc(filterWarnings, func(warning string) bool {
+		return slices.ContainsFunc(snapshot.Health, func(r health.Reason) bool { return r.Detail == warning })
 	})
 
-	start, err := s.Program.StartAdvice(ctx, db)
+	startAdvice, err := snapshot.Program.StartAdvice(ctx, db)
 	if err != nil {
 		return err
 	}
-	d.Findings = slices.Concat(
-		d.Findings,
-		suspectSettings(unmatched),
-		diagnose(&s, d.Forecast, start),
-		s.RateAdvice(r.Config.Targets),
+	report.Findings = slices.Concat(
+		report.Findings,
+		warningsToFindings(filterWarnings),
+		diagnose(&snapshot, report.Forecast, startAdvice),
+		snapshot.RateAdvice(r.Config.Targets),
 	)
 
-	checker := log{db: db, folder: r.log().Folder(), words: d.Words}
+	checker := logChecker{db: db, folder: r.log().Folder(), words: report.Words}
 	findings, err := checker.checkAll(ctx)
-	d.Findings = append(d.Findings, findings...)
+	report.Findings = append(report.Findings, findings...)
 	return err
 }
 
 // addForecast estimates when the disk will be full, and adds that to the report.
-func (r Request) forecast(ctx context.Context, db *store.DB, s *status.Document, d *Report) error {
+func (r Request) addForecast(ctx context.Context, db *store.DB, snapshot *status.Document, report *Report) error {
 	growth, err := admin.ReadGrowth(ctx, db)
 	if err != nil {
 		return err
 	}
 
-	c := r.Config
-	u := admin.Usage{
-		Used:           s.Bytes.Database + s.Bytes.Stream,
+	config := r.Config
+	usage := admin.Usage{
+		Used:           snapshot.Bytes.Database + snapshot.Bytes.Stream,
 		Events:         growth.Kept,
-		Free:           s.Bytes.Free,
-		Retention:      c.Retention,
-		Forget:         c.Forget,
-		RetentionBytes: c.RetentionBytes,
-		MaxDisk:        c.MaxDisk,
+		Free:           snapshot.Bytes.Free,
+		Retention:      config.Retention,
+		Forget:         config.Forget,
+		RetentionBytes: config.RetentionBytes,
+		MaxDisk:        config.MaxDisk,
 	}
 
-	if u.Records, u.Recorded, err = retention.MeasureRecords(ctx, private.Reader(db)); err != nil {
+	if usage.Records, usage.Recorded, err = retention.MeasureRecords(ctx, private.Reader(db)); err != nil {
 		return err
 	}
-	if u.Recorded == 0 || u.Forget == 0 {
-		u.Recorded = s.PrunedThrough + growth.Kept
+	if usage.Recorded == 0 || usage.Forget == 0 {
+		usage.Recorded = snapshot.PrunedThrough + growth.Kept
 	}
 
 	// Retention frees nothing while the events wait for their first target.
-	hasRetention := u.Retention > 0 || u.RetentionBytes > 0
-	if hasRetention && s.AwaitsTarget() {
-		u.Retention, u.RetentionBytes = 0, 0
-		d.Findings = append(d.Findings, health.PruningBlocked.Reason(health.PruningStage, s.HeldBy.String()+", so retention keeps them", retention.NoTargetAdvice))
+	hasRetention := usage.Retention > 0 || usage.RetentionBytes > 0
+	if hasRetention && snapshot.AwaitsTarget() {
+		usage.Retention, usage.RetentionBytes = 0, 0
+		report.Findings = append(report.Findings, health.PruningBlocked.Reason(health.PruningStage, snapshot.HeldBy.String()+", so retention keeps them", retention.NoTargetAdvice))
 	}
 
-	d.Forecast = growth.Forecast(u)
+	report.Forecast = growth.Forecast(usage)
 	return nil
 }

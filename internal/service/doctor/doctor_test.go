@@ -37,11 +37,11 @@ func TestDiagnose(t *testing.T) {
 		"the node gives a reason": {func(s *status.Document) {
 			s.Health = []health.Reason{{Symptom: health.SymptomSlowCallback, Severity: health.Problem, Advice: "wait"}}
 		}, 0, want{health.SymptomSlowCallback: health.Problem}},
-		"large WAL":       {func(s *status.Document) { s.Bytes.WAL = largeWAL + 1 }, 0, want{health.SymptomWALGrows: health.Warning}},
+		"large WAL":       {func(s *status.Document) { s.Bytes.WAL = largeWALBytes + 1 }, 0, want{health.SymptomWALGrows: health.Warning}},
 		"room not known":  {func(s *status.Document) { s.Bytes.Free = -1 }, 0, want{}},
-		"full in a week":  {func(*status.Document) {}, fullSoon - 1, want{health.SymptomDiskFilling: health.Problem}},
-		"full in a month": {func(*status.Document) {}, fullLater - 1, want{health.SymptomDiskFilling: health.Warning}},
-		"full some day":   {func(*status.Document) {}, fullLater, want{}},
+		"full in a week":  {func(*status.Document) {}, fullSoonThreshold - 1, want{health.SymptomDiskFilling: health.Problem}},
+		"full in a month": {func(*status.Document) {}, fullLaterThreshold - 1, want{health.SymptomDiskFilling: health.Warning}},
+		"full some day":   {func(*status.Document) {}, fullLaterThreshold, want{}},
 		"set aside":       {func(s *status.Document) { s.Bytes.Quarantine = 1 }, 0, want{health.SymptomStoreQuarantined: health.Warning}},
 	} {
 		s := status.Document{Dir: "data", Owner: &platform.Owner{PID: 1, Address: "127.0.0.1:1"},
@@ -59,11 +59,11 @@ func TestDiagnose(t *testing.T) {
 
 // TestDiagnosePlaces: a directory that refuses writes needs attention, and the advice fits the cause. One that
 // the next power cut empties is a note.
-func TestDiagnosePlaces(t *testing.T) {
-	on := func(f platform.FileSystem) Place { return Place{Dir: "data", FileSystem: f} }
-	require.Empty(t, diagnosePlaces([]Place{on(platform.FileSystem{Name: "ext4"})}))
-	found := diagnosePlaces([]Place{on(platform.FileSystem{Name: "tmpfs", Memory: true}), {Dir: "data/jetstream", Refused: "read-only file system"},
-		{Dir: "archive", Refused: "no space left on device", full: true}})
+func TestDiagnoseDirectories(t *testing.T) {
+	on := func(f platform.FileSystem) Directory { return Directory{Dir: "data", FileSystem: f} }
+	require.Empty(t, diagnoseDirectories([]Directory{on(platform.FileSystem{Name: "ext4"})}))
+	found := diagnoseDirectories([]Directory{on(platform.FileSystem{Name: "tmpfs", Memory: true}), {Dir: "data/jetstream", WriteError: "read-only file system"},
+		{Dir: "archive", WriteError: "no space left on device", isDiskFull: true}})
 	require.Equal(t, []health.Reason{
 		health.DirectoryInRAM.Reason("directory", "data is on tmpfs", "move the data directory to a disk"),
 		health.NotWritable.Reason("directory", "read-only file system", "`ls -ld data/jetstream` shows whose it is, `findmnt -T data/jetstream` how it is mounted"),

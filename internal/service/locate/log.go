@@ -71,7 +71,7 @@ func (l Log) Folder() string { return filepath.Dir(l.Database()) }
 func (l Log) OpenReader(ctx context.Context, migrations ...store.Migrations) (*store.DB, error) {
 	db, err := store.OpenReader(ctx, l.Database(), migrations...)
 	if err != nil {
-		return nil, l.opened(err)
+		return nil, l.explainOpenError(err)
 	}
 	return db, nil
 }
@@ -82,7 +82,7 @@ var ErrNothingHere = errors.New("this folder has no " + run.FileName + " and no 
 // explainOpenError makes an error from opening the log more helpful. It recognizes a damaged log.
 // It also replaces the advice to create a missing log, if the user has probably meant another
 // directory.
-func (l Log) opened(err error) error {
+func (l Log) explainOpenError(err error) error {
 	if dir := l.Options().Dir; dir != "" {
 		err = run.WhyNotOpened(dir, err)
 	}
@@ -90,13 +90,13 @@ func (l Log) opened(err error) error {
 		return err
 	}
 
-	foundNothing := l == UsualDir && fileHere() == "" && len(LogsHere()) == 0
+	foundNothing := l == UsualDir && localConfigFile() == "" && len(localLogDirs()) == 0
 	if foundNothing {
 		return ErrNothingHere
 	}
 
 	// The user may have named the project's folder instead of the data directory inside it.
-	if dirs := run.LogsOf(filepath.Join(string(l), run.FileName)); len(dirs) > 0 {
+	if dirs := run.DirsUsedBy(filepath.Join(string(l), run.FileName)); len(dirs) > 0 {
 		return fmt.Errorf("%s is not a data directory, but has one; give --dir %s", l, dirs[0])
 	}
 	return err
@@ -107,7 +107,7 @@ func (l Log) opened(err error) error {
 func (l Log) OpenWriter(ctx context.Context) (*store.DB, error) {
 	db, err := serviceclient.OpenTables(ctx, l.Database())
 	if err != nil {
-		return nil, l.opened(err)
+		return nil, l.explainOpenError(err)
 	}
 	return db, nil
 }
@@ -123,34 +123,34 @@ func DefaultDir() string { return cmp.Or(os.Getenv(dirVariable), FindDir()) }
 // FindDir searches for the data directory if the user has named none. It tries OUTLOG_RUN_DB, then
 // the working directory, and then the installed service. If all fail, it returns FallbackDir.
 func FindDir() string {
-	if dir, _ := dirOfVariable(); dir != "" { // Request.AmbiguityWarning reports the error.
+	if dir, _ := dataDirFromEnv(); dir != "" { // Request.AmbiguityWarning reports the error.
 		return dir
 	}
-	if dir := dirHere(); dir != "" {
+	if dir := localDataDir(); dir != "" {
 		return dir
 	}
 	if IsLog(UsualDir) {
 		return UsualDir
 	}
-	if fileHere() == "" {
-		return cmp.Or(dirInstalled(), UsualDir)
+	if localConfigFile() == "" {
+		return cmp.Or(installedDataDir(), UsualDir)
 	}
 
 	// The local configuration has no log yet. Use its directory anyway, so that the command's error
 	// shows the right path.
-	dir, _ := run.FindDir(fileHere())
+	dir, _ := run.FindDir(localConfigFile())
 	return cmp.Or(dir, UsualDir)
 }
 
 // dataDirFromEnv returns the data directory that a start would use if OUTLOG_RUN_DB is set, and ""
 // otherwise. It returns the directory even if that has no log, because a command such as `outlog
 // clear` must not fall back to another log.
-func dirOfVariable() (string, error) {
-	if !(Request{}).has("db") {
+func dataDirFromEnv() (string, error) {
+	if !(Request{}).isAnySet("db") {
 		return "", nil
 	}
 
-	dir, err := run.DirOfStart(fileHere())
+	dir, err := run.FindDirWithEnv(localConfigFile())
 	if err != nil {
 		return "", errUnknownDir
 	}
@@ -163,8 +163,8 @@ var errUnknownDir = errors.New("OUTLOG_RUN_DB is set, but the data directory of 
 // localDataDir returns the data directory of the configuration file in the working directory, or ""
 // if that directory has no log. If there is no readable configuration, it guesses, but only if
 // there is a single candidate.
-func dirHere() string {
-	dir, err := run.FindDir(fileHere())
+func localDataDir() string {
+	dir, err := run.FindDir(localConfigFile())
 	if err == nil {
 		if IsLog(dir) {
 			return dir
@@ -172,10 +172,10 @@ func dirHere() string {
 		return ""
 	}
 
-	if dirs := run.LogsOf(fileHere()); len(dirs) == 1 {
+	if dirs := run.DirsUsedBy(localConfigFile()); len(dirs) == 1 {
 		return dirs[0]
 	}
-	if dirs := LogsHere(); !IsLog(UsualDir) && len(dirs) == 1 {
+	if dirs := localLogDirs(); !IsLog(UsualDir) && len(dirs) == 1 {
 		return dirs[0]
 	}
 	return ""
@@ -183,48 +183,48 @@ func dirHere() string {
 
 // AmbiguityWarning returns a warning if the data directory that was found may not be the one that
 // the user means, and "" otherwise. If it returns an error, the command must not use the directory.
-func (r Request) Doubt(found string) (string, error) {
+func (r Request) Doubt(foundDir string) (string, error) {
 	isExplicit := r.File != "" || r.NamedDir() != "" || len(r.Flags["db"]) > 0
 	if isExplicit {
 		return "", nil
 	}
 
-	dir, err := dirOfVariable()
+	dir, err := dataDirFromEnv()
 	if err != nil {
 		return "", err
 	}
 	if dir != "" {
 		return "", nil
 	}
-	return doubtHere(found), nil
+	return localAmbiguityWarning(foundDir), nil
 }
 
 // localAmbiguityWarning returns a warning if the working directory's configuration file or its
 // other logs suggest a different data directory than foundDir.
-func doubtHere(found string) string {
-	file := fileHere()
-	former := run.LogsOf(file)
-	isFound := func(dir string) bool { return platform.Absolute(dir) == platform.Absolute(found) }
+func localAmbiguityWarning(foundDir string) string {
+	file := localConfigFile()
+	formerDirs := run.DirsUsedBy(file)
+	isFoundDir := func(dir string) bool { return platform.Absolute(dir) == platform.Absolute(foundDir) }
 
 	// After an edit of the file, its earlier log may be the only one, or may still be in use.
-	for _, dir := range former {
-		if isFound(dir) {
+	for _, dir := range formerDirs {
+		if isFoundDir(dir) {
 			continue
 		}
-		if !IsLog(found) || serviceclient.Running(node.DatabasePath(dir)) {
+		if !IsLog(foundDir) || serviceclient.Running(node.DatabasePath(dir)) {
 			return fmt.Sprintf("%s no longer leads to the log in %s, which it has used; --dir names that log", file, dir)
 		}
 	}
 
-	if others := LogsHere(); found == UsualDir && len(others) > 0 {
-		return fmt.Sprintf("using %s; --dir names another log, such as %s", found, strings.Join(others, " or "))
+	if others := localLogDirs(); foundDir == UsualDir && len(others) > 0 {
+		return fmt.Sprintf("using %s; --dir names another log, such as %s", foundDir, strings.Join(others, " or "))
 	}
 
-	if file == "" || slices.ContainsFunc(former, isFound) {
+	if file == "" || slices.ContainsFunc(formerDirs, isFoundDir) {
 		return ""
 	}
 	if _, err := run.FindDir(file); err != nil {
-		return fmt.Sprintf("using %s, because the data directory of %s is unknown; `outlog check` says why", found, file)
+		return fmt.Sprintf("using %s, because the data directory of %s is unknown; `outlog check` says why", foundDir, file)
 	}
 	return ""
 }
@@ -232,7 +232,7 @@ func doubtHere(found string) string {
 // installedDataDir returns the data directory of the installed service, or "" if it has no log. It
 // also returns a directory that this user may not access, so that the command reports the
 // permission error.
-func dirInstalled() string {
+func installedDataDir() string {
 	dir, err := run.FindDir(InstalledFile)
 	if err != nil {
 		return ""
@@ -247,7 +247,7 @@ func dirInstalled() string {
 
 // localLogDirs returns the data directories in the working directory that are named after an
 // application's file and have a log.
-func LogsHere() []string {
+func localLogDirs() []string {
 	dirs, _ := filepath.Glob("*" + appfile.DirSuffix) // Glob fails only for an invalid pattern.
 	return slices.DeleteFunc(dirs, func(dir string) bool { return !IsLog(dir) })
 }

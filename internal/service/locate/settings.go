@@ -42,23 +42,23 @@ var precedence = []struct {
 	purposes Purpose
 	find     func(Request) (settings.Input, bool)
 }{
-	{Start | Check | Examine | Operate, Request.namedFile},
-	{Start | Check, Request.fileHere},
-	{Check, Request.flagsWithATarget},
-	{Examine, Request.flagsOfRun},
-	{Check | Examine | Operate, Request.serviceOfTheLog},
-	{Start | Check, Request.flagsAlone},
-	{Check, Request.installedFile},
+	{Start | Check | Examine | Operate, Request.fromFileFlag},
+	{Start | Check, Request.fromLocalFile},
+	{Check, Request.fromFlagsWithTarget},
+	{Examine, Request.fromRunFlags},
+	{Check | Examine | Operate, Request.fromLogsService},
+	{Start | Check, Request.fromFlagsAlone},
+	{Check, Request.fromInstalledFile},
 }
 
 // Find returns where the settings of `outlog run` come from for a command line.
-func Find(r Request) (in settings.Input, found bool) {
+func Find(req Request) (input settings.Input, found bool) {
 	for _, source := range precedence {
-		if source.purposes&r.Purpose == 0 {
+		if source.purposes&req.Purpose == 0 {
 			continue
 		}
-		if in, found = source.find(r); found {
-			return in, true
+		if input, found = source.find(req); found {
+			return input, true
 		}
 	}
 	return settings.Input{}, false
@@ -68,84 +68,84 @@ func Find(r Request) (in settings.Input, found bool) {
 var ErrNoSettings = fmt.Errorf("there is no %s in this directory; name the file with --file, or the application's database with --db", run.FileName)
 
 // Load reads the settings that Find finds. If some are invalid, it returns both the settings and an error.
-func Load(r Request) (*run.Config, error) {
-	in, found := Find(r)
+func Load(req Request) (*run.Config, error) {
+	input, found := Find(req)
 	if !found {
 		return nil, ErrNoSettings
 	}
 
-	c, err := run.Load(in)
-	if c == nil && errors.Is(err, fs.ErrNotExist) {
+	config, err := run.Load(input)
+	if config == nil && errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%w; --file names the configuration, which is %s by default", err, run.FileName)
 	}
 	if err != nil {
-		return c, err
+		return config, err
 	}
 
-	isImplicitChoice := r.File == "" && in.Started == nil
-	if r.Purpose&(Start|Check) != 0 && isImplicitChoice {
-		c.Warnings = append(c.Warnings, filesPassedOver(in.File)...)
+	isImplicitChoice := req.File == "" && input.Started == nil
+	if req.Purpose&(Start|Check) != 0 && isImplicitChoice {
+		config.Warnings = append(config.Warnings, ignoredFileWarnings(input.File)...)
 	}
-	return c, err
+	return config, err
 }
 
 // ignoredFileWarnings warns of a configuration file in the working directory that is not being
 // read. usedFile is the file that is read instead, or "".
-func filesPassedOver(read string) []string {
-	if here := fileHere(); read == "" && here != "" {
-		return []string{fmt.Sprintf("%s is not read, because the flags describe the service; add --file %[1]s to combine both", here)}
+func ignoredFileWarnings(usedFile string) []string {
+	if localFile := localConfigFile(); usedFile == "" && localFile != "" {
+		return []string{fmt.Sprintf("%s is not read, because the flags describe the service; add --file %[1]s to combine both", localFile)}
 	}
-	if read == run.FileName && exists(shortFileName) {
+	if usedFile == run.FileName && exists(shortFileName) {
 		return []string{"outlog.yml is not read, because outlog.yaml exists; remove one of them"}
 	}
 	return nil
 }
 
-func (r Request) namedFile() (settings.Input, bool) { return r.input(r.File), r.File != "" }
+func (r Request) fromFileFlag() (settings.Input, bool) { return r.input(r.File), r.File != "" }
 
 // fromLocalFile uses the configuration file in the working directory, unless the flags alone
 // describe a service.
-func (r Request) fileHere() (settings.Input, bool) {
-	file := fileHere()
+func (r Request) fromLocalFile() (settings.Input, bool) {
+	file := localConfigFile()
 	return r.input(file), file != "" && !r.IsWholeService()
 }
 
 // fromFlagsWithTarget uses the flags if they name both a database and a webhook. --db alone is not
 // enough, because it may just select an existing service.
-func (r Request) flagsWithATarget() (settings.Input, bool) {
-	return r.input(""), r.has("db") && r.has("webhook")
+func (r Request) fromFlagsWithTarget() (settings.Input, bool) {
+	return r.input(""), r.isAnySet("db") && r.isAnySet("webhook")
 }
 
 // fromRunFlags uses the flags if any of them exists only for `outlog run`, and not for `outlog
 // serve`. It adds the local configuration file if a start would read that too.
-func (r Request) flagsOfRun() (settings.Input, bool) {
-	in, found := r.fileHere()
+func (r Request) fromRunFlags() (settings.Input, bool) {
+	input, found := r.fromLocalFile()
 	if !found {
-		in = r.input("")
+		input = r.input("")
 	}
-	return in, r.has("db", "webhook", "collect")
+	return input, r.isAnySet("db", "webhook", "collect")
 }
 
-func (r Request) flagsAlone() (settings.Input, bool) {
-	return r.input(""), r.IsWholeService() || r.has("db", "dir")
+func (r Request) fromFlagsAlone() (settings.Input, bool) {
+	return r.input(""), r.IsWholeService() || r.isAnySet("db", "dir")
 }
 
-func (r Request) installedFile() (settings.Input, bool) {
+func (r Request) fromInstalledFile() (settings.Input, bool) {
 	_, err := os.Stat(InstalledFile)
 	return r.input(InstalledFile), !errors.Is(err, fs.ErrNotExist)
 }
 
 // fromLogsService finds the log that the command line refers to, and uses the settings of that
 // log's service.
-func (r Request) serviceOfTheLog() (settings.Input, bool) {
-	named := r.NamedDir()
-	if db := r.Flags["db"]; named == "" && len(db) > 0 {
-		named = db[0]
+func (r Request) fromLogsService() (settings.Input, bool) {
+	explicitPath := r.NamedDir()
+	if db := r.Flags["db"]; explicitPath == "" && len(db) > 0 {
+		explicitPath = db[0]
 	}
 
-	in, found := settingsOf(Log(cmp.Or(named, FindDir())), named != "")
-	in.Flags = r.flagsWithDataDir()
-	return in, found
+	input, found := settingsOfLog(Log(cmp.Or(explicitPath, FindDir())), explicitPath != "")
+	input.Flags = r.flagsWithDataDir()
+	return input, found
 }
 
 // settingsOfLog finds the settings that belong to a log. isExplicit says that the user has named
@@ -153,33 +153,33 @@ func (r Request) serviceOfTheLog() (settings.Input, bool) {
 //
 // For a running service, the record of its start wins. Otherwise a configuration file that uses the
 // log's directory wins, and the record is the last resort.
-func settingsOf(log Log, named bool) (settings.Input, bool) {
+func settingsOfLog(log Log, isExplicit bool) (settings.Input, bool) {
 	dir := log.Options().Dir
 	if dir == "" {
 		return settings.Input{}, false
 	}
 
-	started, recorded := run.Started(dir)
-	if recorded && serviceclient.Running(log.Database()) {
-		return started, true
+	lastStart, hasRecord := run.LastStartInput(dir)
+	if hasRecord && serviceclient.Running(log.Database()) {
+		return lastStart, true
 	}
 
-	here := fileHere()
-	for _, file := range []string{here, InstalledFile} {
-		if run.Describes(file, dir) {
+	localFile := localConfigFile()
+	for _, file := range []string{localFile, InstalledFile} {
+		if run.UsesDataDir(file, dir) {
 			return settings.Input{File: file}, true
 		}
 	}
-	isBeforeFirstStart := here != "" && !named && !IsLog(dir)
+	isBeforeFirstStart := localFile != "" && !isExplicit && !IsLog(dir)
 	if isBeforeFirstStart {
-		return settings.Input{File: here}, true
+		return settings.Input{File: localFile}, true
 	}
 
 	// A directory that was moved or copied has no valid record.
-	if file := run.FileNextTo(dir); !recorded && file != "" {
+	if file := run.ConfigFileNextTo(dir); !hasRecord && file != "" {
 		return settings.Input{File: file}, true
 	}
-	return started, recorded
+	return lastStart, hasRecord
 }
 
 // input combines a configuration file with the request's flags. file may be empty.
@@ -210,13 +210,13 @@ func (r Request) NamedDir() string {
 // be in the working directory must not add targets to such a start.
 func (r Request) IsWholeService() bool {
 	hasDatabaseOrTarget := len(r.Flags["db"]) > 0 || len(r.Flags["webhook"]) > 0
-	isFleetNode := r.has("dir") && r.has("site", "upstream", "collect")
+	isFleetNode := r.isAnySet("dir") && r.isAnySet("site", "upstream", "collect")
 	return hasDatabaseOrTarget || isFleetNode
 }
 
 // isAnySet reports whether any of the named flags of `outlog run` is set, on the command line or
 // through its environment variable.
-func (r Request) has(names ...string) bool {
+func (r Request) isAnySet(names ...string) bool {
 	return slices.ContainsFunc(settings.Rows(settings.Run), func(row *settings.Row) bool {
 		if !slices.Contains(names, row.Flag) {
 			return false
@@ -231,10 +231,10 @@ var InstalledFile = "/etc/outlog.yaml"
 
 const shortFileName = "outlog.yml"
 
-// fileHere returns the configuration file in the working directory, or "".
-func fileHere() string {
+// localConfigFile returns the configuration file in the working directory, or "".
+func localConfigFile() string {
 	for _, name := range []string{run.FileName, shortFileName} {
-		if _, err := os.Stat(name); !notHere(err) {
+		if _, err := os.Stat(name); !isMissingLocally(err) {
 			return name
 		}
 	}
@@ -244,7 +244,7 @@ func fileHere() string {
 // isMissingLocally reports whether an error of os.Stat means that the working directory has no such
 // file. A working directory that this user may not enter counts as empty. That happens after `sudo
 // -u` in root's home directory.
-func notHere(err error) bool {
+func isMissingLocally(err error) bool {
 	if err == nil {
 		return false
 	}

@@ -14,35 +14,35 @@ import (
 
 // minHeartbeatInterval is just under a minute. A heartbeat is sent at the first health check after
 // this interval, which makes one heartbeat a minute.
-const beatEvery = 58 * time.Second
+const minHeartbeatInterval = 58 * time.Second
 
 // Run sends a heartbeat once a minute until ctx ends. The node's health checks drive it, so the
 // heartbeats stop if those checks hang. They also stop while health.AllowsHeartbeat is false.
 func (m *Monitor) Run(ctx context.Context, n *node.Node) {
-	var result atomic.Pointer[error]
+	var lastResult atomic.Pointer[error]
 	health.Register(n.Watch(), func(_ context.Context, r *health.Report) error {
-		report(r, result.Load())
+		reportHeartbeat(r, lastResult.Load())
 		return nil
 	})
 
-	var last time.Time
+	var lastSentAt time.Time
 	for {
 		check, ok := n.Watch().Next(ctx)
 		if !ok {
 			return
 		}
-		if check.At.Sub(last) >= beatEvery && health.AllowsHeartbeat(check) {
-			last = check.At
-			result.Store(new(m.Ping(ctx)))
+		if check.At.Sub(lastSentAt) >= minHeartbeatInterval && health.AllowsHeartbeat(check) {
+			lastSentAt = check.At
+			lastResult.Store(new(m.Ping(ctx)))
 		}
 	}
 }
 
 // reportHeartbeat adds the result of the last heartbeat to a health report. result is nil before
 // the first heartbeat, and points to a nil error after a success.
-func report(r *health.Report, result *error) {
+func reportHeartbeat(report *health.Report, result *error) {
 	if result == nil {
-		r.MarkUnchecked(MonitorKey)
+		report.MarkUnchecked(MonitorKey)
 		return
 	}
 	if *result == nil {
@@ -52,11 +52,11 @@ func report(r *health.Report, result *error) {
 	detail := "the last request failed: " + human.Printable(retry.FirstLine((*result).Error()))
 	if errors.Is(*result, ErrUnknownCheck) {
 		// The monitor would never notice a missing heartbeat, so outlog has to warn.
-		r.Add(health.HeartbeatUnwatched.Reason(MonitorKey, detail, "copy the URL from the monitor again and restart; until then, nothing notices if outlog stops"))
+		report.Add(health.HeartbeatUnwatched.Reason(MonitorKey, detail, "copy the URL from the monitor again and restart; until then, nothing notices if outlog stops"))
 		return
 	}
 
 	// After any other failure, it remains unknown whether the monitor knows the URL.
-	r.MarkUnchecked(MonitorKey)
-	r.Add(health.HeartbeatLost.Reason(MonitorKey, detail, "check the URL and this machine's connection; outlog tries again each minute"))
+	report.MarkUnchecked(MonitorKey)
+	report.Add(health.HeartbeatLost.Reason(MonitorKey, detail, "check the URL and this machine's connection; outlog tries again each minute"))
 }

@@ -17,7 +17,7 @@ func TestUnknownCheckEndsWithASuccess(t *testing.T) {
 	var w health.Watch
 	var result error
 	health.Register(&w, func(_ context.Context, r *health.Report) error {
-		report(r, &result)
+		reportHeartbeat(r, &result)
 		return nil
 	})
 	now := time.Now()

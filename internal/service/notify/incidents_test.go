@@ -94,7 +94,7 @@ func (b *box) start() {
 			b.sent = append(b.sent, d.Text)
 			b.messages = append(b.messages, message{})
 			return json.Unmarshal(d.JSON, &b.messages[len(b.messages)-1])
-		}}, Options{Restored: b.restored, Logger: slog.New(slog.DiscardHandler)})
+		}}, Options{NeedsAllClear: b.restored, Logger: slog.New(slog.DiscardHandler)})
 	})
 	b.Node, b.stop = n, func() {
 		cancel()
@@ -192,7 +192,7 @@ func TestRetryEndsNoIncident(t *testing.T) {
 }
 
 // TestDelay: a target that delivers is degraded beyond its limit, with its trend. A wait for not_before is no delay.
-func TestDelay(t *testing.T) {
+func TestDelayBeyondTheLimitIsDegraded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBox(t, health.Limit{MaxDelay: 2 * time.Minute})
 		b.answers(4*time.Second, nil)
@@ -240,7 +240,7 @@ func TestMaxDelayReplacesTheStall(t *testing.T) {
 }
 
 // TestHung: a receiver that is down is no reason for a restart, but a health check that does not end is.
-func TestHung(t *testing.T) {
+func TestOnlyAStuckHealthCheckCountsAsHung(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBox(t, health.Limit{})
 		b.answers(0, consumer.Outage(errors.New("no connection")))

@@ -23,7 +23,7 @@ type message struct {
 	Text    string            `json:"text"` // The summary, followed by a line for each reason.
 	Summary string            `json:"summary"`
 	Kind    rules.MessageKind `json:"kind"`
-	Well    bool              `json:"well"`
+	Healthy bool              `json:"well"`
 	Alarm   bool              `json:"alarm"`         // The message reports a problem.
 	URL     string            `json:"url,omitempty"` // The console's page for the first reason.
 	At      time.Time         `json:"at"`
@@ -35,9 +35,9 @@ type message struct {
 
 // messageKinds has, for each kind of message, the text before the summary and whether the message
 // is an alarm.
-var kinds = map[rules.MessageKind]struct {
-	lead  string
-	alarm bool
+var messageKinds = map[rules.MessageKind]struct {
+	prefix  string
+	isAlarm bool
 }{
 	rules.Alarm:    {"", true},
 	rules.Worse:    {"It has become worse. ", true},
@@ -50,7 +50,7 @@ var kinds = map[rules.MessageKind]struct {
 // chatEscaper keeps ids and receivers' responses from becoming mentions or links in a chat. It uses
 // visible replacements rather than invisible characters, because people copy text from alarms.
 // Advice is not escaped, because it quotes neither ids nor responses.
-var inert = strings.NewReplacer(
+var chatEscaper = strings.NewReplacer(
 	"<", "‹",
 	">", "›",
 	"@", "(at)",
@@ -61,59 +61,59 @@ var inert = strings.NewReplacer(
 
 // maxReasonsPerSection limits the new reasons that a text describes, and likewise the ongoing ones,
 // because chats limit the length of a message.
-const described = 5
+const maxReasonsPerSection = 5
 
 // compose builds the notification for a message that is due. Its text lists the new problems, then
 // the improvements, and then the ongoing problems. publicHost is the console's host name for links,
 // and may be empty.
-func compose(ctx context.Context, db *store.DB, due health.Message, all []node.Reason, host string) message {
-	kind := kinds[due.Kind]
-	m := message{
-		Summary: inert.Replace(health.Headline(all)),
+func compose(ctx context.Context, db *store.DB, due health.Message, allReasons []node.Reason, publicHost string) message {
+	kind := messageKinds[due.Kind]
+	msg := message{
+		Summary: chatEscaper.Replace(health.Headline(allReasons)),
 		Kind:    due.Kind,
-		Well:    due.Kind == rules.AllClear,
-		Alarm:   kind.alarm,
+		Healthy: due.Kind == rules.AllClear,
+		Alarm:   kind.isAlarm,
 		Log:     db.Path(),
-		Health:  all,
+		Health:  allReasons,
 	}
 
-	lines := []string{kind.lead + m.Summary}
-	describe := func(reasons []node.Reason) {
-		for i, r := range reasons {
-			if i == described {
+	lines := []string{kind.prefix + msg.Summary}
+	addSection := func(reasons []node.Reason) {
+		for i, reason := range reasons {
+			if i == maxReasonsPerSection {
 				lines = append(lines, fmt.Sprintf("And %d more, which `outlog status` shows.", len(reasons)-i))
 				return
 			}
 
-			lines = append(lines, inert.Replace(sentence(r.String()))+" What to do: "+r.Advice)
-			if response := lastResponse(ctx, db, r); response != "" {
-				lines = append(lines, inert.Replace(fmt.Sprintf("Its last response: %q", response)))
+			lines = append(lines, chatEscaper.Replace(withFullStop(reason.String()))+" What to do: "+reason.Advice)
+			if response := lastResponse(ctx, db, reason); response != "" {
+				lines = append(lines, chatEscaper.Replace(fmt.Sprintf("Its last response: %q", response)))
 			}
-			if link := linkTo(host, r); link != "" && !slices.Contains(lines, link) {
-				m.URL = cmp.Or(m.URL, link)
+			if link := consoleLink(publicHost, reason); link != "" && !slices.Contains(lines, link) {
+				msg.URL = cmp.Or(msg.URL, link)
 				lines = append(lines, link)
 			}
 		}
 	}
 
-	describe(due.News)
-	for _, better := range due.Improvements {
-		lines = append(lines, inert.Replace(improvement(better)))
+	addSection(due.News)
+	for _, improvement := range due.Improvements {
+		lines = append(lines, chatEscaper.Replace(describeImprovement(improvement)))
 	}
 	if len(lines) > 1 && len(due.Ongoing) > 0 {
 		lines = append(lines, "Also:")
 	}
-	describe(due.Ongoing)
+	addSection(due.Ongoing)
 	if due.Kind == rules.Update && len(due.Ongoing) == 0 {
 		lines = append(lines, "The all-clear follows once the other problem has stayed away. If it kept coming back, that takes an hour.")
 	}
 
-	m.Text = strings.Join(lines, "\n")
-	return m
+	msg.Text = strings.Join(lines, "\n")
+	return msg
 }
 
 // withFullStop appends a full stop, unless the text ends with one or with a question mark.
-func sentence(text string) string {
+func withFullStop(text string) string {
 	if strings.HasSuffix(text, "?") || strings.HasSuffix(text, ".") {
 		return text
 	}
@@ -121,24 +121,24 @@ func sentence(text string) string {
 }
 
 // describeImprovement returns the line for an incident that has ended, or is no longer critical.
-func improvement(i health.Improvement) string {
-	subject, _ := health.ConsumerName(i.Component)
-	cause := i.Cause
+func describeImprovement(improvement health.Improvement) string {
+	subject, _ := health.ConsumerName(improvement.Component)
+	cause := improvement.Cause
 	if cause == rules.NeedsOperator.Name {
 		cause = "dead events"
-		if kind, _ := health.SplitStage(i.Component); kind == health.SourceStage {
+		if kind, _ := health.SplitStage(improvement.Component); kind == health.SourceStage {
 			cause = "invalid rows"
 		}
 	}
 
-	if i.Ended {
+	if improvement.Ended {
 		return fmt.Sprintf("Ended: %s (%s).", subject, cause)
 	}
 	return fmt.Sprintf("No longer critical: %s (%s).", subject, cause)
 }
 
-// linkTo returns the console's page for a reason, or "" if the console has no public name.
-func linkTo(host string, r node.Reason) string {
+// consoleLink returns the console's page for a reason, or "" if the console has no public name.
+func consoleLink(host string, r node.Reason) string {
 	if host == "" {
 		return ""
 	}
@@ -151,13 +151,13 @@ func linkTo(host string, r node.Reason) string {
 // lastResponse returns a summary of the response body that explains a reason, or "". For failing or
 // dead events, that is the response to those events. For other problems of a target, it is the
 // target's last response, if that was a failure with a body.
-func lastResponse(ctx context.Context, db *store.DB, r node.Reason) string {
-	if health.EventsFail.Is(r) || health.EventsDead.Is(r) {
-		return health.ResponseOf(r)
+func lastResponse(ctx context.Context, db *store.DB, reason node.Reason) string {
+	if health.EventsFail.Is(reason) || health.EventsDead.Is(reason) {
+		return health.ResponseOf(reason)
 	}
 
-	name, isTarget := health.ConsumerName(r.Component)
-	if !isTarget || health.TargetSilent.Is(r) {
+	name, isTarget := health.ConsumerName(reason.Component)
+	if !isTarget || health.TargetSilent.Is(reason) {
 		return ""
 	}
 
@@ -175,39 +175,39 @@ func lastResponse(ctx context.Context, db *store.DB, r node.Reason) string {
 
 // SendTest sends a test notification. It is padded to the size of the largest alarm, so that it
 // reveals the recipient's size limit. shortenedTo is 0 unless the message had to be shortened.
-func (to *Recipient) Test(ctx context.Context) (shortenedTo int, err error) {
+func (r *Recipient) Test(ctx context.Context) (shortenedTo int, err error) {
 	const summary = "This is a test notification from outlog."
 	filler := strings.Repeat("This text only makes the test as large as the largest alarm. ", 5)
 	sample := health.SettingSuspicious.Reason(health.NotifyStage, filler, filler)
 
-	m := message{
+	msg := message{
 		Text:    summary,
 		Summary: summary,
 		Kind:    "test",
-		Well:    true,
+		Healthy: true,
 		Test:    true,
 	}
-	for range 2 * described {
-		m.Text += "\n" + sample.Detail + sample.Advice
-		m.Health = append(m.Health, sample)
+	for range 2 * maxReasonsPerSection {
+		msg.Text += "\n" + sample.Detail + sample.Advice
+		msg.Health = append(msg.Health, sample)
 	}
-	return to.post(ctx, m)
+	return r.sendMessage(ctx, msg)
 }
 
 // SendStartFailure sends the alarm for a service that cannot start. It sends it directly, because
 // there is no open log in which to store an incident.
-func (to *Recipient) Waiting(ctx context.Context, database, why string, since time.Time) error {
+func (r *Recipient) SendStartFailure(ctx context.Context, database, detail string, since time.Time) error {
 	const summary = "outlog cannot start, so no events are delivered."
-	r := health.NotStarted.ReasonSince(health.ProcessStage, since, why, "remove the cause; the application runs, its rows wait, and outlog tries again by itself")
-	text := summary + "\n" + inert.Replace(sentence(why)) + " What to do: " + r.Advice
+	reason := health.NotStarted.ReasonSince(health.ProcessStage, since, detail, "remove the cause; the application runs, its rows wait, and outlog tries again by itself")
+	text := summary + "\n" + chatEscaper.Replace(withFullStop(detail)) + " What to do: " + reason.Advice
 
-	_, err := to.post(ctx, message{
+	_, err := r.sendMessage(ctx, message{
 		Text:    text,
 		Summary: summary,
 		Kind:    rules.Alarm,
 		Alarm:   true,
 		Log:     database,
-		Health:  []node.Reason{r},
+		Health:  []node.Reason{reason},
 	})
 	return err
 }

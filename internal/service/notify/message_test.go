@@ -50,8 +50,8 @@ Also:
 crm has received nothing. What to do: fix it`, m.Text)
 }
 
-// TestDocument has the released keys, and derives alarm and well from the kind.
-func TestDocument(t *testing.T) {
+// TestDocumentKeepsItsReleasedKeys has the released keys, and derives alarm and well from the kind.
+func TestDocumentKeepsItsReleasedKeys(t *testing.T) {
 	for kind, want := range map[rules.MessageKind][2]bool{rules.Alarm: {true, false}, rules.Worse: {true, false}, rules.Flapping: {true, false},
 		rules.Reminder: {true, false}, rules.Update: {false, false}, rules.AllClear: {false, true}} {
 		text, err := json.Marshal(composed(t, health.Message{Kind: kind}))
@@ -66,7 +66,7 @@ func TestDocument(t *testing.T) {
 // TestTextIsBounded, and the document still has every reason.
 func TestTextIsBounded(t *testing.T) {
 	m := composed(t, health.Message{Kind: rules.Alarm, News: slices.Repeat([]node.Reason{health.ReceiverFails.Reason(health.ConsumerComponent("crm"), "crm is down?", "wait")}, 30)})
-	require.Equal(t, described, strings.Count(m.Text, "crm is down? What to do: wait\n"))
+	require.Equal(t, maxReasonsPerSection, strings.Count(m.Text, "crm is down? What to do: wait\n"))
 	require.Contains(t, m.Text, "And 25 more")
 	require.Len(t, m.Health, 30)
 }

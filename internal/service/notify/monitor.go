@@ -19,7 +19,7 @@ import (
 const MonitorKey = "heartbeat"
 
 // pingTimeout limits the request of one heartbeat.
-const pingWithin = 10 * time.Second
+const pingTimeout = 10 * time.Second
 
 // Errors of Monitor.Ping, for errors.Is.
 var (
@@ -31,7 +31,7 @@ var (
 
 // errorsByBody lists the response bodies with which Healthchecks refuses a request despite the
 // status 200; see https://healthchecks.io/docs/http_api/. Uptime Kuma uses error statuses instead.
-var refusals = map[string]error{
+var errorsByBody = map[string]error{
 	"OK (not found)":    ErrUnknownCheck,
 	"OK (rate limited)": ErrRateLimited,
 }
@@ -42,8 +42,8 @@ type Monitor struct {
 }
 
 // NewMonitor returns the monitor of the setting heartbeat, or nil if that is not set.
-func NewMonitor(c *settings.Config) *Monitor {
-	hook, ok := c.Heartbeat.(*webhook.Webhook)
+func NewMonitor(config *settings.Config) *Monitor {
+	hook, ok := config.Heartbeat.(*webhook.Webhook)
 	if !ok {
 		return nil
 	}
@@ -51,8 +51,8 @@ func NewMonitor(c *settings.Config) *Monitor {
 	return &Monitor{spec: deliver.Spec{
 		Name:         MonitorKey,
 		To:           webhook.Ping{Webhook: hook},
-		Timeout:      pingWithin,
-		KnownSecrets: append(c.Secrets(), hook.URL),
+		Timeout:      pingTimeout,
+		KnownSecrets: append(config.Secrets(), hook.URL),
 	}}
 }
 
@@ -60,13 +60,13 @@ func NewMonitor(c *settings.Config) *Monitor {
 // lines quote the monitor's response.
 func (m *Monitor) Ping(ctx context.Context) error {
 	e := kind.Event{ID: ulid.Make().String(), Type: "outlog.heartbeat"}
-	r, err := deliver.SendOnce(ctx, m.spec, "", e)
+	result, err := deliver.SendOnce(ctx, m.spec, "", e)
 	if err != nil {
 		return err
 	}
 
-	if r.Code == http.StatusOK {
-		return refusals[strings.TrimSpace(r.Response)]
+	if result.Code == http.StatusOK {
+		return errorsByBody[strings.TrimSpace(result.Response)]
 	}
-	return r.Err()
+	return result.Err()
 }

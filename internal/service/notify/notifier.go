@@ -20,157 +20,157 @@ import (
 
 const (
 	// A failed message is retried after minRetryDelay, doubling up to maxRetryDelay.
-	firstRetry = 10 * time.Second
-	lastRetry  = 10 * time.Minute
+	minRetryDelay = 10 * time.Second
+	maxRetryDelay = 10 * time.Minute
 	// failureLifetime is how long the node's health shows a failed attempt to send a notification.
-	failureShown = 24 * time.Hour
-	// lastAlarmWithin bounds how long an alarm delays the exit of the process.
-	lastAlarmWithin = 10 * time.Second
+	failureLifetime = 24 * time.Hour
+	// lastAlarmTimeout bounds how long an alarm delays the exit of the process.
+	lastAlarmTimeout = 10 * time.Second
 )
 
 // Options is what Run needs besides its node and its recipient.
 type Options struct {
-	Host     string // The console's host name for links. It may be empty.
-	Restored bool   // Send an all-clear once the node is healthy, even without a recorded alarm.
-	Logger   *slog.Logger
+	Host          string // The console's host name for links. It may be empty.
+	NeedsAllClear bool   // Send an all-clear once the node is healthy, even without a recorded alarm.
+	Logger        *slog.Logger
 }
 
 // notifier is the state of Run.
 type notifier struct {
 	Options
-	node     *node.Node
-	to       *Recipient
-	audience health.NotificationState
+	node      *node.Node
+	recipient *Recipient
+	state     health.NotificationState
 
-	failure atomic.Pointer[failure] // A successful attempt resets it to nil.
-	retryAt time.Time
-	retryIn time.Duration
+	lastFailure atomic.Pointer[sendFailure] // A successful attempt resets it to nil.
+	retryAt     time.Time
+	retryDelay  time.Duration
 }
 
 // Run sends a node's messages to the recipient until ctx ends.
-func Run(ctx context.Context, n *node.Node, to *Recipient, o Options) {
-	s := &notifier{
-		Options:  o,
-		node:     n,
-		to:       to,
-		audience: health.NotificationStateOf(n.Watch()),
+func Run(ctx context.Context, n *node.Node, recipient *Recipient, opts Options) {
+	sender := &notifier{
+		Options:   opts,
+		node:      n,
+		recipient: recipient,
+		state:     health.NotificationStateOf(n.Watch()),
 	}
-	defer s.sendLastAlarm(ctx)
-	n.AddReasons(func(context.Context) []node.Reason { return s.failure.Load().reasons(to.Name) })
+	defer sender.sendLastAlarm(ctx)
+	n.AddReasons(func(context.Context) []node.Reason { return sender.lastFailure.Load().reasons(recipient.Name) })
 
 	for {
-		c, ok := n.Watch().Next(ctx)
+		check, ok := n.Watch().Next(ctx)
 		if !ok {
 			return
 		}
-		if s.Restored {
-			s.audience.RequestAllClear()
-			s.Restored = false
+		if sender.NeedsAllClear {
+			sender.state.RequestAllClear()
+			sender.NeedsAllClear = false
 		}
-		s.follow(ctx, c)
+		sender.handleCheck(ctx, check)
 	}
 }
 
 // handleCheck sends the message that is due after a health check, if any. Messages always describe
 // the current state, so an unsent alarm is dropped when its problem ends.
-func (s *notifier) follow(ctx context.Context, c health.Check) {
+func (n *notifier) handleCheck(ctx context.Context, check health.Check) {
 	// The notifier does not report its own failures to the recipient.
-	c.Reasons = slices.DeleteFunc(slices.Clone(c.Reasons), func(r node.Reason) bool {
+	check.Reasons = slices.DeleteFunc(slices.Clone(check.Reasons), func(r node.Reason) bool {
 		return r.Component == health.NotifyStage
 	})
 
-	due := s.audience.DueMessage(c)
+	due := n.state.DueMessage(check)
 	if due.Kind == "" {
 		// Nothing is due, so a message that failed earlier is obsolete.
-		if last := s.failure.Load(); last != nil {
-			s.failure.Store(&failure{at: last.at, err: last.err, pending: false})
+		if last := n.lastFailure.Load(); last != nil {
+			n.lastFailure.Store(&sendFailure{at: last.at, err: last.err, willRetry: false})
 		}
 		return
 	}
-	if c.At.Before(s.retryAt) {
+	if check.At.Before(n.retryAt) {
 		return
 	}
 
-	db := s.node.Store()
-	m := compose(ctx, db, due, c.Reasons, s.Host)
-	switch err := s.send(ctx, m); {
+	db := n.node.Store()
+	msg := compose(ctx, db, due, check.Reasons, n.Host)
+	switch err := n.send(ctx, msg); {
 	case err == nil:
-		s.failure.Store(nil)
-		s.retryIn = 0
-		s.audience.MarkSent(due, db.Now(), m.Summary)
-		_ = health.Save(ctx, db, s.node.Watch()) // After an error, the next health check saves it.
+		n.lastFailure.Store(nil)
+		n.retryDelay = 0
+		n.state.MarkSent(due, db.Now(), msg.Summary)
+		_ = health.Save(ctx, db, n.node.Watch()) // After an error, the next health check saves it.
 	case errors.Is(err, ErrSkipped):
-		s.audience.MarkSkipped(due)
+		n.state.MarkSkipped(due)
 	case ctx.Err() == nil:
-		s.Logger.Warn("notification not sent, trying again", "to", s.to.Name, "summary", m.Summary, "error", retry.FirstLine(err.Error()))
-		s.failure.Store(&failure{at: time.Now(), err: err, pending: true})
-		s.retryIn = min(max(2*s.retryIn, firstRetry), lastRetry)
-		s.retryAt = c.At.Add(s.retryIn)
+		n.Logger.Warn("notification not sent, trying again", "to", n.recipient.Name, "summary", msg.Summary, "error", retry.FirstLine(err.Error()))
+		n.lastFailure.Store(&sendFailure{at: time.Now(), err: err, willRetry: true})
+		n.retryDelay = min(max(2*n.retryDelay, minRetryDelay), maxRetryDelay)
+		n.retryAt = check.At.Add(n.retryDelay)
 	}
 }
 
 // send makes one attempt. It logs a message that was sent or skipped, and leaves failures to the
 // caller.
-func (s *notifier) send(ctx context.Context, m message) error {
-	shortenedTo, err := s.to.post(ctx, m)
+func (n *notifier) send(ctx context.Context, msg message) error {
+	shortenedTo, err := n.recipient.sendMessage(ctx, msg)
 
-	about := []any{"to", s.to.Name, "kind", m.Kind, "summary", m.Summary}
+	attrs := []any{"to", n.recipient.Name, "kind", msg.Kind, "summary", msg.Summary}
 	if shortenedTo > 0 {
-		about = append(about, "shortened_to_bytes", shortenedTo)
+		attrs = append(attrs, "shortened_to_bytes", shortenedTo)
 	}
 
 	switch {
 	case err == nil:
-		s.Logger.Info("notification sent", about...)
+		n.Logger.Info("notification sent", attrs...)
 	case errors.Is(err, ErrSkipped):
-		s.Logger.Info("notification skipped", append(about, "reason", err)...)
+		n.Logger.Info("notification skipped", append(attrs, "reason", err)...)
 	}
 	return err
 }
 
 // sendLastAlarm sends an alarm if ctx has ended because the log is lost. In that case the service
 // stops before a regular incident can open. The message has no link, because the console stops too.
-func (s *notifier) sendLastAlarm(ctx context.Context) {
+func (n *notifier) sendLastAlarm(ctx context.Context) {
 	cause := context.Cause(ctx)
-	if !service.LogIsLost(cause) {
+	if !service.IsLogLost(cause) {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastAlarmWithin)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastAlarmTimeout)
 	defer cancel()
 
-	db := s.node.Store()
-	since, trouble := db.Trouble()
+	db := n.node.Store()
+	since, writeErr := db.Trouble()
 	facts := health.Facts{
 		Now:      time.Now(),
-		Database: health.Database{FailingSince: since, WriteError: cmp.Or(trouble, cause)},
+		Database: health.Database{FailingSince: since, WriteError: cmp.Or(writeErr, cause)},
 	}
 	reasons := health.Evaluate(facts, rules.State{})
 
-	m := compose(ctx, db, health.Message{Kind: rules.Alarm, News: reasons}, reasons, "")
-	m.Text = "outlog has stopped delivering. " + m.Text
-	if err := s.send(ctx, m); err != nil && !errors.Is(err, ErrSkipped) {
-		s.Logger.Warn("notification not sent", "to", s.to.Name, "summary", m.Summary, "error", retry.FirstLine(err.Error()))
+	msg := compose(ctx, db, health.Message{Kind: rules.Alarm, News: reasons}, reasons, "")
+	msg.Text = "outlog has stopped delivering. " + msg.Text
+	if err := n.send(ctx, msg); err != nil && !errors.Is(err, ErrSkipped) {
+		n.Logger.Warn("notification not sent", "to", n.recipient.Name, "summary", msg.Summary, "error", retry.FirstLine(err.Error()))
 	}
 }
 
 // sendFailure describes a failed attempt to send a notification.
-type failure struct {
-	at      time.Time
-	err     error
-	pending bool
+type sendFailure struct {
+	at        time.Time
+	err       error
+	willRetry bool
 }
 
 // reasons returns the health reason for the failure. f may be nil. While the message is being
 // retried, the reason needs attention. Once the message is obsolete, the reason remains as a note,
 // because the next alarm would probably fail too.
-func (f *failure) reasons(recipient string) []node.Reason {
-	if f == nil || time.Since(f.at) > failureShown {
+func (f *sendFailure) reasons(recipient string) []node.Reason {
+	if f == nil || time.Since(f.at) > failureLifetime {
 		return nil
 	}
 
 	kind := health.NotifyFailed
-	if f.pending {
+	if f.willRetry {
 		kind = health.NotifyFails
 	}
 

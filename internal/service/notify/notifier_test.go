@@ -188,8 +188,8 @@ func TestAdviceNamesTheFailedExpression(t *testing.T) {
 	for key, c := range map[string]*settings.Config{"notify_when": {NotifyWhen: "error"}, "notify_body": {NotifyBody: "error"}} {
 		c.Notify = goVersion
 		to := NewRecipient(c, webhook.Secret{})
-		_, err := to.post(t.Context(), message{})
+		_, err := to.sendMessage(t.Context(), message{})
 		require.Error(t, err)
-		require.Contains(t, (&failure{at: time.Now(), err: err}).reasons(to.Name)[0].Advice, key)
+		require.Contains(t, (&sendFailure{at: time.Now(), err: err}).reasons(to.Name)[0].Advice, key)
 	}
 }

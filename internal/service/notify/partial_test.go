@@ -170,7 +170,7 @@ func TestLongJobIsNoSilence(t *testing.T) {
 }
 
 // TestGivingUpIsNoRecovery, also at a target that has worked before.
-func TestGivingUpIsNoRecovery(t *testing.T) {
+func TestDiscardingSendsNoAllClear(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBox(t, health.Limit{})
 		b.traffic("Placed", accepted, 3, time.Second)

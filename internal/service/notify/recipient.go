@@ -18,7 +18,7 @@ import (
 )
 
 // sendTimeout limits one attempt to send a notification.
-const sendWithin = 30 * time.Second
+const sendTimeout = 30 * time.Second
 
 // RecipientKey is the configuration key of the recipient. It is also the name under which the
 // recipient's signing secret is stored.
@@ -47,7 +47,7 @@ type Document struct {
 	JSON []byte
 	Text string // A command receives it in the variable EVENT_TEXT.
 	// BypassWhen sends the document regardless of `notify_when`.
-	Unconditional bool
+	BypassWhen bool
 }
 
 // Recipient is the receiver of notifications: a webhook or a command.
@@ -61,16 +61,16 @@ type Recipient struct {
 
 // NewRecipient returns the recipient of the setting notify, or nil if that is not set. A webhook's
 // requests are signed with secret.
-func NewRecipient(c *settings.Config, secret webhook.Secret) *Recipient {
+func NewRecipient(config *settings.Config, secret webhook.Secret) *Recipient {
 	spec := deliver.Spec{
 		Name:         RecipientKey,
-		When:         c.NotifyWhen,
-		Body:         c.NotifyBody,
-		Timeout:      sendWithin,
-		KnownSecrets: c.Secrets(),
+		When:         config.NotifyWhen,
+		Body:         config.NotifyBody,
+		Timeout:      sendTimeout,
+		KnownSecrets: config.Secrets(),
 	}
 
-	switch to := c.Notify.(type) {
+	switch to := config.Notify.(type) {
 	case *webhook.Webhook:
 		signed := *to
 		signed.Secrets = []string{secret.Reveal()}
@@ -78,50 +78,50 @@ func NewRecipient(c *settings.Config, secret webhook.Secret) *Recipient {
 		send := func(ctx context.Context, d Document) error {
 			return sendOnce(ctx, spec, &signed, d)
 		}
-		return &Recipient{Name: c.Redact(to.Describe(RecipientKey).Host), Signs: true, Send: send}
+		return &Recipient{Name: config.Redact(to.Describe(RecipientKey).Host), Signs: true, Send: send}
 	case *command.Command:
 		send := func(ctx context.Context, d Document) error {
 			withText := *to
 			withText.Env = []string{"EVENT_TEXT=" + d.Text}
 			return sendOnce(ctx, spec, &withText, d)
 		}
-		return &Recipient{Name: c.Redact(to.Args[0]), Send: send}
+		return &Recipient{Name: config.Redact(to.Args[0]), Send: send}
 	}
 	return nil
 }
 
 // sendOnce makes one attempt to deliver a notification.
-func sendOnce(ctx context.Context, spec deliver.Spec, to kind.Target, d Document) error {
+func sendOnce(ctx context.Context, spec deliver.Spec, to kind.Target, doc Document) error {
 	spec.To = to
-	e := kind.Event{
+	event := kind.Event{
 		ID:         ulid.Make().String(),
 		Type:       "outlog.health",
-		Body:       d.JSON,
-		BypassWhen: d.Unconditional,
+		Body:       doc.JSON,
+		BypassWhen: doc.BypassWhen,
 	}
 
-	r, err := deliver.SendOnce(ctx, spec, "", e)
+	result, err := deliver.SendOnce(ctx, spec, "", event)
 	if err != nil {
 		return err
 	}
 
 	switch {
-	case r.Verdict == dispatch.Skipped:
+	case result.Verdict == dispatch.Skipped:
 		return ErrSkipped
-	case r.Expression == "when":
-		return fmt.Errorf("%w\n%s", ErrWhen, r.Response)
-	case r.Expression == "body":
-		return fmt.Errorf("%w\n%s", ErrBody, r.Response)
-	case mayConcernSize(r.Result):
-		return sizeRefusal{r.Err()}
+	case result.Expression == "when":
+		return fmt.Errorf("%w\n%s", ErrWhen, result.Response)
+	case result.Expression == "body":
+		return fmt.Errorf("%w\n%s", ErrBody, result.Response)
+	case mayBeTooLarge(result.Result):
+		return sizeRefusal{result.Err()}
 	}
-	return r.Err()
+	return result.Err()
 }
 
 // mayBeTooLarge reports whether a refusal may be due to the document's size. That includes every
 // refusal without another evident cause, because few recipients answer 413: ntfy and Discord answer
 // 400, and a command has only an exit status.
-func mayConcernSize(r dispatch.Result) bool {
+func mayBeTooLarge(r dispatch.Result) bool {
 	refused := r.Code != 0 && (r.Verdict == dispatch.Failed || r.Verdict == dispatch.Dead)
 	return r.Code == http.StatusRequestEntityTooLarge || (refused && !r.Unauthorized)
 }

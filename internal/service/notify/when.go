@@ -17,13 +17,13 @@ import (
 
 // LintWhen runs `notify_when` on sample notifications. It returns a warning if the expression reads
 // a key that notifications do not have, or rejects all sample alarms. Otherwise it returns "".
-func TryWhen(c *settings.Config) string {
+func LintWhen(config *settings.Config) string {
 	alarms := []message{
 		sampleAlarm(health.DiskFull, health.DiskStage),
 		sampleAlarm(health.FileUnreadable, health.Stage(health.SourceStage, "app.db")),
 	}
-	for _, t := range c.Targets {
-		alarms = append(alarms, sampleAlarm(health.ReceiverFails, health.ConsumerComponent(t.Name)))
+	for _, target := range config.Targets {
+		alarms = append(alarms, sampleAlarm(health.ReceiverFails, health.ConsumerComponent(target.Name)))
 	}
 
 	// A dry run reports a missing key only if enough events lack it, so the samples are repeated. One
@@ -35,13 +35,13 @@ func TryWhen(c *settings.Config) string {
 		Health: []node.Reason{health.EventsFail.Reason("", "", "")},
 	}
 	samples := slices.Repeat([]message{withOptionalKeys, alarms[0]}, copies)
-	for _, warning := range tryOnMessages(c.NotifyWhen, samples).Warnings {
+	for _, warning := range dryRunOnMessages(config.NotifyWhen, samples).Warnings {
 		if prefix, _, isMissingKey := strings.Cut(warning, ", which no recent event has"); isMissingKey {
 			return prefix + ", which notifications do not have; check the spelling"
 		}
 	}
 
-	result := tryOnMessages(c.NotifyWhen, alarms)
+	result := dryRunOnMessages(config.NotifyWhen, alarms)
 	rejectsAll := result.Tried == int64(len(alarms)) && result.Passed == 0
 	if rejectsAll {
 		return "it passes no sample alarm for a stalled target, an unreadable file or a full disk; to get all alarms, write .alarm"
@@ -52,22 +52,22 @@ func TryWhen(c *settings.Config) string {
 // sampleAlarm returns an alarm for a critical reason.
 func sampleAlarm(kind *health.Kind, component string) message {
 	now := time.Now().UTC()
-	list := []node.Reason{kind.ReasonSince(component, now, "", "")}
+	reasons := []node.Reason{kind.ReasonSince(component, now, "", "")}
 	host, _ := os.Hostname() // A real message may lack the host name too.
 	return message{
-		Text:    health.Headline(list),
-		Summary: health.Headline(list),
+		Text:    health.Headline(reasons),
+		Summary: health.Headline(reasons),
 		Kind:    rules.Alarm,
 		Alarm:   true,
 		At:      now,
 		Host:    host,
-		Health:  list,
+		Health:  reasons,
 	}
 }
 
 // dryRunOnMessages runs an expression on messages. jq.DryRunWhen expects events, so each message
 // becomes an event's payload, and the expression is applied to that payload.
-func tryOnMessages(when string, messages []message) jq.DryRunResult {
+func dryRunOnMessages(when string, messages []message) jq.DryRunResult {
 	events := make([]document.Event, len(messages))
 	for i, m := range messages {
 		events[i].Payload, _ = json.Marshal(m) // a message always encodes

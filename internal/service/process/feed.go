@@ -17,11 +17,11 @@ import (
 const (
 	// The feed shows at most maxLinesPerPeriod attempts of a target in each feedPeriod. It summarizes
 	// the others in one line.
-	feedLines  = 10
-	feedPeriod = time.Second
+	maxLinesPerPeriod = 10
+	feedPeriod        = time.Second
 	// repeatedProbeInterval is how often the feed shows a circuit breaker's probes while they keep
 	// failing with the same status.
-	probePeriod = 5 * time.Second
+	repeatedProbeInterval = 5 * time.Second
 )
 
 // Feed logs deliveries for a person at a terminal. It is safe for concurrent use.
@@ -29,40 +29,40 @@ type Feed struct {
 	log *slog.Logger
 
 	mu      sync.Mutex
-	targets map[string]*tally
+	targets map[string]*targetActivity
 	timer   *time.Timer // It ends the current period, and is nil while the feed is idle.
 }
 
 // targetActivity is a Feed's state for one target.
-type tally struct {
-	attempts int
-	busy     bool // The previous period had too many attempts, so this period shows only a summary.
-	unshown  sum
+type targetActivity struct {
+	attemptsInPeriod int
+	isBusy           bool // The previous period had too many attempts, so this period shows only a summary.
+	summary          attemptSummary
 
-	probe   string // It is empty unless the last attempt was a probe.
-	probeAt time.Time
+	probeStatus  string // It is empty unless the last attempt was a probe.
+	probeShownAt time.Time
 }
 
 // attemptSummary counts the attempts that did not get a line of their own.
-type sum struct {
+type attemptSummary struct {
 	delivered, failed, dead int64
 	lastFailure             dispatch.Attempt
 }
 
 // NewFeed returns a feed that writes to log, which must not block.
-func NewFeed(log *slog.Logger) *Feed { return &Feed{log: log, targets: map[string]*tally{}} }
+func NewFeed(log *slog.Logger) *Feed { return &Feed{log: log, targets: map[string]*targetActivity{}} }
 
 // Add shows an attempt, or counts it for the next summary.
-func (f *Feed) Add(target string, a dispatch.Attempt) {
+func (f *Feed) Add(target string, attempt dispatch.Attempt) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	t := f.targets[target]
-	if t == nil {
-		t = &tally{}
-		f.targets[target] = t
+	activity := f.targets[target]
+	if activity == nil {
+		activity = &targetActivity{}
+		f.targets[target] = activity
 	}
-	if t.repeatsProbe(a) {
+	if activity.suppressProbe(attempt) {
 		return
 	}
 
@@ -70,43 +70,43 @@ func (f *Feed) Add(target string, a dispatch.Attempt) {
 		f.timer = time.AfterFunc(feedPeriod, f.endPeriod)
 	}
 
-	t.attempts++
+	activity.attemptsInPeriod++
 	switch {
-	case t.busy || t.attempts > feedLines:
-		t.unshown.add(a)
-	case a.OK():
-		f.log.Info(describe(target, a))
-	case a.Dead:
-		f.log.Error(describe(target, a))
+	case activity.isBusy || activity.attemptsInPeriod > maxLinesPerPeriod:
+		activity.summary.add(attempt)
+	case attempt.OK():
+		f.log.Info(describeAttempt(target, attempt))
+	case attempt.Dead:
+		f.log.Error(describeAttempt(target, attempt))
 	default:
-		f.log.Warn(describe(target, a))
+		f.log.Warn(describeAttempt(target, attempt))
 	}
 }
 
 // suppressProbe reports whether to hide an attempt, because it is a probe with the same status as a
 // probe that was just shown. It remembers each probe that it lets through.
-func (t *tally) repeatsProbe(a dispatch.Attempt) bool {
-	if !a.Probing || a.Dead {
-		t.probe = ""
+func (t *targetActivity) suppressProbe(attempt dispatch.Attempt) bool {
+	if !attempt.Probing || attempt.Dead {
+		t.probeStatus = ""
 		return false
 	}
-	if a.Status == t.probe && time.Since(t.probeAt) < probePeriod {
+	if attempt.Status == t.probeStatus && time.Since(t.probeShownAt) < repeatedProbeInterval {
 		return true
 	}
 
-	t.probe = a.Status
-	t.probeAt = time.Now()
+	t.probeStatus = attempt.Status
+	t.probeShownAt = time.Now()
 	return false
 }
 
-func (s *sum) add(a dispatch.Attempt) {
-	if a.OK() {
+func (s *attemptSummary) add(attempt dispatch.Attempt) {
+	if attempt.OK() {
 		s.delivered++
 		return
 	}
 
-	s.lastFailure = a
-	if a.Dead {
+	s.lastFailure = attempt
+	if attempt.Dead {
 		s.dead++
 	} else {
 		s.failed++
@@ -119,12 +119,12 @@ func (f *Feed) endPeriod() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	f.showSums()
+	f.showSummaries()
 	f.timer = nil
-	for _, t := range f.targets {
-		t.busy = t.attempts > feedLines
-		t.attempts = 0
-		if t.busy && f.timer == nil {
+	for _, activity := range f.targets {
+		activity.isBusy = activity.attemptsInPeriod > maxLinesPerPeriod
+		activity.attemptsInPeriod = 0
+		if activity.isBusy && f.timer == nil {
 			f.timer = time.AfterFunc(feedPeriod, f.endPeriod)
 		}
 	}
@@ -134,23 +134,23 @@ func (f *Feed) endPeriod() {
 func (f *Feed) Flush() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.showSums()
+	f.showSummaries()
 }
 
 // showSummaries logs and resets each target's summary. The caller holds f.mu.
-func (f *Feed) showSums() {
+func (f *Feed) showSummaries() {
 	for _, target := range slices.Sorted(maps.Keys(f.targets)) {
-		s := f.targets[target].unshown
-		f.targets[target].unshown = sum{}
+		summary := f.targets[target].summary
+		f.targets[target].summary = attemptSummary{}
 
-		text := fmt.Sprintf("… → %s %s delivered", human.Printable(target), human.Number(s.delivered))
-		failures := fmt.Sprintf("%s, %s failed, %s dead; last: %s", text, human.Number(s.failed), human.Number(s.dead), describe(target, s.lastFailure))
+		text := fmt.Sprintf("… → %s %s delivered", human.Printable(target), human.Number(summary.delivered))
+		failures := fmt.Sprintf("%s, %s failed, %s dead; last: %s", text, human.Number(summary.failed), human.Number(summary.dead), describeAttempt(target, summary.lastFailure))
 		switch {
-		case s.dead > 0:
+		case summary.dead > 0:
 			f.log.Error(failures)
-		case s.failed > 0:
+		case summary.failed > 0:
 			f.log.Warn(failures)
-		case s.delivered > 0:
+		case summary.delivered > 0:
 			f.log.Info(text)
 		}
 	}
@@ -158,25 +158,25 @@ func (f *Feed) showSums() {
 
 // describeAttempt formats an attempt as one line. Like all log output, the line includes neither
 // the payload nor the response body.
-func describe(target string, a dispatch.Attempt) string {
-	aggregate := human.Printable(a.Aggregate.Type + "/" + a.Aggregate.ID)
-	route := fmt.Sprintf("%s %s → %s", human.Printable(a.Type), aggregate, human.Printable(target))
-	if a.OK() {
+func describeAttempt(target string, attempt dispatch.Attempt) string {
+	aggregate := human.Printable(attempt.Aggregate.Type + "/" + attempt.Aggregate.ID)
+	route := fmt.Sprintf("%s %s → %s", human.Printable(attempt.Type), aggregate, human.Printable(target))
+	if attempt.OK() {
 		status := "ok"
-		if a.Code != 0 {
-			status = strconv.Itoa(a.Code)
+		if attempt.Code != 0 {
+			status = strconv.Itoa(attempt.Code)
 		}
-		return fmt.Sprintf("%s %s %d ms", route, status, a.Duration.Milliseconds())
+		return fmt.Sprintf("%s %s %d ms", route, status, attempt.Duration.Milliseconds())
 	}
 
-	next := "next attempt in " + human.Duration(a.Next)
+	next := "next attempt in " + human.Duration(attempt.Next)
 	switch {
-	case a.Dead:
+	case attempt.Dead:
 		next = "dead until `outlog retry`"
-	case a.Verdict == dispatch.Gone:
+	case attempt.Verdict == dispatch.Gone:
 		next = "paused until `outlog resume`"
-	case a.Next < time.Second:
-		next = fmt.Sprintf("next attempt in %d ms", a.Next.Milliseconds())
+	case attempt.Next < time.Second:
+		next = fmt.Sprintf("next attempt in %d ms", attempt.Next.Milliseconds())
 	}
-	return fmt.Sprintf("%s %s; %s", route, human.Printable(retry.FirstLine(a.Status)), next)
+	return fmt.Sprintf("%s %s; %s", route, human.Printable(retry.FirstLine(attempt.Status)), next)
 }

@@ -53,7 +53,7 @@ func TestFeedAccountsForEveryAttempt(t *testing.T) {
 			}
 		}
 		require.Equal(t, want, got)
-		require.Less(t, strings.Count(out.String(), "\n"), (feedLines+1)*int(time.Since(began)/feedPeriod))
+		require.Less(t, strings.Count(out.String(), "\n"), (maxLinesPerPeriod+1)*int(time.Since(began)/feedPeriod))
 		feed.Add("crm", attempts[0])
 		require.Regexp(t, "crm ok 0 ms\n$", out.String(), "single lines return after a quiet time")
 	})

@@ -15,13 +15,13 @@ type LogQueue struct {
 	pending []byte
 	dropped int
 	flushed chan struct{} // The drain goroutine closes it on exit. It is nil while none runs.
-	report  func(dropped int)
+	onDrop  func(dropped int)
 }
 
 const (
 	logQueueBytes = 1 << 20
 	// flushTimeout is how long a stopping service waits for its last lines to be written.
-	flushWithin = time.Second
+	flushTimeout = time.Second
 )
 
 // NewLogQueue returns a queue in front of out.
@@ -52,7 +52,7 @@ func (q *LogQueue) drain() {
 		q.mu.Lock()
 		lines := q.pending
 		dropped := q.dropped
-		report := q.report
+		onDrop := q.onDrop
 		q.pending, q.dropped = nil, 0
 		if len(lines) == 0 {
 			close(q.flushed)
@@ -63,8 +63,8 @@ func (q *LogQueue) drain() {
 		q.mu.Unlock()
 
 		_, _ = q.out.Write(lines) // There is nowhere to report an error.
-		if dropped > 0 && report != nil {
-			report(dropped)
+		if dropped > 0 && onDrop != nil {
+			onDrop(dropped)
 		}
 	}
 }
@@ -74,7 +74,7 @@ func (q *LogQueue) drain() {
 func (q *LogQueue) OnDrop(report func(dropped int)) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.report = report
+	q.onDrop = report
 }
 
 // Flush waits until all lines are written, but no longer than flushTimeout.
@@ -86,7 +86,7 @@ func (q *LogQueue) Flush() {
 	if flushed != nil {
 		select {
 		case <-flushed:
-		case <-time.After(flushWithin):
+		case <-time.After(flushTimeout):
 		}
 	}
 }

@@ -17,7 +17,7 @@ import (
 
 // NewLogger returns the logger of a service. It passes every text and error through redact.
 // Each part of the program adds its component.
-func NewLogger(w io.Writer, c *settings.Config, redact func(string) string) *slog.Logger {
+func NewLogger(w io.Writer, config *settings.Config, redact func(string) string) *slog.Logger {
 	formatAttr := func(_ []string, a slog.Attr) slog.Attr {
 		switch v := a.Value.Any().(type) {
 		case time.Duration:
@@ -27,16 +27,16 @@ func NewLogger(w io.Writer, c *settings.Config, redact func(string) string) *slo
 		}
 		return a
 	}
-	o := &slog.HandlerOptions{Level: c.Level(), ReplaceAttr: formatAttr}
+	opts := &slog.HandlerOptions{Level: config.Level(), ReplaceAttr: formatAttr}
 
-	if IsWatched(w, c) {
-		return slog.New(plainHandler{out: w, options: o, words: program.Run().Words})
+	if IsWatched(w, config) {
+		return slog.New(plainHandler{out: w, options: opts, words: program.Run().Words})
 	}
-	wantsText := c.LogFormat == "text" || (c.LogFormat == "auto" && isTerminal(w))
+	wantsText := config.LogFormat == "text" || (config.LogFormat == "auto" && isTerminal(w))
 	if wantsText {
-		return slog.New(slog.NewTextHandler(w, o))
+		return slog.New(slog.NewTextHandler(w, opts))
 	}
-	return slog.New(slog.NewJSONHandler(w, o))
+	return slog.New(slog.NewJSONHandler(w, opts))
 }
 
 // readableDuration writes a duration with three digits: 5.72s, not 5719283012 (as in
@@ -51,8 +51,8 @@ func readableDuration(d time.Duration) string {
 
 // IsInteractive reports whether to log in the plain format for people: the service is `outlog run`,
 // no format is configured, and w is a terminal.
-func IsWatched(w io.Writer, c *settings.Config) bool {
-	return c.Service() == settings.Run && c.LogFormat == "auto" && isTerminal(w)
+func IsWatched(w io.Writer, config *settings.Config) bool {
+	return config.Service() == settings.Run && config.LogFormat == "auto" && isTerminal(w)
 }
 
 func isTerminal(w io.Writer) bool {

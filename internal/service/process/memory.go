@@ -19,43 +19,43 @@ func CollectEarly() {
 }
 
 // smallHeapBytes is the live heap size below which TuneGCForSpeed delays collections.
-const smallHeap = 16 << 20
+const smallHeapBytes = 16 << 20
 
 // TuneGCForSpeed lets a small heap triple before Go collects garbage, unless GOGC is set. That
 // saves processor time during a backlog. A larger heap still only doubles, because large events
 // would otherwise need 50% more memory.
 func CollectLate() {
 	if os.Getenv("GOGC") == "" {
-		lateOnce.Do(func() { adaptCollection(0) })
+		tuneGCOnce.Do(func() { adjustGCPercent(0) })
 	}
 }
 
-var lateOnce sync.Once
+var tuneGCOnce sync.Once
 
 // adjustGCPercent sets the GC percentage for the current size of the live heap, and schedules
 // itself to run again after the next collection.
-func adaptCollection(percent int) {
+func adjustGCPercent(currentPercent int) {
 	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	metrics.Read(live)
 
-	want := 100
-	if live[0].Value.Uint64() < smallHeap {
-		want = 200
+	newPercent := 100
+	if live[0].Value.Uint64() < smallHeapBytes {
+		newPercent = 200
 	}
-	if want != percent {
-		debug.SetGCPercent(want)
+	if newPercent != currentPercent {
+		debug.SetGCPercent(newPercent)
 	}
 
 	// This object is garbage at once, so its cleanup runs after the next collection.
-	runtime.AddCleanup(new([64]byte), adaptCollection, want)
+	runtime.AddCleanup(new([64]byte), adjustGCPercent, newPercent)
 }
 
 // A process is idle if it allocates less than maxIdleAllocBytes during idleCheckInterval. An idle
 // process returns memory to the system if it has allocated minWorkAllocBytes since it last did so.
 const (
-	idleLook  = 5 * time.Second
-	idleBelow = 512 << 10
-	workFrom  = 4 << 20
+	idleCheckInterval = 5 * time.Second
+	maxIdleAllocBytes = 512 << 10
+	minWorkAllocBytes = 4 << 20
 )
 
 // ReleaseIdleMemory returns memory to the system whenever this process becomes idle, until stop is
@@ -64,16 +64,16 @@ const (
 func ReleaseIdleMemory() (stop func()) {
 	runtime.MemProfileRate = 0 // No command reads the heap profile, and its table grows to 1.4 MiB.
 	stopped := make(chan struct{})
-	go afterWork(stopped, allocated, giveBack)
+	go watchForIdle(stopped, totalAllocatedBytes, releaseMemory)
 	return func() { stopped <- struct{}{} }
 }
 
 // watchForIdle calls onIdle each time that the process becomes idle after a burst of work.
-func afterWork(stop <-chan struct{}, allocated func() uint64, do func()) {
-	tick := time.NewTicker(idleLook)
+func watchForIdle(stop <-chan struct{}, readTotal func() uint64, onIdle func()) {
+	tick := time.NewTicker(idleCheckInterval)
 	defer tick.Stop()
 
-	var atLook, atDo uint64
+	var totalAtLastCheck, totalAtLastIdle uint64
 	for {
 		select {
 		case <-stop:
@@ -81,25 +81,25 @@ func afterWork(stop <-chan struct{}, allocated func() uint64, do func()) {
 		case <-tick.C:
 		}
 
-		now := allocated()
-		isIdle := now-atLook < idleBelow
-		hasWorked := now-atDo >= workFrom
+		total := readTotal()
+		isIdle := total-totalAtLastCheck < maxIdleAllocBytes
+		hasWorked := total-totalAtLastIdle >= minWorkAllocBytes
 		if isIdle && hasWorked {
-			do()
-			atDo = now
+			onIdle()
+			totalAtLastIdle = total
 		}
-		atLook = now
+		totalAtLastCheck = total
 	}
 }
 
-// allocated returns the bytes that this process has allocated since its start.
-func allocated() uint64 {
+// totalAllocatedBytes returns the bytes that this process has allocated since its start.
+func totalAllocatedBytes() uint64 {
 	sample := []metrics.Sample{{Name: "/gc/heap/allocs:bytes"}}
 	metrics.Read(sample)
 	return sample[0].Value.Uint64()
 }
 
-func giveBack() {
+func releaseMemory() {
 	runtime.GC() // It takes two collections to empty a sync.Pool, and FreeOSMemory runs only one.
 	debug.FreeOSMemory()
 }

@@ -11,11 +11,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestGiveBack(t *testing.T) {
+func TestReleaseMemoryEmptiesPools(t *testing.T) {
 	var pool sync.Pool
 	pool.Put(bytes.NewBuffer(bytes.Repeat([]byte{1}, 64<<20)))
 	before, _ := platform.FootprintOf(os.Getpid())
-	giveBack()
+	releaseMemory()
 	after, _ := platform.FootprintOf(os.Getpid())
 	require.Greater(t, before.Own-after.Own, int64(48<<20))
 }

@@ -14,17 +14,17 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestMemoryIsGivenBackOnceAfterWork(t *testing.T) {
+func TestMemoryIsReleasedOnceAfterWork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var allocated, calls atomic.Uint64
 		stop := make(chan struct{})
 		defer close(stop)
-		go afterWork(stop, allocated.Load, func() { calls.Add(1) })
+		go watchForIdle(stop, allocated.Load, func() { calls.Add(1) })
 		for i, step := range []struct{ allocates, calls uint64 }{
-			{0, 0}, {workFrom, 0}, {idleBelow, 0}, {100, 1}, {100, 1}, {idleBelow, 1}, {0, 1}, {workFrom, 1}, {0, 2},
+			{0, 0}, {minWorkAllocBytes, 0}, {maxIdleAllocBytes, 0}, {100, 1}, {100, 1}, {maxIdleAllocBytes, 1}, {0, 1}, {minWorkAllocBytes, 1}, {0, 2},
 		} {
 			allocated.Add(step.allocates)
-			time.Sleep(idleLook)
+			time.Sleep(idleCheckInterval)
 			synctest.Wait()
 			require.Equal(t, step.calls, calls.Load(), "step %d", i)
 		}
@@ -67,7 +67,7 @@ func TestOnlyASmallHeapTriples(t *testing.T) {
 	}
 	CollectLate()
 	becomes(200)
-	large := make([]byte, 2*smallHeap)
+	large := make([]byte, 2*smallHeapBytes)
 	becomes(100)
 	runtime.KeepAlive(large)
 	becomes(200)

@@ -19,11 +19,11 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// otlp sends spans over OTLP/HTTP, in Protobuf. It replaces otlptracehttp as the
+// otlpClient sends spans over OTLP/HTTP, in Protobuf. It replaces otlptracehttp as the
 // client of the SDK's exporter, because that package links 2 MB of gRPC code
 // without using it. There are no retries: spans that are not accepted are lost, so
 // that a stop does not wait for a collector that is not there.
-type otlp struct {
+type otlpClient struct {
 	client *http.Client
 	url    string
 	header http.Header
@@ -42,7 +42,7 @@ func otlpVariable(name string) (variable, value string) {
 
 // otlpURL returns the URL to which spans are sent, and whether a variable sets it. If that variable
 // is invalid, otlpURL returns the default URL together with an errTracingVariable.
-func otlpURL() (u *url.URL, given bool, err error) {
+func otlpURL() (u *url.URL, isSet bool, err error) {
 	defaultURL := &url.URL{Scheme: "http", Host: "localhost:4318", Path: "/v1/traces"}
 	variable, endpoint := otlpVariable("ENDPOINT")
 	if endpoint == "" {
@@ -70,7 +70,7 @@ func parseHTTPURL(text string) (*url.URL, bool) {
 
 // newOTLPClient configures a client from the environment. It always returns a working client. The
 // error lists the invalid variables that it has ignored, each as an errTracingVariable.
-func newOTLP() (*otlp, error) {
+func newOTLPClient() (*otlpClient, error) {
 	var errs []error
 	ignore := func(variable, reason string) {
 		errs = append(errs, fmt.Errorf("%w: %s %s", errTracingVariable, variable, reason))
@@ -107,7 +107,7 @@ func newOTLP() (*otlp, error) {
 		// Following a redirect could leak the headers.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	return &otlp{client: client, url: endpoint.String(), header: header}, errors.Join(errs...)
+	return &otlpClient{client: client, url: endpoint.String(), header: header}, errors.Join(errs...)
 }
 
 // parseTimeout parses a positive number of milliseconds. It returns the default of 10 s if the text
@@ -131,7 +131,7 @@ func parseTimeout(text string) (timeout time.Duration, valid bool) {
 // parseHeaders parses a list such as "a=1,b=x%20y". If any entry is invalid, it returns an empty
 // header and false.
 func parseHeaders(text string) (http.Header, bool) {
-	h := http.Header{}
+	header := http.Header{}
 	for entry := range strings.SplitSeq(text, ",") {
 		if strings.TrimSpace(entry) == "" {
 			continue
@@ -146,22 +146,22 @@ func parseHeaders(text string) (http.Header, bool) {
 		if err != nil {
 			return http.Header{}, false
 		}
-		h.Set(name, value)
+		header.Set(name, value)
 	}
-	return h, true
+	return header, true
 }
 
 // otlpTLS returns the exporter's trusted roots and client certificate.
 func otlpTLS() (*tls.Config, error) {
-	c := &tls.Config{}
+	config := &tls.Config{}
 	if variable, file := otlpVariable("CERTIFICATE"); file != "" {
 		pem, err := os.ReadFile(file)
 		roots := x509.NewCertPool()
 		hasCertificates := err == nil && roots.AppendCertsFromPEM(pem)
 		if !hasCertificates {
-			return c, fmt.Errorf("%w: %s must be a file with certificates in PEM: %v", errTracingVariable, variable, err)
+			return config, fmt.Errorf("%w: %s must be a file with certificates in PEM: %v", errTracingVariable, variable, err)
 		}
-		c.RootCAs = roots
+		config.RootCAs = roots
 	}
 
 	variable, file := otlpVariable("CLIENT_CERTIFICATE")
@@ -169,36 +169,36 @@ func otlpTLS() (*tls.Config, error) {
 	if file != "" || key != "" {
 		pair, err := tls.LoadX509KeyPair(file, key)
 		if err != nil {
-			return c, fmt.Errorf("%w: %s and its key must be files in PEM: %w", errTracingVariable, variable, err)
+			return config, fmt.Errorf("%w: %s and its key must be files in PEM: %w", errTracingVariable, variable, err)
 		}
-		c.Certificates = []tls.Certificate{pair}
+		config.Certificates = []tls.Certificate{pair}
 	}
-	return c, nil
+	return config, nil
 }
 
 // Start does nothing, because uploads connect on demand.
-func (o *otlp) Start(context.Context) error { return nil }
+func (c *otlpClient) Start(context.Context) error { return nil }
 
 // Stop closes the idle connections.
-func (o *otlp) Stop(context.Context) error {
-	o.client.CloseIdleConnections()
+func (c *otlpClient) Stop(context.Context) error {
+	c.client.CloseIdleConnections()
 	return nil
 }
 
 // UploadTraces makes one attempt to send spans. It encodes a TracesData in place of OTLP's request
 // type. Both have the same wire format: one repeated field with the same type and number.
-func (o *otlp) UploadTraces(ctx context.Context, spans []*tracepb.ResourceSpans) error {
+func (c *otlpClient) UploadTraces(ctx context.Context, spans []*tracepb.ResourceSpans) error {
 	body, err := proto.Marshal(&tracepb.TracesData{ResourceSpans: spans})
 	if err != nil {
 		return err
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, o.url, bytes.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.url, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
-	req.Header = o.header.Clone()
+	req.Header = c.header.Clone()
 
-	resp, err := o.client.Do(req)
+	resp, err := c.client.Do(req)
 	if e, ok := errors.AsType[*url.Error](err); ok {
 		err = e.Err // The error is logged, so drop the URL, which may hold a secret.
 	}

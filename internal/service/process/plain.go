@@ -33,16 +33,16 @@ func (h plainHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 
 func (h plainHandler) WithGroup(string) slog.Handler { return h }
 
-func (h plainHandler) Handle(_ context.Context, r slog.Record) error {
-	line := r.Time.Format(time.TimeOnly) + " outlog "
-	if r.Level != slog.LevelInfo {
-		line += r.Level.String() + " "
+func (h plainHandler) Handle(_ context.Context, record slog.Record) error {
+	line := record.Time.Format(time.TimeOnly) + " outlog "
+	if record.Level != slog.LevelInfo {
+		line += record.Level.String() + " "
 	}
-	line += h.text(slog.String(slog.MessageKey, r.Message))
+	line += h.formatValue(slog.String(slog.MessageKey, record.Message))
 
 	var details []string
-	for _, a := range slices.AppendSeq(slices.Clone(h.attrs), r.Attrs) {
-		text := h.text(a)
+	for _, a := range slices.AppendSeq(slices.Clone(h.attrs), record.Attrs) {
+		text := h.formatValue(a)
 		if a.Key == "what" {
 			// The value of this key is one of the engine's terms, such as "redriven".
 			text = h.words.Term(text)
@@ -60,7 +60,7 @@ func (h plainHandler) Handle(_ context.Context, r slog.Record) error {
 }
 
 // formatValue returns an attribute's value, redacted and without control characters.
-func (h plainHandler) text(a slog.Attr) string {
+func (h plainHandler) formatValue(a slog.Attr) string {
 	a.Value = a.Value.Resolve()
 	return human.Printable(h.options.ReplaceAttr(nil, a).Value.String())
 }

@@ -41,33 +41,33 @@ var errTracingVariable = errors.New("environment variable ignored")
 
 // parseExporters reads the comma-separated list in OTEL_TRACES_EXPORTER. It returns an error if the
 // list has a name other than "otlp" and "none", but its other results are still valid.
-func exporters() (otlp, none bool, unknown error) {
+func parseExporters() (listsOTLP, listsNone bool, err error) {
 	for name := range strings.SplitSeq(os.Getenv(otelExporter), ",") {
 		switch strings.ToLower(strings.TrimSpace(name)) {
 		case "otlp":
-			otlp = true
+			listsOTLP = true
 		case "none":
-			none = true
+			listsNone = true
 		case "":
 			continue
 		default:
-			unknown = fmt.Errorf("%w: %s names an unsupported exporter; only otlp is supported", errTracingVariable, otelExporter)
+			err = fmt.Errorf("%w: %s names an unsupported exporter; only otlp is supported", errTracingVariable, otelExporter)
 		}
 	}
-	return otlp, none, unknown
+	return listsOTLP, listsNone, err
 }
 
 // isTracingEnabled reports whether the environment variables turn tracing on.
-func tracingOn() bool {
+func isTracingEnabled() bool {
 	if strings.EqualFold(os.Getenv(otelDisabled), "true") {
 		return false
 	}
 
-	otlp, none, _ := exporters()
-	if otlp {
+	listsOTLP, listsNone, _ := parseExporters()
+	if listsOTLP {
 		return true
 	}
-	if none {
+	if listsNone {
 		return false
 	}
 
@@ -83,34 +83,34 @@ func IgnoredVariables() error {
 	if strings.EqualFold(os.Getenv(otelDisabled), "true") {
 		return nil
 	}
-	_, none, unknown := exporters()
-	if none {
-		return unknown
+	_, listsNone, exporterErr := parseExporters()
+	if listsNone {
+		return exporterErr
 	}
 
 	var err error
-	if tracingOn() {
-		_, err = newOTLP()
+	if isTracingEnabled() {
+		_, err = newOTLPClient()
 	} else {
 		_, _, err = otlpURL() // An invalid endpoint may be the reason why tracing is off.
 	}
-	return errors.Join(unknown, err)
+	return errors.Join(exporterErr, err)
 }
 
 // StartTracing returns a tracer provider, or nil if tracing is off. It also returns a stop
 // function, which sends the remaining spans within stopTimeout.
-func StartTracing(ctx context.Context, log *slog.Logger, version string, limit time.Duration) (trace.TracerProvider, func(), error) {
+func StartTracing(ctx context.Context, log *slog.Logger, version string, stopTimeout time.Duration) (trace.TracerProvider, func(), error) {
 	if err := IgnoredVariables(); err != nil {
 		log.Warn("variables of OpenTelemetry are ignored", "error", err)
 	}
-	if !tracingOn() {
+	if !isTracingEnabled() {
 		return nil, func() {}, nil
 	}
 
 	otel.SetLogger(logr.FromSlogHandler(log.Handler()))
 	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { log.Warn(LogTraceTrouble, "error", err) }))
-	client, _ := newOTLP() // Its error was logged above.
-	otlp, err := otlptrace.New(ctx, client)
+	client, _ := newOTLPClient() // Its error was logged above.
+	otlpExporter, err := otlptrace.New(ctx, client)
 	if err != nil {
 		return nil, nil, fmt.Errorf("export traces: %w", err)
 	}
@@ -123,11 +123,11 @@ func StartTracing(ctx context.Context, log *slog.Logger, version string, limit t
 		// The resource still has the attributes that could be read.
 		log.Warn(LogTraceTrouble, "error", err)
 	}
-	provider := sdk.NewTracerProvider(sdk.WithBatcher(&exporter{SpanExporter: otlp, log: log}), sdk.WithResource(res))
+	provider := sdk.NewTracerProvider(sdk.WithBatcher(&loggingExporter{SpanExporter: otlpExporter, log: log}), sdk.WithResource(res))
 	log.Info("traces are exported", "endpoint", settings.Hosts(client.url))
 
 	return provider, func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 		defer cancel()
 		if err := provider.Shutdown(ctx); err != nil {
 			log.Warn("the last spans were not exported in time", "error", err)
@@ -135,14 +135,14 @@ func StartTracing(ctx context.Context, log *slog.Logger, version string, limit t
 	}, nil
 }
 
-// exporter logs when exports begin to fail and when they work again.
-type exporter struct {
+// loggingExporter logs when exports begin to fail and when they work again.
+type loggingExporter struct {
 	sdk.SpanExporter
 	log    *slog.Logger
 	outage retry.Outage
 }
 
-func (e *exporter) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) error {
+func (e *loggingExporter) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) error {
 	err := e.SpanExporter.ExportSpans(ctx, spans)
 	// Report ignores errors once its context has ended, but a timeout should be logged too.
 	e.outage.Report(context.WithoutCancel(ctx), e.log, err, "traces are not exported and are lost", "traces are exported again")

@@ -51,7 +51,7 @@ func TestTracingVariables(t *testing.T) {
 			for name, value := range c.env {
 				t.Setenv(name, value)
 			}
-			require.Equal(t, c.on, tracingOn(), c.env)
+			require.Equal(t, c.on, isTracingEnabled(), c.env)
 			err := IgnoredVariables()
 			if c.ignored == "" {
 				require.NoError(t, err)
@@ -59,7 +59,7 @@ func TestTracingVariables(t *testing.T) {
 			}
 			require.ErrorContains(t, err, c.ignored)
 			require.NotContains(t, err.Error(), "hush")
-			client, _ := newOTLP()
+			client, _ := newOTLPClient()
 			require.NotNil(t, client.client, "it works without what is ignored")
 		})
 	}
@@ -71,14 +71,14 @@ func TestOTLPVariables(t *testing.T) {
 	t.Setenv(otlpEndpoint, "https://collector/base/")
 	t.Setenv("OTEL_EXPORTER_OTLP_HEADERS", "authorization=Basic%20aA==, x-tenant = a ,")
 	t.Setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "1500")
-	o, err := newOTLP()
+	o, err := newOTLPClient()
 	require.NoError(t, err)
 	require.Equal(t, "https://collector/base/v1/traces", o.url)
 	require.Equal(t, http.Header{"Authorization": {"Basic aA=="}, "X-Tenant": {"a"}, "Content-Type": {"application/x-protobuf"}}, o.header)
 	require.Equal(t, 1500*time.Millisecond, o.client.Timeout)
 	t.Setenv(otlpTraces, "http://other/as/it/is")
 	t.Setenv("OTEL_EXPORTER_OTLP_TRACES_HEADERS", "x-tenant=b")
-	o, err = newOTLP()
+	o, err = newOTLPClient()
 	require.NoError(t, err)
 	require.Equal(t, "http://other/as/it/is", o.url)
 	require.Equal(t, http.Header{"X-Tenant": {"b"}, "Content-Type": {"application/x-protobuf"}}, o.header)
@@ -95,7 +95,7 @@ func TestOTLPRefused(t *testing.T) {
 			}
 		}))
 		t.Setenv(otlpEndpoint, collector.URL)
-		o, err := newOTLP()
+		o, err := newOTLPClient()
 		require.NoError(t, err)
 		require.ErrorContains(t, o.UploadTraces(t.Context(), nil), fmt.Sprint("the collector answers ", status))
 		require.NoError(t, o.Stop(t.Context()))
@@ -109,7 +109,7 @@ func TestOTLPErrorWithoutURL(t *testing.T) {
 	collector := httptest.NewServer(nil)
 	collector.Close()
 	t.Setenv(otlpEndpoint, strings.Replace(collector.URL, "://", "://hush@", 1)+"/hush?key=hush")
-	o, err := newOTLP()
+	o, err := newOTLPClient()
 	require.NoError(t, err)
 	err = o.UploadTraces(t.Context(), nil)
 	require.Error(t, err)

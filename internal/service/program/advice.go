@@ -17,7 +17,7 @@ import (
 // the log belongs to a program that is not built in. It returns "" for the log of a built-in
 // application, and for an unused log, which a built-in application may still claim.
 func (p Program) Other(ctx context.Context, db *store.DB) (string, error) {
-	if p.builtIn != nil {
+	if p.plugin != nil {
 		return "", nil
 	}
 
@@ -29,14 +29,14 @@ func (p Program) Other(ctx context.Context, db *store.DB) (string, error) {
 		return "the program with the consumers " + human.Printable(strings.Join(names, ", ")), nil
 	}
 
-	var used bool
+	var isUsed bool
 	err = private.Reader(db).
 		QueryRowContext(ctx, `SELECT pruned_through > 0 OR EXISTS (SELECT 1 FROM outbox) FROM outlog_meta`).
-		Scan(&used)
+		Scan(&isUsed)
 	if err != nil {
 		return "", err
 	}
-	if !used {
+	if !isUsed {
 		return "", nil
 	}
 	return "a program without consumers", nil
@@ -45,15 +45,15 @@ func (p Program) Other(ctx context.Context, db *store.DB) (string, error) {
 // CheckUsableByRun returns an error if the log belongs to a built-in application. `outlog run` must
 // not use such a log, because it would begin to deliver that application's events.
 func (p Program) MayRun(dir string) error {
-	if p.builtIn == nil {
+	if p.plugin == nil {
 		return nil
 	}
-	return fmt.Errorf("the log in %s belongs to %s, which `outlog %s` runs; choose another directory with --dir", dir, p.Title, p.builtIn.Command)
+	return fmt.Errorf("the log in %s belongs to %s, which `outlog %s` runs; choose another directory with --dir", dir, p.Title, p.plugin.Command)
 }
 
 // StartAdvice says how to start the program.
 func (p Program) StartAdvice(ctx context.Context, db *store.DB) (string, error) {
-	other, err := p.Other(ctx, db)
+	foreignProgram, err := p.Other(ctx, db)
 	if err != nil {
 		return "", err
 	}
@@ -63,15 +63,15 @@ func (p Program) StartAdvice(ctx context.Context, db *store.DB) (string, error) 
 		command := platform.BySystem(
 			"systemctl start outlog", "sudo launchctl kickstart system/outlog", "schtasks /run /tn outlog")
 		return "start it again with outlog run, or with `" + command + "`", nil
-	case other != "":
-		return "start " + other, nil
+	case foreignProgram != "":
+		return "start " + foreignProgram, nil
 	}
 	return "`outlog serve`", nil
 }
 
 // RestoreAdvice says how to start from a backup of the data directory dir.
 func (p Program) RestoreAdvice(ctx context.Context, db *store.DB, dir, backup string) (string, error) {
-	other, err := p.Other(ctx, db)
+	foreignProgram, err := p.Other(ctx, db)
 	if err != nil {
 		return "", err
 	}
@@ -79,8 +79,8 @@ func (p Program) RestoreAdvice(ctx context.Context, db *store.DB, dir, backup st
 	switch {
 	case p.HasTargets:
 		return "to restore it, stop outlog, rename the directory " + human.ShellQuote(dir) + ", and put a copy of the backup in its place", nil
-	case other != "":
-		return fmt.Sprintf("%s is the copy, for %s", node.DatabasePath(backup), other), nil
+	case foreignProgram != "":
+		return fmt.Sprintf("%s is the copy, for %s", node.DatabasePath(backup), foreignProgram), nil
 	}
 	return "`outlog serve --dir " + human.ShellQuote(backup) + "` starts from it", nil
 }

@@ -23,7 +23,7 @@ type Program struct {
 	Migrations []store.Migrations
 	Checks     []store.Check // Consistency checks for the program's own tables.
 
-	builtIn *service.Plugin // It is nil unless the program is a built-in application.
+	plugin *service.Plugin // It is nil unless the program is a built-in application.
 }
 
 // Run returns the program `outlog run`.
@@ -36,7 +36,7 @@ func Embedding() Program { return Program{Words: consumerWords} }
 
 // Detect finds the program that a log belongs to, by looking for each program's table of
 // migrations. It reads only the schema, so it also works if tables are damaged.
-func Of(ctx context.Context, db *store.DB, builtIn []*service.Plugin) (Program, error) {
+func Of(ctx context.Context, db *store.DB, plugins []*service.Plugin) (Program, error) {
 	p := Embedding()
 	isRun, err := parked.HasTable(ctx, private.Reader(db), intake.Migrations.Table)
 	if err != nil {
@@ -46,13 +46,13 @@ func Of(ctx context.Context, db *store.DB, builtIn []*service.Plugin) (Program, 
 		p = Run()
 	}
 
-	for _, app := range builtIn {
-		owns, err := parked.HasTable(ctx, private.Reader(db), app.Migrations.Table)
+	for _, app := range plugins {
+		ownsLog, err := parked.HasTable(ctx, private.Reader(db), app.Migrations.Table)
 		if err != nil {
 			return Program{}, err
 		}
-		if owns {
-			p.builtIn = app
+		if ownsLog {
+			p.plugin = app
 			p.Title = app.Title
 			p.Migrations = []store.Migrations{app.Migrations}
 			p.Checks = app.Checks()
@@ -63,6 +63,6 @@ func Of(ctx context.Context, db *store.DB, builtIn []*service.Plugin) (Program, 
 }
 
 // Consumer returns the program's consumer of that name, if its code is built in.
-func (p Program) Consumer(name string) (o consumer.Options, builtIn bool) {
-	return p.builtIn.Consumer(name)
+func (p Program) Consumer(name string) (opts consumer.Options, builtIn bool) {
+	return p.plugin.Consumer(name)
 }

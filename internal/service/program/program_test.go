@@ -13,7 +13,7 @@ import (
 )
 
 // TestOf: a log's migrations decide its words and advice, and only the shop's log gets the shop's code.
-func TestOf(t *testing.T) {
+func TestDetect(t *testing.T) {
 	shop := &service.Plugin{Title: "the shop", Migrations: orders.Migrations(), Consumers: orders.Consumers, Checks: orders.Checks}
 	for name, c := range map[string]struct {
 		migrations            []store.Migrations

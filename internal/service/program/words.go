@@ -11,11 +11,11 @@ import (
 
 // Words has the texts that differ between the targets of `outlog run` and the consumers of a Go program.
 type Words struct {
-	Stored        string // The word for an event that has entered the log.
-	Finished      string // The word for an event that a consumer has handled successfully.
-	Relay         string // The label of the stream's relay in tables.
-	Untaken       string // The text before a list of event types that no consumer receives.
-	UntakenAdvice string
+	Stored         string // The word for an event that has entered the log.
+	Finished       string // The word for an event that a consumer has handled successfully.
+	Relay          string // The label of the stream's relay in tables.
+	UnroutedPrefix string // The text before a list of event types that no consumer receives.
+	UnroutedAdvice string
 
 	// DescribeHolder describes a consumer whose cursor keeps events from being pruned.
 	Behind func(outbox.Holder) string
@@ -37,12 +37,12 @@ var targetTerms = map[string]string{
 }
 
 var targetWords = Words{
-	terms:         targetTerms,
-	Stored:        "imported",
-	Finished:      "delivered",
-	Relay:         "(NATS stream)",
-	Untaken:       "no target receives events of type",
-	UntakenAdvice: "compare the spelling in your application with the targets' types; ignore this if you do not want them delivered",
+	terms:          targetTerms,
+	Stored:         "imported",
+	Finished:       "delivered",
+	Relay:          "(NATS stream)",
+	UnroutedPrefix: "no target receives events of type",
+	UnroutedAdvice: "compare the spelling in your application with the targets' types; ignore this if you do not want them delivered",
 	Behind: func(h outbox.Holder) string {
 		return fmt.Sprintf("%s has not received the events after position %d", h.Name, h.Position)
 	},
@@ -55,11 +55,11 @@ var targetWords = Words{
 }
 
 var consumerWords = Words{
-	Stored:        "committed",
-	Finished:      "applied",
-	Relay:         parked.Relay,
-	Untaken:       "no consumer has a route for",
-	UntakenAdvice: "compare the spelling where events are appended and handled; ignore this if only other readers of the stream want them",
-	Behind:        outbox.Holder.String,
-	Finding:       health.Reason.String,
+	Stored:         "committed",
+	Finished:       "applied",
+	Relay:          parked.Relay,
+	UnroutedPrefix: "no consumer has a route for",
+	UnroutedAdvice: "compare the spelling where events are appended and handled; ignore this if only other readers of the stream want them",
+	Behind:         outbox.Holder.String,
+	Finding:        health.Reason.String,
 }

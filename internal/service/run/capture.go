@@ -62,22 +62,22 @@ func (c *Config) checkCapture() error {
 
 // warnOfCapturedTypes warns of each pattern in a target's `types` that begins with the name of a
 // captured table, but matches no event type of any captured table.
-func (c *Config) warnOfCapturedTypes(s capture.Spec) {
-	for _, t := range c.Targets {
-		for _, pattern := range t.Types {
+func (c *Config) warnOfCapturedTypes(spec capture.Spec) {
+	for _, target := range c.Targets {
+		for _, pattern := range target.Types {
 			matches := func(other capture.Spec) bool {
 				return slices.ContainsFunc(other.Types(), typepattern.Matcher(pattern))
 			}
-			namesTable := strings.HasPrefix(pattern, s.Table+".") || strings.HasPrefix(pattern, s.Name()+".")
+			namesTable := strings.HasPrefix(pattern, spec.Table+".") || strings.HasPrefix(pattern, spec.Name()+".")
 			if !namesTable || slices.ContainsFunc(c.Capture, matches) {
 				continue
 			}
 
-			types := s.Types()
+			types := spec.Types()
 			last := len(types) - 1
 			c.Warnings = append(c.Warnings, fmt.Sprintf(
 				"deliver.%s.types: %q matches no event of table %s; those are %s and %s",
-				t.Name, pattern, s.Table, strings.Join(types[:last], ", "), types[last]))
+				target.Name, pattern, spec.Table, strings.Join(types[:last], ", "), types[last]))
 		}
 	}
 }
@@ -85,23 +85,23 @@ func (c *Config) warnOfCapturedTypes(s capture.Spec) {
 // validateNewTables returns an error for each newly listed table that cannot be captured. It skips
 // the tables that were captured before: a problem with one of them must not prevent a start,
 // because the other tables and the deliveries must continue.
-func mayCapture(
-	ctx context.Context, file *appfile.File, specs []capture.Spec, known []capturestate.Table,
+func validateNewTables(
+	ctx context.Context, file *appfile.File, specs []capture.Spec, storedTables []capturestate.Table,
 ) (err error) {
 	reader := file.Reader()
-	for _, s := range specs {
-		isNew := knownAs(known, s).Since == nil
+	for _, spec := range specs {
+		isNew := findStoredTable(storedTables, spec).Since == nil
 		if isNew {
-			err = errors.Join(err, capture.Validate(ctx, reader, s))
+			err = errors.Join(err, capture.Validate(ctx, reader, spec))
 		}
 	}
 	return errors.Join(err, reader.Close())
 }
 
 // findStoredTable returns the stored state of a table, or the zero value if there is none.
-func knownAs(known []capturestate.Table, s capture.Spec) capturestate.Table {
-	for _, table := range known {
-		if strings.EqualFold(table.Name, s.Table) {
+func findStoredTable(storedTables []capturestate.Table, spec capture.Spec) capturestate.Table {
+	for _, table := range storedTables {
+		if strings.EqualFold(table.Name, spec.Table) {
 			return table
 		}
 	}
@@ -111,35 +111,35 @@ func knownAs(known []capturestate.Table, s capture.Spec) capturestate.Table {
 // openCaptures creates a capture for each file that has captured tables. The files are in the order
 // of Config.Files.
 func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error {
-	c, db := r.config, r.node.Store()
-	paths := c.Files()
-	known, err := capturestate.List(ctx, private.Reader(db))
+	config, db := r.config, r.node.Store()
+	paths := config.Files()
+	storedTables, err := capturestate.List(ctx, private.Reader(db))
 	if err != nil {
 		return err
 	}
 
 	for i, file := range files {
-		if err := mayCapture(ctx, file, c.Captured(paths[i]), known); err != nil {
+		if err := validateNewTables(ctx, file, config.Captured(paths[i]), storedTables); err != nil {
 			return err
 		}
 	}
-	if err := capture.Register(ctx, db, c.Capture); err != nil {
+	if err := capture.Register(ctx, db, config.Capture); err != nil {
 		return err
 	}
 
-	o := capture.Options{
-		Restored: r.restored,
-		Expected: r.o.Application != nil,
-		Redact:   c.Redact,
-		Logger:   r.o.Logger.With("component", "capture"),
+	opts := capture.Options{
+		Restored: r.isRestored,
+		Expected: r.opts.Application != nil,
+		Redact:   config.Redact,
+		Logger:   r.opts.Logger.With("component", "capture"),
 	}
 	for i := range files {
-		specs := c.Captured(paths[i])
+		specs := config.Captured(paths[i])
 		if len(specs) == 0 {
 			continue
 		}
 
-		fileCapture, err := capture.New(ctx, r.node, files[i].Reader(), specs, o)
+		fileCapture, err := capture.New(ctx, r.node, files[i].Reader(), specs, opts)
 		r.captures = append(r.captures, fileCapture)
 		if err != nil {
 			return err

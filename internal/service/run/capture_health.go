@@ -17,22 +17,22 @@ import (
 
 // reportTables adds the problems of the captured tables to a health report.
 func (r *Runner) reportTables(ctx context.Context, report *health.Report) error {
-	var all []capture.Status
+	var statuses []capture.Status
 	for _, c := range r.captures {
-		all = append(all, c.Status()...)
+		statuses = append(statuses, c.Status()...)
 	}
 
-	for _, s := range all {
+	for _, s := range statuses {
 		if s.State == capturestate.Starting {
 			report.MarkUnchecked(capturestate.Component(s.Table))
 		}
-		s.Since = r.countAwaited(s.Expected, s.Since)
-		report.Add(slices.Concat(uncaptured(s), partlyCaptured(s))...)
+		s.Since = r.includeEarlierWait(s.Expected, s.Since)
+		report.Add(slices.Concat(notCapturedReasons(s), partlyCapturedReasons(s))...)
 	}
-	report.Add(slices.Concat(gaps(all, capture.NewCopy), gaps(all, capture.RestoredCopy))...)
+	report.Add(slices.Concat(gapReasons(statuses, capture.NewCopy), gapReasons(statuses, capture.RestoredCopy))...)
 
-	known, err := capturestate.List(ctx, private.Reader(r.node.Store()))
-	for _, t := range known {
+	storedTables, err := capturestate.List(ctx, private.Reader(r.node.Store()))
+	for _, t := range storedTables {
 		if !t.Listed && t.Rows > 0 {
 			report.Add(health.CopyKept.Reason(capturestate.Component(t.Name),
 				"it is no longer listed under capture, but the copy of its "+human.Count(t.Rows, "row", "rows")+" is kept",
@@ -44,63 +44,63 @@ func (r *Runner) reportTables(ctx context.Context, report *health.Report) error 
 
 // notCapturedReasons reports a table that produces no events, or whose deletions wait for an
 // operator.
-func uncaptured(s capture.Status) []node.Reason {
+func notCapturedReasons(table capture.Status) []node.Reason {
 	var kind *health.Kind
 	var advice string
 	switch {
-	case s.State == capturestate.NeedsAccept:
+	case table.State == capturestate.NeedsAccept:
 		kind = health.TableEmptied
-		advice = "if that was intended, `outlog capture accept " + human.ShellQuote(s.Table) + "` sends the deletions; if not, put the rows or the file back. For a table that is purged regularly, set `deletions: send` or `deletions: ignore`"
-	case s.Expected && time.Since(s.Since) < migrationTime:
-		kind, advice = health.TableExpected, expectedAdvice
-	case s.State == capturestate.Waiting && s.Absent:
+		advice = "if that was intended, `outlog capture accept " + human.ShellQuote(table.Table) + "` sends the deletions; if not, put the rows or the file back. For a table that is purged regularly, set `deletions: send` or `deletions: ignore`"
+	case table.Expected && time.Since(table.Since) < migrationGracePeriod:
+		kind, advice = health.TableExpected, awaitingMigrationsAdvice
+	case table.State == capturestate.Waiting && table.Absent:
 		kind = health.TableAbsent
-		advice = "start the application or finish its migration; if the table was renamed, list its new name under capture with `as: " + human.Printable(s.As) + "`, and restart"
-	case s.State == capturestate.Waiting:
+		advice = "start the application or finish its migration; if the table was renamed, list its new name under capture with `as: " + human.Printable(table.As) + "`, and restart"
+	case table.State == capturestate.Waiting:
 		kind = health.TableMigrating
 		advice = "outlog continues 5 s after the last change of the schema"
-	case s.LogUnavailable:
+	case table.LogUnavailable:
 		kind = health.ChangesNotStored
 		advice = "free some space: the copy of the table counts towards max_disk, and pruning does not shrink it, so raise max_disk or capture fewer columns if it does not fit"
-	case s.State == capturestate.Failing:
+	case table.State == capturestate.Failing:
 		kind = health.TableNotCaptured
 		advice = "the changes in between become events once the cause is fixed; a change of the configuration requires a restart"
 	default:
 		return nil
 	}
-	return []node.Reason{kind.ReasonSince(capturestate.Component(s.Table), s.Since, s.Reason, advice)}
+	return []node.Reason{kind.ReasonSince(capturestate.Component(table.Table), table.Since, table.Reason, advice)}
 }
 
 // partlyCapturedReasons reports the columns and rows of a table whose changes produce no events.
-func partlyCaptured(s capture.Status) []node.Reason {
+func partlyCapturedReasons(table capture.Status) []node.Reason {
 	var details, advice []string
 	kind := health.CaptureIncomplete
 
-	if len(s.Dropped) > 0 {
-		details = []string{"these listed columns have left the table: " + human.Printable(strings.Join(s.Dropped, ", "))}
-		advice = []string{s.DroppedAdvice}
+	if len(table.Dropped) > 0 {
+		details = []string{"these listed columns have left the table: " + human.Printable(strings.Join(table.Dropped, ", "))}
+		advice = []string{table.DroppedAdvice}
 		kind = health.ColumnsDropped
 	}
-	if len(s.NewColumns) > 0 {
-		details = append(details, "these columns were added after its first scan, and are not captured: "+human.Printable(strings.Join(s.NewColumns, ", ")))
+	if len(table.NewColumns) > 0 {
+		details = append(details, "these columns were added after its first scan, and are not captured: "+human.Printable(strings.Join(table.NewColumns, ", ")))
 		advice = append(advice, "replace `columns: all` by a list, with or without the new columns, and restart")
 	}
-	if s.Skipped > 0 {
-		details = append(details, fmt.Sprintf("%s no events, because another row has the same key, such as %s", human.Count(s.Skipped, "row makes", "rows make"), s.SkippedID))
+	if table.Skipped > 0 {
+		details = append(details, fmt.Sprintf("%s no events, because another row has the same key, such as %s", human.Count(table.Skipped, "row makes", "rows make"), table.SkippedID))
 		advice = append(advice, "give each row a key of its own")
 	}
 
 	if len(details) == 0 {
 		return nil
 	}
-	return []node.Reason{kind.Reason(capturestate.Component(s.Table), strings.Join(details, "; "), strings.Join(advice, "; "))}
+	return []node.Reason{kind.Reason(capturestate.Component(table.Table), strings.Join(details, "; "), strings.Join(advice, "; "))}
 }
 
 // gapReasons returns one reason for all tables that recently had the given kind of gap. A gap is a
 // period whose changes are unknown, because outlog's copy of the table is new or was restored.
-func gaps(all []capture.Status, gap capture.Gap) []node.Reason {
-	affected := slices.DeleteFunc(slices.Clone(all), func(s capture.Status) bool {
-		return s.Gap != gap || time.Since(s.GapAt) >= noticeShown
+func gapReasons(tables []capture.Status, gap capture.Gap) []node.Reason {
+	affected := slices.DeleteFunc(slices.Clone(tables), func(s capture.Status) bool {
+		return s.Gap != gap || time.Since(s.GapAt) >= noticeLifetime
 	})
 	if len(affected) == 0 {
 		return nil

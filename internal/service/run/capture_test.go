@@ -161,8 +161,8 @@ func TestCheckAnnouncesUpdates(t *testing.T) {
 	}
 }
 
-// TestDefinedRow follows key, where and lookup from the file to the receiver, check and the metrics.
-func TestDefinedRow(t *testing.T) {
+// TestCaptureWithKeyWhereAndLookup follows key, where and lookup from the file to the receiver, check and the metrics.
+func TestCaptureWithKeyWhereAndLookup(t *testing.T) {
 	t.Parallel()
 	a, crm := newUnchangedApp(t), newReceiver(t)
 	a.exec(`UPDATE users SET name = name || id; CREATE UNIQUE INDEX names ON users (name)`)
@@ -189,7 +189,7 @@ func TestDefinedRow(t *testing.T) {
 }
 
 // TestCheckForeseesTheScan, also if only the file as a whole is held.
-func TestCheckForeseesTheScan(t *testing.T) {
+func TestCheckPredictsTheNextScan(t *testing.T) {
 	t.Parallel()
 	a := newUnchangedApp(t)
 	a.exec(`DELETE FROM users WHERE id > 60; CREATE TABLE others (id PRIMARY KEY); INSERT INTO others SELECT id FROM users`)
@@ -217,7 +217,7 @@ func TestEmptyWhereIsRefused(t *testing.T) {
 // TestFullLogShowsAsFailing, although that state cannot be stored.
 func TestFullLogShowsAsFailing(t *testing.T) {
 	tables := []capturestate.Table{{Name: "users", State: capturestate.Watching}, {Name: "tasks", State: capturestate.Watching}}
-	tables = admin.TablesWith(tables, uncaptured(capture.Status{Table: "users", State: capturestate.Failing, LogUnavailable: true, Reason: "the disk is full"}))
+	tables = admin.TablesWith(tables, notCapturedReasons(capture.Status{Table: "users", State: capturestate.Failing, LogUnavailable: true, Reason: "the disk is full"}))
 	require.Equal(t, []capturestate.State{capturestate.Failing, capturestate.Watching}, []capturestate.State{tables[0].State, tables[1].State})
 }
 
@@ -240,16 +240,16 @@ func TestHealthOfAWaitingTable(t *testing.T) {
 		began := time.Now()
 		w.Begin(began, nil)
 		for at := time.Duration(0); at <= d; at += rules.CheckInterval {
-			w.Update(health.Facts{Now: began.Add(at)}, uncaptured(s))
+			w.Update(health.Facts{Now: began.Add(at)}, notCapturedReasons(s))
 		}
-		return w.DatedReasons(health.Facts{Now: began.Add(d)}, uncaptured(s))
+		return w.DatedReasons(health.Facts{Now: began.Add(d)}, notCapturedReasons(s))
 	}
 	require.Empty(t, after(0, settling))
 	require.Equal(t, health.OK, after(0, absent)[0].Level())
 	for _, s := range []capture.Status{settling, absent} {
 		require.Equal(t, health.Critical, health.WorstLevel(after(rules.StallTimeout, s)))
 	}
-	require.Contains(t, partlyCaptured(capture.Status{NewColumns: []string{"token"}})[0].Detail, "are not captured: token")
+	require.Contains(t, partlyCapturedReasons(capture.Status{NewColumns: []string{"token"}})[0].Detail, "are not captured: token")
 }
 
 func TestCaptureSettings(t *testing.T) {

@@ -17,29 +17,29 @@ import (
 
 // crashAlarmTimeout limits how long the alarm about a crash loop delays the exit. The alarm is only
 // sent after a health check.
-const crashAlarmTime = 4 * rules.CheckInterval
+const crashAlarmTimeout = 4 * rules.CheckInterval
 
 // serveApplication runs the service until the child has exited and its last events are delivered.
-func (r *Runner) serveApplication(ctx context.Context, o service.Options) error {
+func (r *Runner) serveApplication(ctx context.Context, opts service.Options) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 
-	a, ready := r.o.Application, o.Ready
-	o.Listen = a.listener
-	o.Continues = func() bool { return a.running.Err() == nil }
-	o.Ready = func(address string) error {
+	app, ready := r.opts.Application, opts.Ready
+	opts.Listen = app.listen
+	opts.WillRestart = func() bool { return app.untilChildExit.Err() == nil }
+	opts.Ready = func(address string) error {
 		if err := ready(address); err != nil {
 			return err
 		}
-		a.serviceIsReady()
+		app.onServiceReady()
 		return nil
 	}
 
-	o.Tasks = append(o.Tasks, r.recordAwaited, func(ctx context.Context) {
+	opts.Tasks = append(opts.Tasks, r.trackMigrationWait, func(ctx context.Context) {
 		defer stop()
 		r.importUntilChildExits(ctx)
 	})
-	return service.Run(ctx, r.node, o)
+	return service.Run(ctx, r.node, opts)
 }
 
 // importUntilChildExits runs the sources until ctx ends or the child exits. If the child has
@@ -47,32 +47,32 @@ func (r *Runner) serveApplication(ctx context.Context, o service.Options) error 
 func (r *Runner) importUntilChildExits(ctx context.Context) {
 	importCtx, stopImport := context.WithCancel(ctx)
 	defer stopImport()
-	unregister := context.AfterFunc(r.o.Application.running, stopImport)
+	unregister := context.AfterFunc(r.opts.Application.untilChildExit, stopImport)
 	defer unregister()
 
 	r.runSources(importCtx)
 	<-importCtx.Done() // Without any source, runSources returns at once.
 
 	if ctx.Err() == nil {
-		r.deliverLast(ctx)
-		r.noteFailure(ctx)
+		r.deliverFinalEvents(ctx)
+		r.recordChildCrash(ctx)
 	}
 }
 
 // recordChildCrash counts a child that has failed without a stop signal towards a crash loop. In a
 // crash loop, every run may end before its first health check. So if an alarm is due,
 // recordChildCrash keeps this run alive until the alarm has been sent.
-func (r *Runner) noteFailure(ctx context.Context) {
-	a := r.o.Application
-	hasCrashed := a.result != nil && a.unasked.Err() == nil
+func (r *Runner) recordChildCrash(ctx context.Context) {
+	app := r.opts.Application
+	hasCrashed := app.childErr != nil && app.untilStopSignal.Err() == nil
 	if !hasCrashed {
 		return
 	}
 	health.MarkApplicationFailed(r.node.Watch())
 
-	ctx, cancel := context.WithTimeout(ctx, crashAlarmTime)
+	ctx, cancel := context.WithTimeout(ctx, crashAlarmTimeout)
 	defer cancel()
-	unregister := context.AfterFunc(a.unasked, cancel)
+	unregister := context.AfterFunc(app.untilStopSignal, cancel)
 	defer unregister()
 
 	for r.currentConfig().Notify != nil && health.IsCrashAlarmPending(r.node.Watch()) {
@@ -84,14 +84,14 @@ func (r *Runner) noteFailure(ctx context.Context) {
 
 // deliverFinalEvents imports the application's last changes, and waits up to drain_timeout for
 // their delivery. The next start delivers the rest.
-func (r *Runner) deliverLast(ctx context.Context) {
-	c := r.currentConfig()
-	ctx, cancel := context.WithTimeout(ctx, c.DrainTimeout)
+func (r *Runner) deliverFinalEvents(ctx context.Context) {
+	config := r.currentConfig()
+	ctx, cancel := context.WithTimeout(ctx, config.DrainTimeout)
 	defer cancel()
 
 	r.drainSources(ctx)
-	for _, t := range c.Targets {
-		for !t.Describe().IsPull && r.isDelivering(ctx, t.Name) {
+	for _, target := range config.Targets {
+		for !target.Describe().IsPull && r.isDelivering(ctx, target.Name) {
 			// With many targets, the results would otherwise be stored only after seconds.
 			dispatch.Flush(ctx, r.node.Store())
 			retry.Sleep(ctx, 20*time.Millisecond)
@@ -105,15 +105,15 @@ func (r *Runner) deliverLast(ctx context.Context) {
 
 // drainSources reads each source one last time. The sources log their own errors.
 func (r *Runner) drainSources(ctx context.Context) {
-	var draining sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, in := range r.intakes {
-		draining.Go(func() { _ = in.Drain(ctx) })
+		wg.Go(func() { _ = in.Drain(ctx) })
 	}
 	for _, c := range r.captures {
-		draining.Go(func() { _, _ = c.Drain(ctx) })
+		wg.Go(func() { _, _ = c.Drain(ctx) })
 	}
-	draining.Go(func() { _ = r.drainTenants(ctx) })
-	draining.Wait()
+	wg.Go(func() { _ = r.drainTenants(ctx) })
+	wg.Wait()
 }
 
 // isDelivering reports whether a target has due events and is not backing off. A target that backs
@@ -123,7 +123,7 @@ func (r *Runner) isDelivering(ctx context.Context, name string) bool {
 	if err != nil {
 		return false
 	}
-	isBackingOff := !r.live(name).PausedSince.IsZero()
+	isBackingOff := !r.liveStatus(name).PausedSince.IsZero()
 	if isBackingOff {
 		return false
 	}

@@ -16,7 +16,7 @@ import (
 // DeleteLog deletes a log's database, its stream, and the files that refer to its events. The caller
 // holds the log's lock, and has closed the database. A crash leaves either the whole database or none.
 func DeleteLog(lock *platform.Lock, database, stream string) error {
-	if err := deleteDerived(lock, database, stream); err != nil {
+	if err := deleteDerivedFiles(lock, database, stream); err != nil {
 		return err
 	}
 
@@ -24,23 +24,23 @@ func DeleteLog(lock *platform.Lock, database, stream string) error {
 	return deleteAll(
 		database, database+"-wal", database+"-shm",
 		damage.MarkerPath(database),
-		stakesPath(database),
+		preconditionsPath(database),
 		consumerstate.StreamClaimPath(database),
 		recoveryPath(dir),
 		marksPath(dir),
-		awaitedPath(dir),
+		migrationWaitPath(dir),
 		overlapPath(dir),
 	)
 }
 
 // deleteDerivedFiles deletes the leases, the ack logs, the stream and the pruning progress. They
 // refer to the old log's events, and would mislead a new log.
-func deleteDerived(lock *platform.Lock, database, stream string) error {
-	leases, err := withPrefix(filepath.Join(filepath.Dir(stream), targetfile.Leases+"-"))
+func deleteDerivedFiles(lock *platform.Lock, database, stream string) error {
+	leases, err := pathsWithPrefix(filepath.Join(filepath.Dir(stream), targetfile.Leases+"-"))
 	if err != nil {
 		return err
 	}
-	tails, err := withPrefix(database + "-tail-")
+	ackLogs, err := pathsWithPrefix(database + "-tail-")
 	if err != nil {
 		return err
 	}
@@ -52,7 +52,7 @@ func deleteDerived(lock *platform.Lock, database, stream string) error {
 			return err
 		}
 	}
-	return deleteAll(slices.Concat(leases, tails, []string{stream, database + ".pruning"})...)
+	return deleteAll(slices.Concat(leases, ackLogs, []string{stream, database + ".pruning"})...)
 }
 
 func deleteAll(paths ...string) error {
@@ -66,7 +66,7 @@ func deleteAll(paths ...string) error {
 
 // pathsWithPrefix returns the existing paths that begin with prefix. Unlike filepath.Glob, it
 // treats no character as special.
-func withPrefix(prefix string) (paths []string, err error) {
+func pathsWithPrefix(prefix string) (paths []string, err error) {
 	dir := filepath.Dir(prefix)
 	entries, err := os.ReadDir(dir)
 	for _, entry := range entries {

@@ -26,7 +26,7 @@ const FileName = "outlog.yaml"
 // file checks them against each other.
 type Config struct {
 	*settings.Config
-	choice recovery // The recovery record at the time when the settings were read.
+	recoveryAtLoad recoveryRecord // The recovery record at the time when the settings were read.
 }
 
 // Read returns the settings of a configuration file, or an error.
@@ -40,23 +40,23 @@ func Read(path string) (*Config, error) {
 
 // Load reads the settings of `outlog run`, and checks them against each other. Like settings.Load,
 // it may return both an error and a Config that has the valid settings.
-func Load(in settings.Input) (*Config, error) {
-	in.Service = settings.Run
-	loaded, err := settings.Load(in)
+func Load(input settings.Input) (*Config, error) {
+	input.Service = settings.Run
+	loaded, err := settings.Load(input)
 	if loaded == nil {
 		return nil, err
 	}
 
-	c := &Config{Config: loaded}
-	errs := append([]error{err}, c.crossCheck(settings.Errors(err))...)
+	config := &Config{Config: loaded}
+	errs := append([]error{err}, config.crossCheck(settings.Errors(err))...)
 
-	c.takeChoice()
-	c.warnOfSyntax()
-	c.warnOfFormerLogs()
-	if in.Started != nil {
-		c.warnOfLostFile()
+	config.applyRecoveryChoice()
+	config.lintFilters()
+	config.warnOfFormerLogs()
+	if input.Started != nil {
+		config.warnOfMissingConfigFile()
 	}
-	return c, errors.Join(errs...)
+	return config, errors.Join(errs...)
 }
 
 // crossCheck checks the settings against each other, and fills in the values that follow from them.
@@ -66,7 +66,7 @@ func (c *Config) crossCheck(invalid []*settings.Error) (errs []error) {
 		keys []string // The top-level keys that the check depends on.
 		run  func() error
 	}{
-		{[]string{"database", "dir"}, c.findDir},
+		{[]string{"database", "dir"}, c.resolveDataDir},
 		{[]string{"database", "capture"}, c.checkCapture},
 		{[]string{"http", "token", "read_token", "post_token"}, c.checkAccess},
 		{[]string{"retention_bytes", "max_disk"}, c.checkDisk},
@@ -99,21 +99,21 @@ func FindDir(path string) (string, error) {
 	if path == "" {
 		return "", fs.ErrNotExist
 	}
-	return readDir(settings.Input{File: path})
+	return loadDataDir(settings.Input{File: path})
 }
 
 // FindDirWithEnv is like FindDir, but lets environment variables override the file, as they do at a
 // start. path may be empty.
-func DirOfStart(path string) (string, error) {
-	return readDir(settings.Input{File: path, Variables: true})
+func FindDirWithEnv(path string) (string, error) {
+	return loadDataDir(settings.Input{File: path, Variables: true})
 }
 
 // loadDataDir returns the data directory that follows from the settings `database` and `dir`. If
 // `dir` could be read, an error in the rest of the input does not hide it.
-func readDir(in settings.Input) (string, error) {
-	in.Service = settings.Run
-	in.Only = []string{"database", "dir"}
-	loaded, err := settings.Load(in)
+func loadDataDir(input settings.Input) (string, error) {
+	input.Service = settings.Run
+	input.Only = []string{"database", "dir"}
+	loaded, err := settings.Load(input)
 	if loaded == nil {
 		return "", err
 	}
@@ -124,7 +124,7 @@ func readDir(in settings.Input) (string, error) {
 	}
 
 	c := &Config{Config: loaded}
-	err = c.findDir()
+	err = c.resolveDataDir()
 	return c.Dir, err
 }
 
@@ -159,14 +159,14 @@ func (c *Config) ReadAgain(read func() (*Config, error)) (*Config, error) {
 	if !c.isFromPipe() {
 		return read()
 	}
-	c.takeChoice()
+	c.applyRecoveryChoice()
 	return c, nil
 }
 
 // resolveDataDir checks the settings `database` and `dir`. If `dir` is not set, it derives the data
 // directory from the application's files.
-func (c *Config) findDir() error {
-	if err := c.findPattern(); err != nil {
+func (c *Config) resolveDataDir() error {
+	if err := c.resolvePattern(); err != nil {
 		return err
 	}
 
@@ -199,7 +199,7 @@ func (c *Config) findDir() error {
 // If the choice is ambiguous, it sets Dir anyway, and returns an error.
 func (c *Config) useDefaultDataDir() error {
 	var err error
-	c.Dir, err = dataDirOf(c.Databases)
+	c.Dir, err = defaultDataDir(c.Databases)
 
 	// A relative path may contain only a part of a variable's value, which Redact would not hide.
 	containsVariable := c.Redact(c.Dir) != c.Dir
@@ -207,7 +207,7 @@ func (c *Config) useDefaultDataDir() error {
 		c.Dir = relativePath(c.Dir)
 	}
 
-	c.warnOfLinks()
+	c.warnOfSymlinks()
 	if len(c.Databases) > 1 {
 		c.warnf("database", "the data directory is named after one of these files, so removing that file from the list begins an empty log; set dir to the directory to keep")
 	}
@@ -229,12 +229,12 @@ func isNonDirectory(path string) bool {
 
 // checkAccess checks the HTTP server's address, public host name and tokens.
 func (c *Config) checkAccess() error {
-	a := c.Access
-	if strings.ContainsAny(a.PublicHost, "/ ,") {
-		return c.Errorf("public_host", "invalid host name %q; write the name alone, such as shop.example.com", a.PublicHost)
+	access := c.Access
+	if strings.ContainsAny(access.PublicHost, "/ ,") {
+		return c.Errorf("public_host", "invalid host name %q; write the name alone, such as shop.example.com", access.PublicHost)
 	}
 
-	tokens := map[string]string{"token": a.Token, "read_token": a.ReadToken, "post_token": c.PostToken}
+	tokens := map[string]string{"token": access.Token, "read_token": access.ReadToken, "post_token": c.PostToken}
 	for key, token := range tokens {
 		// The default address is always valid, so this checks only the token.
 		if web.CheckListen(settings.DefaultHTTP, token) != nil {
@@ -242,10 +242,10 @@ func (c *Config) checkAccess() error {
 		}
 	}
 
-	if err := web.CheckListen(a.Addr, a.Token); err != nil {
+	if err := web.CheckListen(access.Addr, access.Token); err != nil {
 		return c.Errorf("http", "%v", err)
 	}
-	if a.ReadToken != "" && a.Token == "" {
+	if access.ReadToken != "" && access.Token == "" {
 		return c.Errorf("read_token", "without token, every client may make changes; set token, too")
 	}
 	return nil
@@ -294,7 +294,7 @@ func (c *Config) checkSite() error {
 		return nil
 	}
 
-	if err := c.checkHub("upstream", "--upstream", c.Upstream); err != nil {
+	if err := c.checkHubConnection("upstream", "--upstream", c.Upstream); err != nil {
 		return err
 	}
 	if !fleet.SitePattern.MatchString(c.Site) {
@@ -309,22 +309,22 @@ func (c *Config) checkJoin() error {
 	if c.Join == settings.Hidden {
 		return nil // Another command is reading the recorded settings of a running site.
 	}
-	t, err := fleet.ParseToken(c.Join)
+	token, err := fleet.ParseToken(c.Join)
 	if err != nil {
 		return c.Errorf("join", "%v; for a file, write file:PATH", err)
 	}
 
-	u := c.Upstream
+	upstream := c.Upstream
 	switch {
-	case c.Site != "" && c.Site != t.Site:
-		return c.Errorf("upstream.site", "the token is for %s; remove this setting, or get a token for %s", t.Site, human.Printable(c.Site))
-	case u.Creds != "" || u.Token != "":
+	case c.Site != "" && c.Site != token.Site:
+		return c.Errorf("upstream.site", "the token is for %s; remove this setting, or get a token for %s", token.Site, human.Printable(c.Site))
+	case upstream.Creds != "" || upstream.Token != "":
 		return c.Errorf("join", "the token is the site's login; remove creds and token from upstream")
-	case u.URL != "" && fleet.CheckURL(u.URL) != nil:
+	case upstream.URL != "" && fleet.CheckURL(upstream.URL) != nil:
 		return c.Errorf("upstream.url", "with a token this can only be the hub's new address, such as wss://hq.example:8443; otherwise remove it")
 	}
 
-	c.Site = t.Site
+	c.Site = token.Site
 	return nil
 }
 
@@ -359,7 +359,7 @@ func (c *Config) checkHeadquarters() error {
 
 	switch {
 	case c.Collect != (broker.NATS{}):
-		return c.checkHub("collect", "--nats-url", c.Collect)
+		return c.checkHubConnection("collect", "--nats-url", c.Collect)
 	case c.Hub != "":
 		return nil
 	default:
@@ -369,11 +369,11 @@ func (c *Config) checkHeadquarters() error {
 
 // checkHubConnection checks the settings for connecting to the NATS servers between sites and
 // headquarters. It does not connect. key and flag name the setting in errors.
-func (c *Config) checkHub(key, flag string, n broker.NATS) error {
-	if n.URL == "" {
+func (c *Config) checkHubConnection(key, flag string, servers broker.NATS) error {
+	if servers.URL == "" {
 		return c.Errorf(key, "the NATS servers are missing; set url (%s) to nats://host:port or tls://host:port", flag)
 	}
-	if _, err := broker.NewLine(n, key, nil); err != nil {
+	if _, err := broker.NewLine(servers, key, nil); err != nil {
 		return c.Errorf(key, "%v", err)
 	}
 	return nil
@@ -385,30 +385,30 @@ func realPath(path string) string { return platform.Resolve(platform.Absolute(pa
 // relativePath shortens a path for messages. A path below the working directory becomes relative,
 // and any other path is returned unchanged.
 func relativePath(path string) string {
-	here, err := os.Getwd()
+	workDir, err := os.Getwd()
 	if err != nil {
 		return path
 	}
-	isRoot := here == filepath.Dir(here)
+	isRoot := workDir == filepath.Dir(workDir)
 	if isRoot {
 		return path // A system service runs in /, but its messages are read in other directories.
 	}
 
-	below, err := filepath.Rel(platform.Resolve(here), path)
+	relative, err := filepath.Rel(platform.Resolve(workDir), path)
 	if err != nil {
 		return path
 	}
-	if !filepath.IsLocal(below) {
+	if !filepath.IsLocal(relative) {
 		return path
 	}
-	return below
+	return relative
 }
 
 // lintFilters warns of likely mistakes in each target's `when`, and in `notify_when`. It also runs
 // `notify_when` on sample notifications, which is possible without a log.
-func (c *Config) warnOfSyntax() {
-	for _, t := range c.Targets {
-		c.lintWhen("deliver."+t.Name+".when", t.When)
+func (c *Config) lintFilters() {
+	for _, target := range c.Targets {
+		c.lintWhen("deliver."+target.Name+".when", target.When)
 	}
 
 	warningsBefore := len(c.Warnings)
@@ -418,7 +418,7 @@ func (c *Config) warnOfSyntax() {
 		return
 	}
 
-	if warning := notify.TryWhen(c.Config); warning != "" {
+	if warning := notify.LintWhen(c.Config); warning != "" {
 		c.warnf("notify_when", "%s", warning)
 	}
 }

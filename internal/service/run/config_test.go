@@ -212,7 +212,7 @@ func TestConfigErrors(t *testing.T) {
 }
 
 // TestSchema: an editor with the schema accepts and refuses what the parser does.
-func TestSchema(t *testing.T) {
+func TestSchemaAgreesWithTheParser(t *testing.T) {
 	document, err := jsonschema.UnmarshalJSON(strings.NewReader(settings.Schema()))
 	require.NoError(t, err)
 	compiler := jsonschema.NewCompiler()
@@ -278,7 +278,7 @@ allow_network_fs: true
 `
 
 // TestSettings: each value in force is shown with its source, and no secret.
-func TestSettings(t *testing.T) {
+func TestSettingsShowTheirSource(t *testing.T) {
 	path := write(t, example)
 	c, err := Read(path)
 	require.NoError(t, err)

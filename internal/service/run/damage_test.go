@@ -424,7 +424,7 @@ func flip(t *testing.T, dir, text string) {
 
 // TestChangedEvent: it is read from its row again, whether it was unread, failing or behind another one. Without
 // its row it is dead, and the events of other aggregates continue.
-func TestChangedEvent(t *testing.T) {
+func TestDamagedEventIsRepairedFromItsRow(t *testing.T) {
 	t.Parallel()
 	for _, text := range testkit.Sample([]string{`"amount":1250`, `"amount":2250`, "Invoiced", `"source_row":"2`}) {
 		for _, failed := range []bool{false, true} {

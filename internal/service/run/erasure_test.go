@@ -155,8 +155,8 @@ func TestForgottenDataIsInNoFile(t *testing.T) {
 	})
 }
 
-// TestCheckSaysWhatStays of columns that are not captured.
-func TestCheckSaysWhatStays(t *testing.T) {
+// TestCheckReportsRetainedValues of columns that are not captured.
+func TestCheckReportsRetainedValues(t *testing.T) {
 	a := newApp(t)
 	a.exec(`CREATE TABLE cards (number INTEGER PRIMARY KEY, name TEXT UNIQUE, owner, phone); INSERT INTO cards VALUES (4111, 'a', 'b', 'c');
 		CREATE TABLE logins (token TEXT PRIMARY KEY, name TEXT UNIQUE, owner) WITHOUT ROWID`)

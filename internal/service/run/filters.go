@@ -15,40 +15,40 @@ import (
 // `types` and `when`.
 
 const (
-	// filtersInterval is how often a running service compares the filters with the log.
-	filtersInterval = 10 * time.Second
+	// filterScanInterval is how often a running service compares the filters with the log.
+	filterScanInterval = 10 * time.Second
 	// filterScanPauseFactor is the minimum pause after a scan, as a multiple of the scan's duration.
-	filtersRest = 50
+	filterScanPauseFactor = 50
 )
 
 // watchFilters calls scanFilters whenever the log or the configuration has changed, until ctx ends.
 // Scans for new events are spaced out, so that they use at most 2% of a processor. A failed scan is
 // simply repeated, because the node itself reports an unreadable log.
 func (r *Runner) watchFilters(ctx context.Context) {
-	var scanned *Config
+	var scannedConfig *Config
 	var scannedHead int64
-	var rested time.Time
+	var nextScanAt time.Time
 
-	for running := true; running; running = retry.Sleep(ctx, filtersInterval) {
-		c := r.currentConfig()
+	for running := true; running; running = retry.Sleep(ctx, filterScanInterval) {
+		config := r.currentConfig()
 		head, err := r.Head(ctx)
 		if err != nil {
 			continue
 		}
 
-		began := time.Now()
-		wasReloaded := c != scanned
-		isDueForNewEvents := head != scannedHead && began.After(rested)
+		startedAt := time.Now()
+		wasReloaded := config != scannedConfig
+		isDueForNewEvents := head != scannedHead && startedAt.After(nextScanAt)
 		if !wasReloaded && !isDueForNewEvents {
 			continue
 		}
-		if err := r.scanFilters(ctx, c); err != nil {
+		if err := r.scanFilters(ctx, config); err != nil {
 			continue
 		}
 
-		scanned = c
+		scannedConfig = config
 		scannedHead = head
-		rested = time.Now().Add(filtersRest * time.Since(began))
+		nextScanAt = time.Now().Add(filterScanPauseFactor * time.Since(startedAt))
 	}
 }
 
@@ -57,34 +57,34 @@ func (r *Runner) watchFilters(ctx context.Context) {
 // It reports an unmatched type pattern only if that looks like a misspelling of a recent type.
 // Otherwise the pattern's events may just be rare, and the warning would never end. `outlog check`
 // and `outlog doctor` report all unmatched patterns.
-func (r *Runner) scanFilters(ctx context.Context, c *Config) error {
+func (r *Runner) scanFilters(ctx context.Context, config *Config) error {
 	db := r.node.Store()
-	unmatched, err := check.FindUnmatched(ctx, db, c.Targets)
+	unmatched, err := check.FindUnmatched(ctx, db, config.Targets)
 	if err != nil {
 		return err
 	}
-	doubts, err := check.DoubtfulWhens(ctx, db, c.Targets)
+	whenWarnings, err := check.WhenWarnings(ctx, db, config.Targets)
 	if err != nil {
 		return err
 	}
 
 	var reasons []node.Reason
 	warn := func(detail, advice string) {
-		reasons = withReason(reasons, health.SettingSuspicious.Reason(health.SettingsStage, detail, advice))
+		reasons = mergeReason(reasons, health.SettingSuspicious.Reason(health.SettingsStage, detail, advice))
 	}
-	for _, u := range unmatched {
-		isMisspelled := u.Advice != ""
+	for _, pattern := range unmatched {
+		isMisspelled := pattern.Advice != ""
 		if isMisspelled {
-			warn(u.Warning, u.Advice)
+			warn(pattern.Warning, pattern.Advice)
 		}
 	}
-	for _, doubt := range doubts {
-		warn(doubt, "correct the expression and run `outlog reload`; `outlog resend --target NAME --since TIME` can then send the events that it has skipped")
+	for _, warning := range whenWarnings {
+		warn(warning, "correct the expression and run `outlog reload`; `outlog resend --target NAME --since TIME` can then send the events that it has skipped")
 	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.suspect = reasons
+	r.filterWarnings = reasons
 	return nil
 }
 
@@ -92,12 +92,12 @@ func (r *Runner) scanFilters(ctx context.Context, c *Config) error {
 func (r *Runner) filterReasons(context.Context) []node.Reason {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.Clone(r.suspect)
+	return slices.Clone(r.filterWarnings)
 }
 
 // logFilterWarnings scans the filters and logs the warnings. Once uses it instead of health
 // reasons.
-func (r *Runner) logFilters(ctx context.Context) {
+func (r *Runner) logFilterWarnings(ctx context.Context) {
 	_ = r.scanFilters(ctx, r.config) // the node itself reports an unreadable log
 	for _, reason := range r.filterReasons(ctx) {
 		r.log.Warn("a setting may not do what you expect", "detail", reason.Detail, "advice", reason.Advice)

@@ -74,7 +74,7 @@ func TestSiteAndHeadquarters(t *testing.T) {
 }
 
 // TestAuthorityOfAJoinedSite: --nats-ca verifies the hub, and starts no stream.
-func TestAuthorityOfAJoinedSite(t *testing.T) {
+func TestJoinedSiteUsesNATSCAForTheHub(t *testing.T) {
 	ca := filepath.Join(t.TempDir(), "ca.pem")
 	require.NoError(t, os.WriteFile(ca, nil, 0o600))
 	token := fleet.Token{Site: "shop", URL: "wss://hq.example", Secret: "secret"}

@@ -75,7 +75,7 @@ func TestNewLogOwesAnAllClearAfterARecovery(t *testing.T) {
 	}))
 }
 
-func TestNotifyWhenIsTried(t *testing.T) {
+func TestNotifyWhenIsLinted(t *testing.T) {
 	a := newApp(t)
 	for when, want := range map[string]string{
 		".alarms": "it reads .alarms, which notifications", ".wel | not": "it reads .wel,", "any(.health[]; .notready)": "it reads .notready,",
@@ -92,7 +92,7 @@ func TestNotifyWhenIsTried(t *testing.T) {
 	}
 }
 
-func TestLimits(t *testing.T) {
+func TestHealthLimitsOfTargets(t *testing.T) {
 	c := newApp(t).config("deliver:\n  a: { pull: true, max_delay: 1d }\n  b: { pull: true }\n  c: { command: [go], max_delay: 1h }\n")
 	require.Equal(t, []health.Limit{{MaxDelay: 24 * time.Hour, Patient: true}, {MaxDelay: 15 * time.Minute}, {MaxDelay: time.Hour}}, []health.Limit{c.Limit("a"), c.Limit("b"), c.Limit("c")})
 }

@@ -38,9 +38,9 @@ func afterFailedStart(t *testing.T, c *Config) error {
 	return new(Guard).After(t.Context(), c, quiet, err)
 }
 
-// TestOnDamageWaitsForAPerson whenever a new log would send what the old one would not, although the log can
+// TestOnDamageWaitsForAnOperator whenever a new log would send what the old one would not, although the log can
 // no longer say so.
-func TestOnDamageWaitsForAPerson(t *testing.T) {
+func TestOnDamageWaitsForAnOperator(t *testing.T) {
 	t.Parallel()
 	for want, before := range testkit.SampleOf(map[string]func(a *app, text string) (after string){
 		"is damaged: it cannot be read as a log any more": func(*app, string) string { return "" },
@@ -98,9 +98,9 @@ func TestOnDamageIsRefused(t *testing.T) {
 	}
 }
 
-// TestRecoversByItself while it runs, with more rows than a first start takes without --from. It warns, and
+// TestRecoversAutomatically while it runs, with more rows than a first start takes without --from. It warns, and
 // leaves the next damage of that day to a person.
-func TestRecoversByItself(t *testing.T) {
+func TestRecoversAutomatically(t *testing.T) {
 	t.Parallel()
 	a, crm := newApp(t), newReceiver(t)
 	text := "on_damage: recover\ndeliver: { crm: { webhook: " + crm.url + ", backoff: 1h } }\n"

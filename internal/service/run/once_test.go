@@ -67,7 +67,7 @@ func TestOnce(t *testing.T) {
 }
 
 // TestOnceReportsTrouble: a failing or gone receiver, and an invalid row, fail the run.
-func TestOnceReportsTrouble(t *testing.T) {
+func TestOnceReportsFailures(t *testing.T) {
 	a, gone := newApp(t), newReceiver(t)
 	gone.answer(func(document.Event) int { return 410 })
 	for i := range 12 {
@@ -87,7 +87,7 @@ func TestOnceReportsTrouble(t *testing.T) {
 }
 
 // TestOnceStopsAtALimit: the refusals use up no attempts, and the next run sends the rest.
-func TestOnceStopsAtALimit(t *testing.T) {
+func TestOnceStopsAtARateLimit(t *testing.T) {
 	t.Parallel()
 	a, crm := newApp(t), newReceiver(t)
 	var refused atomic.Int64

@@ -11,7 +11,7 @@ import (
 
 // otherOwnerIfRoot returns the name of a file's owner if this process runs as root and the file
 // belongs to another user. Otherwise it returns "".
-func ownerBesideRoot(path string) string {
+func otherOwnerIfRoot(path string) string {
 	info, err := os.Stat(path)
 	if err != nil {
 		return ""

@@ -1,3 +1,3 @@
 package run
 
-func ownerBesideRoot(string) string { return "" }
+func otherOwnerIfRoot(string) string { return "" }

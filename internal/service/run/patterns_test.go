@@ -39,7 +39,7 @@ func TestPatternsCountLikeExactTypes(t *testing.T) {
 			require.EqualValues(t, 3, status.Consumers[0].Waiting, "status")
 			require.Positive(t, status.Consumers[0].LagSeconds)
 
-			facts := health.ConsumerFacts{Consumer: status.Consumers[0], Live: new(s.live("jobs"))}
+			facts := health.ConsumerFacts{Consumer: status.Consumers[0], Live: new(s.liveStatus("jobs"))}
 			later := time.Now().Add(2 * rules.StallTimeout)
 			require.NoError(t, facts.ReadPending(ctx, db.Reader(), later))
 			require.NotZero(t, facts.Pending.UntriedSince, "health")

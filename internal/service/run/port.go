@@ -15,7 +15,7 @@ const (
 
 	// portHandOverTimeout is how long the previous outlog may keep its port after it has released the
 	// data directory.
-	portHandOverTime = time.Second
+	portHandOverTimeout = time.Second
 )
 
 // openPort listens on the configured address, and returns an error if it cannot. If the child
@@ -46,7 +46,7 @@ func (a *Application) address() string {
 
 // listen implements service.HTTP.Listen. It fails if an explicitly configured address is in use. If
 // another program uses the default address, it falls back to a free port.
-func (a *Application) listener(string, string) (net.Listener, error) {
+func (a *Application) listen(string, string) (net.Listener, error) {
 	err := a.openPortWithRetry()
 	if err == nil {
 		return a.port.Listener(), nil
@@ -69,13 +69,13 @@ func (a *Application) listener(string, string) (net.Listener, error) {
 // outlog may not have closed the port yet.
 func (a *Application) openPortWithRetry() error {
 	err := a.openPort()
-	deadline := time.Now().Add(portHandOverTime)
+	deadline := time.Now().Add(portHandOverTimeout)
 	for err != nil {
 		mayRetry := a.afterHandOver && time.Now().Before(deadline)
 		if !mayRetry {
 			return err
 		}
-		time.Sleep(waitPoll)
+		time.Sleep(waitPollInterval)
 		err = a.openPort()
 	}
 	return nil

@@ -346,7 +346,7 @@ func (p powerRecord) check(t *testing.T, dir string, moment int) {
 	c, err := Read(filepath.Join(dir, FileName))
 	require.NoError(t, err)
 	once(t, c)
-	found, err := examine(t.Context(), data)
+	found, err := checkLogFile(t.Context(), data)
 	require.NoError(t, errors.Join(found, err))
 
 	db, err := store.OpenReader(t.Context(), node.DatabasePath(data))

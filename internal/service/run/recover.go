@@ -20,10 +20,10 @@ import (
 
 // recoveryRecord describes the last recovery: the quarantine of a damaged log, or an operator's
 // choice of where a new log starts. It is stored in a file next to the log.
-type recovery struct {
-	At       time.Time `json:"at,omitzero"`
-	File     string    `json:"file,omitempty"` // The name of the quarantined log.
-	ByItself bool      `json:"by_itself"`
+type recoveryRecord struct {
+	At        time.Time `json:"at,omitzero"`
+	File      string    `json:"file,omitempty"` // The name of the quarantined log.
+	Automatic bool      `json:"by_itself"`
 	// From overrides the setting `from` until the new log has read all the application's files.
 	From string `json:"from,omitempty"`
 	// Unreported is true until the new log has the recovery in its history.
@@ -33,7 +33,7 @@ type recovery struct {
 func recoveryPath(dir string) string { return node.DatabasePath(dir) + ".recovered" }
 
 // readRecovery returns the zero value if there is no record.
-func readRecovery(dir string) (r recovery) {
+func readRecovery(dir string) (r recoveryRecord) {
 	_ = readJSON(recoveryPath(dir), &r) // Without the record, the start asks for --from.
 	return r
 }
@@ -56,7 +56,7 @@ func writeJSON(path string, value any) error {
 
 // resolvedLogPath returns the path of a data directory's database, with symbolic links resolved.
 // Files such as the lock and the damage marker are next to that path.
-func logIn(dir string) string { return platform.Resolve(node.DatabasePath(dir)) }
+func resolvedLogPath(dir string) string { return platform.Resolve(node.DatabasePath(dir)) }
 
 // QuarantineLog renames a damaged log, and returns its new path. The next start then imports every
 // row of the application's tables into a new log.
@@ -64,18 +64,18 @@ func logIn(dir string) string { return platform.Resolve(node.DatabasePath(dir)) 
 // The caller must hold the log's lock, and must have closed the database. It is safe to call
 // QuarantineLog again after a crash.
 func SetLogAside(lock *platform.Lock, dir string) (string, error) {
-	return setLogAside(lock, dir, false)
+	return quarantineLog(lock, dir, false)
 }
 
-func setLogAside(lock *platform.Lock, dir string, byItself bool) (string, error) {
+func quarantineLog(lock *platform.Lock, dir string, automatic bool) (string, error) {
 	_, stream := node.Options{Dir: dir}.Paths()
-	database, now := logIn(dir), time.Now()
-	aside := database + ".damaged-" + now.UTC().Format("20060102T150405.000")
+	database, now := resolvedLogPath(dir), time.Now()
+	newPath := database + ".damaged-" + now.UTC().Format("20060102T150405.000")
 
-	record := recovery{
+	record := recoveryRecord{
 		At:         now,
-		File:       filepath.Base(aside),
-		ByItself:   byItself,
+		File:       filepath.Base(newPath),
+		Automatic:  automatic,
 		From:       intake.Beginning,
 		Unreported: true,
 	}
@@ -83,53 +83,53 @@ func setLogAside(lock *platform.Lock, dir string, byItself bool) (string, error)
 		return "", err
 	}
 
-	if err := deleteDerived(lock, database, stream); err != nil {
+	if err := deleteDerivedFiles(lock, database, stream); err != nil {
 		return "", err
 	}
 
 	// The WAL moves first, because a start refuses a WAL without its database.
 	for _, suffix := range []string{"-wal", ""} {
-		err := platform.Rename(database+suffix, aside+suffix)
+		err := platform.Rename(database+suffix, newPath+suffix)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return "", err
 		}
 	}
 
-	if err := deleteAll(database+"-shm", damage.MarkerPath(database), stakesPath(database)); err != nil {
+	if err := deleteAll(database+"-shm", damage.MarkerPath(database), preconditionsPath(database)); err != nil {
 		return "", err
 	}
-	return aside, platform.SyncDir(filepath.Dir(database))
+	return newPath, platform.SyncDir(filepath.Dir(database))
 }
 
-// reportRecovery adds the last recovery to the history of the new log. After an error, the next start tries again.
-func (r *Runner) reportRecovery(ctx context.Context) {
+// addRecoveryToHistory adds the last recovery to the history of the new log. After an error, the next start tries again.
+func (r *Runner) addRecoveryToHistory(ctx context.Context) {
 	dir := r.currentConfig().Dir
-	last := readRecovery(dir)
-	if !last.Unreported {
+	record := readRecovery(dir)
+	if !record.Unreported {
 		return
 	}
 
 	detail := "a new log has replaced one that had disappeared"
-	if last.File != "" {
-		detail = "a new log has replaced the one in " + last.File
+	if record.File != "" {
+		detail = "a new log has replaced the one in " + record.File
 	}
 	err := r.node.Store().Update(ctx, func(tx *store.Tx) error {
-		return health.AppendHistory(ctx, tx, last.At, "recovered", detail)
+		return health.AppendHistory(ctx, tx, record.At, "recovered", detail)
 	})
 	if err != nil {
 		r.log.Warn("could not add the recovery to the history", "error", err)
 		return
 	}
 
-	last.Unreported = false
-	_ = writeJSON(recoveryPath(dir), last) // health.AppendHistory ignores a repeat.
+	record.Unreported = false
+	_ = writeJSON(recoveryPath(dir), record) // health.AppendHistory ignores a repeat.
 }
 
 // HasRunIn reports whether `outlog run` has used a directory. It does not read the log, which may
 // be damaged.
 func HasRunIn(dir string) bool {
-	started, _ := readRecord(dir)
-	return started.Dir != "" || platform.Exists(stakesPath(logIn(dir)))
+	record, _ := readStartRecord(dir)
+	return record.Dir != "" || platform.Exists(preconditionsPath(resolvedLogPath(dir)))
 }
 
 // IsRecovering reports whether a recovery waits for the next start.
@@ -138,8 +138,8 @@ func IsRecovering(dir string) bool { return readRecovery(dir).From != "" }
 // ReleasesOnRequest reports whether the service that last started in a directory releases its log
 // when a command asks for it. Only a service with a child process does.
 func CanRelease(dir string) bool {
-	started, _ := readRecord(dir)
-	return started.Application
+	record, _ := readStartRecord(dir)
+	return record.HasChild
 }
 
 // DamagedError says that a log is damaged.
@@ -151,7 +151,9 @@ type DamagedError struct {
 func (e *DamagedError) Error() string { return fmt.Sprintf("%s is damaged: %v", e.Database, e.Found) }
 func (e *DamagedError) Unwrap() error { return e.Found }
 
-func damaged(dir string, found error) error { return &DamagedError{node.DatabasePath(dir), found} }
+func newDamagedError(dir string, cause error) error {
+	return &DamagedError{node.DatabasePath(dir), cause}
+}
 
 // ClassifyOpenError refines an error from opening the log in a directory. If `outlog run` has used
 // the directory, a file that is empty or not recognized as a log must be damaged, so the result is
@@ -160,18 +162,18 @@ func WhyNotOpened(dir string, err error) error {
 	if !HasRunIn(dir) {
 		return err
 	}
-	if isEmptied(dir) {
-		return damaged(dir, errEmptied)
+	if isLogFileEmpty(dir) {
+		return newDamagedError(dir, errEmptyLogFile)
 	}
 	if errors.Is(err, store.ErrForeign) && !errors.Is(err, store.ErrOlder) {
-		return damaged(dir, health.AsDamage(err))
+		return newDamagedError(dir, health.AsDamage(err))
 	}
 	return err
 }
 
-var errEmptied = damage.Errorf("it is empty, although outlog has run there")
+var errEmptyLogFile = damage.Errorf("it is empty, although outlog has run there")
 
-func isEmptied(dir string) bool {
+func isLogFileEmpty(dir string) bool {
 	info, err := os.Stat(node.DatabasePath(dir))
 	if err != nil {
 		return false
@@ -181,9 +183,9 @@ func isEmptied(dir string) bool {
 
 // checkLogFile checks the whole log in a directory for damage. damageErr describes the damage, and
 // err is set if the log could not be checked.
-func examine(ctx context.Context, dir string) (found, err error) {
-	if isEmptied(dir) {
-		return errEmptied, nil
+func checkLogFile(ctx context.Context, dir string) (damageErr, err error) {
+	if isLogFileEmpty(dir) {
+		return errEmptyLogFile, nil
 	}
 	return health.CheckFile(ctx, node.DatabasePath(dir), intake.Check)
 }

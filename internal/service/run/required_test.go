@@ -90,7 +90,7 @@ func TestFirstTarget(t *testing.T) {
 }
 
 // TestOnceServesWhatExists: a missing file holds up no other, and rows that stay are reported.
-func TestOnceServesWhatExists(t *testing.T) {
+func TestOnceContinuesDespiteAMissingFile(t *testing.T) {
 	t.Parallel()
 	a, crm := newApp(t), newReceiver(t)
 	for range 40 {

@@ -37,7 +37,7 @@ type restoreWatch struct {
 // another outlog runs there.
 func (w *restoreWatch) poll(dir string, now time.Time) {
 	lockID := ""
-	lock := logIn(dir) + ".lock"
+	lock := resolvedLogPath(dir) + ".lock"
 	if _, err := os.Stat(lock); err == nil {
 		lockID = cmp.Or(platform.FileID(lock), "unknown")
 	}
@@ -85,7 +85,7 @@ func AllowNewLog(dir, from string) error {
 		}
 		platform.IgnoreInGit(dir)
 	}
-	return writeJSON(recoveryPath(dir), recovery{
+	return writeJSON(recoveryPath(dir), recoveryRecord{
 		At:         time.Now(),
 		From:       cmp.Or(from, intake.Beginning),
 		Unreported: true,

@@ -404,14 +404,14 @@ func TestCommandGetsEachEvent(t *testing.T) {
 
 // TestReasons: the node says what keeps events from coming in, and which names hold
 // events although the configuration has no target for them.
-func TestReasons(t *testing.T) {
+func TestHealthReportsSourcesAndRemovedTargets(t *testing.T) {
 	a, r := newApp(t), newReceiver(t)
 	s := launch(t, a.config("deliver: { crm: { webhook: "+r.url+" } }\n"))
 	a.emit("1", "OrderPlaced", "1")
 	r.next(t, 1)
-	require.Empty(t, reported(t.Context(), s.reportLeftovers))
+	require.Empty(t, reported(t.Context(), s.reportUnconfiguredTargets))
 	require.NoError(t, s.reloadTo(a.config("deliver: { new: { webhook: "+r.url+" } }\n")))
-	list := reported(t.Context(), s.reportLeftovers)
+	list := reported(t.Context(), s.reportUnconfiguredTargets)
 	require.Len(t, list, 1)
 	require.Equal(t, "consumer crm", list[0].Component)
 	require.Contains(t, list[0].Advice, "`outlog targets remove crm`")

@@ -43,9 +43,9 @@ func HasMadeSecret(t deliver.Spec) bool {
 func CheckSecret(dir, name string) error {
 	file := targetfile.Path(dir, targetfile.Secret, name)
 	text, _ := os.ReadFile(file) // an unreadable file has no valid secret either
-	kept, _ := webhook.ParseSecret(string(text))
+	secretInFile, _ := webhook.ParseSecret(string(text))
 
-	if hash := recordedHash(dir, name); hash != "" && hash != hashOf(kept) {
+	if hash := recordedHash(dir, name); hash != "" && hash != hashOf(secretInFile) {
 		return fmt.Errorf("%s in the data directory no longer has the signing secret that outlog has used for %s", filepath.Base(file), name)
 	}
 	return nil
@@ -65,39 +65,39 @@ func recordedHash(dir, name string) string {
 // secret returns the signing secret for a name, and generates it on first use. It logs a warning if
 // the secret has been replaced, because the receiver may still expect the old one.
 func (k *keyring) secret(name string) (webhook.Secret, error) {
-	if s, ok := k.inUse.Load(name); ok {
-		return s.(webhook.Secret), nil
+	if secret, ok := k.inUse.Load(name); ok {
+		return secret.(webhook.Secret), nil
 	}
 
 	// The recorded hash may have been lost together with the secret. So a missing secret also counts as
 	// lost if the log shows that its target has run before.
-	isNew := !platform.Exists(targetfile.Path(k.dir, targetfile.Secret, name))
-	lost := isNew && admin.CheckKnown(context.Background(), private.Reader(k.node.Store()), name) == nil
-	s, err := webhook.GeneratedSecret(k.dir, name)
+	isMissing := !platform.Exists(targetfile.Path(k.dir, targetfile.Secret, name))
+	wasLost := isMissing && admin.CheckKnown(context.Background(), private.Reader(k.node.Store()), name) == nil
+	secret, err := webhook.GeneratedSecret(k.dir, name)
 	if err != nil {
-		return s, err
+		return secret, err
 	}
 
-	if lost || CheckSecret(k.dir, name) != nil {
+	if wasLost || CheckSecret(k.dir, name) != nil {
 		k.node.Logger("run").Warn("the generated signing secret was replaced", "target", name,
 			"advice", "give the receiver the secret that `outlog secret NAME` prints, or restore the old secret's file and restart")
-	} else if isNew {
+	} else if isMissing {
 		k.node.Logger("run").Info("generated a signing secret", "target", name, "advice", "if the receiver checks signatures, give it the secret that `outlog secret NAME` prints")
 	}
 
-	k.inUse.Store(name, s)
-	k.record(name)
-	return s, nil
+	k.inUse.Store(name, secret)
+	k.recordHash(name)
+	return secret, nil
 }
 
 // revealSecret returns a secret as plain text, which is the form that targets need.
-func (k *keyring) text(name string) (string, error) {
+func (k *keyring) revealSecret(name string) (string, error) {
 	s, err := k.secret(name)
 	return s.Reveal(), err
 }
 
 // recordHash writes the hash of a secret that is in use, unless that hash is recorded already.
-func (k *keyring) record(name string) {
+func (k *keyring) recordHash(name string) {
 	secret, isInUse := k.inUse.Load(name)
 	if !isInUse {
 		return
@@ -113,10 +113,10 @@ func (k *keyring) record(name string) {
 
 // reasons reports a secret that is in use, but is no longer in its file. configKey is the section
 // of the configuration that the reason refers to, such as "deliver.crm".
-func (k *keyring) reasons(key, name string) []node.Reason {
-	k.record(name)
+func (k *keyring) reasons(configKey, name string) []node.Reason {
+	k.recordHash(name)
 	if err := CheckSecret(k.dir, name); err != nil {
-		component := human.Printable(key + ".secrets")
+		component := human.Printable(configKey + ".secrets")
 		return []node.Reason{health.SettingSuspicious.Reason(component, human.Printable(err.Error()), SecretAdvice)}
 	}
 	return nil

@@ -18,12 +18,12 @@ import (
 
 const (
 	// noticeLifetime is how long a notice of a source is shown as a health warning.
-	noticeShown = time.Hour
+	noticeLifetime = time.Hour
 
 	// Delivered rows that cannot be deleted cause a warning once there are blockedRemovalMinRows of
 	// them, and the deletion has failed for blockedRemovalMinAge.
-	stuckRows     = 100
-	stuckPatience = 10 * time.Second
+	blockedRemovalMinRows = 100
+	blockedRemovalMinAge  = 10 * time.Second
 )
 
 // reportSources adds the state of the import from each application file to a health report.
@@ -32,9 +32,9 @@ func (r *Runner) reportSources(ctx context.Context, report *health.Report) error
 		return nil
 	}
 
-	c := r.currentConfig()
+	config := r.currentConfig()
 	db := r.node.Store()
-	invalid, err := intake.CountHeld(ctx, db)
+	heldByFile, err := intake.CountHeld(ctx, db)
 	if err != nil {
 		return err
 	}
@@ -44,23 +44,23 @@ func (r *Runner) reportSources(ctx context.Context, report *health.Report) error
 	}
 
 	for _, in := range r.allIntakes() {
-		s := source{Status: in.Status(), busySince: in.StepStartedAt()}
-		s.Since = r.countAwaited(s.Expected, s.Since)
-		s.stage = c.sourceStage(s.Source)
-		s.invalid = invalid[s.Source]
-		s.progress = progress[s.Source]
+		source := sourceHealth{Status: in.Status(), stepStartedAt: in.StepStartedAt()}
+		source.Since = r.includeEarlierWait(source.Expected, source.Since)
+		source.stage = config.sourceStage(source.Source)
+		source.heldRows = heldByFile[source.Source]
+		source.progress = progress[source.Source]
 
-		report.SetFacts(s.stage, s.facts())
-		if s.State == intake.Starting && !s.hangs() {
-			report.MarkUnchecked(s.stage)
+		report.SetFacts(source.stage, source.facts())
+		if source.State == intake.Starting && !source.isHung() {
+			report.MarkUnchecked(source.stage)
 		}
-		report.Add(c.redacted(slices.Concat(s.unread(), s.invalidRows(), s.notices(), s.keptRows()))...)
-		delete(invalid, s.Source)
+		report.Add(config.redactReasons(slices.Concat(source.notImportingReasons(), source.invalidRowReasons(), source.noticeReasons(), source.keptRowReasons()))...)
+		delete(heldByFile, source.Source)
 	}
 
 	// The remaining held rows belong to files that no longer have an intake.
-	for path, held := range invalid {
-		report.Add(health.RowsUnlisted.ReasonSince(c.sourceStage(path), held.Since,
+	for path, held := range heldByFile {
+		report.Add(health.RowsUnlisted.ReasonSince(config.sourceStage(path), held.Since,
 			"it has rows that were never imported, but is gone or no longer listed under database",
 			"put it back, or list it again and restart, so that its rows can be corrected and delivered; `outlog intake list` shows them"))
 	}
@@ -73,37 +73,37 @@ func (c *Config) sourceStage(path string) string {
 }
 
 // sourceHealth is the input of the health check for the import from one file.
-type source struct {
+type sourceHealth struct {
 	intake.Status
-	stage     string
-	busySince *time.Time // It is nil unless a step of the import is running.
-	invalid   intake.HeldCount
-	progress  intake.Progress
+	stage         string
+	stepStartedAt *time.Time // It is nil unless a step of the import is running.
+	heldRows      intake.HeldCount
+	progress      intake.Progress
 }
 
 // facts returns the source's counts for the health rules. An invalid row that is being retried
 // still counts as dead, because the retry takes only a moment.
-func (s source) facts() rules.Facts {
+func (s sourceHealth) facts() rules.Facts {
 	return rules.Facts{
 		Successes: s.progress.Imported,
 		Stuck:     min(s.progress.HeldSinceImport, s.Held),
-		Dead:      s.invalid.Dead + s.invalid.Retrying,
+		Dead:      s.heldRows.Dead + s.heldRows.Retrying,
 	}
 }
 
 // isHung reports whether one step of the import has been running for a minute or more.
-func (s source) hangs() bool {
-	return s.busySince != nil && time.Since(*s.busySince) >= time.Minute
+func (s sourceHealth) isHung() bool {
+	return s.stepStartedAt != nil && time.Since(*s.stepStartedAt) >= time.Minute
 }
 
 // notImportingReasons reports why nothing is imported from the source. It returns nil if the import
 // works.
-func (s source) unread() []node.Reason {
+func (s sourceHealth) notImportingReasons() []node.Reason {
 	isTenant := s.Tenant != ""
 	isMissing := s.State == intake.Waiting
 	isFailing := s.State == intake.Failing
 	wasNeverReadable := isFailing && !s.LogUnavailable && !s.WasRead
-	awaitsMigrations := s.Expected && time.Since(s.Since) < migrationTime
+	awaitsMigrations := s.Expected && time.Since(s.Since) < migrationGracePeriod
 	// An optional table is only waited for if it was read before.
 	hasDisappeared := isMissing && (s.HasBegun || s.Optional)
 
@@ -120,7 +120,7 @@ func (s source) unread() []node.Reason {
 		advice = "if the file is not just being copied, repair it or move it out of the pattern"
 	case awaitsMigrations:
 		kind = health.FileExpected
-		advice = expectedAdvice
+		advice = awaitingMigrationsAdvice
 	case hasDisappeared:
 		advice = "put the file or the table back, or correct database in the configuration; outlog continues as soon as it is there"
 		if s.Optional {
@@ -134,18 +134,18 @@ func (s source) unread() []node.Reason {
 		}
 	case s.LogUnavailable:
 		kind = health.RowsNotStored
-	case !isFailing && s.hangs():
-		detail = "one step of the import has been running for " + human.Duration(time.Since(*s.busySince))
+	case !isFailing && s.isHung():
+		detail = "one step of the import has been running for " + human.Duration(time.Since(*s.stepStartedAt))
 		advice = "check the disk that the file is on; restarting loses nothing"
-		return []node.Reason{health.ImportHangs.ReasonSince(s.stage, *s.busySince, detail, advice)}
+		return []node.Reason{health.ImportHangs.ReasonSince(s.stage, *s.stepStartedAt, detail, advice)}
 	case !isFailing:
 		return nil
 	}
 	return []node.Reason{kind.ReasonSince(s.stage, s.Since, detail, advice)}
 }
 
-// invalidRows reports rows that cannot become events.
-func (s source) invalidRows() []node.Reason {
+// invalidRowReasons reports rows that cannot become events.
+func (s sourceHealth) invalidRowReasons() []node.Reason {
 	facts := s.facts()
 	if facts.Dead == 0 {
 		return nil
@@ -156,15 +156,15 @@ func (s source) invalidRows() []node.Reason {
 		advice += ", or `outlog retry --target " + parked.InvalidRows + "` for all"
 	}
 	detail := human.Count(facts.Dead, "row cannot become an event", "rows cannot become events")
-	if later := s.Held - facts.Dead; later > 0 {
-		detail += ", and " + human.Count(later, "later row of the same aggregate waits", "later rows of the same aggregates wait")
+	if blockedRows := s.Held - facts.Dead; blockedRows > 0 {
+		detail += ", and " + human.Count(blockedRows, "later row of the same aggregate waits", "later rows of the same aggregates wait")
 	}
 
-	list := []node.Reason{health.RowsInvalid.ReasonSince(s.stage, s.invalid.Since, detail, advice)}
+	reasons := []node.Reason{health.RowsInvalid.ReasonSince(s.stage, s.heldRows.Since, detail, advice)}
 	if facts.Has(rules.AllFailing) {
-		list = append(list, health.RowsAllInvalid.Reason(s.stage, "none of its last "+human.Number(facts.Stuck)+" rows has become an event; "+detail, advice))
+		reasons = append(reasons, health.RowsAllInvalid.Reason(s.stage, "none of its last "+human.Number(facts.Stuck)+" rows has become an event; "+detail, advice))
 	}
-	return list
+	return reasons
 }
 
 // noticeTexts maps each kind of intake notice to its kind of health reason and its advice.
@@ -200,23 +200,23 @@ var noticeTexts = map[intake.NoticeKind]struct {
 
 // noticeReasons reports the intake's notices of the last hour, and merges those with the same
 // symptom. It also warns while events from an earlier version may exist only in the log.
-func (s source) notices() (list []node.Reason) {
+func (s sourceHealth) noticeReasons() (reasons []node.Reason) {
 	for _, n := range s.Notices {
-		if text := noticeTexts[n.Kind]; time.Since(n.At) < noticeShown {
-			list = withReason(list, text.kind.ReasonSince(s.stage, n.At, n.Text, text.advice))
+		if text := noticeTexts[n.Kind]; time.Since(n.At) < noticeLifetime {
+			reasons = mergeReason(reasons, text.kind.ReasonSince(s.stage, n.At, n.Text, text.advice))
 		}
 	}
 
-	if s.HasLegacyBacklog && !slices.ContainsFunc(list, health.DirectoryFresh.Is) {
-		list = append(list, health.DirectoryFresh.Reason(s.stage,
+	if s.HasLegacyBacklog && !slices.ContainsFunc(reasons, health.DirectoryFresh.Is) {
+		reasons = append(reasons, health.DirectoryFresh.Reason(s.stage,
 			"events from before the upgrade are not delivered yet, and the earlier version may have deleted their rows",
 			"do not delete or restore the data directory until they are delivered or discarded"))
 	}
-	return list
+	return reasons
 }
 
-// keptRows reports why delivered rows stay in a table although the settings do not keep them.
-func (s source) keptRows() []node.Reason {
+// keptRowReasons reports why delivered rows stay in a table although the settings do not keep them.
+func (s sourceHealth) keptRowReasons() []node.Reason {
 	isSharedTable := s.SharedReason != "" && s.SharedReason != appfile.SharedBySettings
 	if isSharedTable {
 		detail := "delivered rows are not deleted, because " + human.Printable(s.SharedReason)
@@ -246,7 +246,7 @@ func (s source) keptRows() []node.Reason {
 // isRemovalStalled reports whether the deletion of delivered rows has failed for long enough, and
 // for enough rows, to matter.
 func isRemovalStalled(blocked *intake.BlockedRemoval) bool {
-	return blocked.Rows >= stuckRows && time.Since(blocked.Since) >= stuckPatience
+	return blocked.Rows >= blockedRemovalMinRows && time.Since(blocked.Since) >= blockedRemovalMinAge
 }
 
 const trimAdvice = "`outlog trim` deletes them (first stop an application that runs in a virtual machine or does not use SQLite's default locks)"

@@ -144,13 +144,13 @@ func TestWhyRowsStay(t *testing.T) {
 	a.emit("1", "OrderPlaced", "1")
 	a.emit("1", "OrderPaid", "2")
 	r.next(t, 2)
-	require.Contains(t, reported(t.Context(), s.reportLeftovers)[0].Detail, "their rows in the application's table")
+	require.Contains(t, reported(t.Context(), s.reportUnconfiguredTargets)[0].Detail, "their rows in the application's table")
 	require.Equal(t, 2, a.rows())
 
-	stuck := intake.BlockedRemoval{Since: time.Now(), Rows: stuckRows, Reason: "Litestream"}
-	require.Empty(t, source{Status: intake.Status{BlockedRemoval: &stuck}}.keptRows())
-	stuck.Since = stuck.Since.Add(-stuckPatience)
-	reason := source{Status: intake.Status{BlockedRemoval: &stuck}}.keptRows()[0]
+	stuck := intake.BlockedRemoval{Since: time.Now(), Rows: blockedRemovalMinRows, Reason: "Litestream"}
+	require.Empty(t, sourceHealth{Status: intake.Status{BlockedRemoval: &stuck}}.keptRowReasons())
+	stuck.Since = stuck.Since.Add(-blockedRemovalMinAge)
+	reason := sourceHealth{Status: intake.Status{BlockedRemoval: &stuck}}.keptRowReasons()[0]
 	require.Contains(t, reason.Detail, "Litestream")
 	require.Contains(t, reason.Advice, "outlog trim")
 }
@@ -164,11 +164,11 @@ func TestOrderOfDatabases(t *testing.T) {
 		require.NoError(t, os.WriteFile(node.DatabasePath(file+".outlog"), nil, 0o600))
 	}
 	makeLog(files[1])
-	dir, err := dataDirOf(files)
+	dir, err := defaultDataDir(files)
 	require.NoError(t, err)
 	require.Equal(t, "shop.db.outlog", filepath.Base(dir))
 	makeLog(files[0])
-	_, err = dataDirOf(files)
+	_, err = defaultDataDir(files)
 	require.ErrorContains(t, err, "set dir")
 }
 
@@ -200,8 +200,8 @@ func TestDataDirBehindALink(t *testing.T) {
 	}
 }
 
-// TestSourceIsShutOut when ten rows in a row are refused, also across a restart, until one gets through.
-func TestSourceIsShutOut(t *testing.T) {
+// TestSourceIsAllFailing when ten rows in a row are refused, also across a restart, until one gets through.
+func TestSourceIsAllFailing(t *testing.T) {
 	t.Parallel()
 	a := newApp(t)
 	emit := func(rows int, payload string) {

@@ -19,22 +19,22 @@ import (
 
 // resolvePattern sets Pattern if an item of `database` is a glob. Each file that matches the glob
 // is a tenant.
-func (c *Config) findPattern() error {
+func (c *Config) resolvePattern() error {
 	for _, path := range c.Databases {
-		p := appfile.ParsePattern(path)
+		pattern := appfile.ParsePattern(path)
 		switch {
-		case p == nil:
+		case pattern == nil:
 			c.warnOfLiteralStar(path)
 		case c.Pattern != nil:
 			return c.Errorf("database", "there are two patterns, whose tenants could have the same name; write one that matches all files, such as */*.db")
 		case c.Dir == "":
 			return c.Errorf("database", "a pattern requires dir (--dir), because no single file can give the data directory its name")
-		case p.Within(c.Dir):
+		case pattern.Within(c.Dir):
 			return c.Errorf("database", "the pattern is inside the data directory, whose files never match; set dir to a folder of its own")
 		case strings.Contains(path, "**"):
 			return c.Errorf("database", "** is not supported; write one * for each level of folders, as in tenants/*/app.db")
 		default:
-			c.Pattern = p
+			c.Pattern = pattern
 		}
 	}
 
@@ -98,59 +98,59 @@ func (r *Runner) reportTenants(ctx context.Context, report *health.Report) error
 	reasons, err := r.tenantReasons(ctx)
 	report.Add(reasons...)
 
-	c := r.currentConfig()
-	scanned, _ := r.tenants.LastScan()
-	matchesNoFile := scanned && len(reasons) == 0 && len(r.tenants.Intakes()) == 0
+	config := r.currentConfig()
+	hasScanned, _ := r.tenants.LastScan()
+	matchesNoFile := hasScanned && len(reasons) == 0 && len(r.tenants.Intakes()) == 0
 	if matchesNoFile {
-		report.Add(health.FileExpected.Reason(c.sourceStage(c.Pattern.String()), "no file matches the pattern yet",
+		report.Add(health.FileExpected.Reason(config.sourceStage(config.Pattern.String()), "no file matches the pattern yet",
 			"files are read as soon as they appear; if there are some already, correct database in the configuration, and restart"))
 	}
 	if err != nil {
 		return err
 	}
-	if scanned {
+	if hasScanned {
 		return nil
 	}
 
 	// Before the first scan of the folder, the health of all tenants is unknown.
-	report.MarkUnchecked(c.sourceStage(c.Pattern.String()))
-	known, err := intake.ListTenants(ctx, r.node.Store())
-	for _, t := range known {
-		report.MarkUnchecked(c.sourceStage(t.File))
+	report.MarkUnchecked(config.sourceStage(config.Pattern.String()))
+	storedTenants, err := intake.ListTenants(ctx, r.node.Store())
+	for _, t := range storedTenants {
+		report.MarkUnchecked(config.sourceStage(t.File))
 	}
 	return err
 }
 
 // tenantReasons reports a folder that is missing or cannot be scanned, and each tenant that needs
 // an operator.
-func (r *Runner) tenantReasons(ctx context.Context) (list []node.Reason, err error) {
-	c := r.currentConfig()
-	patternStage := c.sourceStage(c.Pattern.String())
+func (r *Runner) tenantReasons(ctx context.Context) (reasons []node.Reason, err error) {
+	config := r.currentConfig()
+	patternStage := config.sourceStage(config.Pattern.String())
 	if _, scanErr := r.tenants.LastScan(); scanErr != nil {
-		list = append(list, health.TenantsNotRead.Reason(patternStage, scanErr.Error(),
+		reasons = append(reasons, health.TenantsNotRead.Reason(patternStage, scanErr.Error(),
 			"rows wait in their files until the cause is fixed"))
 	}
 
 	// A missing folder is reported like a missing file.
-	if err := c.Pattern.CheckFolder(); err != nil {
-		isExpected := r.o.Application != nil
-		folder := source{
+	if err := config.Pattern.CheckFolder(); err != nil {
+		isExpected := r.opts.Application != nil
+		folder := sourceHealth{
 			stage: patternStage,
 			Status: intake.Status{
 				State:    intake.Waiting,
 				Reason:   err.Error(),
-				Since:    r.countAwaited(isExpected, r.tenants.LastMatch()),
+				Since:    r.includeEarlierWait(isExpected, r.tenants.LastMatch()),
 				Expected: isExpected,
 			},
 		}
-		list = append(list, folder.unread()...)
+		reasons = append(reasons, folder.notImportingReasons()...)
 	}
 
 	tenants, err := intake.TenantsNeedingOperator(ctx, r.node.Store())
 	for _, tenant := range tenants {
-		list = append(list, tenantReason(c.sourceStage(tenant.File), tenant))
+		reasons = append(reasons, tenantReason(config.sourceStage(tenant.File), tenant))
 	}
-	return c.redacted(list), err
+	return config.redactReasons(reasons), err
 }
 
 // tenantReason returns the health reason for a tenant whose file is missing, or is a copy of

@@ -41,12 +41,12 @@ func TestAlarmWhileWaiting(t *testing.T) {
 	after := func(waited time.Duration) int {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		a.running = ctx
-		a.alarmAt = a.alarmAt.Add(-waited)
+		a.untilChildExit = ctx
+		a.nextAlarmAt = a.nextAlarmAt.Add(-waited)
 		if _, owned, _ := platform.OwnerOf(node.DatabasePath(a.config.Dir)); owned {
 			time.AfterFunc(time.Second, cancel)
 		}
-		a.rest(0, false)
+		a.sleepUntilRetry(0, false)
 		return len(got)
 	}
 
@@ -54,7 +54,7 @@ func TestAlarmWhileWaiting(t *testing.T) {
 	other, err := platform.Own(node.DatabasePath(a.config.Dir))
 	require.NoError(t, err)
 	require.NoError(t, other.SetAddress("127.0.0.1:1"))
-	a.delaySince(time.Now())
+	a.resetOutageClock(time.Now())
 	require.Zero(t, after(time.Hour))
 	require.NoError(t, other.Release())
 
@@ -81,16 +81,16 @@ func TestMigrationTimeOutlastsARestart(t *testing.T) {
 		require.NoError(t, r.beginSources(t.Context()))
 		stopped, stop := context.WithCancel(t.Context())
 		stop()
-		r.recordAwaited(stopped)
+		r.trackMigrationWait(stopped)
 		return slices.ContainsFunc(r.node.Health(t.Context()), health.FileExpected.Is)
 	}
 	require.True(t, start())
-	require.Positive(t, readAwaited(c.Dir))
-	require.NoError(t, writeJSON(awaitedPath(c.Dir), awaited{migrationTime}))
+	require.Positive(t, readMigrationWait(c.Dir))
+	require.NoError(t, writeJSON(migrationWaitPath(c.Dir), migrationWait{migrationGracePeriod}))
 	require.False(t, start())
 	a.exec(`ALTER TABLE later RENAME TO outbox`)
 	start()
-	require.Zero(t, readAwaited(c.Dir))
+	require.Zero(t, readMigrationWait(c.Dir))
 }
 
 func TestRestoreIsPendingUntilTheCopyIsComplete(t *testing.T) {
@@ -124,7 +124,7 @@ func TestRestoreIsPendingUntilTheCopyIsComplete(t *testing.T) {
 
 func TestWaitingIsCriticalUnlessAnotherOutlogDelivers(t *testing.T) {
 	dir := t.TempDir()
-	note, err := waitNote{Reason: "the port is taken"}.publish(dir)
+	note, err := waitStatus{Reason: "the port is taken"}.publish(dir)
 	require.NoError(t, err)
 	require.Equal(t, health.Critical, WhyWaiting(dir).Level())
 
@@ -148,16 +148,16 @@ func TestChildKeepsItsOwnSocketIfTheDefaultPortIsTaken(t *testing.T) {
 	a.port = web.NewPort(http.NotFoundHandler(), a.Log)
 	defer a.port.Close()
 	start := func() string {
-		ln, err := a.listener("", "")
+		ln, err := a.listen("", "")
 		require.NoError(t, err)
 		return ln.Addr().String()
 	}
 
-	predecessor, err := waitNote{Address: c.Access.Addr}.publish(c.Dir)
+	predecessor, err := waitStatus{Address: c.Access.Addr}.publish(c.Dir)
 	require.NoError(t, err)
-	_, err = a.listener("", "")
+	_, err = a.listen("", "")
 	require.Error(t, err, "it waits for the port of a predecessor")
-	withdrawWaitNote(predecessor)
+	withdrawWaitStatus(predecessor)
 
 	a.childAddress = start()
 	require.NotEqual(t, c.Access.Addr, a.childAddress)

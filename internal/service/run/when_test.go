@@ -58,8 +58,8 @@ func TestConstantIsAWarning(t *testing.T) {
 	}
 }
 
-// TestCheckTriesWhen on the waiting rows before the first start, and on the log after it.
-func TestCheckTriesWhen(t *testing.T) {
+// TestCheckDryRunsWhen on the waiting rows before the first start, and on the log after it.
+func TestCheckDryRunsWhen(t *testing.T) {
 	t.Parallel()
 	a := newApp(t)
 	a.emitOrders()

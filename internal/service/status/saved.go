@@ -18,54 +18,54 @@ import (
 // savedReasons evaluates a log's health if its node is not running, or does not respond. It
 // combines the health state that the node last saved with the log's current content. owner is nil
 // if no node is running.
-func savedReasons(ctx context.Context, db *store.DB, s admin.Status, owner *platform.Owner, config *run.Config) ([]health.Reason, error) {
-	q := private.Reader(db)
-	saved, _, err := health.ReadSavedState(ctx, q)
+func savedReasons(ctx context.Context, db *store.DB, status admin.Status, owner *platform.Owner, config *run.Config) ([]health.Reason, error) {
+	reader := private.Reader(db)
+	savedState, _, err := health.ReadSavedState(ctx, reader)
 	if err != nil {
 		return nil, err
 	}
 
-	f := health.Facts{
+	facts := health.Facts{
 		Now:     db.Now(),
-		Head:    s.Head,
+		Head:    status.Head,
 		Stopped: owner == nil,
-		Relay:   health.RelayFacts{Relay: s.Relay},
+		Relay:   health.RelayFacts{Relay: status.Relay},
 	}
-	f.Database.Damage = damage.ReadMarker(db.Path()).Err()
-	if f.Crashes, err = health.CountCrashes(ctx, db, f.Now.Add(-time.Hour), owner != nil); err != nil {
+	facts.Database.Damage = damage.ReadMarker(db.Path()).Err()
+	if facts.Crashes, err = health.CountCrashes(ctx, db, facts.Now.Add(-time.Hour), owner != nil); err != nil {
 		return nil, err
 	}
 	if owner != nil {
-		waits := time.Duration(s.Relay.LagSeconds * float64(time.Second))
-		f.Relay.RelayLag = health.RelayLag{
-			StalledFor: min(waits, f.Now.Sub(owner.StartedAt)),
-			OldestAge:  waits,
+		lag := time.Duration(status.Relay.LagSeconds * float64(time.Second))
+		facts.Relay.RelayLag = health.RelayLag{
+			StalledFor: min(lag, facts.Now.Sub(owner.StartedAt)),
+			OldestAge:  lag,
 		}
 	}
 
-	for _, stored := range s.Consumers {
-		c := health.ConsumerFacts{Consumer: stored}
-		if c.Running && owner != nil {
+	for _, stored := range status.Consumers {
+		consumerFacts := health.ConsumerFacts{Consumer: stored}
+		if consumerFacts.Running && owner != nil {
 			// Approximate the live status. The log shows which attempts are in flight, but not why other events
 			// wait.
-			c.Live = &consumer.Status{ActiveSince: owner.StartedAt, Running: int(c.Executing)}
-			c.Limit = config.Limit(c.Name)
+			consumerFacts.Live = &consumer.Status{ActiveSince: owner.StartedAt, Running: int(consumerFacts.Executing)}
+			consumerFacts.Limit = config.Limit(consumerFacts.Name)
 		}
-		if err := c.ReadPending(ctx, q, f.Now); err != nil {
+		if err := consumerFacts.ReadPending(ctx, reader, facts.Now); err != nil {
 			return nil, err
 		}
-		f.Consumers = append(f.Consumers, c)
+		facts.Consumers = append(facts.Consumers, consumerFacts)
 	}
 
-	var others []health.Reason
-	if s.Upstream != nil {
-		connected, err := fleet.HasConnected(ctx, q, "")
+	var fleetReasons []health.Reason
+	if status.Upstream != nil {
+		connected, err := fleet.HasConnected(ctx, reader, "")
 		if err != nil {
 			return nil, err
 		}
 		if !connected {
-			others = append(others, fleet.NotConnectedReason("the site's log has the cause"))
+			fleetReasons = append(fleetReasons, fleet.NotConnectedReason("the site's log has the cause"))
 		}
 	}
-	return health.Evaluate(f, saved, others...), nil
+	return health.Evaluate(facts, savedState, fleetReasons...), nil
 }

@@ -67,56 +67,56 @@ type Sizes struct {
 }
 
 // Read returns the status of a log. db must be that log's database.
-func Read(ctx context.Context, db *store.DB, r Request) (Document, error) {
-	d := Document{Dir: string(r.Log), At: time.Now()}
-	stored, err := readStored(ctx, db, r.Log)
+func Read(ctx context.Context, db *store.DB, req Request) (Document, error) {
+	doc := Document{Dir: string(req.Log), At: time.Now()}
+	stored, err := readStoredStatus(ctx, db, req.Log)
 	if err != nil {
-		return d, err
+		return doc, err
 	}
-	if d.Program, err = program.Of(ctx, db, r.Plugins); err != nil {
-		return d, err
+	if doc.Program, err = program.Of(ctx, db, req.Plugins); err != nil {
+		return doc, err
 	}
 
-	d.Owner, err = serviceclient.Owner(r.Log.Database())
+	doc.Owner, err = serviceclient.Owner(req.Log.Database())
 	if err != nil {
-		return d, err
+		return doc, err
 	}
-	if d.Owner != nil {
-		d.ask(ctx, r.Token)
+	if doc.Owner != nil {
+		doc.fetchLiveStatus(ctx, req.Token)
 	}
 
 	var reasons []health.Reason
-	if d.Running != nil {
-		reasons = slices.Clone(d.Running.Health)
+	if doc.Running != nil {
+		reasons = slices.Clone(doc.Running.Health)
 		// The caller adds its own --dir to the advice, relative to its working directory.
 		for i := range reasons {
 			reasons[i].Advice = human.RemoveDirFlag(reasons[i].Advice)
 		}
-	} else if reasons, err = savedReasons(ctx, db, stored, d.Owner, r.Config); err != nil {
-		return d, err
+	} else if reasons, err = savedReasons(ctx, db, stored, doc.Owner, req.Config); err != nil {
+		return doc, err
 	}
 
-	d.Waiting = run.WhyWaiting(r.Log.Options().Dir)
-	if d.Waiting != nil {
-		reasons = slices.Insert(reasons, 0, *d.Waiting)
+	doc.Waiting = run.WhyWaiting(req.Log.Options().Dir)
+	if doc.Waiting != nil {
+		reasons = slices.Insert(reasons, 0, *doc.Waiting)
 		slices.SortStableFunc(reasons, func(a, b health.Reason) int { return cmp.Compare(b.Level(), a.Level()) })
 	}
-	d.Snapshot = stored.With(reasons)
+	doc.Snapshot = stored.With(reasons)
 
-	if d.Tenants, err = countTenants(ctx, db, reasons, r.Config); err != nil {
-		return d, err
+	if doc.Tenants, err = countTenants(ctx, db, reasons, req.Config); err != nil {
+		return doc, err
 	}
-	if d.Bytes, err = SizesOf(r.Log); err != nil {
-		return d, err
+	if doc.Bytes, err = SizesOf(req.Log); err != nil {
+		return doc, err
 	}
 
 	// The oldest read of interest is the running node's, and not this command's.
-	d.WAL, err = db.WAL(ctx)
-	d.WAL.Oldest = nil
-	if d.Running != nil {
-		d.WAL.Oldest = d.Running.OldestReading
+	doc.WAL, err = db.WAL(ctx)
+	doc.WAL.Oldest = nil
+	if doc.Running != nil {
+		doc.WAL.Oldest = doc.Running.OldestReading
 	}
-	return d, err
+	return doc, err
 }
 
 func countTenants(ctx context.Context, db *store.DB, reasons []health.Reason, config *run.Config) (map[intake.State]int64, error) {
@@ -135,21 +135,21 @@ func countTenants(ctx context.Context, db *store.DB, reasons []health.Reason, co
 
 // readStoredStatus returns admin.ReadStatus with one correction: unless it has an archive, `outlog
 // run` does not prune events that were never offered to a target.
-func readStored(ctx context.Context, db *store.DB, log locate.Log) (admin.Status, error) {
-	s, err := admin.ReadStatus(ctx, db)
+func readStoredStatus(ctx context.Context, db *store.DB, log locate.Log) (admin.Status, error) {
+	status, err := admin.ReadStatus(ctx, db)
 	if err != nil {
-		return s, err
+		return status, err
 	}
-	if !s.Run || run.Archived(log.Folder()) {
-		return s, nil
+	if !status.Run || run.Archived(log.Folder()) {
+		return status, nil
 	}
 
-	h, err := retention.NoTargetHolder(ctx, private.Reader(db))
-	if h != nil && h.Position < s.PrunableThrough {
-		s.HeldBy = h
-		s.PrunableThrough = h.Position
+	holder, err := retention.NoTargetHolder(ctx, private.Reader(db))
+	if holder != nil && holder.Position < status.PrunableThrough {
+		status.HeldBy = holder
+		status.PrunableThrough = holder.Position
 	}
-	return s, err
+	return status, err
 }
 
 // IsWaiting reports whether an outlog is waiting to start, while no other outlog is delivering.
@@ -162,46 +162,46 @@ func (d *Document) AwaitsTarget() bool {
 
 // fetchLiveStatus requests the running node's status over HTTP. It sets either Running or
 // RunningError.
-func (d *Document) ask(ctx context.Context, token string) {
+func (d *Document) fetchLiveStatus(ctx context.Context, token string) {
 	if d.Owner.Address == "" {
 		d.RunningError = "it serves no HTTP"
 		return
 	}
 
-	r, err := serviceclient.Peer{Address: d.Owner.Address, Token: token}.Status(ctx)
+	live, err := serviceclient.Peer{Address: d.Owner.Address, Token: token}.Status(ctx)
 	if err != nil {
 		_, d.Silent = errors.AsType[*url.Error](err)
 		d.RunningError = err.Error()
 		return
 	}
-	d.Running = &r
+	d.Running = &live
 }
 
 // SizesOf measures the files of a log.
-func SizesOf(log locate.Log) (s Sizes, err error) {
+func SizesOf(log locate.Log) (sizes Sizes, err error) {
 	files := []struct {
 		path string
 		size *int64
 	}{
-		{log.Database(), &s.Database},
-		{log.Database() + "-wal", &s.WAL},
-		{log.Stream(), &s.Stream},
-		{log.Stream() + ".bad", &s.Quarantine},
+		{log.Database(), &sizes.Database},
+		{log.Database() + "-wal", &sizes.WAL},
+		{log.Stream(), &sizes.Stream},
+		{log.Stream() + ".bad", &sizes.Quarantine},
 	}
 	for _, f := range files {
 		*f.size, err = platform.DiskUsage(f.path)
 		if errors.Is(err, fs.ErrPermission) {
 			*f.size = -1
 		} else if err != nil {
-			return s, err
+			return sizes, err
 		}
 	}
 
-	s.Free = -1
-	if room, err := platform.SpaceOf(log.Folder()); err == nil {
-		s.Free = room.Free
+	sizes.Free = -1
+	if space, err := platform.SpaceOf(log.Folder()); err == nil {
+		sizes.Free = space.Free
 	}
-	return s, nil
+	return sizes, nil
 }
 
 // RateAdvice returns a note for each target that has recently hit its receiver's rate limit, unless

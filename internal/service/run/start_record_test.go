@@ -22,7 +22,7 @@ func TestEmptiedLogIsNoFirstStart(t *testing.T) {
 	require.ErrorContains(t, err, "is empty, although outlog has run there")
 
 	require.NoError(t, os.Remove(log))
-	require.NoError(t, c.mayStart(t.Context(), false))
+	require.NoError(t, c.preflight(t.Context(), false))
 	require.NoError(t, os.WriteFile(log, nil, 0o600))
 	launch(t, c)
 }

@@ -26,7 +26,7 @@ func (r *Runner) HurryDelayed(ctx context.Context, within time.Duration) error {
 		return err
 	}
 
-	q := parked.Queue{Consumer: r.config.Targets[0].Name}
+	queue := parked.Queue{Consumer: r.config.Targets[0].Name}
 	var after int64
 	for {
 		page, err := r.node.Log().Read(ctx, after, outbox.Page{Rows: 100})
@@ -42,7 +42,7 @@ func (r *Runner) HurryDelayed(ctx context.Context, within time.Duration) error {
 				if page[i].Wait(tx.Now()) > within {
 					continue
 				}
-				if _, err := q.SendNow(ctx, tx, parked.HistoryEntry{}, &page[i]); err != nil {
+				if _, err := queue.SendNow(ctx, tx, parked.HistoryEntry{}, &page[i]); err != nil {
 					return err
 				}
 			}
@@ -71,23 +71,23 @@ func (r *Runner) HasEventsForTarget(ctx context.Context) (bool, error) {
 
 // Undelivered explains a Summary that is not OK: it counts the invalid rows and the failed
 // deliveries, and gives the reasons of the first ten.
-func (r *Runner) Undelivered(ctx context.Context, s Summary) (string, error) {
-	count := s.Invalid
-	for _, t := range s.Targets {
-		count += t.Failing + t.Dead
+func (r *Runner) Undelivered(ctx context.Context, summary Summary) (string, error) {
+	count := summary.Invalid
+	for _, target := range summary.Targets {
+		count += target.Failing + target.Dead
 	}
-	list, err := admin.ListFailed(ctx, r.node.Store(), "", admin.Dead|admin.Retrying, 10)
+	failures, err := admin.ListFailed(ctx, r.node.Store(), "", admin.Dead|admin.Retrying, 10)
 	if err != nil {
 		return "", err
 	}
 
 	var text strings.Builder
 	fmt.Fprintf(&text, "%d of the committed events did not arrive:", count)
-	for _, d := range list {
-		if fullError, found := r.errorFromHistory(ctx, d.EventID, d.Consumer); found {
-			d.Error = fullError
+	for _, failure := range failures {
+		if fullError, found := r.errorFromHistory(ctx, failure.EventID, failure.Consumer); found {
+			failure.Error = fullError
 		}
-		fmt.Fprintf(&text, "\n%s of %s %s: %s", d.Type, d.AggregateType, d.AggregateID, d.Error)
+		fmt.Fprintf(&text, "\n%s of %s %s: %s", failure.Type, failure.AggregateType, failure.AggregateID, failure.Error)
 	}
 	return text.String(), nil
 }

@@ -31,13 +31,13 @@ func (r *Runner) openTargets(ctx context.Context) error {
 	}
 
 	// The start continues after an error here, so that the node can report an unreadable log.
-	leftOut, _ := r.leftOutBy(ctx, r.config)
-	if _, err := r.applyTargets(ctx, targets, leftOut); err != nil {
+	warnings, _ := r.unsentBacklogWarnings(ctx, r.config)
+	if _, err := r.applyTargets(ctx, targets, warnings); err != nil {
 		return err
 	}
 
-	for _, t := range r.targets.List() {
-		r.log.Info("target", "name", t.Name, "to", t.Text)
+	for _, target := range r.targets.List() {
+		r.log.Info("target", "name", target.Name, "to", target.Text)
 	}
 	r.warnOfShortTokens(r.config)
 
@@ -52,13 +52,13 @@ func (r *Runner) openTargets(ctx context.Context) error {
 
 // applyTargets makes the given targets the running ones. If that succeeds, it logs the warnings,
 // which come from unsentBacklogWarnings.
-func (r *Runner) applyTargets(ctx context.Context, targets []Target, leftOut []string) (deliver.Changes, error) {
+func (r *Runner) applyTargets(ctx context.Context, targets []Target, warnings []string) (deliver.Changes, error) {
 	changes, err := r.targets.Apply(ctx, targets)
 	if err != nil {
 		return changes, err
 	}
 
-	for _, text := range leftOut {
+	for _, text := range warnings {
 		r.log.Warn("the new configuration does not send some waiting events", "detail", text)
 	}
 	return changes, nil
@@ -67,11 +67,11 @@ func (r *Runner) applyTargets(ctx context.Context, targets []Target, leftOut []s
 // unsentBacklogWarnings returns a warning for each target whose waiting events a new configuration
 // would no longer send. If it cannot count one target's events, it returns the error together with
 // the warnings about the other targets.
-func (r *Runner) leftOutBy(ctx context.Context, c *Config) (warnings []string, failed error) {
-	count := func(name string) []delivery.UndeliveredCount {
+func (r *Runner) unsentBacklogWarnings(ctx context.Context, config *Config) (warnings []string, countErr error) {
+	countBacklog := func(name string) []delivery.UndeliveredCount {
 		byType, err := delivery.CountUndelivered(ctx, private.Reader(r.node.Store()), name)
 		if err != nil {
-			failed = fmt.Errorf("could not count the waiting events of %s: %w", name, err)
+			countErr = fmt.Errorf("could not count the waiting events of %s: %w", name, err)
 		}
 		return byType
 	}
@@ -82,39 +82,39 @@ func (r *Runner) leftOutBy(ctx context.Context, c *Config) (warnings []string, f
 	}
 
 	// Check the targets whose `types` have become narrower.
-	for _, t := range c.Targets {
-		if !check.MayDropAType(ctx, r.node.Store(), t) {
+	for _, target := range config.Targets {
+		if !check.MayDropAType(ctx, r.node.Store(), target) {
 			continue
 		}
 
-		takes := typepattern.Matcher(t.Types...)
-		var leftOut int64
-		for _, events := range count(t.Name) {
-			if takes(events.Type) {
+		matchesType := typepattern.Matcher(target.Types...)
+		var unsent int64
+		for _, events := range countBacklog(target.Name) {
+			if matchesType(events.Type) {
 				continue
 			}
-			leftOut += events.Open - events.Delayed
+			unsent += events.Open - events.Delayed
 			if events.Delayed > 0 {
 				warnings = append(warnings, fmt.Sprintf("%s sets aside %s; %s",
-					t.Name, human.Count(events.Delayed, "delayed event", "delayed events"), parked.DelayedAdvice(t.Name, events.Type)))
+					target.Name, human.Count(events.Delayed, "delayed event", "delayed events"), parked.DelayedAdvice(target.Name, events.Type)))
 			}
 		}
-		warn("the new types of %s leave out %s; if that is a mistake, correct them, and see `outlog targets reset --help`", t.Name, leftOut)
+		warn("the new types of %s leave out %s; if that is a mistake, correct them, and see `outlog targets reset --help`", target.Name, unsent)
 	}
 
 	// Check the running targets that the new configuration removes.
-	for _, t := range r.targets.List() {
-		if _, err := c.Target(t.Name); err == nil {
+	for _, target := range r.targets.List() {
+		if _, err := config.Target(target.Name); err == nil {
 			continue
 		}
 
-		var kept int64
-		for _, events := range count(t.Name) {
-			kept += events.Open
+		var backlog int64
+		for _, events := range countBacklog(target.Name) {
+			backlog += events.Open
 		}
-		warn("%s is no longer in the file, and keeps %s; put it back to deliver them", t.Name, kept)
+		warn("%s is no longer in the file, and keeps %s; put it back to deliver them", target.Name, backlog)
 	}
-	return warnings, failed
+	return warnings, countErr
 }
 
 // storedTypes returns the sorted type patterns with which a target last ran. A new target has none.
@@ -129,59 +129,59 @@ func (r *Runner) storedTypes(ctx context.Context, name string) ([]string, error)
 
 // hasPendingTypeChange reports whether a target's configured types differ from those stored in the
 // log. It returns false for a new target, and after an error.
-func (r *Runner) lacksTypes(ctx context.Context, t Target) bool {
+func (r *Runner) hasPendingTypeChange(ctx context.Context, t Target) bool {
 	stored, err := r.storedTypes(ctx, t.Name)
 	if err != nil {
 		return false
 	}
 
-	configured := slices.Sorted(slices.Values(patternsOf(t)))
+	configured := slices.Sorted(slices.Values(typePatterns(t)))
 	return len(stored) > 0 && !slices.Equal(stored, configured)
 }
 
 // typeChange describes a target whose `types` a reload changes. Target has the new settings.
-type retyped struct {
+type typeChange struct {
 	Target
-	cursor   int64
-	patterns string // A JSON array, as stored in the log.
+	oldCursor   int64
+	oldPatterns string // A JSON array, as stored in the log.
 }
 
-// retypedBy returns the targets whose types a configuration changes.
-func (r *Runner) retypedBy(ctx context.Context, c *Config) (list []retyped) {
-	for _, t := range c.Targets {
-		if !r.lacksTypes(ctx, t) {
+// findTypeChanges returns the targets whose types a configuration changes.
+func (r *Runner) findTypeChanges(ctx context.Context, config *Config) (changes []typeChange) {
+	for _, target := range config.Targets {
+		if !r.hasPendingTypeChange(ctx, target) {
 			continue
 		}
 
-		before := retyped{Target: t, cursor: r.live(t.Name).Position, patterns: "[]"}
+		change := typeChange{Target: target, oldCursor: r.liveStatus(target.Name).Position, oldPatterns: "[]"}
 		// If the old patterns cannot be read, the later warning counts too many events, which is safer than
 		// too few.
 		_ = private.Reader(r.node.Store()).
-			QueryRowContext(ctx, `SELECT types FROM outlog_consumers WHERE name = ?`, t.Name).
-			Scan(&before.patterns)
-		list = append(list, before)
+			QueryRowContext(ctx, `SELECT types FROM outlog_consumers WHERE name = ?`, target.Name).
+			Scan(&change.oldPatterns)
+		changes = append(changes, change)
 	}
-	return list
+	return changes
 }
 
 // awaitTypeChanges waits until the targets have stored their new types, or until ctx ends. It
 // returns warnings about existing events of those types that the targets will not send. It ignores
 // errors, because the targets log the same warnings themselves.
-func (r *Runner) leftOutOfNewTypes(ctx context.Context, targets []retyped) (warnings []string) {
-	for _, t := range targets {
-		for ctx.Err() == nil && r.lacksTypes(ctx, t.Target) {
+func (r *Runner) awaitTypeChanges(ctx context.Context, changes []typeChange) (warnings []string) {
+	for _, change := range changes {
+		for ctx.Err() == nil && r.hasPendingTypeChange(ctx, change.Target) {
 			retry.Sleep(ctx, 5*time.Millisecond)
 		}
 
-		warnings = slices.Concat(warnings, r.alreadyPassedWarnings(ctx, t), r.overtakenWarnings(ctx, t))
+		warnings = slices.Concat(warnings, r.alreadyPassedWarnings(ctx, change), r.overtakenWarnings(ctx, change))
 	}
 	return warnings
 }
 
 // alreadyPassedWarnings warns of events of a target's new types that its cursor has already passed.
-func (r *Runner) alreadyPassedWarnings(ctx context.Context, change retyped) []string {
+func (r *Runner) alreadyPassedWarnings(ctx context.Context, change typeChange) []string {
 	reader := private.Reader(r.node.Store())
-	count, first, err := delivery.CountSkippedOfNewTypes(ctx, reader, change.Name, change.patterns)
+	count, first, err := delivery.CountSkippedOfNewTypes(ctx, reader, change.Name, change.oldPatterns)
 	if err != nil {
 		return nil
 	}
@@ -195,9 +195,9 @@ func (r *Runner) alreadyPassedWarnings(ctx context.Context, change retyped) []st
 
 // overtakenWarnings warns of events of a target's new types that it skips because they would arrive
 // out of order.
-func (r *Runner) overtakenWarnings(ctx context.Context, change retyped) []string {
+func (r *Runner) overtakenWarnings(ctx context.Context, change typeChange) []string {
 	reader := private.Reader(r.node.Store())
-	count, since, err := delivery.CountOvertaken(ctx, reader, change.Name, change.cursor)
+	count, since, err := delivery.CountOvertaken(ctx, reader, change.Name, change.oldCursor)
 	if err != nil {
 		return nil
 	}

@@ -64,7 +64,7 @@ func TestRandomAlarmsFit(t *testing.T) {
 		m := outageOf(t, targets, strings.Repeat([]string{"x", "€", "&", `"`, "🔥"}[random.IntN(5)], random.IntN(1<<random.IntN(12))))
 		lastTarget := fmt.Sprintf(`notify_when: any(.health[]; .component == "consumer target%d")`, targets-1)
 		to, bodies := limited(t, size, []int{400, 413, 422, 500}[random.IntN(4)], lastTarget)
-		_, err := to.post(t.Context(), m)
+		_, err := to.sendMessage(t.Context(), m)
 		require.NoError(t, err)
 
 		first, last := (*bodies)[0], (*bodies)[len(*bodies)-1]
@@ -79,35 +79,35 @@ func TestRandomAlarmsFit(t *testing.T) {
 		text := short["text"].(string)
 		require.Regexp(t, "^Deliveries to target0", text)
 		require.True(t, strings.HasSuffix(text, m.Log), text)
-		require.Equal(t, text != whole["text"], strings.Contains(text, leftOut))
+		require.Equal(t, text != whole["text"], strings.Contains(text, shortenedNotice))
 		require.NotContains(t, text, string(utf8.RuneError))
 		require.Zero(t, strings.Count(text, "`")%2, text)
 	}
 }
 
-func TestClipLeavesNoPartOfACommand(t *testing.T) {
+func TestTruncateLeavesNoPartOfACommand(t *testing.T) {
 	const text = "use `outlog retry --target crm2` now"
-	require.Equal(t, "use …", clip(text, strings.Index(text, "2")))
-	require.Equal(t, "use `outlog retry --target crm2` …", clip(text, strings.Index(text, "now")))
+	require.Equal(t, "use …", truncate(text, strings.Index(text, "2")))
+	require.Equal(t, "use `outlog retry --target crm2` …", truncate(text, strings.Index(text, "now")))
 }
 
 // TestOtherRefusalsShortenNothing, so that the retry brings the whole alarm.
 func TestOtherRefusalsShortenNothing(t *testing.T) {
 	for _, status := range []int{401, 403, 429, 502, 503} {
 		to, bodies := limited(t, 4096, status, "")
-		_, err := to.post(t.Context(), outageOf(t, 30, "no connection"))
+		_, err := to.sendMessage(t.Context(), outageOf(t, 30, "no connection"))
 		require.ErrorContains(t, err, fmt.Sprint(status))
 		require.Len(t, *bodies, 1)
 	}
 }
 
 // TestTestIsAsLargeAsAnAlarm, so it fails where no alarm fits.
-func TestTestIsAsLargeAsAnAlarm(t *testing.T) {
+func TestSendTestIsAsLargeAsAnAlarm(t *testing.T) {
 	to, bodies := limited(t, 4096, 400, "")
 	shortenedTo, err := to.Test(t.Context())
 	require.NoError(t, err)
 	require.Len(t, (*bodies)[1], shortenedTo)
-	require.Greater(t, len((*bodies)[0]), len(outageOf(t, 2*described, strings.Repeat("x", 200)).document().JSON))
+	require.Greater(t, len((*bodies)[0]), len(outageOf(t, 2*maxReasonsPerSection, strings.Repeat("x", 200)).document().JSON))
 
 	to, _ = limited(t, 500, 400, "")
 	_, err = to.Test(t.Context())
@@ -166,14 +166,14 @@ func TestRealNtfy(t *testing.T) {
 		require.NoError(t, err)
 		require.Regexp(t, "^This is a test", latestOf(t, url+"/shop").Message)
 		for _, m := range []message{outageOf(t, 1, "no connection"), outageOf(t, 5, "no connection"), outageOf(t, 200, strings.Repeat("€", 500))} {
-			_, err := manual.post(t.Context(), m)
+			_, err := manual.sendMessage(t.Context(), m)
 			require.NoError(t, err)
 			got := latestOf(t, url+"/shop")
 			require.Nil(t, got.Attachment)
 			require.Equal(t, "outlog", got.Title)
 			require.Regexp(t, `^Deliveries to target0.* are stalled\.\ntarget0 has failed`, got.Message)
 
-			_, err = NewRecipient(configOf(t, "notify: %s/plain", url), webhook.NewSecret()).post(t.Context(), m)
+			_, err = NewRecipient(configOf(t, "notify: %s/plain", url), webhook.NewSecret()).sendMessage(t.Context(), m)
 			require.NoError(t, err)
 		}
 	}

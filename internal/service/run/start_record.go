@@ -12,9 +12,9 @@ import (
 	"outlog/node"
 )
 
-// startedName is the file in the data directory that records how the service was last started.
+// startRecordName is the file in the data directory that records how the service was last started.
 // Other commands read it, so that they see the same settings from any working directory.
-const startedName = "settings.json"
+const startRecordName = "settings.json"
 
 // startRecord describes how the service was last started. It holds no secrets.
 type startRecord struct {
@@ -27,23 +27,23 @@ type startRecord struct {
 	// Archives is true if the service writes events to an archive before it deletes them.
 	Archives bool `json:"archives,omitempty"`
 	// HasChild is true if the service runs the application as its child process.
-	Application bool `json:"application,omitempty"`
+	HasChild bool `json:"application,omitempty"`
 }
 
 // recordStart writes the start record. It refuses to overwrite a user's file of the same name. The
 // caller must own the data directory.
-func (c *Config) recordStart(hasApplication bool) error {
-	path := filepath.Join(c.Dir, startedName)
+func (c *Config) recordStart(hasChild bool) error {
+	path := filepath.Join(c.Dir, startRecordName)
 	if hasForeignRecord(c.Dir) {
 		return fmt.Errorf("%s is not outlog's file, so it was kept; give outlog a directory of its own with dir", path)
 	}
 
 	record := startRecord{
-		Dir:         realPath(c.Dir),
-		File:        platform.Absolute(c.File),
-		Flags:       c.Overrides(),
-		Archives:    c.Archive != "",
-		Application: hasApplication,
+		Dir:      realPath(c.Dir),
+		File:     platform.Absolute(c.File),
+		Flags:    c.Overrides(),
+		Archives: c.Archive != "",
+		HasChild: hasChild,
 	}
 	text, err := json.MarshalIndent(record, "", "  ")
 	if err != nil {
@@ -59,7 +59,7 @@ func (c *Config) recordStart(hasApplication bool) error {
 // hasForeignRecord reports whether settings.json holds valid JSON that is not a start record. A
 // file with invalid JSON counts as outlog's own, damaged record.
 func hasForeignRecord(dir string) bool {
-	r, err := readRecord(dir)
+	r, err := readStartRecord(dir)
 	if err != nil {
 		return errors.As(err, new(*json.UnmarshalTypeError))
 	}
@@ -75,43 +75,43 @@ func (c *Config) refuseEmptiedLog() error {
 
 	// If the log was deleted, forget the earlier start, because the new log is empty at first.
 	if _, err := os.Stat(node.DatabasePath(c.Dir)); errors.Is(err, os.ErrNotExist) {
-		_ = os.Remove(filepath.Join(c.Dir, startedName)) // the node reports a directory that cannot be written
-		_ = os.Remove(stakesPath(logIn(c.Dir)))
+		_ = os.Remove(filepath.Join(c.Dir, startRecordName)) // the node reports a directory that cannot be written
+		_ = os.Remove(preconditionsPath(resolvedLogPath(c.Dir)))
 	}
 
-	if isEmptied(c.Dir) {
-		return damaged(c.Dir, errEmptied)
+	if isLogFileEmpty(c.Dir) {
+		return newDamagedError(c.Dir, errEmptyLogFile)
 	}
 	return nil
 }
 
 // LastStartInput returns the configuration file and the flags of the last start in a data
 // directory.
-func Started(dir string) (in settings.Input, found bool) {
-	r, err := readRecord(dir)
+func LastStartInput(dir string) (input settings.Input, found bool) {
+	record, err := readStartRecord(dir)
 	if err != nil {
-		return in, false
+		return input, false
 	}
 
 	// The record in a copy would lead to the original's files and servers.
-	isCopy := r.Dir != realPath(dir)
+	isCopy := record.Dir != realPath(dir)
 	// With a forged record, another user could make root read and write any file.
-	isUntrusted := ownerBesideRoot(filepath.Join(dir, startedName)) != ""
+	isUntrusted := otherOwnerIfRoot(filepath.Join(dir, startRecordName)) != ""
 	if isCopy || isUntrusted {
-		return in, false
+		return input, false
 	}
 
-	if !isRegularFile(r.File) {
-		r.File = "" // The file was removed, or was a pipe.
+	if !isRegularFile(record.File) {
+		record.File = "" // The file was removed, or was a pipe.
 	}
-	if r.Flags == nil {
-		r.Flags = map[string][]string{}
+	if record.Flags == nil {
+		record.Flags = map[string][]string{}
 	}
-	isDirFromFile := !r.chosenByFlag() && Describes(r.File, dir)
+	isDirFromFile := !record.isDirFromFlags() && UsesDataDir(record.File, dir)
 	if !isDirFromFile {
-		r.Flags["dir"] = []string{dir}
+		record.Flags["dir"] = []string{dir}
 	}
-	return settings.Input{File: relativePath(r.File), Started: r.Flags}, true
+	return settings.Input{File: relativePath(record.File), Started: record.Flags}, true
 }
 
 func isRegularFile(path string) bool {
@@ -124,7 +124,7 @@ func isRegularFile(path string) bool {
 
 // DirsUsedBy returns the data directories next to a configuration file that were last started from
 // that file. It relies on their start records, because the file may have been edited since.
-func LogsOf(file string) (dirs []string) {
+func DirsUsedBy(file string) (dirs []string) {
 	if file == "" {
 		return nil
 	}
@@ -139,12 +139,12 @@ func LogsOf(file string) (dirs []string) {
 			continue
 		}
 
-		r, err := readRecord(dir)
+		record, err := readStartRecord(dir)
 		if err != nil {
 			continue
 		}
-		isCopy := r.Dir != realPath(dir)
-		isDirFromFile := realPath(r.File) == realPath(file) && !r.chosenByFlag()
+		isCopy := record.Dir != realPath(dir)
+		isDirFromFile := realPath(record.File) == realPath(file) && !record.isDirFromFlags()
 		if isDirFromFile && !isCopy {
 			dirs = append(dirs, dir)
 		}
@@ -154,47 +154,47 @@ func LogsOf(file string) (dirs []string) {
 
 // isDirFromFlags reports whether a flag or its variable determined the data directory, rather than
 // the configuration file.
-func (r startRecord) chosenByFlag() bool { return len(r.Flags["dir"])+len(r.Flags["db"]) > 0 }
+func (r startRecord) isDirFromFlags() bool { return len(r.Flags["dir"])+len(r.Flags["db"]) > 0 }
 
 // warnOfFormerLogs warns if a start would create a new log although the configuration file has used
 // another log before. That happens after an edit of `database` or `dir`.
 func (c *Config) warnOfFormerLogs() {
 	start := startRecord{Flags: c.Overrides()}
-	if c.Dir == "" || start.chosenByFlag() || platform.Exists(node.DatabasePath(c.Dir)) {
+	if c.Dir == "" || start.isDirFromFlags() || platform.Exists(node.DatabasePath(c.Dir)) {
 		return
 	}
 
-	for _, dir := range LogsOf(c.File) {
+	for _, dir := range DirsUsedBy(c.File) {
 		c.warnf("dir", "a start begins an empty log, but this file has used the log in %s, which keeps its undelivered events and signing secrets; to continue there, set dir to it", dir)
 	}
 }
 
 // warnOfMissingConfigFile warns if the configuration file of the last start no longer exists.
-func (c *Config) warnOfLostFile() {
+func (c *Config) warnOfMissingConfigFile() {
 	if c.File != "" {
 		return
 	}
-	if r, _ := readRecord(c.Dir); r.File != "" {
+	if r, _ := readStartRecord(c.Dir); r.File != "" {
 		c.Warnings = append(c.Warnings, c.Redact("the last start has read "+relativePath(r.File)+", which is gone, so these settings are only its flags and variables; put the file back before the next start"))
 	}
 }
 
-func readRecord(dir string) (r startRecord, err error) {
-	err = readJSON(filepath.Join(dir, startedName), &r)
+func readStartRecord(dir string) (r startRecord, err error) {
+	err = readJSON(filepath.Join(dir, startRecordName), &r)
 	return r, err
 }
 
 // UsesArchive reports whether the service last ran with an archive. Unlike LastStartInput, it also
 // trusts the record of a copy or of another user, because the result leads to no file.
 func Archived(dir string) bool {
-	r, _ := readRecord(dir)
+	r, _ := readStartRecord(dir)
 	return r.Archives
 }
 
 // CopyStartRecord copies the start record and the times of a deployment overlap into a backup, if
 // they exist. The record applies again once the backup is restored to the original path.
-func CopyRecord(from, to string) error {
-	for _, name := range []string{startedName, filepath.Base(overlapPath(from))} {
+func CopyStartRecord(from, to string) error {
+	for _, name := range []string{startRecordName, filepath.Base(overlapPath(from))} {
 		text, err := os.ReadFile(filepath.Join(from, name))
 		if errors.Is(err, os.ErrNotExist) {
 			continue
@@ -210,7 +210,7 @@ func CopyRecord(from, to string) error {
 }
 
 // UsesDataDir reports whether dir is the data directory of a configuration file.
-func Describes(file, dir string) bool {
+func UsesDataDir(file, dir string) bool {
 	configuredDir, err := FindDir(file)
 	if err != nil {
 		return false
@@ -221,10 +221,10 @@ func Describes(file, dir string) bool {
 // ConfigFileNextTo looks in a data directory's parent folder for a configuration file that uses the
 // directory. It returns "" if there is none. It ignores another user's file, because the parent
 // folder may be writable by all users.
-func FileNextTo(dir string) string {
+func ConfigFileNextTo(dir string) string {
 	for _, name := range []string{FileName, "outlog.yml"} {
 		file := filepath.Join(filepath.Dir(platform.Absolute(dir)), name)
-		if platform.IsTrusted(file) && Describes(file, dir) {
+		if platform.IsTrusted(file) && UsesDataDir(file, dir) {
 			return relativePath(file)
 		}
 	}

@@ -21,7 +21,7 @@ import (
 // waitStatus says why an outlog process is waiting instead of running the service. Each waiting
 // process writes it to a file of its own, which commands such as `outlog status` read. The file is
 // valid only while its process holds a lock on it.
-type waitNote struct {
+type waitStatus struct {
 	Reason        string    `json:"reason"`
 	Since         time.Time `json:"since"`
 	AwaitsRestore bool      `json:"awaits_restore"`
@@ -32,9 +32,9 @@ type waitNote struct {
 // the byte that is locked.
 const lockedByte = "\n"
 
-func waitNotePrefix(dir string) string { return node.DatabasePath(dir) + ".waiter-" }
+func waitStatusPrefix(dir string) string { return node.DatabasePath(dir) + ".waiter-" }
 
-func temporaryWaitNotePrefix(dir string) string {
+func temporaryWaitStatusPrefix(dir string) string {
 	hash := sha256.Sum256([]byte(platform.Resolve(platform.Absolute(dir))))
 	return filepath.Join(os.TempDir(), fmt.Sprintf("outlog-waiter-%x-", hash[:8]))
 }
@@ -42,26 +42,26 @@ func temporaryWaitNotePrefix(dir string) string {
 // publish writes the status file into the data directory. It uses the system's temporary folder
 // instead if that fails, or if the directory is being restored. The caller must pass the returned
 // lock to withdrawWaitStatus.
-func (n waitNote) publish(dir string) (*flock.Flock, error) {
-	if !n.AwaitsRestore {
-		if lock, err := n.write(waitNotePrefix(dir)); err == nil {
+func (s waitStatus) publish(dir string) (*flock.Flock, error) {
+	if !s.AwaitsRestore {
+		if lock, err := s.write(waitStatusPrefix(dir)); err == nil {
 			return lock, nil
 		}
 	}
-	return n.write(temporaryWaitNotePrefix(dir))
+	return s.write(temporaryWaitStatusPrefix(dir))
 }
 
 // write creates and locks a status file whose path begins with prefix. It first deletes the files
 // that killed processes have left there.
-func (n waitNote) write(prefix string) (*flock.Flock, error) {
-	others, _ := withPrefix(prefix) // CreateTemp reports a missing folder.
+func (s waitStatus) write(prefix string) (*flock.Flock, error) {
+	others, _ := pathsWithPrefix(prefix) // CreateTemp reports a missing folder.
 	for _, path := range others {
 		if platform.IsTrusted(path) && !isLocked(path) {
 			_ = os.Remove(path)
 		}
 	}
 
-	text, err := json.Marshal(n)
+	text, err := json.Marshal(s)
 	if err != nil {
 		return nil, err
 	}
@@ -73,14 +73,14 @@ func (n waitNote) write(prefix string) (*flock.Flock, error) {
 	lock := flock.New(file.Name(), flock.SetFlag(os.O_RDWR))
 	_, err = file.WriteString(lockedByte + string(text))
 	if err := errors.Join(err, file.Close(), lock.Lock()); err != nil {
-		withdrawWaitNote(lock)
+		withdrawWaitStatus(lock)
 		return nil, err
 	}
 	return lock, nil
 }
 
 // withdrawWaitStatus deletes a published status file. lock may be nil.
-func withdrawWaitNote(lock *flock.Flock) {
+func withdrawWaitStatus(lock *flock.Flock) {
 	if lock != nil {
 		_ = lock.Close()
 		_ = os.Remove(lock.Path()) // Commands ignore a file that is not locked.
@@ -99,65 +99,65 @@ func isLocked(path string) bool {
 }
 
 // readWaitStatuses returns the status of each process that waits for a data directory.
-func readWaitNotes(dir string) (notes []waitNote) {
+func readWaitStatuses(dir string) (statuses []waitStatus) {
 	if dir == "" {
 		return nil
 	}
-	paths, _ := withPrefix(waitNotePrefix(dir)) // The directory may be missing.
-	temporary, _ := withPrefix(temporaryWaitNotePrefix(dir))
+	paths, _ := pathsWithPrefix(waitStatusPrefix(dir)) // The directory may be missing.
+	temporary, _ := pathsWithPrefix(temporaryWaitStatusPrefix(dir))
 	temporary = slices.DeleteFunc(temporary, func(path string) bool { return !platform.IsTrusted(path) })
 
 	for _, path := range slices.Concat(paths, temporary) {
 		if !isLocked(path) {
 			continue
 		}
-		if note, err := readWaitNote(path); err == nil { // Otherwise it has just been withdrawn.
-			notes = append(notes, note)
+		if status, err := readWaitStatus(path); err == nil { // Otherwise it has just been withdrawn.
+			statuses = append(statuses, status)
 		}
 	}
-	return notes
+	return statuses
 }
 
-func readWaitNote(path string) (note waitNote, err error) {
+func readWaitStatus(path string) (status waitStatus, err error) {
 	file, err := os.Open(path)
 	if err != nil {
-		return note, err
+		return status, err
 	}
 	defer file.Close()
 
 	if _, err := file.Seek(int64(len(lockedByte)), io.SeekStart); err != nil {
-		return note, err
+		return status, err
 	}
-	err = json.NewDecoder(file).Decode(&note)
-	return note, err
+	err = json.NewDecoder(file).Decode(&status)
+	return status, err
 }
 
 // WhyWaiting returns why an outlog waits for a data directory, or nil if none does. The reason is critical
 // unless another outlog delivers from that directory.
 func WhyWaiting(dir string) *health.Reason {
-	notes := readWaitNotes(dir)
-	if len(notes) == 0 {
+	statuses := readWaitStatuses(dir)
+	if len(statuses) == 0 {
 		return nil
 	}
 
-	note := notes[0]
+	status := statuses[0]
 	if isServed(dir) {
-		return new(health.SuccessorWaits.ReasonSince(health.ProcessStage, note.Since, "a second outlog is waiting: "+note.Reason,
+		return new(health.SuccessorWaits.ReasonSince(health.ProcessStage, status.Since, "a second outlog is waiting: "+status.Reason,
 			"this is normal during a deployment; otherwise stop one of the two"))
 	}
-	return new(health.NotStarted.ReasonSince(health.ProcessStage, note.Since, "outlog is waiting, so nothing is delivered: "+note.Reason,
+	return new(health.NotStarted.ReasonSince(health.ProcessStage, status.Since, "outlog is waiting, so nothing is delivered: "+status.Reason,
 		"remove the cause; the application runs, its rows wait, and outlog tries again by itself"))
 }
 
 // AwaitsRestore reports whether an outlog waits because its data directory has disappeared.
 func AwaitsRestore(dir string) bool {
-	return slices.ContainsFunc(readWaitNotes(dir), func(n waitNote) bool { return n.AwaitsRestore })
+	return slices.ContainsFunc(readWaitStatuses(dir), func(s waitStatus) bool { return s.AwaitsRestore })
 }
 
 // waiterListensOn reports whether an outlog that waits for a data directory listens on the given
 // address.
 func waiterListensOn(dir, address string) bool {
-	return slices.ContainsFunc(readWaitNotes(dir), func(n waitNote) bool { return n.Address == address })
+	return slices.ContainsFunc(readWaitStatuses(dir), func(s waitStatus) bool { return s.Address == address })
 }
 
 // isServed reports whether a service, and not just a command, owns a data directory.

@@ -21,7 +21,7 @@ import (
 
 // markTimeout limits how long taking the marks may delay the application's start. For a file
 // without a mark, the intake uses the timestamps of the rows instead.
-const markTime = 10 * time.Second
+const markTimeout = 10 * time.Second
 
 func marksPath(dir string) string { return node.DatabasePath(dir) + ".marks" }
 
@@ -36,7 +36,7 @@ func readMarks(dir string) *intake.Marks {
 
 // saveMarksIfAbsent stores the marks unless some are stored already. The earlier marks must win,
 // because the rows that the application has written since then must be delivered too.
-func keepMarks(dir string, m *intake.Marks) error {
+func saveMarksIfAbsent(dir string, m *intake.Marks) error {
 	if readMarks(dir) != nil {
 		return nil
 	}
@@ -45,11 +45,11 @@ func keepMarks(dir string, m *intake.Marks) error {
 
 // markSources returns marks for the current last row of each of the application's files. It skips
 // the files that it cannot read.
-func (c *Config) mark(ctx context.Context) *intake.Marks {
-	ctx, cancel := context.WithTimeout(ctx, markTime)
+func (c *Config) markSources(ctx context.Context) *intake.Marks {
+	ctx, cancel := context.WithTimeout(ctx, markTimeout)
 	defer cancel()
 
-	m := &intake.Marks{At: time.Now()}
+	marks := &intake.Marks{At: time.Now()}
 	paths := c.outboxFiles()
 	if c.Pattern != nil {
 		tenants, _ := c.TenantFiles() // the start reports a folder that cannot be read
@@ -61,47 +61,47 @@ func (c *Config) mark(ctx context.Context) *intake.Marks {
 		if err != nil {
 			continue
 		}
-		m.Add(ctx, source)
+		marks.Add(ctx, source)
 		_ = source.Close() // The file was only read.
 	}
-	return m
+	return marks
 }
 
 // ChooseFrom saves an operator's choice of --from for the next start. The service must not be
 // running. c is nil if the settings are unknown.
-func ChooseFrom(ctx context.Context, c *Config, dir, from string) error {
+func ChooseFrom(ctx context.Context, config *Config, dir, from string) error {
 	if !platform.Exists(marksPath(dir)) {
 		marks := &intake.Marks{At: time.Now()}
-		if c != nil {
-			marks = c.mark(ctx)
+		if config != nil {
+			marks = config.markSources(ctx)
 		}
-		if err := keepMarks(dir, marks); err != nil {
+		if err := saveMarksIfAbsent(dir, marks); err != nil {
 			return err
 		}
 	}
 
-	last := readRecovery(dir)
-	last.From = from
-	return writeJSON(recoveryPath(dir), last)
+	record := readRecovery(dir)
+	record.From = from
+	return writeJSON(recoveryPath(dir), record)
 }
 
 // applyRecoveryChoice overrides the setting `from` with the choice of a pending recovery. Otherwise
 // a `--from now` that was left on the command line would skip the rows that the damaged log has not
 // delivered.
-func (c *Config) takeChoice() {
-	c.choice = readRecovery(c.Dir)
-	c.From = cmp.Or(c.choice.From, c.From)
+func (c *Config) applyRecoveryChoice() {
+	c.recoveryAtLoad = readRecovery(c.Dir)
+	c.From = cmp.Or(c.recoveryAtLoad.From, c.From)
 }
 
 // hasNewRecoveryChoice reports whether `outlog recover` has run since applyRecoveryChoice.
-func (c *Config) hasNewChoice() bool {
-	now := readRecovery(c.Dir)
-	return now.From != "" && (now.From != c.choice.From || now.File != c.choice.File)
+func (c *Config) hasNewRecoveryChoice() bool {
+	record := readRecovery(c.Dir)
+	return record.From != "" && (record.From != c.recoveryAtLoad.From || record.File != c.recoveryAtLoad.File)
 }
 
 // finishRecovery removes the recovery's choice and the marks, if every source has been read. Later
 // starts then use the setting `from` again.
-func (r *Runner) endChoice() {
+func (r *Runner) finishRecovery() {
 	for _, in := range r.intakes {
 		if s := in.Status(); !s.HasBegun && s.State != intake.Unused {
 			return

@@ -27,52 +27,52 @@ type Stakes struct {
 	Headquarters bool     `json:"headquarters"`
 }
 
-func stakesPath(database string) string { return database + ".stakes" }
+func preconditionsPath(database string) string { return database + ".stakes" }
 
 // ReadPreconditions returns the stored recovery preconditions of a log, or nil if they are unknown.
 func ReadStakes(database string) *Stakes {
-	var s Stakes
-	if readJSON(stakesPath(database), &s) != nil {
+	var facts Stakes
+	if readJSON(preconditionsPath(database), &facts) != nil {
 		return nil
 	}
-	return &s
+	return &facts
 }
 
 // RefreshPreconditions updates the stored preconditions after a command has changed the log. It
 // does nothing if none are stored yet, because only the service knows whether a table keeps its
 // rows.
 func StoreStakes(ctx context.Context, db *store.DB) error {
-	before := ReadStakes(db.Path())
-	if before == nil {
+	previous := ReadStakes(db.Path())
+	if previous == nil {
 		return nil
 	}
-	return storeStakes(ctx, db, before, before.Kept)
+	return updatePreconditions(ctx, db, previous, previous.Kept)
 }
 
 // updatePreconditions reads the preconditions from the log, and stores them if they have changed.
 // previous is the stored value, or nil.
-func storeStakes(ctx context.Context, db *store.DB, before *Stakes, kept bool) error {
-	s, err := queryPreconditions(ctx, db)
+func updatePreconditions(ctx context.Context, db *store.DB, previous *Stakes, keepsAnyRows bool) error {
+	current, err := queryPreconditions(ctx, db)
 	if err != nil {
 		return err
 	}
-	s.Kept = kept
-	if before != nil && reflect.DeepEqual(*before, s) {
+	current.Kept = keepsAnyRows
+	if previous != nil && reflect.DeepEqual(*previous, current) {
 		return nil
 	}
 
 	// Prove fails if the log may be damaged. Such a log may have lost a fact, for example that a target
 	// is paused. So it may add to the stored facts, but not remove any.
 	if _, err := intake.Prove(ctx, db); err != nil {
-		if before == nil {
+		if previous == nil {
 			return err
 		}
-		s = s.union(*before)
-		if reflect.DeepEqual(*before, s) {
+		current = current.union(*previous)
+		if reflect.DeepEqual(*previous, current) {
 			return nil
 		}
 	}
-	return writeJSON(stakesPath(db.Path()), s)
+	return writeJSON(preconditionsPath(db.Path()), current)
 }
 
 // queryPreconditions reads all preconditions from the log except KeepsRows, which is not stored
@@ -97,34 +97,34 @@ func queryPreconditions(ctx context.Context, db *store.DB) (Stakes, error) {
 	}, nil
 }
 
-func (s Stakes) union(other Stakes) Stakes {
-	both := func(a, b []string) []string {
+func (p Stakes) union(other Stakes) Stakes {
+	mergeNames := func(a, b []string) []string {
 		all := append(append([]string{}, a...), b...)
 		slices.Sort(all)
 		return slices.Compact(all)
 	}
 
 	return Stakes{
-		Targets:      both(s.Targets, other.Targets),
-		Paused:       both(s.Paused, other.Paused),
-		Skipped:      s.Skipped || other.Skipped,
-		Kept:         s.Kept || other.Kept,
-		Rowless:      s.Rowless || other.Rowless,
-		Headquarters: s.Headquarters || other.Headquarters,
+		Targets:      mergeNames(p.Targets, other.Targets),
+		Paused:       mergeNames(p.Paused, other.Paused),
+		Skipped:      p.Skipped || other.Skipped,
+		Kept:         p.Kept || other.Kept,
+		Rowless:      p.Rowless || other.Rowless,
+		Headquarters: p.Headquarters || other.Headquarters,
 	}
 }
 
 // savePreconditions stores the running service's recovery preconditions, and reports whether that
 // has succeeded.
-func (r *Runner) noteStakes(ctx context.Context) bool {
+func (r *Runner) savePreconditions(ctx context.Context) bool {
 	db := r.node.Store()
 	if db.Replaced() != nil {
 		return false // The directory may hold a restored backup by now, which must not be changed.
 	}
 
-	before := ReadStakes(db.Path())
-	keptRowsBefore := before != nil && before.Kept
-	if err := storeStakes(ctx, db, before, r.anyKeepsRows(keptRowsBefore)); err != nil {
+	previous := ReadStakes(db.Path())
+	keptRowsBefore := previous != nil && previous.Kept
+	if err := updatePreconditions(ctx, db, previous, r.anyTableKeepsRows(keptRowsBefore)); err != nil {
 		r.log.Debug("could not store the recovery preconditions yet", "error", err)
 		return false
 	}
@@ -132,47 +132,47 @@ func (r *Runner) noteStakes(ctx context.Context) bool {
 }
 
 // anyTableKeepsRows reports whether keepsRows is true for any outbox table.
-func (r *Runner) anyKeepsRows(before bool) bool {
+func (r *Runner) anyTableKeepsRows(keptBefore bool) bool {
 	return slices.ContainsFunc(r.allIntakes(), func(in *intake.Intake) bool {
-		return keepsRows(in.Status(), before)
+		return keepsRows(in.Status(), keptBefore)
 	})
 }
 
 // keepsRows reports whether an outbox table keeps its delivered rows. While this run has no
 // evidence either way, it returns the stored answer, keptBefore.
-func keepsRows(s intake.Status, before bool) bool {
+func keepsRows(status intake.Status, keptBefore bool) bool {
 	switch {
-	case s.LastRow == 0:
+	case status.LastRow == 0:
 		// If the intake is following the table, the table is empty. Otherwise it may just be unread.
-		return before && s.State != intake.Following
-	case !s.RemovesRows:
+		return keptBefore && status.State != intake.Following
+	case !status.RemovesRows:
 		return true
-	case s.BlockedRemoval != nil:
-		return before || s.BlockedRemoval.LocksNotShared || isRemovalStalled(s.BlockedRemoval)
+	case status.BlockedRemoval != nil:
+		return keptBefore || status.BlockedRemoval.LocksNotShared || isRemovalStalled(status.BlockedRemoval)
 	}
-	return before && !s.HasSwept
+	return keptBefore && !status.HasSwept
 }
 
 // watchPreconditions keeps the stored preconditions up to date until ctx ends, and then saves them
 // once more.
-func (r *Runner) watchStakes(ctx context.Context) {
+func (r *Runner) watchPreconditions(ctx context.Context) {
 	commits, stop := r.node.Store().SubscribeAll()
 	defer stop()
-	defer r.noteStakes(context.WithoutCancel(ctx))
+	defer r.savePreconditions(context.WithoutCancel(ctx))
 
 	savedSinceCommit := false
 	pause := time.Second
 	for retry.Sleep(ctx, pause) {
-		began := time.Now()
+		startedAt := time.Now()
 		stored := ReadStakes(r.node.Store().Path())
-		isCurrent := savedSinceCommit && stored != nil && stored.Kept == r.anyKeepsRows(stored.Kept)
+		isCurrent := savedSinceCommit && stored != nil && stored.Kept == r.anyTableKeepsRows(stored.Kept)
 		if !isCurrent {
-			savedSinceCommit = r.noteStakes(ctx)
+			savedSinceCommit = r.savePreconditions(ctx)
 		}
 
 		// The queries get slower as the backlog grows, so limit them to about 2% of the time.
 		const pauseFactor = 50
-		pause = min(max(time.Second, pauseFactor*time.Since(began)), time.Minute)
+		pause = min(max(time.Second, pauseFactor*time.Since(startedAt)), time.Minute)
 
 		select {
 		case <-commits:

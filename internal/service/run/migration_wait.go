@@ -15,34 +15,34 @@ import (
 // migrationGracePeriod is how long an application may take to create its file or its tables, summed
 // over all its starts. After that, a mistake in the settings or a failing migration is the more
 // likely reason why they are missing.
-const migrationTime = 5 * time.Minute
+const migrationGracePeriod = 5 * time.Minute
 
 // migrationWaitSaveInterval is how often the time spent waiting for migrations is saved.
 const migrationWaitSaveInterval = 15 * time.Second
 
-const expectedAdvice = "outlog waits for the application's migrations"
+const awaitingMigrationsAdvice = "outlog waits for the application's migrations"
 
-// awaited records how long earlier starts have waited for the migrations.
-type awaited struct {
+// migrationWait records how long earlier starts have waited for the migrations.
+type migrationWait struct {
 	Time time.Duration `json:"nanoseconds"`
 }
 
-func awaitedPath(dir string) string { return node.DatabasePath(dir) + ".awaited" }
+func migrationWaitPath(dir string) string { return node.DatabasePath(dir) + ".awaited" }
 
-func readAwaited(dir string) time.Duration {
-	var a awaited
-	_ = readJSON(awaitedPath(dir), &a) // Without the file, the grace period starts over.
-	return a.Time
+func readMigrationWait(dir string) time.Duration {
+	var wait migrationWait
+	_ = readJSON(migrationWaitPath(dir), &wait) // Without the file, the grace period starts over.
+	return wait.Time
 }
 
 // includeEarlierWait adjusts the time since which a file or table has been missing. If the
 // application is expected to create it, the time is moved back by the wait of earlier starts, so
 // that a restart does not renew the grace period.
-func (r *Runner) countAwaited(expected bool, since time.Time) time.Time {
-	if expected {
-		return since.Add(-r.awaited)
+func (r *Runner) includeEarlierWait(isExpected bool, missingSince time.Time) time.Time {
+	if isExpected {
+		return missingSince.Add(-r.earlierMigrationWait)
 	}
-	return since
+	return missingSince
 }
 
 // awaitsMigrations reports whether the application has yet to create a file or a table.
@@ -62,10 +62,10 @@ func (r *Runner) awaitsMigrations() bool {
 
 // trackMigrationWait regularly saves the total time spent waiting for the application's migrations,
 // and once more when ctx ends. When the migrations are done, it deletes the file and returns.
-func (r *Runner) recordAwaited(ctx context.Context) {
-	path := awaitedPath(r.currentConfig().Dir)
-	began := time.Now()
-	stored := r.awaited
+func (r *Runner) trackMigrationWait(ctx context.Context) {
+	path := migrationWaitPath(r.currentConfig().Dir)
+	startedAt := time.Now()
+	totalWait := r.earlierMigrationWait
 
 	for running := true; running; {
 		running = retry.Sleep(ctx, migrationWaitSaveInterval)
@@ -74,9 +74,9 @@ func (r *Runner) recordAwaited(ctx context.Context) {
 			return
 		}
 
-		if stored < migrationTime {
-			stored = r.awaited + time.Since(began)
-			_ = writeJSON(path, awaited{stored}) // The node reports a disk that cannot be written.
+		if totalWait < migrationGracePeriod {
+			totalWait = r.earlierMigrationWait + time.Since(startedAt)
+			_ = writeJSON(path, migrationWait{totalWait}) // The node reports a disk that cannot be written.
 		}
 	}
 }
