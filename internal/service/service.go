@@ -68,8 +68,8 @@ type Options struct {
 	HTTP
 	// Begin is called when the node runs, and returns when the service can accept events.
 	Begin func(ctx context.Context) error
-	// Tasks start after Begin. Each runs until its context ends. If the node has failed, its error is
-	// the context's cause.
+	// Tasks start after Begin. Each runs until its context ends. If the node has failed, its error
+	// is the context's cause.
 	Tasks []func(ctx context.Context)
 	// Ready is called with the address of the HTTP server once requests are answered. An error
 	// stops the service.
@@ -81,8 +81,8 @@ type Options struct {
 	// Release is called at a stop, after the tasks have ended. It must end requests that would
 	// otherwise wait, such as long polls.
 	Release func()
-	// WillRestart is called at a stop, and reports whether the process will start the service again. If
-	// so, the stop is not reported to the service manager.
+	// WillRestart is called at a stop, and reports whether the process will start the service
+	// again. If so, the stop is not reported to the service manager.
 	WillRestart func() bool
 	// Log receives the messages of the service itself. Required.
 	Log *slog.Logger
@@ -162,7 +162,8 @@ func Run(ctx context.Context, n *node.Node, opts Options) error {
 	return errors.Join(err, httpErr, nodeErr)
 }
 
-// announceAndHandleReloads reports that the service is ready, and then handles reloads until ctx ends.
+// announceAndHandleReloads reports that the service is ready, and then handles reloads until ctx
+// ends.
 func (o Options) announceAndHandleReloads(ctx context.Context, address string) error {
 	if o.Ready != nil {
 		if err := o.Ready(address); err != nil {

@@ -33,8 +33,8 @@ type CaptureReport struct {
 	// The two delays are the expected time from a commit to its event, for an idle and a busy file.
 	IdleDelaySeconds float64 `json:"idle_delay_seconds"`
 	BusyDelaySeconds float64 `json:"busy_delay_seconds"`
-	// The three counts predict the events of the next scan. They are nil unless the table differs from
-	// its copy, or its columns or key have changed.
+	// The three counts predict the events of the next scan. They are nil unless the table differs
+	// from its copy, or its columns or key have changed.
 	Creations *int64   `json:"creations,omitempty"`
 	Updates   *int64   `json:"updates,omitempty"`
 	Deletions *int64   `json:"deletions,omitempty"`
@@ -130,7 +130,7 @@ func checkTable(
 	switch {
 	case errors.Is(err, intake.ErrAbsent):
 		report.State = err.Error() + "; outlog waits for it"
-		names, _ := capture.TableNames(ctx, reader) // there are none if the file is missing
+		names, _ := capture.TableNames(ctx, reader) // There are none if the file is missing.
 		if similar := settings.Nearest(spec.Table, names); similar != "" {
 			report.Advice = []string{"did you mean " + similar + "?"}
 		}

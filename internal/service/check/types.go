@@ -22,8 +22,8 @@ import (
 // UnmatchedType describes a type pattern that matches no recent event.
 type UnmatchedType struct {
 	Warning string
-	// Advice says how to correct the pattern in a running service. It is empty unless the pattern looks
-	// like a misspelling of a recent type.
+	// Advice says how to correct the pattern in a running service. It is empty unless the pattern
+	// looks like a misspelling of a recent type.
 	Advice string
 }
 

@@ -91,7 +91,7 @@ func recentEvents(ctx context.Context, db *store.DB) eventSample {
 // waitingRows returns a sample of the oldest rows of each outbox table, converted to the events
 // that they would become.
 func waitingRows(ctx context.Context, config *settings.Config) eventSample {
-	tenants, _ := config.TenantFiles() // checkTenants reports a folder that cannot be read
+	tenants, _ := config.TenantFiles() // checkTenants reports a folder that cannot be read.
 	paths := config.Files()
 	tenantOf := map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(tenants)) {
@@ -103,7 +103,7 @@ func waitingRows(ctx context.Context, config *settings.Config) eventSample {
 		return func(yield func(document.Event) bool) {
 			versions := map[outbox.Aggregate]int64{}
 			for _, path := range paths {
-				batch, _ := FirstRows(ctx, config, path) // checkSource reports a file that cannot be read
+				batch, _ := FirstRows(ctx, config, path) // checkSource reports a file that cannot be read.
 				for _, row := range batch.Rows {
 					row.Event = intake.WithTenant(row.Event, tenantOf[path])
 					event, valid := previewEvent(row)

@@ -32,8 +32,8 @@ const KeeperArg = "keep-child"
 type Command struct {
 	Args []string // The program and its arguments.
 	Env  []string // These variables are added to outlog's own environment.
-	// GracePeriod is how long the processes that the application leaves behind may take to stop, before
-	// they are killed.
+	// GracePeriod is how long the processes that the application leaves behind may take to stop,
+	// before they are killed.
 	GracePeriod time.Duration
 	// LimitStopTime also kills the application itself if it is still running GracePeriod after the
 	// first stop signal. On Windows that always happens.
@@ -97,8 +97,8 @@ func (c Command) Run(signals <-chan os.Signal) error {
 
 	status, err := c.run(signals)
 
-	// A killed application cannot restore the terminal's modes, and a shell restores them only if its
-	// own child was killed.
+	// A killed application cannot restore the terminal's modes, and a shell restores them only if
+	// its own child was killed.
 	modesAfter, _ := term.GetState(stdin)
 	changed := modesBefore != nil && modesAfter != nil && *modesAfter != *modesBefore
 	if changed && ExitError(status) == Killed {

@@ -18,8 +18,8 @@ const (
 	// requestsFD is the descriptor of the pipe on which outlog asks the keeper to forward signals.
 	requestsFD = 3
 
-	// A forwarded signal counts as coming from the terminal if the keeper receives it directly too. The
-	// keeper waits directSignalWait for that, and then looks back by directSignalMaxAge.
+	// A forwarded signal counts as coming from the terminal if the keeper receives it directly too.
+	// The keeper waits directSignalWait for that, and then looks back by directSignalMaxAge.
 	directSignalWait   = 100 * time.Millisecond
 	directSignalMaxAge = time.Second
 
@@ -62,8 +62,8 @@ func Keep(args []string) int {
 
 	childExits := catchSignals(syscall.SIGCHLD)
 	directSignals := catchSignals(terminalSignals...)
-	// The keeper must survive these signals. It catches them, because the application would inherit an
-	// ignored signal.
+	// The keeper must survive these signals. It catches them, because the application would inherit
+	// an ignored signal.
 	catchSignals(append(Passed, syscall.SIGHUP, syscall.SIGPIPE)...)
 	if *nohup {
 		signal.Ignore(syscall.SIGHUP)
@@ -215,7 +215,7 @@ func (k *keeper) stopOrphans() {
 	for _, pid := range childrenOf(os.Getpid()) {
 		gotCtrlC := k.gotFromTerminal(pid, syscall.SIGINT, k.gracePeriod) && !ignoresSignal(pid, syscall.SIGINT)
 		if !k.askedToStop[pid] && !gotCtrlC {
-			_ = syscall.Kill(pid, syscall.SIGTERM) // a process of another user cannot be stopped
+			_ = syscall.Kill(pid, syscall.SIGTERM) // A process of another user cannot be stopped.
 		}
 		k.askedToStop[pid] = true
 		anyHonorsSIGTERM = anyHonorsSIGTERM || !ignoresSignal(pid, syscall.SIGTERM)

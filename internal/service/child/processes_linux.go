@@ -71,8 +71,8 @@ func signalRecipients(appPID int, sig syscall.Signal) []int {
 		return []int{appPID}
 	}
 
-	// A shell defers SIGINT until its command has exited, and may ignore SIGQUIT. So these signals go
-	// to its commands too.
+	// A shell defers SIGINT until its command has exited, and may ignore SIGQUIT. So these signals
+	// go to its commands too.
 	pids := append(descendantsBehindShells(appPID), appPID)
 	if IsStop(sig) {
 		return pids
@@ -83,8 +83,8 @@ func signalRecipients(appPID int, sig syscall.Signal) []int {
 		return pids
 	}
 
-	// Any other signal is meant for a server that handles it, and must not kill the server's wrapper or
-	// helpers.
+	// Any other signal is meant for a server that handles it, and must not kill the server's
+	// wrapper or helpers.
 	return slices.DeleteFunc(pids, func(pid int) bool { return isNPM(pid) || !handlesSignal(pid, sig) })
 }
 

@@ -39,7 +39,7 @@ func (r Request) log() locate.Log { return locate.Log(r.Config.Dir) }
 
 // Report is the result of Examine.
 type Report struct {
-	Healthy   bool            `json:"healthy"` // no finding needs attention
+	Healthy   bool            `json:"healthy"` // No finding needs attention.
 	Guarantee string          `json:"guarantee"`
 	Places    []Directory     `json:"places"`
 	Forecast  admin.Forecast  `json:"forecast"`
@@ -73,7 +73,8 @@ func Examine(ctx context.Context, req Request) (Report, error) {
 	return report, nil
 }
 
-// explainUnreadable returns the findings for a log that could not be examined, or none if the cause is unknown.
+// explainUnreadable returns the findings for a log that could not be examined, or none if the cause
+// is unknown.
 func (r Request) explainUnreadable(err error) (findings []health.Reason) {
 	if waiting := run.WhyWaiting(r.Config.Dir); waiting != nil && waiting.Level() == health.Critical {
 		findings = append(findings, *waiting)

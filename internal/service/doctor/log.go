@@ -52,7 +52,8 @@ func (c logChecker) checkAll(ctx context.Context) (all []health.Reason, err erro
 	return all, nil
 }
 
-// checkUnofferedRows reports the rows that stay in the application's tables because no target was offered their events.
+// checkUnofferedRows reports the rows that stay in the application's tables because no target was
+// offered their events.
 func (c logChecker) checkUnofferedRows(ctx context.Context) (findings []health.Reason, err error) {
 	isMigrated, err := intake.IsMigrated(ctx, c.db)
 	if err != nil {

@@ -67,7 +67,8 @@ func Find(req Request) (input settings.Input, found bool) {
 // ErrNoSettings is returned if no source has settings.
 var ErrNoSettings = fmt.Errorf("there is no %s in this directory; name the file with --file, or the application's database with --db", run.FileName)
 
-// Load reads the settings that Find finds. If some are invalid, it returns both the settings and an error.
+// Load reads the settings that Find finds. If some are invalid, it returns both the settings and an
+// error.
 func Load(req Request) (*run.Config, error) {
 	input, found := Find(req)
 	if !found {
@@ -226,7 +227,8 @@ func (r Request) isAnySet(names ...string) bool {
 	})
 }
 
-// InstalledFile is the configuration of the service that the Linux packages install. Tests change it.
+// InstalledFile is the configuration of the service that the Linux packages install. Tests change
+// it.
 var InstalledFile = "/etc/outlog.yaml"
 
 const shortFileName = "outlog.yml"

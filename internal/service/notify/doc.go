@@ -1,5 +1,5 @@
-// Package notify reports a node's health to the outside: notifications to a Recipient, and heartbeats
-// to a Monitor. Package rules decides when either is due.
+// Package notify reports a node's health to the outside: notifications to a Recipient, and
+// heartbeats to a Monitor. Package rules decides when either is due.
 //
 // # Invariants, each with its test
 //

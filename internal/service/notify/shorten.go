@@ -24,7 +24,7 @@ const shortenedNotice = "Shortened; `outlog status` shows everything."
 // the size in bytes of the last version, or 0 if the message was not shortened.
 func (r *Recipient) sendMessage(ctx context.Context, msg message) (shortenedTo int, err error) {
 	msg.At = time.Now().UTC()
-	msg.Host, _ = os.Hostname() // the message is useful without it
+	msg.Host, _ = os.Hostname() // The message is useful without it.
 
 	doc := msg.document()
 	err = r.Send(ctx, doc)
@@ -50,7 +50,7 @@ func (m message) document() Document {
 	if m.Health == nil {
 		m.Health = []node.Reason{}
 	}
-	body, _ := json.Marshal(m) // a message always encodes
+	body, _ := json.Marshal(m) // A message always encodes.
 	return Document{JSON: body, Text: m.Text, BypassWhen: m.Test}
 }
 

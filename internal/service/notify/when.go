@@ -26,8 +26,8 @@ func LintWhen(config *settings.Config) string {
 		alarms = append(alarms, sampleAlarm(health.ReceiverFails, health.ConsumerComponent(target.Name)))
 	}
 
-	// A dry run reports a missing key only if enough events lack it, so the samples are repeated. One
-	// sample has the optional keys, so that those are not reported.
+	// A dry run reports a missing key only if enough events lack it, so the samples are repeated.
+	// One sample has the optional keys, so that those are not reported.
 	const copies = 20
 	withOptionalKeys := message{
 		Test:   true,
@@ -70,7 +70,7 @@ func sampleAlarm(kind *health.Kind, component string) message {
 func dryRunOnMessages(when string, messages []message) jq.DryRunResult {
 	events := make([]document.Event, len(messages))
 	for i, m := range messages {
-		events[i].Payload, _ = json.Marshal(m) // a message always encodes
+		events[i].Payload, _ = json.Marshal(m) // A message always encodes.
 	}
 
 	expression := `getpath(["payload"]) | (` + when + "\n)"

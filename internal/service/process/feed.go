@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// The feed shows at most maxLinesPerPeriod attempts of a target in each feedPeriod. It summarizes
-	// the others in one line.
+	// The feed shows at most maxLinesPerPeriod attempts of a target in each feedPeriod. It
+	// summarizes the others in one line.
 	maxLinesPerPeriod = 10
 	feedPeriod        = time.Second
 	// repeatedProbeInterval is how often the feed shows a circuit breaker's probes while they keep

@@ -85,7 +85,8 @@ func (p Program) RestoreAdvice(ctx context.Context, db *store.DB, dir, backup st
 	return "`outlog serve --dir " + human.ShellQuote(backup) + "` starts from it", nil
 }
 
-// IdleAdvice says what to do about a consumer that does not run, and keeps events from being pruned.
+// IdleAdvice says what to do about a consumer that does not run, and keeps events from being
+// pruned.
 func (p Program) IdleAdvice(name string) string {
 	if p.HasTargets {
 		return "start `outlog run`, or use `outlog targets remove " + human.ShellQuote(name) + "` if it is no longer in the configuration"

@@ -16,7 +16,8 @@ import (
 // Program is the program that works on a log.
 type Program struct {
 	Words Words
-	// HasTargets says that the log's consumers are the targets of a configuration, which can be reloaded.
+	// HasTargets says that the log's consumers are the targets of a configuration, which can be
+	// reloaded.
 	HasTargets bool
 	// Title and Migrations are set only for a built-in application.
 	Title      string

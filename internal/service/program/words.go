@@ -9,7 +9,8 @@ import (
 	"outlog/outbox"
 )
 
-// Words has the texts that differ between the targets of `outlog run` and the consumers of a Go program.
+// Words has the texts that differ between the targets of `outlog run` and the consumers of a Go
+// program.
 type Words struct {
 	Stored         string // The word for an event that has entered the log.
 	Finished       string // The word for an event that a consumer has handled successfully.

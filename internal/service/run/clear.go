@@ -13,8 +13,9 @@ import (
 	"outlog/internal/engine/consumerstate"
 )
 
-// DeleteLog deletes a log's database, its stream, and the files that refer to its events. The caller
-// holds the log's lock, and has closed the database. A crash leaves either the whole database or none.
+// DeleteLog deletes a log's database, its stream, and the files that refer to its events. The
+// caller holds the log's lock, and has closed the database. A crash leaves either the whole
+// database or none.
 func DeleteLog(lock *platform.Lock, database, stream string) error {
 	if err := deleteDerivedFiles(lock, database, stream); err != nil {
 		return err
@@ -45,8 +46,8 @@ func deleteDerivedFiles(lock *platform.Lock, database, stream string) error {
 		return err
 	}
 
-	// Windows cannot delete an open file, so the lock must be released first. The same rule protects
-	// the files of a process that takes the lock in the meantime.
+	// Windows cannot delete an open file, so the lock must be released first. The same rule
+	// protects the files of a process that takes the lock in the meantime.
 	if runtime.GOOS == "windows" {
 		if err := lock.Release(); err != nil {
 			return err

@@ -17,7 +17,8 @@ import (
 const (
 	// filterScanInterval is how often a running service compares the filters with the log.
 	filterScanInterval = 10 * time.Second
-	// filterScanPauseFactor is the minimum pause after a scan, as a multiple of the scan's duration.
+	// filterScanPauseFactor is the minimum pause after a scan, as a multiple of the scan's
+	// duration.
 	filterScanPauseFactor = 50
 )
 
@@ -98,7 +99,7 @@ func (r *Runner) filterReasons(context.Context) []node.Reason {
 // logFilterWarnings scans the filters and logs the warnings. Once uses it instead of health
 // reasons.
 func (r *Runner) logFilterWarnings(ctx context.Context) {
-	_ = r.scanFilters(ctx, r.config) // the node itself reports an unreadable log
+	_ = r.scanFilters(ctx, r.config) // The node itself reports an unreadable log.
 	for _, reason := range r.filterReasons(ctx) {
 		r.log.Warn("a setting may not do what you expect", "detail", reason.Detail, "advice", reason.Advice)
 	}

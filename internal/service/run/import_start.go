@@ -52,7 +52,7 @@ func (c *Config) markSources(ctx context.Context) *intake.Marks {
 	marks := &intake.Marks{At: time.Now()}
 	paths := c.outboxFiles()
 	if c.Pattern != nil {
-		tenants, _ := c.TenantFiles() // the start reports a folder that cannot be read
+		tenants, _ := c.TenantFiles() // The start reports a folder that cannot be read.
 		paths = slices.AppendSeq(paths, maps.Values(tenants))
 	}
 

@@ -104,8 +104,8 @@ func (g *Guard) mayRecover(config *Config) bool {
 }
 
 const (
-	// quickDamageCheckTimeout limits the check of the log after an error that does not itself indicate
-	// damage.
+	// quickDamageCheckTimeout limits the check of the log after an error that does not itself
+	// indicate damage.
 	quickDamageCheckTimeout = 5 * time.Second
 	// damageRecheckDelay is the pause before a recovery checks the log for the last time.
 	damageRecheckDelay = 2 * time.Second
@@ -255,8 +255,8 @@ func (r *Runner) confirmedDamage() error {
 // untilRecovery returns a context that is cancelled when the service should stop for a recovery.
 // Its cause is then errStopForRecovery or errStopForCommand. The caller must call stop.
 func (r *Runner) untilRecovery(ctx context.Context) (_ context.Context, stop func()) {
-	// With a child, an operator cannot stop outlog without stopping the application too. So the service
-	// releases the log when `outlog recover` asks for it.
+	// With a child, an operator cannot stop outlog without stopping the application too. So the
+	// service releases the log when `outlog recover` asks for it.
 	releasesOnRequest := r.opts.Application != nil
 	mayNeedToStop := r.opts.Guard != nil && (r.config.autoRecovers() || releasesOnRequest)
 	if !mayNeedToStop {

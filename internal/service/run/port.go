@@ -13,8 +13,8 @@ import (
 const (
 	anyFreePort = "127.0.0.1:0"
 
-	// portHandOverTimeout is how long the previous outlog may keep its port after it has released the
-	// data directory.
+	// portHandOverTimeout is how long the previous outlog may keep its port after it has released
+	// the data directory.
 	portHandOverTimeout = time.Second
 )
 
@@ -52,8 +52,8 @@ func (a *Application) listen(string, string) (net.Listener, error) {
 		return a.port.Listener(), nil
 	}
 
-	// If the previous outlog still has the port, other programs know that port. So it is better to fail
-	// and try again than to move.
+	// If the previous outlog still has the port, other programs know that port. So it is better to
+	// fail and try again than to move.
 	predecessorHasPort := waiterListensOn(a.config.Dir, a.config.Access.Addr)
 	canUseSpare := !a.config.Given("http") && !predecessorHasPort && a.port.Addr() != nil
 	if !canUseSpare {

@@ -61,8 +61,8 @@ func updatePreconditions(ctx context.Context, db *store.DB, previous *Stakes, ke
 		return nil
 	}
 
-	// Prove fails if the log may be damaged. Such a log may have lost a fact, for example that a target
-	// is paused. So it may add to the stored facts, but not remove any.
+	// Prove fails if the log may be damaged. Such a log may have lost a fact, for example that a
+	// target is paused. So it may add to the stored facts, but not remove any.
 	if _, err := intake.Prove(ctx, db); err != nil {
 		if previous == nil {
 			return err
@@ -143,7 +143,8 @@ func (r *Runner) anyTableKeepsRows(keptBefore bool) bool {
 func keepsRows(status intake.Status, keptBefore bool) bool {
 	switch {
 	case status.LastRow == 0:
-		// If the intake is following the table, the table is empty. Otherwise it may just be unread.
+		// If the intake is following the table, the table is empty. Otherwise it may just be
+		// unread.
 		return keptBefore && status.State != intake.Following
 	case !status.RemovesRows:
 		return true

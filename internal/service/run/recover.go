@@ -101,7 +101,8 @@ func quarantineLog(lock *platform.Lock, dir string, automatic bool) (string, err
 	return newPath, platform.SyncDir(filepath.Dir(database))
 }
 
-// addRecoveryToHistory adds the last recovery to the history of the new log. After an error, the next start tries again.
+// addRecoveryToHistory adds the last recovery to the history of the new log. After an error, the
+// next start tries again.
 func (r *Runner) addRecoveryToHistory(ctx context.Context) {
 	dir := r.currentConfig().Dir
 	record := readRecovery(dir)

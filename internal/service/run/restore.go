@@ -14,14 +14,15 @@ import (
 	"outlog/node"
 )
 
-// restoreQuietTime is how long a directory must stay unchanged before a copy into it counts as complete.
+// restoreQuietTime is how long a directory must stay unchanged before a copy into it counts as
+// complete.
 const restoreQuietTime = 3 * time.Second
 
 var errAwaitsRestore = errors.New("the data directory or its log has disappeared, and outlog does not replace it with an empty one; " +
 	"it continues a few seconds after you put a backup there; to begin a new log instead, run `outlog recover` or restart outlog")
 
-// restoreWatch keeps a waiting outlog out of a data directory that has disappeared, because an operator
-// may be restoring a backup.
+// restoreWatch keeps a waiting outlog out of a data directory that has disappeared, because an
+// operator may be restoring a backup.
 type restoreWatch struct {
 	// lockID identifies the directory by its lock file, which outlasts `recover` and `clear`. It is
 	// empty until that file has been seen.
@@ -77,7 +78,8 @@ func listFiles(dir string) string {
 	return listing.String()
 }
 
-// AllowNewLog lets a waiting outlog replace a log that has disappeared. from is the choice of --from, or "".
+// AllowNewLog lets a waiting outlog replace a log that has disappeared. from is the choice of
+// --from, or "".
 func AllowNewLog(dir, from string) error {
 	if !platform.Exists(dir) {
 		if err := os.MkdirAll(dir, 0o700); err != nil {

@@ -39,10 +39,11 @@ func HasMadeSecret(t deliver.Spec) bool {
 	return ok && len(w.Secrets) == 0
 }
 
-// CheckSecret returns an error if the service has signed with a generated secret that is no longer in its file.
+// CheckSecret returns an error if the service has signed with a generated secret that is no longer
+// in its file.
 func CheckSecret(dir, name string) error {
 	file := targetfile.Path(dir, targetfile.Secret, name)
-	text, _ := os.ReadFile(file) // an unreadable file has no valid secret either
+	text, _ := os.ReadFile(file) // an unreadable file has no valid secret either.
 	secretInFile, _ := webhook.ParseSecret(string(text))
 
 	if hash := recordedHash(dir, name); hash != "" && hash != hashOf(secretInFile) {
@@ -69,8 +70,8 @@ func (k *keyring) secret(name string) (webhook.Secret, error) {
 		return secret.(webhook.Secret), nil
 	}
 
-	// The recorded hash may have been lost together with the secret. So a missing secret also counts as
-	// lost if the log shows that its target has run before.
+	// The recorded hash may have been lost together with the secret. So a missing secret also
+	// counts as lost if the log shows that its target has run before.
 	isMissing := !platform.Exists(targetfile.Path(k.dir, targetfile.Secret, name))
 	wasLost := isMissing && admin.CheckKnown(context.Background(), private.Reader(k.node.Store()), name) == nil
 	secret, err := webhook.GeneratedSecret(k.dir, name)

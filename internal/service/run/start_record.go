@@ -75,7 +75,7 @@ func (c *Config) refuseEmptiedLog() error {
 
 	// If the log was deleted, forget the earlier start, because the new log is empty at first.
 	if _, err := os.Stat(node.DatabasePath(c.Dir)); errors.Is(err, os.ErrNotExist) {
-		_ = os.Remove(filepath.Join(c.Dir, startRecordName)) // the node reports a directory that cannot be written
+		_ = os.Remove(filepath.Join(c.Dir, startRecordName)) // The node reports a directory that cannot be written.
 		_ = os.Remove(preconditionsPath(resolvedLogPath(c.Dir)))
 	}
 

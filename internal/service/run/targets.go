@@ -154,8 +154,8 @@ func (r *Runner) findTypeChanges(ctx context.Context, config *Config) (changes [
 		}
 
 		change := typeChange{Target: target, oldCursor: r.liveStatus(target.Name).Position, oldPatterns: "[]"}
-		// If the old patterns cannot be read, the later warning counts too many events, which is safer than
-		// too few.
+		// If the old patterns cannot be read, the later warning counts too many events, which is
+		// safer than too few.
 		_ = private.Reader(r.node.Store()).
 			QueryRowContext(ctx, `SELECT types FROM outlog_consumers WHERE name = ?`, target.Name).
 			Scan(&change.oldPatterns)

@@ -132,8 +132,8 @@ func readWaitStatus(path string) (status waitStatus, err error) {
 	return status, err
 }
 
-// WhyWaiting returns why an outlog waits for a data directory, or nil if none does. The reason is critical
-// unless another outlog delivers from that directory.
+// WhyWaiting returns why an outlog waits for a data directory, or nil if none does. The reason is
+// critical unless another outlog delivers from that directory.
 func WhyWaiting(dir string) *health.Reason {
 	statuses := readWaitStatuses(dir)
 	if len(statuses) == 0 {

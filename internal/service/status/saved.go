@@ -46,8 +46,8 @@ func savedReasons(ctx context.Context, db *store.DB, status admin.Status, owner 
 	for _, stored := range status.Consumers {
 		consumerFacts := health.ConsumerFacts{Consumer: stored}
 		if consumerFacts.Running && owner != nil {
-			// Approximate the live status. The log shows which attempts are in flight, but not why other events
-			// wait.
+			// Approximate the live status. The log shows which attempts are in flight, but not why
+			// other events wait.
 			consumerFacts.Live = &consumer.Status{ActiveSince: owner.StartedAt, Running: int(consumerFacts.Executing)}
 			consumerFacts.Limit = config.Limit(consumerFacts.Name)
 		}

@@ -1,5 +1,6 @@
-// Package status reads the snapshot of a log from outside its process, for `outlog status` and the commands
-// that build on it. It asks the running node for its health, and falls back on what the log has saved.
+// Package status reads the snapshot of a log from outside its process, for `outlog status` and the
+// commands that build on it. It asks the running node for its health, and falls back on what the
+// log has saved.
 package status
 
 import (
@@ -32,15 +33,15 @@ type Request struct {
 	Log     locate.Log
 	Token   string            // The token for the HTTP server of the log's service.
 	Config  *run.Config       // It is nil if the settings are unknown.
-	Plugins []*service.Plugin // the built-in applications, to which the log may belong
+	Plugins []*service.Plugin // The built-in applications, to which the log may belong.
 }
 
 // Document is the output of `outlog status`.
 type Document struct {
 	Dir   string          `json:"dir"`
 	Owner *platform.Owner `json:"owner"` // It is nil if no node is running.
-	// Running is the node's live status. It is nil if no node is running, or if the request for it has
-	// failed. In the second case, RunningError says why.
+	// Running is the node's live status. It is nil if no node is running, or if the request for it
+	// has failed. In the second case, RunningError says why.
 	Running      *serviceclient.Status `json:"running"`
 	RunningError string                `json:"running_error,omitempty"`
 	admin.Snapshot
