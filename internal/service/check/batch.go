@@ -42,14 +42,16 @@ func dryRunBatchBody(target deliver.Spec, samples []eventSample) (warning string
 
 	switch {
 	case failsForOne && isReal:
-		return "it fails for a recent event; its input is an array, and `outlog send-test NAME --payload JSON` shows the error"
+		return "it fails for a recent event; its input is an array, " +
+			"and `outlog send-test NAME --payload JSON` shows the error"
 	case failsForOne || target.Batch < 2:
 		return ""
 	case failsForTwo:
 		return `it fails for two events, so each would be sent alone; ` +
 			`it must yield one value, as map(tojson + "\n") | add does`
 	case ignoresSecondEvent && isConclusive:
-		return "it yields the same body for one event as for two copies of that event; the events that it leaves out of a batch would count as delivered"
+		return "it yields the same body for one event as for two copies of that event; " +
+			"the events that it leaves out of a batch would count as delivered"
 	}
 	return ""
 }

@@ -45,7 +45,9 @@ type CaptureReport struct {
 
 // checkCaptured scans the captured tables of a file, without storing anything. It does not claim
 // the file, so it also works while the service runs. db is nil before the first start.
-func checkCaptured(ctx context.Context, config *settings.Config, path string, db *store.DB) (reports []CaptureReport, err error) {
+func checkCaptured(
+	ctx context.Context, config *settings.Config, path string, db *store.DB,
+) (reports []CaptureReport, err error) {
 	var records []capturestate.Record
 	if db != nil {
 		if records, err = capturestate.RecordsIfAny(ctx, private.Reader(db)); err != nil {
@@ -113,7 +115,8 @@ func renamedTableAdvice(config *settings.Config, records []capturestate.Record) 
 
 	for _, r := range records {
 		if r.Rows > 0 && !used[r.ID] {
-			advice = append(advice, fmt.Sprintf("if this is the table %s under a new name, add `as: %s` before the start; otherwise its changes since the last scan are not sent", r.Name, r.As))
+			advice = append(advice, fmt.Sprintf("if this is the table %s under a new name, "+
+				"add `as: %s` before the start; otherwise its changes since the last scan are not sent", r.Name, r.As))
 		}
 	}
 	return advice
@@ -203,14 +206,17 @@ func columnAdvice(spec capture.Spec, scan capture.Measurement) (advice []string)
 // still contain.
 func retainedValuesAdvice(scan capture.Measurement, record capturestate.Record) (advice []string) {
 	if scan.Rowid != "" {
-		advice = append(advice, "the column "+scan.Rowid+" is in no event, but outlog's copy and its backups have it, because it is the table's rowid")
+		advice = append(advice, "the column "+scan.Rowid+" is in no event, "+
+			"but outlog's copy and its backups have it, because it is the table's rowid")
 	}
 	if scan.UnstoredKey != nil && record.Since != nil {
-		advice = append(advice, "if an earlier version of outlog has captured this table, its backups and outlog.db.before-migration-* have the values of "+
+		advice = append(advice, "if an earlier version of outlog has captured this table, "+
+			"its backups and outlog.db.before-migration-* have the values of "+
 			strings.Join(scan.UnstoredKey, ", ")+", and so has the copy until the next scan")
 	}
 	if scan.Unlisted != nil {
-		advice = append(advice, "these columns leave the copy with the next scan and its deletions, but stay in backups, and in earlier events until retention deletes them: "+
+		advice = append(advice, "these columns leave the copy with the next scan and its deletions, "+
+			"but stay in backups, and in earlier events until retention deletes them: "+
 			strings.Join(scan.Unlisted, ", "))
 	}
 	return advice
@@ -220,9 +226,11 @@ func retainedValuesAdvice(scan capture.Measurement, record capturestate.Record) 
 func methodAdvice(scan capture.Measurement) string {
 	switch scan.Method {
 	case capture.ByWAL:
-		return "after a commit, outlog reads only the pages that the write-ahead log has gained; if the application closes the file after each request, it hashes all pages of the table instead"
+		return "after a commit, outlog reads only the pages that the write-ahead log has gained; " +
+			"if the application closes the file after each request, it hashes all pages of the table instead"
 	case capture.BySweep:
-		return "the file has no write-ahead log, so after a commit outlog hashes all pages of the table, and reads only those that differ"
+		return "the file has no write-ahead log, so after a commit outlog hashes all pages of the table, " +
+			"and reads only those that differ"
 	}
 	return "after a commit, outlog reads every row of the table, because " + scan.FallbackReason
 }
@@ -240,7 +248,8 @@ func eventsAdvice(spec capture.Spec, scan capture.Measurement) string {
 		text = "the captured columns or the key have changed, and " + text
 	}
 	if scan.IgnoredDeletions > 0 {
-		text += "; " + human.Count(scan.IgnoredDeletions, "row leaves", "rows leave") + " the copy without a deletion, because of `deletions: ignore`"
+		text += "; " + human.Count(scan.IgnoredDeletions, "row leaves", "rows leave") +
+			" the copy without a deletion, because of `deletions: ignore`"
 	}
 	if scan.NeedsAccept {
 		text += "; the deletions wait for `outlog capture accept " + human.ShellQuote(spec.Table) + "`"
@@ -252,15 +261,19 @@ func eventsAdvice(spec capture.Spec, scan capture.Measurement) string {
 // changes that may need such an entry.
 func renamedColumnAdvice(spec capture.Spec, scan capture.Measurement) (advice []string) {
 	for _, entry := range scan.IgnoredRenames {
-		advice = append(advice, "renamed: { "+entry+" } is ignored, because the old column was not captured or the table lacks the new one; correct or remove it")
+		advice = append(advice, "renamed: { "+entry+" } is ignored, "+
+			"because the old column was not captured or the table lacks the new one; correct or remove it")
 	}
 
 	if scan.Lost != nil {
-		warning := fmt.Sprintf("the table has lost %s and gained %s, so a row gets an update unless it is unchanged under every possible rename; ", strings.Join(scan.Lost, ", "), strings.Join(scan.Gained, ", "))
+		warning := fmt.Sprintf("the table has lost %s and gained %s, "+
+			"so a row gets an update unless it is unchanged under every possible rename; ",
+			strings.Join(scan.Lost, ", "), strings.Join(scan.Gained, ", "))
 		if spec.Renamed == nil {
 			warning += "add renamed: { OLD: NEW }, or renamed: {} if nothing was renamed"
 		} else {
-			warning += "renamed applies only once, so add OLD: NEW to it for a renamed column, and OLD: null for a dropped one"
+			warning += "renamed applies only once, so add OLD: NEW to it for a renamed column, " +
+				"and OLD: null for a dropped one"
 		}
 		advice = append(advice, warning)
 	}

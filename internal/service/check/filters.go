@@ -22,7 +22,9 @@ func FilterWarnings(ctx context.Context, db *store.DB, targets []deliver.Spec) (
 // checkFilters is like FilterWarnings, but also returns the dry run of each `when`, by target. If
 // the log has no event for a target, it uses the given samples instead. db is nil before the first
 // start.
-func checkFilters(ctx context.Context, db *store.DB, targets []deliver.Spec, samples ...eventSample) (dryRuns map[string]*jq.DryRunResult, warnings []string, err error) {
+func checkFilters(
+	ctx context.Context, db *store.DB, targets []deliver.Spec, samples ...eventSample,
+) (dryRuns map[string]*jq.DryRunResult, warnings []string, err error) {
 	if db != nil {
 		unmatched, err := FindUnmatched(ctx, db, targets)
 		if err != nil {

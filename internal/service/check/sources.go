@@ -162,7 +162,8 @@ func withoutAdvice(err error) string {
 // runs as another user could not access that folder.
 func FolderExists(path string) error {
 	if folder := filepath.Dir(path); !platform.Exists(folder) {
-		return fmt.Errorf("there is no folder %s for the application's %s; correct the path, or start the application first", folder, filepath.Base(path))
+		return fmt.Errorf("there is no folder %s for the application's %s; "+
+			"correct the path, or start the application first", folder, filepath.Base(path))
 	}
 	return nil
 }

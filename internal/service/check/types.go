@@ -28,8 +28,11 @@ type UnmatchedType struct {
 }
 
 const (
-	misspelledTypeAdvice    = "correct the entry and run `outlog reload`; the target then receives new events of that type, and `outlog targets reset NAME --to POSITION` sends the earlier ones, along with all others after that position"
-	misspelledWebhookAdvice = "correct the entry and run `outlog reload`; `outlog resend --target NAME --since TIME` can then send the earlier events with the right URL and method"
+	misspelledTypeAdvice = "correct the entry and run `outlog reload`; " +
+		"the target then receives new events of that type, " +
+		"and `outlog targets reset NAME --to POSITION` sends the earlier ones, along with all others after that position"
+	misspelledWebhookAdvice = "correct the entry and run `outlog reload`; " +
+		"`outlog resend --target NAME --since TIME` can then send the earlier events with the right URL and method"
 )
 
 // FindUnmatched returns the patterns in the targets' `types` that match no recent event, and the

@@ -34,9 +34,13 @@ type eventSample func(matchesType func(string) bool) iter.Seq[document.Event]
 
 // dryRunWhens runs each target's `when` on the first sample that has events for that target. It
 // returns the results by target name, and their warnings.
-func dryRunWhens(targets []deliver.Spec, samples ...eventSample) (dryRuns map[string]*jq.DryRunResult, warnings []string, err error) {
+func dryRunWhens(
+	targets []deliver.Spec, samples ...eventSample,
+) (dryRuns map[string]*jq.DryRunResult, warnings []string, err error) {
 	dryRuns = map[string]*jq.DryRunResult{}
-	targetsWithWhen := slices.DeleteFunc(slices.Clone(targets), func(target deliver.Spec) bool { return target.When == "" })
+	targetsWithWhen := slices.DeleteFunc(slices.Clone(targets), func(target deliver.Spec) bool {
+		return target.When == ""
+	})
 
 	for _, target := range targetsWithWhen {
 		var result jq.DryRunResult

@@ -187,7 +187,8 @@ func (k *keeper) forward(sig syscall.Signal) {
 			continue
 		}
 		if err := syscall.Kill(pid, sig); errors.Is(err, syscall.EPERM) {
-			fmt.Fprintf(os.Stderr, "outlog: cannot pass a signal on to process %d, which runs as another user; that needs the capability KILL\n", pid)
+			fmt.Fprintf(os.Stderr, "outlog: cannot pass a signal on to process %d, which runs as another user; "+
+				"that needs the capability KILL\n", pid)
 		}
 	}
 }

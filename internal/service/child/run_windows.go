@@ -42,7 +42,7 @@ func (c Command) run(signals <-chan os.Signal) (status int, err error) {
 	}
 }
 
-// Keep returns the status for wrong usage, because Windows needs no keeper.
+// RunKeeper returns the status for wrong usage, because Windows needs no keeper.
 func Keep([]string) int { return statusUsage }
 
 // DieAlike does nothing, because no process dies of a signal on Windows.

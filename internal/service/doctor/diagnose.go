@@ -37,13 +37,16 @@ func diagnoseProcess(snapshot *status.Document, startAdvice string) []health.Rea
 	case snapshot.IsWaiting(): // s.Health has the reason.
 		return nil
 	case snapshot.Owner == nil:
-		return []health.Reason{health.NotRunning.Reason(health.ProcessStage, "outlog is not running, so nothing is delivered; stored events are safe", startAdvice)}
+		return []health.Reason{health.NotRunning.Reason(health.ProcessStage,
+			"outlog is not running, so nothing is delivered; stored events are safe", startAdvice)}
 	case snapshot.Owner.Address == "":
 		command := fmt.Sprintf(platform.ByShell("`ps -p %d`", "`tasklist /fi \"pid eq %d\"`"), snapshot.Owner.PID)
-		return []health.Reason{health.ServesNoHTTP.Reason(health.ProcessStage, fmt.Sprintf("process %d owns the directory, and serves no HTTP", snapshot.Owner.PID),
+		return []health.Reason{health.ServesNoHTTP.Reason(health.ProcessStage,
+			fmt.Sprintf("process %d owns the directory, and serves no HTTP", snapshot.Owner.PID),
 			command+" shows the process; if it is your own Go program, call ops.Serve in it, see docs/go/embedding.md")}
 	case snapshot.Running == nil:
-		return []health.Reason{health.NotAnswering.Reason(health.ProcessStage, snapshot.RunningError, "if the service has a token, set OUTLOG_TOKEN; otherwise check its log")}
+		return []health.Reason{health.NotAnswering.Reason(health.ProcessStage, snapshot.RunningError,
+			"if the service has a token, set OUTLOG_TOKEN; otherwise check its log")}
 	}
 	return nil
 }
@@ -54,7 +57,8 @@ func diagnoseRemovedConsumers(consumers []health.Consumer) (findings []health.Re
 	for _, c := range consumers {
 		if !c.Running && c.LagEvents > 0 {
 			findings = append(findings, health.TargetUnconfigured.Reason(health.ConsumerComponent(c.Name),
-				fmt.Sprintf("the running program does not have it, and events after position %d are kept for it", c.Position),
+				fmt.Sprintf("the running program does not have it, and events after position %d are kept for it",
+					c.Position),
 				"`outlog targets remove "+human.ShellQuote(c.Name)+"`, unless a program will have it again"))
 		}
 	}
@@ -74,7 +78,8 @@ func diagnoseDisk(snapshot *status.Document, forecast admin.Forecast) (findings 
 		if r := snapshot.WAL.Oldest; r != nil {
 			detail += ", kept for a read since " + r.Since.UTC().Format(time.RFC3339) + ": " + r.Query
 		}
-		add(health.WALLarge, detail, health.OpenFilesTool+" shows the programs that have "+human.ShellQuote(log.Database())+" open")
+		add(health.WALLarge, detail,
+			health.OpenFilesTool+" shows the programs that have "+human.ShellQuote(log.Database())+" open")
 	}
 
 	spaceDetail := fmt.Sprintf("%s free; %s", human.Size(snapshot.Bytes.Free), ForecastText(forecast))
@@ -87,7 +92,8 @@ func diagnoseDisk(snapshot *status.Document, forecast admin.Forecast) (findings 
 
 	if quarantinePath := log.Stream() + ".bad"; snapshot.Bytes.Quarantine > 0 {
 		add(health.StoreQuarantined, human.Size(snapshot.Bytes.Quarantine)+" in "+filepath.Base(quarantinePath),
-			"`"+platform.ByShell("rm -r ", "cmd /c rmdir /s ")+human.ShellQuote(quarantinePath)+"` after you have examined it")
+			"`"+platform.ByShell("rm -r ", "cmd /c rmdir /s ")+human.ShellQuote(quarantinePath)+
+				"` after you have examined it")
 	}
 	return findings
 }
@@ -106,7 +112,8 @@ func ForecastText(forecast admin.Forecast) string {
 	case forecast.Full > 0:
 		return fmt.Sprintf("at %s/h %s in %s", rate, outcome, human.Duration(forecast.Full))
 	case forecast.Estimate > 0:
-		return fmt.Sprintf("at %s/h %s in %s, if the rate of this short period continues", rate, outcome, human.Duration(forecast.Estimate))
+		return fmt.Sprintf("at %s/h %s in %s, if the rate of this short period continues",
+			rate, outcome, human.Duration(forecast.Estimate))
 	case forecast.BytesPerHour == 0:
 		return "too few recent events to predict when it will be full"
 	}

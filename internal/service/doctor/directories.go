@@ -63,11 +63,13 @@ func diagnoseDirectories(dirs []Directory) (findings []health.Reason) {
 		} else if dir.WriteError != "" {
 			advice := platform.BySystem("`ls -ld %s` shows whose it is, `findmnt -T %[1]s` how it is mounted",
 				"`ls -ld %s` shows whose it is, `mount` how it is mounted", "`icacls %s` shows who may use it")
-			findings = append(findings, health.NotWritable.Reason(directoryComponent, dir.WriteError, fmt.Sprintf(advice, human.ShellQuote(dir.Dir))))
+			findings = append(findings, health.NotWritable.Reason(directoryComponent, dir.WriteError,
+				fmt.Sprintf(advice, human.ShellQuote(dir.Dir))))
 		}
 
 		if dir.Memory {
-			findings = append(findings, health.DirectoryInRAM.Reason(directoryComponent, dir.Dir+" is on "+dir.Name, "move the data directory to a disk"))
+			findings = append(findings, health.DirectoryInRAM.Reason(directoryComponent, dir.Dir+" is on "+dir.Name,
+				"move the data directory to a disk"))
 		}
 	}
 	return findings

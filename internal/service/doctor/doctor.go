@@ -110,14 +110,16 @@ func (r Request) examineSettings() []health.Reason {
 		onlyLacksAccess := len(errs) > 0 && !hasOtherError
 		if isRunning && onlyLacksAccess {
 			kind = health.SettingSuspicious
-			advice = "ignore this if the service has its own variables, working directory or user; otherwise its next start fails"
+			advice = "ignore this if the service has its own variables, working directory or user; " +
+				"otherwise its next start fails"
 		}
 		findings = append(findings, kind.Reason(health.SettingsStage, oneLine(r.Invalid), advice))
 	}
 
 	findings = append(findings, warningsToFindings(r.Config.Warnings)...)
 	if r.Ignored != nil {
-		findings = append(findings, health.VariableIgnored.Reason(health.SettingsStage, oneLine(r.Ignored), "if it is meant for other programs, leave it; else see docs/reference/metrics.md, Tracing"))
+		findings = append(findings, health.VariableIgnored.Reason(health.SettingsStage, oneLine(r.Ignored),
+			"if it is meant for other programs, leave it; else see docs/reference/metrics.md, Tracing"))
 	}
 	return findings
 }
@@ -131,7 +133,8 @@ func (r Request) examinePattern() []health.Reason {
 
 	if err := config.Pattern.CheckFolder(); err != nil {
 		stage := health.Stage(health.SourceStage, config.Redact(config.Pattern.String()))
-		return []health.Reason{health.FileUnreadable.Reason(stage, config.Redact(err.Error()), "create it, or correct database in the configuration")}
+		return []health.Reason{health.FileUnreadable.Reason(stage, config.Redact(err.Error()),
+			"create it, or correct database in the configuration")}
 	}
 	return nil
 }
@@ -140,7 +143,8 @@ func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", ";
 
 func warningsToFindings(warnings []string) (findings []health.Reason) {
 	for _, warning := range warnings {
-		findings = append(findings, health.SettingSuspicious.Reason(health.SettingsStage, warning, "change the setting if this is not what you meant"))
+		findings = append(findings, health.SettingSuspicious.Reason(health.SettingsStage, warning,
+			"change the setting if this is not what you meant"))
 	}
 	return findings
 }
@@ -218,6 +222,8 @@ func (r Request) addForecast(ctx context.Context, db *store.DB, snapshot *status
 		MaxDisk:        config.MaxDisk,
 	}
 
+	// Records, such as event ids, outlive pruned events. Without `forget`, or without a count, they
+	// are attributed to all events that the log has ever had.
 	if usage.Records, usage.Recorded, err = retention.MeasureRecords(ctx, private.Reader(db)); err != nil {
 		return err
 	}
@@ -229,7 +235,8 @@ func (r Request) addForecast(ctx context.Context, db *store.DB, snapshot *status
 	hasRetention := usage.Retention > 0 || usage.RetentionBytes > 0
 	if hasRetention && snapshot.AwaitsTarget() {
 		usage.Retention, usage.RetentionBytes = 0, 0
-		report.Findings = append(report.Findings, health.PruningBlocked.Reason(health.PruningStage, snapshot.HeldBy.String()+", so retention keeps them", retention.NoTargetAdvice))
+		report.Findings = append(report.Findings, health.PruningBlocked.Reason(health.PruningStage,
+			snapshot.HeldBy.String()+", so retention keeps them", retention.NoTargetAdvice))
 	}
 
 	report.Forecast = growth.Forecast(usage)

@@ -57,7 +57,7 @@ func TestDiagnose(t *testing.T) {
 	}
 }
 
-// TestDiagnosePlaces: a directory that refuses writes needs attention, and the advice fits the cause. One that
+// TestDiagnoseDirectories: a directory that refuses writes needs attention, and the advice fits the cause. One that
 // the next power cut empties is a note.
 func TestDiagnoseDirectories(t *testing.T) {
 	on := func(f platform.FileSystem) Directory { return Directory{Dir: "data", FileSystem: f} }

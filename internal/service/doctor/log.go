@@ -75,7 +75,8 @@ func (c logChecker) checkUnofferedRows(ctx context.Context) (findings []health.R
 		if unoffered > 0 && !file.KeepsRows {
 			findings = append(findings, health.RowsKept.Reason(health.Stage(health.SourceStage, file.Path),
 				human.Count(unoffered, "row stays", "rows stay")+", because no target was offered the events",
-				"a new target with `from: beginning` gets those that are still in the log; delete the rows yourself if no target needs them"))
+				"a new target with `from: beginning` gets those that are still in the log; "+
+					"delete the rows yourself if no target needs them"))
 		}
 	}
 	return findings, nil
@@ -111,11 +112,13 @@ func (c logChecker) checkEventChecksums(ctx context.Context) (findings []health.
 		if len(positions) > 0 {
 			events := human.Count(int64(len(positions)), state+" event has", state+" events have")
 			detail := fmt.Sprintf("%s changed on the disk, the first at position %d", events, positions[0])
-			findings = append(findings, health.EventsDamaged.Reason(health.DatabaseStage, detail, "check the disk; "+advice))
+			findings = append(findings, health.EventsDamaged.Reason(health.DatabaseStage, detail,
+				"check the disk; "+advice))
 		}
 	}
 	add(damaged.Finished, "delivered", "no delivery is affected, but verify and backup fail until such events are pruned")
-	add(damaged.Unfinished, "undelivered", "outlog restores such an event from its row before it sends it, or else makes it dead")
+	add(damaged.Unfinished, "undelivered",
+		"outlog restores such an event from its row before it sends it, or else makes it dead")
 	return findings, nil
 }
 
@@ -139,7 +142,8 @@ func (c logChecker) checkUnroutedTypes(ctx context.Context) ([]health.Reason, er
 	if types == "" {
 		return nil, nil
 	}
-	return []health.Reason{health.TypeUnrouted.Reason("consumers", c.words.UnroutedPrefix+" "+types, c.words.UnroutedAdvice)}, nil
+	detail := c.words.UnroutedPrefix + " " + types
+	return []health.Reason{health.TypeUnrouted.Reason("consumers", detail, c.words.UnroutedAdvice)}, nil
 }
 
 // checkClock reports a clock that is a minute or more behind the time of the last event.
@@ -156,9 +160,11 @@ func (c logChecker) checkClock(ctx context.Context) ([]health.Reason, error) {
 		return nil, nil
 	}
 
-	detail := fmt.Sprintf("the last event was committed %s in the future", human.Duration(time.Duration(aheadMicros)*time.Microsecond))
+	detail := fmt.Sprintf("the last event was committed %s in the future",
+		human.Duration(time.Duration(aheadMicros)*time.Microsecond))
 	tool := platform.BySystem("`timedatectl status`", "`sntp time.apple.com`", "`w32tm /query /status`")
-	return []health.Reason{health.ClockBehind.Reason("clock", detail, tool+" shows whether the clock is synchronised")}, nil
+	advice := tool + " shows whether the clock is synchronised"
+	return []health.Reason{health.ClockBehind.Reason("clock", detail, advice)}, nil
 }
 
 // checkPermissions reports a data directory that other users can access.
@@ -173,7 +179,8 @@ func (c logChecker) checkPermissions(context.Context) ([]health.Reason, error) {
 	}
 
 	detail := fmt.Sprintf("%s has mode %#o", c.folder, info.Mode().Perm())
-	return []health.Reason{health.DirectoryExposed.Reason(directoryComponent, detail, "`chmod 700 "+human.ShellQuote(c.folder)+"`")}, nil
+	advice := "`chmod 700 " + human.ShellQuote(c.folder) + "`"
+	return []health.Reason{health.DirectoryExposed.Reason(directoryComponent, detail, advice)}, nil
 }
 
 // checkUpgradeCopies lists the copies of the log that upgrades have left, with their sizes.

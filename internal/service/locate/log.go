@@ -158,7 +158,8 @@ func dataDirFromEnv() (string, error) {
 }
 
 // errUnknownDir leaves out the cause, whose text may hold the values of variables.
-var errUnknownDir = errors.New("OUTLOG_RUN_DB is set, but the data directory of a start here is unknown; `outlog check` says why, and --dir names a log")
+var errUnknownDir = errors.New("OUTLOG_RUN_DB is set, but the data directory of a start here is unknown; " +
+	"`outlog check` says why, and --dir names a log")
 
 // localDataDir returns the data directory of the configuration file in the working directory, or ""
 // if that directory has no log. If there is no readable configuration, it guesses, but only if
@@ -224,7 +225,8 @@ func localAmbiguityWarning(foundDir string) string {
 		return ""
 	}
 	if _, err := run.FindDir(file); err != nil {
-		return fmt.Sprintf("using %s, because the data directory of %s is unknown; `outlog check` says why", foundDir, file)
+		return fmt.Sprintf("using %s, because the data directory of %s is unknown; `outlog check` says why",
+			foundDir, file)
 	}
 	return ""
 }

@@ -65,7 +65,8 @@ func Find(req Request) (input settings.Input, found bool) {
 }
 
 // ErrNoSettings is returned if no source has settings.
-var ErrNoSettings = fmt.Errorf("there is no %s in this directory; name the file with --file, or the application's database with --db", run.FileName)
+var ErrNoSettings = fmt.Errorf("there is no %s in this directory; "+
+	"name the file with --file, or the application's database with --db", run.FileName)
 
 // Load reads the settings that Find finds. If some are invalid, it returns both the settings and an
 // error.
@@ -94,7 +95,8 @@ func Load(req Request) (*run.Config, error) {
 // read. usedFile is the file that is read instead, or "".
 func ignoredFileWarnings(usedFile string) []string {
 	if localFile := localConfigFile(); usedFile == "" && localFile != "" {
-		return []string{fmt.Sprintf("%s is not read, because the flags describe the service; add --file %[1]s to combine both", localFile)}
+		return []string{fmt.Sprintf("%s is not read, because the flags describe the service; "+
+			"add --file %[1]s to combine both", localFile)}
 	}
 	if usedFile == run.FileName && exists(shortFileName) {
 		return []string{"outlog.yml is not read, because outlog.yaml exists; remove one of them"}

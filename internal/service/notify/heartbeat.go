@@ -52,11 +52,13 @@ func reportHeartbeat(report *health.Report, result *error) {
 	detail := "the last request failed: " + human.Printable(retry.FirstLine((*result).Error()))
 	if errors.Is(*result, ErrUnknownCheck) {
 		// The monitor would never notice a missing heartbeat, so outlog has to warn.
-		report.Add(health.HeartbeatUnwatched.Reason(MonitorKey, detail, "copy the URL from the monitor again and restart; until then, nothing notices if outlog stops"))
+		report.Add(health.HeartbeatUnwatched.Reason(MonitorKey, detail,
+			"copy the URL from the monitor again and restart; until then, nothing notices if outlog stops"))
 		return
 	}
 
 	// After any other failure, it remains unknown whether the monitor knows the URL.
 	report.MarkUnchecked(MonitorKey)
-	report.Add(health.HeartbeatLost.Reason(MonitorKey, detail, "check the URL and this machine's connection; outlog tries again each minute"))
+	report.Add(health.HeartbeatLost.Reason(MonitorKey, detail,
+		"check the URL and this machine's connection; outlog tries again each minute"))
 }

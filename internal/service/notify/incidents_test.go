@@ -191,7 +191,7 @@ func TestRetryEndsNoIncident(t *testing.T) {
 	})
 }
 
-// TestDelay: a target that delivers is degraded beyond its limit, with its trend. A wait for not_before is no delay.
+// TestDelayBeyondTheLimitIsDegraded: a target that delivers is degraded beyond its limit, with its trend. A wait for not_before is no delay.
 func TestDelayBeyondTheLimitIsDegraded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBox(t, health.Limit{MaxDelay: 2 * time.Minute})
@@ -239,7 +239,7 @@ func TestMaxDelayReplacesTheStall(t *testing.T) {
 	})
 }
 
-// TestHung: a receiver that is down is no reason for a restart, but a health check that does not end is.
+// TestOnlyAStuckHealthCheckCountsAsHung: a receiver that is down is no reason for a restart, but a health check that does not end is.
 func TestOnlyAStuckHealthCheckCountsAsHung(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBox(t, health.Limit{})

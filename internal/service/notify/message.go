@@ -105,7 +105,8 @@ func compose(ctx context.Context, db *store.DB, due health.Message, allReasons [
 	}
 	addSection(due.Ongoing)
 	if due.Kind == rules.Update && len(due.Ongoing) == 0 {
-		lines = append(lines, "The all-clear follows once the other problem has stayed away. If it kept coming back, that takes an hour.")
+		lines = append(lines,
+			"The all-clear follows once the other problem has stayed away. If it kept coming back, that takes an hour.")
 	}
 
 	msg.Text = strings.Join(lines, "\n")
@@ -198,7 +199,8 @@ func (r *Recipient) Test(ctx context.Context) (shortenedTo int, err error) {
 // there is no open log in which to store an incident.
 func (r *Recipient) SendStartFailure(ctx context.Context, database, detail string, since time.Time) error {
 	const summary = "outlog cannot start, so no events are delivered."
-	reason := health.NotStarted.ReasonSince(health.ProcessStage, since, detail, "remove the cause; the application runs, its rows wait, and outlog tries again by itself")
+	reason := health.NotStarted.ReasonSince(health.ProcessStage, since, detail,
+		"remove the cause; the application runs, its rows wait, and outlog tries again by itself")
 	text := summary + "\n" + chatEscaper.Replace(withFullStop(detail)) + " What to do: " + reason.Advice
 
 	_, err := r.sendMessage(ctx, message{

@@ -93,7 +93,8 @@ func (n *notifier) handleCheck(ctx context.Context, check health.Check) {
 
 	db := n.node.Store()
 	msg := compose(ctx, db, due, check.Reasons, n.Host)
-	switch err := n.send(ctx, msg); {
+	err := n.send(ctx, msg)
+	switch {
 	case err == nil:
 		n.lastFailure.Store(nil)
 		n.retryDelay = 0
@@ -101,8 +102,9 @@ func (n *notifier) handleCheck(ctx context.Context, check health.Check) {
 		_ = health.Save(ctx, db, n.node.Watch()) // After an error, the next health check saves it.
 	case errors.Is(err, ErrSkipped):
 		n.state.MarkSkipped(due)
-	case ctx.Err() == nil:
-		n.Logger.Warn("notification not sent, trying again", "to", n.recipient.Name, "summary", msg.Summary, "error", retry.FirstLine(err.Error()))
+	case ctx.Err() == nil: // An attempt that a shutdown has interrupted is no failure.
+		n.Logger.Warn("notification not sent, trying again",
+			"to", n.recipient.Name, "summary", msg.Summary, "error", retry.FirstLine(err.Error()))
 		n.lastFailure.Store(&sendFailure{at: time.Now(), err: err, willRetry: true})
 		n.retryDelay = min(max(2*n.retryDelay, minRetryDelay), maxRetryDelay)
 		n.retryAt = check.At.Add(n.retryDelay)
@@ -150,7 +152,8 @@ func (n *notifier) sendLastAlarm(ctx context.Context) {
 	msg := compose(ctx, db, health.Message{Kind: rules.Alarm, News: reasons}, reasons, "")
 	msg.Text = "outlog has stopped delivering. " + msg.Text
 	if err := n.send(ctx, msg); err != nil && !errors.Is(err, ErrSkipped) {
-		n.Logger.Warn("notification not sent", "to", n.recipient.Name, "summary", msg.Summary, "error", retry.FirstLine(err.Error()))
+		n.Logger.Warn("notification not sent",
+			"to", n.recipient.Name, "summary", msg.Summary, "error", retry.FirstLine(err.Error()))
 	}
 }
 
@@ -181,6 +184,7 @@ func (f *sendFailure) reasons(recipient string) []node.Reason {
 		advice = "correct notify_body and restart"
 	}
 
-	detail := fmt.Sprintf("the last notification to %s failed: %s", human.Printable(recipient), human.Printable(retry.FirstLine(f.err.Error())))
+	detail := fmt.Sprintf("the last notification to %s failed: %s",
+		human.Printable(recipient), human.Printable(retry.FirstLine(f.err.Error())))
 	return []node.Reason{kind.Reason(health.NotifyStage, detail, advice+"; alarms do not reach you until then")}
 }

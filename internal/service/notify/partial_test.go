@@ -169,7 +169,7 @@ func TestLongJobIsNoSilence(t *testing.T) {
 	})
 }
 
-// TestGivingUpIsNoRecovery, also at a target that has worked before.
+// TestDiscardingSendsNoAllClear, also at a target that has worked before.
 func TestDiscardingSendsNoAllClear(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBox(t, health.Limit{})

@@ -101,7 +101,7 @@ func TestOtherRefusalsShortenNothing(t *testing.T) {
 	}
 }
 
-// TestTestIsAsLargeAsAnAlarm, so it fails where no alarm fits.
+// TestSendTestIsAsLargeAsAnAlarm, so it fails where no alarm fits.
 func TestSendTestIsAsLargeAsAnAlarm(t *testing.T) {
 	to, bodies := limited(t, 4096, 400, "")
 	shortenedTo, err := to.Test(t.Context())

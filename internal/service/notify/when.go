@@ -44,7 +44,8 @@ func LintWhen(config *settings.Config) string {
 	result := dryRunOnMessages(config.NotifyWhen, alarms)
 	rejectsAll := result.Tried == int64(len(alarms)) && result.Passed == 0
 	if rejectsAll {
-		return "it passes no sample alarm for a stalled target, an unreadable file or a full disk; to get all alarms, write .alarm"
+		return "it passes no sample alarm for a stalled target, an unreadable file or a full disk; " +
+			"to get all alarms, write .alarm"
 	}
 	return ""
 }

@@ -144,7 +144,8 @@ func (f *Feed) showSummaries() {
 		f.targets[target].summary = attemptSummary{}
 
 		text := fmt.Sprintf("… → %s %s delivered", human.Printable(target), human.Number(summary.delivered))
-		failures := fmt.Sprintf("%s, %s failed, %s dead; last: %s", text, human.Number(summary.failed), human.Number(summary.dead), describeAttempt(target, summary.lastFailure))
+		failures := fmt.Sprintf("%s, %s failed, %s dead; last: %s",
+			text, human.Number(summary.failed), human.Number(summary.dead), describeAttempt(target, summary.lastFailure))
 		switch {
 		case summary.dead > 0:
 			f.log.Error(failures)

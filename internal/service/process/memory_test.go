@@ -47,7 +47,7 @@ func TestGarbageIsLimitedUnlessGOGCIsSet(t *testing.T) {
 	require.Equal(t, uint64(40), percent[0].Value.Uint64())
 }
 
-// TestOnlyASmallHeapTriples runs in a process of its own, because CollectLate never ends.
+// TestOnlyASmallHeapTriples runs in a process of its own, because TuneGCForSpeed never ends.
 func TestOnlyASmallHeapTriples(t *testing.T) {
 	const role = "OUTLOG_TEST_COLLECT_LATE"
 	if os.Getenv(role) == "" {

@@ -159,7 +159,8 @@ func otlpTLS() (*tls.Config, error) {
 		roots := x509.NewCertPool()
 		hasCertificates := err == nil && roots.AppendCertsFromPEM(pem)
 		if !hasCertificates {
-			return config, fmt.Errorf("%w: %s must be a file with certificates in PEM: %v", errTracingVariable, variable, err)
+			return config,
+				fmt.Errorf("%w: %s must be a file with certificates in PEM: %v", errTracingVariable, variable, err)
 		}
 		config.RootCAs = roots
 	}

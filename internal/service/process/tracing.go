@@ -51,7 +51,8 @@ func parseExporters() (listsOTLP, listsNone bool, err error) {
 		case "":
 			continue
 		default:
-			err = fmt.Errorf("%w: %s names an unsupported exporter; only otlp is supported", errTracingVariable, otelExporter)
+			err = fmt.Errorf("%w: %s names an unsupported exporter; only otlp is supported",
+				errTracingVariable, otelExporter)
 		}
 	}
 	return listsOTLP, listsNone, err
@@ -99,7 +100,9 @@ func IgnoredVariables() error {
 
 // StartTracing returns a tracer provider, or nil if tracing is off. It also returns a stop
 // function, which sends the remaining spans within stopTimeout.
-func StartTracing(ctx context.Context, log *slog.Logger, version string, stopTimeout time.Duration) (trace.TracerProvider, func(), error) {
+func StartTracing(
+	ctx context.Context, log *slog.Logger, version string, stopTimeout time.Duration,
+) (trace.TracerProvider, func(), error) {
 	if err := IgnoredVariables(); err != nil {
 		log.Warn("variables of OpenTelemetry are ignored", "error", err)
 	}
@@ -123,7 +126,8 @@ func StartTracing(ctx context.Context, log *slog.Logger, version string, stopTim
 		// The resource still has the attributes that could be read.
 		log.Warn(LogTraceTrouble, "error", err)
 	}
-	provider := sdk.NewTracerProvider(sdk.WithBatcher(&loggingExporter{SpanExporter: otlpExporter, log: log}), sdk.WithResource(res))
+	provider := sdk.NewTracerProvider(sdk.WithBatcher(&loggingExporter{SpanExporter: otlpExporter, log: log}),
+		sdk.WithResource(res))
 	log.Info("traces are exported", "endpoint", settings.Hosts(client.url))
 
 	return provider, func() {
@@ -145,6 +149,7 @@ type loggingExporter struct {
 func (e *loggingExporter) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) error {
 	err := e.SpanExporter.ExportSpans(ctx, spans)
 	// Report ignores errors once its context has ended, but a timeout should be logged too.
-	e.outage.Report(context.WithoutCancel(ctx), e.log, err, "traces are not exported and are lost", "traces are exported again")
+	e.outage.Report(context.WithoutCancel(ctx), e.log, err,
+		"traces are not exported and are lost", "traces are exported again")
 	return nil
 }

@@ -48,7 +48,8 @@ func (p Program) MayRun(dir string) error {
 	if p.plugin == nil {
 		return nil
 	}
-	return fmt.Errorf("the log in %s belongs to %s, which `outlog %s` runs; choose another directory with --dir", dir, p.Title, p.plugin.Command)
+	return fmt.Errorf("the log in %s belongs to %s, which `outlog %s` runs; choose another directory with --dir",
+		dir, p.Title, p.plugin.Command)
 }
 
 // StartAdvice says how to start the program.
@@ -78,7 +79,8 @@ func (p Program) RestoreAdvice(ctx context.Context, db *store.DB, dir, backup st
 
 	switch {
 	case p.HasTargets:
-		return "to restore it, stop outlog, rename the directory " + human.ShellQuote(dir) + ", and put a copy of the backup in its place", nil
+		return "to restore it, stop outlog, rename the directory " + human.ShellQuote(dir) +
+			", and put a copy of the backup in its place", nil
 	case foreignProgram != "":
 		return fmt.Sprintf("%s is the copy, for %s", node.DatabasePath(backup), foreignProgram), nil
 	}
@@ -89,7 +91,8 @@ func (p Program) RestoreAdvice(ctx context.Context, db *store.DB, dir, backup st
 // pruned.
 func (p Program) IdleAdvice(name string) string {
 	if p.HasTargets {
-		return "start `outlog run`, or use `outlog targets remove " + human.ShellQuote(name) + "` if it is no longer in the configuration"
+		return "start `outlog run`, or use `outlog targets remove " + human.ShellQuote(name) +
+			"` if it is no longer in the configuration"
 	}
 	if _, builtIn := p.Consumer(name); builtIn {
 		return "it belongs to " + p.Title + ", and continues when that runs"

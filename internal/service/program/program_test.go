@@ -12,7 +12,7 @@ import (
 	"outlog/store"
 )
 
-// TestOf: a log's migrations decide its words and advice, and only the shop's log gets the shop's code.
+// TestDetect: a log's migrations decide its words and advice, and only the shop's log gets the shop's code.
 func TestDetect(t *testing.T) {
 	shop := &service.Plugin{Title: "the shop", Migrations: orders.Migrations(), Consumers: orders.Consumers, Checks: orders.Checks}
 	for name, c := range map[string]struct {

@@ -43,7 +43,8 @@ var targetWords = Words{
 	Finished:       "delivered",
 	Relay:          "(NATS stream)",
 	UnroutedPrefix: "no target receives events of type",
-	UnroutedAdvice: "compare the spelling in your application with the targets' types; ignore this if you do not want them delivered",
+	UnroutedAdvice: "compare the spelling in your application with the targets' types; " +
+		"ignore this if you do not want them delivered",
 	Behind: func(h outbox.Holder) string {
 		return fmt.Sprintf("%s has not received the events after position %d", h.Name, h.Position)
 	},
@@ -60,7 +61,8 @@ var consumerWords = Words{
 	Finished:       "applied",
 	Relay:          parked.Relay,
 	UnroutedPrefix: "no consumer has a route for",
-	UnroutedAdvice: "compare the spelling where events are appended and handled; ignore this if only other readers of the stream want them",
-	Behind:         outbox.Holder.String,
-	Finding:        health.Reason.String,
+	UnroutedAdvice: "compare the spelling where events are appended and handled; " +
+		"ignore this if only other readers of the stream want them",
+	Behind:  outbox.Holder.String,
+	Finding: health.Reason.String,
 }

@@ -35,8 +35,10 @@ func (r *Runner) reportTables(ctx context.Context, report *health.Report) error 
 	for _, t := range storedTables {
 		if !t.Listed && t.Rows > 0 {
 			report.Add(health.CopyKept.Reason(capturestate.Component(t.Name),
-				"it is no longer listed under capture, but the copy of its "+human.Count(t.Rows, "row", "rows")+" is kept",
-				"`outlog capture remove "+human.ShellQuote(t.Name)+"` deletes the copy; if you list the table again instead, the changes in between become events"))
+				"it is no longer listed under capture, "+
+					"but the copy of its "+human.Count(t.Rows, "row", "rows")+" is kept",
+				"`outlog capture remove "+human.ShellQuote(t.Name)+
+					"` deletes the copy; if you list the table again instead, the changes in between become events"))
 		}
 	}
 	return err
@@ -50,21 +52,28 @@ func notCapturedReasons(table capture.Status) []node.Reason {
 	switch {
 	case table.State == capturestate.NeedsAccept:
 		kind = health.TableEmptied
-		advice = "if that was intended, `outlog capture accept " + human.ShellQuote(table.Table) + "` sends the deletions; if not, put the rows or the file back. For a table that is purged regularly, set `deletions: send` or `deletions: ignore`"
+		advice = "if that was intended, `outlog capture accept " + human.ShellQuote(table.Table) + "` " +
+			"sends the deletions; if not, put the rows or the file back. " +
+			"For a table that is purged regularly, set `deletions: send` or `deletions: ignore`"
 	case table.Expected && time.Since(table.Since) < migrationGracePeriod:
-		kind, advice = health.TableExpected, awaitingMigrationsAdvice
+		kind = health.TableExpected
+		advice = awaitingMigrationsAdvice
 	case table.State == capturestate.Waiting && table.Absent:
 		kind = health.TableAbsent
-		advice = "start the application or finish its migration; if the table was renamed, list its new name under capture with `as: " + human.Printable(table.As) + "`, and restart"
+		advice = "start the application or finish its migration; " +
+			"if the table was renamed, list its new name under capture with `as: " + human.Printable(table.As) +
+			"`, and restart"
 	case table.State == capturestate.Waiting:
 		kind = health.TableMigrating
 		advice = "outlog continues 5 s after the last change of the schema"
 	case table.LogUnavailable:
 		kind = health.ChangesNotStored
-		advice = "free some space: the copy of the table counts towards max_disk, and pruning does not shrink it, so raise max_disk or capture fewer columns if it does not fit"
+		advice = "free some space: the copy of the table counts towards max_disk, and pruning does not shrink it, " +
+			"so raise max_disk or capture fewer columns if it does not fit"
 	case table.State == capturestate.Failing:
 		kind = health.TableNotCaptured
-		advice = "the changes in between become events once the cause is fixed; a change of the configuration requires a restart"
+		advice = "the changes in between become events once the cause is fixed; " +
+			"a change of the configuration requires a restart"
 	default:
 		return nil
 	}
@@ -77,23 +86,27 @@ func partlyCapturedReasons(table capture.Status) []node.Reason {
 	kind := health.CaptureIncomplete
 
 	if len(table.Dropped) > 0 {
-		details = []string{"these listed columns have left the table: " + human.Printable(strings.Join(table.Dropped, ", "))}
+		details = []string{"these listed columns have left the table: " +
+			human.Printable(strings.Join(table.Dropped, ", "))}
 		advice = []string{table.DroppedAdvice}
 		kind = health.ColumnsDropped
 	}
 	if len(table.NewColumns) > 0 {
-		details = append(details, "these columns were added after its first scan, and are not captured: "+human.Printable(strings.Join(table.NewColumns, ", ")))
+		details = append(details, "these columns were added after its first scan, "+
+			"and are not captured: "+human.Printable(strings.Join(table.NewColumns, ", ")))
 		advice = append(advice, "replace `columns: all` by a list, with or without the new columns, and restart")
 	}
 	if table.Skipped > 0 {
-		details = append(details, fmt.Sprintf("%s no events, because another row has the same key, such as %s", human.Count(table.Skipped, "row makes", "rows make"), table.SkippedID))
+		details = append(details, fmt.Sprintf("%s no events, because another row has the same key, such as %s",
+			human.Count(table.Skipped, "row makes", "rows make"), table.SkippedID))
 		advice = append(advice, "give each row a key of its own")
 	}
 
 	if len(details) == 0 {
 		return nil
 	}
-	return []node.Reason{kind.Reason(capturestate.Component(table.Table), strings.Join(details, "; "), strings.Join(advice, "; "))}
+	component := capturestate.Component(table.Table)
+	return []node.Reason{kind.Reason(component, strings.Join(details, "; "), strings.Join(advice, "; "))}
 }
 
 // gapReasons returns one reason for all tables that recently had the given kind of gap. A gap is a

@@ -188,7 +188,7 @@ func TestCaptureWithKeyWhereAndLookup(t *testing.T) {
 	}
 }
 
-// TestCheckForeseesTheScan, also if only the file as a whole is held.
+// TestCheckPredictsTheNextScan, also if only the file as a whole is held.
 func TestCheckPredictsTheNextScan(t *testing.T) {
 	t.Parallel()
 	a := newUnchangedApp(t)

@@ -114,11 +114,9 @@ func loadDataDir(input settings.Input) (string, error) {
 	input.Service = settings.Run
 	input.Only = []string{"database", "dir"}
 	loaded, err := settings.Load(input)
-	if loaded == nil {
-		return "", err
-	}
-	if loaded.Dir == "" {
-		if err != nil {
+	if err != nil {
+		hasDir := loaded != nil && loaded.Dir != ""
+		if !hasDir {
 			return "", err
 		}
 	}
@@ -183,14 +181,17 @@ func (c *Config) resolveDataDir() error {
 	switch {
 	case c.Dir != "":
 		if isNonDirectory(c.Dir) {
-			errs = append(errs, c.Errorf("dir", "%s is not a directory; name the application's file with --db or the key database", c.Dir))
+			errs = append(errs, c.Errorf("dir",
+				"%s is not a directory; name the application's file with --db or the key database", c.Dir))
 		}
 	case len(c.Databases) > 0:
 		errs = append(errs, c.useDefaultDataDir())
 	case c.File == "":
-		errs = append(errs, c.Errorf("database", "name the application's SQLite file, or use --dir for a log without one"))
+		errs = append(errs, c.Errorf("database",
+			"name the application's SQLite file, or use --dir for a log without one"))
 	default:
-		errs = append(errs, c.Errorf("database", "name the application's SQLite file (database: app.db), or a directory for a log without one (dir: events)"))
+		errs = append(errs, c.Errorf("database",
+			"name the application's SQLite file (database: app.db), or a directory for a log without one (dir: events)"))
 	}
 	return errors.Join(errs...)
 }
@@ -209,7 +210,8 @@ func (c *Config) useDefaultDataDir() error {
 
 	c.warnOfSymlinks()
 	if len(c.Databases) > 1 {
-		c.warnf("database", "the data directory is named after one of these files, so removing that file from the list begins an empty log; set dir to the directory to keep")
+		c.warnf("database", "the data directory is named after one of these files, "+
+			"so removing that file from the list begins an empty log; set dir to the directory to keep")
 	}
 
 	if err != nil {
@@ -231,7 +233,8 @@ func isNonDirectory(path string) bool {
 func (c *Config) checkAccess() error {
 	access := c.Access
 	if strings.ContainsAny(access.PublicHost, "/ ,") {
-		return c.Errorf("public_host", "invalid host name %q; write the name alone, such as shop.example.com", access.PublicHost)
+		return c.Errorf("public_host",
+			"invalid host name %q; write the name alone, such as shop.example.com", access.PublicHost)
 	}
 
 	tokens := map[string]string{"token": access.Token, "read_token": access.ReadToken, "post_token": c.PostToken}
@@ -254,17 +257,20 @@ func (c *Config) checkAccess() error {
 // checkDisk checks that the retention settings fit each other and max_disk.
 func (c *Config) checkDisk() error {
 	if c.MaxDisk != 0 && c.RetentionBytes > c.MaxDisk {
-		return c.Errorf("retention_bytes", "must not be larger than max_disk, or events would be refused before any is deleted")
+		return c.Errorf("retention_bytes",
+			"must not be larger than max_disk, or events would be refused before any is deleted")
 	}
 
 	mayFillBeforePruning := c.MaxDisk != 0 && c.Retention == 0 && c.RetentionBytes > c.MaxDisk/2
 	if mayFillBeforePruning {
-		c.warnf("retention_bytes", "events can take twice their size on the disk, so max_disk may stop the import before any is deleted; set this to a third of max_disk")
+		c.warnf("retention_bytes", "events can take twice their size on the disk, "+
+			"so max_disk may stop the import before any is deleted; set this to a third of max_disk")
 	}
 
 	neverPrunes := c.Retention == 0 && c.RetentionBytes == 0
 	if c.Forget > 0 && neverPrunes {
-		c.warnf("forget", "only the records of pruned events are forgotten, and no setting prunes events; set retention or retention_bytes too")
+		c.warnf("forget", "only the records of pruned events are forgotten, and no setting prunes events; "+
+			"set retention or retention_bytes too")
 	}
 	return nil
 }
@@ -317,11 +323,13 @@ func (c *Config) checkJoin() error {
 	upstream := c.Upstream
 	switch {
 	case c.Site != "" && c.Site != token.Site:
-		return c.Errorf("upstream.site", "the token is for %s; remove this setting, or get a token for %s", token.Site, human.Printable(c.Site))
+		return c.Errorf("upstream.site",
+			"the token is for %s; remove this setting, or get a token for %s", token.Site, human.Printable(c.Site))
 	case upstream.Creds != "" || upstream.Token != "":
 		return c.Errorf("join", "the token is the site's login; remove creds and token from upstream")
 	case upstream.URL != "" && fleet.CheckURL(upstream.URL) != nil:
-		return c.Errorf("upstream.url", "with a token this can only be the hub's new address, such as wss://hq.example:8443; otherwise remove it")
+		return c.Errorf("upstream.url",
+			"with a token this can only be the hub's new address, such as wss://hq.example:8443; otherwise remove it")
 	}
 
 	c.Site = token.Site
@@ -351,7 +359,8 @@ func (c *Config) checkHeadquarters() error {
 	for subject := range strings.SplitSeq(c.CollectSubject, ",") {
 		subject = strings.TrimSpace(subject)
 		if !fleet.SubjectPattern.MatchString(subject) {
-			return c.Errorf("collect.subject", "%q does not end in .* or a site's name; the default is %s.*", subject, fleet.Subject)
+			return c.Errorf("collect.subject",
+				"%q does not end in .* or a site's name; the default is %s.*", subject, fleet.Subject)
 		}
 		c.CollectSubjects = append(c.CollectSubjects, subject)
 	}
@@ -363,7 +372,8 @@ func (c *Config) checkHeadquarters() error {
 	case c.Hub != "":
 		return nil
 	default:
-		return c.Errorf("collect", "the NATS servers are missing; run a hub here with --hub :8443, or name external servers with url (--nats-url)")
+		return c.Errorf("collect", "the NATS servers are missing; "+
+			"run a hub here with --hub :8443, or name external servers with url (--nats-url)")
 	}
 }
 
@@ -427,11 +437,13 @@ func (c *Config) lintFilters() {
 // a comparison.
 func (c *Config) lintWhen(key, expression string) {
 	if operator := jq.FindAssignment(expression); operator != "" {
-		c.warnf(key, "%s is an assignment, whose result counts as true whatever the value was; to compare, write ==, !=, <= or >=", operator)
+		c.warnf(key, "%s is an assignment, whose result counts as true whatever the value was; "+
+			"to compare, write ==, !=, <= or >=", operator)
 	}
 
 	if jq.IsConstant(expression) {
-		c.warnf(key, "it is a constant, so every event passes; write a comparison, and remove any second pair of quotes around it")
+		c.warnf(key,
+			"it is a constant, so every event passes; write a comparison, and remove any second pair of quotes around it")
 	} else if operator := jq.FindConstantOperand(expression); operator != "" {
 		c.warnf(key, `an operand of %[1]s is a constant, which always counts as true; `+
 			`write a whole comparison on each side, as in .a == "x" %[1]s .b == "y"`, operator)

@@ -212,7 +212,7 @@ func TestConfigErrors(t *testing.T) {
 }
 
 // TestSchema: an editor with the schema accepts and refuses what the parser does.
-func TestSchemaAgreesWithTheParser(t *testing.T) {
+func TestSchema(t *testing.T) {
 	document, err := jsonschema.UnmarshalJSON(strings.NewReader(settings.Schema()))
 	require.NoError(t, err)
 	compiler := jsonschema.NewCompiler()
@@ -277,7 +277,7 @@ public_host: events.example
 allow_network_fs: true
 `
 
-// TestSettings: each value in force is shown with its source, and no secret.
+// TestSettingsShowTheirSource: each value in force is shown with its source, and no secret.
 func TestSettingsShowTheirSource(t *testing.T) {
 	path := write(t, example)
 	c, err := Read(path)

@@ -422,7 +422,7 @@ func flip(t *testing.T, dir, text string) {
 	require.NoError(t, os.WriteFile(node.DatabasePath(dir), bytes.ReplaceAll(content, []byte(text), []byte(changed)), 0o600))
 }
 
-// TestChangedEvent: it is read from its row again, whether it was unread, failing or behind another one. Without
+// TestDamagedEventIsRepairedFromItsRow: it is read from its row again, whether it was unread, failing or behind another one. Without
 // its row it is dead, and the events of other aggregates continue.
 func TestDamagedEventIsRepairedFromItsRow(t *testing.T) {
 	t.Parallel()

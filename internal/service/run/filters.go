@@ -80,7 +80,8 @@ func (r *Runner) scanFilters(ctx context.Context, config *Config) error {
 		}
 	}
 	for _, warning := range whenWarnings {
-		warn(warning, "correct the expression and run `outlog reload`; `outlog resend --target NAME --since TIME` can then send the events that it has skipped")
+		warn(warning, "correct the expression and run `outlog reload`; "+
+			"`outlog resend --target NAME --since TIME` can then send the events that it has skipped")
 	}
 
 	r.mu.Lock()

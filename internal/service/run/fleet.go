@@ -19,5 +19,6 @@ func (c *Config) requireSameSite(next *Config) error {
 	if c.Join == "" || next.Join == "" || c.Site == next.Site {
 		return nil
 	}
-	return next.Errorf("join", "the token is for %s, but this site is %s; install its own token, or restart it to change its name", next.Site, c.Site)
+	return next.Errorf("join", "the token is for %s, but this site is %s; "+
+		"install its own token, or restart it to change its name", next.Site, c.Site)
 }

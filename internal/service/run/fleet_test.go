@@ -73,7 +73,7 @@ func TestSiteAndHeadquarters(t *testing.T) {
 	}
 }
 
-// TestAuthorityOfAJoinedSite: --nats-ca verifies the hub, and starts no stream.
+// TestJoinedSiteUsesNATSCAForTheHub: --nats-ca verifies the hub, and starts no stream.
 func TestJoinedSiteUsesNATSCAForTheHub(t *testing.T) {
 	ca := filepath.Join(t.TempDir(), "ca.pem")
 	require.NoError(t, os.WriteFile(ca, nil, 0o600))

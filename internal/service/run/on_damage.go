@@ -44,7 +44,8 @@ func (c *Config) checkOnDamage() error {
 	default:
 		return nil
 	}
-	return c.Errorf("on_damage", "a new log would lose %s, so an operator has to decide; remove this setting, and use `outlog recover`", lostData)
+	return c.Errorf("on_damage",
+		"a new log would lose %s, so an operator has to decide; remove this setting, and use `outlog recover`", lostData)
 }
 
 // minAutoRecoveryInterval is the minimum time between two automatic recoveries. The node's health
@@ -209,7 +210,8 @@ func recoverIfDamaged(ctx context.Context, dir string, log *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	log.Error("the log is damaged, so a new one continues from the application's rows", "reason", damageErr.Error(), "old_log", quarantinePath)
+	log.Error("the log is damaged, so a new one continues from the application's rows",
+		"reason", damageErr.Error(), "old_log", quarantinePath)
 	return nil
 }
 
@@ -294,15 +296,18 @@ func (r *Runner) recoveryReasons(context.Context) (reasons []node.Reason) {
 	oldLogPath := filepath.Join(filepath.Dir(r.node.Store().Path()), record.File)
 	if record.isRecentAutomatic() && platform.Exists(oldLogPath) {
 		reasons = append(reasons, health.LogRecovered.ReasonSince(health.DatabaseStage, record.At,
-			"the log was damaged, so a new one has continued from the application's rows; events may have been sent again, and only the old log has the posted events and the history",
-			"check the disk; this warning ends after a day, or when you move or delete "+human.Printable(config.Redact(oldLogPath))))
+			"the log was damaged, so a new one has continued from the application's rows; "+
+				"events may have been sent again, and only the old log has the posted events and the history",
+			"check the disk; this warning ends after a day, "+
+				"or when you move or delete "+human.Printable(config.Redact(oldLogPath))))
 	}
 
 	if r.confirmedDamage() == nil {
 		return reasons
 	}
 	if blocker := config.autoRecoveryBlocker(); blocker != "" {
-		reasons = append(reasons, health.SettingSuspicious.Reason("on_damage", noAutoRecoveryPrefix+blocker, health.AdviceDamaged))
+		reasons = append(reasons, health.SettingSuspicious.Reason("on_damage", noAutoRecoveryPrefix+blocker,
+			health.AdviceDamaged))
 	}
 	return reasons
 }

@@ -66,7 +66,7 @@ func TestOnce(t *testing.T) {
 	require.Equal(t, TargetSummary{Name: "crm", Failing: 1}, once(t, config("1h")).Targets[0], "a retry that is not due is not waited for")
 }
 
-// TestOnceReportsTrouble: a failing or gone receiver, and an invalid row, fail the run.
+// TestOnceReportsFailures: a failing or gone receiver, and an invalid row, fail the run.
 func TestOnceReportsFailures(t *testing.T) {
 	a, gone := newApp(t), newReceiver(t)
 	gone.answer(func(document.Event) int { return 410 })
@@ -86,7 +86,7 @@ func TestOnceReportsFailures(t *testing.T) {
 	require.False(t, s.OK())
 }
 
-// TestOnceStopsAtALimit: the refusals use up no attempts, and the next run sends the rest.
+// TestOnceStopsAtARateLimit: the refusals use up no attempts, and the next run sends the rest.
 func TestOnceStopsAtARateLimit(t *testing.T) {
 	t.Parallel()
 	a, crm := newApp(t), newReceiver(t)

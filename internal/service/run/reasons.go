@@ -57,11 +57,13 @@ func (r *Runner) fileReasons() (reasons []node.Reason) {
 	config := r.currentConfig()
 	checkFiles := func(section string, target deliver.Spec) {
 		add := func(reasonKind *health.Kind, problem kind.SettingError, advice string) {
-			reasons = mergeReason(reasons, reasonKind.Reason(human.Printable(section+"."+problem.Key), human.Printable(problem.Text), advice))
+			component := human.Printable(section + "." + problem.Key)
+			reasons = mergeReason(reasons, reasonKind.Reason(component, human.Printable(problem.Text), advice))
 		}
 
 		for _, problem := range kind.SettingErrors(target.To.Check()) {
-			add(health.SettingSuspicious, *problem, "put the file back; outlog may still work with what it has read, but its next start fails")
+			add(health.SettingSuspicious, *problem,
+				"put the file back; outlog may still work with what it has read, but its next start fails")
 		}
 		for _, problem := range target.ExpiringCertificates(time.Now()) {
 			reasonKind := health.SettingSuspicious
@@ -103,8 +105,10 @@ func (r *Runner) reportUnconfiguredTargets(ctx context.Context, report *health.R
 	for _, name := range names {
 		if !r.targets.Has(name) {
 			report.Add(health.TargetUnconfigured.Reason(health.ConsumerComponent(name),
-				human.Printable(name)+" is no longer a configured target, but events are still kept for it, and so are their rows in the application's table",
-				"`outlog targets remove "+human.ShellQuote(name)+"` forgets it; if you configure it again instead, it resumes where it stopped"))
+				human.Printable(name)+" is no longer a configured target, but events are still kept for it, "+
+					"and so are their rows in the application's table",
+				"`outlog targets remove "+human.ShellQuote(name)+
+					"` forgets it; if you configure it again instead, it resumes where it stopped"))
 		}
 	}
 	return err

@@ -89,7 +89,7 @@ func TestFirstTarget(t *testing.T) {
 	}
 }
 
-// TestOnceServesWhatExists: a missing file holds up no other, and rows that stay are reported.
+// TestOnceContinuesDespiteAMissingFile: a missing file holds up no other, and rows that stay are reported.
 func TestOnceContinuesDespiteAMissingFile(t *testing.T) {
 	t.Parallel()
 	a, crm := newApp(t), newReceiver(t)

@@ -402,7 +402,7 @@ func TestCommandGetsEachEvent(t *testing.T) {
 	require.Equal(t, want.String(), string(kept))
 }
 
-// TestReasons: the node says what keeps events from coming in, and which names hold
+// TestHealthReportsSourcesAndRemovedTargets: the node says what keeps events from coming in, and which names hold
 // events although the configuration has no target for them.
 func TestHealthReportsSourcesAndRemovedTargets(t *testing.T) {
 	a, r := newApp(t), newReceiver(t)

@@ -31,7 +31,8 @@ type keyring struct {
 }
 
 // SecretAdvice says what to do about an error of CheckSecret.
-const SecretAdvice = "a running outlog keeps the old secret until it stops; restore that file from a backup, or restart outlog and give the receiver the new secret"
+const SecretAdvice = "a running outlog keeps the old secret until it stops; " +
+	"restore that file from a backup, or restart outlog and give the receiver the new secret"
 
 // HasMadeSecret reports whether a target signs with a secret that outlog generates.
 func HasMadeSecret(t deliver.Spec) bool {
@@ -47,7 +48,8 @@ func CheckSecret(dir, name string) error {
 	secretInFile, _ := webhook.ParseSecret(string(text))
 
 	if hash := recordedHash(dir, name); hash != "" && hash != hashOf(secretInFile) {
-		return fmt.Errorf("%s in the data directory no longer has the signing secret that outlog has used for %s", filepath.Base(file), name)
+		return fmt.Errorf("%s in the data directory no longer has the signing secret that outlog has used for %s",
+			filepath.Base(file), name)
 	}
 	return nil
 }
@@ -81,9 +83,11 @@ func (k *keyring) secret(name string) (webhook.Secret, error) {
 
 	if wasLost || CheckSecret(k.dir, name) != nil {
 		k.node.Logger("run").Warn("the generated signing secret was replaced", "target", name,
-			"advice", "give the receiver the secret that `outlog secret NAME` prints, or restore the old secret's file and restart")
+			"advice", "give the receiver the secret that `outlog secret NAME` prints, "+
+				"or restore the old secret's file and restart")
 	} else if isMissing {
-		k.node.Logger("run").Info("generated a signing secret", "target", name, "advice", "if the receiver checks signatures, give it the secret that `outlog secret NAME` prints")
+		k.node.Logger("run").Info("generated a signing secret", "target", name,
+			"advice", "if the receiver checks signatures, give it the secret that `outlog secret NAME` prints")
 	}
 
 	k.inUse.Store(name, secret)

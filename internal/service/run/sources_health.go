@@ -54,7 +54,14 @@ func (r *Runner) reportSources(ctx context.Context, report *health.Report) error
 		if source.State == intake.Starting && !source.isHung() {
 			report.MarkUnchecked(source.stage)
 		}
-		report.Add(config.redactReasons(slices.Concat(source.notImportingReasons(), source.invalidRowReasons(), source.noticeReasons(), source.keptRowReasons()))...)
+
+		reasons := slices.Concat(
+			source.notImportingReasons(),
+			source.invalidRowReasons(),
+			source.noticeReasons(),
+			source.keptRowReasons(),
+		)
+		report.Add(config.redactReasons(reasons)...)
 		delete(heldByFile, source.Source)
 	}
 
@@ -62,7 +69,8 @@ func (r *Runner) reportSources(ctx context.Context, report *health.Report) error
 	for path, held := range heldByFile {
 		report.Add(health.RowsUnlisted.ReasonSince(config.sourceStage(path), held.Since,
 			"it has rows that were never imported, but is gone or no longer listed under database",
-			"put it back, or list it again and restart, so that its rows can be corrected and delivered; `outlog intake list` shows them"))
+			"put it back, or list it again and restart, so that its rows can be corrected and delivered; "+
+				"`outlog intake list` shows them"))
 	}
 	return nil
 }
@@ -122,13 +130,15 @@ func (s sourceHealth) notImportingReasons() []node.Reason {
 		kind = health.FileExpected
 		advice = awaitingMigrationsAdvice
 	case hasDisappeared:
-		advice = "put the file or the table back, or correct database in the configuration; outlog continues as soon as it is there"
+		advice = "put the file or the table back, or correct database in the configuration; " +
+			"outlog continues as soon as it is there"
 		if s.Optional {
 			advice += ". " + settings.OnlyCapture + " and restart"
 		}
 	case isMissing:
 		detail = "waiting for the application: " + s.Reason
-		advice = "start the application or run its migrations; or correct database and table in the configuration, and restart"
+		advice = "start the application or run its migrations; " +
+			"or correct database and table in the configuration, and restart"
 		if time.Since(s.Since) < rules.StallTimeout {
 			kind = health.FileAwaited
 		}
@@ -157,12 +167,14 @@ func (s sourceHealth) invalidRowReasons() []node.Reason {
 	}
 	detail := human.Count(facts.Dead, "row cannot become an event", "rows cannot become events")
 	if blockedRows := s.Held - facts.Dead; blockedRows > 0 {
-		detail += ", and " + human.Count(blockedRows, "later row of the same aggregate waits", "later rows of the same aggregates wait")
+		detail += ", and " + human.Count(blockedRows,
+			"later row of the same aggregate waits", "later rows of the same aggregates wait")
 	}
 
 	reasons := []node.Reason{health.RowsInvalid.ReasonSince(s.stage, s.heldRows.Since, detail, advice)}
 	if facts.Has(rules.AllFailing) {
-		reasons = append(reasons, health.RowsAllInvalid.Reason(s.stage, "none of its last "+human.Number(facts.Stuck)+" rows has become an event; "+detail, advice))
+		reasons = append(reasons, health.RowsAllInvalid.Reason(s.stage,
+			"none of its last "+human.Number(facts.Stuck)+" rows has become an event; "+detail, advice))
 	}
 	return reasons
 }
@@ -174,11 +186,13 @@ var noticeTexts = map[intake.NoticeKind]struct {
 }{
 	intake.NoticeNewDataDir: {
 		health.DirectoryFresh,
-		"receivers must skip each event_id that they know; if they now refuse the signature, give them the secret that `outlog secret NAME` prints",
+		"receivers must skip each event_id that they know; " +
+			"if they now refuse the signature, give them the secret that `outlog secret NAME` prints",
 	},
 	intake.NoticeReread: {
 		health.TableReread,
-		"check that this was intended; rows that were imported before are skipped, and all others are delivered; if you have reset a development database, `outlog clear` resets the log too",
+		"check that this was intended; rows that were imported before are skipped, and all others are delivered; " +
+			"if you have reset a development database, `outlog clear` resets the log too",
 	},
 	intake.NoticeReusedKey: {
 		health.RowWarning,
@@ -220,7 +234,8 @@ func (s sourceHealth) keptRowReasons() []node.Reason {
 	isSharedTable := s.SharedReason != "" && s.SharedReason != appfile.SharedBySettings
 	if isSharedTable {
 		detail := "delivered rows are not deleted, because " + human.Printable(s.SharedReason)
-		advice := "if no other program needs the rows, set `remove_rows: true` and restart; `remove_rows: false` keeps them without this note"
+		advice := "if no other program needs the rows, set `remove_rows: true` and restart; " +
+			"`remove_rows: false` keeps them without this note"
 		return []node.Reason{health.RowsKept.Reason(s.stage, detail, advice)}
 	}
 
@@ -233,7 +248,8 @@ func (s sourceHealth) keptRowReasons() []node.Reason {
 	switch {
 	case blocked.LocksNotShared:
 		detail = "delivered rows cannot be deleted: " + blocked.Reason
-		advice = "run outlog on the same side of a virtual machine as the application; otherwise stop the application before you run `outlog trim`, or set `remove_rows: false`"
+		advice = "run outlog on the same side of a virtual machine as the application; " +
+			"otherwise stop the application before you run `outlog trim`, or set `remove_rows: false`"
 	case isRemovalStalled(blocked):
 		detail = fmt.Sprintf("at least %d delivered rows cannot be deleted: %s", blocked.Rows, blocked.Reason)
 		advice = trimAdvice + "; `remove_rows: false` keeps them without this note"
@@ -249,4 +265,5 @@ func isRemovalStalled(blocked *intake.BlockedRemoval) bool {
 	return blocked.Rows >= blockedRemovalMinRows && time.Since(blocked.Since) >= blockedRemovalMinAge
 }
 
-const trimAdvice = "`outlog trim` deletes them (first stop an application that runs in a virtual machine or does not use SQLite's default locks)"
+const trimAdvice = "`outlog trim` deletes them " +
+	"(first stop an application that runs in a virtual machine or does not use SQLite's default locks)"

@@ -165,7 +165,8 @@ func (c *Config) warnOfFormerLogs() {
 	}
 
 	for _, dir := range DirsUsedBy(c.File) {
-		c.warnf("dir", "a start begins an empty log, but this file has used the log in %s, which keeps its undelivered events and signing secrets; to continue there, set dir to it", dir)
+		c.warnf("dir", "a start begins an empty log, but this file has used the log in %s, "+
+			"which keeps its undelivered events and signing secrets; to continue there, set dir to it", dir)
 	}
 }
 
@@ -175,7 +176,8 @@ func (c *Config) warnOfMissingConfigFile() {
 		return
 	}
 	if r, _ := readStartRecord(c.Dir); r.File != "" {
-		c.Warnings = append(c.Warnings, c.Redact("the last start has read "+relativePath(r.File)+", which is gone, so these settings are only its flags and variables; put the file back before the next start"))
+		c.Warnings = append(c.Warnings, c.Redact("the last start has read "+relativePath(r.File)+", which is gone, "+
+			"so these settings are only its flags and variables; put the file back before the next start"))
 	}
 }
 

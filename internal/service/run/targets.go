@@ -96,10 +96,12 @@ func (r *Runner) unsentBacklogWarnings(ctx context.Context, config *Config) (war
 			unsent += events.Open - events.Delayed
 			if events.Delayed > 0 {
 				warnings = append(warnings, fmt.Sprintf("%s sets aside %s; %s",
-					target.Name, human.Count(events.Delayed, "delayed event", "delayed events"), parked.DelayedAdvice(target.Name, events.Type)))
+					target.Name, human.Count(events.Delayed, "delayed event", "delayed events"),
+					parked.DelayedAdvice(target.Name, events.Type)))
 			}
 		}
-		warn("the new types of %s leave out %s; if that is a mistake, correct them, and see `outlog targets reset --help`", target.Name, unsent)
+		warn("the new types of %s leave out %s; "+
+			"if that is a mistake, correct them, and see `outlog targets reset --help`", target.Name, unsent)
 	}
 
 	// Check the running targets that the new configuration removes.
@@ -119,7 +121,8 @@ func (r *Runner) unsentBacklogWarnings(ctx context.Context, config *Config) (war
 
 // storedTypes returns the sorted type patterns with which a target last ran. A new target has none.
 func (r *Runner) storedTypes(ctx context.Context, name string) ([]string, error) {
-	stored, err := store.All(ctx, private.Reader(r.node.Store()), scanText, `SELECT value FROM outlog_consumers, json_each(types) WHERE name = ?`, name)
+	stored, err := store.All(ctx, private.Reader(r.node.Store()), scanText,
+		`SELECT value FROM outlog_consumers, json_each(types) WHERE name = ?`, name)
 	for i := range stored {
 		stored[i] = typepattern.FromGlob(stored[i])
 	}

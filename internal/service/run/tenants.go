@@ -26,13 +26,17 @@ func (c *Config) resolvePattern() error {
 		case pattern == nil:
 			c.warnOfLiteralStar(path)
 		case c.Pattern != nil:
-			return c.Errorf("database", "there are two patterns, whose tenants could have the same name; write one that matches all files, such as */*.db")
+			return c.Errorf("database", "there are two patterns, whose tenants could have the same name; "+
+				"write one that matches all files, such as */*.db")
 		case c.Dir == "":
-			return c.Errorf("database", "a pattern requires dir (--dir), because no single file can give the data directory its name")
+			return c.Errorf("database",
+				"a pattern requires dir (--dir), because no single file can give the data directory its name")
 		case pattern.Within(c.Dir):
-			return c.Errorf("database", "the pattern is inside the data directory, whose files never match; set dir to a folder of its own")
+			return c.Errorf("database",
+				"the pattern is inside the data directory, whose files never match; set dir to a folder of its own")
 		case strings.Contains(path, "**"):
-			return c.Errorf("database", "** is not supported; write one * for each level of folders, as in tenants/*/app.db")
+			return c.Errorf("database",
+				"** is not supported; write one * for each level of folders, as in tenants/*/app.db")
 		default:
 			c.Pattern = pattern
 		}
@@ -48,7 +52,8 @@ func (c *Config) resolvePattern() error {
 // creates such a file, and its name is then no longer treated as a pattern.
 func (c *Config) warnOfLiteralStar(path string) {
 	if strings.Contains(filepath.Base(path), "*") {
-		c.warnf("database", "a file has the name %s, so only that file is read; if this is meant as a pattern, remove the file", path)
+		c.warnf("database",
+			"a file has the name %s, so only that file is read; if this is meant as a pattern, remove the file", path)
 	}
 }
 
@@ -102,8 +107,10 @@ func (r *Runner) reportTenants(ctx context.Context, report *health.Report) error
 	hasScanned, _ := r.tenants.LastScan()
 	matchesNoFile := hasScanned && len(reasons) == 0 && len(r.tenants.Intakes()) == 0
 	if matchesNoFile {
-		report.Add(health.FileExpected.Reason(config.sourceStage(config.Pattern.String()), "no file matches the pattern yet",
-			"files are read as soon as they appear; if there are some already, correct database in the configuration, and restart"))
+		report.Add(health.FileExpected.Reason(config.sourceStage(config.Pattern.String()),
+			"no file matches the pattern yet",
+			"files are read as soon as they appear; "+
+				"if there are some already, correct database in the configuration, and restart"))
 	}
 	if err != nil {
 		return err

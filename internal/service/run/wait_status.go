@@ -142,10 +142,12 @@ func WhyWaiting(dir string) *health.Reason {
 
 	status := statuses[0]
 	if isServed(dir) {
-		return new(health.SuccessorWaits.ReasonSince(health.ProcessStage, status.Since, "a second outlog is waiting: "+status.Reason,
+		return new(health.SuccessorWaits.ReasonSince(health.ProcessStage, status.Since,
+			"a second outlog is waiting: "+status.Reason,
 			"this is normal during a deployment; otherwise stop one of the two"))
 	}
-	return new(health.NotStarted.ReasonSince(health.ProcessStage, status.Since, "outlog is waiting, so nothing is delivered: "+status.Reason,
+	return new(health.NotStarted.ReasonSince(health.ProcessStage, status.Since,
+		"outlog is waiting, so nothing is delivered: "+status.Reason,
 		"remove the cause; the application runs, its rows wait, and outlog tries again by itself"))
 }
 

@@ -18,7 +18,9 @@ import (
 // savedReasons evaluates a log's health if its node is not running, or does not respond. It
 // combines the health state that the node last saved with the log's current content. owner is nil
 // if no node is running.
-func savedReasons(ctx context.Context, db *store.DB, status admin.Status, owner *platform.Owner, config *run.Config) ([]health.Reason, error) {
+func savedReasons(
+	ctx context.Context, db *store.DB, status admin.Status, owner *platform.Owner, config *run.Config,
+) ([]health.Reason, error) {
 	reader := private.Reader(db)
 	savedState, _, err := health.ReadSavedState(ctx, reader)
 	if err != nil {

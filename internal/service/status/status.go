@@ -120,7 +120,9 @@ func Read(ctx context.Context, db *store.DB, req Request) (Document, error) {
 	return doc, err
 }
 
-func countTenants(ctx context.Context, db *store.DB, reasons []health.Reason, config *run.Config) (map[intake.State]int64, error) {
+func countTenants(
+	ctx context.Context, db *store.DB, reasons []health.Reason, config *run.Config,
+) (map[intake.State]int64, error) {
 	redact := func(path string) string { return path }
 	if config != nil {
 		redact = config.Redact
