@@ -274,7 +274,7 @@ var allMetrics = []metric{
 		"Events that have failed and will be retried. The count stops at 10,001.",
 		func(_ *snapshot, c consumerCursor) float64 { return float64(c.Failing) }),
 	perCursorGauge("outlog_consumer_delay_seconds",
-		"Age of the oldest undelivered event, as DELAY in outlog status; 0 if there is none. "+
+		"Age of the oldest undelivered event, as OLDEST in outlog status; 0 if there is none. "+
 			"Dead events and a wait for not_before do not count.",
 		func(_ *snapshot, c consumerCursor) float64 { return c.DelaySeconds }),
 	perCursorGauge("outlog_consumer_last_success_time_seconds",
