@@ -3,14 +3,10 @@ package consumer
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"time"
 
-	jsonv2 "github.com/go-json-experiment/json"
-	jsonv1 "github.com/go-json-experiment/json/v1"
-
+	"outlog/internal/base/fastjson"
 	"outlog/internal/engine/dispatch"
 	"outlog/outbox"
 	"outlog/store"
@@ -42,34 +38,11 @@ func decode[T any](record *outbox.Record, attempt int) (*Event[T], error) {
 
 	if raw, wantsBytes := any(&event.Data).(*[]byte); wantsBytes {
 		*raw = bytes.Clone(record.Payload) // Other consumers share the record.
-	} else if err := unmarshal(record.Payload, &event.Data); err != nil {
+	} else if err := fastjson.Unmarshal(record.Payload, &event.Data); err != nil {
 		return nil, fmt.Errorf("decode payload of %s %s: %w", record.Type, record.EventID, err)
 	}
 	return event, nil
 }
-
-// unmarshal does what json.Unmarshal does for a zero value, in less than half the time. It tries the
-// Go project's newer decoder first, and falls back to encoding/json after any error. FuzzUnmarshal
-// compares the results.
-func unmarshal[T any](payload []byte, data *T) error {
-	if jsonv2.Unmarshal(payload, data, encodingJSONRules) == nil {
-		return nil
-	}
-	*data = *new(T)
-	return json.Unmarshal(payload, data)
-}
-
-var encodingJSONRules = jsonv2.JoinOptions(
-	jsonv1.DefaultOptionsV1(),
-	jsonv1.ReportErrorsWithLegacySemantics(false), // It would read each payload twice.
-	jsonv1.StringifyWithLegacySemantics(false),    // It would accept "NaN" as a number.
-	jsonv2.WithUnmarshalers(jsonv2.JoinUnmarshalers(
-		jsonv2.UnmarshalFunc(func([]byte, *json.Number) error { return errNumber }),
-		jsonv2.UnmarshalFunc(func(b []byte, t *time.Time) error { return t.UnmarshalJSON(b) }),
-	)),
-)
-
-var errNumber = errors.New("only encoding/json knows its type Number")
 
 // withUpcasters returns a route that upcasts each event before decoding it, if the event's type is
 // registered. An event of an unknown version waits for a newer program. Any other error is permanent.
@@ -83,7 +56,7 @@ func (r Route) withUpcasters(registry *outbox.Registry) Route {
 		upcast, err := registry.Upcast(record)
 		switch {
 		case errors.Is(err, outbox.ErrUnknownVersion):
-			return &verdictError{err, dispatch.UnknownSchemaVersion, 0}
+			return withVerdict(err, dispatch.UnknownSchemaVersion)
 		case err != nil:
 			return Permanent(err)
 		}

@@ -3,36 +3,12 @@ package consumer
 import (
 	"errors"
 	"fmt"
-	"runtime/debug"
 	"time"
 
-	sqlite3 "modernc.org/sqlite/lib"
-
-	"outlog/internal/base/sqlcode"
 	"outlog/internal/engine/dispatch"
 	"outlog/outbox"
 	"outlog/store"
 )
-
-// verdictError is a handler's error that was wrapped with Permanent, Outage or a similar function.
-type verdictError struct {
-	error
-	verdict dispatch.Verdict
-	delay   time.Duration
-}
-
-func (v *verdictError) Unwrap() error { return v.error }
-
-// worstVerdict is a target for errors.As. It ends up with the highest verdict in an error's tree.
-type worstVerdict verdictError
-
-// As reports no match, so that errors.As visits the other verdicts too.
-func (v *verdictError) As(target any) bool {
-	if worst, ok := target.(*worstVerdict); ok && v.verdict > worst.verdict {
-		*worst = worstVerdict(*v)
-	}
-	return false
-}
 
 // Permanent wraps a handler's error to say that no retry can succeed. The event becomes a
 // dead letter at once. Permanent(nil) is nil.
@@ -68,7 +44,7 @@ func withVerdict(err error, kind dispatch.Verdict) error {
 	if err == nil {
 		return nil
 	}
-	return &verdictError{err, kind, 0}
+	return dispatch.WithVerdict(err, kind, 0)
 }
 
 // withDelay is like withVerdict, but returns an error even if err is nil.
@@ -76,7 +52,7 @@ func withDelay(err error, kind dispatch.Verdict, delay time.Duration) error {
 	if err == nil {
 		err = fmt.Errorf("the handler asked for a delay of %v", delay)
 	}
-	return &verdictError{err, kind, delay}
+	return dispatch.WithVerdict(err, kind, delay)
 }
 
 // failure is a failed call of a handler. It holds the text and the verdict of the handler's error, and
@@ -93,40 +69,12 @@ func failureOf(event *outbox.Record, r dispatch.Result) *failure {
 	return &failure{Failure: dispatch.Failure{Result: r, Event: event}}
 }
 
-// newFailure classifies a handler's error. It is the only place that calls the error's methods.
-func newFailure(event *outbox.Record, err error, stack string) (f *failure) {
-	// fmt.Sprint recovers if the method Error panics.
-	f = failureOf(event, dispatch.Result{Status: fmt.Sprint(err), Stack: stack})
-	defer func() {
-		if p := recover(); p != nil {
-			f.Verdict, f.Stack = dispatch.Failed, string(debug.Stack())
-		}
-	}()
-
-	switch {
-	case errors.Is(err, store.ErrUnavailable):
-		f.Verdict = dispatch.DatabaseError
-	case isTransient(err):
-		f.Verdict = dispatch.DatabaseError
-		f.isBusy = sqlcode.Of(err)&0xff == sqlite3.SQLITE_BUSY
-	default:
-		var worst worstVerdict
-		errors.As(err, &worst)
-		f.Verdict = worst.verdict
-		f.After = min(max(worst.delay, 0), maxDelay)
-	}
+// newFailure classifies a handler's error.
+func newFailure(event *outbox.Record, err error, stack string) *failure {
+	result, isBusy := dispatch.ResultOfError(err, stack)
+	f := failureOf(event, result)
+	f.isBusy = isBusy
 	return f
-}
-
-// isTransient reports whether err is an SQLite error that passes by itself. It may come from any file
-// that the handler has opened, including the log's. Other errors, such as a missing file, may be
-// permanent, and so count against the event.
-func isTransient(err error) bool {
-	switch sqlcode.Of(err) & 0xff {
-	case sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_NOMEM:
-		return true
-	}
-	return false
 }
 
 // errGoexit is the failure of a handler that ended its goroutine.
@@ -139,9 +87,6 @@ func panicError(p any) error {
 	}
 	return fmt.Errorf("handler panicked: %v", p)
 }
-
-// maxDelay bounds what a handler can ask for.
-const maxDelay = 30 * 24 * time.Hour
 
 // asEventFailure returns the handler's failure that has ended a batch. It returns nil if the database
 // has failed instead, which is no event's fault.

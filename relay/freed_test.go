@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/admin"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"
@@ -77,7 +77,15 @@ func TestFreedByRedriveUnderSkip(t *testing.T) {
 		require.True(t, r.busy(func() bool { p := r.parked(); return len(p) == 2 && p[1] == "a/2 dead 1" }))
 		pub.set(only("a", 1, refused))
 		id := r.list(`SELECT event_id FROM outbox WHERE aggregate_id = 'a' AND aggregate_version = 2`)[0]
-		n, err := admin.Redrive(t.Context(), r.db, admin.Selector{EventID: id}, "")
+		var n int
+		err := r.db.Update(t.Context(), func(tx *store.Tx) (err error) {
+			queue, err := parked.LoadQueue(t.Context(), tx, "relay")
+			if err != nil {
+				return err
+			}
+			n, err = queue.Redrive(t.Context(), tx, parked.HistoryEntry{}, id)
+			return err
+		})
 		require.NoError(t, err)
 		require.Equal(t, 1, n)
 		require.True(t, r.busy(r.isPublished("a", 2)), "%v", r.parked())

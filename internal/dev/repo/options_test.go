@@ -140,7 +140,7 @@ func constructed(t *testing.T) map[string]reflect.Value {
 	require.NoError(t, err)
 	made := map[string]reflect.Value{}
 	for pkg, x := range map[string]any{"node": n, "store": db, "relay": r, "broker": b, "consumer": c, "mirror": m} {
-		made[pkg] = reflect.ValueOf(x).Elem().FieldByName("opts")
+		made[pkg] = reflect.Indirect(reflect.ValueOf(x).Elem().FieldByName("opts"))
 	}
 	made["broker.NATS"] = made["broker"].FieldByName("NATS")
 	return made

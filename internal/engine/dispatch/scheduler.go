@@ -16,7 +16,7 @@ import (
 //	                parked rows, in the database ──addClaimed──► parked queue ──nextRequest──► …
 //
 // A fresh event exists only in the log and in memory, so the cursor must stay before it. A parked event
-// has a row in outlog_parked, so the cursor may pass it. To send parked events, a checkpoint claims them:
+// has a row in the database, so the cursor may pass it. To send parked events, a checkpoint claims them:
 // it marks the first one of the aggregate as running, so that no operator changes them, and loads them.
 //
 // The scheduler acts as if its pending writes were stored already.

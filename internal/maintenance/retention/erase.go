@@ -129,8 +129,8 @@ type rowScanner interface {
 	Scan(ctx context.Context, query string, args []any, row func([]driver.Value) bool) error
 }
 
-func readHeader(ctx context.Context, db rowScanner) (pages.Header, error) {
-	firstPage, err := readPage(ctx, db, 1)
+func readHeader(ctx context.Context, scanner rowScanner) (pages.Header, error) {
+	firstPage, err := readPage(ctx, scanner, 1)
 	if err != nil {
 		return pages.Header{}, err
 	}
@@ -143,9 +143,9 @@ func readHeader(ctx context.Context, db rowScanner) (pages.Header, error) {
 }
 
 // readPage returns the content of a page, or nil for a page beyond the end of the file.
-func readPage(ctx context.Context, db rowScanner, number uint32) (data []byte, err error) {
+func readPage(ctx context.Context, scanner rowScanner, number uint32) (data []byte, err error) {
 	const query = `SELECT data FROM sqlite_dbpage WHERE pgno = ?`
-	err = db.Scan(ctx, query, []any{int64(number)}, func(v []driver.Value) bool {
+	err = scanner.Scan(ctx, query, []any{int64(number)}, func(v []driver.Value) bool {
 		data, _ = v[0].([]byte)
 		return false
 	})

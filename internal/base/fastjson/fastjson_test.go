@@ -1,4 +1,4 @@
-package consumer
+package fastjson
 
 import (
 	"encoding/json"
@@ -66,7 +66,7 @@ func FuzzUnmarshal(f *testing.F) {
 
 func sameAsStandard[T any](t *testing.T, payload []byte) {
 	var want, got T
-	wantErr, gotErr := json.Unmarshal(payload, &want), unmarshal(payload, &got)
+	wantErr, gotErr := json.Unmarshal(payload, &want), Unmarshal(payload, &got)
 	if fmt.Sprint(wantErr) != fmt.Sprint(gotErr) || !reflect.DeepEqual(want, got) {
 		t.Errorf("%s: error %v, want %v\n got %+v\nwant %+v", payload, gotErr, wantErr, got, want)
 	}
