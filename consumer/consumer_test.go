@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"path/filepath"
 	"runtime"
 	"strings"
@@ -19,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"
@@ -31,32 +31,11 @@ type rig struct {
 	log *outbox.Log
 }
 
-// migrated is the file of an empty database. The migrations take longer than most tests do.
-var migrated []byte
-
-// migrate makes migrated.
-func migrate() error {
-	dir, err := os.MkdirTemp("", "outlog-migrated-")
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
-	path := filepath.Join(dir, "outlog.db")
-	db, err := store.Open(context.Background(), store.Options{Path: path, Synchronous: "NORMAL"})
-	if err != nil {
-		return err
-	}
-	if err := db.Close(); err != nil {
-		return err
-	}
-	migrated, err = os.ReadFile(path)
-	return err
-}
-
 // emptyDB returns the path of a new database.
 func emptyDB(t testing.TB) string {
 	path := filepath.Join(t.TempDir(), "outlog.db")
-	require.NoError(t, os.WriteFile(path, migrated, 0o600))
+	_, err := dbtemplate.Create(t.Context(), path)
+	require.NoError(t, err)
 	return path
 }
 

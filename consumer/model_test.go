@@ -23,6 +23,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/consumerstate"
 	"outlog/outbox"
@@ -145,8 +146,8 @@ func play(t *testing.T, seed uint64) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 0)), path: filepath.Join(dir, "outlog.db"), events: map[string]*modelEvent{}, doing: map[string]int{}}
 		w.skip = w.rng.IntN(4) == 0
-		require.NoError(t, os.WriteFile(w.path, migrated, 0o600))
-		var err error
+		_, err := dbtemplate.Create(t.Context(), w.path)
+		require.NoError(t, err)
 		w.db, err = store.Open(t.Context(), store.Options{Path: w.path, Synchronous: "NORMAL", Readers: 2, Failpoint: w.hook})
 		require.NoError(t, err)
 		w.log, err = outbox.Open(t.Context(), w.db)

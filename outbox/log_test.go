@@ -12,6 +12,7 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/dbtemplate"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -20,7 +21,7 @@ func open(t testing.TB, o store.Options) (*store.DB, *outbox.Log) {
 	if o.Path == "" {
 		o.Path = filepath.Join(t.TempDir(), "outlog.db")
 	}
-	db, err := store.Open(t.Context(), o)
+	db, err := dbtemplate.Open(t.Context(), o)
 	require.NoError(t, err)
 	log, err := outbox.Open(t.Context(), db)
 	require.NoError(t, err)

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/retention"
 	"outlog/outbox"
@@ -43,7 +44,7 @@ func newRig(t testing.TB) *rig {
 // ends.
 func newLog(t testing.TB) *rig {
 	r := &rig{t: t, dir: t.TempDir(), stop: func() {}}
-	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(r.dir, "outlog.db")})
+	db, err := dbtemplate.Open(t.Context(), store.Options{Path: filepath.Join(r.dir, "outlog.db")})
 	require.NoError(t, err)
 	r.db = db
 	r.log, err = outbox.Open(t.Context(), db)

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/engine/dispatch"
 	"outlog/outbox"
 	"outlog/store"
@@ -86,7 +87,7 @@ func rigWith(t *testing.T, o store.Options) *rig {
 	o.Path = filepath.Join(t.TempDir(), "outlog.db")
 	o.Synchronous = "NORMAL"
 	o.Logger = silent
-	db, err := store.Open(t.Context(), o)
+	db, err := dbtemplate.Open(t.Context(), o)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	log, err := outbox.Open(t.Context(), db)

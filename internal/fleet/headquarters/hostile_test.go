@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/fleet"
 	"outlog/outbox"
 	"outlog/store"
@@ -20,7 +21,7 @@ import (
 
 // asked returns a way to ask a headquarters without a connection.
 func asked(t testing.TB) (ask func(t testing.TB, site string, data []byte) fleet.Response, h *Headquarters) {
-	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "hq.db"), Synchronous: "NORMAL", Migrations: []store.Migrations{Migrations}})
+	db, err := dbtemplate.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "hq.db"), Synchronous: "NORMAL", Migrations: []store.Migrations{Migrations}})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	log, err := outbox.Open(t.Context(), db)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
@@ -38,7 +39,7 @@ type rig struct {
 // newRig makes a file in WAL mode and an empty log.
 func newRig(t *testing.T, statements ...string) *rig {
 	r := &rig{t: t, path: filepath.Join(t.TempDir(), "app.db")}
-	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL", Migrations: []store.Migrations{intake.Migrations}})
+	db, err := dbtemplate.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL", Migrations: []store.Migrations{intake.Migrations}})
 	require.NoError(t, err)
 	r.db = db
 	t.Cleanup(func() { require.NoError(t, db.Close()) })

@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capturestate"
@@ -96,7 +97,7 @@ func newRigOf(t testing.TB, f format, statements ...string) *rig {
 }
 
 func (r *rig) openLog(path string) {
-	db, err := store.Open(r.t.Context(), store.Options{Path: path, Synchronous: "NORMAL", Migrations: []store.Migrations{intake.Migrations}})
+	db, err := dbtemplate.Open(r.t.Context(), store.Options{Path: path, Synchronous: "NORMAL", Migrations: []store.Migrations{intake.Migrations}})
 	require.NoError(r.t, err)
 	r.t.Cleanup(func() { require.NoError(r.t, db.Close()) })
 	r.db = db

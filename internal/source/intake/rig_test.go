@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 	"outlog/outbox"
@@ -35,7 +36,7 @@ func newRig(t *testing.T, o store.Options) *rig {
 	r := &rig{t: t, path: filepath.Join(dir, "app.db")}
 	o.Path, o.Synchronous, o.Migrations = filepath.Join(dir, "outlog.db"), "NORMAL", []store.Migrations{intake.Migrations}
 	var err error
-	r.db, err = store.Open(t.Context(), o)
+	r.db, err = dbtemplate.Open(t.Context(), o)
 	require.NoError(t, err)
 	db := r.db
 	t.Cleanup(func() { require.NoError(t, db.Close()) })

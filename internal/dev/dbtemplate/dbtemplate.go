@@ -1,4 +1,7 @@
-package outlogtest
+// Package dbtemplate creates databases for tests. Migrating a database takes longer than most tests
+// do. So each set of migrations runs only once in a process, and each test gets a copy of the
+// resulting file.
+package dbtemplate
 
 import (
 	"bytes"
@@ -11,16 +14,13 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"sync"
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
-	"outlog/node"
 	"outlog/store"
 )
-
-// Migrating a database takes longer than all the rest of New. So each set of migrations runs only
-// once in a process, and each test gets a copy of the resulting file.
 
 var templateCache struct {
 	sync.Mutex
@@ -34,9 +34,22 @@ type dbTemplate struct {
 	hasWarnings bool
 }
 
-// createDatabase writes a migrated database with a new log id into dir. It returns the context with
-// which to open that database.
-func createDatabase(ctx context.Context, dir string, migrations []store.Migrations) (context.Context, error) {
+// Open is like store.Open, but starts from a template if the file does not exist yet.
+func Open(ctx context.Context, opts store.Options) (*store.DB, error) {
+	if platform.Exists(opts.Path) {
+		return store.Open(ctx, opts)
+	}
+
+	ctx, err := Create(ctx, opts.Path, opts.Migrations...)
+	if err != nil {
+		return nil, err
+	}
+	return store.Open(ctx, opts)
+}
+
+// Create writes a migrated database with a new log id to path. It returns the context with which to
+// open that database.
+func Create(ctx context.Context, path string, migrations ...store.Migrations) (context.Context, error) {
 	template, err := cachedTemplate(ctx, migrations)
 	if err != nil {
 		return nil, fmt.Errorf("template database: %w", err)
@@ -51,7 +64,6 @@ func createDatabase(ctx context.Context, dir string, migrations []store.Migratio
 	_, _ = rand.Read(newLogID) // It never fails.
 	content := bytes.Replace(template.content, template.logID, []byte(hex.EncodeToString(newLogID)), 1)
 
-	path := node.DatabasePath(dir)
 	return ctx, errors.Join(os.WriteFile(path, content, 0o600), platform.DisableReserve(path))
 }
 
@@ -113,7 +125,7 @@ func buildTemplate(ctx context.Context, migrations []store.Migrations) (template
 	}
 	defer os.RemoveAll(dir)
 
-	path := node.DatabasePath(dir)
+	path := filepath.Join(dir, "outlog.db")
 	var warnings bytes.Buffer
 	logger := slog.New(slog.NewTextHandler(&warnings, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	db, err := store.Open(ctx, store.Options{
