@@ -29,6 +29,9 @@ type DryRunResult struct {
 	// Warnings describe likely mistakes in the expression. They contain no values and no counts, so
 	// they stay the same as events arrive.
 	Warnings []string `json:"-"`
+
+	// MissingPaths are the paths that the expression reads and no event has. Warnings reports them too.
+	MissingPaths []string `json:"-"`
 }
 
 // Limits of a dry run.
@@ -68,6 +71,7 @@ func DryRunWhen(when string, events iter.Seq[document.Event], deadline time.Time
 		}
 	}
 
+	run.MissingPaths = run.missingPaths()
 	run.Warnings = run.warnings()
 	return run.DryRunResult, nil
 }
@@ -387,7 +391,7 @@ func (d *dryRun) canChangeResult(comparisons []*comparison, document any, passed
 // warnings describes the likely mistakes. It falls back to reporting that no event passes only
 // if it has found no specific cause.
 func (d *dryRun) warnings() (list []string) {
-	if paths := d.missingPaths(); len(paths) > 0 {
+	if paths := d.MissingPaths; len(paths) > 0 {
 		list = append(list, fmt.Sprintf("it reads %s, which no recent event has; "+
 			"check the spelling, or write ? after a path that is optional", strings.Join(paths, " and ")))
 	}

@@ -109,7 +109,7 @@ func TestDryRunWarnings(t *testing.T) {
 		}
 		plain, err := Compile(when)
 		require.NoError(t, err)
-		delivery := DryRunResult{Warnings: trial.Warnings}
+		delivery := DryRunResult{Warnings: trial.Warnings, MissingPaths: trial.MissingPaths}
 		for e := range cycle(90, shopEvents...) {
 			body, err := json.Marshal(e)
 			require.NoError(t, err)

@@ -146,10 +146,10 @@ func (b *bareDB) commitGroups(orders <-chan *pendingOrder) {
 					if !ok {
 						return nil
 					}
+					members = append(members, o)
 					if err := b.write(o); err != nil {
 						return err
 					}
-					members = append(members, o)
 				default:
 					return nil
 				}

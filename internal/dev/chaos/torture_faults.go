@@ -239,8 +239,11 @@ func (f *faultInjector) pickStreamFile(random *rand.Rand) (name string, size int
 		}
 		return nil
 	})
-	if errors.Is(err, fs.ErrNotExist) || len(sizes) == 0 {
+	if errors.Is(err, fs.ErrNotExist) {
 		return "", 0, nil
+	}
+	if len(sizes) == 0 {
+		return "", 0, err
 	}
 
 	candidates := others

@@ -35,10 +35,8 @@ func LintWhen(config *settings.Config) string {
 		Health: []node.Reason{health.EventsFail.Reason("", "", "")},
 	}
 	samples := slices.Repeat([]message{withOptionalKeys, alarms[0]}, copies)
-	for _, warning := range dryRunOnMessages(config.NotifyWhen, samples).Warnings {
-		if prefix, _, isMissingKey := strings.Cut(warning, ", which no recent event has"); isMissingKey {
-			return prefix + ", which notifications do not have; check the spelling"
-		}
+	if paths := dryRunOnMessages(config.NotifyWhen, samples).MissingPaths; len(paths) > 0 {
+		return "it reads " + strings.Join(paths, " and ") + ", which notifications do not have; check the spelling"
 	}
 
 	result := dryRunOnMessages(config.NotifyWhen, alarms)

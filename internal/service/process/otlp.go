@@ -156,11 +156,13 @@ func otlpTLS() (*tls.Config, error) {
 	config := &tls.Config{}
 	if variable, file := otlpVariable("CERTIFICATE"); file != "" {
 		pem, err := os.ReadFile(file)
-		roots := x509.NewCertPool()
-		hasCertificates := err == nil && roots.AppendCertsFromPEM(pem)
-		if !hasCertificates {
+		if err != nil {
 			return config,
 				fmt.Errorf("%w: %s must be a file with certificates in PEM: %v", errTracingVariable, variable, err)
+		}
+		roots := x509.NewCertPool()
+		if !roots.AppendCertsFromPEM(pem) {
+			return config, fmt.Errorf("%w: %s must be a file with certificates in PEM", errTracingVariable, variable)
 		}
 		config.RootCAs = roots
 	}
