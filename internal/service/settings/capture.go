@@ -14,24 +14,71 @@ const captureKey = "capture"
 
 // captureTable has a row for each setting of a captured table.
 var captureTable = []Row{
-	{Key: "columns", Type: Literal, List: true, Otherwise: "required", Table: func(s *capture.Spec) any { return &s.Columns },
-		Help: "Columns to capture in addition to the key, or all for those that the table has at its first scan."},
-	{Key: "key", Type: Literal, List: true, Otherwise: "the key used so far; at first the primary key, or else the only unique index", Table: func(s *capture.Spec) any { return &s.Key },
-		Help: "Columns that identify a row. The table needs a unique index on them."},
-	{Key: "where", Type: Literal, Otherwise: "every row", Table: func(s *capture.Spec) any { return &s.Where },
-		Help: "SQL condition on the row's own columns. A row that enters it is created, and one that leaves it is deleted."},
-	{Key: "lookup", Type: Queries, Table: func(s *capture.Spec) any { return &s.Lookup },
-		Help: "SELECT statements, by name, whose results each event gets under lookup. A parameter such as :owner_id is the value of a captured column."},
-	{Key: "deletions", Type: Choice, Values: []string{capture.Hold, capture.Send, capture.Ignore}, Default: capture.Hold, Table: func(s *capture.Spec) any { return &s.Deletions },
-		Help: "With hold, the deletion of most rows waits for an operator. With send it never waits, and with ignore deleted rows make no events."},
-	{Key: "renamed", Type: Renames, Table: func(s *capture.Spec) any { return &s.Renamed },
-		Help: "Columns that a migration has renamed, as in { old: new }, or {} if it has renamed none. It applies once. Without it, a table that has lost and gained columns gets an update for each row that may have changed."},
-	{Key: "as", Type: Literal, Otherwise: "the table's name", Table: func(s *capture.Spec) any { return &s.As },
-		Help: "Aggregate type of the events, and the first part of their types, as in user.created."},
-	{Key: "existing", Type: Choice, Values: []string{capture.Skip, capture.Send}, Default: capture.Skip, Table: func(s *capture.Spec) any { return &s.Existing },
-		Help: "With send, each row that the first scan finds becomes a snapshot event."},
-	{Key: "database", Type: Path, Otherwise: "the only file", Table: func(s *capture.Spec) any { return &s.Database },
-		Help: "File that has the table, if the top-level key database lists several."},
+	{
+		Key:       "columns",
+		Type:      Literal,
+		List:      true,
+		Otherwise: "required",
+		Table:     func(s *capture.Spec) any { return &s.Columns },
+		Help:      "Columns to capture in addition to the key, or all for those that the table has at its first scan.",
+	},
+	{
+		Key:       "key",
+		Type:      Literal,
+		List:      true,
+		Otherwise: "the key used so far; at first the primary key, or else the only unique index",
+		Table:     func(s *capture.Spec) any { return &s.Key },
+		Help:      "Columns that identify a row. The table needs a unique index on them.",
+	},
+	{
+		Key:       "where",
+		Type:      Literal,
+		Otherwise: "every row",
+		Table:     func(s *capture.Spec) any { return &s.Where },
+		Help:      "SQL condition on the row's own columns. A row that enters it is created, and one that leaves it is deleted.",
+	},
+	{
+		Key:   "lookup",
+		Type:  Queries,
+		Table: func(s *capture.Spec) any { return &s.Lookup },
+		Help:  "SELECT statements, by name, whose results each event gets under lookup. A parameter such as :owner_id is the value of a captured column.",
+	},
+	{
+		Key:     "deletions",
+		Type:    Choice,
+		Values:  []string{capture.Hold, capture.Send, capture.Ignore},
+		Default: capture.Hold,
+		Table:   func(s *capture.Spec) any { return &s.Deletions },
+		Help:    "With hold, the deletion of most rows waits for an operator. With send it never waits, and with ignore deleted rows make no events.",
+	},
+	{
+		Key:   "renamed",
+		Type:  Renames,
+		Table: func(s *capture.Spec) any { return &s.Renamed },
+		Help:  "Columns that a migration has renamed, as in { old: new }, or {} if it has renamed none. It applies once. Without it, a table that has lost and gained columns gets an update for each row that may have changed.",
+	},
+	{
+		Key:       "as",
+		Type:      Literal,
+		Otherwise: "the table's name",
+		Table:     func(s *capture.Spec) any { return &s.As },
+		Help:      "Aggregate type of the events, and the first part of their types, as in user.created.",
+	},
+	{
+		Key:     "existing",
+		Type:    Choice,
+		Values:  []string{capture.Skip, capture.Send},
+		Default: capture.Skip,
+		Table:   func(s *capture.Spec) any { return &s.Existing },
+		Help:    "With send, each row that the first scan finds becomes a snapshot event.",
+	},
+	{
+		Key:       "database",
+		Type:      Path,
+		Otherwise: "the only file",
+		Table:     func(s *capture.Spec) any { return &s.Database },
+		Help:      "File that has the table, if the top-level key database lists several.",
+	},
 }
 
 // CaptureKey returns the full name of a key of a captured table.
@@ -46,11 +93,13 @@ func captureKeys() (keys []string) {
 	return keys
 }
 
-// tables reads the entries below capture. An error about one entry has that entry's position.
+// decodeCapturedTables decodes the entries below the key capture. It returns the valid tables,
+// and an error with line and column for each invalid one.
 func (d *reader) tables(v *value) (specs []capture.Spec, err error) {
 	if v.shape != mapping {
 		return nil, errors.New("write each table as a key without a dash, as in users: { columns: [name, email] }")
 	}
+
 	var errs []error
 	for _, p := range v.pairs {
 		d.given[CaptureKey(p.key, "")] = &given{position: p.position, value: p.value}
@@ -82,6 +131,7 @@ func (d *reader) table(name string, v *value) (capture.Spec, error) {
 			d.given[key] = &given{position: p.position, value: p.value}
 		}
 	}
+
 	for i := range captureTable {
 		r := &captureTable[i]
 		errs = append(errs, d.read(r, CaptureKey(name, r.Key), r.Table(&spec)))
@@ -89,19 +139,21 @@ func (d *reader) table(name string, v *value) (capture.Spec, error) {
 	if err := errors.Join(errs...); err != nil {
 		return spec, err
 	}
+
 	if len(spec.Columns) == 0 {
 		return spec, d.errorf(CaptureKey(name, ""), "no columns are listed; write { columns: [first, second] }, or { columns: all }")
 	}
 	if spec.All = v.get("columns").shape == scalar && strings.EqualFold(spec.Columns[0], "all"); spec.All {
 		spec.Columns = nil
 	}
+
 	if err := spec.CheckName(); err != nil {
 		return spec, d.errorf(CaptureKey(name, ""), "%v", err)
 	}
 	return spec, nil
 }
 
-// query reads an entry of a mapping of SQL statements.
+// decodeQuery decodes one entry of the key lookup.
 func query(_ string, v *value) (string, error) {
 	if v.shape != scalar || v.isEmpty() {
 		return "", errors.New("expected a SELECT statement in quotes")
@@ -109,7 +161,8 @@ func query(_ string, v *value) (string, error) {
 	return v.text, nil
 }
 
-// newNames returns the function that reads each entry of one mapping of renamed columns.
+// newRenameDecoder returns a decoder for the entries of the key renamed. The decoder refuses
+// two columns that have the same new name.
 func newNames() func(old string, v *value) (string, error) {
 	taken := map[string]string{}
 	return func(old string, v *value) (string, error) {
@@ -122,6 +175,7 @@ func newNames() func(old string, v *value) (string, error) {
 		case taken[name] != "":
 			return "", fmt.Errorf("%s is the new name of %s too; keep only one of the entries", v.text, taken[name])
 		}
+
 		taken[name] = old
 		return v.text, nil
 	}

@@ -2,9 +2,13 @@
 // everything that is derived from it: the YAML parser, the flags and variables, the JSON
 // Schema, the output of `outlog config`, the check before a reload, and docs/reference/settings.md.
 //
+// Load works in three steps. It parses the file into a tree of unconverted texts (yaml.go),
+// indexes those texts by key and overrides them with variables and flags (load.go), and decodes
+// each text into the field that its row names (decode.go).
+//
 // To add a setting, add a field and a row to table.go (for a target: a row to
-// table_targets.go), and use the field. `go test ./internal/service/settings -update` then rewrites
-// docs/reference/settings.md.
+// table_targets.go), and use the field. Then run `go test ./internal/service/settings -update`,
+// which rewrites docs/reference/settings.md.
 //
 // # Invariants, each with its test
 //

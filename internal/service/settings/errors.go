@@ -11,10 +11,13 @@ import (
 
 // Error describes one invalid setting.
 type Error struct {
-	File         string // or the flag or variable that has the value
-	Line, Column int    // from 1; 0 if the error is not about one place in a file
-	Key          string // "" for a syntax error
-	Text         string
+	// File is the configuration file, flag or variable that has the value.
+	File string
+	// Line and Column start at 1. They are 0 if the error has no position in a file.
+	Line, Column int
+	// Key is the full name of the setting. It is empty for a syntax error.
+	Key  string
+	Text string
 
 	// Usage is true if a flag or variable has a value of the wrong type.
 	Usage bool
@@ -47,8 +50,9 @@ func Errors(err error) (list []*Error) {
 	return list
 }
 
-// Errorf returns an error about a setting. It begins with the place where the setting was
-// given, or else with the place of the nearest key above it.
+// Errorf returns an error about a setting, with secrets masked. The message begins with the
+// flag, variable or line that set the key. If the key is not set, the line of its nearest
+// parent is used.
 func (c *Config) Errorf(key, format string, args ...any) error { return c.errorf(key, format, args...) }
 
 func (c *Config) errorf(key, format string, args ...any) *Error {
@@ -62,6 +66,7 @@ func (c *Config) errorf(key, format string, args ...any) *Error {
 		e.File = flag
 		return e
 	}
+
 	e.Text = key + ": " + e.Text
 	for above := key; g == nil && strings.Contains(above, "."); g = c.given[above] {
 		above = above[:strings.LastIndexByte(above, '.')]
@@ -85,7 +90,8 @@ func flagOf(s Service, key string) string {
 // synonyms maps keys of similar programs to the keys that outlog has for them.
 var synonyms = map[string]string{"url": "webhook", "db": "database", "targets": "deliver", "events": "types", "retries": "attempts", "batch_size": "batch"}
 
-// unknownKey returns the error for a key that is not one of valid.
+// unknownKeyError returns the error for an entry whose key is not in valid. path is the full
+// name of the key, such as deliver.crm.typs.
 func (c *Config) unknownKey(path string, p pair, valid []string) error {
 	text := "unknown key " + path
 	section, below, dotted := strings.Cut(p.key, ".")
@@ -150,7 +156,8 @@ func Distance(a, b string) int {
 	return row[len(b)]
 }
 
-// hideBraces masks the parts of secrets that a message may quote as unknown placeholders.
+// maskBracesInSecrets masks any {text} that is part of a secret. A message would otherwise
+// quote that part as an unknown placeholder.
 func (c *Config) hideBraces(text string) string {
 	for _, secret := range c.secrets {
 		if part := placeholder.FindUnknown(secret); part != "" {

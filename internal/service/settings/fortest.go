@@ -12,15 +12,16 @@ import (
 	"outlog/internal/source/capture"
 )
 
-// A test takes only these keys from a project's file: those that say how rows become events, and
-// those that say what a target's requests contain and which responses it accepts. Any other key,
-// including one that is added later, starts nothing in a test, and its variables and files need not exist.
+// LoadTest uses only these keys of a project's file. They define how rows become events, what a
+// target's requests contain, and which responses the target accepts. All other keys are
+// ignored, including future ones, so they start nothing in a test, and their variables and
+// files need not exist.
 var (
 	testKeys       = []string{"table", "columns"}
 	testTargetKeys = []string{"types", "when", "body", "batch", "batch_body", "method", "headers", "secrets", "success", "outcome"}
 )
 
-// Test selects one target of a project for the test helpers of the clients.
+// TestOptions selects one target of a project for the test helpers of the clients.
 type Test struct {
 	// File and Target name the target. If Target is "", no file is read, and every event is sent.
 	File, Target string
@@ -29,13 +30,16 @@ type Test struct {
 	Origin string
 	// Secret replaces the target's secrets, unless it is "".
 	Secret string
-	// Unsent says that the requests reach no view. A URL, header or secret is then left out if its
-	// variable or file is missing.
+	// AllowMissingSecrets leaves out a URL, header or secret whose variable or file is missing. It
+	// is for tests that inspect the requests without passing them to the application.
 	Unsent bool
 }
 
-// LoadTest returns the default settings of run with the one target of a test. It reads no flags
-// and no OUTLOG_ variables. captures is true if the target takes events of captured tables, which are left out.
+// LoadTest returns the default settings of `outlog run`, with the tested target as the only
+// one. It reads no flags and no OUTLOG_ variables.
+//
+// A test never captures tables. usesCapture reports whether the target would get events from a
+// captured table in production.
 func LoadTest(t Test) (c *Config, captures bool, err error) {
 	c = &Config{origins: origins{service: Run, given: map[string]*given{}, expanded: map[string]string{}}}
 	root, target := &value{shape: mapping}, &value{shape: mapping}
@@ -59,6 +63,7 @@ func LoadTest(t Test) (c *Config, captures bool, err error) {
 		kept.pairs = slices.DeleteFunc(kept.pairs, func(p pair) bool { return p.key == "secrets" })
 		c.given[targetKey(name, "secrets")] = &given{by: "the test's secret", value: &value{text: t.Secret, quoted: true}}
 	}
+
 	errs := c.index("", only(root, testKeys))
 	for _, r := range Rows(Run) {
 		errs = append(errs, (&reader{Config: c}).read(r, r.name(), r.Field(c)))
@@ -70,7 +75,8 @@ func LoadTest(t Test) (c *Config, captures bool, err error) {
 	return c, takesCapturedEvents(root, c.Targets[0].Types), nil
 }
 
-// takesCapturedEvents reports whether a target's types match an event of one of a file's captured tables.
+// matchesCapturedEvents reports whether a target's types match any event type of the file's
+// captured tables.
 func takesCapturedEvents(root *value, types []string) bool {
 	takes := typepattern.Matcher(types...)
 	for _, table := range cmp.Or(root.get(captureKey), &value{}).pairs {
@@ -85,8 +91,8 @@ func takesCapturedEvents(root *value, types []string) bool {
 	return false
 }
 
-// dropUnavailable removes those of some keys whose values need a variable or a file that is missing.
-// Of headers, it removes only the entries that do.
+// dropUnavailable removes each of the listed keys from a target if its value needs a missing
+// variable or file. Headers are removed one by one, so that the available ones stay.
 func (c *Config) dropUnavailable(target *value, keys ...string) {
 	if headers := target.get("headers"); headers != nil {
 		headers.pairs = slices.DeleteFunc(headers.pairs, func(p pair) bool { return c.isUnavailable(p.value) })
@@ -94,20 +100,21 @@ func (c *Config) dropUnavailable(target *value, keys ...string) {
 	target.pairs = slices.DeleteFunc(target.pairs, func(p pair) bool { return slices.Contains(keys, p.key) && c.isUnavailable(p.value) })
 }
 
-// isUnavailable reports whether any part of a value needs a variable or a file that is missing. The host
-// of a URL does not count, because a test replaces it.
+// isUnavailable reports whether any part of a value needs a missing variable or file. The host
+// of a URL is ignored, because a test replaces it.
 func (c *Config) isUnavailable(v *value) bool {
 	d := &reader{Config: c, inFile: true}
 	read := d.expand
 	if isReference(v.text) {
 		read = d.resolve
 	}
+
 	_, err := read(urlOrigin.ReplaceAllString(v.text, ""))
 	return errors.As(err, new(unavailableError)) || slices.ContainsFunc(v.items, c.isUnavailable) ||
 		slices.ContainsFunc(v.pairs, func(p pair) bool { return c.isUnavailable(p.value) })
 }
 
-// findTarget parses a file, and returns it with the keys of one of its targets.
+// findTarget parses a file, and returns its root and the mapping of the named target.
 func findTarget(file, name string) (root, target *value, err error) {
 	text, err := readSmall(file)
 	if err != nil {
@@ -116,6 +123,7 @@ func findTarget(file, name string) (root, target *value, err error) {
 	if root, err = parse(file, text); err != nil {
 		return nil, nil, err
 	}
+
 	targets := cmp.Or(root.get(deliverKey), &value{})
 	if target = targets.get(name); target == nil {
 		var names []string
@@ -124,11 +132,13 @@ func findTarget(file, name string) (root, target *value, err error) {
 		}
 		return nil, nil, fmt.Errorf("%s has no target %q below deliver; its targets: %s", file, name, cmp.Or(strings.Join(names, ", "), "none"))
 	}
-	// A misspelled key would otherwise be left out, and the test would pass without its filter.
+
+	// Refuse unknown keys. A misspelled filter would otherwise be ignored, and the test would pass
+	// without it.
 	return root, target, (&Config{origins: origins{File: file, service: Run, given: map[string]*given{}}}).indexTarget(name, target)
 }
 
-// only returns a mapping without the keys that are not listed.
+// filterKeys returns a copy of a mapping that has only the listed keys.
 func only(v *value, keys []string) *value {
 	return &value{shape: mapping, pairs: slices.DeleteFunc(slices.Clone(v.pairs), func(p pair) bool { return !slices.Contains(keys, p.key) })}
 }
@@ -136,12 +146,15 @@ func only(v *value, keys []string) *value {
 // urlOrigin matches a URL up to its path. Package url would escape the placeholders in the rest.
 var urlOrigin = regexp.MustCompile(`^\w+://[^/?#]*`)
 
-// webhookAt returns the value of a target's key webhook, which may be nil, with another origin.
+// replaceWebhookOrigin returns a target's URL with its scheme, host and port replaced by
+// origin. url may be one URL, a mapping from event types to URLs, or nil if the target is not a
+// webhook.
 func (c *Config) webhookAt(origin, name string, url *value) (*value, error) {
 	if url == nil || url.shape != mapping {
 		path, err := c.webhookPath(name, url)
 		return &value{text: origin + path}, err
 	}
+
 	byType := &value{shape: mapping}
 	for _, p := range url.pairs {
 		path, err := c.webhookPath(name, p.value)
@@ -154,12 +167,12 @@ func (c *Config) webhookAt(origin, name string, url *value) (*value, error) {
 	return byType, nil
 }
 
-// webhookPath returns the path and query of a target's URL as the file would spell them. A
-// variable in the host is read only if it may also hold the path.
+// webhookPath returns the path and query of a target's URL, in the syntax of the file.
 func (c *Config) webhookPath(name string, url *value) (string, error) {
 	if url == nil {
 		return "", nil
 	}
+
 	text := url.text
 	if !urlOrigin.MatchString(text) {
 		resolved, err := (&reader{Config: c, inFile: true}).recipient(text)

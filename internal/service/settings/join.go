@@ -2,10 +2,11 @@ package settings
 
 import "slices"
 
-// ReadJoin returns the setting join as it is now, for a site whose token file may have changed.
-// It leaves c as it is, and so is safe from any goroutine.
+// ReadJoin reads the setting join again, because the file with the site's token may have
+// changed. It does not modify c, so any goroutine may call it.
 func (c *Config) ReadJoin() (string, error) {
 	fresh := &Config{origins: origins{File: c.File, service: c.service, given: c.given, expanded: map[string]string{}}}
+
 	rows := Rows(c.service)
 	r := rows[slices.IndexFunc(rows, func(r *Row) bool { return r.Key == "join" })]
 	err := (&reader{Config: fresh}).read(r, r.Key, r.Field(fresh))

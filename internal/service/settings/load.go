@@ -17,35 +17,44 @@ import (
 // Input is where the settings of a service come from.
 type Input struct {
 	Service Service
-	File    string              // outlog.yaml, or "" for none
-	Flags   map[string][]string // by name without dashes; only a List has several values
-	// Started holds the Overrides with which the service was started. A command that works on the
-	// service's directory applies them after the file, and before its own variables and flags.
+	// File is the path of outlog.yaml. It is empty if there is no file.
+	File string
+	// Flags holds the flags by name, without dashes. Only a List has several values.
+	Flags map[string][]string
+	// ServiceOverrides holds the Overrides with which the service was started, for a command that
+	// works on the service's directory. They override the file, and the command's own variables and
+	// flags override them.
 	Started map[string][]string
-	// Only limits Load to these keys of the file, without variables, flags and targets. No secret
-	// is read then, unless it is listed.
+	// OnlyKeys makes Load read just these keys of the file, and ignore variables, flags and
+	// targets. No secret is read then, unless its key is listed.
 	Only []string
-	// Variables lets variables override the keys of Only.
+	// WithVariables lets variables override the keys in OnlyKeys.
 	Variables bool
 }
 
 // origins records where the values of a Config came from.
 type origins struct {
-	File string // "" if there is none
+	// File is the path of outlog.yaml. It is empty if there is no file.
+	File string
 	// Warnings are about settings that are valid, but probably not what was meant.
 	Warnings []string
 
-	service   Service
-	given     map[string]*given // by key; it also has sections, targets and single headers
-	expanded  map[string]string // the value of each ${NAME} that was used
-	secrets   []string          // every token, and every value that was read from the environment or a file
-	overrides map[*Row][]string // the values of flags and variables
+	service Service
+	// raw holds everything that the user has set, by full key. It also has entries for sections,
+	// targets and single headers, so that errors can point to their lines.
+	given map[string]*given
+	// expansions maps each ${NAME} that the file uses to its value.
+	expanded map[string]string
+	// secrets holds every token, and every value that was read from a variable or a file.
+	secrets []string
+	// overrides holds the values of flags and variables.
+	overrides map[*Row][]string
 }
 
-// given is a value as it was written, and where.
+// rawSetting is a value as the user wrote it, before it is decoded.
 type given struct {
-	position        // of the key in the file
-	by       string // the flag or variable; "" for the file
+	position        // The position of the key, if the value is from the file.
+	by       string // The flag or variable that set the value. It is empty for the file.
 	value    *value
 }
 
@@ -72,6 +81,7 @@ func readSmall(path string) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	text, err := io.ReadAll(io.LimitReader(f, maxFile+1))
 	if len(text) > maxFile {
 		return nil, fmt.Errorf("%s is larger than 1 MiB; check that it is the right file", path)
@@ -97,19 +107,27 @@ func Load(in Input) (*Config, error) {
 			return nil, err
 		}
 		if root.shape != mapping {
-			return nil, &Error{File: in.File, Line: root.line, Column: root.column, Text: "expected lines of key: value, with a space after each colon"}
+			return nil, &Error{
+				File:   in.File,
+				Line:   root.line,
+				Column: root.column,
+				Text:   "expected lines of key: value, with a space after each colon",
+			}
 		}
+
 		errs = c.index("", root)
 		if v := root.get(deliverKey); v != nil {
 			targets = v.pairs
 		}
 	}
+
 	if in.Only == nil || in.Variables {
 		c.override(in)
 	}
 	if in.Only != nil {
 		return c, c.readOnly(in.Only)
 	}
+
 	for _, r := range Rows(c.service) {
 		errs = append(errs, (&reader{Config: c}).read(r, r.name(), r.Field(c)))
 	}
@@ -118,6 +136,7 @@ func Load(in Input) (*Config, error) {
 	return c, errors.Join(errs...)
 }
 
+// decodeOnly decodes the settings that have one of the keys.
 func (c *Config) readOnly(keys []string) error {
 	var errs []error
 	for _, r := range Rows(c.service) {
@@ -128,8 +147,9 @@ func (c *Config) readOnly(keys []string) error {
 	return errors.Join(errs...)
 }
 
-// index records the keys of a mapping, and refuses unknown ones. Top-level keys that begin
-// with x- are ignored, so that they can hold anchors.
+// indexSection stores the entries of a mapping and of its subsections in c.raw, and returns an
+// error for each unknown key. The section "" is the top level. Top-level keys that begin with
+// x- are ignored, so that they can hold YAML anchors.
 func (c *Config) index(section string, v *value) (errs []error) {
 	valid := keysBelow(section)
 	for _, p := range v.pairs {
@@ -137,6 +157,7 @@ func (c *Config) index(section string, v *value) (errs []error) {
 		if section == "" && strings.HasPrefix(key, "x-") {
 			continue
 		}
+
 		switch {
 		case !slices.Contains(valid, p.key):
 			errs = append(errs, c.unknownKey(key, p, valid))
@@ -155,8 +176,9 @@ func (c *Config) index(section string, v *value) (errs []error) {
 	return errs
 }
 
-// override replaces values of the file by those of variables, and both by those of flags. An
-// empty flag or variable counts as not set.
+// applyOverrides replaces the file's values with those from outside the file. A flag wins over
+// a variable, and a variable over the service's recorded overrides. An empty value counts as
+// not set.
 func (c *Config) override(in Input) {
 	for _, r := range Rows(c.service) {
 		by, texts := "--"+r.Flag, in.Flags[r.Flag]
@@ -172,6 +194,7 @@ func (c *Config) override(in Input) {
 		if strings.Join(texts, "") == "" {
 			continue
 		}
+
 		c.overrides[r] = texts
 		v := &value{text: texts[len(texts)-1], quoted: true}
 		if r.List {
@@ -182,17 +205,20 @@ func (c *Config) override(in Input) {
 		}
 		c.given[r.name()] = &given{by: by, value: v}
 	}
+
 	c.shareCredentials()
 }
 
+// recordedSuffix follows the name of a flag whose value comes from Input.ServiceOverrides.
 const ofTheService = " of the service"
 
-// Recorded reports whether a setting comes from Input.Started, where URLs and commands are shortened.
+// IsRecorded reports whether a setting comes from Input.ServiceOverrides. URLs and commands are
+// shortened there, because they may contain secrets.
 func (c *Config) Recorded(key string) bool {
 	return c.given[key] != nil && strings.HasSuffix(c.given[key].by, ofTheService)
 }
 
-// Hidden stands for a secret in Overrides.
+// HiddenSecret replaces the value of a secret in the result of Overrides.
 const Hidden = "(hidden-secret-value)"
 
 // Overrides returns the settings that were given by flags and variables, by flag name, in a form
@@ -215,9 +241,11 @@ func (c *Config) Overrides() map[string][]string {
 	return all
 }
 
-// shareCredentials applies the --nats flags to the connections that a node has. The file has
-// separate keys for its stream, for upstream and for collect; the command line has one set.
+// shareCredentials applies the --nats flags to each NATS connection of the node. The file has
+// separate keys for the stream, for upstream and for collect, but the command line has only one
+// set of flags.
 func (c *Config) shareCredentials() {
+	// With --collect, --nats-url names the servers to collect from, and not those of the stream.
 	if g := c.given["--collect"]; g != nil {
 		if on, _ := parseBool(g.value.text); on && c.overridden("nats.url") {
 			c.given["collect.url"] = c.given["nats.url"]
@@ -247,12 +275,13 @@ func (c *Config) shareCredentials() {
 // overridden reports whether a flag or variable sets a key.
 func (c *Config) overridden(key string) bool { return c.given[key] != nil && c.given[key].by != "" }
 
-// finish derives the fields that depend on more than their own text.
+// finalize normalizes and validates the fields for which the type of their row is not enough.
 func (c *Config) finish() error {
 	c.Synchronous = strings.ToUpper(c.Synchronous)
 	if section := c.given["collect"]; section != nil && len(section.value.pairs) > 0 {
 		c.Collects = true
 	}
+
 	if new(slog.Level).UnmarshalText([]byte(c.LogLevel)) != nil {
 		e := c.errorf("log_level", "must be debug, info, warn or error")
 		e.Usage = c.overridden("log_level")
@@ -263,14 +292,14 @@ func (c *Config) finish() error {
 
 // Level returns the lowest level that is logged.
 func (c *Config) Level() (level slog.Level) {
-	_ = level.UnmarshalText([]byte(c.LogLevel)) // checked by Load
+	_ = level.UnmarshalText([]byte(c.LogLevel)) // Load has validated the text.
 	return level
 }
 
 // fewMinutes matches a number of minutes that was probably meant as months.
 var fewMinutes = regexp.MustCompile(`^([12]?\d|3[0-6]) ?m$`)
 
-// warn adds the warnings about settings other than those of targets.
+// addWarnings warns of likely mistakes outside the targets.
 func (c *Config) warn() {
 	if g := c.given["retention"]; g != nil && fewMinutes.MatchString(g.value.text) {
 		n := int(c.Retention.Minutes())
@@ -302,12 +331,14 @@ func (c *Config) warnf(key, format string, args ...any) {
 
 // suggestVariable returns advice for an unknown variable that begins with OUTLOG_RUN_.
 func suggestVariable(name string) string {
-	variables := map[string]string{} // by flag and by key
+	// The user may have derived the name from either the flag or the key.
+	variables := map[string]string{}
 	for _, r := range Rows(Run) {
 		if v := r.Variable(Run); v != "" {
 			variables[strings.ReplaceAll(r.Flag, "-", "_")], variables[r.name()] = v, v
 		}
 	}
+
 	if near := Nearest(strings.TrimPrefix(name, "OUTLOG_RUN_"), slices.Sorted(maps.Keys(variables))); near != "" {
 		return "did you mean " + variables[near] + "?"
 	}

@@ -13,7 +13,7 @@ const maxNesting = 200
 // memory grows with the square of the depth.
 func (d *document) checkNesting(tokens token.Tokens) error {
 	brackets := 0
-	var indents []int // the columns of the open lists and mappings outside brackets
+	var indents []int // The columns of the open lists and mappings outside brackets.
 	for _, t := range tokens {
 		switch t.Type {
 		case token.SequenceStartType, token.MappingStartType:

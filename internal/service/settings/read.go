@@ -31,21 +31,23 @@ var (
 	errEscaped    = errors.New("the path contains an unprintable character; " + backslashEscapes)
 )
 
-// throughShell is how a command gets a shell.
+// shellExample shows in messages how to run a command through the system's shell.
 var throughShell = platform.ByShell("sh -c '...'", "cmd /c '...'")
 
 const backslashEscapes = "a backslash between double quotes is an escape, so use single quotes around a path"
 
-// reader converts given values to the types of their rows.
+// decoder converts raw settings to the types of their rows.
 type reader struct {
 	*Config
-	inFile bool // the current value is from the file, not from a flag or variable
+	inFile bool // The current value is from the file, and not from a flag or variable.
 }
 
-// typeError marks text that is not of its row's type.
+// typeError marks a value that cannot be parsed as its row's type. In a flag or variable, such
+// a value is a usage error.
 type typeError struct{ error }
 
-// read stores the value of a key, or else its default, in field.
+// decode stores the value of a key in field. If the key is not set, it stores the row's
+// default.
 func (d *reader) read(r *Row, key string, field any) error {
 	g := d.given[key]
 	if g == nil {
@@ -54,6 +56,7 @@ func (d *reader) read(r *Row, key string, field any) error {
 		}
 		g = &given{by: "default", value: &value{text: r.Default}}
 	}
+
 	d.inFile = g.by == ""
 	if r.Type == Destination {
 		return d.destination(r, g.value, field.(*kind.Target))
@@ -95,7 +98,7 @@ func (d *reader) read(r *Row, key string, field any) error {
 	return e
 }
 
-// locate turns an error about a value into an *Error.
+// settingError converts err to an *Error that says where the key was set.
 func (d *reader) locate(key string, err error) *Error {
 	e := d.errorf(key, "%v", err)
 	_, wrongType := errors.AsType[typeError](err)
@@ -134,6 +137,7 @@ func store(field, parsed any) error {
 	return nil
 }
 
+// decodeScalar decodes a single value, or one item of a list.
 func (d *reader) scalar(r *Row, v *value) (any, error) {
 	if isSplitReference(v) {
 		return nil, errors.New(spaceAfterColon)
@@ -144,6 +148,7 @@ func (d *reader) scalar(r *Row, v *value) (any, error) {
 	if v.shape != scalar {
 		return nil, notScalar(v)
 	}
+
 	switch r.Type {
 	case Expression:
 		_, err := jq.Compile(v.text)
@@ -168,6 +173,7 @@ func (d *reader) scalar(r *Row, v *value) (any, error) {
 			return nil, errors.New("remove the credentials from the URL; use token or creds")
 		}
 	}
+
 	text, err := d.expand(v.text)
 	if err != nil {
 		return nil, err
@@ -185,7 +191,8 @@ func (d *reader) scalar(r *Row, v *value) (any, error) {
 	return text, nil
 }
 
-// isSplitReference reports whether a value is "env: NAME" or "file: PATH", which YAML reads as a mapping.
+// isReferenceWithSpace reports whether a value is "env: NAME" or "file: PATH". Because of the
+// space, YAML reads it as a mapping.
 func isSplitReference(v *value) bool {
 	return v.shape == mapping && len(v.pairs) == 1 && isReference(v.pairs[0].key+":")
 }
@@ -208,8 +215,9 @@ func parseBool(text string) (bool, error) {
 	return false, typeError{fmt.Errorf("%q is not true or false", text)}
 }
 
-// quantity parses a number, size or duration, and checks its range. A flag or variable may also be 0, which
-// selects the default.
+// parseInRange parses a number, size or duration, and checks it against the row's range. The
+// row's Off value is always allowed. A flag or variable may also be 0, which selects the
+// default.
 func (r *Row) quantity(text string, inFile bool) (int64, error) {
 	n, err := r.number(text)
 	if err != nil {
@@ -228,6 +236,7 @@ func (r *Row) quantity(text string, inFile bool) (int64, error) {
 	return n, nil
 }
 
+// parseNumber returns bytes for a Size, nanoseconds for a Duration, and otherwise an integer.
 func (r *Row) number(text string) (int64, error) {
 	switch r.Type {
 	case Size:
@@ -236,6 +245,7 @@ func (r *Row) number(text string) (int64, error) {
 		d, err := units.ParseDuration(text)
 		return int64(d), err
 	}
+
 	n, err := strconv.ParseFloat(text, 64) // also 1e6
 	if err != nil || n != math.Trunc(n) || math.Abs(n) > 1<<53 || groupedDigits.MatchString(text) {
 		return 0, fmt.Errorf("%q is not a whole number", text)
@@ -246,6 +256,7 @@ func (r *Row) number(text string) (int64, error) {
 // groupedDigits matches 1.000, which is a thousand to some readers and one to others.
 var groupedDigits = regexp.MustCompile(`\.\d{3}$`)
 
+// decodeList decodes a list of strings. A single value counts as a list with one item.
 func (d *reader) list(r *Row, v *value) (list []string, err error) {
 	items := v.items
 	switch {
@@ -254,6 +265,7 @@ func (d *reader) list(r *Row, v *value) (list []string, err error) {
 	case v.shape != sequence:
 		items = []*value{v}
 	}
+
 	for i, item := range items {
 		if item.shape == scalar && item.text == "" {
 			return nil, fmt.Errorf("item %d of the list is empty", i+1)
@@ -267,7 +279,8 @@ func (d *reader) list(r *Row, v *value) (list []string, err error) {
 	return list, nil
 }
 
-// mapping reads a value that maps names to texts. An error about one entry has that entry's position.
+// decodeMapping decodes a mapping from names to strings. An error about one entry has the line
+// and column of that entry.
 func (d *reader) mapping(r *Row, key string, v *value) (map[string]string, error) {
 	if v.shape != mapping {
 		return nil, errNotMapping
@@ -285,10 +298,12 @@ func (d *reader) mapping(r *Row, key string, v *value) (map[string]string, error
 	case Recipient:
 		read = d.url
 	}
+
 	var errs []error
 	seen := map[string]bool{}
 	for _, p := range v.pairs {
-		name := strings.ToLower(p.key) // the names of headers and columns ignore case
+		// The names of headers and columns ignore case, but event types do not.
+		name := strings.ToLower(p.key)
 		if r.Type == Methods || r.Type == Recipient {
 			name = p.key
 		}
@@ -298,6 +313,7 @@ func (d *reader) mapping(r *Row, key string, v *value) (map[string]string, error
 			return nil, fmt.Errorf("%s is listed twice", p.key)
 		}
 		seen[name] = true
+
 		d.given[key+"."+p.key] = &given{position: p.position, value: p.value}
 		text, err := read(p.key, p.value)
 		if err != nil {
@@ -334,7 +350,8 @@ func (d *reader) header(name string, v *value) (string, error) {
 	return d.expand(v.text)
 }
 
-// column returns the name of a column, or a constant in single quotes.
+// decodeColumn decodes one entry of the key columns. It returns the name of the application's
+// column, or a constant in single quotes.
 func column(name string, v *value) (string, error) {
 	constant := v.get("value")
 	switch known := appfile.Columns(); {
@@ -348,11 +365,13 @@ func column(name string, v *value) (string, error) {
 	return "", errors.New("expected the name of a column, or { value: TEXT } for a constant")
 }
 
-// notAPath matches what a shell or an ORM would expand, and outlog does not.
+// unexpandedPath matches syntax that a shell or an ORM would expand, but outlog does not: URLs,
+// ~, connection strings, $NAME, %NAME%, wildcards and query parameters.
 var notAPath = regexp.MustCompile(`^(\w\w+:|~|(?i:data source)=)|\$[A-Z]|%\w+%|\*|\?\w+=`)
 
-// path resolves a path. It refuses one that needs a shell, unless a file has exactly that name:
-// outlog would wait for such a file for ever.
+// decodePath expands ${NAME} in a path, and resolves it against the file's directory. It
+// refuses syntax that only a shell would expand, because outlog would wait for such a file for
+// ever. A file that exists under exactly the given name is always accepted.
 func (d *reader) path(text string, mustExist, pattern bool) (string, error) {
 	if path := d.relative(text); isEscaped(path) {
 		return "", errEscaped
@@ -378,17 +397,20 @@ func (d *reader) path(text string, mustExist, pattern bool) (string, error) {
 	return path, nil
 }
 
-// isEscaped reports whether a path leads nowhere, and has a character that YAML makes of a backslash
-// between double quotes, as in "C:\new". Of "C:\Users", the library makes an invalid character.
+// isMangledByEscapes reports whether a missing file's path was probably written with
+// backslashes between double quotes. YAML reads the \n in "C:\new" as a newline, and the
+// library turns the \U in "C:\Users" into an invalid character.
 func isEscaped(path string) bool {
 	_, err := os.Stat(path)
 	return err != nil && (strings.Contains(path, "\uFFFD") || strings.ContainsFunc(path, func(r rune) bool { return !unicode.IsGraphic(r) && !unicode.Is(unicode.Cf, r) }))
 }
 
-// escapedStart matches a command such as "C:\tools\hook.cmd", whose first escape became white space.
+// mangledCommand matches a command such as "C:\tools\hook.cmd", in which YAML has turned the
+// first backslash escape into white space.
 var escapedStart = regexp.MustCompile(`^([A-Za-z]:|\.\.?)\p{Cc}`)
 
-// relative makes a path in the file relative to the file's directory.
+// resolvePath resolves a relative path from the file against the file's directory. A path from
+// a flag or variable is returned unchanged.
 func (d *reader) relative(path string) string {
 	if !d.inFile {
 		return path
@@ -401,8 +423,8 @@ func exists(path string) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// command returns a program and its arguments. Variables are expanded in the program's path
-// only: in an argument they belong to the command.
+// decodeCommand returns a program and its arguments. It expands variables only in the program's
+// path, because a ${NAME} in an argument is meant for the command itself.
 func (d *reader) command(v *value) (words []string, err error) {
 	switch v.shape {
 	case mapping:
@@ -422,6 +444,7 @@ func (d *reader) command(v *value) (words []string, err error) {
 	if len(words) == 0 || words[0] == "" {
 		return words, errors.New("the command is empty")
 	}
+
 	words[0], err = d.expand(words[0])
 	if err != nil {
 		return words, err
@@ -436,8 +459,10 @@ func (d *reader) command(v *value) (words []string, err error) {
 // shell is involved, so pipes and redirections are refused.
 func SplitWords(command string) (words []string, err error) {
 	var word strings.Builder
-	var open rune // the quote that is open
+	var open rune
 	inWord := false
+
+	// The added space ends the last word.
 	for _, r := range strings.TrimSpace(command) + " " {
 		switch {
 		case open != 0 && r == open:
@@ -459,6 +484,7 @@ func SplitWords(command string) (words []string, err error) {
 			word.Reset()
 		}
 	}
+
 	if open != 0 {
 		return nil, fmt.Errorf("the quote %c is not closed", open)
 	}

@@ -17,10 +17,12 @@ func Reference() string {
 	for _, r := range Rows(Run) {
 		writeRow(&b, r, code(r.Key), r.flagCell(), code(r.Variable(Run)))
 	}
+
 	b.WriteString("\n## Captured tables\n\nThese keys go below `capture.TABLE`; see [Capture](capture.md). Changing them requires a restart.\n\n| key | default | meaning |\n|---|---|---|\n")
 	for i := range captureTable {
 		writeRow(&b, &captureTable[i], code(captureTable[i].Key))
 	}
+
 	b.WriteString("\n## Targets\n\nThese keys go below `deliver.NAME`. A reload applies changes to them.\n\n| key | kind of target | default | meaning |\n|---|---|---|---|\n")
 	for i := range targetTable {
 		r := &targetTable[i]
@@ -30,6 +32,7 @@ func Reference() string {
 		}
 		writeRow(&b, r, code(r.Key), kinds)
 	}
+
 	b.WriteString("\n## Notify and heartbeat\n\nIn the file, each may be a mapping with these keys of a [target](#targets); see [Notifications](notifications.md#connection-settings). " +
 		"Changing them requires a restart.\n\n| below | keys |\n|---|---|\n")
 	for _, r := range Rows(Run) {
@@ -37,6 +40,7 @@ func Reference() string {
 			fmt.Fprintf(&b, "| %s | %s |\n", code(r.Key), code(strings.Join(r.TargetKeys, "`, `")))
 		}
 	}
+
 	b.WriteString("\n## outlog serve\n\nThe example order service reads no file.\n\n| flag | variable | default | meaning |\n|---|---|---|---|\n")
 	for _, r := range Rows(Serve) {
 		if r.Flag != "" {

@@ -32,7 +32,7 @@ const (
 	File                    // string; a Path that must exist
 	Servers                 // string; URLs of NATS servers, separated by commas
 	Recipient               // string; a URL, env:NAME or file:PATH
-	Destination             // kind.Target; like Recipient, or a mapping with TargetKeys, or a command if that is one of them
+	Destination             // kind.Target; a Recipient, a mapping with TargetKeys, or a command
 	Referable               // string; any text, env:NAME or file:PATH
 	Secret                  // string; in the file only env:NAME, file:PATH or ${NAME}
 	Choice                  // string; one of Values
@@ -49,52 +49,65 @@ const (
 	Tables                  // []capture.Spec
 )
 
-// Row describes one setting.
+// Row describes one setting. The parser, the flags, the schema and the reference page are all
+// derived from the rows.
 type Row struct {
-	Key  string  // in outlog.yaml, such as nats.url; "" if the setting is only a flag
-	Flag string  // without dashes; "" if the setting is only a key
-	Arg  string  // placeholder for the flag's value in --help
-	Only Service // "" if both services have the setting
+	// Key is the name in outlog.yaml, such as nats.url. It is empty if there is only a flag.
+	Key string
+	// Flag is the flag's name without dashes. It is empty if there is only a key.
+	Flag string
+	// Placeholder stands for the flag's value in --help.
+	Arg string
+	// Only limits the setting to one service. If it is empty, both services have the setting.
+	Only Service
 
-	// Shared makes run read the same variable as serve, OUTLOG_FLAG. Without it run reads
-	// OUTLOG_RUN_FLAG. Never set it on an existing row: a variable that was meant for serve
-	// would begin to change installations of run.
+	// SharedVariable makes run read OUTLOG_FLAG, as serve does, instead of OUTLOG_RUN_FLAG. Never
+	// set it on an existing row: a variable that was meant for serve would begin to change
+	// installations of run.
 	Shared bool
 	// NoVariable is for flags that apply to a single start.
 	NoVariable bool
-	// Indirect lets the flag and the variable of a Secret be file:PATH or env:NAME too. Never set
-	// it on an existing row, whose secret may begin like that.
+	// AllowsReference lets the flag and the variable of a Secret be file:PATH or env:NAME too.
+	// Never set it on an existing row, because a user's secret may begin with such a prefix.
 	Indirect bool
-	Pattern  bool // a Path that may have *
+	// AllowsGlob lets a Path contain *.
+	Pattern bool
 
-	Type     Type
-	List     bool     // a list of values of Type, or a single one; the field is a []string
-	Values   []string // of a Choice
-	Min, Max string   // written like a value; "" for no limit
-	Off      string   // a value outside the range that turns the feature off
+	Type Type
+	// List allows several values of Type. The field is then a []string.
+	List bool
+	// Values are the allowed values of a Choice.
+	Values []string
+	// Min and Max are written like a value in the file. An empty one means no limit.
+	Min, Max string
+	// Off is a value outside the range that turns the feature off.
+	Off string
 
-	// TargetKeys are the keys of a target that a Destination takes.
+	// TargetKeys are the keys of a target that a Destination accepts.
 	TargetKeys []string
 
-	Default   string // written like a value, and stored in the field
-	Otherwise string // describes what applies if there is no Default and the field stays zero
+	// Default is written like a value in the file, and is stored in the field.
+	Default string
+	// DefaultHelp describes the default for people if Default is empty, and the field stays zero.
+	Otherwise string
 
-	Help string // whole sentences
+	// Help consists of whole sentences.
+	Help string
 
 	// Field returns a pointer to the field that receives the value.
 	Field func(*Config) any
-	// Table replaces Field in the rows of a captured table.
+	// CaptureField replaces Field in the rows of a captured table.
 	Table func(*capture.Spec) any
 
-	// The rest is for settings of targets. A reload applies these, and no others.
+	// The remaining fields are for the settings of targets, which a reload can change.
 
-	// Target replaces Field. It may also return a func(string) error that parses the value.
+	// TargetField replaces Field. It may also return a func(string) error that parses the value.
 	Target func(*deliver.Spec) any
-	// Mapping lets the value also be a mapping, and returns the field for that form.
+	// MappingField lets the value also be a mapping, and returns the field for that form.
 	Mapping func(*deliver.Spec) *map[string]string
-	// New makes the row a kind of target. Each target has exactly one such key.
+	// NewTarget is set if the key selects a kind of target. Each target has exactly one such key.
 	New func(dir string) kind.Target
-	// Kinds lists the kinds of target that have the setting; nil means all.
+	// Kinds lists the kinds of target that have the setting. If it is nil, all kinds have it.
 	Kinds []string
 }
 
@@ -132,7 +145,8 @@ func (r *Row) appliesTo(kind string) bool {
 	return r.Kinds == nil || slices.Contains(r.Kinds, kind)
 }
 
-// isMapping reports whether a value, which may be nil, is for the field of Mapping.
+// usesMappingField reports whether the row allows a mapping and the user has written one. raw
+// is nil if the key is not set.
 func (r *Row) isMapping(g *given) bool {
 	return r.Mapping != nil && g != nil && g.value.shape == mapping && !isSplitReference(g.value)
 }
@@ -162,7 +176,8 @@ func either(words []string) string {
 	return strings.Join(words[:last], ", ") + " or " + words[last]
 }
 
-// keysBelow returns the keys that a mapping of the file may have; "" is the top level.
+// keysBelow returns the keys that are valid directly below a section. The section "" is the top
+// level of the file.
 func keysBelow(section string) (keys []string) {
 	for _, r := range Rows(Run) {
 		key, ok := r.Key, r.Key != ""
@@ -173,6 +188,7 @@ func keysBelow(section string) (keys []string) {
 			keys = append(keys, key)
 		}
 	}
+
 	if section == "" {
 		keys = append(keys, deliverKey)
 	}

@@ -24,27 +24,32 @@ func Schema() string {
 		}
 		properties[key] = r.schema()
 	}
+
 	root["properties"].(object)[deliverKey] = object{
 		"description":          "Targets, by name. A target's position in the log is stored under its name.",
 		"type":                 []string{"object", "null"},
 		"propertyNames":        object{"minLength": 1, "maxLength": 64, "not": object{"const": "relay"}},
 		"additionalProperties": object{"$ref": "#/$defs/target"},
 	}
+
 	root["$schema"] = "https://json-schema.org/draft/2020-12/schema"
 	root["title"] = "outlog.yaml"
 	root["description"] = "Where `outlog run` reads events from, and where it delivers them to."
 	root["type"] = "object"
 	root["patternProperties"] = object{"^x-": true}
 	root["$defs"] = object{"target": targetSchema(targetKeys())}
-	text, _ := json.MarshalIndent(root, "", "  ") // maps, lists, strings and numbers cannot fail
+
+	text, _ := json.MarshalIndent(root, "", "  ") // Maps, lists, strings and numbers always encode.
 	return string(text) + "\n"
 }
 
+// newSectionSchema returns the schema of a mapping, to which the caller adds the allowed keys.
 func section() object {
 	return object{"type": []string{"object", "null"}, "additionalProperties": false, "properties": object{}}
 }
 
-// targetSchema describes a mapping that has these keys of a target.
+// targetSchema returns the schema of a target that is limited to the given keys. Exactly one
+// key that selects a kind of target must be set.
 func targetSchema(keys []string) object {
 	target := section()
 	var kinds []object
@@ -65,12 +70,14 @@ func targetSchema(keys []string) object {
 	return target
 }
 
-// schema describes the values of a row. Every key may also be empty.
+// schema returns the JSON Schema of a row: any of the forms that its type allows, or an empty
+// value.
 func (r *Row) schema() object {
 	text := object{"type": []string{"string", "number", "boolean"}}
 	pattern := func(p string) object { return object{"type": "string", "pattern": p} }
 	variable := pattern(`\$\{`)
 	words := object{"type": "array", "minItems": 1, "items": object{"type": []string{"string", "number", "boolean", "null"}}}
+
 	var forms []object
 	switch r.Type {
 	case Secret:
@@ -78,7 +85,12 @@ func (r *Row) schema() object {
 	case Choice:
 		forms = []object{{"enum": r.Values}, variable}
 	case Bool:
-		forms = []object{{"type": "boolean"}, {"enum": []int{0, 1}}, pattern(`^([Tt]rue|TRUE|[Ff]alse|FALSE|[Yy]es|YES|[Nn]o|NO|[Oo]n|ON|[Oo]ff|OFF|[01])$`), variable}
+		forms = []object{
+			{"type": "boolean"},
+			{"enum": []int{0, 1}},
+			pattern(`^([Tt]rue|TRUE|[Ff]alse|FALSE|[Yy]es|YES|[Nn]o|NO|[Oo]n|ON|[Oo]ff|OFF|[01])$`),
+			variable,
+		}
 	case Int:
 		number := object{"type": "integer"}
 		for limit, written := range map[string]string{"minimum": r.Min, "maximum": r.Max} {
@@ -101,7 +113,12 @@ func (r *Row) schema() object {
 	case Methods:
 		forms = []object{text, {"type": "object", "additionalProperties": text}}
 	case Columns:
-		constant := object{"type": "object", "required": []string{"value"}, "additionalProperties": false, "properties": object{"value": text}}
+		constant := object{
+			"type":                 "object",
+			"required":             []string{"value"},
+			"additionalProperties": false,
+			"properties":           object{"value": text},
+		}
 		forms = []object{{"type": "object", "additionalProperties": object{"anyOf": []object{text, constant}}}}
 	case Tables:
 		table := section()
@@ -113,12 +130,14 @@ func (r *Row) schema() object {
 	default:
 		forms = []object{text}
 	}
+
 	if r.Mapping != nil {
 		forms = append(forms, object{"type": "object", "additionalProperties": text})
 	}
 	if r.List {
 		forms = append(forms, object{"type": "array", "items": object{"anyOf": forms}})
 	}
+
 	return object{"description": r.Description(), "anyOf": append(forms, object{"enum": []any{nil, ""}})}
 }
 

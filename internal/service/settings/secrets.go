@@ -21,8 +21,8 @@ var (
 	prefixedReference = regexp.MustCompile(`^(\w+ )(env|file):(\S+)$`)
 )
 
-// expand replaces ${NAME} by the environment variable, and $${ by ${. It leaves flags and
-// variables alone: the shell has expanded those.
+// expandVariables replaces each ${NAME} with the environment variable, and the escape $${ with
+// ${. It does not change the value of a flag or variable, which the shell has already expanded.
 func (d *reader) expand(text string) (_ string, err error) {
 	if !d.inFile {
 		return text, nil
@@ -36,6 +36,7 @@ func (d *reader) expand(text string) (_ string, err error) {
 			err = errors.New("invalid variable; write ${NAME} without a default value, or $${ for the text ${")
 			return ""
 		}
+
 		value, unset := d.variable(name[1])
 		if unset != nil {
 			err = unset
@@ -46,7 +47,8 @@ func (d *reader) expand(text string) (_ string, err error) {
 	}), err
 }
 
-// variable returns an environment variable. An empty one counts as not set.
+// readVariable returns an environment variable, and remembers its value as a secret. An empty
+// variable counts as not set.
 func (d *reader) variable(name string) (string, error) {
 	value := os.Getenv(name)
 	if value == "" {
@@ -73,6 +75,7 @@ func (d *reader) resolve(reference string) (string, error) {
 	case kind == "env":
 		return d.variable(name)
 	}
+
 	path, err := d.expand(name)
 	if err != nil {
 		return "", err
@@ -88,19 +91,22 @@ func (d *reader) resolve(reference string) (string, error) {
 		}
 		return "", err
 	}
+
 	if slices.Contains(text, 0) {
 		return "", fmt.Errorf("%s is binary or UTF-16; save it as UTF-8 text", name)
 	}
-	value := strings.TrimSpace(strings.TrimPrefix(string(text), "\uFEFF")) // editors on Windows add a byte order mark
+	// Editors on Windows add a byte order mark.
+	value := strings.TrimSpace(strings.TrimPrefix(string(text), "\uFEFF"))
 	if value == "" {
 		return "", fmt.Errorf("%s is empty", name)
 	}
+
 	d.secrets = append(d.secrets, value)
 	return value, nil
 }
 
-// secret returns a secret. The file may only refer to it, because people copy, commit and show
-// that file.
+// decodeSecret returns the value of a secret. outlog.yaml may only refer to a variable or a
+// file, and never contain the secret itself, because people copy, commit and share outlog.yaml.
 func (d *reader) secret(text string) (string, error) {
 	if !d.inFile {
 		d.secrets = append(d.secrets, text)
@@ -120,11 +126,13 @@ func (d *reader) secret(text string) (string, error) {
 	return d.expand(text)
 }
 
-// recipient returns a URL or a command. Variables in a command's arguments are left alone.
+// decodeRecipient returns a URL or a command line. It expands variables everywhere in a URL,
+// but only in the first word of a command line.
 func (d *reader) recipient(text string) (string, error) {
 	if isReference(text) {
 		return d.resolve(text)
 	}
+
 	first, _, _ := strings.Cut(text, " ")
 	if strings.Contains(first, "://") {
 		return d.expand(text)
@@ -133,28 +141,32 @@ func (d *reader) recipient(text string) (string, error) {
 	return expanded + text[len(first):], err
 }
 
-// shortestSecret is the length below which Redact leaves a value alone. Replacing every 80 or
-// "yes" would garble messages, and so reveal the value anyway.
+// minRedactedLength is the length of the shortest value that Redact replaces. Replacing every
+// 80 or "yes" would garble messages, and so reveal the value anyway.
 const shortestSecret = 6
 
 // Secrets returns every value that came from a variable or a secret file.
 func (c *Config) Secrets() []string { return slices.Clone(c.secrets) }
 
-// secretsAfter returns the values that were read after the first n, or nil.
+// secretsAfter returns a copy of the secrets that were read after the first n, or nil.
 func (c *Config) secretsAfter(n int) []string { return append([]string(nil), c.secrets[n:]...) }
 
-// Redact replaces the value of each ${NAME} that the file uses by ${NAME}.
+// Redact masks the variables that the file uses: it replaces each of their values in text with
+// ${NAME}.
 func (c *Config) Redact(text string) string {
 	if len(c.expanded) == 0 {
 		return text
 	}
-	names := slices.SortedFunc(maps.Keys(c.expanded), func(a, b string) int { // one value may contain another
+
+	// Replace the longest values first, because one value may contain another.
+	names := slices.SortedFunc(maps.Keys(c.expanded), func(a, b string) int {
 		return cmp.Or(len(c.expanded[b])-len(c.expanded[a]), strings.Compare(a, b))
 	})
 	var pairs []string
 	for _, name := range names {
 		if value := c.expanded[name]; len(value) >= shortestSecret {
-			pairs = append(pairs, name, name, value, name) // a second pass then changes nothing
+			// Replacing ${NAME} with itself makes Redact idempotent.
+			pairs = append(pairs, name, name, value, name)
 		}
 	}
 	return strings.NewReplacer(pairs...).Replace(text)
@@ -170,6 +182,7 @@ func shorten(url string) (short string, ok bool) {
 	if isReference(url) || variableName.MatchString(url) {
 		return url, true
 	}
+
 	m := urlParts.FindStringSubmatch(url)
 	switch {
 	case m == nil:
@@ -177,6 +190,7 @@ func shorten(url string) (short string, ok bool) {
 	case strings.ContainsAny(m[2], "/?#"): // the @ may be in the path, or the / in a password
 		return m[1] + "...", true
 	}
+
 	short = m[1] + m[3]
 	if m[4] != "" && m[4] != "/" {
 		short += "/..." + strings.Join(expansion.FindAllString(m[4], -1), "...")

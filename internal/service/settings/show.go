@@ -11,16 +11,19 @@ import (
 	"outlog/internal/deliver/kind"
 )
 
-// Setting is a value that is in force, and where it comes from. It never holds a secret.
+// Setting is an effective value with its source, for `outlog config`. It never holds a secret.
 type Setting struct {
-	Name        string `json:"name"` // run: the key, such as deliver.crm.types; serve: the flag
-	Value       any    `json:"value"`
-	Source      string `json:"source"`                // default, flag, environment, or FILE:LINE
-	Environment string `json:"environment,omitempty"` // the variable that sets it
+	// Name is the key for run, such as deliver.crm.types, and the flag for serve.
+	Name  string `json:"name"`
+	Value any    `json:"value"`
+	// Source is default, flag, environment, or FILE:LINE.
+	Source string `json:"source"`
+	// Environment is the variable that can set the value.
+	Environment string `json:"environment,omitempty"`
 }
 
-// Settings lists the settings in force, in the order of the table. For run it leaves out those
-// that are not set and have no default.
+// Settings lists the effective settings in the order of the table. For run, it leaves out the
+// settings that have neither a value nor a default.
 func (c *Config) Settings() (list []Setting) {
 	for _, r := range Rows(c.service) {
 		s, set := c.setting(r, r.name())
@@ -38,18 +41,21 @@ func (c *Config) Settings() (list []Setting) {
 		}
 		list = append(list, s)
 	}
+
 	for _, t := range c.Targets {
 		list = append(list, c.targetSettings(targetKey(t.Name, ""), targetKeys())...)
 	}
 	return list
 }
 
-// targetSettings lists the settings of a section that has the keys of a target.
+// targetSettings lists the effective settings of a target, or of a Destination that is written
+// like one. It returns nil unless the section selects exactly one kind of target.
 func (c *Config) targetSettings(section string, keys []string) (list []Setting) {
 	kinds := c.kindsOf(section)
 	if len(kinds) != 1 {
 		return nil
 	}
+
 	for _, r := range targetRows(kinds[0].Key, keys) {
 		if s, set := c.setting(r, keyBelow(section, r.Key)); set {
 			list = append(list, s)
@@ -58,7 +64,8 @@ func (c *Config) targetSettings(section string, keys []string) (list []Setting) 
 	return list
 }
 
-// setting returns a value as it was written, or else the default. set is false if there is neither.
+// describeSetting returns a key's value as the user wrote it, or else its default. hasValue is
+// false if there is neither.
 func (c *Config) setting(r *Row, key string) (s Setting, set bool) {
 	s = Setting{Name: key, Source: "default"}
 	g := c.given[key]
@@ -78,6 +85,7 @@ func (c *Config) setting(r *Row, key string) (s Setting, set bool) {
 	default:
 		s.Source = "environment"
 	}
+
 	s.Value = r.shown(g.value, g.by == "")
 	return s, !g.value.isEmpty()
 }
@@ -138,8 +146,8 @@ func (r *Row) hide(text string, inFile bool) string {
 	return text
 }
 
-// Hosts reduces URLs that are separated by commas to their schemes and hosts. It does not show an
-// invalid URL, because a password may be anywhere in it.
+// Hosts reduces a comma-separated list of URLs to their schemes and hosts. It hides an invalid
+// URL completely, because a password may be anywhere in it.
 func Hosts(text string) string {
 	urls := strings.Split(text, ",")
 	for i, url := range urls {
@@ -152,7 +160,7 @@ func Hosts(text string) string {
 	return strings.Join(urls, ",")
 }
 
-// parsed returns the field of a row for `outlog config`.
+// displayField returns the decoded field of a row, without secrets, for `outlog config`.
 func (c *Config) parsed(r *Row) any {
 	switch field := r.Field(c).(type) {
 	case *time.Duration:
@@ -170,8 +178,8 @@ func (c *Config) parsed(r *Row) any {
 	}
 }
 
-// RequireRestart returns an error for each setting that differs in next, and that a reload
-// cannot apply.
+// CheckReloadable returns an error for each setting that differs in next and requires a
+// restart.
 func (c *Config) RequireRestart(next *Config) error {
 	var errs []error
 	for _, r := range Rows(c.service) {

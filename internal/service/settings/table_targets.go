@@ -17,7 +17,7 @@ import (
 func webhookOf(t *deliver.Spec) *webhook.Webhook { return t.To.(*webhook.Webhook) }
 func mqttOf(t *deliver.Spec) *mqtt.MQTT          { return t.To.(*mqtt.MQTT) }
 
-// networkOf returns the connection settings of a kind that has a server.
+// networkOf returns the connection settings of a webhook or MQTT target.
 func networkOf(t *deliver.Spec) *network.Network {
 	return t.To.(interface{ Connection() *network.Network }).Connection()
 }
@@ -29,7 +29,7 @@ func proxyOf(t *deliver.Spec) any {
 	return &webhookOf(t).Proxy
 }
 
-// The kinds of target that connect to a server, and those to which outlog sends by itself.
+// networkKinds are the kinds of target that connect to a server. pushKinds are all but pull.
 var (
 	connecting = []string{"webhook", "mqtt"}
 	pushed     = []string{"webhook", "command", "mqtt"}
@@ -37,109 +37,348 @@ var (
 
 // targetTable has a row for each key of a target. A row with New is a kind of target.
 var targetTable = []Row{
-	{Key: "webhook", Type: Recipient, New: func(string) kind.Target { return &webhook.Webhook{} }, Target: func(t *deliver.Spec) any { return &webhookOf(t).URL },
+	{
+		Key:     "webhook",
+		Type:    Recipient,
+		New:     func(string) kind.Target { return &webhook.Webhook{} },
+		Target:  func(t *deliver.Spec) any { return &webhookOf(t).URL },
 		Mapping: func(t *deliver.Spec) *map[string]string { return &webhookOf(t).URLs },
-		Help:    "URL that events are sent to. For a target, it may be a mapping from event types to URLs of one origin, which match as in method. A URL's path and query may have placeholders, such as {aggregate_id} or {payload.team}."},
-	{Key: "slashes", Kinds: []string{"webhook"}, Type: Choice, Values: []string{webhook.EncodeSlashes, webhook.RefuseSlashes}, Otherwise: "encode, with a warning",
-		Target: func(t *deliver.Spec) any { return &webhookOf(t).Slashes },
-		Help:   "What happens to a slash inside a placeholder's value in the URL's path. With encode, it is sent as %2F. With refuse, the delivery is dead."},
-	{Key: "method", Kinds: []string{"webhook"}, Type: Methods, Otherwise: "POST", Target: func(t *deliver.Spec) any { return &webhookOf(t).Methods },
-		Help: "POST, PUT, PATCH or DELETE, or a mapping from event types to those. In a type, * matches any text, and the most specific entry wins."},
-	{Key: "success", Kinds: []string{"webhook"}, Type: Expression, Otherwise: "any 2xx except 207", Target: func(t *deliver.Spec) any { return &webhookOf(t).Success },
-		Help: "A jq expression over a response's method, status, headers and body, which says whether the event is delivered."},
-	{Key: "outcome", Kinds: []string{"webhook"}, Type: Expression, Target: func(t *deliver.Spec) any { return &webhookOf(t).Outcome },
+		Help:    "URL that events are sent to. For a target, it may be a mapping from event types to URLs of one origin, which match as in method. A URL's path and query may have placeholders, such as {aggregate_id} or {payload.team}.",
+	},
+	{
+		Key:       "slashes",
+		Kinds:     []string{"webhook"},
+		Type:      Choice,
+		Values:    []string{webhook.EncodeSlashes, webhook.RefuseSlashes},
+		Otherwise: "encode, with a warning",
+		Target:    func(t *deliver.Spec) any { return &webhookOf(t).Slashes },
+		Help:      "What happens to a slash inside a placeholder's value in the URL's path. With encode, it is sent as %2F. With refuse, the delivery is dead.",
+	},
+	{
+		Key:       "method",
+		Kinds:     []string{"webhook"},
+		Type:      Methods,
+		Otherwise: "POST",
+		Target:    func(t *deliver.Spec) any { return &webhookOf(t).Methods },
+		Help:      "POST, PUT, PATCH or DELETE, or a mapping from event types to those. In a type, * matches any text, and the most specific entry wins.",
+	},
+	{
+		Key:       "success",
+		Kinds:     []string{"webhook"},
+		Type:      Expression,
+		Otherwise: "any 2xx except 207",
+		Target:    func(t *deliver.Spec) any { return &webhookOf(t).Success },
+		Help:      "A jq expression over a response's method, status, headers and body, which says whether the event is delivered.",
+	},
+	{
+		Key:     "outcome",
+		Kinds:   []string{"webhook"},
+		Type:    Expression,
+		Target:  func(t *deliver.Spec) any { return &webhookOf(t).Outcome },
 		Mapping: func(t *deliver.Spec) *map[string]string { return &webhookOf(t).Outcomes },
-		Help:    "What responses mean: a mapping from statuses, or classes such as 4xx, to delivered, failed, dead, later, limit or outage. It may also be a jq expression that sees what success sees, and yields such a word, or null for the default."},
-	{Key: "secrets", Kinds: []string{"webhook"}, Type: Secret, List: true, Otherwise: "generated; `outlog secret NAME` prints it", Target: func(t *deliver.Spec) any { return &webhookOf(t).Secrets },
-		Help: "Signing secret. List two secrets while you rotate them."},
-	{Key: "headers", Kinds: []string{"webhook"}, Type: Headers, Target: func(t *deliver.Spec) any { return &webhookOf(t).Headers },
-		Help: "HTTP headers to send. Their values may have placeholders. A header whose name suggests a secret, such as Authorization, must have one, or refer to a variable or a file."},
-	{Key: "batch", Kinds: []string{"webhook"}, Type: Int, Min: "1", Max: strconv.Itoa(deliver.MaxBatch), Otherwise: "one event per request, without an array", Target: func(t *deliver.Spec) any { return &t.Batch },
-		Help: "Highest number of events in one request, whose body is then a JSON array."},
-	{Key: "batch_body", Kinds: []string{"webhook"}, Type: Expression, Otherwise: "the array", Target: func(t *deliver.Spec) any { return &t.BatchBody },
-		Help: "A jq expression over the array of a batch, which yields what is sent."},
-	{Key: "token_url", Kinds: []string{"webhook"}, Type: Recipient, Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.TokenURL },
-		Help: "OAuth2 endpoint that issues access tokens for client credentials."},
-	{Key: "client_id", Kinds: []string{"webhook"}, Type: Referable, Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.ClientID },
-		Help: "Client id for OAuth2."},
-	{Key: "client_secret", Kinds: []string{"webhook"}, Type: Secret, Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.ClientSecret },
-		Help: "Client secret for OAuth2."},
-	{Key: "scopes", Kinds: []string{"webhook"}, List: true, Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.Scopes },
-		Help: "OAuth2 scopes to request."},
-	{Key: "audience", Kinds: []string{"webhook"}, Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.Audience },
-		Help: "OAuth2 audience, for providers that require one."},
+		Help:    "What responses mean: a mapping from statuses, or classes such as 4xx, to delivered, failed, dead, later, limit or outage. It may also be a jq expression that sees what success sees, and yields such a word, or null for the default.",
+	},
+	{
+		Key:       "secrets",
+		Kinds:     []string{"webhook"},
+		Type:      Secret,
+		List:      true,
+		Otherwise: "generated; `outlog secret NAME` prints it",
+		Target:    func(t *deliver.Spec) any { return &webhookOf(t).Secrets },
+		Help:      "Signing secret. List two secrets while you rotate them.",
+	},
+	{
+		Key:    "headers",
+		Kinds:  []string{"webhook"},
+		Type:   Headers,
+		Target: func(t *deliver.Spec) any { return &webhookOf(t).Headers },
+		Help:   "HTTP headers to send. Their values may have placeholders. A header whose name suggests a secret, such as Authorization, must have one, or refer to a variable or a file.",
+	},
+	{
+		Key:       "batch",
+		Kinds:     []string{"webhook"},
+		Type:      Int,
+		Min:       "1",
+		Max:       strconv.Itoa(deliver.MaxBatch),
+		Otherwise: "one event per request, without an array",
+		Target:    func(t *deliver.Spec) any { return &t.Batch },
+		Help:      "Highest number of events in one request, whose body is then a JSON array.",
+	},
+	{
+		Key:       "batch_body",
+		Kinds:     []string{"webhook"},
+		Type:      Expression,
+		Otherwise: "the array",
+		Target:    func(t *deliver.Spec) any { return &t.BatchBody },
+		Help:      "A jq expression over the array of a batch, which yields what is sent.",
+	},
+	{
+		Key:    "token_url",
+		Kinds:  []string{"webhook"},
+		Type:   Recipient,
+		Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.TokenURL },
+		Help:   "OAuth2 endpoint that issues access tokens for client credentials.",
+	},
+	{
+		Key:    "client_id",
+		Kinds:  []string{"webhook"},
+		Type:   Referable,
+		Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.ClientID },
+		Help:   "Client id for OAuth2.",
+	},
+	{
+		Key:    "client_secret",
+		Kinds:  []string{"webhook"},
+		Type:   Secret,
+		Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.ClientSecret },
+		Help:   "Client secret for OAuth2.",
+	},
+	{
+		Key:    "scopes",
+		Kinds:  []string{"webhook"},
+		List:   true,
+		Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.Scopes },
+		Help:   "OAuth2 scopes to request.",
+	},
+	{
+		Key:    "audience",
+		Kinds:  []string{"webhook"},
+		Target: func(t *deliver.Spec) any { return &webhookOf(t).OAuth2.Audience },
+		Help:   "OAuth2 audience, for providers that require one.",
+	},
 
-	{Key: "command", Type: Command, New: func(dir string) kind.Target { return &command.Command{Dir: dir} }, Target: func(t *deliver.Spec) any { return &t.To.(*command.Command).Args },
-		Help: "Program and arguments to run for each event, without a shell."},
+	{
+		Key:    "command",
+		Type:   Command,
+		New:    func(dir string) kind.Target { return &command.Command{Dir: dir} },
+		Target: func(t *deliver.Spec) any { return &t.To.(*command.Command).Args },
+		Help:   "Program and arguments to run for each event, without a shell.",
+	},
 
-	{Key: "pull", Type: Bool, New: func(string) kind.Target { return &pull.Pull{} }, Target: func(*deliver.Spec) any { return nil },
-		Help: "Workers fetch the events with POST /pull/NAME."},
-	{Key: "token", Kinds: []string{"pull"}, Type: Secret, Target: func(t *deliver.Spec) any { return &t.Token },
-		Help: "Token that allows only this target's routes for workers."},
+	{
+		Key:    "pull",
+		Type:   Bool,
+		New:    func(string) kind.Target { return &pull.Pull{} },
+		Target: func(*deliver.Spec) any { return nil },
+		Help:   "Workers fetch the events with POST /pull/NAME.",
+	},
+	{
+		Key:    "token",
+		Kinds:  []string{"pull"},
+		Type:   Secret,
+		Target: func(t *deliver.Spec) any { return &t.Token },
+		Help:   "Token that allows only this target's routes for workers.",
+	},
 
-	{Key: "mqtt", Type: Recipient, New: func(string) kind.Target { return &mqtt.MQTT{} }, Target: func(t *deliver.Spec) any { return &mqttOf(t).URL },
-		Help: "URL of an MQTT 5 broker that events are published to, such as mqtts://broker.example or wss://broker.example/mqtt."},
-	{Key: "topic", Kinds: []string{"mqtt"}, Default: "outlog/{aggregate_type}/{type}", Target: func(t *deliver.Spec) any { return &mqttOf(t).Topic },
-		Help: "Topic to publish to. It may have placeholders, such as {aggregate_id} or {payload.sku}."},
-	{Key: "retain", Kinds: []string{"mqtt"}, Type: Bool, Target: func(t *deliver.Spec) any { return &mqttOf(t).Retain },
-		Help: "The broker keeps the last message of each topic for later subscribers."},
-	{Key: "username", Kinds: []string{"mqtt"}, Type: Referable, Target: func(t *deliver.Spec) any { return &mqttOf(t).Username },
-		Help: "User name at the broker."},
-	{Key: "password", Kinds: []string{"mqtt"}, Type: Secret, Target: func(t *deliver.Spec) any { return &mqttOf(t).Password },
-		Help: "Password at the broker."},
-	{Key: "client_id", Kinds: []string{"mqtt"}, Type: Referable, Otherwise: "assigned by the broker", Target: func(t *deliver.Spec) any { return &mqttOf(t).ClientID },
-		Help: "Client id at the broker."},
+	{
+		Key:    "mqtt",
+		Type:   Recipient,
+		New:    func(string) kind.Target { return &mqtt.MQTT{} },
+		Target: func(t *deliver.Spec) any { return &mqttOf(t).URL },
+		Help:   "URL of an MQTT 5 broker that events are published to, such as mqtts://broker.example or wss://broker.example/mqtt.",
+	},
+	{
+		Key:     "topic",
+		Kinds:   []string{"mqtt"},
+		Default: "outlog/{aggregate_type}/{type}",
+		Target:  func(t *deliver.Spec) any { return &mqttOf(t).Topic },
+		Help:    "Topic to publish to. It may have placeholders, such as {aggregate_id} or {payload.sku}.",
+	},
+	{
+		Key:    "retain",
+		Kinds:  []string{"mqtt"},
+		Type:   Bool,
+		Target: func(t *deliver.Spec) any { return &mqttOf(t).Retain },
+		Help:   "The broker keeps the last message of each topic for later subscribers.",
+	},
+	{
+		Key:    "username",
+		Kinds:  []string{"mqtt"},
+		Type:   Referable,
+		Target: func(t *deliver.Spec) any { return &mqttOf(t).Username },
+		Help:   "User name at the broker.",
+	},
+	{
+		Key:    "password",
+		Kinds:  []string{"mqtt"},
+		Type:   Secret,
+		Target: func(t *deliver.Spec) any { return &mqttOf(t).Password },
+		Help:   "Password at the broker.",
+	},
+	{
+		Key:       "client_id",
+		Kinds:     []string{"mqtt"},
+		Type:      Referable,
+		Otherwise: "assigned by the broker",
+		Target:    func(t *deliver.Spec) any { return &mqttOf(t).ClientID },
+		Help:      "Client id at the broker.",
+	},
 
-	{Key: "proxy", Kinds: connecting, Type: Recipient, Target: proxyOf,
-		Help: "URL of an HTTP or SOCKS5 proxy; for MQTT only with wss. Variables such as HTTPS_PROXY are ignored."},
-	{Key: "allow", Kinds: connecting, List: true, Target: func(t *deliver.Spec) any { return &networkOf(t).Allow },
-		Help: "Private addresses that the URL's host name may resolve to, such as 10.0.0.5 or 10.0.0.0/8."},
-	{Key: "ca", Kinds: connecting, Type: File, Otherwise: "the system's", Target: func(t *deliver.Spec) any { return &networkOf(t).CA },
-		Help: "PEM file with the certificate authorities to trust."},
-	{Key: "cert", Kinds: connecting, Type: File, Target: func(t *deliver.Spec) any { return &networkOf(t).Cert },
-		Help: "PEM file with a client certificate."},
-	{Key: "key", Kinds: connecting, Type: File, Otherwise: "the file of cert", Target: func(t *deliver.Spec) any { return &networkOf(t).Key },
-		Help: "PEM file with the private key of the client certificate."},
+	{
+		Key:    "proxy",
+		Kinds:  connecting,
+		Type:   Recipient,
+		Target: proxyOf,
+		Help:   "URL of an HTTP or SOCKS5 proxy; for MQTT only with wss. Variables such as HTTPS_PROXY are ignored.",
+	},
+	{
+		Key:    "allow",
+		Kinds:  connecting,
+		List:   true,
+		Target: func(t *deliver.Spec) any { return &networkOf(t).Allow },
+		Help:   "Private addresses that the URL's host name may resolve to, such as 10.0.0.5 or 10.0.0.0/8.",
+	},
+	{
+		Key:       "ca",
+		Kinds:     connecting,
+		Type:      File,
+		Otherwise: "the system's",
+		Target:    func(t *deliver.Spec) any { return &networkOf(t).CA },
+		Help:      "PEM file with the certificate authorities to trust.",
+	},
+	{
+		Key:    "cert",
+		Kinds:  connecting,
+		Type:   File,
+		Target: func(t *deliver.Spec) any { return &networkOf(t).Cert },
+		Help:   "PEM file with a client certificate.",
+	},
+	{
+		Key:       "key",
+		Kinds:     connecting,
+		Type:      File,
+		Otherwise: "the file of cert",
+		Target:    func(t *deliver.Spec) any { return &networkOf(t).Key },
+		Help:      "PEM file with the private key of the client certificate.",
+	},
 
-	{Key: "types", Type: Literal, List: true, Otherwise: "all types", Target: func(t *deliver.Spec) any { return &t.Types },
-		Help: "Event types to deliver. In a type, * matches any text."},
-	{Key: "when", Type: Expression, Target: func(t *deliver.Spec) any { return &t.When },
-		Help: "A jq expression that selects the events to deliver."},
-	{Key: "body", Kinds: pushed, Type: Expression, Otherwise: "the event's document", Target: func(t *deliver.Spec) any { return &t.Body },
-		Help: "A jq expression that yields what is sent."},
-	{Key: "from", Otherwise: "now; for the first targets, the oldest event", Target: func(t *deliver.Spec) any { return parseStart(&t.Start) },
-		Help: "Where a new target starts: now, beginning, or after a position in the log."},
-	{Key: "concurrency", Kinds: pushed, Type: Int, Min: "1", Max: "1024", Default: "8", Target: func(t *deliver.Spec) any { return &t.Concurrency },
-		Help: "Number of deliveries in progress at the same time."},
-	{Key: "concurrency", Kinds: []string{"pull"}, Type: Int, Min: "1", Max: "1024", Default: "1024", Target: func(t *deliver.Spec) any { return &t.Concurrency },
-		Help: "Number of events that workers may hold at the same time."},
-	{Key: "rate", Otherwise: "no limit", Target: func(t *deliver.Spec) any {
-		return func(text string) (err error) {
-			t.Rate.PerSecond, t.Rate.CountsRequests, err = deliver.ParseRate(text)
-			return err
-		}
-	}, Help: "Highest rate of attempts, such as 10/s or 100/m. A rate such as 5 requests/s counts requests instead, however many events they have."},
-	{Key: "burst", Type: Int, Min: "1", Max: "1000000", Otherwise: "1", Target: func(t *deliver.Spec) any { return &t.Rate.Burst },
-		Help: "Number of events, or of requests if rate counts those, that may be sent at once after a quiet time. It requires rate."},
-	{Key: "timeout", Kinds: pushed, Type: Duration, Min: "1s", Max: "24h", Default: "30s", Target: func(t *deliver.Spec) any { return &t.Timeout },
-		Help: "Time limit for one attempt."},
-	{Key: "attempts", Type: Int, Min: "1", Max: "1000", Default: "25", Target: func(t *deliver.Spec) any { return &t.MaxAttempts },
-		Help: "Number of attempts before a delivery is dead. With the default backoff, 25 attempts take about three days."},
-	{Key: "backoff", Otherwise: "10s..5h45m", Target: func(t *deliver.Spec) any {
-		return func(text string) (err error) {
-			t.BackoffMin, t.BackoffMax, err = deliver.ParseBackoff(text)
-			return err
-		}
-	}, Help: "Delay before a retry: a range such as 1s..10m, in which the delay doubles, or a fixed delay such as 200ms."},
-	{Key: "max_delay", Type: Duration, Min: "1s", Otherwise: "15m", Target: func(t *deliver.Spec) any { return &t.MaxDelay },
-		Help: "Age of the oldest undelivered event beyond which the target is late, which is a warning. For a pull target, setting it also replaces the rule that 30 s without a delivery are a stall."},
-	{Key: "silent_after", Type: Duration, Min: "1s", Otherwise: "never", Target: func(t *deliver.Spec) any { return &t.SilentAfter },
-		Help: "Warn when no event has come for the target for this long, such as 2d. Events that its types or its when leave out do not count."},
-	{Key: "on_dead", Type: Choice, Values: []string{"block", "skip"}, Default: "block", Target: func(t *deliver.Spec) any {
-		return func(text string) error { t.SkipDead = text == "skip"; return nil }
-	}, Help: "With block, later events of an aggregate wait for its dead delivery. With skip, they are delivered."},
+	{
+		Key:       "types",
+		Type:      Literal,
+		List:      true,
+		Otherwise: "all types",
+		Target:    func(t *deliver.Spec) any { return &t.Types },
+		Help:      "Event types to deliver. In a type, * matches any text.",
+	},
+	{
+		Key:    "when",
+		Type:   Expression,
+		Target: func(t *deliver.Spec) any { return &t.When },
+		Help:   "A jq expression that selects the events to deliver.",
+	},
+	{
+		Key:       "body",
+		Kinds:     pushed,
+		Type:      Expression,
+		Otherwise: "the event's document",
+		Target:    func(t *deliver.Spec) any { return &t.Body },
+		Help:      "A jq expression that yields what is sent.",
+	},
+	{
+		Key:       "from",
+		Otherwise: "now; for the first targets, the oldest event",
+		Target:    func(t *deliver.Spec) any { return parseStart(&t.Start) },
+		Help:      "Where a new target starts: now, beginning, or after a position in the log.",
+	},
+	{
+		Key:     "concurrency",
+		Kinds:   pushed,
+		Type:    Int,
+		Min:     "1",
+		Max:     "1024",
+		Default: "8",
+		Target:  func(t *deliver.Spec) any { return &t.Concurrency },
+		Help:    "Number of deliveries in progress at the same time.",
+	},
+	{
+		Key:     "concurrency",
+		Kinds:   []string{"pull"},
+		Type:    Int,
+		Min:     "1",
+		Max:     "1024",
+		Default: "1024",
+		Target:  func(t *deliver.Spec) any { return &t.Concurrency },
+		Help:    "Number of events that workers may hold at the same time.",
+	},
+	{
+		Key:       "rate",
+		Otherwise: "no limit",
+		Target: func(t *deliver.Spec) any {
+			return func(text string) (err error) {
+				t.Rate.PerSecond, t.Rate.CountsRequests, err = deliver.ParseRate(text)
+				return err
+			}
+		},
+		Help: "Highest rate of attempts, such as 10/s or 100/m. A rate such as 5 requests/s counts requests instead, however many events they have.",
+	},
+	{
+		Key:       "burst",
+		Type:      Int,
+		Min:       "1",
+		Max:       "1000000",
+		Otherwise: "1",
+		Target:    func(t *deliver.Spec) any { return &t.Rate.Burst },
+		Help:      "Number of events, or of requests if rate counts those, that may be sent at once after a quiet time. It requires rate.",
+	},
+	{
+		Key:     "timeout",
+		Kinds:   pushed,
+		Type:    Duration,
+		Min:     "1s",
+		Max:     "24h",
+		Default: "30s",
+		Target:  func(t *deliver.Spec) any { return &t.Timeout },
+		Help:    "Time limit for one attempt.",
+	},
+	{
+		Key:     "attempts",
+		Type:    Int,
+		Min:     "1",
+		Max:     "1000",
+		Default: "25",
+		Target:  func(t *deliver.Spec) any { return &t.MaxAttempts },
+		Help:    "Number of attempts before a delivery is dead. With the default backoff, 25 attempts take about three days.",
+	},
+	{
+		Key:       "backoff",
+		Otherwise: "10s..5h45m",
+		Target: func(t *deliver.Spec) any {
+			return func(text string) (err error) {
+				t.BackoffMin, t.BackoffMax, err = deliver.ParseBackoff(text)
+				return err
+			}
+		},
+		Help: "Delay before a retry: a range such as 1s..10m, in which the delay doubles, or a fixed delay such as 200ms.",
+	},
+	{
+		Key:       "max_delay",
+		Type:      Duration,
+		Min:       "1s",
+		Otherwise: "15m",
+		Target:    func(t *deliver.Spec) any { return &t.MaxDelay },
+		Help:      "Age of the oldest undelivered event beyond which the target is late, which is a warning. For a pull target, setting it also replaces the rule that 30 s without a delivery are a stall.",
+	},
+	{
+		Key:       "silent_after",
+		Type:      Duration,
+		Min:       "1s",
+		Otherwise: "never",
+		Target:    func(t *deliver.Spec) any { return &t.SilentAfter },
+		Help:      "Warn when no event has come for the target for this long, such as 2d. Events that its types or its when leave out do not count.",
+	},
+	{
+		Key:     "on_dead",
+		Type:    Choice,
+		Values:  []string{"block", "skip"},
+		Default: "block",
+		Target: func(t *deliver.Spec) any {
+			return func(text string) error { t.SkipDead = text == "skip"; return nil }
+		},
+		Help: "With block, later events of an aggregate wait for its dead delivery. With skip, they are delivered.",
+	},
 }
 
+// startParser returns the parser of a target's key from. The parser stores its result in start.
 func parseStart(start *consumer.Start) func(string) error {
 	return func(text string) error {
 		position, err := strconv.ParseInt(text, 10, 64)

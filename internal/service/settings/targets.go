@@ -45,7 +45,7 @@ func targetKeys() (keys []string) {
 	return keys
 }
 
-// targetRows returns the rows of one kind of target that have one of the keys.
+// targetRows returns the rows that apply to a kind of target, limited to the given keys.
 func targetRows(kind string, keys []string) (rows []*Row) {
 	for i := range targetTable {
 		if targetTable[i].appliesTo(kind) && slices.Contains(keys, targetTable[i].Key) {
@@ -55,8 +55,8 @@ func targetRows(kind string, keys []string) (rows []*Row) {
 	return rows
 }
 
-// readTargets reads the entries below deliver, and the target of --webhook, in the order of
-// their names.
+// decodeTargets fills c.Targets, sorted by name, from the entries below deliver and from
+// --webhook.
 func (c *Config) readTargets(entries []pair) error {
 	var errs []error
 	var names []string
@@ -72,6 +72,7 @@ func (c *Config) readTargets(entries []pair) error {
 		c.given[targetKey(flagTarget, "webhook")] = c.given["--webhook"]
 		names = append(names, flagTarget)
 	}
+
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
 		t, err := c.readTarget(name)
@@ -91,7 +92,7 @@ func (c *Config) readTargets(entries []pair) error {
 	return errors.Join(errs...)
 }
 
-// indexTarget records the keys of a target, and refuses unknown ones.
+// indexTarget stores the keys of a target in c.raw, and refuses unknown ones.
 func (c *Config) indexTarget(name string, v *value) error {
 	if v.shape != mapping && !v.isEmpty() {
 		return c.notATarget(name)
@@ -99,7 +100,8 @@ func (c *Config) indexTarget(name string, v *value) error {
 	return c.indexKeys(targetKey(name, ""), v, targetKeys())
 }
 
-// indexKeys records the keys of a target that a section has, and refuses those that are not valid there.
+// indexTargetKeys stores the non-empty entries of a target or Destination in c.raw. It returns
+// an error for each key that is not in valid.
 func (c *Config) indexKeys(section string, v *value, valid []string) error {
 	var errs []error
 	for _, p := range v.pairs {
@@ -117,7 +119,8 @@ func (c *Config) indexKeys(section string, v *value, valid []string) error {
 	return errors.Join(errs...)
 }
 
-// kindsOf returns the rows of the kinds that a section selects. A valid one selects exactly one.
+// selectedKinds returns the rows of those keys in a section that select a kind of target, such
+// as webhook or pull. A valid target has exactly one.
 func (c *Config) kindsOf(section string) (kinds []*Row) {
 	for i := range targetTable {
 		r := &targetTable[i]
@@ -132,7 +135,8 @@ func (c *Config) kindsOf(section string) (kinds []*Row) {
 	return kinds
 }
 
-// readTarget converts the keys of a target. To is nil if its kind is not known.
+// decodeTarget decodes and validates one target. The result's To is nil if the target does not
+// select exactly one kind.
 func (c *Config) readTarget(name string) (deliver.Spec, error) {
 	t := deliver.Spec{Name: name}
 	section := targetKey(name, "")
@@ -143,27 +147,32 @@ func (c *Config) readTarget(name string) (deliver.Spec, error) {
 	if !parked.IsConsumerName(name) {
 		err = errors.Join(c.errorf(section, "a target's name has 1 to 64 printable characters, and is not relay"), err)
 	}
+
 	t.KnownSecrets = slices.Clone(c.secrets)
-	t.Reread = func() (deliver.Spec, error) { // on a copy: other goroutines read c
+	t.Reread = func() (deliver.Spec, error) {
+		// Decoding modifies the Config, and other goroutines read c, so use a copy.
 		again := &Config{origins: c.origins}
 		again.given = maps.Clone(c.given)
 		again.expanded = maps.Clone(c.expanded)
 		again.secrets = slices.Clone(c.secrets)
 		return again.readTarget(name)
 	}
+
 	if err != nil {
 		return t, err
 	}
 	return t, c.checkTarget(section, t)
 }
 
-// readKeys converts the valid keys of a section into t. To stays nil if the kind is not known.
+// decodeTargetKeys decodes the keys of a section into spec. spec.To stays nil if the section
+// does not select exactly one kind of target.
 func (c *Config) readKeys(t *deliver.Spec, section string, valid []string) error {
 	kinds := c.kindsOf(section)
 	if len(kinds) != 1 {
 		return c.noKind(section, valid)
 	}
 	t.To = kinds[0].New(filepath.Dir(c.File))
+
 	d := &reader{Config: c}
 	rows := targetRows(kinds[0].Key, valid)
 	var errs []error
@@ -179,6 +188,8 @@ func (c *Config) readKeys(t *deliver.Spec, section string, valid []string) error
 			webhookOf(t).URLSecrets = c.secretsAfter(earlier)
 		}
 	}
+
+	// Refuse the keys that belong to other kinds of target.
 	for _, r := range targetTable {
 		key := keyBelow(section, r.Key)
 		if r.New == nil && c.given[key] != nil && !slices.ContainsFunc(rows, func(own *Row) bool { return own.Key == r.Key }) {
@@ -196,13 +207,14 @@ func (c *Config) noKind(section string, valid []string) error {
 			kinds = append(kinds, r.Key)
 		}
 	}
+
 	if len(kinds) == 1 {
 		return c.errorf(section, "needs the key %s", kinds[0])
 	}
 	return c.errorf(section, "needs exactly one of the keys %s", either(kinds))
 }
 
-// checkTarget returns an error for each key of a section that the target's kind refuses.
+// checkTarget runs the target's own validation, and adds line and column to each error.
 func (c *Config) checkTarget(section string, t deliver.Spec) error {
 	var errs []error
 	for _, e := range kind.SettingErrors(t.Check()) {
@@ -245,6 +257,7 @@ func (c *Config) warnOfSharedClientIDs() {
 		if !ok || m.ClientID == "" {
 			continue
 		}
+
 		key := client{strings.ToLower(m.Describe(t.Name).Host), m.ClientID}
 		if other, taken := users[key]; taken {
 			c.warnf(targetKey(t.Name, "client_id"), "the target %s has the same id at this broker, so they disconnect each other; give each its own", other)
@@ -256,7 +269,8 @@ func (c *Config) warnOfSharedClientIDs() {
 // templatedKeys are the keys of a target in which placeholders are filled in.
 var templatedKeys = []string{"webhook", "headers", "topic"}
 
-// warnOfPlaceholders warns of a placeholder in any other key of a target.
+// warnOfPlaceholders warns of a placeholder such as {type} in a key that does not support
+// placeholders.
 func (c *Config) warnOfPlaceholders(section string) {
 	for _, r := range targetRows(c.kindsOf(section)[0].Key, targetKeys()) {
 		key := keyBelow(section, r.Key)
@@ -264,22 +278,24 @@ func (c *Config) warnOfPlaceholders(section string) {
 		if g == nil || slices.Contains(templatedKeys, r.Key) {
 			continue
 		}
+
 		texts := []string{g.value.text}
 		for _, item := range g.value.items {
 			texts = append(texts, item.text)
 		}
-		if r.Type == Expression { // outside a string, {type} is an object
+		if r.Type == Expression { // Outside a string, {type} is valid jq for an object.
 			texts = jq.StringLiterals(g.value.text)
 		}
 		text := bracedVariable.ReplaceAllString(strings.Join(texts, " "), "")
 		names := placeholder.Parse(text).Names
+
 		switch {
 		case names == nil:
 			continue
 		case r.Type == Expression:
 			c.warnf(key, `{%s} is used as typed; in a jq string, write \(.%[1]s)`, names[0])
 		case r.Type == Command && slices.ContainsFunc(strings.Fields(text), scriptOption.MatchString):
-			continue // the braces may belong to the script
+			continue // The braces may belong to the script.
 		default:
 			c.warnf(key, "{%s} is used as typed; placeholders are filled in only in %s", names[0], either(templatedKeys))
 		}
@@ -300,12 +316,14 @@ func (c *Config) warnOfLiterals(section string, t deliver.Spec) {
 	if slices.ContainsFunc(t.Types, bracedVariable.MatchString) {
 		c.warnf(keyBelow(section, "types"), "variables are not expanded in types; write the event types themselves")
 	}
+
 	if command, ok := t.To.(*command.Command); ok && len(command.Args) > 1 {
 		isScript := slices.ContainsFunc(command.Args, scriptOption.MatchString)
 		if !isScript && slices.ContainsFunc(command.Args[1:], bracedVariable.MatchString) {
 			c.warnf(keyBelow(section, "command"), "the command receives ${NAME} in an argument as typed; let it read the variable, which it inherits, or write %s", throughShell)
 		}
 	}
+
 	if g := c.given[keyBelow(section, "headers")]; g != nil {
 		for _, p := range g.value.pairs {
 			if !webhook.IsSecretHeader(p.key) && (shellVariable.MatchString(p.value.text) || prefixedReference.MatchString(p.value.text)) {

@@ -32,16 +32,17 @@ type value struct {
 	shape  shape
 	text   string
 	quoted bool
-	null   bool // nothing, ~ or null
+	null   bool // The value is missing, ~ or null.
 	items  []*value
 	pairs  []pair
 }
 
+// yamlPair is one entry of a mapping.
 type pair struct {
-	position // of the key
+	position // The position of the key.
 	key      string
 	value    *value
-	merged   bool // it comes from <<, and is listed after the mapping's own keys
+	merged   bool // The entry comes from <<. Such entries follow the mapping's own.
 }
 
 type position struct{ line, column int }
@@ -69,10 +70,11 @@ func (d *document) errorAt(at position, text string) error {
 	return &Error{File: d.file, Line: at.line, Column: at.column, Text: text}
 }
 
-// unquotedStarKey matches a line with a key that YAML takes for an alias.
+// unquotedStarKey matches a line with a key that begins with *, which YAML mistakes for an
+// alias.
 var unquotedStarKey = regexp.MustCompile(`(^|[{,])\s*\*[\w.*-]*\s*:`)
 
-// directive matches a %YAML line, which the library takes for a document.
+// yamlDirective matches a %YAML line, which the library mistakes for a document.
 var directive = regexp.MustCompile(`(?m)^%YAML[ \t]+1\.[12]\b.*$`)
 
 // parse reads the text of a file, which must hold one YAML document.
@@ -82,6 +84,7 @@ func parse(file string, text []byte) (*value, error) {
 	if err := d.checkCharacters(text); err != nil {
 		return nil, err
 	}
+
 	tokens := lexer.Tokenize(string(directive.ReplaceAll(text, nil)))
 	if err := d.checkNesting(tokens); err != nil {
 		return nil, err
@@ -90,6 +93,7 @@ func parse(file string, text []byte) (*value, error) {
 	if err != nil {
 		return nil, d.explain(err, text)
 	}
+
 	docs := slices.DeleteFunc(tree.Docs, func(doc *ast.DocumentNode) bool { return doc.Body == nil || doc.Body.Type() == ast.CommentType })
 	switch len(docs) {
 	case 0:
@@ -100,9 +104,11 @@ func parse(file string, text []byte) (*value, error) {
 	return nil, d.errorAt(positionOf(docs[1].Body.GetToken()), "a second YAML document begins here; the file may contain only one")
 }
 
+// convert turns a node of the library's syntax tree into a yamlValue.
 func (d *document) convert(node ast.Node) (*value, error) {
 	t := node.GetToken()
 	v := &value{position: positionOf(t)}
+
 	switch n := node.(type) {
 	case *ast.AnchorNode:
 		v, err := d.convert(n.Value)
@@ -111,7 +117,8 @@ func (d *document) convert(node ast.Node) (*value, error) {
 	case *ast.AliasNode:
 		name := n.Value.GetToken().Value
 		if d.anchors[name] == nil {
-			return nil, d.errorAt(v.position, "no anchor of this name is defined above; "+starNeedsQuotes) // the name may be a password
+			// The message omits the name, which may really be a password that begins with *.
+			return nil, d.errorAt(v.position, "no anchor of this name is defined above; "+starNeedsQuotes)
 		}
 		return d.anchors[name], nil
 	case *ast.TagNode:
@@ -151,6 +158,7 @@ func (d *document) convertTagged(n *ast.TagNode) (*value, error) {
 	if !slices.Contains([]string{"!!str", "!!int", "!!float", "!!bool", "!!null", "!!map", "!!seq"}, tag) {
 		return nil, d.errorAt(positionOf(n.Start), "YAML tags are not supported; write ${NAME} for an environment variable, or put quotes around a value that begins with !")
 	}
+
 	v, err := d.convert(n.Value)
 	if err != nil {
 		return v, err
@@ -163,8 +171,8 @@ func (d *document) convertTagged(n *ast.TagNode) (*value, error) {
 	return v, err
 }
 
-// convertItem converts an item of a list. Inside brackets the library takes env:NAME, which
-// has no space after its colon, for a mapping.
+// convertItem converts an item of a list. Inside brackets, the library mistakes env:NAME for a
+// mapping, although no space follows the colon. convertItem turns such an item back into text.
 func (d *document) convertItem(node ast.Node) (*value, error) {
 	v, err := d.convert(node)
 	if err != nil {
@@ -180,7 +188,8 @@ func (d *document) convertItem(node ast.Node) (*value, error) {
 	return v, nil
 }
 
-// convertMapping applies merge keys (<<): the mapping's own keys win, then the earlier merge.
+// convertMapping fills v with the entries of a mapping, and applies merge keys (<<). The
+// mapping's own keys win over merged ones, and an earlier merge wins over a later one.
 func (d *document) convertMapping(nodes []*ast.MappingValueNode, v *value) (*value, error) {
 	v.shape = mapping
 	var merged []*value
@@ -207,6 +216,7 @@ func (d *document) convertMapping(nodes []*ast.MappingValueNode, v *value) (*val
 			has[key.text] = true
 		}
 	}
+
 	for _, m := range merged {
 		if m.shape != mapping {
 			return nil, d.errorAt(m.position, "<< can only merge mappings, as in <<: *defaults")
@@ -222,11 +232,13 @@ func (d *document) convertMapping(nodes []*ast.MappingValueNode, v *value) (*val
 	return v, nil
 }
 
-// checkCharacters refuses what editors and web pages leave in a file, and YAML would misread.
+// checkCharacters refuses leftovers of editors, merges and copying from web pages, which YAML
+// would misread.
 func (d *document) checkCharacters(text []byte) error {
 	if bytes.HasPrefix(text, []byte{0xFF, 0xFE}) || bytes.HasPrefix(text, []byte{0xFE, 0xFF}) || bytes.IndexByte(text, 0) >= 0 {
 		return d.errorAt(position{}, "the file is binary or UTF-16; save it as UTF-8 text")
 	}
+
 	number := 0
 	for line := range strings.Lines(string(text)) {
 		number++
@@ -243,11 +255,12 @@ func (d *document) checkCharacters(text []byte) error {
 	return nil
 }
 
-// confusing finds the first character of a line that looks like YAML syntax and is not. Any
-// valid character is allowed in comments and between quotes.
+// findLookalike finds the first character of a line that only looks like YAML syntax, such as a
+// typographic quote. problem is empty if there is none. Comments and quoted text may contain
+// any valid character.
 func confusing(line string) (offset int, problem string) {
-	var open rune   // the quote that is open
-	atStart := true // of a key or value
+	var open rune
+	atStart := true // The next character begins a key or a value.
 	for i, r := range line {
 		switch {
 		case r == utf8.RuneError && !strings.HasPrefix(line[i:], "\uFFFD"):
@@ -258,7 +271,7 @@ func confusing(line string) (offset int, problem string) {
 			}
 			continue
 		case r == '#' && (i == 0 || line[i-1] == ' ' || line[i-1] == '\t'):
-			return 0, ""
+			return 0, "" // The rest of the line is a comment.
 		case atStart && (r == '\'' || r == '"'):
 			open = r
 			continue
@@ -269,6 +282,7 @@ func confusing(line string) (offset int, problem string) {
 		case r == '\u200B':
 			return i, "there is an invisible character here; remove it"
 		}
+
 		if r != ' ' && r != '\t' {
 			atStart = strings.ContainsRune(":,[{-", r)
 		}
@@ -289,7 +303,8 @@ var unquotedVariable = regexp.MustCompile(`[\[{,]\s*([\w-]+:\s+)?[^"'\s]*\$\{`)
 func (d *document) explain(err error, file []byte) error {
 	known, ok := errors.AsType[yaml.Error](err)
 	if !ok || known.GetToken() == nil {
-		return d.errorAt(position{}, strings.SplitN(err.Error(), "\n", 2)[0]) // further lines quote the file
+		// Keep only the first line, because the others quote the file.
+		return d.errorAt(position{}, strings.SplitN(err.Error(), "\n", 2)[0])
 	}
 	t, text := known.GetToken(), known.GetMessage()
 	lines := bytes.Split(file, []byte("\n"))
@@ -310,7 +325,8 @@ func (d *document) explain(err error, file []byte) error {
 		text = "this line is not indented like its neighbours; all keys of a mapping must begin in the same column"
 	case bytes.Contains(line, []byte("{{")):
 		text = "{{ }} belongs to a template that was not rendered; for an environment variable, write ${NAME}"
-	case strings.Contains(text, "invalid header option") || strings.Contains(text, "reserved character"): // the first quotes the value
+	case strings.Contains(text, "invalid header option") || strings.Contains(text, "reserved character"):
+		// Replace the whole message, because "invalid header option" quotes the value.
 		text = "a value that begins with >, |, @ or ` needs quotes"
 	case strings.Contains(text, "unexpected key name") || strings.Contains(text, "non-map value"):
 		text = "expected key: value, with a space after the colon"
