@@ -104,30 +104,45 @@ func (d *reader) tables(v *value) (specs []capture.Spec, err error) {
 	for _, p := range v.pairs {
 		d.given[CaptureKey(p.key, "")] = &given{position: p.position, value: p.value}
 		spec, err := d.table(p.key, p.value)
-		for _, other := range specs {
-			if err == nil && strings.EqualFold(other.Table, spec.Table) {
-				err = d.errorf(CaptureKey(p.key, ""), "the table is listed twice; SQLite ignores the case of names")
-			} else if err == nil && other.Name() == spec.Name() {
-				err = d.errorf(CaptureKey(p.key, "as"), "the events of table %s are named %s too; choose another name", other.Table, spec.Name())
-			}
+		if err != nil {
+			errs = append(errs, err)
+			continue
 		}
-		errs = append(errs, err)
-		if err == nil {
-			specs = append(specs, spec)
+		if err := d.checkTableIsUnique(spec, specs); err != nil {
+			errs = append(errs, err)
+			continue
 		}
+		specs = append(specs, spec)
 	}
 	return specs, errors.Join(errs...)
+}
+
+// checkTableIsUnique returns an error if an earlier entry captures the same table, or gives its
+// events the same name.
+func (d *reader) checkTableIsUnique(spec capture.Spec, earlier []capture.Spec) error {
+	for _, other := range earlier {
+		if strings.EqualFold(other.Table, spec.Table) {
+			return d.errorf(CaptureKey(spec.Table, ""), "the table is listed twice; SQLite ignores the case of names")
+		}
+		if other.Name() == spec.Name() {
+			return d.errorf(CaptureKey(spec.Table, "as"), "the events of table %s are named %s too; choose another name", other.Table, spec.Name())
+		}
+	}
+	return nil
 }
 
 func (d *reader) table(name string, v *value) (capture.Spec, error) {
 	spec := capture.Spec{Table: name}
 	var errs []error
 	for _, p := range v.pairs {
-		if key := CaptureKey(name, p.key); !slices.Contains(captureKeys(), p.key) {
+		key := CaptureKey(name, p.key)
+		isBlank := p.value.shape == scalar && (p.value.isEmpty() || strings.TrimSpace(p.value.text) == "")
+		switch {
+		case !slices.Contains(captureKeys(), p.key):
 			errs = append(errs, d.unknownKey(key, p, captureKeys()))
-		} else if p.key == "where" && p.value.shape == scalar && (p.value.isEmpty() || strings.TrimSpace(p.value.text) == "") {
+		case p.key == "where" && isBlank:
 			errs = append(errs, d.errorf(CaptureKey(name, ""), "where is empty; write a condition, or remove it to capture every row"))
-		} else if !p.value.isEmpty() {
+		case !p.value.isEmpty():
 			d.given[key] = &given{position: p.position, value: p.value}
 		}
 	}
@@ -143,7 +158,10 @@ func (d *reader) table(name string, v *value) (capture.Spec, error) {
 	if len(spec.Columns) == 0 {
 		return spec, d.errorf(CaptureKey(name, ""), "no columns are listed; write { columns: [first, second] }, or { columns: all }")
 	}
-	if spec.All = v.get("columns").shape == scalar && strings.EqualFold(spec.Columns[0], "all"); spec.All {
+
+	// `columns: all` selects every column, but `columns: [all]` selects a column named all.
+	spec.All = v.get("columns").shape == scalar && strings.EqualFold(spec.Columns[0], "all")
+	if spec.All {
 		spec.Columns = nil
 	}
 

@@ -117,7 +117,10 @@ func (d *reader) destinationText(r *Row, v *value) (kind.Target, error) {
 
 func isHTTP(text string) bool {
 	u, err := url.Parse(text)
-	return err == nil && (u.Scheme == "http" || u.Scheme == "https")
+	if err != nil {
+		return false
+	}
+	return u.Scheme == "http" || u.Scheme == "https"
 }
 
 // decodeNotifyCommand returns the command for a value of notify that is not a URL. It differs
@@ -144,7 +147,10 @@ func (d *reader) commandLine(key, text string) (kind.Target, error) {
 			err = errors.Unwrap(err)
 		}
 		err = fmt.Errorf("neither a URL nor a program (%w); begin a URL with https://, or give the full path of the program", err)
-		if !filepath.IsAbs(program) && filepath.Base(program) != program { // the service may have another working directory
+
+		// The service may still find a relative path, because it may have another working directory.
+		isRelativePath := !filepath.IsAbs(program) && filepath.Base(program) != program
+		if isRelativePath {
 			err = unavailableError{err}
 		}
 		return nil, err

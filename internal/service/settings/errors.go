@@ -68,8 +68,10 @@ func (c *Config) errorf(key, format string, args ...any) *Error {
 	}
 
 	e.Text = key + ": " + e.Text
-	for above := key; g == nil && strings.Contains(above, "."); g = c.given[above] {
-		above = above[:strings.LastIndexByte(above, '.')]
+	parent := key
+	for g == nil && strings.Contains(parent, ".") {
+		parent = parent[:strings.LastIndexByte(parent, '.')]
+		g = c.given[parent]
 	}
 	if g != nil {
 		e.Line, e.Column = g.line, g.column
@@ -93,24 +95,38 @@ var synonyms = map[string]string{"url": "webhook", "db": "database", "targets": 
 // unknownKeyError returns the error for an entry whose key is not in valid. path is the full
 // name of the key, such as deliver.crm.typs.
 func (c *Config) unknownKey(path string, p pair, valid []string) error {
-	text := "unknown key " + path
-	section, below, dotted := strings.Cut(p.key, ".")
-	inTarget := strings.HasPrefix(path, deliverKey+".")
-	if dotted && slices.Contains(valid, section) {
-		text += fmt.Sprintf("; write %s: on a line of its own, and indent %s below it", section, below)
-	} else if path != p.key && slices.Contains(keysBelow(""), p.key) && (inTarget || Nearest(p.key, valid) == "") {
-		text += "; " + p.key + " is a top-level key, so remove its indentation"
-	} else if path == p.key && slices.Contains(targetKeys(), p.key) {
-		text += "; it is a key of a target, so indent it below deliver and the target's name"
-	} else if near := Nearest(p.key, valid); near != "" {
-		text += "; did you mean " + near + "?"
-	} else {
-		if path == p.key && p.value.shape == mapping {
-			text += "; if it is a target, indent it below deliver"
-		}
-		text += "; valid keys: " + strings.Join(valid, ", ")
+	return &Error{
+		File:   c.File,
+		Line:   p.line,
+		Column: p.column,
+		Key:    path,
+		Text:   "unknown key " + path + "; " + unknownKeyAdvice(path, p, valid),
 	}
-	return &Error{File: c.File, Line: p.line, Column: p.column, Key: path, Text: text}
+}
+
+// unknownKeyAdvice says how to correct a key that is misspelled or wrongly indented.
+func unknownKeyAdvice(path string, p pair, valid []string) string {
+	section, child, hasDot := strings.Cut(p.key, ".")
+	if hasDot && slices.Contains(valid, section) {
+		return fmt.Sprintf("write %s: on a line of its own, and indent %s below it", section, child)
+	}
+
+	suggestion := Nearest(p.key, valid)
+	isAtTopLevel := path == p.key
+	isInTarget := strings.HasPrefix(path, deliverKey+".")
+	belongsAtTopLevel := !isAtTopLevel && slices.Contains(keysBelow(""), p.key)
+
+	switch {
+	case belongsAtTopLevel && (isInTarget || suggestion == ""):
+		return p.key + " is a top-level key, so remove its indentation"
+	case isAtTopLevel && slices.Contains(targetKeys(), p.key):
+		return "it is a key of a target, so indent it below deliver and the target's name"
+	case suggestion != "":
+		return "did you mean " + suggestion + "?"
+	case isAtTopLevel && p.value.shape == mapping:
+		return "if it is a target, indent it below deliver; valid keys: " + strings.Join(valid, ", ")
+	}
+	return "valid keys: " + strings.Join(valid, ", ")
 }
 
 // notATarget returns the error for an entry below deliver that is not a mapping.

@@ -41,8 +41,9 @@ type Test struct {
 // A test never captures tables. usesCapture reports whether the target would get events from a
 // captured table in production.
 func LoadTest(t Test) (c *Config, captures bool, err error) {
-	c = &Config{origins: origins{service: Run, given: map[string]*given{}, expanded: map[string]string{}}}
-	root, target := &value{shape: mapping}, &value{shape: mapping}
+	c = newConfig(Run, "")
+	root := &value{shape: mapping}
+	target := &value{shape: mapping}
 	if t.Target != "" {
 		c.File = t.File
 		if root, target, err = findTarget(t.File, t.Target); err != nil {
@@ -52,13 +53,19 @@ func LoadTest(t Test) (c *Config, captures bool, err error) {
 	if t.Unsent {
 		c.dropUnavailable(target, "webhook", "headers", "secrets")
 	}
-	name, kept := cmp.Or(t.Target, "test"), only(target, testTargetKeys)
+
+	name := cmp.Or(t.Target, "test")
 	url, err := c.webhookAt(t.Origin, name, target.get("webhook"))
 	if err != nil {
 		return nil, false, err
 	}
-	kept.pairs = append(kept.pairs, pair{position: target.position, key: "webhook", value: url},
-		pair{key: "concurrency", value: &value{text: "1"}}) // batches then do not depend on timing
+
+	// With a concurrency of 1, the contents of a batch do not depend on timing.
+	kept := only(target, testTargetKeys)
+	kept.pairs = append(kept.pairs,
+		pair{position: target.position, key: "webhook", value: url},
+		pair{key: "concurrency", value: &value{text: "1"}},
+	)
 	if t.Secret != "" {
 		kept.pairs = slices.DeleteFunc(kept.pairs, func(p pair) bool { return p.key == "secrets" })
 		c.given[targetKey(name, "secrets")] = &given{by: "the test's secret", value: &value{text: t.Secret, quoted: true}}
@@ -135,12 +142,13 @@ func findTarget(file, name string) (root, target *value, err error) {
 
 	// Refuse unknown keys. A misspelled filter would otherwise be ignored, and the test would pass
 	// without it.
-	return root, target, (&Config{origins: origins{File: file, service: Run, given: map[string]*given{}}}).indexTarget(name, target)
+	return root, target, newConfig(Run, file).indexTarget(name, target)
 }
 
 // filterKeys returns a copy of a mapping that has only the listed keys.
 func only(v *value, keys []string) *value {
-	return &value{shape: mapping, pairs: slices.DeleteFunc(slices.Clone(v.pairs), func(p pair) bool { return !slices.Contains(keys, p.key) })}
+	pairs := slices.DeleteFunc(slices.Clone(v.pairs), func(p pair) bool { return !slices.Contains(keys, p.key) })
+	return &value{shape: mapping, pairs: pairs}
 }
 
 // urlOrigin matches a URL up to its path. Package url would escape the placeholders in the rest.
@@ -173,16 +181,23 @@ func (c *Config) webhookPath(name string, url *value) (string, error) {
 		return "", nil
 	}
 
-	text := url.text
-	if !urlOrigin.MatchString(text) {
-		resolved, err := (&reader{Config: c, inFile: true}).recipient(text)
-		if err == nil && !urlOrigin.MatchString(resolved) {
-			err = errors.New("expected a URL such as https://crm.example/hook")
-		}
-		if err != nil {
-			return "", &Error{File: c.File, Line: url.line, Column: url.column, Key: targetKey(name, "webhook"), Text: err.Error()}
-		}
-		text = strings.ReplaceAll(resolved, "${", "$${")
+	// If the origin is written out, it can be removed without reading the variables in it.
+	if urlOrigin.MatchString(url.text) {
+		return urlOrigin.ReplaceAllString(url.text, ""), nil
 	}
-	return urlOrigin.ReplaceAllString(text, ""), nil
+
+	urlError := func(text string) error {
+		return &Error{File: c.File, Line: url.line, Column: url.column, Key: targetKey(name, "webhook"), Text: text}
+	}
+	resolved, err := (&reader{Config: c, inFile: true}).recipient(url.text)
+	if err != nil {
+		return "", urlError(err.Error())
+	}
+	if !urlOrigin.MatchString(resolved) {
+		return "", urlError("expected a URL such as https://crm.example/hook")
+	}
+
+	// The result is decoded again, which must not expand anything a second time.
+	escaped := strings.ReplaceAll(resolved, "${", "$${")
+	return urlOrigin.ReplaceAllString(escaped, ""), nil
 }

@@ -5,7 +5,8 @@ import "slices"
 // ReadJoin reads the setting join again, because the file with the site's token may have
 // changed. It does not modify c, so any goroutine may call it.
 func (c *Config) ReadJoin() (string, error) {
-	fresh := &Config{origins: origins{File: c.File, service: c.service, given: c.given, expanded: map[string]string{}}}
+	fresh := newConfig(c.service, c.File)
+	fresh.given = c.given
 
 	rows := Rows(c.service)
 	r := rows[slices.IndexFunc(rows, func(r *Row) bool { return r.Key == "join" })]

@@ -58,13 +58,25 @@ type given struct {
 	value    *value
 }
 
+// newConfig returns a Config in which nothing is set.
+func newConfig(service Service, file string) *Config {
+	return &Config{origins: origins{
+		File:      file,
+		service:   service,
+		given:     map[string]*given{},
+		expanded:  map[string]string{},
+		overrides: map[*Row][]string{},
+	}}
+}
+
 // Service returns the service that the settings are for.
 func (c *Config) Service() Service { return c.service }
 
 // Given reports whether a key, or any key below it, was set by the file, a variable or a flag.
 func (c *Config) Given(key string) bool {
 	for name, g := range c.given {
-		if (name == key || strings.HasPrefix(name, key+".")) && g.value.shape != mapping {
+		isKeyOrChild := name == key || strings.HasPrefix(name, key+".")
+		if isKeyOrChild && g.value.shape != mapping {
 			return true
 		}
 	}
@@ -94,7 +106,8 @@ func readSmall(path string) ([]byte, error) {
 // If the file cannot be read or is not valid YAML, the Config is nil. Otherwise the error joins
 // an *Error for each invalid setting, and the Config has the valid ones.
 func Load(in Input) (*Config, error) {
-	c := &Config{origins: origins{File: in.File, service: in.Service, given: map[string]*given{}, expanded: map[string]string{}, overrides: map[*Row][]string{}}}
+	c := newConfig(in.Service, in.File)
+
 	var errs []error
 	var targets []pair
 	if in.File != "" {
@@ -158,19 +171,24 @@ func (c *Config) index(section string, v *value) (errs []error) {
 			continue
 		}
 
-		switch {
-		case !slices.Contains(valid, p.key):
+		if !slices.Contains(valid, p.key) {
 			errs = append(errs, c.unknownKey(key, p, valid))
-		case !p.value.isEmpty():
-			c.given[key] = &given{position: p.position, value: p.value}
-			isSection := len(keysBelow(key)) > 0
-			if key == deliverKey && p.value.shape == sequence {
-				errs = append(errs, c.errorf(key, "targets are not a list; write each name as a key without a dash, as in crm: { webhook: URL }"))
-			} else if (isSection || key == deliverKey) && p.value.shape != mapping {
-				errs = append(errs, c.errorf(key, "%v", errNotMapping))
-			} else if isSection {
-				errs = append(errs, c.index(key, p.value)...)
-			}
+			continue
+		}
+		if p.value.isEmpty() {
+			continue
+		}
+		c.given[key] = &given{position: p.position, value: p.value}
+
+		isSection := len(keysBelow(key)) > 0
+		needsMapping := isSection || key == deliverKey
+		switch {
+		case key == deliverKey && p.value.shape == sequence:
+			errs = append(errs, c.errorf(key, "targets are not a list; write each name as a key without a dash, as in crm: { webhook: URL }"))
+		case needsMapping && p.value.shape != mapping:
+			errs = append(errs, c.errorf(key, "%v", errNotMapping))
+		case isSection:
+			errs = append(errs, c.index(key, p.value)...)
 		}
 	}
 	return errs
@@ -188,10 +206,10 @@ func (c *Config) override(in Input) {
 				texts = strings.Split(texts[0], ",")
 			}
 		}
-		if strings.Join(texts, "") == "" {
+		if allEmpty(texts) {
 			by, texts = "--"+r.Flag+ofTheService, in.Started[r.Flag]
 		}
-		if strings.Join(texts, "") == "" {
+		if allEmpty(texts) {
 			continue
 		}
 
@@ -208,6 +226,8 @@ func (c *Config) override(in Input) {
 
 	c.shareCredentials()
 }
+
+func allEmpty(texts []string) bool { return strings.Join(texts, "") == "" }
 
 // recordedSuffix follows the name of a flag whose value comes from Input.ServiceOverrides.
 const ofTheService = " of the service"
@@ -252,21 +272,29 @@ func (c *Config) shareCredentials() {
 			delete(c.given, "nats.url")
 		}
 	}
-	listens := c.Given("nats.listen")
+
+	isListening := c.Given("nats.listen")
+	hasExternalStream := c.Given("nats.url")
+	joinsHub := c.Given("join") && !hasExternalStream
+
 	for _, field := range []string{"creds", "token", "ca", "cert", "key"} {
 		key := "nats." + field
-		if !c.overridden(key) || (listens && field != "creds") { // these then protect the embedded server
+		protectsEmbeddedServer := isListening && field != "creds"
+		if !c.overridden(key) || protectsEmbeddedServer {
 			continue
 		}
+
+		// A join token supplies the hub's URL and the login, so only the TLS flags apply there.
+		isTLS := field != "creds" && field != "token"
 		g := c.given[key]
 		for _, section := range []string{"upstream", "collect"} {
-			// A token supplies the hub's URL, and is the login there.
-			joins := section == "upstream" && c.Given("join") && !c.Given("nats.url") && field != "creds" && field != "token"
-			if joins || c.Given(section+".url") {
-				c.given[section+"."+field] = g
-				if !c.Given("nats.url") {
-					delete(c.given, key)
-				}
+			isForHub := section == "upstream" && joinsHub && isTLS
+			if !isForHub && !c.Given(section+".url") {
+				continue
+			}
+			c.given[section+"."+field] = g
+			if !hasExternalStream {
+				delete(c.given, key)
 			}
 		}
 	}
@@ -305,11 +333,24 @@ func (c *Config) warn() {
 		n := int(c.Retention.Minutes())
 		c.warnf("retention", "%s means minutes, not months; write %dd if you meant months, or %dmin to silence this warning", g.value.text, 30*n, n)
 	}
-	for _, other := range [][2]string{{"read_token", c.Access.ReadToken}, {"post_token", c.PostToken}} {
-		if other[1] != "" && other[1] != Hidden && other[1] == c.Access.Token {
-			c.warnf(other[0], "it has the same value as token, so it allows everything; use a different value")
-		}
+
+	c.warnOfReusedToken("read_token", c.Access.ReadToken)
+	c.warnOfReusedToken("post_token", c.PostToken)
+	c.warnOfUnknownVariables()
+	c.warnOfServeVariables()
+}
+
+// warnOfReusedToken warns if a restricted token is the same as the token that allows
+// everything.
+func (c *Config) warnOfReusedToken(key, token string) {
+	isKnown := token != "" && token != Hidden
+	if isKnown && token == c.Access.Token {
+		c.warnf(key, "it has the same value as token, so it allows everything; use a different value")
 	}
+}
+
+// warnOfUnknownVariables warns of each OUTLOG_RUN_ variable that belongs to no setting.
+func (c *Config) warnOfUnknownVariables() {
 	for _, entry := range os.Environ() {
 		name, _, _ := strings.Cut(entry, "=")
 		isRead := slices.ContainsFunc(Rows(Run), func(r *Row) bool { return r.Variable(Run) == name })
@@ -317,10 +358,18 @@ func (c *Config) warn() {
 			c.Warnings = append(c.Warnings, "outlog does not read "+name+"; "+suggestVariable(name))
 		}
 	}
+}
+
+// warnOfServeVariables warns of a variable that only `outlog serve` reads, if the user probably
+// meant it for the same setting of `outlog run`.
+func (c *Config) warnOfServeVariables() {
 	for _, r := range Rows(c.service) {
-		ignored := r.Variable(Serve)
-		if ignored != "" && r.Only == "" && ignored != r.Variable(c.service) && os.Getenv(ignored) != "" && !c.Given(r.Key) {
-			c.Warnings = append(c.Warnings, fmt.Sprintf("%s applies only to outlog serve; for outlog run, set %s or the key %s", ignored, r.Variable(Run), r.Key))
+		variable := r.Variable(Serve)
+		isInBothServices := r.Only == ""
+		isIgnored := variable != "" && variable != r.Variable(c.service)
+		if isInBothServices && isIgnored && os.Getenv(variable) != "" && !c.Given(r.Key) {
+			warning := fmt.Sprintf("%s applies only to outlog serve; for outlog run, set %s or the key %s", variable, r.Variable(Run), r.Key)
+			c.Warnings = append(c.Warnings, warning)
 		}
 	}
 }
@@ -335,7 +384,8 @@ func suggestVariable(name string) string {
 	variables := map[string]string{}
 	for _, r := range Rows(Run) {
 		if v := r.Variable(Run); v != "" {
-			variables[strings.ReplaceAll(r.Flag, "-", "_")], variables[r.name()] = v, v
+			variables[strings.ReplaceAll(r.Flag, "-", "_")] = v
+			variables[r.name()] = v
 		}
 	}
 

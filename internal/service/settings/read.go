@@ -61,39 +61,51 @@ func (d *reader) read(r *Row, key string, field any) error {
 	if r.Type == Destination {
 		return d.destination(r, g.value, field.(*kind.Target))
 	}
-	used := len(d.secrets)
-	var parsed any
-	var err error
+
+	secretsBefore := len(d.secrets)
+	parsed, err := d.decodeValue(r, key, g)
+	if Errors(err) != nil {
+		return err // The errors are about single entries, and already have their positions.
+	}
+	if err != nil {
+		return d.valueError(key, g.value, err, secretsBefore)
+	}
+
+	if err := store(field, parsed); err != nil {
+		return d.valueError(key, g.value, err, secretsBefore)
+	}
+	return nil
+}
+
+// decodeValue converts a raw setting to the Go type that belongs to the row's Type.
+func (d *reader) decodeValue(r *Row, key string, g *given) (any, error) {
+	isMapType := slices.Contains([]Type{Methods, Headers, Columns, Renames, Queries}, r.Type)
 	switch {
 	case r.Type == Methods && g.value.shape == scalar:
-		var method string
-		method, err = d.expand(g.value.text)
-		parsed = map[string]string{webhook.AnyType: method}
-	case r.isMapping(g), r.Type == Methods || r.Type == Headers || r.Type == Columns || r.Type == Renames || r.Type == Queries:
-		if parsed, err = d.mapping(r, key, g.value); Errors(err) != nil {
-			return err
-		}
+		method, err := d.expand(g.value.text)
+		return map[string]string{webhook.AnyType: method}, err
+	case isMapType || r.isMapping(g):
+		return d.mapping(r, key, g.value)
 	case r.Type == Tables:
-		if parsed, err = d.tables(g.value); Errors(err) != nil {
-			return err
-		}
+		return d.tables(g.value)
 	case r.Type == Command:
-		parsed, err = d.command(g.value)
+		return d.command(g.value)
 	case r.List:
-		parsed, err = d.list(r, g.value)
-	default:
-		parsed, err = d.scalar(r, g.value)
+		return d.list(r, g.value)
 	}
-	if err == nil {
-		err = store(field, parsed)
-	}
-	if err == nil {
-		return nil
-	}
+	return d.scalar(r, g.value)
+}
+
+// valueError is like settingError, but quotes the value as the user wrote it, before variables
+// were expanded. Redact alone would miss a short secret. secretsBefore is the length that
+// d.secrets had before the value was decoded.
+func (d *reader) valueError(key string, v *value, err error, secretsBefore int) *Error {
 	e := d.locate(key, err)
-	if len(d.secrets) > used && g.value.shape == scalar { // the error may quote a value that is too short for Redact
-		text, _ := d.expand(g.value.text)
-		e.Text = strings.ReplaceAll(e.Text, strconv.Quote(text), strconv.Quote(g.value.text))
+
+	containsSecret := len(d.secrets) > secretsBefore
+	if containsSecret && v.shape == scalar {
+		expanded, _ := d.expand(v.text)
+		e.Text = strings.ReplaceAll(e.Text, strconv.Quote(expanded), strconv.Quote(v.text))
 	}
 	return e
 }
@@ -111,6 +123,7 @@ func (d *reader) locate(key string, err error) *Error {
 func store(field, parsed any) error {
 	switch f := field.(type) {
 	case nil:
+		return nil // The key pull only selects a kind of target, and has no field.
 	case func(string) error:
 		return f(parsed.(string))
 	case *string:
@@ -169,7 +182,9 @@ func (d *reader) scalar(r *Row, v *value) (any, error) {
 			return d.resolve(v.text)
 		}
 	case Servers:
-		if d.service == Run && d.inFile && strings.Contains(v.text, "@") && !strings.Contains(v.text, "}@") {
+		// A password that comes from a variable, as in user:${PASSWORD}@host, is allowed.
+		hasLiteralCredentials := strings.Contains(v.text, "@") && !strings.Contains(v.text, "}@")
+		if d.service == Run && d.inFile && hasLiteralCredentials {
 			return nil, errors.New("remove the credentials from the URL; use token or creds")
 		}
 	}
@@ -223,18 +238,32 @@ func (r *Row) quantity(text string, inFile bool) (int64, error) {
 	if err != nil {
 		return 0, typeError{err}
 	}
-	least, noMin := r.number(r.Min)
-	most, noMax := r.number(r.Max)
-	if off, err := r.number(r.Off); (err == nil && n == off) || (n == 0 && !inFile) {
+
+	off, hasOff := r.parseBound(r.Off)
+	turnsOff := hasOff && n == off
+	selectsDefault := n == 0 && !inFile
+	if turnsOff || selectsDefault {
 		return n, nil
 	}
-	tooSmall := noMin == nil && n < least
-	tooLarge := noMax == nil && n > most
+
+	minimum, hasMin := r.parseBound(r.Min)
+	maximum, hasMax := r.parseBound(r.Max)
+	tooSmall := hasMin && n < minimum
+	tooLarge := hasMax && n > maximum
 	if tooSmall || tooLarge {
 		return 0, fmt.Errorf("must be %s", r.Range())
 	}
 	return n, nil
 }
+
+// parseBound parses the row's Min, Max or Off. ok is false if the row does not set it.
+func (r *Row) parseBound(text string) (n int64, ok bool) {
+	n, err := r.number(text)
+	return n, err == nil
+}
+
+// maxExactFloat is the limit up to which a float64 holds every integer exactly.
+const maxExactFloat = 1 << 53
 
 // parseNumber returns bytes for a Size, nanoseconds for a Duration, and otherwise an integer.
 func (r *Row) number(text string) (int64, error) {
@@ -246,8 +275,12 @@ func (r *Row) number(text string) (int64, error) {
 		return int64(d), err
 	}
 
-	n, err := strconv.ParseFloat(text, 64) // also 1e6
-	if err != nil || n != math.Trunc(n) || math.Abs(n) > 1<<53 || groupedDigits.MatchString(text) {
+	n, err := strconv.ParseFloat(text, 64) // Unlike ParseInt, it accepts 1e6.
+	if err != nil {
+		return 0, fmt.Errorf("%q is not a whole number", text)
+	}
+	isInteger := n == math.Trunc(n) && math.Abs(n) <= maxExactFloat
+	if !isInteger || groupedDigits.MatchString(text) {
 		return 0, fmt.Errorf("%q is not a whole number", text)
 	}
 	return int64(n), nil
@@ -285,7 +318,8 @@ func (d *reader) mapping(r *Row, key string, v *value) (map[string]string, error
 	if v.shape != mapping {
 		return nil, errNotMapping
 	}
-	entries, read := map[string]string{}, d.header
+
+	read := d.header
 	switch r.Type {
 	case Columns:
 		read = column
@@ -299,6 +333,7 @@ func (d *reader) mapping(r *Row, key string, v *value) (map[string]string, error
 		read = d.url
 	}
 
+	entries := map[string]string{}
 	var errs []error
 	seen := map[string]bool{}
 	for _, p := range v.pairs {
@@ -308,8 +343,9 @@ func (d *reader) mapping(r *Row, key string, v *value) (map[string]string, error
 			name = p.key
 		}
 		if seen[name] && p.merged {
-			continue
-		} else if seen[name] {
+			continue // The mapping's own entry overrides one that was merged with <<.
+		}
+		if seen[name] {
 			return nil, fmt.Errorf("%s is listed twice", p.key)
 		}
 		seen[name] = true
@@ -339,10 +375,13 @@ func (d *reader) url(_ string, v *value) (string, error) {
 }
 
 func (d *reader) header(name string, v *value) (string, error) {
+	// A header such as Idempotency-Key sounds secret, but is not if its value has a placeholder.
+	isSecret := webhook.IsSecretHeader(name) && placeholder.Parse(v.text).Names == nil
+
 	switch {
 	case v.shape != scalar:
 		return "", notScalar(v)
-	case webhook.IsSecretHeader(name) && placeholder.Parse(v.text).Names == nil: // such as Idempotency-Key
+	case isSecret:
 		return d.secret(v.text)
 	case isReference(v.text):
 		return d.resolve(v.text)
@@ -354,7 +393,9 @@ func (d *reader) header(name string, v *value) (string, error) {
 // column, or a constant in single quotes.
 func column(name string, v *value) (string, error) {
 	constant := v.get("value")
-	switch known := appfile.Columns(); {
+	known := appfile.Columns()
+
+	switch {
 	case !slices.Contains(known, name):
 		return "", fmt.Errorf("unknown column; write outlog's name before the colon: %s", strings.Join(known, ", "))
 	case v.shape == scalar:
@@ -373,21 +414,23 @@ var notAPath = regexp.MustCompile(`^(\w\w+:|~|(?i:data source)=)|\$[A-Z]|%\w+%|\
 // refuses syntax that only a shell would expand, because outlog would wait for such a file for
 // ever. A file that exists under exactly the given name is always accepted.
 func (d *reader) path(text string, mustExist, pattern bool) (string, error) {
-	if path := d.relative(text); isEscaped(path) {
+	literalPath := d.relative(text)
+	if isEscaped(literalPath) {
 		return "", errEscaped
-	} else if exists(path) {
-		return path, nil
 	}
+	if exists(literalPath) {
+		return literalPath, nil
+	}
+
 	text, err := d.expand(text)
 	path := d.relative(text)
-	switch {
-	case err != nil:
+	if err != nil {
 		return path, err
-	case exists(path):
-		return path, nil
-	case d.service == Serve:
-		return path, nil
-	case pattern && !notAPath.MatchString(strings.ReplaceAll(text, "*", "x")):
+	}
+
+	isPlainGlob := pattern && !notAPath.MatchString(strings.ReplaceAll(text, "*", "x"))
+	switch {
+	case exists(path), d.service == Serve, isPlainGlob:
 		return path, nil
 	case notAPath.MatchString(text):
 		return "", errNotAPath
@@ -401,8 +444,12 @@ func (d *reader) path(text string, mustExist, pattern bool) (string, error) {
 // backslashes between double quotes. YAML reads the \n in "C:\new" as a newline, and the
 // library turns the \U in "C:\Users" into an invalid character.
 func isEscaped(path string) bool {
-	_, err := os.Stat(path)
-	return err != nil && (strings.Contains(path, "\uFFFD") || strings.ContainsFunc(path, func(r rune) bool { return !unicode.IsGraphic(r) && !unicode.Is(unicode.Cf, r) }))
+	if _, err := os.Stat(path); err == nil {
+		return false
+	}
+
+	isUnprintable := func(char rune) bool { return !unicode.IsGraphic(char) && !unicode.Is(unicode.Cf, char) }
+	return strings.Contains(path, "\uFFFD") || strings.ContainsFunc(path, isUnprintable)
 }
 
 // mangledCommand matches a command such as "C:\tools\hook.cmd", in which YAML has turned the
@@ -431,15 +478,15 @@ func (d *reader) command(v *value) (words []string, err error) {
 		return nil, errors.New("expected a program and its arguments, as one string or as a list")
 	case scalar:
 		words, err = SplitWords(v.text)
+		if err != nil {
+			return words, err
+		}
 	}
 	for _, item := range v.items {
 		if item.shape != scalar {
 			return nil, errors.New(spaceAfterColon)
 		}
 		words = append(words, item.text)
-	}
-	if err != nil {
-		return words, err
 	}
 	if len(words) == 0 || words[0] == "" {
 		return words, errors.New("the command is empty")
@@ -470,7 +517,8 @@ func SplitWords(command string) (words []string, err error) {
 		case open != 0:
 			word.WriteRune(r)
 		case r == '\'' || r == '"':
-			open, inWord = r, true
+			open = r
+			inWord = true
 		case strings.ContainsRune("|&;<>`", r):
 			return nil, fmt.Errorf("the command runs without a shell, so %c has no effect; put quotes around it, or write %s", r, throughShell)
 		case r == '\\' && filepath.Separator != '\\':

@@ -66,7 +66,10 @@ func writeRow(b *strings.Builder, r *Row, cells ...string) {
 	if r.Type == Secret {
 		meaning += " This is a [secret](configuration.md#secrets-and-variables)."
 	}
-	fmt.Fprintf(b, "| %s |\n", strings.Join(append(cells, cmp.Or(code(r.Default), r.Otherwise), strings.ReplaceAll(meaning, "*", `\*`)), " | "))
+	meaning = strings.ReplaceAll(meaning, "*", `\*`)
+
+	cells = append(cells, cmp.Or(code(r.Default), r.Otherwise), meaning)
+	fmt.Fprintf(b, "| %s |\n", strings.Join(cells, " | "))
 }
 
 func code(text string) string {

@@ -125,8 +125,10 @@ func Rows(s Service) []*Row {
 // Variable returns the environment variable from which a service reads the setting, or "".
 func (r *Row) Variable(s Service) string {
 	name := strings.ToUpper(strings.ReplaceAll(r.Flag, "-", "_"))
+	isForOtherService := r.Only != "" && r.Only != s
+
 	switch {
-	case r.Flag == "", r.NoVariable, r.Only != "" && r.Only != s:
+	case r.Flag == "", r.NoVariable, isForOtherService:
 		return ""
 	case s == Serve || r.Shared:
 		return "OUTLOG_" + name
@@ -184,7 +186,8 @@ func keysBelow(section string) (keys []string) {
 		if section != "" {
 			key, ok = strings.CutPrefix(key, section+".")
 		}
-		if key, _, _ = strings.Cut(key, "."); ok && !slices.Contains(keys, key) {
+		key, _, _ = strings.Cut(key, ".")
+		if ok && !slices.Contains(keys, key) {
 			keys = append(keys, key)
 		}
 	}

@@ -15,12 +15,15 @@ func Schema() string {
 		if r.Key == "" {
 			continue
 		}
-		properties, key := root["properties"].(object), r.Key
+
+		properties := root["properties"].(object)
+		key := r.Key
 		if name, below, ok := strings.Cut(key, "."); ok {
 			if properties[name] == nil {
 				properties[name] = section()
 			}
-			properties, key = properties[name].(object)["properties"].(object), below
+			properties = properties[name].(object)["properties"].(object)
+			key = below
 		}
 		properties[key] = r.schema()
 	}
@@ -66,7 +69,9 @@ func targetSchema(keys []string) object {
 			kinds = append(kinds, object{"required": []string{r.Key}, "properties": object{r.Key: isSet}})
 		}
 	}
-	target["type"], target["oneOf"] = "object", kinds
+
+	target["type"] = "object"
+	target["oneOf"] = kinds
 	return target
 }
 
@@ -76,7 +81,8 @@ func (r *Row) schema() object {
 	text := object{"type": []string{"string", "number", "boolean"}}
 	pattern := func(p string) object { return object{"type": "string", "pattern": p} }
 	variable := pattern(`\$\{`)
-	words := object{"type": "array", "minItems": 1, "items": object{"type": []string{"string", "number", "boolean", "null"}}}
+	textOrNull := object{"type": []string{"string", "number", "boolean", "null"}}
+	words := object{"type": "array", "minItems": 1, "items": textOrNull}
 
 	var forms []object
 	switch r.Type {
@@ -94,7 +100,7 @@ func (r *Row) schema() object {
 	case Int:
 		number := object{"type": "integer"}
 		for limit, written := range map[string]string{"minimum": r.Min, "maximum": r.Max} {
-			if n, err := r.number(written); err == nil && r.Off == "" {
+			if n, ok := r.parseBound(written); ok && r.Off == "" {
 				number[limit] = n
 			}
 		}
@@ -109,7 +115,7 @@ func (r *Row) schema() object {
 			forms = append(forms, words)
 		}
 	case Headers, Renames, Queries:
-		forms = []object{{"type": "object", "additionalProperties": object{"type": []string{"string", "number", "boolean", "null"}}}}
+		forms = []object{{"type": "object", "additionalProperties": textOrNull}}
 	case Methods:
 		forms = []object{text, {"type": "object", "additionalProperties": text}}
 	case Columns:
@@ -125,7 +131,8 @@ func (r *Row) schema() object {
 		for i := range captureTable {
 			table["properties"].(object)[captureTable[i].Key] = captureTable[i].schema()
 		}
-		table["type"], table["required"] = "object", []string{"columns"}
+		table["type"] = "object"
+		table["required"] = []string{"columns"}
 		forms = []object{{"type": "object", "additionalProperties": table}}
 	default:
 		forms = []object{text}

@@ -27,7 +27,8 @@ func (d *reader) expand(text string) (_ string, err error) {
 	if !d.inFile {
 		return text, nil
 	}
-	return expansion.ReplaceAllStringFunc(text, func(found string) string {
+
+	expanded := expansion.ReplaceAllStringFunc(text, func(found string) string {
 		if found == "$${" {
 			return "${"
 		}
@@ -44,7 +45,8 @@ func (d *reader) expand(text string) (_ string, err error) {
 		}
 		d.expanded[found] = value
 		return value
-	}), err
+	})
+	return expanded, err
 }
 
 // readVariable returns an environment variable, and remembers its value as a secret. An empty
@@ -76,6 +78,11 @@ func (d *reader) resolve(reference string) (string, error) {
 		return d.variable(name)
 	}
 
+	return d.readSecretFile(name)
+}
+
+// readSecretFile returns the trimmed text of a file, and remembers it as a secret.
+func (d *reader) readSecretFile(name string) (string, error) {
 	path, err := d.expand(name)
 	if err != nil {
 		return "", err
@@ -115,12 +122,17 @@ func (d *reader) secret(text string) (string, error) {
 	if isReference(text) {
 		return d.resolve(text)
 	}
-	if m := prefixedReference.FindStringSubmatch(text); m != nil && m[2] == "env" {
-		return "", fmt.Errorf(`env: must be the whole value; write "%s${%s}", or put %[1]q into the variable`, m[1], m[3])
-	} else if m != nil {
-		return "", fmt.Errorf("file: must be the whole value; put %q into the file", m[1])
+
+	if match := prefixedReference.FindStringSubmatch(text); match != nil {
+		prefix, name := match[1], match[3]
+		if match[2] == "env" {
+			return "", fmt.Errorf(`env: must be the whole value; write "%s${%s}", or put %[1]q into the variable`, prefix, name)
+		}
+		return "", fmt.Errorf("file: must be the whole value; put %q into the file", prefix)
 	}
-	if !strings.Contains(strings.ReplaceAll(text, "$${", ""), "${") {
+
+	hasVariable := strings.Contains(strings.ReplaceAll(text, "$${", ""), "${")
+	if !hasVariable {
 		return "", errors.New("secrets are not allowed in this file; write ${NAME} or env:NAME for an environment variable, or file:PATH")
 	}
 	return d.expand(text)
@@ -184,16 +196,20 @@ func shorten(url string) (short string, ok bool) {
 	}
 
 	m := urlParts.FindStringSubmatch(url)
-	switch {
-	case m == nil:
+	if m == nil {
 		return "", false
-	case strings.ContainsAny(m[2], "/?#"): // the @ may be in the path, or the / in a password
-		return m[1] + "...", true
+	}
+	scheme, credentials := m[1], m[2]
+	host, rest := m[3], m[4]
+
+	// Either the path contains @, or the password contains a slash. The host is then uncertain.
+	if strings.ContainsAny(credentials, "/?#") {
+		return scheme + "...", true
 	}
 
-	short = m[1] + m[3]
-	if m[4] != "" && m[4] != "/" {
-		short += "/..." + strings.Join(expansion.FindAllString(m[4], -1), "...")
+	short = scheme + host
+	if rest != "" && rest != "/" {
+		short += "/..." + strings.Join(expansion.FindAllString(rest, -1), "...")
 	}
 	return short, true
 }

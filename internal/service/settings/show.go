@@ -30,7 +30,8 @@ func (c *Config) Settings() (list []Setting) {
 		s.Environment = r.Variable(c.service)
 		switch {
 		case c.service == Serve && r.Flag != "":
-			s.Name, s.Value = r.Flag, c.parsed(r)
+			s.Name = r.Flag
+			s.Value = c.parsed(r)
 		case c.service == Serve || r.Key == "" || !set:
 			continue
 		case r.Type == Destination && c.given[r.Key].value.shape != scalar:
@@ -103,10 +104,11 @@ func (r *Row) shown(v *value, inFile bool) any {
 		words, _ := SplitWords(v.text)
 		return words
 	case v.shape == sequence || r.List:
-		items, texts := v.items, []string{}
+		items := v.items
 		if v.shape == scalar {
 			items = []*value{v}
 		}
+		texts := []string{}
 		for _, item := range items {
 			texts = append(texts, r.hide(item.text, inFile))
 		}
@@ -137,9 +139,12 @@ func (r *Row) hide(text string, inFile bool) string {
 			return short
 		}
 		program, _, hasArguments := strings.Cut(text, " ")
-		if host, _, hasPath := strings.Cut(program, "/"); hasPath && strings.Trim(host, ".") != "" && host[0] != '$' { // perhaps a mistyped URL
+		host, _, hasPath := strings.Cut(program, "/")
+		mayBeMistypedURL := hasPath && strings.Trim(host, ".") != "" && host[0] != '$'
+		if mayBeMistypedURL {
 			return "(not a URL)"
-		} else if hasArguments {
+		}
+		if hasArguments {
 			return program + " ..."
 		}
 	}
@@ -183,8 +188,12 @@ func (c *Config) parsed(r *Row) any {
 func (c *Config) RequireRestart(next *Config) error {
 	var errs []error
 	for _, r := range Rows(c.service) {
-		renewed := r.Key == "join" && c.service == Run && c.Join != "" && next.Join != ""
-		if r.Key != "" && !renewed && !reflect.DeepEqual(r.Field(c), r.Field(next)) {
+		isTokenRenewal := r.Key == "join" && c.service == Run && c.Join != "" && next.Join != ""
+		if r.Key == "" || isTokenRenewal {
+			continue
+		}
+
+		if !reflect.DeepEqual(r.Field(c), r.Field(next)) {
 			e := next.errorf(r.Key, "changing this requires a restart")
 			e.NeedsRestart = true
 			errs = append(errs, e)

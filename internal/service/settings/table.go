@@ -1,6 +1,7 @@
 package settings
 
 import (
+	"slices"
 	"time"
 
 	"outlog/internal/base/web"
@@ -51,7 +52,10 @@ const DefaultHTTP = "127.0.0.1:7117"
 const ServeDir = "./outlog-data"
 
 // table has a row for each setting, in the order of --help and of the reference page.
-var table = []Row{
+var table = slices.Concat(generalTable, natsTable)
+
+// generalTable has the settings that need no NATS server.
+var generalTable = []Row{
 	// Where events come from, and where they are stored.
 	{
 		Key:     "database",
@@ -393,7 +397,10 @@ var table = []Row{
 		Field:   func(c *Config) any { return &c.LogLevel },
 		Help:    "Lowest level that is logged: debug, info, warn or error.",
 	},
+}
 
+// natsTable has the settings of the NATS stream and of fleets.
+var natsTable = []Row{
 	// The NATS stream. The flags for credentials also apply to upstream and collect; see
 	// shareCredentials.
 	{

@@ -381,17 +381,24 @@ var targetTable = []Row{
 // startParser returns the parser of a target's key from. The parser stores its result in start.
 func parseStart(start *consumer.Start) func(string) error {
 	return func(text string) error {
-		position, err := strconv.ParseInt(text, 10, 64)
-		switch {
-		case text == "now":
+		switch text {
+		case "now":
 			*start = consumer.Now
-		case text == "beginning":
+			return nil
+		case "beginning":
 			*start = consumer.Beginning
-		case err == nil && position >= 0:
-			*start = consumer.At(position)
-		default:
-			return errors.New("must be beginning, now, or the position after which the target starts")
+			return nil
 		}
+
+		errInvalid := errors.New("must be beginning, now, or the position after which the target starts")
+		position, err := strconv.ParseInt(text, 10, 64)
+		if err != nil {
+			return errInvalid
+		}
+		if position < 0 {
+			return errInvalid
+		}
+		*start = consumer.At(position)
 		return nil
 	}
 }

@@ -86,8 +86,12 @@ func (c *Config) readTargets(entries []pair) error {
 		errs = append(errs, err)
 	}
 	c.warnOfSharedClientIDs()
-	for i := range c.Targets { // a command inherits the environment, so it may print any secret
-		c.Targets[i].KnownSecrets, c.Targets[i].Redact = c.secrets, c.Redact
+
+	// Each target must mask all secrets, because a command inherits the environment and may print
+	// any of them.
+	for i := range c.Targets {
+		c.Targets[i].KnownSecrets = c.secrets
+		c.Targets[i].Redact = c.Redact
 	}
 	return errors.Join(errs...)
 }
@@ -106,13 +110,16 @@ func (c *Config) indexKeys(section string, v *value, valid []string) error {
 	var errs []error
 	for _, p := range v.pairs {
 		key := keyBelow(section, p.key)
+		hasChildren := len(p.value.items)+len(p.value.pairs) > 0
+		hasText := p.value.shape == scalar && !p.value.isEmpty()
+
 		switch {
 		case !slices.Contains(valid, p.key):
 			errs = append(errs, c.unknownKey(key, p, valid))
-		case p.key == "types" && p.value.text == "" && len(p.value.items)+len(p.value.pairs) == 0:
+		case p.key == "types" && p.value.text == "" && !hasChildren:
 			c.given[key] = &given{position: p.position, value: p.value}
 			errs = append(errs, c.errorf(key, "the list is empty; list event types, or remove the key to deliver all"))
-		case !p.value.isEmpty() && (p.value.shape == scalar || len(p.value.items)+len(p.value.pairs) > 0):
+		case hasText || hasChildren:
 			c.given[key] = &given{position: p.position, value: p.value}
 		}
 	}
@@ -128,11 +135,22 @@ func (c *Config) kindsOf(section string) (kinds []*Row) {
 		if r.New == nil || g == nil {
 			continue
 		}
-		if on, err := parseBool(g.value.text); r.Type != Bool || on || err != nil {
+
+		// `pull: false` selects nothing. An invalid value does, so that decoding reports it.
+		isTurnedOff := r.Type == Bool && isFalse(g.value.text)
+		if !isTurnedOff {
 			kinds = append(kinds, r)
 		}
 	}
 	return kinds
+}
+
+func isFalse(text string) bool {
+	on, err := parseBool(text)
+	if err != nil {
+		return false
+	}
+	return !on
 }
 
 // decodeTarget decodes and validates one target. The result's To is nil if the target does not
@@ -192,7 +210,8 @@ func (c *Config) readKeys(t *deliver.Spec, section string, valid []string) error
 	// Refuse the keys that belong to other kinds of target.
 	for _, r := range targetTable {
 		key := keyBelow(section, r.Key)
-		if r.New == nil && c.given[key] != nil && !slices.ContainsFunc(rows, func(own *Row) bool { return own.Key == r.Key }) {
+		appliesToKind := slices.ContainsFunc(rows, func(own *Row) bool { return own.Key == r.Key })
+		if r.New == nil && c.given[key] != nil && !appliesToKind {
 			errs = append(errs, c.errorf(key, "only a %s target has this key", either(r.Kinds)))
 		}
 	}
@@ -227,7 +246,8 @@ func (c *Config) checkTarget(section string, t deliver.Spec) error {
 func (c *Config) warnOfTypes(t deliver.Spec) {
 	key := targetKey(t.Name, "types")
 	for _, pattern := range t.Types {
-		switch words := strings.FieldsFunc(pattern, func(r rune) bool { return strings.ContainsRune(" \t,;|", r) }); {
+		words := strings.FieldsFunc(pattern, func(char rune) bool { return strings.ContainsRune(" \t,;|", char) })
+		switch {
 		case len(words) > 1:
 			c.warnf(key, "%q matches only a type with exactly that name; for several types write [%s]", pattern, strings.Join(words, ", "))
 		case slices.Contains([]string{"all", "any", "everything", ">", "#", ".*"}, strings.ToLower(pattern)):
@@ -326,7 +346,8 @@ func (c *Config) warnOfLiterals(section string, t deliver.Spec) {
 
 	if g := c.given[keyBelow(section, "headers")]; g != nil {
 		for _, p := range g.value.pairs {
-			if !webhook.IsSecretHeader(p.key) && (shellVariable.MatchString(p.value.text) || prefixedReference.MatchString(p.value.text)) {
+			looksLikeReference := shellVariable.MatchString(p.value.text) || prefixedReference.MatchString(p.value.text)
+			if looksLikeReference && !webhook.IsSecretHeader(p.key) {
 				c.warnf(keyBelow(section, "headers."+p.key), "this value is sent as typed; write ${NAME} for a variable, or env:NAME or file:PATH as the whole value")
 			}
 		}

@@ -79,7 +79,7 @@ var directive = regexp.MustCompile(`(?m)^%YAML[ \t]+1\.[12]\b.*$`)
 
 // parse reads the text of a file, which must hold one YAML document.
 func parse(file string, text []byte) (*value, error) {
-	d := &document{file, map[string]*value{}}
+	d := &document{file: file, anchors: map[string]*value{}}
 	text = bytes.TrimPrefix(text, []byte("\uFEFF"))
 	if err := d.checkCharacters(text); err != nil {
 		return nil, err
@@ -139,14 +139,16 @@ func (d *document) convert(node ast.Node) (*value, error) {
 			v.items = append(v.items, converted)
 		}
 	case *ast.LiteralNode:
-		v.text, v.quoted = n.Value.Value, true
+		v.text = n.Value.Value
+		v.quoted = true
 	case *ast.NullNode:
 		v.null = true
 		if t.Type == token.NullType {
 			v.text = t.Value
 		}
 	default:
-		v.text, v.quoted = t.Value, t.Type == token.SingleQuoteType || t.Type == token.DoubleQuoteType
+		v.text = t.Value
+		v.quoted = t.Type == token.SingleQuoteType || t.Type == token.DoubleQuoteType
 	}
 	return v, nil
 }
@@ -165,10 +167,11 @@ func (d *document) convertTagged(n *ast.TagNode) (*value, error) {
 	}
 	if tag == "!!str" {
 		text := *v
-		text.quoted, text.null = true, false
+		text.quoted = true
+		text.null = false
 		v = &text
 	}
-	return v, err
+	return v, nil
 }
 
 // convertItem converts an item of a list. Inside brackets, the library mistakes env:NAME for a
@@ -181,8 +184,10 @@ func (d *document) convertItem(node ast.Node) (*value, error) {
 	if v.shape != mapping || len(v.pairs) != 1 {
 		return v, nil
 	}
+
 	p := v.pairs[0]
-	if p.value.shape == scalar && p.value.position == (position{p.line, p.column + utf8.RuneCountInString(p.key) + 1}) {
+	afterColon := position{line: p.line, column: p.column + utf8.RuneCountInString(p.key) + 1}
+	if p.value.shape == scalar && p.value.position == afterColon {
 		return &value{position: p.position, text: p.key + ":" + p.value.text}, nil
 	}
 	return v, nil
@@ -200,9 +205,11 @@ func (d *document) convertMapping(nodes []*ast.MappingValueNode, v *value) (*val
 			return nil, err
 		}
 		below, err := d.convert(n.Value)
-		switch {
-		case err != nil:
+		if err != nil {
 			return nil, err
+		}
+
+		switch {
 		case n.Key.IsMergeKey() && below.shape == sequence:
 			merged = append(merged, below.items...)
 		case n.Key.IsMergeKey():
@@ -212,7 +219,7 @@ func (d *document) convertMapping(nodes []*ast.MappingValueNode, v *value) (*val
 		case has[key.text]:
 			return nil, d.errorAt(key.position, fmt.Sprintf("mapping key %q is defined twice", key.text))
 		default:
-			v.pairs = append(v.pairs, pair{key.position, key.text, below, false})
+			v.pairs = append(v.pairs, pair{position: key.position, key: key.text, value: below})
 			has[key.text] = true
 		}
 	}
@@ -235,7 +242,8 @@ func (d *document) convertMapping(nodes []*ast.MappingValueNode, v *value) (*val
 // checkCharacters refuses leftovers of editors, merges and copying from web pages, which YAML
 // would misread.
 func (d *document) checkCharacters(text []byte) error {
-	if bytes.HasPrefix(text, []byte{0xFF, 0xFE}) || bytes.HasPrefix(text, []byte{0xFE, 0xFF}) || bytes.IndexByte(text, 0) >= 0 {
+	isUTF16 := bytes.HasPrefix(text, []byte{0xFF, 0xFE}) || bytes.HasPrefix(text, []byte{0xFE, 0xFF})
+	if isUTF16 || bytes.IndexByte(text, 0) >= 0 {
 		return d.errorAt(position{}, "the file is binary or UTF-16; save it as UTF-8 text")
 	}
 
@@ -266,7 +274,8 @@ func confusing(line string) (offset int, problem string) {
 		case r == utf8.RuneError && !strings.HasPrefix(line[i:], "\uFFFD"):
 			return i, "this character is not valid UTF-8; save the file as UTF-8"
 		case open != 0:
-			if r == open && (r == '\'' || line[i-1] != '\\') {
+			closesQuote := r == open && (r == '\'' || line[i-1] != '\\')
+			if closesQuote {
 				open = 0
 			}
 			continue
@@ -306,9 +315,13 @@ func (d *document) explain(err error, file []byte) error {
 		// Keep only the first line, because the others quote the file.
 		return d.errorAt(position{}, strings.SplitN(err.Error(), "\n", 2)[0])
 	}
-	t, text := known.GetToken(), known.GetMessage()
+
+	t := known.GetToken()
+	text := known.GetMessage()
 	lines := bytes.Split(file, []byte("\n"))
-	switch line := lines[max(0, min(t.Position.Line, len(lines))-1)]; {
+	line := lines[max(0, min(t.Position.Line, len(lines))-1)]
+
+	switch {
 	case strings.Contains(text, "'\t'"):
 		text = "this line is indented with a tab; YAML allows only spaces"
 	case strings.Contains(text, "escape"), strings.Contains(text, "double-quoted") && bytes.Contains(line, []byte(`\`)):
