@@ -86,7 +86,7 @@ func describeValues(app *kong.Application) {
 				continue
 			}
 			if r.Type == settings.Path || r.Type == settings.File {
-				f.Tag = findFlag(tags, map[bool]string{true: "dir", false: "file"}[r.Arg == "DIR"]).Tag
+				f.Tag = findFlag(tags, map[bool]string{true: "dir", false: "file"}[r.Placeholder == "DIR"]).Tag
 			} else {
 				f.Enum = strings.Join(r.Values, ",")
 			}

@@ -76,7 +76,7 @@ func addSettingFlags(app *kong.Application) {
 				}
 				f := findFlag(leaf, r.Flag)
 				if f == nil {
-					f = newFlag(r.Flag, r.Arg, strings.ReplaceAll(r.Description(), "`", ""), r.Type == settings.Bool, func(text string) {
+					f = newFlag(r.Flag, r.Placeholder, strings.ReplaceAll(r.Description(), "`", ""), r.Type == settings.Bool, func(text string) {
 						if r.List {
 							given[r.Flag] = append(given[r.Flag], kong.SplitEscaped(text, ',')...)
 						} else {

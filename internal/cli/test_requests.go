@@ -65,7 +65,7 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 	go func() { _ = server.Serve(listener) }() // it ends with Close
 	defer server.Close()
 
-	config, captures, err := settings.LoadTest(settings.Test{File: c.File, Target: c.Target, Origin: "http://" + listener.Addr().String(), Secret: os.Getenv(testSecretVariable), Unsent: c.Unsent})
+	config, captures, err := settings.LoadTest(settings.TestOptions{File: c.File, Target: c.Target, Origin: "http://" + listener.Addr().String(), Secret: os.Getenv(testSecretVariable), AllowMissingSecrets: c.Unsent})
 	if err != nil {
 		return err
 	}

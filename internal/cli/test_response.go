@@ -30,7 +30,7 @@ func (c *testResponseCmd) Run(out output) error {
 	if err := json.NewDecoder(os.Stdin).Decode(&r); err != nil {
 		return fmt.Errorf("read the response: %w", err)
 	}
-	config, _, err := settings.LoadTest(settings.Test{File: c.File, Target: c.Target, Origin: "http://127.0.0.1", Unsent: true})
+	config, _, err := settings.LoadTest(settings.TestOptions{File: c.File, Target: c.Target, Origin: "http://127.0.0.1", AllowMissingSecrets: true})
 	if err != nil {
 		return err
 	}

@@ -15,69 +15,69 @@ const captureKey = "capture"
 // captureTable has a row for each setting of a captured table.
 var captureTable = []Row{
 	{
-		Key:       "columns",
-		Type:      Literal,
-		List:      true,
-		Otherwise: "required",
-		Table:     func(s *capture.Spec) any { return &s.Columns },
-		Help:      "Columns to capture in addition to the key, or all for those that the table has at its first scan.",
+		Key:          "columns",
+		Type:         Literal,
+		List:         true,
+		DefaultHelp:  "required",
+		CaptureField: func(s *capture.Spec) any { return &s.Columns },
+		Help:         "Columns to capture in addition to the key, or all for those that the table has at its first scan.",
 	},
 	{
-		Key:       "key",
-		Type:      Literal,
-		List:      true,
-		Otherwise: "the key used so far; at first the primary key, or else the only unique index",
-		Table:     func(s *capture.Spec) any { return &s.Key },
-		Help:      "Columns that identify a row. The table needs a unique index on them.",
+		Key:          "key",
+		Type:         Literal,
+		List:         true,
+		DefaultHelp:  "the key used so far; at first the primary key, or else the only unique index",
+		CaptureField: func(s *capture.Spec) any { return &s.Key },
+		Help:         "Columns that identify a row. The table needs a unique index on them.",
 	},
 	{
-		Key:       "where",
-		Type:      Literal,
-		Otherwise: "every row",
-		Table:     func(s *capture.Spec) any { return &s.Where },
-		Help:      "SQL condition on the row's own columns. A row that enters it is created, and one that leaves it is deleted.",
+		Key:          "where",
+		Type:         Literal,
+		DefaultHelp:  "every row",
+		CaptureField: func(s *capture.Spec) any { return &s.Where },
+		Help:         "SQL condition on the row's own columns. A row that enters it is created, and one that leaves it is deleted.",
 	},
 	{
-		Key:   "lookup",
-		Type:  Queries,
-		Table: func(s *capture.Spec) any { return &s.Lookup },
-		Help:  "SELECT statements, by name, whose results each event gets under lookup. A parameter such as :owner_id is the value of a captured column.",
+		Key:          "lookup",
+		Type:         Queries,
+		CaptureField: func(s *capture.Spec) any { return &s.Lookup },
+		Help:         "SELECT statements, by name, whose results each event gets under lookup. A parameter such as :owner_id is the value of a captured column.",
 	},
 	{
-		Key:     "deletions",
-		Type:    Choice,
-		Values:  []string{capture.Hold, capture.Send, capture.Ignore},
-		Default: capture.Hold,
-		Table:   func(s *capture.Spec) any { return &s.Deletions },
-		Help:    "With hold, the deletion of most rows waits for an operator. With send it never waits, and with ignore deleted rows make no events.",
+		Key:          "deletions",
+		Type:         Choice,
+		Values:       []string{capture.Hold, capture.Send, capture.Ignore},
+		Default:      capture.Hold,
+		CaptureField: func(s *capture.Spec) any { return &s.Deletions },
+		Help:         "With hold, the deletion of most rows waits for an operator. With send it never waits, and with ignore deleted rows make no events.",
 	},
 	{
-		Key:   "renamed",
-		Type:  Renames,
-		Table: func(s *capture.Spec) any { return &s.Renamed },
-		Help:  "Columns that a migration has renamed, as in { old: new }, or {} if it has renamed none. It applies once. Without it, a table that has lost and gained columns gets an update for each row that may have changed.",
+		Key:          "renamed",
+		Type:         Renames,
+		CaptureField: func(s *capture.Spec) any { return &s.Renamed },
+		Help:         "Columns that a migration has renamed, as in { old: new }, or {} if it has renamed none. It applies once. Without it, a table that has lost and gained columns gets an update for each row that may have changed.",
 	},
 	{
-		Key:       "as",
-		Type:      Literal,
-		Otherwise: "the table's name",
-		Table:     func(s *capture.Spec) any { return &s.As },
-		Help:      "Aggregate type of the events, and the first part of their types, as in user.created.",
+		Key:          "as",
+		Type:         Literal,
+		DefaultHelp:  "the table's name",
+		CaptureField: func(s *capture.Spec) any { return &s.As },
+		Help:         "Aggregate type of the events, and the first part of their types, as in user.created.",
 	},
 	{
-		Key:     "existing",
-		Type:    Choice,
-		Values:  []string{capture.Skip, capture.Send},
-		Default: capture.Skip,
-		Table:   func(s *capture.Spec) any { return &s.Existing },
-		Help:    "With send, each row that the first scan finds becomes a snapshot event.",
+		Key:          "existing",
+		Type:         Choice,
+		Values:       []string{capture.Skip, capture.Send},
+		Default:      capture.Skip,
+		CaptureField: func(s *capture.Spec) any { return &s.Existing },
+		Help:         "With send, each row that the first scan finds becomes a snapshot event.",
 	},
 	{
-		Key:       "database",
-		Type:      Path,
-		Otherwise: "the only file",
-		Table:     func(s *capture.Spec) any { return &s.Database },
-		Help:      "File that has the table, if the top-level key database lists several.",
+		Key:          "database",
+		Type:         Path,
+		DefaultHelp:  "the only file",
+		CaptureField: func(s *capture.Spec) any { return &s.Database },
+		Help:         "File that has the table, if the top-level key database lists several.",
 	},
 }
 
@@ -95,15 +95,15 @@ func captureKeys() (keys []string) {
 
 // decodeCapturedTables decodes the entries below the key capture. It returns the valid tables,
 // and an error with line and column for each invalid one.
-func (d *reader) tables(v *value) (specs []capture.Spec, err error) {
-	if v.shape != mapping {
+func (d *decoder) decodeCapturedTables(v *yamlValue) (specs []capture.Spec, err error) {
+	if v.kind != mapping {
 		return nil, errors.New("write each table as a key without a dash, as in users: { columns: [name, email] }")
 	}
 
 	var errs []error
-	for _, p := range v.pairs {
-		d.given[CaptureKey(p.key, "")] = &given{position: p.position, value: p.value}
-		spec, err := d.table(p.key, p.value)
+	for _, entry := range v.pairs {
+		d.raw[CaptureKey(entry.key, "")] = &rawSetting{position: entry.position, value: entry.value}
+		spec, err := d.decodeCapturedTable(entry.key, entry.value)
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -119,7 +119,7 @@ func (d *reader) tables(v *value) (specs []capture.Spec, err error) {
 
 // checkTableIsUnique returns an error if an earlier entry captures the same table, or gives its
 // events the same name.
-func (d *reader) checkTableIsUnique(spec capture.Spec, earlier []capture.Spec) error {
+func (d *decoder) checkTableIsUnique(spec capture.Spec, earlier []capture.Spec) error {
 	for _, other := range earlier {
 		if strings.EqualFold(other.Table, spec.Table) {
 			return d.errorf(CaptureKey(spec.Table, ""), "the table is listed twice; SQLite ignores the case of names")
@@ -131,25 +131,25 @@ func (d *reader) checkTableIsUnique(spec capture.Spec, earlier []capture.Spec) e
 	return nil
 }
 
-func (d *reader) table(name string, v *value) (capture.Spec, error) {
+func (d *decoder) decodeCapturedTable(name string, v *yamlValue) (capture.Spec, error) {
 	spec := capture.Spec{Table: name}
 	var errs []error
-	for _, p := range v.pairs {
-		key := CaptureKey(name, p.key)
-		isBlank := p.value.shape == scalar && (p.value.isEmpty() || strings.TrimSpace(p.value.text) == "")
+	for _, entry := range v.pairs {
+		key := CaptureKey(name, entry.key)
+		isBlank := entry.value.kind == scalar && (entry.value.isEmpty() || strings.TrimSpace(entry.value.text) == "")
 		switch {
-		case !slices.Contains(captureKeys(), p.key):
-			errs = append(errs, d.unknownKey(key, p, captureKeys()))
-		case p.key == "where" && isBlank:
+		case !slices.Contains(captureKeys(), entry.key):
+			errs = append(errs, d.unknownKeyError(key, entry, captureKeys()))
+		case entry.key == "where" && isBlank:
 			errs = append(errs, d.errorf(CaptureKey(name, ""), "where is empty; write a condition, or remove it to capture every row"))
-		case !p.value.isEmpty():
-			d.given[key] = &given{position: p.position, value: p.value}
+		case !entry.value.isEmpty():
+			d.raw[key] = &rawSetting{position: entry.position, value: entry.value}
 		}
 	}
 
 	for i := range captureTable {
-		r := &captureTable[i]
-		errs = append(errs, d.read(r, CaptureKey(name, r.Key), r.Table(&spec)))
+		row := &captureTable[i]
+		errs = append(errs, d.decode(row, CaptureKey(name, row.Key), row.CaptureField(&spec)))
 	}
 	if err := errors.Join(errs...); err != nil {
 		return spec, err
@@ -160,7 +160,7 @@ func (d *reader) table(name string, v *value) (capture.Spec, error) {
 	}
 
 	// `columns: all` selects every column, but `columns: [all]` selects a column named all.
-	spec.All = v.get("columns").shape == scalar && strings.EqualFold(spec.Columns[0], "all")
+	spec.All = v.get("columns").kind == scalar && strings.EqualFold(spec.Columns[0], "all")
 	if spec.All {
 		spec.Columns = nil
 	}
@@ -172,8 +172,8 @@ func (d *reader) table(name string, v *value) (capture.Spec, error) {
 }
 
 // decodeQuery decodes one entry of the key lookup.
-func query(_ string, v *value) (string, error) {
-	if v.shape != scalar || v.isEmpty() {
+func decodeQuery(_ string, v *yamlValue) (string, error) {
+	if v.kind != scalar || v.isEmpty() {
 		return "", errors.New("expected a SELECT statement in quotes")
 	}
 	return v.text, nil
@@ -181,20 +181,20 @@ func query(_ string, v *value) (string, error) {
 
 // newRenameDecoder returns a decoder for the entries of the key renamed. The decoder refuses
 // two columns that have the same new name.
-func newNames() func(old string, v *value) (string, error) {
-	taken := map[string]string{}
-	return func(old string, v *value) (string, error) {
+func newRenameDecoder() func(oldName string, v *yamlValue) (string, error) {
+	oldNameOf := map[string]string{}
+	return func(oldName string, v *yamlValue) (string, error) {
 		name := strings.ToLower(v.text)
 		switch {
-		case v.shape != scalar:
+		case v.kind != scalar:
 			return "", errors.New("expected the column's new name, or null if it was dropped")
 		case v.isEmpty():
 			return "", nil
-		case taken[name] != "":
-			return "", fmt.Errorf("%s is the new name of %s too; keep only one of the entries", v.text, taken[name])
+		case oldNameOf[name] != "":
+			return "", fmt.Errorf("%s is the new name of %s too; keep only one of the entries", v.text, oldNameOf[name])
 		}
 
-		taken[name] = old
+		oldNameOf[name] = oldName
 		return v.text, nil
 	}
 }

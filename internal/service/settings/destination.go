@@ -21,96 +21,96 @@ var connectionKeys = []string{"headers", "proxy", "allow", "ca", "cert", "key"}
 // Destinations returns the settings notify and heartbeat as targets that are named after their
 // keys. A setting that is not set is left out.
 func (c *Config) Destinations() (list []deliver.Spec) {
-	for _, r := range Rows(c.service) {
-		if r.Type != Destination {
+	for _, row := range Rows(c.service) {
+		if row.Type != Destination {
 			continue
 		}
-		if to := *r.Field(c).(*kind.Target); to != nil {
-			list = append(list, deliver.Spec{Name: r.Key, To: to})
+		if to := *row.Field(c).(*kind.Target); to != nil {
+			list = append(list, deliver.Spec{Name: row.Key, To: to})
 		}
 	}
 	return list
 }
 
-// takesCommand reports whether a Destination may be a command.
-func (r *Row) takesCommand() bool { return slices.Contains(r.TargetKeys, "command") }
+// allowsCommand reports whether a Destination may be a command.
+func (r *Row) allowsCommand() bool { return slices.Contains(r.TargetKeys, "command") }
 
 // decodeDestination validates the value of notify or heartbeat, and stores it in field.
-func (d *reader) destination(r *Row, v *value, field *kind.Target) error {
-	if d.Recorded(r.Key) {
+func (d *decoder) decodeDestination(row *Row, v *yamlValue, field *kind.Target) error {
+	if d.Recorded(row.Key) {
 		return nil // The service has recorded only a shortened form, which cannot be used.
 	}
 
-	read := d.destinationKeys
-	if v.shape == scalar {
-		read = d.destinationText
+	decode := d.decodeDestinationMapping
+	if v.kind == scalar {
+		decode = d.decodeDestinationText
 	}
-	to, err := read(r, v)
+	target, err := decode(row, v)
 	if err != nil {
 		return err
 	}
 
-	if hook, ok := to.(*webhook.Webhook); ok {
+	if hook, ok := target.(*webhook.Webhook); ok {
 		// Encoding is safe here, because no placeholder gets its value from an application's event.
 		hook.Slashes = webhook.EncodeSlashes
 	}
-	t := deliver.Spec{To: to}
-	if v.shape != scalar {
-		d.warnOfLiterals(r.Key, t)
-		d.warnOfRequests(r.Key, t)
+	spec := deliver.Spec{To: target}
+	if v.kind != scalar {
+		d.warnOfLiterals(row.Key, spec)
+		d.warnOfRequests(row.Key, spec)
 	}
 
-	*field = to
+	*field = target
 	return nil
 }
 
 // decodeDestinationMapping decodes a Destination that is written like a target. A list is short
 // for { command: LIST }.
-func (d *reader) destinationKeys(r *Row, v *value) (kind.Target, error) {
+func (d *decoder) decodeDestinationMapping(row *Row, v *yamlValue) (kind.Target, error) {
 	switch {
-	case v.shape == sequence && !r.takesCommand():
-		return nil, d.errorf(r.Key, "expected a URL, or a mapping with the key webhook")
-	case v.shape == sequence:
-		v = &value{shape: mapping, pairs: []pair{{position: d.given[r.Key].position, key: "command", value: v}}}
-	case isSplitReference(v):
-		return nil, d.errorf(r.Key, "%s", spaceAfterColon)
+	case v.kind == sequence && !row.allowsCommand():
+		return nil, d.errorf(row.Key, "expected a URL, or a mapping with the key webhook")
+	case v.kind == sequence:
+		v = &yamlValue{kind: mapping, pairs: []yamlPair{{position: d.raw[row.Key].position, key: "command", value: v}}}
+	case isReferenceWithSpace(v):
+		return nil, d.errorf(row.Key, "%s", spaceAfterColon)
 	}
 
-	if err := d.indexKeys(r.Key, v, r.TargetKeys); err != nil {
+	if err := d.indexTargetKeys(row.Key, v, row.TargetKeys); err != nil {
 		return nil, err
 	}
-	var t deliver.Spec
-	if err := d.readKeys(&t, r.Key, r.TargetKeys); err != nil {
+	var spec deliver.Spec
+	if err := d.decodeTargetKeys(&spec, row.Key, row.TargetKeys); err != nil {
 		return nil, err
 	}
 
-	if hook, ok := t.To.(*webhook.Webhook); ok && hook.URLs != nil {
-		return nil, d.errorf(keyBelow(r.Key, "webhook"), "expected one URL; only a target has URLs by type")
+	if hook, ok := spec.To.(*webhook.Webhook); ok && hook.URLs != nil {
+		return nil, d.errorf(keyBelow(row.Key, "webhook"), "expected one URL; only a target has URLs by type")
 	}
-	return t.To, d.checkTarget(r.Key, t)
+	return spec.To, d.checkTarget(row.Key, spec)
 }
 
 // decodeDestinationText decodes a Destination that is a URL or a command line. Its errors never
 // quote the text, because a mistyped URL still contains its secret.
-func (d *reader) destinationText(r *Row, v *value) (kind.Target, error) {
-	earlier := len(d.secrets)
-	text, err := d.recipient(v.text)
+func (d *decoder) decodeDestinationText(row *Row, v *yamlValue) (kind.Target, error) {
+	secretsBefore := len(d.secrets)
+	text, err := d.decodeRecipient(v.text)
 	if err != nil {
-		return nil, d.locate(r.Key, err)
+		return nil, d.settingError(row.Key, err)
 	}
 
-	if r.takesCommand() && !isHTTP(text) {
-		to, err := d.commandLine(r.Key, text)
+	if row.allowsCommand() && !isHTTP(text) {
+		to, err := d.decodeNotifyCommand(row.Key, text)
 		if err != nil {
-			return nil, d.locate(r.Key, err)
+			return nil, d.settingError(row.Key, err)
 		}
 		return to, nil
 	}
 
-	hook := &webhook.Webhook{URL: text, URLSecrets: d.secretsAfter(earlier)}
+	hook := &webhook.Webhook{URL: text, URLSecrets: d.secretsAfter(secretsBefore)}
 	var errs []error
 	for _, e := range kind.SettingErrors(hook.Check()) {
-		errs = append(errs, d.errorf(r.Key, "%s", e.Text))
+		errs = append(errs, d.errorf(row.Key, "%s", e.Text))
 	}
 	return hook, errors.Join(errs...)
 }
@@ -126,9 +126,9 @@ func isHTTP(text string) bool {
 // decodeNotifyCommand returns the command for a value of notify that is not a URL. It differs
 // from a target's command in two ways, on which existing installations rely: it runs in
 // outlog's working directory, and a line that SplitWords refuses is split at every space.
-func (d *reader) commandLine(key, text string) (kind.Target, error) {
-	words, refused := SplitWords(text)
-	if refused != nil {
+func (d *decoder) decodeNotifyCommand(key, text string) (kind.Target, error) {
+	words, splitErr := SplitWords(text)
+	if splitErr != nil {
 		words = strings.Fields(text)
 	}
 	if len(words) == 0 {
@@ -156,8 +156,8 @@ func (d *reader) commandLine(key, text string) (kind.Target, error) {
 		return nil, err
 	}
 
-	if refused != nil {
-		d.warnf(key, "%v; until then, the line is split at every space, and the program gets all other characters as typed", refused)
+	if splitErr != nil {
+		d.warnf(key, "%v; until then, the line is split at every space, and the program gets all other characters as typed", splitErr)
 	}
 	return &command.Command{Args: words}, nil
 }

@@ -56,25 +56,25 @@ func Errors(err error) (list []*Error) {
 func (c *Config) Errorf(key, format string, args ...any) error { return c.errorf(key, format, args...) }
 
 func (c *Config) errorf(key, format string, args ...any) *Error {
-	e := &Error{File: c.File, Key: key, Text: c.hideBraces(c.Redact(fmt.Sprintf(format, args...)))}
-	g := c.given[key]
-	if g != nil && g.by != "" {
-		e.File = g.by
+	e := &Error{File: c.File, Key: key, Text: c.maskBracesInSecrets(c.Redact(fmt.Sprintf(format, args...)))}
+	raw := c.raw[key]
+	if raw != nil && raw.setBy != "" {
+		e.File = raw.setBy
 		return e
 	}
-	if flag := flagOf(c.service, key); g == nil && c.File == "" && flag != "" {
+	if flag := flagOf(c.service, key); raw == nil && c.File == "" && flag != "" {
 		e.File = flag
 		return e
 	}
 
 	e.Text = key + ": " + e.Text
 	parent := key
-	for g == nil && strings.Contains(parent, ".") {
+	for raw == nil && strings.Contains(parent, ".") {
 		parent = parent[:strings.LastIndexByte(parent, '.')]
-		g = c.given[parent]
+		raw = c.raw[parent]
 	}
-	if g != nil {
-		e.Line, e.Column = g.line, g.column
+	if raw != nil {
+		e.Line, e.Column = raw.line, raw.column
 	}
 	return e
 }
@@ -92,45 +92,45 @@ func flagOf(s Service, key string) string {
 // synonyms maps keys of similar programs to the keys that outlog has for them.
 var synonyms = map[string]string{"url": "webhook", "db": "database", "targets": "deliver", "events": "types", "retries": "attempts", "batch_size": "batch"}
 
-// unknownKeyError returns the error for an entry whose key is not in valid. path is the full
+// unknownKeyError returns the error for an entry whose key is not in validKeys. path is the full
 // name of the key, such as deliver.crm.typs.
-func (c *Config) unknownKey(path string, p pair, valid []string) error {
+func (c *Config) unknownKeyError(path string, entry yamlPair, validKeys []string) error {
 	return &Error{
 		File:   c.File,
-		Line:   p.line,
-		Column: p.column,
+		Line:   entry.line,
+		Column: entry.column,
 		Key:    path,
-		Text:   "unknown key " + path + "; " + unknownKeyAdvice(path, p, valid),
+		Text:   "unknown key " + path + "; " + unknownKeyAdvice(path, entry, validKeys),
 	}
 }
 
 // unknownKeyAdvice says how to correct a key that is misspelled or wrongly indented.
-func unknownKeyAdvice(path string, p pair, valid []string) string {
-	section, child, hasDot := strings.Cut(p.key, ".")
-	if hasDot && slices.Contains(valid, section) {
+func unknownKeyAdvice(path string, entry yamlPair, validKeys []string) string {
+	section, child, hasDot := strings.Cut(entry.key, ".")
+	if hasDot && slices.Contains(validKeys, section) {
 		return fmt.Sprintf("write %s: on a line of its own, and indent %s below it", section, child)
 	}
 
-	suggestion := Nearest(p.key, valid)
-	isAtTopLevel := path == p.key
+	suggestion := Nearest(entry.key, validKeys)
+	isAtTopLevel := path == entry.key
 	isInTarget := strings.HasPrefix(path, deliverKey+".")
-	belongsAtTopLevel := !isAtTopLevel && slices.Contains(keysBelow(""), p.key)
+	belongsAtTopLevel := !isAtTopLevel && slices.Contains(keysBelow(""), entry.key)
 
 	switch {
 	case belongsAtTopLevel && (isInTarget || suggestion == ""):
-		return p.key + " is a top-level key, so remove its indentation"
-	case isAtTopLevel && slices.Contains(targetKeys(), p.key):
+		return entry.key + " is a top-level key, so remove its indentation"
+	case isAtTopLevel && slices.Contains(targetKeys(), entry.key):
 		return "it is a key of a target, so indent it below deliver and the target's name"
 	case suggestion != "":
 		return "did you mean " + suggestion + "?"
-	case isAtTopLevel && p.value.shape == mapping:
-		return "if it is a target, indent it below deliver; valid keys: " + strings.Join(valid, ", ")
+	case isAtTopLevel && entry.value.kind == mapping:
+		return "if it is a target, indent it below deliver; valid keys: " + strings.Join(validKeys, ", ")
 	}
-	return "valid keys: " + strings.Join(valid, ", ")
+	return "valid keys: " + strings.Join(validKeys, ", ")
 }
 
-// notATarget returns the error for an entry below deliver that is not a mapping.
-func (c *Config) notATarget(name string) error {
+// notATargetError returns the error for an entry below deliver that is not a mapping.
+func (c *Config) notATargetError(name string) error {
 	if slices.Contains(targetKeys(), name) {
 		return c.errorf(targetKey(name, ""), "this is a key of a target; indent it below the target's name, as in crm: { %s: ... }", name)
 	}
@@ -174,7 +174,7 @@ func Distance(a, b string) int {
 
 // maskBracesInSecrets masks any {text} that is part of a secret. A message would otherwise
 // quote that part as an unknown placeholder.
-func (c *Config) hideBraces(text string) string {
+func (c *Config) maskBracesInSecrets(text string) string {
 	for _, secret := range c.secrets {
 		if part := placeholder.FindUnknown(secret); part != "" {
 			text = strings.ReplaceAll(text, part, "{…} from a variable or a file")

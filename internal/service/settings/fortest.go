@@ -22,7 +22,7 @@ var (
 )
 
 // TestOptions selects one target of a project for the test helpers of the clients.
-type Test struct {
+type TestOptions struct {
 	// File and Target name the target. If Target is "", no file is read, and every event is sent.
 	File, Target string
 	// Origin replaces the scheme, host and port of a webhook. A target of another kind becomes a
@@ -32,7 +32,7 @@ type Test struct {
 	Secret string
 	// AllowMissingSecrets leaves out a URL, header or secret whose variable or file is missing. It
 	// is for tests that inspect the requests without passing them to the application.
-	Unsent bool
+	AllowMissingSecrets bool
 }
 
 // LoadTest returns the default settings of `outlog run`, with the tested target as the only
@@ -40,58 +40,58 @@ type Test struct {
 //
 // A test never captures tables. usesCapture reports whether the target would get events from a
 // captured table in production.
-func LoadTest(t Test) (c *Config, captures bool, err error) {
+func LoadTest(opts TestOptions) (c *Config, usesCapture bool, err error) {
 	c = newConfig(Run, "")
-	root := &value{shape: mapping}
-	target := &value{shape: mapping}
-	if t.Target != "" {
-		c.File = t.File
-		if root, target, err = findTarget(t.File, t.Target); err != nil {
+	root := &yamlValue{kind: mapping}
+	target := &yamlValue{kind: mapping}
+	if opts.Target != "" {
+		c.File = opts.File
+		if root, target, err = findTarget(opts.File, opts.Target); err != nil {
 			return nil, false, err
 		}
 	}
-	if t.Unsent {
+	if opts.AllowMissingSecrets {
 		c.dropUnavailable(target, "webhook", "headers", "secrets")
 	}
 
-	name := cmp.Or(t.Target, "test")
-	url, err := c.webhookAt(t.Origin, name, target.get("webhook"))
+	name := cmp.Or(opts.Target, "test")
+	url, err := c.replaceWebhookOrigin(opts.Origin, name, target.get("webhook"))
 	if err != nil {
 		return nil, false, err
 	}
 
 	// With a concurrency of 1, the contents of a batch do not depend on timing.
-	kept := only(target, testTargetKeys)
-	kept.pairs = append(kept.pairs,
-		pair{position: target.position, key: "webhook", value: url},
-		pair{key: "concurrency", value: &value{text: "1"}},
+	testTarget := filterKeys(target, testTargetKeys)
+	testTarget.pairs = append(testTarget.pairs,
+		yamlPair{position: target.position, key: "webhook", value: url},
+		yamlPair{key: "concurrency", value: &yamlValue{text: "1"}},
 	)
-	if t.Secret != "" {
-		kept.pairs = slices.DeleteFunc(kept.pairs, func(p pair) bool { return p.key == "secrets" })
-		c.given[targetKey(name, "secrets")] = &given{by: "the test's secret", value: &value{text: t.Secret, quoted: true}}
+	if opts.Secret != "" {
+		testTarget.pairs = slices.DeleteFunc(testTarget.pairs, func(p yamlPair) bool { return p.key == "secrets" })
+		c.raw[targetKey(name, "secrets")] = &rawSetting{setBy: "the test's secret", value: &yamlValue{text: opts.Secret, isQuoted: true}}
 	}
 
-	errs := c.index("", only(root, testKeys))
+	errs := c.indexSection("", filterKeys(root, testKeys))
 	for _, r := range Rows(Run) {
-		errs = append(errs, (&reader{Config: c}).read(r, r.name(), r.Field(c)))
+		errs = append(errs, (&decoder{Config: c}).decode(r, r.name(), r.Field(c)))
 	}
-	errs = append(errs, c.readTargets([]pair{{key: name, value: kept}}))
+	errs = append(errs, c.decodeTargets([]yamlPair{{key: name, value: testTarget}}))
 	if err := errors.Join(errs...); err != nil {
 		return c, false, err
 	}
-	return c, takesCapturedEvents(root, c.Targets[0].Types), nil
+	return c, matchesCapturedEvents(root, c.Targets[0].Types), nil
 }
 
 // matchesCapturedEvents reports whether a target's types match any event type of the file's
 // captured tables.
-func takesCapturedEvents(root *value, types []string) bool {
-	takes := typepattern.Matcher(types...)
-	for _, table := range cmp.Or(root.get(captureKey), &value{}).pairs {
+func matchesCapturedEvents(root *yamlValue, types []string) bool {
+	matches := typepattern.Matcher(types...)
+	for _, table := range cmp.Or(root.get(captureKey), &yamlValue{}).pairs {
 		spec := capture.Spec{Table: table.key}
 		if as := table.value.get("as"); as != nil {
 			spec.As = as.text
 		}
-		if slices.ContainsFunc(spec.EventTypes(), takes) {
+		if slices.ContainsFunc(spec.EventTypes(), matches) {
 			return true
 		}
 	}
@@ -100,38 +100,38 @@ func takesCapturedEvents(root *value, types []string) bool {
 
 // dropUnavailable removes each of the listed keys from a target if its value needs a missing
 // variable or file. Headers are removed one by one, so that the available ones stay.
-func (c *Config) dropUnavailable(target *value, keys ...string) {
+func (c *Config) dropUnavailable(target *yamlValue, keys ...string) {
 	if headers := target.get("headers"); headers != nil {
-		headers.pairs = slices.DeleteFunc(headers.pairs, func(p pair) bool { return c.isUnavailable(p.value) })
+		headers.pairs = slices.DeleteFunc(headers.pairs, func(entry yamlPair) bool { return c.isUnavailable(entry.value) })
 	}
-	target.pairs = slices.DeleteFunc(target.pairs, func(p pair) bool { return slices.Contains(keys, p.key) && c.isUnavailable(p.value) })
+	target.pairs = slices.DeleteFunc(target.pairs, func(entry yamlPair) bool { return slices.Contains(keys, entry.key) && c.isUnavailable(entry.value) })
 }
 
 // isUnavailable reports whether any part of a value needs a missing variable or file. The host
 // of a URL is ignored, because a test replaces it.
-func (c *Config) isUnavailable(v *value) bool {
-	d := &reader{Config: c, inFile: true}
-	read := d.expand
+func (c *Config) isUnavailable(v *yamlValue) bool {
+	d := &decoder{Config: c, inFile: true}
+	read := d.expandVariables
 	if isReference(v.text) {
-		read = d.resolve
+		read = d.resolveReference
 	}
 
 	_, err := read(urlOrigin.ReplaceAllString(v.text, ""))
 	return errors.As(err, new(unavailableError)) || slices.ContainsFunc(v.items, c.isUnavailable) ||
-		slices.ContainsFunc(v.pairs, func(p pair) bool { return c.isUnavailable(p.value) })
+		slices.ContainsFunc(v.pairs, func(entry yamlPair) bool { return c.isUnavailable(entry.value) })
 }
 
 // findTarget parses a file, and returns its root and the mapping of the named target.
-func findTarget(file, name string) (root, target *value, err error) {
-	text, err := readSmall(file)
+func findTarget(file, name string) (root, target *yamlValue, err error) {
+	text, err := readSmallFile(file)
 	if err != nil {
 		return nil, nil, err
 	}
-	if root, err = parse(file, text); err != nil {
+	if root, err = parseYAML(file, text); err != nil {
 		return nil, nil, err
 	}
 
-	targets := cmp.Or(root.get(deliverKey), &value{})
+	targets := cmp.Or(root.get(deliverKey), &yamlValue{})
 	if target = targets.get(name); target == nil {
 		var names []string
 		for _, p := range targets.pairs {
@@ -146,9 +146,9 @@ func findTarget(file, name string) (root, target *value, err error) {
 }
 
 // filterKeys returns a copy of a mapping that has only the listed keys.
-func only(v *value, keys []string) *value {
-	pairs := slices.DeleteFunc(slices.Clone(v.pairs), func(p pair) bool { return !slices.Contains(keys, p.key) })
-	return &value{shape: mapping, pairs: pairs}
+func filterKeys(v *yamlValue, keys []string) *yamlValue {
+	pairs := slices.DeleteFunc(slices.Clone(v.pairs), func(p yamlPair) bool { return !slices.Contains(keys, p.key) })
+	return &yamlValue{kind: mapping, pairs: pairs}
 }
 
 // urlOrigin matches a URL up to its path. Package url would escape the placeholders in the rest.
@@ -157,26 +157,26 @@ var urlOrigin = regexp.MustCompile(`^\w+://[^/?#]*`)
 // replaceWebhookOrigin returns a target's URL with its scheme, host and port replaced by
 // origin. url may be one URL, a mapping from event types to URLs, or nil if the target is not a
 // webhook.
-func (c *Config) webhookAt(origin, name string, url *value) (*value, error) {
-	if url == nil || url.shape != mapping {
+func (c *Config) replaceWebhookOrigin(origin, name string, url *yamlValue) (*yamlValue, error) {
+	if url == nil || url.kind != mapping {
 		path, err := c.webhookPath(name, url)
-		return &value{text: origin + path}, err
+		return &yamlValue{text: origin + path}, err
 	}
 
-	byType := &value{shape: mapping}
-	for _, p := range url.pairs {
-		path, err := c.webhookPath(name, p.value)
+	byType := &yamlValue{kind: mapping}
+	for _, entry := range url.pairs {
+		path, err := c.webhookPath(name, entry.value)
 		if err != nil {
 			return nil, err
 		}
-		p.value = &value{text: origin + path}
-		byType.pairs = append(byType.pairs, p)
+		entry.value = &yamlValue{text: origin + path}
+		byType.pairs = append(byType.pairs, entry)
 	}
 	return byType, nil
 }
 
 // webhookPath returns the path and query of a target's URL, in the syntax of the file.
-func (c *Config) webhookPath(name string, url *value) (string, error) {
+func (c *Config) webhookPath(name string, url *yamlValue) (string, error) {
 	if url == nil {
 		return "", nil
 	}
@@ -189,7 +189,7 @@ func (c *Config) webhookPath(name string, url *value) (string, error) {
 	urlError := func(text string) error {
 		return &Error{File: c.File, Line: url.line, Column: url.column, Key: targetKey(name, "webhook"), Text: text}
 	}
-	resolved, err := (&reader{Config: c, inFile: true}).recipient(url.text)
+	resolved, err := (&decoder{Config: c, inFile: true}).decodeRecipient(url.text)
 	if err != nil {
 		return "", urlError(err.Error())
 	}

@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"maps"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -42,9 +40,9 @@ type origins struct {
 	service Service
 	// raw holds everything that the user has set, by full key. It also has entries for sections,
 	// targets and single headers, so that errors can point to their lines.
-	given map[string]*given
+	raw map[string]*rawSetting
 	// expansions maps each ${NAME} that the file uses to its value.
-	expanded map[string]string
+	expansions map[string]string
 	// secrets holds every token, and every value that was read from a variable or a file.
 	secrets []string
 	// overrides holds the values of flags and variables.
@@ -52,20 +50,20 @@ type origins struct {
 }
 
 // rawSetting is a value as the user wrote it, before it is decoded.
-type given struct {
+type rawSetting struct {
 	position        // The position of the key, if the value is from the file.
-	by       string // The flag or variable that set the value. It is empty for the file.
-	value    *value
+	setBy    string // The flag or variable that set the value. It is empty for the file.
+	value    *yamlValue
 }
 
 // newConfig returns a Config in which nothing is set.
 func newConfig(service Service, file string) *Config {
 	return &Config{origins: origins{
-		File:      file,
-		service:   service,
-		given:     map[string]*given{},
-		expanded:  map[string]string{},
-		overrides: map[*Row][]string{},
+		File:       file,
+		service:    service,
+		raw:        map[string]*rawSetting{},
+		expansions: map[string]string{},
+		overrides:  map[*Row][]string{},
 	}}
 }
 
@@ -74,28 +72,28 @@ func (c *Config) Service() Service { return c.service }
 
 // Given reports whether a key, or any key below it, was set by the file, a variable or a flag.
 func (c *Config) Given(key string) bool {
-	for name, g := range c.given {
+	for name, raw := range c.raw {
 		isKeyOrChild := name == key || strings.HasPrefix(name, key+".")
-		if isKeyOrChild && g.value.shape != mapping {
+		if isKeyOrChild && raw.value.kind != mapping {
 			return true
 		}
 	}
 	return false
 }
 
-// maxFile limits the configuration file and files with secrets, so that a wrong path cannot
+// maxFileBytes limits the configuration file and files with secrets, so that a wrong path cannot
 // exhaust memory.
-const maxFile = 1 << 20
+const maxFileBytes = 1 << 20
 
-func readSmall(path string) ([]byte, error) {
+func readSmallFile(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
 
-	text, err := io.ReadAll(io.LimitReader(f, maxFile+1))
-	if len(text) > maxFile {
+	text, err := io.ReadAll(io.LimitReader(f, maxFileBytes+1))
+	if len(text) > maxFileBytes {
 		return nil, fmt.Errorf("%s is larger than 1 MiB; check that it is the right file", path)
 	}
 	return text, err
@@ -109,17 +107,17 @@ func Load(in Input) (*Config, error) {
 	c := newConfig(in.Service, in.File)
 
 	var errs []error
-	var targets []pair
+	var targets []yamlPair
 	if in.File != "" {
-		text, err := readSmall(in.File)
+		text, err := readSmallFile(in.File)
 		if err != nil {
 			return nil, err
 		}
-		root, err := parse(in.File, text)
+		root, err := parseYAML(in.File, text)
 		if err != nil {
 			return nil, err
 		}
-		if root.shape != mapping {
+		if root.kind != mapping {
 			return nil, &Error{
 				File:   in.File,
 				Line:   root.line,
@@ -128,33 +126,33 @@ func Load(in Input) (*Config, error) {
 			}
 		}
 
-		errs = c.index("", root)
+		errs = c.indexSection("", root)
 		if v := root.get(deliverKey); v != nil {
 			targets = v.pairs
 		}
 	}
 
 	if in.Only == nil || in.Variables {
-		c.override(in)
+		c.applyOverrides(in)
 	}
 	if in.Only != nil {
-		return c, c.readOnly(in.Only)
+		return c, c.decodeOnly(in.Only)
 	}
 
 	for _, r := range Rows(c.service) {
-		errs = append(errs, (&reader{Config: c}).read(r, r.name(), r.Field(c)))
+		errs = append(errs, (&decoder{Config: c}).decode(r, r.name(), r.Field(c)))
 	}
-	errs = append(errs, c.readTargets(targets), c.finish())
-	c.warn()
+	errs = append(errs, c.decodeTargets(targets), c.finalize())
+	c.addWarnings()
 	return c, errors.Join(errs...)
 }
 
 // decodeOnly decodes the settings that have one of the keys.
-func (c *Config) readOnly(keys []string) error {
+func (c *Config) decodeOnly(keys []string) error {
 	var errs []error
-	for _, r := range Rows(c.service) {
-		if slices.Contains(keys, r.Key) {
-			errs = append(errs, (&reader{Config: c}).read(r, r.Key, r.Field(c)))
+	for _, row := range Rows(c.service) {
+		if slices.Contains(keys, row.Key) {
+			errs = append(errs, (&decoder{Config: c}).decode(row, row.Key, row.Field(c)))
 		}
 	}
 	return errors.Join(errs...)
@@ -163,32 +161,32 @@ func (c *Config) readOnly(keys []string) error {
 // indexSection stores the entries of a mapping and of its subsections in c.raw, and returns an
 // error for each unknown key. The section "" is the top level. Top-level keys that begin with
 // x- are ignored, so that they can hold YAML anchors.
-func (c *Config) index(section string, v *value) (errs []error) {
-	valid := keysBelow(section)
-	for _, p := range v.pairs {
-		key := strings.TrimPrefix(section+"."+p.key, ".")
+func (c *Config) indexSection(section string, v *yamlValue) (errs []error) {
+	validKeys := keysBelow(section)
+	for _, entry := range v.pairs {
+		key := strings.TrimPrefix(section+"."+entry.key, ".")
 		if section == "" && strings.HasPrefix(key, "x-") {
 			continue
 		}
 
-		if !slices.Contains(valid, p.key) {
-			errs = append(errs, c.unknownKey(key, p, valid))
+		if !slices.Contains(validKeys, entry.key) {
+			errs = append(errs, c.unknownKeyError(key, entry, validKeys))
 			continue
 		}
-		if p.value.isEmpty() {
+		if entry.value.isEmpty() {
 			continue
 		}
-		c.given[key] = &given{position: p.position, value: p.value}
+		c.raw[key] = &rawSetting{position: entry.position, value: entry.value}
 
 		isSection := len(keysBelow(key)) > 0
 		needsMapping := isSection || key == deliverKey
 		switch {
-		case key == deliverKey && p.value.shape == sequence:
+		case key == deliverKey && entry.value.kind == sequence:
 			errs = append(errs, c.errorf(key, "targets are not a list; write each name as a key without a dash, as in crm: { webhook: URL }"))
-		case needsMapping && p.value.shape != mapping:
+		case needsMapping && entry.value.kind != mapping:
 			errs = append(errs, c.errorf(key, "%v", errNotMapping))
 		case isSection:
-			errs = append(errs, c.index(key, p.value)...)
+			errs = append(errs, c.indexSection(key, entry.value)...)
 		}
 	}
 	return errs
@@ -197,31 +195,31 @@ func (c *Config) index(section string, v *value) (errs []error) {
 // applyOverrides replaces the file's values with those from outside the file. A flag wins over
 // a variable, and a variable over the service's recorded overrides. An empty value counts as
 // not set.
-func (c *Config) override(in Input) {
-	for _, r := range Rows(c.service) {
-		by, texts := "--"+r.Flag, in.Flags[r.Flag]
-		if variable := r.Variable(c.service); len(texts) == 0 && variable != "" {
-			by, texts = variable, []string{os.Getenv(variable)}
-			if r.List {
+func (c *Config) applyOverrides(in Input) {
+	for _, row := range Rows(c.service) {
+		setBy, texts := "--"+row.Flag, in.Flags[row.Flag]
+		if variable := row.Variable(c.service); len(texts) == 0 && variable != "" {
+			setBy, texts = variable, []string{os.Getenv(variable)}
+			if row.List {
 				texts = strings.Split(texts[0], ",")
 			}
 		}
 		if allEmpty(texts) {
-			by, texts = "--"+r.Flag+ofTheService, in.Started[r.Flag]
+			setBy, texts = "--"+row.Flag+recordedSuffix, in.Started[row.Flag]
 		}
 		if allEmpty(texts) {
 			continue
 		}
 
-		c.overrides[r] = texts
-		v := &value{text: texts[len(texts)-1], quoted: true}
-		if r.List {
-			v = &value{shape: sequence}
+		c.overrides[row] = texts
+		v := &yamlValue{text: texts[len(texts)-1], isQuoted: true}
+		if row.List {
+			v = &yamlValue{kind: sequence}
 			for _, text := range texts {
-				v.items = append(v.items, &value{text: text, quoted: true})
+				v.items = append(v.items, &yamlValue{text: text, isQuoted: true})
 			}
 		}
-		c.given[r.name()] = &given{by: by, value: v}
+		c.raw[row.name()] = &rawSetting{setBy: setBy, value: v}
 	}
 
 	c.shareCredentials()
@@ -230,12 +228,12 @@ func (c *Config) override(in Input) {
 func allEmpty(texts []string) bool { return strings.Join(texts, "") == "" }
 
 // recordedSuffix follows the name of a flag whose value comes from Input.ServiceOverrides.
-const ofTheService = " of the service"
+const recordedSuffix = " of the service"
 
 // IsRecorded reports whether a setting comes from Input.ServiceOverrides. URLs and commands are
 // shortened there, because they may contain secrets.
 func (c *Config) Recorded(key string) bool {
-	return c.given[key] != nil && strings.HasSuffix(c.given[key].by, ofTheService)
+	return c.raw[key] != nil && strings.HasSuffix(c.raw[key].setBy, recordedSuffix)
 }
 
 // HiddenSecret replaces the value of a secret in the result of Overrides.
@@ -244,21 +242,21 @@ const Hidden = "(hidden-secret-value)"
 // Overrides returns the settings that were given by flags and variables, by flag name, in a form
 // that can be stored: without secrets, and with absolute paths.
 func (c *Config) Overrides() map[string][]string {
-	all := map[string][]string{}
-	for r, texts := range c.overrides {
+	byFlag := map[string][]string{}
+	for row, texts := range c.overrides {
 		for _, text := range texts {
-			switch r.Type {
+			switch row.Type {
 			case Secret:
 				text = Hidden
 			case Path, File:
 				text = platform.Absolute(text)
 			default:
-				text = r.hide(text, false)
+				text = row.maskSecrets(text, false)
 			}
-			all[r.Flag] = append(all[r.Flag], text)
+			byFlag[row.Flag] = append(byFlag[row.Flag], text)
 		}
 	}
-	return all
+	return byFlag
 }
 
 // shareCredentials applies the --nats flags to each NATS connection of the node. The file has
@@ -266,10 +264,10 @@ func (c *Config) Overrides() map[string][]string {
 // set of flags.
 func (c *Config) shareCredentials() {
 	// With --collect, --nats-url names the servers to collect from, and not those of the stream.
-	if g := c.given["--collect"]; g != nil {
-		if on, _ := parseBool(g.value.text); on && c.overridden("nats.url") {
-			c.given["collect.url"] = c.given["nats.url"]
-			delete(c.given, "nats.url")
+	if raw := c.raw["--collect"]; raw != nil {
+		if on, _ := parseBool(raw.value.text); on && c.isOverridden("nats.url") {
+			c.raw["collect.url"] = c.raw["nats.url"]
+			delete(c.raw, "nats.url")
 		}
 	}
 
@@ -280,39 +278,39 @@ func (c *Config) shareCredentials() {
 	for _, field := range []string{"creds", "token", "ca", "cert", "key"} {
 		key := "nats." + field
 		protectsEmbeddedServer := isListening && field != "creds"
-		if !c.overridden(key) || protectsEmbeddedServer {
+		if !c.isOverridden(key) || protectsEmbeddedServer {
 			continue
 		}
 
 		// A join token supplies the hub's URL and the login, so only the TLS flags apply there.
 		isTLS := field != "creds" && field != "token"
-		g := c.given[key]
+		raw := c.raw[key]
 		for _, section := range []string{"upstream", "collect"} {
 			isForHub := section == "upstream" && joinsHub && isTLS
 			if !isForHub && !c.Given(section+".url") {
 				continue
 			}
-			c.given[section+"."+field] = g
+			c.raw[section+"."+field] = raw
 			if !hasExternalStream {
-				delete(c.given, key)
+				delete(c.raw, key)
 			}
 		}
 	}
 }
 
-// overridden reports whether a flag or variable sets a key.
-func (c *Config) overridden(key string) bool { return c.given[key] != nil && c.given[key].by != "" }
+// isOverridden reports whether a flag or variable sets a key.
+func (c *Config) isOverridden(key string) bool { return c.raw[key] != nil && c.raw[key].setBy != "" }
 
 // finalize normalizes and validates the fields for which the type of their row is not enough.
-func (c *Config) finish() error {
+func (c *Config) finalize() error {
 	c.Synchronous = strings.ToUpper(c.Synchronous)
-	if section := c.given["collect"]; section != nil && len(section.value.pairs) > 0 {
+	if section := c.raw["collect"]; section != nil && len(section.value.pairs) > 0 {
 		c.Collects = true
 	}
 
 	if new(slog.Level).UnmarshalText([]byte(c.LogLevel)) != nil {
 		e := c.errorf("log_level", "must be debug, info, warn or error")
-		e.Usage = c.overridden("log_level")
+		e.Usage = c.isOverridden("log_level")
 		return e
 	}
 	return nil
@@ -322,75 +320,4 @@ func (c *Config) finish() error {
 func (c *Config) Level() (level slog.Level) {
 	_ = level.UnmarshalText([]byte(c.LogLevel)) // Load has validated the text.
 	return level
-}
-
-// fewMinutes matches a number of minutes that was probably meant as months.
-var fewMinutes = regexp.MustCompile(`^([12]?\d|3[0-6]) ?m$`)
-
-// addWarnings warns of likely mistakes outside the targets.
-func (c *Config) warn() {
-	if g := c.given["retention"]; g != nil && fewMinutes.MatchString(g.value.text) {
-		n := int(c.Retention.Minutes())
-		c.warnf("retention", "%s means minutes, not months; write %dd if you meant months, or %dmin to silence this warning", g.value.text, 30*n, n)
-	}
-
-	c.warnOfReusedToken("read_token", c.Access.ReadToken)
-	c.warnOfReusedToken("post_token", c.PostToken)
-	c.warnOfUnknownVariables()
-	c.warnOfServeVariables()
-}
-
-// warnOfReusedToken warns if a restricted token is the same as the token that allows
-// everything.
-func (c *Config) warnOfReusedToken(key, token string) {
-	isKnown := token != "" && token != Hidden
-	if isKnown && token == c.Access.Token {
-		c.warnf(key, "it has the same value as token, so it allows everything; use a different value")
-	}
-}
-
-// warnOfUnknownVariables warns of each OUTLOG_RUN_ variable that belongs to no setting.
-func (c *Config) warnOfUnknownVariables() {
-	for _, entry := range os.Environ() {
-		name, _, _ := strings.Cut(entry, "=")
-		isRead := slices.ContainsFunc(Rows(Run), func(r *Row) bool { return r.Variable(Run) == name })
-		if c.service == Run && strings.HasPrefix(name, "OUTLOG_RUN_") && !isRead {
-			c.Warnings = append(c.Warnings, "outlog does not read "+name+"; "+suggestVariable(name))
-		}
-	}
-}
-
-// warnOfServeVariables warns of a variable that only `outlog serve` reads, if the user probably
-// meant it for the same setting of `outlog run`.
-func (c *Config) warnOfServeVariables() {
-	for _, r := range Rows(c.service) {
-		variable := r.Variable(Serve)
-		isInBothServices := r.Only == ""
-		isIgnored := variable != "" && variable != r.Variable(c.service)
-		if isInBothServices && isIgnored && os.Getenv(variable) != "" && !c.Given(r.Key) {
-			warning := fmt.Sprintf("%s applies only to outlog serve; for outlog run, set %s or the key %s", variable, r.Variable(Run), r.Key)
-			c.Warnings = append(c.Warnings, warning)
-		}
-	}
-}
-
-func (c *Config) warnf(key, format string, args ...any) {
-	c.Warnings = append(c.Warnings, c.errorf(key, format, args...).Error())
-}
-
-// suggestVariable returns advice for an unknown variable that begins with OUTLOG_RUN_.
-func suggestVariable(name string) string {
-	// The user may have derived the name from either the flag or the key.
-	variables := map[string]string{}
-	for _, r := range Rows(Run) {
-		if v := r.Variable(Run); v != "" {
-			variables[strings.ReplaceAll(r.Flag, "-", "_")] = v
-			variables[r.name()] = v
-		}
-	}
-
-	if near := Nearest(strings.TrimPrefix(name, "OUTLOG_RUN_"), slices.Sorted(maps.Keys(variables))); near != "" {
-		return "did you mean " + variables[near] + "?"
-	}
-	return "`outlog run --help` lists the variables"
 }

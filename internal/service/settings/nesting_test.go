@@ -19,12 +19,12 @@ func TestNestingIsLimited(t *testing.T) {
 			return text
 		},
 	} {
-		_, err := parse("outlog.yaml", []byte(nested(maxNesting)))
+		_, err := parseYAML("outlog.yaml", []byte(nested(maxNesting)))
 		require.NoError(t, err, name)
-		_, err = parse("outlog.yaml", []byte(nested(maxNesting+1)))
+		_, err = parseYAML("outlog.yaml", []byte(nested(maxNesting+1)))
 		require.ErrorContains(t, err, "nested more than 200 levels", name)
 	}
 
-	_, err := parse("outlog.yaml", []byte(strings.Repeat("- a: [{b: '[['}] # [\n  c:\n    - 1\n", 500)))
+	_, err := parseYAML("outlog.yaml", []byte(strings.Repeat("- a: [{b: '[['}] # [\n  c:\n    - 1\n", 500)))
 	require.NoError(t, err, "a long file is not deep")
 }

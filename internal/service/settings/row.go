@@ -57,21 +57,21 @@ type Row struct {
 	// Flag is the flag's name without dashes. It is empty if there is only a key.
 	Flag string
 	// Placeholder stands for the flag's value in --help.
-	Arg string
+	Placeholder string
 	// Only limits the setting to one service. If it is empty, both services have the setting.
 	Only Service
 
 	// SharedVariable makes run read OUTLOG_FLAG, as serve does, instead of OUTLOG_RUN_FLAG. Never
 	// set it on an existing row: a variable that was meant for serve would begin to change
 	// installations of run.
-	Shared bool
+	SharedVariable bool
 	// NoVariable is for flags that apply to a single start.
 	NoVariable bool
 	// AllowsReference lets the flag and the variable of a Secret be file:PATH or env:NAME too.
 	// Never set it on an existing row, because a user's secret may begin with such a prefix.
-	Indirect bool
+	AllowsReference bool
 	// AllowsGlob lets a Path contain *.
-	Pattern bool
+	AllowsGlob bool
 
 	Type Type
 	// List allows several values of Type. The field is then a []string.
@@ -89,7 +89,7 @@ type Row struct {
 	// Default is written like a value in the file, and is stored in the field.
 	Default string
 	// DefaultHelp describes the default for people if Default is empty, and the field stays zero.
-	Otherwise string
+	DefaultHelp string
 
 	// Help consists of whole sentences.
 	Help string
@@ -97,16 +97,16 @@ type Row struct {
 	// Field returns a pointer to the field that receives the value.
 	Field func(*Config) any
 	// CaptureField replaces Field in the rows of a captured table.
-	Table func(*capture.Spec) any
+	CaptureField func(*capture.Spec) any
 
 	// The remaining fields are for the settings of targets, which a reload can change.
 
 	// TargetField replaces Field. It may also return a func(string) error that parses the value.
-	Target func(*deliver.Spec) any
+	TargetField func(*deliver.Spec) any
 	// MappingField lets the value also be a mapping, and returns the field for that form.
-	Mapping func(*deliver.Spec) *map[string]string
+	MappingField func(*deliver.Spec) *map[string]string
 	// NewTarget is set if the key selects a kind of target. Each target has exactly one such key.
-	New func(dir string) kind.Target
+	NewTarget func(dir string) kind.Target
 	// Kinds lists the kinds of target that have the setting. If it is nil, all kinds have it.
 	Kinds []string
 }
@@ -130,7 +130,7 @@ func (r *Row) Variable(s Service) string {
 	switch {
 	case r.Flag == "", r.NoVariable, isForOtherService:
 		return ""
-	case s == Serve || r.Shared:
+	case s == Serve || r.SharedVariable:
 		return "OUTLOG_" + name
 	}
 	return "OUTLOG_RUN_" + name
@@ -141,7 +141,7 @@ func (r *Row) name() string { return cmp.Or(r.Key, "--"+r.Flag) }
 
 // appliesTo reports whether a kind of target has the setting.
 func (r *Row) appliesTo(kind string) bool {
-	if r.New != nil {
+	if r.NewTarget != nil {
 		return r.Key == kind
 	}
 	return r.Kinds == nil || slices.Contains(r.Kinds, kind)
@@ -149,15 +149,15 @@ func (r *Row) appliesTo(kind string) bool {
 
 // usesMappingField reports whether the row allows a mapping and the user has written one. raw
 // is nil if the key is not set.
-func (r *Row) isMapping(g *given) bool {
-	return r.Mapping != nil && g != nil && g.value.shape == mapping && !isSplitReference(g.value)
+func (r *Row) usesMappingField(raw *rawSetting) bool {
+	return r.MappingField != nil && raw != nil && raw.value.kind == mapping && !isReferenceWithSpace(raw.value)
 }
 
 // Range describes the allowed values in words, or returns "".
 func (r *Row) Range() (text string) {
 	switch {
 	case len(r.Values) > 0:
-		return either(r.Values)
+		return joinWithOr(r.Values)
 	case r.Min != "" && r.Max != "":
 		text = r.Min + " to " + r.Max
 	case r.Min != "":
@@ -169,8 +169,8 @@ func (r *Row) Range() (text string) {
 	return text
 }
 
-// either joins words as "a, b or c".
-func either(words []string) string {
+// joinWithOr joins words as "a, b or c".
+func joinWithOr(words []string) string {
 	last := len(words) - 1
 	if last == 0 {
 		return words[0]

@@ -10,22 +10,22 @@ type object = map[string]any
 
 // Schema returns the JSON Schema of outlog.yaml, for editors.
 func Schema() string {
-	root := section()
-	for _, r := range Rows(Run) {
-		if r.Key == "" {
+	root := newSectionSchema()
+	for _, row := range Rows(Run) {
+		if row.Key == "" {
 			continue
 		}
 
 		properties := root["properties"].(object)
-		key := r.Key
-		if name, below, ok := strings.Cut(key, "."); ok {
+		key := row.Key
+		if name, child, ok := strings.Cut(key, "."); ok {
 			if properties[name] == nil {
-				properties[name] = section()
+				properties[name] = newSectionSchema()
 			}
 			properties = properties[name].(object)["properties"].(object)
-			key = below
+			key = child
 		}
-		properties[key] = r.schema()
+		properties[key] = row.schema()
 	}
 
 	root["properties"].(object)[deliverKey] = object{
@@ -47,26 +47,26 @@ func Schema() string {
 }
 
 // newSectionSchema returns the schema of a mapping, to which the caller adds the allowed keys.
-func section() object {
+func newSectionSchema() object {
 	return object{"type": []string{"object", "null"}, "additionalProperties": false, "properties": object{}}
 }
 
 // targetSchema returns the schema of a target that is limited to the given keys. Exactly one
 // key that selects a kind of target must be set.
 func targetSchema(keys []string) object {
-	target := section()
+	target := newSectionSchema()
 	var kinds []object
 	for i := range targetTable {
-		r := &targetTable[i]
-		if !slices.Contains(keys, r.Key) {
+		row := &targetTable[i]
+		if !slices.Contains(keys, row.Key) {
 			continue
 		}
-		if properties := target["properties"].(object); properties[r.Key] == nil {
-			properties[r.Key] = r.schema()
+		if properties := target["properties"].(object); properties[row.Key] == nil {
+			properties[row.Key] = row.schema()
 		}
-		if r.New != nil {
+		if row.NewTarget != nil {
 			isSet := object{"not": object{"enum": []any{nil, "", false, "no", "off"}}}
-			kinds = append(kinds, object{"required": []string{r.Key}, "properties": object{r.Key: isSet}})
+			kinds = append(kinds, object{"required": []string{row.Key}, "properties": object{row.Key: isSet}})
 		}
 	}
 
@@ -99,9 +99,9 @@ func (r *Row) schema() object {
 		}
 	case Int:
 		number := object{"type": "integer"}
-		for limit, written := range map[string]string{"minimum": r.Min, "maximum": r.Max} {
-			if n, ok := r.parseBound(written); ok && r.Off == "" {
-				number[limit] = n
+		for keyword, bound := range map[string]string{"minimum": r.Min, "maximum": r.Max} {
+			if n, ok := r.parseBound(bound); ok && r.Off == "" {
+				number[keyword] = n
 			}
 		}
 		forms = []object{number, pattern(`^[-+]?\d`), variable}
@@ -111,7 +111,7 @@ func (r *Row) schema() object {
 		forms = []object{text, words}
 	case Destination:
 		forms = []object{text, targetSchema(r.TargetKeys)}
-		if r.takesCommand() {
+		if r.allowsCommand() {
 			forms = append(forms, words)
 		}
 	case Headers, Renames, Queries:
@@ -127,7 +127,7 @@ func (r *Row) schema() object {
 		}
 		forms = []object{{"type": "object", "additionalProperties": object{"anyOf": []object{text, constant}}}}
 	case Tables:
-		table := section()
+		table := newSectionSchema()
 		for i := range captureTable {
 			table["properties"].(object)[captureTable[i].Key] = captureTable[i].schema()
 		}
@@ -138,7 +138,7 @@ func (r *Row) schema() object {
 		forms = []object{text}
 	}
 
-	if r.Mapping != nil {
+	if r.MappingField != nil {
 		forms = append(forms, object{"type": "object", "additionalProperties": text})
 	}
 	if r.List {
@@ -154,8 +154,8 @@ func (r *Row) Description() string {
 	if allowed := r.Range(); allowed != "" {
 		text += " Allowed: " + allowed + "."
 	}
-	if usual := r.Default + r.Otherwise; usual != "" {
-		text += " Default: " + usual + "."
+	if defaultText := r.Default + r.DefaultHelp; defaultText != "" {
+		text += " Default: " + defaultText + "."
 	}
 	return text
 }

@@ -15,35 +15,35 @@ import (
 type unavailableError struct{ error }
 
 var (
-	expansion    = regexp.MustCompile(`\$\$\{|\$\{[^}]*\}?`)
-	variableName = regexp.MustCompile(`^\$\{([A-Za-z_]\w*)\}$`)
+	variableOrEscape = regexp.MustCompile(`\$\$\{|\$\{[^}]*\}?`)
+	variableName     = regexp.MustCompile(`^\$\{([A-Za-z_]\w*)\}$`)
 	// prefixedReference matches "Bearer env:TOKEN".
 	prefixedReference = regexp.MustCompile(`^(\w+ )(env|file):(\S+)$`)
 )
 
 // expandVariables replaces each ${NAME} with the environment variable, and the escape $${ with
 // ${. It does not change the value of a flag or variable, which the shell has already expanded.
-func (d *reader) expand(text string) (_ string, err error) {
+func (d *decoder) expandVariables(text string) (_ string, err error) {
 	if !d.inFile {
 		return text, nil
 	}
 
-	expanded := expansion.ReplaceAllStringFunc(text, func(found string) string {
-		if found == "$${" {
+	expanded := variableOrEscape.ReplaceAllStringFunc(text, func(match string) string {
+		if match == "$${" {
 			return "${"
 		}
-		name := variableName.FindStringSubmatch(found)
+		name := variableName.FindStringSubmatch(match)
 		if name == nil {
 			err = errors.New("invalid variable; write ${NAME} without a default value, or $${ for the text ${")
 			return ""
 		}
 
-		value, unset := d.variable(name[1])
-		if unset != nil {
-			err = unset
+		value, readErr := d.readVariable(name[1])
+		if readErr != nil {
+			err = readErr
 			return ""
 		}
-		d.expanded[found] = value
+		d.expansions[match] = value
 		return value
 	})
 	return expanded, err
@@ -51,7 +51,7 @@ func (d *reader) expand(text string) (_ string, err error) {
 
 // readVariable returns an environment variable, and remembers its value as a secret. An empty
 // variable counts as not set.
-func (d *reader) variable(name string) (string, error) {
+func (d *decoder) readVariable(name string) (string, error) {
 	value := os.Getenv(name)
 	if value == "" {
 		return "", unavailableError{fmt.Errorf("the environment variable %s is not set; set it before outlog starts, which reads no .env file", name)}
@@ -64,8 +64,8 @@ func isReference(text string) bool {
 	return strings.HasPrefix(text, "env:") || strings.HasPrefix(text, "file:")
 }
 
-// resolve returns the value of env:NAME or file:PATH.
-func (d *reader) resolve(reference string) (string, error) {
+// resolveReference returns the value of env:NAME or file:PATH.
+func (d *decoder) resolveReference(reference string) (string, error) {
 	kind, name, _ := strings.Cut(reference, ":")
 	switch {
 	case name == "":
@@ -75,26 +75,26 @@ func (d *reader) resolve(reference string) (string, error) {
 	case kind == "env" && name[0] == '$':
 		return "", errors.New("write either env:NAME or ${NAME}, not both")
 	case kind == "env":
-		return d.variable(name)
+		return d.readVariable(name)
 	}
 
 	return d.readSecretFile(name)
 }
 
 // readSecretFile returns the trimmed text of a file, and remembers it as a secret.
-func (d *reader) readSecretFile(name string) (string, error) {
-	path, err := d.expand(name)
+func (d *decoder) readSecretFile(name string) (string, error) {
+	path, err := d.expandVariables(name)
 	if err != nil {
 		return "", err
 	}
-	text, err := readSmall(d.relative(path))
+	text, err := readSmallFile(d.resolvePath(path))
 	if err != nil {
 		if errors.Is(err, os.ErrPermission) {
 			err = unavailableError{err}
-		} else if isEscaped(d.relative(path)) {
-			err = errEscaped
-		} else if errors.Is(err, os.ErrNotExist) && notAPath.MatchString(path) {
-			err = errNotAPath
+		} else if isMangledByEscapes(d.resolvePath(path)) {
+			err = errMangledPath
+		} else if errors.Is(err, os.ErrNotExist) && unexpandedPath.MatchString(path) {
+			err = errUnexpandedPath
 		}
 		return "", err
 	}
@@ -114,13 +114,13 @@ func (d *reader) readSecretFile(name string) (string, error) {
 
 // decodeSecret returns the value of a secret. outlog.yaml may only refer to a variable or a
 // file, and never contain the secret itself, because people copy, commit and share outlog.yaml.
-func (d *reader) secret(text string) (string, error) {
+func (d *decoder) decodeSecret(text string) (string, error) {
 	if !d.inFile {
 		d.secrets = append(d.secrets, text)
 		return text, nil
 	}
 	if isReference(text) {
-		return d.resolve(text)
+		return d.resolveReference(text)
 	}
 
 	if match := prefixedReference.FindStringSubmatch(text); match != nil {
@@ -135,27 +135,27 @@ func (d *reader) secret(text string) (string, error) {
 	if !hasVariable {
 		return "", errors.New("secrets are not allowed in this file; write ${NAME} or env:NAME for an environment variable, or file:PATH")
 	}
-	return d.expand(text)
+	return d.expandVariables(text)
 }
 
 // decodeRecipient returns a URL or a command line. It expands variables everywhere in a URL,
 // but only in the first word of a command line.
-func (d *reader) recipient(text string) (string, error) {
+func (d *decoder) decodeRecipient(text string) (string, error) {
 	if isReference(text) {
-		return d.resolve(text)
+		return d.resolveReference(text)
 	}
 
-	first, _, _ := strings.Cut(text, " ")
-	if strings.Contains(first, "://") {
-		return d.expand(text)
+	firstWord, _, _ := strings.Cut(text, " ")
+	if strings.Contains(firstWord, "://") {
+		return d.expandVariables(text)
 	}
-	expanded, err := d.expand(first)
-	return expanded + text[len(first):], err
+	expanded, err := d.expandVariables(firstWord)
+	return expanded + text[len(firstWord):], err
 }
 
 // minRedactedLength is the length of the shortest value that Redact replaces. Replacing every
 // 80 or "yes" would garble messages, and so reveal the value anyway.
-const shortestSecret = 6
+const minRedactedLength = 6
 
 // Secrets returns every value that came from a variable or a secret file.
 func (c *Config) Secrets() []string { return slices.Clone(c.secrets) }
@@ -166,17 +166,17 @@ func (c *Config) secretsAfter(n int) []string { return append([]string(nil), c.s
 // Redact masks the variables that the file uses: it replaces each of their values in text with
 // ${NAME}.
 func (c *Config) Redact(text string) string {
-	if len(c.expanded) == 0 {
+	if len(c.expansions) == 0 {
 		return text
 	}
 
 	// Replace the longest values first, because one value may contain another.
-	names := slices.SortedFunc(maps.Keys(c.expanded), func(a, b string) int {
-		return cmp.Or(len(c.expanded[b])-len(c.expanded[a]), strings.Compare(a, b))
+	names := slices.SortedFunc(maps.Keys(c.expansions), func(a, b string) int {
+		return cmp.Or(len(c.expansions[b])-len(c.expansions[a]), strings.Compare(a, b))
 	})
 	var pairs []string
 	for _, name := range names {
-		if value := c.expanded[name]; len(value) >= shortestSecret {
+		if value := c.expansions[name]; len(value) >= minRedactedLength {
 			// Replacing ${NAME} with itself makes Redact idempotent.
 			pairs = append(pairs, name, name, value, name)
 		}
@@ -188,9 +188,9 @@ func (c *Config) Redact(text string) string {
 // accepts ${NAME} anywhere.
 var urlParts = regexp.MustCompile(`^([A-Za-z][A-Za-z0-9+.-]*://)(.*@)?([^/?#]*)(.*)$`)
 
-// shorten removes the credentials, path and query from a URL, because they often hold tokens.
+// shortenURL removes the credentials, path and query from a URL, because they often hold tokens.
 // Variables in the removed path are listed in its place.
-func shorten(url string) (short string, ok bool) {
+func shortenURL(url string) (short string, ok bool) {
 	if isReference(url) || variableName.MatchString(url) {
 		return url, true
 	}
@@ -209,7 +209,7 @@ func shorten(url string) (short string, ok bool) {
 
 	short = scheme + host
 	if rest != "" && rest != "/" {
-		short += "/..." + strings.Join(expansion.FindAllString(rest, -1), "...")
+		short += "/..." + strings.Join(variableOrEscape.FindAllString(rest, -1), "...")
 	}
 	return short, true
 }

@@ -72,9 +72,9 @@ func sample(t *testing.T, r *Row) string {
 	return "/sample"
 }
 
-// TestEveryRow: each setting reaches a field of its own by key, variable and flag, and a reload
+// TestEverySettingReachesItsField: each setting reaches a field of its own by key, variable and flag, and a reload
 // notices a change of it.
-func TestEveryRow(t *testing.T) {
+func TestEverySettingReachesItsField(t *testing.T) {
 	empty := mustLoad(t, "{}")
 	for _, r := range Rows(Run) {
 		t.Run(r.name(), func(t *testing.T) {
@@ -120,7 +120,7 @@ func TestDefaultsOfTargets(t *testing.T) {
 		[]any{hook.Concurrency, pull.Concurrency, hook.MaxAttempts, hook.Timeout})
 	for _, r := range targetTable {
 		if r.Key == "backoff" {
-			first, longest, err := deliver.ParseBackoff(r.Otherwise)
+			first, longest, err := deliver.ParseBackoff(r.DefaultHelp)
 			require.NoError(t, err)
 			require.Equal(t, []time.Duration{deliver.DefaultBackoffMin, deliver.DefaultBackoffMax}, []time.Duration{first, longest})
 		}
@@ -152,8 +152,8 @@ func TestPrecedence(t *testing.T) {
 	require.Contains(t, c.Warnings[0], "outlog does not read OUTLOG_RUN_TOKEN; did you mean OUTLOG_TOKEN?")
 }
 
-// TestZero: in the file, 0 must not silently mean the default. Released flags accept it.
-func TestZero(t *testing.T) {
+// TestZeroInConfigFileIsNotTheDefault: in the file, 0 must not silently mean the default. Released flags accept it.
+func TestZeroInConfigFileIsNotTheDefault(t *testing.T) {
 	_, err := load(t, "history_age: 0")
 	require.ErrorContains(t, err, "must be at least 1h")
 	require.Zero(t, mustLoad(t, "retention: 0\nmax_disk: 0", "history-age=0").HistoryAge)
@@ -163,7 +163,7 @@ func TestZero(t *testing.T) {
 func TestSharedVariables(t *testing.T) {
 	var shared []string
 	for _, r := range Rows(Run) {
-		if r.Shared {
+		if r.SharedVariable {
 			shared = append(shared, strings.TrimPrefix(r.Variable(Run), "OUTLOG_"))
 		}
 	}
@@ -187,8 +187,8 @@ func TestCredentialFlags(t *testing.T) {
 	}
 }
 
-// TestSpellings: each file means the same as the plain one next to it.
-func TestSpellings(t *testing.T) {
+// TestEquivalentSpellingsLoadAlike: each file means the same as the plain one next to it.
+func TestEquivalentSpellingsLoadAlike(t *testing.T) {
 	t.Setenv("HOST", "crm.example")
 	t.Setenv("DAYS", "30")
 	const hook = "deliver:\n  a:\n    webhook: https://crm.example\n"
@@ -339,7 +339,7 @@ func FuzzParse(f *testing.F) {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		if _, err := parse("f", []byte(text)); err != nil {
+		if _, err := parseYAML("f", []byte(text)); err != nil {
 			require.Len(t, Errors(err), 1)
 		}
 	})

@@ -25,26 +25,26 @@ type Setting struct {
 // Settings lists the effective settings in the order of the table. For run, it leaves out the
 // settings that have neither a value nor a default.
 func (c *Config) Settings() (list []Setting) {
-	for _, r := range Rows(c.service) {
-		s, set := c.setting(r, r.name())
-		s.Environment = r.Variable(c.service)
+	for _, row := range Rows(c.service) {
+		setting, hasValue := c.describeSetting(row, row.name())
+		setting.Environment = row.Variable(c.service)
 		switch {
-		case c.service == Serve && r.Flag != "":
-			s.Name = r.Flag
-			s.Value = c.parsed(r)
-		case c.service == Serve || r.Key == "" || !set:
+		case c.service == Serve && row.Flag != "":
+			setting.Name = row.Flag
+			setting.Value = c.displayField(row)
+		case c.service == Serve || row.Key == "" || !hasValue:
 			continue
-		case r.Type == Destination && c.given[r.Key].value.shape != scalar:
-			list = append(list, c.targetSettings(r.Key, r.TargetKeys)...)
+		case row.Type == Destination && c.raw[row.Key].value.kind != scalar:
+			list = append(list, c.targetSettings(row.Key, row.TargetKeys)...)
 			continue
-		case r.Key == "dir" && s.Source == "default":
-			s.Value = c.Redact(c.Dir)
+		case row.Key == "dir" && setting.Source == "default":
+			setting.Value = c.Redact(c.Dir)
 		}
-		list = append(list, s)
+		list = append(list, setting)
 	}
 
-	for _, t := range c.Targets {
-		list = append(list, c.targetSettings(targetKey(t.Name, ""), targetKeys())...)
+	for _, spec := range c.Targets {
+		list = append(list, c.targetSettings(targetKey(spec.Name, ""), targetKeys())...)
 	}
 	return list
 }
@@ -52,14 +52,14 @@ func (c *Config) Settings() (list []Setting) {
 // targetSettings lists the effective settings of a target, or of a Destination that is written
 // like one. It returns nil unless the section selects exactly one kind of target.
 func (c *Config) targetSettings(section string, keys []string) (list []Setting) {
-	kinds := c.kindsOf(section)
+	kinds := c.selectedKinds(section)
 	if len(kinds) != 1 {
 		return nil
 	}
 
-	for _, r := range targetRows(kinds[0].Key, keys) {
-		if s, set := c.setting(r, keyBelow(section, r.Key)); set {
-			list = append(list, s)
+	for _, row := range targetRows(kinds[0].Key, keys) {
+		if setting, hasValue := c.describeSetting(row, keyBelow(section, row.Key)); hasValue {
+			list = append(list, setting)
 		}
 	}
 	return list
@@ -67,50 +67,50 @@ func (c *Config) targetSettings(section string, keys []string) (list []Setting) 
 
 // describeSetting returns a key's value as the user wrote it, or else its default. hasValue is
 // false if there is neither.
-func (c *Config) setting(r *Row, key string) (s Setting, set bool) {
-	s = Setting{Name: key, Source: "default"}
-	g := c.given[key]
+func (c *Config) describeSetting(row *Row, key string) (setting Setting, hasValue bool) {
+	setting = Setting{Name: key, Source: "default"}
+	raw := c.raw[key]
 	switch {
-	case g == nil && r.Otherwise != "":
-		s.Value = r.Otherwise
-		return s, true
-	case g == nil && r.Type == Bool:
-		s.Value = false
-		return s, true
-	case g == nil:
-		g = &given{value: &value{text: r.Default}}
-	case g.by == "":
-		s.Source = fmt.Sprintf("%s:%d", c.File, g.line)
-	case strings.HasPrefix(g.by, "--"):
-		s.Source = "flag"
+	case raw == nil && row.DefaultHelp != "":
+		setting.Value = row.DefaultHelp
+		return setting, true
+	case raw == nil && row.Type == Bool:
+		setting.Value = false
+		return setting, true
+	case raw == nil:
+		raw = &rawSetting{value: &yamlValue{text: row.Default}}
+	case raw.setBy == "":
+		setting.Source = fmt.Sprintf("%s:%d", c.File, raw.line)
+	case strings.HasPrefix(raw.setBy, "--"):
+		setting.Source = "flag"
 	default:
-		s.Source = "environment"
+		setting.Source = "environment"
 	}
 
-	s.Value = r.shown(g.value, g.by == "")
-	return s, !g.value.isEmpty()
+	setting.Value = row.displayValue(raw.value, raw.setBy == "")
+	return setting, !raw.value.isEmpty()
 }
 
-// shown returns a value for `outlog config`, with its JSON type and without secrets.
-func (r *Row) shown(v *value, inFile bool) any {
+// displayValue returns a value for `outlog config`, with its JSON type and without secrets.
+func (r *Row) displayValue(v *yamlValue, inFile bool) any {
 	switch {
-	case v.shape == mapping:
+	case v.kind == mapping:
 		entries := map[string]any{}
 		for _, p := range v.pairs {
-			entries[p.key] = r.shown(p.value, inFile)
+			entries[p.key] = r.displayValue(p.value, inFile)
 		}
 		return entries
-	case r.Type == Command && v.shape == scalar:
+	case r.Type == Command && v.kind == scalar:
 		words, _ := SplitWords(v.text)
 		return words
-	case v.shape == sequence || r.List:
+	case v.kind == sequence || r.List:
 		items := v.items
-		if v.shape == scalar {
-			items = []*value{v}
+		if v.kind == scalar {
+			items = []*yamlValue{v}
 		}
 		texts := []string{}
 		for _, item := range items {
-			texts = append(texts, r.hide(item.text, inFile))
+			texts = append(texts, r.maskSecrets(item.text, inFile))
 		}
 		return texts
 	case r.Type == Bool:
@@ -118,15 +118,15 @@ func (r *Row) shown(v *value, inFile bool) any {
 			return b
 		}
 	case r.Type == Int:
-		if n, err := r.number(v.text); err == nil {
+		if n, err := r.parseNumber(v.text); err == nil {
 			return n
 		}
 	}
-	return r.hide(v.text, inFile)
+	return r.maskSecrets(v.text, inFile)
 }
 
-// hide removes secrets from the text of a value.
-func (r *Row) hide(text string, inFile bool) string {
+// maskSecrets removes secrets from the text of a value.
+func (r *Row) maskSecrets(text string, inFile bool) string {
 	switch {
 	case text == "":
 		return ""
@@ -135,7 +135,7 @@ func (r *Row) hide(text string, inFile bool) string {
 	case r.Type == Servers:
 		return Hosts(text)
 	case r.Type == Recipient, r.Type == Destination:
-		if short, ok := shorten(text); ok {
+		if short, ok := shortenURL(text); ok {
 			return short
 		}
 		program, _, hasArguments := strings.Cut(text, " ")
@@ -156,7 +156,7 @@ func (r *Row) hide(text string, inFile bool) string {
 func Hosts(text string) string {
 	urls := strings.Split(text, ",")
 	for i, url := range urls {
-		short, _ := shorten(strings.TrimSpace(url))
+		short, _ := shortenURL(strings.TrimSpace(url))
 		if !strings.HasSuffix(short, "://...") {
 			short = strings.TrimSuffix(short, "/...")
 		}
@@ -166,18 +166,18 @@ func Hosts(text string) string {
 }
 
 // displayField returns the decoded field of a row, without secrets, for `outlog config`.
-func (c *Config) parsed(r *Row) any {
-	switch field := r.Field(c).(type) {
+func (c *Config) displayField(row *Row) any {
+	switch field := row.Field(c).(type) {
 	case *time.Duration:
 		return field.String()
 	case *kind.Target:
-		s, _ := c.setting(r, r.Key)
+		s, _ := c.describeSetting(row, row.Key)
 		return s.Value
 	case *string:
-		if r.Type == Choice {
+		if row.Type == Choice {
 			return strings.ToLower(*field)
 		}
-		return r.hide(*field, false)
+		return row.maskSecrets(*field, false)
 	default:
 		return reflect.ValueOf(field).Elem().Interface()
 	}
@@ -187,14 +187,14 @@ func (c *Config) parsed(r *Row) any {
 // restart.
 func (c *Config) RequireRestart(next *Config) error {
 	var errs []error
-	for _, r := range Rows(c.service) {
-		isTokenRenewal := r.Key == "join" && c.service == Run && c.Join != "" && next.Join != ""
-		if r.Key == "" || isTokenRenewal {
+	for _, row := range Rows(c.service) {
+		isTokenRenewal := row.Key == "join" && c.service == Run && c.Join != "" && next.Join != ""
+		if row.Key == "" || isTokenRenewal {
 			continue
 		}
 
-		if !reflect.DeepEqual(r.Field(c), r.Field(next)) {
-			e := next.errorf(r.Key, "changing this requires a restart")
+		if !reflect.DeepEqual(row.Field(c), row.Field(next)) {
+			e := next.errorf(row.Key, "changing this requires a restart")
 			e.NeedsRestart = true
 			errs = append(errs, e)
 		}

@@ -59,7 +59,7 @@ func TestURLsByType(t *testing.T) {
 	require.Equal(t, "webhook at https://a.example", c.Targets[0].Describe().Text)
 	require.NotRegexp(t, "k3y|hunter2", fmt.Sprint(c.Settings()))
 
-	test, _, err := LoadTest(Test{File: c.File, Target: "a", Origin: "http://127.0.0.1:1"})
+	test, _, err := LoadTest(TestOptions{File: c.File, Target: "a", Origin: "http://127.0.0.1:1"})
 	require.NoError(t, err)
 	require.Equal(t, map[string]string{"Made": "http://127.0.0.1:1/k3y", "user.*": "http://127.0.0.1:1/hunter2"}, webhookOf(&test.Targets[0]).URLs)
 

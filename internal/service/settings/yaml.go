@@ -16,33 +16,33 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
-// shape is the kind of a YAML value.
-type shape int
+// yamlKind is the kind of a YAML value.
+type yamlKind int
 
 const (
-	scalar shape = iota
+	scalar yamlKind = iota
 	sequence
 	mapping
 )
 
-// value is a YAML value with its aliases and merges resolved. A scalar keeps the text that
+// yamlValue is a YAML value with its aliases and merges resolved. A scalar keeps the text that
 // was typed: YAML's own types would turn the argument 010 into 8, and the header 1.10 into 1.1.
-type value struct {
+type yamlValue struct {
 	position
-	shape  shape
-	text   string
-	quoted bool
-	null   bool // The value is missing, ~ or null.
-	items  []*value
-	pairs  []pair
+	kind     yamlKind
+	text     string
+	isQuoted bool
+	isNull   bool // The value is missing, ~ or null.
+	items    []*yamlValue
+	pairs    []yamlPair
 }
 
 // yamlPair is one entry of a mapping.
-type pair struct {
+type yamlPair struct {
 	position // The position of the key.
 	key      string
-	value    *value
-	merged   bool // The entry comes from <<. Such entries follow the mapping's own.
+	value    *yamlValue
+	isMerged bool // The entry comes from <<. Such entries follow the mapping's own.
 }
 
 type position struct{ line, column int }
@@ -50,23 +50,23 @@ type position struct{ line, column int }
 func positionOf(t *token.Token) position { return position{t.Position.Line, t.Position.Column} }
 
 // isEmpty reports whether a key with this value counts as not set.
-func (v *value) isEmpty() bool { return v.shape == scalar && (v.null || v.text == "") }
+func (v *yamlValue) isEmpty() bool { return v.kind == scalar && (v.isNull || v.text == "") }
 
 // get returns the value of a mapping's key, or nil.
-func (v *value) get(key string) *value {
-	if i := slices.IndexFunc(v.pairs, func(p pair) bool { return p.key == key }); i >= 0 {
+func (v *yamlValue) get(key string) *yamlValue {
+	if i := slices.IndexFunc(v.pairs, func(p yamlPair) bool { return p.key == key }); i >= 0 {
 		return v.pairs[i].value
 	}
 	return nil
 }
 
-// document converts the syntax tree of a file into values.
-type document struct {
+// yamlDocument converts the syntax tree of a file into values.
+type yamlDocument struct {
 	file    string
-	anchors map[string]*value
+	anchors map[string]*yamlValue
 }
 
-func (d *document) errorAt(at position, text string) error {
+func (d *yamlDocument) errorAt(at position, text string) error {
 	return &Error{File: d.file, Line: at.line, Column: at.column, Text: text}
 }
 
@@ -75,23 +75,23 @@ func (d *document) errorAt(at position, text string) error {
 var unquotedStarKey = regexp.MustCompile(`(^|[{,])\s*\*[\w.*-]*\s*:`)
 
 // yamlDirective matches a %YAML line, which the library mistakes for a document.
-var directive = regexp.MustCompile(`(?m)^%YAML[ \t]+1\.[12]\b.*$`)
+var yamlDirective = regexp.MustCompile(`(?m)^%YAML[ \t]+1\.[12]\b.*$`)
 
-// parse reads the text of a file, which must hold one YAML document.
-func parse(file string, text []byte) (*value, error) {
-	d := &document{file: file, anchors: map[string]*value{}}
+// parseYAML reads the text of a file, which must hold one YAML document.
+func parseYAML(file string, text []byte) (*yamlValue, error) {
+	d := &yamlDocument{file: file, anchors: map[string]*yamlValue{}}
 	text = bytes.TrimPrefix(text, []byte("\uFEFF"))
 	if err := d.checkCharacters(text); err != nil {
 		return nil, err
 	}
 
-	tokens := lexer.Tokenize(string(directive.ReplaceAll(text, nil)))
+	tokens := lexer.Tokenize(string(yamlDirective.ReplaceAll(text, nil)))
 	if err := d.checkNesting(tokens); err != nil {
 		return nil, err
 	}
 	tree, err := parser.Parse(tokens, 0)
 	if err != nil {
-		return nil, d.explain(err, text)
+		return nil, d.explainSyntaxError(err, text)
 	}
 
 	docs := slices.DeleteFunc(tree.Docs, func(doc *ast.DocumentNode) bool { return doc.Body == nil || doc.Body.Type() == ast.CommentType })
@@ -105,9 +105,9 @@ func parse(file string, text []byte) (*value, error) {
 }
 
 // convert turns a node of the library's syntax tree into a yamlValue.
-func (d *document) convert(node ast.Node) (*value, error) {
-	t := node.GetToken()
-	v := &value{position: positionOf(t)}
+func (d *yamlDocument) convert(node ast.Node) (*yamlValue, error) {
+	tok := node.GetToken()
+	v := &yamlValue{position: positionOf(tok)}
 
 	switch n := node.(type) {
 	case *ast.AnchorNode:
@@ -130,7 +130,7 @@ func (d *document) convert(node ast.Node) (*value, error) {
 	case *ast.MappingValueNode:
 		return d.convertMapping([]*ast.MappingValueNode{n}, v)
 	case *ast.SequenceNode:
-		v.shape = sequence
+		v.kind = sequence
 		for _, item := range n.Values {
 			converted, err := d.convertItem(item)
 			if err != nil {
@@ -140,22 +140,22 @@ func (d *document) convert(node ast.Node) (*value, error) {
 		}
 	case *ast.LiteralNode:
 		v.text = n.Value.Value
-		v.quoted = true
+		v.isQuoted = true
 	case *ast.NullNode:
-		v.null = true
-		if t.Type == token.NullType {
-			v.text = t.Value
+		v.isNull = true
+		if tok.Type == token.NullType {
+			v.text = tok.Value
 		}
 	default:
-		v.text = t.Value
-		v.quoted = t.Type == token.SingleQuoteType || t.Type == token.DoubleQuoteType
+		v.text = tok.Value
+		v.isQuoted = tok.Type == token.SingleQuoteType || tok.Type == token.DoubleQuoteType
 	}
 	return v, nil
 }
 
 // convertTagged accepts the tags that do not change a value's text. Ignoring another one,
 // such as !ENV or !!binary, would misread the value.
-func (d *document) convertTagged(n *ast.TagNode) (*value, error) {
+func (d *yamlDocument) convertTagged(n *ast.TagNode) (*yamlValue, error) {
 	tag := n.Start.Value
 	if !slices.Contains([]string{"!!str", "!!int", "!!float", "!!bool", "!!null", "!!map", "!!seq"}, tag) {
 		return nil, d.errorAt(positionOf(n.Start), "YAML tags are not supported; write ${NAME} for an environment variable, or put quotes around a value that begins with !")
@@ -167,8 +167,8 @@ func (d *document) convertTagged(n *ast.TagNode) (*value, error) {
 	}
 	if tag == "!!str" {
 		text := *v
-		text.quoted = true
-		text.null = false
+		text.isQuoted = true
+		text.isNull = false
 		v = &text
 	}
 	return v, nil
@@ -176,63 +176,63 @@ func (d *document) convertTagged(n *ast.TagNode) (*value, error) {
 
 // convertItem converts an item of a list. Inside brackets, the library mistakes env:NAME for a
 // mapping, although no space follows the colon. convertItem turns such an item back into text.
-func (d *document) convertItem(node ast.Node) (*value, error) {
+func (d *yamlDocument) convertItem(node ast.Node) (*yamlValue, error) {
 	v, err := d.convert(node)
 	if err != nil {
 		return v, err
 	}
-	if v.shape != mapping || len(v.pairs) != 1 {
+	if v.kind != mapping || len(v.pairs) != 1 {
 		return v, nil
 	}
 
 	p := v.pairs[0]
 	afterColon := position{line: p.line, column: p.column + utf8.RuneCountInString(p.key) + 1}
-	if p.value.shape == scalar && p.value.position == afterColon {
-		return &value{position: p.position, text: p.key + ":" + p.value.text}, nil
+	if p.value.kind == scalar && p.value.position == afterColon {
+		return &yamlValue{position: p.position, text: p.key + ":" + p.value.text}, nil
 	}
 	return v, nil
 }
 
 // convertMapping fills v with the entries of a mapping, and applies merge keys (<<). The
 // mapping's own keys win over merged ones, and an earlier merge wins over a later one.
-func (d *document) convertMapping(nodes []*ast.MappingValueNode, v *value) (*value, error) {
-	v.shape = mapping
-	var merged []*value
-	has := map[string]bool{}
+func (d *yamlDocument) convertMapping(nodes []*ast.MappingValueNode, v *yamlValue) (*yamlValue, error) {
+	v.kind = mapping
+	var mergeSources []*yamlValue
+	hasKey := map[string]bool{}
 	for _, n := range nodes {
 		key, err := d.convert(n.Key)
 		if err != nil {
 			return nil, err
 		}
-		below, err := d.convert(n.Value)
+		child, err := d.convert(n.Value)
 		if err != nil {
 			return nil, err
 		}
 
 		switch {
-		case n.Key.IsMergeKey() && below.shape == sequence:
-			merged = append(merged, below.items...)
+		case n.Key.IsMergeKey() && child.kind == sequence:
+			mergeSources = append(mergeSources, child.items...)
 		case n.Key.IsMergeKey():
-			merged = append(merged, below)
-		case key.shape != scalar:
+			mergeSources = append(mergeSources, child)
+		case key.kind != scalar:
 			return nil, d.errorAt(key.position, "a key must be plain text; put quotes around a value that begins with {")
-		case has[key.text]:
+		case hasKey[key.text]:
 			return nil, d.errorAt(key.position, fmt.Sprintf("mapping key %q is defined twice", key.text))
 		default:
-			v.pairs = append(v.pairs, pair{position: key.position, key: key.text, value: below})
-			has[key.text] = true
+			v.pairs = append(v.pairs, yamlPair{position: key.position, key: key.text, value: child})
+			hasKey[key.text] = true
 		}
 	}
 
-	for _, m := range merged {
-		if m.shape != mapping {
-			return nil, d.errorAt(m.position, "<< can only merge mappings, as in <<: *defaults")
+	for _, source := range mergeSources {
+		if source.kind != mapping {
+			return nil, d.errorAt(source.position, "<< can only merge mappings, as in <<: *defaults")
 		}
-		for _, p := range m.pairs {
-			p.merged = true
-			if !has[p.key] {
+		for _, p := range source.pairs {
+			p.isMerged = true
+			if !hasKey[p.key] {
 				v.pairs = append(v.pairs, p)
-				has[p.key] = true
+				hasKey[p.key] = true
 			}
 		}
 	}
@@ -241,23 +241,23 @@ func (d *document) convertMapping(nodes []*ast.MappingValueNode, v *value) (*val
 
 // checkCharacters refuses leftovers of editors, merges and copying from web pages, which YAML
 // would misread.
-func (d *document) checkCharacters(text []byte) error {
+func (d *yamlDocument) checkCharacters(text []byte) error {
 	isUTF16 := bytes.HasPrefix(text, []byte{0xFF, 0xFE}) || bytes.HasPrefix(text, []byte{0xFE, 0xFF})
 	if isUTF16 || bytes.IndexByte(text, 0) >= 0 {
 		return d.errorAt(position{}, "the file is binary or UTF-16; save it as UTF-8 text")
 	}
 
-	number := 0
+	lineNumber := 0
 	for line := range strings.Lines(string(text)) {
-		number++
+		lineNumber++
 		if strings.HasPrefix(line, "```") {
-			return d.errorAt(position{number, 1}, "this line is a Markdown code fence, not YAML; remove it")
+			return d.errorAt(position{lineNumber, 1}, "this line is a Markdown code fence, not YAML; remove it")
 		}
 		if strings.HasPrefix(line, "<<<<<<<") || strings.HasPrefix(line, ">>>>>>>") {
-			return d.errorAt(position{number, 1}, "this line marks a merge conflict; resolve the conflict")
+			return d.errorAt(position{lineNumber, 1}, "this line marks a merge conflict; resolve the conflict")
 		}
-		if i, problem := confusing(line); problem != "" {
-			return d.errorAt(position{number, utf8.RuneCountInString(line[:i]) + 1}, problem)
+		if i, problem := findLookalike(line); problem != "" {
+			return d.errorAt(position{lineNumber, utf8.RuneCountInString(line[:i]) + 1}, problem)
 		}
 	}
 	return nil
@@ -266,34 +266,34 @@ func (d *document) checkCharacters(text []byte) error {
 // findLookalike finds the first character of a line that only looks like YAML syntax, such as a
 // typographic quote. problem is empty if there is none. Comments and quoted text may contain
 // any valid character.
-func confusing(line string) (offset int, problem string) {
-	var open rune
-	atStart := true // The next character begins a key or a value.
-	for i, r := range line {
+func findLookalike(line string) (offset int, problem string) {
+	var openQuote rune
+	atTokenStart := true // The next character begins a key or a value.
+	for i, char := range line {
 		switch {
-		case r == utf8.RuneError && !strings.HasPrefix(line[i:], "\uFFFD"):
+		case char == utf8.RuneError && !strings.HasPrefix(line[i:], "\uFFFD"):
 			return i, "this character is not valid UTF-8; save the file as UTF-8"
-		case open != 0:
-			closesQuote := r == open && (r == '\'' || line[i-1] != '\\')
+		case openQuote != 0:
+			closesQuote := char == openQuote && (char == '\'' || line[i-1] != '\\')
 			if closesQuote {
-				open = 0
+				openQuote = 0
 			}
 			continue
-		case r == '#' && (i == 0 || line[i-1] == ' ' || line[i-1] == '\t'):
+		case char == '#' && (i == 0 || line[i-1] == ' ' || line[i-1] == '\t'):
 			return 0, "" // The rest of the line is a comment.
-		case atStart && (r == '\'' || r == '"'):
-			open = r
+		case atTokenStart && (char == '\'' || char == '"'):
+			openQuote = char
 			continue
-		case atStart && strings.ContainsRune("“”„‘’«»", r):
+		case atTokenStart && strings.ContainsRune("“”„‘’«»", char):
 			return i, `this is a typographic quote; type " or ' instead`
-		case r == '\u00A0':
+		case char == '\u00A0':
 			return i, "this is a no-break space; type a normal space instead"
-		case r == '\u200B':
+		case char == '\u200B':
 			return i, "there is an invisible character here; remove it"
 		}
 
-		if r != ' ' && r != '\t' {
-			atStart = strings.ContainsRune(":,[{-", r)
+		if char != ' ' && char != '\t' {
+			atTokenStart = strings.ContainsRune(":,[{-", char)
 		}
 	}
 	return 0, ""
@@ -308,31 +308,31 @@ const (
 // unquotedVariable matches a line on which ${NAME} stands without quotes inside { } or [ ].
 var unquotedVariable = regexp.MustCompile(`[\[{,]\s*([\w-]+:\s+)?[^"'\s]*\$\{`)
 
-// explain rewrites a syntax error of the YAML library so that it says what to do.
-func (d *document) explain(err error, file []byte) error {
-	known, ok := errors.AsType[yaml.Error](err)
-	if !ok || known.GetToken() == nil {
+// explainSyntaxError rewrites a syntax error of the YAML library so that it says what to do.
+func (d *yamlDocument) explainSyntaxError(err error, file []byte) error {
+	syntaxErr, ok := errors.AsType[yaml.Error](err)
+	if !ok || syntaxErr.GetToken() == nil {
 		// Keep only the first line, because the others quote the file.
 		return d.errorAt(position{}, strings.SplitN(err.Error(), "\n", 2)[0])
 	}
 
-	t := known.GetToken()
-	text := known.GetMessage()
+	tok := syntaxErr.GetToken()
+	text := syntaxErr.GetMessage()
 	lines := bytes.Split(file, []byte("\n"))
-	line := lines[max(0, min(t.Position.Line, len(lines))-1)]
+	line := lines[max(0, min(tok.Position.Line, len(lines))-1)]
 
 	switch {
 	case strings.Contains(text, "'\t'"):
 		text = "this line is indented with a tab; YAML allows only spaces"
 	case strings.Contains(text, "escape"), strings.Contains(text, "double-quoted") && bytes.Contains(line, []byte(`\`)):
-		text += "; " + backslashEscapes
+		text += "; " + backslashAdvice
 	case unquotedStarKey.Match(line):
 		text = starKeyNeedsQuotes
 	case unquotedVariable.Match(line):
 		text = `inside { } or [ ], a value with ${NAME} needs quotes: "${NAME}"`
 	case strings.Contains(text, "unexpected scalar value") || strings.Contains(text, "alias"):
 		text += "; " + starNeedsQuotes
-	case strings.Contains(text, "not allowed in this context") && (t.Value == "env" || t.Value == "file"):
+	case strings.Contains(text, "not allowed in this context") && (tok.Value == "env" || tok.Value == "file"):
 		text = spaceAfterColon
 	case strings.Contains(text, "not allowed in this context"):
 		text = "this line is not indented like its neighbours; all keys of a mapping must begin in the same column"
@@ -344,5 +344,5 @@ func (d *document) explain(err error, file []byte) error {
 	case strings.Contains(text, "unexpected key name") || strings.Contains(text, "non-map value"):
 		text = "expected key: value, with a space after the colon"
 	}
-	return d.errorAt(positionOf(t), text)
+	return d.errorAt(positionOf(tok), text)
 }

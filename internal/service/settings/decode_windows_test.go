@@ -9,7 +9,7 @@ import (
 )
 
 func TestWindowsPaths(t *testing.T) {
-	d := reader{Config: &Config{}, inFile: true}
+	d := decoder{Config: &Config{}, inFile: true}
 	d.File = `D:\shop\outlog.yaml`
 	for path, want := range map[string]string{
 		`dir\app.db`:  `D:\shop\dir\app.db`,
@@ -18,6 +18,6 @@ func TestWindowsPaths(t *testing.T) {
 		`C:\app.db`:   `C:\app.db`,
 		`C:app.db`:    platform.Absolute(`C:app.db`),
 	} {
-		assert.Equal(t, want, d.relative(path), path)
+		assert.Equal(t, want, d.resolvePath(path), path)
 	}
 }
