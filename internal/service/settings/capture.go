@@ -20,7 +20,7 @@ var captureTable = []Row{
 		List:         true,
 		DefaultHelp:  "required",
 		CaptureField: func(s *capture.Spec) any { return &s.Columns },
-		Help:         "Columns to capture in addition to the key, or all for those that the table has at its first scan.",
+		Help:         "Columns to capture in addition to the key. The word all selects every column that the table has at its first scan.",
 	},
 	{
 		Key:          "key",
@@ -35,13 +35,13 @@ var captureTable = []Row{
 		Type:         Literal,
 		DefaultHelp:  "every row",
 		CaptureField: func(s *capture.Spec) any { return &s.Where },
-		Help:         "SQL condition on the row's own columns. A row that enters it is created, and one that leaves it is deleted.",
+		Help:         "SQL condition that filters the rows by their own columns. A row that begins to match is reported as created, and a row that stops matching as deleted.",
 	},
 	{
 		Key:          "lookup",
 		Type:         Queries,
 		CaptureField: func(s *capture.Spec) any { return &s.Lookup },
-		Help:         "SELECT statements, by name, whose results each event gets under lookup. A parameter such as :owner_id is the value of a captured column.",
+		Help:         "Named SELECT statements that add related data to each event, under lookup. A parameter such as :owner_id is the value of a captured column.",
 	},
 	{
 		Key:          "deletions",
@@ -49,7 +49,7 @@ var captureTable = []Row{
 		Values:       []string{capture.Hold, capture.Send, capture.Ignore},
 		Default:      capture.Hold,
 		CaptureField: func(s *capture.Spec) any { return &s.Deletions },
-		Help:         "With hold, the deletion of most rows waits for an operator. With send it never waits, and with ignore deleted rows make no events.",
+		Help:         "How to handle deleted rows. With hold, a mass deletion (most of the table's rows) waits until an operator accepts it. With send, deletions never wait. With ignore, they produce no events.",
 	},
 	{
 		Key:          "renamed",
@@ -70,7 +70,7 @@ var captureTable = []Row{
 		Values:       []string{capture.Skip, capture.Send},
 		Default:      capture.Skip,
 		CaptureField: func(s *capture.Spec) any { return &s.Existing },
-		Help:         "With send, each row that the first scan finds becomes a snapshot event.",
+		Help:         "Whether to backfill the rows that exist at the first scan. With send, each of them becomes a snapshot event.",
 	},
 	{
 		Key:          "database",

@@ -66,7 +66,7 @@ var generalTable = []Row{
 		List:        true,
 		AllowsGlob:  true,
 		Field:       func(c *Config) any { return &c.Databases },
-		Help:        "SQLite file of the application, several files, or a pattern with one file for each tenant.",
+		Help:        "SQLite file of the application. It may also be several files, or a glob pattern that matches one file for each tenant.",
 	},
 	{
 		Flag:        "webhook",
@@ -82,7 +82,7 @@ var generalTable = []Row{
 		Type:        Bool,
 		DefaultHelp: "true",
 		Field:       func(c *Config) any { return &c.Outbox },
-		Help:        "Read the outbox table. With false, files that have captured tables are read for those alone.",
+		Help:        "Read the outbox table. With false, outlog ignores the outbox table of each file that has captured tables.",
 	},
 	{
 		Key:         "table",
@@ -98,7 +98,7 @@ var generalTable = []Row{
 		Only:  Run,
 		Type:  Columns,
 		Field: func(c *Config) any { return &c.Columns },
-		Help:  "Columns of the table that have other names, such as aggregate_id: order_id, or constants, such as aggregate_type: { value: order }.",
+		Help:  "Column mapping for an existing outbox table. An entry gives your name for one of outlog's columns, as in aggregate_id: order_id, or a constant, as in aggregate_type: { value: order }.",
 	},
 	{
 		Key:         "remove_rows",
@@ -114,7 +114,7 @@ var generalTable = []Row{
 		Only:  Run,
 		Type:  Tables,
 		Field: func(c *Config) any { return &c.Capture },
-		Help:  "Tables whose changes become events without an INSERT in the application, by name.",
+		Help:  "Tables for change data capture (CDC), by name. Their inserts, updates and deletes become events, without any change to the application.",
 	},
 	{
 		Flag:        "from",
@@ -157,7 +157,7 @@ var generalTable = []Row{
 		SharedVariable: true,
 		Default:        DefaultHTTP,
 		Field:          func(c *Config) any { return &c.Access.Addr },
-		Help:           "Address of the console, the metrics and the routes for workers. Port 0 picks a free port.",
+		Help:           "Address and port of the web console, the Prometheus metrics and the API for workers. Port 0 picks a free port.",
 	},
 	{
 		Key:         "http",
@@ -175,7 +175,7 @@ var generalTable = []Row{
 		SharedVariable: true,
 		Type:           Secret,
 		Field:          func(c *Config) any { return &c.Access.Token },
-		Help:           "Token that HTTP clients must send. It is required unless the server listens on loopback.",
+		Help:           "Token with which HTTP clients authenticate. It is required unless the server listens on loopback.",
 	},
 	{
 		Key:         "read_token",
@@ -183,7 +183,7 @@ var generalTable = []Row{
 		Placeholder: "TOKEN",
 		Type:        Secret,
 		Field:       func(c *Config) any { return &c.Access.ReadToken },
-		Help:        "Second token, which allows only requests that change nothing.",
+		Help:        "Read-only token, which allows only requests that change nothing.",
 	},
 	{
 		Key:         "post_token",
@@ -209,7 +209,7 @@ var generalTable = []Row{
 		Type:           Destination,
 		Field:          func(c *Config) any { return &c.Notify },
 		TargetKeys:     append([]string{"webhook", "command"}, connectionKeys...),
-		Help:           "Webhook or command to notify when a problem begins and when it ends.",
+		Help:           "Webhook or command that receives an alert when a problem begins and when it ends.",
 	},
 	{
 		Key:   "notify_when",
@@ -223,7 +223,7 @@ var generalTable = []Row{
 		Only:  Run,
 		Type:  Expression,
 		Field: func(c *Config) any { return &c.NotifyBody },
-		Help:  "A jq expression that yields what is sent as a notification.",
+		Help:  "A jq expression that builds the body of a notification.",
 	},
 	{
 		Key:         "heartbeat",
@@ -233,7 +233,7 @@ var generalTable = []Row{
 		Type:        Destination,
 		Field:       func(c *Config) any { return &c.Heartbeat },
 		TargetKeys:  append([]string{"webhook"}, connectionKeys...),
-		Help:        "URL to request once a minute while outlog is not critical, for a dead man's switch.",
+		Help:        "URL of an uptime monitor (a dead man's switch). outlog requests it once a minute, unless its health is critical.",
 	},
 
 	// Disk space.
@@ -257,7 +257,7 @@ var generalTable = []Row{
 		Off:         "0",
 		DefaultHelp: "no limit",
 		Field:       func(c *Config) any { return &c.RetentionBytes },
-		Help:        "Delete the oldest delivered events while the log is larger than this. An event counts with its payload, its headers and 256 bytes.",
+		Help:        "Delete the oldest delivered events while the log is larger than this. The size of an event is its payload and headers plus 256 bytes.",
 	},
 	{
 		Key:         "forget",
@@ -309,7 +309,7 @@ var generalTable = []Row{
 		Off:         "-1",
 		Default:     "1000000",
 		Field:       func(c *Config) any { return &c.InboxWindow },
-		Help:        "Keep the records of finished events for this many positions behind each cursor; -1 keeps all.",
+		Help:        "Size of the deduplication window: keep the records of finished events for this many positions behind each cursor. -1 keeps all records.",
 	},
 	{
 		Key:         "history_age",
@@ -343,14 +343,14 @@ var generalTable = []Row{
 		Max:         "10m",
 		Default:     "5s",
 		Field:       func(c *Config) any { return &c.DrainTimeout },
-		Help:        "Time limit for each step of a graceful shutdown. The application of `outlog run` has it only if you set it.",
+		Help:        "Time limit for each step of a graceful shutdown. It applies to an application that `outlog run` has started only if you set it explicitly.",
 	},
 	{
 		Key:   "standby",
 		Flag:  "standby",
 		Type:  Bool,
 		Field: func(c *Config) any { return &c.Standby },
-		Help:  "Wait while another process owns the data directory, and take over when it exits.",
+		Help:  "Run as a standby for failover: wait while another process owns the data directory, and take over when that process exits.",
 	},
 	{
 		Key:         "on_damage",
@@ -361,21 +361,21 @@ var generalTable = []Row{
 		Values:      []string{"wait", "recover"},
 		Default:     "wait",
 		Field:       func(c *Config) any { return &c.OnDamage },
-		Help:        "With recover, a damaged log is set aside, and outlog continues from the application's rows and sends an alarm.",
+		Help:        "What to do if the log is damaged (corrupt). With wait, outlog leaves the recovery to an operator. With recover, it sets the log aside, starts a new one from the application's rows, and sends an alert.",
 	},
 	{
 		Key:   "allow_network_fs",
 		Flag:  "allow-network-fs",
 		Type:  Bool,
 		Field: func(c *Config) any { return &c.AllowNetworkFS },
-		Help:  "Allow files on a network file system.",
+		Help:  "Allow files on a network file system, such as NFS or SMB.",
 	},
 	{
 		Key:   "external_checkpoint",
 		Flag:  "external-checkpoint",
 		Type:  Bool,
 		Field: func(c *Config) any { return &c.ExternalCheckpoint },
-		Help:  "Leave checkpoints of the log's database to another program, such as Litestream.",
+		Help:  "Leave the WAL checkpoints of the log's database to another program, such as Litestream.",
 	},
 	{
 		Key:            "log_format",

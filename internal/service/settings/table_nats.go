@@ -84,7 +84,7 @@ var natsTable = []Row{
 		Placeholder: "FILE",
 		Type:        File,
 		Field:       func(c *Config) any { return &c.NATS.Key },
-		Help:        "Private key of that certificate.",
+		Help:        "Private key of the NATS certificate (nats.cert).",
 	},
 
 	// A site of a fleet.
@@ -95,7 +95,7 @@ var natsTable = []Row{
 		Type:            Secret,
 		AllowsReference: true,
 		Field:           func(c *Config) any { return &c.Join },
-		Help:            "Token from outlog sites add, such as file:shop-042.token. It makes this a site of that headquarters, which receives every event of this log.",
+		Help:            "Join a fleet with a token from outlog sites add, such as file:shop-042.token. This node becomes a site, and uploads every event to headquarters.",
 	},
 	{
 		Key:            "upstream.site",
@@ -118,31 +118,31 @@ var natsTable = []Row{
 		Key:   "upstream.creds",
 		Type:  File,
 		Field: func(c *Config) any { return &c.Upstream.Creds },
-		Help:  "Credentials file for these servers.",
+		Help:  "Credentials file for the servers in upstream.url.",
 	},
 	{
 		Key:   "upstream.token",
 		Type:  Secret,
 		Field: func(c *Config) any { return &c.Upstream.Token },
-		Help:  "Token for these servers.",
+		Help:  "Token for the servers in upstream.url.",
 	},
 	{
 		Key:   "upstream.ca",
 		Type:  File,
 		Field: func(c *Config) any { return &c.Upstream.CA },
-		Help:  "CA certificates that verify these servers.",
+		Help:  "CA certificates that verify the servers in upstream.url.",
 	},
 	{
 		Key:   "upstream.cert",
 		Type:  File,
 		Field: func(c *Config) any { return &c.Upstream.Cert },
-		Help:  "Certificate to present to these servers.",
+		Help:  "Certificate to present to the servers in upstream.url.",
 	},
 	{
 		Key:   "upstream.key",
 		Type:  File,
 		Field: func(c *Config) any { return &c.Upstream.Key },
-		Help:  "Private key of that certificate.",
+		Help:  "Private key of the NATS certificate (upstream.cert).",
 	},
 
 	// Headquarters of a fleet.
@@ -152,7 +152,7 @@ var natsTable = []Row{
 		Placeholder: "ADDR",
 		Only:        Run,
 		Field:       func(c *Config) any { return &c.Hub },
-		Help:        "Run as headquarters, with a hub for sites on this address, such as :8443. With ws://127.0.0.1:8080 the hub has no TLS, for a proxy that ends it.",
+		Help:        "Run as headquarters, and accept the connections of sites on this address, such as :8443. Behind a proxy that terminates TLS, write ws://127.0.0.1:8080.",
 	},
 	{
 		Key:         "silent_after",
@@ -202,34 +202,34 @@ var natsTable = []Row{
 		Only:  Run,
 		Type:  File,
 		Field: func(c *Config) any { return &c.Collect.Creds },
-		Help:  "Credentials file for these servers.",
+		Help:  "Credentials file for the servers in collect.url.",
 	},
 	{
 		Key:   "collect.token",
 		Only:  Run,
 		Type:  Secret,
 		Field: func(c *Config) any { return &c.Collect.Token },
-		Help:  "Token for these servers.",
+		Help:  "Token for the servers in collect.url.",
 	},
 	{
 		Key:   "collect.ca",
 		Only:  Run,
 		Type:  File,
 		Field: func(c *Config) any { return &c.Collect.CA },
-		Help:  "CA certificates that verify these servers.",
+		Help:  "CA certificates that verify the servers in collect.url.",
 	},
 	{
 		Key:   "collect.cert",
 		Only:  Run,
 		Type:  File,
 		Field: func(c *Config) any { return &c.Collect.Cert },
-		Help:  "Certificate to present to these servers.",
+		Help:  "Certificate to present to the servers in collect.url.",
 	},
 	{
 		Key:   "collect.key",
 		Only:  Run,
 		Type:  File,
 		Field: func(c *Config) any { return &c.Collect.Key },
-		Help:  "Private key of that certificate.",
+		Help:  "Private key of the NATS certificate (collect.cert).",
 	},
 }

@@ -43,7 +43,7 @@ var targetTable = []Row{
 		NewTarget:    func(string) kind.Target { return &webhook.Webhook{} },
 		TargetField:  func(t *deliver.Spec) any { return &webhookOf(t).URL },
 		MappingField: func(t *deliver.Spec) *map[string]string { return &webhookOf(t).URLs },
-		Help:         "URL that events are sent to. For a target, it may be a mapping from event types to URLs of one origin, which match as in method. A URL's path and query may have placeholders, such as {aggregate_id} or {payload.team}.",
+		Help:         "URL that events are sent to. Its path and query may have placeholders, such as {aggregate_id} or {payload.team}. To route a target's events by type, write a mapping from event types to URLs of the same origin; the types match as in the key method.",
 	},
 	{
 		Key:         "slashes",
@@ -60,7 +60,7 @@ var targetTable = []Row{
 		Type:        Methods,
 		DefaultHelp: "POST",
 		TargetField: func(t *deliver.Spec) any { return &webhookOf(t).Methods },
-		Help:        "POST, PUT, PATCH or DELETE, or a mapping from event types to those. In a type, * matches any text, and the most specific entry wins.",
+		Help:        "HTTP method: POST, PUT, PATCH or DELETE, or a mapping from event types to methods. In a type, * matches any text, and the most specific entry wins.",
 	},
 	{
 		Key:         "success",
@@ -68,7 +68,7 @@ var targetTable = []Row{
 		Type:        Expression,
 		DefaultHelp: "any 2xx except 207",
 		TargetField: func(t *deliver.Spec) any { return &webhookOf(t).Success },
-		Help:        "A jq expression over a response's method, status, headers and body, which says whether the event is delivered.",
+		Help:        "A jq expression that decides whether a response counts as delivered. Its input has the method, status, headers and body.",
 	},
 	{
 		Key:          "outcome",
@@ -76,7 +76,7 @@ var targetTable = []Row{
 		Type:         Expression,
 		TargetField:  func(t *deliver.Spec) any { return &webhookOf(t).Outcome },
 		MappingField: func(t *deliver.Spec) *map[string]string { return &webhookOf(t).Outcomes },
-		Help:         "What responses mean: a mapping from statuses, or classes such as 4xx, to delivered, failed, dead, later, limit or outage. It may also be a jq expression that sees what success sees, and yields such a word, or null for the default.",
+		Help:         "How to treat responses. It maps status codes, or classes such as 4xx, to delivered, failed (retry), dead (dead letter), later (retry without using an attempt), limit (rate limit: slow down) or outage (open the circuit breaker). It may also be a jq expression that has the same input as success, and returns one of these words, or null for the default.",
 	},
 	{
 		Key:         "secrets",
@@ -85,14 +85,14 @@ var targetTable = []Row{
 		List:        true,
 		DefaultHelp: "generated; `outlog secret NAME` prints it",
 		TargetField: func(t *deliver.Spec) any { return &webhookOf(t).Secrets },
-		Help:        "Signing secret. List two secrets while you rotate them.",
+		Help:        "Secret for the HMAC signature of each request. List two secrets while you rotate them.",
 	},
 	{
 		Key:         "headers",
 		Kinds:       []string{"webhook"},
 		Type:        Headers,
 		TargetField: func(t *deliver.Spec) any { return &webhookOf(t).Headers },
-		Help:        "HTTP headers to send. Their values may have placeholders. A header whose name suggests a secret, such as Authorization, must have one, or refer to a variable or a file.",
+		Help:        "HTTP headers to send. Their values may have placeholders. If a header's name suggests a secret, as Authorization does, its value must refer to a variable or a file, or contain a placeholder.",
 	},
 	{
 		Key:         "batch",
@@ -102,7 +102,7 @@ var targetTable = []Row{
 		Max:         strconv.Itoa(deliver.MaxBatch),
 		DefaultHelp: "one event per request, without an array",
 		TargetField: func(t *deliver.Spec) any { return &t.Batch },
-		Help:        "Highest number of events in one request, whose body is then a JSON array.",
+		Help:        "Batch size: the maximum number of events in one request. The body is then a JSON array.",
 	},
 	{
 		Key:         "batch_body",
@@ -110,7 +110,7 @@ var targetTable = []Row{
 		Type:        Expression,
 		DefaultHelp: "the array",
 		TargetField: func(t *deliver.Spec) any { return &t.BatchBody },
-		Help:        "A jq expression over the array of a batch, which yields what is sent.",
+		Help:        "A jq expression that transforms the array of a batch into the request body.",
 	},
 	{
 		Key:         "token_url",
@@ -160,14 +160,14 @@ var targetTable = []Row{
 		Type:        Bool,
 		NewTarget:   func(string) kind.Target { return &pull.Pull{} },
 		TargetField: func(*deliver.Spec) any { return nil },
-		Help:        "Workers fetch the events with POST /pull/NAME.",
+		Help:        "Make the target a job queue, whose workers fetch events with POST /pull/NAME.",
 	},
 	{
 		Key:         "token",
 		Kinds:       []string{"pull"},
 		Type:        Secret,
 		TargetField: func(t *deliver.Spec) any { return &t.Token },
-		Help:        "Token that allows only this target's routes for workers.",
+		Help:        "Token for this target's workers. It allows no other requests.",
 	},
 
 	{
@@ -226,7 +226,7 @@ var targetTable = []Row{
 		Kinds:       networkKinds,
 		List:        true,
 		TargetField: func(t *deliver.Spec) any { return &networkOf(t).Allow },
-		Help:        "Private addresses that the URL's host name may resolve to, such as 10.0.0.5 or 10.0.0.0/8.",
+		Help:        "Exceptions to the SSRF protection: private addresses that the URL's host name may resolve to, such as 10.0.0.5 or 10.0.0.0/8.",
 	},
 	{
 		Key:         "ca",
@@ -241,7 +241,7 @@ var targetTable = []Row{
 		Kinds:       networkKinds,
 		Type:        File,
 		TargetField: func(t *deliver.Spec) any { return &networkOf(t).Cert },
-		Help:        "PEM file with a client certificate.",
+		Help:        "PEM file with a client certificate, for mutual TLS (mTLS).",
 	},
 	{
 		Key:         "key",
@@ -264,7 +264,7 @@ var targetTable = []Row{
 		Key:         "when",
 		Type:        Expression,
 		TargetField: func(t *deliver.Spec) any { return &t.When },
-		Help:        "A jq expression that selects the events to deliver.",
+		Help:        "Filter: a jq expression that selects the events to deliver.",
 	},
 	{
 		Key:         "body",
@@ -272,7 +272,7 @@ var targetTable = []Row{
 		Type:        Expression,
 		DefaultHelp: "the event's document",
 		TargetField: func(t *deliver.Spec) any { return &t.Body },
-		Help:        "A jq expression that yields what is sent.",
+		Help:        "A jq expression that transforms the event into the body that is sent.",
 	},
 	{
 		Key:         "from",
@@ -288,7 +288,7 @@ var targetTable = []Row{
 		Max:         "1024",
 		Default:     "8",
 		TargetField: func(t *deliver.Spec) any { return &t.Concurrency },
-		Help:        "Number of deliveries in progress at the same time.",
+		Help:        "Maximum number of deliveries that run in parallel.",
 	},
 	{
 		Key:         "concurrency",
@@ -298,7 +298,7 @@ var targetTable = []Row{
 		Max:         "1024",
 		Default:     "1024",
 		TargetField: func(t *deliver.Spec) any { return &t.Concurrency },
-		Help:        "Number of events that workers may hold at the same time.",
+		Help:        "Maximum number of events that workers may lease at the same time.",
 	},
 	{
 		Key:         "rate",
@@ -309,7 +309,7 @@ var targetTable = []Row{
 				return err
 			}
 		},
-		Help: "Highest rate of attempts, such as 10/s or 100/m. A rate such as 5 requests/s counts requests instead, however many events they have.",
+		Help: "Rate limit for attempts, such as 10/s or 100/m. To limit requests instead, however many events each one has, write 5 requests/s.",
 	},
 	{
 		Key:         "burst",
@@ -318,7 +318,7 @@ var targetTable = []Row{
 		Max:         "1000000",
 		DefaultHelp: "1",
 		TargetField: func(t *deliver.Spec) any { return &t.Rate.Burst },
-		Help:        "Number of events, or of requests if rate counts those, that may be sent at once after a quiet time. It requires rate.",
+		Help:        "Burst size of the rate limit: how many events (or requests, if rate counts requests) may be sent at once after an idle period. It requires rate.",
 	},
 	{
 		Key:         "timeout",
@@ -337,7 +337,7 @@ var targetTable = []Row{
 		Max:         "1000",
 		Default:     "25",
 		TargetField: func(t *deliver.Spec) any { return &t.MaxAttempts },
-		Help:        "Number of attempts before a delivery is dead. With the default backoff, 25 attempts take about three days.",
+		Help:        "Maximum number of attempts, including retries, before a delivery becomes a dead letter. With the default backoff, 25 attempts take about three days.",
 	},
 	{
 		Key:         "backoff",
@@ -348,7 +348,7 @@ var targetTable = []Row{
 				return err
 			}
 		},
-		Help: "Delay before a retry: a range such as 1s..10m, in which the delay doubles, or a fixed delay such as 200ms.",
+		Help: "Delay before a retry. A range such as 1s..10m is an exponential backoff, in which the delay doubles. A single value such as 200ms is a fixed delay.",
 	},
 	{
 		Key:         "max_delay",
@@ -356,7 +356,7 @@ var targetTable = []Row{
 		Min:         "1s",
 		DefaultHelp: "15m",
 		TargetField: func(t *deliver.Spec) any { return &t.MaxDelay },
-		Help:        "Age of the oldest undelivered event beyond which the target is late, which is a warning. For a pull target, setting it also replaces the rule that 30 s without a delivery are a stall.",
+		Help:        "Warn that the target is late when its lag (the age of its oldest undelivered event) exceeds this. If you set it on a pull target, 30 s without a delivery no longer count as stalled.",
 	},
 	{
 		Key:         "silent_after",
@@ -364,7 +364,7 @@ var targetTable = []Row{
 		Min:         "1s",
 		DefaultHelp: "never",
 		TargetField: func(t *deliver.Spec) any { return &t.SilentAfter },
-		Help:        "Warn when no event has come for the target for this long, such as 2d. Events that its types or its when leave out do not count.",
+		Help:        "Warn when the target has had no new event for this long, such as 2d. Events that the keys types or when filter out do not count.",
 	},
 	{
 		Key:     "on_dead",
@@ -374,7 +374,7 @@ var targetTable = []Row{
 		TargetField: func(t *deliver.Spec) any {
 			return func(text string) error { t.SkipDead = text == "skip"; return nil }
 		},
-		Help: "With block, later events of an aggregate wait for its dead delivery. With skip, they are delivered.",
+		Help: "What happens to later events of the same aggregate after a dead letter. With block, they wait, which preserves their order. With skip, they are delivered.",
 	},
 }
 
