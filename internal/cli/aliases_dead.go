@@ -17,8 +17,8 @@ import (
 
 // This file has the commands below `outlog dead`. See aliases.go.
 
-// deadSelection is a selection with the released name of its flag. Advice uses the other name, so
-// both work.
+// deadSelection is like selection, but has the earlier flag --consumer. It also accepts
+// --target, because the advice in messages uses that name.
 type deadSelection struct {
 	EventID     string `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, or the application's own id."`
 	Target      string `name:"consumer" aliases:"target" predictor:"consumer" placeholder:"NAME" help:"Select the events of this consumer."`
@@ -27,7 +27,12 @@ type deadSelection struct {
 }
 
 func (s deadSelection) selection() selection {
-	return selection{EventID: oneWord(s.EventID), Target: oneWord(s.Target), Fingerprint: oneWord(s.Fingerprint), All: s.All}
+	return selection{
+		EventID:     oneWord(s.EventID),
+		Target:      oneWord(s.Target),
+		Fingerprint: oneWord(s.Fingerprint),
+		All:         s.All,
+	}
 }
 
 type deadRedriveCmd struct {
@@ -38,6 +43,7 @@ type deadRedriveCmd struct {
 	Reason  string `placeholder:"TEXT" help:"Your reason, for the history."`
 }
 
+// replacement returns the equivalent `outlog retry`.
 func (c *deadRedriveCmd) today() *retryCmd {
 	return &retryCmd{c.dataDir, c.jsonFlag, c.selection(), c.Payload, c.Reason}
 }
@@ -56,13 +62,15 @@ type deadDiscardCmd struct {
 	Reason   string `required:"" placeholder:"TEXT" help:"Your reason, which is kept with each event."`
 }
 
+// replacement returns the equivalent `outlog discard`.
 func (c *deadDiscardCmd) today() *discardCmd {
 	return &discardCmd{c.dataDir, c.jsonFlag, c.selection(), c.Retrying, false, c.Reason}
 }
 
 func (c *deadDiscardCmd) Validate() error { return c.today().Validate() }
 
-// Run takes a fingerprint at all consumers that have it, as it was released.
+// Run discards the selected events. Unlike `outlog discard`, it accepts a fingerprint that
+// matches events of several consumers, as earlier releases did.
 func (c *deadDiscardCmd) Run(ctx context.Context, out output) error {
 	return c.today().run(ctx, out, func(context.Context, *store.DB, admin.Selector) error { return nil })
 }
@@ -91,12 +99,14 @@ func (c *deadListCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
+
 	states := admin.Dead
 	if c.Retrying {
 		states |= admin.Retrying | admin.Rerunning
 	} else if some, err := admin.ListFailed(ctx, db, c.Consumer, admin.Retrying, 1); err == nil && len(some) > 0 {
 		defer fmt.Fprintln(out.Err, "outlog: other events are waiting for a retry; --retrying lists them too")
 	}
+
 	if c.Group {
 		groups, err := admin.GroupFailed(ctx, db, c.Consumer, states)
 		if err != nil {
@@ -104,9 +114,10 @@ func (c *deadListCmd) Run(ctx context.Context, out output) error {
 		}
 		return show(out.Out, c.JSON, groups, printDeadGroups)
 	}
+
 	limit := c.Limit
 	if limit > 0 {
-		limit++ // to see whether there are more
+		limit++ // One extra row shows whether the list is truncated.
 	}
 	letters, err := admin.ListFailed(ctx, db, c.Consumer, states, limit)
 	if err != nil {
@@ -129,7 +140,8 @@ func printDead(w io.Writer, letters []admin.DeadLetter) error {
 	return t.Flush()
 }
 
-// failureTime formats when an event failed. One that a worker has only postponed has no such time.
+// formatFailureTime returns "-" for an event that has never failed, because a worker has only
+// postponed it.
 func failureTime(t time.Time) string {
 	if t.Unix() <= 0 {
 		return "-"
@@ -161,6 +173,7 @@ func (c *deadShowCmd) Run(ctx context.Context, out output, service *runner.Confi
 		return err
 	}
 	defer db.Close()
+
 	id, err := admin.OneEventID(ctx, db, c.EventID)
 	if err != nil {
 		return err
@@ -170,6 +183,7 @@ func (c *deadShowCmd) Run(ctx context.Context, out output, service *runner.Confi
 	} else if held && h.EventID == id {
 		return c.write(out.Out, h, func(w io.Writer) error { return printRow(w, &h, service) })
 	}
+
 	p, err := admin.ShowParked(ctx, db, id, c.Consumer)
 	if err != nil {
 		return err
@@ -203,6 +217,7 @@ func printPlace(t io.Writer, p admin.Place) {
 		fmt.Fprintf(t, "%s\t%s\n", stamp(a.At), attemptText(&a))
 		printDetails(t, &a)
 	}
+
 	for _, b := range p.Blocked {
 		fmt.Fprintf(t, "waits\t%s at position %d, %s, version %d\n", human.Printable(b.EventID), b.Position, human.Printable(b.Type), b.AggregateVersion)
 	}

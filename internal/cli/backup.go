@@ -21,13 +21,14 @@ type backupCmd struct {
 	To string `arg:"" name:"dir" type:"path" predictor:"dir" help:"New or empty directory. After a successful backup it is a complete data directory."`
 }
 
-// Run takes a backup, and says how to use it.
+// Run makes a backup, and prints how to restore it.
 func (c *backupCmd) Run(ctx context.Context, out output, service *runner.Config) error {
 	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+
 	if _, _, err := newDataDir("each backup", c.To); err != nil {
 		return err
 	}
@@ -35,6 +36,7 @@ func (c *backupCmd) Run(ctx context.Context, out output, service *runner.Config)
 	if err != nil {
 		return err
 	}
+
 	d, err := c.take(ctx, db, prog.Checks, out)
 	if err != nil {
 		return err
@@ -42,6 +44,7 @@ func (c *backupCmd) Run(ctx context.Context, out output, service *runner.Config)
 	if service != nil {
 		c.warnOfSharedFolder(out, service.Databases)
 	}
+
 	if c.JSON {
 		return writeJSON(out.Out, d)
 	}
@@ -52,7 +55,8 @@ func (c *backupCmd) Run(ctx context.Context, out output, service *runner.Config)
 	return err
 }
 
-// warnOfSharedFolder names the application's files that a restore would take away with the data directory.
+// warnOfSharedFolder warns of each application database that is inside the data directory. The
+// backup does not contain it, so replacing the directory with the backup would remove it.
 func (c *backupCmd) warnOfSharedFolder(out output, databases []string) {
 	folder := platform.Resolve(platform.Absolute(c.log().Folder()))
 	for _, path := range databases {
@@ -63,7 +67,7 @@ func (c *backupCmd) warnOfSharedFolder(out output, databases []string) {
 	}
 }
 
-// take takes the backup, and shows its progress.
+// copyWithProgress makes the backup, and shows a progress bar.
 func (c *backupCmd) take(ctx context.Context, db *store.DB, checks []store.Check, out output) (backup.Result, error) {
 	var bar terminal.Progress
 	defer func() { bar.Finish() }()
@@ -84,7 +88,7 @@ func (c *backupCmd) take(ctx context.Context, db *store.DB, checks []store.Check
 	})
 }
 
-// nextStep says how to start from the copy of db.
+// restoreAdvice returns the instructions for restoring the backup.
 func (c *backupCmd) nextStep(ctx context.Context, db *store.DB, prog program.Program) (string, error) {
 	next, err := prog.RestoreAdvice(ctx, db, c.log().Folder(), c.To)
 	if err != nil {

@@ -30,7 +30,8 @@ type benchCmd struct {
 	floors bench.Floors
 }
 
-// AfterApply reads the floors. A file without floors and an unknown scenario are usage errors.
+// AfterApply validates --only and reads the file of --check. kong calls it while parsing, so
+// its errors are usage errors.
 func (c *benchCmd) AfterApply() (err error) {
 	if _, err = bench.New(bench.Options{Only: c.Only}); err != nil {
 		return err
@@ -50,10 +51,12 @@ func (c *benchCmd) Run(ctx context.Context, out output) (err error) {
 	if temporary {
 		defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	}
+
 	o := bench.Options{Dir: dir, Size: bench.Full, Only: c.Only, Service: benchService(), Beside: startBeside}
 	if c.Quick {
 		o.Size = bench.Quick
 	}
+
 	if c.Profile != "" {
 		f, err := os.Create(c.Profile)
 		if err != nil {
@@ -65,6 +68,7 @@ func (c *benchCmd) Run(ctx context.Context, out output) (err error) {
 		}
 		defer pprof.StopCPUProfile()
 	}
+
 	if c.Check != "" {
 		return c.check(ctx, o, out)
 	}
@@ -89,8 +93,8 @@ func measure(ctx context.Context, o bench.Options, bar io.Writer) (bench.Report,
 	return b.Run(ctx, p.Add)
 }
 
-// check compares a short run with the floors. A result below its floor is measured
-// once more: noise passes, a regression does not.
+// checkFloors makes a short run, and fails if a result is below its floor. Such a result is
+// measured a second time, so that noise alone does not fail the check.
 func (c *benchCmd) check(ctx context.Context, o bench.Options, out output) error {
 	o.Size = bench.Smoke
 	report, err := measure(ctx, o, out.Err)
@@ -100,6 +104,7 @@ func (c *benchCmd) check(ctx context.Context, o bench.Options, out output) error
 	if err := c.show(out.Out, report); err != nil {
 		return err
 	}
+
 	dropped, err := c.floors.Below(report)
 	if err != nil {
 		return err
@@ -107,6 +112,8 @@ func (c *benchCmd) check(ctx context.Context, o bench.Options, out output) error
 	if len(dropped) == 0 {
 		return nil
 	}
+
+	// Repeat only the scenarios that were too slow.
 	o.Only = nil
 	for _, f := range dropped {
 		o.Only = append(o.Only, f.Scenario)
@@ -120,6 +127,7 @@ func (c *benchCmd) check(ctx context.Context, o bench.Options, out output) error
 	if len(dropped) == 0 {
 		return nil
 	}
+
 	for _, f := range dropped {
 		fmt.Fprintf(out.Err, "%s is %.2f, below its floor of %.2f in both of two runs\n", f.Key(), f.Value, f.Target)
 	}
@@ -130,6 +138,7 @@ func (c *benchCmd) check(ctx context.Context, o bench.Options, out output) error
 func printBench(w io.Writer, r bench.Report, floors bench.Floors) error {
 	m := r.Machine
 	fmt.Fprintf(w, "%s, %d processors, %s, SQLite %s, nats-server %s, syncing a page takes %.2f ms\n", m.OS, m.Processors, m.Go, m.SQLite, m.NATS, m.SyncMS)
+
 	t := newTable(w)
 	last, floorHeading := "", ""
 	if len(floors) > 0 {
@@ -140,6 +149,7 @@ func printBench(w io.Writer, r bench.Report, floors bench.Floors) error {
 			fmt.Fprintf(t, "\n%s\tMEDIAN\tLOWEST\tHIGHEST\t%s\n", f.Scenario, floorHeading)
 			last = f.Scenario
 		}
+
 		floor := ""
 		if v, ok := floors[f.Key()]; ok {
 			floor = number(v, f.Unit)
@@ -149,7 +159,7 @@ func printBench(w io.Writer, r bench.Report, floors bench.Floors) error {
 	return t.Flush()
 }
 
-// number formats a value with its unit and only its significant digits.
+// formatFigure formats a value with its unit, and with about three significant digits.
 func number(v float64, unit string) string {
 	if unit != "x" {
 		unit = " " + unit
@@ -163,14 +173,18 @@ func number(v float64, unit string) string {
 	return fmt.Sprintf("%.2f%s", v, unit)
 }
 
-// benchService is serve, as a child process.
+// benchService lets the benchmarks run `outlog serve` as a child process.
 func benchService() bench.Service {
 	return bench.Service{
 		Migrations: orders.Migrations(),
 		Placed: func(id string, seq int) outbox.Event {
 			o := chaos.Order(1, seq)
-			return outbox.Event{AggregateType: orders.AggregateType, AggregateID: id, Type: orders.TypeOrderCreated,
-				Data: orders.OrderCreated{OrderID: id, CustomerID: o.CustomerID, Lines: o.Lines}}
+			return outbox.Event{
+				AggregateType: orders.AggregateType,
+				AggregateID:   id,
+				Type:          orders.TypeOrderCreated,
+				Data:          orders.OrderCreated{OrderID: id, CustomerID: o.CustomerID, Lines: o.Lines},
+			}
 		},
 		Start: func(ctx context.Context, dir string) (bench.Process, error) {
 			s := chaos.NewServer(dir)
@@ -179,12 +193,13 @@ func benchService() bench.Service {
 	}
 }
 
-// startBeside starts `outlog run` as a child process.
+// startRunProcess starts `outlog run` as a child process, and waits for its ready line.
 func startBeside(ctx context.Context, dir string) (bench.Process, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
+
 	cmd := exec.CommandContext(ctx, self, "run", "--file", filepath.Join(dir, runner.FileName), "--from", "beginning", "--log-level", "error")
 	p := benchProcess{Cmd: cmd, log: new(bytes.Buffer)}
 	cmd.Stderr = p.log
@@ -192,6 +207,7 @@ func startBeside(ctx context.Context, dir string) (bench.Process, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
@@ -203,14 +219,15 @@ func startBeside(ctx context.Context, dir string) (bench.Process, error) {
 
 type benchProcess struct {
 	*exec.Cmd
-	log *bytes.Buffer // shown only if the process fails, because some scenarios cause trouble on purpose
+	// stderr is shown only if the process fails, because some scenarios cause errors on purpose.
+	log *bytes.Buffer
 }
 
 func (p benchProcess) PID() int { return p.Process.Pid }
 
 func (p benchProcess) Stop(context.Context) error {
 	if err := p.Process.Signal(os.Interrupt); err != nil {
-		_ = p.Process.Kill() // Windows has no such signal
+		_ = p.Process.Kill() // Windows cannot send an interrupt.
 	}
 	if err := p.Wait(); err != nil {
 		return fmt.Errorf("outlog run: %w\n%s", err, p.log)

@@ -18,7 +18,7 @@ import (
 	"outlog/store"
 )
 
-// captureCmd is about the tables that `outlog run` compares with a copy.
+// captureCmd groups the commands for change data capture.
 type captureCmd struct {
 	List   captureListCmd   `cmd:"" default:"withargs" help:"List the captured tables. Each has its rows, its last scan and why it waits."`
 	Accept captureAcceptCmd `cmd:"" help:"Send a table's waiting deletions. They wait because most of its rows are gone."`
@@ -38,6 +38,7 @@ func (c *captureListCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
+
 	tables, err := capturestate.List(ctx, private.Reader(db))
 	if err != nil {
 		return err
@@ -72,7 +73,7 @@ func printCaptured(w io.Writer, tables []capturestate.Table, running bool, now t
 	return t.Flush()
 }
 
-// oneTable is what the actions on a captured table have in common.
+// tableArgs has the arguments of each command that changes one captured table.
 type oneTable struct {
 	dataDir
 	jsonFlag
@@ -86,6 +87,7 @@ func (c *oneTable) act(ctx context.Context, out output, do func(ctx context.Cont
 		return err
 	}
 	defer db.Close()
+
 	t, err := capturestate.Find(ctx, private.Reader(db), c.Table)
 	if err != nil {
 		return err
@@ -94,6 +96,7 @@ func (c *oneTable) act(ctx context.Context, out output, do func(ctx context.Cont
 	if err != nil {
 		return err
 	}
+
 	text, rows, err := do(asUser(ctx), db, t, owner != nil)
 	if err != nil {
 		return err

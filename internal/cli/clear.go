@@ -20,25 +20,29 @@ import (
 	runner "outlog/internal/service/run"
 )
 
-// replacing has the flags and the steps of the commands that give up a log: clear and recover.
+// replaceLogFlags has the flags and the shared steps of clear and recover, which both replace
+// the log with a new one.
 type replacing struct {
 	dataDir
 	jsonFlag
 	Yes bool `help:"Do not ask for a confirmation."`
 }
 
-// confirmed reports whether the user agrees.
+// confirm reports whether the user agrees, either with --yes or at a prompt. With --json there
+// is no prompt.
 func (c *replacing) confirmed(ctx context.Context, out output, question string) bool {
 	return c.Yes || (!c.JSON && confirm(ctx, out.Err, question))
 }
 
-// moreThanEvents says what a database holds besides events and their deliveries, or returns "".
+// describeOtherData returns holdsOwnData or holdsSites if the database has data that a new log
+// would lose, besides events and their deliveries. Otherwise it returns "".
 func (c *replacing) moreThanEvents(ctx context.Context) (string, error) {
 	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return "", err
 	}
 	defer db.Close()
+
 	prog, err := programOf(ctx, db)
 	if err != nil {
 		return "", err
@@ -46,6 +50,7 @@ func (c *replacing) moreThanEvents(ctx context.Context) (string, error) {
 	if !prog.HasTargets || prog.MayRun(c.Dir) != nil {
 		return holdsOwnData, nil
 	}
+
 	collects, err := headquarters.IsHeadquarters(ctx, private.Reader(db))
 	if collects {
 		return holdsSites, nil
@@ -53,6 +58,7 @@ func (c *replacing) moreThanEvents(ctx context.Context) (string, error) {
 	return "", err
 }
 
+// These reasons not to replace a log follow the database's path in a message.
 const (
 	holdsOwnData = "is not a log of outlog run, and may hold a program's own data"
 	holdsSites   = "also holds the tokens and cursors of a fleet's sites"
@@ -60,7 +66,8 @@ const (
 
 type clearCmd struct{ replacing }
 
-// Run owns the directory from the count to the deletion, so that the user confirms what is really lost.
+// Run deletes the log after a confirmation. It holds the log's lock from counting the events
+// until the deletion, so that the user confirms exactly what is lost.
 func (c *clearCmd) Run(ctx context.Context, out output) error {
 	more, err := c.moreThanEvents(ctx)
 	if err != nil {
@@ -69,11 +76,13 @@ func (c *clearCmd) Run(ctx context.Context, out output) error {
 	if more != "" {
 		return fmt.Errorf("%s %s; if you do not need that, delete it yourself", c.log().Database(), more)
 	}
+
 	lock, err := platform.Own(c.log().Database())
 	if err != nil {
 		return err
 	}
 	defer lock.Release()
+
 	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
@@ -82,10 +91,12 @@ func (c *clearCmd) Run(ctx context.Context, out output) error {
 	if err = errors.Join(err, db.Close()); err != nil {
 		return err
 	}
+
 	c.printLoss(out.Err, loss)
 	if !c.confirmed(ctx, out, "Delete the log?") {
 		return errors.New("nothing was deleted; --yes deletes the log without asking")
 	}
+
 	if err := runner.DeleteLog(lock, c.log().Database(), c.log().Stream()); err != nil {
 		return err
 	}
@@ -97,6 +108,7 @@ func (c *clearCmd) printLoss(w io.Writer, l admin.Loss) {
 	line := func(n int64, of string) {
 		fmt.Fprintf(w, "  %s %s\n", human.Count(n, "undelivered event", "undelivered events"), of)
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(l.Undelivered)) {
 		line(l.Undelivered[name], "for "+human.Printable(name))
 	}
@@ -112,6 +124,7 @@ func (c *clearCmd) printLoss(w io.Writer, l admin.Loss) {
 	if l.Copies > 0 {
 		fmt.Fprintf(w, "  the held deletions and the unread changes of %s\n", human.Count(l.Copies, "captured table", "captured tables"))
 	}
+
 	fmt.Fprintln(w, "Rows that are still in an outbox table are imported and delivered again at the next start; with more than 100, that start asks where to begin.")
 }
 
@@ -121,11 +134,14 @@ func confirm(ctx context.Context, w io.Writer, question string) bool {
 		return false
 	}
 	fmt.Fprint(w, question, " [y/N] ")
+
 	answers := make(chan string, 1)
-	go func() { // not awaited: Ctrl-C does not end a read
+	// Nothing waits for this goroutine, because Ctrl-C does not interrupt its read.
+	go func() {
 		line, _ := bufio.NewReader(os.Stdin).ReadString('\n')
 		answers <- strings.ToLower(strings.TrimSpace(line))
 	}()
+
 	select {
 	case answer := <-answers:
 		return answer == "y" || answer == "yes"

@@ -27,13 +27,14 @@ const (
 	// exitSettings is for run --supervised. It is EX_CONFIG of sysexits.h.
 	exitSettings = 78
 
-	// Of status --check.
+	// `status --check` uses the statuses of a Nagios plug-in.
 	exitWarning  = 1
 	exitCritical = 2
 	exitUnknown  = 3
 )
 
-// exitError ends a command with a status of its own when its output has said why.
+// exitError ends a command with the given exit status. No error is printed, because the
+// command's output already has the reason.
 type exitError int
 
 func (e exitError) Error() string { return fmt.Sprintf("exit status %d", int(e)) }
@@ -100,18 +101,21 @@ type output struct {
 	Out, Err io.Writer
 }
 
-// errReported ends a command with status 1 when its output has said why.
+// errReported ends a command with status 1 after the command has printed the reason itself.
 var errReported = errors.New("failed")
 
 // Main runs the command line and returns the exit status.
 func Main(args []string, stdout, stderr io.Writer) int {
+	// outlog also runs itself as the keeper process that supervises an application.
 	if len(args) > 0 && args[0] == child.KeeperArg {
 		return child.Keep(args[1:])
 	}
+
 	dropEmptyVariables()
 	hasChild := slices.Contains(args, "--") && args[0] == "run"
 	ctx, stop := untilSignal(hasChild)
 	defer stop()
+
 	status := run(ctx, args, output{stdout, stderr})
 	if ctx.Err() != nil {
 		child.DieAlike(status)
@@ -119,8 +123,10 @@ func Main(args []string, stdout, stderr io.Writer) int {
 	return status
 }
 
+// run parses and executes a command line, prints any error, and returns the exit status.
 func run(ctx context.Context, args []string, out output) (status int) {
-	// --help prints, then exits in the middle of parsing.
+	// After --help, kong calls exit in the middle of parsing, and does not expect it to return. So
+	// exit panics, and the panic is turned into the exit status here.
 	type exited int
 	defer func() {
 		if p := recover(); p != nil {
@@ -132,18 +138,20 @@ func run(ctx context.Context, args []string, out output) (status int) {
 		}
 	}()
 	exit := func(code int) { panic(exited(code)) }
+
 	args, all := rewriteHelpArgs(args)
 	parser, command, err := parse(ctx, args, func(grammar any) *kong.Kong {
 		return newParser(ctx, grammar, out, exit, kong.Help(helpPrinter(all)))
 	})
 	switch {
-	case errors.Is(err, syscall.EPIPE): // the reader of --help has seen enough
+	case errors.Is(err, syscall.EPIPE): // The help was piped into a program such as head.
 		return exitFailed
 	case err != nil && isPluginCall(args):
 		return pluginFailed(out.Out, errorLine(ctx, err))
 	case err != nil:
 		return usage(parser, err, len(args) == 0, out)
 	}
+
 	var held heldRemarks
 	remarks := out.Err
 	switch name := commandOf(command.Selected()); {
@@ -154,6 +162,7 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	case holdsRemarks(command):
 		remarks = &held
 	}
+
 	command.Bind(output{Out: out.Out, Err: remarks})
 	err = runCommand(ctx, command, remarks)
 	if status, ok := errors.AsType[exitError](err); ok {
@@ -202,8 +211,9 @@ func isUsage(err error) bool {
 	return slices.ContainsFunc(settings.Errors(err), func(e *settings.Error) bool { return e.Usage })
 }
 
-// parse reads the command line. Building the whole grammar takes longer than most commands, so it tries
-// with the named command alone first.
+// parse parses the command line. Building the whole grammar takes longer than running most
+// commands, so parse first tries a grammar that has only the named command. If that fails, the
+// whole grammar produces the error.
 func parse(ctx context.Context, args []string, parserOf func(grammar any) *kong.Kong) (*kong.Kong, *kong.Context, error) {
 	completes := os.Getenv("COMP_LINE") != ""
 	for field := range reflect.TypeFor[commands]().Fields() {
@@ -222,7 +232,8 @@ func parse(ctx context.Context, args []string, parserOf func(grammar any) *kong.
 	return parser, command, err
 }
 
-// newParser returns the parser of commands, or of some of them; --help calls exit.
+// newParser returns a parser for a grammar, which is *commands or a struct with some of its
+// fields. The parser calls exit after it has printed help.
 func newParser(ctx context.Context, grammar any, out output, exit func(int), more ...kong.Option) *kong.Kong {
 	parser, err := kong.New(grammar, append(more,
 		kong.Name("outlog"),
@@ -237,16 +248,17 @@ func newParser(ctx context.Context, grammar any, out output, exit func(int), mor
 		kong.Bind(out),
 	)...)
 	if err != nil {
-		panic(err) // the grammar is wrong
+		panic(err) // Only a mistake in the grammar's struct tags causes this.
 	}
+
 	addExamples(parser.Model)
 	limitVariables(parser.Model)
 	addSettingFlags(parser.Model)
 	return parser
 }
 
-// rewriteHelpArgs accepts two common forms: --version, and help followed by a command. It takes --all
-// out of a request for help.
+// rewriteHelpArgs turns `--version` into `version`, and `help COMMAND` into `COMMAND --help`.
+// It also removes --all from a request for help, and reports that in showAll.
 func rewriteHelpArgs(args []string) (words []string, allHelp bool) {
 	switch {
 	case len(args) == 1 && args[0] == "--version":
@@ -254,6 +266,8 @@ func rewriteHelpArgs(args []string) (words []string, allHelp bool) {
 	case len(args) > 0 && args[0] == "help":
 		args = append(slices.Clone(args[1:]), "--help")
 	}
+
+	// The arguments after -- belong to the application.
 	own := args
 	if end := slices.Index(args, "--"); end >= 0 {
 		own = args[:end]
@@ -279,6 +293,7 @@ func usage(parser *kong.Kong, err error, bare bool, out output) int {
 			_ = kong.DefaultShortHelpPrinter(kong.HelpOptions{}, wrong.Context)
 		}
 	}
+
 	fmt.Fprintf(out.Err, "\noutlog: %s\n", usageLine(command, err.Error()))
 	return exitUsage
 }

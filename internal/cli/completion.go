@@ -39,13 +39,14 @@ complete -f -c outlog -a "(__complete_outlog)"
 `
 )
 
-// Run prints the script. bash and zsh read the program's name twice: in the
-// script, and when they run it.
+// Run prints the script. For bash and zsh, the program's path is quoted twice, because they
+// evaluate it once in the script and again when they run it.
 func (c *completionCmd) Run(out output) error {
 	program, err := os.Executable()
 	if err != nil {
 		return err
 	}
+
 	once := human.UnixShellQuote(program)
 	script := map[string]string{
 		"bash": fmt.Sprintf(bashCompletion, human.UnixShellQuote(once)),
@@ -59,9 +60,11 @@ func (c *completionCmd) Run(out output) error {
 // completeLine prints the possible completions of the line in COMP_LINE, and exits.
 func completeLine(ctx context.Context, parser *kong.Kong) {
 	describeValues(parser.Model)
-	for _, command := range parser.Model.Children { // a hidden command is not offered, but its arguments are
+	// A hidden command is not offered. But once the user has typed it, its arguments are.
+	for _, command := range parser.Model.Children {
 		command.Hidden = command.Hidden && !strings.Contains(os.Getenv("COMP_LINE"), " "+command.Name+" ")
 	}
+
 	kongplete.Complete(parser, kongplete.WithPredictors(map[string]complete.Predictor{
 		"dir":      complete.PredictDirs("*"),
 		"file":     complete.PredictFiles("*"),
@@ -69,13 +72,16 @@ func completeLine(ctx context.Context, parser *kong.Kong) {
 	}))
 }
 
-// describeValues tells the completion which values the flags of the settings table take.
+// addSettingPredictors lets the shell complete the values of the flags that come from the
+// settings table: paths, or the values of a choice.
 func describeValues(app *kong.Application) {
-	var paths struct { // only kong can create a tag with a predictor
+	// Only kong can create a tag with a predictor, so borrow the tags of a dummy grammar.
+	var paths struct {
 		Dir  string `predictor:"dir"`
 		File string `predictor:"file"`
 	}
 	tags := kong.Must(&paths).Model.Node
+
 	for _, leaf := range app.Leaves(false) {
 		if _, ok := leaf.Target.Addr().Interface().(withSettings); !ok {
 			continue
@@ -105,11 +111,13 @@ func consumerNames(ctx context.Context, a complete.Args) []string {
 			dir.Dir = a.Completed[i+1]
 		}
 	}
+
 	db, err := dir.log().OpenReader(ctx)
 	if err != nil {
 		return nil
 	}
 	defer db.Close()
+
 	names, _ := consumerstate.Names(ctx, private.Reader(db))
 	return names
 }

@@ -10,7 +10,8 @@ import (
 	"outlog/internal/service/settings"
 )
 
-// configCmd accepts the flags of run and serve, so that it shows what either makes of them.
+// configCmd prints the effective settings. It accepts the flags of run and serve, so that users
+// can see their effect.
 type configCmd struct {
 	jsonFlag
 	Schema bool `help:"Print the JSON Schema of outlog.yaml instead, for editors."`
@@ -28,6 +29,7 @@ func (c *configCmd) Run(out output) error {
 		_, err := io.WriteString(out.Out, settings.Schema())
 		return err
 	}
+
 	config, err := c.find()
 	if config == nil || isUsage(err) || (err != nil && c.File != "") {
 		return err
@@ -38,10 +40,12 @@ func (c *configCmd) Run(out output) error {
 	if config.Service() == settings.Serve && !locate.IsLog(config.Dir) {
 		fmt.Fprintln(out.Err, "outlog: no outlog.yaml and no log was found, so these are the settings of the example, `outlog serve`; --file names a configuration")
 	}
+
 	list := config.Settings()
 	if c.JSON {
 		return writeJSON(out.Out, configDocument{list})
 	}
+
 	rows := make([]string, len(list))
 	for i, s := range list {
 		var row strings.Builder

@@ -29,8 +29,8 @@ func (c *demoCmd) Validate() error {
 	return nil
 }
 
-// Run places orders with a service that it kills repeatedly, then checks from
-// outside that every promise was kept.
+// Run places orders with a service that it kills repeatedly, and then checks every guarantee
+// from outside the service.
 func (c *demoCmd) Run(ctx context.Context, out output) error {
 	c.Seed = cmp.Or(c.Seed, rand.Uint64())
 	run := chaos.Demo{Orders: c.Orders, Kills: c.Kills, Seed: c.Seed}.Run

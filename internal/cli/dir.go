@@ -19,7 +19,8 @@ type dataDir struct {
 
 func (d dataDir) log() locate.Log { return locate.Log(d.Dir) }
 
-// checkDefaultDir is checkFound for a command that uses the default of --dir.
+// checkDefaultDir checks the automatically chosen data directory, if the user has given neither
+// --dir nor --file.
 func checkDefaultDir(command *kong.Context, w io.Writer) error {
 	dir, file := findFlag(command.Selected(), "dir"), findFlag(command.Selected(), "file")
 	if dir == nil || dir.Default == "" || isGiven(command, dir) || (file != nil && isGiven(command, file)) {
@@ -28,7 +29,7 @@ func checkDefaultDir(command *kong.Context, w io.Writer) error {
 	return checkFound(w, locate.Request{}, dir.Default)
 }
 
-// checkFound prints a remark if the directory that was found for a command line may be the wrong
+// checkChosenDir prints a warning if an automatically chosen data directory may be the wrong
 // one. It returns an error if the command must not use the directory.
 func checkFound(w io.Writer, line locate.Request, found string) error {
 	doubt, err := line.Doubt(found)
@@ -38,7 +39,7 @@ func checkFound(w io.Writer, line locate.Request, found string) error {
 	return err
 }
 
-// dirOf is the directory that a parsed command line is about.
+// dirOf returns the data directory of a parsed command line.
 func dirOf(command *kong.Context) string {
 	for _, f := range command.Selected().Flags {
 		if f.Name == "dir" {
@@ -48,19 +49,21 @@ func dirOf(command *kong.Context) string {
 	return locate.DefaultDir()
 }
 
-// newDataDir makes the directory that a command fills, or accepts an empty one. It
-// never uses a directory that holds data. Without a name it is a temporary one.
+// createEmptyDir creates the directory that a command writes to. It accepts an existing
+// directory only if that is empty. If name is "", it creates a temporary directory.
 func newDataDir(command, name string) (dir string, temporary bool, err error) {
 	if name == "" {
-		dir, err = os.MkdirTemp("", "outlog-"+command+"-") // mode 0700
+		dir, err = os.MkdirTemp("", "outlog-"+command+"-") // Its mode is 0700 too.
 		return dir, true, err
 	}
+
 	if dir, err = filepath.Abs(name); err != nil {
 		return "", false, err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", false, err
 	}
+
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return dir, false, err

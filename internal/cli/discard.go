@@ -39,18 +39,19 @@ func (c *discardCmd) states() (s admin.States) {
 	return s
 }
 
-// Run gives up the selected deliveries.
+// Run discards the selected deliveries.
 func (c *discardCmd) Run(ctx context.Context, out output) error {
 	return c.run(ctx, out, checkOneTarget)
 }
 
-// run gives up the selection if check accepts it.
+// run discards the selected deliveries, unless check returns an error for the selection.
 func (c *discardCmd) run(ctx context.Context, out output, check func(context.Context, *store.DB, admin.Selector) error) error {
 	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+
 	var d admin.Discarded
 	var chosen admin.Selector
 	n, err := c.act(ctx, db, out, c.Dir, c.states(), func(ctx context.Context, s admin.Selector) (_ int, err error) {
@@ -65,7 +66,9 @@ func (c *discardCmd) run(ctx context.Context, out output, check func(context.Con
 	if err != nil {
 		return err
 	}
-	if hint, _ := admin.DelayedHint(ctx, db, chosen); n > 0 && hint != "" { // the action itself is done
+
+	// The events are already discarded, so a failure to build the hint is ignored.
+	if hint, _ := admin.DelayedHint(ctx, db, chosen); n > 0 && hint != "" {
 		out.note(c.Dir, human.Printable(hint))
 	}
 	if len(d.InFlight) > 0 {
@@ -74,7 +77,8 @@ func (c *discardCmd) run(ctx context.Context, out output, check func(context.Con
 	return c.say(out.Out, d, "%d discarded\n", d.Count)
 }
 
-// warnOfUnreached warns if a relay will still send a selected delayed event, or if that cannot be found out.
+// warnIfStillRelayed warns if a relay will still send a selected delayed event to the stream or
+// to headquarters. It also warns if the check itself fails.
 func warnOfUnreached(ctx context.Context, db *store.DB, out output, s admin.Selector) {
 	warning, err := admin.UnreachedWarning(ctx, db, s)
 	if err != nil {
@@ -85,12 +89,13 @@ func warnOfUnreached(ctx context.Context, db *store.DB, out output, s admin.Sele
 	}
 }
 
-// checkOneTarget refuses a fingerprint that selects events at several targets. Different receivers
-// often fail with the same words.
+// requireSingleTarget refuses a fingerprint that selects events of several targets. Unrelated
+// receivers often fail with the same message, so the user may not mean all of them.
 func checkOneTarget(ctx context.Context, db *store.DB, s admin.Selector) error {
 	if s.Fingerprint == "" || s.Consumer != "" {
 		return nil
 	}
+
 	s.States |= admin.Dead
 	if s.States&admin.Retrying != 0 {
 		s.States |= admin.Rerunning
@@ -102,6 +107,7 @@ func checkOneTarget(ctx context.Context, db *store.DB, s admin.Selector) error {
 	if len(groups) < 2 {
 		return nil
 	}
+
 	var names []string
 	for _, g := range groups {
 		names = append(names, g.Consumer)

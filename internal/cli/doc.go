@@ -1,14 +1,21 @@
-// Package cli is the command line: one file per command. flags.go adds the flags of the
-// settings table, package locate decides which settings a command sees, and help.go what help
-// shows. aliases.go has the released spellings of commands, which no advice may use.
+// Package cli implements the outlog command line, with one file for each command.
 //
-// Rules for every command: exit status 0 is ok, 1 a failed check or a directory
-// that is missing, locked, foreign, newer or damaged, 2 wrong usage. An error is
-// the last line on stderr, ends with what to do next, and nothing was changed. With
-// --json, stdout has one line per document and nothing else; messages go to stderr.
-// Only flags from the table in package settings have environment variables. Only run,
-// serve, demo, torture and bench create a log. All of this is tested for all
-// commands, in commands_test.go.
+// Start at cli.go, which has the grammar for the parser (kong) and runs the selected command.
+// flags.go adds a flag for each row of the settings table, package locate decides which
+// settings a command uses, and help.go prints the help. aliases.go keeps the command names of
+// earlier releases working; messages must not recommend those names.
 //
-// The scripts in testdata show each command at work.
+// # Rules for every command
+//
+// commands_test.go checks these rules for all commands:
+//
+//   - The exit status is 0 for success and 2 for wrong usage. It is 1 if a check fails, or if
+//     the data directory is missing, locked, not outlog's, too new or damaged.
+//   - An error is the last line on stderr, and ends with what to do next. A command that is
+//     refused changes nothing.
+//   - With --json, stdout has one line for each document and nothing else.
+//   - Only --json and the flags from the settings table have environment variables.
+//   - Only run, serve, demo, torture and bench create a log.
+//
+// The scripts in testdata show each command in use.
 package cli

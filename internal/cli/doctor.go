@@ -24,14 +24,20 @@ type doctorDocument struct {
 	Versions versions `json:"versions"`
 }
 
-// Run examines the directory, whether or not a node is running. It leaves no files. It
-// fails when a finding needs attention.
+// Run examines the data directory, whether or not a node is running, and leaves no files
+// behind. It fails if a finding needs attention.
 func (c *doctorCmd) Run(ctx context.Context, out output) error {
 	config, invalid := c.find()
 	if config == nil || config.Dir == "" || isUsage(invalid) {
 		return invalid
 	}
-	report, err := doctor.Examine(ctx, doctor.Request{Config: config, Invalid: invalid, Ignored: process.IgnoredVariables(), Plugins: plugins()})
+
+	report, err := doctor.Examine(ctx, doctor.Request{
+		Config:  config,
+		Invalid: invalid,
+		Ignored: process.IgnoredVariables(),
+		Plugins: plugins(),
+	})
 	if err != nil {
 		return errors.Join(err, checkFound(out.Err, c.request(), config.Dir))
 	}
@@ -39,6 +45,7 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 		f := &report.Findings[i]
 		f.Detail, f.Advice = config.Redact(f.Detail), config.Redact(inDir(f.Advice, config.Dir))
 	}
+
 	d := doctorDocument{report, readVersions()}
 	if err := c.write(out.Out, d, d.print); err != nil {
 		return err
@@ -55,6 +62,7 @@ func (d doctorDocument) print(w io.Writer) error {
 	fmt.Fprintf(t, "version\toutlog %s, SQLite %s, nats-server %s\n", d.Versions.Version, d.Versions.SQLite, d.Versions.NATSServer)
 	fmt.Fprintf(t, "file system\t%s\n", doctor.PlacesText(d.Places))
 	fmt.Fprintf(t, "disk\t%s\n", doctor.ForecastText(d.Forecast))
+
 	for _, f := range d.Findings {
 		text := d.Words.Finding(f)
 		fmt.Fprintf(t, "\n%s\t%s\n\t%s\n\tsee docs/reference/troubleshooting.md: %s\n", health.LevelLabel(f.Level()), human.Printable(text), f.Advice, d.Words.Term(f.Symptom))

@@ -37,10 +37,10 @@ type eventsCmd struct {
 	Follow    bool          `short:"f" xor:"follow" help:"Print new events as they are appended, until interrupted."`
 }
 
-// aggregateArg is an aggregate as TYPE/ID.
+// aggregateArg is a flag's value of the form TYPE/ID.
 type aggregateArg outbox.Aggregate
 
-// sinceArg is a time, or how long ago it was.
+// timeArg is a flag's point in time. The user may also write it as a duration before now.
 type sinceArg time.Time
 
 var (
@@ -81,6 +81,7 @@ func (c *eventsCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
+
 	if c.ID != "" {
 		return c.withID(ctx, db, log, out.Out)
 	}
@@ -118,7 +119,7 @@ func (c *eventsCmd) matches(r *outbox.Record) bool {
 	return hasType && hasTenant && (c.Site == "" || isFrom(r, c.Site))
 }
 
-// printNewest prints the last of the selected events, in log order.
+// printNewest prints the newest matching events up to the limit, in log order.
 func (c *eventsCmd) printNewest(ctx context.Context, db *store.DB, log *outbox.Log, out output) error {
 	var positions []int64
 	isCut := false
@@ -155,15 +156,16 @@ func (c *eventsCmd) printNewest(ctx context.Context, db *store.DB, log *outbox.L
 	return nil
 }
 
-// withID prints the events that --id names.
+// printByID prints the events that --id selects. An application's id may belong to several.
 func (c *eventsCmd) withID(ctx context.Context, db *store.DB, log *outbox.Log, w io.Writer) error {
 	ids, err := admin.EventIDs(ctx, db, c.ID)
 	if err != nil {
 		return err
 	}
 	if len(ids) == 0 {
-		ids = []string{c.ID} // for the log's error
+		ids = []string{c.ID} // Let log.Get produce the error.
 	}
+
 	var found []outbox.Record
 	for i, id := range ids {
 		r, err := log.Get(ctx, id)
@@ -173,6 +175,7 @@ func (c *eventsCmd) withID(ctx context.Context, db *store.DB, log *outbox.Log, w
 			return err
 		}
 	}
+
 	show := c.printer(w)
 	for i := range found {
 		if err = show(&found[i]); err != nil {
@@ -196,8 +199,8 @@ func (c *eventsCmd) filter() (f outbox.Filter) {
 // followPoll is how often the log is polled for new events.
 const followPoll = 100 * time.Millisecond
 
-// printFromStart prints the first of the selected events, in log order. An interrupt is the
-// normal way to stop following.
+// printFromStart prints the oldest matching events up to the limit, in log order. With --follow
+// it then polls for new events, and an interrupt is not an error.
 func (c *eventsCmd) printFromStart(ctx context.Context, db *store.DB, log *outbox.Log, out output) error {
 	var after int64
 	if c.After != nil {
@@ -207,6 +210,8 @@ func (c *eventsCmd) printFromStart(ctx context.Context, db *store.DB, log *outbo
 	show := c.printer(out.Out)
 	shown := 0
 	limit := c.limit()
+
+	// To note that the list is truncated, the loop must find one event beyond the limit.
 	reportsCut := !c.JSON && !c.Follow
 
 	for ctx.Err() == nil {
@@ -222,6 +227,7 @@ func (c *eventsCmd) printFromStart(ctx context.Context, db *store.DB, log *outbo
 				out.note(c.Dir, fmt.Sprintf("there are more; --after %d continues, and --limit 0 shows all", after))
 				return nil
 			}
+
 			if err := show(&found[i]); err != nil {
 				return err
 			}
@@ -231,6 +237,7 @@ func (c *eventsCmd) printFromStart(ctx context.Context, db *store.DB, log *outbo
 				return nil
 			}
 		}
+
 		if more {
 			continue
 		}
@@ -242,30 +249,34 @@ func (c *eventsCmd) printFromStart(ctx context.Context, db *store.DB, log *outbo
 		}
 		retry.Sleep(ctx, followPoll)
 	}
+
 	if c.Follow {
 		return nil
 	}
 	return ctx.Err()
 }
 
-// isFrom reports whether headquarters has an event from this site.
+// isFromSite reports whether headquarters imported an event from the named site.
 func isFrom(r *outbox.Record, site string) bool {
-	headers, _ := r.Headers() // damaged headers name no site
+	headers, _ := r.Headers() // Damaged headers match no site.
 	from, _ := headquarters.OriginOf(headers)
 	return from.Site == site
 }
 
-// printer prints each event immediately.
+// newPrinter prints the heading, and returns a function that prints one event. The columns have
+// fixed widths, so that each event can be printed immediately.
 func (c *eventsCmd) printer(w io.Writer) func(*outbox.Record) error {
 	if c.JSON {
 		return func(r *outbox.Record) error { return writeJSON(w, document.NewEvent(r, c.Payload)) }
 	}
+
 	w = terminal.Cut(w)
 	line := func(cells ...any) error {
 		_, err := fmt.Fprintln(w, strings.TrimRight(fmt.Sprintf("%-8v  %-20v  %-14v  %-7v  %-32v  %-26v  %v", cells...), " "))
 		return err
 	}
 	_ = line("POSITION", "CREATED", "TYPE", "VERSION", "AGGREGATE", "ID", map[bool]string{true: "PAYLOAD"}[c.Payload])
+
 	return func(r *outbox.Record) error {
 		payload := ""
 		if c.Payload {

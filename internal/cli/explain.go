@@ -34,6 +34,7 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 		return err
 	}
 	defer db.Close()
+
 	held, err := c.heldRow(ctx, db, service)
 	if err != nil {
 		return err
@@ -51,6 +52,7 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 	if err != nil {
 		return err
 	}
+
 	for _, a := range cut {
 		defer out.note(c.Dir, fmt.Sprintf("these are the newest %d events, and any older one that blocks them; `%s` lists all", admin.MaxEvents, admin.ListCommand(a)))
 	}
@@ -59,6 +61,7 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 			return err
 		}
 	}
+
 	prog, err := programOf(ctx, db)
 	if err != nil {
 		return err
@@ -66,8 +69,8 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 	return show(out.Out, c.JSON, list, func(w io.Writer, list []admin.Explanation) error { return c.print(w, list, prog.Words, service) })
 }
 
-// heldRow describes an application row that has this id or aggregate and is not in the log. It
-// returns "" if there is none.
+// describeHeldRow describes an application's row that matches the argument, but was not
+// imported. It returns "" if there is no such row.
 func (c *explainCmd) heldRow(ctx context.Context, db *store.DB, service *runner.Config) (string, error) {
 	h, found, err := admin.FindRow(ctx, db, c.What)
 	if !found {
@@ -76,7 +79,8 @@ func (c *explainCmd) heldRow(ctx context.Context, db *store.DB, service *runner.
 	return fmt.Sprintf("row %d of %s is not in the log, it is %s: %s; see `outlog intake list`", h.Number, human.Printable(hideVariables(service, h.Source)), h.State, human.Printable(h.Reason)), err
 }
 
-// noteOtherID points out that actions would choose another event than those that are shown.
+// noteAmbiguousID prints a note if the argument is also the id of an event that is not shown.
+// retry, discard and resend would act on that event.
 func (c *explainCmd) noteOtherID(ctx context.Context, db *store.DB, list []admin.Explanation, w io.Writer) error {
 	ids, err := admin.EventIDs(ctx, db, c.What)
 	if len(ids) == 1 && !slices.ContainsFunc(list, func(x admin.Explanation) bool { return x.EventID == ids[0] }) {
@@ -85,8 +89,8 @@ func (c *explainCmd) noteOtherID(ctx context.Context, db *store.DB, list []admin
 	return err
 }
 
-// noteOtherPosition points out that a number was read as an aggregate id, if a
-// different event is at that position.
+// noteAmbiguousPosition prints a note if a numeric argument was understood as an id, although
+// it is also the position of another event.
 func (c *explainCmd) noteOtherPosition(ctx context.Context, db *store.DB, list []admin.Explanation, w io.Writer) error {
 	position, err := strconv.ParseInt(c.What, 10, 64)
 	if err != nil || slices.ContainsFunc(list, func(x admin.Explanation) bool { return x.Position == position }) {
@@ -114,7 +118,8 @@ func (c *explainCmd) print(w io.Writer, list []admin.Explanation, words program.
 	return nil
 }
 
-// printExplanation prints one event. service may be nil.
+// printExplanation prints one event, and its state at each relay and consumer. config may be
+// nil.
 func printExplanation(w io.Writer, x *admin.Explanation, dir string, words program.Words, service *runner.Config) error {
 	t := newTable(w)
 	printEvent(t, &x.Event)
@@ -125,6 +130,7 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, words progr
 		fmt.Fprintf(t, "from\t%s, its position %s\n", human.Printable(from.Site), human.Printable(from.Position))
 	}
 	printLinks(t, "caused by", x.Causes)
+
 	if began, own := x.Began(); own {
 		fmt.Fprintf(t, "occurred\t%s\nimported\t%s%s\n", stamp(began), stamp(x.CreatedAt), later(x, x.CreatedAt))
 	} else {
@@ -151,6 +157,7 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, words progr
 		}
 		printFate(t, parked.Upstream, publicationText(h, sent), &h.Trouble, dir)
 	}
+
 	for i := range x.Consumers {
 		c := x.Consumers[i]
 		c.History = c.Timeline()
@@ -161,7 +168,8 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, words progr
 	return t.Flush()
 }
 
-// withTarget adds the settings of an account's target, if they are known. service may be nil.
+// withTargetSettings adds the target's rate limit and kind to the explanation of a delivery, if
+// the settings are known. config may be nil.
 func withTarget(a admin.Account, service *runner.Config) admin.Account {
 	if service != nil {
 		if t, err := service.Target(a.Target); err == nil {
@@ -171,11 +179,12 @@ func withTarget(a admin.Account, service *runner.Config) admin.Account {
 	return a
 }
 
-// fateText says what has become of an event at a consumer.
+// deliveryText describes the state of an event at one consumer.
 func fateText(x *admin.Explanation, c *admin.Fate, words program.Words) string {
 	if c.Account.State != delivery.Delivered {
 		return accountText(c.Account)
 	}
+
 	text := words.Finished
 	if c.AppliedAt != nil {
 		text += " " + stamp(*c.AppliedAt) + later(x, *c.AppliedAt)
@@ -186,7 +195,8 @@ func fateText(x *admin.Explanation, c *admin.Fate, words program.Words) string {
 	return text
 }
 
-// publicationText says why an event is parked at a relay, or else returns unparked.
+// publicationText says why an event is parked at a relay. It returns fallback if the event is
+// not parked.
 func publicationText(p *admin.Publication, unparked string) string {
 	if p.Account == nil {
 		return unparked
@@ -203,7 +213,8 @@ func accountText(a admin.Account) string {
 	return text
 }
 
-// later formats the time since the event began, if the clocks allow.
+// latencySuffix returns a text such as ", 3s later" for the time since the event occurred. It
+// returns "" if clock skew makes that time negative.
 func later(x *admin.Explanation, at time.Time) string {
 	began, _ := x.Began()
 	if d := at.Sub(began); d >= 0 {
@@ -212,7 +223,8 @@ func later(x *admin.Explanation, at time.Time) string {
 	return ""
 }
 
-// printFate prints what became of an event at one place, and how.
+// printDeliveryState prints the state of an event at one consumer or relay, followed by its
+// attempts.
 func printFate(t io.Writer, name, fate string, trouble *admin.Trouble, dir string) {
 	fmt.Fprintf(t, "%s\t%s\n", human.Printable(name), human.Printable(inDir(fate, dir)))
 	for _, a := range trouble.History {

@@ -25,11 +25,14 @@ func printEvent(t io.Writer, e *document.Event) {
 	fmt.Fprintf(t, "payload\t%s\n", payloadText(&e.Body))
 }
 
+// payloadText returns a payload for people. It also shows a payload that is not JSON, because
+// that is often why the event is dead.
 func payloadText(b *document.Body) string {
-	return human.Printable(strings.TrimSpace(cmp.Or(string(b.Payload), string(b.PayloadBase64)))) // the second is not JSON: often that is why the event is dead
+	return human.Printable(strings.TrimSpace(cmp.Or(string(b.Payload), string(b.PayloadBase64))))
 }
 
-// printDetails prints where an attempt went, the corrected payload of a retry, and the stack of a panic.
+// printAttemptDetails prints an attempt's request line, corrected payload and panic stack, if
+// it has them.
 func printDetails(t io.Writer, a *admin.Attempt) {
 	if a.Request != "" {
 		fmt.Fprintf(t, "\t    %s\n", human.Printable(a.Request))
@@ -53,6 +56,7 @@ func attemptText(a *admin.Attempt) string {
 	case a.Outcome == "resent", a.Attempt == 0:
 		text = a.Outcome
 	}
+
 	if a.Milliseconds > 0 {
 		text += " after " + human.Duration(time.Duration(a.Milliseconds*float64(time.Millisecond)))
 	}

@@ -12,8 +12,8 @@ import (
 	"outlog/internal/service/settings"
 )
 
-// settingFlags gives a command a flag for each row of the settings table, and collects their
-// text. Package settings parses it.
+// settingFlags gives a command a flag for each row of the settings table. It only collects the
+// values as text, and package settings parses them.
 type settingFlags struct {
 	given map[string][]string
 }
@@ -22,6 +22,7 @@ type settingFlags struct {
 type withSettings interface {
 	// services returns the services whose flags the command accepts.
 	services() []settings.Service
+	// flagValues returns the map in which the parser stores the values, by flag name.
 	collected() map[string][]string
 }
 
@@ -32,7 +33,7 @@ func (f *settingFlags) collected() map[string][]string {
 	return f.given
 }
 
-// Commands embed one of these three.
+// A command embeds one of these types to accept the settings of run, of serve, or of both.
 type (
 	runFlags struct {
 		configFile
@@ -64,6 +65,7 @@ func addSettingFlags(app *kong.Application) {
 		if worksOnDir(leaf) && findFlag(leaf, "file") == nil {
 			leaf.Flags = append(leaf.Flags, newFlag("file", "FILE", "Use the data directory and the settings of this configuration file.", false, nil))
 		}
+
 		command, ok := leaf.Target.Addr().Interface().(withSettings)
 		if !ok {
 			continue
@@ -94,9 +96,19 @@ func addSettingFlags(app *kong.Application) {
 	}
 }
 
-// newFlag returns a flag that passes its text to set, or stores it in its Target if set is nil.
+// newFlag returns a flag that stores its text in its Target. It also calls set, unless that is
+// nil.
 func newFlag(name, placeholder, help string, isSwitch bool, set func(string)) *kong.Flag {
-	f := &kong.Flag{PlaceHolder: placeholder, Value: &kong.Value{Name: name, Help: help, Tag: &kong.Tag{}, Mapper: textMapper{isSwitch, set}, Target: reflect.ValueOf(new(string)).Elem()}}
+	f := &kong.Flag{
+		PlaceHolder: placeholder,
+		Value: &kong.Value{
+			Name:   name,
+			Help:   help,
+			Tag:    &kong.Tag{},
+			Mapper: textMapper{isSwitch, set},
+			Target: reflect.ValueOf(new(string)).Elem(),
+		},
+	}
 	f.Value.Flag = f
 	return f
 }
@@ -116,6 +128,7 @@ func (m textMapper) Decode(ctx *kong.DecodeContext, target reflect.Value) error 
 			return err
 		}
 	}
+
 	target.SetString(text)
 	if m.set != nil {
 		m.set(text)
@@ -149,6 +162,7 @@ func limitVariables(app *kong.Application) {
 	for _, r := range settings.Rows(settings.Serve) {
 		keep[r.Flag] = true
 	}
+
 	for _, leaf := range app.Leaves(false) {
 		for _, f := range leaf.Flags {
 			if !keep[f.Name] {

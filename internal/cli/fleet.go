@@ -107,6 +107,7 @@ func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
 		for _, note := range s.Notes() {
 			fmt.Fprintln(w, human.Printable(note))
 		}
+
 		for i := range s.Logs {
 			if err := printSiteLog(w, &s.Logs[i], len(s.Logs) > 1 && slices.ContainsFunc(s.Logs, func(l headquarters.Log) bool { return l.Diverged && l.LogID == s.Logs[i].LogID })); err != nil {
 				return err
@@ -116,12 +117,13 @@ func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
 	})
 }
 
-// printSiteLog prints one log of a site. diverged says that it and a copy of it have different
-// events; headquarters cannot tell which of the two is the original.
+// printSiteLog prints one log of a site. hasDiverged is true if the log and a copy of it have
+// different events. Both are marked, because headquarters cannot tell which is the original.
 func printSiteLog(w io.Writer, l *headquarters.Log, diverged bool) error {
 	fmt.Fprintf(w, "\nlog %s of %s\n", human.Printable(l.Name), human.Printable(l.Host))
 	t := newTable(w)
 	fmt.Fprintf(t, "  since\t%s, last seen %s\n  imported\t%s, up to position %d, %d unsent\n", second(l.BeganAt), second(l.LastSeen), human.Count(l.Events, "event", "events"), l.Position, l.LagEvents)
+
 	if diverged {
 		fmt.Fprint(t, "  diverged\tthe directory was copied or restored, and each version has events of its own; headquarters imports all of them\n")
 	}
@@ -149,13 +151,14 @@ type sitesDismissCmd struct {
 	Name string `arg:"" help:"Name of the site."`
 }
 
-// Run accepts what a site has lost.
+// Run clears a site's warnings, and so accepts the loss of its missing events.
 func (c *sitesDismissCmd) Run(ctx context.Context, out output) error {
 	db, err := c.openHeadquarters(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+
 	events, err := headquarters.Dismiss(ctx, db, c.Name)
 	if errors.Is(err, headquarters.ErrUnknownSite) {
 		err = fmt.Errorf("%w; `outlog sites list` shows them", err)
@@ -163,7 +166,9 @@ func (c *sitesDismissCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	missing := "" // a count of 0 does not rule out a loss of unknown size
+
+	// A count of 0 is not printed, because the site may have lost an unknown number of events.
+	missing := ""
 	if events > 0 {
 		missing = fmt.Sprintf("; missing events: %d", events)
 	}
@@ -178,13 +183,14 @@ type sitesSplitCmd struct {
 	As   string `required:"" placeholder:"NAME" help:"New site's name."`
 }
 
-// Run renames a log.
+// Run turns one log of a site into a new site.
 func (c *sitesSplitCmd) Run(ctx context.Context, out output) error {
 	db, err := c.openHeadquarters(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+
 	err = headquarters.Split(ctx, db, c.Name, c.Log, c.As)
 	if errors.Is(err, headquarters.ErrUnknownSite) {
 		err = fmt.Errorf("%w; `outlog sites show %s` lists the logs", err, human.ShellQuote(c.Name))
@@ -197,17 +203,18 @@ func (c *sitesSplitCmd) Run(ctx context.Context, out output) error {
 
 type sitesExportCmd struct {
 	dataDir
-	jsonFlag          // it prints nothing else
+	jsonFlag          // The flag has no effect, because the output is always JSON.
 	Names    []string `arg:"" name:"name" help:"Names of the sites."`
 }
 
-// Run writes to standard output what import reads.
+// Run writes the sites' cursors to stdout, for `outlog sites import`.
 func (c *sitesExportCmd) Run(ctx context.Context, out output) error {
 	db, err := c.openHeadquarters(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+
 	err = headquarters.Export(ctx, db, out.Out, c.Names...)
 	if errors.Is(err, headquarters.ErrUnknownSite) {
 		err = fmt.Errorf("%w; `outlog sites list` shows them", err)
@@ -221,18 +228,20 @@ type sitesImportCmd struct {
 	File string `arg:"" type:"existingfile" predictor:"file" help:"What export has written."`
 }
 
-// Run reads a file of export.
+// Run imports the cursors from a file that `outlog sites export` has written.
 func (c *sitesImportCmd) Run(ctx context.Context, out output) error {
 	file, err := os.Open(c.File)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
+
 	db, err := c.openHeadquarters(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+
 	logs, err := headquarters.Import(ctx, db, file)
 	if err != nil {
 		return fmt.Errorf("%s: %w", c.File, err)
@@ -240,14 +249,16 @@ func (c *sitesImportCmd) Run(ctx context.Context, out output) error {
 	return c.say(out.Out, map[string]int{"logs": logs}, "headquarters continues with %s\n", human.Count(int64(logs), "log of a site", "logs of sites"))
 }
 
-// orHeadquartersHere returns d, unless d is the default and no headquarters, and exactly one
-// headquarters is running in a folder of the working directory. A folder without a running
-// process may be a backup, so it is never chosen.
+// findHeadquarters returns the data directory for the sites commands. Usually that is d. But if
+// d is only the default and is not a headquarters, it searches the subfolders of the working
+// directory, and chooses one if it has the only running headquarters. A stopped one is never
+// chosen, because it may be a backup.
 func (d dataDir) orHeadquartersHere(ctx context.Context) dataDir {
 	if d.Dir != locate.FindDir() || d.collects(ctx) {
 		return d
 	}
-	files, _ := filepath.Glob(node.DatabasePath("*")) // fails for a bad pattern
+
+	files, _ := filepath.Glob(node.DatabasePath("*")) // Glob fails only for an invalid pattern.
 	files = slices.DeleteFunc(files, func(file string) bool {
 		owner, err := serviceclient.Owner(file)
 		return err != nil || owner == nil || !(dataDir{Dir: filepath.Dir(file)}).collects(ctx)
@@ -258,24 +269,27 @@ func (d dataDir) orHeadquartersHere(ctx context.Context) dataDir {
 	return d
 }
 
-// collects reports whether the directory is that of a headquarters.
+// isHeadquarters reports whether the directory has a readable log of a headquarters.
 func (d dataDir) collects(ctx context.Context) bool {
 	db, err := d.log().OpenReader(ctx)
 	if err != nil {
 		return false
 	}
 	defer db.Close()
+
 	is, _ := headquarters.IsHeadquarters(ctx, private.Reader(db))
 	return is
 }
 
-// openHeadquarters opens a headquarters' log to change something, whether or not its node is running.
+// openHeadquarters opens the log of a headquarters for writing, whether or not its node is
+// running.
 func (d dataDir) openHeadquarters(ctx context.Context) (*store.DB, error) {
 	d = d.orHeadquartersHere(ctx)
 	db, err := d.log().OpenWriter(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	collects, err := headquarters.IsHeadquarters(ctx, private.Reader(db))
 	if err == nil && !collects {
 		err = fmt.Errorf("%s is not a headquarters: `outlog run --collect` has never run there; name its directory with --dir", d.Dir)
@@ -286,8 +300,8 @@ func (d dataDir) openHeadquarters(ctx context.Context) (*store.DB, error) {
 	return db, nil
 }
 
-// sites reads the sites of a headquarters' log. It warns if headquarters is not running, because
-// the states would then blame the sites for their silence.
+// readSites reads the named site, or all sites if name is "". It warns if headquarters is not
+// running, because the sites then look silent through no fault of their own.
 func (d dataDir) sites(ctx context.Context, name string, warnings io.Writer) (sitesDocument, error) {
 	d = d.orHeadquartersHere(ctx)
 	db, err := d.log().OpenReader(ctx)
@@ -295,6 +309,7 @@ func (d dataDir) sites(ctx context.Context, name string, warnings io.Writer) (si
 		return sitesDocument{}, err
 	}
 	defer db.Close()
+
 	access, err := headquarters.ReadAccess(ctx, private.Reader(db))
 	if err != nil {
 		return sitesDocument{}, err

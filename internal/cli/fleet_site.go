@@ -11,12 +11,14 @@ import (
 	"outlog/node"
 )
 
-// addLinkTrouble asks a running site why it does not reach headquarters, and adds that to a report.
+// addUploadProblems asks a running site why it cannot upload to headquarters, and adds the
+// reasons to the report.
 func addLinkTrouble(ctx context.Context, config *runner.Config, report *check.Report) {
 	owner, err := serviceclient.Owner(node.DatabasePath(config.Dir))
 	if err != nil {
 		return
 	}
+
 	for _, r := range serviceclient.Reasons(ctx, owner, config.Access.Token) {
 		if r.Symptom == health.SymptomSiteNotConnected && report.NotConnected != "" {
 			report.NotConnected = r.Detail

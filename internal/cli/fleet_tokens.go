@@ -29,18 +29,26 @@ type tokenDocument struct {
 	Token  string `json:"token"`
 }
 
-// Run makes a token, and prints nothing else to standard output.
+// Run creates a token. Only the token goes to stdout, so that it can be redirected into a file.
 func (c *sitesAddCmd) Run(ctx context.Context, out output) error {
 	db, err := c.openHeadquarters(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+
 	before, err := headquarters.Sites(ctx, private.Reader(db), c.Name, db.Now())
 	if err != nil {
 		return err
 	}
-	t, err := headquarters.Add(ctx, db, headquarters.Invitation{Site: c.Name, URL: c.URL, NoPin: c.NoPin, Replace: c.Replace, Overlap: c.Overlap})
+
+	t, err := headquarters.Add(ctx, db, headquarters.Invitation{
+		Site:    c.Name,
+		URL:     c.URL,
+		NoPin:   c.NoPin,
+		Replace: c.Replace,
+		Overlap: c.Overlap,
+	})
 	switch {
 	case errors.Is(err, headquarters.ErrHasToken):
 		return fmt.Errorf("%w, which stays valid but cannot be shown again; if you redirected this command into the token's file, the shell has emptied it: "+
@@ -50,6 +58,7 @@ func (c *sitesAddCmd) Run(ctx context.Context, out output) error {
 	case err != nil:
 		return err
 	}
+
 	fmt.Fprintf(out.Err, "outlog: the token of %s is for %s\n", t.Site, human.Printable(t.DescribeConnection()))
 	if len(before) == 1 && before[0].Overlap {
 		fmt.Fprintln(out.Err, "outlog: the unused token of the last --overlap no longer works")
@@ -63,13 +72,14 @@ type sitesRevokeCmd struct {
 	Name string `arg:"" help:"Name of the site."`
 }
 
-// Run ends a site's token.
+// Run revokes a site's token.
 func (c *sitesRevokeCmd) Run(ctx context.Context, out output) error {
 	db, err := c.openHeadquarters(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+
 	err = headquarters.Revoke(ctx, db, c.Name)
 	if errors.Is(err, headquarters.ErrNoToken) {
 		err = fmt.Errorf("%w; `outlog sites list` shows the sites, and a site of external NATS servers is revoked on those servers", err)
@@ -85,20 +95,21 @@ type sitesConfirmCmd struct {
 	jsonFlag
 }
 
-// Run ends the warning about the tokens of a restored headquarters.
+// Run clears the warning that a restored headquarters may have outdated tokens.
 func (c *sitesConfirmCmd) Run(ctx context.Context, out output) error {
 	db, err := c.openHeadquarters(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+
 	if err := headquarters.Confirm(ctx, db); err != nil {
 		return err
 	}
 	return c.say(out.Out, map[string]bool{"confirmed": true}, "confirmed that the tokens are up to date, and emptied the list of rejected logins\n")
 }
 
-// printAccess prints what follows the list of sites.
+// printAccess prints the warning about tokens after a restore, and the rejected logins.
 func printAccess(w io.Writer, a headquarters.Access) error {
 	if !a.RestoredAt.IsZero() {
 		fmt.Fprintf(w, "\n%s\ncorrect them, and then run `outlog sites confirm`; the restore was noticed at %s\n", headquarters.RestoredNote, second(a.RestoredAt))
@@ -106,6 +117,7 @@ func printAccess(w io.Writer, a headquarters.Access) error {
 	if len(a.Rejections) == 0 {
 		return nil
 	}
+
 	fmt.Fprintln(w)
 	t := newList(w)
 	fmt.Fprint(t, "REJECTED LOGIN\tFROM\tATTEMPTS\tLAST\n")

@@ -14,10 +14,13 @@ import (
 )
 
 // readDeliveries lists the commands whose result depends on the latest deliveries.
-var readDeliveries = []string{"status", "targets", "deliveries", "explain", "retry", "discard", "resend", "prune", "trim", "backup", "tenants", "dead", "consumers"}
+var readDeliveries = []string{
+	"status", "targets", "deliveries", "explain", "retry", "discard", "resend",
+	"prune", "trim", "backup", "tenants", "dead", "consumers",
+}
 
-// flushService has the running service store its latest results before such a command reads them. A
-// monitor's `status --check` does not, because it would cause writes day and night.
+// flushService asks the running service to store its latest results, if the command is about to
+// read them. It skips `status --check`, because a monitor would cause writes day and night.
 func flushService(ctx context.Context, line *kong.Context, load func() (*runner.Config, error)) {
 	name, _, _ := strings.Cut(line.Command(), " ")
 	if !slices.Contains(readDeliveries, name) || isPluginCall(line.Args) {

@@ -26,13 +26,15 @@ var mainSettings = map[string][]string{
 	"serve":     {"dir", "http", "token", "retention", "max-disk", "nats-url", "nats-listen", "log-level"},
 }
 
-// helpPrinter returns the printer of --help. With all, it leaves out no command and no setting.
+// helpPrinter returns the printer for --help. Unless showAll is set, it shows only the main
+// commands and settings.
 func helpPrinter(all bool) kong.HelpPrinter {
 	return func(options kong.HelpOptions, line *kong.Context) error {
 		command := line.Selected()
 		if command == nil {
 			return printCommands(line.Stdout, line.Model, all)
 		}
+
 		hidden := 0
 		if !all {
 			hidden = hideSettings(command)
@@ -48,12 +50,14 @@ func helpPrinter(all bool) kong.HelpPrinter {
 	}
 }
 
-// hideSettings hides the flags of all settings but a command's main ones, and returns their number.
+// hideMinorSettings hides the flags of the settings that are not in mainSettings, and returns
+// how many it has hidden.
 func hideSettings(command *kong.Node) (n int) {
 	with, ok := command.Target.Addr().Interface().(withSettings)
 	if !ok {
 		return 0
 	}
+
 	for _, s := range with.services() {
 		for _, r := range settings.Rows(s) {
 			if f := findFlag(command, r.Flag); f != nil && !f.Hidden && !slices.Contains(mainSettings[command.Name], r.Flag) {
@@ -73,6 +77,7 @@ func printCommands(w io.Writer, app *kong.Application, all bool) error {
 	if all {
 		width = 15
 	}
+
 	for _, parent := range app.Children {
 		for _, command := range listed(parent, all) {
 			if parent.Group.Title != group {
@@ -86,6 +91,7 @@ func printCommands(w io.Writer, app *kong.Application, all bool) error {
 			fmt.Fprintf(&text, "  %-*s %s.\n", width, commandOf(command), strings.TrimSuffix(summary, "."))
 		}
 	}
+
 	text.WriteString("\n\"outlog <command> --help\" shows examples.")
 	if !all {
 		text.WriteString(" \"outlog help --all\" lists more.")
@@ -94,7 +100,8 @@ func printCommands(w io.Writer, app *kong.Application, all bool) error {
 	return err
 }
 
-// listed returns what the list of commands shows of a top-level command.
+// commandsToList returns the entries for a top-level command in the list of commands: none, the
+// command itself, or its subcommands.
 func listed(command *kong.Node, all bool) []*kong.Node {
 	switch {
 	case command.Hidden, !all && !slices.Contains(mainCommands, command.Name):

@@ -40,7 +40,7 @@ func is(target error) func(error) bool {
 	return func(err error) bool { return errors.Is(err, target) }
 }
 
-// errorLine is an error as it is shown: on one line, with what to do next. It is empty if the
+// errorLine formats an error as one line that ends with what to do next. It returns "" if the
 // reader of the output has closed the pipe.
 func errorLine(ctx context.Context, err error) string {
 	switch {
@@ -49,6 +49,7 @@ func errorLine(ctx context.Context, err error) string {
 	case ctx.Err() != nil && errors.Is(err, context.Canceled):
 		return "interrupted"
 	}
+
 	line := human.Printable(fleet.HideTokens(strings.ReplaceAll(err.Error(), "\n", "; ")))
 	for _, h := range hints {
 		if h.fits(err) {
@@ -61,8 +62,9 @@ func errorLine(ctx context.Context, err error) string {
 	return line
 }
 
-// inDir is human.AddDirFlag for a directory that has to be named on the command line. For
-// `outlog run`, dir is "" when it follows from the application's file.
+// withDirFlag adds --dir to each outlog command that text recommends, so that the user can
+// paste the command. It changes nothing if dir is the default, or is "" because `outlog run`
+// derives it from the application's file.
 func inDir(text, dir string) string {
 	if dir == "" || dir == locate.DefaultDir() {
 		return text
@@ -118,8 +120,8 @@ var missingValues = []struct {
 	{regexp.MustCompile(`^(--\S+): expected \w+ value but got "EOL".*`), "$1 needs a value"},
 }
 
-// usageLine returns an error of the command line's parser, with a hint in place of its guess.
-// command is "" if the line names none.
+// usageErrorLine rewrites an error of the parser so that it says what to do. command is the
+// name of the selected command, or "" if there is none.
 func usageLine(command, text string) string {
 	text = fleet.HideTokens(text)
 	for _, m := range missingValues {
@@ -127,11 +129,13 @@ func usageLine(command, text string) string {
 			return m.fits.ReplaceAllString(text, m.text)
 		}
 	}
+
 	for _, h := range usageHints {
 		if found := h.fits.FindString(text); found != "" {
 			return strings.TrimSuffix(found, ",") + "; " + h.hint
 		}
 	}
+
 	for _, h := range commandHints {
 		if found := h.fits.FindString(command + ": " + text); found != "" && !strings.Contains(text, "did you mean") {
 			return text + "; " + h.fits.ReplaceAllString(found, h.hint)

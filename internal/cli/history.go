@@ -27,15 +27,16 @@ func (c *historyCmd) Validate() error {
 	return nil
 }
 
-// Run prints what people and processes did to the log.
+// Run prints the latest incidents, starts, stops and actions of operators.
 func (c *historyCmd) Run(ctx context.Context, out output) error {
 	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+
 	limit := cmp.Or(c.Limit, math.MaxInt32-1)
-	list, err := health.ReadHistory(ctx, db, 0, limit+1)
+	list, err := health.ReadHistory(ctx, db, 0, limit+1) // One extra row shows whether the list is truncated.
 	if err != nil {
 		return err
 	}
@@ -58,7 +59,12 @@ func printHistory(w io.Writer, list []health.HistoryEntry) error {
 		if h.Events > 0 {
 			h.Kind += fmt.Sprint(" ", h.Events)
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", second(h.At), h.Kind, cmp.Or(human.Printable(h.Consumer), "-"), cmp.Or(human.Printable(h.User), "-"), cmp.Or(brief(w, h.Detail), "-"), cmp.Or(human.Printable(h.EventID), "-"))
+
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", second(h.At), h.Kind,
+			cmp.Or(human.Printable(h.Consumer), "-"),
+			cmp.Or(human.Printable(h.User), "-"),
+			cmp.Or(brief(w, h.Detail), "-"),
+			cmp.Or(human.Printable(h.EventID), "-"))
 	}
 	return t.Flush()
 }

@@ -11,7 +11,7 @@ import (
 	"outlog/relay"
 )
 
-// identityCmd says which stream a copied database publishes to.
+// identityCmd groups the commands that choose the stream to which a copied database publishes.
 type identityCmd struct {
 	Keep identityKeepCmd `cmd:"" help:"Continue with the stream of the original database. The original must never run again. This works while the service runs."`
 	New  identityNewCmd  `cmd:"" help:"Give the copy a new id and its own stream. The original keeps the old ones. Stop the service first."`
@@ -30,16 +30,18 @@ type identityNewCmd struct {
 // identityDocument is the output of identity keep and new.
 type identityDocument struct {
 	LogID  string `json:"log_id"`
-	Stream string `json:"stream"` // unless --nats-name gives it another
+	Stream string `json:"stream"` // --nats-name overrides this name.
 }
 
-// Run accepts the stream that the relay has refused.
+// Run lets the relay continue with a stream that it has refused because another copy of the
+// database wrote to it.
 func (c *identityKeepCmd) Run(ctx context.Context, out output) error {
 	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+
 	if err := relay.KeepStream(ctx, db); err != nil {
 		return err
 	}
@@ -59,13 +61,15 @@ func (c *identityKeepCmd) Run(ctx context.Context, out output) error {
 	return c.say(out.Out, d, "log %s continues with the stream %s, whichever database wrote to it\n", d.LogID, d.Stream)
 }
 
-// Run gives the log another id. A running node would keep the old one.
+// Run gives the log a new id. It fails while a node is running, which would keep the old id.
 func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
-	db, err := c.log().OpenWriter(ctx) // a missing directory must not be created
+	// Open the log before locking it, so that a missing directory is not created.
+	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
+
 	owner, err := platform.Own(c.log().Database())
 	if owned, ok := errors.AsType[*platform.OwnedError](err); ok && !owned.OtherName {
 		return fmt.Errorf("the service (pid %d) would keep the old id; stop it first", owned.Owner.PID)
@@ -74,6 +78,7 @@ func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, owner.Release()) }()
+
 	id, err := relay.NewStream(ctx, db)
 	if err != nil {
 		return err

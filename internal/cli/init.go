@@ -11,7 +11,7 @@ import (
 	"outlog/internal/source/intake"
 )
 
-// initCmd prints how an application makes its outbox table.
+// initCmd prints the migration that creates an application's outbox table.
 type initCmd struct {
 	DB      string `arg:"" optional:"" name:"db" predictor:"file" help:"SQLite file of the application, to see whether it needs one."`
 	For     string `default:"sql" enum:"sql,django,rails,alembic,drizzle,prisma,laravel,ef" placeholder:"TOOL" help:"The application's migration tool: sql, django, rails, alembic, drizzle, prisma, laravel or ef (${default})."`
@@ -30,17 +30,19 @@ func (c *initCmd) Validate() error {
 	return nil
 }
 
-// Run only prints: the application creates the table, with its own tool.
+// Run prints the migration, and changes nothing. The application creates the table with its own
+// migration tool.
 func (c *initCmd) Run(ctx context.Context, out output) error {
 	if c.Capture {
 		return printCaptureSettings(ctx, c.DB, out.Out)
 	}
+
 	var advice string
 	if c.DB != "" {
 		ready, err := hasOutbox(ctx, c.DB)
 		unfit, isUnfit := errors.AsType[*appfile.TableError](err)
 		switch {
-		case isUnfit && c.For == "sql": // the migration below would fail on the name
+		case isUnfit && c.For == "sql": // The usual migration would fail, because its table name is taken.
 			advice = fmt.Sprintf("The table outbox in %s %s. So this migration creates the table %s. Set `table: %[3]s` and `remove_rows: true` in outlog.yaml, "+
 				"and insert into it directly or with a trigger on your table (docs/reference/table.md, \"An existing table\").", c.DB, unfit.Problem, otherTable)
 		case isUnfit:
@@ -52,6 +54,7 @@ func (c *initCmd) Run(ctx context.Context, out output) error {
 			return nil
 		}
 	}
+
 	text, err := appfile.Definition(c.For)
 	if err != nil {
 		return err
@@ -60,6 +63,7 @@ func (c *initCmd) Run(ctx context.Context, out output) error {
 		const payload = "    payload TEXT NOT NULL,\n"
 		text = strings.Replace(text, payload, payload+"    headers TEXT,\n", 1)
 	}
+
 	if advice != "" {
 		fmt.Fprintln(out.Err, human.Printable(advice))
 		if c.For == "sql" {
@@ -70,16 +74,17 @@ func (c *initCmd) Run(ctx context.Context, out output) error {
 	return err
 }
 
-// otherTable is the name that init gives the table if the application uses outbox for one of its own.
+// fallbackTableName is used if the application already has an unrelated table named outbox.
 const otherTable = "outlog_outbox"
 
-// hasOutbox reports whether a file has a readable outbox table. It does not claim the file, so
-// it also works while the service waits for the table.
+// hasOutbox reports whether a file has a readable outbox table. The option Trim opens the file
+// without claiming it, so this also works while the service waits for the table.
 func hasOutbox(ctx context.Context, path string) (bool, error) {
 	file, err := appfile.New(appfile.Options{Path: path, Trim: true})
 	if err != nil {
 		return false, err
 	}
+
 	_, err = file.Find(ctx, nil)
 	err = errors.Join(err, file.Close())
 	if errors.Is(err, intake.ErrAbsent) {

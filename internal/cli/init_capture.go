@@ -15,8 +15,8 @@ import (
 	"outlog/internal/source/capture"
 )
 
-// printCaptureSettings writes an outlog.yaml that captures the tables of a file. It does not claim
-// the file, so it also works while the service runs.
+// printCaptureSettings writes an outlog.yaml that captures the tables of a file. The option
+// Trim opens the file without claiming it, so this also works while the service runs.
 func printCaptureSettings(ctx context.Context, path string, w io.Writer) error {
 	file, err := appfile.New(appfile.Options{Path: path, Trim: true})
 	if err != nil {
@@ -30,6 +30,7 @@ func printCaptureSettings(ctx context.Context, path string, w io.Writer) error {
 	if len(tables) == 0 {
 		return fmt.Errorf("%s has no tables; start the application first, or check the path", path)
 	}
+
 	var b strings.Builder
 	fmt.Fprintf(&b, "# This list is a guess from names, and needs your review: it may still include secrets.\n"+
 		"# Keep only the tables and columns that you need: each row is copied, and\n"+
@@ -43,7 +44,8 @@ func printCaptureSettings(ctx context.Context, path string, w io.Writer) error {
 	return err
 }
 
-// writeCandidate writes one table. What looks secret is commented out, so that it is off by default.
+// writeCandidate writes the settings of one table. Tables and columns that look secret are
+// commented out, so that they are not captured by default.
 func writeCandidate(b *strings.Builder, t capture.Candidate) {
 	name := yamlText(t.Name)
 	if t.Problem != "" {
@@ -64,6 +66,7 @@ func writeCandidate(b *strings.Builder, t capture.Candidate) {
 	default:
 		off = ""
 	}
+
 	fmt.Fprintf(b, "  %s%s: # %s\n", off, name, note)
 	if t.NeedsKeySetting {
 		var key []string
@@ -72,6 +75,7 @@ func writeCandidate(b *strings.Builder, t capture.Candidate) {
 		}
 		fmt.Fprintf(b, "  %s  key: [%s] # one of several unique indexes\n", off, strings.Join(key, ", "))
 	}
+
 	fmt.Fprintf(b, "  %s  columns:\n", off)
 	for _, column := range t.Key {
 		fmt.Fprintf(b, "  %s    - %s\n", off, yamlText(column))
@@ -92,5 +96,5 @@ func yamlText(s string) string {
 	if plainText.MatchString(s) && !slices.Contains([]string{"null", "true", "false", "yes", "no", "on", "off"}, strings.ToLower(s)) {
 		return s
 	}
-	return strconv.Quote(s) // YAML has all of Go's escapes
+	return strconv.Quote(s) // YAML supports all of Go's escapes.
 }

@@ -13,8 +13,8 @@ import (
 	"outlog/store"
 )
 
-// intakeCmd is about rows of an application that are not in the log. Its hidden commands are
-// released spellings; see aliases.go.
+// intakeCmd groups the commands for an application's rows that could not be imported. Its
+// hidden commands are from earlier releases; see aliases.go.
 type intakeCmd struct {
 	List    intakeListCmd    `cmd:"" default:"withargs" help:"List the application's invalid rows. After you have corrected one, \"outlog retry\" reads it again."`
 	Redrive intakeRedriveCmd `cmd:"" hidden:"" help:"Read an invalid row again. Prefer \"outlog retry\"."`
@@ -40,6 +40,7 @@ func (c *intakeListCmd) Run(ctx context.Context, out output, service *runner.Con
 			return err
 		}
 	}
+
 	return c.write(out.Out, heldDocument{held}, func(w io.Writer) error {
 		t := newTable(w)
 		for _, h := range held {
@@ -55,7 +56,7 @@ type heldDocument struct {
 	Held []intake.HeldRow `json:"held"`
 }
 
-// oneOrAll says which rows are meant.
+// rowSelection selects one invalid row, or all of them.
 type oneOrAll struct {
 	EventID string `arg:"" optional:"" help:"Event id of the row, as list shows it."`
 	All     bool   `help:"All invalid rows."`
@@ -90,7 +91,8 @@ func (c *intakeDiscardCmd) Run(ctx context.Context, out output) error {
 	return c.decide(ctx, out, c.jsonFlag, c.EventID, "discarded", func(db *store.DB) (int64, error) { return intake.Discard(asUser(ctx), db, c.EventID, c.Reason) })
 }
 
-// decide records a decision, which the running intake carries out.
+// updateHeldRows runs an update that marks held rows for a redrive or a discard, and prints
+// their number. The running service then acts on the marks.
 func (d dataDir) decide(ctx context.Context, out output, f jsonFlag, eventID, verb string, do func(*store.DB) (int64, error)) error {
 	db, err := d.log().OpenWriter(ctx)
 	if err != nil {
@@ -110,6 +112,7 @@ func (d dataDir) decide(ctx context.Context, out output, f jsonFlag, eventID, ve
 	if err != nil {
 		return err
 	}
+
 	return f.write(out.Out, map[string]int64{verb: n}, func(w io.Writer) error {
 		_, err := fmt.Fprintf(w, "%s: %d; the running service continues from there\n", verb, n)
 		return err

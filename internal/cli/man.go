@@ -24,10 +24,12 @@ func (c *manCmd) Run(ctx context.Context, out output) error {
 	if err := os.MkdirAll(c.Dir, 0o755); err != nil {
 		return err
 	}
+
 	pages := map[string]func(io.Writer){"outlog": func(w io.Writer) { manOverview(w, app.Model) }}
 	for _, leaf := range app.Model.Leaves(true) {
 		pages["outlog-"+strings.ReplaceAll(commandOf(leaf), " ", "-")] = func(w io.Writer) { manPage(w, leaf) }
 	}
+
 	for name, write := range pages {
 		f, err := os.Create(filepath.Join(c.Dir, name+".1"))
 		if err != nil {
@@ -39,6 +41,7 @@ func (c *manCmd) Run(ctx context.Context, out output) error {
 			return err
 		}
 	}
+
 	_, err := fmt.Fprintf(out.Out, "%d pages\n", len(pages))
 	return err
 }
@@ -55,17 +58,20 @@ func manPage(w io.Writer, leaf *kong.Node) {
 	command := commandOf(leaf)
 	fmt.Fprintf(w, ".SH NAME\noutlog\\-%s \\- %s\n", roff(strings.ReplaceAll(command, " ", "-")), roff(strings.TrimSuffix(leaf.Help, ".")))
 	fmt.Fprintf(w, ".SH SYNOPSIS\n%s\n.SH OPTIONS\n", roff("outlog "+command+strings.TrimPrefix(leaf.Summary(), leaf.Path())))
+
 	for _, p := range leaf.Positional {
 		fmt.Fprintf(w, ".TP\n.I %s\n%s\n", roff(p.Summary()), roff(p.Help))
 	}
 	for _, group := range leaf.AllFlags(true) {
 		for _, f := range group {
 			fmt.Fprintf(w, ".TP\n.B %s\n%s\n", roff(f.String()), roff(cmp.Or(f.Help, "See outlog(1).")))
-			for _, variable := range f.Tag.Envs { // the help of a setting names its variable itself
+			// A setting has no Tag.Envs, because its help text already names its variable.
+			for _, variable := range f.Tag.Envs {
 				fmt.Fprintf(w, "Also the variable %s.\n", roff(variable))
 			}
 		}
 	}
+
 	fmt.Fprint(w, ".SH EXAMPLES\n.nf\n")
 	for _, line := range examples[command] {
 		fmt.Fprintln(w, roff(line))
@@ -73,8 +79,8 @@ func manPage(w io.Writer, leaf *kong.Node) {
 	fmt.Fprint(w, ".fi\n.SH SEE ALSO\n.BR outlog (1)\n")
 }
 
-// roff escapes text for a manual page: no line of it is a request, and hyphens can be
-// copied into a shell.
+// escapeRoff escapes text for a man page, so that roff does not mistake it for a command, and
+// so that its hyphens can be pasted into a shell.
 func roff(text string) string {
 	text = strings.NewReplacer(`\`, `\e`, "-", `\-`, "\n", " ").Replace(text)
 	if strings.HasPrefix(text, ".") || strings.HasPrefix(text, "'") {

@@ -15,11 +15,22 @@ type natsServerFlags struct {
 	Key      string `name:"nats-key" placeholder:"FILE" help:"Private key of that certificate."`
 }
 
-// onlyServer drops the settings for clients of the embedded server: a command that
-// starts the server briefly accepts no clients.
+// brokerOptions converts the flags. Without --nats-url it drops the credentials: they would
+// apply to clients of the embedded server, and a command that starts that server accepts no
+// clients.
 func (f natsServerFlags) onlyServer() broker.NATS {
 	if f.URL == "" {
 		return broker.NATS{Subject: f.Subject, Name: f.Name}
 	}
-	return broker.NATS{URL: f.URL, Replicas: f.Replicas, Subject: f.Subject, Name: f.Name, Creds: f.Creds, Token: f.Token, CA: f.CA, Cert: f.Cert, Key: f.Key}
+	return broker.NATS{
+		URL:      f.URL,
+		Replicas: f.Replicas,
+		Subject:  f.Subject,
+		Name:     f.Name,
+		Creds:    f.Creds,
+		Token:    f.Token,
+		CA:       f.CA,
+		Cert:     f.Cert,
+		Key:      f.Key,
+	}
 }

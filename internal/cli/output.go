@@ -20,7 +20,7 @@ type jsonFlag struct {
 	JSON bool `name:"json" help:"Print one line of JSON per document."`
 }
 
-// write prints a document: as JSON, or as print does for people.
+// write prints a document as JSON if --json is set. Otherwise it calls printText.
 func (f jsonFlag) write(w io.Writer, document any, print func(io.Writer) error) error {
 	if f.JSON {
 		return writeJSON(w, document)
@@ -28,8 +28,8 @@ func (f jsonFlag) write(w io.Writer, document any, print func(io.Writer) error) 
 	return print(w)
 }
 
-// heldRemarks is the stderr of a command with --json. Scripts take any text on stderr for an error, so
-// it is printed only if the command fails and has given the reason there.
+// stderrBuffer collects the stderr of a command with --json, because scripts often treat any
+// text there as an error. The text is printed only if the command fails with errReported.
 type heldRemarks struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -47,20 +47,20 @@ func (h *heldRemarks) printTo(w io.Writer) {
 	_, _ = h.text.WriteTo(w)
 }
 
-// holdsRemarks reports whether a command line has asked for JSON. The commands that run for minutes still
-// print their progress, and the seed with which to repeat them.
+// shouldBufferStderr reports whether the command has --json. Commands that run for minutes are
+// exempt, so that they still print their progress and their random seed.
 func holdsRemarks(command *kong.Context) bool {
 	flag := findFlag(command.Selected(), "json")
 	isLong := slices.Contains([]string{"demo", "torture", "bench"}, command.Selected().Name)
 	return flag != nil && flag.Target.Bool() && !isLong
 }
 
-// note prints a remark for people on stderr, with dir added to the command lines in it.
+// note prints a message for people on stderr. It adds --dir to the commands in the message.
 func (o output) note(dir, text string) {
 	fmt.Fprintln(o.Err, "outlog:", inDir(text, dir))
 }
 
-// say is write for a document whose text form is one sentence.
+// writef prints a document as JSON if --json is set. Otherwise it prints the formatted text.
 func (f jsonFlag) say(w io.Writer, document any, format string, args ...any) error {
 	return f.write(w, document, func(w io.Writer) error {
 		_, err := fmt.Fprintf(w, format, args...)
@@ -78,13 +78,13 @@ var (
 	newSpinner  = terminal.NewSpinner
 )
 
-// stamp writes a time as people read it.
+// formatTimeMillis formats a time in UTC, with milliseconds.
 func stamp(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000Z") }
 
-// second is stamp without fractions, for lists.
+// formatTime formats a time in UTC, with whole seconds.
 func second(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
-// rateText writes a number per second as people read it.
+// formatRate formats a number per second, with decimals only if it is below 10.
 func rateText(rate float64) string {
 	if rate < 10 {
 		return strconv.FormatFloat(rate, 'f', 2, 64)
@@ -92,7 +92,8 @@ func rateText(rate float64) string {
 	return strconv.FormatFloat(rate, 'f', 0, 64)
 }
 
-// show is jsonFlag.write for a list: each document is a line of JSON.
+// writeList prints each document as a line of JSON if asJSON is set. Otherwise it calls
+// printText.
 func show[T any](w io.Writer, asJSON bool, documents []T, print func(io.Writer, []T) error) error {
 	if !asJSON {
 		return print(w, documents)
@@ -105,5 +106,6 @@ func show[T any](w io.Writer, asJSON bool, documents []T, print func(io.Writer, 
 	return nil
 }
 
-// todaysWord names an action as the commands do. Its stored name is a released JSON value.
+// displayAction shows the stored action "redriven" as "retried", to match the command's name.
+// The stored word cannot change, because it is a released JSON value.
 func todaysWord(action string) string { return strings.Replace(action, "redriven", "retried", 1) }

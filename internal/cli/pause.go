@@ -25,8 +25,8 @@ type resumeCmd struct {
 type pausedDocument struct {
 	Consumer string `json:"consumer"`
 	Paused   bool   `json:"paused"`
-	Changed  bool   `json:"changed"`           // false: it was already in that state
-	Retried  int    `json:"retried,omitempty"` // events that waited for a retry and are due now
+	Changed  bool   `json:"changed"`           // It is false if the target was already in that state.
+	Retried  int    `json:"retried,omitempty"` // The number of failing events that are now due.
 }
 
 // Run pauses a target.
@@ -36,6 +36,7 @@ func (c *pauseCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
+
 	changed, err := admin.Pause(asUser(ctx), db, c.Name, c.Reason)
 	if err != nil {
 		return err
@@ -51,6 +52,7 @@ func (c *resumeCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
+
 	changed, retried, err := admin.Wake(asUser(ctx), db, c.Name, c.Reason)
 	if err != nil {
 		return err
@@ -68,7 +70,8 @@ func (c *resumeCmd) Run(ctx context.Context, out output) error {
 	return c.say(out.Out, pausedDocument{c.Name, false, changed, retried}, "%s %s\n", c.Name, what)
 }
 
-// storeStakes records a pause outside the log too. It does not leave that to a running service, which may be killed first.
+// saveRecoveryPreconditions records the paused targets in a file outside the log, where
+// `on_damage: recover` finds them. A running service does that too, but it may be killed first.
 func storeStakes(ctx context.Context, db *store.DB, out output) {
 	if err := runner.StoreStakes(ctx, db); err != nil && !serviceclient.Running(db.Path()) {
 		fmt.Fprintln(out.Err, "warning: `on_damage: recover` will not know of this change before the next start:", human.Printable(err.Error()))

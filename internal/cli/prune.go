@@ -29,7 +29,7 @@ type pruneCmd struct {
 	archiveFlags
 	NoArchive bool `help:"Delete the events without archiving them, even if the service has an archive."`
 
-	archives bool // a run that is not dry needs an archive
+	archives bool // The events are archived, or would be without --dry-run.
 }
 
 // archiveFlags say where events are kept before they are pruned.
@@ -66,10 +66,12 @@ func (c *pruneCmd) Run(ctx context.Context, out output, config *runner.Config) e
 		return errors.New("the service archives events before it deletes them, but this command cannot find the archive's directory; name it with --archive, or use --no-archive")
 	}
 	c.archives = !c.NoArchive && (c.Archive != "" || serviceArchives)
+
 	err := c.prune(ctx, out)
 	if !store.IsFull(err) {
 		return err
 	}
+
 	given, failed := platform.ReleaseReserve(c.log().Database())
 	if !given {
 		return errors.Join(err, failed)
@@ -90,7 +92,12 @@ func (c *pruneCmd) prune(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	o := retention.Options{Rule: retention.Rule{OlderThan: c.OlderThan, Through: c.Through, MaxBytes: int64(c.MaxBytes)}, DryRun: c.DryRun, WouldArchive: c.DryRun && c.archives}
+
+	o := retention.Options{
+		Rule:         retention.Rule{OlderThan: c.OlderThan, Through: c.Through, MaxBytes: int64(c.MaxBytes)},
+		DryRun:       c.DryRun,
+		WouldArchive: c.DryRun && c.archives,
+	}
 	if !c.DryRun {
 		if o.Archive, err = c.open(log); err != nil {
 			return err
@@ -109,6 +116,7 @@ func (c *pruneCmd) prune(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
+
 	if c.JSON {
 		return writeJSON(out.Out, r)
 	}
@@ -134,6 +142,7 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, s admin.Sta
 		what = "would be pruned"
 	}
 	fmt.Fprintf(t, "%s\t%s through position %d, %s of payloads and headers\n", what, human.Count(r.Events, "event", "events"), r.Through, human.Size(r.Bytes))
+
 	for _, f := range r.Files {
 		fmt.Fprintf(t, "archived\t%s\n", f)
 	}
@@ -149,13 +158,14 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, s admin.Sta
 	return t.Flush()
 }
 
-// heldText is pruneBlockerText with advice that fits the state of a target or consumer. One that
-// is paused or running needs time, not removal.
+// pruneBlockerTextWithStatus is like pruneBlockerText, but fits its advice to the state of a
+// consumer. It does not advise removing a consumer that is paused or still catching up.
 func heldText(h outbox.Holder, s admin.Status, dir string, prog program.Program) string {
 	i := slices.IndexFunc(s.Consumers, func(c health.Consumer) bool { return h.Kind == "consumer" && c.Name == h.Name })
 	if i < 0 {
 		return pruneBlockerText(h, dir, prog)
 	}
+
 	text := prog.Words.Behind(h)
 	switch c := s.Consumers[i]; {
 	case c.Paused:

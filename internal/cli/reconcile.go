@@ -22,12 +22,12 @@ type reconcileCmd struct {
 // reconcileDocument is the output of reconcile.
 type reconcileDocument struct {
 	relay.Plan
-	Words  string `json:"plan"`    // the plan in words
-	DryRun bool   `json:"dry_run"` // nothing was changed
+	Words  string `json:"plan"`
+	DryRun bool   `json:"dry_run"` // It is also true if the plan was refused.
 }
 
-// Run reconciles the stream with the log, as a start of the service does, or prints
-// the plan. It fails when a person must decide.
+// Run reconciles the stream with the log, as the service does when it starts. With --dry-run it
+// only prints the plan. It fails if an operator must decide.
 func (c *reconcileCmd) Run(ctx context.Context, out output) error {
 	var p relay.Plan
 	bar := newSpinner(out.Err, "reconciling the stream with the log")
@@ -42,6 +42,7 @@ func (c *reconcileCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return fmt.Errorf("reconcile the stream with the log: %w", err)
 	}
+
 	d := reconcileDocument{p, p.String(), c.DryRun || p.Refused}
 	err = c.write(out.Out, d, d.print)
 	if err != nil {

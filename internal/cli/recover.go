@@ -25,17 +25,18 @@ type recoverCmd struct {
 	From  string `enum:"beginning,now," default:"" placeholder:"beginning|now" help:"Choose where to begin in a table whose rows the log does not know, as run --from does. With now, the rows from before the application's start are skipped."`
 }
 
-// releaseTime is how long a service may take to give its log up.
+// releaseTimeout is how long a running service may take to release its log.
 const releaseTime = 2 * time.Minute
 
 // recoveredDocument is the output of --json.
 type recoveredDocument struct {
-	Damage string `json:"damage,omitempty"`  // what is wrong; absent if the log is sound
-	OldLog string `json:"old_log,omitempty"` // where the damaged file is now
+	Damage string `json:"damage,omitempty"`  // It is empty if the log is intact.
+	OldLog string `json:"old_log,omitempty"` // The new path of the damaged file.
 	From   string `json:"from,omitempty"`
 }
 
-// Run leaves a sound log as it is.
+// Run checks the log. If it is damaged, Run moves it aside after a confirmation, so that the
+// next start creates a new log. An intact log is kept, unless --force is set.
 func (c *recoverCmd) Run(ctx context.Context, out output, service *runner.Config) error {
 	database := c.log().Database()
 	examined := platform.FileID(database)
@@ -45,6 +46,7 @@ func (c *recoverCmd) Run(ctx context.Context, out output, service *runner.Config
 	if !platform.Exists(database) && runner.AwaitsRestore(c.folder()) {
 		return c.replaceLost(ctx, out, service)
 	}
+
 	found, err := c.examine(ctx, out)
 	if err != nil {
 		return err
@@ -55,6 +57,7 @@ func (c *recoverCmd) Run(ctx context.Context, out output, service *runner.Config
 	if found == nil {
 		return c.keepSound(ctx, out, service)
 	}
+
 	why := strings.Join(strings.Fields(found.Error()), " ")
 	stakes := runner.ReadStakes(database)
 	if more := c.holdsMore(ctx, service, stakes); more != "" {
@@ -63,12 +66,14 @@ func (c *recoverCmd) Run(ctx context.Context, out output, service *runner.Config
 	if err := c.mayOwn(); err != nil {
 		return adviseIfBusy(err, "its log is damaged, so stop it, and run this command again")
 	}
+
 	fmt.Fprintf(out.Err, "%s is damaged: %s\n", human.Printable(hideVariables(service, database)), human.Printable(why))
 	c.printRepeats(ctx, out.Err, service, stakes)
 	printOnlyInOldLog(out.Err, service, stakes)
 	if !c.confirmed(ctx, out, "Set the log aside?") {
 		return errors.New("nothing was changed; --yes sets the log aside without asking")
 	}
+
 	var aside string
 	err = c.owning(ctx, out, func(lock *platform.Lock) (err error) {
 		if platform.FileID(database) != examined {
@@ -85,6 +90,7 @@ func (c *recoverCmd) Run(ctx context.Context, out output, service *runner.Config
 	if err != nil {
 		return err
 	}
+
 	aside = hideVariables(service, aside)
 	return c.say(out.Out, recoveredDocument{why, aside, c.From}, "The damaged log is now %s, and the signing secrets are kept.\n%s\n", human.Printable(aside), nextStart)
 }
@@ -93,7 +99,8 @@ const nextStart = "An outlog that waits continues by itself. Otherwise start it 
 
 func (c *recoverCmd) folder() string { return c.log().Options().Dir }
 
-// replaceLost lets an outlog that waits for a restore begin a new log instead.
+// replaceLostLog handles a log that has disappeared. It lets the service create a new log
+// instead of waiting for a backup to be restored.
 func (c *recoverCmd) replaceLost(ctx context.Context, out output, service *runner.Config) error {
 	fmt.Fprintln(out.Err, "The log has disappeared, and outlog waits for a backup.")
 	c.printRepeats(ctx, out.Err, service, nil)
@@ -112,7 +119,8 @@ func (c *recoverCmd) replaceLost(ctx context.Context, out output, service *runne
 	return c.say(out.Out, recoveredDocument{From: c.From}, "outlog begins a new log within seconds.\n")
 }
 
-// keepSetAside answers a second call before the next start. That may change the choice of --from.
+// updatePendingRecovery handles a second `outlog recover` before the service has created the
+// new log. The user can still change --from.
 func (c *recoverCmd) keepSetAside(ctx context.Context, out output, service *runner.Config) error {
 	if c.From != "" {
 		if err := runner.ChooseFrom(ctx, service, c.folder(), c.From); err != nil {
@@ -122,12 +130,14 @@ func (c *recoverCmd) keepSetAside(ctx context.Context, out output, service *runn
 	return c.say(out.Out, recoveredDocument{From: c.From}, "The damaged log is set aside already.\n%s\n", nextStart)
 }
 
-// keepSound ends the suspicion of a log that has passed the checks, and stores the choice of --from.
+// keepIntactLog removes the damage marker of a log that has passed the checks, and stores
+// --from for the next start.
 func (c *recoverCmd) keepSound(ctx context.Context, out output, service *runner.Config) error {
 	const sound = "The log is sound, so it stays as it is.\n"
 	if err := damage.RemoveMarker(c.log().Database()); err != nil {
 		return err
 	}
+
 	if c.From == "" {
 		next := "If outlog asks where to begin, add --from."
 		if waiting := runner.WhyWaiting(c.folder()); waiting != nil {
@@ -135,6 +145,7 @@ func (c *recoverCmd) keepSound(ctx context.Context, out output, service *runner.
 		}
 		return c.say(out.Out, recoveredDocument{}, sound+"%s\n", next)
 	}
+
 	if more, _ := c.moreThanEvents(ctx); more == holdsOwnData || c.folder() == "" {
 		return fmt.Errorf("%s is not a log of outlog run, so --from does not apply", c.log().Database())
 	}
@@ -145,6 +156,7 @@ func (c *recoverCmd) keepSound(ctx context.Context, out output, service *runner.
 	if err != nil {
 		return err
 	}
+
 	effect := "all their rows are delivered"
 	if c.From == intake.Now {
 		effect = "the rows from before the application's start are skipped"
@@ -152,7 +164,8 @@ func (c *recoverCmd) keepSound(ctx context.Context, out output, service *runner.
 	return c.say(out.Out, recoveredDocument{From: c.From}, sound+"If there are tables that it does not know, %s.\n%s\n", effect, nextStart)
 }
 
-// mayOwn returns a *platform.OwnedError if a service runs that does not give its log up.
+// checkLockAvailable returns a *platform.OwnedError if a running service owns the log and
+// cannot release it on request.
 func (c *recoverCmd) mayOwn() error {
 	owner, owned, err := platform.OwnerOf(c.log().Database())
 	if owned && owner.Address != "" && !runner.CanRelease(c.folder()) {
@@ -161,25 +174,29 @@ func (c *recoverCmd) mayOwn() error {
 	return err
 }
 
-// owning calls f with the log's lock. A service with an application makes way for that.
+// withLock calls fn while holding the log's lock. It first asks the owner to release the lock,
+// which a service does if it runs an application (`outlog run -- COMMAND`).
 func (c *recoverCmd) owning(ctx context.Context, out output, f func(*platform.Lock) error) error {
 	database := c.log().Database()
 	defer platform.RequestRelease(database)()
+
 	waiting, cancel := context.WithTimeout(ctx, releaseTime)
 	defer cancel()
 	bar := newSpinner(out.Err, "waiting for the service")
 	lock, err := platform.WaitToOwn(waiting, database)
 	bar.Finish()
 	if errors.Is(err, context.DeadlineExceeded) {
-		lock, err = platform.Own(database) // its error names the owner
+		lock, err = platform.Own(database) // Try once more, to get an error that names the owner.
 	}
 	if err != nil {
 		return adviseIfBusy(err, "stop it, and run this command again")
 	}
+
 	return errors.Join(f(lock), lock.Release())
 }
 
-// examine makes the checks of `outlog verify`, and returns the first failure that calls for a new log.
+// findDamage runs the checks of `outlog verify`. damageErr is the first failure that requires a
+// new log, or nil. err is set if the checks could not be run.
 func (c *recoverCmd) examine(ctx context.Context, out output) (found, err error) {
 	bar := newSpinner(out.Err, "checking the database")
 	results, err := verifyDatabase(ctx, c.dataDir)
@@ -187,6 +204,7 @@ func (c *recoverCmd) examine(ctx context.Context, out output) (found, err error)
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
+
 	if whole, ok := errors.AsType[*runner.DamagedError](err); ok {
 		return whole.Found, nil
 	}
@@ -205,6 +223,7 @@ func (c *recoverCmd) examine(ctx context.Context, out output) (found, err error)
 		return nil, err
 	}
 	defer db.Close()
+
 	for _, r := range results {
 		if r.OK {
 			continue
@@ -217,7 +236,9 @@ func (c *recoverCmd) examine(ctx context.Context, out output) (found, err error)
 	return nil, nil
 }
 
-// holdsMore is moreThanEvents for a log that may be unreadable.
+// describeOtherDataIfDamaged is like describeOtherData, but the log may be unreadable. So it
+// also consults the settings and the files next to the log. config and preconditions may be
+// nil.
 func (c *recoverCmd) holdsMore(ctx context.Context, service *runner.Config, stakes *runner.Stakes) string {
 	dir := c.folder()
 	more, err := c.moreThanEvents(ctx)
@@ -232,12 +253,14 @@ func (c *recoverCmd) holdsMore(ctx context.Context, service *runner.Config, stak
 	return ""
 }
 
-// printRepeats says what the next start sends. service and stakes may be nil.
+// printRedeliveries prints which rows a new log will deliver, possibly for the second time.
+// config and preconditions may be nil.
 func (c *recoverCmd) printRepeats(ctx context.Context, w io.Writer, service *runner.Config, stakes *runner.Stakes) {
 	if c.From == intake.Now {
 		fmt.Fprintln(w, "With --from now, a new log SKIPS the rows from before the application's start, also the undelivered ones.")
 		return
 	}
+
 	fmt.Fprintln(w, "A new log sends every row that is still in an outbox table to all targets, with the same event ids:")
 	if service != nil {
 		printRows(ctx, w, service)
@@ -251,12 +274,15 @@ func (c *recoverCmd) printRepeats(ctx context.Context, w io.Writer, service *run
 	}
 }
 
+// printOutboxRowCounts prints how many rows each of the application's outbox tables has.
 func printRows(ctx context.Context, w io.Writer, service *runner.Config) {
 	for _, path := range service.Files() {
-		first, _ := check.FirstRows(ctx, service.Config, path) // the start reports a file that cannot be read
+		// An unreadable file is skipped here. The next start reports it.
+		first, _ := check.FirstRows(ctx, service.Config, path)
 		if len(first.Rows) == 0 {
 			continue
 		}
+
 		rows := human.Count(int64(len(first.Rows)), "row", "rows")
 		if first.HasMore() {
 			rows = "up to " + human.Count(first.Last-first.Rows[0].Number+1, "row", "rows")
@@ -268,13 +294,14 @@ func printRows(ctx context.Context, w io.Writer, service *runner.Config) {
 	}
 }
 
-// printOnlyInOldLog says what the new log lacks.
+// printRecoveryLosses prints what a new log will lack. config and preconditions may be nil.
 func printOnlyInOldLog(w io.Writer, service *runner.Config, stakes *runner.Stakes) {
 	fmt.Fprintln(w, "Only the old file has:")
 	fmt.Fprintln(w, "  posted events, and others without a row; those that are undelivered will not be sent")
 	if service == nil || len(service.Capture) > 0 {
 		fmt.Fprintln(w, "  the undelivered and the unread changes of captured tables; `outlog capture resend TABLE` then sends the present rows, but no deletions")
 	}
+
 	if stakes == nil {
 		fmt.Fprintln(w, "  pauses: every target starts sending")
 	} else {

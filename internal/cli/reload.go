@@ -15,7 +15,8 @@ type reloadCmd struct {
 	jsonFlag
 }
 
-// Run waits for the service's result. The service reads the file, with its own variables and rights.
+// Run requests a reload, and waits for the result. The service reads the file itself, with its
+// own variables and permissions.
 func (c *reloadCmd) Run(ctx context.Context, out output) error {
 	db, err := c.log().OpenReader(ctx)
 	if err != nil {
@@ -29,6 +30,7 @@ func (c *reloadCmd) Run(ctx context.Context, out output) error {
 	if !prog.HasTargets {
 		return fmt.Errorf("the log in %s does not belong to `outlog run`, so it has no configuration to reload; restart its program instead", c.log().Folder())
 	}
+
 	result, err := serviceclient.RequestReload(ctx, c.log().Folder())
 	switch {
 	case err != nil:
@@ -38,6 +40,7 @@ func (c *reloadCmd) Run(ctx context.Context, out output) error {
 	case c.JSON:
 		return writeJSON(out.Out, result)
 	}
+
 	for _, warning := range result.Warnings {
 		out.note(c.Dir, "warning: "+human.Printable(warning))
 	}

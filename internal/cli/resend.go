@@ -40,10 +40,10 @@ type resentDocument struct {
 	Consumer string `json:"consumer"`
 	Selected int    `json:"selected"`
 	Resent   int    `json:"resent"`
-	Skipped  int    `json:"skipped,omitempty"` // of the selected events, those that when has skipped
+	Skipped  int    `json:"skipped,omitempty"` // How many selected events the filter `when` had skipped.
 }
 
-// Run sends one event or those of a period again.
+// Run resends one event, the events of an aggregate, or the events of a period.
 func (c *resendCmd) Run(ctx context.Context, out output) error {
 	if c.EventID != "" {
 		return c.withLog(ctx, out, c.one)
@@ -60,6 +60,7 @@ func (c *resendCmd) withLog(ctx context.Context, out output, do func(context.Con
 	return do(ctx, db, out)
 }
 
+// resendByID resends the event or the aggregate that the argument names.
 func (c *resendCmd) one(ctx context.Context, db *store.DB, out output) error {
 	aggregate, err := admin.FindAggregate(ctx, db, c.EventID)
 	if err != nil {
@@ -68,6 +69,7 @@ func (c *resendCmd) one(ctx context.Context, db *store.DB, out output) error {
 	if aggregate != nil {
 		return c.aggregate(ctx, db, out, aggregate)
 	}
+
 	id, err := admin.OneEventID(ctx, db, c.EventID)
 	if err != nil {
 		return err
@@ -98,6 +100,7 @@ func (c *resendCmd) aggregate(ctx context.Context, db *store.DB, out output, a *
 	if err != nil {
 		return err
 	}
+
 	if n > 0 && underWay {
 		out.note(c.Dir, "a newer event is not delivered yet, and arrives before these if its request is in flight; to end with the newest, resend again once it is delivered")
 	}
@@ -109,7 +112,7 @@ func (c *resendCmd) aggregate(ctx context.Context, db *store.DB, out output, a *
 	return c.say(out.Out, resentDocument{Consumer: c.Target, Selected: n, Resent: n}, "%d resent\n", n)
 }
 
-// period counts the delivered events of a period, or sends them again.
+// resendPeriod resends the delivered events of a period. Without --yes it only counts them.
 func (c *resendCmd) period(ctx context.Context, db *store.DB, out output) (err error) {
 	r := admin.Replay{Consumer: c.Target, Since: time.Time(c.Since), Until: time.Time(c.Until)}
 	if r.Shown, err = r.Preview(ctx, db); err != nil {
@@ -118,6 +121,7 @@ func (c *resendCmd) period(ctx context.Context, db *store.DB, out output) (err e
 	if !r.Shown.Pruned.IsZero() {
 		out.note(c.Dir, "pruning has reached "+second(r.Shown.Pruned)+", and the events that it has deleted cannot be resent")
 	}
+
 	result := resentDocument{Consumer: c.Target, Selected: r.Shown.Len(), Skipped: r.Shown.Skipped}
 	switch {
 	case result.Selected == 0:
@@ -129,6 +133,7 @@ func (c *resendCmd) period(ctx context.Context, db *store.DB, out output) (err e
 		return c.say(out.Out, result, "%s since %s would be sent to %s again; add --yes to send them\n",
 			human.Count(int64(result.Selected), "delivered event", "delivered events"), second(r.Since), c.Target)
 	}
+
 	if result.Resent, err = r.Run(asUser(ctx), db, c.Reason); err != nil {
 		return fmt.Errorf("after %d of %d events: %w", result.Resent, result.Selected, err)
 	}

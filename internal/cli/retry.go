@@ -30,13 +30,15 @@ func (c *retryCmd) Validate() error {
 // Run sends the selected deliveries now.
 func (c *retryCmd) Run(ctx context.Context, out output) error { return c.run(ctx, out, "retried") }
 
-// run reports the number of deliveries with a verb, which is also its JSON key.
+// run retries the selected deliveries, and prints their number. verb is the word and the JSON
+// key for that number, which differs for the alias `dead redrive`.
 func (c *retryCmd) run(ctx context.Context, out output, verb string) error {
 	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+
 	n, err := c.act(ctx, db, out, c.Dir, admin.Dead|admin.Retrying, func(ctx context.Context, s admin.Selector) (int, error) {
 		return c.retry(ctx, db, s)
 	})
@@ -59,6 +61,7 @@ func (c *retryCmd) retry(ctx context.Context, db *store.DB, s admin.Selector) (i
 	if s.Aggregate != nil {
 		return 0, errors.New("--payload is for one event: give its id, which `outlog explain` shows for an aggregate")
 	}
+
 	payload, err := readPayload(c.Payload)
 	if err != nil {
 		return 0, err
@@ -73,8 +76,8 @@ func (c *retryCmd) retry(ctx context.Context, db *store.DB, s admin.Selector) (i
 	return 1, nil
 }
 
-// readPayload reads up to the payload limit plus one byte, so that a larger payload is
-// refused.
+// readPayload reads a file, or stdin for "-". It reads one byte more than the limit, so that an
+// oversized payload is refused later instead of being truncated.
 func readPayload(name string) ([]byte, error) {
 	f := os.Stdin
 	if name != "-" {

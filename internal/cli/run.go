@@ -47,7 +47,8 @@ func (c *runCmd) application() []string {
 	return c.Command[1:]
 }
 
-// needsPerson is an error that another start cannot fix.
+// permanentError marks an error that a restart cannot fix. It causes the exit status
+// exitSettings.
 type needsPerson struct{ error }
 
 func (e needsPerson) Unwrap() error { return e.error }
@@ -62,9 +63,12 @@ func (c *runCmd) Run(ctx context.Context, out output) error {
 	return err
 }
 
+// startWithRestarts starts the service. After each restartError, it reads the settings again
+// and starts the service again.
 func (c *runCmd) serve(ctx context.Context, out output) error {
+	// Catch SIGHUP first, because it would otherwise kill the process during the start.
 	reloads := make(chan os.Signal, 1)
-	signal.Notify(reloads, syscall.SIGHUP) // before the start, which the signal would otherwise kill
+	signal.Notify(reloads, syscall.SIGHUP)
 	defer signal.Stop(reloads)
 	defer process.ReleaseIdleMemory()()
 	var guard runner.Guard
@@ -79,21 +83,24 @@ func (c *runCmd) serve(ctx context.Context, out output) error {
 	return err
 }
 
-// startAgain says that the settings should be read again for another start.
+// restartError marks an error after which the service starts again in the same process.
 type startAgain struct{ error }
 
-// start runs the service until it stops, or with an application until that has ended.
+// start runs the service until it stops. If the command line has an application, start runs
+// both until the application exits.
 func (c *runCmd) start(ctx context.Context, config *runner.Config, guard *runner.Guard, reloads chan os.Signal, out output) error {
 	if args := c.application(); args != nil {
 		if err := child.Find(args[0]); err != nil {
 			return err
 		}
 	}
+
 	if config.Streams() {
 		process.CollectEarly()
 	} else {
 		process.CollectLate()
 	}
+
 	return asService(ctx, out, config.Config, func(p environment) error {
 		log := p.logger.With(component, "run")
 		o := runner.Options{Once: c.Once, Guard: guard, Logger: p.logger, TracerProvider: p.traces, Reloads: reloads, Read: func() (*runner.Config, error) {
@@ -108,6 +115,7 @@ func (c *runCmd) start(ctx context.Context, config *runner.Config, guard *runner
 			defer feed.Flush()
 			o.Observe = feed.Add
 		}
+
 		serve := func(ctx context.Context, config *runner.Config) error {
 			p.latest.Store(config.Config)
 			o.From = config.From
@@ -116,19 +124,28 @@ func (c *runCmd) start(ctx context.Context, config *runner.Config, guard *runner
 				return err
 			}
 			if o.Application != nil && errors.Is(err, store.ErrReplaced) {
-				return err // A backup that is half copied would look damaged.
+				return err // Do not check for damage: a backup that is half copied would look damaged.
 			}
 			return guard.After(ctx, config, log, err)
 		}
+
 		if c.application() == nil {
 			return orAgain(serve(ctx, config))
 		}
-		o.Application = &runner.Application{Args: c.application(), Signals: signalsIn(ctx), Reloads: reloads, Read: c.read, Serve: serve, Explain: explainWait, Log: log}
+		o.Application = &runner.Application{
+			Args:    c.application(),
+			Signals: signalsIn(ctx),
+			Reloads: reloads,
+			Read:    c.read,
+			Serve:   serve,
+			Explain: explainWait,
+			Log:     log,
+		}
 		return applicationStatus(o.Application.Run(ctx, config))
 	})
 }
 
-// orAgain marks an error after which the start is repeated.
+// markRestart wraps err in a restartError if the service should start again.
 func orAgain(err error) error {
 	if errors.Is(err, runner.ErrTakeOver) || errors.Is(err, runner.ErrStartAgain) {
 		return startAgain{err}
@@ -136,7 +153,7 @@ func orAgain(err error) error {
 	return err
 }
 
-// applicationStatus turns the result of an application's run into that of the command.
+// applicationResult makes outlog exit with the application's status, if err has one.
 func applicationStatus(err error) error {
 	if status, ok := errors.AsType[child.ExitError](err); ok {
 		return exitError(status)
@@ -144,7 +161,8 @@ func applicationStatus(err error) error {
 	return orAgain(err)
 }
 
-// explainWait says why the service of an application cannot run.
+// explainWait returns the message for an error that keeps the service from starting while its
+// application runs.
 func explainWait(c *runner.Config, err error) string {
 	return errorLine(context.Background(), redact(c.Config, adviseIfBusy(err, "the waiting outlog takes over when that process exits")))
 }
@@ -154,6 +172,7 @@ func (c *runCmd) runWith(ctx context.Context, config *runner.Config, o runner.Op
 	if err := mayRun(ctx, config.Dir); err != nil {
 		return err
 	}
+
 	r, err := runner.Open(ctx, config, o)
 	if c.Once {
 		err = adviseIfBusy(err, "a running service already delivers the events; if it is another `outlog run --once`, try again later")
@@ -161,6 +180,7 @@ func (c *runCmd) runWith(ctx context.Context, config *runner.Config, o runner.Op
 	if err != nil {
 		return err
 	}
+
 	if c.Once {
 		ok, err := runOnce(ctx, r, config, out)
 		if err = errors.Join(err, r.Close()); err != nil {
@@ -171,6 +191,7 @@ func (c *runCmd) runWith(ctx context.Context, config *runner.Config, o runner.Op
 		}
 		return err
 	}
+
 	if c.Print {
 		err = runAndPrint(ctx, r, config.Dir, p, out)
 	} else {
@@ -186,14 +207,23 @@ func runAndPrint(ctx context.Context, r *runner.Runner, dir string, p environmen
 	if err != nil {
 		return err
 	}
-	events := &eventsCmd{dataDir: dataDir{dir}, jsonFlag: jsonFlag{JSON: true}, After: &head, Payload: true, Follow: true}
+
+	events := &eventsCmd{
+		dataDir:  dataDir{dir},
+		jsonFlag: jsonFlag{JSON: true},
+		After:    &head,
+		Payload:  true,
+		Follow:   true,
+	}
 	printing, stop := context.WithCancel(ctx)
 	defer stop()
+
 	return r.Run(ctx, func(address string) error {
 		if err := p.ready(address); err != nil {
 			return err
 		}
-		go func() { // not awaited: a write to a full pipe must not block the stop
+		// Nothing waits for this goroutine, because a full pipe must not block the shutdown.
+		go func() {
 			if err := events.Run(printing, out); err != nil && printing.Err() == nil {
 				p.logger.Warn("events are no longer printed", component, "run", "error", err)
 			}
@@ -202,15 +232,17 @@ func runAndPrint(ctx context.Context, r *runner.Runner, dir string, p environmen
 	})
 }
 
-// mayRun refuses a log that `outlog run` must not take over.
+// checkMayRun returns an error if the log belongs to a program that `outlog run` must not
+// replace.
 func mayRun(ctx context.Context, dir string) error {
 	db, err := locate.Log(dir).OpenReader(ctx)
 	if err != nil {
-		return nil // the node reports this error more precisely
+		return nil // Opening the node reports this error more precisely.
 	}
 	defer db.Close()
+
 	if serviceclient.Running(db.Path()) {
-		return nil // the node also reports who owns the directory
+		return nil // Opening the node reports which process owns the directory.
 	}
 	prog, err := programOf(ctx, db)
 	if err != nil {

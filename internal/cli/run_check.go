@@ -25,12 +25,14 @@ type checkCmd struct {
 
 // Run shows what the configuration would do, and fails if it cannot be used.
 func (c *checkCmd) Run(ctx context.Context, out output) error {
+	// If the flags describe a whole service, check what `outlog run` would do with them.
 	read := c.readService
-	if c.request(locate.Check).IsWholeService() { // it checks what run would do with the same flags
+	if c.request(locate.Check).IsWholeService() {
 		read = c.read
 	}
 	config, err := read()
-	if _, inFile := errors.AsType[*settings.Error](err); inFile && !isUsage(err) { // a line for each, as editors read them
+	if _, inFile := errors.AsType[*settings.Error](err); inFile && !isUsage(err) {
+		// Print each error on its own line, so that editors can jump to it.
 		for line := range strings.Lines(fleet.HideTokens(err.Error())) {
 			fmt.Fprintf(out.Err, "outlog: %s\n", human.Printable(strings.TrimSuffix(line, "\n")))
 		}
@@ -39,6 +41,7 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
+
 	if waiting := runner.WhyWaiting(config.Dir); waiting != nil {
 		config.Warnings = append(config.Warnings, waiting.Detail)
 	}
@@ -49,6 +52,7 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	if report.IsSite {
 		addLinkTrouble(ctx, config, &report)
 	}
+
 	var text strings.Builder
 	if err := c.write(&text, report, func(w io.Writer) error { return printReport(w, report) }); err != nil {
 		return err
@@ -60,13 +64,15 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	if _, err := io.WriteString(out.Out, config.Redact(shown)); err != nil {
 		return err
 	}
+
 	if !report.OK {
 		return errReported
 	}
 	return nil
 }
 
-// tenantsShown is how many tenants the report lists. Each one with trouble also has a warning.
+// maxTenantsShown limits the tenants that the report lists. No problem is hidden by this,
+// because each one also has a warning.
 const tenantsShown = 10
 
 func printReport(w io.Writer, r check.Report) error {
@@ -75,6 +81,7 @@ func printReport(w io.Writer, r check.Report) error {
 		verdict = "cannot"
 	}
 	fmt.Fprintf(w, "%s %s be used; the log is in %s\n\n", cmp.Or(r.File, "These settings"), verdict, r.Dir)
+
 	t := newTable(w)
 	tenants := 0
 	for _, s := range r.Sources {
@@ -90,6 +97,7 @@ func printReport(w io.Writer, r check.Report) error {
 			fmt.Fprintf(t, "\t\t%s\n", human.Printable(advice))
 		}
 	}
+
 	for _, table := range r.Capture {
 		fmt.Fprintf(t, "capture\t%s\t%s\n", human.Printable(table.Table), human.Printable(table.State))
 		for _, advice := range table.Advice {
@@ -107,6 +115,7 @@ func printReport(w io.Writer, r check.Report) error {
 			fmt.Fprintf(t, "\t\t%s\n", trialText(*target.When))
 		}
 	}
+
 	if r.Streams {
 		fmt.Fprintln(t, "to\tNATS stream\tall types")
 	}
@@ -117,6 +126,7 @@ func printReport(w io.Writer, r check.Report) error {
 	} else if len(r.Targets) == 0 && !r.Streams {
 		fmt.Fprintln(t, "to\tnothing\tevents are kept in the log; add targets below deliver")
 	}
+
 	for _, name := range r.TakenOut {
 		if r.File == "" {
 			fmt.Fprintf(t, "\t%s\tis a target of an earlier start, but not of these settings; if it is in a configuration file, add --file\n", human.Printable(name))
@@ -133,11 +143,12 @@ func printReport(w io.Writer, r check.Report) error {
 	return nil
 }
 
-// trialText says what a target's when does with recent events.
+// dryRunText says how many recent events pass a target's filter `when`.
 func trialText(t jq.DryRunResult) string {
 	if t.Tried == 0 {
 		return "`when` was not tried on any event; `outlog send-test NAME --payload JSON` tries it on one"
 	}
+
 	text := fmt.Sprintf("`when` passes %s of %s", human.Number(t.Passed), human.Count(t.Tried, "recent event", "recent events"))
 	if t.Failed > 0 {
 		text += fmt.Sprintf(", and fails for %s, whose delivery would be dead", human.Number(t.Failed))

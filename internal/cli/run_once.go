@@ -19,6 +19,7 @@ func runOnce(ctx context.Context, r *runner.Runner, config *runner.Config, out o
 	if err != nil {
 		return false, err
 	}
+
 	var text strings.Builder
 	if err := printSummary(&text, s); err != nil {
 		return false, err
@@ -28,6 +29,7 @@ func runOnce(ctx context.Context, r *runner.Runner, config *runner.Config, out o
 	if _, err := io.WriteString(out.Out, shown); err != nil {
 		return false, err
 	}
+
 	if s.Unread != nil {
 		return false, &rewordedError{s.Unread, func(text string) string { return inDir(text, config.Dir) }}
 	}
@@ -41,6 +43,7 @@ func printSummary(w io.Writer, s runner.Summary) error {
 			return err
 		}
 	}
+
 	table := terminal.NewTable(w)
 	if len(s.Targets) > 0 {
 		fmt.Fprintln(table, "TARGET\tDELIVERED\tFAILING\tDEAD\tWAITING\tSKIPPED\tNOTE")
@@ -57,6 +60,7 @@ func printSummary(w io.Writer, s runner.Summary) error {
 	if err := table.Flush(); err != nil {
 		return err
 	}
+
 	for _, kept := range s.Kept {
 		fmt.Fprintln(w, human.Printable(kept))
 	}

@@ -23,7 +23,7 @@ import (
 	"outlog/internal/source/appfile"
 )
 
-// secretCmd prints what a webhook's receiver needs to verify it.
+// secretCmd prints the secret with which a webhook's receiver verifies signatures.
 type secretCmd struct {
 	configFile
 	jsonFlag
@@ -38,7 +38,7 @@ type secretDocument struct {
 	Secret string `json:"secret"`
 }
 
-// Run prints the secret alone, so that a script can take it.
+// Run prints only the secret, so that a script can capture it.
 func (c *secretCmd) Run(out output) error {
 	s, err := c.find(out)
 	if err != nil {
@@ -50,13 +50,15 @@ func (c *secretCmd) Run(out output) error {
 	})
 }
 
-// warnOfOtherSecret warns if the generated secret that a command uses is not the one that the service has signed with.
+// warnIfSecretChanged warns if this command's generated secret differs from the secret that the
+// service has signed with.
 func warnOfOtherSecret(out output, dir, name string) {
 	if err := runner.CheckSecret(dir, name); err != nil {
 		fmt.Fprintf(out.Err, "outlog: warning: %s, so this command uses a new one; %s\n", human.Printable(err.Error()), runner.SecretAdvice)
 	}
 }
 
+// findSecret returns the target's first configured secret, or else its generated one.
 func (c *secretCmd) find(out output) (s webhook.Secret, err error) {
 	made := func(dir string) (webhook.Secret, error) {
 		warnOfOtherSecret(out, dir, c.Target)
@@ -81,6 +83,7 @@ func (c *secretCmd) find(out output) (s webhook.Secret, err error) {
 		}
 		flags.collected()["dir"] = []string{dir}
 	}
+
 	config, err := flags.readFor("deliver." + c.Target + ".secrets")
 	if err != nil {
 		return s, err
@@ -88,6 +91,7 @@ func (c *secretCmd) find(out output) (s webhook.Secret, err error) {
 	if err := checkFound(out.Err, flags.request(locate.Check), config.Dir); err != nil {
 		return s, err
 	}
+
 	t, err := config.Target(c.Target)
 	mayBeFromFlag := dir != "" && c.Target == "webhook"
 	if err != nil && (c.Target == notify.RecipientKey || mayBeFromFlag) { // a flag may have added it
@@ -96,6 +100,7 @@ func (c *secretCmd) find(out output) (s webhook.Secret, err error) {
 	if err != nil {
 		return s, err
 	}
+
 	hook, ok := t.To.(*webhook.Webhook)
 	if !ok {
 		return s, fmt.Errorf("%s is a %s target; only webhooks are signed", t.Name, t.Describe().Kind)
@@ -106,7 +111,7 @@ func (c *secretCmd) find(out output) (s webhook.Secret, err error) {
 	return webhook.ParseSecret(hook.Secrets[0])
 }
 
-// sendTestCmd tries a target without touching the log.
+// sendTestCmd sends a test event to a target, without storing it in the log.
 type sendTestCmd struct {
 	runFlags
 	jsonFlag
@@ -120,9 +125,9 @@ type sendTestDocument struct {
 	Target  string `json:"target"`
 	OK      bool   `json:"ok"`
 	Took    string `json:"took"`
-	Error   string `json:"error,omitempty"`   // the status and the answer, if the attempt failed
-	Request string `json:"request,omitempty"` // method and URL, with secrets masked
-	Sent    string `json:"sent,omitempty"`    // the body
+	Error   string `json:"error,omitempty"`   // The status and the response of a failed attempt.
+	Request string `json:"request,omitempty"` // The method and the URL, with secrets masked.
+	Sent    string `json:"sent,omitempty"`
 	Status  string `json:"status,omitempty"`
 	Answer  string `json:"answer,omitempty"`
 }
@@ -137,7 +142,16 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	d := sendTestDocument{Target: c.Target, OK: true, Took: r.Duration.Round(time.Millisecond).String(), Request: r.Request, Sent: string(r.RequestBody), Status: r.Status, Answer: r.Response}
+
+	d := sendTestDocument{
+		Target:  c.Target,
+		OK:      true,
+		Took:    r.Duration.Round(time.Millisecond).String(),
+		Request: r.Request,
+		Sent:    string(r.RequestBody),
+		Status:  r.Status,
+		Answer:  r.Response,
+	}
 	if err := r.Err(); err != nil {
 		d.OK, d.Error = false, err.Error()
 	}
@@ -172,7 +186,8 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 	return err
 }
 
-// readSettings returns the settings, of whose secrets only those of the tested receiver must be available.
+// loadSettings returns the settings. It tolerates missing secrets, except those of the tested
+// receiver.
 func (c *sendTestCmd) readSettings() (*runner.Config, error) {
 	config, err := c.readService()
 	if config == nil {
@@ -184,14 +199,16 @@ func (c *sendTestCmd) readSettings() (*runner.Config, error) {
 	return config, errorsFor(err, "deliver."+c.Target)
 }
 
-// testsSetting reports whether the argument means the setting notify or heartbeat. A target with that name wins.
+// isNotifyOrHeartbeat reports whether the argument means the setting notify or heartbeat. A
+// target with the same name takes precedence.
 func (c *sendTestCmd) testsSetting(config *runner.Config) bool {
 	isSetting := c.Target == notify.RecipientKey || c.Target == notify.MonitorKey
 	_, noTarget := config.Target(c.Target)
 	return isSetting && noTarget != nil
 }
 
-// send makes the attempt. Its error says why none could be made.
+// send makes one attempt. A failed attempt is a result. An error means that no attempt was
+// possible.
 func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Config) (r deliver.SendResult, err error) {
 	t, err := config.Target(c.Target)
 	isSetting := c.testsSetting(config)
@@ -207,6 +224,7 @@ func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Confi
 	case t.Describe().IsPull:
 		return r, fmt.Errorf("%s is a pull target, so its workers ask for events; with outlog running, try `%s -X POST http://%s/pull/%s`, with the workers' token if they need one", t.Name, platform.ByShell("curl", "curl.exe"), config.Access.Addr, url.PathEscape(t.Name))
 	}
+
 	var payload []byte
 	if c.Payload != "" {
 		payload = []byte(c.Payload)
@@ -214,6 +232,7 @@ func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Confi
 			return r, fmt.Errorf("--payload is not JSON: %w", err)
 		}
 	}
+
 	tenant := ""
 	if config.Pattern != nil {
 		tenant = "test"
@@ -222,6 +241,7 @@ func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Confi
 	if err != nil {
 		return r, err
 	}
+
 	if runner.HasMadeSecret(*t) {
 		warnOfOtherSecret(out, config.Dir, t.Name)
 	}
@@ -239,6 +259,7 @@ func sendTestNotification(ctx context.Context, out output, config *runner.Config
 	if to.Signs {
 		warnOfOtherSecret(out, config.Dir, notify.RecipientKey)
 	}
+
 	began := time.Now()
 	shortenedTo, err := to.Test(ctx)
 	r = sendingOf(err, time.Since(began))
@@ -253,12 +274,14 @@ func sendTestHeartbeat(ctx context.Context, config *runner.Config) (r deliver.Se
 	if monitor == nil {
 		return r, errors.New("no heartbeat is set; set the key heartbeat, or use --heartbeat")
 	}
+
 	began := time.Now()
 	err = monitor.Ping(ctx)
 	return sendingOf(err, time.Since(began)), nil
 }
 
-// sendingOf describes a notification or a heartbeat. It leaves out the request, whose URL is a secret.
+// newSendResult returns the result of a test notification or heartbeat. It leaves out the
+// request, whose URL is a secret.
 func sendingOf(err error, took time.Duration) (r deliver.SendResult) {
 	r.Duration = took
 	if err == nil {

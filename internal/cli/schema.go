@@ -22,7 +22,8 @@ type schemaCheckCmd struct {
 	old, new schemadiff.Schema
 }
 
-// AfterApply reads the files: an invalid schema is wrong usage.
+// AfterApply reads both files. kong calls it while parsing, so an invalid schema is a usage
+// error.
 func (c *schemaCheckCmd) AfterApply() (err error) {
 	if c.old, err = readSchema(c.Old); err == nil {
 		c.new, err = readSchema(c.New)
@@ -35,6 +36,7 @@ func readSchema(path string) (schemadiff.Schema, error) {
 	if err != nil {
 		return schemadiff.Schema{}, err
 	}
+
 	s, err := schemadiff.Parse(text)
 	if err != nil {
 		err = fmt.Errorf("%s is not a JSON Schema: %w", path, err)
@@ -59,6 +61,7 @@ func (c *schemaCheckCmd) Run(out output) error {
 		}
 	}
 	r.Compatible = r.Breaking == 0
+
 	err := c.write(out.Out, r, r.print)
 	if err != nil {
 		return err
@@ -86,6 +89,7 @@ func (r schemaReport) print(w io.Writer) error {
 	if err := t.Flush(); err != nil {
 		return err
 	}
+
 	if !r.Compatible {
 		verdict = fmt.Sprintf("breaking changes: %d; register the new version with an upcaster", r.Breaking)
 	}

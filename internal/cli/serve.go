@@ -22,12 +22,19 @@ import (
 // plugins returns the applications that are built into the program.
 func plugins() []*service.Plugin { return []*service.Plugin{shop("")} }
 
-// shop returns the example order service. fault is what outlog torture makes it do to itself.
+// orderService returns the example order service. fault names a fault that the service injects
+// into itself for `outlog torture`, and is normally "".
 func shop(fault string) *service.Plugin {
-	return &service.Plugin{Title: "the order service", Command: "serve", Migrations: orders.Migrations(), Consumers: orders.Consumers, Checks: orders.Checks,
+	return &service.Plugin{
+		Title:      "the order service",
+		Command:    "serve",
+		Migrations: orders.Migrations(),
+		Consumers:  orders.Consumers,
+		Checks:     orders.Checks,
 		Routes: func(mux *http.ServeMux, n *node.Node, log *slog.Logger) {
 			orders.New(chaos.Wrap(fault, n), log.With(component, "orders")).Routes(mux)
-		}}
+		},
+	}
 }
 
 type serveCmd struct {
@@ -39,6 +46,7 @@ type serveCmd struct {
 func (c *serveCmd) Run(ctx context.Context, out output) error {
 	process.CollectEarly()
 	defer process.ReleaseIdleMemory()()
+
 	config, err := loadServe(c.given)
 	if err != nil {
 		return err
@@ -46,12 +54,14 @@ func (c *serveCmd) Run(ctx context.Context, out output) error {
 	if err := mayServe(ctx, config.Dir); err != nil {
 		return err
 	}
+
 	return asService(ctx, out, config, func(p environment) error {
 		app, o := shop(c.Fault), config.Options
 		o.Migrations = []store.Migrations{app.Migrations}
 		o.Logger = p.logger
 		o.TracerProvider = p.traces
 		chaos.Inject(c.Fault, &o)
+
 		n, err := service.Open(ctx, o, p.logger.With(component, "serve"))
 		if err != nil {
 			return err
@@ -67,19 +77,31 @@ func serve(ctx context.Context, n *node.Node, app *service.Plugin, c *settings.C
 			return err
 		}
 	}
+
 	tasks, err := runner.Notifications(n, c, false)
 	if err != nil {
 		return err
 	}
-	return service.Run(ctx, n, service.Options{HTTP: pluginHTTP(n, app, c, p), Tasks: tasks, Ready: p.ready, Log: p.logger.With(component, "serve")})
+	return service.Run(ctx, n, service.Options{
+		HTTP:  pluginHTTP(n, app, c, p),
+		Tasks: tasks,
+		Ready: p.ready,
+		Log:   p.logger.With(component, "serve"),
+	})
 }
 
 // pluginHTTP returns the server for a plug-in's clients and for operators.
 func pluginHTTP(n *node.Node, app *service.Plugin, c *settings.Config, p environment) service.HTTP {
-	return service.HTTP{Access: c.Access, Drain: c.DrainTimeout, Logger: p.logger.With(component, "http"), Traces: p.traces, Routes: func(mux *http.ServeMux) {
-		app.Routes(mux, n, p.logger)
-		ops.Routes(mux, n)
-	}}
+	return service.HTTP{
+		Access: c.Access,
+		Drain:  c.DrainTimeout,
+		Logger: p.logger.With(component, "http"),
+		Traces: p.traces,
+		Routes: func(mux *http.ServeMux) {
+			app.Routes(mux, n, p.logger)
+			ops.Routes(mux, n)
+		},
+	}
 }
 
 // mayServe refuses the log of another program, to which the order service would add its tables
@@ -90,6 +112,7 @@ func mayServe(ctx context.Context, dir string) error {
 		return nil
 	}
 	defer db.Close()
+
 	prog, err := programOf(ctx, db)
 	if err != nil {
 		return err

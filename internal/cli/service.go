@@ -26,16 +26,17 @@ type readyDocument struct {
 
 const readyEvent = "ready"
 
-// environment is what run and serve get from the command line, besides their settings.
+// serviceEnv is the logging, tracing and readiness reporting that run and serve share.
 type environment struct {
 	logger *slog.Logger
 	traces trace.TracerProvider
 	ready  func(address string) error
-	latest *atomic.Pointer[settings.Config] // its variables are hidden in the log
+	// currentConfig is the configuration whose variables the logger masks.
+	latest *atomic.Pointer[settings.Config]
 }
 
-// use logs the warnings of a configuration that has just been read, and hides its variables in
-// the log from now on.
+// setConfig logs the warnings of a newly loaded configuration, and masks its variables in all
+// later log lines.
 func (p environment) use(c *settings.Config) {
 	p.latest.Store(c)
 	for _, warning := range c.Warnings {
@@ -56,6 +57,7 @@ func asService(ctx context.Context, out output, c *settings.Config, run func(env
 		}
 		return nil
 	}
+
 	p.logger = process.NewLogger(out.Err, c, func(text string) string { return c.Redact(p.latest.Load().Redact(text)) })
 	if q, ok := out.Err.(*process.LogQueue); ok {
 		q.OnDrop(func(lines int) {
@@ -63,6 +65,7 @@ func asService(ctx context.Context, out output, c *settings.Config, run func(env
 		})
 	}
 	p.use(c)
+
 	var stopTracing func()
 	var err error
 	if p.traces, stopTracing, err = process.StartTracing(ctx, p.logger.With(component, "tracing"), readVersions().Version, c.DrainTimeout); err != nil {
@@ -75,15 +78,17 @@ func asService(ctx context.Context, out output, c *settings.Config, run func(env
 	return redact(c, adviseIfBusy(err, "--standby waits until it exits"))
 }
 
-// adviseIfBusy replaces the library's advice for a directory that another process owns.
+// adviseIfLocked adds advice to the error that another process owns the data directory. It
+// returns any other error unchanged.
 func adviseIfBusy(err error, advice string) error {
 	if owned, ok := errors.AsType[*platform.OwnedError](err); ok && !owned.OtherName {
-		return fmt.Errorf("%s; %s", owned.Error(), advice) // not wrapped, so that the first advice stays
+		// The error is not wrapped, so that callers further up do not replace this advice.
+		return fmt.Errorf("%s; %s", owned.Error(), advice)
 	}
 	return err
 }
 
-// redact shows ${NAME} instead of the values of variables in an error.
+// redactError replaces the values of the configuration's variables in an error with ${NAME}.
 func redact(c *settings.Config, err error) error {
 	if err == nil {
 		return nil
@@ -91,8 +96,8 @@ func redact(c *settings.Config, err error) error {
 	return &rewordedError{err, c.Redact}
 }
 
-// hideVariables shows ${NAME} instead of the values of variables in a path, or in a text that
-// names one. service may be nil.
+// redactText replaces the values of the configuration's variables in a text with ${NAME}.
+// config may be nil.
 func hideVariables(service *runner.Config, text string) string {
 	if service == nil {
 		return text
@@ -105,5 +110,5 @@ func programOf(ctx context.Context, db *store.DB) (program.Program, error) {
 	return program.Of(ctx, db, plugins())
 }
 
-// component names the part of the program that logs.
+// componentKey is the log attribute that names a part of the program.
 const component = "component"

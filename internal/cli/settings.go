@@ -18,14 +18,14 @@ import (
 	"outlog/internal/service/settings"
 )
 
-// This file passes a command line to package locate, which decides which settings it means.
+// This file loads the settings for a command line. Package locate decides which ones apply.
 
 // request returns the command line for package locate.
 func (f *runFlags) request(purpose locate.Purpose) locate.Request {
 	return locate.Request{Purpose: purpose, File: f.File, Flags: f.given}
 }
 
-// read returns the settings with which run starts in this directory.
+// loadForRun returns the settings with which `outlog run` starts in the working directory.
 func (f *runFlags) read() (*runner.Config, error) {
 	c, err := locate.Load(f.request(locate.Start))
 	if err != nil {
@@ -38,8 +38,8 @@ func (f *runFlags) read() (*runner.Config, error) {
 // both the settings and an error.
 func (f *runFlags) readService() (*runner.Config, error) { return locate.Load(f.request(locate.Check)) }
 
-// readFor is readService for a command that uses only some keys, and those below them. It accepts
-// other keys whose variables or files only the service can read.
+// loadForKeys is like loadForCheck, for a command that needs only the given keys and their
+// children. Other keys may refer to variables or files that only the service can read.
 func (f *runFlags) readFor(keys ...string) (*runner.Config, error) {
 	c, err := f.readService()
 	if c == nil {
@@ -48,7 +48,8 @@ func (f *runFlags) readFor(keys ...string) (*runner.Config, error) {
 	return c, errorsFor(err, keys...)
 }
 
-// errorsFor returns the errors of the settings, without those about unavailable secrets of other keys.
+// relevantErrors drops the errors about unavailable variables and files, unless they concern
+// dir, database, one of the given keys, or a child of those.
 func errorsFor(err error, keys ...string) error {
 	keys = append(keys, "dir", "database")
 	var errs []error
@@ -77,12 +78,14 @@ func (f *anyServiceFlags) find() (*settings.Config, error) {
 	request := f.request()
 	c, err := locate.Load(request)
 	if errors.Is(err, locate.ErrNoSettings) {
+		// There is no `outlog run` here, so fall back to the settings of `outlog serve`.
 		flags := maps.Clone(f.given)
 		if found := locate.FindDir(); request.NamedDir() == "" && found != locate.UsualDir {
 			flags["dir"] = []string{found}
 		}
 		return loadServe(flags)
 	}
+
 	if c == nil {
 		return nil, err
 	}
@@ -105,6 +108,7 @@ func applyServiceSettings(ctx context.Context, line *kong.Context) error {
 	if !worksOnDir(command) {
 		return nil
 	}
+
 	dir, file := findFlag(command, "dir"), findFlag(command, "file").Target.String()
 	var named string
 	request := locate.Request{Purpose: locate.Operate, File: file}
@@ -112,6 +116,9 @@ func applyServiceSettings(ctx context.Context, line *kong.Context) error {
 		named = dir.Target.String()
 		request.Flags = map[string][]string{"dir": {named}}
 	}
+
+	// The settings are loaded only if needed. An error counts only if the user gave --file, and the
+	// data directory cannot be found from that file.
 	load := sync.OnceValues(func() (*runner.Config, error) {
 		c, err := locate.Load(request)
 		if file == "" || (c != nil && c.Dir != "") {
@@ -119,6 +126,7 @@ func applyServiceSettings(ctx context.Context, line *kong.Context) error {
 		}
 		return c, err
 	})
+
 	if file != "" {
 		c, err := load()
 		if err != nil {

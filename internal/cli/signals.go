@@ -15,32 +15,37 @@ import (
 )
 
 const (
-	// sameRequest is the time within which two stop signals for an application count as one. Programs such as
-	// timeout signal their child, and then its whole group.
+	// duplicateSignalWindow is the time within which two stop signals for an application count as
+	// one. Programs such as timeout signal their child, and then its whole process group.
 	sameRequest = 100 * time.Millisecond
-	// impatience is the time within which a second SIGINT kills an application. A later one may be meant for a debugger.
+
+	// forceKillWindow is the time within which a second SIGINT kills an application. A later SIGINT
+	// may be meant for a debugger.
 	impatience = 5 * time.Second
 )
 
-// signalsKey is the key of the context's value with the signals for an application.
+// signalsKey is the context key for the channel of signals to forward to an application.
 type signalsKey struct{}
 
-// signalsIn returns the signals that untilSignal has caught for an application.
+// forwardedSignals returns the signals that handleSignals has caught for an application.
 func signalsIn(ctx context.Context) <-chan os.Signal {
 	signals, _ := ctx.Value(signalsKey{}).(chan os.Signal)
 	return signals
 }
 
-// untilSignal returns a context that ends with the first stop signal. Without an application, the second
-// one exits at once: its sender does not want to wait.
+// handleSignals returns a context that the first SIGINT or SIGTERM cancels, and a function that
+// stops the handling. Without a child application, a second signal exits at once. With one,
+// stopSignalTracker decides.
 func untilSignal(hasChild bool) (context.Context, func()) {
 	caught, passed := make(chan os.Signal, 8), make(chan os.Signal, 8)
 	ctx, cancel := context.WithCancel(context.WithValue(context.Background(), signalsKey{}, passed))
-	living, end := context.WithCancel(context.Background())
-	// A log reader that ends must not end the service. SIGPIPE is caught rather than ignored,
-	// because commands would inherit an ignored signal.
+	living, end := context.WithCancel(context.Background()) // It outlives ctx during the shutdown.
+
+	// The service must survive if the reader of its log output exits. SIGPIPE is caught rather than
+	// ignored, because child processes would inherit an ignored signal.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	go command.ReapOrphans(living)
+
 	signal.Notify(caught, os.Interrupt, syscall.SIGTERM)
 	if hasChild {
 		signal.Notify(caught, child.Passed...)
@@ -49,6 +54,7 @@ func untilSignal(hasChild bool) (context.Context, func()) {
 		cancel()
 		offer(passed, syscall.SIGTERM)
 	})
+
 	go func() {
 		var stops stopRequests
 		for {
@@ -69,6 +75,7 @@ func untilSignal(hasChild bool) (context.Context, func()) {
 			}
 		}
 	}()
+
 	return ctx, func() {
 		signal.Stop(caught)
 		end()
@@ -76,7 +83,8 @@ func untilSignal(hasChild bool) (context.Context, func()) {
 	}
 }
 
-// offer drops a signal if many are waiting, as the system does.
+// sendOrDrop queues a signal. Like the operating system, it drops the signal if too many are
+// pending.
 func offer(signals chan<- os.Signal, s os.Signal) {
 	select {
 	case signals <- s:
@@ -84,10 +92,11 @@ func offer(signals chan<- os.Signal, s os.Signal) {
 	}
 }
 
-// stopRequests has the times of the last stop signal and of the last SIGINT.
+// stopSignalTracker detects duplicate stop signals, and a repeated Ctrl-C.
 type stopRequests struct{ last, interrupt time.Time }
 
-// judge says whether a signal is passed on to the application, or kills it together with outlog.
+// record notes a signal. It reports whether to forward the signal to the application, and
+// whether to kill both the application and outlog.
 func (r *stopRequests) judge(s os.Signal, now time.Time) (pass, kill bool) {
 	if !child.IsStop(s) {
 		return true, false
@@ -95,6 +104,7 @@ func (r *stopRequests) judge(s os.Signal, now time.Time) (pass, kill bool) {
 	if now.Sub(r.last) < sameRequest {
 		return false, false
 	}
+
 	r.last = now
 	if s == os.Interrupt {
 		kill = now.Sub(r.interrupt) <= impatience
@@ -106,13 +116,15 @@ func (r *stopRequests) judge(s os.Signal, now time.Time) (pass, kill bool) {
 // wrapperVariable holds the process id of the npm package's script, which is outlog's parent.
 const wrapperVariable = "OUTLOG_WRAPPER_PID"
 
-// stopWithWrapper calls stop once that script is gone, because it cannot pass on a SIGKILL.
+// stopWithWrapper calls stop when the npm package's wrapper script exits. The script cannot
+// forward a SIGKILL, so outlog would otherwise keep running.
 func stopWithWrapper(ctx context.Context, stop func()) {
 	wrapper, err := strconv.Atoi(os.Getenv(wrapperVariable))
 	if err != nil {
 		return
 	}
-	_ = os.Unsetenv(wrapperVariable) // a command that outlog starts has another parent
+	_ = os.Unsetenv(wrapperVariable) // The wrapper is not the parent of outlog's children.
+
 	go func() {
 		defer stop()
 		if runtime.GOOS != "windows" {

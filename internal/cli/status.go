@@ -23,7 +23,7 @@ type statusCmd struct {
 	tokenFlag
 	Watch    bool           `short:"w" help:"Refresh the status, with a trend, until interrupted."`
 	Interval time.Duration  `default:"1s" placeholder:"DURATION" help:"How often --watch refreshes (${default})."`
-	config   *runner.Config // nil if the settings are not known
+	config   *runner.Config // It is nil if the settings are not known.
 	Check    bool           `help:"For Nagios and similar monitors: print one line, and exit with 0 (OK), 1 (warning), 2 (critical, not running or not answering) or 3 (unknown)."`
 }
 
@@ -38,8 +38,8 @@ func (c *statusCmd) Validate() error {
 // statusDocument is a status as this command prints it.
 type statusDocument struct {
 	status.Document
-	before *statusDocument // that --watch showed last
-	config *runner.Config  // nil if the settings are not known
+	before *statusDocument // The status that --watch showed last, or nil.
+	config *runner.Config  // It is nil if the settings are not known.
 }
 
 // Run prints the status, once or repeatedly.
@@ -50,6 +50,7 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 		return c.reportUnopened(ctx, out, err)
 	}
 	defer db.Close()
+
 	if c.Check {
 		return c.check(ctx, db, out.Out)
 	}
@@ -83,7 +84,8 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 	}
 }
 
-// reportUnopened reports a log that cannot be opened. If an outlog waits for it, its reason replaces err.
+// reportOpenError reports that the log cannot be opened. If a service is waiting to start in
+// that directory, the service's reason is reported instead of err.
 func (c *statusCmd) reportUnopened(ctx context.Context, out output, err error) error {
 	waiting := runner.WhyWaiting(cmp.Or(c.log().Options().Dir, c.Dir)) // A file may be in the directory's place.
 	isWaiting := waiting != nil && waiting.Level() == health.Critical
@@ -103,14 +105,15 @@ func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, e
 	if d.Document, err = status.Read(ctx, db, status.Request{Log: c.log(), Token: c.Token, Config: c.config, Plugins: plugins()}); err != nil {
 		return d, err
 	}
+
 	for i := range d.Health {
 		d.Health[i].Advice = inDir(d.Health[i].Advice, d.Dir)
 	}
 	return d, nil
 }
 
-// withoutVariables returns a copy for people, with ${NAME} in its paths. Programs get the real
-// paths, which they may open.
+// redacted returns a copy that shows ${NAME} instead of the values of variables. It is only for
+// text output: JSON keeps the real paths, because a program may open them.
 func (d statusDocument) withoutVariables(config *runner.Config) *statusDocument {
 	d.Dir, d.Health = hideVariables(config, d.Dir), slices.Clone(d.Health)
 	for i := range d.Health {

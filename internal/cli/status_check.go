@@ -13,18 +13,20 @@ import (
 	"outlog/store"
 )
 
-// status --check follows the conventions of Nagios plug-ins: one line on standard output, and an
-// exit status that says how the service is. UNKNOWN is for a check that could not be made.
+// `status --check` follows the conventions of Nagios plug-ins. It prints one line on stdout,
+// and its exit status is the service's health. UNKNOWN means that the check itself has failed.
 
-// reasonsInLine is how many reasons the line quotes.
+// maxReasonsInLine limits how many problems the line of `status --check` lists.
 const reasonsInLine = 3
 
-// check prints the line, or the document with --json, and returns the exit status as an error.
+// check prints the Nagios line, or the whole status with --json. It returns an exitError unless
+// the service is healthy.
 func (c *statusCmd) check(ctx context.Context, db *store.DB, w io.Writer) error {
 	d, err := c.read(ctx, db)
 	if err != nil {
 		return pluginError(ctx, w, err)
 	}
+
 	status, text := d.verdict()
 	if c.JSON {
 		if err := writeJSON(w, d); err != nil {
@@ -49,8 +51,9 @@ func (d *statusDocument) verdict() (status int, text string) {
 	case len(d.Health) == 0:
 		return exitOK, d.Headline()
 	}
+
 	var sentences []string
-	for _, r := range d.Health[:min(len(d.Health), reasonsInLine)] { // the worst come first
+	for _, r := range d.Health[:min(len(d.Health), reasonsInLine)] { // The worst reasons come first.
 		sentences = append(sentences, strings.TrimSuffix(r.String(), ".")+".")
 	}
 	if more := len(d.Health) - len(sentences); more > 0 {
@@ -59,7 +62,8 @@ func (d *statusDocument) verdict() (status int, text string) {
 	return int(d.Level()), strings.Join(sentences, " ")
 }
 
-// pluginError reports a log that cannot be read. Damage is the service's own trouble.
+// reportNagiosError reports a log that cannot be read. A damaged log is CRITICAL, because it
+// affects the service too. Any other error is UNKNOWN.
 func pluginError(ctx context.Context, w io.Writer, err error) error {
 	if sqlcode.IsDamaged(err) {
 		return pluginResult(w, exitCritical, errorLine(ctx, err))
@@ -67,7 +71,8 @@ func pluginError(ctx context.Context, w io.Writer, err error) error {
 	return pluginResult(w, exitUnknown, errorLine(ctx, err))
 }
 
-// pluginResult prints the line, and returns the exit status as an error unless it is exitOK.
+// reportNagiosResult prints a line such as "OK - text". It returns an exitError unless status
+// is exitOK.
 func pluginResult(w io.Writer, status int, text string) error {
 	text = strings.ReplaceAll(human.Printable(text), "|", "/") // a bar would begin performance data
 	if _, err := fmt.Fprintf(w, "%s - %s\n", [...]string{"OK", health.LevelLabel(health.Degraded), health.LevelLabel(health.Critical), "UNKNOWN"}[status], text); err != nil || status == exitOK {
@@ -84,6 +89,6 @@ func isPluginCall(args []string) bool {
 
 // pluginFailed prints the line of a check that could not be made, and returns its exit status.
 func pluginFailed(w io.Writer, text string) int {
-	_ = pluginResult(w, exitUnknown, text) // the status is the same if the line cannot be written
+	_ = pluginResult(w, exitUnknown, text) // The status is the same if the line cannot be written.
 	return exitUnknown
 }

@@ -19,7 +19,7 @@ import (
 	"outlog/store"
 )
 
-// This file has what retry, discard and resend share.
+// This file has the selection of events and the notes that retry, discard and resend share.
 
 // asUser returns a context whose actions the history attributes to the user of this process,
 // or to the user who ran sudo.
@@ -39,9 +39,10 @@ func noteWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string,
 		return err
 	}
 	fmt.Fprintln(out.Err, "outlog: nothing changed:", inDir(human.Printable(why), dir))
+
 	x, err := admin.ExplainEvent(ctx, db, s.EventID)
-	if err != nil { // the selection is not one event of the log
-		return nil
+	if err != nil {
+		return nil // The selection is not a single event of the log.
 	}
 	for _, f := range x.Consumers {
 		named := s.Consumer == f.Name
@@ -53,7 +54,8 @@ func noteWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string,
 	return nil
 }
 
-// noteIdleTargets prints which consumers ("": any) have due events but are paused or not running.
+// noteIdleTargets prints a note for each target that has events to retry, but is paused or not
+// running. If name is not "", it checks only that target.
 func noteIdleTargets(ctx context.Context, db *store.DB, out output, dir, name string) error {
 	s, err := admin.ReadStatus(ctx, db)
 	for _, c := range s.Consumers {
@@ -70,8 +72,8 @@ func noteIdleTargets(ctx context.Context, db *store.DB, out output, dir, name st
 	return err
 }
 
-// oneWord is the value of an argument that narrows a selection. It may be left out, but a script
-// whose variable is empty must not select more by accident.
+// nonEmptyArg is an optional argument that narrows a selection. An empty value is an error, so
+// that a script with an unset variable does not select more events by accident.
 type oneWord string
 
 // UnmarshalText refuses an empty value, and a second one.
@@ -104,7 +106,12 @@ func (s *selection) Validate() error {
 }
 
 func (s *selection) selector() admin.Selector {
-	chosen := admin.Selector{EventID: strings.ToUpper(string(s.EventID)), Fingerprint: string(s.Fingerprint), Consumer: string(s.Target), All: s.All}
+	chosen := admin.Selector{
+		EventID:     strings.ToUpper(string(s.EventID)),
+		Fingerprint: string(s.Fingerprint),
+		Consumer:    string(s.Target),
+		All:         s.All,
+	}
 	if s.Tenant != "" {
 		chosen.Filter = &delivery.Filter{Tenant: string(s.Tenant)}
 		chosen.All = s.All || s.EventID+s.Fingerprint+s.Target == ""
@@ -143,6 +150,7 @@ func (s *selection) act(ctx context.Context, db *store.DB, out output, dir strin
 	case n > 0:
 		return n, nil
 	}
+
 	if err := deadElsewhere(ctx, db, chosen); err != nil {
 		return 0, err
 	}
@@ -153,12 +161,13 @@ func errNoAggregate(typed string) error {
 	return fmt.Errorf("the log has no event or aggregate %s; `outlog events` lists them", human.Printable(typed))
 }
 
-// deadElsewhere returns an error when --target has kept a command from finding what is dead at
-// other targets.
+// checkDeadAtOtherTargets returns an error if the selected event or fingerprint is dead only at
+// other targets than --target names.
 func deadElsewhere(ctx context.Context, db *store.DB, s admin.Selector) error {
 	if s.Consumer == "" || (s.EventID == "" && s.Fingerprint == "") {
 		return nil
 	}
+
 	names, err := admin.DeadAt(ctx, db, s.EventID, s.Fingerprint)
 	if err != nil {
 		return err
@@ -166,6 +175,7 @@ func deadElsewhere(ctx context.Context, db *store.DB, s admin.Selector) error {
 	if len(names) == 0 || slices.Contains(names, s.Consumer) {
 		return nil
 	}
+
 	why, err := admin.WhyUnchanged(ctx, db, s)
 	if err != nil {
 		return err

@@ -16,14 +16,14 @@ import (
 	"outlog/store"
 )
 
-// tokenFlag is the flag of commands that ask a running node.
+// tokenFlag is the flag of commands that send requests to a running node.
 type tokenFlag struct {
 	Token string `placeholder:"TOKEN" help:"Token of the service's HTTP server, if outlog.yaml does not provide it."`
 }
 
-// onStream runs an operation on the stream, which belongs to the directory's owner.
-// It asks a running owner at its address; without one, this process becomes the
-// owner briefly.
+// runOnStream runs an operation on the stream, which only the owner of the data directory can
+// open. If a service owns the directory, runOnStream calls remotely with the service's address.
+// Otherwise this process briefly becomes the owner, and calls locally.
 func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, asOwner func(*node.Node) error, ask func(serviceclient.Peer) error) error {
 	own := func() error { return withStream(ctx, dir, nats, asOwner) }
 	return serviceclient.OwnOrAsk(dir.log().Database(), own, func(owner platform.Owner) error {
@@ -34,19 +34,21 @@ func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, 
 	})
 }
 
-// withStream calls fn with a node that owns the directory for a moment. Its broker
-// writes files. Under root they would belong to root, and the service could no
-// longer open the stream.
+// withTemporaryNode calls fn with a node that briefly owns the data directory. It refuses to
+// run as root on another user's log, because the service could not open the stream files that
+// root creates.
 func withStream(ctx context.Context, dir dataDir, nats broker.NATS, fn func(*node.Node) error) (err error) {
 	if err := store.Look(ctx, store.Options{Path: dir.log().Database(), NoMigrate: true}); err != nil {
-		return err // node.Open would make it
+		return err // node.Open would create a missing log.
 	}
 	if err := refuseRoot(dir.log().Database()); err != nil {
 		return err
 	}
 	if nats.URL == "" && dir.lacksStreamFiles() && dir.streamPlace(ctx) == streamOutside {
-		return fmt.Errorf("the stream of %s is on an external NATS server; name it with --nats-url, as for the service", dir.Dir) // an embedded one would move the cursor
+		// Starting an embedded stream instead would move the relay's cursor.
+		return fmt.Errorf("the stream of %s is on an external NATS server; name it with --nats-url, as for the service", dir.Dir)
 	}
+
 	o := dir.log().Options()
 	o.NATS = nats
 	if nats.URL == "" && nats.Name == "" && !dir.lacksStreamFiles() {
@@ -80,19 +82,20 @@ func (d dataDir) lacksStreamFiles() bool {
 type streamPlace int
 
 const (
-	streamEmbedded streamPlace = iota // in the directory
-	streamOutside                     // on an external NATS server
-	streamNowhere                     // no event was ever published
+	streamEmbedded streamPlace = iota // The stream is in the data directory.
+	streamOutside                     // The stream is on an external NATS server.
+	streamNowhere                     // No event was ever published.
 )
 
-// streamPlace asks the log where its stream is. Only the relay to an external server keeps a mark.
-// A log that cannot be read counts as embedded: the node that opens it next reports the error.
+// streamLocation reads from the log where its stream is. An unreadable log counts as embedded,
+// because the node that opens it next reports the error.
 func (d dataDir) streamPlace(ctx context.Context) streamPlace {
 	db, err := d.log().OpenReader(ctx)
 	if err != nil {
 		return streamEmbedded
 	}
 	defer db.Close()
+
 	var marked, published bool
 	err = private.Reader(db).QueryRowContext(ctx, `SELECT mark NOT IN ('', '*'), position > 0 FROM outlog_relay WHERE name = 'main'`).Scan(&marked, &published)
 	switch {

@@ -10,7 +10,8 @@ import (
 	runner "outlog/internal/service/run"
 )
 
-// targetsCmd is about the targets of `outlog run`, and the consumers of a Go program.
+// targetsCmd groups the commands for the targets of `outlog run` and the consumers of a Go
+// program.
 type targetsCmd struct {
 	List   targetsListCmd `cmd:"" default:"withargs" help:"List each target with its state and its backlog."`
 	Reset  resetCmd       `cmd:"" help:"Skip a target's backlog, or send it earlier events. It moves the target to a position in the log. A Go consumer that moves back first runs its Clear function."`
@@ -34,7 +35,7 @@ type targetsListCmd struct {
 type targetDocument struct {
 	Name          string     `json:"name"`
 	State         string     `json:"state"`
-	Waiting       int64      `json:"waiting"` // includes Delayed
+	Waiting       int64      `json:"waiting"` // It includes Delayed.
 	Delayed       int64      `json:"delayed,omitempty"`
 	Failing       int64      `json:"failing"`
 	Dead          int64      `json:"dead"`
@@ -42,7 +43,7 @@ type targetDocument struct {
 	LastDelivery  *time.Time `json:"last_delivery"`
 }
 
-// Run prints the table of targets that status has.
+// Run prints the same table of targets as `outlog status`.
 func (c *targetsListCmd) Run(ctx context.Context, out output, config *runner.Config) error {
 	db, err := c.log().OpenReader(ctx)
 	if err != nil {
@@ -54,13 +55,16 @@ func (c *targetsListCmd) Run(ctx context.Context, out output, config *runner.Con
 		return err
 	}
 	rows := d.rows()
-	if d.Level() != health.OK { // also for trouble of a source, which no row shows
+	if d.Level() != health.OK {
+		// The note also covers problems of a source, which the table does not show.
 		defer out.note(c.Dir, human.Printable(d.Headline())+" `outlog status` says why, and what to do.")
 	}
+
 	var list []targetDocument
 	for _, r := range rows {
 		list = append(list, targetDocument{r.name, r.state, r.Waiting, r.Scheduled, r.Failing, r.Dead, r.DelaySeconds, r.lastSuccess})
 	}
+
 	return show(out.Out, c.JSON, list, func(w io.Writer, _ []targetDocument) error {
 		if err := d.printTargets(w); err != nil {
 			return err

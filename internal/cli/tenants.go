@@ -17,7 +17,8 @@ import (
 	"outlog/store"
 )
 
-// tenantsCmd is about the files that a pattern in database matches.
+// tenantsCmd groups the commands for tenants. Each file that matches a pattern in the setting
+// database is one tenant.
 type tenantsCmd struct {
 	List   tenantsListCmd   `cmd:"" default:"withargs" help:"List the tenants. Each has its state, its events and why it is not read."`
 	Accept tenantsAcceptCmd `cmd:"" help:"Read a file that is held as a copy. All its rows are sent, unless its original is gone: then it continues where that stopped."`
@@ -37,6 +38,7 @@ func (c *tenantsListCmd) Run(ctx context.Context, out output, service *runner.Co
 		return err
 	}
 	defer db.Close()
+
 	stored, err := intake.ListTenants(ctx, db)
 	if err != nil {
 		return err
@@ -46,6 +48,7 @@ func (c *tenantsListCmd) Run(ctx context.Context, out output, service *runner.Co
 		return err
 	}
 	tenants := admin.TenantsWith(stored, serviceclient.Reasons(ctx, owner, c.Token), func(path string) string { return hideVariables(service, path) })
+
 	return c.write(out.Out, map[string]any{"tenants": tenants, "running": owner != nil}, func(w io.Writer) error {
 		if len(tenants) == 0 {
 			_, err := fmt.Fprintln(w, "There is no tenant. With a pattern such as tenants/*.db in database, each file is one.")
@@ -54,6 +57,7 @@ func (c *tenantsListCmd) Run(ctx context.Context, out output, service *runner.Co
 		if owner == nil {
 			fmt.Fprintln(out.Err, "outlog is not running, so these are the states of its last run.")
 		}
+
 		t := newList(w)
 		fmt.Fprintln(t, "TENANT\tSTATE\tEVENTS\tNOTE")
 		for _, tenant := range tenants {
@@ -75,7 +79,7 @@ func printTenantCounts(t io.Writer, counts map[intake.State]int64, dir string) {
 	}
 }
 
-// someTenants is what the actions on tenants have in common.
+// tenantArgs has the arguments of each command that changes tenants.
 type someTenants struct {
 	dataDir
 	jsonFlag

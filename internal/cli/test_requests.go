@@ -21,9 +21,10 @@ import (
 	"outlog/internal/source/intake"
 )
 
-// testRequestsCmd serves the test helpers in clients/. It makes one pass like `run --once`, sends a
-// target's requests to a receiver in this process, and prints them. The helper passes them on to
-// the application's view, so no outlog process outlives a call of the helper.
+// testRequestsCmd is run by the test helpers in clients/. It makes one pass like `run --once`,
+// sends a target's requests to a recorder in this process, and prints them. The helper then
+// passes them to the application's HTTP handler, so no outlog process outlives a call of the
+// helper.
 type testRequestsCmd struct {
 	Target string   `arg:"" optional:"" help:"Name of a target in the file. Without it, every event is sent."`
 	File   string   `default:"outlog.yaml" placeholder:"FILE" help:"Configuration file of the project."`
@@ -41,17 +42,18 @@ type testRequestsDocument struct {
 	Requests []testRequest `json:"requests"`
 	// Undelivered says which events cannot be sent and why. It is "" if there are none.
 	Undelivered string `json:"undelivered"`
-	// Judged says that test-response must decide about each response.
+	// HasResponseRules is true if the target has `success` or `outcome`. The helper must then run
+	// test-response for each response.
 	Judged bool `json:"judged,omitempty"`
 }
 
 type testRequest struct {
-	Path    string            `json:"path"` // with the query
+	Path    string            `json:"path"` // It includes the query.
 	Method  string            `json:"method"`
 	Headers map[string]string `json:"headers"`
 	Body    []byte            `json:"body"`
 
-	position int64 // of its event; 0 for a batch
+	position int64 // The position of the request's event, or 0 for a batch.
 }
 
 // Run prints the requests for the rows that no earlier run with the same directory has seen.
@@ -62,27 +64,38 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 	}
 	received := new(recorder)
 	server := &http.Server{Handler: received}
-	go func() { _ = server.Serve(listener) }() // it ends with Close
+	go func() { _ = server.Serve(listener) }() // Close ends this goroutine.
 	defer server.Close()
 
-	config, captures, err := settings.LoadTest(settings.TestOptions{File: c.File, Target: c.Target, Origin: "http://" + listener.Addr().String(), Secret: os.Getenv(testSecretVariable), AllowMissingSecrets: c.Unsent})
+	config, captures, err := settings.LoadTest(settings.TestOptions{
+		File:                c.File,
+		Target:              c.Target,
+		Origin:              "http://" + listener.Addr().String(),
+		Secret:              os.Getenv(testSecretVariable),
+		AllowMissingSecrets: c.Unsent,
+	})
 	if err != nil {
 		return err
 	}
 	config.Databases = c.DB
 	config.Dir = c.Log
 	config.RemoveRows = new(false)
-	config.Synchronous = "NORMAL" // the log is temporary
+	config.Synchronous = "NORMAL" // The log is temporary, and need not survive a power cut.
+
+	// `success` and `outcome` are meant for the application's responses, so do not apply them to
+	// the recorder's.
 	hook := testWebhook(config)
 	judged := hook.Success != "" || hook.Outcome != "" || len(hook.Outcomes) > 0
 	hook.Success, hook.Outcome = "", "" // they are about the view's responses, and not the recorder's
 	hook.Outcomes = nil
+
 	if c.Ahead > 0 {
 		ahead := time.Duration(min(c.Ahead, 1e9) * float64(time.Second))
 		if err := withTestRunner(ctx, config, func(r *runner.Runner) error { return r.HurryDelayed(ctx, ahead) }); err != nil {
 			return err
 		}
 	}
+
 	var d testRequestsDocument
 	var hasEvents bool
 	err = withTestRunner(ctx, config, func(r *runner.Runner) (err error) {
@@ -96,6 +109,8 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	d.Judged = judged
+
+	// An empty result may be a mistake in the test, so check for the two usual ones.
 	if len(d.Requests) == 0 && d.Undelivered == "" {
 		if captures && !hasEvents {
 			return fmt.Errorf("nothing was sent, but %s has captured tables for %s, which a test helper does not read; test it with `outlog run --once`, or leave them out of its types", c.File, c.Target)
@@ -134,13 +149,15 @@ type recorder struct {
 	requests []testRequest
 }
 
-// record makes one pass, and returns its requests. outlog keeps the order only within an aggregate,
-// so they are sorted by commit, which lets a test compare them with a list.
+// record makes one pass, and returns its requests in commit order, so that a test can compare
+// them with a list. They must be sorted, because outlog keeps the order only within an
+// aggregate.
 func (rec *recorder) record(ctx context.Context, r *runner.Runner) (d testRequestsDocument, err error) {
 	summary, err := r.Once(ctx)
 	if err = errors.Join(err, summary.Unread); err != nil {
 		return d, err
 	}
+
 	rec.mu.Lock()
 	d.Requests = append([]testRequest{}, rec.requests...)
 	rec.mu.Unlock()
@@ -150,6 +167,7 @@ func (rec *recorder) record(ctx context.Context, r *runner.Runner) (d testReques
 		}
 	}
 	slices.SortStableFunc(d.Requests, func(a, b testRequest) int { return cmp.Compare(a.position, b.position) })
+
 	if !summary.OK() {
 		d.Undelivered, err = r.Undelivered(ctx, summary)
 	}
@@ -162,11 +180,13 @@ func (rec *recorder) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
-	r.Header.Del("Content-Length") // the helper's HTTP client sets its own
+
+	r.Header.Del("Content-Length") // The helper's HTTP client sets its own.
 	headers := map[string]string{}
 	for name := range r.Header {
 		headers[strings.ToLower(name)] = r.Header.Get(name)
 	}
+
 	rec.mu.Lock()
 	defer rec.mu.Unlock()
 	rec.requests = append(rec.requests, testRequest{Path: r.RequestURI, Method: r.Method, Headers: headers, Body: body})

@@ -10,7 +10,8 @@ import (
 	"outlog/internal/service/settings"
 )
 
-// testResponseCmd serves the test helpers in clients/, for a target that has `success` or `outcome`.
+// testResponseCmd is run by the test helpers in clients/, for a target that has `success` or
+// `outcome`.
 type testResponseCmd struct {
 	Target string `arg:"" help:"Name of a target in the file."`
 	File   string `default:"outlog.yaml" placeholder:"FILE" help:"Configuration file of the project."`
@@ -24,16 +25,24 @@ type testResponse struct {
 	Body    []byte            `json:"body"`
 }
 
-// Run prints why the response on standard input is no delivery, or nothing if it is one.
+// Run reads a response from stdin, and prints why the target does not count it as delivered. It
+// prints nothing for a success.
 func (c *testResponseCmd) Run(out output) error {
 	var r testResponse
 	if err := json.NewDecoder(os.Stdin).Decode(&r); err != nil {
 		return fmt.Errorf("read the response: %w", err)
 	}
-	config, _, err := settings.LoadTest(settings.TestOptions{File: c.File, Target: c.Target, Origin: "http://127.0.0.1", AllowMissingSecrets: true})
+
+	config, _, err := settings.LoadTest(settings.TestOptions{
+		File:                c.File,
+		Target:              c.Target,
+		Origin:              "http://127.0.0.1",
+		AllowMissingSecrets: true,
+	})
 	if err != nil {
 		return err
 	}
+
 	header := http.Header{}
 	for name, value := range r.Headers {
 		header.Set(name, value)

@@ -26,8 +26,8 @@ func (c *tortureCmd) Validate() error {
 	return nil
 }
 
-// Run places orders with a service while injecting every kind of fault, then checks
-// from outside that every promise was kept.
+// Run places orders with a service while injecting every kind of fault, and then checks every
+// guarantee from outside the service.
 func (c *tortureCmd) Run(ctx context.Context, out output) error {
 	c.Seed = cmp.Or(c.Seed, rand.Uint64())
 	run := chaos.Torture{For: c.For, Seed: c.Seed}.Run

@@ -10,23 +10,24 @@ import (
 	"outlog/internal/dev/chaos"
 )
 
-// trialRun is a command that tests a service in its own directory, and checks from
-// outside that every promise was kept.
+// chaosTest has what demo and torture share. Both inject faults into a service in a directory
+// of its own, and then check every guarantee.
 type trialRun struct {
 	jsonFlag
-	name string // of the command
-	how  string // its flags, so that it can be repeated
-	dir  string // the user's, "" for a temporary one
+	name string
+	how  string // The flags with which the user can repeat this run.
+	dir  string // If it is empty, a temporary directory is used.
 	run  func(ctx context.Context, dir string, bar io.Writer) (chaos.Result, error)
 }
 
-// report runs the trial and prints its verdict. A temporary directory is kept if
-// a promise was broken.
+// runAndReport runs the test and prints its result. After a failure it keeps a temporary
+// directory for inspection.
 func (t trialRun) report(ctx context.Context, out output) error {
 	dir, temporary, err := newDataDir(t.name, t.dir)
 	if err != nil {
 		return err
 	}
+
 	fmt.Fprintf(out.Err, "outlog %s: %s, directory %s\n", t.name, t.how, dir)
 	v, err := t.run(ctx, dir, out.Err)
 	kept := dir
@@ -37,6 +38,7 @@ func (t trialRun) report(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
+
 	people := out.Out
 	if t.JSON {
 		if err := writeJSON(out.Out, v); err != nil {
@@ -45,7 +47,7 @@ func (t trialRun) report(ctx context.Context, out output) error {
 		if v.Kept() {
 			return nil
 		}
-		people = out.Err // why it is not ok
+		people = out.Err // Explain the failure without disturbing the JSON.
 	}
 	if err = v.Print(people, kept); err != nil {
 		return err

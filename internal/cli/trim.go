@@ -22,13 +22,14 @@ type trimCmd struct {
 	Table string `placeholder:"NAME" help:"Only trim this table (the one that outlog run reads)."`
 }
 
-// Run works whether or not the service is running.
+// Run trims each of the application's files, whether or not the service is running.
 func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) error {
 	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+
 	files, err := knownFiles(ctx, db, out)
 	if err != nil {
 		return err
@@ -39,8 +40,9 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 			return err
 		}
 	}
+
 	trimmed := []trimmedFile{}
-	var failed []error // one file does not keep the others from being trimmed
+	var failed []error // An error in one file does not stop the trimming of the others.
 	for _, k := range files {
 		if service != nil && service.RemoveRows != nil {
 			k.KeepsRows = !*service.RemoveRows
@@ -58,6 +60,7 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 			fmt.Fprintf(out.Err, "%s: no rows removed, because %s\n", human.Printable(k.Path), human.Printable(skipped))
 			continue
 		}
+
 		unfinished, unoffered, err := k.Remaining(ctx, db)
 		if err != nil {
 			return err
@@ -67,6 +70,7 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 	if len(failed) > 0 {
 		return errors.Join(failed...)
 	}
+
 	if c.JSON {
 		return writeJSON(out.Out, trimDocument{trimmed})
 	}
@@ -94,8 +98,10 @@ type trimDocument struct {
 
 type trimmedFile struct {
 	File string `json:"file"`
-	Rows int64  `json:"rows"` // removed
+	Rows int64  `json:"rows"`
 
+	// These count the rows that stay, because a target has not finished their events, or because no
+	// target was offered them.
 	unfinished, unoffered int64
 }
 
@@ -108,6 +114,7 @@ func knownFiles(ctx context.Context, db *store.DB, out output) ([]intake.KnownSo
 	if current {
 		return intake.KnownSources(ctx, db)
 	}
+
 	old, err := intake.Exists(ctx, private.Reader(db))
 	if old {
 		fmt.Fprintln(out.Err, "an earlier version wrote this data directory, and did not record which rows are delivered; start `outlog run` once, then trim again")
@@ -115,7 +122,7 @@ func knownFiles(ctx context.Context, db *store.DB, out output) ([]intake.KnownSo
 	return nil, err
 }
 
-// trim deletes the finished rows of one file, or says why it leaves the file alone.
+// trimFile deletes the finished rows of one file. If it skips the file, skipReason says why.
 func (c *trimCmd) trim(ctx context.Context, db *store.DB, k intake.KnownSource, proof *delivery.Proof, allowNetworkFS bool) (n int64, skipped string, err error) {
 	switch {
 	case k.KeepsRows:
@@ -125,7 +132,14 @@ func (c *trimCmd) trim(ctx context.Context, db *store.DB, k intake.KnownSource, 
 	case c.Table != "" && !strings.EqualFold(c.Table, k.Layout.Table):
 		return 0, "outlog reads its table " + k.Layout.Table + ", not " + c.Table, nil
 	}
-	file, err := appfile.New(appfile.Options{Path: k.Path, Table: k.Layout.Table, Columns: k.Layout.Columns, AllowNetworkFS: allowNetworkFS, Trim: true})
+
+	file, err := appfile.New(appfile.Options{
+		Path:           k.Path,
+		Table:          k.Layout.Table,
+		Columns:        k.Layout.Columns,
+		AllowNetworkFS: allowNetworkFS,
+		Trim:           true,
+	})
 	if err != nil {
 		return 0, "", err
 	}

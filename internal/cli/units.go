@@ -12,14 +12,14 @@ import (
 // byteSize is a flag's number of bytes, with or without a unit: 20GiB, 500MB.
 type byteSize int64
 
-// UnmarshalText reads it.
+// UnmarshalText parses a size.
 func (b *byteSize) UnmarshalText(text []byte) error {
 	n, err := units.ParseSize(string(text))
 	*b = byteSize(n)
 	return err
 }
 
-// durations lets every flag that is a duration be given in days and weeks, too.
+// durationMapper lets every duration flag accept days and weeks too.
 var durations = kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(func(ctx *kong.DecodeContext, target reflect.Value) error {
 	var text string
 	if err := ctx.Scan.PopValueInto("duration", &text); err != nil {

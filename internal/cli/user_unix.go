@@ -12,7 +12,7 @@ import (
 	"outlog/internal/base/human"
 )
 
-// refuseRoot refuses root where the database is another user's.
+// refuseRoot returns an error if this process runs as root, and another user owns the database.
 func refuseRoot(database string) error {
 	info, err := os.Stat(database)
 	if err != nil {

@@ -25,10 +25,10 @@ type verifyCmd struct {
 // verifyDocument is the output of verify.
 type verifyDocument struct {
 	OK     bool                `json:"ok"`
-	Checks []node.StreamResult `json:"checks"` // only the stream check lists individual faults
+	Checks []node.StreamResult `json:"checks"` // Only the stream's check lists individual faults.
 }
 
-// Run runs all checks, also beside a running node, and fails when one does.
+// Run runs the checks, and fails if any of them fails. It also works while a node is running.
 func (c *verifyCmd) Run(ctx context.Context, out output) error {
 	d := verifyDocument{OK: true}
 	if !c.Stream {
@@ -41,6 +41,7 @@ func (c *verifyCmd) Run(ctx context.Context, out output) error {
 		d = newVerifyDocument(checks)
 	}
 	damaged := !d.OK
+
 	if !c.NoStream {
 		bar := newSpinner(out.Err, "comparing the stream with the log")
 		stream, err := verifyStream(ctx, c.dataDir, c.NATS.onlyServer(), c.Token)
@@ -50,6 +51,7 @@ func (c *verifyCmd) Run(ctx context.Context, out output) error {
 		}
 		d.add(stream)
 	}
+
 	err := c.write(out.Out, d, d.print)
 	if damaged {
 		out.note(c.Dir, "`outlog recover` says whether the log has to be replaced, and how to continue")
@@ -98,6 +100,7 @@ func verifyDatabase(ctx context.Context, dir dataDir) ([]store.Result, error) {
 		return nil, err
 	}
 	defer db.Close()
+
 	prog, err := programOf(ctx, db)
 	if err != nil {
 		return nil, err
@@ -107,8 +110,9 @@ func verifyDatabase(ctx context.Context, dir dataDir) ([]store.Result, error) {
 
 // verifyStream compares the stream with the log.
 func verifyStream(ctx context.Context, dir dataDir, nats broker.NATS, token string) (r node.StreamResult, err error) {
+	// Do not open a node if there is nothing to compare, because that would migrate an older log.
 	neverHadStream := nats.URL == "" && dir.lacksStreamFiles() && dir.streamPlace(ctx) == streamNowhere
-	if neverHadStream && !serviceclient.Running(dir.log().Database()) { // a node would migrate an older log
+	if neverHadStream && !serviceclient.Running(dir.log().Database()) {
 		r.Result = store.Result{Name: "events on the stream", OK: true, Detail: "nothing is published, and there is no stream"}
 		return r, refuseRoot(dir.log().Database())
 	}

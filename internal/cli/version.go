@@ -17,7 +17,7 @@ type versionCmd struct {
 
 // versions is the output of version.
 type versions struct {
-	Version    string `json:"version"` // the tag that it was built from, or else release
+	Version    string `json:"version"` // The Git tag of the build, or else the constant release.
 	Revision   string `json:"revision,omitempty"`
 	Go         string `json:"go"`
 	SQLite     string `json:"sqlite"`
@@ -30,6 +30,7 @@ func (c *versionCmd) Run(out output) error {
 	if c.JSON {
 		return writeJSON(out.Out, v)
 	}
+
 	t := newTable(out.Out)
 	fmt.Fprintf(t, "outlog\t%s\n", v.Version)
 	if v.Revision != "" {
@@ -42,22 +43,27 @@ func (c *versionCmd) Run(out output) error {
 }
 
 func readVersions() versions {
-	v := versions{Version: release, Go: runtime.Version(), SQLite: sqlite3.SQLITE_VERSION, NATSServer: broker.ServerVersion}
+	v := versions{
+		Version:    release,
+		Go:         runtime.Version(),
+		SQLite:     sqlite3.SQLITE_VERSION,
+		NATSServer: broker.ServerVersion,
+	}
 	if info, ok := debug.ReadBuildInfo(); ok {
 		v.read(info)
 	}
 	return v
 }
 
-// release is the version of this source. Raise it with the first change after a release, and give it a section in upgrading.md.
+// release is the version of this source. Raise it with the first change after a release, and
+// give it a section in upgrading.md.
 const release = "v0.7.0"
 
 // module is the path of this module.
 const module = "outlog"
 
-// read copies the build information of this module, which may be the main module or a
-// dependency. A module that was replaced by a directory has no version, and without a
-// tag Go makes one up: v0.0.0, a time, and the first digits of the revision.
+// applyBuildInfo sets the version and the revision from Go's build information. outlog may be
+// the main module or a dependency. If it was replaced by a directory, it has no version.
 func (v *versions) read(info *debug.BuildInfo) {
 	ours := &info.Main
 	for _, m := range info.Deps {
@@ -68,6 +74,8 @@ func (v *versions) read(info *debug.BuildInfo) {
 	if ours.Replace != nil {
 		ours = ours.Replace
 	}
+
+	// Without a tag, Go assigns a pseudo-version of the form v0.0.0-TIME-REVISION.
 	madeUp, untagged := strings.CutPrefix(ours.Version, "v0.0.0-")
 	if strings.HasPrefix(ours.Version, "v") && !untagged {
 		v.Version = ours.Version
@@ -75,6 +83,7 @@ func (v *versions) read(info *debug.BuildInfo) {
 	if _, revision, _ := strings.Cut(madeUp, "-"); untagged && strings.Trim(revision, "0") != "" {
 		v.Revision = revision
 	}
+
 	for _, s := range info.Settings {
 		if s.Key == "vcs.revision" && info.Main.Path == module {
 			v.Revision = s.Value

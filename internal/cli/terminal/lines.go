@@ -9,12 +9,12 @@ import (
 	"golang.org/x/term"
 )
 
-// Alarm at the end of a line, after its last cell, makes it red where colours are wanted. Only
-// Cut and Paint understand it.
+// Alarm is a marker that makes a line red. It goes at the very end of the line. Only the
+// writers of Truncate and Colorize understand it.
 const Alarm = "\x01"
 
-// Cut makes a terminal show each line in one row: wider lines are cut off, so that columns
-// stay columns. A file or a pipe gets all.
+// Truncate is like Colorize, and also cuts each line to the terminal's width, so that the rows
+// of a table do not wrap. A file or a pipe gets whole lines.
 func Cut(w io.Writer) io.Writer {
 	l := Paint(w).(*lines)
 	if f := terminalOf(w); f != nil {
@@ -25,15 +25,16 @@ func Cut(w io.Writer) io.Writer {
 	return l
 }
 
-// Paint colours the lines that end with Alarm on a terminal, unless NO_COLOR is set.
+// Colorize returns a writer that removes the Alarm markers. On a terminal it shows the marked
+// lines in red, unless NO_COLOR is set.
 func Paint(w io.Writer) io.Writer {
 	return &lines{w: w, colour: terminalOf(w) != nil && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"}
 }
 
-// Shows reports whether a writer leads to a terminal.
+// IsWriter reports whether w writes to a terminal.
 func Shows(w io.Writer) bool { return terminalOf(w) != nil }
 
-// terminalOf returns the terminal that a writer leads to, nil if there is none.
+// terminalOf returns the terminal that w writes to, or nil.
 func terminalOf(w io.Writer) *os.File {
 	if s, ok := w.(*Screen); ok {
 		w = s.file
@@ -44,10 +45,10 @@ func terminalOf(w io.Writer) *os.File {
 	return nil
 }
 
-// lines is a writer that transforms each line, and writes it once it is complete.
+// lineWriter buffers each line until it is complete, and then truncates and colours it.
 type lines struct {
 	w      io.Writer
-	width  int // 0: lines keep theirs
+	width  int // If it is 0, lines are not truncated.
 	colour bool
 	line   []byte
 }
@@ -61,6 +62,7 @@ func (l *lines) Write(p []byte) (int, error) {
 		}
 		text, alarm := strings.CutSuffix(string(l.line[:end]), Alarm)
 		l.line = l.line[end+1:]
+
 		if line := []rune(text); l.width > 0 && len(line) > l.width {
 			text = string(append(line[:l.width-1], '…'))
 		}
@@ -73,14 +75,14 @@ func (l *lines) Write(p []byte) (int, error) {
 	}
 }
 
-// Screen shows one text after the other in the same place of a terminal. It draws each
-// text in one piece, so nothing flickers.
+// Screen redraws a terminal in place, like the program watch. It buffers each frame and writes
+// it in one piece, so that nothing flickers.
 type Screen struct {
 	bytes.Buffer
 	file *os.File
 }
 
-// NewScreen returns the screen of a terminal, nil for anything else.
+// NewScreen returns a Screen for w, or nil if w is not a terminal.
 func NewScreen(w io.Writer) *Screen {
 	f := terminalOf(w)
 	if f == nil {
@@ -89,15 +91,15 @@ func NewScreen(w io.Writer) *Screen {
 	return &Screen{file: f}
 }
 
-// Show shows what was written since it was last called.
+// Redraw replaces the terminal's contents with the text that was written since the last call.
 func (s *Screen) Show() error {
 	_, err := io.WriteString(s.file, over(s.String()))
 	s.Reset()
 	return err
 }
 
-// over writes a text over another one: from the upper left corner, with the rest of each
-// line and of the screen erased.
+// overwriteSequence adds the escape sequences that draw text from the top left corner, and
+// erase what is left of the previous frame.
 func over(text string) string {
 	return "\x1b[H" + strings.ReplaceAll(text, "\n", "\x1b[K\n") + "\x1b[J"
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/schollz/progressbar/v3"
 )
 
-// Progress is a bar on a terminal, and nothing anywhere else.
+// Progress is a progress bar. Its methods do nothing if the output is not a terminal.
 type Progress struct{ bar *progressbar.ProgressBar }
 
 // NewProgress shows a bar for work of known size.
@@ -15,12 +15,12 @@ func NewProgress(w io.Writer, total int, what string) Progress {
 	return newBar(w, total, what, progressbar.OptionShowCount())
 }
 
-// NewBytes shows a bar for so many bytes.
+// NewByteProgress shows a bar that counts bytes.
 func NewBytes(w io.Writer, total int64, what string) Progress {
 	return newBar(w, int(total), what, progressbar.OptionShowBytes(true))
 }
 
-// NewSpinner shows that work of unknown size goes on.
+// NewSpinner shows a spinner for work of unknown size.
 func NewSpinner(w io.Writer, what string) Progress { return newBar(w, -1, what) }
 
 func newBar(w io.Writer, total int, what string, more ...progressbar.Option) Progress {
@@ -32,21 +32,21 @@ func newBar(w io.Writer, total int, what string, more ...progressbar.Option) Pro
 		progressbar.OptionClearOnFinish(), progressbar.OptionSetRenderBlankState(true))...)}
 }
 
-// Add counts one more as done.
+// Add advances the bar by one step.
 func (p Progress) Add() {
 	if p.bar != nil {
 		_ = p.bar.Add(1)
 	}
 }
 
-// Reach shows how much is done.
+// Set moves the bar to n.
 func (p Progress) Reach(n int64) {
 	if p.bar != nil {
 		_ = p.bar.Set64(n)
 	}
 }
 
-// Describe shows what is being done.
+// Describe changes the text next to the bar.
 func (p Progress) Describe(what string) {
 	if p.bar != nil {
 		p.bar.Describe(what)
