@@ -45,7 +45,13 @@ type deadRedriveCmd struct {
 
 // replacement returns the equivalent `outlog retry`.
 func (c *deadRedriveCmd) today() *retryCmd {
-	return &retryCmd{c.dataDir, c.jsonFlag, c.selection(), c.Payload, c.Reason}
+	return &retryCmd{
+		dataDir:   c.dataDir,
+		jsonFlag:  c.jsonFlag,
+		selection: c.selection(),
+		Payload:   c.Payload,
+		Reason:    c.Reason,
+	}
 }
 
 func (c *deadRedriveCmd) Validate() error { return c.today().Validate() }
@@ -64,7 +70,13 @@ type deadDiscardCmd struct {
 
 // replacement returns the equivalent `outlog discard`.
 func (c *deadDiscardCmd) today() *discardCmd {
-	return &discardCmd{c.dataDir, c.jsonFlag, c.selection(), c.Retrying, false, c.Reason}
+	return &discardCmd{
+		dataDir:   c.dataDir,
+		jsonFlag:  c.jsonFlag,
+		selection: c.selection(),
+		Failing:   c.Retrying,
+		Reason:    c.Reason,
+	}
 }
 
 func (c *deadDiscardCmd) Validate() error { return c.today().Validate() }
@@ -72,7 +84,8 @@ func (c *deadDiscardCmd) Validate() error { return c.today().Validate() }
 // Run discards the selected events. Unlike `outlog discard`, it accepts a fingerprint that
 // matches events of several consumers, as earlier releases did.
 func (c *deadDiscardCmd) Run(ctx context.Context, out output) error {
-	return c.today().run(ctx, out, func(context.Context, *store.DB, admin.Selector) error { return nil })
+	acceptAny := func(context.Context, *store.DB, admin.Selector) error { return nil }
+	return c.today().run(ctx, out, acceptAny)
 }
 
 type deadListCmd struct {
@@ -87,7 +100,7 @@ type deadListCmd struct {
 // Validate refuses invalid list flags.
 func (c *deadListCmd) Validate() error {
 	if c.Limit < 0 {
-		return errors.New("--limit is not negative")
+		return errors.New("--limit must not be negative")
 	}
 	return nil
 }
@@ -103,7 +116,7 @@ func (c *deadListCmd) Run(ctx context.Context, out output) error {
 	states := admin.Dead
 	if c.Retrying {
 		states |= admin.Retrying | admin.Rerunning
-	} else if some, err := admin.ListFailed(ctx, db, c.Consumer, admin.Retrying, 1); err == nil && len(some) > 0 {
+	} else if c.hasRetryingEvents(ctx, db) {
 		defer fmt.Fprintln(out.Err, "outlog: other events are waiting for a retry; --retrying lists them too")
 	}
 
@@ -123,19 +136,35 @@ func (c *deadListCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	if more := c.Limit > 0 && len(letters) > c.Limit; more {
+	if c.Limit > 0 && len(letters) > c.Limit {
 		letters = letters[:c.Limit]
 		defer fmt.Fprintln(out.Err, "outlog: there are more; --limit 0 shows all, --group what they have in common")
 	}
 	return show(out.Out, c.JSON, letters, printDead)
 }
 
+// hasRetryingEvents reports whether any event is waiting for a retry. It ignores errors,
+// because the result only adds a note.
+func (c *deadListCmd) hasRetryingEvents(ctx context.Context, db *store.DB) bool {
+	events, err := admin.ListFailed(ctx, db, c.Consumer, admin.Retrying, 1)
+	if err != nil {
+		return false
+	}
+	return len(events) > 0
+}
+
 func printDead(w io.Writer, letters []admin.DeadLetter) error {
 	t := newList(w)
 	fmt.Fprintln(t, "ID\tCONSUMER\tERROR\tSTATE\tPOSITION\tATTEMPTS\tWAITING\tFAILED\tTYPE\tVERSION\tAGGREGATE")
 	for _, d := range letters {
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\t%d\t%s/%s\n", human.Printable(d.EventID), human.Printable(d.Consumer), brief(w, d.Error),
-			map[bool]string{true: "retrying", false: "dead"}[d.Retrying], d.Position, d.Attempts, d.Waiting, failureTime(d.FailedAt), human.Printable(d.Type), d.AggregateVersion, human.Printable(d.AggregateType), human.Printable(d.AggregateID))
+		state := "dead"
+		if d.Retrying {
+			state = "retrying"
+		}
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\t%d\t%s\n",
+			human.Printable(d.EventID), human.Printable(d.Consumer), brief(w, d.Error),
+			state, d.Position, d.Attempts, d.Waiting, failureTime(d.FailedAt),
+			human.Printable(d.Type), d.AggregateVersion, formatAggregate(d.AggregateType, d.AggregateID))
 	}
 	return t.Flush()
 }
@@ -178,9 +207,12 @@ func (c *deadShowCmd) Run(ctx context.Context, out output, service *runner.Confi
 	if err != nil {
 		return err
 	}
-	if h, held, err := admin.FindRow(ctx, db, id); err != nil {
+
+	h, held, err := admin.FindRow(ctx, db, id)
+	if err != nil {
 		return err
-	} else if held && h.EventID == id {
+	}
+	if held && h.EventID == id {
 		return c.write(out.Out, h, func(w io.Writer) error { return printRow(w, &h, service) })
 	}
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
-	"time"
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
@@ -49,9 +48,11 @@ func (c *backupCmd) Run(ctx context.Context, out output, service *runner.Config)
 		return writeJSON(out.Out, d)
 	}
 	next, err := c.nextStep(ctx, db, prog)
-	if err == nil {
-		_, err = fmt.Fprintf(out.Out, "%s: %s, log %s up to position %d, %d checks passed, in %s\n%s\n", c.To, human.Size(d.Bytes), d.LogID, d.Head, len(d.Checks), human.Duration(time.Duration(d.Seconds*float64(time.Second))), next)
+	if err != nil {
+		return err
 	}
+	_, err = fmt.Fprintf(out.Out, "%s: %s, log %s up to position %d, %d checks passed, in %s\n%s\n",
+		c.To, human.Size(d.Bytes), d.LogID, d.Head, len(d.Checks), formatSeconds(d.Seconds), next)
 	return err
 }
 
@@ -61,7 +62,10 @@ func (c *backupCmd) warnOfSharedFolder(out output, databases []string) {
 	folder := platform.Resolve(platform.Absolute(c.log().Folder()))
 	for _, path := range databases {
 		below, err := filepath.Rel(folder, platform.Resolve(platform.Absolute(path)))
-		if err == nil && filepath.IsLocal(below) {
+		if err != nil {
+			continue
+		}
+		if filepath.IsLocal(below) {
 			out.note(c.Dir, "warning: the application's "+human.Printable(below)+" is in the data directory, but not in the backup; after a restore, move it back there with its -wal")
 		}
 	}

@@ -140,7 +140,7 @@ func printBench(w io.Writer, r bench.Report, floors bench.Floors) error {
 	fmt.Fprintf(w, "%s, %d processors, %s, SQLite %s, nats-server %s, syncing a page takes %.2f ms\n", m.OS, m.Processors, m.Go, m.SQLite, m.NATS, m.SyncMS)
 
 	t := newTable(w)
-	last, floorHeading := "", ""
+	var last, floorHeading string
 	if len(floors) > 0 {
 		floorHeading = "FLOOR"
 	}

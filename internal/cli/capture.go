@@ -49,7 +49,9 @@ func (c *captureListCmd) Run(ctx context.Context, out output) error {
 	}
 	running := owner != nil
 	tables = admin.TablesWith(tables, serviceclient.Reasons(ctx, owner, c.Token))
-	return c.write(out.Out, map[string]any{"tables": append([]capturestate.Table{}, tables...), "running": running}, func(w io.Writer) error {
+
+	document := map[string]any{"tables": nonNil(tables), "running": running}
+	return c.write(out.Out, document, func(w io.Writer) error {
 		if len(tables) == 0 {
 			_, err := fmt.Fprintln(w, "No table is captured. `outlog init app.db --capture` prints the settings for a file.")
 			return err
@@ -63,12 +65,16 @@ func printCaptured(w io.Writer, tables []capturestate.Table, running bool, now t
 	t := newList(w)
 	fmt.Fprintln(t, "TABLE\tSTATE\tROWS\tLAST SCAN\tNOTE")
 	for _, table := range tables {
-		state, last := table.Label(running), "-"
+		state := table.Label(running)
+		needsAttention := state == string(capturestate.NeedsAccept) || state == string(capturestate.Failing)
+		last := "-"
 		if table.ScannedAt != nil {
 			last = human.Duration(max(0, now.Sub(*table.ScannedAt))) + " ago"
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s%s\n", human.Printable(table.Name), state, human.Number(table.Rows), last, human.Printable(table.Note()),
-			alarmIf(state == string(capturestate.NeedsAccept) || state == string(capturestate.Failing)))
+
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s%s\n",
+			human.Printable(table.Name), state, human.Number(table.Rows), last,
+			human.Printable(table.Note()), alarmIf(needsAttention))
 	}
 	return t.Flush()
 }
@@ -80,8 +86,14 @@ type oneTable struct {
 	Table string `arg:"" help:"Name of the table, as list shows it."`
 }
 
-// act runs an action, and prints its result. running says whether a service has the log.
-func (c *oneTable) act(ctx context.Context, out output, do func(ctx context.Context, db *store.DB, t capturestate.Table, running bool) (text string, rows int64, err error)) error {
+// tableAction changes a captured table. It returns a message for people, and the number of
+// affected rows. isRunning reports whether a service owns the log.
+type tableAction func(
+	ctx context.Context, db *store.DB, table capturestate.Table, isRunning bool,
+) (message string, rows int64, err error)
+
+// apply looks up the table, runs the action on it, and prints the result.
+func (c *oneTable) act(ctx context.Context, out output, do tableAction) error {
 	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
@@ -121,10 +133,15 @@ type captureAcceptCmd struct {
 }
 
 func (c *captureAcceptCmd) Run(ctx context.Context, out output) error {
-	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t capturestate.Table, running bool) (string, int64, error) {
-		n, err := capturestate.Accept(ctx, db, t.Name, capturestate.AllDeletions, c.Reason)
-		return fmt.Sprintf("accepted the deletion of %s rows of %s; the events are sent %s", human.Number(n), t.Name, whenSent(running)), n, err
-	})
+	return c.act(ctx, out, c.accept)
+}
+
+func (c *captureAcceptCmd) accept(
+	ctx context.Context, db *store.DB, table capturestate.Table, running bool,
+) (string, int64, error) {
+	rows, err := capturestate.Accept(ctx, db, table.Name, capturestate.AllDeletions, c.Reason)
+	message := fmt.Sprintf("accepted the deletion of %s rows of %s; the events are sent %s", human.Number(rows), table.Name, whenSent(running))
+	return message, rows, err
 }
 
 type captureResendCmd struct {
@@ -133,26 +150,35 @@ type captureResendCmd struct {
 }
 
 func (c *captureResendCmd) Run(ctx context.Context, out output) error {
-	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t capturestate.Table, running bool) (string, int64, error) {
-		text := fmt.Sprintf("each row of %s is sent as %s.snapshot %s", t.Name, t.As, whenSent(running))
-		if running && t.Reason != "" && t.State != capturestate.Watching {
-			text += ", but the table is " + string(t.State) + " now: " + t.Reason
-		}
-		return text, t.Rows, capturestate.Resend(ctx, db, t.Name, c.Reason)
-	})
+	return c.act(ctx, out, c.resend)
+}
+
+func (c *captureResendCmd) resend(
+	ctx context.Context, db *store.DB, table capturestate.Table, running bool,
+) (string, int64, error) {
+	message := fmt.Sprintf("each row of %s is sent as %s.snapshot %s", table.Name, table.As, whenSent(running))
+	isBlocked := table.Reason != "" && table.State != capturestate.Watching
+	if running && isBlocked {
+		message += ", but the table is " + string(table.State) + " now: " + table.Reason
+	}
+	return message, table.Rows, capturestate.Resend(ctx, db, table.Name, c.Reason)
 }
 
 type captureRemoveCmd struct{ oneTable }
 
 func (c *captureRemoveCmd) Run(ctx context.Context, out output, service *runner.Config) error {
-	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t capturestate.Table, running bool) (string, int64, error) {
+	remove := func(ctx context.Context, db *store.DB, t capturestate.Table, running bool) (string, int64, error) {
+		// While the service is stopped, trust outlog.yaml, which may have changed since the last start.
 		listed := t.Listed
-		if !running && service != nil && service.File != "" { // it may have been edited since the last start
+		if !running && service != nil && service.File != "" {
 			listed = slices.ContainsFunc(service.Capture, func(s capture.Spec) bool { return strings.EqualFold(s.Table, t.Name) })
 		}
 		if listed {
 			return "", 0, fmt.Errorf("table %s is still captured, and would lose changes without its copy; take it out of capture and restart outlog first", t.Name)
 		}
-		return fmt.Sprintf("deleted the copy of %s; if the table is captured again, it begins with a first scan", t.Name), t.Rows, capturestate.Remove(ctx, db, t.Name)
-	})
+
+		message := fmt.Sprintf("deleted the copy of %s; if the table is captured again, it begins with a first scan", t.Name)
+		return message, t.Rows, capturestate.Remove(ctx, db, t.Name)
+	}
+	return c.act(ctx, out, remove)
 }

@@ -156,9 +156,11 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	remarks := out.Err
 	switch name := commandOf(command.Selected()); {
 	case name == "run" || name == "serve":
-		q := process.NewLogQueue(out.Err)
-		defer q.Flush()
-		out.Err, remarks = q, q
+		// A service logs through a queue, so that an unread stderr cannot block it.
+		queue := process.NewLogQueue(out.Err)
+		defer queue.Flush()
+		out.Err = queue
+		remarks = queue
 	case holdsRemarks(command):
 		remarks = &held
 	}
@@ -181,18 +183,23 @@ func run(ctx context.Context, args []string, out output) (status int) {
 		_ = kong.DefaultShortHelpPrinter(kong.HelpOptions{}, command)
 		fmt.Fprintf(out.Err, "\noutlog: %s\n", errorLine(ctx, err))
 		return exitUsage
-	default:
-		if line := errorLine(ctx, err); line != "" {
-			fmt.Fprintf(out.Err, "outlog: %s\n", inDir(line, dirOf(command)))
-		}
-		if failure, ok := errors.AsType[*child.StartError](err); ok {
-			return failure.Status()
-		}
-		if errors.As(err, new(needsPerson)) {
-			return exitSettings
-		}
-		return exitFailed
 	}
+
+	if line := errorLine(ctx, err); line != "" {
+		fmt.Fprintf(out.Err, "outlog: %s\n", inDir(line, dirOf(command)))
+	}
+	return failureStatus(err)
+}
+
+// failureStatus returns the exit status of a command that has failed with err.
+func failureStatus(err error) int {
+	if failure, ok := errors.AsType[*child.StartError](err); ok {
+		return failure.Status()
+	}
+	if errors.As(err, new(needsPerson)) {
+		return exitSettings
+	}
+	return exitFailed
 }
 
 // runCommand runs a parsed command line with the settings of the service that it refers to.
@@ -216,14 +223,19 @@ func isUsage(err error) bool {
 // whole grammar produces the error.
 func parse(ctx context.Context, args []string, parserOf func(grammar any) *kong.Kong) (*kong.Kong, *kong.Context, error) {
 	completes := os.Getenv("COMP_LINE") != ""
+	needsWholeGrammar := len(args) == 0 || args[0] == "man" || completes
+
 	for field := range reflect.TypeFor[commands]().Fields() {
-		if len(args) > 0 && args[0] == strings.ToLower(field.Name) && args[0] != "man" && !completes {
-			parser := parserOf(reflect.New(reflect.StructOf([]reflect.StructField{field})).Interface())
-			if command, err := parser.Parse(args); err == nil {
-				return parser, command, nil
-			}
+		if needsWholeGrammar || args[0] != strings.ToLower(field.Name) {
+			continue
+		}
+		grammar := reflect.StructOf([]reflect.StructField{field})
+		parser := parserOf(reflect.New(grammar).Interface())
+		if command, err := parser.Parse(args); err == nil {
+			return parser, command, nil
 		}
 	}
+
 	parser := parserOf(&commands{})
 	if completes {
 		completeLine(ctx, parser)
@@ -272,7 +284,8 @@ func rewriteHelpArgs(args []string) (words []string, allHelp bool) {
 	if end := slices.Index(args, "--"); end >= 0 {
 		own = args[:end]
 	}
-	if i := slices.Index(own, "--all"); i >= 0 && (slices.Contains(own, "--help") || slices.Contains(own, "-h")) {
+	wantsHelp := slices.Contains(own, "--help") || slices.Contains(own, "-h")
+	if i := slices.Index(own, "--all"); i >= 0 && wantsHelp {
 		return slices.Delete(slices.Clone(args), i, i+1), true
 	}
 	return args, false

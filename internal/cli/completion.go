@@ -62,7 +62,8 @@ func completeLine(ctx context.Context, parser *kong.Kong) {
 	describeValues(parser.Model)
 	// A hidden command is not offered. But once the user has typed it, its arguments are.
 	for _, command := range parser.Model.Children {
-		command.Hidden = command.Hidden && !strings.Contains(os.Getenv("COMP_LINE"), " "+command.Name+" ")
+		isTyped := strings.Contains(os.Getenv("COMP_LINE"), " "+command.Name+" ")
+		command.Hidden = command.Hidden && !isTyped
 	}
 
 	kongplete.Complete(parser, kongplete.WithPredictors(map[string]complete.Predictor{
@@ -91,9 +92,14 @@ func describeValues(app *kong.Application) {
 			if f == nil {
 				continue
 			}
-			if r.Type == settings.Path || r.Type == settings.File {
-				f.Tag = findFlag(tags, map[bool]string{true: "dir", false: "file"}[r.Placeholder == "DIR"]).Tag
-			} else {
+
+			isPath := r.Type == settings.Path || r.Type == settings.File
+			switch {
+			case isPath && r.Placeholder == "DIR":
+				f.Tag = findFlag(tags, "dir").Tag
+			case isPath:
+				f.Tag = findFlag(tags, "file").Tag
+			default:
 				f.Enum = strings.Join(r.Values, ",")
 			}
 		}

@@ -31,10 +31,14 @@ func (c *configCmd) Run(out output) error {
 	}
 
 	config, err := c.find()
-	if config == nil || isUsage(err) || (err != nil && c.File != "") {
+	if config == nil || isUsage(err) {
 		return err
 	}
-	if err != nil { // doctor sends people here to find the source of an invalid value
+	if err != nil {
+		if c.File != "" {
+			return err
+		}
+		// Continue, because doctor recommends this command for finding the source of an invalid value.
 		fmt.Fprintf(out.Err, "outlog: warning: %s\n", human.Printable(strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
 	if config.Service() == settings.Serve && !locate.IsLog(config.Dir) {

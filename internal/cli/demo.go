@@ -22,9 +22,9 @@ type demoCmd struct {
 func (c *demoCmd) Validate() error {
 	switch {
 	case c.Orders < 1 || c.Orders > 10_000_000:
-		return errors.New("--orders is 1 to 10000000")
+		return errors.New("--orders must be 1 to 10000000")
 	case c.Kills < 0 || c.Kills >= c.Orders:
-		return errors.New("--kills is 0 to one less than --orders")
+		return errors.New("--kills must be at least 0, and less than --orders")
 	}
 	return nil
 }
@@ -33,6 +33,12 @@ func (c *demoCmd) Validate() error {
 // from outside the service.
 func (c *demoCmd) Run(ctx context.Context, out output) error {
 	c.Seed = cmp.Or(c.Seed, rand.Uint64())
-	run := chaos.Demo{Orders: c.Orders, Kills: c.Kills, Seed: c.Seed}.Run
-	return trialRun{c.jsonFlag, "demo", fmt.Sprintf("--seed %d", c.Seed), c.Dir, run}.report(ctx, out)
+	demo := trialRun{
+		jsonFlag: c.jsonFlag,
+		name:     "demo",
+		how:      fmt.Sprintf("--seed %d", c.Seed),
+		dir:      c.Dir,
+		run:      chaos.Demo{Orders: c.Orders, Kills: c.Kills, Seed: c.Seed}.Run,
+	}
+	return demo.report(ctx, out)
 }

@@ -22,8 +22,14 @@ func (d dataDir) log() locate.Log { return locate.Log(d.Dir) }
 // checkDefaultDir checks the automatically chosen data directory, if the user has given neither
 // --dir nor --file.
 func checkDefaultDir(command *kong.Context, w io.Writer) error {
-	dir, file := findFlag(command.Selected(), "dir"), findFlag(command.Selected(), "file")
-	if dir == nil || dir.Default == "" || isGiven(command, dir) || (file != nil && isGiven(command, file)) {
+	dir := findFlag(command.Selected(), "dir")
+	if dir == nil || dir.Default == "" {
+		return nil
+	}
+
+	file := findFlag(command.Selected(), "file")
+	isExplicit := isGiven(command, dir) || (file != nil && isGiven(command, file))
+	if isExplicit {
 		return nil
 	}
 	return checkFound(w, locate.Request{}, dir.Default)

@@ -54,15 +54,18 @@ func (c *discardCmd) run(ctx context.Context, out output, check func(context.Con
 
 	var d admin.Discarded
 	var chosen admin.Selector
-	n, err := c.act(ctx, db, out, c.Dir, c.states(), func(ctx context.Context, s admin.Selector) (_ int, err error) {
+	discard := func(ctx context.Context, s admin.Selector) (_ int, err error) {
 		chosen = s
 		if err := check(ctx, db, s); err != nil {
 			return 0, err
 		}
 		d, err = admin.Discard(ctx, db, s, c.Reason)
 		return d.Count + len(d.InFlight), err
-	})
-	warnOfUnreached(ctx, db, out, chosen) // also if no target had the event
+	}
+	n, err := c.act(ctx, db, out, c.Dir, c.states(), discard)
+
+	// Warn even after an error, because a relay may send an event that no target has.
+	warnOfUnreached(ctx, db, out, chosen)
 	if err != nil {
 		return err
 	}

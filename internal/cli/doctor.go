@@ -43,7 +43,8 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 	}
 	for i := range report.Findings {
 		f := &report.Findings[i]
-		f.Detail, f.Advice = config.Redact(f.Detail), config.Redact(inDir(f.Advice, config.Dir))
+		f.Detail = config.Redact(f.Detail)
+		f.Advice = config.Redact(inDir(f.Advice, config.Dir))
 	}
 
 	d := doctorDocument{report, readVersions()}

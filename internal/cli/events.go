@@ -64,8 +64,10 @@ func (s *sinceArg) UnmarshalText(text []byte) error {
 
 // Validate refuses flag values that no log can match.
 func (c *eventsCmd) Validate() error {
-	if (c.After != nil && *c.After < 0) || (c.Limit != nil && *c.Limit < 0) {
-		return errors.New("--after and --limit are not negative")
+	hasNegativeAfter := c.After != nil && *c.After < 0
+	hasNegativeLimit := c.Limit != nil && *c.Limit < 0
+	if hasNegativeAfter || hasNegativeLimit {
+		return errors.New("--after and --limit must not be negative")
 	}
 	return nil
 }
@@ -101,6 +103,8 @@ func (c *eventsCmd) Run(ctx context.Context, out output) error {
 	return c.printFromStart(ctx, db, log, out)
 }
 
+const defaultEventLimit = 100
+
 // limit returns how many events to show, or 0 for all.
 func (c *eventsCmd) limit() int {
 	if c.Limit != nil {
@@ -109,7 +113,7 @@ func (c *eventsCmd) limit() int {
 	if c.Follow {
 		return 0
 	}
-	return 100
+	return defaultEventLimit
 }
 
 // matches reports whether an event has the selected type, tenant and site.
@@ -169,11 +173,16 @@ func (c *eventsCmd) withID(ctx context.Context, db *store.DB, log *outbox.Log, w
 	var found []outbox.Record
 	for i, id := range ids {
 		r, err := log.Get(ctx, id)
-		if err == nil {
-			found = append(found, r)
-		} else if !errors.Is(err, outbox.ErrNotFound) || (i == len(ids)-1 && found == nil) { // some may have been pruned
+
+		// Skip pruned events, unless all of them were pruned.
+		isLastCandidate := i == len(ids)-1 && found == nil
+		if errors.Is(err, outbox.ErrNotFound) && !isLastCandidate {
+			continue
+		}
+		if err != nil {
 			return err
 		}
+		found = append(found, r)
 	}
 
 	show := c.printer(w)
@@ -216,7 +225,8 @@ func (c *eventsCmd) printFromStart(ctx context.Context, db *store.DB, log *outbo
 
 	for ctx.Err() == nil {
 		found, more, err := reader.Next(ctx)
-		if err != nil && ctx.Err() == nil {
+		isInterrupted := ctx.Err() != nil
+		if err != nil && !isInterrupted {
 			return err
 		}
 		for i := range found {
@@ -275,7 +285,12 @@ func (c *eventsCmd) printer(w io.Writer) func(*outbox.Record) error {
 		_, err := fmt.Fprintln(w, strings.TrimRight(fmt.Sprintf("%-8v  %-20v  %-14v  %-7v  %-32v  %-26v  %v", cells...), " "))
 		return err
 	}
-	_ = line("POSITION", "CREATED", "TYPE", "VERSION", "AGGREGATE", "ID", map[bool]string{true: "PAYLOAD"}[c.Payload])
+
+	payloadHeading := ""
+	if c.Payload {
+		payloadHeading = "PAYLOAD"
+	}
+	_ = line("POSITION", "CREATED", "TYPE", "VERSION", "AGGREGATE", "ID", payloadHeading)
 
 	return func(r *outbox.Record) error {
 		payload := ""
@@ -283,6 +298,6 @@ func (c *eventsCmd) printer(w io.Writer) func(*outbox.Record) error {
 			payload = human.Printable(string(r.Payload))
 		}
 		return line(r.Position, second(r.CreatedAt), human.Printable(r.Type), r.AggregateVersion,
-			human.Printable(r.AggregateType)+"/"+human.Printable(r.AggregateID), human.Printable(r.EventID), payload)
+			formatAggregate(r.AggregateType, r.AggregateID), human.Printable(r.EventID), payload)
 	}
 }

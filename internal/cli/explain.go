@@ -57,7 +57,9 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 		defer out.note(c.Dir, fmt.Sprintf("these are the newest %d events, and any older one that blocks them; `%s` lists all", admin.MaxEvents, admin.ListCommand(a)))
 	}
 	if !c.JSON {
-		if err := errors.Join(c.noteOtherPosition(ctx, db, list, out.Err), c.noteOtherID(ctx, db, list, out.Err)); err != nil {
+		positionErr := c.noteOtherPosition(ctx, db, list, out.Err)
+		idErr := c.noteOtherID(ctx, db, list, out.Err)
+		if err := errors.Join(positionErr, idErr); err != nil {
 			return err
 		}
 	}
@@ -93,16 +95,24 @@ func (c *explainCmd) noteOtherID(ctx context.Context, db *store.DB, list []admin
 // it is also the position of another event.
 func (c *explainCmd) noteOtherPosition(ctx context.Context, db *store.DB, list []admin.Explanation, w io.Writer) error {
 	position, err := strconv.ParseInt(c.What, 10, 64)
-	if err != nil || slices.ContainsFunc(list, func(x admin.Explanation) bool { return x.Position == position }) {
+	if err != nil {
+		return nil // The argument is not a number.
+	}
+	isShown := slices.ContainsFunc(list, func(e admin.Explanation) bool { return e.Position == position })
+	if isShown {
 		return nil
 	}
+
 	r, err := outbox.AtFrom(ctx, private.Reader(db), position)
 	if errors.Is(err, outbox.ErrNotFound) {
 		return nil
 	}
-	if err == nil {
-		_, err = fmt.Fprintln(w, inDir(fmt.Sprintf("outlog: the event at position %d is another one; `outlog explain %s` shows it", position, human.ShellQuote(r.EventID)), c.Dir))
+	if err != nil {
+		return err
 	}
+
+	note := fmt.Sprintf("outlog: the event at position %d is another one; `outlog explain %s` shows it", position, human.ShellQuote(r.EventID))
+	_, err = fmt.Fprintln(w, inDir(note, c.Dir))
 	return err
 }
 
@@ -136,27 +146,7 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, words progr
 	} else {
 		fmt.Fprintf(t, "%s\t%s\n", words.Stored, stamp(x.CreatedAt))
 	}
-	published := x.Relay.State
-	if at := x.Relay.PublishedAt; at != nil {
-		published = "published " + stamp(*at) + later(x, *at)
-		if x.Relay.StreamSeq > 0 { // Pruning removes that record.
-			published += fmt.Sprintf(", stream sequence %d", x.Relay.StreamSeq)
-		}
-	}
-	place := "relay"
-	if x.Relay.State == "received" {
-		place, published = "mirror", "received from the stream"
-	}
-	if x.Relay.State != "unpublished" {
-		printFate(t, place, publicationText(&x.Relay, published), &x.Relay.Trouble, dir)
-	}
-	if h := x.Headquarters; h != nil {
-		sent := h.State + ": not at headquarters"
-		if h.PublishedAt != nil {
-			sent = fmt.Sprintf("stored at headquarters %s%s", stamp(*h.PublishedAt), later(x, *h.PublishedAt))
-		}
-		printFate(t, parked.Upstream, publicationText(h, sent), &h.Trouble, dir)
-	}
+	printRelayStates(t, x, dir)
 
 	for i := range x.Consumers {
 		c := x.Consumers[i]
@@ -168,15 +158,44 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, words progr
 	return t.Flush()
 }
 
+// printRelayStates prints whether an event has reached the stream and headquarters.
+func printRelayStates(t io.Writer, x *admin.Explanation, dir string) {
+	name := "relay"
+	state := x.Relay.State
+	if at := x.Relay.PublishedAt; at != nil {
+		state = "published " + stamp(*at) + later(x, *at)
+		if x.Relay.StreamSeq > 0 { // Pruning removes the record of the sequence.
+			state += fmt.Sprintf(", stream sequence %d", x.Relay.StreamSeq)
+		}
+	}
+	if x.Relay.State == "received" {
+		name = "mirror"
+		state = "received from the stream"
+	}
+	if x.Relay.State != "unpublished" {
+		printFate(t, name, publicationText(&x.Relay, state), &x.Relay.Trouble, dir)
+	}
+
+	if upload := x.Headquarters; upload != nil {
+		state := upload.State + ": not at headquarters"
+		if at := upload.PublishedAt; at != nil {
+			state = fmt.Sprintf("stored at headquarters %s%s", stamp(*at), later(x, *at))
+		}
+		printFate(t, parked.Upstream, publicationText(upload, state), &upload.Trouble, dir)
+	}
+}
+
 // withTargetSettings adds the target's rate limit and kind to the explanation of a delivery, if
 // the settings are known. config may be nil.
 func withTarget(a admin.Account, service *runner.Config) admin.Account {
-	if service != nil {
-		if t, err := service.Target(a.Target); err == nil {
-			return a.WithTarget(t.Rate, t.Describe().IsPull)
-		}
+	if service == nil {
+		return a
 	}
-	return a
+	target, err := service.Target(a.Target)
+	if err != nil {
+		return a
+	}
+	return a.WithTarget(target.Rate, target.Describe().IsPull)
 }
 
 // deliveryText describes the state of an event at one consumer.
@@ -207,7 +226,8 @@ func publicationText(p *admin.Publication, unparked string) string {
 // accountText returns the state of a delivery with its reason, and with advice if it is unfinished.
 func accountText(a admin.Account) string {
 	text := a.Describe(time.Now())
-	if advice := a.Advice(); advice != "" && (a.State.IsOpen() || a.State == delivery.Dead) {
+	isUnfinished := a.State.IsOpen() || a.State == delivery.Dead
+	if advice := a.Advice(); advice != "" && isUnfinished {
 		text += "; " + advice
 	}
 	return text
@@ -239,6 +259,6 @@ func printFate(t io.Writer, name, fate string, trouble *admin.Trouble, dir strin
 
 func printLinks(t io.Writer, what string, links []admin.Link) {
 	for _, l := range links {
-		fmt.Fprintf(t, "%s\t%s %s of %s/%s\n", what, human.Printable(l.EventID), human.Printable(l.Type), human.Printable(l.AggregateType), human.Printable(l.AggregateID))
+		fmt.Fprintf(t, "%s\t%s %s of %s\n", what, human.Printable(l.EventID), human.Printable(l.Type), formatAggregate(l.AggregateType, l.AggregateID))
 	}
 }

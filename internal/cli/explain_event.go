@@ -18,7 +18,7 @@ import (
 func printEvent(t io.Writer, e *document.Event) {
 	fmt.Fprintf(t, "event\t%s at position %d\n", human.Printable(e.EventID), e.Position)
 	fmt.Fprintf(t, "type\t%s, schema version %d\n", human.Printable(e.Type), e.SchemaVersion)
-	fmt.Fprintf(t, "aggregate\t%s/%s at version %d\n", human.Printable(e.AggregateType), human.Printable(e.AggregateID), e.AggregateVersion)
+	fmt.Fprintf(t, "aggregate\t%s at version %d\n", formatAggregate(e.AggregateType, e.AggregateID), e.AggregateVersion)
 	for _, name := range slices.Sorted(maps.Keys(e.Headers)) {
 		fmt.Fprintf(t, "header\t%s: %s\n", human.Printable(name), human.Printable(e.Headers[name]))
 	}
@@ -47,10 +47,14 @@ func printDetails(t io.Writer, a *admin.Attempt) {
 
 // attemptText describes an entry of an event's history on one line, with the whole response.
 func attemptText(a *admin.Attempt) string {
-	text, said := fmt.Sprintf("%s %d", a.Outcome, a.Attempt), strings.Join(strings.Fields(a.Error), " ")
-	switch reason, undone := strings.CutPrefix(said, parked.UndoneDiscardPrefix); {
-	case a.Outcome == "reset" && undone:
-		text, said = "discarded", reason+" (undone later)"
+	text := fmt.Sprintf("%s %d", a.Outcome, a.Attempt)
+	message := strings.Join(strings.Fields(a.Error), " ")
+
+	reason, isUndoneDiscard := strings.CutPrefix(message, parked.UndoneDiscardPrefix)
+	switch {
+	case a.Outcome == "reset" && isUndoneDiscard:
+		text = "discarded"
+		message = reason + " (undone later)"
 	case a.Outcome == "postponed":
 		text = "failed (not counted)"
 	case a.Outcome == "resent", a.Attempt == 0:
@@ -63,5 +67,5 @@ func attemptText(a *admin.Attempt) string {
 	if a.User != "" {
 		text += " by " + human.Printable(a.User)
 	}
-	return strings.TrimSuffix(text+": "+human.Printable(admin.WithStatus(a.Status, said)), ": ")
+	return strings.TrimSuffix(text+": "+human.Printable(admin.WithStatus(a.Status, message)), ": ")
 }

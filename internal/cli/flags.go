@@ -70,29 +70,37 @@ func addSettingFlags(app *kong.Application) {
 		if !ok {
 			continue
 		}
-		given := command.collected()
 		for _, s := range command.services() {
 			for _, r := range settings.Rows(s) {
-				if r.Flag == "" {
-					continue
-				}
-				f := findFlag(leaf, r.Flag)
-				if f == nil {
-					f = newFlag(r.Flag, r.Placeholder, strings.ReplaceAll(r.Description(), "`", ""), r.Type == settings.Bool, func(text string) {
-						if r.List {
-							given[r.Flag] = append(given[r.Flag], kong.SplitEscaped(text, ',')...)
-						} else {
-							given[r.Flag] = []string{text}
-						}
-					})
-					leaf.Flags = append(leaf.Flags, f)
-				}
-				if variable := r.Variable(s); variable != "" && !slices.Contains(f.Envs, variable) {
-					f.Envs = append(f.Envs, variable)
-					f.Help = f.Help + " ($" + variable + ")"
+				if r.Flag != "" {
+					addSettingFlag(leaf, s, r, command.collected())
 				}
 			}
 		}
+	}
+}
+
+// addSettingFlag adds the flag of one setting to a command, and names the service's variable in
+// its help. The flag stores what the user types in values.
+func addSettingFlag(command *kong.Node, service settings.Service, row *settings.Row, values map[string][]string) {
+	// The flag exists already if the command accepts the same setting of another service.
+	flag := findFlag(command, row.Flag)
+	if flag == nil {
+		help := strings.ReplaceAll(row.Description(), "`", "")
+		flag = newFlag(row.Flag, row.Placeholder, help, row.Type == settings.Bool, func(text string) {
+			if row.List {
+				values[row.Flag] = append(values[row.Flag], kong.SplitEscaped(text, ',')...)
+			} else {
+				values[row.Flag] = []string{text}
+			}
+		})
+		command.Flags = append(command.Flags, flag)
+	}
+
+	variable := row.Variable(service)
+	if variable != "" && !slices.Contains(flag.Envs, variable) {
+		flag.Envs = append(flag.Envs, variable)
+		flag.Help += " ($" + variable + ")"
 	}
 }
 
@@ -166,7 +174,8 @@ func limitVariables(app *kong.Application) {
 	for _, leaf := range app.Leaves(false) {
 		for _, f := range leaf.Flags {
 			if !keep[f.Name] {
-				f.Envs, f.Tag.Envs = nil, nil
+				f.Envs = nil
+				f.Tag.Envs = nil
 			}
 		}
 	}

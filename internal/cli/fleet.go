@@ -48,26 +48,29 @@ func (c *sitesListCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	return c.write(out.Out, d, func(w io.Writer) error {
-		sites := d.Sites
-		t := newList(w)
-		fmt.Fprint(t, "SITE\tLAST SEEN\tEVENTS\tLAG\tOLDEST\tSTATE\n")
-		for _, s := range sites {
-			oldest := oldestText(delivery.Backlog{LagEvents: s.LagEvents, LagSeconds: s.LagSeconds})
-			fmt.Fprintf(t, "%s\t%s\t%d\t%d\t%s\t%s\n", s.Name, lastSeen(&s), s.Events, s.LagEvents, oldest, s.State)
+	return c.write(out.Out, d, d.print)
+}
+
+// print writes the table of sites, followed by their notes and the rejected logins.
+func (d sitesDocument) print(w io.Writer) error {
+	t := newList(w)
+	fmt.Fprint(t, "SITE\tLAST SEEN\tEVENTS\tLAG\tOLDEST\tSTATE\n")
+	for _, site := range d.Sites {
+		oldest := oldestText(delivery.Backlog{LagEvents: site.LagEvents, LagSeconds: site.LagSeconds})
+		fmt.Fprintf(t, "%s\t%s\t%d\t%d\t%s\t%s\n", site.Name, lastSeen(&site), site.Events, site.LagEvents, oldest, site.State)
+	}
+	if err := t.Flush(); err != nil {
+		return err
+	}
+
+	separator := "\n" // Only the first note follows a blank line.
+	for _, site := range d.Sites {
+		for _, note := range site.Notes() {
+			fmt.Fprintf(w, "%s%s: %s\n", separator, site.Name, human.Printable(note))
+			separator = ""
 		}
-		if err := t.Flush(); err != nil {
-			return err
-		}
-		gap := "\n"
-		for _, s := range sites {
-			for _, note := range s.Notes() {
-				fmt.Fprintf(w, "%s%s: %s\n", gap, s.Name, human.Printable(note))
-				gap = ""
-			}
-		}
-		return printAccess(w, d.Access)
-	})
+	}
+	return printAccess(w, d.Access)
 }
 
 func lastSeen(s *headquarters.Site) string {
@@ -92,29 +95,35 @@ func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
 	if len(d.Sites) == 0 {
 		return fmt.Errorf("no such site: %s; `outlog sites list` shows them", c.Name)
 	}
-	s := &d.Sites[0]
-	return c.write(out.Out, s, func(w io.Writer) error {
-		fmt.Fprintf(w, "%s is %s, last seen %s, %s imported\n", s.Name, s.State, lastSeen(s), human.Count(s.Events, "event", "events"))
-		if !s.BlockedSince.IsZero() {
-			fmt.Fprintf(w, "blocked since %s\n", second(s.BlockedSince))
-		}
-		if s.Token != "" {
-			fmt.Fprintf(w, "its token is %s\n", s.Token)
-		}
-		if s.URL != "" {
-			fmt.Fprintf(w, "its address is %s\n", human.Printable(s.URL))
-		}
-		for _, note := range s.Notes() {
-			fmt.Fprintln(w, human.Printable(note))
-		}
 
-		for i := range s.Logs {
-			if err := printSiteLog(w, &s.Logs[i], len(s.Logs) > 1 && slices.ContainsFunc(s.Logs, func(l headquarters.Log) bool { return l.Diverged && l.LogID == s.Logs[i].LogID })); err != nil {
-				return err
-			}
+	site := &d.Sites[0]
+	return c.write(out.Out, site, func(w io.Writer) error { return printSite(w, site) })
+}
+
+func printSite(w io.Writer, s *headquarters.Site) error {
+	fmt.Fprintf(w, "%s is %s, last seen %s, %s imported\n", s.Name, s.State, lastSeen(s), human.Count(s.Events, "event", "events"))
+	if !s.BlockedSince.IsZero() {
+		fmt.Fprintf(w, "blocked since %s\n", second(s.BlockedSince))
+	}
+	if s.Token != "" {
+		fmt.Fprintf(w, "its token is %s\n", s.Token)
+	}
+	if s.URL != "" {
+		fmt.Fprintf(w, "its address is %s\n", human.Printable(s.URL))
+	}
+	for _, note := range s.Notes() {
+		fmt.Fprintln(w, human.Printable(note))
+	}
+
+	for i := range s.Logs {
+		hasDiverged := len(s.Logs) > 1 && slices.ContainsFunc(s.Logs, func(other headquarters.Log) bool {
+			return other.Diverged && other.LogID == s.Logs[i].LogID
+		})
+		if err := printSiteLog(w, &s.Logs[i], hasDiverged); err != nil {
+			return err
 		}
-		return nil
-	})
+	}
+	return nil
 }
 
 // printSiteLog prints one log of a site. hasDiverged is true if the log and a copy of it have
@@ -172,7 +181,8 @@ func (c *sitesDismissCmd) Run(ctx context.Context, out output) error {
 	if events > 0 {
 		missing = fmt.Sprintf("; missing events: %d", events)
 	}
-	return c.say(out.Out, map[string]any{"site": c.Name, "missing_events": events}, "dismissed the warnings about %s%s\n", c.Name, missing)
+	document := map[string]any{"site": c.Name, "missing_events": events}
+	return c.say(out.Out, document, "dismissed the warnings about %s%s\n", c.Name, missing)
 }
 
 type sitesSplitCmd struct {
@@ -198,7 +208,9 @@ func (c *sitesSplitCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	return c.say(out.Out, map[string]string{"site": c.As, "log": c.Log}, "the next events of log %s come in as %s\n", c.Log, c.As)
+
+	document := map[string]string{"site": c.As, "log": c.Log}
+	return c.say(out.Out, document, "the next events of log %s come in as %s\n", c.Log, c.As)
 }
 
 type sitesExportCmd struct {
@@ -259,14 +271,19 @@ func (d dataDir) orHeadquartersHere(ctx context.Context) dataDir {
 	}
 
 	files, _ := filepath.Glob(node.DatabasePath("*")) // Glob fails only for an invalid pattern.
-	files = slices.DeleteFunc(files, func(file string) bool {
-		owner, err := serviceclient.Owner(file)
-		return err != nil || owner == nil || !(dataDir{Dir: filepath.Dir(file)}).collects(ctx)
-	})
+	files = slices.DeleteFunc(files, func(file string) bool { return !isRunningHeadquarters(ctx, file) })
 	if len(files) == 1 {
 		d.Dir = filepath.Dir(files[0])
 	}
 	return d
+}
+
+func isRunningHeadquarters(ctx context.Context, database string) bool {
+	owner, err := serviceclient.Owner(database)
+	if err != nil {
+		return false
+	}
+	return owner != nil && dataDir{Dir: filepath.Dir(database)}.collects(ctx)
 }
 
 // isHeadquarters reports whether the directory has a readable log of a headquarters.
@@ -291,10 +308,11 @@ func (d dataDir) openHeadquarters(ctx context.Context) (*store.DB, error) {
 	}
 
 	collects, err := headquarters.IsHeadquarters(ctx, private.Reader(db))
-	if err == nil && !collects {
-		err = fmt.Errorf("%s is not a headquarters: `outlog run --collect` has never run there; name its directory with --dir", d.Dir)
-	}
 	if err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
+	if !collects {
+		err = fmt.Errorf("%s is not a headquarters: `outlog run --collect` has never run there; name its directory with --dir", d.Dir)
 		return nil, errors.Join(err, db.Close())
 	}
 	return db, nil
@@ -315,8 +333,17 @@ func (d dataDir) sites(ctx context.Context, name string, warnings io.Writer) (si
 		return sitesDocument{}, err
 	}
 	sites, err := headquarters.Sites(ctx, private.Reader(db), name, db.Now())
-	if owner, unknown := serviceclient.Owner(d.log().Database()); len(sites) > 0 && unknown == nil && owner == nil {
+	if len(sites) > 0 && d.isKnownToBeStopped() {
 		fmt.Fprintln(warnings, "outlog: headquarters is not running, so events wait at the sites and this is what it last heard from them")
 	}
-	return sitesDocument{append([]headquarters.Site{}, sites...), access}, err
+	return sitesDocument{Sites: nonNil(sites), Access: access}, err
+}
+
+// isKnownToBeStopped reports whether no process owns the log. It is false if the check fails.
+func (d dataDir) isKnownToBeStopped() bool {
+	owner, err := serviceclient.Owner(d.log().Database())
+	if err != nil {
+		return false
+	}
+	return owner == nil
 }

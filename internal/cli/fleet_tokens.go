@@ -63,7 +63,8 @@ func (c *sitesAddCmd) Run(ctx context.Context, out output) error {
 	if len(before) == 1 && before[0].Overlap {
 		fmt.Fprintln(out.Err, "outlog: the unused token of the last --overlap no longer works")
 	}
-	return c.say(out.Out, tokenDocument{t.Site, t.URL, t.Pin != "", t.Reveal()}, "%s\n", t.Reveal())
+	document := tokenDocument{Site: t.Site, URL: t.URL, Pinned: t.Pin != "", Token: t.Reveal()}
+	return c.say(out.Out, document, "%s\n", t.Reveal())
 }
 
 type sitesRevokeCmd struct {
@@ -87,7 +88,9 @@ func (c *sitesRevokeCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	return c.say(out.Out, map[string]string{"site": c.Name, "token": headquarters.Revoked}, "revoked the token of %s; the events that it has sent stay\n", c.Name)
+
+	document := map[string]string{"site": c.Name, "token": headquarters.Revoked}
+	return c.say(out.Out, document, "revoked the token of %s; the events that it has sent stay\n", c.Name)
 }
 
 type sitesConfirmCmd struct {

@@ -26,7 +26,8 @@ func flushService(ctx context.Context, line *kong.Context, load func() (*runner.
 	if !slices.Contains(readDeliveries, name) || isPluginCall(line.Args) {
 		return
 	}
-	serviceclient.Flush(ctx, locate.Log(dirOf(line)).Database(), func() string {
+
+	findToken := func() string {
 		if flag := findFlag(line.Selected(), "token"); flag != nil {
 			return flag.Target.String()
 		}
@@ -34,5 +35,6 @@ func flushService(ctx context.Context, line *kong.Context, load func() (*runner.
 			return c.Access.Token
 		}
 		return ""
-	})
+	}
+	serviceclient.Flush(ctx, locate.Log(dirOf(line)).Database(), findToken)
 }

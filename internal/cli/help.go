@@ -60,7 +60,9 @@ func hideSettings(command *kong.Node) (n int) {
 
 	for _, s := range with.services() {
 		for _, r := range settings.Rows(s) {
-			if f := findFlag(command, r.Flag); f != nil && !f.Hidden && !slices.Contains(mainSettings[command.Name], r.Flag) {
+			f := findFlag(command, r.Flag)
+			isMain := slices.Contains(mainSettings[command.Name], r.Flag)
+			if f != nil && !f.Hidden && !isMain {
 				f.Hidden = true
 				n++
 			}
@@ -73,7 +75,9 @@ func hideSettings(command *kong.Node) (n int) {
 func printCommands(w io.Writer, app *kong.Application, all bool) error {
 	var text strings.Builder
 	fmt.Fprintf(&text, "Usage: outlog <command>\n%s\n", app.Help)
-	group, width := "", 11
+
+	group := ""
+	width := 11
 	if all {
 		width = 15
 	}

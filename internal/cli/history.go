@@ -22,7 +22,7 @@ type historyCmd struct {
 // Validate refuses invalid history flags.
 func (c *historyCmd) Validate() error {
 	if c.Limit < 0 {
-		return errors.New("--limit is not negative")
+		return errors.New("--limit must not be negative")
 	}
 	return nil
 }
@@ -53,8 +53,12 @@ func printHistory(w io.Writer, list []health.HistoryEntry) error {
 	for _, h := range list {
 		h.Kind = todaysWord(h.Kind)
 		if h.Kind == "trouble" || h.Kind == "recovered" {
-			part, _, _ := strings.Cut(h.Detail, ": ") // entries of earlier formats have no incident
-			h.Detail = health.ShortenConsumerPrefix(cmp.Or(h.Incident, &health.Key{Component: part}).Component, h.Detail)
+			// Entries from earlier releases have no incident, but their detail begins with the component.
+			part, _, _ := strings.Cut(h.Detail, ": ")
+			if h.Incident != nil {
+				part = h.Incident.Component
+			}
+			h.Detail = health.ShortenConsumerPrefix(part, h.Detail)
 		}
 		if h.Events > 0 {
 			h.Kind += fmt.Sprint(" ", h.Events)

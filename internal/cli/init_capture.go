@@ -52,7 +52,14 @@ func writeCandidate(b *strings.Builder, t capture.Candidate) {
 		fmt.Fprintf(b, "  # %s cannot be captured: it %s\n", name, human.Printable(t.Problem))
 		return
 	}
-	off, note := "# ", human.Number(t.Rows)+map[bool]string{true: " row", false: " rows"}[t.Rows == 1]
+
+	note := human.Number(t.Rows) + " rows"
+	if t.Rows == 1 {
+		note = "1 row"
+	}
+
+	// Each case except the default is a reason to comment out the whole table.
+	off := "# "
 	secret := func(column string) bool { return slices.Contains(t.SecretColumns, column) }
 	switch {
 	case slices.ContainsFunc(t.Key, secret):
@@ -92,8 +99,10 @@ func writeCandidate(b *strings.Builder, t capture.Candidate) {
 // plainText matches what YAML reads as the same text without quotes.
 var plainText = regexp.MustCompile(`^[A-Za-z_/][\w./-]*$`)
 
+// quoteYAML puts quotes around a string if YAML would otherwise misread it.
 func yamlText(s string) string {
-	if plainText.MatchString(s) && !slices.Contains([]string{"null", "true", "false", "yes", "no", "on", "off"}, strings.ToLower(s)) {
+	isKeyword := slices.Contains([]string{"null", "true", "false", "yes", "no", "on", "off"}, strings.ToLower(s))
+	if plainText.MatchString(s) && !isKeyword {
 		return s
 	}
 	return strconv.Quote(s) // YAML supports all of Go's escapes.

@@ -32,10 +32,13 @@ func (c *intakeListCmd) Run(ctx context.Context, out output, service *runner.Con
 		return err
 	}
 	defer db.Close()
-	held := []intake.HeldRow{}
-	if takes, err := intake.Exists(ctx, private.Reader(db)); err != nil {
+
+	hasIntake, err := intake.Exists(ctx, private.Reader(db))
+	if err != nil {
 		return err
-	} else if takes {
+	}
+	held := []intake.HeldRow{}
+	if hasIntake {
 		if held, err = intake.ListHeld(ctx, db, 0); err != nil {
 			return err
 		}
@@ -44,8 +47,9 @@ func (c *intakeListCmd) Run(ctx context.Context, out output, service *runner.Con
 	return c.write(out.Out, heldDocument{held}, func(w io.Writer) error {
 		t := newTable(w)
 		for _, h := range held {
-			fmt.Fprintf(t, "%s\t%s\t%s/%s\trow %d of %s\t%d waiting\t%s\n", h.EventID, h.State,
-				human.Printable(h.AggregateType), human.Printable(h.AggregateID), h.Number, human.Printable(hideVariables(service, h.Source)), h.Waiting, human.Printable(h.Reason))
+			fmt.Fprintf(t, "%s\t%s\t%s\trow %d of %s\t%d waiting\t%s\n",
+				h.EventID, h.State, formatAggregate(h.AggregateType, h.AggregateID),
+				h.Number, human.Printable(hideVariables(service, h.Source)), h.Waiting, human.Printable(h.Reason))
 		}
 		return t.Flush()
 	})
@@ -64,7 +68,8 @@ type oneOrAll struct {
 
 // Validate refuses an ambiguous selection.
 func (o *oneOrAll) Validate() error {
-	if (o.EventID == "") != o.All {
+	hasID := o.EventID != ""
+	if hasID == o.All {
 		return errors.New("give either an event id or --all")
 	}
 	return nil
@@ -99,11 +104,16 @@ func (d dataDir) decide(ctx context.Context, out output, f jsonFlag, eventID, ve
 		return err
 	}
 	defer db.Close()
-	takes, err := intake.Exists(ctx, private.Reader(db))
+
+	hasIntake, err := intake.Exists(ctx, private.Reader(db))
+	if err != nil {
+		return err
+	}
+
 	var n int64
-	if takes {
+	if hasIntake {
 		n, err = do(db)
-	} else if err == nil && eventID != "" {
+	} else if eventID != "" {
 		err = intake.ErrNotHeld
 	}
 	if errors.Is(err, intake.ErrNotHeld) {

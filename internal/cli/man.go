@@ -27,7 +27,8 @@ func (c *manCmd) Run(ctx context.Context, out output) error {
 
 	pages := map[string]func(io.Writer){"outlog": func(w io.Writer) { manOverview(w, app.Model) }}
 	for _, leaf := range app.Model.Leaves(true) {
-		pages["outlog-"+strings.ReplaceAll(commandOf(leaf), " ", "-")] = func(w io.Writer) { manPage(w, leaf) }
+		name := "outlog-" + strings.ReplaceAll(commandOf(leaf), " ", "-")
+		pages[name] = func(w io.Writer) { manPage(w, leaf) }
 	}
 
 	for name, write := range pages {
@@ -47,7 +48,11 @@ func (c *manCmd) Run(ctx context.Context, out output) error {
 }
 
 func manOverview(w io.Writer, app *kong.Application) {
-	fmt.Fprintf(w, ".SH NAME\noutlog \\- a transactional outbox in one process\n.SH SYNOPSIS\n.B outlog\n.I command\n.SH DESCRIPTION\n%s\n.SH COMMANDS\n", roff(app.Help))
+	fmt.Fprint(w, ".SH NAME\noutlog \\- a transactional outbox in one process\n")
+	fmt.Fprint(w, ".SH SYNOPSIS\n.B outlog\n.I command\n")
+	fmt.Fprintf(w, ".SH DESCRIPTION\n%s\n", roff(app.Help))
+
+	fmt.Fprint(w, ".SH COMMANDS\n")
 	for _, leaf := range app.Leaves(true) {
 		fmt.Fprintf(w, ".TP\n.B %s\n%s\n", roff(commandOf(leaf)), roff(leaf.Help))
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"outlog/internal/base/human"
 	"outlog/internal/cli/terminal"
 )
 
@@ -83,6 +84,19 @@ func stamp(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000Z
 
 // formatTime formats a time in UTC, with whole seconds.
 func second(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+
+// formatSeconds formats a number of seconds as a duration for people.
+func formatSeconds(seconds float64) string {
+	return human.Duration(time.Duration(seconds * float64(time.Second)))
+}
+
+// formatAggregate returns TYPE/ID, with unprintable characters escaped.
+func formatAggregate(aggregateType, id string) string {
+	return human.Printable(aggregateType) + "/" + human.Printable(id)
+}
+
+// nonNil returns a copy of a list that JSON encodes as [], and not as null, if it is empty.
+func nonNil[T any](list []T) []T { return append([]T{}, list...) }
 
 // formatRate formats a number per second, with decimals only if it is below 10.
 func rateText(rate float64) string {

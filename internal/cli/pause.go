@@ -42,7 +42,13 @@ func (c *pauseCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	storeStakes(ctx, db, out)
-	return c.say(out.Out, pausedDocument{c.Name, true, changed, 0}, "%s %s\n", c.Name, map[bool]string{true: "paused", false: "was paused already"}[changed])
+
+	result := "was paused already"
+	if changed {
+		result = "paused"
+	}
+	document := pausedDocument{Consumer: c.Name, Paused: true, Changed: changed}
+	return c.say(out.Out, document, "%s %s\n", c.Name, result)
 }
 
 // Run resumes a target, and makes its retries due.
@@ -58,22 +64,42 @@ func (c *resumeCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	storeStakes(ctx, db, out)
-	if dead, err := admin.ListDead(ctx, db, c.Name, 1); err == nil && len(dead) > 0 {
+
+	if hasDeadEvents(ctx, db, c.Name) {
 		defer out.note(c.Dir, fmt.Sprintf("%s has dead events, which a resume does not send; `outlog retry --target %s` does", human.Printable(c.Name), human.ShellQuote(c.Name)))
 	}
-	what := map[bool]string{true: "resumed", false: "was not paused"}[changed]
+
+	what := "was not paused"
+	if changed {
+		what = "resumed"
+	}
 	if retried > 0 {
 		what += "; " + human.Count(int64(retried), "event is", "events are") + " retried now"
 	} else if !changed {
 		what += ", and no event is waiting for a retry"
 	}
-	return c.say(out.Out, pausedDocument{c.Name, false, changed, retried}, "%s %s\n", c.Name, what)
+	document := pausedDocument{Consumer: c.Name, Changed: changed, Retried: retried}
+	return c.say(out.Out, document, "%s %s\n", c.Name, what)
+}
+
+// hasDeadEvents reports whether a target has any dead letter. It ignores errors, because the
+// result only adds a note.
+func hasDeadEvents(ctx context.Context, db *store.DB, target string) bool {
+	letters, err := admin.ListDead(ctx, db, target, 1)
+	if err != nil {
+		return false
+	}
+	return len(letters) > 0
 }
 
 // saveRecoveryPreconditions records the paused targets in a file outside the log, where
 // `on_damage: recover` finds them. A running service does that too, but it may be killed first.
 func storeStakes(ctx context.Context, db *store.DB, out output) {
-	if err := runner.StoreStakes(ctx, db); err != nil && !serviceclient.Running(db.Path()) {
+	err := runner.StoreStakes(ctx, db)
+	if err == nil {
+		return
+	}
+	if !serviceclient.Running(db.Path()) {
 		fmt.Fprintln(out.Err, "warning: `on_damage: recover` will not know of this change before the next start:", human.Printable(err.Error()))
 	}
 }

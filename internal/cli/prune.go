@@ -103,17 +103,19 @@ func (c *pruneCmd) prune(ctx context.Context, out output) error {
 			return err
 		}
 	}
-	bar, pruned := newSpinner(out.Err, "pruning"), 0
+
+	bar := newSpinner(out.Err, "pruning")
+	pruned := 0
 	o.Progress = func(events int) {
 		pruned += events
 		bar.Describe(human.Count(int64(pruned), "event", "events") + " pruned")
 	}
 	r, err := retention.Prune(ctx, db, log, o)
 	bar.Finish()
-	if err != nil && r.Events > 0 {
-		err = fmt.Errorf("%w; it has pruned %s through position %d, and the same command continues from there", err, human.Count(r.Events, "event", "events"), r.Through)
-	}
 	if err != nil {
+		if r.Events > 0 {
+			return fmt.Errorf("%w; it has pruned %s through position %d, and the same command continues from there", err, human.Count(r.Events, "event", "events"), r.Through)
+		}
 		return err
 	}
 
@@ -147,7 +149,8 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, s admin.Sta
 		fmt.Fprintf(t, "archived\t%s\n", f)
 	}
 	if r.Kept > 0 {
-		fmt.Fprintf(t, "kept\t%s\n", inDir(human.Count(r.Kept, "event that is undelivered or follows", "events that are undelivered or follow")+" an undelivered one; `outlog deliveries` lists the failed ones", dir))
+		count := human.Count(r.Kept, "event that is undelivered or follows", "events that are undelivered or follow")
+		fmt.Fprintf(t, "kept\t%s\n", inDir(count+" an undelivered one; `outlog deliveries` lists the failed ones", dir))
 	}
 	for _, h := range r.Holders {
 		fmt.Fprintf(t, "held\t%s\n", heldText(h, s, dir, prog))
@@ -178,7 +181,8 @@ func heldText(h outbox.Holder, s admin.Status, dir string, prog program.Program)
 
 // pruneBlockerText says why events cannot be pruned, and what to do about it.
 func pruneBlockerText(h outbox.Holder, dir string, prog program.Program) string {
-	text, name := human.Printable(h.String()), human.ShellQuote(h.Name)
+	text := human.Printable(h.String())
+	name := human.ShellQuote(h.Name)
 	switch h.Kind {
 	case "consumer":
 		text += "; " + prog.IdleAdvice(h.Name)

@@ -30,22 +30,24 @@ type reconcileDocument struct {
 // only prints the plan. It fails if an operator must decide.
 func (c *reconcileCmd) Run(ctx context.Context, out output) error {
 	var p relay.Plan
-	bar := newSpinner(out.Err, "reconciling the stream with the log")
-	err := onStream(ctx, c.dataDir, c.NATS.onlyServer(), c.Token, func(n *node.Node) (err error) {
+	locally := func(n *node.Node) (err error) {
 		p, err = serviceclient.Reconcile(ctx, n, c.DryRun)
 		return err
-	}, func(peer serviceclient.Peer) (err error) {
+	}
+	remotely := func(peer serviceclient.Peer) (err error) {
 		p, err = peer.Reconcile(ctx, c.DryRun)
 		return err
-	})
+	}
+
+	bar := newSpinner(out.Err, "reconciling the stream with the log")
+	err := onStream(ctx, c.dataDir, c.NATS.onlyServer(), c.Token, locally, remotely)
 	bar.Finish()
 	if err != nil {
 		return fmt.Errorf("reconcile the stream with the log: %w", err)
 	}
 
-	d := reconcileDocument{p, p.String(), c.DryRun || p.Refused}
-	err = c.write(out.Out, d, d.print)
-	if err != nil {
+	d := reconcileDocument{Plan: p, Words: p.String(), DryRun: c.DryRun || p.Refused}
+	if err := c.write(out.Out, d, d.print); err != nil {
 		return err
 	}
 	if p.Refused {
@@ -61,6 +63,11 @@ func (d reconcileDocument) print(w io.Writer) error {
 	if d.Reason != "" {
 		fmt.Fprintf(t, "because\t%s\n", human.Printable(d.Reason))
 	}
-	fmt.Fprintf(t, "%s\t%s\n", map[bool]string{true: "to do", false: "done"}[d.DryRun], human.Printable(d.Words))
+
+	label := "done"
+	if d.DryRun {
+		label = "to do"
+	}
+	fmt.Fprintf(t, "%s\t%s\n", label, human.Printable(d.Words))
 	return t.Flush()
 }

@@ -92,7 +92,8 @@ func (c *recoverCmd) Run(ctx context.Context, out output, service *runner.Config
 	}
 
 	aside = hideVariables(service, aside)
-	return c.say(out.Out, recoveredDocument{why, aside, c.From}, "The damaged log is now %s, and the signing secrets are kept.\n%s\n", human.Printable(aside), nextStart)
+	document := recoveredDocument{Damage: why, OldLog: aside, From: c.From}
+	return c.say(out.Out, document, "The damaged log is now %s, and the signing secrets are kept.\n%s\n", human.Printable(aside), nextStart)
 }
 
 const nextStart = "An outlog that waits continues by itself. Otherwise start it as usual; it needs no --from."
@@ -178,7 +179,8 @@ func (c *recoverCmd) mayOwn() error {
 // which a service does if it runs an application (`outlog run -- COMMAND`).
 func (c *recoverCmd) owning(ctx context.Context, out output, f func(*platform.Lock) error) error {
 	database := c.log().Database()
-	defer platform.RequestRelease(database)()
+	withdrawRequest := platform.RequestRelease(database)
+	defer withdrawRequest()
 
 	waiting, cancel := context.WithTimeout(ctx, releaseTime)
 	defer cancel()
@@ -208,7 +210,8 @@ func (c *recoverCmd) examine(ctx context.Context, out output) (found, err error)
 	if whole, ok := errors.AsType[*runner.DamagedError](err); ok {
 		return whole.Found, nil
 	}
-	if errors.Is(err, store.ErrForeign) || !platform.Exists(c.log().Database()) { // it has never been a log
+	wasNeverALog := errors.Is(err, store.ErrForeign) || !platform.Exists(c.log().Database())
+	if wasNeverALog {
 		return nil, err
 	}
 	if found := health.AsDamage(err); found != nil {
@@ -242,12 +245,19 @@ func (c *recoverCmd) examine(ctx context.Context, out output) (found, err error)
 func (c *recoverCmd) holdsMore(ctx context.Context, service *runner.Config, stakes *runner.Stakes) string {
 	dir := c.folder()
 	more, err := c.moreThanEvents(ctx)
-	switch {
-	case more != "":
+	if more != "" {
 		return more
-	case dir == "" || (err != nil && !runner.HasRunIn(dir)):
+	}
+
+	isUnreadable := err != nil
+	mayBelongToOtherProgram := dir == "" || (isUnreadable && !runner.HasRunIn(dir))
+	if mayBelongToOtherProgram {
 		return holdsOwnData
-	case stakes != nil && stakes.Headquarters, service != nil && (service.Collects || service.Hub != ""):
+	}
+
+	wasHeadquarters := stakes != nil && stakes.Headquarters
+	isHeadquarters := service != nil && (service.Collects || service.Hub != "")
+	if wasHeadquarters || isHeadquarters {
 		return holdsSites
 	}
 	return ""

@@ -45,14 +45,16 @@ func (c *reloadCmd) Run(ctx context.Context, out output) error {
 		out.note(c.Dir, "warning: "+human.Printable(warning))
 	}
 	text := "the configuration was reloaded"
-	for _, list := range []struct {
-		verb    string
-		targets []string
-	}{{"added", result.Added}, {"changed", result.Changed}, {"removed", result.Removed}, {"unchanged", result.Unchanged}} {
-		if len(list.targets) > 0 {
-			text += "\n" + list.verb + ": " + human.Printable(strings.Join(list.targets, ", "))
+	addLine := func(label string, targets []string) {
+		if len(targets) > 0 {
+			text += "\n" + label + ": " + human.Printable(strings.Join(targets, ", "))
 		}
 	}
+	addLine("added", result.Added)
+	addLine("changed", result.Changed)
+	addLine("removed", result.Removed)
+	addLine("unchanged", result.Unchanged)
+
 	_, err = fmt.Fprintln(out.Out, text)
 	return err
 }

@@ -26,8 +26,12 @@ type resendCmd struct {
 
 // Validate requires either an event or a period.
 func (c *resendCmd) Validate() error {
-	switch since, until := time.Time(c.Since), time.Time(c.Until); {
-	case (c.EventID == "") == since.IsZero(), c.EventID != "" && !until.IsZero():
+	since, until := time.Time(c.Since), time.Time(c.Until)
+	selectsEvent := c.EventID != "" && since.IsZero() && until.IsZero()
+	selectsPeriod := c.EventID == "" && !since.IsZero()
+
+	switch {
+	case !selectsEvent && !selectsPeriod:
 		return errors.New("give --target NAME, and either the id of one event or a period with --since")
 	case !until.IsZero() && until.Before(since):
 		return errors.New("--until is earlier than --since; for the time from two hours ago to one hour ago, write --since 2h --until 1h")
@@ -78,9 +82,11 @@ func (c *resendCmd) one(ctx context.Context, db *store.DB, out output) error {
 	if errors.Is(err, outbox.ErrNotFound) && strings.Contains(c.EventID, "/") {
 		return errNoAggregate(c.EventID)
 	}
+
 	n := 0
 	if done {
-		n, err = 1, noteIdleTargets(ctx, db, out, c.Dir, c.Target)
+		n = 1
+		err = noteIdleTargets(ctx, db, out, c.Dir, c.Target)
 	} else if err == nil {
 		err = noteWhyUnchanged(ctx, db, out, c.Dir, admin.Selector{EventID: id, Consumer: c.Target})
 	}

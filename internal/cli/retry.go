@@ -45,11 +45,11 @@ func (c *retryCmd) run(ctx context.Context, out output, verb string) error {
 	if err != nil {
 		return err
 	}
+
 	if n > 0 {
-		err = noteIdleTargets(ctx, db, out, c.Dir, string(c.Target))
-	}
-	if err != nil {
-		return err
+		if err := noteIdleTargets(ctx, db, out, c.Dir, string(c.Target)); err != nil {
+			return err
+		}
 	}
 	return c.say(out.Out, map[string]int{verb: n}, "%d %s\n", n, verb)
 }

@@ -57,7 +57,8 @@ func (e needsPerson) Unwrap() error { return e.error }
 // configuration.
 func (c *runCmd) Run(ctx context.Context, out output) error {
 	err := c.serve(ctx, out)
-	if c.Supervised && (len(settings.Errors(err)) > 0 || errors.As(err, new(*intake.FromError))) {
+	needsOperator := len(settings.Errors(err)) > 0 || errors.As(err, new(*intake.FromError))
+	if c.Supervised && needsOperator {
 		return needsPerson{err}
 	}
 	return err
@@ -70,17 +71,24 @@ func (c *runCmd) serve(ctx context.Context, out output) error {
 	reloads := make(chan os.Signal, 1)
 	signal.Notify(reloads, syscall.SIGHUP)
 	defer signal.Stop(reloads)
-	defer process.ReleaseIdleMemory()()
-	var guard runner.Guard
+	stopReleasingMemory := process.ReleaseIdleMemory()
+	defer stopReleasingMemory()
+
 	config, err := c.read()
-	for err == nil {
-		err = c.start(ctx, config, &guard, reloads, out)
+	if err != nil {
+		return err
+	}
+
+	var guard runner.Guard
+	for {
+		err := c.start(ctx, config, &guard, reloads, out)
 		if !errors.As(err, new(startAgain)) {
 			return err
 		}
-		config, err = config.ReadAgain(c.read)
+		if config, err = config.ReadAgain(c.read); err != nil {
+			return err
+		}
 	}
-	return err
 }
 
 // restartError marks an error after which the service starts again in the same process.
@@ -103,13 +111,22 @@ func (c *runCmd) start(ctx context.Context, config *runner.Config, guard *runner
 
 	return asService(ctx, out, config.Config, func(p environment) error {
 		log := p.logger.With(component, "run")
-		o := runner.Options{Once: c.Once, Guard: guard, Logger: p.logger, TracerProvider: p.traces, Reloads: reloads, Read: func() (*runner.Config, error) {
+		reload := func() (*runner.Config, error) {
 			next, err := c.read()
-			if err == nil {
-				p.use(next.Config)
+			if err != nil {
+				return nil, err
 			}
-			return next, err
-		}}
+			p.use(next.Config)
+			return next, nil
+		}
+		o := runner.Options{
+			Once:           c.Once,
+			Guard:          guard,
+			Logger:         p.logger,
+			TracerProvider: p.traces,
+			Reloads:        reloads,
+			Read:           reload,
+		}
 		if process.IsWatched(out.Err, config.Config) {
 			feed := process.NewFeed(p.logger)
 			defer feed.Flush()
@@ -164,7 +181,8 @@ func applicationStatus(err error) error {
 // explainWait returns the message for an error that keeps the service from starting while its
 // application runs.
 func explainWait(c *runner.Config, err error) string {
-	return errorLine(context.Background(), redact(c.Config, adviseIfBusy(err, "the waiting outlog takes over when that process exits")))
+	err = adviseIfBusy(err, "the waiting outlog takes over when that process exits")
+	return errorLine(context.Background(), redact(c.Config, err))
 }
 
 // runWith opens the log, runs the service or makes one pass, and closes the log.
@@ -189,7 +207,7 @@ func (c *runCmd) runWith(ctx context.Context, config *runner.Config, o runner.Op
 		if !ok {
 			return exitError(exitFailed)
 		}
-		return err
+		return nil
 	}
 
 	if c.Print {
@@ -224,7 +242,11 @@ func runAndPrint(ctx context.Context, r *runner.Runner, dir string, p environmen
 		}
 		// Nothing waits for this goroutine, because a full pipe must not block the shutdown.
 		go func() {
-			if err := events.Run(printing, out); err != nil && printing.Err() == nil {
+			err := events.Run(printing, out)
+			if printing.Err() != nil {
+				return // The service is stopping.
+			}
+			if err != nil {
 				p.logger.Warn("events are no longer printed", component, "run", "error", err)
 			}
 		}()

@@ -83,6 +83,20 @@ func printReport(w io.Writer, r check.Report) error {
 	fmt.Fprintf(w, "%s %s be used; the log is in %s\n\n", cmp.Or(r.File, "These settings"), verdict, r.Dir)
 
 	t := newTable(w)
+	printCheckedSources(t, r)
+	printCheckedTargets(t, r)
+	if err := t.Flush(); err != nil {
+		return err
+	}
+
+	for _, warning := range r.Warnings {
+		fmt.Fprintf(w, "\nwarning: %s\n", human.Printable(warning))
+	}
+	return nil
+}
+
+// printCheckedSources prints the application's files and the captured tables.
+func printCheckedSources(t io.Writer, r check.Report) {
 	tenants := 0
 	for _, s := range r.Sources {
 		if s.Tenant != "" {
@@ -104,6 +118,10 @@ func printReport(w io.Writer, r check.Report) error {
 			fmt.Fprintf(t, "\t\t%s\n", human.Printable(advice))
 		}
 	}
+}
+
+// printCheckedTargets prints where events go, and the targets that are no longer configured.
+func printCheckedTargets(t io.Writer, r check.Report) {
 	for _, target := range r.Targets {
 		types := "all types"
 		if len(target.Types) > 0 {
@@ -134,13 +152,6 @@ func printReport(w io.Writer, r check.Report) error {
 		}
 		fmt.Fprintf(t, "\t%s\tis no longer in the file, but events are still kept for it; `outlog targets remove %s` releases them\n", human.Printable(name), human.ShellQuote(name))
 	}
-	if err := t.Flush(); err != nil {
-		return err
-	}
-	for _, warning := range r.Warnings {
-		fmt.Fprintf(w, "\nwarning: %s\n", human.Printable(warning))
-	}
-	return nil
 }
 
 // dryRunText says how many recent events pass a target's filter `when`.

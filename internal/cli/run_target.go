@@ -64,22 +64,17 @@ func (c *secretCmd) find(out output) (s webhook.Secret, err error) {
 		warnOfOtherSecret(out, dir, c.Target)
 		return webhook.GeneratedSecret(dir, c.Target)
 	}
-	var dir string
-	if c.DB != "" {
-		if _, err := os.Stat(c.DB); err != nil && !locate.IsLog(appfile.Dir(c.DB)) {
-			return s, fmt.Errorf("%w; --db names the application's SQLite file", err)
-		}
-		dir = appfile.Dir(c.DB)
-	} else if c.Dir != "" {
-		dir = cmp.Or(locate.Log(c.Dir).Options().Dir, appfile.Dir(c.Dir))
+
+	dir, err := c.explicitDir()
+	if err != nil {
+		return s, err
 	}
 	flags := &runFlags{configFile: c.configFile}
 	if dir != "" {
-		if in, _ := locate.Find(locate.Request{Purpose: locate.Operate, Flags: map[string][]string{"dir": {dir}}}); c.File == "" {
-			flags.File = in.File
-		}
-		if flags.File == "" { // only a file can set a secret
-			return made(dir)
+		input, _ := locate.Find(locate.Request{Purpose: locate.Operate, Flags: map[string][]string{"dir": {dir}}})
+		flags.File = cmp.Or(c.File, input.File)
+		if flags.File == "" {
+			return made(dir) // Only outlog.yaml can configure a secret.
 		}
 		flags.collected()["dir"] = []string{dir}
 	}
@@ -93,11 +88,12 @@ func (c *secretCmd) find(out output) (s webhook.Secret, err error) {
 	}
 
 	t, err := config.Target(c.Target)
-	mayBeFromFlag := dir != "" && c.Target == "webhook"
-	if err != nil && (c.Target == notify.RecipientKey || mayBeFromFlag) { // a flag may have added it
-		return made(config.Dir)
-	}
 	if err != nil {
+		// The service may have got the receiver from --notify or --webhook.
+		mayBeFromFlag := c.Target == notify.RecipientKey || (dir != "" && c.Target == "webhook")
+		if mayBeFromFlag {
+			return made(config.Dir)
+		}
 		return s, err
 	}
 
@@ -109,6 +105,25 @@ func (c *secretCmd) find(out output) (s webhook.Secret, err error) {
 		return made(config.Dir)
 	}
 	return webhook.ParseSecret(hook.Secrets[0])
+}
+
+// explicitDir returns the data directory that --db or --dir selects, or "" if neither is given.
+func (c *secretCmd) explicitDir() (string, error) {
+	if c.DB == "" && c.Dir == "" {
+		return "", nil
+	}
+	if c.DB == "" {
+		return cmp.Or(locate.Log(c.Dir).Options().Dir, appfile.Dir(c.Dir)), nil
+	}
+
+	dir := appfile.Dir(c.DB)
+	if locate.IsLog(dir) {
+		return dir, nil
+	}
+	if _, err := os.Stat(c.DB); err != nil {
+		return "", fmt.Errorf("%w; --db names the application's SQLite file", err)
+	}
+	return dir, nil
 }
 
 // sendTestCmd sends a test event to a target, without storing it in the log.
@@ -153,37 +168,46 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 		Answer:  r.Response,
 	}
 	if err := r.Err(); err != nil {
-		d.OK, d.Error = false, err.Error()
+		d.OK = false
+		d.Error = err.Error()
 	}
-	err = c.write(out.Out, d, func(w io.Writer) error {
-		outcome := d.Status
-		if r.Verdict == dispatch.Delivered {
-			outcome = strings.TrimSuffix("accepted, "+outcome, ", ")
-		}
-		text := fmt.Sprintf("%s: %s (%s)\n", d.Target, outcome, d.Took)
-		label := "sent"
-		if r.Verdict == dispatch.Outage { // the receiver has probably not seen it
-			label = "body"
-		}
-		for _, part := range [][2]string{{"request", d.Request}, {label, d.Sent}, {"response", d.Answer}} {
-			if part[1] != "" {
-				text += part[0] + ": " + strings.TrimRight(part[1], "\n") + "\n"
-			}
-		}
-		for line := range strings.Lines(text) {
-			if _, err := fmt.Fprintln(w, human.Printable(strings.TrimRight(line, "\r\n"))); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
+
+	err = c.write(out.Out, d, func(w io.Writer) error { return d.print(w, r.Verdict) })
 	if err != nil {
 		return err
 	}
 	if !d.OK {
 		return errReported
 	}
-	return err
+	return nil
+}
+
+func (d sendTestDocument) print(w io.Writer, verdict dispatch.Verdict) error {
+	outcome := d.Status
+	if verdict == dispatch.Delivered {
+		outcome = strings.TrimSuffix("accepted, "+outcome, ", ")
+	}
+	bodyLabel := "sent"
+	if verdict == dispatch.Outage {
+		bodyLabel = "body" // The request has probably not reached the receiver.
+	}
+
+	text := fmt.Sprintf("%s: %s (%s)\n", d.Target, outcome, d.Took)
+	addPart := func(label, value string) {
+		if value != "" {
+			text += label + ": " + strings.TrimRight(value, "\n") + "\n"
+		}
+	}
+	addPart("request", d.Request)
+	addPart(bodyLabel, d.Sent)
+	addPart("response", d.Answer)
+
+	for line := range strings.Lines(text) {
+		if _, err := fmt.Fprintln(w, human.Printable(strings.TrimRight(line, "\r\n"))); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // loadSettings returns the settings. It tolerates missing secrets, except those of the tested
@@ -203,8 +227,10 @@ func (c *sendTestCmd) readSettings() (*runner.Config, error) {
 // target with the same name takes precedence.
 func (c *sendTestCmd) testsSetting(config *runner.Config) bool {
 	isSetting := c.Target == notify.RecipientKey || c.Target == notify.MonitorKey
-	_, noTarget := config.Target(c.Target)
-	return isSetting && noTarget != nil
+	if _, err := config.Target(c.Target); err == nil {
+		return false
+	}
+	return isSetting
 }
 
 // send makes one attempt. A failed attempt is a result. An error means that no attempt was
@@ -212,8 +238,10 @@ func (c *sendTestCmd) testsSetting(config *runner.Config) bool {
 func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Config) (r deliver.SendResult, err error) {
 	t, err := config.Target(c.Target)
 	isSetting := c.testsSetting(config)
+	needsFlag := (isSetting && config.Recorded(c.Target)) || config.Recorded("deliver."+c.Target+".webhook")
+
 	switch {
-	case isSetting && config.Recorded(c.Target), config.Recorded("deliver." + c.Target + ".webhook"):
+	case needsFlag:
 		return r, fmt.Errorf("the service was started with --%s, whose value is not recorded because it may hold a secret; give this command the same --%[1]s", c.Target)
 	case isSetting && c.Target == notify.RecipientKey:
 		return sendTestNotification(ctx, out, config)

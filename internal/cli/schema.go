@@ -25,9 +25,10 @@ type schemaCheckCmd struct {
 // AfterApply reads both files. kong calls it while parsing, so an invalid schema is a usage
 // error.
 func (c *schemaCheckCmd) AfterApply() (err error) {
-	if c.old, err = readSchema(c.Old); err == nil {
-		c.new, err = readSchema(c.New)
+	if c.old, err = readSchema(c.Old); err != nil {
+		return err
 	}
+	c.new, err = readSchema(c.New)
 	return err
 }
 
@@ -39,9 +40,9 @@ func readSchema(path string) (schemadiff.Schema, error) {
 
 	s, err := schemadiff.Parse(text)
 	if err != nil {
-		err = fmt.Errorf("%s is not a JSON Schema: %w", path, err)
+		return s, fmt.Errorf("%s is not a JSON Schema: %w", path, err)
 	}
-	return s, err
+	return s, nil
 }
 
 // schemaReport is the document of schema check.

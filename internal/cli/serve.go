@@ -45,7 +45,8 @@ type serveCmd struct {
 // Run runs the order service until the first signal, then stops gracefully.
 func (c *serveCmd) Run(ctx context.Context, out output) error {
 	process.CollectEarly()
-	defer process.ReleaseIdleMemory()()
+	stopReleasingMemory := process.ReleaseIdleMemory()
+	defer stopReleasingMemory()
 
 	config, err := loadServe(c.given)
 	if err != nil {
@@ -56,7 +57,8 @@ func (c *serveCmd) Run(ctx context.Context, out output) error {
 	}
 
 	return asService(ctx, out, config, func(p environment) error {
-		app, o := shop(c.Fault), config.Options
+		app := shop(c.Fault)
+		o := config.Options
 		o.Migrations = []store.Migrations{app.Migrations}
 		o.Logger = p.logger
 		o.TracerProvider = p.traces

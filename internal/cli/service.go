@@ -66,13 +66,16 @@ func asService(ctx context.Context, out output, c *settings.Config, run func(env
 	}
 	p.use(c)
 
-	var stopTracing func()
-	var err error
-	if p.traces, stopTracing, err = process.StartTracing(ctx, p.logger.With(component, "tracing"), readVersions().Version, c.DrainTimeout); err != nil {
+	traces, stopTracing, err := process.StartTracing(ctx, p.logger.With(component, "tracing"), readVersions().Version, c.DrainTimeout)
+	if err != nil {
 		return err
 	}
 	defer stopTracing()
-	if err = run(p); ctx.Err() != nil && errors.Is(err, context.Canceled) {
+	p.traces = traces
+
+	err = run(p)
+	wasStopped := ctx.Err() != nil && errors.Is(err, context.Canceled)
+	if wasStopped {
 		return nil
 	}
 	return redact(c, adviseIfBusy(err, "--standby waits until it exits"))

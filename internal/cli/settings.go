@@ -54,7 +54,8 @@ func errorsFor(err error, keys ...string) error {
 	keys = append(keys, "dir", "database")
 	var errs []error
 	for _, e := range settings.Errors(err) {
-		if !e.Unavailable || slices.ContainsFunc(keys, func(key string) bool { return strings.HasPrefix(e.Key+".", key+".") }) {
+		isNeeded := slices.ContainsFunc(keys, func(key string) bool { return strings.HasPrefix(e.Key+".", key+".") })
+		if isNeeded || !e.Unavailable {
 			errs = append(errs, e)
 		}
 	}
@@ -109,7 +110,9 @@ func applyServiceSettings(ctx context.Context, line *kong.Context) error {
 		return nil
 	}
 
-	dir, file := findFlag(command, "dir"), findFlag(command, "file").Target.String()
+	// --dir and --file select the service.
+	dir := findFlag(command, "dir")
+	file := findFlag(command, "file").Target.String()
 	var named string
 	request := locate.Request{Purpose: locate.Operate, File: file}
 	if isGiven(line, dir) {
@@ -134,17 +137,28 @@ func applyServiceSettings(ctx context.Context, line *kong.Context) error {
 		}
 		dir.Target.SetString(cmp.Or(named, c.Dir))
 	}
-	for _, r := range settings.Rows(settings.Run) {
-		f := findFlag(command, r.Flag)
-		if f == nil || !inherited(r.Flag) || isGiven(line, f) {
-			continue
-		}
-		if c, _ := load(); c != nil && c.Given(r.Key) {
-			if value := reflect.ValueOf(r.Field(c.Config)).Elem(); value.Interface() != settings.Hidden {
-				f.Target.Set(value)
-			}
-		}
-	}
+
+	inheritFlags(line, load)
 	flushService(ctx, line, load)
 	return line.BindToProvider(load)
+}
+
+// inheritFlags fills flags such as --token from the service's settings, unless the user has
+// given them.
+func inheritFlags(line *kong.Context, load func() (*runner.Config, error)) {
+	for _, row := range settings.Rows(settings.Run) {
+		flag := findFlag(line.Selected(), row.Flag)
+		if flag == nil || !inherited(row.Flag) || isGiven(line, flag) {
+			continue
+		}
+		config, _ := load()
+		if config == nil || !config.Given(row.Key) {
+			continue
+		}
+
+		value := reflect.ValueOf(row.Field(config.Config)).Elem()
+		if value.Interface() != settings.Hidden {
+			flag.Target.Set(value)
+		}
+	}
 }

@@ -22,6 +22,9 @@ const (
 	// forceKillWindow is the time within which a second SIGINT kills an application. A later SIGINT
 	// may be meant for a debugger.
 	impatience = 5 * time.Second
+
+	signalBufferSize    = 8
+	wrapperPollInterval = 250 * time.Millisecond
 )
 
 // signalsKey is the context key for the channel of signals to forward to an application.
@@ -37,7 +40,8 @@ func signalsIn(ctx context.Context) <-chan os.Signal {
 // stops the handling. Without a child application, a second signal exits at once. With one,
 // stopSignalTracker decides.
 func untilSignal(hasChild bool) (context.Context, func()) {
-	caught, passed := make(chan os.Signal, 8), make(chan os.Signal, 8)
+	caught := make(chan os.Signal, signalBufferSize)
+	passed := make(chan os.Signal, signalBufferSize)
 	ctx, cancel := context.WithCancel(context.WithValue(context.Background(), signalsKey{}, passed))
 	living, end := context.WithCancel(context.Background()) // It outlives ctx during the shutdown.
 
@@ -63,7 +67,8 @@ func untilSignal(hasChild bool) (context.Context, func()) {
 				return
 			case s := <-caught:
 				pass, kill := stops.judge(s, time.Now())
-				if kill || (!hasChild && ctx.Err() != nil) {
+				isStopping := ctx.Err() != nil
+				if kill || (!hasChild && isStopping) {
 					os.Exit(exitFailed)
 				}
 				if child.IsStop(s) {
@@ -127,11 +132,24 @@ func stopWithWrapper(ctx context.Context, stop func()) {
 
 	go func() {
 		defer stop()
-		if runtime.GOOS != "windows" {
-			for os.Getppid() == wrapper && retry.Sleep(ctx, 250*time.Millisecond) {
-			}
-		} else if p, err := os.FindProcess(wrapper); err == nil { // there the parent's id never changes, but any process can be awaited
-			_, _ = p.Wait()
-		}
+		waitForParentExit(ctx, wrapper)
 	}()
+}
+
+// waitForParentExit blocks until the parent process, whose id is pid, has exited. Except on
+// Windows, it also returns when ctx ends.
+func waitForParentExit(ctx context.Context, pid int) {
+	if runtime.GOOS == "windows" {
+		// On Windows the parent's id never changes, but a process can wait for any other.
+		if parent, err := os.FindProcess(pid); err == nil {
+			_, _ = parent.Wait()
+		}
+		return
+	}
+
+	for os.Getppid() == pid {
+		if !retry.Sleep(ctx, wrapperPollInterval) {
+			return
+		}
+	}
 }

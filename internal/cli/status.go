@@ -54,34 +54,59 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 	if c.Check {
 		return c.check(ctx, db, out.Out)
 	}
-	w, screen := out.Out, terminal.NewScreen(out.Out)
-	if screen != nil && c.Watch && !c.JSON {
+	if c.Watch {
+		return c.watch(ctx, db, out.Out)
+	}
+	_, err = c.printOnce(ctx, db, out.Out, nil)
+	return err
+}
+
+// watch prints the status at each interval until ctx ends. On a terminal it redraws in place.
+func (c *statusCmd) watch(ctx context.Context, db *store.DB, w io.Writer) error {
+	if screen := terminal.NewScreen(w); screen != nil && !c.JSON {
 		w = screen
 	}
-	var before *statusDocument
+
+	var previous *statusDocument
 	for {
-		d, err := c.read(ctx, db)
-		if err == nil {
-			err = d.AddRecent(ctx, private.Reader(db))
+		current, err := c.printOnce(ctx, db, w, previous)
+		if ctx.Err() != nil {
+			return nil // An interrupt is the normal way to stop watching.
 		}
-		if err == nil {
-			d.before, before = before, &d
-			err = c.write(w, d, func(w io.Writer) error { return d.withoutVariables(config).print(w) })
-		}
-		if err == nil && w == io.Writer(screen) {
-			err = screen.Show()
-		}
-		if !c.Watch || (err != nil && ctx.Err() == nil) {
+		if err != nil {
 			return err
 		}
+		current.before = nil // Do not keep a chain of all earlier documents in memory.
+		previous = current
+
 		if !retry.Sleep(ctx, c.Interval) {
 			return nil
 		}
 		if err := db.Replaced(); err != nil {
 			return err
 		}
-		before.before = nil
 	}
+}
+
+// printOnce reads and prints the status. If previous is not nil, it adds the trend since then.
+func (c *statusCmd) printOnce(ctx context.Context, db *store.DB, w io.Writer, previous *statusDocument) (*statusDocument, error) {
+	d, err := c.read(ctx, db)
+	if err != nil {
+		return nil, err
+	}
+	if err := d.AddRecent(ctx, private.Reader(db)); err != nil {
+		return nil, err
+	}
+	d.before = previous
+
+	printText := func(w io.Writer) error { return d.withoutVariables(c.config).print(w) }
+	if err := c.write(w, d, printText); err != nil {
+		return nil, err
+	}
+	if screen, ok := w.(*terminal.Screen); ok {
+		return &d, screen.Show()
+	}
+	return &d, nil
 }
 
 // reportOpenError reports that the log cannot be opened. If a service is waiting to start in
@@ -102,7 +127,8 @@ func (c *statusCmd) reportUnopened(ctx context.Context, out output, err error) e
 
 func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, err error) {
 	d.config = c.config
-	if d.Document, err = status.Read(ctx, db, status.Request{Log: c.log(), Token: c.Token, Config: c.config, Plugins: plugins()}); err != nil {
+	request := status.Request{Log: c.log(), Token: c.Token, Config: c.config, Plugins: plugins()}
+	if d.Document, err = status.Read(ctx, db, request); err != nil {
 		return d, err
 	}
 
@@ -115,10 +141,12 @@ func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, e
 // redacted returns a copy that shows ${NAME} instead of the values of variables. It is only for
 // text output: JSON keeps the real paths, because a program may open them.
 func (d statusDocument) withoutVariables(config *runner.Config) *statusDocument {
-	d.Dir, d.Health = hideVariables(config, d.Dir), slices.Clone(d.Health)
+	d.Dir = hideVariables(config, d.Dir)
+	d.Health = slices.Clone(d.Health)
 	for i := range d.Health {
 		r := &d.Health[i]
-		r.Detail, r.Advice = hideVariables(config, r.Detail), hideVariables(config, r.Advice)
+		r.Detail = hideVariables(config, r.Detail)
+		r.Advice = hideVariables(config, r.Advice)
 	}
 	return &d
 }

@@ -74,9 +74,19 @@ func pluginError(ctx context.Context, w io.Writer, err error) error {
 // reportNagiosResult prints a line such as "OK - text". It returns an exitError unless status
 // is exitOK.
 func pluginResult(w io.Writer, status int, text string) error {
-	text = strings.ReplaceAll(human.Printable(text), "|", "/") // a bar would begin performance data
-	if _, err := fmt.Fprintf(w, "%s - %s\n", [...]string{"OK", health.LevelLabel(health.Degraded), health.LevelLabel(health.Critical), "UNKNOWN"}[status], text); err != nil || status == exitOK {
+	labels := [...]string{
+		exitOK:       "OK",
+		exitWarning:  health.LevelLabel(health.Degraded),
+		exitCritical: health.LevelLabel(health.Critical),
+		exitUnknown:  "UNKNOWN",
+	}
+	text = strings.ReplaceAll(human.Printable(text), "|", "/") // For Nagios, | begins performance data.
+	if _, err := fmt.Fprintf(w, "%s - %s\n", labels[status], text); err != nil {
 		return err
+	}
+
+	if status == exitOK {
+		return nil
 	}
 	return exitError(status)
 }
@@ -84,7 +94,8 @@ func pluginResult(w io.Writer, status int, text string) error {
 // isPluginCall reports whether a command line asks for status --check. Such a command must report
 // a mistake in its flags or settings as UNKNOWN, because 1 and 2 would blame the service.
 func isPluginCall(args []string) bool {
-	return len(args) > 0 && args[0] == "status" && slices.ContainsFunc(args, func(arg string) bool { return arg == "--check" || arg == "--check=true" })
+	hasCheckFlag := slices.Contains(args, "--check") || slices.Contains(args, "--check=true")
+	return hasCheckFlag && args[0] == "status"
 }
 
 // pluginFailed prints the line of a check that could not be made, and returns its exit status.

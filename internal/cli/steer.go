@@ -59,12 +59,14 @@ func noteWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string,
 func noteIdleTargets(ctx context.Context, db *store.DB, out output, dir, name string) error {
 	s, err := admin.ReadStatus(ctx, db)
 	for _, c := range s.Consumers {
-		if (name != "" && c.Name != name) || c.Retrying == 0 {
+		isSelected := name == "" || c.Name == name
+		if !isSelected || c.Retrying == 0 {
 			continue
 		}
 		switch {
 		case c.Paused:
-			fmt.Fprintln(out.Err, inDir(fmt.Sprintf("outlog: %s is paused, so nothing is sent before `outlog resume %s`", human.Printable(c.Name), human.ShellQuote(c.Name)), dir))
+			note := fmt.Sprintf("outlog: %s is paused, so nothing is sent before `outlog resume %s`", human.Printable(c.Name), human.ShellQuote(c.Name))
+			fmt.Fprintln(out.Err, inDir(note, dir))
 		case !c.Running:
 			fmt.Fprintf(out.Err, "outlog: no running service has %s, so nothing is sent before one starts with it\n", human.Printable(c.Name))
 		}
@@ -114,30 +116,47 @@ func (s *selection) selector() admin.Selector {
 	}
 	if s.Tenant != "" {
 		chosen.Filter = &delivery.Filter{Tenant: string(s.Tenant)}
-		chosen.All = s.All || s.EventID+s.Fingerprint+s.Target == ""
+		hasOnlyTenant := s.EventID == "" && s.Fingerprint == "" && s.Target == ""
+		chosen.All = s.All || hasOnlyTenant
 	}
 	return chosen
 }
 
-// act runs an action on the selection, and prints why if it changes nothing.
-func (s *selection) act(ctx context.Context, db *store.DB, out output, dir string, states admin.States,
-	do func(context.Context, admin.Selector) (int, error)) (n int, err error) {
-	typed, chosen := string(s.EventID), s.selector()
-	chosen.States = states
-	if chosen.EventID, err = admin.OneEventID(ctx, db, typed); err != nil {
-		return 0, err
+// resolve returns the selector, with the user's ids and names translated to the stored ones.
+func (s *selection) resolve(ctx context.Context, db *store.DB) (chosen admin.Selector, err error) {
+	chosen = s.selector()
+	if chosen.EventID, err = admin.OneEventID(ctx, db, string(s.EventID)); err != nil {
+		return chosen, err
 	}
-	if chosen.Aggregate, err = admin.FindAggregate(ctx, db, typed); err != nil {
-		return 0, err
+
+	// The argument may name an aggregate instead of an event.
+	if chosen.Aggregate, err = admin.FindAggregate(ctx, db, string(s.EventID)); err != nil {
+		return chosen, err
 	}
 	if chosen.Aggregate != nil {
 		chosen.EventID = ""
 	}
-	if chosen.Consumer, err = storedName(ctx, db, chosen.Consumer); err != nil {
+
+	chosen.Consumer, err = storedName(ctx, db, chosen.Consumer)
+	return chosen, err
+}
+
+// apply runs an action on the selected deliveries that are in one of the states, and returns
+// how many it has changed. If it has changed none, apply prints why.
+func (s *selection) act(
+	ctx context.Context, db *store.DB, out output, dir string, states admin.States,
+	do func(context.Context, admin.Selector) (int, error),
+) (int, error) {
+	chosen, err := s.resolve(ctx, db)
+	if err != nil {
 		return 0, err
 	}
-	n, err = do(asUser(ctx), chosen)
-	switch missing := errors.Is(err, admin.ErrNotFound); {
+	chosen.States = states
+
+	typed := string(s.EventID)
+	n, err := do(asUser(ctx), chosen)
+	missing := errors.Is(err, admin.ErrNotFound)
+	switch {
 	case missing && admin.CheckKnown(ctx, private.Reader(db), typed) == nil:
 		return 0, fmt.Errorf("%s is a target, not an event; write --target %s", human.Printable(typed), human.ShellQuote(typed))
 	case missing && strings.Contains(typed, "/"):

@@ -96,8 +96,13 @@ func (d dataDir) streamPlace(ctx context.Context) streamPlace {
 	}
 	defer db.Close()
 
+	// The relay stores an ownership mark only for a stream on an external server.
+	const query = `
+		SELECT mark NOT IN ('', '*'), position > 0
+		FROM outlog_relay
+		WHERE name = 'main'`
 	var marked, published bool
-	err = private.Reader(db).QueryRowContext(ctx, `SELECT mark NOT IN ('', '*'), position > 0 FROM outlog_relay WHERE name = 'main'`).Scan(&marked, &published)
+	err = private.Reader(db).QueryRowContext(ctx, query).Scan(&marked, &published)
 	switch {
 	case err != nil:
 		return streamEmbedded

@@ -50,7 +50,9 @@ func (c *targetsListCmd) Run(ctx context.Context, out output, config *runner.Con
 		return err
 	}
 	defer db.Close()
-	d, err := (&statusCmd{dataDir: c.dataDir, tokenFlag: c.tokenFlag, config: config}).read(ctx, db)
+
+	status := &statusCmd{dataDir: c.dataDir, tokenFlag: c.tokenFlag, config: config}
+	d, err := status.read(ctx, db)
 	if err != nil {
 		return err
 	}
@@ -62,7 +64,16 @@ func (c *targetsListCmd) Run(ctx context.Context, out output, config *runner.Con
 
 	var list []targetDocument
 	for _, r := range rows {
-		list = append(list, targetDocument{r.name, r.state, r.Waiting, r.Scheduled, r.Failing, r.Dead, r.DelaySeconds, r.lastSuccess})
+		list = append(list, targetDocument{
+			Name:          r.name,
+			State:         r.state,
+			Waiting:       r.Waiting,
+			Delayed:       r.Scheduled,
+			Failing:       r.Failing,
+			Dead:          r.Dead,
+			OldestSeconds: r.DelaySeconds,
+			LastDelivery:  r.lastSuccess,
+		})
 	}
 
 	return show(out.Out, c.JSON, list, func(w io.Writer, _ []targetDocument) error {

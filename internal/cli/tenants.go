@@ -47,7 +47,8 @@ func (c *tenantsListCmd) Run(ctx context.Context, out output, service *runner.Co
 	if err != nil {
 		return err
 	}
-	tenants := admin.TenantsWith(stored, serviceclient.Reasons(ctx, owner, c.Token), func(path string) string { return hideVariables(service, path) })
+	redactPath := func(path string) string { return hideVariables(service, path) }
+	tenants := admin.TenantsWith(stored, serviceclient.Reasons(ctx, owner, c.Token), redactPath)
 
 	return c.write(out.Out, map[string]any{"tenants": tenants, "running": owner != nil}, func(w io.Writer) error {
 		if len(tenants) == 0 {
@@ -61,8 +62,9 @@ func (c *tenantsListCmd) Run(ctx context.Context, out output, service *runner.Co
 		t := newList(w)
 		fmt.Fprintln(t, "TENANT\tSTATE\tEVENTS\tNOTE")
 		for _, tenant := range tenants {
-			fmt.Fprintf(t, "%s\t%s\t%s\t%s%s\n", human.Printable(tenant.Name), tenant.State, human.Number(tenant.Events), human.Printable(tenant.Reason),
-				alarmIf(tenant.State != intake.Following && tenant.State != intake.Waiting))
+			isHealthy := tenant.State == intake.Following || tenant.State == intake.Waiting
+			fmt.Fprintf(t, "%s\t%s\t%s\t%s%s\n", human.Printable(tenant.Name), tenant.State,
+				human.Number(tenant.Events), human.Printable(tenant.Reason), alarmIf(!isHealthy))
 		}
 		return t.Flush()
 	})
@@ -87,31 +89,48 @@ type someTenants struct {
 	Reason string   `placeholder:"TEXT" help:"Why; it is kept in the history."`
 }
 
-// act runs an action, and prints result for each tenant. With ends, it adds how many of its events are unfinished.
-func (c *someTenants) act(ctx context.Context, out output, do func(context.Context, *store.DB, []string, string) error, result string, ends bool) error {
+// tenantAction is a change to some tenants, and how to report it.
+type tenantAction struct {
+	run func(ctx context.Context, db *store.DB, names []string, reason string) error
+	// message is printed after each tenant's name.
+	message string
+	// reportsUnfinished adds how many of each tenant's events are still unfinished.
+	reportsUnfinished bool
+}
+
+// changedTenantsDocument is the output of tenants accept, close and remove.
+type changedTenantsDocument struct {
+	Tenants    []string         `json:"tenants"`
+	Unfinished map[string]int64 `json:"unfinished,omitempty"`
+}
+
+// apply runs an action, and prints a line for each tenant.
+func (c *someTenants) act(ctx context.Context, out output, action tenantAction) error {
 	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
-	if err := do(asUser(ctx), db, c.Names, c.Reason); err != nil {
+
+	if err := action.run(asUser(ctx), db, c.Names, c.Reason); err != nil {
 		return err
 	}
-	d := struct {
-		Tenants    []string         `json:"tenants"`
-		Unfinished map[string]int64 `json:"unfinished,omitempty"`
-	}{c.Names, map[string]int64{}}
-	for i := 0; ends && i < len(c.Names); i++ {
-		if d.Unfinished[c.Names[i]], err = admin.CountUnfinished(ctx, db, c.Names[i]); err != nil {
-			return err
+
+	d := changedTenantsDocument{Tenants: c.Names, Unfinished: map[string]int64{}}
+	if action.reportsUnfinished {
+		for _, name := range c.Names {
+			if d.Unfinished[name], err = admin.CountUnfinished(ctx, db, name); err != nil {
+				return err
+			}
 		}
 	}
+
 	return c.write(out.Out, d, func(w io.Writer) error {
 		for _, name := range c.Names {
-			fmt.Fprint(w, human.Printable(name), " ", result)
+			fmt.Fprint(w, human.Printable(name), " ", action.message)
 			if n := d.Unfinished[name]; n > 0 {
 				fmt.Fprintf(w, "; %s unfinished, and will be dead if a new tenant takes the name first", human.Count(n, "event is", "events are"))
-			} else if ends {
+			} else if action.reportsUnfinished {
 				fmt.Fprint(w, "; none of its events is unfinished")
 			}
 			fmt.Fprintln(w)
@@ -123,13 +142,16 @@ func (c *someTenants) act(ctx context.Context, out output, do func(context.Conte
 type tenantsAcceptCmd struct{ someTenants }
 
 func (c *tenantsAcceptCmd) Run(ctx context.Context, out output) error {
-	return c.act(ctx, out, intake.AcceptTenants, "is accepted; outlog reads its file within seconds, or at its next start", false)
+	return c.act(ctx, out, tenantAction{
+		run:     intake.AcceptTenants,
+		message: "is accepted; outlog reads its file within seconds, or at its next start",
+	})
 }
 
 type tenantsCloseCmd struct{ someTenants }
 
 func (c *tenantsCloseCmd) Run(ctx context.Context, out output) error {
-	return c.act(ctx, out, func(ctx context.Context, db *store.DB, names []string, reason string) error {
+	closeTenants := func(ctx context.Context, db *store.DB, names []string, reason string) error {
 		owner, err := serviceclient.Owner(db.Path())
 		if err != nil {
 			return err
@@ -138,13 +160,19 @@ func (c *tenantsCloseCmd) Run(ctx context.Context, out output) error {
 			return errors.New("outlog is not running, so it cannot import the last rows; keep the file, and start outlog")
 		}
 		return intake.CloseTenants(ctx, db, names, reason)
-	}, "is closed, and its file can be deleted", true)
+	}
+
+	return c.act(ctx, out, tenantAction{
+		run:               closeTenants,
+		message:           "is closed, and its file can be deleted",
+		reportsUnfinished: true,
+	})
 }
 
 type tenantsRemoveCmd struct{ someTenants }
 
 func (c *tenantsRemoveCmd) Run(ctx context.Context, out output) error {
-	return c.act(ctx, out, func(ctx context.Context, db *store.DB, names []string, reason string) error {
+	removeTenants := func(ctx context.Context, db *store.DB, names []string, reason string) error {
 		known, err := intake.ListTenants(ctx, db)
 		if err != nil {
 			return err
@@ -155,5 +183,7 @@ func (c *tenantsRemoveCmd) Run(ctx context.Context, out output) error {
 			}
 		}
 		return intake.RemoveTenants(ctx, db, names, reason)
-	}, "is removed", true)
+	}
+
+	return c.act(ctx, out, tenantAction{run: removeTenants, message: "is removed", reportsUnfinished: true})
 }

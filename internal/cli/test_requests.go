@@ -37,6 +37,9 @@ type testRequestsCmd struct {
 // testSecretVariable may hold a signing secret that replaces those of the target.
 const testSecretVariable = "OUTLOG_TEST_SECRET"
 
+// maxAheadSeconds keeps --ahead from overflowing a time.Duration.
+const maxAheadSeconds = 1e9
+
 // testRequestsDocument is the output of test-requests.
 type testRequestsDocument struct {
 	Requests []testRequest `json:"requests"`
@@ -86,12 +89,14 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 	// the recorder's.
 	hook := testWebhook(config)
 	judged := hook.Success != "" || hook.Outcome != "" || len(hook.Outcomes) > 0
-	hook.Success, hook.Outcome = "", "" // they are about the view's responses, and not the recorder's
+	hook.Success = ""
+	hook.Outcome = ""
 	hook.Outcomes = nil
 
 	if c.Ahead > 0 {
-		ahead := time.Duration(min(c.Ahead, 1e9) * float64(time.Second))
-		if err := withTestRunner(ctx, config, func(r *runner.Runner) error { return r.HurryDelayed(ctx, ahead) }); err != nil {
+		ahead := time.Duration(min(c.Ahead, maxAheadSeconds) * float64(time.Second))
+		makeDue := func(r *runner.Runner) error { return r.HurryDelayed(ctx, ahead) }
+		if err := withTestRunner(ctx, config, makeDue); err != nil {
 			return err
 		}
 	}
@@ -124,7 +129,8 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 
 // withTestRunner opens a runner for one pass.
 func withTestRunner(ctx context.Context, config *settings.Config, pass func(*runner.Runner) error) error {
-	r, err := runner.Open(ctx, &runner.Config{Config: config}, runner.Options{From: intake.Beginning, Once: true, Logger: slog.New(slog.DiscardHandler)})
+	opts := runner.Options{From: intake.Beginning, Once: true, Logger: slog.New(slog.DiscardHandler)}
+	r, err := runner.Open(ctx, &runner.Config{Config: config}, opts)
 	if err != nil {
 		return err
 	}
@@ -134,9 +140,11 @@ func withTestRunner(ctx context.Context, config *settings.Config, pass func(*run
 // requireCommitted fails if the test may have written rows that another process cannot see yet.
 func (c *testRequestsCmd) requireCommitted(ctx context.Context) error {
 	for _, path := range c.DB {
-		if open, err := appfile.HasOpenWrite(ctx, path); err != nil {
+		hasOpenWrite, err := appfile.HasOpenWrite(ctx, path)
+		if err != nil {
 			return err
-		} else if open {
+		}
+		if hasOpenWrite {
 			return fmt.Errorf("a transaction on %s is still open, and outlog cannot see its rows; commit it first, and do not wrap the test in a transaction", path)
 		}
 	}

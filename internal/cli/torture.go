@@ -21,7 +21,7 @@ type tortureCmd struct {
 // Validate refuses a duration that is too short to show anything.
 func (c *tortureCmd) Validate() error {
 	if c.For < time.Second || c.For > 24*time.Hour {
-		return errors.New("--for is 1s to 24h")
+		return errors.New("--for must be 1s to 24h")
 	}
 	return nil
 }
@@ -30,6 +30,12 @@ func (c *tortureCmd) Validate() error {
 // guarantee from outside the service.
 func (c *tortureCmd) Run(ctx context.Context, out output) error {
 	c.Seed = cmp.Or(c.Seed, rand.Uint64())
-	run := chaos.Torture{For: c.For, Seed: c.Seed}.Run
-	return trialRun{c.jsonFlag, "torture", fmt.Sprintf("--seed %d --for %v", c.Seed, c.For), c.Dir, run}.report(ctx, out)
+	torture := trialRun{
+		jsonFlag: c.jsonFlag,
+		name:     "torture",
+		how:      fmt.Sprintf("--seed %d --for %v", c.Seed, c.For),
+		dir:      c.Dir,
+		run:      chaos.Torture{For: c.For, Seed: c.Seed}.Run,
+	}
+	return torture.report(ctx, out)
 }

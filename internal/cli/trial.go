@@ -30,8 +30,11 @@ func (t trialRun) report(ctx context.Context, out output) error {
 
 	fmt.Fprintf(out.Err, "outlog %s: %s, directory %s\n", t.name, t.how, dir)
 	v, err := t.run(ctx, dir, out.Err)
+	hasPassed := err == nil && v.Kept()
+	wasInterrupted := ctx.Err() != nil
+
 	kept := dir
-	if temporary && ((err == nil && v.Kept()) || ctx.Err() != nil) {
+	if temporary && (hasPassed || wasInterrupted) {
 		err = errors.Join(err, os.RemoveAll(dir))
 		kept = ""
 	}

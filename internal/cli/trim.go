@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 
 	"outlog/internal/base/human"
@@ -47,13 +48,10 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 		if service != nil && service.RemoveRows != nil {
 			k.KeepsRows = !*service.RemoveRows
 		}
-		n, skipped, err := c.trim(ctx, db, k, proof, service != nil && service.AllowNetworkFS)
-		switch {
-		case err != nil && n == 0:
-			failed = append(failed, fmt.Errorf("no rows were removed from %s: %w", k.Path, err))
-			continue
-		case err != nil:
-			failed = append(failed, fmt.Errorf("%s: %s removed, then: %w", k.Path, human.Count(n, "row", "rows"), err))
+		allowNetworkFS := service != nil && service.AllowNetworkFS
+		n, skipped, err := c.trim(ctx, db, k, proof, allowNetworkFS)
+		if err != nil {
+			failed = append(failed, trimError(k.Path, n, err))
 			continue
 		}
 		if skipped != "" {
@@ -78,17 +76,17 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 		fmt.Fprintln(out.Out, "no application's table is known to this data directory")
 	}
 	for _, f := range trimmed {
-		fmt.Fprintf(out.Out, "%s: %s removed\n", human.Printable(f.File), human.Count(f.Rows, "row", "rows"))
-		if f.unfinished > 0 {
-			fmt.Fprintf(out.Out, "%s: %s, because a target has yet to finish the same or an earlier event; %s shows what waits, and a delivery may take a few seconds to count\n",
-				human.Printable(f.File), human.Count(f.unfinished, "row stays", "rows stay"), inDir("`outlog status`", c.Dir))
-		}
-		if f.unoffered > 0 {
-			fmt.Fprintf(out.Out, "%s: %s, because no target was offered the events; a new target with `from: beginning` gets those that are still in the log\n",
-				human.Printable(f.File), human.Count(f.unoffered, "row stays", "rows stay"))
-		}
+		f.print(out.Out, c.Dir)
 	}
 	return nil
+}
+
+// trimError adds to err how many rows of a file were removed before the failure.
+func trimError(path string, removed int64, err error) error {
+	if removed == 0 {
+		return fmt.Errorf("no rows were removed from %s: %w", path, err)
+	}
+	return fmt.Errorf("%s: %s removed, then: %w", path, human.Count(removed, "row", "rows"), err)
 }
 
 // trimDocument is the output of --json.
@@ -103,6 +101,20 @@ type trimmedFile struct {
 	// These count the rows that stay, because a target has not finished their events, or because no
 	// target was offered them.
 	unfinished, unoffered int64
+}
+
+func (f trimmedFile) print(w io.Writer, dir string) {
+	path := human.Printable(f.File)
+	fmt.Fprintf(w, "%s: %s removed\n", path, human.Count(f.Rows, "row", "rows"))
+
+	if f.unfinished > 0 {
+		fmt.Fprintf(w, "%s: %s, because a target has yet to finish the same or an earlier event; %s shows what waits, and a delivery may take a few seconds to count\n",
+			path, human.Count(f.unfinished, "row stays", "rows stay"), inDir("`outlog status`", dir))
+	}
+	if f.unoffered > 0 {
+		fmt.Fprintf(w, "%s: %s, because no target was offered the events; a new target with `from: beginning` gets those that are still in the log\n",
+			path, human.Count(f.unoffered, "row stays", "rows stay"))
+	}
 }
 
 // knownFiles lists the files whose rows a log has imported.
@@ -144,7 +156,8 @@ func (c *trimCmd) trim(ctx context.Context, db *store.DB, k intake.KnownSource, 
 		return 0, "", err
 	}
 	n, err = intake.Trim(ctx, db, k, file, proof)
-	if err = errors.Join(err, file.Close()); errors.Is(err, intake.ErrAbsent) {
+	err = errors.Join(err, file.Close())
+	if errors.Is(err, intake.ErrAbsent) {
 		return n, err.Error(), nil
 	}
 	return n, "", err

@@ -20,7 +20,9 @@ func (b *byteSize) UnmarshalText(text []byte) error {
 }
 
 // durationMapper lets every duration flag accept days and weeks too.
-var durations = kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(func(ctx *kong.DecodeContext, target reflect.Value) error {
+var durations = kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(decodeDuration))
+
+func decodeDuration(ctx *kong.DecodeContext, target reflect.Value) error {
 	var text string
 	if err := ctx.Scan.PopValueInto("duration", &text); err != nil {
 		return err
@@ -28,4 +30,4 @@ var durations = kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFun
 	d, err := units.ParseDuration(text)
 	target.SetInt(int64(d))
 	return err
-}))
+}

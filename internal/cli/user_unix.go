@@ -25,8 +25,10 @@ func refuseRoot(database string) error {
 	if uid == 0 {
 		return nil
 	}
-	name := "#" + strconv.Itoa(int(uid))
-	if u, err := user.LookupId(name[1:]); err == nil {
+
+	id := strconv.Itoa(int(uid))
+	name := "#" + id // sudo accepts this form for a user without a name.
+	if u, err := user.LookupId(id); err == nil {
 		name = u.Username
 	}
 	return fmt.Errorf("%s belongs to another user, who could not open stream files that root creates; use `sudo -u %s outlog …`", database, human.ShellQuote(name))

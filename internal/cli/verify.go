@@ -47,7 +47,10 @@ func (c *verifyCmd) Run(ctx context.Context, out output) error {
 		stream, err := verifyStream(ctx, c.dataDir, c.NATS.onlyServer(), c.Token)
 		bar.Finish()
 		if err != nil {
-			return fmt.Errorf("compare the stream with the log: %w%s", err, map[bool]string{false: "; --no-stream skips this check"}[c.Stream])
+			if c.Stream {
+				return fmt.Errorf("compare the stream with the log: %w", err)
+			}
+			return fmt.Errorf("compare the stream with the log: %w; --no-stream skips this check", err)
 		}
 		d.add(stream)
 	}
@@ -116,12 +119,15 @@ func verifyStream(ctx context.Context, dir dataDir, nats broker.NATS, token stri
 		r.Result = store.Result{Name: "events on the stream", OK: true, Detail: "nothing is published, and there is no stream"}
 		return r, refuseRoot(dir.log().Database())
 	}
-	err = onStream(ctx, dir, nats, token, func(n *node.Node) error {
+
+	locally := func(n *node.Node) error {
 		r, err = serviceclient.VerifyStream(ctx, n)
 		return err
-	}, func(peer serviceclient.Peer) error {
+	}
+	remotely := func(peer serviceclient.Peer) error {
 		r, err = peer.VerifyStream(ctx)
 		return err
-	})
+	}
+	err = onStream(ctx, dir, nats, token, locally, remotely)
 	return r, err
 }

@@ -80,7 +80,9 @@ func (v *versions) read(info *debug.BuildInfo) {
 	if strings.HasPrefix(ours.Version, "v") && !untagged {
 		v.Version = ours.Version
 	}
-	if _, revision, _ := strings.Cut(madeUp, "-"); untagged && strings.Trim(revision, "0") != "" {
+	_, revision, _ := strings.Cut(madeUp, "-")
+	hasRevision := strings.Trim(revision, "0") != ""
+	if untagged && hasRevision {
 		v.Revision = revision
 	}
 

@@ -13,14 +13,33 @@ import (
 // writers of Truncate and Colorize understand it.
 const Alarm = "\x01"
 
+// minWidth is the narrowest terminal on which lines are truncated.
+const minWidth = 20
+
+// ANSI escape sequences.
+const (
+	red               = "\x1b[31m"
+	resetColour       = "\x1b[0m"
+	cursorHome        = "\x1b[H"
+	eraseRestOfLine   = "\x1b[K"
+	eraseRestOfScreen = "\x1b[J"
+)
+
 // Truncate is like Colorize, and also cuts each line to the terminal's width, so that the rows
 // of a table do not wrap. A file or a pipe gets whole lines.
 func Cut(w io.Writer) io.Writer {
 	l := Paint(w).(*lines)
-	if f := terminalOf(w); f != nil {
-		if width, _, err := term.GetSize(int(f.Fd())); err == nil && width >= 20 {
-			l.width = width
-		}
+	f := terminalOf(w)
+	if f == nil {
+		return l
+	}
+
+	width, _, err := term.GetSize(int(f.Fd()))
+	if err != nil {
+		return l
+	}
+	if width >= minWidth {
+		l.width = width
 	}
 	return l
 }
@@ -28,7 +47,8 @@ func Cut(w io.Writer) io.Writer {
 // Colorize returns a writer that removes the Alarm markers. On a terminal it shows the marked
 // lines in red, unless NO_COLOR is set.
 func Paint(w io.Writer) io.Writer {
-	return &lines{w: w, colour: terminalOf(w) != nil && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"}
+	wantsColour := os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"
+	return &lines{w: w, colour: terminalOf(w) != nil && wantsColour}
 }
 
 // IsWriter reports whether w writes to a terminal.
@@ -67,7 +87,7 @@ func (l *lines) Write(p []byte) (int, error) {
 			text = string(append(line[:l.width-1], '…'))
 		}
 		if alarm && l.colour {
-			text = "\x1b[31m" + text + "\x1b[0m"
+			text = red + text + resetColour
 		}
 		if _, err := io.WriteString(l.w, text+"\n"); err != nil {
 			return 0, err
@@ -101,5 +121,5 @@ func (s *Screen) Show() error {
 // overwriteSequence adds the escape sequences that draw text from the top left corner, and
 // erase what is left of the previous frame.
 func over(text string) string {
-	return "\x1b[H" + strings.ReplaceAll(text, "\n", "\x1b[K\n") + "\x1b[J"
+	return cursorHome + strings.ReplaceAll(text, "\n", eraseRestOfLine+"\n") + eraseRestOfScreen
 }

@@ -28,8 +28,14 @@ func newBar(w io.Writer, total int, what string, more ...progressbar.Option) Pro
 	if !ok || !Is(f) {
 		return Progress{}
 	}
-	return Progress{progressbar.NewOptions(total, append(more, progressbar.OptionSetWriter(w), progressbar.OptionSetDescription(what),
-		progressbar.OptionClearOnFinish(), progressbar.OptionSetRenderBlankState(true))...)}
+
+	more = append(more,
+		progressbar.OptionSetWriter(w),
+		progressbar.OptionSetDescription(what),
+		progressbar.OptionClearOnFinish(),
+		progressbar.OptionSetRenderBlankState(true),
+	)
+	return Progress{progressbar.NewOptions(total, more...)}
 }
 
 // Add advances the bar by one step.
