@@ -37,7 +37,7 @@ func TestAdviceExists(t *testing.T) {
 	model := newParser(t.Context(), &commands{}, output{}, nil).Model
 	commands := map[string]*kong.Node{}
 	for _, leaf := range model.Leaves(false) {
-		commands[commandOf(leaf)] = leaf
+		commands[commandName(leaf)] = leaf
 		if leaf.Parent.DefaultCmd == leaf {
 			commands[leaf.Parent.Name] = leaf
 		}
@@ -56,7 +56,7 @@ func TestAdviceExists(t *testing.T) {
 				for _, f := range advisedFlag.FindAllStringSubmatch(m[1], -1) {
 					if command != nil && f[1] != "help" {
 						checked++
-						assert.NotNil(t, findFlag(command, f[1]), "%s: %s has no --%s: %s", file, commandOf(command), f[1], text)
+						assert.NotNil(t, findFlag(command, f[1]), "%s: %s has no --%s: %s", file, commandName(command), f[1], text)
 					}
 				}
 			}

@@ -28,9 +28,9 @@ type deadSelection struct {
 
 func (s deadSelection) selection() selection {
 	return selection{
-		EventID:     oneWord(s.EventID),
-		Target:      oneWord(s.Target),
-		Fingerprint: oneWord(s.Fingerprint),
+		EventID:     nonEmptyArg(s.EventID),
+		Target:      nonEmptyArg(s.Target),
+		Fingerprint: nonEmptyArg(s.Fingerprint),
 		All:         s.All,
 	}
 }
@@ -44,7 +44,7 @@ type deadRedriveCmd struct {
 }
 
 // replacement returns the equivalent `outlog retry`.
-func (c *deadRedriveCmd) today() *retryCmd {
+func (c *deadRedriveCmd) replacement() *retryCmd {
 	return &retryCmd{
 		dataDir:   c.dataDir,
 		jsonFlag:  c.jsonFlag,
@@ -54,10 +54,10 @@ func (c *deadRedriveCmd) today() *retryCmd {
 	}
 }
 
-func (c *deadRedriveCmd) Validate() error { return c.today().Validate() }
+func (c *deadRedriveCmd) Validate() error { return c.replacement().Validate() }
 
 func (c *deadRedriveCmd) Run(ctx context.Context, out output) error {
-	return c.today().run(ctx, out, "redriven")
+	return c.replacement().run(ctx, out, "redriven")
 }
 
 type deadDiscardCmd struct {
@@ -69,7 +69,7 @@ type deadDiscardCmd struct {
 }
 
 // replacement returns the equivalent `outlog discard`.
-func (c *deadDiscardCmd) today() *discardCmd {
+func (c *deadDiscardCmd) replacement() *discardCmd {
 	return &discardCmd{
 		dataDir:   c.dataDir,
 		jsonFlag:  c.jsonFlag,
@@ -79,13 +79,13 @@ func (c *deadDiscardCmd) today() *discardCmd {
 	}
 }
 
-func (c *deadDiscardCmd) Validate() error { return c.today().Validate() }
+func (c *deadDiscardCmd) Validate() error { return c.replacement().Validate() }
 
 // Run discards the selected events. Unlike `outlog discard`, it accepts a fingerprint that
 // matches events of several consumers, as earlier releases did.
 func (c *deadDiscardCmd) Run(ctx context.Context, out output) error {
 	acceptAny := func(context.Context, *store.DB, admin.Selector) error { return nil }
-	return c.today().run(ctx, out, acceptAny)
+	return c.replacement().run(ctx, out, acceptAny)
 }
 
 type deadListCmd struct {
@@ -125,7 +125,7 @@ func (c *deadListCmd) Run(ctx context.Context, out output) error {
 		if err != nil {
 			return err
 		}
-		return show(out.Out, c.JSON, groups, printDeadGroups)
+		return writeList(out.Out, c.JSON, groups, printDeadGroups)
 	}
 
 	limit := c.Limit
@@ -140,7 +140,7 @@ func (c *deadListCmd) Run(ctx context.Context, out output) error {
 		letters = letters[:c.Limit]
 		defer fmt.Fprintln(out.Err, "outlog: there are more; --limit 0 shows all, --group what they have in common")
 	}
-	return show(out.Out, c.JSON, letters, printDead)
+	return writeList(out.Out, c.JSON, letters, printDeadLetters)
 }
 
 // hasRetryingEvents reports whether any event is waiting for a retry. It ignores errors,
@@ -153,37 +153,37 @@ func (c *deadListCmd) hasRetryingEvents(ctx context.Context, db *store.DB) bool 
 	return len(events) > 0
 }
 
-func printDead(w io.Writer, letters []admin.DeadLetter) error {
+func printDeadLetters(w io.Writer, letters []admin.DeadLetter) error {
 	t := newList(w)
 	fmt.Fprintln(t, "ID\tCONSUMER\tERROR\tSTATE\tPOSITION\tATTEMPTS\tWAITING\tFAILED\tTYPE\tVERSION\tAGGREGATE")
-	for _, d := range letters {
+	for _, letter := range letters {
 		state := "dead"
-		if d.Retrying {
+		if letter.Retrying {
 			state = "retrying"
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\t%d\t%s\n",
-			human.Printable(d.EventID), human.Printable(d.Consumer), brief(w, d.Error),
-			state, d.Position, d.Attempts, d.Waiting, failureTime(d.FailedAt),
-			human.Printable(d.Type), d.AggregateVersion, formatAggregate(d.AggregateType, d.AggregateID))
+			human.Printable(letter.EventID), human.Printable(letter.Consumer), truncateCell(w, letter.Error),
+			state, letter.Position, letter.Attempts, letter.Waiting, formatFailureTime(letter.FailedAt),
+			human.Printable(letter.Type), letter.AggregateVersion, formatAggregate(letter.AggregateType, letter.AggregateID))
 	}
 	return t.Flush()
 }
 
 // formatFailureTime returns "-" for an event that has never failed, because a worker has only
 // postponed it.
-func failureTime(t time.Time) string {
+func formatFailureTime(t time.Time) string {
 	if t.Unix() <= 0 {
 		return "-"
 	}
-	return second(t)
+	return formatTime(t)
 }
 
 func printDeadGroups(w io.Writer, groups []admin.DeadGroup) error {
 	t := newList(w)
 	fmt.Fprintln(t, "FINGERPRINT\tCONSUMER\tCOUNT\tERROR\tFIRST\tLAST\tSAMPLE")
 	for _, g := range groups {
-		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", human.Printable(g.Fingerprint), human.Printable(g.Consumer), g.Count, brief(w, g.Label),
-			failureTime(g.First), failureTime(g.Last), human.Printable(g.SampleEventID))
+		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", human.Printable(g.Fingerprint), human.Printable(g.Consumer), g.Count, truncateCell(w, g.Label),
+			formatFailureTime(g.First), formatFailureTime(g.Last), human.Printable(g.SampleEventID))
 	}
 	return t.Flush()
 }
@@ -196,7 +196,7 @@ type deadShowCmd struct {
 }
 
 // Run prints one event and its history.
-func (c *deadShowCmd) Run(ctx context.Context, out output, service *runner.Config) error {
+func (c *deadShowCmd) Run(ctx context.Context, out output, config *runner.Config) error {
 	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
@@ -208,29 +208,29 @@ func (c *deadShowCmd) Run(ctx context.Context, out output, service *runner.Confi
 		return err
 	}
 
-	h, held, err := admin.FindRow(ctx, db, id)
+	row, isHeld, err := admin.FindRow(ctx, db, id)
 	if err != nil {
 		return err
 	}
-	if held && h.EventID == id {
-		return c.write(out.Out, h, func(w io.Writer) error { return printRow(w, &h, service) })
+	if isHeld && row.EventID == id {
+		return c.write(out.Out, row, func(w io.Writer) error { return printHeldRow(w, &row, config) })
 	}
 
-	p, err := admin.ShowParked(ctx, db, id, c.Consumer)
+	parkedEvent, err := admin.ShowParked(ctx, db, id, c.Consumer)
 	if err != nil {
 		return err
 	}
-	return c.write(out.Out, p, func(w io.Writer) error { return printParked(w, &p) })
+	return c.write(out.Out, parkedEvent, func(w io.Writer) error { return printParked(w, &parkedEvent) })
 }
 
-func printRow(w io.Writer, h *intake.HeldRow, service *runner.Config) error {
+func printHeldRow(w io.Writer, row *intake.HeldRow, config *runner.Config) error {
 	t := newTable(w)
-	fmt.Fprintf(t, "row\t%d of %s, %s\n", h.Number, human.Printable(hideVariables(service, h.Source)), h.State)
-	fmt.Fprintf(t, "type\t%s\n", human.Printable(h.Type))
-	fmt.Fprintf(t, "aggregate\t%s/%s\n", human.Printable(h.AggregateType), human.Printable(h.AggregateID))
-	fmt.Fprintf(t, "payload\t%s\n", human.Printable(h.Payload))
-	fmt.Fprintf(t, "reason\t%s\n", human.Printable(h.Reason))
-	fmt.Fprintf(t, "blocks\t%d later rows\n", h.Waiting)
+	fmt.Fprintf(t, "row\t%d of %s, %s\n", row.Number, human.Printable(redactText(config, row.Source)), row.State)
+	fmt.Fprintf(t, "type\t%s\n", human.Printable(row.Type))
+	fmt.Fprintf(t, "aggregate\t%s/%s\n", human.Printable(row.AggregateType), human.Printable(row.AggregateID))
+	fmt.Fprintf(t, "payload\t%s\n", human.Printable(row.Payload))
+	fmt.Fprintf(t, "reason\t%s\n", human.Printable(row.Reason))
+	fmt.Fprintf(t, "blocks\t%d later rows\n", row.Waiting)
 	return t.Flush()
 }
 
@@ -238,16 +238,16 @@ func printParked(w io.Writer, p *admin.Parked) error {
 	t := newTable(w)
 	printEvent(t, &p.Event)
 	for _, place := range p.Places {
-		printPlace(t, place)
+		printConsumerHistory(t, place)
 	}
 	return t.Flush()
 }
 
-func printPlace(t io.Writer, p admin.Place) {
+func printConsumerHistory(t io.Writer, p admin.Place) {
 	fmt.Fprintf(t, "\nconsumer\t%s: %s\n", human.Printable(p.Consumer), cmp.Or(p.State, "not parked any more"))
 	for _, a := range p.History {
-		fmt.Fprintf(t, "%s\t%s\n", stamp(a.At), attemptText(&a))
-		printDetails(t, &a)
+		fmt.Fprintf(t, "%s\t%s\n", formatTimeMillis(a.At), attemptText(&a))
+		printAttemptDetails(t, &a)
 	}
 
 	for _, b := range p.Blocked {

@@ -21,14 +21,14 @@ type backupCmd struct {
 }
 
 // Run makes a backup, and prints how to restore it.
-func (c *backupCmd) Run(ctx context.Context, out output, service *runner.Config) error {
+func (c *backupCmd) Run(ctx context.Context, out output, config *runner.Config) error {
 	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
 
-	if _, _, err := newDataDir("each backup", c.To); err != nil {
+	if _, _, err := createEmptyDir("each backup", c.To); err != nil {
 		return err
 	}
 	prog, err := programOf(ctx, db)
@@ -36,23 +36,23 @@ func (c *backupCmd) Run(ctx context.Context, out output, service *runner.Config)
 		return err
 	}
 
-	d, err := c.take(ctx, db, prog.Checks, out)
+	result, err := c.copyWithProgress(ctx, db, prog.Checks, out)
 	if err != nil {
 		return err
 	}
-	if service != nil {
-		c.warnOfSharedFolder(out, service.Databases)
+	if config != nil {
+		c.warnOfSharedFolder(out, config.Databases)
 	}
 
 	if c.JSON {
-		return writeJSON(out.Out, d)
+		return writeJSON(out.Out, result)
 	}
-	next, err := c.nextStep(ctx, db, prog)
+	advice, err := c.restoreAdvice(ctx, db, prog)
 	if err != nil {
 		return err
 	}
 	_, err = fmt.Fprintf(out.Out, "%s: %s, log %s up to position %d, %d checks passed, in %s\n%s\n",
-		c.To, human.Size(d.Bytes), d.LogID, d.Head, len(d.Checks), formatSeconds(d.Seconds), next)
+		c.To, human.Size(result.Bytes), result.LogID, result.Head, len(result.Checks), formatSeconds(result.Seconds), advice)
 	return err
 }
 
@@ -61,29 +61,29 @@ func (c *backupCmd) Run(ctx context.Context, out output, service *runner.Config)
 func (c *backupCmd) warnOfSharedFolder(out output, databases []string) {
 	folder := platform.Resolve(platform.Absolute(c.log().Folder()))
 	for _, path := range databases {
-		below, err := filepath.Rel(folder, platform.Resolve(platform.Absolute(path)))
+		relativePath, err := filepath.Rel(folder, platform.Resolve(platform.Absolute(path)))
 		if err != nil {
 			continue
 		}
-		if filepath.IsLocal(below) {
-			out.note(c.Dir, "warning: the application's "+human.Printable(below)+" is in the data directory, but not in the backup; after a restore, move it back there with its -wal")
+		if filepath.IsLocal(relativePath) {
+			out.note(c.Dir, "warning: the application's "+human.Printable(relativePath)+" is in the data directory, but not in the backup; after a restore, move it back there with its -wal")
 		}
 	}
 }
 
 // copyWithProgress makes the backup, and shows a progress bar.
-func (c *backupCmd) take(ctx context.Context, db *store.DB, checks []store.Check, out output) (backup.Result, error) {
+func (c *backupCmd) copyWithProgress(ctx context.Context, db *store.DB, checks []store.Check, out output) (backup.Result, error) {
 	var bar terminal.Progress
 	defer func() { bar.Finish() }()
-	begun := false
+	hasStarted := false
 	return backup.Take(ctx, db, c.To, backup.Options{
 		Checks: checks,
 		Copying: func(done, total int64) {
-			if !begun {
-				begun = true
-				bar = newBytes(out.Err, total, "copying the database")
+			if !hasStarted {
+				hasStarted = true
+				bar = newByteProgress(out.Err, total, "copying the database")
 			}
-			bar.Reach(done)
+			bar.Set(done)
 		},
 		Checking: func() {
 			bar.Finish()
@@ -93,14 +93,14 @@ func (c *backupCmd) take(ctx context.Context, db *store.DB, checks []store.Check
 }
 
 // restoreAdvice returns the instructions for restoring the backup.
-func (c *backupCmd) nextStep(ctx context.Context, db *store.DB, prog program.Program) (string, error) {
-	next, err := prog.RestoreAdvice(ctx, db, c.log().Folder(), c.To)
+func (c *backupCmd) restoreAdvice(ctx context.Context, db *store.DB, prog program.Program) (string, error) {
+	advice, err := prog.RestoreAdvice(ctx, db, c.log().Folder(), c.To)
 	if err != nil {
 		return "", err
 	}
-	if c.streamPlace(ctx) == streamOutside {
-		next += "\nthe stream is on an external NATS server: once the copy is in its place, run `outlog identity keep` there if it replaces the original, " +
+	if c.streamLocation(ctx) == streamExternal {
+		advice += "\nthe stream is on an external NATS server: once the copy is in its place, run `outlog identity keep` there if it replaces the original, " +
 			"or `outlog identity new` if both will run"
 	}
-	return next, nil
+	return advice, nil
 }

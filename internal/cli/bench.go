@@ -44,17 +44,17 @@ func (c *benchCmd) AfterApply() (err error) {
 
 // Run measures outlog, and plain SQLite and JetStream for comparison.
 func (c *benchCmd) Run(ctx context.Context, out output) (err error) {
-	dir, temporary, err := newDataDir("bench", c.Dir)
+	dir, isTemporary, err := createEmptyDir("bench", c.Dir)
 	if err != nil {
 		return err
 	}
-	if temporary {
+	if isTemporary {
 		defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	}
 
-	o := bench.Options{Dir: dir, Size: bench.Full, Only: c.Only, Service: benchService(), Beside: startBeside}
+	opts := bench.Options{Dir: dir, Size: bench.Full, Only: c.Only, Service: benchService(), Beside: startRunProcess}
 	if c.Quick {
-		o.Size = bench.Quick
+		opts.Size = bench.Quick
 	}
 
 	if c.Profile != "" {
@@ -70,21 +70,21 @@ func (c *benchCmd) Run(ctx context.Context, out output) (err error) {
 	}
 
 	if c.Check != "" {
-		return c.check(ctx, o, out)
+		return c.checkFloors(ctx, opts, out)
 	}
-	report, err := measure(ctx, o, out.Err)
+	report, err := measure(ctx, opts, out.Err)
 	if err != nil {
 		return err
 	}
-	return c.show(out.Out, report)
+	return c.printReport(out.Out, report)
 }
 
-func (c *benchCmd) show(w io.Writer, r bench.Report) error {
+func (c *benchCmd) printReport(w io.Writer, r bench.Report) error {
 	return c.write(w, r, func(w io.Writer) error { return printBench(w, r, c.floors) })
 }
 
-func measure(ctx context.Context, o bench.Options, bar io.Writer) (bench.Report, error) {
-	b, err := bench.New(o)
+func measure(ctx context.Context, opts bench.Options, bar io.Writer) (bench.Report, error) {
+	b, err := bench.New(opts)
 	if err != nil {
 		return bench.Report{}, err
 	}
@@ -95,40 +95,40 @@ func measure(ctx context.Context, o bench.Options, bar io.Writer) (bench.Report,
 
 // checkFloors makes a short run, and fails if a result is below its floor. Such a result is
 // measured a second time, so that noise alone does not fail the check.
-func (c *benchCmd) check(ctx context.Context, o bench.Options, out output) error {
-	o.Size = bench.Smoke
-	report, err := measure(ctx, o, out.Err)
+func (c *benchCmd) checkFloors(ctx context.Context, opts bench.Options, out output) error {
+	opts.Size = bench.Smoke
+	report, err := measure(ctx, opts, out.Err)
 	if err != nil {
 		return err
 	}
-	if err := c.show(out.Out, report); err != nil {
+	if err := c.printReport(out.Out, report); err != nil {
 		return err
 	}
 
-	dropped, err := c.floors.Below(report)
+	belowFloor, err := c.floors.Below(report)
 	if err != nil {
 		return err
 	}
-	if len(dropped) == 0 {
+	if len(belowFloor) == 0 {
 		return nil
 	}
 
 	// Repeat only the scenarios that were too slow.
-	o.Only = nil
-	for _, f := range dropped {
-		o.Only = append(o.Only, f.Scenario)
+	opts.Only = nil
+	for _, f := range belowFloor {
+		opts.Only = append(opts.Only, f.Scenario)
 	}
-	if report, err = measure(ctx, o, out.Err); err != nil {
+	if report, err = measure(ctx, opts, out.Err); err != nil {
 		return err
 	}
-	if dropped, err = c.floors.Of(dropped).Below(report); err != nil {
+	if belowFloor, err = c.floors.Of(belowFloor).Below(report); err != nil {
 		return err
 	}
-	if len(dropped) == 0 {
+	if len(belowFloor) == 0 {
 		return nil
 	}
 
-	for _, f := range dropped {
+	for _, f := range belowFloor {
 		fmt.Fprintf(out.Err, "%s is %.2f, below its floor of %.2f in both of two runs\n", f.Key(), f.Value, f.Target)
 	}
 	return errReported
@@ -140,27 +140,27 @@ func printBench(w io.Writer, r bench.Report, floors bench.Floors) error {
 	fmt.Fprintf(w, "%s, %d processors, %s, SQLite %s, nats-server %s, syncing a page takes %.2f ms\n", m.OS, m.Processors, m.Go, m.SQLite, m.NATS, m.SyncMS)
 
 	t := newTable(w)
-	var last, floorHeading string
+	var lastScenario, floorHeading string
 	if len(floors) > 0 {
 		floorHeading = "FLOOR"
 	}
 	for _, f := range r.Figures {
-		if f.Scenario != last {
+		if f.Scenario != lastScenario {
 			fmt.Fprintf(t, "\n%s\tMEDIAN\tLOWEST\tHIGHEST\t%s\n", f.Scenario, floorHeading)
-			last = f.Scenario
+			lastScenario = f.Scenario
 		}
 
 		floor := ""
 		if v, ok := floors[f.Key()]; ok {
-			floor = number(v, f.Unit)
+			floor = formatFigure(v, f.Unit)
 		}
-		fmt.Fprintf(t, "  %s\t%s\t%s\t%s\t%s\n", f.Name, number(f.Value, f.Unit), number(f.Low, f.Unit), number(f.High, f.Unit), floor)
+		fmt.Fprintf(t, "  %s\t%s\t%s\t%s\t%s\n", f.Name, formatFigure(f.Value, f.Unit), formatFigure(f.Low, f.Unit), formatFigure(f.High, f.Unit), floor)
 	}
 	return t.Flush()
 }
 
 // formatFigure formats a value with its unit, and with about three significant digits.
-func number(v float64, unit string) string {
+func formatFigure(v float64, unit string) string {
 	if unit != "x" {
 		unit = " " + unit
 	}
@@ -194,15 +194,15 @@ func benchService() bench.Service {
 }
 
 // startRunProcess starts `outlog run` as a child process, and waits for its ready line.
-func startBeside(ctx context.Context, dir string) (bench.Process, error) {
+func startRunProcess(ctx context.Context, dir string) (bench.Process, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
 
 	cmd := exec.CommandContext(ctx, self, "run", "--file", filepath.Join(dir, runner.FileName), "--from", "beginning", "--log-level", "error")
-	p := benchProcess{Cmd: cmd, log: new(bytes.Buffer)}
-	cmd.Stderr = p.log
+	p := benchProcess{Cmd: cmd, stderr: new(bytes.Buffer)}
+	cmd.Stderr = p.stderr
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		return nil, err
@@ -220,7 +220,7 @@ func startBeside(ctx context.Context, dir string) (bench.Process, error) {
 type benchProcess struct {
 	*exec.Cmd
 	// stderr is shown only if the process fails, because some scenarios cause errors on purpose.
-	log *bytes.Buffer
+	stderr *bytes.Buffer
 }
 
 func (p benchProcess) PID() int { return p.Process.Pid }
@@ -230,7 +230,7 @@ func (p benchProcess) Stop(context.Context) error {
 		_ = p.Process.Kill() // Windows cannot send an interrupt.
 	}
 	if err := p.Wait(); err != nil {
-		return fmt.Errorf("outlog run: %w\n%s", err, p.log)
+		return fmt.Errorf("outlog run: %w\n%s", err, p.stderr)
 	}
 	return nil
 }

@@ -47,40 +47,40 @@ func (c *captureListCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	running := owner != nil
+	isRunning := owner != nil
 	tables = admin.TablesWith(tables, serviceclient.Reasons(ctx, owner, c.Token))
 
-	document := map[string]any{"tables": nonNil(tables), "running": running}
+	document := map[string]any{"tables": nonNil(tables), "running": isRunning}
 	return c.write(out.Out, document, func(w io.Writer) error {
 		if len(tables) == 0 {
 			_, err := fmt.Fprintln(w, "No table is captured. `outlog init app.db --capture` prints the settings for a file.")
 			return err
 		}
-		return printCaptured(w, tables, running, time.Now())
+		return printCaptured(w, tables, isRunning, time.Now())
 	})
 }
 
 // printCaptured writes a line for each table.
-func printCaptured(w io.Writer, tables []capturestate.Table, running bool, now time.Time) error {
+func printCaptured(w io.Writer, tables []capturestate.Table, isRunning bool, now time.Time) error {
 	t := newList(w)
 	fmt.Fprintln(t, "TABLE\tSTATE\tROWS\tLAST SCAN\tNOTE")
 	for _, table := range tables {
-		state := table.Label(running)
+		state := table.Label(isRunning)
 		needsAttention := state == string(capturestate.NeedsAccept) || state == string(capturestate.Failing)
-		last := "-"
+		lastScan := "-"
 		if table.ScannedAt != nil {
-			last = human.Duration(max(0, now.Sub(*table.ScannedAt))) + " ago"
+			lastScan = human.Duration(max(0, now.Sub(*table.ScannedAt))) + " ago"
 		}
 
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s%s\n",
-			human.Printable(table.Name), state, human.Number(table.Rows), last,
+			human.Printable(table.Name), state, human.Number(table.Rows), lastScan,
 			human.Printable(table.Note()), alarmIf(needsAttention))
 	}
 	return t.Flush()
 }
 
 // tableArgs has the arguments of each command that changes one captured table.
-type oneTable struct {
+type tableArgs struct {
 	dataDir
 	jsonFlag
 	Table string `arg:"" help:"Name of the table, as list shows it."`
@@ -93,14 +93,14 @@ type tableAction func(
 ) (message string, rows int64, err error)
 
 // apply looks up the table, runs the action on it, and prints the result.
-func (c *oneTable) act(ctx context.Context, out output, do tableAction) error {
+func (c *tableArgs) apply(ctx context.Context, out output, action tableAction) error {
 	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
 
-	t, err := capturestate.Find(ctx, private.Reader(db), c.Table)
+	table, err := capturestate.Find(ctx, private.Reader(db), c.Table)
 	if err != nil {
 		return err
 	}
@@ -109,76 +109,76 @@ func (c *oneTable) act(ctx context.Context, out output, do tableAction) error {
 		return err
 	}
 
-	text, rows, err := do(asUser(ctx), db, t, owner != nil)
+	text, rows, err := action(withCurrentUser(ctx), db, table, owner != nil)
 	if err != nil {
 		return err
 	}
-	return c.write(out.Out, map[string]any{"table": t.Name, "rows": rows}, func(w io.Writer) error {
+	return c.write(out.Out, map[string]any{"table": table.Name, "rows": rows}, func(w io.Writer) error {
 		_, err := fmt.Fprintln(w, human.Printable(text))
 		return err
 	})
 }
 
-// whenSent says when the service carries out a request.
-func whenSent(running bool) string {
-	if running {
+// whenSentText says when the service carries out a request.
+func whenSentText(isRunning bool) string {
+	if isRunning {
 		return "with the next scan"
 	}
 	return "after the next start of `outlog run`"
 }
 
 type captureAcceptCmd struct {
-	oneTable
+	tableArgs
 	Reason string `placeholder:"TEXT" help:"Why; it is kept in the history."`
 }
 
 func (c *captureAcceptCmd) Run(ctx context.Context, out output) error {
-	return c.act(ctx, out, c.accept)
+	return c.apply(ctx, out, c.accept)
 }
 
 func (c *captureAcceptCmd) accept(
-	ctx context.Context, db *store.DB, table capturestate.Table, running bool,
+	ctx context.Context, db *store.DB, table capturestate.Table, isRunning bool,
 ) (string, int64, error) {
 	rows, err := capturestate.Accept(ctx, db, table.Name, capturestate.AllDeletions, c.Reason)
-	message := fmt.Sprintf("accepted the deletion of %s rows of %s; the events are sent %s", human.Number(rows), table.Name, whenSent(running))
+	message := fmt.Sprintf("accepted the deletion of %s rows of %s; the events are sent %s", human.Number(rows), table.Name, whenSentText(isRunning))
 	return message, rows, err
 }
 
 type captureResendCmd struct {
-	oneTable
+	tableArgs
 	Reason string `placeholder:"TEXT" help:"Why; it is kept in the history."`
 }
 
 func (c *captureResendCmd) Run(ctx context.Context, out output) error {
-	return c.act(ctx, out, c.resend)
+	return c.apply(ctx, out, c.resend)
 }
 
 func (c *captureResendCmd) resend(
-	ctx context.Context, db *store.DB, table capturestate.Table, running bool,
+	ctx context.Context, db *store.DB, table capturestate.Table, isRunning bool,
 ) (string, int64, error) {
-	message := fmt.Sprintf("each row of %s is sent as %s.snapshot %s", table.Name, table.As, whenSent(running))
+	message := fmt.Sprintf("each row of %s is sent as %s.snapshot %s", table.Name, table.As, whenSentText(isRunning))
 	isBlocked := table.Reason != "" && table.State != capturestate.Watching
-	if running && isBlocked {
+	if isRunning && isBlocked {
 		message += ", but the table is " + string(table.State) + " now: " + table.Reason
 	}
 	return message, table.Rows, capturestate.Resend(ctx, db, table.Name, c.Reason)
 }
 
-type captureRemoveCmd struct{ oneTable }
+type captureRemoveCmd struct{ tableArgs }
 
-func (c *captureRemoveCmd) Run(ctx context.Context, out output, service *runner.Config) error {
-	remove := func(ctx context.Context, db *store.DB, t capturestate.Table, running bool) (string, int64, error) {
+func (c *captureRemoveCmd) Run(ctx context.Context, out output, config *runner.Config) error {
+	remove := func(ctx context.Context, db *store.DB, table capturestate.Table, isRunning bool) (string, int64, error) {
 		// While the service is stopped, trust outlog.yaml, which may have changed since the last start.
-		listed := t.Listed
-		if !running && service != nil && service.File != "" {
-			listed = slices.ContainsFunc(service.Capture, func(s capture.Spec) bool { return strings.EqualFold(s.Table, t.Name) })
+		isConfigured := table.Listed
+		if !isRunning && config != nil && config.File != "" {
+			isConfigured = slices.ContainsFunc(config.Capture, func(s capture.Spec) bool { return strings.EqualFold(s.Table, table.Name) })
 		}
-		if listed {
-			return "", 0, fmt.Errorf("table %s is still captured, and would lose changes without its copy; take it out of capture and restart outlog first", t.Name)
+		if isConfigured {
+			return "", 0, fmt.Errorf("table %s is still captured, and would lose changes without its copy; take it out of capture and restart outlog first", table.Name)
 		}
 
-		message := fmt.Sprintf("deleted the copy of %s; if the table is captured again, it begins with a first scan", t.Name)
-		return message, t.Rows, capturestate.Remove(ctx, db, t.Name)
+		message := fmt.Sprintf("deleted the copy of %s; if the table is captured again, it begins with a first scan", table.Name)
+		return message, table.Rows, capturestate.Remove(ctx, db, table.Name)
 	}
-	return c.act(ctx, out, remove)
+	return c.apply(ctx, out, remove)
 }

@@ -22,7 +22,7 @@ import (
 
 // replaceLogFlags has the flags and the shared steps of clear and recover, which both replace
 // the log with a new one.
-type replacing struct {
+type replaceLogFlags struct {
 	dataDir
 	jsonFlag
 	Yes bool `help:"Do not ask for a confirmation."`
@@ -30,13 +30,13 @@ type replacing struct {
 
 // confirm reports whether the user agrees, either with --yes or at a prompt. With --json there
 // is no prompt.
-func (c *replacing) confirmed(ctx context.Context, out output, question string) bool {
-	return c.Yes || (!c.JSON && confirm(ctx, out.Err, question))
+func (c *replaceLogFlags) confirm(ctx context.Context, out output, question string) bool {
+	return c.Yes || (!c.JSON && promptYesNo(ctx, out.Err, question))
 }
 
 // describeOtherData returns holdsOwnData or holdsSites if the database has data that a new log
 // would lose, besides events and their deliveries. Otherwise it returns "".
-func (c *replacing) moreThanEvents(ctx context.Context) (string, error) {
+func (c *replaceLogFlags) describeOtherData(ctx context.Context) (string, error) {
 	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return "", err
@@ -51,8 +51,8 @@ func (c *replacing) moreThanEvents(ctx context.Context) (string, error) {
 		return holdsOwnData, nil
 	}
 
-	collects, err := headquarters.IsHeadquarters(ctx, private.Reader(db))
-	if collects {
+	isHeadquarters, err := headquarters.IsHeadquarters(ctx, private.Reader(db))
+	if isHeadquarters {
 		return holdsSites, nil
 	}
 	return "", err
@@ -64,17 +64,17 @@ const (
 	holdsSites   = "also holds the tokens and cursors of a fleet's sites"
 )
 
-type clearCmd struct{ replacing }
+type clearCmd struct{ replaceLogFlags }
 
 // Run deletes the log after a confirmation. It holds the log's lock from counting the events
 // until the deletion, so that the user confirms exactly what is lost.
 func (c *clearCmd) Run(ctx context.Context, out output) error {
-	more, err := c.moreThanEvents(ctx)
+	otherData, err := c.describeOtherData(ctx)
 	if err != nil {
 		return err
 	}
-	if more != "" {
-		return fmt.Errorf("%s %s; if you do not need that, delete it yourself", c.log().Database(), more)
+	if otherData != "" {
+		return fmt.Errorf("%s %s; if you do not need that, delete it yourself", c.log().Database(), otherData)
 	}
 
 	lock, err := platform.Own(c.log().Database())
@@ -93,44 +93,44 @@ func (c *clearCmd) Run(ctx context.Context, out output) error {
 	}
 
 	c.printLoss(out.Err, loss)
-	if !c.confirmed(ctx, out, "Delete the log?") {
+	if !c.confirm(ctx, out, "Delete the log?") {
 		return errors.New("nothing was deleted; --yes deletes the log without asking")
 	}
 
 	if err := runner.DeleteLog(lock, c.log().Database(), c.log().Stream()); err != nil {
 		return err
 	}
-	return c.say(out.Out, loss, "The log is deleted, and the signing secrets are kept.\n")
+	return c.writef(out.Out, loss, "The log is deleted, and the signing secrets are kept.\n")
 }
 
-func (c *clearCmd) printLoss(w io.Writer, l admin.Loss) {
-	fmt.Fprintf(w, "The log in %s has %s. Deleting it loses:\n", human.Printable(c.log().Folder()), human.Count(l.Events, "event", "events"))
-	line := func(n int64, of string) {
-		fmt.Fprintf(w, "  %s %s\n", human.Count(n, "undelivered event", "undelivered events"), of)
+func (c *clearCmd) printLoss(w io.Writer, loss admin.Loss) {
+	fmt.Fprintf(w, "The log in %s has %s. Deleting it loses:\n", human.Printable(c.log().Folder()), human.Count(loss.Events, "event", "events"))
+	printUndelivered := func(n int64, suffix string) {
+		fmt.Fprintf(w, "  %s %s\n", human.Count(n, "undelivered event", "undelivered events"), suffix)
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(l.Undelivered)) {
-		line(l.Undelivered[name], "for "+human.Printable(name))
+	for _, name := range slices.Sorted(maps.Keys(loss.Undelivered)) {
+		printUndelivered(loss.Undelivered[name], "for "+human.Printable(name))
 	}
-	if len(l.Undelivered) == 0 {
-		line(l.Events, "without a target")
+	if len(loss.Undelivered) == 0 {
+		printUndelivered(loss.Events, "without a target")
 	}
-	if l.Unconfirmed > 0 {
-		line(l.Unconfirmed, "for headquarters")
+	if loss.Unconfirmed > 0 {
+		printUndelivered(loss.Unconfirmed, "for headquarters")
 	}
-	if l.InvalidRows > 0 {
-		fmt.Fprintf(w, "  %s\n", human.Count(l.InvalidRows, "invalid row", "invalid rows"))
+	if loss.InvalidRows > 0 {
+		fmt.Fprintf(w, "  %s\n", human.Count(loss.InvalidRows, "invalid row", "invalid rows"))
 	}
-	if l.Copies > 0 {
-		fmt.Fprintf(w, "  the held deletions and the unread changes of %s\n", human.Count(l.Copies, "captured table", "captured tables"))
+	if loss.Copies > 0 {
+		fmt.Fprintf(w, "  the held deletions and the unread changes of %s\n", human.Count(loss.Copies, "captured table", "captured tables"))
 	}
 
 	fmt.Fprintln(w, "Rows that are still in an outbox table are imported and delivered again at the next start; with more than 100, that start asks where to begin.")
 }
 
-// confirm asks a question, and reports whether a person at a terminal has answered yes.
-func confirm(ctx context.Context, w io.Writer, question string) bool {
-	if !terminal.Is(os.Stdin) {
+// promptYesNo asks a question, and reports whether a person at a terminal has answered yes.
+func promptYesNo(ctx context.Context, w io.Writer, question string) bool {
+	if !terminal.IsFile(os.Stdin) {
 		return false
 	}
 	fmt.Fprint(w, question, " [y/N] ")

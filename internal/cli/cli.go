@@ -111,9 +111,9 @@ func Main(args []string, stdout, stderr io.Writer) int {
 		return child.Keep(args[1:])
 	}
 
-	dropEmptyVariables()
+	unsetEmptyEnvVars()
 	hasChild := slices.Contains(args, "--") && args[0] == "run"
-	ctx, stop := untilSignal(hasChild)
+	ctx, stop := handleSignals(hasChild)
 	defer stop()
 
 	status := run(ctx, args, output{stdout, stderr})
@@ -127,58 +127,58 @@ func Main(args []string, stdout, stderr io.Writer) int {
 func run(ctx context.Context, args []string, out output) (status int) {
 	// After --help, kong calls exit in the middle of parsing, and does not expect it to return. So
 	// exit panics, and the panic is turned into the exit status here.
-	type exited int
+	type exitRequest int
 	defer func() {
 		if p := recover(); p != nil {
-			code, ok := p.(exited)
+			code, ok := p.(exitRequest)
 			if !ok {
 				panic(p)
 			}
 			status = int(code)
 		}
 	}()
-	exit := func(code int) { panic(exited(code)) }
+	exit := func(code int) { panic(exitRequest(code)) }
 
-	args, all := rewriteHelpArgs(args)
+	args, showAll := rewriteHelpArgs(args)
 	parser, command, err := parse(ctx, args, func(grammar any) *kong.Kong {
-		return newParser(ctx, grammar, out, exit, kong.Help(helpPrinter(all)))
+		return newParser(ctx, grammar, out, exit, kong.Help(helpPrinter(showAll)))
 	})
 	switch {
 	case errors.Is(err, syscall.EPIPE): // The help was piped into a program such as head.
 		return exitFailed
-	case err != nil && isPluginCall(args):
-		return pluginFailed(out.Out, errorLine(ctx, err))
+	case err != nil && isNagiosCheck(args):
+		return reportNagiosUnknown(out.Out, errorLine(ctx, err))
 	case err != nil:
-		return usage(parser, err, len(args) == 0, out)
+		return reportUsageError(parser, err, len(args) == 0, out)
 	}
 
-	var held heldRemarks
-	remarks := out.Err
-	switch name := commandOf(command.Selected()); {
+	var buffer stderrBuffer
+	stderr := out.Err
+	switch name := commandName(command.Selected()); {
 	case name == "run" || name == "serve":
 		// A service logs through a queue, so that an unread stderr cannot block it.
 		queue := process.NewLogQueue(out.Err)
 		defer queue.Flush()
 		out.Err = queue
-		remarks = queue
-	case holdsRemarks(command):
-		remarks = &held
+		stderr = queue
+	case shouldBufferStderr(command):
+		stderr = &buffer
 	}
 
-	command.Bind(output{Out: out.Out, Err: remarks})
-	err = runCommand(ctx, command, remarks)
+	command.Bind(output{Out: out.Out, Err: stderr})
+	err = runCommand(ctx, command, stderr)
 	if status, ok := errors.AsType[exitError](err); ok {
 		return int(status)
 	}
 	switch {
 	case err == nil:
 		return exitOK
-	case isPluginCall(args):
-		return pluginFailed(out.Out, errorLine(ctx, err))
+	case isNagiosCheck(args):
+		return reportNagiosUnknown(out.Out, errorLine(ctx, err))
 	case errors.Is(err, errReported):
-		held.printTo(out.Err)
+		buffer.printTo(out.Err)
 		return exitFailed
-	case isUsage(err):
+	case isUsageError(err):
 		parser.Stdout = out.Err
 		_ = kong.DefaultShortHelpPrinter(kong.HelpOptions{}, command)
 		fmt.Fprintf(out.Err, "\noutlog: %s\n", errorLine(ctx, err))
@@ -186,7 +186,7 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	}
 
 	if line := errorLine(ctx, err); line != "" {
-		fmt.Fprintf(out.Err, "outlog: %s\n", inDir(line, dirOf(command)))
+		fmt.Fprintf(out.Err, "outlog: %s\n", withDirFlag(line, dirOf(command)))
 	}
 	return failureStatus(err)
 }
@@ -196,15 +196,15 @@ func failureStatus(err error) int {
 	if failure, ok := errors.AsType[*child.StartError](err); ok {
 		return failure.Status()
 	}
-	if errors.As(err, new(needsPerson)) {
+	if errors.As(err, new(permanentError)) {
 		return exitSettings
 	}
 	return exitFailed
 }
 
 // runCommand runs a parsed command line with the settings of the service that it refers to.
-func runCommand(ctx context.Context, command *kong.Context, remarks io.Writer) error {
-	if err := checkDefaultDir(command, remarks); err != nil {
+func runCommand(ctx context.Context, command *kong.Context, stderr io.Writer) error {
+	if err := checkDefaultDir(command, stderr); err != nil {
 		return err
 	}
 	if err := applyServiceSettings(ctx, command); err != nil {
@@ -213,8 +213,8 @@ func runCommand(ctx context.Context, command *kong.Context, remarks io.Writer) e
 	return command.Run()
 }
 
-// isUsage reports whether a flag or variable of the settings table has a value of the wrong type.
-func isUsage(err error) bool {
+// isUsageError reports whether a flag or variable of the settings table has a value of the wrong type.
+func isUsageError(err error) bool {
 	return slices.ContainsFunc(settings.Errors(err), func(e *settings.Error) bool { return e.Usage })
 }
 
@@ -222,8 +222,8 @@ func isUsage(err error) bool {
 // commands, so parse first tries a grammar that has only the named command. If that fails, the
 // whole grammar produces the error.
 func parse(ctx context.Context, args []string, parserOf func(grammar any) *kong.Kong) (*kong.Kong, *kong.Context, error) {
-	completes := os.Getenv("COMP_LINE") != ""
-	needsWholeGrammar := len(args) == 0 || args[0] == "man" || completes
+	isCompleting := os.Getenv("COMP_LINE") != ""
+	needsWholeGrammar := len(args) == 0 || args[0] == "man" || isCompleting
 
 	for field := range reflect.TypeFor[commands]().Fields() {
 		if needsWholeGrammar || args[0] != strings.ToLower(field.Name) {
@@ -237,7 +237,7 @@ func parse(ctx context.Context, args []string, parserOf func(grammar any) *kong.
 	}
 
 	parser := parserOf(&commands{})
-	if completes {
+	if isCompleting {
 		completeLine(ctx, parser)
 	}
 	command, err := parser.Parse(args)
@@ -246,15 +246,15 @@ func parse(ctx context.Context, args []string, parserOf func(grammar any) *kong.
 
 // newParser returns a parser for a grammar, which is *commands or a struct with some of its
 // fields. The parser calls exit after it has printed help.
-func newParser(ctx context.Context, grammar any, out output, exit func(int), more ...kong.Option) *kong.Kong {
-	parser, err := kong.New(grammar, append(more,
+func newParser(ctx context.Context, grammar any, out output, exit func(int), options ...kong.Option) *kong.Kong {
+	parser, err := kong.New(grammar, append(options,
 		kong.Name("outlog"),
 		kong.Description("outlog delivers the events that your application commits to its SQLite file."),
 		kong.Writers(out.Out, out.Err),
 		kong.Exit(exit),
 		kong.DefaultEnvars("OUTLOG"),
 		kong.Vars{"dir": locate.FindDir()},
-		durations,
+		durationMapper,
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
 		kong.BindTo(ctx, (*context.Context)(nil)),
 		kong.Bind(out),
@@ -264,14 +264,14 @@ func newParser(ctx context.Context, grammar any, out output, exit func(int), mor
 	}
 
 	addExamples(parser.Model)
-	limitVariables(parser.Model)
+	restrictEnvVars(parser.Model)
 	addSettingFlags(parser.Model)
 	return parser
 }
 
 // rewriteHelpArgs turns `--version` into `version`, and `help COMMAND` into `COMMAND --help`.
 // It also removes --all from a request for help, and reports that in showAll.
-func rewriteHelpArgs(args []string) (words []string, allHelp bool) {
+func rewriteHelpArgs(args []string) (words []string, showAll bool) {
 	switch {
 	case len(args) == 1 && args[0] == "--version":
 		return []string{"version"}, false
@@ -280,33 +280,33 @@ func rewriteHelpArgs(args []string) (words []string, allHelp bool) {
 	}
 
 	// The arguments after -- belong to the application.
-	own := args
+	ownArgs := args
 	if end := slices.Index(args, "--"); end >= 0 {
-		own = args[:end]
+		ownArgs = args[:end]
 	}
-	wantsHelp := slices.Contains(own, "--help") || slices.Contains(own, "-h")
-	if i := slices.Index(own, "--all"); i >= 0 && wantsHelp {
+	wantsHelp := slices.Contains(ownArgs, "--help") || slices.Contains(ownArgs, "-h")
+	if i := slices.Index(ownArgs, "--all"); i >= 0 && wantsHelp {
 		return slices.Delete(slices.Clone(args), i, i+1), true
 	}
 	return args, false
 }
 
-// usage prints how the command is used, and what was wrong. Only a bare `outlog`
+// reportUsageError prints how the command is used, and what was wrong. Only a bare `outlog`
 // gets the list of commands.
-func usage(parser *kong.Kong, err error, bare bool, out output) int {
+func reportUsageError(parser *kong.Kong, err error, hasNoArgs bool, out output) int {
 	parser.Stdout = out.Err
 	command := ""
-	if wrong, ok := errors.AsType[*kong.ParseError](err); ok {
-		if node := wrong.Context.Selected(); node != nil {
-			command = commandOf(node)
+	if parseErr, ok := errors.AsType[*kong.ParseError](err); ok {
+		if node := parseErr.Context.Selected(); node != nil {
+			command = commandName(node)
 		}
-		if bare {
-			_ = wrong.Context.PrintUsage(false)
+		if hasNoArgs {
+			_ = parseErr.Context.PrintUsage(false)
 		} else {
-			_ = kong.DefaultShortHelpPrinter(kong.HelpOptions{}, wrong.Context)
+			_ = kong.DefaultShortHelpPrinter(kong.HelpOptions{}, parseErr.Context)
 		}
 	}
 
-	fmt.Fprintf(out.Err, "\noutlog: %s\n", usageLine(command, err.Error()))
+	fmt.Fprintf(out.Err, "\noutlog: %s\n", usageErrorLine(command, err.Error()))
 	return exitUsage
 }

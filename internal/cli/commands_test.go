@@ -164,7 +164,7 @@ func TestSamplesAreAllCommands(t *testing.T) {
 	var have, want []string
 	for _, leaf := range parser.Model.Leaves(false) {
 		if leaf.Name != "test-requests" && leaf.Name != "test-response" { // testdata/test_requests.txtar
-			want = append(want, commandOf(leaf))
+			want = append(want, commandName(leaf))
 		}
 	}
 	for name := range samples {
@@ -180,7 +180,7 @@ func TestExamples(t *testing.T) {
 	leaves := newParser(t.Context(), &commands{}, output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(true)
 	require.Len(t, examples, len(leaves))
 	for _, leaf := range leaves {
-		command := commandOf(leaf)
+		command := commandName(leaf)
 		help := call(t, t.Context(), command+" --help")
 		require.Zero(t, help.status, command)
 		require.NotEmpty(t, examples[command], command)
@@ -190,7 +190,7 @@ func TestExamples(t *testing.T) {
 			args := strings.Fields(line)[1:]
 			parsed, err := newParser(t.Context(), &commands{}, output{io.Discard, io.Discard}, func(int) {}).Parse(args)
 			require.NoError(t, err, example)
-			require.Equal(t, command, commandOf(parsed.Selected()))
+			require.Equal(t, command, commandName(parsed.Selected()))
 		}
 	}
 }
@@ -367,8 +367,8 @@ func change(t *testing.T, dir, statements string) {
 	require.NoError(t, errors.Join(err, db.Close()))
 }
 
-// TestCommandsOnUnfitDirectories: each command refuses each of them.
-func TestCommandsOnUnfitDirectories(t *testing.T) {
+// TestCommandsRefuseInvalidDirectories: each command refuses each of them.
+func TestCommandsRefuseInvalidDirectories(t *testing.T) {
 	for _, name := range testkit.Sample(slices.Sorted(maps.Keys(unfit))) {
 		t.Run(name, func(t *testing.T) {
 			u := unfit[name]
@@ -400,9 +400,9 @@ func TestCommandsOnUnfitDirectories(t *testing.T) {
 	}
 }
 
-// TestCommandsBesideAnOwner: if the owner does not answer, commands that need the ownership or
+// TestCommandsWithUnresponsiveOwner: if the owner does not answer, commands that need the ownership or
 // the owner's answer fail, and none disturbs it.
-func TestCommandsBesideAnOwner(t *testing.T) {
+func TestCommandsWithUnresponsiveOwner(t *testing.T) {
 	for address, o := range map[string]struct{ hint, symptom string }{
 		"":            {`pid \d+.*; (end|stop) it`, health.SymptomDirectoryLocked},
 		"127.0.0.1:1": {`does not answer: .*; look at its log|pid \d+(, http://127.0.0.1:1|\) would keep the old id).*; stop it`, health.SymptomNotResponding},
@@ -444,9 +444,9 @@ func TestCommandsUsedWrongly(t *testing.T) {
 	}
 }
 
-// TestCommandsNamingNothing: an event, an aggregate or a consumer that is not
+// TestCommandsReportUnknownNames: an event, an aggregate or a consumer that is not
 // there is an error which says where to look.
-func TestCommandsNamingNothing(t *testing.T) {
+func TestCommandsReportUnknownNames(t *testing.T) {
 	atWork(t, func(dir string) { settle(t, dir) })
 	for command, s := range samples {
 		for _, line := range s.lines(command, s.unknown) {
@@ -459,7 +459,7 @@ func TestCommandsNamingNothing(t *testing.T) {
 // else on stdout, nor on stderr.
 func TestCommandsSpeakJSON(t *testing.T) {
 	for _, leaf := range newParser(t.Context(), &commands{}, output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(false) {
-		command := commandOf(leaf)
+		command := commandName(leaf)
 		s, ok := samples[command]
 		if !ok {
 			continue
@@ -491,7 +491,7 @@ func TestCommandsSpeakJSON(t *testing.T) {
 // TestBenchSpeaksJSON: a report is one line.
 func TestBenchSpeaksJSON(t *testing.T) {
 	var out bytes.Buffer
-	require.NoError(t, (&benchCmd{jsonFlag: jsonFlag{true}}).show(&out, bench.Report{Figures: []bench.Figure{{Scenario: "append"}, {Scenario: "relay"}}}))
+	require.NoError(t, (&benchCmd{jsonFlag: jsonFlag{true}}).printReport(&out, bench.Report{Figures: []bench.Figure{{Scenario: "append"}, {Scenario: "relay"}}}))
 	require.JSONEq(t, out.String(), strings.TrimSuffix(out.String(), "\n"))
 	require.Equal(t, 1, strings.Count(out.String(), "\n"))
 }

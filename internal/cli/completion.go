@@ -47,11 +47,11 @@ func (c *completionCmd) Run(out output) error {
 		return err
 	}
 
-	once := human.UnixShellQuote(program)
+	quotedPath := human.UnixShellQuote(program)
 	script := map[string]string{
-		"bash": fmt.Sprintf(bashCompletion, human.UnixShellQuote(once)),
-		"zsh":  fmt.Sprintf(zshCompletion, human.UnixShellQuote(once)),
-		"fish": fmt.Sprintf(fishCompletion, once),
+		"bash": fmt.Sprintf(bashCompletion, human.UnixShellQuote(quotedPath)),
+		"zsh":  fmt.Sprintf(zshCompletion, human.UnixShellQuote(quotedPath)),
+		"fish": fmt.Sprintf(fishCompletion, quotedPath),
 	}[c.Shell]
 	_, err = io.WriteString(out.Out, script)
 	return err
@@ -59,7 +59,7 @@ func (c *completionCmd) Run(out output) error {
 
 // completeLine prints the possible completions of the line in COMP_LINE, and exits.
 func completeLine(ctx context.Context, parser *kong.Kong) {
-	describeValues(parser.Model)
+	addSettingPredictors(parser.Model)
 	// A hidden command is not offered. But once the user has typed it, its arguments are.
 	for _, command := range parser.Model.Children {
 		isTyped := strings.Contains(os.Getenv("COMP_LINE"), " "+command.Name+" ")
@@ -75,7 +75,7 @@ func completeLine(ctx context.Context, parser *kong.Kong) {
 
 // addSettingPredictors lets the shell complete the values of the flags that come from the
 // settings table: paths, or the values of a choice.
-func describeValues(app *kong.Application) {
+func addSettingPredictors(app *kong.Application) {
 	// Only kong can create a tag with a predictor, so borrow the tags of a dummy grammar.
 	var paths struct {
 		Dir  string `predictor:"dir"`
@@ -84,7 +84,7 @@ func describeValues(app *kong.Application) {
 	tags := kong.Must(&paths).Model.Node
 
 	for _, leaf := range app.Leaves(false) {
-		if _, ok := leaf.Target.Addr().Interface().(withSettings); !ok {
+		if _, ok := leaf.Target.Addr().Interface().(settingsCommand); !ok {
 			continue
 		}
 		for _, r := range slices.Concat(settings.Rows(settings.Run), settings.Rows(settings.Serve)) {

@@ -30,8 +30,8 @@ func (c *configCmd) Run(out output) error {
 		return err
 	}
 
-	config, err := c.find()
-	if config == nil || isUsage(err) {
+	config, err := c.loadSettings()
+	if config == nil || isUsageError(err) {
 		return err
 	}
 	if err != nil {

@@ -33,12 +33,12 @@ func (c *demoCmd) Validate() error {
 // from outside the service.
 func (c *demoCmd) Run(ctx context.Context, out output) error {
 	c.Seed = cmp.Or(c.Seed, rand.Uint64())
-	demo := trialRun{
-		jsonFlag: c.jsonFlag,
-		name:     "demo",
-		how:      fmt.Sprintf("--seed %d", c.Seed),
-		dir:      c.Dir,
-		run:      chaos.Demo{Orders: c.Orders, Kills: c.Kills, Seed: c.Seed}.Run,
+	demo := chaosTest{
+		jsonFlag:   c.jsonFlag,
+		name:       "demo",
+		reproFlags: fmt.Sprintf("--seed %d", c.Seed),
+		dir:        c.Dir,
+		run:        chaos.Demo{Orders: c.Orders, Kills: c.Kills, Seed: c.Seed}.Run,
 	}
-	return demo.report(ctx, out)
+	return demo.runAndReport(ctx, out)
 }

@@ -28,19 +28,19 @@ func checkDefaultDir(command *kong.Context, w io.Writer) error {
 	}
 
 	file := findFlag(command.Selected(), "file")
-	isExplicit := isGiven(command, dir) || (file != nil && isGiven(command, file))
+	isExplicit := isFlagSet(command, dir) || (file != nil && isFlagSet(command, file))
 	if isExplicit {
 		return nil
 	}
-	return checkFound(w, locate.Request{}, dir.Default)
+	return checkChosenDir(w, locate.Request{}, dir.Default)
 }
 
 // checkChosenDir prints a warning if an automatically chosen data directory may be the wrong
 // one. It returns an error if the command must not use the directory.
-func checkFound(w io.Writer, line locate.Request, found string) error {
-	doubt, err := line.Doubt(found)
-	if doubt != "" {
-		fmt.Fprintln(w, "outlog:", human.Printable(doubt))
+func checkChosenDir(w io.Writer, request locate.Request, dir string) error {
+	warning, err := request.Doubt(dir)
+	if warning != "" {
+		fmt.Fprintln(w, "outlog:", human.Printable(warning))
 	}
 	return err
 }
@@ -57,7 +57,7 @@ func dirOf(command *kong.Context) string {
 
 // createEmptyDir creates the directory that a command writes to. It accepts an existing
 // directory only if that is empty. If name is "", it creates a temporary directory.
-func newDataDir(command, name string) (dir string, temporary bool, err error) {
+func createEmptyDir(command, name string) (dir string, isTemporary bool, err error) {
 	if name == "" {
 		dir, err = os.MkdirTemp("", "outlog-"+command+"-") // Its mode is 0700 too.
 		return dir, true, err

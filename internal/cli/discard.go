@@ -41,7 +41,7 @@ func (c *discardCmd) states() (s admin.States) {
 
 // Run discards the selected deliveries.
 func (c *discardCmd) Run(ctx context.Context, out output) error {
-	return c.run(ctx, out, checkOneTarget)
+	return c.run(ctx, out, requireSingleTarget)
 }
 
 // run discards the selected deliveries, unless check returns an error for the selection.
@@ -52,37 +52,37 @@ func (c *discardCmd) run(ctx context.Context, out output, check func(context.Con
 	}
 	defer db.Close()
 
-	var d admin.Discarded
-	var chosen admin.Selector
+	var result admin.Discarded
+	var selector admin.Selector
 	discard := func(ctx context.Context, s admin.Selector) (_ int, err error) {
-		chosen = s
+		selector = s
 		if err := check(ctx, db, s); err != nil {
 			return 0, err
 		}
-		d, err = admin.Discard(ctx, db, s, c.Reason)
-		return d.Count + len(d.InFlight), err
+		result, err = admin.Discard(ctx, db, s, c.Reason)
+		return result.Count + len(result.InFlight), err
 	}
-	n, err := c.act(ctx, db, out, c.Dir, c.states(), discard)
+	n, err := c.apply(ctx, db, out, c.Dir, c.states(), discard)
 
 	// Warn even after an error, because a relay may send an event that no target has.
-	warnOfUnreached(ctx, db, out, chosen)
+	warnIfStillRelayed(ctx, db, out, selector)
 	if err != nil {
 		return err
 	}
 
 	// The events are already discarded, so a failure to build the hint is ignored.
-	if hint, _ := admin.DelayedHint(ctx, db, chosen); n > 0 && hint != "" {
+	if hint, _ := admin.DelayedHint(ctx, db, selector); n > 0 && hint != "" {
 		out.note(c.Dir, human.Printable(hint))
 	}
-	if len(d.InFlight) > 0 {
-		fmt.Fprintln(out.Err, "outlog:", human.Printable(d.InFlightText()))
+	if len(result.InFlight) > 0 {
+		fmt.Fprintln(out.Err, "outlog:", human.Printable(result.InFlightText()))
 	}
-	return c.say(out.Out, d, "%d discarded\n", d.Count)
+	return c.writef(out.Out, result, "%d discarded\n", result.Count)
 }
 
 // warnIfStillRelayed warns if a relay will still send a selected delayed event to the stream or
 // to headquarters. It also warns if the check itself fails.
-func warnOfUnreached(ctx context.Context, db *store.DB, out output, s admin.Selector) {
+func warnIfStillRelayed(ctx context.Context, db *store.DB, out output, s admin.Selector) {
 	warning, err := admin.UnreachedWarning(ctx, db, s)
 	if err != nil {
 		warning = fmt.Sprintf("cannot tell whether the stream or headquarters will still get a delayed event: %v; repeat this command", err)
@@ -94,16 +94,16 @@ func warnOfUnreached(ctx context.Context, db *store.DB, out output, s admin.Sele
 
 // requireSingleTarget refuses a fingerprint that selects events of several targets. Unrelated
 // receivers often fail with the same message, so the user may not mean all of them.
-func checkOneTarget(ctx context.Context, db *store.DB, s admin.Selector) error {
-	if s.Fingerprint == "" || s.Consumer != "" {
+func requireSingleTarget(ctx context.Context, db *store.DB, selector admin.Selector) error {
+	if selector.Fingerprint == "" || selector.Consumer != "" {
 		return nil
 	}
 
-	s.States |= admin.Dead
-	if s.States&admin.Retrying != 0 {
-		s.States |= admin.Rerunning
+	selector.States |= admin.Dead
+	if selector.States&admin.Retrying != 0 {
+		selector.States |= admin.Rerunning
 	}
-	groups, err := s.Groups(ctx, db)
+	groups, err := selector.Groups(ctx, db)
 	if err != nil {
 		return err
 	}

@@ -27,24 +27,24 @@ type doctorDocument struct {
 // Run examines the data directory, whether or not a node is running, and leaves no files
 // behind. It fails if a finding needs attention.
 func (c *doctorCmd) Run(ctx context.Context, out output) error {
-	config, invalid := c.find()
-	if config == nil || config.Dir == "" || isUsage(invalid) {
-		return invalid
+	config, settingsErr := c.loadSettings()
+	if config == nil || config.Dir == "" || isUsageError(settingsErr) {
+		return settingsErr
 	}
 
 	report, err := doctor.Examine(ctx, doctor.Request{
 		Config:  config,
-		Invalid: invalid,
+		Invalid: settingsErr,
 		Ignored: process.IgnoredVariables(),
 		Plugins: plugins(),
 	})
 	if err != nil {
-		return errors.Join(err, checkFound(out.Err, c.request(), config.Dir))
+		return errors.Join(err, checkChosenDir(out.Err, c.request(), config.Dir))
 	}
 	for i := range report.Findings {
 		f := &report.Findings[i]
 		f.Detail = config.Redact(f.Detail)
-		f.Advice = config.Redact(inDir(f.Advice, config.Dir))
+		f.Advice = config.Redact(withDirFlag(f.Advice, config.Dir))
 	}
 
 	d := doctorDocument{report, readVersions()}

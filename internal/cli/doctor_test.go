@@ -17,9 +17,9 @@ import (
 	"outlog/store"
 )
 
-// TestUntakenTypeIsNamed: a type that no consumer has a route for, as after a typo. With
+// TestUnsubscribedTypeIsReported: a type that no consumer has a route for, as after a typo. With
 // a route that takes it there is no finding.
-func TestUntakenTypeIsNamed(t *testing.T) {
+func TestUnsubscribedTypeIsReported(t *testing.T) {
 	for _, types := range [][]string{{"OrderPlaced"}, {"OrderPlaced", "Order*"}} {
 		dir := t.TempDir()
 		n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true})

@@ -26,12 +26,12 @@ type eventsCmd struct {
 	dataDir
 	jsonFlag
 	After     *int64        `placeholder:"POSITION" help:"Start with the first event after this position."`
-	Since     *sinceArg     `placeholder:"TIME" help:"Only events appended then or later: 2026-12-01, '2026-12-01 03:10' (UTC), or 10m for ten minutes ago."`
+	Since     *timeArg      `placeholder:"TIME" help:"Only events appended then or later: 2026-12-01, '2026-12-01 03:10' (UTC), or 10m for ten minutes ago."`
 	Limit     *int          `placeholder:"N" help:"Show at most this many events; 0: all (100, with --follow all)."`
 	Aggregate *aggregateArg `placeholder:"TYPE/ID" xor:"which" help:"Only the events of this aggregate."`
 	ID        string        `name:"id" placeholder:"ID" xor:"which,follow" help:"Only the event with this id, or with this id of the application's."`
 	Type      string        `placeholder:"TYPE" help:"Only events of this type; * matches any text."`
-	Tenant    oneWord       `placeholder:"NAME" help:"Only events of this tenant."`
+	Tenant    nonEmptyArg   `placeholder:"NAME" help:"Only events of this tenant."`
 	Site      string        `placeholder:"NAME" help:"Only events from this site, at headquarters."`
 	Payload   bool          `help:"Show payloads."`
 	Follow    bool          `short:"f" xor:"follow" help:"Print new events as they are appended, until interrupted."`
@@ -41,11 +41,11 @@ type eventsCmd struct {
 type aggregateArg outbox.Aggregate
 
 // timeArg is a flag's point in time. The user may also write it as a duration before now.
-type sinceArg time.Time
+type timeArg time.Time
 
 var (
 	_ encoding.TextUnmarshaler = (*aggregateArg)(nil)
-	_ encoding.TextUnmarshaler = (*sinceArg)(nil)
+	_ encoding.TextUnmarshaler = (*timeArg)(nil)
 )
 
 // UnmarshalText splits at the first slash: an id may contain more.
@@ -56,9 +56,9 @@ func (a *aggregateArg) UnmarshalText(text []byte) error {
 }
 
 // UnmarshalText reads a time, a date or a duration.
-func (s *sinceArg) UnmarshalText(text []byte) error {
+func (s *timeArg) UnmarshalText(text []byte) error {
 	parsed, err := admin.ParseSince(string(text), time.Now())
-	*s = sinceArg(parsed)
+	*s = timeArg(parsed)
 	return err
 }
 
@@ -85,7 +85,7 @@ func (c *eventsCmd) Run(ctx context.Context, out output) error {
 	}
 
 	if c.ID != "" {
-		return c.withID(ctx, db, log, out.Out)
+		return c.printByID(ctx, db, log, out.Out)
 	}
 	if c.Aggregate != nil {
 		resolved, err := admin.ResolveAggregate(ctx, private.Reader(db), outbox.Aggregate(*c.Aggregate))
@@ -96,7 +96,7 @@ func (c *eventsCmd) Run(ctx context.Context, out output) error {
 	}
 
 	hasStart := c.After != nil || c.Since != nil || c.Follow
-	isForPerson := terminal.Shows(out.Out) && !c.JSON
+	isForPerson := terminal.IsWriter(out.Out) && !c.JSON
 	if isForPerson && !hasStart && c.limit() > 0 {
 		return c.printNewest(ctx, db, log, out)
 	}
@@ -120,13 +120,13 @@ func (c *eventsCmd) limit() int {
 func (c *eventsCmd) matches(r *outbox.Record) bool {
 	hasType := c.Type == "" || typepattern.Match(c.Type, r.Type)
 	hasTenant := c.Tenant == "" || strings.HasPrefix(r.AggregateID, string(c.Tenant)+":")
-	return hasType && hasTenant && (c.Site == "" || isFrom(r, c.Site))
+	return hasType && hasTenant && (c.Site == "" || isFromSite(r, c.Site))
 }
 
 // printNewest prints the newest matching events up to the limit, in log order.
 func (c *eventsCmd) printNewest(ctx context.Context, db *store.DB, log *outbox.Log, out output) error {
 	var positions []int64
-	isCut := false
+	isTruncated := false
 	for event, err := range admin.NewestFirst(ctx, private.Reader(db), c.filter().Aggregate) {
 		if err != nil {
 			return err
@@ -135,33 +135,33 @@ func (c *eventsCmd) printNewest(ctx context.Context, db *store.DB, log *outbox.L
 			continue
 		}
 		if len(positions) == c.limit() {
-			isCut = true
+			isTruncated = true
 			break
 		}
 		positions = append(positions, event.Position)
 	}
 
-	show := c.printer(out.Out)
+	printRecord := c.newPrinter(out.Out)
 	for _, position := range slices.Backward(positions) {
-		found, err := log.Read(ctx, position-1, outbox.Page{Through: position})
+		records, err := log.Read(ctx, position-1, outbox.Page{Through: position})
 		if err != nil {
 			return err
 		}
-		if len(found) == 0 { // It was pruned meanwhile.
+		if len(records) == 0 { // It was pruned meanwhile.
 			continue
 		}
-		if err := show(&found[0]); err != nil {
+		if err := printRecord(&records[0]); err != nil {
 			return err
 		}
 	}
-	if isCut {
+	if isTruncated {
 		out.note(c.Dir, "there are older events; --after 0 starts with the oldest, and --limit 0 shows all")
 	}
 	return nil
 }
 
 // printByID prints the events that --id selects. An application's id may belong to several.
-func (c *eventsCmd) withID(ctx context.Context, db *store.DB, log *outbox.Log, w io.Writer) error {
+func (c *eventsCmd) printByID(ctx context.Context, db *store.DB, log *outbox.Log, w io.Writer) error {
 	ids, err := admin.EventIDs(ctx, db, c.ID)
 	if err != nil {
 		return err
@@ -170,24 +170,24 @@ func (c *eventsCmd) withID(ctx context.Context, db *store.DB, log *outbox.Log, w
 		ids = []string{c.ID} // Let log.Get produce the error.
 	}
 
-	var found []outbox.Record
+	var records []outbox.Record
 	for i, id := range ids {
 		r, err := log.Get(ctx, id)
 
 		// Skip pruned events, unless all of them were pruned.
-		isLastCandidate := i == len(ids)-1 && found == nil
+		isLastCandidate := i == len(ids)-1 && records == nil
 		if errors.Is(err, outbox.ErrNotFound) && !isLastCandidate {
 			continue
 		}
 		if err != nil {
 			return err
 		}
-		found = append(found, r)
+		records = append(records, r)
 	}
 
-	show := c.printer(w)
-	for i := range found {
-		if err = show(&found[i]); err != nil {
+	printRecord := c.newPrinter(w)
+	for i := range records {
+		if err = printRecord(&records[i]); err != nil {
 			return err
 		}
 	}
@@ -205,8 +205,8 @@ func (c *eventsCmd) filter() (f outbox.Filter) {
 	return f
 }
 
-// followPoll is how often the log is polled for new events.
-const followPoll = 100 * time.Millisecond
+// followPollInterval is how often the log is polled for new events.
+const followPollInterval = 100 * time.Millisecond
 
 // printFromStart prints the oldest matching events up to the limit, in log order. With --follow
 // it then polls for new events, and an interrupt is not an error.
@@ -216,39 +216,39 @@ func (c *eventsCmd) printFromStart(ctx context.Context, db *store.DB, log *outbo
 		after = *c.After
 	}
 	reader := log.NewReader(after, c.filter())
-	show := c.printer(out.Out)
-	shown := 0
+	printRecord := c.newPrinter(out.Out)
+	printedCount := 0
 	limit := c.limit()
 
 	// To note that the list is truncated, the loop must find one event beyond the limit.
-	reportsCut := !c.JSON && !c.Follow
+	notesTruncation := !c.JSON && !c.Follow
 
 	for ctx.Err() == nil {
-		found, more, err := reader.Next(ctx)
+		records, hasMore, err := reader.Next(ctx)
 		isInterrupted := ctx.Err() != nil
 		if err != nil && !isInterrupted {
 			return err
 		}
-		for i := range found {
-			if !c.matches(&found[i]) {
+		for i := range records {
+			if !c.matches(&records[i]) {
 				continue
 			}
-			if limit > 0 && shown == limit {
+			if limit > 0 && printedCount == limit {
 				out.note(c.Dir, fmt.Sprintf("there are more; --after %d continues, and --limit 0 shows all", after))
 				return nil
 			}
 
-			if err := show(&found[i]); err != nil {
+			if err := printRecord(&records[i]); err != nil {
 				return err
 			}
-			after = found[i].Position
-			shown++
-			if shown == limit && !reportsCut {
+			after = records[i].Position
+			printedCount++
+			if printedCount == limit && !notesTruncation {
 				return nil
 			}
 		}
 
-		if more {
+		if hasMore {
 			continue
 		}
 		if !c.Follow {
@@ -257,7 +257,7 @@ func (c *eventsCmd) printFromStart(ctx context.Context, db *store.DB, log *outbo
 		if err := db.Replaced(); err != nil {
 			return err
 		}
-		retry.Sleep(ctx, followPoll)
+		retry.Sleep(ctx, followPollInterval)
 	}
 
 	if c.Follow {
@@ -267,7 +267,7 @@ func (c *eventsCmd) printFromStart(ctx context.Context, db *store.DB, log *outbo
 }
 
 // isFromSite reports whether headquarters imported an event from the named site.
-func isFrom(r *outbox.Record, site string) bool {
+func isFromSite(r *outbox.Record, site string) bool {
 	headers, _ := r.Headers() // Damaged headers match no site.
 	from, _ := headquarters.OriginOf(headers)
 	return from.Site == site
@@ -275,13 +275,13 @@ func isFrom(r *outbox.Record, site string) bool {
 
 // newPrinter prints the heading, and returns a function that prints one event. The columns have
 // fixed widths, so that each event can be printed immediately.
-func (c *eventsCmd) printer(w io.Writer) func(*outbox.Record) error {
+func (c *eventsCmd) newPrinter(w io.Writer) func(*outbox.Record) error {
 	if c.JSON {
 		return func(r *outbox.Record) error { return writeJSON(w, document.NewEvent(r, c.Payload)) }
 	}
 
-	w = terminal.Cut(w)
-	line := func(cells ...any) error {
+	w = terminal.Truncate(w)
+	printLine := func(cells ...any) error {
 		_, err := fmt.Fprintln(w, strings.TrimRight(fmt.Sprintf("%-8v  %-20v  %-14v  %-7v  %-32v  %-26v  %v", cells...), " "))
 		return err
 	}
@@ -290,14 +290,14 @@ func (c *eventsCmd) printer(w io.Writer) func(*outbox.Record) error {
 	if c.Payload {
 		payloadHeading = "PAYLOAD"
 	}
-	_ = line("POSITION", "CREATED", "TYPE", "VERSION", "AGGREGATE", "ID", payloadHeading)
+	_ = printLine("POSITION", "CREATED", "TYPE", "VERSION", "AGGREGATE", "ID", payloadHeading)
 
 	return func(r *outbox.Record) error {
 		payload := ""
 		if c.Payload {
 			payload = human.Printable(string(r.Payload))
 		}
-		return line(r.Position, second(r.CreatedAt), human.Printable(r.Type), r.AggregateVersion,
+		return printLine(r.Position, formatTime(r.CreatedAt), human.Printable(r.Type), r.AggregateVersion,
 			formatAggregate(r.AggregateType, r.AggregateID), human.Printable(r.EventID), payload)
 	}
 }

@@ -97,14 +97,14 @@ var examples = map[string][]string{
 // addExamples adds each command's examples to its --help.
 func addExamples(app *kong.Application) {
 	for _, leaf := range app.Leaves(true) {
-		leaf.Detail = "For example:\n\n    " + strings.Join(examples[commandOf(leaf)], "\n    ")
+		leaf.Detail = "For example:\n\n    " + strings.Join(examples[commandName(leaf)], "\n    ")
 	}
 }
 
 // commandName returns the full name of a command, such as "targets reset".
-func commandOf(leaf *kong.Node) string {
+func commandName(leaf *kong.Node) string {
 	if leaf.Parent.Type == kong.ApplicationNode {
 		return leaf.Name
 	}
-	return commandOf(leaf.Parent) + " " + leaf.Name
+	return commandName(leaf.Parent) + " " + leaf.Name
 }

@@ -24,41 +24,41 @@ import (
 type explainCmd struct {
 	dataDir
 	jsonFlag
-	What string `arg:"" name:"event" help:"Id of an event (outlog's or the application's), id of an aggregate (also TYPE/ID), or a position."`
+	Query string `arg:"" name:"event" help:"Id of an event (outlog's or the application's), id of an aggregate (also TYPE/ID), or a position."`
 }
 
 // Run prints the history of one event, or of each event of an aggregate.
-func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config) error {
+func (c *explainCmd) Run(ctx context.Context, out output, config *runner.Config) error {
 	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
 
-	held, err := c.heldRow(ctx, db, service)
+	heldRowText, err := c.describeHeldRow(ctx, db, config)
 	if err != nil {
 		return err
 	}
-	list, cut, err := admin.Explain(ctx, db, c.What)
-	if held != "" && errors.Is(err, outbox.ErrNotFound) {
-		return errors.New(held)
+	list, truncatedAggregates, err := admin.Explain(ctx, db, c.Query)
+	if heldRowText != "" && errors.Is(err, outbox.ErrNotFound) {
+		return errors.New(heldRowText)
 	}
-	if errors.Is(err, outbox.ErrNotFound) && admin.CheckKnown(ctx, private.Reader(db), c.What) == nil {
-		return fmt.Errorf("%s is a target, not an event; `outlog deliveries --target %s` lists its failed events", human.Printable(c.What), human.ShellQuote(c.What))
+	if errors.Is(err, outbox.ErrNotFound) && admin.CheckKnown(ctx, private.Reader(db), c.Query) == nil {
+		return fmt.Errorf("%s is a target, not an event; `outlog deliveries --target %s` lists its failed events", human.Printable(c.Query), human.ShellQuote(c.Query))
 	}
-	if held != "" {
-		fmt.Fprintln(out.Err, "outlog:", inDir(held, c.Dir))
+	if heldRowText != "" {
+		fmt.Fprintln(out.Err, "outlog:", withDirFlag(heldRowText, c.Dir))
 	}
 	if err != nil {
 		return err
 	}
 
-	for _, a := range cut {
+	for _, a := range truncatedAggregates {
 		defer out.note(c.Dir, fmt.Sprintf("these are the newest %d events, and any older one that blocks them; `%s` lists all", admin.MaxEvents, admin.ListCommand(a)))
 	}
 	if !c.JSON {
-		positionErr := c.noteOtherPosition(ctx, db, list, out.Err)
-		idErr := c.noteOtherID(ctx, db, list, out.Err)
+		positionErr := c.noteAmbiguousPosition(ctx, db, list, out.Err)
+		idErr := c.noteAmbiguousID(ctx, db, list, out.Err)
 		if err := errors.Join(positionErr, idErr); err != nil {
 			return err
 		}
@@ -68,33 +68,33 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 	if err != nil {
 		return err
 	}
-	return show(out.Out, c.JSON, list, func(w io.Writer, list []admin.Explanation) error { return c.print(w, list, prog.Words, service) })
+	return writeList(out.Out, c.JSON, list, func(w io.Writer, list []admin.Explanation) error { return c.print(w, list, prog.Words, config) })
 }
 
 // describeHeldRow describes an application's row that matches the argument, but was not
 // imported. It returns "" if there is no such row.
-func (c *explainCmd) heldRow(ctx context.Context, db *store.DB, service *runner.Config) (string, error) {
-	h, found, err := admin.FindRow(ctx, db, c.What)
+func (c *explainCmd) describeHeldRow(ctx context.Context, db *store.DB, config *runner.Config) (string, error) {
+	row, found, err := admin.FindRow(ctx, db, c.Query)
 	if !found {
 		return "", err
 	}
-	return fmt.Sprintf("row %d of %s is not in the log, it is %s: %s; see `outlog intake list`", h.Number, human.Printable(hideVariables(service, h.Source)), h.State, human.Printable(h.Reason)), err
+	return fmt.Sprintf("row %d of %s is not in the log, it is %s: %s; see `outlog intake list`", row.Number, human.Printable(redactText(config, row.Source)), row.State, human.Printable(row.Reason)), err
 }
 
 // noteAmbiguousID prints a note if the argument is also the id of an event that is not shown.
 // retry, discard and resend would act on that event.
-func (c *explainCmd) noteOtherID(ctx context.Context, db *store.DB, list []admin.Explanation, w io.Writer) error {
-	ids, err := admin.EventIDs(ctx, db, c.What)
+func (c *explainCmd) noteAmbiguousID(ctx context.Context, db *store.DB, list []admin.Explanation, w io.Writer) error {
+	ids, err := admin.EventIDs(ctx, db, c.Query)
 	if len(ids) == 1 && !slices.ContainsFunc(list, func(x admin.Explanation) bool { return x.EventID == ids[0] }) {
-		fmt.Fprintf(w, "outlog: %s is also an id of the event %s, which retry, discard and resend would choose\n", human.Printable(c.What), ids[0])
+		fmt.Fprintf(w, "outlog: %s is also an id of the event %s, which retry, discard and resend would choose\n", human.Printable(c.Query), ids[0])
 	}
 	return err
 }
 
 // noteAmbiguousPosition prints a note if a numeric argument was understood as an id, although
 // it is also the position of another event.
-func (c *explainCmd) noteOtherPosition(ctx context.Context, db *store.DB, list []admin.Explanation, w io.Writer) error {
-	position, err := strconv.ParseInt(c.What, 10, 64)
+func (c *explainCmd) noteAmbiguousPosition(ctx context.Context, db *store.DB, list []admin.Explanation, w io.Writer) error {
+	position, err := strconv.ParseInt(c.Query, 10, 64)
 	if err != nil {
 		return nil // The argument is not a number.
 	}
@@ -112,16 +112,16 @@ func (c *explainCmd) noteOtherPosition(ctx context.Context, db *store.DB, list [
 	}
 
 	note := fmt.Sprintf("outlog: the event at position %d is another one; `outlog explain %s` shows it", position, human.ShellQuote(r.EventID))
-	_, err = fmt.Fprintln(w, inDir(note, c.Dir))
+	_, err = fmt.Fprintln(w, withDirFlag(note, c.Dir))
 	return err
 }
 
-func (c *explainCmd) print(w io.Writer, list []admin.Explanation, words program.Words, service *runner.Config) error {
+func (c *explainCmd) print(w io.Writer, list []admin.Explanation, words program.Words, config *runner.Config) error {
 	for i := range list {
 		if i > 0 {
 			fmt.Fprintln(w)
 		}
-		if err := printExplanation(w, &list[i], c.Dir, words, service); err != nil {
+		if err := printExplanation(w, &list[i], c.Dir, words, config); err != nil {
 			return err
 		}
 	}
@@ -130,104 +130,104 @@ func (c *explainCmd) print(w io.Writer, list []admin.Explanation, words program.
 
 // printExplanation prints one event, and its state at each relay and consumer. config may be
 // nil.
-func printExplanation(w io.Writer, x *admin.Explanation, dir string, words program.Words, service *runner.Config) error {
+func printExplanation(w io.Writer, event *admin.Explanation, dir string, words program.Words, config *runner.Config) error {
 	t := newTable(w)
-	printEvent(t, &x.Event)
-	if x.TraceID != "" {
-		fmt.Fprintf(t, "trace\t%s\n", x.TraceID)
+	printEvent(t, &event.Event)
+	if event.TraceID != "" {
+		fmt.Fprintf(t, "trace\t%s\n", event.TraceID)
 	}
-	if from, ok := headquarters.OriginOf(x.Headers); ok {
+	if from, ok := headquarters.OriginOf(event.Headers); ok {
 		fmt.Fprintf(t, "from\t%s, its position %s\n", human.Printable(from.Site), human.Printable(from.Position))
 	}
-	printLinks(t, "caused by", x.Causes)
+	printLinks(t, "caused by", event.Causes)
 
-	if began, own := x.Began(); own {
-		fmt.Fprintf(t, "occurred\t%s\nimported\t%s%s\n", stamp(began), stamp(x.CreatedAt), later(x, x.CreatedAt))
+	if occurredAt, hasOwnTime := event.Began(); hasOwnTime {
+		fmt.Fprintf(t, "occurred\t%s\nimported\t%s%s\n", formatTimeMillis(occurredAt), formatTimeMillis(event.CreatedAt), latencySuffix(event, event.CreatedAt))
 	} else {
-		fmt.Fprintf(t, "%s\t%s\n", words.Stored, stamp(x.CreatedAt))
+		fmt.Fprintf(t, "%s\t%s\n", words.Stored, formatTimeMillis(event.CreatedAt))
 	}
-	printRelayStates(t, x, dir)
+	printRelayStates(t, event, dir)
 
-	for i := range x.Consumers {
-		c := x.Consumers[i]
+	for i := range event.Consumers {
+		c := event.Consumers[i]
 		c.History = c.Timeline()
-		c.Account = withTarget(c.Account, service)
-		printFate(t, c.Name, fateText(x, &c, words), &c.Trouble, dir)
+		c.Account = withTargetSettings(c.Account, config)
+		printDeliveryState(t, c.Name, deliveryText(event, &c, words), &c.Trouble, dir)
 	}
-	printLinks(t, "led to", x.Effects)
+	printLinks(t, "led to", event.Effects)
 	return t.Flush()
 }
 
 // printRelayStates prints whether an event has reached the stream and headquarters.
-func printRelayStates(t io.Writer, x *admin.Explanation, dir string) {
+func printRelayStates(t io.Writer, event *admin.Explanation, dir string) {
 	name := "relay"
-	state := x.Relay.State
-	if at := x.Relay.PublishedAt; at != nil {
-		state = "published " + stamp(*at) + later(x, *at)
-		if x.Relay.StreamSeq > 0 { // Pruning removes the record of the sequence.
-			state += fmt.Sprintf(", stream sequence %d", x.Relay.StreamSeq)
+	state := event.Relay.State
+	if at := event.Relay.PublishedAt; at != nil {
+		state = "published " + formatTimeMillis(*at) + latencySuffix(event, *at)
+		if event.Relay.StreamSeq > 0 { // Pruning removes the record of the sequence.
+			state += fmt.Sprintf(", stream sequence %d", event.Relay.StreamSeq)
 		}
 	}
-	if x.Relay.State == "received" {
+	if event.Relay.State == "received" {
 		name = "mirror"
 		state = "received from the stream"
 	}
-	if x.Relay.State != "unpublished" {
-		printFate(t, name, publicationText(&x.Relay, state), &x.Relay.Trouble, dir)
+	if event.Relay.State != "unpublished" {
+		printDeliveryState(t, name, publicationText(&event.Relay, state), &event.Relay.Trouble, dir)
 	}
 
-	if upload := x.Headquarters; upload != nil {
+	if upload := event.Headquarters; upload != nil {
 		state := upload.State + ": not at headquarters"
 		if at := upload.PublishedAt; at != nil {
-			state = fmt.Sprintf("stored at headquarters %s%s", stamp(*at), later(x, *at))
+			state = fmt.Sprintf("stored at headquarters %s%s", formatTimeMillis(*at), latencySuffix(event, *at))
 		}
-		printFate(t, parked.Upstream, publicationText(upload, state), &upload.Trouble, dir)
+		printDeliveryState(t, parked.Upstream, publicationText(upload, state), &upload.Trouble, dir)
 	}
 }
 
 // withTargetSettings adds the target's rate limit and kind to the explanation of a delivery, if
 // the settings are known. config may be nil.
-func withTarget(a admin.Account, service *runner.Config) admin.Account {
-	if service == nil {
-		return a
+func withTargetSettings(explanation admin.Account, config *runner.Config) admin.Account {
+	if config == nil {
+		return explanation
 	}
-	target, err := service.Target(a.Target)
+	target, err := config.Target(explanation.Target)
 	if err != nil {
-		return a
+		return explanation
 	}
-	return a.WithTarget(target.Rate, target.Describe().IsPull)
+	return explanation.WithTarget(target.Rate, target.Describe().IsPull)
 }
 
 // deliveryText describes the state of an event at one consumer.
-func fateText(x *admin.Explanation, c *admin.Fate, words program.Words) string {
-	if c.Account.State != delivery.Delivered {
-		return accountText(c.Account)
+func deliveryText(event *admin.Explanation, detail *admin.Fate, words program.Words) string {
+	if detail.Account.State != delivery.Delivered {
+		return explanationText(detail.Account)
 	}
 
 	text := words.Finished
-	if c.AppliedAt != nil {
-		text += " " + stamp(*c.AppliedAt) + later(x, *c.AppliedAt)
+	if detail.AppliedAt != nil {
+		text += " " + formatTimeMillis(*detail.AppliedAt) + latencySuffix(event, *detail.AppliedAt)
 	}
-	if c.AppliedAt != nil && c.Attempts > 1 {
-		text += fmt.Sprint(", at attempt ", c.Attempts)
+	if detail.AppliedAt != nil && detail.Attempts > 1 {
+		text += fmt.Sprint(", at attempt ", detail.Attempts)
 	}
 	return text
 }
 
 // publicationText says why an event is parked at a relay. It returns fallback if the event is
 // not parked.
-func publicationText(p *admin.Publication, unparked string) string {
+func publicationText(p *admin.Publication, fallback string) string {
 	if p.Account == nil {
-		return unparked
+		return fallback
 	}
-	return accountText(*p.Account)
+	return explanationText(*p.Account)
 }
 
-// accountText returns the state of a delivery with its reason, and with advice if it is unfinished.
-func accountText(a admin.Account) string {
-	text := a.Describe(time.Now())
-	isUnfinished := a.State.IsOpen() || a.State == delivery.Dead
-	if advice := a.Advice(); advice != "" && isUnfinished {
+// explanationText returns the state of a delivery with its reason, and with advice if it is unfinished.
+func explanationText(explanation admin.Account) string {
+	text := explanation.Describe(time.Now())
+	isUnfinished := explanation.State.IsOpen() || explanation.State == delivery.Dead
+	if advice := explanation.Advice(); advice != "" && isUnfinished {
 		text += "; " + advice
 	}
 	return text
@@ -235,9 +235,9 @@ func accountText(a admin.Account) string {
 
 // latencySuffix returns a text such as ", 3s later" for the time since the event occurred. It
 // returns "" if clock skew makes that time negative.
-func later(x *admin.Explanation, at time.Time) string {
-	began, _ := x.Began()
-	if d := at.Sub(began); d >= 0 {
+func latencySuffix(event *admin.Explanation, at time.Time) string {
+	occurredAt, _ := event.Began()
+	if d := at.Sub(occurredAt); d >= 0 {
 		return fmt.Sprintf(", %s later", human.Duration(d))
 	}
 	return ""
@@ -245,20 +245,20 @@ func later(x *admin.Explanation, at time.Time) string {
 
 // printDeliveryState prints the state of an event at one consumer or relay, followed by its
 // attempts.
-func printFate(t io.Writer, name, fate string, trouble *admin.Trouble, dir string) {
-	fmt.Fprintf(t, "%s\t%s\n", human.Printable(name), human.Printable(inDir(fate, dir)))
-	for _, a := range trouble.History {
-		a.Outcome = todaysWord(a.Outcome)
-		fmt.Fprintf(t, "\t  %s %s\n", stamp(a.At), attemptText(&a))
-		printDetails(t, &a)
+func printDeliveryState(t io.Writer, name, state string, failures *admin.Trouble, dir string) {
+	fmt.Fprintf(t, "%s\t%s\n", human.Printable(name), human.Printable(withDirFlag(state, dir)))
+	for _, a := range failures.History {
+		a.Outcome = displayAction(a.Outcome)
+		fmt.Fprintf(t, "\t  %s %s\n", formatTimeMillis(a.At), attemptText(&a))
+		printAttemptDetails(t, &a)
 	}
-	if trouble.Waiting > 0 {
-		fmt.Fprintf(t, "\t  later events of its aggregate wait for it: %d\n", trouble.Waiting)
+	if failures.Waiting > 0 {
+		fmt.Fprintf(t, "\t  later events of its aggregate wait for it: %d\n", failures.Waiting)
 	}
 }
 
-func printLinks(t io.Writer, what string, links []admin.Link) {
+func printLinks(t io.Writer, label string, links []admin.Link) {
 	for _, l := range links {
-		fmt.Fprintf(t, "%s\t%s %s of %s\n", what, human.Printable(l.EventID), human.Printable(l.Type), formatAggregate(l.AggregateType, l.AggregateID))
+		fmt.Fprintf(t, "%s\t%s %s of %s\n", label, human.Printable(l.EventID), human.Printable(l.Type), formatAggregate(l.AggregateType, l.AggregateID))
 	}
 }

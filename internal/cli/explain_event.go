@@ -33,7 +33,7 @@ func payloadText(b *document.Body) string {
 
 // printAttemptDetails prints an attempt's request line, corrected payload and panic stack, if
 // it has them.
-func printDetails(t io.Writer, a *admin.Attempt) {
+func printAttemptDetails(t io.Writer, a *admin.Attempt) {
 	if a.Request != "" {
 		fmt.Fprintf(t, "\t    %s\n", human.Printable(a.Request))
 	}

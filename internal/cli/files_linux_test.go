@@ -101,8 +101,8 @@ func TestReadOnlyDirectory(t *testing.T) {
 	}
 }
 
-// TestBackupNeedsRoom: it is refused before it fills the disk that it goes to.
-func TestBackupNeedsRoom(t *testing.T) {
+// TestBackupNeedsFreeSpace: it is refused before it fills the disk that it goes to.
+func TestBackupNeedsFreeSpace(t *testing.T) {
 	if err := chaos.FillDiskImpossible(); err != nil {
 		t.Skip(err)
 	}

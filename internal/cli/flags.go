@@ -15,22 +15,22 @@ import (
 // settingFlags gives a command a flag for each row of the settings table. It only collects the
 // values as text, and package settings parses them.
 type settingFlags struct {
-	given map[string][]string
+	values map[string][]string
 }
 
-// withSettings is a command that embeds settingFlags.
-type withSettings interface {
+// settingsCommand is a command that embeds settingFlags.
+type settingsCommand interface {
 	// services returns the services whose flags the command accepts.
 	services() []settings.Service
 	// flagValues returns the map in which the parser stores the values, by flag name.
-	collected() map[string][]string
+	flagValues() map[string][]string
 }
 
-func (f *settingFlags) collected() map[string][]string {
-	if f.given == nil {
-		f.given = map[string][]string{}
+func (f *settingFlags) flagValues() map[string][]string {
+	if f.values == nil {
+		f.values = map[string][]string{}
 	}
-	return f.given
+	return f.values
 }
 
 // A command embeds one of these types to accept the settings of run, of serve, or of both.
@@ -66,14 +66,14 @@ func addSettingFlags(app *kong.Application) {
 			leaf.Flags = append(leaf.Flags, newFlag("file", "FILE", "Use the data directory and the settings of this configuration file.", false, nil))
 		}
 
-		command, ok := leaf.Target.Addr().Interface().(withSettings)
+		command, ok := leaf.Target.Addr().Interface().(settingsCommand)
 		if !ok {
 			continue
 		}
 		for _, s := range command.services() {
 			for _, r := range settings.Rows(s) {
 				if r.Flag != "" {
-					addSettingFlag(leaf, s, r, command.collected())
+					addSettingFlag(leaf, s, r, command.flagValues())
 				}
 			}
 		}
@@ -157,15 +157,15 @@ func worksOnDir(command *kong.Node) bool {
 	return ok
 }
 
-// isGiven reports whether the command line or the environment sets a flag.
-func isGiven(line *kong.Context, f *kong.Flag) bool {
-	return slices.ContainsFunc(line.Path, func(p *kong.Path) bool { return p.Flag == f }) ||
+// isFlagSet reports whether the command line or the environment sets a flag.
+func isFlagSet(parsed *kong.Context, f *kong.Flag) bool {
+	return slices.ContainsFunc(parsed.Path, func(p *kong.Path) bool { return p.Flag == f }) ||
 		slices.ContainsFunc(f.Envs, func(name string) bool { return os.Getenv(name) != "" })
 }
 
-// limitVariables removes the environment variable from every flag that is not a setting, except
+// restrictEnvVars removes the environment variable from every flag that is not a setting, except
 // --json. A variable that was meant for something else must not change what a command shows.
-func limitVariables(app *kong.Application) {
+func restrictEnvVars(app *kong.Application) {
 	keep := map[string]bool{"json": true}
 	for _, r := range settings.Rows(settings.Serve) {
 		keep[r.Flag] = true
@@ -181,8 +181,8 @@ func limitVariables(app *kong.Application) {
 	}
 }
 
-// dropEmptyVariables treats an empty environment variable as unset.
-func dropEmptyVariables() {
+// unsetEmptyEnvVars treats an empty environment variable as unset.
+func unsetEmptyEnvVars() {
 	for _, e := range os.Environ() {
 		if name, value, _ := strings.Cut(e, "="); value == "" && strings.HasPrefix(name, "OUTLOG_") {
 			_ = os.Unsetenv(name)

@@ -13,22 +13,22 @@ import (
 	"outlog/internal/service/settings"
 )
 
-// readDeliveries lists the commands whose result depends on the latest deliveries.
-var readDeliveries = []string{
+// commandsThatReadDeliveries lists the commands whose result depends on the latest deliveries.
+var commandsThatReadDeliveries = []string{
 	"status", "targets", "deliveries", "explain", "retry", "discard", "resend",
 	"prune", "trim", "backup", "tenants", "dead", "consumers",
 }
 
 // flushService asks the running service to store its latest results, if the command is about to
 // read them. It skips `status --check`, because a monitor would cause writes day and night.
-func flushService(ctx context.Context, line *kong.Context, load func() (*runner.Config, error)) {
-	name, _, _ := strings.Cut(line.Command(), " ")
-	if !slices.Contains(readDeliveries, name) || isPluginCall(line.Args) {
+func flushService(ctx context.Context, parsed *kong.Context, load func() (*runner.Config, error)) {
+	name, _, _ := strings.Cut(parsed.Command(), " ")
+	if !slices.Contains(commandsThatReadDeliveries, name) || isNagiosCheck(parsed.Args) {
 		return
 	}
 
 	findToken := func() string {
-		if flag := findFlag(line.Selected(), "token"); flag != nil {
+		if flag := findFlag(parsed.Selected(), "token"); flag != nil {
 			return flag.Target.String()
 		}
 		if c, _ := load(); c != nil && c.Access.Token != settings.Hidden {
@@ -36,5 +36,5 @@ func flushService(ctx context.Context, line *kong.Context, load func() (*runner.
 		}
 		return ""
 	}
-	serviceclient.Flush(ctx, locate.Log(dirOf(line)).Database(), findToken)
+	serviceclient.Flush(ctx, locate.Log(dirOf(parsed)).Database(), findToken)
 }

@@ -28,23 +28,23 @@ var mainSettings = map[string][]string{
 
 // helpPrinter returns the printer for --help. Unless showAll is set, it shows only the main
 // commands and settings.
-func helpPrinter(all bool) kong.HelpPrinter {
-	return func(options kong.HelpOptions, line *kong.Context) error {
-		command := line.Selected()
+func helpPrinter(showAll bool) kong.HelpPrinter {
+	return func(options kong.HelpOptions, parsed *kong.Context) error {
+		command := parsed.Selected()
 		if command == nil {
-			return printCommands(line.Stdout, line.Model, all)
+			return printCommands(parsed.Stdout, parsed.Model, showAll)
 		}
 
 		hidden := 0
-		if !all {
-			hidden = hideSettings(command)
+		if !showAll {
+			hidden = hideMinorSettings(command)
 		}
-		err := kong.DefaultHelpPrinter(options, line)
+		err := kong.DefaultHelpPrinter(options, parsed)
 		if err != nil {
 			return err
 		}
 		if hidden > 0 {
-			_, err = fmt.Fprintf(line.Stdout, "\n\"outlog help %s --all\" also lists the flags of %d more settings.\n", command.Name, hidden)
+			_, err = fmt.Fprintf(parsed.Stdout, "\n\"outlog help %s --all\" also lists the flags of %d more settings.\n", command.Name, hidden)
 		}
 		return err
 	}
@@ -52,13 +52,13 @@ func helpPrinter(all bool) kong.HelpPrinter {
 
 // hideMinorSettings hides the flags of the settings that are not in mainSettings, and returns
 // how many it has hidden.
-func hideSettings(command *kong.Node) (n int) {
-	with, ok := command.Target.Addr().Interface().(withSettings)
+func hideMinorSettings(command *kong.Node) (n int) {
+	cmd, ok := command.Target.Addr().Interface().(settingsCommand)
 	if !ok {
 		return 0
 	}
 
-	for _, s := range with.services() {
+	for _, s := range cmd.services() {
 		for _, r := range settings.Rows(s) {
 			f := findFlag(command, r.Flag)
 			isMain := slices.Contains(mainSettings[command.Name], r.Flag)
@@ -72,32 +72,32 @@ func hideSettings(command *kong.Node) (n int) {
 }
 
 // printCommands lists the main commands, or all of them, each with the first sentence of its help.
-func printCommands(w io.Writer, app *kong.Application, all bool) error {
+func printCommands(w io.Writer, app *kong.Application, showAll bool) error {
 	var text strings.Builder
 	fmt.Fprintf(&text, "Usage: outlog <command>\n%s\n", app.Help)
 
 	group := ""
 	width := 11
-	if all {
+	if showAll {
 		width = 15
 	}
 
 	for _, parent := range app.Children {
-		for _, command := range listed(parent, all) {
+		for _, command := range commandsToList(parent, showAll) {
 			if parent.Group.Title != group {
-				if all || group == "" {
+				if showAll || group == "" {
 					text.WriteString("\n")
 				}
 				group = parent.Group.Title
 				fmt.Fprintln(&text, group)
 			}
 			summary, _, _ := strings.Cut(command.Help, ". ")
-			fmt.Fprintf(&text, "  %-*s %s.\n", width, commandOf(command), strings.TrimSuffix(summary, "."))
+			fmt.Fprintf(&text, "  %-*s %s.\n", width, commandName(command), strings.TrimSuffix(summary, "."))
 		}
 	}
 
 	text.WriteString("\n\"outlog <command> --help\" shows examples.")
-	if !all {
+	if !showAll {
 		text.WriteString(" \"outlog help --all\" lists more.")
 	}
 	_, err := fmt.Fprintln(w, text.String())
@@ -106,11 +106,11 @@ func printCommands(w io.Writer, app *kong.Application, all bool) error {
 
 // commandsToList returns the entries for a top-level command in the list of commands: none, the
 // command itself, or its subcommands.
-func listed(command *kong.Node, all bool) []*kong.Node {
+func commandsToList(command *kong.Node, showAll bool) []*kong.Node {
 	switch {
-	case command.Hidden, !all && !slices.Contains(mainCommands, command.Name):
+	case command.Hidden, !showAll && !slices.Contains(mainCommands, command.Name):
 		return nil
-	case all && len(command.Children) > 0:
+	case showAll && len(command.Children) > 0:
 		return command.Leaves(true)
 	}
 	return []*kong.Node{command}

@@ -23,7 +23,7 @@ func TestHelpFitsTheScreen(t *testing.T) {
 		assert.Contains(t, short, "\n  "+name+" ")
 	}
 	for _, leaf := range newParser(t.Context(), &commands{}, output{}, nil).Model.Leaves(true) {
-		command := commandOf(leaf)
+		command := commandName(leaf)
 		assert.Contains(t, all, "\n  "+command+" ")
 		short, all := call(t, t.Context(), command+" --help").stdout, call(t, t.Context(), "help "+command+" --all").stdout
 		assert.LessOrEqual(t, strings.Count(short, "\n      --"), 16, command)
@@ -36,13 +36,13 @@ func TestHelpFitsTheScreen(t *testing.T) {
 	}
 }
 
-// TestOnlyTodaysWords: no message and no page of the manual names a hidden command, except the aliases' own
+// TestNoTextNamesAHiddenCommand: no message and no page of the manual names a hidden command, except the aliases' own
 // messages and the page that lists them.
-func TestOnlyTodaysWords(t *testing.T) {
+func TestNoTextNamesAHiddenCommand(t *testing.T) {
 	model := newParser(t.Context(), &commands{}, output{}, nil).Model
 	hidden := []string{"outlog dead", "outlog consumers", "--consumer", "--retrying"}
 	for _, leaf := range model.Leaves(false) {
-		if command := commandOf(leaf); strings.Contains(command, " ") && !slices.Contains(model.Leaves(true), leaf) {
+		if command := commandName(leaf); strings.Contains(command, " ") && !slices.Contains(model.Leaves(true), leaf) {
 			hidden = append(hidden, command)
 		}
 	}

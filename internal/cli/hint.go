@@ -20,23 +20,23 @@ import (
 	"outlog/store"
 )
 
-// hints give the next step for errors that do not include one. The first match is used.
-var hints = []struct {
-	fits func(error) bool
-	hint string
+// errorHints give the next step for errors that do not include one. The first match is used.
+var errorHints = []struct {
+	matches func(error) bool
+	hint    string
 }{
-	{is(locate.ErrNothingHere), "`outlog init` sets outlog up for an application's database, and --dir selects a data directory elsewhere"},
-	{is(store.ErrMissing), "`outlog run` creates one, and --dir selects another directory"},
-	{is(outbox.ErrNotFound), "`outlog events` lists the events in the log"},
-	{is(broker.ErrInsecure), "set the token with --nats-token or its variable, and the certificate with --nats-cert and --nats-key"},
-	{is(syscall.ENOTDIR), "--dir selects another directory"},
-	{is(sql.ErrNoRows), "the log may be damaged; `outlog recover` checks it, and says how to continue"},
-	{is(node.ErrDiskBudget), "the rows wait in the application's table; free some space, raise max_disk, or see `outlog prune --help`"},
-	{is(store.ErrNotSynced), "check the disk, which failed to write; committed events are available again after a restart, unless the power fails first"},
+	{errorIs(locate.ErrNothingHere), "`outlog init` sets outlog up for an application's database, and --dir selects a data directory elsewhere"},
+	{errorIs(store.ErrMissing), "`outlog run` creates one, and --dir selects another directory"},
+	{errorIs(outbox.ErrNotFound), "`outlog events` lists the events in the log"},
+	{errorIs(broker.ErrInsecure), "set the token with --nats-token or its variable, and the certificate with --nats-cert and --nats-key"},
+	{errorIs(syscall.ENOTDIR), "--dir selects another directory"},
+	{errorIs(sql.ErrNoRows), "the log may be damaged; `outlog recover` checks it, and says how to continue"},
+	{errorIs(node.ErrDiskBudget), "the rows wait in the application's table; free some space, raise max_disk, or see `outlog prune --help`"},
+	{errorIs(store.ErrNotSynced), "check the disk, which failed to write; committed events are available again after a restart, unless the power fails first"},
 	{func(err error) bool { return errors.As(err, new(*service.ListenError)) }, "--http 127.0.0.1:0 picks a free port"},
 }
 
-func is(target error) func(error) bool {
+func errorIs(target error) func(error) bool {
 	return func(err error) bool { return errors.Is(err, target) }
 }
 
@@ -51,8 +51,8 @@ func errorLine(ctx context.Context, err error) string {
 	}
 
 	line := human.Printable(fleet.HideTokens(strings.ReplaceAll(err.Error(), "\n", "; ")))
-	for _, h := range hints {
-		if h.fits(err) {
+	for _, h := range errorHints {
+		if h.matches(err) {
 			return fmt.Sprintf("%s; %s", line, h.hint)
 		}
 	}
@@ -65,7 +65,7 @@ func errorLine(ctx context.Context, err error) string {
 // withDirFlag adds --dir to each outlog command that text recommends, so that the user can
 // paste the command. It changes nothing if dir is the default, or is "" because `outlog run`
 // derives it from the application's file.
-func inDir(text, dir string) string {
+func withDirFlag(text, dir string) string {
 	if dir == "" || dir == locate.DefaultDir() {
 		return text
 	}
@@ -83,8 +83,8 @@ func (e *rewordedError) Unwrap() error { return e.error }
 
 // usageHints give the next step for command lines that similar programs accept.
 var usageHints = []struct {
-	fits *regexp.Regexp
-	hint string
+	pattern *regexp.Regexp
+	hint    string
 }{
 	{regexp.MustCompile(`^(unknown flag -+(config|c|f)|unexpected argument \S+\.ya?ml)(,|$)`), "name the configuration with --file"},
 	{regexp.MustCompile(`^unexpected argument \S+\.(db|sqlite3?)(,|$)`), "name the application's file with --db"},
@@ -99,8 +99,8 @@ var usageHints = []struct {
 // commandHints are usageHints for single commands. They match "COMMAND: ERROR", and $1 in a hint
 // stands for the first group.
 var commandHints = []struct {
-	fits *regexp.Regexp
-	hint string
+	pattern *regexp.Regexp
+	hint    string
 }{
 	{regexp.MustCompile(`^deliveries: unexpected argument`), "name a target with --target"},
 	{regexp.MustCompile(`^deliveries: unknown flag --(failing|dead|waiting|delivered)$`), "write --state $1"},
@@ -110,10 +110,10 @@ var commandHints = []struct {
 	{regexp.MustCompile(`^(pause|resume): unknown flag --target`), "write the target's name without the flag"},
 }
 
-// missingValues reword the parser's errors about a flag that no value follows. The first match is used.
-var missingValues = []struct {
-	fits *regexp.Regexp
-	text string
+// missingValueMessages reword the parser's errors about a flag that no value follows. The first match is used.
+var missingValueMessages = []struct {
+	pattern *regexp.Regexp
+	text    string
 }{
 	{regexp.MustCompile(`^(--since|--until): expected \w+ value but got "-(\d\w*)".*`), "$1 counts back from now; write $1 $2"},
 	{regexp.MustCompile(`^(--\S+): expected \w+ value but got "(-.*)" \(\w+ flag\).*`), "$1 needs a value; if $2 is that value, write $1=$2"},
@@ -122,23 +122,23 @@ var missingValues = []struct {
 
 // usageErrorLine rewrites an error of the parser so that it says what to do. command is the
 // name of the selected command, or "" if there is none.
-func usageLine(command, text string) string {
+func usageErrorLine(command, text string) string {
 	text = fleet.HideTokens(text)
-	for _, m := range missingValues {
-		if m.fits.MatchString(text) {
-			return m.fits.ReplaceAllString(text, m.text)
+	for _, m := range missingValueMessages {
+		if m.pattern.MatchString(text) {
+			return m.pattern.ReplaceAllString(text, m.text)
 		}
 	}
 
 	for _, h := range usageHints {
-		if found := h.fits.FindString(text); found != "" {
+		if found := h.pattern.FindString(text); found != "" {
 			return strings.TrimSuffix(found, ",") + "; " + h.hint
 		}
 	}
 
 	for _, h := range commandHints {
-		if found := h.fits.FindString(command + ": " + text); found != "" && !strings.Contains(text, "did you mean") {
-			return text + "; " + h.fits.ReplaceAllString(found, h.hint)
+		if found := h.pattern.FindString(command + ": " + text); found != "" && !strings.Contains(text, "did you mean") {
+			return text + "; " + h.pattern.ReplaceAllString(found, h.hint)
 		}
 	}
 	return text

@@ -44,14 +44,14 @@ func TestErrorLine(t *testing.T) {
 	require.Equal(t, "open it: context canceled", errorLine(t.Context(), wrap(context.Canceled)))
 }
 
-// TestInDir: a suggested command names the directory unless the command finds it by default.
-func TestInDir(t *testing.T) {
+// TestAdviceIncludesDirFlag: a suggested command names the directory unless the command finds it by default.
+func TestAdviceIncludesDirFlag(t *testing.T) {
 	const text = "`outlog dead list` shows them, `outlog prune --help` how; look at `fuser x`"
-	require.Equal(t, text, inDir(text, "./outlog-data"))
-	require.Equal(t, text, inDir(text, ""))
-	require.Equal(t, "`outlog dead list --dir 'my data'` shows them, `outlog prune --help` how; look at `fuser x`", inDir(text, "my data"))
-	require.Equal(t, "`outlog serve --dir new`", inDir("`outlog serve --dir new`", "old"))
+	require.Equal(t, text, withDirFlag(text, "./outlog-data"))
+	require.Equal(t, text, withDirFlag(text, ""))
+	require.Equal(t, "`outlog dead list --dir 'my data'` shows them, `outlog prune --help` how; look at `fuser x`", withDirFlag(text, "my data"))
+	require.Equal(t, "`outlog serve --dir new`", withDirFlag("`outlog serve --dir new`", "old"))
 	t.Setenv("OUTLOG_DIR", "my data")
-	require.Equal(t, text, inDir(text, "my data"))
-	require.Contains(t, inDir(text, "./outlog-data"), "--dir ./outlog-data")
+	require.Equal(t, text, withDirFlag(text, "my data"))
+	require.Contains(t, withDirFlag(text, "./outlog-data"), "--dir ./outlog-data")
 }

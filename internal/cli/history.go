@@ -44,31 +44,31 @@ func (c *historyCmd) Run(ctx context.Context, out output) error {
 		list = list[1:]
 		defer out.note(c.Dir, "there are older entries; --limit 0 shows all")
 	}
-	return show(out.Out, c.JSON, list, printHistory)
+	return writeList(out.Out, c.JSON, list, printHistory)
 }
 
 func printHistory(w io.Writer, list []health.HistoryEntry) error {
 	t := newList(w)
 	fmt.Fprintln(t, "AT\tWHAT\tTARGET\tUSER\tDETAIL\tEVENT")
-	for _, h := range list {
-		h.Kind = todaysWord(h.Kind)
-		if h.Kind == "trouble" || h.Kind == "recovered" {
+	for _, entry := range list {
+		entry.Kind = displayAction(entry.Kind)
+		if entry.Kind == "trouble" || entry.Kind == "recovered" {
 			// Entries from earlier releases have no incident, but their detail begins with the component.
-			part, _, _ := strings.Cut(h.Detail, ": ")
-			if h.Incident != nil {
-				part = h.Incident.Component
+			part, _, _ := strings.Cut(entry.Detail, ": ")
+			if entry.Incident != nil {
+				part = entry.Incident.Component
 			}
-			h.Detail = health.ShortenConsumerPrefix(part, h.Detail)
+			entry.Detail = health.ShortenConsumerPrefix(part, entry.Detail)
 		}
-		if h.Events > 0 {
-			h.Kind += fmt.Sprint(" ", h.Events)
+		if entry.Events > 0 {
+			entry.Kind += fmt.Sprint(" ", entry.Events)
 		}
 
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", second(h.At), h.Kind,
-			cmp.Or(human.Printable(h.Consumer), "-"),
-			cmp.Or(human.Printable(h.User), "-"),
-			cmp.Or(brief(w, h.Detail), "-"),
-			cmp.Or(human.Printable(h.EventID), "-"))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", formatTime(entry.At), entry.Kind,
+			cmp.Or(human.Printable(entry.Consumer), "-"),
+			cmp.Or(human.Printable(entry.User), "-"),
+			cmp.Or(truncateCell(w, entry.Detail), "-"),
+			cmp.Or(human.Printable(entry.EventID), "-"))
 	}
 	return t.Flush()
 }

@@ -58,7 +58,7 @@ func (c *identityKeepCmd) Run(ctx context.Context, out output) error {
 	if err := private.Reader(db).QueryRowContext(ctx, query, takeover.StreamID).Scan(&d.LogID, &d.Stream); err != nil {
 		return err
 	}
-	return c.say(out.Out, d, "log %s continues with the stream %s, whichever database wrote to it\n", d.LogID, d.Stream)
+	return c.writef(out.Out, d, "log %s continues with the stream %s, whichever database wrote to it\n", d.LogID, d.Stream)
 }
 
 // Run gives the log a new id. It fails while a node is running, which would keep the old id.
@@ -70,19 +70,19 @@ func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
 
-	owner, err := platform.Own(c.log().Database())
+	lock, err := platform.Own(c.log().Database())
 	if owned, ok := errors.AsType[*platform.OwnedError](err); ok && !owned.OtherName {
 		return fmt.Errorf("the service (pid %d) would keep the old id; stop it first", owned.Owner.PID)
 	}
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, owner.Release()) }()
+	defer func() { err = errors.Join(err, lock.Release()) }()
 
 	id, err := relay.NewStream(ctx, db)
 	if err != nil {
 		return err
 	}
 	d := identityDocument{id, "OUTLOG_" + id}
-	return c.say(out.Out, d, "log %s now has the stream %s, which the next start creates; on the original's NATS server, start the service with a subject prefix of its own (`outlog run --nats-subject PREFIX`), and change or remove nats.name, which would select the original's stream\n", d.LogID, d.Stream)
+	return c.writef(out.Out, d, "log %s now has the stream %s, which the next start creates; on the original's NATS server, start the service with a subject prefix of its own (`outlog run --nats-subject PREFIX`), and change or remove nats.name, which would select the original's stream\n", d.LogID, d.Stream)
 }

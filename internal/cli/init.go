@@ -39,17 +39,17 @@ func (c *initCmd) Run(ctx context.Context, out output) error {
 
 	var advice string
 	if c.DB != "" {
-		ready, err := hasOutbox(ctx, c.DB)
-		unfit, isUnfit := errors.AsType[*appfile.TableError](err)
+		hasTable, err := hasOutbox(ctx, c.DB)
+		tableErr, isUnusable := errors.AsType[*appfile.TableError](err)
 		switch {
-		case isUnfit && c.For == "sql": // The usual migration would fail, because its table name is taken.
+		case isUnusable && c.For == "sql": // The usual migration would fail, because its table name is taken.
 			advice = fmt.Sprintf("The table outbox in %s %s. So this migration creates the table %s. Set `table: %[3]s` and `remove_rows: true` in outlog.yaml, "+
-				"and insert into it directly or with a trigger on your table (docs/reference/table.md, \"An existing table\").", c.DB, unfit.Problem, otherTable)
-		case isUnfit:
-			advice = fmt.Sprintf("The table outbox in %s %s. Give the table in this migration another name, and set `table: NAME` and `remove_rows: true` in outlog.yaml.", c.DB, unfit.Problem)
+				"and insert into it directly or with a trigger on your table (docs/reference/table.md, \"An existing table\").", c.DB, tableErr.Problem, fallbackTableName)
+		case isUnusable:
+			advice = fmt.Sprintf("The table outbox in %s %s. Give the table in this migration another name, and set `table: NAME` and `remove_rows: true` in outlog.yaml.", c.DB, tableErr.Problem)
 		case err != nil:
 			return err
-		case ready:
+		case hasTable:
 			fmt.Fprintf(out.Err, "%s has an outbox table already; `outlog run --db %s` reads it\n", c.DB, human.ShellQuote(c.DB))
 			return nil
 		}
@@ -67,7 +67,7 @@ func (c *initCmd) Run(ctx context.Context, out output) error {
 	if advice != "" {
 		fmt.Fprintln(out.Err, human.Printable(advice))
 		if c.For == "sql" {
-			text = strings.ReplaceAll(text, " outbox (", " "+otherTable+" (")
+			text = strings.ReplaceAll(text, " outbox (", " "+fallbackTableName+" (")
 		}
 	}
 	_, err = fmt.Fprint(out.Out, text)
@@ -75,7 +75,7 @@ func (c *initCmd) Run(ctx context.Context, out output) error {
 }
 
 // fallbackTableName is used if the application already has an unrelated table named outbox.
-const otherTable = "outlog_outbox"
+const fallbackTableName = "outlog_outbox"
 
 // hasOutbox reports whether a file has a readable outbox table. The option Trim opens the file
 // without claiming it, so this also works while the service waits for the table.

@@ -35,7 +35,7 @@ func printCaptureSettings(ctx context.Context, path string, w io.Writer) error {
 	fmt.Fprintf(&b, "# This list is a guess from names, and needs your review: it may still include secrets.\n"+
 		"# Keep only the tables and columns that you need: each row is copied, and\n"+
 		"# each column is sent to every target.\n"+
-		"database: %s\ncapture:\n", yamlText(strings.ReplaceAll(path, "${", "$${")))
+		"database: %s\ncapture:\n", quoteYAML(strings.ReplaceAll(path, "${", "$${")))
 	for _, t := range tables {
 		writeCandidate(&b, t)
 	}
@@ -46,52 +46,52 @@ func printCaptureSettings(ctx context.Context, path string, w io.Writer) error {
 
 // writeCandidate writes the settings of one table. Tables and columns that look secret are
 // commented out, so that they are not captured by default.
-func writeCandidate(b *strings.Builder, t capture.Candidate) {
-	name := yamlText(t.Name)
-	if t.Problem != "" {
-		fmt.Fprintf(b, "  # %s cannot be captured: it %s\n", name, human.Printable(t.Problem))
+func writeCandidate(b *strings.Builder, table capture.Candidate) {
+	name := quoteYAML(table.Name)
+	if table.Problem != "" {
+		fmt.Fprintf(b, "  # %s cannot be captured: it %s\n", name, human.Printable(table.Problem))
 		return
 	}
 
-	note := human.Number(t.Rows) + " rows"
-	if t.Rows == 1 {
+	note := human.Number(table.Rows) + " rows"
+	if table.Rows == 1 {
 		note = "1 row"
 	}
 
 	// Each case except the default is a reason to comment out the whole table.
-	off := "# "
-	secret := func(column string) bool { return slices.Contains(t.SecretColumns, column) }
+	commentPrefix := "# "
+	isSecret := func(column string) bool { return slices.Contains(table.SecretColumns, column) }
 	switch {
-	case slices.ContainsFunc(t.Key, secret):
+	case slices.ContainsFunc(table.Key, isSecret):
 		note += "; its key looks secret, and is part of every event"
-	case capture.LooksSecret(t.Name):
+	case capture.LooksSecret(table.Name):
 		note += "; looks secret"
-	case strings.EqualFold(t.Name, appfile.DefaultTable):
+	case strings.EqualFold(table.Name, appfile.DefaultTable):
 		note += "; an outbox table needs no capture"
-	case capture.Spec{Table: t.Name}.CheckName() != nil:
+	case capture.Spec{Table: table.Name}.CheckName() != nil:
 		note += "; its events need another name, with the key as"
 	default:
-		off = ""
+		commentPrefix = ""
 	}
 
-	fmt.Fprintf(b, "  %s%s: # %s\n", off, name, note)
-	if t.NeedsKeySetting {
+	fmt.Fprintf(b, "  %s%s: # %s\n", commentPrefix, name, note)
+	if table.NeedsKeySetting {
 		var key []string
-		for _, column := range t.Key {
-			key = append(key, yamlText(column))
+		for _, column := range table.Key {
+			key = append(key, quoteYAML(column))
 		}
-		fmt.Fprintf(b, "  %s  key: [%s] # one of several unique indexes\n", off, strings.Join(key, ", "))
+		fmt.Fprintf(b, "  %s  key: [%s] # one of several unique indexes\n", commentPrefix, strings.Join(key, ", "))
 	}
 
-	fmt.Fprintf(b, "  %s  columns:\n", off)
-	for _, column := range t.Key {
-		fmt.Fprintf(b, "  %s    - %s\n", off, yamlText(column))
+	fmt.Fprintf(b, "  %s  columns:\n", commentPrefix)
+	for _, column := range table.Key {
+		fmt.Fprintf(b, "  %s    - %s\n", commentPrefix, quoteYAML(column))
 	}
-	for _, column := range t.Columns {
-		if secret(column) {
-			fmt.Fprintf(b, "  %s    # - %s # looks secret\n", off, yamlText(column))
+	for _, column := range table.Columns {
+		if isSecret(column) {
+			fmt.Fprintf(b, "  %s    # - %s # looks secret\n", commentPrefix, quoteYAML(column))
 		} else {
-			fmt.Fprintf(b, "  %s    - %s\n", off, yamlText(column))
+			fmt.Fprintf(b, "  %s    - %s\n", commentPrefix, quoteYAML(column))
 		}
 	}
 }
@@ -100,7 +100,7 @@ func writeCandidate(b *strings.Builder, t capture.Candidate) {
 var plainText = regexp.MustCompile(`^[A-Za-z_/][\w./-]*$`)
 
 // quoteYAML puts quotes around a string if YAML would otherwise misread it.
-func yamlText(s string) string {
+func quoteYAML(s string) string {
 	isKeyword := slices.Contains([]string{"null", "true", "false", "yes", "no", "on", "off"}, strings.ToLower(s))
 	if plainText.MatchString(s) && !isKeyword {
 		return s

@@ -26,7 +26,7 @@ type intakeListCmd struct {
 	jsonFlag
 }
 
-func (c *intakeListCmd) Run(ctx context.Context, out output, service *runner.Config) error {
+func (c *intakeListCmd) Run(ctx context.Context, out output, config *runner.Config) error {
 	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
@@ -49,7 +49,7 @@ func (c *intakeListCmd) Run(ctx context.Context, out output, service *runner.Con
 		for _, h := range held {
 			fmt.Fprintf(t, "%s\t%s\t%s\trow %d of %s\t%d waiting\t%s\n",
 				h.EventID, h.State, formatAggregate(h.AggregateType, h.AggregateID),
-				h.Number, human.Printable(hideVariables(service, h.Source)), h.Waiting, human.Printable(h.Reason))
+				h.Number, human.Printable(redactText(config, h.Source)), h.Waiting, human.Printable(h.Reason))
 		}
 		return t.Flush()
 	})
@@ -61,15 +61,15 @@ type heldDocument struct {
 }
 
 // rowSelection selects one invalid row, or all of them.
-type oneOrAll struct {
+type rowSelection struct {
 	EventID string `arg:"" optional:"" help:"Event id of the row, as list shows it."`
 	All     bool   `help:"All invalid rows."`
 }
 
 // Validate refuses an ambiguous selection.
-func (o *oneOrAll) Validate() error {
-	hasID := o.EventID != ""
-	if hasID == o.All {
+func (s *rowSelection) Validate() error {
+	hasID := s.EventID != ""
+	if hasID == s.All {
 		return errors.New("give either an event id or --all")
 	}
 	return nil
@@ -78,27 +78,29 @@ func (o *oneOrAll) Validate() error {
 type intakeRedriveCmd struct {
 	dataDir
 	jsonFlag
-	oneOrAll
+	rowSelection
 }
 
 func (c *intakeRedriveCmd) Run(ctx context.Context, out output) error {
-	return c.decide(ctx, out, c.jsonFlag, c.EventID, "redriven", func(db *store.DB) (int64, error) { return intake.Redrive(asUser(ctx), db, c.EventID) })
+	return c.updateHeldRows(ctx, out, c.jsonFlag, c.EventID, "redriven", func(db *store.DB) (int64, error) { return intake.Redrive(withCurrentUser(ctx), db, c.EventID) })
 }
 
 type intakeDiscardCmd struct {
 	dataDir
 	jsonFlag
-	oneOrAll
+	rowSelection
 	Reason string `required:"" placeholder:"TEXT" help:"Why; it stays with the row."`
 }
 
 func (c *intakeDiscardCmd) Run(ctx context.Context, out output) error {
-	return c.decide(ctx, out, c.jsonFlag, c.EventID, "discarded", func(db *store.DB) (int64, error) { return intake.Discard(asUser(ctx), db, c.EventID, c.Reason) })
+	return c.updateHeldRows(ctx, out, c.jsonFlag, c.EventID, "discarded", func(db *store.DB) (int64, error) {
+		return intake.Discard(withCurrentUser(ctx), db, c.EventID, c.Reason)
+	})
 }
 
 // updateHeldRows runs an update that marks held rows for a redrive or a discard, and prints
 // their number. The running service then acts on the marks.
-func (d dataDir) decide(ctx context.Context, out output, f jsonFlag, eventID, verb string, do func(*store.DB) (int64, error)) error {
+func (d dataDir) updateHeldRows(ctx context.Context, out output, f jsonFlag, eventID, verb string, update func(*store.DB) (int64, error)) error {
 	db, err := d.log().OpenWriter(ctx)
 	if err != nil {
 		return err
@@ -112,7 +114,7 @@ func (d dataDir) decide(ctx context.Context, out output, f jsonFlag, eventID, ve
 
 	var n int64
 	if hasIntake {
-		n, err = do(db)
+		n, err = update(db)
 	} else if eventID != "" {
 		err = intake.ErrNotHeld
 	}

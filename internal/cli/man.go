@@ -25,10 +25,10 @@ func (c *manCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 
-	pages := map[string]func(io.Writer){"outlog": func(w io.Writer) { manOverview(w, app.Model) }}
+	pages := map[string]func(io.Writer){"outlog": func(w io.Writer) { writeManOverview(w, app.Model) }}
 	for _, leaf := range app.Model.Leaves(true) {
-		name := "outlog-" + strings.ReplaceAll(commandOf(leaf), " ", "-")
-		pages[name] = func(w io.Writer) { manPage(w, leaf) }
+		name := "outlog-" + strings.ReplaceAll(commandName(leaf), " ", "-")
+		pages[name] = func(w io.Writer) { writeManPage(w, leaf) }
 	}
 
 	for name, write := range pages {
@@ -36,7 +36,7 @@ func (c *manCmd) Run(ctx context.Context, out output) error {
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(f, ".TH %s 1 \"\" \"outlog %s\"\n", roff(strings.ToUpper(name)), roff(readVersions().Version))
+		fmt.Fprintf(f, ".TH %s 1 \"\" \"outlog %s\"\n", escapeRoff(strings.ToUpper(name)), escapeRoff(readVersions().Version))
 		write(f)
 		if err := errors.Join(f.Sync(), f.Close()); err != nil {
 			return err
@@ -47,46 +47,46 @@ func (c *manCmd) Run(ctx context.Context, out output) error {
 	return err
 }
 
-func manOverview(w io.Writer, app *kong.Application) {
+func writeManOverview(w io.Writer, app *kong.Application) {
 	fmt.Fprint(w, ".SH NAME\noutlog \\- a transactional outbox in one process\n")
 	fmt.Fprint(w, ".SH SYNOPSIS\n.B outlog\n.I command\n")
-	fmt.Fprintf(w, ".SH DESCRIPTION\n%s\n", roff(app.Help))
+	fmt.Fprintf(w, ".SH DESCRIPTION\n%s\n", escapeRoff(app.Help))
 
 	fmt.Fprint(w, ".SH COMMANDS\n")
 	for _, leaf := range app.Leaves(true) {
-		fmt.Fprintf(w, ".TP\n.B %s\n%s\n", roff(commandOf(leaf)), roff(leaf.Help))
+		fmt.Fprintf(w, ".TP\n.B %s\n%s\n", escapeRoff(commandName(leaf)), escapeRoff(leaf.Help))
 	}
 	fmt.Fprint(w, ".SH EXIT STATUS\n0 for success, 1 for a failure, 2 for wrong usage.\n")
 }
 
-func manPage(w io.Writer, leaf *kong.Node) {
-	command := commandOf(leaf)
-	fmt.Fprintf(w, ".SH NAME\noutlog\\-%s \\- %s\n", roff(strings.ReplaceAll(command, " ", "-")), roff(strings.TrimSuffix(leaf.Help, ".")))
-	fmt.Fprintf(w, ".SH SYNOPSIS\n%s\n.SH OPTIONS\n", roff("outlog "+command+strings.TrimPrefix(leaf.Summary(), leaf.Path())))
+func writeManPage(w io.Writer, leaf *kong.Node) {
+	command := commandName(leaf)
+	fmt.Fprintf(w, ".SH NAME\noutlog\\-%s \\- %s\n", escapeRoff(strings.ReplaceAll(command, " ", "-")), escapeRoff(strings.TrimSuffix(leaf.Help, ".")))
+	fmt.Fprintf(w, ".SH SYNOPSIS\n%s\n.SH OPTIONS\n", escapeRoff("outlog "+command+strings.TrimPrefix(leaf.Summary(), leaf.Path())))
 
 	for _, p := range leaf.Positional {
-		fmt.Fprintf(w, ".TP\n.I %s\n%s\n", roff(p.Summary()), roff(p.Help))
+		fmt.Fprintf(w, ".TP\n.I %s\n%s\n", escapeRoff(p.Summary()), escapeRoff(p.Help))
 	}
 	for _, group := range leaf.AllFlags(true) {
 		for _, f := range group {
-			fmt.Fprintf(w, ".TP\n.B %s\n%s\n", roff(f.String()), roff(cmp.Or(f.Help, "See outlog(1).")))
+			fmt.Fprintf(w, ".TP\n.B %s\n%s\n", escapeRoff(f.String()), escapeRoff(cmp.Or(f.Help, "See outlog(1).")))
 			// A setting has no Tag.Envs, because its help text already names its variable.
 			for _, variable := range f.Tag.Envs {
-				fmt.Fprintf(w, "Also the variable %s.\n", roff(variable))
+				fmt.Fprintf(w, "Also the variable %s.\n", escapeRoff(variable))
 			}
 		}
 	}
 
 	fmt.Fprint(w, ".SH EXAMPLES\n.nf\n")
 	for _, line := range examples[command] {
-		fmt.Fprintln(w, roff(line))
+		fmt.Fprintln(w, escapeRoff(line))
 	}
 	fmt.Fprint(w, ".fi\n.SH SEE ALSO\n.BR outlog (1)\n")
 }
 
 // escapeRoff escapes text for a man page, so that roff does not mistake it for a command, and
 // so that its hyphens can be pasted into a shell.
-func roff(text string) string {
+func escapeRoff(text string) string {
 	text = strings.NewReplacer(`\`, `\e`, "-", `\-`, "\n", " ").Replace(text)
 	if strings.HasPrefix(text, ".") || strings.HasPrefix(text, "'") {
 		return `\&` + text

@@ -18,7 +18,7 @@ type natsServerFlags struct {
 // brokerOptions converts the flags. Without --nats-url it drops the credentials: they would
 // apply to clients of the embedded server, and a command that starts that server accepts no
 // clients.
-func (f natsServerFlags) onlyServer() broker.NATS {
+func (f natsServerFlags) brokerOptions() broker.NATS {
 	if f.URL == "" {
 		return broker.NATS{Subject: f.Subject, Name: f.Name}
 	}

@@ -16,9 +16,9 @@ import (
 	"outlog/internal/dev/testkit"
 )
 
-// TestServiceManagerIsTold: when run and serve are ready and when they stop, and for a
+// TestServiceManagerIsNotified: when run and serve are ready and when they stop, and for a
 // reload when it begins and ends.
-func TestServiceManagerIsTold(t *testing.T) {
+func TestServiceManagerIsNotified(t *testing.T) {
 	atWork(t, nil)
 	require.NoError(t, os.WriteFile("outlog.yaml", []byte("dir: events\n"), 0o600))
 	socket := filepath.Join(t.TempDir(), "notify")

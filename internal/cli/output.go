@@ -22,35 +22,35 @@ type jsonFlag struct {
 }
 
 // write prints a document as JSON if --json is set. Otherwise it calls printText.
-func (f jsonFlag) write(w io.Writer, document any, print func(io.Writer) error) error {
+func (f jsonFlag) write(w io.Writer, document any, printText func(io.Writer) error) error {
 	if f.JSON {
 		return writeJSON(w, document)
 	}
-	return print(w)
+	return printText(w)
 }
 
 // stderrBuffer collects the stderr of a command with --json, because scripts often treat any
 // text there as an error. The text is printed only if the command fails with errReported.
-type heldRemarks struct {
+type stderrBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 }
 
-func (h *heldRemarks) Write(text []byte) (int, error) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.text.Write(text)
+func (b *stderrBuffer) Write(text []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.Write(text)
 }
 
-func (h *heldRemarks) printTo(w io.Writer) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	_, _ = h.text.WriteTo(w)
+func (b *stderrBuffer) printTo(w io.Writer) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	_, _ = b.text.WriteTo(w)
 }
 
 // shouldBufferStderr reports whether the command has --json. Commands that run for minutes are
 // exempt, so that they still print their progress and their random seed.
-func holdsRemarks(command *kong.Context) bool {
+func shouldBufferStderr(command *kong.Context) bool {
 	flag := findFlag(command.Selected(), "json")
 	isLong := slices.Contains([]string{"demo", "torture", "bench"}, command.Selected().Name)
 	return flag != nil && flag.Target.Bool() && !isLong
@@ -58,11 +58,11 @@ func holdsRemarks(command *kong.Context) bool {
 
 // note prints a message for people on stderr. It adds --dir to the commands in the message.
 func (o output) note(dir, text string) {
-	fmt.Fprintln(o.Err, "outlog:", inDir(text, dir))
+	fmt.Fprintln(o.Err, "outlog:", withDirFlag(text, dir))
 }
 
 // writef prints a document as JSON if --json is set. Otherwise it prints the formatted text.
-func (f jsonFlag) say(w io.Writer, document any, format string, args ...any) error {
+func (f jsonFlag) writef(w io.Writer, document any, format string, args ...any) error {
 	return f.write(w, document, func(w io.Writer) error {
 		_, err := fmt.Fprintf(w, format, args...)
 		return err
@@ -71,19 +71,19 @@ func (f jsonFlag) say(w io.Writer, document any, format string, args ...any) err
 
 // Output helpers of the commands.
 var (
-	writeJSON   = terminal.WriteJSON
-	newTable    = terminal.NewTable
-	newList     = terminal.NewList
-	newProgress = terminal.NewProgress
-	newBytes    = terminal.NewBytes
-	newSpinner  = terminal.NewSpinner
+	writeJSON       = terminal.WriteJSON
+	newTable        = terminal.NewTable
+	newList         = terminal.NewList
+	newProgress     = terminal.NewProgress
+	newByteProgress = terminal.NewByteProgress
+	newSpinner      = terminal.NewSpinner
 )
 
 // formatTimeMillis formats a time in UTC, with milliseconds.
-func stamp(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000Z") }
+func formatTimeMillis(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000Z") }
 
 // formatTime formats a time in UTC, with whole seconds.
-func second(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
 // formatSeconds formats a number of seconds as a duration for people.
 func formatSeconds(seconds float64) string {
@@ -99,7 +99,7 @@ func formatAggregate(aggregateType, id string) string {
 func nonNil[T any](list []T) []T { return append([]T{}, list...) }
 
 // formatRate formats a number per second, with decimals only if it is below 10.
-func rateText(rate float64) string {
+func formatRate(rate float64) string {
 	if rate < 10 {
 		return strconv.FormatFloat(rate, 'f', 2, 64)
 	}
@@ -108,9 +108,9 @@ func rateText(rate float64) string {
 
 // writeList prints each document as a line of JSON if asJSON is set. Otherwise it calls
 // printText.
-func show[T any](w io.Writer, asJSON bool, documents []T, print func(io.Writer, []T) error) error {
+func writeList[T any](w io.Writer, asJSON bool, documents []T, printText func(io.Writer, []T) error) error {
 	if !asJSON {
-		return print(w, documents)
+		return printText(w, documents)
 	}
 	for _, d := range documents {
 		if err := writeJSON(w, d); err != nil {
@@ -122,4 +122,4 @@ func show[T any](w io.Writer, asJSON bool, documents []T, print func(io.Writer, 
 
 // displayAction shows the stored action "redriven" as "retried", to match the command's name.
 // The stored word cannot change, because it is a released JSON value.
-func todaysWord(action string) string { return strings.Replace(action, "redriven", "retried", 1) }
+func displayAction(action string) string { return strings.Replace(action, "redriven", "retried", 1) }

@@ -8,9 +8,9 @@ import (
 	"outlog/store"
 )
 
-// TestTextOfOthers: text that another program stored is escaped for the terminal, and quoted
+// TestUntrustedTextIsEscaped: text that another program stored is escaped for the terminal, and quoted
 // in suggested commands.
-func TestTextOfOthers(t *testing.T) {
+func TestUntrustedTextIsEscaped(t *testing.T) {
 	atWork(t, func(dir string) { settle(t, dir) })
 	db, err := store.Open(t.Context(), store.Options{Path: "data/outlog.db", NoMigrate: true})
 	require.NoError(t, err)

@@ -12,12 +12,12 @@ import (
 )
 
 type pauseCmd struct {
-	oneTarget
+	targetArgs
 	Reason string `placeholder:"TEXT" help:"Your reason, for status and the history."`
 }
 
 type resumeCmd struct {
-	oneTarget
+	targetArgs
 	Reason string `placeholder:"TEXT" help:"Your reason, for the history."`
 }
 
@@ -37,18 +37,18 @@ func (c *pauseCmd) Run(ctx context.Context, out output) error {
 	}
 	defer db.Close()
 
-	changed, err := admin.Pause(asUser(ctx), db, c.Name, c.Reason)
+	changed, err := admin.Pause(withCurrentUser(ctx), db, c.Name, c.Reason)
 	if err != nil {
 		return err
 	}
-	storeStakes(ctx, db, out)
+	saveRecoveryPreconditions(ctx, db, out)
 
 	result := "was paused already"
 	if changed {
 		result = "paused"
 	}
 	document := pausedDocument{Consumer: c.Name, Paused: true, Changed: changed}
-	return c.say(out.Out, document, "%s %s\n", c.Name, result)
+	return c.writef(out.Out, document, "%s %s\n", c.Name, result)
 }
 
 // Run resumes a target, and makes its retries due.
@@ -59,27 +59,27 @@ func (c *resumeCmd) Run(ctx context.Context, out output) error {
 	}
 	defer db.Close()
 
-	changed, retried, err := admin.Wake(asUser(ctx), db, c.Name, c.Reason)
+	changed, retried, err := admin.Wake(withCurrentUser(ctx), db, c.Name, c.Reason)
 	if err != nil {
 		return err
 	}
-	storeStakes(ctx, db, out)
+	saveRecoveryPreconditions(ctx, db, out)
 
 	if hasDeadEvents(ctx, db, c.Name) {
 		defer out.note(c.Dir, fmt.Sprintf("%s has dead events, which a resume does not send; `outlog retry --target %s` does", human.Printable(c.Name), human.ShellQuote(c.Name)))
 	}
 
-	what := "was not paused"
+	result := "was not paused"
 	if changed {
-		what = "resumed"
+		result = "resumed"
 	}
 	if retried > 0 {
-		what += "; " + human.Count(int64(retried), "event is", "events are") + " retried now"
+		result += "; " + human.Count(int64(retried), "event is", "events are") + " retried now"
 	} else if !changed {
-		what += ", and no event is waiting for a retry"
+		result += ", and no event is waiting for a retry"
 	}
 	document := pausedDocument{Consumer: c.Name, Changed: changed, Retried: retried}
-	return c.say(out.Out, document, "%s %s\n", c.Name, what)
+	return c.writef(out.Out, document, "%s %s\n", c.Name, result)
 }
 
 // hasDeadEvents reports whether a target has any dead letter. It ignores errors, because the
@@ -94,7 +94,7 @@ func hasDeadEvents(ctx context.Context, db *store.DB, target string) bool {
 
 // saveRecoveryPreconditions records the paused targets in a file outside the log, where
 // `on_damage: recover` finds them. A running service does that too, but it may be killed first.
-func storeStakes(ctx context.Context, db *store.DB, out output) {
+func saveRecoveryPreconditions(ctx context.Context, db *store.DB, out output) {
 	err := runner.StoreStakes(ctx, db)
 	if err == nil {
 		return

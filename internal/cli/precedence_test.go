@@ -74,11 +74,11 @@ func TestWhichSettingsACommandFinds(t *testing.T) {
 				if words[0] == "--file" {
 					flags.File = words[1]
 				} else {
-					flags.collected()[words[0][2:]] = words[1:2]
+					flags.flagValues()[words[0][2:]] = words[1:2]
 				}
 			}
 			start := "-"
-			if config, err := flags.read(); err == nil && config.File != "" {
+			if config, err := flags.loadForRun(); err == nil && config.File != "" {
 				start = strings.TrimPrefix(config.Targets[0].Name, "from-")
 			}
 			require.Equal(t, c.start, start, "run")

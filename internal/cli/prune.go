@@ -29,7 +29,7 @@ type pruneCmd struct {
 	archiveFlags
 	NoArchive bool `help:"Delete the events without archiving them, even if the service has an archive."`
 
-	archives bool // The events are archived, or would be without --dry-run.
+	needsArchive bool // The events are archived, or would be without --dry-run.
 }
 
 // archiveFlags say where events are kept before they are pruned.
@@ -38,7 +38,7 @@ type archiveFlags struct {
 	ArchiveFormat string `default:"ndjson" enum:"ndjson,parquet" placeholder:"FORMAT" help:"Format of the archive files: ndjson (compressed with zstd) or parquet (${default})."`
 }
 
-func (a archiveFlags) open(log *outbox.Log) (*retention.Archive, error) {
+func (a archiveFlags) openArchive(log *outbox.Log) (*retention.Archive, error) {
 	if a.Archive == "" {
 		return nil, nil
 	}
@@ -65,16 +65,16 @@ func (c *pruneCmd) Run(ctx context.Context, out output, config *runner.Config) e
 	} else if c.Archive == "" && !c.DryRun && serviceArchives {
 		return errors.New("the service archives events before it deletes them, but this command cannot find the archive's directory; name it with --archive, or use --no-archive")
 	}
-	c.archives = !c.NoArchive && (c.Archive != "" || serviceArchives)
+	c.needsArchive = !c.NoArchive && (c.Archive != "" || serviceArchives)
 
 	err := c.prune(ctx, out)
 	if !store.IsFull(err) {
 		return err
 	}
 
-	given, failed := platform.ReleaseReserve(c.log().Database())
-	if !given {
-		return errors.Join(err, failed)
+	wasReleased, releaseErr := platform.ReleaseReserve(c.log().Database())
+	if !wasReleased {
+		return errors.Join(err, releaseErr)
 	}
 	fmt.Fprintln(out.Err, "outlog: the disk is full: the reserve file was deleted to make room for pruning; the service creates it again when there is space")
 	return c.prune(ctx, out)
@@ -93,34 +93,34 @@ func (c *pruneCmd) prune(ctx context.Context, out output) error {
 		return err
 	}
 
-	o := retention.Options{
+	opts := retention.Options{
 		Rule:         retention.Rule{OlderThan: c.OlderThan, Through: c.Through, MaxBytes: int64(c.MaxBytes)},
 		DryRun:       c.DryRun,
-		WouldArchive: c.DryRun && c.archives,
+		WouldArchive: c.DryRun && c.needsArchive,
 	}
 	if !c.DryRun {
-		if o.Archive, err = c.open(log); err != nil {
+		if opts.Archive, err = c.openArchive(log); err != nil {
 			return err
 		}
 	}
 
 	bar := newSpinner(out.Err, "pruning")
 	pruned := 0
-	o.Progress = func(events int) {
+	opts.Progress = func(events int) {
 		pruned += events
 		bar.Describe(human.Count(int64(pruned), "event", "events") + " pruned")
 	}
-	r, err := retention.Prune(ctx, db, log, o)
+	result, err := retention.Prune(ctx, db, log, opts)
 	bar.Finish()
 	if err != nil {
-		if r.Events > 0 {
-			return fmt.Errorf("%w; it has pruned %s through position %d, and the same command continues from there", err, human.Count(r.Events, "event", "events"), r.Through)
+		if result.Events > 0 {
+			return fmt.Errorf("%w; it has pruned %s through position %d, and the same command continues from there", err, human.Count(result.Events, "event", "events"), result.Through)
 		}
 		return err
 	}
 
 	if c.JSON {
-		return writeJSON(out.Out, r)
+		return writeJSON(out.Out, result)
 	}
 	space, err := db.Space(ctx)
 	if err != nil {
@@ -130,30 +130,30 @@ func (c *pruneCmd) prune(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	s, err := admin.ReadStatus(ctx, db)
+	status, err := admin.ReadStatus(ctx, db)
 	if err != nil {
 		return err
 	}
-	return printPruned(out.Out, r, space, s, c.Dir, prog)
+	return printPruned(out.Out, result, space, status, c.Dir, prog)
 }
 
-func printPruned(w io.Writer, r retention.Result, space store.Space, s admin.Status, dir string, prog program.Program) error {
+func printPruned(w io.Writer, result retention.Result, space store.Space, status admin.Status, dir string, prog program.Program) error {
 	t := newTable(w)
-	what := "pruned"
-	if r.DryRun {
-		what = "would be pruned"
+	label := "pruned"
+	if result.DryRun {
+		label = "would be pruned"
 	}
-	fmt.Fprintf(t, "%s\t%s through position %d, %s of payloads and headers\n", what, human.Count(r.Events, "event", "events"), r.Through, human.Size(r.Bytes))
+	fmt.Fprintf(t, "%s\t%s through position %d, %s of payloads and headers\n", label, human.Count(result.Events, "event", "events"), result.Through, human.Size(result.Bytes))
 
-	for _, f := range r.Files {
+	for _, f := range result.Files {
 		fmt.Fprintf(t, "archived\t%s\n", f)
 	}
-	if r.Kept > 0 {
-		count := human.Count(r.Kept, "event that is undelivered or follows", "events that are undelivered or follow")
-		fmt.Fprintf(t, "kept\t%s\n", inDir(count+" an undelivered one; `outlog deliveries` lists the failed ones", dir))
+	if result.Kept > 0 {
+		count := human.Count(result.Kept, "event that is undelivered or follows", "events that are undelivered or follow")
+		fmt.Fprintf(t, "kept\t%s\n", withDirFlag(count+" an undelivered one; `outlog deliveries` lists the failed ones", dir))
 	}
-	for _, h := range r.Holders {
-		fmt.Fprintf(t, "held\t%s\n", heldText(h, s, dir, prog))
+	for _, h := range result.Holders {
+		fmt.Fprintf(t, "held\t%s\n", pruneBlockerTextWithStatus(h, status, dir, prog))
 	}
 	if !space.GivesBack {
 		fmt.Fprint(t, "space\tis used again, but the file keeps its size: it was made without auto_vacuum\n")
@@ -163,33 +163,33 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, s admin.Sta
 
 // pruneBlockerTextWithStatus is like pruneBlockerText, but fits its advice to the state of a
 // consumer. It does not advise removing a consumer that is paused or still catching up.
-func heldText(h outbox.Holder, s admin.Status, dir string, prog program.Program) string {
-	i := slices.IndexFunc(s.Consumers, func(c health.Consumer) bool { return h.Kind == "consumer" && c.Name == h.Name })
+func pruneBlockerTextWithStatus(blocker outbox.Holder, status admin.Status, dir string, prog program.Program) string {
+	i := slices.IndexFunc(status.Consumers, func(c health.Consumer) bool { return blocker.Kind == "consumer" && c.Name == blocker.Name })
 	if i < 0 {
-		return pruneBlockerText(h, dir, prog)
+		return pruneBlockerText(blocker, dir, prog)
 	}
 
-	text := prog.Words.Behind(h)
-	switch c := s.Consumers[i]; {
+	text := prog.Words.Behind(blocker)
+	switch c := status.Consumers[i]; {
 	case c.Paused:
-		text += "; it is paused until `outlog resume " + human.ShellQuote(h.Name) + "`"
+		text += "; it is paused until `outlog resume " + human.ShellQuote(blocker.Name) + "`"
 	case !c.Running:
-		text += "; " + prog.IdleAdvice(h.Name)
+		text += "; " + prog.IdleAdvice(blocker.Name)
 	}
-	return inDir(human.Printable(text), dir)
+	return withDirFlag(human.Printable(text), dir)
 }
 
 // pruneBlockerText says why events cannot be pruned, and what to do about it.
-func pruneBlockerText(h outbox.Holder, dir string, prog program.Program) string {
-	text := human.Printable(h.String())
-	name := human.ShellQuote(h.Name)
-	switch h.Kind {
+func pruneBlockerText(blocker outbox.Holder, dir string, prog program.Program) string {
+	text := human.Printable(blocker.String())
+	name := human.ShellQuote(blocker.Name)
+	switch blocker.Kind {
 	case "consumer":
-		text += "; " + prog.IdleAdvice(h.Name)
+		text += "; " + prog.IdleAdvice(blocker.Name)
 	case retention.KindNoTarget:
 		text += "; " + retention.NoTargetAdvice
 	case "parked":
 		text += "; if it is dead, `outlog deliveries --target " + name + "` shows it"
 	}
-	return inDir(text, dir)
+	return withDirFlag(text, dir)
 }

@@ -22,35 +22,35 @@ type reconcileCmd struct {
 // reconcileDocument is the output of reconcile.
 type reconcileDocument struct {
 	relay.Plan
-	Words  string `json:"plan"`
-	DryRun bool   `json:"dry_run"` // It is also true if the plan was refused.
+	PlanText string `json:"plan"`
+	DryRun   bool   `json:"dry_run"` // It is also true if the plan was refused.
 }
 
 // Run reconciles the stream with the log, as the service does when it starts. With --dry-run it
 // only prints the plan. It fails if an operator must decide.
 func (c *reconcileCmd) Run(ctx context.Context, out output) error {
-	var p relay.Plan
+	var plan relay.Plan
 	locally := func(n *node.Node) (err error) {
-		p, err = serviceclient.Reconcile(ctx, n, c.DryRun)
+		plan, err = serviceclient.Reconcile(ctx, n, c.DryRun)
 		return err
 	}
 	remotely := func(peer serviceclient.Peer) (err error) {
-		p, err = peer.Reconcile(ctx, c.DryRun)
+		plan, err = peer.Reconcile(ctx, c.DryRun)
 		return err
 	}
 
 	bar := newSpinner(out.Err, "reconciling the stream with the log")
-	err := onStream(ctx, c.dataDir, c.NATS.onlyServer(), c.Token, locally, remotely)
+	err := runOnStream(ctx, c.dataDir, c.NATS.brokerOptions(), c.Token, locally, remotely)
 	bar.Finish()
 	if err != nil {
 		return fmt.Errorf("reconcile the stream with the log: %w", err)
 	}
 
-	d := reconcileDocument{Plan: p, Words: p.String(), DryRun: c.DryRun || p.Refused}
+	d := reconcileDocument{Plan: plan, PlanText: plan.String(), DryRun: c.DryRun || plan.Refused}
 	if err := c.write(out.Out, d, d.print); err != nil {
 		return err
 	}
-	if p.Refused {
+	if plan.Refused {
 		return errReported
 	}
 	return nil
@@ -68,6 +68,6 @@ func (d reconcileDocument) print(w io.Writer) error {
 	if d.DryRun {
 		label = "to do"
 	}
-	fmt.Fprintf(t, "%s\t%s\n", label, human.Printable(d.Words))
+	fmt.Fprintf(t, "%s\t%s\n", label, human.Printable(d.PlanText))
 	return t.Flush()
 }

@@ -20,13 +20,13 @@ import (
 )
 
 type recoverCmd struct {
-	replacing
+	replaceLogFlags
 	Force bool   `help:"Replace the log although it passes the checks, which cannot find every changed bit."`
 	From  string `enum:"beginning,now," default:"" placeholder:"beginning|now" help:"Choose where to begin in a table whose rows the log does not know, as run --from does. With now, the rows from before the application's start are skipped."`
 }
 
 // releaseTimeout is how long a running service may take to release its log.
-const releaseTime = 2 * time.Minute
+const releaseTimeout = 2 * time.Minute
 
 // recoveredDocument is the output of --json.
 type recoveredDocument struct {
@@ -37,77 +37,77 @@ type recoveredDocument struct {
 
 // Run checks the log. If it is damaged, Run moves it aside after a confirmation, so that the
 // next start creates a new log. An intact log is kept, unless --force is set.
-func (c *recoverCmd) Run(ctx context.Context, out output, service *runner.Config) error {
+func (c *recoverCmd) Run(ctx context.Context, out output, config *runner.Config) error {
 	database := c.log().Database()
-	examined := platform.FileID(database)
+	checkedFileID := platform.FileID(database)
 	if !platform.Exists(database) && runner.IsRecovering(c.folder()) {
-		return c.keepSetAside(ctx, out, service)
+		return c.updatePendingRecovery(ctx, out, config)
 	}
 	if !platform.Exists(database) && runner.AwaitsRestore(c.folder()) {
-		return c.replaceLost(ctx, out, service)
+		return c.replaceLostLog(ctx, out, config)
 	}
 
-	found, err := c.examine(ctx, out)
+	damageErr, err := c.findDamage(ctx, out)
 	if err != nil {
 		return err
 	}
-	if found == nil && c.Force {
-		found = errors.New("it passes the checks, but --force was given")
+	if damageErr == nil && c.Force {
+		damageErr = errors.New("it passes the checks, but --force was given")
 	}
-	if found == nil {
-		return c.keepSound(ctx, out, service)
-	}
-
-	why := strings.Join(strings.Fields(found.Error()), " ")
-	stakes := runner.ReadStakes(database)
-	if more := c.holdsMore(ctx, service, stakes); more != "" {
-		return fmt.Errorf("%s is damaged (%s), but it %s; keep a copy of it, and restore a backup: docs/reference/backup.md", database, why, more)
-	}
-	if err := c.mayOwn(); err != nil {
-		return adviseIfBusy(err, "its log is damaged, so stop it, and run this command again")
+	if damageErr == nil {
+		return c.keepIntactLog(ctx, out, config)
 	}
 
-	fmt.Fprintf(out.Err, "%s is damaged: %s\n", human.Printable(hideVariables(service, database)), human.Printable(why))
-	c.printRepeats(ctx, out.Err, service, stakes)
-	printOnlyInOldLog(out.Err, service, stakes)
-	if !c.confirmed(ctx, out, "Set the log aside?") {
+	damageText := strings.Join(strings.Fields(damageErr.Error()), " ")
+	preconditions := runner.ReadStakes(database)
+	if otherData := c.describeOtherDataIfDamaged(ctx, config, preconditions); otherData != "" {
+		return fmt.Errorf("%s is damaged (%s), but it %s; keep a copy of it, and restore a backup: docs/reference/backup.md", database, damageText, otherData)
+	}
+	if err := c.checkLockAvailable(); err != nil {
+		return adviseIfLocked(err, "its log is damaged, so stop it, and run this command again")
+	}
+
+	fmt.Fprintf(out.Err, "%s is damaged: %s\n", human.Printable(redactText(config, database)), human.Printable(damageText))
+	c.printRedeliveries(ctx, out.Err, config, preconditions)
+	printRecoveryLosses(out.Err, config, preconditions)
+	if !c.confirm(ctx, out, "Set the log aside?") {
 		return errors.New("nothing was changed; --yes sets the log aside without asking")
 	}
 
-	var aside string
-	err = c.owning(ctx, out, func(lock *platform.Lock) (err error) {
-		if platform.FileID(database) != examined {
+	var oldLogPath string
+	err = c.withLock(ctx, out, func(lock *platform.Lock) (err error) {
+		if platform.FileID(database) != checkedFileID {
 			return errors.New("the log was replaced in the meantime, so nothing was changed")
 		}
-		if aside, err = runner.SetLogAside(lock, c.folder()); err != nil {
+		if oldLogPath, err = runner.SetLogAside(lock, c.folder()); err != nil {
 			return err
 		}
 		if c.From == "" {
 			return nil
 		}
-		return runner.ChooseFrom(ctx, service, c.folder(), c.From)
+		return runner.ChooseFrom(ctx, config, c.folder(), c.From)
 	})
 	if err != nil {
 		return err
 	}
 
-	aside = hideVariables(service, aside)
-	document := recoveredDocument{Damage: why, OldLog: aside, From: c.From}
-	return c.say(out.Out, document, "The damaged log is now %s, and the signing secrets are kept.\n%s\n", human.Printable(aside), nextStart)
+	oldLogPath = redactText(config, oldLogPath)
+	document := recoveredDocument{Damage: damageText, OldLog: oldLogPath, From: c.From}
+	return c.writef(out.Out, document, "The damaged log is now %s, and the signing secrets are kept.\n%s\n", human.Printable(oldLogPath), nextStartAdvice)
 }
 
-const nextStart = "An outlog that waits continues by itself. Otherwise start it as usual; it needs no --from."
+const nextStartAdvice = "An outlog that waits continues by itself. Otherwise start it as usual; it needs no --from."
 
 func (c *recoverCmd) folder() string { return c.log().Options().Dir }
 
 // replaceLostLog handles a log that has disappeared. It lets the service create a new log
 // instead of waiting for a backup to be restored.
-func (c *recoverCmd) replaceLost(ctx context.Context, out output, service *runner.Config) error {
+func (c *recoverCmd) replaceLostLog(ctx context.Context, out output, config *runner.Config) error {
 	fmt.Fprintln(out.Err, "The log has disappeared, and outlog waits for a backup.")
-	c.printRepeats(ctx, out.Err, service, nil)
-	printOnlyInOldLog(out.Err, service, nil)
+	c.printRedeliveries(ctx, out.Err, config, nil)
+	printRecoveryLosses(out.Err, config, nil)
 	fmt.Fprintln(out.Err, "Generated signing secrets change, unless their files are still there.")
-	if !c.confirmed(ctx, out, "Begin a new log?") {
+	if !c.confirm(ctx, out, "Begin a new log?") {
 		return errors.New("nothing was changed; --yes begins a new log without asking")
 	}
 
@@ -117,43 +117,43 @@ func (c *recoverCmd) replaceLost(ctx context.Context, out output, service *runne
 	if err := runner.AllowNewLog(c.folder(), c.From); err != nil {
 		return err
 	}
-	return c.say(out.Out, recoveredDocument{From: c.From}, "outlog begins a new log within seconds.\n")
+	return c.writef(out.Out, recoveredDocument{From: c.From}, "outlog begins a new log within seconds.\n")
 }
 
 // updatePendingRecovery handles a second `outlog recover` before the service has created the
 // new log. The user can still change --from.
-func (c *recoverCmd) keepSetAside(ctx context.Context, out output, service *runner.Config) error {
+func (c *recoverCmd) updatePendingRecovery(ctx context.Context, out output, config *runner.Config) error {
 	if c.From != "" {
-		if err := runner.ChooseFrom(ctx, service, c.folder(), c.From); err != nil {
+		if err := runner.ChooseFrom(ctx, config, c.folder(), c.From); err != nil {
 			return err
 		}
 	}
-	return c.say(out.Out, recoveredDocument{From: c.From}, "The damaged log is set aside already.\n%s\n", nextStart)
+	return c.writef(out.Out, recoveredDocument{From: c.From}, "The damaged log is set aside already.\n%s\n", nextStartAdvice)
 }
 
 // keepIntactLog removes the damage marker of a log that has passed the checks, and stores
 // --from for the next start.
-func (c *recoverCmd) keepSound(ctx context.Context, out output, service *runner.Config) error {
-	const sound = "The log is sound, so it stays as it is.\n"
+func (c *recoverCmd) keepIntactLog(ctx context.Context, out output, config *runner.Config) error {
+	const intactText = "The log is sound, so it stays as it is.\n"
 	if err := damage.RemoveMarker(c.log().Database()); err != nil {
 		return err
 	}
 
 	if c.From == "" {
-		next := "If outlog asks where to begin, add --from."
+		advice := "If outlog asks where to begin, add --from."
 		if waiting := runner.WhyWaiting(c.folder()); waiting != nil {
-			next = human.Printable(waiting.Detail)
+			advice = human.Printable(waiting.Detail)
 		}
-		return c.say(out.Out, recoveredDocument{}, sound+"%s\n", next)
+		return c.writef(out.Out, recoveredDocument{}, intactText+"%s\n", advice)
 	}
 
-	if more, _ := c.moreThanEvents(ctx); more == holdsOwnData || c.folder() == "" {
+	if otherData, _ := c.describeOtherData(ctx); otherData == holdsOwnData || c.folder() == "" {
 		return fmt.Errorf("%s is not a log of outlog run, so --from does not apply", c.log().Database())
 	}
-	if err := c.mayOwn(); err != nil {
-		return adviseIfBusy(err, "it has begun already, so there is nothing to choose")
+	if err := c.checkLockAvailable(); err != nil {
+		return adviseIfLocked(err, "it has begun already, so there is nothing to choose")
 	}
-	err := c.owning(ctx, out, func(*platform.Lock) error { return runner.ChooseFrom(ctx, service, c.folder(), c.From) })
+	err := c.withLock(ctx, out, func(*platform.Lock) error { return runner.ChooseFrom(ctx, config, c.folder(), c.From) })
 	if err != nil {
 		return err
 	}
@@ -162,12 +162,12 @@ func (c *recoverCmd) keepSound(ctx context.Context, out output, service *runner.
 	if c.From == intake.Now {
 		effect = "the rows from before the application's start are skipped"
 	}
-	return c.say(out.Out, recoveredDocument{From: c.From}, sound+"If there are tables that it does not know, %s.\n%s\n", effect, nextStart)
+	return c.writef(out.Out, recoveredDocument{From: c.From}, intactText+"If there are tables that it does not know, %s.\n%s\n", effect, nextStartAdvice)
 }
 
 // checkLockAvailable returns a *platform.OwnedError if a running service owns the log and
 // cannot release it on request.
-func (c *recoverCmd) mayOwn() error {
+func (c *recoverCmd) checkLockAvailable() error {
 	owner, owned, err := platform.OwnerOf(c.log().Database())
 	if owned && owner.Address != "" && !runner.CanRelease(c.folder()) {
 		return &platform.OwnedError{Path: c.log().Database(), Owner: owner}
@@ -177,29 +177,29 @@ func (c *recoverCmd) mayOwn() error {
 
 // withLock calls fn while holding the log's lock. It first asks the owner to release the lock,
 // which a service does if it runs an application (`outlog run -- COMMAND`).
-func (c *recoverCmd) owning(ctx context.Context, out output, f func(*platform.Lock) error) error {
+func (c *recoverCmd) withLock(ctx context.Context, out output, fn func(*platform.Lock) error) error {
 	database := c.log().Database()
 	withdrawRequest := platform.RequestRelease(database)
 	defer withdrawRequest()
 
-	waiting, cancel := context.WithTimeout(ctx, releaseTime)
+	waitCtx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
 	bar := newSpinner(out.Err, "waiting for the service")
-	lock, err := platform.WaitToOwn(waiting, database)
+	lock, err := platform.WaitToOwn(waitCtx, database)
 	bar.Finish()
 	if errors.Is(err, context.DeadlineExceeded) {
 		lock, err = platform.Own(database) // Try once more, to get an error that names the owner.
 	}
 	if err != nil {
-		return adviseIfBusy(err, "stop it, and run this command again")
+		return adviseIfLocked(err, "stop it, and run this command again")
 	}
 
-	return errors.Join(f(lock), lock.Release())
+	return errors.Join(fn(lock), lock.Release())
 }
 
 // findDamage runs the checks of `outlog verify`. damageErr is the first failure that requires a
 // new log, or nil. err is set if the checks could not be run.
-func (c *recoverCmd) examine(ctx context.Context, out output) (found, err error) {
+func (c *recoverCmd) findDamage(ctx context.Context, out output) (damageErr, err error) {
 	bar := newSpinner(out.Err, "checking the database")
 	results, err := verifyDatabase(ctx, c.dataDir)
 	bar.Finish()
@@ -207,15 +207,15 @@ func (c *recoverCmd) examine(ctx context.Context, out output) (found, err error)
 		return nil, ctx.Err()
 	}
 
-	if whole, ok := errors.AsType[*runner.DamagedError](err); ok {
-		return whole.Found, nil
+	if openErr, ok := errors.AsType[*runner.DamagedError](err); ok {
+		return openErr.Found, nil
 	}
 	wasNeverALog := errors.Is(err, store.ErrForeign) || !platform.Exists(c.log().Database())
 	if wasNeverALog {
 		return nil, err
 	}
-	if found := health.AsDamage(err); found != nil {
-		return found, nil
+	if damageErr := health.AsDamage(err); damageErr != nil {
+		return damageErr, nil
 	}
 	if err != nil {
 		return nil, err
@@ -242,11 +242,11 @@ func (c *recoverCmd) examine(ctx context.Context, out output) (found, err error)
 // describeOtherDataIfDamaged is like describeOtherData, but the log may be unreadable. So it
 // also consults the settings and the files next to the log. config and preconditions may be
 // nil.
-func (c *recoverCmd) holdsMore(ctx context.Context, service *runner.Config, stakes *runner.Stakes) string {
+func (c *recoverCmd) describeOtherDataIfDamaged(ctx context.Context, config *runner.Config, preconditions *runner.Stakes) string {
 	dir := c.folder()
-	more, err := c.moreThanEvents(ctx)
-	if more != "" {
-		return more
+	otherData, err := c.describeOtherData(ctx)
+	if otherData != "" {
+		return otherData
 	}
 
 	isUnreadable := err != nil
@@ -255,8 +255,8 @@ func (c *recoverCmd) holdsMore(ctx context.Context, service *runner.Config, stak
 		return holdsOwnData
 	}
 
-	wasHeadquarters := stakes != nil && stakes.Headquarters
-	isHeadquarters := service != nil && (service.Collects || service.Hub != "")
+	wasHeadquarters := preconditions != nil && preconditions.Headquarters
+	isHeadquarters := config != nil && (config.Collects || config.Hub != "")
 	if wasHeadquarters || isHeadquarters {
 		return holdsSites
 	}
@@ -265,57 +265,57 @@ func (c *recoverCmd) holdsMore(ctx context.Context, service *runner.Config, stak
 
 // printRedeliveries prints which rows a new log will deliver, possibly for the second time.
 // config and preconditions may be nil.
-func (c *recoverCmd) printRepeats(ctx context.Context, w io.Writer, service *runner.Config, stakes *runner.Stakes) {
+func (c *recoverCmd) printRedeliveries(ctx context.Context, w io.Writer, config *runner.Config, preconditions *runner.Stakes) {
 	if c.From == intake.Now {
 		fmt.Fprintln(w, "With --from now, a new log SKIPS the rows from before the application's start, also the undelivered ones.")
 		return
 	}
 
 	fmt.Fprintln(w, "A new log sends every row that is still in an outbox table to all targets, with the same event ids:")
-	if service != nil {
-		printRows(ctx, w, service)
+	if config != nil {
+		printOutboxRowCounts(ctx, w, config)
 	}
 	fmt.Fprintln(w, "  also those that a target has had or that were discarded, if they are not deleted yet")
-	if stakes == nil || stakes.Kept {
+	if preconditions == nil || preconditions.Kept {
 		fmt.Fprintln(w, "  ALL delivered rows of a table that keeps them; delete those first if the receivers must not get them again")
 	}
-	if stakes == nil || stakes.Skipped {
+	if preconditions == nil || preconditions.Skipped {
 		fmt.Fprintln(w, "  the rows that --from now has SKIPPED; delete those first if the receivers must not get them")
 	}
 }
 
 // printOutboxRowCounts prints how many rows each of the application's outbox tables has.
-func printRows(ctx context.Context, w io.Writer, service *runner.Config) {
-	for _, path := range service.Files() {
+func printOutboxRowCounts(ctx context.Context, w io.Writer, config *runner.Config) {
+	for _, path := range config.Files() {
 		// An unreadable file is skipped here. The next start reports it.
-		first, _ := check.FirstRows(ctx, service.Config, path)
-		if len(first.Rows) == 0 {
+		batch, _ := check.FirstRows(ctx, config.Config, path)
+		if len(batch.Rows) == 0 {
 			continue
 		}
 
-		rows := human.Count(int64(len(first.Rows)), "row", "rows")
-		if first.HasMore() {
-			rows = "up to " + human.Count(first.Last-first.Rows[0].Number+1, "row", "rows")
+		rows := human.Count(int64(len(batch.Rows)), "row", "rows")
+		if batch.HasMore() {
+			rows = "up to " + human.Count(batch.Last-batch.Rows[0].Number+1, "row", "rows")
 		}
-		fmt.Fprintf(w, "  %s of %s\n", rows, human.Printable(service.Redact(path)))
+		fmt.Fprintf(w, "  %s of %s\n", rows, human.Printable(config.Redact(path)))
 	}
-	if service.Pattern != nil {
+	if config.Pattern != nil {
 		fmt.Fprintln(w, "  the rows of all tenants' files; move copies and backups out of the pattern first")
 	}
 }
 
 // printRecoveryLosses prints what a new log will lack. config and preconditions may be nil.
-func printOnlyInOldLog(w io.Writer, service *runner.Config, stakes *runner.Stakes) {
+func printRecoveryLosses(w io.Writer, config *runner.Config, preconditions *runner.Stakes) {
 	fmt.Fprintln(w, "Only the old file has:")
 	fmt.Fprintln(w, "  posted events, and others without a row; those that are undelivered will not be sent")
-	if service == nil || len(service.Capture) > 0 {
+	if config == nil || len(config.Capture) > 0 {
 		fmt.Fprintln(w, "  the undelivered and the unread changes of captured tables; `outlog capture resend TABLE` then sends the present rows, but no deletions")
 	}
 
-	if stakes == nil {
+	if preconditions == nil {
 		fmt.Fprintln(w, "  pauses: every target starts sending")
 	} else {
-		for _, name := range stakes.Paused {
+		for _, name := range preconditions.Paused {
 			fmt.Fprintf(w, "  the pause of %s, which starts sending\n", human.Printable(name))
 		}
 	}

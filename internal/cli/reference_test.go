@@ -40,7 +40,7 @@ func TestFlagsPage(t *testing.T) {
 
 func describeCommand(leaf *kong.Node) string {
 	escape := strings.NewReplacer("*", `\*`, "|", `\|`, "<", `\<`).Replace
-	_, hasSettings := leaf.Target.Addr().Interface().(withSettings)
+	_, hasSettings := leaf.Target.Addr().Interface().(settingsCommand)
 	var rows, common []string
 	for _, p := range leaf.Positional {
 		rows = append(rows, fmt.Sprintf("| `%s` | %s |\n", p.Summary(), escape(p.Help)))
@@ -58,7 +58,7 @@ func describeCommand(leaf *kong.Node) string {
 	if hasSettings {
 		common = append(common, "the flags of [the settings](settings.md)")
 	}
-	text := fmt.Sprintf("\n## %s\n\n%s\n", commandOf(leaf), escape(leaf.Help))
+	text := fmt.Sprintf("\n## %s\n\n%s\n", commandName(leaf), escape(leaf.Help))
 	if len(rows) > 0 {
 		text += "\n| argument | meaning |\n|---|---|\n" + strings.Join(rows, "")
 	}

@@ -16,12 +16,12 @@ import (
 type resendCmd struct {
 	dataDir
 	jsonFlag
-	EventID string   `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, the application's own id, or an aggregate such as order/17."`
-	Target  string   `required:"" predictor:"consumer" placeholder:"NAME" help:"The target that gets the events again."`
-	Since   sinceArg `placeholder:"TIME" help:"Select the delivered events that were stored then or later: 2026-12-01, '2026-12-01 03:10' (UTC), or 2h for two hours ago."`
-	Until   sinceArg `placeholder:"TIME" help:"With --since, only those stored up to then."`
-	Yes     bool     `help:"With --since, send the events. Without this flag they are only counted."`
-	Reason  string   `placeholder:"TEXT" help:"Your reason, for the history."`
+	EventID string  `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, the application's own id, or an aggregate such as order/17."`
+	Target  string  `required:"" predictor:"consumer" placeholder:"NAME" help:"The target that gets the events again."`
+	Since   timeArg `placeholder:"TIME" help:"Select the delivered events that were stored then or later: 2026-12-01, '2026-12-01 03:10' (UTC), or 2h for two hours ago."`
+	Until   timeArg `placeholder:"TIME" help:"With --since, only those stored up to then."`
+	Yes     bool    `help:"With --since, send the events. Without this flag they are only counted."`
+	Reason  string  `placeholder:"TEXT" help:"Your reason, for the history."`
 }
 
 // Validate requires either an event or a period.
@@ -50,41 +50,41 @@ type resentDocument struct {
 // Run resends one event, the events of an aggregate, or the events of a period.
 func (c *resendCmd) Run(ctx context.Context, out output) error {
 	if c.EventID != "" {
-		return c.withLog(ctx, out, c.one)
+		return c.withLog(ctx, out, c.resendByID)
 	}
-	return c.withLog(ctx, out, c.period)
+	return c.withLog(ctx, out, c.resendPeriod)
 }
 
-func (c *resendCmd) withLog(ctx context.Context, out output, do func(context.Context, *store.DB, output) error) error {
+func (c *resendCmd) withLog(ctx context.Context, out output, fn func(context.Context, *store.DB, output) error) error {
 	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
-	return do(ctx, db, out)
+	return fn(ctx, db, out)
 }
 
 // resendByID resends the event or the aggregate that the argument names.
-func (c *resendCmd) one(ctx context.Context, db *store.DB, out output) error {
+func (c *resendCmd) resendByID(ctx context.Context, db *store.DB, out output) error {
 	aggregate, err := admin.FindAggregate(ctx, db, c.EventID)
 	if err != nil {
 		return err
 	}
 	if aggregate != nil {
-		return c.aggregate(ctx, db, out, aggregate)
+		return c.resendAggregate(ctx, db, out, aggregate)
 	}
 
 	id, err := admin.OneEventID(ctx, db, c.EventID)
 	if err != nil {
 		return err
 	}
-	done, err := admin.Resend(asUser(ctx), db, c.Target, id, c.Reason)
+	wasResent, err := admin.Resend(withCurrentUser(ctx), db, c.Target, id, c.Reason)
 	if errors.Is(err, outbox.ErrNotFound) && strings.Contains(c.EventID, "/") {
 		return errNoAggregate(c.EventID)
 	}
 
 	n := 0
-	if done {
+	if wasResent {
 		n = 1
 		err = noteIdleTargets(ctx, db, out, c.Dir, c.Target)
 	} else if err == nil {
@@ -93,21 +93,21 @@ func (c *resendCmd) one(ctx context.Context, db *store.DB, out output) error {
 	if err != nil {
 		return err
 	}
-	return c.say(out.Out, resentDocument{Consumer: c.Target, Selected: n, Resent: n}, "%d resent\n", n)
+	return c.writef(out.Out, resentDocument{Consumer: c.Target, Selected: n, Resent: n}, "%d resent\n", n)
 }
 
-// aggregate sends the delivered events of an aggregate again.
-func (c *resendCmd) aggregate(ctx context.Context, db *store.DB, out output, a *admin.Aggregate) error {
-	underWay, err := a.IsUnderWay(ctx, db, c.Target)
+// resendAggregate sends the delivered events of an aggregate again.
+func (c *resendCmd) resendAggregate(ctx context.Context, db *store.DB, out output, a *admin.Aggregate) error {
+	hasUnfinished, err := a.IsUnderWay(ctx, db, c.Target)
 	if err != nil {
 		return err
 	}
-	n, err := admin.ResendAggregate(asUser(ctx), db, c.Target, a, c.Reason)
+	n, err := admin.ResendAggregate(withCurrentUser(ctx), db, c.Target, a, c.Reason)
 	if err != nil {
 		return err
 	}
 
-	if n > 0 && underWay {
+	if n > 0 && hasUnfinished {
 		out.note(c.Dir, "a newer event is not delivered yet, and arrives before these if its request is in flight; to end with the newest, resend again once it is delivered")
 	}
 	if n == 0 {
@@ -115,39 +115,39 @@ func (c *resendCmd) aggregate(ctx context.Context, db *store.DB, out output, a *
 	} else if err := noteIdleTargets(ctx, db, out, c.Dir, c.Target); err != nil {
 		return err
 	}
-	return c.say(out.Out, resentDocument{Consumer: c.Target, Selected: n, Resent: n}, "%d resent\n", n)
+	return c.writef(out.Out, resentDocument{Consumer: c.Target, Selected: n, Resent: n}, "%d resent\n", n)
 }
 
 // resendPeriod resends the delivered events of a period. Without --yes it only counts them.
-func (c *resendCmd) period(ctx context.Context, db *store.DB, out output) (err error) {
-	r := admin.Replay{Consumer: c.Target, Since: time.Time(c.Since), Until: time.Time(c.Until)}
-	if r.Shown, err = r.Preview(ctx, db); err != nil {
+func (c *resendCmd) resendPeriod(ctx context.Context, db *store.DB, out output) (err error) {
+	replay := admin.Replay{Consumer: c.Target, Since: time.Time(c.Since), Until: time.Time(c.Until)}
+	if replay.Shown, err = replay.Preview(ctx, db); err != nil {
 		return err
 	}
-	if !r.Shown.Pruned.IsZero() {
-		out.note(c.Dir, "pruning has reached "+second(r.Shown.Pruned)+", and the events that it has deleted cannot be resent")
+	if !replay.Shown.Pruned.IsZero() {
+		out.note(c.Dir, "pruning has reached "+formatTime(replay.Shown.Pruned)+", and the events that it has deleted cannot be resent")
 	}
 
-	result := resentDocument{Consumer: c.Target, Selected: r.Shown.Len(), Skipped: r.Shown.Skipped}
+	result := resentDocument{Consumer: c.Target, Selected: replay.Shown.Len(), Skipped: replay.Shown.Skipped}
 	switch {
 	case result.Selected == 0:
-		return c.say(out.Out, result, "nothing to resend: the log has no event of that period that was delivered to %s\n", c.Target)
+		return c.writef(out.Out, result, "nothing to resend: the log has no event of that period that was delivered to %s\n", c.Target)
 	case !c.Yes && result.Skipped > 0:
-		return c.say(out.Out, result, "%s and %s since %s would be offered to %s again, and sent if `when` passes them; add --yes to resend them\n",
-			human.Count(int64(result.Selected-result.Skipped), "delivered event", "delivered events"), human.Count(int64(result.Skipped), "skipped event", "skipped events"), second(r.Since), c.Target)
+		return c.writef(out.Out, result, "%s and %s since %s would be offered to %s again, and sent if `when` passes them; add --yes to resend them\n",
+			human.Count(int64(result.Selected-result.Skipped), "delivered event", "delivered events"), human.Count(int64(result.Skipped), "skipped event", "skipped events"), formatTime(replay.Since), c.Target)
 	case !c.Yes:
-		return c.say(out.Out, result, "%s since %s would be sent to %s again; add --yes to send them\n",
-			human.Count(int64(result.Selected), "delivered event", "delivered events"), second(r.Since), c.Target)
+		return c.writef(out.Out, result, "%s since %s would be sent to %s again; add --yes to send them\n",
+			human.Count(int64(result.Selected), "delivered event", "delivered events"), formatTime(replay.Since), c.Target)
 	}
 
-	if result.Resent, err = r.Run(asUser(ctx), db, c.Reason); err != nil {
+	if result.Resent, err = replay.Run(withCurrentUser(ctx), db, c.Reason); err != nil {
 		return fmt.Errorf("after %d of %d events: %w", result.Resent, result.Selected, err)
 	}
 	if err := noteIdleTargets(ctx, db, out, c.Dir, c.Target); err != nil {
 		return err
 	}
 	if result.Skipped > 0 {
-		return c.say(out.Out, result, "%d offered again, of which %d had been skipped; the target's `when`, if it has one, decides again for each\n", result.Resent, result.Skipped)
+		return c.writef(out.Out, result, "%d offered again, of which %d had been skipped; the target's `when`, if it has one, decides again for each\n", result.Resent, result.Skipped)
 	}
-	return c.say(out.Out, result, "%d resent\n", result.Resent)
+	return c.writef(out.Out, result, "%d resent\n", result.Resent)
 }

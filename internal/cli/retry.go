@@ -39,7 +39,7 @@ func (c *retryCmd) run(ctx context.Context, out output, verb string) error {
 	}
 	defer db.Close()
 
-	n, err := c.act(ctx, db, out, c.Dir, admin.Dead|admin.Retrying, func(ctx context.Context, s admin.Selector) (int, error) {
+	n, err := c.apply(ctx, db, out, c.Dir, admin.Dead|admin.Retrying, func(ctx context.Context, s admin.Selector) (int, error) {
 		return c.retry(ctx, db, s)
 	})
 	if err != nil {
@@ -51,7 +51,7 @@ func (c *retryCmd) run(ctx context.Context, out output, verb string) error {
 			return err
 		}
 	}
-	return c.say(out.Out, map[string]int{verb: n}, "%d %s\n", n, verb)
+	return c.writef(out.Out, map[string]int{verb: n}, "%d %s\n", n, verb)
 }
 
 func (c *retryCmd) retry(ctx context.Context, db *store.DB, s admin.Selector) (int, error) {

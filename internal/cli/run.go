@@ -49,24 +49,24 @@ func (c *runCmd) application() []string {
 
 // permanentError marks an error that a restart cannot fix. It causes the exit status
 // exitSettings.
-type needsPerson struct{ error }
+type permanentError struct{ error }
 
-func (e needsPerson) Unwrap() error { return e.error }
+func (e permanentError) Unwrap() error { return e.error }
 
 // Run delivers until the first signal, then stops gracefully. `outlog reload` and SIGHUP reload the
 // configuration.
 func (c *runCmd) Run(ctx context.Context, out output) error {
-	err := c.serve(ctx, out)
+	err := c.startWithRestarts(ctx, out)
 	needsOperator := len(settings.Errors(err)) > 0 || errors.As(err, new(*intake.FromError))
 	if c.Supervised && needsOperator {
-		return needsPerson{err}
+		return permanentError{err}
 	}
 	return err
 }
 
 // startWithRestarts starts the service. After each restartError, it reads the settings again
 // and starts the service again.
-func (c *runCmd) serve(ctx context.Context, out output) error {
+func (c *runCmd) startWithRestarts(ctx context.Context, out output) error {
 	// Catch SIGHUP first, because it would otherwise kill the process during the start.
 	reloads := make(chan os.Signal, 1)
 	signal.Notify(reloads, syscall.SIGHUP)
@@ -74,7 +74,7 @@ func (c *runCmd) serve(ctx context.Context, out output) error {
 	stopReleasingMemory := process.ReleaseIdleMemory()
 	defer stopReleasingMemory()
 
-	config, err := c.read()
+	config, err := c.loadForRun()
 	if err != nil {
 		return err
 	}
@@ -82,17 +82,17 @@ func (c *runCmd) serve(ctx context.Context, out output) error {
 	var guard runner.Guard
 	for {
 		err := c.start(ctx, config, &guard, reloads, out)
-		if !errors.As(err, new(startAgain)) {
+		if !errors.As(err, new(restartError)) {
 			return err
 		}
-		if config, err = config.ReadAgain(c.read); err != nil {
+		if config, err = config.ReadAgain(c.loadForRun); err != nil {
 			return err
 		}
 	}
 }
 
 // restartError marks an error after which the service starts again in the same process.
-type startAgain struct{ error }
+type restartError struct{ error }
 
 // start runs the service until it stops. If the command line has an application, start runs
 // both until the application exits.
@@ -109,91 +109,91 @@ func (c *runCmd) start(ctx context.Context, config *runner.Config, guard *runner
 		process.CollectLate()
 	}
 
-	return asService(ctx, out, config.Config, func(p environment) error {
-		log := p.logger.With(component, "run")
+	return runAsService(ctx, out, config.Config, func(env serviceEnv) error {
+		log := env.logger.With(componentKey, "run")
 		reload := func() (*runner.Config, error) {
-			next, err := c.read()
+			next, err := c.loadForRun()
 			if err != nil {
 				return nil, err
 			}
-			p.use(next.Config)
+			env.setConfig(next.Config)
 			return next, nil
 		}
-		o := runner.Options{
+		opts := runner.Options{
 			Once:           c.Once,
 			Guard:          guard,
-			Logger:         p.logger,
-			TracerProvider: p.traces,
+			Logger:         env.logger,
+			TracerProvider: env.traces,
 			Reloads:        reloads,
 			Read:           reload,
 		}
 		if process.IsWatched(out.Err, config.Config) {
-			feed := process.NewFeed(p.logger)
+			feed := process.NewFeed(env.logger)
 			defer feed.Flush()
-			o.Observe = feed.Add
+			opts.Observe = feed.Add
 		}
 
 		serve := func(ctx context.Context, config *runner.Config) error {
-			p.latest.Store(config.Config)
-			o.From = config.From
-			err := c.runWith(ctx, config, o, p, out)
+			env.currentConfig.Store(config.Config)
+			opts.From = config.From
+			err := c.openAndRun(ctx, config, opts, env, out)
 			if errors.As(err, new(exitError)) {
 				return err
 			}
-			if o.Application != nil && errors.Is(err, store.ErrReplaced) {
+			if opts.Application != nil && errors.Is(err, store.ErrReplaced) {
 				return err // Do not check for damage: a backup that is half copied would look damaged.
 			}
 			return guard.After(ctx, config, log, err)
 		}
 
 		if c.application() == nil {
-			return orAgain(serve(ctx, config))
+			return markRestart(serve(ctx, config))
 		}
-		o.Application = &runner.Application{
+		opts.Application = &runner.Application{
 			Args:    c.application(),
-			Signals: signalsIn(ctx),
+			Signals: forwardedSignals(ctx),
 			Reloads: reloads,
-			Read:    c.read,
+			Read:    c.loadForRun,
 			Serve:   serve,
 			Explain: explainWait,
 			Log:     log,
 		}
-		return applicationStatus(o.Application.Run(ctx, config))
+		return applicationResult(opts.Application.Run(ctx, config))
 	})
 }
 
 // markRestart wraps err in a restartError if the service should start again.
-func orAgain(err error) error {
+func markRestart(err error) error {
 	if errors.Is(err, runner.ErrTakeOver) || errors.Is(err, runner.ErrStartAgain) {
-		return startAgain{err}
+		return restartError{err}
 	}
 	return err
 }
 
 // applicationResult makes outlog exit with the application's status, if err has one.
-func applicationStatus(err error) error {
+func applicationResult(err error) error {
 	if status, ok := errors.AsType[child.ExitError](err); ok {
 		return exitError(status)
 	}
-	return orAgain(err)
+	return markRestart(err)
 }
 
 // explainWait returns the message for an error that keeps the service from starting while its
 // application runs.
 func explainWait(c *runner.Config, err error) string {
-	err = adviseIfBusy(err, "the waiting outlog takes over when that process exits")
-	return errorLine(context.Background(), redact(c.Config, err))
+	err = adviseIfLocked(err, "the waiting outlog takes over when that process exits")
+	return errorLine(context.Background(), redactError(c.Config, err))
 }
 
-// runWith opens the log, runs the service or makes one pass, and closes the log.
-func (c *runCmd) runWith(ctx context.Context, config *runner.Config, o runner.Options, p environment, out output) error {
-	if err := mayRun(ctx, config.Dir); err != nil {
+// openAndRun opens the log, runs the service or makes one pass, and closes the log.
+func (c *runCmd) openAndRun(ctx context.Context, config *runner.Config, opts runner.Options, env serviceEnv, out output) error {
+	if err := checkMayRun(ctx, config.Dir); err != nil {
 		return err
 	}
 
-	r, err := runner.Open(ctx, config, o)
+	r, err := runner.Open(ctx, config, opts)
 	if c.Once {
-		err = adviseIfBusy(err, "a running service already delivers the events; if it is another `outlog run --once`, try again later")
+		err = adviseIfLocked(err, "a running service already delivers the events; if it is another `outlog run --once`, try again later")
 	}
 	if err != nil {
 		return err
@@ -211,16 +211,16 @@ func (c *runCmd) runWith(ctx context.Context, config *runner.Config, o runner.Op
 	}
 
 	if c.Print {
-		err = runAndPrint(ctx, r, config.Dir, p, out)
+		err = runAndPrint(ctx, r, config.Dir, env, out)
 	} else {
-		err = r.Run(ctx, p.ready)
+		err = r.Run(ctx, env.ready)
 	}
 	return errors.Join(err, r.Close())
 }
 
 // runAndPrint runs the service, and prints the events that enter the log from now on. Printing is
 // not a target: it keeps no cursor, and delivery continues if stdout is closed or slow.
-func runAndPrint(ctx context.Context, r *runner.Runner, dir string, p environment, out output) error {
+func runAndPrint(ctx context.Context, r *runner.Runner, dir string, env serviceEnv, out output) error {
 	head, err := r.Head(ctx)
 	if err != nil {
 		return err
@@ -233,21 +233,21 @@ func runAndPrint(ctx context.Context, r *runner.Runner, dir string, p environmen
 		Payload:  true,
 		Follow:   true,
 	}
-	printing, stop := context.WithCancel(ctx)
+	printCtx, stop := context.WithCancel(ctx)
 	defer stop()
 
 	return r.Run(ctx, func(address string) error {
-		if err := p.ready(address); err != nil {
+		if err := env.ready(address); err != nil {
 			return err
 		}
 		// Nothing waits for this goroutine, because a full pipe must not block the shutdown.
 		go func() {
-			err := events.Run(printing, out)
-			if printing.Err() != nil {
+			err := events.Run(printCtx, out)
+			if printCtx.Err() != nil {
 				return // The service is stopping.
 			}
 			if err != nil {
-				p.logger.Warn("events are no longer printed", component, "run", "error", err)
+				env.logger.Warn("events are no longer printed", componentKey, "run", "error", err)
 			}
 		}()
 		return nil
@@ -256,7 +256,7 @@ func runAndPrint(ctx context.Context, r *runner.Runner, dir string, p environmen
 
 // checkMayRun returns an error if the log belongs to a program that `outlog run` must not
 // replace.
-func mayRun(ctx context.Context, dir string) error {
+func checkMayRun(ctx context.Context, dir string) error {
 	db, err := locate.Log(dir).OpenReader(ctx)
 	if err != nil {
 		return nil // Opening the node reports this error more precisely.

@@ -42,7 +42,7 @@ func TestInstalledServiceIsFound(t *testing.T) {
 	require.Contains(t, call(t, t.Context(), "serve --help").stdout, locate.UsualDir)
 	closed(t, at, func() {
 		require.Equal(t, filepath.Join(at, "events"), locate.DefaultDir())
-		config, err := (&runFlags{}).readService()
+		config, err := (&runFlags{}).loadForCheck()
 		require.NoError(t, err)
 		require.Equal(t, locate.InstalledFile, config.File)
 	})

@@ -15,25 +15,25 @@ import (
 
 // runOnce makes one pass and prints its summary. ok is false if events are failing, dead or invalid.
 func runOnce(ctx context.Context, r *runner.Runner, config *runner.Config, out output) (ok bool, err error) {
-	s, err := r.Once(ctx)
+	summary, err := r.Once(ctx)
 	if err != nil {
 		return false, err
 	}
 
 	var text strings.Builder
-	if err := printSummary(&text, s); err != nil {
+	if err := printSummary(&text, summary); err != nil {
 		return false, err
 	}
 	// Only the directory is redacted, because a count may equal the value of a variable.
-	shown := strings.ReplaceAll(inDir(text.String(), config.Dir), config.Dir, config.Redact(config.Dir))
-	if _, err := io.WriteString(out.Out, shown); err != nil {
+	summaryText := strings.ReplaceAll(withDirFlag(text.String(), config.Dir), config.Dir, config.Redact(config.Dir))
+	if _, err := io.WriteString(out.Out, summaryText); err != nil {
 		return false, err
 	}
 
-	if s.Unread != nil {
-		return false, &rewordedError{s.Unread, func(text string) string { return inDir(text, config.Dir) }}
+	if summary.Unread != nil {
+		return false, &rewordedError{summary.Unread, func(text string) string { return withDirFlag(text, config.Dir) }}
 	}
-	return s.OK(), nil
+	return summary.OK(), nil
 }
 
 func printSummary(w io.Writer, s runner.Summary) error {

@@ -20,11 +20,11 @@ import (
 )
 
 // plugins returns the applications that are built into the program.
-func plugins() []*service.Plugin { return []*service.Plugin{shop("")} }
+func plugins() []*service.Plugin { return []*service.Plugin{orderService("")} }
 
 // orderService returns the example order service. fault names a fault that the service injects
 // into itself for `outlog torture`, and is normally "".
-func shop(fault string) *service.Plugin {
+func orderService(fault string) *service.Plugin {
 	return &service.Plugin{
 		Title:      "the order service",
 		Command:    "serve",
@@ -32,7 +32,7 @@ func shop(fault string) *service.Plugin {
 		Consumers:  orders.Consumers,
 		Checks:     orders.Checks,
 		Routes: func(mux *http.ServeMux, n *node.Node, log *slog.Logger) {
-			orders.New(chaos.Wrap(fault, n), log.With(component, "orders")).Routes(mux)
+			orders.New(chaos.Wrap(fault, n), log.With(componentKey, "orders")).Routes(mux)
 		},
 	}
 }
@@ -48,32 +48,32 @@ func (c *serveCmd) Run(ctx context.Context, out output) error {
 	stopReleasingMemory := process.ReleaseIdleMemory()
 	defer stopReleasingMemory()
 
-	config, err := loadServe(c.given)
+	config, err := loadServe(c.values)
 	if err != nil {
 		return err
 	}
-	if err := mayServe(ctx, config.Dir); err != nil {
+	if err := checkMayServe(ctx, config.Dir); err != nil {
 		return err
 	}
 
-	return asService(ctx, out, config, func(p environment) error {
-		app := shop(c.Fault)
-		o := config.Options
-		o.Migrations = []store.Migrations{app.Migrations}
-		o.Logger = p.logger
-		o.TracerProvider = p.traces
-		chaos.Inject(c.Fault, &o)
+	return runAsService(ctx, out, config, func(env serviceEnv) error {
+		app := orderService(c.Fault)
+		opts := config.Options
+		opts.Migrations = []store.Migrations{app.Migrations}
+		opts.Logger = env.logger
+		opts.TracerProvider = env.traces
+		chaos.Inject(c.Fault, &opts)
 
-		n, err := service.Open(ctx, o, p.logger.With(component, "serve"))
+		n, err := service.Open(ctx, opts, env.logger.With(componentKey, "serve"))
 		if err != nil {
 			return err
 		}
-		return errors.Join(serve(ctx, n, app, config, p), n.Close())
+		return errors.Join(serve(ctx, n, app, config, env), n.Close())
 	})
 }
 
 // serve runs a plug-in on an open node.
-func serve(ctx context.Context, n *node.Node, app *service.Plugin, c *settings.Config, p environment) error {
+func serve(ctx context.Context, n *node.Node, app *service.Plugin, c *settings.Config, env serviceEnv) error {
 	for _, o := range app.Consumers() {
 		if err := n.Handle(o); err != nil {
 			return err
@@ -85,30 +85,30 @@ func serve(ctx context.Context, n *node.Node, app *service.Plugin, c *settings.C
 		return err
 	}
 	return service.Run(ctx, n, service.Options{
-		HTTP:  pluginHTTP(n, app, c, p),
+		HTTP:  pluginHTTP(n, app, c, env),
 		Tasks: tasks,
-		Ready: p.ready,
-		Log:   p.logger.With(component, "serve"),
+		Ready: env.ready,
+		Log:   env.logger.With(componentKey, "serve"),
 	})
 }
 
 // pluginHTTP returns the server for a plug-in's clients and for operators.
-func pluginHTTP(n *node.Node, app *service.Plugin, c *settings.Config, p environment) service.HTTP {
+func pluginHTTP(n *node.Node, app *service.Plugin, c *settings.Config, env serviceEnv) service.HTTP {
 	return service.HTTP{
 		Access: c.Access,
 		Drain:  c.DrainTimeout,
-		Logger: p.logger.With(component, "http"),
-		Traces: p.traces,
+		Logger: env.logger.With(componentKey, "http"),
+		Traces: env.traces,
 		Routes: func(mux *http.ServeMux) {
-			app.Routes(mux, n, p.logger)
+			app.Routes(mux, n, env.logger)
 			ops.Routes(mux, n)
 		},
 	}
 }
 
-// mayServe refuses the log of another program, to which the order service would add its tables
+// checkMayServe refuses the log of another program, to which the order service would add its tables
 // and consumers. The node reports any other problem with the log.
-func mayServe(ctx context.Context, dir string) error {
+func checkMayServe(ctx context.Context, dir string) error {
 	db, err := locate.Log(dir).OpenReader(ctx)
 	if err != nil {
 		return nil
@@ -119,12 +119,12 @@ func mayServe(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
-	other, err := prog.Other(ctx, db)
+	otherProgram, err := prog.Other(ctx, db)
 	if err != nil {
 		return err
 	}
-	if other != "" {
-		return fmt.Errorf("the log in %s belongs to %s, not to the order service; start that program instead. `outlog status` and the other commands work on any log", dir, other)
+	if otherProgram != "" {
+		return fmt.Errorf("the log in %s belongs to %s, not to the order service; start that program instead. `outlog status` and the other commands work on any log", dir, otherProgram)
 	}
 	return nil
 }

@@ -27,63 +27,63 @@ type readyDocument struct {
 const readyEvent = "ready"
 
 // serviceEnv is the logging, tracing and readiness reporting that run and serve share.
-type environment struct {
+type serviceEnv struct {
 	logger *slog.Logger
 	traces trace.TracerProvider
 	ready  func(address string) error
 	// currentConfig is the configuration whose variables the logger masks.
-	latest *atomic.Pointer[settings.Config]
+	currentConfig *atomic.Pointer[settings.Config]
 }
 
 // setConfig logs the warnings of a newly loaded configuration, and masks its variables in all
 // later log lines.
-func (p environment) use(c *settings.Config) {
-	p.latest.Store(c)
+func (env serviceEnv) setConfig(c *settings.Config) {
+	env.currentConfig.Store(c)
 	for _, warning := range c.Warnings {
-		p.logger.Warn("a setting may not do what you expect", component, string(c.Service()), "detail", warning)
+		env.logger.Warn("a setting may not do what you expect", componentKey, string(c.Service()), "detail", warning)
 	}
 }
 
-// asService sets up logging and tracing, and calls run. A signal that arrives before the service
+// runAsService sets up logging and tracing, and calls run. A signal that arrives before the service
 // is ready, for example during --standby, is a normal stop.
-func asService(ctx context.Context, out output, c *settings.Config, run func(environment) error) error {
-	p := environment{latest: new(atomic.Pointer[settings.Config])}
-	p.ready = func(address string) error {
-		if err := writeJSON(out.Out, readyDocument{readyEvent, address, c.Dir}); err != nil {
+func runAsService(ctx context.Context, out output, config *settings.Config, run func(serviceEnv) error) error {
+	env := serviceEnv{currentConfig: new(atomic.Pointer[settings.Config])}
+	env.ready = func(address string) error {
+		if err := writeJSON(out.Out, readyDocument{readyEvent, address, config.Dir}); err != nil {
 			return fmt.Errorf("print the ready line on stdout: %w", err)
 		}
-		if process.IsWatched(out.Err, c) {
-			p.logger.Info("console: http://" + address + "/")
+		if process.IsWatched(out.Err, config) {
+			env.logger.Info("console: http://" + address + "/")
 		}
 		return nil
 	}
 
-	p.logger = process.NewLogger(out.Err, c, func(text string) string { return c.Redact(p.latest.Load().Redact(text)) })
+	env.logger = process.NewLogger(out.Err, config, func(text string) string { return config.Redact(env.currentConfig.Load().Redact(text)) })
 	if q, ok := out.Err.(*process.LogQueue); ok {
 		q.OnDrop(func(lines int) {
-			p.logger.Warn("log lines were dropped, because stderr was not read", component, string(c.Service()), "lines", lines)
+			env.logger.Warn("log lines were dropped, because stderr was not read", componentKey, string(config.Service()), "lines", lines)
 		})
 	}
-	p.use(c)
+	env.setConfig(config)
 
-	traces, stopTracing, err := process.StartTracing(ctx, p.logger.With(component, "tracing"), readVersions().Version, c.DrainTimeout)
+	traces, stopTracing, err := process.StartTracing(ctx, env.logger.With(componentKey, "tracing"), readVersions().Version, config.DrainTimeout)
 	if err != nil {
 		return err
 	}
 	defer stopTracing()
-	p.traces = traces
+	env.traces = traces
 
-	err = run(p)
+	err = run(env)
 	wasStopped := ctx.Err() != nil && errors.Is(err, context.Canceled)
 	if wasStopped {
 		return nil
 	}
-	return redact(c, adviseIfBusy(err, "--standby waits until it exits"))
+	return redactError(config, adviseIfLocked(err, "--standby waits until it exits"))
 }
 
 // adviseIfLocked adds advice to the error that another process owns the data directory. It
 // returns any other error unchanged.
-func adviseIfBusy(err error, advice string) error {
+func adviseIfLocked(err error, advice string) error {
 	if owned, ok := errors.AsType[*platform.OwnedError](err); ok && !owned.OtherName {
 		// The error is not wrapped, so that callers further up do not replace this advice.
 		return fmt.Errorf("%s; %s", owned.Error(), advice)
@@ -92,7 +92,7 @@ func adviseIfBusy(err error, advice string) error {
 }
 
 // redactError replaces the values of the configuration's variables in an error with ${NAME}.
-func redact(c *settings.Config, err error) error {
+func redactError(c *settings.Config, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -101,11 +101,11 @@ func redact(c *settings.Config, err error) error {
 
 // redactText replaces the values of the configuration's variables in a text with ${NAME}.
 // config may be nil.
-func hideVariables(service *runner.Config, text string) string {
-	if service == nil {
+func redactText(config *runner.Config, text string) string {
+	if config == nil {
 		return text
 	}
-	return service.Redact(text)
+	return config.Redact(text)
 }
 
 // programOf returns the program that a log belongs to.
@@ -114,4 +114,4 @@ func programOf(ctx context.Context, db *store.DB) (program.Program, error) {
 }
 
 // componentKey is the log attribute that names a part of the program.
-const component = "component"
+const componentKey = "component"

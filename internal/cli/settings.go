@@ -22,11 +22,11 @@ import (
 
 // request returns the command line for package locate.
 func (f *runFlags) request(purpose locate.Purpose) locate.Request {
-	return locate.Request{Purpose: purpose, File: f.File, Flags: f.given}
+	return locate.Request{Purpose: purpose, File: f.File, Flags: f.values}
 }
 
 // loadForRun returns the settings with which `outlog run` starts in the working directory.
-func (f *runFlags) read() (*runner.Config, error) {
+func (f *runFlags) loadForRun() (*runner.Config, error) {
 	c, err := locate.Load(f.request(locate.Start))
 	if err != nil {
 		return nil, err
@@ -34,23 +34,25 @@ func (f *runFlags) read() (*runner.Config, error) {
 	return c, nil
 }
 
-// readService returns the settings for check, send-test and secret. If some are invalid it returns
+// loadForCheck returns the settings for check, send-test and secret. If some are invalid it returns
 // both the settings and an error.
-func (f *runFlags) readService() (*runner.Config, error) { return locate.Load(f.request(locate.Check)) }
+func (f *runFlags) loadForCheck() (*runner.Config, error) {
+	return locate.Load(f.request(locate.Check))
+}
 
 // loadForKeys is like loadForCheck, for a command that needs only the given keys and their
 // children. Other keys may refer to variables or files that only the service can read.
-func (f *runFlags) readFor(keys ...string) (*runner.Config, error) {
-	c, err := f.readService()
+func (f *runFlags) loadForKeys(keys ...string) (*runner.Config, error) {
+	c, err := f.loadForCheck()
 	if c == nil {
 		return nil, err
 	}
-	return c, errorsFor(err, keys...)
+	return c, relevantErrors(err, keys...)
 }
 
 // relevantErrors drops the errors about unavailable variables and files, unless they concern
 // dir, database, one of the given keys, or a child of those.
-func errorsFor(err error, keys ...string) error {
+func relevantErrors(err error, keys ...string) error {
 	keys = append(keys, "dir", "database")
 	var errs []error
 	for _, e := range settings.Errors(err) {
@@ -70,17 +72,17 @@ func loadServe(flags map[string][]string) (*settings.Config, error) {
 
 // request returns the command line for package locate.
 func (f *anyServiceFlags) request() locate.Request {
-	return locate.Request{Purpose: locate.Examine, File: f.File, Flags: f.given}
+	return locate.Request{Purpose: locate.Examine, File: f.File, Flags: f.values}
 }
 
-// find returns the settings of the service that the command line refers to. If some are invalid
+// loadSettings returns the settings of the service that the command line refers to. If some are invalid
 // it returns both the settings and an error.
-func (f *anyServiceFlags) find() (*settings.Config, error) {
+func (f *anyServiceFlags) loadSettings() (*settings.Config, error) {
 	request := f.request()
 	c, err := locate.Load(request)
 	if errors.Is(err, locate.ErrNoSettings) {
 		// There is no `outlog run` here, so fall back to the settings of `outlog serve`.
-		flags := maps.Clone(f.given)
+		flags := maps.Clone(f.values)
 		if found := locate.FindDir(); request.NamedDir() == "" && found != locate.UsualDir {
 			flags["dir"] = []string{found}
 		}
@@ -93,8 +95,8 @@ func (f *anyServiceFlags) find() (*settings.Config, error) {
 	return c.Config, err
 }
 
-// inherited reports whether a command's flag takes its default from the service's setting.
-func inherited(flag string) bool {
+// isInheritedFlag reports whether a command's flag takes its default from the service's setting.
+func isInheritedFlag(flag string) bool {
 	return flag == "token" || flag == "table" || strings.HasPrefix(flag, "nats-") || strings.HasPrefix(flag, "archive")
 }
 
@@ -104,8 +106,8 @@ func inherited(flag string) bool {
 //
 // Invalid settings are skipped. An operator must be able to inspect a service whose file has a
 // mistake, or whose secrets are not in the operator's environment.
-func applyServiceSettings(ctx context.Context, line *kong.Context) error {
-	command := line.Selected()
+func applyServiceSettings(ctx context.Context, parsed *kong.Context) error {
+	command := parsed.Selected()
 	if !worksOnDir(command) {
 		return nil
 	}
@@ -113,11 +115,11 @@ func applyServiceSettings(ctx context.Context, line *kong.Context) error {
 	// --dir and --file select the service.
 	dir := findFlag(command, "dir")
 	file := findFlag(command, "file").Target.String()
-	var named string
+	var explicitDir string
 	request := locate.Request{Purpose: locate.Operate, File: file}
-	if isGiven(line, dir) {
-		named = dir.Target.String()
-		request.Flags = map[string][]string{"dir": {named}}
+	if isFlagSet(parsed, dir) {
+		explicitDir = dir.Target.String()
+		request.Flags = map[string][]string{"dir": {explicitDir}}
 	}
 
 	// The settings are loaded only if needed. An error counts only if the user gave --file, and the
@@ -135,20 +137,20 @@ func applyServiceSettings(ctx context.Context, line *kong.Context) error {
 		if err != nil {
 			return err
 		}
-		dir.Target.SetString(cmp.Or(named, c.Dir))
+		dir.Target.SetString(cmp.Or(explicitDir, c.Dir))
 	}
 
-	inheritFlags(line, load)
-	flushService(ctx, line, load)
-	return line.BindToProvider(load)
+	inheritFlags(parsed, load)
+	flushService(ctx, parsed, load)
+	return parsed.BindToProvider(load)
 }
 
 // inheritFlags fills flags such as --token from the service's settings, unless the user has
 // given them.
-func inheritFlags(line *kong.Context, load func() (*runner.Config, error)) {
+func inheritFlags(parsed *kong.Context, load func() (*runner.Config, error)) {
 	for _, row := range settings.Rows(settings.Run) {
-		flag := findFlag(line.Selected(), row.Flag)
-		if flag == nil || !inherited(row.Flag) || isGiven(line, flag) {
+		flag := findFlag(parsed.Selected(), row.Flag)
+		if flag == nil || !isInheritedFlag(row.Flag) || isFlagSet(parsed, flag) {
 			continue
 		}
 		config, _ := load()

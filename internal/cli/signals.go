@@ -17,11 +17,11 @@ import (
 const (
 	// duplicateSignalWindow is the time within which two stop signals for an application count as
 	// one. Programs such as timeout signal their child, and then its whole process group.
-	sameRequest = 100 * time.Millisecond
+	duplicateSignalWindow = 100 * time.Millisecond
 
 	// forceKillWindow is the time within which a second SIGINT kills an application. A later SIGINT
 	// may be meant for a debugger.
-	impatience = 5 * time.Second
+	forceKillWindow = 5 * time.Second
 
 	signalBufferSize    = 8
 	wrapperPollInterval = 250 * time.Millisecond
@@ -31,7 +31,7 @@ const (
 type signalsKey struct{}
 
 // forwardedSignals returns the signals that handleSignals has caught for an application.
-func signalsIn(ctx context.Context) <-chan os.Signal {
+func forwardedSignals(ctx context.Context) <-chan os.Signal {
 	signals, _ := ctx.Value(signalsKey{}).(chan os.Signal)
 	return signals
 }
@@ -39,34 +39,34 @@ func signalsIn(ctx context.Context) <-chan os.Signal {
 // handleSignals returns a context that the first SIGINT or SIGTERM cancels, and a function that
 // stops the handling. Without a child application, a second signal exits at once. With one,
 // stopSignalTracker decides.
-func untilSignal(hasChild bool) (context.Context, func()) {
+func handleSignals(hasChild bool) (context.Context, func()) {
 	caught := make(chan os.Signal, signalBufferSize)
-	passed := make(chan os.Signal, signalBufferSize)
-	ctx, cancel := context.WithCancel(context.WithValue(context.Background(), signalsKey{}, passed))
-	living, end := context.WithCancel(context.Background()) // It outlives ctx during the shutdown.
+	forwarded := make(chan os.Signal, signalBufferSize)
+	ctx, cancel := context.WithCancel(context.WithValue(context.Background(), signalsKey{}, forwarded))
+	processCtx, cancelProcess := context.WithCancel(context.Background()) // It outlives ctx during the shutdown.
 
 	// The service must survive if the reader of its log output exits. SIGPIPE is caught rather than
 	// ignored, because child processes would inherit an ignored signal.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-	go command.ReapOrphans(living)
+	go command.ReapOrphans(processCtx)
 
 	signal.Notify(caught, os.Interrupt, syscall.SIGTERM)
 	if hasChild {
 		signal.Notify(caught, child.Passed...)
 	}
-	stopWithWrapper(living, func() {
+	stopWithWrapper(processCtx, func() {
 		cancel()
-		offer(passed, syscall.SIGTERM)
+		sendOrDrop(forwarded, syscall.SIGTERM)
 	})
 
 	go func() {
-		var stops stopRequests
+		var tracker stopSignalTracker
 		for {
 			select {
-			case <-living.Done():
+			case <-processCtx.Done():
 				return
 			case s := <-caught:
-				pass, kill := stops.judge(s, time.Now())
+				forward, kill := tracker.record(s, time.Now())
 				isStopping := ctx.Err() != nil
 				if kill || (!hasChild && isStopping) {
 					os.Exit(exitFailed)
@@ -74,8 +74,8 @@ func untilSignal(hasChild bool) (context.Context, func()) {
 				if child.IsStop(s) {
 					cancel()
 				}
-				if pass {
-					offer(passed, s)
+				if forward {
+					sendOrDrop(forwarded, s)
 				}
 			}
 		}
@@ -83,14 +83,14 @@ func untilSignal(hasChild bool) (context.Context, func()) {
 
 	return ctx, func() {
 		signal.Stop(caught)
-		end()
+		cancelProcess()
 		cancel()
 	}
 }
 
 // sendOrDrop queues a signal. Like the operating system, it drops the signal if too many are
 // pending.
-func offer(signals chan<- os.Signal, s os.Signal) {
+func sendOrDrop(signals chan<- os.Signal, s os.Signal) {
 	select {
 	case signals <- s:
 	default:
@@ -98,22 +98,22 @@ func offer(signals chan<- os.Signal, s os.Signal) {
 }
 
 // stopSignalTracker detects duplicate stop signals, and a repeated Ctrl-C.
-type stopRequests struct{ last, interrupt time.Time }
+type stopSignalTracker struct{ lastStopAt, lastInterruptAt time.Time }
 
 // record notes a signal. It reports whether to forward the signal to the application, and
 // whether to kill both the application and outlog.
-func (r *stopRequests) judge(s os.Signal, now time.Time) (pass, kill bool) {
+func (t *stopSignalTracker) record(s os.Signal, now time.Time) (forward, kill bool) {
 	if !child.IsStop(s) {
 		return true, false
 	}
-	if now.Sub(r.last) < sameRequest {
+	if now.Sub(t.lastStopAt) < duplicateSignalWindow {
 		return false, false
 	}
 
-	r.last = now
+	t.lastStopAt = now
 	if s == os.Interrupt {
-		kill = now.Sub(r.interrupt) <= impatience
-		r.interrupt = now
+		kill = now.Sub(t.lastInterruptAt) <= forceKillWindow
+		t.lastInterruptAt = now
 	}
 	return true, kill
 }

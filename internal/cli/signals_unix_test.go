@@ -17,7 +17,7 @@ import (
 
 // TestCommandsDoNotInheritAnIgnoredSIGPIPE: a pipeline in a command would never end.
 func TestCommandsDoNotInheritAnIgnoredSIGPIPE(t *testing.T) {
-	_, stop := untilSignal(false)
+	_, stop := handleSignals(false)
 	defer stop()
 	require.EqualError(t, exec.CommandContext(t.Context(), "sh", "-c", "kill -PIPE $$").Run(), "signal: broken pipe")
 }

@@ -38,8 +38,8 @@ func (c *statusCmd) Validate() error {
 // statusDocument is a status as this command prints it.
 type statusDocument struct {
 	status.Document
-	before *statusDocument // The status that --watch showed last, or nil.
-	config *runner.Config  // It is nil if the settings are not known.
+	previous *statusDocument // The status that --watch showed last, or nil.
+	config   *runner.Config  // It is nil if the settings are not known.
 }
 
 // Run prints the status, once or repeatedly.
@@ -47,7 +47,7 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 	c.config = config
 	db, err := c.log().OpenReader(ctx)
 	if err != nil {
-		return c.reportUnopened(ctx, out, err)
+		return c.reportOpenError(ctx, out, err)
 	}
 	defer db.Close()
 
@@ -76,7 +76,7 @@ func (c *statusCmd) watch(ctx context.Context, db *store.DB, w io.Writer) error 
 		if err != nil {
 			return err
 		}
-		current.before = nil // Do not keep a chain of all earlier documents in memory.
+		current.previous = nil // Do not keep a chain of all earlier documents in memory.
 		previous = current
 
 		if !retry.Sleep(ctx, c.Interval) {
@@ -97,30 +97,30 @@ func (c *statusCmd) printOnce(ctx context.Context, db *store.DB, w io.Writer, pr
 	if err := d.AddRecent(ctx, private.Reader(db)); err != nil {
 		return nil, err
 	}
-	d.before = previous
+	d.previous = previous
 
-	printText := func(w io.Writer) error { return d.withoutVariables(c.config).print(w) }
+	printText := func(w io.Writer) error { return d.redacted(c.config).print(w) }
 	if err := c.write(w, d, printText); err != nil {
 		return nil, err
 	}
 	if screen, ok := w.(*terminal.Screen); ok {
-		return &d, screen.Show()
+		return &d, screen.Redraw()
 	}
 	return &d, nil
 }
 
 // reportOpenError reports that the log cannot be opened. If a service is waiting to start in
 // that directory, the service's reason is reported instead of err.
-func (c *statusCmd) reportUnopened(ctx context.Context, out output, err error) error {
+func (c *statusCmd) reportOpenError(ctx context.Context, out output, err error) error {
 	waiting := runner.WhyWaiting(cmp.Or(c.log().Options().Dir, c.Dir)) // A file may be in the directory's place.
 	isWaiting := waiting != nil && waiting.Level() == health.Critical
 	switch {
 	case isWaiting && c.Check:
-		return pluginResult(out.Out, exitCritical, waiting.Detail)
+		return reportNagiosResult(out.Out, exitCritical, waiting.Detail)
 	case isWaiting:
 		return errors.New(waiting.Detail)
 	case c.Check:
-		return pluginError(ctx, out.Out, err)
+		return reportNagiosError(ctx, out.Out, err)
 	}
 	return err
 }
@@ -133,20 +133,20 @@ func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, e
 	}
 
 	for i := range d.Health {
-		d.Health[i].Advice = inDir(d.Health[i].Advice, d.Dir)
+		d.Health[i].Advice = withDirFlag(d.Health[i].Advice, d.Dir)
 	}
 	return d, nil
 }
 
 // redacted returns a copy that shows ${NAME} instead of the values of variables. It is only for
 // text output: JSON keeps the real paths, because a program may open them.
-func (d statusDocument) withoutVariables(config *runner.Config) *statusDocument {
-	d.Dir = hideVariables(config, d.Dir)
+func (d statusDocument) redacted(config *runner.Config) *statusDocument {
+	d.Dir = redactText(config, d.Dir)
 	d.Health = slices.Clone(d.Health)
 	for i := range d.Health {
 		r := &d.Health[i]
-		r.Detail = hideVariables(config, r.Detail)
-		r.Advice = hideVariables(config, r.Advice)
+		r.Detail = redactText(config, r.Detail)
+		r.Advice = redactText(config, r.Advice)
 	}
 	return &d
 }

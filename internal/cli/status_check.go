@@ -17,14 +17,14 @@ import (
 // and its exit status is the service's health. UNKNOWN means that the check itself has failed.
 
 // maxReasonsInLine limits how many problems the line of `status --check` lists.
-const reasonsInLine = 3
+const maxReasonsInLine = 3
 
 // check prints the Nagios line, or the whole status with --json. It returns an exitError unless
 // the service is healthy.
 func (c *statusCmd) check(ctx context.Context, db *store.DB, w io.Writer) error {
 	d, err := c.read(ctx, db)
 	if err != nil {
-		return pluginError(ctx, w, err)
+		return reportNagiosError(ctx, w, err)
 	}
 
 	status, text := d.verdict()
@@ -34,7 +34,7 @@ func (c *statusCmd) check(ctx context.Context, db *store.DB, w io.Writer) error 
 		}
 		w = io.Discard
 	}
-	return pluginResult(w, status, text)
+	return reportNagiosResult(w, status, text)
 }
 
 // verdict returns the exit status of status --check, and the text of its line.
@@ -53,7 +53,7 @@ func (d *statusDocument) verdict() (status int, text string) {
 	}
 
 	var sentences []string
-	for _, r := range d.Health[:min(len(d.Health), reasonsInLine)] { // The worst reasons come first.
+	for _, r := range d.Health[:min(len(d.Health), maxReasonsInLine)] { // The worst reasons come first.
 		sentences = append(sentences, strings.TrimSuffix(r.String(), ".")+".")
 	}
 	if more := len(d.Health) - len(sentences); more > 0 {
@@ -64,16 +64,16 @@ func (d *statusDocument) verdict() (status int, text string) {
 
 // reportNagiosError reports a log that cannot be read. A damaged log is CRITICAL, because it
 // affects the service too. Any other error is UNKNOWN.
-func pluginError(ctx context.Context, w io.Writer, err error) error {
+func reportNagiosError(ctx context.Context, w io.Writer, err error) error {
 	if sqlcode.IsDamaged(err) {
-		return pluginResult(w, exitCritical, errorLine(ctx, err))
+		return reportNagiosResult(w, exitCritical, errorLine(ctx, err))
 	}
-	return pluginResult(w, exitUnknown, errorLine(ctx, err))
+	return reportNagiosResult(w, exitUnknown, errorLine(ctx, err))
 }
 
 // reportNagiosResult prints a line such as "OK - text". It returns an exitError unless status
 // is exitOK.
-func pluginResult(w io.Writer, status int, text string) error {
+func reportNagiosResult(w io.Writer, status int, text string) error {
 	labels := [...]string{
 		exitOK:       "OK",
 		exitWarning:  health.LevelLabel(health.Degraded),
@@ -91,15 +91,15 @@ func pluginResult(w io.Writer, status int, text string) error {
 	return exitError(status)
 }
 
-// isPluginCall reports whether a command line asks for status --check. Such a command must report
+// isNagiosCheck reports whether a command line asks for status --check. Such a command must report
 // a mistake in its flags or settings as UNKNOWN, because 1 and 2 would blame the service.
-func isPluginCall(args []string) bool {
+func isNagiosCheck(args []string) bool {
 	hasCheckFlag := slices.Contains(args, "--check") || slices.Contains(args, "--check=true")
 	return hasCheckFlag && args[0] == "status"
 }
 
-// pluginFailed prints the line of a check that could not be made, and returns its exit status.
-func pluginFailed(w io.Writer, text string) int {
-	_ = pluginResult(w, exitUnknown, text) // The status is the same if the line cannot be written.
+// reportNagiosUnknown prints the line of a check that could not be made, and returns its exit status.
+func reportNagiosUnknown(w io.Writer, text string) int {
+	_ = reportNagiosResult(w, exitUnknown, text) // The status is the same if the line cannot be written.
 	return exitUnknown
 }

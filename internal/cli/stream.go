@@ -24,39 +24,39 @@ type tokenFlag struct {
 // runOnStream runs an operation on the stream, which only the owner of the data directory can
 // open. If a service owns the directory, runOnStream calls remotely with the service's address.
 // Otherwise this process briefly becomes the owner, and calls locally.
-func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, asOwner func(*node.Node) error, ask func(serviceclient.Peer) error) error {
-	own := func() error { return withStream(ctx, dir, nats, asOwner) }
-	return serviceclient.OwnOrAsk(dir.log().Database(), own, func(owner platform.Owner) error {
+func runOnStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, locally func(*node.Node) error, remotely func(serviceclient.Peer) error) error {
+	runAsOwner := func() error { return withTemporaryNode(ctx, dir, nats, locally) }
+	return serviceclient.OwnOrAsk(dir.log().Database(), runAsOwner, func(owner platform.Owner) error {
 		if owner.Address == "" {
 			return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; stop it and run this command again. A Go program can answer such requests with ops.Serve; see docs/go/embedding.md", dir.Dir, owner.PID)
 		}
-		return ask(serviceclient.Peer{Address: owner.Address, Token: token})
+		return remotely(serviceclient.Peer{Address: owner.Address, Token: token})
 	})
 }
 
 // withTemporaryNode calls fn with a node that briefly owns the data directory. It refuses to
 // run as root on another user's log, because the service could not open the stream files that
 // root creates.
-func withStream(ctx context.Context, dir dataDir, nats broker.NATS, fn func(*node.Node) error) (err error) {
+func withTemporaryNode(ctx context.Context, dir dataDir, nats broker.NATS, fn func(*node.Node) error) (err error) {
 	if err := store.Look(ctx, store.Options{Path: dir.log().Database(), NoMigrate: true}); err != nil {
 		return err // node.Open would create a missing log.
 	}
 	if err := refuseRoot(dir.log().Database()); err != nil {
 		return err
 	}
-	if nats.URL == "" && dir.lacksStreamFiles() && dir.streamPlace(ctx) == streamOutside {
+	if nats.URL == "" && dir.lacksStreamFiles() && dir.streamLocation(ctx) == streamExternal {
 		// Starting an embedded stream instead would move the relay's cursor.
 		return fmt.Errorf("the stream of %s is on an external NATS server; name it with --nats-url, as for the service", dir.Dir)
 	}
 
-	o := dir.log().Options()
-	o.NATS = nats
+	opts := dir.log().Options()
+	opts.NATS = nats
 	if nats.URL == "" && nats.Name == "" && !dir.lacksStreamFiles() {
-		if o.NATS.Name, err = dir.lastStreamName(ctx); err != nil {
+		if opts.NATS.Name, err = dir.lastStreamName(ctx); err != nil {
 			return err
 		}
 	}
-	return serviceclient.AsOwner(ctx, o, fn)
+	return serviceclient.AsOwner(ctx, opts, fn)
 }
 
 // lastStreamName returns the NATS.Name that selects the stream to which the log has last published.
@@ -78,18 +78,18 @@ func (d dataDir) lacksStreamFiles() bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// streamPlace says where a log has been published.
-type streamPlace int
+// streamLocation says where a log has been published.
+type streamLocation int
 
 const (
-	streamEmbedded streamPlace = iota // The stream is in the data directory.
-	streamOutside                     // The stream is on an external NATS server.
-	streamNowhere                     // No event was ever published.
+	streamEmbedded streamLocation = iota // The stream is in the data directory.
+	streamExternal                       // The stream is on an external NATS server.
+	streamNone                           // No event was ever published.
 )
 
 // streamLocation reads from the log where its stream is. An unreadable log counts as embedded,
 // because the node that opens it next reports the error.
-func (d dataDir) streamPlace(ctx context.Context) streamPlace {
+func (d dataDir) streamLocation(ctx context.Context) streamLocation {
 	db, err := d.log().OpenReader(ctx)
 	if err != nil {
 		return streamEmbedded
@@ -101,15 +101,15 @@ func (d dataDir) streamPlace(ctx context.Context) streamPlace {
 		SELECT mark NOT IN ('', '*'), position > 0
 		FROM outlog_relay
 		WHERE name = 'main'`
-	var marked, published bool
-	err = private.Reader(db).QueryRowContext(ctx, query).Scan(&marked, &published)
+	var hasMark, hasPublished bool
+	err = private.Reader(db).QueryRowContext(ctx, query).Scan(&hasMark, &hasPublished)
 	switch {
 	case err != nil:
 		return streamEmbedded
-	case marked:
-		return streamOutside
-	case published:
+	case hasMark:
+		return streamExternal
+	case hasPublished:
 		return streamEmbedded
 	}
-	return streamNowhere
+	return streamNone
 }

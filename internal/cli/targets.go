@@ -18,8 +18,8 @@ type targetsCmd struct {
 	Remove removeCmd      `cmd:"" help:"Forget a target that is no longer configured. Its undelivered events are given up, and no longer keep rows or events from being deleted."`
 }
 
-// oneTarget has the arguments of each command that changes one target.
-type oneTarget struct {
+// targetArgs has the arguments of each command that changes one target.
+type targetArgs struct {
 	dataDir
 	jsonFlag
 	Name string `arg:"" predictor:"consumer" help:"Name of the target, or of a Go consumer."`
@@ -76,10 +76,10 @@ func (c *targetsListCmd) Run(ctx context.Context, out output, config *runner.Con
 		})
 	}
 
-	return show(out.Out, c.JSON, list, func(w io.Writer, _ []targetDocument) error {
+	return writeList(out.Out, c.JSON, list, func(w io.Writer, _ []targetDocument) error {
 		if err := d.printTargets(w); err != nil {
 			return err
 		}
-		return d.printPaces(w)
+		return d.printThrottledRates(w)
 	})
 }

@@ -32,7 +32,7 @@ type tenantsListCmd struct {
 	tokenFlag
 }
 
-func (c *tenantsListCmd) Run(ctx context.Context, out output, service *runner.Config) error {
+func (c *tenantsListCmd) Run(ctx context.Context, out output, config *runner.Config) error {
 	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
@@ -47,7 +47,7 @@ func (c *tenantsListCmd) Run(ctx context.Context, out output, service *runner.Co
 	if err != nil {
 		return err
 	}
-	redactPath := func(path string) string { return hideVariables(service, path) }
+	redactPath := func(path string) string { return redactText(config, path) }
 	tenants := admin.TenantsWith(stored, serviceclient.Reasons(ctx, owner, c.Token), redactPath)
 
 	return c.write(out.Out, map[string]any{"tenants": tenants, "running": owner != nil}, func(w io.Writer) error {
@@ -77,12 +77,12 @@ func printTenantCounts(t io.Writer, counts map[intake.State]int64, dir string) {
 		parts = append(parts, human.Number(counts[state])+" "+string(state))
 	}
 	if len(parts) > 0 {
-		fmt.Fprintf(t, "tenants\t%s; %s\n", strings.Join(parts, ", "), inDir("`outlog tenants` lists them", dir))
+		fmt.Fprintf(t, "tenants\t%s; %s\n", strings.Join(parts, ", "), withDirFlag("`outlog tenants` lists them", dir))
 	}
 }
 
 // tenantArgs has the arguments of each command that changes tenants.
-type someTenants struct {
+type tenantArgs struct {
 	dataDir
 	jsonFlag
 	Names  []string `arg:"" name:"tenant" help:"Names of the tenants, as list shows them."`
@@ -105,14 +105,14 @@ type changedTenantsDocument struct {
 }
 
 // apply runs an action, and prints a line for each tenant.
-func (c *someTenants) act(ctx context.Context, out output, action tenantAction) error {
+func (c *tenantArgs) apply(ctx context.Context, out output, action tenantAction) error {
 	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
 
-	if err := action.run(asUser(ctx), db, c.Names, c.Reason); err != nil {
+	if err := action.run(withCurrentUser(ctx), db, c.Names, c.Reason); err != nil {
 		return err
 	}
 
@@ -139,16 +139,16 @@ func (c *someTenants) act(ctx context.Context, out output, action tenantAction) 
 	})
 }
 
-type tenantsAcceptCmd struct{ someTenants }
+type tenantsAcceptCmd struct{ tenantArgs }
 
 func (c *tenantsAcceptCmd) Run(ctx context.Context, out output) error {
-	return c.act(ctx, out, tenantAction{
+	return c.apply(ctx, out, tenantAction{
 		run:     intake.AcceptTenants,
 		message: "is accepted; outlog reads its file within seconds, or at its next start",
 	})
 }
 
-type tenantsCloseCmd struct{ someTenants }
+type tenantsCloseCmd struct{ tenantArgs }
 
 func (c *tenantsCloseCmd) Run(ctx context.Context, out output) error {
 	closeTenants := func(ctx context.Context, db *store.DB, names []string, reason string) error {
@@ -162,22 +162,22 @@ func (c *tenantsCloseCmd) Run(ctx context.Context, out output) error {
 		return intake.CloseTenants(ctx, db, names, reason)
 	}
 
-	return c.act(ctx, out, tenantAction{
+	return c.apply(ctx, out, tenantAction{
 		run:               closeTenants,
 		message:           "is closed, and its file can be deleted",
 		reportsUnfinished: true,
 	})
 }
 
-type tenantsRemoveCmd struct{ someTenants }
+type tenantsRemoveCmd struct{ tenantArgs }
 
 func (c *tenantsRemoveCmd) Run(ctx context.Context, out output) error {
 	removeTenants := func(ctx context.Context, db *store.DB, names []string, reason string) error {
-		known, err := intake.ListTenants(ctx, db)
+		tenants, err := intake.ListTenants(ctx, db)
 		if err != nil {
 			return err
 		}
-		for _, t := range known {
+		for _, t := range tenants {
 			if slices.Contains(names, t.Name) && intake.HasStrayWAL(t.File) {
 				out.note(c.Dir, "the file of "+human.Printable(t.Name)+" is gone. "+intake.StrayWALWarning)
 			}
@@ -185,5 +185,5 @@ func (c *tenantsRemoveCmd) Run(ctx context.Context, out output) error {
 		return intake.RemoveTenants(ctx, db, names, reason)
 	}
 
-	return c.act(ctx, out, tenantAction{run: removeTenants, message: "is removed", reportsUnfinished: true})
+	return c.apply(ctx, out, tenantAction{run: removeTenants, message: "is removed", reportsUnfinished: true})
 }

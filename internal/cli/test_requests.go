@@ -47,7 +47,7 @@ type testRequestsDocument struct {
 	Undelivered string `json:"undelivered"`
 	// HasResponseRules is true if the target has `success` or `outcome`. The helper must then run
 	// test-response for each response.
-	Judged bool `json:"judged,omitempty"`
+	HasResponseRules bool `json:"judged,omitempty"`
 }
 
 type testRequest struct {
@@ -65,12 +65,12 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	received := new(recorder)
-	server := &http.Server{Handler: received}
+	receiver := new(recorder)
+	server := &http.Server{Handler: receiver}
 	go func() { _ = server.Serve(listener) }() // Close ends this goroutine.
 	defer server.Close()
 
-	config, captures, err := settings.LoadTest(settings.TestOptions{
+	config, usesCapture, err := settings.LoadTest(settings.TestOptions{
 		File:                c.File,
 		Target:              c.Target,
 		Origin:              "http://" + listener.Addr().String(),
@@ -88,7 +88,7 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 	// `success` and `outcome` are meant for the application's responses, so do not apply them to
 	// the recorder's.
 	hook := testWebhook(config)
-	judged := hook.Success != "" || hook.Outcome != "" || len(hook.Outcomes) > 0
+	hasResponseRules := hook.Success != "" || hook.Outcome != "" || len(hook.Outcomes) > 0
 	hook.Success = ""
 	hook.Outcome = ""
 	hook.Outcomes = nil
@@ -104,7 +104,7 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 	var d testRequestsDocument
 	var hasEvents bool
 	err = withTestRunner(ctx, config, func(r *runner.Runner) (err error) {
-		if d, err = received.record(ctx, r); err != nil {
+		if d, err = receiver.record(ctx, r); err != nil {
 			return err
 		}
 		hasEvents, err = r.HasEventsForTarget(ctx)
@@ -113,11 +113,11 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	d.Judged = judged
+	d.HasResponseRules = hasResponseRules
 
 	// An empty result may be a mistake in the test, so check for the two usual ones.
 	if len(d.Requests) == 0 && d.Undelivered == "" {
-		if captures && !hasEvents {
+		if usesCapture && !hasEvents {
 			return fmt.Errorf("nothing was sent, but %s has captured tables for %s, which a test helper does not read; test it with `outlog run --once`, or leave them out of its types", c.File, c.Target)
 		}
 		if err := c.requireCommitted(ctx); err != nil {

@@ -30,12 +30,12 @@ func (c *tortureCmd) Validate() error {
 // guarantee from outside the service.
 func (c *tortureCmd) Run(ctx context.Context, out output) error {
 	c.Seed = cmp.Or(c.Seed, rand.Uint64())
-	torture := trialRun{
-		jsonFlag: c.jsonFlag,
-		name:     "torture",
-		how:      fmt.Sprintf("--seed %d --for %v", c.Seed, c.For),
-		dir:      c.Dir,
-		run:      chaos.Torture{For: c.For, Seed: c.Seed}.Run,
+	torture := chaosTest{
+		jsonFlag:   c.jsonFlag,
+		name:       "torture",
+		reproFlags: fmt.Sprintf("--seed %d --for %v", c.Seed, c.For),
+		dir:        c.Dir,
+		run:        chaos.Torture{For: c.For, Seed: c.Seed}.Run,
 	}
-	return torture.report(ctx, out)
+	return torture.runAndReport(ctx, out)
 }

@@ -24,7 +24,7 @@ type trimCmd struct {
 }
 
 // Run trims each of the application's files, whether or not the service is running.
-func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) error {
+func (c *trimCmd) Run(ctx context.Context, out output, config *runner.Config) error {
 	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
@@ -43,30 +43,30 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 	}
 
 	trimmed := []trimmedFile{}
-	var failed []error // An error in one file does not stop the trimming of the others.
-	for _, k := range files {
-		if service != nil && service.RemoveRows != nil {
-			k.KeepsRows = !*service.RemoveRows
+	var errs []error // An error in one file does not stop the trimming of the others.
+	for _, source := range files {
+		if config != nil && config.RemoveRows != nil {
+			source.KeepsRows = !*config.RemoveRows
 		}
-		allowNetworkFS := service != nil && service.AllowNetworkFS
-		n, skipped, err := c.trim(ctx, db, k, proof, allowNetworkFS)
+		allowNetworkFS := config != nil && config.AllowNetworkFS
+		removed, skipReason, err := c.trimFile(ctx, db, source, proof, allowNetworkFS)
 		if err != nil {
-			failed = append(failed, trimError(k.Path, n, err))
+			errs = append(errs, trimError(source.Path, removed, err))
 			continue
 		}
-		if skipped != "" {
-			fmt.Fprintf(out.Err, "%s: no rows removed, because %s\n", human.Printable(k.Path), human.Printable(skipped))
+		if skipReason != "" {
+			fmt.Fprintf(out.Err, "%s: no rows removed, because %s\n", human.Printable(source.Path), human.Printable(skipReason))
 			continue
 		}
 
-		unfinished, unoffered, err := k.Remaining(ctx, db)
+		unfinished, unoffered, err := source.Remaining(ctx, db)
 		if err != nil {
 			return err
 		}
-		trimmed = append(trimmed, trimmedFile{k.Path, n, unfinished, unoffered})
+		trimmed = append(trimmed, trimmedFile{source.Path, removed, unfinished, unoffered})
 	}
-	if len(failed) > 0 {
-		return errors.Join(failed...)
+	if len(errs) > 0 {
+		return errors.Join(errs...)
 	}
 
 	if c.JSON {
@@ -109,7 +109,7 @@ func (f trimmedFile) print(w io.Writer, dir string) {
 
 	if f.unfinished > 0 {
 		fmt.Fprintf(w, "%s: %s, because a target has yet to finish the same or an earlier event; %s shows what waits, and a delivery may take a few seconds to count\n",
-			path, human.Count(f.unfinished, "row stays", "rows stay"), inDir("`outlog status`", dir))
+			path, human.Count(f.unfinished, "row stays", "rows stay"), withDirFlag("`outlog status`", dir))
 	}
 	if f.unoffered > 0 {
 		fmt.Fprintf(w, "%s: %s, because no target was offered the events; a new target with `from: beginning` gets those that are still in the log\n",
@@ -119,46 +119,46 @@ func (f trimmedFile) print(w io.Writer, dir string) {
 
 // knownFiles lists the files whose rows a log has imported.
 func knownFiles(ctx context.Context, db *store.DB, out output) ([]intake.KnownSource, error) {
-	current, err := intake.IsMigrated(ctx, db)
+	isMigrated, err := intake.IsMigrated(ctx, db)
 	if err != nil {
 		return nil, err
 	}
-	if current {
+	if isMigrated {
 		return intake.KnownSources(ctx, db)
 	}
 
-	old, err := intake.Exists(ctx, private.Reader(db))
-	if old {
+	hasOldIntake, err := intake.Exists(ctx, private.Reader(db))
+	if hasOldIntake {
 		fmt.Fprintln(out.Err, "an earlier version wrote this data directory, and did not record which rows are delivered; start `outlog run` once, then trim again")
 	}
 	return nil, err
 }
 
 // trimFile deletes the finished rows of one file. If it skips the file, skipReason says why.
-func (c *trimCmd) trim(ctx context.Context, db *store.DB, k intake.KnownSource, proof *delivery.Proof, allowNetworkFS bool) (n int64, skipped string, err error) {
+func (c *trimCmd) trimFile(ctx context.Context, db *store.DB, source intake.KnownSource, proof *delivery.Proof, allowNetworkFS bool) (removed int64, skipReason string, err error) {
 	switch {
-	case k.KeepsRows:
+	case source.KeepsRows:
 		return 0, "remove_rows is false", nil
-	case k.Foreign:
+	case source.Foreign:
 		return 0, "this data directory is a copy, and the file belongs to the original; if the copy replaces it, start `outlog run` once", nil
-	case c.Table != "" && !strings.EqualFold(c.Table, k.Layout.Table):
-		return 0, "outlog reads its table " + k.Layout.Table + ", not " + c.Table, nil
+	case c.Table != "" && !strings.EqualFold(c.Table, source.Layout.Table):
+		return 0, "outlog reads its table " + source.Layout.Table + ", not " + c.Table, nil
 	}
 
 	file, err := appfile.New(appfile.Options{
-		Path:           k.Path,
-		Table:          k.Layout.Table,
-		Columns:        k.Layout.Columns,
+		Path:           source.Path,
+		Table:          source.Layout.Table,
+		Columns:        source.Layout.Columns,
 		AllowNetworkFS: allowNetworkFS,
 		Trim:           true,
 	})
 	if err != nil {
 		return 0, "", err
 	}
-	n, err = intake.Trim(ctx, db, k, file, proof)
+	removed, err = intake.Trim(ctx, db, source, file, proof)
 	err = errors.Join(err, file.Close())
 	if errors.Is(err, intake.ErrAbsent) {
-		return n, err.Error(), nil
+		return removed, err.Error(), nil
 	}
-	return n, "", err
+	return removed, "", err
 }

@@ -20,7 +20,7 @@ func (b *byteSize) UnmarshalText(text []byte) error {
 }
 
 // durationMapper lets every duration flag accept days and weeks too.
-var durations = kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(decodeDuration))
+var durationMapper = kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(decodeDuration))
 
 func decodeDuration(ctx *kong.DecodeContext, target reflect.Value) error {
 	var text string

@@ -40,11 +40,11 @@ func (c *verifyCmd) Run(ctx context.Context, out output) error {
 		}
 		d = newVerifyDocument(checks)
 	}
-	damaged := !d.OK
+	isDamaged := !d.OK
 
 	if !c.NoStream {
 		bar := newSpinner(out.Err, "comparing the stream with the log")
-		stream, err := verifyStream(ctx, c.dataDir, c.NATS.onlyServer(), c.Token)
+		stream, err := verifyStream(ctx, c.dataDir, c.NATS.brokerOptions(), c.Token)
 		bar.Finish()
 		if err != nil {
 			if c.Stream {
@@ -56,7 +56,7 @@ func (c *verifyCmd) Run(ctx context.Context, out output) error {
 	}
 
 	err := c.write(out.Out, d, d.print)
-	if damaged {
+	if isDamaged {
 		out.note(c.Dir, "`outlog recover` says whether the log has to be replaced, and how to continue")
 	}
 	if err != nil {
@@ -114,7 +114,7 @@ func verifyDatabase(ctx context.Context, dir dataDir) ([]store.Result, error) {
 // verifyStream compares the stream with the log.
 func verifyStream(ctx context.Context, dir dataDir, nats broker.NATS, token string) (r node.StreamResult, err error) {
 	// Do not open a node if there is nothing to compare, because that would migrate an older log.
-	neverHadStream := nats.URL == "" && dir.lacksStreamFiles() && dir.streamPlace(ctx) == streamNowhere
+	neverHadStream := nats.URL == "" && dir.lacksStreamFiles() && dir.streamLocation(ctx) == streamNone
 	if neverHadStream && !serviceclient.Running(dir.log().Database()) {
 		r.Result = store.Result{Name: "events on the stream", OK: true, Detail: "nothing is published, and there is no stream"}
 		return r, refuseRoot(dir.log().Database())
@@ -128,6 +128,6 @@ func verifyStream(ctx context.Context, dir dataDir, nats broker.NATS, token stri
 		r, err = peer.VerifyStream(ctx)
 		return err
 	}
-	err = onStream(ctx, dir, nats, token, locally, remotely)
+	err = runOnStream(ctx, dir, nats, token, locally, remotely)
 	return r, err
 }

@@ -50,7 +50,7 @@ func readVersions() versions {
 		NATSServer: broker.ServerVersion,
 	}
 	if info, ok := debug.ReadBuildInfo(); ok {
-		v.read(info)
+		v.applyBuildInfo(info)
 	}
 	return v
 }
@@ -64,25 +64,25 @@ const module = "outlog"
 
 // applyBuildInfo sets the version and the revision from Go's build information. outlog may be
 // the main module or a dependency. If it was replaced by a directory, it has no version.
-func (v *versions) read(info *debug.BuildInfo) {
-	ours := &info.Main
+func (v *versions) applyBuildInfo(info *debug.BuildInfo) {
+	outlogModule := &info.Main
 	for _, m := range info.Deps {
 		if m.Path == module {
-			ours = m
+			outlogModule = m
 		}
 	}
-	if ours.Replace != nil {
-		ours = ours.Replace
+	if outlogModule.Replace != nil {
+		outlogModule = outlogModule.Replace
 	}
 
 	// Without a tag, Go assigns a pseudo-version of the form v0.0.0-TIME-REVISION.
-	madeUp, untagged := strings.CutPrefix(ours.Version, "v0.0.0-")
-	if strings.HasPrefix(ours.Version, "v") && !untagged {
-		v.Version = ours.Version
+	timeAndRevision, isPseudoVersion := strings.CutPrefix(outlogModule.Version, "v0.0.0-")
+	if strings.HasPrefix(outlogModule.Version, "v") && !isPseudoVersion {
+		v.Version = outlogModule.Version
 	}
-	_, revision, _ := strings.Cut(madeUp, "-")
+	_, revision, _ := strings.Cut(timeAndRevision, "-")
 	hasRevision := strings.Trim(revision, "0") != ""
-	if untagged && hasRevision {
+	if isPseudoVersion && hasRevision {
 		v.Revision = revision
 	}
 

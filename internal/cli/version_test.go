@@ -31,7 +31,7 @@ func TestVersionOfEachBuild(t *testing.T) {
 		"a tool of the module itself": {debug.BuildInfo{Main: *ours("v0.0.0-00010101000000-000000000000", nil)}, versions{Version: release}},
 	} {
 		got := versions{Version: release}
-		got.read(&c.info)
+		got.applyBuildInfo(&c.info)
 		require.Equal(t, c.want, got, name)
 	}
 }

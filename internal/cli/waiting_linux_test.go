@@ -130,8 +130,8 @@ func TestWaitsForItsPort(t *testing.T) {
 	p.exits(0)
 }
 
-// TestRecoversBesideTheChild: the service runs with its damaged log, and makes way for the command.
-func TestRecoversBesideTheChild(t *testing.T) {
+// TestRecoversWhileTheChildRuns: the service runs with its damaged log, and makes way for the command.
+func TestRecoversWhileTheChildRuns(t *testing.T) {
 	testkit.OnlyWhole(t)
 	p := newParent(t, toFile, untilEnd)
 	p.shell(emit(1) + `outlog run --once; outlog pause crm; ` + emit(3) + `outlog run --once || true

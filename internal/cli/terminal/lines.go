@@ -27,8 +27,8 @@ const (
 
 // Truncate is like Colorize, and also cuts each line to the terminal's width, so that the rows
 // of a table do not wrap. A file or a pipe gets whole lines.
-func Cut(w io.Writer) io.Writer {
-	l := Paint(w).(*lines)
+func Truncate(w io.Writer) io.Writer {
+	l := Colorize(w).(*lineWriter)
 	f := terminalOf(w)
 	if f == nil {
 		return l
@@ -46,47 +46,47 @@ func Cut(w io.Writer) io.Writer {
 
 // Colorize returns a writer that removes the Alarm markers. On a terminal it shows the marked
 // lines in red, unless NO_COLOR is set.
-func Paint(w io.Writer) io.Writer {
+func Colorize(w io.Writer) io.Writer {
 	wantsColour := os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"
-	return &lines{w: w, colour: terminalOf(w) != nil && wantsColour}
+	return &lineWriter{w: w, usesColour: terminalOf(w) != nil && wantsColour}
 }
 
 // IsWriter reports whether w writes to a terminal.
-func Shows(w io.Writer) bool { return terminalOf(w) != nil }
+func IsWriter(w io.Writer) bool { return terminalOf(w) != nil }
 
 // terminalOf returns the terminal that w writes to, or nil.
 func terminalOf(w io.Writer) *os.File {
 	if s, ok := w.(*Screen); ok {
 		w = s.file
 	}
-	if f, ok := w.(*os.File); ok && Is(f) {
+	if f, ok := w.(*os.File); ok && IsFile(f) {
 		return f
 	}
 	return nil
 }
 
 // lineWriter buffers each line until it is complete, and then truncates and colours it.
-type lines struct {
-	w      io.Writer
-	width  int // If it is 0, lines are not truncated.
-	colour bool
-	line   []byte
+type lineWriter struct {
+	w          io.Writer
+	width      int // If it is 0, lines are not truncated.
+	usesColour bool
+	pending    []byte
 }
 
-func (l *lines) Write(p []byte) (int, error) {
-	l.line = append(l.line, p...)
+func (l *lineWriter) Write(p []byte) (int, error) {
+	l.pending = append(l.pending, p...)
 	for {
-		end := bytes.IndexByte(l.line, '\n')
+		end := bytes.IndexByte(l.pending, '\n')
 		if end < 0 {
 			return len(p), nil
 		}
-		text, alarm := strings.CutSuffix(string(l.line[:end]), Alarm)
-		l.line = l.line[end+1:]
+		text, alarm := strings.CutSuffix(string(l.pending[:end]), Alarm)
+		l.pending = l.pending[end+1:]
 
 		if line := []rune(text); l.width > 0 && len(line) > l.width {
 			text = string(append(line[:l.width-1], '…'))
 		}
-		if alarm && l.colour {
+		if alarm && l.usesColour {
 			text = red + text + resetColour
 		}
 		if _, err := io.WriteString(l.w, text+"\n"); err != nil {
@@ -112,14 +112,14 @@ func NewScreen(w io.Writer) *Screen {
 }
 
 // Redraw replaces the terminal's contents with the text that was written since the last call.
-func (s *Screen) Show() error {
-	_, err := io.WriteString(s.file, over(s.String()))
+func (s *Screen) Redraw() error {
+	_, err := io.WriteString(s.file, overwriteSequence(s.String()))
 	s.Reset()
 	return err
 }
 
 // overwriteSequence adds the escape sequences that draw text from the top left corner, and
 // erase what is left of the previous frame.
-func over(text string) string {
+func overwriteSequence(text string) string {
 	return cursorHome + strings.ReplaceAll(text, "\n", eraseRestOfLine+"\n") + eraseRestOfScreen
 }

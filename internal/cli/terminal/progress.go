@@ -11,31 +11,31 @@ import (
 type Progress struct{ bar *progressbar.ProgressBar }
 
 // NewProgress shows a bar for work of known size.
-func NewProgress(w io.Writer, total int, what string) Progress {
-	return newBar(w, total, what, progressbar.OptionShowCount())
+func NewProgress(w io.Writer, total int, description string) Progress {
+	return newBar(w, total, description, progressbar.OptionShowCount())
 }
 
 // NewByteProgress shows a bar that counts bytes.
-func NewBytes(w io.Writer, total int64, what string) Progress {
-	return newBar(w, int(total), what, progressbar.OptionShowBytes(true))
+func NewByteProgress(w io.Writer, total int64, description string) Progress {
+	return newBar(w, int(total), description, progressbar.OptionShowBytes(true))
 }
 
 // NewSpinner shows a spinner for work of unknown size.
-func NewSpinner(w io.Writer, what string) Progress { return newBar(w, -1, what) }
+func NewSpinner(w io.Writer, description string) Progress { return newBar(w, -1, description) }
 
-func newBar(w io.Writer, total int, what string, more ...progressbar.Option) Progress {
+func newBar(w io.Writer, total int, description string, options ...progressbar.Option) Progress {
 	f, ok := w.(*os.File)
-	if !ok || !Is(f) {
+	if !ok || !IsFile(f) {
 		return Progress{}
 	}
 
-	more = append(more,
+	options = append(options,
 		progressbar.OptionSetWriter(w),
-		progressbar.OptionSetDescription(what),
+		progressbar.OptionSetDescription(description),
 		progressbar.OptionClearOnFinish(),
 		progressbar.OptionSetRenderBlankState(true),
 	)
-	return Progress{progressbar.NewOptions(total, more...)}
+	return Progress{progressbar.NewOptions(total, options...)}
 }
 
 // Add advances the bar by one step.
@@ -46,16 +46,16 @@ func (p Progress) Add() {
 }
 
 // Set moves the bar to n.
-func (p Progress) Reach(n int64) {
+func (p Progress) Set(n int64) {
 	if p.bar != nil {
 		_ = p.bar.Set64(n)
 	}
 }
 
 // Describe changes the text next to the bar.
-func (p Progress) Describe(what string) {
+func (p Progress) Describe(description string) {
 	if p.bar != nil {
-		p.bar.Describe(what)
+		p.bar.Describe(description)
 	}
 }
 

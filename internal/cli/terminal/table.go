@@ -21,9 +21,9 @@ func NewTable(w io.Writer) *tabwriter.Writer { return tabwriter.NewWriter(w, 0, 
 
 // NewList is NewTable for many rows under a heading. Put the least important columns last: a
 // narrow terminal cuts them off.
-func NewList(w io.Writer) *tabwriter.Writer { return NewTable(Cut(w)) }
+func NewList(w io.Writer) *tabwriter.Writer { return NewTable(Truncate(w)) }
 
-// Is reports whether a file is a terminal.
-func Is(f *os.File) bool {
+// IsFile reports whether a file is a terminal.
+func IsFile(f *os.File) bool {
 	return isatty.IsTerminal(f.Fd()) || isatty.IsCygwinTerminal(f.Fd())
 }

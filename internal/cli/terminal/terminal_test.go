@@ -10,10 +10,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestCutter: lines become as wide as the terminal, whatever pieces they come in.
-func TestCutter(t *testing.T) {
+// TestLinesAreTruncated: lines become as wide as the terminal, whatever pieces they come in.
+func TestLinesAreTruncated(t *testing.T) {
 	var out bytes.Buffer
-	c := &lines{w: &out, width: 5}
+	c := &lineWriter{w: &out, width: 5}
 	for _, piece := range []string{"12345\n", "12", "3456\nab", "\n", "größer\n"} {
 		_, err := fmt.Fprint(c, piece)
 		require.NoError(t, err)
@@ -25,13 +25,13 @@ func TestCutter(t *testing.T) {
 func TestAlarm(t *testing.T) {
 	for colour, want := range map[bool]string{true: "\x1b[31mgr…\x1b[0m\nok\n", false: "gr…\nok\n"} {
 		var out bytes.Buffer
-		_, err := fmt.Fprint(&lines{w: &out, width: 3, colour: colour}, "größer"+Alarm+"\nok\n")
+		_, err := fmt.Fprint(&lineWriter{w: &out, width: 3, usesColour: colour}, "größer"+Alarm+"\nok\n")
 		require.NoError(t, err)
 		require.Equal(t, want, out.String())
 	}
-	require.False(t, Paint(&bytes.Buffer{}).(*lines).colour)
+	require.False(t, Colorize(&bytes.Buffer{}).(*lineWriter).usesColour)
 	require.Nil(t, NewScreen(&bytes.Buffer{}))
-	require.Equal(t, "\x1b[Ha\x1b[K\nb\x1b[K\n\x1b[J", over("a\nb\n"))
+	require.Equal(t, "\x1b[Ha\x1b[K\nb\x1b[K\n\x1b[J", overwriteSequence("a\nb\n"))
 }
 
 // TestNoBarsInPipes: only a terminal gets progress bars.
@@ -39,10 +39,10 @@ func TestNoBarsInPipes(t *testing.T) {
 	r, w, err := os.Pipe()
 	require.NoError(t, err)
 	defer r.Close()
-	for _, p := range []Progress{NewProgress(w, 2, "orders"), NewBytes(w, 2, "copying"), NewSpinner(w, "checking")} {
+	for _, p := range []Progress{NewProgress(w, 2, "orders"), NewByteProgress(w, 2, "copying"), NewSpinner(w, "checking")} {
 		p.Describe("on it")
 		p.Add()
-		p.Reach(2)
+		p.Set(2)
 		p.Finish()
 	}
 	require.NoError(t, w.Close())

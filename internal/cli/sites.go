@@ -44,7 +44,7 @@ type sitesListCmd struct {
 
 // Run lists all sites.
 func (c *sitesListCmd) Run(ctx context.Context, out output) error {
-	d, err := c.sites(ctx, "", out.Err)
+	d, err := c.readSites(ctx, "", out.Err)
 	if err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func lastSeen(s *headquarters.Site) string {
 	if s.LastSeen.IsZero() {
 		return "never"
 	}
-	return second(s.LastSeen)
+	return formatTime(s.LastSeen)
 }
 
 type sitesShowCmd struct {
@@ -88,7 +88,7 @@ type sitesShowCmd struct {
 
 // Run shows one site.
 func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
-	d, err := c.sites(ctx, c.Name, out.Err)
+	d, err := c.readSites(ctx, c.Name, out.Err)
 	if err != nil {
 		return err
 	}
@@ -100,26 +100,26 @@ func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
 	return c.write(out.Out, site, func(w io.Writer) error { return printSite(w, site) })
 }
 
-func printSite(w io.Writer, s *headquarters.Site) error {
-	fmt.Fprintf(w, "%s is %s, last seen %s, %s imported\n", s.Name, s.State, lastSeen(s), human.Count(s.Events, "event", "events"))
-	if !s.BlockedSince.IsZero() {
-		fmt.Fprintf(w, "blocked since %s\n", second(s.BlockedSince))
+func printSite(w io.Writer, site *headquarters.Site) error {
+	fmt.Fprintf(w, "%s is %s, last seen %s, %s imported\n", site.Name, site.State, lastSeen(site), human.Count(site.Events, "event", "events"))
+	if !site.BlockedSince.IsZero() {
+		fmt.Fprintf(w, "blocked since %s\n", formatTime(site.BlockedSince))
 	}
-	if s.Token != "" {
-		fmt.Fprintf(w, "its token is %s\n", s.Token)
+	if site.Token != "" {
+		fmt.Fprintf(w, "its token is %s\n", site.Token)
 	}
-	if s.URL != "" {
-		fmt.Fprintf(w, "its address is %s\n", human.Printable(s.URL))
+	if site.URL != "" {
+		fmt.Fprintf(w, "its address is %s\n", human.Printable(site.URL))
 	}
-	for _, note := range s.Notes() {
+	for _, note := range site.Notes() {
 		fmt.Fprintln(w, human.Printable(note))
 	}
 
-	for i := range s.Logs {
-		hasDiverged := len(s.Logs) > 1 && slices.ContainsFunc(s.Logs, func(other headquarters.Log) bool {
-			return other.Diverged && other.LogID == s.Logs[i].LogID
+	for i := range site.Logs {
+		hasDiverged := len(site.Logs) > 1 && slices.ContainsFunc(site.Logs, func(other headquarters.Log) bool {
+			return other.Diverged && other.LogID == site.Logs[i].LogID
 		})
-		if err := printSiteLog(w, &s.Logs[i], hasDiverged); err != nil {
+		if err := printSiteLog(w, &site.Logs[i], hasDiverged); err != nil {
 			return err
 		}
 	}
@@ -128,27 +128,27 @@ func printSite(w io.Writer, s *headquarters.Site) error {
 
 // printSiteLog prints one log of a site. hasDiverged is true if the log and a copy of it have
 // different events. Both are marked, because headquarters cannot tell which is the original.
-func printSiteLog(w io.Writer, l *headquarters.Log, diverged bool) error {
-	fmt.Fprintf(w, "\nlog %s of %s\n", human.Printable(l.Name), human.Printable(l.Host))
+func printSiteLog(w io.Writer, log *headquarters.Log, hasDiverged bool) error {
+	fmt.Fprintf(w, "\nlog %s of %s\n", human.Printable(log.Name), human.Printable(log.Host))
 	t := newTable(w)
-	fmt.Fprintf(t, "  since\t%s, last seen %s\n  imported\t%s, up to position %d, %d unsent\n", second(l.BeganAt), second(l.LastSeen), human.Count(l.Events, "event", "events"), l.Position, l.LagEvents)
+	fmt.Fprintf(t, "  since\t%s, last seen %s\n  imported\t%s, up to position %d, %d unsent\n", formatTime(log.BeganAt), formatTime(log.LastSeen), human.Count(log.Events, "event", "events"), log.Position, log.LagEvents)
 
-	if diverged {
+	if hasDiverged {
 		fmt.Fprint(t, "  diverged\tthe directory was copied or restored, and each version has events of its own; headquarters imports all of them\n")
 	}
-	if l.MissingThrough > 0 {
-		fmt.Fprintf(t, "  pruned\tevents up to position %d were pruned at the site, and headquarters may lack some of them\n", l.MissingThrough)
+	if log.MissingThrough > 0 {
+		fmt.Fprintf(t, "  pruned\tevents up to position %d were pruned at the site, and headquarters may lack some of them\n", log.MissingThrough)
 	}
-	if l.MissingEvents > 0 {
-		fmt.Fprintf(t, "  missing\tup to %s, which no running node has\n", human.Count(l.MissingEvents, "event", "events"))
+	if log.MissingEvents > 0 {
+		fmt.Fprintf(t, "  missing\tup to %s, which no running node has\n", human.Count(log.MissingEvents, "event", "events"))
 	}
-	if l.RefusedID != "" {
-		fmt.Fprintf(t, "  refused\t%s: %s\n\tat the site, the command explain shows its attempts\n", human.Printable(l.RefusedID), human.Printable(l.Refused))
+	if log.RefusedID != "" {
+		fmt.Fprintf(t, "  refused\t%s: %s\n\tat the site, the command explain shows its attempts\n", human.Printable(log.RefusedID), human.Printable(log.Refused))
 	}
-	if l.Renamed > 0 {
-		fmt.Fprintf(t, "  new ids\t%s; the header %s has the id that the site gave\n", human.Count(l.Renamed, "event", "events"), headquarters.IDHeader)
+	if log.Renamed > 0 {
+		fmt.Fprintf(t, "  new ids\t%s; the header %s has the id that the site gave\n", human.Count(log.Renamed, "event", "events"), headquarters.IDHeader)
 	}
-	if !l.ReportsHealth {
+	if !log.ReportsHealth {
 		fmt.Fprint(t, "  health\tunknown: the node runs an older version, which does not report it\n")
 	}
 	return t.Flush()
@@ -182,7 +182,7 @@ func (c *sitesDismissCmd) Run(ctx context.Context, out output) error {
 		missing = fmt.Sprintf("; missing events: %d", events)
 	}
 	document := map[string]any{"site": c.Name, "missing_events": events}
-	return c.say(out.Out, document, "dismissed the warnings about %s%s\n", c.Name, missing)
+	return c.writef(out.Out, document, "dismissed the warnings about %s%s\n", c.Name, missing)
 }
 
 type sitesSplitCmd struct {
@@ -210,7 +210,7 @@ func (c *sitesSplitCmd) Run(ctx context.Context, out output) error {
 	}
 
 	document := map[string]string{"site": c.As, "log": c.Log}
-	return c.say(out.Out, document, "the next events of log %s come in as %s\n", c.Log, c.As)
+	return c.writef(out.Out, document, "the next events of log %s come in as %s\n", c.Log, c.As)
 }
 
 type sitesExportCmd struct {
@@ -258,15 +258,15 @@ func (c *sitesImportCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", c.File, err)
 	}
-	return c.say(out.Out, map[string]int{"logs": logs}, "headquarters continues with %s\n", human.Count(int64(logs), "log of a site", "logs of sites"))
+	return c.writef(out.Out, map[string]int{"logs": logs}, "headquarters continues with %s\n", human.Count(int64(logs), "log of a site", "logs of sites"))
 }
 
 // findHeadquarters returns the data directory for the sites commands. Usually that is d. But if
 // d is only the default and is not a headquarters, it searches the subfolders of the working
 // directory, and chooses one if it has the only running headquarters. A stopped one is never
 // chosen, because it may be a backup.
-func (d dataDir) orHeadquartersHere(ctx context.Context) dataDir {
-	if d.Dir != locate.FindDir() || d.collects(ctx) {
+func (d dataDir) findHeadquarters(ctx context.Context) dataDir {
+	if d.Dir != locate.FindDir() || d.isHeadquarters(ctx) {
 		return d
 	}
 
@@ -283,35 +283,35 @@ func isRunningHeadquarters(ctx context.Context, database string) bool {
 	if err != nil {
 		return false
 	}
-	return owner != nil && dataDir{Dir: filepath.Dir(database)}.collects(ctx)
+	return owner != nil && dataDir{Dir: filepath.Dir(database)}.isHeadquarters(ctx)
 }
 
 // isHeadquarters reports whether the directory has a readable log of a headquarters.
-func (d dataDir) collects(ctx context.Context) bool {
+func (d dataDir) isHeadquarters(ctx context.Context) bool {
 	db, err := d.log().OpenReader(ctx)
 	if err != nil {
 		return false
 	}
 	defer db.Close()
 
-	is, _ := headquarters.IsHeadquarters(ctx, private.Reader(db))
-	return is
+	ok, _ := headquarters.IsHeadquarters(ctx, private.Reader(db))
+	return ok
 }
 
 // openHeadquarters opens the log of a headquarters for writing, whether or not its node is
 // running.
 func (d dataDir) openHeadquarters(ctx context.Context) (*store.DB, error) {
-	d = d.orHeadquartersHere(ctx)
+	d = d.findHeadquarters(ctx)
 	db, err := d.log().OpenWriter(ctx)
 	if err != nil {
 		return nil, err
 	}
 
-	collects, err := headquarters.IsHeadquarters(ctx, private.Reader(db))
+	isHeadquarters, err := headquarters.IsHeadquarters(ctx, private.Reader(db))
 	if err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
-	if !collects {
+	if !isHeadquarters {
 		err = fmt.Errorf("%s is not a headquarters: `outlog run --collect` has never run there; name its directory with --dir", d.Dir)
 		return nil, errors.Join(err, db.Close())
 	}
@@ -320,8 +320,8 @@ func (d dataDir) openHeadquarters(ctx context.Context) (*store.DB, error) {
 
 // readSites reads the named site, or all sites if name is "". It warns if headquarters is not
 // running, because the sites then look silent through no fault of their own.
-func (d dataDir) sites(ctx context.Context, name string, warnings io.Writer) (sitesDocument, error) {
-	d = d.orHeadquartersHere(ctx)
+func (d dataDir) readSites(ctx context.Context, name string, warnings io.Writer) (sitesDocument, error) {
+	d = d.findHeadquarters(ctx)
 	db, err := d.log().OpenReader(ctx)
 	if err != nil {
 		return sitesDocument{}, err

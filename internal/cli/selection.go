@@ -21,9 +21,9 @@ import (
 
 // This file has the selection of events and the notes that retry, discard and resend share.
 
-// asUser returns a context whose actions the history attributes to the user of this process,
+// withCurrentUser returns a context whose actions the history attributes to the user of this process,
 // or to the user who ran sudo.
-func asUser(ctx context.Context) context.Context {
+func withCurrentUser(ctx context.Context) context.Context {
 	name := "uid " + strconv.Itoa(os.Getuid())
 	if u, err := user.Current(); err == nil {
 		name = u.Username
@@ -33,21 +33,21 @@ func asUser(ctx context.Context) context.Context {
 
 // noteWhyUnchanged prints why an action found nothing to change. For one event it also names
 // the commands that would change it.
-func noteWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string, s admin.Selector) error {
-	why, err := admin.WhyUnchanged(ctx, db, s)
+func noteWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string, selector admin.Selector) error {
+	why, err := admin.WhyUnchanged(ctx, db, selector)
 	if err != nil {
 		return err
 	}
-	fmt.Fprintln(out.Err, "outlog: nothing changed:", inDir(human.Printable(why), dir))
+	fmt.Fprintln(out.Err, "outlog: nothing changed:", withDirFlag(human.Printable(why), dir))
 
-	x, err := admin.ExplainEvent(ctx, db, s.EventID)
+	event, err := admin.ExplainEvent(ctx, db, selector.EventID)
 	if err != nil {
 		return nil // The selection is not a single event of the log.
 	}
-	for _, f := range x.Consumers {
-		named := s.Consumer == f.Name
-		concerned := named || (s.Consumer == "" && f.Account.State != delivery.NotSubscribed)
-		if advice := f.Account.Advice(); concerned && advice != "" {
+	for _, detail := range event.Consumers {
+		isNamed := selector.Consumer == detail.Name
+		isSelected := isNamed || (selector.Consumer == "" && detail.Account.State != delivery.NotSubscribed)
+		if advice := detail.Account.Advice(); isSelected && advice != "" {
 			out.note(dir, advice)
 		}
 	}
@@ -66,7 +66,7 @@ func noteIdleTargets(ctx context.Context, db *store.DB, out output, dir, name st
 		switch {
 		case c.Paused:
 			note := fmt.Sprintf("outlog: %s is paused, so nothing is sent before `outlog resume %s`", human.Printable(c.Name), human.ShellQuote(c.Name))
-			fmt.Fprintln(out.Err, inDir(note, dir))
+			fmt.Fprintln(out.Err, withDirFlag(note, dir))
 		case !c.Running:
 			fmt.Fprintf(out.Err, "outlog: no running service has %s, so nothing is sent before one starts with it\n", human.Printable(c.Name))
 		}
@@ -76,27 +76,27 @@ func noteIdleTargets(ctx context.Context, db *store.DB, out output, dir, name st
 
 // nonEmptyArg is an optional argument that narrows a selection. An empty value is an error, so
 // that a script with an unset variable does not select more events by accident.
-type oneWord string
+type nonEmptyArg string
 
 // UnmarshalText refuses an empty value, and a second one.
-func (w *oneWord) UnmarshalText(text []byte) error {
+func (a *nonEmptyArg) UnmarshalText(text []byte) error {
 	switch {
 	case len(text) == 0:
 		return errors.New("the value is empty")
-	case *w != "":
+	case *a != "":
 		return errors.New("give it only once")
 	}
-	*w = oneWord(text)
+	*a = nonEmptyArg(text)
 	return nil
 }
 
 // selection says which failed deliveries a command is for.
 type selection struct {
-	EventID     oneWord `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, the application's own id, or an aggregate such as order/17."`
-	Target      oneWord `predictor:"consumer" placeholder:"NAME" help:"Select the events of this target. The name intake:invalid selects the invalid rows."`
-	Fingerprint oneWord `placeholder:"HEX" help:"Select the events with this error, as \"outlog deliveries --group\" shows it."`
-	Tenant      oneWord `placeholder:"NAME" help:"Select only the events of this tenant."`
-	All         bool    `help:"Select the events of all targets."`
+	EventID     nonEmptyArg `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, the application's own id, or an aggregate such as order/17."`
+	Target      nonEmptyArg `predictor:"consumer" placeholder:"NAME" help:"Select the events of this target. The name intake:invalid selects the invalid rows."`
+	Fingerprint nonEmptyArg `placeholder:"HEX" help:"Select the events with this error, as \"outlog deliveries --group\" shows it."`
+	Tenant      nonEmptyArg `placeholder:"NAME" help:"Select only the events of this tenant."`
+	All         bool        `help:"Select the events of all targets."`
 }
 
 // Validate refuses a selection that could mean several things.
@@ -108,59 +108,59 @@ func (s *selection) Validate() error {
 }
 
 func (s *selection) selector() admin.Selector {
-	chosen := admin.Selector{
+	selector := admin.Selector{
 		EventID:     strings.ToUpper(string(s.EventID)),
 		Fingerprint: string(s.Fingerprint),
 		Consumer:    string(s.Target),
 		All:         s.All,
 	}
 	if s.Tenant != "" {
-		chosen.Filter = &delivery.Filter{Tenant: string(s.Tenant)}
+		selector.Filter = &delivery.Filter{Tenant: string(s.Tenant)}
 		hasOnlyTenant := s.EventID == "" && s.Fingerprint == "" && s.Target == ""
-		chosen.All = s.All || hasOnlyTenant
+		selector.All = s.All || hasOnlyTenant
 	}
-	return chosen
+	return selector
 }
 
 // resolve returns the selector, with the user's ids and names translated to the stored ones.
-func (s *selection) resolve(ctx context.Context, db *store.DB) (chosen admin.Selector, err error) {
-	chosen = s.selector()
-	if chosen.EventID, err = admin.OneEventID(ctx, db, string(s.EventID)); err != nil {
-		return chosen, err
+func (s *selection) resolve(ctx context.Context, db *store.DB) (selector admin.Selector, err error) {
+	selector = s.selector()
+	if selector.EventID, err = admin.OneEventID(ctx, db, string(s.EventID)); err != nil {
+		return selector, err
 	}
 
 	// The argument may name an aggregate instead of an event.
-	if chosen.Aggregate, err = admin.FindAggregate(ctx, db, string(s.EventID)); err != nil {
-		return chosen, err
+	if selector.Aggregate, err = admin.FindAggregate(ctx, db, string(s.EventID)); err != nil {
+		return selector, err
 	}
-	if chosen.Aggregate != nil {
-		chosen.EventID = ""
+	if selector.Aggregate != nil {
+		selector.EventID = ""
 	}
 
-	chosen.Consumer, err = storedName(ctx, db, chosen.Consumer)
-	return chosen, err
+	selector.Consumer, err = storedTargetName(ctx, db, selector.Consumer)
+	return selector, err
 }
 
 // apply runs an action on the selected deliveries that are in one of the states, and returns
 // how many it has changed. If it has changed none, apply prints why.
-func (s *selection) act(
+func (s *selection) apply(
 	ctx context.Context, db *store.DB, out output, dir string, states admin.States,
-	do func(context.Context, admin.Selector) (int, error),
+	action func(context.Context, admin.Selector) (int, error),
 ) (int, error) {
-	chosen, err := s.resolve(ctx, db)
+	selector, err := s.resolve(ctx, db)
 	if err != nil {
 		return 0, err
 	}
-	chosen.States = states
+	selector.States = states
 
-	typed := string(s.EventID)
-	n, err := do(asUser(ctx), chosen)
-	missing := errors.Is(err, admin.ErrNotFound)
+	argument := string(s.EventID)
+	n, err := action(withCurrentUser(ctx), selector)
+	isNotFound := errors.Is(err, admin.ErrNotFound)
 	switch {
-	case missing && admin.CheckKnown(ctx, private.Reader(db), typed) == nil:
-		return 0, fmt.Errorf("%s is a target, not an event; write --target %s", human.Printable(typed), human.ShellQuote(typed))
-	case missing && strings.Contains(typed, "/"):
-		return 0, errNoAggregate(typed)
+	case isNotFound && admin.CheckKnown(ctx, private.Reader(db), argument) == nil:
+		return 0, fmt.Errorf("%s is a target, not an event; write --target %s", human.Printable(argument), human.ShellQuote(argument))
+	case isNotFound && strings.Contains(argument, "/"):
+		return 0, errNoAggregate(argument)
 	case err != nil:
 		if n > 0 {
 			out.note(dir, "the command has changed "+human.Count(int64(n), "event", "events")+" so far; repeat it for the others")
@@ -170,34 +170,34 @@ func (s *selection) act(
 		return n, nil
 	}
 
-	if err := deadElsewhere(ctx, db, chosen); err != nil {
+	if err := checkDeadAtOtherTargets(ctx, db, selector); err != nil {
 		return 0, err
 	}
-	return 0, noteWhyUnchanged(ctx, db, out, dir, chosen)
+	return 0, noteWhyUnchanged(ctx, db, out, dir, selector)
 }
 
-func errNoAggregate(typed string) error {
-	return fmt.Errorf("the log has no event or aggregate %s; `outlog events` lists them", human.Printable(typed))
+func errNoAggregate(argument string) error {
+	return fmt.Errorf("the log has no event or aggregate %s; `outlog events` lists them", human.Printable(argument))
 }
 
 // checkDeadAtOtherTargets returns an error if the selected event or fingerprint is dead only at
 // other targets than --target names.
-func deadElsewhere(ctx context.Context, db *store.DB, s admin.Selector) error {
-	if s.Consumer == "" || (s.EventID == "" && s.Fingerprint == "") {
+func checkDeadAtOtherTargets(ctx context.Context, db *store.DB, selector admin.Selector) error {
+	if selector.Consumer == "" || (selector.EventID == "" && selector.Fingerprint == "") {
 		return nil
 	}
 
-	names, err := admin.DeadAt(ctx, db, s.EventID, s.Fingerprint)
+	names, err := admin.DeadAt(ctx, db, selector.EventID, selector.Fingerprint)
 	if err != nil {
 		return err
 	}
-	if len(names) == 0 || slices.Contains(names, s.Consumer) {
+	if len(names) == 0 || slices.Contains(names, selector.Consumer) {
 		return nil
 	}
 
-	why, err := admin.WhyUnchanged(ctx, db, s)
+	why, err := admin.WhyUnchanged(ctx, db, selector)
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("nothing that was selected is dead at %s, but at %s: name that with --target (%s)", s.Consumer, strings.Join(names, ", "), why)
+	return fmt.Errorf("nothing that was selected is dead at %s, but at %s: name that with --target (%s)", selector.Consumer, strings.Join(names, ", "), why)
 }

@@ -37,12 +37,12 @@ func (c *sitesAddCmd) Run(ctx context.Context, out output) error {
 	}
 	defer db.Close()
 
-	before, err := headquarters.Sites(ctx, private.Reader(db), c.Name, db.Now())
+	existing, err := headquarters.Sites(ctx, private.Reader(db), c.Name, db.Now())
 	if err != nil {
 		return err
 	}
 
-	t, err := headquarters.Add(ctx, db, headquarters.Invitation{
+	token, err := headquarters.Add(ctx, db, headquarters.Invitation{
 		Site:    c.Name,
 		URL:     c.URL,
 		NoPin:   c.NoPin,
@@ -59,12 +59,12 @@ func (c *sitesAddCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 
-	fmt.Fprintf(out.Err, "outlog: the token of %s is for %s\n", t.Site, human.Printable(t.DescribeConnection()))
-	if len(before) == 1 && before[0].Overlap {
+	fmt.Fprintf(out.Err, "outlog: the token of %s is for %s\n", token.Site, human.Printable(token.DescribeConnection()))
+	if len(existing) == 1 && existing[0].Overlap {
 		fmt.Fprintln(out.Err, "outlog: the unused token of the last --overlap no longer works")
 	}
-	document := tokenDocument{Site: t.Site, URL: t.URL, Pinned: t.Pin != "", Token: t.Reveal()}
-	return c.say(out.Out, document, "%s\n", t.Reveal())
+	document := tokenDocument{Site: token.Site, URL: token.URL, Pinned: token.Pin != "", Token: token.Reveal()}
+	return c.writef(out.Out, document, "%s\n", token.Reveal())
 }
 
 type sitesRevokeCmd struct {
@@ -90,7 +90,7 @@ func (c *sitesRevokeCmd) Run(ctx context.Context, out output) error {
 	}
 
 	document := map[string]string{"site": c.Name, "token": headquarters.Revoked}
-	return c.say(out.Out, document, "revoked the token of %s; the events that it has sent stay\n", c.Name)
+	return c.writef(out.Out, document, "revoked the token of %s; the events that it has sent stay\n", c.Name)
 }
 
 type sitesConfirmCmd struct {
@@ -109,13 +109,13 @@ func (c *sitesConfirmCmd) Run(ctx context.Context, out output) error {
 	if err := headquarters.Confirm(ctx, db); err != nil {
 		return err
 	}
-	return c.say(out.Out, map[string]bool{"confirmed": true}, "confirmed that the tokens are up to date, and emptied the list of rejected logins\n")
+	return c.writef(out.Out, map[string]bool{"confirmed": true}, "confirmed that the tokens are up to date, and emptied the list of rejected logins\n")
 }
 
 // printAccess prints the warning about tokens after a restore, and the rejected logins.
 func printAccess(w io.Writer, a headquarters.Access) error {
 	if !a.RestoredAt.IsZero() {
-		fmt.Fprintf(w, "\n%s\ncorrect them, and then run `outlog sites confirm`; the restore was noticed at %s\n", headquarters.RestoredNote, second(a.RestoredAt))
+		fmt.Fprintf(w, "\n%s\ncorrect them, and then run `outlog sites confirm`; the restore was noticed at %s\n", headquarters.RestoredNote, formatTime(a.RestoredAt))
 	}
 	if len(a.Rejections) == 0 {
 		return nil
@@ -125,7 +125,7 @@ func printAccess(w io.Writer, a headquarters.Access) error {
 	t := newList(w)
 	fmt.Fprint(t, "REJECTED LOGIN\tFROM\tATTEMPTS\tLAST\n")
 	for _, r := range a.Rejections {
-		fmt.Fprintf(t, "%s\t%s\t%d\t%s\n", r.Who(), r.Address, r.Attempts, second(r.LastAt))
+		fmt.Fprintf(t, "%s\t%s\t%d\t%s\n", r.Who(), r.Address, r.Attempts, formatTime(r.LastAt))
 	}
 	return t.Flush()
 }

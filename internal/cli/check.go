@@ -26,12 +26,12 @@ type checkCmd struct {
 // Run shows what the configuration would do, and fails if it cannot be used.
 func (c *checkCmd) Run(ctx context.Context, out output) error {
 	// If the flags describe a whole service, check what `outlog run` would do with them.
-	read := c.readService
+	load := c.loadForCheck
 	if c.request(locate.Check).IsWholeService() {
-		read = c.read
+		load = c.loadForRun
 	}
-	config, err := read()
-	if _, inFile := errors.AsType[*settings.Error](err); inFile && !isUsage(err) {
+	config, err := load()
+	if _, isSettingError := errors.AsType[*settings.Error](err); isSettingError && !isUsageError(err) {
 		// Print each error on its own line, so that editors can jump to it.
 		for line := range strings.Lines(fleet.HideTokens(err.Error())) {
 			fmt.Fprintf(out.Err, "outlog: %s\n", human.Printable(strings.TrimSuffix(line, "\n")))
@@ -47,21 +47,21 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	}
 	report, err := check.ConfigAfterOverlap(ctx, config.Config, runner.OverlapStarts(config.Dir))
 	if err != nil {
-		return redact(config.Config, runner.WhyNotOpened(config.Dir, err))
+		return redactError(config.Config, runner.WhyNotOpened(config.Dir, err))
 	}
 	if report.IsSite {
-		addLinkTrouble(ctx, config, &report)
+		addUploadProblems(ctx, config, &report)
 	}
 
 	var text strings.Builder
-	if err := c.write(&text, report, func(w io.Writer) error { return printReport(w, report) }); err != nil {
+	if err := c.write(&text, report, func(w io.Writer) error { return printCheckReport(w, report) }); err != nil {
 		return err
 	}
-	shown := text.String()
+	reportText := text.String()
 	if !c.JSON {
-		shown = inDir(shown, config.Dir)
+		reportText = withDirFlag(reportText, config.Dir)
 	}
-	if _, err := io.WriteString(out.Out, config.Redact(shown)); err != nil {
+	if _, err := io.WriteString(out.Out, config.Redact(reportText)); err != nil {
 		return err
 	}
 
@@ -73,9 +73,9 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 
 // maxTenantsShown limits the tenants that the report lists. No problem is hidden by this,
 // because each one also has a warning.
-const tenantsShown = 10
+const maxTenantsShown = 10
 
-func printReport(w io.Writer, r check.Report) error {
+func printCheckReport(w io.Writer, r check.Report) error {
 	verdict := "can"
 	if !r.OK {
 		verdict = "cannot"
@@ -102,7 +102,7 @@ func printCheckedSources(t io.Writer, r check.Report) {
 		if s.Tenant != "" {
 			tenants++
 		}
-		if tenants > tenantsShown {
+		if tenants > maxTenantsShown {
 			fmt.Fprintln(t, "from\t…\t--json lists the other tenants")
 			break
 		}
@@ -130,7 +130,7 @@ func printCheckedTargets(t io.Writer, r check.Report) {
 		fmt.Fprintf(t, "to\t%s\t%s, %s\n", human.Printable(target.Name), human.Printable(target.To), human.Printable(types))
 		fmt.Fprintf(t, "\t\t%s\n", target.Begins)
 		if target.When != nil {
-			fmt.Fprintf(t, "\t\t%s\n", trialText(*target.When))
+			fmt.Fprintf(t, "\t\t%s\n", dryRunText(*target.When))
 		}
 	}
 
@@ -155,14 +155,14 @@ func printCheckedTargets(t io.Writer, r check.Report) {
 }
 
 // dryRunText says how many recent events pass a target's filter `when`.
-func trialText(t jq.DryRunResult) string {
-	if t.Tried == 0 {
+func dryRunText(result jq.DryRunResult) string {
+	if result.Tried == 0 {
 		return "`when` was not tried on any event; `outlog send-test NAME --payload JSON` tries it on one"
 	}
 
-	text := fmt.Sprintf("`when` passes %s of %s", human.Number(t.Passed), human.Count(t.Tried, "recent event", "recent events"))
-	if t.Failed > 0 {
-		text += fmt.Sprintf(", and fails for %s, whose delivery would be dead", human.Number(t.Failed))
+	text := fmt.Sprintf("`when` passes %s of %s", human.Number(result.Passed), human.Count(result.Tried, "recent event", "recent events"))
+	if result.Failed > 0 {
+		text += fmt.Sprintf(", and fails for %s, whose delivery would be dead", human.Number(result.Failed))
 	}
 	return text
 }

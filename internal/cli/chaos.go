@@ -1,0 +1,62 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"outlog/internal/dev/chaos"
+)
+
+// chaosTest has what demo and torture share. Both inject faults into a service in a directory
+// of its own, and then check every guarantee.
+type chaosTest struct {
+	jsonFlag
+	name       string
+	reproFlags string // The flags with which the user can repeat this run.
+	dir        string // If it is empty, a temporary directory is used.
+	run        func(ctx context.Context, dir string, bar io.Writer) (chaos.Result, error)
+}
+
+// runAndReport runs the test and prints its result. After a failure it keeps a temporary
+// directory for inspection.
+func (t chaosTest) runAndReport(ctx context.Context, out output) error {
+	dir, isTemporary, err := createEmptyDir(t.name, t.dir)
+	if err != nil {
+		return err
+	}
+
+	fmt.Fprintf(out.Err, "outlog %s: %s, directory %s\n", t.name, t.reproFlags, dir)
+	result, err := t.run(ctx, dir, out.Err)
+	hasPassed := err == nil && result.Kept()
+	wasInterrupted := ctx.Err() != nil
+
+	keptDir := dir
+	if isTemporary && (hasPassed || wasInterrupted) {
+		err = errors.Join(err, os.RemoveAll(dir))
+		keptDir = ""
+	}
+	if err != nil {
+		return err
+	}
+
+	textOut := out.Out
+	if t.JSON {
+		if err := writeJSON(out.Out, result); err != nil {
+			return err
+		}
+		if result.Kept() {
+			return nil
+		}
+		textOut = out.Err // Explain the failure without disturbing the JSON.
+	}
+	if err = result.Print(textOut, keptDir); err != nil {
+		return err
+	}
+	if !result.Kept() {
+		return errReported
+	}
+	return nil
+}

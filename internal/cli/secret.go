@@ -1,0 +1,118 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"os"
+
+	"outlog/internal/base/human"
+	"outlog/internal/deliver/webhook"
+	"outlog/internal/service/locate"
+	"outlog/internal/service/notify"
+	runner "outlog/internal/service/run"
+	"outlog/internal/source/appfile"
+)
+
+// secretCmd prints the secret with which a webhook's receiver verifies signatures.
+type secretCmd struct {
+	configFile
+	jsonFlag
+	DB     string `name:"db" placeholder:"FILE" help:"SQLite file of the application."`
+	Dir    string `predictor:"dir" env:"-" placeholder:"DIR" help:"Data directory of the service."`
+	Target string `arg:"" help:"Name of a webhook target, or notify. The target that run --webhook adds is named webhook."`
+}
+
+// secretDocument is the output of secret.
+type secretDocument struct {
+	Target string `json:"target"`
+	Secret string `json:"secret"`
+}
+
+// Run prints only the secret, so that a script can capture it.
+func (c *secretCmd) Run(out output) error {
+	secret, err := c.findSecret(out)
+	if err != nil {
+		return err
+	}
+	return c.write(out.Out, secretDocument{c.Target, secret.Reveal()}, func(w io.Writer) error {
+		_, err := fmt.Fprintln(w, secret.Reveal())
+		return err
+	})
+}
+
+// warnIfSecretChanged warns if this command's generated secret differs from the secret that the
+// service has signed with.
+func warnIfSecretChanged(out output, dir, name string) {
+	if err := runner.CheckSecret(dir, name); err != nil {
+		fmt.Fprintf(out.Err, "outlog: warning: %s, so this command uses a new one; %s\n", human.Printable(err.Error()), runner.SecretAdvice)
+	}
+}
+
+// findSecret returns the target's first configured secret, or else its generated one.
+func (c *secretCmd) findSecret(out output) (secret webhook.Secret, err error) {
+	generatedSecret := func(dir string) (webhook.Secret, error) {
+		warnIfSecretChanged(out, dir, c.Target)
+		return webhook.GeneratedSecret(dir, c.Target)
+	}
+
+	dir, err := c.explicitDir()
+	if err != nil {
+		return secret, err
+	}
+	flags := &runFlags{configFile: c.configFile}
+	if dir != "" {
+		input, _ := locate.Find(locate.Request{Purpose: locate.Operate, Flags: map[string][]string{"dir": {dir}}})
+		flags.File = cmp.Or(c.File, input.File)
+		if flags.File == "" {
+			return generatedSecret(dir) // Only outlog.yaml can configure a secret.
+		}
+		flags.flagValues()["dir"] = []string{dir}
+	}
+
+	config, err := flags.loadForKeys("deliver." + c.Target + ".secrets")
+	if err != nil {
+		return secret, err
+	}
+	if err := checkChosenDir(out.Err, flags.request(locate.Check), config.Dir); err != nil {
+		return secret, err
+	}
+
+	target, err := config.Target(c.Target)
+	if err != nil {
+		// The service may have got the receiver from --notify or --webhook.
+		mayBeFromFlag := c.Target == notify.RecipientKey || (dir != "" && c.Target == "webhook")
+		if mayBeFromFlag {
+			return generatedSecret(config.Dir)
+		}
+		return secret, err
+	}
+
+	hook, ok := target.To.(*webhook.Webhook)
+	if !ok {
+		return secret, fmt.Errorf("%s is a %s target; only webhooks are signed", target.Name, target.Describe().Kind)
+	}
+	if runner.HasMadeSecret(*target) {
+		return generatedSecret(config.Dir)
+	}
+	return webhook.ParseSecret(hook.Secrets[0])
+}
+
+// explicitDir returns the data directory that --db or --dir selects, or "" if neither is given.
+func (c *secretCmd) explicitDir() (string, error) {
+	if c.DB == "" && c.Dir == "" {
+		return "", nil
+	}
+	if c.DB == "" {
+		return cmp.Or(locate.Log(c.Dir).Options().Dir, appfile.Dir(c.Dir)), nil
+	}
+
+	dir := appfile.Dir(c.DB)
+	if locate.IsLog(dir) {
+		return dir, nil
+	}
+	if _, err := os.Stat(c.DB); err != nil {
+		return "", fmt.Errorf("%w; --db names the application's SQLite file", err)
+	}
+	return dir, nil
+}
