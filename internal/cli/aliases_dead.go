@@ -20,7 +20,7 @@ import (
 // deadSelection is like selection, but has the earlier flag --consumer. It also accepts
 // --target, because the advice in messages uses that name.
 type deadSelection struct {
-	EventID     string `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, or the application's own id."`
+	EventID     string `arg:"" optional:"" name:"event-id" help:"Id of the event, a prefix of that id, or the application's own id."`
 	Target      string `name:"consumer" aliases:"target" predictor:"consumer" placeholder:"NAME" help:"Select the events of this consumer."`
 	Fingerprint string `placeholder:"HEX" help:"Select the events with this error, as list --group shows it."`
 	All         bool   `help:"Select the events of all consumers."`
@@ -39,8 +39,8 @@ type deadRedriveCmd struct {
 	dataDir
 	jsonFlag
 	deadSelection
-	Payload string `predictor:"file" placeholder:"FILE" help:"Send this payload instead of that of one dead event; - reads standard input."`
-	Reason  string `placeholder:"TEXT" help:"Your reason, for the history."`
+	Payload string `predictor:"file" placeholder:"FILE" help:"Retry one dead event with the corrected payload in this file, or on standard input with -. The stored event does not change."`
+	Reason  string `placeholder:"TEXT" help:"Reason to record in the history."`
 }
 
 // replacement returns the equivalent `outlog retry`.
@@ -64,8 +64,8 @@ type deadDiscardCmd struct {
 	dataDir
 	jsonFlag
 	deadSelection
-	Retrying bool   `aliases:"failing" help:"Also give up events that wait for a retry."`
-	Reason   string `required:"" placeholder:"TEXT" help:"Your reason, which is kept with each event."`
+	Retrying bool   `aliases:"failing" help:"Also discard events that are waiting for a retry."`
+	Reason   string `required:"" placeholder:"TEXT" help:"Reason to record with each event."`
 }
 
 // replacement returns the equivalent `outlog discard`.
@@ -91,10 +91,10 @@ func (c *deadDiscardCmd) Run(ctx context.Context, out output) error {
 type deadListCmd struct {
 	dataDir
 	jsonFlag
-	Consumer string `predictor:"consumer" placeholder:"NAME" help:"Only those of this target or consumer; relay: of the relay; intake:invalid: invalid rows."`
+	Consumer string `predictor:"consumer" placeholder:"NAME" help:"Only the events of this target or consumer. The name relay selects the relay, and intake:invalid the invalid rows."`
 	Retrying bool   `help:"Also list events that wait for a retry."`
 	Group    bool   `help:"Group equal errors."`
-	Limit    int    `default:"100" placeholder:"N" help:"Show at most this many; 0: all (${default})."`
+	Limit    int    `default:"100" placeholder:"N" help:"Maximum number of events, or 0 for all (${default})."`
 }
 
 // Validate refuses invalid list flags.
@@ -138,7 +138,7 @@ func (c *deadListCmd) Run(ctx context.Context, out output) error {
 	}
 	if c.Limit > 0 && len(letters) > c.Limit {
 		letters = letters[:c.Limit]
-		defer fmt.Fprintln(out.Err, "outlog: there are more; --limit 0 shows all, --group what they have in common")
+		defer fmt.Fprintln(out.Err, "outlog: there are more; --limit 0 shows all, and --group groups them by error")
 	}
 	return writeList(out.Out, c.JSON, letters, printDeadLetters)
 }

@@ -20,10 +20,10 @@ import (
 
 // captureCmd groups the commands for change data capture.
 type captureCmd struct {
-	List   captureListCmd   `cmd:"" default:"withargs" help:"List the captured tables. Each has its rows, its last scan and why it waits."`
-	Accept captureAcceptCmd `cmd:"" help:"Send a table's waiting deletions. They wait because most of its rows are gone."`
-	Resend captureResendCmd `cmd:"" help:"Send a snapshot event for every row of a table."`
-	Remove captureRemoveCmd `cmd:"" help:"Delete the copy of a table that is no longer captured."`
+	List   captureListCmd   `cmd:"" default:"withargs" help:"List the tables of change data capture (CDC). It shows each table's state, row count and last scan, and why it is waiting."`
+	Accept captureAcceptCmd `cmd:"" help:"Confirm a mass deletion, and send its events. outlog holds the deletions back when most of a table's rows are gone."`
+	Resend captureResendCmd `cmd:"" help:"Send a snapshot event for every row of a table. Use it to backfill a receiver."`
+	Remove captureRemoveCmd `cmd:"" help:"Delete outlog's copy of a table that is no longer captured."`
 }
 
 type captureListCmd struct {
@@ -129,7 +129,7 @@ func whenSentText(isRunning bool) string {
 
 type captureAcceptCmd struct {
 	tableArgs
-	Reason string `placeholder:"TEXT" help:"Why; it is kept in the history."`
+	Reason string `placeholder:"TEXT" help:"Reason to record in the history."`
 }
 
 func (c *captureAcceptCmd) Run(ctx context.Context, out output) error {
@@ -146,7 +146,7 @@ func (c *captureAcceptCmd) accept(
 
 type captureResendCmd struct {
 	tableArgs
-	Reason string `placeholder:"TEXT" help:"Why; it is kept in the history."`
+	Reason string `placeholder:"TEXT" help:"Reason to record in the history."`
 }
 
 func (c *captureResendCmd) Run(ctx context.Context, out output) error {

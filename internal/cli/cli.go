@@ -42,50 +42,50 @@ func (e exitError) Error() string { return fmt.Sprintf("exit status %d", int(e))
 // commands is the grammar of the command line, in the order of help. Lists show the first
 // sentence of each help text, so keep it within one line.
 type commands struct {
-	Init     initCmd     `cmd:"" group:"Set up:" help:"Print the migration that creates the outbox table. With --capture, print the settings that capture the tables of a file."`
+	Init     initCmd     `cmd:"" group:"Set up:" help:"Print the migration that creates the outbox table. With --capture, print an outlog.yaml for change data capture (CDC) instead."`
 	Check    checkCmd    `cmd:"" group:"Set up:" help:"Validate outlog.yaml, and show where each target starts."`
 	Run      runCmd      `cmd:"" group:"Set up:" help:"Deliver the events of your application's SQLite file."`
 	Reload   reloadCmd   `cmd:"" group:"Set up:" help:"Make the running service read outlog.yaml again. It shows which targets have changed, or why the file was refused."`
 	SendTest sendTestCmd `cmd:"" group:"Set up:" help:"Send a test event to a target."`
-	Secret   secretCmd   `cmd:"" group:"Set up:" help:"Print the secret that signs a webhook."`
-	Config   configCmd   `cmd:"" group:"Set up:" help:"Print the settings in force and their sources, as JSON."`
+	Secret   secretCmd   `cmd:"" group:"Set up:" help:"Print the secret that signs a webhook. The receiver needs it to verify signatures."`
+	Config   configCmd   `cmd:"" group:"Set up:" help:"Print the effective settings and their sources, as JSON."`
 
 	Status     statusCmd     `cmd:"" group:"See what happens:" help:"Show whether events are delivered, and if not, why."`
 	Targets    targetsCmd    `cmd:"" group:"See what happens:" help:"List each target with its state and its backlog."`
-	Deliveries deliveriesCmd `cmd:"" group:"See what happens:" help:"List failing, dead, waiting or delivered events."`
+	Deliveries deliveriesCmd `cmd:"" group:"See what happens:" help:"List failing, dead, waiting or delivered events. With --state dead, it shows the dead letter queue (DLQ)."`
 	Explain    explainCmd    `cmd:"" group:"See what happens:" help:"Show every attempt of one event or one aggregate."`
-	Doctor     doctorCmd     `cmd:"" group:"See what happens:" help:"Check the settings, the disk and the deliveries. Each finding says what to do."`
-	Events     eventsCmd     `cmd:"" group:"See what happens:" help:"List the events in the log."`
-	History    historyCmd    `cmd:"" group:"See what happens:" help:"List incidents, starts, stops and operators' actions."`
+	Doctor     doctorCmd     `cmd:"" group:"See what happens:" help:"Diagnose the settings, the disk and the deliveries. Each finding says what to do."`
+	Events     eventsCmd     `cmd:"" group:"See what happens:" help:"List the events in the log. With --follow, it tails the log."`
+	History    historyCmd    `cmd:"" group:"See what happens:" help:"List incidents, starts, stops and operators' actions. This is the audit log."`
 	Intake     intakeCmd     `cmd:"" group:"See what happens:" help:"List the application's invalid rows."`
-	Tenants    tenantsCmd    `cmd:"" group:"See what happens:" help:"List the files of a pattern, and settle missing ones and copies."`
+	Tenants    tenantsCmd    `cmd:"" group:"See what happens:" help:"List the tenants, and resolve missing or copied files."`
 
-	Retry   retryCmd   `cmd:"" group:"Fix deliveries:" help:"Send failing and dead events now. A delayed event is sent if you give its id. An invalid row is read again."`
-	Discard discardCmd `cmd:"" group:"Fix deliveries:" help:"Give up dead or failing events. The target never gets them, and the later events of their aggregates continue. A delayed event is cancelled if you give its id. Other events that are only waiting are never given up; \"outlog targets reset\" skips those."`
-	Resend  resendCmd  `cmd:"" group:"Fix deliveries:" help:"Send delivered events to a target again. They keep their ids. An event that is named by its id may also be one that was given up."`
+	Retry   retryCmd   `cmd:"" group:"Fix deliveries:" help:"Retry failing events and redrive dead letters now. If you give the id of a delayed event, it is sent early. An invalid row is read again."`
+	Discard discardCmd `cmd:"" group:"Fix deliveries:" help:"Drop dead letters or failing events. The target never gets them, and the later events of their aggregates continue. To cancel a delayed event, give its id. Other waiting events are never dropped; to skip a backlog, use \"outlog targets reset\"."`
+	Resend  resendCmd  `cmd:"" group:"Fix deliveries:" help:"Replay delivered events to a target. They keep their ids. You can also resend a discarded event by giving its id."`
 	Pause   pauseCmd   `cmd:"" group:"Fix deliveries:" help:"Stop sending to a target. Its events wait, and no request begins after this command has returned."`
-	Resume  resumeCmd  `cmd:"" group:"Fix deliveries:" help:"Continue sending to a target. Its failing events are retried now, at full speed and with fresh credentials."`
+	Resume  resumeCmd  `cmd:"" group:"Fix deliveries:" help:"Continue sending to a target. Its failing events are retried now, without waiting for the backoff or the circuit breaker, and with fresh credentials."`
 
-	Capture captureCmd `cmd:"" group:"Captured tables:" help:"List captured tables, accept their deletions, and resend their rows."`
+	Capture captureCmd `cmd:"" group:"Captured tables:" help:"Manage the tables of change data capture (CDC)."`
 
-	Backup  backupCmd  `cmd:"" group:"Maintain:" help:"Copy the data directory and verify the copy. This works while the service runs."`
-	Prune   pruneCmd   `cmd:"" group:"Maintain:" help:"Delete old events that no target needs. They can be archived first."`
+	Backup  backupCmd  `cmd:"" group:"Maintain:" help:"Back up the data directory, and verify the copy. This works while the service runs."`
+	Prune   pruneCmd   `cmd:"" group:"Maintain:" help:"Delete old events that no target needs. This frees disk space, and can archive the events first. The setting retention does the same automatically."`
 	Trim    trimCmd    `cmd:"" group:"Maintain:" help:"Delete delivered rows from the application's outbox table."`
-	Clear   clearCmd   `cmd:"" group:"Maintain:" help:"Delete the log, to start afresh during development. The signing secrets and the application's file stay."`
-	Recover recoverCmd `cmd:"" group:"Maintain:" help:"Replace a damaged log. The new one continues from the application's rows. The signing secrets stay, and a sound log is left as it is."`
-	Verify  verifyCmd  `cmd:"" group:"Maintain:" help:"Check that the log and the deliveries are consistent. It also checks the stream, if there is one."`
+	Clear   clearCmd   `cmd:"" group:"Maintain:" help:"Delete the log, to start over during development. The signing secrets and the application's file are kept."`
+	Recover recoverCmd `cmd:"" group:"Maintain:" help:"Replace a damaged (corrupt) log. The new log starts from the application's rows, and the signing secrets are kept. An intact log is not changed."`
+	Verify  verifyCmd  `cmd:"" group:"Maintain:" help:"Check the integrity of the log and the deliveries. It finds corrupt or inconsistent data, and also checks the NATS stream if there is one."`
 
 	Sites     sitesCmd     `cmd:"" group:"Fleets and NATS:" help:"Show the sites from which headquarters collects events."`
 	Reconcile reconcileCmd `cmd:"" group:"Fleets and NATS:" help:"Repair differences between the stream and the log."`
 	Identity  identityCmd  `cmd:"" group:"Fleets and NATS:" help:"Choose the NATS stream that a copied database publishes to."`
 
 	Serve   serveCmd   `cmd:"" group:"Example and benchmarks:" help:"Run the example order service."`
-	Demo    demoCmd    `cmd:"" group:"Example and benchmarks:" help:"Show that kills lose no event. It places orders, kills the example service several times, and checks every promise."`
-	Torture tortureCmd `cmd:"" group:"Example and benchmarks:" help:"Inject many kinds of faults, and check every promise."`
+	Demo    demoCmd    `cmd:"" group:"Example and benchmarks:" help:"Show that crashes lose no event. It places orders, kills the example service several times, and checks every guarantee."`
+	Torture tortureCmd `cmd:"" group:"Example and benchmarks:" help:"Inject many kinds of faults, and check every guarantee. This is a chaos test of the example service."`
 	Bench   benchCmd   `cmd:"" group:"Example and benchmarks:" help:"Measure throughput and latency. The figures are compared with plain SQLite and JetStream."`
 
 	Schema     schemaCmd     `cmd:"" group:"Other:" help:"Compare versions of an event type's JSON Schema."`
-	Man        manCmd        `cmd:"" group:"Other:" help:"Write the manual pages into a directory."`
+	Man        manCmd        `cmd:"" group:"Other:" help:"Write the man pages into a directory."`
 	Completion completionCmd `cmd:"" group:"Other:" help:"Print a shell script for tab completion."`
 	Version    versionCmd    `cmd:"" group:"Other:" help:"Show the version of this program and of its components."`
 

@@ -15,9 +15,9 @@ type discardCmd struct {
 	dataDir
 	jsonFlag
 	selection
-	Failing bool   `help:"Also give up failing events, which would be retried. An event that is named by its id needs no flag."`
-	Delayed bool   `help:"Cancel the delayed events of the named aggregate, instead of giving up its dead ones."`
-	Reason  string `required:"" placeholder:"TEXT" help:"Your reason, which is kept with each event."`
+	Failing bool   `help:"Also discard failing events, which would otherwise be retried. You do not need this flag if you give an event's id."`
+	Delayed bool   `help:"Cancel the delayed (scheduled) events of the given aggregate, instead of discarding its dead letters."`
+	Reason  string `required:"" placeholder:"TEXT" help:"Reason to record with each event."`
 }
 
 // Validate refuses a selection that could mean several things.

@@ -26,15 +26,15 @@ type eventsCmd struct {
 	dataDir
 	jsonFlag
 	After     *int64        `placeholder:"POSITION" help:"Start with the first event after this position."`
-	Since     *timeArg      `placeholder:"TIME" help:"Only events appended then or later: 2026-12-01, '2026-12-01 03:10' (UTC), or 10m for ten minutes ago."`
-	Limit     *int          `placeholder:"N" help:"Show at most this many events; 0: all (100, with --follow all)."`
+	Since     *timeArg      `placeholder:"TIME" help:"Only events stored at or after this time: 2026-12-01, '2026-12-01 03:10' (UTC), or 10m for ten minutes ago."`
+	Limit     *int          `placeholder:"N" help:"Maximum number of events, or 0 for all. Default: 100, or all with --follow."`
 	Aggregate *aggregateArg `placeholder:"TYPE/ID" xor:"which" help:"Only the events of this aggregate."`
-	ID        string        `name:"id" placeholder:"ID" xor:"which,follow" help:"Only the event with this id, or with this id of the application's."`
+	ID        string        `name:"id" placeholder:"ID" xor:"which,follow" help:"Only the event with this id, which may be outlog's or the application's."`
 	Type      string        `placeholder:"TYPE" help:"Only events of this type; * matches any text."`
 	Tenant    nonEmptyArg   `placeholder:"NAME" help:"Only events of this tenant."`
 	Site      string        `placeholder:"NAME" help:"Only events from this site, at headquarters."`
 	Payload   bool          `help:"Show payloads."`
-	Follow    bool          `short:"f" xor:"follow" help:"Print new events as they are appended, until interrupted."`
+	Follow    bool          `short:"f" xor:"follow" help:"Print new events as they are stored, like tail -f, until interrupted."`
 }
 
 // aggregateArg is a flag's value of the form TYPE/ID.

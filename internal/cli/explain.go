@@ -111,7 +111,7 @@ func (c *explainCmd) noteAmbiguousPosition(ctx context.Context, db *store.DB, li
 		return err
 	}
 
-	note := fmt.Sprintf("outlog: the event at position %d is another one; `outlog explain %s` shows it", position, human.ShellQuote(r.EventID))
+	note := fmt.Sprintf("outlog: the event at position %d is a different event; `outlog explain %s` shows it", position, human.ShellQuote(r.EventID))
 	_, err = fmt.Fprintln(w, withDirFlag(note, c.Dir))
 	return err
 }

@@ -16,7 +16,7 @@ import (
 type historyCmd struct {
 	dataDir
 	jsonFlag
-	Limit int `default:"100" placeholder:"N" help:"Show at most this many, the latest; 0: all (${default})."`
+	Limit int `default:"100" placeholder:"N" help:"Number of latest entries to show, or 0 for all (${default})."`
 }
 
 // Validate refuses invalid history flags.

@@ -13,10 +13,10 @@ import (
 
 // initCmd prints the migration that creates an application's outbox table.
 type initCmd struct {
-	DB      string `arg:"" optional:"" name:"db" predictor:"file" help:"SQLite file of the application, to see whether it needs one."`
+	DB      string `arg:"" optional:"" name:"db" predictor:"file" help:"SQLite file of the application. outlog checks whether it already has an outbox table."`
 	For     string `default:"sql" enum:"sql,django,rails,alembic,drizzle,prisma,laravel,ef" placeholder:"TOOL" help:"The application's migration tool: sql, django, rails, alembic, drizzle, prisma, laravel or ef (${default})."`
 	Headers bool   `help:"Add the column headers to the SQL, which delayed events need. The models of the other tools always have it."`
-	Capture bool   `help:"Print an outlog.yaml that captures the file's tables instead, for an application that you cannot change."`
+	Capture bool   `help:"Print an outlog.yaml for change data capture (CDC) of the file's tables instead. Use it for an application that you cannot change."`
 }
 
 // Validate refuses flags that contradict each other.

@@ -18,7 +18,7 @@ import (
 type intakeCmd struct {
 	List    intakeListCmd    `cmd:"" default:"withargs" help:"List the application's invalid rows. After you have corrected one, \"outlog retry\" reads it again."`
 	Redrive intakeRedriveCmd `cmd:"" hidden:"" help:"Read an invalid row again. Prefer \"outlog retry\"."`
-	Discard intakeDiscardCmd `cmd:"" hidden:"" help:"Give up an invalid row. Prefer \"outlog discard\"."`
+	Discard intakeDiscardCmd `cmd:"" hidden:"" help:"Discard an invalid row. Prefer \"outlog discard\"."`
 }
 
 type intakeListCmd struct {
@@ -89,7 +89,7 @@ type intakeDiscardCmd struct {
 	dataDir
 	jsonFlag
 	rowSelection
-	Reason string `required:"" placeholder:"TEXT" help:"Why; it stays with the row."`
+	Reason string `required:"" placeholder:"TEXT" help:"Reason to record with the row."`
 }
 
 func (c *intakeDiscardCmd) Run(ctx context.Context, out output) error {
@@ -126,7 +126,7 @@ func (d dataDir) updateHeldRows(ctx context.Context, out output, f jsonFlag, eve
 	}
 
 	return f.write(out.Out, map[string]int64{verb: n}, func(w io.Writer) error {
-		_, err := fmt.Fprintf(w, "%s: %d; the running service continues from there\n", verb, n)
+		_, err := fmt.Fprintf(w, "%s: %d; the running service applies the change\n", verb, n)
 		return err
 	})
 }

@@ -12,7 +12,7 @@ type natsServerFlags struct {
 	Token    string `name:"nats-token" placeholder:"TOKEN" help:"Token for the NATS servers."`
 	CA       string `name:"nats-ca" placeholder:"FILE" help:"CA certificates that verify the NATS servers."`
 	Cert     string `name:"nats-cert" placeholder:"FILE" help:"Certificate to present to the NATS servers."`
-	Key      string `name:"nats-key" placeholder:"FILE" help:"Private key of that certificate."`
+	Key      string `name:"nats-key" placeholder:"FILE" help:"Private key of the NATS certificate."`
 }
 
 // brokerOptions converts the flags. Without --nats-url it drops the credentials: they would

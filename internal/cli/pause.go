@@ -13,12 +13,12 @@ import (
 
 type pauseCmd struct {
 	targetArgs
-	Reason string `placeholder:"TEXT" help:"Your reason, for status and the history."`
+	Reason string `placeholder:"TEXT" help:"Reason to show in the status, and to record in the history."`
 }
 
 type resumeCmd struct {
 	targetArgs
-	Reason string `placeholder:"TEXT" help:"Your reason, for the history."`
+	Reason string `placeholder:"TEXT" help:"Reason to record in the history."`
 }
 
 // pausedDocument is the output of pause and resume.

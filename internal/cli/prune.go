@@ -24,7 +24,7 @@ type pruneCmd struct {
 	jsonFlag
 	OlderThan time.Duration `placeholder:"DURATION" help:"Prune events older than this."`
 	Through   int64         `placeholder:"POSITION" help:"Prune events up to this position."`
-	MaxBytes  byteSize      `placeholder:"BYTES" help:"Prune the oldest events until the log is no larger than this. An event counts with its payload, its headers and 256 bytes."`
+	MaxBytes  byteSize      `placeholder:"BYTES" help:"Prune the oldest events until the log is no larger than this. The size of an event is its payload and headers plus 256 bytes."`
 	DryRun    bool          `help:"Show what would be pruned and why the other events are kept, without changing anything."`
 	archiveFlags
 	NoArchive bool `help:"Delete the events without archiving them, even if the service has an archive."`
@@ -76,7 +76,7 @@ func (c *pruneCmd) Run(ctx context.Context, out output, config *runner.Config) e
 	if !wasReleased {
 		return errors.Join(err, releaseErr)
 	}
-	fmt.Fprintln(out.Err, "outlog: the disk is full: the reserve file was deleted to make room for pruning; the service creates it again when there is space")
+	fmt.Fprintln(out.Err, "outlog: the disk is full: the reserve file was deleted to free space for pruning; the service creates it again when there is space")
 	return c.prune(ctx, out)
 }
 
@@ -156,7 +156,7 @@ func printPruned(w io.Writer, result retention.Result, space store.Space, status
 		fmt.Fprintf(t, "held\t%s\n", pruneBlockerTextWithStatus(h, status, dir, prog))
 	}
 	if !space.GivesBack {
-		fmt.Fprint(t, "space\tis used again, but the file keeps its size: it was made without auto_vacuum\n")
+		fmt.Fprint(t, "space\twill be reused, but the file does not shrink, because it was created without auto_vacuum\n")
 	}
 	return t.Flush()
 }

@@ -21,8 +21,8 @@ import (
 
 type recoverCmd struct {
 	replaceLogFlags
-	Force bool   `help:"Replace the log although it passes the checks, which cannot find every changed bit."`
-	From  string `enum:"beginning,now," default:"" placeholder:"beginning|now" help:"Choose where to begin in a table whose rows the log does not know, as run --from does. With now, the rows from before the application's start are skipped."`
+	Force bool   `help:"Replace the log even if it passes the checks, which cannot detect all corruption."`
+	From  string `enum:"beginning,now," default:"" placeholder:"beginning|now" help:"Where to start in an outbox table that the log has not read before, as with run --from. With now, rows written before the application started are skipped."`
 }
 
 // releaseTimeout is how long a running service may take to release its log.
@@ -96,7 +96,7 @@ func (c *recoverCmd) Run(ctx context.Context, out output, config *runner.Config)
 	return c.writef(out.Out, document, "The damaged log is now %s, and the signing secrets are kept.\n%s\n", human.Printable(oldLogPath), nextStartAdvice)
 }
 
-const nextStartAdvice = "An outlog that waits continues by itself. Otherwise start it as usual; it needs no --from."
+const nextStartAdvice = "If outlog is waiting, it continues by itself. Otherwise start it as usual; it needs no --from."
 
 func (c *recoverCmd) folder() string { return c.log().Options().Dir }
 
@@ -151,7 +151,7 @@ func (c *recoverCmd) keepIntactLog(ctx context.Context, out output, config *runn
 		return fmt.Errorf("%s is not a log of outlog run, so --from does not apply", c.log().Database())
 	}
 	if err := c.checkLockAvailable(); err != nil {
-		return adviseIfLocked(err, "it has begun already, so there is nothing to choose")
+		return adviseIfLocked(err, "it has already started, so --from no longer applies")
 	}
 	err := c.withLock(ctx, out, func(*platform.Lock) error { return runner.ChooseFrom(ctx, config, c.folder(), c.From) })
 	if err != nil {
@@ -162,7 +162,7 @@ func (c *recoverCmd) keepIntactLog(ctx context.Context, out output, config *runn
 	if c.From == intake.Now {
 		effect = "the rows from before the application's start are skipped"
 	}
-	return c.writef(out.Out, recoveredDocument{From: c.From}, intactText+"If there are tables that it does not know, %s.\n%s\n", effect, nextStartAdvice)
+	return c.writef(out.Out, recoveredDocument{From: c.From}, intactText+"If there are outbox tables that it has not read before, %s.\n%s\n", effect, nextStartAdvice)
 }
 
 // checkLockAvailable returns a *platform.OwnedError if a running service owns the log and
@@ -267,7 +267,7 @@ func (c *recoverCmd) describeOtherDataIfDamaged(ctx context.Context, config *run
 // config and preconditions may be nil.
 func (c *recoverCmd) printRedeliveries(ctx context.Context, w io.Writer, config *runner.Config, preconditions *runner.Stakes) {
 	if c.From == intake.Now {
-		fmt.Fprintln(w, "With --from now, a new log SKIPS the rows from before the application's start, also the undelivered ones.")
+		fmt.Fprintln(w, "With --from now, a new log SKIPS the rows from before the application's start, including the undelivered ones.")
 		return
 	}
 
@@ -275,7 +275,7 @@ func (c *recoverCmd) printRedeliveries(ctx context.Context, w io.Writer, config 
 	if config != nil {
 		printOutboxRowCounts(ctx, w, config)
 	}
-	fmt.Fprintln(w, "  also those that a target has had or that were discarded, if they are not deleted yet")
+	fmt.Fprintln(w, "  including rows that were already delivered or discarded, but are not deleted yet")
 	if preconditions == nil || preconditions.Kept {
 		fmt.Fprintln(w, "  ALL delivered rows of a table that keeps them; delete those first if the receivers must not get them again")
 	}

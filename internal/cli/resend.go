@@ -16,12 +16,12 @@ import (
 type resendCmd struct {
 	dataDir
 	jsonFlag
-	EventID string  `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, the application's own id, or an aggregate such as order/17."`
+	EventID string  `arg:"" optional:"" name:"event-id" help:"Id of the event, a prefix of that id, the application's own id, or an aggregate such as order/17."`
 	Target  string  `required:"" predictor:"consumer" placeholder:"NAME" help:"The target that gets the events again."`
-	Since   timeArg `placeholder:"TIME" help:"Select the delivered events that were stored then or later: 2026-12-01, '2026-12-01 03:10' (UTC), or 2h for two hours ago."`
-	Until   timeArg `placeholder:"TIME" help:"With --since, only those stored up to then."`
-	Yes     bool    `help:"With --since, send the events. Without this flag they are only counted."`
-	Reason  string  `placeholder:"TEXT" help:"Your reason, for the history."`
+	Since   timeArg `placeholder:"TIME" help:"Replay the delivered events that were stored at or after this time: 2026-12-01, '2026-12-01 03:10' (UTC), or 2h for two hours ago."`
+	Until   timeArg `placeholder:"TIME" help:"With --since, only events stored up to this time."`
+	Yes     bool    `help:"With --since, send the events. Without this flag the command is a dry run, which only counts them."`
+	Reason  string  `placeholder:"TEXT" help:"Reason to record in the history."`
 }
 
 // Validate requires either an event or a period.
@@ -108,10 +108,10 @@ func (c *resendCmd) resendAggregate(ctx context.Context, db *store.DB, out outpu
 	}
 
 	if n > 0 && hasUnfinished {
-		out.note(c.Dir, "a newer event is not delivered yet, and arrives before these if its request is in flight; to end with the newest, resend again once it is delivered")
+		out.note(c.Dir, "a newer event is not delivered yet, and may arrive before the resent ones; if it must arrive last, resend again after it is delivered")
 	}
 	if n == 0 {
-		out.note(c.Dir, "nothing changed: none of its events is delivered there; `outlog explain "+human.ShellQuote(c.EventID)+"` shows their states")
+		out.note(c.Dir, "nothing changed: none of its events is delivered to this target; `outlog explain "+human.ShellQuote(c.EventID)+"` shows their states")
 	} else if err := noteIdleTargets(ctx, db, out, c.Dir, c.Target); err != nil {
 		return err
 	}

@@ -15,8 +15,8 @@ type retryCmd struct {
 	dataDir
 	jsonFlag
 	selection
-	Payload string `predictor:"file" placeholder:"FILE" help:"Send this payload instead of that of one dead event; - reads standard input. The stored event does not change."`
-	Reason  string `placeholder:"TEXT" help:"Your reason, for the history."`
+	Payload string `predictor:"file" placeholder:"FILE" help:"Retry one dead event with the corrected payload in this file, or on standard input with -. The stored event does not change."`
+	Reason  string `placeholder:"TEXT" help:"Reason to record in the history."`
 }
 
 // Validate refuses a selection that could mean several things, and a payload for several events.

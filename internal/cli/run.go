@@ -25,7 +25,7 @@ type runCmd struct {
 	Supervised bool `help:"Exit with 78 instead of 1 if the settings are invalid or --from is needed, so that a service manager does not try again."`
 	runFlags
 
-	Command []string `arg:"" optional:"" passthrough:"partial" help:"After --, your application's command. outlog starts it, passes signals on, and exits with its status. It also runs while outlog cannot."`
+	Command []string `arg:"" optional:"" passthrough:"partial" help:"Your application's command, after --. outlog starts it, forwards signals to it, and exits with its status. The application keeps running even if outlog cannot deliver events."`
 }
 
 // Validate requires -- before a command, so that a stray word is never run.

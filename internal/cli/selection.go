@@ -68,7 +68,7 @@ func noteIdleTargets(ctx context.Context, db *store.DB, out output, dir, name st
 			note := fmt.Sprintf("outlog: %s is paused, so nothing is sent before `outlog resume %s`", human.Printable(c.Name), human.ShellQuote(c.Name))
 			fmt.Fprintln(out.Err, withDirFlag(note, dir))
 		case !c.Running:
-			fmt.Fprintf(out.Err, "outlog: no running service has %s, so nothing is sent before one starts with it\n", human.Printable(c.Name))
+			fmt.Fprintf(out.Err, "outlog: no running service has %s, so nothing is sent until a service starts with that target\n", human.Printable(c.Name))
 		}
 	}
 	return err
@@ -92,7 +92,7 @@ func (a *nonEmptyArg) UnmarshalText(text []byte) error {
 
 // selection says which failed deliveries a command is for.
 type selection struct {
-	EventID     nonEmptyArg `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, the application's own id, or an aggregate such as order/17."`
+	EventID     nonEmptyArg `arg:"" optional:"" name:"event-id" help:"Id of the event, a prefix of that id, the application's own id, or an aggregate such as order/17."`
 	Target      nonEmptyArg `predictor:"consumer" placeholder:"NAME" help:"Select the events of this target. The name intake:invalid selects the invalid rows."`
 	Fingerprint nonEmptyArg `placeholder:"HEX" help:"Select the events with this error, as \"outlog deliveries --group\" shows it."`
 	Tenant      nonEmptyArg `placeholder:"NAME" help:"Select only the events of this tenant."`
@@ -102,7 +102,7 @@ type selection struct {
 // Validate refuses a selection that could mean several things.
 func (s *selection) Validate() error {
 	if s.selector().Check() != nil {
-		return errors.New("give an event's id, --target NAME, --tenant NAME, --fingerprint HEX or --all; only --target and --tenant can be added to another")
+		return errors.New("give an event's id, --target NAME, --tenant NAME, --fingerprint HEX or --all; only --target and --tenant can be combined with the others")
 	}
 	return nil
 }
@@ -199,5 +199,5 @@ func checkDeadAtOtherTargets(ctx context.Context, db *store.DB, selector admin.S
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("nothing that was selected is dead at %s, but at %s: name that with --target (%s)", selector.Consumer, strings.Join(names, ", "), why)
+	return fmt.Errorf("the selected events are not dead at %s, but at %s; change --target (%s)", selector.Consumer, strings.Join(names, ", "), why)
 }

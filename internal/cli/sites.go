@@ -22,13 +22,13 @@ import (
 type sitesCmd struct {
 	List    sitesListCmd    `cmd:"" default:"withargs" help:"List the sites with their state and their lag."`
 	Show    sitesShowCmd    `cmd:"" help:"Show a site's problems and its logs."`
-	Add     sitesAddCmd     `cmd:"" help:"Print a token with which a site joins headquarters' own hub."`
+	Add     sitesAddCmd     `cmd:"" help:"Create a token with which a site joins the built-in hub."`
 	Revoke  sitesRevokeCmd  `cmd:"" help:"Revoke a site's token, and disconnect the site."`
 	Dismiss sitesDismissCmd `cmd:"" help:"Clear a site's warnings. These are about lost events, duplicate ids and rejected tokens."`
 	Confirm sitesConfirmCmd `cmd:"" help:"Confirm that the tokens are up to date after a restore. This also empties the list of rejected logins."`
-	Split   sitesSplitCmd   `cmd:"" help:"Give one log of a site a name of its own. Use it if a data directory was copied."`
-	Export  sitesExportCmd  `cmd:"" help:"Hand sites over to another headquarters. It stops importing from them, and prints what import needs."`
-	Import  sitesImportCmd  `cmd:"" help:"Continue with sites where another headquarters stopped."`
+	Split   sitesSplitCmd   `cmd:"" help:"Turn one log of a site into a new site. Use it if a site's data directory was copied."`
+	Export  sitesExportCmd  `cmd:"" help:"Move sites to another headquarters. It stops importing their events, and prints their cursors for \"outlog sites import\"."`
+	Import  sitesImportCmd  `cmd:"" help:"Import site cursors that another headquarters has exported."`
 }
 
 // sitesDocument is what sites --json prints.
@@ -143,7 +143,7 @@ func printSiteLog(w io.Writer, log *headquarters.Log, hasDiverged bool) error {
 		fmt.Fprintf(t, "  missing\tup to %s, which no running node has\n", human.Count(log.MissingEvents, "event", "events"))
 	}
 	if log.RefusedID != "" {
-		fmt.Fprintf(t, "  refused\t%s: %s\n\tat the site, the command explain shows its attempts\n", human.Printable(log.RefusedID), human.Printable(log.Refused))
+		fmt.Fprintf(t, "  refused\t%s: %s\n\tto see its attempts, run the command explain at the site\n", human.Printable(log.RefusedID), human.Printable(log.Refused))
 	}
 	if log.Renamed > 0 {
 		fmt.Fprintf(t, "  new ids\t%s; the header %s has the id that the site gave\n", human.Count(log.Renamed, "event", "events"), headquarters.IDHeader)
@@ -237,7 +237,7 @@ func (c *sitesExportCmd) Run(ctx context.Context, out output) error {
 type sitesImportCmd struct {
 	dataDir
 	jsonFlag
-	File string `arg:"" type:"existingfile" predictor:"file" help:"What export has written."`
+	File string `arg:"" type:"existingfile" predictor:"file" help:"File that \"outlog sites export\" has written."`
 }
 
 // Run imports the cursors from a file that `outlog sites export` has written.
@@ -258,7 +258,7 @@ func (c *sitesImportCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", c.File, err)
 	}
-	return c.writef(out.Out, map[string]int{"logs": logs}, "headquarters continues with %s\n", human.Count(int64(logs), "log of a site", "logs of sites"))
+	return c.writef(out.Out, map[string]int{"logs": logs}, "imported the cursors of %s\n", human.Count(int64(logs), "log of a site", "logs of sites"))
 }
 
 // findHeadquarters returns the data directory for the sites commands. Usually that is d. But if

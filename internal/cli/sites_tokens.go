@@ -15,10 +15,10 @@ type sitesAddCmd struct {
 	dataDir
 	jsonFlag
 	Name    string `arg:"" help:"Name of the site: 1 to 64 letters, digits, '-' and '_'."`
-	URL     string `name:"url" placeholder:"URL" help:"Address at which the site reaches the hub, such as wss://hq.example:8443. Default: the address and pin setting of the site's last token, or for a new site those that were last given."`
-	NoPin   bool   `name:"no-pin" help:"Trust the system's certificate authorities instead of the hub's key, for a proxy that ends TLS."`
+	URL     string `name:"url" placeholder:"URL" help:"Address at which the site reaches the hub, such as wss://hq.example:8443. By default the address and the pinning of the site's previous token are reused. A new site gets the ones that were given most recently."`
+	NoPin   bool   `name:"no-pin" help:"Trust the system's certificate authorities instead of pinning the hub's key. Use it behind a proxy that terminates TLS."`
 	Replace bool   `help:"Replace the site's token; the old one stops working at once." xor:"old"`
-	Overlap bool   `help:"Replace the site's token without an outage; the old one works until the new one is first used." xor:"old"`
+	Overlap bool   `help:"Rotate the site's token without downtime; the old one works until the new one is first used." xor:"old"`
 }
 
 // tokenDocument is what sites add --json prints.

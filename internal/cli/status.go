@@ -24,7 +24,7 @@ type statusCmd struct {
 	Watch    bool           `short:"w" help:"Refresh the status, with a trend, until interrupted."`
 	Interval time.Duration  `default:"1s" placeholder:"DURATION" help:"How often --watch refreshes (${default})."`
 	config   *runner.Config // It is nil if the settings are not known.
-	Check    bool           `help:"For Nagios and similar monitors: print one line, and exit with 0 (OK), 1 (warning), 2 (critical, not running or not answering) or 3 (unknown)."`
+	Check    bool           `help:"Health check for Nagios and similar monitors: print one line, and exit with 0 (OK), 1 (warning), 2 (critical, not running or not responding) or 3 (unknown)."`
 }
 
 // Validate refuses invalid watch flags.

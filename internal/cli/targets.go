@@ -14,8 +14,8 @@ import (
 // program.
 type targetsCmd struct {
 	List   targetsListCmd `cmd:"" default:"withargs" help:"List each target with its state and its backlog."`
-	Reset  resetCmd       `cmd:"" help:"Skip a target's backlog, or send it earlier events. It moves the target to a position in the log. A Go consumer that moves back first runs its Clear function."`
-	Remove removeCmd      `cmd:"" help:"Forget a target that is no longer configured. Its undelivered events are given up, and no longer keep rows or events from being deleted."`
+	Reset  resetCmd       `cmd:"" help:"Skip a target's backlog, or rewind it to replay events. It moves the target's cursor (offset) to a position in the log. A Go consumer that is rewound first runs its Clear function."`
+	Remove removeCmd      `cmd:"" help:"Remove a target that is no longer configured. Its undelivered events are discarded, and no longer keep rows or events from being deleted."`
 }
 
 // targetArgs has the arguments of each command that changes one target.

@@ -20,10 +20,10 @@ import (
 // tenantsCmd groups the commands for tenants. Each file that matches a pattern in the setting
 // database is one tenant.
 type tenantsCmd struct {
-	List   tenantsListCmd   `cmd:"" default:"withargs" help:"List the tenants. Each has its state, its events and why it is not read."`
-	Accept tenantsAcceptCmd `cmd:"" help:"Read a file that is held as a copy. All its rows are sent, unless its original is gone: then it continues where that stopped."`
+	List   tenantsListCmd   `cmd:"" default:"withargs" help:"List the tenants. It shows each tenant's state and number of events, and any reason why its file is not read."`
+	Accept tenantsAcceptCmd `cmd:"" help:"Start reading a file that outlog has held back as a copy. All its rows are sent. But if the original file is gone, outlog continues where it stopped in the original."`
 	Close  tenantsCloseCmd  `cmd:"" help:"Prepare the deletion of a tenant's file. It returns when outlog has imported the last rows, released the file and removed the tenant."`
-	Remove tenantsRemoveCmd `cmd:"" help:"Confirm that a tenant's file is gone for good. Its imported events are still delivered."`
+	Remove tenantsRemoveCmd `cmd:"" help:"Confirm that a tenant's file was deleted permanently. Its imported events are still delivered."`
 }
 
 type tenantsListCmd struct {
@@ -52,7 +52,7 @@ func (c *tenantsListCmd) Run(ctx context.Context, out output, config *runner.Con
 
 	return c.write(out.Out, map[string]any{"tenants": tenants, "running": owner != nil}, func(w io.Writer) error {
 		if len(tenants) == 0 {
-			_, err := fmt.Fprintln(w, "There is no tenant. With a pattern such as tenants/*.db in database, each file is one.")
+			_, err := fmt.Fprintln(w, "There is no tenant. If the key database has a pattern such as tenants/*.db, each matching file is a tenant.")
 			return err
 		}
 		if owner == nil {
@@ -86,7 +86,7 @@ type tenantArgs struct {
 	dataDir
 	jsonFlag
 	Names  []string `arg:"" name:"tenant" help:"Names of the tenants, as list shows them."`
-	Reason string   `placeholder:"TEXT" help:"Why; it is kept in the history."`
+	Reason string   `placeholder:"TEXT" help:"Reason to record in the history."`
 }
 
 // tenantAction is a change to some tenants, and how to report it.

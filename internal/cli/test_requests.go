@@ -30,7 +30,7 @@ type testRequestsCmd struct {
 	File   string   `default:"outlog.yaml" placeholder:"FILE" help:"Configuration file of the project."`
 	DB     []string `name:"db" required:"" sep:"none" placeholder:"FILE" help:"SQLite file of the test."`
 	Log    string   `required:"" placeholder:"DIR" help:"Temporary data directory, which remembers what was sent."`
-	Unsent bool     `help:"The requests go to no view, so variables of the URL, the headers and the secrets may be missing."`
+	Unsent bool     `help:"Allow missing variables in the URL, the headers and the secrets, because the requests are not passed to the application."`
 	Ahead  float64  `placeholder:"SECONDS" help:"Also send the delayed events that are due within this time."`
 }
 

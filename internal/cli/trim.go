@@ -20,7 +20,7 @@ import (
 type trimCmd struct {
 	dataDir
 	jsonFlag
-	Table string `placeholder:"NAME" help:"Only trim this table (the one that outlog run reads)."`
+	Table string `placeholder:"NAME" help:"Trim a file only if its outbox table has this name. Default: the table that outlog run reads."`
 }
 
 // Run trims each of the application's files, whether or not the service is running.
@@ -73,7 +73,7 @@ func (c *trimCmd) Run(ctx context.Context, out output, config *runner.Config) er
 		return writeJSON(out.Out, trimDocument{trimmed})
 	}
 	if len(files) == 0 {
-		fmt.Fprintln(out.Out, "no application's table is known to this data directory")
+		fmt.Fprintln(out.Out, "this data directory has not read any outbox table, so there is nothing to trim")
 	}
 	for _, f := range trimmed {
 		f.print(out.Out, c.Dir)
