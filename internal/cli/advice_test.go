@@ -116,7 +116,7 @@ func printers(file string, commands map[string]*kong.Node) (services []settings.
 // messages returns the texts in the program's Go files, by file. Parts joined by + are one text.
 func messages(t *testing.T) map[string][]string {
 	texts := map[string][]string{}
-	skipped := []string{"testdata", "examples", "tools", "watermill", "trial", "bench", "release", "released", "testkit", "browser", "ormtest", "lives"}
+	skipped := []string{"testdata", "examples", "tools", "watermill", "chaos", "bench", "release", "released", "testkit", "browser", "ormtest", "simulation"}
 	require.NoError(t, filepath.WalkDir(sourceRoot, func(path string, d fs.DirEntry, err error) error {
 		if err == nil && d.IsDir() && path != sourceRoot && (slices.Contains(skipped, d.Name()) || d.Name()[0] == '.') {
 			return filepath.SkipDir

@@ -164,7 +164,8 @@ func printDeadLetters(w io.Writer, letters []admin.DeadLetter) error {
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\t%d\t%s\n",
 			human.Printable(letter.EventID), human.Printable(letter.Consumer), truncateCell(w, letter.Error),
 			state, letter.Position, letter.Attempts, letter.Waiting, formatFailureTime(letter.FailedAt),
-			human.Printable(letter.Type), letter.AggregateVersion, formatAggregate(letter.AggregateType, letter.AggregateID))
+			human.Printable(letter.Type), letter.AggregateVersion,
+			formatAggregate(letter.AggregateType, letter.AggregateID))
 	}
 	return t.Flush()
 }
@@ -182,7 +183,8 @@ func printDeadGroups(w io.Writer, groups []admin.DeadGroup) error {
 	t := newList(w)
 	fmt.Fprintln(t, "FINGERPRINT\tCONSUMER\tCOUNT\tERROR\tFIRST\tLAST\tSAMPLE")
 	for _, g := range groups {
-		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", human.Printable(g.Fingerprint), human.Printable(g.Consumer), g.Count, truncateCell(w, g.Label),
+		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n",
+			human.Printable(g.Fingerprint), human.Printable(g.Consumer), g.Count, truncateCell(w, g.Label),
 			formatFailureTime(g.First), formatFailureTime(g.Last), human.Printable(g.SampleEventID))
 	}
 	return t.Flush()
@@ -251,7 +253,8 @@ func printConsumerHistory(t io.Writer, p admin.Place) {
 	}
 
 	for _, b := range p.Blocked {
-		fmt.Fprintf(t, "waits\t%s at position %d, %s, version %d\n", human.Printable(b.EventID), b.Position, human.Printable(b.Type), b.AggregateVersion)
+		fmt.Fprintf(t, "waits\t%s at position %d, %s, version %d\n",
+			human.Printable(b.EventID), b.Position, human.Printable(b.Type), b.AggregateVersion)
 	}
 	if more := p.Waiting - int64(len(p.Blocked)); more > 0 {
 		fmt.Fprintf(t, "waits\tand %d more\n", more)

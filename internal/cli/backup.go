@@ -52,7 +52,8 @@ func (c *backupCmd) Run(ctx context.Context, out output, config *runner.Config) 
 		return err
 	}
 	_, err = fmt.Fprintf(out.Out, "%s: %s, log %s up to position %d, %d checks passed, in %s\n%s\n",
-		c.To, human.Size(result.Bytes), result.LogID, result.Head, len(result.Checks), formatSeconds(result.Seconds), advice)
+		c.To, human.Size(result.Bytes), result.LogID, result.Head, len(result.Checks), formatSeconds(result.Seconds),
+		advice)
 	return err
 }
 
@@ -66,13 +67,16 @@ func (c *backupCmd) warnOfSharedFolder(out output, databases []string) {
 			continue
 		}
 		if filepath.IsLocal(relativePath) {
-			out.note(c.Dir, "warning: the application's "+human.Printable(relativePath)+" is in the data directory, but not in the backup; after a restore, move it back there with its -wal")
+			out.note(c.Dir, "warning: the application's "+human.Printable(relativePath)+
+				" is in the data directory, but not in the backup; after a restore, move it back there with its -wal")
 		}
 	}
 }
 
 // copyWithProgress makes the backup, and shows a progress bar.
-func (c *backupCmd) copyWithProgress(ctx context.Context, db *store.DB, checks []store.Check, out output) (backup.Result, error) {
+func (c *backupCmd) copyWithProgress(
+	ctx context.Context, db *store.DB, checks []store.Check, out output,
+) (backup.Result, error) {
 	var bar terminal.Progress
 	defer func() { bar.Finish() }()
 	hasStarted := false
@@ -99,7 +103,8 @@ func (c *backupCmd) restoreAdvice(ctx context.Context, db *store.DB, prog progra
 		return "", err
 	}
 	if c.streamLocation(ctx) == streamExternal {
-		advice += "\nthe stream is on an external NATS server: once the copy is in its place, run `outlog identity keep` there if it replaces the original, " +
+		advice += "\nthe stream is on an external NATS server: once the copy is in its place, " +
+			"run `outlog identity keep` there if it replaces the original, " +
 			"or `outlog identity new` if both will run"
 	}
 	return advice, nil

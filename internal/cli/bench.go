@@ -137,7 +137,8 @@ func (c *benchCmd) checkFloors(ctx context.Context, opts bench.Options, out outp
 // printBench prints a table for each scenario. With floors, it adds a column for them.
 func printBench(w io.Writer, r bench.Report, floors bench.Floors) error {
 	m := r.Machine
-	fmt.Fprintf(w, "%s, %d processors, %s, SQLite %s, nats-server %s, syncing a page takes %.2f ms\n", m.OS, m.Processors, m.Go, m.SQLite, m.NATS, m.SyncMS)
+	fmt.Fprintf(w, "%s, %d processors, %s, SQLite %s, nats-server %s, syncing a page takes %.2f ms\n",
+		m.OS, m.Processors, m.Go, m.SQLite, m.NATS, m.SyncMS)
 
 	t := newTable(w)
 	var lastScenario, floorHeading string
@@ -154,7 +155,8 @@ func printBench(w io.Writer, r bench.Report, floors bench.Floors) error {
 		if v, ok := floors[f.Key()]; ok {
 			floor = formatFigure(v, f.Unit)
 		}
-		fmt.Fprintf(t, "  %s\t%s\t%s\t%s\t%s\n", f.Name, formatFigure(f.Value, f.Unit), formatFigure(f.Low, f.Unit), formatFigure(f.High, f.Unit), floor)
+		fmt.Fprintf(t, "  %s\t%s\t%s\t%s\t%s\n",
+			f.Name, formatFigure(f.Value, f.Unit), formatFigure(f.Low, f.Unit), formatFigure(f.High, f.Unit), floor)
 	}
 	return t.Flush()
 }
@@ -200,7 +202,8 @@ func startRunProcess(ctx context.Context, dir string) (bench.Process, error) {
 		return nil, err
 	}
 
-	cmd := exec.CommandContext(ctx, self, "run", "--file", filepath.Join(dir, runner.FileName), "--from", "beginning", "--log-level", "error")
+	cmd := exec.CommandContext(ctx, self, "run", "--file", filepath.Join(dir, runner.FileName), "--from", "beginning",
+		"--log-level", "error")
 	p := benchProcess{Cmd: cmd, stderr: new(bytes.Buffer)}
 	cmd.Stderr = p.stderr
 	out, err := cmd.StdoutPipe()

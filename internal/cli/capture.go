@@ -53,7 +53,8 @@ func (c *captureListCmd) Run(ctx context.Context, out output) error {
 	document := map[string]any{"tables": nonNil(tables), "running": isRunning}
 	return c.write(out.Out, document, func(w io.Writer) error {
 		if len(tables) == 0 {
-			_, err := fmt.Fprintln(w, "No table is captured. `outlog init app.db --capture` prints the settings for a file.")
+			_, err := fmt.Fprintln(w,
+				"No table is captured. `outlog init app.db --capture` prints the settings for a file.")
 			return err
 		}
 		return printCaptured(w, tables, isRunning, time.Now())
@@ -140,7 +141,8 @@ func (c *captureAcceptCmd) accept(
 	ctx context.Context, db *store.DB, table capturestate.Table, isRunning bool,
 ) (string, int64, error) {
 	rows, err := capturestate.Accept(ctx, db, table.Name, capturestate.AllDeletions, c.Reason)
-	message := fmt.Sprintf("accepted the deletion of %s rows of %s; the events are sent %s", human.Number(rows), table.Name, whenSentText(isRunning))
+	message := fmt.Sprintf("accepted the deletion of %s rows of %s; the events are sent %s",
+		human.Number(rows), table.Name, whenSentText(isRunning))
 	return message, rows, err
 }
 
@@ -171,13 +173,17 @@ func (c *captureRemoveCmd) Run(ctx context.Context, out output, config *runner.C
 		// While the service is stopped, trust outlog.yaml, which may have changed since the last start.
 		isConfigured := table.Listed
 		if !isRunning && config != nil && config.File != "" {
-			isConfigured = slices.ContainsFunc(config.Capture, func(s capture.Spec) bool { return strings.EqualFold(s.Table, table.Name) })
+			isConfigured = slices.ContainsFunc(config.Capture, func(s capture.Spec) bool {
+				return strings.EqualFold(s.Table, table.Name)
+			})
 		}
 		if isConfigured {
-			return "", 0, fmt.Errorf("table %s is still captured, and would lose changes without its copy; take it out of capture and restart outlog first", table.Name)
+			return "", 0, fmt.Errorf("table %s is still captured, and would lose changes without its copy; "+
+				"take it out of capture and restart outlog first", table.Name)
 		}
 
-		message := fmt.Sprintf("deleted the copy of %s; if the table is captured again, it begins with a first scan", table.Name)
+		message := fmt.Sprintf("deleted the copy of %s; if the table is captured again, it begins with a first scan",
+			table.Name)
 		return message, table.Rows, capturestate.Remove(ctx, db, table.Name)
 	}
 	return c.apply(ctx, out, remove)

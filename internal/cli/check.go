@@ -127,7 +127,8 @@ func printCheckedTargets(t io.Writer, r check.Report) {
 		if len(target.Types) > 0 {
 			types = strings.Join(target.Types, ", ")
 		}
-		fmt.Fprintf(t, "to\t%s\t%s, %s\n", human.Printable(target.Name), human.Printable(target.To), human.Printable(types))
+		fmt.Fprintf(t, "to\t%s\t%s, %s\n",
+			human.Printable(target.Name), human.Printable(target.To), human.Printable(types))
 		fmt.Fprintf(t, "\t\t%s\n", target.Begins)
 		if target.When != nil {
 			fmt.Fprintf(t, "\t\t%s\n", dryRunText(*target.When))
@@ -147,10 +148,12 @@ func printCheckedTargets(t io.Writer, r check.Report) {
 
 	for _, name := range r.TakenOut {
 		if r.File == "" {
-			fmt.Fprintf(t, "\t%s\tis a target of an earlier start, but not of these settings; if it is in a configuration file, add --file\n", human.Printable(name))
+			fmt.Fprintf(t, "\t%s\tis a target of an earlier start, but not of these settings; "+
+				"if it is in a configuration file, add --file\n", human.Printable(name))
 			continue
 		}
-		fmt.Fprintf(t, "\t%s\tis no longer in the file, but events are still kept for it; `outlog targets remove %s` releases them\n", human.Printable(name), human.ShellQuote(name))
+		fmt.Fprintf(t, "\t%s\tis no longer in the file, but events are still kept for it; "+
+			"`outlog targets remove %s` releases them\n", human.Printable(name), human.ShellQuote(name))
 	}
 }
 
@@ -160,7 +163,8 @@ func dryRunText(result jq.DryRunResult) string {
 		return "`when` was not tried on any event; `outlog send-test NAME --payload JSON` tries it on one"
 	}
 
-	text := fmt.Sprintf("`when` passes %s of %s", human.Number(result.Passed), human.Count(result.Tried, "recent event", "recent events"))
+	text := fmt.Sprintf("`when` passes %s of %s",
+		human.Number(result.Passed), human.Count(result.Tried, "recent event", "recent events"))
 	if result.Failed > 0 {
 		text += fmt.Sprintf(", and fails for %s, whose delivery would be dead", human.Number(result.Failed))
 	}

@@ -104,7 +104,8 @@ func (c *clearCmd) Run(ctx context.Context, out output) error {
 }
 
 func (c *clearCmd) printLoss(w io.Writer, loss admin.Loss) {
-	fmt.Fprintf(w, "The log in %s has %s. Deleting it loses:\n", human.Printable(c.log().Folder()), human.Count(loss.Events, "event", "events"))
+	fmt.Fprintf(w, "The log in %s has %s. Deleting it loses:\n",
+		human.Printable(c.log().Folder()), human.Count(loss.Events, "event", "events"))
 	printUndelivered := func(n int64, suffix string) {
 		fmt.Fprintf(w, "  %s %s\n", human.Count(n, "undelivered event", "undelivered events"), suffix)
 	}
@@ -122,10 +123,12 @@ func (c *clearCmd) printLoss(w io.Writer, loss admin.Loss) {
 		fmt.Fprintf(w, "  %s\n", human.Count(loss.InvalidRows, "invalid row", "invalid rows"))
 	}
 	if loss.Copies > 0 {
-		fmt.Fprintf(w, "  the held deletions and the unread changes of %s\n", human.Count(loss.Copies, "captured table", "captured tables"))
+		fmt.Fprintf(w, "  the held deletions and the unread changes of %s\n",
+			human.Count(loss.Copies, "captured table", "captured tables"))
 	}
 
-	fmt.Fprintln(w, "Rows that are still in an outbox table are imported and delivered again at the next start; with more than 100, that start asks where to begin.")
+	fmt.Fprintln(w, "Rows that are still in an outbox table are imported and delivered again at the next start; "+
+		"with more than 100, that start asks where to begin.")
 }
 
 // promptYesNo asks a question, and reports whether a person at a terminal has answered yes.

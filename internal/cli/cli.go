@@ -143,12 +143,13 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	parser, command, err := parse(ctx, args, func(grammar any) *kong.Kong {
 		return newParser(ctx, grammar, out, exit, kong.Help(helpPrinter(showAll)))
 	})
-	switch {
-	case errors.Is(err, syscall.EPIPE): // The help was piped into a program such as head.
-		return exitFailed
-	case err != nil && isNagiosCheck(args):
-		return reportNagiosUnknown(out.Out, errorLine(ctx, err))
-	case err != nil:
+	if err != nil {
+		switch {
+		case errors.Is(err, syscall.EPIPE): // The help was piped into a program such as head.
+			return exitFailed
+		case isNagiosCheck(args):
+			return reportNagiosUnknown(out.Out, errorLine(ctx, err))
+		}
 		return reportUsageError(parser, err, len(args) == 0, out)
 	}
 
@@ -167,6 +168,7 @@ func run(ctx context.Context, args []string, out output) (status int) {
 
 	command.Bind(output{Out: out.Out, Err: stderr})
 	err = runCommand(ctx, command, stderr)
+
 	if status, ok := errors.AsType[exitError](err); ok {
 		return int(status)
 	}

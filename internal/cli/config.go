@@ -42,7 +42,8 @@ func (c *configCmd) Run(out output) error {
 		fmt.Fprintf(out.Err, "outlog: warning: %s\n", human.Printable(strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
 	if config.Service() == settings.Serve && !locate.IsLog(config.Dir) {
-		fmt.Fprintln(out.Err, "outlog: no outlog.yaml and no log was found, so these are the settings of the example, `outlog serve`; --file names a configuration")
+		fmt.Fprintln(out.Err, "outlog: no outlog.yaml and no log was found, "+
+			"so these are the settings of the example, `outlog serve`; --file names a configuration")
 	}
 
 	list := config.Settings()

@@ -45,7 +45,9 @@ func (c *discardCmd) Run(ctx context.Context, out output) error {
 }
 
 // run discards the selected deliveries, unless check returns an error for the selection.
-func (c *discardCmd) run(ctx context.Context, out output, check func(context.Context, *store.DB, admin.Selector) error) error {
+func (c *discardCmd) run(
+	ctx context.Context, out output, check func(context.Context, *store.DB, admin.Selector) error,
+) error {
 	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
@@ -85,7 +87,8 @@ func (c *discardCmd) run(ctx context.Context, out output, check func(context.Con
 func warnIfStillRelayed(ctx context.Context, db *store.DB, out output, s admin.Selector) {
 	warning, err := admin.UnreachedWarning(ctx, db, s)
 	if err != nil {
-		warning = fmt.Sprintf("cannot tell whether the stream or headquarters will still get a delayed event: %v; repeat this command", err)
+		warning = fmt.Sprintf("cannot tell whether the stream or headquarters will still get a delayed event: %v; "+
+			"repeat this command", err)
 	}
 	if warning != "" {
 		fmt.Fprintln(out.Err, "outlog:", human.Printable(warning))

@@ -60,13 +60,15 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 func (d doctorDocument) print(w io.Writer) error {
 	t := newTable(w)
 	fmt.Fprintf(t, "guarantee\t%s\n", d.Guarantee)
-	fmt.Fprintf(t, "version\toutlog %s, SQLite %s, nats-server %s\n", d.Versions.Version, d.Versions.SQLite, d.Versions.NATSServer)
+	fmt.Fprintf(t, "version\toutlog %s, SQLite %s, nats-server %s\n",
+		d.Versions.Version, d.Versions.SQLite, d.Versions.NATSServer)
 	fmt.Fprintf(t, "file system\t%s\n", doctor.PlacesText(d.Places))
 	fmt.Fprintf(t, "disk\t%s\n", doctor.ForecastText(d.Forecast))
 
 	for _, f := range d.Findings {
 		text := d.Words.Finding(f)
-		fmt.Fprintf(t, "\n%s\t%s\n\t%s\n\tsee docs/reference/troubleshooting.md: %s\n", health.LevelLabel(f.Level()), human.Printable(text), f.Advice, d.Words.Term(f.Symptom))
+		fmt.Fprintf(t, "\n%s\t%s\n\t%s\n\tsee docs/reference/troubleshooting.md: %s\n",
+			health.LevelLabel(f.Level()), human.Printable(text), f.Advice, d.Words.Term(f.Symptom))
 	}
 	if len(d.Findings) == 0 {
 		fmt.Fprint(t, "\nhealthy\tnothing to do\n")

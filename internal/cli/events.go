@@ -282,7 +282,8 @@ func (c *eventsCmd) newPrinter(w io.Writer) func(*outbox.Record) error {
 
 	w = terminal.Truncate(w)
 	printLine := func(cells ...any) error {
-		_, err := fmt.Fprintln(w, strings.TrimRight(fmt.Sprintf("%-8v  %-20v  %-14v  %-7v  %-32v  %-26v  %v", cells...), " "))
+		line := fmt.Sprintf("%-8v  %-20v  %-14v  %-7v  %-32v  %-26v  %v", cells...)
+		_, err := fmt.Fprintln(w, strings.TrimRight(line, " "))
 		return err
 	}
 

@@ -44,7 +44,8 @@ func (c *explainCmd) Run(ctx context.Context, out output, config *runner.Config)
 		return errors.New(heldRowText)
 	}
 	if errors.Is(err, outbox.ErrNotFound) && admin.CheckKnown(ctx, private.Reader(db), c.Query) == nil {
-		return fmt.Errorf("%s is a target, not an event; `outlog deliveries --target %s` lists its failed events", human.Printable(c.Query), human.ShellQuote(c.Query))
+		return fmt.Errorf("%s is a target, not an event; `outlog deliveries --target %s` lists its failed events",
+			human.Printable(c.Query), human.ShellQuote(c.Query))
 	}
 	if heldRowText != "" {
 		fmt.Fprintln(out.Err, "outlog:", withDirFlag(heldRowText, c.Dir))
@@ -54,7 +55,8 @@ func (c *explainCmd) Run(ctx context.Context, out output, config *runner.Config)
 	}
 
 	for _, a := range truncatedAggregates {
-		defer out.note(c.Dir, fmt.Sprintf("these are the newest %d events, and any older one that blocks them; `%s` lists all", admin.MaxEvents, admin.ListCommand(a)))
+		defer out.note(c.Dir, fmt.Sprintf("these are the newest %d events, and any older one that blocks them; "+
+			"`%s` lists all", admin.MaxEvents, admin.ListCommand(a)))
 	}
 	if !c.JSON {
 		positionErr := c.noteAmbiguousPosition(ctx, db, list, out.Err)
@@ -68,7 +70,9 @@ func (c *explainCmd) Run(ctx context.Context, out output, config *runner.Config)
 	if err != nil {
 		return err
 	}
-	return writeList(out.Out, c.JSON, list, func(w io.Writer, list []admin.Explanation) error { return c.print(w, list, prog.Words, config) })
+	return writeList(out.Out, c.JSON, list, func(w io.Writer, list []admin.Explanation) error {
+		return c.print(w, list, prog.Words, config)
+	})
 }
 
 // describeHeldRow describes an application's row that matches the argument, but was not
@@ -78,7 +82,8 @@ func (c *explainCmd) describeHeldRow(ctx context.Context, db *store.DB, config *
 	if !found {
 		return "", err
 	}
-	return fmt.Sprintf("row %d of %s is not in the log, it is %s: %s; see `outlog intake list`", row.Number, human.Printable(redactText(config, row.Source)), row.State, human.Printable(row.Reason)), err
+	return fmt.Sprintf("row %d of %s is not in the log, it is %s: %s; see `outlog intake list`",
+		row.Number, human.Printable(redactText(config, row.Source)), row.State, human.Printable(row.Reason)), err
 }
 
 // noteAmbiguousID prints a note if the argument is also the id of an event that is not shown.
@@ -86,14 +91,17 @@ func (c *explainCmd) describeHeldRow(ctx context.Context, db *store.DB, config *
 func (c *explainCmd) noteAmbiguousID(ctx context.Context, db *store.DB, list []admin.Explanation, w io.Writer) error {
 	ids, err := admin.EventIDs(ctx, db, c.Query)
 	if len(ids) == 1 && !slices.ContainsFunc(list, func(x admin.Explanation) bool { return x.EventID == ids[0] }) {
-		fmt.Fprintf(w, "outlog: %s is also an id of the event %s, which retry, discard and resend would choose\n", human.Printable(c.Query), ids[0])
+		fmt.Fprintf(w, "outlog: %s is also an id of the event %s, which retry, discard and resend would choose\n",
+			human.Printable(c.Query), ids[0])
 	}
 	return err
 }
 
 // noteAmbiguousPosition prints a note if a numeric argument was understood as an id, although
 // it is also the position of another event.
-func (c *explainCmd) noteAmbiguousPosition(ctx context.Context, db *store.DB, list []admin.Explanation, w io.Writer) error {
+func (c *explainCmd) noteAmbiguousPosition(
+	ctx context.Context, db *store.DB, list []admin.Explanation, w io.Writer,
+) error {
 	position, err := strconv.ParseInt(c.Query, 10, 64)
 	if err != nil {
 		return nil // The argument is not a number.
@@ -111,7 +119,8 @@ func (c *explainCmd) noteAmbiguousPosition(ctx context.Context, db *store.DB, li
 		return err
 	}
 
-	note := fmt.Sprintf("outlog: the event at position %d is a different event; `outlog explain %s` shows it", position, human.ShellQuote(r.EventID))
+	note := fmt.Sprintf("outlog: the event at position %d is a different event; `outlog explain %s` shows it",
+		position, human.ShellQuote(r.EventID))
 	_, err = fmt.Fprintln(w, withDirFlag(note, c.Dir))
 	return err
 }
@@ -130,7 +139,9 @@ func (c *explainCmd) print(w io.Writer, list []admin.Explanation, words program.
 
 // printExplanation prints one event, and its state at each relay and consumer. config may be
 // nil.
-func printExplanation(w io.Writer, event *admin.Explanation, dir string, words program.Words, config *runner.Config) error {
+func printExplanation(
+	w io.Writer, event *admin.Explanation, dir string, words program.Words, config *runner.Config,
+) error {
 	t := newTable(w)
 	printEvent(t, &event.Event)
 	if event.TraceID != "" {
@@ -142,7 +153,8 @@ func printExplanation(w io.Writer, event *admin.Explanation, dir string, words p
 	printLinks(t, "caused by", event.Causes)
 
 	if occurredAt, hasOwnTime := event.Began(); hasOwnTime {
-		fmt.Fprintf(t, "occurred\t%s\nimported\t%s%s\n", formatTimeMillis(occurredAt), formatTimeMillis(event.CreatedAt), latencySuffix(event, event.CreatedAt))
+		fmt.Fprintf(t, "occurred\t%s\nimported\t%s%s\n",
+			formatTimeMillis(occurredAt), formatTimeMillis(event.CreatedAt), latencySuffix(event, event.CreatedAt))
 	} else {
 		fmt.Fprintf(t, "%s\t%s\n", words.Stored, formatTimeMillis(event.CreatedAt))
 	}
@@ -259,6 +271,7 @@ func printDeliveryState(t io.Writer, name, state string, failures *admin.Trouble
 
 func printLinks(t io.Writer, label string, links []admin.Link) {
 	for _, l := range links {
-		fmt.Fprintf(t, "%s\t%s %s of %s\n", label, human.Printable(l.EventID), human.Printable(l.Type), formatAggregate(l.AggregateType, l.AggregateID))
+		fmt.Fprintf(t, "%s\t%s %s of %s\n",
+			label, human.Printable(l.EventID), human.Printable(l.Type), formatAggregate(l.AggregateType, l.AggregateID))
 	}
 }

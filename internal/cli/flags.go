@@ -63,7 +63,8 @@ type configFile struct {
 func addSettingFlags(app *kong.Application) {
 	for _, leaf := range app.Leaves(false) {
 		if worksOnDir(leaf) && findFlag(leaf, "file") == nil {
-			leaf.Flags = append(leaf.Flags, newFlag("file", "FILE", "Use the data directory and the settings of this configuration file.", false, nil))
+			const help = "Use the data directory and the settings of this configuration file."
+			leaf.Flags = append(leaf.Flags, newFlag("file", "FILE", help, false, nil))
 		}
 
 		command, ok := leaf.Target.Addr().Interface().(settingsCommand)

@@ -12,8 +12,11 @@ import (
 )
 
 // mainCommands are those that `outlog --help` lists. With them it fills a screen of 24 lines.
-var mainCommands = []string{"init", "check", "run", "reload", "send-test", "status", "targets", "deliveries", "explain", "doctor",
-	"retry", "discard", "resend", "pause", "resume"}
+var mainCommands = []string{
+	"init", "check", "run", "reload", "send-test",
+	"status", "targets", "deliveries", "explain", "doctor",
+	"retry", "discard", "resend", "pause", "resume",
+}
 
 // mainSettings are the settings that a command's help shows as flags. It accepts the others too.
 var mainSettings = map[string][]string{
@@ -44,7 +47,8 @@ func helpPrinter(showAll bool) kong.HelpPrinter {
 			return err
 		}
 		if hidden > 0 {
-			_, err = fmt.Fprintf(parsed.Stdout, "\n\"outlog help %s --all\" also lists the flags of %d more settings.\n", command.Name, hidden)
+			_, err = fmt.Fprintf(parsed.Stdout,
+				"\n\"outlog help %s --all\" also lists the flags of %d more settings.\n", command.Name, hidden)
 		}
 		return err
 	}

@@ -53,7 +53,8 @@ func printHistory(w io.Writer, list []health.HistoryEntry) error {
 	for _, entry := range list {
 		entry.Kind = displayAction(entry.Kind)
 		if entry.Kind == "trouble" || entry.Kind == "recovered" {
-			// Entries from earlier releases have no incident, but their detail begins with the component.
+			// An entry from an earlier release has no incident, but its detail begins with the
+			// component.
 			part, _, _ := strings.Cut(entry.Detail, ": ")
 			if entry.Incident != nil {
 				part = entry.Incident.Component

@@ -84,5 +84,8 @@ func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
 		return err
 	}
 	d := identityDocument{id, "OUTLOG_" + id}
-	return c.writef(out.Out, d, "log %s now has the stream %s, which the next start creates; on the original's NATS server, start the service with a subject prefix of its own (`outlog run --nats-subject PREFIX`), and change or remove nats.name, which would select the original's stream\n", d.LogID, d.Stream)
+	return c.writef(out.Out, d, "log %s now has the stream %s, which the next start creates; "+
+		"on the original's NATS server, "+
+		"start the service with a subject prefix of its own (`outlog run --nats-subject PREFIX`), "+
+		"and change or remove nats.name, which would select the original's stream\n", d.LogID, d.Stream)
 }

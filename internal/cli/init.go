@@ -43,14 +43,19 @@ func (c *initCmd) Run(ctx context.Context, out output) error {
 		tableErr, isUnusable := errors.AsType[*appfile.TableError](err)
 		switch {
 		case isUnusable && c.For == "sql": // The usual migration would fail, because its table name is taken.
-			advice = fmt.Sprintf("The table outbox in %s %s. So this migration creates the table %s. Set `table: %[3]s` and `remove_rows: true` in outlog.yaml, "+
-				"and insert into it directly or with a trigger on your table (docs/reference/table.md, \"An existing table\").", c.DB, tableErr.Problem, fallbackTableName)
+			advice = fmt.Sprintf("The table outbox in %s %s. So this migration creates the table %s. "+
+				"Set `table: %[3]s` and `remove_rows: true` in outlog.yaml, "+
+				"and insert into it directly or with a trigger on your table "+
+				"(docs/reference/table.md, \"An existing table\").", c.DB, tableErr.Problem, fallbackTableName)
 		case isUnusable:
-			advice = fmt.Sprintf("The table outbox in %s %s. Give the table in this migration another name, and set `table: NAME` and `remove_rows: true` in outlog.yaml.", c.DB, tableErr.Problem)
+			advice = fmt.Sprintf("The table outbox in %s %s. "+
+				"Give the table in this migration another name, "+
+				"and set `table: NAME` and `remove_rows: true` in outlog.yaml.", c.DB, tableErr.Problem)
 		case err != nil:
 			return err
 		case hasTable:
-			fmt.Fprintf(out.Err, "%s has an outbox table already; `outlog run --db %s` reads it\n", c.DB, human.ShellQuote(c.DB))
+			fmt.Fprintf(out.Err, "%s has an outbox table already; `outlog run --db %s` reads it\n",
+				c.DB, human.ShellQuote(c.DB))
 			return nil
 		}
 	}

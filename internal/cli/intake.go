@@ -82,7 +82,9 @@ type intakeRedriveCmd struct {
 }
 
 func (c *intakeRedriveCmd) Run(ctx context.Context, out output) error {
-	return c.updateHeldRows(ctx, out, c.jsonFlag, c.EventID, "redriven", func(db *store.DB) (int64, error) { return intake.Redrive(withCurrentUser(ctx), db, c.EventID) })
+	return c.updateHeldRows(ctx, out, c.jsonFlag, c.EventID, "redriven", func(db *store.DB) (int64, error) {
+		return intake.Redrive(withCurrentUser(ctx), db, c.EventID)
+	})
 }
 
 type intakeDiscardCmd struct {
@@ -100,7 +102,9 @@ func (c *intakeDiscardCmd) Run(ctx context.Context, out output) error {
 
 // updateHeldRows runs an update that marks held rows for a redrive or a discard, and prints
 // their number. The running service then acts on the marks.
-func (d dataDir) updateHeldRows(ctx context.Context, out output, f jsonFlag, eventID, verb string, update func(*store.DB) (int64, error)) error {
+func (d dataDir) updateHeldRows(
+	ctx context.Context, out output, f jsonFlag, eventID, verb string, update func(*store.DB) (int64, error),
+) error {
 	db, err := d.log().OpenWriter(ctx)
 	if err != nil {
 		return err

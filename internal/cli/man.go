@@ -36,7 +36,8 @@ func (c *manCmd) Run(ctx context.Context, out output) error {
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(f, ".TH %s 1 \"\" \"outlog %s\"\n", escapeRoff(strings.ToUpper(name)), escapeRoff(readVersions().Version))
+		fmt.Fprintf(f, ".TH %s 1 \"\" \"outlog %s\"\n",
+			escapeRoff(strings.ToUpper(name)), escapeRoff(readVersions().Version))
 		write(f)
 		if err := errors.Join(f.Sync(), f.Close()); err != nil {
 			return err
@@ -61,8 +62,10 @@ func writeManOverview(w io.Writer, app *kong.Application) {
 
 func writeManPage(w io.Writer, leaf *kong.Node) {
 	command := commandName(leaf)
-	fmt.Fprintf(w, ".SH NAME\noutlog\\-%s \\- %s\n", escapeRoff(strings.ReplaceAll(command, " ", "-")), escapeRoff(strings.TrimSuffix(leaf.Help, ".")))
-	fmt.Fprintf(w, ".SH SYNOPSIS\n%s\n.SH OPTIONS\n", escapeRoff("outlog "+command+strings.TrimPrefix(leaf.Summary(), leaf.Path())))
+	fmt.Fprintf(w, ".SH NAME\noutlog\\-%s \\- %s\n",
+		escapeRoff(strings.ReplaceAll(command, " ", "-")), escapeRoff(strings.TrimSuffix(leaf.Help, ".")))
+	fmt.Fprintf(w, ".SH SYNOPSIS\n%s\n.SH OPTIONS\n",
+		escapeRoff("outlog "+command+strings.TrimPrefix(leaf.Summary(), leaf.Path())))
 
 	for _, p := range leaf.Positional {
 		fmt.Fprintf(w, ".TP\n.I %s\n%s\n", escapeRoff(p.Summary()), escapeRoff(p.Help))

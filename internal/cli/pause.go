@@ -66,7 +66,8 @@ func (c *resumeCmd) Run(ctx context.Context, out output) error {
 	saveRecoveryPreconditions(ctx, db, out)
 
 	if hasDeadEvents(ctx, db, c.Name) {
-		defer out.note(c.Dir, fmt.Sprintf("%s has dead events, which a resume does not send; `outlog retry --target %s` does", human.Printable(c.Name), human.ShellQuote(c.Name)))
+		defer out.note(c.Dir, fmt.Sprintf("%s has dead events, which a resume does not send; "+
+			"`outlog retry --target %s` does", human.Printable(c.Name), human.ShellQuote(c.Name)))
 	}
 
 	result := "was not paused"
@@ -100,6 +101,7 @@ func saveRecoveryPreconditions(ctx context.Context, db *store.DB, out output) {
 		return
 	}
 	if !serviceclient.Running(db.Path()) {
-		fmt.Fprintln(out.Err, "warning: `on_damage: recover` will not know of this change before the next start:", human.Printable(err.Error()))
+		fmt.Fprintln(out.Err, "warning: `on_damage: recover` will not know of this change before the next start:",
+			human.Printable(err.Error()))
 	}
 }

@@ -63,7 +63,8 @@ func (c *pruneCmd) Run(ctx context.Context, out output, config *runner.Config) e
 	if c.NoArchive {
 		c.Archive = ""
 	} else if c.Archive == "" && !c.DryRun && serviceArchives {
-		return errors.New("the service archives events before it deletes them, but this command cannot find the archive's directory; name it with --archive, or use --no-archive")
+		return errors.New("the service archives events before it deletes them, " +
+			"but this command cannot find the archive's directory; name it with --archive, or use --no-archive")
 	}
 	c.needsArchive = !c.NoArchive && (c.Archive != "" || serviceArchives)
 
@@ -76,7 +77,8 @@ func (c *pruneCmd) Run(ctx context.Context, out output, config *runner.Config) e
 	if !wasReleased {
 		return errors.Join(err, releaseErr)
 	}
-	fmt.Fprintln(out.Err, "outlog: the disk is full: the reserve file was deleted to free space for pruning; the service creates it again when there is space")
+	fmt.Fprintln(out.Err, "outlog: the disk is full: the reserve file was deleted to free space for pruning; "+
+		"the service creates it again when there is space")
 	return c.prune(ctx, out)
 }
 
@@ -114,7 +116,8 @@ func (c *pruneCmd) prune(ctx context.Context, out output) error {
 	bar.Finish()
 	if err != nil {
 		if result.Events > 0 {
-			return fmt.Errorf("%w; it has pruned %s through position %d, and the same command continues from there", err, human.Count(result.Events, "event", "events"), result.Through)
+			return fmt.Errorf("%w; it has pruned %s through position %d, and the same command continues from there",
+				err, human.Count(result.Events, "event", "events"), result.Through)
 		}
 		return err
 	}
@@ -137,20 +140,24 @@ func (c *pruneCmd) prune(ctx context.Context, out output) error {
 	return printPruned(out.Out, result, space, status, c.Dir, prog)
 }
 
-func printPruned(w io.Writer, result retention.Result, space store.Space, status admin.Status, dir string, prog program.Program) error {
+func printPruned(
+	w io.Writer, result retention.Result, space store.Space, status admin.Status, dir string, prog program.Program,
+) error {
 	t := newTable(w)
 	label := "pruned"
 	if result.DryRun {
 		label = "would be pruned"
 	}
-	fmt.Fprintf(t, "%s\t%s through position %d, %s of payloads and headers\n", label, human.Count(result.Events, "event", "events"), result.Through, human.Size(result.Bytes))
+	fmt.Fprintf(t, "%s\t%s through position %d, %s of payloads and headers\n",
+		label, human.Count(result.Events, "event", "events"), result.Through, human.Size(result.Bytes))
 
 	for _, f := range result.Files {
 		fmt.Fprintf(t, "archived\t%s\n", f)
 	}
 	if result.Kept > 0 {
 		count := human.Count(result.Kept, "event that is undelivered or follows", "events that are undelivered or follow")
-		fmt.Fprintf(t, "kept\t%s\n", withDirFlag(count+" an undelivered one; `outlog deliveries` lists the failed ones", dir))
+		fmt.Fprintf(t, "kept\t%s\n",
+			withDirFlag(count+" an undelivered one; `outlog deliveries` lists the failed ones", dir))
 	}
 	for _, h := range result.Holders {
 		fmt.Fprintf(t, "held\t%s\n", pruneBlockerTextWithStatus(h, status, dir, prog))
@@ -164,7 +171,9 @@ func printPruned(w io.Writer, result retention.Result, space store.Space, status
 // pruneBlockerTextWithStatus is like pruneBlockerText, but fits its advice to the state of a
 // consumer. It does not advise removing a consumer that is paused or still catching up.
 func pruneBlockerTextWithStatus(blocker outbox.Holder, status admin.Status, dir string, prog program.Program) string {
-	i := slices.IndexFunc(status.Consumers, func(c health.Consumer) bool { return blocker.Kind == "consumer" && c.Name == blocker.Name })
+	i := slices.IndexFunc(status.Consumers, func(c health.Consumer) bool {
+		return blocker.Kind == "consumer" && c.Name == blocker.Name
+	})
 	if i < 0 {
 		return pruneBlockerText(blocker, dir, prog)
 	}

@@ -51,17 +51,18 @@ func (c *recoverCmd) Run(ctx context.Context, out output, config *runner.Config)
 	if err != nil {
 		return err
 	}
-	if damageErr == nil && c.Force {
-		damageErr = errors.New("it passes the checks, but --force was given")
-	}
 	if damageErr == nil {
-		return c.keepIntactLog(ctx, out, config)
+		if !c.Force {
+			return c.keepIntactLog(ctx, out, config)
+		}
+		damageErr = errors.New("it passes the checks, but --force was given")
 	}
 
 	damageText := strings.Join(strings.Fields(damageErr.Error()), " ")
 	preconditions := runner.ReadStakes(database)
 	if otherData := c.describeOtherDataIfDamaged(ctx, config, preconditions); otherData != "" {
-		return fmt.Errorf("%s is damaged (%s), but it %s; keep a copy of it, and restore a backup: docs/reference/backup.md", database, damageText, otherData)
+		return fmt.Errorf("%s is damaged (%s), but it %s; "+
+			"keep a copy of it, and restore a backup: docs/reference/backup.md", database, damageText, otherData)
 	}
 	if err := c.checkLockAvailable(); err != nil {
 		return adviseIfLocked(err, "its log is damaged, so stop it, and run this command again")
@@ -93,7 +94,8 @@ func (c *recoverCmd) Run(ctx context.Context, out output, config *runner.Config)
 
 	oldLogPath = redactText(config, oldLogPath)
 	document := recoveredDocument{Damage: damageText, OldLog: oldLogPath, From: c.From}
-	return c.writef(out.Out, document, "The damaged log is now %s, and the signing secrets are kept.\n%s\n", human.Printable(oldLogPath), nextStartAdvice)
+	return c.writef(out.Out, document, "The damaged log is now %s, and the signing secrets are kept.\n%s\n",
+		human.Printable(oldLogPath), nextStartAdvice)
 }
 
 const nextStartAdvice = "If outlog is waiting, it continues by itself. Otherwise start it as usual; it needs no --from."
@@ -128,7 +130,8 @@ func (c *recoverCmd) updatePendingRecovery(ctx context.Context, out output, conf
 			return err
 		}
 	}
-	return c.writef(out.Out, recoveredDocument{From: c.From}, "The damaged log is set aside already.\n%s\n", nextStartAdvice)
+	return c.writef(out.Out, recoveredDocument{From: c.From}, "The damaged log is set aside already.\n%s\n",
+		nextStartAdvice)
 }
 
 // keepIntactLog removes the damage marker of a log that has passed the checks, and stores
@@ -162,7 +165,8 @@ func (c *recoverCmd) keepIntactLog(ctx context.Context, out output, config *runn
 	if c.From == intake.Now {
 		effect = "the rows from before the application's start are skipped"
 	}
-	return c.writef(out.Out, recoveredDocument{From: c.From}, intactText+"If there are outbox tables that it has not read before, %s.\n%s\n", effect, nextStartAdvice)
+	return c.writef(out.Out, recoveredDocument{From: c.From}, intactText+
+		"If there are outbox tables that it has not read before, %s.\n%s\n", effect, nextStartAdvice)
 }
 
 // checkLockAvailable returns a *platform.OwnedError if a running service owns the log and
@@ -242,7 +246,9 @@ func (c *recoverCmd) findDamage(ctx context.Context, out output) (damageErr, err
 // describeOtherDataIfDamaged is like describeOtherData, but the log may be unreadable. So it
 // also consults the settings and the files next to the log. config and preconditions may be
 // nil.
-func (c *recoverCmd) describeOtherDataIfDamaged(ctx context.Context, config *runner.Config, preconditions *runner.Stakes) string {
+func (c *recoverCmd) describeOtherDataIfDamaged(
+	ctx context.Context, config *runner.Config, preconditions *runner.Stakes,
+) string {
 	dir := c.folder()
 	otherData, err := c.describeOtherData(ctx)
 	if otherData != "" {
@@ -265,9 +271,12 @@ func (c *recoverCmd) describeOtherDataIfDamaged(ctx context.Context, config *run
 
 // printRedeliveries prints which rows a new log will deliver, possibly for the second time.
 // config and preconditions may be nil.
-func (c *recoverCmd) printRedeliveries(ctx context.Context, w io.Writer, config *runner.Config, preconditions *runner.Stakes) {
+func (c *recoverCmd) printRedeliveries(
+	ctx context.Context, w io.Writer, config *runner.Config, preconditions *runner.Stakes,
+) {
 	if c.From == intake.Now {
-		fmt.Fprintln(w, "With --from now, a new log SKIPS the rows from before the application's start, including the undelivered ones.")
+		fmt.Fprintln(w, "With --from now, a new log SKIPS the rows from before the application's start, "+
+			"including the undelivered ones.")
 		return
 	}
 
@@ -277,7 +286,8 @@ func (c *recoverCmd) printRedeliveries(ctx context.Context, w io.Writer, config 
 	}
 	fmt.Fprintln(w, "  including rows that were already delivered or discarded, but are not deleted yet")
 	if preconditions == nil || preconditions.Kept {
-		fmt.Fprintln(w, "  ALL delivered rows of a table that keeps them; delete those first if the receivers must not get them again")
+		fmt.Fprintln(w, "  ALL delivered rows of a table that keeps them; "+
+			"delete those first if the receivers must not get them again")
 	}
 	if preconditions == nil || preconditions.Skipped {
 		fmt.Fprintln(w, "  the rows that --from now has SKIPPED; delete those first if the receivers must not get them")
@@ -309,7 +319,8 @@ func printRecoveryLosses(w io.Writer, config *runner.Config, preconditions *runn
 	fmt.Fprintln(w, "Only the old file has:")
 	fmt.Fprintln(w, "  posted events, and others without a row; those that are undelivered will not be sent")
 	if config == nil || len(config.Capture) > 0 {
-		fmt.Fprintln(w, "  the undelivered and the unread changes of captured tables; `outlog capture resend TABLE` then sends the present rows, but no deletions")
+		fmt.Fprintln(w, "  the undelivered and the unread changes of captured tables; "+
+			"`outlog capture resend TABLE` then sends the present rows, but no deletions")
 	}
 
 	if preconditions == nil {

@@ -28,7 +28,8 @@ func (c *reloadCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	if !prog.HasTargets {
-		return fmt.Errorf("the log in %s does not belong to `outlog run`, so it has no configuration to reload; restart its program instead", c.log().Folder())
+		return fmt.Errorf("the log in %s does not belong to `outlog run`, so it has no configuration to reload; "+
+			"restart its program instead", c.log().Folder())
 	}
 
 	result, err := serviceclient.RequestReload(ctx, c.log().Folder())

@@ -34,7 +34,8 @@ func (c *resendCmd) Validate() error {
 	case !selectsEvent && !selectsPeriod:
 		return errors.New("give --target NAME, and either the id of one event or a period with --since")
 	case !until.IsZero() && until.Before(since):
-		return errors.New("--until is earlier than --since; for the time from two hours ago to one hour ago, write --since 2h --until 1h")
+		return errors.New("--until is earlier than --since; " +
+			"for the time from two hours ago to one hour ago, write --since 2h --until 1h")
 	}
 	return nil
 }
@@ -108,10 +109,12 @@ func (c *resendCmd) resendAggregate(ctx context.Context, db *store.DB, out outpu
 	}
 
 	if n > 0 && hasUnfinished {
-		out.note(c.Dir, "a newer event is not delivered yet, and may arrive before the resent ones; if it must arrive last, resend again after it is delivered")
+		out.note(c.Dir, "a newer event is not delivered yet, and may arrive before the resent ones; "+
+			"if it must arrive last, resend again after it is delivered")
 	}
 	if n == 0 {
-		out.note(c.Dir, "nothing changed: none of its events is delivered to this target; `outlog explain "+human.ShellQuote(c.EventID)+"` shows their states")
+		out.note(c.Dir, "nothing changed: none of its events is delivered to this target; `outlog explain "+
+			human.ShellQuote(c.EventID)+"` shows their states")
 	} else if err := noteIdleTargets(ctx, db, out, c.Dir, c.Target); err != nil {
 		return err
 	}
@@ -125,16 +128,21 @@ func (c *resendCmd) resendPeriod(ctx context.Context, db *store.DB, out output) 
 		return err
 	}
 	if !replay.Shown.Pruned.IsZero() {
-		out.note(c.Dir, "pruning has reached "+formatTime(replay.Shown.Pruned)+", and the events that it has deleted cannot be resent")
+		out.note(c.Dir, "pruning has reached "+formatTime(replay.Shown.Pruned)+
+			", and the events that it has deleted cannot be resent")
 	}
 
 	result := resentDocument{Consumer: c.Target, Selected: replay.Shown.Len(), Skipped: replay.Shown.Skipped}
 	switch {
 	case result.Selected == 0:
-		return c.writef(out.Out, result, "nothing to resend: the log has no event of that period that was delivered to %s\n", c.Target)
+		return c.writef(out.Out, result,
+			"nothing to resend: the log has no event of that period that was delivered to %s\n", c.Target)
 	case !c.Yes && result.Skipped > 0:
-		return c.writef(out.Out, result, "%s and %s since %s would be offered to %s again, and sent if `when` passes them; add --yes to resend them\n",
-			human.Count(int64(result.Selected-result.Skipped), "delivered event", "delivered events"), human.Count(int64(result.Skipped), "skipped event", "skipped events"), formatTime(replay.Since), c.Target)
+		return c.writef(out.Out, result, "%s and %s since %s would be offered to %s again, "+
+			"and sent if `when` passes them; add --yes to resend them\n",
+			human.Count(int64(result.Selected-result.Skipped), "delivered event", "delivered events"),
+			human.Count(int64(result.Skipped), "skipped event", "skipped events"), formatTime(replay.Since),
+			c.Target)
 	case !c.Yes:
 		return c.writef(out.Out, result, "%s since %s would be sent to %s again; add --yes to send them\n",
 			human.Count(int64(result.Selected), "delivered event", "delivered events"), formatTime(replay.Since), c.Target)
@@ -147,7 +155,8 @@ func (c *resendCmd) resendPeriod(ctx context.Context, db *store.DB, out output) 
 		return err
 	}
 	if result.Skipped > 0 {
-		return c.writef(out.Out, result, "%d offered again, of which %d had been skipped; the target's `when`, if it has one, decides again for each\n", result.Resent, result.Skipped)
+		return c.writef(out.Out, result, "%d offered again, of which %d had been skipped; "+
+			"the target's `when`, if it has one, decides again for each\n", result.Resent, result.Skipped)
 	}
 	return c.writef(out.Out, result, "%d resent\n", result.Resent)
 }

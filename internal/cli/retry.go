@@ -39,9 +39,8 @@ func (c *retryCmd) run(ctx context.Context, out output, verb string) error {
 	}
 	defer db.Close()
 
-	n, err := c.apply(ctx, db, out, c.Dir, admin.Dead|admin.Retrying, func(ctx context.Context, s admin.Selector) (int, error) {
-		return c.retry(ctx, db, s)
-	})
+	action := func(ctx context.Context, s admin.Selector) (int, error) { return c.retry(ctx, db, s) }
+	n, err := c.apply(ctx, db, out, c.Dir, admin.Dead|admin.Retrying, action)
 	if err != nil {
 		return err
 	}

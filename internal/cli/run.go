@@ -96,7 +96,9 @@ type restartError struct{ error }
 
 // start runs the service until it stops. If the command line has an application, start runs
 // both until the application exits.
-func (c *runCmd) start(ctx context.Context, config *runner.Config, guard *runner.Guard, reloads chan os.Signal, out output) error {
+func (c *runCmd) start(
+	ctx context.Context, config *runner.Config, guard *runner.Guard, reloads chan os.Signal, out output,
+) error {
 	if args := c.application(); args != nil {
 		if err := child.Find(args[0]); err != nil {
 			return err
@@ -186,14 +188,17 @@ func explainWait(c *runner.Config, err error) string {
 }
 
 // openAndRun opens the log, runs the service or makes one pass, and closes the log.
-func (c *runCmd) openAndRun(ctx context.Context, config *runner.Config, opts runner.Options, env serviceEnv, out output) error {
+func (c *runCmd) openAndRun(
+	ctx context.Context, config *runner.Config, opts runner.Options, env serviceEnv, out output,
+) error {
 	if err := checkMayRun(ctx, config.Dir); err != nil {
 		return err
 	}
 
 	r, err := runner.Open(ctx, config, opts)
 	if c.Once {
-		err = adviseIfLocked(err, "a running service already delivers the events; if it is another `outlog run --once`, try again later")
+		err = adviseIfLocked(err,
+			"a running service already delivers the events; if it is another `outlog run --once`, try again later")
 	}
 	if err != nil {
 		return err

@@ -55,7 +55,9 @@ func printSummary(w io.Writer, s runner.Summary) error {
 		} else if t.Paused != "" {
 			note = "paused: " + t.Paused
 		}
-		fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\t%d\t%s\n", t.Name, t.Finished, health.FormatCount(t.Failing), health.FormatCount(t.Dead), health.FormatCount(t.Waiting), t.Skipped, human.Printable(note))
+		fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\t%d\t%s\n",
+			t.Name, t.Finished, health.FormatCount(t.Failing), health.FormatCount(t.Dead),
+			health.FormatCount(t.Waiting), t.Skipped, human.Printable(note))
 	}
 	if err := table.Flush(); err != nil {
 		return err

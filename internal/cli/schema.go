@@ -83,7 +83,8 @@ func (r schemaReport) print(w io.Writer) error {
 		} else if c.Warning {
 			kind = "WARNING"
 			c.Text += "; the old schema allowed any value in it"
-			verdict = "compatible, unless old events already have a field marked WARNING with a value that the new schema refuses"
+			verdict = "compatible, unless old events already have a field marked WARNING with a value that the new " +
+				"schema refuses"
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\n", kind, human.Printable(cmp.Or(c.Path, "/")), human.Printable(c.Text))
 	}

@@ -45,7 +45,8 @@ func (c *secretCmd) Run(out output) error {
 // service has signed with.
 func warnIfSecretChanged(out output, dir, name string) {
 	if err := runner.CheckSecret(dir, name); err != nil {
-		fmt.Fprintf(out.Err, "outlog: warning: %s, so this command uses a new one; %s\n", human.Printable(err.Error()), runner.SecretAdvice)
+		fmt.Fprintf(out.Err, "outlog: warning: %s, so this command uses a new one; %s\n",
+			human.Printable(err.Error()), runner.SecretAdvice)
 	}
 }
 

@@ -65,10 +65,13 @@ func noteIdleTargets(ctx context.Context, db *store.DB, out output, dir, name st
 		}
 		switch {
 		case c.Paused:
-			note := fmt.Sprintf("outlog: %s is paused, so nothing is sent before `outlog resume %s`", human.Printable(c.Name), human.ShellQuote(c.Name))
+			note := fmt.Sprintf("outlog: %s is paused, so nothing is sent before `outlog resume %s`",
+				human.Printable(c.Name), human.ShellQuote(c.Name))
 			fmt.Fprintln(out.Err, withDirFlag(note, dir))
 		case !c.Running:
-			fmt.Fprintf(out.Err, "outlog: no running service has %s, so nothing is sent until a service starts with that target\n", human.Printable(c.Name))
+			fmt.Fprintf(out.Err,
+				"outlog: no running service has %s, so nothing is sent until a service starts with that target\n",
+				human.Printable(c.Name))
 		}
 	}
 	return err
@@ -102,7 +105,8 @@ type selection struct {
 // Validate refuses a selection that could mean several things.
 func (s *selection) Validate() error {
 	if s.selector().Check() != nil {
-		return errors.New("give an event's id, --target NAME, --tenant NAME, --fingerprint HEX or --all; only --target and --tenant can be combined with the others")
+		return errors.New("give an event's id, --target NAME, --tenant NAME, --fingerprint HEX or --all; " +
+			"only --target and --tenant can be combined with the others")
 	}
 	return nil
 }
@@ -158,12 +162,14 @@ func (s *selection) apply(
 	isNotFound := errors.Is(err, admin.ErrNotFound)
 	switch {
 	case isNotFound && admin.CheckKnown(ctx, private.Reader(db), argument) == nil:
-		return 0, fmt.Errorf("%s is a target, not an event; write --target %s", human.Printable(argument), human.ShellQuote(argument))
+		return 0, fmt.Errorf("%s is a target, not an event; write --target %s",
+			human.Printable(argument), human.ShellQuote(argument))
 	case isNotFound && strings.Contains(argument, "/"):
 		return 0, errNoAggregate(argument)
 	case err != nil:
 		if n > 0 {
-			out.note(dir, "the command has changed "+human.Count(int64(n), "event", "events")+" so far; repeat it for the others")
+			out.note(dir, "the command has changed "+human.Count(int64(n), "event", "events")+
+				" so far; repeat it for the others")
 		}
 		return n, err
 	case n > 0:
@@ -199,5 +205,6 @@ func checkDeadAtOtherTargets(ctx context.Context, db *store.DB, selector admin.S
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("the selected events are not dead at %s, but at %s; change --target (%s)", selector.Consumer, strings.Join(names, ", "), why)
+	return fmt.Errorf("the selected events are not dead at %s, but at %s; change --target (%s)",
+		selector.Consumer, strings.Join(names, ", "), why)
 }

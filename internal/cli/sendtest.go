@@ -134,7 +134,8 @@ func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Confi
 
 	switch {
 	case needsFlag:
-		return result, fmt.Errorf("the service was started with --%s, whose value is not recorded because it may hold a secret; give this command the same --%[1]s", c.Target)
+		return result, fmt.Errorf("the service was started with --%s, "+
+			"whose value is not recorded because it may hold a secret; give this command the same --%[1]s", c.Target)
 	case isSetting && c.Target == notify.RecipientKey:
 		return sendTestNotification(ctx, out, config)
 	case isSetting:
@@ -142,7 +143,9 @@ func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Confi
 	case err != nil:
 		return result, err
 	case target.Describe().IsPull:
-		return result, fmt.Errorf("%s is a pull target, so its workers ask for events; with outlog running, try `%s -X POST http://%s/pull/%s`, with the workers' token if they need one", target.Name, platform.ByShell("curl", "curl.exe"), config.Access.Addr, url.PathEscape(target.Name))
+		return result, fmt.Errorf("%s is a pull target, so its workers ask for events; "+
+			"with outlog running, try `%s -X POST http://%s/pull/%s`, with the workers' token if they need one",
+			target.Name, platform.ByShell("curl", "curl.exe"), config.Access.Addr, url.PathEscape(target.Name))
 	}
 
 	var payload []byte
@@ -184,7 +187,8 @@ func sendTestNotification(ctx context.Context, out output, config *runner.Config
 	shortenedTo, err := notifier.Test(ctx)
 	result = newSendResult(err, time.Since(start))
 	if result.OK() && shortenedTo > 0 {
-		result.Status = "but only when shortened to " + human.Count(int64(shortenedTo), "byte", "bytes") + "; long alarms are shortened in the same way"
+		result.Status = "but only when shortened to " + human.Count(int64(shortenedTo), "byte", "bytes") +
+			"; long alarms are shortened in the same way"
 	}
 	return result, nil
 }

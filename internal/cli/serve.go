@@ -124,7 +124,8 @@ func checkMayServe(ctx context.Context, dir string) error {
 		return err
 	}
 	if otherProgram != "" {
-		return fmt.Errorf("the log in %s belongs to %s, not to the order service; start that program instead. `outlog status` and the other commands work on any log", dir, otherProgram)
+		return fmt.Errorf("the log in %s belongs to %s, not to the order service; start that program instead. "+
+			"`outlog status` and the other commands work on any log", dir, otherProgram)
 	}
 	return nil
 }

@@ -58,15 +58,19 @@ func runAsService(ctx context.Context, out output, config *settings.Config, run 
 		return nil
 	}
 
-	env.logger = process.NewLogger(out.Err, config, func(text string) string { return config.Redact(env.currentConfig.Load().Redact(text)) })
+	env.logger = process.NewLogger(out.Err, config, func(text string) string {
+		return config.Redact(env.currentConfig.Load().Redact(text))
+	})
 	if q, ok := out.Err.(*process.LogQueue); ok {
 		q.OnDrop(func(lines int) {
-			env.logger.Warn("log lines were dropped, because stderr was not read", componentKey, string(config.Service()), "lines", lines)
+			env.logger.Warn("log lines were dropped, because stderr was not read",
+				componentKey, string(config.Service()), "lines", lines)
 		})
 	}
 	env.setConfig(config)
 
-	traces, stopTracing, err := process.StartTracing(ctx, env.logger.With(componentKey, "tracing"), readVersions().Version, config.DrainTimeout)
+	traces, stopTracing, err := process.StartTracing(ctx, env.logger.With(componentKey, "tracing"),
+		readVersions().Version, config.DrainTimeout)
 	if err != nil {
 		return err
 	}

@@ -57,7 +57,8 @@ func (d sitesDocument) print(w io.Writer) error {
 	fmt.Fprint(t, "SITE\tLAST SEEN\tEVENTS\tLAG\tOLDEST\tSTATE\n")
 	for _, site := range d.Sites {
 		oldest := oldestText(delivery.Backlog{LagEvents: site.LagEvents, LagSeconds: site.LagSeconds})
-		fmt.Fprintf(t, "%s\t%s\t%d\t%d\t%s\t%s\n", site.Name, lastSeen(&site), site.Events, site.LagEvents, oldest, site.State)
+		fmt.Fprintf(t, "%s\t%s\t%d\t%d\t%s\t%s\n",
+			site.Name, lastSeen(&site), site.Events, site.LagEvents, oldest, site.State)
 	}
 	if err := t.Flush(); err != nil {
 		return err
@@ -101,7 +102,8 @@ func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
 }
 
 func printSite(w io.Writer, site *headquarters.Site) error {
-	fmt.Fprintf(w, "%s is %s, last seen %s, %s imported\n", site.Name, site.State, lastSeen(site), human.Count(site.Events, "event", "events"))
+	fmt.Fprintf(w, "%s is %s, last seen %s, %s imported\n",
+		site.Name, site.State, lastSeen(site), human.Count(site.Events, "event", "events"))
 	if !site.BlockedSince.IsZero() {
 		fmt.Fprintf(w, "blocked since %s\n", formatTime(site.BlockedSince))
 	}
@@ -131,22 +133,30 @@ func printSite(w io.Writer, site *headquarters.Site) error {
 func printSiteLog(w io.Writer, log *headquarters.Log, hasDiverged bool) error {
 	fmt.Fprintf(w, "\nlog %s of %s\n", human.Printable(log.Name), human.Printable(log.Host))
 	t := newTable(w)
-	fmt.Fprintf(t, "  since\t%s, last seen %s\n  imported\t%s, up to position %d, %d unsent\n", formatTime(log.BeganAt), formatTime(log.LastSeen), human.Count(log.Events, "event", "events"), log.Position, log.LagEvents)
+	fmt.Fprintf(t, "  since\t%s, last seen %s\n  imported\t%s, up to position %d, %d unsent\n",
+		formatTime(log.BeganAt), formatTime(log.LastSeen), human.Count(log.Events, "event", "events"), log.Position,
+		log.LagEvents)
 
 	if hasDiverged {
-		fmt.Fprint(t, "  diverged\tthe directory was copied or restored, and each version has events of its own; headquarters imports all of them\n")
+		fmt.Fprint(t, "  diverged\tthe directory was copied or restored, and each version has events of its own; "+
+			"headquarters imports all of them\n")
 	}
 	if log.MissingThrough > 0 {
-		fmt.Fprintf(t, "  pruned\tevents up to position %d were pruned at the site, and headquarters may lack some of them\n", log.MissingThrough)
+		fmt.Fprintf(t,
+			"  pruned\tevents up to position %d were pruned at the site, and headquarters may lack some of them\n",
+			log.MissingThrough)
 	}
 	if log.MissingEvents > 0 {
-		fmt.Fprintf(t, "  missing\tup to %s, which no running node has\n", human.Count(log.MissingEvents, "event", "events"))
+		fmt.Fprintf(t, "  missing\tup to %s, which no running node has\n",
+			human.Count(log.MissingEvents, "event", "events"))
 	}
 	if log.RefusedID != "" {
-		fmt.Fprintf(t, "  refused\t%s: %s\n\tto see its attempts, run the command explain at the site\n", human.Printable(log.RefusedID), human.Printable(log.Refused))
+		fmt.Fprintf(t, "  refused\t%s: %s\n\tto see its attempts, run the command explain at the site\n",
+			human.Printable(log.RefusedID), human.Printable(log.Refused))
 	}
 	if log.Renamed > 0 {
-		fmt.Fprintf(t, "  new ids\t%s; the header %s has the id that the site gave\n", human.Count(log.Renamed, "event", "events"), headquarters.IDHeader)
+		fmt.Fprintf(t, "  new ids\t%s; the header %s has the id that the site gave\n",
+			human.Count(log.Renamed, "event", "events"), headquarters.IDHeader)
 	}
 	if !log.ReportsHealth {
 		fmt.Fprint(t, "  health\tunknown: the node runs an older version, which does not report it\n")
@@ -258,7 +268,8 @@ func (c *sitesImportCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", c.File, err)
 	}
-	return c.writef(out.Out, map[string]int{"logs": logs}, "imported the cursors of %s\n", human.Count(int64(logs), "log of a site", "logs of sites"))
+	return c.writef(out.Out, map[string]int{"logs": logs}, "imported the cursors of %s\n",
+		human.Count(int64(logs), "log of a site", "logs of sites"))
 }
 
 // findHeadquarters returns the data directory for the sites commands. Usually that is d. But if
@@ -312,7 +323,8 @@ func (d dataDir) openHeadquarters(ctx context.Context) (*store.DB, error) {
 		return nil, errors.Join(err, db.Close())
 	}
 	if !isHeadquarters {
-		err = fmt.Errorf("%s is not a headquarters: `outlog run --collect` has never run there; name its directory with --dir", d.Dir)
+		err = fmt.Errorf("%s is not a headquarters: `outlog run --collect` has never run there; "+
+			"name its directory with --dir", d.Dir)
 		return nil, errors.Join(err, db.Close())
 	}
 	return db, nil
@@ -334,7 +346,8 @@ func (d dataDir) readSites(ctx context.Context, name string, warnings io.Writer)
 	}
 	sites, err := headquarters.Sites(ctx, private.Reader(db), name, db.Now())
 	if len(sites) > 0 && d.isKnownToBeStopped() {
-		fmt.Fprintln(warnings, "outlog: headquarters is not running, so events wait at the sites and this is what it last heard from them")
+		fmt.Fprintln(warnings, "outlog: headquarters is not running, "+
+			"so events wait at the sites and this is what it last heard from them")
 	}
 	return sitesDocument{Sites: nonNil(sites), Access: access}, err
 }

@@ -51,8 +51,10 @@ func (c *sitesAddCmd) Run(ctx context.Context, out output) error {
 	})
 	switch {
 	case errors.Is(err, headquarters.ErrHasToken):
-		return fmt.Errorf("%w, which stays valid but cannot be shown again; if you redirected this command into the token's file, the shell has emptied it: "+
-			"copy the file back from the site, or repeat the command with --replace or --overlap and give the site the new token", err)
+		return fmt.Errorf("%w, which stays valid but cannot be shown again; "+
+			"if you redirected this command into the token's file, the shell has emptied it: "+
+			"copy the file back from the site, "+
+			"or repeat the command with --replace or --overlap and give the site the new token", err)
 	case errors.Is(err, headquarters.ErrNoURL):
 		return fmt.Errorf("%w; add --url wss://HOST:PORT", err)
 	case err != nil:
@@ -83,7 +85,8 @@ func (c *sitesRevokeCmd) Run(ctx context.Context, out output) error {
 
 	err = headquarters.Revoke(ctx, db, c.Name)
 	if errors.Is(err, headquarters.ErrNoToken) {
-		err = fmt.Errorf("%w; `outlog sites list` shows the sites, and a site of external NATS servers is revoked on those servers", err)
+		err = fmt.Errorf("%w; `outlog sites list` shows the sites, "+
+			"and a site of external NATS servers is revoked on those servers", err)
 	}
 	if err != nil {
 		return err
@@ -109,13 +112,15 @@ func (c *sitesConfirmCmd) Run(ctx context.Context, out output) error {
 	if err := headquarters.Confirm(ctx, db); err != nil {
 		return err
 	}
-	return c.writef(out.Out, map[string]bool{"confirmed": true}, "confirmed that the tokens are up to date, and emptied the list of rejected logins\n")
+	return c.writef(out.Out, map[string]bool{"confirmed": true},
+		"confirmed that the tokens are up to date, and emptied the list of rejected logins\n")
 }
 
 // printAccess prints the warning about tokens after a restore, and the rejected logins.
 func printAccess(w io.Writer, a headquarters.Access) error {
 	if !a.RestoredAt.IsZero() {
-		fmt.Fprintf(w, "\n%s\ncorrect them, and then run `outlog sites confirm`; the restore was noticed at %s\n", headquarters.RestoredNote, formatTime(a.RestoredAt))
+		fmt.Fprintf(w, "\n%s\ncorrect them, and then run `outlog sites confirm`; the restore was noticed at %s\n",
+			headquarters.RestoredNote, formatTime(a.RestoredAt))
 	}
 	if len(a.Rejections) == 0 {
 		return nil

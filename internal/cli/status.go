@@ -89,7 +89,9 @@ func (c *statusCmd) watch(ctx context.Context, db *store.DB, w io.Writer) error 
 }
 
 // printOnce reads and prints the status. If previous is not nil, it adds the trend since then.
-func (c *statusCmd) printOnce(ctx context.Context, db *store.DB, w io.Writer, previous *statusDocument) (*statusDocument, error) {
+func (c *statusCmd) printOnce(
+	ctx context.Context, db *store.DB, w io.Writer, previous *statusDocument,
+) (*statusDocument, error) {
 	d, err := c.read(ctx, db)
 	if err != nil {
 		return nil, err

@@ -24,11 +24,15 @@ type tokenFlag struct {
 // runOnStream runs an operation on the stream, which only the owner of the data directory can
 // open. If a service owns the directory, runOnStream calls remotely with the service's address.
 // Otherwise this process briefly becomes the owner, and calls locally.
-func runOnStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, locally func(*node.Node) error, remotely func(serviceclient.Peer) error) error {
+func runOnStream(
+	ctx context.Context, dir dataDir, nats broker.NATS, token string,
+	locally func(*node.Node) error, remotely func(serviceclient.Peer) error,
+) error {
 	runAsOwner := func() error { return withTemporaryNode(ctx, dir, nats, locally) }
 	return serviceclient.OwnOrAsk(dir.log().Database(), runAsOwner, func(owner platform.Owner) error {
 		if owner.Address == "" {
-			return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; stop it and run this command again. A Go program can answer such requests with ops.Serve; see docs/go/embedding.md", dir.Dir, owner.PID)
+			return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; stop it and run this command again. "+
+				"A Go program can answer such requests with ops.Serve; see docs/go/embedding.md", dir.Dir, owner.PID)
 		}
 		return remotely(serviceclient.Peer{Address: owner.Address, Token: token})
 	})
@@ -46,7 +50,8 @@ func withTemporaryNode(ctx context.Context, dir dataDir, nats broker.NATS, fn fu
 	}
 	if nats.URL == "" && dir.lacksStreamFiles() && dir.streamLocation(ctx) == streamExternal {
 		// Starting an embedded stream instead would move the relay's cursor.
-		return fmt.Errorf("the stream of %s is on an external NATS server; name it with --nats-url, as for the service", dir.Dir)
+		return fmt.Errorf("the stream of %s is on an external NATS server; name it with --nats-url, as for the service",
+			dir.Dir)
 	}
 
 	opts := dir.log().Options()

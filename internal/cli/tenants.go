@@ -52,7 +52,8 @@ func (c *tenantsListCmd) Run(ctx context.Context, out output, config *runner.Con
 
 	return c.write(out.Out, map[string]any{"tenants": tenants, "running": owner != nil}, func(w io.Writer) error {
 		if len(tenants) == 0 {
-			_, err := fmt.Fprintln(w, "There is no tenant. If the key database has a pattern such as tenants/*.db, each matching file is a tenant.")
+			_, err := fmt.Fprintln(w, "There is no tenant. If the key database has a pattern such as tenants/*.db, "+
+				"each matching file is a tenant.")
 			return err
 		}
 		if owner == nil {
@@ -129,7 +130,8 @@ func (c *tenantArgs) apply(ctx context.Context, out output, action tenantAction)
 		for _, name := range c.Names {
 			fmt.Fprint(w, human.Printable(name), " ", action.message)
 			if n := d.Unfinished[name]; n > 0 {
-				fmt.Fprintf(w, "; %s unfinished, and will be dead if a new tenant takes the name first", human.Count(n, "event is", "events are"))
+				fmt.Fprintf(w, "; %s unfinished, and will be dead if a new tenant takes the name first",
+					human.Count(n, "event is", "events are"))
 			} else if action.reportsUnfinished {
 				fmt.Fprint(w, "; none of its events is unfinished")
 			}

@@ -118,7 +118,9 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 	// An empty result may be a mistake in the test, so check for the two usual ones.
 	if len(d.Requests) == 0 && d.Undelivered == "" {
 		if usesCapture && !hasEvents {
-			return fmt.Errorf("nothing was sent, but %s has captured tables for %s, which a test helper does not read; test it with `outlog run --once`, or leave them out of its types", c.File, c.Target)
+			return fmt.Errorf("nothing was sent, but %s has captured tables for %s, "+
+				"which a test helper does not read; test it with `outlog run --once`, or leave them out of its types",
+				c.File, c.Target)
 		}
 		if err := c.requireCommitted(ctx); err != nil {
 			return err
@@ -145,7 +147,8 @@ func (c *testRequestsCmd) requireCommitted(ctx context.Context) error {
 			return err
 		}
 		if hasOpenWrite {
-			return fmt.Errorf("a transaction on %s is still open, and outlog cannot see its rows; commit it first, and do not wrap the test in a transaction", path)
+			return fmt.Errorf("a transaction on %s is still open, and outlog cannot see its rows; "+
+				"commit it first, and do not wrap the test in a transaction", path)
 		}
 	}
 	return nil

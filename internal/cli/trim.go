@@ -55,7 +55,8 @@ func (c *trimCmd) Run(ctx context.Context, out output, config *runner.Config) er
 			continue
 		}
 		if skipReason != "" {
-			fmt.Fprintf(out.Err, "%s: no rows removed, because %s\n", human.Printable(source.Path), human.Printable(skipReason))
+			fmt.Fprintf(out.Err, "%s: no rows removed, because %s\n",
+				human.Printable(source.Path), human.Printable(skipReason))
 			continue
 		}
 
@@ -108,11 +109,13 @@ func (f trimmedFile) print(w io.Writer, dir string) {
 	fmt.Fprintf(w, "%s: %s removed\n", path, human.Count(f.Rows, "row", "rows"))
 
 	if f.unfinished > 0 {
-		fmt.Fprintf(w, "%s: %s, because a target has yet to finish the same or an earlier event; %s shows what waits, and a delivery may take a few seconds to count\n",
+		fmt.Fprintf(w, "%s: %s, because a target has yet to finish the same or an earlier event; "+
+			"%s shows what waits, and a delivery may take a few seconds to count\n",
 			path, human.Count(f.unfinished, "row stays", "rows stay"), withDirFlag("`outlog status`", dir))
 	}
 	if f.unoffered > 0 {
-		fmt.Fprintf(w, "%s: %s, because no target was offered the events; a new target with `from: beginning` gets those that are still in the log\n",
+		fmt.Fprintf(w, "%s: %s, because no target was offered the events; "+
+			"a new target with `from: beginning` gets those that are still in the log\n",
 			path, human.Count(f.unoffered, "row stays", "rows stay"))
 	}
 }
@@ -129,18 +132,22 @@ func knownFiles(ctx context.Context, db *store.DB, out output) ([]intake.KnownSo
 
 	hasOldIntake, err := intake.Exists(ctx, private.Reader(db))
 	if hasOldIntake {
-		fmt.Fprintln(out.Err, "an earlier version wrote this data directory, and did not record which rows are delivered; start `outlog run` once, then trim again")
+		fmt.Fprintln(out.Err, "an earlier version wrote this data directory, "+
+			"and did not record which rows are delivered; start `outlog run` once, then trim again")
 	}
 	return nil, err
 }
 
 // trimFile deletes the finished rows of one file. If it skips the file, skipReason says why.
-func (c *trimCmd) trimFile(ctx context.Context, db *store.DB, source intake.KnownSource, proof *delivery.Proof, allowNetworkFS bool) (removed int64, skipReason string, err error) {
+func (c *trimCmd) trimFile(
+	ctx context.Context, db *store.DB, source intake.KnownSource, proof *delivery.Proof, allowNetworkFS bool,
+) (removed int64, skipReason string, err error) {
 	switch {
 	case source.KeepsRows:
 		return 0, "remove_rows is false", nil
 	case source.Foreign:
-		return 0, "this data directory is a copy, and the file belongs to the original; if the copy replaces it, start `outlog run` once", nil
+		return 0, "this data directory is a copy, and the file belongs to the original; " +
+			"if the copy replaces it, start `outlog run` once", nil
 	case c.Table != "" && !strings.EqualFold(c.Table, source.Layout.Table):
 		return 0, "outlog reads its table " + source.Layout.Table + ", not " + c.Table, nil
 	}

@@ -31,5 +31,6 @@ func refuseRoot(database string) error {
 	if u, err := user.LookupId(id); err == nil {
 		name = u.Username
 	}
-	return fmt.Errorf("%s belongs to another user, who could not open stream files that root creates; use `sudo -u %s outlog …`", database, human.ShellQuote(name))
+	return fmt.Errorf("%s belongs to another user, who could not open stream files that root creates; "+
+		"use `sudo -u %s outlog …`", database, human.ShellQuote(name))
 }

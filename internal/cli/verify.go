@@ -116,7 +116,11 @@ func verifyStream(ctx context.Context, dir dataDir, nats broker.NATS, token stri
 	// Do not open a node if there is nothing to compare, because that would migrate an older log.
 	neverHadStream := nats.URL == "" && dir.lacksStreamFiles() && dir.streamLocation(ctx) == streamNone
 	if neverHadStream && !serviceclient.Running(dir.log().Database()) {
-		r.Result = store.Result{Name: "events on the stream", OK: true, Detail: "nothing is published, and there is no stream"}
+		r.Result = store.Result{
+			Name:   "events on the stream",
+			OK:     true,
+			Detail: "nothing is published, and there is no stream",
+		}
 		return r, refuseRoot(dir.log().Database())
 	}
 

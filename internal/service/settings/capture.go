@@ -20,7 +20,8 @@ var captureTable = []Row{
 		List:         true,
 		DefaultHelp:  "required",
 		CaptureField: func(s *capture.Spec) any { return &s.Columns },
-		Help:         "Columns to capture in addition to the key. The word all selects every column that the table has at its first scan.",
+		Help: "Columns to capture in addition to the key. " +
+			"The word all selects every column that the table has at its first scan.",
 	},
 	{
 		Key:          "key",
@@ -35,13 +36,15 @@ var captureTable = []Row{
 		Type:         Literal,
 		DefaultHelp:  "every row",
 		CaptureField: func(s *capture.Spec) any { return &s.Where },
-		Help:         "SQL condition that filters the rows by their own columns. A row that begins to match is reported as created, and a row that stops matching as deleted.",
+		Help: "SQL condition that filters the rows by their own columns. " +
+			"A row that begins to match is reported as created, and a row that stops matching as deleted.",
 	},
 	{
 		Key:          "lookup",
 		Type:         Queries,
 		CaptureField: func(s *capture.Spec) any { return &s.Lookup },
-		Help:         "Named SELECT statements that add related data to each event, under lookup. A parameter such as :owner_id is the value of a captured column.",
+		Help: "Named SELECT statements that add related data to each event, under lookup. " +
+			"A parameter such as :owner_id is the value of a captured column.",
 	},
 	{
 		Key:          "deletions",
@@ -49,13 +52,17 @@ var captureTable = []Row{
 		Values:       []string{capture.Hold, capture.Send, capture.Ignore},
 		Default:      capture.Hold,
 		CaptureField: func(s *capture.Spec) any { return &s.Deletions },
-		Help:         "How to handle deleted rows. With hold, a mass deletion (most of the table's rows) waits until an operator accepts it. With send, deletions never wait. With ignore, they produce no events.",
+		Help: "How to handle deleted rows. " +
+			"With hold, a mass deletion (most of the table's rows) waits until an operator accepts it. " +
+			"With send, deletions never wait. With ignore, they produce no events.",
 	},
 	{
 		Key:          "renamed",
 		Type:         Renames,
 		CaptureField: func(s *capture.Spec) any { return &s.Renamed },
-		Help:         "Columns that a migration has renamed, as in { old: new }, or {} if it has renamed none. It applies once. Without it, a table that has lost and gained columns gets an update for each row that may have changed.",
+		Help: "Columns that a migration has renamed, as in { old: new }, or {} if it has renamed none. " +
+			"It applies once. Without it, " +
+			"a table that has lost and gained columns gets an update for each row that may have changed.",
 	},
 	{
 		Key:          "as",
@@ -70,7 +77,8 @@ var captureTable = []Row{
 		Values:       []string{capture.Skip, capture.Send},
 		Default:      capture.Skip,
 		CaptureField: func(s *capture.Spec) any { return &s.Existing },
-		Help:         "Whether to backfill the rows that exist at the first scan. With send, each of them becomes a snapshot event.",
+		Help: "Whether to backfill the rows that exist at the first scan. " +
+			"With send, each of them becomes a snapshot event.",
 	},
 	{
 		Key:          "database",
@@ -125,7 +133,8 @@ func (d *decoder) checkTableIsUnique(spec capture.Spec, earlier []capture.Spec) 
 			return d.errorf(CaptureKey(spec.Table, ""), "the table is listed twice; SQLite ignores the case of names")
 		}
 		if other.Name() == spec.Name() {
-			return d.errorf(CaptureKey(spec.Table, "as"), "the events of table %s are named %s too; choose another name", other.Table, spec.Name())
+			return d.errorf(CaptureKey(spec.Table, "as"),
+				"the events of table %s are named %s too; choose another name", other.Table, spec.Name())
 		}
 	}
 	return nil
@@ -141,7 +150,8 @@ func (d *decoder) decodeCapturedTable(name string, v *yamlValue) (capture.Spec, 
 		case !slices.Contains(captureKeys(), entry.key):
 			errs = append(errs, d.unknownKeyError(key, entry, captureKeys()))
 		case entry.key == "where" && isBlank:
-			errs = append(errs, d.errorf(CaptureKey(name, ""), "where is empty; write a condition, or remove it to capture every row"))
+			errs = append(errs, d.errorf(CaptureKey(name, ""),
+				"where is empty; write a condition, or remove it to capture every row"))
 		case !entry.value.isEmpty():
 			d.raw[key] = &rawSetting{position: entry.position, value: entry.value}
 		}
@@ -156,7 +166,8 @@ func (d *decoder) decodeCapturedTable(name string, v *yamlValue) (capture.Spec, 
 	}
 
 	if len(spec.Columns) == 0 {
-		return spec, d.errorf(CaptureKey(name, ""), "no columns are listed; write { columns: [first, second] }, or { columns: all }")
+		return spec, d.errorf(CaptureKey(name, ""),
+			"no columns are listed; write { columns: [first, second] }, or { columns: all }")
 	}
 
 	// `columns: all` selects every column, but `columns: [all]` selects a column named all.

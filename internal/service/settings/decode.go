@@ -23,8 +23,9 @@ import (
 var (
 	errNotMapping     = errors.New("expected a mapping: { key: value }, or indented lines of key: value")
 	errNotScalar      = errors.New("expected a single value")
-	errUnexpandedPath = errors.New("URLs, ~, $NAME and wildcards are not expanded; write a plain path, in which only ${NAME} is expanded")
-	errMangledPath    = errors.New("the path contains an unprintable character; " + backslashAdvice)
+	errUnexpandedPath = errors.New("URLs, ~, $NAME and wildcards are not expanded; " +
+		"write a plain path, in which only ${NAME} is expanded")
+	errMangledPath = errors.New("the path contains an unprintable character; " + backslashAdvice)
 )
 
 // shellExample shows in messages how to run a command through the system's shell.
@@ -290,7 +291,8 @@ func (d *decoder) decodeList(row *Row, v *yamlValue) (list []string, err error) 
 	items := v.items
 	switch {
 	case v.kind == scalar && !v.isQuoted && strings.Contains(v.text, ","):
-		return nil, errors.New("a list needs brackets: [first, second]; put quotes around a single value that contains a comma")
+		return nil, errors.New("a list needs brackets: [first, second]; " +
+			"put quotes around a single value that contains a comma")
 	case v.kind != sequence:
 		items = []*yamlValue{v}
 	}

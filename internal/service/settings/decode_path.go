@@ -127,9 +127,11 @@ func SplitWords(command string) (words []string, err error) {
 			openQuote = char
 			inWord = true
 		case strings.ContainsRune("|&;<>`", char):
-			return nil, fmt.Errorf("the command runs without a shell, so %c has no effect; put quotes around it, or write %s", char, shellExample)
+			return nil, fmt.Errorf("the command runs without a shell, so %c has no effect; "+
+				"put quotes around it, or write %s", char, shellExample)
 		case char == '\\' && filepath.Separator != '\\':
-			return nil, errors.New("the command runs without a shell, so a backslash escapes nothing; use quotes, or write the command as a list")
+			return nil, errors.New("the command runs without a shell, so a backslash escapes nothing; " +
+				"use quotes, or write the command as a list")
 		case !strings.ContainsRune(" \t\r\n", char):
 			word.WriteRune(char)
 			inWord = true

@@ -146,7 +146,8 @@ func (d *decoder) decodeNotifyCommand(key, text string) (kind.Target, error) {
 		for errors.Unwrap(err) != nil {
 			err = errors.Unwrap(err)
 		}
-		err = fmt.Errorf("neither a URL nor a program (%w); begin a URL with https://, or give the full path of the program", err)
+		err = fmt.Errorf("neither a URL nor a program (%w); "+
+			"begin a URL with https://, or give the full path of the program", err)
 
 		// The service may still find a relative path, because it may have another working directory.
 		isRelativePath := !filepath.IsAbs(program) && filepath.Base(program) != program
@@ -157,7 +158,9 @@ func (d *decoder) decodeNotifyCommand(key, text string) (kind.Target, error) {
 	}
 
 	if splitErr != nil {
-		d.warnf(key, "%v; until then, the line is split at every space, and the program gets all other characters as typed", splitErr)
+		d.warnf(key,
+			"%v; until then, the line is split at every space, and the program gets all other characters as typed",
+			splitErr)
 	}
 	return &command.Command{Args: words}, nil
 }

@@ -90,7 +90,8 @@ func flagOf(s Service, key string) string {
 }
 
 // synonyms maps keys of similar programs to the keys that outlog has for them.
-var synonyms = map[string]string{"url": "webhook", "db": "database", "targets": "deliver", "events": "types", "retries": "attempts", "batch_size": "batch"}
+var synonyms = map[string]string{"url": "webhook", "db": "database", "targets": "deliver", "events": "types",
+	"retries": "attempts", "batch_size": "batch"}
 
 // unknownKeyError returns the error for an entry whose key is not in validKeys. path is the full
 // name of the key, such as deliver.crm.typs.
@@ -132,7 +133,8 @@ func unknownKeyAdvice(path string, entry yamlPair, validKeys []string) string {
 // notATargetError returns the error for an entry below deliver that is not a mapping.
 func (c *Config) notATargetError(name string) error {
 	if slices.Contains(targetKeys(), name) {
-		return c.errorf(targetKey(name, ""), "this is a key of a target; indent it below the target's name, as in crm: { %s: ... }", name)
+		return c.errorf(targetKey(name, ""),
+			"this is a key of a target; indent it below the target's name, as in crm: { %s: ... }", name)
 	}
 	return c.errorf(targetKey(name, ""), "%v, such as webhook: URL", errNotMapping)
 }

@@ -18,7 +18,9 @@ import (
 // files need not exist.
 var (
 	testKeys       = []string{"table", "columns"}
-	testTargetKeys = []string{"types", "when", "body", "batch", "batch_body", "method", "headers", "secrets", "success", "outcome"}
+	testTargetKeys = []string{
+		"types", "when", "body", "batch", "batch_body", "method", "headers", "secrets", "success", "outcome",
+	}
 )
 
 // TestOptions selects one target of a project for the test helpers of the clients.
@@ -68,7 +70,10 @@ func LoadTest(opts TestOptions) (c *Config, usesCapture bool, err error) {
 	)
 	if opts.Secret != "" {
 		testTarget.pairs = slices.DeleteFunc(testTarget.pairs, func(p yamlPair) bool { return p.key == "secrets" })
-		c.raw[targetKey(name, "secrets")] = &rawSetting{setBy: "the test's secret", value: &yamlValue{text: opts.Secret, isQuoted: true}}
+		c.raw[targetKey(name, "secrets")] = &rawSetting{
+			setBy: "the test's secret",
+			value: &yamlValue{text: opts.Secret, isQuoted: true},
+		}
 	}
 
 	errs := c.indexSection("", filterKeys(root, testKeys))
@@ -104,7 +109,9 @@ func (c *Config) dropUnavailable(target *yamlValue, keys ...string) {
 	if headers := target.get("headers"); headers != nil {
 		headers.pairs = slices.DeleteFunc(headers.pairs, func(entry yamlPair) bool { return c.isUnavailable(entry.value) })
 	}
-	target.pairs = slices.DeleteFunc(target.pairs, func(entry yamlPair) bool { return slices.Contains(keys, entry.key) && c.isUnavailable(entry.value) })
+	target.pairs = slices.DeleteFunc(target.pairs, func(entry yamlPair) bool {
+		return slices.Contains(keys, entry.key) && c.isUnavailable(entry.value)
+	})
 }
 
 // isUnavailable reports whether any part of a value needs a missing variable or file. The host
@@ -137,7 +144,8 @@ func findTarget(file, name string) (root, target *yamlValue, err error) {
 		for _, p := range targets.pairs {
 			names = append(names, p.key)
 		}
-		return nil, nil, fmt.Errorf("%s has no target %q below deliver; its targets: %s", file, name, cmp.Or(strings.Join(names, ", "), "none"))
+		return nil, nil, fmt.Errorf("%s has no target %q below deliver; its targets: %s",
+			file, name, cmp.Or(strings.Join(names, ", "), "none"))
 	}
 
 	// Refuse unknown keys. A misspelled filter would otherwise be ignored, and the test would pass

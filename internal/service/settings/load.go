@@ -182,7 +182,8 @@ func (c *Config) indexSection(section string, v *yamlValue) (errs []error) {
 		needsMapping := isSection || key == deliverKey
 		switch {
 		case key == deliverKey && entry.value.kind == sequence:
-			errs = append(errs, c.errorf(key, "targets are not a list; write each name as a key without a dash, as in crm: { webhook: URL }"))
+			errs = append(errs, c.errorf(key,
+				"targets are not a list; write each name as a key without a dash, as in crm: { webhook: URL }"))
 		case needsMapping && entry.value.kind != mapping:
 			errs = append(errs, c.errorf(key, "%v", errNotMapping))
 		case isSection:

@@ -32,7 +32,8 @@ func (d *yamlDocument) checkNesting(tokens token.Tokens) error {
 		}
 
 		if brackets+len(indents) > maxNesting {
-			return d.errorAt(positionOf(tok), fmt.Sprintf("lists and mappings are nested more than %d levels deep; check the brackets and the indentation", maxNesting))
+			return d.errorAt(positionOf(tok), fmt.Sprintf("lists and mappings are nested more than %d levels deep; "+
+				"check the brackets and the indentation", maxNesting))
 		}
 	}
 	return nil

@@ -10,20 +10,25 @@ import (
 func Reference() string {
 	var b strings.Builder
 	b.WriteString("# Settings reference\n\n" +
-		"<!-- Generated from internal/service/settings by `go test ./internal/service/settings -update`. Do not edit. -->\n\n" +
-		"A flag overrides a variable, which overrides outlog.yaml. [Configuration](configuration.md) explains how values are written.\n\n" +
-		"## outlog run\n\nA key with a dot is nested: `nats.url` is written `nats: { url: ... }`. Changing any of these requires a restart.\n\n" +
+		"<!-- Generated from internal/service/settings by `go test ./internal/service/settings -update`. " +
+		"Do not edit. -->\n\n" +
+		"A flag overrides a variable, which overrides outlog.yaml. " +
+		"[Configuration](configuration.md) explains how values are written.\n\n" +
+		"## outlog run\n\nA key with a dot is nested: `nats.url` is written `nats: { url: ... }`. " +
+		"Changing any of these requires a restart.\n\n" +
 		"| key | flag | variable | default | meaning |\n|---|---|---|---|---|\n")
 	for _, row := range Rows(Run) {
 		writeRow(&b, row, inlineCode(row.Key), row.flagCell(), inlineCode(row.Variable(Run)))
 	}
 
-	b.WriteString("\n## Captured tables\n\nThese keys go below `capture.TABLE`; see [Capture](capture.md). Changing them requires a restart.\n\n| key | default | meaning |\n|---|---|---|\n")
+	b.WriteString("\n## Captured tables\n\nThese keys go below `capture.TABLE`; see [Capture](capture.md). " +
+		"Changing them requires a restart.\n\n| key | default | meaning |\n|---|---|---|\n")
 	for i := range captureTable {
 		writeRow(&b, &captureTable[i], inlineCode(captureTable[i].Key))
 	}
 
-	b.WriteString("\n## Targets\n\nThese keys go below `deliver.NAME`. A reload applies changes to them.\n\n| key | kind of target | default | meaning |\n|---|---|---|---|\n")
+	b.WriteString("\n## Targets\n\nThese keys go below `deliver.NAME`. A reload applies changes to them.\n\n" +
+		"| key | kind of target | default | meaning |\n|---|---|---|---|\n")
 	for i := range targetTable {
 		row := &targetTable[i]
 		kinds := cmp.Or(strings.Join(row.Kinds, ", "), "all")
@@ -33,7 +38,9 @@ func Reference() string {
 		writeRow(&b, row, inlineCode(row.Key), kinds)
 	}
 
-	b.WriteString("\n## Notify and heartbeat\n\nIn the file, each may be a mapping with these keys of a [target](#targets); see [Notifications](notifications.md#connection-settings). " +
+	b.WriteString("\n## Notify and heartbeat\n\n" +
+		"In the file, each may be a mapping with these keys of a [target](#targets); " +
+		"see [Notifications](notifications.md#connection-settings). " +
 		"Changing them requires a restart.\n\n| below | keys |\n|---|---|\n")
 	for _, row := range Rows(Run) {
 		if row.Type == Destination {
@@ -41,7 +48,8 @@ func Reference() string {
 		}
 	}
 
-	b.WriteString("\n## outlog serve\n\nThe example order service reads no file.\n\n| flag | variable | default | meaning |\n|---|---|---|---|\n")
+	b.WriteString("\n## outlog serve\n\nThe example order service reads no file.\n\n" +
+		"| flag | variable | default | meaning |\n|---|---|---|---|\n")
 	for _, row := range Rows(Serve) {
 		if row.Flag != "" {
 			writeRow(&b, row, row.flagCell(), inlineCode(row.Variable(Serve)))

@@ -54,7 +54,8 @@ func (d *decoder) expandVariables(text string) (_ string, err error) {
 func (d *decoder) readVariable(name string) (string, error) {
 	value := os.Getenv(name)
 	if value == "" {
-		return "", unavailableError{fmt.Errorf("the environment variable %s is not set; set it before outlog starts, which reads no .env file", name)}
+		return "", unavailableError{fmt.Errorf("the environment variable %s is not set; "+
+			"set it before outlog starts, which reads no .env file", name)}
 	}
 	d.secrets = append(d.secrets, value)
 	return value, nil
@@ -126,14 +127,16 @@ func (d *decoder) decodeSecret(text string) (string, error) {
 	if match := prefixedReference.FindStringSubmatch(text); match != nil {
 		prefix, name := match[1], match[3]
 		if match[2] == "env" {
-			return "", fmt.Errorf(`env: must be the whole value; write "%s${%s}", or put %[1]q into the variable`, prefix, name)
+			return "", fmt.Errorf(`env: must be the whole value; write "%s${%s}", or put %[1]q into the variable`,
+				prefix, name)
 		}
 		return "", fmt.Errorf("file: must be the whole value; put %q into the file", prefix)
 	}
 
 	hasVariable := strings.Contains(strings.ReplaceAll(text, "$${", ""), "${")
 	if !hasVariable {
-		return "", errors.New("secrets are not allowed in this file; write ${NAME} or env:NAME for an environment variable, or file:PATH")
+		return "", errors.New("secrets are not allowed in this file; " +
+			"write ${NAME} or env:NAME for an environment variable, or file:PATH")
 	}
 	return d.expandVariables(text)
 }

@@ -17,7 +17,9 @@ func (c *Config) IsSite() bool { return c.Site != "" || c.Join != "" }
 
 // Files returns the paths in the setting database, except the pattern for tenants' files.
 func (c *Config) Files() []string {
-	return slices.DeleteFunc(slices.Clone(c.Databases), func(path string) bool { return c.Pattern != nil && path == c.Pattern.String() })
+	return slices.DeleteFunc(slices.Clone(c.Databases), func(path string) bool {
+		return c.Pattern != nil && path == c.Pattern.String()
+	})
 }
 
 // TenantFiles returns the files that the pattern matches now; see appfile.Pattern.Files. It

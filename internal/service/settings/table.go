@@ -66,7 +66,8 @@ var generalTable = []Row{
 		List:        true,
 		AllowsGlob:  true,
 		Field:       func(c *Config) any { return &c.Databases },
-		Help:        "SQLite file of the application. It may also be several files, or a glob pattern that matches one file for each tenant.",
+		Help: "SQLite file of the application. " +
+			"It may also be several files, or a glob pattern that matches one file for each tenant.",
 	},
 	{
 		Flag:        "webhook",
@@ -82,7 +83,8 @@ var generalTable = []Row{
 		Type:        Bool,
 		DefaultHelp: "true",
 		Field:       func(c *Config) any { return &c.Outbox },
-		Help:        "Read the outbox table. With false, outlog ignores the outbox table of each file that has captured tables.",
+		Help: "Read the outbox table. " +
+			"With false, outlog ignores the outbox table of each file that has captured tables.",
 	},
 	{
 		Key:         "table",
@@ -98,7 +100,9 @@ var generalTable = []Row{
 		Only:  Run,
 		Type:  Columns,
 		Field: func(c *Config) any { return &c.Columns },
-		Help:  "Column mapping for an existing outbox table. An entry gives your name for one of outlog's columns, as in aggregate_id: order_id, or a constant, as in aggregate_type: { value: order }.",
+		Help: "Column mapping for an existing outbox table. " +
+			"An entry gives your name for one of outlog's columns, as in aggregate_id: order_id, or a constant, " +
+			"as in aggregate_type: { value: order }.",
 	},
 	{
 		Key:         "remove_rows",
@@ -114,7 +118,8 @@ var generalTable = []Row{
 		Only:  Run,
 		Type:  Tables,
 		Field: func(c *Config) any { return &c.Capture },
-		Help:  "Tables for change data capture (CDC), by name. Their inserts, updates and deletes become events, without any change to the application.",
+		Help: "Tables for change data capture (CDC), by name. " +
+			"Their inserts, updates and deletes become events, without any change to the application.",
 	},
 	{
 		Flag:        "from",
@@ -157,7 +162,8 @@ var generalTable = []Row{
 		SharedVariable: true,
 		Default:        DefaultHTTP,
 		Field:          func(c *Config) any { return &c.Access.Addr },
-		Help:           "Address and port of the web console, the Prometheus metrics and the API for workers. Port 0 picks a free port.",
+		Help: "Address and port of the web console, the Prometheus metrics and the API for workers. " +
+			"Port 0 picks a free port.",
 	},
 	{
 		Key:         "http",
@@ -175,7 +181,8 @@ var generalTable = []Row{
 		SharedVariable: true,
 		Type:           Secret,
 		Field:          func(c *Config) any { return &c.Access.Token },
-		Help:           "Token with which HTTP clients authenticate. It is required unless the server listens on loopback.",
+		Help: "Token with which HTTP clients authenticate. " +
+			"It is required unless the server listens on loopback.",
 	},
 	{
 		Key:         "read_token",
@@ -233,7 +240,8 @@ var generalTable = []Row{
 		Type:        Destination,
 		Field:       func(c *Config) any { return &c.Heartbeat },
 		TargetKeys:  append([]string{"webhook"}, connectionKeys...),
-		Help:        "URL of an uptime monitor (a dead man's switch). outlog requests it once a minute, unless its health is critical.",
+		Help: "URL of an uptime monitor (a dead man's switch). " +
+			"outlog requests it once a minute, unless its health is critical.",
 	},
 
 	// Disk space.
@@ -257,7 +265,8 @@ var generalTable = []Row{
 		Off:         "0",
 		DefaultHelp: "no limit",
 		Field:       func(c *Config) any { return &c.RetentionBytes },
-		Help:        "Delete the oldest delivered events while the log is larger than this. The size of an event is its payload and headers plus 256 bytes.",
+		Help: "Delete the oldest delivered events while the log is larger than this. " +
+			"The size of an event is its payload and headers plus 256 bytes.",
 	},
 	{
 		Key:         "forget",
@@ -269,7 +278,8 @@ var generalTable = []Row{
 		Off:         "0s",
 		DefaultHelp: "keep for ever",
 		Field:       func(c *Config) any { return &c.Forget },
-		Help:        "Delete the records of imported rows and of aggregates once all their events are pruned and this old.",
+		Help: "Delete the records of imported rows and of aggregates once all their events are pruned and " +
+			"this old.",
 	},
 	{
 		Key:         "max_disk",
@@ -309,7 +319,8 @@ var generalTable = []Row{
 		Off:         "-1",
 		Default:     "1000000",
 		Field:       func(c *Config) any { return &c.InboxWindow },
-		Help:        "Size of the deduplication window: keep the records of finished events for this many positions behind each cursor. -1 keeps all records.",
+		Help: "Size of the deduplication window: " +
+			"keep the records of finished events for this many positions behind each cursor. -1 keeps all records.",
 	},
 	{
 		Key:         "history_age",
@@ -343,14 +354,16 @@ var generalTable = []Row{
 		Max:         "10m",
 		Default:     "5s",
 		Field:       func(c *Config) any { return &c.DrainTimeout },
-		Help:        "Time limit for each step of a graceful shutdown. It applies to an application that `outlog run` has started only if you set it explicitly.",
+		Help: "Time limit for each step of a graceful shutdown. " +
+			"It applies to an application that `outlog run` has started only if you set it explicitly.",
 	},
 	{
 		Key:   "standby",
 		Flag:  "standby",
 		Type:  Bool,
 		Field: func(c *Config) any { return &c.Standby },
-		Help:  "Run as a standby for failover: wait while another process owns the data directory, and take over when that process exits.",
+		Help: "Run as a standby for failover: wait while another process owns the data directory, " +
+			"and take over when that process exits.",
 	},
 	{
 		Key:         "on_damage",
@@ -361,7 +374,9 @@ var generalTable = []Row{
 		Values:      []string{"wait", "recover"},
 		Default:     "wait",
 		Field:       func(c *Config) any { return &c.OnDamage },
-		Help:        "What to do if the log is damaged (corrupt). With wait, outlog leaves the recovery to an operator. With recover, it sets the log aside, starts a new one from the application's rows, and sends an alert.",
+		Help: "What to do if the log is damaged (corrupt). " +
+			"With wait, outlog leaves the recovery to an operator. " +
+			"With recover, it sets the log aside, starts a new one from the application's rows, and sends an alert.",
 	},
 	{
 		Key:   "allow_network_fs",

@@ -18,7 +18,8 @@ var natsTable = []Row{
 		Flag:        "nats-listen",
 		Placeholder: "HOST:PORT",
 		Field:       func(c *Config) any { return &c.NATS.Listen },
-		Help:        "Let NATS clients read the stream at this address, as user outlog with the NATS token. Outside loopback it requires a certificate and key.",
+		Help: "Let NATS clients read the stream at this address, as user outlog with the NATS token. " +
+			"Outside loopback it requires a certificate and key.",
 	},
 	{
 		Key:         "nats.replicas",
@@ -28,7 +29,8 @@ var natsTable = []Row{
 		Min:         "0",
 		Max:         "5",
 		Field:       func(c *Config) any { return &c.NATS.Replicas },
-		Help:        "Number of servers in the cluster that store the stream. By default an existing stream keeps its replicas, and a new one has 1.",
+		Help: "Number of servers in the cluster that store the stream. " +
+			"By default an existing stream keeps its replicas, and a new one has 1.",
 	},
 	{
 		Key:         "nats.subject",
@@ -43,7 +45,8 @@ var natsTable = []Row{
 		Flag:        "nats-name",
 		Placeholder: "NAME",
 		Field:       func(c *Config) any { return &c.NATS.Name },
-		Help:        "Name the stream `OUTLOG_<name>` instead of after the log's id. External servers then reply to `_INBOX_<name>`.",
+		Help: "Name the stream `OUTLOG_<name>` instead of after the log's id. " +
+			"External servers then reply to `_INBOX_<name>`.",
 	},
 	{
 		Key:            "nats.creds",
@@ -95,7 +98,8 @@ var natsTable = []Row{
 		Type:            Secret,
 		AllowsReference: true,
 		Field:           func(c *Config) any { return &c.Join },
-		Help:            "Join a fleet with a token from outlog sites add, such as file:shop-042.token. This node becomes a site, and uploads every event to headquarters.",
+		Help: "Join a fleet with a token from outlog sites add, such as file:shop-042.token. " +
+			"This node becomes a site, and uploads every event to headquarters.",
 	},
 	{
 		Key:            "upstream.site",
@@ -112,7 +116,8 @@ var natsTable = []Row{
 		SharedVariable: true,
 		Type:           Servers,
 		Field:          func(c *Config) any { return &c.Upstream.URL },
-		Help:           "NATS servers through which headquarters is reached, separated by commas. They do not need JetStream.",
+		Help: "NATS servers through which headquarters is reached, separated by commas. " +
+			"They do not need JetStream.",
 	},
 	{
 		Key:   "upstream.creds",
@@ -152,7 +157,8 @@ var natsTable = []Row{
 		Placeholder: "ADDR",
 		Only:        Run,
 		Field:       func(c *Config) any { return &c.Hub },
-		Help:        "Run as headquarters, and accept the connections of sites on this address, such as :8443. Behind a proxy that terminates TLS, write ws://127.0.0.1:8080.",
+		Help: "Run as headquarters, and accept the connections of sites on this address, such as :8443. " +
+			"Behind a proxy that terminates TLS, write ws://127.0.0.1:8080.",
 	},
 	{
 		Key:         "silent_after",
@@ -163,7 +169,8 @@ var natsTable = []Row{
 		Min:         "1s",
 		DefaultHelp: "never",
 		Field:       func(c *Config) any { return &c.SilentAfter },
-		Help:        "At headquarters, warn when a site has sent nothing for this long, such as 2d, or says that it produces no events. An idle site sends a request every minute.",
+		Help: "At headquarters, warn when a site has sent nothing for this long, such as 2d, " +
+			"or says that it produces no events. An idle site sends a request every minute.",
 	},
 	{
 		Flag:  "collect",
@@ -177,7 +184,8 @@ var natsTable = []Row{
 		Only:  Run,
 		Type:  Servers,
 		Field: func(c *Config) any { return &c.Collect.URL },
-		Help:  "NATS servers through which sites reach this headquarters, separated by commas. They do not need JetStream.",
+		Help: "NATS servers through which sites reach this headquarters, separated by commas. " +
+			"They do not need JetStream.",
 	},
 	{
 		Key:     "collect.subject",
@@ -195,7 +203,8 @@ var natsTable = []Row{
 		Values:      []string{"site", "keep"},
 		Default:     "site",
 		Field:       func(c *Config) any { return &c.CollectIDs },
-		Help:        "Aggregate ids at headquarters. With site, order 42 of shop-1 becomes shop-1/42. Use keep if ids are unique across all sites.",
+		Help: "Aggregate ids at headquarters. With site, order 42 of shop-1 becomes shop-1/42. " +
+			"Use keep if ids are unique across all sites.",
 	},
 	{
 		Key:   "collect.creds",

@@ -43,7 +43,10 @@ var targetTable = []Row{
 		NewTarget:    func(string) kind.Target { return &webhook.Webhook{} },
 		TargetField:  func(t *deliver.Spec) any { return &webhookOf(t).URL },
 		MappingField: func(t *deliver.Spec) *map[string]string { return &webhookOf(t).URLs },
-		Help:         "URL that events are sent to. Its path and query may have placeholders, such as {aggregate_id} or {payload.team}. To route a target's events by type, write a mapping from event types to URLs of the same origin; the types match as in the key method.",
+		Help: "URL that events are sent to. " +
+			"Its path and query may have placeholders, such as {aggregate_id} or {payload.team}. " +
+			"To route a target's events by type, write a mapping from event types to URLs of the same origin; " +
+			"the types match as in the key method.",
 	},
 	{
 		Key:         "slashes",
@@ -52,7 +55,8 @@ var targetTable = []Row{
 		Values:      []string{webhook.EncodeSlashes, webhook.RefuseSlashes},
 		DefaultHelp: "encode, with a warning",
 		TargetField: func(t *deliver.Spec) any { return &webhookOf(t).Slashes },
-		Help:        "What happens to a slash inside a placeholder's value in the URL's path. With encode, it is sent as %2F. With refuse, the delivery is dead.",
+		Help: "What happens to a slash inside a placeholder's value in the URL's path. " +
+			"With encode, it is sent as %2F. With refuse, the delivery is dead.",
 	},
 	{
 		Key:         "method",
@@ -60,7 +64,8 @@ var targetTable = []Row{
 		Type:        Methods,
 		DefaultHelp: "POST",
 		TargetField: func(t *deliver.Spec) any { return &webhookOf(t).Methods },
-		Help:        "HTTP method: POST, PUT, PATCH or DELETE, or a mapping from event types to methods. In a type, * matches any text, and the most specific entry wins.",
+		Help: "HTTP method: POST, PUT, PATCH or DELETE, or a mapping from event types to methods. " +
+			"In a type, * matches any text, and the most specific entry wins.",
 	},
 	{
 		Key:         "success",
@@ -68,7 +73,8 @@ var targetTable = []Row{
 		Type:        Expression,
 		DefaultHelp: "any 2xx except 207",
 		TargetField: func(t *deliver.Spec) any { return &webhookOf(t).Success },
-		Help:        "A jq expression that decides whether a response counts as delivered. Its input has the method, status, headers and body.",
+		Help: "A jq expression that decides whether a response counts as delivered. " +
+			"Its input has the method, status, headers and body.",
 	},
 	{
 		Key:          "outcome",
@@ -76,7 +82,12 @@ var targetTable = []Row{
 		Type:         Expression,
 		TargetField:  func(t *deliver.Spec) any { return &webhookOf(t).Outcome },
 		MappingField: func(t *deliver.Spec) *map[string]string { return &webhookOf(t).Outcomes },
-		Help:         "How to treat responses. It maps status codes, or classes such as 4xx, to delivered, failed (retry), dead (dead letter), later (retry without using an attempt), limit (rate limit: slow down) or outage (open the circuit breaker). It may also be a jq expression that has the same input as success, and returns one of these words, or null for the default.",
+		Help: "How to treat responses. " +
+			"It maps status codes, or classes such as 4xx, to delivered, failed (retry), dead (dead letter), " +
+			"later (retry without using an attempt), limit (rate limit: " +
+			"slow down) or outage (open the circuit breaker). " +
+			"It may also be a jq expression that has the same input as success, and returns one of these words, " +
+			"or null for the default.",
 	},
 	{
 		Key:         "secrets",
@@ -92,7 +103,9 @@ var targetTable = []Row{
 		Kinds:       []string{"webhook"},
 		Type:        Headers,
 		TargetField: func(t *deliver.Spec) any { return &webhookOf(t).Headers },
-		Help:        "HTTP headers to send. Their values may have placeholders. If a header's name suggests a secret, as Authorization does, its value must refer to a variable or a file, or contain a placeholder.",
+		Help: "HTTP headers to send. Their values may have placeholders. " +
+			"If a header's name suggests a secret, as Authorization does, " +
+			"its value must refer to a variable or a file, or contain a placeholder.",
 	},
 	{
 		Key:         "batch",
@@ -175,7 +188,8 @@ var targetTable = []Row{
 		Type:        Recipient,
 		NewTarget:   func(string) kind.Target { return &mqtt.MQTT{} },
 		TargetField: func(t *deliver.Spec) any { return &mqttOf(t).URL },
-		Help:        "URL of an MQTT 5 broker that events are published to, such as mqtts://broker.example or wss://broker.example/mqtt.",
+		Help: "URL of an MQTT 5 broker that events are published to, " +
+			"such as mqtts://broker.example or wss://broker.example/mqtt.",
 	},
 	{
 		Key:         "topic",
@@ -226,7 +240,8 @@ var targetTable = []Row{
 		Kinds:       networkKinds,
 		List:        true,
 		TargetField: func(t *deliver.Spec) any { return &networkOf(t).Allow },
-		Help:        "Exceptions to the SSRF protection: private addresses that the URL's host name may resolve to, such as 10.0.0.5 or 10.0.0.0/8.",
+		Help: "Exceptions to the SSRF protection: private addresses that the URL's host name may resolve to, " +
+			"such as 10.0.0.5 or 10.0.0.0/8.",
 	},
 	{
 		Key:         "ca",
@@ -309,7 +324,8 @@ var targetTable = []Row{
 				return err
 			}
 		},
-		Help: "Rate limit for attempts, such as 10/s or 100/m. To limit requests instead, however many events each one has, write 5 requests/s.",
+		Help: "Rate limit for attempts, such as 10/s or 100/m. " +
+			"To limit requests instead, however many events each one has, write 5 requests/s.",
 	},
 	{
 		Key:         "burst",
@@ -318,7 +334,8 @@ var targetTable = []Row{
 		Max:         "1000000",
 		DefaultHelp: "1",
 		TargetField: func(t *deliver.Spec) any { return &t.Rate.Burst },
-		Help:        "Burst size of the rate limit: how many events (or requests, if rate counts requests) may be sent at once after an idle period. It requires rate.",
+		Help: "Burst size of the rate limit: how many events (or requests, " +
+			"if rate counts requests) may be sent at once after an idle period. It requires rate.",
 	},
 	{
 		Key:         "timeout",
@@ -337,7 +354,8 @@ var targetTable = []Row{
 		Max:         "1000",
 		Default:     "25",
 		TargetField: func(t *deliver.Spec) any { return &t.MaxAttempts },
-		Help:        "Maximum number of attempts, including retries, before a delivery becomes a dead letter. With the default backoff, 25 attempts take about three days.",
+		Help: "Maximum number of attempts, including retries, before a delivery becomes a dead letter. " +
+			"With the default backoff, 25 attempts take about three days.",
 	},
 	{
 		Key:         "backoff",
@@ -348,7 +366,8 @@ var targetTable = []Row{
 				return err
 			}
 		},
-		Help: "Delay before a retry. A range such as 1s..10m is an exponential backoff, in which the delay doubles. A single value such as 200ms is a fixed delay.",
+		Help: "Delay before a retry. A range such as 1s..10m is an exponential backoff, in which the delay doubles. " +
+			"A single value such as 200ms is a fixed delay.",
 	},
 	{
 		Key:         "max_delay",
@@ -356,7 +375,8 @@ var targetTable = []Row{
 		Min:         "1s",
 		DefaultHelp: "15m",
 		TargetField: func(t *deliver.Spec) any { return &t.MaxDelay },
-		Help:        "Warn that the target is late when its lag (the age of its oldest undelivered event) exceeds this. If you set it on a pull target, 30 s without a delivery no longer count as stalled.",
+		Help: "Warn that the target is late when its lag (the age of its oldest undelivered event) exceeds " +
+			"this. If you set it on a pull target, 30 s without a delivery no longer count as stalled.",
 	},
 	{
 		Key:         "silent_after",
@@ -364,7 +384,8 @@ var targetTable = []Row{
 		Min:         "1s",
 		DefaultHelp: "never",
 		TargetField: func(t *deliver.Spec) any { return &t.SilentAfter },
-		Help:        "Warn when the target has had no new event for this long, such as 2d. Events that the keys types or when filter out do not count.",
+		Help: "Warn when the target has had no new event for this long, such as 2d. " +
+			"Events that the keys types or when filter out do not count.",
 	},
 	{
 		Key:     "on_dead",
@@ -374,7 +395,8 @@ var targetTable = []Row{
 		TargetField: func(t *deliver.Spec) any {
 			return func(text string) error { t.SkipDead = text == "skip"; return nil }
 		},
-		Help: "What happens to later events of the same aggregate after a dead letter. With block, they wait, which preserves their order. With skip, they are delivered.",
+		Help: "What happens to later events of the same aggregate after a dead letter. " +
+			"With block, they wait, which preserves their order. With skip, they are delivered.",
 	},
 }
 

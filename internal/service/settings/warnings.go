@@ -24,7 +24,9 @@ var fewMinutes = regexp.MustCompile(`^([12]?\d|3[0-6]) ?m$`)
 func (c *Config) addWarnings() {
 	if raw := c.raw["retention"]; raw != nil && fewMinutes.MatchString(raw.value.text) {
 		n := int(c.Retention.Minutes())
-		c.warnf("retention", "%s means minutes, not months; write %dd if you meant months, or %dmin to silence this warning", raw.value.text, 30*n, n)
+		c.warnf("retention",
+			"%s means minutes, not months; write %dd if you meant months, or %dmin to silence this warning",
+			raw.value.text, 30*n, n)
 	}
 
 	c.warnOfReusedToken("read_token", c.Access.ReadToken)
@@ -61,7 +63,8 @@ func (c *Config) warnOfServeVariables() {
 		isInBothServices := row.Only == ""
 		isIgnored := variable != "" && variable != row.Variable(c.service)
 		if isInBothServices && isIgnored && os.Getenv(variable) != "" && !c.Given(row.Key) {
-			warning := fmt.Sprintf("%s applies only to outlog serve; for outlog run, set %s or the key %s", variable, row.Variable(Run), row.Key)
+			warning := fmt.Sprintf("%s applies only to outlog serve; for outlog run, set %s or the key %s",
+				variable, row.Variable(Run), row.Key)
 			c.Warnings = append(c.Warnings, warning)
 		}
 	}
@@ -95,7 +98,8 @@ func (c *Config) warnOfTypes(spec deliver.Spec) {
 		words := strings.FieldsFunc(pattern, func(char rune) bool { return strings.ContainsRune(" \t,;|", char) })
 		switch {
 		case len(words) > 1:
-			c.warnf(key, "%q matches only a type with exactly that name; for several types write [%s]", pattern, strings.Join(words, ", "))
+			c.warnf(key, "%q matches only a type with exactly that name; for several types write [%s]",
+				pattern, strings.Join(words, ", "))
 		case slices.Contains([]string{"all", "any", "everything", ">", "#", ".*"}, strings.ToLower(pattern)):
 			c.warnf(key, "%q does not match every type; remove the key to deliver all types", pattern)
 		}
@@ -126,7 +130,8 @@ func (c *Config) warnOfSharedClientIDs() {
 
 		key := client{strings.ToLower(m.Describe(spec.Name).Host), m.ClientID}
 		if other, taken := targetOf[key]; taken {
-			c.warnf(targetKey(spec.Name, "client_id"), "the target %s has the same id at this broker, so they disconnect each other; give each its own", other)
+			c.warnf(targetKey(spec.Name, "client_id"),
+				"the target %s has the same id at this broker, so they disconnect each other; give each its own", other)
 		}
 		targetOf[key] = spec.Name
 	}
@@ -163,7 +168,8 @@ func (c *Config) warnOfPlaceholders(section string) {
 		case row.Type == Command && slices.ContainsFunc(strings.Fields(text), scriptOption.MatchString):
 			continue // The braces may belong to the script.
 		default:
-			c.warnf(key, "{%s} is used as typed; placeholders are filled in only in %s", names[0], joinWithOr(templatedKeys))
+			c.warnf(key, "{%s} is used as typed; placeholders are filled in only in %s",
+				names[0], joinWithOr(templatedKeys))
 		}
 	}
 }
@@ -186,15 +192,18 @@ func (c *Config) warnOfLiterals(section string, spec deliver.Spec) {
 	if command, ok := spec.To.(*command.Command); ok && len(command.Args) > 1 {
 		isScript := slices.ContainsFunc(command.Args, scriptOption.MatchString)
 		if !isScript && slices.ContainsFunc(command.Args[1:], bracedVariable.MatchString) {
-			c.warnf(keyBelow(section, "command"), "the command receives ${NAME} in an argument as typed; let it read the variable, which it inherits, or write %s", shellExample)
+			c.warnf(keyBelow(section, "command"), "the command receives ${NAME} in an argument as typed; "+
+				"let it read the variable, which it inherits, or write %s", shellExample)
 		}
 	}
 
 	if raw := c.raw[keyBelow(section, "headers")]; raw != nil {
 		for _, entry := range raw.value.pairs {
-			looksLikeReference := shellVariable.MatchString(entry.value.text) || prefixedReference.MatchString(entry.value.text)
+			text := entry.value.text
+			looksLikeReference := shellVariable.MatchString(text) || prefixedReference.MatchString(text)
 			if looksLikeReference && !webhook.IsSecretHeader(entry.key) {
-				c.warnf(keyBelow(section, "headers."+entry.key), "this value is sent as typed; write ${NAME} for a variable, or env:NAME or file:PATH as the whole value")
+				c.warnf(keyBelow(section, "headers."+entry.key), "this value is sent as typed; "+
+					"write ${NAME} for a variable, or env:NAME or file:PATH as the whole value")
 			}
 		}
 	}

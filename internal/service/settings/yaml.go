@@ -94,14 +94,17 @@ func parseYAML(file string, text []byte) (*yamlValue, error) {
 		return nil, d.explainSyntaxError(err, text)
 	}
 
-	docs := slices.DeleteFunc(tree.Docs, func(doc *ast.DocumentNode) bool { return doc.Body == nil || doc.Body.Type() == ast.CommentType })
+	docs := slices.DeleteFunc(tree.Docs, func(doc *ast.DocumentNode) bool {
+		return doc.Body == nil || doc.Body.Type() == ast.CommentType
+	})
 	switch len(docs) {
 	case 0:
 		return nil, d.errorAt(position{}, "the file is empty; it needs at least database and deliver")
 	case 1:
 		return d.convert(docs[0].Body)
 	}
-	return nil, d.errorAt(positionOf(docs[1].Body.GetToken()), "a second YAML document begins here; the file may contain only one")
+	return nil, d.errorAt(positionOf(docs[1].Body.GetToken()),
+		"a second YAML document begins here; the file may contain only one")
 }
 
 // convert turns a node of the library's syntax tree into a yamlValue.
@@ -158,7 +161,8 @@ func (d *yamlDocument) convert(node ast.Node) (*yamlValue, error) {
 func (d *yamlDocument) convertTagged(n *ast.TagNode) (*yamlValue, error) {
 	tag := n.Start.Value
 	if !slices.Contains([]string{"!!str", "!!int", "!!float", "!!bool", "!!null", "!!map", "!!seq"}, tag) {
-		return nil, d.errorAt(positionOf(n.Start), "YAML tags are not supported; write ${NAME} for an environment variable, or put quotes around a value that begins with !")
+		return nil, d.errorAt(positionOf(n.Start), "YAML tags are not supported; "+
+			"write ${NAME} for an environment variable, or put quotes around a value that begins with !")
 	}
 
 	v, err := d.convert(n.Value)
@@ -300,7 +304,8 @@ func findLookalike(line string) (offset int, problem string) {
 }
 
 const (
-	spaceAfterColon    = "a value has a space after a colon; remove the space, as in env:NAME, or put quotes around the value"
+	spaceAfterColon = "a value has a space after a colon; " +
+		"remove the space, as in env:NAME, or put quotes around the value"
 	starKeyNeedsQuotes = `a key that begins with * needs quotes, as in "*": PUT`
 	starNeedsQuotes    = `a value that begins with * needs quotes: "*"`
 )
