@@ -20,7 +20,7 @@ type secretCmd struct {
 	jsonFlag
 	DB     string `name:"db" placeholder:"FILE" help:"SQLite file of the application."`
 	Dir    string `predictor:"dir" env:"-" placeholder:"DIR" help:"Data directory of the service."`
-	Target string `arg:"" help:"Name of a webhook target, or notify. The target that run --webhook adds is named webhook."`
+	Target string `arg:"" help:"Name of a webhook target, or notify. A target that was given on the command line of run is named webhook."`
 }
 
 // secretDocument is the output of secret.
