@@ -251,7 +251,7 @@ func parse(ctx context.Context, args []string, parserOf func(grammar any) *kong.
 func newParser(ctx context.Context, grammar any, out output, exit func(int), options ...kong.Option) *kong.Kong {
 	parser, err := kong.New(grammar, append(options,
 		kong.Name("outlog"),
-		kong.Description("outlog delivers the events that your application commits to its SQLite file."),
+		kong.Description(description),
 		kong.Writers(out.Out, out.Err),
 		kong.Exit(exit),
 		kong.DefaultEnvars("OUTLOG"),

@@ -94,11 +94,32 @@ var examples = map[string][]string{
 	"version":       {"outlog version"},
 }
 
+// exampleConfig is the outlog.yaml that `outlog run --help` shows.
+const exampleConfig = `database: app.db
+deliver:
+  crm:
+    webhook: http://localhost:3000/hook
+    types: [OrderPlaced]  # default: all types
+    rate: 10/s            # default: no rate limit
+  jobs:
+    pull: true            # workers fetch these events`
+
 // addExamples adds each command's examples to its --help.
 func addExamples(app *kong.Application) {
 	for _, leaf := range app.Leaves(true) {
-		leaf.Detail = "For example:\n\n    " + strings.Join(examples[commandName(leaf)], "\n    ")
+		name := commandName(leaf)
+		leaf.Detail = "For example:\n\n" + indent(strings.Join(examples[name], "\n"))
+		if name == "run" {
+			leaf.Detail += "\n\nWithout flags, it reads ./outlog.yaml, such as this one with two targets:\n\n" +
+				indent(exampleConfig) +
+				"\n\n\"outlog check\" validates the file. docs/reference/settings.md lists all keys."
+		}
 	}
+}
+
+// indent indents each line of a text, so that kong prints it without wrapping.
+func indent(text string) string {
+	return "    " + strings.ReplaceAll(text, "\n", "\n    ")
 }
 
 // commandName returns the full name of a command, such as "targets reset".

@@ -11,7 +11,11 @@ import (
 	"outlog/internal/service/settings"
 )
 
-// mainCommands are those that `outlog --help` lists. With them it fills a screen of 24 lines.
+// description introduces outlog in its help and its man page.
+const description = `A transactional outbox for SQLite: this program, or the Go library outlog/node.
+Try "outlog demo" (a crash test) or "outlog serve" (an example order service).`
+
+// mainCommands are the commands that `outlog --help` lists. They fill a screen of 24 lines.
 var mainCommands = []string{
 	"init", "check", "run", "reload", "send-test",
 	"status", "targets", "deliveries", "explain", "doctor",

@@ -65,3 +65,24 @@ func TestNoTextNamesAHiddenCommand(t *testing.T) {
 		}
 	}
 }
+
+func TestHelpMentionsTheExampleAndTheLibrary(t *testing.T) {
+	help := call(t, t.Context(), "--help").stdout
+	for _, want := range []string{"outlog demo", "outlog serve", "Go library outlog/node"} {
+		assert.Contains(t, help, want)
+	}
+}
+
+// TestConfigInHelpOfRunLoads copies the file from the printed help, as a user would.
+func TestConfigInHelpOfRunLoads(t *testing.T) {
+	t.Chdir(t.TempDir())
+	help := call(t, t.Context(), "run --help").stdout
+	config := regexp.MustCompile(`(?m)^ +database:.*\n(.+\n)+`).FindString(help)
+	require.NoError(t, os.WriteFile("outlog.yaml", []byte(config), 0o600))
+
+	result := call(t, t.Context(), "check")
+	require.Zero(t, result.status, result.stdout+result.errs)
+	assert.Regexp(t, `to +crm +.*localhost:3000.*OrderPlaced`, result.stdout)
+	assert.Regexp(t, `to +jobs `, result.stdout)
+	assert.NotContains(t, result.stdout+result.errs, "warning")
+}
