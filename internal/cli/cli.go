@@ -148,9 +148,9 @@ func run(ctx context.Context, args []string, out output) (status int) {
 		case errors.Is(err, syscall.EPIPE): // The help was piped into a program such as head.
 			return exitFailed
 		case isNagiosCheck(args):
-			return reportNagiosUnknown(out.Out, errorLine(ctx, err))
+			return reportNagiosUnknown(out.Out, explainUsageError(err).String())
 		}
-		return reportUsageError(parser, err, len(args) == 0, out)
+		return reportUsageError(parser, err, out)
 	}
 
 	var buffer stderrBuffer
@@ -291,24 +291,4 @@ func rewriteHelpArgs(args []string) (words []string, showAll bool) {
 		return slices.Delete(slices.Clone(args), i, i+1), true
 	}
 	return args, false
-}
-
-// reportUsageError prints how the command is used, and what was wrong. Only a bare `outlog`
-// gets the list of commands.
-func reportUsageError(parser *kong.Kong, err error, hasNoArgs bool, out output) int {
-	parser.Stdout = out.Err
-	command := ""
-	if parseErr, ok := errors.AsType[*kong.ParseError](err); ok {
-		if node := parseErr.Context.Selected(); node != nil {
-			command = commandName(node)
-		}
-		if hasNoArgs {
-			_ = parseErr.Context.PrintUsage(false)
-		} else {
-			_ = kong.DefaultShortHelpPrinter(kong.HelpOptions{}, parseErr.Context)
-		}
-	}
-
-	fmt.Fprintf(out.Err, "\noutlog: %s\n", usageErrorLine(command, err.Error()))
-	return exitUsage
 }

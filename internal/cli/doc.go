@@ -5,6 +5,8 @@
 // settings a command uses, and help.go prints the help. aliases.go keeps the command names of
 // earlier releases working; messages must not recommend those names.
 //
+// usage.go explains a wrong command line, with the suggestions in synonyms.go.
+//
 // # Rules for every command
 //
 // commands_test.go checks these rules for all commands:

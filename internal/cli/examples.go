@@ -110,7 +110,7 @@ func addExamples(app *kong.Application) {
 		name := commandName(leaf)
 		leaf.Detail = "For example:\n\n" + indent(strings.Join(examples[name], "\n"))
 		if name == "run" {
-			leaf.Detail += "\n\nWithout flags, it reads ./outlog.yaml, such as this one with two targets:\n\n" +
+			leaf.Detail += "\n\nBy default it reads ./outlog.yaml, such as this one with two targets:\n\n" +
 				indent(exampleConfig) +
 				"\n\n\"outlog check\" validates the file. docs/reference/settings.md lists all keys."
 		}

@@ -58,7 +58,7 @@ func TestNoTextNamesAHiddenCommand(t *testing.T) {
 			texts[page] = []string{string(text)}
 		}
 	}
-	exempt := []string{"aliases.go", "aliases_dead.go", "hint.go", "upgrading.md", "client.go"} // the last names a NATS connection
+	exempt := []string{"aliases.go", "aliases_dead.go", "usage.go", "upgrading.md", "client.go"} // the last names a NATS connection
 	for file, list := range texts {
 		if name := filepath.Base(file); !slices.Contains(exempt, name) {
 			assert.Empty(t, old.FindAllString(strings.Join(list, "\n"), -1), file)

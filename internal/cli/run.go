@@ -1,9 +1,9 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"os/signal"
 	"syscall"
@@ -32,7 +32,9 @@ type runCmd struct {
 func (c *runCmd) Validate() error {
 	switch {
 	case len(c.Command) > 0 && c.Command[0] != "--":
-		return fmt.Errorf("unexpected argument %s; to start your application, put -- before its command", c.Command[0])
+		problem := "unexpected argument " + c.Command[0]
+		advice := cmp.Or(firstHint(usageHints, problem), "to start your application, put -- before its command")
+		return errors.New(problem + "; " + advice)
 	case c.Once && c.application() != nil:
 		return errors.New("--once takes no command; without it, outlog also exits when the command has ended")
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"outlog/internal/base/suggest"
 	"outlog/internal/deliver/placeholder"
 )
 
@@ -89,10 +90,6 @@ func flagOf(s Service, key string) string {
 	return ""
 }
 
-// synonyms maps keys of similar programs to the keys that outlog has for them.
-var synonyms = map[string]string{"url": "webhook", "db": "database", "targets": "deliver", "events": "types",
-	"retries": "attempts", "batch_size": "batch"}
-
 // unknownKeyError returns the error for an entry whose key is not in validKeys. path is the full
 // name of the key, such as deliver.crm.typs.
 func (c *Config) unknownKeyError(path string, entry yamlPair, validKeys []string) error {
@@ -112,7 +109,8 @@ func unknownKeyAdvice(path string, entry yamlPair, validKeys []string) string {
 		return fmt.Sprintf("write %s: on a line of its own, and indent %s below it", section, child)
 	}
 
-	suggestion := Nearest(entry.key, validKeys)
+	suggestion := suggest.Advice(entry.key, validKeys, keySynonyms)
+	targetSuggestion := suggest.Advice(entry.key, targetKeys(), keySynonyms)
 	isAtTopLevel := path == entry.key
 	isInTarget := strings.HasPrefix(path, deliverKey+".")
 	belongsAtTopLevel := !isAtTopLevel && slices.Contains(keysBelow(""), entry.key)
@@ -123,9 +121,11 @@ func unknownKeyAdvice(path string, entry yamlPair, validKeys []string) string {
 	case isAtTopLevel && slices.Contains(targetKeys(), entry.key):
 		return "it is a key of a target, so indent it below deliver and the target's name"
 	case suggestion != "":
-		return "did you mean " + suggestion + "?"
+		return suggestion
 	case isAtTopLevel && entry.value.kind == mapping:
 		return "if it is a target, indent it below deliver; valid keys: " + strings.Join(validKeys, ", ")
+	case isAtTopLevel && targetSuggestion != "":
+		return targetSuggestion + " (a target's keys go below deliver and the target's name)"
 	}
 	return "valid keys: " + strings.Join(validKeys, ", ")
 }
@@ -139,40 +139,11 @@ func (c *Config) notATargetError(name string) error {
 	return c.errorf(targetKey(name, ""), "%v, such as webhook: URL", errNotMapping)
 }
 
-// Nearest returns the word that was probably meant, or "".
-func Nearest(typed string, words []string) (near string) {
-	if word := synonyms[typed]; slices.Contains(words, word) {
-		return word
-	}
-	least := len(typed)/3 + 2
-	for _, w := range words {
-		if n := Distance(strings.ToLower(typed), w); n < least {
-			near, least = w, n
-		}
-	}
-	return near
-}
+// Nearest is suggest.BySpelling.
+func Nearest(typed string, words []string) string { return suggest.BySpelling(typed, words) }
 
-// Distance returns the edit distance between a and b.
-func Distance(a, b string) int {
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		diagonal := row[0]
-		row[0] = i + 1
-		for j := range len(b) {
-			changed := diagonal
-			if a[i] != b[j] {
-				changed++
-			}
-			diagonal = row[j+1]
-			row[j+1] = min(changed, diagonal+1, row[j]+1)
-		}
-	}
-	return row[len(b)]
-}
+// Distance is suggest.Distance.
+func Distance(a, b string) int { return suggest.Distance(a, b) }
 
 // maskBracesInSecrets masks any {text} that is part of a secret. A message would otherwise
 // quote that part as an unknown placeholder.

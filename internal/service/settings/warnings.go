@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/suggest"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/command"
 	"outlog/internal/deliver/jq"
@@ -85,7 +86,8 @@ func suggestVariable(name string) string {
 		}
 	}
 
-	if near := Nearest(strings.TrimPrefix(name, "OUTLOG_RUN_"), slices.Sorted(maps.Keys(variables))); near != "" {
+	suffix := strings.TrimPrefix(name, "OUTLOG_RUN_")
+	if near := suggest.BySpelling(suffix, slices.Sorted(maps.Keys(variables))); near != "" {
 		return "did you mean " + variables[near] + "?"
 	}
 	return "`outlog run --help` lists the variables"
