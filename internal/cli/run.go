@@ -137,6 +137,7 @@ func (c *runCmd) start(
 			opts.Observe = feed.Add
 		}
 
+		// serve runs the service once. With an application, it is called again after each failure.
 		serve := func(ctx context.Context, config *runner.Config) error {
 			env.currentConfig.Store(config.Config)
 			opts.From = config.From

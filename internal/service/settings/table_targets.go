@@ -35,7 +35,7 @@ var (
 	pushKinds    = []string{"webhook", "command", "mqtt"}
 )
 
-// targetTable has a row for each key of a target. A row with New is a kind of target.
+// targetTable has a row for each key of a target. A row with NewTarget selects a kind of target.
 var targetTable = []Row{
 	{
 		Key:          "webhook",
