@@ -10,6 +10,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
+	"outlog/internal/base/suggest"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capture"
@@ -134,7 +135,7 @@ func checkTable(
 	case errors.Is(err, intake.ErrAbsent):
 		report.State = err.Error() + "; outlog waits for it"
 		names, _ := capture.TableNames(ctx, reader) // There are none if the file is missing.
-		if similar := settings.Nearest(spec.Table, names); similar != "" {
+		if similar := suggest.BySpelling(spec.Table, names); similar != "" {
 			report.Advice = []string{"did you mean " + similar + "?"}
 		}
 		return report

@@ -9,10 +9,10 @@ import (
 	"unicode"
 
 	"outlog/internal/base/private"
+	"outlog/internal/base/suggest"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/webhook"
-	"outlog/internal/service/settings"
 	"outlog/store"
 )
 
@@ -145,18 +145,6 @@ func resembles(pattern, eventType string) bool {
 
 	maxEdits := min(len(pattern)/5, 2) // Allow one edit for every five characters, and two at most.
 	return typepattern.Match(pattern, eventType) ||
-		isTransposition(pattern, eventType) ||
-		settings.Distance(pattern, eventType) <= maxEdits
-}
-
-// isTransposition reports whether swapping two adjacent bytes of a yields b.
-func isTransposition(a, b string) bool {
-	for i := 1; i < len(a); i++ {
-		swapped := []byte(a)
-		swapped[i-1], swapped[i] = swapped[i], swapped[i-1]
-		if string(swapped) == b {
-			return true
-		}
-	}
-	return false
+		suggest.IsTransposition(pattern, eventType) ||
+		suggest.Distance(pattern, eventType) <= maxEdits
 }

@@ -139,12 +139,6 @@ func (c *Config) notATargetError(name string) error {
 	return c.errorf(targetKey(name, ""), "%v, such as webhook: URL", errNotMapping)
 }
 
-// Nearest is suggest.BySpelling.
-func Nearest(typed string, words []string) string { return suggest.BySpelling(typed, words) }
-
-// Distance is suggest.Distance.
-func Distance(a, b string) int { return suggest.Distance(a, b) }
-
 // maskBracesInSecrets masks any {text} that is part of a secret. A message would otherwise
 // quote that part as an unknown placeholder.
 func (c *Config) maskBracesInSecrets(text string) string {
