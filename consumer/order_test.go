@@ -427,7 +427,7 @@ func TestRetryKeepsTheThrottle(t *testing.T) {
 			return err
 		}), 1)
 		require.GreaterOrEqual(t, callsAfter(func() error {
-			_, _, err := admin.Wake(t.Context(), r.db, "c", "")
+			_, _, err := admin.ResumeAndRetry(t.Context(), r.db, "c", "")
 			return err
 		}), 8)
 		require.LessOrEqual(t, callsAfter(func() error {

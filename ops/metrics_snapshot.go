@@ -109,7 +109,7 @@ func (s *snapshot) readDatabase(ctx context.Context, db *store.DB) (err error) {
 	}
 
 	tables, err := capturestate.List(ctx, private.Reader(db))
-	s.capturedTables = admin.TablesWith(tables, s.health)
+	s.capturedTables = admin.TablesWithHealth(tables, s.health)
 	return err
 }
 

@@ -67,9 +67,9 @@ func Serve(ctx context.Context, n *node.Node, o Options) error {
 			ReadToken:  o.ReadToken,
 			PublicHost: o.PublicHost,
 		},
-		Routes: func(mux *http.ServeMux) { Routes(mux, n) },
-		Drain:  drainTimeout,
-		Logger: cmp.Or(o.Logger, n.Logger("http")),
+		Routes:       func(mux *http.ServeMux) { Routes(mux, n) },
+		DrainTimeout: drainTimeout,
+		Logger:       cmp.Or(o.Logger, n.Logger("http")),
 	}.Serve(ctx, n)
 }
 

@@ -87,7 +87,7 @@ func TestGivingUpADeadEventSparesOtherTargets(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, why, "1 is failing; add --failing")
 
-	resumed, retried, err := admin.Wake(t.Context(), r.op, "crm", "")
+	resumed, retried, err := admin.ResumeAndRetry(t.Context(), r.op, "crm", "")
 	require.NoError(t, err)
 	require.Equal(t, []any{false, 1}, []any{resumed, retried})
 	require.Equal(t, "1 10", r.ask(`SELECT (next_attempt_at < 1 << 60) || ' ' || attempts FROM outlog_parked`), "it is due, and keeps its attempts")
@@ -237,7 +237,7 @@ func TestRandomOperatorActions(t *testing.T) {
 			mu.Unlock()
 			_, err = admin.Redrive(ctx, r.op, s, "")
 		case 1:
-			var d admin.Discarded
+			var d admin.DiscardResult
 			d, err = admin.Discard(ctx, r.op, s, "enough")
 			n := d.Count
 			owed[name], done["discard"], reordered[name] = owed[name]-n, done["discard"]+n, reordered[name] || n > 0
@@ -265,7 +265,7 @@ func TestRandomOperatorActions(t *testing.T) {
 	r.eventually("0", left)
 
 	replay := admin.Replay{Consumer: "crm", Since: time.Unix(1, 0)}
-	replay.Shown, err = replay.Preview(ctx, r.op)
+	replay.Previewed, err = replay.Preview(ctx, r.op)
 	require.NoError(t, err)
 	var replayed []string
 	for _, name := range events {
@@ -332,7 +332,7 @@ func TestDiscardSparesEventsThatNeverFailed(t *testing.T) {
 	require.Equal(t, []int{3, 3, 3}, []int{len(listed), int(p.Total()), gone.Count})
 	require.Equal(t, "returned/1 retrying, postponed/1 retrying, due/1 retrying", r.parked("jobs"))
 
-	_, n, err := admin.Wake(ctx, r.op, "jobs", "")
+	_, n, err := admin.ResumeAndRetry(ctx, r.op, "jobs", "")
 	require.NoError(t, err)
 	require.Equal(t, 2, n)
 	require.Equal(t, "0", r.ask(`SELECT count(*) FROM outlog_parked WHERE next_attempt_at = 1 << 60`))

@@ -133,13 +133,13 @@ func (s Selector) Groups(ctx context.Context, db *store.DB) ([]DeadGroup, error)
 
 // ParkedEvent is an event that is or was parked, with its history at each consumer where it
 // failed.
-type Parked struct {
+type ParkedEvent struct {
 	document.Event
-	Places []Place `json:"places"` // sorted by consumer
+	Entries []ConsumerEntry `json:"places"` // sorted by consumer
 }
 
 // ConsumerEntry is the state and history of an event at one consumer or relay where it failed.
-type Place struct {
+type ConsumerEntry struct {
 	Consumer string `json:"consumer"`
 
 	// State is dead, retrying, blocked or running. It is empty if the event is no longer parked.
@@ -190,7 +190,7 @@ type BlockedEvent = delivery.BlockedEvent
 // at all consumers if consumer is empty.
 //
 // Errors: outbox.ErrNotFound, ErrNotFound.
-func ShowParked(ctx context.Context, db *store.DB, eventID, consumer string) (result Parked, err error) {
+func ShowParked(ctx context.Context, db *store.DB, eventID, consumer string) (result ParkedEvent, err error) {
 	err = inSnapshot(ctx, db, func(q store.Querier) error {
 		event, err := outbox.GetFrom(ctx, q, eventID)
 		if err != nil {
@@ -198,11 +198,11 @@ func ShowParked(ctx context.Context, db *store.DB, eventID, consumer string) (re
 		}
 
 		result.Event = document.NewEvent(&event, true)
-		result.Places, err = readConsumerEntries(ctx, q, &event, consumer)
+		result.Entries, err = readConsumerEntries(ctx, q, &event, consumer)
 		if err != nil {
 			return err
 		}
-		if len(result.Places) == 0 {
+		if len(result.Entries) == 0 {
 			return fmt.Errorf("%w: %s has never failed; `outlog deliveries` lists those that have", ErrNotFound, eventID)
 		}
 		return nil
@@ -210,15 +210,15 @@ func ShowParked(ctx context.Context, db *store.DB, eventID, consumer string) (re
 	return result, err
 }
 
-func readConsumerEntries(ctx context.Context, q store.Querier, event *outbox.Record, consumer string) ([]Place, error) {
+func readConsumerEntries(ctx context.Context, q store.Querier, event *outbox.Record, consumer string) ([]ConsumerEntry, error) {
 	rows, err := delivery.ConsumerEntries(ctx, q, event.EventID, consumer)
 	if err != nil {
 		return nil, err
 	}
 
-	entries := make([]Place, len(rows))
+	entries := make([]ConsumerEntry, len(rows))
 	for i, row := range rows {
-		entries[i] = Place{
+		entries[i] = ConsumerEntry{
 			Consumer:    row.Consumer,
 			State:       row.State,
 			Attempts:    row.Attempts,

@@ -61,11 +61,11 @@ func TestListAndShow(t *testing.T) {
 	p, err := admin.ShowParked(t.Context(), r.op, r.id("a/1"), "")
 	require.NoError(t, err)
 	require.JSONEq(t, `"a"`, string(p.Payload))
-	require.Equal(t, []admin.Place{{Consumer: "mail", State: "dead", Attempts: 10, Fingerprint: "f00", History: []admin.Attempt{}, Waiting: 2,
-		Blocked: []admin.BlockedEvent{{EventID: r.id("a/2"), Type: "Placed", AggregateVersion: 2, Position: 2}, {EventID: r.id("a/3"), Type: "Placed", AggregateVersion: 3, Position: 4}}}}, p.Places)
+	require.Equal(t, []admin.ConsumerEntry{{Consumer: "mail", State: "dead", Attempts: 10, Fingerprint: "f00", History: []admin.Attempt{}, Waiting: 2,
+		Blocked: []admin.BlockedEvent{{EventID: r.id("a/2"), Type: "Placed", AggregateVersion: 2, Position: 2}, {EventID: r.id("a/3"), Type: "Placed", AggregateVersion: 3, Position: 4}}}}, p.Entries)
 	p, err = admin.ShowParked(t.Context(), r.op, r.id("b/1"), "relay")
 	require.NoError(t, err)
-	require.Len(t, p.Places, 1)
+	require.Len(t, p.Entries, 1)
 	_, err = admin.ShowParked(t.Context(), r.op, r.id("a/1"), "relay")
 	require.ErrorIs(t, err, admin.ErrNotFound)
 	_, err = admin.ShowParked(t.Context(), r.op, "01AAAAAAAAAAAAAAAAAAAAAAAA", "")
@@ -152,9 +152,9 @@ func TestRedriveWhileANodeRuns(t *testing.T) {
 	r.waitApplied(n, "mail", last.Position)
 	p, err := admin.ShowParked(t.Context(), r.op, r.id("a/1"), "")
 	require.NoError(t, err)
-	require.Empty(t, p.Places[0].State)
-	require.Len(t, p.Places[0].History, 4)
-	require.Equal(t, "smtp 4711 down", p.Places[0].History[0].Error)
+	require.Empty(t, p.Entries[0].State)
+	require.Len(t, p.Entries[0].History, 4)
+	require.Equal(t, "smtp 4711 down", p.Entries[0].History[0].Error)
 }
 
 // TestTwoRedrivesAtOnce: every dead letter is redriven once, by either caller.

@@ -153,6 +153,6 @@ func TestDiscardAfterAKill(t *testing.T) {
 	require.Contains(t, why, "interrupted")
 	gone, err := admin.Discard(t.Context(), r.op, admin.Selector{All: true, States: admin.Retrying}, "obsolete")
 	require.NoError(t, err)
-	require.Equal(t, admin.Discarded{Count: 2}, gone)
+	require.Equal(t, admin.DiscardResult{Count: 2}, gone)
 	require.Equal(t, "b/1 retrying", r.parked("crm"))
 }

@@ -14,9 +14,9 @@ import (
 )
 
 // DeliveryDetail is the state and history of an event at one consumer.
-type Fate struct {
+type DeliveryDetail struct {
 	consumer.Outcome
-	Account Account `json:"-"`
+	Explanation DeliveryExplanation `json:"-"`
 
 	// Attempts counts the recorded attempts, including a successful one.
 	Attempts int   `json:"attempts"`
@@ -35,16 +35,16 @@ type Fate struct {
 	Responses []Attempt `json:"responses,omitempty"`
 
 	Activity
-	Trouble
+	FailureHistory
 }
 
-func readDeliveryDetails(ctx context.Context, db *store.DB, q store.Querier, event *outbox.Record) ([]Fate, error) {
+func readDeliveryDetails(ctx context.Context, db *store.DB, q store.Querier, event *outbox.Record) ([]DeliveryDetail, error) {
 	outcomes, err := delivery.Outcomes(ctx, q, event.EventID, event.Position, event.Type)
 	if err != nil {
 		return nil, err
 	}
 
-	details := make([]Fate, len(outcomes))
+	details := make([]DeliveryDetail, len(outcomes))
 	for i, outcome := range outcomes {
 		detail := &details[i]
 		detail.Outcome = outcome.Outcome
@@ -59,13 +59,13 @@ func readDeliveryDetails(ctx context.Context, db *store.DB, q store.Querier, eve
 }
 
 // readHistory sets Position, FailureHistory, Responses and Attempts.
-func (d *Fate) readHistory(ctx context.Context, q store.Querier, event *outbox.Record) (err error) {
+func (d *DeliveryDetail) readHistory(ctx context.Context, q store.Querier, event *outbox.Record) (err error) {
 	err = q.QueryRowContext(ctx, `SELECT position FROM outlog_consumers WHERE name = ?`, d.Name).Scan(&d.Position)
 	if err != nil {
 		return err
 	}
 
-	if d.Trouble, err = readFailureHistory(ctx, q, d.Name, event); err != nil {
+	if d.FailureHistory, err = readFailureHistory(ctx, q, d.Name, event); err != nil {
 		return err
 	}
 	for _, a := range d.History {
@@ -78,7 +78,7 @@ func (d *Fate) readHistory(ctx context.Context, q store.Querier, event *outbox.R
 }
 
 // readExplanation sets Explanation, and the JSON fields that are derived from it.
-func (d *Fate) readExplanation(
+func (d *DeliveryDetail) readExplanation(
 	ctx context.Context, db *store.DB, q store.Querier, event *outbox.Record, facts delivery.Facts,
 ) (err error) {
 	if facts.DeliveryState().IsOpen() {
@@ -87,11 +87,11 @@ func (d *Fate) readExplanation(
 		}
 	}
 
-	explanation := Account{
+	explanation := DeliveryExplanation{
 		Status:   facts.StatusAt(db.Now()),
 		Target:   d.Name,
 		event:    newEventRef(event),
-		failures: d.Trouble,
+		failures: d.FailureHistory,
 	}
 	if d.Parked != nil {
 		explanation.attempts, explanation.lastError = d.Parked.Attempts, d.Parked.LastError
@@ -103,7 +103,7 @@ func (d *Fate) readExplanation(
 		return err
 	}
 
-	d.Account = explanation
+	d.Explanation = explanation
 	d.Activity = explanation.Activity()
 	d.Paused = facts.Paused
 	d.Failing = explanation.State == delivery.Failing
@@ -119,7 +119,7 @@ func (d *Fate) readExplanation(
 
 // addLiveFacts adds the facts about an unfinished delivery that depend on the current time or on
 // other processes.
-func (d *Fate) addLiveFacts(
+func (d *DeliveryDetail) addLiveFacts(
 	ctx context.Context, db *store.DB, q store.Querier, event *outbox.Record, facts *delivery.Facts,
 ) error {
 	live, err := readLiveState(ctx, db, q, d.Name)
@@ -134,7 +134,7 @@ func (d *Fate) addLiveFacts(
 const maxResponses = 20
 
 // readResponses sets Responses.
-func (d *Fate) readResponses(ctx context.Context, q store.Querier, eventID string) error {
+func (d *DeliveryDetail) readResponses(ctx context.Context, q store.Querier, eventID string) error {
 	scan := func(rows *sql.Rows, a *Attempt) error {
 		var at int64
 		err := rows.Scan(&at, &a.Attempt, &a.Outcome, &a.Error, &a.Status, &a.Milliseconds, &a.Request)
@@ -155,7 +155,7 @@ func (d *Fate) readResponses(ctx context.Context, q store.Querier, eventID strin
 }
 
 // Timeline returns History and Responses together, oldest first.
-func (d *Fate) Timeline() []Attempt {
+func (d *DeliveryDetail) Timeline() []Attempt {
 	all := slices.Concat(d.History, d.Responses)
 	slices.SortStableFunc(all, func(a, b Attempt) int { return a.At.Compare(b.At) })
 	return all
@@ -163,8 +163,8 @@ func (d *Fate) Timeline() []Attempt {
 
 // IsFinished reports whether the event was delivered, given up, skipped by `when`, or overtaken
 // by a newer event of its aggregate.
-func (d *Fate) Finished() bool {
-	switch d.Account.Reason {
+func (d *DeliveryDetail) IsFinished() bool {
+	switch d.Explanation.Reason {
 	case delivery.NoReason, delivery.Filtered, delivery.Overtaken:
 		return true
 	}

@@ -28,8 +28,8 @@ const (
 	inFlightPollInterval = 30 * time.Millisecond
 )
 
-// Discarded is the result of Discard.
-type Discarded struct {
+// DiscardResult is the result of Discard.
+type DiscardResult struct {
 	// Count is the number of deliveries and rows that were discarded.
 	Count int `json:"discarded"`
 
@@ -39,7 +39,7 @@ type Discarded struct {
 }
 
 // InFlightText says which deliveries were in flight, and what to do about them.
-func (d Discarded) InFlightText() string {
+func (d DiscardResult) InFlightText() string {
 	const maxListed = 10
 	var names []string
 	for _, e := range d.InFlight[:min(len(d.InFlight), maxListed)] {
@@ -72,7 +72,7 @@ type InFlightDelivery struct {
 // It waits up to 3 s for retries that are in flight.
 //
 // Errors: ErrNoReason, ErrSelector, ErrNotFound, consumer.ErrUnknown, or the store's.
-func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (result Discarded, err error) {
+func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (result DiscardResult, err error) {
 	reason = strings.TrimSpace(reason)
 	if reason == "" || len(reason) > MaxReasonBytes {
 		return result, ErrNoReason
@@ -143,7 +143,7 @@ func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, 
 // such events, and tries them again until inFlightTimeout has passed.
 func discardEvents(
 	ctx context.Context, db *store.DB, s Selector, events []selectedDelivery, reason string,
-) (result Discarded, err error) {
+) (result DiscardResult, err error) {
 	var claimed []selectedDelivery
 	action := bulkAction{outcome: "discarded", entry: parked.HistoryEntry{Reason: reason}}
 	action.apply = func(

@@ -46,7 +46,7 @@ func TestExplain(t *testing.T) {
 	x := r.explain(r.id("a/1"))
 	require.Equal(t, r.id("a/1"), x.EventID)
 	require.Equal(t, `"a"`, string(x.Payload))
-	require.Equal(t, admin.Publication{State: "published", StreamSeq: 11, PublishedAt: at(8000000), Trouble: admin.Trouble{History: []admin.Attempt{}}}, x.Relay)
+	require.Equal(t, admin.Publication{State: "published", StreamSeq: 11, PublishedAt: at(8000000), FailureHistory: admin.FailureHistory{History: []admin.Attempt{}}}, x.Relay)
 	mail := x.Consumers[0]
 	require.Equal(t, "dead", mail.Parked.State)
 	require.EqualValues(t, 2, mail.Waiting)
@@ -56,14 +56,14 @@ func TestExplain(t *testing.T) {
 		{At: *at(2), Attempt: 1, Outcome: "redriven"},
 		{At: *at(3), Attempt: 1, Outcome: "failed", Error: "no such host 2"},
 	}, mail.History)
-	require.Equal(t, delivery.Status{State: delivery.NotSubscribed, Reason: delivery.OutsideSubscription}, x.Consumers[1].Account.Status)
-	require.Equal(t, admin.Fate{Outcome: consumer.Outcome{Name: "other", State: "passed_over"}, Account: x.Consumers[1].Account, Position: 7,
-		Trouble: admin.Trouble{History: []admin.Attempt{}}}, x.Consumers[1])
+	require.Equal(t, delivery.Status{State: delivery.NotSubscribed, Reason: delivery.OutsideSubscription}, x.Consumers[1].Explanation.Status)
+	require.Equal(t, admin.DeliveryDetail{Outcome: consumer.Outcome{Name: "other", State: "passed_over"}, Explanation: x.Consumers[1].Explanation, Position: 7,
+		FailureHistory: admin.FailureHistory{History: []admin.Attempt{}}}, x.Consumers[1])
 
 	x = r.explain("3") // the second that waits; what it waits for is the first
 	require.EqualValues(t, 13, x.Relay.StreamSeq)
-	require.Equal(t, r.id("a/1"), x.Consumers[0].WaitsFor.EventID)
-	require.Equal(t, "no such host 1", x.Consumers[0].Why)
+	require.Equal(t, r.id("a/1"), x.Consumers[0].Blocker.EventID)
+	require.Equal(t, "no such host 1", x.Consumers[0].BlockerError)
 	require.Zero(t, x.Consumers[0].Waiting)
 
 	x = r.explain("b") // the only event of this aggregate
@@ -73,9 +73,9 @@ func TestExplain(t *testing.T) {
 	require.Equal(t, &consumer.Parked{State: "retrying", Attempts: 10, LastError: "no such host 4", NextAttemptAt: at(0)}, x.Consumers[0].Parked)
 
 	x = r.explain("order/c")
-	require.Equal(t, delivery.Status{State: delivery.Delivered}, x.Consumers[0].Account.Status)
-	require.Equal(t, admin.Fate{Outcome: consumer.Outcome{Name: "mail", State: "applied", AppliedAt: at(7000000)}, Account: x.Consumers[0].Account, Attempts: 2, Position: 5, Paused: true,
-		Trouble: admin.Trouble{History: []admin.Attempt{{At: *at(4), Attempt: 1, Outcome: "failed", Error: "late"}}}}, x.Consumers[0])
+	require.Equal(t, delivery.Status{State: delivery.Delivered}, x.Consumers[0].Explanation.Status)
+	require.Equal(t, admin.DeliveryDetail{Outcome: consumer.Outcome{Name: "mail", State: "applied", AppliedAt: at(7000000)}, Explanation: x.Consumers[0].Explanation, Attempts: 2, Position: 5, Paused: true,
+		FailureHistory: admin.FailureHistory{History: []admin.Attempt{{At: *at(4), Attempt: 1, Outcome: "failed", Error: "late"}}}}, x.Consumers[0])
 
 	list, more, err := admin.Explain(t.Context(), r.op, "d")
 	require.NoError(t, err)
@@ -101,7 +101,7 @@ func TestExplainChain(t *testing.T) {
 	r.follow("1", "Paid p", "Counted n")
 	r.follow("2", "Shipped a")
 
-	names := func(links []admin.Link) (s string) {
+	names := func(links []admin.EventRef) (s string) {
 		for _, l := range links {
 			s += fmt.Sprintf("%s %s/%s@%d ", l.Type, l.AggregateType, l.AggregateID, l.Position)
 		}

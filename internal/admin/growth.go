@@ -13,9 +13,9 @@ import (
 
 // Growth says how many events were appended recently.
 type Growth struct {
-	Events int64         // events appended during Span
-	Span   time.Duration // the last week, or less if the log is younger
-	Kept   int64         // all events in the log, including those older than Span
+	Events      int64         // events appended during Span
+	Span        time.Duration // the last week, or less if the log is younger
+	TotalEvents int64         // all events in the log, including those older than Span
 }
 
 // growthSpan is the period over which growth is measured. It is long enough to
@@ -64,7 +64,7 @@ func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 	var g Growth
 	err = q.QueryRowContext(ctx, `
 		SELECT count(*) FILTER (WHERE position > ?), count(*) FILTER (WHERE position >= ?)
-		FROM outbox`, prunedThrough, max(firstOfWeek, firstKept)).Scan(&g.Kept, &g.Events)
+		FROM outbox`, prunedThrough, max(firstOfWeek, firstKept)).Scan(&g.TotalEvents, &g.Events)
 	if err != nil {
 		return Growth{}, fmt.Errorf("read growth: %w", err)
 	}
@@ -80,25 +80,25 @@ type Forecast struct {
 	BytesPerHour int64 `json:"bytes_per_hour"`
 
 	// ReliableEstimate equals Estimate if the measured span is long enough, and is 0 otherwise.
-	Full time.Duration `json:"full_ns"`
+	ReliableEstimate time.Duration `json:"full_ns"`
 
 	// Estimate is the time until the space runs out. It is 0 if the space lasts ten years, or if
 	// there is too little data for a forecast.
 	Estimate time.Duration `json:"estimate_ns,omitempty"`
 
 	// LimitedByMaxDisk is true if max_disk leaves less free space than the disk does.
-	MaxDisk bool `json:"max_disk,omitempty"`
+	LimitedByMaxDisk bool `json:"max_disk,omitempty"`
 }
 
 // Usage is the disk space that a log uses, and the settings that limit it.
 type Usage struct {
 	// UsedBytes is the size of the database and the stream. Events counts the events in them.
-	Used, Events int64
-	Free         int64 // free space on the disk, or -1 if it is unknown
+	UsedBytes, Events int64
+	FreeBytes         int64 // free space on the disk, or -1 if it is unknown
 
 	// RecordBytes is the part of UsedBytes in records that outlive pruning, and that only `forget`
 	// deletes. RecordedEvents counts the events that these records describe, pruned or not.
-	Records, Recorded int64
+	RecordBytes, RecordedEvents int64
 
 	// A setting of 0 means no limit.
 	Retention, Forget       time.Duration
@@ -114,17 +114,17 @@ const (
 // Forecast extrapolates the growth. It models the log as two parts that grow linearly: the
 // events until retention caps them, and their records until `forget` caps them.
 func (g Growth) Forecast(usage Usage) (forecast Forecast) {
-	hasEnoughEvents := g.Events >= minForecastEvents && max(usage.Events, usage.Recorded) >= minForecastEvents
-	if !hasEnoughEvents || usage.Free < 0 {
+	hasEnoughEvents := g.Events >= minForecastEvents && max(usage.Events, usage.RecordedEvents) >= minForecastEvents
+	if !hasEnoughEvents || usage.FreeBytes < 0 {
 		return forecast
 	}
 
-	freeBytes := float64(usage.Free)
+	freeBytes := float64(usage.FreeBytes)
 	reserve := usage.MaxDisk / 16
-	freeInBudget := float64(usage.MaxDisk - reserve - usage.Used)
+	freeInBudget := float64(usage.MaxDisk - reserve - usage.UsedBytes)
 	if usage.MaxDisk > 0 && freeInBudget < freeBytes {
 		freeBytes = max(freeInBudget, 0)
-		forecast.MaxDisk = true
+		forecast.LimitedByMaxDisk = true
 	}
 
 	eventsPerHour := float64(g.Events) / g.Span.Hours()
@@ -150,14 +150,14 @@ func (g Growth) Forecast(usage Usage) (forecast Forecast) {
 
 	forecast.Estimate = max(1, time.Duration(hours*float64(time.Hour)))
 	if hours <= reliableSpans*g.Span.Hours() {
-		forecast.Full = forecast.Estimate
+		forecast.ReliableEstimate = forecast.Estimate
 	}
 	return forecast
 }
 
 // eventGrowth models the events, which retention caps by age or by size.
 func (u Usage) eventGrowth(eventsPerHour float64) linearGrowth {
-	eventBytes := u.Used - u.Records
+	eventBytes := u.UsedBytes - u.RecordBytes
 	growth := newLinearGrowth(eventsPerHour, eventBytes, u.Events, u.Retention)
 	if u.RetentionBytes > 0 {
 		growth.bytesUntilCap = min(growth.bytesUntilCap, max(0, float64(u.RetentionBytes-eventBytes)))
@@ -172,7 +172,7 @@ func (u Usage) recordGrowth(eventsPerHour float64) linearGrowth {
 	if prunesEvents && u.Forget > 0 {
 		keepFor = max(u.Forget, u.Retention)
 	}
-	return newLinearGrowth(eventsPerHour, u.Records, u.Recorded, keepFor)
+	return newLinearGrowth(eventsPerHour, u.RecordBytes, u.RecordedEvents, keepFor)
 }
 
 // linearGrowth models a part of the log that grows at a constant rate until it reaches a cap.

@@ -29,7 +29,7 @@ func TestGrowthOfAWeek(t *testing.T) {
 	}
 	g, err := admin.ReadGrowth(t.Context(), db)
 	require.NoError(t, err)
-	require.Equal(t, admin.Growth{Events: 14, Span: 7 * 24 * time.Hour, Kept: 60}, g)
+	require.Equal(t, admin.Growth{Events: 14, Span: 7 * 24 * time.Hour, TotalEvents: 60}, g)
 }
 
 // TestGrowthAfterARestore: the positions that a restored log skips are no events.
@@ -56,7 +56,7 @@ func TestGrowthAfterARestore(t *testing.T) {
 	g, err := admin.ReadGrowth(ctx, restored)
 	require.NoError(t, err)
 	require.EqualValues(t, 2, g.Events)
-	require.EqualValues(t, 2, g.Kept)
+	require.EqualValues(t, 2, g.TotalEvents)
 }
 
 // TestForecast: growth × bytes of an event, against what is free.
@@ -69,9 +69,9 @@ func TestForecast(t *testing.T) {
 		want               admin.Forecast
 	}{
 		// 12,000 an hour of 1 kB each are 12 MB/h; 1,728 MB last for 144 hours.
-		"six days":            {admin.Growth{Events: 288_000, Span: day}, 500 * mb, 500_000, 1728 * mb, 0, admin.Forecast{BytesPerHour: 12 * mb, Full: 6 * day}},
-		"a fast hour":         {admin.Growth{Events: 10_000, Span: time.Hour}, 10 * mb, 10_000, 5 * mb, 0, admin.Forecast{BytesPerHour: 10 * mb, Full: 30 * time.Minute}},
-		"full":                {admin.Growth{Events: 10_000, Span: time.Hour}, 10 * mb, 10_000, 0, 0, admin.Forecast{BytesPerHour: 10 * mb, Full: 1}},
+		"six days":            {admin.Growth{Events: 288_000, Span: day}, 500 * mb, 500_000, 1728 * mb, 0, admin.Forecast{BytesPerHour: 12 * mb, ReliableEstimate: 6 * day}},
+		"a fast hour":         {admin.Growth{Events: 10_000, Span: time.Hour}, 10 * mb, 10_000, 5 * mb, 0, admin.Forecast{BytesPerHour: 10 * mb, ReliableEstimate: 30 * time.Minute}},
+		"full":                {admin.Growth{Events: 10_000, Span: time.Hour}, 10 * mb, 10_000, 0, 0, admin.Forecast{BytesPerHour: 10 * mb, ReliableEstimate: 1}},
 		"nothing new":         {admin.Growth{Events: 0, Span: day}, 10 * mb, 10_000, 5 * mb, 0, admin.Forecast{}},
 		"too few to tell":     {admin.Growth{Events: 99, Span: time.Minute}, mb, 99, mb, 0, admin.Forecast{}},
 		"room not known":      {admin.Growth{Events: 10_000, Span: time.Hour}, 10 * mb, 10_000, -1, 0, admin.Forecast{}},
@@ -79,14 +79,14 @@ func TestForecast(t *testing.T) {
 		"pruned after a day":  {admin.Growth{Events: 288_000, Span: day}, 500 * mb, 500_000, 2592 * mb, day, admin.Forecast{BytesPerHour: 12 * mb}},
 		"not in my life":      {admin.Growth{Events: 2400, Span: day}, 10 * mb, 10_000, 1 << 50, 0, admin.Forecast{BytesPerHour: mb / 10}},
 	} {
-		require.Equal(t, c.want, withoutEstimate(c.g.Forecast(admin.Usage{Used: c.used, Events: c.events, Free: c.free, Retention: c.kept})), name)
+		require.Equal(t, c.want, withoutEstimate(c.g.Forecast(admin.Usage{UsedBytes: c.used, Events: c.events, FreeBytes: c.free, Retention: c.kept})), name)
 	}
 
 	// 1,000 events an hour, of 1,000 bytes each and 100 for their records; ten hours are kept.
-	g, u := admin.Growth{Events: 1000, Span: time.Hour}, admin.Usage{Used: 11e6, Events: 10_000, Free: 1e9, Records: 1e6, Recorded: 10_000, Retention: 10 * time.Hour}
+	g, u := admin.Growth{Events: 1000, Span: time.Hour}, admin.Usage{UsedBytes: 11e6, Events: 10_000, FreeBytes: 1e9, RecordBytes: 1e6, RecordedEvents: 10_000, Retention: 10 * time.Hour}
 	require.Equal(t, admin.Forecast{BytesPerHour: 1e5, Estimate: 10_000 * time.Hour}, g.Forecast(u), "the records grow for ever")
 	u.MaxDisk, u.Retention = 64e6, 20*time.Hour
-	require.Equal(t, admin.Forecast{BytesPerHour: 11e5, Estimate: 390 * time.Hour, MaxDisk: true}, g.Forecast(u))
+	require.Equal(t, admin.Forecast{BytesPerHour: 11e5, Estimate: 390 * time.Hour, LimitedByMaxDisk: true}, g.Forecast(u))
 	u.Forget = 100 * time.Hour
 	require.Zero(t, g.Forecast(u).Estimate)
 }

@@ -22,7 +22,7 @@ type Loss struct {
 	InvalidRows int64 `json:"invalid_rows,omitempty"`
 
 	// CapturedTables counts the tables whose copies are stored in the log's database.
-	Copies int64 `json:"-"`
+	CapturedTables int64 `json:"-"`
 }
 
 // CountLoss counts the data that deleting the log would lose. It reads every undelivered event.
@@ -61,7 +61,7 @@ func CountLoss(ctx context.Context, db *store.DB) (Loss, error) {
 	if err != nil {
 		return loss, err
 	}
-	loss.Copies = int64(len(tables))
+	loss.CapturedTables = int64(len(tables))
 
 	err = private.Reader(db).QueryRowContext(ctx, `SELECT count(*) FROM outbox`).Scan(&loss.Events)
 	return loss, err

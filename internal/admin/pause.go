@@ -42,7 +42,7 @@ func Resume(ctx context.Context, db *store.DB, name, reason string) (changed boo
 
 // ResumeAndRetry resumes a consumer if it is paused, ends its backoff, and makes its pending
 // retries due now. retried is the number of these retries. The errors are the same as for Pause.
-func Wake(ctx context.Context, db *store.DB, name, reason string) (resumed bool, retried int, err error) {
+func ResumeAndRetry(ctx context.Context, db *store.DB, name, reason string) (resumed bool, retried int, err error) {
 	if err := CheckKnown(ctx, private.Reader(db), name); err != nil {
 		return false, 0, err
 	}

@@ -205,27 +205,27 @@ var reasonTable = [delivery.ReasonCount]reasonInfo{
 
 // DeliveryExplanation says why a delivery is in its state, and what an operator can do about it.
 // The commands and the console take all such texts from here.
-type Account struct {
+type DeliveryExplanation struct {
 	delivery.Status
 	Target     string // the name of the target, consumer or relay
 	Resendable bool
 	Rate       dispatch.Rate // see WithTarget
 
-	event     Link
+	event     EventRef
 	isTarget  bool // The consumer is a target of `outlog run`.
 	attempts  int64
 	lastError string
-	failures  Trouble
+	failures  FailureHistory
 }
 
 // ExplainDelivery returns a partial explanation for a delivery in a list. It is sufficient for
 // ShortText and Buttons.
-func AccountOf(d delivery.Delivery, resendable bool) Account {
-	return Account{Status: d.Status, Target: d.Consumer, Resendable: resendable, event: d.EventRef}
+func ExplainDelivery(d delivery.Delivery, resendable bool) DeliveryExplanation {
+	return DeliveryExplanation{Status: d.Status, Target: d.Consumer, Resendable: resendable, event: d.EventRef}
 }
 
 // WithTarget returns a copy of the explanation that takes the target's settings into account.
-func (e Account) WithTarget(rate dispatch.Rate, isPull bool) Account {
+func (e DeliveryExplanation) WithTarget(rate dispatch.Rate, isPull bool) DeliveryExplanation {
 	e.Rate = rate
 
 	// Without a rate limit, a worker that asks gets a due event at once. So if an event is still
@@ -237,7 +237,7 @@ func (e Account) WithTarget(rate dispatch.Rate, isPull bool) Account {
 }
 
 // ShortText says in a few words what an unfinished delivery waits for.
-func (e Account) Short() string {
+func (e DeliveryExplanation) ShortText() string {
 	return strings.ReplaceAll(reasonTable[e.Reason].short, "{name}", e.Target)
 }
 
@@ -250,7 +250,7 @@ type Activity struct {
 }
 
 // Activity reports whether the delivery is running, delayed or superseded, for JSON output.
-func (e Account) Activity() Activity {
+func (e DeliveryExplanation) Activity() Activity {
 	activity := Activity{RunningSince: e.Since, SupersededBy: e.SupersededBy}
 	if e.Reason == delivery.Scheduled {
 		activity.DelayedUntil = e.Until
@@ -259,14 +259,16 @@ func (e Account) Activity() Activity {
 }
 
 // Text returns the reason as a clause, or "" for an event that was delivered or given up.
-func (e Account) Text(now time.Time) string { return e.expand(reasonTable[e.Reason].text, now) }
+func (e DeliveryExplanation) Text(now time.Time) string {
+	return e.expand(reasonTable[e.Reason].text, now)
+}
 
 // Describe returns the state with its reason.
-func (e Account) Describe(now time.Time) string {
+func (e DeliveryExplanation) Describe(now time.Time) string {
 	return strings.TrimSuffix(e.Label()+": "+e.Text(now), ": ")
 }
 
-func (e Account) actions() []Action {
+func (e DeliveryExplanation) actions() []Action {
 	info := reasonTable[e.Reason]
 	list := slices.Clone(info.actions)
 	if e.State == delivery.Failing {
@@ -284,12 +286,12 @@ func (e Account) actions() []Action {
 }
 
 // Buttons returns the actions that the console offers.
-func (e Account) Buttons() []Action {
+func (e DeliveryExplanation) Buttons() []Action {
 	return slices.DeleteFunc(e.actions(), func(action Action) bool { return action.Button == "" })
 }
 
 // Advice lists the commands that an operator can run, with their effects. It may be empty.
-func (e Account) Advice() string {
+func (e DeliveryExplanation) Advice() string {
 	var parts []string
 	for _, action := range e.actions() {
 		if action.command != "" {
@@ -300,7 +302,7 @@ func (e Account) Advice() string {
 }
 
 // expand replaces the placeholders in the text of a reason or an action.
-func (e Account) expand(text string, now time.Time) string {
+func (e DeliveryExplanation) expand(text string, now time.Time) string {
 	var since string
 	if !e.Since.IsZero() {
 		elapsed := human.Duration(max(now.Sub(e.Since), 0))
@@ -309,9 +311,9 @@ func (e Account) expand(text string, now time.Time) string {
 
 	behind := "another event of its aggregate"
 	var alsoBehind string
-	if blocker := e.failures.WaitsFor; blocker != nil {
+	if blocker := e.failures.Blocker; blocker != nil {
 		behind = fmt.Sprintf("the earlier event %s of its aggregate", blocker.EventID)
-		alsoBehind = ", and it also waits for " + behind + errorSuffix(e.failures.Why)
+		alsoBehind = ", and it also waits for " + behind + errorSuffix(e.failures.BlockerError)
 	}
 
 	var rate string
@@ -332,7 +334,7 @@ func (e Account) expand(text string, now time.Time) string {
 		"{until}", e.Until.UTC().Format(time.RFC3339)+" (in "+human.Duration(max(e.Until.Sub(now), time.Second))+")",
 		"{attempts}", human.Count(e.attempts, "attempt", "attempts"),
 		"{error}", errorSuffix(e.lastError),
-		"{its error}", errorSuffix(e.failures.Why),
+		"{its error}", errorSuffix(e.failures.BlockerError),
 		"{behind}", behind,
 		"{also behind}", alsoBehind,
 		"{rate}", rate,

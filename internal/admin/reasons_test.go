@@ -17,10 +17,10 @@ import (
 
 func TestEveryReasonHasAText(t *testing.T) {
 	for why := delivery.Queued; why < delivery.ReasonCount; why++ {
-		a := admin.Account{Status: delivery.Status{State: delivery.Failing, Reason: why}, Target: "crm", Resendable: true}
+		a := admin.DeliveryExplanation{Status: delivery.Status{State: delivery.Failing, Reason: why}, Target: "crm", Resendable: true}
 		require.NotEmpty(t, a.Text(time.Now()), "reason %d", why)
 		require.NotContains(t, a.Text(time.Now())+a.Advice(), "{", "reason %d", why)
-		require.Equal(t, why < delivery.NeedsOperator, a.Short() != "", "reason %d", why)
+		require.Equal(t, why < delivery.NeedsOperator, a.ShortText() != "", "reason %d", why)
 	}
 }
 
@@ -68,8 +68,8 @@ func TestRandomBlockerExplanations(t *testing.T) {
 				require.Equal(t, behind[event], f.Waiting, "%s of %v", event, events)
 				continue
 			}
-			require.Equal(t, delivery.BehindEarlierEvent, f.Account.Reason)
-			require.Equal(t, r.id(ahead[event]), f.WaitsFor.EventID, "%s of %v", event, events)
+			require.Equal(t, delivery.BehindEarlierEvent, f.Explanation.Reason)
+			require.Equal(t, r.id(ahead[event]), f.Blocker.EventID, "%s of %v", event, events)
 		}
 	}
 }
@@ -95,7 +95,7 @@ func TestDelayedEventsOfAnAggregateAreCancelled(t *testing.T) {
 		require.Equal(t, want, gone.Count)
 	}
 	for event, want := range map[string]delivery.State{"a/1": delivery.Dead, "a/2": delivery.GivenUp, "a/3": delivery.GivenUp, "a/4": delivery.Waiting, "b/1": delivery.Waiting} {
-		require.Equal(t, want, r.explain(r.id(event)).Consumers[0].Account.State, event)
+		require.Equal(t, want, r.explain(r.id(event)).Consumers[0].Explanation.State, event)
 	}
 }
 
@@ -110,7 +110,7 @@ func TestCancelWarnsOfAnOfflineLink(t *testing.T) {
 			_, err := tx.ExecContext(ctx, statement)
 			return err
 		}))
-		warning, err := admin.UnreachedWarning(ctx, r.op, admin.Selector{Aggregate: a, States: admin.Delayed})
+		warning, err := admin.RelayBehindWarning(ctx, r.op, admin.Selector{Aggregate: a, States: admin.Delayed})
 		require.NoError(t, err)
 		return warning
 	}

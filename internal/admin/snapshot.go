@@ -18,14 +18,14 @@ type Snapshot struct {
 }
 
 // WithHealth combines the status with the result of the node's health check.
-func (s Status) With(reasons []health.Reason) Snapshot {
-	s.Capture = TablesWith(s.Capture, reasons)
+func (s Status) WithHealth(reasons []health.Reason) Snapshot {
+	s.Capture = TablesWithHealth(s.Capture, reasons)
 	return Snapshot{s, reasons}
 }
 
 // TablesWithHealth returns a copy of tables in which a table is marked as failing if its changes
 // cannot be stored. The service cannot store that state either, so only its health reports it.
-func TablesWith(tables []capturestate.Table, reasons []health.Reason) []capturestate.Table {
+func TablesWithHealth(tables []capturestate.Table, reasons []health.Reason) []capturestate.Table {
 	tables = slices.Clone(tables)
 	for i := range tables {
 		table := &tables[i]
@@ -45,7 +45,7 @@ func (s Snapshot) Level() health.Level { return health.WorstLevel(s.Health) }
 // claim that events flow if `outlog run` has nowhere to send them.
 func (s Snapshot) Headline() string {
 	headline := health.Headline(s.Health)
-	if headline == health.HealthyHeadline && s.Run && len(s.Rows()) == 0 {
+	if headline == health.HealthyHeadline && s.IsRunLog && len(s.Rows()) == 0 {
 		return "There is no target, so events are only kept."
 	}
 	return headline

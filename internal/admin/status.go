@@ -37,7 +37,7 @@ type Status struct {
 	Capture []capturestate.Table `json:"capture,omitempty"`
 
 	// IsRunLog is true if the log belongs to `outlog run`, whose consumers are called targets.
-	Run bool `json:"-"`
+	IsRunLog bool `json:"-"`
 }
 
 // ReadStatus reads the status in one snapshot. It counts up to 10,000 events after each
@@ -65,7 +65,7 @@ func readStatusFrom(ctx context.Context, q store.Querier, now time.Time, hasOwne
 	if err != nil {
 		return s, err
 	}
-	if s.Run, err = intake.Exists(ctx, q); err != nil {
+	if s.IsRunLog, err = intake.Exists(ctx, q); err != nil {
 		return s, err
 	}
 
@@ -113,7 +113,7 @@ func readStatusFrom(ctx context.Context, q store.Querier, now time.Time, hasOwne
 // AddRecent counts the recent deliveries of each target of `outlog run`, and sets its Recent
 // field. ReadStatus omits these counts because they are expensive.
 func (s *Status) AddRecent(ctx context.Context, q store.Querier) (err error) {
-	if !s.Run {
+	if !s.IsRunLog {
 		return nil
 	}
 

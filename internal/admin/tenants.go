@@ -18,7 +18,7 @@ type Tenant struct {
 
 // TenantsWithHealth marks the tenants whose files the running service cannot read as failing.
 // redact must hide variables in a path as the service does, so that the paths match the reasons.
-func TenantsWith(stored []intake.Tenant, reasons []health.Reason, redact func(string) string) []Tenant {
+func TenantsWithHealth(stored []intake.Tenant, reasons []health.Reason, redact func(string) string) []Tenant {
 	readErrors := map[string]string{}
 	for _, r := range reasons {
 		if r.Symptom == health.SymptomFileNotRead {

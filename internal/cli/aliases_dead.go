@@ -236,16 +236,16 @@ func printHeldRow(w io.Writer, row *intake.HeldRow, config *runner.Config) error
 	return t.Flush()
 }
 
-func printParked(w io.Writer, p *admin.Parked) error {
+func printParked(w io.Writer, p *admin.ParkedEvent) error {
 	t := newTable(w)
 	printEvent(t, &p.Event)
-	for _, place := range p.Places {
+	for _, place := range p.Entries {
 		printConsumerHistory(t, place)
 	}
 	return t.Flush()
 }
 
-func printConsumerHistory(t io.Writer, p admin.Place) {
+func printConsumerHistory(t io.Writer, p admin.ConsumerEntry) {
 	fmt.Fprintf(t, "\nconsumer\t%s: %s\n", human.Printable(p.Consumer), cmp.Or(p.State, "not parked any more"))
 	for _, a := range p.History {
 		fmt.Fprintf(t, "%s\t%s\n", formatTimeMillis(a.At), attemptText(&a))

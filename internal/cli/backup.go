@@ -80,16 +80,16 @@ func (c *backupCmd) copyWithProgress(
 	var bar terminal.Progress
 	defer func() { bar.Finish() }()
 	hasStarted := false
-	return backup.Take(ctx, db, c.To, backup.Options{
+	return backup.Create(ctx, db, c.To, backup.Options{
 		Checks: checks,
-		Copying: func(done, total int64) {
+		OnProgress: func(done, total int64) {
 			if !hasStarted {
 				hasStarted = true
 				bar = newByteProgress(out.Err, total, "copying the database")
 			}
 			bar.Set(done)
 		},
-		Checking: func() {
+		OnVerify: func() {
 			bar.Finish()
 			bar = newSpinner(out.Err, "checking the copy")
 		},

@@ -52,7 +52,7 @@ func (c *benchCmd) Run(ctx context.Context, out output) (err error) {
 		defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	}
 
-	opts := bench.Options{Dir: dir, Size: bench.Full, Only: c.Only, Service: benchService(), Beside: startRunProcess}
+	opts := bench.Options{Dir: dir, Size: bench.Full, Only: c.Only, Service: benchService(), StartRun: startRunProcess}
 	if c.Quick {
 		opts.Size = bench.Quick
 	}
@@ -121,7 +121,7 @@ func (c *benchCmd) checkFloors(ctx context.Context, opts bench.Options, out outp
 	if report, err = measure(ctx, opts, out.Err); err != nil {
 		return err
 	}
-	if belowFloor, err = c.floors.Of(belowFloor).Below(report); err != nil {
+	if belowFloor, err = c.floors.Subset(belowFloor).Below(report); err != nil {
 		return err
 	}
 	if len(belowFloor) == 0 {
@@ -179,7 +179,7 @@ func formatFigure(v float64, unit string) string {
 func benchService() bench.Service {
 	return bench.Service{
 		Migrations: orders.Migrations(),
-		Placed: func(id string, seq int) outbox.Event {
+		NewOrderEvent: func(id string, seq int) outbox.Event {
 			o := chaos.Order(1, seq)
 			return outbox.Event{
 				AggregateType: orders.AggregateType,

@@ -48,7 +48,7 @@ func (c *captureListCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	isRunning := owner != nil
-	tables = admin.TablesWith(tables, serviceclient.Reasons(ctx, owner, c.Token))
+	tables = admin.TablesWithHealth(tables, serviceclient.HealthReasons(ctx, owner, c.Token))
 
 	document := map[string]any{"tables": nonNil(tables), "running": isRunning}
 	return c.write(out.Out, document, func(w io.Writer) error {

@@ -30,7 +30,7 @@ func (t chaosTest) runAndReport(ctx context.Context, out output) error {
 
 	fmt.Fprintf(out.Err, "outlog %s: %s, directory %s\n", t.name, t.reproFlags, dir)
 	result, err := t.run(ctx, dir, out.Err)
-	hasPassed := err == nil && result.Kept()
+	hasPassed := err == nil && result.Passed()
 	wasInterrupted := ctx.Err() != nil
 
 	keptDir := dir
@@ -47,7 +47,7 @@ func (t chaosTest) runAndReport(ctx context.Context, out output) error {
 		if err := writeJSON(out.Out, result); err != nil {
 			return err
 		}
-		if result.Kept() {
+		if result.Passed() {
 			return nil
 		}
 		textOut = out.Err // Explain the failure without disturbing the JSON.
@@ -55,7 +55,7 @@ func (t chaosTest) runAndReport(ctx context.Context, out output) error {
 	if err = result.Print(textOut, keptDir); err != nil {
 		return err
 	}
-	if !result.Kept() {
+	if !result.Passed() {
 		return errReported
 	}
 	return nil

@@ -47,7 +47,7 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	}
 	report, err := check.ConfigAfterOverlap(ctx, config.Config, runner.OverlapStarts(config.Dir))
 	if err != nil {
-		return redactError(config.Config, runner.WhyNotOpened(config.Dir, err))
+		return redactError(config.Config, runner.ClassifyOpenError(config.Dir, err))
 	}
 	if report.IsSite {
 		addUploadProblems(ctx, config, &report)
@@ -129,24 +129,24 @@ func printCheckedTargets(t io.Writer, r check.Report) {
 		}
 		fmt.Fprintf(t, "to\t%s\t%s, %s\n",
 			human.Printable(target.Name), human.Printable(target.To), human.Printable(types))
-		fmt.Fprintf(t, "\t\t%s\n", target.Begins)
+		fmt.Fprintf(t, "\t\t%s\n", target.StartText)
 		if target.When != nil {
 			fmt.Fprintf(t, "\t\t%s\n", dryRunText(*target.When))
 		}
 	}
 
-	if r.Streams {
+	if r.HasStream {
 		fmt.Fprintln(t, "to\tNATS stream\tall types")
 	}
 	if r.NotConnected != "" {
 		fmt.Fprintf(t, "to\theadquarters\t%s\n", human.Printable(r.NotConnected))
 	} else if r.IsSite {
 		fmt.Fprintln(t, "to\theadquarters\tall types")
-	} else if len(r.Targets) == 0 && !r.Streams {
+	} else if len(r.Targets) == 0 && !r.HasStream {
 		fmt.Fprintln(t, "to\tnothing\tevents are kept in the log; add targets below deliver")
 	}
 
-	for _, name := range r.TakenOut {
+	for _, name := range r.RemovedTargets {
 		if r.File == "" {
 			fmt.Fprintf(t, "\t%s\tis a target of an earlier start, but not of these settings; "+
 				"if it is in a configuration file, add --file\n", human.Printable(name))

@@ -19,7 +19,7 @@ func addUploadProblems(ctx context.Context, config *runner.Config, report *check
 		return
 	}
 
-	for _, reason := range serviceclient.Reasons(ctx, owner, config.Access.Token) {
+	for _, reason := range serviceclient.HealthReasons(ctx, owner, config.Access.Token) {
 		if reason.Symptom == health.SymptomSiteNotConnected && report.NotConnected != "" {
 			report.NotConnected = reason.Detail
 		} else if reason.Symptom == health.SymptomNotUploaded || reason.Component == fleet.CredentialsComponent {

@@ -47,7 +47,7 @@ func (c *replaceLogFlags) describeOtherData(ctx context.Context) (string, error)
 	if err != nil {
 		return "", err
 	}
-	if !prog.HasTargets || prog.MayRun(c.Dir) != nil {
+	if !prog.HasTargets || prog.CheckUsableByRun(c.Dir) != nil {
 		return holdsOwnData, nil
 	}
 
@@ -122,9 +122,9 @@ func (c *clearCmd) printLoss(w io.Writer, loss admin.Loss) {
 	if loss.InvalidRows > 0 {
 		fmt.Fprintf(w, "  %s\n", human.Count(loss.InvalidRows, "invalid row", "invalid rows"))
 	}
-	if loss.Copies > 0 {
+	if loss.CapturedTables > 0 {
 		fmt.Fprintf(w, "  the held deletions and the unread changes of %s\n",
-			human.Count(loss.Copies, "captured table", "captured tables"))
+			human.Count(loss.CapturedTables, "captured table", "captured tables"))
 	}
 
 	fmt.Fprintln(w, "Rows that are still in an outbox table are imported and delivered again at the next start; "+

@@ -108,7 +108,7 @@ var errReported = errors.New("failed")
 func Main(args []string, stdout, stderr io.Writer) int {
 	// outlog also runs itself as the keeper process that supervises an application.
 	if len(args) > 0 && args[0] == child.KeeperArg {
-		return child.Keep(args[1:])
+		return child.RunKeeper(args[1:])
 	}
 
 	unsetEmptyEnvVars()
@@ -118,7 +118,7 @@ func Main(args []string, stdout, stderr io.Writer) int {
 
 	status := run(ctx, args, output{stdout, stderr})
 	if ctx.Err() != nil {
-		child.DieAlike(status)
+		child.ReraiseStopSignal(status)
 	}
 	return status
 }

@@ -41,7 +41,7 @@ func (c *configCmd) Run(out output) error {
 		// Continue, because doctor recommends this command for finding the source of an invalid value.
 		fmt.Fprintf(out.Err, "outlog: warning: %s\n", human.Printable(strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
-	if config.Service() == settings.Serve && !locate.IsLog(config.Dir) {
+	if config.Service() == settings.Serve && !locate.HasLog(config.Dir) {
 		fmt.Fprintln(out.Err, "outlog: no outlog.yaml and no log was found, "+
 			"so these are the settings of the example, `outlog serve`; --file names a configuration")
 	}

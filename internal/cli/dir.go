@@ -38,7 +38,7 @@ func checkDefaultDir(command *kong.Context, w io.Writer) error {
 // checkChosenDir prints a warning if an automatically chosen data directory may be the wrong
 // one. It returns an error if the command must not use the directory.
 func checkChosenDir(w io.Writer, request locate.Request, dir string) error {
-	warning, err := request.Doubt(dir)
+	warning, err := request.AmbiguityWarning(dir)
 	if warning != "" {
 		fmt.Fprintln(w, "outlog:", human.Printable(warning))
 	}

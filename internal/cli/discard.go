@@ -54,7 +54,7 @@ func (c *discardCmd) run(
 	}
 	defer db.Close()
 
-	var result admin.Discarded
+	var result admin.DiscardResult
 	var selector admin.Selector
 	discard := func(ctx context.Context, s admin.Selector) (_ int, err error) {
 		selector = s
@@ -85,7 +85,7 @@ func (c *discardCmd) run(
 // warnIfStillRelayed warns if a relay will still send a selected delayed event to the stream or
 // to headquarters. It also warns if the check itself fails.
 func warnIfStillRelayed(ctx context.Context, db *store.DB, out output, s admin.Selector) {
-	warning, err := admin.UnreachedWarning(ctx, db, s)
+	warning, err := admin.RelayBehindWarning(ctx, db, s)
 	if err != nil {
 		warning = fmt.Sprintf("cannot tell whether the stream or headquarters will still get a delayed event: %v; "+
 			"repeat this command", err)

@@ -33,10 +33,10 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 	}
 
 	report, err := doctor.Examine(ctx, doctor.Request{
-		Config:  config,
-		Invalid: settingsErr,
-		Ignored: process.IgnoredVariables(),
-		Plugins: plugins(),
+		Config:           config,
+		ConfigError:      settingsErr,
+		IgnoredVariables: process.IgnoredVariables(),
+		Plugins:          plugins(),
 	})
 	if err != nil {
 		return errors.Join(err, checkChosenDir(out.Err, c.request(), config.Dir))
@@ -62,11 +62,11 @@ func (d doctorDocument) print(w io.Writer) error {
 	fmt.Fprintf(t, "guarantee\t%s\n", d.Guarantee)
 	fmt.Fprintf(t, "version\toutlog %s, SQLite %s, nats-server %s\n",
 		d.Versions.Version, d.Versions.SQLite, d.Versions.NATSServer)
-	fmt.Fprintf(t, "file system\t%s\n", doctor.PlacesText(d.Places))
+	fmt.Fprintf(t, "file system\t%s\n", doctor.FileSystemsText(d.Directories))
 	fmt.Fprintf(t, "disk\t%s\n", doctor.ForecastText(d.Forecast))
 
 	for _, f := range d.Findings {
-		text := d.Words.Finding(f)
+		text := d.Words.DescribeReason(f)
 		fmt.Fprintf(t, "\n%s\t%s\n\t%s\n\tsee docs/reference/troubleshooting.md: %s\n",
 			health.LevelLabel(f.Level()), human.Printable(text), f.Advice, d.Words.Term(f.Symptom))
 	}

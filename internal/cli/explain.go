@@ -152,7 +152,7 @@ func printExplanation(
 	}
 	printLinks(t, "caused by", event.Causes)
 
-	if occurredAt, hasOwnTime := event.Began(); hasOwnTime {
+	if occurredAt, hasOwnTime := event.OccurredAt(); hasOwnTime {
 		fmt.Fprintf(t, "occurred\t%s\nimported\t%s%s\n",
 			formatTimeMillis(occurredAt), formatTimeMillis(event.CreatedAt), latencySuffix(event, event.CreatedAt))
 	} else {
@@ -163,8 +163,8 @@ func printExplanation(
 	for i := range event.Consumers {
 		c := event.Consumers[i]
 		c.History = c.Timeline()
-		c.Account = withTargetSettings(c.Account, config)
-		printDeliveryState(t, c.Name, deliveryText(event, &c, words), &c.Trouble, dir)
+		c.Explanation = withTargetSettings(c.Explanation, config)
+		printDeliveryState(t, c.Name, deliveryText(event, &c, words), &c.FailureHistory, dir)
 	}
 	printLinks(t, "led to", event.Effects)
 	return t.Flush()
@@ -185,7 +185,7 @@ func printRelayStates(t io.Writer, event *admin.Explanation, dir string) {
 		state = "received from the stream"
 	}
 	if event.Relay.State != "unpublished" {
-		printDeliveryState(t, name, publicationText(&event.Relay, state), &event.Relay.Trouble, dir)
+		printDeliveryState(t, name, publicationText(&event.Relay, state), &event.Relay.FailureHistory, dir)
 	}
 
 	if upload := event.Headquarters; upload != nil {
@@ -193,13 +193,13 @@ func printRelayStates(t io.Writer, event *admin.Explanation, dir string) {
 		if at := upload.PublishedAt; at != nil {
 			state = fmt.Sprintf("stored at headquarters %s%s", formatTimeMillis(*at), latencySuffix(event, *at))
 		}
-		printDeliveryState(t, parked.Upstream, publicationText(upload, state), &upload.Trouble, dir)
+		printDeliveryState(t, parked.Upstream, publicationText(upload, state), &upload.FailureHistory, dir)
 	}
 }
 
 // withTargetSettings adds the target's rate limit and kind to the explanation of a delivery, if
 // the settings are known. config may be nil.
-func withTargetSettings(explanation admin.Account, config *runner.Config) admin.Account {
+func withTargetSettings(explanation admin.DeliveryExplanation, config *runner.Config) admin.DeliveryExplanation {
 	if config == nil {
 		return explanation
 	}
@@ -211,9 +211,9 @@ func withTargetSettings(explanation admin.Account, config *runner.Config) admin.
 }
 
 // deliveryText describes the state of an event at one consumer.
-func deliveryText(event *admin.Explanation, detail *admin.Fate, words program.Words) string {
-	if detail.Account.State != delivery.Delivered {
-		return explanationText(detail.Account)
+func deliveryText(event *admin.Explanation, detail *admin.DeliveryDetail, words program.Words) string {
+	if detail.Explanation.State != delivery.Delivered {
+		return explanationText(detail.Explanation)
 	}
 
 	text := words.Finished
@@ -229,14 +229,14 @@ func deliveryText(event *admin.Explanation, detail *admin.Fate, words program.Wo
 // publicationText says why an event is parked at a relay. It returns fallback if the event is
 // not parked.
 func publicationText(p *admin.Publication, fallback string) string {
-	if p.Account == nil {
+	if p.Explanation == nil {
 		return fallback
 	}
-	return explanationText(*p.Account)
+	return explanationText(*p.Explanation)
 }
 
 // explanationText returns the state of a delivery with its reason, and with advice if it is unfinished.
-func explanationText(explanation admin.Account) string {
+func explanationText(explanation admin.DeliveryExplanation) string {
 	text := explanation.Describe(time.Now())
 	isUnfinished := explanation.State.IsOpen() || explanation.State == delivery.Dead
 	if advice := explanation.Advice(); advice != "" && isUnfinished {
@@ -248,7 +248,7 @@ func explanationText(explanation admin.Account) string {
 // latencySuffix returns a text such as ", 3s later" for the time since the event occurred. It
 // returns "" if clock skew makes that time negative.
 func latencySuffix(event *admin.Explanation, at time.Time) string {
-	occurredAt, _ := event.Began()
+	occurredAt, _ := event.OccurredAt()
 	if d := at.Sub(occurredAt); d >= 0 {
 		return fmt.Sprintf(", %s later", human.Duration(d))
 	}
@@ -257,7 +257,7 @@ func latencySuffix(event *admin.Explanation, at time.Time) string {
 
 // printDeliveryState prints the state of an event at one consumer or relay, followed by its
 // attempts.
-func printDeliveryState(t io.Writer, name, state string, failures *admin.Trouble, dir string) {
+func printDeliveryState(t io.Writer, name, state string, failures *admin.FailureHistory, dir string) {
 	fmt.Fprintf(t, "%s\t%s\n", human.Printable(name), human.Printable(withDirFlag(state, dir)))
 	for _, a := range failures.History {
 		a.Outcome = displayAction(a.Outcome)
@@ -269,7 +269,7 @@ func printDeliveryState(t io.Writer, name, state string, failures *admin.Trouble
 	}
 }
 
-func printLinks(t io.Writer, label string, links []admin.Link) {
+func printLinks(t io.Writer, label string, links []admin.EventRef) {
 	for _, l := range links {
 		fmt.Fprintf(t, "%s\t%s %s of %s\n",
 			label, human.Printable(l.EventID), human.Printable(l.Type), formatAggregate(l.AggregateType, l.AggregateID))

@@ -36,7 +36,7 @@ func used(t *testing.T, dir string, look func(base string)) {
 	require.NoError(t, s.Start(ctx))
 	defer s.Kill()
 	placeOne(t, s.Address(), http.StatusCreated)
-	require.NoError(t, chaos.AwaitQuiet(ctx, dir, time.Hour)) // only the end of ctx is an error
+	require.NoError(t, chaos.AwaitCaughtUp(ctx, dir, time.Hour)) // only the end of ctx is an error
 	look(s.Address())
 }
 
@@ -71,7 +71,7 @@ func TestFileModes(t *testing.T) {
 // be written, after an orderly stop and after a kill; those that change
 // something say that they cannot.
 func TestReadOnlyDirectory(t *testing.T) {
-	if err := chaos.FillDiskImpossible(); err != nil {
+	if err := chaos.CheckTmpfsSupport(); err != nil {
 		t.Skip(err)
 	}
 	for _, killed := range []bool{true, false} {
@@ -103,7 +103,7 @@ func TestReadOnlyDirectory(t *testing.T) {
 
 // TestBackupNeedsFreeSpace: it is refused before it fills the disk that it goes to.
 func TestBackupNeedsFreeSpace(t *testing.T) {
-	if err := chaos.FillDiskImpossible(); err != nil {
+	if err := chaos.CheckTmpfsSupport(); err != nil {
 		t.Skip(err)
 	}
 	dir, to := t.TempDir(), filepath.Join(t.TempDir(), "small")

@@ -31,7 +31,7 @@ func flushService(ctx context.Context, parsed *kong.Context, load func() (*runne
 		if flag := findFlag(parsed.Selected(), "token"); flag != nil {
 			return flag.Target.String()
 		}
-		if c, _ := load(); c != nil && c.Access.Token != settings.Hidden {
+		if c, _ := load(); c != nil && c.Access.Token != settings.HiddenSecret {
 			return c.Access.Token
 		}
 		return ""

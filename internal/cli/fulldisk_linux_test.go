@@ -26,7 +26,7 @@ import (
 // with Retry-After, and stored orders can be read; with space again everything goes on without
 // a restart.
 func TestFullDisk(t *testing.T) {
-	if err := chaos.FillDiskImpossible(); err != nil {
+	if err := chaos.CheckTmpfsSupport(); err != nil {
 		t.Skip(err)
 	}
 	for _, c := range []struct {
@@ -57,7 +57,7 @@ func TestFullDisk(t *testing.T) {
 			t.Cleanup(s.Kill)
 			base := s.Address()
 			first := placeOne(t, base, http.StatusCreated)
-			require.NoError(t, chaos.AwaitQuiet(ctx, dir, time.Hour), "the broker has started")
+			require.NoError(t, chaos.AwaitCaughtUp(ctx, dir, time.Hour), "the broker has started")
 
 			filler := filepath.Join(dir, c.small, "filler")
 			fill(t, filler)
@@ -92,7 +92,7 @@ func TestFullDisk(t *testing.T) {
 				}
 				return false
 			}, 30*time.Second, 50*time.Millisecond)
-			require.NoError(t, chaos.AwaitQuiet(ctx, dir, time.Hour)) // only the end of ctx is an error
+			require.NoError(t, chaos.AwaitCaughtUp(ctx, dir, time.Hour)) // only the end of ctx is an error
 			require.Eventually(t, func() bool { return ready(base) }, 30*time.Second, 20*time.Millisecond)
 			s.Kill()
 			var out bytes.Buffer
@@ -104,7 +104,7 @@ func TestFullDisk(t *testing.T) {
 
 // TestStoppedOnFullDisk: the database cannot even be read, and the error says why.
 func TestStoppedOnFullDisk(t *testing.T) {
-	if err := chaos.FillDiskImpossible(); err != nil {
+	if err := chaos.CheckTmpfsSupport(); err != nil {
 		t.Skip(err)
 	}
 	atWork(t, nil)

@@ -59,7 +59,7 @@ func (c *resumeCmd) Run(ctx context.Context, out output) error {
 	}
 	defer db.Close()
 
-	changed, retried, err := admin.Wake(withCurrentUser(ctx), db, c.Name, c.Reason)
+	changed, retried, err := admin.ResumeAndRetry(withCurrentUser(ctx), db, c.Name, c.Reason)
 	if err != nil {
 		return err
 	}
@@ -96,11 +96,11 @@ func hasDeadEvents(ctx context.Context, db *store.DB, target string) bool {
 // saveRecoveryPreconditions records the paused targets in a file outside the log, where
 // `on_damage: recover` finds them. A running service does that too, but it may be killed first.
 func saveRecoveryPreconditions(ctx context.Context, db *store.DB, out output) {
-	err := runner.StoreStakes(ctx, db)
+	err := runner.RefreshPreconditions(ctx, db)
 	if err == nil {
 		return
 	}
-	if !serviceclient.Running(db.Path()) {
+	if !serviceclient.IsRunning(db.Path()) {
 		fmt.Fprintln(out.Err, "warning: `on_damage: recover` will not know of this change before the next start:",
 			human.Printable(err.Error()))
 	}

@@ -59,7 +59,7 @@ func (c *pruneCmd) Validate() error {
 // Run prunes whether or not a node is running. On a full disk it deletes the
 // reserve that the service keeps, because SQLite needs space to delete events.
 func (c *pruneCmd) Run(ctx context.Context, out output, config *runner.Config) error {
-	serviceArchives := runner.Archived(c.log().Folder()) || (config != nil && config.Given("archive"))
+	serviceArchives := runner.UsesArchive(c.log().Folder()) || (config != nil && config.IsSet("archive"))
 	if c.NoArchive {
 		c.Archive = ""
 	} else if c.Archive == "" && !c.DryRun && serviceArchives {
@@ -178,7 +178,7 @@ func pruneBlockerTextWithStatus(blocker outbox.Holder, status admin.Status, dir 
 		return pruneBlockerText(blocker, dir, prog)
 	}
 
-	text := prog.Words.Behind(blocker)
+	text := prog.Words.DescribeHolder(blocker)
 	switch c := status.Consumers[i]; {
 	case c.Paused:
 		text += "; it is paused until `outlog resume " + human.ShellQuote(blocker.Name) + "`"

@@ -38,7 +38,7 @@ func TestReadOnlyDisk(t *testing.T) {
 				require.Equal(t, http.StatusCreated, status, text)
 				accepted++
 			}
-			require.NoError(t, chaos.AwaitQuiet(testkit.Limited(t), dir, time.Hour)) // nothing is left to write
+			require.NoError(t, chaos.AwaitCaughtUp(testkit.Limited(t), dir, time.Hour)) // nothing is left to write
 			var load sync.WaitGroup
 			var more atomic.Int64
 			for range clients {
@@ -76,7 +76,7 @@ func TestReadOnlyDisk(t *testing.T) {
 			s = start(t, dir)
 			status, text = s.request(t, http.MethodPost, "/orders", anOrder)
 			require.Equal(t, http.StatusCreated, status, text)
-			require.NoError(t, chaos.AwaitQuiet(testkit.Limited(t), dir, time.Hour))
+			require.NoError(t, chaos.AwaitCaughtUp(testkit.Limited(t), dir, time.Hour))
 			checks, err := exec.Command("outlog", "verify", "--dir", dir).Output()
 			require.NoError(t, err, string(checks))
 			found := regexp.MustCompile(`(\d+) orders with`).FindSubmatch(checks)

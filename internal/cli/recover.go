@@ -59,7 +59,7 @@ func (c *recoverCmd) Run(ctx context.Context, out output, config *runner.Config)
 	}
 
 	damageText := strings.Join(strings.Fields(damageErr.Error()), " ")
-	preconditions := runner.ReadStakes(database)
+	preconditions := runner.ReadPreconditions(database)
 	if otherData := c.describeOtherDataIfDamaged(ctx, config, preconditions); otherData != "" {
 		return fmt.Errorf("%s is damaged (%s), but it %s; "+
 			"keep a copy of it, and restore a backup: docs/reference/backup.md", database, damageText, otherData)
@@ -80,7 +80,7 @@ func (c *recoverCmd) Run(ctx context.Context, out output, config *runner.Config)
 		if platform.FileID(database) != checkedFileID {
 			return errors.New("the log was replaced in the meantime, so nothing was changed")
 		}
-		if oldLogPath, err = runner.SetLogAside(lock, c.folder()); err != nil {
+		if oldLogPath, err = runner.QuarantineLog(lock, c.folder()); err != nil {
 			return err
 		}
 		if c.From == "" {
@@ -173,7 +173,7 @@ func (c *recoverCmd) keepIntactLog(ctx context.Context, out output, config *runn
 // cannot release it on request.
 func (c *recoverCmd) checkLockAvailable() error {
 	owner, owned, err := platform.OwnerOf(c.log().Database())
-	if owned && owner.Address != "" && !runner.CanRelease(c.folder()) {
+	if owned && owner.Address != "" && !runner.ReleasesOnRequest(c.folder()) {
 		return &platform.OwnedError{Path: c.log().Database(), Owner: owner}
 	}
 	return err
@@ -212,7 +212,7 @@ func (c *recoverCmd) findDamage(ctx context.Context, out output) (damageErr, err
 	}
 
 	if openErr, ok := errors.AsType[*runner.DamagedError](err); ok {
-		return openErr.Found, nil
+		return openErr.Cause, nil
 	}
 	wasNeverALog := errors.Is(err, store.ErrForeign) || !platform.Exists(c.log().Database())
 	if wasNeverALog {
@@ -247,7 +247,7 @@ func (c *recoverCmd) findDamage(ctx context.Context, out output) (damageErr, err
 // also consults the settings and the files next to the log. config and preconditions may be
 // nil.
 func (c *recoverCmd) describeOtherDataIfDamaged(
-	ctx context.Context, config *runner.Config, preconditions *runner.Stakes,
+	ctx context.Context, config *runner.Config, preconditions *runner.RecoveryPreconditions,
 ) string {
 	dir := c.folder()
 	otherData, err := c.describeOtherData(ctx)
@@ -261,7 +261,7 @@ func (c *recoverCmd) describeOtherDataIfDamaged(
 		return holdsOwnData
 	}
 
-	wasHeadquarters := preconditions != nil && preconditions.Headquarters
+	wasHeadquarters := preconditions != nil && preconditions.IsHeadquarters
 	isHeadquarters := config != nil && (config.Collects || config.Hub != "")
 	if wasHeadquarters || isHeadquarters {
 		return holdsSites
@@ -272,7 +272,7 @@ func (c *recoverCmd) describeOtherDataIfDamaged(
 // printRedeliveries prints which rows a new log will deliver, possibly for the second time.
 // config and preconditions may be nil.
 func (c *recoverCmd) printRedeliveries(
-	ctx context.Context, w io.Writer, config *runner.Config, preconditions *runner.Stakes,
+	ctx context.Context, w io.Writer, config *runner.Config, preconditions *runner.RecoveryPreconditions,
 ) {
 	if c.From == intake.Now {
 		fmt.Fprintln(w, "With --from now, a new log SKIPS the rows from before the application's start, "+
@@ -285,11 +285,11 @@ func (c *recoverCmd) printRedeliveries(
 		printOutboxRowCounts(ctx, w, config)
 	}
 	fmt.Fprintln(w, "  including rows that were already delivered or discarded, but are not deleted yet")
-	if preconditions == nil || preconditions.Kept {
+	if preconditions == nil || preconditions.KeepsRows {
 		fmt.Fprintln(w, "  ALL delivered rows of a table that keeps them; "+
 			"delete those first if the receivers must not get them again")
 	}
-	if preconditions == nil || preconditions.Skipped {
+	if preconditions == nil || preconditions.HasSkippedRows {
 		fmt.Fprintln(w, "  the rows that --from now has SKIPPED; delete those first if the receivers must not get them")
 	}
 }
@@ -315,7 +315,7 @@ func printOutboxRowCounts(ctx context.Context, w io.Writer, config *runner.Confi
 }
 
 // printRecoveryLosses prints what a new log will lack. config and preconditions may be nil.
-func printRecoveryLosses(w io.Writer, config *runner.Config, preconditions *runner.Stakes) {
+func printRecoveryLosses(w io.Writer, config *runner.Config, preconditions *runner.RecoveryPreconditions) {
 	fmt.Fprintln(w, "Only the old file has:")
 	fmt.Fprintln(w, "  posted events, and others without a row; those that are undelivered will not be sent")
 	if config == nil || len(config.Capture) > 0 {
@@ -326,7 +326,7 @@ func printRecoveryLosses(w io.Writer, config *runner.Config, preconditions *runn
 	if preconditions == nil {
 		fmt.Fprintln(w, "  pauses: every target starts sending")
 	} else {
-		for _, name := range preconditions.Paused {
+		for _, name := range preconditions.PausedTargets {
 			fmt.Fprintf(w, "  the pause of %s, which starts sending\n", human.Printable(name))
 		}
 	}

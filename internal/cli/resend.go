@@ -99,7 +99,7 @@ func (c *resendCmd) resendByID(ctx context.Context, db *store.DB, out output) er
 
 // resendAggregate sends the delivered events of an aggregate again.
 func (c *resendCmd) resendAggregate(ctx context.Context, db *store.DB, out output, a *admin.Aggregate) error {
-	hasUnfinished, err := a.IsUnderWay(ctx, db, c.Target)
+	hasUnfinished, err := a.HasPendingDelivery(ctx, db, c.Target)
 	if err != nil {
 		return err
 	}
@@ -124,15 +124,15 @@ func (c *resendCmd) resendAggregate(ctx context.Context, db *store.DB, out outpu
 // resendPeriod resends the delivered events of a period. Without --yes it only counts them.
 func (c *resendCmd) resendPeriod(ctx context.Context, db *store.DB, out output) (err error) {
 	replay := admin.Replay{Consumer: c.Target, Since: time.Time(c.Since), Until: time.Time(c.Until)}
-	if replay.Shown, err = replay.Preview(ctx, db); err != nil {
+	if replay.Previewed, err = replay.Preview(ctx, db); err != nil {
 		return err
 	}
-	if !replay.Shown.Pruned.IsZero() {
-		out.note(c.Dir, "pruning has reached "+formatTime(replay.Shown.Pruned)+
+	if !replay.Previewed.PrunedUntil.IsZero() {
+		out.note(c.Dir, "pruning has reached "+formatTime(replay.Previewed.PrunedUntil)+
 			", and the events that it has deleted cannot be resent")
 	}
 
-	result := resentDocument{Consumer: c.Target, Selected: replay.Shown.Len(), Skipped: replay.Shown.Skipped}
+	result := resentDocument{Consumer: c.Target, Selected: replay.Previewed.Len(), Skipped: replay.Previewed.Skipped}
 	switch {
 	case result.Selected == 0:
 		return c.writef(out.Out, result,

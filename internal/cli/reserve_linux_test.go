@@ -11,7 +11,7 @@ import (
 
 // TestPruneOnAFullDisk: the advice that a full disk gives works on one.
 func TestPruneOnAFullDisk(t *testing.T) {
-	if err := chaos.FillDiskImpossible(); err != nil {
+	if err := chaos.CheckTmpfsSupport(); err != nil {
 		t.Skip(err)
 	}
 	atWork(t, nil)

@@ -81,7 +81,7 @@ func (c *runCmd) startWithRestarts(ctx context.Context, out output) error {
 		return err
 	}
 
-	var guard runner.Guard
+	var guard runner.DamageGuard
 	for {
 		err := c.start(ctx, config, &guard, reloads, out)
 		if !errors.As(err, new(restartError)) {
@@ -99,18 +99,18 @@ type restartError struct{ error }
 // start runs the service until it stops. If the command line has an application, start runs
 // both until the application exits.
 func (c *runCmd) start(
-	ctx context.Context, config *runner.Config, guard *runner.Guard, reloads chan os.Signal, out output,
+	ctx context.Context, config *runner.Config, guard *runner.DamageGuard, reloads chan os.Signal, out output,
 ) error {
 	if args := c.application(); args != nil {
-		if err := child.Find(args[0]); err != nil {
+		if err := child.CheckExecutable(args[0]); err != nil {
 			return err
 		}
 	}
 
-	if config.Streams() {
-		process.CollectEarly()
+	if config.HasStream() {
+		process.TuneGCForMemory()
 	} else {
-		process.CollectLate()
+		process.TuneGCForSpeed()
 	}
 
 	return runAsService(ctx, out, config.Config, func(env serviceEnv) error {
@@ -131,7 +131,7 @@ func (c *runCmd) start(
 			Reloads:        reloads,
 			Read:           reload,
 		}
-		if process.IsWatched(out.Err, config.Config) {
+		if process.IsInteractive(out.Err, config.Config) {
 			feed := process.NewFeed(env.logger)
 			defer feed.Flush()
 			opts.Observe = feed.Add
@@ -148,7 +148,7 @@ func (c *runCmd) start(
 			if opts.Application != nil && errors.Is(err, store.ErrReplaced) {
 				return err // Do not check for damage: a backup that is half copied would look damaged.
 			}
-			return guard.After(ctx, config, log, err)
+			return guard.HandleExit(ctx, config, log, err)
 		}
 
 		if c.application() == nil {
@@ -271,12 +271,12 @@ func checkMayRun(ctx context.Context, dir string) error {
 	}
 	defer db.Close()
 
-	if serviceclient.Running(db.Path()) {
+	if serviceclient.IsRunning(db.Path()) {
 		return nil // Opening the node reports which process owns the directory.
 	}
 	prog, err := programOf(ctx, db)
 	if err != nil {
 		return err
 	}
-	return prog.MayRun(dir)
+	return prog.CheckUsableByRun(dir)
 }

@@ -32,14 +32,14 @@ func TestInstalledServiceIsFound(t *testing.T) {
 	t.Cleanup(func() { locate.InstalledFile = installed })
 	locate.InstalledFile = filepath.Join(at, "outlog.yaml")
 	require.NoError(t, os.WriteFile(locate.InstalledFile, []byte("dir: events\n"), 0o600))
-	require.Equal(t, locate.UsualDir, locate.DefaultDir(), "the service has not run yet")
+	require.Equal(t, locate.FallbackDir, locate.DefaultDir(), "the service has not run yet")
 
 	n, err := node.Open(t.Context(), node.Options{Dir: filepath.Join(at, "events")})
 	require.NoError(t, err)
 	require.NoError(t, n.Close())
 	require.Contains(t, call(t, t.Context(), "status").stdout, filepath.Join(at, "events"))
 	require.Contains(t, call(t, t.Context(), "check").stdout, locate.InstalledFile)
-	require.Contains(t, call(t, t.Context(), "serve --help").stdout, locate.UsualDir)
+	require.Contains(t, call(t, t.Context(), "serve --help").stdout, locate.FallbackDir)
 	closed(t, at, func() {
 		require.Equal(t, filepath.Join(at, "events"), locate.DefaultDir())
 		config, err := (&runFlags{}).loadForCheck()
@@ -92,7 +92,7 @@ func TestRunSaysWhenItIsReady(t *testing.T) {
 			require.Eventually(t, func() bool { return strings.Contains(call(t, t.Context(), "status").stdout, "reports") }, testkit.Limit, 10*time.Millisecond)
 			require.Equal(t, "events", locate.DefaultDir())
 			require.NoError(t, os.Rename("outlog.yaml", "other.yaml"))
-			require.Equal(t, locate.UsualDir, locate.DefaultDir())
+			require.Equal(t, locate.FallbackDir, locate.DefaultDir())
 			require.NoError(t, os.Symlink("events", "app.db.outlog"))
 			require.Equal(t, "app.db.outlog", locate.DefaultDir(), "after `outlog run --db app.db`")
 

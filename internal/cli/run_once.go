@@ -30,8 +30,8 @@ func runOnce(ctx context.Context, r *runner.Runner, config *runner.Config, out o
 		return false, err
 	}
 
-	if summary.Unread != nil {
-		return false, &rewordedError{summary.Unread, func(text string) string { return withDirFlag(text, config.Dir) }}
+	if summary.ReadError != nil {
+		return false, &rewordedError{summary.ReadError, func(text string) string { return withDirFlag(text, config.Dir) }}
 	}
 	return summary.OK(), nil
 }
@@ -50,20 +50,20 @@ func printSummary(w io.Writer, s runner.Summary) error {
 	}
 	for _, t := range s.Targets {
 		note := t.LastError
-		if t.Pulled {
+		if t.IsPull {
 			note = "pull target; its workers need `outlog run` without --once"
-		} else if t.Paused != "" {
-			note = "paused: " + t.Paused
+		} else if t.PauseReason != "" {
+			note = "paused: " + t.PauseReason
 		}
 		fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\t%d\t%s\n",
-			t.Name, t.Finished, health.FormatCount(t.Failing), health.FormatCount(t.Dead),
+			t.Name, t.Delivered, health.FormatCount(t.Failing), health.FormatCount(t.Dead),
 			health.FormatCount(t.Waiting), t.Skipped, human.Printable(note))
 	}
 	if err := table.Flush(); err != nil {
 		return err
 	}
 
-	for _, kept := range s.Kept {
+	for _, kept := range s.KeptRowsNotes {
 		fmt.Fprintln(w, human.Printable(kept))
 	}
 	return nil

@@ -93,7 +93,7 @@ func (c *secretCmd) findSecret(out output) (secret webhook.Secret, err error) {
 	if !ok {
 		return secret, fmt.Errorf("%s is a %s target; only webhooks are signed", target.Name, target.Describe().Kind)
 	}
-	if runner.HasMadeSecret(*target) {
+	if runner.UsesGeneratedSecret(*target) {
 		return generatedSecret(config.Dir)
 	}
 	return webhook.ParseSecret(hook.Secrets[0])
@@ -109,7 +109,7 @@ func (c *secretCmd) explicitDir() (string, error) {
 	}
 
 	dir := appfile.Dir(c.DB)
-	if locate.IsLog(dir) {
+	if locate.HasLog(dir) {
 		return dir, nil
 	}
 	if _, err := os.Stat(c.DB); err != nil {

@@ -46,8 +46,8 @@ func noteWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string,
 	}
 	for _, detail := range event.Consumers {
 		isNamed := selector.Consumer == detail.Name
-		isSelected := isNamed || (selector.Consumer == "" && detail.Account.State != delivery.NotSubscribed)
-		if advice := detail.Account.Advice(); isSelected && advice != "" {
+		isSelected := isNamed || (selector.Consumer == "" && detail.Explanation.State != delivery.NotSubscribed)
+		if advice := detail.Explanation.Advice(); isSelected && advice != "" {
 			out.note(dir, advice)
 		}
 	}
@@ -193,7 +193,7 @@ func checkDeadAtOtherTargets(ctx context.Context, db *store.DB, selector admin.S
 		return nil
 	}
 
-	names, err := admin.DeadAt(ctx, db, selector.EventID, selector.Fingerprint)
+	names, err := admin.ConsumersWithDead(ctx, db, selector.EventID, selector.Fingerprint)
 	if err != nil {
 		return err
 	}

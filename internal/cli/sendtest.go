@@ -130,7 +130,7 @@ func (c *sendTestCmd) isNotifyOrHeartbeat(config *runner.Config) bool {
 func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Config) (result deliver.SendResult, err error) {
 	target, err := config.Target(c.Target)
 	isSetting := c.isNotifyOrHeartbeat(config)
-	needsFlag := (isSetting && config.Recorded(c.Target)) || config.Recorded("deliver."+c.Target+".webhook")
+	needsFlag := (isSetting && config.IsRecorded(c.Target)) || config.IsRecorded("deliver."+c.Target+".webhook")
 
 	switch {
 	case needsFlag:
@@ -165,7 +165,7 @@ func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Confi
 		return result, err
 	}
 
-	if runner.HasMadeSecret(*target) {
+	if runner.UsesGeneratedSecret(*target) {
 		warnIfSecretChanged(out, config.Dir, target.Name)
 	}
 	return deliver.SendOnce(ctx, *target, config.Dir, e)
@@ -175,7 +175,7 @@ func sendTestNotification(ctx context.Context, out output, config *runner.Config
 	if config.Notify == nil {
 		return result, errors.New("no recipient of notifications is set; set the key notify, or use --notify")
 	}
-	notifier, err := runner.Notifier(config.Config)
+	notifier, err := runner.NotificationRecipient(config.Config)
 	if err != nil {
 		return result, err
 	}
@@ -184,7 +184,7 @@ func sendTestNotification(ctx context.Context, out output, config *runner.Config
 	}
 
 	start := time.Now()
-	shortenedTo, err := notifier.Test(ctx)
+	shortenedTo, err := notifier.SendTest(ctx)
 	result = newSendResult(err, time.Since(start))
 	if result.OK() && shortenedTo > 0 {
 		result.Status = "but only when shortened to " + human.Count(int64(shortenedTo), "byte", "bytes") +

@@ -44,7 +44,7 @@ type serveCmd struct {
 
 // Run runs the order service until the first signal, then stops gracefully.
 func (c *serveCmd) Run(ctx context.Context, out output) error {
-	process.CollectEarly()
+	process.TuneGCForMemory()
 	stopReleasingMemory := process.ReleaseIdleMemory()
 	defer stopReleasingMemory()
 
@@ -80,7 +80,7 @@ func serve(ctx context.Context, n *node.Node, app *service.Plugin, c *settings.C
 		}
 	}
 
-	tasks, err := runner.Notifications(n, c, false)
+	tasks, err := runner.NotificationTasks(n, c, false)
 	if err != nil {
 		return err
 	}
@@ -95,10 +95,10 @@ func serve(ctx context.Context, n *node.Node, app *service.Plugin, c *settings.C
 // pluginHTTP returns the server for a plug-in's clients and for operators.
 func pluginHTTP(n *node.Node, app *service.Plugin, c *settings.Config, env serviceEnv) service.HTTP {
 	return service.HTTP{
-		Access: c.Access,
-		Drain:  c.DrainTimeout,
-		Logger: env.logger.With(componentKey, "http"),
-		Traces: env.traces,
+		Access:       c.Access,
+		DrainTimeout: c.DrainTimeout,
+		Logger:       env.logger.With(componentKey, "http"),
+		Traces:       env.traces,
 		Routes: func(mux *http.ServeMux) {
 			app.Routes(mux, n, env.logger)
 			ops.Routes(mux, n)
@@ -119,7 +119,7 @@ func checkMayServe(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
-	otherProgram, err := prog.Other(ctx, db)
+	otherProgram, err := prog.DescribeForeign(ctx, db)
 	if err != nil {
 		return err
 	}

@@ -52,7 +52,7 @@ func runAsService(ctx context.Context, out output, config *settings.Config, run 
 		if err := writeJSON(out.Out, readyDocument{readyEvent, address, config.Dir}); err != nil {
 			return fmt.Errorf("print the ready line on stdout: %w", err)
 		}
-		if process.IsWatched(out.Err, config) {
+		if process.IsInteractive(out.Err, config) {
 			env.logger.Info("console: http://" + address + "/")
 		}
 		return nil
@@ -114,7 +114,7 @@ func redactText(config *runner.Config, text string) string {
 
 // programOf returns the program that a log belongs to.
 func programOf(ctx context.Context, db *store.DB) (program.Program, error) {
-	return program.Of(ctx, db, plugins())
+	return program.Detect(ctx, db, plugins())
 }
 
 // componentKey is the log attribute that names a part of the program.

@@ -83,7 +83,7 @@ func (f *anyServiceFlags) loadSettings() (*settings.Config, error) {
 	if errors.Is(err, locate.ErrNoSettings) {
 		// There is no `outlog run` here, so fall back to the settings of `outlog serve`.
 		flags := maps.Clone(f.values)
-		if found := locate.FindDir(); request.NamedDir() == "" && found != locate.UsualDir {
+		if found := locate.FindDir(); request.ExplicitDir() == "" && found != locate.FallbackDir {
 			flags["dir"] = []string{found}
 		}
 		return loadServe(flags)
@@ -154,12 +154,12 @@ func inheritFlags(parsed *kong.Context, load func() (*runner.Config, error)) {
 			continue
 		}
 		config, _ := load()
-		if config == nil || !config.Given(row.Key) {
+		if config == nil || !config.IsSet(row.Key) {
 			continue
 		}
 
 		value := reflect.ValueOf(row.Field(config.Config)).Elem()
-		if value.Interface() != settings.Hidden {
+		if value.Interface() != settings.HiddenSecret {
 			flag.Target.Set(value)
 		}
 	}

@@ -52,7 +52,7 @@ func handleSignals(hasChild bool) (context.Context, func()) {
 
 	signal.Notify(caught, os.Interrupt, syscall.SIGTERM)
 	if hasChild {
-		signal.Notify(caught, child.Passed...)
+		signal.Notify(caught, child.ForwardedSignals...)
 	}
 	stopWithWrapper(processCtx, func() {
 		cancel()
@@ -71,7 +71,7 @@ func handleSignals(hasChild bool) (context.Context, func()) {
 				if kill || (!hasChild && isStopping) {
 					os.Exit(exitFailed)
 				}
-				if child.IsStop(s) {
+				if child.IsStopSignal(s) {
 					cancel()
 				}
 				if forward {
@@ -103,7 +103,7 @@ type stopSignalTracker struct{ lastStopAt, lastInterruptAt time.Time }
 // record notes a signal. It reports whether to forward the signal to the application, and
 // whether to kill both the application and outlog.
 func (t *stopSignalTracker) record(s os.Signal, now time.Time) (forward, kill bool) {
-	if !child.IsStop(s) {
+	if !child.IsStopSignal(s) {
 		return true, false
 	}
 	if now.Sub(t.lastStopAt) < duplicateSignalWindow {

@@ -27,7 +27,7 @@ import (
 // mountSmallData mounts a disk of 48 MiB as the directory data. Its reserve file has 3 MiB,
 // which is less than the write-ahead log takes between two regular checkpoints.
 func mountSmallData(t *testing.T) {
-	if err := chaos.FillDiskImpossible(); err != nil {
+	if err := chaos.CheckTmpfsSupport(); err != nil {
 		t.Skip(err)
 	}
 	atWork(t, nil)

@@ -44,7 +44,7 @@ func (d *statusDocument) verdict() (status int, text string) {
 		return exitCritical, d.Waiting.Detail
 	case d.Owner == nil:
 		return exitCritical, "outlog is not running."
-	case d.Silent:
+	case d.Unresponsive:
 		return exitCritical, d.RunningError
 	case d.Running == nil:
 		return exitUnknown, "The node was not asked: " + d.RunningError

@@ -29,7 +29,7 @@ func runOnStream(
 	locally func(*node.Node) error, remotely func(serviceclient.Peer) error,
 ) error {
 	runAsOwner := func() error { return withTemporaryNode(ctx, dir, nats, locally) }
-	return serviceclient.OwnOrAsk(dir.log().Database(), runAsOwner, func(owner platform.Owner) error {
+	return serviceclient.RunLocalOrRemote(dir.log().Database(), runAsOwner, func(owner platform.Owner) error {
 		if owner.Address == "" {
 			return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; stop it and run this command again. "+
 				"A Go program can answer such requests with ops.Serve; see docs/go/embedding.md", dir.Dir, owner.PID)
@@ -61,7 +61,7 @@ func withTemporaryNode(ctx context.Context, dir dataDir, nats broker.NATS, fn fu
 			return err
 		}
 	}
-	return serviceclient.AsOwner(ctx, opts, fn)
+	return serviceclient.WithTemporaryNode(ctx, opts, fn)
 }
 
 // lastStreamName returns the NATS.Name that selects the stream to which the log has last published.

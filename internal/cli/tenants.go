@@ -48,7 +48,7 @@ func (c *tenantsListCmd) Run(ctx context.Context, out output, config *runner.Con
 		return err
 	}
 	redactPath := func(path string) string { return redactText(config, path) }
-	tenants := admin.TenantsWith(stored, serviceclient.Reasons(ctx, owner, c.Token), redactPath)
+	tenants := admin.TenantsWithHealth(stored, serviceclient.HealthReasons(ctx, owner, c.Token), redactPath)
 
 	return c.write(out.Out, map[string]any{"tenants": tenants, "running": owner != nil}, func(w io.Writer) error {
 		if len(tenants) == 0 {

@@ -95,7 +95,7 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 
 	if c.Ahead > 0 {
 		ahead := time.Duration(min(c.Ahead, maxAheadSeconds) * float64(time.Second))
-		makeDue := func(r *runner.Runner) error { return r.HurryDelayed(ctx, ahead) }
+		makeDue := func(r *runner.Runner) error { return r.ReleaseDelayed(ctx, ahead) }
 		if err := withTestRunner(ctx, config, makeDue); err != nil {
 			return err
 		}
@@ -165,7 +165,7 @@ type recorder struct {
 // aggregate.
 func (rec *recorder) record(ctx context.Context, r *runner.Runner) (d testRequestsDocument, err error) {
 	summary, err := r.Once(ctx)
-	if err = errors.Join(err, summary.Unread); err != nil {
+	if err = errors.Join(err, summary.ReadError); err != nil {
 		return d, err
 	}
 
@@ -180,7 +180,7 @@ func (rec *recorder) record(ctx context.Context, r *runner.Runner) (d testReques
 	slices.SortStableFunc(d.Requests, func(a, b testRequest) int { return cmp.Compare(a.position, b.position) })
 
 	if !summary.OK() {
-		d.Undelivered, err = r.Undelivered(ctx, summary)
+		d.Undelivered, err = r.DescribeUndelivered(ctx, summary)
 	}
 	return d, err
 }

@@ -35,7 +35,7 @@ func (c *tortureCmd) Run(ctx context.Context, out output) error {
 		name:       "torture",
 		reproFlags: fmt.Sprintf("--seed %d --for %v", c.Seed, c.For),
 		dir:        c.Dir,
-		run:        chaos.Torture{For: c.For, Seed: c.Seed}.Run,
+		run:        chaos.Torture{Duration: c.For, Seed: c.Seed}.Run,
 	}
 	return torture.runAndReport(ctx, out)
 }

@@ -105,7 +105,7 @@ func TestDeadCollectorDoesNoHarm(t *testing.T) {
 		require.Contains(t, log, "exit status 0 ", name)
 		require.Less(t, time.Since(began), 30*time.Second, name) // not the minute that the SDK would try
 		require.Equal(t, 1, strings.Count(log, c.says), log)
-		require.NotContains(t, log, process.LogTraceTrouble, "said once")
+		require.NotContains(t, log, process.TracingErrorMessage, "said once")
 		require.NotContains(t, log, "hush")
 	}
 }

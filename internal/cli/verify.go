@@ -115,7 +115,7 @@ func verifyDatabase(ctx context.Context, dir dataDir) ([]store.Result, error) {
 func verifyStream(ctx context.Context, dir dataDir, nats broker.NATS, token string) (r node.StreamResult, err error) {
 	// Do not open a node if there is nothing to compare, because that would migrate an older log.
 	neverHadStream := nats.URL == "" && dir.lacksStreamFiles() && dir.streamLocation(ctx) == streamNone
-	if neverHadStream && !serviceclient.Running(dir.log().Database()) {
+	if neverHadStream && !serviceclient.IsRunning(dir.log().Database()) {
 		r.Result = store.Result{
 			Name:   "events on the stream",
 			OK:     true,

@@ -158,7 +158,7 @@ func TestRandomBatches(t *testing.T) {
 func TestTestEventIsABatch(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer server.Close()
-	e, err := NewTestEvent(TestEventType, nil)
+	e, err := NewTestEvent(DefaultTestEventType, nil)
 	require.NoError(t, err)
 	r, err := SendOnce(t.Context(), Spec{Name: "wms", To: &webhook.Webhook{URL: server.URL}, Body: `"an \(.type)"`,
 		Schedule: dispatch.Schedule{Batch: 10}}, t.TempDir(), e)

@@ -272,8 +272,8 @@ func errPullTarget(name string) error {
 	return fmt.Errorf("%s is a pull target, so outlog cannot send to it; its workers ask for events", name)
 }
 
-// TestEventType is the type of a test event, unless the user chooses another.
-const TestEventType = "OutlogTest"
+// DefaultTestEventType is the type of a test event, unless the user chooses another.
+const DefaultTestEventType = "OutlogTest"
 
 // NewTestEvent returns a test event, which is not stored in the log. If payload is nil, the
 // event has the payload {"test":true} and bypasses the target's `when` expression.

@@ -18,7 +18,7 @@ func sendTo(t *testing.T, to webhook.Webhook, timeout time.Duration, handler htt
 	srv := httptest.NewServer(handler)
 	defer srv.Close()
 	to.URL = srv.URL
-	e, err := NewTestEvent(TestEventType, nil)
+	e, err := NewTestEvent(DefaultTestEventType, nil)
 	require.NoError(t, err)
 	r, err := SendOnce(t.Context(), Spec{Name: "crm", To: &to, Timeout: timeout}, t.TempDir(), e)
 	require.NoError(t, err)
@@ -39,7 +39,7 @@ func TestTimeoutMayBeDueToSize(t *testing.T) {
 func TestDeadResponseShowsWhatWasSent(t *testing.T) {
 	r := sendTo(t, webhook.Webhook{Outcomes: map[string]string{"404": "dead"}}, time.Minute, http.NotFound)
 	require.Equal(t, dispatch.Dead, r.Verdict)
-	require.Contains(t, string(r.RequestBody), TestEventType)
+	require.Contains(t, string(r.RequestBody), DefaultTestEventType)
 }
 
 func TestURLsByType(t *testing.T) {

@@ -23,8 +23,8 @@ type HTTP struct {
 	Routes func(*http.ServeMux)
 	// Wrap adds middleware around the routes, inside the access checks. It may be nil.
 	Wrap func(http.Handler) http.Handler
-	// Drain is how long requests in progress may take at a stop.
-	Drain time.Duration
+	// DrainTimeout is how long requests in progress may take at a stop.
+	DrainTimeout time.Duration
 	// Logger receives the errors of requests. Required.
 	Logger *slog.Logger
 	// Traces records a span for each request that is part of a trace. If nil, none is recorded.
@@ -82,5 +82,5 @@ func (h HTTP) listen(n *node.Node) (net.Listener, error) {
 func (h HTTP) serve(ctx context.Context, ln net.Listener, n *node.Node) error {
 	h.Access.Dir = filepath.Dir(n.Store().Path())
 	h.Access.Log = h.Logger
-	return web.Serve(ctx, ln, h.Handler(), h.Drain, h.Logger)
+	return web.Serve(ctx, ln, h.Handler(), h.DrainTimeout, h.Logger)
 }

@@ -22,7 +22,7 @@ func open(t *testing.T) (*node.Node, Options) {
 	n, err := Open(t.Context(), node.Options{Dir: t.TempDir(), NoBroker: true}, log)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, n.Close()) })
-	return n, Options{Log: log, HTTP: HTTP{Access: web.Access{Addr: "127.0.0.1:0"}, Routes: func(*http.ServeMux) {}, Drain: testkit.Limit, Logger: log}}
+	return n, Options{Log: log, HTTP: HTTP{Access: web.Access{Addr: "127.0.0.1:0"}, Routes: func(*http.ServeMux) {}, DrainTimeout: testkit.Limit, Logger: log}}
 }
 
 func TestStartAndStopOrder(t *testing.T) {

@@ -268,7 +268,7 @@ func (a action) parseReplay(now time.Time) (admin.Replay, error) {
 	if since.IsZero() {
 		return admin.Replay{}, web.BadRequest("since:", "is missing")
 	}
-	return admin.Replay{Consumer: a.Consumer, Since: since, Until: until, Shown: a.previewed}, nil
+	return admin.Replay{Consumer: a.Consumer, Since: since, Until: until, Previewed: a.previewed}, nil
 }
 
 // run carries out the action.
@@ -299,7 +299,7 @@ func (a action) run(ctx context.Context, db *store.DB) (flashMessage, error) {
 		}
 		return successMessage("Paused %s.", a.Consumer), err
 	case "resume":
-		changed, retried, err := admin.Wake(ctx, db, a.Consumer, a.Reason)
+		changed, retried, err := admin.ResumeAndRetry(ctx, db, a.Consumer, a.Reason)
 		if !changed && retried == 0 {
 			return warningMessage("Nothing changed: " + a.Consumer + " was not paused."), err
 		}

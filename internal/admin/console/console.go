@@ -171,7 +171,7 @@ type actionButton struct {
 
 // Buttons returns the view for the template "buttons", which offers the actions on a delivery.
 // pairs is passed on to Form.
-func (v view) Buttons(explanation admin.Account, pairs ...any) view {
+func (v view) Buttons(explanation admin.DeliveryExplanation, pairs ...any) view {
 	var buttons []actionButton
 	for _, action := range explanation.Buttons() {
 		fields := pairs

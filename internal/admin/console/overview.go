@@ -95,7 +95,7 @@ func (c *console) readOverview(ctx context.Context) (page overviewPage, err erro
 	if err != nil {
 		return page, err
 	}
-	page.Snapshot = status.With(page.Node.Health)
+	page.Snapshot = status.WithHealth(page.Node.Health)
 
 	page.Cards = consumerCards(ctx, page.Snapshot, page.Node.Stream.Name != "")
 	rank := map[string]int{classBad: 0, classWarn: 1, classGood: 2}

@@ -24,14 +24,14 @@ type Target struct {
 }
 
 // refine adds the target's settings to the explanation of one of its deliveries.
-func (t Target) refine(explanation admin.Account) admin.Account {
+func (t Target) refine(explanation admin.DeliveryExplanation) admin.DeliveryExplanation {
 	return explanation.WithTarget(t.Rate, t.Kind == "pull")
 }
 
 // refineStatuses updates the status of each delivery according to its target's settings.
 func refineStatuses(ctx context.Context, list []delivery.Delivery) {
 	for i, d := range list {
-		list[i].Status = findTarget(ctx, d.Consumer).refine(admin.AccountOf(d, false)).Status
+		list[i].Status = findTarget(ctx, d.Consumer).refine(admin.ExplainDelivery(d, false)).Status
 	}
 }
 

@@ -128,7 +128,7 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	if err != nil {
 		return nil, err
 	}
-	cards := consumerCards(ctx, status.With(c.node.Health(ctx)), c.node.Broker() != nil)
+	cards := consumerCards(ctx, status.WithHealth(c.node.Health(ctx)), c.node.Broker() != nil)
 	i := slices.IndexFunc(cards, func(p consumerCard) bool { return p.Name == name })
 	if i < 0 {
 		return nil, fmt.Errorf("%w: %s", consumer.ErrUnknown, name)
@@ -141,7 +141,7 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	if p.Resendable, err = admin.IsResendable(ctx, private.Reader(db), name); err != nil {
 		return nil, err
 	}
-	if status.Run {
+	if status.IsRunLog {
 		if p.Recent, err = delivery.CountRecent(ctx, private.Reader(db), name, p.Position); err != nil {
 			return nil, err
 		}

@@ -52,7 +52,7 @@ var templateFuncs = template.FuncMap{
 
 	// Deliveries and health reasons.
 	"timeline":         newTimeline,
-	"explain":          admin.AccountOf,
+	"explain":          admin.ExplainDelivery,
 	"invalidRows":      func() string { return parked.InvalidRows },
 	"responseOf":       health.ResponseOf,
 	"hasButton":        func(r health.Reason) bool { return slices.Contains(symptomsWithButtons, r.Symptom) },

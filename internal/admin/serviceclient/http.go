@@ -137,7 +137,7 @@ func (p Peer) Status(ctx context.Context) (s Status, err error) {
 
 // HealthReasons asks a log's owner for its health. It returns nil if owner is nil, serves no
 // HTTP or does not respond. The caller then has to rely on the state that is stored in the log.
-func Reasons(ctx context.Context, owner *platform.Owner, token string) []node.Reason {
+func HealthReasons(ctx context.Context, owner *platform.Owner, token string) []node.Reason {
 	if owner == nil || owner.Address == "" {
 		return nil
 	}

@@ -12,7 +12,7 @@ func Owner(database string) (*platform.Owner, error) {
 }
 
 // IsRunning reports whether a process holds the lock. It returns false if the lock cannot be read.
-func Running(database string) bool {
+func IsRunning(database string) bool {
 	owner, _ := Owner(database)
 	return owner != nil
 }

@@ -13,7 +13,7 @@ import (
 // RunLocalOrRemote calls remote if a service owns the log's database. Otherwise it calls local,
 // which must take the lock itself. If a service starts in between and gets the lock first, it
 // falls back to remote.
-func OwnOrAsk(database string, local func() error, remote func(platform.Owner) error) error {
+func RunLocalOrRemote(database string, local func() error, remote func(platform.Owner) error) error {
 	owner, err := Owner(database)
 	if err != nil {
 		return err
@@ -34,7 +34,7 @@ const brokerStartTimeout = 30 * time.Second
 // WithTemporaryNode opens a node in this process, calls fn, and closes the node. Commands use it
 // if no service is running. Only the broker is started, so the relay and the consumers do not
 // advance. The directory must have a database.
-func AsOwner(ctx context.Context, opts node.Options, fn func(*node.Node) error) (err error) {
+func WithTemporaryNode(ctx context.Context, opts node.Options, fn func(*node.Node) error) (err error) {
 	n, err := node.Open(ctx, opts)
 	if err != nil {
 		return err

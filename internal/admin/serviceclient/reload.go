@@ -33,8 +33,8 @@ const (
 	acceptTimeout = 10 * time.Second
 )
 
-// Reloaded is the result of a reload. The first four lists name targets.
-type Reloaded struct {
+// ReloadResult is the result of a reload. The first four lists name targets.
+type ReloadResult struct {
 	Added     []string `json:"added"`
 	Changed   []string `json:"changed"`
 	Removed   []string `json:"removed"`
@@ -70,8 +70,8 @@ func AcceptReload(dir string) bool {
 		ensureRemoved(filepath.Join(dir, requestFile))
 }
 
-// AnswerReload writes the result of an accepted request.
-func AnswerReload(dir string, result Reloaded) error {
+// WriteReloadResult writes the result of an accepted request.
+func WriteReloadResult(dir string, result ReloadResult) error {
 	text, _ := json.Marshal(result) // Encoding strings cannot fail.
 	return platform.ReplaceFile(filepath.Join(dir, resultFile), text)
 }
@@ -86,7 +86,7 @@ func ensureRemoved(path string) bool {
 const resultTimeout = time.Minute
 
 // RequestReload asks the service of a data directory to reload, and waits for the result.
-func RequestReload(ctx context.Context, dir string) (result Reloaded, err error) {
+func RequestReload(ctx context.Context, dir string) (result ReloadResult, err error) {
 	owner, err := Owner(node.DatabasePath(dir))
 	if err != nil {
 		return result, err
@@ -104,7 +104,7 @@ func RequestReload(ctx context.Context, dir string) (result Reloaded, err error)
 }
 
 // awaitReloadResult polls until the service has accepted the request and written the result.
-func awaitReloadResult(ctx context.Context, dir string, pid int) (result Reloaded, err error) {
+func awaitReloadResult(ctx context.Context, dir string, pid int) (result ReloadResult, err error) {
 	requestPath := filepath.Join(dir, requestFile)
 	isAccepted := false
 	defer func() {
@@ -124,7 +124,7 @@ func awaitReloadResult(ctx context.Context, dir string, pid int) (result Reloade
 			}
 		}
 
-		if !Running(node.DatabasePath(dir)) {
+		if !IsRunning(node.DatabasePath(dir)) {
 			return result, errors.New("outlog stopped before the reload was finished; " +
 				"it reads the configuration when you start it")
 		}

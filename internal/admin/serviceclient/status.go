@@ -17,7 +17,7 @@ type Status struct {
 	Stream    Stream `json:"stream"`
 
 	// NotReady says why writes fail or events are stalled. An older node sends it without Health.
-	HeldUp []string `json:"held_up"`
+	NotReady []string `json:"held_up"`
 
 	// Health lists all problems and warnings.
 	Health []node.Reason `json:"health,omitempty"`
@@ -59,7 +59,7 @@ func StatusOf(ctx context.Context, n *node.Node) Status {
 	status := Status{
 		Guarantee: guarantee,
 		Stream:    readStreamState(ctx, n),
-		HeldUp:    append([]string{}, health.NotReadyMessages(reasons)...),
+		NotReady:  append([]string{}, health.NotReadyMessages(reasons)...),
 		Health:    reasons,
 		Kinds:     health.KindNames(reasons),
 		Paused:    []PausedConsumer{},
@@ -89,7 +89,7 @@ func (s *Status) restoreHealth() {
 	}
 
 	// The first release only sends NotReady.
-	for _, message := range s.HeldUp {
+	for _, message := range s.NotReady {
 		component, detail, _ := strings.Cut(message, ": ")
 		s.Health = append(s.Health, health.LegacyReason(component, detail))
 	}

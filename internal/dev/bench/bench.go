@@ -21,7 +21,7 @@ type Options struct {
 
 	// StartRun starts `outlog run` with the outlog.yaml in dir, from the beginning of its database,
 	// and returns when it is ready. The scenarios run, deliveries, quiet, capture and growth use it.
-	Beside func(ctx context.Context, dir string) (Process, error)
+	StartRun func(ctx context.Context, dir string) (Process, error)
 
 	// Only lists the scenarios to run. If it is empty, Size selects them.
 	Only []string

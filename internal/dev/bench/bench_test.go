@@ -44,8 +44,8 @@ func (p inside) Stop(context.Context) error {
 
 func shopService() Service {
 	return Service{
-		Migrations: shopMigrations(),
-		Placed:     func(id string, seq int) outbox.Event { return newOrder(id, seq).event() },
+		Migrations:    shopMigrations(),
+		NewOrderEvent: func(id string, seq int) outbox.Event { return newOrder(id, seq).event() },
 		Start: func(ctx context.Context, dir string) (Process, error) {
 			nd, err := openShop(ctx, dir, node.Options{})
 			if err != nil {
@@ -86,7 +86,7 @@ func runBeside(ctx context.Context, dir string) (Process, error) {
 func TestEveryScenarioMeasures(t *testing.T) {
 	testkit.OnlyWhole(t)
 	names := slices.DeleteFunc(Scenarios(), func(name string) bool { return name == "idle" || name == "growth" })
-	b, err := New(Options{Dir: t.TempDir(), Size: tiny, Only: names, Service: shopService(), Beside: runBeside})
+	b, err := New(Options{Dir: t.TempDir(), Size: tiny, Only: names, Service: shopService(), StartRun: runBeside})
 	require.NoError(t, err)
 	steps := 0
 	report, err := b.Run(t.Context(), func() { steps++ })
@@ -115,7 +115,7 @@ func TestGrowthMeasures(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("only Linux says what a process costs")
 	}
-	b, err := New(Options{Dir: t.TempDir(), Size: tiny, Only: []string{"growth"}, Beside: runBeside})
+	b, err := New(Options{Dir: t.TempDir(), Size: tiny, Only: []string{"growth"}, StartRun: runBeside})
 	require.NoError(t, err)
 	steps := 0
 	report, err := b.Run(testkit.Limited(t), func() { steps++ })
@@ -196,7 +196,7 @@ func TestFloors(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, dropped, 1)
 	require.Equal(t, "append: a / z", dropped[0].Key())
-	require.Equal(t, Floors{"append: a / z": 0.6}, floors.Of(dropped))
+	require.Equal(t, Floors{"append: a / z": 0.6}, floors.Subset(dropped))
 
 	floors["relay: renamed"] = 0.1
 	_, err = floors.Below(b.report)

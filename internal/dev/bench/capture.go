@@ -117,7 +117,7 @@ func (b *Bench) captureTable(ctx context.Context, dir string, rows int, wal bool
 	}
 
 	start := time.Now()
-	process, err := b.opts.Beside(ctx, dir)
+	process, err := b.opts.StartRun(ctx, dir)
 	if err != nil {
 		return nil, err
 	}

@@ -130,7 +130,7 @@ func (b *Bench) timeDeliveries(ctx context.Context, dir string, c deliveryCase) 
 	}
 	defer app.db.Close()
 
-	process, err := b.opts.Beside(ctx, dir)
+	process, err := b.opts.StartRun(ctx, dir)
 	if err != nil {
 		return s, err
 	}

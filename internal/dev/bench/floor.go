@@ -44,7 +44,7 @@ func (f Floors) Below(report Report) (dropped []Figure, err error) {
 }
 
 // Subset returns the floors for the given figures only.
-func (f Floors) Of(figures []Figure) Floors {
+func (f Floors) Subset(figures []Figure) Floors {
 	subset := Floors{}
 	for _, figure := range figures {
 		subset[figure.Key()] = f[figure.Key()]

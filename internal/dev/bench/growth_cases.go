@@ -87,7 +87,7 @@ func (b *Bench) manyTargets(ctx context.Context, inst *installation, n int) ([]F
 	if err := writeSettings(inst.dir, "database: app.db\n"+inst.targetSettings(n)); err != nil {
 		return nil, err
 	}
-	if inst.process, err = b.opts.Beside(ctx, inst.dir); err != nil {
+	if inst.process, err = b.opts.StartRun(ctx, inst.dir); err != nil {
 		return nil, err
 	}
 
@@ -135,7 +135,7 @@ func (b *Bench) manyTables(ctx context.Context, inst *installation, n int) ([]Fi
 	if err := writeSettings(inst.dir, settings); err != nil {
 		return nil, err
 	}
-	if inst.process, err = b.opts.Beside(ctx, inst.dir); err != nil {
+	if inst.process, err = b.opts.StartRun(ctx, inst.dir); err != nil {
 		return nil, err
 	}
 
@@ -202,7 +202,7 @@ func (b *Bench) manyFiles(ctx context.Context, inst *installation, n int) (figur
 func (b *Bench) measureStart(ctx context.Context, inst *installation, events int) (figures []Figure, err error) {
 	inst.delivered.Store(0)
 	start := time.Now()
-	if inst.process, err = b.opts.Beside(ctx, inst.dir); err != nil {
+	if inst.process, err = b.opts.StartRun(ctx, inst.dir); err != nil {
 		return nil, err
 	}
 	if err := inst.awaitDelivered(ctx, events); err != nil {

@@ -152,7 +152,7 @@ func (b *Bench) timeConsumerStep(ctx context.Context, dir string, count int) (s 
 	opts := consumer.Options{
 		Name:   reserveConsumer,
 		Start:  consumer.Beginning,
-		Routes: []consumer.Route{consumer.Apply(b.opts.Service.Placed("", 0).Type, apply)},
+		Routes: []consumer.Route{consumer.Apply(b.opts.Service.NewOrderEvent("", 0).Type, apply)},
 	}
 	if err := nd.Handle(opts); err != nil {
 		return s, errors.Join(err, nd.Close())

@@ -51,7 +51,7 @@ func (b *Bench) trickle(ctx context.Context, dir string, warmUp, n int) (before,
 	}
 	defer app.db.Close()
 
-	process, err := b.opts.Beside(ctx, dir)
+	process, err := b.opts.StartRun(ctx, dir)
 	if err != nil {
 		return before, after, err
 	}

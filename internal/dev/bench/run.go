@@ -197,7 +197,7 @@ func (b *Bench) webhookLatency(
 	}
 	defer app.db.Close()
 
-	process, err := b.opts.Beside(ctx, dir)
+	process, err := b.opts.StartRun(ctx, dir)
 	if err != nil {
 		return nil, err
 	}
@@ -245,7 +245,7 @@ func (b *Bench) webhookBacklog(ctx context.Context) error {
 
 		var process Process
 		s, err = timed(func() (int, error) {
-			if process, err = b.opts.Beside(ctx, dir); err != nil {
+			if process, err = b.opts.StartRun(ctx, dir); err != nil {
 				return 0, err
 			}
 			return n, arrivals.wait(ctx)

@@ -24,7 +24,7 @@ type Service struct {
 	Migrations store.Migrations
 
 	// NewOrderEvent returns the event for a new order.
-	Placed func(id string, seq int) outbox.Event
+	NewOrderEvent func(id string, seq int) outbox.Event
 
 	// Start starts the service with the data directory dir, and returns when it is ready.
 	Start func(ctx context.Context, dir string) (Process, error)
@@ -221,7 +221,7 @@ func (b *Bench) fillServiceLog(ctx context.Context, dir string, n int, newID idM
 		size := min(tenth, n-done)
 		newEvent := func(_ string, i int) outbox.Event {
 			seq := done + i
-			return b.opts.Service.Placed(newID(nd, seq), seq)
+			return b.opts.Service.NewOrderEvent(newID(nd, seq), seq)
 		}
 
 		last, err = timed(func() (int, error) { return size, appendEvents(ctx, nd, size, newEvent) })

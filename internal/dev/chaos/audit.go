@@ -29,7 +29,7 @@ const keepInboxFlag = "--inbox-window=-1"
 // AwaitCaughtUp waits until the relay and the consumers have reached the head of the log. It
 // also returns nil if they make no progress for stallTimeout; the audit then reports the missing
 // effects.
-func AwaitQuiet(ctx context.Context, dir string, stallTimeout time.Duration) error {
+func AwaitCaughtUp(ctx context.Context, dir string, stallTimeout time.Duration) error {
 	db, err := store.OpenReader(ctx, node.DatabasePath(dir))
 	if err != nil {
 		return err
@@ -149,7 +149,7 @@ func audit(ctx context.Context, opts node.Options, accepted []order, rolledBack 
 		return result, err
 	}
 
-	err = serviceclient.AsOwner(ctx, opts, func(n *node.Node) error {
+	err = serviceclient.WithTemporaryNode(ctx, opts, func(n *node.Node) error {
 		stream, err := serviceclient.VerifyStream(ctx, n)
 		if err != nil {
 			return err

@@ -44,7 +44,7 @@ func finished(t *testing.T) (string, []order) {
 		}
 		list = append(list, o)
 	}
-	require.NoError(t, AwaitQuiet(ctx, dir, stallTimeout))
+	require.NoError(t, AwaitCaughtUp(ctx, dir, stallTimeout))
 	stop()
 	require.NoError(t, testkit.Receive(t, ended))
 	require.NoError(t, n.Close())
@@ -105,7 +105,7 @@ func TestAuditFindsDamage(t *testing.T) {
 				tamper(t, dir, c.sql)
 			}
 			if c.stream != nil {
-				require.NoError(t, serviceclient.AsOwner(t.Context(), node.Options{Dir: dir}, func(n *node.Node) error { c.stream(t, n); return nil }))
+				require.NoError(t, serviceclient.WithTemporaryNode(t.Context(), node.Options{Dir: dir}, func(n *node.Node) error { c.stream(t, n); return nil }))
 			}
 			if c.list == nil {
 				c.list = list

@@ -35,7 +35,7 @@ func (d Demo) Run(ctx context.Context, dir string, progress io.Writer) (Result, 
 	if err := load.run(ctx, terminal.NewProgress(progress, d.Orders, "orders")); err != nil {
 		return report, errors.Join(err, server.stderrAsError())
 	}
-	if err := AwaitQuiet(ctx, dir, stallTimeout); err != nil {
+	if err := AwaitCaughtUp(ctx, dir, stallTimeout); err != nil {
 		return report, errors.Join(err, server.stderrAsError())
 	}
 

@@ -26,7 +26,7 @@ type demoReport struct {
 	stopErr   error // nil if the final shutdown was clean
 }
 
-func (r *demoReport) Kept() bool { return r.OK }
+func (r *demoReport) Passed() bool { return r.OK }
 
 func (r *demoReport) Print(w io.Writer, keptDir string) error {
 	table := terminal.NewTable(w)

@@ -12,7 +12,7 @@ import "io"
 // Result is the outcome of a Demo or a Torture.
 type Result interface {
 	// Passed reports whether every guarantee held.
-	Kept() bool
+	Passed() bool
 
 	// Print writes a readable summary. keptDir is the data directory, or "" if it was deleted.
 	Print(w io.Writer, keptDir string) error

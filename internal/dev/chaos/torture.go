@@ -15,8 +15,8 @@ import (
 
 // Torture injects every kind of fault into a service.
 type Torture struct {
-	For  time.Duration // how long faults are injected
-	Seed uint64        // It determines the schedule of faults.
+	Duration time.Duration // how long faults are injected
+	Seed     uint64        // It determines the schedule of faults.
 }
 
 // tortureLog is the file in the data directory that records the faults and the service's stderr.
@@ -46,8 +46,8 @@ func (t Torture) Run(ctx context.Context, dir string, progress io.Writer) (Resul
 	}
 
 	report := &tortureReport{Seed: t.Seed, unsupported: injector.unsupported}
-	progressBar := terminal.NewProgress(progress, int(t.For/time.Second), "torture")
-	report.addFailure(injector.run(ctx, t.For, progressBar))
+	progressBar := terminal.NewProgress(progress, int(t.Duration/time.Second), "torture")
+	report.addFailure(injector.run(ctx, t.Duration, progressBar))
 	report.Faults = injector.counts
 	report.Recovery = newRecoveryStats(injector.recoveries)
 	report.RSSMaxMB = injector.peakMemory.Load() >> 20
@@ -55,7 +55,7 @@ func (t Torture) Run(ctx context.Context, dir string, progress io.Writer) (Resul
 		return report, ctx.Err()
 	}
 
-	if err := AwaitQuiet(ctx, dir, stallTimeout); err != nil {
+	if err := AwaitCaughtUp(ctx, dir, stallTimeout); err != nil {
 		return nil, err
 	}
 	injector.load.http.CloseIdleConnections()

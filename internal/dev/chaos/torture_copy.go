@@ -150,7 +150,7 @@ func (s *sideService) awaitRefusal(ctx context.Context) error {
 	reported := ""
 	for retry.Sleep(waitCtx, 20*time.Millisecond) {
 		status, err := peer.Status(waitCtx)
-		reported = strings.Join(status.HeldUp, "; ")
+		reported = strings.Join(status.NotReady, "; ")
 		if err != nil {
 			continue
 		}
@@ -165,7 +165,7 @@ func (s *sideService) awaitRefusal(ctx context.Context) error {
 
 // stopAndAudit stops the service when it has caught up, and audits it.
 func (s *sideService) stopAndAudit(ctx context.Context) error {
-	if err := AwaitQuiet(ctx, s.dir, stallTimeout); err != nil {
+	if err := AwaitCaughtUp(ctx, s.dir, stallTimeout); err != nil {
 		return err
 	}
 	if err := s.Stop(ctx); err != nil {

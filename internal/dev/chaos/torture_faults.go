@@ -38,7 +38,7 @@ var faultKinds = []faultKind{
 		name:           "disk_full",
 		description:    "no space left for some time",
 		inject:         (*faultInjector).fillDisk,
-		checkSupported: FillDiskImpossible,
+		checkSupported: CheckTmpfsSupport,
 	},
 	{
 		name:        "stream_deleted",

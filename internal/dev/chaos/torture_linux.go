@@ -26,7 +26,7 @@ type smallDisk struct {
 const normalSizeOption = "size=512m"
 
 // CheckTmpfsSupport returns an error if this process may not mount a tmpfs. It caches the result.
-var FillDiskImpossible = sync.OnceValue(func() error {
+var CheckTmpfsSupport = sync.OnceValue(func() error {
 	dir, err := os.MkdirTemp("", "outlog-torture-")
 	if err != nil {
 		return err

@@ -19,7 +19,7 @@ func (f *faultInjector) exhaustDescriptors(context.Context, *rand.Rand) error { 
 // smallDisk is only implemented on Linux.
 type smallDisk struct{}
 
-func FillDiskImpossible() error { return errNoSmallDisk }
+func CheckTmpfsSupport() error { return errNoSmallDisk }
 
 func (f *faultInjector) fillDisk(context.Context, *rand.Rand) error { return errNoSmallDisk }
 

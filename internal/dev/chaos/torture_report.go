@@ -48,7 +48,7 @@ func (r *tortureReport) addFailure(err error) {
 	}
 }
 
-func (r *tortureReport) Kept() bool { return r.OK }
+func (r *tortureReport) Passed() bool { return r.OK }
 
 func (r *tortureReport) Print(w io.Writer, keptDir string) error {
 	table := terminal.NewTable(w)

@@ -35,9 +35,9 @@ type Options struct {
 	Checks []store.Check // Checks of the application's own tables.
 	// OnProgress is called about ten times a second, with the bytes copied so far and the estimated
 	// total.
-	Copying func(done, total int64)
-	// Checking is called when the copy is complete, and its checks begin.
-	Checking func()
+	OnProgress func(done, total int64)
+	// OnVerify is called when the copy is complete, and its checks begin.
+	OnVerify func()
 }
 
 // Create copies the database into an empty directory, verifies the copy, and only then gives it its
@@ -46,7 +46,7 @@ type Options struct {
 //
 // If the copy is readable but fails a check, Create keeps it as outlog.db.failed-verify, and
 // returns an error.
-func Take(ctx context.Context, db *store.DB, dir string, opts Options) (Result, error) {
+func Create(ctx context.Context, db *store.DB, dir string, opts Options) (Result, error) {
 	size, err := estimateCopySize(ctx, db)
 	if err != nil {
 		return Result{}, err
@@ -63,12 +63,12 @@ func Take(ctx context.Context, db *store.DB, dir string, opts Options) (Result, 
 	}
 
 	startedAt := time.Now()
-	progress := func(done int64) { opts.Copying(min(done, size), size) }
+	progress := func(done int64) { opts.OnProgress(min(done, size), size) }
 	if err := copyDatabase(ctx, db, partialPath, progress); err != nil {
 		return abort(err)
 	}
 
-	opts.Checking()
+	opts.OnVerify()
 	result := Result{Dir: dir}
 	if err := result.verifyCopy(ctx, partialPath, opts.Checks); err != nil {
 		return abort(err)

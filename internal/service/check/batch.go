@@ -31,7 +31,7 @@ func dryRunBatchBodies(targets []deliver.Spec, samples ...eventSample) (warnings
 func dryRunBatchBody(target deliver.Spec, samples []eventSample) (warning string) {
 	event, isReal := firstEvent(target, samples)
 	if !isReal {
-		event, _ = deliver.NewTestEvent(deliver.TestEventType, nil) // The default payload always encodes.
+		event, _ = deliver.NewTestEvent(deliver.DefaultTestEventType, nil) // The default payload always encodes.
 	}
 
 	bodyOfOne, failsForOne := target.TryBatchBody(event, 1)

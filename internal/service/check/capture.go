@@ -63,7 +63,7 @@ func checkCaptured(
 	reader := file.Reader()
 
 	var tables []capture.Peer
-	for _, spec := range config.Captured(path) {
+	for _, spec := range config.CapturedTables(path) {
 		tables = append(tables, capture.Peer{Spec: spec, Record: capture.RecordFor(records, config.Capture, spec)})
 	}
 

@@ -27,12 +27,12 @@ type SourceReport struct {
 
 // FirstRows reads the oldest rows of an application's file, and closes it.
 func FirstRows(ctx context.Context, config *settings.Config, path string) (intake.Batch, error) {
-	source, err := config.Source(path, nil)
+	source, err := config.NewSource(path, nil)
 	if err != nil {
 		return intake.Batch{}, err
 	}
 	batch, err := source.Read(ctx, math.MinInt64)
-	return batch, errors.Join(config.WithoutOutbox(path, err), source.Close())
+	return batch, errors.Join(config.WithOnlyCaptureAdvice(path, err), source.Close())
 }
 
 // checkSource reads an application's file once, as a start would. It also reports whether the file
@@ -85,7 +85,7 @@ func missingOutboxReport(ctx context.Context, config *settings.Config, path stri
 
 	problem := withoutAdvice(readErr)
 	if outboxWasRead(ctx, config, path) {
-		state := problem + "; outlog has read that table before, and waits for it. " + settings.OnlyCapture
+		state := problem + "; outlog has read that table before, and waits for it. " + settings.OnlyCaptureAdvice
 		return SourceReport{Path: path, State: state}
 	}
 	return captureOnlyReport(path, problem)

@@ -40,8 +40,8 @@ type Command struct {
 	LimitStopTime bool
 }
 
-// IsStop reports whether a signal asks a process to end.
-func IsStop(sig os.Signal) bool {
+// IsStopSignal reports whether a signal asks a process to end.
+func IsStopSignal(sig os.Signal) bool {
 	return sig == syscall.SIGINT || sig == syscall.SIGTERM || sig == syscall.SIGQUIT
 }
 
@@ -77,8 +77,8 @@ func (e ExitError) Error() string {
 	return fmt.Sprintf("the application ended with status %d", int(e))
 }
 
-// Find returns a *StartError unless a program exists and is executable.
-func Find(program string) error {
+// CheckExecutable returns a *StartError unless a program exists and is executable.
+func CheckExecutable(program string) error {
 	_, err := exec.LookPath(program)
 	if err == nil {
 		return nil

@@ -48,7 +48,7 @@ type keeper struct {
 }
 
 // RunKeeper is the main function of a keeper process. It returns the application's exit status.
-func Keep(args []string) int {
+func RunKeeper(args []string) int {
 	flags := flag.NewFlagSet(KeeperArg, flag.ContinueOnError)
 	grace := flags.Duration("grace", 0, "time until the processes are killed")
 	limited := flags.Bool("limited", false, "begin the grace with a stop signal")
@@ -64,7 +64,7 @@ func Keep(args []string) int {
 	directSignals := catchSignals(terminalSignals...)
 	// The keeper must survive these signals. It catches them, because the application would inherit
 	// an ignored signal.
-	catchSignals(append(Passed, syscall.SIGHUP, syscall.SIGPIPE)...)
+	catchSignals(append(ForwardedSignals, syscall.SIGHUP, syscall.SIGPIPE)...)
 	if *nohup {
 		signal.Ignore(syscall.SIGHUP)
 	}
@@ -157,7 +157,7 @@ func (k *keeper) supervise(childExits, directSignals <-chan os.Signal) {
 // recordStopRequest remembers that outlog has received a stop signal, and starts the grace period
 // if the application's stop time is limited. It ignores other signals.
 func (k *keeper) recordStopRequest(sig syscall.Signal) {
-	if !IsStop(sig) {
+	if !IsStopSignal(sig) {
 		return
 	}
 	k.stopRequests[sig] = true
@@ -180,7 +180,7 @@ func (k *keeper) forward(sig syscall.Signal) {
 	}
 
 	for _, pid := range signalRecipients(k.appPID, sig) {
-		if IsStop(sig) && !ignoresSignal(pid, sig) {
+		if IsStopSignal(sig) && !ignoresSignal(pid, sig) {
 			k.askedToStop[pid] = true
 		}
 		if k.gotFromTerminal(pid, sig, directSignalMaxAge) {
@@ -209,7 +209,7 @@ func (k *keeper) gotFromTerminal(pid int, sig syscall.Signal, within time.Durati
 // ignore SIGTERM.
 func (k *keeper) stopOrphans() {
 	fatalSignal := syscall.Signal(k.appStatus - statusSignalBase)
-	wasStoppedByTerminal := IsStop(fatalSignal) && !k.receivedDirectlyAt[fatalSignal].IsZero()
+	wasStoppedByTerminal := IsStopSignal(fatalSignal) && !k.receivedDirectlyAt[fatalSignal].IsZero()
 	wasWrapper := k.stopRequests[fatalSignal] || wasStoppedByTerminal
 
 	anyHonorsSIGTERM := false

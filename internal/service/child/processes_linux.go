@@ -74,7 +74,7 @@ func signalRecipients(appPID int, sig syscall.Signal) []int {
 	// A shell defers SIGINT until its command has exited, and may ignore SIGQUIT. So these signals
 	// go to its commands too.
 	pids := append(descendantsBehindShells(appPID), appPID)
-	if IsStop(sig) {
+	if IsStopSignal(sig) {
 		return pids
 	}
 

@@ -17,7 +17,7 @@ var underNohup = signal.Ignored(syscall.SIGHUP)
 
 // ForwardedSignals lists the signals that the caller should catch and pass to Command.Run. SIGHUP
 // is not among them, because it makes outlog reload.
-var Passed = []os.Signal{
+var ForwardedSignals = []os.Signal{
 	syscall.SIGINT, syscall.SIGTERM, syscall.SIGQUIT,
 	syscall.SIGWINCH, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGALRM,
 }
@@ -84,7 +84,7 @@ func shellStatus(status syscall.WaitStatus) int {
 //
 // After a stop, supervisors accept death by the signal, but treat the exit status 143 as a failure.
 // Litestream, for example, then skips its last replication.
-func DieAlike(status int) {
+func ReraiseStopSignal(status int) {
 	sig := syscall.Signal(status - statusSignalBase)
 	isStop := sig == syscall.SIGTERM || sig == syscall.SIGINT
 	if !isStop || os.Getpid() == 1 {

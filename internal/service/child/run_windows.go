@@ -9,7 +9,7 @@ import (
 )
 
 // ForwardedSignals lists the signals that the caller should catch and pass to Command.Run.
-var Passed = []os.Signal{syscall.SIGINT, syscall.SIGTERM}
+var ForwardedSignals = []os.Signal{syscall.SIGINT, syscall.SIGTERM}
 
 // run runs the application in a job object. It forwards no signals, because the console sends
 // Ctrl-C to the application directly. The first signal only starts the grace period.
@@ -43,7 +43,7 @@ func (c Command) run(signals <-chan os.Signal) (status int, err error) {
 }
 
 // RunKeeper returns the status for wrong usage, because Windows needs no keeper.
-func Keep([]string) int { return statusUsage }
+func RunKeeper([]string) int { return statusUsage }
 
-// DieAlike does nothing, because no process dies of a signal on Windows.
-func DieAlike(int) {}
+// ReraiseStopSignal does nothing, because no process dies of a signal on Windows.
+func ReraiseStopSignal(int) {}

@@ -84,9 +84,9 @@ func diagnoseDisk(snapshot *status.Document, forecast admin.Forecast) (findings 
 
 	spaceDetail := fmt.Sprintf("%s free; %s", human.Size(snapshot.Bytes.Free), ForecastText(forecast))
 	switch {
-	case forecast.Full > 0 && forecast.Full < fullSoonThreshold:
+	case forecast.ReliableEstimate > 0 && forecast.ReliableEstimate < fullSoonThreshold:
 		add(health.FullSoon, spaceDetail, "`outlog prune --help` shows how to remove old events")
-	case forecast.Full > 0 && forecast.Full < fullLaterThreshold:
+	case forecast.ReliableEstimate > 0 && forecast.ReliableEstimate < fullLaterThreshold:
 		add(health.FullLater, spaceDetail, "set retention and forget; see docs/reference/retention.md")
 	}
 
@@ -102,15 +102,15 @@ func diagnoseDisk(snapshot *status.Document, forecast admin.Forecast) (findings 
 func ForecastText(forecast admin.Forecast) string {
 	rate := human.Size(forecast.BytesPerHour)
 	outcome := "the disk is full"
-	if forecast.MaxDisk {
+	if forecast.LimitedByMaxDisk {
 		outcome = "max_disk is reached"
 	}
 
 	switch {
 	case forecast.Estimate > 0 && forecast.Estimate < time.Second:
 		return outcome
-	case forecast.Full > 0:
-		return fmt.Sprintf("at %s/h %s in %s", rate, outcome, human.Duration(forecast.Full))
+	case forecast.ReliableEstimate > 0:
+		return fmt.Sprintf("at %s/h %s in %s", rate, outcome, human.Duration(forecast.ReliableEstimate))
 	case forecast.Estimate > 0:
 		return fmt.Sprintf("at %s/h %s in %s, if the rate of this short period continues",
 			rate, outcome, human.Duration(forecast.Estimate))

@@ -77,7 +77,7 @@ func diagnoseDirectories(dirs []Directory) (findings []health.Reason) {
 
 // FileSystemsText returns the name of the directories' file system. If they are on different file
 // systems, it lists each directory with its own.
-func PlacesText(dirs []Directory) string {
+func FileSystemsText(dirs []Directory) string {
 	var texts []string
 	allSame := true
 	for _, dir := range dirs {

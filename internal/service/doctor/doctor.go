@@ -29,21 +29,21 @@ import (
 
 // Request says what to examine.
 type Request struct {
-	Config  *settings.Config
-	Invalid error             // The error from loading the settings, or nil.
-	Ignored error             // It lists the OpenTelemetry variables that are ignored, or is nil.
-	Plugins []*service.Plugin // The built-in applications to which the log may belong.
+	Config           *settings.Config
+	ConfigError      error             // The error from loading the settings, or nil.
+	IgnoredVariables error             // It lists the OpenTelemetry variables that are ignored, or is nil.
+	Plugins          []*service.Plugin // The built-in applications to which the log may belong.
 }
 
 func (r Request) log() locate.Log { return locate.Log(r.Config.Dir) }
 
 // Report is the result of Examine.
 type Report struct {
-	Healthy   bool            `json:"healthy"` // No finding needs attention.
-	Guarantee string          `json:"guarantee"`
-	Places    []Directory     `json:"places"`
-	Forecast  admin.Forecast  `json:"forecast"`
-	Findings  []health.Reason `json:"findings"`
+	Healthy     bool            `json:"healthy"` // No finding needs attention.
+	Guarantee   string          `json:"guarantee"`
+	Directories []Directory     `json:"places"`
+	Forecast    admin.Forecast  `json:"forecast"`
+	Findings    []health.Reason `json:"findings"`
 	// Words is the vocabulary of the program that the log belongs to.
 	Words program.Words `json:"-"`
 }
@@ -62,13 +62,13 @@ func Examine(ctx context.Context, req Request) (Report, error) {
 	} else if err := req.examineLog(ctx, &report); err != nil {
 		findings := req.explainUnreadable(err)
 		if len(findings) == 0 {
-			return report, errors.Join(req.Invalid, err)
+			return report, errors.Join(req.ConfigError, err)
 		}
 		report.Findings = append(report.Findings, findings...)
 	}
 
-	report.Places = probeDirectories(req.Config)
-	report.Findings = append(report.Findings, diagnoseDirectories(report.Places)...)
+	report.Directories = probeDirectories(req.Config)
+	report.Findings = append(report.Findings, diagnoseDirectories(report.Directories)...)
 	report.Healthy = health.WorstLevel(report.Findings) == health.OK
 	return report, nil
 }
@@ -99,13 +99,13 @@ func (r Request) isUnstartedSite() bool {
 // examineSettings turns the errors and warnings of the settings into findings.
 func (r Request) examineSettings() []health.Reason {
 	findings := []health.Reason{}
-	if r.Invalid != nil {
+	if r.ConfigError != nil {
 		kind := health.SettingsRefused
 		advice := "`outlog config` shows where each setting comes from"
 
 		// A running service may have access to variables and files that this command lacks.
-		isRunning := serviceclient.Running(r.log().Database())
-		errs := settings.Errors(r.Invalid)
+		isRunning := serviceclient.IsRunning(r.log().Database())
+		errs := settings.Errors(r.ConfigError)
 		hasOtherError := slices.ContainsFunc(errs, func(e *settings.Error) bool { return !e.Unavailable })
 		onlyLacksAccess := len(errs) > 0 && !hasOtherError
 		if isRunning && onlyLacksAccess {
@@ -113,12 +113,12 @@ func (r Request) examineSettings() []health.Reason {
 			advice = "ignore this if the service has its own variables, working directory or user; " +
 				"otherwise its next start fails"
 		}
-		findings = append(findings, kind.Reason(health.SettingsStage, oneLine(r.Invalid), advice))
+		findings = append(findings, kind.Reason(health.SettingsStage, oneLine(r.ConfigError), advice))
 	}
 
 	findings = append(findings, warningsToFindings(r.Config.Warnings)...)
-	if r.Ignored != nil {
-		findings = append(findings, health.VariableIgnored.Reason(health.SettingsStage, oneLine(r.Ignored),
+	if r.IgnoredVariables != nil {
+		findings = append(findings, health.VariableIgnored.Reason(health.SettingsStage, oneLine(r.IgnoredVariables),
 			"if it is meant for other programs, leave it; else see docs/reference/metrics.md, Tracing"))
 	}
 	return findings
@@ -213,9 +213,9 @@ func (r Request) addForecast(ctx context.Context, db *store.DB, snapshot *status
 
 	config := r.Config
 	usage := admin.Usage{
-		Used:           snapshot.Bytes.Database + snapshot.Bytes.Stream,
-		Events:         growth.Kept,
-		Free:           snapshot.Bytes.Free,
+		UsedBytes:      snapshot.Bytes.Database + snapshot.Bytes.Stream,
+		Events:         growth.TotalEvents,
+		FreeBytes:      snapshot.Bytes.Free,
 		Retention:      config.Retention,
 		Forget:         config.Forget,
 		RetentionBytes: config.RetentionBytes,
@@ -224,11 +224,11 @@ func (r Request) addForecast(ctx context.Context, db *store.DB, snapshot *status
 
 	// Records, such as event ids, outlive pruned events. Without `forget`, or without a count, they
 	// are attributed to all events that the log has ever had.
-	if usage.Records, usage.Recorded, err = retention.MeasureRecords(ctx, private.Reader(db)); err != nil {
+	if usage.RecordBytes, usage.RecordedEvents, err = retention.MeasureRecords(ctx, private.Reader(db)); err != nil {
 		return err
 	}
-	if usage.Recorded == 0 || usage.Forget == 0 {
-		usage.Recorded = snapshot.PrunedThrough + growth.Kept
+	if usage.RecordedEvents == 0 || usage.Forget == 0 {
+		usage.RecordedEvents = snapshot.PrunedThrough + growth.TotalEvents
 	}
 
 	// Retention frees nothing while the events wait for their first target.

@@ -49,7 +49,7 @@ func TestDiagnose(t *testing.T) {
 		s.Bytes.Free = 1 << 40
 		c.change(&s)
 		got := want{}
-		for _, f := range diagnose(&s, admin.Forecast{Full: c.full}, "start it") {
+		for _, f := range diagnose(&s, admin.Forecast{ReliableEstimate: c.full}, "start it") {
 			got[f.Symptom] = f.Severity
 			require.NotEmpty(t, f.Advice, name)
 		}

@@ -36,7 +36,7 @@ func (l Log) Options() node.Options {
 
 	// An application's database has a data directory next to it.
 	file := platform.Resolve(string(l))
-	if dataDir := appfile.Dir(file); IsLog(dataDir) {
+	if dataDir := appfile.Dir(file); HasLog(dataDir) {
 		return node.Options{Dir: dataDir}
 	}
 
@@ -84,13 +84,13 @@ var ErrNothingHere = errors.New("this folder has no " + run.FileName + " and no 
 // directory.
 func (l Log) explainOpenError(err error) error {
 	if dir := l.Options().Dir; dir != "" {
-		err = run.WhyNotOpened(dir, err)
+		err = run.ClassifyOpenError(dir, err)
 	}
 	if !errors.Is(err, store.ErrMissing) {
 		return err
 	}
 
-	foundNothing := l == UsualDir && localConfigFile() == "" && len(localLogDirs()) == 0
+	foundNothing := l == FallbackDir && localConfigFile() == "" && len(localLogDirs()) == 0
 	if foundNothing {
 		return ErrNothingHere
 	}
@@ -114,8 +114,8 @@ func (l Log) OpenWriter(ctx context.Context) (*store.DB, error) {
 
 const dirVariable = "OUTLOG_DIR"
 
-// UsualDir is the data directory if none is configured.
-const UsualDir = settings.ServeDir
+// FallbackDir is the data directory if none is configured.
+const FallbackDir = settings.ServeDir
 
 // DefaultDir returns the data directory for a command line without --dir.
 func DefaultDir() string { return cmp.Or(os.Getenv(dirVariable), FindDir()) }
@@ -129,17 +129,17 @@ func FindDir() string {
 	if dir := localDataDir(); dir != "" {
 		return dir
 	}
-	if IsLog(UsualDir) {
-		return UsualDir
+	if HasLog(FallbackDir) {
+		return FallbackDir
 	}
 	if localConfigFile() == "" {
-		return cmp.Or(installedDataDir(), UsualDir)
+		return cmp.Or(installedDataDir(), FallbackDir)
 	}
 
 	// The local configuration has no log yet. Use its directory anyway, so that the command's error
 	// shows the right path.
 	dir, _ := run.FindDir(localConfigFile())
-	return cmp.Or(dir, UsualDir)
+	return cmp.Or(dir, FallbackDir)
 }
 
 // dataDirFromEnv returns the data directory that a start would use if OUTLOG_RUN_DB is set, and ""
@@ -167,7 +167,7 @@ var errUnknownDir = errors.New("OUTLOG_RUN_DB is set, but the data directory of 
 func localDataDir() string {
 	dir, err := run.FindDir(localConfigFile())
 	if err == nil {
-		if IsLog(dir) {
+		if HasLog(dir) {
 			return dir
 		}
 		return ""
@@ -176,7 +176,7 @@ func localDataDir() string {
 	if dirs := run.DirsUsedBy(localConfigFile()); len(dirs) == 1 {
 		return dirs[0]
 	}
-	if dirs := localLogDirs(); !IsLog(UsualDir) && len(dirs) == 1 {
+	if dirs := localLogDirs(); !HasLog(FallbackDir) && len(dirs) == 1 {
 		return dirs[0]
 	}
 	return ""
@@ -184,8 +184,8 @@ func localDataDir() string {
 
 // AmbiguityWarning returns a warning if the data directory that was found may not be the one that
 // the user means, and "" otherwise. If it returns an error, the command must not use the directory.
-func (r Request) Doubt(foundDir string) (string, error) {
-	isExplicit := r.File != "" || r.NamedDir() != "" || len(r.Flags["db"]) > 0
+func (r Request) AmbiguityWarning(foundDir string) (string, error) {
+	isExplicit := r.File != "" || r.ExplicitDir() != "" || len(r.Flags["db"]) > 0
 	if isExplicit {
 		return "", nil
 	}
@@ -212,12 +212,12 @@ func localAmbiguityWarning(foundDir string) string {
 		if isFoundDir(dir) {
 			continue
 		}
-		if !IsLog(foundDir) || serviceclient.Running(node.DatabasePath(dir)) {
+		if !HasLog(foundDir) || serviceclient.IsRunning(node.DatabasePath(dir)) {
 			return fmt.Sprintf("%s no longer leads to the log in %s, which it has used; --dir names that log", file, dir)
 		}
 	}
 
-	if others := localLogDirs(); foundDir == UsualDir && len(others) > 0 {
+	if others := localLogDirs(); foundDir == FallbackDir && len(others) > 0 {
 		return fmt.Sprintf("using %s; --dir names another log, such as %s", foundDir, strings.Join(others, " or "))
 	}
 
@@ -251,11 +251,11 @@ func installedDataDir() string {
 // application's file and have a log.
 func localLogDirs() []string {
 	dirs, _ := filepath.Glob("*" + appfile.DirSuffix) // Glob fails only for an invalid pattern.
-	return slices.DeleteFunc(dirs, func(dir string) bool { return !IsLog(dir) })
+	return slices.DeleteFunc(dirs, func(dir string) bool { return !HasLog(dir) })
 }
 
-// IsLog reports whether a data directory has a log.
-func IsLog(dir string) bool { return exists(node.DatabasePath(dir)) }
+// HasLog reports whether a data directory has a log.
+func HasLog(dir string) bool { return exists(node.DatabasePath(dir)) }
 
 // exists reports whether a path exists and is visible to this user.
 func exists(path string) bool {

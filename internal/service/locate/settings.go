@@ -84,7 +84,7 @@ func Load(req Request) (*run.Config, error) {
 		return config, err
 	}
 
-	isImplicitChoice := req.File == "" && input.Started == nil
+	isImplicitChoice := req.File == "" && input.ServiceOverrides == nil
 	if req.Purpose&(Start|Check) != 0 && isImplicitChoice {
 		config.Warnings = append(config.Warnings, ignoredFileWarnings(input.File)...)
 	}
@@ -141,7 +141,7 @@ func (r Request) fromInstalledFile() (settings.Input, bool) {
 // fromLogsService finds the log that the command line refers to, and uses the settings of that
 // log's service.
 func (r Request) fromLogsService() (settings.Input, bool) {
-	explicitPath := r.NamedDir()
+	explicitPath := r.ExplicitDir()
 	if db := r.Flags["db"]; explicitPath == "" && len(db) > 0 {
 		explicitPath = db[0]
 	}
@@ -163,7 +163,7 @@ func settingsOfLog(log Log, isExplicit bool) (settings.Input, bool) {
 	}
 
 	lastStart, hasRecord := run.LastStartInput(dir)
-	if hasRecord && serviceclient.Running(log.Database()) {
+	if hasRecord && serviceclient.IsRunning(log.Database()) {
 		return lastStart, true
 	}
 
@@ -173,7 +173,7 @@ func settingsOfLog(log Log, isExplicit bool) (settings.Input, bool) {
 			return settings.Input{File: file}, true
 		}
 	}
-	isBeforeFirstStart := localFile != "" && !isExplicit && !IsLog(dir)
+	isBeforeFirstStart := localFile != "" && !isExplicit && !HasLog(dir)
 	if isBeforeFirstStart {
 		return settings.Input{File: localFile}, true
 	}
@@ -198,14 +198,14 @@ func (r Request) input(file string) settings.Input {
 func (r Request) flagsWithDataDir() map[string][]string {
 	flags := map[string][]string{}
 	maps.Copy(flags, r.Flags)
-	if dir := r.NamedDir(); dir != "" {
+	if dir := r.ExplicitDir(); dir != "" {
 		flags["dir"] = []string{cmp.Or(Log(dir).Options().Dir, dir)}
 	}
 	return flags
 }
 
-// NamedDir returns --dir or its variable, or "".
-func (r Request) NamedDir() string {
+// ExplicitDir returns --dir or its variable, or "".
+func (r Request) ExplicitDir() string {
 	return cmp.Or(strings.Join(r.Flags["dir"], ""), os.Getenv(dirVariable))
 }
 

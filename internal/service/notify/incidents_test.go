@@ -146,7 +146,7 @@ func TestIncidentOutlivesPauseAndRestart(t *testing.T) {
 		require.Empty(t, b.history("recovered"))
 
 		b.answers(0, nil)
-		_, _, err = admin.Wake(t.Context(), b.Store(), "crm", "")
+		_, _, err = admin.ResumeAndRetry(t.Context(), b.Store(), "crm", "")
 		require.NoError(t, err)
 		reasons, messages = b.after(2 * time.Minute)
 		require.Equal(t, "[]", reasons)

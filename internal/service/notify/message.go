@@ -176,7 +176,7 @@ func lastResponse(ctx context.Context, db *store.DB, reason node.Reason) string 
 
 // SendTest sends a test notification. It is padded to the size of the largest alarm, so that it
 // reveals the recipient's size limit. shortenedTo is 0 unless the message had to be shortened.
-func (r *Recipient) Test(ctx context.Context) (shortenedTo int, err error) {
+func (r *Recipient) SendTest(ctx context.Context) (shortenedTo int, err error) {
 	const summary = "This is a test notification from outlog."
 	filler := strings.Repeat("This text only makes the test as large as the largest alarm. ", 5)
 	sample := health.SettingSuspicious.Reason(health.NotifyStage, filler, filler)

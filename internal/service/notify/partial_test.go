@@ -211,7 +211,7 @@ func TestLateCountsFromTheResume(t *testing.T) {
 		b.answers(15*time.Second, nil)
 		time.Sleep(time.Second)
 		b.pauseFor(10 * time.Minute)
-		_, _, err := admin.Wake(t.Context(), b.Store(), "crm", "")
+		_, _, err := admin.ResumeAndRetry(t.Context(), b.Store(), "crm", "")
 		require.NoError(t, err)
 		time.Sleep(2 * time.Minute)
 		b.restart()

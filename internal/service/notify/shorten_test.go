@@ -104,13 +104,13 @@ func TestOtherRefusalsShortenNothing(t *testing.T) {
 // TestSendTestIsAsLargeAsAnAlarm, so it fails where no alarm fits.
 func TestSendTestIsAsLargeAsAnAlarm(t *testing.T) {
 	to, bodies := limited(t, 4096, 400, "")
-	shortenedTo, err := to.Test(t.Context())
+	shortenedTo, err := to.SendTest(t.Context())
 	require.NoError(t, err)
 	require.Len(t, (*bodies)[1], shortenedTo)
 	require.Greater(t, len((*bodies)[0]), len(outageOf(t, 2*maxReasonsPerSection, strings.Repeat("x", 200)).document().JSON))
 
 	to, _ = limited(t, 500, 400, "")
-	_, err = to.Test(t.Context())
+	_, err = to.SendTest(t.Context())
 	require.ErrorContains(t, err, "answered 400")
 }
 
@@ -162,7 +162,7 @@ func TestRealNtfy(t *testing.T) {
 	for _, attachments := range []bool{false, true} {
 		url := startNtfy(t, attachments)
 		manual := NewRecipient(configOf(t, "%s", strings.Replace(string(example), "https://ntfy.example.com", url, 1)), webhook.NewSecret())
-		_, err := manual.Test(t.Context())
+		_, err := manual.SendTest(t.Context())
 		require.NoError(t, err)
 		require.Regexp(t, "^This is a test", latestOf(t, url+"/shop").Message)
 		for _, m := range []message{outageOf(t, 1, "no connection"), outageOf(t, 5, "no connection"), outageOf(t, 200, strings.Repeat("€", 500))} {

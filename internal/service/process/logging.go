@@ -29,7 +29,7 @@ func NewLogger(w io.Writer, config *settings.Config, redact func(string) string)
 	}
 	opts := &slog.HandlerOptions{Level: config.Level(), ReplaceAttr: formatAttr}
 
-	if IsWatched(w, config) {
+	if IsInteractive(w, config) {
 		return slog.New(plainHandler{out: w, options: opts, words: program.Run().Words})
 	}
 	wantsText := config.LogFormat == "text" || (config.LogFormat == "auto" && isTerminal(w))
@@ -51,7 +51,7 @@ func readableDuration(d time.Duration) string {
 
 // IsInteractive reports whether to log in the plain format for people: the service is `outlog run`,
 // no format is configured, and w is a terminal.
-func IsWatched(w io.Writer, config *settings.Config) bool {
+func IsInteractive(w io.Writer, config *settings.Config) bool {
 	return config.Service() == settings.Run && config.LogFormat == "auto" && isTerminal(w)
 }
 

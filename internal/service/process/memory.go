@@ -12,7 +12,7 @@ import (
 // TuneGCForMemory makes Go collect garbage when the heap has grown by 40%, unless GOGC is set. It
 // suits a service with a stream. Under load, the stream's blocks are half of the heap, so Go's
 // default of 100% would cost 30 MiB more for only 10% more speed.
-func CollectEarly() {
+func TuneGCForMemory() {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(40)
 	}
@@ -24,7 +24,7 @@ const smallHeapBytes = 16 << 20
 // TuneGCForSpeed lets a small heap triple before Go collects garbage, unless GOGC is set. That
 // saves processor time during a backlog. A larger heap still only doubles, because large events
 // would otherwise need 50% more memory.
-func CollectLate() {
+func TuneGCForSpeed() {
 	if os.Getenv("GOGC") == "" {
 		tuneGCOnce.Do(func() { adjustGCPercent(0) })
 	}

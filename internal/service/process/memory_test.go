@@ -37,12 +37,12 @@ func TestGarbageIsLimitedUnlessGOGCIsSet(t *testing.T) {
 	percent := []metrics.Sample{{Name: "/gc/gogc:percent"}}
 
 	t.Setenv("GOGC", "300")
-	CollectEarly()
+	TuneGCForMemory()
 	metrics.Read(percent)
 	require.Equal(t, uint64(300), percent[0].Value.Uint64())
 
 	t.Setenv("GOGC", "")
-	CollectEarly()
+	TuneGCForMemory()
 	metrics.Read(percent)
 	require.Equal(t, uint64(40), percent[0].Value.Uint64())
 }
@@ -65,7 +65,7 @@ func TestOnlyASmallHeapTriples(t *testing.T) {
 			return percent[0].Value.Uint64() == want
 		}, time.Minute, time.Millisecond)
 	}
-	CollectLate()
+	TuneGCForSpeed()
 	becomes(200)
 	large := make([]byte, 2*smallHeapBytes)
 	becomes(100)

@@ -22,7 +22,7 @@ import (
 )
 
 // TracingErrorMessage is the log message for errors of the OpenTelemetry SDK.
-const LogTraceTrouble = "tracing error"
+const TracingErrorMessage = "tracing error"
 
 // Tracing is configured only through OpenTelemetry's standard environment variables. It is on if an
 // OTLP endpoint is set, or with OTEL_TRACES_EXPORTER=otlp. otlp.go reads the exporter's variables,
@@ -111,7 +111,7 @@ func StartTracing(
 	}
 
 	otel.SetLogger(logr.FromSlogHandler(log.Handler()))
-	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { log.Warn(LogTraceTrouble, "error", err) }))
+	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { log.Warn(TracingErrorMessage, "error", err) }))
 	client, _ := newOTLPClient() // Its error was logged above.
 	otlpExporter, err := otlptrace.New(ctx, client)
 	if err != nil {
@@ -124,7 +124,7 @@ func StartTracing(
 		resource.WithFromEnv())
 	if err != nil {
 		// The resource still has the attributes that could be read.
-		log.Warn(LogTraceTrouble, "error", err)
+		log.Warn(TracingErrorMessage, "error", err)
 	}
 	provider := sdk.NewTracerProvider(sdk.WithBatcher(&loggingExporter{SpanExporter: otlpExporter, log: log}),
 		sdk.WithResource(res))

@@ -16,7 +16,7 @@ import (
 // DescribeForeign returns a phrase for messages, such as "the program with the consumers a, b", if
 // the log belongs to a program that is not built in. It returns "" for the log of a built-in
 // application, and for an unused log, which a built-in application may still claim.
-func (p Program) Other(ctx context.Context, db *store.DB) (string, error) {
+func (p Program) DescribeForeign(ctx context.Context, db *store.DB) (string, error) {
 	if p.plugin != nil {
 		return "", nil
 	}
@@ -44,7 +44,7 @@ func (p Program) Other(ctx context.Context, db *store.DB) (string, error) {
 
 // CheckUsableByRun returns an error if the log belongs to a built-in application. `outlog run` must
 // not use such a log, because it would begin to deliver that application's events.
-func (p Program) MayRun(dir string) error {
+func (p Program) CheckUsableByRun(dir string) error {
 	if p.plugin == nil {
 		return nil
 	}
@@ -54,7 +54,7 @@ func (p Program) MayRun(dir string) error {
 
 // StartAdvice says how to start the program.
 func (p Program) StartAdvice(ctx context.Context, db *store.DB) (string, error) {
-	foreignProgram, err := p.Other(ctx, db)
+	foreignProgram, err := p.DescribeForeign(ctx, db)
 	if err != nil {
 		return "", err
 	}
@@ -72,7 +72,7 @@ func (p Program) StartAdvice(ctx context.Context, db *store.DB) (string, error) 
 
 // RestoreAdvice says how to start from a backup of the data directory dir.
 func (p Program) RestoreAdvice(ctx context.Context, db *store.DB, dir, backup string) (string, error) {
-	foreignProgram, err := p.Other(ctx, db)
+	foreignProgram, err := p.DescribeForeign(ctx, db)
 	if err != nil {
 		return "", err
 	}

@@ -37,7 +37,7 @@ func Embedding() Program { return Program{Words: consumerWords} }
 
 // Detect finds the program that a log belongs to, by looking for each program's table of
 // migrations. It reads only the schema, so it also works if tables are damaged.
-func Of(ctx context.Context, db *store.DB, plugins []*service.Plugin) (Program, error) {
+func Detect(ctx context.Context, db *store.DB, plugins []*service.Plugin) (Program, error) {
 	p := Embedding()
 	isRun, err := parked.HasTable(ctx, private.Reader(db), intake.Migrations.Table)
 	if err != nil {

@@ -19,9 +19,9 @@ type Words struct {
 	UnroutedAdvice string
 
 	// DescribeHolder describes a consumer whose cursor keeps events from being pruned.
-	Behind func(outbox.Holder) string
+	DescribeHolder func(outbox.Holder) string
 	// DescribeReason formats a health reason together with its component.
-	Finding func(health.Reason) string
+	DescribeReason func(health.Reason) string
 
 	terms map[string]string
 }
@@ -45,10 +45,10 @@ var targetWords = Words{
 	UnroutedPrefix: "no target receives events of type",
 	UnroutedAdvice: "compare the spelling in your application with the targets' types; " +
 		"ignore this if you do not want them delivered",
-	Behind: func(h outbox.Holder) string {
+	DescribeHolder: func(h outbox.Holder) string {
 		return fmt.Sprintf("%s has not received the events after position %d", h.Name, h.Position)
 	},
-	Finding: func(r health.Reason) string {
+	DescribeReason: func(r health.Reason) string {
 		if r.Component == "consumers" {
 			r.Component = "targets"
 		}
@@ -63,6 +63,6 @@ var consumerWords = Words{
 	UnroutedPrefix: "no consumer has a route for",
 	UnroutedAdvice: "compare the spelling where events are appended and handled; " +
 		"ignore this if only other readers of the stream want them",
-	Behind:  outbox.Holder.String,
-	Finding: health.Reason.String,
+	DescribeHolder: outbox.Holder.String,
+	DescribeReason: health.Reason.String,
 }

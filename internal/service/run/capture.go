@@ -119,7 +119,7 @@ func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error 
 	}
 
 	for i, file := range files {
-		if err := validateNewTables(ctx, file, config.Captured(paths[i]), storedTables); err != nil {
+		if err := validateNewTables(ctx, file, config.CapturedTables(paths[i]), storedTables); err != nil {
 			return err
 		}
 	}
@@ -134,7 +134,7 @@ func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error 
 		Logger:   r.opts.Logger.With("component", "capture"),
 	}
 	for i := range files {
-		specs := config.Captured(paths[i])
+		specs := config.CapturedTables(paths[i])
 		if len(specs) == 0 {
 			continue
 		}

@@ -217,7 +217,7 @@ func TestEmptyWhereIsRefused(t *testing.T) {
 // TestFullLogShowsAsFailing, although that state cannot be stored.
 func TestFullLogShowsAsFailing(t *testing.T) {
 	tables := []capturestate.Table{{Name: "users", State: capturestate.Watching}, {Name: "tasks", State: capturestate.Watching}}
-	tables = admin.TablesWith(tables, notCapturedReasons(capture.Status{Table: "users", State: capturestate.Failing, LogUnavailable: true, Reason: "the disk is full"}))
+	tables = admin.TablesWithHealth(tables, notCapturedReasons(capture.Status{Table: "users", State: capturestate.Failing, LogUnavailable: true, Reason: "the disk is full"}))
 	require.Equal(t, []capturestate.State{capturestate.Failing, capturestate.Watching}, []capturestate.State{tables[0].State, tables[1].State})
 }
 

@@ -53,7 +53,7 @@ func Load(input settings.Input) (*Config, error) {
 	config.applyRecoveryChoice()
 	config.lintFilters()
 	config.warnOfFormerLogs()
-	if input.Started != nil {
+	if input.ServiceOverrides != nil {
 		config.warnOfMissingConfigFile()
 	}
 	return config, errors.Join(errs...)
@@ -105,14 +105,14 @@ func FindDir(path string) (string, error) {
 // FindDirWithEnv is like FindDir, but lets environment variables override the file, as they do at a
 // start. path may be empty.
 func FindDirWithEnv(path string) (string, error) {
-	return loadDataDir(settings.Input{File: path, Variables: true})
+	return loadDataDir(settings.Input{File: path, WithVariables: true})
 }
 
 // loadDataDir returns the data directory that follows from the settings `database` and `dir`. If
 // `dir` could be read, an error in the rest of the input does not hide it.
 func loadDataDir(input settings.Input) (string, error) {
 	input.Service = settings.Run
-	input.Only = []string{"database", "dir"}
+	input.OnlyKeys = []string{"database", "dir"}
 	loaded, err := settings.Load(input)
 	if err != nil {
 		hasDir := loaded != nil && loaded.Dir != ""
@@ -128,7 +128,7 @@ func loadDataDir(input settings.Input) (string, error) {
 
 // HasStream reports whether the service publishes a NATS stream for other programs. Targets do not
 // need a stream, because they can read the log directly.
-func (c *Config) Streams() bool { return c.Given("nats") }
+func (c *Config) HasStream() bool { return c.IsSet("nats") }
 
 // pageBytes returns the SQLite page size for a new log.
 //
@@ -293,10 +293,10 @@ func (c *Config) checkStream() error {
 
 // checkSite checks the settings with which a site connects to headquarters, if there are any.
 func (c *Config) checkSite() error {
-	if c.Given("join") {
+	if c.IsSet("join") {
 		return c.checkJoin()
 	}
-	if !c.Given("upstream") {
+	if !c.IsSet("upstream") {
 		return nil
 	}
 
@@ -312,7 +312,7 @@ func (c *Config) checkSite() error {
 // checkJoin checks a site's join token and the settings that may accompany it. It takes the site's
 // name from the token.
 func (c *Config) checkJoin() error {
-	if c.Join == settings.Hidden {
+	if c.Join == settings.HiddenSecret {
 		return nil // Another command is reading the recorded settings of a running site.
 	}
 	token, err := fleet.ParseToken(c.Join)

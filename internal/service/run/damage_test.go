@@ -381,7 +381,7 @@ func TestRandomDamage(t *testing.T) {
 
 			lock, err := platform.Own(s.database())
 			require.NoError(t, err)
-			_, err = SetLogAside(lock, filepath.Dir(s.database()))
+			_, err = QuarantineLog(lock, filepath.Dir(s.database()))
 			require.NoError(t, errors.Join(err, lock.Release()))
 			require.NoError(t, s.pass())
 			missing, _ := s.missing()

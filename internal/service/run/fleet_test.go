@@ -81,5 +81,5 @@ func TestJoinedSiteUsesNATSCAForTheHub(t *testing.T) {
 	c, err := Load(settings.Input{Flags: map[string][]string{"dir": {t.TempDir()}, "join": {token.Reveal()}, "nats-ca": {ca}}})
 	require.NoError(t, err)
 	require.Equal(t, ca, c.Upstream.CA)
-	require.False(t, c.Streams())
+	require.False(t, c.HasStream())
 }

@@ -57,7 +57,7 @@ func (c *Config) markSources(ctx context.Context) *intake.Marks {
 	}
 
 	for _, path := range paths {
-		source, err := c.Source(path, nil)
+		source, err := c.NewSource(path, nil)
 		if err != nil {
 			continue
 		}

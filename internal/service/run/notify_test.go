@@ -94,5 +94,5 @@ func TestNotifyWhenIsLinted(t *testing.T) {
 
 func TestHealthLimitsOfTargets(t *testing.T) {
 	c := newApp(t).config("deliver:\n  a: { pull: true, max_delay: 1d }\n  b: { pull: true }\n  c: { command: [go], max_delay: 1h }\n")
-	require.Equal(t, []health.Limit{{MaxDelay: 24 * time.Hour, Patient: true}, {MaxDelay: 15 * time.Minute}, {MaxDelay: time.Hour}}, []health.Limit{c.Limit("a"), c.Limit("b"), c.Limit("c")})
+	require.Equal(t, []health.Limit{{MaxDelay: 24 * time.Hour, Patient: true}, {MaxDelay: 15 * time.Minute}, {MaxDelay: time.Hour}}, []health.Limit{c.HealthLimit("a"), c.HealthLimit("b"), c.HealthLimit("c")})
 }

@@ -60,23 +60,23 @@ func (r recoveryRecord) isRecentAutomatic() bool {
 // autoRecoveryBlocker returns the reason why outlog must not replace the log automatically, or ""
 // if it may. The text continues noAutoRecoveryPrefix.
 func (c *Config) autoRecoveryBlocker() string {
-	facts := ReadStakes(resolvedLogPath(c.Dir))
+	facts := ReadPreconditions(resolvedLogPath(c.Dir))
 	isRemovalDisabled := c.RemoveRows != nil && !*c.RemoveRows
 	switch {
 	case readRecovery(c.Dir).isRecentAutomatic():
 		return "it has done so within the last day"
 	case facts == nil:
 		return "it is unknown whether rows were skipped or a target was paused"
-	case facts.Headquarters:
+	case facts.IsHeadquarters:
 		return "the log has the tokens and cursors of a fleet's sites"
-	case facts.Skipped:
+	case facts.HasSkippedRows:
 		return "rows that --from now has skipped would be delivered"
-	case facts.Kept || isRemovalDisabled:
+	case facts.KeepsRows || isRemovalDisabled:
 		return "the table keeps its delivered rows, which would all be sent again"
-	case facts.Rowless:
+	case facts.HasEventsWithoutRows:
 		return "undelivered events have no row any more, and would be lost"
-	case len(facts.Paused) > 0:
-		return human.Printable(facts.Paused[0]) + " is paused, and would be resumed"
+	case len(facts.PausedTargets) > 0:
+		return human.Printable(facts.PausedTargets[0]) + " is paused, and would be resumed"
 	}
 
 	for _, name := range facts.Targets {
@@ -95,12 +95,12 @@ var ErrStartAgain = errors.New("the service has released the log for a recovery"
 
 // DamageGuard implements the setting on_damage. A process uses one guard for all its runs of the
 // service. The zero value is ready to use.
-type Guard struct {
+type DamageGuard struct {
 	retryAt time.Time // It is set after a recovery has failed.
 }
 
 // mayRecover reports whether a damaged log may be replaced automatically now.
-func (g *Guard) mayRecover(config *Config) bool {
+func (g *DamageGuard) mayRecover(config *Config) bool {
 	return config.autoRecovers() && time.Now().After(g.retryAt) && config.autoRecoveryBlocker() == ""
 }
 
@@ -122,7 +122,7 @@ const (
 //   - ErrStartAgain, if the service stopped for a recovery, or the guard has recovered the log;
 //   - a *DamagedError, if the log is damaged and was not replaced;
 //   - err, if the log is not damaged.
-func (g *Guard) After(ctx context.Context, config *Config, log *slog.Logger, err error) error {
+func (g *DamageGuard) HandleExit(ctx context.Context, config *Config, log *slog.Logger, err error) error {
 	if errors.Is(err, errStopForRecovery) {
 		// If the recovery fails, the service continues with its old log.
 		g.tryRecovery(ctx, config, log)
@@ -169,7 +169,7 @@ func findDamageAfter(ctx context.Context, dir string, err error) (damageErr erro
 
 // tryRecovery quarantines the log if it is damaged. It returns true if it has done that, or if the
 // log has turned out to be intact. After a failure, the guard allows no recovery for an hour.
-func (g *Guard) tryRecovery(ctx context.Context, config *Config, log *slog.Logger) bool {
+func (g *DamageGuard) tryRecovery(ctx context.Context, config *Config, log *slog.Logger) bool {
 	if err := recoverIfDamaged(ctx, config.Dir, log); err != nil {
 		g.retryAt = time.Now().Add(recoveryRetryDelay)
 		log.Error("could not recover from the damaged log", "error", err, "advice", health.AdviceDamaged)

@@ -35,7 +35,7 @@ func afterFailedStart(t *testing.T, c *Config) error {
 	quiet := slog.New(slog.DiscardHandler)
 	_, err := Open(t.Context(), c, Options{Logger: quiet})
 	require.Error(t, err)
-	return new(Guard).After(t.Context(), c, quiet, err)
+	return new(DamageGuard).HandleExit(t.Context(), c, quiet, err)
 }
 
 // TestOnDamageWaitsForAnOperator whenever a new log would send what the old one would not, although the log can
@@ -120,12 +120,12 @@ func TestRecoversAutomatically(t *testing.T) {
 		})
 	}))
 
-	guard, quiet := new(Guard), slog.New(slog.DiscardHandler)
+	guard, quiet := new(DamageGuard), slog.New(slog.DiscardHandler)
 	r, err := Open(t.Context(), c, Options{Guard: guard, Logger: quiet})
 	require.NoError(t, err)
 	err = r.Run(testkit.Limited(t), nil)
 	require.NoError(t, r.Close())
-	require.ErrorIs(t, guard.After(t.Context(), c, quiet, err), ErrStartAgain)
+	require.ErrorIs(t, guard.HandleExit(t.Context(), c, quiet, err), ErrStartAgain)
 	old, err := filepath.Glob(node.DatabasePath(c.Dir) + ".damaged-*")
 	require.NoError(t, err)
 	require.Len(t, old, 1)

@@ -48,7 +48,7 @@ func TestOnce(t *testing.T) {
 	require.False(t, s.OK())
 	require.EqualValues(t, 34, s.Imported)
 	s.Targets[0].LastError = "" // it depends on which attempt was the last
-	require.Equal(t, []TargetSummary{{Name: "crm", Finished: 3, Failing: 30, Waiting: 1}, {Name: "jobs", Pulled: true, Waiting: 34}}, s.Targets)
+	require.Equal(t, []TargetSummary{{Name: "crm", Delivered: 3, Failing: 30, Waiting: 1}, {Name: "jobs", IsPull: true, Waiting: 34}}, s.Targets)
 	answer(200)
 	require.Len(t, attempts, 33)
 	for id, n := range attempts {
@@ -57,7 +57,7 @@ func TestOnce(t *testing.T) {
 
 	s = once(t, config("1ms"))
 	require.True(t, s.OK(), "a pull target does not count")
-	require.Equal(t, TargetSummary{Name: "crm", Finished: 31}, s.Targets[0])
+	require.Equal(t, TargetSummary{Name: "crm", Delivered: 31}, s.Targets[0])
 
 	a.emit("late", "Bad", `{}`)
 	answer(500)
@@ -104,5 +104,5 @@ func TestOnceStopsAtARateLimit(t *testing.T) {
 	require.Less(t, refused.Load(), int64(40))
 	require.EqualValues(t, 200, s.Targets[0].Waiting+s.Targets[0].Failing)
 	crm.answer(func(document.Event) int { return 200 })
-	require.Equal(t, TargetSummary{Name: "crm", Finished: 200}, once(t, c).Targets[0])
+	require.Equal(t, TargetSummary{Name: "crm", Delivered: 200}, once(t, c).Targets[0])
 }

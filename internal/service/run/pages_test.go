@@ -113,7 +113,7 @@ func TestOperatorEndsALease(t *testing.T) {
 	require.Contains(t, why, "a worker holds it")
 	explained, err := admin.ExplainEvent(t.Context(), s.node.Store(), id)
 	require.NoError(t, err)
-	require.Contains(t, explained.Consumers[0].Account.Advice(), "`outlog retry "+id+" --target reports` ends the lease")
+	require.Contains(t, explained.Consumers[0].Explanation.Advice(), "`outlog retry "+id+" --target reports` ends the lease")
 
 	pressed, err := http.PostForm("http://"+s.address+"/status/act", url.Values{"do": {"redrive"}, "consumer": {"reports"}, "event": {id}, "confirm": {"yes"}})
 	require.NoError(t, err)

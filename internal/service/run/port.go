@@ -55,7 +55,7 @@ func (a *Application) listen(string, string) (net.Listener, error) {
 	// If the previous outlog still has the port, other programs know that port. So it is better to
 	// fail and try again than to move.
 	predecessorHasPort := waiterListensOn(a.config.Dir, a.config.Access.Addr)
-	canUseSpare := !a.config.Given("http") && !predecessorHasPort && a.port.Addr() != nil
+	canUseSpare := !a.config.IsSet("http") && !predecessorHasPort && a.port.Addr() != nil
 	if !canUseSpare {
 		return nil, err
 	}

@@ -18,20 +18,20 @@ import (
 // RecoveryPreconditions are the facts that decide whether a new log can replace a damaged log
 // without loss. They are stored in a file next to the log, because a damaged log cannot be trusted
 // to provide them.
-type Stakes struct {
-	Targets      []string `json:"targets"`
-	Paused       []string `json:"paused"`
-	Skipped      bool     `json:"skipped"` // A table has rows that --from now has skipped.
-	Kept         bool     `json:"kept"`    // A table keeps its delivered rows.
-	Rowless      bool     `json:"rowless"` // The row of an unfinished event is gone.
-	Headquarters bool     `json:"headquarters"`
+type RecoveryPreconditions struct {
+	Targets              []string `json:"targets"`
+	PausedTargets        []string `json:"paused"`
+	HasSkippedRows       bool     `json:"skipped"` // A table has rows that --from now has skipped.
+	KeepsRows            bool     `json:"kept"`    // A table keeps its delivered rows.
+	HasEventsWithoutRows bool     `json:"rowless"` // The row of an unfinished event is gone.
+	IsHeadquarters       bool     `json:"headquarters"`
 }
 
 func preconditionsPath(database string) string { return database + ".stakes" }
 
 // ReadPreconditions returns the stored recovery preconditions of a log, or nil if they are unknown.
-func ReadStakes(database string) *Stakes {
-	var facts Stakes
+func ReadPreconditions(database string) *RecoveryPreconditions {
+	var facts RecoveryPreconditions
 	if readJSON(preconditionsPath(database), &facts) != nil {
 		return nil
 	}
@@ -41,22 +41,22 @@ func ReadStakes(database string) *Stakes {
 // RefreshPreconditions updates the stored preconditions after a command has changed the log. It
 // does nothing if none are stored yet, because only the service knows whether a table keeps its
 // rows.
-func StoreStakes(ctx context.Context, db *store.DB) error {
-	previous := ReadStakes(db.Path())
+func RefreshPreconditions(ctx context.Context, db *store.DB) error {
+	previous := ReadPreconditions(db.Path())
 	if previous == nil {
 		return nil
 	}
-	return updatePreconditions(ctx, db, previous, previous.Kept)
+	return updatePreconditions(ctx, db, previous, previous.KeepsRows)
 }
 
 // updatePreconditions reads the preconditions from the log, and stores them if they have changed.
 // previous is the stored value, or nil.
-func updatePreconditions(ctx context.Context, db *store.DB, previous *Stakes, keepsAnyRows bool) error {
+func updatePreconditions(ctx context.Context, db *store.DB, previous *RecoveryPreconditions, keepsAnyRows bool) error {
 	current, err := queryPreconditions(ctx, db)
 	if err != nil {
 		return err
 	}
-	current.Kept = keepsAnyRows
+	current.KeepsRows = keepsAnyRows
 	if previous != nil && reflect.DeepEqual(*previous, current) {
 		return nil
 	}
@@ -77,7 +77,7 @@ func updatePreconditions(ctx context.Context, db *store.DB, previous *Stakes, ke
 
 // queryPreconditions reads all preconditions from the log except KeepsRows, which is not stored
 // there.
-func queryPreconditions(ctx context.Context, db *store.DB) (Stakes, error) {
+func queryPreconditions(ctx context.Context, db *store.DB) (RecoveryPreconditions, error) {
 	reader := private.Reader(db)
 	targets, targetsErr := consumerstate.Names(ctx, reader)
 	paused, pausedErr := store.All(ctx, reader, scanText, `SELECT name FROM outlog_consumers WHERE paused ORDER BY name`)
@@ -85,32 +85,32 @@ func queryPreconditions(ctx context.Context, db *store.DB) (Stakes, error) {
 	isHeadquarters, fleetErr := headquarters.IsHeadquarters(ctx, reader)
 	hasEventsWithoutRows, rowsErr := intake.HasEventsWithoutRows(ctx, reader)
 	if err := errors.Join(targetsErr, pausedErr, skippedErr, fleetErr, rowsErr); err != nil {
-		return Stakes{}, err
+		return RecoveryPreconditions{}, err
 	}
 
-	return Stakes{
-		Targets:      targets,
-		Paused:       paused,
-		Skipped:      hasSkippedRows,
-		Rowless:      hasEventsWithoutRows,
-		Headquarters: isHeadquarters,
+	return RecoveryPreconditions{
+		Targets:              targets,
+		PausedTargets:        paused,
+		HasSkippedRows:       hasSkippedRows,
+		HasEventsWithoutRows: hasEventsWithoutRows,
+		IsHeadquarters:       isHeadquarters,
 	}, nil
 }
 
-func (p Stakes) union(other Stakes) Stakes {
+func (p RecoveryPreconditions) union(other RecoveryPreconditions) RecoveryPreconditions {
 	mergeNames := func(a, b []string) []string {
 		all := append(append([]string{}, a...), b...)
 		slices.Sort(all)
 		return slices.Compact(all)
 	}
 
-	return Stakes{
-		Targets:      mergeNames(p.Targets, other.Targets),
-		Paused:       mergeNames(p.Paused, other.Paused),
-		Skipped:      p.Skipped || other.Skipped,
-		Kept:         p.Kept || other.Kept,
-		Rowless:      p.Rowless || other.Rowless,
-		Headquarters: p.Headquarters || other.Headquarters,
+	return RecoveryPreconditions{
+		Targets:              mergeNames(p.Targets, other.Targets),
+		PausedTargets:        mergeNames(p.PausedTargets, other.PausedTargets),
+		HasSkippedRows:       p.HasSkippedRows || other.HasSkippedRows,
+		KeepsRows:            p.KeepsRows || other.KeepsRows,
+		HasEventsWithoutRows: p.HasEventsWithoutRows || other.HasEventsWithoutRows,
+		IsHeadquarters:       p.IsHeadquarters || other.IsHeadquarters,
 	}
 }
 
@@ -122,8 +122,8 @@ func (r *Runner) savePreconditions(ctx context.Context) bool {
 		return false // The directory may hold a restored backup by now, which must not be changed.
 	}
 
-	previous := ReadStakes(db.Path())
-	keptRowsBefore := previous != nil && previous.Kept
+	previous := ReadPreconditions(db.Path())
+	keptRowsBefore := previous != nil && previous.KeepsRows
 	if err := updatePreconditions(ctx, db, previous, r.anyTableKeepsRows(keptRowsBefore)); err != nil {
 		r.log.Debug("could not store the recovery preconditions yet", "error", err)
 		return false
@@ -165,8 +165,8 @@ func (r *Runner) watchPreconditions(ctx context.Context) {
 	pause := time.Second
 	for retry.Sleep(ctx, pause) {
 		startedAt := time.Now()
-		stored := ReadStakes(r.node.Store().Path())
-		isCurrent := savedSinceCommit && stored != nil && stored.Kept == r.anyTableKeepsRows(stored.Kept)
+		stored := ReadPreconditions(r.node.Store().Path())
+		isCurrent := savedSinceCommit && stored != nil && stored.KeepsRows == r.anyTableKeepsRows(stored.KeepsRows)
 		if !isCurrent {
 			savedSinceCommit = r.savePreconditions(ctx)
 		}

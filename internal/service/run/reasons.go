@@ -76,7 +76,7 @@ func (r *Runner) fileReasons() (reasons []node.Reason) {
 
 	for _, target := range config.Targets {
 		checkFiles("deliver."+target.Name, target)
-		if HasMadeSecret(target) {
+		if UsesGeneratedSecret(target) {
 			reasons = append(reasons, r.keys.reasons("deliver."+target.Name, target.Name)...)
 		}
 	}

@@ -68,7 +68,7 @@ func TestExamplesOfExpressions(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, `{"text":"New order: 700 EUR"}`, testkit.Receive(t, got))
 
-	to, err := Notifier(list[1].Config)
+	to, err := NotificationRecipient(list[1].Config)
 	require.NoError(t, err)
 	require.ErrorIs(t, to.Send(t.Context(), notify.Document{JSON: []byte(`{"text":"all clear","well":true,"alarm":false}`)}), notify.ErrSkipped)
 	require.NoError(t, to.Send(t.Context(), notify.Document{JSON: []byte(`{"text":"alarm\nbox","well":false,"alarm":true}`)}))

@@ -63,7 +63,7 @@ func resolvedLogPath(dir string) string { return platform.Resolve(node.DatabaseP
 //
 // The caller must hold the log's lock, and must have closed the database. It is safe to call
 // QuarantineLog again after a crash.
-func SetLogAside(lock *platform.Lock, dir string) (string, error) {
+func QuarantineLog(lock *platform.Lock, dir string) (string, error) {
 	return quarantineLog(lock, dir, false)
 }
 
@@ -138,7 +138,7 @@ func IsRecovering(dir string) bool { return readRecovery(dir).From != "" }
 
 // ReleasesOnRequest reports whether the service that last started in a directory releases its log
 // when a command asks for it. Only a service with a child process does.
-func CanRelease(dir string) bool {
+func ReleasesOnRequest(dir string) bool {
 	record, _ := readStartRecord(dir)
 	return record.HasChild
 }
@@ -146,11 +146,11 @@ func CanRelease(dir string) bool {
 // DamagedError says that a log is damaged.
 type DamagedError struct {
 	Database string
-	Found    error // It matches sqlcode.ErrDamaged.
+	Cause    error // It matches sqlcode.ErrDamaged.
 }
 
-func (e *DamagedError) Error() string { return fmt.Sprintf("%s is damaged: %v", e.Database, e.Found) }
-func (e *DamagedError) Unwrap() error { return e.Found }
+func (e *DamagedError) Error() string { return fmt.Sprintf("%s is damaged: %v", e.Database, e.Cause) }
+func (e *DamagedError) Unwrap() error { return e.Cause }
 
 func newDamagedError(dir string, cause error) error {
 	return &DamagedError{node.DatabasePath(dir), cause}
@@ -159,7 +159,7 @@ func newDamagedError(dir string, cause error) error {
 // ClassifyOpenError refines an error from opening the log in a directory. If `outlog run` has used
 // the directory, a file that is empty or not recognized as a log must be damaged, so the result is
 // a *DamagedError. Any other error is returned unchanged.
-func WhyNotOpened(dir string, err error) error {
+func ClassifyOpenError(dir string, err error) error {
 	if !HasRunIn(dir) {
 		return err
 	}

@@ -57,7 +57,7 @@ func TestOutboxStaysRequired(t *testing.T) {
 				if err == nil {
 					s, failed := r.Once(t.Context())
 					require.NoError(t, errors.Join(failed, r.Close()))
-					err = s.Unread
+					err = s.ReadError
 				}
 				require.ErrorIs(t, err, c.want)
 			}
@@ -79,13 +79,13 @@ func TestFirstTarget(t *testing.T) {
 		a.emit("3", "Placed", `{}`)
 		target := fmt.Sprintf("deliver:\n  crm: { webhook: %q%s }\n", crm.url, from)
 		s := once(t, a.config(target))
-		require.Equal(t, want, s.Targets[0].Finished)
-		require.Empty(t, s.Kept)
+		require.Equal(t, want, s.Targets[0].Delivered)
+		require.Empty(t, s.KeptRowsNotes)
 		var rows int64
 		require.NoError(t, a.db.QueryRow(`SELECT count(*) FROM outbox`).Scan(&rows))
 		require.Equal(t, 4-want+1, rows, "the newest row stays too")
 		s = once(t, a.config(target+fmt.Sprintf("  later: { webhook: %q }\n", crm.url)))
-		require.Zero(t, s.Targets[1].Finished)
+		require.Zero(t, s.Targets[1].Delivered)
 	}
 }
 
@@ -102,11 +102,11 @@ func TestOnceContinuesDespiteAMissingFile(t *testing.T) {
 	c, err := Read(path)
 	require.NoError(t, err)
 	s := once(t, c)
-	require.ErrorIs(t, s.Unread, intake.ErrAbsent)
+	require.ErrorIs(t, s.ReadError, intake.ErrAbsent)
 	require.False(t, s.OK())
-	require.EqualValues(t, 40, s.Targets[0].Finished)
-	require.Len(t, s.Kept, 1)
-	require.Contains(t, s.Kept[0], "39 delivered rows stay")
+	require.EqualValues(t, 40, s.Targets[0].Delivered)
+	require.Len(t, s.KeptRowsNotes, 1)
+	require.Contains(t, s.KeptRowsNotes[0], "39 delivered rows stay")
 }
 
 // TestOnceLeavesLeasesAlone: a worker can acknowledge an event that it got before the run.

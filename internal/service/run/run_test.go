@@ -191,7 +191,7 @@ func TestFirstTargetsBeginWithTheOldestEvent(t *testing.T) {
 
 	report, err = check.Config(t.Context(), a.config("").Config)
 	require.NoError(t, err)
-	require.Equal(t, []string{"all", "first", "later"}, report.TakenOut)
+	require.Equal(t, []string{"all", "first", "later"}, report.RemovedTargets)
 }
 
 // TestFailingAggregateWaitsAlone: later events of an order wait for one that is refused,

@@ -34,8 +34,8 @@ type keyring struct {
 const SecretAdvice = "a running outlog keeps the old secret until it stops; " +
 	"restore that file from a backup, or restart outlog and give the receiver the new secret"
 
-// HasMadeSecret reports whether a target signs with a secret that outlog generates.
-func HasMadeSecret(t deliver.Spec) bool {
+// UsesGeneratedSecret reports whether a target signs with a secret that outlog generates.
+func UsesGeneratedSecret(t deliver.Spec) bool {
 	w, ok := t.To.(*webhook.Webhook)
 	return ok && len(w.Secrets) == 0
 }

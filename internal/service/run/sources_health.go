@@ -133,7 +133,7 @@ func (s sourceHealth) notImportingReasons() []node.Reason {
 		advice = "put the file or the table back, or correct database in the configuration; " +
 			"outlog continues as soon as it is there"
 		if s.Optional {
-			advice += ". " + settings.OnlyCapture + " and restart"
+			advice += ". " + settings.OnlyCaptureAdvice + " and restart"
 		}
 	case isMissing:
 		detail = "waiting for the application: " + s.Reason

@@ -111,7 +111,7 @@ func LastStartInput(dir string) (input settings.Input, found bool) {
 	if !isDirFromFile {
 		record.Flags["dir"] = []string{dir}
 	}
-	return settings.Input{File: relativePath(record.File), Started: record.Flags}, true
+	return settings.Input{File: relativePath(record.File), ServiceOverrides: record.Flags}, true
 }
 
 func isRegularFile(path string) bool {
@@ -188,7 +188,7 @@ func readStartRecord(dir string) (r startRecord, err error) {
 
 // UsesArchive reports whether the service last ran with an archive. Unlike LastStartInput, it also
 // trusts the record of a copy or of another user, because the result leads to no file.
-func Archived(dir string) bool {
+func UsesArchive(dir string) bool {
 	r, _ := readStartRecord(dir)
 	return r.Archives
 }

@@ -45,7 +45,7 @@ func (r *Runner) openTargets(ctx context.Context) error {
 	r.node.Watch().SetLimits(func(name string) health.Limit {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		return r.config.Limit(name)
+		return r.config.HealthLimit(name)
 	})
 	return nil
 }
@@ -227,7 +227,7 @@ func (c *Config) Target(name string) (*Target, error) {
 
 // HealthLimit returns the delay that a target may have and still count as healthy. It returns the
 // zero value if c is nil or has no such target.
-func (c *Config) Limit(name string) health.Limit {
+func (c *Config) HealthLimit(name string) health.Limit {
 	if c == nil {
 		return health.Limit{}
 	}

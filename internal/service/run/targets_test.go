@@ -96,7 +96,7 @@ func TestLostSecretOfNotifyIsInTheHealth(t *testing.T) {
 	r, err := Open(t.Context(), c, Options{Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(t, err)
 	defer r.Close()
-	_, err = Notifications(r.node, c.Config, false)
+	_, err = NotificationTasks(r.node, c.Config, false)
 	require.NoError(t, err)
 	require.NoError(t, os.Remove(targetfile.Path(c.Dir, targetfile.Secret, notify.RecipientKey)))
 	require.Contains(t, fmt.Sprint(r.node.Health(t.Context())), "no longer has the signing secret that outlog has used for notify")

@@ -63,8 +63,10 @@ type tenantFolder struct {
 	log    *slog.Logger
 }
 
-func (f tenantFolder) Files() (map[string]string, error)       { return f.config.TenantFiles() }
-func (f tenantFolder) Open(path string) (intake.Source, error) { return f.config.Source(path, f.log) }
+func (f tenantFolder) Files() (map[string]string, error) { return f.config.TenantFiles() }
+func (f tenantFolder) Open(path string) (intake.Source, error) {
+	return f.config.NewSource(path, f.log)
+}
 
 // Capacity returns how many tenants' files can be open at once, after reserving file descriptors
 // for the targets' connections.

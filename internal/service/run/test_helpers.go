@@ -21,7 +21,7 @@ import (
 // ReleaseDelayed calls Once, and then makes the delayed events due that would become due within the
 // given time. The next Runner sends them. It does not set the clock ahead, because that would also
 // release the events that handlers emit later.
-func (r *Runner) HurryDelayed(ctx context.Context, within time.Duration) error {
+func (r *Runner) ReleaseDelayed(ctx context.Context, within time.Duration) error {
 	if _, err := r.Once(ctx); err != nil {
 		return err
 	}
@@ -69,9 +69,9 @@ func (r *Runner) HasEventsForTarget(ctx context.Context) (bool, error) {
 	return slices.ContainsFunc(types, typepattern.Matcher(r.config.Targets[0].Types...)), err
 }
 
-// Undelivered explains a Summary that is not OK: it counts the invalid rows and the failed
+// DescribeUndelivered explains a Summary that is not OK: it counts the invalid rows and the failed
 // deliveries, and gives the reasons of the first ten.
-func (r *Runner) Undelivered(ctx context.Context, summary Summary) (string, error) {
+func (r *Runner) DescribeUndelivered(ctx context.Context, summary Summary) (string, error) {
 	count := summary.Invalid
 	for _, target := range summary.Targets {
 		count += target.Failing + target.Dead
@@ -99,8 +99,8 @@ func (r *Runner) errorFromHistory(ctx context.Context, eventID, target string) (
 	if err != nil {
 		return "", false
 	}
-	if len(event.Places) == 0 || len(event.Places[0].History) == 0 {
+	if len(event.Entries) == 0 || len(event.Entries[0].History) == 0 {
 		return "", false
 	}
-	return event.Places[0].History[0].Error, true
+	return event.Entries[0].History[0].Error, true
 }

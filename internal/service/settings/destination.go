@@ -37,7 +37,7 @@ func (r *Row) allowsCommand() bool { return slices.Contains(r.TargetKeys, "comma
 
 // decodeDestination validates the value of notify or heartbeat, and stores it in field.
 func (d *decoder) decodeDestination(row *Row, v *yamlValue, field *kind.Target) error {
-	if d.Recorded(row.Key) {
+	if d.IsRecorded(row.Key) {
 		return nil // The service has recorded only a shortened form, which cannot be used.
 	}
 

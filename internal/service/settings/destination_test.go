@@ -108,7 +108,7 @@ func TestFlagReplacesTheKeysOfADestination(t *testing.T) {
 func TestKeysOfADestinationRequireARestart(t *testing.T) {
 	t.Setenv("KEY", "first")
 	running := mustLoad(t, heartbeatWithKeys)
-	require.NoError(t, running.RequireRestart(mustLoad(t, heartbeatWithKeys)))
+	require.NoError(t, running.CheckReloadable(mustLoad(t, heartbeatWithKeys)))
 	t.Setenv("KEY", "second")
-	require.ErrorContains(t, running.RequireRestart(mustLoad(t, heartbeatWithKeys)), "heartbeat: changing this requires a restart")
+	require.ErrorContains(t, running.CheckReloadable(mustLoad(t, heartbeatWithKeys)), "heartbeat: changing this requires a restart")
 }

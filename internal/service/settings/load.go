@@ -22,12 +22,12 @@ type Input struct {
 	// ServiceOverrides holds the Overrides with which the service was started, for a command that
 	// works on the service's directory. They override the file, and the command's own variables and
 	// flags override them.
-	Started map[string][]string
+	ServiceOverrides map[string][]string
 	// OnlyKeys makes Load read just these keys of the file, and ignore variables, flags and
 	// targets. No secret is read then, unless its key is listed.
-	Only []string
+	OnlyKeys []string
 	// WithVariables lets variables override the keys in OnlyKeys.
-	Variables bool
+	WithVariables bool
 }
 
 // origins records where the values of a Config came from.
@@ -70,8 +70,8 @@ func newConfig(service Service, file string) *Config {
 // Service returns the service that the settings are for.
 func (c *Config) Service() Service { return c.service }
 
-// Given reports whether a key, or any key below it, was set by the file, a variable or a flag.
-func (c *Config) Given(key string) bool {
+// IsSet reports whether a key, or any key below it, was set by the file, a variable or a flag.
+func (c *Config) IsSet(key string) bool {
 	for name, raw := range c.raw {
 		isKeyOrChild := name == key || strings.HasPrefix(name, key+".")
 		if isKeyOrChild && raw.value.kind != mapping {
@@ -132,11 +132,11 @@ func Load(in Input) (*Config, error) {
 		}
 	}
 
-	if in.Only == nil || in.Variables {
+	if in.OnlyKeys == nil || in.WithVariables {
 		c.applyOverrides(in)
 	}
-	if in.Only != nil {
-		return c, c.decodeOnly(in.Only)
+	if in.OnlyKeys != nil {
+		return c, c.decodeOnly(in.OnlyKeys)
 	}
 
 	for _, r := range Rows(c.service) {
@@ -206,7 +206,7 @@ func (c *Config) applyOverrides(in Input) {
 			}
 		}
 		if allEmpty(texts) {
-			setBy, texts = "--"+row.Flag+recordedSuffix, in.Started[row.Flag]
+			setBy, texts = "--"+row.Flag+recordedSuffix, in.ServiceOverrides[row.Flag]
 		}
 		if allEmpty(texts) {
 			continue
@@ -233,12 +233,12 @@ const recordedSuffix = " of the service"
 
 // IsRecorded reports whether a setting comes from Input.ServiceOverrides. URLs and commands are
 // shortened there, because they may contain secrets.
-func (c *Config) Recorded(key string) bool {
+func (c *Config) IsRecorded(key string) bool {
 	return c.raw[key] != nil && strings.HasSuffix(c.raw[key].setBy, recordedSuffix)
 }
 
 // HiddenSecret replaces the value of a secret in the result of Overrides.
-const Hidden = "(hidden-secret-value)"
+const HiddenSecret = "(hidden-secret-value)"
 
 // Overrides returns the settings that were given by flags and variables, by flag name, in a form
 // that can be stored: without secrets, and with absolute paths.
@@ -248,7 +248,7 @@ func (c *Config) Overrides() map[string][]string {
 		for _, text := range texts {
 			switch row.Type {
 			case Secret:
-				text = Hidden
+				text = HiddenSecret
 			case Path, File:
 				text = platform.Absolute(text)
 			default:
@@ -272,9 +272,9 @@ func (c *Config) shareCredentials() {
 		}
 	}
 
-	isListening := c.Given("nats.listen")
-	hasExternalStream := c.Given("nats.url")
-	joinsHub := c.Given("join") && !hasExternalStream
+	isListening := c.IsSet("nats.listen")
+	hasExternalStream := c.IsSet("nats.url")
+	joinsHub := c.IsSet("join") && !hasExternalStream
 
 	for _, field := range []string{"creds", "token", "ca", "cert", "key"} {
 		key := "nats." + field
@@ -288,7 +288,7 @@ func (c *Config) shareCredentials() {
 		raw := c.raw[key]
 		for _, section := range []string{"upstream", "collect"} {
 			isForHub := section == "upstream" && joinsHub && isTLS
-			if !isForHub && !c.Given(section+".url") {
+			if !isForHub && !c.IsSet(section+".url") {
 				continue
 			}
 			c.raw[section+"."+field] = raw

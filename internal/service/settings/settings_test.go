@@ -92,7 +92,7 @@ func TestEverySettingReachesItsField(t *testing.T) {
 			var loaded []*Config
 			if r.Key != "" {
 				c := mustLoad(t, strings.Replace(r.Key, ".", ":\n  ", 1)+": "+written)
-				changed := Errors(empty.RequireRestart(c))
+				changed := Errors(empty.CheckReloadable(c))
 				require.Len(t, changed, 1, "exactly one field changes")
 				require.Equal(t, r.Key, changed[0].Key)
 				loaded = append(loaded, c)
@@ -183,7 +183,7 @@ func TestCredentialFlags(t *testing.T) {
 	} {
 		c := mustLoad(t, "{}", append(strings.Fields(flags), "nats-token=t")...)
 		require.Equal(t, want, [3]string{c.NATS.Token, c.Upstream.Token, c.Collect.Token}, flags)
-		require.Equal(t, want[0] != "", c.Given("nats"), flags)
+		require.Equal(t, want[0] != "", c.IsSet("nats"), flags)
 	}
 }
 
@@ -211,7 +211,7 @@ func TestEquivalentSpellingsLoadAlike(t *testing.T) {
 		{"x-h: &h { X-Shop: north }\n" + hook + "    headers:\n      <<: *h\n      x-shop: south", hook + "    headers: { x-shop: south }"},
 	} {
 		got, want := mustLoad(t, c[0]), mustLoad(t, c[1])
-		require.NoError(t, got.RequireRestart(want), c[0])
+		require.NoError(t, got.CheckReloadable(want), c[0])
 		require.Equal(t, comparableTargets(want), comparableTargets(got), c[0])
 	}
 	c := mustLoad(t, "deliver: { 010: { webhook: 'https://a.example/$${HOST}' }, b: { command: [sh, '${HOST}', '$${HOST}'] } }")

@@ -185,7 +185,7 @@ func (c *Config) displayField(row *Row) any {
 
 // CheckReloadable returns an error for each setting that differs in next and requires a
 // restart.
-func (c *Config) RequireRestart(next *Config) error {
+func (c *Config) CheckReloadable(next *Config) error {
 	var errs []error
 	for _, row := range Rows(c.service) {
 		isTokenRenewal := row.Key == "join" && c.service == Run && c.Join != "" && next.Join != ""

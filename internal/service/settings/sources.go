@@ -36,8 +36,8 @@ func (c *Config) TenantFiles() (map[string]string, error) {
 	return c.Pattern.Files(except)
 }
 
-// Source returns the reader of an application's file.
-func (c *Config) Source(path string, log *slog.Logger) (*appfile.File, error) {
+// NewSource returns the reader of an application's file.
+func (c *Config) NewSource(path string, log *slog.Logger) (*appfile.File, error) {
 	return appfile.New(appfile.Options{
 		Path:           path,
 		Table:          c.Table,
@@ -48,31 +48,31 @@ func (c *Config) Source(path string, log *slog.Logger) (*appfile.File, error) {
 	})
 }
 
-// Captured returns the captured tables of an application's file.
-func (c *Config) Captured(path string) []capture.Spec {
+// CapturedTables returns the captured tables of an application's file.
+func (c *Config) CapturedTables(path string) []capture.Spec {
 	return slices.DeleteFunc(slices.Clone(c.Capture), func(s capture.Spec) bool { return s.Database != path })
 }
 
 // ReadsOutbox reports whether outlog reads a file's outbox table. `outbox: false` applies only
 // to files with captured tables.
 func (c *Config) ReadsOutbox(path string) bool {
-	return c.Outbox == nil || *c.Outbox || len(c.Captured(path)) == 0
+	return c.Outbox == nil || *c.Outbox || len(c.CapturedTables(path)) == 0
 }
 
 // OutboxOptional reports whether the settings allow a file to have no outbox table. A table
 // that outlog has read before is still required.
 func (c *Config) OutboxOptional(path string) bool {
-	return len(c.Captured(path)) > 0 && c.Table == "" && len(c.Columns) == 0
+	return len(c.CapturedTables(path)) > 0 && c.Table == "" && len(c.Columns) == 0
 }
 
 // OnlyCaptureAdvice is for errors about the outbox table of a file that has captured tables.
-const OnlyCapture = "If you use only capture, set `outbox: false`"
+const OnlyCaptureAdvice = "If you use only capture, set `outbox: false`"
 
 // WithOnlyCaptureAdvice adds OnlyCaptureAdvice to an error about a file's outbox table, if the
 // file has captured tables.
-func (c *Config) WithoutOutbox(path string, err error) error {
-	if errors.Is(err, appfile.ErrTable) && len(c.Captured(path)) > 0 {
-		return fmt.Errorf("%w. %s", err, OnlyCapture)
+func (c *Config) WithOnlyCaptureAdvice(path string, err error) error {
+	if errors.Is(err, appfile.ErrTable) && len(c.CapturedTables(path)) > 0 {
+		return fmt.Errorf("%w. %s", err, OnlyCaptureAdvice)
 	}
 	return err
 }

@@ -39,7 +39,7 @@ func (c *Config) addWarnings() {
 // warnOfReusedToken warns if a restricted token is the same as the token that allows
 // everything.
 func (c *Config) warnOfReusedToken(key, token string) {
-	isKnown := token != "" && token != Hidden
+	isKnown := token != "" && token != HiddenSecret
 	if isKnown && token == c.Access.Token {
 		c.warnf(key, "it has the same value as token, so it allows everything; use a different value")
 	}
@@ -63,7 +63,7 @@ func (c *Config) warnOfServeVariables() {
 		variable := row.Variable(Serve)
 		isInBothServices := row.Only == ""
 		isIgnored := variable != "" && variable != row.Variable(c.service)
-		if isInBothServices && isIgnored && os.Getenv(variable) != "" && !c.Given(row.Key) {
+		if isInBothServices && isIgnored && os.Getenv(variable) != "" && !c.IsSet(row.Key) {
 			warning := fmt.Sprintf("%s applies only to outlog serve; for outlog run, set %s or the key %s",
 				variable, row.Variable(Run), row.Key)
 			c.Warnings = append(c.Warnings, warning)

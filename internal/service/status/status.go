@@ -51,10 +51,10 @@ type Document struct {
 	// WAL describes the write-ahead log, including the running node's oldest open read.
 	WAL store.WAL `json:"wal"`
 
-	Waiting *health.Reason  `json:"-"` // Why an outlog is waiting to start, or nil. Health includes it.
-	Program program.Program `json:"-"`
-	At      time.Time       `json:"-"`
-	Silent  bool            `json:"-"` // The log's owner has announced an address, but did not respond.
+	Waiting      *health.Reason  `json:"-"` // Why an outlog is waiting to start, or nil. Health includes it.
+	Program      program.Program `json:"-"`
+	At           time.Time       `json:"-"`
+	Unresponsive bool            `json:"-"` // The log's owner has announced an address, but did not respond.
 }
 
 // Sizes has the disk usage of a log's files, in bytes.
@@ -74,7 +74,7 @@ func Read(ctx context.Context, db *store.DB, req Request) (Document, error) {
 	if err != nil {
 		return doc, err
 	}
-	if doc.Program, err = program.Of(ctx, db, req.Plugins); err != nil {
+	if doc.Program, err = program.Detect(ctx, db, req.Plugins); err != nil {
 		return doc, err
 	}
 
@@ -102,7 +102,7 @@ func Read(ctx context.Context, db *store.DB, req Request) (Document, error) {
 		reasons = slices.Insert(reasons, 0, *doc.Waiting)
 		slices.SortStableFunc(reasons, func(a, b health.Reason) int { return cmp.Compare(b.Level(), a.Level()) })
 	}
-	doc.Snapshot = stored.With(reasons)
+	doc.Snapshot = stored.WithHealth(reasons)
 
 	if doc.Tenants, err = countTenants(ctx, db, reasons, req.Config); err != nil {
 		return doc, err
@@ -130,7 +130,7 @@ func countTenants(
 
 	stored, err := intake.ListTenants(ctx, db)
 	counts := map[intake.State]int64{}
-	for _, t := range admin.TenantsWith(stored, reasons, redact) {
+	for _, t := range admin.TenantsWithHealth(stored, reasons, redact) {
 		counts[t.State]++
 	}
 	return counts, err
@@ -143,7 +143,7 @@ func readStoredStatus(ctx context.Context, db *store.DB, log locate.Log) (admin.
 	if err != nil {
 		return status, err
 	}
-	if !status.Run || run.Archived(log.Folder()) {
+	if !status.IsRunLog || run.UsesArchive(log.Folder()) {
 		return status, nil
 	}
 
@@ -173,7 +173,7 @@ func (d *Document) fetchLiveStatus(ctx context.Context, token string) {
 
 	live, err := serviceclient.Peer{Address: d.Owner.Address, Token: token}.Status(ctx)
 	if err != nil {
-		_, d.Silent = errors.AsType[*url.Error](err)
+		_, d.Unresponsive = errors.AsType[*url.Error](err)
 		d.RunningError = err.Error()
 		return
 	}
