@@ -50,7 +50,7 @@ func TestPost(t *testing.T) {
 	send(cehttp.NewHTTPRequestFromEvent(t.Context(), server.URL+"/events", placed("a"))) // binary
 	send(cehttp.NewHTTPRequestFromEvent(binding.WithForceStructured(t.Context()), server.URL+"/events", placed("b")))
 	answer := send(cehttp.NewHTTPRequestFromEvents(t.Context(), server.URL+"/events", []event.Event{placed("c"), placed("a")}))
-	require.True(t, answer.Events[1].Known)
+	require.True(t, answer.Events[1].IsDuplicate)
 
 	history, err := n.Log().Aggregate(t.Context(), outbox.Aggregate{Type: "order", ID: "Käse 42"})
 	require.NoError(t, err)
