@@ -31,11 +31,14 @@ func (f *pageFilter) block(aggregate outbox.Aggregate) {
 	f.parkedInBatch[aggregate] = true
 }
 
-// load fills the filter. It returns errRowChanged if the log has gained an event within the page since that
-// was read, as a mirror's log can.
+// load finds the events of a page that the batch must not apply: those that are handled already,
+// and those that wait for a parked event. It returns errRowChanged if the log has gained an event
+// within the page since the page was read, as a mirror's log can.
 func (f *pageFilter) load(
 	ctx context.Context, tx *store.Tx, opts *Options, row consumerRow, page []outbox.Record, anyParked bool,
 ) error {
+	// The inbox is sorted by event id. If it has no id in the page's range, it has none of its
+	// events.
 	lowestID, highestID := page[0].EventID, page[0].EventID
 	for i := range page {
 		lowestID = min(lowestID, page[i].EventID)
@@ -56,8 +59,8 @@ func (f *pageFilter) load(
 		return errRowChanged
 	}
 
-	// Events after the cursor may be parked or discarded too, for example by a dispatcher while the
-	// consumer had only Do routes.
+	// Normally only the inbox has to be searched. But up to aheadThrough, events after the cursor
+	// may be parked or discarded too, for example from a time when the consumer had only Do routes.
 	if row.aheadThrough > row.position {
 		f.handled, err = selectPositions(ctx, tx, selectFinishedOrParked, args)
 	} else if overlapsInbox {

@@ -65,8 +65,11 @@ func (b *batchTx) handleFresh(event *batchEvent) (mayPass bool, err error) {
 	case delay.Left > 0:
 		return true, b.parkUntried(event, parked.NotBeforeWait(delay.Left))
 	case event.route.isExternal:
-		return true, b.parkUntried(event, parked.Wait{State: parked.Retrying}) // The dispatcher claims it.
+		// This hands the event of a Do route to the dispatcher. Retrying only means "due" here.
+		return true, b.parkUntried(event, parked.Wait{State: parked.Retrying})
 	case b.plan.markOnly:
+		// After a crash, the event is first stored as running, so that the next crash counts against
+		// it.
 		b.recordMarked(event)
 		return true, b.parkUntried(event, parked.Wait{State: parked.Running})
 	}
@@ -89,6 +92,7 @@ func (b *batchTx) handleFresh(event *batchEvent) (mayPass bool, err error) {
 // parkUntried parks an event of the page without calling its handler.
 func (b *batchTx) parkUntried(event *batchEvent, wait parked.Wait) error {
 	b.anyParked = true
+	// Status.Parked counts only events that must wait. In the other states, the event runs next.
 	if wait.State == parked.Blocked || wait.State == parked.Delayed {
 		b.result.newlyParked++
 	}
@@ -97,8 +101,9 @@ func (b *batchTx) parkUntried(event *batchEvent, wait parked.Wait) error {
 	return b.toPark.add(b.ctx, b.tx, &b.queue, event.Position, wait)
 }
 
-// unblockAfterSuperseding covers a rare case. A handler of this batch may have superseded a delayed event,
-// which the filter does not know. The batch has then parked later events behind one that is gone.
+// unblockAfterSuperseding frees events that this batch has parked behind an event that no longer
+// waits. That happens if one of the batch's handlers appends an event that supersedes a delayed
+// one, because the batch has looked up the blocked events before it called any handler.
 func (b *batchTx) unblockAfterSuperseding() error {
 	if len(b.filter.parkedInBatch) == 0 || len(b.applied) == 0 {
 		return nil
@@ -172,6 +177,8 @@ type parkBuffer struct {
 	wait        parked.Wait
 }
 
+// add extends the buffered range by one event. If the event does not continue the range, add parks
+// the range and begins a new one.
 func (p *parkBuffer) add(ctx context.Context, tx *store.Tx, queue *parked.Queue, position int64, wait parked.Wait) error {
 	if wait == p.wait && position == p.last+1 {
 		p.last = position

@@ -23,7 +23,8 @@ func (b *applyBreaker) restore() { b.flow.SetLastSuccessStart(b.stats.LastSucces
 
 func (b *applyBreaker) isBetweenProbes() bool { return b.flow.UntilScheduledProbe(time.Now()) > 0 }
 
-// admitBatch reports whether a batch may run now.
+// admitBatch reports whether a batch may run now. While the breaker is tripped, a batch must wait
+// for the time of the next probe. The delay of a Throttled error holds back only its own event.
 func (b *applyBreaker) admitBatch() bool {
 	now := time.Now()
 	if wait := b.flow.UntilScheduledProbe(now); wait > 0 {
@@ -35,7 +36,9 @@ func (b *applyBreaker) admitBatch() bool {
 	return true
 }
 
-// untilProbe returns when the loop must wake up for the next probe, and false if it need not.
+// untilProbe returns how long the loop may sleep before the next probe, and false if no batch waits
+// for one. The time is negative if admitBatch has turned a batch away, and that probe is now
+// overdue.
 func (b *applyBreaker) untilProbe() (wait time.Duration, isWaiting bool) {
 	if wait := b.flow.UntilScheduledProbe(time.Now()); wait > 0 {
 		return wait, true

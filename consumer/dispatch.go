@@ -39,14 +39,17 @@ func (c *Consumer) newDispatcher(crashed bool) *dispatch.Dispatcher {
 	return dispatch.New(opts)
 }
 
-// doQueue returns the parked events of Do routes. c.queue has those of Apply routes.
+// doQueue returns a view of the parked events whose searches for due or running events find only
+// those of Do routes. In c.queue, they find only those of Apply routes. All else is the same.
 func (c *Consumer) doQueue() parked.Queue {
 	queue := c.queue
 	queue.ExcludeTypes = true
 	return queue
 }
 
-// storeSettings implements dispatch.Options.Configure. Only a target's types can change during a run.
+// storeSettings applies a target's reloaded types and on_dead to its stored state, and returns the
+// filter for the types to send. A consumer with handlers stores nothing, because its routes are
+// fixed. It implements dispatch.Options.Configure.
 func (c *Consumer) storeSettings(ctx context.Context, settings *dispatch.Settings, inFlight []string) (func(string) bool, error) {
 	if !c.routes.isTarget() {
 		return c.routes.mayHaveDoRoute, nil
@@ -99,7 +102,8 @@ func newDispatchAdapter(opts *Options, sender *doSender) *dispatchAdapter {
 	return &dispatchAdapter{target: target, handlers: sender.handlers, calls: callSet{calls: map[*runningCall]struct{}{}}}
 }
 
-// Settings implements dispatch.Target.
+// Settings returns the target's current settings, with tracing and timing added to their sender. It
+// caches the copy, because the dispatcher takes a new pointer to mean new settings.
 func (a *dispatchAdapter) Settings() *dispatch.Settings {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -122,7 +126,7 @@ type observedSender struct {
 	calls    *callSet
 }
 
-// Send implements dispatch.Sender.
+// Send calls the real sender, and records the call for Status, metrics and traces.
 func (s *observedSender) Send(ctx context.Context, events []dispatch.Event) dispatch.Result {
 	first := events[0].Record
 	first.Payload = nil

@@ -26,7 +26,8 @@ type doCall struct {
 	followers    []Event[[]byte]
 }
 
-// Send implements dispatch.Sender. It always gets a single event.
+// Send calls the Do handler of an event with a timeout, and returns its result. It always gets a
+// single event.
 func (s *doSender) Send(ctx context.Context, events []dispatch.Event) dispatch.Result {
 	// Only the handler's copy keeps the payload, so that it can be freed as soon as it is decoded.
 	event := &events[0]
@@ -34,6 +35,7 @@ func (s *doSender) Send(ctx context.Context, events []dispatch.Event) dispatch.R
 	event.Payload = nil
 	route := s.routes.routeOf(&event.Record)
 
+	// An event that is suspected of crashing the process runs alone, so the call may have to wait.
 	release, ok := s.poison.admitDoCall(event.EventID, event.Suspect)
 	if !ok {
 		return dispatch.Result{Verdict: dispatch.Unsent}
@@ -72,6 +74,7 @@ func resultOf(f *failure, reported *Response) dispatch.Result {
 		return result
 	}
 
+	// Index 0 is the handler's own event. The followers are those that it took from Following.
 	skippedAt := map[int]bool{0: reported.Skipped}
 	for i, follower := range reported.Followers {
 		skippedAt[i+1] = follower.Skipped
@@ -85,8 +88,10 @@ func resultOf(f *failure, reported *Response) dispatch.Result {
 	}
 }
 
-// followerSource returns a function that adds the aggregate's next event to the request of ctx. It stops for
-// good at an event that has another route or cannot be decoded, because no later event may pass that one.
+// followerSource returns the function behind Following, with which a handler takes further events
+// of its aggregate. Each call adds the next one to the request of ctx. The function stops for good
+// at an event that has another route or cannot be decoded, because no later event may pass that
+// one.
 func (s *doSender) followerSource(ctx context.Context, route *Route) func() (Event[[]byte], bool) {
 	var exhausted bool
 	return func() (Event[[]byte], bool) {

@@ -12,7 +12,7 @@
 // cursor commit together. The inbox is the table that records which events a consumer has
 // applied. Deliveries are acknowledged only after the commit.
 //
-// An event that fails is parked, which sets it aside for a retry. An event counts as
+// An event that fails is parked: it gets a row that schedules its retry. An event counts as
 // applied if it is not parked, and it either has an inbox row or the cursor is past it.
 //
 // # Invariants and what checks them

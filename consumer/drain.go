@@ -9,10 +9,12 @@ import (
 	"outlog/internal/engine/parked"
 )
 
-// waitsOnlyForProbe reports whether a circuit breaker that has tripped since the given time holds
-// back all of the consumer's due events. Apply and Do handlers have separate breakers, so one
-// kind may still be working. It is safe for concurrent use.
+// waitsOnlyForProbe reports whether the consumer can do nothing until its next probe, so that a
+// drain need not wait for it. Only a circuit breaker that has tripped at or after trippedSince
+// counts. Apply and Do handlers have separate breakers, so one kind may still have work. It is safe
+// for concurrent use.
 func (c *Consumer) waitsOnlyForProbe(ctx context.Context, trippedSince time.Time) (bool, error) {
+	// TrippedAt is zero for a closed breaker.
 	applyTripped := !c.stats.TrippedAt(dispatch.ApplyHandlers).Before(trippedSince)
 	doTripped := !c.stats.TrippedAt(dispatch.DoHandlers).Before(trippedSince)
 	if !applyTripped && !doTripped {

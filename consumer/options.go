@@ -83,8 +83,8 @@ type Options struct {
 	// BackoffMin and BackoffMax set the delay before a retry. The delay starts at
 	// BackoffMin and doubles with each attempt up to BackoffMax, and is shortened by up to
 	// 20% at random. BackoffMin ranges from 1 ms to 1 hour, and defaults to 100 ms.
-	// BackoffMax defaults to 5 minutes, or to 12 hours if the consumer has a Do route, and
-	// is never less than BackoffMin.
+	// BackoffMax defaults to 5 minutes, or to 12 hours if the consumer has a Do route. It
+	// is never less than a BackoffMin that you set, and it caps the default BackoffMin.
 	BackoffMin, BackoffMax time.Duration
 	// OnDead says what happens to an aggregate's later events when an event runs out of
 	// attempts. With Block, they wait until an operator retries or discards that event.

@@ -46,7 +46,8 @@ func (d *poisonDetector) beginRun(ctx context.Context, isolation *semaphore.Weig
 // endMarking is called when no event is left that can have caused the last crash.
 func (d *poisonDetector) endMarking() { d.markNextBatch = false }
 
-// recordBatch removes the marked event that a batch has handled, or adds those that it has marked.
+// recordBatch tracks the recovery after a crash. The first batch marks its events as running, which
+// fills markedIDs. Each following batch handles the first event of that list.
 func (d *poisonDetector) recordBatch(plan batchPlan, result batchResult) {
 	if len(d.markedIDs) > 0 {
 		d.markedIDs = d.markedIDs[1:]
@@ -67,8 +68,10 @@ func (d *poisonDetector) isolate(eventID string) bool {
 
 func (d *poisonDetector) endIsolation() { d.isolation.Release(dispatch.FullIsolation) }
 
-// admitDoCall waits until a Do handler may be called, and returns false if it must not be. The caller calls
-// release afterwards. After parked.IsolationTime that happens by itself, so a long call blocks no other.
+// admitDoCall waits until a Do handler may be called, so that an event that is suspected of crashes
+// runs alone. It works like a read-write lock, which a suspect takes exclusively. It returns false
+// if the handler must not be called. Otherwise the caller calls release after the handler. The lock
+// is also released after parked.IsolationTime, so that a long call blocks no other.
 func (d *poisonDetector) admitDoCall(eventID string, isSuspect bool) (release func(), ok bool) {
 	switch {
 	case d.opts.OutOfProcess:
@@ -122,8 +125,9 @@ func (d *poisonDetector) markIsolated(ctx context.Context, eventID string) error
 	return d.opts.hook("consumer.after-mark")
 }
 
-// runSuspect applies a suspect in isolation, if one is due. It takes two batches, because the mark must be
-// committed before the handler can crash.
+// runSuspect applies an event that is suspected of crashing the process, in isolation, if one is
+// due. It takes two batches. The first marks the event as running, so that a crash counts against
+// it. The second calls the handler.
 func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
 	if c.opts.OutOfProcess || !c.retries.isDue() || c.breaker.isBetweenProbes() {
 		return false, nil
@@ -137,6 +141,8 @@ func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
 	}
 	defer c.poison.endIsolation()
 
+	// If the breaker is tripped and this batch fails, as for a missing event, it counts as the
+	// probe.
 	plan := batchPlan{onlyEventID: suspects[0].EventID, markOnly: true, isolated: true, probe: true}
 	result, err := c.batches.commit(ctx, c.row, plan)
 	if err != nil {

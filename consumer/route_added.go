@@ -40,12 +40,19 @@ func matchesPattern(pattern string) string {
 
 // precedesRemoval is the SQL condition that consumer c passed the event o while it still had a route for it.
 // The event's inbox row may have been deleted since.
+//
+// c.retired maps the pattern of each removed route (r.key) to the cursor at its removal (r.value).
 var precedesRemoval = `EXISTS (
 	SELECT 1 FROM json_each(c.retired) r WHERE o.position <= r.value AND ` + matchesPattern("r.key") + `)`
 
-// findAddedRoutes returns the new routes that have events at or below the cursor, except for returned
-// routes. It may read the log up to the cursor, so call it outside of a transaction.
+// findAddedRoutes returns the routes that the program has added, and whose events the cursor has
+// already passed without handling them. It omits routes that return after a recent removal. It may
+// read the log up to the cursor, so call it outside of a transaction.
 func (u *routeUpdater) findAddedRoutes(ctx context.Context, name string, change routeChange) ([]addedRoute, error) {
+	// c is the row of consumer ?1, p a pattern of the new routes ?2, and o an event that p matches.
+	// ?3 has the returned routes. The last four conditions omit events that are not lost: those
+	// that an old route has covered, that have a result, that were passed before a route's removal,
+	// or that a returned route takes.
 	query := `
 		SELECT p.value, min(o.position), max(o.position), count(*),
 			EXISTS (SELECT 1` + fromParkedWhere + parked.IsUnrouted + ` AND ` + matchesPattern("p.value") + `)
@@ -71,7 +78,8 @@ func (u *routeUpdater) findAddedRoutes(ctx context.Context, name string, change 
 	return added, nil
 }
 
-// checkAddedRoutes returns the error that acceptAddedRoutes would return, and changes nothing.
+// checkAddedRoutes returns ErrNewTypes if the consumer could not start, because it has passed over
+// events of an added route. It is the dry run of acceptAddedRoutes.
 func (u *routeUpdater) checkAddedRoutes(ctx context.Context, storedName string) (err error) {
 	if u.opts.NewTypes == FromNow {
 		return nil
@@ -93,7 +101,9 @@ func (u *routeUpdater) checkAddedRoutes(ctx context.Context, storedName string) 
 	return err
 }
 
-// acceptAddedRoutes records that the passed-over events are skipped, or returns ErrNewTypes.
+// acceptAddedRoutes skips the events for which an added route comes too late, or returns
+// ErrNewTypes if the options forbid that. These are the events up to the cursor, and the overtaken
+// ones after it, whose aggregate has had a newer event sent. It returns the overtaken ones.
 func (u *routeUpdater) acceptAddedRoutes(ctx context.Context, tx *store.Tx, change routeChange) (overtakenEvents, error) {
 	if err := u.checkMaySkip(change.added); err != nil {
 		return overtakenEvents{}, err
@@ -104,6 +114,7 @@ func (u *routeUpdater) acceptAddedRoutes(ctx context.Context, tx *store.Tx, chan
 		return overtakenEvents{}, err
 	}
 	for _, route := range change.added {
+		// A skip is stored by event type alone, so a route's aggregate type is left out.
 		glob := route.pattern
 		if eventType, _, isPair := parked.CutTypePair(glob); isPair {
 			glob = typepattern.ExactGlob(eventType)
@@ -136,8 +147,13 @@ func (o *overtakenEvents) add(position int64, createdAt time.Time) {
 	}
 }
 
-// selectAheadOfCursor reads the events from ahead_through down to the cursor, if the routes have changed. ?3
-// has the ids of the events in flight, and ?4 the returned routes.
+// selectAheadOfCursor reads the events o after the cursor among which some may be finished or
+// parked, newest first. It returns nothing unless the routes have changed. The arguments are:
+//
+//	?1  the consumer, whose row is c
+//	?2  the new routes
+//	?3  the ids of the events in flight
+//	?4  the routes that return after a recent removal
 var selectAheadOfCursor = `
 	SELECT o.position, o.type, o.aggregate_type, o.aggregate_id, o.created_at,
 		o.event_id IN (SELECT value FROM json_each(?3)) OR ` + parked.WasAccepted + ` AS was_sent,
@@ -148,9 +164,11 @@ var selectAheadOfCursor = `
 	WHERE c.name = ?1 AND c.types <> ?2 AND o.position > c.position AND o.position <= c.ahead_through
 	ORDER BY o.position DESC`
 
-// findOutOfOrder finds the events of added routes after the cursor that reading the log would send out of
-// order. An event is overtaken if a newer one of its aggregate was sent. It is in toPark if a newer one is
-// parked, because that one might become due first.
+// findOutOfOrder finds the events after the cursor that an added route would send out of order,
+// because the dispatcher has already reached a newer event of their aggregate:
+//   - If the newer event was sent, the event is overtaken, and must be skipped. The result is
+//     ErrNewTypes if the options forbid that.
+//   - If the newer event is parked, the event is in toPark. Parking it lets it go first.
 func (u *routeUpdater) findOutOfOrder(
 	ctx context.Context, from parked.Scanner, name string, change routeChange,
 ) (overtaken overtakenEvents, toPark []int64, err error) {
@@ -159,6 +177,7 @@ func (u *routeUpdater) findOutOfOrder(
 	refused := map[string]addedRoute{}
 	var earliestRefused string
 
+	// The rows come newest first.
 	args := []any{name, change.patterns, jsonList(append([]string{}, change.inFlight...)), change.returned.patterns()}
 	err = from.Scan(ctx, selectAheadOfCursor, args, func(columns []driver.Value) bool {
 		var aggregate outbox.Aggregate
@@ -196,6 +215,8 @@ func (u *routeUpdater) findOutOfOrder(
 	return overtaken, toPark, nil
 }
 
+// withEarlierEvent returns r with one more passed-over event, which precedes those so far. r may be
+// the zero value.
 func (r addedRoute) withEarlierEvent(pattern string, position int64) addedRoute {
 	return addedRoute{
 		pattern:       pattern,

@@ -62,7 +62,9 @@ func (u *routeUpdater) plan(ctx context.Context, inFlight []string) (change rout
 	return change, err
 }
 
-// apply carries out a change, and stores the new routes last. The caller must then call UnblockAll.
+// apply stores a consumer's new routes, after it has dealt with the events of the routes that have
+// returned, were added or were removed. Those steps compare with the old routes, so the order
+// matters. The caller must then call UnblockAll.
 func (u *routeUpdater) apply(ctx context.Context, tx *store.Tx, change routeChange) (effects routeEffects, err error) {
 	// Events may have passed a dead one under Skip, so `outlog verify` must not check their order.
 	const storeRoutes = `

@@ -17,8 +17,11 @@ import (
 //
 // The functions in this file get the new routes as patterns, and must run before those are stored.
 
-// fromUnreadOfRemoved selects the unfinished events after the cursor, up to position ?3, whose route is
-// removed. A route that is only restricted to an aggregate type does not count as removed.
+// fromUnreadOfRemoved selects the unfinished events o after the cursor whose route is removed. ?1
+// is the consumer, whose row is c, ?2 has the new routes, and ?3 is the last position to search.
+//
+// The line with OR omits events whose route still exists, but is now restricted to another
+// aggregate type. Such a route does not count as removed.
 var fromUnreadOfRemoved = `
 	FROM outlog_consumers c CROSS JOIN outbox o
 	WHERE c.name = ?1 AND c.types <> ?2 AND o.position > c.position AND o.position <= ?3
@@ -29,9 +32,11 @@ var fromUnreadOfRemoved = `
 // retireRoutes sets aside the unfinished events of removed routes, except dead ones, and returns them. It
 // records the cursor and the time of each removal, in case the route returns.
 func (u *routeUpdater) retireRoutes(ctx context.Context, tx *store.Tx, patterns string) (positionsByType, error) {
+	// The events are either unread or parked. selectByType adds the first SELECT.
 	fromUnfinished := fromUnreadOfRemoved + `
 		UNION ALL
 		SELECT o.type, o.position` + fromParkedWhere + `k.state <> 'dead' AND NOT ` + isRouted
+	// retired and retired_at map each removed pattern to the cursor, and to the time ?3.
 	const fromRemoved = ` FROM json_each(types) WHERE value NOT IN (SELECT value FROM json_each(?2))`
 	const recordRemovals = `
 		UPDATE outlog_consumers
@@ -53,6 +58,8 @@ func (u *routeUpdater) retireRoutes(ctx context.Context, tx *store.Tx, patterns 
 
 // setAsideDelayed sets aside a target's delayed events of removed types, so that they outlast a rollback.
 func (u *routeUpdater) setAsideDelayed(ctx context.Context, tx *store.Tx, patterns string) (positionsByType, error) {
+	// The events are either unread or parked. selectByType adds the first SELECT. ?1 is the
+	// consumer, ?2 has the new types, and ?3 is the last position to search.
 	from := fromUnreadOfRemoved + ` AND ` + parked.HasNotBefore + `
 		UNION ALL
 		SELECT o.type, o.position
@@ -92,9 +99,10 @@ func (u *routeUpdater) dropUnwanted(ctx context.Context, tx *store.Tx, patterns 
 // parkFunc parks the events of one type.
 type parkFunc func(ctx context.Context, tx *store.Tx, eventType string, positions []int64) error
 
-// setAside calls park for the events of each type, which may lie after the cursor. It skips superseded
-// events instead, and removes those from events.
+// setAside parks events that must not run for now, by calling park for each type. It skips the
+// superseded ones instead, and removes them from events.
 func (u *routeUpdater) setAside(ctx context.Context, tx *store.Tx, events positionsByType, park parkFunc) error {
+	// The events may be unread, and readers check for parked events only up to ahead_through.
 	const extendAhead = `UPDATE outlog_consumers SET ahead_through = max(ahead_through, ?) WHERE name = ?`
 
 	for eventType, positions := range events {
@@ -128,6 +136,7 @@ func (u *routeUpdater) restoreSetAside(ctx context.Context, tx *store.Tx, patter
 				SELECT 1 FROM outlog_parked
 				WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type AND consumer = ?1
 					AND state = 'blocked' AND position > o.position)`
+	// Later events did not wait for the restored ones, which `outlog verify` must not report.
 	const exemptFromOrderCheck = `
 		UPDATE outlog_consumers SET unordered_through = max(unordered_through, position, ahead_through)
 		WHERE name = ?`

@@ -32,8 +32,10 @@ type returnedRoute struct {
 	prunedThrough   int64
 }
 
-// findReturnedRoutes compares the program's routes with those that are stored under name.
+// findReturnedRoutes returns the routes that the program has again after they were removed within
+// rollbackWindow. A target has none, because its types are only a filter.
 func (u *routeUpdater) findReturnedRoutes(ctx context.Context, name string) (returnedRoutes, error) {
+	// retired maps each removed pattern to the cursor at its removal, and retired_at to the time.
 	const query = `
 		SELECT route.key, route.value, m.pruned_through
 		FROM outlog_meta m, outlog_consumers c, json_each(c.retired) route
@@ -61,6 +63,8 @@ func (routes returnedRoutes) patterns() string {
 	return jsonList(patterns)
 }
 
+// fromMissedEvents selects the events o that only the returned routes ?2 take, and that consumer ?1
+// has never handled. It searches the positions after ?3, up to ?4.
 var fromMissedEvents = `
 	FROM outlog_consumers c CROSS JOIN outbox o
 	WHERE c.name = ?1 AND o.position > max(?3, c.start_position) AND o.position <= ?4
@@ -87,7 +91,9 @@ func (u *routeUpdater) findMissedEvents(ctx context.Context, routes returnedRout
 	return missed, nil
 }
 
-// parkMissedEvents turns the result of findMissedEvents into dead letters; see setAside.
+// parkMissedEvents turns the events that were appended while their route was absent into dead
+// letters. Later events have not waited for them, so it exempts them from the order check of
+// `outlog verify`.
 func (u *routeUpdater) parkMissedEvents(ctx context.Context, tx *store.Tx, missed positionsByType) error {
 	const query = `UPDATE outlog_consumers SET unordered_through = max(unordered_through, position) WHERE name = ?`
 

@@ -142,8 +142,12 @@ func (t *routeTable) exactTypesWithAsterisk() (types []string) {
 // patternsJSON returns the value of outlog_consumers.types.
 func (t *routeTable) patternsJSON() string { return jsonList(t.patterns) }
 
-// applyTypesJSON returns the value of parked.Queue.Types that selects the events of Apply routes. It is ""
-// if the consumer has only one kind of route.
+// applyFilterJSON returns the filter with which SQL tells the events of Apply routes from those of Do
+// routes (parked.Queue.Types). It is "" if the consumer has only one kind of route.
+//
+// The filter lists the event types of Apply routes, and exceptions as pairs of event type and
+// aggregate type. With "paid" in the list, the pair ("paid", "invoice") stands for a Do route.
+// Without "paid", the same pair stands for an Apply route.
 func (t *routeTable) applyTypesJSON() string {
 	if !t.hasApply || !t.hasDo {
 		return ""

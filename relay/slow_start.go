@@ -32,7 +32,8 @@ func (s *slowStart) trim(events []outgoingEvent) []outgoingEvent {
 	return events
 }
 
-// record sets the size of the next window from the result of the last one.
+// record sizes the next window so that it takes about targetWindowTime at the speed of the last
+// one. After an error, the size starts over at minWindowBytes.
 func (s *slowStart) record(elapsed time.Duration, err error) {
 	const maxGrowth = 4
 

@@ -51,6 +51,8 @@ func RecordLateEvent(ctx context.Context, tx *store.Tx, r *outbox.Record) error 
 	return nil
 }
 
+// parkLateEvent parks an event as due for each consumer that has a route for it, but whose cursor
+// has passed its position. It also tells `outlog verify` not to check their order so far.
 func parkLateEvent(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
 	selectConsumersPastIt := `
 		SELECT name

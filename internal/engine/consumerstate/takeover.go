@@ -24,8 +24,10 @@ type Takeover struct {
 	AfterSeq uint64
 }
 
-// ReadTakeover returns the state of any log, whether or not it has taken over a stream.
+// ReadTakeover returns whether the log may take over an external stream, and where it last did. A
+// log that never took one over gets its own id as StreamID.
 func ReadTakeover(ctx context.Context, db *store.DB) (t Takeover, err error) {
+	// The mark '*' is the permission. It counts only in the file that got it, and not in a copy.
 	const query = `
 		SELECT coalesce(nullif(stream, ''), log_id), coalesce(mark = '*' AND file = ?, false), coalesce(stream_seq, 0)
 		FROM outlog_meta
@@ -35,7 +37,9 @@ func ReadTakeover(ctx context.Context, db *store.DB) (t Takeover, err error) {
 	return t, err
 }
 
-// AllowTakeover sets Takeover.Allowed for this file, and not for its copies.
+// AllowTakeover permits the relay once to continue an external stream that differs from the log.
+// The permission is stored as the mark '*' with the file's identity, so that a copy does not
+// inherit it.
 func AllowTakeover(ctx context.Context, db *store.DB, tx *store.Tx) error {
 	const query = `
 		INSERT INTO outlog_relay (name, mark, file) VALUES ('takeover', '*', ?1)
@@ -45,7 +49,7 @@ func AllowTakeover(ctx context.Context, db *store.DB, tx *store.Tx) error {
 	return err
 }
 
-// RecordTakeover sets Takeover.AfterSeq.
+// RecordTakeover stores where an external stream ended when this log took it over.
 func RecordTakeover(ctx context.Context, tx *store.Tx, afterSeq uint64) error {
 	const query = `
 		INSERT INTO outlog_relay (name, stream_seq) VALUES ('takeover', ?1)
@@ -87,7 +91,8 @@ func locationOf(db *store.DB) string {
 	return platform.FileID(filepath.Dir(db.Path())) + " " + filepath.Base(db.Path())
 }
 
-// SaveStreamClaim records the relay's marks for InheritStream.
+// SaveStreamClaim records which external stream the log owns, and the random marks that prove it.
+// It uses a file next to the log, so that the replacement of a damaged log can inherit the stream.
 func SaveStreamClaim(db *store.DB, streamID, mark, previousMark string) error {
 	text, err := json.Marshal(streamClaim{streamID, mark, previousMark, locationOf(db)})
 	if err != nil {
@@ -99,10 +104,13 @@ func SaveStreamClaim(db *store.DB, streamID, mark, previousMark string) error {
 // InheritStream gives a new log the external stream of the log that it replaces, if there was
 // one. In a copied directory the log inherits only the stream's name, and an operator decides.
 func InheritStream(ctx context.Context, db *store.DB) error {
+	// Only a log that has neither published (row 'main') nor inherited (row 'takeover') gets the
+	// name.
 	const inheritName = `
 		INSERT INTO outlog_relay (name, stream)
 		SELECT 'takeover', ?1 FROM outlog_relay WHERE name = 'main' AND stream = ''
 		ON CONFLICT (name) DO UPDATE SET stream = ?1 WHERE stream = ''`
+	// The marks are the random values with which a relay proves that a stream is its own.
 	const inheritMarks = `
 		UPDATE outlog_relay SET file = ?, mark = ?, mark_before = ?
 		WHERE name = 'main' AND mark = ''`

@@ -140,6 +140,7 @@ func (l *ackLog) replay(ctx context.Context, db *store.DB, content []byte) (chan
 		if _, err := store.Found(row, &event.eventID, &aggregate.Type, &aggregate.ID); err != nil {
 			return changes, err
 		}
+		// Encoding the record again verifies both its number and its checksum.
 		if !bytes.Equal(record, l.appendRecord(nil, number, event)) {
 			break
 		}

@@ -35,7 +35,9 @@ func (s *batchSizer) shrink(now time.Time, events int) {
 // restore returns to an earlier size, when a single event turns out to have caused the failures.
 func (s *batchSizer) restore(earlierSize int) { s.size = min(max(s.size, earlierSize), s.maxSize) }
 
-// recordStarvation is called for a request that is still rejected after starvationTime.
+// recordStarvation adapts the batch size when the receiver has rejected everything for
+// starvationTime. Its quota may allow fewer events than a batch has, so the size is halved. If even
+// single events are rejected, the size is not the cause, and returns to the maximum.
 func (s *batchSizer) recordStarvation(now time.Time, events int) {
 	if events == 1 && s.size == 1 {
 		s.size = s.maxSize
@@ -45,7 +47,8 @@ func (s *batchSizer) recordStarvation(now time.Time, events int) {
 	}
 }
 
-// recordSuccess lets the size grow. It does not under a rate limit, where a larger batch might starve again.
+// recordSuccess lets a reduced batch size grow by a quarter, once per batchGrowthInterval. The size
+// stays under a rate limit, whose quota a larger batch might exceed again.
 func (s *batchSizer) recordSuccess(now time.Time, limit rateLimit) {
 	s.sizeIsIrrelevant = false
 

@@ -7,7 +7,8 @@ import (
 	"outlog/outbox"
 )
 
-// breakerState is the state of a circuitBreaker.
+// breakerState is the state of a circuitBreaker. Both half-open and open count as tripped. Unlike
+// in the textbook, a breaker trips straight to half-open, and opens only for a Retry-After.
 type breakerState int
 
 const (
@@ -84,7 +85,10 @@ func (b *circuitBreaker) isProbe(startedAt time.Time) bool {
 
 func (b *circuitBreaker) hasManyFailures() bool { return len(b.failedAggregates) >= tripAfterFailures }
 
-// recordFailure counts a failure of the receiver or the connection, and changes the state if needed.
+// recordFailure counts a failure of the receiver or the connection, and decides how sending
+// continues. If the receiver seems down, the breaker trips, and allows only probes. If the receiver
+// has also sent a Retry-After that concerns all events, the breaker opens, which delays the probes
+// too.
 func (b *circuitBreaker) recordFailure(now time.Time, f *Failure, limit rateLimit) {
 	wasProbe := b.isProbe(f.StartedAt)
 	if wasProbe && f.FailedAt.IsZero() {
@@ -100,7 +104,7 @@ func (b *circuitBreaker) recordFailure(now time.Time, f *Failure, limit rateLimi
 	failures := len(b.failedAggregates)
 	reachedThreshold := b.hasManyFailures() || (f.isOverload() && failures >= tripAfterOverloads)
 	seemsDown := reachedThreshold || f.blame == blameConnection
-	mayTrip := f.isOverload() || !b.singleRun
+	mayTrip := f.isOverload() || !b.singleRun // A single run tries each event once, even in an outage.
 
 	// One Retry-After may concern only its event or its tenant.
 	asksToWait := f.isExplicitOverload() && f.After > 0
@@ -118,13 +122,13 @@ func (b *circuitBreaker) recordFailure(now time.Time, f *Failure, limit rateLimi
 	}
 }
 
-// trip makes a closed breaker half-open, and adapts the probes to the latest failure.
+// trip restricts sending to probes, if the breaker is still closed. In any case, the latest failure
+// sets the reason that operators see, and the longest interval between probes.
 func (b *circuitBreaker) trip(now time.Time, f *Failure, limit rateLimit) {
 	if b.state == breakerClosed {
-		// The throttle detects a rate limit only when a rejected event is later accepted. If the first
-		// probe were always untried, a receiver that accepts one request per period would never show that.
-		// So the first probe alternates too, except after a known limit's Retry-After, when it will
-		// probably succeed and confirm the limit.
+		// The first probe normally sends an untried event. But the throttle detects a rate limit only
+		// when a rejected event is later accepted. So after an overload, every other trip begins with a
+		// failed event. After the Retry-After of a known limit, every trip does, to confirm the limit.
 		confirmsLimit := limit.isDetected() && f.After > 0
 		b.beganWithFailedEvent = f.isOverload() && (confirmsLimit || !b.beganWithFailedEvent)
 
@@ -194,7 +198,9 @@ func (b *circuitBreaker) allowsEarlyProbe(limit rateLimit) bool {
 	return b.probes.untriedFailures < maxEarlyProbes && !limit.isDetected()
 }
 
-// scheduleNextProbe sets the time of the next probe, when one has just begun.
+// scheduleNextProbe sets the time of the next probe, when one has just begun. The interval grows
+// with the length of the outage. For an overloaded receiver it continues from the previous trip,
+// because such a receiver accepts one probe and then trips the breaker again.
 func (b *circuitBreaker) scheduleNextProbe(now time.Time, overloaded bool, limit rateLimit) {
 	interval := min(now.Sub(b.probes.trippedAt)/probeIntervalDivisor, b.probes.maxInterval)
 	if overloaded {
@@ -204,8 +210,9 @@ func (b *circuitBreaker) scheduleNextProbe(now time.Time, overloaded bool, limit
 	b.probes.nextAt = now.Add(max(interval, minProbeInterval, limit.sendInterval))
 }
 
-// alternateProbe chooses the kind of the next probe. sentOldest says that the current probe has the
-// event that was due the longest, which it also does if it found no untried event.
+// alternateProbe chooses the kind of the next probe, when one has just begun. Probes alternate
+// between an untried event and the event that has been due the longest. If this probe has the
+// latter (sentOldest), even for lack of an untried event, the next one looks for an untried event.
 func (b *circuitBreaker) alternateProbe(sentOldest bool) {
 	b.probes.nextIsUntried = sentOldest || !b.probes.nextIsUntried
 }
@@ -227,8 +234,9 @@ type failureStreak struct {
 	isUnreachable bool // No connection could be made.
 }
 
-// extendStreak reports whether a failure is the same as the one before. If not, it ends the streak, or
-// begins a new one.
+// extendStreak tracks for how long the probes have failed in the same way, so that a long outage
+// need not store each failure. It reports whether f is like the failure before it. A failure that
+// may be due to the event or to a rate limit ends the streak.
 func (b *circuitBreaker) extendStreak(now time.Time, f *Failure, limit rateLimit) bool {
 	streak := &b.probes.streak
 	isReceiversFault := f.breakerTripped && !f.eventAtFault && !f.CountsAsAttempt() && !f.ConnectionLost

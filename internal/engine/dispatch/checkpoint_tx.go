@@ -22,7 +22,8 @@ func (c *checkpointer) runTransaction(ctx context.Context, cp *checkpoint) error
 	return c.opts.DB.Durable(cp.claimed.lastPosition())
 }
 
-// write is the body of a checkpoint's transaction. It may run several times.
+// write is the body of a checkpoint's transaction. It stores the results so far, claims the parked
+// events to send next, and moves the cursor. It may run several times.
 func (c *checkpointer) write(ctx context.Context, tx *store.Tx, cp *checkpoint) error {
 	row, err := c.subscription.queue.ReadConsumerRow(ctx, tx)
 	if err != nil {
@@ -66,12 +67,15 @@ func (c *checkpointer) write(ctx context.Context, tx *store.Tx, cp *checkpoint) 
 	return c.opts.Hook("consumer.after-handler")
 }
 
+// saveCursor stores the checkpoint's number. If the dispatcher reads the log itself, it also stores
+// the cursor, and the highest position after it that is finished or parked.
 func (c *checkpointer) saveCursor(ctx context.Context, tx *store.Tx, cp *checkpoint, row parked.ConsumerRow) error {
 	position, aheadThrough := row.Position, row.AheadThrough
 	if c.opts.ReadsLog {
 		aheadThrough = max(aheadThrough, cp.changes.aheadThrough)
 
-		// A mirror may have received a late event in the range that the scheduler has read.
+		// The cursor stays if something else has moved it, or if a mirror has received a late event,
+		// which may lie in the range that the scheduler has read.
 		isAsExpected := row.LastLateID == cp.rowBefore.LastLateID && row.Position == cp.rowBefore.Position
 		if isAsExpected {
 			position = max(position, cp.changes.cursor)
@@ -129,6 +133,8 @@ func writeCompleted(ctx context.Context, tx *store.Tx, queue parked.Queue, event
 	return queue.Finish(ctx, tx, sent, skipped, parkedIDs)
 }
 
+// writeFailure parks a failed event for a retry or as dead. If a new tenant has taken the name of
+// the event's tenant meanwhile, it sets the event aside.
 func (c *checkpointer) writeFailure(ctx context.Context, tx *store.Tx, schedule *Schedule, failure *Failure) error {
 	queue := c.subscription.queue
 	if err := schedule.Record(ctx, tx, queue, c.opts.Logger, failure); err != nil {

@@ -11,7 +11,7 @@ import (
 type blame int
 
 const (
-	blameEvent      blame = iota // The breaker ignores the failure. This includes postponed events.
+	blameEvent      blame = iota // The event itself is the cause, or was only postponed.
 	blameReceiver                // Several such failures in a row trip the breaker.
 	blameConnection              // One such failure trips it. This includes errors of the database.
 )
@@ -33,8 +33,19 @@ type failureClass struct {
 	breakerTripped  bool // A tripped breaker now holds the event back.
 }
 
-// Classify fills in the class of a failure. It does not change c, so a transaction that may be repeated
-// can call it. RecordFailure then acts on the result.
+// Classify decides what a failure means for the event's attempts, the circuit breaker and the
+// throttle. Its main evidence is whether other requests succeed while this event keeps failing. The
+// usual results are these, and waivesAttempt and blameFor have the exceptions:
+//
+//	verdict                          uses an attempt   trips the breaker
+//	Failed, RetryAfter               yes               after many aggregates
+//	Overloaded                       not at first      after several aggregates
+//	Throttled, RateLimited           no                sooner, if a delay is given
+//	Outage, Gone, DatabaseError      no                at once
+//	Dead                             yes               no
+//	Later, Requeued and the others   no                no
+//
+// Classify changes only f, so a transaction that may be repeated can call it.
 func (c *FlowControl) Classify(f *Failure) {
 	f.eventAtFault = f.Verdict != RateLimited && c.hasSucceededSince(f.FailedAt)
 	if f.Verdict == Outage && f.ConnectionLost && f.eventAtFault {
@@ -46,13 +57,15 @@ func (c *FlowControl) Classify(f *Failure) {
 	f.dedupKey = f.Event.Aggregate()
 	f.attemptWaived = c.waivesAttempt(f)
 
-	// An event that other events have overtaken may be invalid. It affects the throttle at most once
-	// between two successes, or it would slow an otherwise idle consumer more and more.
+	// An event that keeps failing while others succeed may be invalid. It affects the throttle only
+	// at its first failure after each success, or it would slow an otherwise idle consumer more and
+	// more.
 	hasAffectedThrottle := f.Verdict == Overloaded && c.isOvertaken(f) && !f.eventAtFault
 	f.increasesInterval = !hasAffectedThrottle && c.shouldSlowDown(f)
 	f.followsOverload = !hasAffectedThrottle && c.lastWasOverload && c.limit().isThrottling()
 }
 
+// blameFor returns the likely cause of a failure, which decides how the circuit breaker counts it.
 func (c *FlowControl) blameFor(f *Failure) blame {
 	switch {
 	case f.Verdict == DatabaseError:
@@ -74,6 +87,7 @@ func (c *FlowControl) waivesAttempt(f *Failure) bool {
 	switch f.Verdict {
 	case Overloaded:
 		matchesActiveLimit := c.limit().isThrottling() && f.Code == c.limit().code
+		// The grace period covers an event's first rejections, whose retries follow quickly.
 		return f.inGracePeriod || matchesActiveLimit || c.IsTripped()
 	case Failed:
 		return !f.eventAtFault && c.breaker.hasManyFailures()
@@ -81,6 +95,9 @@ func (c *FlowControl) waivesAttempt(f *Failure) bool {
 	return false
 }
 
+// shouldSlowDown reports whether a failure lengthens the throttle's interval between requests. Only
+// a rejection by the receiver's rate limit does, and not that of a probe, which has its own
+// schedule.
 func (c *FlowControl) shouldSlowDown(f *Failure) bool {
 	if !f.rateLimited || c.breaker.isProbe(f.StartedAt) {
 		return false

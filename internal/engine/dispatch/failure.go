@@ -18,6 +18,15 @@ const (
 )
 
 // Failure is a failed request, as it concerns one event.
+//
+// It is filled in by these steps, in this order, and is only read afterwards:
+//   - The scheduler, or a batch of Apply handlers, sets the result and the event's history.
+//   - FlowControl.Classify sets failureClass, and may turn a lost connection into the verdict
+//     Failed.
+//   - The scheduler and tenantScheduler adjust the class for a tenant's own breaker, and for a
+//     batch.
+//   - FlowControl.updateBreaker sets breakerTripped.
+//   - The scheduler sets isRepeat and announced.
 type Failure struct {
 	Result
 	failureClass
@@ -86,6 +95,7 @@ func (s *Schedule) Decide(f *Failure) RetryDecision {
 	case f.Verdict == UnknownSchemaVersion:
 		return RetryDecision{State: parked.Delayed, Cause: f.cause(), Delay: parked.UntilRestart}
 	case f.postponesUnknownEvent() && f.After == 0:
+		// An HTTP receiver has postponed the event without saying for how long.
 		return retryIn(min(max(2*f.lastDelay, s.BackoffMin), s.BackoffMax))
 	case f.postpones():
 		return retryIn(f.After)
@@ -119,14 +129,16 @@ func (f *Failure) delayAfterOverload() time.Duration {
 
 	delay := 2 * f.lastDelay
 	if f.followsOverload {
-		delay = f.lastDelay
+		delay = f.lastDelay // The request before was rejected too, so the throttle is slowing down.
 	}
 	return max(f.After, min(max(delay, minOverloadRetryDelay), maxOverloadRetryDelay))
 }
 
-// Record parks a failed event, and logs the failure. FlowControl.Classify must have seen f.
+// Record parks a failed event, and logs the failure. FlowControl.Classify must have seen f. If the
+// transaction is repeated, so is the log line.
 func (s *Schedule) Record(ctx context.Context, tx *store.Tx, q parked.Queue, log *slog.Logger, f *Failure) error {
-	// An operator may have discarded the event of a read-only probe, and it must not come back.
+	// A read-only probe does not mark its event as running, so an operator may have discarded the
+	// event meanwhile. It must not come back.
 	if f.isReadOnlyProbe {
 		rows, err := q.Get(ctx, tx, f.Event.EventID)
 		if err != nil {
@@ -137,6 +149,7 @@ func (s *Schedule) Record(ctx context.Context, tx *store.Tx, q parked.Queue, log
 		}
 	}
 
+	// If Settings.Observe was told of the failure, that decision stands, and replaces the log line.
 	decision := f.announced
 	if decision == nil {
 		decision = new(s.Decide(f))

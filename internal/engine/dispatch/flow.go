@@ -52,6 +52,7 @@ func (c *FlowControl) RecordFailure(now time.Time, f *Failure) {
 	c.updateBreaker(now, f)
 }
 
+// updateThrottle passes a classified failure to the adaptive throttle, which may slow down.
 func (c *FlowControl) updateThrottle(now time.Time, f *Failure) {
 	isFirstOfSeries := !c.lastWasOverload
 	c.lastWasOverload = f.isOverload()
@@ -66,6 +67,8 @@ func (c *FlowControl) updateThrottle(now time.Time, f *Failure) {
 		c.throttle.slowDown(c.breaker.overloadProbeInterval)
 	}
 
+	// The meter measures the receiver's limit between series of rejections. An outage would distort
+	// it.
 	if isFirstOfSeries && f.rateLimited && c.limit().isThrottling() {
 		c.throttle.meter.recordLimitHit(now)
 	} else if f.blame == blameConnection {
@@ -73,8 +76,11 @@ func (c *FlowControl) updateThrottle(now time.Time, f *Failure) {
 	}
 }
 
+// updateBreaker passes a classified failure to the circuit breaker, and records in f whether the
+// breaker now holds the event back.
 func (c *FlowControl) updateBreaker(now time.Time, f *Failure) {
 	if f.blame == blameEvent {
+		// If this was a probe, it says nothing about the receiver, so the next one may go at once.
 		if !f.isOverload() {
 			c.breaker.recordInconclusive(now, f.StartedAt)
 		}

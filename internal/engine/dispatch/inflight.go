@@ -10,7 +10,7 @@ const (
 	// slowRequestTime is the time after which a request's events are parked, so that the cursor can move.
 	slowRequestTime = time.Second
 
-	// maxIsolated limits the size of inFlightSet.isolated.
+	// maxSendAlone limits the size of inFlightSet.sendAlone.
 	maxIsolated = 4096
 )
 
@@ -58,7 +58,7 @@ type inFlightSet struct {
 	// readOnlyProbe is the queue of the read-only probe in flight, or nil.
 	readOnlyProbe *aggregateQueue
 
-	// isolated has the ids of the events that were in flight together when a connection was lost. Any of
+	// sendAlone has the ids of the events that were in flight together when a connection was lost. Any of
 	// them may be the cause, so each is sent again with no other request in flight.
 	isolated    map[string]bool
 	isExclusive bool // Such an event is in flight.
@@ -84,7 +84,9 @@ func (s *inFlightSet) eventIDs() (ids []string) {
 	return ids
 }
 
-// admit reports whether a request may begin with this event now. If so, the caller must add one.
+// admit reports whether a request may begin with this event now. An event that may have broken a
+// shared connection is sent alone: it waits for all other requests, and then keeps new ones out. If
+// admit returns true, the caller must add the request.
 func (s *inFlightSet) admit(eventID string) bool {
 	isIsolated := s.isolated[eventID]
 	if isIsolated && s.count() > 0 {
@@ -108,6 +110,7 @@ func (s *inFlightSet) add(req *request) {
 	}
 }
 
+// remove forgets a request that has ended. A request from before a reset (void) is only counted.
 func (s *inFlightSet) remove(req *request) {
 	if req.isVoid {
 		s.voided--
@@ -161,7 +164,8 @@ func (s *inFlightSet) isolate(req *request) {
 
 func (s *inFlightSet) endIsolation(eventID string) { delete(s.isolated, eventID) }
 
-// reset voids all requests in flight.
+// reset disowns all requests in flight, because the consumer was reset. Their results will be
+// ignored, and only their number is kept until they end.
 func (s *inFlightSet) reset() {
 	s.voided += s.count()
 	for req := range s.all {

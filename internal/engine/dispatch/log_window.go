@@ -32,7 +32,9 @@ type logWindow struct {
 	unroutedPosition int64
 }
 
-// oldestFresh returns the event that holds the cursor back, or nil.
+// oldestFresh returns the oldest event that was read but is neither finished nor parked, or nil.
+// That event holds the cursor back. An event loses its freshQueue when it is finished or parked,
+// and is dropped from the list here.
 func (w *logWindow) oldestFresh() *queuedEvent {
 	for len(w.fresh) > 0 && w.fresh[0].freshQueue == nil {
 		w.fresh[0] = nil

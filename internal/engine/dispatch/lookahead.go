@@ -37,7 +37,9 @@ type lookahead struct {
 	lastPosition    map[outbox.Aggregate]int64
 }
 
-// evictIfBlocking makes space in the window if it keeps out an event after position readThrough.
+// evictIfBlocking prevents head-of-line blocking when the scheduler's memory is full. It searches
+// the log after readThrough for an aggregate or tenant that has nothing to send in memory. If there
+// is one, it parks events to make space. Otherwise it records that the search need not be repeated.
 func (l *lookahead) evictIfBlocking(ctx context.Context, shared *sharedScheduler, sub *subscription, readThrough int64) error {
 	if l.searchedThrough <= readThrough {
 		l.searchedThrough = readThrough
@@ -65,7 +67,8 @@ func (l *lookahead) evictIfBlocking(ctx context.Context, shared *sharedScheduler
 	return err
 }
 
-// searchUntil records the keys of unread events until isDone returns true, and reports whether it did.
+// searchUntil scans the unread log, and records the last position of each aggregate or tenant. It
+// calls isDone at the start and for each new one, and reports whether that has ended the scan.
 func (l *lookahead) searchUntil(ctx context.Context, sub *subscription, isDone func() bool) (done bool, err error) {
 	const query = `SELECT position, aggregate_type, aggregate_id, type FROM outbox WHERE position > ? ORDER BY position`
 
@@ -121,8 +124,9 @@ func (s *scheduler) isFilledByFewAggregates(now Now) bool {
 	return s.isWindowFull() && s.freeSlots(now.Monotonic) > 0
 }
 
-// isFilledByFewTenants reports whether a search for another tenant is due: the window is full, and either
-// a tenant exceeds its share, or a few old or large events take up the space.
+// isFilledByFewTenants reports whether a few tenants may be keeping the others' events from being
+// read. That is so if no more of the log fits into memory (the window), and either one tenant
+// exceeds its share, or a few old or large events take up the space.
 func (s *scheduler) isFilledByFewTenants() bool {
 	isSending := !s.halted && s.inFlight.voided == 0
 	if !s.isRoundRobin() || !isSending || s.window.unreadIsKnown[perTenant] || !s.isWindowFull() {
@@ -133,8 +137,8 @@ func (s *scheduler) isFilledByFewTenants() bool {
 	return exceedsShare || s.window.span() > maxWindowSpan/2 || s.spareBytes(bytesFresh) <= 0
 }
 
-// evict makes space in the window. It parks the tenants that exceed their share, or else the queue that
-// holds the cursor back.
+// evict parks events so that more of the log fits into memory. It parks the tenants that exceed
+// their share, or else the queue that holds the cursor back.
 func (s *scheduler) evict(scope lookaheadScope) {
 	if scope == perTenant {
 		if !s.isFilledByFewTenants() {
@@ -150,7 +154,8 @@ func (s *scheduler) evict(scope lookaheadScope) {
 	}
 }
 
-// parkTenantsAboveShare relies on the counts that isFilledByFewTenants has just made.
+// parkTenantsAboveShare parks the events of each tenant that has more than tenantWindowShare
+// unparked events in memory.
 func (s *scheduler) parkTenantsAboveShare() (parkedAny bool) {
 	for _, event := range s.window.fresh {
 		if event.freshQueue != nil && event.freshQueue.tenant.freshEvents > tenantWindowShare {

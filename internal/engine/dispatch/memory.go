@@ -30,8 +30,9 @@ type memoryBudget struct {
 	held  [memoryUses]atomic.Int64
 }
 
-// account records a change in what one dispatcher holds, and returns that dispatcher's new limits. They
-// allow at most one share more than it holds, because all dispatchers are offered the same free bytes.
+// account records a change in the bytes that one dispatcher holds, and returns its new limits. A
+// dispatcher may always hold an equal share of the budget. Beyond that it may grow into the free
+// bytes, but only by one share at a time, because all dispatchers are offered the same free bytes.
 func (b *memoryBudget) account(before, after byteCounts) (limits byteCounts) {
 	users := int(max(b.users.Load(), 1))
 	for use, total := range groupBudget {
@@ -48,7 +49,7 @@ func (b *memoryBudget) account(before, after byteCounts) (limits byteCounts) {
 func (s *scheduler) accountMemory(budget *memoryBudget, before byteCounts) (held byteCounts) {
 	held = s.queues.bytes
 	if s.settings.MaxBytes == 0 {
-		held[bytesInFlight] = 0
+		held[bytesInFlight] = 0 // Without MaxBytes, the events in flight are exempt from the budget.
 	}
 	s.memoryLimits = budget.account(before, held)
 	return held

@@ -20,7 +20,7 @@ type changeSet struct {
 	completed []completion // They are in the order of their results.
 	failed    []*Failure
 
-	blocked  []int64  // The events at these positions are parked.
+	blocked  []int64  // These positions get a parked row, which always begins in the state blocked.
 	delayed  []*Event // These wait for their not_before. They are in blocked too if others precede them.
 	released []string // These claimed events have left the memory, and are due again.
 	reserved []string // These parked events are first in their queues, and are marked as running.
@@ -120,7 +120,9 @@ func (p *pendingWrites) untilDue(now time.Time, isIdle bool) time.Duration {
 	return dueAt.Sub(now)
 }
 
-// take returns the changes so far, and begins a new set. The event of readOnlyProbe stays unclaimed.
+// take returns the changes for a checkpoint, and begins a new set. If a changed queue still has
+// events in memory, the checkpoint reserves the first: it marks it as running, so that no operator
+// changes it. The queue readOnlyProbe is exempt, because such a probe leaves its row as it is.
 func (p *pendingWrites) take(now time.Time, cursor int64, readOnlyProbe *aggregateQueue) changeSet {
 	changes := p.changes
 	changes.cursor = cursor

@@ -113,7 +113,7 @@ func (s *queueSet) remove(queue *aggregateQueue) bool {
 	return true
 }
 
-// pushFresh appends an event from the log to a fresh queue.
+// pushFresh appends an event that comes straight from the log to a queue that is not parked.
 func (s *queueSet) pushFresh(queue *aggregateQueue, record *outbox.Record) *queuedEvent {
 	event := &queuedEvent{Event: Event{Record: *record}, size: sizeOf(record), freshQueue: queue}
 	queue.events = append(queue.events, event)
@@ -178,7 +178,8 @@ func (s *queueSet) free(queue *aggregateQueue, event *queuedEvent) {
 	event.Payload = nil
 }
 
-// markParked turns a fresh queue into a parked one, which keeps only its events in flight.
+// markParked records that a queue's events now have parked rows, so that the cursor may pass them.
+// Only the events in flight stay in memory.
 func (s *queueSet) markParked(queue *aggregateQueue) {
 	s.dropWaiting(queue)
 	for _, event := range queue.events {
@@ -187,7 +188,8 @@ func (s *queueSet) markParked(queue *aggregateQueue) {
 	queue.isParked = true
 }
 
-// undoSplits lets events join full batches again, unless they have used an attempt.
+// undoSplits lifts the size limits that events got when their failed batches were halved. An event
+// that has used an attempt keeps its limit.
 func (s *queueSet) undoSplits() {
 	for _, queue := range s.byAggregate {
 		for _, event := range queue.events {

@@ -20,8 +20,9 @@ type readOnlyProber struct {
 	lastPosition int64 // The probes cycle through the failing events.
 }
 
-// startIfDue returns a request that the caller must run, or nil. If the next event needs more than a
-// request, it leaves the probe to a checkpoint.
+// startIfDue starts a read-only probe if one is due. Such a probe resends a failing event without
+// marking it as running, which spares the disk in a long outage. It returns the request, which the
+// caller must run, or nil if no probe is due or an ordinary one should go instead.
 func (p *readOnlyProber) startIfDue(ctx context.Context, now Now) (req *request, err error) {
 	var isDue, isUnreachable bool
 	var epoch int
@@ -58,6 +59,7 @@ func (p *readOnlyProber) loadNext(ctx context.Context, now time.Time, isUnreacha
 	queue := p.subscription.queue
 	reader := private.Reader(p.subscription.db)
 
+	// A receiver that responds may reject only the failing events, so untried ones go first.
 	if !isUnreachable {
 		hasUntried, err := queue.HasUntried(ctx, reader, now)
 		if err != nil {
@@ -83,7 +85,8 @@ func (p *readOnlyProber) loadNext(ctx context.Context, now time.Time, isUnreacha
 	return item, queue.Load(ctx, reader, &item.Record)
 }
 
-// isReadOnlyProbeDue reports whether a probe is due, and need not claim its event.
+// isReadOnlyProbeDue reports whether a probe is due that may be sent without a write to the
+// database. That requires that all requests have failed in the same way for longOutage.
 func (s *scheduler) isReadOnlyProbeDue(now Now) bool {
 	streak := s.flow.breaker.probes.streak
 	isLongOutage := !streak.since.IsZero() && now.Monotonic.Sub(streak.since) >= longOutage
@@ -107,7 +110,7 @@ func (s *scheduler) isReceiverUnreachable() bool {
 }
 
 // startReadOnlyProbe starts a request for a due event that was not claimed. It returns nil if the event's
-// aggregate is in memory, or if the event is isolated and another request is in flight.
+// aggregate is in memory, or if the event must go alone and another request is in flight.
 func (s *scheduler) startReadOnlyProbe(now Now, event Event) *request {
 	if s.queues.byAggregate[event.Aggregate()] != nil || !s.inFlight.admit(event.EventID) {
 		return nil

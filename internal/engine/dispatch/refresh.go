@@ -54,7 +54,8 @@ func (d *Dispatcher) followCursor(s *scheduler, before, after parked.ConsumerRow
 	}
 }
 
-// followCommands carries out an operator's pause, resume or retry, or request for a claimed event.
+// followCommands carries out what an operator's commands have written to the consumer's row. A
+// resume, reset or retry ends the backoff, and a pause halts sending.
 func (d *Dispatcher) followCommands(s *scheduler, before, after parked.ConsumerRow) {
 	wasResumed := before.Paused && !after.Paused
 	if wasResumed || after.Generation != before.Generation || after.BackoffResetAt != before.BackoffResetAt {
@@ -64,11 +65,14 @@ func (d *Dispatcher) followCommands(s *scheduler, before, after parked.ConsumerR
 		}
 	}
 
+	// A command wants to change an event that is marked as running, but may only be queued in
+	// memory.
 	isNewRequest := after.ReleaseRequestedUntil != before.ReleaseRequestedUntil
 	if isNewRequest && after.ReleaseRequestedUntil > d.opts.DB.Now().UnixMicro() {
 		s.releaseAllClaims()
 	}
 
+	// Paused is also true while a reset is pending.
 	d.shared.setPaused(after.Paused || !after.Exists())
 }
 

@@ -42,6 +42,14 @@ type Result struct {
 }
 
 // Verdict is the kind of a Result.
+//
+// Four verdicts sound alike, and differ in where they come from:
+//   - Overloaded is a guess from a status such as 429 or 503. The event may still be at fault.
+//   - Throttled is the receiver's own word: a Retry-After header, an MQTT broker, or
+//     consumer.Throttled.
+//   - RateLimited is the user's word: the setting outcome maps the status to "limit".
+//   - RetryAfter is an ordinary failure with its own delay, and not about load. It comes from
+//     consumer.RetryAfter, or from a worker that has abandoned its lease.
 type Verdict int
 
 // Only Failed, Overloaded, RetryAfter and Dead can use an attempt. The order matters up to DatabaseError:

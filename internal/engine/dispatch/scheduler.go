@@ -90,7 +90,7 @@ func (s *scheduler) nextRequest(now Now) *request {
 	req.isRetry = queue.readyKind == readyRetry
 	s.fillBatch(req, queue)
 
-	// The claimed events that did not fit into a probe wait for the next one.
+	// This request is a probe. The parked events that were loaded for it but did not fit go back.
 	if s.flow.IsTripped() {
 		s.releaseAllClaims()
 	}
@@ -110,7 +110,8 @@ type outcome struct {
 	recoveredTenant *tenant
 }
 
-// complete takes the result of a request.
+// complete records the result of a request: its events are finished, parked, or queued to be sent
+// again. It ignores a request from before a reset.
 func (s *scheduler) complete(now Now, req *request, result Result) (out outcome) {
 	s.inFlight.remove(req)
 	if req.isVoid {
@@ -132,6 +133,8 @@ func (s *scheduler) complete(now Now, req *request, result Result) (out outcome)
 		out = s.recordFailure(now, req, result, eventCount)
 	}
 
+	// The rest of a parked queue goes back to the database if it cannot be sent from memory now, or
+	// if the scheduler was rewound since the request began.
 	canKeepSending := !s.halted && s.sendsFromMemory() && req.epoch == s.window.epoch
 	for _, queue := range slices.Compact(req.queues) {
 		if queue.isParked && !queue.isEmpty() && !canKeepSending {
@@ -194,6 +197,8 @@ func (s *scheduler) updateQueue(queue *aggregateQueue) {
 		return
 	}
 
+	// Unread events of this aggregate or tenant could now be sent at once, so the search for
+	// head-of-line blocking must run again.
 	s.window.setUnreadIsKnown(perAggregate, false)
 	if queue.tenant != nil && queue.tenant.queues == 0 {
 		s.window.setUnreadIsKnown(perTenant, false)

@@ -35,8 +35,8 @@ type claimPlan struct {
 	tenants    []tenantClaim // They are in round-robin order.
 }
 
-// eventLimit returns how many events may be claimed from the aggregate that begins with next. claimed has
-// the events of each aggregate so far.
+// eventLimit returns how many events a checkpoint may load from the aggregate that begins with
+// next. claimed has the events that it has loaded so far, by aggregate.
 func (p *claimPlan) eventLimit(claimed [][]Event, next *Event) int {
 	limit := p.maxEvents
 	if next.Attempts > 0 {
@@ -46,6 +46,7 @@ func (p *claimPlan) eventLimit(claimed [][]Event, next *Event) int {
 		return limit
 	}
 
+	// All events must fit into one batch. An event that has used an attempt is sent alone.
 	first := &claimed[0][0]
 	if first.Attempts > 0 || next.Attempts > 0 || !first.mayShareBatch(next) {
 		return 0
@@ -62,14 +63,18 @@ type untriedCandidates struct {
 	parked *outbox.Record
 }
 
-// planClaim decides what the next checkpoint claims. capacity is what Settings.Capacity leaves. Call it
-// before takeChanges, because it parks the fresh events that need a row before they are sent.
+// parkAndPlanClaim decides which parked events the next checkpoint claims, that is, marks as running
+// and loads for sending. capacity is what Settings.Capacity leaves.
+//
+// Fresh events, which come straight from the log, normally need no claim. If they do, as for a probe
+// or a worker, it parks some and has them claimed first. So call it before takeChanges.
 func (s *scheduler) planClaim(now Now, capacity int, untried untriedCandidates) claimPlan {
 	plan := s.claimLimits(now, capacity)
 	if s.sendsFromMemory() {
 		return plan
 	}
 
+	// Every other probe sends an event that has never failed.
 	if s.flow.NextProbeIsUntried() && plan.maxAggregates > 0 {
 		if eventID := s.chooseUntried(untried); eventID != "" {
 			plan.preferredIDs = append([]string{eventID}, s.parkFreshQueues(now, plan.maxAggregates-1)...)
@@ -82,7 +87,8 @@ func (s *scheduler) planClaim(now Now, capacity int, untried untriedCandidates) 
 	return plan
 }
 
-// claimLimits returns a plan without preferred events.
+// claimLimits returns how many parked aggregates, events and bytes the next checkpoint may load for
+// sending. The plan does not name any events yet.
 func (s *scheduler) claimLimits(now Now, capacity int) claimPlan {
 	nothingIsReady := s.queues.readyCount(readyFresh) == 0 && s.claimedCount() == 0
 	isMidBacklog := s.window.mayHaveMore && s.window.span() > 0
@@ -102,6 +108,7 @@ func (s *scheduler) claimLimits(now Now, capacity int) claimPlan {
 	sendsBatches := s.maxRequestSize() > 1 && s.settings.Capacity == nil
 	switch {
 	case plan.maxAggregates > 0 && requestsAreScarce && sendsBatches:
+		// Only one request can start, so it gets exactly one full batch.
 		plan.isOneBatch = true
 		plan.maxAggregates = s.sizer.size
 		plan.maxEvents = s.sizer.size
@@ -114,7 +121,8 @@ func (s *scheduler) claimLimits(now Now, capacity int) claimPlan {
 	return plan
 }
 
-// claimableAggregates returns how many aggregates a checkpoint may claim now.
+// claimableAggregates returns for how many more aggregates a checkpoint may load (claim) parked
+// events now. capacity is what Settings.Capacity leaves.
 func (s *scheduler) claimableAggregates(now Now, capacity int) int {
 	awaitsRequests := s.inFlight.voided > 0 || s.inFlight.readOnlyProbe != nil
 	if s.halted || awaitsRequests || s.untilProbe(now.Monotonic) > 0 || s.spareBytes(bytesClaimed) <= 0 {
@@ -126,17 +134,20 @@ func (s *scheduler) claimableAggregates(now Now, capacity int) int {
 	startable := min(s.freeSlots(now.Monotonic), capacity)
 	switch {
 	case s.flow.IsTripped():
-		return max(min(startable, 1)-claimed, 0)
+		return max(min(startable, 1)-claimed, 0) // A probe needs only one.
 	case !slots.mayClaimAhead:
-		return max(startable-claimed, 0)
+		return max(startable-claimed, 0) // Only those that can be sent at once.
 	case claimed < slots.queuesPerRound:
+		// A round is one full request for each slot. When less than one round is left, the supply is
+		// refilled to several, which keeps all slots busy until the next checkpoint.
 		return min(claimAheadRounds*slots.queuesPerRound, enoughReadyQueues+slots.queuesPerRound) - claimed
 	}
 	return 0
 }
 
-// takeFreshShare returns how many of the aggregates in a claim may be fresh ones. If parked events are due
-// too, each kind gets half, and the two alternate in getting the odd one.
+// takeFreshShare divides the aggregates that are sent next between fresh ones, which come straight
+// from the log, and parked ones that are due. It returns the number of fresh ones. If both kinds
+// wait, each gets half, and the two alternate in getting the odd one.
 func (s *scheduler) takeFreshShare(now Now, maxAggregates int) int {
 	available := min(maxAggregates, s.queues.readyCount(readyFresh))
 	if available == 0 || !s.isParkedDue(now) {
@@ -181,8 +192,10 @@ func (s *scheduler) parkForClaim(queue *aggregateQueue) string {
 	return eventID
 }
 
-// chooseUntried returns the id of the candidate that a probe should send, or "". It prefers the newer one.
-// While a tenant's breaker is tripped it prefers the log, because that tenant's untried events are parked.
+// chooseUntried picks an event that has never failed for a probe, and returns its id, or "". It
+// takes the newer of the two candidates, and parks it if it comes from the log. While a tenant's
+// breaker is tripped it prefers the log, because the parked candidate may belong to that failing
+// tenant.
 func (s *scheduler) chooseUntried(untried untriedCandidates) string {
 	if untried.inLog != nil {
 		isNewer := untried.parked == nil || untried.inLog.Position > untried.parked.Position
@@ -199,14 +212,17 @@ func (s *scheduler) chooseUntried(untried untriedCandidates) string {
 	return ""
 }
 
-// parkForProbe parks the aggregate of an untried event from the log, and returns the id of the event to
-// claim. It returns "" if the scheduler knows better than the tables that the event cannot be sent.
+// parkForProbe parks an event from the log, because a probe sends only parked events. It returns
+// the id of the event to send, or "" if the aggregate has none that can be sent.
 func (s *scheduler) parkForProbe(event *outbox.Record) string {
 	queue := s.queues.byAggregate[event.Aggregate()]
+	// If the aggregate is waiting in memory, its first event must go first.
 	if queue != nil && queue.isReadyAs(readyFresh) {
 		return s.parkForClaim(queue)
 	}
 
+	// The event is no use if its aggregate is in flight or parked, if it was read and has left the
+	// memory since, or if an earlier probe has found no route for it.
 	isUnread := event.Position > s.window.readThrough
 	if queue != nil || !isUnread || event.Position == s.window.unroutedPosition {
 		return ""

@@ -71,7 +71,9 @@ func (s *scheduler) setParkedDue(dueAt time.Time, byTenant []parked.TenantDue, n
 // reread drops all waiting events, so that they are read or claimed again under the current rules.
 func (s *scheduler) reread() { s.rewind(s.window.readThrough) }
 
-// rewind is like reread, but reads the log again from the given position if that is earlier.
+// rewind drops all waiting events from memory, so that they are loaded again. Reading resumes after
+// the given position, or at the oldest event that is neither finished nor parked if that is
+// earlier.
 func (s *scheduler) rewind(after int64) {
 	s.window.rewind(after)
 
@@ -86,6 +88,7 @@ func (s *scheduler) rewind(after int64) {
 		}
 	}
 
+	// Reading waits until the results so far are stored, or finished events would be read again.
 	s.window.setAwaitsCheckpoint(s.isDirty())
 	if s.isDirty() {
 		s.pending.markUrgent()

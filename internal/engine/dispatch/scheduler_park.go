@@ -9,19 +9,22 @@ import (
 
 // This file moves events between the scheduler's memory and their parked rows.
 
-// park has the next checkpoint write a row for each event of a fresh queue. Only the events in flight stay
-// in memory. For a queue that is parked already, it only records that the rows change.
+// park moves an aggregate's events from memory to the table of parked events, so that the cursor
+// can pass them. The next checkpoint writes the rows. Events in flight get a row too, but also stay
+// in memory. If the queue is parked already, park only has the checkpoint revisit its aggregate.
 func (s *scheduler) park(queue *aggregateQueue) {
 	s.pending.touch(queue)
 	if queue.isParked {
 		return
 	}
 
+	// Every row begins as blocked. The same checkpoint then makes the first one due, or marks it as
+	// running if it is in flight.
 	for _, event := range queue.events {
 		s.pending.addBlocked(event.Position)
 	}
 
-	// The first event waits for no other, and neither do those in flight.
+	// The statistics count only events that wait for another: not the first, and none in flight.
 	notWaiting := max(queue.inFlight, 1)
 	s.pending.countParkedUntried(max(len(queue.events)-notWaiting, 0))
 
@@ -43,8 +46,9 @@ func (s *scheduler) parkOnArrival(queue *aggregateQueue, event logEvent) {
 	s.pending.countParkedUntried(1)
 }
 
-// release removes a queue's waiting events from memory, so that a later checkpoint can claim them again.
-// It parks fresh events, and gives up the claim on parked ones.
+// unload moves a queue's waiting events from memory to the database, from where a later checkpoint
+// can load them again. Events without a parked row get one. If the first event is marked as running
+// (claimed) but is not in flight, it becomes due again.
 func (s *scheduler) release(queue *aggregateQueue) {
 	holdsIdleClaim := queue.isParked && queue.inFlight == 0 && !queue.isEmpty()
 	if holdsIdleClaim {
@@ -71,7 +75,8 @@ func (s *scheduler) releaseAllClaims() {
 	}
 }
 
-// releaseTrippedTenants releases the queues of tenants that wait for a probe, so that the cursor can move.
+// releaseTrippedTenants moves the events of tenants that wait for their next probe from memory to
+// the database, so that the cursor can pass them.
 func (s *scheduler) releaseTrippedTenants(now time.Time) {
 	s.tenants.forgetRecovered()
 	if !s.isRoundRobin() {
@@ -87,7 +92,7 @@ func (s *scheduler) releaseTrippedTenants(now time.Time) {
 	for kind := range readyKinds {
 		for element := s.queues.ready[kind].Front(); element != nil; {
 			queue := element.Value.(*aggregateQueue)
-			element = element.Next() // release unlinks the current element.
+			element = element.Next() // unload unlinks the current element.
 			if awaitsProbe(queue.tenant) {
 				s.release(queue)
 			}
@@ -95,9 +100,10 @@ func (s *scheduler) releaseTrippedTenants(now time.Time) {
 	}
 }
 
-// prepareClaim reports whether a checkpoint may claim an aggregate's parked events. It may not while other
-// events of the aggregate are in memory, as after an operator has resent an earlier one. prepareClaim then
-// releases those, so that the next checkpoint sees all events in order.
+// prepareClaim reports whether a checkpoint may load an aggregate's parked events for sending. It
+// may not while other events of the aggregate are in memory, as after an operator has resent an
+// earlier one. prepareClaim then unloads those, so that the next checkpoint sees all events in
+// order.
 func (s *scheduler) prepareClaim(aggregate outbox.Aggregate) bool {
 	queue := s.queues.byAggregate[aggregate]
 	if !s.isInUse(queue) {
@@ -108,7 +114,8 @@ func (s *scheduler) prepareClaim(aggregate outbox.Aggregate) bool {
 	return false
 }
 
-// addClaimed takes the first parked events of one aggregate, and returns their queue.
+// addClaimed queues the parked events of one aggregate that were loaded for sending, and returns
+// their queue.
 func (s *scheduler) addClaimed(events []Event) *aggregateQueue {
 	// An event that may be at fault is sent alone, so that it does not make others fail. Under a rate
 	// limit, a backoff without a used attempt is no sign of that.

@@ -38,14 +38,16 @@ func (s *scheduler) pickQueue(now Now, freeSlots int) *aggregateQueue {
 	return nil
 }
 
-// mayServe reports whether a ready list may take one of the free slots.
+// mayServe reports whether one kind of waiting event may take a free request slot. It keeps
+// retries, and fresh events from the log, from starving the other kinds.
 func (s *scheduler) mayServe(now Now, kind readyKind, freeSlots int) bool {
 	switch kind {
 	case readyRetry:
 		// Each retry may run into its timeout again, so retries leave one slot to other events.
 		return s.inFlight.retries < max(1, s.settings.Concurrency-1) || s.flow.IsTripped()
 	case readyFresh:
-		// Due parked events are in no ready list before they are claimed, but still get their turn.
+		// If fresh events had the last turn, the last slot is kept for parked events that are due, but
+		// that a checkpoint has yet to load.
 		wouldTakeTheirSlot := freeSlots == 1 && s.queues.lastServed == readyFresh && s.awaitsClaim(now)
 		return s.sendsFromMemory() && !wouldTakeTheirSlot
 	}
@@ -146,6 +148,7 @@ func (s *scheduler) addToRequest(req *request, queue *aggregateQueue) {
 
 // start records that a request is in flight.
 func (s *scheduler) start(req *request) {
+	// A leased request sends nothing. It only waits for a worker that has the event already.
 	if !req.isLeased {
 		req.cost = s.limiter.charge(req.startedAt, s.flow.limit().sendInterval, len(req.events))
 	}

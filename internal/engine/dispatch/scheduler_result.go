@@ -182,6 +182,7 @@ func (s *scheduler) classify(req *request, f *Failure) (blamed *tenant) {
 		}
 	}
 
+	// Any of these tenants may be the cause, so they share no batch with others until they succeed.
 	if !f.rateLimited && !f.IsOutage() {
 		for _, t := range req.tenants {
 			t.markLastRequestFailed()
@@ -211,8 +212,9 @@ func (s *scheduler) split(now Now, events []*queuedEvent, result Result) {
 	}
 }
 
-// adjustBatchSize passes a failure that did not lead to a split to the batchSizer.
+// adjustBatchSize corrects the batch size after a failed request that is not split any further.
 func (s *scheduler) adjustBatchSize(now Now, events []*queuedEvent, f *Failure) {
+	// The splits have ended at one bad event, so the size was not the problem.
 	if len(events) == 1 && f.mayBeEventsFault() {
 		s.sizer.restore(events[0].sizeBeforeSplit)
 	}
@@ -220,6 +222,7 @@ func (s *scheduler) adjustBatchSize(now Now, events []*queuedEvent, f *Failure) 
 		return
 	}
 
+	// If the receiver has accepted nothing for long, its quota may be smaller than a batch.
 	failingSince := now.Wall
 	for _, event := range events {
 		failingSince = earlier(event.FailingSince, failingSince)

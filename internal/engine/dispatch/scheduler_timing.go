@@ -68,7 +68,8 @@ func (s *scheduler) parkSlowRequests(now time.Time) time.Duration {
 	return untilNext
 }
 
-// untilProbe returns how long the circuit breaker holds the next request back.
+// untilProbe returns how long the circuit breaker holds the next request back. An untried event
+// from the log may go before a Retry-After has ended.
 func (s *scheduler) untilProbe(now time.Time) time.Duration {
 	if s.queues.readyCount(readyFresh) > 0 {
 		return s.flow.untilUntriedProbe(now)
@@ -115,6 +116,8 @@ func (s *scheduler) isCheckpointUrgent(now Now, capacity int) bool {
 		return true
 	}
 
+	// Only a checkpoint can load (claim) parked events. Fresh events from the log need one too if
+	// they must be parked before they are sent.
 	freshNeedsClaim := !s.sendsFromMemory() && s.nextReady(now, readyFresh) != nil
 	needsClaim := freshNeedsClaim || s.isParkedDue(now)
 	return needsClaim && s.claimableAggregates(now, capacity) > 0

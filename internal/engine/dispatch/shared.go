@@ -33,7 +33,9 @@ type sharedScheduler struct {
 	accountedBytes byteCounts
 }
 
-// with calls use while it holds the mutex.
+// with calls use while it holds the mutex. It is more than a lock: before and after use, it applies
+// any new settings, pause or shutdown, each of which drops the waiting events from memory. So a
+// queue from an earlier call may be gone.
 func (s *sharedScheduler) with(use func(*scheduler)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -43,6 +45,8 @@ func (s *sharedScheduler) with(use func(*scheduler)) {
 	s.synchronize()
 }
 
+// synchronize brings the scheduler up to date with what changes outside of it: the target's
+// settings, a pause or shutdown, and the schedule and memory that it shares with other targets.
 func (s *sharedScheduler) synchronize() {
 	select {
 	case <-s.stop:

@@ -79,14 +79,16 @@ func (s *Stats) Load(ctx context.Context) error {
 	return nil
 }
 
-// LastSuccessStart returns when the last successful call began.
+// LastSuccessStart estimates when the last successful call began. Only the latest call's duration
+// is stored, so the result is inexact if a failure has followed the success.
 func (s *Stats) LastSuccessStart() time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.unstored.Progress.SucceededAt.Add(-s.unstored.Progress.Last.Duration)
 }
 
-// savedRate returns the arguments of rateLimiter.restore. Either may be zero.
+// savedRate returns what a new run needs to keep to the rate of the previous one: when a request
+// last reached the receiver, and when the rate limiter's next token was due. Either may be zero.
 func (s *Stats) savedRate() (lastRequestAt, nextTokenAt time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -113,8 +115,8 @@ func (s *Stats) recordRates(now Now, nextTokenAt time.Time, meter rateMeter) {
 	}
 }
 
-// RecordSuccess counts successful calls, of which last is the latest. recovered is the result of
-// FlowControl.RecordSuccess.
+// RecordSuccess counts successful calls, of which last is the latest. recovered says that the
+// circuit breaker has taken them as the end of an outage.
 func (s *Stats) RecordSuccess(calls int, last parked.Response, recovered bool) {
 	shortened := strings.Clone(last.Answer[:min(len(last.Answer), maxResponseBytes)])
 	last.Answer = strings.ToValidUTF8(shortened, "\uFFFD")
@@ -159,7 +161,8 @@ func (s *Stats) keepSuccess(response parked.Response) {
 	s.unstored.Successes = appendBounded(successes, response)
 }
 
-// RecordFailure counts a failure that FlowControl has classified.
+// RecordFailure adds a classified failure to the statistics, and schedules their flush. A repeat,
+// which is a probe in a long outage that has failed like the one before, is stored only rarely.
 func (s *Stats) RecordFailure(f *Failure, at time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -251,6 +254,8 @@ func (s *Stats) RecordFlowState(kind HandlerKind, state FlowState) {
 	s.flowStates[kind] = state
 
 	throttleToggled := (state.SendInterval == 0) != (before.SendInterval == 0)
+	// The more a change tells an operator, the sooner it is stored. One more identical probe in a
+	// long outage tells nothing.
 	switch {
 	case s.lastWasRepeat && state.TrippedAt.Equal(before.TrippedAt):
 		s.timer.flushEventually(s.group.Load())

@@ -37,7 +37,8 @@ type statsTimer struct {
 
 func (t *statsTimer) hasChanges() bool { return !t.progressDueAt.IsZero() }
 
-// flushBy makes each part due no later than the given time.
+// flushBy brings the next flush forward, so that the progress and the details (responses and counts
+// per minute) are each stored by the given time.
 func (t *statsTimer) flushBy(progress, details time.Time) {
 	t.detailsDueAt = earlier(t.detailsDueAt, details)
 	if dueAt := earlier(t.progressDueAt, progress); !dueAt.Equal(t.progressDueAt) {
@@ -68,14 +69,16 @@ func (t *statsTimer) flushEventually(group *Group) {
 	t.flushBy(dueAt, dueAt)
 }
 
-// beginFlush records that the progress is being stored, and reports whether the details are due too.
+// beginFlush updates the timer at the start of a flush. Every flush stores the progress. beginFlush
+// reports whether the details (responses and counts per minute) are due too.
 func (t *statsTimer) beginFlush(now time.Time) (includesDetails bool) {
 	includesDetails = !t.detailsDueAt.After(now)
 	if includesDetails {
 		t.detailsDueAt = time.Time{}
 	}
-	t.progressDueAt = t.detailsDueAt
+	t.progressDueAt = t.detailsDueAt // Details that stay behind need another flush.
 
+	// The interval doubles under steady traffic, and starts over after a quiet time.
 	wasQuiet := now.Sub(t.flushedAt) > 2*maxRoutineStatsInterval
 	if wasQuiet {
 		t.routineInterval = minStatsDelay
@@ -167,6 +170,7 @@ func (s *Stats) takeDue() (due parked.Stats, waiters broadcast) {
 	return due, s.flushed.take()
 }
 
+// putBack keeps the statistics of a failed flush, and schedules another in a second.
 func (s *Stats) putBack(taken parked.Stats) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -29,7 +29,8 @@ func (d *Dispatcher) publishState(s *scheduler, now Now) {
 }
 
 // AwaitIdle waits until the requests in flight have ended and their results are stored. It returns false
-// if that takes longer than timeout. The consumer must be paused, or have a pending reset.
+// if that takes longer than timeout. The consumer must be paused, or have a pending reset, which
+// parked.ConsumerRow reports as a pause too. Otherwise new requests keep starting.
 func (d *Dispatcher) AwaitIdle(ctx context.Context, timeout time.Duration) bool {
 	d.rowIsStale.Store(true)
 	var idle <-chan struct{}

@@ -55,10 +55,12 @@ func (t *tenant) recordClaim() {
 	}
 }
 
+// recordRequestStart counts a request in flight. If that request is the regular probe of the
+// tenant's tripped breaker, it schedules the next probe.
 func (t *tenant) recordRequestStart(now time.Time) {
 	t.inFlight++
 
-	// An early probe does not postpone the regular one.
+	// An untried event may be sent ahead of the schedule, and does not postpone the regular probe.
 	if t.flow.UntilScheduledProbe(now) <= 0 {
 		t.flow.RecordProbe(now, !t.flow.NextProbeIsUntried())
 	}
@@ -120,7 +122,9 @@ func (t *tenant) isKnownHealthy() bool {
 	return t.inFlight == 0 && !t.lastRequestFailed && !t.flow.IsTripped()
 }
 
-// claimableAggregates returns how many more of the tenant's aggregates may be claimed once they are due.
+// claimableAggregates returns for how many more of the tenant's aggregates a checkpoint may load
+// (claim) parked events. A probe needs only one. Otherwise the supply is refilled to several rounds
+// of requests whenever less than one round is left.
 func (t *tenant) claimableAggregates(slots slotState) int {
 	needsSlot := t.flow.IsTripped() || !slots.mayClaimAhead
 	switch {

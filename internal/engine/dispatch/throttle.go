@@ -60,8 +60,10 @@ func (l rateLimit) isRejectedTooLong(f *Failure) bool {
 		return false // At such a low rate, valid events wait long too.
 	}
 	if f.lastDelay < maxOverloadRetryDelay {
-		return false
+		return false // The event's retry delay is still growing.
 	}
+	// With a Retry-After, one long delay proves nothing. The event must have failed for several of
+	// them, while other events have succeeded.
 	if f.After == 0 {
 		return true
 	}
@@ -138,7 +140,8 @@ type rateMeter struct {
 
 func (m *rateMeter) recordSuccess() { m.successes++ }
 
-// recordLimitHit is called for the first rejection of each series.
+// recordLimitHit updates the estimate of the receiver's rate limit: the successes per second since
+// the limit was first hit. Call it for the first rejection of each series.
 func (m *rateMeter) recordLimitHit(now time.Time) {
 	if m.startedAt.IsZero() {
 		m.startedAt = now

@@ -143,7 +143,8 @@ func (q Queue) Redrive(ctx context.Context, tx *store.Tx, entry HistoryEntry, ev
 		return 0, err
 	}
 
-	// A missed event has never failed, so it can be claimed together with the others of its aggregate.
+	// An event that was appended while its route was absent (IsMissed) has never failed. Without a
+	// failure time, it can be sent together with the others of its aggregate.
 	const markUntried = `UPDATE outlog_parked SET failed_at = 0 WHERE ` + isListed + ` AND ` + IsMissed + ` IS TRUE`
 	if _, err := execUnlessLegacy(ctx, tx, markUntried, q.Consumer, ids); err != nil {
 		return 0, err
@@ -197,8 +198,9 @@ func (q Queue) RecordRetryRequest(ctx context.Context, tx *store.Tx, entry Histo
 	return count, err
 }
 
-// RequestRelease asks the dispatcher to release the listed running events, unless they are in flight.
-// They are then not due for the duration hold, so that a command can change them.
+// RequestRelease lets a command change events that are marked as running, but only queued in the
+// dispatcher's memory. It asks for them by giving them a due time in the future. The dispatcher
+// then releases those that are not in flight, and does not take them again for the duration hold.
 func (q Queue) RequestRelease(ctx context.Context, tx *store.Tx, hold time.Duration, eventIDs ...string) error {
 	const query = `
 		UPDATE outlog_parked SET next_attempt_at = ?3 + ?4, delay_us = ?4
@@ -291,6 +293,8 @@ func (q Queue) ResetBackoffUnlessThrottled(ctx context.Context, tx *store.Tx, re
 // ResetBackoff closes the consumer's circuit breaker and resets its throttle, even if another process
 // runs the consumer.
 func (q Queue) ResetBackoff(ctx context.Context, tx *store.Tx) error {
+	// The consumer reacts to any change of nudged_at, so the value rises even if the clock does
+	// not.
 	const query = `UPDATE outlog_consumers SET nudged_at = max(nudged_at + 1, ?) WHERE name = ?`
 
 	_, err := execUnlessLegacy(ctx, tx, query, tx.Now().UnixMicro(), q.Consumer)

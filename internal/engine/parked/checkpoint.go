@@ -38,8 +38,9 @@ type EventFlags struct {
 	CorrectedPayload []byte // It is nil unless an operator has corrected the event.
 }
 
-// ReadEventFlags returns the flags of the events at positions first to last, by position. Most
-// events have none, and are not in the map.
+// ReadEventFlags finds the events at positions first to last that cannot be sent just as the log
+// has them: they are finished, parked, blocked, or have a corrected payload. The map has only those
+// events, by position.
 func (q Queue) ReadEventFlags(ctx context.Context, db *store.DB, row ConsumerRow, first, last int64) (map[int64]EventFlags, error) {
 	byPosition := map[int64]EventFlags{}
 	args := []any{q.Consumer, first, last, row.AheadThrough, row.AnyParked}
@@ -157,8 +158,9 @@ func (q Queue) Reserve(ctx context.Context, tx *store.Tx, eventIDs []string) err
 	return execForList(ctx, tx, eventIDs, query, q.Consumer, tx.Now().UnixMicro())
 }
 
-// Release gives up the claim on running events. They are due now, or at the time that
-// RequestRelease has set. The caller must then call UnblockNext for their aggregates.
+// Release undoes the mark as running for events that the dispatcher has dropped from memory. They
+// are due now, unless RequestRelease has set a due time in the future. The caller must then call
+// UnblockNext for their aggregates.
 func (q Queue) Release(ctx context.Context, tx *store.Tx, eventIDs []string) error {
 	const query = `
 		UPDATE outlog_parked

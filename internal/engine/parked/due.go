@@ -63,10 +63,12 @@ func TypePairSQL(eventType, aggregateType string) string {
 	return fmt.Sprintf(`(%s || char(31) || %s)`, eventType, aggregateType)
 }
 
-// matchesTypes returns the SQL condition that a parked row passes the filter of Queue.Types and
-// Queue.ExcludeTypes. The arguments are the row's alias, and the parameters that hold those fields.
+// matchesTypes returns the SQL condition that separates the parked events of Apply routes from
+// those of Do routes. row is the alias of a parked row. types and exclude are the parameters that
+// hold Queue.Types and Queue.ExcludeTypes. Every row passes if types is empty.
 func matchesTypes(row, types, exclude string) string {
-	// Between two conditions, <> is an exclusive or.
+	// Between two conditions, <> is an exclusive or. So a row passes if its event type is listed. A
+	// listed pair of event type and aggregate type inverts that, and exclude inverts it again.
 	const condition = `(%[2]s = '' OR coalesce((
 		SELECT (e.type IN (SELECT value FROM json_each(%[2]s))) <> (%[4]s IN (SELECT value FROM json_each(%[2]s)))
 		FROM outbox e
@@ -144,7 +146,7 @@ func (q Queue) NextDue(ctx context.Context, reader store.Querier) (time.Time, er
 	return q.dueTime(at), err
 }
 
-// dueTime converts the result of selectNextDue.
+// dueTime converts a stored due time. It returns zero for NULL, and for a time after q.DueBy.
 func (q Queue) dueTime(micros any) time.Time {
 	value, isScheduled := micros.(int64)
 	at := time.UnixMicro(value)

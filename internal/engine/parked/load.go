@@ -41,6 +41,8 @@ const eventColumns = `
 	o.type, o.schema_version, o.content_type, o.payload, o.headers, o.created_at, o.checksum,
 	(` + selectCorrectedPayload + `)`
 
+// recordOf builds an event from the values of eventColumns, and verifies its checksum. corrected
+// replaces the payload unless it is nil.
 func recordOf(v []driver.Value, corrected any) outbox.Record {
 	damage.StripIfCorrupt(v)
 	r := outbox.Record{
@@ -63,8 +65,9 @@ func recordOf(v []driver.Value, corrected any) outbox.Record {
 	return r
 }
 
-// ScanBlockedAfter yields the same events as BlockedAfter, with their payloads. It stops before an
-// event that has been tried or is damaged, and when yield returns false.
+// ScanBlockedAfter yields up to limit events that are blocked behind first, in order and with their
+// payloads. It stops before an event that has been tried or is damaged, and when yield returns
+// false.
 func (q Queue) ScanBlockedAfter(ctx context.Context, from Scanner, first *outbox.Record, limit int, yield func(*outbox.Record) bool) error {
 	args := []any{q.Consumer, first.AggregateType, first.AggregateID, first.Position, limit}
 	return from.Scan(ctx, q.queryText(selectBlockedEvents), args, func(v []driver.Value) bool {

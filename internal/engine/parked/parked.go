@@ -82,7 +82,7 @@ type State string
 
 // The states of a parked event.
 const (
-	Retrying State = "retrying" // It is scheduled, after a failure or after it was unblocked.
+	Retrying State = "retrying" // It is due or scheduled. Despite the name, it may never have failed.
 	Delayed  State = "delayed"  // It is scheduled for another reason, or waits UntilRestart.
 	Running  State = "running"  // It is claimed: in flight or queued in memory, now or at a crash.
 	Blocked  State = "blocked"  // An earlier event of its aggregate is parked.

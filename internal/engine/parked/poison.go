@@ -47,6 +47,8 @@ func (q Queue) RequeueAfterRestart(ctx context.Context, tx *store.Tx, crashed bo
 
 // countCrash counts a crash against the running events, and turns poison events into dead letters.
 func (q Queue) countCrash(ctx context.Context, tx *store.Tx) error {
+	// deaths counts the crashes. Once an event is a suspect, a crash counts only if the event ran
+	// alone.
 	const count = `
 		UPDATE outlog_parked SET deaths = deaths + 1
 		WHERE consumer = ? AND state = 'running' AND (deaths < ? OR alone = 1)`

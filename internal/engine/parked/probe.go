@@ -106,7 +106,8 @@ var selectUntried = `
 	WHERE failed_at = 0 AND next_attempt_at <= ?2 AND deaths < ?4 AND ` + matchesTypes("d", "?5", "?6") + `
 	LIMIT 1`
 
-// HasUntried reports whether NewestUntried finds an event, or a delayed event is due.
+// HasUntried reports whether an event is due that a probe has not tried yet: one that has never
+// failed, or a delayed one whose time has come.
 func (q Queue) HasUntried(ctx context.Context, reader store.Querier, now time.Time) (bool, error) {
 	event, err := q.NewestUntried(ctx, reader, now)
 	if err != nil {

@@ -67,7 +67,8 @@ func (q Queue) NextDueByTenant(ctx context.Context, reader store.Querier) ([]Ten
 	}, query, q.Consumer)
 }
 
-// DueOfTenant is Due for the aggregates with one prefix.
+// DueOfTenant returns up to limit of a tenant's events that have been due the longest, sorted by
+// position. tenant is the prefix of its aggregates' ids.
 func (q Queue) DueOfTenant(ctx context.Context, reader store.Querier, tenant string, now time.Time, limit int) ([]Item, error) {
 	const where = `
 		k.consumer = ?1 AND k.event_id IN (
@@ -78,7 +79,8 @@ func (q Queue) DueOfTenant(ctx context.Context, reader store.Querier, tenant str
 	return queryItems(ctx, reader, where, q.Consumer, tenant, q.dueCutoff(now).UnixMicro(), limit)
 }
 
-// NewestUntriedOfTenant is NewestUntried for the aggregates with one prefix.
+// NewestUntriedOfTenant returns the tenant's most recently due event that has never failed, as a
+// list of at most one item. tenant is the prefix of its aggregates' ids.
 func (q Queue) NewestUntriedOfTenant(ctx context.Context, reader store.Querier, tenant string, now time.Time) ([]Item, error) {
 	const where = `
 		k.consumer = ?1 AND k.event_id = (
