@@ -91,14 +91,11 @@ func (b *circuitBreaker) hasManyFailures() bool { return len(b.failedAggregates)
 // too.
 func (b *circuitBreaker) recordFailure(now time.Time, f *Failure, limit rateLimit) {
 	wasProbe := b.isProbe(f.StartedAt)
-	if wasProbe && f.FailedAt.IsZero() {
+	if wasProbe && f.isFirstOfEvent() {
 		b.probes.untriedFailures++
 	}
-	if f.blame == blameReceiver && !b.hasManyFailures() {
-		if b.failedAggregates == nil {
-			b.failedAggregates = map[outbox.Aggregate]struct{}{}
-		}
-		b.failedAggregates[f.dedupKey] = struct{}{}
+	if f.blame == blameReceiver {
+		b.countFailedAggregate(f.dedupKey)
 	}
 
 	failures := len(b.failedAggregates)
@@ -120,6 +117,18 @@ func (b *circuitBreaker) recordFailure(now time.Time, f *Failure, limit rateLimi
 	case wasProbe && !f.isOverload():
 		b.close() // The receiver is back, and has rejected this event.
 	}
+}
+
+// countFailedAggregate counts each aggregate once, up to the highest threshold.
+func (b *circuitBreaker) countFailedAggregate(aggregate outbox.Aggregate) {
+	if b.hasManyFailures() {
+		return
+	}
+
+	if b.failedAggregates == nil {
+		b.failedAggregates = map[outbox.Aggregate]struct{}{}
+	}
+	b.failedAggregates[aggregate] = struct{}{}
 }
 
 // trip restricts sending to probes, if the breaker is still closed. In any case, the latest failure

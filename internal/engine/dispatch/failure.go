@@ -56,12 +56,17 @@ type Failure struct {
 // CountsAsAttempt reports whether the failure uses up one of the event's attempts.
 func (f *Failure) CountsAsAttempt() bool { return f.mayBeEventsFault() && !f.attemptWaived }
 
+// isFirstOfEvent reports whether the event has never failed before.
+func (f *Failure) isFirstOfEvent() bool { return f.FailedAt.IsZero() }
+
 // cause returns why the event waits after the failure.
 func (f *Failure) cause() parked.Cause {
 	switch {
 	case f.postpones():
 		return parked.Later
-	case f.isExplicitOverload(), f.attemptWaived && f.isOverload():
+	case f.isExplicitOverload():
+		return parked.Throttled
+	case f.attemptWaived && f.isOverload():
 		return parked.Throttled
 	case f.attemptWaived, f.IsOutage():
 		return parked.Outage

@@ -18,6 +18,16 @@ type FlowControl struct {
 	lastOverloadCode int
 }
 
+// newFlowControl returns the flow control of a dispatcher. singleRun says that each event is sent
+// only once.
+func newFlowControl(singleRun bool, lastSuccessStart time.Time) FlowControl {
+	return FlowControl{breaker: circuitBreaker{singleRun: singleRun}, lastSuccessStart: lastSuccessStart}
+}
+
+func newTenantFlowControl() FlowControl {
+	return FlowControl{breaker: circuitBreaker{isForTenant: true}}
+}
+
 // SetLastSuccessStart restores when the last successful request of an earlier run began.
 func (c *FlowControl) SetLastSuccessStart(at time.Time) { c.lastSuccessStart = at }
 

@@ -89,11 +89,11 @@ func (g *Group) addDispatcher(d *Dispatcher) (leave func()) {
 
 	g.setMember(d.opts.Stats, d)
 	g.targets.Add(target)
-	g.memory.users.Add(1)
+	g.memory.addUser()
 	return func() {
 		g.setMember(d.opts.Stats, nil)
 		g.targets.Add(-target)
-		g.memory.users.Add(-1)
+		g.memory.removeUser()
 	}
 }
 

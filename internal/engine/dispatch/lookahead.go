@@ -157,6 +157,7 @@ func (s *scheduler) evict(scope lookaheadScope) {
 // parkTenantsAboveShare parks the events of each tenant that has more than tenantWindowShare
 // unparked events in memory.
 func (s *scheduler) parkTenantsAboveShare() (parkedAny bool) {
+	s.tenants.countFresh(&s.window)
 	for _, event := range s.window.fresh {
 		if event.freshQueue != nil && event.freshQueue.tenant.freshEvents > tenantWindowShare {
 			s.park(event.freshQueue)

@@ -30,6 +30,10 @@ type memoryBudget struct {
 	held  [memoryUses]atomic.Int64
 }
 
+func (b *memoryBudget) addUser() { b.users.Add(1) }
+
+func (b *memoryBudget) removeUser() { b.users.Add(-1) }
+
 // account records a change in the bytes that one dispatcher holds, and returns its new limits. A
 // dispatcher may always hold an equal share of the budget. Beyond that it may grow into the free
 // bytes, but only by one share at a time, because all dispatchers are offered the same free bytes.

@@ -74,8 +74,21 @@ const (
 
 // verdictNames includes the released words of the setting outcome.
 var verdictNames = [...]string{
-	"failed", "refused", "abandoned", "throttled", "limit", "later", "dead", "unknown",
-	"outage", "trouble", "gone", "returned", "unsent", "delivered", "skipped",
+	Failed:               "failed",
+	Overloaded:           "refused",
+	RetryAfter:           "abandoned", // A target has this verdict only when a worker's lease expires.
+	Throttled:            "throttled",
+	RateLimited:          "limit",
+	Later:                "later",
+	Dead:                 "dead",
+	UnknownSchemaVersion: "unknown",
+	Outage:               "outage",
+	DatabaseError:        "trouble",
+	Gone:                 "gone",
+	Requeued:             "returned",
+	Unsent:               "unsent",
+	Delivered:            "delivered",
+	Skipped:              "skipped",
 }
 
 func (v Verdict) String() string { return verdictNames[v] }

@@ -13,10 +13,8 @@ import (
 func (s *scheduler) prepareRun(now Now, opts Options) {
 	s.halted = true
 	s.parkBeforeSend = opts.ParkBeforeSend || !opts.ReadsLog
-	s.flow = FlowControl{
-		breaker:          circuitBreaker{singleRun: !opts.Queue.DueBy.IsZero()},
-		lastSuccessStart: opts.Stats.LastSuccessStart(),
-	}
+	singleRun := !opts.Queue.DueBy.IsZero()
+	s.flow = newFlowControl(singleRun, opts.Stats.LastSuccessStart())
 
 	if lastRequestAt, savedState := opts.Stats.savedRate(); !lastRequestAt.IsZero() {
 		s.limiter.restore(now, lastRequestAt, savedState, s.settings.Batch)

@@ -48,28 +48,34 @@ func (s *sharedScheduler) with(use func(*scheduler)) {
 // synchronize brings the scheduler up to date with what changes outside of it: the target's
 // settings, a pause or shutdown, and the schedule and memory that it shares with other targets.
 func (s *sharedScheduler) synchronize() {
+	settings := s.target.Settings()
+	if settings != s.scheduler.settings {
+		s.scheduler.configure(time.Now(), settings)
+		s.wakeLoop()
+	}
+	s.haltOrResume(settings)
+
+	if !s.readsLog {
+		s.scheduler.window.setMayHaveMore(false) // The consumer's batches read the log instead.
+	}
+
+	// A single run ends when its results are stored, so it does not wait for other targets.
+	if !s.scheduler.flow.breaker.singleRun {
+		flushInterval := min(s.group.flushInterval(), settings.MaxLag)
+		s.scheduler.pending.setSchedule(s.group.every(flushInterval))
+	}
+	s.accountMemory()
+}
+
+// haltOrResume halts the scheduler during a pause or a shutdown, and until new settings are stored.
+func (s *sharedScheduler) haltOrResume(settings *Settings) {
 	select {
 	case <-s.stop:
 		s.isStopping = true
 	default:
 	}
 
-	settings := s.target.Settings()
-	if settings != s.scheduler.settings {
-		s.scheduler.configure(time.Now(), settings)
-		s.wakeLoop()
-	}
-
 	s.scheduler.setHalted(s.isPaused || s.isStopping || settings.Stopped || settings != s.storedSettings)
-	if !s.readsLog {
-		s.scheduler.window.setMayHaveMore(false)
-	}
-
-	// A single run ends when its results are stored, so it does not wait for other targets.
-	if !s.scheduler.flow.breaker.singleRun {
-		s.scheduler.pending.setSchedule(s.group.every(min(s.group.flushInterval(), settings.MaxLag)))
-	}
-	s.accountMemory()
 }
 
 // wakeLoop makes Dispatcher.Run take another step.

@@ -52,7 +52,7 @@ func (d *Dispatcher) IsBetweenProbes(ctx context.Context) bool {
 	var flushed, stopped <-chan struct{}
 	d.shared.with(func(s *scheduler) {
 		if s.flow.IsTripped() && s.inFlight.count() == 0 {
-			flushed = d.checkpointer.flushed.next()
+			flushed = d.checkpointer.nextFlush()
 			stopped = d.shared.stop
 		}
 	})
@@ -76,7 +76,7 @@ func (d *Dispatcher) requestFlush() (flushed <-chan struct{}) {
 	d.shared.with(func(s *scheduler) {
 		if s.pending.schedule.interval > 0 && s.isDirty() {
 			s.pending.skipSchedule()
-			flushed = d.checkpointer.flushed.next()
+			flushed = d.checkpointer.nextFlush()
 			d.shared.wakeLoop()
 		}
 	})

@@ -62,13 +62,26 @@ func (t *tenant) recordRequestStart(now time.Time) {
 
 	// An untried event may be sent ahead of the schedule, and does not postpone the regular probe.
 	if t.flow.UntilScheduledProbe(now) <= 0 {
-		t.flow.RecordProbe(now, !t.flow.NextProbeIsUntried())
+		sentOldest := !t.flow.NextProbeIsUntried()
+		t.flow.RecordProbe(now, sentOldest)
 	}
 }
 
 func (t *tenant) recordRequestEnd() { t.inFlight-- }
 
 func (t *tenant) markLastRequestFailed() { t.lastRequestFailed = true }
+
+func (t *tenant) forgetLastFailure() { t.lastRequestFailed = false }
+
+func (t *tenant) markServed(turn int) { t.lastTurn = turn }
+
+func (t *tenant) setParkedDue(at time.Time) { t.nextParkedDue = at }
+
+func (t *tenant) scheduleEarlyProbe(at time.Time) { t.earlyProbeAt = at }
+
+func (t *tenant) resetFreshCount() { t.freshEvents = 0 }
+
+func (t *tenant) countFreshEvent() { t.freshEvents++ }
 
 // recordSuccess closes the tenant's breaker, and reports whether it was tripped.
 func (t *tenant) recordSuccess(now Now, startedAt time.Time) (wasTripped bool) {

@@ -42,10 +42,12 @@ type EventFlags struct {
 // has them: they are finished, parked, blocked, or have a corrected payload. The map has only those
 // events, by position.
 func (q Queue) ReadEventFlags(ctx context.Context, db *store.DB, row ConsumerRow, first, last int64) (map[int64]EventFlags, error) {
+	const finishedOrParked, blocked int64 = 1, 2 // The query returns one of these for each event.
+
 	byPosition := map[int64]EventFlags{}
 	args := []any{q.Consumer, first, last, row.AheadThrough, row.AnyParked}
 	err := private.Reader(db).Scan(ctx, q.queryText(selectEventFlags), args, func(v []driver.Value) bool {
-		byPosition[valueAs[int64](v[0])] = EventFlags{FinishedOrParked: v[1] == int64(1), Blocked: v[1] == int64(2)}
+		byPosition[valueAs[int64](v[0])] = EventFlags{FinishedOrParked: v[1] == finishedOrParked, Blocked: v[1] == blocked}
 		return true
 	})
 	if err != nil {
@@ -111,7 +113,8 @@ func (q Queue) Finish(ctx context.Context, tx *store.Tx, sent, skipped []int64, 
 	if err := execForList(ctx, tx, sent, insertInbox, q.Consumer, tx.Now().UnixMicro()); err != nil {
 		return err
 	}
-	if err := execForList(ctx, tx, skipped, insertInbox, q.Consumer, 0); err != nil {
+	const neverApplied = 0 // This value of applied_at marks a skipped event.
+	if err := execForList(ctx, tx, skipped, insertInbox, q.Consumer, neverApplied); err != nil {
 		return err
 	}
 	return execForList(ctx, tx, parkedIDs, `DELETE FROM outlog_parked WHERE `+isListed, q.Consumer)

@@ -31,9 +31,9 @@ func TestSkippedOrBlocked(t *testing.T) {
 		})
 		got, err := r.queue.SkippedOrBlocked(t.Context(), r.db.Reader(), 1, 6)
 		require.NoError(t, err)
-		want := map[int64]bool{a[0].Position: true, b[0].Position: true}
+		want := map[int64]Obstacle{a[0].Position: ParkedOrDiscarded, b[0].Position: ParkedOrDiscarded}
 		if !skipDead {
-			want[a[1].Position], want[a[2].Position] = false, false
+			want[a[1].Position], want[a[2].Position] = BehindParkedEvent, BehindParkedEvent
 		}
 		require.Equal(t, want, got)
 		require.Contains(t, testkit.QueryPlan(t, r.db.Reader(), r.queue.queryText(selectSkippedOrBlocked), "c", 1, 6),

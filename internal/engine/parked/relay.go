@@ -20,10 +20,18 @@ func (q Queue) Count(ctx context.Context, reader store.Querier) (n int, err erro
 	return n, err
 }
 
+// Obstacle says why a relay must not publish an event that it reads from the log.
+type Obstacle uint8
+
+// The zero Obstacle means that there is none.
+const (
+	ParkedOrDiscarded Obstacle = iota + 1
+	BehindParkedEvent          // An earlier event of its aggregate is parked.
+)
+
 // SkippedOrBlocked returns the positions from first to last that a relay must not publish when it
-// reads the log. The value is true for an event that is parked or discarded already, and false for
-// one that an earlier parked event blocks. While nothing is parked, it costs two index searches.
-func (q Queue) SkippedOrBlocked(ctx context.Context, reader store.Querier, first, last int64) (map[int64]bool, error) {
+// reads the log, each with the reason. While nothing is parked, it costs two index searches.
+func (q Queue) SkippedOrBlocked(ctx context.Context, reader store.Querier, first, last int64) (map[int64]Obstacle, error) {
 	const selectAnyRows = `
 		SELECT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1)
 			OR EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id > '')`
@@ -36,12 +44,16 @@ func (q Queue) SkippedOrBlocked(ctx context.Context, reader store.Querier, first
 		return nil, nil
 	}
 
-	byPosition := map[int64]bool{}
+	byPosition := map[int64]Obstacle{}
 	_, err := store.All(ctx, reader, func(rows *sql.Rows, _ *struct{}) error {
 		var position int64
 		var isSkipped bool
 		err := rows.Scan(&position, &isSkipped)
-		byPosition[position] = isSkipped
+		if isSkipped {
+			byPosition[position] = ParkedOrDiscarded
+		} else {
+			byPosition[position] = BehindParkedEvent
+		}
 		return err
 	}, q.queryText(selectSkippedOrBlocked), q.Consumer, first, last)
 	return byPosition, err
