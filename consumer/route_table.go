@@ -148,7 +148,7 @@ func (t *routeTable) patternsJSON() string { return jsonList(t.patterns) }
 // The filter lists the event types of Apply routes, and exceptions as pairs of event type and
 // aggregate type. With "paid" in the list, the pair ("paid", "invoice") stands for a Do route.
 // Without "paid", the same pair stands for an Apply route.
-func (t *routeTable) applyTypesJSON() string {
+func (t *routeTable) applyFilterJSON() string {
 	if !t.hasApply || !t.hasDo {
 		return ""
 	}

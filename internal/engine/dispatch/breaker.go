@@ -25,9 +25,9 @@ const (
 
 // The breaker trips when this many aggregates have failed since the last success.
 const (
-	tripAfterFailures   = 20
-	tripAfterOverloads  = 8
-	openAfterRetryAfter = 2
+	failedAggregatesToTrip     = 20
+	overloadedAggregatesToTrip = 8
+	throttledAggregatesToOpen  = 2
 )
 
 const (
@@ -83,7 +83,9 @@ func (b *circuitBreaker) isProbe(startedAt time.Time) bool {
 	return b.isTripped() && !startedAt.Before(b.probes.trippedAt)
 }
 
-func (b *circuitBreaker) hasManyFailures() bool { return len(b.failedAggregates) >= tripAfterFailures }
+func (b *circuitBreaker) hasManyFailures() bool {
+	return len(b.failedAggregates) >= failedAggregatesToTrip
+}
 
 // recordFailure counts a failure of the receiver or the connection, and decides how sending
 // continues. If the receiver seems down, the breaker trips, and allows only probes. If the receiver
@@ -98,15 +100,15 @@ func (b *circuitBreaker) recordFailure(now time.Time, f *Failure, limit rateLimi
 		b.countFailedAggregate(f.dedupKey)
 	}
 
-	failures := len(b.failedAggregates)
-	reachedThreshold := b.hasManyFailures() || (f.isOverload() && failures >= tripAfterOverloads)
+	aggregates := len(b.failedAggregates)
+	reachedThreshold := b.hasManyFailures() || (f.isOverload() && aggregates >= overloadedAggregatesToTrip)
 	seemsDown := reachedThreshold || f.blame == blameConnection
 	mayTrip := f.isOverload() || !b.singleRun // A single run tries each event once, even in an outage.
 
 	// One Retry-After may concern only its event or its tenant.
 	asksToWait := f.isExplicitOverload() && f.After > 0
 	concernsAllEvents := f.Verdict == RateLimited || reachedThreshold ||
-		(failures >= openAfterRetryAfter && !f.handledByTenant)
+		(aggregates >= throttledAggregatesToOpen && !f.handledByTenant)
 
 	switch {
 	case asksToWait && concernsAllEvents:
@@ -248,7 +250,7 @@ type failureStreak struct {
 // may be due to the event or to a rate limit ends the streak.
 func (b *circuitBreaker) extendStreak(now time.Time, f *Failure, limit rateLimit) bool {
 	streak := &b.probes.streak
-	isReceiversFault := f.breakerTripped && !f.eventAtFault && !f.CountsAsAttempt() && !f.ConnectionLost
+	isReceiversFault := f.breakerTripped && !f.othersSucceededSinceLastFailure && !f.CountsAsAttempt() && !f.ConnectionLost
 	if !isReceiversFault || f.After > 0 || limit.isDetected() {
 		*streak = failureStreak{}
 		return false

@@ -140,7 +140,7 @@ func (c *checkpointer) writeFailure(ctx context.Context, tx *store.Tx, schedule 
 	if err := schedule.Record(ctx, tx, queue, c.opts.Logger, failure); err != nil {
 		return err
 	}
-	if _, err := queue.SetAsideIfPredecessors(ctx, tx, c.subscription.successions, failure.Event); err != nil {
+	if _, err := queue.SetAsideIfTenantReplaced(ctx, tx, c.subscription.successions, failure.Event); err != nil {
 		return err
 	}
 

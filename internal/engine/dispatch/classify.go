@@ -11,9 +11,9 @@ import (
 type blame int
 
 const (
-	blameEvent      blame = iota // The event itself is the cause, or was only postponed.
-	blameReceiver                // Several such failures in a row trip the breaker.
-	blameConnection              // One such failure trips it. This includes errors of the database.
+	ignoredByBreaker blame = iota // The event itself is the cause, or was only postponed.
+	blameReceiver                 // Several such failures in a row trip the breaker.
+	blameConnection               // One such failure trips it. This includes errors of the database.
 )
 
 // failureClass is what flow control has concluded about a failure.
@@ -21,8 +21,8 @@ type failureClass struct {
 	blame    blame
 	dedupKey outbox.Aggregate // The breaker counts failures with the same key only once.
 
-	eventAtFault  bool // The event failed before, and another request has succeeded since.
-	attemptWaived bool // The failure uses no attempt, although its verdict normally does.
+	othersSucceededSinceLastFailure bool // The event failed before, and another request has succeeded since.
+	attemptWaived                   bool // The failure uses no attempt, although its verdict normally does.
 
 	rateLimited       bool // The receiver's rate limit explains the failure.
 	increasesInterval bool // The throttle slows down.
@@ -47,8 +47,8 @@ type failureClass struct {
 //
 // Classify changes only f, so a transaction that may be repeated can call it.
 func (c *FlowControl) Classify(f *Failure) {
-	f.eventAtFault = f.Verdict != RateLimited && c.hasSucceededSince(f.FailedAt)
-	if f.Verdict == Outage && f.ConnectionLost && f.eventAtFault {
+	f.othersSucceededSinceLastFailure = f.Verdict != RateLimited && c.hasSucceededSince(f.PreviousFailureAt)
+	if f.Verdict == Outage && f.ConnectionLost && f.othersSucceededSinceLastFailure {
 		f.Verdict = Failed // The connection works for other events, so this one breaks it.
 	}
 
@@ -60,7 +60,7 @@ func (c *FlowControl) Classify(f *Failure) {
 	// An event that keeps failing while others succeed may be invalid. It affects the throttle only
 	// at its first failure after each success, or it would slow an otherwise idle consumer more and
 	// more.
-	hasAffectedThrottle := f.Verdict == Overloaded && c.isOvertaken(f) && !f.eventAtFault
+	hasAffectedThrottle := f.Verdict == Overloaded && c.othersSucceededSinceFirstFailure(f) && !f.othersSucceededSinceLastFailure
 	f.increasesInterval = !hasAffectedThrottle && c.shouldSlowDown(f)
 	f.followsOverload = !hasAffectedThrottle && c.lastWasOverload && c.limit().isThrottling()
 }
@@ -70,16 +70,16 @@ func (c *FlowControl) blameFor(f *Failure) blame {
 	switch {
 	case f.Verdict == DatabaseError:
 		return blameConnection
-	case f.eventAtFault:
-		return blameEvent
+	case f.othersSucceededSinceLastFailure:
+		return ignoredByBreaker
 	case f.IsOutage():
 		return blameConnection
-	case f.isOverload() && c.isOvertaken(f) && !f.rateLimited:
-		return blameEvent // Invalid events would otherwise trip the breaker whenever no others are left.
+	case f.isOverload() && c.othersSucceededSinceFirstFailure(f) && !f.rateLimited:
+		return ignoredByBreaker // Invalid events would otherwise trip the breaker whenever no others are left.
 	case f.isOverload(), f.Verdict == Failed, f.Verdict == RetryAfter:
 		return blameReceiver
 	}
-	return blameEvent
+	return ignoredByBreaker
 }
 
 // waivesAttempt reports whether the receiver is so likely at fault that the event keeps its attempt.
@@ -90,7 +90,7 @@ func (c *FlowControl) waivesAttempt(f *Failure) bool {
 		// The grace period covers an event's first rejections, whose retries follow quickly.
 		return f.inGracePeriod || matchesActiveLimit || c.IsTripped()
 	case Failed:
-		return !f.eventAtFault && c.breaker.hasManyFailures()
+		return !f.othersSucceededSinceLastFailure && c.breaker.hasManyFailures()
 	}
 	return false
 }
@@ -104,12 +104,14 @@ func (c *FlowControl) shouldSlowDown(f *Failure) bool {
 	}
 
 	// A single 5xx, or the rejection of a suspicious event, may have another cause.
-	isWeakEvidence := f.Verdict == Overloaded && (f.eventAtFault || f.Code >= http.StatusInternalServerError)
+	isWeakEvidence := f.Verdict == Overloaded && (f.othersSucceededSinceLastFailure || f.Code >= http.StatusInternalServerError)
 	return !isWeakEvidence || c.lastWasOverload
 }
 
-// isOvertaken reports whether another request has succeeded since the event's first failure.
-func (c *FlowControl) isOvertaken(f *Failure) bool { return c.hasSucceededSince(f.failingSince) }
+// othersSucceededSinceFirstFailure reports whether another request has succeeded since the event's first failure.
+func (c *FlowControl) othersSucceededSinceFirstFailure(f *Failure) bool {
+	return c.hasSucceededSince(f.failingSince)
+}
 
 func (c *FlowControl) hasSucceededSince(failedAt time.Time) bool {
 	return !failedAt.IsZero() && c.lastSuccessStart.After(failedAt)

@@ -36,9 +36,9 @@ type Failure struct {
 	StartedAt time.Time      // It is zero if no request was made.
 
 	// These describe the event's earlier failures, and are zero if it had none.
-	FailedAt     time.Time
-	failingSince time.Time
-	lastDelay    time.Duration
+	PreviousFailureAt time.Time
+	failingSince      time.Time
+	lastDelay         time.Duration
 
 	// inGracePeriod is true while overload responses cost the event no attempt, because the short delays
 	// after them have not yet grown to its ordinary backoff.
@@ -54,10 +54,10 @@ type Failure struct {
 }
 
 // CountsAsAttempt reports whether the failure uses up one of the event's attempts.
-func (f *Failure) CountsAsAttempt() bool { return f.mayBeEventsFault() && !f.attemptWaived }
+func (f *Failure) CountsAsAttempt() bool { return f.canUseAttempt() && !f.attemptWaived }
 
 // isFirstOfEvent reports whether the event has never failed before.
-func (f *Failure) isFirstOfEvent() bool { return f.FailedAt.IsZero() }
+func (f *Failure) isFirstOfEvent() bool { return f.PreviousFailureAt.IsZero() }
 
 // cause returns why the event waits after the failure.
 func (f *Failure) cause() parked.Cause {
@@ -99,7 +99,7 @@ func (s *Schedule) Decide(f *Failure) RetryDecision {
 		return retryIn(s.delayDuringOutage(f))
 	case f.Verdict == UnknownSchemaVersion:
 		return RetryDecision{State: parked.Delayed, Cause: f.cause(), Delay: parked.UntilRestart}
-	case f.postponesUnknownEvent() && f.After == 0:
+	case f.isPostponedByHTTP() && f.After == 0:
 		// An HTTP receiver has postponed the event without saying for how long.
 		return retryIn(min(max(2*f.lastDelay, s.BackoffMin), s.BackoffMax))
 	case f.postpones():
@@ -119,7 +119,7 @@ func (s *Schedule) Decide(f *Failure) RetryDecision {
 // delayDuringOutage normally returns 0, because the circuit breaker holds the event back. The breaker
 // ignores an event that fails while others succeed, so such an event needs a delay of its own.
 func (s *Schedule) delayDuringOutage(f *Failure) time.Duration {
-	if f.eventAtFault {
+	if f.othersSucceededSinceLastFailure {
 		return backoff(s.BackoffMin, s.BackoffMax, 1)
 	}
 	return 0

@@ -89,7 +89,7 @@ func (c *FlowControl) updateThrottle(now time.Time, f *Failure) {
 // updateBreaker passes a classified failure to the circuit breaker, and records in f whether the
 // breaker now holds the event back.
 func (c *FlowControl) updateBreaker(now time.Time, f *Failure) {
-	if f.blame == blameEvent {
+	if f.blame == ignoredByBreaker {
 		// If this was a probe, it says nothing about the receiver, so the next one may go at once.
 		if !f.isOverload() {
 			c.breaker.recordInconclusive(now, f.StartedAt)

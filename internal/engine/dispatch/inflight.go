@@ -11,7 +11,7 @@ const (
 	slowRequestTime = time.Second
 
 	// maxSendAlone limits the size of inFlightSet.sendAlone.
-	maxIsolated = 4096
+	maxSendAlone = 4096
 )
 
 // request is one call of a Sender.
@@ -60,7 +60,7 @@ type inFlightSet struct {
 
 	// sendAlone has the ids of the events that were in flight together when a connection was lost. Any of
 	// them may be the cause, so each is sent again with no other request in flight.
-	isolated    map[string]bool
+	sendAlone   map[string]bool
 	isExclusive bool // Such an event is in flight.
 }
 
@@ -88,11 +88,11 @@ func (s *inFlightSet) eventIDs() (ids []string) {
 // shared connection is sent alone: it waits for all other requests, and then keeps new ones out. If
 // admit returns true, the caller must add the request.
 func (s *inFlightSet) admit(eventID string) bool {
-	isIsolated := s.isolated[eventID]
-	if isIsolated && s.count() > 0 {
+	mustGoAlone := s.sendAlone[eventID]
+	if mustGoAlone && s.count() > 0 {
 		return false
 	}
-	s.isExclusive = isIsolated
+	s.isExclusive = mustGoAlone
 	return true
 }
 
@@ -149,20 +149,20 @@ func (s *inFlightSet) takeSlow(now time.Time) (slow []*request, untilNext time.D
 	return slow, 0
 }
 
-// isolate has each event of a request sent alone from now on.
-func (s *inFlightSet) isolate(req *request) {
+// markSendAlone has each event of a request sent alone from now on.
+func (s *inFlightSet) markSendAlone(req *request) {
 	// The set never learns of events that die or are discarded, so it starts over when it is full. An
 	// event that still breaks the connection is added again at its next failure.
-	if len(s.isolated) >= maxIsolated {
-		clear(s.isolated)
+	if len(s.sendAlone) >= maxSendAlone {
+		clear(s.sendAlone)
 	}
 
 	for _, event := range req.entries {
-		s.isolated[event.EventID] = true
+		s.sendAlone[event.EventID] = true
 	}
 }
 
-func (s *inFlightSet) endIsolation(eventID string) { delete(s.isolated, eventID) }
+func (s *inFlightSet) clearSendAlone(eventID string) { delete(s.sendAlone, eventID) }
 
 // reset disowns all requests in flight, because the consumer was reset. Their results will be
 // ignored, and only their number is kept until they end.
@@ -175,6 +175,6 @@ func (s *inFlightSet) reset() {
 	s.requests.Init()
 	s.retries = 0
 	s.readOnlyProbe = nil
-	clear(s.isolated)
+	clear(s.sendAlone)
 	s.isExclusive = false
 }

@@ -97,18 +97,18 @@ func (l *rateLimiter) savedState(now Now) time.Time {
 // restore continues the rate of an earlier run, so that restarts do not exceed it. lastRequestAt is
 // when that run last reached the receiver. savedTokenAt is when its next token was due. If that is
 // zero, the next request follows one interval after the last.
-func (l *rateLimiter) restore(now Now, lastRequestAt, savedState time.Time, batchSize int) {
+func (l *rateLimiter) restore(now Now, lastRequestAt, savedTokenAt time.Time, batchSize int) {
 	interval := l.refill().interval
 	elapsed := max(now.Wall.Sub(lastRequestAt), 0)
 	wait := interval - elapsed
 
 	// The saved time may stem from a lower rate. So the wait is at most what one full request costs
 	// at the current rate.
-	if !savedState.IsZero() {
+	if !savedTokenAt.IsZero() {
 		if !l.rate.CountsRequests {
 			wait = time.Duration(max(batchSize, 1))*interval - elapsed
 		}
-		wait = min(wait, savedState.Sub(now.Wall))
+		wait = min(wait, savedTokenAt.Sub(now.Wall))
 	}
 	l.configured = tokenBucket{next: now.Monotonic.Add(wait)}
 }

@@ -120,9 +120,9 @@ func (r Result) IsOutage() bool {
 // postpones reports whether the events are sent again later without having failed.
 func (r Result) postpones() bool { return r.Verdict == Later || r.Verdict == Requeued }
 
-// postponesUnknownEvent reports whether an HTTP response has asked to postpone. Unlike a worker, it cannot
+// isPostponedByHTTP reports whether an HTTP response has asked to postpone. Unlike a worker, it cannot
 // say which event of a batch it means.
-func (r Result) postponesUnknownEvent() bool { return r.Verdict == Later && r.Code != 0 }
+func (r Result) isPostponedByHTTP() bool { return r.Verdict == Later && r.Code != 0 }
 
 // isOverload reports whether the request may have hit a rate limit of the receiver.
 func (r Result) isOverload() bool { return r.Verdict == Overloaded || r.isExplicitOverload() }
@@ -135,7 +135,7 @@ func (r Result) reachedNoReceiver() bool {
 	return r.Verdict == Unsent || (r.Verdict == Outage && r.Code == 0 && !r.ConnectionLost)
 }
 
-// mayBeEventsFault reports whether an event of the call may be the cause of its failure.
-func (r Result) mayBeEventsFault() bool {
+// canUseAttempt reports whether an event of the call may be the cause of its failure.
+func (r Result) canUseAttempt() bool {
 	return r.Verdict == Failed || r.Verdict == Overloaded || r.Verdict == RetryAfter || r.Verdict == Dead
 }

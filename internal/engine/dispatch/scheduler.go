@@ -43,7 +43,7 @@ func newScheduler(settings *Settings) *scheduler {
 	return &scheduler{
 		settings:     settings,
 		queues:       queueSet{byAggregate: map[outbox.Aggregate]*aggregateQueue{}},
-		inFlight:     inFlightSet{isolated: map[string]bool{}},
+		inFlight:     inFlightSet{sendAlone: map[string]bool{}},
 		pending:      pendingWrites{isTouched: map[*aggregateQueue]bool{}},
 		tenants:      newTenantScheduler(settings.MultiTenant),
 		limiter:      rateLimiter{rate: settings.Rate},
@@ -123,10 +123,10 @@ func (s *scheduler) complete(now Now, req *request, result Result) (out outcome)
 
 	switch {
 	case result.ConnectionLost && !s.inFlight.wasAlone(req):
-		s.inFlight.isolate(req) // Any request in flight may have caused it.
-		s.releaseQueuesOf(req)
+		s.inFlight.markSendAlone(req) // Any request in flight may have caused it.
+		s.unloadQueuesOf(req)
 	case result.Verdict == Unsent:
-		s.releaseQueuesOf(req)
+		s.unloadQueuesOf(req)
 	case result.OK():
 		out = s.recordSuccess(now, req, result, eventCount)
 	default:
@@ -138,7 +138,7 @@ func (s *scheduler) complete(now Now, req *request, result Result) (out outcome)
 	canKeepSending := !s.halted && s.sendsFromMemory() && req.epoch == s.window.epoch
 	for _, queue := range slices.Compact(req.queues) {
 		if queue.isParked && !queue.isEmpty() && !canKeepSending {
-			s.release(queue)
+			s.unload(queue)
 		}
 		s.updateQueue(queue)
 		if !result.OK() {

@@ -68,7 +68,7 @@ type untriedCandidates struct {
 //
 // Fresh events, which come straight from the log, normally need no claim. If they do, as for a probe
 // or a worker, it parks some and has them claimed first. So call it before takeChanges.
-func (s *scheduler) planClaim(now Now, capacity int, untried untriedCandidates) claimPlan {
+func (s *scheduler) parkAndPlanClaim(now Now, capacity int, untried untriedCandidates) claimPlan {
 	plan := s.claimLimits(now, capacity)
 	if s.sendsFromMemory() {
 		return plan

@@ -82,7 +82,7 @@ func (s *scheduler) rewind(after int64) {
 			s.updateQueue(queue)
 		}
 		if !queue.isEmpty() {
-			s.release(queue)
+			s.unload(queue)
 		}
 	}
 

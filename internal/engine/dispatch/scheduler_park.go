@@ -49,7 +49,7 @@ func (s *scheduler) parkOnArrival(queue *aggregateQueue, event logEvent) {
 // unload moves a queue's waiting events from memory to the database, from where a later checkpoint
 // can load them again. Events without a parked row get one. If the first event is marked as running
 // (claimed) but is not in flight, it becomes due again.
-func (s *scheduler) release(queue *aggregateQueue) {
+func (s *scheduler) unload(queue *aggregateQueue) {
 	holdsIdleClaim := queue.isParked && queue.inFlight == 0 && !queue.isEmpty()
 	if holdsIdleClaim {
 		s.pending.addReleased(queue.first().EventID)
@@ -60,9 +60,9 @@ func (s *scheduler) release(queue *aggregateQueue) {
 	s.pending.markUrgent()
 }
 
-func (s *scheduler) releaseQueuesOf(req *request) {
+func (s *scheduler) unloadQueuesOf(req *request) {
 	for _, queue := range req.queues {
-		s.release(queue)
+		s.unload(queue)
 	}
 }
 
@@ -70,14 +70,14 @@ func (s *scheduler) releaseQueuesOf(req *request) {
 func (s *scheduler) releaseAllClaims() {
 	for _, kind := range []readyKind{readyClaimed, readyRetry} {
 		for s.queues.readyCount(kind) > 0 {
-			s.release(s.queues.firstReady(kind))
+			s.unload(s.queues.firstReady(kind))
 		}
 	}
 }
 
-// releaseTrippedTenants moves the events of tenants that wait for their next probe from memory to
+// unloadTrippedTenants moves the events of tenants that wait for their next probe from memory to
 // the database, so that the cursor can pass them.
-func (s *scheduler) releaseTrippedTenants(now time.Time) {
+func (s *scheduler) unloadTrippedTenants(now time.Time) {
 	s.tenants.forgetRecovered()
 	if !s.isRoundRobin() {
 		return
@@ -94,7 +94,7 @@ func (s *scheduler) releaseTrippedTenants(now time.Time) {
 			queue := element.Value.(*aggregateQueue)
 			element = element.Next() // unload unlinks the current element.
 			if awaitsProbe(queue.tenant) {
-				s.release(queue)
+				s.unload(queue)
 			}
 		}
 	}
@@ -110,7 +110,7 @@ func (s *scheduler) prepareClaim(aggregate outbox.Aggregate) bool {
 		return true
 	}
 
-	s.release(queue)
+	s.unload(queue)
 	return false
 }
 
@@ -121,10 +121,10 @@ func (s *scheduler) addClaimed(events []Event) *aggregateQueue {
 	// limit, a backoff without a used attempt is no sign of that.
 	first := &events[0]
 	hasBackedOff := first.LastDelay > 0 && !first.FailedAt.IsZero()
-	mayBeAtFault := first.Attempts > 0 || (hasBackedOff && !s.flow.limit().isDetected())
+	sendFirstAlone := first.Attempts > 0 || (hasBackedOff && !s.flow.limit().isDetected())
 
 	queue := s.queueOf(first.Aggregate())
-	s.queues.pushClaimed(queue, events, mayBeAtFault)
+	s.queues.pushClaimed(queue, events, sendFirstAlone)
 	queue.tenant.recordClaim()
 	return queue
 }

@@ -103,7 +103,7 @@ func (s *scheduler) fillBatch(req *request, first *aggregateQueue) {
 			}
 			bytes += event.size
 
-			fits := len(req.events) < maxEvents && bytes <= maxBatchBytes && !s.inFlight.isolated[event.EventID]
+			fits := len(req.events) < maxEvents && bytes <= maxBatchBytes && !s.inFlight.sendAlone[event.EventID]
 			if len(req.events) > 0 && !fits {
 				return
 			}

@@ -74,7 +74,7 @@ func (s *scheduler) finishFirst(queue *aggregateQueue, skipped bool) completion 
 	}
 
 	s.queues.popFinished(queue)
-	s.inFlight.endIsolation(event.EventID)
+	s.inFlight.clearSendAlone(event.EventID)
 	s.pending.addCompleted(completed)
 
 	if queue.isParked {
@@ -131,7 +131,7 @@ func (s *scheduler) recordFailure(now Now, req *request, result Result, eventCou
 		}
 	}
 	if isBatch {
-		failure.attemptWaived = failure.mayBeEventsFault() // Only an event that fails alone uses an attempt.
+		failure.attemptWaived = failure.canUseAttempt() // Only an event that fails alone uses an attempt.
 	}
 	s.adjustBatchSize(now, events, failure)
 	s.flow.updateBreaker(now.Monotonic, failure)
@@ -151,16 +151,16 @@ func (s *scheduler) recordFailure(now Now, req *request, result Result, eventCou
 
 func (s *scheduler) newFailure(req *request, event *queuedEvent, result Result) *Failure {
 	return &Failure{
-		Result:          result,
-		Event:           &event.Record,
-		Attempt:         event.Attempts + 1,
-		FailedAt:        event.FailedAt,
-		StartedAt:       req.startedAt,
-		failingSince:    event.FailingSince,
-		lastDelay:       event.LastDelay,
-		inGracePeriod:   event.Attempts == 0 && event.LastDelay < min(s.settings.BackoffMin, maxOverloadRetryDelay),
-		wasFresh:        !event.wasClaimed,
-		isReadOnlyProbe: req.isReadOnlyProbe,
+		Result:            result,
+		Event:             &event.Record,
+		Attempt:           event.Attempts + 1,
+		PreviousFailureAt: event.FailedAt,
+		StartedAt:         req.startedAt,
+		failingSince:      event.FailingSince,
+		lastDelay:         event.LastDelay,
+		inGracePeriod:     event.Attempts == 0 && event.LastDelay < min(s.settings.BackoffMin, maxOverloadRetryDelay),
+		wasFresh:          !event.wasClaimed,
+		isReadOnlyProbe:   req.isReadOnlyProbe,
 	}
 }
 
@@ -197,7 +197,7 @@ func (s *scheduler) shouldSplit(f *Failure) bool {
 	if f.isOverload() {
 		return !f.rateLimited || !s.flow.limit().isThrottling()
 	}
-	return f.mayBeEventsFault() || f.postponesUnknownEvent()
+	return f.canUseAttempt() || f.isPostponedByHTTP()
 }
 
 // split has the events of a failed batch sent again in batches of half the size.
@@ -215,7 +215,7 @@ func (s *scheduler) split(now Now, events []*queuedEvent, result Result) {
 // adjustBatchSize corrects the batch size after a failed request that is not split any further.
 func (s *scheduler) adjustBatchSize(now Now, events []*queuedEvent, f *Failure) {
 	// The splits have ended at one bad event, so the size was not the problem.
-	if len(events) == 1 && f.mayBeEventsFault() {
+	if len(events) == 1 && f.canUseAttempt() {
 		s.sizer.restore(events[0].sizeBeforeSplit)
 	}
 	if !f.isOverload() {

@@ -109,7 +109,7 @@ func TestRandomRefusalsAreNotRepeatedAtOnce(t *testing.T) {
 		}
 		const probes, tries = 15, 6 // in these 4 s: of an outage, and of a refused event whose wait doubles from 0.1 s
 		require.Positive(t, calls)
-		require.LessOrEqual(t, calls, max(2*len(m.log)+probes, len(m.log)+tries*tripAfterOverloads+probes), "history %d: %+v", history, r)
+		require.LessOrEqual(t, calls, max(2*len(m.log)+probes, len(m.log)+tries*overloadedAggregatesToTrip+probes), "history %d: %+v", history, r)
 	}
 }
 
@@ -194,7 +194,7 @@ func (m *world) begin(c *request) {
 	for _, e := range c.events {
 		require.Equal(m.t, m.first(e.AggregateID), e.Position, "it is not the first unfinished event of its aggregate")
 		require.NotEmpty(m.t, e.Payload)
-		require.True(m.t, !m.s.inFlight.isolated[e.EventID] || len(m.calls) == 0 && len(c.events) == 1, "a suspect of a shared failure has company")
+		require.True(m.t, !m.s.inFlight.sendAlone[e.EventID] || len(m.calls) == 0 && len(c.events) == 1, "a suspect of a shared failure has company")
 		require.False(m.t, slices.ContainsFunc(m.calls, func(other *request) bool {
 			return slices.ContainsFunc(other.events, func(o Event) bool { return o.AggregateID == e.AggregateID })
 		}), "two calls of one aggregate")
@@ -253,14 +253,14 @@ func (m *world) drive() {
 		}
 		for _, events := range claimed {
 			if l := s.addClaimed(events); s.window.epoch != p.epoch || s.flow.IsTripped() && !p.plan.isProbe {
-				s.release(l)
+				s.unload(l)
 			}
 		}
 		m.setDue()
 	} else if s.isReadOnlyProbeDue(m.now) && m.repeat() {
 		return
 	} else if wait, needed := s.untilCheckpoint(m.now, m.capacity()); needed && wait <= 0 {
-		m.open = &checkpoint{plan: s.planClaim(m.now, m.capacity(), untriedCandidates{}), epoch: s.window.epoch}
+		m.open = &checkpoint{plan: s.parkAndPlanClaim(m.now, m.capacity(), untriedCandidates{}), epoch: s.window.epoch}
 		m.open.changes = s.takeChanges(m.now.Monotonic)
 		return
 	}
@@ -417,12 +417,12 @@ func TestNewSettingsEndOldWaits(t *testing.T) {
 // TestIsolationOutlastsDeadEvents: events are still sent alone after many others have left the window for good.
 func TestIsolationOutlastsDeadEvents(t *testing.T) {
 	s := newScheduler(&Settings{Schedule: Schedule{Batch: 1}})
-	for i := range 2*maxIsolated + 1 {
+	for i := range 2*maxSendAlone + 1 {
 		e := &queuedEvent{}
 		e.EventID = fmt.Sprint(i)
-		s.inFlight.isolate(&request{entries: []*queuedEvent{e}})
-		require.True(t, s.inFlight.isolated[e.EventID])
-		require.LessOrEqual(t, len(s.inFlight.isolated), maxIsolated)
+		s.inFlight.markSendAlone(&request{entries: []*queuedEvent{e}})
+		require.True(t, s.inFlight.sendAlone[e.EventID])
+		require.LessOrEqual(t, len(s.inFlight.sendAlone), maxSendAlone)
 	}
 }
 
@@ -431,7 +431,7 @@ func TestReadOnlyProbeOfIsolatedEventIsAlone(t *testing.T) {
 	now := Now{time.Unix(1000, 0), time.Unix(1000, 0)}
 	suspect := Event{Record: outbox.Record{Position: 1, EventID: "1", AggregateID: "a"}}
 	s := newScheduler(&Settings{Schedule: Schedule{Concurrency: 8, Batch: 1}})
-	s.inFlight.isolated[suspect.EventID] = true
+	s.inFlight.sendAlone[suspect.EventID] = true
 	s.add([]logEvent{{Record: &outbox.Record{Position: 2, EventID: "2", AggregateID: "b"}}}, 2)
 	other := s.nextRequest(now)
 	require.NotNil(t, other)

@@ -28,7 +28,7 @@ func (s *scheduler) tick(now Now, capacity int) time.Duration {
 	}
 
 	wakeIn(s.parkSlowRequests(now.Monotonic))
-	s.releaseTrippedTenants(now.Monotonic)
+	s.unloadTrippedTenants(now.Monotonic)
 
 	hasNothingToSend := s.nextParkedDue.IsZero() && s.queues.isEmpty() && !s.window.mayHaveMore && !s.isDirty()
 	if hasNothingToSend {

@@ -40,14 +40,14 @@ func (s *sharedScheduler) with(use func(*scheduler)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	s.synchronize()
+	s.applyOutsideChanges()
 	use(s.scheduler)
-	s.synchronize()
+	s.applyOutsideChanges()
 }
 
-// synchronize brings the scheduler up to date with what changes outside of it: the target's
+// applyOutsideChanges brings the scheduler up to date with what changes outside of it: the target's
 // settings, a pause or shutdown, and the schedule and memory that it shares with other targets.
-func (s *sharedScheduler) synchronize() {
+func (s *sharedScheduler) applyOutsideChanges() {
 	settings := s.target.Settings()
 	if settings != s.scheduler.settings {
 		s.scheduler.configure(time.Now(), settings)

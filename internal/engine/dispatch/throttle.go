@@ -67,7 +67,7 @@ func (l rateLimit) isRejectedTooLong(f *Failure) bool {
 	if f.After == 0 {
 		return true
 	}
-	return f.eventAtFault && f.FailedAt.Sub(f.failingSince) >= retryAftersToWait*f.After
+	return f.othersSucceededSinceLastFailure && f.PreviousFailureAt.Sub(f.failingSince) >= retryAftersToWait*f.After
 }
 
 // confirmLimit records that the receiver reports a rate limit with this status.

@@ -93,7 +93,7 @@ const setAsidePredecessorsWhere = `
 // SetAsideIfTenantReplaced sets a parked event aside if its tenant was removed and a new one has taken
 // the name, because a receiver cannot tell the two apart. It reports whether it did. It spares an
 // event that an operator has redriven since the replacement, until that event is dead again.
-func (q Queue) SetAsideIfPredecessors(ctx context.Context, tx *store.Tx, all Successions, event *outbox.Record) (bool, error) {
+func (q Queue) SetAsideIfTenantReplaced(ctx context.Context, tx *store.Tx, all Successions, event *outbox.Record) (bool, error) {
 	s, precedes := all.after(event)
 	if !precedes {
 		return false, nil
