@@ -21,7 +21,7 @@ type failureClass struct {
 	blame    blame
 	dedupKey outbox.Aggregate // The breaker counts failures with the same key only once.
 
-	othersSucceededSinceLastFailure bool // The event failed before, and another request has succeeded since.
+	othersSucceededSinceLastFailure bool // The event itself is then probably at fault.
 	attemptWaived                   bool // The failure uses no attempt, although its verdict normally does.
 
 	rateLimited       bool // The receiver's rate limit explains the failure.
@@ -60,7 +60,8 @@ func (c *FlowControl) Classify(f *Failure) {
 	// An event that keeps failing while others succeed may be invalid. It affects the throttle only
 	// at its first failure after each success, or it would slow an otherwise idle consumer more and
 	// more.
-	hasAffectedThrottle := f.Verdict == Overloaded && c.othersSucceededSinceFirstFailure(f) && !f.othersSucceededSinceLastFailure
+	hasAffectedThrottle := f.Verdict == Overloaded && c.othersSucceededSinceFirstFailure(f) &&
+		!f.othersSucceededSinceLastFailure
 	f.increasesInterval = !hasAffectedThrottle && c.shouldSlowDown(f)
 	f.followsOverload = !hasAffectedThrottle && c.lastWasOverload && c.limit().isThrottling()
 }
@@ -104,11 +105,13 @@ func (c *FlowControl) shouldSlowDown(f *Failure) bool {
 	}
 
 	// A single 5xx, or the rejection of a suspicious event, may have another cause.
-	isWeakEvidence := f.Verdict == Overloaded && (f.othersSucceededSinceLastFailure || f.Code >= http.StatusInternalServerError)
+	isWeakEvidence := f.Verdict == Overloaded &&
+		(f.othersSucceededSinceLastFailure || f.Code >= http.StatusInternalServerError)
 	return !isWeakEvidence || c.lastWasOverload
 }
 
-// othersSucceededSinceFirstFailure reports whether another request has succeeded since the event's first failure.
+// othersSucceededSinceFirstFailure is weaker evidence against an event than a success since its
+// last failure, because the receiver may have gone down again meanwhile.
 func (c *FlowControl) othersSucceededSinceFirstFailure(f *Failure) bool {
 	return c.hasSucceededSince(f.failingSince)
 }

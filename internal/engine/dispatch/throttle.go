@@ -82,6 +82,9 @@ func (t *adaptiveThrottle) slowDown(minInterval time.Duration) {
 	t.successesInRow = 0
 }
 
+// recordSuccess shortens the interval between requests by 3%. After several successes in a row,
+// the limit was probably lifted. A long interval then shrinks faster: by half per
+// fastRecoveryHalfLife of waiting, but by at most half per success.
 func (t *adaptiveThrottle) recordSuccess() {
 	t.meter.recordSuccess()
 	t.successesInRow++
