@@ -2,6 +2,7 @@ package dispatch
 
 import (
 	"context"
+	"maps"
 	"time"
 
 	"outlog/internal/engine/parked"
@@ -178,5 +179,9 @@ func (s *Stats) putBack(taken parked.Stats) {
 	s.unstored.Successes = appendBounded(taken.Successes, s.unstored.Successes...)
 	s.unstored.UncountedFailures = appendBounded(taken.UncountedFailures, s.unstored.UncountedFailures...)
 	s.unstored.Minutes = append(taken.Minutes, s.unstored.Minutes...)
+	if taken.FailedAgain != nil {
+		maps.Copy(taken.FailedAgain, s.unstored.FailedAgain) // The newer times win.
+		s.unstored.FailedAgain = taken.FailedAgain
+	}
 	s.timer.flushWithin(time.Second)
 }
