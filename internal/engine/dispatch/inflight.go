@@ -32,7 +32,7 @@ type request struct {
 	isReadOnlyProbe bool
 
 	// inFlightSet sets the remaining fields.
-	element      *list.Element
+	element      *list.Element // It becomes nil when the result is recorded.
 	sequence     int
 	startedAlone bool
 	isSlow       bool
@@ -118,6 +118,7 @@ func (s *inFlightSet) remove(req *request) {
 	}
 
 	s.requests.Remove(req.element)
+	req.element = nil
 	s.isExclusive = false
 	if req.isRetry {
 		s.retries--

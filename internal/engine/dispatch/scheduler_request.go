@@ -176,7 +176,8 @@ func (s *scheduler) startLeased(now Now, queue *aggregateQueue) *request {
 // extend adds the next event of the same aggregate to a request in flight, and returns that event.
 func (s *scheduler) extend(req *request) (Event, bool) {
 	queue := req.queues[0]
-	if req.isVoid || queue.inFlight == len(queue.events) {
+	hasEnded := req.isVoid || req.element == nil
+	if hasEnded || queue.inFlight == len(queue.events) {
 		return Event{}, false
 	}
 
