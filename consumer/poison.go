@@ -41,6 +41,7 @@ func (d *poisonDetector) beginRun(ctx context.Context, isolation *semaphore.Weig
 	d.runCtx = ctx
 	d.isolation = isolation
 	d.markNextBatch = crashed
+	d.markedIDs = nil // The start has requeued the events that an earlier run had marked.
 }
 
 // endMarking is called when no event is left that can have caused the last crash.

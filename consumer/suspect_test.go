@@ -325,3 +325,34 @@ func TestHandlerThatNeverReturns(t *testing.T) {
 		require.Empty(t, c.Status().Handling)
 	})
 }
+
+// TestSecondRunForgetsMarkedEvents stops a run just after it has marked an event. That event is dead
+// when the same Consumer runs again, and must not be applied.
+func TestSecondRunForgetsMarkedEvents(t *testing.T) {
+	r := newRig(t, store.Options{})
+	o := options("c", failing("c", fine))
+	c, stop := r.run(nil, o)
+	require.NoError(t, r.wait(c, r.append("a")))
+	stop()
+	r.exec(`UPDATE outlog_consumers SET died = 1`)
+	marked := r.append("b")
+
+	firstRun, stopFirst := context.WithCancel(t.Context())
+	defer stopFirst()
+	o.Failpoint = func(point string) error {
+		if point == "consumer.after-mark" {
+			stopFirst()
+		}
+		return nil
+	}
+	c, err := consumer.New(r.db, r.log, nil, o)
+	require.NoError(t, err)
+	require.NoError(t, c.Run(firstRun))
+	r.exec(`UPDATE outlog_parked SET state = 'dead'`)
+
+	done := make(chan error, 1)
+	go func() { done <- c.Run(t.Context()) }()
+	t.Cleanup(func() { require.NoError(t, <-done) })
+	require.NoError(t, r.wait(c, r.append("c")))
+	require.ErrorIs(t, r.wait(c, marked), consumer.ErrParked)
+}
