@@ -155,9 +155,12 @@ func (f *File) usesSharedIndex() bool { return f.isWAL && f.mode == modeReadOnly
 // exceeds the resolution of modification times, so any further write changes that time.
 const quietPeriod = 20 * time.Millisecond
 
-// chooseReadMode returns the connection mode in which the file can be read safely, and the state
-// of the files on which that choice is based. It waits at most once for the files to become quiet,
-// and returns errChanged if there is still no safe mode.
+// chooseReadMode picks a connection mode in which a read cannot harm the application, even if the
+// application does not see outlog's locks. Only a file in WAL mode needs this care, because there
+// an ordinary reader creates or rebuilds the -shm.
+//
+// It also returns the state of the files on which the choice is based. If no mode is safe, it waits
+// once for a pause in the writes, and returns errChanged if that does not help.
 func (f *File) chooseReadMode() (string, fileState, error) {
 	h := &f.handles
 	for hasWaited := false; h.isWAL(); hasWaited = true {
@@ -172,13 +175,16 @@ func (f *File) chooseReadMode() (string, fileState, error) {
 			// disturbs neither, so it is worth waiting for.
 			h.waitForQuiet()
 		case appIsConnected:
+			// The application's connection holds a visible lock, so this is ordinary SQLite.
 			return modeReadOnly, state, nil
 		case isQuiet && state.walSize == 0:
+			// All commits are in the database file, so the read needs no -wal and no -shm.
 			return modeImmutable, state, nil
 		case !h.isReadOnlyMount && h.sawLockWithin(burstWindow) && h.checkMayWrite() == nil:
-			// The application is proven to use the same locks, so the -shm can be shared.
+			// The application has closed the file, but its locks were visible when it last wrote.
 			return modeReadOnly, state, nil
 		case h.shm != nil && state.walSize > 0:
+			// A writer whose locks are invisible may be using the -shm, so leave that file alone.
 			return modePrivateIndex, state, nil
 		case isQuiet:
 			// There is no -shm to damage, and SQLite cannot read the -wal without creating one.
@@ -193,7 +199,7 @@ func (f *File) chooseReadMode() (string, fileState, error) {
 }
 
 // waitForQuiet returns when the files have been unchanged for quietPeriod, or after twice that
-// time. Its polls also update the lock proof.
+// time. Each poll is also a chance to see the application hold a lock (see lockProof).
 func (h *fileHandles) waitForQuiet() {
 	for deadline := time.Now().Add(2 * quietPeriod); time.Now().Before(deadline); {
 		time.Sleep(fastPollInterval)
@@ -255,8 +261,9 @@ func (f *File) disconnect() (err error) {
 	return err
 }
 
-// withWriteConnection calls do while f.conn is a connection that may write. The caller must have
-// checked the lock proof. That proof holds only for the open file, so a replaced file is an error.
+// withWriteConnection opens f.conn for writing, calls do, and closes it again. The caller must have
+// checked that writing is safe (checkMayWrite). That check applies only to the file that was open
+// at the time, so do is not called if the file has been replaced.
 func (f *File) withWriteConnection(ctx context.Context, do func() error) error {
 	h := &f.handles
 	if err := h.checkForeignWriter(); err != nil {
@@ -279,9 +286,12 @@ func (f *File) withWriteConnection(ctx context.Context, do func() error) error {
 	return err
 }
 
-// cleanUpWAL checkpoints and removes a -wal that the application left behind because it closed the
-// file while outlog was reading. While another program is connected, the work is left for a later
-// call. Without the lock proof it is not done at all.
+// cleanUpWAL checkpoints and removes a -wal that is left over because of outlog. SQLite does that
+// when the last connection closes, but not if that connection is outlog's read-only one. So
+// cleanUpWAL opens and closes a connection that may write.
+//
+// While another program is connected, the work is left for a later call. If writing may be unsafe,
+// the -wal stays.
 func (f *File) cleanUpWAL() {
 	h := &f.handles
 	if !h.mayNeedCleanup || h.hasOtherConnection() {

@@ -19,7 +19,8 @@ type follower struct {
 	lastState    fileState // The files just before the last Follow.
 }
 
-// follow runs a read, and records the state of the files for Changed and Wait.
+// follow runs do in a read transaction, and remembers the state of the files before that read.
+// Changed and Wait compare the files with that state to detect later commits.
 func (f *follower) follow(ctx context.Context, do readFunc) error {
 	file := f.file
 	file.mu.Lock()
@@ -55,10 +56,12 @@ func (f *follower) follow(ctx context.Context, do readFunc) error {
 	return err
 }
 
-// subscribe subscribes to the file's notifications, unless the current subscription still watches
-// the right folder. If that fails, the follower falls back to polling. The caller holds File.mu.
+// subscribe asks the operating system to report writes to the file, unless it already does. If that
+// fails, the follower falls back to polling. The caller holds File.mu.
 func (f *follower) subscribe() {
 	file := f.file
+
+	// The path of an open file has its links resolved already, so try that path first.
 	if f.subscription.isWatching(file.handles.path) && file.handles.file != nil {
 		return
 	}
@@ -86,25 +89,28 @@ func (f *follower) Changed() bool {
 	return f.hasChanged()
 }
 
-// hasChanged implements Changed for a caller that holds File.mu.
+// hasChanged reports whether a commit may have happened since the last Follow. The caller holds
+// File.mu.
 func (f *follower) hasChanged() bool {
 	h := &f.file.handles
 	current, previous := h.readState().normalized(), f.lastState.normalized()
 	if h.hasWALWriter {
-		// An open transaction grows the -wal too, so ignore the stamp. The -shm shows the commit.
+		// An open transaction grows the -wal too, so ignore sizes and modification times. The header
+		// of the -shm shows the commit.
 		previous.fileStamp = current.fileStamp
 	}
 	return current != previous
 }
 
-// Wait returns when the file has changed since the last Follow and that read's cooldown is over, or
-// when ctx ends.
+// Wait blocks until the file has changed since the last Follow, or until ctx ends. It checks the
+// files after each notification from the operating system, and also polls them. After a change it
+// still waits for the end of the cooldown, which is the minimum pause between two reads.
 func (f *follower) Wait(ctx context.Context) {
 	timer := time.NewTimer(idlePollInterval)
 	defer timer.Stop()
 	defer f.setMuted(false)
 
-	isIdlePoll := false // If the idle poll finds a change, a notification was missed.
+	isIdlePoll := false // The longest poll interval has just passed without a notification.
 	for ctx.Err() == nil {
 		hasChanged, writer := f.poll()
 		now := time.Now()
@@ -116,7 +122,7 @@ func (f *follower) Wait(ctx context.Context) {
 		}
 
 		pause, isSpilling := f.schedule.nextPoll(now, writer)
-		if hasChanged { // Polling continues during the cooldown, because it updates the lock proof.
+		if hasChanged { // Keep polling during the cooldown, so as not to miss the application's locks.
 			pause = min(pause, f.schedule.cooldownEnd.Sub(now))
 		}
 
@@ -146,7 +152,8 @@ func (f *follower) Wait(ctx context.Context) {
 	}
 }
 
-// poll reports whether the files have changed, and what the locks say about a coming commit.
+// poll checks the files once. It reports whether they have changed since the last Follow, and the
+// state of the application's locks, from which the caller decides when to poll again.
 func (f *follower) poll() (hasChanged bool, writer writerState) {
 	h := &f.file.handles
 	f.file.mu.Lock()

@@ -30,7 +30,8 @@ const selectForeignKeys = `
 	GROUP BY s.name, k.id
 	ORDER BY s.name`
 
-// loadForeignKeys reads the foreign keys that refer to the table.
+// loadForeignKeys reads the foreign keys that refer to the table. Such a key suggests that the
+// application uses the rows for more than outlog, so it also marks the table as shared.
 func (t *outboxTable) loadForeignKeys(ctx context.Context, q store.Querier) (err error) {
 	scan := func(rows *sql.Rows, key *foreignKey) error { return rows.Scan(&key.childTable, &key.joinCondition) }
 	t.foreignKeys, err = store.All(ctx, q, scan, selectForeignKeys, t.layout.Table, t.quotedKey)

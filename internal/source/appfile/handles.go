@@ -13,6 +13,8 @@ import (
 // write. An empty -wal counts as missing, because every reader creates one.
 type fileStamp struct{ size, modTime, walSize, walModTime int64 }
 
+// readStamp returns the sizes and modification times of a database file and its -wal. They are zero
+// for a missing file, and for an empty -wal, which any reader may have created.
 func readStamp(path string) (s fileStamp) {
 	if info, err := os.Stat(path); err == nil {
 		s.size, s.modTime = info.Size(), info.ModTime().UnixNano()
@@ -95,7 +97,8 @@ type fileHandles struct {
 	hasWALWriter bool
 }
 
-// open opens a file, and claims it for this process. Any previous file must have been released.
+// open opens a file, and takes the claim: the lock that keeps other outlog processes from reading
+// it. `outlog trim` skips the claim. Any previous file must have been released.
 func (h *fileHandles) open(path string) error {
 	h.path, h.fileID = path, platform.FileID(path)
 	h.isReadOnlyMount = isOnReadOnlyMount(path)
@@ -159,8 +162,8 @@ func (h *fileHandles) isWAL() bool {
 	return version[0] == writeVersionWAL
 }
 
-// readState returns the current state of the files, and updates the lock proof. Values that cannot
-// be read are zero.
+// readState reads the headers, sizes and modification times that change with a commit. Values that
+// cannot be read are zero. It also records in h which locks other programs hold.
 func (h *fileHandles) readState() (state fileState) {
 	if info, err := statIdentity(h.configuredPath); err == nil {
 		state.isReplaced = !h.isSameFile(info)
@@ -181,8 +184,9 @@ func (h *fileHandles) readState() (state fileState) {
 	return state
 }
 
-// openSHM opens the current -shm, and reports whether it is open. The handle of a deleted or
-// replaced -shm is closed first, unless a connection would lose its locks that way.
+// openSHM makes h.shm a handle of the current -shm, and reports whether there is such a handle.
+// While outlog is connected, it keeps the handle of a deleted or replaced -shm, because closing any
+// descriptor of a file drops the process's locks on that file.
 func (h *fileHandles) openSHM() bool {
 	mayClose := h.shm != nil && !h.isConnected
 	info, err := statIdentity(h.path + "-shm")
@@ -211,7 +215,8 @@ func (h *fileHandles) closeSHM() {
 	h.shm, h.shmInfo = nil, nil
 }
 
-// release closes both descriptors, gives up the claim, and forgets the lock proof.
+// release closes the file and its -shm, so that another outlog process may read them. It forgets
+// everything that was observed about the file.
 func (h *fileHandles) release() {
 	h.closeSHM()
 	if h.file != nil {

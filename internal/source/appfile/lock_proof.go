@@ -44,7 +44,8 @@ const (
 )
 
 // A lock proves something about a change only if it was seen at most this long before the change.
-// burstWindow applies only where the system shows that no program has the -wal open without a lock.
+// longProofWindow applies only where the system shows that no program has the -wal open without a
+// lock.
 const (
 	requestWindow = 20 * time.Millisecond
 	burstWindow   = 2 * time.Second
@@ -62,8 +63,10 @@ type lockProof struct {
 // holdsWithin reports whether a lock was seen at most d before the latest known change.
 func (p *lockProof) holdsWithin(d time.Duration) bool { return p.sawLock && p.lockAge <= d }
 
-// updateProof checks the locks of other processes, and records whether they account for any change
-// since the last check. It returns the current stamp of the files.
+// updateProof gathers the evidence that outlog needs before it may write: that the application
+// changes the files under locks that outlog can see. If the files have changed since the last call,
+// it records whether a lock was seen before that change, and how long before. It returns the files'
+// current sizes and modification times.
 func (h *fileHandles) updateProof() fileStamp {
 	if !h.canObserveLocks() { // The first check after the connection has closed will cover these changes.
 		return h.stamp()
@@ -85,7 +88,8 @@ func (h *fileHandles) updateProof() fileStamp {
 	fileChanged := stamp.size != proof.stamp.size || stamp.modTime != proof.stamp.modTime
 	switch {
 	case fileChanged && stamp.walSize > 0 && !isLocked:
-		// A backup may have been copied over the file.
+		// With a -wal, only a checkpoint changes the database file, and that needs a connection. So a
+		// backup may have been copied over the file.
 		proof.sawLock = false
 	case isWriteLocked || proof.wasWriteLocked:
 		// A writer that held the lock at the last check also accounts for the changes since.
@@ -100,8 +104,8 @@ func (h *fileHandles) updateProof() fileStamp {
 	return stamp
 }
 
-// sawLockWithin updates the proof, and reports whether a lock was seen at most d before the latest
-// change.
+// sawLockWithin reports whether another program was seen holding one of SQLite's locks at most d
+// before the latest change to the files. If so, that change was probably made under the lock.
 func (h *fileHandles) sawLockWithin(d time.Duration) bool {
 	// It tries twice, because a commit may fall between checking the locks and reading the stamp.
 	for range 2 {
@@ -113,8 +117,11 @@ func (h *fileHandles) sawLockWithin(d time.Duration) bool {
 	return false
 }
 
-// checkMayWrite returns an error unless the lock proof allows outlog to write. outlog's own
-// connection must be closed.
+// checkMayWrite returns an error unless outlog and the application see each other's locks. If they
+// do not, as with an application in a virtual machine, a write could corrupt the file. The evidence
+// is that outlog saw the application hold a lock shortly before the latest change to the files.
+//
+// outlog's own connection must be closed.
 func (h *fileHandles) checkMayWrite() error {
 	isOpenWithoutLock, isCertain := h.isWALOpenWithoutLock()
 	if isOpenWithoutLock {
@@ -128,8 +135,9 @@ func (h *fileHandles) checkMayWrite() error {
 	return nil
 }
 
-// isWALOpenWithoutLock reports whether a program has the -wal open although no process holds a
-// lock. isCertain is false if the system cannot tell.
+// isWALOpenWithoutLock detects a program whose locks outlog cannot see: it has the -wal open, yet
+// no connection's lock is visible. isCertain is false if the operating system cannot tell whether
+// the -wal is open.
 func (h *fileHandles) isWALOpenWithoutLock() (isOpen, isCertain bool) {
 	const attempts = 5 // A connection may open or close between the two checks.
 	for range attempts {
@@ -166,8 +174,9 @@ const (
 		"in a long transaction or with PRAGMA locking_mode = exclusive; end the transaction, or remove that pragma"
 )
 
-// checkForeignWriter returns an error if a program may be writing without the default locks, or has
-// crashed while writing.
+// checkForeignWriter returns an error if a program may be writing without SQLite's default locks,
+// or has crashed while writing. The signs are the .lock directory that some builds of SQLite use,
+// and a rollback journal with a transaction for which no process holds the write lock.
 func (h *fileHandles) checkForeignWriter() error {
 	if isDirectory(h.path + ".lock") {
 		return errDotLock

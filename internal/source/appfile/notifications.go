@@ -74,7 +74,8 @@ type subscription struct {
 	isMuted bool          // It changes only under sharedWatcher's lock.
 }
 
-// newSubscription subscribes to the notifications for a file.
+// newSubscription subscribes to the operating system's notifications of writes to a file. All
+// subscriptions share one watcher, which the first one starts.
 func newSubscription(path string) (*subscription, error) {
 	folder, err := statIdentity(filepath.Dir(path))
 	if err != nil {
@@ -145,7 +146,8 @@ func trimCompanionSuffix(name string) string {
 // fileSuffixes are the suffixes of the database file itself, and then of its companion files.
 var fileSuffixes = []string{"", "-wal", "-shm", "-journal", ".lock"}
 
-// receive wakes the subscriber if the event concerns its files or its folder, or has no name.
+// receive wakes the subscriber if the event concerns its files or its folder. An event without a
+// name means that notifications were lost, so it wakes the subscriber too.
 func (s *subscription) receive(event fsnotify.Event) {
 	// On macOS, a notification may spell the name in another case than the settings do.
 	isOwnFile := slices.ContainsFunc(fileSuffixes, func(suffix string) bool {

@@ -73,16 +73,15 @@ func parseConstant(value string) (text string, ok bool) {
 	return value[1 : len(value)-1], true
 }
 
-// Dir returns the default data directory for an application's file.
-//
-// If path is a symbolic link, Dir prefers an existing directory next to the link's target, and then
-// an existing directory next to the link. A new directory is named after the link only if link and
-// target are in the same folder, because a deployment may replace the link's folder.
+// Dir returns the default data directory for an application's file: app.db.outlog for app.db.
+// If path is a symbolic link, the directory is named after either the link or its target.
 func Dir(path string) string {
 	target := platform.Resolve(path)
-	if _, err := os.Readlink(path); err != nil {
+	if _, err := os.Readlink(path); err != nil { // The path is not a link.
 		return target + DirSuffix
 	}
+
+	// Keep using a directory that exists, preferably the target's.
 	if _, err := os.Lstat(target + DirSuffix); !errors.Is(err, fs.ErrNotExist) {
 		return target + DirSuffix
 	}
@@ -92,6 +91,7 @@ func Dir(path string) string {
 		return link + DirSuffix
 	}
 
+	// A deployment may replace the link's folder, so a new directory always goes into the target's.
 	folderOf := func(file string) string { return platform.Resolve(platform.Absolute(filepath.Dir(file))) }
 	if folderOf(link) == folderOf(target) {
 		return link + DirSuffix

@@ -33,8 +33,9 @@ type orphanedWAL struct {
 	logger *slog.Logger
 }
 
-// quarantinePathFor returns the hidden name for a file's -wal. The name depends on the file's id,
-// size and time, so only the unchanged file gets the -wal back. It is "" if the file has no id.
+// quarantinePathFor returns the hidden name under which a -wal is kept while its database file is
+// gone. The name depends on that file's id, size and time, so only the unchanged file gets the -wal
+// back. It is "" if the file has no id.
 func quarantinePathFor(path, id string, info fs.FileInfo) string {
 	if id == "" {
 		return ""
@@ -45,8 +46,9 @@ func quarantinePathFor(path, id string, info fs.FileInfo) string {
 	return filepath.Join(filepath.Dir(path), fmt.Sprintf(".%s-wal.%016x", filepath.Base(path), sum.Sum64()))
 }
 
-// release closes the handles. If the file is no longer at its path, but has left a -wal with
-// commits there, release schedules the quarantine of that -wal.
+// release closes the file. If the file was deleted or moved, but its -wal with commits is still
+// there, release schedules moving that -wal aside. SQLite would otherwise apply it to the next file
+// of that name.
 func (f *File) release() {
 	h := &f.handles
 	defer h.release()
@@ -77,7 +79,8 @@ func (f *File) release() {
 	time.AfterFunc(quarantineDelay, orphan.quarantine)
 }
 
-// quarantine moves the -wal aside if that cannot harm any program. Otherwise it logs a warning.
+// quarantine renames the -wal of a database file that is gone, so that SQLite does not apply it to
+// the next file of that name. If that is unsafe or too late, it only logs a warning.
 func (o orphanedWAL) quarantine() {
 	walPath := o.filePath + "-wal"
 	current, err := os.Stat(walPath)

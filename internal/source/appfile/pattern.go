@@ -29,6 +29,8 @@ type Pattern struct {
 func ParsePattern(text string) *Pattern {
 	path := platform.Absolute(text)
 	p := &Pattern{text: text, root: path}
+
+	// Move segments from the end of the root to p.segments, until the root has no wildcard.
 	for strings.Contains(p.root, "*") && p.root != filepath.Dir(p.root) {
 		if _, err := os.Lstat(p.root); err == nil {
 			break
@@ -41,6 +43,8 @@ func ParsePattern(text string) *Pattern {
 	if firstStar < 0 {
 		return nil
 	}
+
+	// In a matching path, the tenant's name lies between this prefix and this suffix.
 	p.prefixLen = len(p.root) + firstStar
 	p.suffixLen = len(path) - strings.LastIndex(path, "*") - 1
 	return p
@@ -111,7 +115,8 @@ type patternSearch struct {
 	firstErr                     error
 }
 
-// walk adds the files below folder that match segments to results. Files that it reaches through a
+// walk finds the files below folder that match the pattern's remaining segments. It adds each path
+// to results, under the key of its resolved path, so that a file is listed once. Files behind a
 // symbolic link go to s.linkedMatches instead. resolvedFolder is folder with its links resolved.
 func (s *patternSearch) walk(folder, resolvedFolder string, segments []string, results map[string]string) {
 	for _, entry := range s.matchingEntries(folder, segments[0]) {
@@ -176,7 +181,7 @@ func matchesSegment(parts []string, name string) bool {
 		if rest == "" {
 			return false
 		}
-		_, after, found := strings.Cut(rest[1:], part)
+		_, after, found := strings.Cut(rest[1:], part) // The * before part consumes the first byte.
 		if !found {
 			return false
 		}

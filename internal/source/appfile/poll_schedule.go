@@ -79,6 +79,8 @@ type pollSchedule struct {
 // pollingOnlyFollowers counts the followers of the process that get no notifications.
 var pollingOnlyFollowers atomic.Int64
 
+// setPollingOnly records whether the follower must do without notifications. It also updates the
+// process's count of such followers, which poll less often the more of them there are.
 func (p *pollSchedule) setPollingOnly(isPollingOnly bool) {
 	if isPollingOnly && !p.isPollingOnly {
 		pollingOnlyFollowers.Add(1)
@@ -104,8 +106,12 @@ func (p *pollSchedule) recordWrite(now time.Time) {
 	p.lastActivity = now
 }
 
-// nextPoll returns the time until the next poll. isSpilling reports a large transaction that keeps
-// writing pages without a commit. A notification for each page would cost more than the polls.
+// nextPoll returns how long to wait before checking the files for a commit again. The operating
+// system reports a write before its commit is visible, so polls are frequent while a commit may be
+// under way, and rare otherwise.
+//
+// isLargeTransaction is true while the application keeps writing pages without a commit. The caller
+// may then mute the notifications, because one for each page costs more than the polls.
 func (p *pollSchedule) nextPoll(now time.Time, writer writerState) (pause time.Duration, isSpilling bool) {
 	if writer.holdsWALWriteLock && writer.stamp != p.stamp {
 		p.recordWrite(now)
@@ -122,13 +128,15 @@ func (p *pollSchedule) nextPoll(now time.Time, writer writerState) (pause time.D
 	mayCommitUnnoticed := sinceActivity < slowPollWindow && (!writer.isLockVisible || p.readTooEarly)
 	switch {
 	case sinceActivity < fastPollWindow && (lacksNotifications || !writer.isLockVisible):
-		// These polls also catch the lock of a short request.
+		// Just after a write, only polls can detect the commit, or catch a briefly held lock.
 		return fastPollInterval, false
 	case sinceActivity < slowPollWindow && lacksNotifications:
 		return slowPollInterval, false
 	case p.isPollingOnly:
+		// The file is idle, but no notification will announce its next write.
 		return max(minPollingOnlyInterval, time.Duration(pollingOnlyFollowers.Load())*pollingOnlyIntervalPerFile), false
 	case writer.holdsWriteLock || mayCommitUnnoticed:
+		// A commit may be under way. The longer it takes, the rarer the polls become.
 		return min(max(sinceActivity/pollDivisor, fastPollInterval), p.maxInterval(writer)), false
 	}
 	return p.maxInterval(writer), false

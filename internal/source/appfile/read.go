@@ -74,10 +74,11 @@ func (f *File) recheckTable(ctx context.Context, q store.Querier) error {
 	return f.recheckTableAt(ctx, q, version)
 }
 
-// recheckTableAt inspects the outbox table again if the schema has changed. version is the current
-// PRAGMA schema_version. A new connection compares the schema's SQL instead of the version, because
-// another file with the same version may have been copied over this one.
+// recheckTableAt refreshes f.table, the cached description of the outbox table, if the schema has
+// changed. version is the current PRAGMA schema_version.
 func (f *File) recheckTableAt(ctx context.Context, q store.Querier, version int64) error {
+	// The version is trusted only within one connection. Between two connections, another file with
+	// the same version may have been copied over this one, so the schema's SQL is compared.
 	if f.isSchemaChecked && version == f.schemaVersion {
 		return nil
 	}
@@ -92,6 +93,8 @@ func (f *File) recheckTableAt(ctx context.Context, q store.Querier, version int6
 	if f.table == nil || schemaSQL != f.schemaSQL {
 		table, err := inspectTable(ctx, q, f.opts)
 		tableErr, isUnusable := errors.AsType[*TableError](err)
+
+		// If the outbox is optional, a very different table of that name is the application's own.
 		isUnrelatedTable := isUnusable && f.opts.Optional && !tableErr.resemblesOutbox
 		if isUnrelatedTable {
 			return absentErrorf("%s has no usable outbox table: table %s %s",
@@ -107,6 +110,8 @@ func (f *File) recheckTableAt(ctx context.Context, q store.Querier, version int6
 	return nil
 }
 
+// readBatch reads a limited number of rows whose number is at least from. The batch also describes
+// the file and the table, and has the table's highest row number.
 func (f *File) readBatch(ctx context.Context, q store.Querier, from int64) (intake.Batch, error) {
 	table := f.table
 	batch := intake.Batch{
@@ -126,6 +131,8 @@ func (f *File) readBatch(ctx context.Context, q store.Querier, from int64) (inta
 	return batch, err
 }
 
+// findRows returns the row with each number, or nil where there is none. It stops after
+// maxReadBytes, so the result may be shorter than numbers.
 func (f *File) findRows(ctx context.Context, q store.Querier, numbers []int64) (found []*intake.Row, err error) {
 	size := 0
 	for _, number := range numbers {

@@ -68,7 +68,7 @@ func (f *File) Remove(ctx context.Context, rows []intake.RowRef) (deleted, exami
 		deleted, examined, err = f.removeInBatches(ctx, rows)
 		return err
 	})
-	f.stampAfterRemoval = f.handles.proof.stamp
+	f.stampAfterRemoval = f.handles.proof.stamp // This write must not count as the application's.
 
 	switch {
 	case isBusy(err):
@@ -80,9 +80,10 @@ func (f *File) Remove(ctx context.Context, rows []intake.RowRef) (deleted, exami
 	return deleted, examined, err
 }
 
-// checkMayRemove returns an error if deleting rows is not safe now. It also updates f.appWroteAt.
+// checkMayRemove returns an error if deleting rows now could corrupt the file or disturb the
+// application. `outlog trim` needs only a writable file, because an operator has asked for it.
 func (f *File) checkMayRemove() error {
-	f.handles.readState() // This updates the lock proof.
+	f.handles.readState() // This records which locks the application holds.
 	if f.handles.isReadOnlyMount {
 		return errReadOnly
 	}
@@ -151,7 +152,7 @@ func (f *File) prepareRemoval(ctx context.Context) (removeFunc, error) {
 	if err := f.recheckTable(ctx, f.conn); err != nil {
 		return nil, err
 	}
-	f.handles.openSHM()
+	f.handles.openSHM() // removeInWALMode detects readers by their locks on the -shm.
 
 	remove := removeFunc(f.removeInRollbackMode)
 	busyTimeout := time.Duration(0)
@@ -189,7 +190,8 @@ func (f *File) removeAsOrdinaryWriter(ctx context.Context, rows []intake.RowRef)
 	return f.removeInTransaction(ctx, `BEGIN IMMEDIATE`, rows)
 }
 
-// removeInTransaction deletes rows in a transaction that it starts with the statement beginSQL.
+// removeInTransaction deletes rows in a transaction that it starts with the statement beginSQL. It
+// may handle only rows[:examined], and skips those that are gone or have changed.
 func (f *File) removeInTransaction(
 	ctx context.Context, beginSQL string, rows []intake.RowRef,
 ) (deleted, examined int, err error) {
@@ -239,9 +241,10 @@ func (f *File) keepJournal(ctx context.Context) error {
 	return err
 }
 
-// buildDelete returns the DELETE statement for rows[:examined], which is as many rows as one read
-// covers. It reads them again in the caller's transaction, and leaves out those that are gone or
-// have changed, because a number may belong to another row by now. If no row is left, query is "".
+// buildDelete returns a DELETE statement for those of the rows that are still in the table, or ""
+// if none is. It first reads them again in the caller's transaction, because a number may belong to
+// another row by now. That read is limited in size, so the statement covers only rows[:examined].
+// rows must be sorted by number.
 func (f *File) buildDelete(
 	ctx context.Context, q store.Querier, rows []intake.RowRef,
 ) (query string, examined int, err error) {

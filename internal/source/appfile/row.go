@@ -28,11 +28,13 @@ func scanRow(scan func(...any) error) (row intake.Row, err error) {
 		return row, err
 	}
 
-	// An ORM may insert the SQL of the column's default as text. Such a row has no key.
+	// An ORM may insert the SQL of the column's default as text, which is the same in every row. Such
+	// a row is treated as having no event_id.
 	if key := asText(eventID); !strings.Contains(key, "randomblob(") {
 		row.Key, row.KeyText = key, idText(eventID)
 	}
 
+	// IDTime becomes part of the event's id, so it is parsed with a set of formats that never grows.
 	row.IDTime, row.CreatedAt = parseIDTime(createdAt), parseTime(createdAt)
 	if row.CreatedAt.IsZero() && asText(createdAt) != "" {
 		row.Remark = "its created_at is in no known format, so the event has no occurred_at; " +
@@ -48,7 +50,7 @@ func scanRow(scan func(...any) error) (row intake.Row, err error) {
 	}
 
 	switch {
-	case oversizeReport != nil:
+	case oversizeReport != nil: // For example "payload has 9000000".
 		row.Invalid = fmt.Sprintf("%s bytes, the limit is %d", asText(oversizeReport), outbox.MaxEventBytes)
 	case payload == nil:
 		row.Invalid = "the payload is NULL; for an event without one write {}"

@@ -53,8 +53,9 @@ func (f *File) readSnapshot(ctx context.Context, do readFunc) (err error) {
 	return err
 }
 
-// tryReadSnapshot is one attempt of readSnapshot. SQLite's locks keep out only programs that use
-// the same locks, so it checks before and after the read that no other kind of program was writing.
+// tryReadSnapshot connects, runs do in a read transaction, and disconnects. SQLite's locks keep out
+// only programs that use the same locks. So it also checks, before and after the read, that no
+// other kind of program was writing, which could have made the read inconsistent (torn).
 func (f *File) tryReadSnapshot(ctx context.Context, do readFunc) (err error) {
 	h := &f.handles
 	if err := h.checkForeignWriter(); err != nil {
@@ -71,7 +72,7 @@ func (f *File) tryReadSnapshot(ctx context.Context, do readFunc) (err error) {
 		replacedErr := h.checkNotReplaced()
 		err = errors.Join(err, f.disconnect())
 		if mode != modeImmutable && !h.isReadOnlyMount && h.isWAL() {
-			h.mayNeedCleanup = true
+			h.mayNeedCleanup = true // This connection may have caused a -wal to stay behind.
 		}
 
 		// A torn read may fail in any way, or not at all. So these errors replace the read's
@@ -99,28 +100,29 @@ func (f *File) tryReadSnapshot(ctx context.Context, do readFunc) (err error) {
 	}
 
 	// The lock may have waited for the application to checkpoint and close. Record that change now,
-	// or the lock proof could later mistake it for a backup that was copied over the file.
+	// or it could later be mistaken for a backup that was copied over the file.
 	h.readState()
 	return do(ctx, tx, readStart{fileState: before, schemaVersion: version, openedAt: openedAt})
 }
 
-// mayBeTorn reports whether the files have changed during a read in a way that the connection's
-// locks do not cover.
+// mayBeTorn reports whether the read that has just ended may have seen inconsistent data, because
+// the files changed meanwhile and SQLite's locks did not protect it. before is their earlier state.
 func (f *File) mayBeTorn(before fileState) bool {
 	h := &f.handles
 	after := h.readState()
 	if f.mode != modeReadOnly {
-		// The writer could not see this reader, so any change may have torn the read. An immutable
-		// connection also ignores the -wal, so it would miss the commits there.
+		// The other modes hide this reader from the writer, so any change may have torn the read. An
+		// immutable connection also ignores the -wal, so it would miss the commits there.
 		return after.fileStamp != before.fileStamp || (f.mode == modeImmutable && after.walSize > 0)
 	}
 
-	// In WAL mode, the connection learns of commits only through the -shm.
+	// A writer that updates the -shm, and was recently seen with a lock, respects this reader.
 	committedThroughSHM := f.isWAL && after.shmHeader != before.shmHeader
 	if committedThroughSHM && h.sawLockWithin(burstWindow) {
 		return false
 	}
 
+	// Any other change is safe only if the writer's lock was seen immediately before it.
 	hasChanged := after.fileStamp != before.fileStamp || after.changeCounter != before.changeCounter
 	return hasChanged && !h.sawLockWithin(requestWindow)
 }

@@ -11,6 +11,7 @@ import (
 // sync flushes the file, its -wal or -journal, and their folder to the disk. A commit in WAL mode
 // usually changes only the -wal, so in that mode an unchanged file or folder is skipped.
 func (h *fileHandles) sync() error {
+	// Skip nothing in rollback mode, or on Windows, where modification times may not show a write.
 	if !h.isWAL() || delaysNotifications {
 		h.lastSync.file, h.lastSync.folder = nil, nil
 	}
@@ -33,7 +34,8 @@ func (h *fileHandles) sync() error {
 	return syncIfChanged(&h.lastSync.folder, statFolder, syncFolder)
 }
 
-// syncIfChanged syncs a file or folder unless it still matches *lastSync, and updates *lastSync.
+// syncIfChanged syncs a file or folder, unless it is unchanged since its last sync. It keeps the
+// size and time at that sync in *lastSync, where nil means that the next call must sync.
 func syncIfChanged(lastSync *fs.FileInfo, stat func() (fs.FileInfo, error), sync func() error) error {
 	current, err := stat()
 	if err != nil {

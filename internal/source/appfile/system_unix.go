@@ -73,7 +73,9 @@ func openClaimed(path string, access int) (*os.File, error) {
 // command's SQLite locks for those of the application.
 const trimMarkerByte = claimByte + 1
 
-// openForTrim opens the file without claiming it, and sets the trim marker.
+// openForTrim opens the file for `outlog trim`, without locking out the running service. It locks a
+// marker byte, so that the service does not mistake the command's SQLite locks for the
+// application's.
 func openForTrim(path string) (*os.File, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -150,9 +152,12 @@ func (h *fileHandles) hasOtherReader() bool {
 	return hasConflictingLock(h.file, getLock, unix.F_WRLCK, sharedRangeStart, sharedRangeSize)
 }
 
-// removeInWALMode deletes rows from a file in WAL mode while it locks all read marks. It gets those
-// locks only if no other process is reading. Until it releases them, SQLite makes new readers wait,
-// whatever their busy timeout is.
+// removeInWALMode deletes rows from a file in WAL mode while it keeps other readers out. Otherwise
+// the deletion would fail a transaction of the application that reads first and then writes.
+//
+// Each reader needs one of the read marks, which are locks in the -shm. So it locks them all, which
+// succeeds only if no other process is reading, and makes new readers wait regardless of their busy
+// timeout.
 func (f *File) removeInWALMode(ctx context.Context, rows []intake.RowRef) (deleted, examined int, err error) {
 	tx, err := f.conn.BeginTx(ctx, nil)
 	if err != nil {
@@ -175,9 +180,8 @@ func (f *File) removeInWALMode(ctx context.Context, rows []intake.RowRef) (delet
 	}
 	defer f.handles.unblockReaders()
 
-	// If the commit may let readers in for a moment, continue only if the application is idle. It
-	// is then very unlikely to begin a read, and would otherwise keep its rows until its next
-	// commit.
+	// If the commit may let readers in for a moment, continue only if the application is idle, and
+	// so unlikely to begin a read. Refusing then too would keep the rows until its next commit.
 	if f.handles.commitMayUnblockReaders() && !f.isAppIdle() {
 		return 0, 0, errFileInUse
 	}
@@ -199,9 +203,9 @@ const (
 // belong to the process, so the read mark of outlog's own connection does not conflict.
 func (h *fileHandles) blockReaders() bool { return h.shm != nil && h.lockReadMarks(unix.F_WRLCK) }
 
-// commitMayUnblockReaders reports whether the next commit would release the read marks for a moment
-// while another process is connected. SQLite does that when it resets a -wal whose frames are all
-// checkpointed. The other program's next commit ends this state.
+// commitMayUnblockReaders reports whether outlog's next commit could let another process begin a
+// read in spite of blockReaders. If all frames of the -wal are checkpointed, the next write resets
+// the -wal, and SQLite then releases the locks that blockReaders has taken.
 func (h *fileHandles) commitMayUnblockReaders() bool {
 	var header [checkpointedCountOffset + 4]byte
 	if _, err := h.shm.ReadAt(header[:], 0); err != nil {

@@ -95,8 +95,9 @@ func openHandle(path string, _ int) (*handle, error) { return &handle{path: path
 // them open. Their names end with the file's identity.
 const claimPrefix, trimMarkerPrefix = `Global\outlog-claim-`, `Global\outlog-trim-`
 
-// openWithKernelObject returns a handle that holds the file's claim or trim marker, depending on
-// prefix. existed reports whether another handle holds that object too.
+// openWithKernelObject returns a handle for the file, and announces that to other outlog processes
+// by holding a named kernel object. The name is prefix followed by the file's identity. existed
+// reports whether another handle already holds that object.
 func openWithKernelObject(path, prefix string) (h *handle, existed bool, err error) {
 	h = &handle{path: path}
 	var id windows.ByHandleFileInformation
@@ -187,14 +188,16 @@ func (h *handle) isLockRefused(lockType, start, count uint32, whileLocked func()
 	return errors.Is(err, windows.ERROR_LOCK_VIOLATION)
 }
 
-// isWriteLocked reports whether another connection is writing to a file with a rollback journal,
-// with SQLite's default locks. Like SQLite at the start of a read, it takes the read lock, and
-// tries the reserved byte only if there is a journal.
+// isWriteLocked reports whether another connection is writing to a file with a rollback journal.
+// Windows reveals a lock only by refusing another, and a probe that succeeds could make the
+// application fail. So this function takes only the locks that any SQLite reader takes.
 func (h *fileHandles) isWriteLocked() bool {
 	if h.isWAL() {
 		return false
 	}
 
+	// A committing writer refuses the read lock. Before its commit, a writer has a journal and holds
+	// the reserved byte.
 	isReserved := false
 	isCommitting := h.file.isLockRefused(sharedLock, sharedRangeStart, sharedRangeSize, func() {
 		journalExists := h.journalHeader() != [journalHeaderSize]byte{}

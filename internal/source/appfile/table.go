@@ -53,7 +53,9 @@ type columnInfo struct {
 	primaryKeyIndex    int
 }
 
-// inspectTable reads the definition of the table, and works out how to read it.
+// inspectTable reads the definition of the outbox table, and works out how to read it. If the table
+// is unusable, the *TableError also says whether it has most of the required columns. That tells a
+// faulty outbox table from an unrelated table of the same name.
 func inspectTable(ctx context.Context, q store.Querier, opts Options) (*outboxTable, error) {
 	columns, ddl, err := readTableSchema(ctx, q, opts)
 	if err != nil {
@@ -72,7 +74,8 @@ func inspectTable(ctx context.Context, q store.Querier, opts Options) (*outboxTa
 }
 
 // newOutboxTable works out how to read a table with these columns. It returns a *TableError if
-// outlog cannot use the table.
+// outlog cannot use the table. In sharedReason it records the first sign that the table was not
+// made for outlog alone, so that the application may still need its rows.
 func newOutboxTable(
 	ctx context.Context, q store.Querier, opts Options, columns []columnInfo, ddl string,
 ) (*outboxTable, error) {
@@ -163,10 +166,11 @@ func readTableSchema(ctx context.Context, q store.Querier, opts Options) (column
 	return columns, ddl, nil
 }
 
-// buildSelectList sets t.selectList and the columns of t.layout.
+// buildSelectList builds t.selectList, the SQL that reads a row: the key, one expression for each
+// of columnNames, and an oversize report. It records the columns that it uses in t.layout.
 //
-// A value that is too large for an event is selected as NULL. It is never loaded, because
-// octet_length reads only its size. The list's last expression then has its column and its size.
+// A value that is too large for an event is never loaded, and is selected as NULL. The oversize
+// report is then a text such as "payload has 9000000", and is NULL otherwise.
 func (t *outboxTable) buildSelectList(ctx context.Context, q store.Querier, opts Options, columns []columnInfo) error {
 	var encoding string
 	if err := q.QueryRowContext(ctx, `PRAGMA encoding`).Scan(&encoding); err != nil {

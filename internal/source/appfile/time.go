@@ -63,7 +63,7 @@ func parseTime(value any) time.Time {
 		return t
 	}
 
-	text := strings.TrimSpace(asText(value))
+	text := strings.TrimSpace(asText(value)) // The value may be a BLOB, or have spaces around it.
 	if t := parseIDTime(text); !t.IsZero() {
 		return t
 	}

@@ -15,8 +15,9 @@ const (
 	maxCredit       = 200 * time.Millisecond
 )
 
-// refillCredit divides the CPU time that was earned during elapsed equally among the tables. The
-// fullest buckets are refilled first, so that their overflow goes to the other tables.
+// refillCredit refills the token buckets that limit scans to a tenth of a CPU. A table's credit is
+// the CPU time that it may use. The tables share a tenth of elapsed equally, and the fullest
+// buckets are refilled first, so that their overflow goes to the other tables.
 func refillCredit(tables []*table, elapsed time.Duration) {
 	fullestFirst := slices.SortedFunc(slices.Values(tables), func(a, b *table) int {
 		return cmp.Compare(b.credit, a.credit)
@@ -38,10 +39,14 @@ func (t *table) timeUntilCredit() time.Duration { return max(0, -t.credit*cpuSha
 // the file was idle before the commit, and busy is the worst case under constant writes. scanCost
 // is the cost of scanning this table, and fileCost the cost of scanning all tables of its file.
 func EstimateDelays(scanCost, fileCost time.Duration, tables int) (idle, busy time.Duration) {
+	// Scans may use a tenth of a CPU, so a round of scans is followed by nine times as much waiting.
+	// The tables get equal shares, so no other table counts for more than this one.
 	roundCost := min(fileCost, scanCost*time.Duration(tables))
 	waitForCredit := (cpuShareDivisor - 1) * roundCost
 
 	idle = debounceDelay + scanCost
+
+	// At worst, the commit just misses one scan, and needs the wait and another scan.
 	busy = max(debounceDelay, waitForCredit) + 2*scanCost
 	return idle, busy
 }

@@ -133,7 +133,8 @@ const (
 	requestDelay = 250 * time.Millisecond
 )
 
-// Run scans the tables after each commit until ctx ends. A failed scan does not stop Run, and is
+// Run scans the tables after each commit until ctx ends. Scans have a CPU budget: a table may begin
+// one only while its credit of CPU time is not negative. A failed scan does not stop Run, and is
 // reported through Status.
 func (c *Capture) Run(ctx context.Context) error {
 	commits, stop := c.log.Store().SubscribeAll()
@@ -165,7 +166,8 @@ func (c *Capture) Run(ctx context.Context) error {
 		default:
 			c.waitForWork(ctx, commits, nextWorkAt)
 
-			// A new file is read at once, so that creationDetector sees it as early as possible.
+			// A file that has just appeared is read at once, while it is easiest to tell whether its
+			// tables are new.
 			if !errors.Is(c.pollErr, intake.ErrAbsent) {
 				retry.Sleep(ctx, debounceDelay)
 			}
@@ -176,10 +178,11 @@ func (c *Capture) Run(ctx context.Context) error {
 
 func everyTable(*table) bool { return true }
 
-// Drain scans each table once, and releases the file. If the schema has just changed, Drain waits
-// for it to settle. It reports whether every table was scanned.
+// Drain turns all changes so far into events, and releases the file. If the schema has just
+// changed, it waits up to scanWaitLimit for the migration to end. It reports whether every table
+// was scanned.
 func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
-	// A table that waits although it exists is waiting for the schema to settle.
+	// A table that waits although it exists is waiting for a migration to end.
 	pending := func(t *table) bool {
 		s := t.status.Load()
 		return s.State == capturestate.Starting || (s.State == capturestate.Waiting && !s.Absent)
@@ -210,6 +213,8 @@ func (c *Capture) scanOnce(ctx context.Context, include func(*table) bool) {
 	c.pollChanges(ctx)
 	more := c.runRoundRobin(ctx, include)
 
+	// Continue only the scans that have begun or must be repeated, so that a busy table cannot keep
+	// this loop going. A repeated scan needs the latest changes.
 	isUnfinished := func(t *table) bool { return (t.scan != nil || t.needsRescan) && include(t) }
 	for more && ctx.Err() == nil {
 		if c.isRescanPending() {
@@ -243,6 +248,7 @@ func (c *Capture) pollChanges(ctx context.Context) {
 			}
 
 			state = fileState{snap.Schema, files.Info, platform.FileID(c.file.Name())}
+			// For a table's first scan, gather evidence on whether the application has just created it.
 			for _, t := range c.tables {
 				neverScanned := t.copyLayout.Columns == nil
 				if neverScanned {
@@ -253,11 +259,12 @@ func (c *Capture) pollChanges(ctx context.Context) {
 		})
 	})
 
-	c.polledAt = time.Time{}
+	c.polledAt = time.Time{} // After a failure, this makes the next call read even an unchanged file.
 	if c.pollErr == nil {
 		c.polledAt = time.Now()
 	}
 
+	// The tables pay for the poll from their CPU budgets.
 	costPerTable := meter.cost(0) / time.Duration(len(c.tables))
 	for _, t := range c.tables {
 		t.scanDue = true
@@ -283,8 +290,9 @@ func (c *Capture) readWAL(ctx context.Context, snap appfile.Snapshot, files appf
 		return nil
 	}
 
-	// The file may have been replaced by another with the same schema version, so compare the
-	// definitions. If the query fails, each table repeats it and reports the error itself.
+	// Some commits may have been missed, and the file may even have been replaced by another with the
+	// same schema version. So compare the definitions of all tables. If the query fails, each table
+	// repeats it and reports the error itself.
 	definitions, err := readDefinitions(ctx, snap, `true`)
 	isUnreadable := err != nil
 	for _, t := range c.tables {
@@ -295,23 +303,26 @@ func (c *Capture) readWAL(ctx context.Context, snap appfile.Snapshot, files appf
 	return nil
 }
 
-// catchUpWAL reads the write-ahead log up to the commits that snap can see. Otherwise a scan could
-// read commits that the WAL reader has not seen, and a restore could undo them unnoticed.
+// catchUpWAL collects the changed pages of any commits since the last poll, before a scan reads
+// from snap. Otherwise the scan could store rows of a commit that the WAL reader has not seen. If a
+// restore then undid that commit, no page would look changed, and the copy would stay wrong.
 func (c *Capture) catchUpWAL(ctx context.Context, snap appfile.Snapshot) error {
 	files, err := snap.Files()
 	if err != nil {
 		return err
 	}
-	if bytes.Equal(files.Index, c.walIndex) {
+	if bytes.Equal(files.Index, c.walIndex) { // The header of the -shm changes with each commit.
 		return nil
 	}
 	return c.readWAL(ctx, snap, files)
 }
 
-// runRoundRobin gives one time slice to each included table that has work. It reports whether any
-// of these tables has work left.
+// runRoundRobin lets each included table that has work scan for one time slice, and reports the
+// result in the table's status. It reports whether any of these tables has work left.
 func (c *Capture) runRoundRobin(ctx context.Context, include func(*table) bool) (more bool) {
 	meter := startCPUMeter()
+
+	// An operator may have accepted deletions, or requested a snapshot.
 	requests, requestsErr := capturestate.ReadRequests(ctx, private.Reader(c.log.Store()))
 
 	for _, t := range c.tables {
@@ -374,7 +385,7 @@ func (c *Capture) runRoundRobin(ctx context.Context, include func(*table) bool) 
 
 // warnIfNoWAL warns once if the file is not in WAL mode, because a scan then blocks its writers.
 func (c *Capture) warnIfNoWAL(snap appfile.Snapshot) {
-	hasTables := snap.Schema > 0
+	hasTables := snap.Schema > 0 // The schema version is 0 until the file gets its first table.
 	if hasTables && !snap.WAL && !c.warnedNoWAL {
 		c.warnedNoWAL = true
 		c.logger.Warn(
@@ -383,14 +394,15 @@ func (c *Capture) warnIfNoWAL(snap appfile.Snapshot) {
 	}
 }
 
-// saveAndSchedule saves the statuses that are due. It returns when Run must wake up even if
-// nothing is committed, or zero if there is no such time.
+// saveAndSchedule saves the tables' statuses, where that is due. It returns when Run must wake up
+// for the next save or scan even if nothing is committed, or the zero time for never.
 func (c *Capture) saveAndSchedule(ctx context.Context) (next time.Time) {
 	next = c.saveStatusesIfDue(ctx)
 
 	for _, t := range c.tables {
-		// A table scans at its retry time, or at once if a scan is due, but only with credit.
-		scanAt := t.retryAt
+		// A table scans at once if the file has changed, or else when a failed scan is to be retried.
+		// But if it has overdrawn its CPU budget, it must wait until creditAt.
+		scanAt := t.retryAt // It is zero if no retry is scheduled.
 		creditAt := time.Now().Add(t.timeUntilCredit())
 		waitsForCredit := t.credit < 0 && scanAt.Before(creditAt)
 		if t.scanDue || waitsForCredit {

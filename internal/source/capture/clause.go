@@ -15,7 +15,9 @@ type rangeClause struct {
 	openEnded bool // There is no upper bound, so the caller must stop at the end of the span.
 }
 
-// spanClauses returns the clauses that select the rows of a span. The caller runs them in order.
+// spanClauses returns the WHERE and ORDER BY clauses that select a span, which is a range of rows
+// in the table's own order. One clause such as "(a, b) > (?, ?) AND (a, b) <= (?, ?)" is enough,
+// unless that order has a descending column. A nil key means that the span is open at that end.
 func (s *tableSchema) spanClauses(span pages.Span) []rangeClause {
 	if s.order.Descending != nil {
 		return s.clausesAfter(span.After.Key)
@@ -40,14 +42,15 @@ func (s *tableSchema) spanClauses(span pages.Span) []rangeClause {
 	}}
 }
 
-// clausesAfter selects the rows after a key, in an order that has a descending column. An SQL row
-// value compares all columns in one direction, so each column needs its own range. For the order
-// (a, b DESC), the result is "a = ? AND b < ?", followed by "a > ?".
+// clausesAfter returns the clauses that select all rows after a key, or all rows if key is nil, in
+// an order that has a descending column. "(a, b) > (?, ?)" cannot mix directions, so each column
+// needs its own query. For the order (a, b DESC), the result is "a = ? AND b < ?", and then "a > ?".
 func (s *tableSchema) clausesAfter(key []any) (clauses []rangeClause) {
 	if key == nil {
 		return []rangeClause{{sql: s.orderBy, openEnded: true}}
 	}
 
+	// The last column's range comes first in the result, so each new clause goes to the front.
 	prefix := ` WHERE ` // It gains an equality for each column that the loop has passed.
 	prepend := func(condition string, args []any) {
 		clause := rangeClause{sql: prefix + condition + s.orderBy, args: args, openEnded: true}
@@ -59,7 +62,7 @@ func (s *tableSchema) clausesAfter(key []any) (clauses []rangeClause) {
 		if s.order.Descending[i] {
 			operator = ` < `
 
-			// NULL sorts last in a descending column, but < does not match it.
+			// NULL sorts last in a descending column, but < does not match it. So add an IS NULL query.
 			if s.mayRepeatPositions {
 				prepend(column+` IS `+s.orderParams[i], append(slices.Clone(key[:i]), nil))
 			}

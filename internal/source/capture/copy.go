@@ -60,7 +60,8 @@ func (r *copiedRow) equal(other *copiedRow) bool {
 	return r.position == other.position && r.layout == other.layout && bytes.Equal(r.data, other.data)
 }
 
-// loadCounts reads the row counts and the baseline from the database.
+// loadCounts reads the counts by which a mass deletion is detected: the copy's rows, those of them
+// that are marked as missing from the table, and the baseline, the count before any went missing.
 func (c *tableCopy) loadCounts(ctx context.Context) error {
 	return private.Reader(c.db).QueryRowContext(ctx, `
 		SELECT row_count, missing, iif(missing, rows_before, row_count), app_file
@@ -70,7 +71,8 @@ func (c *tableCopy) loadCounts(ctx context.Context) error {
 		c.tableID).Scan(&c.rowCount, &c.missingCount, &c.baselineRows, &c.baselineFileID)
 }
 
-// decodeRow unpacks a row of the copy.
+// decodeRow unpacks a row of the copy, and names its values by the row's layout: the list of
+// columns that the table had when the row was stored.
 func (c *tableCopy) decodeRow(r *copiedRow) (rowImage, error) {
 	values := unpack(r.data)
 	hasLayout := r.layout >= 0 && r.layout < int64(len(c.layouts))
@@ -130,7 +132,8 @@ const (
 	maxListBytes = 1 << 20
 )
 
-// listRows returns one page of a query's rows, starting after the given id.
+// listRows returns the copy's next rows after an id, within limits on their number and size. query
+// takes the table's id and that id, and selects the columns that scanCopiedRow expects.
 func (c *tableCopy) listRows(ctx context.Context, query, after string) (found []*copiedRow, err error) {
 	size := 0
 	err = private.Reader(c.db).Scan(ctx, query, []any{c.tableID, after}, func(v []driver.Value) bool {
@@ -153,7 +156,9 @@ func (c *tableCopy) listMissing(ctx context.Context, id string) ([]*copiedRow, e
 	return c.listRows(ctx, selectMissing, id)
 }
 
-// sampleKeys returns the keys of the first rows that have the newest layout.
+// sampleKeys returns the key values of some rows of the copy, with which the caller can test
+// whether a key column was renamed. It uses only rows that were stored with the newest layout (list
+// of columns).
 func (c *tableCopy) sampleKeys(ctx context.Context) (keys [][]any, err error) {
 	const query = `SELECT data FROM capture_rows WHERE source = ? AND layout = ? LIMIT ?`
 	newestLayout := len(c.layouts) - 1
@@ -172,11 +177,13 @@ func (c *tableCopy) sampleKeys(ctx context.Context) (keys [][]any, err error) {
 	return keys, err
 }
 
-// diff merge-joins a batch with the same spans of the copy. changed has the batch's rows that have
-// no identical row in the copy. stale has the ids and positions of the copy's rows that have no
-// identical row in the batch.
+// diff compares a batch of the table's rows with the same ranges of the copy. It is a merge join,
+// because both are sorted by their position in the table. changed has the batch's new and updated
+// rows. stale has the copy's rows that were updated, moved or deleted, without their values. layout
+// identifies the table's current columns, and a row that was stored with others counts as updated.
 //
-// If stale outgrows the batch by more than maxExtra rows, diff stops early, and complete is false.
+// To limit memory after a mass deletion, diff stops once stale has maxExtra more rows than the
+// batch. complete is then false.
 func (c *tableCopy) diff(
 	ctx context.Context, batch *rowBatch, layout int64, maxExtra int,
 ) (changed []packedRow, stale []*copiedRow, complete bool, err error) {
@@ -185,7 +192,9 @@ func (c *tableCopy) diff(
 
 	visitCopiedRow := func(v []driver.Value) bool {
 		position, _ := v[1].([]byte)
-		data, _ := v[2].([]byte)
+		data, _ := v[2].([]byte) // selectSpan returns NULL for a row with another layout.
+
+		// The batch's rows before this position have found no identical row in the copy.
 		for ; next < batch.len() && bytes.Compare(batch.at(next).position, position) < 0; next++ {
 			changed = append(changed, batch.at(next))
 		}
@@ -262,7 +271,7 @@ func (e copyEdit) changesPosition() bool {
 	return e.oldRow == nil || e.newRow == nil || e.oldRow.position != e.newRow.position
 }
 
-// applyEdits writes edits and their events in one transaction.
+// applyEdits changes the copy's rows, and appends the events for these changes, in one transaction.
 func (c *tableCopy) applyEdits(ctx context.Context, edits []copyEdit, events []outbox.Event) error {
 	rowCount, missingCount := c.countsAfter(edits)
 
@@ -293,7 +302,8 @@ func (c *tableCopy) applyEdits(ctx context.Context, edits []copyEdit, events []o
 	return nil
 }
 
-// countsAfter returns the counts that the copy will have once the edits are applied.
+// countsAfter returns how many rows the copy will have after the edits, and how many of those will
+// be marked as missing from the table.
 func (c *tableCopy) countsAfter(edits []copyEdit) (rowCount, missingCount int64) {
 	rowCount, missingCount = c.rowCount, c.missingCount
 	adjust := func(row *copiedRow, delta int64) {
@@ -315,13 +325,15 @@ func (c *tableCopy) countsAfter(edits []copyEdit) (rowCount, missingCount int64)
 
 const whereOldRow = ` WHERE source = ?1 AND position = ?2 AND id = ?3`
 
-// writeIndexEntry applies an edit to capture_ids.
+// writeIndexEntry updates capture_ids for a row that is added, moved or deleted. That table is the
+// copy's index from a row's id to its position in the application's table.
 func (c *tableCopy) writeIndexEntry(ctx context.Context, tx *store.Tx, edit copyEdit) error {
 	if !edit.changesPosition() {
 		return nil
 	}
 
-	// A prefilled index keeps its old entries, because pruneIndex deletes them later in id order.
+	// While the index is being rebuilt in bulk, old entries stay. pruneIndex deletes them later in id
+	// order, which writes fewer pages.
 	if edit.oldRow != nil && c.index != indexPrefilled {
 		err := c.exec(ctx, tx, `DELETE FROM capture_ids`+whereOldRow, []byte(edit.oldRow.position), edit.oldRow.id)
 		if err != nil {
@@ -335,7 +347,8 @@ func (c *tableCopy) writeIndexEntry(ctx context.Context, tx *store.Tx, edit copy
 	return c.exec(ctx, tx, insertEntry, edit.newRow.id, []byte(edit.newRow.position))
 }
 
-// writeRow applies an edit to capture_rows.
+// writeRow inserts, deletes or updates one row of the copy. In each statement, exec binds ?1 to the
+// table's id. whereOldRow selects the row by its position in the table (?2) and its id (?3).
 func (c *tableCopy) writeRow(ctx context.Context, tx *store.Tx, edit copyEdit) error {
 	oldRow, newRow := edit.oldRow, edit.newRow
 	switch {
@@ -345,7 +358,7 @@ func (c *tableCopy) writeRow(ctx context.Context, tx *store.Tx, edit copyEdit) e
 	case newRow == nil:
 		return c.exec(ctx, tx, `DELETE FROM capture_rows`+whereOldRow,
 			[]byte(oldRow.position), oldRow.id)
-	case newRow.position == missingPosition:
+	case newRow.position == missingPosition: // Mark the row as missing, and keep its values.
 		return c.exec(ctx, tx, `UPDATE capture_rows SET position = x''`+whereOldRow,
 			[]byte(oldRow.position), oldRow.id)
 	case !edit.changesPosition():
@@ -363,7 +376,8 @@ func (c *tableCopy) exec(ctx context.Context, tx *store.Tx, query string, args .
 	return err
 }
 
-// syncIfRead calls sync if the application's file has been read since the last sync.
+// syncIfRead syncs the application's file, unless nothing was read from it since the last sync.
+// readCount is the number of read transactions so far.
 func (c *tableCopy) syncIfRead(readCount int64, sync func() error) error {
 	if readCount == c.syncedReadCount {
 		return nil

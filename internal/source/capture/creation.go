@@ -45,20 +45,23 @@ func (d *creationDetector) isNew(file fileState) bool {
 // lock on the file is not enough evidence, because a restore through SQLite takes locks too.
 const newTableRowLimit = 100
 
-// observe checks a snapshot for evidence that the table is new. Any of these is enough:
+// observe looks for evidence that the application has just created a table, as opposed to an old
+// file being put in place. Only then do the table's first rows become "created" events. It records
+// such a file in d.createdIn. Any of these is enough:
 //
 //   - The file has other tables, but not this one. A file without any table proves nothing,
 //     because a file that is being copied starts out empty too.
 //   - The table is empty when it is first seen.
-//   - The table has few rows, and another program has just written and locked the file. If the
-//     table is expected, no lock is required, because a short migration may have ended already.
+//   - The table has few rows, and another program has just written and locked the file. If outlog
+//     expects the application to create the table, no lock is required, because a short migration
+//     may have ended already.
 //
 // Errors are ignored, so that the other tables continue. The table's own scan reports them.
 func (d *creationDetector) observe(
 	ctx context.Context, snap appfile.Snapshot, table string, file fileState, expected bool,
 ) {
 	if os.SameFile(d.seenIn, file.info) {
-		return
+		return // The table was seen in this file before, and that decision is final.
 	}
 
 	def, err := readDefinition(ctx, snap, table)

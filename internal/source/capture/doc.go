@@ -5,6 +5,16 @@
 //	commit ─► pages that differ ─► their spans of rows ─► one transaction: events and copy
 //	                                    └─► missing rows ─► guard ─► look up by key ─► deletions
 //
+// # Terms
+//
+//   - The copy has the last known values of each captured row, and a scan compares the table with it.
+//   - A row's position is its place in the table's own order, usually its rowid. It has nothing to
+//     do with a position in the log. A span is a range of such positions.
+//   - A layout is the list of columns with which a row of the copy was stored.
+//   - A missing row is a row of the copy that has left its position. It was deleted or has moved.
+//   - The baseline is the copy's size before rows went missing. If most are gone, their deletions
+//     are held: they wait until an operator accepts them.
+//
 // # Invariants and their tests
 //
 //  1. Every event is a committed state of its row, the events of a row are in order, and the

@@ -56,10 +56,11 @@ const overwrittenFileID = "overwritten"
 // errRescan ends a scan whose count of missing rows may be too low.
 var errRescan = errors.New("the table must be scanned again before its rows are deleted")
 
-// runDeletionGuard returns a needsAcceptError or errRescan if the missing rows must not be deleted
-// yet.
+// runDeletionGuard keeps a table that was emptied by mistake from causing a flood of deletion
+// events. It returns a needsAcceptError if an operator must first accept the deletion of the rows
+// that the scan has found missing, and errRescan if they must be counted again.
 func (s *scan) runDeletionGuard(ctx context.Context) error {
-	if s.record.FirstScan != firstScanDone {
+	if s.record.FirstScan != firstScanDone { // No earlier scan has set the count to measure losses against.
 		s.copy.baselineRows = s.copy.rowCount
 	}
 	missing := s.copy.missingCount
@@ -84,8 +85,9 @@ func (s *scan) runDeletionGuard(ctx context.Context) error {
 	return nil
 }
 
-// checkMassDeletion returns a needsAcceptError if an operator must accept the deletion of the
-// missing rows. Measure uses the same rule to predict the next scan.
+// checkMassDeletion returns a needsAcceptError if so many rows are missing from the table that an
+// operator must accept their deletion. That takes more than half of the baseline, which is the row
+// count before the loss. It also takes MassDeletionRows rows, or a file that has lost most rows.
 func (s *scan) checkMassDeletion(ctx context.Context, missing int64, fileID string) error {
 	baseline := s.copy.baselineRows
 	lostMostRows := 2*missing > baseline
@@ -134,8 +136,9 @@ func (s *scan) checkMassDeletion(ctx context.Context, missing int64, fileID stri
 	return nil
 }
 
-// detectReplacedFile reports whether the application's file was replaced since the baseline.
-// overwritten is also true if the file seems to have been replaced in place, under the same id.
+// detectReplacedFile reports whether rows are missing because the application's file was replaced
+// by another. overwritten is also true if that seems to have happened in place, as with
+// `cp empty.db app.db`, which keeps the file's id.
 func (s *scan) detectReplacedFile(
 	ctx context.Context, missing int64, fileID string,
 ) (replaced, overwritten bool, err error) {
@@ -143,6 +146,7 @@ func (s *scan) detectReplacedFile(
 		return false, false, nil
 	}
 
+	// Compare with the last scan before the loss. A file's schema version never decreases.
 	isOtherFile := s.copy.baselineFileID != "" && fileID != s.copy.baselineFileID
 	hasOlderSchema := s.migration.version < s.record.SchemaVersion.Int64
 	if isOtherFile || hasOlderSchema {
@@ -162,9 +166,10 @@ func (s *scan) detectReplacedFile(
 const minRowsForOverwrite = 10
 
 // mayBeOverwritten reports whether an empty file may have been copied over the application's file.
-// Such a copy keeps the file's id, so the sign is that every captured table is now empty.
+// That keeps the file's id. So the sign is that all captured tables are empty now, in a way that
+// ordinary deletions are unlikely to explain.
 func (s *scan) mayBeOverwritten(ctx context.Context) (overwritten bool, err error) {
-	// Deletions that were seen in the WAL came through SQLite, and not from a copy.
+	// Deletions that were seen in the WAL came through SQLite, and not from cp.
 	sameSchema := s.migration.version == s.record.SchemaVersion.Int64
 	seenInWAL := s.hasScanned && s.sawEveryCommit && !s.changes.Incomplete
 	if seenInWAL && sameSchema {
@@ -172,20 +177,20 @@ func (s *scan) mayBeOverwritten(ctx context.Context) (overwritten bool, err erro
 	}
 
 	err = s.read(ctx, s.schema, func(ctx context.Context, snap appfile.Snapshot) error {
-		overwritten = false
+		overwritten = false // The transaction may be retried.
 
 		var emptiedTables int
 		var lostRows int64
 		for _, peer := range s.peers {
 			if peer != s.table && peer.copy.baselineRows == 0 {
-				continue
+				continue // This other table was empty before.
 			}
 			rowCount, err := peer.countRowsUpTo(ctx, snap, 1)
 			if err != nil {
 				return err
 			}
 			if rowCount > 0 {
-				return nil
+				return nil // One table with rows shows that the file is not empty.
 			}
 			emptiedTables++
 			lostRows += peer.copy.baselineRows
@@ -222,9 +227,10 @@ func (t *table) countRowsUpTo(ctx context.Context, snap appfile.Snapshot, limit 
 // sampleRowsPerTable limits how many rows of each table estimateFileLoss counts.
 const sampleRowsPerTable = 1000
 
-// estimateFileLoss estimates how many rows the file's guarded tables have lost, and how many they
-// had in total. It counts the other tables' rows directly in the file, because waiting for their
-// scans would let a large table delay a small one.
+// estimateFileLoss estimates how many rows the file's captured tables have lost together, out of
+// how many. missing and baseline are this table's two numbers. Each table counts with at most
+// sampleRowsPerTable rows. The other tables are counted directly in the file, because waiting for
+// their scans would let a large table delay a small one.
 func (s *scan) estimateFileLoss(ctx context.Context, missing, baseline int64) (lost, total int64, err error) {
 	err = s.read(ctx, s.schema, func(ctx context.Context, snap appfile.Snapshot) error {
 		// This table's loss is known, and is scaled down to the sample size.
@@ -234,7 +240,7 @@ func (s *scan) estimateFileLoss(ctx context.Context, missing, baseline int64) (l
 
 		for _, peer := range s.peers {
 			rowsBefore := min(peer.copy.baselineRows, sampleRowsPerTable)
-			isGuarded := peer.Deletions != Send && peer.Deletions != Ignore
+			isGuarded := peer.Deletions != Send && peer.Deletions != Ignore // It has the default, `hold`.
 			if peer == s.table || rowsBefore == 0 || !isGuarded {
 				continue
 			}

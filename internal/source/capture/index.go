@@ -44,7 +44,9 @@ type indexProgress struct {
 	pruneCursor   string      // The last id that pruneIndex has checked.
 }
 
-// countOutOfOrder counts the index entries that the edits have added out of id order.
+// countOutOfOrder counts the added or moved rows whose id is lower than the one before. Each is a
+// random write to the copy's index by id, and many of them make it cheaper to fill that index in
+// bulk.
 func (p *indexProgress) countOutOfOrder(edits []copyEdit) {
 	var lastID string
 	for _, e := range edits {
@@ -58,10 +60,12 @@ func (p *indexProgress) countOutOfOrder(edits []copyEdit) {
 	}
 }
 
-// keyIndexSchema returns the schema that prefillIndex reads with. It selects each row's key,
-// followed by the columns of the row's position, in the order of an index on the key. The result is
-// nil if the table is already in key order.
+// keyIndexSchema returns a second schema for a table, which reads its rows in key order, so that
+// the copy's index by id can be filled sequentially. It selects only the columns of key, which
+// identify a row, and of order, by which the table is stored. keys are the table's unique indexes.
+// The result is nil if the table is already stored in key order.
 func keyIndexSchema(table string, keys []uniqueKey, key, order uniqueKey, encoding, where string) *tableSchema {
+	// The key was chosen so that it includes a unique index.
 	index := keys[slices.IndexFunc(keys, func(k uniqueKey) bool { return k.isSubsetOf(key.columns) })]
 	if index.hasExactly(order.columns) {
 		return nil
@@ -96,7 +100,9 @@ func (s *scan) shouldPrefillIndex() bool {
 	return hasKeysLeft && savesWrites && s.walker.hasWork()
 }
 
-// prefillIndex inserts the index entries for the next batch of rows in key order.
+// prefillIndex adds the next batch of entries to the copy's index by id, before the scan stores
+// their rows. It reads the application's table in key order, so that random keys such as UUIDs are
+// inserted sequentially, which writes far fewer pages.
 func (s *scan) prefillIndex(ctx context.Context) error {
 	var batch rowBatch
 	var next pages.Bound
@@ -123,6 +129,7 @@ func (s *scan) prefillIndex(ctx context.Context) error {
 			return err
 		}
 
+		// An entry maps a row's id to its position in the table, whose columns follow the key.
 		for i := range batch.len() {
 			row := batch.at(i)
 			var orderValues []driver.Value
@@ -139,12 +146,15 @@ func (s *scan) prefillIndex(ctx context.Context) error {
 	})
 }
 
-// pruneIndex checks the next range of index entries, and deletes the entries that have no row.
+// pruneIndex cleans up capture_ids, the copy's index by id, in which filling it in bulk can leave
+// entries without a row. Each call deletes those in the next range of ids. At the end it sets the
+// index's state to indexExact.
 func (s *scan) pruneIndex(ctx context.Context) error {
 	reader := private.Reader(s.copy.db)
 	afterID := s.indexProgress.pruneCursor
 
-	// Every row has an entry, so equal counts mean that there is nothing to prune.
+	// Before the first range, try a shortcut. Every row has an entry, so equal counts mean that there
+	// is nothing to prune.
 	if afterID == "" {
 		var entryCount int64
 		err := reader.QueryRowContext(ctx, `SELECT count(*) FROM capture_ids WHERE source = ?`,
@@ -166,7 +176,7 @@ func (s *scan) pruneIndex(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if s.indexProgress.pruneCursor == "" {
+	if s.indexProgress.pruneCursor == "" { // No entry is left to check.
 		s.copy.index = indexExact
 		return nil
 	}

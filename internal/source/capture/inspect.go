@@ -90,8 +90,9 @@ type Peer struct {
 	Record capturestate.Record
 }
 
-// Measure reads a whole table, and predicts the cost and the events of its next scan. It stores
-// nothing. record is the table's record in db, or the zero value if the table was never captured.
+// Measure is the dry run of `outlog check`. It reads a whole table, and predicts the cost and the
+// events of its next scan. record is the table's stored state in db, or the zero value if the table
+// was never captured. peers are the file's other captured tables.
 func Measure(
 	ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB, record capturestate.Record, peers ...Peer,
 ) (m Measurement, err error) {
@@ -124,6 +125,7 @@ func Measure(
 	}
 	m.estimateCost(walker, file, hasWAL)
 
+	// Before the first scan has ended, there is no complete copy to compare with.
 	isFirstScan := len(plan.layouts) == 1 && record.FirstScan != firstScanDone
 	if isFirstScan {
 		return m, nil
@@ -134,14 +136,14 @@ func Measure(
 	}
 	t.copy.layouts = plan.layouts
 	err = m.predictNextScan(ctx, &scan{table: t, schema: schema, plan: plan, record: record}, peers)
-	if kindForNewRow(record) != kindCreated {
+	if kindForNewRow(record) != kindCreated { // An unfinished first scan skips new rows, or sends a snapshot.
 		m.Creations = 0
 	}
 	return m, err
 }
 
 // readTable counts the table's rows, and measures the time to read them. It also builds an event
-// from the first row, to check that the lookups work.
+// from the first row, to check that the queries of the setting `lookup` work.
 func (m *Measurement) readTable(ctx context.Context, reader *tableReader, walker *tableWalker) error {
 	var sample *rowChange
 	meter := startCPUMeter()
@@ -166,8 +168,8 @@ func (m *Measurement) readTable(ctx context.Context, reader *tableReader, walker
 	return err
 }
 
-// addPeer adds a table of the same file to t.peers, and loads the row counts that the deletion
-// guard needs.
+// addPeer adds a table of the same file to t.peers, and loads the row counts of its copy. The check
+// for mass deletions needs them to tell whether the whole file was emptied.
 func (t *table) addPeer(ctx context.Context, peer *table) error {
 	t.peers = append(t.peers, peer)
 
@@ -187,16 +189,17 @@ func (t *table) addPeer(ctx context.Context, peer *table) error {
 // minScanCost is about what a scan of one page costs.
 const minScanCost = time.Millisecond
 
-// estimateCost sets Method and ScanCost. The walker must have read the whole table.
+// estimateCost works out how a scan will find the changed rows after a small commit, and how much
+// CPU time that takes. The walker must have read the whole table.
 func (m *Measurement) estimateCost(walker *tableWalker, file *appfile.Reader, hasWAL bool) {
 	switch {
-	case walker.tree == nil:
+	case walker.tree == nil: // Changes cannot be found by page, so each scan reads every row.
 		m.Method = ByRows
 		m.FallbackReason = walker.fallbackReason
 		m.ScanCost = 2 * m.ReadTime // A scan reads the copy too.
-	case hasWAL:
+	case hasWAL: // The WAL says which pages have changed.
 		m.Method, m.ScanCost = ByWAL, minScanCost
-	default:
+	default: // Each scan must hash all pages of the table, which is called a sweep. Time one.
 		meter := startCPUMeter()
 		walker.startScan(pages.Changes{Incomplete: true})
 		for walker.tree.IsSweeping() {
@@ -206,8 +209,8 @@ func (m *Measurement) estimateCost(walker *tableWalker, file *appfile.Reader, ha
 	}
 }
 
-// predictNextScan counts the events that the next scan will make, and checks whether its deletions
-// will be held.
+// predictNextScan counts the events that the next scan will make, and checks whether so many rows
+// are gone that an operator will have to accept their deletion.
 func (m *Measurement) predictNextScan(ctx context.Context, s *scan, peers []Peer) error {
 	if err := m.compareLayouts(ctx, s); err != nil {
 		return err
@@ -239,8 +242,9 @@ func (m *Measurement) predictNextScan(ctx context.Context, s *scan, peers []Peer
 	return err
 }
 
-// compareLayouts records how the table's columns differ from the older layouts that rows of the
-// copy still use.
+// compareLayouts finds the migrations that the copy has not caught up with. It compares the table's
+// columns with each older layout (list of columns) that rows of the copy still have. It records the
+// columns that may have been renamed, and those that are still stored but no longer captured.
 func (m *Measurement) compareLayouts(ctx context.Context, s *scan) error {
 	for i, mapping := range s.plan.mappings {
 		layout := s.plan.layouts[i]
@@ -259,7 +263,7 @@ func (m *Measurement) compareLayouts(ctx context.Context, s *scan) error {
 		}
 
 		m.Migrated = true
-		if mapping.lost != nil && mapping.gained != nil {
+		if mapping.lost != nil && mapping.gained != nil { // A rename looks like a loss and a gain.
 			m.Lost, m.Gained = mapping.lost, mapping.gained
 		}
 		for _, name := range layout.CurrentNames() {
@@ -292,8 +296,8 @@ func (m *Measurement) compareRows(ctx context.Context, s *scan) (missing int64, 
 	return missing, err
 }
 
-// compareBatch counts the created and updated rows of one batch. It returns how many of the batch's
-// rows the copy has.
+// compareBatch counts the rows of one batch that would cause a created or an updated event. It
+// returns how many of the batch's rows the copy has. query loads the copy's rows by id.
 func (m *Measurement) compareBatch(
 	ctx context.Context, s *scan, batch *rowBatch, query string,
 ) (matched int64, err error) {
@@ -308,7 +312,8 @@ func (m *Measurement) compareBatch(
 		return 0, err
 	}
 
-	// A row with an unknown layout was just stored by a running service, so treat it as unchanged.
+	// A running service may just have stored a row with a layout (list of columns) that this process
+	// has not read. Treat such a row as unchanged.
 	for i, id := range ids {
 		if oldRow := copied[id]; oldRow != nil && oldRow.layout >= int64(len(s.plan.layouts)) {
 			oldRow.layout, oldRow.data = s.plan.current, rows[i].values
@@ -322,7 +327,7 @@ func (m *Measurement) compareBatch(
 
 	for i, id := range ids {
 		if collides[i] {
-			continue
+			continue // Another row has the same aggregate id, so a scan skips this one.
 		}
 		oldRow := copied[id]
 		if oldRow == nil {

@@ -123,11 +123,12 @@ func (k uniqueKey) matchSQL() string {
 	return strings.Join(terms, " AND ")
 }
 
-// chooseKey returns the key that identifies a row. If a migration has only renamed the copy's key
-// columns, it also returns their new names.
+// chooseKey picks the columns that identify a row, and so form its aggregate id. keys are the
+// table's unique indexes, with the primary key first. If a migration has renamed the key columns
+// that the copy uses, it also returns their new names.
 //
-// Unless Spec.Key is set, an existing copy keeps its key. Another key could contain a secret column
-// that the settings do not list.
+// The setting `key` decides if it is set. Otherwise an existing copy keeps its key, because another
+// key could contain a secret column that the settings do not list.
 func (r *tableReader) chooseKey(
 	ctx context.Context, q store.Querier, keys []uniqueKey, tableColumns []string,
 ) (key uniqueKey, renames map[string]string, err error) {
@@ -204,6 +205,7 @@ func keyForColumns(names []string, keys []uniqueKey, tableColumns []string) (key
 			return key, "has no unique index on " + strings.Join(names, ", ")
 		}
 
+		// Compare each column as the unique index does.
 		collation := "BINARY"
 		if i := columnIndex(keys[uniqueIndex].columns, name); i >= 0 {
 			collation = keys[uniqueIndex].collations[i]
@@ -216,8 +218,9 @@ func keyForColumns(names []string, keys []uniqueKey, tableColumns []string) (key
 	return key, ""
 }
 
-// detectKeyRenames checks whether key is the copy's key, possibly with renamed columns. It returns
-// nil if not. Otherwise it returns the renames that Spec.Renamed lacks, which may be an empty map.
+// detectKeyRenames checks whether key is the same key that the copy's rows were stored with, even
+// if a migration has renamed its columns. It returns nil for a different key. For the same key it
+// returns a map, which may be empty, of the renames that the setting `renamed` does not declare.
 func (r *tableReader) detectKeyRenames(
 	ctx context.Context, q store.Querier, key uniqueKey, tableColumns []string,
 ) (map[string]string, error) {
@@ -233,7 +236,7 @@ func (r *tableReader) detectKeyRenames(
 			continue
 		}
 
-		// A column that was declared as dropped, or that still exists, was not renamed.
+		// A column that was declared as dropped (named ""), or that still exists, was not renamed.
 		if oldName == "" || containsColumn(tableColumns, oldName) {
 			return nil, nil
 		}
@@ -243,6 +246,7 @@ func (r *tableReader) detectKeyRenames(
 		return renames, nil
 	}
 
+	// The names only suggest a rename, so confirm it with the values.
 	isSameKey, err := r.findsCopiedRows(ctx, q, key)
 	if err != nil {
 		return nil, err
@@ -253,9 +257,9 @@ func (r *tableReader) detectKeyRenames(
 	return renames, nil
 }
 
-// findsCopiedRows looks up a sample of the copy's key values in the columns of key, and reports
-// whether it finds most of them. If the table is smaller than the sample, finding most of the
-// table's rows is enough.
+// findsCopiedRows tests whether the columns of key are the copy's old key under new names. It looks
+// up a sample of the copy's key values in those columns of the table, and reports whether it finds
+// most of them. If the table is smaller than the sample, most of the table's rows are enough.
 func (r *tableReader) findsCopiedRows(ctx context.Context, q store.Querier, key uniqueKey) (bool, error) {
 	sample, err := r.sampleCopyKeys(ctx)
 	if err != nil {

@@ -25,7 +25,8 @@ type lookup struct {
 	columns     []string // The columns of the result.
 }
 
-// prepareLookups prepares the entries of Spec.Lookup, sorted by name.
+// prepareLookups validates the user's queries whose results are added to each event (the setting
+// `lookup`), and returns them sorted by name.
 func (r *tableReader) prepareLookups(ctx context.Context, q store.Querier, schema *tableSchema) ([]lookup, error) {
 	var lookups []lookup
 	for _, name := range slices.Sorted(maps.Keys(r.Lookup)) {
@@ -38,8 +39,9 @@ func (r *tableReader) prepareLookups(ctx context.Context, q store.Querier, schem
 	return lookups, nil
 }
 
-// prepareLookup validates one entry of Spec.Lookup, and builds its query. The user's statement
-// becomes a subquery, so it can only be a single SELECT.
+// prepareLookup validates a lookup: a user's query whose result is added to each event, such as
+// "SELECT name FROM users WHERE id = :user_id". It wraps the query in another that returns only the
+// first row. As a subquery, the user's statement can only be a single SELECT.
 func (r *tableReader) prepareLookup(
 	ctx context.Context, q store.Querier, schema *tableSchema, name string,
 ) (lookup, error) {
@@ -98,8 +100,9 @@ const (
 	maxLookupBytes = 32 << 10
 )
 
-// buildEvents returns an event for each change. If the lookups exceed maxLookupTxTime, it returns
-// only the events of the first changes, but always at least one.
+// buildEvents returns an event for each change, with the results of the user's lookup queries, if
+// there are any. Those need a read transaction, which must be short. After maxLookupTxTime, it
+// therefore returns only the events that it has so far, but always at least one.
 func (r *tableReader) buildEvents(
 	ctx context.Context, schema *tableSchema, changes []*rowChange,
 ) (events []outbox.Event, err error) {
@@ -111,7 +114,7 @@ func (r *tableReader) buildEvents(
 	}
 
 	err = r.read(ctx, schema, func(ctx context.Context, snap appfile.Snapshot) error {
-		events = nil
+		events = nil // The transaction may be retried.
 		startedAt := time.Now()
 		for _, change := range changes {
 			results, err := r.runLookups(ctx, snap, schema, change)
@@ -129,7 +132,8 @@ func (r *tableReader) buildEvents(
 	return events, err
 }
 
-// runLookups runs all lookups for a change, and returns their results as a JSON object.
+// runLookups runs the user's lookup queries with the values of a changed row. It returns their
+// results as a JSON object for the event's payload.
 func (r *tableReader) runLookups(
 	ctx context.Context, snap appfile.Snapshot, schema *tableSchema, change *rowChange,
 ) ([]byte, error) {
@@ -137,8 +141,9 @@ func (r *tableReader) runLookups(
 	for _, l := range schema.lookups {
 		values, err := l.run(ctx, snap, change.latestImage(), schema.liveColumns, r.limits.lookupTimeout)
 
-		// The user can no longer correct a deleted row whose values break the statement. So the
-		// result is null, provided that the statement works with NULL parameters.
+		// If the values of a deleted row make the query fail, the user cannot correct them, and the
+		// table would be stuck. So the result is null instead. A second run with NULL parameters only
+		// checks that the query itself is not at fault.
 		if change.kind == kindDeleted && mayBeValueError(err) {
 			values = nil
 			_, err = l.run(ctx, snap, rowImage{}, nil, r.limits.lookupTimeout)
@@ -190,8 +195,9 @@ func appendValueOrDigest(b []byte, v any) []byte {
 	return append(b, encodeJSON(replaceWithDigest(v))...)
 }
 
-// run returns the first row of the lookup's result, or nil if there is none. A parameter is NULL
-// if its column was dropped, or if the row has only a digest of the value.
+// run executes the lookup's query with the values of row as its parameters, and returns the first
+// result row, or nil. A parameter is NULL if its column is no longer among the table's liveColumns,
+// or if the value was so large that row has only its hash.
 func (l lookup) run(
 	ctx context.Context, snap appfile.Snapshot, row rowImage, liveColumns []string, timeout time.Duration,
 ) (values []driver.Value, err error) {

@@ -18,9 +18,11 @@ type migrationDetector struct {
 // settle time. Some applications create and drop scratch tables all the time.
 const maxSettlePeriods = 4
 
-// observe records the schema version that a read has seen. It returns the time until the schema
-// counts as settled, which is zero or negative if it already does. modified is the file's
-// modification time.
+// observe returns how long a scan must wait because a migration may be in progress, or at most zero
+// if it need not wait. A migration counts as over once the schema has not changed for settleTime.
+//
+// The arguments come from the latest read: the file's schema version, whether this table's own
+// definition has changed, and the file's modification time.
 func (d *migrationDetector) observe(
 	version int64, redefined bool, modified time.Time, settleTime time.Duration,
 ) time.Duration {
@@ -39,6 +41,7 @@ func (d *migrationDetector) observe(
 	}
 	d.hasVersion, d.version = true, version
 
+	// Some applications create scratch tables all the time. After a while, only this table counts.
 	ignoreOtherTables := now.Sub(d.unstableSince) >= maxSettlePeriods*settleTime
 	if ignoreOtherTables {
 		return settleTime - now.Sub(d.redefinedAt)

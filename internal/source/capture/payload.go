@@ -35,7 +35,8 @@ func (r rowImage) value(name string) any {
 	return unknownValue{}
 }
 
-// decodeRow unpacks a row of the table. Each dropped column gets its value from the before image.
+// decodeRow unpacks a row that was read from the table. A captured column that the table no longer
+// has keeps its last value, which is taken from before, the row's previous state.
 func (s *tableSchema) decodeRow(r packedRow, before rowImage) rowImage {
 	image := rowImage{s.Layout, unpack(r.values)}
 	for _, name := range s.droppedColumns {
@@ -71,8 +72,9 @@ func (r rowImage) keyImage() rowImage {
 	return key
 }
 
-// buildEvent returns the event for a change. The payload has only the key and liveColumns, because
-// an old image may contain columns that are no longer captured. lookupJSON may be nil.
+// buildEvent returns the event for a row's change. Its before and after have only the key and
+// liveColumns, the columns that are captured now, even if the copy still has others. lookupJSON has
+// the results of the user's lookup queries, or is nil.
 func (s Spec) buildEvent(change *rowChange, liveColumns []string, lookupJSON []byte) outbox.Event {
 	payload := []byte(`{"key":`)
 	payload = change.latestImage().keyImage().appendJSON(payload, nil)
@@ -102,7 +104,8 @@ func (s Spec) buildEvent(change *rowChange, liveColumns []string, lookupJSON []b
 }
 
 // appendJSON appends the row as a JSON object, or null if the row does not exist. The object has
-// the key, and each column whose current name is in columns.
+// the key and the given columns, except for those whose value the copy never had. A renamed column
+// is selected by its current name, but written under the name that it had in this row.
 func (r rowImage) appendJSON(b []byte, columns []string) []byte {
 	if r.values == nil {
 		return append(b, "null"...)
@@ -135,8 +138,8 @@ func closeJSON(b []byte, bracket byte) []byte {
 // maxRowBytes limits a row's JSON, so that key, before and after fit into one event.
 const maxRowBytes = outbox.MaxEventBytes/3 - 16<<10
 
-// jsonValues returns each value as JSON. While the row exceeds maxRowBytes, its largest values are
-// replaced by digests.
+// jsonValues returns each value as JSON. To make the row fit into maxRowBytes, it replaces as many
+// of the largest values as necessary by their digests (size and SHA-256).
 func (r rowImage) jsonValues() [][]byte {
 	values := make([][]byte, len(r.values))
 	order := make([]int, len(r.values))

@@ -56,6 +56,8 @@ func newTableReader(file *appfile.Reader, spec Spec, record capturestate.Record)
 		wantedColumns:  spec.Columns,
 		beforePageRead: func(context.Context, appfile.Snapshot) error { return nil },
 	}
+
+	// `columns: all` stands for the columns at the first scan. Before that scan, the list is nil.
 	if spec.All {
 		reader.wantedColumns = record.AllColumns
 	}
@@ -65,11 +67,12 @@ func newTableReader(file *appfile.Reader, spec Spec, record capturestate.Record)
 	return reader
 }
 
-// read refreshes the table's schema, and then calls fn in the same read transaction. It fails if a
-// migration may be in progress, or if the table cannot be captured. A scan passes the schema with
-// which it began as scanSchema, so that read also fails if the schema has changed since.
+// read calls fn in a read transaction on the application's file, after it has brought r.schema up
+// to date. It fails without calling fn if the table cannot be captured, or a migration may be in
+// progress. The transaction may be retried, so fn must overwrite its results.
 //
-// scanSchema and fn may be nil. The transaction may be retried, so fn must overwrite its results.
+// A scan passes the schema with which it began as scanSchema, so that read also fails if that has
+// changed. Other callers pass nil. With a nil fn, read only refreshes the schema.
 func (r *tableReader) read(
 	ctx context.Context, scanSchema *tableSchema, fn func(context.Context, appfile.Snapshot) error,
 ) error {
@@ -78,7 +81,7 @@ func (r *tableReader) read(
 	}
 
 	var updated tableReader // This working copy replaces r only if the transaction succeeds.
-	var notReady error
+	var notReady error      // It does not fail the transaction, so that r keeps what was learned of the schema.
 	err := intake.RetryWhileBusy(ctx, func() error {
 		return r.file.Read(ctx, func(ctx context.Context, snap appfile.Snapshot) (err error) {
 			updated = *r
@@ -87,7 +90,8 @@ func (r *tableReader) read(
 				return err
 			}
 
-			// The schema can change without a wait if the file is replaced by an old one.
+			// refreshSchema waits only for recent changes, so it lets an old file with another schema
+			// pass. The scan must start over then too.
 			changedDuringScan := scanSchema != nil && updated.schema != scanSchema
 			if notReady == nil && changedDuringScan {
 				notReady = settlingError{}
@@ -135,9 +139,9 @@ func (r *tableReader) refreshSchema(ctx context.Context, snap appfile.Snapshot) 
 	return nil, err
 }
 
-// findByKeys looks up each packed key in the table. The result has an empty row for a key that
-// matches no captured row. SQLite applies the key's affinity and collation, so a row that is found
-// may have a slightly different key.
+// findByKeys looks up rows in the application's table by their encoded keys. The result has an
+// empty row for a key that matches no captured row. SQLite applies the key's affinity and
+// collation, so the key 'A' may find the row 'a'.
 func (r *tableReader) findByKeys(
 	ctx context.Context, schema *tableSchema, keys [][]byte,
 ) (found []packedRow, err error) {

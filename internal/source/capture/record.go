@@ -26,7 +26,7 @@ func kindForNewRow(r capturestate.Record) string {
 // whole configuration.
 //
 // A table without a record takes over the record of a table that is no longer configured, if their
-// events have the same name. Receivers already have the rows of that table's copy.
+// events have the same name, as after a table was renamed. Receivers already have those rows.
 func RecordFor(records []capturestate.Record, allSpecs []Spec, spec Spec) capturestate.Record {
 	if record := capturestate.RecordOf(records, spec.Table); record.ID != 0 {
 		return record

@@ -53,14 +53,19 @@ type columnMapping struct {
 // counts as changed. Otherwise a row whose id stays the same would never report its new key.
 const addedToKey = -1
 
-// mapColumns maps the table's columns to a stored layout. A column that was only added or only
-// removed is compared with nothing, and so causes no events. If columns were both lost and gained,
-// each gained column is compared with every lost column, because values cannot prove a rename.
+// mapColumns decides how to compare a row of the table with its copy from before a migration.
+// layout lists the columns of that copy. For each current column, the result has its candidates:
+// the old columns that may hold its previous value.
+//
+//   - Usually, the candidate is the column of the same name.
+//   - If columns were only added or only removed, they have none, and cause no events.
+//   - If some were lost and others gained, any may have been renamed. So all lost columns are
+//     candidates for each gained column.
 func (s *tableSchema) mapColumns(layout capturestate.Layout) columnMapping {
 	mapping := columnMapping{candidates: make([][]int, len(s.Columns))}
 	layoutNames := layout.CurrentNames()
 
-	// Match the layout's columns by name.
+	// Match the old columns by name, and collect those that the table has lost.
 	var lostIndexes []int
 	for oldIndex, name := range layoutNames {
 		newIndex := columnIndex(s.Columns, name)
@@ -75,6 +80,7 @@ func (s *tableSchema) mapColumns(layout capturestate.Layout) columnMapping {
 		}
 	}
 
+	// Then complete the candidates of each current column.
 	for newIndex, name := range s.Columns {
 		if !s.hasColumn(name) {
 			continue // A dropped column keeps its values, so it never changes.
@@ -83,7 +89,7 @@ func (s *tableSchema) mapColumns(layout capturestate.Layout) columnMapping {
 		candidates := mapping.candidates[newIndex]
 		isNewInKey := newIndex < s.KeyCount && !containsColumn(layoutNames[:layout.KeyCount], name)
 		if isNewInKey {
-			candidates = []int{addedToKey}
+			candidates = []int{addedToKey} // It always counts as changed, so that events report the new key.
 		} else if candidates == nil {
 			candidates = slices.Clone(lostIndexes)
 			mapping.gained = append(mapping.gained, name)
@@ -99,8 +105,9 @@ func (s *tableSchema) mapColumns(layout capturestate.Layout) columnMapping {
 	return mapping
 }
 
-// changedColumns returns the columns of after whose JSON differs from any of their candidates in
-// before. An unknown value differs from every value.
+// changedColumns returns the columns whose value differs between two states of a row. After a
+// migration, a column may have several candidates for its old column, and counts as changed if it
+// differs from any. So does a column that has joined the key, or whose old value is unknown.
 func (m columnMapping) changedColumns(before, after rowImage) (names []string) {
 	for newIndex, name := range after.Columns {
 		newValue := encodeJSON(after.values[newIndex])
@@ -127,16 +134,21 @@ type layoutPlan struct {
 	ignoredRenames []string              // The entries of Spec.Renamed that name an unknown column.
 }
 
-// planLayouts records the renames in the stored layouts, appends the table's current layout if it
-// is new, and maps the table's columns to each layout. Each entry of renamed is applied only once,
-// so that an entry that stays in the settings does not affect a later migration.
+// planLayouts prepares comparing the table with rows that were copied before migrations. A layout
+// is a list of columns that the table once had, and stored has them all, oldest first. The plan has
+// these layouts with the renames filled in, ends with the current layout, and maps the table's
+// columns to each. renamed is the setting of that name.
 func (s *tableSchema) planLayouts(stored []capturestate.Layout, renamed map[string]string) layoutPlan {
 	plan := layoutPlan{layouts: slices.Clone(stored)}
 
+	// Each entry of renamed applies only once, so that it cannot affect a later migration. The first
+	// layout keeps the list of applied entries for the whole table.
 	applied := renamed // A first scan has nothing to rename, so all entries count as applied.
 	if len(stored) > 0 {
 		applied = plan.applyRenames(s, renamed, stored[0].AppliedRenames)
 	}
+
+	// Renamed key columns are detected even without the setting.
 	for i := range plan.layouts {
 		s.renameColumns(&plan.layouts[i], s.keyRenames, nil)
 	}
@@ -153,8 +165,10 @@ func (s *tableSchema) planLayouts(stored []capturestate.Layout, renamed map[stri
 	return plan
 }
 
-// applyRenames records the entries of renamed in the layouts, unless they are in alreadyApplied or
-// name an unknown column. It returns the new value for Layout.AppliedRenames.
+// applyRenames applies the setting `renamed` to the copy's stored lists of columns. The setting
+// maps an old name to a new name, or to "" for a dropped column. Entries in alreadyApplied are
+// skipped, and entries with an unknown column go to p.ignoredRenames. It returns the entries that
+// count as applied from now on.
 func (p *layoutPlan) applyRenames(schema *tableSchema, renamed, alreadyApplied map[string]string) map[string]string {
 	newRenames := map[string]string{}
 	applied := maps.Clone(renamed)
@@ -197,15 +211,16 @@ func (p *layoutPlan) hasStoredColumn(name string) bool {
 	})
 }
 
-// implicitlyDropped returns the columns that were lost in the latest migration, and that renamed
-// does not mention. It returns nil if any entry of renamed was ignored.
+// implicitlyDropped returns the columns that the latest migration has removed, and that the setting
+// renamed does not mention. An operator who lists the renames thereby declares those as dropped.
+// newRenames has the setting's entries that are being applied now.
 func (p *layoutPlan) implicitlyDropped(schema *tableSchema, renamed, newRenames map[string]string) []string {
 	if p.ignoredRenames != nil {
-		return nil
+		return nil // An invalid entry may have been meant for one of those columns.
 	}
 
-	// Only the newest layout from before the migration counts. An unfinished scan may have left
-	// rows from before an earlier migration, which renamed does not describe.
+	// Use only the last list of columns from before this migration. The older lists may lack earlier
+	// migrations too, which the setting does not describe.
 	for _, layout := range slices.Backward(p.layouts) {
 		if schema.isAfterRenames(layout, newRenames) {
 			continue
@@ -218,7 +233,8 @@ func (p *layoutPlan) implicitlyDropped(schema *tableSchema, renamed, newRenames 
 	return nil
 }
 
-// isAfterRenames reports whether a layout was stored after the migration that renames describes.
+// isAfterRenames reports whether a stored list of columns already has the new names, so that the
+// renames must not be applied to it. Such a list equals the table's current columns.
 func (s *tableSchema) isAfterRenames(layout capturestate.Layout, renames map[string]string) bool {
 	if !s.matchesLayout(layout) {
 		return false
@@ -227,13 +243,15 @@ func (s *tableSchema) isAfterRenames(layout capturestate.Layout, renames map[str
 		return true
 	}
 
-	// If columns have only swapped names, the layout from before the migration matches too.
+	// After a swap such as {a: b, b: a}, the old list equals the current columns too. So a list that
+	// still has all old names counts as old.
 	oldNames := slices.Collect(maps.Keys(renames))
 	return !containsAllColumns(layout.Columns, oldNames)
 }
 
-// renameColumns records renamed and dropped columns in layout.RenamedTo, unless the layout was
-// stored after that migration.
+// renameColumns records in layout.RenamedTo what the columns of an old layout (a stored list of
+// columns) are called now, with "" for a dropped column. It does not touch a layout that was stored
+// after these renames, or that they do not affect.
 func (s *tableSchema) renameColumns(layout *capturestate.Layout, renames map[string]string, dropped []string) {
 	names := slices.Clone(layout.CurrentNames())
 	for i, oldName := range names {
@@ -250,8 +268,9 @@ func (s *tableSchema) renameColumns(layout *capturestate.Layout, renames map[str
 	}
 }
 
-// followRenames applies renamed to the columns that `columns: all` was pinned to at the first scan.
-// It changes nothing while the table still has all of these columns.
+// followRenames returns the columns that `columns: all` captures after a migration. pinned has the
+// columns that it has stood for since the first scan. renamed maps an old name to a new name, or to
+// "" for a dropped column. Nothing changes while the table still has all pinned columns.
 func followRenames(pinned, tableColumns []string, renamed map[string]string) (names []string) {
 	if containsAllColumns(tableColumns, pinned) {
 		return pinned
@@ -260,6 +279,8 @@ func followRenames(pinned, tableColumns []string, renamed map[string]string) (na
 	for _, oldName := range pinned {
 		newName, hasEntry := findRename(renamed, oldName)
 		hasValidEntry := hasEntry && (newName == "" || containsColumn(tableColumns, newName))
+
+		// Both names are kept if the old name is in use again, as b is after {a: b, b: c}.
 		if !hasValidEntry || containsColumn(tableColumns, oldName) {
 			names = append(names, oldName)
 		}

@@ -39,10 +39,12 @@ type scan struct {
 	deletionsDone bool
 }
 
-// step does the next piece of work, and reports whether more follows.
+// step does the next short piece of a scan, and reports whether more follows. The cases are the
+// scan's phases, in order: it compares the rows with the copy, cleans up the copy's index, checks
+// for a mass deletion, deletes the missing rows, and sends a snapshot if one was requested.
 func (s *scan) step(ctx context.Context) (more bool, err error) {
 	switch {
-	case s.shouldPrefillIndex():
+	case s.shouldPrefillIndex(): // This only makes storing many rows with random keys cheaper.
 		err = s.prefillIndex(ctx)
 	case s.walker.hasWork():
 		err = s.compareNextBatch(ctx)
@@ -67,7 +69,7 @@ func (s *scan) compareNextBatch(ctx context.Context) error {
 	if err := s.walker.readBatch(ctx, &s.tableReader, &s.batch); err != nil {
 		return err
 	}
-	if len(s.batch.spans) == 0 {
+	if len(s.batch.spans) == 0 { // The read has found no range of rows that may have changed.
 		return nil
 	}
 
@@ -78,8 +80,9 @@ func (s *scan) compareNextBatch(ctx context.Context) error {
 	return err
 }
 
-// compareBatch stores the differences between a batch and the copy in one transaction. It reports
-// whether it has stored all of them.
+// compareBatch compares a batch of the table's rows with the copy, and stores the differences and
+// their events in one transaction. If complete is false, there were too many for one transaction,
+// and the caller must read the batch again.
 func (s *scan) compareBatch(ctx context.Context, batch *rowBatch) (complete bool, err error) {
 	changed, stale, complete, err := s.copy.diff(ctx, batch, s.plan.current, s.limits.batchRows)
 	if err != nil {
@@ -118,8 +121,9 @@ func (s *scan) compareBatch(ctx context.Context, batch *rowBatch) (complete bool
 	return complete, nil
 }
 
-// buildEdits turns the result of tableCopy.diff into edits. It also returns the number of rows that
-// it has skipped because their id belongs to another row.
+// buildEdits returns the writes that bring the copy up to date. changed has the table's rows that
+// differ from the copy, and stale the copy's rows that differ from the table. It pairs them by
+// aggregate id. It skips and counts the rows whose id belongs to another row, as with 1 and '1'.
 func (s *scan) buildEdits(
 	ctx context.Context, changed []packedRow, stale []*copiedRow,
 ) (edits []copyEdit, skipped int64, err error) {
@@ -149,7 +153,7 @@ func (s *scan) buildEdits(
 			return nil, 0, err
 		}
 		seen[id] = true
-		copied[id] = edit.newRow
+		copied[id] = edit.newRow // A later row of the batch may have the same id.
 		if edit.oldRow == nil || !edit.oldRow.equal(edit.newRow) {
 			edits = append(edits, edit)
 		}
@@ -165,11 +169,11 @@ func (s *scan) buildEdits(
 	return edits, skipped, nil
 }
 
-// findIDCollisions reports, by index, the rows whose aggregate id belongs to another row of the
-// table. That happens with keys such as 1 and '1', and with several keys that are NULL.
+// findIDCollisions finds the rows that must be skipped because another row of the table has the
+// same aggregate id. That happens with keys such as 1 and '1', and with several keys that are NULL.
+// ids has the id of each row, copied has the copy's rows by id, and the result is by index in rows.
 //
-// The owner of an id is the row with the key that had the id first. If several rows have that key,
-// the owner is the row that a lookup by key returns.
+// One row owns each id: the row that the table returns for the key that had the id first.
 func (s *scan) findIDCollisions(
 	ctx context.Context, rows []packedRow, ids []string, copied map[string]*copiedRow,
 ) (map[int]bool, error) {
@@ -202,6 +206,8 @@ func (s *scan) findIDCollisions(
 		return nil, err
 	}
 
+	// A row collides if the owner is still in the table, and is another row. Rows are told apart by
+	// their position in the table, and also by their values where NULLs can make positions equal.
 	collides := map[int]bool{}
 	for i, rowIndex := range suspects {
 		row, owner := rows[rowIndex], owners[i]
@@ -241,7 +247,7 @@ func (s *scan) editForRow(id string, oldRow *copiedRow, row packedRow) (edit cop
 
 	var makesEvent bool
 	if oldRow == nil {
-		change.kind = kindForNewRow(s.record)
+		change.kind = kindForNewRow(s.record) // The first scan may skip existing rows.
 		makesEvent = change.kind != Skip
 	} else {
 		change.kind = kindUpdated
@@ -254,8 +260,9 @@ func (s *scan) editForRow(id string, oldRow *copiedRow, row packedRow) (edit cop
 	return edit, nil
 }
 
-// deleteMissing looks up the next batch of missing rows by key, and deletes from the copy the rows
-// that the table no longer has.
+// deleteMissing makes the deletion events for the next batch of missing rows, and deletes them from
+// the copy. A missing row is one that the scan has not found at its old place in the table. It may
+// only have moved, so it is first looked up by its key.
 func (s *scan) deleteMissing(ctx context.Context) error {
 	if s.copy.missingCount == 0 {
 		s.deletionsDone = true
@@ -314,8 +321,9 @@ func (s *scan) deleteMissing(ctx context.Context) error {
 	return nil
 }
 
-// commitEdits stores edits with their events, and returns how many it has stored. If the lookups
-// are slow, it stores only the first edits. It adds the time since startedAt to storeTime.
+// commitEdits writes changes to the copy together with their events, and returns how many edits it
+// has stored. If the user's lookup queries are slow, it stores only the first edits. It adds the
+// time since startedAt to storeTime, which does not count against the CPU budget.
 func (s *scan) commitEdits(ctx context.Context, edits []copyEdit, startedAt time.Time) (stored int, err error) {
 	if len(edits) == 0 {
 		return 0, nil
@@ -348,8 +356,9 @@ func (s *scan) commitEdits(ctx context.Context, edits []copyEdit, startedAt time
 	return len(edits), nil
 }
 
-// sendSnapshotBatch appends snapshot events for the copy's next rows, and reports whether more may
-// follow. The cursor commits together with the events, so a snapshot resumes after a crash.
+// sendSnapshotBatch carries out `outlog capture resend`. It appends a snapshot event for each of the
+// copy's next rows, and reports whether more may follow. Its cursor, the last id sent, commits
+// together with the events, so a snapshot resumes after a crash.
 func (s *scan) sendSnapshotBatch(ctx context.Context) (more bool, err error) {
 	startedAt := time.Now()
 
@@ -396,7 +405,7 @@ func (s *scan) sendSnapshotBatch(ctx context.Context) (more bool, err error) {
 		return more, err
 	}
 
-	if !more {
+	if !more { // Every row has been sent, so drop the warning that some changes are unknown.
 		s.updateStatus(func(status *Status) { status.Gap = "" })
 	}
 	return more, nil

@@ -66,7 +66,8 @@ func LooksSecret(name string) bool {
 	return secretName.MatchString(splitWords(name)) || foreignPassword.MatchString(strings.ToLower(name))
 }
 
-// secretColumns returns the captured columns that may hold secrets.
+// secretColumns guesses from their names which captured columns may hold secrets. That includes
+// columns such as "password" and "config", and the values in a table of settings.
 func (s *tableSchema) secretColumns(table string) (names []string) {
 	// Classify the table by its name and by all its columns.
 	isSettingsTable := LooksSecret(table) || settingsTable.MatchString(splitWords(table))

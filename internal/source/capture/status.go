@@ -61,7 +61,8 @@ func (t *table) updateStatus(change func(*Status)) {
 	t.status.Store(&s)
 }
 
-// reportGap records and logs that some of the table's changes are unknown.
+// reportGap tells the operator that some changes of the table may have made no events. gap is the
+// reason: capture has only just begun, or the data directory was restored.
 func (t *table) reportGap(gap Gap) {
 	t.updateStatus(func(s *Status) { s.Gap, s.GapAt = gap, time.Now() })
 
@@ -141,7 +142,7 @@ func (t *table) reportResult(err error) {
 	reason = t.redact(reason)
 
 	previous := *t.status.Load()
-	t.isExpected = t.isExpected && state == capturestate.Waiting
+	t.isExpected = t.isExpected && state == capturestate.Waiting // Only the wait for its creation is expected.
 	t.updateStatus(func(s *Status) {
 		if s.State != state {
 			s.State, s.Since = state, time.Now()

@@ -35,8 +35,9 @@ func (t *table) isUnsaved() bool {
 
 func (s saveSchedule) dueAt() time.Time { return s.lastSavedAt.Add(max(s.interval, minSaveInterval)) }
 
-// saveStatusesIfDue saves the statuses that are due. It returns when to call it again, or zero if
-// everything is saved.
+// saveStatusesIfDue stores the tables' statuses in the log's database, where commands read them. A
+// new state is due at once, and new scan statistics only at an interval. It returns when to call it
+// again, or the zero time if everything is saved.
 func (c *Capture) saveStatusesIfDue(ctx context.Context) (next time.Time) {
 	now := time.Now()
 	isDue := func(t *table) bool {
@@ -92,6 +93,7 @@ func saveStatuses(ctx context.Context, tables []*table) error {
 		return err
 	}
 
+	// To spare the disk, the interval doubles with each save that has only new statistics.
 	now := time.Now()
 	for _, t := range tables {
 		pause := min(max(2*t.saveSchedule.interval, minSaveInterval), maxSaveInterval)

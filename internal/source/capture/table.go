@@ -96,8 +96,8 @@ const (
 // timeSlice is how long a table may scan before the next table of its file is served.
 const timeSlice = 10 * time.Millisecond
 
-// hasWork reports whether the table needs a time slice. request is the table's record if an
-// operator's request is pending, and the zero value otherwise.
+// hasWork reports whether the table should scan now. request is the table's stored record if an
+// operator has accepted deletions or requested a snapshot, and the zero value otherwise.
 func (t *table) hasWork(request capturestate.Record) bool {
 	state := t.status.Load().State
 	hasAcceptedDeletions := request.AcceptedDeletions > 0 && state == capturestate.NeedsAccept
@@ -141,7 +141,8 @@ func (s *scan) runUntil(ctx context.Context, deadline time.Time) (more bool, err
 	}
 }
 
-// beginScan returns a new scan of the pages that have changed since the last scan began.
+// beginScan returns a new scan of the pages that have changed since the last scan began. hasRequest
+// is true if an operator has accepted deletions or requested a snapshot.
 func (t *table) beginScan(ctx context.Context, hasRequest bool) (*scan, error) {
 	t.scanDue = false
 	if err := t.refreshInputs(ctx, hasRequest); err != nil {
@@ -188,8 +189,9 @@ func (t *table) beginScan(ctx context.Context, hasRequest bool) (*scan, error) {
 	return s, nil
 }
 
-// refreshInputs reloads the schema, the row counts and the record, if they may be out of date.
-// After an ordinary commit it runs no query.
+// refreshInputs reloads what a scan starts with, if it may be out of date: the table's schema, the
+// copy's row counts, and the table's record in capture_tables. After an ordinary commit it runs no
+// query. hasRequest is true if an operator has written a request into that record.
 func (t *table) refreshInputs(ctx context.Context, hasRequest bool) error {
 	schemaMayDiffer := t.mayBeRedefined || t.fileState.schemaVersion != t.migration.version
 	if t.walker == nil || t.lastScanFailed || schemaMayDiffer {
@@ -214,7 +216,9 @@ func (t *table) refreshInputs(ctx context.Context, hasRequest bool) error {
 	return nil
 }
 
-// loadInputs reads the table's record, and updates its stored layouts for the current schema.
+// loadInputs reads the table's record from capture_tables, and caches it for the next scans. If the
+// table's columns have changed, it also updates the record's layouts: the lists of columns with
+// which the copy's rows were stored.
 func (t *table) loadInputs(ctx context.Context) error {
 	record, err := capturestate.ReadRecord(ctx, private.Reader(t.copy.db), t.copy.tableID)
 	if err != nil {
@@ -227,7 +231,7 @@ func (t *table) loadInputs(ctx context.Context) error {
 
 	plan := t.schema.planLayouts(record.Layouts, t.Renamed)
 	if !reflect.DeepEqual(record.Layouts, plan.layouts) {
-		// A rename can change rows without changing any page, so the page hashes are discarded.
+		// A rename can change rows without changing any page. A new walker reads the whole table.
 		t.walker = nil
 		if err := t.copy.updateRecord(ctx, `layouts = ?2`, jsonList(plan.layouts)); err != nil {
 			return err
@@ -240,10 +244,11 @@ func (t *table) loadInputs(ctx context.Context) error {
 	return nil
 }
 
-// finish stores the result of a scan that ended with scanErr. It returns scanErr, unless storing
-// the result fails.
+// finish stores and reports the result of a scan that ended with scanErr. A scan whose deletions
+// are held until an operator accepts them has not failed, so it has a result too. finish returns
+// scanErr, unless storing the result fails.
 func (s *scan) finish(ctx context.Context, scanErr error) error {
-	if _, isSettling := errors.AsType[settlingError](scanErr); !isSettling {
+	if _, isSettling := errors.AsType[settlingError](scanErr); !isSettling { // No migration has interrupted the scan.
 		s.migration.recordScanEnd(s.limits.settleTime)
 	}
 	if !s.walker.hasWork() && s.copy.index == indexExact {
@@ -272,7 +277,7 @@ func (s *scan) finish(ctx context.Context, scanErr error) error {
 	}
 
 	s.hasScanned = true
-	if !isHeld {
+	if !isHeld { // The next mass deletion is measured against this state.
 		s.copy.baselineRows = s.copy.rowCount
 		s.copy.baselineFileID = s.fileID
 		s.copy.baselineFileSize = s.fileSize
@@ -281,24 +286,27 @@ func (s *scan) finish(ctx context.Context, scanErr error) error {
 	return scanErr
 }
 
-// saveHeldResult updates the table's record after a scan whose deletions are held.
+// saveHeldResult stores how many deletions wait for an operator to accept them, after a scan that
+// has found most rows missing. It writes nothing if the table's record says that already.
 func (s *scan) saveHeldResult(ctx context.Context, held needsAcceptError) error {
 	needsUpdate := held.missingRows != s.record.HeldDeletions || s.record.AcceptedDeletions > 0 || held.fileOverwritten
 	if !needsUpdate {
 		return nil
 	}
-	if held.fileOverwritten {
+	if held.fileOverwritten { // This id matches no file, so later scans treat the file as replaced too.
 		s.copy.baselineFileID = overwrittenFileID
 	}
 
-	// Clear only the acceptance that the scan began with. An operator may have accepted since.
+	// If the scan began with an acceptance (?3), that covered too few rows, so clear it. Keep one
+	// that an operator has given since.
 	return s.copy.updateRecord(ctx,
 		`first_scan = 'done', held = ?2, accepted = iif(accepted = ?3, 0, accepted), app_file = ?4`,
 		held.missingRows, s.record.AcceptedDeletions, s.copy.baselineFileID)
 }
 
-// saveCompleteResult updates the table's record after a scan that has run all its phases. Most
-// scans change nothing in the record, and write nothing.
+// saveCompleteResult stores that a scan has completed: no deletion waits for an operator any more,
+// and the copy matches this file and schema version. After most scans the table's record says that
+// already, so nothing is written.
 func (s *scan) saveCompleteResult(ctx context.Context) error {
 	wasFirstScan := s.record.FirstScan != firstScanDone
 	wasHeld := s.record.AcceptedDeletions+s.record.HeldDeletions > 0
@@ -315,8 +323,8 @@ func (s *scan) saveCompleteResult(ctx context.Context) error {
 }
 
 // initRecord stores the decisions that later scans must keep: how the first scan treats existing
-// rows, and which columns `columns: all` stands for. It also reports a gap if the copy is new or
-// was restored from a backup. It returns the updated record.
+// rows, and which columns `columns: all` stands for. If the copy is new or was restored from a
+// backup, it also reports that some changes are unknown. It returns the updated record.
 func (t *table) initRecord(ctx context.Context, record capturestate.Record) (capturestate.Record, error) {
 	logFileID := platform.FileID(t.copy.db.Path())
 	isFirstScan := record.FirstScan == ""
@@ -349,7 +357,7 @@ func (t *table) initRecord(ctx context.Context, record capturestate.Record) (cap
 	}
 
 	switch {
-	case isFirstScan && record.FirstScan != kindCreated:
+	case isFirstScan && record.FirstScan != kindCreated: // A table that was just created has no earlier changes.
 		t.reportGap(NewCopy)
 	case !isFirstScan && isRestored:
 		t.reportGap(RestoredCopy)
@@ -369,7 +377,8 @@ func (t *table) firstScanKind() string {
 	return Skip
 }
 
-// scheduleRetry records whether a scan has failed with err, and if so, when to retry it.
+// scheduleRetry records whether a scan has failed with err, and if so, when to retry it. If retryAt
+// stays zero, only the next change of the file causes another scan.
 func (t *table) scheduleRetry(err error) {
 	t.lastScanFailed = isScanFailure(err)
 	t.retryAt = time.Time{}
@@ -379,7 +388,7 @@ func (t *table) scheduleRetry(err error) {
 
 	settling, isSettling := errors.AsType[settlingError](err)
 	switch {
-	case isSettling:
+	case isSettling: // A migration may be in progress.
 		t.retryAt = time.Now().Add(settling.wait)
 	case errors.Is(err, intake.ErrAbsent):
 		t.creation.recordMissing()

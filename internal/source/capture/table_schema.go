@@ -28,8 +28,9 @@ func readDefinition(ctx context.Context, snap appfile.Snapshot, table string) (t
 	return found[capturestate.FoldName(table)], err
 }
 
-// readDefinitions returns the definitions of the tables that match an SQL condition. The map's keys
-// are folded with capturestate.FoldName.
+// readDefinitions reads the CREATE statements of tables and their unique indexes, by which the
+// caller detects migrations. condition selects rows of sqlite_schema. The map's keys are the
+// tables' names in lower case.
 func readDefinitions(
 	ctx context.Context, snap appfile.Snapshot, condition string, args ...any,
 ) (map[string]tableDefinition, error) {
@@ -207,8 +208,8 @@ func countUpTo(ctx context.Context, q store.Querier, table string, limit int64) 
 
 func scanText(r *sql.Rows, s *string) error { return r.Scan(s) }
 
-// chooseColumns returns a new schema with the captured columns, starting with the key. If the table
-// lacks a listed column, the column counts as dropped if the copy has it, and is an error if not.
+// chooseColumns returns a new schema with the columns to capture: the key, followed by the columns
+// that the settings ask for.
 func (r *tableReader) chooseColumns(key, tableColumns []string) (*tableSchema, error) {
 	schema := &tableSchema{
 		Layout:      capturestate.Layout{Columns: slices.Clone(key), KeyCount: len(key)},
@@ -233,7 +234,7 @@ func (r *tableReader) chooseColumns(key, tableColumns []string) (*tableSchema, e
 		case tableIndex >= 0:
 			schema.Columns = append(schema.Columns, tableColumns[tableIndex])
 			schema.liveColumns = append(schema.liveColumns, tableColumns[tableIndex])
-		case copyIndex >= 0:
+		case copyIndex >= 0: // A migration has dropped the column, and the copy keeps its last values.
 			schema.Columns = append(schema.Columns, r.copyLayout.Columns[copyIndex])
 			schema.droppedColumns = append(schema.droppedColumns, r.copyLayout.Columns[copyIndex])
 		default:
@@ -261,12 +262,14 @@ func (r *tableReader) unknownColumnError(name string, tableColumns []string) err
 		"its columns are "+suggestions+"; correct its list under capture, add any rename to `renamed`, and restart")
 }
 
-// chooseOrder returns the columns that make up a row's position. It prefers the order of the
-// table's b-tree, which is the rowid or the primary key of a WITHOUT ROWID table. If it has to
-// choose another order, it sets fallbackReason.
+// chooseOrder returns the columns by which the table is read and its copy is sorted. It prefers the
+// order in which SQLite stores the rows: the rowid, or the primary key of a WITHOUT ROWID
+// (clustered) table. A changed page then corresponds to one range of rows. With any other order,
+// each scan must read every row, and s.fallbackReason says why.
 func (s *tableSchema) chooseOrder(keys []uniqueKey, tableColumns []string) uniqueKey {
-	order := keys[0]
+	order := keys[0] // This is the primary key, if there is one.
 	if order.isRowid {
+		// The copy stores this column even if it is not captured, which `outlog check` mentions.
 		if !order.isSubsetOf(s.liveColumns) {
 			s.storedRowid = order.columns[0]
 		}
@@ -282,10 +285,11 @@ func (s *tableSchema) chooseOrder(keys []uniqueKey, tableColumns []string) uniqu
 		}
 	}
 
+	// There is no usable rowid, so the order is that of an index.
 	switch {
 	case !order.isSubsetOf(s.liveColumns):
-		// Positions are stored, so they must not contain uncaptured columns. Use a unique index on
-		// the captured key instead.
+		// The copy stores the values that it is sorted by, and must not store uncaptured columns. Use
+		// a unique index on the captured key instead.
 		s.unstoredKey = slices.DeleteFunc(slices.Clone(order.columns), func(name string) bool {
 			return containsColumn(s.liveColumns, name)
 		})
@@ -299,16 +303,18 @@ func (s *tableSchema) chooseOrder(keys []uniqueKey, tableColumns []string) uniqu
 	return order
 }
 
-// useIndexOrder makes the positions sort like an index.
+// useIndexOrder makes the copy sort its rows like an index, with its collations and directions.
 func (s *tableSchema) useIndexOrder(index uniqueKey) {
 	s.order.Collations = index.collations
 	if slices.Contains(index.descending, true) {
 		s.order.Descending = index.descending
 	}
-	s.mayRepeatPositions = !index.isClustered
+	s.mayRepeatPositions = !index.isClustered // A WITHOUT ROWID table's primary key cannot be NULL.
 }
 
-// buildQueries sets the schema's queries. where is a condition in parentheses, or "".
+// buildQueries builds the SQL that reads the table's rows, either sorted by order or singly by key.
+// A result has the captured columns, then any other columns of order, and then the filter's result.
+// where is the user's filter in parentheses, or "" for none.
 func (s *tableSchema) buildQueries(table string, key, order uniqueKey, where string) {
 	var selected []string
 	for _, name := range s.Columns {
@@ -319,6 +325,7 @@ func (s *tableSchema) buildQueries(table string, key, order uniqueKey, where str
 		}
 	}
 
+	// Add the columns of order, and record the fragments from which range conditions are built later.
 	var sortTerms []string
 	for i, name := range order.columns {
 		if !slices.Contains(selected, rawColumn(name)) {
@@ -337,7 +344,8 @@ func (s *tableSchema) buildQueries(table string, key, order uniqueKey, where str
 	}
 	s.orderBy = ` ORDER BY ` + strings.Join(sortTerms, ", ")
 
-	// The filter is a result column, because package pages needs to count all rows of a page.
+	// The filter is a result column instead of a WHERE clause, because a scan checks that it gets as
+	// many rows as each page holds.
 	keyCondition := key.matchSQL()
 	if where != "" {
 		s.selectUnfiltered = `SELECT ` + strings.Join(selected, ", ") + ` FROM ` + quoteName(table)

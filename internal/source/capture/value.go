@@ -35,7 +35,8 @@ const (
 	tagUnknown = 'u'
 )
 
-// pack appends a value to b. A large value is replaced by its digest, unless keepLarge is set.
+// pack appends an SQLite value to b in the copy's binary format: a tag for its type, and then its
+// bytes. A large value is replaced by its digest (size and SHA-256), unless keepLarge is set.
 func pack(b []byte, v any, keepLarge bool) []byte {
 	switch v := v.(type) {
 	case int64:
@@ -74,10 +75,10 @@ func unpack(b []byte) (values []any) {
 	return values
 }
 
-// unpackOne decodes the value that follows a tag. n is the number of bytes that it has read, and is
-// negative if the value is damaged.
+// unpackOne decodes one value of the copy's binary format. tag is its type, and b begins with its
+// bytes. n is the number of bytes that it has read, and is negative if the value is damaged.
 func unpackOne(tag byte, b []byte) (v any, n int) {
-	size, varintLen := binary.Uvarint(b)
+	size, varintLen := binary.Uvarint(b) // A digest, a text and a BLOB begin with their size.
 	switch {
 	case tag == tagNull:
 		return nil, 0
@@ -91,7 +92,7 @@ func unpackOne(tag byte, b []byte) (v any, n int) {
 		return binary.Varint(b)
 	case tag == tagDigest && len(b) >= varintLen+sha256.Size:
 		return digest{int(size), [sha256.Size]byte(b[varintLen:])}, varintLen + sha256.Size
-	case size > uint64(len(b)-varintLen):
+	case size > uint64(len(b)-varintLen): // The text or BLOB is cut off.
 		return nil, -1
 	case tag == tagText:
 		return string(b[varintLen:][:size]), varintLen + int(size)
@@ -128,6 +129,8 @@ type rowEnd struct{ position, key, values int }
 
 func (b *rowBuffer) len() int { return len(b.ends) }
 
+// at returns row i, without copying it. The rows lie back to back in b.data, each with its position
+// in the table and then its values, of which the key comes first. b.ends has where these parts end.
 func (b *rowBuffer) at(i int) packedRow {
 	start, end := 0, b.ends[i]
 	if i > 0 {
@@ -140,7 +143,8 @@ func (b *rowBuffer) at(i int) packedRow {
 	}
 }
 
-// add packs and appends a row. Its first keyCount values are the key.
+// add appends a row to the buffer: its position in the table, and then its encoded values. The
+// first keyCount values are the key, which is never replaced by a hash, however large it is.
 func (b *rowBuffer) add(position []byte, values []driver.Value, keyCount int) {
 	b.data = append(b.data, position...)
 	end := rowEnd{position: len(b.data)}

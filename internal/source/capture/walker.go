@@ -44,7 +44,8 @@ func (b *rowBatch) covers(position pages.Position) bool {
 	return slices.ContainsFunc(b.spans, func(s span) bool { return s.after < position && position <= s.through })
 }
 
-// addSpan adds a span, and merges it with the last span if the two are adjacent.
+// addSpan records that the batch covers another range of the table's rows. It merges that range
+// with the last one if the two are adjacent.
 func (b *rowBatch) addSpan(s pages.Span) {
 	if last := len(b.spans) - 1; last >= 0 && b.spans[last].through == s.After.Position {
 		b.spans[last].through = s.Through.Position
@@ -99,10 +100,13 @@ func (w *tableWalker) rewind(batch *rowBatch) {
 	}
 }
 
-// readBatch reads the next rows into batch, which may end up empty. A row that moves during a scan
-// may appear in two batches, or in none.
+// readBatch reads the next rows that may have changed into batch, which may end up empty. With
+// w.tree, which has a hash of each page, those are the rows of changed pages. Without it, they are
+// simply the table's next rows. A row that moves during a scan may appear in two batches, or in none.
 func (w *tableWalker) readBatch(ctx context.Context, reader *tableReader, batch *rowBatch) error {
 	batch.clear()
+
+	// If the WAL does not show which pages have changed, a sweep first hashes them all, in steps.
 	if w.tree != nil && w.tree.IsSweeping() {
 		w.tree.Sweep(reader.file)
 		return ctx.Err()
@@ -129,8 +133,9 @@ func (w *tableWalker) readBatch(ctx context.Context, reader *tableReader, batch 
 	return nil
 }
 
-// readDirtyPages reads the rows of the next changed pages. If the pages are invalid or too costly
-// to hash, the walker drops its tree and falls back to reading every row.
+// readDirtyPages reads the rows of the next changed pages, which w.tree finds by their hashes. If
+// the pages cannot be parsed or are too costly to hash, the walker drops that tree, and reads every
+// row from then on.
 func (w *tableWalker) readDirtyPages(tx batchTx) error {
 	if err := tx.reader.beforePageRead(tx.ctx, tx.snap); err != nil {
 		return err
@@ -216,8 +221,9 @@ func (tx batchTx) ReadPage(number uint32) (data []byte, err error) {
 	return data, err
 }
 
-// ReadRows adds the captured rows of a span to the batch, and checks that their positions ascend.
-// count and size also include the rows that Spec.Where filters out.
+// ReadRows adds the captured rows of a span, a range in the table's order, to the batch. The caller
+// has derived that span from the table's pages, so a row that is out of order or outside the span
+// means pages.ErrInvalidPage. count and size also include the rows that `where` filters out.
 func (tx batchTx) ReadRows(span pages.Span) (count, size int, err error) {
 	previous, inOrder := []byte(span.After.Position), true
 	err = tx.readSpan(span, func(position []byte, _ []driver.Value, bytes int) bool {
@@ -241,8 +247,9 @@ func (tx batchTx) ReadRows(span pages.Span) (count, size int, err error) {
 // maxBatchBytes limits the size of a batch of large rows.
 const maxBatchBytes = 2 << 20
 
-// readAfter adds about limit rows after a bound to the batch, and returns where it has stopped. It
-// never stops at a key that contains NULL, because SQL cannot select the rows after such a key.
+// readAfter pages through the table by key: it adds about limit rows after a bound to the batch. It
+// returns the bound for the next call, which is at pages.End after the last row. It never stops at
+// a key that contains NULL, because SQL cannot select the rows after such a key.
 func (tx batchTx) readAfter(after pages.Bound, limit int) (pages.Bound, error) {
 	span := pages.Span{After: after, Through: pages.Bound{Position: pages.End}}
 	count, size := 0, 0
@@ -261,15 +268,16 @@ func (tx batchTx) readAfter(after pages.Bound, limit int) (pages.Bound, error) {
 	if err != nil {
 		return span.Through, err
 	}
-	if span.Through.Position == after.Position {
+	if span.Through.Position == after.Position { // Without progress, the caller would loop forever.
 		return span.Through, errors.New(
 			"a table cannot be read in the order of its key; run PRAGMA integrity_check on the file")
 	}
 	return span.Through, nil
 }
 
-// readSpan adds the captured rows of a span to the batch. It calls visit for every row, including
-// rows that Spec.Where filters out, and stops when visit returns false.
+// readSpan adds the captured rows of a span, a range in the table's order, to the batch. It calls
+// visit for every row, even one that `where` filters out, until visit returns false. key has the
+// values by which the table is sorted, and position encodes them as bytes that sort the same way.
 func (tx batchTx) readSpan(span pages.Span, visit func(position []byte, key []driver.Value, bytes int) bool) error {
 	schema := tx.schema
 	hasFilter := schema.selectUnfiltered != ""
@@ -283,11 +291,14 @@ func (tx batchTx) readSpan(span pages.Span, visit func(position []byte, key []dr
 			key = schema.appendOrderValues(key[:0], values)
 			rowsRead++
 			position = schema.order.AppendPosition(position[:0], key)
+
+			// A query without an upper bound runs past the end of the span.
 			if clause.openEnded && string(position) > string(span.Through.Position) {
 				keepReading = false
 				return false
 			}
 
+			// The last column has the result of `where`, and is NULL for a row that it filters out.
 			isCaptured := !hasFilter || values[len(values)-1] != nil
 			if isCaptured {
 				tx.batch.add(position, values[:len(schema.Columns)], schema.KeyCount)
@@ -309,9 +320,9 @@ func (tx batchTx) readSpan(span pages.Span, visit func(position []byte, key []dr
 	return nil
 }
 
-// explainWhereFailure checks whether Spec.Where made a query fail after rowsRead rows. It reads the
-// next row without the filter, and if that works, returns an error that names the row. Otherwise it
-// returns cause.
+// explainWhereFailure finds the row for which the user's `where` expression fails, after a query
+// has returned rowsRead rows and then the error cause. If the next row can be read without the
+// filter, the filter is at fault, and the result names that row. Otherwise the result is cause.
 func (tx batchTx) explainWhereFailure(clause rangeClause, rowsRead int64, cause error) error {
 	query := tx.schema.selectUnfiltered + clause.sql + ` LIMIT 1 OFFSET ?`
 	args := slices.Concat(clause.args, []any{rowsRead})

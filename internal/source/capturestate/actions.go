@@ -28,6 +28,8 @@ func Find(ctx context.Context, q store.Querier, name string) (Table, error) {
 	return r.Table, err
 }
 
+// findRecord returns a captured table's record by the table's name, or else by the name of its
+// events (the setting `as`).
 func findRecord(ctx context.Context, q store.Querier, name string) (Record, error) {
 	all, err := RecordsIfAny(ctx, q)
 	if err != nil {
@@ -52,9 +54,9 @@ const MassDeletionRows = 100
 // AllDeletions can be passed to Accept to allow all held deletions.
 const AllDeletions = math.MaxInt64
 
-// Accept allows the next scan to send a table's held deletions, and returns how many it has
-// accepted. shown is the number that the operator has seen. If at least MassDeletionRows more are
-// held by now, Accept returns ErrMoreDeletions.
+// Accept confirms a mass deletion that capture has held back, so that the next scan sends its
+// events. shown is the number of deletions that the operator has seen, and the result is how many
+// are accepted. If at least MassDeletionRows more are waiting by now, it returns ErrMoreDeletions.
 func Accept(ctx context.Context, db *store.DB, table string, shown int64, reason string) (accepted int64, err error) {
 	err = withRecord(ctx, db, table, func(tx *store.Tx, r Record) error {
 		accepted = min(r.HeldDeletions, shown)
@@ -82,6 +84,7 @@ func Resend(ctx context.Context, db *store.DB, table, reason string) error {
 			return fmt.Errorf("table %s is no longer listed under capture; list it again and restart first", r.Name)
 		}
 
+		// resend_after is the snapshot's cursor, and '' comes before every id.
 		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET resend_after = '' WHERE id = ?`, r.ID)
 		if err != nil {
 			return err
@@ -126,8 +129,8 @@ func HasIDTable(ctx context.Context, q store.Querier) (bool, error) {
 	return parked.HasTable(ctx, q, "capture_ids")
 }
 
-// deleteBatch deletes a batch of a copy's rows. Once no rows are left, it deletes a batch of the
-// copy's entries in capture_ids instead.
+// deleteBatch deletes up to 5,000 rows from the copy of the table whose id is source. Once no rows
+// are left, it deletes entries of the copy's index, capture_ids, instead. It returns both counts.
 func deleteBatch(ctx context.Context, tx *store.Tx, source int64) (rows, entries int64, err error) {
 	deleteFrom := func(table, key string) (int64, error) {
 		return store.Affected(tx.ExecContext(ctx, `
@@ -140,7 +143,7 @@ func deleteBatch(ctx context.Context, tx *store.Tx, source int64) (rows, entries
 	if err != nil {
 		return 0, 0, err
 	}
-	if !hasIDs {
+	if !hasIDs { // A log of an older version has no capture_ids, and finds its rows by id.
 		rows, err = deleteFrom("capture_rows", "id")
 		return rows, 0, err
 	}

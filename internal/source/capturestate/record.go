@@ -67,7 +67,8 @@ func (t Table) Label(running bool) string {
 	return string(t.State)
 }
 
-// Note returns the text that is shown next to the state: a pending request, or else Reason.
+// Note returns the text that is shown next to the state. That is Reason, if there is one, or else
+// an operator's pending request. Accepted deletions also replace the Reason that asked for them.
 func (t Table) Note() string {
 	switch {
 	case t.AcceptedDeletions > 0 && (t.State == NeedsAccept || t.Reason == ""):

@@ -29,7 +29,9 @@ type importedRow struct {
 	eventID  string
 }
 
-// findNewKeys marks the keys that occur only once in rows, and have never been imported.
+// findNewKeys speeds up a large batch by finding, with one query, the rows that cannot be
+// duplicates. It sets t.isNewKey for each key (the application's event_id) that occurs only once in
+// rows, and has never been imported. In a small batch, each row is looked up separately instead.
 func (t *importTx) findNewKeys(ctx context.Context, rows []Row) error {
 	if len(rows) < rowsPerInsert {
 		return nil
@@ -38,11 +40,12 @@ func (t *importTx) findNewKeys(ctx context.Context, rows []Row) error {
 	t.isNewKey = make(map[int64]bool, len(rows))
 	keys := make([]int64, len(rows))
 	for i := range rows {
-		keys[i] = t.record.identify(&rows[i], 0).key
+		keys[i] = t.record.identify(&rows[i], 0).key // The key does not depend on the content hash.
 		_, isRepeated := t.isNewKey[keys[i]]
 		t.isNewKey[keys[i]] = !isRepeated
 	}
 
+	// The "> 0" keeps SQLite from turning the EXISTS into a join.
 	const query = `
 		SELECT value
 		FROM json_each(?) j
@@ -65,7 +68,8 @@ func (t *importTx) recordRow(ctx context.Context, row importedRow) error {
 	return t.writeRows(ctx, row)
 }
 
-// flushPendingRows writes the rows that recordRow has buffered.
+// flushPendingRows adds the buffered rows to the ledger and the import history, with multi-row
+// INSERTs where possible.
 func (t *importTx) flushPendingRows(ctx context.Context) error {
 	for chunk := range slices.Chunk(t.pendingRows, rowsPerInsert) {
 		if len(chunk) == rowsPerInsert {

@@ -60,9 +60,9 @@ func (t *Tenants) hasPendingCloseRequest(ctx context.Context) bool {
 	return len(requests) > 0
 }
 
-// excludeClosed deletes the closed tenants from files. If a closed file has changed or is gone, it
-// deletes the close request instead, so that a file of that name is read again. A file that an
-// incomplete listing lacks may still exist, so it stays closed.
+// excludeClosed keeps outlog from reopening the files that `outlog tenants close` has released. It
+// deletes those tenants from files, which maps tenant names to paths. If such a file has changed or
+// is gone, it forgets the close request instead, so that a file of that name is read again.
 func (t *Tenants) excludeClosed(ctx context.Context, files map[string]string, isListIncomplete bool) error {
 	completed, err := readCloseRequests(ctx, private.Reader(t.db), `file <> ''`)
 	if err != nil {
@@ -72,7 +72,7 @@ func (t *Tenants) excludeClosed(ctx context.Context, files map[string]string, is
 	for _, request := range completed {
 		path, isListed := files[request.tenant]
 		if !isListed && isListIncomplete {
-			continue
+			continue // The file may be in a folder that could not be listed, so it stays closed.
 		}
 
 		if fileVersion(path) == request.fileVersion {
@@ -92,8 +92,9 @@ func deleteCloseRequest(ctx context.Context, db *store.DB, request closeRequest)
 	})
 }
 
-// handleCloseRequests closes tenants, and stores each result for the waiting command. The requests
-// must have been read before the last addMembers, so that their tenants have intakes.
+// handleCloseRequests carries out `outlog tenants close`: it imports each tenant's last rows, and
+// marks the tenant as removed. For the waiting command it stores either the error, or the version
+// of the file that was closed. The caller must already have created the tenants' intakes.
 func (t *Tenants) handleCloseRequests(ctx context.Context, requests []closeRequest) error {
 	const (
 		saveFailure = `UPDATE intake_closings SET error = ? WHERE tenant = ?`
@@ -124,7 +125,8 @@ func (t *Tenants) handleCloseRequests(ctx context.Context, requests []closeReque
 }
 
 // drainTenant stops a tenant's intake, imports the rest of its file, and releases the file. It
-// returns the id of the tenant's record, and the version of the file that is completely imported.
+// fails if deleting the file would still lose rows. It returns the tenant's id in intake_sources,
+// and the version (identity, size and time) of the file that is completely imported.
 func (t *Tenants) drainTenant(ctx context.Context, name string) (recordID int64, version string, err error) {
 	member := t.members[name]
 	if member == nil {
@@ -134,7 +136,9 @@ func (t *Tenants) drainTenant(ctx context.Context, name string) (recordID int64,
 	t.removeMember(name)
 	member.releaser.request() // An operator may just have retried or discarded a row.
 
-	const attempts = 3 // The first Drain may change the file itself, by deleting rows.
+	// The import is complete only if the file has not changed during it. The first Drain may change
+	// the file itself, by deleting rows.
+	const attempts = 3
 	for range attempts {
 		version = fileVersion(member.source.Name())
 		if err := member.Drain(ctx); err != nil {
@@ -156,7 +160,7 @@ func (t *Tenants) drainTenant(ctx context.Context, name string) (recordID int64,
 	return 0, "", errors.New("its file is still changing; close the application's connections to it first")
 }
 
-// maxHeldRowsInError is how many row numbers the error of refuseHeldRows lists.
+// maxHeldRowsInError is how many row numbers the error of checkNoHeldRows lists.
 const maxHeldRowsInError = 10
 
 // refuseHeldRows returns an error if a source has rows that are invalid, or wait behind an invalid
@@ -200,6 +204,7 @@ func CloseTenants(ctx context.Context, db *store.DB, names []string, reason stri
 		return errors.New("the running service is too old for this, or has no tenants; restart it with this version")
 	}
 
+	// Each row is a request. The service polls the table, and writes its result into the row.
 	err = db.Update(ctx, func(tx *store.Tx) error {
 		for _, name := range names {
 			_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_closings (tenant) VALUES (?)`, name)
@@ -236,7 +241,7 @@ func waitUntilClosed(ctx context.Context, db *store.DB, name string) error {
 		switch {
 		case err != nil:
 			return err
-		case len(requests) == 0:
+		case len(requests) == 0: // The service deletes a completed request when its file changes.
 			return errors.New("its file has changed again")
 		case requests[0].failure != "":
 			return errors.Join(errors.New(requests[0].failure), deleteCloseRequest(ctx, db, requests[0]))

@@ -39,7 +39,9 @@ func fingerprint(row *Row) int64 {
 	return hash64(row.Key, formatMillis(row.CreatedAt), strconv.FormatInt(hashContent(&row.Event), 10)) | 1
 }
 
-// findOriginal checks whether the first rows of a tenant's file were imported from another file.
+// findOriginal detects that a tenant's file is a copy, such as a backup, by checking whether its
+// first rows were already imported from another file. It returns that file's source id and the
+// fingerprint of a shared row, or the zero value if the file is not a copy.
 func (r *sourceRecord) findOriginal(ctx context.Context, q store.Querier, rows []Row) (copyEvidence, error) {
 	// If several sources have had the row, the tenant's own scope comes first.
 	const query = `
@@ -49,7 +51,7 @@ func (r *sourceRecord) findOriginal(ctx context.Context, q store.Querier, rows [
 		ORDER BY scope = ? DESC, scope
 		LIMIT 1`
 
-	// Earlier evidence stays valid, because retention may have forgotten the original's rows since.
+	// An earlier finding stays valid, because retention may have forgotten the original's rows since.
 	if r.evidence.fingerprint == movedAside {
 		return r.evidence, nil
 	}
@@ -59,9 +61,9 @@ func (r *sourceRecord) findOriginal(ctx context.Context, q store.Querier, rows [
 		}
 	}
 
-	// Tenants often begin with equal rows. So of the rows without a globally unique key, only one
-	// is compared: the first after row 1 that has a time. If outlog has seen the table empty, no
-	// such row is compared.
+	// A shared UUID or ULID proves a copy. Other keys, such as 1, 2, 3, are weak evidence, because
+	// tenants often begin with equal rows. So only one such row is compared: the first after row 1
+	// that has a time. None is compared if outlog has seen the table empty.
 	onlyGlobalKeys := r.wasEmpty
 	for i := range rows {
 		row := &rows[i]
@@ -88,8 +90,11 @@ func (r *sourceRecord) findOriginal(ctx context.Context, q store.Querier, rows [
 	return copyEvidence{}, nil
 }
 
-// checkNotCopy returns errCopy if a batch shows that a tenant's file is a copy. The caller must
-// call unlock after it has imported the batch, and also after an error.
+// checkNotCopy returns errCopy if a batch shows that a tenant's file is a copy of another file.
+//
+// For a file's first batch it takes a lock that all tenants share, so that two files with the same
+// rows cannot both pass as the original. The caller must call unlock after it has imported the
+// batch, and also after an error.
 func (r *resolver) checkNotCopy(ctx context.Context, batch Batch) (unlock func(), err error) {
 	unlock = func() {}
 	if r.record.current().tenant == "" {
@@ -98,7 +103,7 @@ func (r *resolver) checkNotCopy(ctx context.Context, batch Batch) (unlock func()
 
 	if r.record.cursor() == 0 {
 		if len(batch.Rows) > 0 {
-			syncAncestors(filepath.Dir(batch.File))
+			syncAncestors(filepath.Dir(batch.File)) // A new tenant's folder must survive a power cut.
 		}
 		unlock = r.opts.Group.lockFirstRows()
 	}
@@ -114,8 +119,8 @@ func syncAncestors(folder string) {
 	}
 }
 
-// holdIfCopy decides whether a tenant's file is a copy, and stores the result if it has changed. It
-// returns errCopy for a copy that no operator has accepted.
+// holdIfCopy keeps a copy of another file, such as a backup, from being imported as a tenant: it
+// returns errCopy until an operator accepts the file. It stores its finding, if that has changed.
 func (r *resolver) holdIfCopy(ctx context.Context, batch Batch) (err error) {
 	before := r.record.current()
 	after := before.tenancy
@@ -131,7 +136,7 @@ func (r *resolver) holdIfCopy(ctx context.Context, batch Batch) (err error) {
 		if after.evidence, err = candidate.findOriginal(ctx, private.Reader(r.db), batch.Rows); err != nil {
 			return err
 		}
-		after.wasEmpty = after.wasEmpty || batch.Last == 0
+		after.wasEmpty = after.wasEmpty || batch.Last == 0 // Last is the highest row number.
 	}
 
 	// An operator's acceptance applies only to the evidence for which it was given.
@@ -165,8 +170,9 @@ const (
 	fileIsUnknown                      // It is new, or was held as a copy.
 )
 
-// continuityOf compares a tenant's file with its record. It stores nothing, and leaves errors for
-// the import to report.
+// continuityOf rates how well a tenant's file continues the rows that were imported from it. If two
+// files have the same rows, this rating decides which is the original. It stores nothing, and
+// leaves errors for the import to report.
 func (t *Tenants) continuityOf(ctx context.Context, name, path string) continuity {
 	in, err := t.newIntake(name, path, "")
 	if err != nil {
@@ -178,7 +184,7 @@ func (t *Tenants) continuityOf(ctx context.Context, name, path string) continuit
 	if err != nil {
 		return fileIsUnknown
 	}
-	if record.id == 0 {
+	if record.id == 0 { // The tenant is new.
 		return fileIsUnknown
 	}
 	if err := record.loadTenancy(ctx, private.Reader(t.db)); err != nil {
@@ -213,12 +219,13 @@ func (t *Tenants) continuityOf(ctx context.Context, name, path string) continuit
 	return fileWasRewritten
 }
 
-// sortOriginalsFirst sorts names so that a file comes before its likely copies. It reports whether
-// any of the files may be a copy, because only then does the order matter.
+// sortOriginalsFirst sorts tenant names so that a file comes before its likely copies, because the
+// first file to import a row counts as the original. It reports whether any of the files may be a
+// copy, because only then does the order matter.
 func (t *Tenants) sortOriginalsFirst(ctx context.Context, names []string, files map[string]string) (orderMatters bool) {
 	type sortKey struct {
-		continuity    continuity
-		extendedNames int64
+		continuity    continuity // It is low if the file continues where the tenant's import stopped.
+		extendedNames int64      // It is positive for a name such as acme.bak, if acme exists too.
 		createdAt     int64
 	}
 	keys := make(map[string]sortKey, len(names))
@@ -228,7 +235,7 @@ func (t *Tenants) sortOriginalsFirst(ctx context.Context, names []string, files 
 			extendedNames: countExtendedNames(name, files),
 			createdAt:     platform.BirthTime(files[name]).UnixMicro(),
 		}
-		if keys[name].continuity > fileHasLaterRows {
+		if keys[name].continuity > fileHasLaterRows { // The file is rewritten, replaced or unknown.
 			orderMatters = true
 		}
 	}

@@ -20,7 +20,7 @@
 //   - The ledger has the imported rows that are still in the source. The import history also has
 //     the rows that were deleted since.
 //   - A held row is invalid, or is blocked by an invalid row of its aggregate.
-//   - A format is a version of the intake's tables. "Legacy" refers to format 1.
+//   - A format is a version of the intake's tables. "Legacy" and "early release" refer to format 1.
 //
 // # Invariants, each with its guard
 //

@@ -8,31 +8,35 @@ import (
 
 // This file handles the rows whose key or content was seen before.
 
-// findKeyHistory looks for earlier rows with the same key, in the import history and among the rows
-// of format 1. keyID is the event id that is made from the row's key.
+// findKeyHistory finds out whether a row was imported before, or reuses the key (the application's
+// event_id) of another row. keyID is the event id that is derived from that key. An unexpected
+// duplicate causes a notice for the operator.
 func (t *importTx) findKeyHistory(
 	ctx context.Context, row *Row, identity rowIdentity, keyID ulid.ULID,
 ) (history keyHistory, err error) {
-	if !t.isNewKey[identity.key] {
+	if !t.isNewKey[identity.key] { // A query for the whole batch may have shown that the key is new.
 		if history, err = t.record.readKeyHistory(ctx, t.tx, identity, keyID); err != nil {
 			return history, err
 		}
 	}
 
-	// Duplicates are expected in an audit and after a rewind, and are not reported then.
+	// Duplicates are expected while old rows are read again, and are not reported then.
 	isNewRow := t.side == afterCursor && row.Number > t.rereadThrough
 	if history.isDuplicate && isNewRow {
 		t.addNotice(NoticeDuplicate, "row %d has the event_id and the content of an earlier row, "+
 			"so it is not delivered again", row.Number)
 	}
 
+	// Early releases recorded their rows in another table. A recurrence is known to be a new event.
 	if !history.isDuplicate && t.hasLegacyRows && !row.isRecurrence {
 		history.eventID, history.isDuplicate, err = t.findLegacyEvent(ctx, row, identity)
 	}
 	return history, err
 }
 
-// linkToEvent records that a row belongs to an existing event, or was skipped if eventID is "".
+// linkToEvent records a row that needs no new event, and counts it as a duplicate. The ledger and
+// the import history then map the row to eventID, which is "" for a row that --from now skips. If
+// the row is held, its stored copy is updated too.
 func (t *importTx) linkToEvent(ctx context.Context, row *Row, ref RowRef, eventID string) error {
 	t.duplicateCount++
 	if t.held.rows > 0 {

@@ -60,6 +60,8 @@ func Prove(ctx context.Context, db *store.DB) (*delivery.Proof, error) {
 // removal makes the same checks before it deletes rows. A log without control totals passes.
 var Check = store.Check{Name: "rows and their events", Run: checkLedger}
 
+// checkLedger detects lost writes in the log. It verifies the control totals, and that each row in
+// the ledger is held, or has an event that is in the log or was pruned. It returns a summary.
 func checkLedger(ctx context.Context, q store.Querier) (string, error) {
 	hasControlTotals, err := delivery.HasControlTotals(ctx, q)
 	if err != nil {
@@ -68,7 +70,7 @@ func checkLedger(ctx context.Context, q store.Querier) (string, error) {
 	if !hasControlTotals {
 		return "this log has no tallies yet", nil
 	}
-	if _, err := delivery.Prove(ctx, q); err != nil {
+	if _, err := delivery.Prove(ctx, q); err != nil { // This fails if a control total is wrong.
 		return "", err
 	}
 
@@ -119,8 +121,9 @@ func (p *prover) latestAttempt() *proofAttempt {
 	return p.latest
 }
 
-// awaitNewer returns a finished attempt that is newer than outdated, and starts that attempt in
-// running if necessary. If none finishes within a short wait, it returns nil and a retry delay.
+// awaitNewer gets an up-to-date proof of which events are finished: the result of any attempt after
+// outdated. If necessary, it starts that attempt in a goroutine, which it adds to running. It waits
+// only briefly, so as not to delay the import, and then returns nil and when to ask again.
 func (p *prover) awaitNewer(
 	ctx context.Context, db *store.DB, outdated *proofAttempt, running *sync.WaitGroup,
 ) (*proofAttempt, time.Duration) {
@@ -139,8 +142,9 @@ func (p *prover) awaitNewer(
 	}
 }
 
-// findOrStartNewer returns an attempt that is newer than outdated, and may still be running. If it
-// is too early to start that attempt, it returns nil and a retry delay.
+// findOrStartNewer lets all intakes share the work of proving which events are finished. It returns
+// the latest attempt if that is newer than outdated, and otherwise starts one in the background. If
+// it is too early for another attempt, it returns nil and how long to wait.
 func (p *prover) findOrStartNewer(
 	ctx context.Context, db *store.DB, outdated *proofAttempt, running *sync.WaitGroup,
 ) (*proofAttempt, time.Duration) {
@@ -160,7 +164,8 @@ func (p *prover) findOrStartNewer(
 	return attempt, 0
 }
 
-// run makes the proof, and sets a cooldown in proportion to its cost.
+// run works out which events are finished. It then sets a pause before the next attempt, in
+// proportion to the time taken, so that proofs use only a small share of a processor.
 func (a *proofAttempt) run(ctx context.Context, db *store.DB) {
 	defer close(a.done)
 
@@ -170,11 +175,13 @@ func (a *proofAttempt) run(ctx context.Context, db *store.DB) {
 		return
 	}
 
+	// The cap leaves out time that was spent waiting for a lock or for the processor.
 	cost := min(time.Since(startedAt), time.Duration(a.proof.ParkedRows)*maxCostPerParkedEvent)
 	a.cooldownEnd = time.Now().Add(cooldownFactor * cost)
 }
 
-// remainingCooldown returns how long the next attempt has to wait. a may be nil.
+// remainingCooldown returns how long to wait before starting the attempt that follows a. While a is
+// still running, it returns a short delay after which to ask again. a may be nil.
 func (a *proofAttempt) remainingCooldown() time.Duration {
 	if a == nil {
 		return 0

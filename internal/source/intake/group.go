@@ -41,7 +41,8 @@ type Group struct {
 	orphans   []orphanedRecord // It is nil until the first readOrphans.
 }
 
-// NewGroup returns the group for the absolute paths of the listed files. It does no I/O.
+// NewGroup returns the state that all intakes of a log share. files has the absolute paths of the
+// files that the settings list, and not those of tenants. It does no I/O.
 func NewGroup(db *store.DB, files []string) *Group {
 	g := &Group{
 		listedPaths:  map[string]bool{},
@@ -76,7 +77,8 @@ func pathSuffixes(path string) (suffixes []string) {
 	return suffixes
 }
 
-// shortestUniqueSuffix returns the shortest suffix of a path that no other listed path has.
+// shortestUniqueSuffix returns the shortest end of a path that tells it from the other files in the
+// settings: "app.db", or "shop/app.db" if there is another app.db.
 func (g *Group) shortestUniqueSuffix(path string) string {
 	for _, suffix := range pathSuffixes(path) {
 		if g.suffixCounts[suffix] <= 1 {
@@ -119,9 +121,10 @@ func (g *Group) setTenantCount(count int) { g.tenantCount.Store(int64(count)) }
 // sourceCount returns the number of listed files and tenants, and at least 1.
 func (g *Group) sourceCount() int64 { return max(int64(len(g.listedPaths))+g.tenantCount.Load(), 1) }
 
-// claims reports whether a record belongs to one of the listed files, judging by its location.
+// isConfigured reports whether a stored source is one of the files that the settings list. It
+// compares only paths. The path from the data directory still matches if both were moved together.
 func (g *Group) claims(record sourceRecord) bool {
-	if !record.isListed {
+	if !record.isListed { // The file has left the settings once, so its path may have another file now.
 		return false
 	}
 	if g.listedPaths[record.path] {
@@ -132,7 +135,8 @@ func (g *Group) claims(record sourceRecord) bool {
 	return relative[record.relativePath] || (record.relativePath == "" && resolved[record.path])
 }
 
-// readUnclaimed returns the records that belong neither to a listed file nor to a present tenant.
+// readUnconfigured returns the stored sources that the settings no longer cover, either by listing
+// their file or through the pattern for tenants.
 func (g *Group) readUnclaimed(ctx context.Context, q store.Querier) ([]sourceRecord, error) {
 	const notOfTenant = `NOT (? AND listed AND id IN (SELECT source FROM intake_tenants))`
 	records, err := readRecords(ctx, q, notOfTenant, g.hasPattern)
@@ -142,15 +146,17 @@ func (g *Group) readUnclaimed(ctx context.Context, q store.Querier) ([]sourceRec
 	return slices.DeleteFunc(records, g.claims), nil
 }
 
-// orphanedRecord is an unclaimed record with imported rows. Its file may have been renamed.
+// orphanedRecord is a stored source that has imported rows, but that the settings no longer cover.
+// Its file may have been renamed.
 type orphanedRecord struct {
 	id, cursor  int64
 	fileID      string
 	cursorEntry ledgerEntry
 }
 
-// readOrphans returns the orphaned records. The result of the first call is cached, so some of the
-// records may have been claimed since.
+// readOrphans returns the stored sources that have imported rows, but that the settings no longer
+// cover. A file at a new path may be one of them, and is recognised by its last imported row. The
+// first result is cached, so some of these sources may have found their file since.
 func (g *Group) readOrphans(ctx context.Context, q store.Querier) ([]orphanedRecord, error) {
 	g.orphansMu.Lock()
 	defer g.orphansMu.Unlock()
@@ -182,8 +188,9 @@ func (g *Group) readOrphans(ctx context.Context, q store.Querier) ([]orphanedRec
 	return orphans, nil
 }
 
-// Unlist marks the records of all files outside the group as no longer listed. It returns the paths
-// of those that outlog used to read. Call it after the intakes have begun.
+// Unlist marks the stored sources that the settings no longer cover as inactive. Another file at
+// such a path then does not inherit the cursor. It returns the paths of those that outlog used to
+// read. Call it after the intakes have begun.
 func (g *Group) Unlist(ctx context.Context, db *store.DB) (droppedPaths []string, err error) {
 	records, err := g.readUnclaimed(ctx, private.Reader(db))
 	if err != nil {
@@ -209,6 +216,7 @@ func (g *Group) Unlist(ctx context.Context, db *store.DB) (droppedPaths []string
 	})
 }
 
+// deactivateRecord stores that a source has left the settings, or that its tenant is removed.
 func unlist(ctx context.Context, tx *store.Tx, id int64) error {
 	_, err := tx.ExecContext(ctx, `UPDATE intake_sources SET listed = 0 WHERE id = ?`, id)
 	return err

@@ -55,6 +55,8 @@ func FindHeld(ctx context.Context, db *store.DB, id string) (h HeldRow, found bo
 	return list[0], true, nil
 }
 
+// readHeld returns the held rows that meet an SQL condition with one argument. For each, it counts
+// the later rows of its aggregate that are blocked.
 func readHeld(ctx context.Context, db *store.DB, where string, arg any) ([]HeldRow, error) {
 	// The redundant test for 'discarded' lets SQLite use the partial index intake_held_aggregate.
 	const query = `
@@ -73,6 +75,8 @@ func readHeld(ctx context.Context, db *store.DB, where string, arg any) ([]HeldR
 	return list, nil
 }
 
+// scanHeld scans a result of readHeld. It takes the start of the payload from the copy of the row
+// that the log keeps as JSON.
 func scanHeld(rows *sql.Rows, held *HeldRow) error {
 	var heldAt int64
 	var copyJSON sql.RawBytes
@@ -123,8 +127,9 @@ type Progress struct {
 	HeldSinceImport int64 // The rows that were held since the last import of an event.
 }
 
-// ReadProgress returns the progress of each source that has made any, by its path. It requires the
-// current format.
+// ReadProgress returns, by path, how many rows of each active source have become events, and how
+// many were held since the last of those. It leaves out sources with neither. The log must be
+// migrated.
 func ReadProgress(ctx context.Context, db *store.DB) (map[string]Progress, error) {
 	byPath := map[string]Progress{}
 	_, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, p *Progress) error {
@@ -194,6 +199,7 @@ func DiscardRows(ctx context.Context, db *store.DB, ids []string, reason string)
 		return 0, ErrNoReason
 	}
 
+	// applyOperatorAction limits the update to ids, and binds the reason as ?2.
 	const update = `UPDATE intake_held SET state = 'discarded', reason = ?2 WHERE state IN ('dead', 'retrying')`
 	return applyOperatorAction(ctx, db, ids, "discarded", reason, update)
 }

@@ -32,8 +32,9 @@ type keyHistory struct {
 // maxKeyUses bounds the work for a key that very many rows have.
 const maxKeyUses = 64
 
-// readKeyHistory looks up a row in the import history. keyID is the event id that is made from the
-// row's key. Another tenant's row is never a duplicate, but it may have taken keyID.
+// readKeyHistory looks up the earlier rows that had the same key (the application's event_id) as a
+// new row. It reports whether the row is a duplicate, whether it reuses the key for other content,
+// and whether keyID, the event id that is derived from the key, may be taken.
 func (r *sourceRecord) readKeyHistory(
 	ctx context.Context, tx *store.Tx, identity rowIdentity, keyID ulid.ULID,
 ) (history keyHistory, err error) {
@@ -42,8 +43,9 @@ func (r *sourceRecord) readKeyHistory(
 		selectDuplicate = `SELECT event_id FROM intake_imported WHERE key = ? AND scope IN (?, ?) AND content = ?`
 	)
 
-	// A globally unique key is searched in all scopes. But only the source's own scope and scope 0,
-	// which the listed files share, can make the row a duplicate or a reuse.
+	// A row's scope is the id of its source, and most keys matter only there. A UUID or ULID also
+	// counts in the scope that the files in the settings share. Another tenant's row is never a
+	// duplicate, but may have taken keyID, so all scopes are searched for such a key.
 	minScope, maxScope := r.id, r.id
 	if identity.isGlobal {
 		minScope, maxScope = 0, math.MaxInt64
@@ -68,8 +70,11 @@ func (r *sourceRecord) readKeyHistory(
 	return history, err
 }
 
-// identify sets row.isRecurrence, and returns the row's identity, which depends on that flag.
-// eventID is the row's event, or "" if that is not known.
+// identify returns the identity by which a row is deduplicated. That is usually its key and its
+// content. If an earlier row had both, but was created at another time, this row may be a separate
+// event. identify then sets row.isRecurrence, which adds the time to the identity.
+//
+// eventID is the row's event if the row was imported before, and otherwise "".
 func (t *importTx) identify(ctx context.Context, row *Row, content int64, eventID string) (rowIdentity, error) {
 	row.isRecurrence = false
 	identity := t.record.identify(row, content)
@@ -87,7 +92,8 @@ func (t *importTx) identify(ctx context.Context, row *Row, content int64, eventI
 }
 
 // isRecurrence reports whether a row has the key and the content of an earlier row, but is a
-// separate event because it was created at another time.
+// separate event because it was created at another time. For example, a table that was emptied may
+// give the key 1 to an equal event. eventID is the row's event if it has one already, or else "".
 func (t *importTx) isRecurrence(ctx context.Context, row *Row, identity rowIdentity, eventID string) (bool, error) {
 	const (
 		selectEarlier = `SELECT event_id, created_at FROM intake_imported WHERE key = ? AND scope = ? AND content = ?`
@@ -142,7 +148,8 @@ var insertHistory = multiRowInsert(`
 	INSERT OR REPLACE INTO intake_imported (key, scope, content, event_id, created_at, read_s)
 	VALUES ROWS`, `(?, ?, ?, ?, ?, ?)`)
 
-// addToHistory adds rows to the import history. A skipped row has no event id, and gets NULL.
+// addToHistory remembers rows in intake_imported, so that they are recognised as duplicates if they
+// are ever read again. A skipped row has no event id, and gets NULL.
 func addToHistory(ctx context.Context, tx *store.Tx, rows ...importedRow) error {
 	args := make([]any, 0, 6*len(rows))
 	for _, row := range rows {
@@ -173,8 +180,8 @@ func (s ulidScanner) Scan(value any) error {
 // maxEventIDs bounds the result of EventIDs.
 const maxEventIDs = 100
 
-// EventIDs returns the ids of up to 100 events whose rows had key as their event_id. It returns
-// none for a log without an intake.
+// EventIDs translates an application's own event_id, key, to the ids of up to 100 events in the
+// log. There are several if rows have reused the key. It returns none for a log without an intake.
 func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
 	hasTable, err := parked.HasTable(ctx, private.Reader(db), "intake_imported")
 	if err != nil {
@@ -184,8 +191,8 @@ func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
 		return nil, nil
 	}
 
-	// Format 1 stored only event ids. After the six bytes of their time, they depend only on the
-	// key.
+	// Early releases stored only event ids, in intake_known. Such an id has six bytes of time, and
+	// the rest is derived from the key.
 	const query = `
 		SELECT event_id FROM intake_imported WHERE key = ?1 AND event_id IS NOT NULL
 		UNION

@@ -68,8 +68,11 @@ func (t *importTx) hasSpaceForCopy(bytes int) bool {
 	return t.opts.MaxHeldBytes == 0 || t.held.bytes+int64(bytes) <= t.heldQuota()/2
 }
 
-// encodeCopy returns the JSON to store for a held row. It is a full copy if the quota allows.
+// encodeCopy returns the JSON copy that the log keeps of a held row, in case the application
+// deletes the row. If the quota has no space for a full copy, the copy has only the row's number
+// and, for an invalid row, the start of its payload to show to operators.
 func (t *importTx) encodeCopy(row *Row, state heldState) ([]byte, error) {
+	// The first check avoids encoding a payload that cannot fit.
 	if t.hasSpaceForCopy(len(row.Event.Payload)) {
 		fullCopy, err := json.Marshal(rowCopy{Row: *row})
 		if err != nil {
@@ -87,7 +90,8 @@ func (t *importTx) encodeCopy(row *Row, state heldState) ([]byte, error) {
 	return json.Marshal(partialCopy)
 }
 
-// hold adds a row to intake_held, and returns the event id under which it is held.
+// hold stores an invalid or blocked row in intake_held instead of importing it, and returns the
+// event id under which it is held. It fails if the held rows have used up their quota of space.
 func (t *importTx) hold(ctx context.Context, row *Row, id string, state heldState, reason string) (string, error) {
 	const insert = `
 		INSERT INTO intake_held
@@ -104,7 +108,8 @@ func (t *importTx) hold(ctx context.Context, row *Row, id string, state heldStat
 		return "", err
 	}
 
-	// Format 1 may hold another row under id. The id that is made from the content is the fallback.
+	// An early release may have held another row under id. The fallback is the id that is derived
+	// from the row's content.
 	contentID := t.record.eventIDFromContent(row).String()
 	for _, candidateID := range []string{id, contentID} {
 		inserted, err := store.Affected(t.tx.ExecContext(ctx, insert,
@@ -124,8 +129,8 @@ func (t *importTx) hold(ctx context.Context, row *Row, id string, state heldStat
 	return contentID, nil // The same row is held already.
 }
 
-// refreshHeldRow updates the number and the copy of a row that was read again, if that row is held.
-// The new copy is partial if the quota has been lowered too far for a full copy.
+// refreshHeldRow updates the log's copy of a held row after the row was read again, because its
+// content or its number may have changed. It does nothing if the row is not held.
 func (t *importTx) refreshHeldRow(ctx context.Context, row *Row, eventID string) error {
 	const (
 		query  = `SELECT state, length(row) FROM intake_held WHERE event_id = ? AND source = ? AND state <> 'discarded'`
@@ -142,7 +147,7 @@ func (t *importTx) refreshHeldRow(ctx context.Context, row *Row, eventID string)
 		return nil
 	}
 
-	t.held.bytes -= oldSize
+	t.held.bytes -= oldSize // The old copy must not count when encodeCopy checks the quota.
 	copyJSON, err := t.encodeCopy(row, state)
 	t.held.bytes += int64(len(copyJSON))
 	_, updateErr := t.tx.ExecContext(ctx, update, row.Number, copyJSON, eventID)

@@ -42,8 +42,9 @@ func (r *Row) keyHash(createdAt time.Time) int64 {
 // time.
 func (r *Row) format3KeyHash() int64 { return r.keyHash(r.IDTime) }
 
-// hasTimedIntegerKey reports whether the row has an integer key and a time. The time is then part
-// of its identity, because a restored or emptied table gives the same integers to other events.
+// hasTimedIntegerKey reports whether the row's event_id is an integer, and the row has a
+// created_at. The time is then part of its identity, because a restored or emptied table gives the
+// same integers to other events.
 func (r *Row) hasTimedIntegerKey() bool {
 	const maxInt64Length = 20
 	if r.CreatedAt.IsZero() || len(r.KeyText) > maxInt64Length {
@@ -83,7 +84,7 @@ func canonicalKey(key string) (text string, isGlobal bool) {
 // rowIdentity is a row's dedup key: rows with the same key, scope and content are the same event.
 type rowIdentity struct {
 	key     int64 // The hash of the canonical key, or of the number and time if the row has no key.
-	scope   int64 // The source's id, or 0 for a globally unique key in a listed file.
+	scope   int64 // The source's id, or sharedScope.
 	content int64
 
 	// createdAt is in Unix milliseconds. It is set only for a row with an integer key, and for a
@@ -93,7 +94,8 @@ type rowIdentity struct {
 	isGlobal bool // The key is globally unique.
 }
 
-// identify returns the identity that a row has in this source.
+// identify returns the values by which a row is deduplicated: hashes of its key (the application's
+// event_id) and of its content, and the scope within which they count, which is usually the source.
 func (r *sourceRecord) identify(row *Row, content int64) rowIdentity {
 	key, isGlobal := canonicalKey(row.KeyText)
 	identity := rowIdentity{
@@ -109,11 +111,12 @@ func (r *sourceRecord) identify(row *Row, content int64) rowIdentity {
 		identity.key = hash64(strconv.FormatInt(row.Number, 10), formatMillis(row.IDTime))
 	}
 
+	// These keys may be given out again, so the time is kept to tell such rows apart.
 	isDatedTenantRow := r.tenant != "" && !isGlobal && !row.CreatedAt.IsZero()
 	if row.hasTimedIntegerKey() || isDatedTenantRow {
 		identity.createdAt = row.CreatedAt.UnixMilli()
 	}
-	if row.isRecurrence {
+	if row.isRecurrence { // Only the time distinguishes this row from an earlier one.
 		identity.content = hash64(strconv.FormatInt(content, 10), formatMillis(row.CreatedAt))
 	}
 	return identity
@@ -128,8 +131,9 @@ func eventIDFromKey(key string, createdAt time.Time) ulid.ULID {
 	return makeULID(createdAt, sha256.Sum256([]byte(key)))
 }
 
-// eventIDFromContent returns the event id for a row whose key alone does not identify it. The id
-// depends only on the row and the source's label, so it is the same after a lost data directory.
+// eventIDFromContent derives an event id from a hash of the row, for a row whose key (the
+// application's event_id) is missing or may not be unique. The hash includes the source's label, a
+// stable name for its file. Nothing is random, so the id is the same after a lost data directory.
 func (r *sourceRecord) eventIDFromContent(row *Row) ulid.ULID {
 	label := r.label
 	discriminator := ""
@@ -138,12 +142,13 @@ func (r *sourceRecord) eventIDFromContent(row *Row) ulid.ULID {
 	key, isGlobal := canonicalKey(row.KeyText)
 	switch {
 	case isGlobal && r.tenant == "":
-		// The application has reused the key. A copy of the file must produce the same id.
+		// The application has reused a UUID or ULID. A copy of the file must produce the same id.
 		label = ""
 	case key == "":
 		// Two rows without a key are two events, even if their content is the same.
 		discriminator, idTime = strconv.FormatInt(row.Number, 10), row.IDTime
 	case row.isRecurrence:
+		// An earlier row had the same key and content, and differs only in its time.
 		discriminator, idTime = formatMillis(row.CreatedAt), row.CreatedAt
 	}
 

@@ -33,12 +33,14 @@ type importer struct {
 	audit         passSchedule
 }
 
-// begin prepares the first read.
+// begin requests the first read, and a check of the rows behind the cursor. Delayed events that are
+// due must wait for that read, because an unread row may supersede them.
 func (imp *importer) begin(ctx context.Context) error {
 	imp.needsRead = true
 	imp.audit.request()
 	imp.lag.holdDueEvents()
 
+	// Only early releases wrote to intake_known. If it is empty, no import needs to search it.
 	const query = `SELECT EXISTS (SELECT 1 FROM intake_known)`
 	return private.Reader(imp.db).QueryRowContext(ctx, query).Scan(&imp.hasLegacyRows)
 }
@@ -63,7 +65,8 @@ func (imp *importer) step(ctx context.Context) error {
 }
 
 // importNewRows imports one batch of the rows after the cursor. It reads the row at the cursor too.
-// If that row is gone or has changed, it rewinds the cursor instead.
+// If that row is gone or has changed, the table was emptied or restored, so importNewRows rewinds
+// the cursor instead.
 func (imp *importer) importNewRows(ctx context.Context) error {
 	readAt := imp.db.Now()
 	batch, err := imp.source.Follow(ctx, max(imp.record.cursor(), 1))
@@ -74,14 +77,14 @@ func (imp *importer) importNewRows(ctx context.Context) error {
 		return err
 	}
 
+	// A tenant's file that is a copy of another file is imported only if an operator has accepted it.
 	unlock, err := imp.resolver.checkNotCopy(ctx, batch)
 	defer unlock()
 	if err != nil {
 		return err
 	}
 
-	// An operator's acceptance of a copy covers only this batch, and another read is needed to end
-	// it.
+	// That acceptance must apply only once. checkNotCopy clears it at the next read, so force one.
 	mustEndAcceptance := imp.record.current().isAccepted && len(batch.Rows) > 0
 	imp.needsRead = batch.HasMore() || mustEndAcceptance
 
@@ -108,8 +111,8 @@ const (
 	upToCursor  cursorSide = true  // They come from an audit or a release, and the cursor stays.
 )
 
-// importRows imports rows in one transaction, which also moves the cursor if they are after it. The
-// rows must be ordered by number.
+// importRows imports rows, which must be ordered by number, in one transaction. side says whether
+// they are new rows after the cursor, which then advances, or were found behind it.
 func (imp *importer) importRows(ctx context.Context, rows []Row, side cursorSide) error {
 	if len(rows) == 0 {
 		return nil
@@ -150,8 +153,9 @@ type importTx struct {
 	bulkBuffer
 }
 
-// transact runs do in one import transaction. The commit does not wait for the disk, because after
-// a power cut the rows are still in the source, and are imported again.
+// transact runs do in one transaction of the log, and after the commit publishes the counts and
+// notices that do has collected. The commit does not wait for the disk, because after a power cut
+// the rows are still in the source, and are imported again.
 func (imp *importer) transact(ctx context.Context, side cursorSide, do func(*importTx) error) error {
 	// An event must not survive a power cut that undoes the application's commit.
 	if err := imp.source.Sync(); err != nil {
@@ -217,13 +221,15 @@ func (t *importTx) importRows(ctx context.Context, rows []Row) error {
 	return err
 }
 
-// importRow turns a row into an event, unless it is in the ledger, is a duplicate, or is skipped.
+// importRow turns a row into an event, or holds it if it is invalid or blocked. A row that was
+// imported before, or that --from now skips, is only recorded. ledger has the entries for the batch.
 func (t *importTx) importRow(ctx context.Context, row *Row, ledger map[int64]ledgerEntry) error {
 	ref := row.Ref()
 	if entry, isInLedger := ledger[row.Number]; isInLedger && entry.matches(row, ref) {
 		return t.linkToEvent(ctx, row, ref, entry.eventID)
 	}
 
+	// The row may have been imported under another number, or have come back with a backup.
 	identity, err := t.identify(ctx, row, ref.contentHash, "")
 	if err != nil {
 		return err
@@ -237,6 +243,7 @@ func (t *importTx) importRow(ctx context.Context, row *Row, ledger map[int64]led
 		return t.linkToEvent(ctx, row, ref, history.eventID)
 	}
 
+	// The application's key gives the event its id only if it is a UUID or ULID that is still unused.
 	if !identity.isGlobal || history.isIDTaken {
 		id = t.record.eventIDFromContent(row)
 	}
@@ -287,7 +294,7 @@ func (t *importTx) appendEvent(ctx context.Context, row *Row, id string) (usedID
 		return "", "", err
 	}
 
-	if receipt.Known {
+	if receipt.Known { // The log has an event with this id already, and has appended nothing.
 		return t.resolveIDConflict(ctx, row, id)
 	}
 	t.eventCount++
@@ -312,7 +319,9 @@ func (r *Row) toEvent(tenant string) outbox.Received {
 	return event
 }
 
-// saveProgress adds the transaction's rows to the counts of ReadProgress.
+// saveProgress updates the two counters that show whether a source's rows still become events. The
+// column done counts its events. The column stuck counts the rows that were held since the last
+// event, so it starts again if this transaction has appended one.
 func (t *importTx) saveProgress(ctx context.Context) error {
 	if t.eventCount+t.heldSinceLastEvent == 0 {
 		return nil

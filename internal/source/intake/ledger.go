@@ -25,12 +25,15 @@ type ledgerEntry struct {
 	isHeld  bool
 }
 
-// matches reports whether the entry describes this row. A held row may have other content by
-// now, because that is how the application corrects it.
+// matches reports whether row, whose hashes are in ref, is still the row that this ledger entry was
+// made for. A held row may have other content, because that is how the application corrects it.
 func (e ledgerEntry) matches(row *Row, ref RowRef) bool {
 	if e.number != ref.Number {
 		return false
 	}
+
+	// A hash is NULL after the settings have named other columns, and then matches any row. An entry
+	// of an earlier release may have the key hash in its older form.
 	keyMatches := !e.keyHash.Valid || e.keyHash.V == ref.keyHash || e.keyHash.V == row.format3KeyHash()
 	contentMatches := !e.contentHash.Valid || e.contentHash.V == ref.contentHash || e.isHeld
 	return keyMatches && contentMatches
@@ -67,6 +70,11 @@ func (r *sourceRecord) readLedger(
 }
 
 // upsertLedger takes the source's id, and tuples of number, key hash, content hash and event id.
+//
+// It looks up the position of each event. That is NULL for a held or skipped row, and 0 for a row
+// that has come back after its event was pruned. An existing entry keeps the position of its pruned
+// event.
+//
 // SQLite needs the WHERE clause to parse an ON CONFLICT that follows a SELECT.
 var upsertLedger = multiRowInsert(`
 	INSERT OR FAIL INTO intake_rows (source, number, mark, content, event_id, position)
@@ -82,9 +90,8 @@ var upsertLedger = multiRowInsert(`
 		position = iif(excluded.position > 0 OR event_id <> excluded.event_id, excluded.position, position)`,
 	`(?, ?, ?, ?)`)
 
-// addToLedger records each row's event, and that event's position. The position is NULL for a held
-// or skipped row, and 0 for a row that has come back after its event was pruned. An existing entry
-// keeps the position of its pruned event.
+// addToLedger inserts or updates the ledger's entry for each row, which links the row to its event.
+// It takes either one row or exactly rowsPerInsert rows.
 func (r *sourceRecord) addToLedger(ctx context.Context, tx *store.Tx, rows ...importedRow) error {
 	args := append(make([]any, 0, 1+4*len(rows)), r.id)
 	for _, row := range rows {
@@ -121,6 +128,8 @@ func HasSkippedRows(ctx context.Context, q store.Querier) (exists bool, err erro
 // HasEventsWithoutRows reports whether the row of any unfinished event has left its table, as
 // happens when the application's file is restored.
 func HasEventsWithoutRows(ctx context.Context, q store.Querier) (exists bool, err error) {
+	// The query takes the unfinished events without a ledger entry. Of those, only the events with
+	// the header SourceRow ever had a row.
 	const query = `
 		SELECT EXISTS (
 			SELECT 1

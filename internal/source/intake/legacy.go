@@ -19,8 +19,9 @@ import (
 // every id from the key and the time. This file recognises those rows, so that they keep
 // their ids and are not delivered again.
 
-// legacyKeys returns the keys that format 1 may have given a row. If the row had no key, format 1
-// hashed the whole row. That included the time only if a column was configured for it.
+// legacyKeys returns the dedup keys under which an early release (format 1) may have recorded a
+// row. That is the row's event_id, or else a hash of the whole row. There are two such hashes,
+// because the time was included only if a column was configured for it.
 func legacyKeys(row *Row) (keys []string) {
 	if row.Key != "" {
 		return []string{row.Key}
@@ -37,9 +38,12 @@ func legacyKeys(row *Row) (keys []string) {
 	return keys
 }
 
-// findLegacyEvent reports whether format 1 has read a row, and returns the row's event. eventID is
-// "" if that event is neither in the log nor held. The row then counts as skipped and is never
-// deleted, because a pruned event cannot be told from a skipped row.
+// findLegacyEvent reports whether an early release (format 1) has already read a row, so that an
+// upgrade does not deliver the row again. That release stored only the event ids, which it derived
+// from each row's time and key.
+//
+// eventID is "" if the row's event is neither in the log nor held. The row then counts as skipped
+// and is never deleted, because a pruned event cannot be told from a skipped row.
 func (t *importTx) findLegacyEvent(
 	ctx context.Context, row *Row, identity rowIdentity,
 ) (eventID string, found bool, err error) {
@@ -57,6 +61,7 @@ func (t *importTx) findLegacyEvent(
 		ORDER BY event_id = ? DESC
 		LIMIT ?`
 
+	// A row that the early release has held is found by its number.
 	wasNumberRead := t.record.isWithinLegacyCursor(row.Number)
 	if wasNumberRead && t.hadHeldRows {
 		result := t.tx.QueryRowContext(ctx, selectHeld,
@@ -70,6 +75,7 @@ func (t *importTx) findLegacyEvent(
 		}
 	}
 
+	// For any other row, derive the id that it would have got, and look for that.
 	for _, key := range legacyKeys(row) {
 		expectedID := eventIDFromKey(key, row.IDTime)
 		scan := func(rows *sql.Rows, storedID *ulid.ULID) error { return rows.Scan(storedID) }
@@ -80,7 +86,7 @@ func (t *importTx) findLegacyEvent(
 
 		for _, storedID := range ids {
 			if haveConflictingTimes(storedID, expectedID) && !wasNumberRead {
-				continue
+				continue // This is a new row that reuses an old key.
 			}
 			if eventID, found, err = t.matchLegacyID(ctx, row, identity, storedID, expectedID); err != nil {
 				return eventID, found, err
@@ -101,9 +107,9 @@ func (r *sourceRecord) isWithinLegacyCursor(number int64) bool {
 // haveConflictingTimes reports whether two ids of the same key both have a time, and those differ.
 func haveConflictingTimes(a, b ulid.ULID) bool { return a != b && a.Time() != 0 && b.Time() != 0 }
 
-// matchLegacyID reports whether format 1 gave storedID to this row, and not to another row with the
-// same key. expectedID is the id that format 1 would give the row today. The results are those of
-// findLegacyEvent.
+// matchLegacyID reports whether an early release (format 1) gave the event id storedID to this row,
+// and not to another row with the same key. expectedID is the id that it would give the row today.
+// After a match, eventID is storedID, or "" if that event is neither in the log nor held.
 func (t *importTx) matchLegacyID(
 	ctx context.Context, row *Row, identity rowIdentity, storedID, expectedID ulid.ULID,
 ) (eventID string, found bool, err error) {
@@ -118,6 +124,7 @@ func (t *importTx) matchLegacyID(
 		return storedID.String(), true, nil
 	}
 
+	// The caller has not found this row in intake_imported, so an entry there is another row's.
 	const selectUses = `
 		SELECT
 			EXISTS (SELECT 1 FROM intake_imported WHERE key = ?1 AND scope = ?2 AND (event_id = ?3 OR event_id IS NULL)),
@@ -134,8 +141,8 @@ func (t *importTx) matchLegacyID(
 	case belongsToOtherRow:
 		return "", false, nil
 	case isInLog:
-		// The event has other content. It can be this row's only if other columns are read now.
-		// A table with configured columns always counts as shared.
+		// The event has other content. It can be this row's only if the settings name other columns
+		// now, which is possible only if isTableShared is set.
 		isSameRow := wasNumberRead && t.isTableShared && !haveConflictingTimes(storedID, expectedID)
 		return storedID.String(), isSameRow, nil
 	case isHeld:
@@ -148,7 +155,8 @@ func (t *importTx) matchLegacyID(
 	return "", wasNumberRead || hasUniqueKey || hasSameTime, nil
 }
 
-// isLegacyID reports whether format 1 has assigned an event id.
+// isLegacyID reports whether an event id was assigned by an early release (format 1), which
+// recorded its ids in intake_known.
 func (t *importTx) isLegacyID(ctx context.Context, eventID string) (isLegacy bool, err error) {
 	id, err := ulid.ParseStrict(eventID)
 	if err != nil {

@@ -27,7 +27,8 @@ func (m sourceMark) ref() RowRef {
 	return RowRef{Number: m.Number, keyHash: m.Key, contentHash: m.Content}
 }
 
-// Add records the source's last row, unless the source is unreadable. It does not close the source.
+// Add records the source's last row before the application starts, so that --from now skips no row
+// that is written later. It ignores an unreadable source, and does not close the source.
 func (m *Marks) Add(ctx context.Context, source Source) {
 	var mark sourceMark
 	err := RetryWhileBusy(ctx, func() (err error) {
@@ -44,6 +45,8 @@ func (m *Marks) Add(ctx context.Context, source Source) {
 	m.Sources[source.Name()] = mark
 }
 
+// readMark describes where a source's table ends now: it is absent, is empty, or has a last row
+// with this number and these hashes.
 func readMark(ctx context.Context, source Source) (sourceMark, error) {
 	batch, err := source.Read(ctx, minRowNumber)
 	if errors.Is(err, ErrAbsent) {
@@ -60,7 +63,7 @@ func readMark(ctx context.Context, source Source) (sourceMark, error) {
 	if err != nil {
 		return sourceMark{}, err
 	}
-	if last[0] == nil {
+	if last[0] == nil { // The row was deleted between the two reads. ErrBusy makes the caller try again.
 		return sourceMark{}, ErrBusy
 	}
 
@@ -73,8 +76,10 @@ func readMark(ctx context.Context, source Source) (sourceMark, error) {
 	}, nil
 }
 
-// startAtMark chooses a new source's start from Options.Marks, and returns the last row to skip, or
-// nil for none. isDecided is false if the mark is missing, outdated or not enough to decide.
+// startAtMark decides which rows of a new source to skip, using its mark: the last row that the
+// table had before outlog started the application. --from now skips the rows through that mark. It
+// returns the last row to skip, or nil for none. If isDecided is false, the mark is missing,
+// outdated or not enough, and the caller must decide in another way.
 func (r *resolver) startAtMark(ctx context.Context) (lastSkipped *Row, isDecided bool, err error) {
 	mark, hasMark := r.opts.Marks.Sources[r.source.Name()]
 	isFromUnset := r.opts.From == ""

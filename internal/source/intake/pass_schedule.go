@@ -42,14 +42,16 @@ func (p *passSchedule) timeUntilStep() (time.Duration, bool) {
 	return max(time.Until(p.nextStepAt), time.Until(p.backoffEnd)), p.isRequested || p.isRunning
 }
 
-// startStep reports whether a step is due, and begins a pass if none is running.
+// startStep reports whether it is time for the next step of a pass through the table's rows. If no
+// pass is running, that step begins a new pass at the first row.
 func (p *passSchedule) startStep() bool {
 	if wait, ok := p.timeUntilStep(); !ok || wait > 0 {
 		return false
 	}
 
 	if !p.isRunning {
-		if time.Since(p.backoffEnd) > maxPassBackoff { // The source was quiet, or the last pass was blocked.
+		// The pause between passes keeps growing only while they follow each other closely.
+		if time.Since(p.backoffEnd) > maxPassBackoff {
 			p.backoff = 0
 		}
 		*p = passSchedule{isRunning: true, nextRow: minRowNumber, backoff: p.backoff}

@@ -10,9 +10,10 @@ import (
 	"outlog/store"
 )
 
-// findRecord returns the source's record, or the zero record for a new source. A file that has
-// stayed listed is recognised by its location, and any other file by its last imported row. The
-// file's name alone proves nothing, because every customer's file may be called app.db.
+// findRecord returns the stored record, with the cursor, that belongs to the source's file. It
+// returns the zero record for a new source. A file that has stayed in the settings is recognised by
+// its path. A file that was moved or added again is recognised by its last imported row, because
+// its name proves nothing: every customer's file may be called app.db.
 func (r *resolver) findRecord(ctx context.Context, batch Batch, isReadable bool) (byLocation sourceRecord, err error) {
 	if r.opts.tenant != "" {
 		return r.findTenantRecord(ctx)
@@ -22,6 +23,8 @@ func (r *resolver) findRecord(ctx context.Context, batch Batch, isReadable bool)
 	if err != nil {
 		return sourceRecord{}, err
 	}
+
+	// A record with awaitedAt is only a placeholder for a file that has never been read.
 	hasStarted := byLocation.id != 0 && byLocation.awaitedAt == 0
 	if hasStarted || !isReadable || len(batch.Rows) == 0 {
 		return byLocation, nil
@@ -37,8 +40,7 @@ func (r *resolver) findRecord(ctx context.Context, batch Batch, isReadable bool)
 	return byLocation, nil
 }
 
-// findRecordByLocation returns the listed record at the source's location, or the zero record. It
-// prefers a record with exactly the source's path, and never takes that of another listed file.
+// findRecordByLocation returns the stored record for the source's path, or the zero record.
 func (r *resolver) findRecordByLocation(ctx context.Context) (sourceRecord, error) {
 	records, err := readListedAt(ctx, r.db, r.source.Name())
 	if err != nil {
@@ -50,6 +52,9 @@ func (r *resolver) findRecordByLocation(ctx context.Context) (sourceRecord, erro
 			return candidate, nil
 		}
 	}
+
+	// The others match by their relative or resolved path, as after a move of the whole folder. Skip
+	// those that belong to another file in the settings.
 	for _, candidate := range records {
 		if !r.opts.Group.listedPaths[candidate.path] {
 			return candidate, nil
@@ -58,15 +63,16 @@ func (r *resolver) findRecordByLocation(ctx context.Context) (sourceRecord, erro
 	return sourceRecord{}, nil
 }
 
-// findRecordByLastRow returns the orphaned record whose last imported row is in the source, or the
-// zero record. batch has the source's first rows.
+// findRecordByLastRow recognises a file that was moved or renamed. Among the orphans, which are
+// stored records whose path has left the settings, it returns the one whose last imported row is in
+// this file, or else the zero record. batch has the file's first rows.
 func (r *resolver) findRecordByLastRow(ctx context.Context, batch Batch) (sourceRecord, error) {
 	orphans, err := r.opts.Group.readOrphans(ctx, private.Reader(r.db))
 	if err != nil {
 		return sourceRecord{}, err
 	}
 
-	// The record with the file's own id wins over records that merely have an equal row.
+	// Try the records of the same file on disk first, and then those that may only have an equal row.
 	fileID := platform.FileID(r.source.Name())
 	for _, wantSameFile := range []bool{true, false} {
 		for _, orphan := range orphans {
@@ -87,8 +93,9 @@ func (r *resolver) findRecordByLastRow(ctx context.Context, batch Batch) (source
 	return sourceRecord{}, nil
 }
 
-// matchOrphan returns the orphan's full record if it belongs to the source, or else the zero
-// record.
+// matchOrphan checks whether the source's file is the one behind orphan, a stored record whose path
+// has left the settings. The file must have the last row that was imported under that record. It
+// returns the full record if so, and otherwise the zero record.
 func (r *resolver) matchOrphan(
 	ctx context.Context, batch Batch, orphan orphanedRecord, isSameFile bool,
 ) (sourceRecord, error) {
@@ -96,12 +103,14 @@ func (r *resolver) matchOrphan(
 	if err != nil {
 		return sourceRecord{}, err
 	}
+
+	// Rule out most orphans without a query. That is not possible for an entry without a hash.
 	mayBeCursorRow := row != nil && (!orphan.cursorEntry.keyHash.Valid || orphan.cursorEntry.matches(row, row.Ref()))
 	if !mayBeCursorRow {
 		return sourceRecord{}, nil
 	}
 
-	// The orphans are cached, so another intake may have claimed the record meanwhile.
+	// The orphans are cached, so read the record again. Another file may have taken it meanwhile.
 	records, err := readRecords(ctx, private.Reader(r.db), `id = ?`, orphan.id)
 	if err != nil {
 		return sourceRecord{}, err
@@ -139,9 +148,9 @@ func (r *resolver) findRow(ctx context.Context, batch Batch, number int64) (*Row
 	return &batch.Rows[i], nil
 }
 
-// isConclusiveMatch reports whether row is the record's last imported row, and the match cannot be
-// a coincidence. Two customers' files often begin with equal rows, and confusing them would drop
-// events.
+// isConclusiveMatch reports whether row proves that the source's file belongs to a stored record.
+// It must be the record's last imported row, and that must be no coincidence: two customers' files
+// often begin with equal rows, and confusing them would drop events.
 func (r *resolver) isConclusiveMatch(
 	ctx context.Context, record sourceRecord, row *Row, isSameFile bool,
 ) (bool, error) {
@@ -152,6 +161,8 @@ func (r *resolver) isConclusiveMatch(
 	if !isCursorRow {
 		return false, nil
 	}
+
+	// A UUID or ULID is proof enough, and so is the same file on disk.
 	if _, isGlobal := canonicalKey(row.KeyText); isGlobal || isSameFile {
 		return true, nil
 	}
@@ -186,6 +197,6 @@ func (r *sourceRecord) isCursorRow(ctx context.Context, q store.Querier, row *Ro
 		return entry.matches(row, row.Ref()), nil
 	}
 
-	// Format 1 had no ledger, and stored only the key of its last row.
+	// Early releases had no ledger, and stored only the number and the key of their last row.
 	return r.legacyThrough == r.cursor && slices.Contains(legacyKeys(row), r.legacyKey), nil
 }

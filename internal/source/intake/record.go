@@ -28,7 +28,7 @@ type sourceRecord struct {
 	relativePath string // The path from the data directory.
 	fileID       string // The platform.FileID of the application's file.
 	logFileID    string // The platform.FileID of the log. It differs in a copy of the data directory.
-	isListed     bool   // It is false once the file has left the settings, or its tenant is removed.
+	isListed     bool   // The column listed. It is false once the file has left the settings, or its tenant is removed.
 	keepsRows    bool   // remove_rows was false at the last start.
 
 	// awaitedAt is when the intake began to wait for a source that it has never read, in Unix
@@ -96,7 +96,8 @@ func scanRecord(rows *sql.Rows, r *sourceRecord) error {
 	return json.Unmarshal(layout, &r.layout)
 }
 
-// save stores the record without its tenancy. It assigns an id to a new record.
+// save replaces the source's row in intake_sources, and assigns an id to a new source. A tenant's
+// further fields are stored by saveTenancy.
 func (r *sourceRecord) save(ctx context.Context, tx *store.Tx) error {
 	if r.id == 0 {
 		const nextID = `SELECT coalesce(max(id), 0) + 1 FROM intake_sources`
@@ -109,7 +110,7 @@ func (r *sourceRecord) save(ctx context.Context, tx *store.Tx) error {
 		return err
 	}
 
-	// The two counters belong to importTx.saveProgress, so they are carried over.
+	// The record does not have the counts of imported and held rows, so carry them over.
 	const deleteOld = `DELETE FROM intake_sources WHERE id = ? RETURNING done, stuck`
 	var done, stuck int64
 	if _, err := store.Found(tx.QueryRowContext(ctx, deleteOld, r.id), &done, &stuck); err != nil {
@@ -136,13 +137,14 @@ func deleteRecord(ctx context.Context, tx *store.Tx, id int64) error {
 	return errors.Join(err, tenantErr)
 }
 
-// changeLayout stores a new layout. It clears the ledger's hashes whose columns have changed, so
-// that rows are still recognised by their number and the remaining hash.
+// changeLayout stores that the source is now read from another table, or through other columns. It
+// clears the stored values that came from the old columns. Otherwise the imported rows would look
+// changed, and be imported again.
 func (r *sourceRecord) changeLayout(ctx context.Context, tx *store.Tx, to Layout) error {
 	from := r.layout
 	r.layout = to
 	isSameTable := strings.EqualFold(from.Table, to.Table)
-	if !isSameTable {
+	if !isSameTable { // The cursor will be rewound, and the message about that needs the old table.
 		r.formerTable, r.formerCursor = from.Table, r.cursor
 	}
 
@@ -150,6 +152,7 @@ func (r *sourceRecord) changeLayout(ctx context.Context, tx *store.Tx, to Layout
 	keyChanged := changed("event_id") || changed("created_at")
 	contentChanged := changed("aggregate_type") || changed("aggregate_id") || changed("type") || changed("payload")
 	if isSameTable && (keyChanged || contentChanged) {
+		// The column mark has the key's hash. A NULL hash matches any row.
 		const clearHashes = `
 			UPDATE intake_rows
 			SET mark = iif(?, NULL, mark), content = iif(?, NULL, content)
@@ -170,7 +173,8 @@ func (r *sourceRecord) changeLayout(ctx context.Context, tx *store.Tx, to Layout
 	return r.save(ctx, tx)
 }
 
-// rewindReason explains to the operator why the cursor was moved from oldCursor to the beginning.
+// rewindReason explains to the operator why the table is read again from its beginning. oldCursor
+// is the last row that was imported before.
 func (r *sourceRecord) rewindReason(oldCursor int64) string {
 	if r.formerTable != "" && r.formerCursor == oldCursor {
 		return fmt.Sprintf("the setting table has changed from %[1]s to %[2]s, so %[2]s is read from its beginning, "+
@@ -206,7 +210,8 @@ func (r *sourceRecord) isAt(location fileLocation) bool {
 	return r.relativePath == "" && r.path == location.resolved
 }
 
-// readListedAt returns the listed records that were last seen at a path, in the sense of isAt.
+// readActiveAt returns the active sources whose file was last seen at a path. The query finds the
+// candidates by each form of that path, and isAt decides.
 func readListedAt(ctx context.Context, db *store.DB, path string) ([]sourceRecord, error) {
 	const where = `listed AND (name = ? OR name = ? OR relative = ?)`
 	location := locate(db, path)
@@ -236,8 +241,9 @@ func dataDir(db *store.DB) string {
 	return filepath.Dir(platform.Resolve(platform.Absolute(db.Path())))
 }
 
-// mayExistElsewhere reports whether the record's file may still exist at another location than
-// path.
+// mayExistElsewhere reports whether the record's file may still be at its old location, so that the
+// file at path would be a second file and not the same one moved. The old location is either the
+// stored path, or the stored path relative to the data directory.
 func (r *sourceRecord) mayExistElsewhere(db *store.DB, path string) bool {
 	if r.isAt(locate(db, path)) {
 		return false
@@ -278,6 +284,8 @@ func KnownSources(ctx context.Context, db *store.DB) (sources []KnownSource, err
 	if err != nil {
 		return nil, err
 	}
+
+	// An inactive record is left out if an active one has taken over its path.
 	isListedPath := map[string]bool{}
 	for _, record := range records {
 		if record.isListed {
@@ -292,6 +300,7 @@ func KnownSources(ctx context.Context, db *store.DB) (sources []KnownSource, err
 			continue
 		}
 
+		// A copied data directory may still point to the original's file, which is then foreign to it.
 		path := record.expectedPath(db)
 		isLogCopied := record.logFileID != platform.FileID(db.Path())
 		sources = append(sources, KnownSource{
@@ -307,7 +316,8 @@ func KnownSources(ctx context.Context, db *store.DB) (sources []KnownSource, err
 	return sources, nil
 }
 
-// WasRead reports whether a log has read the outbox table of a file, and still expects it.
+// WasRead reports whether a log has ever read the outbox table of a file that was still in the
+// settings at the last start.
 func WasRead(ctx context.Context, db *store.DB, path string) (bool, error) {
 	isMigrated, err := IsMigrated(ctx, db)
 	if err != nil {

@@ -30,10 +30,11 @@ func (k *recordKeeper) onRegistered(record sourceRecord) { k.record = record }
 // onCursorCommitted takes over the cursor that an import has stored together with its events.
 func (k *recordKeeper) onCursorCommitted(cursor int64) { k.record.cursor = cursor }
 
-// markOperatorAsked stores that the operator has been asked where to begin, if the intake has been
-// waiting for the source.
+// markOperatorAsked stores that a file which appeared late has too many rows to import without
+// asking, so that the next start applies the operator's --from to it. It does nothing unless the
+// intake has been waiting for that file.
 func (k *recordKeeper) markOperatorAsked(ctx context.Context) error {
-	if k.record.awaitedAt <= 0 {
+	if k.record.awaitedAt <= 0 { // The intake has not waited (0), or has asked already (operatorAsked).
 		return nil
 	}
 	return k.update(ctx, func(tx *store.Tx, record *sourceRecord) error {
@@ -64,15 +65,16 @@ func (k *recordKeeper) rewind(ctx context.Context) error {
 		record.cursor = 0
 		record.skipThrough = 0
 		record.legacyThrough = 0
-		if record.tenant != "" {
+		if record.tenant != "" { // The file may be another one now, so forget whether it was a copy.
 			record.tenancy = tenancy{tenant: record.tenant, rereadAt: tx.Now().UnixMilli()}
 		}
 		return errors.Join(record.save(ctx, tx), record.saveTenancy(ctx, tx))
 	})
 }
 
-// markLedgerComplete stores that the ledger needs no backfill, and deletes its entries with numbers
-// beyond tableEnd.
+// markLedgerComplete stores that the ledger now has all rows up to the cursor, including those that
+// --from now has skipped or an early release has imported. It also deletes the entries beyond
+// tableEnd, whose rows no longer exist.
 func (k *recordKeeper) markLedgerComplete(ctx context.Context, tableEnd int64) error {
 	const deleteStale = `DELETE FROM intake_rows WHERE source = ? AND number > ?`
 	return k.update(ctx, func(tx *store.Tx, record *sourceRecord) error {

@@ -41,8 +41,9 @@ type dueRow struct {
 	copySize                   int64
 }
 
-// unblockFirstRows counts the source's held rows again. If the first held row of an aggregate is
-// blocked, nothing blocks it any more, so it becomes due.
+// unblockFirstRows schedules a retry for each blocked row that has become the first held row of its
+// aggregate, as happens when an operator discards the invalid row before it. It also refreshes the
+// importer's count of held rows.
 func (r *releaser) unblockFirstRows(ctx context.Context) error {
 	if err := r.importer.recountHeldRows(ctx); err != nil {
 		return err
@@ -85,7 +86,9 @@ func (r *releaser) step(ctx context.Context) error {
 	return r.release(ctx, due)
 }
 
-// cleanUpDiscarded drops the copies of newly discarded rows, and makes the rows after them due.
+// cleanUpDiscarded completes an operator's discard of held rows. It empties the log's copy of each
+// row (the column row), which also marks the discard as handled. It then schedules the deletion of
+// these rows from the source, and a retry of the rows that they have blocked.
 func (r *releaser) cleanUpDiscarded(ctx context.Context) error {
 	const isNewlyDiscarded = `state = 'discarded' AND length(row) > 0 AND source = ?`
 	const query = `SELECT EXISTS (SELECT 1 FROM intake_held WHERE ` + isNewlyDiscarded + `)`
@@ -110,8 +113,8 @@ func (r *releaser) cleanUpDiscarded(ctx context.Context) error {
 	return r.unblockFirstRows(ctx)
 }
 
-// readDueRows returns the rows to attempt in this step. Each retrying row is followed by the rows
-// that it blocks, in order.
+// readDueRows returns the next held rows to retry, within limits on their number and size. Each row
+// in the state retrying is followed by the rows that it blocks, in order.
 func (r *releaser) readDueRows(ctx context.Context) (due []dueRow, err error) {
 	// The redundant tests of the state let SQLite use the partial indexes.
 	const (
@@ -214,8 +217,9 @@ func (t *importTx) releaseRows(ctx context.Context, due []dueRow, currentRows []
 	return nil
 }
 
-// releaseRow appends the event of a held row, or marks the row as dead if it is invalid. current is
-// the source's row with the same number, or nil.
+// releaseRow retries a held row: it appends the row's event, or marks the row as dead if it is
+// still invalid. current is the source's row with the same number, or nil. isReleased reports that
+// the row no longer blocks its aggregate.
 func (t *importTx) releaseRow(ctx context.Context, held dueRow, current *Row) (isReleased bool, err error) {
 	const selectCopy = `SELECT row FROM intake_held WHERE id = ? AND state <> 'discarded'`
 	var copyJSON []byte
@@ -253,7 +257,7 @@ func (t *importTx) releaseRow(ctx context.Context, held dueRow, current *Row) (i
 		return isReleased, nil
 	}
 
-	// The ledger must describe the row as it is now.
+	// The application may have corrected the row, so update its entry in the ledger.
 	t.duplicateCount-- // linkToEvent counts the row as a duplicate, which it is not.
 	return isReleased, t.linkToEvent(ctx, current, current.Ref(), id)
 }
@@ -265,8 +269,9 @@ type retryContent struct {
 	isFromSource bool // Otherwise the row is the log's copy.
 }
 
-// chooseRetryContent prefers the source's current row, which the application may have corrected. It
-// falls back to the log's copy if the row was deleted, or if another row has its number now.
+// chooseRetryContent returns the version of a held row to retry, and the id for its event. It
+// prefers current, the row in the source, which the application may have corrected. It falls back
+// to copyJSON, the log's copy, if the row was deleted or another row has its number now.
 func (t *importTx) chooseRetryContent(
 	ctx context.Context, held dueRow, current *Row, copyJSON []byte,
 ) (retryContent, error) {
@@ -300,7 +305,9 @@ func (t *importTx) chooseRetryContent(
 	}
 	eventID := held.eventID
 	if !identity.isGlobal && !hasLegacyID {
-		// Use the id that the corrected row would get in a new data directory.
+		// Without a UUID or ULID, the id is derived from the content, which may have changed. Derive it
+		// again, so that an import into a new data directory would give the same id. An id that an
+		// early release has assigned stays.
 		eventID = t.record.eventIDFromContent(current).String()
 	}
 	return retryContent{row: current, eventID: eventID, isFromSource: true}, nil

@@ -60,9 +60,9 @@ func (r *remover) waitsForLogCommit() bool { return r.hasWaitingRows && !r.sched
 // waitForProof blocks until no proof that the remover has started is running.
 func (r *remover) waitForProof() { r.proving.Wait() }
 
-// step deletes the next finished rows, if a step is due. sharedReason is Batch.Shared of the last
-// read. A damaged log or a failed deletion must not stop the import, so step reports those in the
-// status, and returns nil.
+// step deletes the next batch of finished rows from the application's table, if it is time to.
+// sharedReason says why the application may still need the rows, or is "". A damaged log or a
+// failed deletion must not stop the import, so step reports those in the status, and returns nil.
 func (r *remover) step(ctx context.Context, sharedReason string) error {
 	if !r.opts.allowsRemoval(sharedReason) {
 		r.schedule.cancel()
@@ -84,12 +84,12 @@ func (r *remover) step(ctx context.Context, sharedReason string) error {
 		r.retryPassLater(0)
 		return nil
 	}
-	if err != nil {
+	if err != nil { // Abandon this pass through the ledger, and request a new one.
 		r.schedule.finish(0)
 		r.schedule.request()
 		return err
 	}
-	if proofDelay > 0 {
+	if proofDelay > 0 { // It is not known yet which events are finished.
 		r.schedule.delayNextStep(proofDelay)
 		return nil
 	}
@@ -103,8 +103,9 @@ func (r *remover) beginPass() {
 	r.outdatedProof = r.opts.Group.prover.latestAttempt()
 }
 
-// nextFinishedRows returns the next rows that the running pass may delete. While the pass has no
-// proof, it returns how long to wait for the proof instead.
+// nextFinishedRows returns the next rows that may be deleted. A pass through the ledger first needs
+// a proof of which events are finished, which is computed in the background. Until that is ready,
+// it returns no rows, and in proofDelay when to ask again.
 func (r *remover) nextFinishedRows(ctx context.Context) (rows []RowRef, proofDelay time.Duration, err error) {
 	if r.sweep == nil {
 		attempt, delay := r.opts.Group.prover.awaitNewer(ctx, r.db, r.outdatedProof, &r.proving)
@@ -120,13 +121,14 @@ func (r *remover) nextFinishedRows(ctx context.Context) (rows []RowRef, proofDel
 	startedAt := time.Now()
 	rows, err = r.sweep.nextFinishedRows(ctx, r.db, r.record.current())
 	r.hasWaitingRows = r.sweep.hasWaitingRows
-	if len(rows) == 0 { // Only a search that finds nothing lengthens the cooldown.
+	if len(rows) == 0 { // Time that was spent in vain lengthens the pause before the next pass.
 		r.schedule.addCost(startedAt, r.sweep.examined)
 	}
 	return rows, 0, err
 }
 
-// deleteRows deletes the finished rows of one step, and schedules the next step or pass.
+// deleteRows deletes a batch of finished rows, and schedules the next batch, or the next pass
+// through the ledger. A failed deletion must not stop the import, so it goes only into the status.
 func (r *remover) deleteRows(ctx context.Context, rows []RowRef) error {
 	deleted, err := r.record.current().removeRows(ctx, r.db, r.source, rows)
 	if err != nil {
@@ -145,8 +147,8 @@ func (r *remover) deleteRows(ctx context.Context, rows []RowRef) error {
 	return err
 }
 
-// retryPassLater ends a pass whose step has failed, and requests another pass. The delay doubles
-// each time, but starts over if the failed step has deleted some rows.
+// retryPassLater schedules another attempt after deleting rows has failed. The delay doubles from
+// 1 s up to 10 s, and starts over if some rows were deleted before the failure.
 func (r *remover) retryPassLater(deleted int64) {
 	if deleted > 0 {
 		r.blockedDelay = 0
@@ -158,7 +160,8 @@ func (r *remover) retryPassLater(deleted int64) {
 	r.countRows(deleted)
 }
 
-// finishPass ends a successful pass, and frees the memory of its sweep and its proofs.
+// finishPass ends a successful pass through the ledger. It frees the pass's memory, and sets the
+// pause before the next pass.
 func (r *remover) finishPass(ctx context.Context) error {
 	r.sweep = nil
 	r.outdatedProof = nil
@@ -169,8 +172,9 @@ func (r *remover) finishPass(ctx context.Context) error {
 	return r.updateLegacyBacklog(ctx)
 }
 
-// updateLegacyBacklog reports in the status whether any event that format 1 imported is unfinished.
-// Once all are finished, it stores that, and never checks again.
+// updateLegacyBacklog reports in the status whether any event that an early release imported is
+// unfinished. That release may have deleted such an event's row, so the log may have the only copy.
+// Once all are finished, it clears legacyHead, the last position of those events, and stops checking.
 func (r *remover) updateLegacyBacklog(ctx context.Context) error {
 	record := r.record.current()
 	if record.legacyHead == 0 {

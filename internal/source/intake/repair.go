@@ -17,9 +17,9 @@ import (
 	"outlog/store"
 )
 
-// Repair restores a corrupt event from its row, as damage.WithRepair requires. The result must
-// match the event's checksum, so a row that has changed restores nothing. The intakes must have
-// begun. Repair is slow, because it scans the whole ledger.
+// Repair restores the corrupt event at a position from its row in the application's table. It
+// returns damage.ErrCorruptEvent if that row is gone, or no longer matches the event's checksum.
+// The intakes must have begun. Repair is slow, because it scans the whole ledger.
 func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64) error {
 	const selectEvent = `SELECT ` + damage.EventColumns + `, checksum FROM outbox WHERE position = ?`
 	stored, err := damage.ScanEvent(private.Reader(db).QueryRowContext(ctx, selectEvent, position))
@@ -44,6 +44,7 @@ func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64
 		return err
 	}
 
+	// If the ledger has no such row, path is "", and matches no intake.
 	for _, in := range intakes {
 		if in.source.Name() == path {
 			return in.repair(ctx, stored, number)
@@ -52,8 +53,9 @@ func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64
 	return damage.ErrCorruptEvent
 }
 
-// repair restores a stored event from the source's row with a number. It may run alongside Run,
-// so it uses only the intake's dependencies.
+// repair rebuilds a corrupt event, whose columns are in stored, from the source's row with a
+// number. It returns damage.ErrCorruptEvent if the row is unreadable, is gone or does not match the
+// event's checksum. It may run alongside Run, so it uses none of the intake's changing state.
 func (in *Intake) repair(ctx context.Context, stored []driver.Value, number int64) error {
 	var found []*Row
 	err := RetryWhileBusy(ctx, func() (err error) {
@@ -97,8 +99,9 @@ const (
 	headersIndex       = 10
 )
 
-// rebuildValues returns a copy of a stored event's values, in which those that come from the row
-// are computed again from event, in the same way as the log computes them.
+// rebuildValues returns the columns of a stored event, with those that came from the application's
+// row replaced by the values in event. It applies the same defaults and headers as the log, so that
+// the result can match the original checksum.
 func rebuildValues(stored []driver.Value, event outbox.Received) []driver.Value {
 	headers := map[string]string{}
 	if !event.CreatedAt.IsZero() {

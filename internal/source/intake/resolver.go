@@ -35,8 +35,9 @@ type resolution struct {
 	lastSkipped *Row  // The last row that Options.From skips, or nil.
 }
 
-// resolve reads the source's first rows and finds its record. For a new source it also decides
-// where to begin. It does not store the record.
+// resolve works out where the import of a source continues. It reads the first rows, and finds the
+// file's stored record. For a new source it decides which existing rows to skip. It does not store
+// the record. A failed read is in result.readErr, and need not make resolve fail.
 func (r *resolver) resolve(
 	ctx context.Context, read func(context.Context, int64) (Batch, error),
 ) (result resolution, err error) {
@@ -48,12 +49,14 @@ func (r *resolver) resolve(
 		return result, err
 	}
 
+	// A record with awaitedAt is only a placeholder for a file that has never been read.
 	r.wasRead = r.wasRead || result.wasRead()
 	result.isNew = result.id == 0 || result.awaitedAt != 0
 	if !result.isNew {
 		return result, nil
 	}
 
+	// Remember since when outlog has waited for the file, so that later rows are not skipped as old.
 	if result.readErr != nil {
 		shouldAwait := errors.Is(result.readErr, ErrAbsent) || r.opts.From == Now || r.opts.tenant != ""
 		if !shouldAwait {
@@ -65,7 +68,7 @@ func (r *resolver) resolve(
 
 	result.lastSkipped, err = r.chooseStart(ctx, result.sourceRecord, result.firstBatch)
 	result.awaitedAt = 0
-	if errors.Is(err, ErrFrom) {
+	if errors.Is(err, ErrFrom) { // The table has so many rows that the operator must choose --from.
 		return result, errors.Join(err, r.record.markOperatorAsked(ctx))
 	}
 	return result, err
@@ -78,9 +81,11 @@ func (r *resolver) check(ctx context.Context) error {
 	return cmp.Or(err, result.readErr)
 }
 
-// register finds or creates the source's record, and stores it. Once it has succeeded, Options.From
-// no longer applies. If the source cannot be read, register returns that error, but may first store
-// a record that says since when the source is awaited.
+// register finds or creates the source's record, which has its cursor, and stores it. It warns the
+// operator if events may be repeated or skipped. Once it has succeeded, --from no longer applies.
+//
+// If the source cannot be read, register returns that error. It may first store a placeholder
+// record that says since when outlog has waited for the file.
 func (r *resolver) register(ctx context.Context) error {
 	result, err := r.resolve(ctx, r.source.Follow)
 	if err != nil {
@@ -88,7 +93,7 @@ func (r *resolver) register(ctx context.Context) error {
 	}
 	isRegistered := result.id != 0 && result.id == r.record.current().id
 	if isRegistered && result.readErr != nil {
-		return result.readErr
+		return result.readErr // An earlier call has stored the record, and there is nothing to add.
 	}
 
 	logFileID := platform.FileID(r.db.Path())
@@ -126,8 +131,9 @@ func (r *resolver) reportNewDataDir(text string) {
 	}
 }
 
-// saveRecord stores found as the record of the source at its current path, and returns the result.
-// For a known source that has not changed it writes nothing.
+// saveRecord updates the record that was found for the source with the current paths and settings,
+// stores it, and returns it. If --from now skips rows, lastSkipped is the last of them, and the
+// cursor starts there.
 func (r *resolver) saveRecord(
 	ctx context.Context, found sourceRecord, isNew bool, logFileID string, lastSkipped *Row,
 ) (record sourceRecord, err error) {
@@ -145,6 +151,7 @@ func (r *resolver) saveRecord(
 		updated.tenancy = tenancy{}
 	}
 
+	// A restart with many unchanged files writes only once, to record where new relays begin.
 	isUnchanged := !isNew && reflect.DeepEqual(updated, found)
 	if isUnchanged && r.opts.Group.areRelaysRecorded() {
 		return found, nil
@@ -165,7 +172,7 @@ func (r *resolver) saveRecord(
 
 		if lastSkipped != nil {
 			record.cursor = max(lastSkipped.Number, 0)
-			record.skipThrough = cmp.Or(record.cursor, skipThroughZero)
+			record.skipThrough = cmp.Or(record.cursor, skipThroughZero) // A plain 0 would skip nothing.
 		}
 		if err := errors.Join(record.save(ctx, tx), record.saveTenancy(ctx, tx)); err != nil {
 			return err
@@ -174,8 +181,8 @@ func (r *resolver) saveRecord(
 			return nil
 		}
 
-		// The row at the cursor must be in the ledger at once. The first audit adds the other
-		// skipped rows.
+		// Each read compares the row at the cursor with the ledger, so that row needs its entry now.
+		// The other skipped rows are added later.
 		ref := lastSkipped.Ref()
 		row := importedRow{identity: record.identify(lastSkipped, ref.contentHash), ref: ref}
 		return errors.Join(record.addToLedger(ctx, tx, row), addToHistory(ctx, tx, row))
@@ -188,8 +195,9 @@ func (r *resolver) saveRecord(
 	return record, nil
 }
 
-// chooseLabel returns a label that no other source has. The label goes into event ids, and two
-// sources must not produce the same ids.
+// chooseLabel returns a permanent name for a new source, such as "app.db" or "tenant acme". It is
+// hashed into event ids, so no other source may have it. If the short name is taken, the label is
+// the full path, and as a last resort the path with a timestamp.
 func (r *resolver) chooseLabel(ctx context.Context, tx *store.Tx) (string, error) {
 	path := filepath.ToSlash(r.source.Name())
 	preferred := r.opts.Group.shortestUniqueSuffix(path)
@@ -209,8 +217,9 @@ func (r *resolver) chooseLabel(ctx context.Context, tx *store.Tx) (string, error
 	return fmt.Sprint(path, "#", tx.Now().UnixMicro()), nil
 }
 
-// claimPath takes the source's path and tenant name away from all other records, so that record can
-// be stored with them. Held rows refer to their source by its path, so they move along.
+// takeOverPath prepares storing record under the source's current path and tenant name, by moving
+// other records that have them out of the way. Held rows refer to their source by its path, so it
+// also moves this file's held rows to the current path.
 func (r *resolver) claimPath(ctx context.Context, tx *store.Tx, record sourceRecord) error {
 	path := r.source.Name()
 	_, err := tx.ExecContext(ctx, `UPDATE intake_sources SET listed = 0 WHERE `+whereTenantNamed, r.opts.tenant)
@@ -253,8 +262,8 @@ func (r *resolver) isLegacyLeftover(record sourceRecord) bool {
 	return record.relativePath == "" && record.seemsMovedTo(r.source.Name()) && !r.opts.Group.claims(record)
 }
 
-// retireRecord renames and unlists the record of a file whose path now belongs to another file. The
-// record is never deleted, so that no other file gets its id.
+// retireRecord frees a path for another file, by renaming and deactivating the record of the file
+// that used to be there. The record is never deleted, so that no other file gets its id.
 func retireRecord(ctx context.Context, tx *store.Tx, record sourceRecord) error {
 	newName := fmt.Sprintf("%s (former file %d)", record.path, record.id)
 	if err := moveHeldRows(ctx, tx, record.path, newName); err != nil {

@@ -17,8 +17,9 @@ type sourceInfo struct {
 	modTime      time.Time
 }
 
-// recordSourceInfo records a batch's information about the source as a whole, and requests an audit
-// and a removal if the source has changed.
+// recordSourceInfo reacts to what a read says about the file as a whole: it has another table or
+// other columns, a link leads elsewhere, or it was written. After a change it requests an audit,
+// which checks the rows behind the cursor, and a deletion of finished rows.
 func (imp *importer) recordSourceInfo(ctx context.Context, batch Batch) error {
 	if !batch.Layout.equal(imp.record.current().layout) {
 		if err := imp.record.setLayout(ctx, batch.Layout); err != nil {

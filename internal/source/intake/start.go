@@ -27,10 +27,12 @@ func (r *resolver) chooseStart(ctx context.Context, record sourceRecord, batch B
 	if err != nil {
 		return nil, err
 	}
-	if hasKnownRows {
+	if hasKnownRows { // The import will recognise the duplicates, so nothing needs skipping.
 		return nil, nil
 	}
 
+	// awaitedAt is positive if outlog had to wait for the file, and is then the time that --from now
+	// refers to. Otherwise try the marks: the tables' last rows from before the application started.
 	awaitedAt := record.awaitedAt
 	if r.opts.Marks != nil && awaitedAt <= 0 && !r.hasWaited() {
 		lastSkipped, isDecided, err := r.startAtMark(ctx)
@@ -50,14 +52,15 @@ func (r *resolver) chooseStart(ctx context.Context, record sourceRecord, batch B
 		return nil, nil
 	case r.opts.From == "":
 		return nil, r.askIfManyRows(batch)
-	case awaitedAt == operatorAsked && r.hasWaited(): // The operator answers only with another start.
+	case awaitedAt == operatorAsked && r.hasWaited(): // This process has asked, and the answer needs a restart.
 		return nil, r.askIfManyRows(batch)
 	}
 	return r.startFromNow(ctx, batch, awaitedAt)
 }
 
-// startFromNow returns the last row that --from now skips, or nil for none. If awaitedAt is
-// positive, "now" is that earlier time, at which the source could not be read.
+// startFromNow returns the last row that --from now skips, or nil for none. That is usually the
+// table's last row. But if the file was missing or unreadable at the start, awaitedAt is the time
+// of that start in Unix microseconds, and only older rows are skipped.
 func (r *resolver) startFromNow(ctx context.Context, batch Batch, awaitedAt int64) (*Row, error) {
 	found, err := r.source.Find(ctx, []int64{batch.Last})
 	if err != nil {
@@ -82,7 +85,7 @@ func (r *resolver) startFromNow(ctx context.Context, batch Batch, awaitedAt int6
 		return lastRow, nil
 	}
 
-	// If many rows are in doubt, the operator decides with another start.
+	// Some rows may be new. If the file has appeared during this run with many rows, ask the operator.
 	if r.hasWaited() {
 		if err := r.askIfManyRows(batch); err != nil {
 			return nil, err
@@ -109,8 +112,8 @@ func (r *resolver) askIfManyRows(batch Batch) error {
 }
 
 // hasKnownRows reports whether the log has imported some of a new source's rows from another file.
-// Such a source is read from its beginning. If a tenant's copy skipped rows, it would get a cursor,
-// and would never be recognised as a copy.
+// The caller then ignores --from, and reads the source from its beginning, because only such a read
+// detects that a tenant's file is a copy.
 func (r *resolver) hasKnownRows(ctx context.Context, record sourceRecord, rows []Row) (bool, error) {
 	isKnown, err := r.anyKeyImported(ctx, rows)
 	if err != nil {
@@ -120,7 +123,7 @@ func (r *resolver) hasKnownRows(ctx context.Context, record sourceRecord, rows [
 		return isKnown, nil
 	}
 
-	record.tenant = r.opts.tenant
+	record.tenant = r.opts.tenant // A new record does not have the name yet.
 	original, err := record.findOriginal(ctx, private.Reader(r.db), rows)
 	if err != nil {
 		return false, err
@@ -135,8 +138,10 @@ const modTimeTolerance = 20 * time.Millisecond
 // begin.
 const operatorAsked = -1
 
-// anyKeyImported reports whether one of the rows has a globally unique key that the log knows.
+// anyKeyImported reports whether the event_id of one of the rows is a UUID or ULID that the log has
+// already imported from a file in the settings. It does not search the rows of tenants.
 func (r *resolver) anyKeyImported(ctx context.Context, rows []Row) (isKnown bool, err error) {
+	// Those files share scope 0. Early releases recorded their rows in intake_known.
 	const query = `
 		SELECT EXISTS (SELECT 1 FROM intake_imported WHERE key = ? AND scope = 0)
 			OR EXISTS (SELECT 1 FROM intake_known WHERE event_id = ?)`

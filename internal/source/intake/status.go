@@ -88,12 +88,12 @@ func (in *Intake) Status() Status { return in.status.get() }
 // concurrent use.
 func (in *Intake) StepStartedAt() *time.Time { return in.stepStartedAt.Load() }
 
-// recordResult reports the result of a step in the status and the log. It returns false, and
-// reports nothing, if the source has been busy for less than busyGracePeriod.
+// recordResult derives the intake's state from the error of a step, and publishes and logs it. It
+// returns false, and reports nothing, if the source has been busy for less than busyGracePeriod.
 func (in *Intake) recordResult(ctx context.Context, err error) (wasReported bool) {
 	wasInterrupted := err != nil && ctx.Err() != nil
 	if wasInterrupted {
-		return true
+		return true // A shutdown is not worth a report, and the caller must not retry.
 	}
 
 	if !errors.Is(err, ErrBusy) {
@@ -103,7 +103,7 @@ func (in *Intake) recordResult(ctx context.Context, err error) (wasReported bool
 	}
 	isBrieflyBusy := !in.busySince.IsZero() && time.Since(in.busySince) < busyGracePeriod
 	if isBrieflyBusy {
-		in.lag.holdDueEvents() // The file may have been locked before its first read.
+		in.lag.holdDueEvents() // The locked file may have rows that supersede a delayed event.
 		return false
 	}
 
@@ -133,6 +133,7 @@ func (in *Intake) setState(ctx context.Context, state State, err error) {
 		return
 	}
 
+	// A missing table is no outage if the application is just about to create it.
 	isExpected := state == Waiting && in.opts.Expected && !in.wasEverRead()
 	if !isExpected {
 		in.outage.Report(ctx, in.opts.Logger, err, "rows cannot be imported", "rows are imported again")

@@ -41,6 +41,8 @@ func (t *statusTracker) update(change func(*Status)) {
 }
 
 // setState records the intake's state. err is the reason for Waiting or Failing, and otherwise nil.
+// isExpected says that the application is about to create the missing source, and wasRead that the
+// source has been read at some time.
 func (t *statusTracker) setState(state State, err error, isExpected, wasRead bool) {
 	t.update(func(s *Status) {
 		if s.State != state {
@@ -65,7 +67,7 @@ func (t *statusTracker) recordRead(batch Batch, opts Options) {
 	t.update(func(s *Status) {
 		s.LastRow = batch.Last
 		s.RemovesRows = opts.allowsRemoval(batch.Shared)
-		if opts.Remove == nil {
+		if opts.Remove == nil { // Without remove_rows, the table's other uses decide, so show them.
 			s.SharedReason = batch.Shared
 		}
 	})
@@ -79,9 +81,9 @@ func (t *statusTracker) recordImport(events, duplicates, totalHeld int64) {
 	})
 }
 
-// recordRemoval records a successful step of a removal. A step that neither deletes rows nor ends
-// its pass does not show that deleting works again, so it leaves an earlier BlockedRemoval in
-// place.
+// recordRemoval counts rows that were deleted from the source without an error. isPassDone says
+// that no finished row is left. It clears an earlier report that rows cannot be deleted, but only
+// if some were deleted or none is left.
 func (t *statusTracker) recordRemoval(deleted int64, isPassDone bool) {
 	t.update(func(s *Status) {
 		s.Removed += deleted
@@ -92,8 +94,8 @@ func (t *statusTracker) recordRemoval(deleted int64, isPassDone bool) {
 	})
 }
 
-// recordFailedRemoval records a step that could not delete all of its finished rows. The removal
-// counts as blocked only if the step has deleted none.
+// recordFailedRemoval records that a batch of finished rows could not be deleted completely. If no
+// row was deleted, the status reports why, and since when. Any progress clears that report.
 func (t *statusTracker) recordFailedRemoval(finished int, deleted int64, err error) {
 	t.update(func(s *Status) {
 		s.Removed += deleted
@@ -139,10 +141,11 @@ func (t *statusTracker) setLegacyBacklog(hasBacklog bool) {
 // one.
 const noticeLogInterval = time.Minute
 
-// reportNotice replaces the status's notice of the same kind, and logs the new notice.
+// reportNotice tells the operator about something unusual. The status keeps the latest notice of
+// each kind, and each kind is logged at most once a minute.
 func (t *statusTracker) reportNotice(kind NoticeKind, text string) {
 	now := time.Now()
-	if kind != noticeInvalidRow {
+	if kind != noticeInvalidRow { // Invalid rows have their own list.
 		t.update(func(s *Status) {
 			others := slices.DeleteFunc(slices.Clone(s.Notices), func(n Notice) bool { return n.Kind == kind })
 			s.Notices = append(others, Notice{Kind: kind, At: now, Text: text})

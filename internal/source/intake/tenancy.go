@@ -18,8 +18,8 @@ import (
 // TenantHeader is the header that has the name of an event's tenant.
 const TenantHeader = "tenant"
 
-// WithTenant returns the event with the tenant's name in TenantHeader, replacing any value from the
-// row, and in front of the aggregate id, unless that is empty. It changes nothing if tenant is "".
+// WithTenant marks an event as a tenant's. It sets TenantHeader, and turns an aggregate id such as
+// "7" into "acme:7". It changes nothing if tenant is "".
 func WithTenant(event outbox.Event, tenant string) outbox.Event {
 	if tenant == "" {
 		return event
@@ -47,6 +47,8 @@ type tenancy struct {
 	evidence     copyEvidence
 }
 
+// loadTenancy reads the fields that only a tenant's record has: its name, and whether its file is
+// missing or a copy. It does nothing for a source that is not a tenant.
 func (r *sourceRecord) loadTenancy(ctx context.Context, q store.Querier) error {
 	const query = `
 		SELECT tenant, missing_since, reread_at, was_empty, accepted, copy_of, copied_row
@@ -61,6 +63,8 @@ func (r *sourceRecord) loadTenancy(ctx context.Context, q store.Querier) error {
 	return err
 }
 
+// saveTenancy stores the fields that only a tenant's record has, or deletes them if the source is
+// not a tenant.
 func (r *sourceRecord) saveTenancy(ctx context.Context, tx *store.Tx) error {
 	if r.tenant == "" {
 		_, err := tx.ExecContext(ctx, `DELETE FROM intake_tenants WHERE source = ?`, r.id)
@@ -84,9 +88,9 @@ const (
 	whereVacant = `NOT (listed AND EXISTS (SELECT 1 FROM intake_tenants WHERE source = id AND missing_since = 0))`
 )
 
-// findTenantRecord returns the record of a tenant's file, or the zero record for a new tenant.
-// Unlike a listed file, it is never recognised by its rows: no operator has chosen it, so it may be
-// a backup.
+// findTenantRecord returns the stored record, with the cursor, of a tenant's file. It searches by
+// the tenant's name, and then by the file on disk, and returns the zero record for a new tenant. It
+// never searches by the file's rows, because the pattern may have matched a backup.
 func (r *resolver) findTenantRecord(ctx context.Context) (sourceRecord, error) {
 	byName, err := readRecords(ctx, private.Reader(r.db), whereTenantNamed, r.opts.tenant)
 	if err != nil {
@@ -96,7 +100,8 @@ func (r *resolver) findTenantRecord(ctx context.Context) (sourceRecord, error) {
 		return r.findRecordByFile(ctx)
 	}
 
-	// An accepted copy takes over the record of its original, if the original's file is gone.
+	// If the file is a copy that an operator has accepted, and the original's file is gone, the copy
+	// continues with the original's record.
 	const isOriginal = `id = (SELECT copy_of FROM intake_tenants WHERE source = ? AND accepted)`
 	originals, err := r.readVacantRecords(ctx, isOriginal, byName[0].id)
 	if err != nil {
@@ -108,8 +113,9 @@ func (r *resolver) findTenantRecord(ctx context.Context) (sourceRecord, error) {
 	return byName[0], nil
 }
 
-// findRecordByFile returns the record of a tenant's file that was renamed, or was read under other
-// settings. It returns the zero record for an unknown file.
+// findRecordByFile finds the stored record for a tenant whose name is new, but whose file was read
+// before: it was renamed, or the settings have changed. It considers only records that no other
+// file uses, and returns the zero record for an unknown file.
 func (r *resolver) findRecordByFile(ctx context.Context) (sourceRecord, error) {
 	const isSameFile = `(file = nullif(?, '') OR name = ? AND listed OR relative = ? AND listed)`
 	location := locate(r.db, r.source.Name())
@@ -135,7 +141,7 @@ func (r *resolver) readVacantRecords(ctx context.Context, where string, args ...
 
 // recordAfterRename returns the record for a renamed file, which is usually its previous record.
 // But after a rename such as acme to acme.old, the file may only have been moved aside to restore a
-// backup. It then gets a new record, and is held as a copy.
+// backup. It then gets a new record that marks it as a copy, so that it is not imported.
 func (r *resolver) recordAfterRename(ctx context.Context, record sourceRecord) (sourceRecord, error) {
 	if err := record.loadTenancy(ctx, private.Reader(r.db)); err != nil {
 		return sourceRecord{}, err
@@ -149,14 +155,16 @@ func (r *resolver) recordAfterRename(ctx context.Context, record sourceRecord) (
 	return sourceRecord{tenancy: tenancy{evidence: copyEvidence{originalID: record.id, fingerprint: movedAside}}}, nil
 }
 
-// recordSuccession checks whether the source, whose record is found, takes over the name of a
-// removed tenant. If so, it records that, so that the two tenants' events are kept apart.
+// recordSuccession records that a new tenant has taken the name of a removed tenant, if that is the
+// case, so that the two tenants' events are kept apart. found is the stored record of the source's
+// file, or the zero record.
 func (r *resolver) recordSuccession(ctx context.Context, tx *store.Tx, found sourceRecord) error {
 	alreadyHasName := found.tenant == r.opts.tenant && found.isListed
 	if r.opts.tenant == "" || alreadyHasName {
 		return nil
 	}
 
+	// Find the latest removed tenant of this name. It may be this very file, which has come back.
 	const query = `
 		SELECT coalesce(max(id), 0)
 		FROM intake_tenants CROSS JOIN intake_sources ON id = source

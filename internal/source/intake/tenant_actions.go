@@ -97,6 +97,8 @@ func TenantsNeedingOperator(ctx context.Context, db *store.DB) ([]Tenant, error)
 	return readTenants(ctx, private.Reader(db), `missing_since <> 0 OR copied_row <> 0 AND NOT accepted`)
 }
 
+// readTenants returns the tenants that meet an SQL condition, sorted by name. It leaves out removed
+// tenants, whose column listed is false.
 func readTenants(ctx context.Context, q store.Querier, where string, args ...any) ([]Tenant, error) {
 	query := `
 		SELECT id, tenant, name, done, accepted,
@@ -117,6 +119,7 @@ func readTenants(ctx context.Context, q store.Querier, where string, args ...any
 	return tenants, nil
 }
 
+// scanTenant scans a result of readTenants, and derives the tenant's state.
 func scanTenant(rows *sql.Rows, tenant *Tenant) error {
 	var missingSince int64
 	var isHeld, isAwaited bool
@@ -181,8 +184,9 @@ func RemoveTenants(ctx context.Context, db *store.DB, names []string, reason str
 	return actOnTenants(ctx, db, names, "removed", "confirmed that its file is gone", reason, remove)
 }
 
-// AcceptTenants releases files that are held as copies. A copy whose original is gone continues at
-// the original's cursor. Any other copy is read from its first row. It accepts all tenants or none.
+// AcceptTenants allows the import of files that outlog has refused as copies of other files. A copy
+// whose original is gone continues at the original's cursor. Any other copy is read from its first
+// row. It accepts all tenants or none.
 func AcceptTenants(ctx context.Context, db *store.DB, names []string, reason string) error {
 	accept := func(tx *store.Tx, t Tenant) error {
 		if t.State != Copy {
@@ -248,6 +252,7 @@ func IsRemoved(ctx context.Context, db *store.DB, name string) (bool, error) {
 		return false, nil
 	}
 
+	// The name must have records, of which none is still active (listed).
 	const query = `
 		SELECT 1
 		FROM intake_tenants CROSS JOIN intake_sources ON id = source

@@ -121,6 +121,7 @@ func (t *Tenants) LastMatch() time.Time {
 	return t.lastMatchAt
 }
 
+// newIntake returns an intake for a tenant's file, without starting it. from is its Options.From.
 func (t *Tenants) newIntake(name, path, from string) (*Intake, error) {
 	source, err := t.folder.Open(path)
 	if err != nil {
@@ -172,9 +173,10 @@ func (t *Tenants) Check(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// recordSuccessions records the files that took a removed tenant's name while the service was
-// stopped.
+// recordSuccessions finds the files that took a removed tenant's name while the service was
+// stopped. It records each, so that the old tenant's events are kept apart from the new tenant's.
 func (t *Tenants) recordSuccessions(ctx context.Context, files map[string]string) error {
+	// A name is removed if none of its records is still active (listed).
 	const query = `
 		SELECT tenant
 		FROM intake_tenants CROSS JOIN intake_sources ON id = source
@@ -218,6 +220,7 @@ func (t *Tenants) Begin(ctx context.Context) error {
 		return ctx.Err()
 	}
 
+	// --from applies only to the first start. A row in intake_pattern records that it is over.
 	t.scan(ctx, cmp.Or(t.opts.From, Beginning))
 	return t.db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `INSERT INTO intake_pattern (begun_at) VALUES (?)`, tx.Now().UnixMicro())
@@ -241,8 +244,9 @@ func (t *Tenants) Run(ctx context.Context) {
 	}
 }
 
-// waitForNextScan blocks until a scan is due or a close request is pending. It returns false if ctx
-// ends first.
+// waitForNextScan blocks until it is time to list the tenants' files again: after a second, or
+// longer with many tenants. A pending `outlog tenants close` shortens the wait. It returns false if
+// ctx ends first.
 func (t *Tenants) waitForNextScan(ctx context.Context) bool {
 	dueAt := time.Now().Add(time.Duration(len(t.members)) * scanIntervalPerFile)
 	for retry.Sleep(ctx, minScanInterval) {
@@ -260,8 +264,9 @@ func (t *Tenants) Close() {
 	}
 }
 
-// scan brings the members up to date with the folder and the log, and records the result for
-// LastScan. from is Options.From for new members.
+// scan lists the tenants' files, and makes t.members, their intakes, match that list. It also
+// carries out operators' requests, and records its error for LastScan. from is Options.From for new
+// intakes.
 func (t *Tenants) scan(ctx context.Context, from string) {
 	// The requests are read before the folder, so that the listing includes their files.
 	requests, requestsErr := readPendingCloseRequests(ctx, t.db)
@@ -281,7 +286,7 @@ func (t *Tenants) scan(ctx context.Context, from string) {
 
 	err := cmp.Or(requestsErr, tenantsErr, closedErr)
 	if err == nil {
-		// Members are removed first, so that a renamed file finds its old record vacant.
+		// Members are removed first, so that a renamed file can take over its old record.
 		removeErr := t.removeStaleMembers(ctx, files, storedTenants)
 		addErr := t.addMembers(ctx, files, from)
 		closeErr := t.handleCloseRequests(ctx, requests)
@@ -313,9 +318,9 @@ func (t *Tenants) recordScan(ctx context.Context, fileCount int, err error) {
 	t.scanErr = err
 }
 
-// removeStaleMembers stops the members whose files are gone, and records those tenants as missing.
-// It also stops the members that an operator has removed or accepted, because they must begin
-// again.
+// removeStaleMembers stops the intakes of tenants whose files are gone, and records those tenants
+// as missing. It also stops an intake whose stored record an operator has changed, by removing the
+// tenant or by accepting a copied file. The caller then creates a new intake for that file.
 func (t *Tenants) removeStaleMembers(
 	ctx context.Context, files map[string]string, storedTenants map[string]Tenant,
 ) error {
@@ -350,8 +355,9 @@ func (t *Tenants) removeMember(name string) {
 	delete(t.members, name)
 }
 
-// addMembers creates a member for each new file. It imports their first rows one file at a time,
-// likely originals first, because the second of two files with the same rows is held as the copy.
+// addMembers creates an intake for each new tenant's file. It imports their first rows one file at
+// a time, likely originals first, because the second of two files with the same rows is refused as
+// a copy.
 func (t *Tenants) addMembers(ctx context.Context, files map[string]string, from string) error {
 	var names []string
 	for name := range files {
@@ -360,8 +366,8 @@ func (t *Tenants) addMembers(ctx context.Context, files map[string]string, from 
 		}
 	}
 
-	// Sorting opens the files, so it needs capacity. Locked files are worth waiting for only if the
-	// order matters.
+	// Sorting opens the files, so it needs free descriptors. Locked files are worth waiting for only
+	// if the order matters.
 	var budget lockWaitBudget
 	if t.hasCapacity() {
 		if orderMatters := t.sortOriginalsFirst(ctx, names, files); orderMatters {
@@ -398,7 +404,8 @@ func (t *Tenants) hasCapacity() bool {
 	return len(t.members)+len(t.opts.Group.listedPaths) < t.folder.Capacity()
 }
 
-// importFirstRows runs steps until the intake has a cursor, or finds no row.
+// importFirstRows imports one batch from a tenant's file, so that a later file with the same rows
+// is recognised as its copy. If a step only rewinds the cursor, it runs another.
 func (in *Intake) importFirstRows(ctx context.Context) error {
 	for {
 		_, err := in.step(ctx)

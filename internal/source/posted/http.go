@@ -88,6 +88,8 @@ type reservingBody struct {
 	reserveErr               error
 }
 
+// Read reads from the body, and limits the memory that large requests use together. After the first
+// unreservedBytes, it waits up to capacityTimeout to reserve the body's size from the shared limit.
 func (b *reservingBody) Read(p []byte) (int, error) {
 	if b.bytesRead >= unreservedBytes && b.bytesReserved == 0 {
 		size := int64(maxBodyBytes)
