@@ -36,12 +36,7 @@ func (f *follower) follow(ctx context.Context, do readFunc) error {
 		return do(ctx, tx, start)
 	})
 
-	// On Windows, the modification times may not show a commit.
-	after, before := f.lastState.normalized(), previous.normalized()
-	hasUndatedCommit := delaysNotifications && after != before && after.lastWriteTime().Equal(before.lastWriteTime())
-	if hasUndatedCommit {
-		file.appWroteAt = time.Now()
-	}
+	f.recordUndatedCommit(previous)
 
 	// If the files were written but the -shm shows no new commit, that commit may still be coming.
 	wasWritten := f.lastState.fileStamp != previous.fileStamp
@@ -54,6 +49,16 @@ func (f *follower) follow(ctx context.Context, do readFunc) error {
 		f.schedule.lastActivity = time.Time{}
 	}
 	return err
+}
+
+// recordUndatedCommit records that the application has just written, if the files' headers or sizes
+// have changed since the previous read but their modification times have not. That happens on
+// Windows, where a busy application would otherwise look idle to Remove.
+func (f *follower) recordUndatedCommit(previous fileState) {
+	after, before := f.lastState.normalized(), previous.normalized()
+	if delaysNotifications && after != before && after.lastWriteTime().Equal(before.lastWriteTime()) {
+		f.file.appWroteAt = time.Now()
+	}
 }
 
 // subscribe asks the operating system to report writes to the file, unless it already does. If that
@@ -114,11 +119,11 @@ func (f *follower) Wait(ctx context.Context) {
 	for ctx.Err() == nil {
 		hasChanged, writer := f.poll()
 		now := time.Now()
-		if hasChanged {
-			f.schedule.missedNotification = f.schedule.missedNotification || isIdlePoll
-			if !now.Before(f.schedule.cooldownEnd) {
-				return
-			}
+		if hasChanged && isIdlePoll {
+			f.schedule.missedNotification = true
+		}
+		if hasChanged && !now.Before(f.schedule.cooldownEnd) {
+			return
 		}
 
 		pause, isSpilling := f.schedule.nextPoll(now, writer)

@@ -128,11 +128,16 @@ func (h *fileHandles) checkMayWrite() error {
 		return errOpenWithoutLock
 	}
 
-	hasProof := h.sawLockWithin(requestWindow) || (isCertain && h.sawLockWithin(burstWindow))
-	if !hasProof {
-		return errNoLockProof
+	if h.sawLockWithin(requestWindow) {
+		return nil
 	}
-	return nil
+
+	// Polls miss some brief locks. So an older sighting is enough, if the operating system has
+	// confirmed above that no program has the -wal open without a lock.
+	if isCertain && h.sawLockWithin(burstWindow) {
+		return nil
+	}
+	return errNoLockProof
 }
 
 // isWALOpenWithoutLock detects a program whose locks outlog cannot see: it has the -wal open, yet

@@ -137,9 +137,10 @@ func (s *patternSearch) walk(folder, resolvedFolder string, segments []string, r
 		if s.excluded[target] {
 			continue
 		}
-		if len(segments) > 1 && mode.IsDir() {
+		isLastSegment := len(segments) == 1
+		if !isLastSegment && mode.IsDir() {
 			s.walk(path, target, segments[1:], entryResults)
-		} else if len(segments) == 1 && mode.IsRegular() && entryResults[target] == "" {
+		} else if isLastSegment && mode.IsRegular() && entryResults[target] == "" {
 			entryResults[target] = path
 		}
 	}

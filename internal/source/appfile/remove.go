@@ -93,17 +93,24 @@ func (f *File) checkMayRemove() error {
 		}
 	}
 
-	// Where modification times lag, follow may already have recorded a later write.
-	current := f.handles.stamp()
-	isStampOutdated := delaysNotifications && !current.lastWriteTime().After(f.appWroteAt)
-	if current != f.stampAfterRemoval && !isStampOutdated {
-		f.appWroteAt = current.lastWriteTime()
-	}
-
+	f.updateAppWriteTime()
 	if removalNeedsIdleApp && !f.opts.Trim && !f.isAppIdle() {
 		return errFileInUse
 	}
 	return nil
+}
+
+// updateAppWriteTime sets f.appWroteAt to the files' modification time, unless the last write was
+// outlog's own deletion of rows.
+func (f *File) updateAppWriteTime() {
+	current := f.handles.stamp()
+	isOwnWrite := current == f.stampAfterRemoval
+
+	// On Windows, modification times lag, so a read may already have recorded a later write.
+	isOutdated := delaysNotifications && !current.lastWriteTime().After(f.appWroteAt)
+	if !isOwnWrite && !isOutdated {
+		f.appWroteAt = current.lastWriteTime()
+	}
 }
 
 // removeInBatches deletes rows on the open write connection, with one transaction for each batch.

@@ -346,18 +346,7 @@ func (c *Capture) runRoundRobin(ctx context.Context, include func(*table) bool) 
 			unfinished, err = t.runTimeSlice(ctx, hasRequest)
 		}
 
-		// A successful full scan is free. It happens only once after a start, a migration or a
-		// VACUUM, and must not delay the table's later changes.
-		isIncremental := !wasFullScan && !t.inFullScan
-		if isIncremental || isScanFailure(err) {
-			t.credit -= meter.cost(t.storeTime)
-		}
-
-		// After a change, the status is saved at the shortest interval again.
-		foundChanges := t.storeTime > 0
-		if foundChanges {
-			t.saveSchedule.interval = 0
-		}
+		t.accountForTimeSlice(meter, wasFullScan, err)
 		if !unfinished {
 			t.needsRescan = errors.Is(err, errRescan)
 		}
@@ -381,6 +370,24 @@ func (c *Capture) runRoundRobin(ctx context.Context, include func(*table) bool) 
 		meter = startCPUMeter()
 	}
 	return more
+}
+
+// accountForTimeSlice deducts the CPU time that a scan has just used from the table's budget,
+// without the time for storing changes. wasFullScan is t.inFullScan from before that work, and err
+// is its result.
+func (t *table) accountForTimeSlice(meter cpuMeter, wasFullScan bool, err error) {
+	// A successful scan of the whole table is free. It happens only once after a start, a migration
+	// or a VACUUM, and must not delay the table's later changes.
+	isIncremental := !wasFullScan && !t.inFullScan
+	if isIncremental || isScanFailure(err) {
+		t.credit -= meter.cost(t.storeTime)
+	}
+
+	// The status of an idle table is saved less and less often. A change ends that backoff.
+	foundChanges := t.storeTime > 0
+	if foundChanges {
+		t.saveSchedule.interval = 0
+	}
 }
 
 // warnIfNoWAL warns once if the file is not in WAL mode, because a scan then blocks its writers.

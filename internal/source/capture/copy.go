@@ -63,8 +63,9 @@ func (r *copiedRow) equal(other *copiedRow) bool {
 // loadCounts reads the counts by which a mass deletion is detected: the copy's rows, those of them
 // that are marked as missing from the table, and the baseline, the count before any went missing.
 func (c *tableCopy) loadCounts(ctx context.Context) error {
+	// An empty position marks a missing row.
 	return private.Reader(c.db).QueryRowContext(ctx, `
-		SELECT row_count, missing, iif(missing, rows_before, row_count), app_file
+		SELECT row_count, missing, iif(missing > 0, rows_before, row_count) AS baseline_rows, app_file
 		FROM capture_tables,
 			(SELECT count(*) AS missing FROM capture_rows WHERE source = ?1 AND position = x'')
 		WHERE id = ?1`,

@@ -70,7 +70,7 @@ func (d *creationDetector) observe(
 	}
 
 	isNew := snap.Schema > 0 // The schema version is 0 until the file gets its first table.
-	if def.rootPage != 0 {
+	if def.isOrdinaryTable() {
 		rowCount, err := countUpTo(ctx, snap, table, newTableRowLimit)
 		if err != nil {
 			return
@@ -83,7 +83,7 @@ func (d *creationDetector) observe(
 	if isNew {
 		d.createdIn = file.info
 	}
-	if def.kind != "" {
+	if def.exists() {
 		d.seenIn = file.info
 	}
 }

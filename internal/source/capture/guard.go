@@ -76,7 +76,8 @@ func (s *scan) runDeletionGuard(ctx context.Context) error {
 	// If the table was emptied during this scan, the count lacks the rows that were read before
 	// that happened. So repeat the scan once if the file has changed since it began.
 	isSuspicious := missing >= capturestate.MassDeletionRows || fileID != s.fileID
-	if s.needsRescan || !isSuspicious {
+	isSecondScan := s.needsRescan
+	if isSecondScan || !isSuspicious {
 		return nil
 	}
 	if s.scanDue || s.file.Changed() {
@@ -109,20 +110,29 @@ func (s *scan) checkMassDeletion(ctx context.Context, missing int64, fileID stri
 		return nil
 	}
 
-	holdsDeletions := s.Deletions != Ignore
-	if holdsDeletions && missing >= capturestate.MassDeletionRows {
+	if s.Deletions != Ignore && missing >= capturestate.MassDeletionRows {
 		return held
 	}
+	return s.checkEmptiedFile(ctx, held, fileID)
+}
 
-	// The table is small, or its deletions are ignored. The file as a whole now decides.
-	replaced, overwritten, err := s.detectReplacedFile(ctx, missing, fileID)
+// checkEmptiedFile detects that the application has started on an empty file by mistake. It is for
+// a table that has lost most rows, but is small or has `deletions: ignore`. It returns held, the
+// error that makes the deletions wait for an operator, if the whole file has lost most rows too.
+func (s *scan) checkEmptiedFile(ctx context.Context, held needsAcceptError, fileID string) error {
+	replaced, overwritten, err := s.detectReplacedFile(ctx, held.missingRows, fileID)
 	if err != nil {
 		return err
 	}
+
+	// Ignored deletions matter only in a replaced file: all rows would count as created again when
+	// the right file returns.
+	holdsDeletions := s.Deletions != Ignore
 	if !holdsDeletions && !replaced {
 		return nil
 	}
-	lost, total, err := s.estimateFileLoss(ctx, missing, baseline)
+
+	lost, total, err := s.estimateFileLoss(ctx, held.missingRows, held.baselineRows)
 	if err != nil {
 		return err
 	}
@@ -218,7 +228,7 @@ func (t *table) countRowsUpTo(ctx context.Context, snap appfile.Snapshot, limit 
 	if err != nil {
 		return 0, err
 	}
-	if def.rootPage == 0 {
+	if !def.isOrdinaryTable() {
 		return 0, nil
 	}
 	return countUpTo(ctx, snap, t.Table, limit)

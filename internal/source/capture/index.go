@@ -116,8 +116,9 @@ func (s *scan) prefillIndex(ctx context.Context) error {
 	// Prefilling is optional, so a failure only suspends it. The scan continues with the rows, and
 	// reports the error if it affects them too.
 	readFailed := err != nil
-	if readFailed || next.Position <= s.indexProgress.prefillCursor.Position {
-		s.indexProgress.outOfOrder = 0
+	madeNoProgress := next.Position <= s.indexProgress.prefillCursor.Position
+	if readFailed || madeNoProgress {
+		s.indexProgress.outOfOrder = 0 // This makes shouldPrefillIndex false.
 		return ctx.Err()
 	}
 

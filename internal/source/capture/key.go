@@ -78,23 +78,12 @@ func uniqueKeys(ctx context.Context, q store.Querier, table string) (keys []uniq
 
 	// Each iteration consumes the columns of one index.
 	for len(columns) > 0 {
-		first := columns[0]
-		key := uniqueKey{isPrimary: first.isPrimary, isClustered: first.isPrimary}
-		hasExpression := false
-		for ; len(columns) > 0 && columns[0].index == first.index; columns = columns[1:] {
-			column := columns[0]
-			switch column.columnID {
-			case expressionColumnID:
-				hasExpression = true
-			case rowidColumnID:
-				key.isClustered = false
-			}
-			if column.isKey {
-				key.columns = append(key.columns, column.name)
-				key.collations = append(key.collations, column.collation)
-				key.descending = append(key.descending, column.isDescending)
-			}
+		columnCount := 1
+		for columnCount < len(columns) && columns[columnCount].index == columns[0].index {
+			columnCount++
 		}
+		key, hasExpression := keyOfIndex(columns[:columnCount])
+		columns = columns[columnCount:]
 
 		isDuplicate := slices.ContainsFunc(keys, func(other uniqueKey) bool { return other.hasExactly(key.columns) })
 		if !hasExpression && !isDuplicate {
@@ -102,6 +91,30 @@ func uniqueKeys(ctx context.Context, q store.Querier, table string) (keys []uniq
 		}
 	}
 	return keys, nil
+}
+
+// keyOfIndex builds the key that a unique index enforces, from all columns of that index. It also
+// reports whether one of them is an expression.
+func keyOfIndex(columns []indexColumn) (key uniqueKey, hasExpression bool) {
+	hasRowid := false
+	for _, column := range columns {
+		switch column.columnID {
+		case expressionColumnID:
+			hasExpression = true
+		case rowidColumnID:
+			hasRowid = true
+		}
+		if column.isKey {
+			key.columns = append(key.columns, column.name)
+			key.collations = append(key.collations, column.collation)
+			key.descending = append(key.descending, column.isDescending)
+		}
+	}
+
+	// A WITHOUT ROWID table is stored in its primary key's index, which has no rowid to point to.
+	key.isPrimary = columns[0].isPrimary
+	key.isClustered = key.isPrimary && !hasRowid
+	return key, hasExpression
 }
 
 // isSubsetOf reports whether columns contains every column of the key.

@@ -68,9 +68,9 @@ func Register(ctx context.Context, db *store.DB, specs []Spec) error {
 			// If the table takes over another table's record, the upsert renames that record.
 			storedName := cmp.Or(RecordFor(records, specs, spec).Name, spec.Table)
 			_, err = tx.ExecContext(ctx, `
-				INSERT INTO capture_tables (name, event_name) VALUES (?3, ?2)
-				ON CONFLICT DO UPDATE SET name = ?1, event_name = ?2, listed = 1`,
-				spec.Table, spec.Name(), storedName)
+				INSERT INTO capture_tables (name, event_name) VALUES (?, ?)
+				ON CONFLICT DO UPDATE SET name = ?, event_name = excluded.event_name, listed = 1`,
+				storedName, spec.Name(), spec.Table)
 			if err != nil {
 				return err
 			}

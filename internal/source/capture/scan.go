@@ -102,23 +102,28 @@ func (s *scan) compareBatch(ctx context.Context, batch *rowBatch) (complete bool
 		return false, err
 	}
 	s.indexProgress.countOutOfOrder(edits[:stored])
+	s.invalidateOldPages(batch, edits[:stored])
 
-	// If a row has moved into this batch, the copy no longer matches the row's old page. Discard
-	// that page's hash, because the page could get its old bytes back before it is read again.
-	for _, edit := range edits[:stored] {
-		old := edit.oldRow
-		movedIn := old != nil && old.position != missingPosition && !batch.covers(old.position)
-		if movedIn {
-			s.walker.invalidate(old.position, old.position)
-		}
-	}
-
+	// Rows whose aggregate id belongs to another row were skipped. The next scan tries them again.
 	complete = complete && stored == len(edits)
 	if complete && skipped > 0 {
 		s.skipped.count += skipped
 		s.skipped.spans = append(s.skipped.spans, batch.spans...)
 	}
 	return complete, nil
+}
+
+// invalidateOldPages makes the scan read the old page of each row that has moved into the batch
+// from elsewhere in the table. Scans skip pages whose hash is unchanged. So if a restore moved the
+// row back before that page is read, the page would look unchanged, although the copy has changed.
+func (s *scan) invalidateOldPages(batch *rowBatch, edits []copyEdit) {
+	for _, edit := range edits {
+		old := edit.oldRow
+		movedIn := old != nil && old.position != missingPosition && !batch.covers(old.position)
+		if movedIn {
+			s.walker.invalidate(old.position, old.position)
+		}
+	}
 }
 
 // buildEdits returns the writes that bring the copy up to date. changed has the table's rows that

@@ -69,23 +69,7 @@ func LooksSecret(name string) bool {
 // secretColumns guesses from their names which captured columns may hold secrets. That includes
 // columns such as "password" and "config", and the values in a table of settings.
 func (s *tableSchema) secretColumns(table string) (names []string) {
-	// Classify the table by its name and by all its columns.
-	isSettingsTable := LooksSecret(table) || settingsTable.MatchString(splitWords(table))
-	hasNameColumn := false
-	dataColumns := 0
-	for i, column := range slices.Concat(s.Columns, s.uncapturedColumns) {
-		words := splitWords(column)
-		if nameColumn.MatchString(words) {
-			hasNameColumn = true
-		}
-		if words == "key" || words == "k" {
-			isSettingsTable = true
-		}
-		if i > 0 && !harmlessColumn.MatchString(words) {
-			dataColumns++
-		}
-	}
-	mayBeKeyValueTable := hasNameColumn || dataColumns == 1
+	isSettingsTable, mayBeKeyValueTable := s.classifyTable(table)
 
 	for i, column := range s.Columns {
 		words := splitWords(column)
@@ -98,4 +82,26 @@ func (s *tableSchema) secretColumns(table string) (names []string) {
 		}
 	}
 	return names
+}
+
+// classifyTable guesses from names whether a table stores settings, which often include secrets. In
+// a settings table, any column may have them. In a key-value table, only a column such as "value"
+// does.
+func (s *tableSchema) classifyTable(table string) (isSettingsTable, mayBeKeyValueTable bool) {
+	isSettingsTable = LooksSecret(table) || settingsTable.MatchString(splitWords(table))
+	hasNameColumn := false
+	dataColumns := 0 // It leaves out the first key column, ids and timestamps.
+	for i, column := range slices.Concat(s.Columns, s.uncapturedColumns) {
+		words := splitWords(column)
+		if nameColumn.MatchString(words) {
+			hasNameColumn = true
+		}
+		if words == "key" || words == "k" {
+			isSettingsTable = true
+		}
+		if i > 0 && !harmlessColumn.MatchString(words) {
+			dataColumns++
+		}
+	}
+	return isSettingsTable, hasNameColumn || dataColumns == 1
 }

@@ -72,17 +72,20 @@ func (c *Capture) saveStatusesIfDue(ctx context.Context) (next time.Time) {
 
 // saveStatuses saves the tables' statuses in one transaction, and schedules their next save.
 func saveStatuses(ctx context.Context, tables []*table) error {
-	err := tables[0].copy.update(ctx, func(tx *store.Tx) error {
+	const update = `
+		UPDATE capture_tables
+		SET state = ?, reason = ?, scanned_at = coalesce(?, scanned_at), scan_micros = coalesce(?, scan_micros)
+		WHERE id = ?`
+
+	err := tables[0].copy.update(ctx, func(tx *store.Tx) error { // All copies are in one database.
 		for _, t := range tables {
 			s := t.status.Load()
-			_, err := tx.ExecContext(ctx, `
-				UPDATE capture_tables
-				SET state = ?2,
-					reason = ?3,
-					scanned_at = iif(?4, ?5, scanned_at),
-					scan_micros = iif(?4, ?6, scan_micros)
-				WHERE id = ?1`,
-				t.copy.tableID, string(s.State), s.Reason, s.Scans > 0, s.ScannedAt.UnixMicro(), s.ScanDuration.Microseconds())
+			var scannedAt, scanMicros any // Until this run has completed a scan, NULL keeps the old values.
+			if s.Scans > 0 {
+				scannedAt, scanMicros = s.ScannedAt.UnixMicro(), s.ScanDuration.Microseconds()
+			}
+
+			_, err := tx.ExecContext(ctx, update, string(s.State), s.Reason, scannedAt, scanMicros, t.copy.tableID)
 			if err != nil {
 				return err
 			}

@@ -159,6 +159,20 @@ func (t *table) beginScan(ctx context.Context, hasRequest bool) (*scan, error) {
 		sawEveryCommit: !t.changes.Incomplete && !t.lastScanFailed,
 	}
 
+	if s.plan.ignoredRenames != nil && !t.warnedOfRenames {
+		t.warnedOfRenames = true
+		t.logger.Warn(
+			"entries of renamed are ignored, because the old column was not captured or the table lacks the new one",
+			"entries", s.plan.ignoredRenames)
+	}
+
+	t.prepareWalker()
+	return s, nil
+}
+
+// prepareWalker tells t.walker, which reads the rows of changed pages, what the next scan must
+// read. It sets inFullScan if that may be the whole table.
+func (t *table) prepareWalker() {
 	if t.walker == nil || t.walker.schema != t.schema {
 		t.walker = newTableWalker(t.schema)
 		t.inFullScan = true
@@ -171,22 +185,15 @@ func (t *table) beginScan(ctx context.Context, hasRequest bool) (*scan, error) {
 		t.inFullScan = true
 	}
 
-	if s.plan.ignoredRenames != nil && !t.warnedOfRenames {
-		t.warnedOfRenames = true
-		t.logger.Warn(
-			"entries of renamed are ignored, because the old column was not captured or the table lacks the new one",
-			"entries", s.plan.ignoredRenames)
-	}
-
 	t.walker.startScan(t.changes)
 	t.changes = pages.Changes{}
 
-	// Skipped rows are read again, because the rows that owned their ids may be gone by now.
+	// The last scan has skipped rows whose aggregate id belonged to another row. Read them again,
+	// because that other row may be gone by now.
 	for _, span := range t.skipped.spans {
 		t.walker.invalidate(span.first(), span.through)
 	}
 	t.skipped = skippedRows{}
-	return s, nil
 }
 
 // refreshInputs reloads what a scan starts with, if it may be out of date: the table's schema, the
@@ -251,7 +258,8 @@ func (s *scan) finish(ctx context.Context, scanErr error) error {
 	if _, isSettling := errors.AsType[settlingError](scanErr); !isSettling { // No migration has interrupted the scan.
 		s.migration.recordScanEnd(s.limits.settleTime)
 	}
-	if !s.walker.hasWork() && s.copy.index == indexExact {
+	hasComparedAllRows := !s.walker.hasWork() && s.copy.index == indexExact
+	if hasComparedAllRows {
 		s.inFullScan = false
 	}
 	if isScanFailure(scanErr) {

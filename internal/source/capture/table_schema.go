@@ -23,6 +23,11 @@ type tableDefinition struct {
 	uniqueIndexSQL string
 }
 
+func (d tableDefinition) exists() bool { return d.kind != "" }
+
+// isOrdinaryTable reports whether the table exists, and is neither a view nor a virtual table.
+func (d tableDefinition) isOrdinaryTable() bool { return d.rootPage != 0 }
+
 func readDefinition(ctx context.Context, snap appfile.Snapshot, table string) (tableDefinition, error) {
 	found, err := readDefinitions(ctx, snap, `tbl_name = ? COLLATE NOCASE`, table)
 	return found[capturestate.FoldName(table)], err
@@ -117,12 +122,12 @@ func (r *tableReader) tableError(problem, fix string) error {
 // missingTableError or an *appfile.TableError if the table cannot be captured.
 func (r *tableReader) loadSchema(ctx context.Context, q store.Querier) (*tableSchema, error) {
 	switch def := r.definition; {
-	case def.kind == "":
+	case !def.exists():
 		return nil, missingTableError{r.file.Name(), r.Table}
 	case def.kind == "view":
 		return nil, r.tableError("is a view, which has no key",
 			"capture the table that it selects from, and use `where` and `lookup`")
-	case def.rootPage == 0:
+	case !def.isOrdinaryTable():
 		return nil, r.tableError("is a virtual table, which only the application can read",
 			"capture the table that it is filled from")
 	}
@@ -216,14 +221,7 @@ func (r *tableReader) chooseColumns(key, tableColumns []string) (*tableSchema, e
 		liveColumns: slices.Clone(key),
 	}
 
-	wanted := r.wantedColumns
-	if wanted == nil {
-		wanted = tableColumns
-	} else if r.All {
-		wanted = followRenames(wanted, tableColumns, r.Renamed)
-	}
-
-	for _, name := range wanted {
+	for _, name := range r.configuredColumns(tableColumns) {
 		if containsColumn(schema.Columns, name) {
 			continue
 		}
@@ -249,6 +247,19 @@ func (r *tableReader) chooseColumns(key, tableColumns []string) (*tableSchema, e
 		return slices.Contains(schema.Columns, name)
 	})
 	return schema, nil
+}
+
+// configuredColumns returns the names of the columns that the settings ask for. `columns: all`
+// stands for the columns that the table had at its first scan, so later additions are not captured.
+func (r *tableReader) configuredColumns(tableColumns []string) []string {
+	switch {
+	case r.wantedColumns == nil: // `columns: all`, before the first scan has stored its list.
+		return tableColumns
+	case r.All: // `columns: all`, with the stored list.
+		return followRenames(r.wantedColumns, tableColumns, r.Renamed)
+	default:
+		return r.wantedColumns
+	}
 }
 
 // unknownColumnError reports a listed column that does not exist. The message suggests the table's

@@ -64,7 +64,8 @@ func (t *Tenants) hasPendingCloseRequest(ctx context.Context) bool {
 // deletes those tenants from files, which maps tenant names to paths. If such a file has changed or
 // is gone, it forgets the close request instead, so that a file of that name is read again.
 func (t *Tenants) excludeClosed(ctx context.Context, files map[string]string, isListIncomplete bool) error {
-	completed, err := readCloseRequests(ctx, private.Reader(t.db), `file <> ''`)
+	const isClosed = `file <> ''` // The column has the file's version at the time of closing.
+	completed, err := readCloseRequests(ctx, private.Reader(t.db), isClosed)
 	if err != nil {
 		return err
 	}

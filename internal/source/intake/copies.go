@@ -43,14 +43,6 @@ func fingerprint(row *Row) int64 {
 // first rows were already imported from another file. It returns that file's source id and the
 // fingerprint of a shared row, or the zero value if the file is not a copy.
 func (r *sourceRecord) findOriginal(ctx context.Context, q store.Querier, rows []Row) (copyEvidence, error) {
-	// If several sources have had the row, the tenant's own scope comes first.
-	const query = `
-		SELECT scope
-		FROM intake_imported
-		WHERE key = ? AND content = ? AND (? OR created_at = ?)
-		ORDER BY scope = ? DESC, scope
-		LIMIT 1`
-
 	// An earlier finding stays valid, because retention may have forgotten the original's rows since.
 	if r.evidence.fingerprint == movedAside {
 		return r.evidence, nil
@@ -75,19 +67,40 @@ func (r *sourceRecord) findOriginal(ctx context.Context, q store.Querier, rows [
 			onlyGlobalKeys = true
 		}
 
-		var scope int64
-		found, err := store.Found(q.QueryRowContext(ctx, query,
-			identity.key, identity.content, identity.isGlobal, identity.createdAt, r.id), &scope)
+		originalID, found, err := r.findOtherImporter(ctx, q, identity)
 		if err != nil {
 			return copyEvidence{}, err
 		}
-		isOwnRow := r.id != 0 && scope == r.id
-		mayBeOwnRow := scope == 0 && r.rereadAt != 0 // The file may have been listed before it was a tenant's.
-		if found && !isOwnRow && !mayBeOwnRow {
-			return copyEvidence{originalID: scope, fingerprint: fingerprint(row)}, nil
+		if found {
+			return copyEvidence{originalID: originalID, fingerprint: fingerprint(row)}, nil
 		}
 	}
 	return copyEvidence{}, nil
+}
+
+// findOtherImporter reports whether a tenant's row was imported before, but not from this tenant's
+// file. scope is then the other source's id, or sharedScope for a file that the settings name.
+func (r *sourceRecord) findOtherImporter(
+	ctx context.Context, q store.Querier, identity rowIdentity,
+) (scope int64, found bool, err error) {
+	// If several sources have had the row, this tenant comes first.
+	const query = `
+		SELECT scope
+		FROM intake_imported
+		WHERE key = ? AND content = ? AND (? /* ignoreTime */ OR created_at = ?)
+		ORDER BY scope = ? DESC, scope
+		LIMIT 1`
+	ignoreTime := identity.isGlobal // A UUID or ULID identifies the row without its time.
+	result := q.QueryRowContext(ctx, query, identity.key, identity.content, ignoreTime, identity.createdAt, r.id)
+	if found, err = store.Found(result, &scope); err != nil {
+		return 0, false, err
+	}
+
+	isOwnRow := r.id != 0 && scope == r.id
+
+	// A table that is read a second time may have rows from when the settings named its file.
+	mayBeOwnRow := scope == sharedScope && r.rereadAt != 0
+	return scope, found && !isOwnRow && !mayBeOwnRow, nil
 }
 
 // checkNotCopy returns errCopy if a batch shows that a tenant's file is a copy of another file.
@@ -129,8 +142,9 @@ func (r *resolver) holdIfCopy(ctx context.Context, batch Batch) (err error) {
 
 	// Only a file that is read from its first row can be a copy.
 	if before.cursor == 0 {
+		// The finding that the file is a renamed original ends when another file takes its place.
 		candidate := *before
-		if fileID != before.fileID && before.evidence.fingerprint == movedAside { // Another file has taken the name.
+		if fileID != before.fileID && before.evidence.fingerprint == movedAside {
 			candidate.evidence = copyEvidence{}
 		}
 		if after.evidence, err = candidate.findOriginal(ctx, private.Reader(r.db), batch.Rows); err != nil {

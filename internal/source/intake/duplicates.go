@@ -67,11 +67,14 @@ func (t *importTx) resolveIDConflict(
 // addRowNotices tells the operator if there is anything unusual about a newly imported row.
 // preferredID differs from eventID if another event had that id.
 func (t *importTx) addRowNotices(row *Row, history keyHistory, preferredID, eventID string) {
+	isKeyReused := history.isKeyReused && row.Key != ""
+	wasIDTaken := eventID != preferredID
+
 	switch {
 	case row.isRecurrence:
 		t.addNotice(NoticeReusedKey, "row %d has the event_id and the content of an earlier row but another created_at, "+
 			"so it became an event of its own, %s", row.Number, eventID)
-	case history.isKeyReused && row.Key != "", eventID != preferredID:
+	case isKeyReused || wasIDTaken:
 		t.addNotice(NoticeReusedKey, "row %d has the event_id of an earlier row but other content, "+
 			"so it became an event of its own, %s", row.Number, eventID)
 	case t.side == upToCursor:

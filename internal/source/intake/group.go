@@ -132,14 +132,20 @@ func (g *Group) claims(record sourceRecord) bool {
 	}
 
 	relative, resolved := g.listedLocations()
-	return relative[record.relativePath] || (record.relativePath == "" && resolved[record.path])
+	isLegacyRecord := record.relativePath == "" // Early releases stored no relative path.
+	return relative[record.relativePath] || (isLegacyRecord && resolved[record.path])
 }
 
 // readUnconfigured returns the stored sources that the settings no longer cover, either by listing
 // their file or through the pattern for tenants.
 func (g *Group) readUnclaimed(ctx context.Context, q store.Querier) ([]sourceRecord, error) {
-	const notOfTenant = `NOT (? AND listed AND id IN (SELECT source FROM intake_tenants))`
-	records, err := readRecords(ctx, q, notOfTenant, g.hasPattern)
+	where := `true`
+	if g.hasPattern {
+		const isCurrentTenant = `listed AND id IN (SELECT source FROM intake_tenants)`
+		where = `NOT (` + isCurrentTenant + `)`
+	}
+
+	records, err := readRecords(ctx, q, where)
 	if err != nil {
 		return nil, err
 	}
@@ -175,7 +181,8 @@ func (g *Group) readOrphans(ctx context.Context, q store.Querier) ([]orphanedRec
 		if err != nil {
 			return nil, err
 		}
-		if len(entries) > 0 || record.legacyThrough != 0 {
+		hasImportedRows := len(entries) > 0 || record.legacyThrough != 0 // Early releases had no ledger.
+		if hasImportedRows {
 			orphans = append(orphans, orphanedRecord{
 				id:          record.id,
 				cursor:      record.cursor,

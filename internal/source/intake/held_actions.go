@@ -131,13 +131,18 @@ type Progress struct {
 // many were held since the last of those. It leaves out sources with neither. The log must be
 // migrated.
 func ReadProgress(ctx context.Context, db *store.DB) (map[string]Progress, error) {
+	const query = `
+		SELECT name AS path, done AS imported, stuck AS held_since_import
+		FROM intake_sources
+		WHERE listed AND done + stuck > 0`
+
 	byPath := map[string]Progress{}
 	_, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, p *Progress) error {
 		var source string
 		err := rows.Scan(&source, &p.Imported, &p.HeldSinceImport)
 		byPath[source] = *p
 		return err
-	}, `SELECT name, done, stuck FROM intake_sources WHERE listed AND done + stuck > 0`)
+	}, query)
 	return byPath, err
 }
 

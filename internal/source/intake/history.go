@@ -48,12 +48,14 @@ func (r *sourceRecord) readKeyHistory(
 	// duplicate, but may have taken keyID, so all scopes are searched for such a key.
 	minScope, maxScope := r.id, r.id
 	if identity.isGlobal {
-		minScope, maxScope = 0, math.MaxInt64
+		minScope, maxScope = sharedScope, math.MaxInt64
 	}
+
 	usedIDs, err := store.All(ctx, tx, func(rows *sql.Rows, id *string) error {
 		var scope int64
 		err := rows.Scan(ulidScanner{id}, &scope)
-		history.isKeyReused = history.isKeyReused || scope == minScope || scope == r.id
+		isOwnOrShared := scope == r.id || scope == minScope
+		history.isKeyReused = history.isKeyReused || isOwnOrShared
 		return err
 	}, selectUses, identity.key, minScope, maxScope, maxKeyUses)
 	if err != nil {
@@ -66,7 +68,9 @@ func (r *sourceRecord) readKeyHistory(
 	duplicate := tx.QueryRowContext(ctx, selectDuplicate, identity.key, minScope, r.id, identity.content)
 	history.isDuplicate, err = store.Found(duplicate, ulidScanner{&history.eventID})
 	history.isKeyReused = history.isKeyReused && !history.isDuplicate
-	history.isIDTaken = len(usedIDs) == maxKeyUses || slices.Contains(usedIDs, keyID.String())
+
+	isListCutOff := len(usedIDs) == maxKeyUses
+	history.isIDTaken = isListCutOff || slices.Contains(usedIDs, keyID.String())
 	return history, err
 }
 
@@ -95,11 +99,6 @@ func (t *importTx) identify(ctx context.Context, row *Row, content int64, eventI
 // separate event because it was created at another time. For example, a table that was emptied may
 // give the key 1 to an equal event. eventID is the row's event if it has one already, or else "".
 func (t *importTx) isRecurrence(ctx context.Context, row *Row, identity rowIdentity, eventID string) (bool, error) {
-	const (
-		selectEarlier = `SELECT event_id, created_at FROM intake_imported WHERE key = ? AND scope = ? AND content = ?`
-		selectHeader  = `SELECT coalesce(headers ->> ?, '') FROM outbox WHERE event_id = ?`
-	)
-
 	// The time matters for an integer key. In a tenant's file that was replaced, it matters for
 	// other keys too, because the file may belong to a new customer.
 	isInReplacedFile := t.record.rereadAt != 0 && row.Key != ""
@@ -108,10 +107,7 @@ func (t *importTx) isRecurrence(ctx context.Context, row *Row, identity rowIdent
 		return false, nil
 	}
 
-	var earlierID string
-	var earlierTime sql.Null[int64]
-	result := t.tx.QueryRowContext(ctx, selectEarlier, identity.key, identity.scope, identity.content)
-	found, err := store.Found(result, ulidScanner{&earlierID}, &earlierTime)
+	earlier, found, err := t.findEarlierRow(ctx, identity)
 	if err != nil {
 		return false, err
 	}
@@ -119,28 +115,56 @@ func (t *importTx) isRecurrence(ctx context.Context, row *Row, identity rowIdent
 		return false, nil
 	}
 
-	// Older formats stored the time only in a header of the event.
-	var earlierHeader string
-	if !earlierTime.Valid {
-		_, err := store.Found(t.tx.QueryRowContext(ctx, selectHeader, outbox.OccurredAt, earlierID), &earlierHeader)
-		if err != nil {
-			return false, err
-		}
-	}
-
 	switch {
-	case eventID != "" && earlierID != "": // The row was imported before, so keep that decision.
-		return eventID != earlierID, nil
-	case !row.hasTimedIntegerKey():
-		predatesReplacement := earlierTime.V != 0 && earlierTime.V < t.record.rereadAt
-		return predatesReplacement && earlierTime.V != identity.createdAt, nil
-	case earlierTime.V != 0:
-		return earlierTime.V != identity.createdAt, nil
-	case earlierHeader != "":
+	case eventID != "" && earlier.eventID != "": // The row was imported before, so keep that decision.
+		return eventID != earlier.eventID, nil
+	case row.hasTimedIntegerKey():
+		return earlier.hasOtherTimeThan(row, t.record.timesKnownSince), nil
+	default: // In a replaced file, only an earlier row from before the replacement counts.
+		predatesReplacement := earlier.createdAt != 0 && earlier.createdAt < t.record.rereadAt
+		return predatesReplacement && earlier.createdAt != identity.createdAt, nil
+	}
+}
+
+// earlierRow is what the log remembers of a row that it has imported.
+type earlierRow struct {
+	eventID    string // It is "" if the row was skipped.
+	createdAt  int64  // In Unix milliseconds, or 0 if it is unknown.
+	occurredAt string // The event's header. It is read only if the import history has no time.
+}
+
+// findEarlierRow returns the event id and the time of the imported row that has this identity.
+func (t *importTx) findEarlierRow(ctx context.Context, identity rowIdentity) (row earlierRow, found bool, err error) {
+	const (
+		selectEarlier = `SELECT event_id, created_at FROM intake_imported WHERE key = ? AND scope = ? AND content = ?`
+		selectHeader  = `SELECT coalesce(headers ->> ?, '') FROM outbox WHERE event_id = ?`
+	)
+
+	var createdAt sql.Null[int64]
+	result := t.tx.QueryRowContext(ctx, selectEarlier, identity.key, identity.scope, identity.content)
+	if found, err = store.Found(result, ulidScanner{&row.eventID}, &createdAt); err != nil {
+		return row, false, err
+	}
+	row.createdAt = createdAt.V
+
+	// Older versions stored the time only in a header of the event.
+	if found && !createdAt.Valid {
+		_, err = store.Found(t.tx.QueryRowContext(ctx, selectHeader, outbox.OccurredAt, row.eventID), &row.occurredAt)
+	}
+	return row, found, err
+}
+
+// hasOtherTimeThan reports whether the earlier row is known to have another creation time than row.
+// timesKnownSince is when the log began to store these times, in Unix milliseconds, or 0.
+func (e earlierRow) hasOtherTimeThan(row *Row, timesKnownSince int64) bool {
+	switch {
+	case e.createdAt != 0:
+		return e.createdAt != row.CreatedAt.UnixMilli()
+	case e.occurredAt != "": // Only the event's header has the time, so compare the header that row would get.
 		header := cmp.Or(row.Event.Headers[outbox.OccurredAt], row.CreatedAt.UTC().Format(time.RFC3339Nano))
-		return earlierHeader != header, nil
-	default: // The earlier row's time is lost, but that row was imported before timesKnownSince.
-		return t.record.timesKnownSince != 0 && identity.createdAt > t.record.timesKnownSince, nil
+		return e.occurredAt != header
+	default: // The earlier row has no stored time, so it is older than timesKnownSince.
+		return timesKnownSince != 0 && row.CreatedAt.UnixMilli() > timesKnownSince
 	}
 }
 

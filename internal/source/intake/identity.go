@@ -94,6 +94,10 @@ type rowIdentity struct {
 	isGlobal bool // The key is globally unique.
 }
 
+// sharedScope is the scope of the globally unique keys of all listed files. Such a row is therefore
+// a duplicate in any of these files.
+const sharedScope = 0
+
 // identify returns the values by which a row is deduplicated: hashes of its key (the application's
 // event_id) and of its content, and the scope within which they count, which is usually the source.
 func (r *sourceRecord) identify(row *Row, content int64) rowIdentity {
@@ -104,10 +108,12 @@ func (r *sourceRecord) identify(row *Row, content int64) rowIdentity {
 		content:  content,
 		isGlobal: isGlobal,
 	}
+
+	// A UUID or ULID means the same event in every file, except that tenants are kept apart.
 	if isGlobal && r.tenant == "" {
-		identity.scope = 0
+		identity.scope = sharedScope
 	}
-	if key == "" {
+	if key == "" { // The row's number and time stand in for a missing key.
 		identity.key = hash64(strconv.FormatInt(row.Number, 10), formatMillis(row.IDTime))
 	}
 

@@ -50,7 +50,7 @@ func (r *sourceRecord) readLedger(
 	ctx context.Context, q store.Querier, from, through int64,
 ) (map[int64]ledgerEntry, error) {
 	const query = `
-		SELECT number, mark, content, event_id,
+		SELECT number, mark AS key_hash, content AS content_hash, event_id,
 			EXISTS (SELECT 1 FROM intake_held h WHERE h.event_id = r.event_id AND state <> 'discarded')
 		FROM intake_rows r
 		WHERE source = ? AND number BETWEEN ? AND ?`

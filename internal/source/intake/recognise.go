@@ -174,12 +174,18 @@ func (r *resolver) isConclusiveMatch(
 		return false, nil
 	}
 
-	// Format 1 did not record which file a row came from, so its rows of all files are counted.
-	const query = `
-		SELECT EXISTS (SELECT 1 FROM intake_imported WHERE scope = ? LIMIT 1 OFFSET 1)
-			OR ? > 1 AND EXISTS (SELECT 1 FROM intake_known LIMIT 1 OFFSET 1)`
-	var hasSeveralRows bool
-	err = private.Reader(r.db).QueryRowContext(ctx, query, record.id, record.legacyThrough).Scan(&hasSeveralRows)
+	return record.hasImportedSeveralRows(ctx, private.Reader(r.db))
+}
+
+// hasImportedSeveralRows reports whether at least two rows were imported from the source.
+func (r *sourceRecord) hasImportedSeveralRows(ctx context.Context, q store.Querier) (hasSeveralRows bool, err error) {
+	query := `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE scope = ? LIMIT 1 OFFSET 1)`
+	if r.legacyThrough > 1 {
+		// An early release has read beyond row 1. It recorded the rows of all files together.
+		query += ` OR EXISTS (SELECT 1 FROM intake_known LIMIT 1 OFFSET 1)`
+	}
+
+	err = q.QueryRowContext(ctx, query, r.id).Scan(&hasSeveralRows)
 	return hasSeveralRows, err
 }
 

@@ -142,10 +142,12 @@ func (r *releaser) readDueRows(ctx context.Context) (due []dueRow, err error) {
 	for _, row := range retrying {
 		due = append(due, row)
 		if row.aggregateType == "" || row.aggregateID == "" {
-			continue
+			continue // A row without an aggregate blocks no other row.
 		}
+
+		limitPerAggregate := maxReleaseRows / len(retrying)
 		blocked, err := store.All(ctx, private.Reader(r.db), scan, selectBlocked,
-			row.aggregateID, row.aggregateType, row.id, r.record.path(), maxReleaseRows/len(retrying))
+			row.aggregateID, row.aggregateType, row.id, r.record.path(), limitPerAggregate)
 		if err != nil {
 			return nil, err
 		}

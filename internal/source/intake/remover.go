@@ -80,8 +80,9 @@ func (r *remover) step(ctx context.Context, sharedReason string) error {
 
 	rows, proofDelay, err := r.nextFinishedRows(ctx)
 	if sqlcode.IsDamaged(err) {
-		r.status.recordFailedRemoval(0, 0, err)
-		r.retryPassLater(0)
+		const finished, deleted = 0, 0
+		r.status.recordFailedRemoval(finished, deleted, err)
+		r.retryPassLater(deleted)
 		return nil
 	}
 	if err != nil { // Abandon this pass through the ledger, and request a new one.

@@ -221,27 +221,37 @@ func (r *resolver) chooseLabel(ctx context.Context, tx *store.Tx) (string, error
 // other records that have them out of the way. Held rows refer to their source by its path, so it
 // also moves this file's held rows to the current path.
 func (r *resolver) claimPath(ctx context.Context, tx *store.Tx, record sourceRecord) error {
-	path := r.source.Name()
-	_, err := tx.ExecContext(ctx, `UPDATE intake_sources SET listed = 0 WHERE `+whereTenantNamed, r.opts.tenant)
-	if err != nil {
+	const (
+		deactivateTenant   = `UPDATE intake_sources SET listed = 0 WHERE ` + whereTenantNamed
+		hasPath            = `name = ?`
+		isFromEarlyRelease = `relative = ''`
+	)
+
+	// This may deactivate record itself, until the caller saves it.
+	if _, err := tx.ExecContext(ctx, deactivateTenant, r.opts.tenant); err != nil {
 		return err
 	}
-	candidates, err := readRecords(ctx, tx, `id = ? OR name = ? OR relative = ''`, record.id, path)
+
+	path := r.source.Name()
+	candidates, err := readRecords(ctx, tx, `id = ? OR `+hasPath+` OR `+isFromEarlyRelease, record.id, path)
 	if err != nil {
 		return err
 	}
 
 	var previousPaths []string
 	for _, other := range candidates {
+		isFormerFile := other.path == path && other.wasRead()   // Another file used to have this path.
+		isPlaceholder := other.path == path && !other.wasRead() // It was stored while the file was missing.
+
 		switch {
 		case other.id == record.id:
 			previousPaths = append(previousPaths, other.path)
-		case other.path == path && other.wasRead():
+		case isFormerFile:
 			if err := retireRecord(ctx, tx, other); err != nil {
 				return err
 			}
-		case other.path == path, record.wasRead() && r.isLegacyLeftover(other):
-			// An unread record at this path is the placeholder from when the file was missing.
+		case isPlaceholder || (record.wasRead() && r.isLegacyLeftover(other)):
+			// Either is a second record for this same file, so merge it into record.
 			previousPaths = append(previousPaths, other.path)
 			if err := deleteRecord(ctx, tx, other.id); err != nil {
 				return err

@@ -117,7 +117,12 @@ func (r *resolver) findTenantRecord(ctx context.Context) (sourceRecord, error) {
 // before: it was renamed, or the settings have changed. It considers only records that no other
 // file uses, and returns the zero record for an unknown file.
 func (r *resolver) findRecordByFile(ctx context.Context) (sourceRecord, error) {
-	const isSameFile = `(file = nullif(?, '') OR name = ? AND listed OR relative = ? AND listed)`
+	const (
+		hasFileID      = `file = nullif(?, '')` // An unknown id, "", matches nothing.
+		isActiveAtPath = `name = ? AND listed OR relative = ? AND listed`
+		isSameFile     = `(` + hasFileID + ` OR ` + isActiveAtPath + `)`
+	)
+
 	location := locate(r.db, r.source.Name())
 	records, err := r.readVacantRecords(ctx, isSameFile, platform.FileID(location.path), location.path, location.relative)
 	if err != nil {

@@ -100,14 +100,15 @@ func TenantsNeedingOperator(ctx context.Context, db *store.DB) ([]Tenant, error)
 // readTenants returns the tenants that meet an SQL condition, sorted by name. It leaves out removed
 // tenants, whose column listed is false.
 func readTenants(ctx context.Context, q store.Querier, where string, args ...any) ([]Tenant, error) {
+	// The + keeps SQLite from using the index on tenant for the order.
 	query := `
-		SELECT id, tenant, name, done, accepted,
-			number = 0 AND reread_at = 0 AND done + stuck = 0,
+		SELECT id, tenant, name AS path, done AS event_count, accepted,
+			number = 0 AND reread_at = 0 AND done + stuck = 0 AS has_imported_nothing,
 			missing_since,
-			copied_row <> 0 AND NOT accepted,
-			awaited_at <> 0,
-			coalesce((SELECT o.tenant FROM intake_tenants o WHERE o.source = t.copy_of), ''),
-			copied_row = ` + strconv.Itoa(movedAside) + `
+			copied_row <> 0 AND NOT accepted AS is_unaccepted_copy,
+			awaited_at <> 0 AS waits_for_table,
+			coalesce((SELECT o.tenant FROM intake_tenants o WHERE o.source = t.copy_of), '') AS original,
+			copied_row = ` + strconv.Itoa(movedAside) + ` AS is_moved_aside
 		FROM intake_tenants t CROSS JOIN intake_sources ON id = source
 		WHERE listed AND (` + where + `)
 		ORDER BY +tenant`

@@ -150,11 +150,19 @@ func (t *Tenants) Check(ctx context.Context) error {
 	}
 
 	files, listErr := t.folder.Files() // Begin reports this error.
-	if !isFirst {
-		closedErr := t.excludeClosed(ctx, files, listErr != nil)
-		successionErr := t.recordSuccessions(ctx, files)
-		return cmp.Or(closedErr, successionErr)
+	if isFirst {
+		return t.checkFrom(ctx, files)
 	}
+
+	isListIncomplete := listErr != nil
+	closedErr := t.excludeClosed(ctx, files, isListIncomplete)
+	successionErr := t.recordSuccessions(ctx, files)
+	return cmp.Or(closedErr, successionErr)
+}
+
+// checkFrom returns a *FromError if --from is not set, and a tenant's file has too many rows to
+// import them without asking. It ignores files that cannot be read, which must not prevent a start.
+func (t *Tenants) checkFrom(ctx context.Context, files map[string]string) error {
 	if t.opts.From != "" {
 		return nil
 	}
