@@ -180,7 +180,7 @@ func (f *File) chooseReadMode() (string, fileState, error) {
 		case isQuiet && state.walSize == 0:
 			// All commits are in the database file, so the read needs no -wal and no -shm.
 			return modeImmutable, state, nil
-		case !h.isReadOnlyMount && h.sawLockWithin(burstWindow) && h.checkMayWrite() == nil:
+		case !h.isReadOnlyMount && h.sawLockWithin(longProofWindow) && h.checkMayWrite() == nil:
 			// The application has closed the file, but its locks were visible when it last wrote.
 			return modeReadOnly, state, nil
 		case h.shm != nil && state.walSize > 0:

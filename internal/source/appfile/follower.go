@@ -126,7 +126,7 @@ func (f *follower) Wait(ctx context.Context) {
 			return
 		}
 
-		pause, isSpilling := f.schedule.nextPoll(now, writer)
+		pause, isLargeTransaction := f.schedule.nextPoll(now, writer)
 		if hasChanged { // Keep polling during the cooldown, so as not to miss the application's locks.
 			pause = min(pause, f.schedule.cooldownEnd.Sub(now))
 		}
@@ -134,7 +134,7 @@ func (f *follower) Wait(ctx context.Context) {
 		// Notifications are muted during a large transaction, but only on Linux. On macOS, muting
 		// would close descriptors of the files, and so drop the locks of another reader's
 		// connection.
-		subscriptionChanged := f.setMuted(isSpilling && platform.Linux) || f.resubscribe()
+		subscriptionChanged := f.setMuted(isLargeTransaction && platform.Linux) || f.resubscribe()
 		if subscriptionChanged {
 			continue // A write may have come before the notifications resumed.
 		}
@@ -172,7 +172,7 @@ func (f *follower) poll() (hasChanged bool, writer writerState) {
 		stamp:             h.proof.stamp,
 		holdsWALWriteLock: h.hasWALWriter,
 		holdsWriteLock:    h.hasWALWriter || h.proof.wasWriteLocked,
-		isLockVisible:     notifiesEveryWrite && h.proof.holdsWithin(requestWindow),
+		isLockVisible:     notifiesEveryWrite && h.proof.holdsWithin(shortProofWindow),
 		hasSHM:            h.shm != nil,
 		isRollbackMode:    !f.file.isWAL,
 	}

@@ -47,8 +47,8 @@ const (
 // longProofWindow applies only where the system shows that no program has the -wal open without a
 // lock.
 const (
-	requestWindow = 20 * time.Millisecond
-	burstWindow   = 2 * time.Second
+	shortProofWindow = 20 * time.Millisecond
+	longProofWindow  = 2 * time.Second
 )
 
 // lockProof is the evidence that the application uses the same locks as outlog.
@@ -128,13 +128,13 @@ func (h *fileHandles) checkMayWrite() error {
 		return errOpenWithoutLock
 	}
 
-	if h.sawLockWithin(requestWindow) {
+	if h.sawLockWithin(shortProofWindow) {
 		return nil
 	}
 
 	// Polls miss some brief locks. So an older sighting is enough, if the operating system has
 	// confirmed above that no program has the -wal open without a lock.
-	if isCertain && h.sawLockWithin(burstWindow) {
+	if isCertain && h.sawLockWithin(longProofWindow) {
 		return nil
 	}
 	return errNoLockProof

@@ -112,15 +112,15 @@ func (p *pollSchedule) recordWrite(now time.Time) {
 //
 // isLargeTransaction is true while the application keeps writing pages without a commit. The caller
 // may then mute the notifications, because one for each page costs more than the polls.
-func (p *pollSchedule) nextPoll(now time.Time, writer writerState) (pause time.Duration, isSpilling bool) {
+func (p *pollSchedule) nextPoll(now time.Time, writer writerState) (pause time.Duration, isLargeTransaction bool) {
 	if writer.holdsWALWriteLock && writer.stamp != p.stamp {
 		p.recordWrite(now)
 	}
 	p.stamp = writer.stamp
 
 	sinceActivity := now.Sub(p.lastActivity)
-	isLongBurst := sinceActivity < fastPollWindow && p.lastActivity.Sub(p.burstStart) >= fastPollWindow
-	if writer.holdsWALWriteLock && isLongBurst {
+	keepsWriting := sinceActivity < fastPollWindow && p.lastActivity.Sub(p.burstStart) >= fastPollWindow
+	if writer.holdsWALWriteLock && keepsWriting {
 		return slowPollInterval, true
 	}
 

@@ -118,13 +118,13 @@ func (f *File) mayBeTorn(before fileState) bool {
 
 	// A writer that updates the -shm, and was recently seen with a lock, respects this reader.
 	committedThroughSHM := f.isWAL && after.shmHeader != before.shmHeader
-	if committedThroughSHM && h.sawLockWithin(burstWindow) {
+	if committedThroughSHM && h.sawLockWithin(longProofWindow) {
 		return false
 	}
 
 	// Any other change is safe only if the writer's lock was seen immediately before it.
 	hasChanged := after.fileStamp != before.fileStamp || after.changeCounter != before.changeCounter
-	return hasChanged && !h.sawLockWithin(requestWindow)
+	return hasChanged && !h.sawLockWithin(shortProofWindow)
 }
 
 // takeReadLock makes SQLite take its read lock by reading the schema version, which it returns. It

@@ -184,20 +184,20 @@ func (t *outboxTable) buildSelectList(ctx context.Context, q store.Querier, opts
 	expressions := []string{t.quotedKey}
 	oversizeExpr := "CASE"
 	for i, name := range columnNames {
-		ownName := opts.columnName(name)
+		nameInTable := opts.columnName(name)
 		if name == "event_id" {
-			if err := t.checkEventIDColumn(opts, columns, ownName); err != nil {
+			if err := t.checkEventIDColumn(opts, columns, nameInTable); err != nil {
 				return err
 			}
 		}
 
-		column, found := findColumn(columns, ownName)
-		text, isConstant := parseConstant(ownName)
+		column, found := findColumn(columns, nameInTable)
+		text, isConstant := parseConstant(nameInTable)
 		isRequired := opts.Columns[name] != "" || i < requiredColumns
 		switch {
 		case isConstant:
 			expressions = append(expressions, "'"+strings.ReplaceAll(text, "'", "''")+"'")
-			t.layout.Columns[name] = ownName
+			t.layout.Columns[name] = nameInTable
 		case found:
 			// CASE also drops the declared type, which would make the driver convert the value.
 			quoted := quoteIdentifier(column.name)
@@ -207,7 +207,7 @@ func (t *outboxTable) buildSelectList(ctx context.Context, q store.Querier, opts
 				quoted, limit, name)
 			t.layout.Columns[name] = column.name
 		case isRequired:
-			return opts.tableError("has no column "+ownName,
+			return opts.tableError("has no column "+nameInTable,
 				fmt.Sprintf("under columns:, write %[1]s: COLUMN, or %[1]s: { value: TEXT } for a constant", name))
 		default:
 			expressions = append(expressions, "NULL")

@@ -85,7 +85,7 @@ func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, opts 
 		}
 
 		t.beforePageRead = c.catchUpWAL
-		t.migration = migrationDetector{hasVersion: record.SchemaVersion.Valid, version: record.SchemaVersion.Int64}
+		t.migration = migrationDetector{hasVersion: record.SchemaVersion.Valid, schemaVersion: record.SchemaVersion.Int64}
 		t.savedStatus = Status{
 			Table: spec.Table,
 			As:    spec.Name(),
@@ -147,9 +147,9 @@ func (c *Capture) Run(ctx context.Context) error {
 		c.refilledAt = now
 
 		// Polling uses credit too, so it is skipped while no table has any.
-		mostCredit := slices.MaxFunc(c.tables, func(a, b *table) int { return cmp.Compare(a.credit, b.credit) })
+		richestTable := slices.MaxFunc(c.tables, func(a, b *table) int { return cmp.Compare(a.credit, b.credit) })
 		isPollDue := now.Sub(c.polledAt) >= debounceDelay || c.isRescanPending()
-		if mostCredit.credit >= 0 && isPollDue {
+		if richestTable.credit >= 0 && isPollDue {
 			c.pollChanges(ctx)
 		}
 		if more := c.runRoundRobin(ctx, mayScan); more {
@@ -158,7 +158,7 @@ func (c *Capture) Run(ctx context.Context) error {
 
 		// No table can continue now. Wait for credit, for the debounce delay, or for new work.
 		nextWorkAt := c.saveAndSchedule(ctx)
-		switch creditDelay := mostCredit.timeUntilCredit(); {
+		switch creditDelay := richestTable.timeUntilCredit(); {
 		case creditDelay > 0:
 			retry.Sleep(ctx, max(creditDelay, debounceDelay))
 		case c.pollErr == nil && c.file.Changed():

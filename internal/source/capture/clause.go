@@ -63,7 +63,7 @@ func (s *tableSchema) clausesAfter(key []any) (clauses []rangeClause) {
 			operator = ` < `
 
 			// NULL sorts last in a descending column, but < does not match it. So add an IS NULL query.
-			if s.mayRepeatPositions {
+			if s.hasNullableOrder {
 				prepend(column+` IS `+s.orderParams[i], append(slices.Clone(key[:i]), nil))
 			}
 		}

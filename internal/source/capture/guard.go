@@ -158,7 +158,7 @@ func (s *scan) detectReplacedFile(
 
 	// Compare with the last scan before the loss. A file's schema version never decreases.
 	isOtherFile := s.copy.baselineFileID != "" && fileID != s.copy.baselineFileID
-	hasOlderSchema := s.migration.version < s.record.SchemaVersion.Int64
+	hasOlderSchema := s.migration.schemaVersion < s.record.SchemaVersion.Int64
 	if isOtherFile || hasOlderSchema {
 		return true, false, nil
 	}
@@ -180,7 +180,7 @@ const minRowsForOverwrite = 10
 // ordinary deletions are unlikely to explain.
 func (s *scan) mayBeOverwritten(ctx context.Context) (overwritten bool, err error) {
 	// Deletions that were seen in the WAL came through SQLite, and not from cp.
-	sameSchema := s.migration.version == s.record.SchemaVersion.Int64
+	sameSchema := s.migration.schemaVersion == s.record.SchemaVersion.Int64
 	seenInWAL := s.hasScanned && s.sawEveryCommit && !s.changes.Incomplete
 	if seenInWAL && sameSchema {
 		return false, nil

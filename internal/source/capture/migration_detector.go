@@ -6,8 +6,8 @@ import "time"
 // a while. A migration tool may rebuild a table in several transactions, and a scan between them
 // would report every row as deleted and then as created.
 type migrationDetector struct {
-	hasVersion bool
-	version    int64
+	hasVersion    bool
+	schemaVersion int64
 
 	changedAt     time.Time // The last change to any part of the schema.
 	redefinedAt   time.Time // The last change to this table's definition.
@@ -27,7 +27,7 @@ func (d *migrationDetector) observe(
 	version int64, redefined bool, modified time.Time, settleTime time.Duration,
 ) time.Duration {
 	now := time.Now()
-	if d.hasVersion && version != d.version {
+	if d.hasVersion && version != d.schemaVersion {
 		if d.unstableSince.IsZero() {
 			d.unstableSince = now
 		}
@@ -39,7 +39,7 @@ func (d *migrationDetector) observe(
 			d.redefinedAt = d.changedAt
 		}
 	}
-	d.hasVersion, d.version = true, version
+	d.hasVersion, d.schemaVersion = true, version
 
 	// Some applications create scratch tables all the time. After a while, only this table counts.
 	ignoreOtherTables := now.Sub(d.unstableSince) >= maxSettlePeriods*settleTime

@@ -142,18 +142,18 @@ const maxRowBytes = outbox.MaxEventBytes/3 - 16<<10
 // of the largest values as necessary by their digests (size and SHA-256).
 func (r rowImage) jsonValues() [][]byte {
 	values := make([][]byte, len(r.values))
-	order := make([]int, len(r.values))
+	largestFirst := make([]int, len(r.values))
 	size := 0
 	for i, v := range r.values {
-		values[i], order[i] = encodeJSON(v), i
+		values[i], largestFirst[i] = encodeJSON(v), i
 		size += len(r.Columns[i]) + len(values[i]) + len(`"":,`)
 	}
 	if size <= maxRowBytes {
 		return values
 	}
 
-	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(len(values[b]), len(values[a])) })
-	for _, i := range order {
+	slices.SortStableFunc(largestFirst, func(a, b int) int { return cmp.Compare(len(values[b]), len(values[a])) })
+	for _, i := range largestFirst {
 		replacement := encodeJSON(replaceWithDigest(r.values[i]))
 		savedBytes := len(values[i]) - len(replacement)
 		if size > maxRowBytes && savedBytes > 0 {

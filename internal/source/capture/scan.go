@@ -183,7 +183,7 @@ func (s *scan) findIDCollisions(
 	ctx context.Context, rows []packedRow, ids []string, copied map[string]*copiedRow,
 ) (map[int]bool, error) {
 	// Collect the rows that may not own their id, each with the key of the presumed owner.
-	var suspects []int
+	var doubtfulRows []int
 	var ownerKeys [][]byte
 	firstKeyByID := map[string][]byte{}
 	for i, id := range ids {
@@ -201,7 +201,7 @@ func (s *scan) findIDCollisions(
 		hasOtherKey := !slices.Equal(firstKeyByID[id], key)
 		hasNullKey := slices.Contains(unpack(key), nil)
 		if hasOtherKey || hasNullKey {
-			suspects = append(suspects, i)
+			doubtfulRows = append(doubtfulRows, i)
 			ownerKeys = append(ownerKeys, firstKeyByID[id])
 		}
 	}
@@ -214,11 +214,11 @@ func (s *scan) findIDCollisions(
 	// A row collides if the owner is still in the table, and is another row. Rows are told apart by
 	// their position in the table, and also by their values where NULLs can make positions equal.
 	collides := map[int]bool{}
-	for i, rowIndex := range suspects {
+	for i, rowIndex := range doubtfulRows {
 		row, owner := rows[rowIndex], owners[i]
 		ownerExists := slices.Equal(owner.key(), ownerKeys[i])
 		isOwner := slices.Equal(owner.position, row.position)
-		if s.schema.mayRepeatPositions {
+		if s.schema.hasNullableOrder {
 			isOwner = isOwner && slices.Equal(owner.values, row.values)
 		}
 		collides[rowIndex] = ownerExists && !isOwner

@@ -180,8 +180,8 @@ func (t *table) prepareWalker() {
 
 	// A new schema version is the only sign of a VACUUM, after which all pages must be read again.
 	// That makes no difference to a walker without a page tree, which always reads every row.
-	if t.walker.tree != nil && t.walker.schemaVersion != t.migration.version {
-		t.walker.schemaVersion = t.migration.version
+	if t.walker.tree != nil && t.walker.schemaVersion != t.migration.schemaVersion {
+		t.walker.schemaVersion = t.migration.schemaVersion
 		t.inFullScan = true
 	}
 
@@ -200,7 +200,7 @@ func (t *table) prepareWalker() {
 // copy's row counts, and the table's record in capture_tables. After an ordinary commit it runs no
 // query. hasRequest is true if an operator has written a request into that record.
 func (t *table) refreshInputs(ctx context.Context, hasRequest bool) error {
-	schemaMayDiffer := t.mayBeRedefined || t.fileState.schemaVersion != t.migration.version
+	schemaMayDiffer := t.mayBeRedefined || t.fileState.schemaVersion != t.migration.schemaVersion
 	if t.walker == nil || t.lastScanFailed || schemaMayDiffer {
 		t.mayBeRedefined = false
 		if err := t.read(ctx, nil, nil); err != nil { // This only refreshes the schema.
@@ -318,7 +318,7 @@ func (s *scan) saveHeldResult(ctx context.Context, held needsAcceptError) error 
 func (s *scan) saveCompleteResult(ctx context.Context) error {
 	wasFirstScan := s.record.FirstScan != firstScanDone
 	wasHeld := s.record.AcceptedDeletions+s.record.HeldDeletions > 0
-	hasNewSchema := s.record.SchemaVersion.Int64 != s.migration.version
+	hasNewSchema := s.record.SchemaVersion.Int64 != s.migration.schemaVersion
 	hasNewFile := s.copy.baselineFileID != s.fileID
 	needsUpdate := wasFirstScan || wasHeld || hasNewSchema || hasNewFile
 	if !needsUpdate {
@@ -327,7 +327,7 @@ func (s *scan) saveCompleteResult(ctx context.Context) error {
 
 	return s.copy.updateRecord(ctx,
 		`first_scan = 'done', held = 0, accepted = 0, schema_version = ?2, app_file = ?3`,
-		s.migration.version, s.fileID)
+		s.migration.schemaVersion, s.fileID)
 }
 
 // initRecord stores the decisions that later scans must keep: how the first scan treats existing
@@ -404,7 +404,7 @@ func (t *table) scheduleRetry(err error) {
 		// If there is no file yet, the application will start by running its migrations. The
 		// version -1 makes the first schema count as a change, so that the scan waits for them.
 		if !t.migration.hasVersion {
-			t.migration = migrationDetector{hasVersion: true, version: -1}
+			t.migration = migrationDetector{hasVersion: true, schemaVersion: -1}
 		}
 	case errors.Is(err, appfile.ErrTable):
 		return // Only a migration can fix the table, and its commit triggers a scan.

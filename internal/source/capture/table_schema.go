@@ -88,9 +88,9 @@ type tableSchema struct {
 	// keyIndex is the result of keyIndexSchema, and may be nil.
 	keyIndex *tableSchema
 
-	// mayRepeatPositions is true if the order's columns may be NULL, so that several rows can have
+	// hasNullableOrder is true if the order's columns may be NULL, so that several rows can have
 	// the same position.
-	mayRepeatPositions bool
+	hasNullableOrder bool
 
 	storedRowid string   // See Measurement.Rowid.
 	unstoredKey []string // See Measurement.UnstoredKey.
@@ -320,7 +320,7 @@ func (s *tableSchema) useIndexOrder(index uniqueKey) {
 	if slices.Contains(index.descending, true) {
 		s.order.Descending = index.descending
 	}
-	s.mayRepeatPositions = !index.isClustered // A WITHOUT ROWID table's primary key cannot be NULL.
+	s.hasNullableOrder = !index.isClustered // A WITHOUT ROWID table's primary key cannot be NULL.
 }
 
 // buildQueries builds the SQL that reads the table's rows, either sorted by order or singly by key.

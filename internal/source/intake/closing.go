@@ -71,8 +71,8 @@ func (t *Tenants) excludeClosed(ctx context.Context, files map[string]string, is
 	}
 
 	for _, request := range completed {
-		path, isListed := files[request.tenant]
-		if !isListed && isListIncomplete {
+		path, wasFound := files[request.tenant]
+		if !wasFound && isListIncomplete {
 			continue // The file may be in a folder that could not be listed, so it stays closed.
 		}
 
@@ -116,7 +116,7 @@ func (t *Tenants) handleCloseRequests(ctx context.Context, requests []closeReque
 			if _, err := tx.ExecContext(ctx, saveSuccess, request.tenant, version); err != nil {
 				return err
 			}
-			return unlist(ctx, tx, recordID)
+			return deactivateRecord(ctx, tx, recordID)
 		})
 		if err != nil {
 			return err
@@ -149,7 +149,7 @@ func (t *Tenants) drainTenant(ctx context.Context, name string) (recordID int64,
 		if member.Status().State == Copy {
 			return 0, "", errors.New("its file is held as a copy, so none of its rows is imported")
 		}
-		if err := refuseHeldRows(ctx, private.Reader(t.db), member.record.path()); err != nil {
+		if err := checkNoHeldRows(ctx, private.Reader(t.db), member.record.path()); err != nil {
 			return 0, "", err
 		}
 
@@ -164,9 +164,9 @@ func (t *Tenants) drainTenant(ctx context.Context, name string) (recordID int64,
 // maxHeldRowsInError is how many row numbers the error of checkNoHeldRows lists.
 const maxHeldRowsInError = 10
 
-// refuseHeldRows returns an error if a source has rows that are invalid, or wait behind an invalid
+// checkNoHeldRows returns an error if a source has rows that are invalid, or wait behind an invalid
 // one. They can only become events while their file is read.
-func refuseHeldRows(ctx context.Context, q store.Querier, source string) error {
+func checkNoHeldRows(ctx context.Context, q store.Querier, source string) error {
 	var total int64
 	scan := func(rows *sql.Rows, number *string) error { return rows.Scan(number, &total) }
 	numbers, err := store.All(ctx, q, scan, `

@@ -60,7 +60,7 @@ func (r *sourceRecord) findOriginal(ctx context.Context, q store.Querier, rows [
 	for i := range rows {
 		row := &rows[i]
 		identity := r.identify(row, hashContent(&row.Event))
-		if !identity.isGlobal {
+		if !identity.isGloballyUnique {
 			if onlyGlobalKeys || row.Number <= 1 || row.CreatedAt.IsZero() {
 				continue
 			}
@@ -90,7 +90,7 @@ func (r *sourceRecord) findOtherImporter(
 		WHERE key = ? AND content = ? AND (? /* ignoreTime */ OR created_at = ?)
 		ORDER BY scope = ? DESC, scope
 		LIMIT 1`
-	ignoreTime := identity.isGlobal // A UUID or ULID identifies the row without its time.
+	ignoreTime := identity.isGloballyUnique // A UUID or ULID identifies the row without its time.
 	result := q.QueryRowContext(ctx, query, identity.key, identity.content, ignoreTime, identity.createdAt, r.id)
 	if found, err = store.Found(result, &scope); err != nil {
 		return 0, false, err
@@ -120,7 +120,7 @@ func (r *resolver) checkNotCopy(ctx context.Context, batch Batch) (unlock func()
 		}
 		unlock = r.opts.Group.lockFirstRows()
 	}
-	return unlock, r.holdIfCopy(ctx, batch)
+	return unlock, r.refuseIfCopy(ctx, batch)
 }
 
 // syncAncestors syncs the folders above a folder, so that a new tenant's folder survives a power
@@ -132,9 +132,9 @@ func syncAncestors(folder string) {
 	}
 }
 
-// holdIfCopy keeps a copy of another file, such as a backup, from being imported as a tenant: it
+// refuseIfCopy keeps a copy of another file, such as a backup, from being imported as a tenant: it
 // returns errCopy until an operator accepts the file. It stores its finding, if that has changed.
-func (r *resolver) holdIfCopy(ctx context.Context, batch Batch) (err error) {
+func (r *resolver) refuseIfCopy(ctx context.Context, batch Batch) (err error) {
 	before := r.record.current()
 	after := before.tenancy
 	after.evidence = copyEvidence{}

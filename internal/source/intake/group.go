@@ -123,8 +123,8 @@ func (g *Group) sourceCount() int64 { return max(int64(len(g.listedPaths))+g.ten
 
 // isConfigured reports whether a stored source is one of the files that the settings list. It
 // compares only paths. The path from the data directory still matches if both were moved together.
-func (g *Group) claims(record sourceRecord) bool {
-	if !record.isListed { // The file has left the settings once, so its path may have another file now.
+func (g *Group) isConfigured(record sourceRecord) bool {
+	if !record.isActive { // The file has left the settings once, so its path may have another file now.
 		return false
 	}
 	if g.listedPaths[record.path] {
@@ -138,7 +138,7 @@ func (g *Group) claims(record sourceRecord) bool {
 
 // readUnconfigured returns the stored sources that the settings no longer cover, either by listing
 // their file or through the pattern for tenants.
-func (g *Group) readUnclaimed(ctx context.Context, q store.Querier) ([]sourceRecord, error) {
+func (g *Group) readUnconfigured(ctx context.Context, q store.Querier) ([]sourceRecord, error) {
 	where := `true`
 	if g.hasPattern {
 		const isCurrentTenant = `listed AND id IN (SELECT source FROM intake_tenants)`
@@ -149,7 +149,7 @@ func (g *Group) readUnclaimed(ctx context.Context, q store.Querier) ([]sourceRec
 	if err != nil {
 		return nil, err
 	}
-	return slices.DeleteFunc(records, g.claims), nil
+	return slices.DeleteFunc(records, g.isConfigured), nil
 }
 
 // orphanedRecord is a stored source that has imported rows, but that the settings no longer cover.
@@ -170,7 +170,7 @@ func (g *Group) readOrphans(ctx context.Context, q store.Querier) ([]orphanedRec
 		return g.orphans, nil
 	}
 
-	records, err := g.readUnclaimed(ctx, q)
+	records, err := g.readUnconfigured(ctx, q)
 	if err != nil {
 		return nil, err
 	}
@@ -199,11 +199,11 @@ func (g *Group) readOrphans(ctx context.Context, q store.Querier) ([]orphanedRec
 // such a path then does not inherit the cursor. It returns the paths of those that outlog used to
 // read. Call it after the intakes have begun.
 func (g *Group) Unlist(ctx context.Context, db *store.DB) (droppedPaths []string, err error) {
-	records, err := g.readUnclaimed(ctx, private.Reader(db))
+	records, err := g.readUnconfigured(ctx, private.Reader(db))
 	if err != nil {
 		return nil, err
 	}
-	records = slices.DeleteFunc(records, func(record sourceRecord) bool { return !record.isListed })
+	records = slices.DeleteFunc(records, func(record sourceRecord) bool { return !record.isActive })
 	if len(records) == 0 {
 		return nil, nil
 	}
@@ -215,7 +215,7 @@ func (g *Group) Unlist(ctx context.Context, db *store.DB) (droppedPaths []string
 	}
 	return droppedPaths, db.Update(ctx, func(tx *store.Tx) error {
 		for _, record := range records {
-			if err := unlist(ctx, tx, record.id); err != nil {
+			if err := deactivateRecord(ctx, tx, record.id); err != nil {
 				return err
 			}
 		}
@@ -224,7 +224,7 @@ func (g *Group) Unlist(ctx context.Context, db *store.DB) (droppedPaths []string
 }
 
 // deactivateRecord stores that a source has left the settings, or that its tenant is removed.
-func unlist(ctx context.Context, tx *store.Tx, id int64) error {
+func deactivateRecord(ctx context.Context, tx *store.Tx, id int64) error {
 	_, err := tx.ExecContext(ctx, `UPDATE intake_sources SET listed = 0 WHERE id = ?`, id)
 	return err
 }

@@ -47,7 +47,7 @@ func (r *sourceRecord) readKeyHistory(
 	// counts in the scope that the files in the settings share. Another tenant's row is never a
 	// duplicate, but may have taken keyID, so all scopes are searched for such a key.
 	minScope, maxScope := r.id, r.id
-	if identity.isGlobal {
+	if identity.isGloballyUnique {
 		minScope, maxScope = sharedScope, math.MaxInt64
 	}
 
@@ -79,9 +79,9 @@ func (r *sourceRecord) readKeyHistory(
 // event. identify then sets row.isRecurrence, which adds the time to the identity.
 //
 // eventID is the row's event if the row was imported before, and otherwise "".
-func (t *importTx) identify(ctx context.Context, row *Row, content int64, eventID string) (rowIdentity, error) {
+func (t *importTx) identify(ctx context.Context, row *Row, contentHash int64, eventID string) (rowIdentity, error) {
 	row.isRecurrence = false
-	identity := t.record.identify(row, content)
+	identity := t.record.identify(row, contentHash)
 
 	isRecurrence, err := t.isRecurrence(ctx, row, identity, eventID)
 	if err != nil {
@@ -92,7 +92,7 @@ func (t *importTx) identify(ctx context.Context, row *Row, content int64, eventI
 	}
 
 	row.isRecurrence = true
-	return t.record.identify(row, content), nil
+	return t.record.identify(row, contentHash), nil
 }
 
 // isRecurrence reports whether a row has the key and the content of an earlier row, but is a

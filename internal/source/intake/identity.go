@@ -91,7 +91,7 @@ type rowIdentity struct {
 	// tenant's row whose key is not globally unique.
 	createdAt int64
 
-	isGlobal bool // The key is globally unique.
+	isGloballyUnique bool // The key is globally unique.
 }
 
 // sharedScope is the scope of the globally unique keys of all listed files. Such a row is therefore
@@ -100,13 +100,13 @@ const sharedScope = 0
 
 // identify returns the values by which a row is deduplicated: hashes of its key (the application's
 // event_id) and of its content, and the scope within which they count, which is usually the source.
-func (r *sourceRecord) identify(row *Row, content int64) rowIdentity {
+func (r *sourceRecord) identify(row *Row, contentHash int64) rowIdentity {
 	key, isGlobal := canonicalKey(row.KeyText)
 	identity := rowIdentity{
-		key:      hash64(key),
-		scope:    r.id,
-		content:  content,
-		isGlobal: isGlobal,
+		key:              hash64(key),
+		scope:            r.id,
+		content:          contentHash,
+		isGloballyUnique: isGlobal,
 	}
 
 	// A UUID or ULID means the same event in every file, except that tenants are kept apart.
@@ -123,7 +123,7 @@ func (r *sourceRecord) identify(row *Row, content int64) rowIdentity {
 		identity.createdAt = row.CreatedAt.UnixMilli()
 	}
 	if row.isRecurrence { // Only the time distinguishes this row from an earlier one.
-		identity.content = hash64(strconv.FormatInt(content, 10), formatMillis(row.CreatedAt))
+		identity.content = hash64(strconv.FormatInt(contentHash, 10), formatMillis(row.CreatedAt))
 	}
 	return identity
 }

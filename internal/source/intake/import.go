@@ -38,7 +38,7 @@ type importer struct {
 func (imp *importer) begin(ctx context.Context) error {
 	imp.needsRead = true
 	imp.audit.request()
-	imp.lag.holdDueEvents()
+	imp.lag.delayDueEvents()
 
 	// Only early releases wrote to intake_known. If it is empty, no import needs to search it.
 	const query = `SELECT EXISTS (SELECT 1 FROM intake_known)`
@@ -244,7 +244,7 @@ func (t *importTx) importRow(ctx context.Context, row *Row, ledger map[int64]led
 	}
 
 	// The application's key gives the event its id only if it is a UUID or ULID that is still unused.
-	if !identity.isGlobal || history.isIDTaken {
+	if !identity.isGloballyUnique || history.isIDTaken {
 		id = t.record.eventIDFromContent(row)
 	}
 	eventID, err := t.appendOrHold(ctx, row, id.String())

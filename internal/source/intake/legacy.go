@@ -150,7 +150,7 @@ func (t *importTx) matchLegacyID(
 	}
 
 	// There is no event to compare with, so the row's number, key or time must identify it.
-	hasUniqueKey := identity.isGlobal || row.Key == "" // Without a key, the id is a hash of the whole row.
+	hasUniqueKey := identity.isGloballyUnique || row.Key == "" // Without a key, the id is a hash of the whole row.
 	hasSameTime := storedID == expectedID && storedID.Time() != 0
 	return "", wasNumberRead || hasUniqueKey || hasSameTime, nil
 }

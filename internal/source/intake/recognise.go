@@ -42,7 +42,7 @@ func (r *resolver) findRecord(ctx context.Context, batch Batch, isReadable bool)
 
 // findRecordByLocation returns the stored record for the source's path, or the zero record.
 func (r *resolver) findRecordByLocation(ctx context.Context) (sourceRecord, error) {
-	records, err := readListedAt(ctx, r.db, r.source.Name())
+	records, err := readActiveAt(ctx, r.db, r.source.Name())
 	if err != nil {
 		return sourceRecord{}, err
 	}
@@ -115,7 +115,7 @@ func (r *resolver) matchOrphan(
 	if err != nil {
 		return sourceRecord{}, err
 	}
-	for _, candidate := range slices.DeleteFunc(records, r.opts.Group.claims) {
+	for _, candidate := range slices.DeleteFunc(records, r.opts.Group.isConfigured) {
 		isMatch, err := r.isConclusiveMatch(ctx, candidate, row, isSameFile)
 		if err != nil {
 			return sourceRecord{}, err

@@ -28,7 +28,7 @@ type sourceRecord struct {
 	relativePath string // The path from the data directory.
 	fileID       string // The platform.FileID of the application's file.
 	logFileID    string // The platform.FileID of the log. It differs in a copy of the data directory.
-	isListed     bool   // The column listed. It is false once the file has left the settings, or its tenant is removed.
+	isActive     bool   // The column listed. It is false once the file has left the settings, or its tenant is removed.
 	keepsRows    bool   // remove_rows was false at the last start.
 
 	// awaitedAt is when the intake began to wait for a source that it has never read, in Unix
@@ -86,7 +86,7 @@ func scanRecord(rows *sql.Rows, r *sourceRecord) error {
 	var layout []byte
 	err := rows.Scan(&r.id, &r.path, &r.relativePath, &r.label, &r.logFileID, &r.legacyKey, &layout,
 		&r.keepsRows, &r.cursor, &r.awaitedAt, &r.skipThrough, &r.legacyThrough, &r.legacyHead,
-		&r.isListed, &r.timesKnownSince, &r.fileID)
+		&r.isActive, &r.timesKnownSince, &r.fileID)
 	if err != nil {
 		return err
 	}
@@ -125,7 +125,7 @@ func (r *sourceRecord) save(ctx context.Context, tx *store.Tx) error {
 		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`
 	_, err = tx.ExecContext(ctx, insert,
 		r.id, r.path, r.relativePath, r.label, r.logFileID, r.legacyKey, string(layout), r.keepsRows, r.cursor,
-		r.awaitedAt, r.skipThrough, r.legacyThrough, r.legacyHead, r.isListed, r.timesKnownSince, r.fileID,
+		r.awaitedAt, r.skipThrough, r.legacyThrough, r.legacyHead, r.isActive, r.timesKnownSince, r.fileID,
 		tx.Now().UnixMicro(), done, stuck)
 	return err
 }
@@ -212,7 +212,7 @@ func (r *sourceRecord) isAt(location fileLocation) bool {
 
 // readActiveAt returns the active sources whose file was last seen at a path. The query finds the
 // candidates by each form of that path, and isAt decides.
-func readListedAt(ctx context.Context, db *store.DB, path string) ([]sourceRecord, error) {
+func readActiveAt(ctx context.Context, db *store.DB, path string) ([]sourceRecord, error) {
 	const where = `listed AND (name = ? OR name = ? OR relative = ?)`
 	location := locate(db, path)
 	records, err := readRecords(ctx, private.Reader(db), where, location.path, location.resolved, location.relative)
@@ -286,16 +286,16 @@ func KnownSources(ctx context.Context, db *store.DB) (sources []KnownSource, err
 	}
 
 	// An inactive record is left out if an active one has taken over its path.
-	isListedPath := map[string]bool{}
+	isActivePath := map[string]bool{}
 	for _, record := range records {
-		if record.isListed {
-			isListedPath[record.relativePath] = true
+		if record.isActive {
+			isActivePath[record.relativePath] = true
 		}
 	}
 
 	for _, record := range records {
 		hasLayout := record.layout.Table != "" // Otherwise this version has never read the file.
-		wasReplaced := !record.isListed && isListedPath[record.relativePath]
+		wasReplaced := !record.isActive && isActivePath[record.relativePath]
 		if !hasLayout || wasReplaced {
 			continue
 		}
@@ -327,7 +327,7 @@ func WasRead(ctx context.Context, db *store.DB, path string) (bool, error) {
 		return false, nil
 	}
 
-	records, err := readListedAt(ctx, db, path)
+	records, err := readActiveAt(ctx, db, path)
 	if err != nil {
 		return false, err
 	}

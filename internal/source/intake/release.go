@@ -306,7 +306,7 @@ func (t *importTx) chooseRetryContent(
 		return retryContent{}, err
 	}
 	eventID := held.eventID
-	if !identity.isGlobal && !hasLegacyID {
+	if !identity.isGloballyUnique && !hasLegacyID {
 		// Without a UUID or ULID, the id is derived from the content, which may have changed. Derive it
 		// again, so that an import into a new data directory would give the same id. An id that an
 		// early release has assigned stays.

@@ -17,7 +17,7 @@ type remover struct {
 	status *statusTracker
 
 	schedule     passSchedule
-	blockedDelay time.Duration // It doubles with each pass that cannot delete rows.
+	failureDelay time.Duration // It doubles with each pass that cannot delete rows.
 	recentRows   int64         // The rows that were imported or deleted since the last pass began.
 
 	outdatedProof *proofAttempt  // The group's latest proof when the pass began.
@@ -152,11 +152,11 @@ func (r *remover) deleteRows(ctx context.Context, rows []RowRef) error {
 // 1 s up to 10 s, and starts over if some rows were deleted before the failure.
 func (r *remover) retryPassLater(deleted int64) {
 	if deleted > 0 {
-		r.blockedDelay = 0
+		r.failureDelay = 0
 	}
-	r.blockedDelay = min(max(2*r.blockedDelay, minRemovalInterval), maxBlockedRemovalDelay)
+	r.failureDelay = min(max(2*r.failureDelay, minRemovalInterval), maxRemovalFailureDelay)
 
-	r.schedule.finish(r.blockedDelay)
+	r.schedule.finish(r.failureDelay)
 	r.schedule.request()
 	r.countRows(deleted)
 }
@@ -166,7 +166,7 @@ func (r *remover) retryPassLater(deleted int64) {
 func (r *remover) finishPass(ctx context.Context) error {
 	r.sweep = nil
 	r.outdatedProof = nil
-	r.blockedDelay = 0
+	r.failureDelay = 0
 
 	r.schedule.finish(minRemovalInterval)
 	r.schedule.increaseBackoff(minRemovalInterval)

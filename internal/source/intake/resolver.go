@@ -142,7 +142,7 @@ func (r *resolver) saveRecord(
 	updated.path = path
 	updated.relativePath = relativeToDataDir(r.db, path)
 	updated.logFileID = logFileID
-	updated.isListed = true
+	updated.isActive = true
 	updated.fileID = cmp.Or(platform.FileID(path), found.fileID)
 	updated.keepsRows = r.opts.forbidsRemoval()
 	updated.tenant = r.opts.tenant
@@ -159,7 +159,7 @@ func (r *resolver) saveRecord(
 
 	err = r.db.Update(ctx, func(tx *store.Tx) (err error) {
 		record = updated
-		err = errors.Join(r.recordSuccession(ctx, tx, found), r.claimPath(ctx, tx, found), recordRelayStarts(ctx, tx))
+		err = errors.Join(r.recordSuccession(ctx, tx, found), r.takeOverPath(ctx, tx, found), recordRelayStarts(ctx, tx))
 		if err != nil {
 			return err
 		}
@@ -220,7 +220,7 @@ func (r *resolver) chooseLabel(ctx context.Context, tx *store.Tx) (string, error
 // takeOverPath prepares storing record under the source's current path and tenant name, by moving
 // other records that have them out of the way. Held rows refer to their source by its path, so it
 // also moves this file's held rows to the current path.
-func (r *resolver) claimPath(ctx context.Context, tx *store.Tx, record sourceRecord) error {
+func (r *resolver) takeOverPath(ctx context.Context, tx *store.Tx, record sourceRecord) error {
 	const (
 		deactivateTenant   = `UPDATE intake_sources SET listed = 0 WHERE ` + whereTenantNamed
 		hasPath            = `name = ?`
@@ -269,7 +269,7 @@ func (r *resolver) claimPath(ctx context.Context, tx *store.Tx, record sourceRec
 
 // isLegacyLeftover reports whether format 1 left a record behind when the source's file was moved.
 func (r *resolver) isLegacyLeftover(record sourceRecord) bool {
-	return record.relativePath == "" && record.seemsMovedTo(r.source.Name()) && !r.opts.Group.claims(record)
+	return record.relativePath == "" && record.seemsMovedTo(r.source.Name()) && !r.opts.Group.isConfigured(record)
 }
 
 // retireRecord frees a path for another file, by renaming and deactivating the record of the file

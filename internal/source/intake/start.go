@@ -34,7 +34,7 @@ func (r *resolver) chooseStart(ctx context.Context, record sourceRecord, batch B
 	// awaitedAt is positive if outlog had to wait for the file, and is then the time that --from now
 	// refers to. Otherwise try the marks: the tables' last rows from before the application started.
 	awaitedAt := record.awaitedAt
-	if r.opts.Marks != nil && awaitedAt <= 0 && !r.hasWaited() {
+	if r.opts.Marks != nil && awaitedAt <= 0 && !r.hasWaitedInThisRun() {
 		lastSkipped, isDecided, err := r.startAtMark(ctx)
 		if err != nil {
 			return nil, err
@@ -52,7 +52,7 @@ func (r *resolver) chooseStart(ctx context.Context, record sourceRecord, batch B
 		return nil, nil
 	case r.opts.From == "":
 		return nil, r.askIfManyRows(batch)
-	case awaitedAt == operatorAsked && r.hasWaited(): // This process has asked, and the answer needs a restart.
+	case awaitedAt == operatorAsked && r.hasWaitedInThisRun(): // This process has asked, and the answer needs a restart.
 		return nil, r.askIfManyRows(batch)
 	}
 	return r.startFromNow(ctx, batch, awaitedAt)
@@ -86,7 +86,7 @@ func (r *resolver) startFromNow(ctx context.Context, batch Batch, awaitedAt int6
 	}
 
 	// Some rows may be new. If the file has appeared during this run with many rows, ask the operator.
-	if r.hasWaited() {
+	if r.hasWaitedInThisRun() {
 		if err := r.askIfManyRows(batch); err != nil {
 			return nil, err
 		}
@@ -99,9 +99,9 @@ func (r *resolver) startFromNow(ctx context.Context, batch Batch, awaitedAt int6
 	return lastSkipped, nil
 }
 
-// hasWaited reports whether this process has already registered the new source while it was
+// hasWaitedInThisRun reports whether this process has already registered the new source while it was
 // unreadable.
-func (r *resolver) hasWaited() bool { return r.record.current().id != 0 }
+func (r *resolver) hasWaitedInThisRun() bool { return r.record.current().id != 0 }
 
 // askIfManyRows returns a *FromError if the table has too many rows to import them without asking.
 func (r *resolver) askIfManyRows(batch Batch) error {

@@ -103,7 +103,7 @@ func (in *Intake) recordResult(ctx context.Context, err error) (wasReported bool
 	}
 	isBrieflyBusy := !in.busySince.IsZero() && time.Since(in.busySince) < busyGracePeriod
 	if isBrieflyBusy {
-		in.lag.holdDueEvents() // The locked file may have rows that supersede a delayed event.
+		in.lag.delayDueEvents() // The locked file may have rows that supersede a delayed event.
 		return false
 	}
 
@@ -114,7 +114,7 @@ func (in *Intake) recordResult(ctx context.Context, err error) (wasReported bool
 	switch {
 	case succeeded:
 		in.setState(ctx, Following, nil)
-	case in.isUnused(err):
+	case in.isHarmlessAbsence(err):
 		in.setState(ctx, Unused, nil)
 	case errors.Is(err, errCopy):
 		in.setState(ctx, Copy, nil)

@@ -141,7 +141,7 @@ func (r *resolver) readVacantRecords(ctx context.Context, where string, args ...
 	if err != nil {
 		return nil, err
 	}
-	return slices.DeleteFunc(records, r.opts.Group.claims), nil
+	return slices.DeleteFunc(records, r.opts.Group.isConfigured), nil
 }
 
 // recordAfterRename returns the record for a renamed file, which is usually its previous record.
@@ -164,7 +164,7 @@ func (r *resolver) recordAfterRename(ctx context.Context, record sourceRecord) (
 // case, so that the two tenants' events are kept apart. found is the stored record of the source's
 // file, or the zero record.
 func (r *resolver) recordSuccession(ctx context.Context, tx *store.Tx, found sourceRecord) error {
-	alreadyHasName := found.tenant == r.opts.tenant && found.isListed
+	alreadyHasName := found.tenant == r.opts.tenant && found.isActive
 	if r.opts.tenant == "" || alreadyHasName {
 		return nil
 	}

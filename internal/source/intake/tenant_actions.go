@@ -123,10 +123,10 @@ func readTenants(ctx context.Context, q store.Querier, where string, args ...any
 // scanTenant scans a result of readTenants, and derives the tenant's state.
 func scanTenant(rows *sql.Rows, tenant *Tenant) error {
 	var missingSince int64
-	var isHeld, isAwaited bool
+	var isUnacceptedCopy, waitsForTable bool
 	var original string
 	err := rows.Scan(&tenant.id, &tenant.Name, &tenant.File, &tenant.Events, &tenant.isAccepted,
-		&tenant.hasImportedNothing, &missingSince, &isHeld, &isAwaited, &original, &tenant.MovedAside)
+		&tenant.hasImportedNothing, &missingSince, &isUnacceptedCopy, &waitsForTable, &original, &tenant.MovedAside)
 	if err != nil {
 		return err
 	}
@@ -134,9 +134,9 @@ func scanTenant(rows *sql.Rows, tenant *Tenant) error {
 	switch {
 	case missingSince != 0:
 		tenant.State, tenant.MissingSince = Missing, time.UnixMicro(missingSince).UTC()
-	case isHeld:
+	case isUnacceptedCopy:
 		tenant.State, tenant.CopyOf = Copy, original
-	case isAwaited:
+	case waitsForTable:
 		tenant.State = Waiting
 	default:
 		tenant.State = Following
@@ -180,7 +180,7 @@ func RemoveTenants(ctx context.Context, db *store.DB, names []string, reason str
 			return fmt.Errorf("tenant %s still has its file; "+
 				"run `outlog tenants close` instead, and then delete it", t.Name)
 		}
-		return unlist(ctx, tx, t.id)
+		return deactivateRecord(ctx, tx, t.id)
 	}
 	return actOnTenants(ctx, db, names, "removed", "confirmed that its file is gone", reason, remove)
 }

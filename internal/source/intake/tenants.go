@@ -356,7 +356,7 @@ func (t *Tenants) removeStaleMembers(
 // removeMember stops a tenant's intake, and forgets it.
 func (t *Tenants) removeMember(name string) {
 	t.members[name].close()
-	t.members[name].lag.releaseDueEvents()
+	t.members[name].lag.allowDueEvents()
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
