@@ -44,7 +44,7 @@ func UsesGeneratedSecret(t deliver.Spec) bool {
 // in its file.
 func CheckSecret(dir, name string) error {
 	file := targetfile.Path(dir, targetfile.Secret, name)
-	text, _ := os.ReadFile(file) // an unreadable file has no valid secret either.
+	text, _ := os.ReadFile(file) // An unreadable file has no valid secret either.
 	secretInFile, _ := webhook.ParseSecret(string(text))
 
 	if hash := recordedHash(dir, name); hash != "" && hash != hashOf(secretInFile) {
