@@ -155,8 +155,8 @@ func (b *Broker) raiseSizeLimit(ctx context.Context, required, wanted int64) (fr
 	return b.freeBytes(stream), nil
 }
 
-// freeBytes returns how much may be published before the size limit must grow. There is no
-// bound at the ceiling or with an administrator's limit, which are meant to drop messages.
+// freeBytes returns how many bytes may be published to an external stream before outlog must raise
+// the stream's size limit, which it does in steps so that the server drops no old messages.
 func (b *Broker) freeBytes(stream *jetstream.StreamInfo) int64 {
 	limit := stream.Config.MaxBytes
 	isBelowCeiling := limit > 0 && (limit < b.opts.MaxBytes || b.opts.MaxBytes < 0)

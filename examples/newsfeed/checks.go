@@ -33,7 +33,8 @@ var checks = []store.Check{
 		 LIMIT 1`)},
 }
 
-// noRowsCheck returns a check that fails if the query returns a row. The row's text is the error.
+// noRowsCheck turns a query that selects violations of an invariant into a consistency check. The
+// text of the first row becomes the check's error.
 func noRowsCheck(query string) func(context.Context, store.Querier) (string, error) {
 	return func(ctx context.Context, q store.Querier) (string, error) {
 		var fault string
@@ -45,6 +46,7 @@ func noRowsCheck(query string) func(context.Context, store.Querier) (string, err
 			return "", errors.New(fault)
 		}
 
+		// A check that passes returns a summary of how much data it has covered.
 		var entries, posts int64
 		err = q.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM feed_entries), (SELECT count(*) FROM posts)`).
 			Scan(&entries, &posts)

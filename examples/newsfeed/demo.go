@@ -227,7 +227,7 @@ func (d demo) measureThroughput(ctx context.Context, feed *Feed) error {
 		return err
 	}
 	entries := float64(d.posts * d.starFollowers)
-	bytesPerEntry := float64(bytesAfter-bytesBefore) / entries
+	bytesPerEntry := float64(bytesAfter-bytesBefore) / entries // This equals MB per million entries.
 	d.printf("%.0f more entries took %v: %.0f a second, and %.0f MB per million.",
 		entries, elapsed.Round(time.Millisecond), entries/elapsed.Seconds(), bytesPerEntry)
 	return nil

@@ -39,6 +39,7 @@ func (f *Feed) deliverPage(ctx context.Context, tx *store.Tx, e consumer.Event[p
 		return fmt.Errorf("page of followers: %w", err)
 	}
 
+	// The post (?4) goes only to those who followed the author before it was written (since_post).
 	// Each page normally runs once. ON CONFLICT covers an operator's forced reset of the consumer.
 	_, err = tx.ExecContext(ctx, `
 		INSERT INTO feed_entries (follower_id, post_id)

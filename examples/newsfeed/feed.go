@@ -59,8 +59,8 @@ func (f *Feed) Follow(ctx context.Context, follower, followee string) error {
 	return f.Update(ctx, func(tx *store.Tx) error { return insertFollow(ctx, tx, follower, followee) })
 }
 
-// insertFollow records the newest post id in since_post, so that the follower gets only later
-// posts.
+// insertFollow makes follower follow followee. It records the newest post id in since_post, so that
+// the follower gets only later posts.
 func insertFollow(ctx context.Context, tx *store.Tx, follower, followee string) error {
 	_, err := tx.ExecContext(ctx, `
 		INSERT INTO follows (followee_id, follower_id, since_post)

@@ -71,7 +71,7 @@ func (f *Feed) handler() http.Handler {
 			return
 		}
 		if _, pattern := mux.Handler(r); pattern == "" {
-			w = problemWriter{w}
+			w = problemWriter{w} // No route matches, so turn the mux's 404 or 405 into a problem document.
 		}
 		mux.ServeHTTP(w, r)
 	}))

@@ -43,6 +43,8 @@ SELECT sku, 'has ' || sum(reserved) || ' reserved, its reservations are ' || sum
  GROUP BY sku HAVING sum(reserved) <> sum(qty)`},
 }
 
+// checkInventory verifies that the reserved stock matches the orders. If it does, it returns a
+// summary for `outlog verify` to print.
 func checkInventory(ctx context.Context, q store.Querier) (string, error) {
 	progress, err := readProgress(ctx, q, Inventory)
 	if err != nil {

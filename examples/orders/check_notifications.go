@@ -50,6 +50,8 @@ SELECT n.order_id, 'has several notifications ' || n.kind
  GROUP BY n.order_id, n.kind HAVING count(*) > 1`},
 }
 
+// checkNotifications verifies that each applied event has exactly one notification. If so, it
+// returns a summary for `outlog verify` to print.
 func checkNotifications(ctx context.Context, q store.Querier) (string, error) {
 	progress, err := readProgress(ctx, q, Notifications)
 	if err != nil {
@@ -63,6 +65,8 @@ func checkNotifications(ctx context.Context, q store.Querier) (string, error) {
 		return "", err
 	}
 
+	// The rules cannot see a missing notification of a pruned event, so also compare the totals. An
+	// order's version is the number of its events.
 	var notifications, events int64
 	err = q.QueryRowContext(ctx,
 		`SELECT (SELECT count(*) FROM notifications), (SELECT coalesce(sum(version), 0) FROM orders)`).

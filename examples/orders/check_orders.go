@@ -58,6 +58,8 @@ SELECT l.order_id, 'does not exist, but it has lines' FROM order_lines l
  WHERE l.line_no = 1 AND NOT EXISTS (SELECT 1 FROM orders WHERE id = l.order_id)`},
 }
 
+// checkOrders verifies that the orders match their events. If they do, it returns a summary for
+// `outlog verify` to print. An order's version is the number of its events.
 func checkOrders(ctx context.Context, q store.Querier) (string, error) {
 	if err := firstViolation(ctx, q, orderRules); err != nil {
 		return "", err

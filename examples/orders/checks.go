@@ -106,6 +106,9 @@ type consumerProgress struct {
 	isCountExact    bool // It is false if an event was left out and then pruned.
 }
 
+// readProgress reads where a consumer started, and how many order events it has not applied. The
+// count is not exact if skipped or discarded events were pruned. withUnapplied lists those ranges
+// in the table pruned_left_out.
 func readProgress(ctx context.Context, q store.Querier, consumer string) (p consumerProgress, err error) {
 	err = q.QueryRowContext(ctx, withUnapplied(consumer)+`
 		SELECT start_position, (SELECT count(*) FROM unapplied), NOT EXISTS (SELECT 1 FROM pruned_left_out)

@@ -63,6 +63,7 @@ func checkEmptyBody(body []byte) error {
 // jsonReader reads one JSON document that is known to be valid.
 type jsonReader struct{ dec *json.Decoder }
 
+// newJSONReader checks that body is one valid JSON document, and returns a reader for its tokens.
 func newJSONReader(body []byte) (*jsonReader, error) {
 	if !utf8.Valid(body) {
 		return nil, badRequest("body", "is not valid UTF-8")

@@ -52,6 +52,7 @@ func (s *Service) Show(ctx context.Context, orderID string) (View, error) {
 	return v, err
 }
 
+// readView reads an order with its lines, its events, and what each consumer has done with them.
 func readView(ctx context.Context, q store.Querier, orderID string) (View, error) {
 	view := View{OrderID: orderID, Events: []EventView{}}
 	var createdMicros int64

@@ -20,7 +20,8 @@ type demo struct {
 	out   io.Writer
 }
 
-// run builds the model, resets it and replaces it, and checks it after each step.
+// run builds a read model of sales, and then rebuilds it in two ways while sales continue: by
+// resetting its consumer, and by switching to a second version. It verifies the model each time.
 func (d demo) run(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()

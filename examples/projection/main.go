@@ -19,7 +19,7 @@
 // (TestReadersNeverSeeHalfAModel).
 //
 // A model is correct if it equals a query over the sales that its consumer has applied.
-// Version.check and verify can test this at any moment. Both ways need all events from the
+// Version.newConsistencyCheck can test this at any moment. Both ways need all events from the
 // first one on. If the log is pruned, a reset fails with consumer.ErrPruned, and a new
 // version starts at the oldest remaining event.
 //

@@ -35,7 +35,8 @@ type Projection struct {
 	pausedVersion atomic.Pointer[string] // It is nil unless SwitchWhenReady has paused a version.
 }
 
-// Handle adds versions of the model to the node.
+// Handle adds versions of the read model to the node. Each gets a consumer that fills its table,
+// and a consistency check that Verify runs.
 func (p *Projection) Handle(versions ...Version) error {
 	for _, v := range versions {
 		p.Store().Register(v.check())
@@ -105,6 +106,7 @@ var Versions = []Version{
 // first event, and a reset empties the whole table.
 func (p *Projection) consumerOptions(v Version) consumer.Options {
 	addSale := func(ctx context.Context, tx *store.Tx, e consumer.Event[Sold]) error {
+		// During a switch, the old version waits so that the new one can catch up.
 		if name := p.pausedVersion.Load(); name != nil && *name == v.Name {
 			return consumer.Outage(errPaused) // An outage uses no attempt, and is retried soon.
 		}
@@ -129,9 +131,11 @@ func (p *Projection) consumerOptions(v Version) consumer.Options {
 
 var errPaused = errors.New("the version is paused, so that the next one can catch up")
 
-// check returns a check that compares the version's table with the sales. It counts only the sales
-// that the consumer has applied, so it is exact even while the model is being built.
+// newConsistencyCheck returns a check that compares the version's table with the sales. It counts
+// only the sales that the consumer has applied, so it is exact even while the model is being built.
 func (v Version) check() store.Check {
+	// A sale is applied if the cursor has passed its event, and that event is not parked.
+	// v.expectedSQL computes the rows that the table should have from those sales.
 	query := `
 		WITH applied AS (
 			SELECT date(s.sold_at / 1000000, 'unixepoch') AS day, s.customer_id, s.cents
@@ -159,6 +163,7 @@ func (v Version) check() store.Check {
 			return "", errors.New(fault)
 		}
 
+		// A check that passes returns a summary of how much data it has covered.
 		var rows int64
 		err = q.QueryRowContext(ctx, `SELECT count(*) FROM `+v.Table).Scan(&rows)
 		return fmt.Sprintf("%d rows", rows), err

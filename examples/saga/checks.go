@@ -59,7 +59,8 @@ SELECT e.type || ' of order ' || e.aggregate_id || ' is not part of the chain' F
     OR e.headers ->> 'correlation_id' IS NOT
        CASE p.type WHEN 'OrderPlaced' THEN p.event_id ELSE p.headers ->> 'correlation_id' END`
 
-// noRowsCheck returns a check that fails if the query returns a row. The row's text is the error.
+// noRowsCheck turns a query that selects violations of an invariant into a consistency check. The
+// text of the first row becomes the check's error.
 func noRowsCheck(query string) func(context.Context, store.Querier) (string, error) {
 	return func(ctx context.Context, q store.Querier) (string, error) {
 		var fault string
@@ -71,6 +72,7 @@ func noRowsCheck(query string) func(context.Context, store.Querier) (string, err
 			return "", errors.New(fault)
 		}
 
+		// A check that passes returns a summary of how much data it has covered.
 		var orders int
 		err = q.QueryRowContext(ctx, `SELECT count(*) FROM orders`).Scan(&orders)
 		return fmt.Sprintf("%d orders", orders), err

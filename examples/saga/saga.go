@@ -134,6 +134,7 @@ func (s Saga) step(eventType string, runStep stepFunc, refusalType string) consu
 			}
 		}
 
+		// The demo fails some steps after their work, to show that it is rolled back.
 		if s.InjectFailure == nil {
 			return nil
 		}

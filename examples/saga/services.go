@@ -10,6 +10,7 @@ import (
 // This file has the services' steps. They avoid INSERT OR IGNORE, and a compensation requires the
 // row that it deletes. So a step that ran twice, or was skipped, would fail visibly.
 
+// reserveStock reserves the order's items if enough are free, and returns the next event's type.
 func reserveStock(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error) {
 	n, err := exec(ctx, tx, `UPDATE stock SET free = free - ?2 WHERE sku = ?1 AND free >= ?2`, o.SKU, o.Qty)
 	if err != nil {
@@ -32,6 +33,7 @@ func releaseStock(ctx context.Context, tx *store.Tx, id string, o *Order) (strin
 	return StockReleased, execOne(ctx, tx, `UPDATE stock SET free = free + ? WHERE sku = ?`, o.Qty, o.SKU)
 }
 
+// pay charges the customer's account if it has enough money, and returns the next event's type.
 func pay(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error) {
 	n, err := exec(ctx, tx, `UPDATE accounts SET cents = cents - ?2 WHERE customer_id = ?1 AND cents >= ?2`,
 		o.CustomerID, o.Cents)

@@ -41,8 +41,11 @@ type savedCursor struct {
 	contact       contactState
 }
 
-// readSavedCursor returns the zero value if the node has never been a site.
+// readSavedCursor reads how far this node has uploaded its log to headquarters. It returns the zero
+// value if the node has never been a site.
 func readSavedCursor(ctx context.Context, q store.Querier) (saved savedCursor, err error) {
+	// The upload shares its table with the relay to NATS, and reuses that relay's columns mark and
+	// mark_before for other values. The aliases say what they hold here.
 	var contactJSON []byte
 	row := q.QueryRowContext(ctx, `
 		SELECT r.mark, r.file, r.mark_before, r.position, m.pruned_through, r.stream_seq, r.event_id,
@@ -66,7 +69,8 @@ func (u *Upstream) isCopy(saved savedCursor) bool {
 	return saved.fileID != "" && saved.fileID != u.fileID
 }
 
-// saveState stores the name of the site log, the database's file id and the last contact.
+// saveState stores the name of the site log, the database's file id and the last contact with
+// headquarters. It reuses the NATS relay's columns: mark for the name, mark_before for the contact.
 func (u *Upstream) saveState(ctx context.Context, logName, fileID string, contact contactState) error {
 	text, _ := json.Marshal(contact) // This type always encodes.
 	return u.db.Update(ctx, func(tx *store.Tx) error {
@@ -77,8 +81,9 @@ func (u *Upstream) saveState(ctx context.Context, logName, fileID string, contac
 	})
 }
 
-// HasConnected reports whether headquarters has ever responded to this database's site under
-// the given PeerID. An empty peer matches any.
+// HasConnected reports whether headquarters has ever responded to this node under peer, a hash of
+// the site's name and headquarters' URL. An empty peer matches any, and so does the empty peer that
+// an older version has saved.
 func HasConnected(ctx context.Context, q store.Querier, peer string) (bool, error) {
 	saved, err := readSavedCursor(ctx, q)
 	if err != nil {
@@ -89,8 +94,9 @@ func HasConnected(ctx context.Context, q store.Querier, peer string) (bool, erro
 	return saved.logName != "" && isSamePeer, nil
 }
 
-// describePreviousLog describes the site log that the node has used so far, assuming that a new
-// site log will send the events after startPosition. It returns nil if the node has not used any.
+// describePreviousLog describes the site log that the node is about to leave, so that headquarters
+// can count which of its events are lost. The next site log will send the events after
+// startPosition. It returns nil if the node has not used a site log yet.
 func (u *Upstream) describePreviousLog(
 	ctx context.Context, saved savedCursor, startPosition int64,
 ) (*PreviousLog, error) {
@@ -127,8 +133,9 @@ func (u *Upstream) describePreviousLog(
 	return previous, err
 }
 
-// needsNewLog reports whether lastTail shows that events may have been lost. The node must then
-// begin a new site log, because headquarters counts losses only when a site log begins.
+// needsNewLog reports whether events may have been lost, judging by headquarters' last response
+// about where the site log ends. The node must then begin a new site log, because headquarters
+// counts losses only when a site log begins.
 func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, error) {
 	tail := u.lastTail
 	switch {
@@ -152,8 +159,9 @@ func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, er
 	return false, nil
 }
 
-// isIntact reports whether the node has lost nothing of the site log that lastTail describes.
-// See PreviousLog.Intact.
+// isIntact reports whether the node is leaving its current site log without having lost anything:
+// it still has the last event that it sent, and the last that it reported as unsent. The result is
+// false if headquarters does not know that site log.
 func (u *Upstream) isIntact(ctx context.Context, saved savedCursor) (bool, error) {
 	if !u.lastTail.Exists || u.logName != saved.contact.LogName {
 		return false, nil
@@ -168,7 +176,7 @@ func (u *Upstream) isIntact(ctx context.Context, saved savedCursor) (bool, error
 	}
 
 	if u.lastTail.EventID == "" {
-		return true, nil
+		return true, nil // The site log is empty.
 	}
 	return u.hasEvent(ctx, u.lastTail.Position, u.lastTail.EventID)
 }

@@ -34,6 +34,7 @@ type reportState struct {
 // the health or the parked events have changed since the last call. The caller should then make
 // the relay send a request. It is safe for concurrent use.
 func (u *Upstream) UpdateHealth(ctx context.Context, reasons []health.Reason) (changed bool) {
+	// The fingerprint only serves to detect a change, and a failed read counts as one.
 	unsent, err := delivery.ReadUnsent(ctx, private.Reader(u.db), 0)
 	fingerprint := fmt.Sprint(unsent.Parked, unsent.FailedID, err != nil, u.Rivals())
 
@@ -144,7 +145,7 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, cursor int64) er
 	req.Parked = unsent.Parked
 	req.LagMillis = 0
 	if unsent.OldestAt != 0 {
-		req.LagMillis = max(1, (u.db.Now().UnixMicro()-unsent.OldestAt)/1000)
+		req.LagMillis = max(1, (u.db.Now().UnixMicro()-unsent.OldestAt)/1000) // 0 means that none waits.
 	}
 	req.Report = &Report{
 		FailedID:       unsent.FailedID,
@@ -153,8 +154,9 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, cursor int64) er
 		Rivals:         u.Rivals(),
 	}
 
-	// The list of ids shrinks with the size limit. A probe has none, because a site that is cut off
-	// repeats it, and pays for the traffic each time.
+	// The ids let headquarters count lost events. Fewer are sent if requests must be small. A probe,
+	// the first request after a start or a failure, has none: a site that is cut off repeats it, and
+	// pays for the traffic each time.
 	maxIDs := maxBacklogIDs * u.sizer.limit() / maxRequestBytes
 	if req.IsProbe {
 		maxIDs = 0

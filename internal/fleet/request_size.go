@@ -36,7 +36,8 @@ type requestSizer struct {
 	batchBytes int
 }
 
-// limit returns how many bytes a request may have on the wire.
+// limit returns how many bytes a request may have on the wire. After a lost request has lowered the
+// limit, it doubles every five minutes until it is back at the maximum.
 func (s *requestSizer) limit() int {
 	if s.loweredLimit == 0 {
 		return maxRequestBytes
@@ -80,7 +81,7 @@ func (s *requestSizer) batchLen(msgs []relay.Message) int {
 
 // sendInPieces uploads the payload of the request's only event in pieces, and then sends the
 // request without the payload. Headquarters keeps the pieces in memory, so an upload resumes
-// after a broken connection.
+// after a broken connection. cursor is the event's position.
 func (u *Upstream) sendInPieces(ctx context.Context, req Request, cursor int64) (Response, error) {
 	payload := req.Events[0].Payload
 	if sum := sha256.Sum256(payload); !bytes.Equal(sum[:], u.upload.Sum) {
@@ -93,6 +94,7 @@ func (u *Upstream) sendInPieces(ctx context.Context, req Request, cursor int64) 
 		piece := payload[u.upload.Offset:]
 		piece = piece[:min(len(piece), maxPieceBytes)]
 
+		// The report in a piece's request must still count the event as unsent, hence cursor-1.
 		pieceReq := Request{Verb: VerbUploadPiece, Seq: req.Seq, Upload: u.upload, Events: []Event{{Payload: piece}}}
 		resp, err := u.roundTrip(ctx, pieceReq, cursor-1)
 		resp.Stored = 0 // A stored piece is not a stored event.

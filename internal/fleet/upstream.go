@@ -106,7 +106,7 @@ func (u *Upstream) Connected(ctx context.Context) bool {
 
 	hasConnected, err := HasConnected(ctx, private.Reader(u.db), peer)
 	if err != nil {
-		return true // The node reports an unreadable log itself.
+		return true // Avoid a second warning: the node reports an unreadable log itself.
 	}
 	return hasConnected
 }
@@ -115,7 +115,8 @@ func (u *Upstream) Connected(ctx context.Context) bool {
 // concurrent use.
 func (u *Upstream) ResponseCount() int64 { return u.responseCount.Load() }
 
-// Tail implements relay.Publisher.
+// Tail implements relay.Publisher. It asks headquarters where the site log ends, and presents the
+// site log to the relay as a stream that retains only its last message.
 func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 	saved, err := readSavedCursor(ctx, private.Reader(u.db))
 	if err != nil {
@@ -147,6 +148,9 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 
 // fetchTail asks headquarters where the site log ends, and stores the response in lastTail. It
 // reports whether the node must begin a new site log.
+//
+// The first such request after a start or a failure is a probe. Headquarters responds to a probe
+// with the backlog that the node reported earlier, so that the node can check that it still has it.
 func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLog bool, err error) {
 	req := Request{
 		Verb:          VerbTail,
@@ -203,8 +207,8 @@ func (u *Upstream) Get(_ context.Context, seq uint64) (relay.Message, error) {
 	}, nil
 }
 
-// Append implements relay.Publisher. It splits the messages into as many requests as their size
-// requires.
+// Append implements relay.Publisher. It uploads the messages to headquarters, where the site log
+// must end at the sequence number base. It uses as many requests as their size requires.
 func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message) (stored int, err error) {
 	for stored < len(msgs) {
 		limitBefore := u.sizer.limit()
@@ -348,6 +352,7 @@ func (u *Upstream) send(ctx context.Context, req *Request, data []byte) (resp Re
 		u.activeConn = configured
 	}
 
+	// If no response arrives, the relay's next request must be a probe, as it is after a start.
 	u.probeDone = false
 	reply, err := u.activeConn.conn.Ask(ctx, u.subject, data)
 	if err != nil {
@@ -364,7 +369,7 @@ func (u *Upstream) send(ctx context.Context, req *Request, data []byte) (resp Re
 		return resp, fmt.Errorf("%w; make sure that no stream and no other program listens on %s", err, u.subject)
 	}
 
-	u.supportsPieces = resp.Responder != ""
+	u.supportsPieces = resp.Responder != "" // Versions without uploads in pieces send no name.
 	u.connectedPeer.Store(&u.activeConn.peer)
 	u.responseCount.Add(1)
 

@@ -48,7 +48,9 @@ const (
 	tagBlob   = 3
 )
 
-// AppendPosition appends the position of the row with the given key to b.
+// AppendPosition encodes a row's rowid or primary key as a sort key, and appends it to b. Comparing
+// two sort keys as bytes gives the order of their rows in the table. This package calls such a key
+// a Position; it is unrelated to positions in the event log.
 func (o Order) AppendPosition(b []byte, key []driver.Value) []byte {
 	if o.isByRowid() {
 		rowid, _ := key[0].(int64)

@@ -29,7 +29,10 @@ const (
 	nameRangeSize  = 1 << 61
 )
 
-// openFile opens a database file, and computes the lock offset for its name.
+// openFile opens a database file in order to detect a process that uses the same file under
+// another name, such as a hard link. Each process locks one byte of the file, at an offset that is
+// a hash of the name it uses, so a lock on another byte reveals another name. openFile computes
+// that offset for path, and does not lock anything.
 func openFile(path string, flags int) (*databaseFile, error) {
 	dir, err := os.Stat(filepath.Dir(path))
 	if err != nil {

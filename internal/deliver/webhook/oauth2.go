@@ -288,9 +288,9 @@ func (s *tokenSource) dropIfRejected(
 	return false, time.Time{}
 }
 
-// dropIfSilentlyExpired drops a token of unknown lifetime after three failed responses in a
-// row, because some receivers report an expired token in the body of a 200. It uses only half
-// of the burst, and leaves the rest to dropIfRejected.
+// dropIfSilentlyExpired discards the cached token if it may have expired without a 401 or 403, so
+// that the next request fetches a new one. Some receivers report an expired token only in the body
+// of a 200. So a token of unknown lifetime is dropped after three failed responses in a row.
 func (s *tokenSource) dropIfSilentlyExpired(token *accessToken, result dispatch.Result, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -55,8 +55,10 @@ func (b *backlog) countArrivedIDs(ctx context.Context, q store.Querier, site str
 	return n, nil
 }
 
-// estimateRecovered estimates how many events of the backlog have arrived, given how many of its
-// listed ids have. The unlisted events lie between the listed ones, so laterRows includes them.
+// estimateRecovered estimates how many of the events that a replaced node never sent have arrived
+// through later site logs. The node reported only the ids at both ends of a long backlog, and
+// arrivedIDs of those have arrived. For the events in between, the estimate is the number of outbox
+// rows that the later logs have delivered.
 func (b *backlog) estimateRecovered(arrivedIDs int64) int64 {
 	missingIDs := int64(len(b.ids)) - arrivedIDs
 	estimate := max(arrivedIDs, b.laterRows)
@@ -64,8 +66,8 @@ func (b *backlog) estimateRecovered(arrivedIDs int64) int64 {
 	return max(0, min(estimate, upperBound))
 }
 
-// saveRecovered stores how many events of the backlog have arrived. It never lowers the stored
-// count.
+// saveRecovered stores how many of a site log's unsent events have since arrived through other
+// logs of the site, in the column returned. It never lowers the stored count.
 func (b *backlog) saveRecovered(ctx context.Context, tx *store.Tx, site string) error {
 	arrivedIDs, err := b.countArrivedIDs(ctx, tx, site)
 	if err != nil {
@@ -77,8 +79,9 @@ func (b *backlog) saveRecovered(ctx context.Context, tx *store.Tx, site string) 
 	return err
 }
 
-// outstandingBacklogs returns the backlogs of the site's other logs that have not arrived in
-// full. Their laterRows does not include the rows of l.
+// outstandingBacklogs returns the events that the site's other logs have reported as unsent, and
+// that may still arrive through l. It leaves out a backlog that has arrived in full, or has no ids
+// by which to recognize it.
 func (l *siteLog) outstandingBacklogs(ctx context.Context, tx *store.Tx) ([]backlog, error) {
 	scan := func(rows *sql.Rows, b *backlog) error {
 		var ids string
@@ -87,6 +90,8 @@ func (l *siteLog) outstandingBacklogs(ctx context.Context, tx *store.Tx) ([]back
 		return err
 	}
 
+	// later_rows counts the outbox rows of the logs between the other log and l. The column returned
+	// counts the backlog's events that have arrived, and is -1 before the first count.
 	return store.All(ctx, tx, scan, `
 		SELECT number, `+backlogEventsSQL+` AS events, `+backlogIDsSQL+` AS ids,
 			(SELECT coalesce(sum(taken_rows), 0) FROM fleet_logs WHERE site = ?1 AND number > l.number AND number < ?2)
@@ -104,8 +109,9 @@ func isFromOutboxRow(e *fleet.Event) bool {
 	return headers[outbox.SourceRow] != ""
 }
 
-// recordRecoveredEvents updates the outstanding backlogs of other logs that list any of the events
-// that l has just stored. rowCounts has the value of l.importedRows after each stored event.
+// recordRecoveredEvents keeps events from counting as lost if an earlier site log reported them as
+// unsent, and l has now delivered them. That happens when a site imports its outbox rows again.
+// rowCounts has an entry for each event that was stored: l's total of outbox rows after that event.
 func (l *siteLog) recordRecoveredEvents(
 	ctx context.Context, tx *store.Tx, events []fleet.Event, rowCounts []int64,
 ) error {

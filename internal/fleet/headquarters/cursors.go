@@ -44,7 +44,8 @@ func Split(ctx context.Context, db *store.DB, site, logName, newSite string) err
 			return fmt.Errorf("%w: %s", ErrSiteExists, newSite)
 		}
 
-		// The column via keeps the name under which the node sends.
+		// The column via keeps the name under which the node sends. parted says that a log has diverged
+		// from its site's previous log, and the new site has none.
 		n, err := store.Affected(tx.ExecContext(ctx, `
 			UPDATE fleet_logs
 			SET site = ?, via = CASE via WHEN '' THEN site ELSE via END, parted = 0
@@ -183,7 +184,7 @@ func (e exporter) writeLogs(ctx context.Context) (map[int64]int, error) {
 
 // writeKnownIDs writes the ids of the events that were imported from the sites, grouped by log.
 func (e exporter) writeKnownIDs(ctx context.Context, logIndexes map[int64]int) error {
-	contentColumns := "0, 0"
+	contentColumns := "0, 0" // An older schema has neither the content hash nor the time.
 	if e.version >= schemaWithTokens {
 		contentColumns = "k.content, k.appended_at"
 	}
@@ -268,7 +269,8 @@ func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error
 	}
 }
 
-// importKnownIDs adds the event ids of a line to the dedup table.
+// importKnownIDs adds the event ids in one line of an export file to the dedup table. Files from
+// older versions have no content hashes and times, so 0 is stored for those.
 func importKnownIDs(ctx context.Context, tx *store.Tx, logNumber int64, line exportLine) error {
 	const ulidBytes = 16
 	for i, id := range line.IDs {
@@ -297,9 +299,9 @@ func activateLogs(ctx context.Context, tx *store.Tx, logNumbers []int64) error {
 	return nil
 }
 
-// importLog stores an exported row of fleet_logs, and returns its number. The row stays marked
-// as moved until the whole file is imported. An existing row is replaced only if it is marked
-// as moved.
+// importLog stores a site log from an export file, and returns its row's number. logJSON has a key
+// for each column. The row gets moved = 1, so that it accepts no events until the whole file is
+// imported. A log that is already active here (moved = 0) is not changed.
 func importLog(ctx context.Context, tx *store.Tx, version int, logJSON string) (number int64, err error) {
 	columns := slices.Clone(exportedColumns)
 	var values, updates []string
@@ -317,6 +319,7 @@ func importLog(ctx context.Context, tx *store.Tx, version int, logJSON string) (
 		updates = append(updates, column+" = excluded."+column)
 	}
 
+	// Without WHERE true, SQLite would parse ON as the start of a join condition.
 	_, err = tx.ExecContext(ctx, `
 		INSERT INTO fleet_logs (`+strings.Join(columns, ", ")+`, moved)
 		SELECT `+strings.Join(values, ", ")+`, 1 WHERE true

@@ -88,7 +88,7 @@ func (h *Headquarters) appendUnlessDuplicate(
 					log.renamedEvents++
 					log.renamedAt = tx.Now().UnixMicro()
 				}
-				return !receipt.Known, "", nil
+				return !receipt.Known, "", nil // The event was appended, or the log had the same event.
 			}
 		}
 
@@ -150,15 +150,16 @@ func (l *siteLog) isDuplicate(
 	return sameContent && (sameOrigin || sameTime), nil
 }
 
-// hasLastConfirmed reports whether headquarters still has the event req.LastConfirmed. If so,
-// it also has all events that the node sent earlier, although under another site's name if the
-// node is a copy.
+// hasLastConfirmed reports whether headquarters still has the last event that it has confirmed to
+// the requesting node. If so, it has all earlier ones too, and the node can resume at its cursor.
 func hasLastConfirmed(ctx context.Context, q store.Querier, req *fleet.Request) (found bool, err error) {
 	id, parseErr := ulid.ParseStrict(req.LastConfirmed.ID)
 	if parseErr != nil {
-		return false, nil
+		return false, nil // The request names no such event.
 	}
 
+	// Match by data directory (log_id) instead of by site, because a copy may have a new site name.
+	// Rows from older versions (content = 0) have no time to compare.
 	err = q.QueryRowContext(ctx, `
 		SELECT EXISTS (
 			SELECT 1 FROM fleet_known k
@@ -177,6 +178,7 @@ func allImported(ctx context.Context, q store.Querier, site, ids string) (found 
 			return false, nil
 		}
 
+		// The event has another id here if its own was taken. via is a log's site before a Split.
 		renamed := renamedID(site, id)
 		err = q.QueryRowContext(ctx, `
 			SELECT EXISTS (

@@ -41,18 +41,22 @@ type previousLog struct {
 	head    int64
 }
 
-// backlogSurvives reports whether the node that sends the VerbBegin request still has this
-// log's backlog, and so will send it in the new log. Pruned events are counted separately.
+// backlogSurvives reports whether a node that leaves the site log p still has the events that it
+// has reported as unsent, and so will send them in the site log that req begins.
 func (p previousLog) backlogSurvives(req *fleet.Request) bool {
 	if p.number == 0 || req.IsCopy {
 		return false
 	}
+
+	// If the node is ahead, it is headquarters that was restored, and not the node.
 	isAhead := req.PreviousLog.LastSeq > p.lastSeq
 	isIntact := req.PreviousLog.Intact && req.Head >= p.head
 	return isAhead || isIntact
 }
 
-// recordLosses records which events are missing between the site's earlier logs and its new log l.
+// recordLosses records which events are missing when a node begins the new site log l. There are
+// three kinds: events that the node has pruned, events that it reported as unsent and no longer
+// has, and a gap, which is an unknown number of events that it never reported.
 func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Request) error {
 	var previous previousLog
 	if req.PreviousLog != nil {
@@ -69,7 +73,7 @@ func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Req
 	}
 
 	if previous.backlogSurvives(req) {
-		// Count the whole backlog as recovered.
+		// The node will send its whole backlog, so count all of it as recovered (the column returned).
 		_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = `+backlogEventsSQL+` WHERE number = ? AND site = ?`,
 			previous.number, l.site)
 		return err
@@ -89,8 +93,9 @@ func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Req
 	return l.recordGap(ctx, tx, req, previous)
 }
 
-// recordPrunedEvents records that the new log l starts after req.PrevPosition, and how many of
-// the events up to that position headquarters will never receive.
+// recordPrunedEvents records how many events headquarters will never receive, because the node
+// pruned them before it began the site log l. It also sets l's cursor to its start,
+// req.PrevPosition.
 func (l *siteLog) recordPrunedEvents(ctx context.Context, tx *store.Tx, req *fleet.Request, previous previousLog) error {
 	resumesAtCursor, err := hasLastConfirmed(ctx, tx, req)
 	if err != nil {
@@ -112,8 +117,8 @@ func (l *siteLog) recordPrunedEvents(ctx context.Context, tx *store.Tx, req *fle
 		loss = estimatePrunedLoss(req, previous, history)
 	}
 
-	// Stop expecting the previous log's last event if the node may have pruned it, or resumes
-	// directly after it.
+	// A new log that does not repeat the previous log's last event is marked as diverged. Turn that
+	// check off if the node may have pruned the event, or resumes directly after it.
 	if req.PrevPosition > 0 && (!resumesAtCursor || l.previousLastEventID == req.LastConfirmed.ID) {
 		l.previousLastEventID = ""
 	}
@@ -144,8 +149,12 @@ type prunedLoss struct {
 	after, through int64  // The missing events lie in this range of positions.
 }
 
-// estimatePrunedLoss works out which events are missing before the log that req begins. It uses
-// sequence numbers where it can, because a backup leaves gaps in the positions.
+// estimatePrunedLoss works out which events a node has pruned that headquarters lacks, when req
+// begins a new site log after req.PrevPosition. It compares the node's account of its previous site
+// log with headquarters' record of it. If events may be missing but cannot be counted, the result
+// has an EarlierGap.
+//
+// It counts by sequence numbers where it can, because a backup leaves holes in the positions.
 func estimatePrunedLoss(req *fleet.Request, previous previousLog, history directoryHistory) prunedLoss {
 	var loss prunedLoss
 	receivedThrough := history.maxPosition
@@ -237,8 +246,9 @@ func setGap(ctx context.Context, tx *store.Tx, logNumber int64, gap string) erro
 // from older versions do not.
 func reportsBacklog(req *fleet.Request) bool { return req.Report != nil && req.Report.Backlog != nil }
 
-// computeLosses sets MissingEvents and Gap in each of the site's logs. It also removes the
-// empty logs that failed starts have left behind from s.Logs.
+// computeLosses works out what headquarters lacks of each of the site's logs. It sets
+// MissingEvents, and keeps Gap, the warning that uncounted events may be missing, only where it
+// still applies. It also removes the empty logs that failed starts have left behind from s.Logs.
 func (s *Site) computeLosses(ctx context.Context, q store.Querier, now time.Time) error {
 	var visibleLogs []Log
 	for i := range s.Logs {
@@ -252,7 +262,8 @@ func (s *Site) computeLosses(ctx context.Context, q store.Querier, now time.Time
 		}
 		log.MissingEvents = missing
 
-		// Nothing is missing after the end of a log whose node is still sending.
+		// Nothing is missing after the end of a log whose node is still sending. Only an EarlierGap,
+		// which lies before the log's start, remains.
 		if !isAbandoned && log.Gap != EarlierGap {
 			log.Gap = ""
 		}
@@ -302,7 +313,8 @@ func (s *Site) countMissingEvents(ctx context.Context, q store.Querier, log *Log
 	return missing, nil
 }
 
-// countRecovered returns how many events of a log's backlog have arrived in other logs.
+// countRecovered returns how many of the events that a site log last reported as unsent have since
+// arrived through other logs of the site.
 func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *Log) (int64, error) {
 	if log.recoveredEvents >= 0 {
 		return log.recoveredEvents, nil
@@ -326,15 +338,16 @@ func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *Log) (i
 			return other.LogID == log.LogID && other.Position >= log.head
 		})
 		if listsIDs || copyHasCaughtUp {
-			b.laterRows = b.events
+			b.laterRows = b.events // This makes the estimate count the whole backlog.
 		}
 	}
 	return b.estimateRecovered(arrivedIDs), nil
 }
 
-// Dismiss accepts a site's missing events and gaps, and returns the number of missing events.
-// It also clears the warnings about renamed events and rejected tokens. A later login with such
-// a token is no longer attributed to the site. A later loss is reported again.
+// Dismiss clears a site's warnings at an operator's request, and returns how many missing events
+// the operator has thereby accepted. The warnings are about events that are or may be missing,
+// events that got a new id, and logins with old tokens. A later login with such a token is no
+// longer attributed to the site. A later loss is reported again.
 //
 // Errors: ErrUnknownSite, ErrOldSchema.
 func Dismiss(ctx context.Context, db *store.DB, site string) (events int64, err error) {

@@ -60,6 +60,8 @@ func (h *Headquarters) StartHub(ctx context.Context, listen HubAddress) (address
 		Logger:  h.opts.Logger,
 	}
 
+	// Read the TLS key. Also record whether the hub uses TLS, which new tokens depend on, and when
+	// it first started.
 	err = h.db.Update(ctx, func(tx *store.Tx) error {
 		hub, err := readOrCreateHub(ctx, tx)
 		if err != nil {
@@ -107,8 +109,9 @@ func (h *Headquarters) tokenHash(ctx context.Context, site string) (hash []byte,
 	return hash, err
 }
 
-// disconnectRevokedSites disconnects the idle sites whose tokens were revoked or replaced after
-// afterRevision. It returns the revision to pass to the next call.
+// disconnectRevokedSites closes the connections whose tokens were revoked or replaced since the
+// last call. Each change of a token has a rising revision number, and the caller passes the result
+// of the last call as afterRevision. After a failed read, the next call tries again.
 func (h *Headquarters) disconnectRevokedSites(ctx context.Context, afterRevision int64) (latestRevision int64) {
 	if h.hub == nil {
 		return afterRevision

@@ -60,8 +60,8 @@ type siteLog struct {
 	lostIDs    string
 }
 
-// findLog returns the named log of the site that a request comes from. After a Split, the log
-// belongs to a different site than the one that its node sends as.
+// findLog returns the named site log of the site that a request comes from. If an operator has
+// split the log off into another site, the column via has the name under which its node still sends.
 func findLog(ctx context.Context, q store.Querier, site, name string) (l siteLog, found bool, err error) {
 	l.name = name
 	row := q.QueryRowContext(ctx, `
@@ -77,7 +77,8 @@ func findLog(ctx context.Context, q store.Querier, site, name string) (l siteLog
 
 	found, err = store.Found(row,
 		&l.number, &l.site, &l.logID, &l.firstSeq, &l.lastSeq, &l.lastEventID, &l.lastPosition, &l.maxPosition,
-		&l.importedEvents, &l.importedRows, &l.duplicateEvents, &l.previousLastEventID, &l.hasDiverged,
+		&l.importedEvents, &l.importedRows, &l.duplicateEvents,
+		&l.previousLastEventID, &l.hasDiverged,
 		&l.successorNumber,
 		&l.hasMoved, &l.head, &l.unsentIDs, &l.lostEvents, &l.lostIDs, &l.renamedEvents, &l.renamedAt,
 		&l.hadBacklog, &l.unseenSinceRestore)
@@ -234,11 +235,13 @@ func (h *Headquarters) importEvents(
 		rowCounts = append(rowCounts, log.importedRows)
 	}
 
+	// These events may be ones that an earlier log of the site never sent, and that count as lost.
 	if err := log.recordRecoveredEvents(ctx, tx, req.Events, rowCounts); err != nil {
 		return resp, err
 	}
 
-	// If a log gets new events although it has a successor, the two have diverged.
+	// If a log gets new events although a copy of its node has begun a later log, the two have
+	// diverged (the column parted).
 	if log.importedEvents > importedBefore && log.successorNumber > 0 {
 		_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET parted = 1 WHERE number = ? AND parted = 0`,
 			log.successorNumber)
@@ -258,7 +261,8 @@ func (h *Headquarters) importEvents(
 	return resp, h.saveStatus(ctx, tx, log, req, refusedID, refusal)
 }
 
-// saveCursor stores the fields that importEvent changes, and the node's host.
+// saveCursor stores where the site log ends after an import, its counters, and the node's host.
+// The columns have older names than the fields; each line of columns matches a line of arguments.
 func (l *siteLog) saveCursor(ctx context.Context, tx *store.Tx, host string) error {
 	_, err := tx.ExecContext(ctx, `
 		UPDATE fleet_logs

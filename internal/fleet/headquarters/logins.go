@@ -78,8 +78,10 @@ func (h *Headquarters) onLogin(ctx context.Context, name string, hash []byte, ad
 	}
 }
 
-// recordLogin activates a site's next token at its first use, and records the logins that the
-// hub will reject. Only a current or former secret of a site can change that site's state.
+// recordLogin records a login attempt at the hub, so that an operator can see which sites are
+// locked out. hash is the hash of the client's secret. A valid login clears the site's rejections,
+// and completes a token rotation if it uses the site's next token. A revoked or replaced token is
+// recorded for its site. Any other secret proves nothing, and goes into a general list.
 func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte, address string) error {
 	var isCurrentToken, isNextToken, hasRejections bool
 	var lastRejectedAt sql.NullInt64
@@ -99,7 +101,7 @@ func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte
 	if isCurrentToken || isNextToken {
 		h.rejections.forget(name)
 		if !isNextToken && !hasRejections {
-			return nil
+			return nil // There is nothing to change.
 		}
 		return h.db.Update(ctx, func(tx *store.Tx) error { return recordValidLogin(ctx, tx, name, hash) })
 	}
@@ -111,6 +113,7 @@ func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte
 		return nil
 	}
 
+	// Limit the writes that the holder of a stolen token can cause.
 	if now.Sub(fromMicros(lastRejectedAt.Int64)).Abs() <= rejectionWriteInterval {
 		return nil
 	}
@@ -122,8 +125,8 @@ func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte
 	})
 }
 
-// recordValidLogin clears a site's rejected logins. If hash belongs to the site's next token,
-// that token replaces the current one.
+// recordValidLogin clears a site's rejected logins. During a token rotation, the first login with
+// the new token (next_hash) also retires the current token, and makes the new one current.
 func recordValidLogin(ctx context.Context, tx *store.Tx, site string, hash []byte) error {
 	return execAll(ctx, tx, []any{site, hash},
 		`INSERT OR IGNORE INTO fleet_old_tokens (site, hash)
@@ -188,6 +191,7 @@ func ReadAccess(ctx context.Context, q store.Querier) (access Access, err error)
 
 	var openedAt, restoredAt int64
 	var confirmed bool
+	// Each table has one row, but fleet_hub is empty if there is no hub.
 	row := q.QueryRowContext(ctx, `SELECT coalesce(opened_at, 0), restored_at, confirmed FROM fleet_state, fleet_hub`)
 	found, err := store.Found(row, &openedAt, &restoredAt, &confirmed)
 	if err != nil {

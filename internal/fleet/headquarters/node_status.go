@@ -40,7 +40,7 @@ type nodeStatus struct {
 	failedID, failure string
 }
 
-// newNodeStatus extracts the status of a log's node from a request.
+// newNodeStatus extracts the backlog and the health that a node reports with each request.
 func newNodeStatus(
 	ctx context.Context, q store.Querier, log *siteLog, req *fleet.Request, now time.Time,
 ) (status nodeStatus, err error) {
@@ -112,9 +112,9 @@ func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) er
 	return err
 }
 
-// reportedHead returns the newest unsent event that a log's node has reported before this probe. If
-// there is no such event, it returns a zero value if the probe itself reports a backlog, and
-// otherwise nil.
+// reportedHead returns the newest unsent event that a node has reported earlier. It is for the
+// node's first request after a start or a failure. The node checks that it still has that event,
+// which reveals a restore, and then repeats its request. Nil means that no repeat is needed.
 func (h *Headquarters) reportedHead(log *siteLog, req *fleet.Request) *fleet.ReportedHead {
 	h.mu.Lock()
 	status, ok := h.pendingStatus[log.number]
@@ -135,6 +135,7 @@ func (h *Headquarters) reportedHead(log *siteLog, req *fleet.Request) *fleet.Rep
 		lastID := unsentIDs[strings.LastIndexByte(unsentIDs, ' ')+1:]
 		return &fleet.ReportedHead{ID: lastID, Position: head}
 	case req.Report.Backlog.Events > 0:
+		// There is no event to check, but only the repeated request will have the backlog's ids.
 		return &fleet.ReportedHead{}
 	}
 	return nil
@@ -192,7 +193,7 @@ func (h *Headquarters) flushStatuses(ctx context.Context) {
 	var statuses map[int64]nodeStatus
 	err := h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		// The buffer is taken inside the transaction, so that no import can store a newer status
-		// before these writes.
+		// before these writes. If the transaction is repeated, it reuses the statuses.
 		if statuses == nil {
 			h.mu.Lock()
 			statuses, h.pendingStatus = h.pendingStatus, map[int64]nodeStatus{}

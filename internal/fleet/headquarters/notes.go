@@ -27,7 +27,8 @@ func (s *Site) Losses() (notes []string) {
 	return notes
 }
 
-// Remarks returns the Notes that are not about missing events.
+// Remarks returns sentences for an operator about a site's tokens, refused or renamed events,
+// copies and health. Losses has those about missing events.
 func (s *Site) Remarks() (notes []string) {
 	if !s.RejectedAt.IsZero() {
 		notes = append(notes, s.rejectedNote()+", last at "+s.RejectedAt.Format(time.RFC3339))
@@ -70,6 +71,7 @@ func (s *Site) rejectedNote() string {
 // hasRenameWarning reports whether an event of the log has got a new id since the last Dismiss.
 func (l *Log) hasRenameWarning() bool { return l.renamedAt.Unix() > 0 }
 
+// gapNote tells an operator why an unknown number of the site log's events may be missing.
 func (l *Log) gapNote() string {
 	switch l.Gap {
 	case EarlierGap:

@@ -66,6 +66,7 @@ func siteWarningReasons(sites []Site, now time.Time) (reasons []health.Reason) {
 		var affected []*Site
 		for i := range sites {
 			site := &sites[i]
+			// A rejected login matters even for a site that is revoked, or has never connected.
 			isRelevant := site.IsActive() || warning.kind == health.LoginRejected
 			if isRelevant && warning.applies(site, now) {
 				affected = append(affected, site)

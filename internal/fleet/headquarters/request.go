@@ -78,6 +78,7 @@ func (h *Headquarters) handleRequest(
 		}, nil
 	}
 
+	// Only the verbs that write get here.
 	wasTurnedAway := ctx.Err() != nil || errors.Is(err, errBusy)
 	if !wasTurnedAway {
 		h.recordWriteResult(ctx, site, resp, err)
@@ -163,14 +164,15 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 		// log. The node asks again once both ends agree.
 		resp = log.tailResponse()
 		if req.Seq > log.lastSeq && !log.hasMoved {
+			// The node is ahead, so headquarters has lost events that it had confirmed.
 			_ = h.recordRestore(ctx, &log) // The node reports an unwritable database itself.
 			log.unseenSinceRestore = true
 		}
 		resp.BothRestored = req.IsCopy && log.unseenSinceRestore
 
 	default:
-		// After a probe, the node must first check that it still has the backlog that it reported
-		// earlier. Until then, the earlier status must not be overwritten.
+		// After a probe, its first request since a start or a failure, the node must check that it still
+		// has the backlog that it reported earlier. Until then, that status must not be overwritten.
 		resp = log.tailResponse()
 		if req.IsProbe && reportsBacklog(req) {
 			resp.ReportedHead = h.reportedHead(&log, req)
@@ -180,6 +182,7 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 		}
 	}
 
+	// Tell the node whether it could resume at its own cursor in a new site log.
 	resp.HasLastConfirmed, err = hasLastConfirmed(ctx, reader, req)
 	return resp, err
 }
@@ -211,7 +214,7 @@ func (h *Headquarters) handleUploadPiece(
 	if resp.ReceivedBytes, err = h.uploads.addPiece(site, req.Upload, req.Events[0].Payload); err != nil {
 		return resp, err
 	}
-	resp.Stored = 1
+	resp.Stored = 1 // The piece travels as the request's only event, which must be acknowledged.
 	return resp, h.bufferStatus(ctx, &log, req)
 }
 

@@ -81,6 +81,7 @@ func (h *Headquarters) recordHeartbeat(ctx context.Context) error {
 // silentSince returns when the site's silence began, not counting headquarters' own downtime.
 // The site must have a log.
 func (s *Site) silentSince(now time.Time) time.Time {
+	// After a downtime, silenceStart is LastSeen moved forward, at most maxSiteBackoff into the future.
 	start := s.Logs[len(s.Logs)-1].silenceStart
 	clockWasWrong := start.After(now.Add(maxSiteBackoff + clockTolerance))
 	if start.Before(s.LastSeen) || clockWasWrong {
@@ -89,9 +90,9 @@ func (s *Site) silentSince(now time.Time) time.Time {
 	return start
 }
 
-// recordRestore is called when a node is ahead of its log, which proves that headquarters has lost
-// events that it had confirmed. This detects a restored disk snapshot, whose file id is unchanged.
-// It does nothing if a restore has already been recorded since the log was last seen.
+// recordRestore records that headquarters runs on a backup, unless that was already recorded since
+// the site log was last seen. Call it when a node has confirmations for events that headquarters
+// lacks. This detects a restored disk snapshot, which looks like the same file at the start.
 func (h *Headquarters) recordRestore(ctx context.Context, log *siteLog) error {
 	return h.db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `

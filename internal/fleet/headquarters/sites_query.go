@@ -63,8 +63,10 @@ func readSites(ctx context.Context, q store.Querier, name string, version int, n
 
 func fromMicros(us int64) time.Time { return time.UnixMicro(us).UTC() }
 
-// readLogs returns the sites that have logs, sorted by name, with only Name and Logs set.
+// readLogs reads the site logs of the named site, or of all sites if name is "". It returns them
+// grouped into sites, which are sorted by name and have only Name and Logs set.
 func readLogs(ctx context.Context, q store.Querier, name string, version int) (sites []Site, err error) {
+	// held counts the node's parked events. pruned, returned and backlog are -1 if they are unknown.
 	rows, err := store.All(ctx, q, scanLogRow, `
 		SELECT site, number, name, log_id, host, began_at, seen_at,
 			taken, through, iif(waits_since = 0, held, max(held, `+backlogEventsSQL+`)), parted,
@@ -98,6 +100,7 @@ type logRow struct {
 	log  Log
 }
 
+// scanLogRow scans a site log from the query in readLogs.
 func scanLogRow(rows *sql.Rows, row *logRow) error {
 	l := &row.log
 	var problemsJSON string
@@ -122,6 +125,7 @@ func scanLogRow(rows *sql.Rows, row *logRow) error {
 		l.waitingSince = fromMicros(waitingSince)
 	}
 
+	// A healthy node reports "[]". A node of an older version reports nothing.
 	l.ReportsHealth = problemsJSON != ""
 	if len(problemsJSON) > len("[]") {
 		if err := json.Unmarshal([]byte(problemsJSON), &l.problems); err != nil {
@@ -170,6 +174,7 @@ type tokenRow struct {
 
 // readTokens returns the token of the named site, or those of all sites if name is "".
 func readTokens(ctx context.Context, q store.Querier, name string, version int) ([]tokenRow, error) {
+	// SQLite takes o.address from the row with the latest rejection.
 	query := `
 		SELECT site, t.hash IS NOT NULL, changed_at, url, no_pin, next_hash IS NOT NULL,
 			coalesce(max(o.rejected_at), 0), coalesce(o.address, '')
@@ -191,6 +196,8 @@ func readTokens(ctx context.Context, q store.Querier, name string, version int) 
 	return store.All(ctx, q, scan, query, name)
 }
 
+// setToken copies the state of the site's token into s. It includes a rejected login with an old
+// token only if that login was recent.
 func (s *Site) setToken(token tokenRow, now time.Time) {
 	s.URL = token.url
 	s.NoPin = token.noPin

@@ -17,7 +17,8 @@ const swapWarningPeriod = 7 * 24 * time.Hour
 // other's name. One direction alone proves nothing, because shops that start from the same disk
 // image share a directory's id.
 func findSwaps(ctx context.Context, q store.Querier, sites []Site, now time.Time) (err error) {
-	// These maps are loaded only if a site has recently changed its directory.
+	// A LogID identifies a data directory. These maps are loaded only if a site has recently changed
+	// its directory. In both queries, the last row for a key wins.
 	var firstSiteByLogID, latestLogIDBySite map[string]string
 
 	for i := range sites {

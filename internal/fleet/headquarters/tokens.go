@@ -69,6 +69,7 @@ func createToken(ctx context.Context, tx *store.Tx, version int, invitation Invi
 
 	token = fleet.Token{Site: invitation.Site, URL: cmp.Or(invitation.URL, hub.url), Secret: rand.Text()}
 	if invitation.URL == "" && version == schemaCurrent {
+		// Use the settings of the site's last token, or else the hub's defaults.
 		var noPin bool
 		err := tx.QueryRowContext(ctx, `
 			SELECT coalesce(t.url, h.url), coalesce(t.no_pin, h.no_pin)

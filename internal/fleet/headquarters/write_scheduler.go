@@ -49,9 +49,9 @@ func newWriteScheduler(db *store.DB) *writeScheduler {
 	return &writeScheduler{db: db, live: make(chan pendingWrite), backlog: make(chan pendingWrite)}
 }
 
-// submit queues write, which stores the given number of events, and waits until it has run. It
-// returns false, without running write, if no round admits it within maxQueueWait or ctx ends
-// first.
+// submit queues write, which stores the given number of a site's events, and waits until it has
+// run. Small writes have their own queue, so that they do not wait behind sites that catch up. It
+// returns false, without running write, if ctx ends or write cannot start within maxQueueWait.
 func (s *writeScheduler) submit(ctx context.Context, events int, write func()) bool {
 	queue := s.backlog
 	if events <= maxLiveEvents {
@@ -78,7 +78,9 @@ func (s *writeScheduler) submit(ctx context.Context, events int, write func()) b
 	}
 }
 
-// run serves the queues until ctx ends.
+// run executes the sites' queued writes in rounds, until ctx ends. Each round takes some small
+// writes (live) and some large ones (backlog). After a large round, it leaves the database's writer
+// to the rest of the node for a while, so that sites that catch up cannot starve the consumers.
 func (s *writeScheduler) run(ctx context.Context) {
 	for {
 		var live, backlog []pendingWrite

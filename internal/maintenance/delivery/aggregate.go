@@ -27,6 +27,8 @@ const withFirstParked = `
 // Blockers returns the ids of the events below a position that block an aggregate at any consumer
 // or relay, in log order. They include the aggregate's first dead event, even if it blocks nothing.
 func Blockers(ctx context.Context, q store.Querier, a outbox.Aggregate, below int64) ([]string, error) {
+	// first_parked has the aggregate's first parked event in each state, at each consumer and relay.
+	// If that event is blocked itself, the query returns the event that blocks it.
 	return store.All(ctx, q, scanOne[string], withFirstParked+`
 		SELECT o.event_id
 		FROM first_parked f
@@ -39,6 +41,8 @@ func Blockers(ctx context.Context, q store.Querier, a outbox.Aggregate, below in
 // FinishedThrough returns a position up to which all consumers and relays have finished the events
 // of an aggregate.
 func FinishedThrough(ctx context.Context, q store.Querier, a outbox.Aggregate) (position int64, err error) {
+	// The result is the lowest cursor, or the position before the aggregate's first parked event if
+	// that is lower. A relay to NATS that has never published anything does not count.
 	err = q.QueryRowContext(ctx, withFirstParked+`
 		SELECT coalesce(min(position), 0)
 		FROM (

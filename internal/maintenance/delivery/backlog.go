@@ -66,6 +66,7 @@ type Backlog struct {
 // WaitingNow counts the waiting events, except those whose not_before is still ahead.
 func (b Backlog) WaitingNow() int64 { return max(b.Waiting-b.Scheduled, 0) }
 
+// countScheduled sets Scheduled to the number of delayed events whose not_before is still ahead.
 func (b *Backlog) countScheduled(ctx context.Context, q store.Querier, consumer string, now time.Time) error {
 	const query = `
 		SELECT count(*)
@@ -88,15 +89,17 @@ type BlockedByDelay struct {
 	EventID string    `json:"event_id"`
 }
 
-// ReadBlockedByDelay sets b.BlockedByDelay. Call ReadParked first. It costs a look-up for each
-// delayed event.
+// ReadBlockedByDelay counts the events that wait behind a delayed event of their aggregate, and
+// finds the blocking event that is due last. It stores both in b.BlockedByDelay. Call ReadParked
+// first. It costs a look-up for each delayed event.
 func (b *Backlog) ReadBlockedByDelay(ctx context.Context, q store.Querier, consumer string) error {
 	mayHaveBlockedEvents := b.AwaitingNotBefore != 0 && b.AwaitingNotBefore != b.Parked
 	if !mayHaveBlockedEvents {
 		return nil
 	}
 
-	// SQLite takes event_id from the row that has the maximum.
+	// d is a delayed event, and k an event that it blocks. SQLite takes event_id from the row that
+	// has the maximum.
 	query := `
 		SELECT count(*), max(next_attempt_at), event_id
 		FROM (
@@ -185,6 +188,8 @@ func (b *Backlog) ReadParked(ctx context.Context, q store.Querier, consumer stri
 	return counts, nil
 }
 
+// countAwaitingNotBefore counts the events that are parked only because of their not_before, and
+// finds the earliest of those times.
 func (b *Backlog) countAwaitingNotBefore(ctx context.Context, q store.Querier, consumer string) error {
 	const query = `
 		SELECT count(*), min(next_attempt_at)
@@ -200,7 +205,8 @@ func (b *Backlog) countAwaitingNotBefore(ctx context.Context, q store.Querier, c
 	return nil
 }
 
-// readDead sets OldestFailure to the first dead event, and sets TypicalDead.
+// readDead picks two dead events to show to an operator: the first in the log (OldestFailure), and
+// one with the most common error (TypicalDead).
 func (b *Backlog) readDead(ctx context.Context, q store.Querier, consumer string) (err error) {
 	const fromDead = ` FROM outlog_parked WHERE consumer = ?1 AND state = 'dead'`
 
@@ -223,7 +229,8 @@ const fromParkedInState = `
 	ORDER BY next_attempt_at
 	LIMIT ?3`
 
-// readFailing sets Failing, LongestFailing and TypicalFailing.
+// readFailing counts the failing events, and picks two to show to an operator: the one that has
+// failed the longest, and one with the most common error.
 func (b *Backlog) readFailing(ctx context.Context, q store.Querier, consumer string) (err error) {
 	const fromFailing = `
 		FROM outlog_parked INDEXED BY outlog_parked_failing
@@ -297,8 +304,9 @@ func (b *Backlog) countWaiting(ctx context.Context, q store.Querier, consumer st
 	return nil
 }
 
-// readFailedEvent returns the first parked event that fromClauses selects, or nil if there is none.
-// The value of sinceColumn becomes the event's Since.
+// readFailedEvent returns the first failing or dead event that a query finds, or nil if there is
+// none. fromClauses is that query's SQL from "FROM outlog_parked" on, and args are its arguments.
+// sinceColumn names the column that becomes the event's Since.
 func readFailedEvent(
 	ctx context.Context, q store.Querier, sinceColumn, fromClauses string, args ...any,
 ) (*FailedEvent, error) {

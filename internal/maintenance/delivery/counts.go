@@ -22,6 +22,7 @@ type UndeliveredCount struct {
 // CountUndelivered counts a consumer's waiting, failing and dead events by type. The counts are
 // exact, so it reads all those events.
 func CountUndelivered(ctx context.Context, q store.Querier, name string) ([]UndeliveredCount, error) {
+	// The first part selects the events that the consumer has yet to read, the second its parked ones.
 	query := `
 		SELECT type, sum(NOT dead), sum(dead), sum(delayed AND NOT dead)
 		FROM (
@@ -40,8 +41,9 @@ func CountUndelivered(ctx context.Context, q store.Querier, name string) ([]Unde
 	return store.All(ctx, q, scan, query, name)
 }
 
-// CountInSkippedRanges counts the events that a consumer has skipped for the reason InSkippedRange.
-// It reads all events of those ranges.
+// CountInSkippedRanges counts the events that a consumer never handled, because a reset moved its
+// cursor past them, or because it subscribed to their type only later. outlog_skips has those
+// ranges of positions, and the query reads all their events.
 func CountInSkippedRanges(ctx context.Context, q store.Querier, name string) (n int64, err error) {
 	query := `
 		SELECT count(DISTINCT o.position)
@@ -63,6 +65,7 @@ func CountInSkippedRanges(ctx context.Context, q store.Querier, name string) (n 
 func CountSkippedOfNewTypes(
 	ctx context.Context, q store.Querier, name, previousTypes string,
 ) (n, firstPosition int64, err error) {
+	// A row of outlog_skips has a type if a new subscription caused it, and none if a reset did.
 	query := `
 		SELECT count(DISTINCT o.position), coalesce(min(o.position), 0)
 		FROM outlog_consumers c
@@ -78,11 +81,13 @@ func CountSkippedOfNewTypes(
 	return n, firstPosition, err
 }
 
-// CountOvertaken counts a consumer's overtaken events after a position (see Overtaken), and
-// returns when the earliest was appended.
+// CountOvertaken counts a consumer's overtaken events after a position, and returns when the
+// earliest was appended. An event is overtaken, and skipped to keep the order, if its type was
+// added to the consumer after a newer event of its aggregate had been sent.
 func CountOvertaken(
 	ctx context.Context, q store.Querier, name string, after int64,
 ) (n int64, since time.Time, err error) {
+	// ahead_through is the highest position that the consumer has handled beyond its cursor.
 	const query = `
 		SELECT count(*), coalesce(min(o.created_at), 0)
 		` + fromLogWhere + `o.position > ?2 AND o.position <= c.ahead_through AND ` + isOvertakenSQL
@@ -95,6 +100,7 @@ func CountOvertaken(
 // PreviewReset returns how many events a reset of the consumer's cursor to a position would skip,
 // and how many it would repeat.
 func PreviewReset(ctx context.Context, q store.Querier, name string, to int64) (skipped, repeated int64, err error) {
+	// c is the consumer ?1, o is an event of the log, and ?2 is the new cursor.
 	countSkippedUnread := `SELECT count(*)` + fromLogWhere + `o.position <= ?2 AND ` + isUnreadSQL
 
 	// A resendable consumer also skips parked events, if it is reset forward or to the log's head.
@@ -106,6 +112,7 @@ func PreviewReset(ctx context.Context, q store.Querier, name string, to int64) (
 			AND (c.position < ?2 OR ?2 >= (SELECT max(position) FROM outbox))
 			AND k.consumer = ?1 AND k.position <= ?2 AND k.state <> 'dead'`
 
+	// The consumer may have handled some events beyond its cursor, up to ahead_through.
 	countRepeated := `
 		SELECT count(*)` + fromLogWhere + `o.position > ?2
 			AND o.position <= max(c.position, c.ahead_through)

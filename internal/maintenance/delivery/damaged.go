@@ -15,6 +15,7 @@ type DamagedEvents struct {
 }
 
 // FindDamagedEvents reads the whole log, and returns the events that do not match their checksums.
+// It separates those that all consumers and relays have finished from those that are still needed.
 func FindDamagedEvents(ctx context.Context, db *store.DB) (damaged DamagedEvents, err error) {
 	_, positions, err := damage.CheckEvents(ctx, private.Reader(db))
 	if err != nil {

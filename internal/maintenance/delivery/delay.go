@@ -69,7 +69,8 @@ var selectOldestParked = `
 	CROSS JOIN outlog_parked k ON k.consumer = ?1 AND k.event_id = first.event_id
 	CROSS JOIN outbox o ON o.position = k.position`
 
-// ReadDelay reads the delay of a consumer or relay. Its cost does not grow with the backlog.
+// ReadDelay finds out how long the oldest undelivered event of a consumer or relay has waited. It
+// examines only the first few unread and parked events, so its cost does not grow with the backlog.
 func ReadDelay(ctx context.Context, q store.Querier, name string, cursor int64, now time.Time) (Delay, error) {
 	var delay Delay
 	unreadEvents, err := readFirstUnread(ctx, q, name, cursor)
@@ -90,13 +91,15 @@ func ReadDelay(ctx context.Context, q store.Querier, name string, cursor int64, 
 	return delay, nil
 }
 
-// addUnread includes an unread event in d, if the event is due. Call it in log order.
+// addUnread updates the age and the first position of a consumer's backlog with an event that the
+// consumer has yet to read. It ignores an event that is not due. Call it in log order.
 func (d *Delay) addUnread(event outbox.Record, now time.Time) {
 	dueTime := dueAt(event, now)
 	if dueTime.After(now) {
 		return
 	}
 
+	// dueTime is in 1970 for an event that is dated in the future, so the age must not use it.
 	d.Age = max(d.Age, now.Sub(event.DueAt()))
 	if d.FirstUnread == 0 {
 		d.FirstUnread = event.Position
@@ -107,7 +110,8 @@ func (d *Delay) addUnread(event outbox.Record, now time.Time) {
 	}
 }
 
-// addParked includes the delay of one parked event in d.
+// addParked updates the age and the first position of a consumer's backlog with one parked event.
+// The event's FirstUndelivered is its own position, or 0 if it is not due.
 func (d *Delay) addParked(event Delay) {
 	if event.Age > d.Age {
 		d.Age = event.Age
@@ -122,8 +126,8 @@ func (d *Delay) addParked(event Delay) {
 	d.Redriven = d.Redriven || event.Redriven
 }
 
-// readParkedDelays returns a Delay for each of a consumer's oldest parked events. FirstUndelivered
-// is the event's position if it is due, and otherwise 0.
+// readParkedDelays returns how long each of a consumer's oldest parked events has waited, and its
+// last error. FirstUndelivered is the event's position if it is due, and otherwise 0.
 func readParkedDelays(ctx context.Context, q store.Querier, name string, now time.Time) ([]Delay, error) {
 	scan := func(rows *sql.Rows, d *Delay) error {
 		var event outbox.Record
@@ -154,9 +158,11 @@ func dueAt(e outbox.Record, now time.Time) time.Time {
 	return e.DueAt()
 }
 
-// LastArrival returns when a consumer's newest parked event was appended, or when the consumer
-// first ran if that is later. The target's filter may still skip a running event, so a running
-// event counts only if it was parked no later than parkedBy.
+// LastArrival helps to detect a target that gets no new events. It returns when the target's newest
+// parked event was appended, or when the target first ran if that is later.
+//
+// An event in flight counts only if it was parked no later than parkedBy, because the target's
+// filter may still skip a more recent one.
 func LastArrival(ctx context.Context, q store.Querier, name string, parkedBy time.Time) (time.Time, error) {
 	const newestInState = `
 		SELECT max(position) FROM outlog_parked INDEXED BY outlog_parked_waiting

@@ -20,8 +20,8 @@ type ConsumerEntry struct {
 	Fingerprint string
 }
 
-// ConsumerEntries returns the entries of an event, ordered by consumer. If consumer is not empty,
-// it returns only that consumer's entry.
+// ConsumerEntries lists the consumers and relays that have parked an event, or have a history of
+// attempts for it, with the event's state at each. If consumer is not empty, it lists only that one.
 func ConsumerEntries(ctx context.Context, q store.Querier, eventID, consumer string) ([]ConsumerEntry, error) {
 	const query = `
 		SELECT p.consumer, coalesce(k.state, ''), coalesce(k.attempts, 0), coalesce(k.fingerprint, '')
@@ -75,6 +75,7 @@ type BlockedEvent struct {
 func BlockedBy(
 	ctx context.Context, q store.Querier, consumer string, event *outbox.Record, limit int,
 ) (total int64, list []BlockedEvent, err error) {
+	// k is the given event, and b an event that it blocks.
 	fromBlocked := `
 		FROM outlog_parked k
 		CROSS JOIN outlog_parked b INDEXED BY outlog_parked_aggregate ON ` + parked.Blocks("k", "b") + `
@@ -139,6 +140,7 @@ const LeaseRevokedPrefix = "ended the worker's lease"
 // RevokedLeases finds a target's running events whose lease an operator has asked to end. It
 // returns the time of the latest such request by event id.
 func RevokedLeases(ctx context.Context, q store.Querier, target string) (map[string]time.Time, error) {
+	// Such a request is a history entry "retried", whose text begins with LeaseRevokedPrefix.
 	const query = `
 		SELECT k.event_id, h.at
 		FROM outlog_parked k
@@ -160,6 +162,7 @@ func RevokedLeases(ctx context.Context, q store.Querier, target string) (map[str
 // IsUntried reports whether a consumer or relay has yet to make its first attempt for the event at
 // a position. For a relay, it is true only if the event is parked; see also IsUnreadByRelay.
 func IsUntried(ctx context.Context, q store.Querier, name string, position int64) (isUntried bool, err error) {
+	// Either the consumer has not read the event yet, or it has parked it without an attempt.
 	query := `
 		SELECT EXISTS (SELECT 1` + fromLogWhere + `o.position = ?2 AND ` + isUnreadSQL + `)
 			OR EXISTS (
@@ -175,6 +178,7 @@ func IsUntried(ctx context.Context, q store.Querier, name string, position int64
 // IsUnreadByRelay reports whether a relay is in use, and has yet to read the event at a position.
 // The cursor alone does not show that, because a relay parks an event before its cursor passes it.
 func IsUnreadByRelay(ctx context.Context, q store.Querier, relay string, position int64) (bool, error) {
+	// Every log has the row main, for the relay to NATS, even if that relay has never run.
 	inUse := `r.name = 'main' AND r.position > 0`
 	if relay == parked.Upstream {
 		inUse = `r.name = 'upstream'`

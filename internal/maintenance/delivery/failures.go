@@ -36,7 +36,8 @@ const IsRerunningSQL = `(failing_since > 0 AND +state IN ('running', 'blocked') 
 // failed event has an empty cause only if it has been dead.
 const isRedrivenSQL = `(failed_at > 0 AND cause = '' AND +state IN ('retrying', 'running', 'blocked'))`
 
-// fromClause returns the FROM and WHERE clauses. argsWithLimit lists their parameters.
+// fromClause returns the FROM and WHERE clauses that find the selected parked events, with the
+// index that suits the selection. Use them with s.args or s.argsWithLimit.
 func (s FailureSelector) fromClause() string {
 	switch {
 	case s.Aggregate != (outbox.Aggregate{}):
@@ -48,8 +49,8 @@ func (s FailureSelector) fromClause() string {
 	return `FROM outlog_parked WHERE ` + s.whereCondition()
 }
 
-// whereCondition returns the condition for all fields except Aggregate. Each variant mentions the
-// parameters ?1 to ?3, and only tests that an unused one is empty.
+// whereCondition returns the SQL condition for all fields of the selector except Aggregate. Its
+// parameters are the event id (?1), the fingerprint (?2) and the consumer (?3).
 func (s FailureSelector) whereCondition() string {
 	where := `consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream')) AND ?3 = ''`
 	if s.Consumer != "" {
@@ -64,7 +65,7 @@ func (s FailureSelector) whereCondition() string {
 	}
 
 	if s.EventID != "" {
-		return where + ` AND event_id = ?1 AND ?2 = ''`
+		return where + ` AND event_id = ?1 AND ?2 = ''` // An id cannot be combined with a fingerprint.
 	}
 	return where + ` AND ?1 = '' AND (?2 = '' OR fingerprint = ?2)`
 }
@@ -218,7 +219,8 @@ func (s FailureSelector) labelGroups(ctx context.Context, q store.Querier, group
 	return nil
 }
 
-// readGroups returns the groups without their labels.
+// readGroups groups the selected events by consumer and by the fingerprint of their error. Each
+// group has its size, the times of its first and last failure, and its latest event as a sample.
 func (s FailureSelector) readGroups(ctx context.Context, q store.Querier) ([]DeadGroup, error) {
 	// The column newest finds a group's latest event: it is the time of the failure, followed by
 	// the 26 characters of the event id.
@@ -245,7 +247,8 @@ func (s FailureSelector) readGroups(ctx context.Context, q store.Querier) ([]Dea
 
 // CountBlocked counts the events that wait behind the selected events.
 func (s FailureSelector) CountBlocked(ctx context.Context, q store.Querier) (n int64, err error) {
-	// Only the first blocker of each aggregate is used, so that no event is counted twice.
+	// Only the first blocker of each aggregate is used, so that no event is counted twice. The unary +
+	// keeps SQLite from choosing an index for the grouping.
 	query := `
 		SELECT coalesce(sum(` + countBlockedSQL + `), 0)
 		FROM (

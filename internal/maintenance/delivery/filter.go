@@ -29,7 +29,8 @@ func matchesFilterSQL(statusSQL string) string {
 		AND (?10 = '' OR instr(o.aggregate_id, ?10 || ':') = 1)`
 }
 
-// args returns the parameters ?5 to ?10 of matchesFilterSQL.
+// args returns the filter as the parameters ?5 to ?10 of matchesFilterSQL. A bound that is not set
+// becomes the lowest or highest value, which matches everything.
 func (f Filter) args() []any {
 	since, until := int64(math.MinInt64), int64(math.MaxInt64)
 	if !f.Since.IsZero() {

@@ -74,7 +74,8 @@ const (
 	limitToPage = ` LIMIT ?3 OFFSET ?4`
 )
 
-// selectParkedWhere returns a query for a Page's parked events that meet a condition.
+// selectParkedWhere returns a query for a Page's parked events that meet a condition. ?1 is the
+// consumer, and ?2 is the fingerprint of an error, or empty for any.
 func selectParkedWhere(condition string) string {
 	return `
 		SELECT ` + parkedColumns + `
@@ -155,6 +156,8 @@ func (p Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
 	return deliveries, nil
 }
 
+// read returns the page's deliveries. The status of each is derived from its own row, and from the
+// facts about its whole consumer, such as a pause.
 func (p Page) read(ctx context.Context, db *store.DB) ([]Delivery, error) {
 	query, err := p.chooseQuery(ctx, private.Reader(db))
 	if err != nil {
@@ -164,7 +167,7 @@ func (p Page) read(ctx context.Context, db *store.DB) ([]Delivery, error) {
 	if err != nil {
 		return nil, err
 	}
-	facts.stateIfNotParked = p.State
+	facts.stateIfNotParked = p.State // The query returns only deliveries in this state.
 
 	scan := func(rows *sql.Rows, d *Delivery) error {
 		d.Consumer = p.Consumer
@@ -194,6 +197,7 @@ func (p Page) chooseQuery(ctx context.Context, q store.Querier) (string, error) 
 		return pageQueries[p.State], nil
 	}
 
+	// A log with many targets stores only some responses.
 	const query = `
 		SELECT EXISTS (SELECT 1 FROM outlog_responses WHERE consumer = ? AND failed = 0)
 			AND (SELECT count(*) FROM outlog_consumers) <= ?`
@@ -285,9 +289,9 @@ type ProcessedEvent struct {
 	Skipped  bool
 }
 
-// ListProcessed returns a consumer's processed events with start <= position < end that were
-// appended between since and until, in Unix microseconds. It leaves out superseded events, because
-// they are never sent again.
+// ListProcessed returns the events that a consumer has delivered or filtered out, which are those
+// that can be resent. It covers start <= position < end, and the events that were appended between
+// since and until, in Unix microseconds. Superseded events are left out: they are never sent again.
 func ListProcessed(
 	ctx context.Context, q store.Querier, name string, start, end, since, until int64,
 ) ([]ProcessedEvent, error) {

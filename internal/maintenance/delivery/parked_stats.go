@@ -22,7 +22,8 @@ func CountParked(
 }
 
 // NextAttempt returns when a consumer next retries a failed event, or the zero time if no retry is
-// scheduled.
+// scheduled. To limit its cost, it examines only CountLimit failing events. If there are more, the
+// real next retry may be earlier.
 func NextAttempt(ctx context.Context, q store.Querier, name string) (time.Time, error) {
 	const query = `
 		SELECT min(next_attempt_at)
@@ -40,9 +41,9 @@ func NextAttempt(ctx context.Context, q store.Querier, name string) (time.Time, 
 	return fromMicros(at.V), nil
 }
 
-// DueSince examines a consumer's parked events in a state that are due at now. It returns the
-// earliest due time of those that have not failed, and of those that have. A result is zero if
-// there is no such event.
+// DueSince returns since when a consumer's parked events in a state have been due, which shows
+// whether it is stalled. It returns the earliest due time of the events that have not failed, and
+// of those that have; each is zero if no such event is due. It examines the first 1,000 events.
 func DueSince(
 	ctx context.Context, q store.Querier, name string, state parked.State, now time.Time,
 ) (waiting, failing time.Time, err error) {
@@ -74,8 +75,9 @@ func DueSince(
 	return waiting, failing, nil
 }
 
-// FailedInOutage reports whether an outage caused the failure at failedAt, and its event is still
-// parked for that reason. It finds only the consumer's latest failure that used no attempt.
+// FailedInOutage tells a new process whether a receiver was down before the restart. It reports
+// whether the consumer's latest failure that used no attempt happened at failedAt, and its event is
+// still parked because of an outage.
 func FailedInOutage(ctx context.Context, q store.Querier, name string, failedAt time.Time) (bool, error) {
 	const query = `
 		SELECT 1
@@ -90,10 +92,12 @@ func FailedInOutage(ctx context.Context, q store.Querier, name string, failedAt 
 	return store.Found(q.QueryRowContext(ctx, query, name, failedAt.UnixMicro(), string(parked.Outage)), new(int))
 }
 
-// FirstFailureTimes finds the first two aggregates that began to fail after a time, and returns
-// when the first failed attempt of each started. It estimates that attempt's duration by the
-// duration of the event's last attempt. The duration matters when attempts time out.
+// FirstFailureTimes returns when the first two aggregates began to fail after a time. Two are
+// enough to tell a failing receiver from a single bad event.
 func FirstFailureTimes(ctx context.Context, q store.Querier, name string, after time.Time) ([]time.Time, error) {
+	// failing_since is the end of the first failed attempt, which is long after its start if it timed
+	// out. So the last attempt's duration is subtracted as an estimate. The partial index needs the
+	// condition failing_since > 0.
 	const query = `
 		SELECT min(failing_since - duration_us) AS at
 		FROM (

@@ -38,8 +38,10 @@ func (p *Proof) markParked(position int64) {
 	p.parkedPositions[position/64] |= 1 << (position % 64)
 }
 
-// Prove reads every parked row, and returns a Proof. All reads of q must see one snapshot. If the
-// rows contradict their control totals, the error matches sqlcode.ErrDamaged.
+// Prove finds out which events all consumers and relays have finished, reliably enough to delete
+// their rows: the events up to the lowest cursor (Horizon) that are not parked. A damaged page can
+// lose a parked row, so Prove reads all of them, and checks them against their control totals. If
+// they differ, the error matches sqlcode.ErrDamaged. All reads of q must see one snapshot.
 func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
 	proof := &Proof{parkedPositions: map[int64]uint64{}}
 	var err error
@@ -47,8 +49,8 @@ func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
 		return nil, err
 	}
 
-	// The log's own total covers the list of consumers and the relays' parked events. Subtracting
-	// the consumers' weights leaves the total for the relays.
+	// The log's own control total (tally) is the sum of a number for each consumer, and of the total
+	// for the relays' parked events. The formula is that of the triggers in schema.sql.
 	const selectHorizonAndRelayTotal = `
 		SELECT
 			coalesce((` + SelectHorizon + `), -1),
@@ -78,6 +80,7 @@ func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
 			return nil, err
 		}
 	}
+	// A lost consumer also shows in this total, so its error is about the list of targets.
 	if err := proof.addParkedRows(ctx, q, relays, "the targets", `consumer IN (?1, 'relay:upstream')`); err != nil {
 		return nil, err
 	}
@@ -95,12 +98,13 @@ type controlTotal struct {
 	sum      int64
 }
 
-// addParkedRows adds the parked rows that meet a condition to the proof, and checks them against
-// their control total. In the condition, ?1 is total.consumer. description is used in the error.
+// addParkedRows marks the parked events of a consumer, or of the relays, as unfinished. It also
+// checks that none is lost: their weights must add up to the control total. condition selects the
+// rows, with total.consumer as ?1, and description names them in the error.
 func (p *Proof) addParkedRows(
 	ctx context.Context, q store.Querier, total controlTotal, description, condition string,
 ) error {
-	// The second column is the row's weight, calculated as in the triggers of schema.sql.
+	// The second column is the weight, a hash of the position, as in the triggers of schema.sql.
 	query := `
 		SELECT coalesce(position, 0), coalesce(position * 1588635695 % 2147483647 * position % 1000000007 + 1, 0)
 		FROM outlog_parked NOT INDEXED

@@ -146,8 +146,9 @@ var stateByOutcome = map[string]State{
 	"passed_over": NotSubscribed,
 }
 
-// ReadFacts reads the stored facts of a delivery to a consumer or relay. outcome is the State field
-// of the delivery's consumer.Outcome.
+// ReadFacts reads what is needed to explain the state of one event at a consumer or relay: whether
+// the consumer is paused, and whether the event is parked, skipped or superseded. outcome is the
+// event's consumer.Outcome.State, such as "pending" or "applied".
 func ReadFacts(
 	ctx context.Context, q store.Querier, name, eventID string, position int64, outcome string,
 ) (Facts, error) {
@@ -188,7 +189,8 @@ func (f *Facts) AddDelay(ctx context.Context, q store.Querier, name string, even
 	return nil
 }
 
-// readConsumerFacts returns the facts that all deliveries of a consumer share.
+// readConsumerFacts returns what delays all deliveries of a consumer: a pause, or the wait for its
+// circuit breaker's next probe. The stored probe time counts only while the consumer is running.
 func readConsumerFacts(ctx context.Context, q store.Querier, name string) (facts Facts, err error) {
 	const query = `
 		SELECT paused, iif(running, coalesce((SELECT next_probe_at FROM outlog_progress WHERE consumer = name), 0), 0)

@@ -19,6 +19,8 @@ type logReader struct {
 	types                string // It is a JSON array of patterns, or "" for a relay, which reads all types.
 }
 
+// loadLogReader reads what is needed to find the unread events of a consumer or relay: the types
+// that it subscribes to, and how far beyond its cursor it has already handled events.
 func loadLogReader(ctx context.Context, q store.Querier, name string, cursor int64) (logReader, error) {
 	const query = `SELECT ahead_through, types FROM outlog_consumers WHERE name = ?`
 
@@ -70,6 +72,9 @@ type lagCounts struct {
 	firstUnreadCreatedAt sql.Null[int64]
 }
 
+// countAfterCursor examines up to limit events after the cursor of a consumer or relay, and counts
+// how many of them it has yet to read. The others are of types that it does not subscribe to, or
+// were already finished or parked out of order.
 func (r logReader) countAfterCursor(ctx context.Context, q store.Querier, limit int64) (counts lagCounts, err error) {
 	query := `
 		SELECT n, n_subscribed, n_finished_or_parked, n_unread, last,
@@ -91,9 +96,9 @@ func (r logReader) countAfterCursor(ctx context.Context, q store.Querier, limit 
 	return counts, err
 }
 
-// estimateLag counts the events up to scanLimit, and extrapolates the number of unread events to
-// the rest of the log. If it finds no unread event and allowFullScan is set, it counts the rest
-// instead.
+// estimateLag estimates how many events a consumer or relay has yet to read. It counts exactly up
+// to scanLimit, and extrapolates to the rest of the log. A sample without an unread event says
+// little, so allowFullScan makes it count the whole rest in that case.
 func (r logReader) estimateLag(ctx context.Context, q store.Querier, allowFullScan bool) (lagCounts, error) {
 	counts, err := r.countAfterCursor(ctx, q, r.scanLimit())
 	if err != nil {
@@ -106,6 +111,7 @@ func (r logReader) estimateLag(ctx context.Context, q store.Querier, allowFullSc
 		return r.countAfterCursor(ctx, q, noLimit)
 	}
 
+	// Assume that the rest of the log has the same share of subscribed events, all of them unread.
 	positionsScanned := float64(counts.lastScannedPosition - r.cursor)
 	positionsLeft := float64(counts.head - counts.lastScannedPosition)
 	counts.unread += int64(positionsLeft * float64(counts.subscribed) / positionsScanned)
@@ -183,6 +189,8 @@ type RecentCounts struct {
 // CountRecent counts the events that a target has delivered or filtered out, among the CountLimit
 // events on each side of its cursor. Each event costs up to three look-ups.
 func CountRecent(ctx context.Context, q store.Querier, name string, cursor int64) (*RecentCounts, error) {
+	// In the inbox, applied_at is the time of the delivery, or one of two marks for a skipped event.
+	// The consumer may have finished events beyond its cursor ?2, up to the position ?3.
 	const query = `
 		SELECT
 			count(*) FILTER (WHERE i.applied_at NOT IN (0, ` + parked.Overtaken + `)),

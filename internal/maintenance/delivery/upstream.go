@@ -30,12 +30,15 @@ type SiteBacklog struct {
 
 type positionRange struct{ after, through int64 }
 
-// Read counts the expected events that are parked or lie after cursor. It also returns some of
-// their ids, separated by spaces: up to n of the parked ones, and the first and last n of the
-// others. savedCursor is behind cursor while a request is in flight.
+// Read counts the events that a site still has to send to headquarters, apart from delayed ones:
+// those after cursor, and those that are parked after a failure. It also returns some of their ids,
+// separated by spaces: up to n of the parked ones, and the first and last n of the others.
+//
+// cursor includes the request that is being sent. savedCursor is the stored cursor, which does not.
 func (b *SiteBacklog) Read(
 	ctx context.Context, q store.Querier, savedCursor, cursor int64, n int,
 ) (count int64, ids string, err error) {
+	// The query counts the parked events, and looks up the ids. ?3 has the positions of the others.
 	const query = `
 		WITH failed AS (
 			SELECT o.position
@@ -65,7 +68,9 @@ func (b *SiteBacklog) Read(
 	return failed + unread, ids, err
 }
 
-// scan reads the events after cursor that it has not read before.
+// scan updates the cached list of the events after cursor that headquarters can expect from this
+// site (b.expected). These are all events except delayed ones, and those that wait behind a delayed
+// event of their aggregate. It reads only the events that were appended since the last call.
 func (b *SiteBacklog) scan(ctx context.Context, q store.Querier, cursor int64) error {
 	const query = `
 		SELECT position, aggregate_type, aggregate_id, ` + parked.HasNotBefore + `, ` + followsParkedDelaySQL + `
@@ -73,6 +78,7 @@ func (b *SiteBacklog) scan(ctx context.Context, q store.Querier, cursor int64) e
 		WHERE position > ?
 		ORDER BY position`
 
+	// Start over if the cursor has left the cached range.
 	if cursor < b.scanned.after || cursor >= b.scanned.through {
 		*b = SiteBacklog{scanned: positionRange{cursor, cursor}, lastDelayed: map[outbox.Aggregate]int64{}}
 	}
@@ -112,8 +118,8 @@ func (b *SiteBacklog) expect(position int64) {
 	b.expected = append(b.expected, positionRange{position - 1, position})
 }
 
-// expectedAfter counts the expected events after cursor, and returns the positions of the first
-// and the last n.
+// expectedAfter counts the events after cursor that headquarters can expect from this site, from
+// the cached ranges. It also returns the positions of the first and the last n, which may overlap.
 func (b *SiteBacklog) expectedAfter(cursor int64, n int) (count int64, ends []int64) {
 	var first, last []int64
 	for _, r := range b.expected {

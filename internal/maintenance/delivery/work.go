@@ -23,7 +23,8 @@ const SelectUnfinished = `
 	SELECT position FROM outbox WHERE position > (` + SelectHorizon + `)
 	UNION ALL SELECT position FROM outlog_parked`
 
-// AnyUnfinished reports whether a consumer or relay has yet to finish an event up to a position.
+// AnyUnfinished reports whether a consumer or relay has yet to finish an event up to a position:
+// the lowest cursor is below that position, or such an event is parked.
 func AnyUnfinished(ctx context.Context, q store.Querier, through int64) (found bool, err error) {
 	const query = `
 		SELECT coalesce((` + SelectHorizon + `), ?1) < ?1
@@ -134,8 +135,9 @@ type UnsentEvents struct {
 	FailedID, Failure string
 }
 
-// ReadUnsent reads the backlog of the upstream relay. It ignores events that are parked until their
-// not_before. The events that they block are counted only if another event has failed.
+// ReadUnsent summarizes what a site has yet to send to headquarters: the next event after cursor,
+// the log's last event, and the first parked event that has failed. Parked events are counted only
+// if one has failed, and never those that wait for their not_before.
 func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (unsent UnsentEvents, err error) {
 	const query = `
 		WITH waiting AS (

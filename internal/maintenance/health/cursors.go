@@ -185,6 +185,8 @@ func readConsumers(ctx context.Context, q store.Querier, hasOwner bool) ([]Consu
 	return consumers, nil
 }
 
+// readBacklogAndProgress adds the counts of a consumer's parked events, its last success and its
+// send rate to c.
 func (c *Consumer) readBacklogAndProgress(ctx context.Context, q store.Querier) error {
 	counts, err := c.ReadParked(ctx, q, c.Name)
 	if err != nil {

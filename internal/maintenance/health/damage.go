@@ -30,6 +30,7 @@ func damageReasons(damageErr error) []Reason {
 	}
 
 	description := human.Printable(damageErr.Error())
+	// A damage marker may record a mere suspicion. Any other error is proof.
 	marker, isMarker := errors.AsType[*damage.Marker](damageErr)
 	isConfirmed := !isMarker || marker.Confirmed
 	if isConfirmed {
@@ -59,6 +60,8 @@ func CheckFile(ctx context.Context, dbPath string, extraCheck store.Check) (dama
 	return nil, err
 }
 
+// runFileChecks opens a log file, and runs SQLite's integrity check, two checks of outlog's own
+// records, and extraCheck. It returns the first error, which may or may not mean damage.
 func runFileChecks(ctx context.Context, dbPath string, extraCheck store.Check) error {
 	db, err := store.OpenReader(ctx, dbPath)
 	if err != nil {
@@ -89,9 +92,9 @@ func runFileChecks(ctx context.Context, dbPath string, extraCheck store.Check) e
 	return runInSnapshot(ctx, reader.DB, extraCheck)
 }
 
-// AsDamage interprets an error from reading a file that is known to be a log. A damaged page can
-// cause almost any error. So the result matches sqlcode.ErrDamaged, unless err is nil or has a
-// known other cause. In those cases the result is nil.
+// AsDamage converts an error from reading a log into one that matches sqlcode.ErrDamaged, because a
+// damaged page can cause almost any error. It returns nil if err is nil, or has a known other
+// cause, such as a missing file.
 func AsDamage(err error) error {
 	switch {
 	case err == nil, isUnrelatedToDamage(err):

@@ -18,8 +18,9 @@ func Evaluate(facts Facts, saved rules.State, otherReasons ...Reason) []Reason {
 	return observed.reasonsToReport(saved.Advance(observed.CheckResult), &facts)
 }
 
-// reasonsToReport returns the reasons that users see, worst first. state must already include this
-// observation.
+// reasonsToReport returns the problems that users see after a health check, worst first: those that
+// have lasted long enough, and the incidents that have not ended yet. state must already include
+// this check.
 func (o observation) reasonsToReport(state rules.State, nodeFacts *Facts) []Reason {
 	reasons := o.visibleReasons(state)
 	levelByIncident := map[rules.Key]Level{}
@@ -27,7 +28,8 @@ func (o observation) reasonsToReport(state rules.State, nodeFacts *Facts) []Reas
 		levelByIncident[r.incidentKey()] = max(levelByIncident[r.incidentKey()], r.Level())
 	}
 
-	// A stalled stage is also failing and late. Those reasons add nothing.
+	// If a stage is stalled, leave out its lesser reasons about the flow of events, such as that it
+	// is failing or late.
 	reasons = slices.DeleteFunc(reasons, func(r Reason) bool {
 		isFlowCritical := r.cause().Topic == rules.FlowTopic && levelByIncident[r.incidentKey()] == Critical
 		return isFlowCritical && !r.NotReady
@@ -43,8 +45,9 @@ func (o observation) reasonsToReport(state rules.State, nodeFacts *Facts) []Reas
 	return SortAndDeduplicate(reasons)
 }
 
-// visibleReasons returns the observed reasons whose causes have held for long enough. It includes
-// the others as notes if their kind asks for that. A reason without a Since gets its timer's.
+// visibleReasons hides the problems that have not lasted long enough to be reported. Some kinds are
+// shown meanwhile as notes, at the level OK. A reason that has no start time gets the time at which
+// a health check first found it.
 func (o observation) visibleReasons(state rules.State) []Reason {
 	visible := []Reason{}
 	for _, reason := range o.reasons {
@@ -71,11 +74,11 @@ func (o observation) isOpenOnlyForDeadEvents(key rules.Key, incident rules.Incid
 	return hasNewDeadEvents && !incident.HasUnfinishedWork && !incident.NeedsSuccess
 }
 
-// notRecoveredReason describes an open incident that has no visible cause. The reason needs
-// attention while the incident has unfinished work, or while the running node cannot check the
-// stage. Otherwise it is a note.
+// notRecoveredReason describes an incident that is still open although its cause is no longer seen,
+// and says what will end it. The reason is a warning while the incident's events are undelivered,
+// or while the running node cannot check the stage. Otherwise it is only a note.
 func (o observation) notRecoveredReason(key rules.Key, incident rules.Incident, nodeFacts *Facts) Reason {
-	stageFacts := o.Stages[key.Stage]
+	stageFacts := o.Stages[key.Stage] // It is nil if the stage could not be checked.
 	subject, isConsumer := ConsumerName(key.Stage)
 	if !isConsumer {
 		subject = "it"

@@ -43,9 +43,9 @@ const entryKindNotified = "notified"
 // HealthyHeadline is the summary of a log in which nothing needs attention.
 const HealthyHeadline = "Events are flowing."
 
-// lastMessageWasAlarm reports whether the last notification, if any, was about a problem. It
-// compares the summary with the two texts that an all-clear has had, because logs of earlier
-// formats store nothing else.
+// lastMessageWasAlarm reports whether the last notification in the history was about a problem, and
+// not an all-clear. Older logs store only a notification's summary, in the column error. So the
+// query compares it with the current and the former text of an all-clear.
 func lastMessageWasAlarm(ctx context.Context, q store.Querier) (wasAlarm bool, err error) {
 	const query = `
 		SELECT error NOT IN (?, 'Events move.')
@@ -65,6 +65,7 @@ const isHistorySQL = `outcome <> 'failed' AND (outcome <> 'reset' OR event_id = 
 // AppendHistory adds an entry to the history. It does nothing if the same entry is among the last
 // 1,000 rows, so a write with an unknown result can be repeated.
 func AppendHistory(ctx context.Context, tx outbox.Execer, at time.Time, kind, detail string) error {
+	// The history shares the table of attempts: outcome holds the kind, and error the detail.
 	const insert = `
 		INSERT INTO outlog_attempts (at, outcome, error)
 		SELECT ?1, ?2, ?3
@@ -82,7 +83,8 @@ func AppendHistory(ctx context.Context, tx outbox.Execer, at time.Time, kind, de
 // ReadHistory returns the newest limit entries with an id above afterID, oldest first. A bulk
 // action is one entry.
 func ReadHistory(ctx context.Context, db *store.DB, afterID int64, limit int) ([]HistoryEntry, error) {
-	// A reset stores its user among its arguments, which are JSON in the column error.
+	// The history shares the table of attempts: outcome holds an entry's kind, and error its detail.
+	// The detail of a reset is JSON, which includes the user.
 	const query = `
 		SELECT * FROM (
 			SELECT id, at, outcome, consumer, event_id, error,
@@ -116,9 +118,10 @@ func scanHistoryEntry(rows *sql.Rows, e *HistoryEntry) error {
 	return json.Unmarshal([]byte(incidentJSON), &e.Incident)
 }
 
-// AppendToHistory adds the change to the history. It does nothing if the change is already the
-// incident's latest entry, so a write with an unknown result can be repeated.
+// AppendToHistory records the beginning or the end of an incident in the history. It does nothing
+// if that is already the incident's latest entry, so a write with an unknown result can be repeated.
 func (c Change) AppendToHistory(ctx context.Context, tx outbox.Execer) error {
+	// The history shares the table of attempts: outcome holds the kind, and error the detail.
 	const insert = `
 		INSERT INTO outlog_attempts (at, outcome, error, incident, consumer)
 		SELECT ?1, ?2, ?3, ?4, ?5
@@ -171,6 +174,7 @@ func ReadOpenIncidents(ctx context.Context, q store.Querier) ([]Incident, error)
 	return store.All(ctx, q, scanOpenIncident, query)
 }
 
+// scanOpenIncident reads an incident that an earlier process has left open in the history.
 func scanOpenIncident(rows *sql.Rows, incident *Incident) error {
 	var keyJSON []byte
 	var since int64
@@ -199,7 +203,8 @@ func CountCrashes(ctx context.Context, db *store.DB, since time.Time, hasOwner b
 		return 0, err
 	}
 
-	// The loop goes back in time, so it sees a process's stop before its start.
+	// The loop goes back in time, so it sees a process's stop before its start. A start without a
+	// stop is a crash, except for the process that is still running.
 	isRunningOrStopped := hasOwner
 	for _, entry := range slices.Backward(entries) {
 		if entry.At.Before(since) {
@@ -222,7 +227,8 @@ func CountCrashes(ctx context.Context, db *store.DB, since time.Time, hasOwner b
 // maxEntriesSearched limits how far back in the history a health check searches.
 const maxEntriesSearched = 1000
 
-// readLastResume returns when an operator last resumed a consumer, or the zero time.
+// readLastResume returns when an operator last resumed a consumer. It returns the zero time if the
+// consumer's last maxEntriesSearched history entries have no resume.
 func readLastResume(ctx context.Context, q store.Querier, name string) (time.Time, error) {
 	const query = `
 		SELECT at

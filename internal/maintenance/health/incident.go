@@ -36,7 +36,8 @@ type Key struct {
 	Level     Level  `json:"level"`
 }
 
-// Key returns the key of the incident that the reason opens.
+// Key returns the key under which the history records the reason's incident. A consumer's delivery
+// problems share two keys, whatever their symptom: "stall" if they are critical, and else "late".
 func (r Reason) Key() Key {
 	k := Key{Component: r.Component, Kind: r.Symptom, Level: r.Level()}
 
@@ -87,7 +88,9 @@ func (i Incident) incidentKey() rules.Key {
 	return rules.Key{Stage: i.Component, Name: string(topic)}
 }
 
-// inferTopic returns the topic of a history entry that an earlier format has stored without one.
+// inferTopic returns the topic of a history entry that an older version has stored without one. A
+// topic groups the causes that share an incident, such as all those about disk space. k.Kind is
+// "stall", "late" or a symptom.
 func inferTopic(k Key) rules.Topic {
 	if k.Kind == IncidentStall || k.Kind == incidentLate {
 		return rules.FlowTopic
@@ -102,8 +105,9 @@ func inferTopic(k Key) rules.Topic {
 	return rules.Topic(k.Kind)
 }
 
-// updateOpenEntries brings w.openEntries in line with the incidents of the rules, and returns the
-// entries that have ended or begun. The caller holds w.mu.
+// updateOpenEntries returns the beginnings and ends of incidents that the history must record after
+// a health check. The history has an entry for each level that an incident has reached, and
+// w.openEntries holds those that have not ended. The caller holds w.mu.
 func (w *Watch) updateOpenEntries(reasons []Reason, now time.Time) (changes []Change) {
 	var openEntries []Incident
 	highestLevel := map[rules.Key]Level{}
@@ -119,7 +123,7 @@ func (w *Watch) updateOpenEntries(reasons []Reason, now time.Time) (changes []Ch
 
 		_, entry.Notified = w.state.Notified[key]
 		entry.Present = incident.CausePresent
-		entry.Acknowledged = incident.Level == rules.OK
+		entry.Acknowledged = incident.Level == rules.OK // Only a pause lowers an open incident to OK.
 		entry.Restored = entry.Restored && !incident.CausePresent
 		openEntries = append(openEntries, entry)
 		highestLevel[key] = max(highestLevel[key], entry.Level)

@@ -23,7 +23,8 @@ type Kind struct {
 // catalogue has all kinds, in the order of their definition.
 var catalogue []*Kind
 
-// kindForCause adds a kind to the catalogue. Several kinds may describe the same cause.
+// kindForCause defines a kind of problem, and adds it to the catalogue. Several kinds may describe
+// the same cause: a target may be stalled because its receiver fails, or because it has no worker.
 func kindForCause(name, symptom string, cause rules.Cause, options ...func(*Kind)) *Kind {
 	k := &Kind{name: name, symptom: symptom, cause: cause}
 	for _, apply := range options {
@@ -100,8 +101,9 @@ func (k *Kind) ReasonSince(component string, since time.Time, detail, advice str
 // Is reports whether a reason has this kind.
 func (k *Kind) Is(r Reason) bool { return r.kind == k }
 
-// withLevel returns a copy of r at the given level. It sets the three fields from which
-// Reason.Level derives the level.
+// withLevel returns a copy of r at the given level. The released JSON of a Reason has no field for
+// the level, so it is encoded in three others: NotReady means Critical, and the severity Problem
+// means Degraded. A kind that always has the severity Warning uses Lasting for Degraded instead.
 func (r Reason) withLevel(level Level) Reason {
 	r.Severity = Problem
 	if level == OK || r.kind.hasWarningSeverity {

@@ -19,8 +19,9 @@ func NotificationStateOf(w *Watch) NotificationState { return NotificationState{
 // It has no incident, so it counts as ended and leads to an all-clear.
 var earlierAlarmKey = rules.Key{Name: "earlier"}
 
-// RequestAllClear makes an all-clear follow once the node is healthy. A restored log needs that,
-// because it has no record of the alarm that led to the restore. Call it after a health check.
+// RequestAllClear makes the node send an all-clear once it is healthy, by adding a placeholder for
+// an alarm that was sent. A restored log needs that, because it has no record of the alarm that led
+// to the restore. Call it after a health check.
 func (n NotificationState) RequestAllClear() {
 	n.watch.mu.Lock()
 	defer n.watch.mu.Unlock()
@@ -50,7 +51,9 @@ type Improvement struct {
 	Ended     bool
 }
 
-// DueMessage returns the message that should be sent after a check.
+// DueMessage returns the notification that should be sent after a health check; its Kind is empty
+// if none is due. The rules decide which incidents it is about, and DueMessage adds their
+// descriptions. News has the new or worse problems, and Ongoing the others.
 func (n NotificationState) DueMessage(check Check) Message {
 	n.watch.mu.Lock()
 	state := n.watch.state
@@ -75,7 +78,7 @@ func (n NotificationState) DueMessage(check Check) Message {
 	}
 
 	for _, k := range message.fromRules.Improved {
-		if k != earlierAlarmKey {
+		if k != earlierAlarmKey { // That placeholder has no incident to describe.
 			message.Improvements = append(message.Improvements, Improvement{
 				Component: k.Stage,
 				Cause:     state.Notified[k].Cause,

@@ -75,8 +75,9 @@ type observation struct {
 	reasons []Reason // Each has its full level, even if its cause is not visible yet.
 }
 
-// observe turns the facts and the reporters' reasons into an observation. state is the state of the
-// rules before this check.
+// observe finds the problems in what a health check has read. It returns them both as input for the
+// rules, which decide on incidents, and as reasons for people. otherReasons come from other
+// packages, and state is the state of the rules before this check.
 func (f *Facts) observe(otherReasons []Reason, state rules.State) observation {
 	var report Report
 	writesFail := f.reportStorage(&report)
@@ -100,8 +101,9 @@ func (f *Facts) observe(otherReasons []Reason, state rules.State) observation {
 	return observation{CheckResult: result, reasons: report.reasons}
 }
 
-// collectStageFacts merges report with the report of the registered reporters. It returns the facts
-// of each stage, or nil for a stage that could not be checked.
+// collectStageFacts builds the rules' input for each stage, such as a target or the disk: its
+// counts, and the causes of its reported problems. It merges report with f.gathered, which other
+// packages have reported. A stage that could not be checked is nil, so that it keeps its incidents.
 func (f *Facts) collectStageFacts(report *Report, writesFail bool) map[string]*rules.Facts {
 	stages := map[string]*rules.Facts{}
 	for stage, facts := range report.stageFacts {

@@ -55,7 +55,9 @@ type PendingWork struct {
 // It allows for writes between the start of a health check and its reads.
 const clockTolerance = 2 * rules.CheckInterval
 
-// ReadPending sets c.Pending. Every query has a limit, so the cost does not grow with the backlog.
+// ReadPending reads what a health check needs to tell whether a consumer is stalled, failing or
+// late, and stores it in c.Pending. Every query has a limit, so the cost does not grow with the
+// backlog.
 func (c *ConsumerFacts) ReadPending(ctx context.Context, q store.Querier, now time.Time) (err error) {
 	pending := &c.Pending
 	if pending.Delay, err = delivery.ReadDelay(ctx, q, c.Name, c.Position, now); err != nil {
@@ -79,6 +81,8 @@ func (c *ConsumerFacts) ReadPending(ctx context.Context, q store.Querier, now ti
 
 	pending.UntriedSince = pending.Delay.UnreadSince
 	lastSuccess := c.lastSuccessAt(now)
+
+	// Counting the backlog is the costliest step, so it is done only if a message may show the count.
 	needsBacklogSize := c.Paused || c.isNearMaxDelay() || now.Sub(lastSuccess) >= rules.StallTimeout
 	if needsBacklogSize {
 		backlog := c.Backlog
@@ -99,7 +103,9 @@ func (c *ConsumerFacts) ReadPending(ctx context.Context, q store.Querier, now ti
 	return c.readFailures(ctx, q, lastSuccess, now)
 }
 
-// readDueTimes updates UntriedSince and RetryOverdueSince with the parked events that are due.
+// readDueTimes finds out since when the consumer's parked events have been due, which shows whether
+// it is stalled. It updates Pending.UntriedSince for events that have not failed, and
+// Pending.RetryOverdueSince for retries that should have begun.
 func (c *ConsumerFacts) readDueTimes(ctx context.Context, q store.Querier, now time.Time) error {
 	pending := &c.Pending
 	countByState := map[parked.State]int64{

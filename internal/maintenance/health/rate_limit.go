@@ -48,6 +48,7 @@ func (c Consumer) ThrottledRateText() string {
 	return describeRate(c.ThrottledRate)
 }
 
+// describeRate puts a rate into words, such as "one request every 2.5 s" or "40 requests per second".
 func describeRate(perSecond float64) string {
 	switch {
 	case perSecond > 0.96 && perSecond < 1.05:

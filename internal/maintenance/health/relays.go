@@ -38,10 +38,11 @@ func (f *Facts) reportRelays(report *Report) {
 	}
 }
 
-// ruleFacts returns the input for the rules that is the same for all kinds of relay.
+// ruleFacts returns the counts from which the health rules judge a relay. head is the log's last
+// position.
 func (r RelayFacts) ruleFacts(head int64, now time.Time) rules.Facts {
 	facts := rules.Facts{
-		Successes:  r.Position,
+		Successes:  r.Position, // The rules only test whether this changes, so the cursor will do.
 		Head:       head,
 		Failing:    r.Failing,
 		FailingFor: failingFor(r.Backlog, now),
@@ -60,7 +61,8 @@ func (r RelayFacts) ruleFacts(head int64, now time.Time) rules.Facts {
 	return facts
 }
 
-// reportPublishing reports on the relay or mirror while the broker is up.
+// reportPublishing reports a relay or mirror that is blocked or makes no progress, and a stream
+// that consumers cannot read. Call it only while the broker is up.
 func (f *Facts) reportPublishing(report *Report, stage string) {
 	relay := f.Relay
 	facts := relay.ruleFacts(f.Head, f.Now)

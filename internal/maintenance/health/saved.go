@@ -139,7 +139,7 @@ func Save(ctx context.Context, db *store.DB, w *Watch) error {
 	entries := save.pendingEntries
 	uptime := w.uptime
 	state := w.state
-	state.Notified = save.notified
+	state.Notified = save.notified // This omits skipped messages, so the next process offers them again.
 	needsSaving := len(entries) > 0 || state.NeedsSaving(save.lastSaved, uptime-save.uptimeAtSave, uptime)
 	w.mu.Unlock()
 	if !needsSaving {

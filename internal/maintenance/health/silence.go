@@ -48,7 +48,8 @@ func (c *ConsumerFacts) readSilentSince(ctx context.Context, q store.Querier, no
 }
 
 // readLastActivity returns the latest time at which the target is known to have had a new event.
-// delivery.LastArrival explains parkedBy.
+// An event in flight counts only if it was parked no later than parkedBy, because the target's
+// filter may still skip a more recent one.
 func (c *ConsumerFacts) readLastActivity(
 	ctx context.Context, q store.Querier, parkedBy, now time.Time,
 ) (time.Time, error) {

@@ -160,7 +160,7 @@ func (f *Facts) explainLowSpace() (cause, advice string) {
 	isLogSmall := disk.LogBytes > 0 && disk.LogBytes < threshold
 
 	switch {
-	case disk.RecordBytes > 0:
+	case disk.RecordBytes > 0: // It is set only if those records use much of max_disk.
 		advice = "set `forget`, such as 90d, and restart: pruning does not delete the records of rows and aggregates"
 	case isWALLarge:
 		cause = "; the write-ahead log takes " + human.Size(f.Database.WAL.Bytes)
@@ -184,6 +184,8 @@ func (f *Facts) explainLowSpace() (cause, advice string) {
 	return cause, advice
 }
 
+// reportPruning reports pruning that fails, or that cannot delete expired events because they are
+// still needed.
 func (f *Facts) reportPruning(report *Report) {
 	if f.PruningNotRunYet {
 		report.MarkUnchecked(PruningStage)
@@ -201,6 +203,8 @@ func (f *Facts) reportPruning(report *Report) {
 	}
 }
 
+// reportProcess reports the problems of the process itself: a fatal error, repeated crashes, and a
+// health check that has timed out.
 func (f *Facts) reportProcess(report *Report, state rules.State) {
 	if f.runError != nil {
 		detail := "the node has stopped: " + human.Printable(f.runError.Error())

@@ -8,7 +8,8 @@ import (
 	"outlog/internal/maintenance/health/rules"
 )
 
-// ruleFacts returns the input for the rules about a target or consumer.
+// ruleFacts returns the counts and times from which the health rules decide whether a target or
+// consumer is stalled, failing or late. head is the log's last position.
 func (c *ConsumerFacts) ruleFacts(head int64, now time.Time) rules.Facts {
 	pending := c.Pending
 	facts := rules.Facts{
@@ -40,7 +41,8 @@ func (c *ConsumerFacts) ruleFacts(head int64, now time.Time) rules.Facts {
 	return facts
 }
 
-// addLiveFacts adds the facts that only the running consumer knows.
+// addLiveFacts adds what only the running consumer knows to the input of the health rules: its
+// latest results, and the waits that must not count as a stall.
 func (c *ConsumerFacts) addLiveFacts(facts *rules.Facts) {
 	live := c.Live
 

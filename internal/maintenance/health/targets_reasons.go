@@ -70,8 +70,9 @@ func (c *ConsumerFacts) stalledReason(since, now time.Time) Reason {
 func (c *ConsumerFacts) hasNoWorker() bool { return c.Live.NoRoom && c.Live.Running == 0 }
 
 // describeFailures describes the attempts since the last success, in a phrase that follows the
-// consumer's name.
+// consumer's name, such as "has answered 401 to every request since 04:24 UTC".
 func (c *ConsumerFacts) describeFailures(lastError string, stalledSince, now time.Time) string {
+	// Use the stored start of the failures, unless it is missing or a success has outdated it.
 	since := c.Pending.Progress.FailingSince
 	sameSince := c.Live.SameFailureSince
 	if since.IsZero() || since.Before(c.lastSuccessAt(now)) {
@@ -253,6 +254,8 @@ func failedEventReasons(stage, queue string, backlog delivery.Backlog, isRunning
 	return reasons
 }
 
+// failingEventsReason describes the failing events of a consumer or relay by their number and one
+// example. The example has the most common error, and is the oldest event if possible.
 func failingEventsReason(stage string, backlog delivery.Backlog, isRunning bool, now time.Time) Reason {
 	oldest := backlog.LongestFailing
 	example := cmp.Or(backlog.TypicalFailing, oldest)
@@ -281,6 +284,8 @@ func failingEventsReason(stage string, backlog delivery.Backlog, isRunning bool,
 	return reason
 }
 
+// deadEventsReason describes the dead events of a consumer or relay by their number and one example
+// with the most common error. queue is the name that the advised commands need for --target.
 func deadEventsReason(stage, queue string, backlog delivery.Backlog) Reason {
 	first := backlog.OldestFailure
 	example := cmp.Or(backlog.TypicalDead, first)

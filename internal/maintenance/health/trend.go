@@ -28,7 +28,8 @@ type backlogSample struct {
 // trendTracker keeps two earlier samples of one backlog.
 type trendTracker struct{ older, newer backlogSample }
 
-// add records a sample, and returns the trend since the older of the kept samples.
+// add records the current size of a backlog, and returns whether the backlog is shrinking. It
+// compares with a sample from two to four minutes ago, or at first with the earliest sample.
 func (t *trendTracker) add(sample backlogSample) Trend {
 	if t.older.at.IsZero() {
 		t.older = sample
@@ -50,8 +51,8 @@ func (t *trendTracker) add(sample backlogSample) Trend {
 // trendTrackers has a tracker for each consumer whose delay is near its MaxDelay, by name.
 type trendTrackers map[string]*trendTracker
 
-// update sets the Trend of each unpaused consumer that is near its MaxDelay. It returns the
-// trackers for the next check, without those of all other consumers.
+// update works out whether each consumer that is late, or nearly so, is catching up, and sets its
+// Trend. It returns the trackers of those consumers for the next check, and drops all others.
 func (t trendTrackers) update(facts *Facts) trendTrackers {
 	next := trendTrackers{}
 	for i := range facts.Consumers {

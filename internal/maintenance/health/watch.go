@@ -145,12 +145,14 @@ func (w *Watch) Update(facts Facts, otherReasons []Reason) []Change {
 	w.checkedAt = facts.Now
 	w.uptime += elapsed
 	if w.uptime >= rules.SettleTime {
-		w.state = w.state.AfterStableRun()
+		w.state = w.state.AfterStableRun() // The process has run long enough to end a crash loop.
 	}
 
 	observed := w.observe(&facts, otherReasons)
 	observed.Elapsed = elapsed
 	w.state = w.state.Advance(observed.CheckResult)
+
+	// Advance has updated the counts of the reported incidents. Do the same for the copy that is saved.
 	w.save.notified = w.state.WithLoweredCounts(w.save.notified)
 
 	changes := w.updateOpenEntries(observed.reasonsToReport(w.state, &facts), facts.Now)
@@ -160,10 +162,11 @@ func (w *Watch) Update(facts Facts, otherReasons []Reason) []Change {
 	return changes
 }
 
-// observe calls Facts.observe, and adds what earlier checks have found: the trends of backlogs, and
-// the reasons that an incomplete check could not read. The caller holds w.mu.
+// observe finds the problems in what a health check has read, with the help of earlier checks. If
+// this check could not read everything, the last complete check's problems are repeated, except for
+// the stages that every check covers. The caller holds w.mu.
 func (w *Watch) observe(facts *Facts, otherReasons []Reason) observation {
-	facts.Upstream.Responses += w.earlierResponses
+	facts.Upstream.Responses += w.earlierResponses // A restart must not change the count.
 	if !facts.isComplete() {
 		observed := facts.observe(otherReasons, w.state)
 		observed.reasons = append(observed.reasons, w.lastCompleteReasons...)
@@ -213,7 +216,7 @@ func (w *Watch) Next(ctx context.Context) (Check, bool) {
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.latest, !w.latest.At.IsZero()
+	return w.latest, !w.latest.At.IsZero() // End clears w.latest.
 }
 
 // SetRunError records the error with which the node has stopped. Only a restart helps then.

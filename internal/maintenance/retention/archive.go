@@ -54,7 +54,7 @@ func OpenArchive(path, logID string, format Format) (*Archive, error) {
 		return nil, fmt.Errorf("%w: %q", ErrFormat, format)
 	}
 	if format == Parquet {
-		if errNoParquet != nil {
+		if errNoParquet != nil { // The program was built without Parquet.
 			return nil, errNoParquet
 		}
 		archive.extension, archive.encode = "parquet", writeParquet

@@ -45,7 +45,9 @@ type eraser struct {
 // hasPendingPages reports whether a page may have changed since its last visit.
 func (e *eraser) hasPendingPages() bool { return e.fileChanged || e.pagesLeft > 0 }
 
-// advance erases pending pages until none is left, or until it has read about budgetBytes.
+// advance overwrites the remains of deleted rows in the next part of the database file. It moves
+// from the last page towards the first, and then wraps around. It stops when it has visited every
+// page since the file last changed, or has read about budgetBytes.
 func (e *eraser) advance(ctx context.Context, budgetBytes int64) error {
 	for budgetBytes > 0 && e.hasPendingPages() {
 		header, err := readHeader(ctx, private.Reader(e.db))
@@ -73,8 +75,8 @@ func (e *eraser) advance(ctx context.Context, budgetBytes int64) error {
 	return nil
 }
 
-// eraseBlock erases the pages from first to last. It examines them on a read connection, so that it
-// blocks other writers only while it rewrites the pages that have remains.
+// eraseBlock overwrites the remains of deleted rows in the pages from first to last. It examines
+// them on a read connection, so that it blocks other writers only for the pages that have remains.
 func (e *eraser) eraseBlock(ctx context.Context, header pages.Header, first, last uint32) error {
 	var pagesWithRemains []uint32
 	for number := first; number <= last; number++ {
@@ -82,7 +84,7 @@ func (e *eraser) eraseBlock(ctx context.Context, header pages.Header, first, las
 		if err != nil {
 			return err
 		}
-		if header.ZeroUnusedSpace(number, data) {
+		if header.ZeroUnusedSpace(number, data) { // This changes only the copy in memory.
 			pagesWithRemains = append(pagesWithRemains, number)
 		}
 	}

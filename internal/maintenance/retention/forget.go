@@ -55,7 +55,8 @@ func recordAgeMark(ctx context.Context, tx *store.Tx, events []outbox.Extent) er
 	return err
 }
 
-// lastMarkBefore returns the last mark whose events were all appended by t, or the zero mark.
+// lastMarkBefore finds the position up to which all pruned events were appended by t, from the
+// marks that pruning has recorded. It returns the zero mark if there is no such position.
 func lastMarkBefore(ctx context.Context, q store.Querier, t time.Time) (mark ageMark, err error) {
 	const query = `
 		SELECT through, newest_at
@@ -68,9 +69,9 @@ func lastMarkBefore(ctx context.Context, q store.Querier, t time.Time) (mark age
 	return mark, err
 }
 
-// FirstAgeMarkSince returns the position and the time of the first age mark at or after t. It shows
-// how far the log had grown by then, although those events are pruned. The position is 0 if there
-// is no such mark.
+// FirstAgeMarkSince shows how far the log had grown at about the time t, although those events are
+// pruned. Pruning records marks, each a position with its time, and this returns the first at or
+// after t. The position is 0 if there is none.
 func FirstAgeMarkSince(ctx context.Context, q store.Querier, t time.Time) (through int64, at time.Time, err error) {
 	const query = `
 		SELECT through, newest_at
@@ -85,7 +86,7 @@ func FirstAgeMarkSince(ctx context.Context, q store.Querier, t time.Time) (throu
 }
 
 // NewestPrunedAt returns when the newest pruned event was appended, or the zero time if nothing was
-// pruned. For a log that was pruned without age marks, it uses the timestamp in the event's id.
+// pruned. An older version recorded only pruned_created_at, the timestamp in that event's id.
 func NewestPrunedAt(ctx context.Context, q store.Querier) (time.Time, error) {
 	const query = `
 		SELECT max(pruned_created_at, coalesce((SELECT max(newest_at) FROM outlog_pruned_times), 0))
@@ -138,8 +139,9 @@ var recordTables = []recordTable{{
 	isExpiredSQL: `event_id IS NOT NULL AND coalesce(read_s, (SELECT read_s FROM intake_undated)) <= ?2 / 1000000 + 1`,
 }}
 
-// forgetRecords deletes the records of the pruned events up to mark, and returns their number. It
-// also clears old texts; see forgetTexts.
+// forgetRecords deletes the records that have outlived the pruned events up to mark, such as
+// aggregate versions and dedup keys, and returns their number. It also clears the stored errors and
+// responses of those events, and other texts from before textCutoff.
 func forgetRecords(
 	ctx context.Context, db *store.DB, mark ageMark, textCutoff time.Time, throttle *pruneThrottle,
 ) (total int64, err error) {
@@ -147,7 +149,7 @@ func forgetRecords(
 		return 0, err
 	}
 	if mark.through == 0 {
-		return 0, nil
+		return 0, nil // No pruned event is old enough.
 	}
 
 	for _, t := range recordTables {
@@ -158,6 +160,7 @@ func forgetRecords(
 		}
 	}
 
+	// The earlier marks dated only events that are forgotten now.
 	err = db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `DELETE FROM outlog_pruned_times WHERE through < ?`, mark.through)
 		return err
@@ -168,8 +171,8 @@ func forgetRecords(
 	return total, shrinkFile(ctx, db, throttle)
 }
 
-// forget deletes or clears the table's expired records, and returns their number. It does nothing
-// if the log has no such table.
+// forget scans the table, deletes or clears the records of the pruned events up to mark, and
+// returns their number. It does nothing if the log has no such table.
 func (t recordTable) forget(ctx context.Context, db *store.DB, mark ageMark, throttle *pruneThrottle) (int64, error) {
 	exists, err := parked.HasTable(ctx, private.Reader(db), t.table)
 	if err != nil {
@@ -242,7 +245,7 @@ func (s *tableSweep) readChunk(ctx context.Context) (expired []expiredRecord, mo
 		query += ` WHERE ` + s.compareKeySQL(">")
 	}
 	query += ` ORDER BY ` + keyList
-	args := append([]any{s.through, s.newestAt}, s.lastKey...)
+	args := append([]any{s.through, s.newestAt}, s.lastKey...) // The first two are for isExpiredSQL.
 
 	var rowsRead int
 	err = private.Reader(s.db).Scan(ctx, query, args, func(values []driver.Value) bool {
@@ -269,7 +272,8 @@ func (s *tableSweep) readChunk(ctx context.Context) (expired []expiredRecord, mo
 // forgetExpired deletes or clears records in one transaction. It skips a record that is no longer
 // expired, or whose event is still in the log.
 func (s *tableSweep) forgetExpired(ctx context.Context, expired []expiredRecord) error {
-	eventIDParameter := len(s.keyColumns) + 3 // It follows the mark's two parameters and the key.
+	// The parameters are the position and the time for isExpiredSQL, the record's key, and its event id.
+	eventIDParameter := len(s.keyColumns) + 3
 	statement := fmt.Sprintf(`%s WHERE %s AND %s AND NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = ?%d)`,
 		s.forgetSQL(), s.compareKeySQL("="), s.isExpiredSQL, eventIDParameter)
 
@@ -318,6 +322,8 @@ func (f ledgerFilter) mayContain(eventID string) bool {
 	return f.bits[index]&mask != 0
 }
 
+// readLedgerFilter returns a Bloom filter of the events whose rows are still in an application's
+// table. The records of those events must not be forgotten yet.
 func readLedgerFilter(ctx context.Context, db *store.DB) (ledgerFilter, error) {
 	filter := ledgerFilter{seed: maphash.MakeSeed(), bits: make([]byte, ledgerFilterBytes)}
 	err := private.Reader(db).Scan(ctx, `SELECT event_id FROM intake_rows`, nil, func(v []driver.Value) bool {

@@ -22,8 +22,9 @@ func isForgottenSQL(alias string) string {
 	return `(` + alias + `.position <= ?1 AND NOT EXISTS (SELECT 1 FROM outbox WHERE position = ` + alias + `.position))`
 }
 
-// textTables describes the tables that store texts. A text that belongs to no event has expired if
-// it was written before textCutoff.
+// textTables lists the tables whose errors, responses and reasons may quote personal data, each
+// with the SQL that finds and clears its expired texts. An event's texts expire when the event is
+// forgotten, and other texts if they were written before textCutoff. The row has the alias r.
 func textTables(textCutoff time.Time) []recordTable {
 	isBeforeCutoff := fmt.Sprint(` < `, textCutoff.UnixMicro())
 
@@ -73,8 +74,8 @@ func textTables(textCutoff time.Time) []recordTable {
 	}}
 }
 
-// forgetTexts clears the texts of the pruned events up to mark. It also clears the texts that
-// belong to no event and were written before textCutoff.
+// forgetTexts clears stored errors, responses and reasons, which may quote personal data: those of
+// the pruned events up to mark, and those that belong to no event and are older than textCutoff.
 func forgetTexts(ctx context.Context, db *store.DB, mark ageMark, textCutoff time.Time, throttle *pruneThrottle) error {
 	for _, t := range textTables(textCutoff) {
 		if _, err := t.forget(ctx, db, mark, throttle); err != nil {

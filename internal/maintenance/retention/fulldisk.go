@@ -32,8 +32,8 @@ func UseReserve(dbPath string, logger *slog.Logger) bool {
 // archive.
 func isDatabaseDiskFull(err error) bool { return store.IsFull(err) && sqlcode.Of(err) != 0 }
 
-// updateRetryingIfFull calls UpdateLazy. On a full disk it makes a WAL checkpoint and tries once
-// more, because the transaction can then reuse the space of the write-ahead log.
+// updateRetryingIfFull runs a transaction without a sync. On a full disk it makes a WAL checkpoint
+// and tries once more, because the transaction can then reuse the space of the write-ahead log.
 func updateRetryingIfFull(ctx context.Context, db *store.DB, change func(*store.Tx) error) error {
 	err := db.UpdateLazy(ctx, change)
 	if !store.IsFull(err) {

@@ -135,6 +135,7 @@ func (l *Loop) Run(ctx context.Context) {
 			}
 			regularRound.Reset(interval)
 		case done := <-requests:
+			// The process is about to exit, so make up for the rounds in which no process was running.
 			missedRounds := max(1, int64(time.Since(l.ErasedAt)/maxRoundInterval))
 			l.state.catchUp()
 			l.runRound(ctx, missedRounds*eraseBytesPerRound)
@@ -162,9 +163,9 @@ func (l *Loop) runRound(ctx context.Context, eraseBytes int64) {
 // It is safe for concurrent use.
 func (l *Loop) HasRun() bool { return l.hasRun.Load() }
 
-// erase erases up to budgetBytes more of the file. It does nothing in a Go program that neither
-// prunes nor forgets, because that file mostly holds the program's own tables, and keeps all its
-// events anyway.
+// erase overwrites the remains of deleted rows in the next budgetBytes of the database file. It
+// does nothing in a Go program that neither prunes nor forgets, because that file mostly holds the
+// program's own tables, and keeps all its events anyway.
 func (l *Loop) erase(ctx context.Context, budgetBytes int64) error {
 	keepsEverything := l.opts.Rule == (Rule{}) && l.opts.ForgetAfter == 0
 	if keepsEverything {
@@ -209,7 +210,7 @@ func (l *Loop) pruneEvents(ctx context.Context) error {
 		return nil
 	}
 	if time.Since(l.ArchivedAt) < maxArchiveWait {
-		opts.MinArchiveEvents = minEventsPerArchiveFile
+		opts.MinArchiveEvents = minEventsPerArchiveFile // This avoids many small files.
 	}
 
 	result, err := prune(ctx, l.db, l.log, opts, &l.state)
@@ -259,8 +260,9 @@ func (l *Loop) Blocker() *Blocker {
 	return nil
 }
 
-// updateBlocker records the first of a round's holders. Blocker.Since is kept as long as the same
-// holder stays at the same position.
+// updateBlocker records what keeps expired events from being pruned, for the health check. holders
+// are the consumers, relays and parked events that still need them, oldest first. Blocker.Since is
+// kept as long as the first holder stays at the same position.
 func (l *Loop) updateBlocker(holders []outbox.Holder) {
 	// The stream is no blocker, because it holds a published event for only a minute.
 	if len(holders) == 0 || holders[0].Kind == "stream" {
@@ -277,8 +279,9 @@ func (l *Loop) updateBlocker(holders []outbox.Holder) {
 // sweepsPerForgetPeriod is how often the record tables are scanned within ForgetAfter.
 const sweepsPerForgetPeriod = 16
 
-// forgetOldRecords forgets the expired records if a sweep is due. While the disk budget is low, it
-// then forgets younger and younger records, dividing the age by four each time.
+// forgetOldRecords deletes the records of pruned events that are older than ForgetAfter, if the
+// periodic sweep is due. While the disk budget is low, it then forgets younger and younger records,
+// dividing the age by four each time.
 func (l *Loop) forgetOldRecords(ctx context.Context) error {
 	age, now := l.opts.ForgetAfter, l.db.Now()
 	if age == 0 || l.clock.hasJumpedRecently() {
@@ -302,8 +305,9 @@ func (l *Loop) forgetOldRecords(ctx context.Context) error {
 	return nil
 }
 
-// forgetOlderThan deletes the records that are older than age. If age is less than ForgetAfter, it
-// skips the sweep unless further events have reached that age since the last one.
+// forgetOlderThan deletes the records of the pruned events that are older than age. age is less
+// than ForgetAfter only while the disk budget is low. The tables are then scanned only if further
+// events have reached that age since the last scan.
 func (l *Loop) forgetOlderThan(ctx context.Context, now time.Time, age time.Duration) error {
 	mark, err := lastMarkBefore(ctx, private.Reader(l.db), now.Add(-age))
 	if err != nil {
@@ -352,6 +356,7 @@ func (l *Loop) trimInboxes(ctx context.Context) error {
 	return nil
 }
 
+// trimHistory deletes the failed attempts that are older than HistoryAge. A negative age keeps all.
 func (l *Loop) trimHistory(ctx context.Context) error {
 	if l.opts.HistoryAge < 0 || l.clock.hasJumpedRecently() {
 		return nil

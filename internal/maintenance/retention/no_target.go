@@ -34,8 +34,9 @@ const selectUnoffered = `
 	ORDER BY edge
 	LIMIT 1`
 
-// NoTargetHolder returns a holder for the events that wait for a log's first target, or nil. It
-// applies to a log that imports an application's rows and has no target, stream or headquarters.
+// NoTargetHolder keeps imported events from being pruned before the log has its first target,
+// stream or headquarters. The events after the result's Position must stay. It returns nil if there
+// are no such events.
 func NoTargetHolder(ctx context.Context, q store.Querier) (*outbox.Holder, error) {
 	hasIntake, err := parked.HasTable(ctx, q, "intake_offered")
 	if err != nil {

@@ -110,9 +110,9 @@ type pruneRun struct {
 	result        Result
 }
 
-// Prune deletes the expired events that have no holder, oldest first, and then calls Erase. It can
-// be interrupted at any time, and the next call continues the work. Several processes may prune the
-// same log.
+// Prune deletes the expired events that no consumer or relay still needs, oldest first, and then
+// overwrites their remains in the file. It can be interrupted at any time, and the next call
+// continues the work. Several processes may prune the same log.
 //
 // It returns ErrNoRule, ErrNotStored, ErrConflict, or an error of ctx or the store. The Result is
 // accurate even then.
@@ -127,7 +127,8 @@ func Prune(ctx context.Context, db *store.DB, log *outbox.Log, opts Options) (Re
 	return result, Erase(ctx, db)
 }
 
-// prune is one run without erasure. state lets a Loop continue where its last run ended.
+// prune deletes the expired events once, without overwriting their remains in the file. state lets
+// a Loop continue where its last run ended.
 func prune(ctx context.Context, db *store.DB, log *outbox.Log, opts Options, state *pruneState) (Result, error) {
 	r := &pruneRun{
 		Options:       opts,
@@ -144,7 +145,8 @@ func prune(ctx context.Context, db *store.DB, log *outbox.Log, opts Options, sta
 	return r.result, nil
 }
 
-// execute first deletes the finished events below the horizon, and then the newly expired events.
+// execute first deletes the events that earlier runs had to keep because they were parked, if they
+// are finished by now. It then deletes the newly expired events.
 func (r *pruneRun) execute(ctx context.Context) error {
 	if err := r.validate(); err != nil {
 		return err
@@ -182,7 +184,7 @@ func (r *pruneRun) deleteExpired(ctx context.Context) error {
 
 		err = r.deleteInChunks(ctx, events)
 		if isBatchOutdated(err) {
-			err = r.readHorizonAndSize(ctx)
+			err = r.readHorizonAndSize(ctx) // The log has changed meanwhile, so select a new batch.
 		}
 		if err != nil {
 			return err
@@ -218,9 +220,12 @@ func isBatchOutdated(err error) bool {
 	return hasHolder || errors.Is(err, outbox.ErrHorizonMoved)
 }
 
-// revisitKept examines the events that earlier runs kept below the horizon because of a parked
-// event, and deletes those that are finished by now. Unless it stops at maxKeptPerRun, it resets
-// revisitAfter, so that the next run starts with the first kept event.
+// revisitKept deletes expired events that earlier runs had to keep, because they or earlier events
+// of their aggregates were parked, if they are finished by now. They lie up to result.From, where
+// the last run ended.
+//
+// It stops after maxKeptPerRun events that must still be kept (0 means no limit), and the next run
+// continues at revisitAfter. Setting revisitAfter to 0 makes the next run start over.
 func (r *pruneRun) revisitKept(ctx context.Context) error {
 	for r.maxKeptPerRun == 0 || r.result.Kept < r.maxKeptPerRun {
 		page, err := r.log.Extents(ctx, r.revisitAfter, maxChunkRows)
@@ -250,7 +255,8 @@ func (r *pruneRun) revisitKept(ctx context.Context) error {
 	return nil
 }
 
-// readHorizonAndSize reads the log's horizon. It also measures the log if the rule limits its size.
+// readHorizonAndSize reads the position up to which the log is pruned (its horizon) into
+// result.Through. It also measures the log if the rule limits its size.
 func (r *pruneRun) readHorizonAndSize(ctx context.Context) (err error) {
 	if r.result.Through, err = r.log.Horizon(ctx); err != nil {
 		return err
@@ -261,8 +267,8 @@ func (r *pruneRun) readHorizonAndSize(ctx context.Context) (err error) {
 	return r.logSize.update(ctx, r.log, r.result.Through)
 }
 
-// selectBatch returns the oldest events that have expired and have no holder. A batch is one page
-// of events, or as many as fit into one file if there is an archive.
+// selectBatch returns the oldest expired events that no consumer or relay still needs. A batch is
+// one page of events, or as many as fit into one file if there is an archive.
 func (r *pruneRun) selectBatch(ctx context.Context) (events []outbox.Extent, err error) {
 	after := r.result.Through
 	for {
@@ -284,7 +290,8 @@ func (r *pruneRun) selectBatch(ctx context.Context) (events []outbox.Extent, err
 }
 
 // readPrunablePage returns up to maxChunkRows events after a position. It stops at the first event
-// that has not expired or has a holder. logBytes is the size of the log after that position.
+// that has not expired, or that a consumer or relay still needs. logBytes is the size of the log
+// after that position.
 func (r *pruneRun) readPrunablePage(ctx context.Context, after, logBytes int64) ([]outbox.Extent, error) {
 	page, err := r.log.Extents(ctx, after, maxChunkRows)
 	if err != nil {
@@ -297,8 +304,9 @@ func (r *pruneRun) readPrunablePage(ctx context.Context, after, logBytes int64) 
 		return nil, err
 	}
 
-	// Without PassParked, a parked event is a holder and would have ended the page. So any event
-	// that is still marked as kept has finished since it was read.
+	// Kept marks an event that pruning must step over because it is parked. A log of an old format
+	// does not allow that (PassParked is false), so a parked event would have ended the page. Any
+	// event that still has the mark has therefore finished since it was read.
 	if !r.Needs.PassParked {
 		for i := range page {
 			page[i].Kept = false
@@ -307,8 +315,9 @@ func (r *pruneRun) readPrunablePage(ctx context.Context, after, logBytes int64) 
 	return page, nil
 }
 
-// cutAtFirstHolder returns the leading events that have no holder. It records the holders of the
-// other events in the result.
+// cutAtFirstHolder returns the leading events that are no longer needed. A holder is whatever still
+// needs the events after its position, such as a consumer that is behind. The holders of the other
+// events are recorded in the result.
 func (r *pruneRun) cutAtFirstHolder(ctx context.Context, after int64, events []outbox.Extent) ([]outbox.Extent, error) {
 	if len(events) == 0 {
 		return nil, nil

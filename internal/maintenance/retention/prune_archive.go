@@ -36,7 +36,8 @@ func (r *pruneRun) archive(ctx context.Context, events []outbox.Extent) ([]outbo
 	return events, platform.Failpoint(r.Failpoint, "retention.after-archive")
 }
 
-// writeArchiveFile stores events in a new file.
+// writeArchiveFile stores events in a new archive file. The list has no payloads, so it reads the
+// whole events from the log, page by page.
 func (r *pruneRun) writeArchiveFile(ctx context.Context, events []outbox.Extent) (ArchiveFile, error) {
 	// Small pages keep each read short.
 	page := outbox.Page{Rows: 500, Bytes: 8 << 20, Through: events[len(events)-1].Position}

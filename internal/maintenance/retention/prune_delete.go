@@ -72,8 +72,8 @@ func (r *pruneRun) deleteChunk(ctx context.Context, events []outbox.Extent) (dur
 		start := time.Now()
 		defer func() { duration = time.Since(start) }()
 
-		// If another process has pruned, the log is smaller than selectBatch assumed, and a size
-		// limit may no longer apply to these events.
+		// If another process has moved the horizon, the last pruned position, the log is smaller than
+		// selectBatch assumed, and a size limit may no longer apply to these events.
 		const query = `SELECT pruned_through <> ? FROM outlog_meta`
 		var hasHorizonMoved bool
 		if err := tx.QueryRowContext(ctx, query, r.result.Through).Scan(&hasHorizonMoved); err != nil {
@@ -93,8 +93,9 @@ func (r *pruneRun) deleteChunk(ctx context.Context, events []outbox.Extent) (dur
 			return err
 		}
 
+		// Remember the events' age, so that their records can be forgotten later.
 		advancesHorizon := lastPosition > r.result.Through
-		hasAgeMarks := r.Needs.PassParked // See CanPrunePastParked.
+		hasAgeMarks := r.Needs.PassParked // Both need the same version of the log's format.
 		if advancesHorizon && hasAgeMarks {
 			if err := recordAgeMark(ctx, tx, events); err != nil {
 				return err
@@ -107,8 +108,8 @@ func (r *pruneRun) deleteChunk(ctx context.Context, events []outbox.Extent) (dur
 	return duration, err
 }
 
-// deleteDependentData deletes the inbox rows and the corrected payloads of the events that are not
-// kept.
+// deleteDependentData deletes the data that must go together with pruned events: their inbox rows,
+// and the payloads that operators have corrected. It skips parked events, which stay in the log.
 func (r *pruneRun) deleteDependentData(ctx context.Context, tx *store.Tx, events []outbox.Extent) error {
 	const clearCorrectedPayloads = `
 		UPDATE outlog_attempts INDEXED BY outlog_attempts_corrected
@@ -128,9 +129,11 @@ func (r *pruneRun) deleteDependentData(ctx context.Context, tx *store.Tx, events
 
 type positionRange struct{ first, last int64 }
 
-// deletedRanges groups the events that are not kept into ranges that contain no kept event.
+// deletedRanges returns the ranges of positions in which all events are being deleted. An event
+// that is marked as Kept stays in the log, and so splits a range.
 func (r *pruneRun) deletedRanges(events []outbox.Extent) (ranges []positionRange) {
-	// A batch from below the horizon lists only finished events, so any gap may hide a kept one.
+	// In the part of the log that was pruned before, the list omits the events that stay. So there,
+	// any missing position splits a range too.
 	splitsAtGaps := events[0].Position <= r.result.Through
 
 	for i, event := range events {
@@ -150,6 +153,8 @@ func (r *pruneRun) deletedRanges(events []outbox.Extent) (ranges []positionRange
 
 // recordChunk adds a pruned chunk to the result, and reports the progress.
 func (r *pruneRun) recordChunk(events []outbox.Extent) {
+	// A chunk may also consist of events that an earlier run has passed and kept. Those neither move
+	// the last pruned position nor count towards the log's size.
 	if lastPosition := events[len(events)-1].Position; lastPosition > r.result.Through {
 		r.result.Through = lastPosition
 		r.logSize.subtract(events)

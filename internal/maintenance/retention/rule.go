@@ -102,7 +102,8 @@ type sizeTracker struct {
 // sizePageRows is how many events the sizeTracker reads at a time.
 const sizePageRows = 10_000
 
-// update adds the events after horizon that have not been counted yet. Each costs about 1 µs.
+// update measures the size of the log after horizon, the last pruned position. It reads only the
+// events that it has not counted yet, at about 1 µs each.
 func (s *sizeTracker) update(ctx context.Context, log *outbox.Log, horizon int64) error {
 	if s.after != horizon { // Another process has pruned, so count from the start.
 		*s = sizeTracker{after: horizon, through: horizon}

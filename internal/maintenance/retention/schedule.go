@@ -26,18 +26,20 @@ type schedule struct {
 
 func (l *Loop) schedulePath() string { return l.db.Path() + ".pruning" }
 
-// loadSchedule restores the progress of the previous process.
+// loadSchedule restores how far the previous process got with its periodic work, from a file.
 func (l *Loop) loadSchedule() {
 	l.savedSchedule = readSchedule(l.schedulePath())
 	l.schedule = l.savedSchedule
 	l.eraser.nextPage = l.NextPage
 	l.state.revisitAfter = l.RevisitAfter
+
+	// The wait for the next archive file starts now at the first start, or if the clock was set back.
 	if l.ArchivedAt.IsZero() || l.ArchivedAt.After(time.Now()) {
 		l.ArchivedAt = time.Now()
 	}
 }
 
-// saveSchedule stores the schedule if it has changed.
+// saveSchedule stores the progress of the periodic work for the next process, if it has changed.
 func (l *Loop) saveSchedule() {
 	l.NextPage = l.eraser.nextPage
 	l.RevisitAfter = l.state.revisitAfter

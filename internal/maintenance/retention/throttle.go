@@ -42,7 +42,8 @@ func (t *pruneThrottle) recordRound(duration, interval time.Duration) {
 // catchUp shortens the pauses until a round ends within its interval.
 func (t *pruneThrottle) catchUp() { t.slowRounds = max(t.slowRounds, slowRoundsUntilCatchUp) }
 
-// pause sleeps after a transaction of the given duration, for at most a second.
+// pause leaves the database to other writers after a transaction of the given duration. It sleeps
+// for a multiple of that duration, up to a second. A command does not pause if no service runs.
 func (t *pruneThrottle) pause(ctx context.Context, duration time.Duration) error {
 	isOnlyWriter := t.commandDBPath != "" && !platform.MayBeOwned(t.commandDBPath)
 	if isOnlyWriter {

@@ -24,7 +24,8 @@ func (r CheckResult) HasChecked(stage string) bool {
 	return facts != nil
 }
 
-// Advance returns the state after a health check.
+// Advance applies a health check to the state, and returns the new state. It updates how long each
+// problem has lasted, then the incidents, and then the timers for notifications.
 func (s State) Advance(result CheckResult) State {
 	// A gap of more than two intervals means that the process was suspended, and has observed
 	// nothing meanwhile.
@@ -60,8 +61,8 @@ func (s State) Advance(result CheckResult) State {
 	return next
 }
 
-// advanceTimers returns a timer for each cause that holds. The timers of stages that were not
-// checked stay as they are.
+// advanceTimers measures how long each problem has lasted. It returns a timer for each cause that
+// this check has found. The timers of stages that were not checked stay as they are.
 func (s State) advanceTimers(result CheckResult) map[Key]Timer {
 	timers := map[Key]Timer{}
 	for key, timer := range s.Timers {
@@ -89,7 +90,9 @@ func (s State) advanceTimers(result CheckResult) map[Key]Timer {
 	return timers
 }
 
-// recordFacts updates the timer of a cause with the latest facts of its stage.
+// recordFacts updates the timer that measures how long a problem has lasted. It stores the stage's
+// progress for the next check to compare, and the grace period: extra time before the problem is
+// reported, for an expected wait such as a slow attempt.
 func (t *Timer) recordFacts(cause Cause, facts *Facts) {
 	t.Cause = cause
 	t.Successes = facts.Successes
@@ -125,13 +128,15 @@ func (t Timer) shouldRestart(facts *Facts) bool {
 	return t.Cause == Stalled && hasAdvanced
 }
 
-// worstCauses returns the timer of the worst visible cause for each incident, by stage and topic.
+// worstCauses picks the cause that determines each incident's level: the worst of those that have
+// lasted long enough to be shown. It returns their timers by incident.
 func (s State) worstCauses(timers map[Key]Timer) map[Key]*Timer {
 	worst := map[Key]*Timer{}
 	for timerKey, timer := range timers {
 		key := Key{Stage: timerKey.Stage, Name: string(timer.Cause.Topic)}
 
-		// An unconfirmed cause can keep an incident at its level, but cannot open or raise it.
+		// A cause that has lasted less than ConfirmTime may be a blip. It can keep an incident at its
+		// level, but cannot open or raise it.
 		if timer.timeUntilConfirmed() > 0 {
 			timer.Cause.Level = min(timer.Cause.Level, s.Incidents[key].Level)
 		}
@@ -155,10 +160,12 @@ func (t Timer) isWorseThan(other *Timer) bool {
 	return t.Cause.Name > other.Cause.Name
 }
 
-// advance returns the incident after a health check.
+// advance returns an incident after a health check. The incident opens or rises as soon as it has a
+// worse cause. It ends once it has no cause and its events are delivered. In between, it falls from
+// Critical to Degraded when an improvement has lasted for SettleTime.
 //
-// worst is the timer of the topic's worst cause, or nil if there is none. facts is nil if the stage
-// no longer exists, which ends the incident. If the level rises, the incident gets nextSerial.
+// worst is the timer of its worst cause, or nil if there is none. facts is nil if the stage no
+// longer exists, which ends the incident. nextSerial numbers a rise, so that each is reported once.
 func (i Incident) advance(topic Topic, worst *Timer, facts *Facts, elapsed time.Duration, nextSerial int64) Incident {
 	if facts == nil {
 		facts = &Facts{}
@@ -205,7 +212,9 @@ func (i Incident) advance(topic Topic, worst *Timer, facts *Facts, elapsed time.
 	return i
 }
 
-// recordCause opens the incident, and records what must happen before it can end.
+// recordCause opens the incident, or keeps it open, and records what must happen before it can end.
+// All events that are now in the log must be delivered, and for some causes the stage's count of
+// successes must change. A lesser cause does not extend the range of events.
 func (i *Incident) recordCause(cause Cause, facts *Facts) {
 	i.Open = true
 	if cause.Level >= i.Level {
@@ -217,7 +226,8 @@ func (i *Incident) recordCause(cause Cause, facts *Facts) {
 	}
 }
 
-// updateUnfinishedWork determines whether the backlog still has events that the incident affected.
+// updateUnfinishedWork determines whether the incident must stay open because some of its events
+// are undelivered. Its events are those up to the position AffectedThrough.
 func (i *Incident) updateUnfinishedWork(topic Topic, facts *Facts) {
 	if topic == FlowTopic && facts.Paused && i.Open {
 		i.AffectedThrough = facts.Head // The events that a pause holds back must be delivered too.
@@ -229,7 +239,8 @@ func (i *Incident) updateUnfinishedWork(topic Topic, facts *Facts) {
 	i.HasUnfinishedWork = i.Open && isAboutEvents && hasAffectedBacklog
 }
 
-// updateCounts records how many events the incident affects. A large increase causes a message.
+// updateCounts records how many dead, failing or late events the incident affects. A tenfold
+// increase causes another notification. isRising is true if the incident's level is about to rise.
 func (i *Incident) updateCounts(topic Topic, facts *Facts, isRising bool) {
 	switch topic {
 	case OperatorTopic:
@@ -240,8 +251,8 @@ func (i *Incident) updateCounts(topic Topic, facts *Facts, isRising bool) {
 	case FlowTopic:
 		i.Late = facts.Late
 
-		// The count includes all failing events, like a message does. But while the level stays
-		// the same, it increases only if many events have each been failing for a long time.
+		// The count follows the failing events downwards at once. It goes up only with the level, or if
+		// ten times as many events have each failed for a long time, so brief failures cause no message.
 		if isRising || facts.Failing < i.Count || hasMultiplied(facts.LongFailing, i.Count) {
 			i.Count = facts.Failing
 		}
@@ -268,7 +279,8 @@ func (i Incident) hasRecovered(topic Topic, facts *Facts) bool {
 	return !i.HasUnfinishedWork && !awaitsSuccess && !hasStuckEvents
 }
 
-// raise lifts the incident to the level of a timer's cause.
+// raise lifts the incident to the level of a timer's cause. serial numbers this rise, so that it
+// can be told from an earlier rise that was already reported.
 func (i *Incident) raise(timer *Timer, wasOpen bool, serial int64) {
 	// Only an opening or a relapse counts towards flapping. A first step from Degraded to Critical
 	// does not, nor does the rise after a paused target is resumed.
@@ -287,7 +299,7 @@ func (i *Incident) raise(timer *Timer, wasOpen bool, serial int64) {
 func (i *Incident) recordTransition(previous Incident, isPaused bool) {
 	hasImproved := i.Level < previous.Level && !isPaused
 	if hasImproved {
-		i.Serial = 0
+		i.Serial = 0 // The next rise then counts as a relapse.
 	}
 
 	if i.Level != previous.Level || i.Open != previous.Open {

@@ -38,17 +38,18 @@ type Message struct {
 	notified map[Key]Incident
 }
 
-// DueMessage returns the message that should be sent now.
+// DueMessage returns the notification that should be sent now, or the zero Message if none is due.
+// New or worse incidents come first, then recoveries, and then reminders.
 func (s State) DueMessage() Message {
 	news := s.news()
 	if len(news) > 0 && s.NewsPendingFor < ConfirmTime && s.isIncidentImminent() {
-		return Message{} // Wait briefly, so that one message reports both incidents.
+		return Message{} // Another incident is about to open. Wait, so that one message reports both.
 	}
 
 	message := Message{News: SortedKeys(news), Improved: s.improvedIncidents()}
 	message.notified = s.notifiedAfter(slices.Concat(message.News, message.Improved))
 
-	// An entry with the level OK is a placeholder that asks only for an all-clear.
+	// s.Notified may have a placeholder with the level OK, which only asks for an all-clear.
 	wasRealIncident := func(key Key) bool { return s.Notified[key].Level > OK }
 
 	switch {
@@ -67,7 +68,8 @@ func (s State) DueMessage() Message {
 	return message
 }
 
-// notifiedAfter returns s.Notified as it will be after a message about the given incidents.
+// notifiedAfter returns the open incidents as the recipient will know them after a message about
+// the reported ones. s.Notified has them as the recipient knows them now.
 func (s State) notifiedAfter(reported []Key) map[Key]Incident {
 	notified := map[Key]Incident{}
 	maps.Copy(notified, s.Notified)
@@ -83,7 +85,7 @@ func (s State) notifiedAfter(reported []Key) map[Key]Incident {
 }
 
 // pauseReminder returns a reminder of the pauses that have held events back for a day, or the zero
-// Message if there are none.
+// Message if there are none. It leaves out stages that already have a critical incident.
 func (s State) pauseReminder() Message {
 	longPauses := map[Key]bool{}
 	for key, timer := range s.Timers {
@@ -130,9 +132,12 @@ func (s State) news() map[Key]MessageKind {
 	return news
 }
 
-// newsKind returns the kind of message that an incident needs, or "" if it has no bad news.
+// newsKind returns the kind of notification that an incident needs because it is new, worse or
+// back again. It returns "" if it needs none.
 func (s State) newsKind(key Key) MessageKind {
 	incident := s.Incidents[key]
+
+	// While no events get through a stage, its other problems are not reported.
 	isSuppressed := Topic(key.Name) != FlowTopic && s.isFlowCritical(key.Stage)
 	if !incident.CausePresent || isSuppressed {
 		return ""
@@ -161,8 +166,9 @@ func (s State) newsKind(key Key) MessageKind {
 // is treated as 1.
 func hasMultiplied(count, previous int64) bool { return count >= ManyFailures*max(1, previous) }
 
-// WithLoweredCounts returns a copy of notified in which each Count has followed its incident's
-// count downwards. Growth is thus measured from the lowest count since the last message.
+// WithLoweredCounts returns a copy of notified, the incidents as they were last reported, in which
+// each count of events is lowered to the current one. An incident is reported again when its count
+// grows tenfold. If 50 dead events were reported and 2 are left, that then happens at 20, not 500.
 func (s State) WithLoweredCounts(notified map[Key]Incident) map[Key]Incident {
 	lowered := maps.Clone(notified)
 	for key, lastReport := range notified {
@@ -174,7 +180,8 @@ func (s State) WithLoweredCounts(notified map[Key]Incident) map[Key]Incident {
 	return lowered
 }
 
-// hasRelapseLasted reports whether a cause at an incident's level has held for RelapseAlarmDelay.
+// hasRelapseLasted reports whether a flapping incident has been back for long enough to need a new
+// alarm: a cause at its level has lasted for RelapseAlarmDelay.
 func (s State) hasRelapseLasted(key Key) bool {
 	for timerKey, timer := range s.Timers {
 		matchesIncident := timerKey.Stage == key.Stage &&
@@ -206,7 +213,8 @@ func (s State) improvedIncidents() []Key {
 	return SortedKeys(improved)
 }
 
-// isIncidentImminent reports whether a cause will be confirmed within ConfirmTime if it continues.
+// isIncidentImminent reports whether a problem will open an incident within ConfirmTime if it
+// continues.
 func (s State) isIncidentImminent() bool {
 	for _, timer := range s.Timers {
 		remaining := timer.timeUntilConfirmed()

@@ -116,7 +116,8 @@ func (i Incident) IsUnrecovered() bool { return i.HasUnfinishedWork && i.Level >
 
 func (i Incident) isFlapping() bool { return i.Occurrences >= FlapThreshold }
 
-// Level returns the level of the whole node.
+// Level returns the level of the whole node: that of its worst lasting problem, and at least
+// Degraded while the events of an incident are still undelivered.
 func (s State) Level() Level {
 	level := OK
 	for _, timer := range s.Timers {
@@ -133,9 +134,9 @@ func (s State) Level() Level {
 	return level
 }
 
-// AllowsHeartbeat reports whether the heartbeat may be sent. It stops while the node is critical or
-// a critical incident has unfinished work. After a short run, it waits until the new process has
-// proved stable.
+// AllowsHeartbeat reports whether the node may tell an external monitor that it is healthy. It may
+// not while it is critical, or while a critical incident's events are undelivered. If the previous
+// process crashed within a minute of its start, this one must first run for a minute.
 func (s State) AllowsHeartbeat() bool {
 	for _, incident := range s.Incidents {
 		if incident.HasUnfinishedWork && incident.Level == Critical {
@@ -143,12 +144,13 @@ func (s State) AllowsHeartbeat() bool {
 		}
 	}
 
-	followsShortRun := s.ShortRuns > 1
+	followsShortRun := s.ShortRuns > 1 // The count includes this process.
 	return !followsShortRun && s.Level() < Critical
 }
 
-// AfterStart returns the state with which a new process continues. The attempts of the previous
-// process have ended with it, so their grace periods are taken off the timers.
+// AfterStart returns the saved state as a new process continues it. A timer's Grace is the time
+// that was excused, for example because an attempt was still running. Those attempts have ended
+// with the previous process, so that time is taken off the timers.
 func (s State) AfterStart() State {
 	s.Timers = maps.Clone(s.Timers)
 	for key, timer := range s.Timers {
@@ -157,7 +159,7 @@ func (s State) AfterStart() State {
 		s.Timers[key] = timer
 	}
 
-	s.ShortRuns++
+	s.ShortRuns++ // This process counts towards a crash loop until it has run for a minute.
 	return s
 }
 
@@ -215,7 +217,9 @@ func (s State) isSteady() bool {
 	return true
 }
 
-// hasTimersToSave reports whether the state measures a time that must continue after a restart.
+// hasTimersToSave reports whether the state measures a time that must continue after a restart: for
+// an open or recent incident, for the reminder of a pause, or for a problem that may become an
+// incident.
 func (s State) hasTimersToSave() bool {
 	for _, incident := range s.Incidents {
 		if incident.Open || incident.Occurrences > 0 {
@@ -230,8 +234,9 @@ func (s State) hasTimersToSave() bool {
 	return s.hasLastingCause()
 }
 
-// hasLastingCause reports whether a cause that can open an incident is more than a passing failure.
-// It must be visible, or have held for its grace period plus a tenth of its VisibleAfter.
+// hasLastingCause reports whether there is a problem that is, or may soon become, an incident. To
+// ignore passing failures, a problem counts only after a tenth of the time that makes it visible to
+// users, in addition to any expected wait (Grace).
 func (s State) hasLastingCause() bool {
 	for _, timer := range s.Timers {
 		isLasting := timer.IsVisible() || timer.HeldFor > timer.Grace+timer.Cause.VisibleAfter/10
