@@ -213,7 +213,7 @@ func (l *life) agree() {
 		reasons := l.h.reasons()
 		warns := func(text string) bool { return strings.Contains(reasons, text) }
 		assert.Equal(c, []bool{lost, rejected, l.restored && l.at.Listen != "", len(l.strangers) > 0},
-			[]bool{warns("lacks up to"), warns("replaced or revoked"), warns("tokens are as old"), warns("may be locked out")}, reasons)
+			[]bool{warns("lacks up to"), warns("replaced or revoked"), warns(headquarters.RestoredNote), warns("may be locked out")}, reasons)
 	}, patience, 50*time.Millisecond)
 	var has []string
 	for _, r := range l.h.events() {
