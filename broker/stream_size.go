@@ -159,8 +159,12 @@ func (b *Broker) raiseSizeLimit(ctx context.Context, required, wanted int64) (fr
 // the stream's size limit, which it does in steps so that the server drops no old messages.
 func (b *Broker) freeBytes(stream *jetstream.StreamInfo) int64 {
 	limit := stream.Config.MaxBytes
-	isBelowCeiling := limit > 0 && (limit < b.opts.MaxBytes || b.opts.MaxBytes < 0)
-	if !isBelowCeiling || !b.ownsLimit(stream.Config) {
+	isUnlimited := limit <= 0
+	hasReachedConfiguredMax := b.opts.MaxBytes >= 0 && limit >= b.opts.MaxBytes
+	if isUnlimited || hasReachedConfiguredMax || !b.ownsLimit(stream.Config) {
+		// The limit will never be raised, so publishing need not wait for that. At the configured
+		// maximum, or at a limit that an administrator has set, the server is meant to drop the
+		// oldest messages.
 		return math.MaxInt64
 	}
 	return limit - int64(stream.State.Bytes)

@@ -70,53 +70,66 @@ func releaseStock(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCance
 	return nil
 }
 
-// clearInventory undoes the effects of all events after a position, for a reset of the consumer. It
-// deletes no rows of inventory, because they also hold the stock on hand, which no event restores.
+// rewindInventory undoes the effects of all events after a position, for a reset of the consumer.
+// It deletes no rows of inventory, because they also hold the stock on hand, which no event restores.
 func clearInventory(ctx context.Context, tx *store.Tx, afterPosition int64) error {
-	steps := []struct{ name, query string }{
-		// Undo the OrderCreated events.
-		{"lower reserved stock", `
-			UPDATE inventory SET reserved = reserved - r.qty
-			FROM (` + reservedSinceSQL + `) r
-			WHERE r.sku = inventory.sku`},
-		{"undo reservations", `
-			DELETE FROM reservations
-			WHERE order_id IN (
-				SELECT e.aggregate_id FROM outbox e
-				WHERE e.position > ?1 AND e.aggregate_type = 'order' AND e.type = 'OrderCreated')`},
+	if err := undoCreations(ctx, tx, afterPosition); err != nil {
+		return err
+	}
+	return undoCancellations(ctx, tx, afterPosition)
+}
 
-		// Undo the OrderCancelled events of older orders.
-		{"restore reserved stock", `
-			UPDATE inventory SET reserved = reserved + r.qty
-			FROM (` + withUnapplied(Inventory) + releasedSinceSQL + `
-				SELECT l.sku, sum(l.qty) AS qty
-				FROM released JOIN order_lines l ON l.order_id = released.id
-				GROUP BY l.sku) r
-			WHERE r.sku = inventory.sku`},
-		{"restore reservations", withUnapplied(Inventory) + releasedSinceSQL + `
-			INSERT INTO reservations (order_id, sku, qty, event_id)
-			SELECT l.order_id, l.sku, sum(l.qty), released.event_id
-			FROM released JOIN order_lines l ON l.order_id = released.id
-			GROUP BY l.order_id, l.sku`},
+// undoCreations releases the stock of the orders that were created after a position.
+func undoCreations(ctx context.Context, tx *store.Tx, afterPosition int64) error {
+	const isLaterCreation = `e.position > ? AND e.aggregate_type = 'order' AND e.type = 'OrderCreated'`
+
+	_, err := tx.ExecContext(ctx, `
+		UPDATE inventory SET reserved = reserved - undone.qty
+		FROM (
+			SELECT r.sku, sum(r.qty) AS qty
+			FROM outbox e JOIN reservations r ON r.order_id = e.aggregate_id
+			WHERE `+isLaterCreation+`
+			GROUP BY r.sku) undone
+		WHERE undone.sku = inventory.sku`, afterPosition)
+	if err != nil {
+		return fmt.Errorf("lower reserved stock: %w", err)
 	}
 
-	for _, step := range steps {
-		if _, err := tx.ExecContext(ctx, step.query, afterPosition); err != nil {
-			return fmt.Errorf("%s: %w", step.name, err)
-		}
+	_, err = tx.ExecContext(ctx, `
+		DELETE FROM reservations
+		WHERE order_id IN (SELECT e.aggregate_id FROM outbox e WHERE `+isLaterCreation+`)`, afterPosition)
+	if err != nil {
+		return fmt.Errorf("undo reservations: %w", err)
 	}
 	return nil
 }
 
-// reservedSinceSQL sums up, for each SKU, the reservations of orders created after position ?1.
-const reservedSinceSQL = `
-SELECT r.sku, sum(r.qty) AS qty FROM outbox e JOIN reservations r ON r.order_id = e.aggregate_id
- WHERE e.position > ?1 AND e.aggregate_type = 'order' AND e.type = 'OrderCreated' GROUP BY r.sku`
+// undoCancellations reserves the stock again for the orders that were created up to a position, and
+// cancelled after it.
+func undoCancellations(ctx context.Context, tx *store.Tx, afterPosition int64) error {
+	_, err := tx.ExecContext(ctx, `
+		UPDATE inventory SET reserved = reserved + restored.qty
+		FROM (SELECT sku, sum(qty) AS qty FROM (`+selectReleasedLines+`) GROUP BY sku) restored
+		WHERE restored.sku = inventory.sku`, afterPosition)
+	if err != nil {
+		return fmt.Errorf("restore reserved stock: %w", err)
+	}
 
-// releasedSinceSQL adds the table "released" to the clause of withUnapplied. It lists the orders
-// that were reserved up to position ?1 and released after it. An order that still has reservations
-// does not count. event_id is the id of the order's OrderCreated, or "" if that event is pruned.
-const releasedSinceSQL = `,
+	_, err = tx.ExecContext(ctx, `
+		INSERT INTO reservations (order_id, sku, qty, event_id)
+		SELECT order_id, sku, sum(qty), event_id
+		FROM (`+selectReleasedLines+`)
+		GROUP BY order_id, sku`, afterPosition)
+	if err != nil {
+		return fmt.Errorf("restore reservations: %w", err)
+	}
+	return nil
+}
+
+// selectReleasedLines selects the lines of the orders that were reserved up to position ?1 and
+// released after it. An order that still has reservations does not count. event_id is the id of the
+// order's OrderCreated, or "" if that event is pruned.
+var selectReleasedLines = withUnapplied(Inventory) + `,
 released (id, event_id) AS MATERIALIZED (
 SELECT e.aggregate_id, coalesce(c.event_id, '') FROM outlog_consumers i
   JOIN outbox e ON e.position > ?1 AND e.position <= i.position
@@ -124,4 +137,6 @@ SELECT e.aggregate_id, coalesce(c.event_id, '') FROM outlog_consumers i
  WHERE i.name = 'inventory' AND e.aggregate_type = 'order' AND e.type = 'OrderCancelled'
    AND e.previous_position <= ?1 AND e.previous_position > i.start_position
    AND e.aggregate_id NOT IN (SELECT order_id FROM unapplied)
-   AND NOT EXISTS (SELECT 1 FROM reservations WHERE order_id = e.aggregate_id))`
+   AND NOT EXISTS (SELECT 1 FROM reservations WHERE order_id = e.aggregate_id))
+SELECT l.order_id, l.sku, l.qty, released.event_id
+  FROM released JOIN order_lines l ON l.order_id = released.id`

@@ -68,23 +68,24 @@ func (s Saga) Place(ctx context.Context, orderID string, order Order) error {
 
 // Handle adds one consumer to the node for each service.
 func (s Saga) Handle() error {
+	// Each step has the event that triggers it, its work, and the event to append if it gives up.
 	services := map[string][]consumer.Route{
 		"stock": {
 			s.step(OrderPlaced, reserveStock, StockRefused),
-			s.step(PaymentRefused, releaseStock, ""),
-			s.step(PaymentRefunded, releaseStock, ""),
+			s.step(PaymentRefused, releaseStock, neverGiveUp),
+			s.step(PaymentRefunded, releaseStock, neverGiveUp),
 		},
 		"payments": {
 			s.step(StockReserved, pay, PaymentRefused),
-			s.step(ShipmentRefused, refund, ""),
+			s.step(ShipmentRefused, refund, neverGiveUp),
 		},
 		"shipping": {
 			s.step(PaymentTaken, ship, ShipmentRefused),
 		},
 		"orders": {
-			s.step(OrderShipped, finishAs("shipped"), ""),
-			s.step(StockReleased, finishAs("cancelled"), ""),
-			s.step(StockRefused, finishAs("cancelled"), ""),
+			s.step(OrderShipped, finishAs("shipped"), neverGiveUp),
+			s.step(StockReleased, finishAs("cancelled"), neverGiveUp),
+			s.step(StockRefused, finishAs("cancelled"), neverGiveUp),
 		},
 	}
 
@@ -108,16 +109,19 @@ func (s Saga) Handle() error {
 // the saga has ended. A step that refuses the order also sets order.Reason.
 type stepFunc func(ctx context.Context, tx *store.Tx, orderID string, order *Order) (nextType string, err error)
 
+// neverGiveUp is the refusal type of a step that must succeed, such as a compensation.
+const neverGiveUp = ""
+
 // step returns a route that calls runStep, and appends the next event in the same transaction.
 //
 // After maxAttempts failures, the route gives up and appends an event of refusalType instead. If
-// refusalType is "", the step must succeed, and is retried until it does.
+// refusalType is neverGiveUp, the step is retried until it succeeds.
 func (s Saga) step(eventType string, runStep stepFunc, refusalType string) consumer.Route {
 	return consumer.Apply(eventType, func(ctx context.Context, tx *store.Tx, e consumer.Event[Order]) (err error) {
 		order := e.Data
 		var nextType string
 
-		shouldGiveUp := refusalType != "" && e.Attempt > maxAttempts
+		shouldGiveUp := refusalType != neverGiveUp && e.Attempt > maxAttempts
 		if shouldGiveUp {
 			order.Reason = fmt.Sprintf("gave up after %d attempts", maxAttempts)
 			nextType = refusalType
@@ -149,7 +153,7 @@ func withRetryPolicy(attempt int, refusalType string, err error) error {
 		return nil
 	}
 
-	mustSucceed := refusalType == ""
+	mustSucceed := refusalType == neverGiveUp
 	if mustSucceed && attempt >= 10 {
 		return consumer.Later(err, time.Second)
 	}

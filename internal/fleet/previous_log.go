@@ -3,6 +3,7 @@ package fleet
 import (
 	"context"
 	"crypto/sha256"
+	"database/sql"
 	"encoding/hex"
 	"encoding/json"
 
@@ -48,12 +49,15 @@ func readSavedCursor(ctx context.Context, q store.Querier) (saved savedCursor, e
 	// mark_before for other values. The aliases say what they hold here.
 	var contactJSON []byte
 	row := q.QueryRowContext(ctx, `
-		SELECT r.mark, r.file, r.mark_before, r.position, m.pruned_through, r.stream_seq, r.event_id,
-			coalesce((SELECT created_at FROM outbox WHERE event_id = r.event_id), 0)
+		SELECT r.mark AS site_log_name, r.file, r.mark_before AS contact_json,
+			r.position, m.pruned_through, r.stream_seq,
+			r.event_id, coalesce((SELECT created_at FROM outbox WHERE event_id = r.event_id), 0)
 		FROM outlog_relay r, outlog_meta m
 		WHERE r.name = 'upstream'`)
-	_, err = store.Found(row, &saved.logName, &saved.fileID, &contactJSON, &saved.position, &saved.prunedThrough,
-		&saved.seq, &saved.lastConfirmed.ID, &saved.lastConfirmed.CreatedAt)
+	_, err = store.Found(row,
+		&saved.logName, &saved.fileID, &contactJSON,
+		&saved.position, &saved.prunedThrough, &saved.seq,
+		&saved.lastConfirmed.ID, &saved.lastConfirmed.CreatedAt)
 	if err != nil {
 		return saved, err
 	}
@@ -118,19 +122,36 @@ func (u *Upstream) describePreviousLog(
 		endSeq, endPosition = u.lastTail.LastSeq, u.lastTail.Position
 	}
 
-	// Count the events beyond that end that will be sent again. Positions cannot be subtracted,
-	// because backups and retention leave gaps in them. An event that was parked has a publication
-	// of its own, and the relay sends it again even if pruning has passed its position.
-	err := private.Reader(u.db).QueryRowContext(ctx, `
-		SELECT count(*)
-		FROM outlog_upstream_publications p
-		JOIN outbox o ON o.position BETWEEN p.first_position AND p.last_position
-		WHERE p.last_stream_seq > ?1
-			AND (o.position > max(?2, iif(p.first_stream_seq <= ?1, ?3, 0))
-				OR (p.last_position <= ?4 AND NOT ?5))`,
-		int64(endSeq), startPosition, endPosition, saved.prunedThrough, u.lastTail.HasLastConfirmed,
-	).Scan(&previous.ResendCount)
+	var err error
+	previous.ResendCount, err = u.countResends(ctx, endSeq, endPosition, startPosition, saved.prunedThrough)
 	return previous, err
+}
+
+// countResends counts the events that headquarters has confirmed but no longer has, and that a new
+// site log will send again. The old site log ends at endSeq and endPosition at headquarters, and
+// the new one starts after startPosition.
+func (u *Upstream) countResends(
+	ctx context.Context, endSeq uint64, endPosition, startPosition, prunedThrough int64,
+) (count uint64, err error) {
+	// Positions cannot be subtracted, because backups and retention leave holes in them.
+	const query = `
+		SELECT count(*)
+		FROM outlog_upstream_publications batch
+		JOIN outbox o ON o.position BETWEEN batch.first_position AND batch.last_position
+		WHERE batch.last_stream_seq > :end_seq AND (
+			-- The event is after the new start, and not in the part of a batch that headquarters has.
+			o.position > max(:start_position, iif(batch.first_stream_seq <= :end_seq, :end_position, 0))
+			-- Or it was parked and has outlasted pruning. A relay that starts over sends it again too.
+			OR (batch.last_position <= :pruned_through AND :starts_over))`
+
+	err = private.Reader(u.db).QueryRowContext(ctx, query,
+		sql.Named("end_seq", int64(endSeq)),
+		sql.Named("start_position", startPosition),
+		sql.Named("end_position", endPosition),
+		sql.Named("pruned_through", prunedThrough),
+		sql.Named("starts_over", !u.lastTail.HasLastConfirmed),
+	).Scan(&count)
+	return count, err
 }
 
 // needsNewLog reports whether events may have been lost, judging by headquarters' last response

@@ -25,7 +25,8 @@ func ExpiryReasons(conn *broker.Line, now time.Time) []health.Reason {
 		verb = "expired"
 	}
 	kind := health.CredentialsOld
-	if health.IsRenewalOverdue(time.Time{}, expiresAt, now) {
+	var unknownIssueTime time.Time
+	if health.IsRenewalOverdue(unknownIssueTime, expiresAt, now) {
 		kind = health.ExpiresSoon
 	}
 

@@ -166,7 +166,8 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, cursor int64) er
 		return err
 	}
 	req.Report.Backlog = &Backlog{Events: events, IDs: ids}
-	if req.Report.Backlog.Events > 0 || req.Verb != VerbTail {
+	isIdle := events <= 0 && req.Verb == VerbTail
+	if !isIdle {
 		req.Report.UnsentIDs = strings.TrimSpace(unsent.NextID + " " + unsent.HeadID)
 	}
 

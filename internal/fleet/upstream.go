@@ -164,7 +164,8 @@ func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLo
 		if err != nil {
 			return false, err
 		}
-		u.capturesTables = slices.ContainsFunc(tables, func(t capturestate.Table) bool { return t.Listed })
+		isConfigured := func(t capturestate.Table) bool { return t.Listed }
+		u.capturesTables = slices.ContainsFunc(tables, isConfigured)
 	}
 
 	if u.lastTail, err = u.roundTrip(ctx, req, saved.position); err != nil {
@@ -172,7 +173,7 @@ func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLo
 	}
 	needsNewLog, err = u.needsNewLog(ctx, saved)
 	if err != nil {
-		u.probeDone = !req.IsProbe
+		u.repeatIfProbe(&req)
 		return false, err
 	}
 
@@ -181,7 +182,7 @@ func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLo
 	switch {
 	case !inSync:
 		// A probe can check the reported backlog only once both ends agree, so it must be repeated.
-		u.probeDone = !req.IsProbe
+		u.repeatIfProbe(&req)
 	case req.IsProbe && u.lastTail.ReportedHead != nil:
 		// Headquarters did not store the probe's report, so send it again in an ordinary request.
 		return u.fetchTail(ctx, saved)
@@ -189,11 +190,20 @@ func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLo
 		fileID = u.fileID // From now on, this file no longer counts as a copy.
 	}
 
+	return needsNewLog, u.saveContact(ctx, saved, fileID)
+}
+
+// repeatIfProbe makes the next VerbTail request a probe if req was one.
+func (u *Upstream) repeatIfProbe(req *Request) { u.probeDone = !req.IsProbe }
+
+// saveContact stores which headquarters has responded, and the database's file id, unless both are
+// unchanged.
+func (u *Upstream) saveContact(ctx context.Context, saved savedCursor, fileID string) error {
 	if saved.contact.Peer == u.activeConn.peer && saved.fileID == fileID {
-		return needsNewLog, nil
+		return nil
 	}
 	saved.contact.Peer = u.activeConn.peer
-	return needsNewLog, u.saveState(ctx, u.logName, fileID, saved.contact)
+	return u.saveState(ctx, u.logName, fileID, saved.contact)
 }
 
 // Get implements relay.Publisher. It can return only the last message that Tail has reported.
@@ -375,7 +385,7 @@ func (u *Upstream) send(ctx context.Context, req *Request, data []byte) (resp Re
 
 	wasHandled := resp.Error == "" || resp.Error == CodeConflict || resp.Error == CodeRefused
 	if !wasHandled {
-		u.probeDone = !req.IsProbe // A probe that was not handled must be repeated.
+		u.repeatIfProbe(req)
 		return resp, fmt.Errorf("headquarters: %s", cmp.Or(resp.Reason, resp.Error))
 	}
 	u.probeDone = true

@@ -297,14 +297,20 @@ func (s *tokenSource) dropIfSilentlyExpired(token *accessToken, result dispatch.
 	if s.current != token || !token.Expiry.IsZero() {
 		return
 	}
-	if result.OK() || result.Unauthorized || result.Code == 0 {
+	hasNoResponse := result.Code == 0
+	if result.OK() || result.Unauthorized || hasNoResponse {
 		token.otherFailures = 0
 		return
 	}
 
 	token.otherFailures++
-	keepsFailing := token.otherFailures >= kind.MaxAuthFailures
-	if keepsFailing && s.replacementLimiter.allow(unknownLifetimeInterval, tokenRequestBurst/2, now) {
+	if token.otherFailures < kind.MaxAuthFailures {
+		return
+	}
+
+	// The limiter allows tokenRequestBurst replacements in quick succession. This expiry is only a
+	// guess, so it leaves half of them for tokens that the receiver rejects explicitly.
+	if s.replacementLimiter.allow(unknownLifetimeInterval, tokenRequestBurst/2, now) {
 		s.current = nil
 	}
 }

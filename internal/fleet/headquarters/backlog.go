@@ -94,8 +94,9 @@ func (l *siteLog) outstandingBacklogs(ctx context.Context, tx *store.Tx) ([]back
 	// counts the backlog's events that have arrived, and is -1 before the first count.
 	return store.All(ctx, tx, scan, `
 		SELECT number, `+backlogEventsSQL+` AS events, `+backlogIDsSQL+` AS ids,
-			(SELECT coalesce(sum(taken_rows), 0) FROM fleet_logs WHERE site = ?1 AND number > l.number AND number < ?2)
-		FROM fleet_logs l
+			(SELECT coalesce(sum(taken_rows), 0) FROM fleet_logs
+				WHERE site = ?1 AND number > other.number AND number < ?2) AS later_rows
+		FROM fleet_logs other
 		WHERE site = ?1 AND number <> ?2 AND events > max(returned, 0) AND trim(ids) <> ''`,
 		l.site, l.number)
 }

@@ -122,11 +122,20 @@ func (l *siteLog) isDuplicate(
 	if err != nil {
 		return false, err
 	}
-	if knownHash != 0 {
-		return knownHash == hash && (site == l.site || appendedAt == event.CreatedAt), nil
-	}
 
-	// An older version stored no hash, so compare with the stored event itself.
+	if knownHash == 0 { // An older version has imported the event.
+		sameOrigin := site == l.site || logID == l.logID
+		return matchesStoredEvent(ctx, tx, event, id, sameOrigin)
+	}
+	return knownHash == hash && (site == l.site || appendedAt == event.CreatedAt), nil
+}
+
+// matchesStoredEvent reports whether event is a duplicate of the event with the given id in
+// headquarters' own log. It is for events without a content hash. sameOrigin is true if both come
+// from the same site or data directory. The stored aggregate id may have the prefix "SITE/".
+func matchesStoredEvent(
+	ctx context.Context, tx *store.Tx, event *fleet.Event, id ulid.ULID, sameOrigin bool,
+) (bool, error) {
 	var sameContent, sameTime bool
 	occurredAt := time.UnixMicro(event.CreatedAt).UTC().Format(time.RFC3339Nano)
 	row := tx.QueryRowContext(ctx, `
@@ -143,7 +152,6 @@ func (l *siteLog) isDuplicate(
 		return false, err
 	}
 
-	sameOrigin := site == l.site || logID == l.logID
 	if !found {
 		return sameOrigin, nil // The event was pruned, so only its origin can be compared.
 	}

@@ -36,15 +36,18 @@ const unseenSinceRestoreSQL = `seen_at < (SELECT restored_at FROM fleet_state)`
 
 // previousLog is headquarters' record of the log that a node leaves with VerbBegin.
 type previousLog struct {
-	number  int64 // It is 0 if headquarters does not have the log.
+	number  int64
 	lastSeq uint64
 	head    int64
 }
 
+// isKnown reports whether headquarters has the log.
+func (p previousLog) isKnown() bool { return p.number != 0 }
+
 // backlogSurvives reports whether a node that leaves the site log p still has the events that it
 // has reported as unsent, and so will send them in the site log that req begins.
 func (p previousLog) backlogSurvives(req *fleet.Request) bool {
-	if p.number == 0 || req.IsCopy {
+	if !p.isKnown() || req.IsCopy {
 		return false
 	}
 
@@ -90,7 +93,7 @@ func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Req
 			return err
 		}
 	}
-	return l.recordGap(ctx, tx, req, previous)
+	return l.recordGap(ctx, tx, req, previous.isKnown())
 }
 
 // recordPrunedEvents records how many events headquarters will never receive, because the node
@@ -102,12 +105,7 @@ func (l *siteLog) recordPrunedEvents(ctx context.Context, tx *store.Tx, req *fle
 		return err
 	}
 
-	var history directoryHistory
-	err = tx.QueryRowContext(ctx, `
-		SELECT coalesce(max(through), 0), coalesce(max(missing_through = ?3 AND pruned > 0), 0), count(*)
-		FROM fleet_logs
-		WHERE site = ?1 AND log_id = ?2`,
-		l.site, l.logID, req.PrevPosition).Scan(&history.maxPosition, &history.lossRecorded, &history.logCount)
+	history, err := l.readDirectoryHistory(ctx, tx, req.PrevPosition)
 	if err != nil {
 		return err
 	}
@@ -142,6 +140,21 @@ type directoryHistory struct {
 	lossRecorded bool
 }
 
+// readDirectoryHistory summarizes the site logs that come from the same data directory (log_id) as
+// the new log l, which starts after startPosition.
+func (l *siteLog) readDirectoryHistory(
+	ctx context.Context, tx *store.Tx, startPosition int64,
+) (history directoryHistory, err error) {
+	err = tx.QueryRowContext(ctx, `
+		SELECT coalesce(max(through), 0) AS max_position,
+			coalesce(max(missing_through = ? AND pruned > 0), 0) AS any_has_recorded_this_loss,
+			count(*)
+		FROM fleet_logs
+		WHERE site = ? AND log_id = ?`,
+		startPosition, l.site, l.logID).Scan(&history.maxPosition, &history.lossRecorded, &history.logCount)
+	return history, err
+}
+
 // prunedLoss describes the events that a node has pruned and headquarters does not have.
 type prunedLoss struct {
 	events         int64
@@ -162,7 +175,7 @@ func estimatePrunedLoss(req *fleet.Request, previous previousLog, history direct
 	wasSiteBefore := req.Seq > 1 || history.logCount > 1
 
 	switch {
-	case previous.number != 0:
+	case previous.isKnown():
 		// Both ends know the previous log.
 		loss.events = reported.LostEvents(previous.lastSeq)
 
@@ -193,46 +206,77 @@ func estimatePrunedLoss(req *fleet.Request, previous previousLog, history direct
 	return loss
 }
 
-// recordGap sets a gap on the log that the site used before the new log l, if the old log's
-// node may have had events that it never reported. If that node sends another request, the gap
-// is cleared, because l then comes from a copy and nothing was lost.
-func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Request, previous previousLog) error {
-	// Find the log that was seen last, ignoring the empty logs of this directory. A node of an
-	// older version did not say whether it captures tables, so the new node's report stands in.
-	var oldLogNumber int64
-	var isSameDirectory, capturesTables, unseenSinceRestore bool
-	row := tx.QueryRowContext(ctx, `
-		SELECT number, log_id = ?3, iif(backlog < 0, ?4, captures), `+unseenSinceRestoreSQL+`
-		FROM fleet_logs
-		WHERE site = ?1 AND number <> ?2 AND NOT (log_id = ?3 AND last_seq < first_seq)
-		ORDER BY seen_at DESC, number DESC
-		LIMIT 1`,
-		l.site, l.number, l.logID, req.Report != nil && req.Report.CapturesTables)
-	found, err := store.Found(row, &oldLogNumber, &isSameDirectory, &capturesTables, &unseenSinceRestore)
+// recordGap records a gap, which is a warning that an unknown number of events may be missing, when
+// the new site log l replaces another. The replaced log's node may have had events that it never
+// reported. If that node sends another request, it was only copied, and the gap is cleared.
+//
+// knowsNodesLog is true if headquarters has the site log that the requesting node says it has left.
+func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Request, knowsNodesLog bool) error {
+	replaced, found, err := l.findReplacedLog(ctx, tx, req)
 	if err != nil {
 		return err
 	}
 
-	lacksPreviousLog := previous.number == 0
 	if !found {
 		// There is no old log to mark. If the node had one, mark the new log instead.
 		nodeHasHistory := req.IsCopy || (req.PreviousLog != nil && req.PreviousLog.FirstSeq > 1)
-		if nodeHasHistory && lacksPreviousLog {
+		if nodeHasHistory && !knowsNodesLog {
 			return setGap(ctx, tx, l.number, EarlierGap)
 		}
 		return nil
 	}
 
-	sentInUnknownLog := req.Seq > 1 && lacksPreviousLog
+	isOlderVersion := !reportsBacklog(req)
+	sentInUnknownLog := req.Seq > 1 && !knowsNodesLog
 	switch {
-	case isSameDirectory && !reportsBacklog(req):
-		return nil // A node of an older version does not say whether it is ahead of headquarters.
-	case unseenSinceRestore || sentInUnknownLog:
-		return setGap(ctx, tx, oldLogNumber, RestoreGap)
-	case capturesTables:
-		return setGap(ctx, tx, oldLogNumber, CaptureGap)
+	case replaced.isSameDirectory && isOlderVersion:
+		return nil // Such a node does not say whether it is ahead of headquarters.
+	case replaced.unseenSinceRestore || sentInUnknownLog:
+		// Headquarters was restored, and cannot know what it had received after its backup.
+		return setGap(ctx, tx, replaced.number, RestoreGap)
+	case replaced.capturesTables:
+		// Unlike outbox rows, captured changes are lost with the node's log.
+		return setGap(ctx, tx, replaced.number, CaptureGap)
 	}
 	return nil
+}
+
+// replacedLog is the site log that a site used last before it began a new one.
+type replacedLog struct {
+	number             int64
+	isSameDirectory    bool // The new log comes from the same data directory, or from a copy of it.
+	capturesTables     bool
+	unseenSinceRestore bool
+}
+
+// findReplacedLog returns the site log that the site used last before req began the new log l. It
+// ignores the empty logs that failed starts of the same node have left behind.
+func (l *siteLog) findReplacedLog(
+	ctx context.Context, tx *store.Tx, req *fleet.Request,
+) (replaced replacedLog, found bool, err error) {
+	const isEmptySQL = `last_seq < first_seq`
+
+	var backlogEvents int64
+	row := tx.QueryRowContext(ctx, `
+		SELECT number, log_id = ? AS is_same_directory, captures, backlog, `+unseenSinceRestoreSQL+`
+		FROM fleet_logs
+		WHERE site = ? AND number <> ? AND NOT (is_same_directory AND `+isEmptySQL+`)
+		ORDER BY seen_at DESC, number DESC
+		LIMIT 1`,
+		l.logID, l.site, l.number)
+	found, err = store.Found(row,
+		&replaced.number, &replaced.isSameDirectory, &replaced.capturesTables, &backlogEvents,
+		&replaced.unseenSinceRestore)
+	if err != nil {
+		return replaced, false, err
+	}
+
+	// An older version reports neither its backlog nor whether it captures tables, so the new node's
+	// report stands in.
+	if backlogEvents <= backlogNotReported {
+		replaced.capturesTables = req.Report != nil && req.Report.CapturesTables
+	}
+	return replaced, found, nil
 }
 
 // setGap stores a log's kind of gap. It never overwrites an EarlierGap.
@@ -316,7 +360,7 @@ func (s *Site) countMissingEvents(ctx context.Context, q store.Querier, log *Log
 // countRecovered returns how many of the events that a site log last reported as unsent have since
 // arrived through other logs of the site.
 func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *Log) (int64, error) {
-	if log.recoveredEvents >= 0 {
+	if isCounted := log.recoveredEvents >= 0; isCounted {
 		return log.recoveredEvents, nil
 	}
 

@@ -70,9 +70,13 @@ func (h *Headquarters) StartHub(ctx context.Context, listen HubAddress) (address
 		if !listen.Plain {
 			opts.Key = hub.key
 		}
-		return execAll(ctx, tx, []any{listen.Plain, tx.Now().UnixMicro()},
-			`UPDATE fleet_hub SET plain = ?1 WHERE plain <> ?1`,
-			`UPDATE fleet_state SET opened_at = ?2 WHERE opened_at IS NULL`)
+
+		_, err = tx.ExecContext(ctx, `UPDATE fleet_hub SET plain = ?1 WHERE plain <> ?1`, listen.Plain)
+		if err != nil {
+			return err
+		}
+		_, err = tx.ExecContext(ctx, `UPDATE fleet_state SET opened_at = ? WHERE opened_at IS NULL`, tx.Now().UnixMicro())
+		return err
 	})
 	if err != nil {
 		return "", err

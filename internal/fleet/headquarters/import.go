@@ -65,10 +65,11 @@ type siteLog struct {
 func findLog(ctx context.Context, q store.Querier, site, name string) (l siteLog, found bool, err error) {
 	l.name = name
 	row := q.QueryRowContext(ctx, `
-		SELECT number, site, log_id, first_seq, last_seq, event_id, position, through,
-			taken, taken_rows, known, before_event_id, parted,
+		SELECT number, site, log_id, first_seq, last_seq, event_id, position, through AS max_position,
+			taken AS imported_events, taken_rows AS imported_rows, known AS duplicates,
+			before_event_id, parted AS has_diverged,
 			coalesce((SELECT max(number) FROM fleet_logs n
-				WHERE n.site = l.site AND n.log_id = l.log_id AND n.number > l.number), 0),
+				WHERE n.site = l.site AND n.log_id = l.log_id AND n.number > l.number), 0) AS successor,
 			moved, head, unsent, lost, lost_ids, renamed, renamed_at,
 			`+backlogEventsSQL+` > 0, `+unseenSinceRestoreSQL+`
 		FROM fleet_logs l
@@ -139,6 +140,9 @@ func (h *Headquarters) handleBegin(
 			return nil // The site has moved.
 		}
 
+		if err := deleteLeftoverLogs(ctx, tx, site, req.LogID); err != nil {
+			return err
+		}
 		if err := insertLog(ctx, tx, site, req); err != nil {
 			return err
 		}
@@ -155,20 +159,28 @@ func (h *Headquarters) handleBegin(
 	return resp, err
 }
 
-// insertLog adds the row for a new log. It first deletes the old, empty logs of the same
-// directory that crashes of the node have left behind, unless they record a loss or a backlog.
-func insertLog(ctx context.Context, tx *store.Tx, site string, req *fleet.Request) error {
+// deleteLeftoverLogs deletes the old, empty site logs that crashes of a node have left behind.
+// logID identifies the node's data directory.
+func deleteLeftoverLogs(ctx context.Context, tx *store.Tx, site, logID string) error {
+	const (
+		isEmpty       = `last_seq < first_seq`
+		recordsNoLoss = `missing_through = 0 AND pruned <= 0 AND lost = 0 AND gap = ''`
+		hasNoBacklog  = `unsent = ''`
+	)
+
 	_, err := tx.ExecContext(ctx, `
 		DELETE FROM fleet_logs
-		WHERE site = ? AND log_id = ? AND last_seq < first_seq
-			AND missing_through = 0 AND pruned <= 0 AND lost = 0 AND unsent = '' AND gap = ''
-			AND seen_at < ?`,
-		site, req.LogID, tx.Now().Add(-SilentAfter).UnixMicro())
-	if err != nil {
-		return err
-	}
+		WHERE site = ? AND log_id = ? AND seen_at < ?
+			AND `+isEmpty+` AND `+recordsNoLoss+` AND `+hasNoBacklog,
+		site, logID, tx.Now().Add(-SilentAfter).UnixMicro())
+	return err
+}
 
-	_, err = tx.ExecContext(ctx, `
+// insertLog adds a new site log, which is empty and so ends at first_seq - 1. before_event_id gets
+// the last event from the same data directory (log_id), so that the import can later tell whether
+// the new log continues that history or has diverged from it.
+func insertLog(ctx context.Context, tx *store.Tx, site string, req *fleet.Request) error {
+	_, err := tx.ExecContext(ctx, `
 		INSERT INTO fleet_logs (site, name, log_id, host, first_seq, last_seq, began_at, seen_at, before_event_id)
 		VALUES (?1, ?2, ?3, ?4, ?5, ?5 - 1, ?6, ?6, coalesce((
 			SELECT event_id FROM fleet_logs

@@ -3,6 +3,7 @@ package headquarters
 import (
 	"cmp"
 	"context"
+	"database/sql"
 	"encoding/json"
 	"strings"
 	"time"
@@ -11,6 +12,9 @@ import (
 	"outlog/internal/fleet"
 	"outlog/store"
 )
+
+// backlogNotReported is the size of the backlog for a node of an older version.
+const backlogNotReported = -1
 
 // nodeStatus is the backlog and health that a node has reported with a request. Its times are
 // in Unix microseconds.
@@ -24,7 +28,7 @@ type nodeStatus struct {
 	waitingSince   int64 // It is 0 if no event is waiting.
 	unsentIDs      string
 	problemsJSON   string
-	backlogEvents  int64 // It is -1 for a node of an older version.
+	backlogEvents  int64 // It may be backlogNotReported.
 	backlogIDs     string
 	capturesTables bool
 
@@ -49,7 +53,7 @@ func newNodeStatus(
 		seenAt:        now.UnixMicro(),
 		parked:        req.Parked,
 		head:          req.Head,
-		backlogEvents: -1,
+		backlogEvents: backlogNotReported,
 		lostEvents:    log.lostEvents,
 		lostIDs:       log.lostIDs,
 	}
@@ -74,41 +78,58 @@ func newNodeStatus(
 		return status, nil
 	}
 
-	// The node runs an older version. If its head has moved back, it was restored from a backup.
-	vanished := log.head - max(req.Head, log.maxPosition)
-	if vanished <= 0 || log.unsentIDs == "" {
-		return status, nil
-	}
-
-	earlierLossRecovered, err := allImported(ctx, q, log.site, log.lostIDs)
-	if err != nil {
-		return status, err
-	}
-	if earlierLossRecovered {
-		status.lostEvents = 0
-	}
-	status.lostEvents += vanished
-	status.lostIDs = log.unsentIDs
-	return status, nil
+	err = status.addVanishedEvents(ctx, q, log)
+	return status, err
 }
 
-// save writes the status to the log's row, unless the log has advanced meanwhile. The status
-// shows that the node is running, so save also resets the count of recovered events, the
-// silence, and any gap after the log's end.
+// addVanishedEvents counts the unsent events that a node of an older version has lost in a restore.
+// Such a node does not begin a new site log, so the only sign is that the highest position of its
+// log (head) is lower in this status than in the stored one.
+func (s *nodeStatus) addVanishedEvents(ctx context.Context, q store.Querier, stored *siteLog) error {
+	vanished := stored.head - max(s.head, stored.maxPosition) // Imported events are not lost.
+	if vanished <= 0 || stored.unsentIDs == "" {
+		return nil
+	}
+
+	earlierLossRecovered, err := allImported(ctx, q, stored.site, stored.lostIDs)
+	if err != nil {
+		return err
+	}
+	if earlierLossRecovered {
+		s.lostEvents = 0
+	}
+	s.lostEvents += vanished
+	s.lostIDs = stored.unsentIDs
+	return nil
+}
+
+// save stores a node's reported backlog and health in the row of its site log, unless the log has
+// advanced since the report.
 func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) error {
+	// An older version does not report its failed event, so NULL keeps the stored one.
+	failedID := sql.NullString{String: s.failedID, Valid: s.reportsFailure}
+	failure := sql.NullString{String: s.failure, Valid: s.reportsFailure}
+
+	// The report proves that the node is running, so undo what assumed that it was gone.
+	const (
+		resetRecoveredCount = `returned = -1`
+		resetSilence        = `quiet_from = 0`
+		clearGapAfterEnd    = `gap = iif(gap = '` + EarlierGap + `', gap, '')`
+	)
+
 	_, err := tx.ExecContext(ctx, `
 		UPDATE fleet_logs
-		SET seen_at = ?1, held = ?2, head = ?3, waits_since = ?4, unsent = ?5, problems = ?6,
-			lost = ?7, lost_ids = ?8,
-			refused_id = iif(?9, ?10, refused_id), refused = iif(?9, ?11, refused),
-			backlog = ?14, backlog_ids = ?15, captures = ?16,
-			returned = -1, gap = iif(gap = ?17, gap, ''), quiet_from = 0
-		WHERE number = ?12 AND last_seq = ?13`,
+		SET seen_at = ?, held = ?, head = ?, waits_since = ?, unsent = ?, problems = ?,
+			lost = ?, lost_ids = ?,
+			refused_id = coalesce(?, refused_id), refused = coalesce(?, refused),
+			backlog = ?, backlog_ids = ?, captures = ?,
+			`+resetRecoveredCount+`, `+resetSilence+`, `+clearGapAfterEnd+`
+		WHERE number = ? AND last_seq = ?`,
 		s.seenAt, s.parked, s.head, s.waitingSince, s.unsentIDs, s.problemsJSON,
 		s.lostEvents, s.lostIDs,
-		s.reportsFailure, s.failedID, s.failure,
-		logNumber, int64(s.seq),
-		s.backlogEvents, s.backlogIDs, s.capturesTables, EarlierGap)
+		failedID, failure,
+		s.backlogEvents, s.backlogIDs, s.capturesTables,
+		logNumber, int64(s.seq))
 	return err
 }
 

@@ -37,9 +37,14 @@ func (t *problemTracker) recordRivals(site string, names []string) {
 	t.record(&t.rivals, site, len(names) > 0, siteProblem{rivalNames: names})
 }
 
-// recordFailure records why a site's events were not stored. A nil error clears the problem.
+// recordFailure records why a site's events were not stored.
 func (t *problemTracker) recordFailure(site string, err error) {
-	t.record(&t.failures, site, err != nil, siteProblem{lastErr: err})
+	t.record(&t.failures, site, true, siteProblem{lastErr: err})
+}
+
+// clearFailure forgets the failed requests of a site.
+func (t *problemTracker) clearFailure(site string) {
+	t.record(&t.failures, site, false, siteProblem{})
 }
 
 // record counts another occurrence of a site's problem in bySite, which is one of the tracker's

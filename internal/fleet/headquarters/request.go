@@ -91,9 +91,12 @@ func (h *Headquarters) handleRequest(
 func (h *Headquarters) recordWriteResult(ctx context.Context, site string, resp fleet.Response, err error) {
 	storedEvents := err == nil && resp.Stored > 0
 	switch {
-	case storedEvents || isDatabaseFailure(h.db, err):
+	case storedEvents:
+		h.recordStorageResult(ctx, site, nil)
+		h.problems.clearFailure(site)
+	case isDatabaseFailure(h.db, err):
 		h.recordStorageResult(ctx, site, err)
-		h.problems.recordFailure(site, nil)
+		h.problems.clearFailure(site)
 	case resp.Error == fleet.CodeConflict:
 		h.problems.recordFailure(site, errSequenceConflict)
 	case err != nil:
@@ -150,6 +153,7 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 	// Requests from older versions have no report, and do not say where the node expects the log to
 	// end.
 	endsElsewhere := req.Report != nil && (req.Seq != log.lastSeq || req.LastConfirmed.ID != log.lastEventID)
+	bothRestored := req.IsCopy && log.unseenSinceRestore
 	switch {
 	case !found:
 		if resp, err = unknownLogResponse(ctx, reader, site, resp); err != nil {
@@ -159,7 +163,7 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 			return resp, nil // The site has moved.
 		}
 
-	case endsElsewhere, req.IsCopy && log.unseenSinceRestore:
+	case endsElsewhere || bothRestored:
 		// The status is not recorded, because the node may be a copy whose report is not about this
 		// log. The node asks again once both ends agree.
 		resp = log.tailResponse()

@@ -40,13 +40,17 @@ func (h *Headquarters) detectRestore(ctx context.Context, isBackup bool) error {
 		return nil
 	}
 
-	areBothIDsKnown := lastFileID != "" && fileID != ""
-	isRestored := isBackup || areBothIDsKnown
+	isDifferentFile := lastFileID != "" && fileID != "" && fileID != lastFileID // An empty id is unknown.
+	isRestored := isBackup || isDifferentFile
 	return h.db.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `
-			UPDATE fleet_state
-			SET file = ?1, restored_at = iif(?2, ?3, restored_at), confirmed = confirmed AND NOT ?2`,
-			fileID, isRestored, tx.Now().UnixMicro())
+		if !isRestored {
+			_, err := tx.ExecContext(ctx, `UPDATE fleet_state SET file = ?`, fileID)
+			return err
+		}
+
+		// An operator must confirm that the restored tokens are still the right ones.
+		_, err := tx.ExecContext(ctx, `UPDATE fleet_state SET file = ?, restored_at = ?, confirmed = 0`,
+			fileID, tx.Now().UnixMicro())
 		return err
 	})
 }
@@ -59,10 +63,17 @@ const maxSiteBackoff = 2 * time.Minute
 // That backoff is assumed to be as long as the downtime, up to maxSiteBackoff.
 func (h *Headquarters) discountDowntime(ctx context.Context) error {
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		const downtime = `(?1 - max(seen_at, (SELECT alive_at FROM fleet_state)))`
+		const (
+			now          = `?1`
+			maxBackoff   = `?2`
+			downtime     = `(` + now + ` - max(seen_at, (SELECT alive_at FROM fleet_state)))`
+			backoff      = `min(` + maxBackoff + `, ` + downtime + `)`
+			silenceStart = `max(quiet_from, seen_at)`
+			latestStart  = now + ` + ` + maxBackoff
+		)
 		return execAll(ctx, tx, []any{tx.Now().UnixMicro(), maxSiteBackoff.Microseconds()},
 			`UPDATE fleet_logs
-				SET quiet_from = min(?1 + ?2, max(quiet_from, seen_at) + `+downtime+` + min(?2, `+downtime+`))
+				SET quiet_from = min(`+latestStart+`, `+silenceStart+` + `+downtime+` + `+backoff+`)
 				WHERE `+downtime+` > 0`,
 			heartbeatSQL)
 	})

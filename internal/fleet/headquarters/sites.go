@@ -170,11 +170,14 @@ func (s *Site) stoppingProblem() string {
 // deriveState computes the site's totals and its state from its logs and its token. restoredAt
 // is when headquarters was last restored.
 func (s *Site) deriveState(now, restoredAt time.Time) {
+	for _, log := range s.Logs {
+		s.Events += log.Events
+		s.MissingEvents += max(0, log.MissingEvents-log.dismissedEvents)
+	}
+
 	latest := &Log{}
-	for i := range s.Logs {
-		latest = &s.Logs[i]
-		s.Events += latest.Events
-		s.MissingEvents += max(0, latest.MissingEvents-latest.dismissedEvents)
+	if len(s.Logs) > 0 {
+		latest = &s.Logs[len(s.Logs)-1]
 	}
 
 	s.LastSeen = latest.LastSeen

@@ -69,12 +69,14 @@ func readLogs(ctx context.Context, q store.Querier, name string, version int) (s
 	// held counts the node's parked events. pruned, returned and backlog are -1 if they are unknown.
 	rows, err := store.All(ctx, q, scanLogRow, `
 		SELECT site, number, name, log_id, host, began_at, seen_at,
-			taken, through, iif(waits_since = 0, held, max(held, `+backlogEventsSQL+`)), parted,
+			taken AS imported_events, through AS max_position,
+			iif(waits_since = 0, held, max(held, `+backlogEventsSQL+`)) AS lag_events, parted AS has_diverged,
 			missing_after, missing_through, iif(held > 0, refused_id, ''), iif(held > 0, refused, ''),
-			waits_since, moved, first_seq, last_seq < first_seq, head,
+			waits_since, moved, first_seq, last_seq < first_seq AS is_empty, head,
 			unsent, problems, lost, lost_ids, dismissed, renamed, renamed_at,
-			iif(pruned < 0, missing_through - missing_after, pruned), returned,
-			`+backlogEventsSQL+`, backlog >= 0, iif(returned < 0, `+backlogIDsSQL+`, ''), gap, quiet_from
+			iif(pruned < 0, missing_through - missing_after, pruned) AS pruned_events, returned AS recovered_events,
+			`+backlogEventsSQL+`, backlog >= 0 AS is_backlog_exact,
+			iif(returned < 0, `+backlogIDsSQL+`, '') AS uncounted_ids, gap, quiet_from AS silence_start
 		FROM `+logsTableSQL(version)+`
 		WHERE ?1 IN ('', site)
 		ORDER BY site, seen_at, number`,

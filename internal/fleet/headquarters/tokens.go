@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
+	"database/sql"
 	"errors"
 	"fmt"
 	"net/url"
@@ -104,64 +105,81 @@ func createToken(ctx context.Context, tx *store.Tx, version int, invitation Invi
 			return token, err
 		}
 	}
-	return token, storeToken(ctx, tx, version, invitation, token)
+
+	if err := storeToken(ctx, tx, version, invitation, token); err != nil {
+		return token, err
+	}
+	return token, saveDefaultURL(ctx, tx, version, invitation)
 }
 
-// storeToken stores the hash of a new token. With an overlap, it becomes the site's next token.
-// Otherwise it becomes the current token.
+// storeToken stores the hash of a site's new token. Normally it replaces the current token at once.
+// With invitation.Overlap, the current token stays valid until the new one is first used.
 func storeToken(ctx context.Context, tx *store.Tx, version int, invitation Invitation, token fleet.Token) error {
-	var currentHash []byte
-	var currentChangedAt int64
-	row := tx.QueryRowContext(ctx, `SELECT hash, changed_at FROM fleet_tokens WHERE site = ?`, invitation.Site)
-	if _, err := store.Found(row, &currentHash, &currentChangedAt); err != nil {
+	var hash, nextHash []byte
+	var changedAt int64
+	row := tx.QueryRowContext(ctx, `SELECT hash, changed_at FROM fleet_tokens WHERE site = ?`, token.Site)
+	if _, err := store.Found(row, &hash, &changedAt); err != nil {
 		return err
 	}
 
+	hasToken := hash != nil
 	newHash := sha256.Sum256([]byte(token.Secret))
-	activeHash, changedAt := newHash[:], tx.Now().UnixMicro()
-	if currentHash != nil {
-		switch {
-		case invitation.Overlap && version != schemaCurrent:
+	switch {
+	case hasToken && invitation.Overlap:
+		if version != schemaCurrent {
 			return ErrOldSchema
-		case invitation.Overlap:
-			activeHash, changedAt = currentHash, currentChangedAt
-		case !invitation.Replace:
-			return fmt.Errorf("%s: %w", invitation.Site, ErrHasToken)
 		}
+		nextHash = newHash[:]
+	case hasToken && !invitation.Replace:
+		return fmt.Errorf("%s: %w", token.Site, ErrHasToken)
+	default:
+		hash, changedAt = newHash[:], tx.Now().UnixMicro()
 	}
 
-	// An explicit URL also becomes the default for new sites.
-	hasExplicitURL := invitation.URL != ""
-	args := []any{
-		invitation.Site,  // ?1
-		activeHash,       // ?2
-		changedAt,        // ?3
-		token.URL,        // ?4
-		hasExplicitURL,   // ?5
-		invitation.NoPin, // ?6
-		newHash[:],       // ?7
-	}
-
-	const (
-		replaceToken = `REPLACE INTO fleet_tokens (site, hash, changed_at, revision)
-			VALUES (?1, ?2, ?3, ` + nextRevisionSQL + `)`
-		setDefaultURL = `UPDATE fleet_hub SET url = ?4 WHERE ?5`
-	)
 	if version != schemaCurrent {
-		return execAll(ctx, tx, args, replaceToken, setDefaultURL)
+		_, err := tx.ExecContext(ctx, `
+			REPLACE INTO fleet_tokens (site, hash, changed_at, revision)
+			VALUES (?, ?, ?, `+nextRevisionSQL+`)`,
+			token.Site, hash, changedAt)
+		return err
 	}
-	return execAll(ctx, tx, args, retireTokensSQL, replaceToken, setDefaultURL,
-		`UPDATE fleet_tokens SET url = ?4, no_pin = ?6, next_hash = nullif(?7, hash) WHERE site = ?1`,
-		`UPDATE fleet_hub SET no_pin = ?6 WHERE ?5`)
+
+	if err := rememberOldTokens(ctx, tx, token.Site, hash); err != nil {
+		return err
+	}
+	_, err := tx.ExecContext(ctx, `
+		REPLACE INTO fleet_tokens (site, hash, next_hash, changed_at, url, no_pin, revision)
+		VALUES (?, ?, ?, ?, ?, ?, `+nextRevisionSQL+`)`,
+		token.Site, hash, sql.Null[[]byte]{V: nextHash, Valid: nextHash != nil}, changedAt, token.URL, invitation.NoPin)
+	return err
 }
 
-// retireTokensSQL copies the current and the next token of the site ?1 to fleet_old_tokens,
-// except for the token whose hash is ?2.
-const retireTokensSQL = `
-	INSERT OR IGNORE INTO fleet_old_tokens (site, hash)
-	SELECT ?1, hash
-	FROM (SELECT hash FROM fleet_tokens WHERE site = ?1 UNION SELECT next_hash FROM fleet_tokens WHERE site = ?1)
-	WHERE hash IS NOT NULL AND hash IS NOT ?2`
+// saveDefaultURL makes an invitation's URL and NoPin the defaults for new sites, if it has a URL.
+func saveDefaultURL(ctx context.Context, tx *store.Tx, version int, invitation Invitation) error {
+	if invitation.URL == "" {
+		return nil
+	}
+	if version != schemaCurrent {
+		_, err := tx.ExecContext(ctx, `UPDATE fleet_hub SET url = ?`, invitation.URL)
+		return err
+	}
+
+	_, err := tx.ExecContext(ctx, `UPDATE fleet_hub SET url = ?, no_pin = ?`, invitation.URL, invitation.NoPin)
+	return err
+}
+
+// rememberOldTokens records a site's tokens before they are revoked or replaced, so that a later
+// login with one of them can be attributed to the site. exceptHash is a token that stays valid, or
+// nil.
+func rememberOldTokens(ctx context.Context, tx *store.Tx, site string, exceptHash []byte) error {
+	_, err := tx.ExecContext(ctx, `
+		INSERT OR IGNORE INTO fleet_old_tokens (site, hash)
+		SELECT ?1, hash
+		FROM (SELECT hash FROM fleet_tokens WHERE site = ?1 UNION SELECT next_hash FROM fleet_tokens WHERE site = ?1)
+		WHERE hash IS NOT NULL AND hash IS NOT ?2`,
+		site, exceptHash)
+	return err
+}
 
 // nextRevisionSQL numbers a change of fleet_tokens, so that a running hub can find it.
 const nextRevisionSQL = `(SELECT coalesce(max(revision), 0) + 1 FROM fleet_tokens)`
@@ -173,8 +191,10 @@ const nextRevisionSQL = `(SELECT coalesce(max(revision), 0) + 1 FROM fleet_token
 func Revoke(ctx context.Context, db *store.DB, site string) error {
 	return updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
 		if version == schemaCurrent {
-			err := execAll(ctx, tx, []any{site, nil}, retireTokensSQL,
-				`UPDATE fleet_tokens SET next_hash = NULL WHERE site = ?1`)
+			if err := rememberOldTokens(ctx, tx, site, nil); err != nil {
+				return err
+			}
+			_, err := tx.ExecContext(ctx, `UPDATE fleet_tokens SET next_hash = NULL WHERE site = ?`, site)
 			if err != nil {
 				return err
 			}

@@ -208,13 +208,11 @@ func (b *Backlog) countAwaitingNotBefore(ctx context.Context, q store.Querier, c
 // readDead picks two dead events to show to an operator: the first in the log (OldestFailure), and
 // one with the most common error (TypicalDead).
 func (b *Backlog) readDead(ctx context.Context, q store.Querier, consumer string) (err error) {
-	const fromDead = ` FROM outlog_parked WHERE consumer = ?1 AND state = 'dead'`
-
 	b.OldestFailure, err = readFailedEvent(ctx, q, "failed_at", fromDead+` ORDER BY position`, consumer)
 	if err != nil {
 		return err
 	}
-	b.TypicalDead, err = readTypicalFailure(ctx, q, b.OldestFailure, fromDead+` ORDER BY position DESC`, consumer)
+	b.TypicalDead, err = readTypicalFailure(ctx, q, consumer, Dead, b.OldestFailure)
 	return err
 }
 
@@ -229,12 +227,15 @@ const fromParkedInState = `
 	ORDER BY next_attempt_at
 	LIMIT ?3`
 
+// These clauses select the dead and the failing events of the consumer ?1.
+const (
+	fromDead    = ` FROM outlog_parked WHERE consumer = ?1 AND state = 'dead'`
+	fromFailing = ` FROM outlog_parked INDEXED BY outlog_parked_failing WHERE consumer = ?1 AND failing_since > 0`
+)
+
 // readFailing counts the failing events, and picks two to show to an operator: the one that has
 // failed the longest, and one with the most common error.
 func (b *Backlog) readFailing(ctx context.Context, q store.Querier, consumer string) (err error) {
-	const fromFailing = `
-		FROM outlog_parked INDEXED BY outlog_parked_failing
-		WHERE consumer = ?1 AND failing_since > 0`
 	const countFailing = `SELECT count(*) FROM (SELECT 1` + fromFailing + ` LIMIT ?2)`
 
 	if err := q.QueryRowContext(ctx, countFailing, consumer, CountLimit+1).Scan(&b.Failing); err != nil {
@@ -249,24 +250,27 @@ func (b *Backlog) readFailing(ctx context.Context, q store.Querier, consumer str
 		return err
 	}
 
-	const fromNewest = fromFailing + ` ORDER BY failing_since DESC`
-	b.TypicalFailing, err = readTypicalFailure(ctx, q, b.LongestFailing, fromNewest, consumer)
+	b.TypicalFailing, err = readTypicalFailure(ctx, q, consumer, Failing, b.LongestFailing)
 	return err
 }
 
-// readTypicalFailure returns an event with the most common error among the newest maxErrorsCompared
-// failures. It returns oldest itself if that event has this error. fromNewest selects the failures,
-// with the clauses from FROM to ORDER BY.
+// readTypicalFailure picks an example of a consumer's most common error, among its newest 1,000
+// events in the state Failing or Dead. Errors are the same if their fingerprints are. It prefers
+// oldest, the first event in that state, if no error is more common than that event's.
 func readTypicalFailure(
-	ctx context.Context, q store.Querier, oldest *FailedEvent, fromNewest, consumer string,
+	ctx context.Context, q store.Querier, consumer string, state State, oldest *FailedEvent,
 ) (*FailedEvent, error) {
 	if oldest == nil {
 		return nil, nil
 	}
 
+	selectNewest := `SELECT event_id, fingerprint` + fromFailing + ` ORDER BY failing_since DESC`
+	if state == Dead {
+		selectNewest = `SELECT event_id, fingerprint` + fromDead + ` ORDER BY position DESC`
+	}
 	query := `
 		SELECT min(event_id), fingerprint
-		FROM (SELECT event_id, fingerprint` + fromNewest + ` LIMIT ?2)
+		FROM (` + selectNewest + ` LIMIT ?2)
 		GROUP BY fingerprint
 		ORDER BY count(*) DESC, fingerprint = ?3 DESC
 		LIMIT 1`

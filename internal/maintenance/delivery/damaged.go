@@ -30,7 +30,8 @@ func FindDamagedEvents(ctx context.Context, db *store.DB) (damaged DamagedEvents
 		return damaged, err
 	}
 	for _, position := range positions {
-		if position <= proof.Horizon && !proof.IsParked(position) {
+		allCursorsHavePassed := position <= proof.Horizon
+		if allCursorsHavePassed && !proof.IsParked(position) {
 			damaged.Finished = append(damaged.Finished, position)
 		} else {
 			damaged.Unfinished = append(damaged.Unfinished, position)

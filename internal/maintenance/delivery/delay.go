@@ -140,7 +140,8 @@ func readParkedDelays(ctx context.Context, q store.Querier, name string, now tim
 		event.CreatedAt = fromMicros(createdAt)
 		d.Age = now.Sub(event.DueAt())
 		d.Error = retry.FirstLine(d.Error)
-		if !dueAt(event, now).After(now) {
+		isDue := !dueAt(event, now).After(now)
+		if isDue {
 			d.FirstUndelivered = event.Position
 		}
 		return nil

@@ -102,10 +102,11 @@ func FirstBlocker(
 	ctx context.Context, q store.Querier, consumer string, event *outbox.Record,
 ) (_ *EventRef, lastError string, err error) {
 	query := `
-		SELECT h.event_id, h.position, h.last_error
-		FROM outlog_parked b
-		CROSS JOIN outlog_parked h ON h.consumer = ?1 AND h.event_id = ` + parked.FirstBlocker("b") + `
-		WHERE b.consumer = ?1 AND b.event_id = ?2`
+		SELECT blocker.event_id, blocker.position, blocker.last_error
+		FROM outlog_parked blocked
+		CROSS JOIN outlog_parked blocker
+			ON blocker.consumer = ?1 AND blocker.event_id = ` + parked.FirstBlocker("blocked") + `
+		WHERE blocked.consumer = ?1 AND blocked.event_id = ?2`
 
 	var blocker EventRef
 	result := q.QueryRowContext(ctx, query, consumer, event.EventID)

@@ -52,7 +52,7 @@ func (s FailureSelector) fromClause() string {
 // whereCondition returns the SQL condition for all fields of the selector except Aggregate. Its
 // parameters are the event id (?1), the fingerprint (?2) and the consumer (?3).
 func (s FailureSelector) whereCondition() string {
-	where := `consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream')) AND ?3 = ''`
+	where := `consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream'))`
 	if s.Consumer != "" {
 		where = `consumer = ?3`
 	}
@@ -67,7 +67,7 @@ func (s FailureSelector) whereCondition() string {
 	if s.EventID != "" {
 		return where + ` AND event_id = ?1 AND ?2 = ''` // An id cannot be combined with a fingerprint.
 	}
-	return where + ` AND ?1 = '' AND (?2 = '' OR fingerprint = ?2)`
+	return where + ` AND (?2 = '' OR fingerprint = ?2)`
 }
 
 func (s FailureSelector) args() []any { return s.argsWithLimit(0) }

@@ -90,15 +90,19 @@ func selectParkedWhere(condition string) string {
 // selectWaitingPage returns the query for waiting deliveries. It merges the unread events with the
 // parked events that have not failed, and reads only enough of each kind to fill the page.
 func selectWaitingPage() string {
+	const limitToEndOfPage = ` LIMIT ?3 + ?4` // These are the page's limit and offset.
+
 	var parts []string
 	for _, state := range []parked.State{parked.Running, parked.Retrying, parked.Blocked, parked.Delayed} {
 		selectParked := selectParkedWhere(`k.state = '` + string(state) + `' AND k.failing_since = 0`)
-		parts = append(parts, `SELECT * FROM (`+selectParked+` ORDER BY k.position LIMIT ?3 + ?4)`)
+		parts = append(parts, `SELECT * FROM (`+selectParked+` ORDER BY k.position`+limitToEndOfPage+`)`)
 	}
 
-	selectUnread := `SELECT ` + eventColumns + notParkedColumns + `, 0, 0, 0, '', NULL, o.position` +
-		fromLogWhere + isUnreadSQL + ` AND NOT ` + parked.IsSuperseded + ` AND ` + matchesFilterSQL("0")
-	parts = append(parts, `SELECT * FROM (`+selectUnread+` ORDER BY o.position LIMIT ?3 + ?4)`)
+	// An unread event has had no attempt, so constants stand in for those columns.
+	const noAttemptColumns, noStatusCode = `, 0, 0, 0, '', NULL`, `0`
+	selectUnread := `SELECT ` + eventColumns + notParkedColumns + noAttemptColumns + `, o.position AS sort_key` +
+		fromLogWhere + isUnreadSQL + ` AND NOT ` + parked.IsSuperseded + ` AND ` + matchesFilterSQL(noStatusCode)
+	parts = append(parts, `SELECT * FROM (`+selectUnread+` ORDER BY o.position`+limitToEndOfPage+`)`)
 
 	const orderByPosition = ` ORDER BY 2`
 	return strings.Join(parts, ` UNION ALL `) + orderByPosition + limitToPage
@@ -296,7 +300,8 @@ func ListProcessed(
 	ctx context.Context, q store.Querier, name string, start, end, since, until int64,
 ) ([]ProcessedEvent, error) {
 	query := `
-		SELECT o.position, ` + wasNotSentSQL + fromLogWhere + `o.position >= ?2 AND o.position < ?3
+		SELECT o.position, ` + wasNotSentSQL + ` AS skipped
+		` + fromLogWhere + `o.position >= ?2 AND o.position < ?3
 			AND o.created_at BETWEEN ?4 AND ?5
 			AND ` + wasProcessedSQL + `
 			AND NOT ` + parked.IsSuperseded + `

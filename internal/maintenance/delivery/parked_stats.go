@@ -83,11 +83,13 @@ func FailedInOutage(ctx context.Context, q store.Querier, name string, failedAt 
 		SELECT 1
 		FROM outlog_parked
 		WHERE consumer = ?1 AND cause = ?3 AND event_id = (
-			SELECT iif(at = ?2, event_id, '')
-			FROM outlog_responses
-			WHERE consumer = ?1 AND failed = 1
-			ORDER BY seq DESC
-			LIMIT 1)`
+			SELECT event_id
+			FROM (
+				SELECT event_id, at FROM outlog_responses
+				WHERE consumer = ?1 AND failed = 1
+				ORDER BY seq DESC
+				LIMIT 1)
+			WHERE at = ?2)`
 
 	return store.Found(q.QueryRowContext(ctx, query, name, failedAt.UnixMicro(), string(parked.Outage)), new(int))
 }

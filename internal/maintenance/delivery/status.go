@@ -162,16 +162,32 @@ func ReadFacts(
 
 	facts.stateIfNotParked = stateByOutcome[outcome]
 	if facts.stateIfNotParked == Skipped {
-		const query = `
-			SELECT CASE WHEN ` + isFilteredSQL + ` THEN ?3 WHEN ` + isOvertakenSQL + ` THEN ?4 ELSE ?5 END
-			FROM (SELECT ?2 AS event_id) o`
-		err = q.QueryRowContext(ctx, query, name, eventID, Filtered, Overtaken, InSkippedRange).Scan(&facts.skipReason)
+		facts.skipReason, err = readSkipReason(ctx, q, name, eventID)
 		return facts, err
 	}
 
 	const query = `SELECT ` + parkedRowColumns + ` FROM outlog_parked WHERE consumer = ? AND event_id = ?`
 	_, err = store.Found(q.QueryRowContext(ctx, query, name, eventID), facts.row.scanTargets()...)
 	return facts, err
+}
+
+// readSkipReason returns why a consumer has skipped an event.
+func readSkipReason(ctx context.Context, q store.Querier, name, eventID string) (Reason, error) {
+	// Both conditions are about the consumer ?1 and the event o.
+	const query = `SELECT ` + isFilteredSQL + `, ` + isOvertakenSQL + ` FROM (SELECT ?2 AS event_id) o`
+
+	var isFiltered, isOvertaken bool
+	if err := q.QueryRowContext(ctx, query, name, eventID).Scan(&isFiltered, &isOvertaken); err != nil {
+		return NoReason, err
+	}
+
+	switch {
+	case isFiltered:
+		return Filtered, nil
+	case isOvertaken:
+		return Overtaken, nil
+	}
+	return InSkippedRange, nil
 }
 
 // AddDelay records whether the event of a waiting or failing delivery is superseded, or still waits
@@ -205,8 +221,9 @@ func readConsumerFacts(ctx context.Context, q store.Querier, name string) (facts
 
 // DeliveryState returns the state of the delivery.
 func (f Facts) DeliveryState() State {
+	isParked := f.row.state != ""
 	switch {
-	case f.row.state == "":
+	case !isParked:
 		return f.stateIfNotParked
 	case f.row.state == parked.Dead:
 		return Dead

@@ -191,10 +191,11 @@ type RecentCounts struct {
 func CountRecent(ctx context.Context, q store.Querier, name string, cursor int64) (*RecentCounts, error) {
 	// In the inbox, applied_at is the time of the delivery, or one of two marks for a skipped event.
 	// The consumer may have finished events beyond its cursor ?2, up to the position ?3.
+	const filteredMark, overtakenMark = `0`, parked.Overtaken
 	const query = `
 		SELECT
-			count(*) FILTER (WHERE i.applied_at NOT IN (0, ` + parked.Overtaken + `)),
-			count(*) FILTER (WHERE i.applied_at = 0 AND NOT ` + parked.IsSuperseded + `)
+			count(*) FILTER (WHERE i.applied_at NOT IN (` + filteredMark + `, ` + overtakenMark + `)),
+			count(*) FILTER (WHERE i.applied_at = ` + filteredMark + ` AND NOT ` + parked.IsSuperseded + `)
 		FROM (
 			SELECT * FROM (
 				SELECT position, event_id FROM outbox WHERE position <= ?2 ORDER BY position DESC LIMIT ?4)

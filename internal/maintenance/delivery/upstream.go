@@ -100,7 +100,8 @@ func (b *SiteBacklog) scan(ctx context.Context, q store.Querier, cursor int64) e
 		if isDelayed {
 			b.lastDelayed[aggregate] = position
 		}
-		mustWait := followsParkedDelay || b.lastDelayed[aggregate] > cursor
+		isOrFollowsUnreadDelay := b.lastDelayed[aggregate] > cursor
+		mustWait := followsParkedDelay || isOrFollowsUnreadDelay
 		if !mustWait {
 			b.expect(position)
 		}

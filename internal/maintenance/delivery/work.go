@@ -161,8 +161,8 @@ func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (unsent Unse
 			coalesce(head.event_id, ''),
 			coalesce(failed.event_id, ''),
 			coalesce(failed.last_error, ''),
-			CASE WHEN failed.position IS NULL THEN 0 ELSE (SELECT count(*) FROM waiting) END,
-			coalesce((SELECT created_at FROM outbox WHERE position = failed.position), next.created_at, 0)
+			CASE WHEN failed.position IS NULL THEN 0 ELSE (SELECT count(*) FROM waiting) END AS parked,
+			coalesce((SELECT created_at FROM outbox WHERE position = failed.position), next.created_at, 0) AS oldest_at
 		FROM outlog_meta m LEFT JOIN next LEFT JOIN head LEFT JOIN failed`
 
 	err = q.QueryRowContext(ctx, query, cursor, parked.Upstream).Scan(

@@ -136,7 +136,7 @@ func (c *Cursors) read(ctx context.Context, q store.Querier, hasOwner bool) erro
 // prefers a mirror's row to the main relay's. queue is the name under which the relay parks events.
 func readRelay(ctx context.Context, q store.Querier, condition, queue string) (*Relay, error) {
 	query := `
-		SELECT name = 'mirror' AS mirror, position, stream_seq, max(token, 0), token < 0
+		SELECT name = 'mirror' AS mirror, position, stream_seq, max(token, 0), token < 0 AS is_retired
 		FROM outlog_relay
 		WHERE ` + condition + `
 		ORDER BY mirror DESC`

@@ -32,7 +32,7 @@ func (o observation) reasonsToReport(state rules.State, nodeFacts *Facts) []Reas
 	// is failing or late.
 	reasons = slices.DeleteFunc(reasons, func(r Reason) bool {
 		isFlowCritical := r.cause().Topic == rules.FlowTopic && levelByIncident[r.incidentKey()] == Critical
-		return isFlowCritical && !r.NotReady
+		return isFlowCritical && r.Level() < Critical
 	})
 
 	// An open incident that no other reason explains is shown as not recovered.

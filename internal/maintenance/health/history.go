@@ -162,14 +162,17 @@ type storedIncidentKey struct {
 // format.
 func ReadOpenIncidents(ctx context.Context, q store.Querier) ([]Incident, error) {
 	const fromHistory = `FROM outlog_attempts INDEXED BY outlog_attempts_history WHERE ` + isHistorySQL
+	const lastNotificationID = `(SELECT coalesce(max(id), 0) ` + fromHistory + ` AND outcome = 'notified')`
+
+	// SQLite takes the other columns from the row with max(id). The entry "trouble" is a beginning.
 	const query = `
-		SELECT incident, at, error, last < (SELECT coalesce(max(id), 0) ` + fromHistory + ` AND outcome = 'notified')
+		SELECT incident, at, error AS detail, latest_id < ` + lastNotificationID + ` AS notified
 		FROM (
-			SELECT max(id) AS last, incident, at, error, outcome
+			SELECT max(id) AS latest_id, incident, at, error, outcome
 			` + fromHistory + ` AND incident <> ''
 			GROUP BY incident)
 		WHERE outcome = 'trouble'
-		ORDER BY last`
+		ORDER BY latest_id`
 
 	return store.All(ctx, q, scanOpenIncident, query)
 }

@@ -85,7 +85,7 @@ func (i Incident) incidentKey() rules.Key {
 	if topic == "" {
 		topic = inferTopic(i.Key)
 	}
-	return rules.Key{Stage: i.Component, Name: string(topic)}
+	return rules.IncidentKey(i.Component, topic)
 }
 
 // inferTopic returns the topic of a history entry that an older version has stored without one. A

@@ -129,11 +129,11 @@ func (r Reason) cause() rules.Cause {
 }
 
 // timerKey returns the key of the reason's timer.
-func (r Reason) timerKey() rules.Key { return rules.Key{Stage: r.Component, Name: r.cause().Name} }
+func (r Reason) timerKey() rules.Key { return rules.TimerKey(r.Component, r.cause()) }
 
 // incidentKey returns the key of the incident that the reason belongs to.
 func (r Reason) incidentKey() rules.Key {
-	return rules.Key{Stage: r.Component, Name: string(r.cause().Topic)}
+	return rules.IncidentKey(r.Component, r.cause().Topic)
 }
 
 // KindNames returns the name of each reason's kind, or "" if it has none. A service sends these

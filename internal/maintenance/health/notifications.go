@@ -71,7 +71,7 @@ func (n NotificationState) DueMessage(check Check) Message {
 
 	// A pause is only a note, so the loop above has left it out.
 	for _, r := range check.Reasons {
-		pauseTimer := rules.Key{Stage: r.Component, Name: rules.PausedWithBacklog.Name}
+		pauseTimer := rules.TimerKey(r.Component, rules.PausedWithBacklog)
 		if TargetPaused.Is(r) && slices.Contains(message.fromRules.Paused, pauseTimer) {
 			message.News = append(message.News, r)
 		}

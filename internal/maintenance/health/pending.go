@@ -124,7 +124,8 @@ func (c *ConsumerFacts) readDueTimes(ctx context.Context, q store.Querier, now t
 		}
 
 		pending.UntriedSince = earlierOf(pending.UntriedSince, untriedDueAt)
-		if state != parked.Running && now.Sub(retryDueAt) >= rules.CheckInterval {
+		isRetryOverdue := state != parked.Running && now.Sub(retryDueAt) >= rules.CheckInterval
+		if isRetryOverdue {
 			pending.RetryOverdueSince = earlierOf(pending.RetryOverdueSince, retryDueAt)
 		}
 	}

@@ -33,7 +33,7 @@ func (f *Facts) reportRelays(report *Report) {
 	}
 	report.Add(failedEventReasons(stage, parked.Relay, f.Relay.Backlog, !f.Stopped, f.Now)...)
 
-	if f.Upstream.Token > 0 {
+	if hasUpstreamRelay := f.Upstream.Token > 0; hasUpstreamRelay {
 		f.reportUpstream(report)
 	}
 }

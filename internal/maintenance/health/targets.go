@@ -52,17 +52,7 @@ func (c *ConsumerFacts) addLiveFacts(facts *rules.Facts) {
 		facts.Successes++
 	}
 
-	// An overdue retry counts as waiting if nothing explains why it has not begun.
-	waitingSince := c.Pending.UntriedSince
-	isBackingOff := !live.PausedSince.IsZero()
-	isIdle := live.Running == 0 && !live.Throttled && !isBackingOff
-	if isIdle && !c.Pending.RetryOverdueSince.IsZero() {
-		waitingSince = earlierOf(waitingSince, c.Pending.RetryOverdueSince)
-	}
-	if !waitingSince.IsZero() {
-		facts.OldestWaitingID = max(1, waitingSince.UnixMicro()) // Zero would mean that no event waits.
-	}
-
+	facts.OldestWaitingID = c.oldestWaitingID()
 	facts.ReceiverDown = (live.Down || c.Pending.WasDownBeforeStart) && c.Failing > 0
 	facts.LastAttemptFailed = c.lastFailure() != "" || live.Overdue
 
@@ -71,6 +61,26 @@ func (c *ConsumerFacts) addLiveFacts(facts *rules.Facts) {
 		batchInterval := c.RateInterval * time.Duration(c.Batch)
 		facts.Grace = max(facts.Grace, batchInterval, c.Pending.Progress.SendInterval, live.HandlingFor)
 	}
+}
+
+// oldestWaitingID returns a number that stands for the event that has waited longest to be sent, or
+// 0 if none waits. The rules only test whether the number changes, as a sign of progress, so the
+// event's due time serves as that number.
+func (c *ConsumerFacts) oldestWaitingID() int64 {
+	waitingSince := c.Pending.UntriedSince
+
+	// An overdue retry counts as waiting too, if nothing explains why it has not begun. Despite its
+	// name, Live.PausedSince is set by the circuit breaker, and not by an operator's pause.
+	isBackingOff := !c.Live.PausedSince.IsZero()
+	isIdle := c.Live.Running == 0 && !c.Live.Throttled && !isBackingOff
+	if isIdle {
+		waitingSince = earlierOf(waitingSince, c.Pending.RetryOverdueSince)
+	}
+
+	if waitingSince.IsZero() {
+		return 0
+	}
+	return max(1, waitingSince.UnixMicro())
 }
 
 // isFirstAttemptLate reports whether an event has waited longer than MaxDelay for its first
@@ -102,7 +112,7 @@ func (c *ConsumerFacts) addToReport(report *Report, nodeFacts *Facts, state rule
 	report.Add(c.liveFaults(nodeFacts.Now, writesFail)...)
 	if facts.Has(rules.Stalled) {
 		since := nodeFacts.Now
-		if timer, ok := state.Timers[rules.Key{Stage: stage, Name: rules.Stalled.Name}]; ok {
+		if timer, ok := state.Timers[rules.TimerKey(stage, rules.Stalled)]; ok {
 			since = timer.Since
 		}
 		report.Add(c.stalledReason(since, nodeFacts.Now))

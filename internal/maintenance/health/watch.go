@@ -87,8 +87,12 @@ func (w *Watch) Begin(now time.Time, open []Incident) {
 	defer w.mu.Unlock()
 
 	w.state = w.state.AfterStart()
-	upstreamIncident := w.state.Incidents[rules.Key{Stage: LinkStage, Name: string(rules.FlowTopic)}]
+
+	// The count of responses from headquarters restarts at zero in each process. Continue from the
+	// saved count, because any change would look like a success and end the link's incident.
+	upstreamIncident := w.state.Incidents[rules.IncidentKey(LinkStage, rules.FlowTopic)]
 	w.earlierResponses = upstreamIncident.Successes
+
 	w.openEntries = open
 	w.checkedAt = now
 	w.uptime = 0
@@ -120,7 +124,7 @@ func IsCrashAlarmPending(w *Watch) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	crashIncident := rules.Key{Stage: ProcessStage, Name: string(CrashLoop.cause.Topic)}
+	crashIncident := rules.IncidentKey(ProcessStage, CrashLoop.cause.Topic)
 	_, wasNotified := w.state.Notified[crashIncident]
 	return w.state.IsCrashLooping() && !wasNotified
 }

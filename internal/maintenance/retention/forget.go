@@ -30,28 +30,35 @@ type ageMark struct{ through, newestAt int64 }
 // ageMarkResolution limits the merging of marks. A merged mark covers at most 1/32 of its own age.
 const ageMarkResolution = 32
 
-// recordAgeMark adds a mark for events that are being pruned.
+// recordAgeMark remembers how old the events are that are being pruned, so that the records that
+// outlive them can later be forgotten by age. A mark is a position and a time: no event up to that
+// position is newer than that time.
 func recordAgeMark(ctx context.Context, tx *store.Tx, events []outbox.Extent) error {
-	// A mark is never dated in the future, and otherwise never before the previous mark.
-	const insertMark = `
-		INSERT INTO outlog_pruned_times (through, newest_at)
-		VALUES (?1, min(?3, max(?2,
-			coalesce((SELECT newest_at FROM outlog_pruned_times ORDER BY through DESC LIMIT 1), 0))));`
-	// The new mark replaces the previous one if the two together cover only a short period.
-	const mergeWithPrevious = `
-		DELETE FROM outlog_pruned_times
-		WHERE through = (SELECT through FROM outlog_pruned_times ORDER BY through DESC LIMIT 1 OFFSET 1)
-			AND ?2 - (SELECT newest_at FROM outlog_pruned_times ORDER BY through DESC LIMIT 1 OFFSET 2)
-				< (?3 - ?2) / ?4`
-
 	var newestAt int64
 	for _, e := range events {
 		newestAt = max(newestAt, e.CreatedAt.UnixMicro())
 	}
-
 	lastPosition := events[len(events)-1].Position
 	now := tx.Now().UnixMicro()
-	_, err := tx.ExecContext(ctx, insertMark+mergeWithPrevious, lastPosition, newestAt, now, ageMarkResolution)
+
+	// A mark is never dated in the future, and otherwise never before the previous mark.
+	const fromLatestMark = ` FROM outlog_pruned_times ORDER BY through DESC LIMIT 1`
+	_, err := tx.ExecContext(ctx, `
+		INSERT INTO outlog_pruned_times (through, newest_at)
+		VALUES (?, min(?, max(?, coalesce((SELECT newest_at`+fromLatestMark+`), 0))))`,
+		lastPosition, now, newestAt)
+	if err != nil {
+		return err
+	}
+
+	// To keep the table small, delete the previous mark if the one before it is close enough to the
+	// new mark. The older the events are, the less precise their age needs to be.
+	maxDistance := (now - newestAt) / ageMarkResolution
+	_, err = tx.ExecContext(ctx, `
+		DELETE FROM outlog_pruned_times
+		WHERE through = (SELECT through`+fromLatestMark+` OFFSET 1)
+			AND (SELECT newest_at`+fromLatestMark+` OFFSET 2) > ?`,
+		newestAt-maxDistance)
 	return err
 }
 
@@ -111,8 +118,9 @@ type recordTable struct {
 	// position of an ageMark, and ?2 is its time.
 	isExpiredSQL string
 
-	// binaryIDColumn is the column that holds a record's event id as bytes, or "NULL" if there is
-	// none. SQL cannot compare such an id with the log's ids, so the sweep converts it to text.
+	// binaryIDColumn is the column that holds a record's event id as bytes, if the table has one.
+	// SQL cannot compare such an id with the log's ids, so the sweep converts it to text. Only the
+	// records of imported rows have one.
 	binaryIDColumn string
 
 	// clearTextsSQL is a SET clause that clears a record's texts. If it is empty, the whole record
@@ -122,15 +130,13 @@ type recordTable struct {
 
 // recordTables lists the tables whose records outlive their events.
 var recordTables = []recordTable{{
-	table:          "outlog_aggregates",
-	keyColumns:     []string{"aggregate_type", "aggregate_id"},
-	binaryIDColumn: "NULL",
-	isExpiredSQL:   `last_position <= ?1 AND NOT EXISTS (SELECT 1 FROM outbox WHERE position = r.last_position)`,
+	table:        "outlog_aggregates",
+	keyColumns:   []string{"aggregate_type", "aggregate_id"},
+	isExpiredSQL: `last_position <= ?1 AND NOT EXISTS (SELECT 1 FROM outbox WHERE position = r.last_position)`,
 }, {
-	table:          "intake_posted",
-	keyColumns:     []string{"key"},
-	binaryIDColumn: "NULL",
-	isExpiredSQL:   `received_at <= ?2 + 1000000 AND NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = r.event_id)`,
+	table:        "intake_posted",
+	keyColumns:   []string{"key"},
+	isExpiredSQL: `received_at <= ?2 + 1000000 AND NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = r.event_id)`,
 }, {
 	table:          "intake_imported",
 	keyColumns:     []string{"key", "scope", "content"},
@@ -183,7 +189,8 @@ func (t recordTable) forget(ctx context.Context, db *store.DB, mark ageMark, thr
 	}
 
 	sweep := tableSweep{recordTable: t, db: db, ageMark: mark}
-	if t.binaryIDColumn != "NULL" {
+	if recordsImportedRows := t.binaryIDColumn != ""; recordsImportedRows {
+		// The record of a row must stay while that row is still in the application's table.
 		if sweep.ledger, err = readLedgerFilter(ctx, db); err != nil {
 			return 0, err
 		}
@@ -240,7 +247,8 @@ func (s *tableSweep) forgetNextChunk(ctx context.Context) (more bool, err error)
 // leaves out the records of rows that may still be in the application's table.
 func (s *tableSweep) readChunk(ctx context.Context) (expired []expiredRecord, more bool, err error) {
 	keyList := strings.Join(s.keyColumns, ", ")
-	query := `SELECT ` + s.isExpiredSQL + `, ` + s.binaryIDColumn + `, ` + keyList + ` FROM ` + s.table + ` r`
+	idColumn := cmp.Or(s.binaryIDColumn, "NULL")
+	query := `SELECT ` + s.isExpiredSQL + `, ` + idColumn + `, ` + keyList + ` FROM ` + s.table + ` r`
 	if s.lastKey != nil {
 		query += ` WHERE ` + s.compareKeySQL(">")
 	}

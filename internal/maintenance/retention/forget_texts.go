@@ -26,7 +26,7 @@ func isForgottenSQL(alias string) string {
 // with the SQL that finds and clears its expired texts. An event's texts expire when the event is
 // forgotten, and other texts if they were written before textCutoff. The row has the alias r.
 func textTables(textCutoff time.Time) []recordTable {
-	isBeforeCutoff := fmt.Sprint(` < `, textCutoff.UnixMicro())
+	cutoff := fmt.Sprint(textCutoff.UnixMicro())
 
 	// The excluded history entries quote no user data. Some of them are also read again: a reset's
 	// arguments, and a notification's summary.
@@ -39,36 +39,32 @@ func textTables(textCutoff time.Time) []recordTable {
 		WHERE p.id = r.id + 1 AND p.part_of = r.id AND ` + isForgottenSQL("p") + `)`
 
 	return []recordTable{{
-		table:          "outlog_attempts",
-		keyColumns:     []string{"id"},
-		binaryIDColumn: "NULL",
+		table:      "outlog_attempts",
+		keyColumns: []string{"id"},
 		isExpiredSQL: `(error NOT IN ('', ` + forgottenTextSQL + `) OR stack <> '' OR request <> '')
 			AND iif(event_id <> '',
 				` + isForgottenSQL("r") + `,
-				(at` + isBeforeCutoff + ` OR ` + isFirstEventForgotten + `) AND ` + mayQuoteData + `)`,
+				(at < ` + cutoff + ` OR ` + isFirstEventForgotten + `) AND ` + mayQuoteData + `)`,
 		clearTextsSQL: `error = iif(error = '', '', ` + forgottenTextSQL + `), stack = '', request = ''`,
 	}, {
-		table:          "outlog_responses",
-		keyColumns:     []string{"consumer", "failed", "seq"},
-		binaryIDColumn: "NULL",
-		isExpiredSQL:   isForgottenSQL("r"),
+		table:        "outlog_responses",
+		keyColumns:   []string{"consumer", "failed", "seq"},
+		isExpiredSQL: isForgottenSQL("r"),
 	}, {
 		// After a success, last_answer is a copy of the consumer's newest successful response. It
 		// is cleared once the sweep of outlog_responses has deleted the original.
-		table:          "outlog_progress",
-		keyColumns:     []string{"consumer"},
-		binaryIDColumn: "NULL",
-		isExpiredSQL: `last_answer <> '' AND (last_at` + isBeforeCutoff + `
+		table:      "outlog_progress",
+		keyColumns: []string{"consumer"},
+		isExpiredSQL: `last_answer <> '' AND (last_at < ` + cutoff + `
 			OR NOT last_failed AND NOT EXISTS (
 				SELECT 1 FROM outlog_responses WHERE consumer = r.consumer AND failed = 0))`,
 		clearTextsSQL: `last_answer = ''`,
 	}, {
 		// If the column row has content, it keeps one zero byte. That tells the intake to release
 		// the rows that wait behind the discarded one.
-		table:          "intake_held",
-		keyColumns:     []string{"id"},
-		binaryIDColumn: "NULL",
-		isExpiredSQL:   `state = 'discarded' AND reason <> ` + forgottenTextSQL + ` AND held_at` + isBeforeCutoff,
+		table:        "intake_held",
+		keyColumns:   []string{"id"},
+		isExpiredSQL: `state = 'discarded' AND reason <> ` + forgottenTextSQL + ` AND held_at < ` + cutoff,
 		clearTextsSQL: `key = '', aggregate_type = '', aggregate_id = '', type = '',
 			reason = ` + forgottenTextSQL + `, row = zeroblob(length(row) > 0)`,
 	}}

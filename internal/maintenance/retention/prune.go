@@ -272,7 +272,8 @@ func (r *pruneRun) readHorizonAndSize(ctx context.Context) (err error) {
 func (r *pruneRun) selectBatch(ctx context.Context) (events []outbox.Extent, err error) {
 	after := r.result.Through
 	for {
-		page, err := r.readPrunablePage(ctx, after, r.logSize.bytes-storedBytes(events))
+		logBytesLeft := r.logSize.bytes - storedBytes(events)
+		page, err := r.readPrunablePage(ctx, after, logBytesLeft)
 		if err != nil {
 			return nil, err
 		}

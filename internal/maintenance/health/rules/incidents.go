@@ -33,24 +33,15 @@ func (s State) Advance(result CheckResult) State {
 
 	next := s
 	next.Timers = s.advanceTimers(result)
-	next.Incidents = map[Key]Incident{}
-	worst := s.worstCauses(next.Timers)
-	for key := range unionOfKeys(s.Incidents, s.Notified, worst) {
-		incident := s.Incidents[key]
-		if result.HasChecked(key.Stage) {
-			facts := result.Stages[key.Stage]
-			incident = incident.advance(Topic(key.Name), worst[key], facts, result.Elapsed, s.LastSerial+1)
-		}
-
-		// An incident that has ended is kept until its end is reported, and while it may flap.
-		_, wasNotified := s.Notified[key]
-		if incident.Open || wasNotified || incident.Occurrences > 0 {
-			next.Incidents[key] = incident
-			next.LastSerial = max(next.LastSerial, incident.Serial)
-		}
+	next.Incidents = s.advanceIncidents(next.Timers, result)
+	for _, incident := range next.Incidents {
+		next.LastSerial = max(next.LastSerial, incident.Serial)
 	}
 
+	// An incident is reported again when it affects ten times as many events. That growth is measured
+	// from its lowest count since the last notification.
 	next.Notified = next.WithLoweredCounts(s.Notified)
+
 	next.SinceLastMessage, next.NewsPendingFor = 0, 0
 	if len(s.Notified) > 0 {
 		next.SinceLastMessage = s.SinceLastMessage + result.Elapsed
@@ -59,6 +50,27 @@ func (s State) Advance(result CheckResult) State {
 		next.NewsPendingFor = s.NewsPendingFor + result.Elapsed
 	}
 	return next
+}
+
+// advanceIncidents opens, updates and ends incidents after a health check, given the new timers of
+// their causes. The incidents of stages that were not checked stay as they are.
+func (s State) advanceIncidents(timers map[Key]Timer, result CheckResult) map[Key]Incident {
+	incidents := map[Key]Incident{}
+	worst := s.worstCauses(timers)
+	for key := range unionOfKeys(s.Incidents, s.Notified, worst) {
+		incident := s.Incidents[key]
+		if result.HasChecked(key.Stage) {
+			facts := result.Stages[key.Stage]
+			incident = incident.advance(key.topic(), worst[key], facts, result.Elapsed, s.LastSerial+1)
+		}
+
+		// An incident that has ended is kept until its end is reported, and while it may flap.
+		_, wasNotified := s.Notified[key]
+		if incident.Open || wasNotified || incident.Occurrences > 0 {
+			incidents[key] = incident
+		}
+	}
+	return incidents
 }
 
 // advanceTimers measures how long each problem has lasted. It returns a timer for each cause that
@@ -76,7 +88,7 @@ func (s State) advanceTimers(result CheckResult) map[Key]Timer {
 			continue
 		}
 		for _, cause := range facts.Causes() {
-			key := Key{Stage: stage, Name: cause.Name}
+			key := TimerKey(stage, cause)
 			timer, isRunning := s.Timers[key]
 			if isRunning && !timer.shouldRestart(facts) {
 				timer.HeldFor += result.Elapsed
@@ -133,7 +145,7 @@ func (t Timer) shouldRestart(facts *Facts) bool {
 func (s State) worstCauses(timers map[Key]Timer) map[Key]*Timer {
 	worst := map[Key]*Timer{}
 	for timerKey, timer := range timers {
-		key := Key{Stage: timerKey.Stage, Name: string(timer.Cause.Topic)}
+		key := IncidentKey(timerKey.Stage, timer.Cause.Topic)
 
 		// A cause that has lasted less than ConfirmTime may be a blip. It can keep an incident at its
 		// level, but cannot open or raise it.
@@ -200,7 +212,7 @@ func (i Incident) advance(topic Topic, worst *Timer, facts *Facts, elapsed time.
 	case facts.Paused:
 		// A pause acknowledges the incident. It stays open, even at the level OK.
 		i.Level = causeLevel
-	case facts.Removed, i.ImprovedFor >= SettleTime:
+	case facts.Removed || i.ImprovedFor >= SettleTime:
 		// A critical incident falls to Degraded, unless its cause is still critical.
 		i.Level = max(causeLevel, min(previous.Level, Degraded))
 	}
@@ -284,7 +296,8 @@ func (i Incident) hasRecovered(topic Topic, facts *Facts) bool {
 func (i *Incident) raise(timer *Timer, wasOpen bool, serial int64) {
 	// Only an opening or a relapse counts towards flapping. A first step from Degraded to Critical
 	// does not, nor does the rise after a paused target is resumed.
-	isRelapse := i.Serial == 0 && i.Level > OK
+	hasFallenSinceLastRise := i.Serial == 0
+	isRelapse := hasFallenSinceLastRise && i.Level > OK
 	if !wasOpen || isRelapse {
 		i.Occurrences++
 	}

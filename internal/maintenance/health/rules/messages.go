@@ -103,7 +103,7 @@ func (s State) pauseReminder() Message {
 // isFlowCritical reports whether a stage's flow incident is critical. That suppresses the messages
 // about the stage's other problems.
 func (s State) isFlowCritical(stage string) bool {
-	return s.Incidents[Key{Stage: stage, Name: string(FlowTopic)}].Level == Critical
+	return s.Incidents[IncidentKey(stage, FlowTopic)].Level == Critical
 }
 
 // AfterMessage returns the state once a message has been sent.
@@ -138,7 +138,7 @@ func (s State) newsKind(key Key) MessageKind {
 	incident := s.Incidents[key]
 
 	// While no events get through a stage, its other problems are not reported.
-	isSuppressed := Topic(key.Name) != FlowTopic && s.isFlowCritical(key.Stage)
+	isSuppressed := key.topic() != FlowTopic && s.isFlowCritical(key.Stage)
 	if !incident.CausePresent || isSuppressed {
 		return ""
 	}
@@ -147,7 +147,8 @@ func (s State) newsKind(key Key) MessageKind {
 	hasMoreEvents := lastReport.Level == Degraded &&
 		(hasMultiplied(incident.Count, lastReport.Count) || hasMultiplied(incident.Late, lastReport.Late))
 	isWorse := incident.Level > lastReport.Level || hasMoreEvents
-	isSameOrBetter := incident.Serial == lastReport.Serial || incident.Level < lastReport.Level
+	hasNotRisenAgain := incident.Serial == lastReport.Serial
+	isSameOrBetter := hasNotRisenAgain || incident.Level < lastReport.Level
 
 	switch {
 	case incident.isFlapping() && !lastReport.isFlapping():
@@ -156,10 +157,10 @@ func (s State) newsKind(key Key) MessageKind {
 		return Worse
 	case wasNotified && isSameOrBetter:
 		return ""
-	case !incident.isFlapping(), s.hasRelapseLasted(key):
-		return Alarm
+	case incident.isFlapping() && !s.hasRelapseLasted(key):
+		return "" // The recipient knows that it comes and goes.
 	}
-	return ""
+	return Alarm
 }
 
 // hasMultiplied reports whether a count has grown by the factor ManyFailures. A previous count of 0
@@ -185,7 +186,7 @@ func (s State) WithLoweredCounts(notified map[Key]Incident) map[Key]Incident {
 func (s State) hasRelapseLasted(key Key) bool {
 	for timerKey, timer := range s.Timers {
 		matchesIncident := timerKey.Stage == key.Stage &&
-			timer.Cause.Topic == Topic(key.Name) &&
+			timer.Cause.Topic == key.topic() &&
 			timer.Cause.Level == s.Incidents[key].Level
 		if matchesIncident && timer.HeldFor >= RelapseAlarmDelay {
 			return true

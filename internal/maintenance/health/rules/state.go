@@ -34,6 +34,15 @@ type State struct {
 // topic.
 type Key struct{ Stage, Name string }
 
+// TimerKey returns the key of the timer for a cause at a stage.
+func TimerKey(stage string, cause Cause) Key { return Key{Stage: stage, Name: cause.Name} }
+
+// IncidentKey returns the key of a stage's incident about a topic.
+func IncidentKey(stage string, topic Topic) Key { return Key{Stage: stage, Name: string(topic)} }
+
+// topic returns the topic in an incident's key.
+func (k Key) topic() Topic { return Topic(k.Name) }
+
 // MarshalText returns the stored form of the key. The stage comes last, because it may contain "|".
 func (k Key) MarshalText() ([]byte, error) { return []byte(k.Name + "|" + k.Stage), nil }
 
@@ -209,7 +218,7 @@ func (s State) isSteady() bool {
 	}
 
 	for key, timer := range s.Timers {
-		incident := s.Incidents[Key{Stage: key.Stage, Name: string(timer.Cause.Topic)}]
+		incident := s.Incidents[IncidentKey(key.Stage, timer.Cause.Topic)]
 		if timer.canOpenIncident() && timer.Cause.Level > incident.Level {
 			return false
 		}
