@@ -11,7 +11,7 @@ import (
 // checks are invariants that hold after every transaction, even during a fan-out. The demo and the
 // tests run them.
 var checks = []store.Check{
-	{Name: "followers have every delivered post", Run: noRowsCheck(`
+	{Name: "followers have every delivered post", Run: newInvariantCheck(`
 		SELECT 'follower ' || w.follower_id || ' misses post ' || p.id
 		  FROM posts p JOIN follows w ON w.followee_id = p.author_id AND w.since_post < p.id
 		 WHERE p.delivered_at IS NOT NULL
@@ -19,7 +19,7 @@ var checks = []store.Check{
 		 LIMIT 1`)},
 
 	// A deleted post may stay in feeds only while one of its events is unread or parked.
-	{Name: "deleted posts are removed from feeds", Run: noRowsCheck(`
+	{Name: "deleted posts are removed from feeds", Run: newInvariantCheck(`
 		SELECT 'post ' || e.post_id || ' is deleted and still with follower ' || e.follower_id
 		  FROM feed_entries e
 		 WHERE NOT EXISTS (SELECT 1 FROM posts p WHERE p.id = e.post_id)
@@ -33,9 +33,9 @@ var checks = []store.Check{
 		 LIMIT 1`)},
 }
 
-// noRowsCheck turns a query that selects violations of an invariant into a consistency check. The
+// newInvariantCheck turns a query that selects violations of an invariant into a consistency check. The
 // text of the first row becomes the check's error.
-func noRowsCheck(query string) func(context.Context, store.Querier) (string, error) {
+func newInvariantCheck(query string) func(context.Context, store.Querier) (string, error) {
 	return func(ctx context.Context, q store.Querier) (string, error) {
 		var fault string
 		found, err := store.Found(q.QueryRowContext(ctx, query), &fault)

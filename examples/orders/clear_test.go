@@ -112,7 +112,7 @@ func TestClearFromAPrunedLog(t *testing.T) {
 	r.consume(Inventory, 100)
 	(&scene{rig: r}).prune(placed.Position)
 	require.NoError(t, r.Update(t.Context(), func(tx *store.Tx) error {
-		require.NoError(t, clearInventory(t.Context(), tx, placed.Position))
+		require.NoError(t, rewindInventory(t.Context(), tx, placed.Position))
 		_, err := tx.ExecContext(t.Context(), `UPDATE reservations SET event_id = ? WHERE event_id = ''`, placed.EventID)
 		return err
 	}))

@@ -18,7 +18,7 @@ func Consumers() []consumer.Options {
 		{
 			Name:  Inventory,
 			Start: consumer.Beginning,
-			Clear: clearInventory,
+			Clear: rewindInventory,
 			Routes: []consumer.Route{
 				consumer.Apply(TypeOrderCreated, reserveStock),
 				consumer.Apply(TypeOrderCancelled, releaseStock),
@@ -27,7 +27,7 @@ func Consumers() []consumer.Options {
 		{
 			Name:  Notifications,
 			Start: consumer.Beginning,
-			Clear: clearNotifications,
+			Clear: rewindNotifications,
 			Routes: []consumer.Route{
 				consumer.Apply(TypeOrderCreated, notifyCreated),
 				consumer.Apply(TypeOrderCancelled, notifyCancelled),

@@ -72,7 +72,7 @@ func releaseStock(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCance
 
 // rewindInventory undoes the effects of all events after a position, for a reset of the consumer.
 // It deletes no rows of inventory, because they also hold the stock on hand, which no event restores.
-func clearInventory(ctx context.Context, tx *store.Tx, afterPosition int64) error {
+func rewindInventory(ctx context.Context, tx *store.Tx, afterPosition int64) error {
 	if err := undoCreations(ctx, tx, afterPosition); err != nil {
 		return err
 	}

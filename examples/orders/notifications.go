@@ -41,9 +41,9 @@ func insertNotification(ctx context.Context, tx *store.Tx, eventID, orderID, kin
 	return nil
 }
 
-// clearNotifications deletes the notifications of all events after a position, for a reset of the
+// rewindNotifications deletes the notifications of all events after a position, for a reset of the
 // consumer.
-func clearNotifications(ctx context.Context, tx *store.Tx, afterPosition int64) error {
+func rewindNotifications(ctx context.Context, tx *store.Tx, afterPosition int64) error {
 	_, err := tx.ExecContext(ctx, `
 		DELETE FROM notifications
 		WHERE event_id IN (SELECT event_id FROM outbox WHERE position > ?)`, afterPosition)

@@ -39,7 +39,7 @@ type Projection struct {
 // and a consistency check that Verify runs.
 func (p *Projection) Handle(versions ...Version) error {
 	for _, v := range versions {
-		p.Store().Register(v.check())
+		p.Store().Register(v.newConsistencyCheck())
 		if err := p.Node.Handle(p.consumerOptions(v)); err != nil {
 			return err
 		}
@@ -133,7 +133,7 @@ var errPaused = errors.New("the version is paused, so that the next one can catc
 
 // newConsistencyCheck returns a check that compares the version's table with the sales. It counts
 // only the sales that the consumer has applied, so it is exact even while the model is being built.
-func (v Version) check() store.Check {
+func (v Version) newConsistencyCheck() store.Check {
 	// A sale is applied if the cursor has passed its event, and that event is not parked.
 	// v.expectedSQL computes the rows that the table should have from those sales.
 	query := `

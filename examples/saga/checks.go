@@ -11,9 +11,9 @@ import (
 // checks are invariants that hold even in the middle of a saga, because every step is one
 // transaction.
 var checks = []store.Check{
-	{Name: "each order has what its last event says", Run: noRowsCheck(inconsistentOrdersSQL)},
-	{Name: "stock and money are all there", Run: noRowsCheck(wrongBalancesSQL)},
-	{Name: "each event was caused by the one before it", Run: noRowsCheck(brokenChainsSQL)},
+	{Name: "each order has what its last event says", Run: newInvariantCheck(inconsistentOrdersSQL)},
+	{Name: "stock and money are all there", Run: newInvariantCheck(wrongBalancesSQL)},
+	{Name: "each event was caused by the one before it", Run: newInvariantCheck(brokenChainsSQL)},
 }
 
 // inconsistentOrdersSQL finds orders whose state, reservation, payment or shipment does not match
@@ -59,9 +59,9 @@ SELECT e.type || ' of order ' || e.aggregate_id || ' is not part of the chain' F
     OR e.headers ->> 'correlation_id' IS NOT
        CASE p.type WHEN 'OrderPlaced' THEN p.event_id ELSE p.headers ->> 'correlation_id' END`
 
-// noRowsCheck turns a query that selects violations of an invariant into a consistency check. The
+// newInvariantCheck turns a query that selects violations of an invariant into a consistency check. The
 // text of the first row becomes the check's error.
-func noRowsCheck(query string) func(context.Context, store.Querier) (string, error) {
+func newInvariantCheck(query string) func(context.Context, store.Querier) (string, error) {
 	return func(ctx context.Context, q store.Querier) (string, error) {
 		var fault string
 		found, err := store.Found(q.QueryRowContext(ctx, query+` LIMIT 1`), &fault)

@@ -69,9 +69,9 @@ type accessToken struct {
 	mask        mask.Mask
 	wasAccepted atomic.Bool
 
-	// otherFailures counts consecutive failed responses that did not reject the token.
+	// nonAuthFailures counts consecutive failed responses that did not reject the token.
 	// tokenSource.mu guards it.
-	otherFailures int
+	nonAuthFailures int
 }
 
 // isFresh reports whether the token is not about to expire. The margin is 10 s, or half of the
@@ -299,12 +299,12 @@ func (s *tokenSource) dropIfSilentlyExpired(token *accessToken, result dispatch.
 	}
 	hasNoResponse := result.Code == 0
 	if result.OK() || result.Unauthorized || hasNoResponse {
-		token.otherFailures = 0
+		token.nonAuthFailures = 0
 		return
 	}
 
-	token.otherFailures++
-	if token.otherFailures < kind.MaxAuthFailures {
+	token.nonAuthFailures++
+	if token.nonAuthFailures < kind.MaxAuthFailures {
 		return
 	}
 

@@ -27,7 +27,7 @@ func CountUndelivered(ctx context.Context, q store.Querier, name string) ([]Unde
 		SELECT type, sum(NOT dead), sum(dead), sum(delayed AND NOT dead)
 		FROM (
 			SELECT o.type, 0 AS dead, ` + parked.HasNotBefore + ` AS delayed
-			` + fromLogWhere + isUnreadSQL + ` AND NOT ` + parked.IsSuperseded + `
+			` + fromConsumerAndLogWhere + isUnreadSQL + ` AND NOT ` + parked.IsSuperseded + `
 			UNION ALL
 			SELECT o.type, k.state = 'dead', ` + parked.HasNotBefore + `
 			FROM outlog_parked k
@@ -90,7 +90,7 @@ func CountOvertaken(
 	// ahead_through is the highest position that the consumer has handled beyond its cursor.
 	const query = `
 		SELECT count(*), coalesce(min(o.created_at), 0)
-		` + fromLogWhere + `o.position > ?2 AND o.position <= c.ahead_through AND ` + isOvertakenSQL
+		` + fromConsumerAndLogWhere + `o.position > ?2 AND o.position <= c.ahead_through AND ` + isOvertakenSQL
 
 	var at int64
 	err = q.QueryRowContext(ctx, query, name, after).Scan(&n, &at)
@@ -101,7 +101,7 @@ func CountOvertaken(
 // and how many it would repeat.
 func PreviewReset(ctx context.Context, q store.Querier, name string, to int64) (skipped, repeated int64, err error) {
 	// c is the consumer ?1, o is an event of the log, and ?2 is the new cursor.
-	countSkippedUnread := `SELECT count(*)` + fromLogWhere + `o.position <= ?2 AND ` + isUnreadSQL
+	countSkippedUnread := `SELECT count(*)` + fromConsumerAndLogWhere + `o.position <= ?2 AND ` + isUnreadSQL
 
 	// A resendable consumer also skips parked events, if it is reset forward or to the log's head.
 	const countSkippedParked = `
@@ -114,7 +114,7 @@ func PreviewReset(ctx context.Context, q store.Querier, name string, to int64) (
 
 	// The consumer may have handled some events beyond its cursor, up to ahead_through.
 	countRepeated := `
-		SELECT count(*)` + fromLogWhere + `o.position > ?2
+		SELECT count(*)` + fromConsumerAndLogWhere + `o.position > ?2
 			AND o.position <= max(c.position, c.ahead_through)
 			AND ` + isSubscribedSQL + `
 			AND (o.position <= c.position OR ` + parked.IsFinishedOrParked + `)`

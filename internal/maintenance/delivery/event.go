@@ -165,7 +165,7 @@ func RevokedLeases(ctx context.Context, q store.Querier, target string) (map[str
 func IsUntried(ctx context.Context, q store.Querier, name string, position int64) (isUntried bool, err error) {
 	// Either the consumer has not read the event yet, or it has parked it without an attempt.
 	query := `
-		SELECT EXISTS (SELECT 1` + fromLogWhere + `o.position = ?2 AND ` + isUnreadSQL + `)
+		SELECT EXISTS (SELECT 1` + fromConsumerAndLogWhere + `o.position = ?2 AND ` + isUnreadSQL + `)
 			OR EXISTS (
 				SELECT 1 FROM outlog_parked
 				WHERE consumer = ?1

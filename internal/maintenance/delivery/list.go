@@ -101,7 +101,7 @@ func selectWaitingPage() string {
 	// An unread event has had no attempt, so constants stand in for those columns.
 	const noAttemptColumns, noStatusCode = `, 0, 0, 0, '', NULL`, `0`
 	selectUnread := `SELECT ` + eventColumns + notParkedColumns + noAttemptColumns + `, o.position AS sort_key` +
-		fromLogWhere + isUnreadSQL + ` AND NOT ` + parked.IsSuperseded + ` AND ` + matchesFilterSQL(noStatusCode)
+		fromConsumerAndLogWhere + isUnreadSQL + ` AND NOT ` + parked.IsSuperseded + ` AND ` + matchesFilterSQL(noStatusCode)
 	parts = append(parts, `SELECT * FROM (`+selectUnread+` ORDER BY o.position`+limitToEndOfPage+`)`)
 
 	const orderByPosition = ` ORDER BY 2`
@@ -139,7 +139,7 @@ var selectDeliveredFromLog = `
 		coalesce(r.at, (SELECT applied_at FROM outlog_inbox i WHERE i.consumer = ?1 AND i.event_id = o.event_id)),
 		-o.created_at
 	FROM (
-		SELECT ` + eventColumns + fromLogWhere + wasProcessedSQL + `
+		SELECT ` + eventColumns + fromConsumerAndLogWhere + wasProcessedSQL + `
 			AND ?2 = ''
 			AND NOT ` + wasNotSentSQL + `
 			AND ` + matchesFilterSQL("coalesce((SELECT status FROM r WHERE ?8 > 0 AND r.position = o.position), 0)") + `
@@ -301,7 +301,7 @@ func ListProcessed(
 ) ([]ProcessedEvent, error) {
 	query := `
 		SELECT o.position, ` + wasNotSentSQL + ` AS skipped
-		` + fromLogWhere + `o.position >= ?2 AND o.position < ?3
+		` + fromConsumerAndLogWhere + `o.position >= ?2 AND o.position < ?3
 			AND o.created_at BETWEEN ?4 AND ?5
 			AND ` + wasProcessedSQL + `
 			AND NOT ` + parked.IsSuperseded + `

@@ -103,7 +103,7 @@ const (
 		WHERE consumer = ?1 AND event_id = o.event_id AND ` + parked.IsDead + `)`
 )
 
-// These conditions also need the consumer's row with the alias c, which fromLogWhere provides.
+// These conditions also need the consumer's row with the alias c, from fromConsumerAndLogWhere.
 var (
 	isSubscribedSQL = consumerstate.RoutesEvent("o", "c.types")
 
@@ -119,8 +119,8 @@ var (
 			AND NOT EXISTS (SELECT 1 FROM outlog_skips s WHERE s.consumer = ?1 AND ` + inSkippedRangeSQL + `))`
 )
 
-// fromLogWhere joins the consumer ?1 with the log. A condition must follow it.
-const fromLogWhere = ` FROM outlog_consumers c CROSS JOIN outbox o WHERE c.name = ?1 AND `
+// fromConsumerAndLogWhere joins the consumer ?1 with the log. A condition must follow it.
+const fromConsumerAndLogWhere = ` FROM outlog_consumers c CROSS JOIN outbox o WHERE c.name = ?1 AND `
 
 func fromMicros(micros int64) time.Time { return time.UnixMicro(micros).UTC() }
 

@@ -54,7 +54,7 @@ func (b *SiteBacklog) Read(
 			SELECT * FROM (SELECT position FROM failed ORDER BY position LIMIT ?2)
 			UNION ALL SELECT value FROM json_each(?3))`
 
-	if err := b.scan(ctx, q, min(savedCursor, cursor)); err != nil {
+	if err := b.updateExpected(ctx, q, min(savedCursor, cursor)); err != nil {
 		return 0, "", err
 	}
 	unread, ends := b.expectedAfter(cursor, n)
@@ -68,10 +68,10 @@ func (b *SiteBacklog) Read(
 	return failed + unread, ids, err
 }
 
-// scan updates the cached list of the events after cursor that headquarters can expect from this
+// updateExpected updates the cached list of the events after cursor that headquarters can expect from this
 // site (b.expected). These are all events except delayed ones, and those that wait behind a delayed
 // event of their aggregate. It reads only the events that were appended since the last call.
-func (b *SiteBacklog) scan(ctx context.Context, q store.Querier, cursor int64) error {
+func (b *SiteBacklog) updateExpected(ctx context.Context, q store.Querier, cursor int64) error {
 	const query = `
 		SELECT position, aggregate_type, aggregate_id, ` + parked.HasNotBefore + `, ` + followsParkedDelaySQL + `
 		FROM outbox o

@@ -137,7 +137,7 @@ func (l *Loop) Run(ctx context.Context) {
 		case done := <-requests:
 			// The process is about to exit, so make up for the rounds in which no process was running.
 			missedRounds := max(1, int64(time.Since(l.ErasedAt)/maxRoundInterval))
-			l.state.catchUp()
+			l.state.shortenPauses()
 			l.runRound(ctx, missedRounds*eraseBytesPerRound)
 			close(done)
 		}
@@ -215,7 +215,7 @@ func (l *Loop) pruneEvents(ctx context.Context) error {
 
 	result, err := prune(ctx, l.db, l.log, opts, &l.state)
 	if isDatabaseDiskFull(err) && UseReserve(l.db.Path(), l.opts.Logger) {
-		l.state.catchUp()
+		l.state.shortenPauses()
 		result, err = prune(ctx, l.db, l.log, opts, &l.state)
 	}
 

@@ -39,8 +39,8 @@ func (t *pruneThrottle) recordRound(duration, interval time.Duration) {
 	}
 }
 
-// catchUp shortens the pauses until a round ends within its interval.
-func (t *pruneThrottle) catchUp() { t.slowRounds = max(t.slowRounds, slowRoundsUntilCatchUp) }
+// shortenPauses shortens the pauses until a round ends within its interval.
+func (t *pruneThrottle) shortenPauses() { t.slowRounds = max(t.slowRounds, slowRoundsUntilCatchUp) }
 
 // pause leaves the database to other writers after a transaction of the given duration. It sleeps
 // for a multiple of that duration, up to a second. A command does not pause if no service runs.

@@ -222,7 +222,7 @@ func (s *sim) hear(m Message) {
 		if k.Stage == "disk" || k.Stage == "pruning" {
 			s.breaks(noStaleAlarm, k != theDisk || s.disk == OK)
 		}
-		if s.state.newsKind(k) == Flapping {
+		if s.state.neededMessageKind(k) == Flapping {
 			s.flaps[k] = true
 			s.breaks(noFalseFlap, s.spells[k].n < 3)
 		}

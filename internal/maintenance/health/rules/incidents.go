@@ -42,12 +42,12 @@ func (s State) Advance(result CheckResult) State {
 	// from its lowest count since the last notification.
 	next.Notified = next.WithLoweredCounts(s.Notified)
 
-	next.SinceLastMessage, next.NewsPendingFor = 0, 0
+	next.SinceLastMessage, next.UnreportedFor = 0, 0
 	if len(s.Notified) > 0 {
 		next.SinceLastMessage = s.SinceLastMessage + result.Elapsed
 	}
-	if len(s.news()) > 0 {
-		next.NewsPendingFor = s.NewsPendingFor + result.Elapsed
+	if len(s.unreportedIncidents()) > 0 {
+		next.UnreportedFor = s.UnreportedFor + result.Elapsed
 	}
 	return next
 }

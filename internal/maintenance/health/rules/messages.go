@@ -41,21 +41,21 @@ type Message struct {
 // DueMessage returns the notification that should be sent now, or the zero Message if none is due.
 // New or worse incidents come first, then recoveries, and then reminders.
 func (s State) DueMessage() Message {
-	news := s.news()
-	if len(news) > 0 && s.NewsPendingFor < ConfirmTime && s.isIncidentImminent() {
+	unreported := s.unreportedIncidents()
+	if len(unreported) > 0 && s.UnreportedFor < ConfirmTime && s.isIncidentImminent() {
 		return Message{} // Another incident is about to open. Wait, so that one message reports both.
 	}
 
-	message := Message{News: SortedKeys(news), Improved: s.improvedIncidents()}
+	message := Message{News: SortedKeys(unreported), Improved: s.improvedIncidents()}
 	message.notified = s.notifiedAfter(slices.Concat(message.News, message.Improved))
 
 	// s.Notified may have a placeholder with the level OK, which only asks for an all-clear.
 	wasRealIncident := func(key Key) bool { return s.Notified[key].Level > OK }
 
 	switch {
-	case len(news) > 0:
+	case len(unreported) > 0:
 		// The alphabetical order of Alarm, Flapping and Worse is also their precedence.
-		message.Kind = slices.Min(slices.Collect(maps.Values(news)))
+		message.Kind = slices.Min(slices.Collect(maps.Values(unreported)))
 	case len(message.Improved) > 0 && len(message.notified) == 0 && s.isHealthy():
 		message.Kind = AllClear
 	case slices.ContainsFunc(message.Improved, wasRealIncident) && s.hasOngoingIncident(message.notified):
@@ -116,25 +116,25 @@ func (s State) AfterMessage(message Message) State {
 		delete(s.Timers, key)
 	}
 
-	s.SinceLastMessage, s.NewsPendingFor = 0, 0
+	s.SinceLastMessage, s.UnreportedFor = 0, 0
 	return s
 }
 
-// news returns the incidents that have opened or become worse since they were last reported, each
+// unreportedIncidents returns the incidents that have opened or become worse since they were last reported, each
 // with the kind of message that it needs.
-func (s State) news() map[Key]MessageKind {
-	news := map[Key]MessageKind{}
+func (s State) unreportedIncidents() map[Key]MessageKind {
+	unreported := map[Key]MessageKind{}
 	for key := range s.Incidents {
-		if kind := s.newsKind(key); kind != "" {
-			news[key] = kind
+		if kind := s.neededMessageKind(key); kind != "" {
+			unreported[key] = kind
 		}
 	}
-	return news
+	return unreported
 }
 
-// newsKind returns the kind of notification that an incident needs because it is new, worse or
+// neededMessageKind returns the kind of notification that an incident needs because it is new, worse or
 // back again. It returns "" if it needs none.
-func (s State) newsKind(key Key) MessageKind {
+func (s State) neededMessageKind(key Key) MessageKind {
 	incident := s.Incidents[key]
 
 	// While no events get through a stage, its other problems are not reported.

@@ -22,8 +22,8 @@ type State struct {
 	LastSerial int64 `json:"serial,omitempty"`
 	// SinceLastMessage is the timer for reminders. It runs while Notified is not empty.
 	SinceLastMessage time.Duration `json:"silent,omitempty"`
-	// NewsPendingFor is how long a new or worse incident has waited to be reported.
-	NewsPendingFor time.Duration `json:"gathered,omitempty"`
+	// UnreportedFor is how long a new or worse incident has waited to be reported.
+	UnreportedFor time.Duration `json:"gathered,omitempty"`
 
 	// ShortRuns counts the consecutive processes, including this one, that have neither run for
 	// SettleTime nor stopped cleanly.
