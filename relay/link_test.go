@@ -54,3 +54,27 @@ func TestCursorKeepsMovingOnASlowLink(t *testing.T) {
 		require.Len(t, r.stream(stream), 501)
 	})
 }
+
+func TestDelayedEventsAndABacklogShareASlowLink(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const reminders, backlog = 300, 1000
+		r, stream := newLog(t), &memory{}
+		for range reminders {
+			later(r, "reminder", 10*time.Second)
+		}
+		r.append(backlog)
+		re, stop := r.start(slowLink{stream}, relay.Options{External: true})
+		defer stop()
+
+		time.Sleep(30 * time.Second)
+		require.Contains(t, r.stream(stream), "reminder/1")
+
+		position := re.Status().Position
+		time.Sleep(10 * time.Second)
+		require.Greater(t, re.Status().Position, position)
+
+		time.Sleep(2 * time.Minute)
+		require.Len(t, r.stream(stream), reminders+backlog)
+		require.Empty(t, r.parked())
+	})
+}

@@ -19,17 +19,29 @@ type slowStart struct {
 	sentBytes  int
 }
 
-// trim returns the leading events that fit into the next window. The first always fits.
-func (s *slowStart) trim(events []outgoingEvent) []outgoingEvent {
-	s.sentBytes = 0
+// trim returns the leading fresh and due events that fit into the next window. Each kind gets at
+// least half of the window if it needs that, so that neither a backlog nor many delayed events
+// starve the other.
+func (s *slowStart) trim(fresh, due []outgoingEvent) (keptFresh, keptDue []outgoingEvent) {
+	limit := max(s.limitBytes, minWindowBytes)
+	_, reservedForDue := leadingEvents(due, limit/2)
+
+	keptFresh, freshBytes := leadingEvents(fresh, limit-reservedForDue)
+	keptDue, dueBytes := leadingEvents(due, limit-freshBytes)
+	s.sentBytes = freshBytes + dueBytes
+	return keptFresh, keptDue
+}
+
+// leadingEvents returns the events that fit into maxBytes, and their size. The first always fits.
+func leadingEvents(events []outgoingEvent, maxBytes int) (leading []outgoingEvent, bytes int) {
 	for i := range events {
 		size := usualHeaderBytes + len(events[i].RawHeaders) + len(events[i].Payload)
-		if i > 0 && s.sentBytes+size > max(s.limitBytes, minWindowBytes) {
-			return events[:i]
+		if i > 0 && bytes+size > maxBytes {
+			return events[:i], bytes
 		}
-		s.sentBytes += size
+		bytes += size
 	}
-	return events
+	return events, bytes
 }
 
 // record sizes the next window so that it takes about targetWindowTime at the speed of the last
