@@ -152,6 +152,8 @@ func TestChangesAreNoticed(t *testing.T) {
 		{"internal/w", "type Prize struct{ N int }; func (Handle) Redeem(Ticket) (p Prize) { return }", "type Prize struct{}; func (Handle) Redeem(Ticket) (p Prize) { return }", "Prize.N: removed"},
 		{"internal/w", "func (Handle) WithNil(*Key, []Behind) {}", "", "Handle.WithNil: removed"},
 		{"internal/w", "type Plain struct{ N int }; func (Handle) Literal(Plain) {}", "type Plain struct{ M int }; func (Handle) Literal(Plain) {}", "Plain.N: removed"},
+		{"internal/w", "type Nested struct{ Private Plain }; func (Handle) PrivateNested(Nested) {}", "", ""},
+		{"internal/w", "type Mixed struct{ P Prize }; func (Handle) WithHanded(Mixed) {}", "", "Handle.WithHanded: removed"},
 		{"r", "func F() {}", "", "package outlog/r: removed"},
 	}
 	module := func(changed bool) clone {

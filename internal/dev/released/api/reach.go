@@ -88,22 +88,28 @@ func (r reach) promises(receiver *types.TypeName, m *types.Func) bool {
 }
 
 // canSupply reports whether a program can write an argument of a type. Only a struct can prevent that:
-// nil or a constant fits the other types, and a struct literal needs no name unless it has private fields.
+// nil or a constant fits the other types. A program can pass an anonymous struct with identical fields,
+// unless one of them is private, or has a type that the program cannot name.
 func (r reach) canSupply(t types.Type) bool {
-	named, isNamed := types.Unalias(t).(*types.Named)
-	if !isNamed || !isOurName(named.Obj()) || r[named.Obj()] {
+	if !r.isHidden(t) {
 		return true
 	}
-	s, isStruct := named.Underlying().(*types.Struct)
+	s, isStruct := t.Underlying().(*types.Struct)
 	if !isStruct {
 		return true
 	}
 	for f := range s.Fields() {
-		if !f.Exported() {
+		if !f.Exported() || r.isHidden(f.Type()) {
 			return false
 		}
 	}
 	return true
+}
+
+// isHidden reports whether t is one of outlog's types that a program can neither name nor be handed.
+func (r reach) isHidden(t types.Type) bool {
+	named, isNamed := types.Unalias(t).(*types.Named)
+	return isNamed && isOurName(named.Obj()) && !r[named.Obj()]
 }
 
 func isOurName(name *types.TypeName) bool { return name.Pkg() != nil && isOurs(name.Pkg().Path()) }
