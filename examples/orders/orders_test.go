@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/dev/dbtemplate"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -52,7 +51,7 @@ func open(t testing.TB) *rig {
 
 // openDamaged is open for tests that damage the database.
 func openDamaged(t testing.TB) *rig {
-	db, err := dbtemplate.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL",
+	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL",
 		Migrations: []store.Migrations{Migrations()}})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
