@@ -108,6 +108,7 @@ func (f *feed) serveEvents(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
+	// On a mirror, Resume also returns events that arrived late, below the client's position.
 	newReader := f.log.NewReader
 	if query.follow {
 		newReader = f.log.Resume
@@ -136,8 +137,9 @@ func (f *feed) serveEvents(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// isLogReplaced reports whether the last event that a client has read is no longer at its position.
-// If that position was pruned, the log is assumed to be the same.
+// isLogReplaced detects that the log was restored or recovered since a client last read it. That is
+// the case if the client's last position now holds another event, or holds none although it was not
+// pruned. The check is skipped if the client sent no event id.
 func (f *feed) isLogReplaced(ctx context.Context, lastRead eventRef) (isReplaced bool, err error) {
 	const query = `
 		SELECT coalesce((SELECT event_id <> ?2 FROM outbox WHERE position = ?1), ?1 > pruned_through)

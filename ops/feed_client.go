@@ -43,7 +43,8 @@ const (
 	shutdownWriteTimeout = time.Second
 )
 
-// readPage waits for the feed's read slot, and then reads and encodes the next page.
+// readPage reads the client's next events, and encodes them into c.page. Only one client at a time
+// may read, so it first waits for the semaphore readSlot.
 func (c *feedClient) readPage(ctx context.Context) error {
 	select {
 	case c.feed.readSlot <- struct{}{}:
@@ -151,6 +152,7 @@ func (c *feedClient) stream(ctx context.Context, w http.ResponseWriter) error {
 				return nil
 			}
 			c.page = bytes.Buffer{} // Free the buffer, because the client may be idle for long.
+			// Pause briefly so that events accumulate, and then wait for a commit or the next poll.
 			sleepOrWake(ctx, minReadInterval, nil)
 			sleepOrWake(ctx, min(pollInterval, c.feed.keepAliveInterval), commits)
 		}
@@ -173,13 +175,15 @@ type deadlineWriter struct {
 	timeout    time.Duration
 }
 
+// send writes and flushes a page. Each chunk gets a new deadline, so a large page does not time out
+// while the client keeps reading.
 func (w *deadlineWriter) send(page []byte) error {
 	for chunk := range slices.Chunk(page, chunkBytes) {
 		if err := w.controller.SetWriteDeadline(time.Now().Add(w.timeout)); err != nil {
 			return err
 		}
-		// This check must come second, because the call above may have replaced the short deadline
-		// of a shutdown.
+		// A shutdown cancels ctx and sets a short deadline. The call above may have overwritten
+		// that deadline, so ctx is checked after it.
 		if err := w.ctx.Err(); err != nil {
 			return err
 		}

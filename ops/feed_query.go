@@ -60,7 +60,7 @@ func parseFeedQuery(r *http.Request, now time.Time) (query feedQuery, err error)
 		}
 	}
 
-	// after_id is part of the URL, so it refers to the URL's position if there is one.
+	// after_id names the event at the URL's position, even if Last-Event-ID has moved on since.
 	query.lastRead.position = cmp.Or(afterInURL, query.after)
 	if query.lastRead.id != "" && query.lastRead.position == 0 {
 		return query, web.BadRequest("after_id", "requires after, the position of that event")
@@ -88,6 +88,7 @@ func (q *feedQuery) parameterParsers(now time.Time) map[string]func(string) erro
 	}
 }
 
+// numberParser returns a function that parses a non-negative integer, and stores it in *into.
 func numberParser[N int | int64](into *N) func(string) error {
 	return func(s string) error {
 		n, err := strconv.ParseInt(s, 10, 64)

@@ -77,6 +77,7 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	}
 }
 
+// Collect takes one snapshot of the node, and sends the samples of every metric to ch.
 func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	ctx, cancel := context.WithTimeout(context.Background(), scrapeTimeout)
 	defer cancel()
@@ -94,6 +95,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	}
 	for i, metric := range allMetrics {
 		desc := c.descs[i]
+		// A histogram is not a single value, so it is emitted through a callback in the snapshot.
 		if metric.kind == "histogram" {
 			snapshot.emitHistogram = func(h observe.Snapshot, labels ...string) {
 				ch <- prometheus.MustNewConstHistogram(desc, h.Count, h.Sum, h.Buckets, labels...)

@@ -20,7 +20,7 @@ func perTableGauge(name, help string, read func(capturestate.Table) float64) met
 }
 
 // collectCaptureStates reports 1 for each captured table's current state, and 0 for the other
-// states.
+// states. It skips tables that are no longer listed in the configuration.
 func collectCaptureStates(s *snapshot, emit emitFunc) {
 	states := []capturestate.State{
 		capturestate.Starting,

@@ -67,6 +67,7 @@ type parkedCount struct {
 // processStartedAt is approximate, because it is set when the package is initialised.
 var processStartedAt = time.Now()
 
+// takeSnapshot reads all values for one scrape. A database error only sets isDBReadable to false.
 func takeSnapshot(ctx context.Context, n *node.Node) *snapshot {
 	db := n.Store()
 	s := &snapshot{
@@ -157,10 +158,11 @@ func (s *snapshot) readProgress(ctx context.Context, db *store.DB) error {
 	return s.readParkedCounts(ctx, tx, namesWithParked, now)
 }
 
-// readLogState reads the log's head and horizon, and the position and lag of the relay. In a
-// mirror, the mirror's own cursor takes the place of the relay's.
+// readLogState reads the log's newest position, how far it is pruned, and the cursor and lag of the
+// relay to the stream.
 func (s *snapshot) readLogState(ctx context.Context, tx *sql.Tx, now time.Time) error {
-	// A negative token means that the log no longer has a relay.
+	// The relay's row is 'main'. A log that mirrors another log's stream also has the row 'mirror',
+	// which is preferred. A negative fencing token marks a relay that no longer runs.
 	const query = `
 		SELECT
 			max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)),

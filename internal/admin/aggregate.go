@@ -23,8 +23,9 @@ func (a *Aggregate) matchesRow(row intake.HeldRow) bool {
 	return a == nil || (row.AggregateType == a.Type && row.AggregateID == a.ID)
 }
 
-// FindAggregate looks up an aggregate by its id or by TYPE/ID. It returns nil if none matches,
-// or if text is the id of an event or of an invalid row. It fails if several aggregates match.
+// FindAggregate interprets a command's argument as an aggregate's id or TYPE/ID. The id of an event
+// or of an invalid row takes precedence, so the result is nil if text is such an id. It is also nil
+// if no aggregate matches. FindAggregate fails if several match.
 func FindAggregate(ctx context.Context, db *store.DB, text string) (*Aggregate, error) {
 	if text == "" {
 		return nil, nil
@@ -72,8 +73,9 @@ func FindAggregate(ctx context.Context, db *store.DB, text string) (*Aggregate, 
 	return match, nil
 }
 
-// ResolveAggregate corrects the result of ParseAggregate if the type contains a slash. It tries
-// each slash as the separator, and returns the first aggregate that has events, or else parsed.
+// ResolveAggregate finds the aggregate that an operator means by an ambiguous TYPE/ID. For
+// "shop/order/7", ParseAggregate returns the type "shop", but the type may be "shop/order". The
+// result is the first possible split that has events in the log, or else parsed.
 func ResolveAggregate(ctx context.Context, q store.Querier, parsed outbox.Aggregate) (outbox.Aggregate, error) {
 	for _, candidate := range splitAtEachSlash(parsed.Type + "/" + parsed.ID) {
 		inLog, err := hasEvents(ctx, q, candidate)
@@ -97,6 +99,7 @@ func splitAtEachSlash(text string) (splits []outbox.Aggregate) {
 	return splits
 }
 
+// hasEvents reports whether the aggregate's newest event is still in the log.
 func hasEvents(ctx context.Context, q store.Querier, a outbox.Aggregate) (bool, error) {
 	return store.Found(q.QueryRowContext(ctx, `
 		SELECT 1

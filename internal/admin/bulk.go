@@ -30,9 +30,9 @@ type bulkAction struct {
 	changedCount     int
 }
 
-// run applies the action to events, which must be grouped by consumer. It returns the number of
-// events changed so far, even after an error. Calling it again with some of the same events
-// continues the same action.
+// run applies the action to events, which must be grouped by consumer. The caller may call run
+// again for events that could not be changed yet, such as those in flight. All calls share one
+// history entry and one count of changed events. run returns that count, even after an error.
 func (b *bulkAction) run(ctx context.Context, db *store.DB, events []selectedDelivery) (int, error) {
 	if len(events) == 0 {
 		return b.changedCount, nil
@@ -90,7 +90,8 @@ func (b *bulkAction) commitBatch(ctx context.Context, db *store.DB, batch []sele
 			return fmt.Errorf("at %s: %w", queue.Consumer, err)
 		}
 
-		// The first batch creates the entry for the whole action, and each event's entry refers to it.
+		// An action on several events gets a summary entry in the history, which the first batch
+		// creates. Each event's own entry refers to it by PartOf. Its count is set below.
 		if b.hasSeveralEvents && b.changedCount == 0 {
 			entry.PartOf, err = b.historyQueue.RecordBulkAction(ctx, tx, b.outcome, entry.Reason, 0)
 			if err != nil {
@@ -108,6 +109,7 @@ func (b *bulkAction) commitBatch(ctx context.Context, db *store.DB, batch []sele
 		return err
 	}
 
+	// Keep the id of the summary entry for the next batches.
 	if changed > 0 {
 		b.entry = entry
 		b.changedCount += changed

@@ -98,7 +98,8 @@ func GroupFailed(ctx context.Context, db *store.DB, consumer string, states Stat
 	return Selector{Consumer: consumer, States: states}.Groups(ctx, db)
 }
 
-// Groups is like GroupFailed, but groups the selected deliveries and rows.
+// Groups groups the selected deliveries by consumer and error. The groups of invalid rows come
+// last.
 func (s Selector) Groups(ctx context.Context, db *store.DB) ([]DeadGroup, error) {
 	rows, err := s.rowsAsDeadLetters(ctx, db)
 	if err != nil {
@@ -109,7 +110,7 @@ func (s Selector) Groups(ctx context.Context, db *store.DB) ([]DeadGroup, error)
 		return nil, fmt.Errorf("group dead letters: %w", err)
 	}
 
-	// Group the invalid rows by fingerprint too.
+	// Rows with similar errors have the same fingerprint. Their label is the errors' common text.
 	groupIndex := map[string]int{}
 	labels := map[string]*parked.Label{}
 	for _, row := range rows {
@@ -210,6 +211,8 @@ func ShowParked(ctx context.Context, db *store.DB, eventID, consumer string) (re
 	return result, err
 }
 
+// readConsumerEntries returns an event's state and history at each consumer where it is or was
+// parked. A non-empty consumer limits the result to that consumer.
 func readConsumerEntries(ctx context.Context, q store.Querier, event *outbox.Record, consumer string) ([]ConsumerEntry, error) {
 	rows, err := delivery.ConsumerEntries(ctx, q, event.EventID, consumer)
 	if err != nil {
@@ -229,6 +232,7 @@ func readConsumerEntries(ctx context.Context, q store.Querier, event *outbox.Rec
 			return nil, err
 		}
 
+		// An event without a state is no longer parked, so it blocks nothing.
 		if entry.State == "" {
 			entry.Blocked = []BlockedEvent{}
 			continue
@@ -248,6 +252,8 @@ const selectHistory = `
 	WHERE consumer = ? AND event_id = ?
 	ORDER BY id`
 
+// readAttempts returns the failed attempts and the operators' actions for one delivery, oldest
+// first.
 func readAttempts(ctx context.Context, q store.Querier, consumer, eventID string) ([]Attempt, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, a *Attempt) error {
 		var at int64

@@ -38,6 +38,7 @@ type DeliveryDetail struct {
 	FailureHistory
 }
 
+// readDeliveryDetails returns an event's state and history at every consumer.
 func readDeliveryDetails(ctx context.Context, db *store.DB, q store.Querier, event *outbox.Record) ([]DeliveryDetail, error) {
 	outcomes, err := delivery.Outcomes(ctx, q, event.EventID, event.Position, event.Type)
 	if err != nil {
@@ -58,7 +59,8 @@ func readDeliveryDetails(ctx context.Context, db *store.DB, q store.Querier, eve
 	return details, nil
 }
 
-// readHistory sets Position, FailureHistory, Responses and Attempts.
+// readHistory loads the consumer's cursor and its past attempts at the event, and counts the failed
+// attempts.
 func (d *DeliveryDetail) readHistory(ctx context.Context, q store.Querier, event *outbox.Record) (err error) {
 	err = q.QueryRowContext(ctx, `SELECT position FROM outlog_consumers WHERE name = ?`, d.Name).Scan(&d.Position)
 	if err != nil {
@@ -77,7 +79,8 @@ func (d *DeliveryDetail) readHistory(ctx context.Context, q store.Querier, event
 	return d.readResponses(ctx, q, event.EventID)
 }
 
-// readExplanation sets Explanation, and the JSON fields that are derived from it.
+// readExplanation works out why the delivery is in its current state. It stores the result in
+// d.Explanation, and copies parts of it into the fields for JSON output. Call readHistory first.
 func (d *DeliveryDetail) readExplanation(
 	ctx context.Context, db *store.DB, q store.Querier, event *outbox.Record, facts delivery.Facts,
 ) (err error) {
@@ -99,6 +102,7 @@ func (d *DeliveryDetail) readExplanation(
 	if explanation.Resendable, err = IsResendable(ctx, q, d.Name); err != nil {
 		return err
 	}
+	// Only a log of `outlog run` has intake tables, and its consumers are targets.
 	if explanation.isTarget, err = intake.Exists(ctx, q); err != nil {
 		return err
 	}
@@ -111,6 +115,7 @@ func (d *DeliveryDetail) readExplanation(
 	if explanation.Reason == delivery.Leased {
 		d.LeasedUntil = &explanation.Until
 	}
+	// So far, Attempts only counts the failures.
 	if explanation.State == delivery.Delivered {
 		d.Attempts++
 	}
@@ -133,7 +138,8 @@ func (d *DeliveryDetail) addLiveFacts(
 // maxResponses is how many of an event's responses are read for each consumer.
 const maxResponses = 20
 
-// readResponses sets Responses.
+// readResponses loads the event's latest successes, and its latest failures that used no attempt
+// ("postponed"), into d.Responses, oldest first.
 func (d *DeliveryDetail) readResponses(ctx context.Context, q store.Querier, eventID string) error {
 	scan := func(rows *sql.Rows, a *Attempt) error {
 		var at int64

@@ -97,8 +97,8 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (resu
 	return result, nil
 }
 
-// selectForDiscard applies the selection rules that Discard describes. It returns the selector
-// with its effective states, and the deliveries and rows that it matches.
+// selectForDiscard finds the deliveries and invalid rows that a discard gives up, by default the
+// dead ones. It also returns a copy of s with the states that it ended up selecting.
 func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, selection, error) {
 	onlyIDGiven := s.States == 0 && s.EventID != ""
 	s.States = cmp.Or(s.States, Dead)
@@ -106,8 +106,8 @@ func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, 
 		s.States |= Rerunning
 	}
 
-	// A failing tenant only gets probes, so most of its events are never tried. After the tenant's
-	// removal, those events are discarded together with the failing ones.
+	// While a tenant's deliveries fail, only probes are sent, so most of its events stay untried.
+	// Discarding the failing events of a removed tenant includes these events.
 	isRemovedTenant, err := s.namesRemovedTenant(ctx, db)
 	if err != nil {
 		return s, selection{}, err
@@ -120,6 +120,7 @@ func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, 
 		return s, selection{}, err
 	}
 	found, err := s.read(ctx, db)
+	// ErrNotFound means that the event has never failed. It may be delayed, which is tried below.
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return s, selection{}, err
 	}

@@ -22,9 +22,8 @@ type Growth struct {
 // average out a burst.
 const growthSpan = 7 * 24 * time.Hour
 
-// ReadGrowth measures the log's growth in the last week, according to the events' timestamps. It
-// scans the index of event ids once. Subtracting positions would be cheaper, but a restore skips
-// many positions.
+// ReadGrowth counts the events that were appended in the last week, according to their timestamps.
+// Its cost grows with the size of the log.
 func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 	q := private.Reader(db)
 	now := db.Now()
@@ -49,7 +48,8 @@ func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 		return Growth{}, fmt.Errorf("read growth: %w", err)
 	}
 
-	// The week may have begun among the pruned events, of which only the age marks remain.
+	// The week may have begun among the pruned events. Pruning keeps samples of positions with
+	// their times, called age marks, so the measurement then starts at the week's first mark.
 	if firstOfWeek == firstKept {
 		markPosition, markTime, err := retention.FirstAgeMarkSince(ctx, q, weekStart)
 		if err != nil {
@@ -61,6 +61,7 @@ func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 		}
 	}
 
+	// The remaining events are counted one by one, because a restore leaves unused positions.
 	var g Growth
 	err = q.QueryRowContext(ctx, `
 		SELECT count(*) FILTER (WHERE position > ?), count(*) FILTER (WHERE position >= ?)
@@ -69,6 +70,7 @@ func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 		return Growth{}, fmt.Errorf("read growth: %w", err)
 	}
 
+	// The pruned events can only be estimated from their positions, including any unused ones.
 	prunedOfWeek := max(0, firstKept-firstOfWeek)
 	g.Events += prunedOfWeek
 	g.Span = min(growthSpan, max(time.Second, now.Sub(time.UnixMicro(oldestAt))))
@@ -111,8 +113,10 @@ const (
 	tenYearsInHours   = 10 * 365 * 24
 )
 
-// Forecast extrapolates the growth. It models the log as two parts that grow linearly: the
-// events until retention caps them, and their records until `forget` caps them.
+// Forecast estimates when the log runs out of space. It models the log as two parts that grow
+// linearly up to a cap: the events, which retention prunes, and the records that outlive them,
+// which `forget` deletes. The result is zero if there are too few events, or the free space is
+// unknown.
 func (g Growth) Forecast(usage Usage) (forecast Forecast) {
 	hasEnoughEvents := g.Events >= minForecastEvents && max(usage.Events, usage.RecordedEvents) >= minForecastEvents
 	if !hasEnoughEvents || usage.FreeBytes < 0 {
@@ -148,6 +152,7 @@ func (g Growth) Forecast(usage Usage) (forecast Forecast) {
 		return forecast
 	}
 
+	// Use at least 1 ns, because 0 means that there is no estimate.
 	forecast.Estimate = max(1, time.Duration(hours*float64(time.Hour)))
 	if hours <= reliableSpans*g.Span.Hours() {
 		forecast.ReliableEstimate = forecast.Estimate
@@ -165,7 +170,8 @@ func (u Usage) eventGrowth(eventsPerHour float64) linearGrowth {
 	return growth
 }
 
-// recordGrowth models the records. They are only capped if events are both pruned and forgotten.
+// recordGrowth models the records that outlive pruned events. They grow without limit, unless both
+// retention and `forget` are set.
 func (u Usage) recordGrowth(eventsPerHour float64) linearGrowth {
 	var keepFor time.Duration
 	prunesEvents := u.Retention > 0 || u.RetentionBytes > 0

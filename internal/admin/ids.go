@@ -49,6 +49,7 @@ func EventIDs(ctx context.Context, db *store.DB, text string) ([]string, error) 
 	if len(ids) > 0 {
 		return ids, nil
 	}
+	// '~' sorts after every character of an id.
 	return queryIDs(ctx, q, `SELECT event_id FROM outbox WHERE event_id > ?1 AND event_id < ?1 || '~' LIMIT 2`, prefix)
 }
 

@@ -15,10 +15,11 @@ import (
 // outlog cannot detect that a worker has died, so an operator can revoke the worker's lease. The
 // request is an entry in the event's history, which the process that runs the target reads.
 
-// readLeaseExpiries returns the expiry time of each active lease of a target, by event id. The
-// map is empty if the leases cannot be read.
+// readLeaseExpiries returns until when workers hold events of a pull target, by event id. The map
+// is empty if the leases cannot be read.
 func readLeaseExpiries(db *store.DB, target string) map[string]time.Time {
 	expiries := map[string]time.Time{}
+	// `outlog run` keeps the lease file next to the database, and a Go program in a subdirectory.
 	for _, dir := range []string{filepath.Dir(db.Path()), db.Path() + targetfile.DirSuffix} {
 		leases, _ := targetfile.ReadLeases(targetfile.Path(dir, targetfile.Leases, target), nil)
 		for _, lease := range leases {
@@ -30,10 +31,11 @@ func readLeaseExpiries(db *store.DB, target string) map[string]time.Time {
 	return expiries
 }
 
-// revokeLease requests the end of a worker's lease on the selected event. It returns 1 if the
-// event is leased, and 0 otherwise. The selector must name both the event and the target,
-// because other workers may be healthy.
+// revokeLease takes the selected event away from the pull worker that holds it, for example because
+// the worker has died. It writes the request into the event's history, where the service reads it.
+// It returns 1 if the event was leased, and 0 otherwise.
 func revokeLease(ctx context.Context, db *store.DB, s Selector, reason string) (n int, err error) {
+	// A wider selection would also take events away from healthy workers.
 	namesOneDelivery := s.EventID != "" && s.Consumer != ""
 	if !namesOneDelivery || !s.States.hasAny(Retrying) {
 		return 0, nil

@@ -17,6 +17,8 @@ type liveState struct {
 	leaseExpiries       map[string]time.Time // by event id
 }
 
+// readLiveState finds out whether the named consumer or relay is running, and which of its events
+// workers have leased. A relay counts as running whenever a process owns the database.
 func readLiveState(ctx context.Context, db *store.DB, q store.Querier, name string) (s liveState, err error) {
 	if _, s.hasOwner, err = platform.OwnerOf(db.Path()); err != nil {
 		return s, err

@@ -34,7 +34,9 @@ func Lookup(
 	return events, truncated, err
 }
 
-// lookup implements Lookup. ids is the result of EventIDs for text.
+// lookup returns the events for the first meaning of text that has any: a complete event id, an
+// aggregate, a position, and last an application's own id or a shortened event id. ids must be the
+// result of EventIDs for text. truncated lists the aggregates whose older events were left out.
 func lookup(
 	ctx context.Context, q store.Querier, text string, ids []string,
 ) (found []outbox.Record, truncated []outbox.Aggregate, err error) {
@@ -125,10 +127,12 @@ func readEvents(ctx context.Context, q store.Querier, ids []string) (events []ou
 	return events, nil
 }
 
-// candidateAggregates returns the aggregates whose id is text, followed by every way to split
-// text into TYPE/ID. The query does one index lookup for each aggregate type.
+// candidateAggregates returns the aggregates that text may mean: those of any type whose id is
+// text, followed by every way to split text into TYPE/ID, whether it exists or not.
 func candidateAggregates(ctx context.Context, q store.Querier, text string) ([]outbox.Aggregate, error) {
 	scan := func(rows *sql.Rows, a *outbox.Aggregate) error { return rows.Scan(&a.Type, &a.ID) }
+	// The index begins with the type. To avoid a full scan, the recursion jumps from each type to
+	// the next, and the join looks up the id once for each type.
 	list, err := store.All(ctx, q, scan, `
 		WITH RECURSIVE types (type) AS (
 			SELECT min(aggregate_type) FROM outlog_aggregates

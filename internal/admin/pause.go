@@ -27,6 +27,7 @@ func Pause(ctx context.Context, db *store.DB, name, reason string) (changed bool
 
 	changed, err = setPaused(ctx, db, name, true, reason)
 	if changed {
+		// Give a running consumer time to notice the pause.
 		retry.Sleep(ctx, parked.PauseLatency)
 	}
 	return changed, err
@@ -55,7 +56,9 @@ func ResumeAndRetry(ctx context.Context, db *store.DB, name, reason string) (res
 	return resumed, retried, err
 }
 
+// setPaused stores whether a consumer is paused, and reports whether anything changed.
 func setPaused(ctx context.Context, db *store.DB, name string, paused bool, reason string) (changed bool, err error) {
+	// The service interrupts a handler that keeps this action from getting the write lock.
 	defer platform.RequestInterrupt(db.Path())()
 
 	err = db.Update(ctx, func(tx *store.Tx) (err error) {
@@ -75,6 +78,7 @@ func setPaused(ctx context.Context, db *store.DB, name string, paused bool, reas
 		if changed {
 			return nil
 		}
+		// Either the consumer was already in that state, or it does not exist.
 		return CheckKnown(ctx, tx, name)
 	})
 	if err != nil {

@@ -268,6 +268,7 @@ func (e DeliveryExplanation) Describe(now time.Time) string {
 	return strings.TrimSuffix(e.Label()+": "+e.Text(now), ": ")
 }
 
+// actions returns what an operator can do about the delivery in its current state.
 func (e DeliveryExplanation) actions() []Action {
 	info := reasonTable[e.Reason]
 	list := slices.Clone(info.actions)

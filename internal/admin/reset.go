@@ -55,8 +55,11 @@ func RequestReset(
 func RequestResetAsOf(
 	ctx context.Context, db *store.DB, name string, request consumer.ResetRequest, head int64,
 ) (*PendingReset, error) {
+	// The service interrupts a handler that keeps this action from getting the write lock.
 	defer platform.RequestInterrupt(db.Path())()
 
+	// Remember the consumer's state, so that the result can say what the reset changed.
+	// ahead_through is the highest position that it has worked on beyond its cursor.
 	skippedBefore, err := delivery.CountInSkippedRanges(ctx, private.Reader(db), name)
 	if err != nil {
 		return nil, fmt.Errorf("request reset: %w", err)
@@ -79,6 +82,7 @@ func RequestResetAsOf(
 			return err
 		}
 
+		// The request's JSON argument holds the log's current head. Lower it to the caller's head.
 		_, err = tx.ExecContext(ctx, `
 			UPDATE outlog_requests
 			SET argument = json_set(argument, '$.head', min(argument ->> 'head', ?))

@@ -46,8 +46,9 @@ const (
 	positionsPerScan = 2000
 )
 
-// Find searches for at most 250 ms, so that a long log does not delay other readers and writers.
-// To continue, the caller sets Before to the result's Next and calls Find again.
+// Find returns the next page of matching events, newest first. It searches for at most 250 ms, so
+// that a long log does not delay other readers and writers. To continue, the caller sets Before to
+// the result's Next and calls Find again.
 func (s Search) Find(ctx context.Context, db *store.DB) (result SearchResult, err error) {
 	q := private.Reader(db)
 	start, before, err := s.positionRange(ctx, q)
@@ -79,6 +80,7 @@ func (s Search) Find(ctx context.Context, db *store.DB) (result SearchResult, er
 func (s Search) scan(
 	ctx context.Context, db *store.DB, from, before int64, deadline time.Time, result *SearchResult,
 ) (through int64, err error) {
+	// The payload and the headers are only read for a text search (?4).
 	const query = `
 		SELECT position, event_id, aggregate_type, aggregate_id, aggregate_version, type, created_at,
 			iif(?4, payload, NULL), iif(?4, headers, NULL)
@@ -87,6 +89,7 @@ func (s Search) scan(
 		ORDER BY position DESC`
 	isTextSearch := s.Text != ""
 	args := []any{from, before, typepattern.Glob(s.Type), isTextSearch}
+	// Without a text, the needle is empty and matches every event.
 	needle := foldCase([]byte(s.Text))
 
 	through = from
@@ -153,6 +156,7 @@ func (s Search) positionRange(ctx context.Context, q store.Querier) (start, end 
 func firstPositionAfter(ctx context.Context, q store.Querier, micros, start, end int64) (int64, error) {
 	for start < end {
 		middle := start + (end-start)/2
+		// Positions have gaps, so take the first event at or after the middle.
 		var position, createdAt int64
 		err := q.QueryRowContext(ctx, `
 			SELECT position, created_at

@@ -23,8 +23,9 @@ func (s Status) WithHealth(reasons []health.Reason) Snapshot {
 	return Snapshot{s, reasons}
 }
 
-// TablesWithHealth returns a copy of tables in which a table is marked as failing if its changes
-// cannot be stored. The service cannot store that state either, so only its health reports it.
+// TablesWithHealth returns a copy of the captured tables, in which those whose changes cannot be
+// written to the log are marked as failing. The service cannot write that failure to the log
+// either, so it has to be taken from the health reasons.
 func TablesWithHealth(tables []capturestate.Table, reasons []health.Reason) []capturestate.Table {
 	tables = slices.Clone(tables)
 	for i := range tables {
@@ -62,7 +63,7 @@ type Row struct {
 // headquarters.
 func (r Row) IsRelay() bool { return parked.IsRelay(r.Name) }
 
-// Rows returns the relays that exist, and then the consumers.
+// Rows returns the lines of the status table: first the relays that exist, and then the consumers.
 func (s Snapshot) Rows() (rows []Row) {
 	addRelay := func(queue string, r *health.Relay, stages ...string) {
 		c := health.Consumer{Name: queue, Position: r.Position, Backlog: r.Backlog, Running: true}

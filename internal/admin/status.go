@@ -58,6 +58,8 @@ func ReadStatus(ctx context.Context, db *store.DB) (s Status, err error) {
 	return s, nil
 }
 
+// readStatusFrom reads the log's extent, and the progress of its relays, consumers and captured
+// tables. hasOwner says whether a running process owns the database.
 func readStatusFrom(ctx context.Context, q store.Querier, now time.Time, hasOwner bool) (s Status, err error) {
 	err = q.QueryRowContext(ctx, `
 		SELECT log_id, pruned_through, max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0))

@@ -140,6 +140,7 @@ func (c *console) handleAction(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
+	// If the form comes from a confirmation page, the action is limited to the events shown there.
 	var isCached bool
 	a.previewed, isCached = c.previews.get(a.PreviewKey)
 	if a.PreviewKey != "" && !isCached {
@@ -260,6 +261,7 @@ func (a action) selector() admin.Selector {
 	return s
 }
 
+// parseReplay converts the form into a request to resend a period's events. Since is required.
 func (a action) parseReplay(now time.Time) (admin.Replay, error) {
 	since, until, err := parsePeriod(url.Values{"since": {a.Since}, "until": {a.Until}}, now)
 	if err != nil {
@@ -312,6 +314,7 @@ func (a action) run(ctx context.Context, db *store.DB) (flashMessage, error) {
 	return a.reset(ctx, db)
 }
 
+// discard gives up the selected deliveries. It warns if some were in flight, and so were kept.
 func (a action) discard(ctx context.Context, db *store.DB) (flashMessage, error) {
 	result, err := admin.Discard(ctx, db, a.selector(), a.Reason)
 	if err != nil {
@@ -366,6 +369,7 @@ func (a action) formatCount(n int64) string {
 	return human.Count(n, "event", "events")
 }
 
+// sendTest sends a test event to the target. A failed delivery is a message, and not an error.
 func (a action) sendTest(ctx context.Context) (flashMessage, error) {
 	service := ServiceOf(ctx)
 	if service == nil {
@@ -382,10 +386,12 @@ func (a action) sendTest(ctx context.Context) (flashMessage, error) {
 // resetTimeout is how long the console waits for the consumer's program to begin a reset.
 const resetTimeout = 20 * time.Second
 
+// reset moves the consumer's cursor to a.To, and waits until the consumer's program has done so.
 func (a action) reset(ctx context.Context, db *store.DB) (flashMessage, error) {
 	ctx, cancel := context.WithTimeout(ctx, resetTimeout)
 	defer cancel()
 
+	// The reset must not skip events that are newer than the head on its confirmation page.
 	head, err := strconv.ParseInt(a.Head, 10, 64)
 	if err != nil { // The reset was not previewed.
 		head = math.MaxInt64
@@ -403,7 +409,8 @@ func (a action) reset(ctx context.Context, db *store.DB) (flashMessage, error) {
 	return successMessage("%s continues after position %s.", a.Consumer, human.Number(result.To)), err
 }
 
-// compactJSON removes the indentation that the form added. It returns other payloads unchanged.
+// compactJSON removes the indentation that the form added to a JSON payload. A payload that is not
+// JSON is returned unchanged.
 func compactJSON(payload string) []byte {
 	var b bytes.Buffer
 	if json.Compact(&b, []byte(payload)) != nil {

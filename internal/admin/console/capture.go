@@ -13,7 +13,8 @@ import (
 	"outlog/store"
 )
 
-// tableStatusClass returns the CSS class for the state of a captured table.
+// tableStatusClass returns the CSS class for the state of a captured table. A table that is no
+// longer listed in the configuration only gets a warning, whatever its state.
 func tableStatusClass(t capturestate.Table) string {
 	switch {
 	case t.Listed && (t.State == capturestate.NeedsAccept || t.State == capturestate.Failing):
@@ -27,9 +28,8 @@ func tableStatusClass(t capturestate.Table) string {
 // isAboutTable reports whether the action is on a captured table, whose name is then in Consumer.
 func (a action) isAboutTable() bool { return a.Name == "accept" || a.Name == "snapshot" }
 
-// prepareTableConfirmation fills in the confirmation page for a snapshot or for accepting
-// deletions. It stores the number of deletions in To, so that no more are accepted than were
-// shown.
+// prepareTableConfirmation fills in the confirmation page for an action on a captured table: either
+// sending all its rows as a snapshot, or accepting a mass deletion that outlog has held back.
 func (a *action) prepareTableConfirmation(ctx context.Context, db *store.DB) error {
 	table, err := capturestate.Find(ctx, private.Reader(db), a.Consumer)
 	if err != nil {
@@ -45,6 +45,7 @@ func (a *action) prepareTableConfirmation(ctx context.Context, db *store.DB) err
 		a.Effect = "No deletions are waiting in " + table.Name + "."
 		a.NothingToDo = true
 	default:
+		// The form sends this number back, so that no more deletions are accepted than were shown.
 		a.To = strconv.FormatInt(table.HeldDeletions, 10)
 		a.Question = fmt.Sprintf("Accept the deletion of %s of %s?",
 			human.Count(table.HeldDeletions, "row", "rows"), table.Name)

@@ -104,6 +104,7 @@ func drawChart(minutes []parked.Minute, from time.Time, period chartPeriod) char
 }
 
 // drawBars adds a bar for each bucket that has any attempts, and the ticks of the time axis.
+// Coordinates are percentages of the drawing, from the top left.
 func (c *chart) drawBars(buckets []parked.Minute, from time.Time, period chartPeriod) {
 	// A bar fills the middle 80% of its slot.
 	slotWidth := 100 / float64(period.barCount)
@@ -143,9 +144,10 @@ func (c *chart) barHeight(count int64) float64 {
 	return max(100*float64(count)/float64(c.TopCount), minHeight)
 }
 
-// drawDelays scales the delay axis, and connects the delays of adjacent buckets with a line. It
-// leaves a gap where both delays are 0.
+// drawDelays draws the line that shows the age of the oldest undelivered event over time. The line
+// is omitted between two buckets without a delay. Coordinates are percentages, from the top left.
 func (c *chart) drawDelays(buckets []parked.Minute, from time.Time, period chartPeriod) {
+	// The axis ends at a round number of minutes, hours or days.
 	unit := time.Minute
 	if c.MaxDelay > 2*24*time.Hour {
 		unit = 24 * time.Hour

@@ -170,7 +170,7 @@ type actionButton struct {
 }
 
 // Buttons returns the view for the template "buttons", which offers the actions on a delivery.
-// pairs is passed on to Form.
+// pairs holds the alternating names and values of hidden fields for each button's form.
 func (v view) Buttons(explanation admin.DeliveryExplanation, pairs ...any) view {
 	var buttons []actionButton
 	for _, action := range explanation.Buttons() {

@@ -49,6 +49,7 @@ func (p deliveriesPage) ListsFailures() bool {
 	return len(p.Deliveries) > 0 && (p.Deliveries[0].State == delivery.Failing || p.Deliveries[0].State == delivery.Dead)
 }
 
+// handleDeliveries shows one page of the deliveries that match the URL's filters.
 func (c *console) handleDeliveries(w http.ResponseWriter, r *http.Request) {
 	ctx := r.Context()
 	db := c.node.Store()

@@ -44,6 +44,8 @@ func (p *findPage) field(name string) string { return strings.TrimSpace(p.Query.
 // SearchText returns the content of the search box.
 func (p *findPage) SearchText() string { return cmp.Or(p.field("q"), p.Query.Get("text")) }
 
+// handleFind shows the events that match the search form. Without filters, the search box q is
+// first tried as an id. If that identifies a single event, the browser is redirected to it.
 func (c *console) handleFind(w http.ResponseWriter, r *http.Request) {
 	page := &findPage{Query: r.URL.Query()}
 	ctx := r.Context()
@@ -83,8 +85,8 @@ func (c *console) handleFind(w http.ResponseWriter, r *http.Request) {
 	c.render(w, r, status, "find", cmp.Or(page.field("q"), "Events")+" – outlog", page)
 }
 
-// lookup returns the events that the field q identifies, newest first, and sets Row. If q
-// identifies neither an event nor a held row, lookup falls back to a search.
+// lookup treats the search box q as an id or a position, and returns its events, newest first. A
+// held row with that id is stored in p.Row. If neither exists, lookup falls back to a search.
 func (p *findPage) lookup(ctx context.Context, db *store.DB) (events []document.Event, err error) {
 	term := p.field("q")
 	row, hasRow, err := admin.FindRow(ctx, db, term)
@@ -117,8 +119,9 @@ func (p *findPage) lookup(ctx context.Context, db *store.DB) (events []document.
 	return events, nil
 }
 
-// searchTypeThenText searches for term as an event type, and then as text. It sets Query to the
-// search that ran last. If the whole log has no match, it returns an error that wraps lookupErr.
+// searchTypeThenText is the fallback for a term that is not an id, as lookupErr reports. It
+// searches for term as an event type, and then as text. It rewrites p.Query, so that the page's
+// form shows the search that produced the result.
 func (p *findPage) searchTypeThenText(
 	ctx context.Context, db *store.DB, term string, lookupErr error,
 ) ([]document.Event, error) {
@@ -137,6 +140,7 @@ func (p *findPage) searchTypeThenText(
 	if err != nil {
 		return nil, err
 	}
+	// Without a next page, the whole log has been searched.
 	if len(events) == 0 && p.NextQuery == "" {
 		return nil, fmt.Errorf("%w, and no event contains it", lookupErr)
 	}

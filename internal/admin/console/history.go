@@ -74,9 +74,12 @@ func newHistoryPage(entries []health.HistoryEntry) (page historyPage) {
 			}
 			continue
 		case "started", "stopped":
-			// In older versions, an incident ended with its process. Its key has no Kind.
+			// Older versions recorded no recovery when their process stopped, so their incidents
+			// end here. Only their keys have no Kind.
 			maps.DeleteFunc(ongoing, func(k health.Key, _ int) bool { return k.Kind == "" })
 		case "paused":
+			// An operator's pause acknowledges the target's incidents. A target also pauses itself,
+			// when its receiver is gone.
 			isByOperator := entry.Detail != health.GoneReason
 			for k, i := range ongoing {
 				if isByOperator && k.Component == health.ConsumerComponent(entry.Consumer) {

@@ -86,6 +86,8 @@ func (c *console) handleOverview(w http.ResponseWriter, r *http.Request) {
 	c.render(w, r, http.StatusOK, "overview", titlePrefixes[page.StatusClass()]+page.Headline()+" – outlog", page)
 }
 
+// readOverview collects the start page's data: health, a card for each consumer with the least
+// healthy first, the latest resolved incidents, and the latest events.
 func (c *console) readOverview(ctx context.Context) (page overviewPage, err error) {
 	db := c.node.Store()
 	page.Node = serviceclient.StatusOf(ctx, c.node)
@@ -122,6 +124,7 @@ func (c *console) readOverview(ctx context.Context) (page overviewPage, err erro
 	return page, err
 }
 
+// readDiskSizes returns the free space and the files' sizes, with -1 for any that cannot be read.
 func readDiskSizes(ctx context.Context, db *store.DB) diskSizes {
 	sizes := diskSizes{Free: -1, Database: -1, WAL: -1}
 	if space, err := platform.SpaceOf(filepath.Dir(db.Path())); err == nil {

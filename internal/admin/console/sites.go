@@ -80,7 +80,8 @@ func (c *console) showSites(w http.ResponseWriter, r *http.Request, status int, 
 	c.render(w, r, status, "sites", "Sites – outlog", page)
 }
 
-// read sets Access and Sites, and the defaults of the form that adds a site.
+// read loads the sites and the state of their access. Unless the operator has entered a URL, it
+// also prefills the form that adds a site.
 func (p *sitesPage) read(ctx context.Context, db *store.DB) error {
 	defaults, err := headquarters.NextInvitation(ctx, private.Reader(db))
 	if p.URL == "" {

@@ -118,6 +118,7 @@ func (c *console) handleTarget(w http.ResponseWriter, r *http.Request) {
 	c.render(w, r, http.StatusOK, "target", title, page)
 }
 
+// readTarget collects the data for the page of the target, consumer or relay that the URL names.
 func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	ctx := r.Context()
 	db := c.node.Store()
@@ -150,6 +151,7 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	if p.NextAttempt, err = delivery.NextAttempt(ctx, private.Reader(db), name); err != nil {
 		return nil, err
 	}
+	// While the circuit breaker is tripped, nothing is sent before its next probe.
 	if probe := p.Progress.NextProbeAt; probe.After(db.Now()) {
 		p.NextAttempt = probe
 	}
@@ -191,6 +193,7 @@ func (p *targetPage) readDeliveries(ctx context.Context, db *store.DB, query url
 	return nil
 }
 
+// newTabs returns a tab for each state whose deliveries the page can list.
 func (p *targetPage) newTabs() []tab {
 	failing := tab{State: delivery.Failing, Count: health.FormatCount(p.Failing)}
 	dead := tab{State: delivery.Dead, Count: health.FormatCount(p.Dead)}

@@ -91,7 +91,8 @@ func (d *differ) compareSchemas(path string, oldSchema, newSchema any) {
 		return
 	}
 
-	// If both are the target of the same recursive reference, this call covers its nested uses too.
+	// A recursive schema refers to itself further down. Remember that it is being compared here, so
+	// that those inner references are not reported as differences.
 	if ref, _ := old[recursionMarker].(string); ref != "" && ref == new[recursionMarker] {
 		d.activeRefs = append(d.activeRefs, ref)
 		defer func() { d.activeRefs = d.activeRefs[:len(d.activeRefs)-1] }()
@@ -133,6 +134,7 @@ func orTrue(schema any) any {
 
 var allTypes = []string{"null", "boolean", "number", "string", "array", "object"}
 
+// allowedTypes returns the JSON types that a schema's keyword "type" allows.
 func allowedTypes(schema map[string]any) []string {
 	switch t := schema["type"].(type) {
 	case string:
@@ -156,6 +158,7 @@ func allowsType(types []string, t string) bool {
 	return slices.Contains(types, t) || (t == "integer" && slices.Contains(types, "number"))
 }
 
+// compareTypes reports a removed JSON type as breaking, and otherwise an added one as compatible.
 func (d *differ) compareTypes(path string, old, new map[string]any) {
 	oldTypes, newTypes := allowedTypes(old), allowedTypes(new)
 	removed := slices.DeleteFunc(slices.Clone(oldTypes), func(t string) bool { return allowsType(newTypes, t) })
@@ -237,8 +240,9 @@ func (d *differ) compareFields(path string, old, new map[string]any) {
 	d.compareAdditionalProperties(path, orTrue(old["additionalProperties"]), orTrue(new["additionalProperties"]))
 }
 
-// checkAddedField compares a new field's schema with the rules that the old object had for
-// undescribed fields.
+// checkAddedField reports a field that only the new schema describes. Old payloads may already have
+// a field of that name, as far as patternProperties or additionalProperties allowed it. If they
+// allowed any value and the new field does not, the change gets a warning.
 func (d *differ) checkAddedField(path string, oldObject map[string]any, fieldSchema any, isRequired bool) {
 	if oldObject["patternProperties"] != nil {
 		d.addBreaking(path, "field is added: patternProperties may have allowed something else there")
@@ -359,8 +363,8 @@ var restrictingKeywords = []string{
 	"dependentRequired", "propertyNames",
 }
 
-// compareOtherKeywords reports each changed keyword that has no comparison of its own. Such a
-// change counts as breaking, unless it only removes a restriction.
+// compareOtherKeywords is the fallback for keywords whose values this package cannot compare, such
+// as "pattern" or "oneOf". Any change counts as breaking, unless it only removes a restriction.
 func (d *differ) compareOtherKeywords(path string, old, new map[string]any) {
 	keywords := map[string]any{}
 	maps.Copy(keywords, old)

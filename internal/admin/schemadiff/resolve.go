@@ -178,9 +178,9 @@ func (e *refExpander) detectUnsupported(schema map[string]any) {
 	}
 }
 
-// isolateRef moves the siblings of a $ref below a made-up keyword, so that any change to them
-// counts as breaking. Old drafts ignore such siblings, but the validator applies some of them
-// anyway.
+// isolateRef handles a $ref with sibling keywords in drafts up to 7. Those drafts ignore the
+// siblings, but the validator applies some anyway, so their effect is uncertain. isolateRef moves
+// them below a made-up keyword, because any change to an unknown keyword counts as breaking.
 func isolateRef(ref string, schema map[string]any) map[string]any {
 	siblings := maps.Clone(schema)
 	maps.DeleteFunc(siblings, func(key string, _ any) bool {
@@ -241,6 +241,7 @@ func (e *refExpander) expandRef(ref string, schema map[string]any, refStack []st
 		return target, nil
 	}
 
+	// The target contains this same $ref, unexpanded. Mark what that inner reference points to.
 	if e.recursiveRefs[ref] {
 		targetObject = maps.Clone(targetObject)
 		targetObject[recursionMarker] = ref
@@ -311,8 +312,9 @@ func resolvePointer(root any, ref string) (any, error) {
 // enough, because the target of a recursive reference may have changed.
 func isUnchanged(a, b any) bool { return reflect.DeepEqual(a, b) && !hasOuterRef(a, nil) }
 
-// hasOuterRef reports whether node contains an unexpanded reference to a target outside node.
-// innerRefs lists the references whose targets the walk has entered.
+// hasOuterRef reports whether node depends on a schema outside itself, through a recursive $ref
+// that could not be expanded. innerRefs lists the references whose targets were found on the way
+// down, and so are inside. The first caller passes nil.
 func hasOuterRef(node any, innerRefs []string) bool {
 	switch n := node.(type) {
 	case []any:

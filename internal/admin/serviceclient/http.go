@@ -100,8 +100,8 @@ func awaitBroker(n *node.Node) {
 	}
 }
 
-// Reconcile plans the repair of the stream and carries it out. It only returns the plan if this
-// is a dry run, or if the plan is refused because an operator must decide.
+// Reconcile plans the repair of the stream, and carries it out. It changes nothing in a dry run, or
+// if the plan is refused because an operator must decide.
 func Reconcile(ctx context.Context, n *node.Node, dryRun bool) (plan relay.Plan, err error) {
 	awaitBroker(n)
 	if plan, err = n.Plan(ctx); err != nil {

@@ -116,6 +116,7 @@ func awaitReloadResult(ctx context.Context, dir string, pid int) (result ReloadR
 
 	start := time.Now()
 	for {
+		// The service accepts the request by deleting its file.
 		isAccepted = isAccepted || !platform.Exists(requestPath)
 		if isAccepted {
 			if text, err := os.ReadFile(filepath.Join(dir, resultFile)); err == nil {

@@ -80,7 +80,8 @@ func StatusOf(ctx context.Context, n *node.Node) Status {
 	return status
 }
 
-// restoreHealth completes Health after the status was decoded from JSON.
+// restoreHealth completes Health after the status was decoded. A reason's kind is not part of its
+// JSON, so it arrives separately in Kinds.
 func (s *Status) restoreHealth() {
 	health.SetKinds(s.Health, s.Kinds)
 	s.Kinds = nil
@@ -95,6 +96,7 @@ func (s *Status) restoreHealth() {
 	}
 }
 
+// readStreamState describes the node's stream. The result is zero if the node has no broker.
 func readStreamState(ctx context.Context, n *node.Node) Stream {
 	broker := n.Broker()
 	if broker == nil {

@@ -40,9 +40,11 @@ func OpenTables(ctx context.Context, database string) (*store.DB, error) {
 	return db, nil
 }
 
-// mayHaveExternalCheckpointer reports whether a running service leaves WAL checkpoints to a
-// program such as Litestream, or whether that is unknown. Otherwise a command makes its own WAL
-// checkpoints, because the service makes none until it writes or the log is idle.
+// mayHaveExternalCheckpointer reports whether a command must leave WAL checkpoints to a program
+// such as Litestream, because the running service does so. If in doubt, it returns true.
+//
+// In all other cases the command has to make WAL checkpoints itself. The service only makes them
+// when it writes, or when the log is idle.
 func mayHaveExternalCheckpointer(database string) bool {
 	owner, err := Owner(database)
 	if err != nil {
@@ -51,5 +53,6 @@ func mayHaveExternalCheckpointer(database string) bool {
 	if owner == nil {
 		return false
 	}
+	// The PID is 0 if the service has the lock, but has not recorded its settings yet.
 	return owner.ExternalCheckpoint || owner.PID == 0
 }

@@ -12,7 +12,9 @@ import (
 // concurrentCallers is the number of goroutines that append at the same time.
 const concurrentCallers = 64
 
-// benchAppend measures how fast concurrent callers commit orders, with synchronous = FULL.
+// benchAppend measures how fast concurrent callers commit orders, with synchronous = FULL. It
+// compares outlog with variants that each omit a part of its work, and with two that use plain
+// SQLite.
 func (b *Bench) benchAppend(ctx context.Context) error {
 	n := b.size.appends
 	outlog := appendVariant("outlog", n, func(ctx context.Context, nd *node.Node, seq int) error {

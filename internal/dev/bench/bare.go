@@ -69,6 +69,7 @@ func (b *bareDB) exec(query string, args ...any) (sql.Result, error) {
 	return s.Exec(args...)
 }
 
+// stmt returns the cached prepared statement for a query, and prepares it if necessary.
 func (b *bareDB) stmt(query string) (s *sql.Stmt, err error) {
 	if s = b.stmts[query]; s == nil {
 		if s, err = b.conn.PrepareContext(context.Background(), query); err != nil {

@@ -109,6 +109,8 @@ type scenario struct {
 	run   func(ctx context.Context) error
 }
 
+// allScenarios lists each scenario with its name, its number of progress steps, and its function.
+// Most take one step for each variant in each round.
 func (b *Bench) allScenarios() []scenario {
 	n := b.size.rounds
 	return []scenario{

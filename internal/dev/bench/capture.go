@@ -74,6 +74,7 @@ type rowArrival struct {
 	at  time.Time
 }
 
+// ServeHTTP receives the webhook for a changed row, and reports its arrival time.
 func (c *captureFixture) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var e struct {
 		Payload struct{ Key struct{ ID int } }
@@ -89,7 +90,8 @@ func (c *captureFixture) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// captureTable fills a table, starts outlog, and measures it.
+// captureTable measures how `outlog run` captures a table with the given number of rows: the first
+// scan, the size of the copy, the latency of changes, and memory. wal sets the file's journal mode.
 func (b *Bench) captureTable(ctx context.Context, dir string, rows int, wal bool) (figures []Figure, err error) {
 	fixture := &captureFixture{
 		unchangedRows: rand.New(rand.NewPCG(1, 1)).Perm(rows),
@@ -162,7 +164,9 @@ func (b *Bench) captureTable(ctx context.Context, dir string, rows int, wal bool
 	return figures, err
 }
 
-// captureCommits measures single commits to an idle file, and then steady commits.
+// captureCommits measures the latency from commit to webhook, first for single commits to an idle
+// file, and then for steady commits. Finally it measures processor usage. goal is the highest
+// acceptable median for steady commits, in ms.
 func (b *Bench) captureCommits(ctx context.Context, fixture *captureFixture, goal float64) ([]Figure, error) {
 	var idle []float64
 	for range b.size.rounds {
@@ -172,7 +176,8 @@ func (b *Bench) captureCommits(ctx context.Context, fixture *captureFixture, goa
 		}
 		idle = append(idle, delay...)
 
-		// Wait until outlog's processor budget has recovered from the scan.
+		// outlog pauses after a scan, in proportion to the scan's duration. Wait until that is
+		// over.
 		retry.Sleep(ctx, time.Duration(10*delay[0])*time.Millisecond)
 	}
 

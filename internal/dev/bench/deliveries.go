@@ -96,7 +96,8 @@ func (w *stopwatch) ServeHTTP(_ http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// wait blocks until the nth request has arrived, and returns the measurement.
+// wait blocks until the last request has arrived, and returns the time since the first. That time
+// covers one request fewer than were received.
 func (w *stopwatch) wait(ctx context.Context) (sample, error) {
 	var readings [2]cpuReading
 	for i := range readings {
@@ -150,6 +151,7 @@ func (b *Bench) timeDeliveries(ctx context.Context, dir string, c deliveryCase) 
 	}
 	defer func() { err = errors.Join(err, process.Stop(ctx), log.Close()) }()
 
+	// A case with surplus rows is timed during the import. The others import everything first.
 	if c.rows > c.events {
 		err = commit()
 	} else {
@@ -161,8 +163,10 @@ func (b *Bench) timeDeliveries(ctx context.Context, dir string, c deliveryCase) 
 	return watch.wait(ctx)
 }
 
-// importPaused pauses the target, calls commit, and resumes the target when the log has n events.
+// importPaused builds a backlog of n imported events, so that their delivery can be timed alone. It
+// pauses the target, calls commit to insert the rows, and resumes the target after the import.
 func importPaused(ctx context.Context, log *sql.DB, n int, commit func() error) error {
+	// Wait until the target is registered.
 	if err := awaitQuery(ctx, log, `SELECT count(*) FROM outlog_consumers`); err != nil {
 		return err
 	}

@@ -30,6 +30,7 @@ type dimension struct {
 // It reports nothing on a system that does not expose a process's resource usage.
 func (b *Bench) benchGrowth(ctx context.Context) error {
 	if _, known := platform.FootprintOf(os.Getpid()); !known {
+		// Advance the progress bar past the skipped measurements.
 		for range 2 + len(b.size.fileCounts) {
 			b.step()
 		}
@@ -84,7 +85,8 @@ func (b *Bench) measureTogether(ctx context.Context, dimensions ...*dimension) e
 	return context.Cause(ctx)
 }
 
-// measureWith measures a dimension at the count n, in a new installation.
+// measureWith runs one measurement, such as that for n targets, with its own directory and
+// receiver.
 func (b *Bench) measureWith(ctx context.Context, d *dimension, n int) (figures []Figure, err error) {
 	ctx, cancel := context.WithTimeout(ctx, growthTimeout)
 	defer cancel()
@@ -106,8 +108,8 @@ func (b *Bench) measureWith(ctx context.Context, d *dimension, n int) (figures [
 	return figures, nil
 }
 
-// compare lists each figure for each count, followed by its ratio between the last and first
-// count.
+// compare shows how each figure grows. For the counts 1 and 100, it returns "X, with 1", "X, with
+// 100" and the ratio "X, with 100 / with 1" for each figure X.
 func (d *dimension) compare() (list []Figure) {
 	last := len(d.counts) - 1
 	for i, first := range d.figures[0] {
@@ -133,6 +135,7 @@ type installation struct {
 	requestBytes atomic.Int64 // It counts the current process's requests only.
 }
 
+// ServeHTTP accepts a webhook, and counts it and its bytes.
 func (inst *installation) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	request, err := httputil.DumpRequest(r, true)
 	inst.requestBytes.Add(int64(len(request)))

@@ -102,6 +102,7 @@ func (b *Bench) manyTargets(ctx context.Context, inst *installation, n int) ([]F
 		return nil, err
 	}
 
+	// Begin the outage, and commit one event that cannot be delivered.
 	inst.receiver.close()
 	if err := app.commit(ctx, 0, 1); err != nil {
 		return nil, err

@@ -112,7 +112,8 @@ func (b *Bench) measureLargeLog(ctx context.Context, dir string, newID idMaker) 
 
 // openServiceLog opens the service's database, and adds the benchmark's tables.
 func (b *Bench) openServiceLog(ctx context.Context, dir string, noBroker bool) (*node.Node, error) {
-	// At shutdown, a relay must not publish the rest of the log, but a consumer finishes its batch.
+	// With a broker, the relay is measured. It must stop at once, to leave events for the next
+	// round. Without a broker, a consumer is measured, and it needs time to finish its batch.
 	drainTimeout := time.Millisecond
 	if noBroker {
 		drainTimeout = 5 * time.Second
@@ -162,8 +163,9 @@ func (b *Bench) timeConsumerStep(ctx context.Context, dir string, count int) (s 
 	return timeCursor(ctx, nd, count, selectCursor, func() int64 { return nd.Status().Consumers[0].Position })
 }
 
-// timeCursor runs a node until cursor is count events past the stored position, which the query
-// selectCursor returns. The timing begins when the cursor first moves.
+// timeCursor runs a node, and times a relay or consumer while it processes count more events. The
+// query selectCursor returns its position before the start, and cursor returns its live position.
+// The timing begins when that position first moves, to exclude the node's start.
 func timeCursor(
 	ctx context.Context, nd *node.Node, count int, selectCursor string, cursor func() int64,
 ) (s sample, err error) {

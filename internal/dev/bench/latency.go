@@ -94,6 +94,8 @@ func (t *effectTracker) trackedConsumer(name string, handle handler) consumer.Op
 	return opts
 }
 
+// recordCommit notes that a consumer has just committed the orders with these sequence numbers. It
+// closes t.done when no effect is outstanding.
 func (t *effectTracker) recordCommit(batch []int) {
 	now := time.Now()
 	t.mu.Lock()
@@ -150,8 +152,8 @@ func runOpenLoop(ctx context.Context, dir, synchronous string, n int) (latencies
 	return latencies, err
 }
 
-// placeOnSchedule places n orders at ordersPerSecond, each in its own goroutine. It returns when
-// each order was due, and when it was committed.
+// placeOnSchedule places n orders at ordersPerSecond, each in its own goroutine. The results hold
+// each order's scheduled time and commit time.
 func placeOnSchedule(ctx context.Context, nd *node.Node, n int) (due, committed []time.Time, err error) {
 	due, committed = make([]time.Time, n), make([]time.Time, n)
 	errs := make([]error, n)

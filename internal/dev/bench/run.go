@@ -149,6 +149,7 @@ func newArrivalRecorder(n int) *arrivalRecorder {
 	return &arrivalRecorder{arrivedAt: make([]time.Time, n), remaining: n, done: make(chan struct{})}
 }
 
+// ServeHTTP records an event's first arrival, and closes a.done when all events have arrived.
 func (a *arrivalRecorder) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var e struct {
 		Payload struct{ Seq int }

@@ -78,6 +78,7 @@ type idleCost struct {
 	changedFiles       float64 // how many of the database's files changed
 }
 
+// figures returns the idle processor and memory usage, or nil if the system does not report them.
 func (c idleCost) figures(prefix string, cpuGoal float64) []Figure {
 	if c.RSS == 0 {
 		return nil

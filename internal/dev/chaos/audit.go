@@ -178,7 +178,9 @@ func allOK(checks []store.Result) bool {
 	return !slices.ContainsFunc(checks, func(r store.Result) bool { return !r.OK })
 }
 
-// compareDatabase counts the violations in the database. The arguments are as for audit.
+// compareDatabase counts the lost, duplicated and out-of-order events in the database, and the
+// ghosts: events that should not exist. The accepted orders must be present. The event ids in
+// rolledBack must be absent, because a restore has removed them.
 func (r *auditResult) compareDatabase(state *databaseState, accepted []order, rolledBack []string) {
 	r.eventCount = len(state.log)
 	r.consumers = map[string]consumerProgress{}
@@ -293,7 +295,7 @@ func (s *databaseState) countOutOfOrder() (n int) {
 
 			previous := s.byVersion[event.orderID][event.version-1]
 			previousAt, hasPrevious := appliedAt[previous.id]
-			// An event that seems to be many hours early was applied after the clock was set back.
+			// One of the faults sets the clock back, which makes an event seem many hours early.
 			isClockJump := previousAt-at >= clockJump.Microseconds()/2
 			isEarly := at < previousAt && !isClockJump
 			if !hasPrevious || isEarly {
@@ -337,6 +339,7 @@ func (r *auditResult) compareStream(ctx context.Context, state *databaseState, s
 	if errors.Is(err, broker.ErrNoStream) { // Nothing was published.
 		err = nil
 	}
+	// With a longer log, the stream's size limit may have removed events that were published.
 	if len(state.log) <= minStreamCapacity {
 		r.Lost += len(state.log) - len(seen)
 	}

@@ -138,6 +138,8 @@ func (c *client) send(ctx context.Context, path, key string, document any, wantS
 	}
 }
 
+// parseResponse decodes the receipt in a response, or returns a *rejectedError for an unexpected
+// status. generation says which start of the server responded.
 func parseResponse(status, wantStatus int, body []byte, generation int) (response, error) {
 	if status != wantStatus {
 		return response{}, &rejectedError{status: status, detail: web.ProblemDetail(body)}

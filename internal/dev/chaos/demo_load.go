@@ -25,6 +25,7 @@ type demoLoad struct {
 	recoveries []time.Duration // the time from each kill until the server was ready
 }
 
+// newDemoLoad prepares count random orders, and chooses after which of them the server is killed.
 func newDemoLoad(seed uint64, count, kills int, server *Server) *demoLoad {
 	l := &demoLoad{client: newClient(server), orders: make([]order, count)}
 	for i := range l.orders {
@@ -51,7 +52,8 @@ func (l *demoLoad) run(ctx context.Context, progress terminal.Progress) error {
 	})
 }
 
-// runClient places the next unclaimed order until none is left.
+// runClient places orders from the shared list until none is left. It also kills and restarts the
+// server when the number of accepted orders reaches a value in killAt.
 func (l *demoLoad) runClient(ctx context.Context, progress terminal.Progress) error {
 	for {
 		i := l.next.Add(1) - 1

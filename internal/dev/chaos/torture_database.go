@@ -51,9 +51,10 @@ func (f *faultInjector) emptyDatabase(ctx context.Context, random *rand.Rand) er
 	return f.restoreAndStart(ctx)
 }
 
-// removeWAL deletes the running service's write-ahead log. After the service has exited, it
-// restarts the service with the remaining database file.
+// removeWAL deletes the running service's write-ahead log, and restarts the service after it has
+// exited. That loses the latest commits, so the audit has to treat it like a restore.
 func (f *faultInjector) removeWAL(ctx context.Context, random *rand.Rand) error {
+	// This backup is not restored here. It shows which events existed before the fault.
 	if err := f.backUpAndWait(ctx, random); err != nil {
 		return err
 	}

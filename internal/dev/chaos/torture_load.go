@@ -51,6 +51,7 @@ func (l *tortureLoad) run(ctx context.Context, stop <-chan struct{}) error {
 	return l.runConcurrently(ctx, clientCount, func(ctx context.Context) error { return l.runClient(ctx, stop) })
 }
 
+// runClient keeps placing random orders, and records them for the audit, until stop is closed.
 func (l *tortureLoad) runClient(ctx context.Context, stop <-chan struct{}) error {
 	for {
 		select {
@@ -126,7 +127,8 @@ type expectation struct {
 	duplicates int      // how many idempotency keys led to two different orders
 }
 
-// expected derives the expectation from the clients' responses and from the restores.
+// expected works out which orders and cancellations the audit must find in the database: all that
+// the service confirmed to a client, except those that a restore has legitimately undone.
 func (l *tortureLoad) expected(restores []restore) (want expectation) {
 	rolledBack := map[string]bool{}
 	// checkSurvives also records each event that does not survive.
@@ -170,11 +172,12 @@ func (l *tortureLoad) expected(restores []restore) (want expectation) {
 	return want
 }
 
-// survives reports whether the receipt's event must still exist after all restores. An event
-// that was confirmed before a backup began must be in that backup, so its absence counts as a
-// loss.
+// survives reports whether the audit must find the receipt's event. The event is only excused if a
+// later restore removed it, and was allowed to: either the event was confirmed after the backup
+// began, or it may have been in a WAL that was deleted (atRisk).
 func (r receipt) survives(restores []restore) bool {
 	for _, restore := range restores {
+		// A generation counts the starts of the server.
 		precedesRestore := r.generation <= restore.generation
 		mayBeLost := !r.at.Before(restore.backupStartedAt) || restore.atRisk[r.EventID]
 		if precedesRestore && mayBeLost && !restore.remaining[r.EventID] {

@@ -42,6 +42,8 @@ type faultInjector struct {
 	lastBackup *restore // It describes the database in backupDir.
 }
 
+// newFaultInjector prepares a server and its load without starting them, and notes which faults
+// this system cannot inject.
 func newFaultInjector(seed uint64, dir, backupRoot string, log *slog.Logger) *faultInjector {
 	server := NewServer(dir, keepInboxFlag)
 	injector := &faultInjector{

@@ -68,6 +68,8 @@ func (s *goqiteSystem) Fill(ctx context.Context, orders []order) error {
 	})
 }
 
+// Work starts the batching worker if tuned, and otherwise goqite's own job runner. Both call done
+// with the sequence number of each finished order.
 func (s *goqiteSystem) Work(ctx context.Context, done func(int)) error {
 	ctx, s.stop = context.WithCancel(ctx)
 	if s.tuned {

@@ -66,6 +66,8 @@ func (s *outlogSystem) Fill(ctx context.Context, orders []order) error {
 	})
 }
 
+// Work starts a consumer that calls done with each order's sequence number once its effect is
+// committed.
 func (s *outlogSystem) Work(_ context.Context, done func(int)) error {
 	var batch []int
 	apply := func(ctx context.Context, tx *store.Tx, e consumer.Event[order]) error {

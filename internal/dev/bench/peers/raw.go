@@ -26,6 +26,7 @@ type placement struct {
 	result chan error
 }
 
+// openRaw opens the baseline that uses a plain table as its queue, and starts its writer.
 func openRaw(ctx context.Context, dir, synchronous string) (system, error) {
 	db, err := openDB(dir, synchronous)
 	if err != nil {
@@ -46,6 +47,8 @@ func (s *rawSystem) Place(_ context.Context, o order) error {
 	return <-result
 }
 
+// commitGroups is a group commit: orders that arrive during a transaction join it. After each
+// transaction it reports the result to the callers, and wakes the worker.
 func (s *rawSystem) commitGroups(ctx context.Context) {
 	for first := range s.placements {
 		group := []placement{first}
@@ -91,6 +94,7 @@ func (s *rawSystem) Fill(ctx context.Context, orders []order) error {
 	})
 }
 
+// Work starts one worker, which runs batches of jobs, and waits for a commit when none are left.
 func (s *rawSystem) Work(ctx context.Context, done func(int)) error {
 	s.running.Go(func() {
 		for ctx.Err() == nil {
@@ -113,6 +117,7 @@ func (s *rawSystem) Work(ctx context.Context, done func(int)) error {
 	return nil
 }
 
+// runBatch runs and deletes the oldest jobs in one transaction, and returns their orders.
 func (s *rawSystem) runBatch(ctx context.Context) (batch []order, err error) {
 	var lastID int64
 	scan := func(rows *sql.Rows, o *order) error {

@@ -76,6 +76,7 @@ func (s *riverSystem) Place(ctx context.Context, o order) error {
 	})
 }
 
+// Fill enqueues a job for each order. The number of orders must be a multiple of 1000.
 func (s *riverSystem) Fill(ctx context.Context, orders []order) error {
 	const perCommit = 1000
 	for remaining := orders; len(remaining) > 0; remaining = remaining[perCommit:] {
