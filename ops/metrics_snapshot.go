@@ -130,7 +130,8 @@ func (s *snapshot) readProgress(ctx context.Context, db *store.DB) error {
 		return err
 	}
 
-	cursors, err := health.ReadCursors(ctx, tx, true)
+	const hasOwner = true // This process owns the database.
+	cursors, err := health.ReadCursors(ctx, tx, hasOwner)
 	if err != nil {
 		return err
 	}
@@ -144,7 +145,8 @@ func (s *snapshot) readProgress(ctx context.Context, db *store.DB) error {
 	}
 
 	for _, consumer := range cursors.Consumers {
-		if err := consumer.ReadLag(ctx, tx, consumer.Name, consumer.Position, now, false); err != nil {
+		const allowFullScan = false
+		if err := consumer.ReadLag(ctx, tx, consumer.Name, consumer.Position, now, allowFullScan); err != nil {
 			return err
 		}
 		lag := health.OldestPendingAge(ctx, tx, consumer.Position, now)
@@ -171,7 +173,7 @@ func (s *snapshot) readLogState(ctx context.Context, tx *sql.Tx, now time.Time) 
 			r.token >= 0 OR r.name = 'mirror',
 			(SELECT created_at FROM outbox WHERE position > r.position ORDER BY position LIMIT 1)
 		FROM outlog_meta, outlog_relay r
-		WHERE r.name <> 'upstream'
+		WHERE r.name IN ('main', 'mirror')
 		ORDER BY r.name = 'mirror' DESC
 		LIMIT 1`
 

@@ -42,13 +42,7 @@ func (b *bulkAction) run(ctx context.Context, db *store.DB, events []selectedDel
 	defer platform.RequestInterrupt(db.Path())()
 
 	if b.changedCount == 0 {
-		first := events[0]
-		if first.consumer == events[len(events)-1].consumer {
-			b.historyQueue.Consumer = first.consumer
-		}
-		b.hasSeveralEvents = slices.ContainsFunc(events, func(e selectedDelivery) bool {
-			return e.eventID != first.eventID || e.position != first.position
-		})
+		b.chooseHistoryScope(events)
 	}
 
 	for len(events) > 0 {
@@ -65,6 +59,20 @@ func (b *bulkAction) run(ctx context.Context, db *store.DB, events []selectedDel
 		}
 	}
 	return b.changedCount, nil
+}
+
+// chooseHistoryScope decides how the history shows the action. It gets a summary entry unless all
+// deliveries are of the same event. That entry names a consumer if all deliveries belong to it.
+// The deliveries must be grouped by consumer.
+func (b *bulkAction) chooseHistoryScope(deliveries []selectedDelivery) {
+	first, last := deliveries[0], deliveries[len(deliveries)-1]
+	if first.consumer == last.consumer {
+		b.historyQueue.Consumer = first.consumer
+	}
+
+	b.hasSeveralEvents = slices.ContainsFunc(deliveries, func(d selectedDelivery) bool {
+		return d.eventID != first.eventID || d.position != first.position
+	})
 }
 
 // nextBatch returns the leading events that belong to the same consumer, up to maxEventsPerTx.

@@ -30,7 +30,7 @@ func ListDead(ctx context.Context, db *store.DB, consumer string, limit int) ([]
 // ListFailed is like ListDead, but returns the deliveries in the given states.
 func ListFailed(ctx context.Context, db *store.DB, consumer string, states States, limit int) ([]DeadLetter, error) {
 	s := Selector{Consumer: consumer, States: states}
-	list, err := s.rowsAsDeadLetters(ctx, db)
+	rows, err := s.rowsAsDeadLetters(ctx, db)
 	if err != nil {
 		return nil, err
 	}
@@ -43,7 +43,7 @@ func ListFailed(ctx context.Context, db *store.DB, consumer string, states State
 		return nil, fmt.Errorf("list dead letters: %w", err)
 	}
 
-	list = append(events, list...)
+	list := append(events, rows...)
 	return list[:min(limit, len(list))], nil
 }
 

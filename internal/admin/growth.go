@@ -14,7 +14,7 @@ import (
 // Growth says how many events were appended recently.
 type Growth struct {
 	Events      int64         // events appended during Span
-	Span        time.Duration // the last week, or less if the log is younger
+	Span        time.Duration // the last week, or the part of it for which events or age marks exist
 	TotalEvents int64         // all events in the log, including those older than Span
 }
 
@@ -48,6 +48,8 @@ func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 		return Growth{}, fmt.Errorf("read growth: %w", err)
 	}
 
+	measuredSince := time.UnixMicro(oldestAt)
+
 	// The week may have begun among the pruned events. Pruning keeps samples of positions with
 	// their times, called age marks, so the measurement then starts at the week's first mark.
 	if firstOfWeek == firstKept {
@@ -57,7 +59,7 @@ func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 		}
 		if markPosition > 0 {
 			firstOfWeek = markPosition + 1
-			oldestAt = markTime.UnixMicro()
+			measuredSince = markTime
 		}
 	}
 
@@ -73,7 +75,7 @@ func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 	// The pruned events can only be estimated from their positions, including any unused ones.
 	prunedOfWeek := max(0, firstKept-firstOfWeek)
 	g.Events += prunedOfWeek
-	g.Span = min(growthSpan, max(time.Second, now.Sub(time.UnixMicro(oldestAt))))
+	g.Span = min(growthSpan, max(time.Second, now.Sub(measuredSince)))
 	return g, nil
 }
 
@@ -123,13 +125,8 @@ func (g Growth) Forecast(usage Usage) (forecast Forecast) {
 		return forecast
 	}
 
-	freeBytes := float64(usage.FreeBytes)
-	reserve := usage.MaxDisk / 16
-	freeInBudget := float64(usage.MaxDisk - reserve - usage.UsedBytes)
-	if usage.MaxDisk > 0 && freeInBudget < freeBytes {
-		freeBytes = max(freeInBudget, 0)
-		forecast.LimitedByMaxDisk = true
-	}
+	freeBytes, isLimitedByMaxDisk := usage.availableBytes()
+	forecast.LimitedByMaxDisk = isLimitedByMaxDisk
 
 	eventsPerHour := float64(g.Events) / g.Span.Hours()
 	events := usage.eventGrowth(eventsPerHour)
@@ -158,6 +155,17 @@ func (g Growth) Forecast(usage Usage) (forecast Forecast) {
 		forecast.ReliableEstimate = forecast.Estimate
 	}
 	return forecast
+}
+
+// availableBytes returns how much the log can still grow: the disk's free space, or the rest of
+// max_disk if that is less.
+func (u Usage) availableBytes() (bytes float64, isLimitedByMaxDisk bool) {
+	reserve := u.MaxDisk / 16 // The node keeps this part of max_disk free.
+	freeInBudget := u.MaxDisk - reserve - u.UsedBytes
+	if u.MaxDisk > 0 && freeInBudget < u.FreeBytes {
+		return float64(max(freeInBudget, 0)), true
+	}
+	return float64(u.FreeBytes), false
 }
 
 // eventGrowth models the events, which retention caps by age or by size.

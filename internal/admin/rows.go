@@ -17,7 +17,9 @@ func InvalidRows(ctx context.Context, db *store.DB) ([]intake.HeldRow, error) {
 	if !hasIntake {
 		return nil, nil
 	}
-	return intake.ListHeld(ctx, db, 0)
+
+	const noLimit = 0
+	return intake.ListHeld(ctx, db, noLimit)
 }
 
 // FindRow returns the first held row with the given event id or aggregate id. A held row is not

@@ -71,18 +71,8 @@ func readStatusFrom(ctx context.Context, q store.Querier, now time.Time, hasOwne
 		return s, err
 	}
 
-	prunesPastParked, err := retention.CanPrunePastParked(ctx, q)
-	if err != nil {
+	if err := s.readPruneLimit(ctx, q, now); err != nil {
 		return s, err
-	}
-	holders, err := outbox.Holders(ctx, q, s.PrunedThrough, s.Head, now, outbox.Needs{PassParked: prunesPastParked})
-	if err != nil {
-		return s, err
-	}
-	s.PrunableThrough = s.Head
-	if len(holders) > 0 {
-		s.HeldBy = &holders[0]
-		s.PrunableThrough = max(holders[0].Position, s.PrunedThrough)
 	}
 
 	if s.Cursors, err = health.ReadCursors(ctx, q, hasOwner); err != nil {
@@ -110,6 +100,26 @@ func readStatusFrom(ctx context.Context, q store.Querier, now time.Time, hasOwne
 	}
 	s.AppendRate, err = appendRate(ctx, q, now)
 	return s, err
+}
+
+// readPruneLimit finds out how far the log could be pruned now, and what prevents more. A holder is
+// anything that still needs events, such as a consumer. The first holder is the furthest behind.
+func (s *Status) readPruneLimit(ctx context.Context, q store.Querier, now time.Time) error {
+	prunesPastParked, err := retention.CanPrunePastParked(ctx, q)
+	if err != nil {
+		return err
+	}
+	holders, err := outbox.Holders(ctx, q, s.PrunedThrough, s.Head, now, outbox.Needs{PassParked: prunesPastParked})
+	if err != nil {
+		return err
+	}
+
+	s.PrunableThrough = s.Head
+	if len(holders) > 0 {
+		s.HeldBy = &holders[0]
+		s.PrunableThrough = max(holders[0].Position, s.PrunedThrough)
+	}
+	return nil
 }
 
 // AddRecent counts the recent deliveries of each target of `outlog run`, and sets its Recent
@@ -150,7 +160,8 @@ func appendRate(ctx context.Context, q store.Querier, now time.Time) (float64, e
 func readBacklog(
 	ctx context.Context, q store.Querier, backlog *delivery.Backlog, name string, cursor int64, now time.Time,
 ) error {
-	if err := backlog.ReadLag(ctx, q, name, cursor, now, true); err != nil {
+	const allowFullScan = true
+	if err := backlog.ReadLag(ctx, q, name, cursor, now, allowFullScan); err != nil {
 		return err
 	}
 	return backlog.ReadBlockedByDelay(ctx, q, name)

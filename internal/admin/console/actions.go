@@ -235,30 +235,35 @@ func (a *action) validate(ctx context.Context, db *store.DB) error {
 
 // selector selects the deliveries that a redrive or a discard applies to.
 func (a action) selector() admin.Selector {
-	s := admin.Selector{
+	return admin.Selector{
 		EventID:     a.EventID,
 		Fingerprint: a.Fingerprint,
 		Consumer:    a.Consumer,
-		States:      admin.Dead | admin.Retrying,
+		States:      a.selectedStates(),
 		Previewed:   a.previewed,
 		Filter:      a.filter,
 		All:         a.filter != nil && a.Consumer == "",
 	}
+}
 
-	// A failing delivery that the operator saw may have died since, and should still be selected.
-	anyState := a.filter != nil && a.State == ""
-	mayHaveDied := a.EventID != "" || (a.State == delivery.Failing && a.previewed != nil)
-	if anyState || mayHaveDied {
-		return s
-	}
+// selectedStates returns the states of the deliveries that a redrive or a discard applies to.
+func (a action) selectedStates() admin.States {
+	const deadOrRetrying = admin.Dead | admin.Retrying
 
 	switch {
+	case a.EventID != "", a.State == delivery.Failing && a.previewed != nil:
+		// The operator has chosen specific deliveries. They stay selected if they have died since.
+		return deadOrRetrying
 	case a.State == delivery.Failing:
-		s.States = admin.Retrying
-	case a.State == delivery.Dead || a.Name == "discard":
-		s.States = admin.Dead
+		return admin.Retrying
+	case a.State == delivery.Dead:
+		return admin.Dead
+	case a.State == "" && a.filter != nil:
+		return deadOrRetrying // The deliveries page lists both by default.
+	case a.Name == "discard":
+		return admin.Dead
 	}
-	return s
+	return deadOrRetrying
 }
 
 // parseReplay converts the form into a request to resend a period's events. Since is required.

@@ -60,12 +60,13 @@ func (c *console) handleDeliveries(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
+	const pageSize = 2 * deliveriesPerPage
 	skip, _ := strconv.Atoi(page.Query.Get("skip"))
 	listQuery := delivery.Page{
 		Consumer: page.Query.Get("target"),
 		State:    delivery.State(page.Query.Get("state")),
 		Offset:   min(max(skip, 0), maxDeliveriesOffset),
-		Limit:    2*deliveriesPerPage + 1, // The extra row shows whether there is a next page.
+		Limit:    pageSize + 1, // The extra row shows whether there is a next page.
 	}
 	if listQuery.Filter, err = parseFilter(page.Query, db.Now()); err != nil {
 		page.Error = err.Error()
@@ -80,7 +81,7 @@ func (c *console) handleDeliveries(w http.ResponseWriter, r *http.Request) {
 	refineStatuses(ctx, page.Deliveries)
 
 	if len(page.Deliveries) == listQuery.Limit {
-		page.Deliveries = page.Deliveries[:listQuery.Limit-1]
+		page.Deliveries = page.Deliveries[:pageSize]
 		if listQuery.Offset < maxDeliveriesOffset {
 			page.NextQuery = template.URL(page.Filters() + "&skip=" + strconv.Itoa(listQuery.Offset+len(page.Deliveries)))
 		}

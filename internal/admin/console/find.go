@@ -111,7 +111,8 @@ func (p *findPage) lookup(ctx context.Context, db *store.DB) (events []document.
 	p.IsLookup = true
 	slices.SortFunc(records, func(a, b outbox.Record) int { return cmp.Compare(b.Position, a.Position) })
 	for i := range records {
-		events = append(events, document.NewEvent(&records[i], false))
+		const includePayload = false
+		events = append(events, document.NewEvent(&records[i], includePayload))
 	}
 	for _, aggregate := range truncated {
 		p.ListCommands = append(p.ListCommands, admin.ListCommand(aggregate))

@@ -317,21 +317,23 @@ type numericBound struct {
 	sign    int // 1 for a maximum, -1 for a minimum
 }
 
-var numericBounds = []numericBound{{
-	"minimum",
-	-1,
-}, {"exclusiveMinimum", -1}, {"minLength", -1}, {"minItems", -1}, {"minProperties", -1},
-	{"maximum", 1}, {"exclusiveMaximum", 1}, {"maxLength", 1}, {"maxItems", 1}, {"maxProperties", 1}}
+var numericBounds = []numericBound{
+	{"minimum", -1}, {"exclusiveMinimum", -1}, {"minLength", -1}, {"minItems", -1}, {"minProperties", -1},
+	{"maximum", 1}, {"exclusiveMaximum", 1}, {"maxLength", 1}, {"maxItems", 1}, {"maxProperties", 1},
+}
 
 // compareBound reports a new or tighter bound as breaking, and a looser one as compatible.
 func (d *differ) compareBound(path string, bound numericBound, old, new map[string]any) {
 	oldLimit, hadLimit := asNumber(old[bound.keyword])
 	newLimit, hasLimit := asNumber(new[bound.keyword])
 
+	// A lower maximum (sign 1) is tighter, and so is a higher minimum (sign -1).
+	isTighter := hadLimit && hasLimit && newLimit.Cmp(oldLimit)*bound.sign < 0
+
 	switch {
 	case hasLimit && !hadLimit:
 		d.addBreaking(path, "%s is %v now, there was none", bound.keyword, new[bound.keyword])
-	case hasLimit && newLimit.Cmp(oldLimit)*bound.sign < 0:
+	case isTighter:
 		d.addBreaking(path, "%s is %v now, it was %v", bound.keyword, new[bound.keyword], old[bound.keyword])
 	case hadLimit && (!hasLimit || newLimit.Cmp(oldLimit) != 0):
 		d.addCompatible(path, "%s allows more now", bound.keyword)

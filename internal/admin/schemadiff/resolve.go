@@ -258,12 +258,12 @@ func (e *refExpander) expandRef(ref string, schema map[string]any, refStack []st
 }
 
 // dependentKeywords lists the groups of keywords that affect each other within one schema.
-var dependentKeywords = [][]string{{
-	"properties",
-	"patternProperties",
-	"additionalProperties",
-}, {"items", "prefixItems", "additionalItems"},
-	{"if", "then", "else"}, {"contains", "minContains", "maxContains"}}
+var dependentKeywords = [][]string{
+	{"properties", "patternProperties", "additionalProperties"},
+	{"items", "prefixItems", "additionalItems"},
+	{"if", "then", "else"},
+	{"contains", "minContains", "maxContains"},
+}
 
 // canMerge reports whether the keywords of two schemas keep their meaning when merged into one.
 func canMerge(a, b map[string]any) bool {

@@ -41,7 +41,8 @@ func PeerRoutes(mux *http.ServeMux, n *node.Node) {
 
 	reconcile := func(w http.ResponseWriter, r *http.Request) {
 		web.ExtendWriteDeadline(w)
-		plan, err := Reconcile(r.Context(), n, r.Method == http.MethodGet)
+		dryRun := r.Method == http.MethodGet
+		plan, err := Reconcile(r.Context(), n, dryRun)
 		if err != nil {
 			web.WriteProblem(w, http.StatusServiceUnavailable, "The stream cannot be read", err.Error(), "")
 			return
@@ -163,7 +164,7 @@ func Flush(ctx context.Context, database string, token func() string) {
 
 // VerifyStream asks the node to run VerifyStream.
 func (p Peer) VerifyStream(ctx context.Context) (r node.StreamResult, err error) {
-	if _, err := p.Status(ctx); err != nil { // See statusTimeout.
+	if _, err := p.Status(ctx); err != nil { // Detect a hung node, since the next request has no timeout.
 		return r, err
 	}
 	err = p.roundTrip(ctx, http.MethodGet, verifyPath, &r)
@@ -172,7 +173,7 @@ func (p Peer) VerifyStream(ctx context.Context) (r node.StreamResult, err error)
 
 // Reconcile asks the node to run Reconcile.
 func (p Peer) Reconcile(ctx context.Context, dryRun bool) (plan relay.Plan, err error) {
-	if _, err := p.Status(ctx); err != nil { // See statusTimeout.
+	if _, err := p.Status(ctx); err != nil { // Detect a hung node, since the next request has no timeout.
 		return plan, err
 	}
 

@@ -38,7 +38,9 @@ func (b *Bench) benchAppend(ctx context.Context) error {
 		return timeGroupCommit(dir, n)
 	}}
 	singleCommits := variant{"one transaction each", "orders/s", func(_ context.Context, dir string) (sample, error) {
-		return timeSingleCommits(dir, concurrentCallers, max(1, n/4/concurrentCallers), 0)
+		const noSyncDelay = 0
+		perCaller := max(1, n/4/concurrentCallers) // This slow variant places a quarter of the orders.
+		return timeSingleCommits(dir, concurrentCallers, perCaller, noSyncDelay)
 	}}
 
 	results, err := b.compare(ctx, b.size.rounds, outlog, unchecked, orderOnly, withRow, byHand, singleCommits)

@@ -103,11 +103,13 @@ func (b *Bench) captureTable(ctx context.Context, dir string, rows int, wal bool
 	}
 	defer receiver.close()
 
-	app, err := openApplication(ctx, dir, receiver.url, "capture: { orders: { columns: all } }\n", 0, fmt.Sprintf(`
+	schema := fmt.Sprintf(`
 		CREATE TABLE visits (at);
 		CREATE TABLE orders (id INTEGER PRIMARY KEY, name, email, state, total, note);
 		WITH RECURSIVE seq (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM seq WHERE n + 1 < %d)
-		INSERT INTO orders SELECT n, 'name ' || n, n || '@example.com', 'new', n, hex(randomblob(25)) FROM seq`, rows))
+		INSERT INTO orders SELECT n, 'name ' || n, n || '@example.com', 'new', n, hex(randomblob(25)) FROM seq`, rows)
+	const noBusyTimeout = 0 // A commit fails at once if outlog blocks it, and is counted.
+	app, err := openApplication(ctx, dir, receiver.url, "capture: { orders: { columns: all } }\n", noBusyTimeout, schema)
 	if err != nil {
 		return nil, err
 	}
@@ -144,10 +146,12 @@ func (b *Bench) captureTable(ctx context.Context, dir string, rows int, wal bool
 	}
 	stopWatching := watchMemory(fixture.pid)
 	figures, err = b.captureCommits(ctx, fixture, goal)
-	if own, peak := stopWatching(); own > 0 {
+	bytesWithoutMappedFiles, peakBytes := stopWatching()
+	if isMemoryReported := bytesWithoutMappedFiles > 0; isMemoryReported {
 		figures = append(figures,
-			singleFigure("most resident without files, after the first scan", "MiB", float64(own)/mib).atMost(64),
-			singleFigure("most resident, with the first scan", "MiB", float64(peak)/mib),
+			singleFigure("most resident without files, after the first scan", "MiB",
+				float64(bytesWithoutMappedFiles)/mib).atMost(64),
+			singleFigure("most resident, with the first scan", "MiB", float64(peakBytes)/mib),
 		)
 	}
 

@@ -19,7 +19,8 @@ func (b *Bench) benchSlowDisk(ctx context.Context) error {
 	perCaller := max(1, b.size.appends/200)
 	for _, callers := range []int{1, 8, 64} {
 		outlog := variant{"outlog", "orders/s", func(ctx context.Context, dir string) (s sample, err error) {
-			slowSyncHook := failpoint.At(failpoint.StoreSync, 0, func() error {
+			const everyTime = 0
+			slowSyncHook := failpoint.At(failpoint.StoreSync, everyTime, func() error {
 				time.Sleep(slowSync)
 				return nil
 			})

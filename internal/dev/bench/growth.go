@@ -186,10 +186,11 @@ func (inst *installation) costSince(earlier platform.Footprint) (platform.Footpr
 func (inst *installation) eachSecond(
 	ctx context.Context, warmUp, n int, fn func(i int) error,
 ) (cost platform.Footprint, err error) {
+	var afterWarmUp platform.Footprint
 	start := time.Now()
 	for i := range warmUp + n {
 		if i == warmUp {
-			if cost, err = inst.costSince(platform.Footprint{}); err != nil {
+			if afterWarmUp, err = inst.costSince(platform.Footprint{}); err != nil {
 				return cost, err
 			}
 		}
@@ -201,5 +202,5 @@ func (inst *installation) eachSecond(
 			return cost, ctx.Err()
 		}
 	}
-	return inst.costSince(cost)
+	return inst.costSince(afterWarmUp)
 }

@@ -130,7 +130,8 @@ func (b *Bench) openServiceLog(ctx context.Context, dir string, noBroker bool) (
 
 // timeRelayStep times the relay while it publishes the next count events of the log in dir.
 func (b *Bench) timeRelayStep(ctx context.Context, dir string, count int) (s sample, err error) {
-	nd, err := b.openServiceLog(ctx, dir, false)
+	const noBroker = false
+	nd, err := b.openServiceLog(ctx, dir, noBroker)
 	if err != nil {
 		return s, err
 	}
@@ -141,7 +142,8 @@ func (b *Bench) timeRelayStep(ctx context.Context, dir string, count int) (s sam
 
 // timeConsumerStep times a consumer while it applies the next count events of the log in dir.
 func (b *Bench) timeConsumerStep(ctx context.Context, dir string, count int) (s sample, err error) {
-	nd, err := b.openServiceLog(ctx, dir, true)
+	const noBroker = true
+	nd, err := b.openServiceLog(ctx, dir, noBroker)
 	if err != nil {
 		return s, err
 	}

@@ -39,7 +39,7 @@ func (b *Bench) benchLatency(ctx context.Context) error {
 		}
 
 		scenario := "latency at " + mode.synchronous
-		b.addFigures(scenario, percentiles("due to committed", latencies.commit, 0, 0, 0)...)
+		b.addFigures(scenario, percentiles("due to committed", latencies.commit, noGoal, noGoal, noGoal)...)
 		tailRatio := float64(latencies.commit.ValueAtQuantile(99.9)) / float64(latencies.commit.ValueAtQuantile(99))
 		b.addFigures(scenario, singleFigure("due to committed, p99.9 / p99", ratioUnit, tailRatio).atMost(5))
 		b.addFigures(scenario, percentiles("committed to both effects", latencies.effects, mode.p50, mode.p99, mode.p999)...)
@@ -50,6 +50,9 @@ func (b *Bench) benchLatency(ctx context.Context) error {
 // newLatencyHistogram returns a histogram of microseconds, up to a minute, with 3 significant
 // digits.
 func newLatencyHistogram() *hdrhistogram.Histogram { return hdrhistogram.New(1, 60_000_000, 3) }
+
+// noGoal is the goal of a figure that is only reported.
+const noGoal = 0
 
 // percentiles returns the figures p50, p99 and p99.9 of a latency histogram, in ms. goals has
 // the goal for each of the three, or 0 for none.

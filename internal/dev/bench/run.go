@@ -47,8 +47,9 @@ func (b *Bench) benchRun(ctx context.Context) error {
 		return err
 	}
 
-	b.addFigures("run", percentiles("committed to webhook", latency, 5, 25, 0)...)
-	b.addFigures("run", idle.figures("idle: ", 0.5)...)
+	const p50GoalMS, p99GoalMS, cpuGoalPercent = 5, 25, 0.5
+	b.addFigures("run", percentiles("committed to webhook", latency, p50GoalMS, p99GoalMS, noGoal)...)
+	b.addFigures("run", idle.figures("idle: ", cpuGoalPercent)...)
 	return b.webhookBacklog(ctx)
 }
 

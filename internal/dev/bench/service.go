@@ -50,7 +50,8 @@ func (b *Bench) benchIdle(ctx context.Context) error {
 		b.addFigures("idle", singleFigure("start to ready", "ms", milliseconds(time.Since(start))).atMost(150))
 
 		cost, err := watchIdle(ctx, process.PID(), node.DatabasePath(dir), b.size.idleTime)
-		b.addFigures("idle", cost.figures("", 0.3)...)
+		const cpuGoalPercent = 0.3
+		b.addFigures("idle", cost.figures("", cpuGoalPercent)...)
 		b.addFigures("idle", singleFigure("changes of the database files", "", cost.changedFiles))
 		return s, errors.Join(err, process.Stop(ctx))
 	}})

@@ -134,7 +134,8 @@ func (s *sideService) startAndPlaceOrders(ctx context.Context, seed uint64) erro
 		return err
 	}
 
-	load := newDemoLoad(seed, 50, 0, s.Server)
+	const orderCount, kills = 50, 0
+	load := newDemoLoad(seed, orderCount, kills, s.Server)
 	defer load.http.CloseIdleConnections()
 	err := load.run(ctx, terminal.Progress{})
 	s.orders = append(s.orders, load.orders...)

@@ -141,30 +141,33 @@ func (l *tortureLoad) expected(restores []restore) (want expectation) {
 	}
 
 	for _, record := range l.records {
-		// The order's id and its cancellation only count if their responses survive.
-		o := record.order
-		o.id = ""
-		o.shouldCancel = false
-
+		var orderID, eventID string // They stay empty if a restore has undone the order.
 		for _, placed := range record.placed {
 			if !checkSurvives(placed) {
 				continue
 			}
-			if o.id != "" && o.id != placed.OrderID {
+			if orderID != "" && orderID != placed.OrderID {
 				want.duplicates++
 			}
-			o.id, o.eventID = placed.OrderID, placed.EventID
+			orderID, eventID = placed.OrderID, placed.EventID
 		}
+
+		isCancelled := false
 		for _, cancelled := range record.cancelled {
-			o.shouldCancel = checkSurvives(cancelled) && cancelled.OrderID == o.id
+			isCancelled = checkSurvives(cancelled) && cancelled.OrderID == orderID
 		}
-		if o.id == "" {
+		if orderID == "" {
 			continue
 		}
 
-		if o.shouldCancel {
+		if isCancelled {
 			want.cancelled++
 		}
+
+		// The audit expects a cancellation for each order with shouldCancel.
+		o := record.order
+		o.id, o.eventID = orderID, eventID
+		o.shouldCancel = isCancelled
 		want.orders = append(want.orders, o)
 	}
 
