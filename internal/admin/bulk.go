@@ -25,9 +25,9 @@ type bulkAction struct {
 	apply func(*store.Tx, parked.Queue, parked.HistoryEntry, []selectedDelivery) (int, error)
 
 	// historyQueue records the history entry. Its Consumer is empty if the action spans several.
-	historyQueue     parked.Queue
-	hasSeveralEvents bool
-	changedCount     int
+	historyQueue      parked.Queue
+	needsSummaryEntry bool
+	changedCount      int
 }
 
 // run applies the action to events, which must be grouped by consumer. The caller may call run
@@ -70,7 +70,7 @@ func (b *bulkAction) chooseHistoryScope(deliveries []selectedDelivery) {
 		b.historyQueue.Consumer = first.consumer
 	}
 
-	b.hasSeveralEvents = slices.ContainsFunc(deliveries, func(d selectedDelivery) bool {
+	b.needsSummaryEntry = slices.ContainsFunc(deliveries, func(d selectedDelivery) bool {
 		return d.eventID != first.eventID || d.position != first.position
 	})
 }
@@ -100,7 +100,7 @@ func (b *bulkAction) commitBatch(ctx context.Context, db *store.DB, batch []sele
 
 		// An action on several events gets a summary entry in the history, which the first batch
 		// creates. Each event's own entry refers to it by PartOf. Its count is set below.
-		if b.hasSeveralEvents && b.changedCount == 0 {
+		if b.needsSummaryEntry && b.changedCount == 0 {
 			entry.PartOf, err = b.historyQueue.RecordBulkAction(ctx, tx, b.outcome, entry.Reason, 0)
 			if err != nil {
 				return fmt.Errorf("at %s: %w", queue.Consumer, err)

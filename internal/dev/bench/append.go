@@ -22,7 +22,7 @@ func (b *Bench) benchAppend(ctx context.Context) error {
 		return err
 	})
 	unchecked := variant{"event without any check", "orders/s", func(ctx context.Context, dir string) (sample, error) {
-		if err := dropChecks(dir); err != nil {
+		if err := createUncheckedLog(dir); err != nil {
 			return sample{}, err
 		}
 		return outlog.run(ctx, dir)
@@ -79,9 +79,9 @@ func appendVariant(name string, n int, commitOrder func(ctx context.Context, nd 
 	}}
 }
 
-// dropChecks creates a log whose triggers validate nothing, and only record each aggregate's
+// createUncheckedLog creates a log whose triggers validate nothing, and only record each aggregate's
 // version. That is the minimum for a log with unique ids and versions.
-func dropChecks(dir string) error {
+func createUncheckedLog(dir string) error {
 	db, err := openBareDB(dir, "FULL")
 	if err != nil {
 		return err

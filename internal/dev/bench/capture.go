@@ -43,7 +43,7 @@ func (b *Bench) benchCapture(ctx context.Context) error {
 			_, err := b.runOnce(ctx, variant{run: func(ctx context.Context, dir string) (sample, error) {
 				ctx, cancel := context.WithTimeout(ctx, captureTimeout)
 				defer cancel()
-				figures, err := b.captureTable(ctx, dir, rows, wal)
+				figures, err := b.measureCapture(ctx, dir, rows, wal)
 				b.addFigures(name, figures...)
 				return sample{}, err
 			}})
@@ -90,9 +90,9 @@ func (c *captureFixture) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// captureTable measures how `outlog run` captures a table with the given number of rows: the first
+// measureCapture measures how `outlog run` captures a table with the given number of rows: the first
 // scan, the size of the copy, the latency of changes, and memory. wal sets the file's journal mode.
-func (b *Bench) captureTable(ctx context.Context, dir string, rows int, wal bool) (figures []Figure, err error) {
+func (b *Bench) measureCapture(ctx context.Context, dir string, rows int, wal bool) (figures []Figure, err error) {
 	fixture := &captureFixture{
 		unchangedRows: rand.New(rand.NewPCG(1, 1)).Perm(rows),
 		arrivals:      make(chan rowArrival, b.size.latencyTime/commitInterval),
@@ -145,7 +145,7 @@ func (b *Bench) captureTable(ctx context.Context, dir string, rows int, wal bool
 		goal = goalWithWAL
 	}
 	stopWatching := watchMemory(fixture.pid)
-	figures, err = b.captureCommits(ctx, fixture, goal)
+	figures, err = b.measureCommits(ctx, fixture, goal)
 	bytesWithoutMappedFiles, peakBytes := stopWatching()
 	if isMemoryReported := bytesWithoutMappedFiles > 0; isMemoryReported {
 		figures = append(figures,
@@ -168,10 +168,10 @@ func (b *Bench) captureTable(ctx context.Context, dir string, rows int, wal bool
 	return figures, err
 }
 
-// captureCommits measures the latency from commit to webhook, first for single commits to an idle
+// measureCommits measures the latency from commit to webhook, first for single commits to an idle
 // file, and then for steady commits. Finally it measures processor usage. goal is the highest
 // acceptable median for steady commits, in ms.
-func (b *Bench) captureCommits(ctx context.Context, fixture *captureFixture, goal float64) ([]Figure, error) {
+func (b *Bench) measureCommits(ctx context.Context, fixture *captureFixture, goal float64) ([]Figure, error) {
 	var idle []float64
 	for range b.size.rounds {
 		delay, err := fixture.measureLatencies(ctx, 1)

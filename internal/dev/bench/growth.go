@@ -41,14 +41,14 @@ func (b *Bench) benchGrowth(ctx context.Context) error {
 		return err
 	}
 
-	targets := &dimension{name: "targets", counts: b.size.growthCounts, measure: b.manyTargets}
-	tables := &dimension{name: "captured tables", counts: b.size.growthCounts, measure: b.manyTables}
+	targets := &dimension{name: "targets", counts: b.size.growthCounts, measure: b.measureManyTargets}
+	tables := &dimension{name: "captured tables", counts: b.size.growthCounts, measure: b.measureManyTables}
 	if err := b.measureTogether(ctx, targets, tables); err != nil {
 		return err
 	}
 	b.step()
 
-	files := &dimension{name: "files", counts: b.size.fileCounts, measure: b.manyFiles}
+	files := &dimension{name: "files", counts: b.size.fileCounts, measure: b.measureManyFiles}
 	for _, n := range files.counts {
 		figures, err := b.measureWith(ctx, files, n)
 		if err != nil {

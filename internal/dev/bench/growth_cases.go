@@ -75,9 +75,9 @@ func (b *Bench) measureAppCommit(ctx context.Context, dir string) (s sample, err
 	return s, nil
 }
 
-// manyTargets measures the cost of n targets: first at one event per second, and then during an
+// measureManyTargets measures the cost of n targets: first at one event per second, and then during an
 // outage in which one event is waiting.
-func (b *Bench) manyTargets(ctx context.Context, inst *installation, n int) ([]Figure, error) {
+func (b *Bench) measureManyTargets(ctx context.Context, inst *installation, n int) ([]Figure, error) {
 	app, err := newOutboxFile(ctx, filepath.Join(inst.dir, "app.db"))
 	if err != nil {
 		return nil, err
@@ -118,9 +118,9 @@ func (b *Bench) manyTargets(ctx context.Context, inst *installation, n int) ([]F
 		peakMemoryFigure(outage)), err
 }
 
-// manyTables measures the cost of n captured tables: first at one commit per second to a
+// measureManyTables measures the cost of n captured tables: first at one commit per second to a
 // captured table, and then to a table that is not captured.
-func (b *Bench) manyTables(ctx context.Context, inst *installation, n int) ([]Figure, error) {
+func (b *Bench) measureManyTables(ctx context.Context, inst *installation, n int) ([]Figure, error) {
 	schema := `CREATE TABLE visits (at);` + repeatNumbered(`
 		CREATE TABLE table%[1]d (id INTEGER PRIMARY KEY, name, total);
 		WITH RECURSIVE seq (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM seq WHERE n < 100)
@@ -160,9 +160,9 @@ func (b *Bench) manyTables(ctx context.Context, inst *installation, n int) ([]Fi
 	return append(figures, peakMemoryFigure(uncaptured)), err
 }
 
-// manyFiles measures the first start and a restart with n application files. Each measurement
+// measureManyFiles measures the first start and a restart with n application files. Each measurement
 // lasts until a new event from every file has arrived.
-func (b *Bench) manyFiles(ctx context.Context, inst *installation, n int) (figures []Figure, err error) {
+func (b *Bench) measureManyFiles(ctx context.Context, inst *installation, n int) (figures []Figure, err error) {
 	settings := "dir: data\ndatabase:\n" + repeatNumbered("  - app%d.db\n", n) + inst.targetSettings(1)
 	if err := writeSettings(inst.dir, settings); err != nil {
 		return nil, err
