@@ -204,7 +204,12 @@ func ShowParked(ctx context.Context, db *store.DB, eventID, consumer string) (re
 			return err
 		}
 		if len(result.Entries) == 0 {
-			return fmt.Errorf("%w: %s has never failed; `outlog deliveries` lists those that have", ErrNotFound, eventID)
+			atConsumer := ""
+			if consumer != "" {
+				atConsumer = " at " + consumer
+			}
+			return fmt.Errorf("%w: %s has never failed%s; `outlog deliveries` lists those that have",
+				ErrNotFound, eventID, atConsumer)
 		}
 		return nil
 	})

@@ -68,6 +68,7 @@ func TestListAndShow(t *testing.T) {
 	require.Len(t, p.Entries, 1)
 	_, err = admin.ShowParked(t.Context(), r.op, r.id("a/1"), "relay")
 	require.ErrorIs(t, err, admin.ErrNotFound)
+	require.ErrorContains(t, err, "has never failed at relay;", "it has failed at mail")
 	_, err = admin.ShowParked(t.Context(), r.op, "01AAAAAAAAAAAAAAAAAAAAAAAA", "")
 	require.ErrorIs(t, err, outbox.ErrNotFound)
 }
