@@ -40,9 +40,9 @@ type Options struct {
 	OnVerify func()
 }
 
-// Create copies the database into an empty directory, verifies the copy, and only then gives it its
-// final name. It also copies the signing secrets and the start record. It does not copy the stream,
-// because a node rebuilds that from the log.
+// Create backs up a log: it copies the database into an empty directory, verifies the copy, and
+// only then gives it its final name. It also copies the signing secrets and the recorded settings
+// of the last start. It does not copy the stream, because a node rebuilds that from the log.
 //
 // If the copy is readable but fails a check, Create keeps it as outlog.db.failed-verify, and
 // returns an error.

@@ -23,11 +23,10 @@ func dryRunBatchBodies(targets []deliver.Spec, samples ...eventSample) (warnings
 	return warnings
 }
 
-// dryRunBatchBody runs a target's `batch_body` on a batch of one event, and on a batch that has the
-// same event twice. It returns a warning, or "".
+// dryRunBatchBody returns a warning if a target's `batch_body` expression fails or drops events,
+// and "" otherwise. It tries a batch of one event, and a batch that has the same event twice.
 //
-// If the samples have no event for the target, it uses a test event. That lacks the fields of a
-// real event, so a failure on the single test event is no reason for a warning.
+// If the samples have no event for the target, it uses a made-up test event.
 func dryRunBatchBody(target deliver.Spec, samples []eventSample) (warning string) {
 	event, isReal := firstEvent(target, samples)
 	if !isReal {

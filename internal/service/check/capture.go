@@ -44,8 +44,8 @@ type CaptureReport struct {
 	scanCost time.Duration // The estimated duration of the scan after a small commit.
 }
 
-// checkCaptured scans the captured tables of a file, without storing anything. It does not claim
-// the file, so it also works while the service runs. db is nil before the first start.
+// checkCaptured reports what capturing each configured table of an application's file would do. It
+// stores nothing, and also works while the service runs. db is nil before the first start.
 func checkCaptured(
 	ctx context.Context, config *settings.Config, path string, db *store.DB,
 ) (reports []CaptureReport, err error) {
@@ -56,6 +56,7 @@ func checkCaptured(
 		}
 	}
 
+	// Nothing is deleted here. Trim only allows opening a file that a running service is reading.
 	file, err := appfile.New(appfile.Options{Path: path, AllowNetworkFS: config.AllowNetworkFS, Trim: true})
 	if err != nil {
 		return nil, err
@@ -106,8 +107,9 @@ func addDelayEstimates(reports []CaptureReport) {
 	}
 }
 
-// renamedTableAdvice returns a hint for each stored copy that has rows, but belongs to no
-// configured table. Its table may have been renamed, so the hints are shown with each new table.
+// renamedTableAdvice returns hints for a user who may have renamed a captured table. The sign of a
+// rename is that outlog still has its copy of a table's rows, but no configured table uses that
+// copy. The caller shows the hints with each new table.
 func renamedTableAdvice(config *settings.Config, records []capturestate.Record) (advice []string) {
 	used := map[int64]bool{}
 	for _, s := range config.Capture {
@@ -210,11 +212,14 @@ func retainedValuesAdvice(scan capture.Measurement, record capturestate.Record) 
 		advice = append(advice, "the column "+scan.Rowid+" is in no event, "+
 			"but outlog's copy and its backups have it, because it is the table's rowid")
 	}
+	// Earlier versions also stored the uncaptured columns by which the table is ordered. Since is
+	// nil if the table has never been captured.
 	if scan.UnstoredKey != nil && record.Since != nil {
 		advice = append(advice, "if an earlier version of outlog has captured this table, "+
 			"its backups and outlog.db.before-migration-* have the values of "+
 			strings.Join(scan.UnstoredKey, ", ")+", and so has the copy until the next scan")
 	}
+	// These columns were captured until the user removed them from the configuration.
 	if scan.Unlisted != nil {
 		advice = append(advice, "these columns leave the copy with the next scan and its deletions, "+
 			"but stay in backups, and in earlier events until retention deletes them: "+
@@ -236,7 +241,8 @@ func methodAdvice(scan capture.Measurement) string {
 	return "after a commit, outlog reads every row of the table, because " + scan.FallbackReason
 }
 
-// eventsAdvice says how many events the next scan makes.
+// eventsAdvice says how many events the next scan of a captured table makes, and whether its
+// deletions will wait for an operator's approval.
 func eventsAdvice(spec capture.Spec, scan capture.Measurement) string {
 	verb := "sends"
 	if scan.NeedsAccept {

@@ -19,8 +19,9 @@ func FilterWarnings(ctx context.Context, db *store.DB, targets []deliver.Spec) (
 	return warnings, err
 }
 
-// checkFilters is like FilterWarnings, but also returns the dry run of each `when`, by target. If
-// the log has no event for a target, it uses the given samples instead. db is nil before the first
+// checkFilters tests the targets' `types`, `when` and `batch_body` against the log's recent events.
+// It returns the result of each `when` by target name, and warnings about likely mistakes. If the
+// log has no event for a target, it uses the given samples instead. db is nil before the first
 // start.
 func checkFilters(
 	ctx context.Context, db *store.DB, targets []deliver.Spec, samples ...eventSample,

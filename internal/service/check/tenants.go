@@ -11,8 +11,9 @@ import (
 	"outlog/store"
 )
 
-// checkTenants adds a source report for the pattern, and one for each tenant. A problem with a
-// tenant is only a warning, because it does not prevent a start. db is nil before the first start.
+// checkTenants adds a source report for the glob in `database`, and one for each tenant's file. A
+// problem with a tenant is only a warning, because it does not prevent a start. db is nil before
+// the first start.
 func (r *Report) checkTenants(ctx context.Context, config *settings.Config, db *store.DB) (err error) {
 	if config.Pattern == nil {
 		return nil
@@ -37,7 +38,8 @@ func (r *Report) checkTenants(ctx context.Context, config *settings.Config, db *
 		State: "matches " + human.Count(int64(len(files)), "file", "files") + "; others are read when they appear",
 	})
 
-	// Missing tenants and held copies are described from the log. All other files are read.
+	// Two kinds of tenant are described from the log: those whose file is gone, and those whose
+	// file is not imported because it is a copy of another tenant's.
 	reports := map[string]SourceReport{}
 	for _, tenant := range storedTenants {
 		hasFile := files[tenant.Name] != ""
@@ -51,6 +53,7 @@ func (r *Report) checkTenants(ctx context.Context, config *settings.Config, db *
 		}
 	}
 
+	// Read all other files. The tenants above do not count as usable.
 	usable := map[string]bool{}
 	for name, path := range files {
 		if _, isDescribed := reports[name]; !isDescribed {

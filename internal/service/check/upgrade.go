@@ -27,6 +27,7 @@ func checkSpaceForUpgrade(ctx context.Context, config *settings.Config, db *stor
 		options.Migrations = append(options.Migrations, headquarters.Migrations)
 	}
 
+	// Look is a dry run of store.Open, which includes the check for free space.
 	err = store.Look(private.WithOwnLog(ctx, int(space.PageBytes)), options)
 	if store.IsFull(err) {
 		return err

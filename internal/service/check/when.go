@@ -105,6 +105,7 @@ func waitingRows(ctx context.Context, config *settings.Config) eventSample {
 
 	return func(matchesType func(string) bool) iter.Seq[document.Event] {
 		return func(yield func(document.Event) bool) {
+			// Number each aggregate's events from 1, as an import into an empty log would.
 			versions := map[outbox.Aggregate]int64{}
 			for _, path := range paths {
 				batch, _ := FirstRows(ctx, config, path) // checkSource reports a file that cannot be read.

@@ -47,7 +47,9 @@ type keeper struct {
 	askedToStop        map[int]bool            // The processes that have been sent a stop signal, by id.
 }
 
-// RunKeeper is the main function of a keeper process. It returns the application's exit status.
+// RunKeeper is the main function of the keeper, a helper process between outlog and the
+// application. It starts the application, forwards signals to it, and kills it if outlog dies. It
+// returns the application's exit status.
 func RunKeeper(args []string) int {
 	flags := flag.NewFlagSet(KeeperArg, flag.ContinueOnError)
 	grace := flags.Duration("grace", 0, "time until the processes are killed")
@@ -62,8 +64,8 @@ func RunKeeper(args []string) int {
 
 	childExits := catchSignals(syscall.SIGCHLD)
 	directSignals := catchSignals(terminalSignals...)
-	// The keeper must survive these signals. It catches them, because the application would inherit
-	// an ignored signal.
+	// The keeper must survive these signals. It catches and drops them instead of ignoring them,
+	// because the application would inherit the instruction to ignore them.
 	catchSignals(append(ForwardedSignals, syscall.SIGHUP, syscall.SIGPIPE)...)
 	if *nohup {
 		signal.Ignore(syscall.SIGHUP)
@@ -112,8 +114,12 @@ func readRequests(requests chan<- syscall.Signal) {
 	}
 }
 
-// supervise is the keeper's main loop. It returns when all children have exited, or after it has
+// supervise forwards the signals that outlog requests to the application, and stops the processes
+// that the application leaves behind. It returns when all children have exited, or after it has
 // killed all that it can.
+//
+// directSignals has the signals that the keeper itself receives, such as a terminal's Ctrl-C. The
+// application has received those too, and must not get them twice.
 func (k *keeper) supervise(childExits, directSignals <-chan os.Signal) {
 	requests, delayedRequests := make(chan syscall.Signal), make(chan syscall.Signal)
 	go readRequests(requests)
@@ -141,6 +147,7 @@ func (k *keeper) supervise(childExits, directSignals <-chan os.Signal) {
 				k.forward(sig)
 			}
 		case sig := <-delayedRequests:
+			// Record the terminal's signals first, so that forward can skip a duplicate.
 			for len(directSignals) > 0 {
 				k.receivedDirectlyAt[<-directSignals] = time.Now()
 			}
@@ -180,6 +187,7 @@ func (k *keeper) forward(sig syscall.Signal) {
 	}
 
 	for _, pid := range signalRecipients(k.appPID, sig) {
+		// Remember the request, so that stopOrphans does not send this process a second one.
 		if IsStopSignal(sig) && !ignoresSignal(pid, sig) {
 			k.askedToStop[pid] = true
 		}
@@ -201,13 +209,14 @@ func (k *keeper) gotFromTerminal(pid int, sig syscall.Signal, within time.Durati
 	return time.Since(k.receivedDirectlyAt[sig]) < within && group == syscall.Getpgrp()
 }
 
-// stopOrphans sends SIGTERM once to each process that the application has left behind, and normally
-// starts the grace period.
+// stopOrphans sends SIGTERM once to each process that the application has left behind, and starts
+// the grace period, after which they are killed.
 //
-// If the application died of a stop signal, it was probably a wrapper such as a shell or npm, and
-// the real server is among the orphans. They then get unlimited time to stop, unless all of them
-// ignore SIGTERM.
+// There is one exception. If the application died of a stop signal, it was probably a wrapper such
+// as a shell or npm, and the real server is among the orphans. The grace period then starts here
+// only if all orphans ignore SIGTERM.
 func (k *keeper) stopOrphans() {
+	// The status is 128+n after death by signal n. Any other status matches no stop signal.
 	fatalSignal := syscall.Signal(k.appStatus - statusSignalBase)
 	wasStoppedByTerminal := IsStopSignal(fatalSignal) && !k.receivedDirectlyAt[fatalSignal].IsZero()
 	wasWrapper := k.stopRequests[fatalSignal] || wasStoppedByTerminal
@@ -234,6 +243,8 @@ func (k *keeper) killAll() {
 	killedAny := true
 	for killedAny && k.reapChildren() {
 		killedAny = false
+		// childrenOf finds nothing without /proc, so add the application. Its id is 0 once it has
+		// exited.
 		for _, pid := range append(childrenOf(os.Getpid()), k.appPID) {
 			if pid != 0 && syscall.Kill(pid, syscall.SIGKILL) == nil {
 				killedAny = true
@@ -248,6 +259,7 @@ func (k *keeper) reapChildren() bool {
 	for {
 		var status syscall.WaitStatus
 		pid, err := syscall.Wait4(-1, &status, syscall.WNOHANG, nil)
+		// No further child has exited. ECHILD says that none is running either.
 		if pid <= 0 {
 			return !errors.Is(err, syscall.ECHILD)
 		}

@@ -88,9 +88,11 @@ func signalRecipients(appPID int, sig syscall.Signal) []int {
 	return slices.DeleteFunc(pids, func(pid int) bool { return isNPM(pid) || !handlesSignal(pid, sig) })
 }
 
-// descendantsBehindShells returns the descendants that a signal to pid would not reach, because
-// their parent is a shell that forwards no signals. npm does forward signals, but only to the shell
-// that runs its script. A shell with a trap for SIGTERM is trusted to manage its own children.
+// descendantsBehindShells returns the descendants of pid that must be signalled directly, because
+// their parent is a shell that forwards no signals. For npm → sh → node, it returns only node,
+// because npm itself forwards signals to sh.
+//
+// A shell that traps or ignores SIGTERM is trusted to manage its own children.
 func descendantsBehindShells(pid int) (pids []int) {
 	isPlainShell := isShell(pid) && !handlesSignal(pid, syscall.SIGTERM) && !ignoresSignal(pid, syscall.SIGTERM)
 	if !isPlainShell && !isNPM(pid) {

@@ -22,8 +22,9 @@ var ForwardedSignals = []os.Signal{
 	syscall.SIGWINCH, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGALRM,
 }
 
-// run starts a keeper, which starts the application, and waits for the keeper to exit. It writes
-// each signal as one byte to a pipe. If the pipe closes, the keeper knows that outlog is gone.
+// run runs the application through the keeper, a helper process that is its direct parent, and
+// returns its exit status. It passes each signal to the keeper as one byte on a pipe. If the pipe
+// closes, the keeper knows that outlog is gone.
 func (c Command) run(signals <-chan os.Signal) (status int, err error) {
 	self, err := executable()
 	if err != nil {

@@ -98,7 +98,8 @@ func diagnoseDisk(snapshot *status.Document, forecast admin.Forecast) (findings 
 	return findings
 }
 
-// ForecastText says when the disk will be full.
+// ForecastText says when the disk will be full, as in "at 2 GiB/h the disk is full in 5h". An
+// estimate of 0 means that there is none.
 func ForecastText(forecast admin.Forecast) string {
 	rate := human.Size(forecast.BytesPerHour)
 	outcome := "the disk is full"

@@ -124,7 +124,8 @@ func (r Request) examineSettings() []health.Reason {
 	return findings
 }
 
-// examinePattern reports a pattern whose folder is missing. A running service does that itself.
+// examinePattern reports a glob in `database` whose folder is missing. It is only needed if the
+// service is not running, because a running service reports that itself.
 func (r Request) examinePattern() []health.Reason {
 	config := r.Config
 	if config.Pattern == nil {
@@ -222,11 +223,13 @@ func (r Request) addForecast(ctx context.Context, db *store.DB, snapshot *status
 		MaxDisk:        config.MaxDisk,
 	}
 
-	// Records, such as event ids, outlive pruned events. Without `forget`, or without a count, they
-	// are attributed to all events that the log has ever had.
+	// Records such as event ids stay after their events are pruned, so the forecast needs their
+	// size per event.
 	if usage.RecordBytes, usage.RecordedEvents, err = retention.MeasureRecords(ctx, private.Reader(db)); err != nil {
 		return err
 	}
+	// Without `forget`, the records cover every event that the log has ever had. Assume the same if
+	// MeasureRecords has counted no events.
 	if usage.RecordedEvents == 0 || usage.Forget == 0 {
 		usage.RecordedEvents = snapshot.PrunedThrough + growth.TotalEvents
 	}

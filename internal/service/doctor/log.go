@@ -52,8 +52,8 @@ func (c logChecker) checkAll(ctx context.Context) (all []health.Reason, err erro
 	return all, nil
 }
 
-// checkUnofferedRows reports the rows that stay in the application's tables because no target was
-// offered their events.
+// checkUnofferedRows reports the rows that stay in the application's outbox tables because all
+// targets started after their events, so that none has delivered them.
 func (c logChecker) checkUnofferedRows(ctx context.Context) (findings []health.Reason, err error) {
 	isMigrated, err := intake.IsMigrated(ctx, c.db)
 	if err != nil {
@@ -122,7 +122,8 @@ func (c logChecker) checkEventChecksums(ctx context.Context) (findings []health.
 	return findings, nil
 }
 
-// checkUnroutedTypes reports the types of recent events that no consumer has a route for.
+// checkUnroutedTypes reports the types among the last 10,000 events that no consumer receives. It
+// reports nothing if the log has no consumers at all.
 func (c logChecker) checkUnroutedTypes(ctx context.Context) ([]health.Reason, error) {
 	var types string
 	err := private.Reader(c.db).QueryRowContext(ctx, `

@@ -24,7 +24,8 @@ import (
 // database, or the database of a program that embeds outlog.
 type Log string
 
-// Options resolves the path, and returns node options with either Dir or DB set.
+// Options works out what the user's path refers to. It returns node options with Dir set for a data
+// directory, or with DB set for the database of a program that embeds outlog.
 func (l Log) Options() node.Options {
 	info, err := os.Stat(string(l))
 	if err != nil {
@@ -161,9 +162,8 @@ func dataDirFromEnv() (string, error) {
 var errUnknownDir = errors.New("OUTLOG_RUN_DB is set, but the data directory of a start here is unknown; " +
 	"`outlog check` says why, and --dir names a log")
 
-// localDataDir returns the data directory of the configuration file in the working directory, or ""
-// if that directory has no log. If there is no readable configuration, it guesses, but only if
-// there is a single candidate.
+// localDataDir returns the data directory that belongs to the working directory, or "" if it finds
+// none with a log. Normally the local configuration file says which one that is.
 func localDataDir() string {
 	dir, err := run.FindDir(localConfigFile())
 	if err == nil {
@@ -173,6 +173,8 @@ func localDataDir() string {
 		return ""
 	}
 
+	// The file is missing or invalid, so guess, but only if there is a single candidate. Try the
+	// directories that were last started from the file, and then those named like app.db.outlog.
 	if dirs := run.DirsUsedBy(localConfigFile()); len(dirs) == 1 {
 		return dirs[0]
 	}
@@ -207,7 +209,8 @@ func localAmbiguityWarning(foundDir string) string {
 	formerDirs := run.DirsUsedBy(file)
 	isFoundDir := func(dir string) bool { return platform.Absolute(dir) == platform.Absolute(foundDir) }
 
-	// After an edit of the file, its earlier log may be the only one, or may still be in use.
+	// An edit of the file may have changed its data directory. The user probably means the former
+	// directory if the new one has no log, or if a service still runs in the former one.
 	for _, dir := range formerDirs {
 		if isFoundDir(dir) {
 			continue
@@ -217,10 +220,12 @@ func localAmbiguityWarning(foundDir string) string {
 		}
 	}
 
+	// The search ended at the default directory, although there are other logs here.
 	if others := localLogDirs(); foundDir == FallbackDir && len(others) > 0 {
 		return fmt.Sprintf("using %s; --dir names another log, such as %s", foundDir, strings.Join(others, " or "))
 	}
 
+	// If the file is invalid, foundDir is only a guess, unless the file has used it before.
 	if file == "" || slices.ContainsFunc(formerDirs, isFoundDir) {
 		return ""
 	}

@@ -68,8 +68,8 @@ func Find(req Request) (input settings.Input, found bool) {
 var ErrNoSettings = fmt.Errorf("there is no %s in this directory; "+
 	"name the file with --file, or the application's database with --db", run.FileName)
 
-// Load reads the settings that Find finds. If some are invalid, it returns both the settings and an
-// error.
+// Load finds and reads the settings for a command line. If some are invalid, it returns both the
+// settings and an error.
 func Load(req Request) (*run.Config, error) {
 	input, found := Find(req)
 	if !found {
@@ -84,6 +84,8 @@ func Load(req Request) (*run.Config, error) {
 		return config, err
 	}
 
+	// If neither --file nor a service's recorded start has chosen the file, the user may expect
+	// another file to be read.
 	isImplicitChoice := req.File == "" && input.ServiceOverrides == nil
 	if req.Purpose&(Start|Check) != 0 && isImplicitChoice {
 		config.Warnings = append(config.Warnings, ignoredFileWarnings(input.File)...)
@@ -154,8 +156,9 @@ func (r Request) fromLogsService() (settings.Input, bool) {
 // settingsOfLog finds the settings that belong to a log. isExplicit says that the user has named
 // the log.
 //
-// For a running service, the record of its start wins. Otherwise a configuration file that uses the
-// log's directory wins, and the record is the last resort.
+// Each start records its configuration file and flags in the data directory. That record wins while
+// the service runs. Otherwise a configuration file that uses the directory wins, and the record is
+// the last resort.
 func settingsOfLog(log Log, isExplicit bool) (settings.Input, bool) {
 	dir := log.Options().Dir
 	if dir == "" {

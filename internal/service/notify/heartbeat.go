@@ -17,7 +17,8 @@ import (
 const minHeartbeatInterval = 58 * time.Second
 
 // Run sends a heartbeat once a minute until ctx ends. The node's health checks drive it, so the
-// heartbeats stop if those checks hang. They also stop while health.AllowsHeartbeat is false.
+// heartbeats stop if those checks hang. They also stop while the node's health is critical or its
+// notifications fail, so that the monitor raises an alarm.
 func (m *Monitor) Run(ctx context.Context, n *node.Node) {
 	var lastResult atomic.Pointer[error]
 	health.Register(n.Watch(), func(_ context.Context, r *health.Report) error {

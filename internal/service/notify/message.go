@@ -125,6 +125,7 @@ func withFullStop(text string) string {
 func describeImprovement(improvement health.Improvement) string {
 	subject, _ := health.ConsumerName(improvement.Component)
 	cause := improvement.Cause
+	// The stored name of this cause means nothing to a reader, so say what needed the operator.
 	if cause == rules.NeedsOperator.Name {
 		cause = "dead events"
 		if kind, _ := health.SplitStage(improvement.Component); kind == health.SourceStage {
@@ -149,9 +150,10 @@ func consoleLink(host string, r node.Reason) string {
 	return "https://" + host + "/status"
 }
 
-// lastResponse returns a summary of the response body that explains a reason, or "". For failing or
-// dead events, that is the response to those events. For other problems of a target, it is the
-// target's last response, if that was a failure with a body.
+// lastResponse returns a summary of the receiver's HTTP response body, for an alarm to quote next
+// to a health reason. For failing or dead events, it uses the response to those events. For other
+// problems of a target, it uses the target's last response, if that was a failure with a body.
+// Otherwise it returns "".
 func lastResponse(ctx context.Context, db *store.DB, reason node.Reason) string {
 	if health.EventsFail.Is(reason) || health.EventsDead.Is(reason) {
 		return health.ResponseOf(reason)
@@ -166,6 +168,8 @@ func lastResponse(ctx context.Context, db *store.DB, reason node.Reason) string 
 	if err != nil {
 		return ""
 	}
+	// The first line of a stored response is its status. Without a body, the summary is just that
+	// line.
 	summary := parked.Summary(progress.Last.Answer)
 	hasBody := summary != retry.FirstLine(progress.Last.Answer)
 	if !progress.Last.Failed || !hasBody {

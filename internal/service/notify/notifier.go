@@ -47,7 +47,8 @@ type notifier struct {
 	retryDelay  time.Duration
 }
 
-// Run sends a node's messages to the recipient until ctx ends.
+// Run sends alarms, reminders and all-clears about a node's health to the recipient, until ctx
+// ends.
 func Run(ctx context.Context, n *node.Node, recipient *Recipient, opts Options) {
 	sender := &notifier{
 		Options:   opts,
@@ -63,6 +64,7 @@ func Run(ctx context.Context, n *node.Node, recipient *Recipient, opts Options) 
 		if !ok {
 			return
 		}
+		// This is inside the loop because RequestAllClear must follow the first health check.
 		if sender.NeedsAllClear {
 			sender.state.RequestAllClear()
 			sender.NeedsAllClear = false
@@ -130,8 +132,9 @@ func (n *notifier) send(ctx context.Context, msg message) error {
 	return err
 }
 
-// sendLastAlarm sends an alarm if ctx has ended because the log is lost. In that case the service
-// stops before a regular incident can open. The message has no link, because the console stops too.
+// sendLastAlarm sends an alarm if the service is stopping because the log's file has disappeared or
+// the disk has failed to write. Such a stop comes too soon for the regular health checks to raise
+// an alarm. The message has no link, because the console stops too.
 func (n *notifier) sendLastAlarm(ctx context.Context) {
 	cause := context.Cause(ctx)
 	if !service.IsLogLost(cause) {
@@ -164,9 +167,11 @@ type sendFailure struct {
 	willRetry bool
 }
 
-// reasons returns the health reason for the failure. f may be nil. While the message is being
-// retried, the reason needs attention. Once the message is obsolete, the reason remains as a note,
-// because the next alarm would probably fail too.
+// reasons reports a failed notification in the node's health. f is nil if none has failed.
+//
+// While the notification is being retried, the node counts as degraded. If its problem ends first,
+// the retries stop. The failure is then still shown as a note, because the next alarm would
+// probably fail too.
 func (f *sendFailure) reasons(recipient string) []node.Reason {
 	if f == nil || time.Since(f.at) > failureLifetime {
 		return nil

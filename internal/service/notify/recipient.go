@@ -118,10 +118,11 @@ func sendOnce(ctx context.Context, spec deliver.Spec, to kind.Target, doc Docume
 	return result.Err()
 }
 
-// mayBeTooLarge reports whether a refusal may be due to the document's size. That includes every
-// refusal without another evident cause, because few recipients answer 413: ntfy and Discord answer
-// 400, and a command has only an exit status.
+// mayBeTooLarge reports whether a recipient may have refused a notification because of its size.
+// Few recipients say so with 413: ntfy and Discord answer 400, and a command has only an exit
+// status. So any refusal counts, except for failed authentication.
 func mayBeTooLarge(r dispatch.Result) bool {
+	// Code is the HTTP status or the exit status, and 0 if there was none.
 	refused := r.Code != 0 && (r.Verdict == dispatch.Failed || r.Verdict == dispatch.Dead)
 	return r.Code == http.StatusRequestEntityTooLarge || (refused && !r.Unauthorized)
 }

@@ -72,6 +72,7 @@ func dryRunOnMessages(when string, messages []message) jq.DryRunResult {
 		events[i].Payload, _ = json.Marshal(m) // A message always encodes.
 	}
 
+	// The newline ends a # comment in when, which would otherwise hide the closing parenthesis.
 	expression := `getpath(["payload"]) | (` + when + "\n)"
 	deadline := time.Now().Add(time.Second)
 	// Package settings reports an invalid expression.

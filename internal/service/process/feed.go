@@ -52,7 +52,8 @@ type attemptSummary struct {
 // NewFeed returns a feed that writes to log, which must not block.
 func NewFeed(log *slog.Logger) *Feed { return &Feed{log: log, targets: map[string]*targetActivity{}} }
 
-// Add shows an attempt, or counts it for the next summary.
+// Add logs a delivery attempt as one line. If the target has too many attempts for a person to
+// read, Add only counts the attempt for the summary line that appears each second.
 func (f *Feed) Add(target string, attempt dispatch.Attempt) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -83,8 +84,9 @@ func (f *Feed) Add(target string, attempt dispatch.Attempt) {
 	}
 }
 
-// suppressProbe reports whether to hide an attempt, because it is a probe with the same status as a
-// probe that was just shown. It remembers each probe that it lets through.
+// suppressProbe reports whether to hide an attempt, so that a receiver that is down does not flood
+// the terminal. It hides a circuit breaker's probe if one with the same status was shown within
+// repeatedProbeInterval. It remembers each probe that it lets through.
 func (t *targetActivity) suppressProbe(attempt dispatch.Attempt) bool {
 	if !attempt.Probing || attempt.Dead {
 		t.probeStatus = ""
@@ -113,8 +115,9 @@ func (s *attemptSummary) add(attempt dispatch.Attempt) {
 	}
 }
 
-// endPeriod shows the summaries and resets the counts. The timer keeps running only while a target
-// is busy.
+// endPeriod ends one second of the feed: it logs a summary of the attempts that got no line of
+// their own, and resets the counts. A target with too many attempts is marked as busy, and gets
+// only a summary in the next second. If no target is busy, the timer stops until the next Add.
 func (f *Feed) endPeriod() {
 	f.mu.Lock()
 	defer f.mu.Unlock()

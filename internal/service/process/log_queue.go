@@ -27,7 +27,8 @@ const (
 // NewLogQueue returns a queue in front of out.
 func NewLogQueue(out io.Writer) *LogQueue { return &LogQueue{out: out} }
 
-// Write never blocks or fails.
+// Write queues a line for a background goroutine to write, or drops it if the queue is full. It
+// never blocks or fails.
 func (q *LogQueue) Write(line []byte) (int, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -39,6 +40,7 @@ func (q *LogQueue) Write(line []byte) (int, error) {
 	}
 
 	q.pending = append(q.pending, line...)
+	// Start the goroutine unless it is running. It closes flushed when it exits.
 	if q.flushed == nil {
 		q.flushed = make(chan struct{})
 		go q.drain()

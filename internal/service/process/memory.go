@@ -68,7 +68,8 @@ func ReleaseIdleMemory() (stop func()) {
 	return func() { stopped <- struct{}{} }
 }
 
-// watchForIdle calls onIdle each time that the process becomes idle after a burst of work.
+// watchForIdle calls onIdle each time that the process becomes idle after a burst of work. It
+// measures work by allocations: readTotal returns the bytes allocated since the process started.
 func watchForIdle(stop <-chan struct{}, readTotal func() uint64, onIdle func()) {
 	tick := time.NewTicker(idleCheckInterval)
 	defer tick.Stop()

@@ -59,6 +59,7 @@ func otlpURL() (u *url.URL, isSet bool, err error) {
 	return u.JoinPath("v1", "traces"), true, nil // The general variable holds only a base URL.
 }
 
+// parseHTTPURL parses a URL, and reports whether it is an http or https URL with a host.
 func parseHTTPURL(text string) (*url.URL, bool) {
 	u, err := url.Parse(text)
 	if err != nil {

@@ -33,6 +33,8 @@ func (h plainHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 
 func (h plainHandler) WithGroup(string) slog.Handler { return h }
 
+// Handle writes a record as one line, such as "14:03:07 outlog WARN message (key: value)". It
+// translates the engine's terms for the user, for example "consumer" to "target".
 func (h plainHandler) Handle(_ context.Context, record slog.Record) error {
 	line := record.Time.Format(time.TimeOnly) + " outlog "
 	if record.Level != slog.LevelInfo {

@@ -79,7 +79,8 @@ func isTracingEnabled() bool {
 	return hasEndpoint
 }
 
-// IgnoredVariables returns an error for each variable of tracing that is ignored.
+// IgnoredVariables returns a joined error that lists the OpenTelemetry environment variables whose
+// values are invalid or unsupported. It skips those that do not matter because tracing is off.
 func IgnoredVariables() error {
 	if strings.EqualFold(os.Getenv(otelDisabled), "true") {
 		return nil
@@ -146,6 +147,8 @@ type loggingExporter struct {
 	outage retry.Outage
 }
 
+// ExportSpans exports spans, and logs the start and the end of an outage. It always returns nil,
+// because the SDK would log every single error.
 func (e *loggingExporter) ExportSpans(ctx context.Context, spans []sdk.ReadOnlySpan) error {
 	err := e.SpanExporter.ExportSpans(ctx, spans)
 	// Report ignores errors once its context has ended, but a timeout should be logged too.

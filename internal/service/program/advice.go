@@ -13,9 +13,9 @@ import (
 	"outlog/store"
 )
 
-// DescribeForeign returns a phrase for messages, such as "the program with the consumers a, b", if
-// the log belongs to a program that is not built in. It returns "" for the log of a built-in
-// application, and for an unused log, which a built-in application may still claim.
+// DescribeForeign describes the user's own program to which a log belongs, for messages: "the
+// program with the consumers a, b". It returns "" if the log belongs to an application that is
+// built into outlog, such as the example shop, or has never been used.
 func (p Program) DescribeForeign(ctx context.Context, db *store.DB) (string, error) {
 	if p.plugin != nil {
 		return "", nil

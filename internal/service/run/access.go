@@ -14,11 +14,12 @@ import (
 	"outlog/internal/engine/dispatch"
 )
 
-// routeTokenFinder returns a function that finds the extra token that a request's route accepts: a
-// pull target's own token, or postToken for POST /events. Other routes have none. It matches
-// requests with a ServeMux, so that it parses paths exactly as the real routes do.
+// routeTokenFinder returns a function that looks up which restricted token may authorize a request,
+// besides the main token. That is the target's own token for /pull/NAME, postToken for POST
+// /events, and "" for all other routes.
 func routeTokenFinder(targets *deliver.Set, postToken string) func(*http.Request) string {
 	const postEvents = "POST /events"
+	// This mux only matches paths, exactly as the real routes do. Its handlers never run.
 	mux := http.NewServeMux()
 	for _, pattern := range []string{postEvents, "POST /pull/{name}", "POST /pull/{name}/{verb}"} {
 		mux.Handle(pattern, http.NotFoundHandler())
@@ -72,6 +73,8 @@ func (c consoleTargets) Targets() (list []console.Target) {
 	return list
 }
 
+// SendTest sends a test event to the named target, and describes the response for the console. If
+// the delivery fails, that description is returned as the error.
 func (c consoleTargets) SendTest(ctx context.Context, name string) (string, error) {
 	result, err := c.set.SendTest(ctx, name)
 	if err != nil {

@@ -15,7 +15,9 @@ import (
 	"outlog/internal/source/capturestate"
 )
 
-// checkCapture assigns each captured table to one of the application's files.
+// checkCapture decides which of the application's files has each captured table, and stores that
+// path in the table's Database. It returns an error if the settings leave the file unclear, or if
+// `outbox: false` leaves no source of events.
 func (c *Config) checkCapture() error {
 	paths := c.Files()
 	realPaths := make([]string, len(paths))
@@ -60,8 +62,9 @@ func (c *Config) checkCapture() error {
 	return errors.Join(errs...)
 }
 
-// warnOfCapturedTypes warns of each pattern in a target's `types` that begins with the name of a
-// captured table, but matches no event type of any captured table.
+// warnOfCapturedTypes warns of a likely typing error in a target's `types`, such as users.inserted
+// for users.created. It looks for patterns that begin with the name of spec's table, but match no
+// event type of any captured table.
 func (c *Config) warnOfCapturedTypes(spec capture.Spec) {
 	for _, target := range c.Targets {
 		for _, pattern := range target.Types {
@@ -108,8 +111,8 @@ func findStoredTable(storedTables []capturestate.Table, spec capture.Spec) captu
 	return capturestate.Table{}
 }
 
-// openCaptures creates a capture for each file that has captured tables. The files are in the order
-// of Config.Files.
+// openCaptures sets up change data capture for each file that has captured tables. files[i] must be
+// the file at Config.Files()[i].
 func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error {
 	config, db := r.config, r.node.Store()
 	paths := config.Files()

@@ -26,6 +26,7 @@ func (r *Runner) reportTables(ctx context.Context, report *health.Report) error 
 		if s.State == capturestate.Starting {
 			report.MarkUnchecked(capturestate.Component(s.Table))
 		}
+		// If the application has yet to create the table, count the wait before a restart too.
 		s.Since = r.includeEarlierWait(s.Expected, s.Since)
 		report.Add(slices.Concat(notCapturedReasons(s), partlyCapturedReasons(s))...)
 	}
@@ -109,8 +110,9 @@ func partlyCapturedReasons(table capture.Status) []node.Reason {
 	return []node.Reason{kind.Reason(component, strings.Join(details, "; "), strings.Join(advice, "; "))}
 }
 
-// gapReasons returns one reason for all tables that recently had the given kind of gap. A gap is a
-// period whose changes are unknown, because outlog's copy of the table is new or was restored.
+// gapReasons warns that changes to captured tables may have been missed. That happens when outlog's
+// copy of a table is new or was restored from a backup, and gap selects one of these two causes.
+// All recently affected tables share one health reason.
 func gapReasons(tables []capture.Status, gap capture.Gap) []node.Reason {
 	affected := slices.DeleteFunc(slices.Clone(tables), func(s capture.Status) bool {
 		return s.Gap != gap || time.Since(s.GapAt) >= noticeLifetime

@@ -19,7 +19,9 @@ import (
 // sent after a health check.
 const crashAlarmTimeout = 4 * rules.CheckInterval
 
-// serveApplication runs the service until the child has exited and its last events are delivered.
+// serveApplication runs the service for `outlog run -- COMMAND`. It starts the command as a child
+// process once the service is ready, and returns when the child has exited and its last events are
+// delivered.
 func (r *Runner) serveApplication(ctx context.Context, opts service.Options) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
@@ -59,9 +61,11 @@ func (r *Runner) importUntilChildExits(ctx context.Context) {
 	}
 }
 
-// recordChildCrash counts a child that has failed without a stop signal towards a crash loop. In a
-// crash loop, every run may end before its first health check. So if an alarm is due,
-// recordChildCrash keeps this run alive until the alarm has been sent.
+// recordChildCrash records a crash of the application, so that repeated crashes raise an alarm. A
+// failure after a stop signal is no crash.
+//
+// outlog exits with the application, and in a crash loop it may never live long enough to send that
+// alarm. So if the alarm is due, recordChildCrash waits up to crashAlarmTimeout until it is sent.
 func (r *Runner) recordChildCrash(ctx context.Context) {
 	app := r.opts.Application
 	hasCrashed := app.childErr != nil && app.untilStopSignal.Err() == nil
@@ -90,9 +94,11 @@ func (r *Runner) deliverFinalEvents(ctx context.Context) {
 	defer cancel()
 
 	r.drainSources(ctx)
+	// isDelivering returns false once ctx has ended, so the timeout ends this wait too.
 	for _, target := range config.Targets {
 		for !target.Describe().IsPull && r.isDelivering(ctx, target.Name) {
-			// With many targets, the results would otherwise be stored only after seconds.
+			// isDelivering sees only stored results. With many targets, storing them would
+			// otherwise take seconds.
 			dispatch.Flush(ctx, r.node.Store())
 			retry.Sleep(ctx, 20*time.Millisecond)
 		}

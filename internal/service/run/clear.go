@@ -46,8 +46,8 @@ func deleteDerivedFiles(lock *platform.Lock, database, stream string) error {
 		return err
 	}
 
-	// Windows cannot delete an open file, so the lock must be released first. The same rule
-	// protects the files of a process that takes the lock in the meantime.
+	// Windows cannot delete an open file, so the lock must be released first. That is safe: if
+	// another process takes the lock now, Windows refuses to delete the files that it has open.
 	if runtime.GOOS == "windows" {
 		if err := lock.Release(); err != nil {
 			return err

@@ -151,8 +151,9 @@ func (c *Config) isFromPipe() bool {
 	return !info.Mode().IsRegular()
 }
 
-// ReadAgain returns the settings for another start of the service in the same process. It reuses c
-// if the configuration came from a pipe.
+// ReadAgain calls read to get the settings for another start of the service in the same process. A
+// pipe cannot be read twice, so in that case it returns c, updated with any --from that `outlog
+// recover` has chosen since.
 func (c *Config) ReadAgain(read func() (*Config, error)) (*Config, error) {
 	if !c.isFromPipe() {
 		return read()
@@ -202,7 +203,8 @@ func (c *Config) useDefaultDataDir() error {
 	var err error
 	c.Dir, err = defaultDataDir(c.Databases)
 
-	// A relative path may contain only a part of a variable's value, which Redact would not hide.
+	// Shorten the path for messages, unless it contains a variable's value. Shortening could cut
+	// that value in two, and Redact would no longer recognize and hide it.
 	containsVariable := c.Redact(c.Dir) != c.Dir
 	if !containsVariable {
 		c.Dir = relativePath(c.Dir)
@@ -421,6 +423,7 @@ func (c *Config) lintFilters() {
 		c.lintWhen("deliver."+target.Name+".when", target.When)
 	}
 
+	// The samples are only tried if lintWhen finds nothing, so that one mistake gets one warning.
 	warningsBefore := len(c.Warnings)
 	c.lintWhen("notify_when", c.NotifyWhen)
 	hasWarned := len(c.Warnings) > warningsBefore

@@ -22,7 +22,8 @@ const (
 	filterScanPauseFactor = 50
 )
 
-// watchFilters calls scanFilters whenever the log or the configuration has changed, until ctx ends.
+// watchFilters keeps the health warnings about the targets' `types` and `when` up to date, until
+// ctx ends. It tests them against the recent events after each reload, and when the log has grown.
 // Scans for new events are spaced out, so that they use at most 2% of a processor. A failed scan is
 // simply repeated, because the node itself reports an unreadable log.
 func (r *Runner) watchFilters(ctx context.Context) {
@@ -53,11 +54,12 @@ func (r *Runner) watchFilters(ctx context.Context) {
 	}
 }
 
-// scanFilters compares the filters with the recent events, and updates the health warnings.
+// scanFilters tests the targets' `types` and `when` against the recent events, and stores a health
+// warning for each likely mistake.
 //
-// It reports an unmatched type pattern only if that looks like a misspelling of a recent type.
-// Otherwise the pattern's events may just be rare, and the warning would never end. `outlog check`
-// and `outlog doctor` report all unmatched patterns.
+// A type pattern that matches no event is reported only if it looks like a misspelling. Otherwise
+// its events may just be rare, and the warning would never end. `outlog check` and `outlog doctor`
+// report all unmatched patterns.
 func (r *Runner) scanFilters(ctx context.Context, config *Config) error {
 	db := r.node.Store()
 	unmatched, err := check.FindUnmatched(ctx, db, config.Targets)
@@ -97,8 +99,8 @@ func (r *Runner) filterReasons(context.Context) []node.Reason {
 	return slices.Clone(r.filterWarnings)
 }
 
-// logFilterWarnings scans the filters and logs the warnings. Once uses it instead of health
-// reasons.
+// logFilterWarnings logs likely mistakes in the targets' `types` and `when`. It is for `outlog run
+// --once`, which has no health report to show them in.
 func (r *Runner) logFilterWarnings(ctx context.Context) {
 	_ = r.scanFilters(ctx, r.config) // The node itself reports an unreadable log.
 	for _, reason := range r.filterReasons(ctx) {

@@ -34,8 +34,9 @@ func readMarks(dir string) *intake.Marks {
 	return &m
 }
 
-// saveMarksIfAbsent stores the marks unless some are stored already. The earlier marks must win,
-// because the rows that the application has written since then must be delivered too.
+// saveMarksIfAbsent stores the rows after which `--from now` begins, unless such marks are stored
+// already. The earlier marks must win, because the rows that the application has written since then
+// must be delivered too.
 func saveMarksIfAbsent(dir string, m *intake.Marks) error {
 	if readMarks(dir) != nil {
 		return nil
@@ -43,8 +44,8 @@ func saveMarksIfAbsent(dir string, m *intake.Marks) error {
 	return writeJSON(marksPath(dir), m)
 }
 
-// markSources returns marks for the current last row of each of the application's files. It skips
-// the files that it cannot read.
+// markSources notes the current last row of each outbox table, so that a later start with `--from
+// now` skips only the rows up to these marks. It leaves out the files that it cannot read.
 func (c *Config) markSources(ctx context.Context) *intake.Marks {
 	ctx, cancel := context.WithTimeout(ctx, markTimeout)
 	defer cancel()
@@ -68,7 +69,7 @@ func (c *Config) markSources(ctx context.Context) *intake.Marks {
 }
 
 // ChooseFrom saves an operator's choice of --from for the next start. The service must not be
-// running. c is nil if the settings are unknown.
+// running. config is nil if the settings are unknown.
 func ChooseFrom(ctx context.Context, config *Config, dir, from string) error {
 	if !platform.Exists(marksPath(dir)) {
 		marks := &intake.Marks{At: time.Now()}
@@ -99,8 +100,8 @@ func (c *Config) hasNewRecoveryChoice() bool {
 	return record.From != "" && (record.From != c.recoveryAtLoad.From || record.File != c.recoveryAtLoad.File)
 }
 
-// finishRecovery removes the recovery's choice and the marks, if every source has been read. Later
-// starts then use the setting `from` again.
+// finishRecovery deletes the --from that a recovery has saved for the new log, if every outbox
+// table in use has been read. Later starts then use the setting `from` again.
 func (r *Runner) finishRecovery() {
 	for _, in := range r.intakes {
 		if s := in.Status(); !s.HasBegun && s.State != intake.Unused {
@@ -113,6 +114,8 @@ func (r *Runner) finishRecovery() {
 	}
 }
 
+// clearRecoveryChoice deletes the saved choice of --from, and the marks file, which says after
+// which rows `--from now` begins.
 func clearRecoveryChoice(dir string) error {
 	if record := readRecovery(dir); record.From != "" {
 		record.From = ""

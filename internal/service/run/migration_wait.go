@@ -60,8 +60,10 @@ func (r *Runner) awaitsMigrations() bool {
 	return slices.ContainsFunc(r.intakes, func(in *intake.Intake) bool { return in.Status().Expected })
 }
 
-// trackMigrationWait regularly saves the total time spent waiting for the application's migrations,
-// and once more when ctx ends. When the migrations are done, it deletes the file and returns.
+// trackMigrationWait saves how long outlog has waited for the application to create its tables, so
+// that restarts cannot postpone the warning about missing tables for ever. It saves the total
+// regularly and when ctx ends, until it exceeds the grace period. Once the tables exist, it deletes
+// the saved total and returns.
 func (r *Runner) trackMigrationWait(ctx context.Context) {
 	path := migrationWaitPath(r.currentConfig().Dir)
 	startedAt := time.Now()

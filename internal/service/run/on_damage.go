@@ -57,8 +57,8 @@ func (r recoveryRecord) isRecentAutomatic() bool {
 	return r.Automatic && time.Since(r.At).Abs() < minAutoRecoveryInterval
 }
 
-// autoRecoveryBlocker returns the reason why outlog must not replace the log automatically, or ""
-// if it may. The text continues noAutoRecoveryPrefix.
+// autoRecoveryBlocker returns why outlog must not replace a damaged log automatically, or "" if it
+// may. The text completes the sentence "outlog does not recover by itself, because …".
 func (c *Config) autoRecoveryBlocker() string {
 	facts := ReadPreconditions(resolvedLogPath(c.Dir))
 	isRemovalDisabled := c.RemoveRows != nil && !*c.RemoveRows
@@ -128,6 +128,7 @@ func (g *DamageGuard) HandleExit(ctx context.Context, config *Config, log *slog.
 		g.tryRecovery(ctx, config, log)
 		return ErrStartAgain
 	}
+	// The service has released the log, so that `outlog recover` can replace it.
 	if errors.Is(err, errStopForCommand) {
 		return ErrStartAgain
 	}
@@ -158,6 +159,7 @@ func findDamageAfter(ctx context.Context, dir string, err error) (damageErr erro
 		return nil
 	}
 
+	// The check reads the whole log, so limit its time unless err itself points to damage.
 	if !sqlcode.IsDamaged(err) {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, quickDamageCheckTimeout)

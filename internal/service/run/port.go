@@ -18,9 +18,10 @@ const (
 	portHandOverTimeout = time.Second
 )
 
-// openPort listens on the configured address, and returns an error if it cannot. If the child
-// cannot use that address, openPort also opens a spare socket for the child. Both sockets stay open
-// across restarts of the service.
+// openPort listens on the configured HTTP address, and returns an error if it cannot. It also makes
+// sure that the child process can reach outlog: if the configured address is in use, or is not the
+// one that the child was given, it opens a spare socket. Both sockets stay open across restarts of
+// the service.
 func (a *Application) openPort() error {
 	err := a.port.Listen(a.config.Access.Addr)
 
@@ -44,8 +45,9 @@ func (a *Application) address() string {
 	return web.LocalAddress(a.port.Addr())
 }
 
-// listen implements service.HTTP.Listen. It fails if an explicitly configured address is in use. If
-// another program uses the default address, it falls back to a free port.
+// listen returns the listener for the service's HTTP server. It ignores its arguments, and uses the
+// configured address. If that is in use, it fails, unless the address is only the default: then it
+// falls back to a free port.
 func (a *Application) listen(string, string) (net.Listener, error) {
 	err := a.openPortWithRetry()
 	if err == nil {
@@ -65,8 +67,8 @@ func (a *Application) listen(string, string) (net.Listener, error) {
 	return a.port.Listener(), nil
 }
 
-// openPortWithRetry calls openPort. After a hand-over it retries for a moment, because the previous
-// outlog may not have closed the port yet.
+// openPortWithRetry listens on the configured HTTP address. If this process has just taken over the
+// log, it retries for a moment, because the previous outlog may not have closed the port yet.
 func (a *Application) openPortWithRetry() error {
 	err := a.openPort()
 	deadline := time.Now().Add(portHandOverTimeout)

@@ -38,9 +38,9 @@ func ReadPreconditions(database string) *RecoveryPreconditions {
 	return &facts
 }
 
-// RefreshPreconditions updates the stored preconditions after a command has changed the log. It
-// does nothing if none are stored yet, because only the service knows whether a table keeps its
-// rows.
+// RefreshPreconditions updates the file of recovery preconditions after a command has changed the
+// log, for example by pausing a target. It does not create that file, because only the service
+// knows one of the facts: whether an outbox table keeps its delivered rows.
 func RefreshPreconditions(ctx context.Context, db *store.DB) error {
 	previous := ReadPreconditions(db.Path())
 	if previous == nil {
@@ -49,8 +49,9 @@ func RefreshPreconditions(ctx context.Context, db *store.DB) error {
 	return updatePreconditions(ctx, db, previous, previous.KeepsRows)
 }
 
-// updatePreconditions reads the preconditions from the log, and stores them if they have changed.
-// previous is the stored value, or nil.
+// updatePreconditions reads the recovery preconditions from the log, and writes them to their file
+// if they have changed. previous is the file's content, or nil. keepsAnyRows is the one fact that
+// the log lacks: whether an outbox table keeps its delivered rows.
 func updatePreconditions(ctx context.Context, db *store.DB, previous *RecoveryPreconditions, keepsAnyRows bool) error {
 	current, err := queryPreconditions(ctx, db)
 	if err != nil {
@@ -61,8 +62,8 @@ func updatePreconditions(ctx context.Context, db *store.DB, previous *RecoveryPr
 		return nil
 	}
 
-	// Prove fails if the log may be damaged. Such a log may have lost a fact, for example that a
-	// target is paused. So it may add to the stored facts, but not remove any.
+	// Prove serves only as an integrity check here. A log that fails it may have lost a fact, for
+	// example that a target is paused. So keep all previous facts, and only add new ones.
 	if _, err := intake.Prove(ctx, db); err != nil {
 		if previous == nil {
 			return err
@@ -97,6 +98,7 @@ func queryPreconditions(ctx context.Context, db *store.DB) (RecoveryPrecondition
 	}, nil
 }
 
+// union combines two sets of facts, and keeps every obstacle to a recovery that either of them has.
 func (p RecoveryPreconditions) union(other RecoveryPreconditions) RecoveryPreconditions {
 	mergeNames := func(a, b []string) []string {
 		all := append(append([]string{}, a...), b...)
@@ -138,24 +140,26 @@ func (r *Runner) anyTableKeepsRows(keptBefore bool) bool {
 	})
 }
 
-// keepsRows reports whether an outbox table keeps its delivered rows. While this run has no
-// evidence either way, it returns the stored answer, keptBefore.
+// keepsRows reports whether delivered rows stay in an outbox table, so that a new log would send
+// them again. keptBefore is the stored answer, which holds until this run has evidence against it.
 func keepsRows(status intake.Status, keptBefore bool) bool {
 	switch {
 	case status.LastRow == 0:
-		// If the intake is following the table, the table is empty. Otherwise it may just be
-		// unread.
+		// No row was seen. That proves the table empty only if it is being read (Following).
 		return keptBefore && status.State != intake.Following
 	case !status.RemovesRows:
 		return true
 	case status.BlockedRemoval != nil:
+		// Deleting fails at the moment. That counts only if the failure is a lasting one.
 		return keptBefore || status.BlockedRemoval.LocksNotShared || isRemovalStalled(status.BlockedRemoval)
 	}
+	// Deleting works, but old rows may remain until one complete pass has ended.
 	return keptBefore && !status.HasSwept
 }
 
-// watchPreconditions keeps the stored preconditions up to date until ctx ends, and then saves them
-// once more.
+// watchPreconditions keeps the file of recovery preconditions up to date until ctx ends, and then
+// saves it once more. The file is out of date after any commit to the log, and when an outbox table
+// begins or ceases to keep its delivered rows.
 func (r *Runner) watchPreconditions(ctx context.Context) {
 	commits, stop := r.node.Store().SubscribeAll()
 	defer stop()

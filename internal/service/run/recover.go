@@ -67,6 +67,9 @@ func QuarantineLog(lock *platform.Lock, dir string) (string, error) {
 	return quarantineLog(lock, dir, false)
 }
 
+// quarantineLog renames a damaged log, deletes the files that depend on it, and returns its new
+// path. It first records that the next start must import all rows again. automatic is false if an
+// operator has asked for the recovery.
 func quarantineLog(lock *platform.Lock, dir string, automatic bool) (string, error) {
 	_, stream := node.Options{Dir: dir}.Paths()
 	database, now := resolvedLogPath(dir), time.Now()

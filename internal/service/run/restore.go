@@ -35,10 +35,13 @@ type restoreWatch struct {
 	changedAt time.Time
 }
 
-// poll checks the data directory, and updates pending. A restore becomes pending when the lock file
+// poll detects that an operator is restoring a backup into the data directory, and sets w.pending
+// for as long as outlog must stay out of it. A restore begins when the directory's lock file
 // disappears or is replaced. It ends when the directory is usable and has stopped changing, or when
 // another outlog runs there.
 func (w *restoreWatch) poll(dir string, now time.Time) {
+	// The id is "" if the lock file is missing, and "unknown" if it exists but the system gives no
+	// id.
 	lockID := ""
 	lock := resolvedLogPath(dir) + ".lock"
 	if _, err := os.Stat(lock); err == nil {
@@ -80,8 +83,9 @@ func listFiles(dir string) string {
 	return listing.String()
 }
 
-// AllowNewLog lets a waiting outlog replace a log that has disappeared. from is the choice of
-// --from, or "".
+// AllowNewLog records an operator's permission to begin a new log in place of one that has
+// disappeared. Without it, a running outlog keeps waiting for a backup. from is the choice of
+// --from, and "" means beginning.
 func AllowNewLog(dir, from string) error {
 	if !platform.Exists(dir) {
 		if err := os.MkdirAll(dir, 0o700); err != nil {

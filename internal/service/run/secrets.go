@@ -40,8 +40,9 @@ func UsesGeneratedSecret(t deliver.Spec) bool {
 	return ok && len(w.Secrets) == 0
 }
 
-// CheckSecret returns an error if the service has signed with a generated secret that is no longer
-// in its file.
+// CheckSecret returns an error if the file with the named target's generated signing secret was
+// lost or replaced. It compares the file with the recorded hash of the secret that the service last
+// signed with.
 func CheckSecret(dir, name string) error {
 	file := targetfile.Path(dir, targetfile.Secret, name)
 	text, _ := os.ReadFile(file) // An unreadable file has no valid secret either.
@@ -101,7 +102,8 @@ func (k *keyring) revealSecret(name string) (string, error) {
 	return s.Reveal(), err
 }
 
-// recordHash writes the hash of a secret that is in use, unless that hash is recorded already.
+// recordHash saves the hash of the signing secret that is in use for a name, so that CheckSecret
+// can later notice that the secret's file was lost or replaced.
 func (k *keyring) recordHash(name string) {
 	secret, isInUse := k.inUse.Load(name)
 	if !isInUse {

@@ -45,6 +45,7 @@ func (r *Runner) reportSources(ctx context.Context, report *health.Report) error
 
 	for _, in := range r.allIntakes() {
 		source := sourceHealth{Status: in.Status(), stepStartedAt: in.StepStartedAt()}
+		// If the application has yet to create the table, count the wait before a restart too.
 		source.Since = r.includeEarlierWait(source.Expected, source.Since)
 		source.stage = config.sourceStage(source.Source)
 		source.heldRows = heldByFile[source.Source]
@@ -112,9 +113,11 @@ func (s sourceHealth) notImportingReasons() []node.Reason {
 	isFailing := s.State == intake.Failing
 	wasNeverReadable := isFailing && !s.LogUnavailable && !s.WasRead
 	awaitsMigrations := s.Expected && time.Since(s.Since) < migrationGracePeriod
-	// An optional table is only waited for if it was read before.
+	// A missing table existed earlier if this run has read it. So did an optional table, because
+	// outlog waits for such a table only if it has read it before.
 	hasDisappeared := isMissing && (s.HasBegun || s.Optional)
 
+	// These values describe a file that cannot be read. Each case overrides what differs.
 	kind := health.FileUnreadable
 	detail := s.Reason
 	advice := "rows wait in the table until the cause is fixed; a change of the configuration requires a restart"
@@ -154,7 +157,8 @@ func (s sourceHealth) notImportingReasons() []node.Reason {
 	return []node.Reason{kind.ReasonSince(s.stage, s.Since, detail, advice)}
 }
 
-// invalidRowReasons reports rows that cannot become events.
+// invalidRowReasons reports the rows of an outbox table that cannot become events, and the later
+// rows that they block. It adds a second reason if none of the recent rows was imported.
 func (s sourceHealth) invalidRowReasons() []node.Reason {
 	facts := s.facts()
 	if facts.Dead == 0 {
@@ -212,8 +216,9 @@ var noticeTexts = map[intake.NoticeKind]struct {
 	},
 }
 
-// noticeReasons reports the intake's notices of the last hour, and merges those with the same
-// symptom. It also warns while events from an earlier version may exist only in the log.
+// noticeReasons reports the unusual things that the import has noticed in the last hour, such as a
+// duplicate event id. It also warns while events that an earlier version of outlog imported are
+// undelivered, because their rows may be gone.
 func (s sourceHealth) noticeReasons() (reasons []node.Reason) {
 	for _, n := range s.Notices {
 		if text := noticeTexts[n.Kind]; time.Since(n.At) < noticeLifetime {
@@ -231,6 +236,8 @@ func (s sourceHealth) noticeReasons() (reasons []node.Reason) {
 
 // keptRowReasons reports why delivered rows stay in a table although the settings do not keep them.
 func (s sourceHealth) keptRowReasons() []node.Reason {
+	// By default, outlog deletes nothing from a table that other programs seem to use. That needs
+	// no note if the only sign is the user's own setting `table` or `columns`.
 	isSharedTable := s.SharedReason != "" && s.SharedReason != appfile.SharedBySettings
 	if isSharedTable {
 		detail := "delivered rows are not deleted, because " + human.Printable(s.SharedReason)

@@ -30,7 +30,8 @@ type startRecord struct {
 	HasChild bool `json:"application,omitempty"`
 }
 
-// recordStart writes the start record. It refuses to overwrite a user's file of the same name. The
+// recordStart saves this start's configuration path and flags in the data directory, so that other
+// commands use the same settings. It refuses to overwrite a user's file of the same name. The
 // caller must own the data directory.
 func (c *Config) recordStart(hasChild bool) error {
 	path := filepath.Join(c.Dir, startRecordName)
@@ -56,8 +57,9 @@ func (c *Config) recordStart(hasChild bool) error {
 	return err
 }
 
-// hasForeignRecord reports whether settings.json holds valid JSON that is not a start record. A
-// file with invalid JSON counts as outlog's own, damaged record.
+// hasForeignRecord reports whether the settings.json in dir belongs to another program. That is so
+// if it is valid JSON, but lacks the shape of outlog's startRecord. Invalid JSON counts as outlog's
+// own, damaged file.
 func hasForeignRecord(dir string) bool {
 	r, err := readStartRecord(dir)
 	if err != nil {
@@ -73,7 +75,8 @@ func (c *Config) refuseEmptiedLog() error {
 		return nil
 	}
 
-	// If the log was deleted, forget the earlier start, because the new log is empty at first.
+	// If the log was deleted, remove the traces of the earlier start. The new log's file is empty
+	// at first, and would otherwise be mistaken for a damaged one.
 	if _, err := os.Stat(node.DatabasePath(c.Dir)); errors.Is(err, os.ErrNotExist) {
 		_ = os.Remove(filepath.Join(c.Dir, startRecordName)) // The node reports a directory that cannot be written.
 		_ = os.Remove(preconditionsPath(resolvedLogPath(c.Dir)))
@@ -107,6 +110,7 @@ func LastStartInput(dir string) (input settings.Input, found bool) {
 	if record.Flags == nil {
 		record.Flags = map[string][]string{}
 	}
+	// The returned settings must lead to dir. Add --dir unless the file alone still does that.
 	isDirFromFile := !record.isDirFromFlags() && UsesDataDir(record.File, dir)
 	if !isDirFromFile {
 		record.Flags["dir"] = []string{dir}
@@ -193,8 +197,9 @@ func UsesArchive(dir string) bool {
 	return r.Archives
 }
 
-// CopyStartRecord copies the start record and the times of a deployment overlap into a backup, if
-// they exist. The record applies again once the backup is restored to the original path.
+// CopyStartRecord copies two files of a data directory into a backup, if they exist: the settings
+// of the last start, and the times from which new targets catch up after a rolling deployment. The
+// settings apply again once the backup is restored to the original path.
 func CopyStartRecord(from, to string) error {
 	for _, name := range []string{startRecordName, filepath.Base(overlapPath(from))} {
 		text, err := os.ReadFile(filepath.Join(from, name))

@@ -149,7 +149,9 @@ type typeChange struct {
 	oldPatterns string // A JSON array, as stored in the log.
 }
 
-// findTypeChanges returns the targets whose types a configuration changes.
+// findTypeChanges returns the targets whose `types` a reload to config would change. It notes their
+// current cursors and patterns, so that the reload can afterwards warn of the events that they
+// miss.
 func (r *Runner) findTypeChanges(ctx context.Context, config *Config) (changes []typeChange) {
 	for _, target := range config.Targets {
 		if !r.hasPendingTypeChange(ctx, target) {

@@ -162,8 +162,8 @@ func (r *Runner) tenantReasons(ctx context.Context) (reasons []node.Reason, err 
 	return config.redactReasons(reasons), err
 }
 
-// tenantReason returns the health reason for a tenant whose file is missing, or is a copy of
-// another file.
+// tenantReason returns the health reason for a tenant that is not imported: its file is missing, is
+// another tenant's file under a new name (MovedAside), or is a copy of another tenant's file.
 func tenantReason(stage string, tenant intake.Tenant) node.Reason {
 	nameArg := human.ShellQuote(tenant.Name)
 	if strings.HasPrefix(tenant.Name, "-") {

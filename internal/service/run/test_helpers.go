@@ -18,9 +18,12 @@ import (
 // This file has the functions that the test helpers of the Python and TypeScript clients need in
 // addition to Once. They work on the first target of the configuration.
 
-// ReleaseDelayed calls Once, and then makes the delayed events due that would become due within the
-// given time. The next Runner sends them. It does not set the clock ahead, because that would also
-// release the events that handlers emit later.
+// ReleaseDelayed lets an application's test skip ahead in time. It first imports and delivers what
+// is due now. Then it ends the delay of each event that has at most `within` left to wait, so that
+// the next Runner sends it.
+//
+// It does not set the clock ahead, because that would also release the events that handlers emit
+// later.
 func (r *Runner) ReleaseDelayed(ctx context.Context, within time.Duration) error {
 	if _, err := r.Once(ctx); err != nil {
 		return err

@@ -39,9 +39,9 @@ func temporaryWaitStatusPrefix(dir string) string {
 	return filepath.Join(os.TempDir(), fmt.Sprintf("outlog-waiter-%x-", hash[:8]))
 }
 
-// publish writes the status file into the data directory. It uses the system's temporary folder
-// instead if that fails, or if the directory is being restored. The caller must pass the returned
-// lock to withdrawWaitStatus.
+// publish writes why this process is waiting to a file, for commands such as `outlog status`. The
+// file goes into the data directory, or into the system's temporary folder if that fails or the
+// directory is being restored. The caller must pass the returned lock to withdrawWaitStatus.
 func (s waitStatus) publish(dir string) (*flock.Flock, error) {
 	if !s.AwaitsRestore {
 		if lock, err := s.write(waitStatusPrefix(dir)); err == nil {
@@ -51,8 +51,9 @@ func (s waitStatus) publish(dir string) (*flock.Flock, error) {
 	return s.write(temporaryWaitStatusPrefix(dir))
 }
 
-// write creates and locks a status file whose path begins with prefix. It first deletes the files
-// that killed processes have left there.
+// write stores s in a new file whose path begins with prefix, and locks that file to show that this
+// process is alive. It first deletes the unlocked files with that prefix, which killed processes
+// have left behind.
 func (s waitStatus) write(prefix string) (*flock.Flock, error) {
 	others, _ := pathsWithPrefix(prefix) // CreateTemp reports a missing folder.
 	for _, path := range others {
@@ -71,6 +72,7 @@ func (s waitStatus) write(prefix string) (*flock.Flock, error) {
 	}
 
 	lock := flock.New(file.Name(), flock.SetFlag(os.O_RDWR))
+	// The first byte is padding, because on Windows other processes cannot read the locked byte.
 	_, err = file.WriteString(lockedByte + string(text))
 	if err := errors.Join(err, file.Close(), lock.Lock()); err != nil {
 		withdrawWaitStatus(lock)
@@ -87,6 +89,8 @@ func withdrawWaitStatus(lock *flock.Flock) {
 	}
 }
 
+// isLocked reports whether a process holds an exclusive lock on a file. It returns false after an
+// error.
 func isLocked(path string) bool {
 	probe := flock.New(path, flock.SetFlag(os.O_RDONLY))
 	defer probe.Close()
@@ -98,13 +102,17 @@ func isLocked(path string) bool {
 	return !free
 }
 
-// readWaitStatuses returns the status of each process that waits for a data directory.
+// readWaitStatuses returns the status of each process that waits for a data directory. Each such
+// process keeps a locked file there or in the temporary folder. An unlocked file is left over from
+// a process that has died.
 func readWaitStatuses(dir string) (statuses []waitStatus) {
 	if dir == "" {
 		return nil
 	}
 	paths, _ := pathsWithPrefix(waitStatusPrefix(dir)) // The directory may be missing.
 	temporary, _ := pathsWithPrefix(temporaryWaitStatusPrefix(dir))
+	// Any user can write to the temporary folder, so accept only the files of this user and of
+	// root.
 	temporary = slices.DeleteFunc(temporary, func(path string) bool { return !platform.IsTrusted(path) })
 
 	for _, path := range slices.Concat(paths, temporary) {

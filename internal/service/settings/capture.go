@@ -140,6 +140,7 @@ func (d *decoder) checkTableIsUnique(spec capture.Spec, earlier []capture.Spec) 
 	return nil
 }
 
+// decodeCapturedTable decodes and validates the settings below capture.NAME.
 func (d *decoder) decodeCapturedTable(name string, v *yamlValue) (capture.Spec, error) {
 	spec := capture.Spec{Table: name}
 	var errs []error
@@ -157,6 +158,7 @@ func (d *decoder) decodeCapturedTable(name string, v *yamlValue) (capture.Spec, 
 		}
 	}
 
+	// The loop above has stored the user's values in d.raw. Decode each, or its default, into spec.
 	for i := range captureTable {
 		row := &captureTable[i]
 		errs = append(errs, d.decode(row, CaptureKey(name, row.Key), row.CaptureField(&spec)))

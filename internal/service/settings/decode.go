@@ -43,8 +43,8 @@ type decoder struct {
 // a value is a usage error.
 type typeError struct{ error }
 
-// decode stores the value of a key in field. If the key is not set, it stores the row's
-// default.
+// decode parses the user's value for a key, and stores it through the pointer field. row is the
+// setting's definition, whose default applies if the key is not set.
 func (d *decoder) decode(row *Row, key string, field any) error {
 	raw := d.raw[key]
 	if raw == nil {
@@ -93,9 +93,12 @@ func (d *decoder) decodeValue(row *Row, key string, raw *rawSetting) (any, error
 	return d.decodeScalar(row, raw.value)
 }
 
-// valueError is like settingError, but quotes the value as the user wrote it, before variables
-// were expanded. Redact alone would miss a short secret. secretsBefore is the length that
-// d.secrets had before the value was decoded.
+// valueError converts err to an *Error about a key, without revealing the values of variables.
+// Where the message quotes the expanded value, it puts back what the user wrote, such as "${PORT}".
+// Redact alone would miss such a short value.
+//
+// secretsBefore is len(d.secrets) before v was decoded. Each variable that is read adds to that
+// list.
 func (d *decoder) valueError(key string, v *yamlValue, err error, secretsBefore int) *Error {
 	e := d.settingError(key, err)
 
@@ -147,7 +150,8 @@ func setField(field, parsed any) error {
 	return nil
 }
 
-// decodeScalar decodes a single value, or one item of a list.
+// decodeScalar converts a single value, or one item of a list, to the type that the setting's
+// definition (row) asks for.
 func (d *decoder) decodeScalar(row *Row, v *yamlValue) (any, error) {
 	if isReferenceWithSpace(v) {
 		return nil, errors.New(spaceAfterColon)
@@ -179,7 +183,9 @@ func (d *decoder) decodeScalar(row *Row, v *yamlValue) (any, error) {
 			return d.resolveReference(v.text)
 		}
 	case Servers:
-		// A password that comes from a variable, as in user:${PASSWORD}@host, is allowed.
+		// A password from a variable, as in user:${PASSWORD}@host, is allowed. The check covers the
+		// list of URLs as a whole, so one such URL lets a literal password in another pass. A
+		// stricter check would refuse files that released versions accept.
 		hasLiteralCredentials := strings.Contains(v.text, "@") && !strings.Contains(v.text, "}@")
 		if d.service == Run && d.inFile && hasLiteralCredentials {
 			return nil, errors.New("remove the credentials from the URL; use token or creds")
@@ -348,6 +354,7 @@ func (d *decoder) decodeMapping(row *Row, key string, v *yamlValue) (map[string]
 		}
 		seen[name] = true
 
+		// Record the entry's line and column, where settingError looks them up.
 		d.raw[key+"."+entry.key] = &rawSetting{position: entry.position, value: entry.value}
 		text, err := decodeEntry(entry.key, entry.value)
 		if err != nil {
@@ -372,6 +379,8 @@ func (d *decoder) decodeURLEntry(_ string, v *yamlValue) (string, error) {
 	return d.decodeRecipient(v.text)
 }
 
+// decodeHeader returns the value of an HTTP header, with variables, env:NAME and file:PATH
+// resolved. A header whose name suggests a secret must not have a literal value.
 func (d *decoder) decodeHeader(name string, v *yamlValue) (string, error) {
 	// A header such as Idempotency-Key sounds secret, but is not if its value has a placeholder.
 	isSecret := webhook.IsSecretHeader(name) && placeholder.Parse(v.text).Names == nil

@@ -17,9 +17,9 @@ import (
 // ~, connection strings, $NAME, %NAME%, wildcards and query parameters.
 var unexpandedPath = regexp.MustCompile(`^(\w\w+:|~|(?i:data source)=)|\$[A-Z]|%\w+%|\*|\?\w+=`)
 
-// decodePath expands ${NAME} in a path, and resolves it against the file's directory. It
-// refuses syntax that only a shell would expand, because outlog would wait for such a file for
-// ever. A file that exists under exactly the given name is always accepted.
+// decodePath expands ${NAME} in a path, and resolves it against the directory of outlog.yaml. It
+// refuses syntax that only a shell would expand, such as ~, because outlog would wait for such a
+// file for ever. A file that exists under exactly the given name is always accepted.
 func (d *decoder) decodePath(text string, mustExist, allowsGlob bool) (string, error) {
 	literalPath := d.resolvePath(text)
 	if isMangledByEscapes(literalPath) {
@@ -35,6 +35,7 @@ func (d *decoder) decodePath(text string, mustExist, allowsGlob bool) (string, e
 		return path, err
 	}
 
+	// A glob may contain *, but no other shell syntax. So test it with a letter in place of each *.
 	isPlainGlob := allowsGlob && !unexpandedPath.MatchString(strings.ReplaceAll(text, "*", "x"))
 	switch {
 	case exists(path), d.service == Serve, isPlainGlob:
@@ -63,8 +64,8 @@ func isMangledByEscapes(path string) bool {
 // first backslash escape into white space.
 var mangledCommand = regexp.MustCompile(`^([A-Za-z]:|\.\.?)\p{Cc}`)
 
-// resolvePath resolves a relative path from the file against the file's directory. A path from
-// a flag or variable is returned unchanged.
+// resolvePath resolves a relative path in outlog.yaml against that file's directory. A path from a
+// flag or variable is returned unchanged.
 func (d *decoder) resolvePath(path string) string {
 	if !d.inFile {
 		return path

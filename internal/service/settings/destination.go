@@ -51,7 +51,8 @@ func (d *decoder) decodeDestination(row *Row, v *yamlValue, field *kind.Target) 
 	}
 
 	if hook, ok := target.(*webhook.Webhook); ok {
-		// Encoding is safe here, because no placeholder gets its value from an application's event.
+		// Send a slash in a placeholder's value as %2F, without the warning that a target gets.
+		// That is safe here, because no placeholder gets its value from an application's event.
 		hook.Slashes = webhook.EncodeSlashes
 	}
 	spec := deliver.Spec{To: target}
@@ -64,8 +65,8 @@ func (d *decoder) decodeDestination(row *Row, v *yamlValue, field *kind.Target) 
 	return nil
 }
 
-// decodeDestinationMapping decodes a Destination that is written like a target. A list is short
-// for { command: LIST }.
+// decodeDestinationMapping decodes a value of notify or heartbeat that is written like a target,
+// such as { webhook: URL, headers: … }. A list is short for { command: LIST }.
 func (d *decoder) decodeDestinationMapping(row *Row, v *yamlValue) (kind.Target, error) {
 	switch {
 	case v.kind == sequence && !row.allowsCommand():
@@ -90,8 +91,8 @@ func (d *decoder) decodeDestinationMapping(row *Row, v *yamlValue) (kind.Target,
 	return spec.To, d.checkTarget(row.Key, spec)
 }
 
-// decodeDestinationText decodes a Destination that is a URL or a command line. Its errors never
-// quote the text, because a mistyped URL still contains its secret.
+// decodeDestinationText decodes a value of notify or heartbeat that is a URL or a command line. Its
+// errors never quote the text, because a mistyped URL still contains its secret.
 func (d *decoder) decodeDestinationText(row *Row, v *yamlValue) (kind.Target, error) {
 	secretsBefore := len(d.secrets)
 	text, err := d.decodeRecipient(v.text)
@@ -107,6 +108,7 @@ func (d *decoder) decodeDestinationText(row *Row, v *yamlValue) (kind.Target, er
 		return to, nil
 	}
 
+	// Whatever decodeRecipient has read from variables or files is a secret part of the URL.
 	hook := &webhook.Webhook{URL: text, URLSecrets: d.secretsAfter(secretsBefore)}
 	var errs []error
 	for _, e := range kind.SettingErrors(hook.Check()) {

@@ -56,6 +56,8 @@ func Errors(err error) (list []*Error) {
 // parent is used.
 func (c *Config) Errorf(key, format string, args ...any) error { return c.errorf(key, format, args...) }
 
+// errorf returns an error about a setting, with secrets masked. The error says where to correct the
+// setting: at a flag, a variable or a line of the file. Error.File holds any of the three.
 func (c *Config) errorf(key, format string, args ...any) *Error {
 	e := &Error{File: c.File, Key: key, Text: c.maskBracesInSecrets(c.Redact(fmt.Sprintf(format, args...)))}
 	raw := c.raw[key]
@@ -63,11 +65,13 @@ func (c *Config) errorf(key, format string, args ...any) *Error {
 		e.File = raw.setBy
 		return e
 	}
+	// If the key is not set and there is no file, name the flag that would set it.
 	if flag := flagOf(c.service, key); raw == nil && c.File == "" && flag != "" {
 		e.File = flag
 		return e
 	}
 
+	// Point to the key's line in the file, or else to that of its nearest parent.
 	e.Text = key + ": " + e.Text
 	parent := key
 	for raw == nil && strings.Contains(parent, ".") {
@@ -139,8 +143,8 @@ func (c *Config) notATargetError(name string) error {
 	return c.errorf(targetKey(name, ""), "%v, such as webhook: URL", errNotMapping)
 }
 
-// maskBracesInSecrets masks any {text} that is part of a secret. A message would otherwise
-// quote that part as an unknown placeholder.
+// maskBracesInSecrets keeps an error message from revealing part of a secret. If a secret in a URL
+// contains "{abc}", for example, the message would quote that as an unknown placeholder.
 func (c *Config) maskBracesInSecrets(text string) string {
 	for _, secret := range c.secrets {
 		if part := placeholder.FindUnknown(secret); part != "" {

@@ -37,8 +37,10 @@ type TestOptions struct {
 	AllowMissingSecrets bool
 }
 
-// LoadTest returns the default settings of `outlog run`, with the tested target as the only
-// one. It reads no flags and no OUTLOG_ variables.
+// LoadTest returns the settings with which an application's own tests run one target of its
+// outlog.yaml. The target keeps the keys that shape its requests, but sends them to the test's
+// server. Nearly all other settings have their defaults: no flags and no OUTLOG_ variables are
+// read.
 //
 // A test never captures tables. usesCapture reports whether the target would get events from a
 // captured table in production.
@@ -183,7 +185,8 @@ func (c *Config) replaceWebhookOrigin(origin, name string, url *yamlValue) (*yam
 	return byType, nil
 }
 
-// webhookPath returns the path and query of a target's URL, in the syntax of the file.
+// webhookPath returns the path and query of the named target's URL, so that a test can put its own
+// server in front. The result is still a value of outlog.yaml, whose ${NAME} is expanded later.
 func (c *Config) webhookPath(name string, url *yamlValue) (string, error) {
 	if url == nil {
 		return "", nil

@@ -158,9 +158,9 @@ func (c *Config) decodeOnly(keys []string) error {
 	return errors.Join(errs...)
 }
 
-// indexSection stores the entries of a mapping and of its subsections in c.raw, and returns an
-// error for each unknown key. The section "" is the top level. Top-level keys that begin with
-// x- are ignored, so that they can hold YAML anchors.
+// indexSection stores the still undecoded values of a YAML section and its subsections in c.raw,
+// under full keys such as nats.url. It returns an error for each unknown key. The section "" is the
+// top level. Top-level keys that begin with x- are ignored, so that they can hold YAML anchors.
 func (c *Config) indexSection(section string, v *yamlValue) (errs []error) {
 	validKeys := keysBelow(section)
 	for _, entry := range v.pairs {
@@ -302,7 +302,8 @@ func (c *Config) shareCredentials() {
 // isOverridden reports whether a flag or variable sets a key.
 func (c *Config) isOverridden(key string) bool { return c.raw[key] != nil && c.raw[key].setBy != "" }
 
-// finalize normalizes and validates the fields for which the type of their row is not enough.
+// finalize handles three settings that need more than decoding: it converts synchronous to upper
+// case, lets any key below collect turn collecting on, and validates log_level.
 func (c *Config) finalize() error {
 	c.Synchronous = strings.ToUpper(c.Synchronous)
 	if section := c.raw["collect"]; section != nil && len(section.value.pairs) > 0 {

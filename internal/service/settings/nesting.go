@@ -25,6 +25,7 @@ func (d *yamlDocument) checkNesting(tokens token.Tokens) error {
 		isKey := tok.NextType() == token.MappingValueType
 		isEntry := tok.Type == token.SequenceEntryType || tok.Type == token.MappingKeyType
 		if isEntry || (isKey && brackets == 0) {
+			// An entry closes every level that is indented as far or further, and opens its own.
 			for len(indents) > 0 && indents[len(indents)-1] >= tok.Position.Column {
 				indents = indents[:len(indents)-1]
 			}

@@ -178,8 +178,8 @@ func joinWithOr(words []string) string {
 	return strings.Join(words[:last], ", ") + " or " + words[last]
 }
 
-// keysBelow returns the keys that are valid directly below a section. The section "" is the top
-// level of the file.
+// keysBelow returns the keys that are valid directly below a section, such as url and token for
+// "nats". The section "" is the top level of the file.
 func keysBelow(section string) (keys []string) {
 	for _, r := range Rows(Run) {
 		key, ok := r.Key, r.Key != ""

@@ -51,8 +51,8 @@ func newSectionSchema() object {
 	return object{"type": []string{"object", "null"}, "additionalProperties": false, "properties": object{}}
 }
 
-// targetSchema returns the schema of a target that is limited to the given keys. Exactly one
-// key that selects a kind of target must be set.
+// targetSchema returns the JSON Schema of a target that may have only the given keys. It requires
+// exactly one of the keys that select a kind of target, such as webhook or command.
 func targetSchema(keys []string) object {
 	target := newSectionSchema()
 	var kinds []object
@@ -61,6 +61,7 @@ func targetSchema(keys []string) object {
 		if !slices.Contains(keys, row.Key) {
 			continue
 		}
+		// A key such as concurrency has a row for each kind of target. The first row wins.
 		if properties := target["properties"].(object); properties[row.Key] == nil {
 			properties[row.Key] = row.schema()
 		}
@@ -99,6 +100,7 @@ func (r *Row) schema() object {
 		}
 	case Int:
 		number := object{"type": "integer"}
+		// A setting with an Off value gets no bounds, because that value lies outside them.
 		for keyword, bound := range map[string]string{"minimum": r.Min, "maximum": r.Max} {
 			if n, ok := r.parseBound(bound); ok && r.Off == "" {
 				number[keyword] = n

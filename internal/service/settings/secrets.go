@@ -21,8 +21,9 @@ var (
 	prefixedReference = regexp.MustCompile(`^(\w+ )(env|file):(\S+)$`)
 )
 
-// expandVariables replaces each ${NAME} with the environment variable, and the escape $${ with
-// ${. It does not change the value of a flag or variable, which the shell has already expanded.
+// expandVariables replaces each ${NAME} in a value of outlog.yaml with the environment variable,
+// and the escape $${ with ${. A value from a flag or from the environment is returned unchanged,
+// because the shell has already expanded it.
 func (d *decoder) expandVariables(text string) (_ string, err error) {
 	if !d.inFile {
 		return text, nil
@@ -180,7 +181,8 @@ func (c *Config) Redact(text string) string {
 	var pairs []string
 	for _, name := range names {
 		if value := c.expansions[name]; len(value) >= minRedactedLength {
-			// Replacing ${NAME} with itself makes Redact idempotent.
+			// name is the whole "${NAME}". The first pair keeps it as it is, so that redacting a
+			// text twice changes nothing. The second pair replaces the value.
 			pairs = append(pairs, name, name, value, name)
 		}
 	}
@@ -191,8 +193,9 @@ func (c *Config) Redact(text string) string {
 // accepts ${NAME} anywhere.
 var urlParts = regexp.MustCompile(`^([A-Za-z][A-Za-z0-9+.-]*://)(.*@)?([^/?#]*)(.*)$`)
 
-// shortenURL removes the credentials, path and query from a URL, because they often hold tokens.
-// Variables in the removed path are listed in its place.
+// shortenURL removes the credentials, path and query from a URL, because they often hold tokens. It
+// keeps the names of variables: https://host/hook/${KEY} becomes https://host/...${KEY}. ok is
+// false if the text is neither a URL nor a reference such as env:NAME.
 func shortenURL(url string) (short string, ok bool) {
 	if isReference(url) || variableName.MatchString(url) {
 		return url, true

@@ -125,7 +125,9 @@ func (r *Row) displayValue(v *yamlValue, inFile bool) any {
 	return r.maskSecrets(v.text, inFile)
 }
 
-// maskSecrets removes secrets from the text of a value.
+// maskSecrets returns a setting's value in a form that is safe to show: a URL without its path, a
+// command without its arguments, and "(set)" for a secret. A secret from outlog.yaml (inFile) is
+// shown as written, because it can only be a reference such as env:NAME.
 func (r *Row) maskSecrets(text string, inFile bool) string {
 	switch {
 	case text == "":
@@ -138,6 +140,8 @@ func (r *Row) maskSecrets(text string, inFile bool) string {
 		if short, ok := shortenURL(text); ok {
 			return short
 		}
+		// The text is a command, or a URL that lacks its scheme, such as host/token. Only a path
+		// that begins with /, ./, ../ or a variable is certainly a program's.
 		program, _, hasArguments := strings.Cut(text, " ")
 		host, _, hasPath := strings.Cut(program, "/")
 		mayBeMistypedURL := hasPath && strings.Trim(host, ".") != "" && host[0] != '$'
@@ -157,6 +161,7 @@ func Hosts(text string) string {
 	urls := strings.Split(text, ",")
 	for i, url := range urls {
 		short, _ := shortenURL(strings.TrimSpace(url))
+		// shortenURL puts "/..." in place of a path. Drop that, unless the dots stand for the host.
 		if !strings.HasSuffix(short, "://...") {
 			short = strings.TrimSuffix(short, "/...")
 		}

@@ -97,8 +97,9 @@ func (c *Config) indexTarget(name string, v *yamlValue) error {
 	return c.indexTargetKeys(targetKey(name, ""), v, targetKeys())
 }
 
-// indexTargetKeys stores the non-empty entries of a target or Destination in c.raw. It returns
-// an error for each key that is not in validKeys.
+// indexTargetKeys stores the still undecoded values of a target, or of notify or heartbeat, in
+// c.raw. It skips empty values. It returns an error for each key that is not in validKeys, and for
+// an empty `types`.
 func (c *Config) indexTargetKeys(section string, v *yamlValue, validKeys []string) error {
 	var errs []error
 	for _, entry := range v.pairs {
@@ -160,6 +161,7 @@ func (c *Config) decodeTarget(name string) (deliver.Spec, error) {
 	}
 
 	spec.KnownSecrets = slices.Clone(c.secrets)
+	// Reread decodes the target again, with the current content of the files that hold its secrets.
 	spec.Reread = func() (deliver.Spec, error) {
 		// Decoding modifies the Config, and other goroutines read c, so use a copy.
 		scratch := &Config{origins: c.origins}
@@ -195,6 +197,7 @@ func (c *Config) decodeTargetKeys(spec *deliver.Spec, section string, validKeys 
 			field = row.MappingField(spec)
 		}
 		errs = append(errs, d.decode(row, key, field))
+		// Whatever decode has just read from variables or files is a secret part of the URL.
 		if row.Key == "webhook" {
 			webhookOf(spec).URLSecrets = c.secretsAfter(secretsBefore)
 		}

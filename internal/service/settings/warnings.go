@@ -159,6 +159,7 @@ func (c *Config) warnOfPlaceholders(section string) {
 		if row.Type == Expression { // Outside a string, {type} is valid jq for an object.
 			texts = jq.StringLiterals(raw.value.text)
 		}
+		// Remove each ${NAME}, whose braces are not a placeholder.
 		text := bracedVariable.ReplaceAllString(strings.Join(texts, " "), "")
 		names := placeholder.Parse(text).Names
 

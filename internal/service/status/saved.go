@@ -38,6 +38,8 @@ func savedReasons(
 		return nil, err
 	}
 	if owner != nil {
+		// The node does not respond, so assume that its relay has been stalled since its oldest
+		// waiting event, but not for longer than the node has run.
 		lag := time.Duration(status.Relay.LagSeconds * float64(time.Second))
 		facts.Relay.RelayLag = health.RelayLag{
 			StalledFor: min(lag, facts.Now.Sub(owner.StartedAt)),

@@ -120,9 +120,13 @@ func Read(ctx context.Context, db *store.DB, req Request) (Document, error) {
 	return doc, err
 }
 
+// countTenants counts the tenants in each state. A tenant counts as failing if one of the health
+// reasons says that its file cannot be read. config is nil if the settings are unknown.
 func countTenants(
 	ctx context.Context, db *store.DB, reasons []health.Reason, config *run.Config,
 ) (map[intake.State]int64, error) {
+	// The reasons name files by their redacted paths, so the tenants' paths must be redacted to
+	// match.
 	redact := func(path string) string { return path }
 	if config != nil {
 		redact = config.Redact
@@ -136,8 +140,9 @@ func countTenants(
 	return counts, err
 }
 
-// readStoredStatus returns admin.ReadStatus with one correction: unless it has an archive, `outlog
-// run` does not prune events that were never offered to a target.
+// readStoredStatus reads a log's status from its database, and corrects how far the log can be
+// pruned. Unless it has an archive, `outlog run` also keeps the events that still wait for the
+// log's first target, which admin.ReadStatus does not take into account.
 func readStoredStatus(ctx context.Context, db *store.DB, log locate.Log) (admin.Status, error) {
 	status, err := admin.ReadStatus(ctx, db)
 	if err != nil {
@@ -180,7 +185,8 @@ func (d *Document) fetchLiveStatus(ctx context.Context, token string) {
 	d.Running = &live
 }
 
-// SizesOf measures the files of a log.
+// SizesOf measures the files of a log and the free space on its disk. A size is -1 if this user may
+// not read the file, or if the free space is unknown.
 func SizesOf(log locate.Log) (sizes Sizes, err error) {
 	files := []struct {
 		path string
