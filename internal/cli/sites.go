@@ -101,6 +101,7 @@ func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
 	return c.write(out.Out, site, func(w io.Writer) error { return printSite(w, site) })
 }
 
+// printSite prints a site's state and notes, followed by each of its logs.
 func printSite(w io.Writer, site *headquarters.Site) error {
 	fmt.Fprintf(w, "%s is %s, last seen %s, %s imported\n",
 		site.Name, site.State, lastSeen(site), human.Count(site.Events, "event", "events"))
@@ -118,6 +119,7 @@ func printSite(w io.Writer, site *headquarters.Site) error {
 	}
 
 	for i := range site.Logs {
+		// A log and its copies share a LogID, but only the later one has Diverged set. Mark them all.
 		hasDiverged := len(site.Logs) > 1 && slices.ContainsFunc(site.Logs, func(other headquarters.Log) bool {
 			return other.Diverged && other.LogID == site.Logs[i].LogID
 		})

@@ -114,12 +114,17 @@ func (c *statusCmd) printOnce(
 // reportOpenError reports that the log cannot be opened. If a service is waiting to start in
 // that directory, the service's reason is reported instead of err.
 func (c *statusCmd) reportOpenError(ctx context.Context, out output, err error) error {
-	waiting := runner.WhyWaiting(cmp.Or(c.log().Options().Dir, c.Dir)) // A file may be in the directory's place.
-	isWaiting := waiting != nil && waiting.Level() == health.Critical
+	// Options().Dir is empty if the path is a plain file. That file may be just what keeps the
+	// service from creating its data directory, so use the path as given then.
+	dir := cmp.Or(c.log().Options().Dir, c.Dir)
+	waiting := runner.WhyWaiting(dir)
+
+	// The level is lower if the service only waits for another outlog, which is delivering.
+	cannotStart := waiting != nil && waiting.Level() == health.Critical
 	switch {
-	case isWaiting && c.Check:
+	case cannotStart && c.Check:
 		return reportNagiosResult(out.Out, exitCritical, waiting.Detail)
-	case isWaiting:
+	case cannotStart:
 		return errors.New(waiting.Detail)
 	case c.Check:
 		return reportNagiosError(ctx, out.Out, err)

@@ -43,8 +43,10 @@ func dryRunBatchBody(target deliver.Spec, samples []eventSample) (warning string
 	case failsForOne && isReal:
 		return "it fails for a recent event; its input is an array, " +
 			"and `outlog send-test NAME --payload JSON` shows the error"
-	case failsForOne || target.Batch < 2:
-		return ""
+	case failsForOne:
+		return "" // The test event may just lack the fields of a real event.
+	case target.Batch < 2:
+		return "" // The target never sends two events together.
 	case failsForTwo:
 		return `it fails for two events, so each would be sent alone; ` +
 			`it must yield one value, as map(tojson + "\n") | add does`

@@ -44,7 +44,7 @@ func (r *Report) checkTenants(ctx context.Context, config *settings.Config, db *
 	for _, tenant := range storedTenants {
 		hasFile := files[tenant.Name] != ""
 		if !hasFile && tenant.State == intake.Following {
-			tenant.State = intake.Missing
+			tenant.State = intake.Missing // The service has not noticed the loss yet.
 		}
 		isMissing := tenant.State == intake.Missing && !hasFile
 		isHeldCopy := tenant.State == intake.Copy && hasFile

@@ -84,7 +84,8 @@ func recentEvents(ctx context.Context, db *store.DB) eventSample {
 				if err != nil {
 					continue
 				}
-				if !yield(document.NewEvent(&record, true)) {
+				const includePayload = true
+				if !yield(document.NewEvent(&record, includePayload)) {
 					return
 				}
 			}
@@ -142,7 +143,8 @@ func previewEvent(row intake.Row) (event document.Event, valid bool) {
 		Payload:       input.Payload,
 		CreatedAt:     time.Now().UTC(),
 	}
-	event = document.NewEvent(&record, true)
+	const includePayload = true
+	event = document.NewEvent(&record, includePayload)
 
 	event.Headers = map[string]string{outbox.SourceRow: strconv.FormatInt(row.Number, 10)}
 	if !row.CreatedAt.IsZero() {

@@ -34,7 +34,7 @@ func diagnose(snapshot *status.Document, forecast admin.Forecast, startAdvice st
 // diagnoseProcess reports a node that is not running, or whose status could not be fetched.
 func diagnoseProcess(snapshot *status.Document, startAdvice string) []health.Reason {
 	switch {
-	case snapshot.IsWaiting(): // s.Health has the reason.
+	case snapshot.IsWaiting(): // snapshot.Health has the reason.
 		return nil
 	case snapshot.Owner == nil:
 		return []health.Reason{health.NotRunning.Reason(health.ProcessStage,

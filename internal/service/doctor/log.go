@@ -60,7 +60,7 @@ func (c logChecker) checkUnofferedRows(ctx context.Context) (findings []health.R
 		return nil, err
 	}
 	if !isMigrated {
-		return nil, nil
+		return nil, nil // The log lacks the current tables of `outlog run`.
 	}
 
 	files, err := intake.KnownSources(ctx, c.db)

@@ -197,7 +197,7 @@ func (r Request) AmbiguityWarning(foundDir string) (string, error) {
 		return "", err
 	}
 	if dir != "" {
-		return "", nil
+		return "", nil // OUTLOG_RUN_DB has chosen the directory.
 	}
 	return localAmbiguityWarning(foundDir), nil
 }

@@ -60,12 +60,13 @@ func NewMonitor(config *settings.Config) *Monitor {
 // lines quote the monitor's response.
 func (m *Monitor) Ping(ctx context.Context) error {
 	e := kind.Event{ID: ulid.Make().String(), Type: "outlog.heartbeat"}
-	result, err := deliver.SendOnce(ctx, m.spec, "", e)
+	result, err := deliver.SendOnce(ctx, m.spec, noDataDir, e)
 	if err != nil {
 		return err
 	}
 
 	if result.Code == http.StatusOK {
+		// Healthchecks refuses some requests with status 200. Any other body yields nil.
 		return errorsByBody[strings.TrimSpace(result.Response)]
 	}
 	return result.Err()

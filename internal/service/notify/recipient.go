@@ -20,6 +20,9 @@ import (
 // sendTimeout limits one attempt to send a notification.
 const sendTimeout = 30 * time.Second
 
+// noDataDir is the data directory for sending notifications and heartbeats, which need none.
+const noDataDir = ""
+
 // RecipientKey is the configuration key of the recipient. It is also the name under which the
 // recipient's signing secret is stored.
 const RecipientKey = "notify"
@@ -100,7 +103,7 @@ func sendOnce(ctx context.Context, spec deliver.Spec, to kind.Target, doc Docume
 		BypassWhen: doc.BypassWhen,
 	}
 
-	result, err := deliver.SendOnce(ctx, spec, "", event)
+	result, err := deliver.SendOnce(ctx, spec, noDataDir, event)
 	if err != nil {
 		return err
 	}

@@ -143,10 +143,10 @@ func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error 
 		}
 
 		fileCapture, err := capture.New(ctx, r.node, files[i].Reader(), specs, opts)
-		r.captures = append(r.captures, fileCapture)
 		if err != nil {
 			return err
 		}
+		r.captures = append(r.captures, fileCapture)
 	}
 	return nil
 }

@@ -372,7 +372,7 @@ func (c *Config) checkHeadquarters() error {
 	case c.Collect != (broker.NATS{}):
 		return c.checkHubConnection("collect", "--nats-url", c.Collect)
 	case c.Hub != "":
-		return nil
+		return nil // The built-in hub needs no external servers.
 	default:
 		return c.Errorf("collect", "the NATS servers are missing; "+
 			"run a hub here with --hub :8443, or name external servers with url (--nats-url)")

@@ -71,6 +71,7 @@ func (c *Config) markSources(ctx context.Context) *intake.Marks {
 // ChooseFrom saves an operator's choice of --from for the next start. The service must not be
 // running. config is nil if the settings are unknown.
 func ChooseFrom(ctx context.Context, config *Config, dir, from string) error {
+	// Note the time and the current last rows, so that "now" means now and not the next start.
 	if !platform.Exists(marksPath(dir)) {
 		marks := &intake.Marks{At: time.Now()}
 		if config != nil {

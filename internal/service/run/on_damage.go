@@ -208,7 +208,8 @@ func recoverIfDamaged(ctx context.Context, dir string, log *slog.Logger) error {
 	if err := checkReadable(database, database+"-wal"); err != nil {
 		return err
 	}
-	quarantinePath, err := quarantineLog(lock, dir, true)
+	const automatic = true
+	quarantinePath, err := quarantineLog(lock, dir, automatic)
 	if err != nil {
 		return err
 	}

@@ -73,8 +73,8 @@ func (k *keyring) secret(name string) (webhook.Secret, error) {
 		return secret.(webhook.Secret), nil
 	}
 
-	// The recorded hash may have been lost together with the secret. So a missing secret also
-	// counts as lost if the log shows that its target has run before.
+	// CheckSecret notices a new secret by the hash of the old one, but that hash may be gone too. So
+	// a missing secret also counts as lost if its target has run before, which CheckKnown tests.
 	isMissing := !platform.Exists(targetfile.Path(k.dir, targetfile.Secret, name))
 	wasLost := isMissing && admin.CheckKnown(context.Background(), private.Reader(k.node.Store()), name) == nil
 	secret, err := webhook.GeneratedSecret(k.dir, name)

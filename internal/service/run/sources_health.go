@@ -161,16 +161,17 @@ func (s sourceHealth) notImportingReasons() []node.Reason {
 // rows that they block. It adds a second reason if none of the recent rows was imported.
 func (s sourceHealth) invalidRowReasons() []node.Reason {
 	facts := s.facts()
-	if facts.Dead == 0 {
+	invalidRows := facts.Dead
+	if invalidRows == 0 {
 		return nil
 	}
 
 	advice := "`outlog intake list` shows the reasons; correct the rows in the table, then `outlog retry ID`"
-	if facts.Dead > 1 {
+	if invalidRows > 1 {
 		advice += ", or `outlog retry --target " + parked.InvalidRows + "` for all"
 	}
-	detail := human.Count(facts.Dead, "row cannot become an event", "rows cannot become events")
-	if blockedRows := s.Held - facts.Dead; blockedRows > 0 {
+	detail := human.Count(invalidRows, "row cannot become an event", "rows cannot become events")
+	if blockedRows := s.Held - invalidRows; blockedRows > 0 {
 		detail += ", and " + human.Count(blockedRows,
 			"later row of the same aggregate waits", "later rows of the same aggregates wait")
 	}

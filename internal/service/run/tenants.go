@@ -102,32 +102,42 @@ func (r *Runner) reportTenants(ctx context.Context, report *health.Report) error
 		return nil
 	}
 
+	// After an error, the reasons about the folder are still valid.
 	reasons, err := r.tenantReasons(ctx)
 	report.Add(reasons...)
-
-	config := r.currentConfig()
 	hasScanned, _ := r.tenants.LastScan()
-	matchesNoFile := hasScanned && len(reasons) == 0 && len(r.tenants.Intakes()) == 0
-	if matchesNoFile {
-		report.Add(health.FileExpected.Reason(config.sourceStage(config.Pattern.String()),
-			"no file matches the pattern yet",
-			"files are read as soon as they appear; "+
-				"if there are some already, correct database in the configuration, and restart"))
+	if hasScanned && len(reasons) == 0 { // A missing folder or tenant would already explain why no file is read.
+		r.reportEmptyPattern(report)
 	}
 	if err != nil {
 		return err
 	}
+
 	if hasScanned {
 		return nil
 	}
 
 	// Before the first scan of the folder, the health of all tenants is unknown.
+	config := r.currentConfig()
 	report.MarkUnchecked(config.sourceStage(config.Pattern.String()))
 	storedTenants, err := intake.ListTenants(ctx, r.node.Store())
 	for _, t := range storedTenants {
 		report.MarkUnchecked(config.sourceStage(t.File))
 	}
 	return err
+}
+
+// reportEmptyPattern adds a note to a health report if the glob in `database` has matched no file.
+func (r *Runner) reportEmptyPattern(report *health.Report) {
+	if len(r.tenants.Intakes()) > 0 {
+		return
+	}
+
+	config := r.currentConfig()
+	report.Add(health.FileExpected.Reason(config.sourceStage(config.Pattern.String()),
+		"no file matches the pattern yet",
+		"files are read as soon as they appear; "+
+			"if there are some already, correct database in the configuration, and restart"))
 }
 
 // tenantReasons reports a folder that is missing or cannot be scanned, and each tenant that needs

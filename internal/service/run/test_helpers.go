@@ -79,7 +79,8 @@ func (r *Runner) DescribeUndelivered(ctx context.Context, summary Summary) (stri
 	for _, target := range summary.Targets {
 		count += target.Failing + target.Dead
 	}
-	failures, err := admin.ListFailed(ctx, r.node.Store(), "", admin.Dead|admin.Retrying, 10)
+	const allTargets, maxListed = "", 10
+	failures, err := admin.ListFailed(ctx, r.node.Store(), allTargets, admin.Dead|admin.Retrying, maxListed)
 	if err != nil {
 		return "", err
 	}

@@ -38,7 +38,9 @@ func (d *decoder) decodePath(text string, mustExist, allowsGlob bool) (string, e
 	// A glob may contain *, but no other shell syntax. So test it with a letter in place of each *.
 	isPlainGlob := allowsGlob && !unexpandedPath.MatchString(strings.ReplaceAll(text, "*", "x"))
 	switch {
-	case exists(path), d.service == Serve, isPlainGlob:
+	case d.service == Serve:
+		return path, nil // The checks below apply only to `outlog run`.
+	case exists(path), isPlainGlob:
 		return path, nil
 	case unexpandedPath.MatchString(text):
 		return "", errUnexpandedPath

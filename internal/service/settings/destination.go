@@ -38,7 +38,9 @@ func (r *Row) allowsCommand() bool { return slices.Contains(r.TargetKeys, "comma
 // decodeDestination validates the value of notify or heartbeat, and stores it in field.
 func (d *decoder) decodeDestination(row *Row, v *yamlValue, field *kind.Target) error {
 	if d.IsRecorded(row.Key) {
-		return nil // The service has recorded only a shortened form, which cannot be used.
+		// The value comes from the saved flags of the service's last start. It was saved without
+		// the parts that may be secret, so it cannot be used.
+		return nil
 	}
 
 	decode := d.decodeDestinationMapping

@@ -193,21 +193,11 @@ func (c *Config) indexSection(section string, v *yamlValue) (errs []error) {
 	return errs
 }
 
-// applyOverrides replaces the file's values with those from outside the file. A flag wins over
-// a variable, and a variable over the service's recorded overrides. An empty value counts as
-// not set.
+// applyOverrides replaces the values of outlog.yaml with those of flags and environment variables.
+// If a flag is repeated, its last value wins, unless the setting is a list.
 func (c *Config) applyOverrides(in Input) {
 	for _, row := range Rows(c.service) {
-		setBy, texts := "--"+row.Flag, in.Flags[row.Flag]
-		if variable := row.Variable(c.service); len(texts) == 0 && variable != "" {
-			setBy, texts = variable, []string{os.Getenv(variable)}
-			if row.List {
-				texts = strings.Split(texts[0], ",")
-			}
-		}
-		if allEmpty(texts) {
-			setBy, texts = "--"+row.Flag+recordedSuffix, in.ServiceOverrides[row.Flag]
-		}
+		setBy, texts := c.findOverride(row, in)
 		if allEmpty(texts) {
 			continue
 		}
@@ -224,6 +214,23 @@ func (c *Config) applyOverrides(in Input) {
 	}
 
 	c.shareCredentials()
+}
+
+// findOverride returns the values that a setting has outside outlog.yaml, and the name of the flag
+// or variable that has them. A flag wins over a variable. If that yields only empty values, the
+// saved flags of the service's last start apply.
+func (c *Config) findOverride(row *Row, in Input) (setBy string, texts []string) {
+	setBy, texts = "--"+row.Flag, in.Flags[row.Flag]
+	if variable := row.Variable(c.service); len(texts) == 0 && variable != "" {
+		setBy, texts = variable, []string{os.Getenv(variable)}
+		if row.List {
+			texts = strings.Split(texts[0], ",")
+		}
+	}
+	if allEmpty(texts) {
+		setBy, texts = "--"+row.Flag+recordedSuffix, in.ServiceOverrides[row.Flag]
+	}
+	return setBy, texts
 }
 
 func allEmpty(texts []string) bool { return strings.Join(texts, "") == "" }
@@ -252,7 +259,8 @@ func (c *Config) Overrides() map[string][]string {
 			case Path, File:
 				text = platform.Absolute(text)
 			default:
-				text = row.maskSecrets(text, false)
+				const inFile = false
+				text = row.maskSecrets(text, inFile)
 			}
 			byFlag[row.Flag] = append(byFlag[row.Flag], text)
 		}
@@ -272,30 +280,39 @@ func (c *Config) shareCredentials() {
 		}
 	}
 
+	// With nats.listen, all flags but --nats-creds secure the embedded server, and are not shared.
 	isListening := c.IsSet("nats.listen")
-	hasExternalStream := c.IsSet("nats.url")
-	joinsHub := c.IsSet("join") && !hasExternalStream
-
 	for _, field := range []string{"creds", "token", "ca", "cert", "key"} {
-		key := "nats." + field
 		protectsEmbeddedServer := isListening && field != "creds"
-		if !c.isOverridden(key) || protectsEmbeddedServer {
-			continue
+		if c.isOverridden("nats."+field) && !protectsEmbeddedServer {
+			c.shareWithFleet(field)
 		}
+	}
+}
 
-		// A join token supplies the hub's URL and the login, so only the TLS flags apply there.
-		isTLS := field != "creds" && field != "token"
-		raw := c.raw[key]
-		for _, section := range []string{"upstream", "collect"} {
-			isForHub := section == "upstream" && joinsHub && isTLS
-			if !isForHub && !c.IsSet(section+".url") {
-				continue
-			}
-			c.raw[section+"."+field] = raw
-			if !hasExternalStream {
-				delete(c.raw, key)
-			}
-		}
+// shareWithFleet copies the value of the flag --nats-FIELD to the fleet connections that the node
+// has: to upstream.FIELD at a site, and to collect.FIELD at headquarters.
+func (c *Config) shareWithFleet(field string) {
+	streamKey := "nats." + field
+	hasExternalStream := c.IsSet("nats.url")
+
+	// A join token supplies the hub's URL and the login, so only the TLS flags apply to the hub. If
+	// the stream has external servers, the flags are meant for those instead.
+	isTLS := field != "creds" && field != "token"
+	isForHub := c.IsSet("join") && isTLS && !hasExternalStream
+
+	isForUpstream := isForHub || c.IsSet("upstream.url")
+	if isForUpstream {
+		c.raw["upstream."+field] = c.raw[streamKey]
+	}
+	isForCollect := c.IsSet("collect.url")
+	if isForCollect {
+		c.raw["collect."+field] = c.raw[streamKey]
+	}
+
+	// Any key below nats turns the stream on, so remove one that was only meant for the fleet.
+	if (isForUpstream || isForCollect) && !hasExternalStream {
+		delete(c.raw, streamKey)
 	}
 }
 

@@ -22,8 +22,8 @@ type Setting struct {
 	Environment string `json:"environment,omitempty"`
 }
 
-// Settings lists the effective settings in the order of the table. For run, it leaves out the
-// settings that have neither a value nor a default.
+// Settings lists the effective settings for `outlog config`. For `outlog run`, it lists the keys of
+// outlog.yaml that have a value or a default. For `outlog serve`, it lists all flags.
 func (c *Config) Settings() (list []Setting) {
 	for _, row := range Rows(c.service) {
 		setting, hasValue := c.describeSetting(row, row.name())
@@ -32,9 +32,12 @@ func (c *Config) Settings() (list []Setting) {
 		case c.service == Serve && row.Flag != "":
 			setting.Name = row.Flag
 			setting.Value = c.displayField(row)
-		case c.service == Serve || row.Key == "" || !hasValue:
+		case c.service == Serve:
+			continue // `outlog serve` reads no file, so it has only the settings with a flag.
+		case row.Key == "" || !hasValue:
 			continue
 		case row.Type == Destination && c.raw[row.Key].value.kind != scalar:
+			// This notify or heartbeat is written like a target, so list each of its keys.
 			list = append(list, c.targetSettings(row.Key, row.TargetKeys)...)
 			continue
 		case row.Key == "dir" && setting.Source == "default":
@@ -87,7 +90,8 @@ func (c *Config) describeSetting(row *Row, key string) (setting Setting, hasValu
 		setting.Source = "environment"
 	}
 
-	setting.Value = row.displayValue(raw.value, raw.setBy == "")
+	inFile := raw.setBy == ""
+	setting.Value = row.displayValue(raw.value, inFile)
 	return setting, !raw.value.isEmpty()
 }
 
@@ -182,7 +186,8 @@ func (c *Config) displayField(row *Row) any {
 		if row.Type == Choice {
 			return strings.ToLower(*field)
 		}
-		return row.maskSecrets(*field, false)
+		const inFile = false // The field has the secret itself, and not a reference to it.
+		return row.maskSecrets(*field, inFile)
 	default:
 		return reflect.ValueOf(field).Elem().Interface()
 	}

@@ -63,7 +63,8 @@ func savedReasons(
 
 	var fleetReasons []health.Reason
 	if status.Upstream != nil {
-		connected, err := fleet.HasConnected(ctx, reader, "")
+		const anyHeadquarters = ""
+		connected, err := fleet.HasConnected(ctx, reader, anyHeadquarters)
 		if err != nil {
 			return nil, err
 		}
