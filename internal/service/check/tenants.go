@@ -47,8 +47,8 @@ func (r *Report) checkTenants(ctx context.Context, config *settings.Config, db *
 			tenant.State = intake.Missing // The service has not noticed the loss yet.
 		}
 		isMissing := tenant.State == intake.Missing && !hasFile
-		isHeldCopy := tenant.State == intake.Copy && hasFile
-		if isMissing || isHeldCopy {
+		isCopy := tenant.State == intake.Copy && hasFile
+		if isMissing || isCopy {
 			reports[tenant.Name] = SourceReport{Path: tenant.File, State: tenant.Note()}
 		}
 	}

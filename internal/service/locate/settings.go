@@ -46,7 +46,7 @@ var precedence = []struct {
 	{Start | Check, Request.fromLocalFile},
 	{Check, Request.fromFlagsWithTarget},
 	{Examine, Request.fromRunFlags},
-	{Check | Examine | Operate, Request.fromLogsService},
+	{Check | Examine | Operate, Request.fromServiceOfLog},
 	{Start | Check, Request.fromFlagsAlone},
 	{Check, Request.fromInstalledFile},
 }
@@ -140,9 +140,9 @@ func (r Request) fromInstalledFile() (settings.Input, bool) {
 	return r.input(InstalledFile), !errors.Is(err, fs.ErrNotExist)
 }
 
-// fromLogsService finds the log that the command line refers to, and uses the settings of that
+// fromServiceOfLog finds the log that the command line refers to, and uses the settings of that
 // log's service.
-func (r Request) fromLogsService() (settings.Input, bool) {
+func (r Request) fromServiceOfLog() (settings.Input, bool) {
 	explicitPath := r.ExplicitDir()
 	if db := r.Flags["db"]; explicitPath == "" && len(db) > 0 {
 		explicitPath = db[0]

@@ -15,10 +15,10 @@ import (
 	"outlog/internal/source/capturestate"
 )
 
-// checkCapture decides which of the application's files has each captured table, and stores that
+// resolveCaptureFiles decides which of the application's files has each captured table, and stores that
 // path in the table's Database. It returns an error if the settings leave the file unclear, or if
 // `outbox: false` leaves no source of events.
-func (c *Config) checkCapture() error {
+func (c *Config) resolveCaptureFiles() error {
 	paths := c.Files()
 	realPaths := make([]string, len(paths))
 	if len(c.Capture) > 0 {

@@ -67,7 +67,7 @@ func (c *Config) crossCheck(invalid []*settings.Error) (errs []error) {
 		run  func() error
 	}{
 		{[]string{"database", "dir"}, c.resolveDataDir},
-		{[]string{"database", "capture"}, c.checkCapture},
+		{[]string{"database", "capture"}, c.resolveCaptureFiles},
 		{[]string{"http", "token", "read_token", "post_token"}, c.checkAccess},
 		{[]string{"retention_bytes", "max_disk"}, c.checkDisk},
 		{[]string{"archive"}, c.checkArchive},
