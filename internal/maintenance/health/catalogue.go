@@ -101,8 +101,8 @@ var (
 	ChecksSlow          = fault("slow", SymptomSlowChecks, Degraded, after(rules.SettleTime), noteAtFirst)
 	ReloadRefused       = fault("reload refused", SymptomReloadRefused, Degraded)
 	HeartbeatUnwatched  = fault("unwatched", SymptomHeartbeatFails, Degraded, warningSeverity)
-	NotifyFails         = finding("notify fails", SymptomNotifyFails, Degraded) // No message could report it.
-	NotifyFailed        = note("notify failed", SymptomNotifyFails)
+	NotifyRetrying      = finding("notify fails", SymptomNotifyFails, Degraded) // No message could report it.
+	NotifyGaveUp        = note("notify failed", SymptomNotifyFails)
 	HeartbeatLost       = note("heartbeat failed", SymptomHeartbeatFails)
 	PruningBlocked      = note("pruning held", SymptomPruningBlocked)
 	LogAtRisk           = note("at risk", SymptomUnsafeLocation)

@@ -59,7 +59,7 @@ type Check struct {
 func AllowsHeartbeat(c Check) bool {
 	return c.state.AllowsHeartbeat() &&
 		WorstLevel(c.Reasons) < Critical &&
-		!slices.ContainsFunc(c.Reasons, NotifyFails.Is)
+		!slices.ContainsFunc(c.Reasons, NotifyRetrying.Is)
 }
 
 // SetLimits sets the function that returns the Limit of each consumer.

@@ -177,9 +177,9 @@ func (f *sendFailure) reasons(recipient string) []node.Reason {
 		return nil
 	}
 
-	kind := health.NotifyFailed // This is only a note.
+	kind := health.NotifyGaveUp // This is only a note.
 	if f.willRetry {
-		kind = health.NotifyFails // This makes the node degraded.
+		kind = health.NotifyRetrying // This makes the node degraded.
 	}
 
 	advice := "fix the webhook or command that receives notifications"
