@@ -78,6 +78,8 @@ func (b *batchTx) handleFresh(event *batchEvent) (mayPass bool, err error) {
 		return false, err
 	}
 	if b.isKnownToFail(event) {
+		// The handler has failed in the previous run of this transaction. The event is now parked,
+		// except in an outage, where the cursor must stay before it.
 		err := b.endWithFailure(event, b.knownFailure)
 		return !b.knownFailure.IsOutage(), err
 	}
@@ -154,7 +156,8 @@ func (b *batchTx) writeInbox() error {
 	return err
 }
 
-// moveCursor moves the cursor past the first events of the page.
+// moveCursor moves the cursor past the first eventCount events of the page. It returns
+// errRowChanged if something else has moved or reset the cursor.
 func (b *batchTx) moveCursor(events int) error {
 	const query = `
 		UPDATE outlog_consumers SET position = ?, updated_at = ?

@@ -81,9 +81,12 @@ func (b *batchTx) handleDue(item *parked.Item) (unblockedID string, err error) {
 	case !isReady:
 		return "", nil
 	case b.plan.markOnly:
+		// After a crash, the event is first stored as running, so that the next crash counts
+		// against it.
 		b.recordMarked(event)
 		return "", b.queue.MarkRunning(b.ctx, b.tx, event.EventID, b.plan.isolated)
 	case b.isKnownToFail(event):
+		// The handler has failed in the previous run of this transaction, and is not called again.
 		return "", b.endWithFailure(event, b.knownFailure)
 	}
 
@@ -124,6 +127,8 @@ func (b *batchTx) loadIfReady(event *batchEvent, isMissingFromLog bool) (isReady
 	if err := b.queue.Load(b.ctx, b.tx, event.Record); err != nil {
 		return false, err
 	}
+
+	// The event may still have to wait for its not_before, or be superseded.
 	deferred, err := b.queue.Defer(b.ctx, b.tx, event.Record)
 	return !deferred, err
 }

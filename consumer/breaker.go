@@ -24,7 +24,9 @@ func (b *applyBreaker) restore() { b.flow.SetLastSuccessStart(b.stats.LastSucces
 func (b *applyBreaker) isBetweenProbes() bool { return b.flow.UntilScheduledProbe(time.Now()) > 0 }
 
 // admitBatch reports whether a batch may run now. While the breaker is tripped, a batch must wait
-// for the time of the next probe. The delay of a Throttled error holds back only its own event.
+// for the time of the next probe. admitBatch then notes that time in deferredUntil, so that the
+// loop wakes up for it. A delay that a handler has asked for with Throttled does not postpone the
+// probe.
 func (b *applyBreaker) admitBatch() bool {
 	now := time.Now()
 	if wait := b.flow.UntilScheduledProbe(now); wait > 0 {

@@ -117,6 +117,8 @@ const selectTotals = `
 			WHERE NOT EXISTS (SELECT 1 FROM outlog_inbox i WHERE i.consumer = c.name AND i.event_id = o.event_id)
 				AND NOT EXISTS (SELECT 1 FROM outlog_parked k WHERE k.consumer = c.name AND k.event_id = o.event_id))`
 
+// checkConsumers returns the first inconsistency between the consumers' tables and the log as an
+// error. If there is none, it returns a summary.
 func checkConsumers(ctx context.Context, q store.Querier) (string, error) {
 	for _, c := range inconsistencies {
 		var name string

@@ -18,6 +18,8 @@ func decode[T any](record *outbox.Record, attempt int) (*Event[T], error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// An invalid not_before header makes the event fail here.
 	if _, err := record.NotBefore(); err != nil {
 		return nil, err
 	}

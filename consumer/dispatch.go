@@ -160,7 +160,7 @@ func (s *observedSender) Send(ctx context.Context, events []dispatch.Event) disp
 			}
 			span.recordFailure(result.Text(), outcome)
 		}
-		span.end(false)
+		span.end(false /* rolledBack */)
 	}
 	return result
 }

@@ -97,7 +97,7 @@ func (s *doSender) followerSource(ctx context.Context, route *Route) func() (Eve
 	return func() (Event[[]byte], bool) {
 		next, found := dispatch.Extend(ctx)
 		if found && !exhausted && s.routes.routeOf(&next.Record) == route {
-			if event, err := decode[[]byte](&next.Record, 1); err == nil {
+			if event, err := decode[[]byte](&next.Record, 1 /* attempt */); err == nil {
 				return *event, true
 			}
 		}

@@ -43,6 +43,8 @@ func (c *Consumer) waitsOnlyForProbe(ctx context.Context, trippedSince time.Time
 	return !busy, err
 }
 
+// hasApplyWork reports whether the log has unread events, or a parked event of an Apply route is
+// due or running.
 func (c *Consumer) hasApplyWork(ctx context.Context) (bool, error) {
 	head, err := c.log.Head(ctx)
 	if err != nil {
@@ -55,7 +57,7 @@ func (c *Consumer) hasApplyWork(ctx context.Context) (bool, error) {
 }
 
 func (c *Consumer) hasDueOrRunning(ctx context.Context, queue parked.Queue) (bool, error) {
-	// An event may change between the two states, so both queries need the same snapshot.
+	// An event may change from due to running or back, so both queries need the same snapshot.
 	snapshot, err := private.Reader(c.db).BeginTx(ctx, nil)
 	if err != nil {
 		return false, err

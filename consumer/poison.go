@@ -96,9 +96,12 @@ func (d *poisonDetector) admitDoCall(eventID string, isSuspect bool) (release fu
 	}, true
 }
 
-// admitSuspect isolates the call of a Do handler, and stores that a crash now counts against its event.
+// admitSuspect waits until an event that is suspected of crashes can run with no other Do handler.
+// It then stores that the event runs alone, so that a crash counts against it. release undoes both
+// steps.
 func (d *poisonDetector) admitSuspect(eventID string) (release func(), ok bool) {
-	// The call may outlive this run, so it must not read d's fields later.
+	// The call may outlive this run, and the next run replaces d.runCtx and d.isolation. So release
+	// uses copies.
 	ctx := context.WithoutCancel(d.runCtx)
 	isolation := d.isolation
 	if !d.isolate(eventID) {
@@ -107,7 +110,7 @@ func (d *poisonDetector) admitSuspect(eventID string) (release func(), ok bool) 
 
 	release = func() {
 		defer isolation.Release(dispatch.FullIsolation)
-		if err := d.queue.SetIsolated(ctx, d.db, eventID, false); err != nil {
+		if err := d.queue.SetIsolated(ctx, d.db, eventID, false /* isolated */); err != nil {
 			d.opts.Logger.Warn("could not record that the event ran without a crash", "event", eventID, "error", err)
 		}
 	}
@@ -120,7 +123,7 @@ func (d *poisonDetector) admitSuspect(eventID string) (release func(), ok bool) 
 }
 
 func (d *poisonDetector) markIsolated(ctx context.Context, eventID string) error {
-	if err := d.queue.SetIsolated(ctx, d.db, eventID, true); err != nil {
+	if err := d.queue.SetIsolated(ctx, d.db, eventID, true /* isolated */); err != nil {
 		return err
 	}
 	return d.opts.hook("consumer.after-mark")
@@ -142,8 +145,8 @@ func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
 	}
 	defer c.poison.endIsolation()
 
-	// If the breaker is tripped and this batch fails, as for a missing event, it counts as the
-	// probe.
+	// Even the marking can fail, for example if the event is missing from the log. probe is set so
+	// that a tripped breaker counts such a failure as its probe.
 	plan := batchPlan{onlyEventID: suspects[0].EventID, markOnly: true, isolated: true, probe: true}
 	result, err := c.batches.commit(ctx, c.row, plan)
 	if err != nil {

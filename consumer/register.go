@@ -81,7 +81,8 @@ func (r *registrar) register(ctx context.Context, leasedIDs []string) (*registra
 
 // readStart finds out where the consumer starts, and how its previous run has ended.
 func (r *registrar) readStart(ctx context.Context, tx *store.Tx) (*registration, error) {
-	// A crash leaves running set. consumerstate.MarkAllStopped may have moved that into died.
+	// A crash leaves the column running set. consumerstate.MarkAllStopped may since have cleared
+	// it, and set the column died instead.
 	const selectCrashed = `SELECT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ? AND (running OR died))`
 
 	row, _, err := readConsumerRow(ctx, tx, r.opts.Name)
@@ -118,7 +119,7 @@ func (r *registrar) markRunning(ctx context.Context, tx *store.Tx, run *registra
 	}
 
 	if run.start == Beginning && isResendable {
-		if err := parkRetainedEvents(ctx, tx, r.opts.Name, false); err != nil {
+		if err := parkRetainedEvents(ctx, tx, r.opts.Name, false /* keepDiscarded */); err != nil {
 			return err
 		}
 	}
@@ -139,8 +140,8 @@ func (r *registrar) recoverAckLog(ctx context.Context, queue parked.Queue) error
 	return nil
 }
 
-// check returns the error with which register would refuse the consumer, and changes nothing. storedName is
-// the result of identify.
+// check returns the error with which register would refuse the consumer, and changes nothing.
+// storedName is the name under which the consumer last ran, or "" if it has never run.
 func (r *registrar) check(ctx context.Context, storedName string) error {
 	const selectPendingReset = `SELECT 1 FROM outlog_requests WHERE consumer = ? AND done_at = 0`
 
@@ -149,7 +150,8 @@ func (r *registrar) check(ctx context.Context, storedName string) error {
 		return r.opts.Start.Check(ctx, reader, r.opts.Name)
 	}
 
-	// A start carries out a pending reset, which may remove the obstacle.
+	// A start carries out a pending reset, which moves the cursor. The checks below would then be
+	// about the wrong cursor.
 	hasPendingReset, err := store.Found(reader.QueryRowContext(ctx, selectPendingReset, storedName), new(int))
 	if err != nil {
 		return err
@@ -190,8 +192,9 @@ func (r *registrar) identify(ctx context.Context) (storedName string, identity c
 	return storedName, identity, nil
 }
 
-// renameIfNeeded moves the stored consumer to the name that it has in this program, and returns all its
-// names. The database remembers each of them, so a rollback renames the consumer back.
+// renameIfNeeded moves the stored consumer to the name that it has in this program, and returns all
+// its names. All names stay stored, so if the program's previous release is deployed again, it
+// finds the consumer and renames it back.
 func (r *registrar) renameIfNeeded(ctx context.Context) (names []string, err error) {
 	storedName, identity, err := r.identify(ctx)
 	if err != nil {
@@ -201,7 +204,7 @@ func (r *registrar) renameIfNeeded(ctx context.Context) (names []string, err err
 		return identity.All, nil
 	}
 
-	// The path of the ack log depends on the name.
+	// The path of the ack log depends on the name, so its results must be stored before the rename.
 	queue, err := parked.LoadQueue(ctx, private.Reader(r.db), storedName)
 	if err != nil {
 		return nil, err

@@ -50,7 +50,8 @@ func RequestReset(ctx context.Context, tx outbox.Execer, name string, request Re
 		return 0, err
 	}
 
-	// The statement adds the fields of storedRequest.
+	// The request also records where the log and the history end now, because it may be executed
+	// much later.
 	const query = `
 		INSERT INTO outlog_requests (consumer, verb, argument, requested_at)
 		SELECT name, 'reset',

@@ -97,13 +97,16 @@ func (u *routeUpdater) checkAddedRoutes(ctx context.Context, storedName string) 
 	if err := u.checkMaySkip(added); err != nil {
 		return err
 	}
+
+	// This makes the same check for the events after the cursor.
 	_, _, err = u.findOutOfOrder(ctx, private.Reader(u.db), storedName, change)
 	return err
 }
 
 // acceptAddedRoutes skips the events for which an added route comes too late, or returns
-// ErrNewTypes if the options forbid that. These are the events up to the cursor, and the overtaken
-// ones after it, whose aggregate has had a newer event sent. It returns the overtaken ones.
+// ErrNewTypes if the options forbid that. A route is too late for the events up to the cursor. It
+// is also too late for an event after the cursor if a newer event of the same aggregate was sent.
+// Such an event is overtaken, and is in the result.
 func (u *routeUpdater) acceptAddedRoutes(ctx context.Context, tx *store.Tx, change routeChange) (overtakenEvents, error) {
 	if err := u.checkMaySkip(change.added); err != nil {
 		return overtakenEvents{}, err
@@ -257,6 +260,8 @@ func (u *routeUpdater) catchUpAdvice(route addedRoute) string {
 	cursor := route.firstPosition - 1
 	advice := fmt.Sprintf("handle the type in a consumer of another name with Start: consumer.At(%d)", cursor)
 
+	// The route cannot move to another consumer if events here are set aside for it, or if this
+	// consumer handles its new events.
 	mustKeepRoute := route.hasSetAside || u.opts.NewTypes == FromNow
 	if mustKeepRoute {
 		advice = fmt.Sprintf("keep the route here with NewTypes: FromNow, and add a consumer of another name "+

@@ -48,7 +48,9 @@ type routeEffects struct {
 	dropped   int64 // Only a target drops events.
 }
 
-// plan prepares the change for a start. It may read much of the log, so call it outside of a transaction.
+// plan compares the program's routes with the stored ones when a consumer starts, and finds the
+// events that added or returned routes have missed. inFlight has the ids of the events that are
+// being sent. plan may read much of the log, so call it outside of a transaction.
 func (u *routeUpdater) plan(ctx context.Context, inFlight []string) (change routeChange, err error) {
 	change = routeChange{patterns: u.routes.patternsJSON(), onDead: u.opts.OnDead, inFlight: inFlight}
 
@@ -63,10 +65,11 @@ func (u *routeUpdater) plan(ctx context.Context, inFlight []string) (change rout
 }
 
 // apply stores a consumer's new routes, after it has dealt with the events of the routes that have
-// returned, were added or were removed. Those steps compare with the old routes, so the order
-// matters. The caller must then call UnblockAll.
+// returned, were added or were removed. The routes are stored last, because the earlier steps read
+// the old ones. The caller must then call UnblockAll.
 func (u *routeUpdater) apply(ctx context.Context, tx *store.Tx, change routeChange) (effects routeEffects, err error) {
-	// Events may have passed a dead one under Skip, so `outlog verify` must not check their order.
+	// While on_dead was 'skip', events may have overtaken a dead one. So a change to 'block'
+	// exempts the events so far from the order check of `outlog verify`.
 	const storeRoutes = `
 		UPDATE outlog_consumers
 		SET types = ?2, on_dead = ?3,

@@ -56,7 +56,8 @@ func (u *routeUpdater) retireRoutes(ctx context.Context, tx *store.Tx, patterns 
 	return events, err
 }
 
-// setAsideDelayed sets aside a target's delayed events of removed types, so that they outlast a rollback.
+// setAsideDelayed sets aside a target's delayed events of removed types, and returns them. They can
+// then still be sent if an operator brings the types back.
 func (u *routeUpdater) setAsideDelayed(ctx context.Context, tx *store.Tx, patterns string) (positionsByType, error) {
 	// The events are either unread or parked. selectByType adds the first SELECT. ?1 is the
 	// consumer, ?2 has the new types, and ?3 is the last position to search.
@@ -79,6 +80,7 @@ func (u *routeUpdater) setAsideDelayed(ctx context.Context, tx *store.Tx, patter
 // dropUnwanted deletes a target's waiting events of removed types. It returns their number, plus that of the
 // unread events that the target will now pass over.
 func (u *routeUpdater) dropUnwanted(ctx context.Context, tx *store.Tx, patterns string) (int64, error) {
+	// patterns has the new types. math.MaxInt64 extends the search to the end of the log.
 	var unread int64
 	row := tx.QueryRowContext(ctx, `SELECT count(*)`+fromUnreadOfRemoved, u.opts.Name, patterns, int64(math.MaxInt64))
 	if err := row.Scan(&unread); err != nil {
@@ -99,10 +101,11 @@ func (u *routeUpdater) dropUnwanted(ctx context.Context, tx *store.Tx, patterns 
 // parkFunc parks the events of one type.
 type parkFunc func(ctx context.Context, tx *store.Tx, eventType string, positions []int64) error
 
-// setAside parks events that must not run for now, by calling park for each type. It skips the
-// superseded ones instead, and removes them from events.
+// setAside parks events that must not run for now, by calling park for each type. Superseded events
+// are finished as skipped instead, and removed from the caller's map.
 func (u *routeUpdater) setAside(ctx context.Context, tx *store.Tx, events positionsByType, park parkFunc) error {
-	// The events may be unread, and readers check for parked events only up to ahead_through.
+	// The events may lie after the cursor. There, readers look for parked events only up to the
+	// position ahead_through, so that position must cover them.
 	const extendAhead = `UPDATE outlog_consumers SET ahead_through = max(ahead_through, ?) WHERE name = ?`
 
 	for eventType, positions := range events {
@@ -152,7 +155,8 @@ func (u *routeUpdater) restoreSetAside(ctx context.Context, tx *store.Tx, patter
 		return nil, err
 	}
 
-	// A restored event may become due before the log is read, so the unread events before it are parked too.
+	// A restored event may lie after the cursor, and could overtake unread events of its aggregate.
+	// Parking those events too makes them go first.
 	predecessors, err := selectByType(ctx, tx, fromUnreadPredecessors, u.opts.Name, patterns)
 	if err != nil {
 		return nil, err

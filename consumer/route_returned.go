@@ -33,7 +33,7 @@ type returnedRoute struct {
 }
 
 // findReturnedRoutes returns the routes that the program has again after they were removed within
-// rollbackWindow. A target has none, because its types are only a filter.
+// rollbackWindow. For a target it returns nothing, because its types are only a filter.
 func (u *routeUpdater) findReturnedRoutes(ctx context.Context, name string) (returnedRoutes, error) {
 	// retired maps each removed pattern to the cursor at its removal, and retired_at to the time.
 	const query = `
@@ -92,8 +92,8 @@ func (u *routeUpdater) findMissedEvents(ctx context.Context, routes returnedRout
 }
 
 // parkMissedEvents turns the events that were appended while their route was absent into dead
-// letters. Later events have not waited for them, so it exempts them from the order check of
-// `outlog verify`.
+// letters. Later events have overtaken them, so all events up to the cursor are exempted from the
+// order check of `outlog verify`.
 func (u *routeUpdater) parkMissedEvents(ctx context.Context, tx *store.Tx, missed positionsByType) error {
 	const query = `UPDATE outlog_consumers SET unordered_through = max(unordered_through, position) WHERE name = ?`
 

@@ -94,8 +94,8 @@ func (t *routeTable) lookup(eventType, aggregateType string) *Route {
 	return &noRoute
 }
 
-// routeOf is lookup for an event. If only the aggregate type keeps the event from a route, it warns once,
-// because the route's definition may have misspelt that type.
+// routeOf returns an event's route, or &noRoute. It warns once if the event's type has routes only
+// for other aggregate types, because a route's definition may have misspelt the aggregate type.
 func (t *routeTable) routeOf(event *outbox.Record) *Route {
 	route := t.lookup(event.Type, event.AggregateType)
 	if route.exists() || !t.restrictedTypes[event.Type] {

@@ -11,9 +11,9 @@ import (
 	"outlog/store"
 )
 
-// Check returns an error if the named consumer cannot start at s. Run would return the
-// same error. A consumer that has run before always passes, because it ignores s and
-// resumes at its cursor.
+// Check returns an error if the named consumer cannot start at s. Run would return the same error.
+// A consumer that has run before ignores s and resumes at its cursor, so that cursor is checked
+// instead.
 //
 // Errors: ErrPruned, ErrInvalidOption for a position beyond the newest event, or the store's error.
 func (s Start) Check(ctx context.Context, q store.Querier, name string) error {
@@ -68,11 +68,13 @@ func warnOfPrunedHistory(logger *slog.Logger, prunedThrough int64) {
 		"advice", "if it needs the whole history, fill in the earlier state from your tables or from an archive")
 }
 
-// parkRetainedEvents gives a consumer that starts at the beginning the single events that pruning has
-// kept, such as another consumer's dead letters. No cursor can reach them, and they may never have been
-// delivered anywhere.
+// parkRetainedEvents lets a consumer that starts at the beginning handle the old events that
+// pruning has passed but kept, such as another consumer's dead letters. No cursor can reach those
+// events, so they are parked as due. With keepDiscarded, events that were discarded for this
+// consumer are left out.
 //
-// It is not for a consumer with Apply routes, whose state would lack the pruned events before them.
+// Do not call it for a consumer with Apply routes, whose state would lack the pruned events before
+// them.
 func parkRetainedEvents(ctx context.Context, tx *store.Tx, name string, keepDiscarded bool) error {
 	query := `
 		SELECT o.position

@@ -19,9 +19,9 @@ type slowStart struct {
 	sentBytes  int
 }
 
-// trim returns the leading fresh and due events that fit into the next window. Each kind gets at
-// least half of the window if it needs that, so that neither a backlog nor many delayed events
-// starve the other.
+// trim cuts the next publish (a window) down to the current limit in bytes. fresh has the log's
+// next events, and due has the parked events whose time has come. Each list may use at least half
+// of the limit, so that neither starves the other.
 func (s *slowStart) trim(fresh, due []outgoingEvent) (keptFresh, keptDue []outgoingEvent) {
 	limit := max(s.limitBytes, minWindowBytes)
 	_, reservedForDue := leadingEvents(due, limit/2)
@@ -32,7 +32,8 @@ func (s *slowStart) trim(fresh, due []outgoingEvent) (keptFresh, keptDue []outgo
 	return keptFresh, keptDue
 }
 
-// leadingEvents returns the events that fit into maxBytes, and their size. The first always fits.
+// leadingEvents returns the events that fit into maxBytes, and their size. It takes them from the
+// front, and includes the first event even if that is too large.
 func leadingEvents(events []outgoingEvent, maxBytes int) (leading []outgoingEvent, bytes int) {
 	for i := range events {
 		size := usualHeaderBytes + len(events[i].RawHeaders) + len(events[i].Payload)
@@ -44,8 +45,9 @@ func leadingEvents(events []outgoingEvent, maxBytes int) (leading []outgoingEven
 	return events, bytes
 }
 
-// record sizes the next window so that it takes about targetWindowTime at the speed of the last
-// one. After an error, the size starts over at minWindowBytes.
+// record sets the byte limit of the next publish, so that it takes about targetWindowTime at the
+// speed of the last publish. An error clears the limit, and trim then starts over at
+// minWindowBytes.
 func (s *slowStart) record(elapsed time.Duration, err error) {
 	const maxGrowth = 4
 

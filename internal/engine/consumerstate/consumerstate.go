@@ -24,9 +24,9 @@ func Names(ctx context.Context, db store.Querier) (names []string, err error) {
 
 func scanName(rows *sql.Rows, name *string) error { return rows.Scan(name) }
 
-// MarkAllStopped marks all consumers of db as stopped, because a crash may have left them marked
-// as running. Call it after this process has become the owner of db, and before any
-// consumer runs.
+// MarkAllStopped marks all consumers of db as stopped, because a crash may have left them marked as
+// running. Call it after this process has become the owner of db, and before any consumer runs. The
+// column died keeps the fact of the crash for the consumer's next start.
 func MarkAllStopped(ctx context.Context, db *store.DB) error {
 	err := db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET running = 0, died = 1 WHERE running = 1`)
@@ -52,7 +52,8 @@ func RecordLateEvent(ctx context.Context, tx *store.Tx, r *outbox.Record) error 
 }
 
 // parkLateEvent parks an event as due for each consumer that has a route for it, but whose cursor
-// has passed its position. It also tells `outlog verify` not to check their order so far.
+// has passed its position. It also tells `outlog verify` not to check the order of the events that
+// those consumers have handled so far.
 func parkLateEvent(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
 	selectConsumersPastIt := `
 		SELECT name

@@ -73,7 +73,8 @@ func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, lim
 }
 
 // trimInboxChunk deletes a consumer's oldest inbox rows, for up to limit events, and stores how far
-// it got. It keeps the last window positions before the cursor or the first parked event.
+// it got. window is the number of positions whose rows stay, counted back from the cursor or from
+// an earlier parked event.
 func trimInboxChunk(ctx context.Context, tx *store.Tx, name string, window int64, limit int) (more bool, err error) {
 	const selectChunkEnd = `
 		SELECT position FROM outbox

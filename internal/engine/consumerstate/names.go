@@ -19,7 +19,8 @@ type Identity struct {
 	All []string
 }
 
-// Find returns the stored consumers that have, or have had, either name.
+// Find returns the stored consumers that have, or have had, either name. If a row's list of names
+// is empty, its current name is the only one.
 func Find(ctx context.Context, q store.Querier, name, formerly string) ([]Identity, error) {
 	const query = `
 		SELECT name, iif(names = '[]', json_array(name), names)

@@ -51,8 +51,9 @@ type Unrouted struct {
 	Missed         bool // They were appended while the route was absent; see parked.IsMissed.
 }
 
-// CountUnrouted counts the unrouted events of all consumers. It uses only the columns of the index, so
-// that it does not look up each dead event.
+// CountUnrouted counts the events that are set aside for lack of a route, by consumer and type. Of
+// outlog_parked it uses only the columns in the index, so that SQLite need not look up the row of
+// each dead event.
 func CountUnrouted(ctx context.Context, q store.Querier) ([]Unrouted, error) {
 	const query = `
 		SELECT k.consumer, o.type, ` + parked.IsMissed + `, count(*)

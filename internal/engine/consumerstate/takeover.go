@@ -24,8 +24,8 @@ type Takeover struct {
 	AfterSeq uint64
 }
 
-// ReadTakeover returns whether the log may take over an external stream, and where it last did. A
-// log that never took one over gets its own id as StreamID.
+// ReadTakeover returns whether the log may take over an external stream, and at which sequence its
+// last takeover happened. A log that never took one over gets its own id as StreamID.
 func ReadTakeover(ctx context.Context, db *store.DB) (t Takeover, err error) {
 	// The mark '*' is the permission. It counts only in the file that got it, and not in a copy.
 	const query = `
@@ -101,8 +101,9 @@ func SaveStreamClaim(db *store.DB, streamID, mark, previousMark string) error {
 	return platform.ReplaceFileDurably(StreamClaimPath(db.Path()), text)
 }
 
-// InheritStream gives a new log the external stream of the log that it replaces, if there was
-// one. In a copied directory the log inherits only the stream's name, and an operator decides.
+// InheritStream gives a new log the external stream of the log that it replaces, if there was one.
+// In a copied directory the log inherits only the stream's name, and an operator decides whether it
+// may publish there.
 func InheritStream(ctx context.Context, db *store.DB) error {
 	// Only a log that has neither published (row 'main') nor inherited (row 'takeover') gets the
 	// name.

@@ -133,7 +133,7 @@ func (l *ackLog) replay(ctx context.Context, db *store.DB, content []byte) (chan
 		event := completion{
 			position: int64(binary.LittleEndian.Uint64(record[positionOffset:])),
 			skipped:  record[skippedOffset] == 1,
-			isParked: true, // It may be, and deleting a row that does not exist is harmless.
+			isParked: true, // The record does not say, and deleting a missing parked row is harmless.
 		}
 		var aggregate outbox.Aggregate
 		row := private.Reader(db).QueryRowContext(ctx, selectEvent, event.position)
@@ -156,8 +156,9 @@ func (l *ackLog) replay(ctx context.Context, db *store.DB, content []byte) (chan
 	return changes, nil
 }
 
-// remove deletes the file, whose records must be stored or invalid. If it stayed, a restore could set the
-// numbers back, and its old records would then seem to follow the new ones.
+// remove deletes the file, whose records must be stored or invalid. A leftover file would be a risk
+// after a restore of the database: the checkpoint's number would go back, and old records would
+// look like new successes.
 func (l *ackLog) remove() error {
 	l.close()
 	if err := os.Remove(l.path); !errors.Is(err, fs.ErrNotExist) {

@@ -36,8 +36,9 @@ func (s *batchSizer) shrink(now time.Time, events int) {
 func (s *batchSizer) restore(earlierSize int) { s.size = min(max(s.size, earlierSize), s.maxSize) }
 
 // recordStarvation adapts the batch size when the receiver has rejected everything for
-// starvationTime. Its quota may allow fewer events than a batch has, so the size is halved. If even
-// single events are rejected, the size is not the cause, and returns to the maximum.
+// starvationTime. The receiver's quota may allow fewer events than a batch has, so the size is
+// halved. If even single events are rejected, the size is not the cause, and returns to the
+// maximum.
 func (s *batchSizer) recordStarvation(now time.Time, events int) {
 	if events == 1 && s.size == 1 {
 		s.size = s.maxSize
@@ -48,7 +49,8 @@ func (s *batchSizer) recordStarvation(now time.Time, events int) {
 }
 
 // recordSuccess lets a reduced batch size grow by a quarter, once per batchGrowthInterval. The size
-// stays under a rate limit, whose quota a larger batch might exceed again.
+// does not grow while the receiver has a rate limit, because a larger batch might exceed the quota
+// again.
 func (s *batchSizer) recordSuccess(now time.Time, limit rateLimit) {
 	s.sizeIsIrrelevant = false
 

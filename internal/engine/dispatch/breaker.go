@@ -137,9 +137,10 @@ func (b *circuitBreaker) countFailedAggregate(aggregate outbox.Aggregate) {
 // sets the reason that operators see, and the longest interval between probes.
 func (b *circuitBreaker) trip(now time.Time, f *Failure, limit rateLimit) {
 	if b.state == breakerClosed {
-		// The first probe normally sends an untried event. But the throttle detects a rate limit only
-		// when a rejected event is later accepted. So after an overload, every other trip begins with a
-		// failed event. After the Retry-After of a known limit, every trip does, to confirm the limit.
+		// The first probe normally sends an untried event. But the throttle detects a rate limit
+		// only when a rejected event is later accepted. So after an overload, every second trip
+		// begins with a failed event. After the Retry-After of a known limit, every trip does, to
+		// confirm the limit.
 		confirmsLimit := limit.isDetected() && f.After > 0
 		b.beganWithFailedEvent = f.isOverload() && (confirmsLimit || !b.beganWithFailedEvent)
 
@@ -210,8 +211,9 @@ func (b *circuitBreaker) allowsEarlyProbe(limit rateLimit) bool {
 }
 
 // scheduleNextProbe sets the time of the next probe, when one has just begun. The interval grows
-// with the length of the outage. For an overloaded receiver it continues from the previous trip,
-// because such a receiver accepts one probe and then trips the breaker again.
+// with the length of the outage. For an overloaded receiver, the interval carries over from the
+// last time that the breaker was tripped, because such a receiver accepts one probe and then trips
+// the breaker again.
 func (b *circuitBreaker) scheduleNextProbe(now time.Time, overloaded bool, limit rateLimit) {
 	interval := min(now.Sub(b.probes.trippedAt)/probeIntervalDivisor, b.probes.maxInterval)
 	if overloaded {

@@ -117,6 +117,7 @@ func (c *checkpointer) writeChanges(ctx context.Context, tx *store.Tx, cp *check
 	return unblockAggregates(ctx, tx, queue, changes)
 }
 
+// writeCompleted records delivered and skipped events in the inbox, and deletes their parked rows.
 func writeCompleted(ctx context.Context, tx *store.Tx, queue parked.Queue, events []completion) error {
 	var sent, skipped []int64
 	var parkedIDs []string
@@ -161,8 +162,9 @@ func unblockAggregates(ctx context.Context, tx *store.Tx, queue parked.Queue, ch
 		unblocked[eventID] = true
 	}
 
-	// A delayed event is unblocked at once if it has superseded its predecessor. It gets its real due time
-	// now, because it would count as a backlog until a worker asks for it.
+	// The loop above may have made a delayed event due, if that event has superseded its
+	// predecessor. Defer restores its real due time. Otherwise the event would count as a backlog
+	// until a worker asks for it.
 	for _, event := range changes.delayed {
 		if !unblocked[event.EventID] {
 			continue

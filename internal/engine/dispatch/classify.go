@@ -104,7 +104,8 @@ func (c *FlowControl) shouldSlowDown(f *Failure) bool {
 		return false
 	}
 
-	// A single 5xx, or the rejection of a suspicious event, may have another cause.
+	// A 5xx, or the rejection of an event that fails while others succeed, may have another cause
+	// than the limit. It counts only if the request before was rejected too.
 	isWeakEvidence := f.Verdict == Overloaded &&
 		(f.othersSucceededSinceLastFailure || f.Code >= http.StatusInternalServerError)
 	return !isWeakEvidence || c.lastWasOverload

@@ -59,7 +59,8 @@ func (f *Failure) CountsAsAttempt() bool { return f.canUseAttempt() && !f.attemp
 // isFirstOfEvent reports whether the event has never failed before.
 func (f *Failure) isFirstOfEvent() bool { return f.PreviousFailureAt.IsZero() }
 
-// cause returns why the event waits after the failure.
+// cause returns why the event waits after the failure. An attempt is waived if the receiver is
+// probably at fault, so such a failure counts as throttling or as an outage.
 func (f *Failure) cause() parked.Cause {
 	switch {
 	case f.postpones():
@@ -120,7 +121,7 @@ func (s *Schedule) Decide(f *Failure) RetryDecision {
 // ignores an event that fails while others succeed, so such an event needs a delay of its own.
 func (s *Schedule) delayDuringOutage(f *Failure) time.Duration {
 	if f.othersSucceededSinceLastFailure {
-		return backoff(s.BackoffMin, s.BackoffMax, 1)
+		return backoff(s.BackoffMin, s.BackoffMax, 1 /* attempt */)
 	}
 	return 0
 }
@@ -154,7 +155,8 @@ func (s *Schedule) Record(ctx context.Context, tx *store.Tx, q parked.Queue, log
 		}
 	}
 
-	// If Settings.Observe was told of the failure, that decision stands, and replaces the log line.
+	// If Settings.Observe has announced a retry decision, the same decision is stored, and the
+	// failure is not logged again.
 	decision := f.announced
 	if decision == nil {
 		decision = new(s.Decide(f))

@@ -77,8 +77,8 @@ func (c *FlowControl) updateThrottle(now time.Time, f *Failure) {
 		c.throttle.slowDown(c.breaker.overloadProbeInterval)
 	}
 
-	// The meter measures the receiver's limit between series of rejections. An outage would distort
-	// it.
+	// The meter estimates the receiver's limit from the successes between one series of rejections
+	// and the next. An outage would distort that estimate.
 	if isFirstOfSeries && f.rateLimited && c.limit().isThrottling() {
 		c.throttle.meter.recordLimitHit(now)
 	} else if f.blame == blameConnection {
@@ -173,6 +173,8 @@ func (s FlowState) isBackingOff() bool { return s.SendInterval > 0 || !s.Tripped
 // State returns a snapshot.
 func (c *FlowControl) State() FlowState {
 	interval := c.limit().sendInterval
+
+	// A tripped breaker sends only probes, which may be further apart than the throttle requires.
 	if c.limit().isThrottling() && c.IsTripped() {
 		interval = max(interval, c.breaker.overloadProbeInterval)
 	}

@@ -60,6 +60,9 @@ func ResultOfError(err error, stack string) (result Result, isBusy bool) {
 		isBusy = sqlcode.Of(err)&0xff == sqlite3.SQLITE_BUSY
 	default:
 		var worst worstVerdict
+
+		// This visits every verdict that err wraps, and leaves the most severe in worst. Without
+		// any, the verdict is Failed.
 		errors.As(err, &worst)
 		result.Verdict = worst.verdict
 		result.After = min(max(worst.delay, 0), maxHandlerDelay)
@@ -67,9 +70,9 @@ func ResultOfError(err error, stack string) (result Result, isBusy bool) {
 	return result, isBusy
 }
 
-// isTransient reports whether err is an SQLite error that passes by itself. It may come from any file
-// that the handler has opened, including the log's. Other errors, such as a missing file, may be
-// permanent, and so count against the event.
+// isTransient reports whether err is an SQLite error that goes away by itself. It may come from any
+// file that the handler has opened, including the log's. Other errors, such as a missing file, may
+// be permanent, and so count against the event.
 func isTransient(err error) bool {
 	switch sqlcode.Of(err) & 0xff {
 	case sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_NOMEM:

@@ -110,7 +110,8 @@ func (s *inFlightSet) add(req *request) {
 	}
 }
 
-// remove forgets a request that has ended. A request from before a reset (void) is only counted.
+// remove forgets a request that has ended. A request from before a reset has left the list already,
+// so only the count of such requests drops.
 func (s *inFlightSet) remove(req *request) {
 	if req.isVoid {
 		s.voided--
@@ -133,8 +134,8 @@ func (s *inFlightSet) wasAlone(req *request) bool {
 	return req.startedAlone && req.sequence == s.lastSequence
 }
 
-// takeSlow returns the requests that have become slow since the last call. It also returns the time until
-// the next one does, or 0.
+// takeSlow returns the requests that have exceeded slowRequestTime since the last call. It also
+// returns the time until the next request exceeds it, or 0.
 func (s *inFlightSet) takeSlow(now time.Time) (slow []*request, untilNext time.Duration) {
 	for req := range s.all {
 		if req.isSlow || req.isReadOnlyProbe {
@@ -150,7 +151,8 @@ func (s *inFlightSet) takeSlow(now time.Time) (slow []*request, untilNext time.D
 	return slow, 0
 }
 
-// markSendAlone has each event of a request sent alone from now on.
+// markSendAlone records that each event of a request may have broken a shared connection. From now
+// on, such an event is sent only while no other request is in flight.
 func (s *inFlightSet) markSendAlone(req *request) {
 	// The set never learns of events that die or are discarded, so it starts over when it is full. An
 	// event that still breaks the connection is added again at its next failure.

@@ -41,6 +41,7 @@ type lookahead struct {
 // the log after readThrough for an aggregate or tenant that has nothing to send in memory. If there
 // is one, it parks events to make space. Otherwise it records that the search need not be repeated.
 func (l *lookahead) evictIfBlocking(ctx context.Context, shared *sharedScheduler, sub *subscription, readThrough int64) error {
+	// If reading has caught up with the last search, that search's findings are out of date.
 	if l.searchedThrough <= readThrough {
 		l.searchedThrough = readThrough
 		l.lastPosition = map[outbox.Aggregate]int64{}
@@ -68,7 +69,8 @@ func (l *lookahead) evictIfBlocking(ctx context.Context, shared *sharedScheduler
 }
 
 // searchUntil scans the unread log, and records the last position of each aggregate or tenant. It
-// calls isDone at the start and for each new one, and reports whether that has ended the scan.
+// calls isDone at the start, and whenever it meets a new aggregate or tenant. It returns true as
+// soon as isDone does, and false at the end of the log.
 func (l *lookahead) searchUntil(ctx context.Context, sub *subscription, isDone func() bool) (done bool, err error) {
 	const query = `SELECT position, aggregate_type, aggregate_id, type FROM outbox WHERE position > ? ORDER BY position`
 

@@ -48,8 +48,8 @@ func (b *memoryBudget) account(before, after byteCounts) (limits byteCounts) {
 	return limits
 }
 
-// accountMemory reports the scheduler's bytes to the budget, and updates its limits. The caller passes the
-// result of the previous call.
+// accountMemory reports the scheduler's bytes to the budget, and updates its limits. It returns the
+// bytes that it has reported, which the caller passes as before in the next call.
 func (s *scheduler) accountMemory(budget *memoryBudget, before byteCounts) (held byteCounts) {
 	held = s.queues.bytes
 	if s.settings.MaxBytes == 0 {

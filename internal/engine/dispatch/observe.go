@@ -28,6 +28,8 @@ func (s *scheduler) notifyObserver(now Now, result Result, out outcome) {
 	}
 
 	for _, f := range out.failed {
+		// The retry delay is random. The decision is kept in f, so that the checkpoint stores the
+		// same delay that the observer was told.
 		f.announced = new(s.settings.Decide(f))
 		s.settings.Observe(Attempt{
 			Result:    result,

@@ -113,7 +113,8 @@ func (p *pendingWrites) untilDue(now time.Time, isIdle bool) time.Duration {
 		dueAt = p.lastTakenAt.Add(idleCheckpointInterval)
 	}
 
-	// Only plain successes wait for the other targets. A change of parked rows may unblock events.
+	// To save writes, successes wait for the flush that all targets share. Changes to parked rows
+	// (touched) do not, because they may unblock events.
 	if len(p.touched) == 0 {
 		dueAt = later(dueAt, p.schedule.next(p.dirtySince))
 	}
@@ -121,8 +122,9 @@ func (p *pendingWrites) untilDue(now time.Time, isIdle bool) time.Duration {
 }
 
 // take returns the changes for a checkpoint, and begins a new set. If a changed queue still has
-// events in memory, the checkpoint reserves the first: it marks it as running, so that no operator
-// changes it. The queue readOnlyProbe is exempt, because such a probe leaves its row as it is.
+// events in memory, the checkpoint marks the first event as running (reserved), so that no operator
+// changes that event. The queue readOnlyProbe is exempt, because such a probe leaves its row as it
+// is.
 func (p *pendingWrites) take(now time.Time, cursor int64, readOnlyProbe *aggregateQueue) changeSet {
 	changes := p.changes
 	changes.cursor = cursor

@@ -31,8 +31,9 @@ func (l *rateLimiter) allowed(now time.Time, sendInterval time.Duration, wanted 
 	return l.throttled.available(now, refillRate{interval: sendInterval}, byRate)
 }
 
-// untilAllowed returns the time until the next request may start. It returns -timerSlack if neither
-// bucket has held a request back lately.
+// untilAllowed returns the time until the next request may start. The result is negative if a
+// request may start already. Its lowest value, -timerSlack, means that neither the configured rate
+// nor the throttle's sendInterval has held a request back lately.
 func (l *rateLimiter) untilAllowed(now time.Time, sendInterval time.Duration) time.Duration {
 	wait := -timerSlack
 	if refill := l.refill(); refill.interval > 0 {
@@ -64,7 +65,8 @@ func (l *rateLimiter) refund(now time.Time, sendInterval time.Duration, cost int
 	}
 }
 
-// refundUnsent gives back the tokens for events that a request did not send. It returns the new cost.
+// refundUnsent gives back the tokens for events that a request did not send. cost is the number of
+// tokens that the request was charged, and the result is the number that it keeps.
 func (l *rateLimiter) refundUnsent(now time.Time, cost, sent int) int {
 	if cost <= sent {
 		return cost
@@ -95,8 +97,8 @@ func (l *rateLimiter) savedState(now Now) time.Time {
 }
 
 // restore continues the rate of an earlier run, so that restarts do not exceed it. lastRequestAt is
-// when that run last reached the receiver. savedTokenAt is when its next token was due. If that is
-// zero, the next request follows one interval after the last.
+// when that run last reached the receiver. savedTokenAt is when its next token was due. If
+// savedTokenAt is zero, the next request follows one interval after the last.
 func (l *rateLimiter) restore(now Now, lastRequestAt, savedTokenAt time.Time, batchSize int) {
 	interval := l.refill().interval
 	elapsed := max(now.Wall.Sub(lastRequestAt), 0)

@@ -44,6 +44,8 @@ func (p *readOnlyProber) startIfDue(ctx context.Context, now Now) (req *request,
 	}
 
 	p.shared.with(func(s *scheduler) {
+		// The mutex was free during the read. A new epoch means that the scheduler has dropped its
+		// events meanwhile, so the loaded event is out of date.
 		if s.window.epoch == epoch && s.isReadOnlyProbeDue(now) {
 			req = s.startReadOnlyProbe(nowOf(p.subscription.db), eventOf(item))
 		}
@@ -54,7 +56,9 @@ func (p *readOnlyProber) startIfDue(ctx context.Context, now Now) (req *request,
 	return req, nil
 }
 
-// loadNext returns the next failing event with its payload, or nil if an ordinary probe should go instead.
+// loadNext returns the failing event that the next read-only probe resends, with its payload.
+// Successive calls cycle through the failing events. It returns nil if an ordinary probe, which
+// claims its event, should go instead.
 func (p *readOnlyProber) loadNext(ctx context.Context, now time.Time, isUnreachable bool) (*parked.Item, error) {
 	queue := p.subscription.queue
 	reader := private.Reader(p.subscription.db)
@@ -100,7 +104,7 @@ func (s *scheduler) isReadOnlyProbeDue(now Now) bool {
 	}
 
 	// The prober reads the parked rows, so they must be up to date.
-	return !s.isDirty() && s.claimableAggregates(now, 1) > 0
+	return !s.isDirty() && s.claimableAggregates(now, 1 /* capacity */) > 0
 }
 
 // isReceiverUnreachable reports whether the failures cannot depend on the event: all requests go to one
@@ -119,7 +123,7 @@ func (s *scheduler) startReadOnlyProbe(now Now, event Event) *request {
 	req := s.newRequest(now)
 	req.isReadOnlyProbe = true
 	s.addToRequest(req, s.addClaimed([]Event{event}))
-	s.flow.RecordProbe(now.Monotonic, true)
+	s.flow.RecordProbe(now.Monotonic, true /* sentOldest */)
 	s.start(req)
 	return req
 }

@@ -76,8 +76,9 @@ func (d *Dispatcher) followCommands(s *scheduler, before, after parked.ConsumerR
 	d.shared.setPaused(after.Paused || !after.Exists())
 }
 
-// updateRowAfter copies what a checkpoint has written into d.row. It leaves the other fields, so that
-// refresh still sees their changes.
+// updateRowAfter copies what a checkpoint has written into d.row. It does not copy what others have
+// changed, such as a pause, because refresh detects those changes by comparing with d.row. It asks
+// for a refresh instead.
 func (d *Dispatcher) updateRowAfter(cp *checkpoint) {
 	after := cp.stateAfter
 	d.row.Position = after.Position
@@ -107,8 +108,8 @@ func (d *Dispatcher) retryAfterOutage(ctx context.Context) error {
 	return d.refresh(ctx)
 }
 
-// storeNewSettings stores changed settings, which lets the halted scheduler continue. It waits until a
-// checkpoint has parked the events that are in flight under the old settings.
+// storeNewSettings stores changed settings, which lets the halted scheduler continue. It does
+// nothing until a checkpoint has parked the events that are in flight under the old settings.
 func (d *Dispatcher) storeNewSettings(ctx context.Context) error {
 	var settings *Settings
 	var inFlight []string
@@ -137,6 +138,8 @@ func (d *Dispatcher) storeNewSettings(ctx context.Context) error {
 	d.subscription.configure(settings, wantsType, hasTenants)
 	d.reader.resetLookaheads()
 	d.capacityFreed = settings.CapacityFreed
+
+	// If workers still hold events from an earlier run, a checkpoint must claim those at once.
 	hasLeases := d.checkpointer.loadLeases(settings)
 
 	d.shared.with(func(s *scheduler) {

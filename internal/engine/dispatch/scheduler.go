@@ -164,7 +164,8 @@ func (s *scheduler) takeChanges(now time.Time) changeSet {
 	return s.pending.take(now, s.window.safeCursor(), s.inFlight.readOnlyProbe)
 }
 
-// changesCommitted records that the result of takeChanges is stored.
+// changesCommitted records that the result of takeChanges is stored. It also forgets the empty
+// queues that were kept only until their parked rows were written.
 func (s *scheduler) changesCommitted(changes changeSet) {
 	s.window.setCursor(changes.cursor)
 	s.pending.recordCommit(changes)
@@ -197,8 +198,8 @@ func (s *scheduler) updateQueue(queue *aggregateQueue) {
 		return
 	}
 
-	// Unread events of this aggregate or tenant could now be sent at once, so the search for
-	// head-of-line blocking must run again.
+	// The aggregate, and perhaps its tenant, has nothing in memory any more, so its unread events
+	// could be sent at once. The search of the unread log for such events must therefore run again.
 	s.window.setUnreadIsKnown(perAggregate, false)
 	if queue.tenant != nil && queue.tenant.queues == 0 {
 		s.window.setUnreadIsKnown(perTenant, false)

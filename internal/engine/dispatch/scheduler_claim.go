@@ -63,18 +63,21 @@ type untriedCandidates struct {
 	parked *outbox.Record
 }
 
-// parkAndPlanClaim decides which parked events the next checkpoint claims, that is, marks as running
-// and loads for sending. capacity is what Settings.Capacity leaves.
+// parkAndPlanClaim decides which parked events the next checkpoint claims, that is, marks as
+// running and loads for sending. capacity is the number of further requests that the receiver can
+// take.
 //
-// Fresh events, which come straight from the log, normally need no claim. If they do, as for a probe
-// or a worker, it parks some and has them claimed first. So call it before takeChanges.
+// Fresh events, which come straight from the log, are normally sent without a claim. But a probe or
+// a worker can get only claimed events, so some fresh events are then parked and put first in the
+// plan. The same checkpoint must write their parked rows, so call parkAndPlanClaim before
+// takeChanges collects the writes.
 func (s *scheduler) parkAndPlanClaim(now Now, capacity int, untried untriedCandidates) claimPlan {
 	plan := s.claimLimits(now, capacity)
 	if s.sendsFromMemory() {
 		return plan
 	}
 
-	// Every other probe sends an event that has never failed.
+	// Every second probe sends an event that has never failed.
 	if s.flow.NextProbeIsUntried() && plan.maxAggregates > 0 {
 		if eventID := s.chooseUntried(untried); eventID != "" {
 			plan.preferredIDs = append([]string{eventID}, s.parkFreshQueues(now, plan.maxAggregates-1)...)
@@ -88,7 +91,8 @@ func (s *scheduler) parkAndPlanClaim(now Now, capacity int, untried untriedCandi
 }
 
 // claimLimits returns how many parked aggregates, events and bytes the next checkpoint may load for
-// sending. The plan does not name any events yet.
+// sending. The plan does not name any events yet. capacity is the number of further requests that
+// the receiver can take.
 func (s *scheduler) claimLimits(now Now, capacity int) claimPlan {
 	nothingIsReady := s.queues.readyCount(readyFresh) == 0 && s.claimedCount() == 0
 	isMidBacklog := s.window.mayHaveMore && s.window.span() > 0
@@ -122,7 +126,7 @@ func (s *scheduler) claimLimits(now Now, capacity int) claimPlan {
 }
 
 // claimableAggregates returns for how many more aggregates a checkpoint may load (claim) parked
-// events now. capacity is what Settings.Capacity leaves.
+// events now. capacity is the number of further requests that the receiver can take.
 func (s *scheduler) claimableAggregates(now Now, capacity int) int {
 	awaitsRequests := s.inFlight.voided > 0 || s.inFlight.readOnlyProbe != nil
 	if s.halted || awaitsRequests || s.untilProbe(now.Monotonic) > 0 || s.spareBytes(bytesClaimed) <= 0 {
@@ -145,9 +149,9 @@ func (s *scheduler) claimableAggregates(now Now, capacity int) int {
 	return 0
 }
 
-// takeFreshShare divides the aggregates that are sent next between fresh ones, which come straight
-// from the log, and parked ones that are due. It returns the number of fresh ones. If both kinds
-// wait, each gets half, and the two alternate in getting the odd one.
+// takeFreshShare returns how many of the next maxAggregates aggregates come straight from the log
+// (fresh). The rest is left for parked aggregates that are due. If both kinds wait, each gets half.
+// An odd number is rounded in favour of the kind that was not served last.
 func (s *scheduler) takeFreshShare(now Now, maxAggregates int) int {
 	available := min(maxAggregates, s.queues.readyCount(readyFresh))
 	if available == 0 || !s.isParkedDue(now) {
@@ -192,10 +196,10 @@ func (s *scheduler) parkForClaim(queue *aggregateQueue) string {
 	return eventID
 }
 
-// chooseUntried picks an event that has never failed for a probe, and returns its id, or "". It
-// takes the newer of the two candidates, and parks it if it comes from the log. While a tenant's
-// breaker is tripped it prefers the log, because the parked candidate may belong to that failing
-// tenant.
+// chooseUntried picks an event that has never failed for a probe, and returns its id, or "".
+// untried offers one candidate from the log and one that is parked. The newer candidate wins, and
+// is parked if necessary. While a tenant's breaker is tripped it prefers the log, because the
+// parked candidate may belong to that failing tenant.
 func (s *scheduler) chooseUntried(untried untriedCandidates) string {
 	if untried.inLog != nil {
 		isNewer := untried.parked == nil || untried.inLog.Position > untried.parked.Position
@@ -229,6 +233,9 @@ func (s *scheduler) parkForProbe(event *outbox.Record) string {
 	}
 
 	s.park(s.queueOf(event.Aggregate()))
+
+	// Every parked row begins as blocked. The checkpoint then makes it due, because the call above
+	// has marked its aggregate as changed.
 	s.pending.addBlocked(event.Position)
 	return event.EventID
 }

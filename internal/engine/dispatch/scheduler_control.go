@@ -75,7 +75,9 @@ func (s *scheduler) reread() { s.rewind(s.window.readThrough) }
 func (s *scheduler) rewind(after int64) {
 	s.window.rewind(after)
 
-	// Fresh events in flight are parked, so that the next read does not add them a second time.
+	// Waiting events without a parked row are simply dropped, because they are read again. unload
+	// handles the rest: it releases parked events, and parks those in flight, so that the next read
+	// does not add them a second time.
 	for _, queue := range s.queues.byAggregate {
 		if !queue.isParked {
 			s.queues.dropWaiting(queue)

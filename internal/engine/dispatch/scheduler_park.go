@@ -32,7 +32,8 @@ func (s *scheduler) park(queue *aggregateQueue) {
 	s.pending.markUrgent()
 }
 
-// parkOnArrival parks an event from the log that cannot be sent yet, and the events before it in its queue.
+// parkOnArrival parks an event that was just read from the log, and is blocked or delayed. The
+// earlier events in its aggregate's queue are parked with it.
 func (s *scheduler) parkOnArrival(queue *aggregateQueue, event logEvent) {
 	hasPredecessor := event.isBlocked || queue.isParked || !queue.isEmpty()
 	s.park(queue)
@@ -100,10 +101,10 @@ func (s *scheduler) unloadTrippedTenants(now time.Time) {
 	}
 }
 
-// prepareClaim reports whether a checkpoint may load an aggregate's parked events for sending. It
-// may not while other events of the aggregate are in memory, as after an operator has resent an
-// earlier one. prepareClaim then unloads those, so that the next checkpoint sees all events in
-// order.
+// prepareClaim reports whether a checkpoint may load an aggregate's parked events for sending. The
+// answer is no while other events of the aggregate are in memory, for example after an operator has
+// resent an earlier event. prepareClaim then moves the waiting events to the database, so that the
+// next checkpoint finds all of them in order.
 func (s *scheduler) prepareClaim(aggregate outbox.Aggregate) bool {
 	queue := s.queues.byAggregate[aggregate]
 	if !s.isInUse(queue) {
@@ -117,8 +118,9 @@ func (s *scheduler) prepareClaim(aggregate outbox.Aggregate) bool {
 // addClaimed queues the parked events of one aggregate that were loaded for sending, and returns
 // their queue.
 func (s *scheduler) addClaimed(events []Event) *aggregateQueue {
-	// An event that may be at fault is sent alone, so that it does not make others fail. Under a rate
-	// limit, a backoff without a used attempt is no sign of that.
+	// An event that may be at fault is sent alone, so that it does not make others fail. An event
+	// may be at fault if it has used an attempt, or if it has backed off and no rate limit explains
+	// why.
 	first := &events[0]
 	hasBackedOff := first.LastDelay > 0 && !first.FailedAt.IsZero()
 	sendFirstAlone := first.Attempts > 0 || (hasBackedOff && !s.flow.limit().isDetected())

@@ -11,6 +11,8 @@ const maxBatchBytes = 1 << 20
 
 // freeSlots returns how many requests may start now.
 func (s *scheduler) freeSlots(now time.Time) int {
+	// Nothing starts while an event must be alone in flight (isExclusive), while requests from
+	// before a reset are running, or while too many successes wait to be stored.
 	maxBytes := min(s.settings.MaxBytes, s.memoryLimits[bytesInFlight])
 	isOutOfMemory := s.settings.MaxBytes > 0 && s.queues.bytes[bytesInFlight] >= maxBytes
 	awaitsRequests := s.inFlight.isExclusive || s.inFlight.voided > 0
@@ -23,8 +25,8 @@ func (s *scheduler) freeSlots(now time.Time) int {
 	return s.limiter.allowed(now, s.flow.sendInterval(), unused)
 }
 
-// pickQueue returns the queue with which the next request begins, or nil. It serves the ready lists
-// round-robin.
+// pickQueue returns the queue with which the next request begins, or nil. It serves three kinds of
+// queue round-robin: fresh from the log, parked but untried, and retries.
 func (s *scheduler) pickQueue(now Now, freeSlots int) *aggregateQueue {
 	for i := range readyKinds {
 		kind := (s.queues.lastServed + 1 + i) % readyKinds
@@ -153,7 +155,8 @@ func (s *scheduler) start(req *request) {
 		req.cost = s.limiter.charge(req.startedAt, s.flow.limit().sendInterval, len(req.events))
 	}
 
-	// Only a batch is ever sent again from memory. Of a single event, the sender's copy is enough.
+	// The sender has its own copy of each event. The scheduler needs the payloads only to split a
+	// failed batch, so it frees the payload of a single event.
 	if len(req.entries) == 1 {
 		req.entries[0].Payload = nil
 	}

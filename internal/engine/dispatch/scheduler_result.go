@@ -8,8 +8,9 @@ import (
 
 // This file has the steps of scheduler.complete.
 
-// checkIn returns a request's events to their queues, and refunds the tokens that it did not use. It
-// returns the number of events, from the first, that the result is about.
+// checkIn does the bookkeeping for a request that has ended: its events are no longer in flight,
+// and the rate limiter gets back the tokens for anything that was not sent. A sender may have
+// handled only the first few events, so checkIn returns how many the result covers.
 func (s *scheduler) checkIn(now Now, req *request, result Result) (eventCount int) {
 	for _, t := range req.tenants {
 		t.recordRequestEnd()
@@ -86,13 +87,15 @@ func (s *scheduler) finishFirst(queue *aggregateQueue, skipped bool) completion 
 	return completed
 }
 
-// detectRateLimit tells the throttle if the receiver has accepted an event that it rejected before.
+// detectRateLimit tells the throttle that the receiver has a rate limit, if the receiver has
+// accepted an event that it rejected before. The event was valid, so the rejection was about load.
 func (s *scheduler) detectRateLimit(now time.Time, accepted *queuedEvent) {
 	if !s.flow.wasRejectedAsOverload(&accepted.Event) {
 		return
 	}
 
-	// The receiver may have rejected the other half of a split batch, so that is too weak as a first sign.
+	// If the event was rejected in a batch, another event of that batch may have been invalid. So
+	// its success counts as evidence only if the throttle is active already.
 	wasSplit := accepted.sizeBeforeSplit > 0
 	if wasSplit && !s.flow.limit().isThrottling() {
 		return
@@ -136,7 +139,8 @@ func (s *scheduler) recordFailure(now Now, req *request, result Result, eventCou
 	s.adjustBatchSize(now, events, failure)
 	s.flow.updateBreaker(now.Monotonic, failure)
 
-	// If a read-only probe fails like the one before, its parked row is still accurate.
+	// In a long outage, a probe is sent without changing its parked row (read-only). If it fails
+	// like the probe before, the row is still accurate, and nothing is written.
 	isSameFailure := s.flow.breaker.extendStreak(now.Monotonic, failure, s.flow.limit())
 	wasFailing := !failure.failingSince.IsZero()
 	if req.isReadOnlyProbe && isSameFailure && wasFailing {
@@ -149,6 +153,9 @@ func (s *scheduler) recordFailure(now Now, req *request, result Result, eventCou
 	return out
 }
 
+// newFailure combines a request's result with the earlier failures of one of its events. The event
+// is in its grace period while it has used no attempt and its retry delay is still short. Overload
+// responses then cost it no attempt.
 func (s *scheduler) newFailure(req *request, event *queuedEvent, result Result) *Failure {
 	return &Failure{
 		Result:            result,
@@ -164,8 +171,8 @@ func (s *scheduler) newFailure(req *request, event *queuedEvent, result Result) 
 	}
 }
 
-// classify fills in the class of a failure. It returns the tenant whose own breaker should react, or nil
-// if the failure concerns the whole target.
+// classify records in f what has probably caused the failure. It returns the tenant whose own
+// breaker should react, or nil if the failure concerns the whole target.
 func (s *scheduler) classify(req *request, f *Failure) (blamed *tenant) {
 	s.flow.Classify(f)
 
@@ -200,13 +207,14 @@ func (s *scheduler) shouldSplit(f *Failure) bool {
 	return f.canUseAttempt() || f.isPostponedByHTTP()
 }
 
-// split has the events of a failed batch sent again in batches of half the size.
+// split limits the events of a failed batch to batches of half that size, for their next request.
 func (s *scheduler) split(now Now, events []*queuedEvent, result Result) {
 	for _, event := range events {
 		event.limitBatch((len(events)+1)/2, s.sizer.size)
 	}
 
-	// Events that leave the memory between requests lose their own limit, so all batches must shrink.
+	// The size of all batches shrinks too if the request was too large. It also does if events are
+	// parked between requests, because a parked row does not keep the limit that was set above.
 	if result.TooLarge || s.alwaysParksFirst() {
 		s.sizer.shrink(now.Monotonic, len(events))
 	}

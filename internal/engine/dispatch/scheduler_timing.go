@@ -18,7 +18,8 @@ const (
 	never time.Duration = 1 << 62
 )
 
-// tick does the work that the passing of time has made due. It returns how long the Dispatcher may sleep.
+// tick does the work that the passing of time has made due. It returns how long the Dispatcher may
+// sleep. capacity is the number of further requests that the receiver can take.
 func (s *scheduler) tick(now Now, capacity int) time.Duration {
 	sleep := never
 	wakeIn := func(d time.Duration) {
@@ -47,6 +48,7 @@ func (s *scheduler) tick(now Now, capacity int) time.Duration {
 		wakeIn(s.limiter.untilAllowed(now.Monotonic, s.flow.sendInterval()))
 	}
 
+	// The log must be read now: for the next page, or to find events that a backlog keeps out.
 	if s.wantsPage() || s.isFilledByFewAggregates(now) || s.isFilledByFewTenants() {
 		return 0
 	}
@@ -98,7 +100,8 @@ func (s *scheduler) limits(now Now, capacity int) Limits {
 	}
 }
 
-// untilCheckpoint returns the time until a checkpoint is due, and false if none is needed.
+// untilCheckpoint returns the time until a checkpoint is due, and false if none is needed. capacity
+// is the number of further requests that the receiver can take.
 func (s *scheduler) untilCheckpoint(now Now, capacity int) (wait time.Duration, isNeeded bool) {
 	if s.isCheckpointUrgent(now, capacity) {
 		return 0, true
@@ -109,7 +112,8 @@ func (s *scheduler) untilCheckpoint(now Now, capacity int) (wait time.Duration, 
 	return s.pending.untilDue(now.Monotonic, s.queues.isEmpty()), true
 }
 
-// isCheckpointUrgent reports whether sending, a shutdown or an operator is waiting for a checkpoint.
+// isCheckpointUrgent reports whether sending, a shutdown or an operator is waiting for a
+// checkpoint. capacity is the number of further requests that the receiver can take.
 func (s *scheduler) isCheckpointUrgent(now Now, capacity int) bool {
 	isNearLimit := s.pending.unstored >= maxUnstored/2
 	if s.pending.isUrgent || isNearLimit || (s.halted && s.isDirty()) {
@@ -123,7 +127,8 @@ func (s *scheduler) isCheckpointUrgent(now Now, capacity int) bool {
 	return needsClaim && s.claimableAggregates(now, capacity) > 0
 }
 
-// readLimits returns how many positions and bytes of the log the scheduler accepts now.
+// readLimits returns how many positions and bytes of the log the scheduler accepts now. It accepts
+// none while its memory is nearly full, or while enough aggregates are ready to be sent.
 func (s *scheduler) readLimits() (positions, bytes int) {
 	mayRead := s.window.mayHaveMore && !s.window.awaitsCheckpoint && !s.halted && s.inFlight.voided == 0
 	if !mayRead {

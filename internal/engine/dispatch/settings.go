@@ -24,8 +24,9 @@ type Event struct {
 
 // mayShareBatch reports whether the queues that begin with two events may be in one request.
 func (e *Event) mayShareBatch(other *Event) bool {
-	// An event that has been rejected for long stays with the events that it last failed with. Otherwise
-	// new batch mates would undo each split, and the invalid event would never be singled out.
+	// Failed batches are halved to single out an invalid event, and adding other events would undo
+	// that. So an event that has long been rejected joins only the events of its last batch, which
+	// have the same failure time.
 	isRejectedForLong := max(e.LastDelay, other.LastDelay) >= maxOverloadRetryDelay && (e.WasThrottled || other.WasThrottled)
 	if isRejectedForLong {
 		return e.FailedAt.Equal(other.FailedAt)

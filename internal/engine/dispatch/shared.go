@@ -59,7 +59,8 @@ func (s *sharedScheduler) applyOutsideChanges() {
 		s.scheduler.window.setMayHaveMore(false) // The consumer's batches read the log instead.
 	}
 
-	// A single run ends when its results are stored, so it does not wait for other targets.
+	// Targets normally store their results at the same times, to save writes. A single run (`outlog
+	// run --once`) does not wait for those times, because it ends when its results are stored.
 	if !s.scheduler.flow.breaker.singleRun {
 		flushInterval := min(s.group.flushInterval(), settings.MaxLag)
 		s.scheduler.pending.setSchedule(s.group.every(flushInterval))
@@ -93,14 +94,15 @@ func (s *sharedScheduler) accountMemory() {
 	s.accountedBytes = s.scheduler.accountMemory(&s.group.memory, s.accountedBytes)
 }
 
-// capacity returns how many more requests Settings.Capacity allows.
+// capacity returns how many more requests the receiver can take now. Settings.Capacity does not
+// know of the requests that are starting, but have not reached the Sender, so those are subtracted.
 func (s *sharedScheduler) capacity() int {
 	if s.scheduler.settings.Capacity == nil {
 		return math.MaxInt
 	}
 
-	// In this order, a request that reaches the Sender between the two reads is counted twice. In the
-	// other order, it would not be counted at all.
+	// s.starting is read first. A request that reaches the Sender just then is counted twice, which
+	// is safe. If Capacity were called first, that request would not be counted at all.
 	starting := int(s.starting.Load())
 	return s.scheduler.settings.Capacity() - starting
 }

@@ -46,7 +46,7 @@ func (d *Dispatcher) AbandonedError() error {
 // close frees the scheduler's memory, and closes the ack log. It deletes that file if all results are stored.
 func (d *Dispatcher) close(storedAll bool) {
 	d.shared.with(func(s *scheduler) {
-		s.reset(0)
+		s.reset(0 /* cursor */)
 		if storedAll && d.row.Exists() {
 			_ = d.shared.ackLog.remove() // A leftover file is harmless, because its records are stored.
 		}

@@ -72,7 +72,7 @@ func (s *Stats) Load(ctx context.Context) error {
 	defer s.mu.Unlock()
 	s.unstored.Progress = progress
 
-	// A backoff ends with its run, so the stored one is out of date.
+	// A new run starts without a backoff. If the last run has stored one, a flush must clear it.
 	if !progress.NextProbeAt.IsZero() || progress.SendInterval != 0 {
 		s.timer.flushSoon()
 	}
@@ -101,8 +101,9 @@ func (s *Stats) savedRate() (lastRequestAt, nextTokenAt time.Time) {
 	return progress.SucceededAt, progress.NextTokenAt
 }
 
-// recordRates records the state of the rate limiter, and the receiver's measured limit. It schedules no
-// flush, because both change only with requests, whose results do.
+// recordRates records the state of the rate limiter, and the receiver's measured limit. It need not
+// schedule a flush: these values change only with a request, and recording that request's result
+// schedules one.
 func (s *Stats) recordRates(now Now, nextTokenAt time.Time, meter rateMeter) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -146,8 +147,8 @@ func (s *Stats) RecordSuccess(calls int, last parked.Response, recovered bool) {
 	}
 }
 
-// keepSuccess adds a response to the latest successes. With many targets, it replaces an equal response to
-// a first attempt, to save writes.
+// keepSuccess adds a response to the latest successes. With many targets, it saves writes by
+// overwriting the previous response, if that is equal and was not the result of a retry.
 func (s *Stats) keepSuccess(response parked.Response) {
 	successes := s.unstored.Successes
 	hasManyTargets := s.group.Load().flushInterval() > 0
@@ -177,7 +178,8 @@ func (s *Stats) RecordFailure(f *Failure, at time.Time) {
 	s.setLastFailure(f, at)
 	s.minuteAt(at).Failed++
 
-	// The history has the failures that use an attempt. Of a series of repeats, only the latest is kept.
+	// Only failures that use no attempt are listed here, because the event's history has the
+	// others. Of a series of repeats, only the latest is kept.
 	uncounted := s.unstored.UncountedFailures
 	if f.isRepeat && followsRepeat && len(uncounted) > 0 {
 		uncounted = uncounted[:len(uncounted)-1]
@@ -198,8 +200,8 @@ func (s *Stats) RecordFailure(f *Failure, at time.Time) {
 	s.timer.flushEventually(s.group.Load())
 }
 
-// recordPostponed clears the last failure. It also replaces the stored one, which a restart would
-// otherwise show again.
+// recordPostponed records a call that has postponed its event, which means that the consumer is no
+// longer failing. It also overwrites a stored failure, which a restart would otherwise show again.
 func (s *Stats) recordPostponed(f *Failure, at time.Time) {
 	s.lastFailure = nil
 	if s.unstored.Progress.Last.Failed {
@@ -208,6 +210,8 @@ func (s *Stats) recordPostponed(f *Failure, at time.Time) {
 	}
 }
 
+// setLastFailure makes f the latest result that the status shows. It also tracks since when calls
+// have failed at all, and since when with this same error.
 func (s *Stats) setLastFailure(f *Failure, at time.Time) {
 	text := retry.TruncateError(f.Text())
 	if s.lastFailure == nil || retry.FirstLine(s.lastFailure.Status) != retry.FirstLine(text) {

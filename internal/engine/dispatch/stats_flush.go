@@ -109,7 +109,8 @@ func (s *Stats) Run(ctx context.Context) {
 	}
 }
 
-// Close stores the remaining statistics at the end of a run. Any backoff ends with the run.
+// Close stores the remaining statistics at the end of a run. A backoff does not outlast the run, so
+// Close also clears the stored state of the breakers and the throttle.
 func (s *Stats) Close(ctx context.Context) error {
 	s.mu.Lock()
 	needsFlush := s.timer.hasChanges() || s.flowStates != [handlerKinds]FlowState{}
@@ -125,8 +126,8 @@ func (s *Stats) Close(ctx context.Context) error {
 	return s.flush(ctx, s.db.UpdateLazy)
 }
 
-// requestFlush has everything stored now. It returns a channel that is closed when that was tried, or nil
-// if there is nothing to store.
+// requestFlush asks Run to store all statistics now. It returns a channel that is closed when that
+// flush has succeeded or failed, or nil if there is nothing to store.
 func (s *Stats) requestFlush() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -150,7 +151,9 @@ func (s *Stats) flush(ctx context.Context, update func(context.Context, func(*st
 	return err
 }
 
-// takeDue returns the statistics to store, and the goroutines that wait for them.
+// takeDue returns the statistics to store, and the goroutines that wait for them. The progress is
+// always included. The details (responses and counts per minute) are included only when they are
+// due, and then leave s.unstored.
 func (s *Stats) takeDue() (due parked.Stats, waiters broadcast) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -166,6 +169,7 @@ func (s *Stats) takeDue() (due parked.Stats, waiters broadcast) {
 	due.Progress.SendInterval = flow.SendInterval
 	due.Progress.NextProbeAt = time.Time{}
 	if !flow.NextProbeAt.IsZero() {
+		// This converts the time from the process's clock to the store's.
 		due.Progress.NextProbeAt = s.db.Now().Add(flow.NextProbeAt.Sub(now))
 	}
 	return due, s.flushed.take()

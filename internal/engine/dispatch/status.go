@@ -28,9 +28,9 @@ func (d *Dispatcher) publishState(s *scheduler, now Now) {
 	d.opts.Stats.RecordFlowState(DoHandlers, s.flow.State())
 }
 
-// AwaitIdle waits until the requests in flight have ended and their results are stored. It returns false
-// if that takes longer than timeout. The consumer must be paused, or have a pending reset, which
-// parked.ConsumerRow reports as a pause too. Otherwise new requests keep starting.
+// AwaitIdle waits until the requests in flight have ended and their results are stored. It returns
+// false if that takes longer than timeout. Call it only while the consumer is paused or has a
+// pending reset, because new requests keep starting otherwise.
 func (d *Dispatcher) AwaitIdle(ctx context.Context, timeout time.Duration) bool {
 	d.rowIsStale.Store(true)
 	var idle <-chan struct{}
@@ -70,8 +70,9 @@ func (d *Dispatcher) IsBetweenProbes(ctx context.Context) bool {
 	return false
 }
 
-// requestFlush has results stored that are waiting for the group's flush schedule. It returns a channel
-// that is closed when they are stored, or nil if none are waiting.
+// requestFlush asks the dispatcher to store its results now, instead of at the next flush that all
+// targets share. It returns a channel that is closed when they are stored, or nil if no results
+// wait for such a flush.
 func (d *Dispatcher) requestFlush() (flushed <-chan struct{}) {
 	d.shared.with(func(s *scheduler) {
 		if s.pending.schedule.interval > 0 && s.isDirty() {

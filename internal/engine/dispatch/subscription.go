@@ -71,6 +71,8 @@ type stateReader interface {
 	store.Querier
 }
 
+// readState reads the consumer's row. If the consumer has tenants and scheduled events, it also
+// reads when each tenant's next event is due.
 func (s *subscription) readState(ctx context.Context, reader stateReader) (state storedState, err error) {
 	state.ConsumerRow, err = s.queue.ReadConsumerRow(ctx, reader)
 	if err != nil {

@@ -136,8 +136,9 @@ func (t *tenant) isKnownHealthy() bool {
 }
 
 // claimableAggregates returns for how many more of the tenant's aggregates a checkpoint may load
-// (claim) parked events. A probe needs only one. Otherwise the supply is refilled to several rounds
-// of requests whenever less than one round is left.
+// (claim) parked events. A probe needs only one. Otherwise the unit is a round: the aggregates that
+// give each concurrent request one full batch. When less than one round is loaded, the tenant may
+// fill up to claimAheadRounds.
 func (t *tenant) claimableAggregates(slots slotState) int {
 	needsSlot := t.flow.IsTripped() || !slots.mayClaimAhead
 	switch {

@@ -62,8 +62,9 @@ func (l rateLimit) isRejectedTooLong(f *Failure) bool {
 	if f.lastDelay < maxOverloadRetryDelay {
 		return false // The event's retry delay is still growing.
 	}
-	// With a Retry-After, one long delay proves nothing. The event must have failed for several of
-	// them, while other events have succeeded.
+	// Without a Retry-After (f.After), reaching the longest retry delay is proof enough. With one,
+	// the receiver has chosen the delay. The event must then have failed for several times that
+	// delay, while other events have succeeded.
 	if f.After == 0 {
 		return true
 	}
@@ -82,9 +83,9 @@ func (t *adaptiveThrottle) slowDown(minInterval time.Duration) {
 	t.successesInRow = 0
 }
 
-// recordSuccess shortens the interval between requests by 3%. After several successes in a row,
-// the limit was probably lifted. A long interval then shrinks faster: by half per
-// fastRecoveryHalfLife of waiting, but by at most half per success.
+// recordSuccess shortens the interval between requests by 3%. After several successes in a row, the
+// limit was probably lifted. A long interval then shrinks faster, so that it halves about once per
+// fastRecoveryHalfLife. A single success never takes off more than half.
 func (t *adaptiveThrottle) recordSuccess() {
 	t.meter.recordSuccess()
 	t.successesInRow++

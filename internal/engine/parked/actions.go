@@ -160,8 +160,9 @@ func (q Queue) Redrive(ctx context.Context, tx *store.Tx, entry HistoryEntry, ev
 	return count, q.blockOutOfOrder(ctx, tx, ids)
 }
 
-// exemptFromOrderCheck tells `outlog verify` not to check the order of the events so far, if one of
-// the listed events was set aside. Later events of its aggregate did not wait for it.
+// exemptFromOrderCheck keeps `outlog verify` from reporting a redriven event as out of order. An
+// event that was set aside has not blocked its aggregate, so later events may have overtaken it. If
+// idsJSON lists such an event, the check is turned off up to the log's current end.
 func (q Queue) exemptFromOrderCheck(ctx context.Context, tx *store.Tx, ids string) error {
 	_, err := execUnlessLegacy(ctx, tx, `
 		UPDATE outlog_consumers
@@ -199,8 +200,9 @@ func (q Queue) RecordRetryRequest(ctx context.Context, tx *store.Tx, entry Histo
 }
 
 // RequestRelease lets a command change events that are marked as running, but only queued in the
-// dispatcher's memory. It asks for them by giving them a due time in the future. The dispatcher
-// then releases those that are not in flight, and does not take them again for the duration hold.
+// dispatcher's memory. The signal to the dispatcher is a due time in the future, at now + hold. The
+// dispatcher then releases the events that are not in flight, and does not claim them again before
+// that time.
 func (q Queue) RequestRelease(ctx context.Context, tx *store.Tx, hold time.Duration, eventIDs ...string) error {
 	const query = `
 		UPDATE outlog_parked SET next_attempt_at = ?3 + ?4, delay_us = ?4
@@ -262,9 +264,11 @@ func (q Queue) Resend(ctx context.Context, tx *store.Tx, entry HistoryEntry, pos
 		return 0, err
 	}
 
-	if err := q.undiscard(ctx, tx, isListed, jsonOf(eventIDs), ""); err != nil {
+	if err := q.undiscard(ctx, tx, isListed, jsonOf(eventIDs), "" /* reasonPrefix */); err != nil {
 		return 0, err
 	}
+
+	// The SQL condition "1" is always true.
 	ids, count, err := q.recordOutcomes(ctx, tx, eventIDs, "1", "resent", entry)
 	if err != nil {
 		return 0, err
@@ -276,9 +280,11 @@ func (q Queue) Resend(ctx context.Context, tx *store.Tx, entry HistoryEntry, pos
 	return count, q.blockOutOfOrder(ctx, tx, ids)
 }
 
-// ResetBackoffUnlessThrottled is ResetBackoff for an action on single events. It does nothing while
-// the adaptive throttle is active, which would otherwise have to learn the rate limit again. reader
-// must be a reading connection, so that it also works on a log of a legacy format.
+// ResetBackoffUnlessThrottled closes the consumer's circuit breaker after an operator has acted on
+// single events. It does nothing while the adaptive throttle is active, because the throttle would
+// forget the rate limit that it has learned.
+//
+// reader must not be tx, because only reading connections show an unmigrated log in today's format.
 func (q Queue) ResetBackoffUnlessThrottled(ctx context.Context, tx *store.Tx, reader store.Querier) error {
 	p, err := ReadProgress(ctx, reader, q.Consumer)
 	if err != nil {

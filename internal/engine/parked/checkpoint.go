@@ -54,7 +54,7 @@ func (q Queue) ReadEventFlags(ctx context.Context, db *store.DB, row ConsumerRow
 		return nil, err
 	}
 
-	// The cursor meets corrected events only after a reset.
+	// An operator corrects only parked events, but a reset can make the consumer read them again.
 	corrected, err := q.CorrectedPayloads(ctx, private.Reader(db), first, last)
 	if err != nil {
 		return nil, err
@@ -107,8 +107,9 @@ func execForList[T string | int64](ctx context.Context, tx *store.Tx, list []T, 
 	return err
 }
 
-// Finish writes inbox rows for the positions in sent and skipped, and deletes the parked rows in
-// parkedIDs. The caller must then call UnblockNext or Reserve for the aggregates of those rows.
+// Finish records the events at the positions in sent and skipped as finished, in the inbox.
+// parkedIDs names those of them that have a parked row, which is deleted. The caller must then call
+// UnblockNext or Reserve for the aggregates of the deleted rows.
 func (q Queue) Finish(ctx context.Context, tx *store.Tx, sent, skipped []int64, parkedIDs []string) error {
 	if err := execForList(ctx, tx, sent, insertInbox, q.Consumer, tx.Now().UnixMicro()); err != nil {
 		return err

@@ -86,8 +86,9 @@ const isPaused = `(paused OR EXISTS (SELECT 1 FROM outlog_requests WHERE consume
 // PauseLatency is how long after the commit of a pause a request may still begin.
 const PauseLatency = 50 * time.Millisecond
 
-// SetPaused pauses or resumes the consumer, and reports whether that is a change. A resume also ends
-// a back-off. It writes only columns that a batch does not write, so neither overwrites the other.
+// SetPaused pauses or resumes the consumer, and reports whether that is a change. A resume also
+// ends a back-off. SetPaused is safe while the consumer runs, because the consumer's batches do not
+// write the columns of the pause.
 func (q Queue) SetPaused(ctx context.Context, tx *store.Tx, paused bool, reason string) (changed bool, err error) {
 	const setPaused = `
 		UPDATE outlog_consumers
@@ -117,7 +118,8 @@ func (q Queue) SetPaused(ctx context.Context, tx *store.Tx, paused bool, reason 
 	return changed, q.ResetBackoff(ctx, tx)
 }
 
-// ChangePauseReason replaces the reason of a pause if that reason is from, and reports whether it did.
+// ChangePauseReason gives a paused consumer newReason if its current reason is oldReason, and
+// reports whether it did.
 func (q Queue) ChangePauseReason(ctx context.Context, tx *store.Tx, from, to string) (changed bool, err error) {
 	const changeReason = `
 		UPDATE outlog_consumers SET paused_reason = ?3, updated_at = ?4
@@ -150,7 +152,8 @@ func (q Queue) IsPaused(ctx context.Context, from Scanner) (paused bool, err err
 	return paused, err
 }
 
-// SaveCursor stores the cursor with the number of its checkpoint.
+// SaveCursor stores the cursor with the number of its checkpoint. aheadThrough is the highest
+// position that is finished or parked, which may lie after the cursor.
 func (q Queue) SaveCursor(ctx context.Context, tx *store.Tx, position, ahead, checkpoint int64) error {
 	const query = `
 		UPDATE outlog_consumers SET position = ?, ahead_through = ?, checkpoint = ?, updated_at = ?

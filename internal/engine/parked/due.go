@@ -67,8 +67,9 @@ func TypePairSQL(eventType, aggregateType string) string {
 // those of Do routes. row is the alias of a parked row. types and exclude are the parameters that
 // hold Queue.Types and Queue.ExcludeTypes. Every row passes if types is empty.
 func matchesTypes(row, types, exclude string) string {
-	// Between two conditions, <> is an exclusive or. So a row passes if its event type is listed. A
-	// listed pair of event type and aggregate type inverts that, and exclude inverts it again.
+	// Between two conditions, <> is an exclusive or. For example, with "paid" in types, all "paid"
+	// events pass. If the pair ("paid", "invoice") is listed too, those of invoices do not. exclude
+	// inverts the whole result.
 	const condition = `(%[2]s = '' OR coalesce((
 		SELECT (e.type IN (SELECT value FROM json_each(%[2]s))) <> (%[4]s IN (SELECT value FROM json_each(%[2]s)))
 		FROM outbox e
@@ -97,6 +98,8 @@ var selectNextDue = `
 	SELECT min(at)
 	FROM (SELECT (` + selectFirstDue(Retrying) + `) AS at UNION ALL SELECT (` + selectFirstDue(Delayed) + `))`
 
+// selectFirstDue returns a query for the earliest due time among the events of consumer ?1 in one
+// state. ?2 and ?3 take Queue.Types and Queue.ExcludeTypes.
 func selectFirstDue(state State) string {
 	return `
 		SELECT next_attempt_at FROM outlog_parked d
@@ -146,7 +149,8 @@ func (q Queue) NextDue(ctx context.Context, reader store.Querier) (time.Time, er
 	return q.dueTime(at), err
 }
 
-// dueTime converts a stored due time. It returns zero for NULL, and for a time after q.DueBy.
+// dueTime converts a stored due time. It returns zero for NULL. It also does so for a time after
+// q.DueBy, which is the only kind of time that dueCutoff lowers.
 func (q Queue) dueTime(micros any) time.Time {
 	value, isScheduled := micros.(int64)
 	at := time.UnixMicro(value)

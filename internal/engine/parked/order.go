@@ -46,8 +46,8 @@ func (q Queue) UnblockNextIn(ctx context.Context, tx outbox.Execer, a outbox.Agg
 }
 
 // BlockIfOutOfOrder blocks a due event if another event of its aggregate must go first, and reports
-// whether it did. That other event is either an earlier one that an operator has redriven too, or a
-// later one that is already running, which only SkipDead allows.
+// whether it did. This happens if an operator has redriven an earlier event too. With SkipDead, it
+// also happens if a later event is already running.
 func (q Queue) BlockIfOutOfOrder(ctx context.Context, tx *store.Tx, event *outbox.Record) (bool, error) {
 	n, err := store.Affected(tx.ExecContext(ctx, q.queryText(blockAgain), q.Consumer, event.EventID))
 	if err != nil {
@@ -57,7 +57,8 @@ func (q Queue) BlockIfOutOfOrder(ctx context.Context, tx *store.Tx, event *outbo
 		return false, nil
 	}
 
-	// If the event was running, it may have blocked an earlier event until now.
+	// A running event blocks even the earlier events of its aggregate. If this event was running,
+	// one of those may be free now.
 	_, err = q.UnblockNext(ctx, tx, event.Aggregate())
 	return true, err
 }

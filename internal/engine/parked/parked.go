@@ -128,8 +128,8 @@ func (q Queue) Park(ctx context.Context, tx *store.Tx, event *outbox.Record, wai
 
 // ParkRange is Park for all events of the log at positions first to last, in one statement.
 //
-// OR FAIL spares SQLite a copy of each page that a statement for many rows changes. The store
-// undoes a failed callback anyway.
+// With OR FAIL, SQLite need not be able to undo half of the statement, which saves a copy of each
+// changed page. After an error, the store rolls back the caller's changes anyway.
 func (q Queue) ParkRange(ctx context.Context, tx *store.Tx, first, last int64, wait Wait) error {
 	const query = `
 		INSERT OR FAIL INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id,
@@ -157,6 +157,8 @@ func (q Queue) Postpone(ctx context.Context, tx *store.Tx, event *outbox.Record,
 	return q.insert(ctx, tx, event, wait, update)
 }
 
+// insert writes an event's parked row. onConflict is the SQL after ON CONFLICT, which decides what
+// happens if the event is parked already.
 func (q Queue) insert(ctx context.Context, tx *store.Tx, event *outbox.Record, wait Wait, conflict string) error {
 	query := `
 		INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id,
@@ -221,6 +223,7 @@ func (q Queue) Fail(ctx context.Context, tx *store.Tx, event *outbox.Record, f F
 		state = Delayed
 	}
 
+	// f.Attempt includes this failure, even if it must not be counted.
 	attempts := f.Attempt
 	if f.Uncounted {
 		attempts--

@@ -26,7 +26,8 @@ const poisonReason = "the process ended three times while this event alone was b
 
 // RequeueAfterRestart makes the events due that were running when the consumer's last run ended,
 // and those that wait UntilRestart. If that run crashed, it first counts the crash against the
-// running events. It reads all running and blocked events.
+// running events. Finally it frees the blocked events that nothing blocks any more. Its cost grows
+// with the number of running and blocked events.
 func (q Queue) RequeueAfterRestart(ctx context.Context, tx *store.Tx, crashed bool) error {
 	const query = `
 		UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?, delay_us = 0, alone = 0
@@ -71,7 +72,8 @@ func (q Queue) countCrash(ctx context.Context, tx *store.Tx) error {
 	return nil
 }
 
-// NextSuspect returns the suspect that has been due the longest, as a list of at most one item.
+// NextSuspect returns the suspected poison event that has been due the longest, as a list of at
+// most one item. The column deaths counts the crashes during which an event was running.
 func (q Queue) NextSuspect(ctx context.Context, reader store.Querier, now time.Time) ([]Item, error) {
 	where := `k.consumer = ?1 AND k.event_id = (
 		SELECT event_id FROM outlog_parked d

@@ -16,9 +16,10 @@ const untriedSearchLimit = 4096
 
 const isFinished = `(` + InInbox + ` OR ` + IsDiscarded + `)`
 
-// NewestUnread returns an event after the cursor that a probe may send now, or nil. It picks the
-// aggregate with the newest event and nothing parked, and returns that aggregate's first unfinished
-// event. Only the event's position, id and aggregate are set.
+// NewestUnread returns an event after the cursor that a probe may send now, or nil. Among the
+// aggregates without parked events, it picks the one that has the newest event. To keep the order,
+// it then returns that aggregate's oldest unfinished event. Only the event's position, id and
+// aggregate are set.
 func (q Queue) NewestUnread(ctx context.Context, from Scanner, cursor int64, wantsType func(string) bool) (*outbox.Record, error) {
 	query := `
 		SELECT position, type, aggregate_type, aggregate_id
@@ -49,8 +50,9 @@ func (q Queue) NewestUnread(ctx context.Context, from Scanner, cursor int64, wan
 	return q.firstUnfinished(ctx, from, *newest, cursor, wantsType)
 }
 
-// firstUnfinished follows an event's predecessors back to the cursor, and returns the earliest
-// unfinished one. It returns nil if the chain has a gap, as it may in a mirror.
+// firstUnfinished returns the oldest wanted and unfinished event of the given event's aggregate. It
+// follows the chain of previous_position from that event back to the cursor. It returns nil if the
+// chain has a gap, as it may in a mirror.
 func (q Queue) firstUnfinished(
 	ctx context.Context, from Scanner, event outbox.Record, cursor int64, wantsType func(string) bool,
 ) (*outbox.Record, error) {
@@ -77,6 +79,7 @@ func (q Queue) firstUnfinished(
 		return nil, err
 	}
 
+	// The chain has ended before it reached the cursor, so an event is missing from the log.
 	if previous > cursor {
 		return nil, nil
 	}
@@ -84,7 +87,8 @@ func (q Queue) firstUnfinished(
 }
 
 // NewestUntried returns the newest due event that has never failed, or nil. It searches only the
-// newest 4,096 events that are retrying. Only its position and id are set.
+// newest 4,096 events in the state retrying, which includes events that await their first attempt.
+// Only the result's position and id are set.
 func (q Queue) NewestUntried(ctx context.Context, reader store.Querier, now time.Time) (*outbox.Record, error) {
 	var event outbox.Record
 	row := reader.QueryRowContext(ctx, selectUntried,
@@ -122,7 +126,8 @@ func (q Queue) HasUntried(ctx context.Context, reader store.Querier, now time.Ti
 }
 
 // NextFailed returns the next event after a position that has failed and may be retried now. It
-// wraps around at the end, and returns nil if there is no such event. It omits suspects.
+// wraps around at the end, and returns nil if there is no such event. It omits the events that are
+// suspected of crashing the process.
 func (q Queue) NextFailed(ctx context.Context, reader store.Querier, now time.Time, after int64) (*Item, error) {
 	found, err := queryItems(ctx, reader, q.queryText(whereNextFailed), q.Consumer, q.dueCutoff(now).UnixMicro(), after, q.crashLimit())
 	switch {

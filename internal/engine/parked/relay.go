@@ -32,6 +32,8 @@ const (
 // SkippedOrBlocked returns the positions from first to last that a relay must not publish when it
 // reads the log, each with the reason. While nothing is parked, it costs two index searches.
 func (q Queue) SkippedOrBlocked(ctx context.Context, reader store.Querier, first, last int64) (map[int64]Obstacle, error) {
+	// Only a parked row or a discard in the history can hold an event back. History entries with an
+	// empty event_id are not about a single event.
 	const selectAnyRows = `
 		SELECT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1)
 			OR EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id > '')`

@@ -61,6 +61,9 @@ func DelayedAdvice(target, eventType string) string {
 		human.Printable(eventType), human.ShellQuote(target), typeFingerprint("delayed", eventType))
 }
 
+// setAside stores the events at the given positions as dead letters that do not block their
+// aggregates, whether or not they are parked already. A dead event has no delay, so delay_us holds
+// the marker routeRemoved.
 func (q Queue) setAside(ctx context.Context, tx *store.Tx, positions []int64, reason, fingerprint string) error {
 	const query = `
 		INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id,
@@ -84,7 +87,9 @@ func (q Queue) SetAsideOne(ctx context.Context, tx *store.Tx, event *outbox.Reco
 	return err
 }
 
-// Restore undoes SetAside for the events at the given positions. The caller must then call UnblockAll.
+// Restore undoes SetAside for the events at the given positions. They become blocked, so the caller
+// must then call UnblockAll. An event without attempts loses the failure time that SetAside gave
+// it.
 func (q Queue) Restore(ctx context.Context, tx *store.Tx, positions []int64) error {
 	const query = `
 		UPDATE outlog_parked
@@ -97,6 +102,7 @@ func (q Queue) Restore(ctx context.Context, tx *store.Tx, positions []int64) err
 }
 
 // ParkMissed sets events of one type aside because they were appended while their route was absent.
+// They are stored as dead letters, with the marker routeWasAbsent in place of a delay.
 func (q Queue) ParkMissed(ctx context.Context, tx *store.Tx, eventType string, positions []int64) error {
 	const query = `
 		INSERT OR IGNORE INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id,

@@ -105,6 +105,9 @@ func (q Queue) SaveStats(ctx context.Context, tx *store.Tx, stats Stats) error {
 			return err
 		}
 	}
+
+	// These events have failed as probes that wrote nothing. Their failure time only moves forward,
+	// and a 0, which means "never failed", stays.
 	for id, at := range stats.FailedAgain {
 		if _, err := tx.ExecContext(ctx, saveFailedAt, q.Consumer, id, at.UnixMicro()); err != nil {
 			return err
@@ -136,7 +139,8 @@ func (q Queue) storeMinutes(ctx context.Context, tx *store.Tx, minutes []Minute)
 	return err
 }
 
-// storeResponses appends responses that are all successes or all failures.
+// storeResponses appends responses to the consumer's list of successes or of failures, and trims
+// that list to KeptResponses. The responses must all belong to the same list.
 func (q Queue) storeResponses(ctx context.Context, tx *store.Tx, all []Response) error {
 	const selectLastSeq = `SELECT coalesce(max(seq), 0) FROM outlog_responses WHERE consumer = ? AND failed = ?`
 	const insert = `
@@ -209,6 +213,8 @@ func ReadResponses(ctx context.Context, q store.Querier, consumer string, failed
 
 // ReadMinutes returns a consumer's counts from the minute of from to the minute of to,
 // oldest first. Minutes without a call or a delay are left out.
+//
+// The query converts the minute to Unix microseconds, and the delay to nanoseconds.
 func ReadMinutes(ctx context.Context, q store.Querier, consumer string, from, to time.Time) ([]Minute, error) {
 	const query = `
 		SELECT minute * 60000000, delivered, failed, delay_s * 1000000000

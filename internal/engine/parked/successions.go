@@ -30,7 +30,8 @@ type succession struct {
 // Successions has the successions of a log, by the tenant's name.
 type Successions map[string]succession
 
-// ReadSuccessions returns the latest succession of each name.
+// ReadSuccessions returns, for each tenant name that was reused, where the log and the history
+// ended when the latest tenant took that name.
 func ReadSuccessions(ctx context.Context, reader store.Querier) (Successions, error) {
 	all := Successions{}
 	_, err := store.All(ctx, reader, func(rows *sql.Rows, s *succession) error {
@@ -42,7 +43,8 @@ func ReadSuccessions(ctx context.Context, reader store.Querier) (Successions, er
 	return all, err
 }
 
-// after returns the succession that has replaced an event's tenant, if there is one.
+// after reports whether an event belongs to a removed tenant whose name a new tenant has taken. If
+// so, it returns the record of that change (a succession).
 func (all Successions) after(event *outbox.Record) (s succession, found bool) {
 	if len(all) == 0 {
 		return succession{}, false
@@ -65,8 +67,10 @@ func (all Successions) BelongsToPredecessor(r *outbox.Record) bool {
 	return precedes
 }
 
-// RecordSuccession records that a new tenant has taken a name, and sets the predecessor's parked
-// events aside. Each dispatcher does the same for the events that it has claimed or not yet read.
+// RecordSuccession records that a new tenant has taken the name of a removed one. It turns the
+// removed tenant's parked events into dead letters that block nothing, because a receiver would
+// take them for the new tenant's. Each dispatcher does the same for the events that it has claimed
+// or not yet read.
 func RecordSuccession(ctx context.Context, tx *store.Tx, tenant string) error {
 	const insert = `
 		INSERT INTO outlog_successions (tenant, through_position, through_history)
@@ -90,9 +94,10 @@ const setAsidePredecessorsWhere = `
 		failing_since = 0, cause = '', status = 0, alone = 0
 	WHERE `
 
-// SetAsideIfTenantReplaced sets a parked event aside if its tenant was removed and a new one has taken
-// the name, because a receiver cannot tell the two apart. It reports whether it did. It spares an
-// event that an operator has redriven since the replacement, until that event is dead again.
+// SetAsideIfTenantReplaced sets a parked event aside if its tenant was removed and a new one has
+// taken the name, because a receiver would take the event for the new tenant's. It reports whether
+// the event was set aside. It spares an event that an operator has redriven since the replacement,
+// until that event is dead again.
 func (q Queue) SetAsideIfTenantReplaced(ctx context.Context, tx *store.Tx, all Successions, event *outbox.Record) (bool, error) {
 	s, precedes := all.after(event)
 	if !precedes {

@@ -124,8 +124,8 @@ type Label struct {
 // Add adds a stored error to the group.
 func (l *Label) Add(text string) { l.addLine(Summary(text)) }
 
-// AddSimilar widens the label to all errors that could have the same fingerprint as the given one.
-// Use it if not all members of the group were read.
+// AddSimilar adds an error to the label, with * in place of each part that the group's fingerprint
+// ignores, such as an id. The label then also fits the members of the group that were not read.
 func (l *Label) AddSimilar(text string, status int, fingerprint string) {
 	line := Summary(text)
 	if fingerprint != responseFingerprint(status, text) { // the fingerprint ignores the response
@@ -145,8 +145,9 @@ func (l *Label) addLine(line string) {
 // String returns the members' summary, with * wherever they differ.
 func (l *Label) String() string { return strings.Join(l.parts, "") }
 
-// commonParts returns the parts that two lines share. It compares them one by one if the lines have equally many, and
-// otherwise keeps their common beginning and end.
+// commonParts merges two lines that are split into words, with a wildcard where they differ. Lines
+// of equal length are compared word by word, which overwrites a. Other lines keep only their common
+// beginning and end.
 func commonParts(a, b []string) []string {
 	if len(a) == len(b) {
 		for i := range a {

@@ -23,9 +23,12 @@ const (
 	fromScheduledByTenant = ` FROM outlog_parked INDEXED BY outlog_parked_turns WHERE consumer = ?1 AND ` + isScheduled
 )
 
-// IndexTenants makes the index that the functions below need. A log without tenants does not pay for it.
+// IndexTenants creates the index that finds due events by tenant, unless it exists. It is created
+// on demand, so that a log without tenants does not pay for it.
 func IndexTenants(ctx context.Context, db *store.DB) error {
 	const name = "outlog_parked_turns"
+
+	// HasTable finds indexes too.
 	exists, err := HasTable(ctx, private.Reader(db), name)
 	if err != nil {
 		return err
@@ -46,8 +49,8 @@ type TenantDue struct {
 	At     time.Time
 }
 
-// NextDueByTenant returns when the earliest event of each tenant is due. It costs two searches for each tenant
-// that has one.
+// NextDueByTenant returns when the earliest event of each tenant is due. It costs two index
+// searches for each tenant with a scheduled event.
 func (q Queue) NextDueByTenant(ctx context.Context, reader store.Querier) ([]TenantDue, error) {
 	// The recursion jumps from each prefix to the next in the index, instead of reading all rows.
 	const query = `
@@ -92,8 +95,9 @@ func (q Queue) NewestUntriedOfTenant(ctx context.Context, reader store.Querier, 
 	return queryItems(ctx, reader, where, q.Consumer, tenant, now.UnixMicro(), untriedSearchLimit)
 }
 
-// NextFailedOfTenant returns the tenant's failing event that has been due the longest, as a list of at
-// most one item. It reads all failing events.
+// NextFailedOfTenant returns the tenant's failing event that has been due the longest, as a list of
+// at most one item. tenant is the prefix of its aggregates' ids. The query scans the failing events
+// of all tenants.
 func (q Queue) NextFailedOfTenant(ctx context.Context, reader store.Querier, tenant string, now time.Time) ([]Item, error) {
 	const where = `
 		k.consumer = ?1 AND k.event_id = (
