@@ -158,18 +158,18 @@ func (b *batchTx) writeInbox() error {
 
 // moveCursor moves the cursor past the first eventCount events of the page. It returns
 // errRowChanged if something else has moved or reset the cursor.
-func (b *batchTx) moveCursor(events int) error {
+func (b *batchTx) moveCursor(eventCount int) error {
 	const query = `
 		UPDATE outlog_consumers SET position = ?, updated_at = ?
 		WHERE name = ? AND generation = ? AND position = ?`
 
-	if events == 0 {
+	if eventCount == 0 {
 		return nil
 	}
 
 	before := b.result.row
-	b.result.pageEventsPassed = events
-	b.result.row.position = b.plan.page[events-1].Position
+	b.result.pageEventsPassed = eventCount
+	b.result.row.position = b.plan.page[eventCount-1].Position
 	return expectOneRow(b.tx.ExecContext(b.ctx, query,
 		b.result.row.position, b.now.UnixMicro(), b.opts.Name, before.generation, before.position))
 }

@@ -132,8 +132,8 @@ func checkConsumers(ctx context.Context, q store.Querier) (string, error) {
 		}
 	}
 
-	var consumers, applied, waiting, skipped int64
-	err := q.QueryRowContext(ctx, selectTotals).Scan(&consumers, &applied, &waiting, &skipped)
+	var consumers, applied, parkedCount, skipped int64
+	err := q.QueryRowContext(ctx, selectTotals).Scan(&consumers, &applied, &parkedCount, &skipped)
 	return fmt.Sprintf("%s, %d applied, %d parked, %d left out",
-		human.Count(consumers, "consumer", "consumers"), applied, waiting, skipped), err
+		human.Count(consumers, "consumer", "consumers"), applied, parkedCount, skipped), err
 }

@@ -55,7 +55,7 @@ func Remove(ctx context.Context, db *store.DB, name string) (Removed, error) {
 }
 
 // removeConsumer deletes all but the inbox rows, and returns how many events were parked.
-func removeConsumer(ctx context.Context, tx *store.Tx, name string) (events int64, err error) {
+func removeConsumer(ctx context.Context, tx *store.Tx, name string) (parkedCount int64, err error) {
 	n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM outlog_consumers WHERE name = ?`, name))
 	if err != nil {
 		return 0, err

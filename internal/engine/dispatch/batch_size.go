@@ -27,8 +27,8 @@ type batchSizer struct {
 func newBatchSizer(maxSize int) batchSizer { return batchSizer{maxSize: maxSize, size: maxSize} }
 
 // shrink sets the size to half of a request that was too large.
-func (s *batchSizer) shrink(now time.Time, events int) {
-	s.size = min(s.size, (events+1)/2)
+func (s *batchSizer) shrink(now time.Time, eventCount int) {
+	s.size = min(s.size, (eventCount+1)/2)
 	s.resizedAt = now
 }
 
@@ -39,12 +39,12 @@ func (s *batchSizer) restore(earlierSize int) { s.size = min(max(s.size, earlier
 // starvationTime. The receiver's quota may allow fewer events than a batch has, so the size is
 // halved. If even single events are rejected, the size is not the cause, and returns to the
 // maximum.
-func (s *batchSizer) recordStarvation(now time.Time, events int) {
-	if events == 1 && s.size == 1 {
+func (s *batchSizer) recordStarvation(now time.Time, eventCount int) {
+	if eventCount == 1 && s.size == 1 {
 		s.size = s.maxSize
 		s.sizeIsIrrelevant = true
-	} else if events > 1 && !s.sizeIsIrrelevant {
-		s.shrink(now, events)
+	} else if eventCount > 1 && !s.sizeIsIrrelevant {
+		s.shrink(now, eventCount)
 	}
 }
 

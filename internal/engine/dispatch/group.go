@@ -82,17 +82,17 @@ func (g *Group) remove(stats *Stats) {
 
 // addDispatcher counts a running dispatcher, until it calls leave.
 func (g *Group) addDispatcher(d *Dispatcher) (leave func()) {
-	var target int64
+	var targetCount int64
 	if d.opts.IsTarget {
-		target = 1
+		targetCount = 1
 	}
 
 	g.setMember(d.opts.Stats, d)
-	g.targets.Add(target)
+	g.targets.Add(targetCount)
 	g.memory.addUser()
 	return func() {
 		g.setMember(d.opts.Stats, nil)
-		g.targets.Add(-target)
+		g.targets.Add(-targetCount)
 		g.memory.removeUser()
 	}
 }

@@ -32,11 +32,11 @@ type request struct {
 	isReadOnlyProbe bool
 
 	// inFlightSet sets the remaining fields.
-	element      *list.Element // It becomes nil when the result is recorded.
-	sequence     int
-	startedAlone bool
-	isSlow       bool
-	isVoid       bool // The consumer was reset, so the result is ignored.
+	element       *list.Element // It becomes nil when the result is recorded.
+	sequence      int
+	startedAlone  bool
+	isSlow        bool
+	predatesReset bool // The consumer was reset, so the result is ignored.
 }
 
 func (r *request) add(queue *aggregateQueue, event *queuedEvent) {
@@ -50,10 +50,10 @@ func (r *request) add(queue *aggregateQueue, event *queuedEvent) {
 
 // inFlightSet tracks the requests that have no result yet.
 type inFlightSet struct {
-	requests     list.List // It holds *request, oldest first.
-	lastSequence int
-	retries      int
-	voided       int // These requests began before a reset, and are not in the list.
+	requests         list.List // It holds *request, oldest first.
+	lastSequence     int
+	retries          int
+	countBeforeReset int // These requests began before a reset, and are not in the list.
 
 	// readOnlyProbe is the queue of the read-only probe in flight, or nil.
 	readOnlyProbe *aggregateQueue
@@ -113,8 +113,8 @@ func (s *inFlightSet) add(req *request) {
 // remove forgets a request that has ended. A request from before a reset has left the list already,
 // so only the count of such requests drops.
 func (s *inFlightSet) remove(req *request) {
-	if req.isVoid {
-		s.voided--
+	if req.predatesReset {
+		s.countBeforeReset--
 		return
 	}
 
@@ -170,9 +170,9 @@ func (s *inFlightSet) clearSendAlone(eventID string) { delete(s.sendAlone, event
 // reset disowns all requests in flight, because the consumer was reset. Their results will be
 // ignored, and only their number is kept until they end.
 func (s *inFlightSet) reset() {
-	s.voided += s.count()
+	s.countBeforeReset += s.count()
 	for req := range s.all {
-		req.isVoid = true
+		req.predatesReset = true
 	}
 
 	s.requests.Init()

@@ -48,7 +48,7 @@ func (l *lookahead) evictIfBlocking(ctx context.Context, shared *sharedScheduler
 	}
 
 	isBlocking := func() (blocking bool) {
-		shared.with(func(s *scheduler) { blocking = l.hasExcludedKey(s, nowOf(sub.db), readThrough) })
+		shared.with(func(s *scheduler) { blocking = l.hasStarvedKey(s, nowOf(sub.db), readThrough) })
 		return blocking
 	}
 	found, err := l.searchUntil(ctx, sub, isBlocking)
@@ -59,7 +59,7 @@ func (l *lookahead) evictIfBlocking(ctx context.Context, shared *sharedScheduler
 
 	// Requests have continued during the search, so the decision is made again under the lock.
 	shared.with(func(s *scheduler) {
-		if l.hasExcludedKey(s, nowOf(sub.db), readThrough) {
+		if l.hasStarvedKey(s, nowOf(sub.db), readThrough) {
 			s.evict(l.scope)
 		} else {
 			s.window.setUnreadIsKnown(l.scope, reachedEnd)
@@ -96,9 +96,9 @@ func (l *lookahead) searchUntil(ctx context.Context, sub *subscription, isDone f
 	return done, err
 }
 
-// hasExcludedKey reports whether an unread event belongs to an aggregate or tenant for which the scheduler
+// hasStarvedKey reports whether an unread event belongs to an aggregate or tenant for which the scheduler
 // has no work. It also forgets the keys whose events have all been read.
-func (l *lookahead) hasExcludedKey(s *scheduler, now Now, readThrough int64) bool {
+func (l *lookahead) hasStarvedKey(s *scheduler, now Now, readThrough int64) bool {
 	for key, position := range l.lastPosition {
 		switch {
 		case position <= readThrough:
@@ -130,7 +130,7 @@ func (s *scheduler) isFilledByFewAggregates(now Now) bool {
 // read. That is so if no more of the log fits into memory (the window), and either one tenant
 // exceeds its share, or a few old or large events take up the space.
 func (s *scheduler) isFilledByFewTenants() bool {
-	isSending := !s.halted && s.inFlight.voided == 0
+	isSending := !s.halted && s.inFlight.countBeforeReset == 0
 	if !s.isRoundRobin() || !isSending || s.window.unreadIsKnown[perTenant] || !s.isWindowFull() {
 		return false
 	}

@@ -46,8 +46,8 @@ func (l *rateLimiter) untilAllowed(now time.Time, sendInterval time.Duration) ti
 }
 
 // charge takes the tokens for a request, and returns its cost in tokens of the configured rate.
-func (l *rateLimiter) charge(now time.Time, sendInterval time.Duration, events int) (cost int) {
-	cost = events
+func (l *rateLimiter) charge(now time.Time, sendInterval time.Duration, eventCount int) (cost int) {
+	cost = eventCount
 	if l.rate.CountsRequests {
 		cost = 1
 	}
@@ -67,12 +67,12 @@ func (l *rateLimiter) refund(now time.Time, sendInterval time.Duration, cost int
 
 // refundUnsent gives back the tokens for events that a request did not send. cost is the number of
 // tokens that the request was charged, and the result is the number that it keeps.
-func (l *rateLimiter) refundUnsent(now time.Time, cost, sent int) int {
-	if cost <= sent {
+func (l *rateLimiter) refundUnsent(now time.Time, cost, sentEvents int) int {
+	if cost <= sentEvents {
 		return cost
 	}
-	l.configured.take(now, l.refill(), sent-cost)
-	return sent
+	l.configured.take(now, l.refill(), sentEvents-cost)
+	return sentEvents
 }
 
 // setRate switches to another rate. The remaining burst carries over, unless the receiver has changed.

@@ -67,8 +67,8 @@ func (d *Dispatcher) followCommands(s *scheduler, before, after parked.ConsumerR
 
 	// A command wants to change an event that is marked as running, but may only be queued in
 	// memory.
-	isNewRequest := after.ReleaseRequestedUntil != before.ReleaseRequestedUntil
-	if isNewRequest && after.ReleaseRequestedUntil > d.opts.DB.Now().UnixMicro() {
+	isNewReleaseRequest := after.ReleaseRequestedUntil != before.ReleaseRequestedUntil
+	if isNewReleaseRequest && after.ReleaseRequestedUntil > d.opts.DB.Now().UnixMicro() {
 		s.releaseAllClaims()
 	}
 

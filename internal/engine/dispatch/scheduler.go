@@ -114,7 +114,7 @@ type outcome struct {
 // again. It ignores a request from before a reset.
 func (s *scheduler) complete(now Now, req *request, result Result) (out outcome) {
 	s.inFlight.remove(req)
-	if req.isVoid {
+	if req.predatesReset {
 		return outcome{}
 	}
 

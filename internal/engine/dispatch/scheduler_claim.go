@@ -128,7 +128,7 @@ func (s *scheduler) claimLimits(now Now, capacity int) claimPlan {
 // claimableAggregates returns for how many more aggregates a checkpoint may load (claim) parked
 // events now. capacity is the number of further requests that the receiver can take.
 func (s *scheduler) claimableAggregates(now Now, capacity int) int {
-	awaitsRequests := s.inFlight.voided > 0 || s.inFlight.readOnlyProbe != nil
+	awaitsRequests := s.inFlight.countBeforeReset > 0 || s.inFlight.readOnlyProbe != nil
 	if s.halted || awaitsRequests || s.untilProbe(now.Monotonic) > 0 || s.spareBytes(bytesClaimed) <= 0 {
 		return 0
 	}

@@ -16,8 +16,8 @@ func (s *scheduler) prepareRun(now Now, opts Options) {
 	singleRun := !opts.Queue.DueBy.IsZero()
 	s.flow = newFlowControl(singleRun, opts.Stats.LastSuccessStart())
 
-	if lastRequestAt, savedState := opts.Stats.savedRate(); !lastRequestAt.IsZero() {
-		s.limiter.restore(now, lastRequestAt, savedState, s.settings.Batch)
+	if lastRequestAt, nextTokenAt := opts.Stats.savedRate(); !lastRequestAt.IsZero() {
+		s.limiter.restore(now, lastRequestAt, nextTokenAt, s.settings.Batch)
 	}
 }
 

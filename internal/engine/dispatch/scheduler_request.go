@@ -15,7 +15,7 @@ func (s *scheduler) freeSlots(now time.Time) int {
 	// before a reset are running, or while too many successes wait to be stored.
 	maxBytes := min(s.settings.MaxBytes, s.memoryLimits[bytesInFlight])
 	isOutOfMemory := s.settings.MaxBytes > 0 && s.queues.bytes[bytesInFlight] >= maxBytes
-	awaitsRequests := s.inFlight.isExclusive || s.inFlight.voided > 0
+	awaitsRequests := s.inFlight.isExclusive || s.inFlight.countBeforeReset > 0
 	awaitsCheckpoint := s.pending.unstored >= maxUnstored
 	if s.halted || isOutOfMemory || awaitsRequests || awaitsCheckpoint {
 		return 0
@@ -179,7 +179,7 @@ func (s *scheduler) startLeased(now Now, queue *aggregateQueue) *request {
 // extend adds the next event of the same aggregate to a request in flight, and returns that event.
 func (s *scheduler) extend(req *request) (Event, bool) {
 	queue := req.queues[0]
-	hasEnded := req.isVoid || req.element == nil
+	hasEnded := req.predatesReset || req.element == nil
 	if hasEnded || queue.inFlight == len(queue.events) {
 		return Event{}, false
 	}

@@ -244,7 +244,7 @@ func (s *scheduler) adjustBatchSize(now Now, events []*queuedEvent, f *Failure) 
 // parkFailed records a failure for each aggregate's first event in a request, and parks the events behind
 // it. All failures get the class and the backoff of the whole request, so that they become due together
 // and form one batch again.
-func (s *scheduler) parkFailed(req *request, ofRequest *Failure, eventCount int) (failures []*Failure) {
+func (s *scheduler) parkFailed(req *request, requestFailure *Failure, eventCount int) (failures []*Failure) {
 	for i, event := range req.entries[:eventCount] {
 		queue := req.queues[i]
 		isFirstOfQueue := i == 0 || queue != req.queues[i-1]
@@ -252,9 +252,9 @@ func (s *scheduler) parkFailed(req *request, ofRequest *Failure, eventCount int)
 			continue
 		}
 
-		failure := s.newFailure(req, event, ofRequest.Result)
-		failure.failureClass = ofRequest.failureClass
-		failure.lastDelay = ofRequest.lastDelay
+		failure := s.newFailure(req, event, requestFailure.Result)
+		failure.failureClass = requestFailure.failureClass
+		failure.lastDelay = requestFailure.lastDelay
 		failures = append(failures, failure)
 
 		s.park(queue)

@@ -131,7 +131,7 @@ func jsonOf[T string | int64](list []T) string {
 // Redrive gives dead events another chance: each is due now, with no attempt counted, or
 // blocked if an earlier one of its aggregate is parked.
 func (q Queue) Redrive(ctx context.Context, tx *store.Tx, entry HistoryEntry, eventIDs ...string) (int, error) {
-	ids, count, err := q.recordOutcomes(ctx, tx, eventIDs, IsDead, "redriven", entry)
+	idsJSON, count, err := q.recordOutcomes(ctx, tx, eventIDs, IsDead, "redriven", entry)
 	if err != nil {
 		return 0, err
 	}
@@ -139,14 +139,14 @@ func (q Queue) Redrive(ctx context.Context, tx *store.Tx, entry HistoryEntry, ev
 		return 0, nil
 	}
 
-	if err := q.exemptFromOrderCheck(ctx, tx, ids); err != nil {
+	if err := q.exemptFromOrderCheck(ctx, tx, idsJSON); err != nil {
 		return 0, err
 	}
 
 	// An event that was appended while its route was absent (IsMissed) has never failed. Without a
 	// failure time, it can be sent together with the others of its aggregate.
 	const markUntried = `UPDATE outlog_parked SET failed_at = 0 WHERE ` + isListed + ` AND ` + IsMissed + ` IS TRUE`
-	if _, err := execUnlessLegacy(ctx, tx, markUntried, q.Consumer, ids); err != nil {
+	if _, err := execUnlessLegacy(ctx, tx, markUntried, q.Consumer, idsJSON); err != nil {
 		return 0, err
 	}
 
@@ -154,27 +154,27 @@ func (q Queue) Redrive(ctx context.Context, tx *store.Tx, entry HistoryEntry, ev
 		UPDATE outlog_parked
 		SET state = 'retrying', attempts = 0, next_attempt_at = ?3, delay_us = 0, deaths = 0, alone = 0
 		WHERE ` + isListed
-	if _, err := tx.ExecContext(ctx, makeDue, q.Consumer, ids, tx.Now().UnixMicro()); err != nil {
+	if _, err := tx.ExecContext(ctx, makeDue, q.Consumer, idsJSON, tx.Now().UnixMicro()); err != nil {
 		return 0, err
 	}
-	return count, q.blockOutOfOrder(ctx, tx, ids)
+	return count, q.blockOutOfOrder(ctx, tx, idsJSON)
 }
 
 // exemptFromOrderCheck keeps `outlog verify` from reporting a redriven event as out of order. An
 // event that was set aside has not blocked its aggregate, so later events may have overtaken it. If
 // idsJSON lists such an event, the check is turned off up to the log's current end.
-func (q Queue) exemptFromOrderCheck(ctx context.Context, tx *store.Tx, ids string) error {
+func (q Queue) exemptFromOrderCheck(ctx context.Context, tx *store.Tx, idsJSON string) error {
 	_, err := execUnlessLegacy(ctx, tx, `
 		UPDATE outlog_consumers
 		SET unordered_through = max(unordered_through, (SELECT coalesce(max(position), 0) FROM outbox))
 		WHERE name = ?1
-		  AND EXISTS (SELECT 1 FROM outlog_parked WHERE `+isListed+` AND `+IsSetAside+` IS TRUE)`, q.Consumer, ids)
+		  AND EXISTS (SELECT 1 FROM outlog_parked WHERE `+isListed+` AND `+IsSetAside+` IS TRUE)`, q.Consumer, idsJSON)
 	return err
 }
 
 // blockOutOfOrder blocks each listed event that must wait for another event of its aggregate.
-func (q Queue) blockOutOfOrder(ctx context.Context, tx *store.Tx, ids string) error {
-	_, err := tx.ExecContext(ctx, q.queryText(blockListed), q.Consumer, ids)
+func (q Queue) blockOutOfOrder(ctx context.Context, tx *store.Tx, idsJSON string) error {
+	_, err := tx.ExecContext(ctx, q.queryText(blockListed), q.Consumer, idsJSON)
 	return err
 }
 
@@ -182,13 +182,13 @@ var blockListed = orderedQueryOf(`UPDATE outlog_parked AS k SET state = 'blocked
 
 // Retry makes events due now that wait for another attempt or were postponed. Their attempts still count.
 func (q Queue) Retry(ctx context.Context, tx *store.Tx, entry HistoryEntry, eventIDs ...string) (int, error) {
-	ids, count, err := q.recordOutcomes(ctx, tx, eventIDs, AwaitsRetry+" OR "+IsPostponed, "retried", entry)
+	idsJSON, count, err := q.recordOutcomes(ctx, tx, eventIDs, AwaitsRetry+" OR "+IsPostponed, "retried", entry)
 	if err != nil {
 		return count, err
 	}
 
 	const makeDue = `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?3, delay_us = 0 WHERE ` + isListed
-	_, err = tx.ExecContext(ctx, makeDue, q.Consumer, ids, tx.Now().UnixMicro())
+	_, err = tx.ExecContext(ctx, makeDue, q.Consumer, idsJSON, tx.Now().UnixMicro())
 	return count, err
 }
 
@@ -214,7 +214,7 @@ func (q Queue) RequestRelease(ctx context.Context, tx *store.Tx, hold time.Durat
 // Discard gives up events that meet a condition (such as IsDead or AwaitsRetry) for good, and
 // makes the next event of each aggregate due.
 func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, entry HistoryEntry, eventIDs ...string) (int, error) {
-	ids, count, err := q.recordOutcomes(ctx, tx, eventIDs, condition, "discarded", entry)
+	idsJSON, count, err := q.recordOutcomes(ctx, tx, eventIDs, condition, "discarded", entry)
 	if err != nil {
 		return 0, err
 	}
@@ -230,12 +230,12 @@ func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, entr
 			WHERE consumer = ?1 AND aggregate_type = k.aggregate_type AND aggregate_id = k.aggregate_id
 				AND state = 'blocked')`
 	scan := func(rows *sql.Rows, a *outbox.Aggregate) error { return rows.Scan(&a.Type, &a.ID) }
-	aggregates, err := store.All(ctx, tx, scan, selectBlockedAggregates, q.Consumer, ids)
+	aggregates, err := store.All(ctx, tx, scan, selectBlockedAggregates, q.Consumer, idsJSON)
 	if err != nil {
 		return 0, err
 	}
 
-	_, err = tx.ExecContext(ctx, `DELETE FROM outlog_parked WHERE `+isListed, q.Consumer, ids)
+	_, err = tx.ExecContext(ctx, `DELETE FROM outlog_parked WHERE `+isListed, q.Consumer, idsJSON)
 	if err != nil {
 		return count, err
 	}
@@ -269,15 +269,15 @@ func (q Queue) Resend(ctx context.Context, tx *store.Tx, entry HistoryEntry, pos
 	}
 
 	// The SQL condition "1" is always true.
-	ids, count, err := q.recordOutcomes(ctx, tx, eventIDs, "1", "resent", entry)
+	idsJSON, count, err := q.recordOutcomes(ctx, tx, eventIDs, "1", "resent", entry)
 	if err != nil {
 		return 0, err
 	}
 
-	if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE `+isListed, q.Consumer, ids); err != nil {
+	if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE `+isListed, q.Consumer, idsJSON); err != nil {
 		return 0, err
 	}
-	return count, q.blockOutOfOrder(ctx, tx, ids)
+	return count, q.blockOutOfOrder(ctx, tx, idsJSON)
 }
 
 // ResetBackoffUnlessThrottled closes the consumer's circuit breaker after an operator has acted on

@@ -120,13 +120,13 @@ func (q Queue) SetPaused(ctx context.Context, tx *store.Tx, paused bool, reason 
 
 // ChangePauseReason gives a paused consumer newReason if its current reason is oldReason, and
 // reports whether it did.
-func (q Queue) ChangePauseReason(ctx context.Context, tx *store.Tx, from, to string) (changed bool, err error) {
+func (q Queue) ChangePauseReason(ctx context.Context, tx *store.Tx, oldReason, newReason string) (changed bool, err error) {
 	const changeReason = `
 		UPDATE outlog_consumers SET paused_reason = ?3, updated_at = ?4
 		WHERE name = ?1 AND paused = 1 AND paused_reason = ?2 AND ?2 <> ?3`
 	const addToHistory = `INSERT INTO outlog_attempts (at, outcome, consumer, error) VALUES (?, 'paused', ?, ?)`
 
-	n, err := store.Affected(tx.ExecContext(ctx, changeReason, q.Consumer, from, to, tx.Now().UnixMicro()))
+	n, err := store.Affected(tx.ExecContext(ctx, changeReason, q.Consumer, oldReason, newReason, tx.Now().UnixMicro()))
 	if err != nil {
 		return false, err
 	}
@@ -134,7 +134,7 @@ func (q Queue) ChangePauseReason(ctx context.Context, tx *store.Tx, from, to str
 		return false, nil
 	}
 
-	if _, err := tx.ExecContext(ctx, addToHistory, tx.Now().UnixMicro(), q.Consumer, to); err != nil {
+	if _, err := tx.ExecContext(ctx, addToHistory, tx.Now().UnixMicro(), q.Consumer, newReason); err != nil {
 		return true, err
 	}
 	return true, q.RecordActor(ctx, tx, "paused")
@@ -154,11 +154,11 @@ func (q Queue) IsPaused(ctx context.Context, from Scanner) (paused bool, err err
 
 // SaveCursor stores the cursor with the number of its checkpoint. aheadThrough is the highest
 // position that is finished or parked, which may lie after the cursor.
-func (q Queue) SaveCursor(ctx context.Context, tx *store.Tx, position, ahead, checkpoint int64) error {
+func (q Queue) SaveCursor(ctx context.Context, tx *store.Tx, position, aheadThrough, checkpoint int64) error {
 	const query = `
 		UPDATE outlog_consumers SET position = ?, ahead_through = ?, checkpoint = ?, updated_at = ?
 		WHERE name = ?`
 
-	_, err := tx.ExecContext(ctx, query, position, ahead, checkpoint, tx.Now().UnixMicro(), q.Consumer)
+	_, err := tx.ExecContext(ctx, query, position, aheadThrough, checkpoint, tx.Now().UnixMicro(), q.Consumer)
 	return err
 }

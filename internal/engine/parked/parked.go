@@ -159,12 +159,12 @@ func (q Queue) Postpone(ctx context.Context, tx *store.Tx, event *outbox.Record,
 
 // insert writes an event's parked row. onConflict is the SQL after ON CONFLICT, which decides what
 // happens if the event is parked already.
-func (q Queue) insert(ctx context.Context, tx *store.Tx, event *outbox.Record, wait Wait, conflict string) error {
+func (q Queue) insert(ctx context.Context, tx *store.Tx, event *outbox.Record, wait Wait, onConflict string) error {
 	query := `
 		INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id,
 			state, next_attempt_at, delay_us, last_error, parked_at, cause)
 		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
-		ON CONFLICT ` + conflict
+		ON CONFLICT ` + onConflict
 
 	now := tx.Now()
 	_, err := tx.ExecContext(ctx, query,

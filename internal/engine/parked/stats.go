@@ -141,7 +141,7 @@ func (q Queue) storeMinutes(ctx context.Context, tx *store.Tx, minutes []Minute)
 
 // storeResponses appends responses to the consumer's list of successes or of failures, and trims
 // that list to KeptResponses. The responses must all belong to the same list.
-func (q Queue) storeResponses(ctx context.Context, tx *store.Tx, all []Response) error {
+func (q Queue) storeResponses(ctx context.Context, tx *store.Tx, responses []Response) error {
 	const selectLastSeq = `SELECT coalesce(max(seq), 0) FROM outlog_responses WHERE consumer = ? AND failed = ?`
 	const insert = `
 		INSERT INTO outlog_responses (consumer, failed, seq, event_id, position, attempt,
@@ -149,17 +149,17 @@ func (q Queue) storeResponses(ctx context.Context, tx *store.Tx, all []Response)
 		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`
 	const deleteExpired = `DELETE FROM outlog_responses WHERE consumer = ? AND failed = ? AND seq <= ?`
 
-	if len(all) == 0 {
+	if len(responses) == 0 {
 		return nil
 	}
 
-	failed := all[0].Failed
+	failed := responses[0].Failed
 	var seq int64
 	if err := tx.QueryRowContext(ctx, selectLastSeq, q.Consumer, failed).Scan(&seq); err != nil {
 		return err
 	}
 
-	for _, response := range all {
+	for _, response := range responses {
 		seq++
 		_, err := tx.ExecContext(ctx, insert, q.Consumer, failed, seq, response.EventID, response.Position, response.Attempt,
 			response.Status, response.Duration.Microseconds(), response.Answer, micros(response.At), response.Request)

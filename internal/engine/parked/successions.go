@@ -43,9 +43,9 @@ func ReadSuccessions(ctx context.Context, reader store.Querier) (Successions, er
 	return all, err
 }
 
-// after reports whether an event belongs to a removed tenant whose name a new tenant has taken. If
-// so, it returns the record of that change (a succession).
-func (all Successions) after(event *outbox.Record) (s succession, found bool) {
+// replacementOf reports whether an event belongs to a removed tenant whose name a new tenant has
+// taken. If so, it returns the record of that change (a succession).
+func (all Successions) replacementOf(event *outbox.Record) (s succession, found bool) {
 	if len(all) == 0 {
 		return succession{}, false
 	}
@@ -63,8 +63,8 @@ func (all Successions) after(event *outbox.Record) (s succession, found bool) {
 
 // BelongsToPredecessor reports whether an event is a predecessor's.
 func (all Successions) BelongsToPredecessor(r *outbox.Record) bool {
-	_, precedes := all.after(r)
-	return precedes
+	_, wasReplaced := all.replacementOf(r)
+	return wasReplaced
 }
 
 // RecordSuccession records that a new tenant has taken the name of a removed one. It turns the
@@ -98,9 +98,9 @@ const setAsidePredecessorsWhere = `
 // taken the name, because a receiver would take the event for the new tenant's. It reports whether
 // the event was set aside. It spares an event that an operator has redriven since the replacement,
 // until that event is dead again.
-func (q Queue) SetAsideIfTenantReplaced(ctx context.Context, tx *store.Tx, all Successions, event *outbox.Record) (bool, error) {
-	s, precedes := all.after(event)
-	if !precedes {
+func (q Queue) SetAsideIfTenantReplaced(ctx context.Context, tx *store.Tx, successions Successions, event *outbox.Record) (bool, error) {
+	s, wasReplaced := successions.replacementOf(event)
+	if !wasReplaced {
 		return false, nil
 	}
 
