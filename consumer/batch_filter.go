@@ -38,7 +38,7 @@ func (f *pageFilter) load(
 	ctx context.Context, tx *store.Tx, opts *Options, row consumerRow, page []outbox.Record, anyParked bool,
 ) error {
 	// The inbox is sorted by event id. If it has no id between the page's lowest and highest, no
-	// event of the page was applied, and the search for each event can be saved.
+	// event of the page was applied, and the events need not be looked up one by one.
 	lowestID, highestID := page[0].EventID, page[0].EventID
 	for i := range page {
 		lowestID = min(lowestID, page[i].EventID)

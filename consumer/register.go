@@ -81,8 +81,8 @@ func (r *registrar) register(ctx context.Context, leasedIDs []string) (*registra
 
 // readStart finds out where the consumer starts, and how its previous run has ended.
 func (r *registrar) readStart(ctx context.Context, tx *store.Tx) (*registration, error) {
-	// A crash leaves the column running set. consumerstate.MarkAllStopped may since have cleared
-	// it, and set the column died instead.
+	// A crash leaves running = 1. consumerstate.MarkAllStopped may since have replaced that with
+	// died = 1.
 	const selectCrashed = `SELECT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ? AND (running OR died))`
 
 	row, _, err := readConsumerRow(ctx, tx, r.opts.Name)

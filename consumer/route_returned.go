@@ -33,7 +33,7 @@ type returnedRoute struct {
 }
 
 // findReturnedRoutes returns the routes that the program has again after they were removed within
-// rollbackWindow. For a target it returns nothing, because its types are only a filter.
+// rollbackWindow. For a target it returns nothing, because a target's types are only a filter.
 func (u *routeUpdater) findReturnedRoutes(ctx context.Context, name string) (returnedRoutes, error) {
 	// retired maps each removed pattern to the cursor at its removal, and retired_at to the time.
 	const query = `

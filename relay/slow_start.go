@@ -46,7 +46,7 @@ func leadingEvents(events []outgoingEvent, maxBytes int) (leading []outgoingEven
 }
 
 // record sets the byte limit of the next publish, so that it takes about targetWindowTime at the
-// speed of the last publish. An error clears the limit, and trim then starts over at
+// speed of the last publish. After an error, the limit is 0, which makes trim start over at
 // minWindowBytes.
 func (s *slowStart) record(elapsed time.Duration, err error) {
 	const maxGrowth = 4

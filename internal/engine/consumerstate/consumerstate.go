@@ -25,8 +25,8 @@ func Names(ctx context.Context, db store.Querier) (names []string, err error) {
 func scanName(rows *sql.Rows, name *string) error { return rows.Scan(name) }
 
 // MarkAllStopped marks all consumers of db as stopped, because a crash may have left them marked as
-// running. Call it after this process has become the owner of db, and before any consumer runs. The
-// column died keeps the fact of the crash for the consumer's next start.
+// running. Call it after this process has become the owner of db, and before any consumer runs. It
+// sets died = 1, so that each consumer still learns of the crash at its next start.
 func MarkAllStopped(ctx context.Context, db *store.DB) error {
 	err := db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET running = 0, died = 1 WHERE running = 1`)

@@ -36,8 +36,7 @@ func Recover(ctx context.Context, db *store.DB, queue parked.Queue, logger *slog
 // reports whether a process owns the log.
 func RecoverStopped(ctx context.Context, db *store.DB, names []string, isOwned func() bool) error {
 	for _, name := range names {
-		// A crash leaves the column running set, so the column counts only while a process owns the
-		// log.
+		// A crash leaves running = 1, so that value counts only while a process owns the log.
 		isRunning := func(q store.Querier) (isMarked bool, err error) {
 			_, err = store.Found(q.QueryRowContext(ctx, `SELECT running FROM outlog_consumers WHERE name = ?`, name), &isMarked)
 			return isMarked && isOwned(), err

@@ -185,7 +185,7 @@ func (c *checkpointer) requeueOrphans(ctx context.Context, tx *store.Tx) error {
 
 	var orphans []parked.Item
 	c.shared.with(func(s *scheduler) {
-		if s.inFlight.countBeforeReset > 0 {
+		if s.inFlight.preResetRequests > 0 {
 			return // A request from before a reset may have any of them.
 		}
 		orphans = slices.DeleteFunc(running, func(item parked.Item) bool {

@@ -53,7 +53,7 @@ type inFlightSet struct {
 	requests         list.List // It holds *request, oldest first.
 	lastSequence     int
 	retries          int
-	countBeforeReset int // These requests began before a reset, and are not in the list.
+	preResetRequests int // These requests began before a reset, and are not in the list.
 
 	// readOnlyProbe is the queue of the read-only probe in flight, or nil.
 	readOnlyProbe *aggregateQueue
@@ -114,7 +114,7 @@ func (s *inFlightSet) add(req *request) {
 // so only the count of such requests drops.
 func (s *inFlightSet) remove(req *request) {
 	if req.predatesReset {
-		s.countBeforeReset--
+		s.preResetRequests--
 		return
 	}
 
@@ -170,7 +170,7 @@ func (s *inFlightSet) clearSendAlone(eventID string) { delete(s.sendAlone, event
 // reset disowns all requests in flight, because the consumer was reset. Their results will be
 // ignored, and only their number is kept until they end.
 func (s *inFlightSet) reset() {
-	s.countBeforeReset += s.count()
+	s.preResetRequests += s.count()
 	for req := range s.all {
 		req.predatesReset = true
 	}

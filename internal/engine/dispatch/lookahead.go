@@ -130,7 +130,7 @@ func (s *scheduler) isFilledByFewAggregates(now Now) bool {
 // read. That is so if no more of the log fits into memory (the window), and either one tenant
 // exceeds its share, or a few old or large events take up the space.
 func (s *scheduler) isFilledByFewTenants() bool {
-	isSending := !s.halted && s.inFlight.countBeforeReset == 0
+	isSending := !s.halted && s.inFlight.preResetRequests == 0
 	if !s.isRoundRobin() || !isSending || s.window.unreadIsKnown[perTenant] || !s.isWindowFull() {
 		return false
 	}

@@ -49,13 +49,13 @@ func (b *memoryBudget) account(before, after byteCounts) (limits byteCounts) {
 }
 
 // accountMemory reports the scheduler's bytes to the budget, and updates its limits. It returns the
-// bytes that it has reported, which the caller passes as before in the next call.
-func (s *scheduler) accountMemory(budget *memoryBudget, before byteCounts) (held byteCounts) {
+// bytes that it has reported. lastReported is the result of the previous call.
+func (s *scheduler) accountMemory(budget *memoryBudget, lastReported byteCounts) (held byteCounts) {
 	held = s.queues.bytes
 	if s.settings.MaxBytes == 0 {
 		held[bytesInFlight] = 0 // Without MaxBytes, the events in flight are exempt from the budget.
 	}
-	s.memoryLimits = budget.account(before, held)
+	s.memoryLimits = budget.account(lastReported, held)
 	return held
 }
 

@@ -77,8 +77,8 @@ func (d *Dispatcher) followCommands(s *scheduler, before, after parked.ConsumerR
 }
 
 // updateRowAfter copies what a checkpoint has written into d.row. It does not copy what others have
-// changed, such as a pause, because refresh detects those changes by comparing with d.row. It asks
-// for a refresh instead.
+// changed, such as a pause, because refresh detects those changes by comparing with d.row. If there
+// is such a change, updateRowAfter asks for a refresh.
 func (d *Dispatcher) updateRowAfter(cp *checkpoint) {
 	after := cp.stateAfter
 	d.row.Position = after.Position

@@ -128,7 +128,7 @@ func (s *scheduler) claimLimits(now Now, capacity int) claimPlan {
 // claimableAggregates returns for how many more aggregates a checkpoint may load (claim) parked
 // events now. capacity is the number of further requests that the receiver can take.
 func (s *scheduler) claimableAggregates(now Now, capacity int) int {
-	awaitsRequests := s.inFlight.countBeforeReset > 0 || s.inFlight.readOnlyProbe != nil
+	awaitsRequests := s.inFlight.preResetRequests > 0 || s.inFlight.readOnlyProbe != nil
 	if s.halted || awaitsRequests || s.untilProbe(now.Monotonic) > 0 || s.spareBytes(bytesClaimed) <= 0 {
 		return 0
 	}
@@ -198,8 +198,8 @@ func (s *scheduler) parkForClaim(queue *aggregateQueue) string {
 
 // chooseUntried picks an event that has never failed for a probe, and returns its id, or "".
 // untried offers one candidate from the log and one that is parked. The newer candidate wins, and
-// is parked if necessary. While a tenant's breaker is tripped it prefers the log, because the
-// parked candidate may belong to that failing tenant.
+// is parked if necessary. While a tenant's breaker is tripped, the candidate from the log always
+// goes first, because the parked candidate may belong to that failing tenant.
 func (s *scheduler) chooseUntried(untried untriedCandidates) string {
 	if untried.inLog != nil {
 		isNewer := untried.parked == nil || untried.inLog.Position > untried.parked.Position

@@ -15,7 +15,7 @@ func (s *scheduler) freeSlots(now time.Time) int {
 	// before a reset are running, or while too many successes wait to be stored.
 	maxBytes := min(s.settings.MaxBytes, s.memoryLimits[bytesInFlight])
 	isOutOfMemory := s.settings.MaxBytes > 0 && s.queues.bytes[bytesInFlight] >= maxBytes
-	awaitsRequests := s.inFlight.isExclusive || s.inFlight.countBeforeReset > 0
+	awaitsRequests := s.inFlight.isExclusive || s.inFlight.preResetRequests > 0
 	awaitsCheckpoint := s.pending.unstored >= maxUnstored
 	if s.halted || isOutOfMemory || awaitsRequests || awaitsCheckpoint {
 		return 0

@@ -200,8 +200,8 @@ func (s *Stats) RecordFailure(f *Failure, at time.Time) {
 	s.timer.flushEventually(s.group.Load())
 }
 
-// recordPostponed records a call that has postponed its event, which means that the consumer is no
-// longer failing. It also overwrites a stored failure, which a restart would otherwise show again.
+// recordPostponed records a call that has postponed its event, which is not a failure and so clears
+// the last one. It also overwrites a stored failure, which a restart would otherwise show again.
 func (s *Stats) recordPostponed(f *Failure, at time.Time) {
 	s.lastFailure = nil
 	if s.unstored.Progress.Last.Failed {

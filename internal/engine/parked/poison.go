@@ -73,7 +73,7 @@ func (q Queue) countCrash(ctx context.Context, tx *store.Tx) error {
 }
 
 // NextSuspect returns the suspected poison event that has been due the longest, as a list of at
-// most one item. The column deaths counts the crashes during which an event was running.
+// most one item. outlog_parked.deaths counts the crashes during which an event was running.
 func (q Queue) NextSuspect(ctx context.Context, reader store.Querier, now time.Time) ([]Item, error) {
 	where := `k.consumer = ?1 AND k.event_id = (
 		SELECT event_id FROM outlog_parked d

@@ -146,8 +146,8 @@ func (l *Label) addLine(line string) {
 func (l *Label) String() string { return strings.Join(l.parts, "") }
 
 // commonParts merges two lines that are split into words, with a wildcard where they differ. Lines
-// of equal length are compared word by word, which overwrites a. Other lines keep only their common
-// beginning and end.
+// of equal length are compared word by word, and the result overwrites the first argument. Other
+// lines keep only their common beginning and end.
 func commonParts(a, b []string) []string {
 	if len(a) == len(b) {
 		for i := range a {
