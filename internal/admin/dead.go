@@ -27,7 +27,8 @@ func ListDead(ctx context.Context, db *store.DB, consumer string, limit int) ([]
 	return ListFailed(ctx, db, consumer, Dead, limit)
 }
 
-// ListFailed is like ListDead, but returns the deliveries in the given states.
+// ListFailed is like ListDead, but returns the failed deliveries in the given states. It ignores
+// the state Delayed.
 func ListFailed(ctx context.Context, db *store.DB, consumer string, states States, limit int) ([]DeadLetter, error) {
 	s := Selector{Consumer: consumer, States: states}
 	rows, err := s.rowsAsDeadLetters(ctx, db)

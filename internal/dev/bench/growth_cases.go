@@ -109,7 +109,8 @@ func (b *Bench) measureManyTargets(ctx context.Context, inst *installation, n in
 	}
 	// The cost of an outage takes about 75 s to settle, so a shorter warm-up overstates the daily
 	// cost. The measurement misses the statistics that are stored every 10 minutes.
-	outage, err := inst.eachSecond(ctx, seconds*3/2, seconds, func(int) error { return nil })
+	warmUpSeconds := seconds * 3 / 2
+	outage, err := inst.eachSecond(ctx, warmUpSeconds, seconds, func(int) error { return nil })
 
 	perDay := (24 * time.Hour).Seconds() / float64(seconds)
 	return append(perUnitFigures("event", seconds, steady),

@@ -75,9 +75,9 @@ func DueSince(
 	return waiting, failing, nil
 }
 
-// FailedInOutage tells a new process whether a receiver was down before the restart. It reports
-// whether the consumer's latest failure that used no attempt happened at failedAt, and its event is
-// still parked because of an outage.
+// FailedInOutage tells a new process whether a receiver was down before the restart. failedAt is
+// when the consumer's last request failed. The result is true if that request's event is still
+// parked because of an outage.
 func FailedInOutage(ctx context.Context, q store.Querier, name string, failedAt time.Time) (bool, error) {
 	const query = `
 		SELECT 1

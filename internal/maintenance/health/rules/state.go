@@ -244,8 +244,8 @@ func (s State) hasTimersToSave() bool {
 }
 
 // hasLastingCause reports whether there is a problem that is, or may soon become, an incident. To
-// ignore passing failures, a problem counts only after a tenth of the time that makes it visible to
-// users, in addition to any expected wait (Grace).
+// ignore brief failures, a problem counts only once it has lasted for its Grace plus a tenth of its
+// VisibleAfter.
 func (s State) hasLastingCause() bool {
 	for _, timer := range s.Timers {
 		isLasting := timer.IsVisible() || timer.HeldFor > timer.Grace+timer.Cause.VisibleAfter/10
