@@ -96,13 +96,16 @@ func (s *doSender) followerSource(ctx context.Context, route *Route) func() (Eve
 	var exhausted bool
 	return func() (Event[[]byte], bool) {
 		next, found := dispatch.Extend(ctx)
-		if found && !exhausted && s.routes.routeOf(&next.Record) == route {
-			if event, err := decode[[]byte](&next.Record, 1 /* attempt */); err == nil {
-				return *event, true
-			}
+		if exhausted || !found || s.routes.routeOf(&next.Record) != route {
+			exhausted = true
+			return Event[[]byte]{}, false
 		}
 
-		exhausted = true
-		return Event[[]byte]{}, false
+		event, err := decode[[]byte](&next.Record, 1 /* attempt */)
+		if err != nil {
+			exhausted = true
+			return Event[[]byte]{}, false
+		}
+		return *event, true
 	}
 }

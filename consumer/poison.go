@@ -133,15 +133,22 @@ func (d *poisonDetector) markIsolated(ctx context.Context, eventID string) error
 // due. It takes two batches. The first marks the event as running, so that a crash counts against
 // it. The second calls the handler.
 func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
-	if c.opts.OutOfProcess || !c.retries.isDue() || c.breaker.isBetweenProbes() {
+	if c.opts.OutOfProcess {
+		return false, nil // Its events cannot crash the process.
+	}
+	if !c.retries.isDue() || c.breaker.isBetweenProbes() {
 		return false, nil
 	}
+
 	suspects, err := c.queue.NextSuspect(ctx, private.Reader(c.db), c.db.Now())
 	if err != nil {
 		return false, err
 	}
-	if len(suspects) == 0 || !c.poison.isolate(suspects[0].EventID) {
+	if len(suspects) == 0 {
 		return false, nil
+	}
+	if isIsolated := c.poison.isolate(suspects[0].EventID); !isIsolated {
+		return false, nil // The consumer is stopping.
 	}
 	defer c.poison.endIsolation()
 

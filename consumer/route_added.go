@@ -98,9 +98,11 @@ func (u *routeUpdater) checkAddedRoutes(ctx context.Context, storedName string) 
 		return err
 	}
 
-	// This makes the same check for the events after the cursor.
-	_, _, err = u.findOutOfOrder(ctx, private.Reader(u.db), storedName, change)
-	return err
+	overtaken, _, err := findOutOfOrder(ctx, private.Reader(u.db), storedName, change)
+	if err != nil {
+		return err
+	}
+	return u.checkMaySkipOvertaken(overtaken)
 }
 
 // acceptAddedRoutes skips the events for which an added route comes too late, or returns
@@ -109,45 +111,75 @@ func (u *routeUpdater) checkAddedRoutes(ctx context.Context, storedName string) 
 // Such an event is overtaken, and is in the result.
 func (u *routeUpdater) acceptAddedRoutes(ctx context.Context, tx *store.Tx, change routeChange) (overtakenEvents, error) {
 	if err := u.checkMaySkip(change.added); err != nil {
-		return overtakenEvents{}, err
+		return nil, err
+	}
+	if err := u.skipUpToCursor(ctx, tx, change.added); err != nil {
+		return nil, err
 	}
 
+	overtaken, toPark, err := findOutOfOrder(ctx, tx, u.opts.Name, change)
+	if err != nil {
+		return nil, err
+	}
+	if err := u.checkMaySkipOvertaken(overtaken); err != nil {
+		return nil, err
+	}
+	if err := u.queue.SkipOvertaken(ctx, tx, overtaken.positions()); err != nil {
+		return nil, err
+	}
+	return overtaken, u.queue.ParkBlocked(ctx, tx, toPark)
+}
+
+// skipUpToCursor records that the consumer skips the events of added routes that it has passed.
+func (u *routeUpdater) skipUpToCursor(ctx context.Context, tx *store.Tx, added []addedRoute) error {
 	row, _, err := readConsumerRow(ctx, tx, u.opts.Name)
 	if err != nil {
-		return overtakenEvents{}, err
+		return err
 	}
-	for _, route := range change.added {
+
+	for _, route := range added {
 		// A skip is stored by event type alone, so a route's aggregate type is left out.
 		glob := route.pattern
 		if eventType, _, isPair := parked.CutTypePair(glob); isPair {
 			glob = typepattern.ExactGlob(eventType)
 		}
 		if err := recordSkip(ctx, tx, u.opts.Name, glob, route.firstPosition-1, row.position); err != nil {
-			return overtakenEvents{}, err
+			return err
 		}
 	}
-
-	overtaken, toPark, err := u.findOutOfOrder(ctx, tx, u.opts.Name, change)
-	if err != nil {
-		return overtakenEvents{}, err
-	}
-	if err := u.queue.SkipOvertaken(ctx, tx, overtaken.positions); err != nil {
-		return overtakenEvents{}, err
-	}
-	return overtaken, u.queue.ParkBlocked(ctx, tx, toPark)
+	return nil
 }
 
-// overtakenEvents are events of added routes that would be sent after a newer event of their aggregate.
-type overtakenEvents struct {
-	positions  []int64
-	earliestAt time.Time
+// overtakenEvents are events of added routes that would be sent after a newer event of their
+// aggregate. They are in log order.
+type overtakenEvents []aheadEvent
+
+func (events overtakenEvents) positions() (positions []int64) {
+	for _, event := range events {
+		positions = append(positions, event.position)
+	}
+	return positions
 }
 
-func (o *overtakenEvents) add(position int64, createdAt time.Time) {
-	o.positions = append(o.positions, position)
-	if o.earliestAt.IsZero() || createdAt.Before(o.earliestAt) {
-		o.earliestAt = createdAt
+// earliestAt returns the earliest time of an append. events must not be empty.
+func (events overtakenEvents) earliestAt() time.Time {
+	earliest := events[0].createdAt
+	for _, event := range events {
+		earliest = min(earliest, event.createdAt)
 	}
+	return time.UnixMicro(earliest)
+}
+
+// routeOf summarizes the events that have the same types as first, which is the oldest of them.
+func (events overtakenEvents) routeOf(first aheadEvent) addedRoute {
+	route := addedRoute{pattern: parked.TypePair(first.eventType, first.aggregate.Type), firstPosition: first.position}
+	for _, event := range events {
+		if event.eventType == first.eventType && event.aggregate.Type == first.aggregate.Type {
+			route.lastPosition = event.position
+			route.events++
+		}
+	}
+	return route
 }
 
 // selectAheadOfCursor reads the events o after the cursor among which some may be finished or
@@ -167,66 +199,73 @@ var selectAheadOfCursor = `
 	WHERE c.name = ?1 AND c.types <> ?2 AND o.position > c.position AND o.position <= c.ahead_through
 	ORDER BY o.position DESC`
 
+// aheadEvent is a row of selectAheadOfCursor.
+type aheadEvent struct {
+	position  int64
+	eventType string
+	aggregate outbox.Aggregate
+	createdAt int64 // It is in Unix microseconds.
+
+	wasSent       bool
+	isParked      bool
+	hasAddedRoute bool
+}
+
+func scanAheadEvent(columns []driver.Value) (event aheadEvent) {
+	event.position, _ = columns[0].(int64)
+	event.eventType, _ = columns[1].(string)
+	event.aggregate.Type, _ = columns[2].(string)
+	event.aggregate.ID, _ = columns[3].(string)
+	event.createdAt, _ = columns[4].(int64)
+	event.wasSent = columns[5] == int64(1)
+	event.isParked = columns[6] == int64(1)
+	event.hasAddedRoute = columns[7] == int64(1)
+	return event
+}
+
 // findOutOfOrder finds the events after the cursor that an added route would send out of order,
 // because the dispatcher has already reached a newer event of their aggregate:
-//   - If the newer event was sent, the event is overtaken, and must be skipped. The result is
-//     ErrNewTypes if the options forbid that.
+//   - If the newer event was sent, it is too late, and the event is in overtaken.
 //   - If the newer event is parked, the event is in toPark. Parking it lets it go first.
-func (u *routeUpdater) findOutOfOrder(
+func findOutOfOrder(
 	ctx context.Context, from parked.Scanner, name string, change routeChange,
 ) (overtaken overtakenEvents, toPark []int64, err error) {
 	hasNewerSent := map[outbox.Aggregate]bool{}
 	hasNewerParked := map[outbox.Aggregate]bool{}
-	refused := map[string]addedRoute{}
-	var earliestRefused string
+
+	inFlight := append([]string{}, change.inFlight...) // A nil slice would be encoded as null.
+	args := []any{name, change.patterns, jsonList(inFlight), change.returned.patterns()}
 
 	// The rows come newest first.
-	args := []any{name, change.patterns, jsonList(append([]string{}, change.inFlight...)), change.returned.patterns()}
 	err = from.Scan(ctx, selectAheadOfCursor, args, func(columns []driver.Value) bool {
-		var aggregate outbox.Aggregate
-		position, _ := columns[0].(int64)
-		eventType, _ := columns[1].(string)
-		aggregate.Type, _ = columns[2].(string)
-		aggregate.ID, _ = columns[3].(string)
-		createdAt, _ := columns[4].(int64)
-		wasSent := columns[5] == int64(1)
-		isParked := columns[6] == int64(1)
-		isAdded := columns[7] == int64(1)
-
-		switch {
-		case wasSent:
-			hasNewerSent[aggregate] = true
-		case isParked:
-			hasNewerParked[aggregate] = true
-		case isAdded && hasNewerSent[aggregate] && u.maySkip(eventType, aggregate.Type):
-			overtaken.add(position, time.UnixMicro(createdAt))
-		case isAdded && hasNewerSent[aggregate]:
-			earliestRefused = parked.TypePair(eventType, aggregate.Type)
-			refused[earliestRefused] = refused[earliestRefused].withEarlierEvent(earliestRefused, position)
-		case isAdded && hasNewerParked[aggregate]:
-			toPark = append(toPark, position)
+		switch event := scanAheadEvent(columns); {
+		case event.wasSent:
+			hasNewerSent[event.aggregate] = true
+		case event.isParked:
+			hasNewerParked[event.aggregate] = true
+		case event.hasAddedRoute && hasNewerSent[event.aggregate]:
+			overtaken = append(overtaken, event)
+		case event.hasAddedRoute && hasNewerParked[event.aggregate]:
+			toPark = append(toPark, event.position)
 		}
 		return true
 	})
 	if err != nil {
-		return overtakenEvents{}, nil, err
+		return nil, nil, err
 	}
 
-	if len(refused) > 0 {
-		return overtakenEvents{}, nil, u.newTypesError(refused[earliestRefused])
-	}
+	slices.Reverse(overtaken)
 	return overtaken, toPark, nil
 }
 
-// withEarlierEvent returns r with one more passed-over event, which precedes those so far. r may be
-// the zero value.
-func (r addedRoute) withEarlierEvent(pattern string, position int64) addedRoute {
-	return addedRoute{
-		pattern:       pattern,
-		firstPosition: position,
-		lastPosition:  max(r.lastPosition, position),
-		events:        r.events + 1,
+// checkMaySkipOvertaken returns ErrNewTypes for the oldest event that the options forbid skipping.
+func (u *routeUpdater) checkMaySkipOvertaken(overtaken overtakenEvents) error {
+	for _, event := range overtaken {
+		if !u.maySkip(event.eventType, event.aggregate.Type) {
+			return u.newTypesError(overtaken.routeOf(event))
+		}
 	}
+	return nil
 }
 
 // maySkip reports whether the consumer may skip passed-over events of a type. DoAny routes and targets
@@ -294,15 +333,15 @@ func (u *routeUpdater) warnOfSkipped(added []addedRoute) {
 }
 
 func (u *routeUpdater) warnOfOvertaken(overtaken overtakenEvents) {
-	if len(overtaken.positions) == 0 {
+	if len(overtaken) == 0 {
 		return
 	}
 
-	advice := parked.ResendAdvice(u.opts.Name, overtaken.earliestAt)
+	advice := parked.ResendAdvice(u.opts.Name, overtaken.earliestAt())
 	if u.routes.hasApply {
-		cursor := slices.Min(overtaken.positions) - 1
+		cursor := overtaken[0].position - 1
 		advice = fmt.Sprintf("a reset to position %d handles them, and all later events again", cursor)
 	}
 	u.opts.Logger.Warn("events of a new type are left out, because a newer event of their aggregate was sent",
-		"events", len(overtaken.positions), "advice", advice)
+		"events", len(overtaken), "advice", advice)
 }

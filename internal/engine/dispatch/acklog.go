@@ -80,10 +80,22 @@ func (l *ackLog) appendRecord(buf []byte, number int64, event completion) []byte
 	return binary.LittleEndian.AppendUint32(buf, sum)
 }
 
-// write adds a record for each event.
-func (l *ackLog) write(events []completion) (err error) {
-	number := l.lastNumber + 1
-	l.lastNumber += int64(len(events))
+// takeNumbers assigns the next count record numbers, and returns the first of them.
+func (l *ackLog) takeNumbers(count int) (first int64) {
+	first = l.lastNumber + 1
+	l.lastNumber += int64(count)
+	return first
+}
+
+// write adds a record for each event. A failed write uses up its numbers too, so that a replay
+// stops at the gap, and each checkpoint still has a number of its own.
+func (l *ackLog) write(events []completion) error {
+	return l.writeFrom(l.takeNumbers(len(events)), events)
+}
+
+// writeFrom writes records into the ring, beginning with a number from takeNumbers. It returns
+// errAckLogFull instead of overwriting a record that no checkpoint has stored yet.
+func (l *ackLog) writeFrom(number int64, events []completion) (err error) {
 	if l.lastNumber-l.storedNumber > ackLogSlots {
 		return errAckLogFull
 	}
@@ -114,8 +126,8 @@ func (l *ackLog) write(events []completion) (err error) {
 
 // writeCheckpoint writes the record of a checkpoint. It returns the record's number even after an error.
 func (l *ackLog) writeCheckpoint() (int64, error) {
-	err := l.write([]completion{{}})
-	return l.lastNumber, err
+	number := l.takeNumbers(1)
+	return number, l.writeFrom(number, []completion{{}})
 }
 
 // replay returns the successes in a file's content that follow the stored checkpoint. It stops at the first

@@ -100,25 +100,44 @@ func (b *circuitBreaker) recordFailure(now time.Time, f *Failure, limit rateLimi
 		b.countFailedAggregate(f.dedupKey)
 	}
 
-	aggregates := len(b.failedAggregates)
-	reachedThreshold := b.hasManyFailures() || (f.isOverload() && aggregates >= overloadedAggregatesToTrip)
-	seemsDown := reachedThreshold || f.blame == blameConnection
-	mayTrip := f.isOverload() || !b.singleRun // A single run tries each event once, even in an outage.
-
-	// One Retry-After may concern only its event or its tenant.
-	asksToWait := f.isExplicitOverload() && f.After > 0
-	concernsAllEvents := f.Verdict == RateLimited || reachedThreshold ||
-		(aggregates >= throttledAggregatesToOpen && !f.handledByTenant)
-
 	switch {
-	case asksToWait && concernsAllEvents:
+	case b.asksAllEventsToWait(f):
 		b.trip(now, f, limit)
 		b.open(now, f.After, wasProbe && b.allowsEarlyProbe(limit))
-	case seemsDown && mayTrip:
+	case b.shouldTrip(f):
 		b.trip(now, f, limit)
 	case wasProbe && !f.isOverload():
 		b.close() // The receiver is back, and has rejected this event.
 	}
+}
+
+// asksAllEventsToWait reports whether a failure has a Retry-After that concerns all events. A
+// single such response may concern only its own event or tenant.
+func (b *circuitBreaker) asksAllEventsToWait(f *Failure) bool {
+	hasRetryAfter := f.isExplicitOverload() && f.After > 0
+	if !hasRetryAfter {
+		return false
+	}
+	if f.Verdict == RateLimited || b.hasReachedThreshold(f) {
+		return true
+	}
+	return len(b.failedAggregates) >= throttledAggregatesToOpen && !f.handledByTenant
+}
+
+// shouldTrip reports whether the receiver seems down after a failure.
+func (b *circuitBreaker) shouldTrip(f *Failure) bool {
+	if b.singleRun && !f.isOverload() {
+		return false // A single run tries each event once, even in an outage.
+	}
+	return f.blame == blameConnection || b.hasReachedThreshold(f)
+}
+
+// hasReachedThreshold reports whether enough aggregates have failed to trip the breaker.
+func (b *circuitBreaker) hasReachedThreshold(latest *Failure) bool {
+	if latest.isOverload() {
+		return len(b.failedAggregates) >= overloadedAggregatesToTrip
+	}
+	return b.hasManyFailures()
 }
 
 // countFailedAggregate counts each aggregate once, up to the highest threshold.
@@ -252,8 +271,9 @@ type failureStreak struct {
 // may be due to the event or to a rate limit ends the streak.
 func (b *circuitBreaker) extendStreak(now time.Time, f *Failure, limit rateLimit) bool {
 	streak := &b.probes.streak
-	isReceiversFault := f.breakerTripped && !f.othersSucceededSinceLastFailure && !f.CountsAsAttempt() && !f.ConnectionLost
-	if !isReceiversFault || f.After > 0 || limit.isDetected() {
+	mayBeEventsFault := f.othersSucceededSinceLastFailure || f.CountsAsAttempt() || f.ConnectionLost
+	mayBeRateLimit := f.After > 0 || limit.isDetected()
+	if !f.breakerTripped || mayBeEventsFault || mayBeRateLimit {
 		*streak = failureStreak{}
 		return false
 	}

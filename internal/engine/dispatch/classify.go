@@ -57,13 +57,19 @@ func (c *FlowControl) Classify(f *Failure) {
 	f.dedupKey = f.Event.Aggregate()
 	f.attemptWaived = c.waivesAttempt(f)
 
-	// An event that keeps failing while others succeed may be invalid. It affects the throttle only
-	// at its first failure after each success, or it would slow an otherwise idle consumer more and
-	// more.
-	hasAffectedThrottle := f.Verdict == Overloaded && c.othersSucceededSinceFirstFailure(f) &&
-		!f.othersSucceededSinceLastFailure
-	f.increasesInterval = !hasAffectedThrottle && c.shouldSlowDown(f)
-	f.followsOverload = !hasAffectedThrottle && c.lastWasOverload && c.limit().isThrottling()
+	affectsThrottle := !c.isRepeatedRejection(f)
+	f.increasesInterval = affectsThrottle && c.shouldSlowDown(f)
+	f.followsOverload = affectsThrottle && c.lastWasOverload && c.limit().isThrottling()
+}
+
+// isRepeatedRejection reports whether an event that fails while others succeed was already rejected
+// since the last success. The event may be invalid, so the throttle ignores such a rejection. It
+// would otherwise slow an idle consumer more and more.
+func (c *FlowControl) isRepeatedRejection(f *Failure) bool {
+	if f.othersSucceededSinceLastFailure {
+		return false // This is the event's first failure since the last success.
+	}
+	return f.Verdict == Overloaded && c.othersSucceededSinceFirstFailure(f)
 }
 
 // blameFor returns the likely cause of a failure, which decides how the circuit breaker counts it.
@@ -96,19 +102,26 @@ func (c *FlowControl) waivesAttempt(f *Failure) bool {
 	return false
 }
 
-// shouldSlowDown reports whether a failure lengthens the throttle's interval between requests. Only
-// a rejection by the receiver's rate limit does, and not that of a probe, which has its own
-// schedule.
+// shouldSlowDown reports whether a failure lengthens the throttle's interval between requests.
 func (c *FlowControl) shouldSlowDown(f *Failure) bool {
-	if !f.rateLimited || c.breaker.isProbe(f.StartedAt) {
+	if !f.rateLimited {
 		return false
 	}
+	if c.breaker.isProbe(f.StartedAt) {
+		return false // Probes have their own schedule.
+	}
+	if f.isExplicitOverload() {
+		return true
+	}
 
-	// A 5xx, or the rejection of an event that fails while others succeed, may have another cause
-	// than the limit. It counts only if the request before was rejected too.
-	isWeakEvidence := f.Verdict == Overloaded &&
-		(f.othersSucceededSinceLastFailure || f.Code >= http.StatusInternalServerError)
-	return !isWeakEvidence || c.lastWasOverload
+	// The rate limit is only a guess from the status. If another cause is plausible, it takes two
+	// rejections in a row.
+	mayBeEventsFault := f.othersSucceededSinceLastFailure
+	isServerError := f.Code >= http.StatusInternalServerError
+	if mayBeEventsFault || isServerError {
+		return c.lastWasOverload
+	}
+	return true
 }
 
 // othersSucceededSinceFirstFailure is weaker evidence against an event than a success since its

@@ -59,6 +59,9 @@ func (f *Failure) CountsAsAttempt() bool { return f.canUseAttempt() && !f.attemp
 // isFirstOfEvent reports whether the event has never failed before.
 func (f *Failure) isFirstOfEvent() bool { return f.PreviousFailureAt.IsZero() }
 
+// isReadOnlyRetry reports whether a read-only probe has sent an event that is stored as failing.
+func (f *Failure) isReadOnlyRetry() bool { return f.isReadOnlyProbe && !f.failingSince.IsZero() }
+
 // cause returns why the event waits after the failure. An attempt is waived if the receiver is
 // probably at fault, so such a failure counts as throttling or as an outage.
 func (f *Failure) cause() parked.Cause {

@@ -33,10 +33,9 @@ type logWindow struct {
 }
 
 // oldestFresh returns the oldest event that was read but is neither finished nor parked, or nil.
-// That event holds the cursor back. An event loses its freshQueue when it is finished or parked,
-// and is dropped from the list here.
+// That event holds the cursor back. The events before it are dropped from the list.
 func (w *logWindow) oldestFresh() *queuedEvent {
-	for len(w.fresh) > 0 && w.fresh[0].freshQueue == nil {
+	for len(w.fresh) > 0 && !w.fresh[0].isFresh() {
 		w.fresh[0] = nil
 		w.fresh = w.fresh[1:]
 	}

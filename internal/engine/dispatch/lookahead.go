@@ -3,6 +3,7 @@ package dispatch
 import (
 	"context"
 	"database/sql/driver"
+	"slices"
 
 	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
@@ -114,29 +115,54 @@ func (l *lookahead) hasStarvedKey(s *scheduler, now Now, readThrough int64) bool
 
 // isWindowFull reports whether fresh events keep the scheduler from reading more of the log.
 func (s *scheduler) isWindowFull() bool {
-	return s.window.mayHaveMore && !s.window.awaitsCheckpoint && s.window.span() > 0 && !s.wantsPage()
+	if !s.window.mayHaveMore {
+		return false // There is nothing to read.
+	}
+	if s.window.awaitsCheckpoint {
+		return false // Reading has stopped for another reason.
+	}
+	hasFreshEvents := s.window.span() > 0
+	return hasFreshEvents && !s.wantsPage()
 }
 
 // isFilledByFewAggregates reports whether a search for another aggregate is due: the window is full, and
 // still has no event for a free slot.
 func (s *scheduler) isFilledByFewAggregates(now Now) bool {
-	if s.window.unreadIsKnown[perAggregate] || s.queues.readyCount(readyFresh) > 0 {
-		return false
+	if s.window.unreadIsKnown[perAggregate] {
+		return false // A search has found no other aggregate in the unread log.
+	}
+	if s.queues.readyCount(readyFresh) > 0 {
+		return false // A free slot has an event to send.
 	}
 	return s.isWindowFull() && s.freeSlots(now.Monotonic) > 0
 }
 
 // isFilledByFewTenants reports whether a few tenants may be keeping the others' events from being
-// read. That is so if no more of the log fits into memory (the window), and either one tenant
-// exceeds its share, or a few old or large events take up the space.
+// read into memory (the window).
 func (s *scheduler) isFilledByFewTenants() bool {
-	isSending := !s.halted && s.inFlight.preResetRequests == 0
-	if !s.isRoundRobin() || !isSending || s.window.unreadIsKnown[perTenant] || !s.isWindowFull() {
+	if !s.isRoundRobin() {
+		return false // There are no tenants, or the whole target is down.
+	}
+	if s.isSuspended() {
+		return false
+	}
+	if s.window.unreadIsKnown[perTenant] {
+		return false // A search has found no other tenant in the unread log.
+	}
+	if !s.isWindowFull() {
 		return false
 	}
 
-	exceedsShare := s.tenants.countFresh(&s.window) > tenantWindowShare
-	return exceedsShare || s.window.span() > maxWindowSpan/2 || s.spareBytes(bytesFresh) <= 0
+	s.tenants.recountFresh(&s.window)
+	isFilledByOldEvents := s.window.span() > maxWindowSpan/2
+	isFilledByLargeEvents := s.spareBytes(bytesFresh) <= 0
+	return isFilledByOldEvents || isFilledByLargeEvents || slices.ContainsFunc(s.window.fresh, isOfTenantAboveShare)
+}
+
+// isOfTenantAboveShare reports whether an event is fresh, and its tenant has too many fresh events.
+// Call tenantScheduler.recountFresh first.
+func isOfTenantAboveShare(event *queuedEvent) bool {
+	return event.isFresh() && event.freshQueue.tenant.freshEvents > tenantWindowShare
 }
 
 // evict parks events so that more of the log fits into memory. It parks the tenants that exceed
@@ -159,9 +185,9 @@ func (s *scheduler) evict(scope lookaheadScope) {
 // parkTenantsAboveShare parks the events of each tenant that has more than tenantWindowShare
 // unparked events in memory.
 func (s *scheduler) parkTenantsAboveShare() (parkedAny bool) {
-	s.tenants.countFresh(&s.window)
+	s.tenants.recountFresh(&s.window)
 	for _, event := range s.window.fresh {
-		if event.freshQueue != nil && event.freshQueue.tenant.freshEvents > tenantWindowShare {
+		if isOfTenantAboveShare(event) {
 			s.park(event.freshQueue)
 			parkedAny = true
 		}

@@ -21,6 +21,9 @@ type queuedEvent struct {
 	sizeBeforeSplit int // It is the batchSizer's size when a batch with this event was split, or 0.
 }
 
+// isFresh reports whether the event came straight from the log, and is neither finished nor parked.
+func (e *queuedEvent) isFresh() bool { return e.freshQueue != nil }
+
 // limitBatch is called when a batch with this event has failed.
 func (e *queuedEvent) limitBatch(maxSize, currentSize int) {
 	e.maxBatchSize = maxSize

@@ -94,7 +94,13 @@ func (p *readOnlyProber) loadNext(ctx context.Context, now time.Time, isUnreacha
 func (s *scheduler) isReadOnlyProbeDue(now Now) bool {
 	streak := s.flow.breaker.probes.streak
 	isLongOutage := !streak.since.IsZero() && now.Monotonic.Sub(streak.since) >= longOutage
-	if !isLongOutage || s.alwaysParksFirst() || !s.isParkedDue(now) {
+	if !isLongOutage {
+		return false
+	}
+	if s.alwaysParksFirst() {
+		return false // Each event in flight must be marked as running.
+	}
+	if !s.isParkedDue(now) {
 		return false
 	}
 
@@ -103,8 +109,10 @@ func (s *scheduler) isReadOnlyProbeDue(now Now) bool {
 		return false
 	}
 
-	// The prober reads the parked rows, so they must be up to date.
-	return !s.isDirty() && s.claimableAggregates(now, 1 /* capacity */) > 0
+	if s.isDirty() {
+		return false // The prober reads the parked rows, so they must be up to date.
+	}
+	return s.claimableAggregates(now, 1 /* capacity */) > 0
 }
 
 // isReceiverUnreachable reports whether the failures cannot depend on the event: all requests go to one

@@ -133,11 +133,24 @@ func (s *scheduler) complete(now Now, req *request, result Result) (out outcome)
 		out = s.recordFailure(now, req, result, eventCount)
 	}
 
-	// The rest of a parked queue goes back to the database if it cannot be sent from memory now, or
-	// if the scheduler was rewound since the request began.
-	canKeepSending := !s.halted && s.sendsFromMemory() && req.epoch == s.window.epoch
+	s.settleQueuesOf(req, result)
+
+	justTripped := !wasTripped && s.flow.IsTripped()
+	if justTripped {
+		s.releaseAllClaims()
+	}
+	return out
+}
+
+// settleQueuesOf lets the queues of a request that has ended wait for their next request. Parked
+// events that cannot be sent from memory now go back to the database.
+func (s *scheduler) settleQueuesOf(req *request, result Result) {
+	rewoundMeanwhile := req.epoch != s.window.epoch
+	mustUnload := s.halted || rewoundMeanwhile || !s.sendsFromMemory()
+
 	for _, queue := range slices.Compact(req.queues) {
-		if queue.isParked && !queue.isEmpty() && !canKeepSending {
+		hasParkedEvents := queue.isParked && !queue.isEmpty()
+		if hasParkedEvents && mustUnload {
 			s.unload(queue)
 		}
 		s.updateQueue(queue)
@@ -145,12 +158,6 @@ func (s *scheduler) complete(now Now, req *request, result Result) (out outcome)
 			s.queues.moveToFront(queue) // The halves of a split batch go next.
 		}
 	}
-
-	justTripped := !wasTripped && s.flow.IsTripped()
-	if justTripped {
-		s.releaseAllClaims()
-	}
-	return out
 }
 
 // isDirty reports whether a checkpoint would store anything.
@@ -194,7 +201,10 @@ func (s *scheduler) isInUse(queue *aggregateQueue) bool {
 // updateQueue puts a queue into the right ready list, or removes it if it is no longer in use.
 func (s *scheduler) updateQueue(queue *aggregateQueue) {
 	s.queues.updateReadyList(queue)
-	if s.isInUse(queue) || !s.queues.remove(queue) {
+	if s.isInUse(queue) {
+		return
+	}
+	if wasPresent := s.queues.remove(queue); !wasPresent {
 		return
 	}
 
@@ -205,6 +215,10 @@ func (s *scheduler) updateQueue(queue *aggregateQueue) {
 		s.window.setUnreadIsKnown(perTenant, false)
 	}
 }
+
+// isSuspended reports whether nothing may be read, claimed or sent, because the scheduler is halted
+// or waits for the requests from before a reset.
+func (s *scheduler) isSuspended() bool { return s.halted || s.inFlight.preResetRequests > 0 }
 
 // alwaysParksFirst reports whether each event in flight needs a parked row, whatever the breaker's state.
 func (s *scheduler) alwaysParksFirst() bool { return s.parkBeforeSend || s.settings.Capacity != nil }

@@ -85,7 +85,9 @@ func (s *scheduler) parkAndPlanClaim(now Now, capacity int, untried untriedCandi
 		}
 	}
 
-	plan.preferredIDs = s.parkFreshQueues(now, s.takeFreshShare(now, plan.maxAggregates))
+	freshCount, served := s.freshShare(now, plan.maxAggregates)
+	s.queues.markServed(served)
+	plan.preferredIDs = s.parkFreshQueues(now, freshCount)
 	plan.prefersOldestFresh = len(plan.preferredIDs) > 0
 	return plan
 }
@@ -128,9 +130,14 @@ func (s *scheduler) claimLimits(now Now, capacity int) claimPlan {
 // claimableAggregates returns for how many more aggregates a checkpoint may load (claim) parked
 // events now. capacity is the number of further requests that the receiver can take.
 func (s *scheduler) claimableAggregates(now Now, capacity int) int {
-	awaitsRequests := s.inFlight.preResetRequests > 0 || s.inFlight.readOnlyProbe != nil
-	if s.halted || awaitsRequests || s.untilProbe(now.Monotonic) > 0 || s.spareBytes(bytesClaimed) <= 0 {
+	if s.isSuspended() || s.spareBytes(bytesClaimed) <= 0 {
 		return 0
+	}
+	if s.inFlight.readOnlyProbe != nil {
+		return 0 // The probe's event is still due in the table, and would be sent twice.
+	}
+	if s.untilProbe(now.Monotonic) > 0 {
+		return 0 // The circuit breaker holds the next request back.
 	}
 
 	slots := s.slotState()
@@ -149,31 +156,39 @@ func (s *scheduler) claimableAggregates(now Now, capacity int) int {
 	return 0
 }
 
-// takeFreshShare returns how many of the next maxAggregates aggregates come straight from the log
-// (fresh). The rest is left for parked aggregates that are due. If both kinds wait, each gets half.
-// An odd number is rounded in favour of the kind that was not served last.
-func (s *scheduler) takeFreshShare(now Now, maxAggregates int) int {
+// freshShare returns how many of the next maxAggregates aggregates come straight from the log
+// (fresh). The rest is left for parked aggregates that are due. It also returns the kind of queue
+// that the caller must mark as served, for the round-robin between the two.
+func (s *scheduler) freshShare(now Now, maxAggregates int) (count int, served readyKind) {
 	available := min(maxAggregates, s.queues.readyCount(readyFresh))
-	if available == 0 || !s.isParkedDue(now) {
-		return available
-	}
+	lastServed := s.queues.lastServed
 
-	// A probe takes whichever has waited longer. After an overload it takes a parked event, whose success
-	// would reveal a rate limit.
+	bothKindsWait := available > 0 && s.isParkedDue(now)
+	if !bothKindsWait {
+		return available, lastServed
+	}
 	if s.flow.IsTripped() {
-		parkedIsOlder := s.nextParkedDue.Before(s.queues.firstReady(readyFresh).first().CreatedAt)
-		if parkedIsOlder || s.flow.lastWasOverload {
-			return 0
+		if s.probePrefersParked() {
+			return 0, lastServed
 		}
-		return available
+		return available, lastServed
 	}
 
-	if s.queues.lastServed == readyFresh {
-		s.queues.markServed(readyClaimed)
-		return min(available, maxAggregates/2)
+	// Each kind gets half. An odd number is rounded in favour of the kind that was not served last.
+	if lastServed == readyFresh {
+		return min(available, maxAggregates/2), readyClaimed
 	}
-	s.queues.markServed(readyFresh)
-	return min(available, (maxAggregates+1)/2)
+	return min(available, (maxAggregates+1)/2), readyFresh
+}
+
+// probePrefersParked reports whether a probe should send a parked event although one from the log
+// is ready. It normally sends whichever has waited longer.
+func (s *scheduler) probePrefersParked() bool {
+	if s.flow.lastWasOverload {
+		return true // The success of a rejected event would reveal a rate limit.
+	}
+	oldestFresh := s.queues.firstReady(readyFresh).first()
+	return s.nextParkedDue.Before(oldestFresh.CreatedAt)
 }
 
 // parkFreshQueues parks up to limit fresh queues, and returns the ids of their first events.
@@ -225,11 +240,14 @@ func (s *scheduler) parkForProbe(event *outbox.Record) string {
 		return s.parkForClaim(queue)
 	}
 
-	// The event is no use if its aggregate is in flight or parked, if it was read and has left the
-	// memory since, or if an earlier probe has found no route for it.
-	isUnread := event.Position > s.window.readThrough
-	if queue != nil || !isUnread || event.Position == s.window.unroutedPosition {
-		return ""
+	if queue != nil {
+		return "" // The aggregate is in flight or parked.
+	}
+	if event.Position <= s.window.readThrough {
+		return "" // The event was read, and has left the memory since.
+	}
+	if event.Position == s.window.unroutedPosition {
+		return "" // An earlier probe has found no route for it.
 	}
 
 	s.park(s.queueOf(event.Aggregate()))

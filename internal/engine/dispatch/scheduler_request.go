@@ -11,13 +11,17 @@ const maxBatchBytes = 1 << 20
 
 // freeSlots returns how many requests may start now.
 func (s *scheduler) freeSlots(now time.Time) int {
-	// Nothing starts while an event must be alone in flight (isExclusive), while requests from
-	// before a reset are running, or while too many successes wait to be stored.
+	if s.isSuspended() {
+		return 0
+	}
+	if s.inFlight.isExclusive {
+		return 0 // The request in flight must stay alone.
+	}
+	if s.pending.unstored >= maxUnstored {
+		return 0 // Too many successes wait for a checkpoint.
+	}
 	maxBytes := min(s.settings.MaxBytes, s.memoryLimits[bytesInFlight])
-	isOutOfMemory := s.settings.MaxBytes > 0 && s.queues.bytes[bytesInFlight] >= maxBytes
-	awaitsRequests := s.inFlight.isExclusive || s.inFlight.preResetRequests > 0
-	awaitsCheckpoint := s.pending.unstored >= maxUnstored
-	if s.halted || isOutOfMemory || awaitsRequests || awaitsCheckpoint {
+	if s.settings.MaxBytes > 0 && s.queues.bytes[bytesInFlight] >= maxBytes {
 		return 0
 	}
 

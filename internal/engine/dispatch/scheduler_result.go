@@ -115,10 +115,10 @@ func (s *scheduler) recordFailure(now Now, req *request, result Result, eventCou
 	events := req.entries[:eventCount]
 	isBatch := eventCount > 1
 
-	// The event with the longest backoff stands for the whole request.
-	representative := slices.MaxFunc(events, func(a, b *queuedEvent) int { return cmp.Compare(a.LastDelay, b.LastDelay) })
-	failure := s.newFailure(req, representative, result)
-	blamedTenant := s.classify(req, failure)
+	failure := s.newFailure(req, withLongestBackoff(events), result)
+	s.flow.Classify(failure)
+	blamedTenant := s.blameTenant(req, failure)
+	markTenantsFailed(req, failure)
 	s.flow.updateThrottle(now.Monotonic, failure)
 
 	// A split does not count towards the breaker, or a few invalid events could trip it.
@@ -139,18 +139,26 @@ func (s *scheduler) recordFailure(now Now, req *request, result Result, eventCou
 	s.adjustBatchSize(now, events, failure)
 	s.flow.updateBreaker(now.Monotonic, failure)
 
-	// In a long outage, a probe is sent without changing its parked row (read-only). If it fails
-	// like the probe before, the row is still accurate, and nothing is written.
-	isSameFailure := s.flow.breaker.extendStreak(now.Monotonic, failure, s.flow.limit())
-	wasFailing := !failure.failingSince.IsZero()
-	if req.isReadOnlyProbe && isSameFailure && wasFailing {
-		failure.isRepeat = true
-		s.queues.dropWaiting(req.queues[0])
-		return outcome{failed: []*Failure{failure}}
+	isLikePrevious := s.flow.breaker.extendStreak(now.Monotonic, failure, s.flow.limit())
+	if isLikePrevious && failure.isReadOnlyRetry() {
+		return s.dropRepeatedProbe(req, failure)
 	}
 
 	out.failed = s.parkFailed(req, failure, eventCount)
 	return out
+}
+
+// withLongestBackoff returns the event that stands for a whole failed request.
+func withLongestBackoff(events []*queuedEvent) *queuedEvent {
+	return slices.MaxFunc(events, func(a, b *queuedEvent) int { return cmp.Compare(a.LastDelay, b.LastDelay) })
+}
+
+// dropRepeatedProbe ends a read-only probe that has failed like the one before. The event's parked
+// row is still accurate, so the event leaves the memory and nothing is written.
+func (s *scheduler) dropRepeatedProbe(req *request, failure *Failure) outcome {
+	failure.isRepeat = true
+	s.queues.dropWaiting(req.queues[0])
+	return outcome{failed: []*Failure{failure}}
 }
 
 // newFailure combines a request's result with the earlier failures of one of its events. The event
@@ -171,40 +179,47 @@ func (s *scheduler) newFailure(req *request, event *queuedEvent, result Result) 
 	}
 }
 
-// classify records in f what has probably caused the failure. It returns the tenant whose own
-// breaker should react, or nil if the failure concerns the whole target.
-func (s *scheduler) classify(req *request, f *Failure) (blamed *tenant) {
-	s.flow.Classify(f)
-
+// blameTenant returns the tenant whose own breaker should react to a failure, or nil if the failure
+// concerns the whole target. If that tenant was failing already, the failure says nothing about the
+// receiver's rate limit, and blameTenant corrects f accordingly.
+func (s *scheduler) blameTenant(req *request, f *Failure) *tenant {
 	hasTenantBreakers := s.isRoundRobin() && !s.flow.breaker.singleRun
-	concernsTarget := f.IsOutage() || f.Verdict == RateLimited
-	if hasTenantBreakers && len(req.tenants) == 1 && !concernsTarget {
-		// A tenant that was failing already says nothing about the receiver's rate limit.
-		if req.tenants[0].flow.IsTripped() {
-			f.rateLimited = false
-			f.increasesInterval = false
-		}
-		if !f.rateLimited {
-			blamed = req.tenants[0]
-		}
+	if !hasTenantBreakers || len(req.tenants) != 1 {
+		return nil
+	}
+	if f.IsOutage() || f.Verdict == RateLimited {
+		return nil
 	}
 
-	// Any of these tenants may be the cause, so they share no batch with others until they succeed.
-	if !f.rateLimited && !f.IsOutage() {
-		for _, t := range req.tenants {
-			t.markLastRequestFailed()
-		}
+	owner := req.tenants[0]
+	if owner.flow.IsTripped() {
+		f.rateLimited = false
+		f.increasesInterval = false
+		return owner
 	}
-	return blamed
+	if f.rateLimited {
+		return nil
+	}
+	return owner
+}
+
+// markTenantsFailed keeps the tenants of a failed request from sharing a batch until they succeed,
+// because any of them may be the cause.
+func markTenantsFailed(req *request, f *Failure) {
+	if f.rateLimited || f.IsOutage() {
+		return // No tenant is at fault.
+	}
+	for _, t := range req.tenants {
+		t.markLastRequestFailed()
+	}
 }
 
 // shouldSplit reports whether a failed batch is sent again in halves, to find the event at fault.
 func (s *scheduler) shouldSplit(f *Failure) bool {
-	// A rate limit usually counts requests, so splitting would only make it worse.
-	if f.isOverload() {
-		return !f.rateLimited || !s.flow.limit().isThrottling()
+	if f.rateLimited && s.flow.limit().isThrottling() {
+		return false // A rate limit usually counts requests, so splitting would only make it worse.
 	}
-	return f.canUseAttempt() || f.isPostponedByHTTP()
+	return f.isOverload() || f.canUseAttempt() || f.isPostponedByHTTP()
 }
 
 // split limits the events of a failed batch to batches of half that size, for their next request.

@@ -130,8 +130,7 @@ func (s *scheduler) isCheckpointUrgent(now Now, capacity int) bool {
 // readLimits returns how many positions and bytes of the log the scheduler accepts now. It accepts
 // none while its memory is nearly full, or while enough aggregates are ready to be sent.
 func (s *scheduler) readLimits() (positions, bytes int) {
-	mayRead := s.window.mayHaveMore && !s.window.awaitsCheckpoint && !s.halted && s.inFlight.preResetRequests == 0
-	if !mayRead {
+	if s.isSuspended() || s.window.awaitsCheckpoint || !s.window.mayHaveMore {
 		return 0, 0
 	}
 

@@ -48,7 +48,7 @@ func (d *Dispatcher) close(storedAll bool) {
 	d.shared.with(func(s *scheduler) {
 		s.reset(0 /* cursor */)
 		if storedAll && d.row.Exists() {
-			_ = d.shared.ackLog.remove() // A leftover file is harmless, because its records are stored.
+			_ = d.shared.ackLog.remove() // If this fails, Recover tries again at the next start.
 		}
 		d.shared.ackLog.close()
 	})

@@ -20,7 +20,7 @@ type tenant struct {
 	queues      int
 	ready       [readyKinds]int // It counts the tenant's queues in each ready list.
 	inFlight    int             // It counts the requests that have one of the tenant's events.
-	freshEvents int             // It is current only after tenantScheduler.countFresh.
+	freshEvents int             // It is current only after tenantScheduler.recountFresh.
 
 	// While the tenant's breaker is tripped, its untried events are sent as early probes, because the
 	// receiver may reject only certain events.

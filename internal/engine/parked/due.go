@@ -149,12 +149,15 @@ func (q Queue) NextDue(ctx context.Context, reader store.Querier) (time.Time, er
 	return q.dueTime(at), err
 }
 
-// dueTime converts a stored due time. It returns zero for NULL. It also does so for a time after
-// q.DueBy, which is the only kind of time that dueCutoff lowers.
+// dueTime converts a stored due time. It returns zero for NULL, and for a time after q.DueBy.
 func (q Queue) dueTime(micros any) time.Time {
 	value, isScheduled := micros.(int64)
+	if !isScheduled {
+		return time.Time{}
+	}
+
 	at := time.UnixMicro(value)
-	if !isScheduled || at.After(q.dueCutoff(at)) {
+	if !q.DueBy.IsZero() && at.After(q.DueBy) {
 		return time.Time{}
 	}
 	return at
