@@ -86,8 +86,8 @@ func (u *Upstream) saveState(ctx context.Context, logName, fileID string, contac
 }
 
 // HasConnected reports whether headquarters has ever responded to this node under peer, a hash of
-// the site's name and headquarters' URL. An empty peer matches any, and so does the empty peer that
-// an older version has saved.
+// the site's name and headquarters' URL. Pass "" to accept any peer. Older versions saved no peer,
+// so their contact counts for every peer.
 func HasConnected(ctx context.Context, q store.Querier, peer string) (bool, error) {
 	saved, err := readSavedCursor(ctx, q)
 	if err != nil {
@@ -115,7 +115,8 @@ func (u *Upstream) describePreviousLog(
 		StartPosition: contact.StartPosition,
 	}
 
-	// Find out where that log ends at headquarters. If headquarters does not know it, it is empty.
+	// Find where the previous site log ends at headquarters. An unknown site log counts as empty, and
+	// so ends just before its first sequence number.
 	endSeq := max(contact.FirstSeq, 1) - 1
 	var endPosition int64
 	if u.lastTail.Exists && u.logName == contact.LogName {
@@ -127,9 +128,9 @@ func (u *Upstream) describePreviousLog(
 	return previous, err
 }
 
-// countResends counts the events that headquarters has confirmed but no longer has, and that a new
-// site log will send again. The old site log ends at endSeq and endPosition at headquarters, and
-// the new one starts after startPosition.
+// countResends counts the events that headquarters has lost and that a new site log will send again.
+// Headquarters has the old site log up to endSeq and endPosition. The new site log starts after
+// startPosition. The node has pruned its own log up to prunedThrough.
 func (u *Upstream) countResends(
 	ctx context.Context, endSeq uint64, endPosition, startPosition, prunedThrough int64,
 ) (count uint64, err error) {
@@ -180,9 +181,9 @@ func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, er
 	return false, nil
 }
 
-// isIntact reports whether the node is leaving its current site log without having lost anything:
-// it still has the last event that it sent, and the last that it reported as unsent. The result is
-// false if headquarters does not know that site log.
+// isIntact reports whether the node leaves its current site log without a loss. The node must still
+// have its last sent event, and the last event that it reported as unsent. The result is false if
+// headquarters does not know the site log.
 func (u *Upstream) isIntact(ctx context.Context, saved savedCursor) (bool, error) {
 	if !u.lastTail.Exists || u.logName != saved.contact.LogName {
 		return false, nil

@@ -154,9 +154,9 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, cursor int64) er
 		Rivals:         u.Rivals(),
 	}
 
-	// The ids let headquarters count lost events. Fewer are sent if requests must be small. A probe,
-	// the first request after a start or a failure, has none: a site that is cut off repeats it, and
-	// pays for the traffic each time.
+	// Headquarters counts lost events by the backlog's ids. Send fewer ids if requests must be small.
+	// Send none in a probe, the first request after a start or a failure, because a site that is cut
+	// off repeats its probe and pays for the traffic.
 	maxIDs := maxBacklogIDs * u.sizer.limit() / maxRequestBytes
 	if req.IsProbe {
 		maxIDs = 0

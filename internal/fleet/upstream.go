@@ -149,8 +149,8 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 // fetchTail asks headquarters where the site log ends, and stores the response in lastTail. It
 // reports whether the node must begin a new site log.
 //
-// The first such request after a start or a failure is a probe. Headquarters responds to a probe
-// with the backlog that the node reported earlier, so that the node can check that it still has it.
+// The first such request after a start or a failure is a probe. Its response names the newest unsent
+// event that the node reported earlier. A node that lacks this event was restored.
 func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLog bool, err error) {
 	req := Request{
 		Verb:          VerbTail,
@@ -181,13 +181,13 @@ func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLo
 	inSync := !needsNewLog && u.lastTail.Exists && u.lastTail.LastSeq == saved.seq
 	switch {
 	case !inSync:
-		// A probe can check the reported backlog only once both ends agree, so it must be repeated.
+		// The probe's check works only once the node and headquarters agree on the site log's end.
 		u.repeatIfProbe(&req)
 	case req.IsProbe && u.lastTail.ReportedHead != nil:
 		// Headquarters did not store the probe's report, so send it again in an ordinary request.
 		return u.fetchTail(ctx, saved)
 	default:
-		fileID = u.fileID // From now on, this file no longer counts as a copy.
+		fileID = u.fileID // Saving the current id makes isCopy false from now on.
 	}
 
 	return needsNewLog, u.saveContact(ctx, saved, fileID)
@@ -373,8 +373,8 @@ func (u *Upstream) send(ctx context.Context, req *Request, data []byte) (resp Re
 		return resp, err
 	}
 
-	// The errors below must not wrap relay.ErrOutage. After several such errors, the relay would
-	// suspect the event and park it.
+	// The errors below must not wrap relay.ErrOutage. If they did, the relay would suspect the event
+	// after a few failures, and park it.
 	if resp, err = req.decodeResponse(reply); err != nil {
 		return resp, fmt.Errorf("%w; make sure that no stream and no other program listens on %s", err, u.subject)
 	}

@@ -55,10 +55,10 @@ func (b *backlog) countArrivedIDs(ctx context.Context, q store.Querier, site str
 	return n, nil
 }
 
-// estimateRecovered estimates how many of the events that a replaced node never sent have arrived
-// through later site logs. The node reported only the ids at both ends of a long backlog, and
-// arrivedIDs of those have arrived. For the events in between, the estimate is the number of outbox
-// rows that the later logs have delivered.
+// estimateRecovered estimates how many of a replaced node's unsent events have arrived through later
+// site logs. A node reports only the first and last ids of a long backlog. arrivedIDs counts the
+// reported ids that have arrived. For the events in between, each outbox row in a later site log
+// counts as one recovered event.
 func (b *backlog) estimateRecovered(arrivedIDs int64) int64 {
 	missingIDs := int64(len(b.ids)) - arrivedIDs
 	estimate := max(arrivedIDs, b.laterRows)
@@ -110,9 +110,11 @@ func isFromOutboxRow(e *fleet.Event) bool {
 	return headers[outbox.SourceRow] != ""
 }
 
-// recordRecoveredEvents keeps events from counting as lost if an earlier site log reported them as
-// unsent, and l has now delivered them. That happens when a site imports its outbox rows again.
-// rowCounts has an entry for each event that was stored: l's total of outbox rows after that event.
+// recordRecoveredEvents updates the loss counts of the site's other logs after l has stored events.
+// Another log may have reported the same events as unsent, because a site can import its outbox rows
+// again. Those events are no longer lost.
+//
+// rowCounts[i] is l.importedRows after events[i]. The slice ends at the last stored event.
 func (l *siteLog) recordRecoveredEvents(
 	ctx context.Context, tx *store.Tx, events []fleet.Event, rowCounts []int64,
 ) error {

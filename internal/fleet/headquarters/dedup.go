@@ -130,14 +130,16 @@ func (l *siteLog) isDuplicate(
 	return knownHash == hash && (site == l.site || appendedAt == event.CreatedAt), nil
 }
 
-// matchesStoredEvent reports whether event is a duplicate of the event with the given id in
-// headquarters' own log. It is for events without a content hash. sameOrigin is true if both come
-// from the same site or data directory. The stored aggregate id may have the prefix "SITE/".
+// matchesStoredEvent reports whether a site's event duplicates the event with this id in
+// headquarters' own log. Use it if the dedup table has no content hash for the id. sameOrigin is
+// true if both events come from the same site or data directory.
 func matchesStoredEvent(
 	ctx context.Context, tx *store.Tx, event *fleet.Event, id ulid.ULID, sameOrigin bool,
 ) (bool, error) {
 	var sameContent, sameTime bool
 	occurredAt := time.UnixMicro(event.CreatedAt).UTC().Format(time.RFC3339Nano)
+
+	// Headquarters may have prefixed the aggregate id with "SITE/".
 	row := tx.QueryRowContext(ctx, `
 		SELECT aggregate_type = ?2
 				AND aggregate_id IN (?3, (headers ->> '$.site') || '/' || ?3)
@@ -186,7 +188,8 @@ func allImported(ctx context.Context, q store.Querier, site, ids string) (found 
 			return false, nil
 		}
 
-		// The event has another id here if its own was taken. via is a log's site before a Split.
+		// Headquarters renames an event whose id is taken, so search for both ids. After a Split, the
+		// column via has the site log's original site.
 		renamed := renamedID(site, id)
 		err = q.QueryRowContext(ctx, `
 			SELECT EXISTS (

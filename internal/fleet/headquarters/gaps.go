@@ -44,8 +44,8 @@ type previousLog struct {
 // isKnown reports whether headquarters has the log.
 func (p previousLog) isKnown() bool { return p.number != 0 }
 
-// backlogSurvives reports whether a node that leaves the site log p still has the events that it
-// has reported as unsent, and so will send them in the site log that req begins.
+// backlogSurvives reports whether a node still has the unsent events that it reported in its previous
+// site log, p. The node then sends them in the new site log that req begins.
 func (p previousLog) backlogSurvives(req *fleet.Request) bool {
 	if !p.isKnown() || req.IsCopy {
 		return false
@@ -96,9 +96,8 @@ func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Req
 	return l.recordGap(ctx, tx, req, previous.isKnown())
 }
 
-// recordPrunedEvents records how many events headquarters will never receive, because the node
-// pruned them before it began the site log l. It also sets l's cursor to its start,
-// req.PrevPosition.
+// recordPrunedEvents records how many events the node has pruned that headquarters lacks, when the
+// site log l begins. It also sets the cursor of l to req.PrevPosition, after which l starts.
 func (l *siteLog) recordPrunedEvents(ctx context.Context, tx *store.Tx, req *fleet.Request, previous previousLog) error {
 	resumesAtCursor, err := hasLastConfirmed(ctx, tx, req)
 	if err != nil {
@@ -162,10 +161,11 @@ type prunedLoss struct {
 	after, through int64  // The missing events lie in this range of positions.
 }
 
-// estimatePrunedLoss works out which events a node has pruned that headquarters lacks, when req
-// begins a new site log after req.PrevPosition. It compares the node's account of its previous site
-// log with headquarters' record of it. If events may be missing but cannot be counted, the result
-// has an EarlierGap.
+// estimatePrunedLoss estimates which events are lost when req begins a new site log. The node has
+// pruned its events up to req.PrevPosition, and headquarters may lack some of them. If they cannot
+// be counted, the result has an EarlierGap.
+//
+// req.PreviousLog is the node's record of its previous site log, and previous is headquarters'.
 //
 // It counts by sequence numbers where it can, because a backup leaves holes in the positions.
 func estimatePrunedLoss(req *fleet.Request, previous previousLog, history directoryHistory) prunedLoss {
@@ -189,7 +189,7 @@ func estimatePrunedLoss(req *fleet.Request, previous previousLog, history direct
 		}
 
 	case reportsBacklog(req) && wasSiteBefore:
-		// The node no longer knows which events it has sent.
+		// The node runs a current version, but no longer knows which events it has sent.
 		if req.PrevPosition > receivedThrough {
 			loss.gap = EarlierGap
 		}
@@ -271,8 +271,8 @@ func (l *siteLog) findReplacedLog(
 		return replaced, false, err
 	}
 
-	// An older version reports neither its backlog nor whether it captures tables, so the new node's
-	// report stands in.
+	// The replaced log's node may have run an older version, which reports neither a backlog nor
+	// whether it captures tables. Assume then that it captured tables if the requesting node does.
 	if backlogEvents <= backlogNotReported {
 		replaced.capturesTables = req.Report != nil && req.Report.CapturesTables
 	}
@@ -290,9 +290,8 @@ func setGap(ctx context.Context, tx *store.Tx, logNumber int64, gap string) erro
 // from older versions do not.
 func reportsBacklog(req *fleet.Request) bool { return req.Report != nil && req.Report.Backlog != nil }
 
-// computeLosses works out what headquarters lacks of each of the site's logs. It sets
-// MissingEvents, and keeps Gap, the warning that uncounted events may be missing, only where it
-// still applies. It also removes the empty logs that failed starts have left behind from s.Logs.
+// computeLosses sets MissingEvents for each of the site's logs, and clears each Gap that no longer
+// applies. It also drops from s.Logs the empty logs of failed starts.
 func (s *Site) computeLosses(ctx context.Context, q store.Querier, now time.Time) error {
 	var visibleLogs []Log
 	for i := range s.Logs {
@@ -364,8 +363,8 @@ func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *Log) (i
 		return log.recoveredEvents, nil
 	}
 
-	// No count is stored. Either the node kept running after the next log began, or an older
-	// version of headquarters handled that VerbBegin.
+	// No count is stored, so count now. That happens if this log's node kept running after the next
+	// site log began, or if headquarters ran an older version at that time.
 	b := log.backlog
 	b.ids = sortedIDs(log.backlogIDs)
 	arrivedIDs, err := b.countArrivedIDs(ctx, q, s.Name)
@@ -388,10 +387,9 @@ func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *Log) (i
 	return b.estimateRecovered(arrivedIDs), nil
 }
 
-// Dismiss clears a site's warnings at an operator's request, and returns how many missing events
-// the operator has thereby accepted. The warnings are about events that are or may be missing,
-// events that got a new id, and logins with old tokens. A later login with such a token is no
-// longer attributed to the site. A later loss is reported again.
+// Dismiss clears a site's warnings about missing events, renamed events and logins with old tokens.
+// It returns how many events were missing. A later loss is reported again. A later login with a
+// dismissed token is no longer attributed to the site.
 //
 // Errors: ErrUnknownSite, ErrOldSchema.
 func Dismiss(ctx context.Context, db *store.DB, site string) (events int64, err error) {

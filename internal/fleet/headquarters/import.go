@@ -176,9 +176,10 @@ func deleteLeftoverLogs(ctx context.Context, tx *store.Tx, site, logID string) e
 	return err
 }
 
-// insertLog adds a new site log, which is empty and so ends at first_seq - 1. before_event_id gets
-// the last event from the same data directory (log_id), so that the import can later tell whether
-// the new log continues that history or has diverged from it.
+// insertLog adds an empty site log, whose last_seq is therefore first_seq - 1.
+//
+// The column before_event_id gets the last event received from the same data directory (log_id).
+// Imports use that id to detect that the new site log has diverged from the previous one.
 func insertLog(ctx context.Context, tx *store.Tx, site string, req *fleet.Request) error {
 	_, err := tx.ExecContext(ctx, `
 		INSERT INTO fleet_logs (site, name, log_id, host, first_seq, last_seq, began_at, seen_at, before_event_id)
@@ -252,8 +253,8 @@ func (h *Headquarters) importEvents(
 		return resp, err
 	}
 
-	// If a log gets new events although a copy of its node has begun a later log, the two have
-	// diverged (the column parted).
+	// A copy of this node may have begun a later site log, the successor. The successor lacks the
+	// events that were just imported, so mark it as diverged (the column parted).
 	if log.importedEvents > importedBefore && log.successorNumber > 0 {
 		_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET parted = 1 WHERE number = ? AND parted = 0`,
 			log.successorNumber)
@@ -313,7 +314,7 @@ func (h *Headquarters) importEvent(
 			log.importedRows++
 		}
 		if log.previousLastEventID != "" {
-			log.hasDiverged = true // This log has a new event, but lacks the previous log's last event.
+			log.hasDiverged = true // A new event has come before the previous site log's last event was resent.
 		}
 	} else {
 		log.duplicateEvents++

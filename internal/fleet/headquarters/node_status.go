@@ -83,14 +83,15 @@ func newNodeStatus(
 }
 
 // addVanishedEvents counts the unsent events that a node of an older version has lost in a restore.
-// Such a node does not begin a new site log, so the only sign is that the highest position of its
-// log (head) is lower in this status than in the stored one.
+// Such a node does not begin a new site log. The only sign of the restore is that its head, the
+// highest position in its own log, has dropped from stored.head to s.head.
 func (s *nodeStatus) addVanishedEvents(ctx context.Context, q store.Querier, stored *siteLog) error {
 	vanished := stored.head - max(s.head, stored.maxPosition) // Imported events are not lost.
 	if vanished <= 0 || stored.unsentIDs == "" {
 		return nil
 	}
 
+	// Add to the loss from an earlier restore, unless those events have arrived since.
 	earlierLossRecovered, err := allImported(ctx, q, stored.site, stored.lostIDs)
 	if err != nil {
 		return err
@@ -110,7 +111,7 @@ func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) er
 	failedID := sql.NullString{String: s.failedID, Valid: s.reportsFailure}
 	failure := sql.NullString{String: s.failure, Valid: s.reportsFailure}
 
-	// The report proves that the node is running, so undo what assumed that it was gone.
+	// The report proves that the node still runs. Reset the columns that apply to a vanished node.
 	const (
 		resetRecoveredCount = `returned = -1`
 		resetSilence        = `quiet_from = 0`
@@ -133,9 +134,12 @@ func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) er
 	return err
 }
 
-// reportedHead returns the newest unsent event that a node has reported earlier. It is for the
-// node's first request after a start or a failure. The node checks that it still has that event,
-// which reveals a restore, and then repeats its request. Nil means that no repeat is needed.
+// reportedHead returns the newest event of the backlog that a node last reported. It is for the
+// response to a probe, the node's first request after a start or a failure. A node that no longer
+// has this event was restored.
+//
+// Any non-nil result asks the node to repeat its request with its backlog's ids. The result is empty
+// if the node has a backlog now, but there is no earlier event to check.
 func (h *Headquarters) reportedHead(log *siteLog, req *fleet.Request) *fleet.ReportedHead {
 	h.mu.Lock()
 	status, ok := h.pendingStatus[log.number]

@@ -116,6 +116,7 @@ func (a *Access) reasons(now time.Time) (list []health.Reason) {
 				"and then run `outlog sites confirm`"))
 	}
 
+	// tokensResetAt is the last restore or the hub's first start. Either may have locked out sites.
 	recent := slices.DeleteFunc(slices.Clone(a.Rejections), func(r Rejection) bool {
 		return r.LastAt.Before(a.tokensResetAt)
 	})
@@ -214,9 +215,9 @@ func lossReasons(sites []Site) []health.Reason {
 // maxSiteReasons is how many sites with the same problem get a reason of their own.
 const maxSiteReasons = 10
 
-// perSiteReasons returns a reason for each of the first maxSiteReasons sites, and one that
-// counts the rest as being in state. Each site has its own component, so that it becomes a
-// separate incident with its own notification.
+// perSiteReasons returns a reason for each of the first maxSiteReasons sites. A last reason counts
+// the rest: with the state "silent", it reads "3 more sites are silent". Each site gets its own
+// component, and so its own incident and notification.
 func perSiteReasons(
 	kind *health.Kind, sites []Site, state string, describe func(*Site) (since time.Time, detail, advice string),
 ) (list []health.Reason) {

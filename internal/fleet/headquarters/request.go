@@ -140,8 +140,8 @@ func (h *Headquarters) handleImport(
 	return resp, nil
 }
 
-// handleTail tells a node where its log ends at headquarters. If both ends agree on that, it
-// also records the node's status.
+// handleTail tells a node where its site log ends at headquarters. If the node expects the same end,
+// handleTail also records the node's status.
 func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.Request) (resp fleet.Response, err error) {
 	reader := private.Reader(h.db)
 	log, found, err := findLog(ctx, reader, site, req.LogName)
@@ -175,8 +175,8 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 		resp.BothRestored = req.IsCopy && log.unseenSinceRestore
 
 	default:
-		// After a probe, its first request since a start or a failure, the node must check that it still
-		// has the backlog that it reported earlier. Until then, that status must not be overwritten.
+		// A probe is the node's first request after a start or a failure. The node may have lost its
+		// backlog meanwhile, so keep its old status until it has checked ReportedHead.
 		resp = log.tailResponse()
 		if req.IsProbe && reportsBacklog(req) {
 			resp.ReportedHead = h.reportedHead(&log, req)

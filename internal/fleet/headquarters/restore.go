@@ -101,9 +101,9 @@ func (s *Site) silentSince(now time.Time) time.Time {
 	return start
 }
 
-// recordRestore records that headquarters runs on a backup, unless that was already recorded since
-// the site log was last seen. Call it when a node has confirmations for events that headquarters
-// lacks. This detects a restored disk snapshot, which looks like the same file at the start.
+// recordRestore records that headquarters runs on a backup. Call it when headquarters lacks events
+// that it has confirmed to a node. Only that reveals a restored disk snapshot, which keeps the
+// database's file id. It does nothing if a restore was recorded after the site log's last request.
 func (h *Headquarters) recordRestore(ctx context.Context, log *siteLog) error {
 	return h.db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `
@@ -121,8 +121,8 @@ const clockTolerance = 10 * time.Second
 // fixFutureTimestamps moves stored times that lie in the future into the past. They would
 // otherwise look recent until the clock reaches them.
 //
-// It is unknown when a site with such a time was really seen, so the site is shown as silent
-// until its next request. Its log still sorts after the site's other logs.
+// A site log's real seen_at is then unknown. It gets a time that shows the site as silent, or a later
+// time if the log would otherwise sort before the site's other logs.
 func (h *Headquarters) fixFutureTimestamps(ctx context.Context) error {
 	var hasFutureTimes bool
 	err := private.Reader(h.db).QueryRowContext(ctx, `

@@ -286,9 +286,9 @@ func (f *File) withWriteConnection(ctx context.Context, do func() error) error {
 	return err
 }
 
-// cleanUpWAL checkpoints and removes a -wal that is left over because of outlog. SQLite does that
-// when the last connection closes, but not if that connection is outlog's read-only one. So
-// cleanUpWAL opens and closes a connection that may write.
+// cleanUpWAL checkpoints and removes a -wal that outlog's read has left behind. SQLite removes the
+// -wal when the last connection closes, but only if that connection may write. So cleanUpWAL opens
+// and closes a writing connection.
 //
 // While another program is connected, the work is left for a later call. If writing may be unsafe,
 // the -wal stays.

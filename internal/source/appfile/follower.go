@@ -44,7 +44,7 @@ func (f *follower) follow(ctx context.Context, do readFunc) error {
 	wasTooEarly := usedSharedIndex && wasWritten && !sawCommit
 	f.schedule.recordRead(openedAt, time.Now(), wasTooEarly)
 
-	// No commit is under way in a quiet file, so it needs no fast polls. That is common at a start.
+	// A file without recent writes has no commit under way. Clearing lastActivity skips the fast polls.
 	if !delaysNotifications && f.lastState.isUnchangedFor(slowPollWindow) {
 		f.schedule.lastActivity = time.Time{}
 	}
@@ -164,7 +164,7 @@ func (f *follower) poll() (hasChanged bool, writer writerState) {
 	f.file.mu.Lock()
 	defer f.file.mu.Unlock()
 
-	// The cleanup after the last read was postponed if a closing application still held its lock.
+	// The last read could not remove its -wal if the application was still connected. Try again.
 	f.file.cleanUpWAL()
 
 	hasChanged = f.hasChanged()

@@ -172,8 +172,8 @@ func (h *fileHandles) readState() (state fileState) {
 		_, _ = h.file.ReadAt(state.changeCounter[:], changeCounterOffset)
 	}
 
-	// The lock is checked before the header is read, so that a commit shows in at least one of
-	// them.
+	// Check the WAL write lock before reading the -shm header. A committing writer then either still
+	// holds that lock, or has already updated the -shm header.
 	hasSHM := h.openSHM()
 	h.hasWALWriter = h.isWALWriteLocked()
 	if hasSHM {
@@ -184,9 +184,9 @@ func (h *fileHandles) readState() (state fileState) {
 	return state
 }
 
-// openSHM makes h.shm a handle of the current -shm, and reports whether there is such a handle.
-// While outlog is connected, it keeps the handle of a deleted or replaced -shm, because closing any
-// descriptor of a file drops the process's locks on that file.
+// openSHM opens the current -shm as h.shm, and reports whether that worked. It closes the handle of a
+// deleted or replaced -shm, but not while outlog is connected. Closing the handle would drop the
+// connection's locks on that -shm.
 func (h *fileHandles) openSHM() bool {
 	mayClose := h.shm != nil && !h.isConnected
 	info, err := statIdentity(h.path + "-shm")

@@ -63,12 +63,11 @@ type lockProof struct {
 // holdsWithin reports whether a lock was seen at most d before the latest known change.
 func (p *lockProof) holdsWithin(d time.Duration) bool { return p.sawLock && p.lockAge <= d }
 
-// updateProof gathers the evidence that outlog needs before it may write: that the application
-// changes the files under locks that outlog can see. If the files have changed since the last call,
-// it records whether a lock was seen before that change, and how long before. It returns the files'
-// current sizes and modification times.
+// updateProof updates the lock proof, and returns the files' current sizes and modification times.
+// If the files have changed since the last call, it records whether another program held one of
+// SQLite's locks before that change, and how long before.
 func (h *fileHandles) updateProof() fileStamp {
-	if !h.canObserveLocks() { // The first check after the connection has closed will cover these changes.
+	if !h.canObserveLocks() { // outlog's own connection hides them. A later call covers these changes.
 		return h.stamp()
 	}
 
@@ -83,13 +82,13 @@ func (h *fileHandles) updateProof() fileStamp {
 		proof.lastLockAt = now
 	}
 
-	// The stamp is read after the locks, so that it includes a change that was made under them.
+	// Read the stamp after checking the locks, so that it includes the lock holder's changes.
 	stamp := h.stamp()
 	fileChanged := stamp.size != proof.stamp.size || stamp.modTime != proof.stamp.modTime
 	switch {
 	case fileChanged && stamp.walSize > 0 && !isLocked:
-		// With a -wal, only a checkpoint changes the database file, and that needs a connection. So a
-		// backup may have been copied over the file.
+		// The database file has changed while no program was connected, so no WAL checkpoint explains
+		// that. A backup may have been copied over the file.
 		proof.sawLock = false
 	case isWriteLocked || proof.wasWriteLocked:
 		// A writer that held the lock at the last check also accounts for the changes since.

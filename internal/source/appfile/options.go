@@ -91,7 +91,8 @@ func Dir(path string) string {
 		return link + DirSuffix
 	}
 
-	// A deployment may replace the link's folder, so a new directory always goes into the target's.
+	// Create the new directory in the target's folder, because a deployment may replace the link's
+	// folder. Use the link's name only if both are in the same folder.
 	folderOf := func(file string) string { return platform.Resolve(platform.Absolute(filepath.Dir(file))) }
 	if folderOf(link) == folderOf(target) {
 		return link + DirSuffix

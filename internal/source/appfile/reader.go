@@ -50,9 +50,8 @@ type Files struct {
 // shmHeadersSize covers both copies of the header at the start of the -shm.
 const shmHeadersSize = 96
 
-// Files returns what a caller needs to parse the -wal itself: the database file's path and
-// identity, and the headers of the -shm if SQLite uses that index for this read. These values are
-// read now, so they may be newer than the snapshot.
+// Files returns what a caller needs to parse the -wal itself. Index has the headers of the -shm, and
+// is nil if this read does not use the -shm. The values may be newer than the snapshot.
 func (s Snapshot) Files() (files Files, err error) {
 	h := &s.file.handles
 

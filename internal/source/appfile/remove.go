@@ -47,9 +47,9 @@ var (
 	errReadOnly = errors.New("the file is on a read-only mount; mount its folder writable, or set remove_rows: false")
 )
 
-// Remove deletes rows from the table, in short transactions, as long as no other process
-// reads the file. Otherwise SQLite would refuse the write of a program whose transaction
-// began with a read before the deletion committed.
+// Remove deletes rows from the table in short transactions, but only while no other process reads
+// the file. A reader might write later in the same transaction, and SQLite would refuse that write
+// after outlog's commit.
 //
 // It returns how many rows it has deleted, and how many from the start of the list it has examined.
 func (f *File) Remove(ctx context.Context, rows []intake.RowRef) (deleted, examined int, err error) {
@@ -248,10 +248,11 @@ func (f *File) keepJournal(ctx context.Context) error {
 	return err
 }
 
-// buildDelete returns a DELETE statement for those of the rows that are still in the table, or ""
-// if none is. It first reads them again in the caller's transaction, because a number may belong to
-// another row by now. That read is limited in size, so the statement covers only rows[:examined].
-// rows must be sorted by number.
+// buildDelete returns a statement that deletes the given rows, or "" if all are gone. rows must be
+// sorted by number.
+//
+// A number may belong to another row by now, so buildDelete first reads the rows again. That read is
+// limited in size, and the statement covers only rows[:examined].
 func (f *File) buildDelete(
 	ctx context.Context, q store.Querier, rows []intake.RowRef,
 ) (query string, examined int, err error) {

@@ -99,8 +99,8 @@ func (f *File) tryReadSnapshot(ctx context.Context, do readFunc) (err error) {
 		return err
 	}
 
-	// The lock may have waited for the application to checkpoint and close. Record that change now,
-	// or it could later be mistaken for a backup that was copied over the file.
+	// While takeReadLock waited, the application may have checkpointed its -wal and closed the file.
+	// Record that change now. Later it would look like a backup that was copied over the file.
 	h.readState()
 	return do(ctx, tx, readStart{fileState: before, schemaVersion: version, openedAt: openedAt})
 }

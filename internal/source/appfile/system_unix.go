@@ -155,9 +155,8 @@ func (h *fileHandles) hasOtherReader() bool {
 // removeInWALMode deletes rows from a file in WAL mode while it keeps other readers out. Otherwise
 // the deletion would fail a transaction of the application that reads first and then writes.
 //
-// Each reader needs one of the read marks, which are locks in the -shm. So it locks them all, which
-// succeeds only if no other process is reading, and makes new readers wait regardless of their busy
-// timeout.
+// Each reader must lock one of the read marks in the -shm. removeInWALMode locks all read marks.
+// That fails if another process is reading, and makes new readers wait even without a busy timeout.
 func (f *File) removeInWALMode(ctx context.Context, rows []intake.RowRef) (deleted, examined int, err error) {
 	tx, err := f.conn.BeginTx(ctx, nil)
 	if err != nil {
@@ -165,8 +164,7 @@ func (f *File) removeInWALMode(ctx context.Context, rows []intake.RowRef) (delet
 	}
 	defer tx.Rollback()
 
-	// buildDelete reads, so outlog's own connection gets its read mark before the others are
-	// locked.
+	// buildDelete reads first, so outlog's own connection has its read mark before blockReaders runs.
 	query, examined, err := f.buildDelete(ctx, tx, rows)
 	if err != nil {
 		return 0, examined, err
@@ -180,8 +178,8 @@ func (f *File) removeInWALMode(ctx context.Context, rows []intake.RowRef) (delet
 	}
 	defer f.handles.unblockReaders()
 
-	// If the commit may let readers in for a moment, continue only if the application is idle, and
-	// so unlikely to begin a read. Refusing then too would keep the rows until its next commit.
+	// outlog's commit may let readers in for a moment. Accept that risk for an idle application, which
+	// is unlikely to begin a read. Its rows would otherwise stay until it writes again.
 	if f.handles.commitMayUnblockReaders() && !f.isAppIdle() {
 		return 0, 0, errFileInUse
 	}

@@ -74,8 +74,8 @@ func inspectTable(ctx context.Context, q store.Querier, opts Options) (*outboxTa
 }
 
 // newOutboxTable works out how to read a table with these columns. It returns a *TableError if
-// outlog cannot use the table. In sharedReason it records the first sign that the table was not
-// made for outlog alone, so that the application may still need its rows.
+// outlog cannot use the table. It sets sharedReason if the application may use the rows too, for
+// example because the table has an extra column.
 func newOutboxTable(
 	ctx context.Context, q store.Querier, opts Options, columns []columnInfo, ddl string,
 ) (*outboxTable, error) {

@@ -303,9 +303,9 @@ func (c *Capture) readWAL(ctx context.Context, snap appfile.Snapshot, files appf
 	return nil
 }
 
-// catchUpWAL collects the changed pages of any commits since the last poll, before a scan reads
-// from snap. Otherwise the scan could store rows of a commit that the WAL reader has not seen. If a
-// restore then undid that commit, no page would look changed, and the copy would stay wrong.
+// catchUpWAL collects the changed pages of the commits since the last poll. Call it before a scan
+// reads from snap. Otherwise the scan could copy rows from a commit that c.wal has not seen. A restore
+// could then undo that commit unnoticed, and the copy would stay wrong.
 func (c *Capture) catchUpWAL(ctx context.Context, snap appfile.Snapshot) error {
 	files, err := snap.Files()
 	if err != nil {
@@ -372,9 +372,8 @@ func (c *Capture) runRoundRobin(ctx context.Context, include func(*table) bool) 
 	return more
 }
 
-// accountForTimeSlice deducts the CPU time that a scan has just used from the table's budget,
-// without the time for storing changes. wasFullScan is t.inFullScan from before that work, and err
-// is its result.
+// accountForTimeSlice charges the table's CPU budget for a time slice that ended with err. The time
+// for storing changes is free. wasFullScan is the value of t.inFullScan before the time slice.
 func (t *table) accountForTimeSlice(meter cpuMeter, wasFullScan bool, err error) {
 	// A successful scan of the whole table is free. It happens only once after a start, a migration
 	// or a VACUUM, and must not delay the table's later changes.

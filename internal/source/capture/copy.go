@@ -60,8 +60,9 @@ func (r *copiedRow) equal(other *copiedRow) bool {
 	return r.position == other.position && r.layout == other.layout && bytes.Equal(r.data, other.data)
 }
 
-// loadCounts reads the counts by which a mass deletion is detected: the copy's rows, those of them
-// that are marked as missing from the table, and the baseline, the count before any went missing.
+// loadCounts reads the values that detect a mass deletion: how many rows the copy has, how many of
+// them are missing from the table, and the baseline. The baseline is the row count and the id of the
+// application's file before any row went missing.
 func (c *tableCopy) loadCounts(ctx context.Context) error {
 	// An empty position marks a missing row.
 	return private.Reader(c.db).QueryRowContext(ctx, `
@@ -179,9 +180,12 @@ func (c *tableCopy) sampleKeys(ctx context.Context) (keys [][]any, err error) {
 }
 
 // diff compares a batch of the table's rows with the same ranges of the copy. It is a merge join,
-// because both are sorted by their position in the table. changed has the batch's new and updated
-// rows. stale has the copy's rows that were updated, moved or deleted, without their values. layout
-// identifies the table's current columns, and a row that was stored with others counts as updated.
+// because both are sorted by their position in the table.
+//
+//   - changed has the batch's new and updated rows.
+//   - stale has the copy's rows that were updated, moved or deleted, without their values.
+//
+// layout identifies the table's current columns. A copied row with another layout counts as updated.
 //
 // To limit memory after a mass deletion, diff stops once stale has maxExtra more rows than the
 // batch. complete is then false.

@@ -56,9 +56,9 @@ const overwrittenFileID = "overwritten"
 // errRescan ends a scan whose count of missing rows may be too low.
 var errRescan = errors.New("the table must be scanned again before its rows are deleted")
 
-// runDeletionGuard keeps a table that was emptied by mistake from causing a flood of deletion
-// events. It returns a needsAcceptError if an operator must first accept the deletion of the rows
-// that the scan has found missing, and errRescan if they must be counted again.
+// runDeletionGuard prevents a flood of deletion events from a table that was emptied by mistake. It
+// returns a needsAcceptError if an operator must accept the deletions first. It returns errRescan if
+// the missing rows must be counted again.
 func (s *scan) runDeletionGuard(ctx context.Context) error {
 	if s.record.FirstScan != firstScanDone { // No earlier scan has set the count to measure losses against.
 		s.copy.baselineRows = s.copy.rowCount
@@ -73,8 +73,8 @@ func (s *scan) runDeletionGuard(ctx context.Context) error {
 		return err
 	}
 
-	// If the table was emptied during this scan, the count lacks the rows that were read before
-	// that happened. So repeat the scan once if the file has changed since it began.
+	// The table may have been emptied during this scan. Rows that the scan had already read are then not
+	// counted as missing. So repeat a suspicious scan once if the file has changed meanwhile.
 	isSuspicious := missing >= capturestate.MassDeletionRows || fileID != s.fileID
 	isSecondScan := s.needsRescan
 	if isSecondScan || !isSuspicious {
@@ -86,9 +86,11 @@ func (s *scan) runDeletionGuard(ctx context.Context) error {
 	return nil
 }
 
-// checkMassDeletion returns a needsAcceptError if so many rows are missing from the table that an
-// operator must accept their deletion. That takes more than half of the baseline, which is the row
-// count before the loss. It also takes MassDeletionRows rows, or a file that has lost most rows.
+// checkMassDeletion returns a needsAcceptError if an operator must accept the deletion of the missing
+// rows. Two conditions must hold:
+//
+//   - The table has lost more than half of its rows.
+//   - At least MassDeletionRows rows are missing, or the whole file has lost most rows.
 func (s *scan) checkMassDeletion(ctx context.Context, missing int64, fileID string) error {
 	baseline := s.copy.baselineRows
 	lostMostRows := 2*missing > baseline
@@ -237,10 +239,11 @@ func (t *table) countRowsUpTo(ctx context.Context, snap appfile.Snapshot, limit 
 // sampleRowsPerTable limits how many rows of each table estimateFileLoss counts.
 const sampleRowsPerTable = 1000
 
-// estimateFileLoss estimates how many rows the file's captured tables have lost together, out of
-// how many. missing and baseline are this table's two numbers. Each table counts with at most
-// sampleRowsPerTable rows. The other tables are counted directly in the file, because waiting for
-// their scans would let a large table delay a small one.
+// estimateFileLoss estimates how many rows all captured tables of the file have lost, and how many
+// they had. This table had baseline rows, and missing is how many it has lost. Each table counts with
+// at most sampleRowsPerTable rows.
+//
+// It counts the other tables' rows in the application's file, because their scans may take long.
 func (s *scan) estimateFileLoss(ctx context.Context, missing, baseline int64) (lost, total int64, err error) {
 	err = s.read(ctx, s.schema, func(ctx context.Context, snap appfile.Snapshot) error {
 		// This table's loss is known, and is scaled down to the sample size.

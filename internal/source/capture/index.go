@@ -60,10 +60,11 @@ func (p *indexProgress) countOutOfOrder(edits []copyEdit) {
 	}
 }
 
-// keyIndexSchema returns a second schema for a table, which reads its rows in key order, so that
-// the copy's index by id can be filled sequentially. It selects only the columns of key, which
-// identify a row, and of order, by which the table is stored. keys are the table's unique indexes.
-// The result is nil if the table is already stored in key order.
+// keyIndexSchema returns a schema that reads a table in key order, or nil if the table is stored in
+// that order anyway. prefillIndex uses it to fill the copy's index sequentially.
+//
+// keys lists the table's unique indexes. key identifies a row, and order is the table's storage order.
+// The schema selects only the columns of key and order.
 func keyIndexSchema(table string, keys []uniqueKey, key, order uniqueKey, encoding, where string) *tableSchema {
 	// The key was chosen so that it includes a unique index.
 	index := keys[slices.IndexFunc(keys, func(k uniqueKey) bool { return k.isSubsetOf(key.columns) })]
@@ -130,7 +131,7 @@ func (s *scan) prefillIndex(ctx context.Context) error {
 			return err
 		}
 
-		// An entry maps a row's id to its position in the table, whose columns follow the key.
+		// An entry maps a row's id to its position in the table. The values after the key give the position.
 		for i := range batch.len() {
 			row := batch.at(i)
 			var orderValues []driver.Value
@@ -147,9 +148,8 @@ func (s *scan) prefillIndex(ctx context.Context) error {
 	})
 }
 
-// pruneIndex cleans up capture_ids, the copy's index by id, in which filling it in bulk can leave
-// entries without a row. Each call deletes those in the next range of ids. At the end it sets the
-// index's state to indexExact.
+// pruneIndex deletes the entries without a row from capture_ids, the copy's index by id. prefillIndex
+// can leave such entries behind. Each call handles one range of ids, and the last sets indexExact.
 func (s *scan) pruneIndex(ctx context.Context) error {
 	reader := private.Reader(s.copy.db)
 	afterID := s.indexProgress.pruneCursor

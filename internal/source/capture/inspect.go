@@ -179,7 +179,7 @@ func (t *table) addPeer(ctx context.Context, peer *table) error {
 		return nil
 	}
 
-	// The query is invalid in a log from an older version, which has only the count above.
+	// In a log from an older version, loadCounts fails with an SQL error. record.Rows then has to do.
 	if err := peer.copy.loadCounts(ctx); err != nil && !isSQLError(err) {
 		return err
 	}

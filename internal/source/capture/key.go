@@ -231,9 +231,9 @@ func keyForColumns(names []string, keys []uniqueKey, tableColumns []string) (key
 	return key, ""
 }
 
-// detectKeyRenames checks whether key is the same key that the copy's rows were stored with, even
-// if a migration has renamed its columns. It returns nil for a different key. For the same key it
-// returns a map, which may be empty, of the renames that the setting `renamed` does not declare.
+// detectKeyRenames checks whether key is still the copy's key, perhaps with renamed columns. If not,
+// it returns nil. Otherwise it returns a non-nil map from old to new column names. The map leaves out
+// the renames that the setting `renamed` declares.
 func (r *tableReader) detectKeyRenames(
 	ctx context.Context, q store.Querier, key uniqueKey, tableColumns []string,
 ) (map[string]string, error) {

@@ -90,8 +90,8 @@ func (r *tableReader) read(
 				return err
 			}
 
-			// refreshSchema waits only for recent changes, so it lets an old file with another schema
-			// pass. The scan must start over then too.
+			// An old file with another schema may have been put in place. refreshSchema accepts that, because
+			// it waits only after recent changes. A settlingError makes the scan start over.
 			changedDuringScan := scanSchema != nil && updated.schema != scanSchema
 			if notReady == nil && changedDuringScan {
 				notReady = settlingError{}

@@ -106,8 +106,8 @@ func (s *tableSchema) mapColumns(layout capturestate.Layout) columnMapping {
 }
 
 // changedColumns returns the columns whose value differs between two states of a row. After a
-// migration, a column may have several candidates for its old column, and counts as changed if it
-// differs from any. So does a column that has joined the key, or whose old value is unknown.
+// migration, several old columns may be candidates for a column's previous value. The column has
+// changed if any candidate differs or is unknown, or if the column has joined the key.
 func (m columnMapping) changedColumns(before, after rowImage) (names []string) {
 	for newIndex, name := range after.Columns {
 		newValue := encodeJSON(after.values[newIndex])
@@ -134,10 +134,11 @@ type layoutPlan struct {
 	ignoredRenames []string              // The entries of Spec.Renamed that name an unknown column.
 }
 
-// planLayouts prepares comparing the table with rows that were copied before migrations. A layout
-// is a list of columns that the table once had, and stored has them all, oldest first. The plan has
-// these layouts with the renames filled in, ends with the current layout, and maps the table's
-// columns to each. renamed is the setting of that name.
+// planLayouts prepares a scan for rows that were copied before migrations. A layout is a list of
+// columns that the table once had. stored has the copy's layouts, oldest first.
+//
+// planLayouts applies the setting `renamed` to these layouts, and appends the current layout if it is
+// new. It then maps the table's columns to the columns of each layout.
 func (s *tableSchema) planLayouts(stored []capturestate.Layout, renamed map[string]string) layoutPlan {
 	plan := layoutPlan{layouts: slices.Clone(stored)}
 
@@ -268,9 +269,9 @@ func (s *tableSchema) renameColumns(layout *capturestate.Layout, renames map[str
 	}
 }
 
-// followRenames returns the columns that `columns: all` captures after a migration. pinned has the
-// columns that it has stood for since the first scan. renamed maps an old name to a new name, or to
-// "" for a dropped column. Nothing changes while the table still has all pinned columns.
+// followRenames returns the columns that `columns: all` captures after a migration. pinned lists the
+// columns that were captured so far. renamed maps an old name to a new name, or to "" for a dropped
+// column.
 func followRenames(pinned, tableColumns []string, renamed map[string]string) (names []string) {
 	if containsAllColumns(tableColumns, pinned) {
 		return pinned

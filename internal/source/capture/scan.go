@@ -113,9 +113,9 @@ func (s *scan) compareBatch(ctx context.Context, batch *rowBatch) (complete bool
 	return complete, nil
 }
 
-// invalidateOldPages makes the scan read the old page of each row that has moved into the batch
-// from elsewhere in the table. Scans skip pages whose hash is unchanged. So if a restore moved the
-// row back before that page is read, the page would look unchanged, although the copy has changed.
+// invalidateOldPages makes the scan read the old page of each row that has moved into the batch.
+// Otherwise a restore could move the row back unnoticed: the old page would have its known hash
+// again, so scans would skip it, and the copy would keep the row's new position.
 func (s *scan) invalidateOldPages(batch *rowBatch, edits []copyEdit) {
 	for _, edit := range edits {
 		old := edit.oldRow
@@ -178,7 +178,7 @@ func (s *scan) buildEdits(
 // same aggregate id. That happens with keys such as 1 and '1', and with several keys that are NULL.
 // ids has the id of each row, copied has the copy's rows by id, and the result is by index in rows.
 //
-// One row owns each id: the row that the table returns for the key that had the id first.
+// The first key that produced an id keeps it. The id's owner is the table's row with that key.
 func (s *scan) findIDCollisions(
 	ctx context.Context, rows []packedRow, ids []string, copied map[string]*copiedRow,
 ) (map[int]bool, error) {

@@ -45,7 +45,7 @@ func (c *Capture) saveStatusesIfDue(ctx context.Context) (next time.Time) {
 	}
 
 	if slices.ContainsFunc(c.tables, isDue) {
-		// Tables that are due soon are included, which saves them a transaction of their own.
+		// Include the tables that are due soon, so that they need no transaction of their own.
 		var tables []*table
 		for _, t := range c.tables {
 			isDueSoon := t.isUnsaved() && now.Sub(t.saveSchedule.lastSavedAt) >= t.saveSchedule.interval/2

@@ -305,8 +305,8 @@ func (s *scan) saveHeldResult(ctx context.Context, held needsAcceptError) error 
 		s.copy.baselineFileID = overwrittenFileID
 	}
 
-	// If the scan began with an acceptance (?3), that covered too few rows, so clear it. Keep one
-	// that an operator has given since.
+	// ?3 is the number of deletions that were accepted when the scan began. That number was too low, so
+	// clear it. If an operator has accepted another number since, keep the new number.
 	return s.copy.updateRecord(ctx,
 		`first_scan = 'done', held = ?2, accepted = iif(accepted = ?3, 0, accepted), app_file = ?4`,
 		held.missingRows, s.record.AcceptedDeletions, s.copy.baselineFileID)

@@ -67,8 +67,8 @@ func (t Table) Label(running bool) string {
 	return string(t.State)
 }
 
-// Note returns the text that is shown next to the state. That is Reason, if there is one, or else
-// an operator's pending request. Accepted deletions also replace the Reason that asked for them.
+// Note returns the text that is shown next to the state: Reason, or else an operator's pending
+// request. In the state NeedsAccept, an acceptance makes Reason outdated, so it is shown instead.
 func (t Table) Note() string {
 	switch {
 	case t.AcceptedDeletions > 0 && (t.State == NeedsAccept || t.Reason == ""):

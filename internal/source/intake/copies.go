@@ -98,7 +98,8 @@ func (r *sourceRecord) findOtherImporter(
 
 	isOwnRow := r.id != 0 && scope == r.id
 
-	// A table that is read a second time may have rows from when the settings named its file.
+	// The settings may have listed this file before it became a tenant. After a rewind, its own old rows
+	// are then found in the shared scope.
 	mayBeOwnRow := scope == sharedScope && r.rereadAt != 0
 	return scope, found && !isOwnRow && !mayBeOwnRow, nil
 }
@@ -142,7 +143,8 @@ func (r *resolver) refuseIfCopy(ctx context.Context, batch Batch) (err error) {
 
 	// Only a file that is read from its first row can be a copy.
 	if before.cursor == 0 {
-		// The finding that the file is a renamed original ends when another file takes its place.
+		// movedAside marks an original that was renamed, as from acme to acme.old. The mark does not apply
+		// to another file at the same path.
 		candidate := *before
 		if fileID != before.fileID && before.evidence.fingerprint == movedAside {
 			candidate.evidence = copyEvidence{}

@@ -27,7 +27,8 @@ func (t *importTx) findKeyHistory(
 			"so it is not delivered again", row.Number)
 	}
 
-	// Early releases recorded their rows in another table. A recurrence is known to be a new event.
+	// Early releases recorded their rows in another table, so search that too. Skip a recurrence: its
+	// created_at has already shown that it is a new event.
 	if !history.isDuplicate && t.hasLegacyRows && !row.isRecurrence {
 		history.eventID, history.isDuplicate, err = t.findLegacyEvent(ctx, row, identity)
 	}

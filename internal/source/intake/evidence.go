@@ -121,9 +121,10 @@ func (p *prover) latestAttempt() *proofAttempt {
 	return p.latest
 }
 
-// awaitNewer gets an up-to-date proof of which events are finished: the result of any attempt after
-// outdated. If necessary, it starts that attempt in a goroutine, which it adds to running. It waits
-// only briefly, so as not to delay the import, and then returns nil and when to ask again.
+// awaitNewer returns a completed attempt to prove which events are finished. The attempt is newer than
+// the argument outdated. If necessary, awaitNewer starts it in a goroutine of the group running.
+//
+// It waits only briefly, so that imports continue. It then returns nil, and when to ask again.
 func (p *prover) awaitNewer(
 	ctx context.Context, db *store.DB, outdated *proofAttempt, running *sync.WaitGroup,
 ) (*proofAttempt, time.Duration) {

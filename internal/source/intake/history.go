@@ -43,9 +43,9 @@ func (r *sourceRecord) readKeyHistory(
 		selectDuplicate = `SELECT event_id FROM intake_imported WHERE key = ? AND scope IN (?, ?) AND content = ?`
 	)
 
-	// A row's scope is the id of its source, and most keys matter only there. A UUID or ULID also
-	// counts in the scope that the files in the settings share. Another tenant's row is never a
-	// duplicate, but may have taken keyID, so all scopes are searched for such a key.
+	// A row's scope is its source's id, or sharedScope. An ordinary key matters only in its own source.
+	// For a UUID or ULID, search all scopes: a row in sharedScope may be a duplicate, and another tenant's
+	// row may have taken keyID.
 	minScope, maxScope := r.id, r.id
 	if identity.isGloballyUnique {
 		minScope, maxScope = sharedScope, math.MaxInt64
@@ -116,7 +116,7 @@ func (t *importTx) isRecurrence(ctx context.Context, row *Row, identity rowIdent
 	}
 
 	switch {
-	case eventID != "" && earlier.eventID != "": // The row was imported before, so keep that decision.
+	case eventID != "" && earlier.eventID != "": // Both rows have an event, so compare the events.
 		return eventID != earlier.eventID, nil
 	case row.hasTimedIntegerKey():
 		return earlier.hasOtherTimeThan(row, t.record.timesKnownSince), nil

@@ -84,7 +84,7 @@ func (imp *importer) importNewRows(ctx context.Context) error {
 		return err
 	}
 
-	// That acceptance must apply only once. checkNotCopy clears it at the next read, so force one.
+	// An acceptance must apply only once. Force another read, at which checkNotCopy clears it.
 	mustEndAcceptance := imp.record.current().isAccepted && len(batch.Rows) > 0
 	imp.needsRead = batch.HasMore() || mustEndAcceptance
 
@@ -319,9 +319,9 @@ func (r *Row) toEvent(tenant string) outbox.Received {
 	return event
 }
 
-// saveProgress updates the two counters that show whether a source's rows still become events. The
-// column done counts its events. The column stuck counts the rows that were held since the last
-// event, so it starts again if this transaction has appended one.
+// saveProgress updates the counters that show whether a source's rows still become events. The column
+// done counts the events. The column stuck counts the rows held since the last event, so any new
+// event resets stuck.
 func (t *importTx) saveProgress(ctx context.Context) error {
 	if t.eventCount+t.heldSinceLastEvent == 0 {
 		return nil

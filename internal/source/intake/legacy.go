@@ -107,9 +107,10 @@ func (r *sourceRecord) isWithinLegacyCursor(number int64) bool {
 // haveConflictingTimes reports whether two ids of the same key both have a time, and those differ.
 func haveConflictingTimes(a, b ulid.ULID) bool { return a != b && a.Time() != 0 && b.Time() != 0 }
 
-// matchLegacyID reports whether an early release (format 1) gave the event id storedID to this row,
-// and not to another row with the same key. expectedID is the id that it would give the row today.
-// After a match, eventID is storedID, or "" if that event is neither in the log nor held.
+// matchLegacyID reports whether storedID belongs to this row, and not to another row with the same key.
+// An early release (format 1) assigned storedID. expectedID is the id that format 1 would derive
+// from the row as it is now. After a match, eventID is storedID, or "" if the event is neither in the
+// log nor held.
 func (t *importTx) matchLegacyID(
 	ctx context.Context, row *Row, identity rowIdentity, storedID, expectedID ulid.ULID,
 ) (eventID string, found bool, err error) {
@@ -141,8 +142,8 @@ func (t *importTx) matchLegacyID(
 	case belongsToOtherRow:
 		return "", false, nil
 	case isInLog:
-		// The event has other content. It can be this row's only if the settings name other columns
-		// now, which is possible only if isTableShared is set.
+		// The event's content differs from the row's. The row may still be the same if the setting
+		// `columns` has changed. A table with that setting always has isTableShared set.
 		isSameRow := wasNumberRead && t.isTableShared && !haveConflictingTimes(storedID, expectedID)
 		return storedID.String(), isSameRow, nil
 	case isHeld:

@@ -76,10 +76,9 @@ func readMark(ctx context.Context, source Source) (sourceMark, error) {
 	}, nil
 }
 
-// startAtMark decides which rows of a new source to skip, using its mark: the last row that the
-// table had before outlog started the application. --from now skips the rows through that mark. It
-// returns the last row to skip, or nil for none. If isDecided is false, the mark is missing,
-// outdated or not enough, and the caller must decide in another way.
+// startAtMark returns the last row of a new source to skip, or nil to skip none. It uses the source's
+// mark: the table's last row before outlog started the application. --from now skips the rows through
+// the mark. If isDecided is false, the caller must decide without the mark.
 func (r *resolver) startAtMark(ctx context.Context) (lastSkipped *Row, isDecided bool, err error) {
 	mark, hasMark := r.opts.Marks.Sources[r.source.Name()]
 	isFromUnset := r.opts.From == ""

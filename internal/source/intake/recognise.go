@@ -63,9 +63,9 @@ func (r *resolver) findRecordByLocation(ctx context.Context) (sourceRecord, erro
 	return sourceRecord{}, nil
 }
 
-// findRecordByLastRow recognises a file that was moved or renamed. Among the orphans, which are
-// stored records whose path has left the settings, it returns the one whose last imported row is in
-// this file, or else the zero record. batch has the file's first rows.
+// findRecordByLastRow returns the stored record of a moved or renamed file, or the zero record. It
+// searches the orphans, which are records whose path has left the settings. An orphan matches if this
+// file has its last imported row. batch has the file's first rows.
 func (r *resolver) findRecordByLastRow(ctx context.Context, batch Batch) (sourceRecord, error) {
 	orphans, err := r.opts.Group.readOrphans(ctx, private.Reader(r.db))
 	if err != nil {

@@ -213,6 +213,8 @@ func (r *sourceRecord) isAt(location fileLocation) bool {
 // readActiveAt returns the active sources whose file was last seen at a path. The query finds the
 // candidates by each form of that path, and isAt decides.
 func readActiveAt(ctx context.Context, db *store.DB, path string) ([]sourceRecord, error) {
+	// The column listed means active. name has the file's path, and relative its path from the data
+	// directory.
 	const where = `listed AND (name = ? OR name = ? OR relative = ?)`
 	location := locate(db, path)
 	records, err := readRecords(ctx, private.Reader(db), where, location.path, location.resolved, location.relative)
@@ -241,9 +243,9 @@ func dataDir(db *store.DB) string {
 	return filepath.Dir(platform.Resolve(platform.Absolute(db.Path())))
 }
 
-// mayExistElsewhere reports whether the record's file may still be at its old location, so that the
-// file at path would be a second file and not the same one moved. The old location is either the
-// stored path, or the stored path relative to the data directory.
+// mayExistElsewhere reports whether the record's file may still be at its old location. If so, the
+// file at path is a second file, and the record's file has not moved. It checks both the stored
+// absolute path and the stored path from the data directory.
 func (r *sourceRecord) mayExistElsewhere(db *store.DB, path string) bool {
 	if r.isAt(locate(db, path)) {
 		return false
@@ -300,7 +302,7 @@ func KnownSources(ctx context.Context, db *store.DB) (sources []KnownSource, err
 			continue
 		}
 
-		// A copied data directory may still point to the original's file, which is then foreign to it.
+		// If only the data directory was copied, path still leads to the original installation's file.
 		path := record.expectedPath(db)
 		isLogCopied := record.logFileID != platform.FileID(db.Path())
 		sources = append(sources, KnownSource{

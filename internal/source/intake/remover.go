@@ -173,9 +173,9 @@ func (r *remover) finishPass(ctx context.Context) error {
 	return r.updateLegacyBacklog(ctx)
 }
 
-// updateLegacyBacklog reports in the status whether any event that an early release imported is
-// unfinished. That release may have deleted such an event's row, so the log may have the only copy.
-// Once all are finished, it clears legacyHead, the last position of those events, and stops checking.
+// updateLegacyBacklog reports in the status whether events from an early release are unfinished. That
+// release may have deleted their rows, so the log may have the only copy. legacyHead is the last
+// position of these events. It is cleared once all are finished, which ends the checks.
 func (r *remover) updateLegacyBacklog(ctx context.Context) error {
 	record := r.record.current()
 	if record.legacyHead == 0 {

@@ -151,7 +151,8 @@ func (r *resolver) saveRecord(
 		updated.tenancy = tenancy{}
 	}
 
-	// A restart with many unchanged files writes only once, to record where new relays begin.
+	// Skip the write for an unchanged record. The first source of a run writes anyway, because the
+	// transaction also records where new relays begin.
 	isUnchanged := !isNew && reflect.DeepEqual(updated, found)
 	if isUnchanged && r.opts.Group.areRelaysRecorded() {
 		return found, nil
@@ -217,9 +218,9 @@ func (r *resolver) chooseLabel(ctx context.Context, tx *store.Tx) (string, error
 	return fmt.Sprint(path, "#", tx.Now().UnixMicro()), nil
 }
 
-// takeOverPath prepares storing record under the source's current path and tenant name, by moving
-// other records that have them out of the way. Held rows refer to their source by its path, so it
-// also moves this file's held rows to the current path.
+// takeOverPath frees the source's current path and tenant name for record. It deactivates, renames or
+// deletes the other records that use them. Held rows refer to their source by path, so it also moves
+// this file's held rows to the current path.
 func (r *resolver) takeOverPath(ctx context.Context, tx *store.Tx, record sourceRecord) error {
 	const (
 		deactivateTenant   = `UPDATE intake_sources SET listed = 0 WHERE ` + whereTenantNamed

@@ -31,8 +31,8 @@ func (r *resolver) chooseStart(ctx context.Context, record sourceRecord, batch B
 		return nil, nil
 	}
 
-	// awaitedAt is positive if outlog had to wait for the file, and is then the time that --from now
-	// refers to. Otherwise try the marks: the tables' last rows from before the application started.
+	// If outlog had to wait for the file, awaitedAt is positive, and --from now refers to that time.
+	// Otherwise use the mark, which is the table's last row from before the application started.
 	awaitedAt := record.awaitedAt
 	if r.opts.Marks != nil && awaitedAt <= 0 && !r.hasWaitedInThisRun() {
 		lastSkipped, isDecided, err := r.startAtMark(ctx)

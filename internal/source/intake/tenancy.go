@@ -160,9 +160,9 @@ func (r *resolver) recordAfterRename(ctx context.Context, record sourceRecord) (
 	return sourceRecord{tenancy: tenancy{evidence: copyEvidence{originalID: record.id, fingerprint: movedAside}}}, nil
 }
 
-// recordSuccession records that a new tenant has taken the name of a removed tenant, if that is the
-// case, so that the two tenants' events are kept apart. found is the stored record of the source's
-// file, or the zero record.
+// recordSuccession checks whether the source's tenant has taken the name of a removed tenant. If so, it
+// records that, to keep the old and the new tenant's events apart. found is the stored record of the
+// source's file, or the zero record.
 func (r *resolver) recordSuccession(ctx context.Context, tx *store.Tx, found sourceRecord) error {
 	alreadyHasName := found.tenant == r.opts.tenant && found.isActive
 	if r.opts.tenant == "" || alreadyHasName {
