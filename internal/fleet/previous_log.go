@@ -128,9 +128,9 @@ func (u *Upstream) describePreviousLog(
 	return previous, err
 }
 
-// countResends counts the events that headquarters has lost and that a new site log will send again.
-// Headquarters has the old site log up to endSeq and endPosition. The new site log starts after
-// startPosition. The node has pruned its own log up to prunedThrough.
+// countResends counts the events that headquarters has lost and that a new site log will send
+// again. Headquarters has the old site log up to endSeq and endPosition. The new site log starts
+// after startPosition. The node has pruned its own log up to prunedThrough.
 func (u *Upstream) countResends(
 	ctx context.Context, endSeq uint64, endPosition, startPosition, prunedThrough int64,
 ) (count uint64, err error) {
@@ -140,9 +140,11 @@ func (u *Upstream) countResends(
 		FROM outlog_upstream_publications batch
 		JOIN outbox o ON o.position BETWEEN batch.first_position AND batch.last_position
 		WHERE batch.last_stream_seq > :end_seq AND (
-			-- The event is after the new start, and not in the part of a batch that headquarters has.
-			o.position > max(:start_position, iif(batch.first_stream_seq <= :end_seq, :end_position, 0))
-			-- Or it was parked and has outlasted pruning. A relay that starts over sends it again too.
+			-- The new site log includes the event,
+			(o.position > :start_position
+				-- and headquarters lacks either its whole batch or this part of the batch.
+				AND (batch.first_stream_seq > :end_seq OR o.position > :end_position))
+			-- Or pruning has kept the event because it was parked. A relay that starts over resends it.
 			OR (batch.last_position <= :pruned_through AND :starts_over))`
 
 	err = private.Reader(u.db).QueryRowContext(ctx, query,

@@ -141,7 +141,9 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 		Kept:     resp.HasLastConfirmed,
 	}
 	if resp.EventID != "" {
-		tail.FirstSeq, tail.Msgs = resp.LastSeq, 1
+		// The stream's only message is the site log's last event.
+		tail.FirstSeq = resp.LastSeq
+		tail.Msgs = 1
 	}
 	return tail, nil
 }
@@ -149,8 +151,8 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 // fetchTail asks headquarters where the site log ends, and stores the response in lastTail. It
 // reports whether the node must begin a new site log.
 //
-// The first such request after a start or a failure is a probe. Its response names the newest unsent
-// event that the node reported earlier. A node that lacks this event was restored.
+// The first such request after a start or a failure is a probe. Its response names the newest
+// unsent event that the node reported earlier. A node that lacks this event was restored.
 func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLog bool, err error) {
 	req := Request{
 		Verb:          VerbTail,

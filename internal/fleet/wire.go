@@ -105,10 +105,11 @@ type PreviousLog struct {
 	Intact bool `json:"intact,omitempty"`
 }
 
-// LostEvents returns how many confirmed events are lost if the log now ends at endSeq at
-// headquarters. These are the later events that will not be sent again.
+// LostEvents returns how many confirmed events are lost if headquarters has the site log only up to
+// endSeq. Events that the node will send again are not lost.
 func (p *PreviousLog) LostEvents(endSeq uint64) int64 {
-	return max(0, int64(p.LastSeq)-int64(endSeq)-int64(p.ResendCount))
+	missingAtHeadquarters := int64(p.LastSeq) - int64(endSeq)
+	return max(0, missingAtHeadquarters-int64(p.ResendCount))
 }
 
 // Upload describes a payload that is sent in pieces.
@@ -355,7 +356,8 @@ func (r *Report) truncate() {
 
 	if r.Backlog != nil {
 		const bytesPerID = ulid.EncodedSize + len(" ")
-		r.Backlog.IDs = truncateText(r.Backlog.IDs, 3*maxBacklogIDs*bytesPerID)
+		const idGroups = 3 // The parked events, the first events and the last events.
+		r.Backlog.IDs = truncateText(r.Backlog.IDs, idGroups*maxBacklogIDs*bytesPerID)
 	}
 
 	r.Problems = r.Problems[:min(len(r.Problems), maxProblems)]
@@ -363,7 +365,8 @@ func (r *Report) truncate() {
 		r.Problems[i].Text = truncateText(r.Problems[i].Text, maxTextBytes)
 	}
 
-	r.Rivals = r.Rivals[:min(len(r.Rivals), 2)]
+	const maxRivals = 2
+	r.Rivals = r.Rivals[:min(len(r.Rivals), maxRivals)]
 	for i := range r.Rivals {
 		r.Rivals[i] = truncateText(r.Rivals[i], maxTextBytes)
 	}

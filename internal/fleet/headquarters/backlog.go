@@ -55,10 +55,10 @@ func (b *backlog) countArrivedIDs(ctx context.Context, q store.Querier, site str
 	return n, nil
 }
 
-// estimateRecovered estimates how many of a replaced node's unsent events have arrived through later
-// site logs. A node reports only the first and last ids of a long backlog. arrivedIDs counts the
-// reported ids that have arrived. For the events in between, each outbox row in a later site log
-// counts as one recovered event.
+// estimateRecovered estimates how many of a replaced node's unsent events have arrived through
+// later site logs. A node reports only the first and last ids of a long backlog. arrivedIDs counts
+// the reported ids that have arrived. For the events in between, each outbox row in a later site
+// log counts as one recovered event.
 func (b *backlog) estimateRecovered(arrivedIDs int64) int64 {
 	missingIDs := int64(len(b.ids)) - arrivedIDs
 	estimate := max(arrivedIDs, b.laterRows)
@@ -111,8 +111,8 @@ func isFromOutboxRow(e *fleet.Event) bool {
 }
 
 // recordRecoveredEvents updates the loss counts of the site's other logs after l has stored events.
-// Another log may have reported the same events as unsent, because a site can import its outbox rows
-// again. Those events are no longer lost.
+// Another log may have reported the same events as unsent, because a site can import its outbox
+// rows again. Those events are no longer lost.
 //
 // rowCounts[i] is l.importedRows after events[i]. The slice ends at the last stored event.
 func (l *siteLog) recordRecoveredEvents(
@@ -123,14 +123,16 @@ func (l *siteLog) recordRecoveredEvents(
 		return err
 	}
 
+	storedEvents := events[:len(rowCounts)]
 	for i := range backlogs {
 		b := &backlogs[i]
-		last := b.indexOfLastListed(events[:len(rowCounts)])
-		if last < 0 {
+		lastRecovered := b.indexOfLastListed(storedEvents)
+		if lastRecovered < 0 {
 			continue
 		}
 
-		b.laterRows += rowCounts[last]
+		// The rows of l up to that event probably belong to the backlog too.
+		b.laterRows += rowCounts[lastRecovered]
 		if err := b.saveRecovered(ctx, tx, l.site); err != nil {
 			return err
 		}

@@ -123,11 +123,12 @@ func (l *siteLog) isDuplicate(
 		return false, err
 	}
 
-	if knownHash == 0 { // An older version has imported the event.
-		sameOrigin := site == l.site || logID == l.logID
-		return matchesStoredEvent(ctx, tx, event, id, sameOrigin)
+	isSameSite := site == l.site
+	if knownHash == 0 { // An older version has imported the event, and stored no hash.
+		isSameDirectory := logID == l.logID
+		return matchesStoredEvent(ctx, tx, event, id, isSameSite || isSameDirectory)
 	}
-	return knownHash == hash && (site == l.site || appendedAt == event.CreatedAt), nil
+	return knownHash == hash && (isSameSite || appendedAt == event.CreatedAt), nil
 }
 
 // matchesStoredEvent reports whether a site's event duplicates the event with this id in
@@ -144,8 +145,8 @@ func matchesStoredEvent(
 		SELECT aggregate_type = ?2
 				AND aggregate_id IN (?3, (headers ->> '$.site') || '/' || ?3)
 				AND type = ?4
-				AND CAST(payload AS BLOB) = coalesce(?5, x''),
-			headers ->> '$.occurred_at' IS ?6
+				AND CAST(payload AS BLOB) = coalesce(?5, x'') AS same_content,
+			headers ->> '$.occurred_at' IS ?6 AS same_time
 		FROM outbox
 		WHERE event_id = ?1`,
 		id.String(), event.AggregateType, event.AggregateID, event.Type, event.Payload, occurredAt)

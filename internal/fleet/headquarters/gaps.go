@@ -44,17 +44,19 @@ type previousLog struct {
 // isKnown reports whether headquarters has the log.
 func (p previousLog) isKnown() bool { return p.number != 0 }
 
-// backlogSurvives reports whether a node still has the unsent events that it reported in its previous
-// site log, p. The node then sends them in the new site log that req begins.
+// backlogSurvives reports whether a node still has the unsent events that it reported in its
+// previous site log, p. The node then sends them in the new site log that req begins.
 func (p previousLog) backlogSurvives(req *fleet.Request) bool {
 	if !p.isKnown() || req.IsCopy {
 		return false
 	}
 
-	// If the node is ahead, it is headquarters that was restored, and not the node.
-	isAhead := req.PreviousLog.LastSeq > p.lastSeq
-	isIntact := req.PreviousLog.Intact && req.Head >= p.head
-	return isAhead || isIntact
+	if req.PreviousLog.LastSeq > p.lastSeq {
+		return true // The node is ahead, so headquarters was restored, and the node was not.
+	}
+
+	// The head is the highest position in the node's own log. A restore of the node would lower it.
+	return req.PreviousLog.Intact && req.Head >= p.head
 }
 
 // recordLosses records which events are missing when a node begins the new site log l. There are
@@ -82,18 +84,26 @@ func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Req
 		return err
 	}
 
-	// Count the events of earlier backlogs that are already here, by their ids alone.
+	if err := l.recountBacklogsByID(ctx, tx); err != nil {
+		return err
+	}
+	return l.recordGap(ctx, tx, req, previous.isKnown())
+}
+
+// recountBacklogsByID stores, for each other log of the site, how many of its unsent events have
+// arrived since. It counts only the events whose ids that log has reported.
+func (l *siteLog) recountBacklogsByID(ctx context.Context, tx *store.Tx) error {
 	backlogs, err := l.outstandingBacklogs(ctx, tx)
 	if err != nil {
 		return err
 	}
 	for i := range backlogs {
-		backlogs[i].laterRows = 0
+		backlogs[i].laterRows = 0 // This turns off the estimate for events without a reported id.
 		if err = backlogs[i].saveRecovered(ctx, tx, l.site); err != nil {
 			return err
 		}
 	}
-	return l.recordGap(ctx, tx, req, previous.isKnown())
+	return nil
 }
 
 // recordPrunedEvents records how many events the node has pruned that headquarters lacks, when the
@@ -114,9 +124,9 @@ func (l *siteLog) recordPrunedEvents(ctx context.Context, tx *store.Tx, req *fle
 		loss = estimatePrunedLoss(req, previous, history)
 	}
 
-	// A new log that does not repeat the previous log's last event is marked as diverged. Turn that
-	// check off if the node may have pruned the event, or resumes directly after it.
-	if req.PrevPosition > 0 && (!resumesAtCursor || l.previousLastEventID == req.LastConfirmed.ID) {
+	// l will count as diverged unless the node resends the event previousLastEventID. An empty id
+	// turns that check off.
+	if !mustResend(l.previousLastEventID, req, resumesAtCursor) {
 		l.previousLastEventID = ""
 	}
 	l.maxPosition = req.PrevPosition
@@ -127,6 +137,19 @@ func (l *siteLog) recordPrunedEvents(ctx context.Context, tx *store.Tx, req *fle
 		WHERE number = ?`,
 		req.PrevPosition, l.previousLastEventID, loss.events, loss.after, loss.through, loss.gap, l.number)
 	return err
+}
+
+// mustResend reports whether a node is expected to send an event again in the new site log that req
+// begins. resumesAtCursor is true if that site log starts directly after req.LastConfirmed.
+func mustResend(eventID string, req *fleet.Request, resumesAtCursor bool) bool {
+	if req.PrevPosition <= 0 {
+		return true // The node sends its whole log.
+	}
+	if !resumesAtCursor {
+		return false // The node may have pruned the event.
+	}
+	resumesAfterEvent := eventID == req.LastConfirmed.ID
+	return !resumesAfterEvent
 }
 
 // directoryHistory summarizes the logs that a site has sent from one data directory.
@@ -184,7 +207,9 @@ func estimatePrunedLoss(req *fleet.Request, previous previousLog, history direct
 		// events. It may lack events of even earlier logs too.
 		receivedThrough = min(receivedThrough, reported.StartPosition)
 		loss.events = reported.LostEvents(reported.FirstSeq - 1)
-		if reported.FirstSeq > 1 && min(reported.StartPosition, req.PrevPosition) > receivedThrough {
+		hadEarlierLogs := reported.FirstSeq > 1
+		earlierLogsPrunedThrough := min(reported.StartPosition, req.PrevPosition)
+		if hadEarlierLogs && earlierLogsPrunedThrough > receivedThrough {
 			loss.gap = EarlierGap
 		}
 
@@ -206,39 +231,50 @@ func estimatePrunedLoss(req *fleet.Request, previous previousLog, history direct
 	return loss
 }
 
-// recordGap records a gap, which is a warning that an unknown number of events may be missing, when
-// the new site log l replaces another. The replaced log's node may have had events that it never
-// reported. If that node sends another request, it was only copied, and the gap is cleared.
-//
-// knowsNodesLog is true if headquarters has the site log that the requesting node says it has left.
-func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Request, knowsNodesLog bool) error {
+// recordGap decides whether an unknown number of events may be missing when the site log l begins.
+// If so, it stores a gap on the site log that l replaces, or on l if there is none.
+// hasPreviousLog is true if headquarters has req.PreviousLog.
+func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Request, hasPreviousLog bool) error {
 	replaced, found, err := l.findReplacedLog(ctx, tx, req)
 	if err != nil {
 		return err
 	}
 
-	if !found {
-		// There is no old log to mark. If the node had one, mark the new log instead.
-		nodeHasHistory := req.IsCopy || (req.PreviousLog != nil && req.PreviousLog.FirstSeq > 1)
-		if nodeHasHistory && !knowsNodesLog {
-			return setGap(ctx, tx, l.number, EarlierGap)
+	if found {
+		if gap := replaced.gapAtEnd(req, hasPreviousLog); gap != "" {
+			return setGap(ctx, tx, replaced.number, gap)
 		}
 		return nil
 	}
+	if hasPreviousLog {
+		return nil
+	}
 
-	isOlderVersion := !reportsBacklog(req)
-	sentInUnknownLog := req.Seq > 1 && !knowsNodesLog
-	switch {
-	case replaced.isSameDirectory && isOlderVersion:
-		return nil // Such a node does not say whether it is ahead of headquarters.
-	case replaced.unseenSinceRestore || sentInUnknownLog:
-		// Headquarters was restored, and cannot know what it had received after its backup.
-		return setGap(ctx, tx, replaced.number, RestoreGap)
-	case replaced.capturesTables:
-		// Unlike outbox rows, captured changes are lost with the node's log.
-		return setGap(ctx, tx, replaced.number, CaptureGap)
+	// Headquarters knows no earlier site log. Yet a copied node may have sent events before. So has a
+	// node whose previous site log did not start at sequence number 1.
+	hadEarlierLogs := req.PreviousLog != nil && req.PreviousLog.FirstSeq > 1
+	if req.IsCopy || hadEarlierLogs {
+		return setGap(ctx, tx, l.number, EarlierGap)
 	}
 	return nil
+}
+
+// gapAtEnd returns why events may be missing after the end of a replaced site log, or "" for no
+// gap. req begins the new site log, and hasPreviousLog is true if headquarters has req.PreviousLog.
+// A later request in the replaced site log clears the gap, because its node then still exists.
+func (r replacedLog) gapAtEnd(req *fleet.Request, hasPreviousLog bool) string {
+	isOlderVersion := !reportsBacklog(req)
+	switch {
+	case r.isSameDirectory && isOlderVersion:
+		return "" // Such a node does not say whether it is ahead of headquarters.
+	case r.unseenSinceRestore:
+		return RestoreGap // Headquarters cannot know what it had received after its backup.
+	case req.Seq > 1 && !hasPreviousLog:
+		return RestoreGap // The node has sent events in a site log that headquarters has lost.
+	case r.capturesTables:
+		return CaptureGap // Unlike outbox rows, captured changes are lost with the node's own log.
+	}
+	return ""
 }
 
 // replacedLog is the site log that a site used last before it began a new one.
@@ -330,7 +366,8 @@ func (s *Site) countMissingEvents(ctx context.Context, q store.Querier, log *Log
 	hasEarlierLog := slices.ContainsFunc(s.Logs, func(other Log) bool {
 		return other.LogID == log.LogID && other.number < log.number
 	})
-	if log.firstSeq > 1 || hasEarlierLog {
+	wasSiteBefore := log.firstSeq > 1 || hasEarlierLog
+	if wasSiteBefore {
 		missing = log.prunedEvents
 	}
 
@@ -372,19 +409,26 @@ func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *Log) (i
 		return 0, err
 	}
 
-	// A node of an older version lists only the two ends of its backlog. If both have arrived, so
-	// has the rest. The oldest versions list no ids, so for them a copy of the same log must have
-	// reached the backlog's last position.
-	if !b.isExact && arrivedIDs == int64(len(b.ids)) {
-		listsIDs := log.unsentIDs != ""
-		copyHasCaughtUp := slices.ContainsFunc(s.Logs, func(other Log) bool {
-			return other.LogID == log.LogID && other.Position >= log.head
-		})
-		if listsIDs || copyHasCaughtUp {
-			b.laterRows = b.events // This makes the estimate count the whole backlog.
-		}
+	isOlderVersion := !b.isExact
+	allIDsArrived := arrivedIDs == int64(len(b.ids))
+	if isOlderVersion && allIDsArrived && s.hasWholeLegacyBacklog(log) {
+		b.laterRows = b.events // This makes the estimate count the whole backlog.
 	}
 	return b.estimateRecovered(arrivedIDs), nil
+}
+
+// hasWholeLegacyBacklog reports whether all unsent events of a node with an older version have
+// arrived. The caller has checked that every id that the node reported has arrived.
+func (s *Site) hasWholeLegacyBacklog(log *Log) bool {
+	if log.unsentIDs != "" {
+		return true // The backlog's first and last events have arrived, and so have those in between.
+	}
+
+	// The oldest versions report no ids. A site log from the same data directory must then have
+	// reached the backlog's last position.
+	return slices.ContainsFunc(s.Logs, func(other Log) bool {
+		return other.LogID == log.LogID && other.Position >= log.head
+	})
 }
 
 // Dismiss clears a site's warnings about missing events, renamed events and logins with old tokens.

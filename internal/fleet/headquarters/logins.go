@@ -86,11 +86,11 @@ func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte
 	var isCurrentToken, isNextToken, hasRejections bool
 	var lastRejectedAt sql.NullInt64
 	row := private.Reader(h.db).QueryRowContext(ctx, `
-		SELECT coalesce(hash = ?2, 0),
-			coalesce(next_hash = ?2, 0),
+		SELECT coalesce(hash = ?2, 0) AS is_current_token,
+			coalesce(next_hash = ?2, 0) AS is_next_token,
 			EXISTS (SELECT 1 FROM fleet_rejections WHERE name = ?1)
-				OR EXISTS (SELECT 1 FROM fleet_old_tokens WHERE site = ?1 AND rejected_at > 0),
-			(SELECT rejected_at FROM fleet_old_tokens WHERE site = ?1 AND hash = ?2)
+				OR EXISTS (SELECT 1 FROM fleet_old_tokens WHERE site = ?1 AND rejected_at > 0) AS has_rejections,
+			(SELECT rejected_at FROM fleet_old_tokens WHERE site = ?1 AND hash = ?2) AS old_token_rejected_at
 		FROM fleet_tokens
 		WHERE site = ?1`,
 		name, hash)
@@ -128,11 +128,14 @@ func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte
 // recordValidLogin clears a site's rejected logins. During a token rotation, the first login with
 // the new token (next_hash) also retires the current token, and makes the new one current.
 func recordValidLogin(ctx context.Context, tx *store.Tx, site string, hash []byte) error {
+	const (
+		ifUsesNextToken = ` WHERE site = ?1 AND next_hash = ?2`
+		retireCurrent   = `INSERT OR IGNORE INTO fleet_old_tokens (site, hash) SELECT site, hash FROM fleet_tokens`
+		promoteNext     = `UPDATE fleet_tokens SET hash = next_hash, next_hash = NULL, revision = ` + nextRevisionSQL
+	)
 	return execAll(ctx, tx, []any{site, hash},
-		`INSERT OR IGNORE INTO fleet_old_tokens (site, hash)
-			SELECT site, hash FROM fleet_tokens WHERE site = ?1 AND next_hash = ?2`,
-		`UPDATE fleet_tokens SET hash = next_hash, next_hash = NULL, revision = `+nextRevisionSQL+`
-			WHERE site = ?1 AND next_hash = ?2`,
+		retireCurrent+ifUsesNextToken,
+		promoteNext+ifUsesNextToken,
 		`UPDATE fleet_old_tokens SET rejected_at = 0 WHERE site = ?1`,
 		`DELETE FROM fleet_rejections WHERE name = ?1`)
 }

@@ -138,8 +138,8 @@ func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) er
 // response to a probe, the node's first request after a start or a failure. A node that no longer
 // has this event was restored.
 //
-// Any non-nil result asks the node to repeat its request with its backlog's ids. The result is empty
-// if the node has a backlog now, but there is no earlier event to check.
+// Any non-nil result asks the node to repeat its request with its backlog's ids. The result is
+// empty if the node has a backlog now, but there is no earlier event to check.
 func (h *Headquarters) reportedHead(log *siteLog, req *fleet.Request) *fleet.ReportedHead {
 	h.mu.Lock()
 	status, ok := h.pendingStatus[log.number]

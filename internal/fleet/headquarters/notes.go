@@ -41,7 +41,8 @@ func (s *Site) Remarks() (notes []string) {
 
 	for i := range s.Logs {
 		log := &s.Logs[i]
-		isInUse := s.isCopied || i == len(s.Logs)-1
+		isLatest := i == len(s.Logs)-1
+		isInUse := isLatest || s.isCopied // In a copied site, a second node uses an earlier log.
 		if isInUse && log.RefusedID != "" && log.MissingEvents == 0 {
 			notes = append(notes, fmt.Sprintf("event %s is refused or cannot be sent, and its aggregate waits: %s",
 				log.RefusedID, log.Refused))

@@ -44,7 +44,8 @@ func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 // reportRequestProblems reports the sites that reach two headquarters, or whose requests keep
 // failing.
 func (h *Headquarters) reportRequestProblems(r *health.Report) {
-	sites, problem := h.problems.affectedSites(&h.problems.rivals, 1)
+	const rivalReportsBeforeWarning = 1
+	sites, problem := h.problems.affectedSites(&h.problems.rivals, rivalReportsBeforeWarning)
 	if len(sites) > 0 {
 		r.Add(fleet.TwoHeadquartersReason(sites[0]+andMore(len(sites)), problem.rivalNames))
 	}

@@ -140,8 +140,8 @@ func (h *Headquarters) handleImport(
 	return resp, nil
 }
 
-// handleTail tells a node where its site log ends at headquarters. If the node expects the same end,
-// handleTail also records the node's status.
+// handleTail tells a node where its site log ends at headquarters. If the node expects the same
+// end, handleTail also records the node's status.
 func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.Request) (resp fleet.Response, err error) {
 	reader := private.Reader(h.db)
 	log, found, err := findLog(ctx, reader, site, req.LogName)
@@ -166,13 +166,7 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 	case endsElsewhere || bothRestored:
 		// The status is not recorded, because the node may be a copy whose report is not about this
 		// log. The node asks again once both ends agree.
-		resp = log.tailResponse()
-		if req.Seq > log.lastSeq && !log.hasMoved {
-			// The node is ahead, so headquarters has lost events that it had confirmed.
-			_ = h.recordRestore(ctx, &log) // The node reports an unwritable database itself.
-			log.unseenSinceRestore = true
-		}
-		resp.BothRestored = req.IsCopy && log.unseenSinceRestore
+		resp = h.handleTailMismatch(ctx, &log, req)
 
 	default:
 		// A probe is the node's first request after a start or a failure. The node may have lost its
@@ -189,6 +183,20 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 	// Tell the node whether it could resume at its own cursor in a new site log.
 	resp.HasLastConfirmed, err = hasLastConfirmed(ctx, reader, req)
 	return resp, err
+}
+
+// handleTailMismatch returns the end of a site log to a node that is out of step with headquarters.
+// It also detects that headquarters was restored, and tells the node if both of them were.
+func (h *Headquarters) handleTailMismatch(ctx context.Context, log *siteLog, req *fleet.Request) fleet.Response {
+	if req.Seq > log.lastSeq && !log.hasMoved {
+		// The site's node is ahead, so headquarters has lost events that it had confirmed.
+		_ = h.recordRestore(ctx, log) // Headquarters' health check reports an unwritable database.
+		log.unseenSinceRestore = true
+	}
+
+	resp := log.tailResponse()
+	resp.BothRestored = req.IsCopy && log.unseenSinceRestore
+	return resp
 }
 
 // handleUploadPiece adds a piece of a large payload to the site's upload in memory.

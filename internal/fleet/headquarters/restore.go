@@ -121,8 +121,8 @@ const clockTolerance = 10 * time.Second
 // fixFutureTimestamps moves stored times that lie in the future into the past. They would
 // otherwise look recent until the clock reaches them.
 //
-// A site log's real seen_at is then unknown. It gets a time that shows the site as silent, or a later
-// time if the log would otherwise sort before the site's other logs.
+// A site log's real seen_at is then unknown. It gets a time that shows the site as silent, or a
+// later time if the log would otherwise sort before the site's other logs.
 func (h *Headquarters) fixFutureTimestamps(ctx context.Context) error {
 	var hasFutureTimes bool
 	err := private.Reader(h.db).QueryRowContext(ctx, `
@@ -142,11 +142,12 @@ func (h *Headquarters) fixFutureTimestamps(ctx context.Context) error {
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		now := tx.Now()
 		silentSince := now.Add(-SilentAfter - time.Second)
+		const afterOtherLogs = `
+			(SELECT coalesce(max(seen_at) + 1, 0) FROM fleet_logs WHERE site = l.site AND seen_at <= ?1)`
+
+		// In each statement, ?1 is now and ?2 is silentSince.
 		return execAll(ctx, tx, []any{now.UnixMicro(), silentSince.UnixMicro()},
-			`UPDATE fleet_logs AS l
-				SET seen_at = max(?2,
-					(SELECT coalesce(max(seen_at) + 1, 0) FROM fleet_logs WHERE site = l.site AND seen_at <= ?1))
-				WHERE seen_at > ?1`,
+			`UPDATE fleet_logs AS l SET seen_at = max(?2, `+afterOtherLogs+`) WHERE seen_at > ?1`,
 			`UPDATE fleet_logs
 				SET began_at = iif(began_at > ?1, seen_at, began_at),
 					waits_since = min(waits_since, ?1),

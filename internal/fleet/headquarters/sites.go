@@ -191,8 +191,9 @@ func (s *Site) deriveState(now, restoredAt time.Time) {
 
 	// A site that keeps sending after its token was revoked has switched to external servers.
 	isRevoked := s.Token == Revoked && latest.LastSeen.Before(s.tokenChangedAt.Add(time.Minute))
+	clockWasWrong := latest.LastSeen.After(now.Add(clockTolerance))
 	isSilent := now.Sub(latest.LastSeen) > SilentAfter ||
-		latest.LastSeen.After(now.Add(clockTolerance)) ||
+		clockWasWrong ||
 		latest.LastSeen.Before(restoredAt) ||
 		s.hasUnusedToken()
 

@@ -27,7 +27,8 @@ func findSwaps(ctx context.Context, q store.Querier, sites []Site, now time.Time
 			continue
 		}
 		latest := &site.Logs[len(site.Logs)-1]
-		if latest.LogID == site.Logs[0].LogID || now.Sub(latest.BeganAt) > swapWarningPeriod {
+		hasChangedDirectory := latest.LogID != site.Logs[0].LogID
+		if !hasChangedDirectory || now.Sub(latest.BeganAt) > swapWarningPeriod {
 			continue
 		}
 
@@ -42,10 +43,15 @@ func findSwaps(ctx context.Context, q store.Querier, sites []Site, now time.Time
 			}
 		}
 
-		other := firstSiteByLogID[latest.LogID]
-		otherUsesOurDirectory := firstSiteByLogID[latestLogIDBySite[other]] == site.Name
-		if other != site.Name && otherUsesOurDirectory {
-			site.swappedWith = other
+		firstOwner := firstSiteByLogID[latest.LogID]
+		if firstOwner == site.Name {
+			continue
+		}
+
+		// This site runs on firstOwner's directory. Check whether the reverse holds too.
+		ownersCurrentDirectory := latestLogIDBySite[firstOwner]
+		if firstSiteByLogID[ownersCurrentDirectory] == site.Name {
+			site.swappedWith = firstOwner
 		}
 	}
 	return nil

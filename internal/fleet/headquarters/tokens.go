@@ -83,20 +83,8 @@ func createToken(ctx context.Context, tx *store.Tx, version int, invitation Invi
 		invitation.NoPin = invitation.NoPin || noPin
 	}
 
-	if token.URL == "" {
-		return token, ErrNoURL
-	}
-	if err := fleet.CheckURL(token.URL); err != nil {
+	if err := checkNewTokenURL(token.URL); err != nil {
 		return token, err
-	}
-
-	// CheckURL does not check the port, so that existing tokens stay readable.
-	if u, _ := url.Parse(token.URL); u.Port() != "" {
-		port, err := strconv.ParseUint(u.Port(), 10, 16)
-		isValidPort := err == nil && port > 0
-		if !isValidPort {
-			return token, fmt.Errorf("%w %q; write a port from 1 to 65535", fleet.ErrURL, token.URL)
-		}
 	}
 
 	hubServesTLS := !hub.plaintext && strings.HasPrefix(strings.ToLower(token.URL), "wss:")
@@ -110,6 +98,26 @@ func createToken(ctx context.Context, tx *store.Tx, version int, invitation Invi
 		return token, err
 	}
 	return token, saveDefaultURL(ctx, tx, version, invitation)
+}
+
+// checkNewTokenURL returns ErrNoURL or fleet.ErrURL unless a new token may have this hub address.
+func checkNewTokenURL(address string) error {
+	if address == "" {
+		return ErrNoURL
+	}
+	if err := fleet.CheckURL(address); err != nil {
+		return err
+	}
+
+	// CheckURL does not check the port, so that existing tokens stay readable.
+	if u, _ := url.Parse(address); u.Port() != "" {
+		port, err := strconv.ParseUint(u.Port(), 10, 16)
+		isValidPort := err == nil && port > 0
+		if !isValidPort {
+			return fmt.Errorf("%w %q; write a port from 1 to 65535", fleet.ErrURL, address)
+		}
+	}
+	return nil
 }
 
 // storeToken stores the hash of a site's new token. Normally it replaces the current token at once.

@@ -55,11 +55,12 @@ func (s *uploadStore) addPiece(site string, info fleet.Upload, piece []byte) (re
 	}
 
 	// A piece that is sent again may overlap the bytes that have already arrived.
-	overlap := len(u.data) - info.Offset
-	extendsPayload := overlap >= 0 && overlap < len(piece)
+	repeatedBytes := len(u.data) - info.Offset
+	leavesHole := repeatedBytes < 0
+	hasNewBytes := repeatedBytes < len(piece)
 	fitsPayload := len(piece) <= u.size-info.Offset
-	if extendsPayload && fitsPayload {
-		u.data = append(u.data, piece[overlap:]...)
+	if !leavesHole && hasNewBytes && fitsPayload {
+		u.data = append(u.data, piece[repeatedBytes:]...)
 	}
 	u.lastPieceAt = time.Now()
 	return len(u.data), nil

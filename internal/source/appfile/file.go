@@ -167,7 +167,8 @@ func (f *File) chooseReadMode() (string, fileState, error) {
 		state := h.readState()
 		isQuiet := state.isUnchangedFor(quietPeriod)
 		appIsConnected := h.hasOtherConnection()
-		justClosed := h.hasClosingConnection() || (!appIsConnected && !isQuiet && state.walSize == 0)
+		justRemovedWAL := !appIsConnected && !isQuiet && state.walSize == 0
+		justClosed := h.hasClosingConnection() || justRemovedWAL
 
 		switch {
 		case justClosed && !hasWaited:

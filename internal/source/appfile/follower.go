@@ -44,19 +44,22 @@ func (f *follower) follow(ctx context.Context, do readFunc) error {
 	wasTooEarly := usedSharedIndex && wasWritten && !sawCommit
 	f.schedule.recordRead(openedAt, time.Now(), wasTooEarly)
 
-	// A file without recent writes has no commit under way. Clearing lastActivity skips the fast polls.
+	// A file without recent writes has no commit under way. Clearing lastActivity skips the fast
+	// polls.
 	if !delaysNotifications && f.lastState.isUnchangedFor(slowPollWindow) {
 		f.schedule.lastActivity = time.Time{}
 	}
 	return err
 }
 
-// recordUndatedCommit records that the application has just written, if the files' headers or sizes
-// have changed since the previous read but their modification times have not. That happens on
-// Windows, where a busy application would otherwise look idle to Remove.
+// recordUndatedCommit sets appWroteAt after a commit that has not changed the modification times.
+// That happens on Windows, where a busy application would otherwise look idle to Remove. previous
+// is the state of the files at the read before the latest.
 func (f *follower) recordUndatedCommit(previous fileState) {
 	after, before := f.lastState.normalized(), previous.normalized()
-	if delaysNotifications && after != before && after.lastWriteTime().Equal(before.lastWriteTime()) {
+	hasCommitted := after != before
+	hasSameTime := after.lastWriteTime().Equal(before.lastWriteTime())
+	if delaysNotifications && hasCommitted && hasSameTime {
 		f.file.appWroteAt = time.Now()
 	}
 }

@@ -60,10 +60,11 @@ const (
 	changeCounterOffset = 24
 )
 
-// normalized returns the state without the header of a -shm that has no commits. A connection
-// creates such a -shm by merely opening the file, which must not look like a commit.
+// normalized returns the state with shmHeader cleared if the -shm has no commits. A connection
+// creates such a -shm by merely opening the file, and that must not look like a commit.
 func (s fileState) normalized() fileState {
-	if s.walSize == 0 && binary.NativeEndian.Uint32(s.shmHeader[commitCountOffset:]) == 0 {
+	commitCount := binary.NativeEndian.Uint32(s.shmHeader[commitCountOffset:])
+	if s.walSize == 0 && commitCount == 0 {
 		clear(s.shmHeader[:])
 	}
 	return s
@@ -184,8 +185,8 @@ func (h *fileHandles) readState() (state fileState) {
 	return state
 }
 
-// openSHM opens the current -shm as h.shm, and reports whether that worked. It closes the handle of a
-// deleted or replaced -shm, but not while outlog is connected. Closing the handle would drop the
+// openSHM opens the current -shm as h.shm, and reports whether that worked. It closes the handle of
+// a deleted or replaced -shm, but not while outlog is connected. Closing the handle would drop the
 // connection's locks on that -shm.
 func (h *fileHandles) openSHM() bool {
 	mayClose := h.shm != nil && !h.isConnected

@@ -89,10 +89,8 @@ func (o orphanedWAL) quarantine() {
 	}
 
 	if !isGone(o.filePath) {
-		newFileHasOldWAL := current.ModTime().Equal(o.walInfo.ModTime()) &&
-			platform.BirthTime(o.filePath).After(current.ModTime()) &&
-			platform.FileID(o.filePath) != o.fileID
-		if newFileHasOldWAL {
+		isWALUnchanged := current.ModTime().Equal(o.walInfo.ModTime())
+		if isWALUnchanged && o.hasNewerFile() {
 			o.logger.Warn("a new file has the -wal of an earlier one, so it may show that file's data",
 				"file", o.filePath,
 				"advice", "close and delete the file with its -wal and -shm, and create it again")
@@ -108,6 +106,12 @@ func (o orphanedWAL) quarantine() {
 	}
 	o.logger.Warn("a file is gone, but its -wal is still there", "file", o.filePath,
 		"advice", "move or delete the -wal as you did the file; SQLite would apply it to the next file of that name")
+}
+
+// hasNewerFile reports whether another database file was created at the path after the last write
+// to the -wal.
+func (o orphanedWAL) hasNewerFile() bool {
+	return platform.BirthTime(o.filePath).After(o.walInfo.ModTime()) && platform.FileID(o.filePath) != o.fileID
 }
 
 // isSafeToMove reports whether the -wal is certainly unused, its file is still gone, and the

@@ -119,7 +119,8 @@ func (p *pollSchedule) nextPoll(now time.Time, writer writerState) (pause time.D
 	p.stamp = writer.stamp
 
 	sinceActivity := now.Sub(p.lastActivity)
-	keepsWriting := sinceActivity < fastPollWindow && p.lastActivity.Sub(p.burstStart) >= fastPollWindow
+	burstDuration := p.lastActivity.Sub(p.burstStart)
+	keepsWriting := sinceActivity < fastPollWindow && burstDuration >= fastPollWindow
 	if writer.holdsWALWriteLock && keepsWriting {
 		return slowPollInterval, true
 	}

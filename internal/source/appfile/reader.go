@@ -50,8 +50,8 @@ type Files struct {
 // shmHeadersSize covers both copies of the header at the start of the -shm.
 const shmHeadersSize = 96
 
-// Files returns what a caller needs to parse the -wal itself. Index has the headers of the -shm, and
-// is nil if this read does not use the -shm. The values may be newer than the snapshot.
+// Files returns what a caller needs to parse the -wal itself. Index has the headers of the -shm,
+// and is nil if this read does not use the -shm. The values may be newer than the snapshot.
 func (s Snapshot) Files() (files Files, err error) {
 	h := &s.file.handles
 

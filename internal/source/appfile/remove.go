@@ -104,13 +104,13 @@ func (f *File) checkMayRemove() error {
 // outlog's own deletion of rows.
 func (f *File) updateAppWriteTime() {
 	current := f.handles.stamp()
-	isOwnWrite := current == f.stampAfterRemoval
-
-	// On Windows, modification times lag, so a read may already have recorded a later write.
-	isOutdated := delaysNotifications && !current.lastWriteTime().After(f.appWroteAt)
-	if !isOwnWrite && !isOutdated {
-		f.appWroteAt = current.lastWriteTime()
+	if current == f.stampAfterRemoval {
+		return // The last write was outlog's own.
 	}
+	if delaysNotifications && !current.lastWriteTime().After(f.appWroteAt) {
+		return // Modification times lag on Windows, and appWroteAt is at least as recent.
+	}
+	f.appWroteAt = current.lastWriteTime()
 }
 
 // removeInBatches deletes rows on the open write connection, with one transaction for each batch.
@@ -251,8 +251,8 @@ func (f *File) keepJournal(ctx context.Context) error {
 // buildDelete returns a statement that deletes the given rows, or "" if all are gone. rows must be
 // sorted by number.
 //
-// A number may belong to another row by now, so buildDelete first reads the rows again. That read is
-// limited in size, and the statement covers only rows[:examined].
+// A number may belong to another row by now, so buildDelete first reads the rows again. That read
+// is limited in size, and the statement covers only rows[:examined].
 func (f *File) buildDelete(
 	ctx context.Context, q store.Querier, rows []intake.RowRef,
 ) (query string, examined int, err error) {

@@ -110,10 +110,12 @@ func (f *File) tryReadSnapshot(ctx context.Context, do readFunc) (err error) {
 func (f *File) mayBeTorn(before fileState) bool {
 	h := &f.handles
 	after := h.readState()
+	if f.mode == modeImmutable && after.walSize > 0 {
+		return true // An immutable connection ignores the -wal, so it has missed the commits there.
+	}
 	if f.mode != modeReadOnly {
-		// The other modes hide this reader from the writer, so any change may have torn the read. An
-		// immutable connection also ignores the -wal, so it would miss the commits there.
-		return after.fileStamp != before.fileStamp || (f.mode == modeImmutable && after.walSize > 0)
+		// Only modeReadOnly makes this reader visible to a writer. Otherwise any write may tear the read.
+		return after.fileStamp != before.fileStamp
 	}
 
 	// A writer that updates the -shm, and was recently seen with a lock, respects this reader.

@@ -46,8 +46,8 @@ func syncIfChanged(lastSync *fs.FileInfo, stat func() (fs.FileInfo, error), sync
 		return nil
 	}
 
-	// Remember the state only if the last write is not very recent. Otherwise a further write might get
-	// the same modification time. Check that before the sync, because the sync takes time.
+	// Remember the state only if the last write is not very recent. Otherwise a further write might
+	// get the same modification time. Check that before the sync, because the sync takes time.
 	isQuiet := fileStamp{modTime: current.ModTime().UnixNano()}.isUnchangedFor(quietPeriod)
 
 	*lastSync = nil

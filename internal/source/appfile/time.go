@@ -74,10 +74,10 @@ func parseTime(value any) time.Time {
 		return t
 	}
 
-	// Go's Time.String appends the zone's name and a monotonic reading to the first of
-	// otherLayouts.
+	// Go's Time.String writes "2006-01-02 15:04:05 -0700 MST m=+1.5". Parse only the first three
+	// words.
 	if words := strings.Fields(text); len(words) > 3 {
-		return parseWithLayouts(otherLayouts[:1], strings.Join(words[:3], " "))
+		return parseWithLayouts([]string{"2006-01-02 15:04:05 -0700"}, strings.Join(words[:3], " "))
 	}
 	return time.Time{}
 }

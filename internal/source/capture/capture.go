@@ -304,8 +304,8 @@ func (c *Capture) readWAL(ctx context.Context, snap appfile.Snapshot, files appf
 }
 
 // catchUpWAL collects the changed pages of the commits since the last poll. Call it before a scan
-// reads from snap. Otherwise the scan could copy rows from a commit that c.wal has not seen. A restore
-// could then undo that commit unnoticed, and the copy would stay wrong.
+// reads from snap. Otherwise the scan could copy rows from a commit that c.wal has not seen. A
+// restore could then undo that commit unnoticed, and the copy would stay wrong.
 func (c *Capture) catchUpWAL(ctx context.Context, snap appfile.Snapshot) error {
 	files, err := snap.Files()
 	if err != nil {
@@ -406,21 +406,25 @@ func (c *Capture) saveAndSchedule(ctx context.Context) (next time.Time) {
 	next = c.saveStatusesIfDue(ctx)
 
 	for _, t := range c.tables {
-		// A table scans at once if the file has changed, or else when a failed scan is to be retried.
-		// But if it has overdrawn its CPU budget, it must wait until creditAt.
-		scanAt := t.retryAt // It is zero if no retry is scheduled.
-		creditAt := time.Now().Add(t.timeUntilCredit())
-		waitsForCredit := t.credit < 0 && scanAt.Before(creditAt)
-		if t.scanDue || waitsForCredit {
-			scanAt = creditAt
-		}
-
+		scanAt := t.nextScanAt()
 		if !scanAt.IsZero() && (next.IsZero() || scanAt.Before(next)) {
 			next = scanAt
 		}
 	}
 
 	return next
+}
+
+// nextScanAt returns when Run must next check the table for work, or the zero time for never.
+func (t *table) nextScanAt() time.Time {
+	creditAt := time.Now().Add(t.timeUntilCredit()) // This is now, unless the CPU budget is overdrawn.
+	if t.scanDue {
+		return creditAt
+	}
+	if t.credit < 0 && t.retryAt.Before(creditAt) {
+		return creditAt // No scan may begin until the budget has recovered.
+	}
+	return t.retryAt // It is zero if no retry is scheduled.
 }
 
 // waitForWork blocks until the application's file changes, the log has a commit (which may be an

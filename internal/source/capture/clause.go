@@ -45,30 +45,37 @@ func (s *tableSchema) spanClauses(span pages.Span) []rangeClause {
 // clausesAfter returns the clauses that select all rows after a key, or all rows if key is nil, in
 // an order that has a descending column. "(a, b) > (?, ?)" cannot mix directions, so each column
 // needs its own query. For the order (a, b DESC), the result is "a = ? AND b < ?", and then "a > ?".
+//
+// key must not contain NULL.
 func (s *tableSchema) clausesAfter(key []any) (clauses []rangeClause) {
 	if key == nil {
 		return []rangeClause{{sql: s.orderBy, openEnded: true}}
 	}
 
-	// The last column's range comes first in the result, so each new clause goes to the front.
-	prefix := ` WHERE ` // It gains an equality for each column that the loop has passed.
-	prepend := func(condition string, args []any) {
-		clause := rangeClause{sql: prefix + condition + s.orderBy, args: args, openEnded: true}
-		clauses = slices.Insert(clauses, 0, clause)
-	}
-
-	for i, column := range s.orderColumns {
-		operator := ` > `
-		if s.order.Descending[i] {
-			operator = ` < `
-
-			// NULL sorts last in a descending column, but < does not match it. So add an IS NULL query.
-			if s.hasNullableOrder {
-				prepend(column+` IS `+s.orderParams[i], append(slices.Clone(key[:i]), nil))
-			}
+	// The rows that differ from key only in the last column come first.
+	for i := range slices.Backward(s.orderColumns) {
+		if !s.order.Descending[i] {
+			clauses = append(clauses, s.clauseWithPrefix(key[:i], ">", key[i]))
+			continue
 		}
-		prepend(column+operator+s.orderParams[i], key[:i+1])
-		prefix += column + ` = ` + s.orderParams[i] + ` AND `
+
+		clauses = append(clauses, s.clauseWithPrefix(key[:i], "<", key[i]))
+		if s.hasNullableOrder { // NULL sorts last in a descending column, but < does not match it.
+			clauses = append(clauses, s.clauseWithPrefix(key[:i], "IS", nil))
+		}
 	}
 	return clauses
+}
+
+// clauseWithPrefix returns a clause such as "a = ? AND b < ?". The first sort columns must equal
+// the values in prefix. The next sort column is compared with value.
+func (s *tableSchema) clauseWithPrefix(prefix []any, operator string, value any) rangeClause {
+	where := ` WHERE `
+	for i := range prefix {
+		where += s.orderColumns[i] + ` = ` + s.orderParams[i] + ` AND `
+	}
+
+	next := len(prefix)
+	where += s.orderColumns[next] + ` ` + operator + ` ` + s.orderParams[next]
+	return rangeClause{sql: where + s.orderBy, args: append(slices.Clone(prefix), value), openEnded: true}
 }

@@ -61,8 +61,8 @@ func (r *copiedRow) equal(other *copiedRow) bool {
 }
 
 // loadCounts reads the values that detect a mass deletion: how many rows the copy has, how many of
-// them are missing from the table, and the baseline. The baseline is the row count and the id of the
-// application's file before any row went missing.
+// them are missing from the table, and the baseline. The baseline is the row count and the id of
+// the application's file before any row went missing.
 func (c *tableCopy) loadCounts(ctx context.Context) error {
 	// An empty position marks a missing row.
 	return private.Reader(c.db).QueryRowContext(ctx, `
@@ -185,7 +185,8 @@ func (c *tableCopy) sampleKeys(ctx context.Context) (keys [][]any, err error) {
 //   - changed has the batch's new and updated rows.
 //   - stale has the copy's rows that were updated, moved or deleted, without their values.
 //
-// layout identifies the table's current columns. A copied row with another layout counts as updated.
+// layout identifies the table's current columns. A copied row with another layout counts as
+// updated.
 //
 // To limit memory after a mass deletion, diff stops once stale has maxExtra more rows than the
 // batch. complete is then false.

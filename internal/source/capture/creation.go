@@ -69,7 +69,8 @@ func (d *creationDetector) observe(
 		return
 	}
 
-	isNew := snap.Schema > 0 // The schema version is 0 until the file gets its first table.
+	hasTables := snap.Schema > 0 // The schema version is 0 until the file gets its first table.
+	isNew := hasTables           // This applies if the file lacks this table.
 	if def.isOrdinaryTable() {
 		rowCount, err := countUpTo(ctx, snap, table, newTableRowLimit)
 		if err != nil {

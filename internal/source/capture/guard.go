@@ -57,8 +57,8 @@ const overwrittenFileID = "overwritten"
 var errRescan = errors.New("the table must be scanned again before its rows are deleted")
 
 // runDeletionGuard prevents a flood of deletion events from a table that was emptied by mistake. It
-// returns a needsAcceptError if an operator must accept the deletions first. It returns errRescan if
-// the missing rows must be counted again.
+// returns a needsAcceptError if an operator must accept the deletions first. It returns errRescan
+// if the missing rows must be counted again.
 func (s *scan) runDeletionGuard(ctx context.Context) error {
 	if s.record.FirstScan != firstScanDone { // No earlier scan has set the count to measure losses against.
 		s.copy.baselineRows = s.copy.rowCount
@@ -73,8 +73,8 @@ func (s *scan) runDeletionGuard(ctx context.Context) error {
 		return err
 	}
 
-	// The table may have been emptied during this scan. Rows that the scan had already read are then not
-	// counted as missing. So repeat a suspicious scan once if the file has changed meanwhile.
+	// The table may have been emptied during this scan. Rows that the scan had already read are then
+	// not counted as missing. So repeat a suspicious scan once if the file has changed meanwhile.
 	isSuspicious := missing >= capturestate.MassDeletionRows || fileID != s.fileID
 	isSecondScan := s.needsRescan
 	if isSecondScan || !isSuspicious {
@@ -86,8 +86,8 @@ func (s *scan) runDeletionGuard(ctx context.Context) error {
 	return nil
 }
 
-// checkMassDeletion returns a needsAcceptError if an operator must accept the deletion of the missing
-// rows. Two conditions must hold:
+// checkMassDeletion returns a needsAcceptError if an operator must accept the deletion of the
+// missing rows. Two conditions must hold:
 //
 //   - The table has lost more than half of its rows.
 //   - At least MassDeletionRows rows are missing, or the whole file has lost most rows.
@@ -140,7 +140,8 @@ func (s *scan) checkEmptiedFile(ctx context.Context, held needsAcceptError, file
 	}
 
 	held.fileOverwritten = overwritten
-	held.fileEmptied = 2*lost > total && (replaced || lost >= capturestate.MassDeletionRows)
+	fileLostMostRows := 2*lost > total
+	held.fileEmptied = fileLostMostRows && (replaced || lost >= capturestate.MassDeletionRows)
 	alreadyHeld := holdsDeletions && s.record.HeldDeletions > 0
 	if held.fileEmptied || alreadyHeld {
 		return held
@@ -191,21 +192,12 @@ func (s *scan) mayBeOverwritten(ctx context.Context) (overwritten bool, err erro
 	err = s.read(ctx, s.schema, func(ctx context.Context, snap appfile.Snapshot) error {
 		overwritten = false // The transaction may be retried.
 
-		var emptiedTables int
-		var lostRows int64
-		for _, peer := range s.peers {
-			if peer != s.table && peer.copy.baselineRows == 0 {
-				continue // This other table was empty before.
-			}
-			rowCount, err := peer.countRowsUpTo(ctx, snap, 1)
-			if err != nil {
-				return err
-			}
-			if rowCount > 0 {
-				return nil // One table with rows shows that the file is not empty.
-			}
-			emptiedTables++
-			lostRows += peer.copy.baselineRows
+		emptiedTables, lostRows, err := s.countLossIfAllEmpty(ctx, snap)
+		if err != nil {
+			return err
+		}
+		if emptiedTables == 0 {
+			return nil
 		}
 
 		var autoVacuum int
@@ -221,6 +213,28 @@ func (s *scan) mayBeOverwritten(ctx context.Context) (overwritten bool, err erro
 		return nil
 	})
 	return overwritten, err
+}
+
+// countLossIfAllEmpty returns how many captured tables were emptied, and how many rows they had.
+// It returns zeros if this table, or another table that had rows, is not empty.
+func (s *scan) countLossIfAllEmpty(
+	ctx context.Context, snap appfile.Snapshot,
+) (emptiedTables int, lostRows int64, err error) {
+	for _, peer := range s.peers {
+		if peer != s.table && peer.copy.baselineRows == 0 {
+			continue // This other table was empty before.
+		}
+		rowCount, err := peer.countRowsUpTo(ctx, snap, 1)
+		if err != nil {
+			return 0, 0, err
+		}
+		if rowCount > 0 {
+			return 0, 0, nil // One table with rows shows that the file is not empty.
+		}
+		emptiedTables++
+		lostRows += peer.copy.baselineRows
+	}
+	return emptiedTables, lostRows, nil
 }
 
 // countRowsUpTo counts the table's rows in the application's file, up to a limit. It returns 0 if
@@ -240,8 +254,8 @@ func (t *table) countRowsUpTo(ctx context.Context, snap appfile.Snapshot, limit 
 const sampleRowsPerTable = 1000
 
 // estimateFileLoss estimates how many rows all captured tables of the file have lost, and how many
-// they had. This table had baseline rows, and missing is how many it has lost. Each table counts with
-// at most sampleRowsPerTable rows.
+// they had. This table had baseline rows, and missing is how many it has lost. Each table counts
+// with at most sampleRowsPerTable rows.
 //
 // It counts the other tables' rows in the application's file, because their scans may take long.
 func (s *scan) estimateFileLoss(ctx context.Context, missing, baseline int64) (lost, total int64, err error) {

@@ -63,8 +63,8 @@ func (p *indexProgress) countOutOfOrder(edits []copyEdit) {
 // keyIndexSchema returns a schema that reads a table in key order, or nil if the table is stored in
 // that order anyway. prefillIndex uses it to fill the copy's index sequentially.
 //
-// keys lists the table's unique indexes. key identifies a row, and order is the table's storage order.
-// The schema selects only the columns of key and order.
+// keys lists the table's unique indexes. key identifies a row, and order is the table's storage
+// order. The schema selects only the columns of key and order.
 func keyIndexSchema(table string, keys []uniqueKey, key, order uniqueKey, encoding, where string) *tableSchema {
 	// The key was chosen so that it includes a unique index.
 	index := keys[slices.IndexFunc(keys, func(k uniqueKey) bool { return k.isSubsetOf(key.columns) })]
@@ -131,7 +131,8 @@ func (s *scan) prefillIndex(ctx context.Context) error {
 			return err
 		}
 
-		// An entry maps a row's id to its position in the table. The values after the key give the position.
+		// An entry maps a row's id to its position in the table. The values after the key give the
+		// position.
 		for i := range batch.len() {
 			row := batch.at(i)
 			var orderValues []driver.Value
@@ -148,8 +149,9 @@ func (s *scan) prefillIndex(ctx context.Context) error {
 	})
 }
 
-// pruneIndex deletes the entries without a row from capture_ids, the copy's index by id. prefillIndex
-// can leave such entries behind. Each call handles one range of ids, and the last sets indexExact.
+// pruneIndex deletes the entries without a row from capture_ids, the copy's index by id.
+// prefillIndex can leave such entries behind. Each call handles one range of ids, and the last sets
+// indexExact.
 func (s *scan) pruneIndex(ctx context.Context) error {
 	reader := private.Reader(s.copy.db)
 	afterID := s.indexProgress.pruneCursor

@@ -168,6 +168,14 @@ func (r *tableReader) chooseKey(
 		return key, nil, keyError("has no primary key, and several unique indexes")
 	}
 
+	return r.keepCopyKey(ctx, q, copyKey, keys, tableColumns)
+}
+
+// keepCopyKey finds copyKey, the key columns of the existing copy, among the table's unique keys.
+// If a migration has renamed these columns, renames maps their old names to the new ones.
+func (r *tableReader) keepCopyKey(
+	ctx context.Context, q store.Querier, copyKey []string, keys []uniqueKey, tableColumns []string,
+) (key uniqueKey, renames map[string]string, err error) {
 	// Keep the copy's key if its columns are still unique.
 	if slices.Equal(keys[0].columns, copyKey) {
 		return keys[0], nil, nil
@@ -188,7 +196,8 @@ func (r *tableReader) chooseKey(
 	}
 
 	storedKey := r.copyLayout.Columns[:r.copyLayout.KeyCount]
-	return key, nil, keyError("no longer has a unique index on its key " + strings.Join(storedKey, ", "))
+	problem := "no longer has a unique index on its key " + strings.Join(storedKey, ", ")
+	return key, nil, r.tableError(problem, keyAdvice(keys))
 }
 
 // keyAdvice tells the operator how to give a table a usable key.
@@ -231,9 +240,9 @@ func keyForColumns(names []string, keys []uniqueKey, tableColumns []string) (key
 	return key, ""
 }
 
-// detectKeyRenames checks whether key is still the copy's key, perhaps with renamed columns. If not,
-// it returns nil. Otherwise it returns a non-nil map from old to new column names. The map leaves out
-// the renames that the setting `renamed` declares.
+// detectKeyRenames checks whether key is still the copy's key, perhaps with renamed columns. If
+// not, it returns nil. Otherwise it returns a non-nil map from old to new column names. The map
+// leaves out the renames that the setting `renamed` declares.
 func (r *tableReader) detectKeyRenames(
 	ctx context.Context, q store.Querier, key uniqueKey, tableColumns []string,
 ) (map[string]string, error) {

@@ -141,8 +141,8 @@ func (r *tableReader) runLookups(
 	for _, l := range schema.lookups {
 		values, err := l.run(ctx, snap, change.latestImage(), schema.liveColumns, r.limits.lookupTimeout)
 
-		// A deleted row's values may make the query fail. The user cannot correct a deleted row, so use null
-		// as the result. Run the query again with NULL parameters, to check that it works at all.
+		// A deleted row's values may make the query fail. The user cannot correct a deleted row, so use
+		// null as the result. Run the query again with NULL parameters, to check that it works at all.
 		if change.kind == kindDeleted && mayBeValueError(err) {
 			values = nil
 			_, err = l.run(ctx, snap, rowImage{}, nil, r.limits.lookupTimeout)

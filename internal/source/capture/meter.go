@@ -18,5 +18,6 @@ func startCPUMeter() cpuMeter { return cpuMeter{time.Now(), processorTime()} }
 func (m cpuMeter) cost(excluded time.Duration) time.Duration {
 	elapsed := max(time.Since(m.startedAt), 1)
 	used := min(processorTime()-m.cpuAtStart, elapsed*3/2)
-	return time.Duration(float64(used) * float64(elapsed-excluded) / float64(elapsed))
+	countedTime := elapsed - excluded
+	return time.Duration(float64(used) * float64(countedTime) / float64(elapsed))
 }

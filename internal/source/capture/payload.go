@@ -72,9 +72,9 @@ func (r rowImage) keyImage() rowImage {
 	return key
 }
 
-// buildEvent returns the event for a row's change. The payload's fields "before" and "after" have only
-// the key and liveColumns, the columns that are captured now. lookupJSON has the results of the
-// user's lookup queries, or is nil.
+// buildEvent returns the event for a row's change. The payload's fields "before" and "after" have
+// only the key and liveColumns, the columns that are captured now. lookupJSON has the results of
+// the user's lookup queries, or is nil.
 func (s Spec) buildEvent(change *rowChange, liveColumns []string, lookupJSON []byte) outbox.Event {
 	payload := []byte(`{"key":`)
 	payload = change.latestImage().keyImage().appendJSON(payload, nil)

@@ -90,8 +90,8 @@ func (r *tableReader) read(
 				return err
 			}
 
-			// An old file with another schema may have been put in place. refreshSchema accepts that, because
-			// it waits only after recent changes. A settlingError makes the scan start over.
+			// An old file with another schema may have been put in place. refreshSchema accepts that,
+			// because it waits only after recent changes. A settlingError makes the scan start over.
 			changedDuringScan := scanSchema != nil && updated.schema != scanSchema
 			if notReady == nil && changedDuringScan {
 				notReady = settlingError{}

@@ -25,8 +25,8 @@ func kindForNewRow(r capturestate.Record) string {
 // RecordFor returns the stored record for spec, or the zero value if there is none. allSpecs is the
 // whole configuration.
 //
-// A renamed table has no record under its new name. It takes over the record of a table that has left
-// the settings and had the same event name, because receivers already have those rows.
+// A renamed table has no record under its new name. It takes over the record of a table that has
+// left the settings and had the same event name, because receivers already have those rows.
 func RecordFor(records []capturestate.Record, allSpecs []Spec, spec Spec) capturestate.Record {
 	if record := capturestate.RecordOf(records, spec.Table); record.ID != 0 {
 		return record

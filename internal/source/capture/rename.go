@@ -137,8 +137,8 @@ type layoutPlan struct {
 // planLayouts prepares a scan for rows that were copied before migrations. A layout is a list of
 // columns that the table once had. stored has the copy's layouts, oldest first.
 //
-// planLayouts applies the setting `renamed` to these layouts, and appends the current layout if it is
-// new. It then maps the table's columns to the columns of each layout.
+// planLayouts applies the setting `renamed` to these layouts, and appends the current layout if it
+// is new. It then maps the table's columns to the columns of each layout.
 func (s *tableSchema) planLayouts(stored []capturestate.Layout, renamed map[string]string) layoutPlan {
 	plan := layoutPlan{layouts: slices.Clone(stored)}
 
@@ -269,9 +269,9 @@ func (s *tableSchema) renameColumns(layout *capturestate.Layout, renames map[str
 	}
 }
 
-// followRenames returns the columns that `columns: all` captures after a migration. pinned lists the
-// columns that were captured so far. renamed maps an old name to a new name, or to "" for a dropped
-// column.
+// followRenames returns the columns that `columns: all` captures after a migration. pinned lists
+// the columns that were captured so far. renamed maps an old name to a new name, or to "" for a
+// dropped column.
 func followRenames(pinned, tableColumns []string, renamed map[string]string) (names []string) {
 	if containsAllColumns(tableColumns, pinned) {
 		return pinned

@@ -33,6 +33,10 @@ func (t *table) isUnsaved() bool {
 	return t.hasNewState() || t.status.Load().Scans != t.savedStatus.Scans
 }
 
+func (t *table) isSaveDue(now time.Time) bool {
+	return t.hasNewState() || (t.isUnsaved() && !now.Before(t.saveSchedule.dueAt()))
+}
+
 func (s saveSchedule) dueAt() time.Time { return s.lastSavedAt.Add(max(s.interval, minSaveInterval)) }
 
 // saveStatusesIfDue stores the tables' statuses in the log's database, where commands read them. A
@@ -40,26 +44,9 @@ func (s saveSchedule) dueAt() time.Time { return s.lastSavedAt.Add(max(s.interva
 // again, or the zero time if everything is saved.
 func (c *Capture) saveStatusesIfDue(ctx context.Context) (next time.Time) {
 	now := time.Now()
-	isDue := func(t *table) bool {
-		return t.hasNewState() || (t.isUnsaved() && !now.Before(t.saveSchedule.dueAt()))
-	}
-
+	isDue := func(t *table) bool { return t.isSaveDue(now) }
 	if slices.ContainsFunc(c.tables, isDue) {
-		// Include the tables that are due soon, so that they need no transaction of their own.
-		var tables []*table
-		for _, t := range c.tables {
-			isDueSoon := t.isUnsaved() && now.Sub(t.saveSchedule.lastSavedAt) >= t.saveSchedule.interval/2
-			if isDue(t) || isDueSoon {
-				tables = append(tables, t)
-			}
-		}
-
-		// The node reports a log that cannot be written, so an error only schedules a retry.
-		if err := saveStatuses(ctx, tables); err != nil {
-			for _, t := range tables {
-				t.saveSchedule = saveSchedule{lastSavedAt: now}
-			}
-		}
+		c.saveStatusesDueSoon(ctx, now)
 	}
 
 	for _, t := range c.tables {
@@ -68,6 +55,25 @@ func (c *Capture) saveStatusesIfDue(ctx context.Context) (next time.Time) {
 		}
 	}
 	return next
+}
+
+// saveStatusesDueSoon saves the statuses that are due now or soon, in one transaction.
+func (c *Capture) saveStatusesDueSoon(ctx context.Context, now time.Time) {
+	// Include the tables that are due soon, so that they need no transaction of their own.
+	var tables []*table
+	for _, t := range c.tables {
+		isDueSoon := t.isUnsaved() && now.Sub(t.saveSchedule.lastSavedAt) >= t.saveSchedule.interval/2
+		if t.isSaveDue(now) || isDueSoon {
+			tables = append(tables, t)
+		}
+	}
+
+	// The node reports a log that cannot be written, so an error only schedules a retry.
+	if err := saveStatuses(ctx, tables); err != nil {
+		for _, t := range tables {
+			t.saveSchedule = saveSchedule{lastSavedAt: now}
+		}
+	}
 }
 
 // saveStatuses saves the tables' statuses in one transaction, and schedules their next save.

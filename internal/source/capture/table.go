@@ -251,11 +251,12 @@ func (t *table) loadInputs(ctx context.Context) error {
 	return nil
 }
 
-// finish stores and reports the result of a scan that ended with scanErr. A scan whose deletions
-// are held until an operator accepts them has not failed, so it has a result too. finish returns
-// scanErr, unless storing the result fails.
+// finish stores and reports a scan's result, unless the scan has failed. A needsAcceptError is not
+// a failure: the deletions only wait for an operator. finish returns scanErr, or the error from
+// storing the result.
 func (s *scan) finish(ctx context.Context, scanErr error) error {
-	if _, isSettling := errors.AsType[settlingError](scanErr); !isSettling { // No migration has interrupted the scan.
+	_, interruptedByMigration := errors.AsType[settlingError](scanErr)
+	if !interruptedByMigration {
 		s.migration.recordScanEnd(s.limits.settleTime)
 	}
 	hasComparedAllRows := !s.walker.hasWork() && s.copy.index == indexExact
@@ -305,8 +306,8 @@ func (s *scan) saveHeldResult(ctx context.Context, held needsAcceptError) error 
 		s.copy.baselineFileID = overwrittenFileID
 	}
 
-	// ?3 is the number of deletions that were accepted when the scan began. That number was too low, so
-	// clear it. If an operator has accepted another number since, keep the new number.
+	// ?3 is the number of deletions that were accepted when the scan began. That number was too low,
+	// so clear it. If an operator has accepted another number since, keep the new number.
 	return s.copy.updateRecord(ctx,
 		`first_scan = 'done', held = ?2, accepted = iif(accepted = ?3, 0, accepted), app_file = ?4`,
 		held.missingRows, s.record.AcceptedDeletions, s.copy.baselineFileID)

@@ -336,7 +336,24 @@ func (s *tableSchema) buildQueries(table string, key, order uniqueKey, where str
 		}
 	}
 
-	// Add the columns of order, and record the fragments from which range conditions are built later.
+	selected = s.addOrderColumns(selected, order)
+
+	// The filter is a result column instead of a WHERE clause, because a scan checks that it gets as
+	// many rows as each page holds.
+	keyCondition := key.matchSQL()
+	if where != "" {
+		s.selectUnfiltered = `SELECT ` + strings.Join(selected, ", ") + ` FROM ` + quoteName(table)
+		selected = append(selected, `CASE WHEN `+where+` THEN 1 END`)
+		keyCondition += ` AND ` + where
+	}
+	s.selectAll = `SELECT ` + strings.Join(selected, ", ") + ` FROM ` + quoteName(table)
+	s.selectByKey = s.selectAll + ` WHERE ` + keyCondition + ` LIMIT 1`
+}
+
+// addOrderColumns appends the sort columns that are missing from selected, a query's result
+// columns. It also sets s.orderBy, and the SQL fragments from which spanClauses builds range
+// conditions.
+func (s *tableSchema) addOrderColumns(selected []string, order uniqueKey) []string {
 	var sortTerms []string
 	for i, name := range order.columns {
 		if !slices.Contains(selected, rawColumn(name)) {
@@ -354,17 +371,7 @@ func (s *tableSchema) buildQueries(table string, key, order uniqueKey, where str
 		sortTerms = append(sortTerms, term)
 	}
 	s.orderBy = ` ORDER BY ` + strings.Join(sortTerms, ", ")
-
-	// The filter is a result column instead of a WHERE clause, because a scan checks that it gets as
-	// many rows as each page holds.
-	keyCondition := key.matchSQL()
-	if where != "" {
-		s.selectUnfiltered = `SELECT ` + strings.Join(selected, ", ") + ` FROM ` + quoteName(table)
-		selected = append(selected, `CASE WHEN `+where+` THEN 1 END`)
-		keyCondition += ` AND ` + where
-	}
-	s.selectAll = `SELECT ` + strings.Join(selected, ", ") + ` FROM ` + quoteName(table)
-	s.selectByKey = s.selectAll + ` WHERE ` + keyCondition + ` LIMIT 1`
+	return selected
 }
 
 // rawColumn returns an expression that selects a column's value as it is stored. The unary plus

@@ -100,8 +100,8 @@ func (w *tableWalker) rewind(batch *rowBatch) {
 	}
 }
 
-// readBatch fills batch with the next rows that may have changed. The batch may end up empty.
-// If the walker has page hashes (w.tree), it reads only the rows of changed pages. Otherwise it reads
+// readBatch fills batch with the next rows that may have changed. The batch may end up empty. If
+// the walker has page hashes (w.tree), it reads only the rows of changed pages. Otherwise it reads
 // every row. A row that moves during a scan may appear in two batches, or in none.
 func (w *tableWalker) readBatch(ctx context.Context, reader *tableReader, batch *rowBatch) error {
 	batch.clear()
@@ -321,8 +321,8 @@ func (tx batchTx) readSpan(span pages.Span, visit func(position []byte, key []dr
 }
 
 // explainWhereFailure names the row for which the user's `where` expression fails. A query has
-// returned rowsRead rows, and then failed with cause. The expression is at fault if the next row can
-// be read without it. Otherwise explainWhereFailure returns cause.
+// returned rowsRead rows, and then failed with cause. The expression is at fault if the next row
+// can be read without it. Otherwise explainWhereFailure returns cause.
 func (tx batchTx) explainWhereFailure(clause rangeClause, rowsRead int64, cause error) error {
 	query := tx.schema.selectUnfiltered + clause.sql + ` LIMIT 1 OFFSET ?`
 	args := slices.Concat(clause.args, []any{rowsRead})

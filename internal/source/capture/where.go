@@ -80,28 +80,35 @@ func readsClock(tokens []string) bool {
 			continue
 		}
 
-		// Scan the call's arguments. tokenize has checked that the parentheses match.
-		hasTimeValue := false
-		depth, argument := 1, 0
-		for j := i + 1; depth > 0; j++ {
-			switch token := strings.ToLower(tokens[j]); {
-			case token == "'now'", token == "'localtime'", token == "'utc'":
-				return true
-			case token == "(":
-				depth++
-			case token == ")":
-				depth--
-			case token == "," && depth == 1:
-				argument++
-			case argument == timeArgument && !strings.HasPrefix(token, "'subsec"): // 'subsec' implies 'now'.
-				hasTimeValue = true
-			}
-		}
-		if !hasTimeValue {
+		if dateCallReadsClock(tokens[i+1:], timeArgument) {
 			return true
 		}
 	}
 	return false
+}
+
+// dateCallReadsClock reports whether one call of a date function depends on the current time or
+// time zone. tokens start after the call's opening parenthesis, and must include the closing one.
+// timeArgument is the index of the argument with the time value. Without that value, SQLite uses
+// 'now'.
+func dateCallReadsClock(tokens []string, timeArgument int) bool {
+	hasTimeValue := false
+	depth, argument := 1, 0
+	for i := 0; depth > 0; i++ {
+		switch token := strings.ToLower(tokens[i]); {
+		case token == "'now'", token == "'localtime'", token == "'utc'":
+			return true
+		case token == "(":
+			depth++
+		case token == ")":
+			depth--
+		case token == "," && depth == 1:
+			argument++
+		case argument == timeArgument && !strings.HasPrefix(token, "'subsec"): // 'subsec' implies 'now'.
+			hasTimeValue = true
+		}
+	}
+	return !hasTimeValue
 }
 
 // validateWhere returns Spec.Where in parentheses, or "" if it is not set. It rejects a condition

@@ -53,18 +53,19 @@ func (r *sourceRecord) findOriginal(ctx context.Context, q store.Querier, rows [
 		}
 	}
 
-	// A shared UUID or ULID proves a copy. Other keys, such as 1, 2, 3, are weak evidence, because
-	// tenants often begin with equal rows. So only one such row is compared: the first after row 1
-	// that has a time. None is compared if outlog has seen the table empty.
-	onlyGlobalKeys := r.wasEmpty
+	// A shared UUID or ULID proves a copy. A key such as 1, 2 or 3 is weak evidence, because tenants
+	// often begin with equal rows. So compare at most one row with a weak key, and none if outlog has
+	// seen the table empty.
+	mayCompareWeakKey := !r.wasEmpty
 	for i := range rows {
 		row := &rows[i]
 		identity := r.identify(row, hashContent(&row.Event))
 		if !identity.isGloballyUnique {
-			if onlyGlobalKeys || row.Number <= 1 || row.CreatedAt.IsZero() {
+			isDistinctive := row.Number > 1 && !row.CreatedAt.IsZero()
+			if !mayCompareWeakKey || !isDistinctive {
 				continue
 			}
-			onlyGlobalKeys = true
+			mayCompareWeakKey = false
 		}
 
 		originalID, found, err := r.findOtherImporter(ctx, q, identity)
@@ -98,8 +99,8 @@ func (r *sourceRecord) findOtherImporter(
 
 	isOwnRow := r.id != 0 && scope == r.id
 
-	// The settings may have listed this file before it became a tenant. After a rewind, its own old rows
-	// are then found in the shared scope.
+	// The settings may have listed this file before it became a tenant. After a rewind, its own old
+	// rows are then found in the shared scope.
 	mayBeOwnRow := scope == sharedScope && r.rereadAt != 0
 	return scope, found && !isOwnRow && !mayBeOwnRow, nil
 }
@@ -143,8 +144,8 @@ func (r *resolver) refuseIfCopy(ctx context.Context, batch Batch) (err error) {
 
 	// Only a file that is read from its first row can be a copy.
 	if before.cursor == 0 {
-		// movedAside marks an original that was renamed, as from acme to acme.old. The mark does not apply
-		// to another file at the same path.
+		// movedAside marks an original that was renamed, as from acme to acme.old. The mark does not
+		// apply to another file at the same path.
 		candidate := *before
 		if fileID != before.fileID && before.evidence.fingerprint == movedAside {
 			candidate.evidence = copyEvidence{}

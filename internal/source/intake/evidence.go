@@ -121,8 +121,9 @@ func (p *prover) latestAttempt() *proofAttempt {
 	return p.latest
 }
 
-// awaitNewer returns a completed attempt to prove which events are finished. The attempt is newer than
-// the argument outdated. If necessary, awaitNewer starts it in a goroutine of the group running.
+// awaitNewer returns a completed attempt to prove which events are finished. The attempt is newer
+// than the argument outdated. If necessary, awaitNewer starts it in a goroutine of the group
+// running.
 //
 // It waits only briefly, so that imports continue. It then returns nil, and when to ask again.
 func (p *prover) awaitNewer(

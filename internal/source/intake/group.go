@@ -195,9 +195,9 @@ func (g *Group) readOrphans(ctx context.Context, q store.Querier) ([]orphanedRec
 	return orphans, nil
 }
 
-// Unlist deactivates the stored sources that have left the settings. Another file at such a path then
-// does not inherit the cursor. droppedPaths lists the deactivated files that outlog had read. Call
-// Unlist after the intakes have begun.
+// Unlist deactivates the stored sources that have left the settings. Another file at such a path
+// then does not inherit the cursor. droppedPaths lists the deactivated files that outlog had read.
+// Call Unlist after the intakes have begun.
 func (g *Group) Unlist(ctx context.Context, db *store.DB) (droppedPaths []string, err error) {
 	records, err := g.readUnconfigured(ctx, private.Reader(db))
 	if err != nil {

@@ -43,9 +43,9 @@ func (r *sourceRecord) readKeyHistory(
 		selectDuplicate = `SELECT event_id FROM intake_imported WHERE key = ? AND scope IN (?, ?) AND content = ?`
 	)
 
-	// A row's scope is its source's id, or sharedScope. An ordinary key matters only in its own source.
-	// For a UUID or ULID, search all scopes: a row in sharedScope may be a duplicate, and another tenant's
-	// row may have taken keyID.
+	// A row's scope is its source's id, or sharedScope. An ordinary key matters only in its own
+	// source. For a UUID or ULID, search all scopes: a row in sharedScope may be a duplicate, and
+	// another tenant's row may have taken keyID.
 	minScope, maxScope := r.id, r.id
 	if identity.isGloballyUnique {
 		minScope, maxScope = sharedScope, math.MaxInt64

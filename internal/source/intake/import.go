@@ -319,9 +319,9 @@ func (r *Row) toEvent(tenant string) outbox.Received {
 	return event
 }
 
-// saveProgress updates the counters that show whether a source's rows still become events. The column
-// done counts the events. The column stuck counts the rows held since the last event, so any new
-// event resets stuck.
+// saveProgress updates the counters that show whether a source's rows still become events. The
+// column done counts the events. The column stuck counts the rows held since the last event, so any
+// new event resets stuck.
 func (t *importTx) saveProgress(ctx context.Context) error {
 	if t.eventCount+t.heldSinceLastEvent == 0 {
 		return nil

@@ -107,10 +107,10 @@ func (r *sourceRecord) isWithinLegacyCursor(number int64) bool {
 // haveConflictingTimes reports whether two ids of the same key both have a time, and those differ.
 func haveConflictingTimes(a, b ulid.ULID) bool { return a != b && a.Time() != 0 && b.Time() != 0 }
 
-// matchLegacyID reports whether storedID belongs to this row, and not to another row with the same key.
-// An early release (format 1) assigned storedID. expectedID is the id that format 1 would derive
-// from the row as it is now. After a match, eventID is storedID, or "" if the event is neither in the
-// log nor held.
+// matchLegacyID reports whether storedID belongs to this row, and not to another row with the same
+// key. An early release (format 1) assigned storedID. expectedID is the id that format 1 would
+// derive from the row as it is now. After a match, eventID is storedID, or "" if the event is
+// neither in the log nor held.
 func (t *importTx) matchLegacyID(
 	ctx context.Context, row *Row, identity rowIdentity, storedID, expectedID ulid.ULID,
 ) (eventID string, found bool, err error) {

@@ -76,9 +76,9 @@ func readMark(ctx context.Context, source Source) (sourceMark, error) {
 	}, nil
 }
 
-// startAtMark returns the last row of a new source to skip, or nil to skip none. It uses the source's
-// mark: the table's last row before outlog started the application. --from now skips the rows through
-// the mark. If isDecided is false, the caller must decide without the mark.
+// startAtMark returns the last row of a new source to skip, or nil to skip none. It uses the
+// source's mark: the table's last row before outlog started the application. --from now skips the
+// rows through the mark. If isDecided is false, the caller must decide without the mark.
 func (r *resolver) startAtMark(ctx context.Context) (lastSkipped *Row, isDecided bool, err error) {
 	mark, hasMark := r.opts.Marks.Sources[r.source.Name()]
 	isFromUnset := r.opts.From == ""
@@ -87,8 +87,10 @@ func (r *resolver) startAtMark(ctx context.Context) (lastSkipped *Row, isDecided
 		return nil, false, nil
 	case mark.Empty:
 		return nil, true, nil
-	case mark.Absent: // With --from now, only the rows' times can tell which rows are old.
-		return nil, isFromUnset, nil
+	case mark.Absent && isFromUnset:
+		return nil, true, nil // The table has appeared since, so import all its rows.
+	case mark.Absent:
+		return nil, false, nil // With --from now, only the rows' times can tell which rows are old.
 	}
 
 	found, err := r.source.Find(ctx, []int64{mark.Number})

@@ -64,8 +64,8 @@ func (r *resolver) findRecordByLocation(ctx context.Context) (sourceRecord, erro
 }
 
 // findRecordByLastRow returns the stored record of a moved or renamed file, or the zero record. It
-// searches the orphans, which are records whose path has left the settings. An orphan matches if this
-// file has its last imported row. batch has the file's first rows.
+// searches the orphans, which are records whose path has left the settings. An orphan matches if
+// this file has its last imported row. batch has the file's first rows.
 func (r *resolver) findRecordByLastRow(ctx context.Context, batch Batch) (sourceRecord, error) {
 	orphans, err := r.opts.Group.readOrphans(ctx, private.Reader(r.db))
 	if err != nil {
@@ -104,9 +104,12 @@ func (r *resolver) matchOrphan(
 		return sourceRecord{}, err
 	}
 
-	// Rule out most orphans without a query. That is not possible for an entry without a hash.
-	mayBeCursorRow := row != nil && (!orphan.cursorEntry.keyHash.Valid || orphan.cursorEntry.matches(row, row.Ref()))
-	if !mayBeCursorRow {
+	if row == nil {
+		return sourceRecord{}, nil
+	}
+
+	// The cached ledger entry rules out most orphans without a query, provided that it has a hash.
+	if entry := orphan.cursorEntry; entry.keyHash.Valid && !entry.matches(row, row.Ref()) {
 		return sourceRecord{}, nil
 	}
 

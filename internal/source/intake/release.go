@@ -154,14 +154,20 @@ func (r *releaser) readDueRows(ctx context.Context) (due []dueRow, err error) {
 		due = append(due, blocked...)
 	}
 
+	return limitToReleaseBytes(due), nil
+}
+
+// limitToReleaseBytes cuts the list after the row whose copy brings the total above
+// maxReleaseBytes.
+func limitToReleaseBytes(due []dueRow) []dueRow {
 	var size int64
 	for i := range due {
 		size += due[i].copySize
 		if size > maxReleaseBytes {
-			return due[:i+1], nil
+			return due[:i+1]
 		}
 	}
-	return due, nil
+	return due
 }
 
 // release retries held rows in one transaction, with the content that they now have in the source.

@@ -173,9 +173,9 @@ func (r *remover) finishPass(ctx context.Context) error {
 	return r.updateLegacyBacklog(ctx)
 }
 
-// updateLegacyBacklog reports in the status whether events from an early release are unfinished. That
-// release may have deleted their rows, so the log may have the only copy. legacyHead is the last
-// position of these events. It is cleared once all are finished, which ends the checks.
+// updateLegacyBacklog reports in the status whether events from an early release are unfinished.
+// That release may have deleted their rows, so the log may have the only copy. legacyHead is the
+// last position of these events. It is cleared once all are finished, which ends the checks.
 func (r *remover) updateLegacyBacklog(ctx context.Context) error {
 	record := r.record.current()
 	if record.legacyHead == 0 {

@@ -218,9 +218,9 @@ func (r *resolver) chooseLabel(ctx context.Context, tx *store.Tx) (string, error
 	return fmt.Sprint(path, "#", tx.Now().UnixMicro()), nil
 }
 
-// takeOverPath frees the source's current path and tenant name for record. It deactivates, renames or
-// deletes the other records that use them. Held rows refer to their source by path, so it also moves
-// this file's held rows to the current path.
+// takeOverPath frees the source's current path and tenant name for record. It deactivates, renames
+// or deletes the other records that use them. Held rows refer to their source by path, so it also
+// moves this file's held rows to the current path.
 func (r *resolver) takeOverPath(ctx context.Context, tx *store.Tx, record sourceRecord) error {
 	const (
 		deactivateTenant   = `UPDATE intake_sources SET listed = 0 WHERE ` + whereTenantNamed

@@ -113,14 +113,16 @@ func (r *resolver) findTenantRecord(ctx context.Context) (sourceRecord, error) {
 	return byName[0], nil
 }
 
-// findRecordByFile finds the stored record for a tenant whose name is new, but whose file was read
-// before: it was renamed, or the settings have changed. It considers only records that no other
-// file uses, and returns the zero record for an unknown file.
+// findRecordByFile returns the stored record of a file that was read before under another name. The
+// file was renamed, or the settings have changed. It skips records that another file uses, and
+// returns the zero record for an unknown file.
 func (r *resolver) findRecordByFile(ctx context.Context) (sourceRecord, error) {
 	const (
-		hasFileID      = `file = nullif(?, '')` // An unknown id, "", matches nothing.
-		isActiveAtPath = `name = ? AND listed OR relative = ? AND listed`
-		isSameFile     = `(` + hasFileID + ` OR ` + isActiveAtPath + `)`
+		hasFileID              = `file = nullif(?, '')`      // An unknown id, "", matches nothing.
+		isActiveAtAbsolutePath = `(name = ? AND listed)`     // The column name holds the file's path.
+		isActiveAtRelativePath = `(relative = ? AND listed)` // This path starts at the data directory.
+
+		isSameFile = `(` + hasFileID + ` OR ` + isActiveAtAbsolutePath + ` OR ` + isActiveAtRelativePath + `)`
 	)
 
 	location := locate(r.db, r.source.Name())
@@ -160,9 +162,9 @@ func (r *resolver) recordAfterRename(ctx context.Context, record sourceRecord) (
 	return sourceRecord{tenancy: tenancy{evidence: copyEvidence{originalID: record.id, fingerprint: movedAside}}}, nil
 }
 
-// recordSuccession checks whether the source's tenant has taken the name of a removed tenant. If so, it
-// records that, to keep the old and the new tenant's events apart. found is the stored record of the
-// source's file, or the zero record.
+// recordSuccession checks whether the source's tenant has taken the name of a removed tenant. If
+// so, it records that, to keep the old and the new tenant's events apart. found is the stored
+// record of the source's file, or the zero record.
 func (r *resolver) recordSuccession(ctx context.Context, tx *store.Tx, found sourceRecord) error {
 	alreadyHasName := found.tenant == r.opts.tenant && found.isActive
 	if r.opts.tenant == "" || alreadyHasName {

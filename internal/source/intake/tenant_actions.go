@@ -94,7 +94,11 @@ func ListTenants(ctx context.Context, db *store.DB) ([]Tenant, error) {
 
 // TenantsNeedingOperator returns the tenants that wait for an operator. It requires the current format.
 func TenantsNeedingOperator(ctx context.Context, db *store.DB) ([]Tenant, error) {
-	return readTenants(ctx, private.Reader(db), `missing_since <> 0 OR copied_row <> 0 AND NOT accepted`)
+	const (
+		isMissing        = `missing_since <> 0`
+		isUnacceptedCopy = `(copied_row <> 0 AND NOT accepted)`
+	)
+	return readTenants(ctx, private.Reader(db), isMissing+` OR `+isUnacceptedCopy)
 }
 
 // readTenants returns the tenants that meet an SQL condition, sorted by name. It leaves out removed

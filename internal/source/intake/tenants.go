@@ -327,8 +327,8 @@ func (t *Tenants) recordScan(ctx context.Context, fileCount int, err error) {
 }
 
 // removeStaleMembers stops the intakes of tenants whose files are gone, and records those tenants
-// as missing. It also stops an intake after an operator has removed its tenant or accepted its copied
-// file. The caller then creates a new intake for that file.
+// as missing. It also stops an intake after an operator has removed its tenant or accepted its
+// copied file. The caller then creates a new intake for that file.
 func (t *Tenants) removeStaleMembers(
 	ctx context.Context, files map[string]string, storedTenants map[string]Tenant,
 ) error {
@@ -374,8 +374,8 @@ func (t *Tenants) addMembers(ctx context.Context, files map[string]string, from 
 		}
 	}
 
-	// Sorting opens the files, so it needs free descriptors. The budget for waiting on locked files stays
-	// zero unless a file may be a copy, because only then does the order of the imports matter.
+	// Sorting opens the files, so it needs free descriptors. The budget for waiting on locked files
+	// stays zero unless a file may be a copy, because only then does the order of the imports matter.
 	var budget lockWaitBudget
 	if t.hasCapacity() {
 		if orderMatters := t.sortOriginalsFirst(ctx, names, files); orderMatters {
