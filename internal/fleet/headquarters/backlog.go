@@ -126,7 +126,7 @@ func (l *siteLog) recordRecoveredEvents(
 	storedEvents := events[:len(rowCounts)]
 	for i := range backlogs {
 		b := &backlogs[i]
-		lastRecovered := b.indexOfLastListed(storedEvents)
+		lastRecovered := b.indexOfLastReported(storedEvents)
 		if lastRecovered < 0 {
 			continue
 		}
@@ -140,10 +140,10 @@ func (l *siteLog) recordRecoveredEvents(
 	return nil
 }
 
-// indexOfLastListed returns the index of the last event whose id is in b.ids, or -1.
-func (b *backlog) indexOfLastListed(events []fleet.Event) int {
+// indexOfLastReported returns the index of the last event whose id is in b.ids, or -1.
+func (b *backlog) indexOfLastReported(events []fleet.Event) int {
 	for i := len(events) - 1; i >= 0; i-- {
-		if _, isListed := slices.BinarySearch(b.ids, events[i].ID); isListed {
+		if _, isReported := slices.BinarySearch(b.ids, events[i].ID); isReported {
 			return i
 		}
 	}

@@ -142,14 +142,14 @@ func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) er
 // empty if the node has a backlog now, but there is no earlier event to check.
 func (h *Headquarters) reportedHead(log *siteLog, req *fleet.Request) *fleet.ReportedHead {
 	h.mu.Lock()
-	status, ok := h.pendingStatus[log.number]
+	status, isBuffered := h.pendingStatus[log.number]
 	h.mu.Unlock()
 
 	// A buffered status is newer than the log's row.
 	hadBacklog := log.hadBacklog
 	unsentIDs := log.unsentIDs
 	head := log.head
-	if ok && status.seq == log.lastSeq {
+	if isBuffered && status.seq == log.lastSeq {
 		hadBacklog = status.backlogEvents > 0 || status.waitingSince > 0
 		unsentIDs = status.unsentIDs
 		head = status.head

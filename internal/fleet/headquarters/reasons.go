@@ -118,13 +118,13 @@ func (a *Access) reasons(now time.Time) (list []health.Reason) {
 	}
 
 	// tokensResetAt is the last restore or the hub's first start. Either may have locked out sites.
-	recent := slices.DeleteFunc(slices.Clone(a.Rejections), func(r Rejection) bool {
+	rejectedSinceReset := slices.DeleteFunc(slices.Clone(a.Rejections), func(r Rejection) bool {
 		return r.LastAt.Before(a.tokensResetAt)
 	})
-	if len(recent) > 0 && now.Sub(a.tokensResetAt) < lockoutWarningPeriod {
+	if len(rejectedSinceReset) > 0 && now.Sub(a.tokensResetAt) < lockoutWarningPeriod {
 		detail := fmt.Sprintf(
 			"the login of %s%s was rejected; headquarters is new or restored, so a real site may be locked out",
-			recent[0].Who(), andMore(len(recent)))
+			rejectedSinceReset[0].Who(), andMore(len(rejectedSinceReset)))
 		list = append(list, health.LoginRejected.Reason("hub", detail,
 			"`outlog sites` lists the logins; give each real site a new token with `outlog sites add NAME --replace`"))
 	}

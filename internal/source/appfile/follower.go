@@ -118,11 +118,11 @@ func (f *follower) Wait(ctx context.Context) {
 	defer timer.Stop()
 	defer f.setMuted(false)
 
-	isIdlePoll := false // The longest poll interval has just passed without a notification.
+	idleTimerExpired := false // The longest poll interval has just passed without a notification.
 	for ctx.Err() == nil {
 		hasChanged, writer := f.poll()
 		now := time.Now()
-		if hasChanged && isIdlePoll {
+		if hasChanged && idleTimerExpired {
 			f.schedule.missedNotification = true
 		}
 		if hasChanged && !now.Before(f.schedule.cooldownEnd) {
@@ -153,9 +153,9 @@ func (f *follower) Wait(ctx context.Context) {
 		case <-f.subscription.channel():
 			f.schedule.recordWrite(time.Now())
 			f.schedule.missedNotification = false
-			isIdlePoll = false
+			idleTimerExpired = false
 		case <-timer.C:
-			isIdlePoll = pause == idlePollInterval
+			idleTimerExpired = pause == idlePollInterval
 		}
 	}
 }

@@ -84,9 +84,9 @@ func (h *fileHandles) updateProof() fileStamp {
 
 	// Read the stamp after checking the locks, so that it includes the lock holder's changes.
 	stamp := h.stamp()
-	fileChanged := stamp.size != proof.stamp.size || stamp.modTime != proof.stamp.modTime
+	databaseFileChanged := stamp.size != proof.stamp.size || stamp.modTime != proof.stamp.modTime
 	switch {
-	case fileChanged && stamp.walSize > 0 && !isLocked:
+	case databaseFileChanged && stamp.walSize > 0 && !isLocked:
 		// The database file has changed while no program was connected, so no WAL checkpoint explains
 		// that. A backup may have been copied over the file.
 		proof.sawLock = false

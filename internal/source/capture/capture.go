@@ -183,7 +183,7 @@ func everyTable(*table) bool { return true }
 // was scanned.
 func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 	// A table that waits although it exists is waiting for a migration to end.
-	pending := func(t *table) bool {
+	awaitsScan := func(t *table) bool {
 		s := t.status.Load()
 		return s.State == capturestate.Starting || (s.State == capturestate.Waiting && !s.Absent)
 	}
@@ -196,8 +196,8 @@ func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 
 	deadline := time.Now().Add(scanWaitLimit)
 	for ctx.Err() == nil && time.Now().Before(deadline) {
-		c.scanOnce(ctx, pending)
-		if !slices.ContainsFunc(c.tables, pending) {
+		c.scanOnce(ctx, awaitsScan)
+		if !slices.ContainsFunc(c.tables, awaitsScan) {
 			break
 		}
 		retry.Sleep(ctx, requestDelay)

@@ -216,21 +216,21 @@ func keyAdvice(keys []uniqueKey) string {
 // keyForColumns builds a key from the named columns. They must exist, and must include all columns
 // of one of the table's unique keys. Otherwise problem says what is wrong.
 func keyForColumns(names []string, keys []uniqueKey, tableColumns []string) (key uniqueKey, problem string) {
-	uniqueIndex := slices.IndexFunc(keys, func(k uniqueKey) bool { return k.isSubsetOf(names) })
+	coveredKeyIndex := slices.IndexFunc(keys, func(k uniqueKey) bool { return k.isSubsetOf(names) })
 
 	for _, name := range names {
 		column := columnIndex(tableColumns, name)
 		if column < 0 {
 			return key, "has no column " + name + ", which is listed in `key`"
 		}
-		if uniqueIndex < 0 {
+		if coveredKeyIndex < 0 {
 			return key, "has no unique index on " + strings.Join(names, ", ")
 		}
 
 		// Compare each column as the unique index does.
 		collation := "BINARY"
-		if i := columnIndex(keys[uniqueIndex].columns, name); i >= 0 {
-			collation = keys[uniqueIndex].collations[i]
+		if i := columnIndex(keys[coveredKeyIndex].columns, name); i >= 0 {
+			collation = keys[coveredKeyIndex].collations[i]
 		}
 		if !containsColumn(key.columns, name) {
 			key.columns = append(key.columns, tableColumns[column])

@@ -49,8 +49,8 @@ func (d *migrationDetector) observe(
 	return settleTime - now.Sub(d.changedAt)
 }
 
-// recordScanEnd ends the current series of schema changes, if the schema has settled by now.
-func (d *migrationDetector) recordScanEnd(settleTime time.Duration) {
+// endMigrationIfSettled ends the current series of schema changes, if the schema has settled by now.
+func (d *migrationDetector) endMigrationIfSettled(settleTime time.Duration) {
 	if time.Since(d.changedAt) >= settleTime {
 		d.unstableSince = time.Time{}
 	}

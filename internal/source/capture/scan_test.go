@@ -299,7 +299,7 @@ func TestScratchTablesDoNotStopScans(t *testing.T) {
 	require.Positive(t, w.observe(1, false, now, settle))
 	w.unstableSince = now.Add(-maxSettlePeriods * settle)
 	require.Negative(t, w.observe(2, false, now, settle))
-	w.recordScanEnd(settle)
+	w.endMigrationIfSettled(settle)
 	require.Negative(t, w.observe(3, false, now, settle))
 	require.Positive(t, w.observe(4, true, now, settle), "a change of the table itself always waits")
 

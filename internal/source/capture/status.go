@@ -123,12 +123,12 @@ func (t *table) reportScanning() {
 // reportResult sets the table's state after a scan that ended with err, and logs a change of state.
 func (t *table) reportResult(err error) {
 	state, reason := capturestate.Watching, ""
-	_, isSettling := errors.AsType[settlingError](err)
+	_, waitsForMigration := errors.AsType[settlingError](err)
 	tableErr, isTableErr := errors.AsType[*appfile.TableError](err)
 	_, needsAccept := errors.AsType[needsAcceptError](err)
 
 	switch {
-	case isSettling, errors.Is(err, intake.ErrAbsent):
+	case waitsForMigration, errors.Is(err, intake.ErrAbsent):
 		state, reason = capturestate.Waiting, err.Error()
 	case needsAccept:
 		state, reason = capturestate.NeedsAccept, err.Error()
@@ -160,7 +160,7 @@ func (t *table) reportResult(err error) {
 	switch {
 	case state == capturestate.Watching:
 		t.logger.Info("a table is captured")
-	case isSettling, t.isExpected:
+	case waitsForMigration, t.isExpected:
 		t.logger.Info("a captured table waits", "reason", reason)
 	case needsAccept:
 		t.logger.Warn("the deletions of a captured table are held", "reason", reason)

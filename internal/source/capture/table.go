@@ -257,7 +257,7 @@ func (t *table) loadInputs(ctx context.Context) error {
 func (s *scan) finish(ctx context.Context, scanErr error) error {
 	_, interruptedByMigration := errors.AsType[settlingError](scanErr)
 	if !interruptedByMigration {
-		s.migration.recordScanEnd(s.limits.settleTime)
+		s.migration.endMigrationIfSettled(s.limits.settleTime)
 	}
 	hasComparedAllRows := !s.walker.hasWork() && s.copy.index == indexExact
 	if hasComparedAllRows {
@@ -395,9 +395,9 @@ func (t *table) scheduleRetry(err error) {
 		return
 	}
 
-	settling, isSettling := errors.AsType[settlingError](err)
+	settling, waitsForMigration := errors.AsType[settlingError](err)
 	switch {
-	case isSettling: // A migration may be in progress.
+	case waitsForMigration: // A migration may be in progress.
 		t.retryAt = time.Now().Add(settling.wait)
 	case errors.Is(err, intake.ErrAbsent):
 		t.creation.recordMissing()

@@ -137,36 +137,36 @@ func syncAncestors(folder string) {
 // refuseIfCopy keeps a copy of another file, such as a backup, from being imported as a tenant: it
 // returns errCopy until an operator accepts the file. It stores its finding, if that has changed.
 func (r *resolver) refuseIfCopy(ctx context.Context, batch Batch) (err error) {
-	before := r.record.current()
-	after := before.tenancy
-	after.evidence = copyEvidence{}
+	stored := r.record.current()
+	updated := stored.tenancy
+	updated.evidence = copyEvidence{}
 	fileID := platform.FileID(batch.File)
 
 	// Only a file that is read from its first row can be a copy.
-	if before.cursor == 0 {
+	if stored.cursor == 0 {
 		// movedAside marks an original that was renamed, as from acme to acme.old. The mark does not
 		// apply to another file at the same path.
-		candidate := *before
-		if fileID != before.fileID && before.evidence.fingerprint == movedAside {
+		candidate := *stored
+		if fileID != stored.fileID && stored.evidence.fingerprint == movedAside {
 			candidate.evidence = copyEvidence{}
 		}
-		if after.evidence, err = candidate.findOriginal(ctx, private.Reader(r.db), batch.Rows); err != nil {
+		if updated.evidence, err = candidate.findOriginal(ctx, private.Reader(r.db), batch.Rows); err != nil {
 			return err
 		}
-		after.wasEmpty = after.wasEmpty || batch.Last == 0 // Last is the highest row number.
+		updated.wasEmpty = updated.wasEmpty || batch.Last == 0 // Last is the highest row number.
 	}
 
 	// An operator's acceptance applies only to the evidence for which it was given.
-	after.isAccepted = after.isAccepted && after.evidence == before.evidence
+	updated.isAccepted = updated.isAccepted && updated.evidence == stored.evidence
 
-	isOtherFile := fileID != "" && fileID != before.fileID
-	if after != before.tenancy || isOtherFile {
-		if err := r.record.setTenancy(ctx, after, fileID); err != nil {
+	isOtherFile := fileID != "" && fileID != stored.fileID
+	if updated != stored.tenancy || isOtherFile {
+		if err := r.record.setTenancy(ctx, updated, fileID); err != nil {
 			return err
 		}
 	}
 
-	if after.evidence.isCopy() && !after.isAccepted {
+	if updated.evidence.isCopy() && !updated.isAccepted {
 		return errCopy
 	}
 	return nil

@@ -62,8 +62,8 @@ func (t *importTx) findLegacyEvent(
 		LIMIT ?`
 
 	// A row that the early release has held is found by its number.
-	wasNumberRead := t.record.isWithinLegacyCursor(row.Number)
-	if wasNumberRead && t.hadHeldRows {
+	isWithinLegacyCursor := t.record.isWithinLegacyCursor(row.Number)
+	if isWithinLegacyCursor && t.hadHeldRows {
 		result := t.tx.QueryRowContext(ctx, selectHeld,
 			validText(row.Event.AggregateID), validText(row.Event.AggregateType), t.source.Name(), row.Number)
 		found, err := store.Found(result, &eventID)
@@ -85,7 +85,7 @@ func (t *importTx) findLegacyEvent(
 		}
 
 		for _, storedID := range ids {
-			if haveConflictingTimes(storedID, expectedID) && !wasNumberRead {
+			if haveConflictingTimes(storedID, expectedID) && !isWithinLegacyCursor {
 				continue // This is a new row that reuses an old key.
 			}
 			if eventID, found, err = t.matchLegacyID(ctx, row, identity, storedID, expectedID); err != nil {
@@ -137,14 +137,14 @@ func (t *importTx) matchLegacyID(
 		return "", false, err
 	}
 
-	wasNumberRead := t.record.isWithinLegacyCursor(row.Number)
+	isWithinLegacyCursor := t.record.isWithinLegacyCursor(row.Number)
 	switch {
 	case belongsToOtherRow:
 		return "", false, nil
 	case isInLog:
 		// The event's content differs from the row's. The row may still be the same if the setting
 		// `columns` has changed. A table with that setting always has isTableShared set.
-		isSameRow := wasNumberRead && t.isTableShared && !haveConflictingTimes(storedID, expectedID)
+		isSameRow := isWithinLegacyCursor && t.isTableShared && !haveConflictingTimes(storedID, expectedID)
 		return storedID.String(), isSameRow, nil
 	case isHeld:
 		return storedID.String(), true, nil
@@ -153,7 +153,7 @@ func (t *importTx) matchLegacyID(
 	// There is no event to compare with, so the row's number, key or time must identify it.
 	hasUniqueKey := identity.isGloballyUnique || row.Key == "" // Without a key, the id is a hash of the whole row.
 	hasSameTime := storedID == expectedID && storedID.Time() != 0
-	return "", wasNumberRead || hasUniqueKey || hasSameTime, nil
+	return "", isWithinLegacyCursor || hasUniqueKey || hasSameTime, nil
 }
 
 // isLegacyID reports whether an event id was assigned by an early release (format 1), which

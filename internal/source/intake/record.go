@@ -112,8 +112,8 @@ func (r *sourceRecord) save(ctx context.Context, tx *store.Tx) error {
 
 	// The record does not have the counts of imported and held rows, so carry them over.
 	const deleteOld = `DELETE FROM intake_sources WHERE id = ? RETURNING done, stuck`
-	var done, stuck int64
-	if _, err := store.Found(tx.QueryRowContext(ctx, deleteOld, r.id), &done, &stuck); err != nil {
+	var importedRows, heldSinceImport int64
+	if _, err := store.Found(tx.QueryRowContext(ctx, deleteOld, r.id), &importedRows, &heldSinceImport); err != nil {
 		return err
 	}
 
@@ -126,7 +126,7 @@ func (r *sourceRecord) save(ctx context.Context, tx *store.Tx) error {
 	_, err = tx.ExecContext(ctx, insert,
 		r.id, r.path, r.relativePath, r.label, r.logFileID, r.legacyKey, string(layout), r.keepsRows, r.cursor,
 		r.awaitedAt, r.skipThrough, r.legacyThrough, r.legacyHead, r.isActive, r.timesKnownSince, r.fileID,
-		tx.Now().UnixMicro(), done, stuck)
+		tx.Now().UnixMicro(), importedRows, heldSinceImport)
 	return err
 }
 
