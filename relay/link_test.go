@@ -8,6 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/private"
+	"outlog/internal/engine/parked"
+	"outlog/internal/maintenance/delivery"
 	"outlog/relay"
 )
 
@@ -76,5 +79,25 @@ func TestDelayedEventsAndABacklogShareASlowLink(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		require.Len(t, r.stream(stream), reminders+backlog)
 		require.Empty(t, r.parked())
+	})
+}
+
+// TestEventsParkedAheadOfTheCursorAreNotUnread: the relay parks a page's delayed events before it
+// publishes the others. The status must not count them twice meanwhile.
+func TestEventsParkedAheadOfTheCursorAreNotUnread(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newLog(t)
+		r.append(20)
+		later(r, "reminder", time.Hour)
+		_, stop := r.start(slowLink{&memory{}}, relay.Options{External: true})
+		defer stop()
+		time.Sleep(time.Second)
+
+		var backlog delivery.Backlog
+		_, err := backlog.ReadParked(t.Context(), private.Reader(r.db), parked.Relay)
+		require.NoError(t, err)
+		require.NoError(t, backlog.ReadLag(t.Context(), private.Reader(r.db), parked.Relay, 0, time.Now(), false))
+		require.EqualValues(t, 1, backlog.Parked)
+		require.EqualValues(t, 21, backlog.Waiting)
 	})
 }

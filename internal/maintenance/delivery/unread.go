@@ -31,14 +31,15 @@ func loadLogReader(ctx context.Context, q store.Querier, name string, cursor int
 }
 
 // eventsAfterCursorSQL selects the events after a cursor; logReader.args supplies its parameters.
-// Beyond ahead_through it checks only the inbox. The only rows there are discards that a reset has
-// kept.
+// Beyond a consumer's ahead_through it checks only the inbox, where a reset may have kept discards.
+// A relay, whose types (?4) are empty, has no inbox, but parks events before its cursor passes them.
 var eventsAfterCursorSQL = `(
 	SELECT
 		position,
 		?4 = '' OR ` + consumerstate.RoutesEvent("o", "?4") + ` AS subscribed,
 		CASE WHEN position <= ?3 THEN ` + parked.IsFinishedOrParked + `
-			ELSE ?4 <> '' AND ` + parked.InInbox + `
+			WHEN ?4 = '' THEN ` + parked.IsParked + `
+			ELSE ` + parked.InInbox + `
 		END AS finished_or_parked
 	FROM outbox o
 	WHERE position > ?2
