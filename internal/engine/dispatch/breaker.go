@@ -156,13 +156,7 @@ func (b *circuitBreaker) countFailedAggregate(aggregate outbox.Aggregate) {
 // sets the reason that operators see, and the longest interval between probes.
 func (b *circuitBreaker) trip(now time.Time, f *Failure, limit rateLimit) {
 	if b.state == breakerClosed {
-		// The first probe normally sends an untried event. But the throttle detects a rate limit
-		// only when a rejected event is later accepted. So after an overload, every second trip
-		// begins with a failed event. After the Retry-After of a known limit, every trip does, to
-		// confirm the limit.
-		confirmsLimit := limit.isDetected() && f.After > 0
-		b.beganWithFailedEvent = f.isOverload() && (confirmsLimit || !b.beganWithFailedEvent)
-
+		b.beganWithFailedEvent = b.shouldBeginWithFailedEvent(f, limit)
 		b.state = breakerHalfOpen
 		b.probes = probeSchedule{
 			trippedAt:     now,
@@ -180,6 +174,19 @@ func (b *circuitBreaker) trip(now time.Time, f *Failure, limit rateLimit) {
 	default:
 		b.probes.maxInterval = maxProbeIntervalOnFailures
 	}
+}
+
+// shouldBeginWithFailedEvent reports whether the first probe after a trip resends a failed event
+// instead of an untried one. The throttle needs such probes, because it detects a rate limit only
+// when a rejected event is later accepted.
+func (b *circuitBreaker) shouldBeginWithFailedEvent(f *Failure, limit rateLimit) bool {
+	if !f.isOverload() {
+		return false
+	}
+	if limit.isDetected() && f.After > 0 {
+		return true // A success after the Retry-After confirms the known limit.
+	}
+	return !b.beganWithFailedEvent // Successive trips alternate.
 }
 
 // tripReason tells an operator why a failure has tripped the breaker.
