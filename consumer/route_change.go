@@ -76,7 +76,8 @@ func (u *routeUpdater) apply(ctx context.Context, tx *store.Tx, change routeChan
 			unordered_through = iif(on_dead = 'skip' AND ?3 = 'block', max(position, ahead_through), unordered_through)
 		WHERE name = ?1 AND (types <> ?2 OR on_dead <> ?3)`
 
-	effects.missed = maps.Clone(change.missed) // The store may run the transaction again.
+	// Work on a copy: parkMissedEvents changes the map, and the transaction may run again.
+	effects.missed = maps.Clone(change.missed)
 	if err := u.parkMissedEvents(ctx, tx, effects.missed); err != nil {
 		return effects, err
 	}
@@ -159,8 +160,9 @@ type positionsByType map[string][]int64
 
 func (p positionsByType) all() []int64 { return slices.Concat(slices.Collect(maps.Values(p))...) }
 
-// selectByType returns the events o of a query, which is given from its FROM on.
-func selectByType(ctx context.Context, q store.Querier, from string, args ...any) (positionsByType, error) {
+// selectByType queries events, and groups their positions by type. fromClause is the query without
+// its SELECT list, and must give the table outbox the alias `o`.
+func selectByType(ctx context.Context, q store.Querier, fromClause string, args ...any) (positionsByType, error) {
 	events := positionsByType{}
 	_, err := store.All(ctx, q, func(rows *sql.Rows, position *int64) error {
 		var eventType string
@@ -169,6 +171,6 @@ func selectByType(ctx context.Context, q store.Querier, from string, args ...any
 		}
 		events[eventType] = append(events[eventType], *position)
 		return nil
-	}, `SELECT o.type, o.position`+from, args...)
+	}, `SELECT o.type, o.position`+fromClause, args...)
 	return events, err
 }

@@ -32,10 +32,12 @@ type returnedRoute struct {
 	prunedThrough   int64
 }
 
-// findReturnedRoutes returns the routes that the program has again after they were removed within
-// rollbackWindow. For a target it returns nothing, because a target's types are only a filter.
+// findReturnedRoutes returns the routes that were removed within the last rollbackWindow, and are
+// now back in the program. For a target it returns nothing, because a target's types are only a
+// filter.
 func (u *routeUpdater) findReturnedRoutes(ctx context.Context, name string) (returnedRoutes, error) {
-	// retired maps each removed pattern to the cursor at its removal, and retired_at to the time.
+	// The column `retired` maps each removed pattern to the cursor at its removal, and `retired_at`
+	// maps it to the time. ?2 has the program's patterns, and `types` has the stored ones.
 	const query = `
 		SELECT route.key, route.value, m.pruned_through
 		FROM outlog_meta m, outlog_consumers c, json_each(c.retired) route

@@ -24,6 +24,8 @@ func ExpiryReasons(conn *broker.Line, now time.Time) []health.Reason {
 	if expiresAt.Before(now) {
 		verb = "expired"
 	}
+
+	// With an unknown issue time, a renewal is overdue from one week before the expiry.
 	kind := health.CredentialsOld
 	var unknownIssueTime time.Time
 	if health.IsRenewalOverdue(unknownIssueTime, expiresAt, now) {

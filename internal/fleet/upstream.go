@@ -175,7 +175,7 @@ func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLo
 	}
 	needsNewLog, err = u.needsNewLog(ctx, saved)
 	if err != nil {
-		u.repeatIfProbe(&req)
+		u.keepProbePending(&req)
 		return false, err
 	}
 
@@ -183,10 +183,12 @@ func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLo
 	inSync := !needsNewLog && u.lastTail.Exists && u.lastTail.LastSeq == saved.seq
 	switch {
 	case !inSync:
-		// The probe's check works only once the node and headquarters agree on the site log's end.
-		u.repeatIfProbe(&req)
+		// A probe detects a restore only once the node and headquarters agree on where the site log
+		// ends, so it must be repeated until then.
+		u.keepProbePending(&req)
 	case req.IsProbe && u.lastTail.ReportedHead != nil:
-		// Headquarters did not store the probe's report, so send it again in an ordinary request.
+		// A probe has no backlog ids. With ReportedHead, headquarters asks for them in an ordinary
+		// request. probeDone is true by now, so this recurses only once.
 		return u.fetchTail(ctx, saved)
 	default:
 		fileID = u.fileID // Saving the current id makes isCopy false from now on.
@@ -195,8 +197,8 @@ func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLo
 	return needsNewLog, u.saveContact(ctx, saved, fileID)
 }
 
-// repeatIfProbe makes the next VerbTail request a probe if req was one.
-func (u *Upstream) repeatIfProbe(req *Request) { u.probeDone = !req.IsProbe }
+// keepProbePending makes the next VerbTail request a probe if req was one.
+func (u *Upstream) keepProbePending(req *Request) { u.probeDone = !req.IsProbe }
 
 // saveContact stores which headquarters has responded, and the database's file id, unless both are
 // unchanged.
@@ -252,8 +254,8 @@ func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message
 func (u *Upstream) sendBatch(ctx context.Context, seq uint64, msgs []relay.Message) (Response, error) {
 	// The compressed size is known only after encoding, so halve the batch until it fits.
 	for count := u.sizer.batchLen(msgs); ; count /= 2 {
-		req, cursor := newImportRequest(seq, msgs[:count])
-		data, err := u.encode(ctx, &req, cursor)
+		req, maxPosition := newImportRequest(seq, msgs[:count])
+		data, err := u.encode(ctx, &req, maxPosition)
 		if err != nil {
 			return Response{}, err
 		}
@@ -266,7 +268,7 @@ func (u *Upstream) sendBatch(ctx context.Context, seq uint64, msgs []relay.Messa
 
 		canSplitPayload := u.supportsPieces && len(req.Events[0].Payload) > 0
 		if canSplitPayload {
-			return u.sendInPieces(ctx, req, cursor)
+			return u.sendInPieces(ctx, req, maxPosition)
 		}
 		return u.send(ctx, &req, data) // The limit is only an estimate, so this may still arrive.
 	}
@@ -375,8 +377,8 @@ func (u *Upstream) send(ctx context.Context, req *Request, data []byte) (resp Re
 		return resp, err
 	}
 
-	// The errors below must not wrap relay.ErrOutage. If they did, the relay would suspect the event
-	// after a few failures, and park it.
+	// A response has arrived, so the errors below must not wrap relay.ErrOutage. The poison
+	// detector takes that error for a timeout, and may park an event that keeps timing out.
 	if resp, err = req.decodeResponse(reply); err != nil {
 		return resp, fmt.Errorf("%w; make sure that no stream and no other program listens on %s", err, u.subject)
 	}
@@ -387,7 +389,7 @@ func (u *Upstream) send(ctx context.Context, req *Request, data []byte) (resp Re
 
 	wasHandled := resp.Error == "" || resp.Error == CodeConflict || resp.Error == CodeRefused
 	if !wasHandled {
-		u.repeatIfProbe(req)
+		u.probeDone = !req.IsProbe // A rejected probe must be repeated.
 		return resp, fmt.Errorf("headquarters: %s", cmp.Or(resp.Reason, resp.Error))
 	}
 	u.probeDone = true

@@ -19,9 +19,9 @@ type Identity struct {
 	All []string
 }
 
-// Find returns the stored consumers that have, or have had, either name. If a row's list of names
-// is empty, its current name is the only one.
-func Find(ctx context.Context, q store.Querier, name, formerly string) ([]Identity, error) {
+// Find returns the stored consumers that are or were called name or formerName. If the column
+// `names` is an empty list, the consumer has only ever had its current name.
+func Find(ctx context.Context, q store.Querier, name, formerName string) ([]Identity, error) {
 	const query = `
 		SELECT name, iif(names = '[]', json_array(name), names)
 		FROM outlog_consumers
@@ -29,12 +29,12 @@ func Find(ctx context.Context, q store.Querier, name, formerly string) ([]Identi
 		ORDER BY name`
 
 	found, err := store.All(ctx, q, func(rows *sql.Rows, i *Identity) error {
-		var all []byte
-		if err := rows.Scan(&i.Name, &all); err != nil {
+		var namesJSON []byte
+		if err := rows.Scan(&i.Name, &namesJSON); err != nil {
 			return err
 		}
-		return json.Unmarshal(all, &i.All)
-	}, query, name, formerly)
+		return json.Unmarshal(namesJSON, &i.All)
+	}, query, name, formerName)
 	if err != nil {
 		return nil, fmt.Errorf("look up consumer %s: %w", name, err)
 	}

@@ -78,7 +78,7 @@ func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Req
 	}
 
 	if previous.backlogSurvives(req) {
-		// The node will send its whole backlog, so count all of it as recovered (the column returned).
+		// The node will send its whole backlog, so count all of it as recovered (column `returned`).
 		_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = `+backlogEventsSQL+` WHERE number = ? AND site = ?`,
 			previous.number, l.site)
 		return err
@@ -106,8 +106,8 @@ func (l *siteLog) recountBacklogsByID(ctx context.Context, tx *store.Tx) error {
 	return nil
 }
 
-// recordPrunedEvents records how many events the node has pruned that headquarters lacks, when the
-// site log l begins. It also sets the cursor of l to req.PrevPosition, after which l starts.
+// recordPrunedEvents records, for a new site log, how many events the node has pruned and
+// headquarters lacks. It also sets that log's cursor to its starting point, req.PrevPosition.
 func (l *siteLog) recordPrunedEvents(ctx context.Context, tx *store.Tx, req *fleet.Request, previous previousLog) error {
 	resumesAtCursor, err := hasLastConfirmed(ctx, tx, req)
 	if err != nil {
@@ -124,8 +124,9 @@ func (l *siteLog) recordPrunedEvents(ctx context.Context, tx *store.Tx, req *fle
 		loss = estimatePrunedLoss(req, previous, history)
 	}
 
-	// l will count as diverged unless the node resends the event previousLastEventID. An empty id
-	// turns that check off.
+	// The new site log counts as diverged if a new event arrives before the previous log's last
+	// event has arrived again. Turn that check off unless the node is expected to resend that
+	// event.
 	if !mustResend(l.previousLastEventID, req, resumesAtCursor) {
 		l.previousLastEventID = ""
 	}
@@ -188,27 +189,28 @@ type prunedLoss struct {
 // pruned its events up to req.PrevPosition, and headquarters may lack some of them. If they cannot
 // be counted, the result has an EarlierGap.
 //
-// req.PreviousLog is the node's record of its previous site log, and previous is headquarters'.
+// The previous site log has two records: headquarters has storedLog, and the node reports
+// req.PreviousLog. Either may be absent.
 //
 // It counts by sequence numbers where it can, because a backup leaves holes in the positions.
-func estimatePrunedLoss(req *fleet.Request, previous previousLog, history directoryHistory) prunedLoss {
+func estimatePrunedLoss(req *fleet.Request, storedLog previousLog, history directoryHistory) prunedLoss {
 	var loss prunedLoss
 	receivedThrough := history.maxPosition
-	reported := req.PreviousLog
+	reportedLog := req.PreviousLog
 	wasSiteBefore := req.Seq > 1 || history.logCount > 1
 
 	switch {
-	case previous.isKnown():
+	case storedLog.isKnown():
 		// Both ends know the previous log.
-		loss.events = reported.LostEvents(previous.lastSeq)
+		loss.events = reportedLog.LostEvents(storedLog.lastSeq)
 
-	case reported != nil && reported.FirstSeq > 0:
+	case reportedLog != nil && reportedLog.FirstSeq > 0:
 		// The previous log began after headquarters' backup, so headquarters has none of its
 		// events. It may lack events of even earlier logs too.
-		receivedThrough = min(receivedThrough, reported.StartPosition)
-		loss.events = reported.LostEvents(reported.FirstSeq - 1)
-		hadEarlierLogs := reported.FirstSeq > 1
-		earlierLogsPrunedThrough := min(reported.StartPosition, req.PrevPosition)
+		receivedThrough = min(receivedThrough, reportedLog.StartPosition)
+		loss.events = reportedLog.LostEvents(reportedLog.FirstSeq - 1)
+		hadEarlierLogs := reportedLog.FirstSeq > 1
+		earlierLogsPrunedThrough := min(reportedLog.StartPosition, req.PrevPosition)
 		if hadEarlierLogs && earlierLogsPrunedThrough > receivedThrough {
 			loss.gap = EarlierGap
 		}
@@ -396,25 +398,25 @@ func (s *Site) countMissingEvents(ctx context.Context, q store.Querier, log *Log
 // countRecovered returns how many of the events that a site log last reported as unsent have since
 // arrived through other logs of the site.
 func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *Log) (int64, error) {
-	if isCounted := log.recoveredEvents >= 0; isCounted {
+	if hasStoredCount := log.recoveredEvents >= 0; hasStoredCount {
 		return log.recoveredEvents, nil
 	}
 
 	// No count is stored, so count now. That happens if this log's node kept running after the next
 	// site log began, or if headquarters ran an older version at that time.
-	b := log.backlog
-	b.ids = sortedIDs(log.backlogIDs)
-	arrivedIDs, err := b.countArrivedIDs(ctx, q, s.Name)
+	unsent := log.backlog
+	unsent.ids = sortedIDs(log.backlogIDs)
+	arrivedIDs, err := unsent.countArrivedIDs(ctx, q, s.Name)
 	if err != nil {
 		return 0, err
 	}
 
-	isOlderVersion := !b.isExact
-	allIDsArrived := arrivedIDs == int64(len(b.ids))
-	if isOlderVersion && allIDsArrived && s.hasWholeLegacyBacklog(log) {
-		b.laterRows = b.events // This makes the estimate count the whole backlog.
+	isLegacyNode := !unsent.isExact
+	allIDsArrived := arrivedIDs == int64(len(unsent.ids))
+	if isLegacyNode && allIDsArrived && s.hasWholeLegacyBacklog(log) {
+		unsent.laterRows = unsent.events // This makes the estimate count the whole backlog.
 	}
-	return b.estimateRecovered(arrivedIDs), nil
+	return unsent.estimateRecovered(arrivedIDs), nil
 }
 
 // hasWholeLegacyBacklog reports whether all unsent events of a node with an older version have
@@ -456,7 +458,7 @@ func Dismiss(ctx context.Context, db *store.DB, site string) (events int64, err 
 		}
 
 		if version != schemaCurrent {
-			return nil
+			return nil // An older schema stores neither gaps nor old tokens.
 		}
 		return execAll(ctx, tx, []any{site},
 			`UPDATE fleet_logs SET gap = '' WHERE site = ?`,

@@ -121,7 +121,8 @@ func (a *Access) reasons(now time.Time) (list []health.Reason) {
 	rejectedSinceReset := slices.DeleteFunc(slices.Clone(a.Rejections), func(r Rejection) bool {
 		return r.LastAt.Before(a.tokensResetAt)
 	})
-	if len(rejectedSinceReset) > 0 && now.Sub(a.tokensResetAt) < lockoutWarningPeriod {
+	isResetRecent := now.Sub(a.tokensResetAt) < lockoutWarningPeriod
+	if isResetRecent && len(rejectedSinceReset) > 0 {
 		detail := fmt.Sprintf(
 			"the login of %s%s was rejected; headquarters is new or restored, so a real site may be locked out",
 			rejectedSinceReset[0].Who(), andMore(len(rejectedSinceReset)))

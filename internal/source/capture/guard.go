@@ -80,7 +80,8 @@ func (s *scan) runDeletionGuard(ctx context.Context) error {
 	if isSecondScan || !isSuspicious {
 		return nil
 	}
-	if s.scanDue || s.file.Changed() {
+	changedDuringScan := s.scanDue || s.file.Changed()
+	if changedDuringScan {
 		return errRescan
 	}
 	return nil
@@ -97,7 +98,7 @@ func (s *scan) checkMassDeletion(ctx context.Context, missing int64, fileID stri
 	if !lostMostRows || s.Deletions == Send {
 		return nil
 	}
-	held := needsAcceptError{
+	holdErr := needsAcceptError{
 		missingRows:  missing,
 		baselineRows: baseline,
 		addedRows:    s.copy.rowCount - baseline,
@@ -107,22 +108,23 @@ func (s *scan) checkMassDeletion(ctx context.Context, missing int64, fileID stri
 	// otherwise always be out of date.
 	if s.record.AcceptedDeletions > 0 {
 		if missing-s.record.AcceptedDeletions >= capturestate.MassDeletionRows {
-			return held
+			return holdErr
 		}
 		return nil
 	}
 
 	if s.Deletions != Ignore && missing >= capturestate.MassDeletionRows {
-		return held
+		return holdErr
 	}
-	return s.checkEmptiedFile(ctx, held, fileID)
+	return s.checkEmptiedFile(ctx, holdErr, fileID)
 }
 
-// checkEmptiedFile detects that the application has started on an empty file by mistake. It is for
-// a table that has lost most rows, but is small or has `deletions: ignore`. It returns held, the
-// error that makes the deletions wait for an operator, if the whole file has lost most rows too.
-func (s *scan) checkEmptiedFile(ctx context.Context, held needsAcceptError, fileID string) error {
-	replaced, overwritten, err := s.detectReplacedFile(ctx, held.missingRows, fileID)
+// checkEmptiedFile detects that the application has started on an empty file by mistake. It is
+// called for a table that has lost most rows, but is small or has `deletions: ignore`. It returns
+// holdErr, which makes the deletions wait for an operator, if the whole file has lost most rows
+// too, or if the deletions are waiting already.
+func (s *scan) checkEmptiedFile(ctx context.Context, holdErr needsAcceptError, fileID string) error {
+	replaced, overwritten, err := s.detectReplacedFile(ctx, holdErr.missingRows, fileID)
 	if err != nil {
 		return err
 	}
@@ -134,17 +136,17 @@ func (s *scan) checkEmptiedFile(ctx context.Context, held needsAcceptError, file
 		return nil
 	}
 
-	lost, total, err := s.estimateFileLoss(ctx, held.missingRows, held.baselineRows)
+	lost, total, err := s.estimateFileLoss(ctx, holdErr.missingRows, holdErr.baselineRows)
 	if err != nil {
 		return err
 	}
 
-	held.fileOverwritten = overwritten
+	holdErr.fileOverwritten = overwritten
 	fileLostMostRows := 2*lost > total
-	held.fileEmptied = fileLostMostRows && (replaced || lost >= capturestate.MassDeletionRows)
+	holdErr.fileEmptied = fileLostMostRows && (replaced || lost >= capturestate.MassDeletionRows)
 	alreadyHeld := holdsDeletions && s.record.HeldDeletions > 0
-	if held.fileEmptied || alreadyHeld {
-		return held
+	if holdErr.fileEmptied || alreadyHeld {
+		return holdErr
 	}
 	return nil
 }
@@ -254,16 +256,16 @@ func (t *table) countRowsUpTo(ctx context.Context, snap appfile.Snapshot, limit 
 const sampleRowsPerTable = 1000
 
 // estimateFileLoss estimates how many rows all captured tables of the file have lost, and how many
-// they had. This table had baseline rows, and missing is how many it has lost. Each table counts
-// with at most sampleRowsPerTable rows.
+// they had. The scanned table has lost missingRows out of baselineRows. Each table contributes at
+// most sampleRowsPerTable rows.
 //
 // It counts the other tables' rows in the application's file, because their scans may take long.
-func (s *scan) estimateFileLoss(ctx context.Context, missing, baseline int64) (lost, total int64, err error) {
+func (s *scan) estimateFileLoss(ctx context.Context, missingRows, baselineRows int64) (lost, total int64, err error) {
 	err = s.read(ctx, s.schema, func(ctx context.Context, snap appfile.Snapshot) error {
 		// This table's loss is known, and is scaled down to the sample size.
-		ownRows := max(baseline, missing)
+		ownRows := max(baselineRows, missingRows)
 		total = min(ownRows, sampleRowsPerTable)
-		lost = total * missing / ownRows
+		lost = total * missingRows / ownRows
 
 		for _, peer := range s.peers {
 			rowsBefore := min(peer.copy.baselineRows, sampleRowsPerTable)

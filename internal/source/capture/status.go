@@ -142,7 +142,10 @@ func (t *table) reportResult(err error) {
 	reason = t.redact(reason)
 
 	previous := *t.status.Load()
-	t.isExpected = t.isExpected && state == capturestate.Waiting // Only the wait for its creation is expected.
+
+	// isExpected means that the application has yet to create the table, so waiting is normal. It
+	// is cleared for good once the table reaches another state.
+	t.isExpected = t.isExpected && state == capturestate.Waiting
 	t.updateStatus(func(s *Status) {
 		if s.State != state {
 			s.State, s.Since = state, time.Now()

@@ -323,10 +323,10 @@ func (s *tableSchema) useIndexOrder(index uniqueKey) {
 	s.hasNullableOrder = !index.isClustered // A WITHOUT ROWID table's primary key cannot be NULL.
 }
 
-// buildQueries builds the SQL that reads the table's rows, either sorted by order or singly by key.
-// A result has the captured columns, then any other columns of order, and then the filter's result.
-// where is the user's filter in parentheses, or "" for none.
-func (s *tableSchema) buildQueries(table string, key, order uniqueKey, where string) {
+// buildQueries builds two queries: one reads all rows sorted by sortKey, and one reads a single row
+// by rowKey. Both select the captured columns, then any other columns of sortKey, and then whether
+// the row passes filterSQL. filterSQL is the user's `where` in parentheses, or "" for none.
+func (s *tableSchema) buildQueries(table string, rowKey, sortKey uniqueKey, filterSQL string) {
 	var selected []string
 	for _, name := range s.Columns {
 		if slices.Contains(s.droppedColumns, name) {
@@ -336,31 +336,30 @@ func (s *tableSchema) buildQueries(table string, key, order uniqueKey, where str
 		}
 	}
 
-	selected = s.addOrderColumns(selected, order)
+	selected = s.addOrderColumns(selected, sortKey)
 
 	// The filter is a result column instead of a WHERE clause, because a scan checks that it gets as
 	// many rows as each page holds.
-	keyCondition := key.matchSQL()
-	if where != "" {
+	keyCondition := rowKey.matchSQL()
+	if filterSQL != "" {
 		s.selectUnfiltered = `SELECT ` + strings.Join(selected, ", ") + ` FROM ` + quoteName(table)
-		selected = append(selected, `CASE WHEN `+where+` THEN 1 END`)
-		keyCondition += ` AND ` + where
+		selected = append(selected, `CASE WHEN `+filterSQL+` THEN 1 END`)
+		keyCondition += ` AND ` + filterSQL
 	}
 	s.selectAll = `SELECT ` + strings.Join(selected, ", ") + ` FROM ` + quoteName(table)
 	s.selectByKey = s.selectAll + ` WHERE ` + keyCondition + ` LIMIT 1`
 }
 
-// addOrderColumns appends the sort columns that are missing from selected, a query's result
-// columns. It also sets s.orderBy, and the SQL fragments from which spanClauses builds range
-// conditions.
-func (s *tableSchema) addOrderColumns(selected []string, order uniqueKey) []string {
+// addOrderColumns appends the columns of sortKey that selectList lacks. It also sets s.orderBy, and
+// the SQL fragments from which spanClauses builds range conditions.
+func (s *tableSchema) addOrderColumns(selectList []string, sortKey uniqueKey) []string {
 	var sortTerms []string
-	for i, name := range order.columns {
-		if !slices.Contains(selected, rawColumn(name)) {
-			selected = append(selected, rawColumn(name))
+	for i, name := range sortKey.columns {
+		if !slices.Contains(selectList, rawColumn(name)) {
+			selectList = append(selectList, rawColumn(name))
 		}
-		collate := " COLLATE " + quoteName(order.collations[i])
-		s.orderIndexes = append(s.orderIndexes, slices.Index(selected, rawColumn(name)))
+		collate := " COLLATE " + quoteName(sortKey.collations[i])
+		s.orderIndexes = append(s.orderIndexes, slices.Index(selectList, rawColumn(name)))
 		s.orderColumns = append(s.orderColumns, quoteName(name))
 		s.orderParams = append(s.orderParams, "?"+collate)
 
@@ -371,7 +370,7 @@ func (s *tableSchema) addOrderColumns(selected []string, order uniqueKey) []stri
 		sortTerms = append(sortTerms, term)
 	}
 	s.orderBy = ` ORDER BY ` + strings.Join(sortTerms, ", ")
-	return selected
+	return selectList
 }
 
 // rawColumn returns an expression that selects a column's value as it is stored. The unary plus
