@@ -103,9 +103,10 @@ func (b *batchTx) parkUntried(event *batchEvent, wait parked.Wait) error {
 	return b.toPark.add(b.ctx, b.tx, &b.queue, event.Position, wait)
 }
 
-// unblockAfterSuperseding frees events that this batch has parked behind an event that no longer
-// waits. That happens if one of the batch's handlers appends an event that supersedes a delayed
-// one, because the batch has looked up the blocked events before it called any handler.
+// unblockAfterSuperseding unblocks the events that this batch has parked behind a superseded event.
+//
+// The batch looks up which events are blocked before it calls any handler. That result is stale if
+// a handler then appends an event that supersedes the delayed event that was blocking them.
 func (b *batchTx) unblockAfterSuperseding() error {
 	if len(b.filter.parkedInBatch) == 0 || len(b.applied) == 0 {
 		return nil

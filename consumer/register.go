@@ -103,7 +103,8 @@ func (r *registrar) readStart(ctx context.Context, tx *store.Tx) (*registration,
 	return result, tx.QueryRowContext(ctx, selectCrashed, r.opts.Name).Scan(&result.crashed)
 }
 
-// markRunning writes the consumer's row, and makes the parked events due that waited for a start.
+// markRunning creates or updates the consumer's row. It also requeues the parked events that were
+// running when the last run ended, or that were waiting for a restart.
 func (r *registrar) markRunning(ctx context.Context, tx *store.Tx, run *registration) error {
 	const upsert = `
 		INSERT INTO outlog_consumers (name, position, start_position, types, on_dead,
@@ -118,6 +119,7 @@ func (r *registrar) markRunning(ctx context.Context, tx *store.Tx, run *registra
 		return err
 	}
 
+	// The cursor starts after the pruned range, so it would miss the events that pruning has kept.
 	if run.start == Beginning && isResendable {
 		if err := parkRetainedEvents(ctx, tx, r.opts.Name, false /* keepDiscarded */); err != nil {
 			return err

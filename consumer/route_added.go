@@ -50,9 +50,11 @@ var precedesRemoval = `EXISTS (
 // read the log up to the cursor, so call it outside of a transaction.
 func (u *routeUpdater) findAddedRoutes(ctx context.Context, name string, change routeChange) ([]addedRoute, error) {
 	// c is the row of consumer ?1, p a pattern of the new routes ?2, and o an event that p matches.
-	// ?3 has the returned routes. The last four conditions omit events that are not lost: those
-	// that an old route has covered, that have a result, that were passed before a route's removal,
-	// or that a returned route takes.
+	// ?3 has the routes that are back after a recent removal. The last four conditions omit:
+	//   - events that an old route matches too
+	//   - events that are finished or parked
+	//   - events that the consumer passed while it still had a route for them
+	//   - events that a route in ?3 will handle
 	query := `
 		SELECT p.value, min(o.position), max(o.position), count(*),
 			EXISTS (SELECT 1` + fromParkedWhere + parked.IsUnrouted + ` AND ` + matchesPattern("p.value") + `)
@@ -130,7 +132,8 @@ func (u *routeUpdater) acceptAddedRoutes(ctx context.Context, tx *store.Tx, chan
 	return overtaken, u.queue.ParkBlocked(ctx, tx, toPark)
 }
 
-// skipUpToCursor records that the consumer skips the events of added routes that it has passed.
+// skipUpToCursor records each added route's events as skipped, from the first one that the consumer
+// has passed over up to the cursor.
 func (u *routeUpdater) skipUpToCursor(ctx context.Context, tx *store.Tx, added []addedRoute) error {
 	row, _, err := readConsumerRow(ctx, tx, u.opts.Name)
 	if err != nil {
@@ -228,7 +231,7 @@ func scanAheadEvent(columns []driver.Value) (event aheadEvent) {
 //   - If the newer event was sent, it is too late, and the event is in overtaken.
 //   - If the newer event is parked, the event is in toPark. Parking it lets it go first.
 func findOutOfOrder(
-	ctx context.Context, from parked.Scanner, name string, change routeChange,
+	ctx context.Context, scanner parked.Scanner, name string, change routeChange,
 ) (overtaken overtakenEvents, toPark []int64, err error) {
 	hasNewerSent := map[outbox.Aggregate]bool{}
 	hasNewerParked := map[outbox.Aggregate]bool{}
@@ -237,7 +240,7 @@ func findOutOfOrder(
 	args := []any{name, change.patterns, jsonList(inFlight), change.returned.patterns()}
 
 	// The rows come newest first.
-	err = from.Scan(ctx, selectAheadOfCursor, args, func(columns []driver.Value) bool {
+	err = scanner.Scan(ctx, selectAheadOfCursor, args, func(columns []driver.Value) bool {
 		switch event := scanAheadEvent(columns); {
 		case event.wasSent:
 			hasNewerSent[event.aggregate] = true

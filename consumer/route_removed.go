@@ -15,7 +15,7 @@ import (
 // returns. A target's types are a filter that an operator has chosen, so a target sets aside only its delayed
 // events, and drops the others.
 //
-// The functions in this file get the new routes as patterns, and must run before those are stored.
+// The functions in this file must run before newPatterns, the new routes, are stored.
 
 // fromUnreadOfRemoved selects the unfinished events o after the cursor whose route is removed. ?1
 // is the consumer, whose row is c, ?2 has the new routes, and ?3 is the last position to search.
@@ -29,22 +29,27 @@ var fromUnreadOfRemoved = `
 		AND (` + consumerstate.RoutesTypePair("o", "c.types") + ` OR NOT ` + consumerstate.RoutesType("o.type", "?2") + `)
 		AND NOT ` + parked.IsFinishedOrParked
 
+// throughEndOfLog is the value of ?3 with which fromUnreadOfRemoved searches all unread events.
+const throughEndOfLog int64 = math.MaxInt64
+
 // retireRoutes sets aside the unfinished events of removed routes, except dead ones, and returns them. It
 // records the cursor and the time of each removal, in case the route returns.
-func (u *routeUpdater) retireRoutes(ctx context.Context, tx *store.Tx, patterns string) (positionsByType, error) {
+func (u *routeUpdater) retireRoutes(ctx context.Context, tx *store.Tx, newPatterns string) (positionsByType, error) {
 	// The events are either unread or parked. selectByType adds the first SELECT.
 	fromUnfinished := fromUnreadOfRemoved + `
 		UNION ALL
 		SELECT o.type, o.position` + fromParkedWhere + `k.state <> 'dead' AND NOT ` + isRouted
-	// retired and retired_at map each removed pattern to the cursor, and to the time ?3.
-	const fromRemoved = ` FROM json_each(types) WHERE value NOT IN (SELECT value FROM json_each(?2))`
+
+	// Two columns hold JSON objects whose keys are the removed patterns: `retired` has the cursor
+	// at each removal, and `retired_at` has the time (?3).
+	const fromRemovedPatterns = ` FROM json_each(types) WHERE value NOT IN (SELECT value FROM json_each(?2))`
 	const recordRemovals = `
 		UPDATE outlog_consumers
-		SET retired = json_patch(retired, (SELECT json_group_object(value, position)` + fromRemoved + `)),
-			retired_at = json_patch(retired_at, (SELECT json_group_object(value, ?3)` + fromRemoved + `))
+		SET retired = json_patch(retired, (SELECT json_group_object(value, position)` + fromRemovedPatterns + `)),
+			retired_at = json_patch(retired_at, (SELECT json_group_object(value, ?3)` + fromRemovedPatterns + `))
 		WHERE name = ?1`
 
-	events, err := selectByType(ctx, tx, fromUnfinished, u.opts.Name, patterns, u.headWhenAdded)
+	events, err := selectByType(ctx, tx, fromUnfinished, u.opts.Name, newPatterns, u.headWhenAdded)
 	if err != nil {
 		return nil, err
 	}
@@ -52,16 +57,16 @@ func (u *routeUpdater) retireRoutes(ctx context.Context, tx *store.Tx, patterns 
 		return nil, err
 	}
 
-	_, err = tx.ExecContext(ctx, recordRemovals, u.opts.Name, patterns, tx.Now().UnixMicro())
+	_, err = tx.ExecContext(ctx, recordRemovals, u.opts.Name, newPatterns, tx.Now().UnixMicro())
 	return events, err
 }
 
 // setAsideDelayed sets aside a target's delayed events of removed types, and returns them. They can
 // then still be sent if an operator brings the types back.
-func (u *routeUpdater) setAsideDelayed(ctx context.Context, tx *store.Tx, patterns string) (positionsByType, error) {
+func (u *routeUpdater) setAsideDelayed(ctx context.Context, tx *store.Tx, newPatterns string) (positionsByType, error) {
 	// The events are either unread or parked. selectByType adds the first SELECT. ?1 is the
 	// consumer, ?2 has the new types, and ?3 is the last position to search.
-	from := fromUnreadOfRemoved + ` AND ` + parked.HasNotBefore + `
+	fromDelayed := fromUnreadOfRemoved + ` AND ` + parked.HasNotBefore + `
 		UNION ALL
 		SELECT o.type, o.position
 		FROM outlog_consumers c
@@ -70,7 +75,7 @@ func (u *routeUpdater) setAsideDelayed(ctx context.Context, tx *store.Tx, patter
 		WHERE c.name = ?1 AND c.types <> ?2 AND k.state NOT IN ('dead', 'running')
 			AND ` + wasRouted + ` AND NOT ` + isRouted + ` AND ` + parked.HasNotBefore
 
-	events, err := selectByType(ctx, tx, from, u.opts.Name, patterns, int64(math.MaxInt64))
+	events, err := selectByType(ctx, tx, fromDelayed, u.opts.Name, newPatterns, throughEndOfLog)
 	if err != nil {
 		return nil, err
 	}
@@ -79,10 +84,9 @@ func (u *routeUpdater) setAsideDelayed(ctx context.Context, tx *store.Tx, patter
 
 // dropUnwanted deletes a target's waiting events of removed types. It returns their number, plus that of the
 // unread events that the target will now pass over.
-func (u *routeUpdater) dropUnwanted(ctx context.Context, tx *store.Tx, patterns string) (int64, error) {
-	// patterns has the new types. math.MaxInt64 extends the search to the end of the log.
+func (u *routeUpdater) dropUnwanted(ctx context.Context, tx *store.Tx, newPatterns string) (int64, error) {
 	var unread int64
-	row := tx.QueryRowContext(ctx, `SELECT count(*)`+fromUnreadOfRemoved, u.opts.Name, patterns, int64(math.MaxInt64))
+	row := tx.QueryRowContext(ctx, `SELECT count(*)`+fromUnreadOfRemoved, u.opts.Name, newPatterns, throughEndOfLog)
 	if err := row.Scan(&unread); err != nil {
 		return 0, err
 	}
@@ -92,9 +96,10 @@ func (u *routeUpdater) dropUnwanted(ctx context.Context, tx *store.Tx, patterns 
 		return 0, err
 	}
 
-	// A parked event that matches neither the old nor the new types stays, because its type may be damaged.
+	// Drop the events that match the old types but not the new ones (isRouted). An event that
+	// matches neither may have a damaged type, so it stays. Redriven events stay too.
 	matchesOldTypes := consumerstate.RoutesEvent("o", `(SELECT types FROM outlog_consumers WHERE name = ?1)`)
-	waiting, err := queue.DropUnwanted(ctx, tx, matchesOldTypes+` AND NOT `+isRouted, patterns)
+	waiting, err := queue.DropUnwanted(ctx, tx, matchesOldTypes+` AND NOT `+isRouted, newPatterns)
 	return unread + waiting, err
 }
 
@@ -129,8 +134,8 @@ func (u *routeUpdater) setAside(ctx context.Context, tx *store.Tx, events positi
 	return nil
 }
 
-// restoreSetAside lets the events run that were set aside and have a route again, and returns them.
-func (u *routeUpdater) restoreSetAside(ctx context.Context, tx *store.Tx, patterns string) (positionsByType, error) {
+// restoreSetAside requeues the set-aside events whose route is back, and returns them.
+func (u *routeUpdater) restoreSetAside(ctx context.Context, tx *store.Tx, newPatterns string) (positionsByType, error) {
 	fromUnreadPredecessors := `
 		FROM outlog_consumers c CROSS JOIN outbox o
 		WHERE c.name = ?1 AND o.position > c.position AND o.position <= c.ahead_through
@@ -139,12 +144,13 @@ func (u *routeUpdater) restoreSetAside(ctx context.Context, tx *store.Tx, patter
 				SELECT 1 FROM outlog_parked
 				WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type AND consumer = ?1
 					AND state = 'blocked' AND position > o.position)`
-	// Later events did not wait for the restored ones, which `outlog verify` must not report.
+	// Later events did not wait for the set-aside ones. `outlog verify` must not report that as a
+	// violation of their order.
 	const exemptFromOrderCheck = `
 		UPDATE outlog_consumers SET unordered_through = max(unordered_through, position, ahead_through)
 		WHERE name = ?`
 
-	events, err := selectByType(ctx, tx, fromParkedWhere+parked.IsUnrouted+` AND `+isRouted, u.opts.Name, patterns)
+	events, err := selectByType(ctx, tx, fromParkedWhere+parked.IsUnrouted+` AND `+isRouted, u.opts.Name, newPatterns)
 	if err != nil {
 		return nil, err
 	}
@@ -157,7 +163,7 @@ func (u *routeUpdater) restoreSetAside(ctx context.Context, tx *store.Tx, patter
 
 	// A restored event may lie after the cursor, and could overtake unread events of its aggregate.
 	// Parking those events too makes them go first.
-	predecessors, err := selectByType(ctx, tx, fromUnreadPredecessors, u.opts.Name, patterns)
+	predecessors, err := selectByType(ctx, tx, fromUnreadPredecessors, u.opts.Name, newPatterns)
 	if err != nil {
 		return nil, err
 	}

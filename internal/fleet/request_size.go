@@ -81,8 +81,8 @@ func (s *requestSizer) batchLen(msgs []relay.Message) int {
 
 // sendInPieces uploads the payload of the request's only event in pieces, and then sends the
 // request without the payload. Headquarters keeps the pieces in memory, so an upload resumes
-// after a broken connection. cursor is the event's position.
-func (u *Upstream) sendInPieces(ctx context.Context, req Request, cursor int64) (Response, error) {
+// after a broken connection.
+func (u *Upstream) sendInPieces(ctx context.Context, req Request, eventPosition int64) (Response, error) {
 	payload := req.Events[0].Payload
 	if sum := sha256.Sum256(payload); !bytes.Equal(sum[:], u.upload.Sum) {
 		u.upload = Upload{Sum: sum[:], Size: len(payload)}
@@ -94,9 +94,10 @@ func (u *Upstream) sendInPieces(ctx context.Context, req Request, cursor int64) 
 		piece := payload[u.upload.Offset:]
 		piece = piece[:min(len(piece), maxPieceBytes)]
 
-		// The report in a piece's request must still count the event as unsent, hence cursor-1.
+		// Each request reports the node's backlog, which must still include this event. So a piece
+		// is sent with the position before the event as its cursor.
 		pieceReq := Request{Verb: VerbUploadPiece, Seq: req.Seq, Upload: u.upload, Events: []Event{{Payload: piece}}}
-		resp, err := u.roundTrip(ctx, pieceReq, cursor-1)
+		resp, err := u.roundTrip(ctx, pieceReq, eventPosition-1)
 		resp.Stored = 0 // A stored piece is not a stored event.
 
 		// Retry here while the upload advances. Otherwise the relay would count a failure against
@@ -127,5 +128,5 @@ func (u *Upstream) sendInPieces(ctx context.Context, req Request, cursor int64) 
 	// If this request fails, the upload starts over. The response to its first piece then says how
 	// much of the payload headquarters still has.
 	u.upload = Upload{}
-	return u.roundTrip(ctx, req, cursor)
+	return u.roundTrip(ctx, req, eventPosition)
 }

@@ -103,7 +103,8 @@ func (b *circuitBreaker) recordFailure(now time.Time, f *Failure, limit rateLimi
 	switch {
 	case b.asksAllEventsToWait(f):
 		b.trip(now, f, limit)
-		b.open(now, f.After, wasProbe && b.allowsEarlyProbe(limit))
+		probeEarly := wasProbe && b.allowsEarlyProbe(limit)
+		b.open(now, f.After, probeEarly)
 	case b.shouldTrip(f):
 		b.trip(now, f, limit)
 	case wasProbe && !f.isOverload():

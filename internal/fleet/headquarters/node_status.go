@@ -111,7 +111,8 @@ func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) er
 	failedID := sql.NullString{String: s.failedID, Valid: s.reportsFailure}
 	failure := sql.NullString{String: s.failure, Valid: s.reportsFailure}
 
-	// The report proves that the node still runs. Reset the columns that apply to a vanished node.
+	// The report proves that the node still runs, so reset the columns that describe a vanished
+	// node. An EarlierGap stays, because it concerns events before the site log's start.
 	const (
 		resetRecoveredCount = `returned = -1`
 		resetSilence        = `quiet_from = 0`
@@ -138,8 +139,9 @@ func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) er
 // response to a probe, the node's first request after a start or a failure. A node that no longer
 // has this event was restored.
 //
-// Any non-nil result asks the node to repeat its request with its backlog's ids. The result is
-// empty if the node has a backlog now, but there is no earlier event to check.
+// It returns that event if the last report had a backlog with ids. Otherwise it returns a zero
+// ReportedHead if the node has a backlog now, and nil if not. A probe has no backlog ids, so any
+// non-nil result makes the node repeat its request with them.
 func (h *Headquarters) reportedHead(log *siteLog, req *fleet.Request) *fleet.ReportedHead {
 	h.mu.Lock()
 	status, isBuffered := h.pendingStatus[log.number]

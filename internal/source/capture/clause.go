@@ -19,7 +19,8 @@ type rangeClause struct {
 // in the table's own order. One clause such as "(a, b) > (?, ?) AND (a, b) <= (?, ?)" is enough,
 // unless that order has a descending column. A nil key means that the span is open at that end.
 func (s *tableSchema) spanClauses(span pages.Span) []rangeClause {
-	if s.order.Descending != nil {
+	if hasDescendingColumn := s.order.Descending != nil; hasDescendingColumn {
+		// These clauses have no upper bound, so the caller must stop at span.Through.
 		return s.clausesAfter(span.After.Key)
 	}
 

@@ -60,21 +60,24 @@ func (p *indexProgress) countOutOfOrder(edits []copyEdit) {
 	}
 }
 
-// keyIndexSchema returns a schema that reads a table in key order, or nil if the table is stored in
-// that order anyway. prefillIndex uses it to fill the copy's index sequentially.
+// keyIndexSchema returns a schema whose queries read the table through the application's unique
+// index on rowKey, or on a part of it. It returns nil if the table is stored in that order anyway.
+// prefillIndex uses the schema to fill the copy's index sequentially.
 //
-// keys lists the table's unique indexes. key identifies a row, and order is the table's storage
-// order. The schema selects only the columns of key and order.
-func keyIndexSchema(table string, keys []uniqueKey, key, order uniqueKey, encoding, where string) *tableSchema {
-	// The key was chosen so that it includes a unique index.
-	index := keys[slices.IndexFunc(keys, func(k uniqueKey) bool { return k.isSubsetOf(key.columns) })]
-	if index.hasExactly(order.columns) {
+// rowKey identifies a row, and SQLite stores the table in the order of storageKey. The queries
+// select only the columns of these two keys.
+func keyIndexSchema(
+	table string, uniqueIndexes []uniqueKey, rowKey, storageKey uniqueKey, encoding, where string,
+) *tableSchema {
+	// rowKey always includes all columns of some unique index.
+	appIndex := uniqueIndexes[slices.IndexFunc(uniqueIndexes, func(k uniqueKey) bool { return k.isSubsetOf(rowKey.columns) })]
+	if appIndex.hasExactly(storageKey.columns) {
 		return nil
 	}
 
 	// Keys with NULL are left out, because any number of rows can share such an id.
 	var conditions []string
-	for _, name := range key.columns {
+	for _, name := range rowKey.columns {
 		conditions = append(conditions, quoteName(name)+` IS NOT NULL`)
 	}
 	if where != "" {
@@ -83,13 +86,13 @@ func keyIndexSchema(table string, keys []uniqueKey, key, order uniqueKey, encodi
 
 	schema := &tableSchema{
 		Layout: capturestate.Layout{
-			Columns:  slices.Concat(key.columns, order.columns),
-			KeyCount: len(key.columns),
+			Columns:  slices.Concat(rowKey.columns, storageKey.columns),
+			KeyCount: len(rowKey.columns),
 		},
 		order: pages.Order{Encoding: encoding},
 	}
-	schema.useIndexOrder(index)
-	schema.buildQueries(table, key, index, `(`+strings.Join(conditions, " AND ")+`)`)
+	schema.useIndexOrder(appIndex)
+	schema.buildQueries(table, rowKey, appIndex, `(`+strings.Join(conditions, " AND ")+`)`)
 	return schema
 }
 

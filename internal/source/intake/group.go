@@ -121,8 +121,9 @@ func (g *Group) setTenantCount(count int) { g.tenantCount.Store(int64(count)) }
 // sourceCount returns the number of listed files and tenants, and at least 1.
 func (g *Group) sourceCount() int64 { return max(int64(len(g.listedPaths))+g.tenantCount.Load(), 1) }
 
-// isConfigured reports whether a stored source is one of the files that the settings list. It
-// compares only paths. The path from the data directory still matches if both were moved together.
+// isConfigured reports whether a stored source is one of the files that the settings list. Either
+// its absolute path must match, or its path relative to the data directory. The relative path still
+// matches after the file and that directory were moved together.
 func (g *Group) isConfigured(record sourceRecord) bool {
 	if !record.isActive { // The file has left the settings once, so its path may have another file now.
 		return false
@@ -141,6 +142,7 @@ func (g *Group) isConfigured(record sourceRecord) bool {
 func (g *Group) readUnconfigured(ctx context.Context, q store.Querier) ([]sourceRecord, error) {
 	where := `true`
 	if g.hasPattern {
+		// The column `listed` is false for a tenant that was removed.
 		const isCurrentTenant = `listed AND id IN (SELECT source FROM intake_tenants)`
 		where = `NOT (` + isCurrentTenant + `)`
 	}

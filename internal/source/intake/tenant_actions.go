@@ -102,7 +102,7 @@ func TenantsNeedingOperator(ctx context.Context, db *store.DB) ([]Tenant, error)
 }
 
 // readTenants returns the tenants that meet an SQL condition, sorted by name. It leaves out removed
-// tenants, whose column listed is false.
+// tenants, for which the column `listed` is false.
 func readTenants(ctx context.Context, q store.Querier, where string, args ...any) ([]Tenant, error) {
 	// The + keeps SQLite from using the index on tenant for the order.
 	query := `
@@ -203,10 +203,11 @@ func AcceptTenants(ctx context.Context, db *store.DB, names []string, reason str
 	return actOnTenants(ctx, db, names, "resumed", "accepted its file", reason, accept)
 }
 
-// actOnTenants calls action for each named tenant in one transaction, and records each call in the
-// history of operators' actions.
+// actOnTenants calls action for each named tenant in one transaction. For each call, the history of
+// operators' actions gets an entry with historyOutcome and the text "tenant NAME: description:
+// reason".
 func actOnTenants(
-	ctx context.Context, db *store.DB, names []string, outcome, description, reason string,
+	ctx context.Context, db *store.DB, names []string, historyOutcome, description, reason string,
 	action func(*store.Tx, Tenant) error,
 ) error {
 	hasTable, err := parked.HasTable(ctx, private.Reader(db), "intake_tenants")
@@ -231,7 +232,7 @@ func actOnTenants(
 			if err := action(tx, found[0]); err != nil {
 				return err
 			}
-			if err := recordTenantAction(ctx, tx, name, outcome, description, reason); err != nil {
+			if err := recordTenantAction(ctx, tx, name, historyOutcome, description, reason); err != nil {
 				return err
 			}
 		}

@@ -121,15 +121,16 @@ func (t *Tenants) LastMatch() time.Time {
 	return t.lastMatchAt
 }
 
-// newIntake returns an intake for a tenant's file, without starting it. from is its Options.From.
-func (t *Tenants) newIntake(name, path, from string) (*Intake, error) {
+// newIntake returns an intake for a tenant's file, without starting it. startFrom becomes its
+// Options.From.
+func (t *Tenants) newIntake(name, path, startFrom string) (*Intake, error) {
 	source, err := t.folder.Open(path)
 	if err != nil {
 		return nil, err
 	}
 
 	opts := t.opts
-	opts.tenant, opts.From = name, from
+	opts.tenant, opts.From = name, startFrom
 	return New(t.db, t.log, source, opts)
 }
 
@@ -155,9 +156,9 @@ func (t *Tenants) Check(ctx context.Context) error {
 	}
 
 	isListIncomplete := listErr != nil
-	closedErr := t.excludeClosed(ctx, files, isListIncomplete)
+	excludeErr := t.excludeClosed(ctx, files, isListIncomplete)
 	successionErr := t.recordSuccessions(ctx, files)
-	return cmp.Or(closedErr, successionErr)
+	return cmp.Or(excludeErr, successionErr)
 }
 
 // checkFrom returns a *FromError if --from is not set, and a tenant's file has too many rows to
@@ -272,16 +273,16 @@ func (t *Tenants) Close() {
 	}
 }
 
-// scan lists the tenants' files, and makes t.members, their intakes, match that list. It also
-// carries out operators' requests, and records its error for LastScan. from is Options.From for new
-// intakes.
-func (t *Tenants) scan(ctx context.Context, from string) {
+// scan lists the tenants' files, creates an intake for each new file, and stops the intakes of
+// files that are gone. It also carries out the requests of `outlog tenants close`, and records its
+// error for LastScan. startFrom becomes Options.From of the new intakes.
+func (t *Tenants) scan(ctx context.Context, startFrom string) {
 	// The requests are read before the folder, so that the listing includes their files.
-	requests, requestsErr := readPendingCloseRequests(ctx, t.db)
+	closeRequests, requestsErr := readPendingCloseRequests(ctx, t.db)
 	files, listErr := t.folder.Files()
 	tenants, tenantsErr := readTenants(ctx, private.Reader(t.db), `true`)
 	isListIncomplete := listErr != nil
-	closedErr := t.excludeClosed(ctx, files, isListIncomplete)
+	excludeErr := t.excludeClosed(ctx, files, isListIncomplete)
 
 	// If the listing is incomplete, a tenant keeps its file unless that is certainly gone.
 	storedTenants := make(map[string]Tenant, len(tenants))
@@ -292,12 +293,12 @@ func (t *Tenants) scan(ctx context.Context, from string) {
 		}
 	}
 
-	err := cmp.Or(requestsErr, tenantsErr, closedErr)
+	err := cmp.Or(requestsErr, tenantsErr, excludeErr)
 	if err == nil {
 		// Members are removed first, so that a renamed file can take over its old record.
 		removeErr := t.removeStaleMembers(ctx, files, storedTenants)
-		addErr := t.addMembers(ctx, files, from)
-		closeErr := t.handleCloseRequests(ctx, requests)
+		addErr := t.addMembers(ctx, files, startFrom)
+		closeErr := t.handleCloseRequests(ctx, closeRequests)
 		err = cmp.Or(removeErr, addErr, closeErr)
 	}
 
@@ -366,7 +367,7 @@ func (t *Tenants) removeMember(name string) {
 // addMembers creates an intake for each new tenant's file. It imports their first rows one file at
 // a time, likely originals first, because the second of two files with the same rows is refused as
 // a copy.
-func (t *Tenants) addMembers(ctx context.Context, files map[string]string, from string) error {
+func (t *Tenants) addMembers(ctx context.Context, files map[string]string, startFrom string) error {
 	var names []string
 	for name := range files {
 		if t.members[name] == nil {
@@ -374,8 +375,8 @@ func (t *Tenants) addMembers(ctx context.Context, files map[string]string, from 
 		}
 	}
 
-	// Sorting opens the files, so it needs free descriptors. The budget for waiting on locked files
-	// stays zero unless a file may be a copy, because only then does the order of the imports matter.
+	// Wait for locked files only if one file may be a copy of another, because the original must
+	// then be imported first. Sorting opens the files, so it needs free file descriptors.
 	var budget lockWaitBudget
 	if t.hasCapacity() {
 		if orderMatters := t.sortOriginalsFirst(ctx, names, files); orderMatters {
@@ -389,7 +390,7 @@ func (t *Tenants) addMembers(ctx context.Context, files map[string]string, from 
 				"raise it (LimitNOFILE, ulimit -n) and restart", len(names)-i, len(files))
 		}
 
-		in, err := t.newIntake(name, files[name], from)
+		in, err := t.newIntake(name, files[name], startFrom)
 		if err != nil {
 			return err
 		}
