@@ -59,8 +59,9 @@ type logEvent struct {
 	isDelayed bool // Its not_before may hold it back.
 }
 
-// add takes the unfinished events of a page of the log, which ends at position through.
-func (s *scheduler) add(events []logEvent, through int64) {
+// add queues the unfinished events of one page of the log, and parks those that must wait. pageEnd
+// is the page's last position.
+func (s *scheduler) add(events []logEvent, pageEnd int64) {
 	for _, event := range events {
 		queue := s.queueOf(event.Aggregate())
 		if event.isDelayed || event.isBlocked || queue.isParked {
@@ -71,7 +72,7 @@ func (s *scheduler) add(events []logEvent, through int64) {
 		s.window.addFresh(s.queues.pushFresh(queue, event.Record))
 		queue.tenant.recordUntriedEvent()
 	}
-	s.window.advance(through)
+	s.window.advance(pageEnd)
 }
 
 // nextRequest starts a request and returns it, or returns nil if none may start now.
@@ -90,7 +91,8 @@ func (s *scheduler) nextRequest(now Now) *request {
 	req.isRetry = queue.readyKind == readyRetry
 	s.fillBatch(req, queue)
 
-	// This request is a probe. The parked events that were loaded for it but did not fit go back.
+	// A tripped breaker allows only this request, as a probe. So return the other claimed events to
+	// the database.
 	if s.flow.IsTripped() {
 		s.releaseAllClaims()
 	}
@@ -208,8 +210,8 @@ func (s *scheduler) updateQueue(queue *aggregateQueue) {
 		return
 	}
 
-	// The aggregate, and perhaps its tenant, has nothing in memory any more, so its unread events
-	// could be sent at once. The search of the unread log for such events must therefore run again.
+	// The aggregate, and perhaps its tenant, has nothing in memory any more, so its events in the
+	// unread part of the log could be sent at once. Make the lookahead search for them again.
 	s.window.setUnreadIsKnown(perAggregate, false)
 	if queue.tenant != nil && queue.tenant.queues == 0 {
 		s.window.setUnreadIsKnown(perTenant, false)

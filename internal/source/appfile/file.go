@@ -167,11 +167,11 @@ func (f *File) chooseReadMode() (string, fileState, error) {
 		state := h.readState()
 		isQuiet := state.isUnchangedFor(quietPeriod)
 		appIsConnected := h.hasOtherConnection()
-		justRemovedWAL := !appIsConnected && !isQuiet && state.walSize == 0
-		justClosed := h.hasClosingConnection() || justRemovedWAL
+		appJustRemovedWAL := !appIsConnected && !isQuiet && state.walSize == 0
+		appJustClosedFile := h.hasClosingConnection() || appJustRemovedWAL
 
 		switch {
-		case justClosed && !hasWaited:
+		case appJustClosedFile && !hasWaited:
 			// The application may be about to reopen or replace the file. An immutable read
 			// disturbs neither, so it is worth waiting for.
 			h.waitForQuiet()
@@ -283,7 +283,9 @@ func (f *File) withWriteConnection(ctx context.Context, do func() error) error {
 	err := connectAndRun()
 	err = errors.Join(err, f.disconnect())
 
-	h.proof.stamp = h.stamp() // outlog's own write must not count as a change by the application.
+	// Give the lock proof the file's new state, so that it does not mistake outlog's own write for
+	// a change by the application.
+	h.proof.stamp = h.stamp()
 	return err
 }
 

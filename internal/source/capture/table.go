@@ -278,8 +278,10 @@ func (s *scan) finish(ctx context.Context, scanErr error) error {
 		return err
 	}
 
-	// If a power cut undid the first scan, it would run again and skip the changes in between.
-	if s.record.FirstScan != firstScanDone {
+	// Sync the first scan. If a power cut undid it, the next scan would count as the first, and
+	// would mistake the changes made since for the table's initial content.
+	wasFirstScan := s.record.FirstScan != firstScanDone // s.record is from the scan's start.
+	if wasFirstScan {
 		if err := s.copy.db.Sync(); err != nil {
 			return fmt.Errorf("its first scan cannot be stored: %w", err)
 		}
@@ -298,7 +300,9 @@ func (s *scan) finish(ctx context.Context, scanErr error) error {
 // saveHeldResult stores how many deletions wait for an operator to accept them, after a scan that
 // has found most rows missing. It writes nothing if the table's record says that already.
 func (s *scan) saveHeldResult(ctx context.Context, held needsAcceptError) error {
-	needsUpdate := held.missingRows != s.record.HeldDeletions || s.record.AcceptedDeletions > 0 || held.fileOverwritten
+	hasNewCount := held.missingRows != s.record.HeldDeletions
+	hasAcceptanceToClear := s.record.AcceptedDeletions > 0
+	needsUpdate := hasNewCount || hasAcceptanceToClear || held.fileOverwritten
 	if !needsUpdate {
 		return nil
 	}
@@ -338,13 +342,13 @@ func (t *table) initRecord(ctx context.Context, record capturestate.Record) (cap
 	logFileID := platform.FileID(t.copy.db.Path())
 	isFirstScan := record.FirstScan == ""
 	isRestored := t.logRestored || record.LogFileID != logFileID
-	hasRenames := len(t.Renamed) > 0 && !slices.Equal(record.AllColumns, t.schema.Columns)
-	shouldPinColumns := t.All && (record.AllColumns == nil || hasRenames)
-	if !shouldPinColumns && !isFirstScan && !isRestored {
+	columnsWereRenamed := len(t.Renamed) > 0 && !slices.Equal(record.AllColumns, t.schema.Columns)
+	shouldStoreColumnList := t.All && (record.AllColumns == nil || columnsWereRenamed)
+	if !shouldStoreColumnList && !isFirstScan && !isRestored {
 		return record, nil
 	}
 
-	if shouldPinColumns {
+	if shouldStoreColumnList {
 		record.AllColumns = t.schema.Columns
 	}
 	if isFirstScan {
@@ -358,7 +362,7 @@ func (t *table) initRecord(ctx context.Context, record capturestate.Record) (cap
 		return record, err
 	}
 
-	if shouldPinColumns {
+	if shouldStoreColumnList {
 		t.wantedColumns = record.AllColumns
 		if columns := t.schema.secretColumns(t.Table); len(columns) > 0 {
 			t.logger.Warn("captured columns may hold secrets", "columns", columns)

@@ -40,10 +40,12 @@ func fingerprint(row *Row) int64 {
 }
 
 // findOriginal detects that a tenant's file is a copy, such as a backup, by checking whether its
-// first rows were already imported from another file. It returns that file's source id and the
-// fingerprint of a shared row, or the zero value if the file is not a copy.
+// first rows were already imported from another file. It returns the evidence for that, or the zero
+// value if the file is not a copy.
 func (r *sourceRecord) findOriginal(ctx context.Context, q store.Querier, rows []Row) (copyEvidence, error) {
-	// An earlier finding stays valid, because retention may have forgotten the original's rows since.
+	// Keep an earlier finding if this file is the renamed original, or still has the row that
+	// proved it a copy. A new search could fail, because retention may have forgotten the
+	// original's rows.
 	if r.evidence.fingerprint == movedAside {
 		return r.evidence, nil
 	}
@@ -53,9 +55,9 @@ func (r *sourceRecord) findOriginal(ctx context.Context, q store.Querier, rows [
 		}
 	}
 
-	// A shared UUID or ULID proves a copy. A key such as 1, 2 or 3 is weak evidence, because tenants
-	// often begin with equal rows. So compare at most one row with a weak key, and none if outlog has
-	// seen the table empty.
+	// A shared UUID or ULID proves a copy. Other keys are weak evidence, because tenants often
+	// begin with equal rows. Of the rows with such keys, compare only the first that has a creation
+	// time and a row number above 1. Compare none if outlog has seen the table empty.
 	mayCompareWeakKey := !r.wasEmpty
 	for i := range rows {
 		row := &rows[i]
@@ -84,7 +86,7 @@ func (r *sourceRecord) findOriginal(ctx context.Context, q store.Querier, rows [
 func (r *sourceRecord) findOtherImporter(
 	ctx context.Context, q store.Querier, identity rowIdentity,
 ) (scope int64, found bool, err error) {
-	// If several sources have had the row, this tenant comes first.
+	// If several sources have imported the row, the query prefers this tenant's own entry.
 	const query = `
 		SELECT scope
 		FROM intake_imported
@@ -101,7 +103,8 @@ func (r *sourceRecord) findOtherImporter(
 
 	// The settings may have listed this file before it became a tenant. After a rewind, its own old
 	// rows are then found in the shared scope.
-	mayBeOwnRow := scope == sharedScope && r.rereadAt != 0
+	wasRewound := r.rereadAt != 0
+	mayBeOwnRow := scope == sharedScope && wasRewound
 	return scope, found && !isOwnRow && !mayBeOwnRow, nil
 }
 
@@ -144,13 +147,13 @@ func (r *resolver) refuseIfCopy(ctx context.Context, batch Batch) (err error) {
 
 	// Only a file that is read from its first row can be a copy.
 	if stored.cursor == 0 {
-		// movedAside marks an original that was renamed, as from acme to acme.old. The mark does not
-		// apply to another file at the same path.
-		candidate := *stored
+		// movedAside marks an original that was renamed, as from acme to acme.old. findOriginal
+		// always keeps that mark, so clear it first if the path now has another file.
+		recordToCheck := *stored
 		if fileID != stored.fileID && stored.evidence.fingerprint == movedAside {
-			candidate.evidence = copyEvidence{}
+			recordToCheck.evidence = copyEvidence{}
 		}
-		if updated.evidence, err = candidate.findOriginal(ctx, private.Reader(r.db), batch.Rows); err != nil {
+		if updated.evidence, err = recordToCheck.findOriginal(ctx, private.Reader(r.db), batch.Rows); err != nil {
 			return err
 		}
 		updated.wasEmpty = updated.wasEmpty || batch.Last == 0 // Last is the highest row number.
@@ -211,26 +214,28 @@ func (t *Tenants) continuityOf(ctx context.Context, name, path string) continuit
 		return fileIsUnknown
 	}
 
-	var firstNumber int64 // It stays 0 if no row can be read from the cursor on.
+	// Read from the last imported row on, to see whether the file still has that row.
+	var firstRowNumber int64 // It stays 0 if no row can be read from the cursor on.
 	batch, readErr := in.source.Read(withoutLockWait(ctx), max(record.cursor, 1))
 	if readErr == nil {
 		if batch.Last == 0 {
 			return fileIsEmpty
 		}
 		if len(batch.Rows) > 0 {
-			firstNumber = batch.Rows[0].Number
+			firstRowNumber = batch.Rows[0].Number
 			if isCursorRow, _ := record.isCursorRow(ctx, private.Reader(t.db), &batch.Rows[0]); isCursorRow {
 				return fileHasCursorRow
 			}
 		}
 	}
 
+	// The last imported row was not found, so judge by the file's id and by the row numbers.
 	switch {
 	case record.fileID != platform.FileID(path):
 		return fileWasReplaced
-	case firstNumber == record.cursor+1 && record.wasRead():
+	case firstRowNumber == record.cursor+1 && record.wasRead():
 		return fileHasNextRow
-	case firstNumber > record.cursor, errors.Is(readErr, ErrBusy): // The import will wait for a busy file.
+	case firstRowNumber > record.cursor, errors.Is(readErr, ErrBusy): // The import will wait for a busy file.
 		return fileHasLaterRows
 	}
 	return fileWasRewritten

@@ -14,12 +14,12 @@ import (
 // returns the zero record for a new source. A file that has stayed in the settings is recognised by
 // its path. A file that was moved or added again is recognised by its last imported row, because
 // its name proves nothing: every customer's file may be called app.db.
-func (r *resolver) findRecord(ctx context.Context, batch Batch, isReadable bool) (byLocation sourceRecord, err error) {
+func (r *resolver) findRecord(ctx context.Context, batch Batch, isReadable bool) (sourceRecord, error) {
 	if r.opts.tenant != "" {
 		return r.findTenantRecord(ctx)
 	}
 
-	byLocation, err = r.findRecordByLocation(ctx)
+	byLocation, err := r.findRecordByLocation(ctx)
 	if err != nil {
 		return sourceRecord{}, err
 	}
@@ -113,7 +113,8 @@ func (r *resolver) matchOrphan(
 		return sourceRecord{}, nil
 	}
 
-	// The orphans are cached, so read the record again. Another file may have taken it meanwhile.
+	// The orphans are cached, so read the record again; the query returns at most one. Skip it if
+	// another file in the settings has taken it meanwhile.
 	records, err := readRecords(ctx, private.Reader(r.db), `id = ?`, orphan.id)
 	if err != nil {
 		return sourceRecord{}, err
@@ -130,22 +131,22 @@ func (r *resolver) matchOrphan(
 	return sourceRecord{}, nil
 }
 
-// findRow returns the source's row with a number, or nil. It reads the source only if the number is
-// beyond batch, which has the source's first rows and must not be empty.
-func (r *resolver) findRow(ctx context.Context, batch Batch, number int64) (*Row, error) {
-	if number > batch.Last {
+// findRow returns row rowNumber of the source, or nil if there is none. It reads the source only if
+// that row lies beyond batch, which has the source's first rows and must not be empty.
+func (r *resolver) findRow(ctx context.Context, batch Batch, rowNumber int64) (*Row, error) {
+	if rowNumber > batch.Last {
 		return nil, nil
 	}
-	if number > batch.Rows[len(batch.Rows)-1].Number {
-		found, err := r.source.Find(ctx, []int64{number})
+	if rowNumber > batch.Rows[len(batch.Rows)-1].Number {
+		found, err := r.source.Find(ctx, []int64{rowNumber})
 		if err != nil {
 			return nil, err
 		}
 		return found[0], nil
 	}
 
-	i := sort.Search(len(batch.Rows), func(i int) bool { return batch.Rows[i].Number >= number })
-	if batch.Rows[i].Number != number {
+	i := sort.Search(len(batch.Rows), func(i int) bool { return batch.Rows[i].Number >= rowNumber })
+	if batch.Rows[i].Number != rowNumber {
 		return nil, nil
 	}
 	return &batch.Rows[i], nil

@@ -187,16 +187,17 @@ func (r *releaser) release(ctx context.Context, due []dueRow) error {
 }
 
 // releaseRows retries held rows in order, and stops each aggregate at a row that is still invalid.
-// currentRows has the source's row for each due row. If it is shorter, the rest waits for a later
-// step.
+// currentRows[i] is what the source now has for due[i]. Due rows beyond the end of currentRows wait
+// for a later step.
 func (t *importTx) releaseRows(ctx context.Context, due []dueRow, currentRows []*Row) error {
 	type aggregate struct{ aggregateType, id string }
-	isStopped := map[aggregate]bool{} // It has an entry for each aggregate that was attempted.
+	type progress struct{ hitInvalidRow bool }
+	attempted := map[aggregate]progress{}
 	for i, row := range currentRows {
 		held := due[i]
 		key := aggregate{held.aggregateType, held.aggregateID}
 		hasAggregate := key.aggregateType != "" && key.id != ""
-		if hasAggregate && isStopped[key] {
+		if hasAggregate && attempted[key].hitInvalidRow {
 			continue
 		}
 
@@ -204,7 +205,7 @@ func (t *importTx) releaseRows(ctx context.Context, due []dueRow, currentRows []
 		if err != nil {
 			return fmt.Errorf("row %d: %w", held.number, err)
 		}
-		isStopped[key] = !isReleased
+		attempted[key] = progress{hitInvalidRow: !isReleased}
 	}
 
 	// If an aggregate had more blocked rows than fit into this step, the next step continues there.
@@ -217,7 +218,7 @@ func (t *importTx) releaseRows(ctx context.Context, due []dueRow, currentRows []
 			WHERE aggregate_id = ? AND aggregate_type = ? AND state <> 'discarded' AND source = ?
 			ORDER BY id
 			LIMIT 1)`
-	for key := range isStopped {
+	for key := range attempted {
 		if _, err := t.tx.ExecContext(ctx, unblockFirst, key.id, key.aggregateType, t.record.path); err != nil {
 			return err
 		}
@@ -226,9 +227,9 @@ func (t *importTx) releaseRows(ctx context.Context, due []dueRow, currentRows []
 }
 
 // releaseRow retries a held row: it appends the row's event, or marks the row as dead if it is
-// still invalid. current is the source's row with the same number, or nil. isReleased reports that
-// the row no longer blocks its aggregate.
-func (t *importTx) releaseRow(ctx context.Context, held dueRow, current *Row) (isReleased bool, err error) {
+// still invalid. sourceRow is the source's row with the same number, or nil. isReleased reports
+// that the row no longer blocks its aggregate.
+func (t *importTx) releaseRow(ctx context.Context, held dueRow, sourceRow *Row) (isReleased bool, err error) {
 	const selectCopy = `SELECT row FROM intake_held WHERE id = ? AND state <> 'discarded'`
 	var copyJSON []byte
 	found, err := store.Found(t.tx.QueryRowContext(ctx, selectCopy, held.id), &copyJSON)
@@ -239,11 +240,11 @@ func (t *importTx) releaseRow(ctx context.Context, held dueRow, current *Row) (i
 		return true, nil // An operator has discarded the row meanwhile.
 	}
 
-	content, err := t.chooseRetryContent(ctx, held, current, copyJSON)
+	content, err := t.chooseRetryContent(ctx, held, sourceRow, copyJSON)
 	if err != nil {
 		return false, err
 	}
-	id, invalidReason, err := t.appendEvent(ctx, content.row, content.eventID)
+	eventID, invalidReason, err := t.appendEvent(ctx, content.row, content.eventID)
 	if err != nil {
 		return false, err
 	}
@@ -256,7 +257,7 @@ func (t *importTx) releaseRow(ctx context.Context, held dueRow, current *Row) (i
 	} else {
 		const markDead = `UPDATE intake_held SET state = 'dead', reason = ? WHERE id = ?`
 		_, err = t.tx.ExecContext(ctx, markDead, retry.TruncateError(invalidReason), held.id)
-		id = held.eventID
+		eventID = held.eventID // No event was appended, so the row keeps its event id.
 	}
 	if err != nil {
 		return isReleased, err
@@ -267,7 +268,7 @@ func (t *importTx) releaseRow(ctx context.Context, held dueRow, current *Row) (i
 
 	// The application may have corrected the row, so update its entry in the ledger.
 	t.duplicateCount-- // linkToEvent counts the row as a duplicate, which it is not.
-	return isReleased, t.linkToEvent(ctx, current, current.Ref(), id)
+	return isReleased, t.linkToEvent(ctx, sourceRow, sourceRow.Ref(), eventID)
 }
 
 // retryContent is the version of a held row that a retry imports.
