@@ -68,10 +68,10 @@ func warnOfPrunedHistory(logger *slog.Logger, prunedThrough int64) {
 		"advice", "if it needs the whole history, fill in the earlier state from your tables or from an archive")
 }
 
-// parkRetainedEvents lets a consumer that starts at the beginning handle the old events that
-// pruning has passed but kept, such as another consumer's dead letters. No cursor can reach those
-// events, so they are parked as due. With keepDiscarded, events that were discarded for this
-// consumer are left out.
+// parkRetainedEvents lets a consumer that starts at the beginning handle the events at or below
+// pruned_through that are still in the log, such as another consumer's dead letters. No cursor can
+// reach those events, so they are parked as due. If keepDiscarded is true, the events that were
+// discarded for this consumer stay discarded.
 //
 // Do not call it for a consumer with Apply routes, whose state would lack the pruned events before
 // them.

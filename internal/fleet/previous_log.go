@@ -129,10 +129,10 @@ func (u *Upstream) describePreviousLog(
 }
 
 // countResends counts the events that headquarters has lost and that a new site log will send
-// again. Headquarters has the old site log up to endSeq and endPosition. The new site log starts
-// after startPosition. The node has pruned its own log up to prunedThrough.
+// again. At headquarters, the old site log ends at oldEndSeq and oldEndPosition. The new site log
+// starts after newStartPosition. The node has pruned its own log up to prunedThrough.
 func (u *Upstream) countResends(
-	ctx context.Context, endSeq uint64, endPosition, startPosition, prunedThrough int64,
+	ctx context.Context, oldEndSeq uint64, oldEndPosition, newStartPosition, prunedThrough int64,
 ) (count uint64, err error) {
 	// Positions cannot be subtracted, because backups and retention leave holes in them.
 	const query = `
@@ -148,9 +148,9 @@ func (u *Upstream) countResends(
 			OR (batch.last_position <= :pruned_through AND :starts_over))`
 
 	err = private.Reader(u.db).QueryRowContext(ctx, query,
-		sql.Named("end_seq", int64(endSeq)),
-		sql.Named("start_position", startPosition),
-		sql.Named("end_position", endPosition),
+		sql.Named("end_seq", int64(oldEndSeq)),
+		sql.Named("start_position", newStartPosition),
+		sql.Named("end_position", oldEndPosition),
 		sql.Named("pruned_through", prunedThrough),
 		sql.Named("starts_over", !u.lastTail.HasLastConfirmed),
 	).Scan(&count)
@@ -169,8 +169,8 @@ func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, er
 
 	case tail.ReportedHead != nil && tail.ReportedHead.Position > saved.position:
 		// The node has reported a backlog. It may have lost that backlog in a restore.
-		hasReported, err := u.hasEvent(ctx, tail.ReportedHead.Position, tail.ReportedHead.ID)
-		return !hasReported, err
+		stillHasBacklog, err := u.hasEvent(ctx, tail.ReportedHead.Position, tail.ReportedHead.ID)
+		return !stillHasBacklog, err
 
 	case tail.Exists && tail.LastSeq < saved.seq:
 		// Headquarters was restored. The node may have pruned the events that it needs again.
@@ -187,7 +187,8 @@ func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, er
 // have its last sent event, and the last event that it reported as unsent. The result is false if
 // headquarters does not know the site log.
 func (u *Upstream) isIntact(ctx context.Context, saved savedCursor) (bool, error) {
-	if !u.lastTail.Exists || u.logName != saved.contact.LogName {
+	isKnownAtHeadquarters := u.lastTail.Exists && u.logName == saved.contact.LogName
+	if !isKnownAtHeadquarters {
 		return false, nil
 	}
 

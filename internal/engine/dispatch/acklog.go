@@ -93,9 +93,10 @@ func (l *ackLog) write(events []completion) error {
 	return l.writeFrom(l.takeNumbers(len(events)), events)
 }
 
-// writeFrom writes records into the ring, beginning with a number from takeNumbers. It returns
-// errAckLogFull instead of overwriting a record that no checkpoint has stored yet.
-func (l *ackLog) writeFrom(number int64, events []completion) (err error) {
+// writeFrom writes a record for each event into the ring. The first gets recordNumber, which must
+// come from takeNumbers. It returns errAckLogFull instead of overwriting a record that no
+// checkpoint has stored yet.
+func (l *ackLog) writeFrom(recordNumber int64, events []completion) (err error) {
 	if l.lastNumber-l.storedNumber > ackLogSlots {
 		return errAckLogFull
 	}
@@ -108,12 +109,12 @@ func (l *ackLog) writeFrom(number int64, events []completion) (err error) {
 
 	// It takes two writes if the records wrap around the end of the ring.
 	for len(events) > 0 {
-		slot := number % ackLogSlots
+		slot := recordNumber % ackLogSlots
 		count := min(len(events), int(ackLogSlots-slot))
 		buf := make([]byte, 0, count*recordSize)
 		for _, event := range events[:count] {
-			buf = l.appendRecord(buf, number, event)
-			number++
+			buf = l.appendRecord(buf, recordNumber, event)
+			recordNumber++
 		}
 
 		if _, err := l.file.WriteAt(buf, slot*recordSize); err != nil {
@@ -158,7 +159,7 @@ func (l *ackLog) replay(ctx context.Context, db *store.DB, content []byte) (chan
 		}
 
 		l.lastNumber = number
-		isCheckpoint := event.eventID == ""
+		isCheckpoint := event.eventID == "" // A checkpoint writes a record without an event.
 		if !isCheckpoint {
 			changes.completed = append(changes.completed, event)
 			changes.aggregates = append(changes.aggregates, aggregate)

@@ -32,11 +32,12 @@ func Intern(b []byte) []byte {
 		return b
 	}
 
+	// The map has a weak pointer to each slice's first byte, from which the slice is rebuilt.
 	k := internKey{maphash.Bytes(internSeed, b), len(b)}
 	if existing, found := interned.Load(k); found {
-		first := existing.(weak.Pointer[byte]).Value()
-		if first != nil && bytes.Equal(unsafe.Slice(first, k.size), b) {
-			return unsafe.Slice(first, k.size)
+		firstByte := existing.(weak.Pointer[byte]).Value()
+		if firstByte != nil && bytes.Equal(unsafe.Slice(firstByte, k.size), b) {
+			return unsafe.Slice(firstByte, k.size)
 		}
 	}
 

@@ -52,10 +52,10 @@ func (s *scheduler) mayServe(now Now, kind readyKind, freeSlots int) bool {
 		// Each retry may run into its timeout again, so retries leave one slot to other events.
 		return s.inFlight.retries < max(1, s.settings.Concurrency-1) || s.flow.IsTripped()
 	case readyFresh:
-		// If fresh events had the last turn, the last slot is kept for parked events that are due, but
-		// that a checkpoint has yet to load.
-		wouldTakeTheirSlot := freeSlots == 1 && s.queues.lastServed == readyFresh && s.awaitsClaim(now)
-		return s.sendsFromMemory() && !wouldTakeTheirSlot
+		// Parked events may be due, but not yet claimed by a checkpoint. Reserve the last free slot
+		// for them if the previous request already went to fresh events.
+		isReservedForParked := freeSlots == 1 && s.queues.lastServed == readyFresh && s.awaitsClaim(now)
+		return s.sendsFromMemory() && !isReservedForParked
 	}
 	return true
 }

@@ -68,7 +68,8 @@ func (l rateLimit) isRejectedTooLong(f *Failure) bool {
 	if f.After == 0 {
 		return true
 	}
-	return f.othersSucceededSinceLastFailure && f.PreviousFailureAt.Sub(f.failingSince) >= retryAftersToWait*f.After
+	timeFailing := f.PreviousFailureAt.Sub(f.failingSince)
+	return f.othersSucceededSinceLastFailure && timeFailing >= retryAftersToWait*f.After
 }
 
 // confirmLimit records that the receiver reports a rate limit with this status.

@@ -44,8 +44,8 @@ func Split(ctx context.Context, db *store.DB, site, logName, newSite string) err
 			return fmt.Errorf("%w: %s", ErrSiteExists, newSite)
 		}
 
-		// The column via keeps the name under which the node sends. parted says that a log has diverged
-		// from its site's previous log, and the new site has none.
+		// Save the name under which the node sends in `via`, unless an earlier split has done so.
+		// Clear `parted` (diverged), because the new site has no previous log to diverge from.
 		n, err := store.Affected(tx.ExecContext(ctx, `
 			UPDATE fleet_logs
 			SET site = ?, via = CASE via WHEN '' THEN site ELSE via END, parted = 0
@@ -203,15 +203,15 @@ func (e exporter) writeKnownIDs(ctx context.Context, logIndexes map[int64]int) e
 	for rows.Next() {
 		var logNumber int64
 		var id []byte
-		var content [2]int64
-		if err := rows.Scan(&logNumber, &id, &content[0], &content[1]); err != nil {
+		var contentHash, appendedAt int64
+		if err := rows.Scan(&logNumber, &id, &contentHash, &appendedAt); err != nil {
 			return err
 		}
 
 		line := unfinished[logNumber]
 		line.LogIndex = logIndexes[logNumber]
 		line.IDs = append(line.IDs, id)
-		line.Contents = append(line.Contents, content)
+		line.Contents = append(line.Contents, [2]int64{contentHash, appendedAt})
 		unfinished[logNumber] = line
 
 		if len(line.IDs) == maxIDsPerLine {

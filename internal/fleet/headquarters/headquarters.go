@@ -224,7 +224,8 @@ func (h *Headquarters) Outage() *Outage {
 
 	// An old storage error expires, because the site whose next request would clear it may be
 	// offline.
-	if time.Since(h.lastImportAt) > SilentAfter {
+	hasTriedImportRecently := time.Since(h.lastImportAt) <= SilentAfter
+	if !hasTriedImportRecently {
 		return nil
 	}
 	if since, err := h.storageOutage.Last(); err != nil {

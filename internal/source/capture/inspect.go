@@ -126,7 +126,8 @@ func Measure(
 	m.estimateCost(walker, file, hasWAL)
 
 	// Before the first scan has ended, there is no complete copy to compare with.
-	isFirstScan := len(plan.layouts) == 1 && record.FirstScan != firstScanDone
+	hasOlderLayouts := len(plan.layouts) > 1 // The copy was begun with other columns.
+	isFirstScan := !hasOlderLayouts && record.FirstScan != firstScanDone
 	if isFirstScan {
 		return m, nil
 	}

@@ -129,17 +129,18 @@ type rowEnd struct{ position, key, values int }
 
 func (b *rowBuffer) len() int { return len(b.ends) }
 
-// at returns row i, without copying it. The rows lie back to back in b.data, each with its position
-// in the table and then its values, of which the key comes first. b.ends has where these parts end.
+// at returns row i, without copying it. The rows lie back to back in b.data. Each has three parts:
+// its position in the table, its key values, and its other values. b.ends[i] has the offset at
+// which each part ends.
 func (b *rowBuffer) at(i int) packedRow {
-	start, end := 0, b.ends[i]
+	start, endOf := 0, b.ends[i]
 	if i > 0 {
 		start = b.ends[i-1].values
 	}
 	return packedRow{
-		position: b.data[start:end.position],
-		values:   b.data[end.position:end.values],
-		keyLen:   end.key - end.position,
+		position: b.data[start:endOf.position],
+		values:   b.data[endOf.position:endOf.values],
+		keyLen:   endOf.key - endOf.position,
 	}
 }
 

@@ -129,14 +129,14 @@ func HasIDTable(ctx context.Context, q store.Querier) (bool, error) {
 	return parked.HasTable(ctx, q, "capture_ids")
 }
 
-// deleteBatch deletes up to 5,000 rows from the copy of the table whose id is source. Once no rows
-// are left, it deletes entries of the copy's index, capture_ids, instead. It returns both counts.
-func deleteBatch(ctx context.Context, tx *store.Tx, source int64) (rows, entries int64, err error) {
+// deleteBatch deletes up to 5,000 rows from the copy of a table. Once no rows are left, it deletes
+// entries of the copy's index, capture_ids, instead. It returns both counts.
+func deleteBatch(ctx context.Context, tx *store.Tx, tableID int64) (rows, entries int64, err error) {
 	deleteFrom := func(table, key string) (int64, error) {
 		return store.Affected(tx.ExecContext(ctx, `
 			DELETE FROM `+table+`
 			WHERE source = ?1 AND (`+key+`) IN (SELECT `+key+` FROM `+table+` WHERE source = ?1 LIMIT 5000)`,
-			source))
+			tableID))
 	}
 
 	hasIDs, err := HasIDTable(ctx, tx)

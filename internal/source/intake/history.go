@@ -65,6 +65,8 @@ func (r *sourceRecord) readKeyHistory(
 		return history, nil
 	}
 
+	// Another tenant's row is never a duplicate, so search only r.id and minScope, which is either
+	// sharedScope or r.id again.
 	duplicate := tx.QueryRowContext(ctx, selectDuplicate, identity.key, minScope, r.id, identity.content)
 	history.isDuplicate, err = store.Found(duplicate, ulidScanner{&history.eventID})
 	history.isKeyReused = history.isKeyReused && !history.isDuplicate
@@ -101,8 +103,9 @@ func (t *importTx) identify(ctx context.Context, row *Row, contentHash int64, ev
 func (t *importTx) isRecurrence(ctx context.Context, row *Row, identity rowIdentity, eventID string) (bool, error) {
 	// The time matters for an integer key. In a tenant's file that was replaced, it matters for
 	// other keys too, because the file may belong to a new customer.
-	isInReplacedFile := t.record.rereadAt != 0 && row.Key != ""
-	timeMatters := identity.createdAt != 0 && (isInReplacedFile || row.hasTimedIntegerKey())
+	fileMayBeReplaced := t.record.rereadAt != 0 // The cursor was rewound at that time.
+	hasKey := row.Key != ""
+	timeMatters := identity.createdAt != 0 && ((fileMayBeReplaced && hasKey) || row.hasTimedIntegerKey())
 	if !timeMatters {
 		return false, nil
 	}
@@ -116,7 +119,9 @@ func (t *importTx) isRecurrence(ctx context.Context, row *Row, identity rowIdent
 	}
 
 	switch {
-	case eventID != "" && earlier.eventID != "": // Both rows have an event, so compare the events.
+	case eventID != "" && earlier.eventID != "":
+		// The row was imported before. Keep that decision: it is a recurrence if it got an event of
+		// its own.
 		return eventID != earlier.eventID, nil
 	case row.hasTimedIntegerKey():
 		return earlier.hasOtherTimeThan(row, t.record.timesKnownSince), nil

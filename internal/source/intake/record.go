@@ -305,11 +305,12 @@ func KnownSources(ctx context.Context, db *store.DB) (sources []KnownSource, err
 		// If only the data directory was copied, path still leads to the original installation's file.
 		path := record.expectedPath(db)
 		isLogCopied := record.logFileID != platform.FileID(db.Path())
+		belongsToOriginal := isLogCopied && path == platform.Resolve(record.path)
 		sources = append(sources, KnownSource{
 			Path:      path,
 			Layout:    record.layout,
 			KeepsRows: record.keepsRows,
-			Foreign:   isLogCopied && path == platform.Resolve(record.path),
+			Foreign:   belongsToOriginal,
 			record:    record,
 		})
 	}

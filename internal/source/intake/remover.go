@@ -86,7 +86,7 @@ func (r *remover) step(ctx context.Context, sharedReason string) error {
 		return nil
 	}
 	if err != nil { // Abandon this pass through the ledger, and request a new one.
-		r.schedule.finish(0)
+		r.schedule.finish(0 /* minCooldown */)
 		r.schedule.request()
 		return err
 	}

@@ -31,10 +31,12 @@ func (r *resolver) chooseStart(ctx context.Context, record sourceRecord, batch B
 		return nil, nil
 	}
 
-	// If outlog had to wait for the file, awaitedAt is positive, and --from now refers to that time.
-	// Otherwise use the mark, which is the table's last row from before the application started.
+	// awaitedAt is the time at which outlog began to wait for the file, or else 0 or operatorAsked.
+	// If outlog had to wait, --from now refers to that time. Otherwise it refers to the mark, which
+	// is the table's last row from before the application started.
 	awaitedAt := record.awaitedAt
-	if r.opts.Marks != nil && awaitedAt <= 0 && !r.hasWaitedInThisRun() {
+	wasAwaited := awaitedAt > 0
+	if r.opts.Marks != nil && !wasAwaited && !r.hasWaitedInThisRun() {
 		lastSkipped, isDecided, err := r.startAtMark(ctx)
 		if err != nil {
 			return nil, err
