@@ -82,7 +82,9 @@ func (c *FlowControl) blameFor(f *Failure) blame {
 	case f.IsOutage():
 		return blameConnection
 	case f.isOverload() && c.othersSucceededSinceFirstFailure(f) && !f.rateLimited:
-		return ignoredByBreaker // Invalid events would otherwise trip the breaker whenever no others are left.
+		// The receiver has accepted other events, so this one may be invalid. Its retries must not
+		// trip the breaker when nothing else is left to send.
+		return ignoredByBreaker
 	case f.isOverload(), f.Verdict == Failed, f.Verdict == RetryAfter:
 		return blameReceiver
 	}

@@ -22,12 +22,14 @@ type Event struct {
 	Suspect bool // It may be a poison event, because it was in flight during several crashes.
 }
 
-// mayShareBatch reports whether the queues that begin with two events may be in one request.
+// mayShareBatch reports whether two aggregates may be sent in one request, given the first waiting
+// event of each.
 func (e *Event) mayShareBatch(other *Event) bool {
 	// Failed batches are halved to single out an invalid event, and adding other events would undo
 	// that. So an event that has long been rejected joins only the events of its last batch, which
 	// have the same failure time.
-	isRejectedForLong := max(e.LastDelay, other.LastDelay) >= maxOverloadRetryDelay && (e.WasThrottled || other.WasThrottled)
+	hasReachedMaxDelay := max(e.LastDelay, other.LastDelay) >= maxOverloadRetryDelay
+	isRejectedForLong := hasReachedMaxDelay && (e.WasThrottled || other.WasThrottled)
 	if isRejectedForLong {
 		return e.FailedAt.Equal(other.FailedAt)
 	}

@@ -24,10 +24,10 @@ const (
 // poisonReason is stored as the last error of a poison event.
 const poisonReason = "the process ended three times while this event alone was being handled"
 
-// RequeueAfterRestart makes the events due that were running when the consumer's last run ended,
-// and those that wait UntilRestart. If that run crashed, it first counts the crash against the
-// running events. Finally it frees the blocked events that nothing blocks any more. Its cost grows
-// with the number of running and blocked events.
+// RequeueAfterRestart makes two kinds of events due: those that were running when the consumer's
+// last run ended, and those with the delay UntilRestart. If that run crashed, it first counts the
+// crash against the running events. Finally it frees the blocked events that nothing blocks any
+// more. Its cost grows with the number of running and blocked events.
 func (q Queue) RequeueAfterRestart(ctx context.Context, tx *store.Tx, crashed bool) error {
 	const query = `
 		UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?, delay_us = 0, alone = 0
@@ -48,14 +48,14 @@ func (q Queue) RequeueAfterRestart(ctx context.Context, tx *store.Tx, crashed bo
 
 // countCrash counts a crash against the running events, and turns poison events into dead letters.
 func (q Queue) countCrash(ctx context.Context, tx *store.Tx) error {
-	// deaths counts the crashes. Once an event is a suspect, a crash counts only if the event ran
-	// alone.
-	const count = `
+	// The column `deaths` counts the crashes. After crashesUntilSuspect of them, a crash counts
+	// only if the event ran alone.
+	const addCrash = `
 		UPDATE outlog_parked SET deaths = deaths + 1
 		WHERE consumer = ? AND state = 'running' AND (deaths < ? OR alone = 1)`
 	const wherePoison = `k.consumer = ? AND k.state = 'running' AND k.deaths >= ?`
 
-	if _, err := tx.ExecContext(ctx, count, q.Consumer, crashesUntilSuspect); err != nil {
+	if _, err := tx.ExecContext(ctx, addCrash, q.Consumer, crashesUntilSuspect); err != nil {
 		return err
 	}
 

@@ -90,8 +90,8 @@ func (l *siteLog) outstandingBacklogs(ctx context.Context, tx *store.Tx) ([]back
 		return err
 	}
 
-	// later_rows counts the outbox rows of the logs between the other log and l. The column returned
-	// counts the backlog's events that have arrived, and is -1 before the first count.
+	// `later_rows` counts the outbox rows of the logs that began after the other log and before l.
+	// `returned` counts the backlog's events that have arrived, and is -1 before the first count.
 	return store.All(ctx, tx, scan, `
 		SELECT number, `+backlogEventsSQL+` AS events, `+backlogIDsSQL+` AS ids,
 			(SELECT coalesce(sum(taken_rows), 0) FROM fleet_logs
@@ -114,16 +114,16 @@ func isFromOutboxRow(e *fleet.Event) bool {
 // Another log may have reported the same events as unsent, because a site can import its outbox
 // rows again. Those events are no longer lost.
 //
-// rowCounts[i] is l.importedRows after events[i]. The slice ends at the last stored event.
+// importedRowsAfter has one entry for each stored event: the value of l.importedRows after it.
 func (l *siteLog) recordRecoveredEvents(
-	ctx context.Context, tx *store.Tx, events []fleet.Event, rowCounts []int64,
+	ctx context.Context, tx *store.Tx, events []fleet.Event, importedRowsAfter []int64,
 ) error {
 	backlogs, err := l.outstandingBacklogs(ctx, tx)
 	if err != nil {
 		return err
 	}
 
-	storedEvents := events[:len(rowCounts)]
+	storedEvents := events[:len(importedRowsAfter)]
 	for i := range backlogs {
 		b := &backlogs[i]
 		lastRecovered := b.indexOfLastReported(storedEvents)
@@ -131,8 +131,9 @@ func (l *siteLog) recordRecoveredEvents(
 			continue
 		}
 
-		// The rows of l up to that event probably belong to the backlog too.
-		b.laterRows += rowCounts[lastRecovered]
+		// A node reports only the first and last ids of a long backlog. So assume that all outbox
+		// rows that l has imported up to this event belong to the backlog too.
+		b.laterRows += importedRowsAfter[lastRecovered]
 		if err := b.saveRecovered(ctx, tx, l.site); err != nil {
 			return err
 		}

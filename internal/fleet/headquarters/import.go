@@ -60,8 +60,9 @@ type siteLog struct {
 	lostIDs    string
 }
 
-// findLog returns the named site log of the site that a request comes from. If an operator has
-// split the log off into another site, the column via has the name under which its node still sends.
+// findLog looks up a site log by its name and the requesting site. It also finds a log that an
+// operator has split off into another site: its node still sends under the old site name, which is
+// in the column `via`.
 func findLog(ctx context.Context, q store.Querier, site, name string) (l siteLog, found bool, err error) {
 	l.name = name
 	row := q.QueryRowContext(ctx, `
@@ -254,7 +255,7 @@ func (h *Headquarters) importEvents(
 	}
 
 	// A copy of this node may have begun a later site log, the successor. The successor lacks the
-	// events that were just imported, so mark it as diverged (the column parted).
+	// events that were just imported, so mark it as diverged (the column `parted`).
 	if log.importedEvents > importedBefore && log.successorNumber > 0 {
 		_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET parted = 1 WHERE number = ? AND parted = 0`,
 			log.successorNumber)
@@ -313,8 +314,11 @@ func (h *Headquarters) importEvent(
 		if isFromOutboxRow(event) {
 			log.importedRows++
 		}
+
+		// A node that resends its log should send only duplicates until it reaches the last event
+		// of its previous site log. A new event before that shows that the two logs differ.
 		if log.previousLastEventID != "" {
-			log.hasDiverged = true // A new event has come before the previous site log's last event was resent.
+			log.hasDiverged = true
 		}
 	} else {
 		log.duplicateEvents++

@@ -110,9 +110,9 @@ func (f *File) recheckTableAt(ctx context.Context, q store.Querier, version int6
 	return nil
 }
 
-// readBatch reads a limited number of rows whose number is at least from. The batch also describes
+// readBatch reads a limited number of rows, starting at row firstNumber. The batch also describes
 // the file and the table, and has the table's highest row number.
-func (f *File) readBatch(ctx context.Context, q store.Querier, from int64) (intake.Batch, error) {
+func (f *File) readBatch(ctx context.Context, q store.Querier, firstNumber int64) (intake.Batch, error) {
 	table := f.table
 	batch := intake.Batch{
 		File:     f.handles.path,
@@ -125,8 +125,8 @@ func (f *File) readBatch(ctx context.Context, q store.Querier, from int64) (inta
 	if err != nil {
 		return batch, err
 	}
-	if batch.Last >= from {
-		batch.Rows, err = table.readRows(ctx, q, from, batch.Last)
+	if batch.Last >= firstNumber {
+		batch.Rows, err = table.readRows(ctx, q, firstNumber, batch.Last)
 	}
 	return batch, err
 }
@@ -154,17 +154,18 @@ func (f *File) findRows(ctx context.Context, q store.Querier, numbers []int64) (
 	return found, nil
 }
 
-// readRows returns the rows with numbers in a closed range, up to the bounds of a read. A row whose
-// values SQLite cannot compute is returned as invalid, so that it does not hide the rows after it.
+// readRows returns the rows from firstNumber through lastNumber, but stops at maxReadRows or
+// maxReadBytes. A row whose values SQLite cannot compute is returned as invalid, so that it does
+// not hide the rows after it.
 func (t *outboxTable) readRows(
-	ctx context.Context, q store.Querier, from, through int64,
+	ctx context.Context, q store.Querier, firstNumber, lastNumber int64,
 ) (result []intake.Row, err error) {
 	clauses := ` FROM ` + t.quotedName + ` WHERE ` + t.quotedKey + ` BETWEEN ? AND ? ORDER BY ` + t.quotedKey
 	size := 0
 
-	// readUntilError appends rows to result, and advances from past each of them.
+	// readUntilError appends rows to result, and advances firstNumber past each of them.
 	readUntilError := func() error {
-		rows, err := q.QueryContext(ctx, `SELECT `+t.selectList+clauses, from, through)
+		rows, err := q.QueryContext(ctx, `SELECT `+t.selectList+clauses, firstNumber, lastNumber)
 		if err != nil {
 			return err
 		}
@@ -177,7 +178,7 @@ func (t *outboxTable) readRows(
 			}
 			result = append(result, row)
 			size += rowSize(&row)
-			from = row.Number + 1
+			firstNumber = row.Number + 1
 		}
 		return rows.Err()
 	}
@@ -191,12 +192,12 @@ func (t *outboxTable) readRows(
 		// The next row has caused the error, so read only its number.
 		row := intake.Row{Invalid: "its values cannot be read: " + readErr.Error()}
 		selectNumber := `SELECT ` + t.quotedKey + clauses + ` LIMIT 1`
-		if err := q.QueryRowContext(ctx, selectNumber, from, through).Scan(&row.Number); err != nil {
+		if err := q.QueryRowContext(ctx, selectNumber, firstNumber, lastNumber).Scan(&row.Number); err != nil {
 			return nil, errors.Join(readErr, err)
 		}
 		result = append(result, row)
-		from = row.Number + 1
-		if row.Number == through || len(result) >= maxReadRows {
+		firstNumber = row.Number + 1
+		if row.Number == lastNumber || len(result) >= maxReadRows {
 			return result, nil
 		}
 	}

@@ -58,7 +58,7 @@ const addedToKey = -1
 // the old columns that may hold its previous value.
 //
 //   - Usually, the candidate is the column of the same name.
-//   - If columns were only added or only removed, they have none, and cause no events.
+//   - If columns were only added or only removed, there is no candidate, and so no event.
 //   - If some were lost and others gained, any may have been renamed. So all lost columns are
 //     candidates for each gained column.
 func (s *tableSchema) mapColumns(layout capturestate.Layout) columnMapping {
@@ -80,10 +80,11 @@ func (s *tableSchema) mapColumns(layout capturestate.Layout) columnMapping {
 		}
 	}
 
-	// Then complete the candidates of each current column.
+	// Then complete the candidates of each captured column. s.Columns also lists those that the
+	// table has dropped.
 	for newIndex, name := range s.Columns {
 		if !s.hasColumn(name) {
-			continue // A dropped column keeps its values, so it never changes.
+			continue // The copy keeps a dropped column's values, so they never change.
 		}
 
 		candidates := mapping.candidates[newIndex]
@@ -135,18 +136,18 @@ type layoutPlan struct {
 }
 
 // planLayouts prepares a scan for rows that were copied before migrations. A layout is a list of
-// columns that the table once had. stored has the copy's layouts, oldest first.
+// columns that the table once had. oldLayouts has the copy's layouts, oldest first.
 //
 // planLayouts applies the setting `renamed` to these layouts, and appends the current layout if it
 // is new. It then maps the table's columns to the columns of each layout.
-func (s *tableSchema) planLayouts(stored []capturestate.Layout, renamed map[string]string) layoutPlan {
-	plan := layoutPlan{layouts: slices.Clone(stored)}
+func (s *tableSchema) planLayouts(oldLayouts []capturestate.Layout, renamed map[string]string) layoutPlan {
+	plan := layoutPlan{layouts: slices.Clone(oldLayouts)}
 
-	// Each entry of renamed applies only once, so that it cannot affect a later migration. The first
-	// layout keeps the list of applied entries for the whole table.
+	// Each entry of `renamed` applies only once, so that it cannot affect a later migration. The
+	// first layout keeps the list of applied entries for the whole table.
 	applied := renamed // A first scan has nothing to rename, so all entries count as applied.
-	if len(stored) > 0 {
-		applied = plan.applyRenames(s, renamed, stored[0].AppliedRenames)
+	if len(oldLayouts) > 0 {
+		applied = plan.applyRenames(s, renamed, oldLayouts[0].AppliedRenames)
 	}
 
 	// Renamed key columns are detected even without the setting.
@@ -154,7 +155,7 @@ func (s *tableSchema) planLayouts(stored []capturestate.Layout, renamed map[stri
 		s.renameColumns(&plan.layouts[i], s.keyRenames, nil)
 	}
 
-	if len(stored) == 0 || !s.matchesLayout(plan.layouts[len(stored)-1]) {
+	if len(oldLayouts) == 0 || !s.matchesLayout(plan.layouts[len(oldLayouts)-1]) {
 		plan.layouts = append(plan.layouts, s.Layout)
 	}
 	plan.current = int64(len(plan.layouts) - 1)
@@ -213,8 +214,8 @@ func (p *layoutPlan) hasStoredColumn(name string) bool {
 }
 
 // implicitlyDropped returns the columns that the latest migration has removed, and that the setting
-// renamed does not mention. An operator who lists the renames thereby declares those as dropped.
-// newRenames has the setting's entries that are being applied now.
+// `renamed` does not mention. Once an operator lists a migration's renames, its other missing
+// columns count as dropped. newRenames has the setting's entries that are being applied now.
 func (p *layoutPlan) implicitlyDropped(schema *tableSchema, renamed, newRenames map[string]string) []string {
 	if p.ignoredRenames != nil {
 		return nil // An invalid entry may have been meant for one of those columns.
@@ -269,16 +270,15 @@ func (s *tableSchema) renameColumns(layout *capturestate.Layout, renames map[str
 	}
 }
 
-// followRenames returns the columns that `columns: all` captures after a migration. pinned lists
-// the columns that were captured so far. renamed maps an old name to a new name, or to "" for a
-// dropped column.
-func followRenames(pinned, tableColumns []string, renamed map[string]string) (names []string) {
-	if containsAllColumns(tableColumns, pinned) {
-		return pinned
+// followRenames returns the columns that `columns: all` captures after a migration. The map renames
+// has the new name for each old name, or "" for a dropped column.
+func followRenames(capturedSoFar, tableColumns []string, renames map[string]string) (names []string) {
+	if containsAllColumns(tableColumns, capturedSoFar) {
+		return capturedSoFar
 	}
 
-	for _, oldName := range pinned {
-		newName, hasEntry := findRename(renamed, oldName)
+	for _, oldName := range capturedSoFar {
+		newName, hasEntry := findRename(renames, oldName)
 		hasValidEntry := hasEntry && (newName == "" || containsColumn(tableColumns, newName))
 
 		// Both names are kept if the old name is in use again, as b is after {a: b, b: c}.

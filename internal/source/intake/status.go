@@ -89,7 +89,8 @@ func (in *Intake) Status() Status { return in.status.get() }
 func (in *Intake) StepStartedAt() *time.Time { return in.stepStartedAt.Load() }
 
 // recordResult derives the intake's state from the error of a step, and publishes and logs it. It
-// returns false, and reports nothing, if the source has been busy for less than busyGracePeriod.
+// returns false only if the source has been busy for less than busyGracePeriod. That is not
+// reported yet, and the caller may simply retry.
 func (in *Intake) recordResult(ctx context.Context, err error) (wasReported bool) {
 	wasInterrupted := err != nil && ctx.Err() != nil
 	if wasInterrupted {

@@ -102,13 +102,13 @@ func (r *resolver) findTenantRecord(ctx context.Context) (sourceRecord, error) {
 
 	// If the file is a copy that an operator has accepted, and the original's file is gone, the copy
 	// continues with the original's record.
-	const isOriginal = `id = (SELECT copy_of FROM intake_tenants WHERE source = ? AND accepted)`
-	originals, err := r.readVacantRecords(ctx, isOriginal, byName[0].id)
+	const isOriginalOfAcceptedCopy = `id = (SELECT copy_of FROM intake_tenants WHERE source = ? AND accepted)`
+	unusedOriginals, err := r.readVacantRecords(ctx, isOriginalOfAcceptedCopy, byName[0].id)
 	if err != nil {
 		return sourceRecord{}, err
 	}
-	if len(originals) > 0 {
-		return originals[0], nil
+	if len(unusedOriginals) > 0 {
+		return unusedOriginals[0], nil
 	}
 	return byName[0], nil
 }
@@ -119,7 +119,7 @@ func (r *resolver) findTenantRecord(ctx context.Context) (sourceRecord, error) {
 func (r *resolver) findRecordByFile(ctx context.Context) (sourceRecord, error) {
 	const (
 		hasFileID              = `file = nullif(?, '')`      // An unknown id, "", matches nothing.
-		isActiveAtAbsolutePath = `(name = ? AND listed)`     // The column name holds the file's path.
+		isActiveAtAbsolutePath = `(name = ? AND listed)`     // `name` holds the file's path.
 		isActiveAtRelativePath = `(relative = ? AND listed)` // This path starts at the data directory.
 
 		isSameFile = `(` + hasFileID + ` OR ` + isActiveAtAbsolutePath + ` OR ` + isActiveAtRelativePath + `)`
@@ -154,8 +154,9 @@ func (r *resolver) recordAfterRename(ctx context.Context, record sourceRecord) (
 		return sourceRecord{}, err
 	}
 
-	wasRenamed := record.tenant != "" && record.tenant != r.opts.tenant && record.path != r.source.Name()
-	wasMovedAside := wasRenamed && strings.Contains(r.opts.tenant, record.tenant)
+	oldName, newName := record.tenant, r.opts.tenant
+	wasRenamed := oldName != "" && oldName != newName && record.path != r.source.Name()
+	wasMovedAside := wasRenamed && strings.Contains(newName, oldName)
 	if !wasMovedAside {
 		return record, nil
 	}
@@ -163,10 +164,10 @@ func (r *resolver) recordAfterRename(ctx context.Context, record sourceRecord) (
 }
 
 // recordSuccession checks whether the source's tenant has taken the name of a removed tenant. If
-// so, it records that, to keep the old and the new tenant's events apart. found is the stored
+// so, it records that, to keep the old and the new tenant's events apart. fileRecord is the stored
 // record of the source's file, or the zero record.
-func (r *resolver) recordSuccession(ctx context.Context, tx *store.Tx, found sourceRecord) error {
-	alreadyHasName := found.tenant == r.opts.tenant && found.isActive
+func (r *resolver) recordSuccession(ctx context.Context, tx *store.Tx, fileRecord sourceRecord) error {
+	alreadyHasName := fileRecord.tenant == r.opts.tenant && fileRecord.isActive
 	if r.opts.tenant == "" || alreadyHasName {
 		return nil
 	}
@@ -181,7 +182,7 @@ func (r *resolver) recordSuccession(ctx context.Context, tx *store.Tx, found sou
 	if err != nil {
 		return err
 	}
-	if predecessorID == 0 || predecessorID == found.id {
+	if predecessorID == 0 || predecessorID == fileRecord.id {
 		return nil
 	}
 	return parked.RecordSuccession(ctx, tx, r.opts.tenant)
