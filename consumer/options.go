@@ -225,13 +225,14 @@ func (o Options) withDefaults() (Options, error) {
 		return o, invalidOption("Routes", "none", "at least one")
 	}
 
-	// The service that a Do handler calls may be down for a weekend.
-	givenBackoffMin := o.BackoffMin
+	// Do routes are retried for longer, because the service that they call may be down for a
+	// weekend.
 	defaultAttempts, defaultBackoffMax := 20, 5*time.Minute
 	if slices.ContainsFunc(o.Routes, func(r Route) bool { return r.isExternal }) {
 		defaultAttempts, defaultBackoffMax = 25, 12*time.Hour
 	}
 
+	givenBackoffMin := o.BackoffMin
 	err := cmp.Or(
 		platform.ResolveOption("BatchRows", &o.BatchRows, 512, 1, 4096),
 		platform.ResolveOption("MaxAttempts", &o.MaxAttempts, defaultAttempts, 1, 1000),

@@ -142,7 +142,7 @@ func (s *inFlightSet) takeSlow(now time.Time) (slow []*request, untilNext time.D
 			continue
 		}
 		if remaining := req.startedAt.Add(slowRequestTime).Sub(now); remaining > 0 {
-			return slow, remaining
+			return slow, remaining // The list is in starting order, so no later request is slow.
 		}
 
 		req.isSlow = true

@@ -39,8 +39,9 @@ type lookahead struct {
 }
 
 // evictIfBlocking prevents head-of-line blocking when the scheduler's memory is full. It searches
-// the log after readThrough for an aggregate or tenant that has nothing to send in memory. If there
-// is one, it parks events to make space. Otherwise it records that the search need not be repeated.
+// the log after readThrough for a starved key: an aggregate or tenant that has unread events, but
+// nothing to send in memory. If there is one, it parks events to make space. Otherwise it records
+// that the search need not be repeated.
 func (l *lookahead) evictIfBlocking(ctx context.Context, shared *sharedScheduler, sub *subscription, readThrough int64) error {
 	// If reading has caught up with the last search, that search's findings are out of date.
 	if l.searchedThrough <= readThrough {
@@ -52,18 +53,15 @@ func (l *lookahead) evictIfBlocking(ctx context.Context, shared *sharedScheduler
 		shared.with(func(s *scheduler) { blocking = l.hasStarvedKey(s, nowOf(sub.db), readThrough) })
 		return blocking
 	}
-	found, err := l.searchUntil(ctx, sub, isBlocking)
-	reachedEnd := !found
-	if err != nil {
-		reachedEnd = false
-	}
+	foundStarvedKey, err := l.searchUntil(ctx, sub, isBlocking)
+	searchedWholeLog := err == nil && !foundStarvedKey
 
 	// Requests have continued during the search, so the decision is made again under the lock.
 	shared.with(func(s *scheduler) {
 		if l.hasStarvedKey(s, nowOf(sub.db), readThrough) {
 			s.evict(l.scope)
 		} else {
-			s.window.setUnreadIsKnown(l.scope, reachedEnd)
+			s.window.setUnreadIsKnown(l.scope, searchedWholeLog)
 		}
 	})
 	return err

@@ -37,13 +37,13 @@ func (b *memoryBudget) removeUser() { b.users.Add(-1) }
 // account records a change in the bytes that one dispatcher holds, and returns its new limits. A
 // dispatcher may always hold an equal share of the budget. Beyond that it may grow into the free
 // bytes, but only by one share at a time, because all dispatchers are offered the same free bytes.
-func (b *memoryBudget) account(before, after byteCounts) (limits byteCounts) {
-	users := int(max(b.users.Load(), 1))
-	for use, total := range groupBudget {
-		heldByAll := b.held[use].Add(int64(after[use] - before[use]))
+func (b *memoryBudget) account(heldBefore, heldNow byteCounts) (limits byteCounts) {
+	dispatchers := int(max(b.users.Load(), 1))
+	for category, total := range groupBudget {
+		heldByAll := b.held[category].Add(int64(heldNow[category] - heldBefore[category]))
 		free := total - int(heldByAll)
-		share := max(total/users, 1)
-		limits[use] = max(share, after[use]+min(free, share))
+		share := max(total/dispatchers, 1)
+		limits[category] = max(share, heldNow[category]+min(free, share))
 	}
 	return limits
 }

@@ -35,23 +35,23 @@ type claimPlan struct {
 	tenants    []tenantClaim // They are in round-robin order.
 }
 
-// eventLimit returns how many events a checkpoint may load from the aggregate that begins with
-// next. claimed has the events that it has loaded so far, by aggregate.
-func (p *claimPlan) eventLimit(claimed [][]Event, next *Event) int {
+// eventLimit returns how many events a checkpoint may load from the aggregate whose queue begins
+// with nextEvent. claimedSoFar has the events that it has already loaded, by aggregate.
+func (p *claimPlan) eventLimit(claimedSoFar [][]Event, nextEvent *Event) int {
 	limit := p.maxEvents
-	if next.Attempts > 0 {
+	if nextEvent.Attempts > 0 {
 		limit = 1 // It will probably fail again.
 	}
-	if !p.isOneBatch || len(claimed) == 0 {
+	if !p.isOneBatch || len(claimedSoFar) == 0 {
 		return limit
 	}
 
 	// All events must fit into one batch. An event that has used an attempt is sent alone.
-	first := &claimed[0][0]
-	if first.Attempts > 0 || next.Attempts > 0 || !first.mayShareBatch(next) {
+	firstInBatch := &claimedSoFar[0][0]
+	if firstInBatch.Attempts > 0 || nextEvent.Attempts > 0 || !firstInBatch.mayShareBatch(nextEvent) {
 		return 0
 	}
-	for _, events := range claimed {
+	for _, events := range claimedSoFar {
 		limit -= len(events)
 	}
 	return limit
@@ -122,7 +122,9 @@ func (s *scheduler) claimLimits(now Now, capacity int) claimPlan {
 	case s.sendsFromMemory():
 		plan.maxEvents = max(eventsPerClaim, s.sizer.size)
 	case !s.alwaysParksFirst():
-		plan.maxEvents = max(eventsPerProbe, s.sizer.size) // The aggregate continues if its probe succeeds.
+		// The breaker is tripped. Load a few events, so that the aggregate can continue if its
+		// probe succeeds.
+		plan.maxEvents = max(eventsPerProbe, s.sizer.size)
 	}
 	return plan
 }
@@ -156,29 +158,29 @@ func (s *scheduler) claimableAggregates(now Now, capacity int) int {
 	return 0
 }
 
-// freshShare returns how many of the next maxAggregates aggregates come straight from the log
-// (fresh). The rest is left for parked aggregates that are due. It also returns the kind of queue
-// that the caller must mark as served, for the round-robin between the two.
-func (s *scheduler) freshShare(now Now, maxAggregates int) (count int, served readyKind) {
-	available := min(maxAggregates, s.queues.readyCount(readyFresh))
+// freshShare divides maxAggregates between fresh aggregates, which come straight from the log, and
+// parked ones that are due. It returns the number of fresh ones. The two kinds alternate, so the
+// caller must pass servedKind to markServed.
+func (s *scheduler) freshShare(now Now, maxAggregates int) (count int, servedKind readyKind) {
+	freshAvailable := min(maxAggregates, s.queues.readyCount(readyFresh))
 	lastServed := s.queues.lastServed
 
-	bothKindsWait := available > 0 && s.isParkedDue(now)
+	bothKindsWait := freshAvailable > 0 && s.isParkedDue(now)
 	if !bothKindsWait {
-		return available, lastServed
+		return freshAvailable, lastServed
 	}
 	if s.flow.IsTripped() {
 		if s.probePrefersParked() {
 			return 0, lastServed
 		}
-		return available, lastServed
+		return freshAvailable, lastServed
 	}
 
 	// Each kind gets half. An odd number is rounded in favour of the kind that was not served last.
 	if lastServed == readyFresh {
-		return min(available, maxAggregates/2), readyClaimed
+		return min(freshAvailable, maxAggregates/2), readyClaimed
 	}
-	return min(available, (maxAggregates+1)/2), readyFresh
+	return min(freshAvailable, (maxAggregates+1)/2), readyFresh
 }
 
 // probePrefersParked reports whether a probe should send a parked event although one from the log
@@ -211,22 +213,23 @@ func (s *scheduler) parkForClaim(queue *aggregateQueue) string {
 	return eventID
 }
 
-// chooseUntried picks an event that has never failed for a probe, and returns its id, or "".
-// untried offers one candidate from the log and one that is parked. The newer candidate wins, and
-// is parked if necessary. While a tenant's breaker is tripped, the candidate from the log always
-// goes first, because the parked candidate may belong to that failing tenant.
-func (s *scheduler) chooseUntried(untried untriedCandidates) string {
-	if untried.inLog != nil {
-		isNewer := untried.parked == nil || untried.inLog.Position > untried.parked.Position
+// chooseUntried picks the event for a probe from two candidates that have never failed: one from
+// the log, and one that is parked. It returns the event's id, or "".
+//
+// The newer candidate wins, and is parked if necessary. While a tenant's breaker is tripped, the
+// candidate from the log always goes first, because the parked one may belong to that tenant.
+func (s *scheduler) chooseUntried(candidates untriedCandidates) string {
+	if candidates.inLog != nil {
+		isNewer := candidates.parked == nil || candidates.inLog.Position > candidates.parked.Position
 		if isNewer || len(s.tenants.tripped) > 0 {
-			if eventID := s.parkForProbe(untried.inLog); eventID != "" {
+			if eventID := s.parkForProbe(candidates.inLog); eventID != "" {
 				return eventID
 			}
 		}
 	}
 
-	if untried.parked != nil {
-		return untried.parked.EventID
+	if candidates.parked != nil {
+		return candidates.parked.EventID
 	}
 	return ""
 }

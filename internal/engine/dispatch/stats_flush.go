@@ -153,7 +153,7 @@ func (s *Stats) flush(ctx context.Context, update func(context.Context, func(*st
 
 // takeDue returns the statistics to store, and the goroutines that wait for them. The progress is
 // always included. The details (responses and counts per minute) are included only when they are
-// due, and then leave s.unstored.
+// due, and are then removed from s.unstored.
 func (s *Stats) takeDue() (due parked.Stats, waiters broadcast) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

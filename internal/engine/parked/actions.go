@@ -101,19 +101,19 @@ func (q Queue) recordOutcomes(
 		return "", 0, err
 	}
 
-	columns := ""
-	values := ""
+	extraColumns := ""
+	extraValues := ""
 	args := []any{q.Consumer, jsonOf(eventIDs), outcome, entry.Reason, tx.Now().UnixMicro(), entry.Payload}
 	if !isLegacy {
-		columns = ", actor, part_of"
-		values = ", ?7, ?8"
+		extraColumns = ", actor, part_of"
+		extraValues = ", ?7, ?8"
 		args = append(args, Actor(ctx), entry.PartOf)
 	}
 
-	// IS TRUE keeps SQLite from using the index on the state, and reading all events in that state.
+	// Without IS TRUE, SQLite would use the index on the state, and read all events in that state.
 	query := `
-		INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at, payload` + columns + `)
-		SELECT consumer, event_id, position, attempts, ?3, ?4, ?5, ?6` + values + `
+		INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at, payload` + extraColumns + `)
+		SELECT consumer, event_id, position, attempts, ?3, ?4, ?5, ?6` + extraValues + `
 		FROM outlog_parked
 		WHERE ` + isListed + ` AND (` + condition + `) IS TRUE
 		RETURNING event_id`

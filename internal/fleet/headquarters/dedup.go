@@ -189,8 +189,8 @@ func allImported(ctx context.Context, q store.Querier, site, ids string) (found 
 			return false, nil
 		}
 
-		// Headquarters renames an event whose id is taken, so search for both ids. After a Split, the
-		// column via has the site log's original site.
+		// Headquarters renames an event whose id is taken, so search for both ids. After a Split,
+		// the site log's original site is in the column `via`.
 		renamed := renamedID(site, id)
 		err = q.QueryRowContext(ctx, `
 			SELECT EXISTS (

@@ -169,8 +169,9 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 		resp = h.handleTailMismatch(ctx, &log, req)
 
 	default:
-		// A probe is the node's first request after a start or a failure. The node may have lost its
-		// backlog meanwhile, so keep its old status until it has checked ReportedHead.
+		// A probe is the node's first request after a start or a failure. The node may have lost
+		// its backlog meanwhile, so keep its old status for now. ReportedHead makes the node check
+		// that it still has the newest event that it has reported, and then repeat the request.
 		resp = log.tailResponse()
 		if req.IsProbe && reportsBacklog(req) {
 			resp.ReportedHead = h.reportedHead(&log, req)

@@ -279,10 +279,10 @@ func (r *tableReader) detectKeyRenames(
 	return renames, nil
 }
 
-// findsCopiedRows tests whether the columns of key are the copy's old key under new names. It looks
-// up a sample of the copy's key values in those columns of the table, and reports whether it finds
-// most of them. If the table is smaller than the sample, most of the table's rows are enough.
-func (r *tableReader) findsCopiedRows(ctx context.Context, q store.Querier, key uniqueKey) (bool, error) {
+// findsCopiedRows tests whether candidateKey is the copy's old key with renamed columns. It looks
+// up a sample of the copy's key values in those columns of the table. More than half of the sample
+// must match, or more than half of the table's rows if those are fewer.
+func (r *tableReader) findsCopiedRows(ctx context.Context, q store.Querier, candidateKey uniqueKey) (bool, error) {
 	sample, err := r.sampleCopyKeys(ctx)
 	if err != nil {
 		return false, err
@@ -292,7 +292,7 @@ func (r *tableReader) findsCopiedRows(ctx context.Context, q store.Querier, key 
 		return false, err
 	}
 
-	query := `SELECT 1 FROM ` + quoteName(r.Table) + ` WHERE ` + key.matchSQL()
+	query := `SELECT 1 FROM ` + quoteName(r.Table) + ` WHERE ` + candidateKey.matchSQL()
 	var matches int64
 	for _, values := range sample {
 		found, err := store.Found(q.QueryRowContext(ctx, query, values...), new(int))
@@ -305,7 +305,7 @@ func (r *tableReader) findsCopiedRows(ctx context.Context, q store.Querier, key 
 	}
 
 	// With nothing to compare, only a rowid is accepted, because SQLite assigns its values.
-	if maxMatches == 0 && key.isRowid {
+	if maxMatches == 0 && candidateKey.isRowid {
 		return true, nil
 	}
 	return 2*matches > maxMatches, nil

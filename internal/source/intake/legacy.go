@@ -143,8 +143,9 @@ func (t *importTx) matchLegacyID(
 		return "", false, nil
 	case isInLog:
 		// The event's content differs from the row's. The row may still be the same if the setting
-		// `columns` has changed. A table with that setting always has isTableShared set.
-		isSameRow := isWithinLegacyCursor && t.isTableShared && !haveConflictingTimes(storedID, expectedID)
+		// `columns` has changed.
+		mayUseColumnsSetting := t.isTableShared // That setting always marks the table as shared.
+		isSameRow := isWithinLegacyCursor && mayUseColumnsSetting && !haveConflictingTimes(storedID, expectedID)
 		return storedID.String(), isSameRow, nil
 	case isHeld:
 		return storedID.String(), true, nil

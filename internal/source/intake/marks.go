@@ -76,9 +76,11 @@ func readMark(ctx context.Context, source Source) (sourceMark, error) {
 	}, nil
 }
 
-// startAtMark returns the last row of a new source to skip, or nil to skip none. It uses the
-// source's mark: the table's last row before outlog started the application. --from now skips the
-// rows through the mark. If isDecided is false, the caller must decide without the mark.
+// startAtMark decides where the import of a new source starts, using the source's mark: the table's
+// last row before outlog started the application. --from now skips the rows through the mark.
+//
+// lastSkipped is nil if no row is skipped. If isDecided is false, the caller must decide without
+// the mark.
 func (r *resolver) startAtMark(ctx context.Context) (lastSkipped *Row, isDecided bool, err error) {
 	mark, hasMark := r.opts.Marks.Sources[r.source.Name()]
 	isFromUnset := r.opts.From == ""

@@ -53,13 +53,15 @@ func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64
 	return damage.ErrCorruptEvent
 }
 
-// repair rebuilds a corrupt event, whose columns are in stored, from the source's row with a
-// number. It returns damage.ErrCorruptEvent if the row is unreadable, is gone or does not match the
-// event's checksum. It may run alongside Run, so it uses none of the intake's changing state.
-func (in *Intake) repair(ctx context.Context, stored []driver.Value, number int64) error {
+// repair rebuilds a corrupt event from row rowNumber of the application's table. storedColumns has
+// the event as it was read from the log. It returns damage.ErrCorruptEvent if the row is
+// unreadable, is gone or does not match the event's checksum.
+//
+// repair may run alongside Run, so it uses none of the intake's changing state.
+func (in *Intake) repair(ctx context.Context, storedColumns []driver.Value, rowNumber int64) error {
 	var found []*Row
 	err := RetryWhileBusy(ctx, func() (err error) {
-		found, err = in.source.Find(ctx, []int64{number})
+		found, err = in.source.Find(ctx, []int64{rowNumber})
 		return err
 	})
 	if errors.Is(err, ErrBusy) || ctx.Err() != nil {
@@ -73,7 +75,7 @@ func (in *Intake) repair(ctx context.Context, stored []driver.Value, number int6
 	}
 
 	event := found[0].toEvent(in.opts.tenant)
-	restored := rebuildValues(stored, event)
+	restored := rebuildValues(storedColumns, event)
 	if !damage.IsIntact(restored) {
 		return damage.ErrCorruptEvent
 	}
@@ -82,7 +84,7 @@ func (in *Intake) repair(ctx context.Context, stored []driver.Value, number int6
 		return err
 	}
 	in.opts.Logger.Warn("an event had changed on the disk, and was restored from its row",
-		"position", stored[positionIndex], "row", number,
+		"position", storedColumns[positionIndex], "row", rowNumber,
 		"advice", "the disk may be failing; `outlog verify` checks the whole log")
 	return nil
 }
