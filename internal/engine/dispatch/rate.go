@@ -107,10 +107,12 @@ func (l *rateLimiter) restore(now Now, lastRequestAt, savedTokenAt time.Time, ba
 	// The saved time may stem from a lower rate. So the wait is at most what one full request costs
 	// at the current rate.
 	if !savedTokenAt.IsZero() {
-		if !l.rate.CountsRequests {
-			wait = time.Duration(max(batchSize, 1))*interval - elapsed
+		tokensPerRequest := max(batchSize, 1)
+		if l.rate.CountsRequests {
+			tokensPerRequest = 1
 		}
-		wait = min(wait, savedTokenAt.Sub(now.Wall))
+		maxWait := time.Duration(tokensPerRequest)*interval - elapsed
+		wait = min(savedTokenAt.Sub(now.Wall), maxWait)
 	}
 	l.configured = tokenBucket{next: now.Monotonic.Add(wait)}
 }

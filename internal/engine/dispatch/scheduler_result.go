@@ -109,8 +109,9 @@ func (s *scheduler) detectRateLimit(now time.Time, accepted *queuedEvent) {
 	s.flow.throttle.confirmLimit(now, accepted.Code)
 }
 
-// recordFailure handles a request whose first eventCount events have failed. A batch is usually split and
-// sent again. Otherwise the events are parked. Flow control counts the request as one failure.
+// recordFailure handles a request whose first eventCount events have failed. A batch is usually
+// split and sent again. Otherwise the events are parked, except that a read-only probe that fails
+// like the previous one writes nothing. Flow control counts the request as one failure.
 func (s *scheduler) recordFailure(now Now, req *request, result Result, eventCount int) (out outcome) {
 	events := req.entries[:eventCount]
 	isBatch := eventCount > 1
@@ -134,7 +135,8 @@ func (s *scheduler) recordFailure(now Now, req *request, result Result, eventCou
 		}
 	}
 	if isBatch {
-		failure.attemptWaived = failure.canUseAttempt() // Only an event that fails alone uses an attempt.
+		// An event in a batch uses no attempt, so waive it if this verdict would normally cost one.
+		failure.attemptWaived = failure.canUseAttempt()
 	}
 	s.adjustBatchSize(now, events, failure)
 	s.flow.updateBreaker(now.Monotonic, failure)
@@ -180,8 +182,7 @@ func (s *scheduler) newFailure(req *request, event *queuedEvent, result Result) 
 }
 
 // blameTenant returns the tenant whose own breaker should react to a failure, or nil if the failure
-// concerns the whole target. If that tenant was failing already, the failure says nothing about the
-// receiver's rate limit, and blameTenant corrects f accordingly.
+// concerns the whole target, as an outage or a rate limit does. It may reclassify the failure.
 func (s *scheduler) blameTenant(req *request, f *Failure) *tenant {
 	hasTenantBreakers := s.isRoundRobin() && !s.flow.breaker.singleRun
 	if !hasTenantBreakers || len(req.tenants) != 1 {
@@ -191,6 +192,8 @@ func (s *scheduler) blameTenant(req *request, f *Failure) *tenant {
 		return nil
 	}
 
+	// The receiver has not reported a rate limit, so f.rateLimited is only the throttle's guess.
+	// Overrule that guess if the tenant was failing already.
 	owner := req.tenants[0]
 	if owner.flow.IsTripped() {
 		f.rateLimited = false
@@ -237,7 +240,8 @@ func (s *scheduler) split(now Now, events []*queuedEvent, result Result) {
 
 // adjustBatchSize corrects the batch size after a failed request that is not split any further.
 func (s *scheduler) adjustBatchSize(now Now, events []*queuedEvent, f *Failure) {
-	// The splits have ended at one bad event, so the size was not the problem.
+	// Splitting has narrowed the failure down to one event that may be at fault. The batch size was
+	// not the problem, so restore it.
 	if len(events) == 1 && f.canUseAttempt() {
 		s.sizer.restore(events[0].sizeBeforeSplit)
 	}
@@ -245,7 +249,8 @@ func (s *scheduler) adjustBatchSize(now Now, events []*queuedEvent, f *Failure) 
 		return
 	}
 
-	// If the receiver has accepted nothing for long, its quota may be smaller than a batch.
+	// The batch is starving if it has been rejected for starvationTime while nothing succeeded. The
+	// receiver's quota may then allow fewer events than the batch has.
 	failingSince := now.Wall
 	for _, event := range events {
 		failingSince = earlier(event.FailingSince, failingSince)

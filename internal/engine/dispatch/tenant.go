@@ -135,14 +135,15 @@ func (t *tenant) isKnownHealthy() bool {
 	return t.inFlight == 0 && !t.lastRequestFailed && !t.flow.IsTripped()
 }
 
-// claimableAggregates returns for how many more of the tenant's aggregates a checkpoint may load
-// (claim) parked events. A probe needs only one. Otherwise the unit is a round: the aggregates that
-// give each concurrent request one full batch. When less than one round is loaded, the tenant may
-// fill up to claimAheadRounds.
+// claimableAggregates returns how many more of the tenant's parked aggregates a checkpoint may
+// claim, that is, load for sending. A tripped tenant needs only one, for its probe.
+//
+// Other tenants prefetch in rounds. A round has enough aggregates to give each concurrent request a
+// full batch. Once less than one round is left, the tenant refills to claimAheadRounds rounds.
 func (t *tenant) claimableAggregates(slots slotState) int {
-	needsSlot := t.flow.IsTripped() || !slots.mayClaimAhead
+	needsFreeSlot := t.flow.IsTripped() || !slots.mayClaimAhead
 	switch {
-	case needsSlot && !t.hasSlot(slots):
+	case needsFreeSlot && !t.hasSlot(slots):
 		return 0
 	case t.flow.IsTripped():
 		return 1 - t.claimedCount()

@@ -20,7 +20,7 @@ const isFinished = `(` + InInbox + ` OR ` + IsDiscarded + `)`
 // aggregates without parked events, it picks the one that has the newest event. To keep the order,
 // it then returns that aggregate's oldest unfinished event. Only the event's position, id and
 // aggregate are set.
-func (q Queue) NewestUnread(ctx context.Context, from Scanner, cursor int64, wantsType func(string) bool) (*outbox.Record, error) {
+func (q Queue) NewestUnread(ctx context.Context, scanner Scanner, cursor int64, wantsType func(string) bool) (*outbox.Record, error) {
 	query := `
 		SELECT position, type, aggregate_type, aggregate_id
 		FROM outbox o
@@ -30,7 +30,7 @@ func (q Queue) NewestUnread(ctx context.Context, from Scanner, cursor int64, wan
 		ORDER BY position DESC`
 
 	var newest *outbox.Record
-	err := from.Scan(ctx, query, []any{q.Consumer, cursor, untriedSearchLimit}, func(v []driver.Value) bool {
+	err := scanner.Scan(ctx, query, []any{q.Consumer, cursor, untriedSearchLimit}, func(v []driver.Value) bool {
 		if wantsType(valueAs[string](v[1])) {
 			newest = &outbox.Record{
 				Position:      valueAs[int64](v[0]),
@@ -47,14 +47,14 @@ func (q Queue) NewestUnread(ctx context.Context, from Scanner, cursor int64, wan
 		return nil, nil
 	}
 
-	return q.firstUnfinished(ctx, from, *newest, cursor, wantsType)
+	return q.firstUnfinished(ctx, scanner, *newest, cursor, wantsType)
 }
 
 // firstUnfinished returns the oldest wanted and unfinished event of the given event's aggregate. It
 // follows the chain of previous_position from that event back to the cursor. It returns nil if the
 // chain has a gap, as it may in a mirror.
 func (q Queue) firstUnfinished(
-	ctx context.Context, from Scanner, event outbox.Record, cursor int64, wantsType func(string) bool,
+	ctx context.Context, scanner Scanner, event outbox.Record, cursor int64, wantsType func(string) bool,
 ) (*outbox.Record, error) {
 	const query = `
 		WITH RECURSIVE chain (position, previous, type, event_id, finished) AS (
@@ -65,13 +65,15 @@ func (q Queue) firstUnfinished(
 			WHERE chain.previous > ?2 AND chain.previous < chain.position)
 		SELECT * FROM chain`
 
+	// The chain runs from newer to older events, so the last match is the oldest.
+	oldest := event
 	var previous int64
-	err := from.Scan(ctx, query, []any{q.Consumer, cursor, event.Position}, func(v []driver.Value) bool {
+	err := scanner.Scan(ctx, query, []any{q.Consumer, cursor, event.Position}, func(v []driver.Value) bool {
 		previous = valueAs[int64](v[1])
 		isUnfinished := v[4] == int64(0)
 		if wantsType(valueAs[string](v[2])) && isUnfinished {
-			event.Position = valueAs[int64](v[0])
-			event.EventID = valueAs[string](v[3])
+			oldest.Position = valueAs[int64](v[0])
+			oldest.EventID = valueAs[string](v[3])
 		}
 		return true
 	})
@@ -83,7 +85,7 @@ func (q Queue) firstUnfinished(
 	if previous > cursor {
 		return nil, nil
 	}
-	return &event, nil
+	return &oldest, nil
 }
 
 // NewestUntried returns the newest due event that has never failed, or nil. It searches only the

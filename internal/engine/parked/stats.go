@@ -106,8 +106,8 @@ func (q Queue) SaveStats(ctx context.Context, tx *store.Tx, stats Stats) error {
 		}
 	}
 
-	// These events have failed as probes that wrote nothing. Their failure time only moves forward,
-	// and a 0, which means "never failed", stays.
+	// A read-only probe does not store its failure, so update those events' `failed_at` here. The
+	// time only moves forward, and 0 (never failed) is left unchanged.
 	for id, at := range stats.FailedAgain {
 		if _, err := tx.ExecContext(ctx, saveFailedAt, q.Consumer, id, at.UnixMicro()); err != nil {
 			return err
@@ -197,9 +197,9 @@ func ReadProgress(ctx context.Context, q store.Querier, consumer string) (p Prog
 	return p, err
 }
 
-// ReadResponses returns up to limit of a consumer's latest successes, newest first. With
-// failed, it returns the failures that did not count as attempts instead.
-func ReadResponses(ctx context.Context, q store.Querier, consumer string, failed bool, limit int) ([]Response, error) {
+// ReadResponses returns a consumer's latest responses, newest first, up to the limit. These are its
+// successes or, if wantFailures is true, the failures that did not count as attempts.
+func ReadResponses(ctx context.Context, q store.Querier, consumer string, wantFailures bool, limit int) ([]Response, error) {
 	const query = `
 		SELECT event_id, position, attempt, failed, status, duration_us * 1000, answer, at
 		FROM outlog_responses
@@ -208,14 +208,14 @@ func ReadResponses(ctx context.Context, q store.Querier, consumer string, failed
 
 	return store.All(ctx, q, func(rows *sql.Rows, r *Response) error {
 		return rows.Scan(&r.EventID, &r.Position, &r.Attempt, &r.Failed, &r.Status, &r.Duration, &r.Answer, microsScanner{&r.At})
-	}, query, consumer, failed, limit)
+	}, query, consumer, wantFailures, limit)
 }
 
-// ReadMinutes returns a consumer's counts from the minute of from to the minute of to,
-// oldest first. Minutes without a call or a delay are left out.
+// ReadMinutes returns a consumer's counts per minute, oldest first. The range includes the minutes
+// that contain startAt and endAt. Minutes without a call or a delay are left out.
 //
 // The query converts the minute to Unix microseconds, and the delay to nanoseconds.
-func ReadMinutes(ctx context.Context, q store.Querier, consumer string, from, to time.Time) ([]Minute, error) {
+func ReadMinutes(ctx context.Context, q store.Querier, consumer string, startAt, endAt time.Time) ([]Minute, error) {
 	const query = `
 		SELECT minute * 60000000, delivered, failed, delay_s * 1000000000
 		FROM outlog_minutes
@@ -224,7 +224,7 @@ func ReadMinutes(ctx context.Context, q store.Querier, consumer string, from, to
 
 	return store.All(ctx, q, func(rows *sql.Rows, m *Minute) error {
 		return rows.Scan(microsScanner{&m.Start}, &m.Delivered, &m.Failed, &m.Delay)
-	}, query, consumer, from.Unix()/60, to.Unix()/60)
+	}, query, consumer, startAt.Unix()/60, endAt.Unix()/60)
 }
 
 // micros converts a time to a column in which 0 stands for none.

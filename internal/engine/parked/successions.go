@@ -94,10 +94,11 @@ const setAsidePredecessorsWhere = `
 		failing_since = 0, cause = '', status = 0, alone = 0
 	WHERE `
 
-// SetAsideIfTenantReplaced sets a parked event aside if its tenant was removed and a new one has
-// taken the name, because a receiver would take the event for the new tenant's. It reports whether
-// the event was set aside. It spares an event that an operator has redriven since the replacement,
-// until that event is dead again.
+// SetAsideIfTenantReplaced sets a parked event aside if its tenant was removed and a new tenant has
+// the same name. It reports whether it did. The event becomes a dead letter that blocks nothing,
+// because a receiver would mistake it for an event of the new tenant.
+//
+// An event that an operator has redriven since the replacement is exempt until it is dead again.
 func (q Queue) SetAsideIfTenantReplaced(ctx context.Context, tx *store.Tx, successions Successions, event *outbox.Record) (bool, error) {
 	s, wasReplaced := successions.replacementOf(event)
 	if !wasReplaced {

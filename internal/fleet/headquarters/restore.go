@@ -58,9 +58,9 @@ func (h *Headquarters) detectRestore(ctx context.Context, isBackup bool) error {
 // maxSiteBackoff is the longest delay between a site's retries while headquarters is down.
 const maxSiteBackoff = 2 * time.Minute
 
-// discountDowntime keeps headquarters' own downtime from counting as silence of the sites. It
-// moves the start of each log's silence forward by the downtime, and by the site's backoff.
-// That backoff is assumed to be as long as the downtime, up to maxSiteBackoff.
+// discountDowntime keeps headquarters' own downtime from counting as silence of the sites. It moves
+// the start of each site log's silence (`quiet_from`) forward by the downtime. A site may still be
+// waiting to retry, so it also adds an estimated backoff: the downtime again, up to maxSiteBackoff.
 func (h *Headquarters) discountDowntime(ctx context.Context) error {
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		const (

@@ -199,9 +199,11 @@ const nextRevisionSQL = `(SELECT coalesce(max(revision), 0) + 1 FROM fleet_token
 func Revoke(ctx context.Context, db *store.DB, site string) error {
 	return updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
 		if version == schemaCurrent {
-			if err := rememberOldTokens(ctx, tx, site, nil); err != nil {
+			if err := rememberOldTokens(ctx, tx, site, nil /* exceptHash */); err != nil {
 				return err
 			}
+
+			// Also revoke a new token that overlaps with the current one, and is not yet in use.
 			_, err := tx.ExecContext(ctx, `UPDATE fleet_tokens SET next_hash = NULL WHERE site = ?`, site)
 			if err != nil {
 				return err

@@ -126,6 +126,7 @@ func (s *uploadStore) removeMatching(site string, match func(*upload) bool) {
 	}
 }
 
+// find returns the site's upload that matches info, or nil. The caller must hold mu.
 func (s *uploadStore) find(site string, info fleet.Upload) *upload {
 	for _, u := range s.bySite[site] {
 		if u.matches(info) {

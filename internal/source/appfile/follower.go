@@ -19,9 +19,9 @@ type follower struct {
 	lastState    fileState // The files just before the last Follow.
 }
 
-// follow runs do in a read transaction, and remembers the state of the files before that read.
+// follow calls readFn in a read transaction, and remembers the state of the files before that read.
 // Changed and Wait compare the files with that state to detect later commits.
-func (f *follower) follow(ctx context.Context, do readFunc) error {
+func (f *follower) follow(ctx context.Context, readFn readFunc) error {
 	file := f.file
 	file.mu.Lock()
 	defer file.mu.Unlock()
@@ -33,7 +33,7 @@ func (f *follower) follow(ctx context.Context, do readFunc) error {
 	err := file.readSnapshot(ctx, func(ctx context.Context, tx *sql.Tx, start readStart) error {
 		f.lastState = start.fileState
 		openedAt, usedSharedIndex = start.openedAt, file.usesSharedIndex()
-		return do(ctx, tx, start)
+		return readFn(ctx, tx, start)
 	})
 
 	f.recordUndatedCommit(previous)

@@ -294,6 +294,8 @@ func (c *tableCopy) applyEdits(ctx context.Context, edits []copyEdit, events []o
 			}
 		}
 
+		// missingCount is not stored here, but a change of it requires the update too: while rows
+		// are missing, `rows_before` must hold the deletion guard's baseline.
 		if rowCount == c.rowCount && missingCount == c.missingCount {
 			return nil
 		}
