@@ -22,24 +22,35 @@ type logReader struct {
 // loadLogReader reads what is needed to find the unread events of a consumer or relay: the types
 // that it subscribes to, and how far beyond its cursor it has already handled events.
 func loadLogReader(ctx context.Context, q store.Querier, name string, cursor int64) (logReader, error) {
-	const query = `SELECT ahead_through, types FROM outlog_consumers WHERE name = ?`
+	const selectConsumer = `SELECT ahead_through, types FROM outlog_consumers WHERE name = ?`
+	const selectLastParked = `
+		SELECT max(
+			(SELECT coalesce(max(position), 0) FROM outlog_parked WHERE consumer = ?1 AND state = 'delayed'),
+			(SELECT coalesce(max(position), 0) FROM outlog_parked WHERE consumer = ?1 AND state = 'blocked'))`
 
-	// A relay has no such row, and keeps the zero values.
 	r := logReader{name: name, cursor: cursor}
-	_, err := store.Found(q.QueryRowContext(ctx, query, name), &r.aheadThrough, &r.types)
+	isConsumer, err := store.Found(q.QueryRowContext(ctx, selectConsumer, name), &r.aheadThrough, &r.types)
+	if err != nil {
+		return r, err
+	}
+	if isConsumer {
+		return r, nil
+	}
+
+	// A relay parks the events of a page that must wait before its cursor passes them.
+	err = q.QueryRowContext(ctx, selectLastParked, name).Scan(&r.aheadThrough)
 	return r, err
 }
 
 // eventsAfterCursorSQL selects the events after a cursor; logReader.args supplies its parameters.
-// Beyond a consumer's ahead_through it checks only the inbox, where a reset may have kept discards.
-// A relay, whose types (?4) are empty, has no inbox, but parks events before its cursor passes them.
+// Beyond ahead_through it checks only the inbox. The only rows there are discards that a reset has
+// kept.
 var eventsAfterCursorSQL = `(
 	SELECT
 		position,
 		?4 = '' OR ` + consumerstate.RoutesEvent("o", "?4") + ` AS subscribed,
 		CASE WHEN position <= ?3 THEN ` + parked.IsFinishedOrParked + `
-			WHEN ?4 = '' THEN ` + parked.IsParked + `
-			ELSE ` + parked.InInbox + `
+			ELSE ?4 <> '' AND ` + parked.InInbox + `
 		END AS finished_or_parked
 	FROM outbox o
 	WHERE position > ?2
