@@ -16,7 +16,7 @@ import (
 // error messages.
 const (
 	AdviceFull = "free space outside the data directory, or remove old events with `outlog prune`, " +
-		"which has a reserve for that: docs/reference/retention.md, A full disk"
+		"which works until its reserve is used up: docs/reference/retention.md, A full disk"
 	AdviceDamaged = "run `outlog recover`, which checks the file again and says how to continue: " +
 		"docs/reference/damage.md"
 	AdviceReplaced = "find the file and put it back before you start anything on this directory; " +

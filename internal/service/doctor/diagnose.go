@@ -118,5 +118,5 @@ func ForecastText(forecast admin.Forecast) string {
 	case forecast.BytesPerHour == 0:
 		return "too few recent events to predict when it will be full"
 	}
-	return fmt.Sprintf("at %s/h the disk is not expected to fill", rate)
+	return fmt.Sprintf("at %s/h the disk is not expected to fill, unless a backlog prevents pruning", rate)
 }
