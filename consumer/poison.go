@@ -152,8 +152,8 @@ func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
 	}
 	defer c.poison.endIsolation()
 
-	// Even the marking can fail, for example if the event is missing from the log. probe is set so
-	// that a tripped breaker counts such a failure as its probe.
+	// The first batch calls no handler, but the event can still fail there, for example if it is
+	// missing from the log. With plan.probe, a tripped breaker counts that failure as its probe.
 	plan := batchPlan{onlyEventID: suspects[0].EventID, markOnly: true, isolated: true, probe: true}
 	result, err := c.batches.commit(ctx, c.row, plan)
 	if err != nil {

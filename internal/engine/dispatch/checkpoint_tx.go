@@ -10,6 +10,8 @@ import (
 
 // runTransaction writes a checkpoint, and waits until the events that it has claimed are on disk.
 func (c *checkpointer) runTransaction(ctx context.Context, cp *checkpoint) error {
+	// Only an urgent checkpoint does not wait to share a transaction with other dispatchers.
+	// Neither way of committing waits for the disk.
 	update := c.shared.group.commit
 	if cp.isUrgent {
 		update = c.opts.DB.UpdateLazy
@@ -33,8 +35,9 @@ func (c *checkpointer) write(ctx context.Context, tx *store.Tx, cp *checkpoint) 
 		return errConsumerChanged
 	}
 
-	// An earlier try may have committed, and still have returned an error.
-	if row.Checkpoint != cp.number {
+	// An earlier try of this transaction may have committed, although it returned an error.
+	isAlreadyStored := row.Checkpoint == cp.number
+	if !isAlreadyStored {
 		if err := c.writeChanges(ctx, tx, cp); err != nil {
 			return err
 		}
@@ -74,10 +77,11 @@ func (c *checkpointer) saveCursor(ctx context.Context, tx *store.Tx, cp *checkpo
 	if c.opts.ReadsLog {
 		aheadThrough = max(aheadThrough, cp.changes.aheadThrough)
 
-		// The cursor stays if something else has moved it, or if a mirror has received a late event,
-		// which may lie in the range that the scheduler has read.
-		isAsExpected := row.LastLateID == cp.rowBefore.LastLateID && row.Position == cp.rowBefore.Position
-		if isAsExpected {
+		// Do not advance the cursor if something else has moved it, or if a mirror has received an
+		// event out of order. That event may lie in the range that the scheduler has already read.
+		wasMoved := row.Position != cp.rowBefore.Position
+		hasLateEvent := row.LastLateID != cp.rowBefore.LastLateID
+		if !wasMoved && !hasLateEvent {
 			position = max(position, cp.changes.cursor)
 		}
 	}
@@ -162,9 +166,9 @@ func unblockAggregates(ctx context.Context, tx *store.Tx, queue parked.Queue, ch
 		unblocked[eventID] = true
 	}
 
-	// The loop above may have made a delayed event due, if that event has superseded its
-	// predecessor. Defer restores its real due time. Otherwise the event would count as a backlog
-	// until a worker asks for it.
+	// UnblockNext ignores not_before, so it makes a delayed event due too early if that event has
+	// just superseded the one that blocked it. Defer restores the real due time. Otherwise the
+	// event would count as a backlog until a worker asks for it.
 	for _, event := range changes.delayed {
 		if !unblocked[event.EventID] {
 			continue
@@ -176,7 +180,8 @@ func unblockAggregates(ctx context.Context, tx *store.Tx, queue parked.Queue, ch
 	return nil
 }
 
-// requeueOrphans makes events due that are stored as running, but that the scheduler does not have.
+// requeueOrphans makes orphans due again. An orphan is an event that is stored as running, although
+// the scheduler is not working on its aggregate.
 func (c *checkpointer) requeueOrphans(ctx context.Context, tx *store.Tx) error {
 	running, err := c.subscription.queue.Running(ctx, tx)
 	if err != nil {
@@ -186,7 +191,7 @@ func (c *checkpointer) requeueOrphans(ctx context.Context, tx *store.Tx) error {
 	var orphans []parked.Item
 	c.shared.with(func(s *scheduler) {
 		if s.inFlight.preResetRequests > 0 {
-			return // A request from before a reset may have any of them.
+			return // A request from before a reset may still be sending any of them.
 		}
 		orphans = slices.DeleteFunc(running, func(item parked.Item) bool {
 			return s.isInUse(s.queues.byAggregate[item.Aggregate()])

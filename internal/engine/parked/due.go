@@ -64,18 +64,18 @@ func TypePairSQL(eventType, aggregateType string) string {
 }
 
 // matchesTypes returns the SQL condition that separates the parked events of Apply routes from
-// those of Do routes. row is the alias of a parked row. types and exclude are the parameters that
-// hold Queue.Types and Queue.ExcludeTypes. Every row passes if types is empty.
-func matchesTypes(row, types, exclude string) string {
-	// Between two conditions, <> is an exclusive or. For example, with "paid" in types, all "paid"
-	// events pass. If the pair ("paid", "invoice") is listed too, those of invoices do not. exclude
-	// inverts the whole result.
+// those of Do routes. typesParam and excludeParam are the SQL placeholders for Queue.Types and
+// Queue.ExcludeTypes. Every row passes if Queue.Types is empty.
+func matchesTypes(parkedAlias, typesParam, excludeParam string) string {
+	// An event matches if either its type or its TypePair is listed, but not both (<> is an
+	// exclusive or). So listing "paid" matches all "paid" events, and adding the pair ("paid",
+	// "invoice") takes out those of invoices. ExcludeTypes inverts the result.
 	const condition = `(%[2]s = '' OR coalesce((
 		SELECT (e.type IN (SELECT value FROM json_each(%[2]s))) <> (%[4]s IN (SELECT value FROM json_each(%[2]s)))
 		FROM outbox e
 		WHERE e.position = %[1]s.position), 0) <> %[3]s)`
 
-	return fmt.Sprintf(condition, row, types, exclude, TypePairSQL("e.type", "e.aggregate_type"))
+	return fmt.Sprintf(condition, parkedAlias, typesParam, excludeParam, TypePairSQL("e.type", "e.aggregate_type"))
 }
 
 // Without the + in each LIMIT, SQLite would recompile the statement for each run, to use the value.
@@ -184,9 +184,9 @@ const fromScheduledTooLate = `
 	WHERE consumer = ?1 AND state IN ('retrying', 'delayed')
 		AND next_attempt_at > ?2 AND next_attempt_at > ?2 + delay_us`
 
-// RescheduleAfterClockJump makes events due that were scheduled before the clock was set back. It
-// recognises them by a due time that is further away than their whole delay. It reads the due time
-// of every scheduled event.
+// RescheduleAfterClockJump finds the events that were scheduled before the clock was set back, and
+// makes them due now. Such an event has more time left to wait than its original delay. The search
+// reads the due time of every scheduled event.
 func (q Queue) RescheduleAfterClockJump(ctx context.Context, db *store.DB) error {
 	const anyTooLate = `SELECT EXISTS (SELECT 1` + fromScheduledTooLate + `)`
 	const makeDue = `

@@ -30,7 +30,8 @@ func Sites(ctx context.Context, q store.Querier, name string, now time.Time) (si
 	return sites, nil
 }
 
-// readSites reads the sites' logs and tokens, and derives their losses and states.
+// readSites reads the sites' logs and tokens, and derives their losses and states. The argument
+// version is the result of schemaVersion.
 func readSites(ctx context.Context, q store.Querier, name string, version int, now time.Time) ([]Site, error) {
 	sites, err := readLogs(ctx, q, name, version)
 	if err != nil {
@@ -66,7 +67,8 @@ func fromMicros(us int64) time.Time { return time.UnixMicro(us).UTC() }
 // readLogs reads the site logs of the named site, or of all sites if name is "". It returns them
 // grouped into sites, which are sorted by name and have only Name and Logs set.
 func readLogs(ctx context.Context, q store.Querier, name string, version int) (sites []Site, err error) {
-	// held counts the node's parked events. pruned, returned and backlog are -1 if they are unknown.
+	// The column `held` counts the node's parked events. The columns `pruned`, `returned` and
+	// `backlog` are -1 if their counts are unknown.
 	rows, err := store.All(ctx, q, scanLogRow, `
 		SELECT site, number, name, log_id, host, began_at, seen_at,
 			taken AS imported_events, through AS max_position,

@@ -67,7 +67,8 @@ func (p *lockProof) holdsWithin(d time.Duration) bool { return p.sawLock && p.lo
 // If the files have changed since the last call, it records whether another program held one of
 // SQLite's locks before that change, and how long before.
 func (h *fileHandles) updateProof() fileStamp {
-	if !h.canObserveLocks() { // outlog's own connection hides them. A later call covers these changes.
+	if !h.canObserveLocks() {
+		// outlog's own connection hides other locks. A later call examines the files' changes.
 		return h.stamp()
 	}
 

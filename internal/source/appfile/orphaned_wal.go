@@ -52,8 +52,11 @@ func quarantinePathFor(path, id string, info fs.FileInfo) string {
 func (f *File) release() {
 	h := &f.handles
 	defer h.release()
-	if h.file == nil || h.skipsClaim || leadsTo(h.path, h.fileInfo) {
-		return
+	if h.file == nil || h.skipsClaim {
+		return // The file is not open, or this is `outlog trim`, which does not own it.
+	}
+	if leadsTo(h.path, h.fileInfo) {
+		return // The file is still in place.
 	}
 
 	walInfo, err := os.Stat(h.path + "-wal")

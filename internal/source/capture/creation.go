@@ -58,7 +58,7 @@ const newTableRowLimit = 100
 //
 // Errors are ignored, so that the other tables continue. The table's own scan reports them.
 func (d *creationDetector) observe(
-	ctx context.Context, snap appfile.Snapshot, table string, file fileState, expected bool,
+	ctx context.Context, snap appfile.Snapshot, table string, file fileState, expectsCreation bool,
 ) {
 	if os.SameFile(d.seenIn, file.info) {
 		return // The table was seen in this file before, and that decision is final.
@@ -77,7 +77,7 @@ func (d *creationDetector) observe(
 			return
 		}
 		justWritten := snap.Modified.After(d.missingSince.Add(-time.Second)) // File times are coarse.
-		byApplication := snap.Locked || expected
+		byApplication := snap.Locked || expectsCreation
 		isNew = rowCount == 0 || (rowCount < newTableRowLimit && justWritten && byApplication)
 	}
 

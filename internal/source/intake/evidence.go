@@ -121,15 +121,15 @@ func (p *prover) latestAttempt() *proofAttempt {
 	return p.latest
 }
 
-// awaitNewer returns a completed attempt to prove which events are finished. The attempt is newer
-// than the argument outdated. If necessary, awaitNewer starts it in a goroutine of the group
-// running.
+// awaitNewer returns a completed proof attempt that is newer than staleAttempt. If necessary, it
+// starts that attempt in the background.
 //
-// It waits only briefly, so that imports continue. It then returns nil, and when to ask again.
+// It waits only briefly, so that imports continue. If no result is ready by then, it returns nil
+// and the delay after which to call again.
 func (p *prover) awaitNewer(
-	ctx context.Context, db *store.DB, outdated *proofAttempt, running *sync.WaitGroup,
+	ctx context.Context, db *store.DB, staleAttempt *proofAttempt, goroutines *sync.WaitGroup,
 ) (*proofAttempt, time.Duration) {
-	attempt, delay := p.findOrStartNewer(ctx, db, outdated, running)
+	attempt, delay := p.findOrStartNewer(ctx, db, staleAttempt, goroutines)
 	if attempt == nil {
 		return nil, delay
 	}
@@ -145,24 +145,24 @@ func (p *prover) awaitNewer(
 }
 
 // findOrStartNewer lets all intakes share the work of proving which events are finished. It returns
-// the latest attempt if that is newer than outdated, and otherwise starts one in the background. If
-// it is too early for another attempt, it returns nil and how long to wait.
+// the latest attempt if that is newer than staleAttempt, and otherwise starts one in the
+// background. If it is too early for another attempt, it returns nil and how long to wait.
 func (p *prover) findOrStartNewer(
-	ctx context.Context, db *store.DB, outdated *proofAttempt, running *sync.WaitGroup,
+	ctx context.Context, db *store.DB, staleAttempt *proofAttempt, goroutines *sync.WaitGroup,
 ) (*proofAttempt, time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	if p.latest != outdated {
+	if p.latest != staleAttempt {
 		return p.latest, 0
 	}
-	if delay := outdated.remainingCooldown(); delay > 0 {
+	if delay := staleAttempt.remainingCooldown(); delay > 0 {
 		return nil, delay
 	}
 
 	attempt := &proofAttempt{done: make(chan struct{})}
 	p.latest = attempt
-	running.Go(func() { attempt.run(ctx, db) })
+	goroutines.Go(func() { attempt.run(ctx, db) })
 	return attempt, 0
 }
 
@@ -177,13 +177,14 @@ func (a *proofAttempt) run(ctx context.Context, db *store.DB) {
 		return
 	}
 
-	// The cap leaves out time that was spent waiting for a lock or for the processor.
+	// The elapsed time may include waiting for a lock or for the processor. So cap it at what this
+	// number of parked events should cost.
 	cost := min(time.Since(startedAt), time.Duration(a.proof.ParkedRows)*maxCostPerParkedEvent)
 	a.cooldownEnd = time.Now().Add(cooldownFactor * cost)
 }
 
-// remainingCooldown returns how long to wait before starting the attempt that follows a. While a is
-// still running, it returns a short delay after which to ask again. a may be nil.
+// remainingCooldown returns how long to wait before starting the next attempt, or 0 if this attempt
+// is nil. While this attempt is still running, it returns a short delay after which to call again.
 func (a *proofAttempt) remainingCooldown() time.Duration {
 	if a == nil {
 		return 0

@@ -108,8 +108,8 @@ func (t *importTx) hold(ctx context.Context, row *Row, id string, state heldStat
 		return "", err
 	}
 
-	// An early release may have held another row under id. The fallback is the id that is derived
-	// from the row's content.
+	// An old version of outlog may have held another row under the same id. In that case, use the
+	// id that is derived from the row's content.
 	contentID := t.record.eventIDFromContent(row).String()
 	for _, candidateID := range []string{id, contentID} {
 		inserted, err := store.Affected(t.tx.ExecContext(ctx, insert,

@@ -49,9 +49,9 @@ func (r *resolver) resolve(
 		return result, err
 	}
 
-	// A record with awaitedAt is only a placeholder for a file that has never been read.
 	r.wasRead = r.wasRead || result.wasRead()
-	result.isNew = result.id == 0 || result.awaitedAt != 0
+	isPlaceholder := result.awaitedAt != 0 // The record was stored before the file could be read.
+	result.isNew = result.id == 0 || isPlaceholder
 	if !result.isNew {
 		return result, nil
 	}
@@ -151,8 +151,8 @@ func (r *resolver) saveRecord(
 		updated.tenancy = tenancy{}
 	}
 
-	// Skip the write for an unchanged record. The first source of a run writes anyway, because the
-	// transaction also records where new relays begin.
+	// Skip the write for an unchanged record, except for the first source of a run: the transaction
+	// also calls recordRelayStarts, which must run at least once.
 	isUnchanged := !isNew && reflect.DeepEqual(updated, found)
 	if isUnchanged && r.opts.Group.areRelaysRecorded() {
 		return found, nil
@@ -218,23 +218,23 @@ func (r *resolver) chooseLabel(ctx context.Context, tx *store.Tx) (string, error
 	return fmt.Sprint(path, "#", tx.Now().UnixMicro()), nil
 }
 
-// takeOverPath frees the source's current path and tenant name for record. It deactivates, renames
-// or deletes the other records that use them. Held rows refer to their source by path, so it also
-// moves this file's held rows to the current path.
-func (r *resolver) takeOverPath(ctx context.Context, tx *store.Tx, record sourceRecord) error {
+// takeOverPath frees the source's current path and tenant name for ownRecord. It deactivates,
+// renames or deletes the other records that use them. Held rows refer to their source by path, so
+// it also moves this file's held rows to the current path.
+func (r *resolver) takeOverPath(ctx context.Context, tx *store.Tx, ownRecord sourceRecord) error {
 	const (
-		deactivateTenant   = `UPDATE intake_sources SET listed = 0 WHERE ` + whereTenantNamed
-		hasPath            = `name = ?`
-		isFromEarlyRelease = `relative = ''`
+		deactivateTenant = `UPDATE intake_sources SET listed = 0 WHERE ` + whereTenantNamed
+		hasPath          = `name = ?`
+		hasLegacyFormat  = `relative = ''`
 	)
 
-	// This may deactivate record itself, until the caller saves it.
+	// This may deactivate ownRecord itself, until the caller saves it.
 	if _, err := tx.ExecContext(ctx, deactivateTenant, r.opts.tenant); err != nil {
 		return err
 	}
 
 	path := r.source.Name()
-	candidates, err := readRecords(ctx, tx, `id = ? OR `+hasPath+` OR `+isFromEarlyRelease, record.id, path)
+	candidates, err := readRecords(ctx, tx, `id = ? OR `+hasPath+` OR `+hasLegacyFormat, ownRecord.id, path)
 	if err != nil {
 		return err
 	}
@@ -245,14 +245,14 @@ func (r *resolver) takeOverPath(ctx context.Context, tx *store.Tx, record source
 		isPlaceholder := other.path == path && !other.wasRead() // It was stored while the file was missing.
 
 		switch {
-		case other.id == record.id:
+		case other.id == ownRecord.id:
 			previousPaths = append(previousPaths, other.path)
 		case isFormerFile:
 			if err := retireRecord(ctx, tx, other); err != nil {
 				return err
 			}
-		case isPlaceholder || (record.wasRead() && r.isLegacyLeftover(other)):
-			// Either is a second record for this same file, so merge it into record.
+		case isPlaceholder || (ownRecord.wasRead() && r.isLegacyLeftover(other)):
+			// Either is a second record for this same file, so merge it into ownRecord.
 			previousPaths = append(previousPaths, other.path)
 			if err := deleteRecord(ctx, tx, other.id); err != nil {
 				return err
