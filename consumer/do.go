@@ -60,7 +60,8 @@ func (s *doSender) Send(ctx context.Context, events []dispatch.Event) dispatch.R
 	return result
 }
 
-// resultOf combines a handler's failure with what it has passed to Report. Both may be nil.
+// resultOf builds the result of a Do call from the handler's failure, and from the response that
+// the handler has passed to Report. Either may be nil.
 func resultOf(f *failure, reported *Response) dispatch.Result {
 	if reported == nil {
 		reported = &Response{}
@@ -74,7 +75,8 @@ func resultOf(f *failure, reported *Response) dispatch.Result {
 		return result
 	}
 
-	// Index 0 is the handler's own event. The followers are those that it took from Following.
+	// Index 0 is the event that the handler was called with. The followers are the later events of
+	// its aggregate, which the handler has fetched by calling Following.
 	skippedAt := map[int]bool{0: reported.Skipped}
 	for i, follower := range reported.Followers {
 		skippedAt[i+1] = follower.Skipped
@@ -88,10 +90,10 @@ func resultOf(f *failure, reported *Response) dispatch.Result {
 	}
 }
 
-// followerSource returns the function behind Following, with which a handler takes further events
-// of its aggregate. Each call adds the next one to the request of ctx. The function stops for good
-// at an event that has another route or cannot be decoded, because no later event may pass that
-// one.
+// followerSource returns the iterator that implements Following, with which a handler fetches later
+// events of its aggregate. Each call adds the next event to the running request, which ctx
+// identifies. The iterator ends at an event that has another route or cannot be decoded, because no
+// later event may overtake it.
 func (s *doSender) followerSource(ctx context.Context, route *Route) func() (Event[[]byte], bool) {
 	var exhausted bool
 	return func() (Event[[]byte], bool) {

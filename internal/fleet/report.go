@@ -154,19 +154,20 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, cursor int64) er
 		Rivals:         u.Rivals(),
 	}
 
-	// Headquarters counts lost events by the backlog's ids. Send fewer ids if requests must be small.
-	// Send none in a probe, the first request after a start or a failure, because a site that is cut
-	// off repeats its probe and pays for the traffic.
+	// Report the ids of the unsent events, from which headquarters can later count lost events.
+	// Send fewer ids if requests must be small. Send none in a probe (the first request after a
+	// start or a failure), because a site that is cut off repeats its probe and pays for the
+	// traffic.
 	maxIDs := maxBacklogIDs * u.sizer.limit() / maxRequestBytes
 	if req.IsProbe {
 		maxIDs = 0
 	}
-	events, ids, err := u.backlog.Read(ctx, tx, saved.position, cursor, maxIDs)
+	backlogSize, ids, err := u.backlog.Read(ctx, tx, saved.position, cursor, maxIDs)
 	if err != nil {
 		return err
 	}
-	req.Report.Backlog = &Backlog{Events: events, IDs: ids}
-	isIdle := events <= 0 && req.Verb == VerbTail
+	req.Report.Backlog = &Backlog{Events: backlogSize, IDs: ids}
+	isIdle := backlogSize <= 0 && req.Verb == VerbTail
 	if !isIdle {
 		req.Report.UnsentIDs = strings.TrimSpace(unsent.NextID + " " + unsent.HeadID)
 	}

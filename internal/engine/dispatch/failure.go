@@ -110,7 +110,7 @@ func (s *Schedule) Decide(f *Failure) RetryDecision {
 		return retryIn(f.After)
 	case f.isOverload() && !f.CountsAsAttempt():
 		return retryIn(f.delayAfterOverload())
-	case f.attemptWaived:
+	case f.attemptWaived: // The failure uses no attempt, so it is retried as in an outage.
 		return retryIn(s.delayDuringOutage(f))
 	case f.Verdict == Dead, f.Attempt >= s.MaxAttempts:
 		return RetryDecision{State: parked.Dead, Cause: f.cause()}
@@ -138,7 +138,9 @@ func (f *Failure) delayAfterOverload() time.Duration {
 
 	delay := 2 * f.lastDelay
 	if f.followsOverload {
-		delay = f.lastDelay // The request before was rejected too, so the throttle is slowing down.
+		// Do not double the delay: the target's previous request was rejected too, so the throttle
+		// is already slowing the whole target down.
+		delay = f.lastDelay
 	}
 	return max(f.After, min(max(delay, minOverloadRetryDelay), maxOverloadRetryDelay))
 }

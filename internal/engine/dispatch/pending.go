@@ -123,14 +123,14 @@ func (p *pendingWrites) untilDue(now time.Time, isIdle bool) time.Duration {
 
 // take returns the changes for a checkpoint, and begins a new set. If a changed queue still has
 // events in memory, the checkpoint marks the first event as running (reserved), so that no operator
-// changes that event. The queue readOnlyProbe is exempt, because such a probe leaves its row as it
-// is.
-func (p *pendingWrites) take(now time.Time, cursor int64, readOnlyProbe *aggregateQueue) changeSet {
+// changes that event. The exception is probeQueue, the queue of a read-only probe, whose parked row
+// must stay unchanged.
+func (p *pendingWrites) take(now time.Time, cursor int64, probeQueue *aggregateQueue) changeSet {
 	changes := p.changes
 	changes.cursor = cursor
 	for _, queue := range p.touched {
 		changes.aggregates = append(changes.aggregates, queue.aggregate)
-		if !queue.isEmpty() && queue != readOnlyProbe {
+		if !queue.isEmpty() && queue != probeQueue {
 			changes.reserved = append(changes.reserved, queue.first().EventID)
 		}
 	}

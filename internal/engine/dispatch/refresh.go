@@ -37,7 +37,7 @@ func (d *Dispatcher) refresh(ctx context.Context) error {
 
 // followCursor drops the scheduler's events if they no longer match the consumer's row.
 func (d *Dispatcher) followCursor(s *scheduler, before, after parked.ConsumerRow) {
-	hasLateEvent := after.LastLateID != before.LastLateID // A mirror's log also grows below its end.
+	hasLateEvent := after.LastLateID != before.LastLateID // A mirror got an event out of order.
 
 	switch {
 	case after.Generation != before.Generation: // This is the first read, a reset or a removal.
@@ -50,7 +50,7 @@ func (d *Dispatcher) followCursor(s *scheduler, before, after parked.ConsumerRow
 		s.rewind(after.Position)
 		d.reader.resetLookaheads()
 	case after.LastSuccessionID != before.LastSuccessionID:
-		s.reread()
+		s.reread() // A new tenant has taken the name of a removed one.
 	}
 }
 

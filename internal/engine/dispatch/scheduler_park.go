@@ -11,7 +11,7 @@ import (
 
 // park moves an aggregate's events from memory to the table of parked events, so that the cursor
 // can pass them. The next checkpoint writes the rows. Events in flight get a row too, but also stay
-// in memory. If the queue is parked already, park only has the checkpoint revisit its aggregate.
+// in memory. If the queue is parked already, park only marks it as changed for the next checkpoint.
 func (s *scheduler) park(queue *aggregateQueue) {
 	s.pending.touch(queue)
 	if queue.isParked {
@@ -38,6 +38,7 @@ func (s *scheduler) parkOnArrival(queue *aggregateQueue, event logEvent) {
 	hasPredecessor := event.isBlocked || queue.isParked || !queue.isEmpty()
 	s.park(queue)
 
+	// An event can be both blocked and delayed. Its row is then stored as blocked.
 	if hasPredecessor {
 		s.pending.addBlocked(event.Position)
 	}
@@ -118,9 +119,8 @@ func (s *scheduler) prepareClaim(aggregate outbox.Aggregate) bool {
 // addClaimed queues the parked events of one aggregate that were loaded for sending, and returns
 // their queue.
 func (s *scheduler) addClaimed(events []Event) *aggregateQueue {
-	// An event that may be at fault is sent alone, so that it does not make others fail. An event
-	// may be at fault if it has used an attempt, or if it has backed off and no rate limit explains
-	// why.
+	// Send the first event alone if it may have caused its own failure, so that it cannot fail a
+	// whole batch. The signs are a used attempt, or a backoff that no detected rate limit explains.
 	first := &events[0]
 	hasBackedOff := first.LastDelay > 0 && !first.FailedAt.IsZero()
 	sendFirstAlone := first.Attempts > 0 || (hasBackedOff && !s.flow.limit().isDetected())

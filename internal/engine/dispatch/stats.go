@@ -116,9 +116,9 @@ func (s *Stats) recordRates(now Now, nextTokenAt time.Time, meter rateMeter) {
 	}
 }
 
-// RecordSuccess counts successful calls, of which last is the latest. recovered says that the
-// circuit breaker has taken them as the end of an outage.
-func (s *Stats) RecordSuccess(calls int, last parked.Response, recovered bool) {
+// RecordSuccess counts successful calls, and keeps the last response. breakerRecovered is true if
+// the circuit breaker has treated these calls as the end of an outage.
+func (s *Stats) RecordSuccess(calls int, last parked.Response, breakerRecovered bool) {
 	shortened := strings.Clone(last.Answer[:min(len(last.Answer), maxResponseBytes)])
 	last.Answer = strings.ToValidUTF8(shortened, "\uFFFD")
 
@@ -127,7 +127,7 @@ func (s *Stats) RecordSuccess(calls int, last parked.Response, recovered bool) {
 
 	progress := &s.unstored.Progress
 	wasFailing := !progress.FailingSince.IsZero()
-	endsOutage := wasFailing && (recovered || last.At.Sub(progress.FailingSince) >= longOutage)
+	endsOutage := wasFailing && (breakerRecovered || last.At.Sub(progress.FailingSince) >= longOutage)
 	if endsOutage && s.endedOutageStart.IsZero() {
 		s.endedOutageStart = progress.FailingSince
 	}

@@ -86,6 +86,7 @@ const BlockedReason = "waits for an earlier event of its aggregate"
 // ParkBlocked parks the events at the given positions as blocked. The caller must then call
 // UnblockNext or Reserve for each of their aggregates.
 func (q Queue) ParkBlocked(ctx context.Context, tx *store.Tx, positions []int64) error {
+	// Without `WHERE true`, SQLite could take ON CONFLICT for a part of the join.
 	const query = `
 		INSERT OR FAIL INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id,
 			state, last_error, parked_at)
@@ -173,7 +174,8 @@ func (q Queue) Release(ctx context.Context, tx *store.Tx, eventIDs []string) err
 			delay_us = iif(next_attempt_at > ?4, delay_us, 0)
 		WHERE ` + isListed + ` AND +state = 'running'`
 
-	return execForList(ctx, tx, eventIDs, query, q.Consumer, q.dueCutoff(tx.Now()).UnixMicro(), tx.Now().UnixMicro())
+	dueAt := q.dueCutoff(tx.Now()) // It is earlier than now only if q.DueBy is set.
+	return execForList(ctx, tx, eventIDs, query, q.Consumer, dueAt.UnixMicro(), tx.Now().UnixMicro())
 }
 
 // Running returns the events that are marked as running.

@@ -191,6 +191,9 @@ func (s *Site) deriveState(now, restoredAt time.Time) {
 
 	// A site that keeps sending after its token was revoked has switched to external servers.
 	isRevoked := s.Token == Revoked && latest.LastSeen.Before(s.tokenChangedAt.Add(time.Minute))
+
+	// A site is silent unless it was seen recently, and also since the last restore and token
+	// change. A LastSeen in the future does not count as recent.
 	clockWasWrong := latest.LastSeen.After(now.Add(clockTolerance))
 	isSilent := now.Sub(latest.LastSeen) > SilentAfter ||
 		clockWasWrong ||

@@ -60,10 +60,10 @@ func (t *Tenants) hasPendingCloseRequest(ctx context.Context) bool {
 	return len(requests) > 0
 }
 
-// excludeClosed keeps outlog from reopening the files that `outlog tenants close` has released. It
-// deletes those tenants from files, which maps tenant names to paths. If such a file has changed or
-// is gone, it forgets the close request instead, so that a file of that name is read again.
-func (t *Tenants) excludeClosed(ctx context.Context, files map[string]string, isListIncomplete bool) error {
+// excludeClosed keeps outlog from reopening the files that `outlog tenants close` has released, by
+// deleting them from pathsByTenant. If such a file has changed or is gone, excludeClosed deletes
+// the close request instead, so that a file of that name is read again.
+func (t *Tenants) excludeClosed(ctx context.Context, pathsByTenant map[string]string, isListIncomplete bool) error {
 	const isClosed = `file <> ''` // The column has the file's version at the time of closing.
 	completed, err := readCloseRequests(ctx, private.Reader(t.db), isClosed)
 	if err != nil {
@@ -71,13 +71,13 @@ func (t *Tenants) excludeClosed(ctx context.Context, files map[string]string, is
 	}
 
 	for _, request := range completed {
-		path, wasFound := files[request.tenant]
+		path, wasFound := pathsByTenant[request.tenant]
 		if !wasFound && isListIncomplete {
 			continue // The file may be in a folder that could not be listed, so it stays closed.
 		}
 
 		if fileVersion(path) == request.fileVersion {
-			delete(files, request.tenant)
+			delete(pathsByTenant, request.tenant)
 		} else if err := deleteCloseRequest(ctx, t.db, request); err != nil {
 			return err
 		}

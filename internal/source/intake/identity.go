@@ -117,7 +117,8 @@ func (r *sourceRecord) identify(row *Row, contentHash int64) rowIdentity {
 		identity.key = hash64(strconv.FormatInt(row.Number, 10), formatMillis(row.IDTime))
 	}
 
-	// These keys may be given out again, so the time is kept to tell such rows apart.
+	// The application may reuse an integer key, or a tenant's key that is not globally unique. Keep
+	// the creation time, to tell rows with the same key apart.
 	isDatedTenantRow := r.tenant != "" && !isGlobal && !row.CreatedAt.IsZero()
 	if row.hasTimedIntegerKey() || isDatedTenantRow {
 		identity.createdAt = row.CreatedAt.UnixMilli()

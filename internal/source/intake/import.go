@@ -84,7 +84,8 @@ func (imp *importer) importNewRows(ctx context.Context) error {
 		return err
 	}
 
-	// An acceptance must apply only once. Force another read, at which checkNotCopy clears it.
+	// The operator's acceptance must not cover a later copy too. So once there are rows to import,
+	// force another read, at which checkNotCopy clears isAccepted.
 	mustEndAcceptance := imp.record.current().isAccepted && len(batch.Rows) > 0
 	imp.needsRead = batch.HasMore() || mustEndAcceptance
 
@@ -153,10 +154,10 @@ type importTx struct {
 	bulkBuffer
 }
 
-// transact runs do in one transaction of the log, and after the commit publishes the counts and
-// notices that do has collected. The commit does not wait for the disk, because after a power cut
+// transact runs fn in one transaction of the log, and after the commit publishes the counts and
+// notices that fn has collected. The commit does not wait for the disk, because after a power cut
 // the rows are still in the source, and are imported again.
-func (imp *importer) transact(ctx context.Context, side cursorSide, do func(*importTx) error) error {
+func (imp *importer) transact(ctx context.Context, side cursorSide, fn func(*importTx) error) error {
 	// An event must not survive a power cut that undoes the application's commit.
 	if err := imp.source.Sync(); err != nil {
 		return err
@@ -175,7 +176,7 @@ func (imp *importer) transact(ctx context.Context, side cursorSide, do func(*imp
 			isTableShared: imp.lastRead.sharedReason != "",
 			held:          imp.held,
 		}
-		if err := do(&t); err != nil {
+		if err := fn(&t); err != nil {
 			return err
 		}
 		return t.saveProgress(ctx)
@@ -320,8 +321,8 @@ func (r *Row) toEvent(tenant string) outbox.Received {
 }
 
 // saveProgress updates the counters that show whether a source's rows still become events. The
-// column done counts the events. The column stuck counts the rows held since the last event, so any
-// new event resets stuck.
+// column `done` counts the events. The column `stuck` counts the rows held since the last event, so
+// any new event resets it.
 func (t *importTx) saveProgress(ctx context.Context) error {
 	if t.eventCount+t.heldSinceLastEvent == 0 {
 		return nil
