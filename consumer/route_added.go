@@ -63,7 +63,7 @@ func (u *routeUpdater) findAddedRoutes(ctx context.Context, name string, change 
 			AND p.value NOT IN (SELECT value FROM json_each(c.types) UNION ALL SELECT value FROM json_each(?3))
 			AND o.position > c.start_position AND o.position <= c.position
 			AND ` + matchesPattern("p.value") + `
-			AND NOT ` + wasRouted + `
+			AND NOT ` + matchesOldRoutes + `
 			AND NOT ` + parked.IsFinishedOrParked + `
 			AND NOT ` + precedesRemoval + `
 			AND NOT ` + consumerstate.RoutesEvent("o", "?3") + `
@@ -196,7 +196,7 @@ var selectAheadOfCursor = `
 	SELECT o.position, o.type, o.aggregate_type, o.aggregate_id, o.created_at,
 		o.event_id IN (SELECT value FROM json_each(?3)) OR ` + parked.WasAccepted + ` AS was_sent,
 		` + parked.IsParked + ` AS is_parked,
-		` + isRouted + ` AND NOT ` + consumerstate.RoutesEvent("o", "?4") + ` AND NOT ` + wasRouted + `
+		` + matchesNewRoutes + ` AND NOT ` + consumerstate.RoutesEvent("o", "?4") + ` AND NOT ` + matchesOldRoutes + `
 			AND NOT ` + parked.IsFinishedOrParked + ` AS is_added
 	FROM outlog_consumers c CROSS JOIN outbox o
 	WHERE c.name = ?1 AND c.types <> ?2 AND o.position > c.position AND o.position <= c.ahead_through

@@ -146,8 +146,8 @@ func (u *routeUpdater) logEffects(change routeChange, effects routeEffects) {
 
 // These are SQL conditions on the event o, for the consumer's row c and the new routes ?2.
 var (
-	wasRouted = consumerstate.RoutesEvent("o", "c.types")
-	isRouted  = consumerstate.RoutesEvent("o", "?2")
+	matchesOldRoutes = consumerstate.RoutesEvent("o", "c.types")
+	matchesNewRoutes = consumerstate.RoutesEvent("o", "?2")
 )
 
 // fromParkedWhere joins the parked events k of consumer ?1 with the log. A condition must follow.

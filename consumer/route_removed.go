@@ -25,7 +25,7 @@ import (
 var fromUnreadOfRemoved = `
 	FROM outlog_consumers c CROSS JOIN outbox o
 	WHERE c.name = ?1 AND c.types <> ?2 AND o.position > c.position AND o.position <= ?3
-		AND ` + wasRouted + ` AND NOT ` + isRouted + `
+		AND ` + matchesOldRoutes + ` AND NOT ` + matchesNewRoutes + `
 		AND (` + consumerstate.RoutesTypePair("o", "c.types") + ` OR NOT ` + consumerstate.RoutesType("o.type", "?2") + `)
 		AND NOT ` + parked.IsFinishedOrParked
 
@@ -38,7 +38,7 @@ func (u *routeUpdater) retireRoutes(ctx context.Context, tx *store.Tx, newPatter
 	// The events are either unread or parked. selectByType adds the first SELECT.
 	fromUnfinished := fromUnreadOfRemoved + `
 		UNION ALL
-		SELECT o.type, o.position` + fromParkedWhere + `k.state <> 'dead' AND NOT ` + isRouted
+		SELECT o.type, o.position` + fromParkedWhere + `k.state <> 'dead' AND NOT ` + matchesNewRoutes
 
 	// Two columns hold JSON objects whose keys are the removed patterns: `retired` has the cursor
 	// at each removal, and `retired_at` has the time (?3).
@@ -73,7 +73,7 @@ func (u *routeUpdater) setAsideDelayed(ctx context.Context, tx *store.Tx, newPat
 		CROSS JOIN outlog_parked k ON k.consumer = c.name
 		CROSS JOIN outbox o ON o.position = k.position
 		WHERE c.name = ?1 AND c.types <> ?2 AND k.state NOT IN ('dead', 'running')
-			AND ` + wasRouted + ` AND NOT ` + isRouted + ` AND ` + parked.HasNotBefore
+			AND ` + matchesOldRoutes + ` AND NOT ` + matchesNewRoutes + ` AND ` + parked.HasNotBefore
 
 	events, err := selectByType(ctx, tx, fromDelayed, u.opts.Name, newPatterns, throughEndOfLog)
 	if err != nil {
@@ -96,10 +96,10 @@ func (u *routeUpdater) dropUnwanted(ctx context.Context, tx *store.Tx, newPatter
 		return 0, err
 	}
 
-	// Drop the events that match the old types but not the new ones (isRouted). An event that
+	// Drop the events that match the old types but not the new ones. An event that
 	// matches neither may have a damaged type, so it stays. Redriven events stay too.
 	matchesOldTypes := consumerstate.RoutesEvent("o", `(SELECT types FROM outlog_consumers WHERE name = ?1)`)
-	waiting, err := queue.DropUnwanted(ctx, tx, matchesOldTypes+` AND NOT `+isRouted, newPatterns)
+	waiting, err := queue.DropUnwanted(ctx, tx, matchesOldTypes+` AND NOT `+matchesNewRoutes, newPatterns)
 	return unread + waiting, err
 }
 
@@ -139,7 +139,7 @@ func (u *routeUpdater) restoreSetAside(ctx context.Context, tx *store.Tx, newPat
 	fromUnreadPredecessors := `
 		FROM outlog_consumers c CROSS JOIN outbox o
 		WHERE c.name = ?1 AND o.position > c.position AND o.position <= c.ahead_through
-			AND ` + isRouted + ` AND NOT ` + parked.IsFinishedOrParked + `
+			AND ` + matchesNewRoutes + ` AND NOT ` + parked.IsFinishedOrParked + `
 			AND EXISTS (
 				SELECT 1 FROM outlog_parked
 				WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type AND consumer = ?1
@@ -150,7 +150,7 @@ func (u *routeUpdater) restoreSetAside(ctx context.Context, tx *store.Tx, newPat
 		UPDATE outlog_consumers SET unordered_through = max(unordered_through, position, ahead_through)
 		WHERE name = ?`
 
-	events, err := selectByType(ctx, tx, fromParkedWhere+parked.IsUnrouted+` AND `+isRouted, u.opts.Name, newPatterns)
+	events, err := selectByType(ctx, tx, fromParkedWhere+parked.IsUnrouted+` AND `+matchesNewRoutes, u.opts.Name, newPatterns)
 	if err != nil {
 		return nil, err
 	}

@@ -70,7 +70,7 @@ func (routes returnedRoutes) patterns() string {
 var fromMissedEvents = `
 	FROM outlog_consumers c CROSS JOIN outbox o
 	WHERE c.name = ?1 AND o.position > max(?3, c.start_position) AND o.position <= ?4
-		AND ` + consumerstate.RoutesEvent("o", "?2") + ` AND NOT ` + wasRouted + `
+		AND ` + consumerstate.RoutesEvent("o", "?2") + ` AND NOT ` + matchesOldRoutes + `
 		AND NOT ` + parked.IsFinishedOrParked + ` AND NOT ` + precedesRemoval
 
 // findMissedEvents returns the events that were appended while the routes were absent, whether
