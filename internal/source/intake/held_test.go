@@ -112,3 +112,28 @@ func TestRedrivenRowStillBlocks(t *testing.T) {
 	r.follow()
 	require.Equal(t, []string{`1`, `2`}, r.events())
 }
+
+func TestDiscardUnblocksAfterAFailedWrite(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, store.Options{})
+	execInLog := func(statement string) {
+		require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
+			_, err := tx.ExecContext(t.Context(), statement)
+			return err
+		}))
+	}
+	r.insert("a", `{`)
+	r.insert("a", `2`)
+	r.follow()
+	_, err := intake.Discard(t.Context(), r.db, "", "a test")
+	require.NoError(t, err)
+
+	execInLog(`CREATE TRIGGER fault BEFORE UPDATE OF state ON intake_held BEGIN SELECT raise(ABORT, 'fault'); END`)
+	r.in.Wake()
+	_, err = r.in.Step(t.Context())
+	require.ErrorContains(t, err, "fault")
+
+	execInLog(`DROP TRIGGER fault`)
+	r.follow()
+	require.Equal(t, []string{`2`}, r.events())
+}

@@ -41,9 +41,18 @@ type dueRow struct {
 	copySize                   int64
 }
 
-// unblockFirstRows schedules a retry for each blocked row that has become the first held row of its
-// aggregate, as happens when an operator discards the invalid row before it. It also refreshes the
-// importer's count of held rows.
+// unblockFirstRowsSQL schedules a retry for each blocked row that has become the first held row of
+// its aggregate, as happens when an operator discards the invalid row before it.
+const unblockFirstRowsSQL = `
+	UPDATE intake_held
+	SET state = 'retrying'
+	WHERE state = 'blocked' AND id IN (
+		SELECT min(id)
+		FROM intake_held
+		WHERE source = ? AND state <> 'discarded'
+		GROUP BY aggregate_id, aggregate_type)`
+
+// unblockFirstRows counts the held rows, and unblocks those that no longer wait for another.
 func (r *releaser) unblockFirstRows(ctx context.Context) error {
 	if err := r.importer.recountHeldRows(ctx); err != nil {
 		return err
@@ -52,16 +61,8 @@ func (r *releaser) unblockFirstRows(ctx context.Context) error {
 		return nil
 	}
 
-	const update = `
-		UPDATE intake_held
-		SET state = 'retrying'
-		WHERE state = 'blocked' AND id IN (
-			SELECT min(id)
-			FROM intake_held
-			WHERE source = ? AND state <> 'discarded'
-			GROUP BY aggregate_id, aggregate_type)`
 	return r.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, update, r.record.path())
+		_, err := tx.ExecContext(ctx, unblockFirstRowsSQL, r.record.path())
 		return err
 	})
 }
@@ -101,7 +102,11 @@ func (r *releaser) cleanUpDiscarded(ctx context.Context) error {
 		return nil
 	}
 
+	// Both updates commit together, because a discard that is marked as handled is not found again.
 	err := r.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		if _, err := tx.ExecContext(ctx, unblockFirstRowsSQL, r.record.path()); err != nil {
+			return err
+		}
 		_, err := tx.ExecContext(ctx, `UPDATE intake_held SET row = x'' WHERE `+isNewlyDiscarded, r.record.path())
 		return err
 	})
@@ -110,7 +115,7 @@ func (r *releaser) cleanUpDiscarded(ctx context.Context) error {
 	}
 
 	r.remover.requestPass()
-	return r.unblockFirstRows(ctx)
+	return r.importer.recountHeldRows(ctx)
 }
 
 // readDueRows returns the next held rows to retry, within limits on their number and size. Each row
