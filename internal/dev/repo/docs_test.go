@@ -235,9 +235,9 @@ func TestVariablesAreConfiguration(t *testing.T) {
 // TestLimitsInManual compares the table of limits with the constants.
 func TestLimitsInManual(t *testing.T) {
 	for row, limit := range map[string]string{
-		"payload and headers of an event": kib(outbox.MaxEventBytes),
-		"headers, as JSON":                kib(outbox.MaxHeaderBytes),
-		"aggregate id":                    fmt.Sprintf("%d bytes", outbox.MaxAggregateIDBytes),
+		"maximum payload size of an event, with its headers": kib(outbox.MaxEventBytes),
+		"headers, as JSON": kib(outbox.MaxHeaderBytes),
+		"aggregate id":     fmt.Sprintf("%d bytes", outbox.MaxAggregateIDBytes),
 		"aggregate type, event type, content type, header name": fmt.Sprintf("%d bytes", outbox.MaxNameBytes),
 	} {
 		require.Contains(t, documents(t)["docs/reference/guarantees.md"], fmt.Sprintf("| %s | %s |", row, limit))

@@ -247,14 +247,14 @@ func (m *Measurement) predictNextScan(ctx context.Context, s *scan, peers []Peer
 // columns with each older layout (list of columns) that rows of the copy still have. It records the
 // columns that may have been renamed, and those that are still stored but no longer captured.
 func (m *Measurement) compareLayouts(ctx context.Context, s *scan) error {
-	for i, mapping := range s.plan.mappings {
-		layout := s.plan.layouts[i]
+	for layoutIndex, mapping := range s.plan.mappings {
+		layout := s.plan.layouts[layoutIndex]
 		if s.schema.matchesLayout(layout) {
 			continue
 		}
 
 		row := private.Reader(s.copy.db).QueryRowContext(ctx,
-			`SELECT 1 FROM capture_rows WHERE source = ? AND layout = ? LIMIT 1`, s.copy.tableID, i)
+			`SELECT 1 FROM capture_rows WHERE source = ? AND layout = ? LIMIT 1`, s.copy.tableID, layoutIndex)
 		isUsed, err := store.Found(row, new(int))
 		if err != nil {
 			return err

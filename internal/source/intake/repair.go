@@ -124,8 +124,8 @@ func rebuildValues(stored []driver.Value, event outbox.Received) []driver.Value 
 	return values
 }
 
-// overwriteEvent updates a stored event, which no other code does. It drops the trigger that
-// forbids updates, and creates it again in the same transaction.
+// overwriteEvent changes a stored event's content, which no other code does. It drops the trigger
+// that forbids updates, and creates it again in the same transaction.
 func overwriteEvent(ctx context.Context, tx *store.Tx, values []driver.Value) error {
 	const selectTrigger = `SELECT sql FROM sqlite_schema WHERE name = 'outbox_no_update'`
 	var createTrigger string
