@@ -157,9 +157,8 @@ func (u *Upstream) countResends(
 	return count, err
 }
 
-// needsNewLog reports whether events may have been lost, judging by headquarters' last response
-// about where the site log ends. The node must then begin a new site log, because headquarters
-// counts losses only when a site log begins.
+// needsNewLog reports whether the node must begin a new site log, judging by u.lastTail. It must if
+// events may have been lost, because headquarters counts losses only when a site log begins.
 func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, error) {
 	tail := u.lastTail
 	switch {
@@ -173,7 +172,7 @@ func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, er
 		return !stillHasBacklog, err
 
 	case tail.Exists && tail.LastSeq < saved.seq:
-		// Headquarters was restored. The node may have pruned the events that it needs again.
+		// Headquarters was restored, and needs events again that the node may have pruned.
 		previous, err := u.describePreviousLog(ctx, saved, saved.prunedThrough)
 		if err != nil {
 			return false, err
@@ -192,11 +191,11 @@ func (u *Upstream) isIntact(ctx context.Context, saved savedCursor) (bool, error
 		return false, nil
 	}
 
-	hasLostEvents, err := u.needsNewLog(ctx, saved)
+	mayHaveLostEvents, err := u.needsNewLog(ctx, saved)
 	if err != nil {
 		return false, err
 	}
-	if hasLostEvents {
+	if mayHaveLostEvents {
 		return false, nil
 	}
 

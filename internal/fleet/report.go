@@ -167,6 +167,8 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, cursor int64) er
 		return err
 	}
 	req.Report.Backlog = &Backlog{Events: backlogSize, IDs: ids}
+
+	// Unless the node is idle, also name the first event after the cursor and the log's last event.
 	isIdle := backlogSize <= 0 && req.Verb == VerbTail
 	if !isIdle {
 		req.Report.UnsentIDs = strings.TrimSpace(unsent.NextID + " " + unsent.HeadID)

@@ -191,7 +191,8 @@ func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLo
 		// request. probeDone is true by now, so this recurses only once.
 		return u.fetchTail(ctx, saved)
 	default:
-		fileID = u.fileID // Saving the current id makes isCopy false from now on.
+		// The node agrees with headquarters, so its file no longer counts as a copy (see isCopy).
+		fileID = u.fileID
 	}
 
 	return needsNewLog, u.saveContact(ctx, saved, fileID)

@@ -110,20 +110,21 @@ func isFromOutboxRow(e *fleet.Event) bool {
 	return headers[outbox.SourceRow] != ""
 }
 
-// recordRecoveredEvents updates the loss counts of the site's other logs after l has stored events.
-// Another log may have reported the same events as unsent, because a site can import its outbox
-// rows again. Those events are no longer lost.
+// recordRecoveredEvents credits the events that l has just stored to the backlogs of the site's
+// other logs. A node that has lost its own log imports its outbox rows again, so an event that was
+// reported as unsent in one site log can arrive in another.
 //
-// importedRowsAfter has one entry for each stored event: the value of l.importedRows after it.
+// runningRowCounts[i] is the value of l.importedRows after events[i]. It covers only the events
+// that were stored.
 func (l *siteLog) recordRecoveredEvents(
-	ctx context.Context, tx *store.Tx, events []fleet.Event, importedRowsAfter []int64,
+	ctx context.Context, tx *store.Tx, events []fleet.Event, runningRowCounts []int64,
 ) error {
 	backlogs, err := l.outstandingBacklogs(ctx, tx)
 	if err != nil {
 		return err
 	}
 
-	storedEvents := events[:len(importedRowsAfter)]
+	storedEvents := events[:len(runningRowCounts)]
 	for i := range backlogs {
 		b := &backlogs[i]
 		lastRecovered := b.indexOfLastReported(storedEvents)
@@ -133,7 +134,7 @@ func (l *siteLog) recordRecoveredEvents(
 
 		// A node reports only the first and last ids of a long backlog. So assume that all outbox
 		// rows that l has imported up to this event belong to the backlog too.
-		b.laterRows += importedRowsAfter[lastRecovered]
+		b.laterRows += runningRowCounts[lastRecovered]
 		if err := b.saveRecovered(ctx, tx, l.site); err != nil {
 			return err
 		}

@@ -10,14 +10,38 @@ import (
 	"outlog/store"
 )
 
-// Headquarters counts lost events only where one log of a site ends and another begins. So a
-// node always begins a new log if it lacks events that it has reported, or that headquarters
-// needs again. Headquarters then records three things:
+// This file works out which events of a site are missing at headquarters.
 //
-//   - How many events the node has pruned that headquarters does not have (recordPrunedEvents).
-//   - How many events of the old log's backlog are recovered. They arrive in the new log, because
-//     `outlog run` imports the rows that are left in the application's table. The rest is missing.
-//   - Whether there is a gap, which is an unknown number of further missing events (recordGap).
+// A node uploads the events of its own log into a site log. If the node lacks events that it has
+// reported, or that headquarters needs again, it begins a new site log. Headquarters records the
+// losses at that moment (recordLosses), and adds them up when it lists the sites (computeLosses).
+//
+// For example:
+//
+//  1. A node sends positions 1 to 100 in site log A, and reports a backlog of 5 unsent events.
+//     An operator backs up headquarters.
+//  2. The node sends 101 to 120 in A. Later it begins site log B, and sends 121 to 150 there.
+//  3. The node prunes its own log up to position 130.
+//  4. Headquarters is restored from the backup. It now has A up to 100, and does not know B.
+//  5. The node begins site log C, in which it will send everything after 130.
+//
+// The code has a name for each of the three site logs:
+//
+//   - C is the new log.
+//   - B is the previous log: the one that the node says it used last (req.PreviousLog).
+//   - A is the replaced log: the one in which headquarters last saw the site. Usually the previous
+//     log and the replaced log are the same.
+//
+// Headquarters records three kinds of loss:
+//
+//   - Pruned events (recordPrunedEvents). B had 30 events, and the node can resend only 20. The
+//     other 10 are recorded on C.
+//   - An unsent backlog (recountBacklogsByID). The 5 events that the node reported in A count as
+//     missing unless they are recovered, which means that they arrive in another site log. That
+//     can happen if `outlog run` imports rows that are still in the application's table again.
+//   - Gaps, which are losses of unknown size. A gets a RestoreGap, because headquarters cannot know
+//     what it had received after the backup (recordGap). C gets an EarlierGap, because nothing says
+//     how many events the pruned positions 101 to 120 held (estimatePrunedLoss).
 
 // The kinds of Log.Gap.
 const (
@@ -34,7 +58,8 @@ const (
 // headquarters was restored.
 const unseenSinceRestoreSQL = `seen_at < (SELECT restored_at FROM fleet_state)`
 
-// previousLog is headquarters' record of the log that a node leaves with VerbBegin.
+// previousLog is headquarters' record of the site log that req.PreviousLog names. It is zero if the
+// request names none, or if headquarters does not have that log.
 type previousLog struct {
 	number  int64
 	lastSeq uint64
@@ -59,29 +84,20 @@ func (p previousLog) backlogSurvives(req *fleet.Request) bool {
 	return req.PreviousLog.Intact && req.Head >= p.head
 }
 
-// recordLosses records which events are missing when a node begins the new site log l. There are
-// three kinds: events that the node has pruned, events that it reported as unsent and no longer
-// has, and a gap, which is an unknown number of events that it never reported.
+// recordLosses records which events are missing when req begins the new log l: pruned events,
+// unsent backlogs and gaps. For a backlog it stores how many events are recovered. The rest count
+// as missing.
 func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Request) error {
-	var previous previousLog
-	if req.PreviousLog != nil {
-		// The previous log belongs to another site if the node is a copy with a token of its own.
-		row := tx.QueryRowContext(ctx, `SELECT number, last_seq, head FROM fleet_logs WHERE name = ? AND log_id = ?`,
-			req.PreviousLog.Name, l.logID)
-		if _, err := store.Found(row, &previous.number, &previous.lastSeq, &previous.head); err != nil {
-			return err
-		}
+	previous, err := l.findPreviousLog(ctx, tx, req)
+	if err != nil {
+		return err
 	}
-
 	if err := l.recordPrunedEvents(ctx, tx, req, previous); err != nil {
 		return err
 	}
 
 	if previous.backlogSurvives(req) {
-		// The node will send its whole backlog, so count all of it as recovered (column `returned`).
-		_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = `+backlogEventsSQL+` WHERE number = ? AND site = ?`,
-			previous.number, l.site)
-		return err
+		return previous.markBacklogRecovered(ctx, tx, l.site) // The node will send all of it in l.
 	}
 
 	if err := l.recountBacklogsByID(ctx, tx); err != nil {
@@ -90,8 +106,32 @@ func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Req
 	return l.recordGap(ctx, tx, req, previous.isKnown())
 }
 
-// recountBacklogsByID stores, for each other log of the site, how many of its unsent events have
-// arrived since. It counts only the events whose ids that log has reported.
+// findPreviousLog looks up the site log that the node says it used before the new log l.
+func (l *siteLog) findPreviousLog(
+	ctx context.Context, tx *store.Tx, req *fleet.Request,
+) (previous previousLog, err error) {
+	if req.PreviousLog == nil {
+		return previousLog{}, nil
+	}
+
+	// Do not filter by site: a copied node with its own token names a log of the original's site.
+	row := tx.QueryRowContext(ctx, `SELECT number, last_seq, head FROM fleet_logs WHERE name = ? AND log_id = ?`,
+		req.PreviousLog.Name, l.logID)
+	_, err = store.Found(row, &previous.number, &previous.lastSeq, &previous.head)
+	return previous, err
+}
+
+// markBacklogRecovered counts the previous log's whole backlog as recovered (the column
+// `returned`). It does nothing if that log belongs to a different site.
+func (p previousLog) markBacklogRecovered(ctx context.Context, tx *store.Tx, site string) error {
+	_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = `+backlogEventsSQL+` WHERE number = ? AND site = ?`,
+		p.number, site)
+	return err
+}
+
+// recountBacklogsByID updates the number of recovered events in the outstanding backlogs of the
+// site's other logs. An event is recovered if a node reported it as unsent, and headquarters has
+// now imported it. Only the events that were reported by id count here.
 func (l *siteLog) recountBacklogsByID(ctx context.Context, tx *store.Tx) error {
 	backlogs, err := l.outstandingBacklogs(ctx, tx)
 	if err != nil {
@@ -119,15 +159,15 @@ func (l *siteLog) recordPrunedEvents(ctx context.Context, tx *store.Tx, req *fle
 		return err
 	}
 
+	// If the node resumes at its cursor, headquarters has every event before the new log.
 	var loss prunedLoss
 	if !resumesAtCursor && !history.lossRecorded {
 		loss = estimatePrunedLoss(req, previous, history)
 	}
 
-	// The new site log counts as diverged if a new event arrives before the previous log's last
-	// event has arrived again. Turn that check off unless the node is expected to resend that
-	// event.
-	if !mustResend(l.previousLastEventID, req, resumesAtCursor) {
+	// importEvent expects only duplicates until previousLastEventID arrives again, and otherwise
+	// marks the new log as diverged. Turn that check off if the event may never arrive.
+	if !willResend(l.previousLastEventID, req, resumesAtCursor) {
 		l.previousLastEventID = ""
 	}
 	l.maxPosition = req.PrevPosition
@@ -140,9 +180,10 @@ func (l *siteLog) recordPrunedEvents(ctx context.Context, tx *store.Tx, req *fle
 	return err
 }
 
-// mustResend reports whether a node is expected to send an event again in the new site log that req
-// begins. resumesAtCursor is true if that site log starts directly after req.LastConfirmed.
-func mustResend(eventID string, req *fleet.Request, resumesAtCursor bool) bool {
+// willResend reports whether the new log that req begins should repeat eventID, an event that
+// headquarters already has. resumesAtCursor is true if the new log starts directly after
+// req.LastConfirmed.
+func willResend(eventID string, req *fleet.Request, resumesAtCursor bool) bool {
 	if req.PrevPosition <= 0 {
 		return true // The node sends its whole log.
 	}
@@ -185,75 +226,89 @@ type prunedLoss struct {
 	after, through int64  // The missing events lie in this range of positions.
 }
 
-// estimatePrunedLoss estimates which events are lost when req begins a new site log. The node has
-// pruned its events up to req.PrevPosition, and headquarters may lack some of them. If they cannot
-// be counted, the result has an EarlierGap.
+// estimatePrunedLoss estimates which events headquarters lacks and the node has pruned. req begins
+// the new log, and req.PrevPosition is the last pruned position.
 //
-// The previous site log has two records: headquarters has storedLog, and the node reports
-// req.PreviousLog. Either may be absent.
-//
-// It counts by sequence numbers where it can, because a backup leaves holes in the positions.
-func estimatePrunedLoss(req *fleet.Request, storedLog previousLog, history directoryHistory) prunedLoss {
-	var loss prunedLoss
+// It counts by sequence numbers where it can, because a node that runs on a backup has holes in its
+// positions.
+func estimatePrunedLoss(req *fleet.Request, previous previousLog, history directoryHistory) prunedLoss {
+	prunedThrough := req.PrevPosition
 	receivedThrough := history.maxPosition
-	reportedLog := req.PreviousLog
+	nodeKnowsPreviousStart := req.PreviousLog != nil && req.PreviousLog.FirstSeq > 0
 	wasSiteBefore := req.Seq > 1 || history.logCount > 1
 
+	var loss prunedLoss
 	switch {
-	case storedLog.isKnown():
-		// Both ends know the previous log.
-		loss.events = reportedLog.LostEvents(storedLog.lastSeq)
+	case previous.isKnown():
+		// Both the node and headquarters know the previous log.
+		loss.events = req.PreviousLog.LostEvents(previous.lastSeq)
 
-	case reportedLog != nil && reportedLog.FirstSeq > 0:
-		// The previous log began after headquarters' backup, so headquarters has none of its
-		// events. It may lack events of even earlier logs too.
-		receivedThrough = min(receivedThrough, reportedLog.StartPosition)
-		loss.events = reportedLog.LostEvents(reportedLog.FirstSeq - 1)
-		hadEarlierLogs := reportedLog.FirstSeq > 1
-		earlierLogsPrunedThrough := min(reportedLog.StartPosition, req.PrevPosition)
-		if hadEarlierLogs && earlierLogsPrunedThrough > receivedThrough {
-			loss.gap = EarlierGap
-		}
+	case nodeKnowsPreviousStart:
+		return estimateLossOfUnknownLog(req.PreviousLog, receivedThrough, prunedThrough)
 
 	case reportsBacklog(req) && wasSiteBefore:
 		// The node runs a current version, but no longer knows which events it has sent.
-		if req.PrevPosition > receivedThrough {
+		if prunedThrough > receivedThrough {
 			loss.gap = EarlierGap
 		}
 
 	default:
 		// The node is a new site, or runs an older version that reports only positions.
-		loss.events = max(0, req.PrevPosition-receivedThrough)
+		loss.events = max(0, prunedThrough-receivedThrough)
 	}
+	return loss.withRange(receivedThrough, prunedThrough)
+}
 
+// estimateLossOfUnknownLog estimates the pruned loss if only the node knows the previous log. That
+// happens when headquarters is restored from a backup that predates that log, like B in the example
+// at the top of this file.
+func estimateLossOfUnknownLog(previous *fleet.PreviousLog, receivedThrough, prunedThrough int64) prunedLoss {
+	// Headquarters has none of the previous log's events.
+	loss := prunedLoss{events: previous.LostEvents(previous.FirstSeq - 1)}
+	receivedThrough = min(receivedThrough, previous.StartPosition)
+
+	// It may also lack events from before that log. If those are pruned, their number is unknown.
+	hadEarlierLogs := previous.FirstSeq > 1
+	lacksEarlierEvents := receivedThrough < previous.StartPosition
+	lacksPrunedEvents := receivedThrough < prunedThrough
+	if hadEarlierLogs && lacksEarlierEvents && lacksPrunedEvents {
+		loss.gap = EarlierGap
+	}
+	return loss.withRange(receivedThrough, prunedThrough)
+}
+
+// withRange returns the loss with its range of positions set, unless nothing is lost. The range
+// ends at the last pruned position. It starts after the last received position, or earlier if it
+// would otherwise be too short for the number of lost events.
+func (loss prunedLoss) withRange(receivedThrough, prunedThrough int64) prunedLoss {
 	if loss.events > 0 || loss.gap != "" {
-		loss.after = max(0, min(receivedThrough, req.PrevPosition-loss.events))
-		loss.through = req.PrevPosition
+		loss.after = max(0, min(receivedThrough, prunedThrough-loss.events))
+		loss.through = prunedThrough
 	}
 	return loss
 }
 
-// recordGap decides whether an unknown number of events may be missing when the site log l begins.
-// If so, it stores a gap on the site log that l replaces, or on l if there is none.
-// hasPreviousLog is true if headquarters has req.PreviousLog.
-func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Request, hasPreviousLog bool) error {
+// recordGap stores a gap if an unknown number of events may be missing when req begins the new log
+// l. The gap goes on the replaced log, or on l if there is no replaced log. A later request in the
+// replaced log clears its gap, because that log's node then still exists.
+func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Request, isPreviousLogKnown bool) error {
 	replaced, found, err := l.findReplacedLog(ctx, tx, req)
 	if err != nil {
 		return err
 	}
 
 	if found {
-		if gap := replaced.gapAtEnd(req, hasPreviousLog); gap != "" {
+		if gap := replaced.gapAtEnd(req, isPreviousLogKnown); gap != "" {
 			return setGap(ctx, tx, replaced.number, gap)
 		}
 		return nil
 	}
-	if hasPreviousLog {
+	if isPreviousLogKnown {
 		return nil
 	}
 
-	// Headquarters knows no earlier site log. Yet a copied node may have sent events before. So has a
-	// node whose previous site log did not start at sequence number 1.
+	// Headquarters has neither a replaced log nor the previous log. The node may still have sent
+	// events that are not counted yet: if it is a copy, or if its previous log was not its first.
 	hadEarlierLogs := req.PreviousLog != nil && req.PreviousLog.FirstSeq > 1
 	if req.IsCopy || hadEarlierLogs {
 		return setGap(ctx, tx, l.number, EarlierGap)
@@ -261,25 +316,26 @@ func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Reques
 	return nil
 }
 
-// gapAtEnd returns why events may be missing after the end of a replaced site log, or "" for no
-// gap. req begins the new site log, and hasPreviousLog is true if headquarters has req.PreviousLog.
-// A later request in the replaced site log clears the gap, because its node then still exists.
-func (r replacedLog) gapAtEnd(req *fleet.Request, hasPreviousLog bool) string {
+// gapAtEnd returns the kind of gap to record after the end of the replaced log r, or "" for none.
+// isPreviousLogKnown is true if headquarters has the log that the node says it used last, which
+// need not be r.
+func (r replacedLog) gapAtEnd(req *fleet.Request, isPreviousLogKnown bool) string {
 	isOlderVersion := !reportsBacklog(req)
+	hasSentEvents := req.Seq > 1
 	switch {
 	case r.isSameDirectory && isOlderVersion:
 		return "" // Such a node does not say whether it is ahead of headquarters.
 	case r.unseenSinceRestore:
 		return RestoreGap // Headquarters cannot know what it had received after its backup.
-	case req.Seq > 1 && !hasPreviousLog:
-		return RestoreGap // The node has sent events in a site log that headquarters has lost.
+	case hasSentEvents && !isPreviousLogKnown:
+		return RestoreGap // Headquarters has lost the site log that had those events.
 	case r.capturesTables:
 		return CaptureGap // Unlike outbox rows, captured changes are lost with the node's own log.
 	}
 	return ""
 }
 
-// replacedLog is the site log that a site used last before it began a new one.
+// replacedLog is the site log in which headquarters last saw a site before the new log began.
 type replacedLog struct {
 	number             int64
 	isSameDirectory    bool // The new log comes from the same data directory, or from a copy of it.
@@ -287,8 +343,8 @@ type replacedLog struct {
 	unseenSinceRestore bool
 }
 
-// findReplacedLog returns the site log that the site used last before req began the new log l. It
-// ignores the empty logs that failed starts of the same node have left behind.
+// findReplacedLog returns the site's most recently seen log, apart from the new log l. It ignores
+// the empty logs that failed starts of the same node have left behind.
 func (l *siteLog) findReplacedLog(
 	ctx context.Context, tx *store.Tx, req *fleet.Request,
 ) (replaced replacedLog, found bool, err error) {
@@ -395,8 +451,8 @@ func (s *Site) countMissingEvents(ctx context.Context, q store.Querier, log *Log
 	return missing, nil
 }
 
-// countRecovered returns how many of the events that a site log last reported as unsent have since
-// arrived through other logs of the site.
+// countRecovered returns how many events of a site log's last reported backlog have since arrived
+// through other logs of the site. The backlog must not be empty.
 func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *Log) (int64, error) {
 	if hasStoredCount := log.recoveredEvents >= 0; hasStoredCount {
 		return log.recoveredEvents, nil
@@ -414,7 +470,7 @@ func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *Log) (i
 	isLegacyNode := !unsent.isExact
 	allIDsArrived := arrivedIDs == int64(len(unsent.ids))
 	if isLegacyNode && allIDsArrived && s.hasWholeLegacyBacklog(log) {
-		unsent.laterRows = unsent.events // This makes the estimate count the whole backlog.
+		return unsent.events, nil
 	}
 	return unsent.estimateRecovered(arrivedIDs), nil
 }

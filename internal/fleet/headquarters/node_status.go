@@ -78,6 +78,7 @@ func newNodeStatus(
 		return status, nil
 	}
 
+	// The node runs an older version, whose losses show only in its status.
 	err = status.addVanishedEvents(ctx, q, log)
 	return status, err
 }
@@ -135,13 +136,12 @@ func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) er
 	return err
 }
 
-// reportedHead returns the newest event of the backlog that a node last reported. It is for the
-// response to a probe, the node's first request after a start or a failure. A node that no longer
-// has this event was restored.
+// reportedHead returns the ReportedHead for the response to a probe, which is a node's first
+// request after a start or a failure. Any non-nil result makes the node repeat the request, this
+// time with the ids of its backlog.
 //
-// It returns that event if the last report had a backlog with ids. Otherwise it returns a zero
-// ReportedHead if the node has a backlog now, and nil if not. A probe has no backlog ids, so any
-// non-nil result makes the node repeat its request with them.
+// If the node's last report listed unsent events, the result is the newest of them. The node checks
+// that it still has that event, to detect that it was restored.
 func (h *Headquarters) reportedHead(log *siteLog, req *fleet.Request) *fleet.ReportedHead {
 	h.mu.Lock()
 	status, isBuffered := h.pendingStatus[log.number]

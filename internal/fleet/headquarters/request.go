@@ -176,7 +176,8 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 		if req.IsProbe && reportsBacklog(req) {
 			resp.ReportedHead = h.reportedHead(&log, req)
 		}
-		if resp.ReportedHead == nil {
+		nodeWillAskAgain := resp.ReportedHead != nil
+		if !nodeWillAskAgain {
 			return resp, h.bufferStatus(ctx, &log, req)
 		}
 	}
@@ -187,7 +188,8 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 }
 
 // handleTailMismatch returns the end of a site log to a node that is out of step with headquarters.
-// It also detects that headquarters was restored, and tells the node if both of them were.
+// If the node is ahead, it records that headquarters was restored. The response says whether both
+// the node and headquarters run on backups.
 func (h *Headquarters) handleTailMismatch(ctx context.Context, log *siteLog, req *fleet.Request) fleet.Response {
 	if req.Seq > log.lastSeq && !log.hasMoved {
 		// The site's node is ahead, so headquarters has lost events that it had confirmed.
@@ -262,6 +264,8 @@ func validateRequest(req *fleet.Request, site string) error {
 	return nil
 }
 
+// hasValidNumbers checks the ranges of a request's positions, sequence number, parked count and
+// lag.
 func hasValidNumbers(req *fleet.Request) bool {
 	for _, number := range []int64{req.PrevPosition, req.Parked, req.Head} {
 		if number < 0 || number >= numberLimit {
@@ -271,6 +275,8 @@ func hasValidNumbers(req *fleet.Request) bool {
 	return req.Seq < numberLimit && req.LagMillis >= 0 && req.LagMillis <= maxLagMillis
 }
 
+// hasValidCounts checks the ranges of the values from which headquarters counts lost events: the
+// size of the backlog, and the description of the previous site log.
 func hasValidCounts(req *fleet.Request) bool {
 	if reportsBacklog(req) {
 		if events := req.Report.Backlog.Events; events < 0 || events >= countLimit {
