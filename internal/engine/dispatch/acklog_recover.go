@@ -31,15 +31,16 @@ func Recover(ctx context.Context, db *store.DB, queue parked.Queue, logger *slog
 	return nil
 }
 
-// RecoverStopped is Recover for a command that is about to act on the deliveries of the named consumers. It
-// skips those that are running, and keeps the files, because a consumer may start at any time. isOwned
-// reports whether a process owns the log.
+// RecoverStopped stores the successes in the ack logs of the named consumers, before a command acts
+// on their deliveries. It skips running consumers. Unlike Recover, it keeps the files, because a
+// consumer may start at any time. isOwned reports whether a process holds the lock of the event
+// log.
 func RecoverStopped(ctx context.Context, db *store.DB, names []string, isOwned func() bool) error {
 	for _, name := range names {
 		// A crash leaves running = 1, so that value counts only while a process owns the log.
-		isRunning := func(q store.Querier) (isMarked bool, err error) {
-			_, err = store.Found(q.QueryRowContext(ctx, `SELECT running FROM outlog_consumers WHERE name = ?`, name), &isMarked)
-			return isMarked && isOwned(), err
+		isRunning := func(q store.Querier) (storedAsRunning bool, err error) {
+			_, err = store.Found(q.QueryRowContext(ctx, `SELECT running FROM outlog_consumers WHERE name = ?`, name), &storedAsRunning)
+			return storedAsRunning && isOwned(), err
 		}
 
 		running, err := isRunning(private.Reader(db))

@@ -119,9 +119,14 @@ func (b *circuitBreaker) asksAllEventsToWait(f *Failure) bool {
 	if !hasRetryAfter {
 		return false
 	}
+
+	// The user has declared this response a rate limit, or the breaker trips anyway.
 	if f.Verdict == RateLimited || b.hasReachedThreshold(f) {
 		return true
 	}
+
+	// Otherwise a few failed aggregates are enough, unless a tenant's own breaker handles the
+	// failure.
 	return len(b.failedAggregates) >= throttledAggregatesToOpen && !f.handledByTenant
 }
 
@@ -141,7 +146,8 @@ func (b *circuitBreaker) hasReachedThreshold(latest *Failure) bool {
 	return b.hasManyFailures()
 }
 
-// countFailedAggregate counts each aggregate once, up to the highest threshold.
+// countFailedAggregate adds an aggregate to the set of those that have failed since the last
+// success. The set stops growing at failedAggregatesToTrip, because no threshold is higher.
 func (b *circuitBreaker) countFailedAggregate(aggregate outbox.Aggregate) {
 	if b.hasManyFailures() {
 		return
@@ -201,7 +207,9 @@ func tripReason(f *Failure) string {
 	return "events of many aggregates fail in a row"
 }
 
-// open delays the probes of a tripped breaker for the receiver's Retry-After.
+// open delays the probes of a tripped breaker until the receiver's Retry-After has passed. If
+// probeEarly is true, the next probe prefers an event that has never failed, which may be sent
+// before then.
 func (b *circuitBreaker) open(now time.Time, retryAfter time.Duration, probeEarly bool) {
 	b.state = breakerOpen
 	b.probes.openUntil = later(b.probes.openUntil, now.Add(min(retryAfter, maxOpenTime)))
@@ -238,12 +246,12 @@ func (b *circuitBreaker) allowsEarlyProbe(limit rateLimit) bool {
 }
 
 // scheduleNextProbe sets the time of the next probe, when one has just begun. The interval grows
-// with the length of the outage. For an overloaded receiver, the interval carries over from the
-// last time that the breaker was tripped, because such a receiver accepts one probe and then trips
-// the breaker again.
+// with the time since the breaker tripped.
 func (b *circuitBreaker) scheduleNextProbe(now time.Time, overloaded bool, limit rateLimit) {
 	interval := min(now.Sub(b.probes.trippedAt)/probeIntervalDivisor, b.probes.maxInterval)
 	if overloaded {
+		// An overloaded receiver accepts one probe, and then trips the breaker again. Remember the
+		// interval, or it would start from the minimum each time.
 		b.overloadProbeInterval = max(b.overloadProbeInterval, interval)
 		interval = b.overloadProbeInterval
 	}

@@ -10,8 +10,8 @@ import (
 
 // runTransaction writes a checkpoint, and waits until the events that it has claimed are on disk.
 func (c *checkpointer) runTransaction(ctx context.Context, cp *checkpoint) error {
-	// Only an urgent checkpoint does not wait to share a transaction with other dispatchers.
-	// Neither way of committing waits for the disk.
+	// A checkpoint normally waits briefly, to share a transaction with other dispatchers. An urgent
+	// one commits at once. Neither waits for the disk.
 	update := c.shared.group.commit
 	if cp.isUrgent {
 		update = c.opts.DB.UpdateLazy

@@ -62,9 +62,10 @@ func (c *FlowControl) Classify(f *Failure) {
 	f.followsOverload = affectsThrottle && c.lastWasOverload && c.limit().isThrottling()
 }
 
-// isRepeatedRejection reports whether an event that fails while others succeed was already rejected
-// since the last success. The event may be invalid, so the throttle ignores such a rejection. It
-// would otherwise slow an idle consumer more and more.
+// isRepeatedRejection reports whether a possibly invalid event was rejected again, with no
+// successful request in between. An event is possibly invalid if others have succeeded since its
+// first failure. The throttle ignores such a rejection, or the retries of that one event would slow
+// an idle consumer more and more.
 func (c *FlowControl) isRepeatedRejection(f *Failure) bool {
 	if f.othersSucceededSinceLastFailure {
 		return false // This is the event's first failure since the last success.
@@ -91,7 +92,8 @@ func (c *FlowControl) blameFor(f *Failure) blame {
 	return ignoredByBreaker
 }
 
-// waivesAttempt reports whether the receiver is so likely at fault that the event keeps its attempt.
+// waivesAttempt reports whether a failure should not count against the event's attempts, because
+// the receiver is probably at fault.
 func (c *FlowControl) waivesAttempt(f *Failure) bool {
 	switch f.Verdict {
 	case Overloaded:
@@ -99,6 +101,7 @@ func (c *FlowControl) waivesAttempt(f *Failure) bool {
 		// The grace period covers an event's first rejections, whose retries follow quickly.
 		return f.inGracePeriod || matchesActiveLimit || c.IsTripped()
 	case Failed:
+		// Many aggregates fail in a row, and nothing suggests that this event is the cause.
 		return !f.othersSucceededSinceLastFailure && c.breaker.hasManyFailures()
 	}
 	return false

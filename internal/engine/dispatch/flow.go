@@ -90,7 +90,8 @@ func (c *FlowControl) updateThrottle(now time.Time, f *Failure) {
 // breaker now holds the event back.
 func (c *FlowControl) updateBreaker(now time.Time, f *Failure) {
 	if f.blame == ignoredByBreaker {
-		// If this was a probe, it says nothing about the receiver, so the next one may go at once.
+		// If this was a probe, it has not shown whether the receiver is back. So the next probe may
+		// go at once, except after an overload response.
 		if !f.isOverload() {
 			c.breaker.recordInconclusive(now, f.StartedAt)
 		}

@@ -123,8 +123,9 @@ func (s *scheduler) isWindowFull() bool {
 	return hasFreshEvents && !s.wantsPage()
 }
 
-// isFilledByFewAggregates reports whether a search for another aggregate is due: the window is full, and
-// still has no event for a free slot.
+// isFilledByFewAggregates reports whether a few busy aggregates may be keeping the others' events
+// from being read into memory (the window). The sign is that the window is full and a request could
+// start, but no event from the log is ready for it.
 func (s *scheduler) isFilledByFewAggregates(now Now) bool {
 	if s.window.unreadIsKnown[perAggregate] {
 		return false // A search has found no other aggregate in the unread log.
@@ -152,9 +153,12 @@ func (s *scheduler) isFilledByFewTenants() bool {
 	}
 
 	s.tenants.recountFresh(&s.window)
-	isFilledByOldEvents := s.window.span() > maxWindowSpan/2
-	isFilledByLargeEvents := s.spareBytes(bytesFresh) <= 0
-	return isFilledByOldEvents || isFilledByLargeEvents || slices.ContainsFunc(s.window.fresh, isOfTenantAboveShare)
+	cursorLagsFarBehind := s.window.span() > maxWindowSpan/2
+	hasNoSpareBytes := s.spareBytes(bytesFresh) <= 0
+	if cursorLagsFarBehind || hasNoSpareBytes {
+		return true
+	}
+	return slices.ContainsFunc(s.window.fresh, isOfTenantAboveShare)
 }
 
 // isOfTenantAboveShare reports whether an event is fresh, and its tenant has too many fresh events.

@@ -48,8 +48,8 @@ func (b *memoryBudget) account(heldBefore, heldNow byteCounts) (limits byteCount
 	return limits
 }
 
-// accountMemory reports the scheduler's bytes to the budget, and updates its limits. It returns the
-// bytes that it has reported. lastReported is the result of the previous call.
+// accountMemory tells the shared budget how many bytes of events the scheduler holds, and gets new
+// memory limits from it. The caller must pass the result to the next call as lastReported.
 func (s *scheduler) accountMemory(budget *memoryBudget, lastReported byteCounts) (held byteCounts) {
 	held = s.queues.bytes
 	if s.settings.MaxBytes == 0 {

@@ -121,15 +121,16 @@ func (p *pendingWrites) untilDue(now time.Time, isIdle bool) time.Duration {
 	return dueAt.Sub(now)
 }
 
-// take returns the changes for a checkpoint, and begins a new set. If a changed queue still has
-// events in memory, the checkpoint marks the first event as running (reserved), so that no operator
-// changes that event. The exception is probeQueue, the queue of a read-only probe, whose parked row
-// must stay unchanged.
+// take returns the pending changes for a checkpoint, and begins a new set. probeQueue is the queue
+// of the read-only probe in flight, or nil.
 func (p *pendingWrites) take(now time.Time, cursor int64, probeQueue *aggregateQueue) changeSet {
 	changes := p.changes
 	changes.cursor = cursor
 	for _, queue := range p.touched {
 		changes.aggregates = append(changes.aggregates, queue.aggregate)
+
+		// Reserve the first event that is still in memory: the checkpoint marks it as running, so
+		// that no operator changes it. A read-only probe must leave its parked row unchanged.
 		if !queue.isEmpty() && queue != probeQueue {
 			changes.reserved = append(changes.reserved, queue.first().EventID)
 		}

@@ -31,9 +31,9 @@ func (l *rateLimiter) allowed(now time.Time, sendInterval time.Duration, wanted 
 	return l.throttled.available(now, refillRate{interval: sendInterval}, byRate)
 }
 
-// untilAllowed returns the time until the next request may start. The result is negative if a
-// request may start already. Its lowest value, -timerSlack, means that neither the configured rate
-// nor the throttle's sendInterval has held a request back lately.
+// untilAllowed returns the time until both the configured rate and the throttle's sendInterval
+// allow the next request. The result is negative if they allow it already, but never below
+// -timerSlack. That lowest value means that neither has held a request back lately.
 func (l *rateLimiter) untilAllowed(now time.Time, sendInterval time.Duration) time.Duration {
 	wait := -timerSlack
 	if refill := l.refill(); refill.interval > 0 {
@@ -65,13 +65,13 @@ func (l *rateLimiter) refund(now time.Time, sendInterval time.Duration, cost int
 	}
 }
 
-// refundUnsent gives back the tokens for events that a request did not send. cost is the number of
-// tokens that the request was charged, and the result is the number that it keeps.
-func (l *rateLimiter) refundUnsent(now time.Time, cost, sentEvents int) int {
-	if cost <= sentEvents {
-		return cost
+// refundUnsent gives back the tokens for events that a request did not send, and returns the final
+// cost of the request.
+func (l *rateLimiter) refundUnsent(now time.Time, chargedTokens, sentEvents int) int {
+	if chargedTokens <= sentEvents {
+		return chargedTokens
 	}
-	l.configured.take(now, l.refill(), sentEvents-cost)
+	l.configured.take(now, l.refill(), sentEvents-chargedTokens) // A negative count adds tokens.
 	return sentEvents
 }
 

@@ -35,7 +35,8 @@ func (d *Dispatcher) refresh(ctx context.Context) error {
 	return nil
 }
 
-// followCursor drops the scheduler's events if they no longer match the consumer's row.
+// followCursor compares two readings of the consumer's row, and drops the events in memory if a
+// change has made them out of date. They are then read again.
 func (d *Dispatcher) followCursor(s *scheduler, before, after parked.ConsumerRow) {
 	hasLateEvent := after.LastLateID != before.LastLateID // A mirror got an event out of order.
 
@@ -43,6 +44,8 @@ func (d *Dispatcher) followCursor(s *scheduler, before, after parked.ConsumerRow
 	case after.Generation != before.Generation: // This is the first read, a reset or a removal.
 		s.reset(after.Position)
 		d.shared.ackLog.begin(after)
+
+		// Events that the scheduler has just dropped may still be stored as running.
 		d.checkpointer.setMayHaveOrphans(before.Exists())
 		d.reader.resetLookaheads()
 	case d.opts.ReadsLog && (after.Position != s.window.cursor || hasLateEvent):

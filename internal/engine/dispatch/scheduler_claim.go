@@ -96,14 +96,16 @@ func (s *scheduler) parkAndPlanClaim(now Now, capacity int, untried untriedCandi
 // sending. The plan does not name any events yet. capacity is the number of further requests that
 // the receiver can take.
 func (s *scheduler) claimLimits(now Now, capacity int) claimPlan {
+	// An event that is suspected of crashing the process runs alone, so it waits until there is no
+	// other work.
 	nothingIsReady := s.queues.readyCount(readyFresh) == 0 && s.claimedCount() == 0
-	isMidBacklog := s.window.mayHaveMore && s.window.span() > 0
+	isReadingBacklog := s.window.mayHaveMore && s.window.span() > 0
 	plan := claimPlan{
 		maxAggregates: s.claimableAggregates(now, capacity),
 		maxEvents:     1,
 		maxBytes:      s.spareBytes(bytesClaimed),
 		isProbe:       s.flow.IsTripped(),
-		allowsSuspect: nothingIsReady && !isMidBacklog,
+		allowsSuspect: nothingIsReady && !isReadingBacklog,
 		isByTenant:    s.isRoundRobin(),
 	}
 	if plan.isByTenant && plan.maxAggregates > 0 {
@@ -253,10 +255,12 @@ func (s *scheduler) parkForProbe(event *outbox.Record) string {
 		return "" // An earlier probe has found no route for it.
 	}
 
+	// The event is still unread. Parking an empty queue for its aggregate marks the aggregate as
+	// changed for the next checkpoint.
 	s.park(s.queueOf(event.Aggregate()))
 
-	// Every parked row begins as blocked. The checkpoint then makes it due, because the call above
-	// has marked its aggregate as changed.
+	// Every parked row begins as blocked. The checkpoint then makes the first event of each changed
+	// aggregate due.
 	s.pending.addBlocked(event.Position)
 	return event.EventID
 }

@@ -68,7 +68,8 @@ func (s *scheduler) unloadQueuesOf(req *request) {
 	}
 }
 
-// releaseAllClaims releases each parked queue that has no event in flight.
+// releaseAllClaims returns the parked events that were loaded for sending to the database, where
+// they become due again. It skips aggregates that have an event in flight.
 func (s *scheduler) releaseAllClaims() {
 	for _, kind := range []readyKind{readyClaimed, readyRetry} {
 		for s.queues.readyCount(kind) > 0 {

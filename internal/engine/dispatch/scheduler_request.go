@@ -133,6 +133,7 @@ func (s *scheduler) nextBatchMate(req *request) *aggregateQueue {
 		return queue
 	}
 
+	// Among untried events, parked ones go before those that come straight from the log.
 	queue := s.nextToJoin(req, readyClaimed)
 	if queue == nil && s.sendsFromMemory() {
 		return s.nextToJoin(req, readyFresh)

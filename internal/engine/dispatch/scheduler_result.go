@@ -192,18 +192,18 @@ func (s *scheduler) blameTenant(req *request, f *Failure) *tenant {
 		return nil
 	}
 
-	// The receiver has not reported a rate limit, so f.rateLimited is only the throttle's guess.
-	// Overrule that guess if the tenant was failing already.
-	owner := req.tenants[0]
-	if owner.flow.IsTripped() {
+	// Here f.rateLimited is only the throttle's guess. If the tenant's breaker is tripped already,
+	// blame the tenant instead, and do not slow the whole target down.
+	soleTenant := req.tenants[0]
+	if soleTenant.flow.IsTripped() {
 		f.rateLimited = false
 		f.increasesInterval = false
-		return owner
+		return soleTenant
 	}
 	if f.rateLimited {
 		return nil
 	}
-	return owner
+	return soleTenant
 }
 
 // markTenantsFailed keeps the tenants of a failed request from sharing a batch until they succeed,
@@ -225,10 +225,12 @@ func (s *scheduler) shouldSplit(f *Failure) bool {
 	return f.isOverload() || f.canUseAttempt() || f.isPostponedByHTTP()
 }
 
-// split limits the events of a failed batch to batches of half that size, for their next request.
+// split halves a failed batch: each of its events is next sent in a batch of at most half the size.
 func (s *scheduler) split(now Now, events []*queuedEvent, result Result) {
+	halfSize := (len(events) + 1) / 2
+	sizeBeforeSplit := s.sizer.size
 	for _, event := range events {
-		event.limitBatch((len(events)+1)/2, s.sizer.size)
+		event.limitBatch(halfSize, sizeBeforeSplit)
 	}
 
 	// The size of all batches shrinks too if the request was too large. It also does if events are

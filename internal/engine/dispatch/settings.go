@@ -25,9 +25,9 @@ type Event struct {
 // mayShareBatch reports whether two aggregates may be sent in one request, given the first waiting
 // event of each.
 func (e *Event) mayShareBatch(other *Event) bool {
-	// Failed batches are halved to single out an invalid event, and adding other events would undo
-	// that. So an event that has long been rejected joins only the events of its last batch, which
-	// have the same failure time.
+	// An event that has long been rejected may be invalid. Its batch is halved after each failure
+	// to single it out, and new batch members would undo that. So it joins only events from its
+	// last batch, which are recognized by their equal failure time.
 	hasReachedMaxDelay := max(e.LastDelay, other.LastDelay) >= maxOverloadRetryDelay
 	isRejectedForLong := hasReachedMaxDelay && (e.WasThrottled || other.WasThrottled)
 	if isRejectedForLong {

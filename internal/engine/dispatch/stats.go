@@ -118,26 +118,32 @@ func (s *Stats) recordRates(now Now, nextTokenAt time.Time, meter rateMeter) {
 
 // RecordSuccess counts successful calls, and keeps the last response. breakerRecovered is true if
 // the circuit breaker has treated these calls as the end of an outage.
-func (s *Stats) RecordSuccess(calls int, last parked.Response, breakerRecovered bool) {
-	shortened := strings.Clone(last.Answer[:min(len(last.Answer), maxResponseBytes)])
-	last.Answer = strings.ToValidUTF8(shortened, "\uFFFD")
+func (s *Stats) RecordSuccess(calls int, lastResponse parked.Response, breakerRecovered bool) {
+	shortened := strings.Clone(lastResponse.Answer[:min(len(lastResponse.Answer), maxResponseBytes)])
+	lastResponse.Answer = strings.ToValidUTF8(shortened, "\uFFFD")
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	progress := &s.unstored.Progress
 	wasFailing := !progress.FailingSince.IsZero()
-	endsOutage := wasFailing && (breakerRecovered || last.At.Sub(progress.FailingSince) >= longOutage)
+	endsOutage := wasFailing && (breakerRecovered || lastResponse.At.Sub(progress.FailingSince) >= longOutage)
 	if endsOutage && s.endedOutageStart.IsZero() {
+		// RetryAfterOutage will retry the events that have begun to fail since this time.
 		s.endedOutageStart = progress.FailingSince
 	}
 
-	*progress = parked.Progress{Done: progress.Done + int64(calls), SucceededAt: last.At, Last: last, Rates: progress.Rates}
+	*progress = parked.Progress{
+		Done:        progress.Done + int64(calls),
+		SucceededAt: lastResponse.At,
+		Last:        lastResponse,
+		Rates:       progress.Rates,
+	}
 	s.lastFailure = nil
 	s.lastWasRepeat = false
-	s.minuteAt(last.At).Delivered += int64(calls)
-	if last.EventID != "" {
-		s.keepSuccess(last)
+	s.minuteAt(lastResponse.At).Delivered += int64(calls)
+	if lastResponse.EventID != "" {
+		s.keepSuccess(lastResponse)
 	}
 
 	if wasFailing {
@@ -154,7 +160,9 @@ func (s *Stats) keepSuccess(response parked.Response) {
 	hasManyTargets := s.group.Load().flushInterval() > 0
 	if hasManyTargets && len(successes) > 0 {
 		previous := &successes[len(successes)-1]
-		if previous.Attempt <= 1 && previous.Status == response.Status && previous.Answer == response.Answer {
+		isSameResponse := previous.Status == response.Status && previous.Answer == response.Answer
+		previousWasRetry := previous.Attempt > 1
+		if isSameResponse && !previousWasRetry {
 			*previous = response
 			return
 		}
@@ -193,6 +201,8 @@ func (s *Stats) RecordFailure(f *Failure, at time.Time) {
 		s.timer.flushSoon()
 		return
 	}
+
+	// No checkpoint stores a repeat, so the statistics carry the event's new failure time.
 	if s.unstored.FailedAgain == nil {
 		s.unstored.FailedAgain = map[string]time.Time{}
 	}

@@ -59,10 +59,14 @@ func (t *statsTimer) flushSoon() { t.flushWithin(minStatsDelay) }
 func (t *statsTimer) flushRoutinely(group *Group) {
 	groupInterval := group.flushInterval()
 
-	// Subtracting half an interval before rounding up gives the group's nearest flush.
+	// The progress is due one routineInterval after the last flush, rounded to the group's nearest
+	// flush. The schedule only rounds up, so half a groupInterval is subtracted first.
 	earliest := later(time.Now().Add(minStatsDelay), t.flushedAt.Add(t.routineInterval-groupInterval/2))
-	dueAt := group.every(groupInterval).next(earliest)
-	t.flushBy(dueAt, group.every(flushesPerDetails*groupInterval).next(dueAt))
+	progressDueAt := group.every(groupInterval).next(earliest)
+
+	// The details (responses and counts per minute) are stored less often.
+	detailsDueAt := group.every(flushesPerDetails * groupInterval).next(progressDueAt)
+	t.flushBy(progressDueAt, detailsDueAt)
 }
 
 func (t *statsTimer) flushEventually(group *Group) {

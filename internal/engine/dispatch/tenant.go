@@ -60,7 +60,8 @@ func (t *tenant) recordClaim() {
 func (t *tenant) recordRequestStart(now time.Time) {
 	t.inFlight++
 
-	// An untried event may be sent ahead of the schedule, and does not postpone the regular probe.
+	// An early probe, which sends an untried event ahead of the schedule, does not postpone the
+	// regular one. While the breaker is closed, RecordProbe does nothing.
 	if t.flow.UntilScheduledProbe(now) <= 0 {
 		sentOldest := !t.flow.NextProbeIsUntried()
 		t.flow.RecordProbe(now, sentOldest)
@@ -136,20 +137,20 @@ func (t *tenant) isKnownHealthy() bool {
 }
 
 // claimableAggregates returns how many more of the tenant's parked aggregates a checkpoint may
-// claim, that is, load for sending. A tripped tenant needs only one, for its probe.
-//
-// Other tenants prefetch in rounds. A round has enough aggregates to give each concurrent request a
-// full batch. Once less than one round is left, the tenant refills to claimAheadRounds rounds.
+// claim, that is, load for sending.
 func (t *tenant) claimableAggregates(slots slotState) int {
 	needsFreeSlot := t.flow.IsTripped() || !slots.mayClaimAhead
 	switch {
 	case needsFreeSlot && !t.hasSlot(slots):
+		// The events could not be sent now, and may not be prefetched.
 		return 0
 	case t.flow.IsTripped():
-		return 1 - t.claimedCount()
+		return 1 - t.claimedCount() // A probe needs only one.
 	case t.claimedCount() >= slots.queuesPerRound:
-		return 0
+		return 0 // Enough aggregates are loaded already.
 	}
+
+	// The supply is low. Prefetch enough to keep the request slots busy until the next checkpoint.
 	return claimAheadRounds*slots.queuesPerRound - t.claimedCount()
 }
 

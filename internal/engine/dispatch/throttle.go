@@ -62,12 +62,13 @@ func (l rateLimit) isRejectedTooLong(f *Failure) bool {
 	if f.lastDelay < maxOverloadRetryDelay {
 		return false // The event's retry delay is still growing.
 	}
-	// Without a Retry-After (f.After), reaching the longest retry delay is proof enough. With one,
-	// the receiver has chosen the delay. The event must then have failed for several times that
-	// delay, while other events have succeeded.
+	// Without a Retry-After, it is enough that the event has reached the longest retry delay.
 	if f.After == 0 {
 		return true
 	}
+
+	// A long Retry-After reaches that delay at once. So the event must also have failed for several
+	// times the Retry-After, while other events have succeeded.
 	timeFailing := f.PreviousFailureAt.Sub(f.failingSince)
 	return f.othersSucceededSinceLastFailure && timeFailing >= retryAftersToWait*f.After
 }
