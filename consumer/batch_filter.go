@@ -118,12 +118,14 @@ var selectBlocked = [...]string{
 				WHERE ` + aggregateHasParked("a", ` AND NOT `+parked.IsSetAside) + `))`,
 }
 
-// aggregateHasParked returns the SQL condition that the aggregate of the row with this alias has a parked
-// event that passes a filter. The "> 0" keeps SQLite from turning the EXISTS into a join.
-func aggregateHasParked(alias, filter string) string {
+// aggregateHasParked returns an SQL condition that is true if an event's aggregate has a parked
+// event. eventAlias names the event's row in the outer query. andCondition restricts the parked
+// events that count, and is empty or begins with " AND". The "> 0" keeps SQLite from turning the
+// EXISTS into a join.
+func aggregateHasParked(eventAlias, andCondition string) string {
 	return `EXISTS (
 		SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
 		WHERE consumer = ?1
-			AND aggregate_type = ` + alias + `.aggregate_type
-			AND aggregate_id = ` + alias + `.aggregate_id` + filter + `) > 0`
+			AND aggregate_type = ` + eventAlias + `.aggregate_type
+			AND aggregate_id = ` + eventAlias + `.aggregate_id` + andCondition + `) > 0`
 }

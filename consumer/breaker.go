@@ -24,13 +24,11 @@ func (b *applyBreaker) restore() { b.flow.SetLastSuccessStart(b.stats.LastSucces
 func (b *applyBreaker) isBetweenProbes() bool { return b.flow.UntilScheduledProbe(time.Now()) > 0 }
 
 // admitBatch reports whether a batch may run now. While the breaker is tripped, a batch must wait
-// for the time of the next probe. admitBatch then notes that time in deferredUntil, so that the
-// loop wakes up for it. A delay that a handler has asked for with Throttled does not postpone the
-// probe.
+// for the next scheduled probe, regardless of any delay that a handler has passed to Throttled.
 func (b *applyBreaker) admitBatch() bool {
 	now := time.Now()
 	if wait := b.flow.UntilScheduledProbe(now); wait > 0 {
-		b.deferredUntil = now.Add(wait)
+		b.deferredUntil = now.Add(wait) // The loop wakes up then.
 		return false
 	}
 
@@ -38,9 +36,8 @@ func (b *applyBreaker) admitBatch() bool {
 	return true
 }
 
-// untilProbe returns how long the loop may sleep before the next probe, and false if no batch waits
-// for one. The time is negative if admitBatch has turned a batch away, and that probe is now
-// overdue.
+// untilProbe returns how long the loop may sleep before the next probe. isWaiting is false if there
+// is no probe to wait for.
 func (b *applyBreaker) untilProbe() (wait time.Duration, isWaiting bool) {
 	if wait := b.flow.UntilScheduledProbe(time.Now()); wait > 0 {
 		return wait, true
@@ -48,6 +45,8 @@ func (b *applyBreaker) untilProbe() (wait time.Duration, isWaiting bool) {
 	if b.deferredUntil.IsZero() {
 		return 0, false
 	}
+
+	// admitBatch has postponed a batch, whose probe has become due since.
 	return time.Until(b.deferredUntil), true
 }
 
@@ -79,7 +78,8 @@ func (b *applyBreaker) reset() {
 	b.publishState()
 }
 
-// publishState reports a state only while the breaker is tripped, because batches are never throttled.
+// publishState copies the breaker's state to the statistics. For a closed breaker it records the
+// zero state, because the throttle's send interval does not apply to batches.
 func (b *applyBreaker) publishState() {
 	var state dispatch.FlowState
 	if b.flow.IsTripped() {

@@ -14,9 +14,9 @@ import (
 // newDispatcher returns the dispatcher for one Run. It calls the Do handlers, or the target's sender,
 // outside of any transaction, and stores their results.
 //
-// Without Apply routes, the dispatcher also reads the log and moves the cursor. Otherwise the batches do
-// that, and park the events of Do routes for it.
-func (c *Consumer) newDispatcher(crashed bool) *dispatch.Dispatcher {
+// Without Apply routes, the dispatcher also reads the log and moves the cursor. Otherwise the Apply
+// loop does both, and hands the events of Do routes to the dispatcher by parking them.
+func (c *Consumer) newDispatcher(lastRunCrashed bool) *dispatch.Dispatcher {
 	opts := dispatch.Options{
 		DB:             c.db,
 		Log:            c.log,
@@ -25,7 +25,7 @@ func (c *Consumer) newDispatcher(crashed bool) *dispatch.Dispatcher {
 		Stats:          c.stats,
 		Logger:         c.opts.Logger,
 		ReadsLog:       !c.routes.hasApply,
-		ParkBeforeSend: crashed && !c.opts.OutOfProcess,
+		ParkBeforeSend: lastRunCrashed && !c.opts.OutOfProcess,
 		IsTarget:       c.routes.isTarget(),
 		Configure:      c.storeSettings,
 		OnProgress:     c.recordDispatched,
@@ -129,10 +129,10 @@ type observedSender struct {
 // Send calls the real sender, and records the call for Status, metrics and traces.
 func (s *observedSender) Send(ctx context.Context, events []dispatch.Event) dispatch.Result {
 	first := events[0].Record
-	first.Payload = nil
+	first.Payload = nil // This copy only identifies the call in Status.
 	call := &runningCall{event: &first, startedAt: time.Now()}
 
-	// Each event gets a span, and that of the first is the parent of whatever the sender does.
+	// Each traced event gets a span. The sender runs within the first event's span.
 	sendCtx := ctx
 	var spans []*callSpan
 	for i := range events {

@@ -14,7 +14,7 @@ import (
 // counts. Apply and Do handlers have separate breakers, so one kind may still have work. It is safe
 // for concurrent use.
 func (c *Consumer) waitsOnlyForProbe(ctx context.Context, trippedSince time.Time) (bool, error) {
-	// TrippedAt is zero for a closed breaker.
+	// TrippedAt is zero for a closed breaker, and so lies before trippedSince.
 	applyTripped := !c.stats.TrippedAt(dispatch.ApplyHandlers).Before(trippedSince)
 	doTripped := !c.stats.TrippedAt(dispatch.DoHandlers).Before(trippedSince)
 	if !applyTripped && !doTripped {
@@ -31,6 +31,7 @@ func (c *Consumer) waitsOnlyForProbe(ctx context.Context, trippedSince time.Time
 		}
 	}
 
+	// The Apply handlers have nothing to do now, so the result depends on the Do handlers.
 	if doTripped {
 		dispatcher := c.dispatcher.Load()
 		return dispatcher != nil && dispatcher.IsBetweenProbes(ctx), nil

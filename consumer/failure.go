@@ -33,10 +33,12 @@ func Later(err error, delay time.Duration) error { return withDelay(err, dispatc
 // because it sent Retry-After. The failure does not count as an attempt. The event is
 // retried after the given delay, but never sooner than one second.
 //
-// If Do handlers of two aggregates in a row are throttled, the consumer's other Do calls wait that
-// long too. Apply handlers instead continue with one event at a time, as after Outage. Once a
-// throttled event has succeeded, Do calls are spaced, and speed up gradually as they succeed. The
-// event is postponed even if err is nil.
+// If Do handlers return Throttled for two aggregates in a row, all of the consumer's Do calls wait
+// for the delay. Once a throttled event has succeeded, the consumer pauses between Do calls, and
+// shortens the pause with each success. Apply handlers instead continue with one event at a time,
+// as after Outage.
+//
+// The event is postponed even if err is nil.
 func Throttled(err error, delay time.Duration) error {
 	return withDelay(err, dispatch.Throttled, max(delay, time.Second))
 }

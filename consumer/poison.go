@@ -152,8 +152,8 @@ func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
 	}
 	defer c.poison.endIsolation()
 
-	// The first batch calls no handler, but the event can still fail there, for example if it is
-	// missing from the log. With plan.probe, a tripped breaker counts that failure as its probe.
+	// The first batch only marks the event. Even that can fail, for example if the event is missing
+	// from the log. plan.probe lets a tripped breaker count such a failure as a probe.
 	plan := batchPlan{onlyEventID: suspects[0].EventID, markOnly: true, isolated: true, probe: true}
 	result, err := c.batches.commit(ctx, c.row, plan)
 	if err != nil {
@@ -163,6 +163,7 @@ func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
 		return false, err
 	}
 
+	// The second batch calls the handler, if the event was marked.
 	if len(result.markedIDs) > 0 {
 		plan = batchPlan{onlyEventID: result.markedIDs[0]}
 		if result, err = c.batches.commit(ctx, c.row, plan); err != nil {

@@ -112,6 +112,7 @@ func (r *registrar) markRunning(ctx context.Context, tx *store.Tx, run *registra
 		VALUES (?1, ?2, ?2, ?3, ?4, 1, ?5, ?5, ?6, ?7)
 		ON CONFLICT (name) DO UPDATE SET running = 1, died = 0, updated_at = ?5, resendable = ?6, names = ?7`
 
+	// A delivered event may be sent again only if all handlers act outside the database.
 	isResendable := !r.routes.hasApply
 	_, err := tx.ExecContext(ctx, upsert, r.opts.Name, run.row.position, r.routes.patternsJSON(),
 		r.opts.OnDead.String(), tx.Now().UnixMicro(), isResendable, jsonList(run.names))
@@ -120,7 +121,7 @@ func (r *registrar) markRunning(ctx context.Context, tx *store.Tx, run *registra
 	}
 
 	// The cursor starts after the pruned range, so it would miss the events that pruning has kept.
-	if run.start == Beginning && isResendable {
+	if run.start == Beginning && !r.routes.hasApply {
 		if err := parkRetainedEvents(ctx, tx, r.opts.Name, false /* keepDiscarded */); err != nil {
 			return err
 		}

@@ -46,11 +46,13 @@ var precedesRemoval = `EXISTS (
 	SELECT 1 FROM json_each(c.retired) r WHERE o.position <= r.value AND ` + matchesPattern("r.key") + `)`
 
 // findAddedRoutes returns the routes that the program has added, and whose events the cursor has
-// already passed without handling them. It omits routes that return after a recent removal. It may
-// read the log up to the cursor, so call it outside of a transaction.
+// already passed without handling them. A route that was recently removed and is now back does not
+// count as added. findAddedRoutes may read the log up to the cursor, so call it outside of a
+// transaction.
 func (u *routeUpdater) findAddedRoutes(ctx context.Context, name string, change routeChange) ([]addedRoute, error) {
-	// c is the row of consumer ?1, p a pattern of the new routes ?2, and o an event that p matches.
-	// ?3 has the routes that are back after a recent removal. The last four conditions omit:
+	// The query yields one row for each added pattern `p`, which summarizes its events `o`. ?1 is
+	// the consumer, ?2 has the program's routes, and ?3 has those that are back after a removal.
+	// The last four conditions omit:
 	//   - events that an old route matches too
 	//   - events that are finished or parked
 	//   - events that the consumer passed while it still had a route for them
@@ -107,10 +109,10 @@ func (u *routeUpdater) checkAddedRoutes(ctx context.Context, storedName string) 
 	return u.checkMaySkipOvertaken(overtaken)
 }
 
-// acceptAddedRoutes skips the events for which an added route comes too late, or returns
-// ErrNewTypes if the options forbid that. A route is too late for the events up to the cursor. It
-// is also too late for an event after the cursor if a newer event of the same aggregate was sent.
-// Such an event is overtaken, and is in the result.
+// acceptAddedRoutes skips the events that an added route can no longer handle in order, or returns
+// ErrNewTypes if the options forbid that. These are the events up to the cursor, and the overtaken
+// ones: events after the cursor whose aggregate has already sent a newer event. It returns the
+// overtaken events.
 func (u *routeUpdater) acceptAddedRoutes(ctx context.Context, tx *store.Tx, change routeChange) (overtakenEvents, error) {
 	if err := u.checkMaySkip(change.added); err != nil {
 		return nil, err
@@ -129,6 +131,8 @@ func (u *routeUpdater) acceptAddedRoutes(ctx context.Context, tx *store.Tx, chan
 	if err := u.queue.SkipOvertaken(ctx, tx, overtaken.positions()); err != nil {
 		return nil, err
 	}
+
+	// If the newer event is only parked, parking the older one too keeps them in order.
 	return overtaken, u.queue.ParkBlocked(ctx, tx, toPark)
 }
 
@@ -173,11 +177,15 @@ func (events overtakenEvents) earliestAt() time.Time {
 	return time.UnixMicro(earliest)
 }
 
-// routeOf summarizes the events that have the same types as first, which is the oldest of them.
-func (events overtakenEvents) routeOf(first aheadEvent) addedRoute {
-	route := addedRoute{pattern: parked.TypePair(first.eventType, first.aggregate.Type), firstPosition: first.position}
+// routeOf returns the count and the range of positions of the events that share the event type and
+// aggregate type of oldestEvent.
+func (events overtakenEvents) routeOf(oldestEvent aheadEvent) addedRoute {
+	route := addedRoute{
+		pattern:       parked.TypePair(oldestEvent.eventType, oldestEvent.aggregate.Type),
+		firstPosition: oldestEvent.position,
+	}
 	for _, event := range events {
-		if event.eventType == first.eventType && event.aggregate.Type == first.aggregate.Type {
+		if event.eventType == oldestEvent.eventType && event.aggregate.Type == oldestEvent.aggregate.Type {
 			route.lastPosition = event.position
 			route.events++
 		}

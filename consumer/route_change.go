@@ -48,9 +48,10 @@ type routeEffects struct {
 	dropped   int64 // Only a target drops events.
 }
 
-// plan compares the program's routes with the stored ones when a consumer starts, and finds the
-// events that added or returned routes have missed. inFlight has the ids of the events that are
-// being sent. plan may read much of the log, so call it outside of a transaction.
+// plan compares the program's routes with the stored ones when a consumer starts. For each route
+// that is new, or back after a removal, it finds the events that the route has missed. inFlight has
+// the ids of the events that are being sent. plan may read much of the log, so call it outside of a
+// transaction.
 func (u *routeUpdater) plan(ctx context.Context, inFlight []string) (change routeChange, err error) {
 	change = routeChange{patterns: u.routes.patternsJSON(), onDead: u.opts.OnDead, inFlight: inFlight}
 
@@ -64,9 +65,9 @@ func (u *routeUpdater) plan(ctx context.Context, inFlight []string) (change rout
 	return change, err
 }
 
-// apply stores a consumer's new routes, after it has dealt with the events of the routes that have
-// returned, were added or were removed. The routes are stored last, because the earlier steps read
-// the old ones. The caller must then call UnblockAll.
+// apply stores a consumer's new routes, and deals with the events of each route that was added,
+// removed, or brought back after a removal. The routes are stored last, because the earlier steps
+// read the old ones. The caller must then call UnblockAll.
 func (u *routeUpdater) apply(ctx context.Context, tx *store.Tx, change routeChange) (effects routeEffects, err error) {
 	// While on_dead was 'skip', events may have overtaken a dead one. So a change to 'block'
 	// exempts the events so far from the order check of `outlog verify`.
@@ -85,6 +86,8 @@ func (u *routeUpdater) apply(ctx context.Context, tx *store.Tx, change routeChan
 		return effects, err
 	}
 
+	// When a route is removed, a target keeps only its delayed events, and drops the others. A
+	// consumer with handlers keeps all of them, in case the route comes back.
 	if u.routes.isTarget() {
 		if effects.setAside, err = u.setAsideDelayed(ctx, tx, change.patterns); err != nil {
 			return effects, err

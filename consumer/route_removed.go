@@ -32,10 +32,12 @@ var fromUnreadOfRemoved = `
 // throughEndOfLog is the value of ?3 with which fromUnreadOfRemoved searches all unread events.
 const throughEndOfLog int64 = math.MaxInt64
 
-// retireRoutes sets aside the unfinished events of removed routes, except dead ones, and returns them. It
-// records the cursor and the time of each removal, in case the route returns.
+// retireRoutes sets aside the unfinished events of removed routes, and returns those events. Dead
+// letters stay as they are. It records the cursor and the time of each removal, in case the route
+// comes back.
 func (u *routeUpdater) retireRoutes(ctx context.Context, tx *store.Tx, newPatterns string) (positionsByType, error) {
-	// The events are either unread or parked. selectByType adds the first SELECT.
+	// The query combines the unread events with the parked ones. It begins at FROM, because
+	// selectByType prepends the SELECT list.
 	fromUnfinished := fromUnreadOfRemoved + `
 		UNION ALL
 		SELECT o.type, o.position` + fromParkedWhere + `k.state <> 'dead' AND NOT ` + matchesNewRoutes
@@ -109,8 +111,8 @@ type parkFunc func(ctx context.Context, tx *store.Tx, eventType string, position
 // setAside parks events that must not run for now, by calling park for each type. Superseded events
 // are finished as skipped instead, and removed from the caller's map.
 func (u *routeUpdater) setAside(ctx context.Context, tx *store.Tx, events positionsByType, park parkFunc) error {
-	// The events may lie after the cursor. There, readers look for parked events only up to the
-	// position ahead_through, so that position must cover them.
+	// Readers assume that no event after both the cursor and `ahead_through` is parked. These
+	// events may be unread, so raise `ahead_through` to cover them.
 	const extendAhead = `UPDATE outlog_consumers SET ahead_through = max(ahead_through, ?) WHERE name = ?`
 
 	for eventType, positions := range events {
@@ -136,6 +138,7 @@ func (u *routeUpdater) setAside(ctx context.Context, tx *store.Tx, events positi
 
 // restoreSetAside requeues the set-aside events whose route is back, and returns them.
 func (u *routeUpdater) restoreSetAside(ctx context.Context, tx *store.Tx, newPatterns string) (positionsByType, error) {
+	// This selects the unread events that come before a blocked event of the same aggregate.
 	fromUnreadPredecessors := `
 		FROM outlog_consumers c CROSS JOIN outbox o
 		WHERE c.name = ?1 AND o.position > c.position AND o.position <= c.ahead_through
@@ -144,11 +147,6 @@ func (u *routeUpdater) restoreSetAside(ctx context.Context, tx *store.Tx, newPat
 				SELECT 1 FROM outlog_parked
 				WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type AND consumer = ?1
 					AND state = 'blocked' AND position > o.position)`
-	// Later events did not wait for the set-aside ones. `outlog verify` must not report that as a
-	// violation of their order.
-	const exemptFromOrderCheck = `
-		UPDATE outlog_consumers SET unordered_through = max(unordered_through, position, ahead_through)
-		WHERE name = ?`
 
 	events, err := selectByType(ctx, tx, fromParkedWhere+parked.IsUnrouted+` AND `+matchesNewRoutes, u.opts.Name, newPatterns)
 	if err != nil {
@@ -171,6 +169,11 @@ func (u *routeUpdater) restoreSetAside(ctx context.Context, tx *store.Tx, newPat
 		return nil, err
 	}
 
+	// Later events did not wait for the set-aside ones. `outlog verify` must not report that as a
+	// violation of their order.
+	const exemptFromOrderCheck = `
+		UPDATE outlog_consumers SET unordered_through = max(unordered_through, position, ahead_through)
+		WHERE name = ?`
 	_, err = tx.ExecContext(ctx, exemptFromOrderCheck, u.opts.Name)
 	return events, err
 }

@@ -81,12 +81,15 @@ func (u *routeUpdater) findMissedEvents(ctx context.Context, routes returnedRout
 		return nil, nil
 	}
 
-	after := routes[0].cursorAtRemoval
+	earliestRemoval := routes[0].cursorAtRemoval
 	for _, route := range routes {
-		after = min(after, route.cursorAtRemoval)
+		earliestRemoval = min(earliestRemoval, route.cursorAtRemoval)
 	}
 
-	missed, err := selectByType(ctx, private.Reader(u.db), fromMissedEvents, u.opts.Name, routes.patterns(), after, u.headWhenAdded)
+	// The search ends where the log ended when the program added this consumer. Later events were
+	// appended with the routes in place.
+	missed, err := selectByType(ctx, private.Reader(u.db), fromMissedEvents,
+		u.opts.Name, routes.patterns(), earliestRemoval, u.headWhenAdded)
 	if err != nil {
 		return nil, fmt.Errorf("find the events that consumer %s has missed: %w", u.opts.Name, err)
 	}

@@ -142,12 +142,14 @@ func (t *routeTable) exactTypesWithAsterisk() (types []string) {
 // patternsJSON returns the value of outlog_consumers.types.
 func (t *routeTable) patternsJSON() string { return jsonList(t.patterns) }
 
-// applyFilterJSON returns the filter with which SQL tells the events of Apply routes from those of Do
-// routes (parked.Queue.Types). It is "" if the consumer has only one kind of route.
+// applyFilterJSON returns the value of parked.Queue.Types, which lets SQL select the events of
+// Apply routes. It is "" unless the consumer has both Apply and Do routes.
 //
-// The filter lists the event types of Apply routes, and exceptions as pairs of event type and
-// aggregate type. With "paid" in the list, the pair ("paid", "invoice") stands for a Do route.
-// Without "paid", the same pair stands for an Apply route.
+// The value lists event types. A pair of event type and aggregate type makes an exception:
+//
+//	"paid"                          Apply gets all "paid" events
+//	"paid" and ("paid", "invoice")  Apply gets all but those of invoices
+//	("paid", "invoice")             Apply gets only those of invoices
 func (t *routeTable) applyFilterJSON() string {
 	if !t.hasApply || !t.hasDo {
 		return ""

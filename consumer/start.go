@@ -68,13 +68,13 @@ func warnOfPrunedHistory(logger *slog.Logger, prunedThrough int64) {
 		"advice", "if it needs the whole history, fill in the earlier state from your tables or from an archive")
 }
 
-// parkRetainedEvents lets a consumer that starts at the beginning handle the events at or below
-// pruned_through that are still in the log, such as another consumer's dead letters. No cursor can
-// reach those events, so they are parked as due. If keepDiscarded is true, the events that were
-// discarded for this consumer stay discarded.
+// parkRetainedEvents gives a consumer that starts at the beginning the old events that pruning has
+// kept, such as another consumer's dead letters. Every cursor starts after the pruned range, so
+// these events are parked as due instead. If keepDiscarded is true, the events that were discarded
+// for this consumer stay discarded.
 //
-// Do not call it for a consumer with Apply routes, whose state would lack the pruned events before
-// them.
+// Do not call it for a consumer with Apply routes. Its handlers would build their state from an
+// incomplete history.
 func parkRetainedEvents(ctx context.Context, tx *store.Tx, name string, keepDiscarded bool) error {
 	query := `
 		SELECT o.position
