@@ -45,25 +45,24 @@ const selectTrimmableRange = `SELECT max(c.inbox_through, c.start_position, m.pr
 		UNION ALL SELECT min(position) FROM outlog_parked INDEXED BY outlog_parked_waiting WHERE consumer = ?1 AND state = 'delayed')), c.position)) - ?2
 	FROM outlog_consumers c, outlog_meta m WHERE c.name = ?1`
 
-// TrimInbox deletes old rows from a consumer's inbox, the table that records which events
-// it has applied. One call covers up to limit events, and reports whether more rows can
-// be deleted.
+// TrimInbox deletes old rows from a consumer's inbox, the table that records which events it has
+// applied. One call covers up to chunkSize events, and reports whether more rows can be deleted.
 //
-// TrimInbox keeps the rows of the last window positions before the consumer's cursor. If
-// an earlier event is still unfinished, the window ends at that event instead. TrimInbox
-// does nothing until at least limit positions can be trimmed.
-func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, limit int) (more bool, err error) {
+// keptPositions is the number of positions whose rows stay. They are counted back from the
+// consumer's cursor, or from an earlier event that is still unfinished. TrimInbox does nothing
+// until at least chunkSize positions can be trimmed.
+func TrimInbox(ctx context.Context, db *store.DB, name string, keptPositions int64, chunkSize int) (more bool, err error) {
 	var from, through int64
-	found, err := store.Found(private.Reader(db).QueryRowContext(ctx, selectTrimmableRange, name, window), &from, &through)
+	found, err := store.Found(private.Reader(db).QueryRowContext(ctx, selectTrimmableRange, name, keptPositions), &from, &through)
 	if err != nil {
 		return false, err
 	}
-	if !found || through-from < int64(limit) {
+	if !found || through-from < int64(chunkSize) {
 		return false, nil
 	}
 
 	err = db.UpdateLazy(ctx, func(tx *store.Tx) (err error) {
-		more, err = trimInboxChunk(ctx, tx, name, window, limit)
+		more, err = trimInboxChunk(ctx, tx, name, keptPositions, chunkSize)
 		return err
 	})
 	if err != nil {
@@ -72,10 +71,9 @@ func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, lim
 	return more, nil
 }
 
-// trimInboxChunk deletes a consumer's oldest inbox rows, for up to limit events, and stores how far
-// it got. window is the number of positions whose rows stay, counted back from the cursor or from
-// an earlier parked event.
-func trimInboxChunk(ctx context.Context, tx *store.Tx, name string, window int64, limit int) (more bool, err error) {
+// trimInboxChunk is the transaction of TrimInbox. It deletes a consumer's oldest inbox rows, for up
+// to chunkSize events, and stores how far it got.
+func trimInboxChunk(ctx context.Context, tx *store.Tx, name string, keptPositions int64, chunkSize int) (more bool, err error) {
 	const selectChunkEnd = `
 		SELECT position FROM outbox
 		WHERE position > ? AND position <= ?
@@ -86,7 +84,7 @@ func trimInboxChunk(ctx context.Context, tx *store.Tx, name string, window int64
 	const saveProgress = `UPDATE outlog_consumers SET inbox_through = ?1 WHERE name = ?2 AND position >= ?1`
 
 	var from, through int64
-	found, err := store.Found(tx.QueryRowContext(ctx, selectTrimmableRange, name, window), &from, &through)
+	found, err := store.Found(tx.QueryRowContext(ctx, selectTrimmableRange, name, keptPositions), &from, &through)
 	if err != nil {
 		return false, err
 	}
@@ -96,7 +94,7 @@ func trimInboxChunk(ctx context.Context, tx *store.Tx, name string, window int64
 
 	// Positions may have gaps, so the end of the chunk cannot be computed.
 	var chunkEnd int64
-	isFullChunk, err := store.Found(tx.QueryRowContext(ctx, selectChunkEnd, from, through, limit-1), &chunkEnd)
+	isFullChunk, err := store.Found(tx.QueryRowContext(ctx, selectChunkEnd, from, through, chunkSize-1), &chunkEnd)
 	if err != nil {
 		return false, err
 	}

@@ -19,6 +19,8 @@ import (
 // eventType may safely refer to a column named type, id or value, although json_each has
 // columns with these names.
 func RoutesType(eventType, types string) string {
+	// Either a pattern matches the type, or a parked.TypePair begins with it. The character U+001F
+	// separates the halves of a pair, so an array without it need not be searched for pairs.
 	return fmt.Sprintf(`(%[3]s OR instr(%[2]s, '\u001f') > 0
 		AND EXISTS (SELECT 1 FROM (SELECT value AS taken_pair FROM json_each(%[2]s)) WHERE instr(taken_pair, %[4]s) = 1))`,
 		eventType, types, matches(eventType, types), parked.TypePairSQL(eventType, "''"))

@@ -43,11 +43,11 @@ type HistoryEntry struct {
 func (q Queue) RecordBulkAction(ctx context.Context, tx *store.Tx, outcome, reason string, events int64) (id int64, err error) {
 	const query = `INSERT INTO outlog_attempts (consumer, outcome, error, at, actor, events) VALUES (?, ?, ?, ?, ?, ?)`
 
-	inserted, err := execUnlessLegacy(ctx, tx, query, q.Consumer, outcome, reason, tx.Now().UnixMicro(), Actor(ctx), events)
-	if inserted == nil {
-		return 0, err
+	result, err := execUnlessLegacy(ctx, tx, query, q.Consumer, outcome, reason, tx.Now().UnixMicro(), Actor(ctx), events)
+	if result == nil {
+		return 0, err // The error is nil for a legacy log.
 	}
-	return inserted.LastInsertId()
+	return result.LastInsertId()
 }
 
 // SetBulkActionCount updates the number of events in an entry of RecordBulkAction. It deletes the
@@ -199,16 +199,17 @@ func (q Queue) RecordRetryRequest(ctx context.Context, tx *store.Tx, entry Histo
 	return count, err
 }
 
-// RequestRelease lets a command change events that are marked as running, but only queued in the
-// dispatcher's memory. The signal to the dispatcher is a due time in the future, at now + hold. The
-// dispatcher then releases the events that are not in flight, and does not claim them again before
-// that time.
-func (q Queue) RequestRelease(ctx context.Context, tx *store.Tx, hold time.Duration, eventIDs ...string) error {
+// RequestRelease asks the dispatcher to give up its claim on events, so that a command can change
+// them. A claimed event is marked as running even while it is only queued in memory.
+//
+// The request is stored as a due time in the future, holdFor from now. When the dispatcher sees it,
+// it releases the events that are not in flight, and does not claim them again before that time.
+func (q Queue) RequestRelease(ctx context.Context, tx *store.Tx, holdFor time.Duration, eventIDs ...string) error {
 	const query = `
 		UPDATE outlog_parked SET next_attempt_at = ?3 + ?4, delay_us = ?4
 		WHERE ` + isListed + ` AND +state = 'running' AND coalesce(next_attempt_at, 0) <= ?3`
 
-	return execForList(ctx, tx, eventIDs, query, q.Consumer, tx.Now().UnixMicro(), hold.Microseconds())
+	return execForList(ctx, tx, eventIDs, query, q.Consumer, tx.Now().UnixMicro(), holdFor.Microseconds())
 }
 
 // Discard gives up events that meet a condition (such as IsDead or AwaitsRetry) for good, and

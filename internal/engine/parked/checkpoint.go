@@ -98,13 +98,13 @@ func (q Queue) ParkBlocked(ctx context.Context, tx *store.Tx, positions []int64)
 	return execForList(ctx, tx, positions, query, q.Consumer, tx.Now().UnixMicro())
 }
 
-// execForList runs a statement with the consumer as ?1, the list as the JSON array ?2, and more as
-// the further arguments. It does nothing if the list is empty.
-func execForList[T string | int64](ctx context.Context, tx *store.Tx, list []T, statement, consumer string, more ...any) error {
+// execForList runs a statement with the consumer as ?1, the list as the JSON array ?2, and
+// extraArgs from ?3 on. It does nothing if the list is empty.
+func execForList[T string | int64](ctx context.Context, tx *store.Tx, list []T, statement, consumer string, extraArgs ...any) error {
 	if len(list) == 0 {
 		return nil
 	}
-	_, err := tx.ExecContext(ctx, statement, append([]any{consumer, jsonOf(list)}, more...)...)
+	_, err := tx.ExecContext(ctx, statement, append([]any{consumer, jsonOf(list)}, extraArgs...)...)
 	return err
 }
 

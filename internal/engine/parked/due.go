@@ -125,6 +125,7 @@ func (q Queue) crashLimit() int {
 // RetryFailedSince ends the backoff of the events that began to fail at or after since. An event
 // keeps a delay that its receiver or handler has asked for.
 func (q Queue) RetryFailedSince(ctx context.Context, db *store.DB, since time.Time) error {
+	// `failing_since > 0` repeats the condition of the partial index, so that SQLite can use it.
 	const query = `
 		UPDATE outlog_parked INDEXED BY outlog_parked_failing SET next_attempt_at = ?3, delay_us = 0
 		WHERE consumer = ?1 AND failing_since > 0 AND failing_since >= ?2

@@ -65,12 +65,12 @@ func recordOf(v []driver.Value, corrected any) outbox.Record {
 	return r
 }
 
-// ScanBlockedAfter yields up to limit events that are blocked behind first, in order and with their
-// payloads. It stops before an event that has been tried or is damaged, and when yield returns
-// false.
-func (q Queue) ScanBlockedAfter(ctx context.Context, from Scanner, first *outbox.Record, limit int, yield func(*outbox.Record) bool) error {
-	args := []any{q.Consumer, first.AggregateType, first.AggregateID, first.Position, limit}
-	return from.Scan(ctx, q.queryText(selectBlockedEvents), args, func(v []driver.Value) bool {
+// ScanBlockedAfter yields up to limit events that wait behind the given blocker, in order and with
+// their payloads. It stops before an event that has been tried or is damaged, and when yield
+// returns false.
+func (q Queue) ScanBlockedAfter(ctx context.Context, scanner Scanner, blocker *outbox.Record, limit int, yield func(*outbox.Record) bool) error {
+	args := []any{q.Consumer, blocker.AggregateType, blocker.AggregateID, blocker.Position, limit}
+	return scanner.Scan(ctx, q.queryText(selectBlockedEvents), args, func(v []driver.Value) bool {
 		corrected, isUntried := v[13], v[14] == int64(1)
 		event := recordOf(v, corrected)
 		return isUntried && event.RawHeaders != damage.CorruptHeaders && yield(&event)

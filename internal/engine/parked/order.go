@@ -145,11 +145,11 @@ type orderedQuery struct {
 	skipDead    string
 }
 
-// orderedQueryOf replaces the placeholder BLOCKING in a statement with the states that block later
-// events, and excludes the events that are set aside.
+// orderedQueryOf expands the placeholder in `state IN (BLOCKING)` to the states that block later
+// events. Events that are set aside block nothing, so it appends a condition that excludes them.
 //
-// BLOCKING must end a list of states of the innermost table. That table needs INDEXED BY, because the
-// index alone does not show whether an event is set aside.
+// BLOCKING must come last in its list, and the state must be that of the innermost table. That
+// table needs INDEXED BY, because the index alone does not show whether an event is set aside.
 func orderedQueryOf(statement string) orderedQuery {
 	return orderedRelayQueryOf(strings.ReplaceAll(statement, "BLOCKING)", "BLOCKING) AND NOT "+IsSetAside))
 }

@@ -199,14 +199,14 @@ type Failure struct {
 	Duration    time.Duration
 }
 
-// fingerprints returns the fingerprint of a failure whose stored error is text. It also returns the
-// fingerprint that earlier versions computed, which ignores the response.
-func (f Failure) fingerprints(text string) (current, former string) {
-	former = retry.Fingerprint(f.Status, cmp.Or(f.Group, text))
+// fingerprints returns the keys by which similar failures are grouped: the current one, and the one
+// that earlier versions computed, which ignores the receiver's response.
+func (f Failure) fingerprints(storedError string) (current, former string) {
+	former = retry.Fingerprint(f.Status, cmp.Or(f.Group, storedError))
 	if f.Group != "" || !f.HasResponse {
 		return former, former
 	}
-	return responseFingerprint(f.Status, text), former
+	return responseFingerprint(f.Status, storedError), former
 }
 
 // Fail parks an event after a failure. If the failure uses an attempt, Fail adds it to the history.
@@ -276,7 +276,8 @@ const insertFailedAttempt = `
 		outcome, error, stack, at, status, duration_us, request)
 	VALUES (?, ?, ?, ?, 'failed', ?, ?, ?, ?, ?, ?)`
 
-// MarkRunning claims a parked event. isolated is true for a suspect that runs in isolation.
+// MarkRunning claims a parked event. Set isolated if the event is suspected of crashing the
+// process, and therefore runs alone.
 func (q Queue) MarkRunning(ctx context.Context, tx *store.Tx, eventID string, isolated bool) error {
 	const query = `
 		UPDATE outlog_parked SET state = 'running', alone = ?, started_at = ?

@@ -124,11 +124,13 @@ type Label struct {
 // Add adds a stored error to the group.
 func (l *Label) Add(text string) { l.addLine(Summary(text)) }
 
-// AddSimilar adds an error to the label, with * in place of each part that the group's fingerprint
-// ignores, such as an id. The label then also fits the members of the group that were not read.
+// AddSimilar is like Add, for an error that stands for all errors with the same fingerprint. It
+// puts * in place of each part that the fingerprint ignores, such as an id, so that the label fits
+// all of them.
 func (l *Label) AddSimilar(text string, status int, fingerprint string) {
 	line := Summary(text)
-	if fingerprint != responseFingerprint(status, text) { // the fingerprint ignores the response
+	fingerprintIgnoresResponse := fingerprint != responseFingerprint(status, text)
+	if fingerprintIgnoresResponse {
 		line = Summary(retry.FirstLine(text) + "\n" + wildcard)
 	}
 	l.addLine(retry.Pattern(status, mailAddress.ReplaceAllString(line, wildcard)))

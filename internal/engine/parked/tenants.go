@@ -83,7 +83,8 @@ func (q Queue) DueOfTenant(ctx context.Context, reader store.Querier, tenant str
 }
 
 // NewestUntriedOfTenant returns the tenant's most recently due event that has never failed, as a
-// list of at most one item. tenant is the prefix of its aggregates' ids.
+// list of at most one item. It searches only the last untriedSearchLimit events that became due.
+// tenant is the prefix of its aggregates' ids.
 func (q Queue) NewestUntriedOfTenant(ctx context.Context, reader store.Querier, tenant string, now time.Time) ([]Item, error) {
 	const where = `
 		k.consumer = ?1 AND k.event_id = (
