@@ -79,7 +79,8 @@ func (f *Facts) reportPublishing(report *Report, stage string) {
 		facts.OldestWaitingID = relay.Position + 1
 		detail := fmt.Sprintf("nothing was published for %s, and the oldest event has waited for %s",
 			human.Duration(relay.StalledFor), human.Duration(relay.OldestAge))
-		report.Add(RelayStalled.Reason(stage, detail, adviceRestart))
+		advice := "over a slow link to a NATS server, wait a few minutes; otherwise " + adviceRestart
+		report.Add(RelayStalled.Reason(stage, detail, advice))
 	}
 	report.SetFacts(stage, facts)
 

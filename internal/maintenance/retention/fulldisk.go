@@ -2,7 +2,6 @@ package retention
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 
@@ -43,7 +42,7 @@ func updateRetryingIfFull(ctx context.Context, db *store.DB, change func(*store.
 	var isBlocked bool
 	checkpoint := private.Reader(db).QueryRowContext(ctx, `PRAGMA wal_checkpoint(RESTART)`)
 	if checkpointErr := checkpoint.Scan(&isBlocked, new(int64), new(int64)); checkpointErr != nil {
-		return errors.Join(err, checkpointErr)
+		return fmt.Errorf("%w; the WAL checkpoint failed too: %w", err, checkpointErr)
 	}
 
 	err = db.UpdateLazy(ctx, change)
