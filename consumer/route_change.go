@@ -69,8 +69,9 @@ func (u *routeUpdater) plan(ctx context.Context, inFlight []string) (change rout
 // removed, or brought back after a removal. The routes are stored last, because the earlier steps
 // read the old ones. The caller must then call UnblockAll.
 func (u *routeUpdater) apply(ctx context.Context, tx *store.Tx, change routeChange) (effects routeEffects, err error) {
-	// While on_dead was 'skip', events may have overtaken a dead one. So a change to 'block'
-	// exempts the events so far from the order check of `outlog verify`.
+	// With on_dead = 'skip', later events may have overtaken a dead one. A change to 'block'
+	// therefore stores the furthest position reached in unordered_through. `outlog verify` checks
+	// the order only after that position.
 	const storeRoutes = `
 		UPDATE outlog_consumers
 		SET types = ?2, on_dead = ?3,
@@ -86,8 +87,8 @@ func (u *routeUpdater) apply(ctx context.Context, tx *store.Tx, change routeChan
 		return effects, err
 	}
 
-	// When a route is removed, a target keeps only its delayed events, and drops the others. A
-	// consumer with handlers keeps all of them, in case the route comes back.
+	// When a route is removed, a target sets its delayed events aside, and drops the waiting ones
+	// unless they were redriven. A consumer with handlers keeps all, in case the route comes back.
 	if u.routes.isTarget() {
 		if effects.setAside, err = u.setAsideDelayed(ctx, tx, change.patterns); err != nil {
 			return effects, err

@@ -104,7 +104,7 @@ func (s *snapshot) readDatabase(ctx context.Context, db *store.DB) (err error) {
 
 	s.now = db.Now()
 	sites, err := headquarters.Sites(ctx, private.Reader(db), "", s.now)
-	s.sites = slices.DeleteFunc(sites, func(site headquarters.Site) bool { return !site.IsActive() })
+	s.sites = slices.DeleteFunc(sites, func(site headquarters.Site) bool { return !site.IsExpectedToSend() })
 	if err != nil {
 		return err
 	}

@@ -119,9 +119,9 @@ func printSite(w io.Writer, site *headquarters.Site) error {
 	}
 
 	for i := range site.Logs {
-		// A log and its copies share a LogID, but only the later one has Diverged set. Mark them all.
-		hasDiverged := len(site.Logs) > 1 && slices.ContainsFunc(site.Logs, func(other headquarters.Log) bool {
-			return other.Diverged && other.LogID == site.Logs[i].LogID
+		// Copies share a DirectoryID, but only the later log has Diverged set. Mark them all.
+		hasDiverged := len(site.Logs) > 1 && slices.ContainsFunc(site.Logs, func(other headquarters.LogSummary) bool {
+			return other.Diverged && other.DirectoryID == site.Logs[i].DirectoryID
 		})
 		if err := printSiteLog(w, &site.Logs[i], hasDiverged); err != nil {
 			return err
@@ -132,7 +132,7 @@ func printSite(w io.Writer, site *headquarters.Site) error {
 
 // printSiteLog prints one log of a site. hasDiverged is true if the log and a copy of it have
 // different events. Both are marked, because headquarters cannot tell which is the original.
-func printSiteLog(w io.Writer, log *headquarters.Log, hasDiverged bool) error {
+func printSiteLog(w io.Writer, log *headquarters.LogSummary, hasDiverged bool) error {
 	fmt.Fprintf(w, "\nlog %s of %s\n", human.Printable(log.Name), human.Printable(log.Host))
 	t := newTable(w)
 	fmt.Fprintf(t, "  since\t%s, last seen %s\n  imported\t%s, up to position %d, %d unsent\n",
@@ -239,7 +239,7 @@ func (c *sitesExportCmd) Run(ctx context.Context, out output) error {
 	}
 	defer db.Close()
 
-	err = headquarters.Export(ctx, db, out.Out, c.Names...)
+	err = headquarters.ExportSites(ctx, db, out.Out, c.Names...)
 	if errors.Is(err, headquarters.ErrUnknownSite) {
 		err = fmt.Errorf("%w; `outlog sites list` shows them", err)
 	}
@@ -266,7 +266,7 @@ func (c *sitesImportCmd) Run(ctx context.Context, out output) error {
 	}
 	defer db.Close()
 
-	logs, err := headquarters.Import(ctx, db, file)
+	logs, err := headquarters.ImportSites(ctx, db, file)
 	if err != nil {
 		return fmt.Errorf("%s: %w", c.File, err)
 	}

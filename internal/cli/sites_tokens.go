@@ -109,7 +109,7 @@ func (c *sitesConfirmCmd) Run(ctx context.Context, out output) error {
 	}
 	defer db.Close()
 
-	if err := headquarters.Confirm(ctx, db); err != nil {
+	if err := headquarters.ConfirmTokens(ctx, db); err != nil {
 		return err
 	}
 	return c.writef(out.Out, map[string]bool{"confirmed": true},

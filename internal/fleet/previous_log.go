@@ -17,7 +17,7 @@ type contactState struct {
 	// Peer is the PeerID under which headquarters last responded.
 	Peer string `json:"peer,omitempty"`
 
-	// These describe the last site log whose VerbBegin headquarters has confirmed.
+	// These describe the last site log whose VerbBegin headquarters has acknowledged.
 	LogName       string `json:"name,omitempty"`
 	FirstSeq      uint64 `json:"first,omitempty"`
 	StartPosition int64  `json:"after,omitempty"`
@@ -30,16 +30,21 @@ func PeerID(site, url string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// savedCursor is the upstream relay's state as the database has it.
+// savedCursor is the node's stored record of how far it has uploaded its local log.
 type savedCursor struct {
+	// logName is the name of the current site log.
 	logName string
-	// fileID is the database's platform.FileID when both ends last agreed, or "" if it is unknown.
-	fileID        string
-	position      int64
+	// fileID is the database's platform.FileID when both sides last agreed, or "" if it is unknown.
+	fileID string
+	// position is how far the relay has got in the local log.
+	position int64
+	// prunedThrough is the last position that the node has pruned from the local log.
 	prunedThrough int64
-	seq           uint64
-	lastConfirmed EventRef
-	contact       contactState
+	// seq is the sequence number at which the node expects the site log to end.
+	seq uint64
+	// lastAcked is the last event that headquarters has acknowledged.
+	lastAcked EventRef
+	contact   contactState
 }
 
 // readSavedCursor reads how far this node has uploaded its log to headquarters. It returns the zero
@@ -57,7 +62,7 @@ func readSavedCursor(ctx context.Context, q store.Querier) (saved savedCursor, e
 	_, err = store.Found(row,
 		&saved.logName, &saved.fileID, &contactJSON,
 		&saved.position, &saved.prunedThrough, &saved.seq,
-		&saved.lastConfirmed.ID, &saved.lastConfirmed.CreatedAt)
+		&saved.lastAcked.ID, &saved.lastAcked.CreatedAt)
 	if err != nil {
 		return saved, err
 	}
@@ -68,7 +73,7 @@ func readSavedCursor(ctx context.Context, q store.Querier) (saved savedCursor, e
 	return saved, nil
 }
 
-// isCopy reports whether the database file has been copied or restored since both ends last agreed.
+// isCopy reports whether the database file has been copied or restored since both sides last agreed.
 func (u *Upstream) isCopy(saved savedCursor) bool {
 	return saved.fileID != "" && saved.fileID != u.fileID
 }
@@ -98,9 +103,9 @@ func HasConnected(ctx context.Context, q store.Querier, peer string) (bool, erro
 	return saved.logName != "" && isSamePeer, nil
 }
 
-// describePreviousLog describes the site log that the node is about to leave, so that headquarters
-// can count which of its events are lost. The next site log will send the events after
-// startPosition. It returns nil if the node has not used a site log yet.
+// describePreviousLog describes the site log that the node is about to leave. Headquarters counts
+// the lost events from this description. The result is nil if the node has had no site log yet.
+// The new site log will start after startPosition.
 func (u *Upstream) describePreviousLog(
 	ctx context.Context, saved savedCursor, startPosition int64,
 ) (*PreviousLog, error) {
@@ -119,7 +124,7 @@ func (u *Upstream) describePreviousLog(
 	// so ends just before its first sequence number.
 	endSeq := max(contact.FirstSeq, 1) - 1
 	var endPosition int64
-	if u.lastTail.Exists && u.logName == contact.LogName {
+	if u.isKnownAtHeadquarters(contact.LogName) {
 		endSeq, endPosition = u.lastTail.LastSeq, u.lastTail.Position
 	}
 
@@ -128,9 +133,15 @@ func (u *Upstream) describePreviousLog(
 	return previous, err
 }
 
+// isKnownAtHeadquarters reports whether the last VerbTail request asked for this site log, and
+// headquarters had it.
+func (u *Upstream) isKnownAtHeadquarters(logName string) bool {
+	return u.lastTail.Exists && u.logName == logName
+}
+
 // countResends counts the events that headquarters has lost and that a new site log will send
 // again. At headquarters, the old site log ends at oldEndSeq and oldEndPosition. The new site log
-// starts after newStartPosition. The node has pruned its own log up to prunedThrough.
+// starts after newStartPosition. The node has pruned its local log up to prunedThrough.
 func (u *Upstream) countResends(
 	ctx context.Context, oldEndSeq uint64, oldEndPosition, newStartPosition, prunedThrough int64,
 ) (count uint64, err error) {
@@ -152,22 +163,22 @@ func (u *Upstream) countResends(
 		sql.Named("start_position", newStartPosition),
 		sql.Named("end_position", oldEndPosition),
 		sql.Named("pruned_through", prunedThrough),
-		sql.Named("starts_over", !u.lastTail.HasLastConfirmed),
+		sql.Named("starts_over", !u.lastTail.HasLastAcked),
 	).Scan(&count)
 	return count, err
 }
 
-// needsNewLog reports whether the node must begin a new site log, judging by u.lastTail. It must if
-// events may have been lost, because headquarters counts losses only when a site log begins.
+// needsNewLog reports whether headquarters' last response (u.lastTail) shows that events may be
+// lost. The node must then begin a new site log, because headquarters counts losses only then.
 func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, error) {
 	tail := u.lastTail
 	switch {
 	case tail.BothRestored:
-		// Both ends were restored, so both may lack the same events.
+		// Both sides were restored, so both may lack the same events.
 		return true, nil
 
 	case tail.ReportedHead != nil && tail.ReportedHead.Position > saved.position:
-		// The node has reported a backlog. It may have lost that backlog in a restore.
+		// The node once reported this event as unsent. If the event is gone, the node was restored.
 		stillHasBacklog, err := u.hasEvent(ctx, tail.ReportedHead.Position, tail.ReportedHead.ID)
 		return !stillHasBacklog, err
 
@@ -186,8 +197,7 @@ func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, er
 // have its last sent event, and the last event that it reported as unsent. The result is false if
 // headquarters does not know the site log.
 func (u *Upstream) isIntact(ctx context.Context, saved savedCursor) (bool, error) {
-	isKnownAtHeadquarters := u.lastTail.Exists && u.logName == saved.contact.LogName
-	if !isKnownAtHeadquarters {
+	if !u.isKnownAtHeadquarters(saved.contact.LogName) {
 		return false, nil
 	}
 
@@ -205,6 +215,7 @@ func (u *Upstream) isIntact(ctx context.Context, saved savedCursor) (bool, error
 	return u.hasEvent(ctx, u.lastTail.Position, u.lastTail.EventID)
 }
 
+// hasEvent reports whether the local log has this event at this position.
 func (u *Upstream) hasEvent(ctx context.Context, position int64, eventID string) (bool, error) {
 	const query = `SELECT 1 FROM outbox WHERE position = ? AND event_id = ?`
 

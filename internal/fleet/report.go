@@ -20,8 +20,10 @@ const rivalsWarningPeriod = 90 * time.Second
 
 // reportState holds the parts of a Report that other goroutines supply.
 type reportState struct {
-	mu           sync.Mutex
-	problems     []Problem
+	mu sync.Mutex
+	// problems is the site's health. The problems that stop events come first.
+	problems []Problem
+	// rivals names two headquarters that responded to the same request, last at rivalsSeenAt.
 	rivals       []string
 	rivalsSeenAt time.Time
 
@@ -155,14 +157,7 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, cursor int64) er
 	}
 
 	// Report the ids of the unsent events, from which headquarters can later count lost events.
-	// Send fewer ids if requests must be small. Send none in a probe (the first request after a
-	// start or a failure), because a site that is cut off repeats its probe and pays for the
-	// traffic.
-	maxIDs := maxBacklogIDs * u.sizer.limit() / maxRequestBytes
-	if req.IsProbe {
-		maxIDs = 0
-	}
-	backlogSize, ids, err := u.backlog.Read(ctx, tx, saved.position, cursor, maxIDs)
+	backlogSize, ids, err := u.backlog.Read(ctx, tx, saved.position, cursor, u.backlogIDLimit(req))
 	if err != nil {
 		return err
 	}
@@ -179,4 +174,13 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, cursor int64) er
 	u.reportState.mu.Unlock()
 	req.Report.truncate()
 	return nil
+}
+
+// backlogIDLimit returns how many ids req may list from each part of the backlog. The limit shrinks
+// with the allowed size of a request.
+func (u *Upstream) backlogIDLimit(req *Request) int {
+	if req.IsHandshake {
+		return 0 // A site that is cut off keeps repeating its handshake, and pays for the traffic.
+	}
+	return maxBacklogIDs * u.sizer.limit() / maxRequestBytes
 }

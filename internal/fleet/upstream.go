@@ -24,35 +24,39 @@ import (
 // site log looks like a stream that retains only its last message. Recreate begins a new site
 // log, and deletes nothing at headquarters.
 type Upstream struct {
-	db      *store.DB
-	subject string
-	logID   string
-	host    string
-	fileID  string // It is the platform.FileID of db.
+	db          *store.DB
+	subject     string // Requests are sent to this NATS subject.
+	directoryID string // See Request.DirectoryID.
+	host        string // See Request.Host.
+	fileID      string // It is the platform.FileID of db, which differs in a copy.
 
 	// These fields are shared with other goroutines.
-	configuredConn atomic.Pointer[peerConn]
-	connectedPeer  atomic.Pointer[string] // It is the PeerID of the last response in this process.
+	configuredConn atomic.Pointer[peerConn] // SetConnection sets it.
+	connectedPeer  atomic.Pointer[string]   // It is the PeerID of the last response in this process.
 	responseCount  atomic.Int64
 	reportState    reportState
 
 	// The remaining fields belong to the relay's goroutine.
 
-	// activeConn is the connection of the last request. The next request switches to
+	// currentConn is the connection of the last request. The next request switches to
 	// configuredConn.
-	activeConn *peerConn
-	// probeDone is false if the next VerbTail request must be a probe; see Request.IsProbe.
-	probeDone bool
+	currentConn *peerConn
+	// needsHandshake makes the next VerbTail request a handshake; see Request.IsHandshake.
+	needsHandshake bool
 	// logName is the name of the site log. It is "" before the first request.
 	logName string
 	// lastTail is the response to the last VerbTail request.
 	lastTail Response
 
+	// supportsPieces is true if headquarters accepts a large payload in pieces.
 	supportsPieces bool
+	// capturesTables is true if this site captures tables. Each handshake updates it.
 	capturesTables bool
-	backlog        delivery.SiteBacklog
-	sizer          requestSizer
-	upload         Upload // Its Offset is that of the next piece to send.
+	// backlog counts and lists the unsent events for each report.
+	backlog delivery.SiteBacklog
+	sizer   requestSizer
+	// upload is the payload that is being sent in pieces. Its Offset is that of the next piece.
+	upload Upload
 }
 
 // peerConn is a connection to headquarters, with its PeerID.
@@ -69,14 +73,15 @@ const Subject = "up"
 
 // NewUpstream returns a publisher for the log in db. It does not connect. The caller must call
 // SetConnection next.
-func NewUpstream(db *store.DB, logID, site string) *Upstream {
+func NewUpstream(db *store.DB, directoryID, site string) *Upstream {
 	host, _ := os.Hostname()
 	return &Upstream{
-		db:      db,
-		subject: Subject + "." + site,
-		logID:   logID,
-		host:    cmp.Or(host, "?") + ":" + db.Path(),
-		fileID:  platform.FileID(db.Path()),
+		db:             db,
+		subject:        Subject + "." + site,
+		directoryID:    directoryID,
+		host:           cmp.Or(host, "?") + ":" + db.Path(),
+		fileID:         platform.FileID(db.Path()),
+		needsHandshake: true,
 	}
 }
 
@@ -91,8 +96,8 @@ func (u *Upstream) Connection() *broker.Line { return u.configuredConn.Load().co
 
 // Close closes the connection. No request may be in flight.
 func (u *Upstream) Close() {
-	if u.activeConn != nil {
-		u.activeConn.conn.Close()
+	if u.currentConn != nil {
+		u.currentConn.conn.Close()
 	}
 }
 
@@ -132,13 +137,13 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 	resp := u.lastTail
 	if needsNewLog {
 		// Reporting that the stream does not exist makes the relay call Recreate.
-		return relay.Tail{Kept: resp.HasLastConfirmed}, nil
+		return relay.Tail{Kept: resp.HasLastAcked}, nil
 	}
 	tail := relay.Tail{
 		Exists:   resp.Exists,
 		FirstSeq: resp.FirstSeq,
 		LastSeq:  resp.LastSeq,
-		Kept:     resp.HasLastConfirmed,
+		Kept:     resp.HasLastAcked,
 	}
 	if resp.EventID != "" {
 		// The stream's only message is the site log's last event.
@@ -151,23 +156,20 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 // fetchTail asks headquarters where the site log ends, and stores the response in lastTail. It
 // reports whether the node must begin a new site log.
 //
-// The first such request after a start or a failure is a probe. Its response names the newest
-// unsent event that the node reported earlier. A node that lacks this event was restored.
+// After a start or a lost response, the request is a handshake. Headquarters then names the newest
+// event that the node has reported as unsent. A node that lacks this event was restored.
 func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLog bool, err error) {
 	req := Request{
-		Verb:          VerbTail,
-		Seq:           saved.seq,
-		LastConfirmed: saved.lastConfirmed,
-		IsProbe:       !u.probeDone,
-		IsCopy:        u.isCopy(saved),
+		Verb:        VerbTail,
+		Seq:         saved.seq,
+		LastAcked:   saved.lastAcked,
+		IsHandshake: u.needsHandshake,
+		IsCopy:      u.isCopy(saved),
 	}
-	if req.IsProbe {
-		tables, err := capturestate.List(ctx, private.Reader(u.db))
-		if err != nil {
+	if req.IsHandshake {
+		if err := u.updateCapturesTables(ctx); err != nil {
 			return false, err
 		}
-		isConfigured := func(t capturestate.Table) bool { return t.Listed }
-		u.capturesTables = slices.ContainsFunc(tables, isConfigured)
 	}
 
 	if u.lastTail, err = u.roundTrip(ctx, req, saved.position); err != nil {
@@ -175,39 +177,47 @@ func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLo
 	}
 	needsNewLog, err = u.needsNewLog(ctx, saved)
 	if err != nil {
-		u.keepProbePending(&req)
+		u.needsHandshake = req.IsHandshake // Repeat an unfinished handshake.
 		return false, err
 	}
 
-	fileID := saved.fileID
 	inSync := !needsNewLog && u.lastTail.Exists && u.lastTail.LastSeq == saved.seq
-	switch {
-	case !inSync:
-		// A probe detects a restore only once the node and headquarters agree on where the site log
-		// ends, so it must be repeated until then.
-		u.keepProbePending(&req)
-	case req.IsProbe && u.lastTail.ReportedHead != nil:
-		// A probe has no backlog ids. With ReportedHead, headquarters asks for them in an ordinary
-		// request. probeDone is true by now, so this recurses only once.
-		return u.fetchTail(ctx, saved)
-	default:
-		// The node agrees with headquarters, so its file no longer counts as a copy (see isCopy).
-		fileID = u.fileID
+	if !inSync {
+		// Repeat a handshake until both sides agree on where the site log ends. Only then can it
+		// detect a restore.
+		u.needsHandshake = req.IsHandshake
+		return needsNewLog, u.saveContact(ctx, saved, saved.fileID)
 	}
 
-	return needsNewLog, u.saveContact(ctx, saved, fileID)
+	headquartersWantsBacklogIDs := req.IsHandshake && u.lastTail.ReportedHead != nil
+	if headquartersWantsBacklogIDs {
+		// The handshake is over, so this call sends an ordinary request, which has the ids.
+		return u.fetchTail(ctx, saved)
+	}
+
+	// Both sides agree. Save the current file id, so that the database no longer counts as a copy.
+	return false, u.saveContact(ctx, saved, u.fileID)
 }
 
-// keepProbePending makes the next VerbTail request a probe if req was one.
-func (u *Upstream) keepProbePending(req *Request) { u.probeDone = !req.IsProbe }
+// updateCapturesTables reads whether the site is configured to capture any table.
+func (u *Upstream) updateCapturesTables(ctx context.Context) error {
+	tables, err := capturestate.List(ctx, private.Reader(u.db))
+	if err != nil {
+		return err
+	}
+
+	isConfigured := func(t capturestate.Table) bool { return t.Listed }
+	u.capturesTables = slices.ContainsFunc(tables, isConfigured)
+	return nil
+}
 
 // saveContact stores which headquarters has responded, and the database's file id, unless both are
 // unchanged.
 func (u *Upstream) saveContact(ctx context.Context, saved savedCursor, fileID string) error {
-	if saved.contact.Peer == u.activeConn.peer && saved.fileID == fileID {
+	if saved.contact.Peer == u.currentConn.peer && saved.fileID == fileID {
 		return nil
 	}
-	saved.contact.Peer = u.activeConn.peer
+	saved.contact.Peer = u.currentConn.peer
 	return u.saveState(ctx, u.logName, fileID, saved.contact)
 }
 
@@ -217,7 +227,7 @@ func (u *Upstream) Get(_ context.Context, seq uint64) (relay.Message, error) {
 		return relay.Message{}, relay.ErrNoMessage
 	}
 	return relay.Message{
-		LogID:  u.logID,
+		LogID:  u.directoryID,
 		Record: outbox.Record{EventID: u.lastTail.EventID, Position: u.lastTail.Position},
 	}, nil
 }
@@ -304,19 +314,9 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 		return err
 	}
 
-	// The new site log starts with the node's oldest event, unless headquarters already has
-	// everything up to the cursor.
-	req := Request{Verb: VerbBegin, Seq: firstSeq, PrevPosition: saved.prunedThrough, IsCopy: u.isCopy(saved)}
-	if u.lastTail.HasLastConfirmed {
-		req.PrevPosition, req.LastConfirmed = saved.position, saved.lastConfirmed
-	}
-	if req.PreviousLog, err = u.describePreviousLog(ctx, saved, req.PrevPosition); err != nil {
+	req, err := u.newBeginRequest(ctx, saved, firstSeq)
+	if err != nil {
 		return err
-	}
-	if req.PreviousLog != nil {
-		if req.PreviousLog.Intact, err = u.isIntact(ctx, saved); err != nil {
-			return err
-		}
 	}
 
 	// The name is saved before it is used. A crash then leaves at most an empty site log at
@@ -331,11 +331,32 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 		return err
 	}
 	return u.saveState(ctx, name, u.fileID, contactState{
-		Peer:          u.activeConn.peer,
+		Peer:          u.currentConn.peer,
 		LogName:       name,
 		FirstSeq:      firstSeq,
 		StartPosition: req.PrevPosition,
 	})
+}
+
+// newBeginRequest returns the request that begins a new site log. It says where the new log starts,
+// and describes the previous one.
+func (u *Upstream) newBeginRequest(ctx context.Context, saved savedCursor, firstSeq uint64) (req Request, err error) {
+	req = Request{Verb: VerbBegin, Seq: firstSeq, IsCopy: u.isCopy(saved)}
+	if u.lastTail.HasLastAcked {
+		// Headquarters has every event up to the cursor, so resume there.
+		req.PrevPosition, req.LastAcked = saved.position, saved.lastAcked
+	} else {
+		// Start over with the oldest event of the local log.
+		req.PrevPosition = saved.prunedThrough
+	}
+
+	if req.PreviousLog, err = u.describePreviousLog(ctx, saved, req.PrevPosition); err != nil {
+		return req, err
+	}
+	if req.PreviousLog != nil {
+		req.PreviousLog.Intact, err = u.isIntact(ctx, saved)
+	}
+	return req, err
 }
 
 // roundTrip encodes and sends a request, and returns the response. cursor is the last position
@@ -351,7 +372,7 @@ func (u *Upstream) roundTrip(ctx context.Context, req Request, cursor int64) (Re
 // encode adds the site's identity and report to a request, and encodes it.
 func (u *Upstream) encode(ctx context.Context, req *Request, cursor int64) ([]byte, error) {
 	req.LogName = u.logName
-	req.LogID = u.logID
+	req.DirectoryID = u.directoryID
 	req.Host = u.host
 	if err := u.addReport(ctx, req, cursor); err != nil {
 		return nil, err
@@ -362,37 +383,48 @@ func (u *Upstream) encode(ctx context.Context, req *Request, cursor int64) ([]by
 // send sends data, which is the encoding of req. CodeConflict and CodeRefused are left in the
 // response for the caller to handle. Any other error code is returned as an error.
 func (u *Upstream) send(ctx context.Context, req *Request, data []byte) (resp Response, err error) {
-	if configured := u.configuredConn.Load(); configured != u.activeConn {
+	if configured := u.configuredConn.Load(); configured != u.currentConn {
 		u.Close()
-		u.activeConn = configured
+		u.currentConn = configured
 	}
 
-	// If no response arrives, the relay's next request must be a probe, as it is after a start.
-	u.probeDone = false
-	reply, err := u.activeConn.conn.Ask(ctx, u.subject, data)
+	resp, err = u.exchange(ctx, req, data)
+	if err != nil {
+		u.needsHandshake = true // The node cannot know what headquarters has received.
+		return resp, err
+	}
+
+	u.supportsPieces = resp.Responder != "" // Versions without uploads in pieces send no name.
+	u.connectedPeer.Store(&u.currentConn.peer)
+	u.responseCount.Add(1)
+
+	wasHandled := resp.Error == "" || resp.Error == CodeConflict || resp.Error == CodeRefused
+	if !wasHandled {
+		u.needsHandshake = req.IsHandshake // Repeat a rejected handshake.
+		return resp, fmt.Errorf("headquarters: %s", cmp.Or(resp.Reason, resp.Error))
+	}
+	u.needsHandshake = false
+	return resp, nil
+}
+
+// exchange sends an encoded request over the current connection, and decodes the response. If the
+// request may have been too large, it lowers the size limit.
+//
+// Once a response has arrived, neither exchange nor its caller may return relay.ErrOutage. The
+// relay takes that error for a timeout, and may park an event that keeps timing out.
+func (u *Upstream) exchange(ctx context.Context, req *Request, data []byte) (Response, error) {
+	reply, err := u.currentConn.conn.Ask(ctx, u.subject, data)
 	if err != nil {
 		mayBeTooLarge := errors.Is(err, broker.ErrTooLarge) || errors.Is(err, broker.ErrNoResponse)
 		if mayBeTooLarge && ctx.Err() == nil {
 			u.sizer.recordLostRequest(len(data))
 		}
-		return resp, err
+		return Response{}, err
 	}
 
-	// A response has arrived, so the errors below must not wrap relay.ErrOutage. The poison
-	// detector takes that error for a timeout, and may park an event that keeps timing out.
-	if resp, err = req.decodeResponse(reply); err != nil {
+	resp, err := req.decodeResponse(reply)
+	if err != nil {
 		return resp, fmt.Errorf("%w; make sure that no stream and no other program listens on %s", err, u.subject)
 	}
-
-	u.supportsPieces = resp.Responder != "" // Versions without uploads in pieces send no name.
-	u.connectedPeer.Store(&u.activeConn.peer)
-	u.responseCount.Add(1)
-
-	wasHandled := resp.Error == "" || resp.Error == CodeConflict || resp.Error == CodeRefused
-	if !wasHandled {
-		u.probeDone = !req.IsProbe // A rejected probe must be repeated.
-		return resp, fmt.Errorf("headquarters: %s", cmp.Or(resp.Reason, resp.Error))
-	}
-	u.probeDone = true
 	return resp, nil
 }

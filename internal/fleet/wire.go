@@ -15,7 +15,7 @@ import (
 // frame is the Request as JSON. Each event adds two frames: the Event as JSON, and its payload.
 // A response is plain JSON.
 //
-// Both ends ignore fields that they do not know. A feature that an older headquarters must not
+// Both sides ignore fields that they do not know. A feature that an older headquarters must not
 // ignore gets a verb of its own.
 
 // The verbs of a request.
@@ -39,15 +39,15 @@ type Request struct {
 
 	// LogName is the name of the site log, which the node has chosen at random.
 	LogName string `json:"name"`
-	// LogID identifies the node's own log. A copy of the database has the same id.
-	LogID string `json:"log_id"`
+	// DirectoryID identifies the node's data directory. It is the id of the local log, so a copy or
+	// a backup has the same id.
+	DirectoryID string `json:"log_id"`
 	// Host is the node's host name and database path.
 	Host string `json:"host"`
 
-	// Head is the highest position in the node's log.
+	// Head is the highest position in the node's local log.
 	Head int64 `json:"head"`
-	// Parked is the number of events that the node has parked because it could not send some of
-	// them.
+	// Parked counts the events that the node could not send, and the events that wait behind them.
 	Parked int64 `json:"held,omitempty"`
 	// LagMillis is the age of the oldest event that is neither at headquarters nor in this request.
 	LagMillis int64 `json:"waits,omitempty"`
@@ -58,13 +58,14 @@ type Request struct {
 	// PrevPosition is the position that precedes the first event of this request. For VerbBegin, it
 	// precedes the first event of the new log.
 	PrevPosition int64 `json:"prev,omitempty"`
-	// LastConfirmed is the last event that headquarters has confirmed to the node. It is set for
+	// LastAcked is the last event that headquarters has acknowledged to the node. It is set for
 	// VerbTail and VerbBegin.
-	LastConfirmed EventRef `json:"last,omitzero"`
+	LastAcked EventRef `json:"last,omitzero"`
 
-	// IsProbe marks the first VerbTail after a start or after a lost response. A probe's Backlog
-	// has no ids, and headquarters may respond with Response.ReportedHead.
-	IsProbe bool `json:"probe,omitempty"`
+	// IsHandshake marks the first VerbTail after a start or after a lost response. The node may have
+	// been restored meanwhile, which Response.ReportedHead lets it check. The Backlog of a handshake
+	// has no ids.
+	IsHandshake bool `json:"probe,omitempty"`
 	// IsCopy is true if the node runs on a backup or a copy of its directory, and has not agreed
 	// with headquarters on a site log since. It is set for VerbTail and VerbBegin.
 	IsCopy bool `json:"copy,omitempty"`
@@ -74,7 +75,7 @@ type Request struct {
 	// Upload describes the payload of VerbUploadPiece and VerbImportUpload.
 	Upload Upload `json:"upload,omitzero"`
 
-	// Report is nil in requests from older versions. Those also lack LastConfirmed, Seq in
+	// Report is nil in requests from older versions. Those also lack LastAcked, Seq in
 	// VerbTail, and PrevPosition in VerbBegin.
 	Report *Report `json:"report,omitempty"`
 	Events []Event `json:"-"`
@@ -90,10 +91,9 @@ type EventRef struct {
 // of its events are lost.
 type PreviousLog struct {
 	Name string `json:"name"`
-	// LastSeq is the sequence number of the last event that headquarters has confirmed.
+	// LastSeq is the sequence number of the last event that headquarters has acknowledged.
 	LastSeq uint64 `json:"seq"`
-	// ResendCount is how many of the confirmed events that headquarters may lack will be sent
-	// again.
+	// ResendCount counts the acknowledged events that headquarters lacks and the node will resend.
 	ResendCount uint64 `json:"resent,omitempty"`
 	// FirstSeq and StartPosition are the Seq and PrevPosition of the log's VerbBegin. FirstSeq is 0
 	// if an older version began the log.
@@ -105,8 +105,8 @@ type PreviousLog struct {
 	Intact bool `json:"intact,omitempty"`
 }
 
-// LostEvents returns how many confirmed events are lost if headquarters has the site log only up to
-// endSeq. Events that the node will send again are not lost.
+// LostEvents returns how many acknowledged events are lost if headquarters has the site log only up
+// to endSeq. Events that the node will send again are not lost.
 func (p *PreviousLog) LostEvents(endSeq uint64) int64 {
 	missingAtHeadquarters := int64(p.LastSeq) - int64(endSeq)
 	return max(0, missingAtHeadquarters-int64(p.ResendCount))
@@ -152,7 +152,7 @@ type Problem struct {
 	StopsEvents bool `json:"stops_events,omitempty"`
 }
 
-// Event is an event as the node's log has it.
+// Event is an event as the node's local log has it.
 type Event struct {
 	Position      int64  `json:"position"`
 	ID            string `json:"id"`
@@ -185,18 +185,18 @@ type Response struct {
 	// Responder names the headquarters process. Older versions leave it empty, and do not support
 	// uploads in pieces.
 	Responder string `json:"by,omitempty"`
-	// HasLastConfirmed is set for VerbTail if headquarters has the event Request.LastConfirmed,
+	// HasLastAcked is set for VerbTail if headquarters has the event Request.LastAcked,
 	// although the site log may end elsewhere.
-	HasLastConfirmed bool `json:"kept,omitempty"`
+	HasLastAcked bool `json:"kept,omitempty"`
 	// ReceivedBytes is how much of the payload headquarters has after a VerbUploadPiece.
 	ReceivedBytes int `json:"have,omitempty"`
 
 	// BothRestored is set for a VerbTail with IsCopy if headquarters has not heard from the site
-	// log since its own restore. Both ends may then lack the same events, so the node begins a new
+	// log since its own restore. Both sides may then lack the same events, so the node begins a new
 	// site log.
 	BothRestored bool `json:"unheard,omitempty"`
-	// ReportedHead is set for a probe if the node has or had a backlog. Headquarters has then not
-	// stored the probe's report. The node checks that it still has the event, and asks again.
+	// ReportedHead is set for a handshake if the node has or had a backlog. The node checks that it
+	// still has this event, and repeats the request. Only then does headquarters store its report.
 	ReportedHead *ReportedHead `json:"reported,omitempty"`
 }
 

@@ -203,7 +203,7 @@ func (p *sitesPage) runAction(ctx context.Context, db *store.DB, name string, ke
 		p.Success = fmt.Sprintf("The warnings about %s are dismissed. Missing events: %d.", p.Site, missingEvents)
 
 	case "confirm":
-		if err := headquarters.Confirm(ctx, db); err != nil {
+		if err := headquarters.ConfirmTokens(ctx, db); err != nil {
 			return err
 		}
 		p.Success = "The tokens are confirmed."

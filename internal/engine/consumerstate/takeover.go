@@ -25,7 +25,7 @@ type Takeover struct {
 }
 
 // ReadTakeover returns whether the log may take over an external stream, and at which sequence its
-// last takeover happened. A log that never took one over gets its own id as StreamID.
+// last takeover happened. StreamID is the log's own id, unless it has inherited a stream.
 func ReadTakeover(ctx context.Context, db *store.DB) (t Takeover, err error) {
 	// The mark '*' is the permission. It counts only in the file that got it, and not in a copy.
 	const query = `

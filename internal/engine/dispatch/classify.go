@@ -62,10 +62,10 @@ func (c *FlowControl) Classify(f *Failure) {
 	f.followsOverload = affectsThrottle && c.lastWasOverload && c.limit().isThrottling()
 }
 
-// isRepeatedRejection reports whether a possibly invalid event was rejected again, with no
-// successful request in between. An event is possibly invalid if others have succeeded since its
-// first failure. The throttle ignores such a rejection, or the retries of that one event would slow
-// an idle consumer more and more.
+// isRepeatedRejection reports whether f is an Overloaded response that follows this sequence: the
+// event failed, another request succeeded, the event failed again, and nothing has succeeded since.
+// The event itself may be invalid, so the throttle ignores f. Otherwise its retries would keep
+// slowing an idle consumer.
 func (c *FlowControl) isRepeatedRejection(f *Failure) bool {
 	if f.othersSucceededSinceLastFailure {
 		return false // This is the event's first failure since the last success.

@@ -14,15 +14,18 @@ import (
 
 // backlog describes the unsent events that a log's node last reported.
 type backlog struct {
+	// logNumber identifies the site log in which the node reported the backlog.
 	logNumber int64
-	events    int64
+	// events is the number of unsent events.
+	events int64
 	// ids is sorted. For a long backlog, it has only the first and the last events.
 	ids []string
 	// isExact is false for a node of an older version, for which events is a difference of
 	// positions.
 	isExact bool
-	// laterRows is how many outbox rows later logs have imported, up to the last row that is in
-	// ids. Posted and captured events are not counted, because new ones arrive among the old rows.
+	// laterRows estimates how much of a long backlog has arrived. It counts the outbox rows in later
+	// site logs, up to the last row that is in ids. Posted and captured events do not count, because
+	// new ones arrive among the old rows.
 	laterRows int64
 }
 
@@ -36,6 +39,7 @@ const backlogEventsSQL = `CASE
 // backlogIDsSQL computes backlog.ids, separated by spaces, from a row of fleet_logs.
 const backlogIDsSQL = `iif(backlog >= 0, backlog_ids, unsent || ' ' || iif(held > 0, refused_id, ''))`
 
+// sortedIDs splits a space-separated list of event ids, sorts it, and removes duplicates.
 func sortedIDs(text string) []string {
 	return slices.Compact(slices.Sorted(strings.FieldsSeq(text)))
 }
@@ -55,10 +59,11 @@ func (b *backlog) countArrivedIDs(ctx context.Context, q store.Querier, site str
 	return n, nil
 }
 
-// estimateRecovered estimates how many of a replaced node's unsent events have arrived through
-// later site logs. A node reports only the first and last ids of a long backlog. arrivedIDs counts
-// the reported ids that have arrived. For the events in between, each outbox row in a later site
-// log counts as one recovered event.
+// estimateRecovered estimates how many events of the backlog have arrived in later site logs.
+// arrivedIDs is how many of b.ids have arrived.
+//
+// The middle of a long backlog has no ids. So each outbox row in a later site log is assumed to be
+// an event of the backlog.
 func (b *backlog) estimateRecovered(arrivedIDs int64) int64 {
 	missingIDs := int64(len(b.ids)) - arrivedIDs
 	estimate := max(arrivedIDs, b.laterRows)
@@ -66,8 +71,8 @@ func (b *backlog) estimateRecovered(arrivedIDs int64) int64 {
 	return max(0, min(estimate, upperBound))
 }
 
-// saveRecovered stores how many of a site log's unsent events have since arrived through other
-// logs of the site, in the column returned. It never lowers the stored count.
+// saveRecovered stores how many events of the backlog have arrived in other site logs. It never
+// lowers the stored count, which is the column `returned`.
 func (b *backlog) saveRecovered(ctx context.Context, tx *store.Tx, site string) error {
 	arrivedIDs, err := b.countArrivedIDs(ctx, tx, site)
 	if err != nil {
@@ -79,9 +84,8 @@ func (b *backlog) saveRecovered(ctx context.Context, tx *store.Tx, site string) 
 	return err
 }
 
-// outstandingBacklogs returns the events that the site's other logs have reported as unsent, and
-// that may still arrive through l. It leaves out a backlog that has arrived in full, or has no ids
-// by which to recognize it.
+// outstandingBacklogs returns the backlogs of the site's other logs, whose events may still arrive
+// in l. It skips a backlog that is fully recovered, or that has no ids.
 func (l *siteLog) outstandingBacklogs(ctx context.Context, tx *store.Tx) ([]backlog, error) {
 	scan := func(rows *sql.Rows, b *backlog) error {
 		var ids string
@@ -110,21 +114,19 @@ func isFromOutboxRow(e *fleet.Event) bool {
 	return headers[outbox.SourceRow] != ""
 }
 
-// recordRecoveredEvents credits the events that l has just stored to the backlogs of the site's
-// other logs. A node that has lost its own log imports its outbox rows again, so an event that was
-// reported as unsent in one site log can arrive in another.
+// recordRecoveredEvents checks whether the events just stored in l belong to the backlog of another
+// site log. If so, it counts them as recovered. This happens when a node loses its local log, and
+// imports the application's outbox rows again.
 //
-// runningRowCounts[i] is the value of l.importedRows after events[i]. It covers only the events
-// that were stored.
+// runningRowCounts[i] is the value of l.importedRows after storedEvents[i].
 func (l *siteLog) recordRecoveredEvents(
-	ctx context.Context, tx *store.Tx, events []fleet.Event, runningRowCounts []int64,
+	ctx context.Context, tx *store.Tx, storedEvents []fleet.Event, runningRowCounts []int64,
 ) error {
 	backlogs, err := l.outstandingBacklogs(ctx, tx)
 	if err != nil {
 		return err
 	}
 
-	storedEvents := events[:len(runningRowCounts)]
 	for i := range backlogs {
 		b := &backlogs[i]
 		lastRecovered := b.indexOfLastReported(storedEvents)

@@ -21,7 +21,7 @@ var (
 	ErrUnknownSite = errors.New("no such site or log")
 	// ErrSiteExists is returned by Split for a name that another site has.
 	ErrSiteExists = errors.New("there is a site of that name")
-	// ErrInvalidExport is returned by Import for a file that is incomplete or not from Export.
+	// ErrInvalidExport is returned by ImportSites for a file that is not a complete export.
 	ErrInvalidExport = errors.New("not a whole file of `outlog sites export`")
 )
 
@@ -84,15 +84,15 @@ type exportLine struct {
 	End bool `json:"end,omitempty"`
 }
 
-// maxIDsPerLine limits the size of Import's transactions, each of which stores one line.
+// maxIDsPerLine limits the size of ImportSites's transactions, each of which stores one line.
 const maxIDsPerLine = 5000
 
-// Export writes the cursors of the sites' logs, and the ids of their imported events. From then
-// on, headquarters ignores these sites until the file is imported, here or at another
-// headquarters. Export reads one row for each event that was ever received.
+// ExportSites writes the cursors of the sites' logs, and the ids of their imported events.
+// Headquarters then ignores these sites until ImportSites reads the file, here or at another
+// headquarters. ExportSites reads one row for each event that was ever received.
 //
 // Errors: ErrUnknownSite, and those of w.
-func Export(ctx context.Context, db *store.DB, w io.Writer, sites ...string) error {
+func ExportSites(ctx context.Context, db *store.DB, w io.Writer, sites ...string) error {
 	names, err := json.Marshal(sites)
 	if err != nil {
 		return err
@@ -138,7 +138,7 @@ func markMoved(ctx context.Context, db *store.DB, sites []string) error {
 // exporter writes the lines of an export file.
 type exporter struct {
 	db        store.Querier
-	version   int
+	version   int    // It is the result of schemaVersion.
 	sitesJSON string // It is a JSON array of the sites' names.
 	out       *json.Encoder
 }
@@ -230,12 +230,12 @@ func (e exporter) writeKnownIDs(ctx context.Context, logIndexes map[int64]int) e
 	return rows.Err()
 }
 
-// Import reads a file that Export wrote, so that this headquarters continues the sites' logs.
-// It returns the number of logs in the file. A log that is already active here is not changed,
-// so the same file can be imported again after a failure.
+// ImportSites reads a file that ExportSites wrote, so that this headquarters continues the sites'
+// logs. It returns the number of logs in the file. A log that already accepts events here is not
+// changed, so the same file can be imported again after a failure.
 //
 // Errors: ErrInvalidExport, ErrOldSchema.
-func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error) {
+func ImportSites(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error) {
 	decoder := json.NewDecoder(r)
 	var logNumbers []int64
 	for {
@@ -250,15 +250,15 @@ func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error
 
 			switch {
 			case line.End:
-				return activateLogs(ctx, tx, logNumbers)
+				return clearMoved(ctx, tx, logNumbers)
 			case line.Log != nil:
-				number, err := importLog(ctx, tx, version, string(line.Log))
+				number, err := storeExportedLog(ctx, tx, version, string(line.Log))
 				logNumbers = append(logNumbers, number)
 				return err
 			case line.LogIndex < 1 || line.LogIndex > len(logNumbers):
 				return fmt.Errorf("%w: event ids of log %d", ErrInvalidExport, line.LogIndex)
 			}
-			return importKnownIDs(ctx, tx, logNumbers[line.LogIndex-1], line)
+			return storeExportedIDs(ctx, tx, logNumbers[line.LogIndex-1], line)
 		})
 		if err != nil {
 			return len(logNumbers), err
@@ -269,9 +269,9 @@ func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error
 	}
 }
 
-// importKnownIDs adds the event ids in one line of an export file to the dedup table. Files from
+// storeExportedIDs adds the event ids in one line of an export file to the dedup table. Files from
 // older versions have no content hashes and times, so 0 is stored for those.
-func importKnownIDs(ctx context.Context, tx *store.Tx, logNumber int64, line exportLine) error {
+func storeExportedIDs(ctx context.Context, tx *store.Tx, logNumber int64, line exportLine) error {
 	const ulidBytes = 16
 	for i, id := range line.IDs {
 		if len(id) != ulidBytes {
@@ -289,8 +289,8 @@ func importKnownIDs(ctx context.Context, tx *store.Tx, logNumber int64, line exp
 	return nil
 }
 
-// activateLogs makes headquarters accept events for imported logs.
-func activateLogs(ctx context.Context, tx *store.Tx, logNumbers []int64) error {
+// clearMoved makes headquarters accept events for the given site logs.
+func clearMoved(ctx context.Context, tx *store.Tx, logNumbers []int64) error {
 	for _, number := range logNumbers {
 		if _, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET moved = 0 WHERE number = ?`, number); err != nil {
 			return err
@@ -299,10 +299,10 @@ func activateLogs(ctx context.Context, tx *store.Tx, logNumbers []int64) error {
 	return nil
 }
 
-// importLog stores a site log from an export file, and returns its row's number. logJSON has a key
+// storeExportedLog stores an exported site log, and returns its row number. logJSON has a key
 // for each column. The row gets moved = 1, so that it accepts no events until the whole file is
-// imported. A log that is already active here (moved = 0) is not changed.
-func importLog(ctx context.Context, tx *store.Tx, version int, logJSON string) (number int64, err error) {
+// imported. An existing row with moved = 0 is not changed.
+func storeExportedLog(ctx context.Context, tx *store.Tx, version int, logJSON string) (number int64, err error) {
 	columns := slices.Clone(exportedColumns)
 	var values, updates []string
 	for _, column := range columns {

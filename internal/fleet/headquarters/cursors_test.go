@@ -77,17 +77,17 @@ func TestMove(t *testing.T) {
 	first.waitFor(15)
 
 	var file bytes.Buffer
-	require.ErrorIs(t, headquarters.Export(t.Context(), first.db, &file, "shop-2", "shop-3"), headquarters.ErrUnknownSite)
-	require.NoError(t, headquarters.Export(t.Context(), first.db, &file, "shop-2"))
+	require.ErrorIs(t, headquarters.ExportSites(t.Context(), first.db, &file, "shop-2", "shop-3"), headquarters.ErrUnknownSite)
+	require.NoError(t, headquarters.ExportSites(t.Context(), first.db, &file, "shop-2"))
 	goes.sell(5)
 	stays.sell(1)
 	first.waitFor(16)
 	require.Equal(t, headquarters.Moved, first.site("shop-2").State)
 
-	_, err := headquarters.Import(t.Context(), second.db, bytes.NewReader(file.Bytes()[:file.Len()/2]))
+	_, err := headquarters.ImportSites(t.Context(), second.db, bytes.NewReader(file.Bytes()[:file.Len()/2]))
 	require.ErrorIs(t, err, headquarters.ErrInvalidExport)
 	for range 2 {
-		logs, err := headquarters.Import(t.Context(), second.db, bytes.NewReader(file.Bytes()))
+		logs, err := headquarters.ImportSites(t.Context(), second.db, bytes.NewReader(file.Bytes()))
 		require.NoError(t, err)
 		require.Equal(t, 1, logs)
 	}
@@ -98,7 +98,7 @@ func TestMove(t *testing.T) {
 	goes = open(t, "shop-2", hub.nats(), node.Options{Dir: backup})
 	goes.sell(2)
 	second.waitFor(7)
-	_, err = headquarters.Import(t.Context(), second.db, bytes.NewReader(file.Bytes()))
+	_, err = headquarters.ImportSites(t.Context(), second.db, bytes.NewReader(file.Bytes()))
 	require.NoError(t, err)
 	goes.sell(1)
 	second.waitFor(8)

@@ -46,7 +46,7 @@ func contentHash(e *fleet.Event, headers map[string]string) int64 {
 	return int64(binary.BigEndian.Uint64(hash.Sum(nil)) | 1)
 }
 
-// appendUnlessDuplicate appends an event to headquarters' own log, unless it was imported
+// appendUnlessDuplicate appends an event to headquarters' event log, unless it was imported
 // before. If the event is invalid, refusal says why.
 //
 // If the id already belongs to a different event, the event is renamed and tried again. The new id
@@ -73,9 +73,9 @@ func (h *Headquarters) appendUnlessDuplicate(
 				return false, "", nil
 			}
 		} else {
-			// No site has sent this id, but headquarters' own log may still have it.
+			// No site has sent this id, but headquarters' event log may still have it.
 			received.ID = id.String()
-			receipt, err := h.log.Receive(ctx, tx, received)
+			receipt, err := h.eventLog.Receive(ctx, tx, received)
 			if errors.Is(err, outbox.ErrInvalidEvent) || errors.Is(err, outbox.ErrUnknownVersion) {
 				_, deleteErr := tx.ExecContext(ctx, `DELETE FROM fleet_known WHERE event_id = ?`, id[:])
 				return false, err.Error(), deleteErr
@@ -104,35 +104,34 @@ const insertKnownIDSQL = `
 	VALUES (?, ?, ?, ?)
 	ON CONFLICT DO NOTHING`
 
-// isDuplicate reports whether event is the one that headquarters already knows under id. The
-// content must match, and the event must either come from the same site or have been appended
-// in the same microsecond. The time distinguishes the shared history of a cloned directory from
-// two shops that happen to make the same sale.
+// isDuplicate reports whether event is the one that headquarters already knows under id. Within a
+// site, the content must match. Between sites, the time of the append must match too. Two shops may
+// make the same sale, but only a cloned directory has it in the same microsecond.
 func (l *siteLog) isDuplicate(
 	ctx context.Context, tx *store.Tx, event *fleet.Event, id ulid.ULID, hash int64,
 ) (bool, error) {
 	var knownHash, appendedAt int64
-	var site, logID string
+	var site, directoryID string
 	err := tx.QueryRowContext(ctx, `
 		SELECT k.content, k.appended_at, coalesce(l.site, ''), coalesce(l.log_id, '')
 		FROM fleet_known k
 		LEFT JOIN fleet_logs l ON l.number = k.log
 		WHERE k.event_id = ?`,
-		id[:]).Scan(&knownHash, &appendedAt, &site, &logID)
+		id[:]).Scan(&knownHash, &appendedAt, &site, &directoryID)
 	if err != nil {
 		return false, err
 	}
 
 	isSameSite := site == l.site
 	if knownHash == 0 { // An older version has imported the event, and stored no hash.
-		isSameDirectory := logID == l.logID
+		isSameDirectory := directoryID == l.directoryID
 		return matchesStoredEvent(ctx, tx, event, id, isSameSite || isSameDirectory)
 	}
 	return knownHash == hash && (isSameSite || appendedAt == event.CreatedAt), nil
 }
 
 // matchesStoredEvent reports whether a site's event duplicates the event with this id in
-// headquarters' own log. Use it if the dedup table has no content hash for the id. sameOrigin is
+// headquarters' event log. Use it if the dedup table has no content hash for the id. sameOrigin is
 // true if both events come from the same site or data directory.
 func matchesStoredEvent(
 	ctx context.Context, tx *store.Tx, event *fleet.Event, id ulid.ULID, sameOrigin bool,
@@ -161,10 +160,10 @@ func matchesStoredEvent(
 	return sameContent && (sameOrigin || sameTime), nil
 }
 
-// hasLastConfirmed reports whether headquarters still has the last event that it has confirmed to
-// the requesting node. If so, it has all earlier ones too, and the node can resume at its cursor.
-func hasLastConfirmed(ctx context.Context, q store.Querier, req *fleet.Request) (found bool, err error) {
-	id, parseErr := ulid.ParseStrict(req.LastConfirmed.ID)
+// hasLastAcked reports whether headquarters still has the last event that it acknowledged to the
+// node. If so, it has all earlier ones too, and the node can resume at its cursor.
+func hasLastAcked(ctx context.Context, q store.Querier, req *fleet.Request) (found bool, err error) {
+	id, parseErr := ulid.ParseStrict(req.LastAcked.ID)
 	if parseErr != nil {
 		return false, nil // The request names no such event.
 	}
@@ -176,7 +175,7 @@ func hasLastConfirmed(ctx context.Context, q store.Querier, req *fleet.Request) 
 			SELECT 1 FROM fleet_known k
 			JOIN fleet_logs l ON l.number = k.log
 			WHERE k.event_id = ?1 AND l.log_id = ?2 AND (k.content = 0 OR k.appended_at = ?3))`,
-		id[:], req.LogID, req.LastConfirmed.CreatedAt).Scan(&found)
+		id[:], req.DirectoryID, req.LastAcked.CreatedAt).Scan(&found)
 	return found, err
 }
 

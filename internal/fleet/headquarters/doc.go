@@ -8,7 +8,10 @@
 //
 // A site is a name, and a node is a process that sends events under that name. The node uploads
 // into a site log, which is a row of fleet_logs with a cursor. A site gets a further log when its
-// directory is copied, restored or replaced. In this package, "log" usually means a site log.
+// directory is copied, restored or replaced.
+//
+// In this package, "node" means a site's node, and "log" alone means a site log. A node's events
+// come from its local log, and are imported into headquarters' event log.
 //
 // fleet.Upstream is a relay.Publisher, to which a site log looks like a stream that retains
 // only its last message. So the relay's cursor, reconciliation and parked events work as they

@@ -24,7 +24,7 @@ func (h *Headquarters) Hurry() { h.housekeepingInterval = 50 * time.Millisecond 
 func Simulate(ctx context.Context, line *broker.Line, site string, batches, size int) (bytes int, err error) {
 	id := fmt.Sprintf("%x", sha256.Sum256([]byte(site))) // logs are looked up by name
 	ask := func(q fleet.Request) (a fleet.Response, err error) {
-		q.LogName, q.LogID, q.Host = id[:10], id[:16], site+":/var/lib/shop/outlog.db"
+		q.LogName, q.DirectoryID, q.Host = id[:10], id[:16], site+":/var/lib/shop/outlog.db"
 		data, err := q.Encode()
 		if err != nil {
 			return a, err
@@ -75,9 +75,9 @@ func Simulate(ctx context.Context, line *broker.Line, site string, batches, size
 // Reasons returns what headquarters reports, before the rules have judged it.
 func (h *Headquarters) Reasons(ctx context.Context) []health.Reason { return reported(ctx, h.Report) }
 
-// Silence returns what InactiveSitesReporter reports about silent sites.
+// Silence returns what SilentOrStoppedSitesReporter reports about silent sites.
 func Silence(ctx context.Context, db *store.DB, limit time.Duration) (silent []health.Reason) {
-	for _, r := range reported(ctx, InactiveSitesReporter(db, limit)) {
+	for _, r := range reported(ctx, SilentOrStoppedSitesReporter(db, limit)) {
 		if health.SiteSilent.Is(r) {
 			silent = append(silent, r)
 		}

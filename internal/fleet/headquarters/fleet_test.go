@@ -89,7 +89,7 @@ func TestCopiedNode(t *testing.T) {
 	eventually(t, "neither is held up", func() bool {
 		return original.node.Status().Upstream.OutageSince.IsZero() && twin.node.Status().Upstream.OutageSince.IsZero()
 	})
-	require.Equal(t, s.Logs[0].LogID, s.Logs[1].LogID)
+	require.Equal(t, s.Logs[0].DirectoryID, s.Logs[1].DirectoryID)
 	require.NotEqual(t, s.Logs[0].Host, s.Logs[1].Host)
 	require.EqualValues(t, 35, s.Events)
 	require.True(t, s.Logs[0].Diverged != s.Logs[1].Diverged, "the later one has parted from the first")

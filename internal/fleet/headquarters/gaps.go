@@ -12,7 +12,7 @@ import (
 
 // This file works out which events of a site are missing at headquarters.
 //
-// A node uploads the events of its own log into a site log. If the node lacks events that it has
+// A node uploads the events of its local log into a site log. If the node lacks events that it has
 // reported, or that headquarters needs again, it begins a new site log. Headquarters records the
 // losses at that moment (recordLosses), and adds them up when it lists the sites (computeLosses).
 //
@@ -21,7 +21,7 @@ import (
 //  1. A node sends positions 1 to 100 in site log A, and reports a backlog of 5 unsent events.
 //     An operator backs up headquarters.
 //  2. The node sends 101 to 120 in A. Later it begins site log B, and sends 121 to 150 there.
-//  3. The node prunes its own log up to position 130.
+//  3. The node prunes its local log up to position 130.
 //  4. Headquarters is restored from the backup. It now has A up to 100, and does not know B.
 //  5. The node begins site log C, in which it will send everything after 130.
 //
@@ -34,7 +34,7 @@ import (
 //
 // Headquarters records three kinds of loss:
 //
-//   - Pruned events (recordPrunedEvents). B had 30 events, and the node can resend only 20. The
+//   - Pruned events (recordStartingPoint). B had 30 events, and the node can resend only 20. The
 //     other 10 are recorded on C.
 //   - An unsent backlog (recountBacklogsByID). The 5 events that the node reported in A count as
 //     missing unless they are recovered, which means that they arrive in another site log. That
@@ -43,7 +43,7 @@ import (
 //     what it had received after the backup (recordGap). C gets an EarlierGap, because nothing says
 //     how many events the pruned positions 101 to 120 held (estimatePrunedLoss).
 
-// The kinds of Log.Gap.
+// The kinds of LogSummary.Gap.
 const (
 	// CaptureGap says that the log's node captured tables, and was replaced or restored.
 	CaptureGap = "capture"
@@ -61,9 +61,9 @@ const unseenSinceRestoreSQL = `seen_at < (SELECT restored_at FROM fleet_state)`
 // previousLog is headquarters' record of the site log that req.PreviousLog names. It is zero if the
 // request names none, or if headquarters does not have that log.
 type previousLog struct {
-	number  int64
-	lastSeq uint64
-	head    int64
+	number  int64  // It is the key of the log's row in fleet_logs.
+	lastSeq uint64 // The log ends here at headquarters.
+	head    int64  // It is the highest position that the node reported in this log.
 }
 
 // isKnown reports whether headquarters has the log.
@@ -80,7 +80,7 @@ func (p previousLog) backlogSurvives(req *fleet.Request) bool {
 		return true // The node is ahead, so headquarters was restored, and the node was not.
 	}
 
-	// The head is the highest position in the node's own log. A restore of the node would lower it.
+	// The head is the highest position in the node's local log. A restore of the node would lower it.
 	return req.PreviousLog.Intact && req.Head >= p.head
 }
 
@@ -92,7 +92,7 @@ func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Req
 	if err != nil {
 		return err
 	}
-	if err := l.recordPrunedEvents(ctx, tx, req, previous); err != nil {
+	if err := l.recordStartingPoint(ctx, tx, req, previous); err != nil {
 		return err
 	}
 
@@ -116,7 +116,7 @@ func (l *siteLog) findPreviousLog(
 
 	// Do not filter by site: a copied node with its own token names a log of the original's site.
 	row := tx.QueryRowContext(ctx, `SELECT number, last_seq, head FROM fleet_logs WHERE name = ? AND log_id = ?`,
-		req.PreviousLog.Name, l.logID)
+		req.PreviousLog.Name, l.directoryID)
 	_, err = store.Found(row, &previous.number, &previous.lastSeq, &previous.head)
 	return previous, err
 }
@@ -129,9 +129,8 @@ func (p previousLog) markBacklogRecovered(ctx context.Context, tx *store.Tx, sit
 	return err
 }
 
-// recountBacklogsByID updates the number of recovered events in the outstanding backlogs of the
-// site's other logs. An event is recovered if a node reported it as unsent, and headquarters has
-// now imported it. Only the events that were reported by id count here.
+// recountBacklogsByID updates how many events of each outstanding backlog are recovered. It looks
+// up the ids that the node reported as unsent, and counts those that headquarters now has.
 func (l *siteLog) recountBacklogsByID(ctx context.Context, tx *store.Tx) error {
 	backlogs, err := l.outstandingBacklogs(ctx, tx)
 	if err != nil {
@@ -146,10 +145,12 @@ func (l *siteLog) recountBacklogsByID(ctx context.Context, tx *store.Tx) error {
 	return nil
 }
 
-// recordPrunedEvents records, for a new site log, how many events the node has pruned and
-// headquarters lacks. It also sets that log's cursor to its starting point, req.PrevPosition.
-func (l *siteLog) recordPrunedEvents(ctx context.Context, tx *store.Tx, req *fleet.Request, previous previousLog) error {
-	resumesAtCursor, err := hasLastConfirmed(ctx, tx, req)
+// recordStartingPoint stores where the new site log l starts (req.PrevPosition), and how many
+// earlier events are lost: pruned at the node and missing at headquarters.
+func (l *siteLog) recordStartingPoint(
+	ctx context.Context, tx *store.Tx, req *fleet.Request, previous previousLog,
+) error {
+	resumesAtCursor, err := hasLastAcked(ctx, tx, req)
 	if err != nil {
 		return err
 	}
@@ -165,10 +166,10 @@ func (l *siteLog) recordPrunedEvents(ctx context.Context, tx *store.Tx, req *fle
 		loss = estimatePrunedLoss(req, previous, history)
 	}
 
-	// importEvent expects only duplicates until previousLastEventID arrives again, and otherwise
-	// marks the new log as diverged. Turn that check off if the event may never arrive.
-	if !willResend(l.previousLastEventID, req, resumesAtCursor) {
-		l.previousLastEventID = ""
+	// The log counts as diverged if a new event arrives before the node has resent
+	// awaitedDuplicateID. Clear that id if the node may never resend it.
+	if !willResend(l.awaitedDuplicateID, req, resumesAtCursor) {
+		l.awaitedDuplicateID = ""
 	}
 	l.maxPosition = req.PrevPosition
 
@@ -176,13 +177,12 @@ func (l *siteLog) recordPrunedEvents(ctx context.Context, tx *store.Tx, req *fle
 		UPDATE fleet_logs
 		SET through = ?, before_event_id = ?, pruned = ?, missing_after = ?, missing_through = ?, gap = ?
 		WHERE number = ?`,
-		req.PrevPosition, l.previousLastEventID, loss.events, loss.after, loss.through, loss.gap, l.number)
+		req.PrevPosition, l.awaitedDuplicateID, loss.events, loss.after, loss.through, loss.gap, l.number)
 	return err
 }
 
-// willResend reports whether the new log that req begins should repeat eventID, an event that
-// headquarters already has. resumesAtCursor is true if the new log starts directly after
-// req.LastConfirmed.
+// willResend reports whether the node is expected to send eventID again, in the new site log that
+// req begins. resumesAtCursor is true if that log starts directly after req.LastAcked.
 func willResend(eventID string, req *fleet.Request, resumesAtCursor bool) bool {
 	if req.PrevPosition <= 0 {
 		return true // The node sends its whole log.
@@ -190,14 +190,14 @@ func willResend(eventID string, req *fleet.Request, resumesAtCursor bool) bool {
 	if !resumesAtCursor {
 		return false // The node may have pruned the event.
 	}
-	resumesAfterEvent := eventID == req.LastConfirmed.ID
+	resumesAfterEvent := eventID == req.LastAcked.ID
 	return !resumesAfterEvent
 }
 
 // directoryHistory summarizes the logs that a site has sent from one data directory.
 type directoryHistory struct {
-	maxPosition int64
-	logCount    int // It includes the new log.
+	maxPosition int64 // It is the highest position that any of these logs has reached.
+	logCount    int   // It includes the new log.
 
 	// lossRecorded is true if an earlier VerbBegin, whose response was lost, has recorded the same
 	// loss.
@@ -215,13 +215,13 @@ func (l *siteLog) readDirectoryHistory(
 			count(*)
 		FROM fleet_logs
 		WHERE site = ? AND log_id = ?`,
-		startPosition, l.site, l.logID).Scan(&history.maxPosition, &history.lossRecorded, &history.logCount)
+		startPosition, l.site, l.directoryID).Scan(&history.maxPosition, &history.lossRecorded, &history.logCount)
 	return history, err
 }
 
 // prunedLoss describes the events that a node has pruned and headquarters does not have.
 type prunedLoss struct {
-	events         int64
+	events         int64  // This many events are known to be lost.
 	gap            string // It is EarlierGap if an unknown number of further events may be missing.
 	after, through int64  // The missing events lie in this range of positions.
 }
@@ -288,9 +288,9 @@ func (loss prunedLoss) withRange(receivedThrough, prunedThrough int64) prunedLos
 	return loss
 }
 
-// recordGap stores a gap if an unknown number of events may be missing when req begins the new log
-// l. The gap goes on the replaced log, or on l if there is no replaced log. A later request in the
-// replaced log clears its gap, because that log's node then still exists.
+// recordGap stores a gap if an unknown number of events may be missing when the new log l begins.
+// The gap normally follows the replaced log, in which headquarters last saw the site. If there is
+// no such log, the gap precedes l.
 func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Request, isPreviousLogKnown bool) error {
 	replaced, found, err := l.findReplacedLog(ctx, tx, req)
 	if err != nil {
@@ -303,17 +303,19 @@ func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Reques
 		}
 		return nil
 	}
-	if isPreviousLogKnown {
-		return nil
-	}
 
-	// Headquarters has neither a replaced log nor the previous log. The node may still have sent
-	// events that are not counted yet: if it is a copy, or if its previous log was not its first.
-	hadEarlierLogs := req.PreviousLog != nil && req.PreviousLog.FirstSeq > 1
-	if req.IsCopy || hadEarlierLogs {
+	if !isPreviousLogKnown && mayHaveUndescribedLogs(req) {
 		return setGap(ctx, tx, l.number, EarlierGap)
 	}
 	return nil
+}
+
+// mayHaveUndescribedLogs reports whether the node may have sent events that req.PreviousLog does not
+// cover. A node describes only its last site log, and a copy does not know what the original has
+// sent since.
+func mayHaveUndescribedLogs(req *fleet.Request) bool {
+	hadEarlierLogs := req.PreviousLog != nil && req.PreviousLog.FirstSeq > 1
+	return req.IsCopy || hadEarlierLogs
 }
 
 // gapAtEnd returns the kind of gap to record after the end of the replaced log r, or "" for none.
@@ -330,17 +332,17 @@ func (r replacedLog) gapAtEnd(req *fleet.Request, isPreviousLogKnown bool) strin
 	case hasSentEvents && !isPreviousLogKnown:
 		return RestoreGap // Headquarters has lost the site log that had those events.
 	case r.capturesTables:
-		return CaptureGap // Unlike outbox rows, captured changes are lost with the node's own log.
+		return CaptureGap // Unlike outbox rows, captured changes are lost with the node's local log.
 	}
 	return ""
 }
 
 // replacedLog is the site log in which headquarters last saw a site before the new log began.
 type replacedLog struct {
-	number             int64
-	isSameDirectory    bool // The new log comes from the same data directory, or from a copy of it.
-	capturesTables     bool
-	unseenSinceRestore bool
+	number             int64 // It is the key of the log's row in fleet_logs.
+	isSameDirectory    bool  // The new log comes from the same data directory, or from a copy of it.
+	capturesTables     bool  // The replaced log's node captured tables.
+	unseenSinceRestore bool  // Headquarters was restored, and has not heard from this log since.
 }
 
 // findReplacedLog returns the site's most recently seen log, apart from the new log l. It ignores
@@ -357,7 +359,7 @@ func (l *siteLog) findReplacedLog(
 		WHERE site = ? AND number <> ? AND NOT (is_same_directory AND `+isEmptySQL+`)
 		ORDER BY seen_at DESC, number DESC
 		LIMIT 1`,
-		l.logID, l.site, l.number)
+		l.directoryID, l.site, l.number)
 	found, err = store.Found(row,
 		&replaced.number, &replaced.isSameDirectory, &replaced.capturesTables, &backlogEvents,
 		&replaced.unseenSinceRestore)
@@ -387,7 +389,7 @@ func reportsBacklog(req *fleet.Request) bool { return req.Report != nil && req.R
 // computeLosses sets MissingEvents for each of the site's logs, and clears each Gap that no longer
 // applies. It also drops from s.Logs the empty logs of failed starts.
 func (s *Site) computeLosses(ctx context.Context, q store.Querier, now time.Time) error {
-	var visibleLogs []Log
+	var visibleLogs []LogSummary
 	for i := range s.Logs {
 		log := &s.Logs[i]
 		latest := &s.Logs[len(s.Logs)-1]
@@ -417,12 +419,14 @@ func (s *Site) computeLosses(ctx context.Context, q store.Querier, now time.Time
 
 // countMissingEvents returns how many events of a log headquarters lacks and no node will send.
 // isAbandoned is true if a later log has replaced the log.
-func (s *Site) countMissingEvents(ctx context.Context, q store.Querier, log *Log, isAbandoned bool) (int64, error) {
+func (s *Site) countMissingEvents(
+	ctx context.Context, q store.Querier, log *LogSummary, isAbandoned bool,
+) (int64, error) {
 	var missing int64
 
 	// Events that were pruned before the node first became a site are not a loss.
-	hasEarlierLog := slices.ContainsFunc(s.Logs, func(other Log) bool {
-		return other.LogID == log.LogID && other.number < log.number
+	hasEarlierLog := slices.ContainsFunc(s.Logs, func(other LogSummary) bool {
+		return other.DirectoryID == log.DirectoryID && other.number < log.number
 	})
 	wasSiteBefore := log.firstSeq > 1 || hasEarlierLog
 	if wasSiteBefore {
@@ -430,13 +434,13 @@ func (s *Site) countMissingEvents(ctx context.Context, q store.Querier, log *Log
 	}
 
 	// Add the events that vanished when a node of an older version was restored.
-	if log.lostEvents > 0 {
-		arrived, err := allImported(ctx, q, s.Name, log.lostIDs)
+	if log.vanishedEvents > 0 {
+		arrived, err := allImported(ctx, q, s.Name, log.vanishedIDs)
 		if err != nil {
 			return 0, err
 		}
 		if !arrived {
-			missing += log.lostEvents
+			missing += log.vanishedEvents
 		}
 	}
 
@@ -451,9 +455,9 @@ func (s *Site) countMissingEvents(ctx context.Context, q store.Querier, log *Log
 	return missing, nil
 }
 
-// countRecovered returns how many events of a site log's last reported backlog have since arrived
-// through other logs of the site. The backlog must not be empty.
-func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *Log) (int64, error) {
+// countRecovered returns how many events of a log's backlog have arrived in the site's other logs.
+// The backlog must not be empty.
+func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *LogSummary) (int64, error) {
 	if hasStoredCount := log.recoveredEvents >= 0; hasStoredCount {
 		return log.recoveredEvents, nil
 	}
@@ -477,15 +481,15 @@ func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *Log) (i
 
 // hasWholeLegacyBacklog reports whether all unsent events of a node with an older version have
 // arrived. The caller has checked that every id that the node reported has arrived.
-func (s *Site) hasWholeLegacyBacklog(log *Log) bool {
+func (s *Site) hasWholeLegacyBacklog(log *LogSummary) bool {
 	if log.unsentIDs != "" {
 		return true // The backlog's first and last events have arrived, and so have those in between.
 	}
 
 	// The oldest versions report no ids. A site log from the same data directory must then have
 	// reached the backlog's last position.
-	return slices.ContainsFunc(s.Logs, func(other Log) bool {
-		return other.LogID == log.LogID && other.Position >= log.head
+	return slices.ContainsFunc(s.Logs, func(other LogSummary) bool {
+		return other.DirectoryID == log.DirectoryID && other.Position >= log.head
 	})
 }
 

@@ -21,7 +21,7 @@ func TestBacklogOfAnOlderSite(t *testing.T) {
 	for missing, back := range [][]int64{{1, 2, 3, 4, 5, 6}, {2, 3, 4, 5}, {1, 3, 5, 6, 7}, {1, 5}} {
 		ask, h := asked(t)
 		send := func(name string, q fleet.Request) {
-			q.LogName, q.LogID = name, name
+			q.LogName, q.DirectoryID = name, name
 			data, err := q.Encode()
 			require.NoError(t, err)
 			require.Empty(t, ask(t, "shop", data).Error)
@@ -121,7 +121,7 @@ func TestOneLinkDown(t *testing.T) {
 }
 
 func TestLossOutlastsRevocation(t *testing.T) {
-	logs := []Log{{Gap: CaptureGap}}
+	logs := []LogSummary{{Gap: CaptureGap}}
 	require.Len(t, lossReasons([]Site{{Name: "a", State: Revoked, Logs: logs}}), 1)
 	require.Empty(t, lossReasons([]Site{{Name: "a", State: Moved, Logs: logs}}))
 }
@@ -144,7 +144,7 @@ func TestStoppedSiteNeedsAttention(t *testing.T) {
 		require.Empty(t, ask(t, site, encoded(t, fleet.Request{Verb: fleet.VerbBegin, Seq: 1, Report: report})).Error)
 	}
 	require.Equal(t, health.OK, health.WorstLevel(h.Reasons(t.Context())))
-	list := reported(t.Context(), InactiveSitesReporter(h.db, time.Hour))
+	list := reported(t.Context(), SilentOrStoppedSitesReporter(h.db, time.Hour))
 	require.Len(t, list, 1)
 	require.Equal(t, "site broken: broken reports: source app.db: it is gone", list[0].String())
 	require.Equal(t, health.Degraded, list[0].Level())

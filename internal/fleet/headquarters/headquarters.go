@@ -43,26 +43,29 @@ type Options struct {
 
 // Headquarters imports the events of all sites into a log.
 type Headquarters struct {
-	db    *store.DB
-	log   *outbox.Log
-	opts  Options
-	links []*link
-	hub   *broker.Hub // It is nil unless StartHub was called.
+	db       *store.DB
+	eventLog *outbox.Log // The sites' events are appended to it.
+	opts     Options
+	links    []*link
+	hub      *broker.Hub // It is nil unless StartHub was called.
 
 	scheduler *writeScheduler
 	uploads   uploadStore
 	problems  problemTracker
 
-	rejections           rejectionBuffer
+	// rejections has the rejected logins that are not stored yet.
+	rejections rejectionBuffer
+	// housekeepingInterval is a field so that tests can shorten it.
 	housekeepingInterval time.Duration
 
+	// storageOutage lasts while the database fails to store the sites' events.
 	storageOutage retry.Outage
 
 	mu sync.Mutex
 	// pendingStatus has the statuses that are not stored yet, by log number.
 	pendingStatus map[int64]nodeStatus
-	// lastImportAt is when headquarters last stored events, or its database failed to.
-	lastImportAt time.Time
+	// lastImportAttemptAt is when headquarters last stored events, or its database failed to.
+	lastImportAttemptAt time.Time
 }
 
 // link is a connection over which sites reach headquarters: to external servers, or to its own hub.
@@ -93,7 +96,7 @@ func New(db *store.DB, log *outbox.Log, conn *broker.Line, opts Options) *Headqu
 
 	h := &Headquarters{
 		db:                   db,
-		log:                  log,
+		eventLog:             log,
 		opts:                 opts,
 		scheduler:            newWriteScheduler(db),
 		housekeepingInterval: housekeepingInterval,
@@ -152,7 +155,7 @@ func (h *Headquarters) doHousekeeping(ctx context.Context, round int) {
 		err = errors.Join(err, h.recordHeartbeat(ctx))
 	}
 	if err != nil {
-		// The debug level is enough, because the node reports an unwritable database itself.
+		// The debug level is enough, because the health check reports an unwritable database.
 		h.opts.Logger.Debug("could not update the state of the sites", "error", err)
 	}
 
@@ -224,7 +227,7 @@ func (h *Headquarters) Outage() *Outage {
 
 	// An old storage error expires, because the site whose next request would clear it may be
 	// offline.
-	hasTriedImportRecently := time.Since(h.lastImportAt) <= SilentAfter
+	hasTriedImportRecently := time.Since(h.lastImportAttemptAt) <= SilentAfter
 	if !hasTriedImportRecently {
 		return nil
 	}
@@ -238,7 +241,7 @@ func (h *Headquarters) Outage() *Outage {
 func (h *Headquarters) recordStorageResult(ctx context.Context, site string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.lastImportAt = time.Now()
+	h.lastImportAttemptAt = time.Now()
 	h.storageOutage.Report(ctx, h.opts.Logger, err,
 		"events of sites cannot be stored; they wait there", "events of sites are stored again", "site", site)
 }

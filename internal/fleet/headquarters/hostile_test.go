@@ -37,7 +37,7 @@ func asked(t testing.TB) (ask func(t testing.TB, site string, data []byte) fleet
 }
 
 func encoded(t testing.TB, q fleet.Request) []byte {
-	q.LogName, q.LogID = "LOG", "aa"
+	q.LogName, q.DirectoryID = "LOG", "aa"
 	data, err := q.Encode()
 	require.NoError(t, err)
 	return data

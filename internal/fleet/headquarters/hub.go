@@ -113,9 +113,9 @@ func (h *Headquarters) tokenHash(ctx context.Context, site string) (hash []byte,
 	return hash, err
 }
 
-// disconnectRevokedSites closes the connections whose tokens were revoked or replaced since the
-// last call. Each change of a token has a rising revision number, and the caller passes the result
-// of the last call as afterRevision. After a failed read, the next call tries again.
+// disconnectRevokedSites closes the connections whose tokens were revoked or replaced after
+// afterRevision. Each change of a token gets a higher revision. Pass the result to the next call.
+// A failed read returns afterRevision, so that the next call tries again.
 func (h *Headquarters) disconnectRevokedSites(ctx context.Context, afterRevision int64) (latestRevision int64) {
 	if h.hub == nil {
 		return afterRevision
@@ -137,9 +137,9 @@ func (h *Headquarters) disconnectRevokedSites(ctx context.Context, afterRevision
 
 // hubRow is the row of fleet_hub.
 type hubRow struct {
-	key       *ecdsa.PrivateKey
-	url       string
-	plaintext bool
+	key       *ecdsa.PrivateKey // It is the TLS key, which tokens pin.
+	url       string            // It is the default address for new tokens.
+	plaintext bool              // The hub last listened without TLS.
 }
 
 // readOrCreateHub returns the hub's row. The first call creates it, with a new key.
@@ -152,7 +152,7 @@ func readOrCreateHub(ctx context.Context, tx *store.Tx) (hub hubRow, err error) 
 	}
 	if !found {
 		if der, err = createHubKey(ctx, tx); err != nil {
-			return hub, fmt.Errorf("read the hub's key: %w", err)
+			return hub, fmt.Errorf("create the hub's key: %w", err)
 		}
 	}
 

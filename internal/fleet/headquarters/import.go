@@ -29,35 +29,39 @@ const (
 
 // siteLog holds the columns of fleet_logs that are needed to handle a request.
 type siteLog struct {
-	number             int64
-	site, name, logID  string
-	hasMoved           bool // The log was exported for another headquarters.
-	unseenSinceRestore bool
+	number             int64  // It is the row's key. A later log has a higher number.
+	site               string // The events are imported under this site name.
+	name               string // The node has chosen it at random.
+	directoryID        string // It identifies the node's data directory. A copy has the same id.
+	hasMoved           bool   // The log was exported for another headquarters.
+	unseenSinceRestore bool   // Headquarters was restored, and has not heard from this log since.
 
-	// These fields are the cursor. lastPosition is below maxPosition after a parked event.
-	firstSeq, lastSeq         uint64
-	lastEventID               string
-	lastPosition, maxPosition int64
+	// These fields are the cursor.
+	firstSeq, lastSeq uint64 // In an empty log, lastSeq is firstSeq - 1.
+	lastEventID       string // It is the id that the node gave the last event.
+	lastPosition      int64  // It is that event's position in the node's local log.
+	maxPosition       int64  // It exceeds lastPosition if that event was parked, and came late.
 
-	importedEvents  int64
+	importedEvents  int64 // It counts the events that were new to headquarters.
 	importedRows    int64 // It counts the imported events that came from outbox rows.
-	duplicateEvents int64
-	renamedEvents   int64
-	renamedAt       int64
+	duplicateEvents int64 // It counts the events that headquarters already had.
+	renamedEvents   int64 // It counts the events that got a new id, because theirs was taken.
+	renamedAt       int64 // It is the time of the last rename, in Unix microseconds.
 
-	// previousLastEventID is the last event of the directory's previous log. It is cleared when
-	// that event arrives in this log too. If a new event arrives first, the two logs have diverged.
-	previousLastEventID string
-	hasDiverged         bool
+	// awaitedDuplicateID is the last event that the same directory sent before this log began. A
+	// node that starts over should send only duplicates up to that event. The id is then cleared.
+	awaitedDuplicateID string
+	// hasDiverged is true if this log and an earlier one each have events that the other lacks.
+	hasDiverged bool
 	// successorNumber is the newest later log from the same directory, or 0 if there is none.
 	successorNumber int64
 
-	// These come from the node's last status; see nodeStatus.
-	head       int64
-	hadBacklog bool
-	unsentIDs  string
-	lostEvents int64
-	lostIDs    string
+	// These come from the node's last stored status. nodeStatus describes them.
+	head           int64
+	hadBacklog     bool
+	unsentIDs      string
+	vanishedEvents int64
+	vanishedIDs    string
 }
 
 // findLog looks up a site log by its name and the requesting site. It also finds a log that an
@@ -78,11 +82,11 @@ func findLog(ctx context.Context, q store.Querier, site, name string) (l siteLog
 		name, site)
 
 	found, err = store.Found(row,
-		&l.number, &l.site, &l.logID, &l.firstSeq, &l.lastSeq, &l.lastEventID, &l.lastPosition, &l.maxPosition,
+		&l.number, &l.site, &l.directoryID, &l.firstSeq, &l.lastSeq, &l.lastEventID, &l.lastPosition, &l.maxPosition,
 		&l.importedEvents, &l.importedRows, &l.duplicateEvents,
-		&l.previousLastEventID, &l.hasDiverged,
+		&l.awaitedDuplicateID, &l.hasDiverged,
 		&l.successorNumber,
-		&l.hasMoved, &l.head, &l.unsentIDs, &l.lostEvents, &l.lostIDs, &l.renamedEvents, &l.renamedAt,
+		&l.hasMoved, &l.head, &l.unsentIDs, &l.vanishedEvents, &l.vanishedIDs, &l.renamedEvents, &l.renamedAt,
 		&l.hadBacklog, &l.unseenSinceRestore)
 	return l, found, err
 }
@@ -141,7 +145,7 @@ func (h *Headquarters) handleBegin(
 			return nil // The site has moved.
 		}
 
-		if err := deleteLeftoverLogs(ctx, tx, site, req.LogID); err != nil {
+		if err := deleteLeftoverLogs(ctx, tx, site, req.DirectoryID); err != nil {
 			return err
 		}
 		if err := insertLog(ctx, tx, site, req); err != nil {
@@ -161,8 +165,8 @@ func (h *Headquarters) handleBegin(
 }
 
 // deleteLeftoverLogs deletes the old, empty site logs that crashes of a node have left behind.
-// logID identifies the node's data directory.
-func deleteLeftoverLogs(ctx context.Context, tx *store.Tx, site, logID string) error {
+// directoryID identifies the node's data directory.
+func deleteLeftoverLogs(ctx context.Context, tx *store.Tx, site, directoryID string) error {
 	const (
 		isEmpty       = `last_seq < first_seq`
 		recordsNoLoss = `missing_through = 0 AND pruned <= 0 AND lost = 0 AND gap = ''`
@@ -173,14 +177,14 @@ func deleteLeftoverLogs(ctx context.Context, tx *store.Tx, site, logID string) e
 		DELETE FROM fleet_logs
 		WHERE site = ? AND log_id = ? AND seen_at < ?
 			AND `+isEmpty+` AND `+recordsNoLoss+` AND `+hasNoBacklog,
-		site, logID, tx.Now().Add(-SilentAfter).UnixMicro())
+		site, directoryID, tx.Now().Add(-SilentAfter).UnixMicro())
 	return err
 }
 
 // insertLog adds an empty site log, whose last_seq is therefore first_seq - 1.
 //
-// The column before_event_id gets the last event received from the same data directory (log_id).
-// Imports use that id to detect that the new site log has diverged from the previous one.
+// The column `before_event_id` (siteLog.awaitedDuplicateID) gets the last event received from the
+// same data directory.
 func insertLog(ctx context.Context, tx *store.Tx, site string, req *fleet.Request) error {
 	_, err := tx.ExecContext(ctx, `
 		INSERT INTO fleet_logs (site, name, log_id, host, first_seq, last_seq, began_at, seen_at, before_event_id)
@@ -189,7 +193,7 @@ func insertLog(ctx context.Context, tx *store.Tx, site string, req *fleet.Reques
 			WHERE site = ?1 AND log_id = ?3 AND event_id <> ''
 			ORDER BY number DESC
 			LIMIT 1), ''))`,
-		site, req.LogName, req.LogID, req.Host, int64(max(req.Seq, 1)), tx.Now().UnixMicro())
+		site, req.LogName, req.DirectoryID, req.Host, int64(max(req.Seq, 1)), tx.Now().UnixMicro())
 	return err
 }
 
@@ -228,7 +232,7 @@ func (h *Headquarters) importEvents(
 	// A node of an older version says where its log starts only with its first events.
 	isFirstBatch := log.lastEventID == "" && log.maxPosition == 0
 	if isFirstBatch && req.Report == nil && req.PrevPosition > 0 {
-		if err := log.recordPrunedEvents(ctx, tx, req, previousLog{}); err != nil {
+		if err := log.recordStartingPoint(ctx, tx, req, previousLog{}); err != nil {
 			return resp, err
 		}
 	}
@@ -249,17 +253,12 @@ func (h *Headquarters) importEvents(
 		rowCounts = append(rowCounts, log.importedRows)
 	}
 
-	// These events may be ones that an earlier log of the site never sent, and that count as lost.
-	if err := log.recordRecoveredEvents(ctx, tx, req.Events, rowCounts); err != nil {
+	storedEvents := req.Events[:len(rowCounts)]
+	if err := log.recordRecoveredEvents(ctx, tx, storedEvents, rowCounts); err != nil {
 		return resp, err
 	}
-
-	// A copy of this node may have begun a later site log, the successor. The successor lacks the
-	// events that were just imported, so mark it as diverged (the column `parted`).
-	if log.importedEvents > importedBefore && log.successorNumber > 0 {
-		_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET parted = 1 WHERE number = ? AND parted = 0`,
-			log.successorNumber)
-		if err != nil {
+	if log.importedEvents > importedBefore {
+		if err := log.markSuccessorDiverged(ctx, tx); err != nil {
 			return resp, err
 		}
 	}
@@ -268,11 +267,22 @@ func (h *Headquarters) importEvents(
 	}
 
 	resp = log.tailResponse()
-	resp.Stored = len(rowCounts)
+	resp.Stored = len(storedEvents)
 	if refusal != "" {
 		resp.Error, resp.Reason = fleet.CodeRefused, refusal
 	}
 	return resp, h.saveStatus(ctx, tx, log, req, refusedID, refusal)
+}
+
+// markSuccessorDiverged is called when l has received new events. A copy of l's node may have begun
+// a later site log, the successor. That log lacks the new events, so it has diverged (`parted`).
+func (l *siteLog) markSuccessorDiverged(ctx context.Context, tx *store.Tx) error {
+	if l.successorNumber <= 0 {
+		return nil
+	}
+
+	_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET parted = 1 WHERE number = ? AND parted = 0`, l.successorNumber)
+	return err
 }
 
 // saveCursor stores where the site log ends after an import, its counters, and the node's host.
@@ -285,7 +295,7 @@ func (l *siteLog) saveCursor(ctx context.Context, tx *store.Tx, host string) err
 			host = ?, renamed = ?, renamed_at = ?
 		WHERE number = ?`,
 		int64(l.lastSeq), l.lastEventID, l.lastPosition, l.maxPosition,
-		l.importedEvents, l.importedRows, l.duplicateEvents, l.previousLastEventID, l.hasDiverged,
+		l.importedEvents, l.importedRows, l.duplicateEvents, l.awaitedDuplicateID, l.hasDiverged,
 		host, l.renamedEvents, l.renamedAt,
 		l.number)
 	return err
@@ -309,29 +319,38 @@ func (h *Headquarters) importEvent(
 		return refusal, nil
 	}
 
-	if isNew {
-		log.importedEvents++
-		if isFromOutboxRow(event) {
-			log.importedRows++
-		}
+	log.detectDivergence(event.ID, isNew)
+	log.advanceCursor(event, isNew)
+	return "", nil
+}
 
-		// A node that resends its log should send only duplicates until it reaches the last event
-		// of its previous site log. A new event before that shows that the two logs differ.
-		if log.previousLastEventID != "" {
-			log.hasDiverged = true
+// detectDivergence marks the log as diverged if a new event arrives too early. A node that starts
+// over should send only duplicates until it reaches awaitedDuplicateID.
+func (l *siteLog) detectDivergence(eventID string, isNew bool) {
+	expectsDuplicate := l.awaitedDuplicateID != ""
+	if isNew && expectsDuplicate {
+		l.hasDiverged = true
+	}
+	if eventID == l.awaitedDuplicateID {
+		l.awaitedDuplicateID = ""
+	}
+}
+
+// advanceCursor counts an event as new or as a duplicate, and moves the cursor past it in memory.
+func (l *siteLog) advanceCursor(event *fleet.Event, isNew bool) {
+	if isNew {
+		l.importedEvents++
+		if isFromOutboxRow(event) {
+			l.importedRows++
 		}
 	} else {
-		log.duplicateEvents++
-	}
-	if event.ID == log.previousLastEventID {
-		log.previousLastEventID = ""
+		l.duplicateEvents++
 	}
 
-	log.lastSeq++
-	log.lastEventID = event.ID
-	log.lastPosition = event.Position
-	log.maxPosition = max(log.maxPosition, event.Position)
-	return "", nil
+	l.lastSeq++
+	l.lastEventID = event.ID
+	l.lastPosition = event.Position
+	l.maxPosition = max(l.maxPosition, event.Position)
 }
 
 // toReceived converts a site's event to the form in which headquarters stores it. The caller

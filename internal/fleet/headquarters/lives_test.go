@@ -194,7 +194,7 @@ func (l *life) agree() {
 			if b.apart != "" && (b.apart != headquarters.Silent || want == headquarters.Current) {
 				want = b.apart
 			}
-			uncounted := slices.ContainsFunc(s.Logs, func(l headquarters.Log) bool { return l.Gap != "" })
+			uncounted := slices.ContainsFunc(s.Logs, func(l headquarters.LogSummary) bool { return l.Gap != "" })
 			assert.Equal(c, []any{want, b.imported, b.missing, b.uncounted, b.rejected, int64(0)},
 				[]any{s.State, s.Events, s.MissingEvents, uncounted, !s.RejectedAt.IsZero(), s.LagEvents}, "%+v", s)
 			if b.apart == "" && b.node != nil {
@@ -382,7 +382,7 @@ func (l *life) restore(backup string) {
 func (l *life) confirm() {
 	l.t.Helper()
 	l.agree()
-	require.NoError(l.t, headquarters.Confirm(l.t.Context(), l.h.db))
+	require.NoError(l.t, headquarters.ConfirmTokens(l.t.Context(), l.h.db))
 	l.restored, l.strangers = false, nil
 }
 

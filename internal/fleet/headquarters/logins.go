@@ -50,8 +50,8 @@ func (b *rejectionBuffer) add(name, address string, now time.Time) {
 	if b.byName == nil {
 		b.byName = map[string]Rejection{}
 	}
-	if previous, ok := b.byName[name]; ok || len(b.byName) < maxRejections {
-		b.byName[name] = Rejection{Name: name, Address: address, Attempts: previous.Attempts + 1, LastAt: now}
+	if existing, ok := b.byName[name]; ok || len(b.byName) < maxRejections {
+		b.byName[name] = Rejection{Name: name, Address: address, Attempts: existing.Attempts + 1, LastAt: now}
 	}
 }
 
@@ -79,9 +79,11 @@ func (h *Headquarters) onLogin(ctx context.Context, name string, hash []byte, ad
 }
 
 // recordLogin records a login attempt at the hub, so that an operator can see which sites are
-// locked out. hash is the hash of the client's secret. A valid login clears the site's rejections,
-// and completes a token rotation if it uses the site's next token. A revoked or replaced token is
-// recorded for its site. Any other secret proves nothing, and goes into a general list.
+// locked out. hash is the hash of the client's secret. There are three cases:
+//
+//   - A valid token clears the site's rejections, and may complete a token rotation.
+//   - A revoked or replaced token is recorded for its site.
+//   - Any other secret identifies no site, and goes into the general list of Rejections.
 func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte, address string) error {
 	var isCurrentToken, isNextToken, hasRejections bool
 	var lastRejectedAt sql.NullInt64
@@ -173,7 +175,7 @@ type Access struct {
 	// Rejections are the rejected logins that belong to no site, the latest first.
 	Rejections []Rejection `json:"rejected_logins,omitempty"`
 	// RestoredAt is when headquarters found that it runs on a backup, whose tokens may be
-	// outdated. It is zero once an operator has called Confirm.
+	// outdated. It is zero once an operator has called ConfirmTokens.
 	RestoredAt time.Time `json:"restored_at,omitzero"`
 
 	// tokensResetAt is the time of the last restore or of the hub's first start. Either may have
@@ -193,10 +195,10 @@ func ReadAccess(ctx context.Context, q store.Querier) (access Access, err error)
 	}
 
 	var openedAt, restoredAt int64
-	var confirmed bool
+	var tokensConfirmed bool
 	// Each table has one row, but fleet_hub is empty if there is no hub.
 	row := q.QueryRowContext(ctx, `SELECT coalesce(opened_at, 0), restored_at, confirmed FROM fleet_state, fleet_hub`)
-	found, err := store.Found(row, &openedAt, &restoredAt, &confirmed)
+	found, err := store.Found(row, &openedAt, &restoredAt, &tokensConfirmed)
 	if err != nil {
 		return access, err
 	}
@@ -204,7 +206,7 @@ func ReadAccess(ctx context.Context, q store.Querier) (access Access, err error)
 		return access, nil
 	}
 	access.tokensResetAt = fromMicros(max(openedAt, restoredAt))
-	if !confirmed {
+	if !tokensConfirmed {
 		access.RestoredAt = fromMicros(restoredAt)
 	}
 
@@ -217,11 +219,11 @@ func ReadAccess(ctx context.Context, q store.Querier) (access Access, err error)
 	return access, err
 }
 
-// Confirm records that an operator has checked the tokens since the last restore, and empties the
-// list of Rejections.
+// ConfirmTokens records that an operator has checked the tokens since the last restore. It also
+// empties the list of Rejections.
 //
 // Errors: ErrOldSchema.
-func Confirm(ctx context.Context, db *store.DB) error {
+func ConfirmTokens(ctx context.Context, db *store.DB) error {
 	return updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
 		if version != schemaCurrent {
 			return ErrOldSchema

@@ -21,21 +21,21 @@ const backlogNotReported = -1
 type nodeStatus struct {
 	// seq is where the log ended at the time. The status is outdated once the log has advanced.
 	seq    uint64
-	seenAt int64
+	seenAt int64 // It is when the request arrived.
 
-	parked         int64
-	head           int64
-	waitingSince   int64 // It is 0 if no event is waiting.
-	unsentIDs      string
-	problemsJSON   string
-	backlogEvents  int64 // It may be backlogNotReported.
-	backlogIDs     string
-	capturesTables bool
+	parked         int64  // It counts the events that the node cannot send, and those behind them.
+	head           int64  // It is the highest position in the node's local log.
+	waitingSince   int64  // It is when the oldest unsent event began to wait, or 0 if none waits.
+	unsentIDs      string // It has the first and the last unsent id, separated by a space.
+	problemsJSON   string // It is Report.Problems, or "" for a node of an older version.
+	backlogEvents  int64  // It is the number of unsent events, or backlogNotReported.
+	backlogIDs     string // It has their ids, but only both ends of a long backlog.
+	capturesTables bool   // The node captures tables.
 
 	// These describe the unsent events that vanished when the node was restored. They are set only
 	// for older versions, which do not begin a new log after a restore.
-	lostEvents int64
-	lostIDs    string
+	vanishedEvents int64
+	vanishedIDs    string
 
 	// failedID is the event that the node cannot send, and failure is the reason. Older versions do
 	// not report them. Then reportsFailure is false, and headquarters keeps the last event that it
@@ -49,13 +49,13 @@ func newNodeStatus(
 	ctx context.Context, q store.Querier, log *siteLog, req *fleet.Request, now time.Time,
 ) (status nodeStatus, err error) {
 	status = nodeStatus{
-		seq:           log.lastSeq,
-		seenAt:        now.UnixMicro(),
-		parked:        req.Parked,
-		head:          req.Head,
-		backlogEvents: backlogNotReported,
-		lostEvents:    log.lostEvents,
-		lostIDs:       log.lostIDs,
+		seq:            log.lastSeq,
+		seenAt:         now.UnixMicro(),
+		parked:         req.Parked,
+		head:           req.Head,
+		backlogEvents:  backlogNotReported,
+		vanishedEvents: log.vanishedEvents,
+		vanishedIDs:    log.vanishedIDs,
 	}
 	if req.LagMillis > 0 {
 		status.waitingSince = now.Add(-time.Duration(req.LagMillis) * time.Millisecond).UnixMicro()
@@ -84,8 +84,8 @@ func newNodeStatus(
 }
 
 // addVanishedEvents counts the unsent events that a node of an older version has lost in a restore.
-// Such a node does not begin a new site log. The only sign of the restore is that its head, the
-// highest position in its own log, has dropped from stored.head to s.head.
+// Such a node does not begin a new site log. The restore shows only in its head, the highest
+// position in its local log: s.head is lower than stored.head.
 func (s *nodeStatus) addVanishedEvents(ctx context.Context, q store.Querier, stored *siteLog) error {
 	vanished := stored.head - max(s.head, stored.maxPosition) // Imported events are not lost.
 	if vanished <= 0 || stored.unsentIDs == "" {
@@ -93,15 +93,15 @@ func (s *nodeStatus) addVanishedEvents(ctx context.Context, q store.Querier, sto
 	}
 
 	// Add to the loss from an earlier restore, unless those events have arrived since.
-	earlierLossRecovered, err := allImported(ctx, q, stored.site, stored.lostIDs)
+	earlierLossRecovered, err := allImported(ctx, q, stored.site, stored.vanishedIDs)
 	if err != nil {
 		return err
 	}
 	if earlierLossRecovered {
-		s.lostEvents = 0
+		s.vanishedEvents = 0
 	}
-	s.lostEvents += vanished
-	s.lostIDs = stored.unsentIDs
+	s.vanishedEvents += vanished
+	s.vanishedIDs = stored.unsentIDs
 	return nil
 }
 
@@ -129,20 +129,16 @@ func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) er
 			`+resetRecoveredCount+`, `+resetSilence+`, `+clearGapAfterEnd+`
 		WHERE number = ? AND last_seq = ?`,
 		s.seenAt, s.parked, s.head, s.waitingSince, s.unsentIDs, s.problemsJSON,
-		s.lostEvents, s.lostIDs,
+		s.vanishedEvents, s.vanishedIDs,
 		failedID, failure,
 		s.backlogEvents, s.backlogIDs, s.capturesTables,
 		logNumber, int64(s.seq))
 	return err
 }
 
-// reportedHead returns the ReportedHead for the response to a probe, which is a node's first
-// request after a start or a failure. Any non-nil result makes the node repeat the request, this
-// time with the ids of its backlog.
-//
-// If the node's last report listed unsent events, the result is the newest of them. The node checks
-// that it still has that event, to detect that it was restored.
-func (h *Headquarters) reportedHead(log *siteLog, req *fleet.Request) *fleet.ReportedHead {
+// lastReportedHead returns the newest unsent event in the node's last report. It returns nil if
+// that report named no unsent event.
+func (h *Headquarters) lastReportedHead(log *siteLog) *fleet.ReportedHead {
 	h.mu.Lock()
 	status, isBuffered := h.pendingStatus[log.number]
 	h.mu.Unlock()
@@ -157,15 +153,11 @@ func (h *Headquarters) reportedHead(log *siteLog, req *fleet.Request) *fleet.Rep
 		head = status.head
 	}
 
-	switch {
-	case hadBacklog && unsentIDs != "":
-		lastID := unsentIDs[strings.LastIndexByte(unsentIDs, ' ')+1:]
-		return &fleet.ReportedHead{ID: lastID, Position: head}
-	case req.Report.Backlog.Events > 0:
-		// There is no event to check, but only the repeated request will have the backlog's ids.
-		return &fleet.ReportedHead{}
+	if !hadBacklog || unsentIDs == "" {
+		return nil
 	}
-	return nil
+	lastID := unsentIDs[strings.LastIndexByte(unsentIDs, ' ')+1:]
+	return &fleet.ReportedHead{ID: lastID, Position: head}
 }
 
 // bufferStatus keeps a node's status in memory until the next flushStatuses. It is for requests

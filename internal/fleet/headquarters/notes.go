@@ -70,10 +70,10 @@ func (s *Site) rejectedNote() string {
 }
 
 // hasRenameWarning reports whether an event of the log has got a new id since the last Dismiss.
-func (l *Log) hasRenameWarning() bool { return l.renamedAt.Unix() > 0 }
+func (l *LogSummary) hasRenameWarning() bool { return l.renamedAt.Unix() > 0 }
 
 // gapNote tells an operator why an unknown number of the site log's events may be missing.
-func (l *Log) gapNote() string {
+func (l *LogSummary) gapNote() string {
 	switch l.Gap {
 	case EarlierGap:
 		return "events from before log " + l.Name + " may be missing, because the site has pruned them or runs on a backup"
@@ -87,5 +87,5 @@ func (l *Log) gapNote() string {
 // Dismissible reports whether Dismiss would clear a warning about the site.
 func (s *Site) Dismissible() bool {
 	return s.MissingEvents > 0 || s.firstLogWithGap() != nil || !s.RejectedAt.IsZero() ||
-		slices.ContainsFunc(s.Logs, func(log Log) bool { return log.hasRenameWarning() })
+		slices.ContainsFunc(s.Logs, func(log LogSummary) bool { return log.hasRenameWarning() })
 }

@@ -25,45 +25,51 @@ type problemTracker struct {
 
 // siteProblem is a problem that consecutive requests of a site have shown.
 type siteProblem struct {
-	since, lastSeenAt time.Time
-	count             int
-	rivalNames        []string
-	lastErr           error
+	since, lastSeenAt time.Time // These are the times of the first and the last such request.
+	count             int       // It is the number of such requests.
+	rivalNames        []string  // It is set only in problemTracker.rivals.
+	lastErr           error     // It is set only in problemTracker.failures.
 }
 
 // recordRivals records the two headquarters that respond to a site. An empty list clears the
 // problem.
 func (t *problemTracker) recordRivals(site string, names []string) {
-	t.record(&t.rivals, site, len(names) > 0, siteProblem{rivalNames: names})
+	if len(names) == 0 {
+		t.forget(&t.rivals, site)
+		return
+	}
+	t.record(&t.rivals, site, siteProblem{rivalNames: names})
 }
 
 // recordFailure records why a site's events were not stored.
 func (t *problemTracker) recordFailure(site string, err error) {
-	t.record(&t.failures, site, true, siteProblem{lastErr: err})
+	t.record(&t.failures, site, siteProblem{lastErr: err})
 }
 
 // clearFailure forgets the failed requests of a site.
 func (t *problemTracker) clearFailure(site string) {
-	t.record(&t.failures, site, false, siteProblem{})
+	t.forget(&t.failures, site)
 }
 
-// record counts another occurrence of a site's problem in bySite, which is one of the tracker's
-// maps. If isPresent is false, it removes the site's entry instead.
-func (t *problemTracker) record(bySite *map[string]siteProblem, site string, isPresent bool, problem siteProblem) {
+// forget removes a site's problem from bySite, which is one of the tracker's maps.
+func (t *problemTracker) forget(bySite *map[string]siteProblem, site string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(*bySite, site)
+}
+
+// record counts an occurrence of a site's problem in bySite, which is one of the tracker's maps.
+func (t *problemTracker) record(bySite *map[string]siteProblem, site string, problem siteProblem) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	if !isPresent {
-		delete(*bySite, site)
-		return
-	}
 	if *bySite == nil {
 		*bySite = map[string]siteProblem{}
 	}
 
 	problem.lastSeenAt, problem.since = time.Now(), time.Now()
-	if previous, ok := (*bySite)[site]; ok {
-		problem.since, problem.count = previous.since, previous.count
+	if existing, ok := (*bySite)[site]; ok {
+		problem.since, problem.count = existing.since, existing.count
 	}
 	problem.count++
 	(*bySite)[site] = problem

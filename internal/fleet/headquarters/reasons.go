@@ -20,7 +20,7 @@ const renameWarningPeriod = 7 * 24 * time.Hour
 
 // Report adds headquarters' problems to a health report. Sites with the same problem share one
 // reason, except for lost events. A silent site is not reported, because shops close at night;
-// see InactiveSitesReporter.
+// see SilentOrStoppedSitesReporter.
 func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 	h.reportLinks(r)
 	h.reportRequestProblems(r)
@@ -68,7 +68,7 @@ func siteWarningReasons(sites []Site, now time.Time) (reasons []health.Reason) {
 		for i := range sites {
 			site := &sites[i]
 			// A rejected login matters even for a site that is revoked, or has never connected.
-			isRelevant := site.IsActive() || warning.kind == health.LoginRejected
+			isRelevant := site.IsExpectedToSend() || warning.kind == health.LoginRejected
 			if isRelevant && warning.applies(site, now) {
 				affected = append(affected, site)
 			}
@@ -144,11 +144,12 @@ func (r Rejection) Who() string {
 	return strconv.Quote(r.Name)
 }
 
-// InactiveSitesReporter returns a health reporter for a fleet whose sites should always be
-// active. It reports the sites that have sent no request for longer than maxSilence, not
-// counting headquarters' own downtime. It also reports the sites that have a problem that stops
-// their events.
-func InactiveSitesReporter(db *store.DB, maxSilence time.Duration) health.Reporter {
+// SilentOrStoppedSitesReporter returns a health reporter for a fleet whose sites should always be
+// online. A site is silent if it has sent no request for longer than maxSilence. Headquarters' own
+// downtime does not count. A site is stopped if it reports a problem that stops its events.
+//
+// The reporter skips sites that have moved, are revoked or have no site log.
+func SilentOrStoppedSitesReporter(db *store.DB, maxSilence time.Duration) health.Reporter {
 	return func(ctx context.Context, r *health.Report) error {
 		now := db.Now()
 		sites, err := Sites(ctx, private.Reader(db), "", now)
@@ -158,7 +159,7 @@ func InactiveSitesReporter(db *store.DB, maxSilence time.Duration) health.Report
 
 		var silent, stopped []Site
 		for _, site := range sites {
-			if !site.IsActive() {
+			if !site.IsExpectedToSend() {
 				continue
 			}
 			if now.Sub(site.silentSince(now)) > maxSilence {
@@ -195,8 +196,9 @@ func (s *Site) silenceAdvice() string {
 
 const stoppedAdvice = "`outlog sites show %s` shows what the site reports; `outlog status` at the site says what to do"
 
-// lossReasons returns a reason for each site whose events are missing, or may be. These reasons
-// need attention, because only an operator can clear them.
+// lossReasons reports the sites whose events are missing, or may be. It skips sites that have
+// moved. The sites after the first maxSiteReasons share one reason. These reasons need attention,
+// because only an operator can clear them.
 func lossReasons(sites []Site) []health.Reason {
 	sites = slices.DeleteFunc(slices.Clone(sites), func(s Site) bool { return s.State == Moved || len(s.Losses()) == 0 })
 	return perSiteReasons(health.SiteIncomplete, sites, "incomplete", func(s *Site) (time.Time, string, string) {
@@ -285,14 +287,16 @@ var siteWarnings = []struct {
 	{
 		kind: health.IDReused,
 		applies: func(s *Site, now time.Time) bool {
-			return slices.ContainsFunc(s.Logs, func(l Log) bool { return now.Sub(l.renamedAt) < renameWarningPeriod })
+			return slices.ContainsFunc(s.Logs, func(l LogSummary) bool {
+				return now.Sub(l.renamedAt) < renameWarningPeriod
+			})
 		},
 		detail: func(*Site) string { return "an event had the id of a different event, and was imported under a new id" },
 		advice: "give events unique ids at the site; `outlog sites dismiss %s` clears this warning",
 	},
 }
 
-// MissingHubReporter returns a health reporter for a node that runs no hub. It warns if any
+// MissingHubReporter returns a health reporter for a headquarters without a hub. It warns if any
 // sites have valid tokens, because they cannot connect.
 func MissingHubReporter(db *store.DB) health.Reporter {
 	return func(ctx context.Context, r *health.Report) error {

@@ -87,7 +87,8 @@ func (h *Headquarters) handleRequest(
 }
 
 // recordWriteResult updates the health after a request that writes. A database failure counts
-// against headquarters, and any other failure against the site.
+// against headquarters. A conflict or any other error counts against the site. A refused event is
+// not a failure here; saveStatus records it.
 func (h *Headquarters) recordWriteResult(ctx context.Context, site string, resp fleet.Response, err error) {
 	storedEvents := err == nil && resp.Stored > 0
 	switch {
@@ -152,7 +153,7 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 
 	// Requests from older versions have no report, and do not say where the node expects the log to
 	// end.
-	endsElsewhere := req.Report != nil && (req.Seq != log.lastSeq || req.LastConfirmed.ID != log.lastEventID)
+	endsElsewhere := req.Report != nil && (req.Seq != log.lastSeq || req.LastAcked.ID != log.lastEventID)
 	bothRestored := req.IsCopy && log.unseenSinceRestore
 	switch {
 	case !found:
@@ -164,18 +165,17 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 		}
 
 	case endsElsewhere || bothRestored:
-		// The status is not recorded, because the node may be a copy whose report is not about this
-		// log. The node asks again once both ends agree.
-		resp = h.handleTailMismatch(ctx, &log, req)
+		// The node may be a copy whose report is not about this log, so do not record its status.
+		// The node asks again once both sides agree.
+		resp = h.handleUntrustedTail(ctx, &log, req)
 
 	default:
-		// A probe is the node's first request after a start or a failure. The node may have lost
-		// its backlog meanwhile, so keep its old status for now. ReportedHead makes the node check
-		// that it still has the newest event that it has reported, and then repeat the request.
 		resp = log.tailResponse()
-		if req.IsProbe && reportsBacklog(req) {
-			resp.ReportedHead = h.reportedHead(&log, req)
+		if req.IsHandshake && reportsBacklog(req) {
+			resp = h.handshakeResponse(&log, req)
 		}
+
+		// Keep the old status while the node checks whether it has lost its backlog.
 		nodeWillAskAgain := resp.ReportedHead != nil
 		if !nodeWillAskAgain {
 			return resp, h.bufferStatus(ctx, &log, req)
@@ -183,22 +183,38 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 	}
 
 	// Tell the node whether it could resume at its own cursor in a new site log.
-	resp.HasLastConfirmed, err = hasLastConfirmed(ctx, reader, req)
+	resp.HasLastAcked, err = hasLastAcked(ctx, reader, req)
 	return resp, err
 }
 
-// handleTailMismatch returns the end of a site log to a node that is out of step with headquarters.
-// If the node is ahead, it records that headquarters was restored. The response says whether both
-// the node and headquarters run on backups.
-func (h *Headquarters) handleTailMismatch(ctx context.Context, log *siteLog, req *fleet.Request) fleet.Response {
-	if req.Seq > log.lastSeq && !log.hasMoved {
-		// The site's node is ahead, so headquarters has lost events that it had confirmed.
-		_ = h.recordRestore(ctx, log) // Headquarters' health check reports an unwritable database.
+// handshakeResponse responds to a node's first request after a start or a lost response. If the
+// node has or had a backlog, it sets ReportedHead, which makes the node repeat the request.
+func (h *Headquarters) handshakeResponse(log *siteLog, req *fleet.Request) fleet.Response {
+	resp := log.tailResponse()
+	if head := h.lastReportedHead(log); head != nil {
+		// The node looks for this event. If the event is gone, the node was restored.
+		resp.ReportedHead = head
+	} else if req.Report.Backlog.Events > 0 {
+		// There is no event to look for, but only the repeated request will have the backlog's ids.
+		resp.ReportedHead = &fleet.ReportedHead{}
+	}
+	return resp
+}
+
+// handleUntrustedTail tells a node where its site log ends, if the node expects another end or both
+// sides were restored. It also detects that headquarters was restored.
+func (h *Headquarters) handleUntrustedTail(ctx context.Context, log *siteLog, req *fleet.Request) fleet.Response {
+	// A node that is ahead shows that headquarters has lost acknowledged events. A moved log is the
+	// exception, because it has continued at another headquarters.
+	isNodeAhead := req.Seq > log.lastSeq
+	if isNodeAhead && !log.hasMoved {
+		_ = h.recordRestore(ctx, log) // The health check reports an unwritable database.
 		log.unseenSinceRestore = true
 	}
 
 	resp := log.tailResponse()
-	resp.BothRestored = req.IsCopy && log.unseenSinceRestore
+	nodeWasRestored, headquartersWasRestored := req.IsCopy, log.unseenSinceRestore
+	resp.BothRestored = nodeWasRestored && headquartersWasRestored
 	return resp
 }
 
@@ -252,7 +268,7 @@ func validateRequest(req *fleet.Request, site string) error {
 		return fleet.ErrSite
 	case lacksLogName:
 		return errors.New("the log has no name")
-	case max(len(req.LogName), len(req.LogID)) > maxLogNameBytes || len(req.Host) > maxHostBytes:
+	case max(len(req.LogName), len(req.DirectoryID)) > maxLogNameBytes || len(req.Host) > maxHostBytes:
 		return errors.New("a name is too long")
 	case !hasValidNumbers(req):
 		return errors.New("a number is out of range")
@@ -291,6 +307,7 @@ func hasValidCounts(req *fleet.Request) bool {
 	return max(previous.LastSeq, previous.ResendCount, previous.FirstSeq) < countLimit && previous.StartPosition >= 0
 }
 
+// hasValidUpload reports whether a request has exactly one event, and a plausible Upload.
 func hasValidUpload(req *fleet.Request) bool {
 	return len(req.Events) == 1 && len(req.Upload.Sum) == sha256.Size && req.Upload.Size > 0 && req.Upload.Offset >= 0
 }

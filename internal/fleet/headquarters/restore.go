@@ -21,7 +21,7 @@ func (h *Headquarters) RecordStart(ctx context.Context, isBackup bool) error {
 	}
 
 	if err := h.discountDowntime(ctx); err != nil {
-		// The debug level is enough, because the node reports an unwritable database itself.
+		// The debug level is enough, because the health check reports an unwritable database.
 		h.opts.Logger.Debug("could not record the downtime", "error", err)
 	}
 	return nil
@@ -59,8 +59,10 @@ func (h *Headquarters) detectRestore(ctx context.Context, isBackup bool) error {
 const maxSiteBackoff = 2 * time.Minute
 
 // discountDowntime keeps headquarters' own downtime from counting as silence of the sites. It moves
-// the start of each site log's silence (`quiet_from`) forward by the downtime. A site may still be
-// waiting to retry, so it also adds an estimated backoff: the downtime again, up to maxSiteBackoff.
+// the start of each site log's silence (`quiet_from`) forward by the downtime.
+//
+// It also allows for the site's wait before its next retry. That backoff is estimated to be as long
+// as the downtime, up to maxSiteBackoff.
 func (h *Headquarters) discountDowntime(ctx context.Context) error {
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		const (
@@ -92,7 +94,7 @@ func (h *Headquarters) recordHeartbeat(ctx context.Context) error {
 // silentSince returns when the site's silence began, not counting headquarters' own downtime.
 // The site must have a log.
 func (s *Site) silentSince(now time.Time) time.Time {
-	// After a downtime, silenceStart is LastSeen moved forward, at most maxSiteBackoff into the future.
+	// discountDowntime may have moved silenceStart into the future, but by at most maxSiteBackoff.
 	start := s.Logs[len(s.Logs)-1].silenceStart
 	clockWasWrong := start.After(now.Add(maxSiteBackoff + clockTolerance))
 	if start.Before(s.LastSeen) || clockWasWrong {
@@ -101,9 +103,11 @@ func (s *Site) silentSince(now time.Time) time.Time {
 	return start
 }
 
-// recordRestore records that headquarters runs on a backup. Call it when headquarters lacks events
-// that it has confirmed to a node. Only that reveals a restored disk snapshot, which keeps the
-// database's file id. It does nothing if a restore was recorded after the site log's last request.
+// recordRestore records that headquarters was restored from a backup, so an operator must confirm
+// the tokens again. A restore recorded since the site log's last request is not recorded twice.
+//
+// Call it when headquarters lacks events that it has acknowledged. The check at the start misses a
+// restored disk snapshot, because the file id stays the same.
 func (h *Headquarters) recordRestore(ctx context.Context, log *siteLog) error {
 	return h.db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `
@@ -121,8 +125,9 @@ const clockTolerance = 10 * time.Second
 // fixFutureTimestamps moves stored times that lie in the future into the past. They would
 // otherwise look recent until the clock reaches them.
 //
-// A site log's real seen_at is then unknown. It gets a time that shows the site as silent, or a
-// later time if the log would otherwise sort before the site's other logs.
+// A site log with a future `seen_at` was really seen at an unknown time. It gets a time just old
+// enough to show the site as silent. It still sorts after the site's other logs, even if that
+// requires a later time.
 func (h *Headquarters) fixFutureTimestamps(ctx context.Context) error {
 	var hasFutureTimes bool
 	err := private.Reader(h.db).QueryRowContext(ctx, `

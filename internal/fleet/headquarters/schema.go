@@ -49,8 +49,8 @@ func logsTableSQL(version int) string {
 	return "(SELECT " + columns + " FROM fleet_logs)"
 }
 
-// schemaVersion returns the version of headquarters' schema. Each version has added one of the
-// tables that it counts.
+// schemaVersion returns the version of headquarters' schema. Each version added one of the three
+// tables below, so their count is the version.
 func schemaVersion(ctx context.Context, q store.Querier) (version int, err error) {
 	err = q.QueryRowContext(ctx, `
 		SELECT count(*) FROM sqlite_schema

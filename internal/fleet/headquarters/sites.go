@@ -51,11 +51,12 @@ type Site struct {
 	// LagSeconds is the age of the oldest of these events, or 0 if there are none.
 	LagSeconds float64 `json:"lag_seconds"`
 
+	// State is one of the constants above, such as Current.
 	State string `json:"state"`
 	// BlockedSince is set in the state Blocked. It is when the oldest unsent event began to wait.
 	BlockedSince time.Time `json:"held_since,omitzero"`
 	// Logs are sorted by LastSeen, so the log in use comes last.
-	Logs []Log `json:"logs"`
+	Logs []LogSummary `json:"logs"`
 	// MissingEvents is the sum of the logs' MissingEvents, minus the dismissed events.
 	MissingEvents int64 `json:"missing_events,omitempty"`
 	// Problems are from the site's own health, as of its last request.
@@ -74,6 +75,7 @@ type Site struct {
 	RejectedAt   time.Time `json:"rejected_at,omitzero"`
 	RejectedFrom string    `json:"rejected_from,omitempty"`
 
+	// isBlocked and isCopied say whether Blocked and Copied apply, even if State shows another state.
 	isBlocked bool
 	isCopied  bool
 	// swappedWith names the site with which this site seems to have swapped tokens.
@@ -82,13 +84,13 @@ type Site struct {
 	tokenChangedAt time.Time
 }
 
-// Log is one log of a site: a second one appears when a site's directory was copied, restored
-// or replaced.
-type Log struct {
+// LogSummary describes a site log to an operator. A site gets a further log when its directory is
+// copied, restored or replaced.
+type LogSummary struct {
 	// Name is the value of the header site_log in the log's events.
 	Name string `json:"name"`
-	// LogID identifies the node's data directory. A copy of the directory has the same id.
-	LogID string `json:"log_id"`
+	// DirectoryID identifies the node's data directory. A copy of the directory has the same id.
+	DirectoryID string `json:"log_id"`
 	// Host is the host name and database path that the node has reported.
 	Host     string    `json:"host"`
 	BeganAt  time.Time `json:"began_at"`
@@ -96,12 +98,12 @@ type Log struct {
 
 	// Events is the number of events that were imported from this log, without duplicates.
 	Events int64 `json:"events"`
-	// Position is the highest position that headquarters has reached in the node's log.
+	// Position is the highest position that headquarters has reached in the node's local log.
 	Position int64 `json:"position"`
 	// LagEvents counts the events after Position, the refused events, and the events that they
 	// block.
 	LagEvents int64 `json:"lag_events"`
-	// Diverged is true if this log and the previous log each have events that the other lacks.
+	// Diverged is true if this log and an earlier one each have events that the other lacks.
 	Diverged bool `json:"parted"`
 
 	// The site pruned its events after MissingAfter, up to MissingThrough, before headquarters had
@@ -120,30 +122,32 @@ type Log struct {
 	// ReportsHealth is false for a node of an older version.
 	ReportsHealth bool `json:"reports_health"`
 
-	number   int64
-	firstSeq int64
-	hasMoved bool
-	isEmpty  bool
+	number   int64 // It is the key of the log's row. A later log has a higher number.
+	firstSeq int64 // It is above 1 if the node had sent events before this log began.
+	hasMoved bool  // The log was exported for another headquarters.
+	isEmpty  bool  // No event has arrived in the log, not even a duplicate.
 
 	// These come from the node's last status; see nodeStatus.
-	head         int64
-	backlog      backlog // Its ids are parsed from backlogIDs only when they are needed.
-	backlogIDs   string
-	unsentIDs    string
-	waitingSince time.Time
-	problems     []fleet.Problem
-	lostEvents   int64
-	lostIDs      string
+	head           int64
+	backlog        backlog // Its ids are parsed from backlogIDs only when they are needed.
+	backlogIDs     string
+	unsentIDs      string
+	waitingSince   time.Time
+	problems       []fleet.Problem
+	vanishedEvents int64
+	vanishedIDs    string
 
-	prunedEvents    int64
-	recoveredEvents int64 // It is negative if the events have not been counted.
-	dismissedEvents int64
-	renamedAt       time.Time
-	silenceStart    time.Time // See discountDowntime.
+	prunedEvents    int64     // The node had pruned this many events that headquarters lacked.
+	recoveredEvents int64     // This much of the backlog arrived in other logs; -1 if not counted.
+	dismissedEvents int64     // An operator has accepted the loss of this many events.
+	renamedAt       time.Time // It is when an event last got a new id. Dismiss resets it.
+	silenceStart    time.Time // It is LastSeen plus headquarters' downtime; see discountDowntime.
 }
 
-// IsActive reports whether headquarters expects requests from the site.
-func (s *Site) IsActive() bool { return s.State != Moved && s.State != Revoked && len(s.Logs) > 0 }
+// IsExpectedToSend reports whether the site has a site log, and is neither moved nor revoked.
+func (s *Site) IsExpectedToSend() bool {
+	return s.State != Moved && s.State != Revoked && len(s.Logs) > 0
+}
 
 // hasUnusedToken reports whether the site has sent nothing since its token was replaced.
 func (s *Site) hasUnusedToken() bool {
@@ -151,8 +155,8 @@ func (s *Site) hasUnusedToken() bool {
 }
 
 // firstLogWithGap returns the first log that has a Gap, or nil.
-func (s *Site) firstLogWithGap() *Log {
-	if i := slices.IndexFunc(s.Logs, func(log Log) bool { return log.Gap != "" }); i >= 0 {
+func (s *Site) firstLogWithGap() *LogSummary {
+	if i := slices.IndexFunc(s.Logs, func(log LogSummary) bool { return log.Gap != "" }); i >= 0 {
 		return &s.Logs[i]
 	}
 	return nil
@@ -167,15 +171,15 @@ func (s *Site) stoppingProblem() string {
 	return ""
 }
 
-// deriveState computes the site's totals and its state from its logs and its token. restoredAt
+// computeTotalsAndState derives the site's totals and state from its logs and token. restoredAt
 // is when headquarters was last restored.
-func (s *Site) deriveState(now, restoredAt time.Time) {
+func (s *Site) computeTotalsAndState(now, restoredAt time.Time) {
 	for _, log := range s.Logs {
 		s.Events += log.Events
 		s.MissingEvents += max(0, log.MissingEvents-log.dismissedEvents)
 	}
 
-	latest := &Log{}
+	latest := &LogSummary{}
 	if len(s.Logs) > 0 {
 		latest = &s.Logs[len(s.Logs)-1]
 	}
@@ -191,14 +195,6 @@ func (s *Site) deriveState(now, restoredAt time.Time) {
 
 	// A site that keeps sending after its token was revoked has switched to external servers.
 	isRevoked := s.Token == Revoked && latest.LastSeen.Before(s.tokenChangedAt.Add(time.Minute))
-
-	// A site is silent unless it was seen recently, and also since the last restore and token
-	// change. A LastSeen in the future does not count as recent.
-	clockWasWrong := latest.LastSeen.After(now.Add(clockTolerance))
-	isSilent := now.Sub(latest.LastSeen) > SilentAfter ||
-		clockWasWrong ||
-		latest.LastSeen.Before(restoredAt) ||
-		s.hasUnusedToken()
 
 	switch {
 	case latest.hasMoved:
@@ -217,7 +213,7 @@ func (s *Site) deriveState(now, restoredAt time.Time) {
 		s.State = Incomplete
 	case s.stoppingProblem() != "":
 		s.State = Unhealthy
-	case isSilent:
+	case s.isSilent(now, restoredAt):
 		s.State = Silent
 	case s.LagEvents > 0:
 		s.State = Behind
@@ -226,9 +222,17 @@ func (s *Site) deriveState(now, restoredAt time.Time) {
 	}
 }
 
-// runConcurrently reports whether the nodes of two logs run at the same time.
-func runConcurrently(a, b *Log, now time.Time) bool {
-	for _, l := range []*Log{a, b} {
+// isSilent reports whether headquarters lacks a recent request from the site. A request does not
+// count if it predates headquarters' restore or the site's new token, or is dated in the future.
+func (s *Site) isSilent(now, restoredAt time.Time) bool {
+	isOverdue := now.Sub(s.LastSeen) > SilentAfter
+	clockWasWrong := s.LastSeen.After(now.Add(clockTolerance))
+	return isOverdue || clockWasWrong || s.LastSeen.Before(restoredAt) || s.hasUnusedToken()
+}
+
+// runConcurrently reports whether the nodes of two site logs run at the same time.
+func runConcurrently(a, b *LogSummary, now time.Time) bool {
+	for _, l := range []*LogSummary{a, b} {
 		seenRecently := now.Sub(l.LastSeen) <= SilentAfter
 		seenSinceBothBegan := l.LastSeen.After(a.BeganAt) && l.LastSeen.After(b.BeganAt)
 		if !seenRecently || !seenSinceBothBegan {

@@ -54,7 +54,7 @@ func readSites(ctx context.Context, q store.Querier, name string, version int, n
 		if err := sites[i].computeLosses(ctx, q, now); err != nil {
 			return nil, err
 		}
-		sites[i].deriveState(now, fromMicros(restoredAt))
+		sites[i].computeTotalsAndState(now, fromMicros(restoredAt))
 	}
 	if err := findSwaps(ctx, q, sites, now); err != nil {
 		return nil, err
@@ -101,7 +101,7 @@ func readLogs(ctx context.Context, q store.Querier, name string, version int) (s
 // logRow is a row of the query in readLogs.
 type logRow struct {
 	site string
-	log  Log
+	log  LogSummary
 }
 
 // scanLogRow scans a site log from the query in readLogs.
@@ -110,11 +110,11 @@ func scanLogRow(rows *sql.Rows, row *logRow) error {
 	var problemsJSON string
 	var beganAt, seenAt, waitingSince, renamedAt, silenceStart int64
 	err := rows.Scan(
-		&row.site, &l.number, &l.Name, &l.LogID, &l.Host, &beganAt, &seenAt,
+		&row.site, &l.number, &l.Name, &l.DirectoryID, &l.Host, &beganAt, &seenAt,
 		&l.Events, &l.Position, &l.LagEvents, &l.Diverged,
 		&l.MissingAfter, &l.MissingThrough, &l.RefusedID, &l.Refused,
 		&waitingSince, &l.hasMoved, &l.firstSeq, &l.isEmpty, &l.head,
-		&l.unsentIDs, &problemsJSON, &l.lostEvents, &l.lostIDs, &l.dismissedEvents, &l.Renamed, &renamedAt,
+		&l.unsentIDs, &problemsJSON, &l.vanishedEvents, &l.vanishedIDs, &l.dismissedEvents, &l.Renamed, &renamedAt,
 		&l.prunedEvents, &l.recoveredEvents,
 		&l.backlog.events, &l.backlog.isExact, &l.backlogIDs, &l.Gap, &silenceStart)
 	if err != nil {
@@ -155,7 +155,7 @@ func addTokens(
 		i, found := slices.BinarySearchFunc(sites[:sortedCount], token.site, compareName)
 		if !found {
 			i = len(sites)
-			sites = append(sites, Site{Name: token.site, Logs: []Log{}})
+			sites = append(sites, Site{Name: token.site, Logs: []LogSummary{}})
 		}
 		sites[i].setToken(token, now)
 	}
@@ -167,13 +167,13 @@ func addTokens(
 // tokenRow is a row of fleet_tokens, with the latest rejected login that used an old token.
 type tokenRow struct {
 	site         string
-	isValid      bool
-	changedAt    int64
-	url          string
-	noPin        bool
-	hasNextToken bool
-	rejectedAt   int64
-	rejectedFrom string
+	isValid      bool   // The token is not revoked.
+	changedAt    int64  // It is when the token was created or revoked, in Unix microseconds.
+	url          string // It is the hub's address in the site's latest token.
+	noPin        bool   // The site's tokens do not pin the hub's key.
+	hasNextToken bool   // A new token will replace this one at its first use.
+	rejectedAt   int64  // It is the time of the rejected login, or 0 if there was none.
+	rejectedFrom string // It is the address from which that login came.
 }
 
 // readTokens returns the token of the named site, or those of all sites if name is "".

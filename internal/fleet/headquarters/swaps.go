@@ -13,13 +13,13 @@ import (
 const swapWarningPeriod = 7 * 24 * time.Hour
 
 // findSwaps detects pairs of sites that have swapped their tokens, and sets their swappedWith.
-// Each site of such a pair runs on a data directory that headquarters first saw under the
-// other's name. One direction alone proves nothing, because shops that start from the same disk
-// image share a directory's id.
+//
+// Sites A and B have swapped if A now sends from B's original data directory, and B from A's. One
+// direction alone proves nothing, because shops that start from one disk image share a directory id.
 func findSwaps(ctx context.Context, q store.Querier, sites []Site, now time.Time) (err error) {
-	// A LogID identifies a data directory. These maps are loaded only if a site has recently changed
-	// its directory. In both queries, the last row for a key wins.
-	var firstSiteByLogID, latestLogIDBySite map[string]string
+	// These maps are loaded only if a site has recently changed its directory. In both queries, the
+	// last row for a key wins.
+	var firstSiteByDirectory, latestDirectoryBySite map[string]string
 
 	for i := range sites {
 		site := &sites[i]
@@ -27,30 +27,30 @@ func findSwaps(ctx context.Context, q store.Querier, sites []Site, now time.Time
 			continue
 		}
 		latest := &site.Logs[len(site.Logs)-1]
-		hasChangedDirectory := latest.LogID != site.Logs[0].LogID
+		hasChangedDirectory := latest.DirectoryID != site.Logs[0].DirectoryID
 		if !hasChangedDirectory || now.Sub(latest.BeganAt) > swapWarningPeriod {
 			continue
 		}
 
-		if firstSiteByLogID == nil {
-			firstSiteByLogID, err = queryMap(ctx, q, `SELECT log_id, site FROM fleet_logs ORDER BY number DESC`)
+		if firstSiteByDirectory == nil {
+			firstSiteByDirectory, err = queryMap(ctx, q, `SELECT log_id, site FROM fleet_logs ORDER BY number DESC`)
 			if err != nil {
 				return err
 			}
-			latestLogIDBySite, err = queryMap(ctx, q, `SELECT site, log_id FROM fleet_logs ORDER BY seen_at, number`)
+			latestDirectoryBySite, err = queryMap(ctx, q, `SELECT site, log_id FROM fleet_logs ORDER BY seen_at, number`)
 			if err != nil {
 				return err
 			}
 		}
 
-		firstOwner := firstSiteByLogID[latest.LogID]
+		firstOwner := firstSiteByDirectory[latest.DirectoryID]
 		if firstOwner == site.Name {
 			continue
 		}
 
 		// This site runs on firstOwner's directory. Check whether the reverse holds too.
-		ownersCurrentDirectory := latestLogIDBySite[firstOwner]
-		if firstSiteByLogID[ownersCurrentDirectory] == site.Name {
+		ownersCurrentDirectory := latestDirectoryBySite[firstOwner]
+		if firstSiteByDirectory[ownersCurrentDirectory] == site.Name {
 			site.swappedWith = firstOwner
 		}
 	}

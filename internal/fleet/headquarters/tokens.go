@@ -176,9 +176,8 @@ func saveDefaultURL(ctx context.Context, tx *store.Tx, version int, invitation I
 	return err
 }
 
-// rememberOldTokens records a site's tokens before they are revoked or replaced, so that a later
-// login with one of them can be attributed to the site. exceptHash is a token that stays valid, or
-// nil.
+// rememberOldTokens records a site's tokens before they are revoked or replaced. A later login with
+// such a token then identifies the site. exceptHash is a token that stays valid, or nil.
 func rememberOldTokens(ctx context.Context, tx *store.Tx, site string, exceptHash []byte) error {
 	_, err := tx.ExecContext(ctx, `
 		INSERT OR IGNORE INTO fleet_old_tokens (site, hash)
@@ -224,7 +223,7 @@ func Revoke(ctx context.Context, db *store.DB, site string) error {
 }
 
 // NextInvitation returns the URL and the NoPin that a new site gets by default. The URL is empty
-// before the first token.
+// before the first token. It is also empty in an older schema, although Add has a default there.
 func NextInvitation(ctx context.Context, q store.Querier) (invitation Invitation, err error) {
 	version, err := schemaVersion(ctx, q)
 	if err != nil {

@@ -29,10 +29,11 @@ type uploadStore struct {
 	bySite map[string][]*upload // Each site's oldest upload comes first.
 }
 
+// upload is a large payload that arrives in pieces.
 type upload struct {
-	sum         []byte
-	size        int
-	data        []byte
+	sum         []byte // It is the SHA-256 of the whole payload.
+	size        int    // It is the size of the whole payload.
+	data        []byte // It has the bytes that have arrived so far.
 	lastPieceAt time.Time
 }
 

@@ -9,7 +9,7 @@ import (
 	"outlog/store"
 )
 
-// writeScheduler shares the database's writer fairly between the sites and the rest of the node.
+// writeScheduler shares the database's writer fairly between the sites and all other callers.
 //
 // The writer serves its callers in order of arrival. If hundreds of sites are catching up,
 // their long transactions would starve a consumer with its short ones. So requests wait here,
@@ -18,22 +18,22 @@ import (
 type writeScheduler struct {
 	db *store.DB
 
-	// These channels are unbuffered, so their blocked senders form two queues. Small requests use
-	// live, so that they do not wait behind the sites that are catching up.
-	live, backlog chan pendingWrite
+	// These channels are unbuffered, so their blocked senders form two queues. Small requests have
+	// their own, so that they do not wait behind the sites that are catching up.
+	small, large chan pendingWrite
 }
 
 // pendingWrite is a request that waits for the writer.
 type pendingWrite struct {
-	events int
+	events int // It is how many events write stores, but at least 1.
 	write  func()
 }
 
 const (
 	// A round admits requests from each queue until they have maxRoundEvents events.
 	maxRoundEvents = 256
-	// maxLiveEvents is the size of the largest request that uses the live queue.
-	maxLiveEvents = 8
+	// maxSmallEvents is the size of the largest request that uses the small queue.
+	maxSmallEvents = 8
 
 	// maxQueueWait is less than 3 s, the shortest time that a site waits for a response.
 	maxQueueWait = 2 * time.Second
@@ -46,16 +46,15 @@ const (
 )
 
 func newWriteScheduler(db *store.DB) *writeScheduler {
-	return &writeScheduler{db: db, live: make(chan pendingWrite), backlog: make(chan pendingWrite)}
+	return &writeScheduler{db: db, small: make(chan pendingWrite), large: make(chan pendingWrite)}
 }
 
-// submit queues write, which stores the given number of a site's events, and waits until it has
-// run. Small writes have their own queue, so that they do not wait behind sites that catch up. It
-// returns false, without running write, if ctx ends or write cannot start within maxQueueWait.
+// submit queues write, and waits until it has run. events is how many events write stores. If ctx
+// ends or maxQueueWait passes before write starts, submit returns false and write never runs.
 func (s *writeScheduler) submit(ctx context.Context, events int, write func()) bool {
-	queue := s.backlog
-	if events <= maxLiveEvents {
-		queue = s.live
+	queue := s.large
+	if events <= maxSmallEvents {
+		queue = s.small
 	}
 
 	done := make(chan struct{})
@@ -78,35 +77,35 @@ func (s *writeScheduler) submit(ctx context.Context, events int, write func()) b
 	}
 }
 
-// run executes the sites' queued writes in rounds, until ctx ends. Each round takes some small
-// writes (live) and some large ones (backlog). After a large round, it leaves the database's writer
-// to the rest of the node for a while, so that sites that catch up cannot starve the consumers.
+// run executes the sites' queued writes in rounds, until ctx ends. Each round takes writes from
+// both queues. After a large round, run leaves the database's writer to other callers for a while.
+// Otherwise sites that catch up would starve the consumers.
 func (s *writeScheduler) run(ctx context.Context) {
 	for {
-		var live, backlog []pendingWrite
+		var small, large []pendingWrite
 		select {
 		case <-ctx.Done():
 			return
-		case first := <-s.live:
-			live = append(live, first)
-		case first := <-s.backlog:
-			backlog = append(backlog, first)
+		case first := <-s.small:
+			small = append(small, first)
+		case first := <-s.large:
+			large = append(large, first)
 		}
 
 		startedAt := time.Now()
-		live = fillRound(live, s.live)
-		backlog = fillRound(backlog, s.backlog)
+		small = fillRound(small, s.small)
+		large = fillRound(large, s.large)
 
 		// The writes of a round run concurrently, so that they share a group commit.
 		var round sync.WaitGroup
 		events := 0
-		for _, pending := range append(live, backlog...) {
+		for _, pending := range append(small, large...) {
 			events += pending.events
 			round.Go(pending.write)
 		}
 		round.Wait()
 
-		if events > maxLiveEvents {
+		if events > maxSmallEvents {
 			s.yield(ctx, min(yieldFactor*time.Since(startedAt), maxYield))
 		}
 	}
