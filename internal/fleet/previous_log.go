@@ -11,8 +11,8 @@ import (
 	"outlog/store"
 )
 
-// contactState records a site's last contact with headquarters. It is stored as JSON in the
-// column mark_before of the relay's row. Older versions did not write it.
+// contactState records a site's last contact with headquarters. It is stored as JSON in the column
+// mark_before of the relay's row. Older versions of the node did not write it.
 type contactState struct {
 	// Peer is the PeerID under which headquarters last responded.
 	Peer string `json:"peer,omitempty"`
@@ -47,8 +47,8 @@ type savedCursor struct {
 	contact   contactState
 }
 
-// readSavedCursor reads how far this node has uploaded its log to headquarters. It returns the zero
-// value if the node has never been a site.
+// readSavedCursor reads how far this node has uploaded its local log to headquarters. It returns the
+// zero value if the node has never been a site.
 func readSavedCursor(ctx context.Context, q store.Querier) (saved savedCursor, err error) {
 	// The upload shares its table with the relay to NATS, and reuses that relay's columns mark and
 	// mark_before for other values. The aliases say what they hold here.
@@ -91,8 +91,8 @@ func (u *Upstream) saveState(ctx context.Context, logName, fileID string, contac
 }
 
 // HasConnected reports whether headquarters has ever responded to this node under peer, a hash of
-// the site's name and headquarters' URL. Pass "" to accept any peer. Older versions saved no peer,
-// so their contact counts for every peer.
+// the site's name and headquarters' URL. Pass "" to accept any peer. Older versions of the node
+// saved no peer, so their contact counts for every peer.
 func HasConnected(ctx context.Context, q store.Querier, peer string) (bool, error) {
 	saved, err := readSavedCursor(ctx, q)
 	if err != nil {

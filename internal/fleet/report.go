@@ -64,8 +64,8 @@ func (u *Upstream) UpdateHealth(ctx context.Context, reasons []health.Reason) (c
 // Component is the health component for the link between a site and headquarters.
 const Component = health.LinkStage
 
-// harmlessStages are the kinds of stage whose problems do not keep events out of a site's log. Most
-// of them only read or prune the log. SiteStage occurs at a site that is also a headquarters.
+// harmlessStages are the kinds of stage whose problems do not keep events out of the local log. Most
+// of them only read or prune it. SiteStage occurs at a site that is also a headquarters.
 var harmlessStages = []string{
 	health.ConsumerStage,
 	health.BrokerStage,
@@ -78,7 +78,7 @@ var harmlessStages = []string{
 	CredentialsComponent,
 }
 
-// stopsEvents reports whether a health reason may keep events from reaching a site's log. It
+// stopsEvents reports whether a health reason may keep events out of the node's local log. It
 // assumes so for an unknown stage, so that a site is never shown as current by mistake.
 func stopsEvents(r health.Reason) bool {
 	kind, _ := health.SplitStage(r.Component)
@@ -163,7 +163,8 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, cursor int64) er
 	}
 	req.Report.Backlog = &Backlog{Events: backlogSize, IDs: ids}
 
-	// Unless the node is idle, also name the first event after the cursor and the log's last event.
+	// Unless the node is idle, also name the first event after the cursor and the local log's last
+	// event.
 	isIdle := backlogSize <= 0 && req.Verb == VerbTail
 	if !isIdle {
 		req.Report.UnsentIDs = strings.TrimSpace(unsent.NextID + " " + unsent.HeadID)

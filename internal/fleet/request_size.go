@@ -46,7 +46,8 @@ func (s *requestSizer) limit() int {
 	return min(s.loweredLimit<<doublings, maxRequestBytes)
 }
 
-// recordLostRequest lowers the limit to half the size of a request that did not arrive.
+// recordLostRequest lowers the limit to half the size of a request that did not arrive, but never
+// below minRequestBytes. It ignores a request of at most that size.
 func (s *requestSizer) recordLostRequest(bytes int) {
 	if bytes > minRequestBytes {
 		s.loweredLimit = max(min(bytes/2, s.limit()), minRequestBytes)

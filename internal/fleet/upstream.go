@@ -71,7 +71,7 @@ var _ relay.Publisher = (*Upstream)(nil)
 // name.
 const Subject = "up"
 
-// NewUpstream returns a publisher for the log in db. It does not connect. The caller must call
+// NewUpstream returns a publisher for the local log in db. It does not connect. The caller must call
 // SetConnection next.
 func NewUpstream(db *store.DB, directoryID, site string) *Upstream {
 	host, _ := os.Hostname()
@@ -111,7 +111,7 @@ func (u *Upstream) Connected(ctx context.Context) bool {
 
 	hasConnected, err := HasConnected(ctx, private.Reader(u.db), peer)
 	if err != nil {
-		return true // Avoid a second warning: the node reports an unreadable log itself.
+		return true // Avoid a second warning: the node reports an unreadable local log itself.
 	}
 	return hasConnected
 }
@@ -260,8 +260,8 @@ func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message
 	return stored, nil
 }
 
-// sendBatch sends as many of the leading messages as fit into one request. If not even the
-// first message fits, its payload is sent in pieces.
+// sendBatch sends the leading messages in one request; the sizer limits how many. If the first alone
+// is too large, its payload is sent in pieces if headquarters supports that.
 func (u *Upstream) sendBatch(ctx context.Context, seq uint64, msgs []relay.Message) (Response, error) {
 	// The compressed size is known only after encoding, so halve the batch until it fits.
 	for count := u.sizer.batchLen(msgs); ; count /= 2 {
@@ -338,8 +338,8 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 	})
 }
 
-// newBeginRequest returns the request that begins a new site log. It says where the new log starts,
-// and describes the previous one.
+// newBeginRequest returns the request that begins a new site log. It says where that site log
+// starts, and describes the previous one.
 func (u *Upstream) newBeginRequest(ctx context.Context, saved savedCursor, firstSeq uint64) (req Request, err error) {
 	req = Request{Verb: VerbBegin, Seq: firstSeq, IsCopy: u.isCopy(saved)}
 	if u.lastTail.HasLastAcked {

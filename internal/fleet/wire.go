@@ -52,11 +52,11 @@ type Request struct {
 	// LagMillis is the age of the oldest event that is neither at headquarters nor in this request.
 	LagMillis int64 `json:"waits,omitempty"`
 
-	// Seq is the sequence number at which the node expects the site log to end. For VerbBegin, it
-	// is the number that the new log's first event will get.
+	// Seq is the sequence number at which the node expects the site log to end. For VerbBegin, it is
+	// the number that the new site log's first event will get.
 	Seq uint64 `json:"seq,omitempty"`
 	// PrevPosition is the position that precedes the first event of this request. For VerbBegin, it
-	// precedes the first event of the new log.
+	// precedes the first event of the new site log.
 	PrevPosition int64 `json:"prev,omitempty"`
 	// LastAcked is the last event that headquarters has acknowledged to the node. It is set for
 	// VerbTail and VerbBegin.
@@ -70,18 +70,18 @@ type Request struct {
 	// with headquarters on a site log since. It is set for VerbTail and VerbBegin.
 	IsCopy bool `json:"copy,omitempty"`
 	// PreviousLog is the site log that a VerbBegin replaces. It is nil for a node's first site log,
-	// and in requests from older versions.
+	// and in requests from older nodes.
 	PreviousLog *PreviousLog `json:"from,omitempty"`
 	// Upload describes the payload of VerbUploadPiece and VerbImportUpload.
 	Upload Upload `json:"upload,omitzero"`
 
-	// Report is nil in requests from older versions. Those also lack LastAcked, Seq in
-	// VerbTail, and PrevPosition in VerbBegin.
+	// Report is nil in requests from older nodes. Those also lack LastAcked, Seq in VerbTail, and
+	// PrevPosition in VerbBegin.
 	Report *Report `json:"report,omitempty"`
 	Events []Event `json:"-"`
 }
 
-// EventRef identifies an event of a site's log.
+// EventRef identifies an event of a node's local log.
 type EventRef struct {
 	ID        string `json:"id"`
 	CreatedAt int64  `json:"at,omitempty"` // It is in Unix microseconds, or 0 if the event was pruned.
@@ -95,8 +95,8 @@ type PreviousLog struct {
 	LastSeq uint64 `json:"seq"`
 	// ResendCount counts the acknowledged events that headquarters lacks and the node will resend.
 	ResendCount uint64 `json:"resent,omitempty"`
-	// FirstSeq and StartPosition are the Seq and PrevPosition of the log's VerbBegin. FirstSeq is 0
-	// if an older version began the log.
+	// FirstSeq and StartPosition are the Seq and PrevPosition of the log's VerbBegin. FirstSeq is 0 if
+	// the node ran an older version when it began the site log.
 	FirstSeq      uint64 `json:"first,omitempty"`
 	StartPosition int64  `json:"after,omitempty"`
 	// Intact is true if the node still has the last event that it sent in this log, and the last
@@ -121,12 +121,12 @@ type Upload struct {
 
 // Report is a site's summary of its own health.
 type Report struct {
-	// UnsentIDs has the ids of the first event after the cursor and of the log's last event,
+	// UnsentIDs has the ids of the first event after the cursor and of the local log's last event,
 	// separated by a space.
 	UnsentIDs string `json:"unsent,omitempty"`
-	// Backlog is nil in reports from older versions, which also lack CapturesTables.
+	// Backlog is nil in reports from older nodes, which also lack CapturesTables.
 	Backlog *Backlog `json:"backlog,omitempty"`
-	// CapturesTables is true if the site captures tables. If it loses its log, it loses changes
+	// CapturesTables is true if the site captures tables. If it loses its local log, it loses changes
 	// too.
 	CapturesTables bool `json:"captures,omitempty"`
 	// FailedID is the oldest event that the site could not send, and Failure is the reason.
@@ -137,8 +137,8 @@ type Report struct {
 	Rivals []string `json:"rivals,omitempty"`
 }
 
-// Backlog describes the events that a site still has to send after a request, apart from
-// delayed events. If the site loses its log, headquarters uses it to count the missing events.
+// Backlog describes the events that a site still has to send after a request, apart from delayed
+// events. If the site loses its local log, headquarters uses it to count the missing events.
 type Backlog struct {
 	Events int64 `json:"events"`
 	// IDs are separated by spaces. For a long backlog, only the first and the last ids are listed.
@@ -148,7 +148,7 @@ type Backlog struct {
 // Problem is one of the reasons in a site's health.
 type Problem struct {
 	Text string `json:"text"`
-	// StopsEvents is true if the problem may keep events from reaching the site's log.
+	// StopsEvents is true if the problem may keep events out of the node's local log.
 	StopsEvents bool `json:"stops_events,omitempty"`
 }
 
@@ -182,8 +182,8 @@ type Response struct {
 	EventID  string `json:"event_id"`
 	Position int64  `json:"position"`
 
-	// Responder names the headquarters process. Older versions leave it empty, and do not support
-	// uploads in pieces.
+	// Responder names the headquarters process. An older headquarters leaves it empty, and does not
+	// support uploads in pieces.
 	Responder string `json:"by,omitempty"`
 	// HasLastAcked is set for VerbTail if headquarters has the event Request.LastAcked,
 	// although the site log may end elsewhere.

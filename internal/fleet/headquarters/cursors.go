@@ -299,9 +299,10 @@ func clearMoved(ctx context.Context, tx *store.Tx, logNumbers []int64) error {
 	return nil
 }
 
-// storeExportedLog stores an exported site log, and returns its row number. logJSON has a key
-// for each column. The row gets moved = 1, so that it accepts no events until the whole file is
-// imported. An existing row with moved = 0 is not changed.
+// storeExportedLog stores an exported site log, and returns its row number. logJSON maps column
+// names to values. A column that an older export lacks gets its default. The row gets moved = 1, so
+// that it accepts no events until the whole file is imported. An existing row with moved = 0 is not
+// changed.
 func storeExportedLog(ctx context.Context, tx *store.Tx, version int, logJSON string) (number int64, err error) {
 	columns := slices.Clone(exportedColumns)
 	var values, updates []string

@@ -88,7 +88,7 @@ func (h *Headquarters) appendUnlessDuplicate(
 					log.renamedEvents++
 					log.renamedAt = tx.Now().UnixMicro()
 				}
-				return !receipt.Known, "", nil // The event was appended, or the log had the same event.
+				return !receipt.Known, "", nil // The event was appended, or the event log had it.
 			}
 		}
 
@@ -123,7 +123,7 @@ func (l *siteLog) isDuplicate(
 	}
 
 	isSameSite := site == l.site
-	if knownHash == 0 { // An older version has imported the event, and stored no hash.
+	if knownHash == 0 { // An older headquarters has imported the event, and stored no hash.
 		isSameDirectory := directoryID == l.directoryID
 		return matchesStoredEvent(ctx, tx, event, id, isSameSite || isSameDirectory)
 	}
@@ -161,7 +161,8 @@ func matchesStoredEvent(
 }
 
 // hasLastAcked reports whether headquarters still has the last event that it acknowledged to the
-// node. If so, it has all earlier ones too, and the node can resume at its cursor.
+// node. If so, it has all earlier ones too, and the node can resume at its cursor. It misses an
+// event that was renamed, or was first imported from another data directory.
 func hasLastAcked(ctx context.Context, q store.Querier, req *fleet.Request) (found bool, err error) {
 	id, parseErr := ulid.ParseStrict(req.LastAcked.ID)
 	if parseErr != nil {
@@ -169,7 +170,7 @@ func hasLastAcked(ctx context.Context, q store.Querier, req *fleet.Request) (fou
 	}
 
 	// Match by data directory (log_id) instead of by site, because a copy may have a new site name.
-	// Rows from older versions (content = 0) have no time to compare.
+	// Rows from an older headquarters (content = 0) have no time to compare.
 	err = q.QueryRowContext(ctx, `
 		SELECT EXISTS (
 			SELECT 1 FROM fleet_known k

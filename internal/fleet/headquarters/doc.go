@@ -1,4 +1,4 @@
-// Package headquarters imports the events of many sites into one log.
+// Package headquarters imports the events of many sites into one event log.
 //
 // # Model
 //
@@ -11,7 +11,8 @@
 // directory is copied, restored or replaced.
 //
 // In this package, "node" means a site's node, and "log" alone means a site log. A node's events
-// come from its local log, and are imported into headquarters' event log.
+// come from its local log, and are imported into headquarters' event log. An "older" node,
+// headquarters, schema or export is one from an earlier version of outlog.
 //
 // fleet.Upstream is a relay.Publisher, to which a site log looks like a stream that retains
 // only its last message. So the relay's cursor, reconciliation and parked events work as they

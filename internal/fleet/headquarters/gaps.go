@@ -34,7 +34,7 @@ import (
 //
 // Headquarters records three kinds of loss:
 //
-//   - Pruned events (recordStartingPoint). B had 30 events, and the node can resend only 20. The
+//   - Pruned events (recordStartAndPrunedLoss). B had 30 events, and the node can resend only 20. The
 //     other 10 are recorded on C.
 //   - An unsent backlog (recountBacklogsByID). The 5 events that the node reported in A count as
 //     missing unless they are recovered, which means that they arrive in another site log. That
@@ -72,6 +72,7 @@ func (p previousLog) isKnown() bool { return p.number != 0 }
 // backlogSurvives reports whether a node still has the unsent events that it reported in its
 // previous site log, p. The node then sends them in the new site log that req begins.
 func (p previousLog) backlogSurvives(req *fleet.Request) bool {
+	// Without p there is no report to compare with. A copy may predate the reported events.
 	if !p.isKnown() || req.IsCopy {
 		return false
 	}
@@ -84,15 +85,16 @@ func (p previousLog) backlogSurvives(req *fleet.Request) bool {
 	return req.PreviousLog.Intact && req.Head >= p.head
 }
 
-// recordLosses records which events are missing when req begins the new log l: pruned events,
-// unsent backlogs and gaps. For a backlog it stores how many events are recovered. The rest count
-// as missing.
+// recordLosses records what headquarters lacks when req begins the new site log l. It first records
+// the events lost to pruning. If the node still has its backlog, nothing else is lost. Otherwise it
+// counts how much of each earlier backlog has arrived, and records a gap if an unknown number of
+// events may be missing.
 func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Request) error {
 	previous, err := l.findPreviousLog(ctx, tx, req)
 	if err != nil {
 		return err
 	}
-	if err := l.recordStartingPoint(ctx, tx, req, previous); err != nil {
+	if err := l.recordStartAndPrunedLoss(ctx, tx, req, previous); err != nil {
 		return err
 	}
 
@@ -111,7 +113,7 @@ func (l *siteLog) findPreviousLog(
 	ctx context.Context, tx *store.Tx, req *fleet.Request,
 ) (previous previousLog, err error) {
 	if req.PreviousLog == nil {
-		return previousLog{}, nil
+		return previousLog{}, nil // This is the node's first site log, or it runs an older version.
 	}
 
 	// Do not filter by site: a copied node with its own token names a log of the original's site.
@@ -145,9 +147,10 @@ func (l *siteLog) recountBacklogsByID(ctx context.Context, tx *store.Tx) error {
 	return nil
 }
 
-// recordStartingPoint stores where the new site log l starts (req.PrevPosition), and how many
-// earlier events are lost: pruned at the node and missing at headquarters.
-func (l *siteLog) recordStartingPoint(
+// recordStartAndPrunedLoss stores where the new site log l starts (req.PrevPosition), and how many
+// earlier events are lost: pruned at the node and missing at headquarters. It also clears
+// l.awaitedDuplicateID if the node may not resend that event.
+func (l *siteLog) recordStartAndPrunedLoss(
 	ctx context.Context, tx *store.Tx, req *fleet.Request, previous previousLog,
 ) error {
 	resumesAtCursor, err := hasLastAcked(ctx, tx, req)
@@ -185,7 +188,7 @@ func (l *siteLog) recordStartingPoint(
 // req begins. resumesAtCursor is true if that log starts directly after req.LastAcked.
 func willResend(eventID string, req *fleet.Request, resumesAtCursor bool) bool {
 	if req.PrevPosition <= 0 {
-		return true // The node sends its whole log.
+		return true // The node sends its whole local log.
 	}
 	if !resumesAtCursor {
 		return false // The node may have pruned the event.
@@ -382,8 +385,8 @@ func setGap(ctx context.Context, tx *store.Tx, logNumber int64, gap string) erro
 	return err
 }
 
-// reportsBacklog reports whether a request has an exact count of its node's backlog. Requests
-// from older versions do not.
+// reportsBacklog reports whether a request has an exact count of its node's backlog. Requests from
+// older nodes do not.
 func reportsBacklog(req *fleet.Request) bool { return req.Report != nil && req.Report.Backlog != nil }
 
 // computeLosses sets MissingEvents for each of the site's logs, and clears each Gap that no longer
@@ -455,8 +458,8 @@ func (s *Site) countMissingEvents(
 	return missing, nil
 }
 
-// countRecovered returns how many events of a log's backlog have arrived in the site's other logs.
-// The backlog must not be empty.
+// countRecovered returns how many events of a site log's backlog count as recovered. The backlog
+// must not be empty.
 func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *LogSummary) (int64, error) {
 	if hasStoredCount := log.recoveredEvents >= 0; hasStoredCount {
 		return log.recoveredEvents, nil
@@ -471,17 +474,19 @@ func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *LogSumm
 		return 0, err
 	}
 
+	// An older node reports at most the ids of its backlog's two ends and of a refused event, so
+	// counting ids would give too few. Count the whole backlog if the rest must have arrived too.
 	isLegacyNode := !unsent.isExact
 	allIDsArrived := arrivedIDs == int64(len(unsent.ids))
-	if isLegacyNode && allIDsArrived && s.hasWholeLegacyBacklog(log) {
+	if isLegacyNode && allIDsArrived && s.restOfLegacyBacklogArrived(log) {
 		return unsent.events, nil
 	}
 	return unsent.estimateRecovered(arrivedIDs), nil
 }
 
-// hasWholeLegacyBacklog reports whether all unsent events of a node with an older version have
-// arrived. The caller has checked that every id that the node reported has arrived.
-func (s *Site) hasWholeLegacyBacklog(log *LogSummary) bool {
+// restOfLegacyBacklogArrived reports whether the rest of an older node's backlog must have arrived.
+// The caller has checked that every id that the node reported has arrived.
+func (s *Site) restOfLegacyBacklogArrived(log *LogSummary) bool {
 	if log.unsentIDs != "" {
 		return true // The backlog's first and last events have arrived, and so have those in between.
 	}

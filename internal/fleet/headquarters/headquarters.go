@@ -24,7 +24,7 @@ import (
 //go:embed migrations
 var migrationFiles embed.FS
 
-// Migrations creates headquarters' tables in its log's database.
+// Migrations creates headquarters' tables in the database of its event log.
 var Migrations = store.Migrations{Table: "fleet_migrations", FS: migrationFiles, Dir: "migrations"}
 
 // Options configures Headquarters. The zero value of each field is its default.
@@ -41,7 +41,7 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// Headquarters imports the events of all sites into a log.
+// Headquarters imports the events of all sites into one event log.
 type Headquarters struct {
 	db       *store.DB
 	eventLog *outbox.Log // The sites' events are appended to it.
@@ -84,8 +84,9 @@ type Outage struct {
 
 var allSites = []string{fleet.Subject + ".*"}
 
-// New returns a headquarters that imports into log. It does no I/O. db must be the log's database,
-// opened with Migrations. conn leads to external NATS servers, and is nil if there are none.
+// New returns a headquarters that imports into the given event log. It does no I/O. db must be that
+// log's database, opened with Migrations. conn leads to external NATS servers, and is nil if there
+// are none.
 func New(db *store.DB, log *outbox.Log, conn *broker.Line, opts Options) *Headquarters {
 	if len(opts.Subjects) == 0 {
 		opts.Subjects = allSites
@@ -144,7 +145,8 @@ func (h *Headquarters) Run(ctx context.Context) {
 	_ = h.recordHeartbeat(context.WithoutCancel(ctx))
 }
 
-// doHousekeeping stores the state that is buffered in memory, and discards stale uploads.
+// doHousekeeping stores the state that is buffered in memory, and discards stale uploads. In some
+// rounds it also fixes future timestamps and records a heartbeat.
 func (h *Headquarters) doHousekeeping(ctx context.Context, round int) {
 	h.flushStatuses(ctx)
 	err := h.flushRejections(ctx)

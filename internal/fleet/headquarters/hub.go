@@ -114,8 +114,9 @@ func (h *Headquarters) tokenHash(ctx context.Context, site string) (hash []byte,
 }
 
 // disconnectRevokedSites closes the connections whose tokens were revoked or replaced after
-// afterRevision. Each change of a token gets a higher revision. Pass the result to the next call.
-// A failed read returns afterRevision, so that the next call tries again.
+// afterRevision. Each change of a token gets a higher revision. Pass the result to the next call. If
+// the changes cannot be listed, it returns afterRevision, so that the next call tries again. A
+// failure inside Expel is not retried.
 func (h *Headquarters) disconnectRevokedSites(ctx context.Context, afterRevision int64) (latestRevision int64) {
 	if h.hub == nil {
 		return afterRevision

@@ -232,7 +232,7 @@ func (h *Headquarters) importEvents(
 	// A node of an older version says where its log starts only with its first events.
 	isFirstBatch := log.lastEventID == "" && log.maxPosition == 0
 	if isFirstBatch && req.Report == nil && req.PrevPosition > 0 {
-		if err := log.recordStartingPoint(ctx, tx, req, previousLog{}); err != nil {
+		if err := log.recordStartAndPrunedLoss(ctx, tx, req, previousLog{}); err != nil {
 			return resp, err
 		}
 	}
@@ -285,8 +285,8 @@ func (l *siteLog) markSuccessorDiverged(ctx context.Context, tx *store.Tx) error
 	return err
 }
 
-// saveCursor stores where the site log ends after an import, its counters, and the node's host.
-// The columns have older names than the fields; each line of columns matches a line of arguments.
+// saveCursor stores where the site log ends after an import, its counters, and the node's host. The
+// columns are named differently from the fields; each line of columns matches a line of arguments.
 func (l *siteLog) saveCursor(ctx context.Context, tx *store.Tx, host string) error {
 	_, err := tx.ExecContext(ctx, `
 		UPDATE fleet_logs

@@ -183,8 +183,8 @@ type Access struct {
 	tokensResetAt time.Time
 }
 
-// ReadAccess reads the hub's rejected logins and restore state. It returns the zero value if
-// the database has no hub.
+// ReadAccess reads the hub's rejected logins and restore state. It returns the zero value if the
+// database has no hub, or has an older schema, which stores neither.
 func ReadAccess(ctx context.Context, q store.Querier) (access Access, err error) {
 	version, err := schemaVersion(ctx, q)
 	if err != nil {
@@ -226,7 +226,7 @@ func ReadAccess(ctx context.Context, q store.Querier) (access Access, err error)
 func ConfirmTokens(ctx context.Context, db *store.DB) error {
 	return updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
 		if version != schemaCurrent {
-			return ErrOldSchema
+			return ErrOldSchema // An older schema stores neither restores nor rejected logins.
 		}
 		return execAll(ctx, tx, nil, `UPDATE fleet_state SET confirmed = 1`, `DELETE FROM fleet_rejections`)
 	})

@@ -32,14 +32,14 @@ type nodeStatus struct {
 	backlogIDs     string // It has their ids, but only both ends of a long backlog.
 	capturesTables bool   // The node captures tables.
 
-	// These describe the unsent events that vanished when the node was restored. They are set only
-	// for older versions, which do not begin a new log after a restore.
+	// These describe the unsent events that vanished when the node was restored. They are set only for
+	// older nodes, which do not begin a new log after a restore.
 	vanishedEvents int64
 	vanishedIDs    string
 
-	// failedID is the event that the node cannot send, and failure is the reason. Older versions do
-	// not report them. Then reportsFailure is false, and headquarters keeps the last event that it
-	// has refused itself.
+	// failedID is the event that the node cannot send, and failure is the reason. Older nodes do not
+	// report them. Then reportsFailure is false, and headquarters keeps the last event that it has
+	// refused itself.
 	reportsFailure    bool
 	failedID, failure string
 }
@@ -60,6 +60,7 @@ func newNodeStatus(
 	if req.LagMillis > 0 {
 		status.waitingSince = now.Add(-time.Duration(req.LagMillis) * time.Millisecond).UnixMicro()
 	}
+	// An older node may send no report, and then nothing more is known.
 	if req.Report == nil {
 		return status, nil
 	}
@@ -108,7 +109,7 @@ func (s *nodeStatus) addVanishedEvents(ctx context.Context, q store.Querier, sto
 // save stores a node's reported backlog and health in the row of its site log, unless the log has
 // advanced since the report.
 func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) error {
-	// An older version does not report its failed event, so NULL keeps the stored one.
+	// An older node does not report its failed event, so NULL keeps the stored one.
 	failedID := sql.NullString{String: s.failedID, Valid: s.reportsFailure}
 	failure := sql.NullString{String: s.failure, Valid: s.reportsFailure}
 

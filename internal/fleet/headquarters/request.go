@@ -141,8 +141,9 @@ func (h *Headquarters) handleImport(
 	return resp, nil
 }
 
-// handleTail tells a node where its site log ends at headquarters. If the node expects the same
-// end, handleTail also records the node's status.
+// handleTail tells a node where its site log ends at headquarters. If the node expects the same end,
+// handleTail also records the node's status, unless both sides were restored or the node must repeat
+// its handshake.
 func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.Request) (resp fleet.Response, err error) {
 	reader := private.Reader(h.db)
 	log, found, err := findLog(ctx, reader, site, req.LogName)
@@ -151,8 +152,7 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 		return resp, err
 	}
 
-	// Requests from older versions have no report, and do not say where the node expects the log to
-	// end.
+	// Requests from older nodes have no report, and do not say where the node expects the log to end.
 	endsElsewhere := req.Report != nil && (req.Seq != log.lastSeq || req.LastAcked.ID != log.lastEventID)
 	bothRestored := req.IsCopy && log.unseenSinceRestore
 	switch {
@@ -171,6 +171,7 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 
 	default:
 		resp = log.tailResponse()
+		// handshakeResponse needs the backlog's size, which an older node does not report.
 		if req.IsHandshake && reportsBacklog(req) {
 			resp = h.handshakeResponse(&log, req)
 		}

@@ -24,7 +24,7 @@ const (
 	// Incomplete means that the site has lost events that headquarters lacks, or may have lost
 	// some.
 	Incomplete = "incomplete"
-	// Unhealthy means that the site reports a problem that keeps events from reaching its log.
+	// Unhealthy means that the site reports a problem that may keep events out of its local log.
 	Unhealthy = "unhealthy"
 	// Silent means that the site has sent no request for SilentAfter, or none since headquarters
 	// was restored or the site's token was replaced.
@@ -162,8 +162,8 @@ func (s *Site) firstLogWithGap() *LogSummary {
 	return nil
 }
 
-// stoppingProblem returns the text of the first problem that keeps events from reaching the
-// site's log, or "" if there is none.
+// stoppingProblem returns the text of the first reported problem that may keep new events out of the
+// node's local log, such as a missing app.db. It returns "" if there is none.
 func (s *Site) stoppingProblem() string {
 	if i := slices.IndexFunc(s.Problems, func(p fleet.Problem) bool { return p.StopsEvents }); i >= 0 {
 		return s.Problems[i].Text
@@ -242,7 +242,7 @@ func runConcurrently(a, b *LogSummary, now time.Time) bool {
 	return true
 }
 
-// Origin says where an event of headquarters' log is from.
+// Origin says where an event of headquarters' event log is from.
 type Origin struct {
 	Site     string `json:"site"`
 	Position string `json:"position"` // It is the event's position at the site.

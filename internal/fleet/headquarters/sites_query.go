@@ -43,6 +43,7 @@ func readSites(ctx context.Context, q store.Querier, name string, version int, n
 		}
 	}
 
+	// An older schema does not record restores.
 	var restoredAt int64
 	if version == schemaCurrent {
 		if err := q.QueryRowContext(ctx, `SELECT restored_at FROM fleet_state`).Scan(&restoredAt); err != nil {
@@ -187,6 +188,7 @@ func readTokens(ctx context.Context, q store.Querier, name string, version int) 
 		WHERE ?1 IN ('', site)
 		GROUP BY site`
 	if version != schemaCurrent {
+		// An older schema stores no URL, NoPin, next token or rejected login for a site.
 		query = `
 			SELECT site, hash IS NOT NULL, changed_at, '', 0, 0, 0, ''
 			FROM fleet_tokens

@@ -23,6 +23,7 @@ func findSwaps(ctx context.Context, q store.Querier, sites []Site, now time.Time
 
 	for i := range sites {
 		site := &sites[i]
+		// A change of directory begins a second site log.
 		if len(site.Logs) < 2 {
 			continue
 		}

@@ -70,7 +70,8 @@ func createToken(ctx context.Context, tx *store.Tx, version int, invitation Invi
 
 	token = fleet.Token{Site: invitation.Site, URL: cmp.Or(invitation.URL, hub.url), Secret: rand.Text()}
 	if invitation.URL == "" && version == schemaCurrent {
-		// Use the settings of the site's last token, or else the hub's defaults.
+		// Use the settings of the site's last token, or else the hub's defaults. An older schema has
+		// only the hub's URL, which is already set.
 		var noPin bool
 		err := tx.QueryRowContext(ctx, `
 			SELECT coalesce(t.url, h.url), coalesce(t.no_pin, h.no_pin)
@@ -135,7 +136,7 @@ func storeToken(ctx context.Context, tx *store.Tx, version int, invitation Invit
 	switch {
 	case hasToken && invitation.Overlap:
 		if version != schemaCurrent {
-			return ErrOldSchema
+			return ErrOldSchema // An older schema has no next_hash.
 		}
 		nextHash = newHash[:]
 	case hasToken && !invitation.Replace:
@@ -145,6 +146,7 @@ func storeToken(ctx context.Context, tx *store.Tx, version int, invitation Invit
 	}
 
 	if version != schemaCurrent {
+		// An older schema stores neither old tokens nor a site's URL and NoPin.
 		_, err := tx.ExecContext(ctx, `
 			REPLACE INTO fleet_tokens (site, hash, changed_at, revision)
 			VALUES (?, ?, ?, `+nextRevisionSQL+`)`,
@@ -162,7 +164,8 @@ func storeToken(ctx context.Context, tx *store.Tx, version int, invitation Invit
 	return err
 }
 
-// saveDefaultURL makes an invitation's URL and NoPin the defaults for new sites, if it has a URL.
+// saveDefaultURL makes an invitation's URL and NoPin the defaults for new sites, if it has a URL. An
+// older schema stores only the URL.
 func saveDefaultURL(ctx context.Context, tx *store.Tx, version int, invitation Invitation) error {
 	if invitation.URL == "" {
 		return nil
@@ -197,6 +200,7 @@ const nextRevisionSQL = `(SELECT coalesce(max(revision), 0) + 1 FROM fleet_token
 // Errors: ErrNoToken, ErrOldSchema.
 func Revoke(ctx context.Context, db *store.DB, site string) error {
 	return updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
+		// An older schema stores neither old tokens nor next tokens.
 		if version == schemaCurrent {
 			if err := rememberOldTokens(ctx, tx, site, nil /* exceptHash */); err != nil {
 				return err
@@ -230,7 +234,7 @@ func NextInvitation(ctx context.Context, q store.Querier) (invitation Invitation
 		return invitation, err
 	}
 	if version != schemaCurrent {
-		return invitation, nil
+		return invitation, nil // An older schema has no column no_pin.
 	}
 
 	_, err = store.Found(q.QueryRowContext(ctx, `SELECT url, no_pin FROM fleet_hub`), &invitation.URL, &invitation.NoPin)
