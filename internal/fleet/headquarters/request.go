@@ -167,7 +167,7 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 	case endsElsewhere || bothRestored:
 		// The node may be a copy whose report is not about this log, so do not record its status.
 		// The node asks again once both sides agree.
-		resp = h.handleUntrustedTail(ctx, &log, req)
+		resp = h.handleTailWithoutStatus(ctx, &log, req)
 
 	default:
 		resp = log.tailResponse()
@@ -202,9 +202,9 @@ func (h *Headquarters) handshakeResponse(log *siteLog, req *fleet.Request) fleet
 	return resp
 }
 
-// handleUntrustedTail tells a node where its site log ends, if the node expects another end or both
+// handleTailWithoutStatus tells a node where its site log ends, if the node expects another end or both
 // sides were restored. It also detects that headquarters was restored.
-func (h *Headquarters) handleUntrustedTail(ctx context.Context, log *siteLog, req *fleet.Request) fleet.Response {
+func (h *Headquarters) handleTailWithoutStatus(ctx context.Context, log *siteLog, req *fleet.Request) fleet.Response {
 	// A node that is ahead shows that headquarters has lost acknowledged events. A moved log is the
 	// exception, because it has continued at another headquarters.
 	isNodeAhead := req.Seq > log.lastSeq
