@@ -64,9 +64,12 @@ type siteLog struct {
 	vanishedIDs    string
 }
 
-// findLog looks up a site log by its name and the requesting site. It also finds a log that an
-// operator has split off into another site: its node still sends under the old site name, which is
-// in the column `via`.
+// findLog looks up a site log by its name and the requesting site. If an operator has split the log
+// off into another site, the node still sends under the old site name. The column `via` has that
+// name, so the query matches either column.
+//
+// The subquery finds the successor: the site's newest later log from the same data directory
+// (`log_id`).
 func findLog(ctx context.Context, q store.Querier, site, name string) (l siteLog, found bool, err error) {
 	l.name = name
 	row := q.QueryRowContext(ctx, `
@@ -164,8 +167,9 @@ func (h *Headquarters) handleBegin(
 	return resp, err
 }
 
-// deleteLeftoverLogs deletes the old, empty site logs that crashes of a node have left behind.
-// directoryID identifies the node's data directory.
+// deleteLeftoverLogs deletes the empty site logs that crashes of a node have left behind.
+// directoryID identifies the node's data directory. A log is kept if it was seen within
+// SilentAfter, or if it records lost or unsent events.
 func deleteLeftoverLogs(ctx context.Context, tx *store.Tx, site, directoryID string) error {
 	const (
 		isEmpty       = `last_seq < first_seq`
@@ -183,8 +187,8 @@ func deleteLeftoverLogs(ctx context.Context, tx *store.Tx, site, directoryID str
 
 // insertLog adds an empty site log, whose last_seq is therefore first_seq - 1.
 //
-// The column `before_event_id` (siteLog.awaitedDuplicateID) gets the last event received from the
-// same data directory.
+// The subquery finds the last event that the same data directory has sent in an earlier site log.
+// That id becomes siteLog.awaitedDuplicateID (`before_event_id`), which detectDivergence uses.
 func insertLog(ctx context.Context, tx *store.Tx, site string, req *fleet.Request) error {
 	_, err := tx.ExecContext(ctx, `
 		INSERT INTO fleet_logs (site, name, log_id, host, first_seq, last_seq, began_at, seen_at, before_event_id)
@@ -229,7 +233,9 @@ func (h *Headquarters) importBatch(
 func (h *Headquarters) importEvents(
 	ctx context.Context, tx *store.Tx, site string, log *siteLog, req *fleet.Request,
 ) (resp fleet.Response, err error) {
-	// A node of an older version says where its log starts only with its first events.
+	// Record where the site log starts, and whether earlier events were pruned and lost.
+	// handleBegin normally does this. But a node of an older version, which sends no Report, gives
+	// its start position only with its first batch.
 	isFirstBatch := log.lastEventID == "" && log.maxPosition == 0
 	if isFirstBatch && req.Report == nil && req.PrevPosition > 0 {
 		if err := log.recordStartAndPrunedLoss(ctx, tx, req, previousLog{}); err != nil {
@@ -274,8 +280,9 @@ func (h *Headquarters) importEvents(
 	return resp, h.saveStatus(ctx, tx, log, req, refusedID, refusal)
 }
 
-// markSuccessorDiverged is called when l has received new events. A copy of l's node may have begun
-// a later site log, the successor. That log lacks the new events, so it has diverged (`parted`).
+// markSuccessorDiverged marks l's successor, if any, as diverged (`parted`). The successor is a
+// later site log that a copy of l's node has begun. Call this when l has received new events,
+// because the successor lacks them.
 func (l *siteLog) markSuccessorDiverged(ctx context.Context, tx *store.Tx) error {
 	if l.successorNumber <= 0 {
 		return nil
@@ -324,8 +331,12 @@ func (h *Headquarters) importEvent(
 	return "", nil
 }
 
-// detectDivergence marks the log as diverged if a new event arrives too early. A node that starts
-// over should send only duplicates until it reaches awaitedDuplicateID.
+// detectDivergence marks the site log as diverged if a new event arrives before the event
+// awaitedDuplicateID.
+//
+// That event is the last one that the same data directory sent before this site log began. A node
+// that resends the same history sends only duplicates up to there, so a new event shows that the
+// two histories differ.
 func (l *siteLog) detectDivergence(eventID string, isNew bool) {
 	expectsDuplicate := l.awaitedDuplicateID != ""
 	if isNew && expectsDuplicate {

@@ -61,8 +61,12 @@ const maxSiteBackoff = 2 * time.Minute
 // discountDowntime keeps headquarters' own downtime from counting as silence of the sites. It moves
 // the start of each site log's silence (`quiet_from`) forward by the downtime.
 //
-// It also allows for the site's wait before its next retry. That backoff is estimated to be as long
-// as the downtime, up to maxSiteBackoff.
+// A site may still be in its retry backoff when headquarters is back, so the start moves forward by
+// that wait too. The wait is estimated to equal the downtime, up to maxSiteBackoff. The new start
+// can therefore be up to maxSiteBackoff in the future.
+//
+// The downtime is measured from headquarters' last heartbeat (`alive_at`) or the site log's last
+// request (`seen_at`), whichever is later.
 func (h *Headquarters) discountDowntime(ctx context.Context) error {
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		const (
@@ -94,7 +98,8 @@ func (h *Headquarters) recordHeartbeat(ctx context.Context) error {
 // silentSince returns when the site's silence began, not counting headquarters' own downtime.
 // The site must have a log.
 func (s *Site) silentSince(now time.Time) time.Time {
-	// discountDowntime may have moved silenceStart into the future, but by at most maxSiteBackoff.
+	// discountDowntime moves silenceStart at most maxSiteBackoff into the future, so a later value
+	// comes from a wrong clock. A value before the site's last request is out of date.
 	start := s.Logs[len(s.Logs)-1].silenceStart
 	clockWasWrong := start.After(now.Add(maxSiteBackoff + clockTolerance))
 	if start.Before(s.LastSeen) || clockWasWrong {
@@ -104,10 +109,11 @@ func (s *Site) silentSince(now time.Time) time.Time {
 }
 
 // recordRestore records that headquarters was restored from a backup, so an operator must confirm
-// the tokens again. A restore recorded since the site log's last request is not recorded twice.
+// the tokens again. If `restored_at` is later than the site log's last request (`seen_at`), the
+// restore is already known, and nothing changes.
 //
-// Call it when headquarters lacks events that it has acknowledged. The check at the start misses a
-// restored disk snapshot, because the file id stays the same.
+// Call recordRestore when a request shows that acknowledged events are missing here. detectRestore
+// misses a restored disk snapshot, because the file id stays the same.
 func (h *Headquarters) recordRestore(ctx context.Context, log *siteLog) error {
 	return h.db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `
@@ -122,12 +128,12 @@ func (h *Headquarters) recordRestore(ctx context.Context, log *siteLog) error {
 // clockTolerance is how far a stored time may lie in the future before it counts as wrong.
 const clockTolerance = 10 * time.Second
 
-// fixFutureTimestamps moves stored times that lie in the future into the past. They would
-// otherwise look recent until the clock reaches them.
+// fixFutureTimestamps corrects stored times that lie in the future, which would otherwise look
+// recent until the clock reaches them. Most are set to now.
 //
-// A site log with a future `seen_at` was really seen at an unknown time. It gets a time just old
-// enough to show the site as silent. It still sorts after the site's other logs, even if that
-// requires a later time.
+// A future `seen_at` means that the time of a site log's last request is unknown. The column is set
+// to the later of two times: one just old enough to show the site as silent, and one just after the
+// site's latest valid `seen_at`. The second keeps the log sorted after the site's other logs.
 func (h *Headquarters) fixFutureTimestamps(ctx context.Context) error {
 	var hasFutureTimes bool
 	err := private.Reader(h.db).QueryRowContext(ctx, `

@@ -17,8 +17,9 @@ const swapWarningPeriod = 7 * 24 * time.Hour
 // Sites A and B have swapped if A now sends from B's original data directory, and B from A's. One
 // direction alone proves nothing, because shops that start from one disk image share a directory id.
 func findSwaps(ctx context.Context, q store.Querier, sites []Site, now time.Time) (err error) {
-	// These maps are loaded only if a site has recently changed its directory. In both queries, the
-	// last row for a key wins.
+	// These maps are loaded only if a site has recently changed its directory. queryMap keeps the
+	// last row for each key. So the descending query yields the first site that used each directory
+	// (`log_id`), and the ascending query yields each site's latest directory.
 	var firstSiteByDirectory, latestDirectoryBySite map[string]string
 
 	for i := range sites {

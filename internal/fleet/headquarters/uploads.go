@@ -67,8 +67,8 @@ func (s *uploadStore) addPiece(site string, info fleet.Upload, piece []byte) (re
 	return len(u.data), nil
 }
 
-// start adds an empty upload, and evicts the site's oldest if it has too many. The caller must
-// hold mu.
+// start adds an empty upload for a site. If the site already has maxUploadsPerSite uploads, the
+// oldest is evicted. The caller must hold mu.
 func (s *uploadStore) start(site string, info fleet.Upload) *upload {
 	if s.bySite == nil {
 		s.bySite = map[string][]*upload{}
@@ -83,8 +83,9 @@ func (s *uploadStore) start(site string, info fleet.Upload) *upload {
 	return u
 }
 
-// completePayload returns an uploaded payload, or errIncomplete if pieces are missing. It
-// discards a payload that does not match its hash.
+// completePayload returns an uploaded payload, or errIncomplete if pieces are missing. A payload
+// that does not match its hash is discarded and also yields errIncomplete, so that the site sends
+// all pieces again.
 func (s *uploadStore) completePayload(site string, info fleet.Upload) ([]byte, error) {
 	s.mu.Lock()
 	var data []byte

@@ -11,10 +11,10 @@ import (
 
 // writeScheduler shares the database's writer fairly between the sites and all other callers.
 //
-// The writer serves its callers in order of arrival. If hundreds of sites are catching up,
-// their long transactions would starve a consumer with its short ones. So requests wait here,
-// and are admitted to the writer in rounds. After each round, the scheduler yields the writer
-// to other callers for a limited time.
+// The writer serves its callers in order of arrival. If hundreds of sites are catching up, their
+// long transactions would starve a consumer with its short ones. So requests wait here, and are
+// admitted to the writer in rounds. After a large round (more than maxSmallEvents events), the
+// scheduler yields the writer to other callers for a limited time.
 type writeScheduler struct {
 	db *store.DB
 
@@ -38,8 +38,8 @@ const (
 	// maxQueueWait is less than 3 s, the shortest time that a site waits for a response.
 	maxQueueWait = 2 * time.Second
 
-	// After a round, other callers get the writer for yieldFactor times the round's duration, up to
-	// maxYield. The next round starts early once they have been idle for yieldIdleTime.
+	// After a large round, other callers get the writer for yieldFactor times the round's duration,
+	// up to maxYield. The next round starts early once they have been idle for yieldIdleTime.
 	yieldFactor   = 3
 	maxYield      = 500 * time.Millisecond
 	yieldIdleTime = 2 * time.Millisecond
@@ -49,8 +49,9 @@ func newWriteScheduler(db *store.DB) *writeScheduler {
 	return &writeScheduler{db: db, small: make(chan pendingWrite), large: make(chan pendingWrite)}
 }
 
-// submit queues write, and waits until it has run. events is how many events write stores. If ctx
-// ends or maxQueueWait passes before write starts, submit returns false and write never runs.
+// submit queues the function write, and returns true after write has run. The parameter events is
+// the number of events to store, and selects the queue. If ctx ends or maxQueueWait passes before a
+// round admits the request, submit returns false and write never runs.
 func (s *writeScheduler) submit(ctx context.Context, events int, write func()) bool {
 	queue := s.large
 	if events <= maxSmallEvents {
@@ -131,8 +132,9 @@ func fillRound(round []pendingWrite, queue <-chan pendingWrite) []pendingWrite {
 	return round
 }
 
-// yield waits while other callers use the writer, for at most limit. It ignores the consumers'
-// lag, because a consumer that waits for a slow webhook must not slow down the sites.
+// yield delays the next round until the database's writer has been idle for yieldIdleTime, or until
+// limit has passed. It does not wait for the consumers to catch up, because a slow webhook would
+// then slow down the sites.
 func (s *writeScheduler) yield(ctx context.Context, limit time.Duration) {
 	deadline := time.Now().Add(limit)
 	before := s.db.Stats()
