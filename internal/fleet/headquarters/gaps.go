@@ -72,7 +72,8 @@ func (p previousLog) isKnown() bool { return p.number != 0 }
 // backlogSurvives reports whether a node still has the unsent events that it reported in its
 // previous site log, p. The node then sends them in the new site log that req begins.
 func (p previousLog) backlogSurvives(req *fleet.Request) bool {
-	// Without p there is no report to compare with. A copy may predate the reported events.
+	// If headquarters does not have the previous log, it has no report to compare with. If the node
+	// is a copy, the copy may have been made before the reported events were appended.
 	if !p.isKnown() || req.IsCopy {
 		return false
 	}
@@ -81,14 +82,15 @@ func (p previousLog) backlogSurvives(req *fleet.Request) bool {
 		return true // The node is ahead, so headquarters was restored, and the node was not.
 	}
 
-	// The head is the highest position in the node's local log. A restore of the node would lower it.
+	// Intact means that the node still has the last event that it sent and the last that it
+	// reported. Also check that its head (highest local position) has not dropped since that
+	// report, as it would in a restore of the node.
 	return req.PreviousLog.Intact && req.Head >= p.head
 }
 
-// recordLosses records what headquarters lacks when req begins the new site log l. It first records
-// the events lost to pruning. If the node still has its backlog, nothing else is lost. Otherwise it
-// counts how much of each earlier backlog has arrived, and records a gap if an unknown number of
-// events may be missing.
+// recordLosses records which events headquarters lacks when req begins the new site log l. There
+// are three kinds of loss: events that the node has pruned, the unsent backlogs of earlier site
+// logs, and gaps of unknown size. If the node still has its backlog, only the first kind applies.
 func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Request) error {
 	previous, err := l.findPreviousLog(ctx, tx, req)
 	if err != nil {
@@ -131,8 +133,9 @@ func (p previousLog) markBacklogRecovered(ctx context.Context, tx *store.Tx, sit
 	return err
 }
 
-// recountBacklogsByID updates how many events of each outstanding backlog are recovered. It looks
-// up the ids that the node reported as unsent, and counts those that headquarters now has.
+// recountBacklogsByID updates the recovered count of each backlog that the site's other logs left
+// unsent. An event counts here only if its node reported its id, and headquarters now has that id.
+// A stored count is never lowered.
 func (l *siteLog) recountBacklogsByID(ctx context.Context, tx *store.Tx) error {
 	backlogs, err := l.outstandingBacklogs(ctx, tx)
 	if err != nil {
@@ -163,14 +166,17 @@ func (l *siteLog) recordStartAndPrunedLoss(
 		return err
 	}
 
-	// If the node resumes at its cursor, headquarters has every event before the new log.
+	// Record no loss if the node resumes at its cursor, because headquarters then has every event
+	// before the new log. Also record none if an earlier attempt to begin a log has already done
+	// so.
 	var loss prunedLoss
 	if !resumesAtCursor && !history.lossRecorded {
 		loss = estimatePrunedLoss(req, previous, history)
 	}
 
-	// The log counts as diverged if a new event arrives before the node has resent
-	// awaitedDuplicateID. Clear that id if the node may never resend it.
+	// awaitedDuplicateID is the last event received from this data directory. detectDivergence
+	// expects only duplicates until that event arrives again. If the node may never resend the
+	// event, clear the id, or the first new event would mark l as diverged.
 	if !willResend(l.awaitedDuplicateID, req, resumesAtCursor) {
 		l.awaitedDuplicateID = ""
 	}
@@ -208,7 +214,11 @@ type directoryHistory struct {
 }
 
 // readDirectoryHistory summarizes the site logs that come from the same data directory (log_id) as
-// the new log l, which starts after startPosition.
+// the new log l, including l itself. l starts after startPosition.
+//
+// If the node has pruned events that headquarters lacks, their range ends at startPosition.
+// history.lossRecorded is true if any of the logs already records lost events (pruned > 0) in a
+// range with that end (missing_through). The max() over that condition means "any row".
 func (l *siteLog) readDirectoryHistory(
 	ctx context.Context, tx *store.Tx, startPosition int64,
 ) (history directoryHistory, err error) {
@@ -268,9 +278,11 @@ func estimatePrunedLoss(req *fleet.Request, previous previousLog, history direct
 func estimateLossOfUnknownLog(previous *fleet.PreviousLog, receivedThrough, prunedThrough int64) prunedLoss {
 	// Headquarters has none of the previous log's events.
 	loss := prunedLoss{events: previous.LostEvents(previous.FirstSeq - 1)}
+	// So the missing range begins no later than that log's start.
 	receivedThrough = min(receivedThrough, previous.StartPosition)
 
-	// It may also lack events from before that log. If those are pruned, their number is unknown.
+	// Headquarters may also lack events from site logs before the previous one. The node does not
+	// describe those logs, so if it has pruned such events, their number is unknown.
 	hadEarlierLogs := previous.FirstSeq > 1
 	lacksEarlierEvents := receivedThrough < previous.StartPosition
 	lacksPrunedEvents := receivedThrough < prunedThrough
@@ -292,8 +304,9 @@ func (loss prunedLoss) withRange(receivedThrough, prunedThrough int64) prunedLos
 }
 
 // recordGap stores a gap if an unknown number of events may be missing when the new log l begins.
-// The gap normally follows the replaced log, in which headquarters last saw the site. If there is
-// no such log, the gap precedes l.
+// The gap is normally stored on the replaced log (in which headquarters last saw the site), and
+// refers to events after that log's end. If there is no replaced log, the gap is stored on l, and
+// refers to events before l's start.
 func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Request, isPreviousLogKnown bool) error {
 	replaced, found, err := l.findReplacedLog(ctx, tx, req)
 	if err != nil {
@@ -370,8 +383,9 @@ func (l *siteLog) findReplacedLog(
 		return replaced, false, err
 	}
 
-	// The replaced log's node may have run an older version, which reports neither a backlog nor
-	// whether it captures tables. Assume then that it captured tables if the requesting node does.
+	// A node of an older version reports neither a backlog nor whether it captures tables. If the
+	// replaced log came from such a node, use what the requesting node reports about capture
+	// instead.
 	if backlogEvents <= backlogNotReported {
 		replaced.capturesTables = req.Report != nil && req.Report.CapturesTables
 	}
@@ -390,7 +404,8 @@ func setGap(ctx context.Context, tx *store.Tx, logNumber int64, gap string) erro
 func reportsBacklog(req *fleet.Request) bool { return req.Report != nil && req.Report.Backlog != nil }
 
 // computeLosses sets MissingEvents for each of the site's logs, and clears each Gap that no longer
-// applies. It also drops from s.Logs the empty logs of failed starts.
+// applies. It also drops from s.Logs the empty logs of failed starts. It does not write to the
+// database. s.Logs must be sorted by LastSeen, oldest first.
 func (s *Site) computeLosses(ctx context.Context, q store.Querier, now time.Time) error {
 	var visibleLogs []LogSummary
 	for i := range s.Logs {
@@ -474,8 +489,9 @@ func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *LogSumm
 		return 0, err
 	}
 
-	// An older node reports at most the ids of its backlog's two ends and of a refused event, so
-	// counting ids would give too few. Count the whole backlog if the rest must have arrived too.
+	// A node of an older version reports at most three ids: its backlog's first and last events,
+	// and a refused event. Counting ids would therefore miss most of a recovered backlog. If all
+	// reported ids have arrived, check whether the events without ids must have arrived too.
 	isLegacyNode := !unsent.isExact
 	allIDsArrived := arrivedIDs == int64(len(unsent.ids))
 	if isLegacyNode && allIDsArrived && s.restOfLegacyBacklogArrived(log) {
@@ -515,6 +531,7 @@ func Dismiss(ctx context.Context, db *store.DB, site string) (events int64, err 
 
 		events = sites[0].MissingEvents
 		for _, l := range sites[0].Logs {
+			// The loss stays on record. The site's total subtracts `dismissed` from it.
 			_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET dismissed = ?, renamed_at = 0 WHERE number = ?`,
 				l.MissingEvents, l.number)
 			if err != nil {
@@ -525,6 +542,7 @@ func Dismiss(ctx context.Context, db *store.DB, site string) (events int64, err 
 		if version != schemaCurrent {
 			return nil // An older schema stores neither gaps nor old tokens.
 		}
+		// Clear the gaps, and forget the old tokens with which a login was rejected.
 		return execAll(ctx, tx, []any{site},
 			`UPDATE fleet_logs SET gap = '' WHERE site = ?`,
 			`DELETE FROM fleet_old_tokens WHERE site = ? AND rejected_at > 0`)

@@ -60,8 +60,8 @@ func (h *Headquarters) StartHub(ctx context.Context, listen HubAddress) (address
 		Logger:  h.opts.Logger,
 	}
 
-	// Read the TLS key. Also record whether the hub uses TLS, which new tokens depend on, and when
-	// it first started.
+	// Read or create the TLS key. Record whether the hub uses TLS, because new tokens depend on
+	// that setting. On the hub's first start, also record the time (opened_at).
 	err = h.db.Update(ctx, func(tx *store.Tx) error {
 		hub, err := readOrCreateHub(ctx, tx)
 		if err != nil {
@@ -114,9 +114,11 @@ func (h *Headquarters) tokenHash(ctx context.Context, site string) (hash []byte,
 }
 
 // disconnectRevokedSites closes the connections whose tokens were revoked or replaced after
-// afterRevision. Each change of a token gets a higher revision. Pass the result to the next call. If
-// the changes cannot be listed, it returns afterRevision, so that the next call tries again. A
-// failure inside Expel is not retried.
+// afterRevision. Each change of a token gets a higher revision.
+//
+// It returns the highest revision that it has handled, which the caller passes to the next call. If
+// the query fails, it returns afterRevision, so that the next call tries again. If Expel cannot
+// check a site's token, the site stays connected, and the hub checks again at its next request.
 func (h *Headquarters) disconnectRevokedSites(ctx context.Context, afterRevision int64) (latestRevision int64) {
 	if h.hub == nil {
 		return afterRevision

@@ -65,7 +65,8 @@ func newNodeStatus(
 		return status, nil
 	}
 
-	// An empty list is stored as [] instead of null. Strings always encode.
+	// Append to an empty slice so that nil is encoded as [] instead of null. Marshal cannot fail
+	// for a list of problems.
 	problems, _ := json.Marshal(append([]fleet.Problem{}, req.Report.Problems...))
 	status.unsentIDs, status.problemsJSON = req.Report.UnsentIDs, string(problems)
 	status.reportsFailure = true
@@ -79,21 +80,23 @@ func newNodeStatus(
 		return status, nil
 	}
 
-	// The node runs an older version, whose losses show only in its status.
+	// A node of an older version begins no new site log after a restore, so detect its lost events
+	// by comparing this status with the stored one.
 	err = status.addVanishedEvents(ctx, q, log)
 	return status, err
 }
 
-// addVanishedEvents counts the unsent events that a node of an older version has lost in a restore.
-// Such a node does not begin a new site log. The restore shows only in its head, the highest
-// position in its local log: s.head is lower than stored.head.
+// addVanishedEvents adds to s the unsent events that a node of an older version has lost in a
+// restore. Such a node does not begin a new site log. The only sign of the restore is that the
+// node's head (highest local position) has dropped from stored.head to s.head.
 func (s *nodeStatus) addVanishedEvents(ctx context.Context, q store.Querier, stored *siteLog) error {
 	vanished := stored.head - max(s.head, stored.maxPosition) // Imported events are not lost.
 	if vanished <= 0 || stored.unsentIDs == "" {
 		return nil
 	}
 
-	// Add to the loss from an earlier restore, unless those events have arrived since.
+	// s.vanishedEvents starts as the stored loss from earlier restores. Drop that part if its
+	// events have arrived since, and then add the new loss.
 	earlierLossRecovered, err := allImported(ctx, q, stored.site, stored.vanishedIDs)
 	if err != nil {
 		return err
@@ -113,8 +116,10 @@ func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) er
 	failedID := sql.NullString{String: s.failedID, Valid: s.reportsFailure}
 	failure := sql.NullString{String: s.failure, Valid: s.reportsFailure}
 
-	// The report proves that the node still runs, so reset the columns that describe a vanished
-	// node. An EarlierGap stays, because it concerns events before the site log's start.
+	// The report proves that the node still runs, so reset what was recorded while it was silent:
+	// the recovered count of its backlog (-1 means not counted), the start of the silence, and any
+	// gap after the log's end. An EarlierGap stays, because it concerns events before the log's
+	// start.
 	const (
 		resetRecoveredCount = `returned = -1`
 		resetSilence        = `quiet_from = 0`
@@ -144,7 +149,7 @@ func (h *Headquarters) lastReportedHead(log *siteLog) *fleet.ReportedHead {
 	status, isBuffered := h.pendingStatus[log.number]
 	h.mu.Unlock()
 
-	// A buffered status is newer than the log's row.
+	// Prefer a buffered status to the log's row, unless the log has advanced since that status.
 	hadBacklog := log.hadBacklog
 	unsentIDs := log.unsentIDs
 	head := log.head
@@ -185,7 +190,8 @@ func (h *Headquarters) saveStatus(
 		return err
 	}
 
-	// The node will park the refused event when it gets the response. Record that already.
+	// The node will park the refused event when it gets the response. Show the event as parked now,
+	// without waiting for the next report, unless the node already reports a failed event.
 	if refusedID != "" && status.failedID == "" {
 		status.parked = max(status.parked, 1)
 		status.reportsFailure = true
