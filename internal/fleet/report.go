@@ -32,11 +32,12 @@ type reportState struct {
 	fingerprint string
 }
 
-// UpdateHealth sets the health that later requests report to headquarters. It returns true if
-// the health or the parked events have changed since the last call. The caller should then make
-// the relay send a request. It is safe for concurrent use.
+// UpdateHealth sets the health that later requests report to headquarters. It returns true if the
+// health, the parked events or the result of Rivals have changed since the last call. The caller
+// should then make the relay send a request. UpdateHealth is safe for concurrent use.
 func (u *Upstream) UpdateHealth(ctx context.Context, reasons []health.Reason) (changed bool) {
-	// The fingerprint only serves to detect a change, and a failed read counts as one.
+	// The fingerprint only serves to detect a change. A read error is therefore not returned, but
+	// changes the fingerprint when the read starts or stops failing.
 	unsent, err := delivery.ReadUnsent(ctx, private.Reader(u.db), 0)
 	fingerprint := fmt.Sprint(unsent.Parked, unsent.FailedID, err != nil, u.Rivals())
 
@@ -104,7 +105,8 @@ func (r *reportState) recordSecondResponse(first, second []byte) {
 	var names []string
 	for _, data := range [][]byte{first, second} {
 		resp, ok := parseResponse(data)
-		// A busy headquarters responds even to sites that have moved away, so that proves nothing.
+		// CodeUnavailable does not show a rival, because a busy headquarters sends that code even
+		// to sites that have moved away.
 		if !ok || resp.Error == CodeUnavailable {
 			return
 		}
@@ -135,7 +137,8 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, cursor int64) er
 		return err
 	}
 	if len(req.Events) > 0 {
-		// The request may contain only parked events, which lie before the saved cursor.
+		// If the request only retries parked events, cursor lies before the saved cursor. The
+		// events between the two must not be reported as unsent again.
 		cursor = max(cursor, saved.position)
 	}
 	unsent, err := delivery.ReadUnsent(ctx, tx, cursor)
@@ -177,8 +180,9 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, cursor int64) er
 	return nil
 }
 
-// backlogIDLimit returns how many ids req may list from each part of the backlog. The limit shrinks
-// with the allowed size of a request.
+// backlogIDLimit returns how many ids req may list from each of the backlog's three groups: the
+// parked, the first and the last events. The limit is maxBacklogIDs at the full request size, and
+// shrinks in proportion when lost requests have reduced that size.
 func (u *Upstream) backlogIDLimit(req *Request) int {
 	if req.IsHandshake {
 		return 0 // A site that is cut off keeps repeating its handshake, and pays for the traffic.

@@ -62,8 +62,9 @@ func (b *backlog) countArrivedIDs(ctx context.Context, q store.Querier, site str
 // estimateRecovered estimates how many events of the backlog have arrived in later site logs.
 // arrivedIDs is how many of b.ids have arrived.
 //
-// The middle of a long backlog has no ids. So each outbox row in a later site log is assumed to be
-// an event of the backlog.
+// A node reports no ids for the middle of a long backlog, so those events cannot be looked up.
+// Instead, each outbox row counted in b.laterRows is assumed to be an event of the backlog. The
+// estimate is capped, because the reported ids that have not arrived are known to be missing.
 func (b *backlog) estimateRecovered(arrivedIDs int64) int64 {
 	missingIDs := int64(len(b.ids)) - arrivedIDs
 	estimate := max(arrivedIDs, b.laterRows)
@@ -114,9 +115,9 @@ func isFromOutboxRow(e *fleet.Event) bool {
 	return headers[outbox.SourceRow] != ""
 }
 
-// recordRecoveredEvents checks whether the events just stored in l belong to the backlog of another
-// site log. If so, it counts them as recovered. This happens when a node loses its local log, and
-// imports the application's outbox rows again.
+// recordRecoveredEvents counts the events just stored in l as recovered if they belong to the
+// backlog of another site log. Such events arrive when a node loses its local log, and imports the
+// application's outbox rows again.
 //
 // runningRowCounts[i] is the value of l.importedRows after storedEvents[i].
 func (l *siteLog) recordRecoveredEvents(
@@ -134,8 +135,12 @@ func (l *siteLog) recordRecoveredEvents(
 			continue
 		}
 
-		// A node reports only the first and last ids of a long backlog. So assume that all outbox
-		// rows that l has imported up to this event belong to the backlog too.
+		// A node reports up to 128 ids from each end of its backlog, and none from the middle. So
+		// assume that all outbox rows that l has imported up to this event belong to the backlog
+		// too.
+		//
+		// Adding l's running total counts nothing twice: outstandingBacklogs has just computed
+		// b.laterRows, and left out l's rows.
 		b.laterRows += runningRowCounts[lastRecovered]
 		if err := b.saveRecovered(ctx, tx, l.site); err != nil {
 			return err
@@ -144,7 +149,8 @@ func (l *siteLog) recordRecoveredEvents(
 	return nil
 }
 
-// indexOfLastReported returns the index of the last event whose id is in b.ids, or -1.
+// indexOfLastReported returns the index in events of the last event that the node has reported as
+// unsent (b.ids), or -1 if there is none.
 func (b *backlog) indexOfLastReported(events []fleet.Event) int {
 	for i := len(events) - 1; i >= 0; i-- {
 		if _, isReported := slices.BinarySearch(b.ids, events[i].ID); isReported {

@@ -299,10 +299,11 @@ func clearMoved(ctx context.Context, tx *store.Tx, logNumbers []int64) error {
 	return nil
 }
 
-// storeExportedLog stores an exported site log, and returns its row number. logJSON maps column
-// names to values. A column that an older export lacks gets its default. The row gets moved = 1, so
-// that it accepts no events until the whole file is imported. An existing row with moved = 0 is not
-// changed.
+// storeExportedLog inserts or updates the row of an exported site log, and returns its number.
+// logJSON maps column names to values. A column that an older export lacks gets its default.
+//
+// The row is stored with moved = 1, so that the log accepts no events until ImportSites has read
+// the whole file. If the log already accepts events here (moved = 0), its row is left unchanged.
 func storeExportedLog(ctx context.Context, tx *store.Tx, version int, logJSON string) (number int64, err error) {
 	columns := slices.Clone(exportedColumns)
 	var values, updates []string

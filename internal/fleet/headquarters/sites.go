@@ -193,7 +193,8 @@ func (s *Site) computeTotalsAndState(now, restoredAt time.Time) {
 	s.isBlocked = latest.RefusedID != ""
 	s.isCopied = len(s.Logs) > 1 && runConcurrently(latest, &s.Logs[len(s.Logs)-2], now)
 
-	// A site that keeps sending after its token was revoked has switched to external servers.
+	// A site does not count as revoked if it was seen a minute or more after the revocation. Tokens
+	// apply only to headquarters' own hub, so such a site has switched to external NATS servers.
 	isRevoked := s.Token == Revoked && latest.LastSeen.Before(s.tokenChangedAt.Add(time.Minute))
 
 	switch {
@@ -230,7 +231,9 @@ func (s *Site) isSilent(now, restoredAt time.Time) bool {
 	return isOverdue || clockWasWrong || s.LastSeen.Before(restoredAt) || s.hasUnusedToken()
 }
 
-// runConcurrently reports whether the nodes of two site logs run at the same time.
+// runConcurrently reports whether the nodes of two site logs run at the same time. Each node must
+// have sent a request within SilentAfter, and after the newer log began. A single node that has
+// moved on to a new log no longer sends requests for the old one.
 func runConcurrently(a, b *LogSummary, now time.Time) bool {
 	for _, l := range []*LogSummary{a, b} {
 		seenRecently := now.Sub(l.LastSeen) <= SilentAfter

@@ -70,8 +70,9 @@ func createToken(ctx context.Context, tx *store.Tx, version int, invitation Invi
 
 	token = fleet.Token{Site: invitation.Site, URL: cmp.Or(invitation.URL, hub.url), Secret: rand.Text()}
 	if invitation.URL == "" && version == schemaCurrent {
-		// Use the settings of the site's last token, or else the hub's defaults. An older schema has
-		// only the hub's URL, which is already set.
+		// Copy URL and NoPin from the site's last token (t), or else from the hub's single row (h).
+		// The join skips a token from an older version, which has no stored URL. An older schema
+		// needs no query: its only default is hub.url, which token.URL already has.
 		var noPin bool
 		err := tx.QueryRowContext(ctx, `
 			SELECT coalesce(t.url, h.url), coalesce(t.no_pin, h.no_pin)
@@ -110,7 +111,8 @@ func checkNewTokenURL(address string) error {
 		return err
 	}
 
-	// CheckURL does not check the port, so that existing tokens stay readable.
+	// Only new tokens have their port checked. Checking it in CheckURL could make existing tokens
+	// unreadable. Parse cannot fail, because CheckURL has accepted the address.
 	if u, _ := url.Parse(address); u.Port() != "" {
 		port, err := strconv.ParseUint(u.Port(), 10, 16)
 		isValidPort := err == nil && port > 0
@@ -121,8 +123,10 @@ func checkNewTokenURL(address string) error {
 	return nil
 }
 
-// storeToken stores the hash of a site's new token. Normally it replaces the current token at once.
-// With invitation.Overlap, the current token stays valid until the new one is first used.
+// storeToken stores the hash of a site's new token. If the site already has a valid token, the
+// invitation decides what happens. With Overlap, the new hash goes into `next_hash`, and the
+// current token stays valid until the new one is first used. With only Replace, the current token
+// is replaced at once. With neither, storeToken returns ErrHasToken.
 func storeToken(ctx context.Context, tx *store.Tx, version int, invitation Invitation, token fleet.Token) error {
 	var hash, nextHash []byte
 	var changedAt int64
@@ -164,8 +168,8 @@ func storeToken(ctx context.Context, tx *store.Tx, version int, invitation Invit
 	return err
 }
 
-// saveDefaultURL makes an invitation's URL and NoPin the defaults for new sites, if it has a URL. An
-// older schema stores only the URL.
+// saveDefaultURL makes an invitation's URL and NoPin the defaults for new sites. An invitation
+// without a URL changes nothing. An older schema stores only the URL.
 func saveDefaultURL(ctx context.Context, tx *store.Tx, version int, invitation Invitation) error {
 	if invitation.URL == "" {
 		return nil
@@ -179,8 +183,9 @@ func saveDefaultURL(ctx context.Context, tx *store.Tx, version int, invitation I
 	return err
 }
 
-// rememberOldTokens records a site's tokens before they are revoked or replaced. A later login with
-// such a token then identifies the site. exceptHash is a token that stays valid, or nil.
+// rememberOldTokens records the hashes of a site's current and next token before they are revoked
+// or replaced. Headquarters can then attribute a rejected login with such a token to the site.
+// exceptHash, if not nil, is the hash of a token that stays valid and is not recorded.
 func rememberOldTokens(ctx context.Context, tx *store.Tx, site string, exceptHash []byte) error {
 	_, err := tx.ExecContext(ctx, `
 		INSERT OR IGNORE INTO fleet_old_tokens (site, hash)
@@ -226,8 +231,9 @@ func Revoke(ctx context.Context, db *store.DB, site string) error {
 	})
 }
 
-// NextInvitation returns the URL and the NoPin that a new site gets by default. The URL is empty
-// before the first token. It is also empty in an older schema, although Add has a default there.
+// NextInvitation returns the URL and the NoPin that a new site gets by default. The result is empty
+// if no token has been created yet, or if the database has an older schema. In the second case, Add
+// still uses the hub's stored URL as its default.
 func NextInvitation(ctx context.Context, q store.Querier) (invitation Invitation, err error) {
 	version, err := schemaVersion(ctx, q)
 	if err != nil {
