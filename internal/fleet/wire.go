@@ -297,6 +297,7 @@ func DecodeRequest(data []byte) (*Request, error) {
 // frameReader splits a decompressed request into its frames, without copying them.
 type frameReader struct{ rest []byte }
 
+// next consumes one frame, a uvarint length followed by that many bytes, and returns those bytes.
 func (r *frameReader) next() ([]byte, error) {
 	size, prefixSize := binary.Uvarint(r.rest)
 	if prefixSize <= 0 || size > uint64(len(r.rest)-prefixSize) {
@@ -317,10 +318,11 @@ func (r *frameReader) nextJSON(v any) error {
 	return json.Unmarshal(frame, v)
 }
 
-// parseResponse parses a response, and reports whether it comes from a headquarters. Any
-// subscriber of the subject may have sent it. A stream, for example, acknowledges each message
-// with JSON of its own.
+// parseResponse parses a response, and reports whether it comes from a headquarters. Any subscriber
+// of the NATS subject can reply to a request. A stream that listens on the subject, for example,
+// replies with its own JSON acknowledgement.
 func parseResponse(data []byte) (_ Response, ok bool) {
+	// The pointer Exists shadows Response.Exists, to tell a missing key from false.
 	var resp struct {
 		Response
 		Exists *bool `json:"exists"` // Every response from headquarters has this key.

@@ -20,7 +20,8 @@ const codeMoved = "moved"
 // errBusy is returned for a request that exceeds a memory limit, or waits too long for the writer.
 var errBusy = errors.New("it is busy with other sites; this site tries again soon")
 
-// handleMessage returns the encoded response to a site's message, or nil if the site has moved.
+// handleMessage returns the encoded response to a site's message. It returns nil if the site has
+// moved to another headquarters, which responds instead. The subject ends in the site's name.
 func (h *Headquarters) handleMessage(ctx context.Context, subject string, data []byte) []byte {
 	site := subject[strings.LastIndexByte(subject, '.')+1:]
 	resp := h.respondTo(ctx, site, data)
@@ -78,7 +79,8 @@ func (h *Headquarters) handleRequest(
 		}, nil
 	}
 
-	// Only the verbs that write get here.
+	// Only requests that begin a log or import events get here. Their result updates the health,
+	// unless the request was cancelled or headquarters was too busy to run it.
 	wasTurnedAway := ctx.Err() != nil || errors.Is(err, errBusy)
 	if !wasTurnedAway {
 		h.recordWriteResult(ctx, site, resp, err)
@@ -86,9 +88,10 @@ func (h *Headquarters) handleRequest(
 	return resp, err
 }
 
-// recordWriteResult updates the health after a request that writes. A database failure counts
-// against headquarters. A conflict or any other error counts against the site. A refused event is
-// not a failure here; saveStatus records it.
+// recordWriteResult updates the health after a request that writes. A database failure is recorded
+// as a storage outage of headquarters. It clears the site's failure, because the site is not at
+// fault. A conflict or any other error is recorded as a failure of the site. Storing an event
+// clears both. A refused event is not a failure here; saveStatus records the refusal.
 func (h *Headquarters) recordWriteResult(ctx context.Context, site string, resp fleet.Response, err error) {
 	storedEvents := err == nil && resp.Stored > 0
 	switch {
@@ -116,8 +119,9 @@ func isDatabaseFailure(db *store.DB, err error) bool {
 	return isUnwritable || store.IsUnavailable(err)
 }
 
-// handleImport handles VerbImport and VerbImportUpload. It waits until the scheduler gives the
-// request access to the database's writer.
+// handleImport stores the events of a VerbImport or VerbImportUpload request. It first waits for
+// the scheduler to admit the request to the database's writer. If maxQueueWait passes or ctx ends
+// before then, it stores nothing and returns errBusy.
 func (h *Headquarters) handleImport(
 	ctx context.Context, site string, req *fleet.Request,
 ) (resp fleet.Response, err error) {
@@ -141,14 +145,17 @@ func (h *Headquarters) handleImport(
 	return resp, nil
 }
 
-// handleTail tells a node where its site log ends at headquarters. If the node expects the same end,
-// handleTail also records the node's status, unless both sides were restored or the node must repeat
-// its handshake.
+// handleTail tells a node where its site log ends at headquarters.
+//
+// It also buffers the status that the node reports, except in four cases: the log is unknown, the
+// node expects a different end, both the node and headquarters were restored, or the node must
+// repeat its handshake. In those cases the node may need a new site log, so handleTail sets
+// HasLastAcked in the response.
 func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.Request) (resp fleet.Response, err error) {
 	reader := private.Reader(h.db)
 	log, found, err := findLog(ctx, reader, site, req.LogName)
 	if err != nil {
-		// This must not be reported as an unknown log, or the node would begin a new one.
+		// Do not report a failed read as an unknown log, or the node would begin a new site log.
 		return resp, err
 	}
 
@@ -196,14 +203,20 @@ func (h *Headquarters) handshakeResponse(log *siteLog, req *fleet.Request) fleet
 		// The node looks for this event. If the event is gone, the node was restored.
 		resp.ReportedHead = head
 	} else if req.Report.Backlog.Events > 0 {
-		// There is no event to look for, but only the repeated request will have the backlog's ids.
+		// The last report named no event to look for, but the node has a backlog now. A handshake
+		// omits the backlog's ids, so send an empty ReportedHead to make the node repeat the
+		// request with them.
 		resp.ReportedHead = &fleet.ReportedHead{}
 	}
 	return resp
 }
 
-// handleTailWithoutStatus tells a node where its site log ends, if the node expects another end or both
-// sides were restored. It also detects that headquarters was restored.
+// handleTailWithoutStatus tells a node where its site log ends, without recording the node's
+// status. The caller has found that the node expects a different end, or that both sides were
+// restored.
+//
+// If the node is ahead, this function also writes to the database: it records that headquarters was
+// restored, after which an operator must confirm the tokens again.
 func (h *Headquarters) handleTailWithoutStatus(ctx context.Context, log *siteLog, req *fleet.Request) fleet.Response {
 	// A node that is ahead shows that headquarters has lost acknowledged events. A moved log is the
 	// exception, because it has continued at another headquarters.
@@ -230,6 +243,7 @@ func (h *Headquarters) handleUploadPiece(
 
 	resp = log.tailResponse()
 	switch {
+	// For a moved log, tailResponse has already set codeMoved.
 	case log.hasMoved:
 		return resp, nil
 	case !found:

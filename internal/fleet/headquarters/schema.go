@@ -38,7 +38,8 @@ var addedColumns = []struct {
 	{schemaCurrent, "quiet_from", "0"},
 }
 
-// logsTableSQL returns a subquery that gives fleet_logs all current columns, in any schema version.
+// logsTableSQL returns a subquery to use in place of fleet_logs. The subquery supplies defaults for
+// the columns that the given schema version lacks, so one query works with old and new schemas.
 func logsTableSQL(version int) string {
 	columns := "*"
 	for _, c := range addedColumns {

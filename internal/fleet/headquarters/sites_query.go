@@ -68,8 +68,13 @@ func fromMicros(us int64) time.Time { return time.UnixMicro(us).UTC() }
 // readLogs reads the site logs of the named site, or of all sites if name is "". It returns them
 // grouped into sites, which are sorted by name and have only Name and Logs set.
 func readLogs(ctx context.Context, q store.Querier, name string, version int) (sites []Site, err error) {
-	// The column `held` counts the node's parked events. The columns `pruned`, `returned` and
-	// `backlog` are -1 if their counts are unknown.
+	// `held` counts the node's parked events. lag_events is at least that count, and covers the
+	// whole backlog if an event is waiting (waits_since is not 0). The last refusal is shown only
+	// while events are parked.
+	//
+	// `pruned`, `returned` and `backlog` are -1 if their counts are unknown. An unknown `pruned` is
+	// replaced by the length of the missing range of positions. For an unknown `returned`, the
+	// query reads the backlog's ids, so that countRecovered can count those that have arrived.
 	rows, err := store.All(ctx, q, scanLogRow, `
 		SELECT site, number, name, log_id, host, began_at, seen_at,
 			taken AS imported_events, through AS max_position,
@@ -150,6 +155,7 @@ func addTokens(
 		return nil, err
 	}
 
+	// Sites without a log are appended out of order, so search only the original, sorted part.
 	compareName := func(s Site, name string) int { return strings.Compare(s.Name, name) }
 	sortedCount := len(sites)
 	for _, token := range tokens {
@@ -179,7 +185,9 @@ type tokenRow struct {
 
 // readTokens returns the token of the named site, or those of all sites if name is "".
 func readTokens(ctx context.Context, q store.Querier, name string, version int) ([]tokenRow, error) {
-	// SQLite takes o.address from the row with the latest rejection.
+	// The join finds each site's latest rejected login with an old token. o.address needs no
+	// aggregate function: in a query with one max(), SQLite takes such a column from the row that
+	// has the maximum.
 	query := `
 		SELECT site, t.hash IS NOT NULL, changed_at, url, no_pin, next_hash IS NOT NULL,
 			coalesce(max(o.rejected_at), 0), coalesce(o.address, '')
