@@ -101,8 +101,8 @@ func (u *Upstream) Close() {
 	}
 }
 
-// Connected reports whether headquarters has ever responded to this site at its current URL. It
-// is safe for concurrent use.
+// Connected reports whether headquarters has ever responded to this site under the configured site
+// name and URL. It also returns true if the database cannot be read. It is safe for concurrent use.
 func (u *Upstream) Connected(ctx context.Context) bool {
 	peer := u.configuredConn.Load().peer
 	if last := u.connectedPeer.Load(); last != nil && *last == peer {
@@ -156,8 +156,9 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 // fetchTail asks headquarters where the site log ends, and stores the response in lastTail. It
 // reports whether the node must begin a new site log.
 //
-// After a start or a lost response, the request is a handshake. Headquarters then names the newest
-// event that the node has reported as unsent. A node that lacks this event was restored.
+// After a start or a lost response, the request is a handshake, which detects whether the node was
+// restored from a backup. The response names the newest event that the node has reported as unsent,
+// and needsNewLog checks that the local log still has that event.
 func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLog bool, err error) {
 	req := Request{
 		Verb:        VerbTail,
@@ -183,15 +184,17 @@ func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLo
 
 	inSync := !needsNewLog && u.lastTail.Exists && u.lastTail.LastSeq == saved.seq
 	if !inSync {
-		// Repeat a handshake until both sides agree on where the site log ends. Only then can it
-		// detect a restore.
+		// Any successful request clears needsHandshake. If this one was a handshake, set the flag
+		// again: handshakes repeat until both sides agree on where the site log ends. Keep the
+		// saved file id too, so that a copied database still counts as a copy.
 		u.needsHandshake = req.IsHandshake
 		return needsNewLog, u.saveContact(ctx, saved, saved.fileID)
 	}
 
 	headquartersWantsBacklogIDs := req.IsHandshake && u.lastTail.ReportedHead != nil
 	if headquartersWantsBacklogIDs {
-		// The handshake is over, so this call sends an ordinary request, which has the ids.
+		// A handshake omits the ids of the unsent events, so send them in an ordinary request. This
+		// recurses only once, because send has cleared needsHandshake.
 		return u.fetchTail(ctx, saved)
 	}
 
@@ -199,7 +202,8 @@ func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLo
 	return false, u.saveContact(ctx, saved, u.fileID)
 }
 
-// updateCapturesTables reads whether the site is configured to capture any table.
+// updateCapturesTables sets u.capturesTables to whether the site captures any table. Headquarters
+// needs this to warn that captured changes may be missing when a site log is replaced.
 func (u *Upstream) updateCapturesTables(ctx context.Context) error {
 	tables, err := capturestate.List(ctx, private.Reader(u.db))
 	if err != nil {
@@ -211,8 +215,8 @@ func (u *Upstream) updateCapturesTables(ctx context.Context) error {
 	return nil
 }
 
-// saveContact stores which headquarters has responded, and the database's file id, unless both are
-// unchanged.
+// saveContact stores fileID and the PeerID of the current connection. It skips the write if saved
+// already has both values.
 func (u *Upstream) saveContact(ctx context.Context, saved savedCursor, fileID string) error {
 	if saved.contact.Peer == u.currentConn.peer && saved.fileID == fileID {
 		return nil
@@ -232,8 +236,9 @@ func (u *Upstream) Get(_ context.Context, seq uint64) (relay.Message, error) {
 	}, nil
 }
 
-// Append implements relay.Publisher. It uploads the messages to headquarters, where the site log
-// must end at the sequence number base. It uses as many requests as their size requires.
+// Append implements relay.Publisher. It uploads msgs in one or more requests, and returns how many
+// messages headquarters has stored, even after an error. It returns relay.ErrConflict if the site
+// log does not end at the sequence number base.
 func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message) (stored int, err error) {
 	for stored < len(msgs) {
 		limitBefore := u.sizer.limit()
@@ -246,6 +251,7 @@ func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message
 		case tooLarge && u.sizer.limit() < limitBefore:
 			continue // Try again with the lower limit.
 		case tooLarge, resp.Error == CodeRefused:
+			// Report the first message that was not stored.
 			refused := &msgs[min(stored, len(msgs)-1)]
 			return stored, &relay.RefusedError{
 				Position: refused.Record.Position,
@@ -260,8 +266,9 @@ func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message
 	return stored, nil
 }
 
-// sendBatch sends the leading messages in one request; the sizer limits how many. If the first alone
-// is too large, its payload is sent in pieces if headquarters supports that.
+// sendBatch sends as many messages from the front of msgs as the sizer allows in one request. If
+// the first message alone exceeds the limit, its payload is uploaded in pieces. An older
+// headquarters does not support pieces, and is sent the whole message.
 func (u *Upstream) sendBatch(ctx context.Context, seq uint64, msgs []relay.Message) (Response, error) {
 	// The compressed size is known only after encoding, so halve the batch until it fits.
 	for count := u.sizer.batchLen(msgs); ; count /= 2 {
@@ -285,7 +292,8 @@ func (u *Upstream) sendBatch(ctx context.Context, seq uint64, msgs []relay.Messa
 	}
 }
 
-// newImportRequest returns the request that appends msgs after seq, and their highest position.
+// newImportRequest returns a request that appends msgs to the site log after the sequence number
+// seq. maxPosition is the highest position of these messages in the local log.
 func newImportRequest(seq uint64, msgs []relay.Message) (req Request, maxPosition int64) {
 	req = Request{Verb: VerbImport, Seq: seq, PrevPosition: msgs[0].Prev, Events: make([]Event, len(msgs))}
 	for i := range msgs {
@@ -319,8 +327,9 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 		return err
 	}
 
-	// The name is saved before it is used. A crash then leaves at most an empty site log at
-	// headquarters, which users do not see.
+	// Save the new name before sending it. A crash then leaves at most an empty site log at
+	// headquarters, which users do not see. saved.contact keeps describing the previous site log
+	// until headquarters has responded and the second saveState replaces it.
 	name := rand.Text()[:10]
 	if err := u.saveState(ctx, name, saved.fileID, saved.contact); err != nil {
 		return fmt.Errorf("store the log's name at headquarters: %w", err)
@@ -369,7 +378,8 @@ func (u *Upstream) roundTrip(ctx context.Context, req Request, cursor int64) (Re
 	return u.send(ctx, &req, data)
 }
 
-// encode adds the site's identity and report to a request, and encodes it.
+// encode adds the site's identity, backlog and health to req, and encodes the request. cursor is
+// the last position that headquarters will have once it has handled the request.
 func (u *Upstream) encode(ctx context.Context, req *Request, cursor int64) ([]byte, error) {
 	req.LogName = u.logName
 	req.DirectoryID = u.directoryID
@@ -380,8 +390,11 @@ func (u *Upstream) encode(ctx context.Context, req *Request, cursor int64) ([]by
 	return req.Encode()
 }
 
-// send sends data, which is the encoding of req. CodeConflict and CodeRefused are left in the
-// response for the caller to handle. Any other error code is returned as an error.
+// send sends data, the encoded form of req, and updates needsHandshake from the outcome. If
+// SetConnection has set a new connection, send first closes the old one.
+//
+// The caller must check resp.Error for CodeConflict and CodeRefused. Any other error code is
+// returned as an error.
 func (u *Upstream) send(ctx context.Context, req *Request, data []byte) (resp Response, err error) {
 	if configured := u.configuredConn.Load(); configured != u.currentConn {
 		u.Close()
@@ -407,11 +420,11 @@ func (u *Upstream) send(ctx context.Context, req *Request, data []byte) (resp Re
 	return resp, nil
 }
 
-// exchange sends an encoded request over the current connection, and decodes the response. If the
-// request may have been too large, it lowers the size limit.
+// exchange sends an encoded request over the current connection, and decodes the response. It
+// lowers the size limit if the request is rejected as too large or gets no response.
 //
-// Once a response has arrived, neither exchange nor its caller may return relay.ErrOutage. The
-// relay takes that error for a timeout, and may park an event that keeps timing out.
+// An error about a response that did arrive must never wrap relay.ErrOutage, here or in send. The
+// relay treats ErrOutage as a timeout, and may park an event that keeps timing out.
 func (u *Upstream) exchange(ctx context.Context, req *Request, data []byte) (Response, error) {
 	reply, err := u.currentConn.conn.Ask(ctx, u.subject, data)
 	if err != nil {

@@ -31,8 +31,9 @@ var volatileHeaders = []string{
 	"tracestate",
 }
 
-// contentHash returns a hash of an event's content, which is never 0. It leaves out the position,
-// the aggregate version and the time. The hash is stored, so its definition must not change.
+// contentHash hashes an event without its id, position, time and volatileHeaders. The result is
+// never 0, which means "no hash" in the dedup table (fleet_known). The hash is stored, so its
+// definition must not change.
 func contentHash(e *fleet.Event, headers map[string]string) int64 {
 	hash := sha256.New()
 	fmt.Fprintf(hash, "%q %q %q %d %q", e.AggregateType, e.AggregateID, e.Type, e.SchemaVersion, e.ContentType)
@@ -46,11 +47,12 @@ func contentHash(e *fleet.Event, headers map[string]string) int64 {
 	return int64(binary.BigEndian.Uint64(hash.Sum(nil)) | 1)
 }
 
-// appendUnlessDuplicate appends an event to headquarters' event log, unless it was imported
+// appendUnlessDuplicate appends an event to headquarters' event log, unless the event was imported
 // before. If the event is invalid, refusal says why.
 //
-// If the id already belongs to a different event, the event is renamed and tried again. The new id
-// is derived from the old id and the site, so a duplicate of a renamed event is recognized too.
+// If id already belongs to a different event, the loop tries again under a new id ("renames" the
+// event). The new id depends only on the old id and the site, so a resent event gets the same new
+// id, and is recognized as a duplicate.
 func (h *Headquarters) appendUnlessDuplicate(
 	ctx context.Context, tx *store.Tx, log *siteLog, event *fleet.Event, id ulid.ULID,
 ) (isNew bool, refusal string, err error) {
@@ -58,6 +60,7 @@ func (h *Headquarters) appendUnlessDuplicate(
 	hash := contentHash(event, received.Headers)
 
 	for isRenamed := false; ; isRenamed = true {
+		// Add the id to the dedup table (fleet_known), unless it is already there.
 		inserted, err := store.Affected(tx.ExecContext(ctx, insertKnownIDSQL, id[:], log.number, hash, event.CreatedAt))
 		if err != nil {
 			return false, "", err
@@ -77,6 +80,7 @@ func (h *Headquarters) appendUnlessDuplicate(
 			received.ID = id.String()
 			receipt, err := h.eventLog.Receive(ctx, tx, received)
 			if errors.Is(err, outbox.ErrInvalidEvent) || errors.Is(err, outbox.ErrUnknownVersion) {
+				// Undo the insert, or a retry of the refused event would count as a duplicate.
 				_, deleteErr := tx.ExecContext(ctx, `DELETE FROM fleet_known WHERE event_id = ?`, id[:])
 				return false, err.Error(), deleteErr
 			}
@@ -104,9 +108,10 @@ const insertKnownIDSQL = `
 	VALUES (?, ?, ?, ?)
 	ON CONFLICT DO NOTHING`
 
-// isDuplicate reports whether event is the one that headquarters already knows under id. Within a
-// site, the content must match. Between sites, the time of the append must match too. Two shops may
-// make the same sale, but only a cloned directory has it in the same microsecond.
+// isDuplicate reports whether event is the same event that the dedup table has under id. If both
+// come from the same site, equal content is enough. If they come from different sites, their
+// creation times must be equal too: two sites can produce equal content independently, but an equal
+// microsecond means that one site's data directory is a copy of the other's.
 func (l *siteLog) isDuplicate(
 	ctx context.Context, tx *store.Tx, event *fleet.Event, id ulid.ULID, hash int64,
 ) (bool, error) {
@@ -139,7 +144,8 @@ func matchesStoredEvent(
 	var sameContent, sameTime bool
 	occurredAt := time.UnixMicro(event.CreatedAt).UTC().Format(time.RFC3339Nano)
 
-	// Headquarters may have prefixed the aggregate id with "SITE/".
+	// Headquarters may have prefixed the aggregate id with "SITE/". The coalesce turns a nil
+	// payload, which is bound as NULL, into an empty blob.
 	row := tx.QueryRowContext(ctx, `
 		SELECT aggregate_type = ?2
 				AND aggregate_id IN (?3, (headers ->> '$.site') || '/' || ?3)
@@ -160,9 +166,12 @@ func matchesStoredEvent(
 	return sameContent && (sameOrigin || sameTime), nil
 }
 
-// hasLastAcked reports whether headquarters still has the last event that it acknowledged to the
-// node. If so, it has all earlier ones too, and the node can resume at its cursor. It misses an
-// event that was renamed, or was first imported from another data directory.
+// hasLastAcked reports whether the dedup table (fleet_known) contains req.LastAcked, the last event
+// for which the node got an acknowledgement. If so, headquarters has imported all earlier events
+// too, and the node can resume at its cursor.
+//
+// The result is a false negative if the event was imported under a new id, or was first imported
+// from another data directory.
 func hasLastAcked(ctx context.Context, q store.Querier, req *fleet.Request) (found bool, err error) {
 	id, parseErr := ulid.ParseStrict(req.LastAcked.ID)
 	if parseErr != nil {
@@ -189,8 +198,9 @@ func allImported(ctx context.Context, q store.Querier, site, ids string) (found 
 			return false, nil
 		}
 
-		// Headquarters renames an event whose id is taken, so search for both ids. After a Split,
-		// the site log's original site is in the column `via`.
+		// An event whose id belonged to a different event was imported under a new id, so search
+		// for both ids. Also search the site logs that Split has moved to another site name: their
+		// column `via` holds the original name.
 		renamed := renamedID(site, id)
 		err = q.QueryRowContext(ctx, `
 			SELECT EXISTS (

@@ -145,8 +145,9 @@ func (h *Headquarters) Run(ctx context.Context) {
 	_ = h.recordHeartbeat(context.WithoutCancel(ctx))
 }
 
-// doHousekeeping stores the state that is buffered in memory, and discards stale uploads. In some
-// rounds it also fixes future timestamps and records a heartbeat.
+// doHousekeeping stores the buffered node statuses and rejected logins, and discards stale uploads.
+// Every clockCheckRounds rounds, it corrects stored times that lie in the future. Every
+// heartbeatRounds rounds, it records that headquarters is still running.
 func (h *Headquarters) doHousekeeping(ctx context.Context, round int) {
 	h.flushStatuses(ctx)
 	err := h.flushRejections(ctx)
@@ -186,8 +187,9 @@ func (h *Headquarters) serve(ctx context.Context, l *link) {
 // subscription just after the connection has reported that it is ready.
 const stableAfter = time.Second
 
-// listen responds to requests until ctx or the connection ends. It calls onStable once the
-// connection has lasted for stableAfter, but never after listen has returned.
+// listen responds to the requests on l until ctx or the connection ends. If the connection stays up
+// for stableAfter, another goroutine calls onStable. listen cancels that goroutine and waits for it
+// before returning, so a late call cannot clear the next outage.
 func (h *Headquarters) listen(ctx context.Context, l *link, onStable func()) error {
 	var timers sync.WaitGroup
 	defer timers.Wait()
@@ -213,9 +215,9 @@ func (h *Headquarters) listen(ctx context.Context, l *link, onStable func()) err
 	})
 }
 
-// Outage returns why headquarters cannot import events, or nil if it can. Only two things are
-// an outage: all links are down, or the database fails. Nothing that a site sends can cause
-// one. It is safe for concurrent use.
+// Outage returns why headquarters cannot import events, or nil if it can. An outage means that all
+// links are down, or that the database fails. A bad request from a site never causes an outage. The
+// method is safe for concurrent use.
 func (h *Headquarters) Outage() *Outage {
 	hasWorkingLink := slices.ContainsFunc(h.links, func(l *link) bool { return !l.outage.IsActive() })
 	if len(h.links) > 0 && !hasWorkingLink {
@@ -227,8 +229,8 @@ func (h *Headquarters) Outage() *Outage {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
-	// An old storage error expires, because the site whose next request would clear it may be
-	// offline.
+	// Ignore a storage error that is older than SilentAfter. Only a successful import clears the
+	// error, and the site whose import failed may have gone offline.
 	hasTriedImportRecently := time.Since(h.lastImportAttemptAt) <= SilentAfter
 	if !hasTriedImportRecently {
 		return nil
@@ -239,7 +241,8 @@ func (h *Headquarters) Outage() *Outage {
 	return nil
 }
 
-// recordStorageResult starts a storage outage if err is not nil, and otherwise ends it.
+// recordStorageResult records the time and the result of an attempt to store a site's events. An
+// error starts or continues the storage outage, and nil ends the outage.
 func (h *Headquarters) recordStorageResult(ctx context.Context, site string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

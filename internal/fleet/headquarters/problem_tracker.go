@@ -31,8 +31,8 @@ type siteProblem struct {
 	lastErr           error     // It is set only in problemTracker.failures.
 }
 
-// recordRivals records the two headquarters that respond to a site. An empty list clears the
-// problem.
+// recordRivals records a site's report that two headquarters respond to its requests, although only
+// one should. names identifies the two. An empty list clears the problem.
 func (t *problemTracker) recordRivals(site string, names []string) {
 	if len(names) == 0 {
 		t.forget(&t.rivals, site)
@@ -75,8 +75,9 @@ func (t *problemTracker) record(bySite *map[string]siteProblem, site string, pro
 	(*bySite)[site] = problem
 }
 
-// affectedSites returns the sorted names of the sites whose problem has occurred at least
-// minCount times in a row, and the problem of the first site. It also removes expired entries.
+// affectedSites returns the sorted names of the sites in bySite whose problem has occurred at least
+// minCount times in a row. first is the problem of sites[0]. Problems that have not recurred within
+// SilentAfter are deleted from bySite beforehand.
 func (t *problemTracker) affectedSites(bySite *map[string]siteProblem, minCount int) (sites []string, first siteProblem) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
