@@ -50,8 +50,9 @@ type savedCursor struct {
 // readSavedCursor reads how far this node has uploaded its local log to headquarters. It returns the
 // zero value if the node has never been a site.
 func readSavedCursor(ctx context.Context, q store.Querier) (saved savedCursor, err error) {
-	// The upload shares its table with the relay to NATS, and reuses that relay's columns mark and
-	// mark_before for other values. The aliases say what they hold here.
+	// outlog_relay has a row for each relay. The row 'upstream' stores the site log's name in the
+	// column mark, and a contactState in mark_before. The subquery finds the creation time of the
+	// last acknowledged event; 0 means that the local log does not have that event.
 	var contactJSON []byte
 	row := q.QueryRowContext(ctx, `
 		SELECT r.mark AS site_log_name, r.file, r.mark_before AS contact_json,
@@ -90,9 +91,9 @@ func (u *Upstream) saveState(ctx context.Context, logName, fileID string, contac
 	})
 }
 
-// HasConnected reports whether headquarters has ever responded to this node under peer, a hash of
-// the site's name and headquarters' URL. Pass "" to accept any peer. Older versions of the node
-// saved no peer, so their contact counts for every peer.
+// HasConnected reports whether this node has saved a contact with the headquarters that peer
+// identifies (see PeerID). An empty peer matches any contact. A contact that an older version has
+// saved has no PeerID, and matches any peer.
 func HasConnected(ctx context.Context, q store.Querier, peer string) (bool, error) {
 	saved, err := readSavedCursor(ctx, q)
 	if err != nil {
@@ -139,13 +140,17 @@ func (u *Upstream) isKnownAtHeadquarters(logName string) bool {
 	return u.lastTail.Exists && u.logName == logName
 }
 
-// countResends counts the events that headquarters has lost and that a new site log will send
-// again. At headquarters, the old site log ends at oldEndSeq and oldEndPosition. The new site log
-// starts after newStartPosition. The node has pruned its local log up to prunedThrough.
+// countResends counts the events that headquarters has acknowledged and then lost, but that the
+// node will send again in a new site log.
+//
+// Headquarters has the old site log up to oldEndSeq and oldEndPosition. The new site log starts
+// after newStartPosition. The node has pruned its local log up to prunedThrough.
 func (u *Upstream) countResends(
 	ctx context.Context, oldEndSeq uint64, oldEndPosition, newStartPosition, prunedThrough int64,
 ) (count uint64, err error) {
-	// Positions cannot be subtracted, because backups and retention leave holes in them.
+	// Each publication (batch) maps a range of local positions to the sequence numbers under which
+	// they were uploaded. Only batches that end after oldEndSeq can contain lost events. Count rows
+	// instead of subtracting positions, because backups and retention leave holes.
 	const query = `
 		SELECT count(*)
 		FROM outlog_upstream_publications batch
@@ -168,8 +173,9 @@ func (u *Upstream) countResends(
 	return count, err
 }
 
-// needsNewLog reports whether headquarters' last response (u.lastTail) shows that events may be
-// lost. The node must then begin a new site log, because headquarters counts losses only then.
+// needsNewLog reports whether the node must begin a new site log, because headquarters' last
+// response (u.lastTail) shows that events may be lost. Beginning a site log is what makes
+// headquarters count the losses of the previous one.
 func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, error) {
 	tail := u.lastTail
 	switch {
@@ -183,7 +189,8 @@ func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, er
 		return !stillHasBacklog, err
 
 	case tail.Exists && tail.LastSeq < saved.seq:
-		// Headquarters was restored, and needs events again that the node may have pruned.
+		// Headquarters has fewer events than it has acknowledged, so it was restored. The site log
+		// can continue only if the node still has all the missing events to send again.
 		previous, err := u.describePreviousLog(ctx, saved, saved.prunedThrough)
 		if err != nil {
 			return false, err
@@ -193,9 +200,9 @@ func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, er
 	return false, nil
 }
 
-// isIntact reports whether the node leaves its current site log without a loss. The node must still
-// have its last sent event, and the last event that it reported as unsent. The result is false if
-// headquarters does not know the site log.
+// isIntact reports whether the site log that the node is about to leave shows no sign of lost
+// events. That requires three things: headquarters knows the site log, needsNewLog finds no loss,
+// and the local log still has the event with which the site log ends at headquarters.
 func (u *Upstream) isIntact(ctx context.Context, saved savedCursor) (bool, error) {
 	if !u.isKnownAtHeadquarters(saved.contact.LogName) {
 		return false, nil

@@ -36,8 +36,8 @@ type requestSizer struct {
 	batchBytes int
 }
 
-// limit returns how many bytes a request may have on the wire. After a lost request has lowered the
-// limit, it doubles every five minutes until it is back at the maximum.
+// limit returns the maximum size of an encoded request in bytes. A limit that recordLostRequest has
+// lowered doubles every five minutes, up to maxRequestBytes.
 func (s *requestSizer) limit() int {
 	if s.loweredLimit == 0 {
 		return maxRequestBytes
@@ -46,8 +46,9 @@ func (s *requestSizer) limit() int {
 	return min(s.loweredLimit<<doublings, maxRequestBytes)
 }
 
-// recordLostRequest lowers the limit to half the size of a request that did not arrive, but never
-// below minRequestBytes. It ignores a request of at most that size.
+// recordLostRequest lowers the limit to half the size of a lost request, unless the limit is
+// already lower. The limit never falls below minRequestBytes, so the loss of a request of
+// minRequestBytes or less changes nothing.
 func (s *requestSizer) recordLostRequest(bytes int) {
 	if bytes > minRequestBytes {
 		s.loweredLimit = max(min(bytes/2, s.limit()), minRequestBytes)
@@ -55,9 +56,11 @@ func (s *requestSizer) recordLostRequest(bytes int) {
 	}
 }
 
-// recordBatchResult implements slow start. After a failure the next request has one event, and
-// batches grow again with each success. That wastes little traffic while headquarters is busy or
-// its disk is full.
+// recordBatchResult sizes the next batch, like TCP's slow start. After a failure the next request
+// has one event, which wastes little traffic while headquarters is busy or its disk is full.
+//
+// Each success multiplies batchBytes by batchGrowthFactor. batchBytes may exceed the request limit
+// by a third, because it counts bytes before compression.
 func (s *requestSizer) recordBatchResult(succeeded bool) {
 	if !succeeded {
 		s.batchBytes = 0
@@ -101,8 +104,8 @@ func (u *Upstream) sendInPieces(ctx context.Context, req Request, eventPosition 
 		resp, err := u.roundTrip(ctx, pieceReq, eventPosition-1)
 		resp.Stored = 0 // A stored piece is not a stored event.
 
-		// Retry here while the upload advances. Otherwise the relay would count a failure against
-		// an event that is getting through.
+		// Retry one timeout after each stored piece. Returning the error would make the relay count
+		// a failure against an event whose upload is still advancing.
 		timedOut := errors.Is(err, broker.ErrNoResponse) && ctx.Err() == nil
 		if timedOut && madeProgress {
 			madeProgress = false
@@ -118,6 +121,7 @@ func (u *Upstream) sendInPieces(ctx context.Context, req Request, eventPosition 
 			return Response{}, errors.New("headquarters did not keep a piece of a large event")
 		}
 
+		// Continue from what headquarters has. The offset moves back if it has lost earlier pieces.
 		u.upload.Offset = resp.ReceivedBytes
 		madeProgress = true
 	}
@@ -126,8 +130,8 @@ func (u *Upstream) sendInPieces(ctx context.Context, req Request, eventPosition 
 	req.Upload = u.upload
 	req.Events[0].Payload = nil
 
-	// If this request fails, the upload starts over. The response to its first piece then says how
-	// much of the payload headquarters still has.
+	// Reset the upload before the final request. If that request fails, the next attempt sends the
+	// first piece again, and learns from the response how much headquarters still has.
 	u.upload = Upload{}
 	return u.roundTrip(ctx, req, eventPosition)
 }

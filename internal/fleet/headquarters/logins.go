@@ -42,6 +42,8 @@ type rejectionBuffer struct {
 
 // add counts a rejected login. If the buffer is full, logins under new names are dropped.
 func (b *rejectionBuffer) add(name, address string, now time.Time) {
+	// The client chooses the name, so hide any token in it and limit its length. Clone keeps the
+	// shortened name from holding the whole original string in memory.
 	name = fleet.HideTokens(name)
 	name = strings.Clone(strings.ToValidUTF8(name[:min(len(name), maxRejectedNameBytes)], "?"))
 
@@ -85,6 +87,9 @@ func (h *Headquarters) onLogin(ctx context.Context, name string, hash []byte, ad
 //   - A revoked or replaced token is recorded for its site.
 //   - Any other secret identifies no site, and goes into the general list of Rejections.
 func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte, address string) error {
+	// During a token rotation, both the current token (hash) and the new one (next_hash) are valid.
+	// lastRejectedAt is NULL unless the secret is a revoked or replaced token of this site. An
+	// unknown site has no row, which leaves all four variables at their zero values.
 	var isCurrentToken, isNextToken, hasRejections bool
 	var lastRejectedAt sql.NullInt64
 	row := private.Reader(h.db).QueryRowContext(ctx, `
@@ -162,6 +167,7 @@ func (h *Headquarters) flushRejections(ctx context.Context) error {
 			}
 		}
 
+		// Delete all but the newest maxRejections rows. LIMIT -1 means no limit.
 		_, err := tx.ExecContext(ctx, `
 			DELETE FROM fleet_rejections
 			WHERE name IN (SELECT name FROM fleet_rejections ORDER BY rejected_at DESC LIMIT -1 OFFSET ?)`,
@@ -183,8 +189,8 @@ type Access struct {
 	tokensResetAt time.Time
 }
 
-// ReadAccess reads the hub's rejected logins and restore state. It returns the zero value if the
-// database has no hub, or has an older schema, which stores neither.
+// ReadAccess reads the hub's rejected logins, and whether a restore still awaits ConfirmTokens. It
+// returns the zero value if no hub has been set up, or if the schema is too old to store this.
 func ReadAccess(ctx context.Context, q store.Querier) (access Access, err error) {
 	version, err := schemaVersion(ctx, q)
 	if err != nil {
@@ -196,7 +202,8 @@ func ReadAccess(ctx context.Context, q store.Querier) (access Access, err error)
 
 	var openedAt, restoredAt int64
 	var tokensConfirmed bool
-	// Each table has one row, but fleet_hub is empty if there is no hub.
+	// fleet_state has exactly one row. The join with fleet_hub makes the result empty if there is
+	// no hub. opened_at is the time of the hub's first start.
 	row := q.QueryRowContext(ctx, `SELECT coalesce(opened_at, 0), restored_at, confirmed FROM fleet_state, fleet_hub`)
 	found, err := store.Found(row, &openedAt, &restoredAt, &tokensConfirmed)
 	if err != nil {

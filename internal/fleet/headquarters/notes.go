@@ -12,7 +12,8 @@ import (
 // the console. They may contain unescaped text from the site.
 func (s *Site) Notes() []string { return append(s.Losses(), s.Remarks()...) }
 
-// Losses returns the Notes about events that are missing, or may be.
+// Losses returns sentences for an operator about the site's events that headquarters lacks, or may
+// lack. Missing events that an operator has dismissed are not counted.
 func (s *Site) Losses() (notes []string) {
 	for i := range s.Logs {
 		log := &s.Logs[i]
@@ -27,8 +28,8 @@ func (s *Site) Losses() (notes []string) {
 	return notes
 }
 
-// Remarks returns sentences for an operator about a site's tokens, refused or renamed events,
-// copies and health. Losses has those about missing events.
+// Remarks returns sentences for an operator about a site: its tokens, refused or renamed events, a
+// second node under its name, and the problems that it reports. For missing events, see Losses.
 func (s *Site) Remarks() (notes []string) {
 	if !s.RejectedAt.IsZero() {
 		notes = append(notes, s.rejectedNote()+", last at "+s.RejectedAt.Format(time.RFC3339))
@@ -43,6 +44,7 @@ func (s *Site) Remarks() (notes []string) {
 		log := &s.Logs[i]
 		isLatest := i == len(s.Logs)-1
 		isInUse := isLatest || s.isCopied // In a copied site, a second node uses an earlier log.
+		// If the site log has missing events, Losses reports those instead of the refusal.
 		if isInUse && log.RefusedID != "" && log.MissingEvents == 0 {
 			notes = append(notes, fmt.Sprintf("event %s is refused or cannot be sent, and its aggregate waits: %s",
 				log.RefusedID, log.Refused))
@@ -80,6 +82,7 @@ func (l *LogSummary) gapNote() string {
 	case CaptureGap:
 		return "changes of captured tables may be missing, because log " + l.Name + " was lost or restored"
 	}
+	// The remaining kind is RestoreGap.
 	return "events may be missing, because headquarters was restored and log " + l.Name +
 		" no longer runs to send them again"
 }

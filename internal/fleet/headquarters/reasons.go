@@ -19,8 +19,10 @@ import (
 const renameWarningPeriod = 7 * 24 * time.Hour
 
 // Report adds headquarters' problems to a health report. Sites with the same problem share one
-// reason, except for lost events. A silent site is not reported, because shops close at night;
-// see SilentOrStoppedSitesReporter.
+// reason, but missing events are reported per site.
+//
+// Report ignores sites that send no requests, because a site may be off on purpose, like a shop at
+// night. SilentOrStoppedSitesReporter reports those.
 func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 	h.reportLinks(r)
 	h.reportRequestProblems(r)
@@ -95,6 +97,7 @@ func (h *Headquarters) reportLinks(r *health.Report) {
 	for _, l := range h.links {
 		since, cause := l.outage.Last()
 		isDown := cause != nil
+		// Report a single link only if no outage of all of headquarters was reported above.
 		if isDown && outage == nil {
 			r.Add(health.CollectLinkDown.ReasonSince("collect", since,
 				"sites cannot reach headquarters through "+l.name+": "+cause.Error(),
@@ -109,7 +112,9 @@ func (h *Headquarters) reportLinks(r *health.Report) {
 // warning.
 const lockoutWarningPeriod = 24 * time.Hour
 
-// reasons warns about an unconfirmed restore, and about rejected logins that may be real sites.
+// reasons returns up to two warnings about the hub's tokens. The first says that headquarters was
+// restored, and that no operator has confirmed the tokens since. The second reports rejected
+// logins, but only for lockoutWarningPeriod after a restore or the hub's first start.
 func (a *Access) reasons(now time.Time) (list []health.Reason) {
 	if !a.RestoredAt.IsZero() {
 		list = append(list, health.HubRestored.ReasonSince("hub", a.RestoredAt, RestoredNote,
@@ -117,7 +122,8 @@ func (a *Access) reasons(now time.Time) (list []health.Reason) {
 				"and then run `outlog sites confirm`"))
 	}
 
-	// tokensResetAt is the last restore or the hub's first start. Either may have locked out sites.
+	// tokensResetAt is the time of the last restore or of the hub's first start. A login that was
+	// rejected since then may come from a real site whose token this database lacks.
 	rejectedSinceReset := slices.DeleteFunc(slices.Clone(a.Rejections), func(r Rejection) bool {
 		return r.LastAt.Before(a.tokensResetAt)
 	})
@@ -185,6 +191,7 @@ func SilentOrStoppedSitesReporter(db *store.DB, maxSilence time.Duration) health
 	}
 }
 
+// silenceAdvice tells an operator what to do about a site that has stopped sending requests.
 func (s *Site) silenceAdvice() string {
 	advice := "check its power and its link"
 	if !s.RejectedAt.IsZero() {
@@ -196,9 +203,9 @@ func (s *Site) silenceAdvice() string {
 
 const stoppedAdvice = "`outlog sites show %s` shows what the site reports; `outlog status` at the site says what to do"
 
-// lossReasons reports the sites whose events are missing, or may be. It skips sites that have
-// moved. The sites after the first maxSiteReasons share one reason. These reasons need attention,
-// because only an operator can clear them.
+// lossReasons returns health reasons for the sites of which headquarters lacks, or may lack,
+// events. It skips sites that have moved to another headquarters, and losses that an operator has
+// dismissed.
 func lossReasons(sites []Site) []health.Reason {
 	sites = slices.DeleteFunc(slices.Clone(sites), func(s Site) bool { return s.State == Moved || len(s.Losses()) == 0 })
 	return perSiteReasons(health.SiteIncomplete, sites, "incomplete", func(s *Site) (time.Time, string, string) {
@@ -219,9 +226,11 @@ func lossReasons(sites []Site) []health.Reason {
 // maxSiteReasons is how many sites with the same problem get a reason of their own.
 const maxSiteReasons = 10
 
-// perSiteReasons returns a reason for each of the first maxSiteReasons sites. A last reason counts
-// the rest: with the state "silent", it reads "3 more sites are silent". Each site gets its own
-// component, and so its own incident and notification.
+// perSiteReasons returns a reason for each of the first maxSiteReasons sites. Each of these sites
+// is a health stage of its own, and so gets its own incident and notification.
+//
+// One more reason counts any remaining sites. state is the adjective in its text, such as "silent"
+// in "3 more sites are silent".
 func perSiteReasons(
 	kind *health.Kind, sites []Site, state string, describe func(*Site) (since time.Time, detail, advice string),
 ) (list []health.Reason) {
@@ -302,6 +311,7 @@ func MissingHubReporter(db *store.DB) health.Reporter {
 	return func(ctx context.Context, r *health.Report) error {
 		var sites int
 		var first string
+		// A revoked token has no hash. min(site) picks the site to name in the message.
 		err := private.Reader(db).QueryRowContext(ctx,
 			`SELECT count(*), coalesce(min(site), '') FROM fleet_tokens WHERE hash IS NOT NULL`).Scan(&sites, &first)
 		if err != nil {
