@@ -123,9 +123,9 @@ func (r *reportState) recordSecondResponse(first, second []byte) {
 	r.rivals, r.rivalsSeenAt = names, time.Now()
 }
 
-// addReport adds the site's backlog and health to a request. cursor is the last position that
-// headquarters will have once it has handled the request.
-func (u *Upstream) addReport(ctx context.Context, req *Request, cursor int64) error {
+// addReport adds the site's backlog and health to a request. Events up to the position sentThrough
+// count as sent, unless they are parked.
+func (u *Upstream) addReport(ctx context.Context, req *Request, sentThrough int64) error {
 	tx, err := private.Reader(u.db).BeginTx(ctx, nil)
 	if err != nil {
 		return err
@@ -137,11 +137,11 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, cursor int64) er
 		return err
 	}
 	if len(req.Events) > 0 {
-		// If the request only retries parked events, cursor lies before the saved cursor. The
-		// events between the two must not be reported as unsent again.
-		cursor = max(cursor, saved.position)
+		// A request that only retries parked events ends before saved.position. Do not report the
+		// events between the two as unsent again.
+		sentThrough = max(sentThrough, saved.position)
 	}
-	unsent, err := delivery.ReadUnsent(ctx, tx, cursor)
+	unsent, err := delivery.ReadUnsent(ctx, tx, sentThrough)
 	if err != nil {
 		return err
 	}
@@ -160,14 +160,14 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, cursor int64) er
 	}
 
 	// Report the ids of the unsent events, from which headquarters can later count lost events.
-	backlogSize, ids, err := u.backlog.Read(ctx, tx, saved.position, cursor, u.backlogIDLimit(req))
+	backlogSize, ids, err := u.backlog.Read(ctx, tx, saved.position, sentThrough, u.backlogIDLimit(req))
 	if err != nil {
 		return err
 	}
 	req.Report.Backlog = &Backlog{Events: backlogSize, IDs: ids}
 
-	// Unless the node is idle, also name the first event after the cursor and the local log's last
-	// event.
+	// Also report the ids of the next event and of the head, unless the node is idle. Headquarters
+	// returns the head's id in a later handshake, so that the node can detect that it was restored.
 	isIdle := backlogSize <= 0 && req.Verb == VerbTail
 	if !isIdle {
 		req.Report.UnsentIDs = strings.TrimSpace(unsent.NextID + " " + unsent.HeadID)

@@ -332,7 +332,7 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 	// until headquarters has responded and the second saveState replaces it.
 	name := rand.Text()[:10]
 	if err := u.saveState(ctx, name, saved.fileID, saved.contact); err != nil {
-		return fmt.Errorf("store the log's name at headquarters: %w", err)
+		return fmt.Errorf("save the new site log's name in the local database: %w", err)
 	}
 	u.logName = name
 

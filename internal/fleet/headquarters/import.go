@@ -245,7 +245,8 @@ func (h *Headquarters) importEvents(
 
 	importedBefore := log.importedEvents
 	var refusedID, refusal string
-	var rowCounts []int64 // It has the value of log.importedRows after each stored event.
+	var storedEvents []fleet.Event
+	var outboxRowsSoFar []int64 // It has the site log's total of outbox rows after each stored event.
 	for i := range req.Events {
 		event := &req.Events[i]
 		refusal, err = h.importEvent(ctx, tx, log, event)
@@ -256,11 +257,11 @@ func (h *Headquarters) importEvents(
 			refusedID = event.ID
 			break
 		}
-		rowCounts = append(rowCounts, log.importedRows)
+		storedEvents = req.Events[:i+1]
+		outboxRowsSoFar = append(outboxRowsSoFar, log.importedRows)
 	}
 
-	storedEvents := req.Events[:len(rowCounts)]
-	if err := log.recordRecoveredEvents(ctx, tx, storedEvents, rowCounts); err != nil {
+	if err := log.recordRecoveredEvents(ctx, tx, storedEvents, outboxRowsSoFar); err != nil {
 		return resp, err
 	}
 	if log.importedEvents > importedBefore {

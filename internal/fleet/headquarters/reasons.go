@@ -186,7 +186,7 @@ func SilentOrStoppedSitesReporter(db *store.DB, maxSilence time.Duration) health
 			detail = s.Name + " reports: " + human.Printable(s.stoppingProblem())
 			return time.Time{}, detail, fmt.Sprintf(stoppedAdvice, s.Name)
 		}
-		r.Add(perSiteReasons(health.SiteStopped, stopped, "blocked", describeStopped)...)
+		r.Add(perSiteReasons(health.SiteStopped, stopped, "unhealthy", describeStopped)...)
 		return nil
 	}
 }

@@ -147,10 +147,8 @@ func (h *Headquarters) handleImport(
 
 // handleTail tells a node where its site log ends at headquarters.
 //
-// It also buffers the status that the node reports, except in four cases: the log is unknown, the
-// node expects a different end, both the node and headquarters were restored, or the node must
-// repeat its handshake. In those cases the node may need a new site log, so handleTail sets
-// HasLastAcked in the response.
+// Normally it also buffers the node's status. If the node may need a new site log, handleTail keeps
+// the old status instead, and reports in HasLastAcked whether the node could resume at its cursor.
 func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.Request) (resp fleet.Response, err error) {
 	reader := private.Reader(h.db)
 	log, found, err := findLog(ctx, reader, site, req.LogName)

@@ -68,23 +68,26 @@ func fromMicros(us int64) time.Time { return time.UnixMicro(us).UTC() }
 // readLogs reads the site logs of the named site, or of all sites if name is "". It returns them
 // grouped into sites, which are sorted by name and have only Name and Logs set.
 func readLogs(ctx context.Context, q store.Querier, name string, version int) (sites []Site, err error) {
-	// `held` counts the node's parked events. lag_events is at least that count, and covers the
-	// whole backlog if an event is waiting (waits_since is not 0). The last refusal is shown only
-	// while events are parked.
-	//
-	// `pruned`, `returned` and `backlog` are -1 if their counts are unknown. An unknown `pruned` is
-	// replaced by the length of the missing range of positions. For an unknown `returned`, the
-	// query reads the backlog's ids, so that countRecovered can count those that have arrived.
+	// The lag is the node's parked events (`held`), or its whole backlog if an event is waiting.
+	const lagEvents = `iif(waits_since = 0, held, max(held, ` + backlogEventsSQL + `))`
+
+	// These events are pruned at the node and missing here. Without a count (-1), use the length of
+	// their range.
+	const prunedEvents = `iif(pruned < 0, missing_through - missing_after, pruned)`
+
+	// Without a count of the recovered events (-1), countRecovered needs the backlog's ids.
+	const uncountedIDs = `iif(returned < 0, ` + backlogIDsSQL + `, '')`
+
 	rows, err := store.All(ctx, q, scanLogRow, `
 		SELECT site, number, name, log_id, host, began_at, seen_at,
 			taken AS imported_events, through AS max_position,
-			iif(waits_since = 0, held, max(held, `+backlogEventsSQL+`)) AS lag_events, parted AS has_diverged,
+			`+lagEvents+`, parted AS has_diverged,
 			missing_after, missing_through, iif(held > 0, refused_id, ''), iif(held > 0, refused, ''),
 			waits_since, moved, first_seq, last_seq < first_seq AS is_empty, head,
 			unsent, problems, lost, lost_ids, dismissed, renamed, renamed_at,
-			iif(pruned < 0, missing_through - missing_after, pruned) AS pruned_events, returned AS recovered_events,
+			`+prunedEvents+`, returned AS recovered_events,
 			`+backlogEventsSQL+`, backlog >= 0 AS is_backlog_exact,
-			iif(returned < 0, `+backlogIDsSQL+`, '') AS uncounted_ids, gap, quiet_from AS silence_start
+			`+uncountedIDs+`, gap, quiet_from AS silence_start
 		FROM `+logsTableSQL(version)+`
 		WHERE ?1 IN ('', site)
 		ORDER BY site, seen_at, number`,
