@@ -41,7 +41,7 @@ func TestStopStagesWithStuckHandler(t *testing.T) {
 	})
 }
 
-// TestSavingHealthDoesNotWaitForItsGroupCommit: the health loop must go on to report the callback that hangs.
+// TestSavingHealthDoesNotWaitForItsGroupCommit: the health loop must still report the callback that hangs.
 func TestSavingHealthDoesNotWaitForItsGroupCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, err := Open(t.Context(), Options{Dir: t.TempDir(), Logger: slog.New(slog.DiscardHandler)})

@@ -268,7 +268,8 @@ func TestLockedOutSiteNeedsAResponse(t *testing.T) {
 	require.Len(t, c.history(), 2)
 }
 
-// TestStateIsRebuiltFromHistory from a history without a saved state: they go on under their entries, and are not told again.
+// TestStateIsRebuiltFromHistory: without a saved state, open incidents keep their history entries,
+// and are not reported again.
 func TestStateIsRebuiltFromHistory(t *testing.T) {
 	open := []Incident{
 		{Key: Key{"consumer a", IncidentStall, Critical}, Notified: true},

@@ -100,7 +100,7 @@ func TestTrimAlongsideTheService(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, int64(699), n)
 			r.order(1, `{}`)
-			r.eventually(func() bool { return in.Status().Imported == 701 }, "the run goes on")
+			r.eventually(func() bool { return in.Status().Imported == 701 }, "the import continues")
 			require.Empty(t, in.Status().Notices, "it has found its place")
 		})
 	}
