@@ -2,107 +2,11 @@ package fleet
 
 import (
 	"context"
-	"crypto/sha256"
 	"database/sql"
-	"encoding/hex"
-	"encoding/json"
 
 	"outlog/internal/base/private"
 	"outlog/store"
 )
-
-// contactState records a site's last contact with headquarters. It is stored as JSON in the column
-// mark_before of the relay's row. Older versions of the node did not write it.
-type contactState struct {
-	// Peer is the PeerID under which headquarters last responded.
-	Peer string `json:"peer,omitempty"`
-
-	// These describe the last site log whose VerbBegin headquarters has acknowledged.
-	LogName       string `json:"name,omitempty"`
-	FirstSeq      uint64 `json:"first,omitempty"`
-	StartPosition int64  `json:"after,omitempty"`
-}
-
-// PeerID identifies the combination of a site's name and headquarters' URL. It is a hash,
-// because the URL may contain a password.
-func PeerID(site, url string) string {
-	sum := sha256.Sum256([]byte(site + " " + url))
-	return hex.EncodeToString(sum[:8])
-}
-
-// savedCursor is the node's stored record of how far it has uploaded its local log.
-type savedCursor struct {
-	// logName is the name of the current site log.
-	logName string
-	// fileID is the database's platform.FileID when both sides last agreed, or "" if it is unknown.
-	fileID string
-	// position is how far the relay has got in the local log.
-	position int64
-	// prunedThrough is the last position that the node has pruned from the local log.
-	prunedThrough int64
-	// seq is the sequence number at which the node expects the site log to end.
-	seq uint64
-	// lastAcked is the last event that headquarters has acknowledged.
-	lastAcked EventRef
-	contact   contactState
-}
-
-// readSavedCursor reads how far this node has uploaded its local log to headquarters. It returns the
-// zero value if the node has never been a site.
-func readSavedCursor(ctx context.Context, q store.Querier) (saved savedCursor, err error) {
-	// outlog_relay has a row for each relay. The row 'upstream' stores the site log's name in the
-	// column mark, and a contactState in mark_before. The subquery finds the creation time of the
-	// last acknowledged event; 0 means that the local log does not have that event.
-	var contactJSON []byte
-	row := q.QueryRowContext(ctx, `
-		SELECT r.mark AS site_log_name, r.file, r.mark_before AS contact_json,
-			r.position, m.pruned_through, r.stream_seq,
-			r.event_id, coalesce((SELECT created_at FROM outbox WHERE event_id = r.event_id), 0)
-		FROM outlog_relay r, outlog_meta m
-		WHERE r.name = 'upstream'`)
-	_, err = store.Found(row,
-		&saved.logName, &saved.fileID, &contactJSON,
-		&saved.position, &saved.prunedThrough, &saved.seq,
-		&saved.lastAcked.ID, &saved.lastAcked.CreatedAt)
-	if err != nil {
-		return saved, err
-	}
-
-	if json.Unmarshal(contactJSON, &saved.contact) != nil {
-		saved.contact = contactState{LogName: saved.logName} // An older version has written the row.
-	}
-	return saved, nil
-}
-
-// isCopy reports whether the database file has been copied or restored since both sides last agreed.
-func (u *Upstream) isCopy(saved savedCursor) bool {
-	return saved.fileID != "" && saved.fileID != u.fileID
-}
-
-// saveState stores the name of the site log, the database's file id and the last contact with
-// headquarters. It reuses the NATS relay's columns: mark for the name, mark_before for the contact.
-func (u *Upstream) saveState(ctx context.Context, logName, fileID string, contact contactState) error {
-	text, _ := json.Marshal(contact) // This type always encodes.
-	return u.db.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx,
-			`UPDATE outlog_relay SET mark = ?, file = ?, mark_before = ? WHERE name = 'upstream'`,
-			logName, fileID, string(text))
-		return err
-	})
-}
-
-// HasConnected reports whether this node has saved a contact with the headquarters that peer
-// identifies (see PeerID). An empty peer matches any contact. A contact that an older version has
-// saved has no PeerID, and matches any peer.
-func HasConnected(ctx context.Context, q store.Querier, peer string) (bool, error) {
-	saved, err := readSavedCursor(ctx, q)
-	if err != nil {
-		return false, err
-	}
-
-	isSamePeer := peer == "" || saved.contact.Peer == "" || saved.contact.Peer == peer
-	return saved.logName != "" && isSamePeer, nil
-}
 
 // describePreviousLog describes the site log that the node is about to leave. Headquarters counts
 // the lost events from this description. The result is nil if the node has had no site log yet.
@@ -121,16 +25,8 @@ func (u *Upstream) describePreviousLog(
 		StartPosition: contact.StartPosition,
 	}
 
-	// Find where the previous site log ends at headquarters. An unknown site log counts as empty, and
-	// so ends just before its first sequence number.
-	endSeq := max(contact.FirstSeq, 1) - 1
-	var endPosition int64
-	if u.isKnownAtHeadquarters(contact.LogName) {
-		endSeq, endPosition = u.lastTail.LastSeq, u.lastTail.Position
-	}
-
 	var err error
-	previous.ResendCount, err = u.countResends(ctx, endSeq, endPosition, startPosition, saved.prunedThrough)
+	previous.ResendCount, err = u.countResends(ctx, saved, startPosition)
 	return previous, err
 }
 
@@ -140,35 +36,55 @@ func (u *Upstream) isKnownAtHeadquarters(logName string) bool {
 	return u.lastTail.Exists && u.logName == logName
 }
 
-// countResends counts the events that headquarters has acknowledged and then lost, but that the
-// node will send again in a new site log.
-//
-// Headquarters has the old site log up to oldEndSeq and oldEndPosition. The new site log starts
-// after newStartPosition. The node has pruned its local log up to prunedThrough.
-func (u *Upstream) countResends(
-	ctx context.Context, oldEndSeq uint64, oldEndPosition, newStartPosition, prunedThrough int64,
-) (count uint64, err error) {
-	// Each publication (batch) maps a range of local positions to the sequence numbers under which
-	// they were uploaded. Only batches that end after oldEndSeq can contain lost events. Count rows
-	// instead of subtracting positions, because backups and retention leave holes.
-	const query = `
+// canResumeAtCursor reports whether headquarters has every event up to the node's cursor. Otherwise a
+// new site log must resend the whole local log.
+func (u *Upstream) canResumeAtCursor() bool { return u.lastTail.HasLastAcked }
+
+// endAtHeadquarters returns the sequence number and the local position of the last event that
+// headquarters has in the node's previous site log. A log that headquarters lacks counts as empty.
+func (u *Upstream) endAtHeadquarters(previous contactState) (seq uint64, position int64) {
+	if u.isKnownAtHeadquarters(previous.LogName) {
+		return u.lastTail.LastSeq, u.lastTail.Position
+	}
+
+	// An empty log ends just before its first sequence number.
+	firstSeq := max(previous.FirstSeq, 1) // FirstSeq is 0 if an older version began the log.
+	return firstSeq - 1, 0
+}
+
+// countResends counts the events that a restored headquarters has lost, but that the node will send
+// again in a new site log. That log starts after startPosition.
+func (u *Upstream) countResends(ctx context.Context, saved savedCursor, startPosition int64) (count uint64, err error) {
+	// Headquarters has lost everything that the node sent after this point.
+	endSeq, endPosition := u.endAtHeadquarters(saved.contact)
+
+	// In the query, batch is a range of events that the node has sent, and o is one of these events.
+	const (
+		batchHasLostEvents = `batch.last_stream_seq > :end_seq`
+
+		// A retried event is sent late but has a low position, so the position alone is not enough.
+		isWholeBatchLost = `batch.first_stream_seq > :end_seq`
+		isLost           = `(` + isWholeBatchLost + ` OR o.position > :end_position)`
+		isInNewLog       = `o.position > :start_position`
+
+		// An event that still exists in the pruned range was kept because it was parked. A node that
+		// resends its whole local log sends it too.
+		isInPrunedRange  = `batch.last_position <= :pruned_through`
+		isResentSurvivor = `(` + isInPrunedRange + ` AND :resends_whole_log)`
+	)
+
+	// Count rows instead of subtracting positions, because backups and retention leave holes.
+	err = private.Reader(u.db).QueryRowContext(ctx, `
 		SELECT count(*)
 		FROM outlog_upstream_publications batch
 		JOIN outbox o ON o.position BETWEEN batch.first_position AND batch.last_position
-		WHERE batch.last_stream_seq > :end_seq AND (
-			-- The new site log includes the event,
-			(o.position > :start_position
-				-- and headquarters lacks either its whole batch or this part of the batch.
-				AND (batch.first_stream_seq > :end_seq OR o.position > :end_position))
-			-- Or pruning has kept the event because it was parked. A relay that starts over resends it.
-			OR (batch.last_position <= :pruned_through AND :starts_over))`
-
-	err = private.Reader(u.db).QueryRowContext(ctx, query,
-		sql.Named("end_seq", int64(oldEndSeq)),
-		sql.Named("start_position", newStartPosition),
-		sql.Named("end_position", oldEndPosition),
-		sql.Named("pruned_through", prunedThrough),
-		sql.Named("starts_over", !u.lastTail.HasLastAcked),
+		WHERE `+batchHasLostEvents+`
+			AND ((`+isInNewLog+` AND `+isLost+`) OR `+isResentSurvivor+`)`,
+		sql.Named("end_seq", int64(endSeq)),
+		sql.Named("start_position", startPosition),
+		sql.Named("end_position", endPosition),
+		sql.Named("pruned_through", saved.prunedThrough),
+		sql.Named("resends_whole_log", !u.canResumeAtCursor()),
 	).Scan(&count)
 	return count, err
 }
@@ -184,25 +100,26 @@ func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, er
 		return true, nil
 
 	case tail.ReportedHead != nil && tail.ReportedHead.Position > saved.position:
-		// The node once reported this event as unsent. If the event is gone, the node was restored.
-		stillHasBacklog, err := u.hasEvent(ctx, tail.ReportedHead.Position, tail.ReportedHead.ID)
-		return !stillHasBacklog, err
+		// ReportedHead is the newest event that the node has reported as unsent. If the local log no
+		// longer has it, the node was restored.
+		stillHasEvent, err := u.hasEvent(ctx, tail.ReportedHead.Position, tail.ReportedHead.ID)
+		return !stillHasEvent, err
 
 	case tail.Exists && tail.LastSeq < saved.seq:
 		// Headquarters has fewer events than it has acknowledged, so it was restored. The site log
 		// can continue only if the node still has all the missing events to send again.
-		previous, err := u.describePreviousLog(ctx, saved, saved.prunedThrough)
+		canResendAfter := saved.prunedThrough
+		siteLog, err := u.describePreviousLog(ctx, saved, canResendAfter)
 		if err != nil {
 			return false, err
 		}
-		return previous != nil && previous.LostEvents(tail.LastSeq) > 0, nil
+		return siteLog != nil && siteLog.LostEvents(tail.LastSeq) > 0, nil
 	}
 	return false, nil
 }
 
 // isIntact reports whether the site log that the node is about to leave shows no sign of lost
-// events. That requires three things: headquarters knows the site log, needsNewLog finds no loss,
-// and the local log still has the event with which the site log ends at headquarters.
+// events.
 func (u *Upstream) isIntact(ctx context.Context, saved savedCursor) (bool, error) {
 	if !u.isKnownAtHeadquarters(saved.contact.LogName) {
 		return false, nil
@@ -219,6 +136,7 @@ func (u *Upstream) isIntact(ctx context.Context, saved savedCursor) (bool, error
 	if u.lastTail.EventID == "" {
 		return true, nil // The site log is empty.
 	}
+	// The node must still have the last event that headquarters has received.
 	return u.hasEvent(ctx, u.lastTail.Position, u.lastTail.EventID)
 }
 

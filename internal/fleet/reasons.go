@@ -25,7 +25,7 @@ func ExpiryReasons(conn *broker.Line, now time.Time) []health.Reason {
 		verb = "expired"
 	}
 
-	// With an unknown issue time, a renewal is overdue from one week before the expiry.
+	// The warning starts as a note. From one week before the expiry, it makes the health degraded.
 	kind := health.CredentialsOld
 	var unknownIssueTime time.Time
 	if health.IsRenewalOverdue(unknownIssueTime, expiresAt, now) {

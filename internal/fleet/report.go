@@ -33,13 +33,15 @@ type reportState struct {
 }
 
 // UpdateHealth sets the health that later requests report to headquarters. It returns true if the
-// health, the parked events or the result of Rivals have changed since the last call. The caller
+// health, the parked events or the rival headquarters have changed since the last call. The caller
 // should then make the relay send a request. UpdateHealth is safe for concurrent use.
 func (u *Upstream) UpdateHealth(ctx context.Context, reasons []health.Reason) (changed bool) {
-	// The fingerprint only serves to detect a change. A read error is therefore not returned, but
-	// changes the fingerprint when the read starts or stops failing.
-	unsent, err := delivery.ReadUnsent(ctx, private.Reader(u.db), 0)
-	fingerprint := fmt.Sprint(unsent.Parked, unsent.FailedID, err != nil, u.Rivals())
+	const anyCursor = 0 // Parked and FailedID do not depend on the cursor.
+	unsent, err := delivery.ReadUnsent(ctx, private.Reader(u.db), anyCursor)
+	isLogUnreadable := err != nil
+
+	// If any part of the fingerprint changes, headquarters should be notified at once.
+	fingerprint := fmt.Sprint(unsent.Parked, unsent.FailedID, isLogUnreadable, u.Rivals())
 
 	var stopping, others []Problem
 	for _, reason := range reasons {
@@ -58,7 +60,8 @@ func (u *Upstream) UpdateHealth(ctx context.Context, reasons []health.Reason) (c
 	defer u.reportState.mu.Unlock()
 	changed = fingerprint != u.reportState.fingerprint
 	u.reportState.fingerprint = fingerprint
-	u.reportState.problems = append(stopping, others...) // A report has only the first few.
+	// Reports are truncated to maxProblems, so put the problems that stop events first.
+	u.reportState.problems = append(stopping, others...)
 	return changed
 }
 
@@ -99,8 +102,8 @@ func (u *Upstream) Rivals() []string {
 	return slices.Clone(r.rivals)
 }
 
-// recordSecondResponse is called when a request gets two responses. It records the responders
-// as rivals if they are different headquarters.
+// recordSecondResponse handles two responses to one request. Only one headquarters should serve a
+// site, so if two different ones have responded, it stores their names in r.rivals for a warning.
 func (r *reportState) recordSecondResponse(first, second []byte) {
 	var names []string
 	for _, data := range [][]byte{first, second} {
@@ -137,8 +140,8 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, sentThrough int6
 		return err
 	}
 	if len(req.Events) > 0 {
-		// A request that only retries parked events ends before saved.position. Do not report the
-		// events between the two as unsent again.
+		// If req retries parked event 5 while the cursor is at 90, events up to 90 still count as sent.
+		// That does not hold for a VerbBegin, whose new site log may start before the cursor.
 		sentThrough = max(sentThrough, saved.position)
 	}
 	unsent, err := delivery.ReadUnsent(ctx, tx, sentThrough)
@@ -150,7 +153,8 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, sentThrough int6
 	req.Parked = unsent.Parked
 	req.LagMillis = 0
 	if unsent.OldestAt != 0 {
-		req.LagMillis = max(1, (u.db.Now().UnixMicro()-unsent.OldestAt)/1000) // 0 means that none waits.
+		lagMicros := u.db.Now().UnixMicro() - unsent.OldestAt
+		req.LagMillis = max(1, lagMicros/1000) // 0 would mean that no event waits.
 	}
 	req.Report = &Report{
 		FailedID:       unsent.FailedID,
@@ -159,7 +163,7 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, sentThrough int6
 		Rivals:         u.Rivals(),
 	}
 
-	// Report the ids of the unsent events, from which headquarters can later count lost events.
+	// Report the size of the backlog and some of its ids, from which headquarters can count a loss.
 	backlogSize, ids, err := u.backlog.Read(ctx, tx, saved.position, sentThrough, u.backlogIDLimit(req))
 	if err != nil {
 		return err
@@ -170,7 +174,7 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, sentThrough int6
 	// returns the head's id in a later handshake, so that the node can detect that it was restored.
 	isIdle := backlogSize <= 0 && req.Verb == VerbTail
 	if !isIdle {
-		req.Report.UnsentIDs = strings.TrimSpace(unsent.NextID + " " + unsent.HeadID)
+		req.Report.NextAndHeadIDs = strings.TrimSpace(unsent.NextID + " " + unsent.HeadID)
 	}
 
 	u.reportState.mu.Lock()
@@ -185,7 +189,7 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, sentThrough int6
 // shrinks in proportion when lost requests have reduced that size.
 func (u *Upstream) backlogIDLimit(req *Request) int {
 	if req.IsHandshake {
-		return 0 // A site that is cut off keeps repeating its handshake, and pays for the traffic.
+		return 0 // Keep a handshake small, because a site repeats it for as long as it gets no response.
 	}
 	return maxBacklogIDs * u.sizer.limit() / maxRequestBytes
 }

@@ -87,8 +87,9 @@ func CheckURL(address string) error {
 		return fmt.Errorf("%w; write wss://host:port, without credentials", ErrURL)
 	}
 
-	ip, _ := netip.ParseAddr(u.Hostname())
-	namesOneHost := u.Hostname() != "" && !ip.IsUnspecified() && !strings.Contains(address, ",")
+	ip, _ := netip.ParseAddr(u.Hostname()) // For a DNS name, ip is neither unspecified nor loopback.
+	isURLList := strings.Contains(address, ",")
+	namesOneHost := u.Hostname() != "" && !ip.IsUnspecified() && !isURLList
 	isWebSocket := u.Scheme == "wss" || u.Scheme == "ws"
 	if !namesOneHost || !isWebSocket {
 		return fmt.Errorf("%w %q; write the address at which sites reach the hub, such as wss://hq.example:8443",

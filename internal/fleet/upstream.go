@@ -129,15 +129,15 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 	}
 
 	u.logName = cmp.Or(u.logName, saved.logName)
-	needsNewLog, err := u.fetchTail(ctx, saved)
+	needsNewLog, err := u.reconcileTail(ctx, saved)
 	if err != nil {
 		return relay.Tail{}, err
 	}
 
-	resp := u.lastTail
+	resp := u.lastTail // reconcileTail has just set it.
 	if needsNewLog {
-		// Reporting that the stream does not exist makes the relay call Recreate.
-		return relay.Tail{Kept: resp.HasLastAcked}, nil
+		// A missing stream makes the relay call Recreate, which begins a new site log.
+		return relay.Tail{Exists: false, Kept: resp.HasLastAcked}, nil
 	}
 	tail := relay.Tail{
 		Exists:   resp.Exists,
@@ -153,13 +153,47 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 	return tail, nil
 }
 
-// fetchTail asks headquarters where the site log ends, and stores the response in lastTail. It
+// reconcileTail asks headquarters where the site log ends, and stores the response in lastTail. It
 // reports whether the node must begin a new site log.
-//
-// After a start or a lost response, the request is a handshake, which detects whether the node was
-// restored from a backup. The response names the newest event that the node has reported as unsent,
-// and needsNewLog checks that the local log still has that event.
-func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLog bool, err error) {
+func (u *Upstream) reconcileTail(ctx context.Context, saved savedCursor) (needsNewLog bool, err error) {
+	isHandshake := u.needsHandshake
+	if err := u.requestTail(ctx, saved); err != nil {
+		return false, err
+	}
+
+	// The response has cleared needsHandshake (see send). Undo that, because a handshake must be
+	// repeated until both sides agree on where the site log ends.
+	u.needsHandshake = isHandshake
+
+	needsNewLog, err = u.needsNewLog(ctx, saved)
+	if err != nil {
+		return false, err
+	}
+	bothAgree := !needsNewLog && u.lastTail.Exists && u.lastTail.LastSeq == saved.seq
+	if !bothAgree {
+		// Keep the old file id, so that a copied database still counts as a copy.
+		return needsNewLog, u.saveContact(ctx, saved, saved.fileID)
+	}
+	u.needsHandshake = false
+
+	// A handshake omits the ids of the backlog, so follow it with one ordinary request.
+	headquartersWantsBacklogIDs := isHandshake && u.lastTail.ReportedHead != nil
+	if headquartersWantsBacklogIDs {
+		return u.reconcileTail(ctx, saved) // This recurses only once, because needsHandshake is now false.
+	}
+
+	// Save the current file id, so that the database no longer counts as a copy.
+	return false, u.saveContact(ctx, saved, u.fileID)
+}
+
+// requestTail sends a VerbTail request, and stores the response in lastTail.
+func (u *Upstream) requestTail(ctx context.Context, saved savedCursor) (err error) {
+	if u.needsHandshake {
+		if err := u.updateCapturesTables(ctx); err != nil {
+			return err
+		}
+	}
+
 	req := Request{
 		Verb:        VerbTail,
 		Seq:         saved.seq,
@@ -167,39 +201,8 @@ func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLo
 		IsHandshake: u.needsHandshake,
 		IsCopy:      u.isCopy(saved),
 	}
-	if req.IsHandshake {
-		if err := u.updateCapturesTables(ctx); err != nil {
-			return false, err
-		}
-	}
-
-	if u.lastTail, err = u.roundTrip(ctx, req, saved.position); err != nil {
-		return false, err
-	}
-	needsNewLog, err = u.needsNewLog(ctx, saved)
-	if err != nil {
-		u.needsHandshake = req.IsHandshake // Repeat an unfinished handshake.
-		return false, err
-	}
-
-	inSync := !needsNewLog && u.lastTail.Exists && u.lastTail.LastSeq == saved.seq
-	if !inSync {
-		// Any successful request clears needsHandshake. If this one was a handshake, set the flag
-		// again: handshakes repeat until both sides agree on where the site log ends. Keep the
-		// saved file id too, so that a copied database still counts as a copy.
-		u.needsHandshake = req.IsHandshake
-		return needsNewLog, u.saveContact(ctx, saved, saved.fileID)
-	}
-
-	headquartersWantsBacklogIDs := req.IsHandshake && u.lastTail.ReportedHead != nil
-	if headquartersWantsBacklogIDs {
-		// A handshake omits the ids of the unsent events, so send them in an ordinary request. This
-		// recurses only once, because send has cleared needsHandshake.
-		return u.fetchTail(ctx, saved)
-	}
-
-	// Both sides agree. Save the current file id, so that the database no longer counts as a copy.
-	return false, u.saveContact(ctx, saved, u.fileID)
+	u.lastTail, err = u.roundTrip(ctx, req, saved.position)
+	return err
 }
 
 // updateCapturesTables sets u.capturesTables to whether the site captures any table. Headquarters
@@ -213,16 +216,6 @@ func (u *Upstream) updateCapturesTables(ctx context.Context) error {
 	isConfigured := func(t capturestate.Table) bool { return t.Listed }
 	u.capturesTables = slices.ContainsFunc(tables, isConfigured)
 	return nil
-}
-
-// saveContact stores fileID and the PeerID of the current connection. It skips the write if saved
-// already has both values.
-func (u *Upstream) saveContact(ctx context.Context, saved savedCursor, fileID string) error {
-	if saved.contact.Peer == u.currentConn.peer && saved.fileID == fileID {
-		return nil
-	}
-	saved.contact.Peer = u.currentConn.peer
-	return u.saveState(ctx, u.logName, fileID, saved.contact)
 }
 
 // Get implements relay.Publisher. It can return only the last message that Tail has reported.
@@ -249,7 +242,7 @@ func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message
 		tooLarge := errors.Is(err, broker.ErrTooLarge)
 		switch {
 		case tooLarge && u.sizer.limit() < limitBefore:
-			continue // Try again with the lower limit.
+			continue // The rejection has lowered the size limit, so the next request is smaller.
 		case tooLarge, resp.Error == CodeRefused:
 			// Report the first message that was not stored.
 			refused := &msgs[min(stored, len(msgs)-1)]
@@ -328,8 +321,7 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 	}
 
 	// Save the new name before sending it. A crash then leaves at most an empty site log at
-	// headquarters, which users do not see. saved.contact keeps describing the previous site log
-	// until headquarters has responded and the second saveState replaces it.
+	// headquarters, which users do not see.
 	name := rand.Text()[:10]
 	if err := u.saveState(ctx, name, saved.fileID, saved.contact); err != nil {
 		return fmt.Errorf("save the new site log's name in the local database: %w", err)
@@ -339,6 +331,8 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 	if _, err = u.roundTrip(ctx, req, req.PrevPosition); err != nil {
 		return err
 	}
+
+	// Overwrite the saved contact last. It describes the previous site log, which a retry would need.
 	return u.saveState(ctx, name, u.fileID, contactState{
 		Peer:          u.currentConn.peer,
 		LogName:       name,
@@ -351,8 +345,7 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 // starts, and describes the previous one.
 func (u *Upstream) newBeginRequest(ctx context.Context, saved savedCursor, firstSeq uint64) (req Request, err error) {
 	req = Request{Verb: VerbBegin, Seq: firstSeq, IsCopy: u.isCopy(saved)}
-	if u.lastTail.HasLastAcked {
-		// Headquarters has every event up to the cursor, so resume there.
+	if u.canResumeAtCursor() {
 		req.PrevPosition, req.LastAcked = saved.position, saved.lastAcked
 	} else {
 		// Start over with the oldest event of the local log.
@@ -368,36 +361,35 @@ func (u *Upstream) newBeginRequest(ctx context.Context, saved savedCursor, first
 	return req, err
 }
 
-// roundTrip encodes and sends a request, and returns the response. cursor is the last position
-// that headquarters will have once it has handled the request.
-func (u *Upstream) roundTrip(ctx context.Context, req Request, cursor int64) (Response, error) {
-	data, err := u.encode(ctx, &req, cursor)
+// roundTrip encodes and sends a request, and returns the response. The request reports the events
+// after the position sentThrough as the node's backlog.
+func (u *Upstream) roundTrip(ctx context.Context, req Request, sentThrough int64) (Response, error) {
+	data, err := u.encode(ctx, &req, sentThrough)
 	if err != nil {
 		return Response{}, err
 	}
 	return u.send(ctx, &req, data)
 }
 
-// encode adds the site's identity, backlog and health to req, and encodes the request. cursor is
-// the last position that headquarters will have once it has handled the request.
-func (u *Upstream) encode(ctx context.Context, req *Request, cursor int64) ([]byte, error) {
+// encode adds the site's identity, backlog and health to req, and encodes the request. The backlog
+// consists of the events after the position sentThrough.
+func (u *Upstream) encode(ctx context.Context, req *Request, sentThrough int64) ([]byte, error) {
 	req.LogName = u.logName
 	req.DirectoryID = u.directoryID
 	req.Host = u.host
-	if err := u.addReport(ctx, req, cursor); err != nil {
+	if err := u.addReport(ctx, req, sentThrough); err != nil {
 		return nil, err
 	}
 	return req.Encode()
 }
 
-// send sends data, the encoded form of req, and updates needsHandshake from the outcome. If
-// SetConnection has set a new connection, send first closes the old one.
+// send sends data, the encoded form of req, and updates needsHandshake from the outcome.
 //
 // The caller must check resp.Error for CodeConflict and CodeRefused. Any other error code is
 // returned as an error.
 func (u *Upstream) send(ctx context.Context, req *Request, data []byte) (resp Response, err error) {
 	if configured := u.configuredConn.Load(); configured != u.currentConn {
-		u.Close()
+		u.Close() // SetConnection has set a new connection, so close the old one.
 		u.currentConn = configured
 	}
 
@@ -407,13 +399,16 @@ func (u *Upstream) send(ctx context.Context, req *Request, data []byte) (resp Re
 		return resp, err
 	}
 
-	u.supportsPieces = resp.Responder != "" // Versions without uploads in pieces send no name.
+	isOlderHeadquarters := resp.Responder == ""
+	u.supportsPieces = !isOlderHeadquarters
 	u.connectedPeer.Store(&u.currentConn.peer)
 	u.responseCount.Add(1)
 
 	wasHandled := resp.Error == "" || resp.Error == CodeConflict || resp.Error == CodeRefused
 	if !wasHandled {
 		u.needsHandshake = req.IsHandshake // Repeat a rejected handshake.
+
+		// Do not wrap relay.ErrOutage, which would tell the relay that no response has arrived.
 		return resp, fmt.Errorf("headquarters: %s", cmp.Or(resp.Reason, resp.Error))
 	}
 	u.needsHandshake = false
@@ -422,9 +417,6 @@ func (u *Upstream) send(ctx context.Context, req *Request, data []byte) (resp Re
 
 // exchange sends an encoded request over the current connection, and decodes the response. It
 // lowers the size limit if the request is rejected as too large or gets no response.
-//
-// An error about a response that did arrive must never wrap relay.ErrOutage, here or in send. The
-// relay treats ErrOutage as a timeout, and may park an event that keeps timing out.
 func (u *Upstream) exchange(ctx context.Context, req *Request, data []byte) (Response, error) {
 	reply, err := u.currentConn.conn.Ask(ctx, u.subject, data)
 	if err != nil {
@@ -437,6 +429,8 @@ func (u *Upstream) exchange(ctx context.Context, req *Request, data []byte) (Res
 
 	resp, err := req.decodeResponse(reply)
 	if err != nil {
+		// A reply has arrived, so this is not a relay.ErrOutage. The relay would count that error as a
+		// timeout, and might park the event.
 		return resp, fmt.Errorf("%w; make sure that no stream and no other program listens on %s", err, u.subject)
 	}
 	return resp, nil

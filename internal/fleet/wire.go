@@ -121,9 +121,9 @@ type Upload struct {
 
 // Report is a site's summary of its own health.
 type Report struct {
-	// UnsentIDs has the ids of the first event after the cursor and of the local log's last event,
+	// NextAndHeadIDs has the ids of the first event after the cursor and of the local log's last event,
 	// separated by a space.
-	UnsentIDs string `json:"unsent,omitempty"`
+	NextAndHeadIDs string `json:"unsent,omitempty"`
 	// Backlog is nil in reports from older nodes, which also lack CapturesTables.
 	Backlog *Backlog `json:"backlog,omitempty"`
 	// CapturesTables is true if the site captures tables. If it loses its local log, it loses changes
@@ -301,7 +301,7 @@ type frameReader struct{ rest []byte }
 func (r *frameReader) next() ([]byte, error) {
 	size, prefixSize := binary.Uvarint(r.rest)
 	if prefixSize <= 0 || size > uint64(len(r.rest)-prefixSize) {
-		return nil, errors.New("it is cut short")
+		return nil, errors.New("a frame is truncated")
 	}
 
 	end := prefixSize + int(size)
@@ -352,7 +352,7 @@ func (r *Request) decodeResponse(data []byte) (Response, error) {
 
 // truncate shortens the report's lists and texts to the limits of a request.
 func (r *Report) truncate() {
-	r.UnsentIDs = truncateText(r.UnsentIDs, maxTextBytes)
+	r.NextAndHeadIDs = truncateText(r.NextAndHeadIDs, maxTextBytes)
 	r.FailedID = truncateText(r.FailedID, maxTextBytes)
 	r.Failure = truncateText(r.Failure, maxTextBytes)
 

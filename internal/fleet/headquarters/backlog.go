@@ -12,6 +12,18 @@ import (
 	"outlog/store"
 )
 
+// This file counts how much of a lost backlog is recovered. A node that loses its local log imports
+// the rows in the application's outbox again. Its unsent events then arrive in a later site log.
+//
+// A node reports up to 128 ids from each end of its backlog, which headquarters looks up. The middle
+// of a long backlog has no reported ids. So when a reported id arrives, headquarters assumes that the
+// outbox rows before it were part of the backlog too. Posted and captured events do not count,
+// because new ones arrive among the old rows.
+
+// recoveryNotCounted is stored in place of a backlog's count of recovered events if no count
+// has been made since the node's last report.
+const recoveryNotCounted = -1
+
 // backlog describes the unsent events that a log's node last reported.
 type backlog struct {
 	// logNumber identifies the site log in which the node reported the backlog.
@@ -20,13 +32,8 @@ type backlog struct {
 	events int64
 	// ids is sorted. For a long backlog, it has only the first and the last events.
 	ids []string
-	// isExact is false for a node of an older version, for which events is a difference of
-	// positions.
-	isExact bool
-	// laterRows estimates how much of a long backlog has arrived. It counts the outbox rows in later
-	// site logs, up to the last row that is in ids. Posted and captured events do not count, because
-	// new ones arrive among the old rows.
-	laterRows int64
+	// isFromLegacyNode is true if events is only a difference of positions.
+	isFromLegacyNode bool
 }
 
 // backlogEventsSQL computes backlog.events from a row of fleet_logs. The column backlog is
@@ -44,44 +51,27 @@ func sortedIDs(text string) []string {
 	return slices.Compact(slices.Sorted(strings.FieldsSeq(text)))
 }
 
-// countArrivedIDs returns how many of the backlog's ids have been imported from any log of the
-// site.
-func (b *backlog) countArrivedIDs(ctx context.Context, q store.Querier, site string) (n int64, err error) {
-	for _, id := range b.ids {
-		isImported, err := allImported(ctx, q, site, id)
-		if err != nil {
-			return 0, err
-		}
-		if isImported {
-			n++
-		}
-	}
-	return n, nil
+// maxRecovered returns the highest possible number of recovered events, if arrivedCount of b.ids have
+// arrived. The other reported ids are known to be missing.
+func (b *backlog) maxRecovered(arrivedCount int64) int64 {
+	missingCount := int64(len(b.ids)) - arrivedCount
+	return max(0, b.events-missingCount)
 }
 
-// estimateRecovered estimates how many events of the backlog have arrived in later site logs.
-// arrivedIDs is how many of b.ids have arrived.
-//
-// A node reports no ids for the middle of a long backlog, so those events cannot be looked up.
-// Instead, each outbox row counted in b.laterRows is assumed to be an event of the backlog. The
-// estimate is capped, because the reported ids that have not arrived are known to be missing.
-func (b *backlog) estimateRecovered(arrivedIDs int64) int64 {
-	missingIDs := int64(len(b.ids)) - arrivedIDs
-	estimate := max(arrivedIDs, b.laterRows)
-	upperBound := b.events - missingIDs
-	return max(0, min(estimate, upperBound))
-}
-
-// saveRecovered stores how many events of the backlog have arrived in other site logs. It never
-// lowers the stored count, which is the column `returned`.
-func (b *backlog) saveRecovered(ctx context.Context, tx *store.Tx, site string) error {
-	arrivedIDs, err := b.countArrivedIDs(ctx, tx, site)
+// saveRecovered stores how many events of the backlog have arrived in other site logs. The stored
+// count (`returned`) never decreases.
+func (b *backlog) saveRecovered(ctx context.Context, tx *store.Tx, site string, estimate int64) error {
+	arrivedCount, err := countImported(ctx, tx, site, b.ids)
 	if err != nil {
 		return err
 	}
 
+	// A long backlog lists only some of its ids, so they give only bounds for the caller's estimate.
+	atLeast, atMost := arrivedCount, b.maxRecovered(arrivedCount)
+	recovered := min(max(estimate, atLeast), atMost)
+
 	_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = max(returned, ?) WHERE number = ?`,
-		b.estimateRecovered(arrivedIDs), b.logNumber)
+		recovered, b.logNumber)
 	return err
 }
 
@@ -90,19 +80,16 @@ func (b *backlog) saveRecovered(ctx context.Context, tx *store.Tx, site string) 
 func (l *siteLog) outstandingBacklogs(ctx context.Context, tx *store.Tx) ([]backlog, error) {
 	scan := func(rows *sql.Rows, b *backlog) error {
 		var ids string
-		err := rows.Scan(&b.logNumber, &b.events, &ids, &b.laterRows)
+		err := rows.Scan(&b.logNumber, &b.events, &ids)
 		b.ids = sortedIDs(ids)
 		return err
 	}
 
-	// `later_rows` counts the outbox rows of the logs that began after the other log and before l.
-	// `returned` counts the backlog's events that have arrived, and is -1 before the first count.
+	const recoveredEvents = `max(returned, 0)` // The column is -1 if no count has been made.
 	return store.All(ctx, tx, scan, `
-		SELECT number, `+backlogEventsSQL+` AS events, `+backlogIDsSQL+` AS ids,
-			(SELECT coalesce(sum(taken_rows), 0) FROM fleet_logs
-				WHERE site = ?1 AND number > other.number AND number < ?2) AS later_rows
-		FROM fleet_logs other
-		WHERE site = ?1 AND number <> ?2 AND events > max(returned, 0) AND trim(ids) <> ''`,
+		SELECT number, `+backlogEventsSQL+` AS events, `+backlogIDsSQL+` AS ids
+		FROM fleet_logs
+		WHERE site = ? AND number <> ? AND events > `+recoveredEvents+` AND trim(ids) <> ''`,
 		l.site, l.number)
 }
 
@@ -115,47 +102,71 @@ func isFromOutboxRow(e *fleet.Event) bool {
 	return headers[outbox.SourceRow] != ""
 }
 
-// recordRecoveredEvents counts the events just stored in l as recovered if they belong to the
-// backlog of another site log. Such events arrive when a node loses its local log, and imports the
-// application's outbox rows again.
-//
-// runningRowCounts[i] is the value of l.importedRows after storedEvents[i].
-func (l *siteLog) recordRecoveredEvents(
-	ctx context.Context, tx *store.Tx, storedEvents []fleet.Event, runningRowCounts []int64,
-) error {
+// recountBacklogsByID stores, for each of the site's other logs, how many of its unsent events have
+// arrived since. It counts only the events whose ids the node has reported.
+func (l *siteLog) recountBacklogsByID(ctx context.Context, tx *store.Tx) error {
 	backlogs, err := l.outstandingBacklogs(ctx, tx)
 	if err != nil {
 		return err
 	}
 
-	for i := range backlogs {
-		b := &backlogs[i]
-		lastRecovered := b.indexOfLastReported(storedEvents)
-		if lastRecovered < 0 {
-			continue
-		}
-
-		// A node reports up to 128 ids from each end of its backlog, and none from the middle. So
-		// assume that all outbox rows that l has imported up to this event belong to the backlog
-		// too.
-		//
-		// Adding l's running total counts nothing twice: outstandingBacklogs has just computed
-		// b.laterRows, and left out l's rows.
-		b.laterRows += runningRowCounts[lastRecovered]
-		if err := b.saveRecovered(ctx, tx, l.site); err != nil {
+	const noEstimate = 0
+	for _, b := range backlogs {
+		if err := b.saveRecovered(ctx, tx, l.site, noEstimate); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// indexOfLastReported returns the index in events of the last event that the node has reported as
-// unsent (b.ids), or -1 if there is none.
-func (b *backlog) indexOfLastReported(events []fleet.Event) int {
-	for i := len(events) - 1; i >= 0; i-- {
-		if _, isReported := slices.BinarySearch(b.ids, events[i].ID); isReported {
-			return i
+// recordRecoveredEvents checks whether the events just stored in l were left unsent by another site
+// log. If so, it raises that log's count of recovered events.
+func (l *siteLog) recordRecoveredEvents(ctx context.Context, tx *store.Tx, stored []storedEvent) error {
+	backlogs, err := l.outstandingBacklogs(ctx, tx)
+	if err != nil {
+		return err
+	}
+
+	for _, b := range backlogs {
+		lastMatch, found := b.findLastMatch(stored)
+		if !found {
+			continue
+		}
+
+		// A long backlog lists only its first and last ids. So assume that it also contained every
+		// outbox row that later logs have imported, up to lastMatch. If b is from log 1, log 2 has
+		// 30 rows, and lastMatch is row 50 of log 3, the estimate is 80.
+		rowsInLogsBetween, err := countOutboxRowsBetween(ctx, tx, l.site, b.logNumber, l.number)
+		if err != nil {
+			return err
+		}
+		estimate := rowsInLogsBetween + lastMatch.outboxRowsSinceLogBegan
+
+		if err := b.saveRecovered(ctx, tx, l.site, estimate); err != nil {
+			return err
 		}
 	}
-	return -1
+	return nil
+}
+
+// findLastMatch returns the last of the events whose id the backlog lists.
+func (b *backlog) findLastMatch(events []storedEvent) (_ storedEvent, found bool) {
+	for _, event := range slices.Backward(events) {
+		if _, isListed := slices.BinarySearch(b.ids, event.id); isListed {
+			return event, true
+		}
+	}
+	return storedEvent{}, false
+}
+
+// countOutboxRowsBetween counts the events from outbox rows in the site's logs whose numbers lie
+// strictly between afterLog and beforeLog.
+func countOutboxRowsBetween(
+	ctx context.Context, tx *store.Tx, site string, afterLog, beforeLog int64,
+) (count int64, err error) {
+	err = tx.QueryRowContext(ctx, `
+		SELECT coalesce(sum(taken_rows), 0) FROM fleet_logs
+		WHERE site = ? AND number > ? AND number < ?`,
+		site, afterLog, beforeLog).Scan(&count)
+	return count, err
 }

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 
 	"outlog/internal/base/private"
@@ -77,9 +76,9 @@ type exportLine struct {
 	// LogIndex says which log of the file the events in IDs came from. The first log is 1.
 	LogIndex int      `json:"of,omitempty"`
 	IDs      [][]byte `json:"ids,omitempty"`
-	// Contents has the columns content and appended_at of fleet_known for each id. Files from older
+	// HashesAndTimes has the columns content and appended_at of fleet_known for each id. Files from older
 	// versions lack it.
-	Contents [][2]int64 `json:"contents,omitempty"`
+	HashesAndTimes [][2]int64 `json:"contents,omitempty"`
 
 	End bool `json:"end,omitempty"`
 }
@@ -87,9 +86,9 @@ type exportLine struct {
 // maxIDsPerLine limits the size of ImportSites's transactions, each of which stores one line.
 const maxIDsPerLine = 5000
 
-// ExportSites writes the cursors of the sites' logs, and the ids of their imported events.
-// Headquarters then ignores these sites until ImportSites reads the file, here or at another
-// headquarters. ExportSites reads one row for each event that was ever received.
+// ExportSites starts moving sites to another headquarters. It stops responding to them, and writes
+// their cursors and imported event ids to w. The sites resume wherever ImportSites reads that output,
+// which may also be here. The cost grows with the number of events that were ever received.
 //
 // Errors: ErrUnknownSite, and those of w.
 func ExportSites(ctx context.Context, db *store.DB, w io.Writer, sites ...string) error {
@@ -119,7 +118,7 @@ func ExportSites(ctx context.Context, db *store.DB, w io.Writer, sites ...string
 	return errors.Join(e.out.Encode(exportLine{End: true}), buffer.Flush())
 }
 
-// markMoved makes headquarters stop responding to the sites.
+// markMoved marks the sites as moved to another headquarters. This one stops responding to them.
 func markMoved(ctx context.Context, db *store.DB, sites []string) error {
 	return db.Update(ctx, func(tx *store.Tx) error {
 		for _, site := range sites {
@@ -143,10 +142,10 @@ type exporter struct {
 	out       *json.Encoder
 }
 
-// writeLogs writes a line for each log of the sites. It returns each log's index in the file,
-// by log number.
+// writeLogs exports each of the sites' rows in fleet_logs as a line of JSON. It returns a map from
+// a log's key in that table (`number`) to its index in the export file, starting at 1.
 func (e exporter) writeLogs(ctx context.Context) (map[int64]int, error) {
-	var fields []string
+	var fields []string // These are the arguments of json_object, such as "'site', l.site".
 	for _, column := range exportedColumns {
 		fields = append(fields, "'"+column+"', l."+column)
 	}
@@ -182,7 +181,8 @@ func (e exporter) writeLogs(ctx context.Context) (map[int64]int, error) {
 	return logIndexes, rows.Err()
 }
 
-// writeKnownIDs writes the ids of the events that were imported from the sites, grouped by log.
+// writeKnownIDs exports the sites' event ids from the dedup table. Each line of the file has up to
+// maxIDsPerLine ids of one site log. logIndexes is the result of writeLogs.
 func (e exporter) writeKnownIDs(ctx context.Context, logIndexes map[int64]int) error {
 	contentColumns := "0, 0" // An older schema has neither the content hash nor the time.
 	if e.version >= schemaWithTokens {
@@ -211,7 +211,7 @@ func (e exporter) writeKnownIDs(ctx context.Context, logIndexes map[int64]int) e
 		line := unfinished[logNumber]
 		line.LogIndex = logIndexes[logNumber]
 		line.IDs = append(line.IDs, id)
-		line.Contents = append(line.Contents, [2]int64{contentHash, appendedAt})
+		line.HashesAndTimes = append(line.HashesAndTimes, [2]int64{contentHash, appendedAt})
 		unfinished[logNumber] = line
 
 		if len(line.IDs) == maxIDsPerLine {
@@ -237,40 +237,42 @@ func (e exporter) writeKnownIDs(ctx context.Context, logIndexes map[int64]int) e
 // Errors: ErrInvalidExport, ErrOldSchema.
 func ImportSites(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error) {
 	decoder := json.NewDecoder(r)
-	var logNumbers []int64
+	var logNumbers []int64 // These are the stored logs' keys in fleet_logs, in the file's order.
 	for {
 		var line exportLine
 		if err := decoder.Decode(&line); err != nil {
 			return 0, fmt.Errorf("%w: %w", ErrInvalidExport, err)
 		}
 
-		earlierLogs := len(logNumbers)
-		err := updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
-			logNumbers = logNumbers[:earlierLogs] // The transaction may be repeated.
-
+		var newLogNumber int64
+		err := updateWithVersion(ctx, db, func(tx *store.Tx, version int) (err error) {
 			switch {
 			case line.End:
-				return clearMoved(ctx, tx, logNumbers)
+				return clearMoved(ctx, tx, logNumbers) // The file is complete, so its logs may accept events.
 			case line.Log != nil:
-				number, err := storeExportedLog(ctx, tx, version, string(line.Log))
-				logNumbers = append(logNumbers, number)
+				newLogNumber, err = storeExportedLog(ctx, tx, version, string(line.Log))
 				return err
 			case line.LogIndex < 1 || line.LogIndex > len(logNumbers):
-				return fmt.Errorf("%w: event ids of log %d", ErrInvalidExport, line.LogIndex)
+				return fmt.Errorf("%w: it lists event ids for log %d, but lacks that log",
+					ErrInvalidExport, line.LogIndex)
+			default: // The line lists event ids of a log that came earlier in the file.
+				return storeExportedIDs(ctx, tx, logNumbers[line.LogIndex-1], line)
 			}
-			return storeExportedIDs(ctx, tx, logNumbers[line.LogIndex-1], line)
 		})
 		if err != nil {
 			return len(logNumbers), err
 		}
+
 		if line.End {
 			return len(logNumbers), nil
+		}
+		if line.Log != nil {
+			logNumbers = append(logNumbers, newLogNumber) // A repeated transaction must not append twice.
 		}
 	}
 }
 
-// storeExportedIDs adds the event ids in one line of an export file to the dedup table. Files from
-// older versions have no content hashes and times, so 0 is stored for those.
+// storeExportedIDs adds the event ids in one line of an export file to the dedup table.
 func storeExportedIDs(ctx context.Context, tx *store.Tx, logNumber int64, line exportLine) error {
 	const ulidBytes = 16
 	for i, id := range line.IDs {
@@ -278,9 +280,10 @@ func storeExportedIDs(ctx context.Context, tx *store.Tx, logNumber int64, line e
 			return fmt.Errorf("%w: an event id has %d bytes", ErrInvalidExport, len(id))
 		}
 
-		var hash, appendedAt int64
-		if i < len(line.Contents) {
-			hash, appendedAt = line.Contents[i][0], line.Contents[i][1]
+		var hash, appendedAt int64 // They stay 0 for a file from an older version, which has only ids.
+		if i < len(line.HashesAndTimes) {
+			hashAndTime := line.HashesAndTimes[i]
+			hash, appendedAt = hashAndTime[0], hashAndTime[1]
 		}
 		if _, err := tx.ExecContext(ctx, insertKnownIDSQL, id, logNumber, hash, appendedAt); err != nil {
 			return err
@@ -289,7 +292,8 @@ func storeExportedIDs(ctx context.Context, tx *store.Tx, logNumber int64, line e
 	return nil
 }
 
-// clearMoved makes headquarters accept events for the given site logs.
+// clearMoved removes the mark "moved to another headquarters" from the given site logs, so that
+// this headquarters accepts their events.
 func clearMoved(ctx context.Context, tx *store.Tx, logNumbers []int64) error {
 	for _, number := range logNumbers {
 		if _, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET moved = 0 WHERE number = ?`, number); err != nil {
@@ -300,33 +304,9 @@ func clearMoved(ctx context.Context, tx *store.Tx, logNumbers []int64) error {
 }
 
 // storeExportedLog inserts or updates the row of an exported site log, and returns its number.
-// logJSON maps column names to values. A column that an older export lacks gets its default.
-//
-// The row is stored with moved = 1, so that the log accepts no events until ImportSites has read
-// the whole file. If the log already accepts events here (moved = 0), its row is left unchanged.
+// logJSON maps column names to values.
 func storeExportedLog(ctx context.Context, tx *store.Tx, version int, logJSON string) (number int64, err error) {
-	columns := slices.Clone(exportedColumns)
-	var values, updates []string
-	for _, column := range columns {
-		values = append(values, "?1 ->> '"+column+"'")
-	}
-	for _, column := range addedColumns {
-		if version >= column.schemaVersion {
-			columns = append(columns, column.name)
-			values = append(values, "coalesce(?1 ->> '"+column.name+"', "+column.defaultSQL+")")
-		}
-	}
-
-	for _, column := range columns {
-		updates = append(updates, column+" = excluded."+column)
-	}
-
-	// Without WHERE true, SQLite would parse ON as the start of a join condition.
-	_, err = tx.ExecContext(ctx, `
-		INSERT INTO fleet_logs (`+strings.Join(columns, ", ")+`, moved)
-		SELECT `+strings.Join(values, ", ")+`, 1 WHERE true
-		ON CONFLICT (site, name) DO UPDATE SET `+strings.Join(updates, ", ")+` WHERE moved = 1`,
-		logJSON)
+	_, err = tx.ExecContext(ctx, upsertExportedLogSQL(version), logJSON)
 	if err != nil {
 		return 0, wrapImportError(err)
 	}
@@ -337,6 +317,34 @@ func storeExportedLog(ctx context.Context, tx *store.Tx, version int, logJSON st
 		return 0, wrapImportError(err)
 	}
 	return number, nil
+}
+
+// upsertExportedLogSQL returns the statement that stores a site log from the JSON object in ?1.
+func upsertExportedLogSQL(version int) string {
+	var columns, values, updates []string
+	addColumn := func(name, valueSQL string) {
+		columns = append(columns, name)
+		values = append(values, valueSQL)
+		updates = append(updates, name+" = excluded."+name)
+	}
+
+	for _, name := range exportedColumns {
+		addColumn(name, "?1 ->> '"+name+"'")
+	}
+	for _, column := range addedColumns {
+		if version >= column.schemaVersion {
+			// A file from an older version lacks this column.
+			addColumn(column.name, "coalesce(?1 ->> '"+column.name+"', "+column.defaultSQL+")")
+		}
+	}
+	addColumn("moved", "1") // The log accepts no events until ImportSites has read the whole file.
+
+	// The WHERE clause protects a log that already accepts events here from being overwritten.
+	return `
+		INSERT INTO fleet_logs (` + strings.Join(columns, ", ") + `)
+		VALUES (` + strings.Join(values, ", ") + `)
+		ON CONFLICT (site, name) DO UPDATE SET ` + strings.Join(updates, ", ") + `
+		WHERE moved = 1`
 }
 
 // wrapImportError attributes an SQL error to the file, unless the database is unavailable.

@@ -3,12 +3,12 @@ package headquarters
 import (
 	"context"
 	"crypto/sha256"
+	"database/sql"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -31,9 +31,8 @@ var volatileHeaders = []string{
 	"tracestate",
 }
 
-// contentHash hashes an event without its id, position, time and volatileHeaders. The result is
-// never 0, which means "no hash" in the dedup table (fleet_known). The hash is stored, so its
-// definition must not change.
+// contentHash hashes an event without its id, position, time and volatileHeaders. The dedup table
+// (fleet_known) stores the hash, so its definition must not change.
 func contentHash(e *fleet.Event, headers map[string]string) int64 {
 	hash := sha256.New()
 	fmt.Fprintf(hash, "%q %q %q %d %q", e.AggregateType, e.AggregateID, e.Type, e.SchemaVersion, e.ContentType)
@@ -44,62 +43,97 @@ func contentHash(e *fleet.Event, headers map[string]string) int64 {
 	}
 	hash.Write([]byte{'\n'})
 	hash.Write(e.Payload)
+
+	// Set the lowest bit, because the dedup table reserves 0 for "no hash".
 	return int64(binary.BigEndian.Uint64(hash.Sum(nil)) | 1)
 }
 
+// appendResult is the result of an attempt to append an event under a given id.
+type appendResult int
+
+const (
+	appendedAsNew   appendResult = iota
+	alreadyImported              // Headquarters has the same event under this id.
+	idCollision                  // Headquarters has a different event under this id.
+)
+
 // appendUnlessDuplicate appends an event to headquarters' event log, unless the event was imported
-// before. If the event is invalid, refusal says why.
+// before. If the event is invalid, the error is a *refusedEvent.
 //
-// If id already belongs to a different event, the loop tries again under a new id ("renames" the
-// event). The new id depends only on the old id and the site, so a resent event gets the same new
-// id, and is recognized as a duplicate.
+// An event whose id belongs to a different event is renamed: it gets a new id. That id is
+// deterministic, so the event is still recognized as a duplicate when it is sent again.
 func (h *Headquarters) appendUnlessDuplicate(
-	ctx context.Context, tx *store.Tx, log *siteLog, event *fleet.Event, id ulid.ULID,
-) (isNew bool, refusal string, err error) {
+	ctx context.Context, tx *store.Tx, log *siteLog, event *fleet.Event,
+) (isNew bool, err error) {
+	id, err := ulid.ParseStrict(event.ID)
+	if err != nil {
+		return false, &refusedEvent{id: event.ID, reason: "its id is not a ULID"}
+	}
 	received := h.toReceived(log, event)
-	hash := contentHash(event, received.Headers)
 
-	for isRenamed := false; ; isRenamed = true {
-		// Add the id to the dedup table (fleet_known), unless it is already there.
-		inserted, err := store.Affected(tx.ExecContext(ctx, insertKnownIDSQL, id[:], log.number, hash, event.CreatedAt))
+	for {
+		result, err := h.appendUnderID(ctx, tx, log, event, received, id)
 		if err != nil {
-			return false, "", err
+			return false, err
+		}
+		if result != idCollision {
+			return result == appendedAsNew, nil
 		}
 
-		if inserted == 0 {
-			// A site has sent this id before.
-			isDuplicate, err := log.isDuplicate(ctx, tx, event, id, hash)
-			if err != nil {
-				return false, "", err
-			}
-			if isDuplicate {
-				return false, "", nil
-			}
-		} else {
-			// No site has sent this id, but headquarters' event log may still have it.
-			received.ID = id.String()
-			receipt, err := h.eventLog.Receive(ctx, tx, received)
-			if errors.Is(err, outbox.ErrInvalidEvent) || errors.Is(err, outbox.ErrUnknownVersion) {
-				// Undo the insert, or a retry of the refused event would count as a duplicate.
-				_, deleteErr := tx.ExecContext(ctx, `DELETE FROM fleet_known WHERE event_id = ?`, id[:])
-				return false, err.Error(), deleteErr
-			}
-			if err != nil {
-				return false, "", err
-			}
-			if !receipt.Differs {
-				if isRenamed {
-					log.renamedEvents++
-					log.renamedAt = tx.Now().UnixMicro()
-				}
-				return !receipt.Known, "", nil // The event was appended, or the event log had it.
-			}
-		}
-
-		// The id belongs to a different event.
+		// Try again under a new id, and keep the original id in a header.
 		received.Origin[IDHeader] = event.ID
 		id = renamedID(log.site, id)
 	}
+}
+
+// appendUnderID tries to append a site's event under the given id. received is the same event in
+// the form that the event log stores.
+func (h *Headquarters) appendUnderID(
+	ctx context.Context, tx *store.Tx, log *siteLog, event *fleet.Event, received outbox.Received, id ulid.ULID,
+) (appendResult, error) {
+	// Claim the id in the dedup table.
+	hash := contentHash(event, received.Headers)
+	inserted, err := store.Affected(tx.ExecContext(ctx, insertKnownIDSQL, id[:], log.number, hash, event.CreatedAt))
+	if err != nil {
+		return 0, err
+	}
+	if inserted == 0 {
+		isDuplicate, err := log.isDuplicate(ctx, tx, event, id, hash)
+		if err != nil {
+			return 0, err
+		}
+		if isDuplicate {
+			return alreadyImported, nil
+		}
+		return idCollision, nil
+	}
+
+	// Append the event. The event log checks the id too, because not all its events come from sites.
+	received.ID = id.String()
+	receipt, err := h.eventLog.Receive(ctx, tx, received)
+	if errors.Is(err, outbox.ErrInvalidEvent) || errors.Is(err, outbox.ErrUnknownVersion) {
+		// Release the id, or a retry of the refused event would count as a duplicate.
+		if _, err := tx.ExecContext(ctx, `DELETE FROM fleet_known WHERE event_id = ?`, id[:]); err != nil {
+			return 0, err
+		}
+		return 0, &refusedEvent{id: event.ID, reason: err.Error()}
+	}
+	if err != nil {
+		return 0, err
+	}
+	if receipt.Differs {
+		return idCollision, nil // The event log has a different event under this id.
+	}
+
+	// After a collision, the caller retries with a new id and keeps the original in IDHeader.
+	if _, isRenamed := received.Origin[IDHeader]; isRenamed {
+		log.renamedEvents++
+		log.renamedAt = tx.Now().UnixMicro()
+	}
+	if receipt.Known {
+		return alreadyImported, nil
+	}
+	return appendedAsNew, nil
 }
 
 // insertKnownIDSQL adds an event id to the dedup table, unless it is there already.
@@ -108,62 +142,72 @@ const insertKnownIDSQL = `
 	VALUES (?, ?, ?, ?)
 	ON CONFLICT DO NOTHING`
 
-// isDuplicate reports whether event is the same event that the dedup table has under id. If both
-// come from the same site, equal content is enough. If they come from different sites, their
-// creation times must be equal too: two sites can produce equal content independently, but an equal
-// microsecond means that one site's data directory is a copy of the other's.
+// isDuplicate reports whether event is the same event that the dedup table has under id. hash is
+// the event's contentHash.
 func (l *siteLog) isDuplicate(
 	ctx context.Context, tx *store.Tx, event *fleet.Event, id ulid.ULID, hash int64,
 ) (bool, error) {
-	var knownHash, appendedAt int64
-	var site, directoryID string
+	var knownHash, knownCreatedAt int64
+	var knownSite, knownDirectoryID string
 	err := tx.QueryRowContext(ctx, `
-		SELECT k.content, k.appended_at, coalesce(l.site, ''), coalesce(l.log_id, '')
+		SELECT k.content, k.appended_at, coalesce(origin.site, ''), coalesce(origin.log_id, '')
 		FROM fleet_known k
-		LEFT JOIN fleet_logs l ON l.number = k.log
+		LEFT JOIN fleet_logs origin ON origin.number = k.log
 		WHERE k.event_id = ?`,
-		id[:]).Scan(&knownHash, &appendedAt, &site, &directoryID)
+		id[:]).Scan(&knownHash, &knownCreatedAt, &knownSite, &knownDirectoryID)
 	if err != nil {
 		return false, err
 	}
 
-	isSameSite := site == l.site
-	if knownHash == 0 { // An older headquarters has imported the event, and stored no hash.
-		isSameDirectory := directoryID == l.directoryID
+	isSameSite := knownSite == l.site
+	if knownHash == 0 { // An older headquarters has stored this id without a hash.
+		isSameDirectory := knownDirectoryID == l.directoryID
 		return matchesStoredEvent(ctx, tx, event, id, isSameSite || isSameDirectory)
 	}
-	return knownHash == hash && (isSameSite || appendedAt == event.CreatedAt), nil
+
+	// Two sites can produce the same id and content independently. If the time matches to the
+	// microsecond too, one site's data directory is a copy of the other's.
+	isFromCopiedSite := knownCreatedAt == event.CreatedAt
+	return knownHash == hash && (isSameSite || isFromCopiedSite), nil
 }
 
 // matchesStoredEvent reports whether a site's event duplicates the event with this id in
-// headquarters' event log. Use it if the dedup table has no content hash for the id. sameOrigin is
+// headquarters' event log. Use it if the dedup table has no content hash for the id. isSameOrigin is
 // true if both events come from the same site or data directory.
 func matchesStoredEvent(
-	ctx context.Context, tx *store.Tx, event *fleet.Event, id ulid.ULID, sameOrigin bool,
+	ctx context.Context, tx *store.Tx, event *fleet.Event, id ulid.ULID, isSameOrigin bool,
 ) (bool, error) {
-	var sameContent, sameTime bool
-	occurredAt := time.UnixMicro(event.CreatedAt).UTC().Format(time.RFC3339Nano)
+	const (
+		withSitePrefix = `(headers ->> '$.site') || '/' || :aggregate_id`
+		payloadOrEmpty = `coalesce(:payload, x'')` // A nil payload is bound as NULL.
 
-	// Headquarters may have prefixed the aggregate id with "SITE/". The coalesce turns a nil
-	// payload, which is bound as NULL, into an empty blob.
-	row := tx.QueryRowContext(ctx, `
-		SELECT aggregate_type = ?2
-				AND aggregate_id IN (?3, (headers ->> '$.site') || '/' || ?3)
-				AND type = ?4
-				AND CAST(payload AS BLOB) = coalesce(?5, x'') AS same_content,
-			headers ->> '$.occurred_at' IS ?6 AS same_time
-		FROM outbox
-		WHERE event_id = ?1`,
-		id.String(), event.AggregateType, event.AggregateID, event.Type, event.Payload, occurredAt)
-	found, err := store.Found(row, &sameContent, &sameTime)
+		isSameContentSQL = `
+			aggregate_type = :aggregate_type
+			AND aggregate_id IN (:aggregate_id, ` + withSitePrefix + `)
+			AND type = :type
+			AND CAST(payload AS BLOB) = ` + payloadOrEmpty
+		isSameTimeSQL = `headers ->> '$.occurred_at' IS :created_at`
+	)
+
+	var isSameContent, isSameTime bool
+	row := tx.QueryRowContext(ctx, `SELECT `+isSameContentSQL+`, `+isSameTimeSQL+` FROM outbox WHERE event_id = :id`,
+		sql.Named("aggregate_type", event.AggregateType),
+		sql.Named("aggregate_id", event.AggregateID),
+		sql.Named("type", event.Type),
+		sql.Named("payload", event.Payload),
+		sql.Named("created_at", fromMicros(event.CreatedAt).Format(time.RFC3339Nano)),
+		sql.Named("id", id.String()))
+	found, err := store.Found(row, &isSameContent, &isSameTime)
 	if err != nil {
 		return false, err
 	}
-
 	if !found {
-		return sameOrigin, nil // The event was pruned, so only its origin can be compared.
+		return isSameOrigin, nil // The event was pruned, so only its origin can be compared.
 	}
-	return sameContent && (sameOrigin || sameTime), nil
+
+	// Two sites can produce the same id and content independently. If the time matches to the
+	// microsecond too, one site is a copy of the other, and the event is a duplicate.
+	return isSameContent && (isSameOrigin || isSameTime), nil
 }
 
 // hasLastAcked reports whether the dedup table (fleet_known) contains req.LastAcked, the last event
@@ -175,47 +219,54 @@ func matchesStoredEvent(
 func hasLastAcked(ctx context.Context, q store.Querier, req *fleet.Request) (found bool, err error) {
 	id, parseErr := ulid.ParseStrict(req.LastAcked.ID)
 	if parseErr != nil {
-		return false, nil // The request names no such event.
+		return false, nil // The id is empty or invalid, so there is nothing to look up.
 	}
 
-	// Match by data directory (log_id) instead of by site, because a copy may have a new site name.
-	// Rows from an older headquarters (content = 0) have no time to compare.
+	const (
+		isSameDirectory = `l.log_id = ?2` // The site name may differ, if the node is a copy.
+		isSameTime      = `k.appended_at = ?3`
+		hasNoStoredTime = `k.content = 0` // An older headquarters stored neither hash nor time.
+	)
 	err = q.QueryRowContext(ctx, `
 		SELECT EXISTS (
 			SELECT 1 FROM fleet_known k
 			JOIN fleet_logs l ON l.number = k.log
-			WHERE k.event_id = ?1 AND l.log_id = ?2 AND (k.content = 0 OR k.appended_at = ?3))`,
+			WHERE k.event_id = ?1 AND `+isSameDirectory+` AND (`+isSameTime+` OR `+hasNoStoredTime+`))`,
 		id[:], req.DirectoryID, req.LastAcked.CreatedAt).Scan(&found)
 	return found, err
 }
 
-// allImported reports whether all the given events have been imported from the site, through
-// any of its logs. ids are separated by spaces. It returns false for an empty list.
-func allImported(ctx context.Context, q store.Querier, site, ids string) (found bool, err error) {
-	for text := range strings.FieldsSeq(ids) {
-		id, parseErr := ulid.ParseStrict(text)
-		if parseErr != nil {
-			return false, nil
-		}
+// isImported reports whether an event has been imported from the site, under its own id or under
+// the id that it gets after a collision.
+func isImported(ctx context.Context, q store.Querier, site, eventID string) (found bool, err error) {
+	id, parseErr := ulid.ParseStrict(eventID)
+	if parseErr != nil {
+		return false, nil // Headquarters never imports an event whose id is not a ULID.
+	}
+	renamed := renamedID(site, id)
 
-		// An event whose id belonged to a different event was imported under a new id, so search
-		// for both ids. Also search the site logs that Split has moved to another site name: their
-		// column `via` holds the original name.
-		renamed := renamedID(site, id)
-		err = q.QueryRowContext(ctx, `
-			SELECT EXISTS (
-				SELECT 1 FROM fleet_known k
-				JOIN fleet_logs l ON l.number = k.log
-				WHERE k.event_id IN (?1, ?2) AND ?3 IN (l.site, l.via))`,
-			id[:], renamed[:], site).Scan(&found)
+	// Also search the logs that were split off into a new site. Their `via` is the original site.
+	err = q.QueryRowContext(ctx, `
+		SELECT EXISTS (
+			SELECT 1 FROM fleet_known k
+			JOIN fleet_logs l ON l.number = k.log
+			WHERE k.event_id IN (?, ?) AND ? IN (l.site, l.via))`,
+		id[:], renamed[:], site).Scan(&found)
+	return found, err
+}
+
+// countImported returns how many of the given events have been imported from the site.
+func countImported(ctx context.Context, q store.Querier, site string, eventIDs []string) (count int64, err error) {
+	for _, id := range eventIDs {
+		found, err := isImported(ctx, q, site, id)
 		if err != nil {
-			return false, err
+			return 0, err
 		}
-		if !found {
-			return false, nil
+		if found {
+			count++
 		}
 	}
-	return found, nil
+	return count, nil
 }
 
 // renamedID returns the id for a site's event whose own id belongs to another event.

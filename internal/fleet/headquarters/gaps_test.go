@@ -26,7 +26,7 @@ func TestBacklogOfAnOlderSite(t *testing.T) {
 			require.NoError(t, err)
 			require.Empty(t, ask(t, "shop", data).Error)
 		}
-		send("old", fleet.Request{Verb: fleet.VerbBegin, Seq: 1, Head: 5, LagMillis: 1, Report: &fleet.Report{UnsentIDs: event(1).ID + " " + event(5).ID}})
+		send("old", fleet.Request{Verb: fleet.VerbBegin, Seq: 1, Head: 5, LagMillis: 1, Report: &fleet.Report{NextAndHeadIDs: event(1).ID + " " + event(5).ID}})
 		send("new", fleet.Request{Verb: fleet.VerbBegin, Seq: 1, Report: &fleet.Report{}})
 		for i, n := range back {
 			send("new", fleet.Request{Verb: fleet.VerbImport, Seq: uint64(i), Events: []fleet.Event{event(n)}, Report: &fleet.Report{}})

@@ -51,7 +51,11 @@ type Headquarters struct {
 
 	scheduler *writeScheduler
 	uploads   uploadStore
-	problems  problemTracker
+
+	// rivals has the sites that get responses from two headquarters, with the names of both.
+	rivals problemTracker[[]string]
+	// failures has the sites whose latest requests have failed.
+	failures problemTracker[error]
 
 	// rejections has the rejected logins that are not stored yet.
 	rejections rejectionBuffer
@@ -154,7 +158,7 @@ func (h *Headquarters) doHousekeeping(ctx context.Context, round int) {
 	if round%clockCheckRounds == 0 {
 		err = errors.Join(err, h.fixFutureTimestamps(ctx))
 	}
-	if round%heartbeatRounds == heartbeatRounds-1 {
+	if (round+1)%heartbeatRounds == 0 { // The first heartbeat comes after a full period, not in round 0.
 		err = errors.Join(err, h.recordHeartbeat(ctx))
 	}
 	if err != nil {
@@ -168,17 +172,20 @@ func (h *Headquarters) doHousekeeping(ctx context.Context, round int) {
 // serve responds to the requests on a link until ctx ends, and connects again when needed.
 func (h *Headquarters) serve(ctx context.Context, l *link) {
 	defer l.conn.Close()
-	reportOutage := func(err error) {
+
+	// An error logs the first message. The first nil after an error logs the second.
+	reportLinkState := func(err error) {
 		l.outage.Report(ctx, h.opts.Logger, err,
-			"sites cannot reach headquarters this way", "sites reach headquarters again", "way", l.name)
+			"sites cannot reach headquarters through this link", "sites reach headquarters again", "way", l.name)
 	}
+	reportRecovery := func() { reportLinkState(nil) }
 
 	for ctx.Err() == nil {
-		err := h.listen(ctx, l, func() { reportOutage(nil) })
+		err := h.listen(ctx, l, reportRecovery)
 		if err == nil {
-			return
+			return // ctx has ended.
 		}
-		reportOutage(err)
+		reportLinkState(err)
 		retry.Sleep(ctx, l.outage.Delay(50*time.Millisecond, 10*time.Second))
 	}
 }
@@ -188,9 +195,9 @@ func (h *Headquarters) serve(ctx context.Context, l *link) {
 const stableAfter = time.Second
 
 // listen responds to the requests on l until ctx or the connection ends. If the connection stays up
-// for stableAfter, another goroutine calls onStable. listen cancels that goroutine and waits for it
-// before returning, so a late call cannot clear the next outage.
-func (h *Headquarters) listen(ctx context.Context, l *link, onStable func()) error {
+// for stableAfter, another goroutine calls reportRecovery.
+func (h *Headquarters) listen(ctx context.Context, l *link, reportRecovery func()) error {
+	// Cancel that goroutine and wait for it, so that it cannot report a recovery after listen fails.
 	var timers sync.WaitGroup
 	defer timers.Wait()
 	connCtx, cancel := context.WithCancel(ctx)
@@ -208,7 +215,7 @@ func (h *Headquarters) listen(ctx context.Context, l *link, onStable func()) err
 		Ready: func() {
 			timers.Go(func() {
 				if retry.Sleep(connCtx, stableAfter) {
-					onStable()
+					reportRecovery()
 				}
 			})
 		},
@@ -221,6 +228,7 @@ func (h *Headquarters) listen(ctx context.Context, l *link, onStable func()) err
 func (h *Headquarters) Outage() *Outage {
 	hasWorkingLink := slices.ContainsFunc(h.links, func(l *link) bool { return !l.outage.IsActive() })
 	if len(h.links) > 0 && !hasWorkingLink {
+		// All links are down. Report the error of the first.
 		if since, err := h.links[0].outage.Last(); err != nil {
 			return &Outage{since, fmt.Errorf("no site can reach it: %w", err)}
 		}

@@ -30,9 +30,10 @@ type HubAddress struct {
 var errInvalidHubAddress = errors.New("not an address to listen on; " +
 	"write :8443 or host:port, or ws://127.0.0.1:8080 behind a proxy that ends TLS")
 
-// ParseHub parses a listen address: host:port for TLS, or ws://host:port for plaintext.
+// ParseHub parses a listen address: [wss://]host:port for TLS, or ws://host:port for plaintext.
 func ParseHub(text string) (a HubAddress, err error) {
-	address, plain := strings.CutPrefix(strings.TrimPrefix(text, "wss://"), "ws://")
+	text = strings.TrimPrefix(text, "wss://")
+	address, plain := strings.CutPrefix(text, "ws://")
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return a, errInvalidHubAddress
@@ -114,26 +115,30 @@ func (h *Headquarters) tokenHash(ctx context.Context, site string) (hash []byte,
 }
 
 // disconnectRevokedSites closes the connections whose tokens were revoked or replaced after
-// afterRevision. Each change of a token gets a higher revision.
-//
-// It returns the highest revision that it has handled, which the caller passes to the next call. If
-// the query fails, it returns afterRevision, so that the next call tries again. If Expel cannot
-// check a site's token, the site stays connected, and the hub checks again at its next request.
+// afterRevision. Each change of a token gets a higher revision. The caller passes the result to the
+// next call.
 func (h *Headquarters) disconnectRevokedSites(ctx context.Context, afterRevision int64) (latestRevision int64) {
 	if h.hub == nil {
 		return afterRevision
 	}
 
-	latestRevision = afterRevision
-	scan := func(rows *sql.Rows, site *string) error { return rows.Scan(site, &latestRevision) }
-	sites, err := store.All(ctx, private.Reader(h.db), scan,
+	type tokenChange struct {
+		site     string
+		revision int64
+	}
+	scan := func(rows *sql.Rows, c *tokenChange) error { return rows.Scan(&c.site, &c.revision) }
+	changes, err := store.All(ctx, private.Reader(h.db), scan,
 		`SELECT site, revision FROM fleet_tokens WHERE revision > ? ORDER BY revision`, afterRevision)
 	if err != nil {
-		return afterRevision
+		return afterRevision // The next call tries again.
 	}
 
-	for _, site := range sites {
-		h.hub.Expel(ctx, site)
+	latestRevision = afterRevision
+	for _, change := range changes {
+		// Expel closes only connections with an invalid token. If it cannot read the token, the hub
+		// still checks it at the site's next request.
+		h.hub.Expel(ctx, change.site)
+		latestRevision = change.revision
 	}
 	return latestRevision
 }

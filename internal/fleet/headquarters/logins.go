@@ -42,10 +42,11 @@ type rejectionBuffer struct {
 
 // add counts a rejected login. If the buffer is full, logins under new names are dropped.
 func (b *rejectionBuffer) add(name, address string, now time.Time) {
-	// The client chooses the name, so hide any token in it and limit its length. Clone keeps the
-	// shortened name from holding the whole original string in memory.
+	// The client chooses the name, so hide any token in it and limit its length.
 	name = fleet.HideTokens(name)
-	name = strings.Clone(strings.ToValidUTF8(name[:min(len(name), maxRejectedNameBytes)], "?"))
+	name = name[:min(len(name), maxRejectedNameBytes)]
+	name = strings.ToValidUTF8(name, "?")
+	name = strings.Clone(name) // A substring would keep the whole original in memory.
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -81,53 +82,75 @@ func (h *Headquarters) onLogin(ctx context.Context, name string, hash []byte, ad
 }
 
 // recordLogin records a login attempt at the hub, so that an operator can see which sites are
-// locked out. hash is the hash of the client's secret. There are three cases:
-//
-//   - A valid token clears the site's rejections, and may complete a token rotation.
-//   - A revoked or replaced token is recorded for its site.
-//   - Any other secret identifies no site, and goes into the general list of Rejections.
+// locked out. hash is the hash of the client's secret.
 func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte, address string) error {
-	// During a token rotation, both the current token (hash) and the new one (next_hash) are valid.
-	// lastRejectedAt is NULL unless the secret is a revoked or replaced token of this site. An
-	// unknown site has no row, which leaves all four variables at their zero values.
-	var isCurrentToken, isNextToken, hasRejections bool
-	var lastRejectedAt sql.NullInt64
-	row := private.Reader(h.db).QueryRowContext(ctx, `
-		SELECT coalesce(hash = ?2, 0) AS is_current_token,
-			coalesce(next_hash = ?2, 0) AS is_next_token,
-			EXISTS (SELECT 1 FROM fleet_rejections WHERE name = ?1)
-				OR EXISTS (SELECT 1 FROM fleet_old_tokens WHERE site = ?1 AND rejected_at > 0) AS has_rejections,
-			(SELECT rejected_at FROM fleet_old_tokens WHERE site = ?1 AND hash = ?2) AS old_token_rejected_at
-		FROM fleet_tokens
-		WHERE site = ?1`,
-		name, hash)
-	if _, err := store.Found(row, &isCurrentToken, &isNextToken, &hasRejections, &lastRejectedAt); err != nil {
+	login, err := classifyLogin(ctx, private.Reader(h.db), name, hash)
+	if err != nil {
 		return err
 	}
 
-	if isCurrentToken || isNextToken {
+	switch {
+	case login.usesCurrentToken || login.usesNextToken:
 		h.rejections.forget(name)
-		if !isNextToken && !hasRejections {
-			return nil // There is nothing to change.
+		if login.usesNextToken || login.siteHasRejections {
+			return h.db.Update(ctx, func(tx *store.Tx) error { return recordValidLogin(ctx, tx, name, hash) })
 		}
-		return h.db.Update(ctx, func(tx *store.Tx) error { return recordValidLogin(ctx, tx, name, hash) })
+		return nil // An ordinary login needs no write.
+
+	case login.usesOldToken:
+		// Limit the writes that the holder of a stolen token can cause.
+		if h.db.Now().Sub(login.lastRejectedAt).Abs() <= rejectionWriteInterval {
+			return nil
+		}
+		return h.recordOldTokenLogin(ctx, name, hash, address)
+
+	default:
+		// The secret identifies no site. Count the attempt, but leave the site's state alone.
+		h.rejections.add(name, address, h.db.Now())
+		return nil
+	}
+}
+
+// loginAttempt says which of a site's tokens a client has presented, if any.
+type loginAttempt struct {
+	usesCurrentToken  bool
+	usesNextToken     bool      // The token replaces the current one at its first use.
+	usesOldToken      bool      // The token was revoked or replaced.
+	lastRejectedAt    time.Time // It is when that old token was last rejected.
+	siteHasRejections bool      // Rejected logins are stored under the site's name.
+}
+
+// classifyLogin compares the hash of a client's secret with the site's tokens. For an unknown site,
+// no token matches.
+func classifyLogin(ctx context.Context, q store.Querier, site string, hash []byte) (login loginAttempt, err error) {
+	const hasRejectionsSQL = `
+		EXISTS (SELECT 1 FROM fleet_rejections WHERE name = ?1)
+		OR EXISTS (SELECT 1 FROM fleet_old_tokens WHERE site = ?1 AND rejected_at > 0)`
+
+	var oldTokenRejectedAt sql.NullInt64 // It is NULL if no old token has this hash.
+	columns := columnList{
+		{"coalesce(hash = ?2, false)", &login.usesCurrentToken},
+		{"coalesce(next_hash = ?2, false)", &login.usesNextToken},
+		{"(SELECT rejected_at FROM fleet_old_tokens WHERE site = ?1 AND hash = ?2)", &oldTokenRejectedAt},
+		{hasRejectionsSQL, &login.siteHasRejections},
+	}
+	row := q.QueryRowContext(ctx, `SELECT `+columns.selectSQL()+` FROM fleet_tokens WHERE site = ?1`, site, hash)
+	if _, err := store.Found(row, columns.values()...); err != nil {
+		return login, err
 	}
 
+	login.usesOldToken = oldTokenRejectedAt.Valid
+	login.lastRejectedAt = fromMicros(oldTokenRejectedAt.Int64)
+	return login, nil
+}
+
+// recordOldTokenLogin stores when and from where a revoked or replaced token was tried.
+func (h *Headquarters) recordOldTokenLogin(ctx context.Context, site string, hash []byte, address string) error {
 	now := h.db.Now()
-	isOldToken := lastRejectedAt.Valid
-	if !isOldToken {
-		h.rejections.add(name, address, now)
-		return nil
-	}
-
-	// Limit the writes that the holder of a stolen token can cause.
-	if now.Sub(fromMicros(lastRejectedAt.Int64)).Abs() <= rejectionWriteInterval {
-		return nil
-	}
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx,
 			`UPDATE fleet_old_tokens SET rejected_at = ?, address = ? WHERE site = ? AND hash = ?`,
-			now.UnixMicro(), address, name, hash)
+			now.UnixMicro(), address, site, hash)
 		return err
 	})
 }
@@ -147,8 +170,7 @@ func recordValidLogin(ctx context.Context, tx *store.Tx, site string, hash []byt
 		`DELETE FROM fleet_rejections WHERE name = ?1`)
 }
 
-// flushRejections stores the buffered rejections in one transaction without a sync. The table
-// keeps only the latest maxRejections.
+// flushRejections stores the buffered rejected logins in one transaction, without an fsync.
 func (h *Headquarters) flushRejections(ctx context.Context) error {
 	rejections := h.rejections.drain()
 	if len(rejections) == 0 {
@@ -200,19 +222,21 @@ func ReadAccess(ctx context.Context, q store.Querier) (access Access, err error)
 		return access, nil
 	}
 
-	var openedAt, restoredAt int64
+	var hubFirstStartedAt, restoredAt int64
 	var tokensConfirmed bool
-	// fleet_state has exactly one row. The join with fleet_hub makes the result empty if there is
-	// no hub. opened_at is the time of the hub's first start.
-	row := q.QueryRowContext(ctx, `SELECT coalesce(opened_at, 0), restored_at, confirmed FROM fleet_state, fleet_hub`)
-	found, err := store.Found(row, &openedAt, &restoredAt, &tokensConfirmed)
+	row := q.QueryRowContext(ctx, `
+		SELECT coalesce(opened_at, 0), restored_at, confirmed
+		FROM fleet_state
+		WHERE EXISTS (SELECT 1 FROM fleet_hub)`)
+	hasHub, err := store.Found(row, &hubFirstStartedAt, &restoredAt, &tokensConfirmed)
 	if err != nil {
 		return access, err
 	}
-	if !found {
+	if !hasHub {
 		return access, nil
 	}
-	access.tokensResetAt = fromMicros(max(openedAt, restoredAt))
+
+	access.tokensResetAt = fromMicros(max(hubFirstStartedAt, restoredAt))
 	if !tokensConfirmed {
 		access.RestoredAt = fromMicros(restoredAt)
 	}

@@ -3,7 +3,6 @@ package headquarters
 import (
 	"cmp"
 	"context"
-	"database/sql"
 	"encoding/json"
 	"strings"
 	"time"
@@ -26,7 +25,7 @@ type nodeStatus struct {
 	parked         int64  // It counts the events that the node cannot send, and those behind them.
 	head           int64  // It is the highest position in the node's local log.
 	waitingSince   int64  // It is when the oldest unsent event began to wait, or 0 if none waits.
-	unsentIDs      string // It has the first and the last unsent id, separated by a space.
+	nextAndHeadIDs string // It has the first and the last unsent id, separated by a space.
 	problemsJSON   string // It is Report.Problems, or "" for a node of an older version.
 	backlogEvents  int64  // It is the number of unsent events, or backlogNotReported.
 	backlogIDs     string // It has their ids, but only both ends of a long backlog.
@@ -38,9 +37,9 @@ type nodeStatus struct {
 	vanishedIDs    string
 
 	// failedID is the event that the node cannot send, and failure is the reason. Older nodes do not
-	// report them. Then reportsFailure is false, and headquarters keeps the last event that it has
+	// report them. Then overwritesFailure is false, and headquarters keeps the last event that it has
 	// refused itself.
-	reportsFailure    bool
+	overwritesFailure bool
 	failedID, failure string
 }
 
@@ -60,7 +59,7 @@ func newNodeStatus(
 	if req.LagMillis > 0 {
 		status.waitingSince = now.Add(-time.Duration(req.LagMillis) * time.Millisecond).UnixMicro()
 	}
-	// An older node may send no report, and then nothing more is known.
+	// The oldest versions send no report.
 	if req.Report == nil {
 		return status, nil
 	}
@@ -68,77 +67,55 @@ func newNodeStatus(
 	// Append to an empty slice so that nil is encoded as [] instead of null. Marshal cannot fail
 	// for a list of problems.
 	problems, _ := json.Marshal(append([]fleet.Problem{}, req.Report.Problems...))
-	status.unsentIDs, status.problemsJSON = req.Report.UnsentIDs, string(problems)
-	status.reportsFailure = true
+	status.nextAndHeadIDs, status.problemsJSON = req.Report.NextAndHeadIDs, string(problems)
+
+	status.overwritesFailure = true
 	status.failedID = req.Report.FailedID
 	status.failure = req.Report.Failure
 
-	if reportsBacklog(req) {
-		status.backlogEvents = req.Report.Backlog.Events
-		status.backlogIDs = req.Report.Backlog.IDs
-		status.capturesTables = req.Report.CapturesTables
-		return status, nil
+	if isLegacyNode(req) {
+		err = status.detectLegacyRestore(ctx, q, log)
+		return status, err
 	}
 
-	// A node of an older version begins no new site log after a restore, so detect its lost events
-	// by comparing this status with the stored one.
-	err = status.addVanishedEvents(ctx, q, log)
-	return status, err
-}
-
-// addVanishedEvents adds to s the unsent events that a node of an older version has lost in a
-// restore. Such a node does not begin a new site log. The only sign of the restore is that the
-// node's head (highest local position) has dropped from stored.head to s.head.
-func (s *nodeStatus) addVanishedEvents(ctx context.Context, q store.Querier, stored *siteLog) error {
-	vanished := stored.head - max(s.head, stored.maxPosition) // Imported events are not lost.
-	if vanished <= 0 || stored.unsentIDs == "" {
-		return nil
-	}
-
-	// s.vanishedEvents starts as the stored loss from earlier restores. Drop that part if its
-	// events have arrived since, and then add the new loss.
-	earlierLossRecovered, err := allImported(ctx, q, stored.site, stored.vanishedIDs)
-	if err != nil {
-		return err
-	}
-	if earlierLossRecovered {
-		s.vanishedEvents = 0
-	}
-	s.vanishedEvents += vanished
-	s.vanishedIDs = stored.unsentIDs
-	return nil
+	status.backlogEvents = req.Report.Backlog.Events
+	status.backlogIDs = req.Report.Backlog.IDs
+	status.capturesTables = req.Report.CapturesTables
+	return status, nil
 }
 
 // save stores a node's reported backlog and health in the row of its site log, unless the log has
 // advanced since the report.
 func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) error {
-	// An older node does not report its failed event, so NULL keeps the stored one.
-	failedID := sql.NullString{String: s.failedID, Valid: s.reportsFailure}
-	failure := sql.NullString{String: s.failure, Valid: s.reportsFailure}
+	columns := columnList{
+		{"seen_at", s.seenAt},
+		{"held", s.parked},
+		{"head", s.head},
+		{"waits_since", s.waitingSince},
+		{"unsent", s.nextAndHeadIDs},
+		{"problems", s.problemsJSON},
+		{"lost", s.vanishedEvents},
+		{"lost_ids", s.vanishedIDs},
+		{"backlog", s.backlogEvents},
+		{"backlog_ids", s.backlogIDs},
+		{"captures", s.capturesTables},
+		{"returned", recoveryNotCounted}, // The old count was for the old backlog.
+		{"quiet_from", 0},                // The node is no longer silent.
+	}
+	if s.overwritesFailure {
+		columns = append(columns, columnList{{"refused_id", s.failedID}, {"refused", s.failure}}...)
+	}
 
-	// The report proves that the node still runs, so reset what was recorded while it was silent:
-	// the recovered count of its backlog (-1 means not counted), the start of the silence, and any
-	// gap after the log's end. An EarlierGap stays, because it concerns events before the log's
-	// start.
-	const (
-		resetRecoveredCount = `returned = -1`
-		resetSilence        = `quiet_from = 0`
-		clearGapAfterEnd    = `gap = iif(gap = '` + EarlierGap + `', gap, '')`
-	)
+	// The node still runs, so clear any warning that events are missing after the end of its log.
+	// Keep an EarlierGap, which is about events before the log's start.
+	const clearGapAfterEnd = `gap = iif(gap = '` + EarlierGap + `', gap, '')`
 
+	args := append(columns.values(), logNumber, int64(s.seq))
 	_, err := tx.ExecContext(ctx, `
 		UPDATE fleet_logs
-		SET seen_at = ?, held = ?, head = ?, waits_since = ?, unsent = ?, problems = ?,
-			lost = ?, lost_ids = ?,
-			refused_id = coalesce(?, refused_id), refused = coalesce(?, refused),
-			backlog = ?, backlog_ids = ?, captures = ?,
-			`+resetRecoveredCount+`, `+resetSilence+`, `+clearGapAfterEnd+`
+		SET `+columns.setSQL()+`, `+clearGapAfterEnd+`
 		WHERE number = ? AND last_seq = ?`,
-		s.seenAt, s.parked, s.head, s.waitingSince, s.unsentIDs, s.problemsJSON,
-		s.vanishedEvents, s.vanishedIDs,
-		failedID, failure,
-		s.backlogEvents, s.backlogIDs, s.capturesTables,
-		logNumber, int64(s.seq))
+		args...)
 	return err
 }
 
@@ -149,20 +126,21 @@ func (h *Headquarters) lastReportedHead(log *siteLog) *fleet.ReportedHead {
 	status, isBuffered := h.pendingStatus[log.number]
 	h.mu.Unlock()
 
-	// Prefer a buffered status to the log's row, unless the log has advanced since that status.
+	// The last report is in the log's row, unless a newer one is still buffered in memory.
 	hadBacklog := log.hadBacklog
-	unsentIDs := log.unsentIDs
+	nextAndHeadIDs := log.nextAndHeadIDs // It is "FIRST_ID LAST_ID", or only "LAST_ID".
 	head := log.head
-	if isBuffered && status.seq == log.lastSeq {
+	hasNewerStatus := isBuffered && status.seq == log.lastSeq
+	if hasNewerStatus {
 		hadBacklog = status.backlogEvents > 0 || status.waitingSince > 0
-		unsentIDs = status.unsentIDs
+		nextAndHeadIDs = status.nextAndHeadIDs
 		head = status.head
 	}
 
-	if !hadBacklog || unsentIDs == "" {
+	if !hadBacklog || nextAndHeadIDs == "" {
 		return nil
 	}
-	lastID := unsentIDs[strings.LastIndexByte(unsentIDs, ' ')+1:]
+	lastID := nextAndHeadIDs[strings.LastIndexByte(nextAndHeadIDs, ' ')+1:]
 	return &fleet.ReportedHead{ID: lastID, Position: head}
 }
 
@@ -180,10 +158,10 @@ func (h *Headquarters) bufferStatus(ctx context.Context, log *siteLog, req *flee
 	return nil
 }
 
-// saveStatus stores a node's status in the request's own transaction. If headquarters has just
-// refused an event of the request, refusedID and refusal say which and why.
+// saveStatus stores a node's status in the request's own transaction. refused is nil unless
+// headquarters has just refused an event of the request.
 func (h *Headquarters) saveStatus(
-	ctx context.Context, tx *store.Tx, log *siteLog, req *fleet.Request, refusedID, refusal string,
+	ctx context.Context, tx *store.Tx, log *siteLog, req *fleet.Request, refused *refusedEvent,
 ) error {
 	status, err := newNodeStatus(ctx, tx, log, req, tx.Now())
 	if err != nil {
@@ -192,16 +170,17 @@ func (h *Headquarters) saveStatus(
 
 	// The node will park the refused event when it gets the response. Show the event as parked now,
 	// without waiting for the next report, unless the node already reports a failed event.
-	if refusedID != "" && status.failedID == "" {
+	hasRefusedID := refused != nil && refused.id != ""
+	if hasRefusedID && status.failedID == "" {
 		status.parked = max(status.parked, 1)
-		status.reportsFailure = true
-		status.failedID = refusedID
-		status.failure = refusal
+		status.overwritesFailure = true
+		status.failedID = refused.id
+		status.failure = refused.reason
 		status.waitingSince = cmp.Or(status.waitingSince, status.seenAt)
 	}
 
 	h.mu.Lock()
-	delete(h.pendingStatus, log.number)
+	delete(h.pendingStatus, log.number) // A buffered status is older than this one.
 	h.mu.Unlock()
 	return status.save(ctx, tx, log.number)
 }

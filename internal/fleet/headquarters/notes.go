@@ -34,7 +34,7 @@ func (s *Site) Remarks() (notes []string) {
 	if !s.RejectedAt.IsZero() {
 		notes = append(notes, s.rejectedNote()+", last at "+s.RejectedAt.Format(time.RFC3339))
 	}
-	if s.hasUnusedToken() {
+	if s.isUnseenSinceTokenReplaced() {
 		notes = append(notes, "its new token has not been used yet, and the old one no longer works")
 	} else if s.Overlap {
 		notes = append(notes, "its new token has not been used yet, so the old one still works")

@@ -47,18 +47,18 @@ func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 // failing.
 func (h *Headquarters) reportRequestProblems(r *health.Report) {
 	const rivalReportsBeforeWarning = 1
-	sites, problem := h.problems.affectedSites(&h.problems.rivals, rivalReportsBeforeWarning)
-	if len(sites) > 0 {
-		r.Add(fleet.TwoHeadquartersReason(sites[0]+andMore(len(sites)), problem.rivalNames))
+	if problems := h.rivals.list(rivalReportsBeforeWarning); len(problems) > 0 {
+		first := problems[0]
+		r.Add(fleet.TwoHeadquartersReason(first.site+andMore(len(problems)), first.detail))
 	}
 
-	sites, problem = h.problems.affectedSites(&h.problems.failures, failuresBeforeWarning)
-	if len(sites) > 0 {
+	if problems := h.failures.list(failuresBeforeWarning); len(problems) > 0 {
+		first := problems[0]
 		detail := fmt.Sprintf("the requests of site %s%s keep failing: %s",
-			sites[0], andMore(len(sites)), human.Printable(problem.lastErr.Error()))
+			first.site, andMore(len(problems)), human.Printable(first.detail.Error()))
 		advice := "run `outlog status` at the site; " +
 			"if it runs an older version, check that no other process collects the same subject"
-		r.Add(health.SiteBlocked.ReasonSince(fleet.Component, problem.since, detail, advice))
+		r.Add(health.SiteBlocked.ReasonSince(fleet.Component, first.since, detail, advice))
 	}
 }
 
@@ -88,17 +88,16 @@ func siteWarningReasons(sites []Site, now time.Time) (reasons []health.Reason) {
 
 // reportLinks reports an outage, links that are down, and expiring credentials.
 func (h *Headquarters) reportLinks(r *health.Report) {
-	outage := h.Outage()
-	if outage != nil {
-		r.Add(health.CollectingFails.ReasonSince(fleet.Component, outage.Since, outage.Err.Error(),
+	totalOutage := h.Outage() // All links are down, or the database fails.
+	if totalOutage != nil {
+		r.Add(health.CollectingFails.ReasonSince(fleet.Component, totalOutage.Since, totalOutage.Err.Error(),
 			"events wait in the sites' logs, and are sent once the cause ends"))
 	}
 
 	for _, l := range h.links {
 		since, cause := l.outage.Last()
 		isDown := cause != nil
-		// Report a single link only if no outage of all of headquarters was reported above.
-		if isDown && outage == nil {
+		if isDown && totalOutage == nil {
 			r.Add(health.CollectLinkDown.ReasonSince("collect", since,
 				"sites cannot reach headquarters through "+l.name+": "+cause.Error(),
 				"the events of those sites wait in their logs, and other sites keep sending; "+
@@ -178,7 +177,8 @@ func SilentOrStoppedSitesReporter(db *store.DB, maxSilence time.Duration) health
 
 		describeSilent := func(s *Site) (since time.Time, detail, advice string) {
 			detail = s.Name + " has sent nothing since " + s.LastSeen.Format(time.RFC3339)
-			return s.silentSince(now).Add(maxSilence), detail, s.silenceAdvice()
+			overdueSince := s.silentSince(now).Add(maxSilence)
+			return overdueSince, detail, s.silenceAdvice()
 		}
 		r.Add(perSiteReasons(health.SiteSilent, silent, "silent", describeSilent)...)
 
@@ -198,17 +198,22 @@ func (s *Site) silenceAdvice() string {
 		advice = "install its new token, because the hub rejects the old one"
 	}
 	return advice + "; if it has closed for good, run `outlog sites revoke " + s.Name +
-		"`, or `outlog sites export " + s.Name + "` for a site of external servers"
+		"`, or `outlog sites export " + s.Name + "` if it uses external NATS servers"
 }
 
 const stoppedAdvice = "`outlog sites show %s` shows what the site reports; `outlog status` at the site says what to do"
 
-// lossReasons returns health reasons for the sites of which headquarters lacks, or may lack,
-// events. It skips sites that have moved to another headquarters, and losses that an operator has
-// dismissed.
+// lossReasons returns health reasons for the sites whose events may be missing at headquarters. It
+// skips sites that have moved to another headquarters, and losses that an operator has dismissed.
 func lossReasons(sites []Site) []health.Reason {
-	sites = slices.DeleteFunc(slices.Clone(sites), func(s Site) bool { return s.State == Moved || len(s.Losses()) == 0 })
-	return perSiteReasons(health.SiteIncomplete, sites, "incomplete", func(s *Site) (time.Time, string, string) {
+	var incomplete []Site
+	for _, s := range sites {
+		if s.State != Moved && len(s.Losses()) > 0 {
+			incomplete = append(incomplete, s)
+		}
+	}
+
+	describe := func(s *Site) (since time.Time, detail, advice string) {
 		var parts []string
 		if s.MissingEvents > 0 {
 			parts = append(parts, "headquarters lacks up to "+human.Count(s.MissingEvents, "event", "events")+" of "+s.Name)
@@ -217,10 +222,11 @@ func lossReasons(sites []Site) []health.Reason {
 			parts = append(parts, human.Printable(l.gapNote()))
 		}
 
-		advice := "compare the site's data with headquarters' copy of it, restore what you can at the site, " +
+		advice = "compare the site's data with headquarters' copy of it, restore what you can at the site, " +
 			"and accept the rest with `outlog sites dismiss " + s.Name + "`"
 		return time.Time{}, strings.Join(parts, "; "), advice
-	})
+	}
+	return perSiteReasons(health.SiteIncomplete, incomplete, "incomplete", describe)
 }
 
 // maxSiteReasons is how many sites with the same problem get a reason of their own.

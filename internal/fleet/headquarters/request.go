@@ -60,7 +60,7 @@ func (h *Headquarters) handleRequest(
 	ctx context.Context, site string, req *fleet.Request,
 ) (resp fleet.Response, err error) {
 	if req.Report != nil {
-		h.problems.recordRivals(site, req.Report.Rivals)
+		h.recordRivals(site, req.Report.Rivals)
 	}
 
 	switch req.Verb {
@@ -88,24 +88,31 @@ func (h *Headquarters) handleRequest(
 	return resp, err
 }
 
-// recordWriteResult updates the health after a request that writes. A database failure is recorded
-// as a storage outage of headquarters. It clears the site's failure, because the site is not at
-// fault. A conflict or any other error is recorded as a failure of the site. Storing an event
-// clears both. A refused event is not a failure here; saveStatus records the refusal.
+// recordWriteResult updates the health of headquarters and of the site after a request that writes.
+// A refused event does not count as a failed request.
 func (h *Headquarters) recordWriteResult(ctx context.Context, site string, resp fleet.Response, err error) {
-	storedEvents := err == nil && resp.Stored > 0
 	switch {
-	case storedEvents:
-		h.recordStorageResult(ctx, site, nil)
-		h.problems.clearFailure(site)
 	case isDatabaseFailure(h.db, err):
 		h.recordStorageResult(ctx, site, err)
-		h.problems.clearFailure(site)
+		h.failures.clear(site) // The site is not at fault.
 	case resp.Error == fleet.CodeConflict:
-		h.problems.recordFailure(site, errSequenceConflict)
+		h.failures.record(site, errSequenceConflict)
 	case err != nil:
-		h.problems.recordFailure(site, err)
+		h.failures.record(site, err)
+	case resp.Stored > 0:
+		h.recordStorageResult(ctx, site, nil) // This ends any storage outage.
+		h.failures.clear(site)
 	}
+}
+
+// recordRivals records a site's report that two headquarters respond to its requests, although only
+// one should. names identifies the two. An empty list clears the problem.
+func (h *Headquarters) recordRivals(site string, names []string) {
+	if len(names) == 0 {
+		h.rivals.clear(site)
+		return
+	}
+	h.rivals.record(site, names)
 }
 
 // isDatabaseFailure reports whether a write has failed because of the database, and not because
@@ -131,8 +138,9 @@ func (h *Headquarters) handleImport(
 		}
 	}
 
-	ran := h.scheduler.submit(ctx, len(req.Events), func() { resp, err = h.importBatch(ctx, site, req) })
-	if !ran {
+	write := func() { resp, err = h.importBatch(ctx, site, req) }
+	admitted := h.scheduler.submit(ctx, len(req.Events), write) // It waits for write to finish.
+	if !admitted {
 		return resp, errBusy
 	}
 	if err != nil {
@@ -145,91 +153,6 @@ func (h *Headquarters) handleImport(
 	return resp, nil
 }
 
-// handleTail tells a node where its site log ends at headquarters.
-//
-// Normally it also buffers the node's status. If the node may need a new site log, handleTail keeps
-// the old status instead, and reports in HasLastAcked whether the node could resume at its cursor.
-func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.Request) (resp fleet.Response, err error) {
-	reader := private.Reader(h.db)
-	log, found, err := findLog(ctx, reader, site, req.LogName)
-	if err != nil {
-		// Do not report a failed read as an unknown log, or the node would begin a new site log.
-		return resp, err
-	}
-
-	// Requests from older nodes have no report, and do not say where the node expects the log to end.
-	endsElsewhere := req.Report != nil && (req.Seq != log.lastSeq || req.LastAcked.ID != log.lastEventID)
-	bothRestored := req.IsCopy && log.unseenSinceRestore
-	switch {
-	case !found:
-		if resp, err = unknownLogResponse(ctx, reader, site, resp); err != nil {
-			return resp, err
-		}
-		if resp.Error != "" {
-			return resp, nil // The site has moved.
-		}
-
-	case endsElsewhere || bothRestored:
-		// The node may be a copy whose report is not about this log, so do not record its status.
-		// The node asks again once both sides agree.
-		resp = h.handleTailWithoutStatus(ctx, &log, req)
-
-	default:
-		resp = log.tailResponse()
-		// handshakeResponse needs the backlog's size, which an older node does not report.
-		if req.IsHandshake && reportsBacklog(req) {
-			resp = h.handshakeResponse(&log, req)
-		}
-
-		// Keep the old status while the node checks whether it has lost its backlog.
-		nodeWillAskAgain := resp.ReportedHead != nil
-		if !nodeWillAskAgain {
-			return resp, h.bufferStatus(ctx, &log, req)
-		}
-	}
-
-	// Tell the node whether it could resume at its own cursor in a new site log.
-	resp.HasLastAcked, err = hasLastAcked(ctx, reader, req)
-	return resp, err
-}
-
-// handshakeResponse responds to a node's first request after a start or a lost response. If the
-// node has or had a backlog, it sets ReportedHead, which makes the node repeat the request.
-func (h *Headquarters) handshakeResponse(log *siteLog, req *fleet.Request) fleet.Response {
-	resp := log.tailResponse()
-	if head := h.lastReportedHead(log); head != nil {
-		// The node looks for this event. If the event is gone, the node was restored.
-		resp.ReportedHead = head
-	} else if req.Report.Backlog.Events > 0 {
-		// The last report named no event to look for, but the node has a backlog now. A handshake
-		// omits the backlog's ids, so send an empty ReportedHead to make the node repeat the
-		// request with them.
-		resp.ReportedHead = &fleet.ReportedHead{}
-	}
-	return resp
-}
-
-// handleTailWithoutStatus tells a node where its site log ends, without recording the node's
-// status. The caller has found that the node expects a different end, or that both sides were
-// restored.
-//
-// If the node is ahead, this function also writes to the database: it records that headquarters was
-// restored, after which an operator must confirm the tokens again.
-func (h *Headquarters) handleTailWithoutStatus(ctx context.Context, log *siteLog, req *fleet.Request) fleet.Response {
-	// A node that is ahead shows that headquarters has lost acknowledged events. A moved log is the
-	// exception, because it has continued at another headquarters.
-	isNodeAhead := req.Seq > log.lastSeq
-	if isNodeAhead && !log.hasMoved {
-		_ = h.recordRestore(ctx, log) // The health check reports an unwritable database.
-		log.unseenSinceRestore = true
-	}
-
-	resp := log.tailResponse()
-	nodeWasRestored, headquartersWasRestored := req.IsCopy, log.unseenSinceRestore
-	resp.BothRestored = nodeWasRestored && headquartersWasRestored
-	return resp
-}
-
 // handleUploadPiece adds a piece of a large payload to the site's upload in memory.
 func (h *Headquarters) handleUploadPiece(
 	ctx context.Context, site string, req *fleet.Request,
@@ -238,14 +161,14 @@ func (h *Headquarters) handleUploadPiece(
 	if err != nil {
 		return resp, err
 	}
+	if !found {
+		return unknownLogResponse(ctx, private.Reader(h.db), site)
+	}
 
 	resp = log.tailResponse()
 	switch {
-	// For a moved log, tailResponse has already set codeMoved.
 	case log.hasMoved:
-		return resp, nil
-	case !found:
-		return unknownLogResponse(ctx, private.Reader(h.db), site, fleet.Response{Error: fleet.CodeConflict})
+		return fleet.Response{Error: codeMoved}, nil
 	case req.Seq != log.lastSeq:
 		resp.Error = fleet.CodeConflict
 		return resp, nil
@@ -273,29 +196,29 @@ const (
 
 // validateRequest rejects a request that no real node would send.
 func validateRequest(req *fleet.Request, site string) error {
-	lacksLogName := req.LogName == "" && req.Verb != fleet.VerbTail
+	needsLogName := req.Verb != fleet.VerbTail // A new node sends VerbTail before it has a site log.
 	isUpload := req.Verb == fleet.VerbUploadPiece || req.Verb == fleet.VerbImportUpload
 
 	switch {
 	case !fleet.SitePattern.MatchString(site):
 		return fleet.ErrSite
-	case lacksLogName:
+	case needsLogName && req.LogName == "":
 		return errors.New("the log has no name")
 	case max(len(req.LogName), len(req.DirectoryID)) > maxLogNameBytes || len(req.Host) > maxHostBytes:
 		return errors.New("a name is too long")
-	case !hasValidNumbers(req):
+	case !hasValidProgress(req):
 		return errors.New("a number is out of range")
-	case !hasValidCounts(req):
+	case !hasValidLossCounts(req):
 		return errors.New("a count is out of range")
 	case isUpload && !hasValidUpload(req):
-		return errors.New("it does not describe one payload in pieces")
+		return errors.New("an upload needs exactly one event, and a valid hash, size and offset")
 	}
 	return nil
 }
 
-// hasValidNumbers checks the ranges of a request's positions, sequence number, parked count and
+// hasValidProgress checks the ranges of a request's positions, sequence number, parked count and
 // lag.
-func hasValidNumbers(req *fleet.Request) bool {
+func hasValidProgress(req *fleet.Request) bool {
 	for _, number := range []int64{req.PrevPosition, req.Parked, req.Head} {
 		if number < 0 || number >= numberLimit {
 			return false
@@ -304,10 +227,10 @@ func hasValidNumbers(req *fleet.Request) bool {
 	return req.Seq < numberLimit && req.LagMillis >= 0 && req.LagMillis <= maxLagMillis
 }
 
-// hasValidCounts checks the ranges of the values from which headquarters counts lost events: the
+// hasValidLossCounts checks the ranges of the values from which headquarters counts lost events: the
 // size of the backlog, and the description of the previous site log.
-func hasValidCounts(req *fleet.Request) bool {
-	if reportsBacklog(req) {
+func hasValidLossCounts(req *fleet.Request) bool {
+	if !isLegacyNode(req) {
 		if events := req.Report.Backlog.Events; events < 0 || events >= countLimit {
 			return false
 		}

@@ -2,6 +2,7 @@ package headquarters
 
 import (
 	"context"
+	"database/sql"
 	"fmt"
 	"time"
 
@@ -44,6 +45,7 @@ func (h *Headquarters) detectRestore(ctx context.Context, isBackup bool) error {
 	isRestored := isBackup || isDifferentFile
 	return h.db.Update(ctx, func(tx *store.Tx) error {
 		if !isRestored {
+			// One of the two ids is unknown, as at the first start.
 			_, err := tx.ExecContext(ctx, `UPDATE fleet_state SET file = ?`, fileID)
 			return err
 		}
@@ -59,28 +61,27 @@ func (h *Headquarters) detectRestore(ctx context.Context, isBackup bool) error {
 const maxSiteBackoff = 2 * time.Minute
 
 // discountDowntime keeps headquarters' own downtime from counting as silence of the sites. It moves
-// the start of each site log's silence (`quiet_from`) forward by the downtime.
-//
-// A site may still be in its retry backoff when headquarters is back, so the start moves forward by
-// that wait too. The wait is estimated to equal the downtime, up to maxSiteBackoff. The new start
-// can therefore be up to maxSiteBackoff in the future.
-//
-// The downtime is measured from headquarters' last heartbeat (`alive_at`) or the site log's last
-// request (`seen_at`), whichever is later.
+// the start of each site log's silence (`quiet_from`) forward, and records a heartbeat.
 func (h *Headquarters) discountDowntime(ctx context.Context) error {
+	const (
+		now        = `?1`
+		maxBackoff = `?2`
+
+		// Headquarters was still up at its last heartbeat, and at the site's last request.
+		lastKnownUp = `max((SELECT alive_at FROM fleet_state), seen_at)`
+		downtime    = `(` + now + ` - ` + lastKnownUp + `)`
+
+		// The site also needs time to retry. Its backoff has grown to about the length of the downtime.
+		backoff = `min(` + downtime + `, ` + maxBackoff + `)`
+
+		oldStart    = `max(quiet_from, seen_at)`
+		newStart    = oldStart + ` + ` + downtime + ` + ` + backoff
+		latestStart = now + ` + ` + maxBackoff
+	)
+
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		const (
-			now          = `?1`
-			maxBackoff   = `?2`
-			downtime     = `(` + now + ` - max(seen_at, (SELECT alive_at FROM fleet_state)))`
-			backoff      = `min(` + maxBackoff + `, ` + downtime + `)`
-			silenceStart = `max(quiet_from, seen_at)`
-			latestStart  = now + ` + ` + maxBackoff
-		)
 		return execAll(ctx, tx, []any{tx.Now().UnixMicro(), maxSiteBackoff.Microseconds()},
-			`UPDATE fleet_logs
-				SET quiet_from = min(`+latestStart+`, `+silenceStart+` + `+downtime+` + `+backoff+`)
-				WHERE `+downtime+` > 0`,
+			`UPDATE fleet_logs SET quiet_from = min(`+newStart+`, `+latestStart+`) WHERE `+downtime+` > 0`,
 			heartbeatSQL)
 	})
 }
@@ -95,31 +96,34 @@ func (h *Headquarters) recordHeartbeat(ctx context.Context) error {
 	})
 }
 
-// silentSince returns when the site's silence began, not counting headquarters' own downtime.
-// The site must have a log.
+// silentSince returns when the site's silence began. That is the time of its last request, moved
+// forward by any downtime of headquarters since then.
 func (s *Site) silentSince(now time.Time) time.Time {
-	// discountDowntime moves silenceStart at most maxSiteBackoff into the future, so a later value
-	// comes from a wrong clock. A value before the site's last request is out of date.
-	start := s.Logs[len(s.Logs)-1].silenceStart
-	clockWasWrong := start.After(now.Add(maxSiteBackoff + clockTolerance))
-	if start.Before(s.LastSeen) || clockWasWrong {
-		return s.LastSeen
+	adjustedStart := s.latestLog().silenceStart
+	if adjustedStart.Before(s.LastSeen) {
+		return s.LastSeen // Headquarters has not been down since that request.
 	}
-	return start
+
+	// The start may be in the future: discountDowntime gives the site up to maxSiteBackoff to retry.
+	latestPossibleStart := now.Add(maxSiteBackoff + clockTolerance)
+	if adjustedStart.After(latestPossibleStart) {
+		return s.LastSeen // The clock was wrong when the downtime was measured.
+	}
+	return adjustedStart
 }
 
-// recordRestore records that headquarters was restored from a backup, so an operator must confirm
-// the tokens again. If `restored_at` is later than the site log's last request (`seen_at`), the
-// restore is already known, and nothing changes.
-//
-// Call recordRestore when a request shows that acknowledged events are missing here. detectRestore
-// misses a restored disk snapshot, because the file id stays the same.
+// recordRestore records that headquarters was restored, when a node shows that events of its site
+// log are missing here. This catches a restored disk snapshot, whose unchanged file id hides it
+// from detectRestore. An operator must then confirm the tokens again.
 func (h *Headquarters) recordRestore(ctx context.Context, log *siteLog) error {
+	// Many sites may reveal the same restore. Skip it if one was recorded since this log was last seen.
+	const isAlreadyRecorded = `restored_at > (SELECT seen_at FROM fleet_logs WHERE number = ?)`
+
 	return h.db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `
 			UPDATE fleet_state
 			SET restored_at = ?, confirmed = 0
-			WHERE restored_at <= (SELECT seen_at FROM fleet_logs WHERE number = ?)`,
+			WHERE NOT (`+isAlreadyRecorded+`)`,
 			tx.Now().UnixMicro(), log.number)
 		return err
 	})
@@ -128,44 +132,60 @@ func (h *Headquarters) recordRestore(ctx context.Context, log *siteLog) error {
 // clockTolerance is how far a stored time may lie in the future before it counts as wrong.
 const clockTolerance = 10 * time.Second
 
-// fixFutureTimestamps corrects stored times that lie in the future, which would otherwise look
-// recent until the clock reaches them. Most are set to now.
-//
-// A future `seen_at` means that the time of a site log's last request is unknown. The column is set
-// to the later of two times: one just old enough to show the site as silent, and one just after the
-// site's latest valid `seen_at`. The second keeps the log sorted after the site's other logs.
+// fixFutureTimestamps corrects the times that were stored while the clock was ahead. They would
+// otherwise look recent until the clock reaches them.
 func (h *Headquarters) fixFutureTimestamps(ctx context.Context) error {
-	var hasFutureTimes bool
-	err := private.Reader(h.db).QueryRowContext(ctx, `
-		SELECT max(coalesce(opened_at, 0), restored_at) > ?1
-			OR EXISTS (SELECT 1 FROM fleet_logs WHERE seen_at > ?1)
-			OR EXISTS (SELECT 1 FROM fleet_old_tokens WHERE rejected_at > ?1)
-			OR EXISTS (SELECT 1 FROM fleet_rejections WHERE rejected_at > ?1)
-		FROM fleet_state`,
-		h.db.Now().Add(clockTolerance).UnixMicro()).Scan(&hasFutureTimes)
+	needsFix, err := hasTimestampsAfter(ctx, private.Reader(h.db), h.db.Now().Add(clockTolerance))
 	if err != nil {
 		return err
 	}
-	if !hasFutureTimes {
+	if !needsFix {
 		return nil
 	}
 
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		now := tx.Now()
-		silentSince := now.Add(-SilentAfter - time.Second)
-		const afterOtherLogs = `
-			(SELECT coalesce(max(seen_at) + 1, 0) FROM fleet_logs WHERE site = l.site AND seen_at <= ?1)`
+		if err := fixFutureLastSeen(ctx, tx, now); err != nil {
+			return err
+		}
 
-		// In each statement, ?1 is now and ?2 is silentSince.
-		return execAll(ctx, tx, []any{now.UnixMicro(), silentSince.UnixMicro()},
-			`UPDATE fleet_logs AS l SET seen_at = max(?2, `+afterOtherLogs+`) WHERE seen_at > ?1`,
-			`UPDATE fleet_logs
-				SET began_at = iif(began_at > ?1, seen_at, began_at),
-					waits_since = min(waits_since, ?1),
-					renamed_at = min(renamed_at, ?1)`,
+		// A future began_at takes the corrected seen_at. The other future times become now (?1).
+		return execAll(ctx, tx, []any{now.UnixMicro()},
+			`UPDATE fleet_logs SET began_at = seen_at WHERE began_at > ?1`,
+			`UPDATE fleet_logs SET waits_since = min(waits_since, ?1), renamed_at = min(renamed_at, ?1)`,
 			`UPDATE fleet_tokens SET changed_at = ?1 WHERE changed_at > ?1`,
 			`UPDATE fleet_old_tokens SET rejected_at = ?1 WHERE rejected_at > ?1`,
 			`UPDATE fleet_rejections SET rejected_at = ?1 WHERE rejected_at > ?1`,
 			`UPDATE fleet_state SET opened_at = min(opened_at, ?1), restored_at = min(restored_at, ?1)`)
 	})
+}
+
+// hasTimestampsAfter reports whether the hub's first start, a restore, a site's request or a
+// rejected login is dated after limit.
+func hasTimestampsAfter(ctx context.Context, q store.Querier, limit time.Time) (found bool, err error) {
+	err = q.QueryRowContext(ctx, `
+		SELECT max(coalesce(opened_at, 0), restored_at) > ?1
+			OR EXISTS (SELECT 1 FROM fleet_logs WHERE seen_at > ?1)
+			OR EXISTS (SELECT 1 FROM fleet_old_tokens WHERE rejected_at > ?1)
+			OR EXISTS (SELECT 1 FROM fleet_rejections WHERE rejected_at > ?1)
+		FROM fleet_state`,
+		limit.UnixMicro()).Scan(&found)
+	return found, err
+}
+
+// fixFutureLastSeen corrects the site logs whose last request is dated in the future. The true time
+// is unknown, so the request is backdated far enough for the site to show as silent.
+func fixFutureLastSeen(ctx context.Context, tx *store.Tx, now time.Time) error {
+	// The log must remain the site's latest, so it is never dated before the site's other logs.
+	const justAfterOtherLogs = `(
+		SELECT coalesce(max(seen_at) + 1, 0) FROM fleet_logs
+		WHERE site = l.site AND seen_at <= :now)`
+
+	_, err := tx.ExecContext(ctx, `
+		UPDATE fleet_logs AS l
+		SET seen_at = max(:backdated, `+justAfterOtherLogs+`)
+		WHERE seen_at > :now`,
+		sql.Named("backdated", now.Add(-SilentAfter-time.Second).UnixMicro()),
+		sql.Named("now", now.UnixMicro()))
+	return err
 }

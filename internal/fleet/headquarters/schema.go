@@ -63,9 +63,9 @@ func schemaVersion(ctx context.Context, q store.Querier) (version int, err error
 var ErrOldSchema = errors.New(
 	"an older version of outlog has written this headquarters; start `outlog run` of this version there first")
 
-// updateWithVersion runs fn in a write transaction, and passes it the schema version. Commands
-// must work after the program was upgraded, but before headquarters has restarted and migrated.
-// It returns ErrOldSchema for a version before schemaWithTokens.
+// updateWithVersion runs fn in a write transaction. fn gets the schema version, because a command
+// may open a database that headquarters has not migrated yet. For a version before
+// schemaWithTokens, fn is not called, and the result is ErrOldSchema.
 func updateWithVersion(ctx context.Context, db *store.DB, fn func(tx *store.Tx, version int) error) error {
 	return db.Update(ctx, func(tx *store.Tx) error {
 		version, err := schemaVersion(ctx, tx)

@@ -122,16 +122,17 @@ type LogSummary struct {
 	// ReportsHealth is false for a node of an older version.
 	ReportsHealth bool `json:"reports_health"`
 
-	number   int64 // It is the key of the log's row. A later log has a higher number.
-	firstSeq int64 // It is above 1 if the node had sent events before this log began.
-	hasMoved bool  // The log was exported for another headquarters.
-	isEmpty  bool  // No event has arrived in the log, not even a duplicate.
+	number      int64 // It is the key of the log's row. A later log has a higher number.
+	firstSeq    int64 // It is above 1 if the node had sent events before this log began.
+	hasMoved    bool  // The log was exported for another headquarters.
+	isEmpty     bool  // No event has arrived in the log, not even a duplicate.
+	isAbandoned bool  // Another log has replaced it, and no node uses it any more.
 
 	// These come from the node's last status; see nodeStatus.
 	head           int64
 	backlog        backlog // Its ids are parsed from backlogIDs only when they are needed.
 	backlogIDs     string
-	unsentIDs      string
+	nextAndHeadIDs string
 	waitingSince   time.Time
 	problems       []fleet.Problem
 	vanishedEvents int64
@@ -149,8 +150,16 @@ func (s *Site) IsExpectedToSend() bool {
 	return s.State != Moved && s.State != Revoked && len(s.Logs) > 0
 }
 
-// hasUnusedToken reports whether the site has sent nothing since its token was replaced.
-func (s *Site) hasUnusedToken() bool {
+// latestLog returns the most recently seen site log, or an empty one if the site has none.
+func (s *Site) latestLog() *LogSummary {
+	if len(s.Logs) == 0 {
+		return &LogSummary{}
+	}
+	return &s.Logs[len(s.Logs)-1]
+}
+
+// isUnseenSinceTokenReplaced reports whether the site has sent nothing since its token was replaced.
+func (s *Site) isUnseenSinceTokenReplaced() bool {
 	return s.Token == "valid" && len(s.Logs) > 0 && s.LastSeen.Before(s.tokenChangedAt)
 }
 
@@ -179,11 +188,7 @@ func (s *Site) computeTotalsAndState(now, restoredAt time.Time) {
 		s.MissingEvents += max(0, log.MissingEvents-log.dismissedEvents)
 	}
 
-	latest := &LogSummary{}
-	if len(s.Logs) > 0 {
-		latest = &s.Logs[len(s.Logs)-1]
-	}
-
+	latest := s.latestLog()
 	s.LastSeen = latest.LastSeen
 	s.LagEvents = latest.LagEvents
 	s.Problems = latest.problems
@@ -191,11 +196,13 @@ func (s *Site) computeTotalsAndState(now, restoredAt time.Time) {
 		s.LagSeconds = max(0, now.Sub(latest.waitingSince).Seconds())
 	}
 	s.isBlocked = latest.RefusedID != ""
-	s.isCopied = len(s.Logs) > 1 && runConcurrently(latest, &s.Logs[len(s.Logs)-2], now)
 
-	// A site does not count as revoked if it was seen a minute or more after the revocation. Tokens
-	// apply only to headquarters' own hub, so such a site has switched to external NATS servers.
-	isRevoked := s.Token == Revoked && latest.LastSeen.Before(s.tokenChangedAt.Add(time.Minute))
+	// If the two latest site logs are both in use, two nodes run under the site's name.
+	s.isCopied = len(s.Logs) > 1 && areBothNodesRunning(latest, &s.Logs[len(s.Logs)-2], now)
+
+	// Tokens apply only to the built-in hub, so the site may still send through external NATS servers.
+	hasStoppedSending := latest.LastSeen.Before(s.tokenChangedAt.Add(time.Minute))
+	isRevoked := s.Token == Revoked && hasStoppedSending
 
 	switch {
 	case latest.hasMoved:
@@ -228,13 +235,12 @@ func (s *Site) computeTotalsAndState(now, restoredAt time.Time) {
 func (s *Site) isSilent(now, restoredAt time.Time) bool {
 	isOverdue := now.Sub(s.LastSeen) > SilentAfter
 	clockWasWrong := s.LastSeen.After(now.Add(clockTolerance))
-	return isOverdue || clockWasWrong || s.LastSeen.Before(restoredAt) || s.hasUnusedToken()
+	return isOverdue || clockWasWrong || s.LastSeen.Before(restoredAt) || s.isUnseenSinceTokenReplaced()
 }
 
-// runConcurrently reports whether the nodes of two site logs run at the same time. Each node must
-// have sent a request within SilentAfter, and after the newer log began. A single node that has
-// moved on to a new log no longer sends requests for the old one.
-func runConcurrently(a, b *LogSummary, now time.Time) bool {
+// areBothNodesRunning reports whether two site logs belong to two nodes that are both running. A single
+// node would have stopped sending requests for the older log when it began the newer one.
+func areBothNodesRunning(a, b *LogSummary, now time.Time) bool {
 	for _, l := range []*LogSummary{a, b} {
 		seenRecently := now.Sub(l.LastSeen) <= SilentAfter
 		seenSinceBothBegan := l.LastSeen.After(a.BeganAt) && l.LastSeen.After(b.BeganAt)

@@ -13,7 +13,8 @@ import (
 )
 
 // Sites returns the named site, or all sites sorted by name if name is "". A database that is
-// not a headquarters has no sites. Sites reads one row for each log and each token.
+// not a headquarters has no sites. The cost grows with the number of logs and tokens, and not with
+// the number of imported events.
 func Sites(ctx context.Context, q store.Querier, name string, now time.Time) (sites []Site, err error) {
 	version, err := schemaVersion(ctx, q)
 	if err != nil {
@@ -57,7 +58,7 @@ func readSites(ctx context.Context, q store.Querier, name string, version int, n
 		}
 		sites[i].computeTotalsAndState(now, fromMicros(restoredAt))
 	}
-	if err := findSwaps(ctx, q, sites, now); err != nil {
+	if err := markSwappedSites(ctx, q, sites, now); err != nil {
 		return nil, err
 	}
 	return sites, nil
@@ -68,26 +69,10 @@ func fromMicros(us int64) time.Time { return time.UnixMicro(us).UTC() }
 // readLogs reads the site logs of the named site, or of all sites if name is "". It returns them
 // grouped into sites, which are sorted by name and have only Name and Logs set.
 func readLogs(ctx context.Context, q store.Querier, name string, version int) (sites []Site, err error) {
-	// The lag is the node's parked events (`held`), or its whole backlog if an event is waiting.
-	const lagEvents = `iif(waits_since = 0, held, max(held, ` + backlogEventsSQL + `))`
-
-	// These events are pruned at the node and missing here. Without a count (-1), use the length of
-	// their range.
-	const prunedEvents = `iif(pruned < 0, missing_through - missing_after, pruned)`
-
-	// Without a count of the recovered events (-1), countRecovered needs the backlog's ids.
-	const uncountedIDs = `iif(returned < 0, ` + backlogIDsSQL + `, '')`
-
-	rows, err := store.All(ctx, q, scanLogRow, `
-		SELECT site, number, name, log_id, host, began_at, seen_at,
-			taken AS imported_events, through AS max_position,
-			`+lagEvents+`, parted AS has_diverged,
-			missing_after, missing_through, iif(held > 0, refused_id, ''), iif(held > 0, refused, ''),
-			waits_since, moved, first_seq, last_seq < first_seq AS is_empty, head,
-			unsent, problems, lost, lost_ids, dismissed, renamed, renamed_at,
-			`+prunedEvents+`, returned AS recovered_events,
-			`+backlogEventsSQL+`, backlog >= 0 AS is_backlog_exact,
-			`+uncountedIDs+`, gap, quiet_from AS silence_start
+	scan := func(rows *sql.Rows, row *logRow) error { return rows.Scan(row.columns().values()...) }
+	columnsSQL := new(logRow).columns().selectSQL()
+	logRows, err := store.All(ctx, q, scan, `
+		SELECT `+columnsSQL+`
 		FROM `+logsTableSQL(version)+`
 		WHERE ?1 IN ('', site)
 		ORDER BY site, seen_at, number`,
@@ -96,64 +81,115 @@ func readLogs(ctx context.Context, q store.Querier, name string, version int) (s
 		return nil, err
 	}
 
-	for _, row := range rows {
+	for _, row := range logRows {
 		startsNewSite := len(sites) == 0 || sites[len(sites)-1].Name != row.site
 		if startsNewSite {
 			sites = append(sites, Site{Name: row.site})
 		}
 		site := &sites[len(sites)-1]
-		site.Logs = append(site.Logs, row.log)
+		site.Logs = append(site.Logs, row.summary())
 	}
 	return sites, nil
 }
 
-// logRow is a row of the query in readLogs.
+// logRow is a row of fleet_logs. Its times and JSON need a conversion before they go into log.
 type logRow struct {
-	site string
-	log  LogSummary
+	site         string
+	log          LogSummary
+	problemsJSON string
+
+	beganAt, seenAt, waitingSince, renamedAt, silenceStart int64 // They are in Unix microseconds.
 }
 
-// scanLogRow scans a site log from the query in readLogs.
-func scanLogRow(rows *sql.Rows, row *logRow) error {
-	l := &row.log
-	var problemsJSON string
-	var beganAt, seenAt, waitingSince, renamedAt, silenceStart int64
-	err := rows.Scan(
-		&row.site, &l.number, &l.Name, &l.DirectoryID, &l.Host, &beganAt, &seenAt,
-		&l.Events, &l.Position, &l.LagEvents, &l.Diverged,
-		&l.MissingAfter, &l.MissingThrough, &l.RefusedID, &l.Refused,
-		&waitingSince, &l.hasMoved, &l.firstSeq, &l.isEmpty, &l.head,
-		&l.unsentIDs, &problemsJSON, &l.vanishedEvents, &l.vanishedIDs, &l.dismissedEvents, &l.Renamed, &renamedAt,
-		&l.prunedEvents, &l.recoveredEvents,
-		&l.backlog.events, &l.backlog.isExact, &l.backlogIDs, &l.Gap, &silenceStart)
-	if err != nil {
-		return err
-	}
+// columns returns what to select from fleet_logs, and where in r to scan each value.
+func (r *logRow) columns() columnList {
+	const hasParkedEvents = `held > 0`
 
-	l.silenceStart = fromMicros(silenceStart)
-	l.BeganAt = fromMicros(beganAt)
-	l.LastSeen = fromMicros(seenAt)
-	l.renamedAt = fromMicros(renamedAt)
-	if waitingSince != 0 && l.LagEvents > 0 {
-		l.waitingSince = fromMicros(waitingSince)
+	l := &r.log
+	return columnList{
+		{"site", &r.site},
+		{"number", &l.number},
+		{"name", &l.Name},
+		{"log_id", &l.DirectoryID},
+		{"host", &l.Host},
+		{"began_at", &r.beganAt},
+		{"seen_at", &r.seenAt},
+		{"quiet_from", &r.silenceStart},
+		{"moved", &l.hasMoved},
+
+		// These describe what has arrived.
+		{"first_seq", &l.firstSeq},
+		{isEmptyLogSQL, &l.isEmpty},
+		{"taken", &l.Events},
+		{"through", &l.Position},
+		{"parted", &l.Diverged},
+		{"renamed", &l.Renamed},
+		{"renamed_at", &r.renamedAt},
+
+		// These are the node's last status.
+		{"head", &l.head},
+		{"unsent", &l.nextAndHeadIDs},
+		{"waits_since", &r.waitingSince},
+		{"problems", &r.problemsJSON},
+		{lagEventsSQL, &l.LagEvents},
+		{"iif(" + hasParkedEvents + ", refused_id, '')", &l.RefusedID},
+		{"iif(" + hasParkedEvents + ", refused, '')", &l.Refused},
+		{backlogEventsSQL, &l.backlog.events},
+		{isLegacyNodeSQL, &l.backlog.isFromLegacyNode},
+		{uncountedBacklogIDsSQL, &l.backlogIDs},
+
+		// These describe the losses.
+		{prunedEventsSQL, &l.prunedEvents},
+		{"missing_after", &l.MissingAfter},
+		{"missing_through", &l.MissingThrough},
+		{"lost", &l.vanishedEvents},
+		{"lost_ids", &l.vanishedIDs},
+		{"returned", &l.recoveredEvents},
+		{"dismissed", &l.dismissedEvents},
+		{"gap", &l.Gap},
+	}
+}
+
+const (
+	// lagEventsSQL counts the node's parked events (`held`), or its whole backlog if an event waits.
+	lagEventsSQL = `iif(waits_since = 0, held, max(held, ` + backlogEventsSQL + `))`
+
+	// prunedEventsSQL counts the events that are pruned at the node and missing here. If no count is
+	// stored (-1), it is the length of their range.
+	prunedEventsSQL = `iif(pruned < 0, missing_through - missing_after, pruned)`
+
+	// uncountedBacklogIDsSQL has the backlog's ids only if countRecovered may need them.
+	uncountedBacklogIDsSQL = `iif(returned < 0, ` + backlogIDsSQL + `, '')`
+)
+
+// summary converts the row's times and JSON, and returns its LogSummary.
+func (r *logRow) summary() LogSummary {
+	l := r.log
+	l.BeganAt = fromMicros(r.beganAt)
+	l.LastSeen = fromMicros(r.seenAt)
+	l.renamedAt = fromMicros(r.renamedAt)
+	l.silenceStart = fromMicros(r.silenceStart)
+	if r.waitingSince != 0 && l.LagEvents > 0 {
+		l.waitingSince = fromMicros(r.waitingSince)
 	}
 
 	// A healthy node reports "[]". A node of an older version reports nothing.
-	l.ReportsHealth = problemsJSON != ""
-	if len(problemsJSON) > len("[]") {
-		if err := json.Unmarshal([]byte(problemsJSON), &l.problems); err != nil {
+	l.ReportsHealth = r.problemsJSON != ""
+	hasProblems := len(r.problemsJSON) > len("[]")
+	if hasProblems {
+		if err := json.Unmarshal([]byte(r.problemsJSON), &l.problems); err != nil {
 			l.ReportsHealth = false // The row may come from an export file, which can contain anything.
 		}
 	}
-	return nil
+	return l
 }
 
 // addTokens adds the state of each site's token to sites, which must be sorted by name. It also
-// inserts the sites that have a token but no log yet.
+// inserts the sites that have a token but no log yet. onlySite is a site's name, or "" for all.
 func addTokens(
-	ctx context.Context, q store.Querier, name string, version int, sites []Site, now time.Time,
+	ctx context.Context, q store.Querier, onlySite string, version int, sites []Site, now time.Time,
 ) ([]Site, error) {
-	tokens, err := readTokens(ctx, q, name, version)
+	tokens, err := readTokens(ctx, q, onlySite, version)
 	if err != nil {
 		return nil, err
 	}
@@ -188,29 +224,30 @@ type tokenRow struct {
 
 // readTokens returns the token of the named site, or those of all sites if name is "".
 func readTokens(ctx context.Context, q store.Querier, name string, version int) ([]tokenRow, error) {
-	// The join finds each site's latest rejected login with an old token. o.address needs no
-	// aggregate function: in a query with one max(), SQLite takes such a column from the row that
-	// has the maximum.
-	query := `
-		SELECT site, t.hash IS NOT NULL, changed_at, url, no_pin, next_hash IS NOT NULL,
-			coalesce(max(o.rejected_at), 0), coalesce(o.address, '')
-		FROM fleet_tokens t
-		LEFT JOIN fleet_old_tokens o USING (site)
-		WHERE ?1 IN ('', site)
-		GROUP BY site`
+	scan := func(rows *sql.Rows, t *tokenRow) error { return rows.Scan(t.columns(version).values()...) }
+	columnsSQL := new(tokenRow).columns(version).selectSQL()
+	return store.All(ctx, q, scan, `SELECT `+columnsSQL+` FROM fleet_tokens WHERE ?1 = '' OR site = ?1`, name)
+}
+
+// columns returns what to select from fleet_tokens, and where in t to scan each value.
+func (t *tokenRow) columns(version int) columnList {
+	columns := columnList{
+		{"site", &t.site},
+		{"hash IS NOT NULL", &t.isValid},
+		{"changed_at", &t.changedAt},
+	}
 	if version != schemaCurrent {
-		// An older schema stores no URL, NoPin, next token or rejected login for a site.
-		query = `
-			SELECT site, hash IS NOT NULL, changed_at, '', 0, 0, 0, ''
-			FROM fleet_tokens
-			WHERE ?1 IN ('', site)`
+		return columns // An older schema has none of the other columns.
 	}
 
-	scan := func(rows *sql.Rows, t *tokenRow) error {
-		return rows.Scan(&t.site, &t.isValid, &t.changedAt, &t.url, &t.noPin, &t.hasNextToken,
-			&t.rejectedAt, &t.rejectedFrom)
-	}
-	return store.All(ctx, q, scan, query, name)
+	const fromLatestRejection = `FROM fleet_old_tokens WHERE site = fleet_tokens.site ORDER BY rejected_at DESC LIMIT 1`
+	return append(columns, columnList{
+		{"url", &t.url},
+		{"no_pin", &t.noPin},
+		{"next_hash IS NOT NULL", &t.hasNextToken},
+		{"coalesce((SELECT rejected_at " + fromLatestRejection + "), 0)", &t.rejectedAt},
+		{"coalesce((SELECT address " + fromLatestRejection + "), '')", &t.rejectedFrom},
+	}...)
 }
 
 // setToken copies the state of the site's token into s. It includes a rejected login with an old

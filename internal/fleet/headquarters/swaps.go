@@ -12,64 +12,85 @@ import (
 // The warning expires, because the swap may be intended.
 const swapWarningPeriod = 7 * 24 * time.Hour
 
-// findSwaps detects pairs of sites that have swapped their tokens, and sets their swappedWith.
-//
-// Sites A and B have swapped if A now sends from B's original data directory, and B from A's. One
-// direction alone proves nothing, because shops that start from one disk image share a directory id.
-func findSwaps(ctx context.Context, q store.Querier, sites []Site, now time.Time) (err error) {
-	// These maps are loaded only if a site has recently changed its directory. queryMap keeps the
-	// last row for each key. So the descending query yields the first site that used each directory
-	// (`log_id`), and the ascending query yields each site's latest directory.
-	var firstSiteByDirectory, latestDirectoryBySite map[string]string
-
+// markSwappedSites sets swappedWith for pairs of sites that have recently swapped their tokens. After such
+// a swap, each site's events come from the other site's data directory.
+func markSwappedSites(ctx context.Context, q store.Querier, sites []Site, now time.Time) (err error) {
+	var owners *directoryOwners // It is read on first use, because most fleets never need it.
 	for i := range sites {
 		site := &sites[i]
-		// A change of directory begins a second site log.
-		if len(site.Logs) < 2 {
-			continue
-		}
-		latest := &site.Logs[len(site.Logs)-1]
-		hasChangedDirectory := latest.DirectoryID != site.Logs[0].DirectoryID
-		if !hasChangedDirectory || now.Sub(latest.BeganAt) > swapWarningPeriod {
+		if !site.hasRecentlyChangedDirectory(now) {
 			continue
 		}
 
-		if firstSiteByDirectory == nil {
-			firstSiteByDirectory, err = queryMap(ctx, q, `SELECT log_id, site FROM fleet_logs ORDER BY number DESC`)
-			if err != nil {
-				return err
-			}
-			latestDirectoryBySite, err = queryMap(ctx, q, `SELECT site, log_id FROM fleet_logs ORDER BY seen_at, number`)
-			if err != nil {
+		if owners == nil {
+			if owners, err = readDirectoryOwners(ctx, q); err != nil {
 				return err
 			}
 		}
-
-		firstOwner := firstSiteByDirectory[latest.DirectoryID]
-		if firstOwner == site.Name {
-			continue
-		}
-
-		// This site runs on firstOwner's directory. Check whether the reverse holds too.
-		ownersCurrentDirectory := latestDirectoryBySite[firstOwner]
-		if firstSiteByDirectory[ownersCurrentDirectory] == site.Name {
-			site.swappedWith = firstOwner
-		}
+		site.swappedWith = owners.swapPartner(site)
 	}
 	return nil
 }
 
-// queryMap returns a map from the first column of a query to its second column. If several rows
-// have the same key, the last row wins.
-func queryMap(ctx context.Context, q store.Querier, query string) (map[string]string, error) {
-	pairs := map[string]string{}
-	_, err := store.All(ctx, q, func(rows *sql.Rows, _ *struct{}) error {
-		var key, value string
-		err := rows.Scan(&key, &value)
-		pairs[key] = value
-		return err
-	}, query)
-	return pairs, err
+// hasRecentlyChangedDirectory reports whether the site's latest log began within swapWarningPeriod,
+// and comes from another data directory than its first log.
+func (s *Site) hasRecentlyChangedDirectory(now time.Time) bool {
+	if len(s.Logs) < 2 {
+		return false
+	}
+	latest := s.latestLog()
+	return latest.DirectoryID != s.Logs[0].DirectoryID && now.Sub(latest.BeganAt) <= swapWarningPeriod
+}
+
+// directoryOwners says which sites have used which data directories.
+type directoryOwners struct {
+	firstSiteByDirectory  map[string]string
+	latestDirectoryBySite map[string]string
+}
+
+func readDirectoryOwners(ctx context.Context, q store.Querier) (owners *directoryOwners, err error) {
+	owners = &directoryOwners{}
+	owners.firstSiteByDirectory, err = firstValueByKey(ctx, q,
+		`SELECT log_id AS directory_id, site FROM fleet_logs ORDER BY number`) // The oldest log is first.
+	if err != nil {
+		return nil, err
+	}
+	owners.latestDirectoryBySite, err = firstValueByKey(ctx, q,
+		`SELECT site, log_id AS directory_id FROM fleet_logs ORDER BY seen_at DESC, number DESC`)
+	return owners, err
+}
+
+// swapPartner returns the site that has swapped tokens with the given one, or "". Two sites have
+// swapped if each now sends from the other's original data directory. One direction alone proves
+// nothing, because sites that start from one disk image share a directory id.
+func (o *directoryOwners) swapPartner(site *Site) string {
+	partner := o.firstSiteByDirectory[site.latestLog().DirectoryID]
+	if partner == site.Name {
+		return "" // The site sends from a directory of its own.
+	}
+
+	partnersDirectory := o.latestDirectoryBySite[partner]
+	if o.firstSiteByDirectory[partnersDirectory] != site.Name {
+		return "" // The partner does not send from this site's directory.
+	}
+	return partner
+}
+
+// firstValueByKey runs a query that selects a key and a value, and returns each key's first value.
+func firstValueByKey(ctx context.Context, q store.Querier, query string) (map[string]string, error) {
+	type pair struct{ key, value string }
+	pairs, err := store.All(ctx, q, func(rows *sql.Rows, p *pair) error { return rows.Scan(&p.key, &p.value) }, query)
+	if err != nil {
+		return nil, err
+	}
+
+	values := map[string]string{}
+	for _, p := range pairs {
+		if _, exists := values[p.key]; !exists {
+			values[p.key] = p.value
+		}
+	}
+	return values, nil
 }
 
 func (s *Site) swapNote() string {

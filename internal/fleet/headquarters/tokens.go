@@ -68,21 +68,15 @@ func createToken(ctx context.Context, tx *store.Tx, version int, invitation Invi
 		return token, err
 	}
 
-	token = fleet.Token{Site: invitation.Site, URL: cmp.Or(invitation.URL, hub.url), Secret: rand.Text()}
-	if invitation.URL == "" && version == schemaCurrent {
-		// Copy URL and NoPin from the site's last token (t), or else from the hub's single row (h).
-		// The join skips a token from an older version, which has no stored URL. An older schema
-		// needs no query: its only default is hub.url, which token.URL already has.
-		var noPin bool
-		err := tx.QueryRowContext(ctx, `
-			SELECT coalesce(t.url, h.url), coalesce(t.no_pin, h.no_pin)
-			FROM fleet_hub h
-			LEFT JOIN fleet_tokens t ON t.site = ? AND t.url <> ''`,
-			invitation.Site).Scan(&token.URL, &noPin)
-		if err != nil {
+	token = fleet.Token{Site: invitation.Site, URL: invitation.URL, Secret: rand.Text()}
+	if version != schemaCurrent {
+		token.URL = cmp.Or(token.URL, hub.url) // An older schema has one default URL for all sites.
+	} else if token.URL == "" {
+		var defaultNoPin bool
+		if token.URL, defaultNoPin, err = readTokenDefaults(ctx, tx, invitation.Site); err != nil {
 			return token, err
 		}
-		invitation.NoPin = invitation.NoPin || noPin
+		invitation.NoPin = invitation.NoPin || defaultNoPin
 	}
 
 	if err := checkNewTokenURL(token.URL); err != nil {
@@ -100,6 +94,18 @@ func createToken(ctx context.Context, tx *store.Tx, version int, invitation Invi
 		return token, err
 	}
 	return token, saveDefaultURL(ctx, tx, version, invitation)
+}
+
+// readTokenDefaults returns the default URL for a site's new token, and whether to leave the hub's
+// key unpinned. Both come from the site's last token if its URL is stored, and otherwise from the
+// hub's defaults. It requires the current schema.
+func readTokenDefaults(ctx context.Context, tx *store.Tx, site string) (address string, noPin bool, err error) {
+	err = tx.QueryRowContext(ctx, `
+		SELECT coalesce(token.url, hub.url), coalesce(token.no_pin, hub.no_pin)
+		FROM fleet_hub hub
+		LEFT JOIN fleet_tokens token ON token.site = ? AND token.url <> ''`,
+		site).Scan(&address, &noPin)
+	return address, noPin, err
 }
 
 // checkNewTokenURL returns ErrNoURL or fleet.ErrURL unless a new token may have this hub address.
@@ -123,11 +129,10 @@ func checkNewTokenURL(address string) error {
 	return nil
 }
 
-// storeToken stores the hash of a site's new token. If the site already has a valid token, the
-// invitation decides what happens. With Overlap, the new hash goes into `next_hash`, and the
-// current token stays valid until the new one is first used. With only Replace, the current token
-// is replaced at once. With neither, storeToken returns ErrHasToken.
+// storeToken stores the hash of a site's new token. It returns ErrHasToken if the site already has
+// a valid token, unless the invitation sets Overlap or Replace.
 func storeToken(ctx context.Context, tx *store.Tx, version int, invitation Invitation, token fleet.Token) error {
+	// Read the site's row, change these values, and write the row back.
 	var hash, nextHash []byte
 	var changedAt int64
 	row := tx.QueryRowContext(ctx, `SELECT hash, changed_at FROM fleet_tokens WHERE site = ?`, token.Site)
@@ -142,11 +147,11 @@ func storeToken(ctx context.Context, tx *store.Tx, version int, invitation Invit
 		if version != schemaCurrent {
 			return ErrOldSchema // An older schema has no next_hash.
 		}
-		nextHash = newHash[:]
+		nextHash = newHash[:] // The current token stays valid until the new one is first used.
 	case hasToken && !invitation.Replace:
 		return fmt.Errorf("%s: %w", token.Site, ErrHasToken)
 	default:
-		hash, changedAt = newHash[:], tx.Now().UnixMicro()
+		hash, changedAt = newHash[:], tx.Now().UnixMicro() // The new token becomes current at once.
 	}
 
 	if version != schemaCurrent {
@@ -158,7 +163,7 @@ func storeToken(ctx context.Context, tx *store.Tx, version int, invitation Invit
 		return err
 	}
 
-	if err := rememberOldTokens(ctx, tx, token.Site, hash); err != nil {
+	if err := rememberOldTokens(ctx, tx, token.Site, hash /* exceptHash */); err != nil {
 		return err
 	}
 	_, err := tx.ExecContext(ctx, `
@@ -231,9 +236,8 @@ func Revoke(ctx context.Context, db *store.DB, site string) error {
 	})
 }
 
-// NextInvitation returns the URL and the NoPin that a new site gets by default. The result is empty
-// if no token has been created yet, or if the database has an older schema. In the second case, Add
-// still uses the hub's stored URL as its default.
+// NextInvitation returns the defaults for a new site's token, in the fields URL and NoPin. The
+// result is empty if no token has been created yet, or if the database has an older schema.
 func NextInvitation(ctx context.Context, q store.Querier) (invitation Invitation, err error) {
 	version, err := schemaVersion(ctx, q)
 	if err != nil {

@@ -55,12 +55,12 @@ func (s *uploadStore) addPiece(site string, info fleet.Upload, piece []byte) (re
 		u = s.start(site, info)
 	}
 
-	// A piece that is sent again may overlap the bytes that have already arrived.
-	repeatedBytes := len(u.data) - info.Offset
-	leavesHole := repeatedBytes < 0
-	hasNewBytes := repeatedBytes < len(piece)
-	fitsPayload := len(piece) <= u.size-info.Offset
-	if !leavesHole && hasNewBytes && fitsPayload {
+	received := len(u.data)
+	pieceStart, pieceEnd := info.Offset, info.Offset+len(piece)
+	leavesHole := pieceStart > received
+	hasNewBytes := pieceEnd > received
+	if hasNewBytes && !leavesHole && pieceEnd <= u.size {
+		repeatedBytes := received - pieceStart // A resent piece may start with bytes that have arrived.
 		u.data = append(u.data, piece[repeatedBytes:]...)
 	}
 	u.lastPieceAt = time.Now()
@@ -74,12 +74,12 @@ func (s *uploadStore) start(site string, info fleet.Upload) *upload {
 		s.bySite = map[string][]*upload{}
 	}
 
-	others := s.bySite[site]
-	if len(others) >= maxUploadsPerSite {
-		others = others[1:]
+	uploads := s.bySite[site]
+	if len(uploads) >= maxUploadsPerSite {
+		uploads = slices.Delete(uploads, 0, 1)
 	}
 	u := &upload{sum: info.Sum, size: info.Size}
-	s.bySite[site] = append(slices.Clone(others), u)
+	s.bySite[site] = append(uploads, u)
 	return u
 }
 

@@ -49,18 +49,17 @@ func newWriteScheduler(db *store.DB) *writeScheduler {
 	return &writeScheduler{db: db, small: make(chan pendingWrite), large: make(chan pendingWrite)}
 }
 
-// submit queues the function write, and returns true after write has run. The parameter events is
-// the number of events to store, and selects the queue. If ctx ends or maxQueueWait passes before a
-// round admits the request, submit returns false and write never runs.
-func (s *writeScheduler) submit(ctx context.Context, events int, write func()) bool {
+// submit queues write, which stores eventCount events, and waits until it has run. If ctx ends or
+// maxQueueWait passes while write is still queued, write never runs.
+func (s *writeScheduler) submit(ctx context.Context, eventCount int, write func()) (ran bool) {
 	queue := s.large
-	if events <= maxSmallEvents {
+	if eventCount <= maxSmallEvents {
 		queue = s.small
 	}
 
 	done := make(chan struct{})
 	pending := pendingWrite{
-		events: max(events, 1),
+		events: max(eventCount, 1),
 		write: func() {
 			defer close(done)
 			write()
@@ -68,7 +67,7 @@ func (s *writeScheduler) submit(ctx context.Context, events int, write func()) b
 	}
 
 	select {
-	case queue <- pending:
+	case queue <- pending: // The channel is unbuffered, so this blocks until run takes the write.
 		<-done
 		return true
 	case <-time.After(maxQueueWait):
@@ -143,8 +142,11 @@ func (s *writeScheduler) yield(ctx context.Context, limit time.Duration) {
 		_, _, isWriting := s.db.Holder()
 		after := s.db.Stats()
 		hasWaiters := before.Waiting > 0 || after.Waiting > 0
-		hasWritten := after.Holds.Count != before.Holds.Count || after.Commits.Count != before.Commits.Count
-		if !isWriting && !hasWaiters && !hasWritten {
+		hasRunUpdate := after.Holds.Count != before.Holds.Count
+		hasCommitted := after.Commits.Count != before.Commits.Count
+
+		isBusy := isWriting || hasWaiters || hasRunUpdate || hasCommitted
+		if !isBusy {
 			return
 		}
 		before = after
