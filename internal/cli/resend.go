@@ -83,12 +83,15 @@ func (c *resendCmd) resendByID(ctx context.Context, db *store.DB, out output) er
 	if errors.Is(err, outbox.ErrNotFound) && strings.Contains(c.EventID, "/") {
 		return errNoAggregate(c.EventID)
 	}
+	if err != nil {
+		return err
+	}
 
 	n := 0
 	if wasResent {
 		n = 1
 		err = noteIdleTargets(ctx, db, out, c.Dir, c.Target)
-	} else if err == nil {
+	} else {
 		err = noteWhyUnchanged(ctx, db, out, c.Dir, admin.Selector{EventID: id, Consumer: c.Target})
 	}
 	if err != nil {
