@@ -65,7 +65,7 @@ func summarizeProblems(reasons []Reason) string {
 		strings.Join(slices.Compact(otherSentences), " "))
 }
 
-const notRecoveredYet = "Earlier trouble may not be over."
+const notRecoveredYet = "An earlier problem may not be over."
 
 // Headline says in a few sentences what needs attention. If nothing does, it summarizes the most
 // important notes, such as a paused target or an offline site. Without such notes it returns

@@ -295,9 +295,9 @@ func (w *Watch) Log(log *slog.Logger, now time.Time, reasons []Reason) {
 func logReasonFound(log *slog.Logger, r Reason) {
 	attrs := []any{"reason", ShortenConsumerPrefix(r.Component, r.String()), "advice", r.Advice, "not_ready", r.NotReady}
 	if r.Severity == Problem {
-		log.Error("trouble found", attrs...)
+		log.Error("problem detected", attrs...)
 	} else {
-		log.Warn("trouble found", attrs...)
+		log.Warn("problem detected", attrs...)
 	}
 }
 
@@ -306,5 +306,5 @@ func logReasonEnded(log *slog.Logger, r Reason, now time.Time) {
 	if r.Since != nil {
 		attrs = append(attrs, "after", now.Sub(*r.Since).Round(time.Second))
 	}
-	log.Info("trouble ended", attrs...)
+	log.Info("problem ended", attrs...)
 }

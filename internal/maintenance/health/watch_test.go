@@ -150,13 +150,13 @@ func TestWatchLogsStartAndEndOnce(t *testing.T) {
 	}
 	look(Facts{BrokerError: "no room"})
 	require.Equal(t, now, *look(Facts{BrokerError: "still no room"})[0].Since)
-	require.Equal(t, 1, log.With("level=ERROR msg=\"trouble found\" reason=\"broker: no room\""))
+	require.Equal(t, 1, log.With("level=ERROR msg=\"problem detected\" reason=\"broker: no room\""))
 	look(Facts{})
 	look(Facts{})
-	require.Equal(t, 1, log.With("level=INFO msg=\"trouble ended\""))
-	require.Equal(t, 1, log.With("trouble found"))
+	require.Equal(t, 1, log.With("level=INFO msg=\"problem ended\""))
+	require.Equal(t, 1, log.With("problem detected"))
 	look(Facts{BrokerError: "no room"})
-	require.Equal(t, 2, log.With("trouble found"))
+	require.Equal(t, 2, log.With("problem detected"))
 }
 
 var waitingTarget = Facts{Consumers: named(1, consumer.Status{}, PendingWork{UntriedSince: ago(time.Minute)})}

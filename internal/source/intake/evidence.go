@@ -68,7 +68,7 @@ func checkLedger(ctx context.Context, q store.Querier) (string, error) {
 		return "", err
 	}
 	if !hasControlTotals {
-		return "this log has no tallies yet", nil
+		return "this log has no control totals yet", nil
 	}
 	if _, err := delivery.Prove(ctx, q); err != nil { // This fails if a control total is wrong.
 		return "", err
@@ -92,7 +92,7 @@ func checkLedger(ctx context.Context, q store.Querier) (string, error) {
 		}
 	}
 
-	summary := "the tallies match, and the events of " + human.Count(count, "row", "rows") + " are accounted for"
+	summary := "the control totals match, and the events of " + human.Count(count, "row", "rows") + " are accounted for"
 	return summary, rows.Err()
 }
 
