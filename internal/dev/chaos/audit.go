@@ -14,6 +14,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/retry"
+	"outlog/internal/maintenance/health"
 	"outlog/node"
 	"outlog/relay"
 	"outlog/store"
@@ -41,16 +42,28 @@ func AwaitCaughtUp(ctx context.Context, dir string, stallTimeout time.Duration) 
 		if err != nil {
 			return 0, err
 		}
-		if len(status.Consumers) != len(Consumers) {
-			return math.MaxInt64, nil // The consumers have not all registered yet.
-		}
-
-		lag := status.Relay.LagEvents
-		for _, c := range status.Consumers {
-			lag += c.LagEvents + c.Parked
-		}
-		return lag, nil
+		return remainingWork(status.Head, status.Cursors), nil
 	})
+}
+
+// remainingWork returns a number that falls whenever the relay or a consumer advances, and is 0 once
+// they have all caught up. It counts positions, because a large LagEvents is only an estimate. That
+// estimate can rise while a cursor advances, if restores have left gaps between the positions.
+func remainingWork(head int64, cursors health.Cursors) (remaining int64) {
+	if len(cursors.Consumers) != len(Consumers) {
+		return math.MaxInt64 // The consumers have not all registered yet.
+	}
+
+	if cursors.Relay.LagEvents > 0 {
+		remaining += head - cursors.Relay.Position
+	}
+	for _, c := range cursors.Consumers {
+		if c.LagEvents > 0 {
+			remaining += head - c.Position
+		}
+		remaining += c.Parked
+	}
+	return remaining
 }
 
 // awaitZero polls remaining until it returns 0, or until it has not reached a new minimum for

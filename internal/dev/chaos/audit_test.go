@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/examples/orders"
+	"outlog/internal/maintenance/health"
 )
 
 // history is a kept promise: order a with two lines of one SKU, order b
@@ -81,4 +82,18 @@ func TestAwaitZero(t *testing.T) {
 			require.WithinDuration(t, began.Add(want), time.Now(), time.Second)
 		})
 	}
+}
+
+func TestRemainingWorkFallsAlthoughTheEstimatedLagRises(t *testing.T) {
+	const head = 8_000_000
+	relayAt := func(position, estimatedLag int64) int64 {
+		cursors := health.Cursors{Consumers: make([]health.Consumer, len(Consumers))}
+		cursors.Relay.Position = position
+		cursors.Relay.LagEvents = estimatedLag
+		return remainingWork(head, cursors)
+	}
+
+	require.Less(t, relayAt(3_500_000, 90_000), relayAt(2_000_000, 40_000))
+	require.Positive(t, relayAt(head-1, 1))
+	require.Zero(t, relayAt(head, 0))
 }
