@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -373,5 +374,37 @@ func TestRejectedImportSparesTheReceiversQuota(t *testing.T) {
 		to.mu.Lock()
 		defer to.mu.Unlock()
 		require.Less(t, to.refused, 150)
+	})
+}
+
+// TestRandomRestartsCostAFailingTenantNoAttempts also checks that an invalid event still dies after the outage.
+func TestRandomRestartsCostAFailingTenantNoAttempts(t *testing.T) {
+	seed := testkit.Seed(t)
+	synctest.Test(t, func(t *testing.T) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		var isRepaired atomic.Bool
+		fails := func(_ float64, events []dispatch.Event) bool {
+			return slices.ContainsFunc(events, func(e dispatch.Event) bool {
+				isDown := strings.HasPrefix(e.AggregateID, "bad:") && !isRepaired.Load()
+				return isDown || e.AggregateID == "bad:invalid"
+			})
+		}
+		r, to := newRig(t), newReceiver(seed, 1, when(fails, status(500, 0)))
+		settings := dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 1 + random.IntN(4), MaxAttempts: 2}}
+
+		r.add(append(ofTenant(random, "bad", 30+random.IntN(20), 1<<30), "bad:invalid"))
+		for range 6 {
+			stop := r.run(settings)
+			r.add(ofTenant(random, "good", random.IntN(3), 4))
+			pass(time.Duration(20+random.IntN(100)) * time.Second)
+			stop()
+			require.Zero(t, r.count(`outlog_parked WHERE state = 'dead'`))
+		}
+
+		isRepaired.Store(true)
+		defer r.run(settings)()
+		pass(time.Minute)
+		require.Equal(t, 1, r.count(`outlog_parked`))
+		require.Equal(t, 1, r.count(`outlog_parked WHERE state = 'dead' AND aggregate_id = 'bad:invalid'`))
 	})
 }

@@ -116,12 +116,13 @@ func (d *Dispatcher) retryAfterOutage(ctx context.Context) error {
 func (d *Dispatcher) storeNewSettings(ctx context.Context) error {
 	var settings *Settings
 	var inFlight []string
-	var hasTenants bool
+	var hasTenants, isStart bool
 	d.shared.with(func(s *scheduler) {
 		if s.settings != d.shared.storedSettings && !s.isDirty() && !d.shared.isStopping {
 			settings = s.settings
 			inFlight = s.inFlight.eventIDs()
 			hasTenants = s.tenants.enabled
+			isStart = d.shared.storedSettings == nil
 		}
 	})
 	if settings == nil {
@@ -133,6 +134,12 @@ func (d *Dispatcher) storeNewSettings(ctx context.Context) error {
 			return err
 		}
 	}
+	if hasTenants && isStart {
+		if err := d.restoreTenantFailures(ctx); err != nil {
+			return err
+		}
+	}
+
 	wantsType, err := d.opts.Configure(ctx, settings, inFlight)
 	if err != nil {
 		return err
@@ -152,4 +159,17 @@ func (d *Dispatcher) storeNewSettings(ctx context.Context) error {
 		}
 	})
 	return d.refresh(ctx)
+}
+
+// restoreTenantFailures reminds the tenants' circuit breakers of the previous run's outages. As after
+// a resume, such a breaker is closed, but trips at the next failure. Otherwise each restart would
+// cost a failing tenant's events more attempts.
+func (d *Dispatcher) restoreTenantFailures(ctx context.Context) error {
+	failing, err := d.opts.Queue.FailingDuringTenantOutages(ctx, private.Reader(d.opts.DB), failedAggregatesToTrip)
+	if err != nil {
+		return err
+	}
+
+	d.shared.with(func(s *scheduler) { s.tenants.restoreFailures(failing) })
+	return nil
 }

@@ -109,3 +109,23 @@ func (q Queue) NextFailedOfTenant(ctx context.Context, reader store.Querier, ten
 
 	return queryItems(ctx, reader, where, q.Consumer, tenant, now.UnixMicro())
 }
+
+// FailingDuringTenantOutages returns count failing aggregates for each tenant whose receiver seemed
+// to be down. Such a tenant has at least that many, and one of its failures was blamed on an outage.
+func (q Queue) FailingDuringTenantOutages(ctx context.Context, reader store.Querier, count int) ([]outbox.Aggregate, error) {
+	const query = `
+		SELECT aggregate_type, aggregate_id
+		FROM (
+			SELECT aggregate_type, aggregate_id,
+				row_number() OVER tenant AS number,
+				count(*) OVER tenant AS total,
+				max(cause = 'outage') OVER tenant AS has_outage
+			FROM outlog_parked INDEXED BY outlog_parked_failing
+			WHERE consumer = ?1 AND failing_since > 0 AND state <> 'dead'
+			WINDOW tenant AS (PARTITION BY ` + tenantPrefixSQL + `))
+		WHERE has_outage AND total >= ?2 AND number <= ?2`
+
+	return store.All(ctx, reader, func(rows *sql.Rows, a *outbox.Aggregate) error {
+		return rows.Scan(&a.Type, &a.ID)
+	}, query, q.Consumer, count)
+}
