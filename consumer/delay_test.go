@@ -3,6 +3,7 @@ package consumer_test
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -150,4 +151,26 @@ func TestDamagedNotBeforeIsDead(t *testing.T) {
 	c, _ := r.run(down{}, options("c", failing("c", fine)))
 	require.NoError(t, r.wait(c, r.append("b")))
 	r.eventually("dead1", `SELECT state || attempts FROM outlog_parked WHERE last_error LIKE '%header not_before of event%cannot parse%'`)
+}
+
+// TestClockMovesDuringACheckpoint moves a test's clock just after the dispatcher has found nothing due.
+// The clock then stands still, and the event that has become due must be handled anyway.
+func TestClockMovesDuringACheckpoint(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		var elapsed atomic.Int64
+		r := newRig(t, store.Options{Now: func() time.Time { return start.Add(time.Duration(elapsed.Load())) }})
+		position := r.delayed("a", time.Minute)
+
+		o := options("c", nil)
+		o.Routes = []consumer.Route{consumer.Do("Placed", func(context.Context, consumer.Event[string]) error { return nil })}
+		o.Failpoint = func(point string) error {
+			if point == "consumer.after-handler" {
+				elapsed.Store(int64(time.Hour))
+			}
+			return nil
+		}
+		r.run(down{}, o)
+		r.eventually("1", `SELECT count(*) FROM outlog_inbox WHERE position = ?`, position)
+	})
 }

@@ -26,7 +26,7 @@ func (d *Dispatcher) refresh(ctx context.Context) error {
 	d.shared.with(func(s *scheduler) {
 		d.followCursor(s, before, d.row)
 		d.followCommands(s, before, d.row)
-		d.checkpointer.reportParkedDue(s, after)
+		s.setParkedDue(after.DueAt, after.dueByTenant)
 	})
 
 	if after.Position != before.Position || after.Generation != before.Generation {

@@ -35,6 +35,7 @@ type scheduler struct {
 
 	memoryLimits   byteCounts
 	nextParkedDue  time.Time // It is a wall-clock time, and zero if no parked event is scheduled.
+	noClaimUntil   time.Time // See pauseClaims.
 	parkBeforeSend bool      // Every event is parked and claimed before it is sent.
 	halted         bool      // No request starts, and nothing is read.
 }

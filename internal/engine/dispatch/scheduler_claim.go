@@ -276,10 +276,16 @@ func (s *scheduler) claimedCount() int {
 
 // nextClaimAt returns the wall-clock time at which a parked event can be claimed, or zero.
 func (s *scheduler) nextClaimAt(now Now) time.Time {
+	dueAt := s.nextParkedDue
 	if s.isRoundRobin() {
-		return s.tenants.nextClaimAt(now, s.slotState())
+		dueAt = s.tenants.nextClaimAt(now, s.slotState())
 	}
-	return s.nextParkedDue
+
+	isPaused := now.Monotonic.Before(s.noClaimUntil)
+	if isPaused && !dueAt.IsZero() {
+		return later(dueAt, now.toWall(s.noClaimUntil))
+	}
+	return dueAt
 }
 
 func (s *scheduler) isParkedDue(now Now) bool { return now.hasReached(s.nextClaimAt(now)) }

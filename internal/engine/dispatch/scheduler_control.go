@@ -56,15 +56,15 @@ func (s *scheduler) resetFlowControl() {
 	s.tenants.resetBreakers()
 }
 
-// setParkedDue tells the scheduler when parked events become due, overall and for each tenant. No claim
-// is attempted before notBefore.
-func (s *scheduler) setParkedDue(dueAt time.Time, byTenant []parked.TenantDue, notBefore time.Time) {
+// setParkedDue tells the scheduler when parked events become due, overall and for each tenant.
+func (s *scheduler) setParkedDue(dueAt time.Time, byTenant []parked.TenantDue) {
 	s.nextParkedDue = dueAt
-	if !dueAt.IsZero() {
-		s.nextParkedDue = later(dueAt, notBefore)
-	}
-	s.tenants.setParkedDue(byTenant, notBefore)
+	s.tenants.setParkedDue(byTenant)
 }
+
+// pauseClaims keeps due events from causing a checkpoint until a time of the monotonic clock. The wall
+// clock would not end the pause if it was set back, or if a test has stopped it.
+func (s *scheduler) pauseClaims(until time.Time) { s.noClaimUntil = until }
 
 // reread drops all waiting events, so that they are read or claimed again under the current rules.
 func (s *scheduler) reread() { s.rewind(s.window.readThrough) }
