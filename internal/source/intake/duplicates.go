@@ -4,6 +4,8 @@ import (
 	"context"
 
 	"github.com/oklog/ulid/v2"
+
+	"outlog/outbox"
 )
 
 // This file handles the rows whose key or content was seen before.
@@ -53,16 +55,23 @@ func (t *importTx) linkToEvent(ctx context.Context, row *Row, ref RowRef, eventI
 	return t.writeRows(ctx, importedRow{identity: identity, ref: ref, eventID: eventID})
 }
 
-// resolveIDConflict handles a row whose event id is in the log already. It appends the event under
-// the id that is made from its content instead. If that id is taken too, the row is a duplicate.
+// resolveIDConflict handles a row whose event id is in the log already. If another event has the
+// id, it appends the row's event under the id that is made from its content instead. If that id is
+// taken too, the row is a duplicate.
+//
+// The row is also a duplicate if the existing event is its own, with the same content and row number.
+// The import history has then lost the row, as after damage. A second event would be worse than a
+// repeat, because it could supersede the delayed events of later rows.
 func (t *importTx) resolveIDConflict(
-	ctx context.Context, row *Row, id string,
+	ctx context.Context, row *Row, existing outbox.Receipt,
 ) (usedID, invalidReason string, err error) {
-	if contentID := t.record.eventIDFromContent(row).String(); contentID != id {
+	contentID := t.record.eventIDFromContent(row).String()
+	if existing.Differs && existing.ID != contentID {
 		return t.appendEvent(ctx, row, contentID)
 	}
+
 	t.duplicateCount++
-	return id, "", nil
+	return existing.ID, "", nil
 }
 
 // addRowNotices tells the operator if there is anything unusual about a newly imported row.

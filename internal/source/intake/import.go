@@ -296,7 +296,7 @@ func (t *importTx) appendEvent(ctx context.Context, row *Row, id string) (usedID
 	}
 
 	if receipt.Known { // The log has an event with this id already, and has appended nothing.
-		return t.resolveIDConflict(ctx, row, id)
+		return t.resolveIDConflict(ctx, row, receipt)
 	}
 	t.eventCount++
 	t.heldSinceLastEvent = 0
