@@ -110,7 +110,7 @@ func (t *importTx) isRecurrence(ctx context.Context, row *Row, identity rowIdent
 		return false, nil
 	}
 
-	earlier, found, err := t.findEarlierRow(ctx, identity)
+	earlier, found, err := t.findEarlierRow(ctx, row, identity)
 	if err != nil {
 		return false, err
 	}
@@ -138,25 +138,41 @@ type earlierRow struct {
 	occurredAt string // The event's header. It is read only if the import history has no time.
 }
 
-// findEarlierRow returns the event id and the time of the imported row that has this identity.
-func (t *importTx) findEarlierRow(ctx context.Context, identity rowIdentity) (row earlierRow, found bool, err error) {
+// findEarlierRow returns the event id and the time of the first imported row that had this row's
+// identity.
+func (t *importTx) findEarlierRow(
+	ctx context.Context, row *Row, identity rowIdentity,
+) (earlier earlierRow, found bool, err error) {
 	const (
-		selectEarlier = `SELECT event_id, created_at FROM intake_imported WHERE key = ? AND scope = ? AND content = ?`
-		selectHeader  = `SELECT coalesce(headers ->> ?, '') FROM outbox WHERE event_id = ?`
+		selectEarlier = `
+			SELECT event_id, created_at, key, content
+			FROM intake_imported
+			WHERE key = ? AND scope = ? AND content = ?`
+		selectHeader = `SELECT coalesce(headers ->> ?, '') FROM outbox WHERE event_id = ?`
 	)
 
 	var createdAt sql.Null[int64]
+	var key, content int64
 	result := t.tx.QueryRowContext(ctx, selectEarlier, identity.key, identity.scope, identity.content)
-	if found, err = store.Found(result, ulidScanner{&row.eventID}, &createdAt); err != nil {
-		return row, false, err
+	if found, err = store.Found(result, ulidScanner{&earlier.eventID}, &createdAt, &key, &content); err != nil {
+		return earlier, false, err
 	}
-	row.createdAt = createdAt.V
 
-	// Older versions stored the time only in a header of the event.
-	if found && !createdAt.Valid {
-		_, err = store.Found(t.tx.QueryRowContext(ctx, selectHeader, outbox.OccurredAt, row.eventID), &row.occurredAt)
+	// A stale page can hide a record, or make SQLite return another one.
+	isInHistory := found && key == identity.key && content == identity.content
+	if isInHistory && createdAt.Valid {
+		earlier.createdAt = createdAt.V
+		return earlier, true, nil
 	}
-	return row, found, err
+
+	// The event has the time too. Older versions stored it only there. And if the record is lost, a
+	// new row would otherwise get the earlier row's event id, and be dropped as a duplicate.
+	if !isInHistory {
+		earlier.eventID = t.record.eventIDFromContent(row).String()
+	}
+	header := t.tx.QueryRowContext(ctx, selectHeader, outbox.OccurredAt, earlier.eventID)
+	isInLog, err := store.Found(header, &earlier.occurredAt)
+	return earlier, isInHistory || isInLog, err
 }
 
 // hasOtherTimeThan reports whether the earlier row is known to have another creation time than row.

@@ -358,3 +358,35 @@ func TestReusedKeyOfAPrunedEvent(t *testing.T) {
 	r.follow()
 	require.Len(t, r.events(), 2)
 }
+
+// TestRandomRestoresWithLostImportHistory reuses integer keys while the log keeps losing its records of
+// imported rows, as through a stale page. Each row must still become exactly one event.
+func TestRandomRestoresWithLostImportHistory(t *testing.T) {
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	r := newRig(t, store.Options{})
+
+	var table []string // The created_at of each row, whose key is its number.
+	backups := [][]string{nil}
+	written := 0
+	for step := range 100 {
+		switch random.IntN(5) {
+		case 0:
+			r.update(`DELETE FROM intake_imported; DELETE FROM intake_rows`)
+		case 1:
+			table = slices.Clone(backups[random.IntN(len(backups))])
+			r.exec(`DELETE FROM outbox`)
+			for i, createdAt := range table {
+				r.numbered(i+1, createdAt)
+			}
+		default:
+			createdAt := time.Date(2020, 1, 1, 0, 0, step, 0, time.UTC).Format(time.DateTime)
+			table = append(table, createdAt)
+			backups = append(backups, slices.Clone(table))
+			r.numbered(len(table), createdAt)
+			written++
+		}
+
+		r.follow()
+		require.Len(t, r.events(), written, "step %d", step)
+	}
+}
