@@ -18,8 +18,8 @@ type sourceInfo struct {
 }
 
 // recordSourceInfo reacts to what a read says about the file as a whole: it has another table or
-// other columns, a link leads elsewhere, or it was written. After a change it requests an audit,
-// which checks the rows behind the cursor, and a deletion of finished rows.
+// other columns, a link leads elsewhere, or it was written. It requests an audit, which checks
+// the rows behind the cursor, and after a change also a deletion of finished rows.
 func (imp *importer) recordSourceInfo(ctx context.Context, batch Batch) error {
 	if !batch.Layout.equal(imp.record.current().layout) {
 		if err := imp.record.setLayout(ctx, batch.Layout); err != nil {
@@ -33,8 +33,11 @@ func (imp *importer) recordSourceInfo(ctx context.Context, batch Batch) error {
 			"the path now leads to %s; rows that are still written to %s are not read",
 			batch.File, imp.lastRead.resolvedPath))
 	}
+
+	// The modification time cannot rule out a commit, which becomes visible only after its last write.
+	// An idle file is not read, and so causes no audits.
+	imp.audit.request()
 	if !batch.Modified.Equal(imp.lastRead.modTime) || imp.lastRead.sharedReason != batch.Shared {
-		imp.audit.request()
 		imp.remover.requestPass()
 	}
 

@@ -116,3 +116,30 @@ func TestPassesAreRare(t *testing.T) {
 		require.Len(t, r.rows(), 1, "the target has moved")
 	})
 }
+
+// undatedSource is a file whose modification time never changes.
+type undatedSource struct{ *appfile.File }
+
+func (s undatedSource) Follow(ctx context.Context, from int64) (intake.Batch, error) {
+	batch, err := s.File.Follow(ctx, from)
+	batch.Modified = time.Unix(1_800_000_000, 0)
+	return batch, err
+}
+
+// TestRowBelowTheCursorWithoutANewModificationTime checks that an audit follows every commit. In WAL
+// mode, a commit becomes visible some time after its last write.
+func TestRowBelowTheCursorWithoutANewModificationTime(t *testing.T) {
+	r := newRig(t, store.Options{})
+	var err error
+	r.in, err = intake.New(r.db, r.log, undatedSource{r.file}, intake.Options{From: intake.Beginning})
+	require.NoError(t, err)
+	r.insert("1", "{}")
+	r.follow()
+
+	r.exec(`INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload) VALUES (-1, 'order', '2', 'OrderPlaced', '{}')`)
+	for more := true; more; {
+		more, err = r.in.Step(t.Context())
+		require.NoError(t, err)
+	}
+	require.Len(t, r.events(), 2)
+}
