@@ -291,3 +291,21 @@ func TestNodeRunsTheHub(t *testing.T) {
 		require.NotContains(t, fmt.Sprint(err), token.Reveal()[:40])
 	}
 }
+
+// TestTokenMadeWhileTheClockWasAhead checks that such a token does not keep its site silent.
+func TestTokenMadeWhileTheClockWasAhead(t *testing.T) {
+	t.Parallel()
+	now, ahead := clock()
+	h := collectAt(t, now, t.TempDir(), ownHub, headquarters.Options{})
+
+	ahead.Store(int64(365 * 24 * time.Hour))
+	token := h.invite("shop", h.hub)
+	ahead.Store(0)
+
+	s := join(t, "shop", token, t.TempDir())
+	eventually(t, "the site is current", func() bool {
+		s.sell(1) // Only a request after the correction ends the silence.
+		h.waitFor(len(s.events()))
+		return h.site("shop").State == headquarters.Current
+	})
+}
