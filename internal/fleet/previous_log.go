@@ -54,32 +54,35 @@ func (u *Upstream) endAtHeadquarters(previous contactState) (seq uint64, positio
 
 // countResends counts the events that a restored headquarters has lost, but that the node will send
 // again in a new site log. That log starts after startPosition.
+//
+// Suppose the node has sent positions 1 to 100, and has pruned up to 70. If headquarters now ends
+// at 60, it has lost 40 events. A new site log that starts after 70 resends 30 of them.
 func (u *Upstream) countResends(ctx context.Context, saved savedCursor, startPosition int64) (count uint64, err error) {
 	// Headquarters has lost everything that the node sent after this point.
 	endSeq, endPosition := u.endAtHeadquarters(saved.contact)
 
-	// In the query, batch is a range of events that the node has sent, and o is one of these events.
+	// The query joins each publication (pub) that headquarters lacks, wholly or in part, with its
+	// events (o). It counts rows, because backups and retention leave holes between positions.
 	const (
-		batchHasLostEvents = `batch.last_stream_seq > :end_seq`
+		// An event is lost if its whole publication comes after headquarters' end. In a publication that
+		// has partly arrived, only the events after headquarters' last position are lost.
+		isLost = `(pub.first_stream_seq > :end_seq OR o.position > :end_position)`
 
-		// A retried event is sent late but has a low position, so the position alone is not enough.
-		isWholeBatchLost = `batch.first_stream_seq > :end_seq`
-		isLost           = `(` + isWholeBatchLost + ` OR o.position > :end_position)`
-		isInNewLog       = `o.position > :start_position`
+		// The new site log sends the events after its start.
+		isResent = `(` + isLost + ` AND o.position > :start_position)`
 
-		// An event that still exists in the pruned range was kept because it was parked. A node that
-		// resends its whole local log sends it too.
-		isInPrunedRange  = `batch.last_position <= :pruned_through`
-		isResentSurvivor = `(` + isInPrunedRange + ` AND :resends_whole_log)`
+		// Pruning keeps some old events, such as a delayed one that was sent late. A node that resends its
+		// whole local log sends these too. Each has a publication of its own, which cannot have partly
+		// arrived.
+		isKeptAndResent = `(:resends_whole_log AND pub.last_position <= :pruned_through)`
 	)
 
-	// Count rows instead of subtracting positions, because backups and retention leave holes.
 	err = private.Reader(u.db).QueryRowContext(ctx, `
 		SELECT count(*)
-		FROM outlog_upstream_publications batch
-		JOIN outbox o ON o.position BETWEEN batch.first_position AND batch.last_position
-		WHERE `+batchHasLostEvents+`
-			AND ((`+isInNewLog+` AND `+isLost+`) OR `+isResentSurvivor+`)`,
+		FROM outlog_upstream_publications pub
+		JOIN outbox o ON o.position BETWEEN pub.first_position AND pub.last_position
+		WHERE pub.last_stream_seq > :end_seq
+			AND (`+isResent+` OR `+isKeptAndResent+`)`,
 		sql.Named("end_seq", int64(endSeq)),
 		sql.Named("start_position", startPosition),
 		sql.Named("end_position", endPosition),
@@ -94,28 +97,36 @@ func (u *Upstream) countResends(ctx context.Context, saved savedCursor, startPos
 // headquarters count the losses of the previous one.
 func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, error) {
 	tail := u.lastTail
+	hasReportedUnsentEvents := tail.ReportedHead != nil && tail.ReportedHead.Position > saved.position
+
 	switch {
 	case tail.BothRestored:
 		// Both sides were restored, so both may lack the same events.
 		return true, nil
 
-	case tail.ReportedHead != nil && tail.ReportedHead.Position > saved.position:
-		// ReportedHead is the newest event that the node has reported as unsent. If the local log no
-		// longer has it, the node was restored.
+	case hasReportedUnsentEvents:
+		// If the local log no longer has the newest of those events, the node was restored.
 		stillHasEvent, err := u.hasEvent(ctx, tail.ReportedHead.Position, tail.ReportedHead.ID)
 		return !stillHasEvent, err
 
 	case tail.Exists && tail.LastSeq < saved.seq:
 		// Headquarters has fewer events than it has acknowledged, so it was restored. The site log
 		// can continue only if the node still has all the missing events to send again.
-		canResendAfter := saved.prunedThrough
-		siteLog, err := u.describePreviousLog(ctx, saved, canResendAfter)
-		if err != nil {
-			return false, err
-		}
-		return siteLog != nil && siteLog.LostEvents(tail.LastSeq) > 0, nil
+		return u.hasPrunedMissingEvents(ctx, saved)
 	}
 	return false, nil
+}
+
+// hasPrunedMissingEvents reports whether the node has pruned any of the events that a restored
+// headquarters has lost.
+func (u *Upstream) hasPrunedMissingEvents(ctx context.Context, saved savedCursor) (bool, error) {
+	// Describe the current site log as if the node left it now, and resent every event that it has not
+	// pruned. Any event that would still be lost has been pruned.
+	currentLog, err := u.describePreviousLog(ctx, saved, saved.prunedThrough /* startPosition */)
+	if err != nil {
+		return false, err
+	}
+	return currentLog != nil && currentLog.LostEvents(u.lastTail.LastSeq) > 0, nil
 }
 
 // isIntact reports whether the site log that the node is about to leave shows no sign of lost
@@ -125,6 +136,8 @@ func (u *Upstream) isIntact(ctx context.Context, saved savedCursor) (bool, error
 		return false, nil
 	}
 
+	// needsNewLog is true only on signs of a loss. The relay also begins a new site log for other
+	// reasons, such as not knowing which parked events have arrived.
 	mayHaveLostEvents, err := u.needsNewLog(ctx, saved)
 	if err != nil {
 		return false, err

@@ -36,33 +36,44 @@ type reportState struct {
 // health, the parked events or the rival headquarters have changed since the last call. The caller
 // should then make the relay send a request. UpdateHealth is safe for concurrent use.
 func (u *Upstream) UpdateHealth(ctx context.Context, reasons []health.Reason) (changed bool) {
-	const anyCursor = 0 // Parked and FailedID do not depend on the cursor.
-	unsent, err := delivery.ReadUnsent(ctx, private.Reader(u.db), anyCursor)
-	isLogUnreadable := err != nil
+	// Leave out the reasons about the link, whose state headquarters knows itself.
+	reasons = slices.DeleteFunc(slices.Clone(reasons), func(r health.Reason) bool { return r.Component == Component })
+	problems := toProblems(reasons)
+	fingerprint := u.healthFingerprint(ctx, reasons)
 
-	// If any part of the fingerprint changes, headquarters should be notified at once.
-	fingerprint := fmt.Sprint(unsent.Parked, unsent.FailedID, isLogUnreadable, u.Rivals())
+	u.reportState.mu.Lock()
+	defer u.reportState.mu.Unlock()
+	changed = fingerprint != u.reportState.fingerprint
+	u.reportState.fingerprint = fingerprint
+	u.reportState.problems = problems
+	return changed
+}
 
+// toProblems converts health reasons for a Report. The problems that stop events come first, because
+// a report is truncated to maxProblems.
+func toProblems(reasons []health.Reason) []Problem {
 	var stopping, others []Problem
 	for _, reason := range reasons {
-		if reason.Component == Component {
-			continue // Headquarters knows the state of the link itself.
-		}
-		fingerprint += fmt.Sprint(reason.Component, reason.Symptom, reason.Severity, reason.NotReady)
 		if stopsEvents(reason) {
 			stopping = append(stopping, Problem{Text: reason.String(), StopsEvents: true})
 		} else {
 			others = append(others, Problem{Text: reason.String()})
 		}
 	}
+	return append(stopping, others...)
+}
 
-	u.reportState.mu.Lock()
-	defer u.reportState.mu.Unlock()
-	changed = fingerprint != u.reportState.fingerprint
-	u.reportState.fingerprint = fingerprint
-	// Reports are truncated to maxProblems, so put the problems that stop events first.
-	u.reportState.problems = append(stopping, others...)
-	return changed
+// healthFingerprint returns a text that changes whenever headquarters should get a new report at once.
+func (u *Upstream) healthFingerprint(ctx context.Context, reasons []health.Reason) string {
+	const anyCursor = 0 // Parked and FailedID do not depend on the cursor.
+	unsent, err := delivery.ReadUnsent(ctx, private.Reader(u.db), anyCursor)
+	isLogUnreadable := err != nil
+
+	fingerprint := fmt.Sprint(unsent.Parked, unsent.FailedID, isLogUnreadable, u.Rivals())
+	for _, reason := range reasons {
+		fingerprint += fmt.Sprint(reason.Component, reason.Symptom, reason.Severity, reason.NotReady)
+	}
+	return fingerprint
 }
 
 // Component is the health component for the link between a site and headquarters.
@@ -85,9 +96,12 @@ var harmlessStages = []string{
 // stopsEvents reports whether a health reason may keep events out of the node's local log. It
 // assumes so for an unknown stage, so that a site is never shown as current by mistake.
 func stopsEvents(r health.Reason) bool {
-	kind, _ := health.SplitStage(r.Component)
-	harmless := slices.Contains(harmlessStages, kind) || health.ExpiresSoon.Is(r) || health.ChecksSlow.Is(r)
-	return (r.NotReady || r.Severity == health.Problem) && !harmless
+	stageKind, _ := health.SplitStage(r.Component)
+
+	// A certificate that expires soon and a slow health check stop no events, whatever their stage.
+	isHarmless := slices.Contains(harmlessStages, stageKind) || health.ExpiresSoon.Is(r) || health.ChecksSlow.Is(r)
+	isSevere := r.NotReady || r.Severity == health.Problem
+	return isSevere && !isHarmless
 }
 
 // Rivals returns the names of two headquarters that have recently responded to the same
@@ -118,7 +132,7 @@ func (r *reportState) recordSecondResponse(first, second []byte) {
 
 	slices.Sort(names)
 	if names[0] == names[1] {
-		return // One headquarters has subscribed to overlapping subjects.
+		return // One headquarters may respond twice, if it has subscribed to overlapping subjects.
 	}
 
 	r.mu.Lock()
@@ -139,9 +153,9 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, sentThrough int6
 	if err != nil {
 		return err
 	}
-	if len(req.Events) > 0 {
+	if mayRetryParkedEvents := len(req.Events) > 0; mayRetryParkedEvents {
 		// If req retries parked event 5 while the cursor is at 90, events up to 90 still count as sent.
-		// That does not hold for a VerbBegin, whose new site log may start before the cursor.
+		// Other requests keep their sentThrough, because a VerbBegin may start before the cursor.
 		sentThrough = max(sentThrough, saved.position)
 	}
 	unsent, err := delivery.ReadUnsent(ctx, tx, sentThrough)
@@ -151,15 +165,12 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, sentThrough int6
 
 	req.Head = unsent.Head
 	req.Parked = unsent.Parked
-	req.LagMillis = 0
-	if unsent.OldestAt != 0 {
-		lagMicros := u.db.Now().UnixMicro() - unsent.OldestAt
-		req.LagMillis = max(1, lagMicros/1000) // 0 would mean that no event waits.
-	}
+	req.LagMillis = lagMillis(unsent.OldestAt, u.db.Now())
 	req.Report = &Report{
 		FailedID:       unsent.FailedID,
 		Failure:        unsent.Failure,
 		CapturesTables: u.capturesTables,
+		Problems:       u.reportState.currentProblems(),
 		Rivals:         u.Rivals(),
 	}
 
@@ -177,11 +188,25 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, sentThrough int6
 		req.Report.NextAndHeadIDs = strings.TrimSpace(unsent.NextID + " " + unsent.HeadID)
 	}
 
-	u.reportState.mu.Lock()
-	req.Report.Problems = slices.Clone(u.reportState.problems)
-	u.reportState.mu.Unlock()
 	req.Report.truncate()
 	return nil
+}
+
+// lagMillis returns the age in milliseconds of the oldest unsent event. oldestAt is that event's
+// creation time in Unix microseconds, or 0 if no event waits. The result is at least 1 for a waiting
+// event, because 0 means that there is none.
+func lagMillis(oldestAt int64, now time.Time) int64 {
+	if oldestAt == 0 {
+		return 0
+	}
+	return max(1, (now.UnixMicro()-oldestAt)/1000)
+}
+
+// currentProblems returns a copy of the site's health.
+func (r *reportState) currentProblems() []Problem {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.problems)
 }
 
 // backlogIDLimit returns how many ids req may list from each of the backlog's three groups: the

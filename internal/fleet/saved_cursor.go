@@ -67,7 +67,8 @@ func readSavedCursor(ctx context.Context, q store.Querier) (saved savedCursor, e
 	}
 
 	if json.Unmarshal(contactJSON, &saved.contact) != nil {
-		saved.contact = contactState{LogName: saved.logName} // An older version has written the row.
+		// No contact is stored: the row is missing or new, or an older version of outlog wrote it.
+		saved.contact = contactState{LogName: saved.logName}
 	}
 	return saved, nil
 }

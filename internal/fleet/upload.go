@@ -64,9 +64,12 @@ func (u *Upstream) sendNextPiece(ctx context.Context, req *Request, eventPositio
 		return resp, nil
 	}
 
+	// Continue at the byte count that headquarters reports. That count is lower if headquarters has lost
+	// earlier pieces, and higher if it has more from an earlier attempt. An unchanged count is an error,
+	// because the caller would send the same piece again.
 	if resp.ReceivedBytes == u.upload.Offset {
 		return Response{}, errors.New("headquarters did not keep a piece of a large event")
 	}
-	u.upload.Offset = resp.ReceivedBytes // It moves back if headquarters has lost earlier pieces.
+	u.upload.Offset = resp.ReceivedBytes
 	return resp, nil
 }

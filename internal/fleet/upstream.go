@@ -94,7 +94,8 @@ func (u *Upstream) SetConnection(conn *broker.Line, peer string) {
 // Connection returns the connection that was set last. It is safe for concurrent use.
 func (u *Upstream) Connection() *broker.Line { return u.configuredConn.Load().conn }
 
-// Close closes the connection. No request may be in flight.
+// Close closes the connection that the last request used, if there was a request. That may not be the
+// one that Connection returns. No request may be in flight.
 func (u *Upstream) Close() {
 	if u.currentConn != nil {
 		u.currentConn.conn.Close()
@@ -128,7 +129,7 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 		return relay.Tail{}, err
 	}
 
-	u.logName = cmp.Or(u.logName, saved.logName)
+	u.logName = cmp.Or(u.logName, saved.logName) // The first call loads the name.
 	needsNewLog, err := u.reconcileTail(ctx, saved)
 	if err != nil {
 		return relay.Tail{}, err
@@ -136,7 +137,8 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 
 	resp := u.lastTail // reconcileTail has just set it.
 	if needsNewLog {
-		// A missing stream makes the relay call Recreate, which begins a new site log.
+		// Report the stream as missing, so that the relay calls Recreate, which begins a new site log.
+		// Kept makes the relay resume at its cursor, instead of resending the local log.
 		return relay.Tail{Exists: false, Kept: resp.HasLastAcked}, nil
 	}
 	tail := relay.Tail{
@@ -156,14 +158,9 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 // reconcileTail asks headquarters where the site log ends, and stores the response in lastTail. It
 // reports whether the node must begin a new site log.
 func (u *Upstream) reconcileTail(ctx context.Context, saved savedCursor) (needsNewLog bool, err error) {
-	isHandshake := u.needsHandshake
 	if err := u.requestTail(ctx, saved); err != nil {
 		return false, err
 	}
-
-	// The response has cleared needsHandshake (see send). Undo that, because a handshake must be
-	// repeated until both sides agree on where the site log ends.
-	u.needsHandshake = isHandshake
 
 	needsNewLog, err = u.needsNewLog(ctx, saved)
 	if err != nil {
@@ -174,12 +171,15 @@ func (u *Upstream) reconcileTail(ctx context.Context, saved savedCursor) (needsN
 		// Keep the old file id, so that a copied database still counts as a copy.
 		return needsNewLog, u.saveContact(ctx, saved, saved.fileID)
 	}
-	u.needsHandshake = false
 
-	// A handshake omits the ids of the backlog, so follow it with one ordinary request.
-	headquartersWantsBacklogIDs := isHandshake && u.lastTail.ReportedHead != nil
-	if headquartersWantsBacklogIDs {
-		return u.reconcileTail(ctx, saved) // This recurses only once, because needsHandshake is now false.
+	if u.needsHandshake {
+		u.needsHandshake = false // The handshake has succeeded.
+
+		// With ReportedHead, headquarters asks for a second request, which also lists the ids of the
+		// backlog. The call recurses only once, because needsHandshake is now false.
+		if u.lastTail.ReportedHead != nil {
+			return u.reconcileTail(ctx, saved)
+		}
 	}
 
 	// Save the current file id, so that the database no longer counts as a copy.
@@ -244,7 +244,8 @@ func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message
 		case tooLarge && u.sizer.limit() < limitBefore:
 			continue // The rejection has lowered the size limit, so the next request is smaller.
 		case tooLarge, resp.Error == CodeRefused:
-			// Report the first message that was not stored.
+			// Report the first message that was not stored. min guards against a response that refuses an
+			// event, but counts all as stored.
 			refused := &msgs[min(stored, len(msgs)-1)]
 			return stored, &relay.RefusedError{
 				Position: refused.Record.Position,
@@ -332,7 +333,8 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 		return err
 	}
 
-	// Overwrite the saved contact last. It describes the previous site log, which a retry would need.
+	// Replace the saved contact and file id only after headquarters has responded. If the request fails,
+	// a retry needs the old values to describe the previous site log and to set IsCopy.
 	return u.saveState(ctx, name, u.fileID, contactState{
 		Peer:          u.currentConn.peer,
 		LogName:       name,
@@ -399,6 +401,10 @@ func (u *Upstream) send(ctx context.Context, req *Request, data []byte) (resp Re
 		return resp, err
 	}
 
+	// After a handshake, leave needsHandshake set: reconcileTail clears it once both sides agree. After
+	// any other request, clear it, because the response shows what headquarters has.
+	u.needsHandshake = req.IsHandshake
+
 	isOlderHeadquarters := resp.Responder == ""
 	u.supportsPieces = !isOlderHeadquarters
 	u.connectedPeer.Store(&u.currentConn.peer)
@@ -406,12 +412,9 @@ func (u *Upstream) send(ctx context.Context, req *Request, data []byte) (resp Re
 
 	wasHandled := resp.Error == "" || resp.Error == CodeConflict || resp.Error == CodeRefused
 	if !wasHandled {
-		u.needsHandshake = req.IsHandshake // Repeat a rejected handshake.
-
 		// Do not wrap relay.ErrOutage, which would tell the relay that no response has arrived.
 		return resp, fmt.Errorf("headquarters: %s", cmp.Or(resp.Reason, resp.Error))
 	}
-	u.needsHandshake = false
 	return resp, nil
 }
 
@@ -429,7 +432,7 @@ func (u *Upstream) exchange(ctx context.Context, req *Request, data []byte) (Res
 
 	resp, err := req.decodeResponse(reply)
 	if err != nil {
-		// A reply has arrived, so this is not a relay.ErrOutage. The relay would count that error as a
+		// Do not wrap relay.ErrOutage, because a reply has arrived. The relay treats ErrOutage as a
 		// timeout, and might park the event.
 		return resp, fmt.Errorf("%w; make sure that no stream and no other program listens on %s", err, u.subject)
 	}

@@ -15,10 +15,10 @@ import (
 // This file counts how much of a lost backlog is recovered. A node that loses its local log imports
 // the rows in the application's outbox again. Its unsent events then arrive in a later site log.
 //
-// A node reports up to 128 ids from each end of its backlog, which headquarters looks up. The middle
-// of a long backlog has no reported ids. So when a reported id arrives, headquarters assumes that the
-// outbox rows before it were part of the backlog too. Posted and captured events do not count,
-// because new ones arrive among the old rows.
+// A node reports up to 128 ids from each end of its backlog, and as many ids of parked events.
+// Headquarters looks them up. The middle of a long backlog has no reported ids. So when a reported id
+// arrives, headquarters assumes that the outbox rows before it were part of the backlog too. Posted
+// and captured events do not count, because new ones arrive among the old rows.
 
 // recoveryNotCounted is stored in place of a backlog's count of recovered events if no count
 // has been made since the node's last report.
@@ -36,14 +36,16 @@ type backlog struct {
 	isFromLegacyNode bool
 }
 
-// backlogEventsSQL computes backlog.events from a row of fleet_logs. The column backlog is
-// negative for a node of an older version.
+// backlogEventsSQL computes backlog.events from a row of fleet_logs. A legacy node does not report
+// that number, so its column backlog is negative. Its backlog is estimated from its parked events
+// (`held`) and, if an event waits, from the positions that headquarters has not reached.
 const backlogEventsSQL = `CASE
 	WHEN backlog >= 0 THEN backlog
 	WHEN waits_since = 0 THEN held
 	ELSE max(held, head - through) END`
 
-// backlogIDsSQL computes backlog.ids, separated by spaces, from a row of fleet_logs.
+// backlogIDsSQL computes backlog.ids, separated by spaces, from a row of fleet_logs. For a legacy
+// node, they are the first and the last unsent id (`unsent`), and that of a refused event.
 const backlogIDsSQL = `iif(backlog >= 0, backlog_ids, unsent || ' ' || iif(held > 0, refused_id, ''))`
 
 // sortedIDs splits a space-separated list of event ids, sorts it, and removes duplicates.
@@ -51,23 +53,20 @@ func sortedIDs(text string) []string {
 	return slices.Compact(slices.Sorted(strings.FieldsSeq(text)))
 }
 
-// maxRecovered returns the highest possible number of recovered events, if arrivedCount of b.ids have
-// arrived. The other reported ids are known to be missing.
-func (b *backlog) maxRecovered(arrivedCount int64) int64 {
-	missingCount := int64(len(b.ids)) - arrivedCount
-	return max(0, b.events-missingCount)
-}
-
 // saveRecovered stores how many events of the backlog have arrived in other site logs. The stored
-// count (`returned`) never decreases.
+// count (`returned`) never decreases. estimate is the caller's guess at that count, or 0 if it has
+// none.
 func (b *backlog) saveRecovered(ctx context.Context, tx *store.Tx, site string, estimate int64) error {
 	arrivedCount, err := countImported(ctx, tx, site, b.ids)
 	if err != nil {
 		return err
 	}
 
-	// A long backlog lists only some of its ids, so they give only bounds for the caller's estimate.
-	atLeast, atMost := arrivedCount, b.maxRecovered(arrivedCount)
+	// Correct the estimate with the reported ids. Each id that has arrived is a recovered event, and
+	// each id that has not arrived is a missing one.
+	missingCount := int64(len(b.ids)) - arrivedCount
+	atLeast := arrivedCount
+	atMost := max(0, b.events-missingCount)
 	recovered := min(max(estimate, atLeast), atMost)
 
 	_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = max(returned, ?) WHERE number = ?`,
@@ -133,9 +132,9 @@ func (l *siteLog) recordRecoveredEvents(ctx context.Context, tx *store.Tx, store
 			continue
 		}
 
-		// A long backlog lists only its first and last ids. So assume that it also contained every
-		// outbox row that later logs have imported, up to lastMatch. If b is from log 1, log 2 has
-		// 30 rows, and lastMatch is row 50 of log 3, the estimate is 80.
+		// A long backlog lists only its first and last ids. So assume that it also contained every outbox
+		// row that later logs have imported, up to lastMatch. Suppose b is from log 1, and l is log 3. If
+		// log 2 has imported 30 outbox rows, and l has imported 50 up to lastMatch, the estimate is 80.
 		rowsInLogsBetween, err := countOutboxRowsBetween(ctx, tx, l.site, b.logNumber, l.number)
 		if err != nil {
 			return err
@@ -159,8 +158,8 @@ func (b *backlog) findLastMatch(events []storedEvent) (_ storedEvent, found bool
 	return storedEvent{}, false
 }
 
-// countOutboxRowsBetween counts the events from outbox rows in the site's logs whose numbers lie
-// strictly between afterLog and beforeLog.
+// countOutboxRowsBetween counts the events from outbox rows in the site logs that began after the log
+// afterLog and before the log beforeLog.
 func countOutboxRowsBetween(
 	ctx context.Context, tx *store.Tx, site string, afterLog, beforeLog int64,
 ) (count int64, err error) {

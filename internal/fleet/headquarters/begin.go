@@ -61,8 +61,12 @@ func (h *Headquarters) beginLog(
 // SilentAfter, or if it records lost or unsent events.
 func deleteLeftoverLogs(ctx context.Context, tx *store.Tx, site, directoryID string) error {
 	const (
+		// The log records no pruned events (`missing_through`, `pruned`), no vanished events (`lost`) and
+		// no gap. The column `pruned` is -1 if no count is stored.
 		recordsNoLoss = `missing_through = 0 AND pruned <= 0 AND lost = 0 AND gap = ''`
-		hasNoBacklog  = `unsent = ''`
+
+		// The node's last status named no unsent event.
+		hasNoBacklog = `unsent = ''`
 	)
 
 	_, err := tx.ExecContext(ctx, `
@@ -75,14 +79,15 @@ func deleteLeftoverLogs(ctx context.Context, tx *store.Tx, site, directoryID str
 
 // insertLog stores and returns the empty site log that req begins.
 func insertLog(ctx context.Context, tx *store.Tx, site string, req *fleet.Request) (siteLog, error) {
-	// A node that starts over should send only duplicates up to this event; see detectDivergence.
+	// Remember the last event that this data directory has sent. If the node resends its local log,
+	// everything up to that event should be a duplicate; see detectDivergence.
 	awaitedDuplicateID, err := lastEventFromDirectory(ctx, tx, site, req.DirectoryID)
 	if err != nil {
 		return siteLog{}, err
 	}
 
-	firstSeq := int64(max(req.Seq, 1))
-	lastSeq := firstSeq - 1 // The log is empty.
+	firstSeq := int64(max(req.Seq, 1)) // Sequence numbers start at 1, even if req has no Seq.
+	lastSeq := firstSeq - 1            // The log is empty.
 	now := tx.Now().UnixMicro()
 	_, err = tx.ExecContext(ctx, `
 		INSERT INTO fleet_logs (site, name, log_id, host, first_seq, last_seq, began_at, seen_at, before_event_id)

@@ -122,10 +122,13 @@ func (h *Headquarters) appendUnderID(
 		return 0, err
 	}
 	if receipt.Differs {
-		return idCollision, nil // The event log has a different event under this id.
+		// The event log has a different event under this id. The caller will append this one under a new
+		// id, in the same transaction. Keep the claim, because it makes a resend of this event a
+		// duplicate.
+		return idCollision, nil
 	}
 
-	// After a collision, the caller retries with a new id and keeps the original in IDHeader.
+	// Count the event as renamed if id is not its own. The caller has then set IDHeader.
 	if _, isRenamed := received.Origin[IDHeader]; isRenamed {
 		log.renamedEvents++
 		log.renamedAt = tx.Now().UnixMicro()
@@ -178,6 +181,7 @@ func matchesStoredEvent(
 	ctx context.Context, tx *store.Tx, event *fleet.Event, id ulid.ULID, isSameOrigin bool,
 ) (bool, error) {
 	const (
+		// The stored aggregate id is "SITE/ID", or only "ID" if Options.KeepIDs was set.
 		withSitePrefix = `(headers ->> '$.site') || '/' || :aggregate_id`
 		payloadOrEmpty = `coalesce(:payload, x'')` // A nil payload is bound as NULL.
 
@@ -214,8 +218,8 @@ func matchesStoredEvent(
 // for which the node got an acknowledgement. If so, headquarters has imported all earlier events
 // too, and the node can resume at its cursor.
 //
-// The result is a false negative if the event was imported under a new id, or was first imported
-// from another data directory.
+// The result is a false negative if the event was imported under a new id, was first imported from
+// another data directory, or is pruned at the node. The node then resends events, which is safe.
 func hasLastAcked(ctx context.Context, q store.Querier, req *fleet.Request) (found bool, err error) {
 	id, parseErr := ulid.ParseStrict(req.LastAcked.ID)
 	if parseErr != nil {
@@ -223,9 +227,9 @@ func hasLastAcked(ctx context.Context, q store.Querier, req *fleet.Request) (fou
 	}
 
 	const (
-		isSameDirectory = `l.log_id = ?2` // The site name may differ, if the node is a copy.
-		isSameTime      = `k.appended_at = ?3`
-		hasNoStoredTime = `k.content = 0` // An older headquarters stored neither hash nor time.
+		isSameDirectory = `l.log_id = ?2`      // The site name may differ, if the node is a copy.
+		isSameTime      = `k.appended_at = ?3` // It never matches if the node has pruned the event.
+		hasNoStoredTime = `k.content = 0`      // An older headquarters stored neither hash nor time.
 	)
 	err = q.QueryRowContext(ctx, `
 		SELECT EXISTS (

@@ -46,6 +46,8 @@ func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Reques
 // cover. A node describes only its last site log, and a copy does not know what the original has
 // sent since.
 func mayHaveUndescribedLogs(req *fleet.Request) bool {
+	// Sequence numbers continue from one site log to the next. So if the previous log starts above 1,
+	// the node had sent events before that log.
 	hadEarlierLogs := req.PreviousLog != nil && req.PreviousLog.FirstSeq > 1
 	return req.IsCopy || hadEarlierLogs
 }
@@ -53,14 +55,14 @@ func mayHaveUndescribedLogs(req *fleet.Request) bool {
 // gapAtEnd returns why events may be missing after the end of the replaced log r, or "" if nothing
 // suggests a loss.
 func (r replacedLog) gapAtEnd(req *fleet.Request, isPreviousLogKnown bool) string {
-	nodeHasSentEvents := req.Seq > 1 // req begins a new site log, which continues the node's numbering.
+	nodeHasSentEvents := req.Seq > 1 // Only a node that has sent nothing begins a site log at Seq 1.
 	switch {
 	case r.isSameDirectory && isLegacyNode(req):
 		return "" // A legacy node reports too little to show a loss in its own data directory.
 	case r.unseenSinceRestore:
 		return RestoreGap // Headquarters was restored, and cannot know what r received after the backup.
 	case nodeHasSentEvents && !isPreviousLogKnown:
-		return RestoreGap // The node sent those events in a site log that headquarters no longer has.
+		return RestoreGap // The node has sent events in a site log that headquarters no longer has.
 	case r.capturesTables:
 		return CaptureGap // Unlike outbox rows, captured changes are lost with the node's local log.
 	}

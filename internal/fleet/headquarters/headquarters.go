@@ -145,7 +145,9 @@ func (h *Headquarters) Run(ctx context.Context) {
 
 	workers.Wait()
 	h.flushStatuses(context.WithoutCancel(ctx))
-	// If this fails, the next start overestimates the downtime by at most a minute.
+
+	// Record when the downtime begins. If this fails, the next start uses the last periodic
+	// heartbeat, which is at most about a minute old.
 	_ = h.recordHeartbeat(context.WithoutCancel(ctx))
 }
 
@@ -173,7 +175,8 @@ func (h *Headquarters) doHousekeeping(ctx context.Context, round int) {
 func (h *Headquarters) serve(ctx context.Context, l *link) {
 	defer l.conn.Close()
 
-	// An error logs the first message. The first nil after an error logs the second.
+	// reportLinkState records the result of a connection attempt. It logs only the start and the end of
+	// an outage.
 	reportLinkState := func(err error) {
 		l.outage.Report(ctx, h.opts.Logger, err,
 			"sites cannot reach headquarters through this link", "sites reach headquarters again", "way", l.name)
@@ -194,14 +197,21 @@ func (h *Headquarters) serve(ctx context.Context, l *link) {
 // subscription just after the connection has reported that it is ready.
 const stableAfter = time.Second
 
-// listen responds to the requests on l until ctx or the connection ends. If the connection stays up
-// for stableAfter, another goroutine calls reportRecovery.
+// listen responds to the requests on l until ctx or the connection ends. It calls reportRecovery
+// once the connection has been up for stableAfter, but never after listen has returned.
 func (h *Headquarters) listen(ctx context.Context, l *link, reportRecovery func()) error {
-	// Cancel that goroutine and wait for it, so that it cannot report a recovery after listen fails.
-	var timers sync.WaitGroup
-	defer timers.Wait()
-	connCtx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	var timerGoroutine sync.WaitGroup
+	defer timerGoroutine.Wait()
+	timerCtx, cancelTimer := context.WithCancel(ctx)
+	defer cancelTimer() // It runs before Wait, which therefore returns at once.
+
+	startRecoveryTimer := func() {
+		timerGoroutine.Go(func() {
+			if retry.Sleep(timerCtx, stableAfter) {
+				reportRecovery()
+			}
+		})
+	}
 
 	busyResponse, _ := json.Marshal(fleet.Response{
 		Error:     fleet.CodeUnavailable,
@@ -211,14 +221,8 @@ func (h *Headquarters) listen(ctx context.Context, l *link, reportRecovery func(
 	return l.conn.Answer(ctx, l.subjects, broker.Answers{
 		Answer: h.handleMessage,
 		Room:   maxBytesInFlight,
-		Busy:   busyResponse,
-		Ready: func() {
-			timers.Go(func() {
-				if retry.Sleep(connCtx, stableAfter) {
-					reportRecovery()
-				}
-			})
-		},
+		Busy:   busyResponse, // A request beyond maxBytesInFlight gets this response.
+		Ready:  startRecoveryTimer,
 	})
 }
 
@@ -228,7 +232,7 @@ func (h *Headquarters) listen(ctx context.Context, l *link, reportRecovery func(
 func (h *Headquarters) Outage() *Outage {
 	hasWorkingLink := slices.ContainsFunc(h.links, func(l *link) bool { return !l.outage.IsActive() })
 	if len(h.links) > 0 && !hasWorkingLink {
-		// All links are down. Report the error of the first.
+		// All links are down. Report the error of the first, unless that link has just recovered.
 		if since, err := h.links[0].outage.Last(); err != nil {
 			return &Outage{since, fmt.Errorf("no site can reach it: %w", err)}
 		}

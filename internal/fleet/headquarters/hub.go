@@ -61,8 +61,8 @@ func (h *Headquarters) StartHub(ctx context.Context, listen HubAddress) (address
 		Logger:  h.opts.Logger,
 	}
 
-	// Read or create the TLS key. Record whether the hub uses TLS, because new tokens depend on
-	// that setting. On the hub's first start, also record the time (opened_at).
+	// Read or create the TLS key. Record whether the hub uses TLS, because new tokens pin the key only
+	// if it does. Also record the hub's first start (opened_at), which begins lockoutWarningPeriod.
 	err = h.db.Update(ctx, func(tx *store.Tx) error {
 		hub, err := readOrCreateHub(ctx, tx)
 		if err != nil {
@@ -135,8 +135,8 @@ func (h *Headquarters) disconnectRevokedSites(ctx context.Context, afterRevision
 
 	latestRevision = afterRevision
 	for _, change := range changes {
-		// Expel closes only connections with an invalid token. If it cannot read the token, the hub
-		// still checks it at the site's next request.
+		// Expel closes only connections with an invalid token. If the database cannot be read, the site
+		// stays connected, and the hub checks the token at the site's next request.
 		h.hub.Expel(ctx, change.site)
 		latestRevision = change.revision
 	}

@@ -135,14 +135,15 @@ func (h *Headquarters) toReceived(log *siteLog, event *fleet.Event) outbox.Recei
 		Payload:       event.Payload,
 	}
 	if !h.opts.KeepIDs {
-		received.AggregateID = log.site + "/" + event.AggregateID
+		received.AggregateID = log.site + "/" + event.AggregateID // Two sites may use the same aggregate id.
 	}
 
 	if err := json.Unmarshal([]byte(event.Headers), &received.Headers); err != nil {
 		received.Headers = nil // The headers are unreadable at the site too.
 	}
 
-	// The site has already delayed the event, by its own clock.
+	// The site has already delayed the event, by its own clock. Remove the headers of a delayed event,
+	// so that headquarters does not apply them a second time.
 	delete(received.Headers, outbox.NotBefore)
 	delete(received.Headers, private.SupersedesHeader)
 	return received

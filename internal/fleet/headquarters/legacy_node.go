@@ -22,8 +22,11 @@ const isLegacyNodeSQL = `backlog < 0`
 // send the start position with their first batch, instead of with VerbBegin.
 func (l *siteLog) recordLegacyStart(ctx context.Context, tx *store.Tx, req *fleet.Request) error {
 	isOldestVersion := req.Report == nil
-	isFirstBatch := l.lastEventID == "" && l.maxPosition == 0
-	if isOldestVersion && isFirstBatch && req.PrevPosition > 0 {
+	hasNoEventOrStart := l.lastEventID == "" && l.maxPosition == 0 // Recording the start sets maxPosition.
+	skipsPositions := req.PrevPosition > 0
+
+	if isOldestVersion && hasNoEventOrStart && skipsPositions {
+		// These versions do not name their previous log.
 		return l.recordStartAndPrunedLoss(ctx, tx, req, previousLog{})
 	}
 	return nil

@@ -81,8 +81,9 @@ func (h *Headquarters) onLogin(ctx context.Context, name string, hash []byte, ad
 	}
 }
 
-// recordLogin records a login attempt at the hub, so that an operator can see which sites are
-// locked out. hash is the hash of the client's secret.
+// recordLogin records a login attempt at the hub, so that an operator can see which sites are locked
+// out. hash is the hash of the client's secret. The first login with a site's next token also makes
+// that token the current one, so that the hub accepts it.
 func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte, address string) error {
 	login, err := classifyLogin(ctx, private.Reader(h.db), name, hash)
 	if err != nil {
@@ -98,7 +99,8 @@ func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte
 		return nil // An ordinary login needs no write.
 
 	case login.usesOldToken:
-		// Limit the writes that the holder of a stolen token can cause.
+		// Limit the writes that the holder of a stolen token can cause. Abs keeps a stored time in the
+		// future from suppressing them all.
 		if h.db.Now().Sub(login.lastRejectedAt).Abs() <= rejectionWriteInterval {
 			return nil
 		}
@@ -155,17 +157,24 @@ func (h *Headquarters) recordOldTokenLogin(ctx context.Context, site string, has
 	})
 }
 
-// recordValidLogin clears a site's rejected logins. During a token rotation, the first login with
-// the new token (next_hash) also retires the current token, and makes the new one current.
+// recordValidLogin clears a site's rejected logins. If the site has used its next token for the
+// first time, that token becomes the current one.
 func recordValidLogin(ctx context.Context, tx *store.Tx, site string, hash []byte) error {
+	// These two statements do nothing unless hash belongs to the next token.
 	const (
-		ifUsesNextToken = ` WHERE site = ?1 AND next_hash = ?2`
-		retireCurrent   = `INSERT OR IGNORE INTO fleet_old_tokens (site, hash) SELECT site, hash FROM fleet_tokens`
-		promoteNext     = `UPDATE fleet_tokens SET hash = next_hash, next_hash = NULL, revision = ` + nextRevisionSQL
+		retireCurrentToken = `
+			INSERT OR IGNORE INTO fleet_old_tokens (site, hash)
+			SELECT site, hash FROM fleet_tokens
+			WHERE site = ?1 AND next_hash = ?2`
+		promoteNextToken = `
+			UPDATE fleet_tokens
+			SET hash = next_hash, next_hash = NULL, revision = ` + nextRevisionSQL + `
+			WHERE site = ?1 AND next_hash = ?2`
 	)
+
 	return execAll(ctx, tx, []any{site, hash},
-		retireCurrent+ifUsesNextToken,
-		promoteNext+ifUsesNextToken,
+		retireCurrentToken,
+		promoteNextToken,
 		`UPDATE fleet_old_tokens SET rejected_at = 0 WHERE site = ?1`,
 		`DELETE FROM fleet_rejections WHERE name = ?1`)
 }
@@ -206,19 +215,19 @@ type Access struct {
 	// outdated. It is zero once an operator has called ConfirmTokens.
 	RestoredAt time.Time `json:"restored_at,omitzero"`
 
-	// tokensResetAt is the time of the last restore or of the hub's first start. Either may have
-	// locked out real sites.
-	tokensResetAt time.Time
+	// restoredOrFirstStartedAt is the time of the last restore or of the hub's first start. Either may
+	// have locked out real sites.
+	restoredOrFirstStartedAt time.Time
 }
 
 // ReadAccess reads the hub's rejected logins, and whether a restore still awaits ConfirmTokens. It
 // returns the zero value if no hub has been set up, or if the schema is too old to store this.
 func ReadAccess(ctx context.Context, q store.Querier) (access Access, err error) {
-	version, err := schemaVersion(ctx, q)
+	dbVersion, err := schemaVersion(ctx, q)
 	if err != nil {
 		return access, err
 	}
-	if version != schemaCurrent {
+	if dbVersion != schemaCurrent {
 		return access, nil
 	}
 
@@ -236,7 +245,7 @@ func ReadAccess(ctx context.Context, q store.Querier) (access Access, err error)
 		return access, nil
 	}
 
-	access.tokensResetAt = fromMicros(max(hubFirstStartedAt, restoredAt))
+	access.restoredOrFirstStartedAt = fromMicros(max(hubFirstStartedAt, restoredAt))
 	if !tokensConfirmed {
 		access.RestoredAt = fromMicros(restoredAt)
 	}
@@ -255,8 +264,8 @@ func ReadAccess(ctx context.Context, q store.Querier) (access Access, err error)
 //
 // Errors: ErrOldSchema.
 func ConfirmTokens(ctx context.Context, db *store.DB) error {
-	return updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
-		if version != schemaCurrent {
+	return updateWithVersion(ctx, db, func(tx *store.Tx, dbVersion int) error {
+		if dbVersion != schemaCurrent {
 			return ErrOldSchema // An older schema stores neither restores nor rejected logins.
 		}
 		return execAll(ctx, tx, nil, `UPDATE fleet_state SET confirmed = 1`, `DELETE FROM fleet_rejections`)

@@ -82,23 +82,24 @@ func (s *Site) countLostBacklog(ctx context.Context, q store.Querier, log *LogSu
 	return max(0, log.backlog.events-recovered), nil
 }
 
-// countRecovered looks up how many events of a site log's backlog have arrived in other logs.
+// countRecovered looks up how many events of a site log's backlog have arrived in other logs. It can
+// look up only the ids that the node has reported, so the middle of a long backlog counts as lost.
 func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *LogSummary) (int64, error) {
-	unsent := log.backlog
-	unsent.ids = sortedIDs(log.backlogIDs)
-	arrivedCount, err := countImported(ctx, q, s.Name, unsent.ids)
+	reportedIDs := sortedIDs(log.backlogIDs)
+	arrivedCount, err := countImported(ctx, q, s.Name, reportedIDs)
 	if err != nil {
 		return 0, err
 	}
-	missingCount := int64(len(unsent.ids)) - arrivedCount
+	missingCount := int64(len(reportedIDs)) - arrivedCount
 
 	// A legacy node reports at most three ids, so counting ids would miss most of its backlog.
-	if unsent.isFromLegacyNode && s.hasLegacyBacklogArrived(log, missingCount) {
-		return unsent.events, nil
+	if log.backlog.isFromLegacyNode && s.hasLegacyBacklogArrived(log, missingCount) {
+		return log.backlog.events, nil
 	}
 
-	// The limit matters only if the node has reported more ids than unsent events.
-	return min(arrivedCount, unsent.maxRecovered(arrivedCount)), nil
+	// The recovered and the missing events together cannot exceed the backlog.
+	atMost := max(0, log.backlog.events-missingCount)
+	return min(arrivedCount, atMost), nil
 }
 
 // Dismiss clears a site's warnings about missing events, renamed events and logins with old tokens.
@@ -106,7 +107,7 @@ func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *LogSumm
 //
 // Errors: ErrUnknownSite, ErrOldSchema.
 func Dismiss(ctx context.Context, db *store.DB, site string) (missingEvents int64, err error) {
-	err = updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
+	err = updateWithVersion(ctx, db, func(tx *store.Tx, dbVersion int) error {
 		sites, err := Sites(ctx, tx, site, tx.Now())
 		if err != nil {
 			return err
@@ -117,7 +118,8 @@ func Dismiss(ctx context.Context, db *store.DB, site string) (missingEvents int6
 
 		missingEvents = sites[0].MissingEvents
 		for _, l := range sites[0].Logs {
-			// The loss stays on record. The site's total subtracts `dismissed` from it.
+			// The loss stays on record, but the site's total leaves out the events counted in `dismissed`.
+			// Resetting `renamed_at` clears the warning about renamed events.
 			_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET dismissed = ?, renamed_at = 0 WHERE number = ?`,
 				l.MissingEvents, l.number)
 			if err != nil {
@@ -125,7 +127,7 @@ func Dismiss(ctx context.Context, db *store.DB, site string) (missingEvents int6
 			}
 		}
 
-		if version != schemaCurrent {
+		if dbVersion != schemaCurrent {
 			return nil // An older schema stores neither gaps nor old tokens.
 		}
 		return execAll(ctx, tx, []any{site},

@@ -55,7 +55,8 @@ func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Req
 		return previous.markBacklogRecovered(ctx, tx, l.site)
 	}
 
-	// The node may have lost unsent events: those that it has reported, and an unknown number more.
+	// The node may have lost unsent events. Count how many of the reported ones have arrived anyway; the
+	// rest count as missing. Then record a gap if an unknown number of others may be lost too.
 	if err := l.recountBacklogsByID(ctx, tx); err != nil {
 		return err
 	}
@@ -81,8 +82,8 @@ func (l *siteLog) findPreviousLog(
 		return previousLog{}, nil // This is the node's first site log, or it runs an older version.
 	}
 
-	// Do not filter by site. If site B was set up from a copy of site A's data directory, B's
-	// previous log belongs to A.
+	// Do not filter by site. If a site was set up from a copy of another site's data directory, its
+	// previous log belongs to that other site.
 	row := tx.QueryRowContext(ctx, `SELECT number, last_seq, head FROM fleet_logs WHERE name = ? AND log_id = ?`,
 		req.PreviousLog.Name, l.directoryID)
 	_, err = store.Found(row, &previous.number, &previous.lastSeq, &previous.head)

@@ -26,7 +26,7 @@ type nodeStatus struct {
 	head           int64  // It is the highest position in the node's local log.
 	waitingSince   int64  // It is when the oldest unsent event began to wait, or 0 if none waits.
 	nextAndHeadIDs string // It has the first and the last unsent id, separated by a space.
-	problemsJSON   string // It is Report.Problems, or "" for a node of an older version.
+	problemsJSON   string // It is Report.Problems, or "" if the request has no report.
 	backlogEvents  int64  // It is the number of unsent events, or backlogNotReported.
 	backlogIDs     string // It has their ids, but only both ends of a long backlog.
 	capturesTables bool   // The node captures tables.
@@ -36,9 +36,9 @@ type nodeStatus struct {
 	vanishedEvents int64
 	vanishedIDs    string
 
-	// failedID is the event that the node cannot send, and failure is the reason. Older nodes do not
-	// report them. Then overwritesFailure is false, and headquarters keeps the last event that it has
-	// refused itself.
+	// failedID is the event that the node cannot send, and failure is the reason. The oldest versions do
+	// not report them. Then overwritesFailure is false, and headquarters keeps the last event that it
+	// has refused itself.
 	overwritesFailure bool
 	failedID, failure string
 }
@@ -123,25 +123,33 @@ func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) er
 // that report named no unsent event.
 func (h *Headquarters) lastReportedHead(log *siteLog) *fleet.ReportedHead {
 	h.mu.Lock()
-	status, isBuffered := h.pendingStatus[log.number]
+	buffered, isBuffered := h.pendingStatus[log.number]
 	h.mu.Unlock()
 
-	// The last report is in the log's row, unless a newer one is still buffered in memory.
-	hadBacklog := log.hadBacklog
-	nextAndHeadIDs := log.nextAndHeadIDs // It is "FIRST_ID LAST_ID", or only "LAST_ID".
-	head := log.head
-	hasNewerStatus := isBuffered && status.seq == log.lastSeq
-	if hasNewerStatus {
-		hadBacklog = status.backlogEvents > 0 || status.waitingSince > 0
-		nextAndHeadIDs = status.nextAndHeadIDs
-		head = status.head
+	// A buffered report is newer than the stored one, unless the log has advanced since.
+	if isBuffered && buffered.seq == log.lastSeq {
+		// A legacy node does not report the size of its backlog, so also check whether an event waits.
+		hadBacklog := buffered.backlogEvents > 0 || buffered.waitingSince > 0
+		if !hadBacklog {
+			return nil
+		}
+		return newReportedHead(buffered.nextAndHeadIDs, buffered.head)
 	}
 
-	if !hadBacklog || nextAndHeadIDs == "" {
+	if !log.hadBacklog {
 		return nil
 	}
-	lastID := nextAndHeadIDs[strings.LastIndexByte(nextAndHeadIDs, ' ')+1:]
-	return &fleet.ReportedHead{ID: lastID, Position: head}
+	return newReportedHead(log.nextAndHeadIDs, log.head)
+}
+
+// newReportedHead returns the head of a node's local log, or nil if the node has reported no ids.
+// nextAndHeadIDs is "NEXT_ID HEAD_ID", or only "HEAD_ID".
+func newReportedHead(nextAndHeadIDs string, position int64) *fleet.ReportedHead {
+	if nextAndHeadIDs == "" {
+		return nil
+	}
+	headID := nextAndHeadIDs[strings.LastIndexByte(nextAndHeadIDs, ' ')+1:]
+	return &fleet.ReportedHead{ID: headID, Position: position}
 }
 
 // bufferStatus keeps a node's status in memory until the next flushStatuses. It is for requests

@@ -72,6 +72,7 @@ func (s *Site) rejectedNote() string {
 }
 
 // hasRenameWarning reports whether an event of the log has got a new id since the last Dismiss.
+// Otherwise renamedAt is the Unix epoch, which is not Go's zero time.
 func (l *LogSummary) hasRenameWarning() bool { return l.renamedAt.Unix() > 0 }
 
 // gapNote tells an operator why an unknown number of the site log's events may be missing.

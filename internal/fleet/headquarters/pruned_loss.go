@@ -32,8 +32,8 @@ func (l *siteLog) recordStartAndPrunedLoss(
 		}
 	}
 
-	// detectDivergence expects the node to resend awaitedDuplicateID before any new event. Turn that
-	// check off if the node may skip the event, because it would raise a false alarm.
+	// detectDivergence expects the node to resend awaitedDuplicateID before any new event. If the node
+	// may skip that event, clear the id. Otherwise the first new event would mark l as diverged.
 	if !willResend(l.awaitedDuplicateID, req, resumesAtCursor) {
 		l.awaitedDuplicateID = ""
 	}
@@ -65,8 +65,8 @@ func willResend(lastReceivedID string, req *fleet.Request, resumesAtCursor bool)
 	}
 }
 
-// findPrunedLoss estimates which events headquarters lacks and the node has already pruned. Use it
-// if the new site log l starts with the oldest event that the node still has.
+// findPrunedLoss returns the loss to record for the new site log l, which starts with the oldest
+// event that the node still has. The result is zero if an earlier log already records that loss.
 func (l *siteLog) findPrunedLoss(
 	ctx context.Context, tx *store.Tx, req *fleet.Request, previous previousLog,
 ) (prunedLoss, error) {
@@ -119,8 +119,10 @@ func (l *siteLog) readDirectoryHistory(ctx context.Context, tx *store.Tx) (histo
 func estimatePrunedLoss(req *fleet.Request, previous previousLog, history directoryHistory) prunedLoss {
 	prunedThrough := req.PrevPosition // The new site log starts right after the pruned events.
 	receivedThrough := history.maxPosition
-	nodeDescribesPreviousLog := req.PreviousLog != nil && req.PreviousLog.FirstSeq > 0
 	hadEarlierLogs := req.Seq > 1 || history.logCount > 1 // A node's first site log starts at Seq 1.
+
+	// FirstSeq is 0 if an older version began the previous log.
+	nodeKnowsPreviousLog := req.PreviousLog != nil && req.PreviousLog.FirstSeq > 0
 
 	var loss prunedLoss
 	switch {
@@ -128,19 +130,20 @@ func estimatePrunedLoss(req *fleet.Request, previous previousLog, history direct
 		// Both sides know the previous log, so its sequence numbers give an exact count.
 		loss.events = req.PreviousLog.LostEvents(previous.lastSeq)
 
-	case nodeDescribesPreviousLog:
+	case nodeKnowsPreviousLog:
 		// Only the node knows the previous log.
 		return estimateLossOfUnknownLog(req.PreviousLog, receivedThrough, prunedThrough)
 
 	case hadEarlierLogs && !isLegacyNode(req):
-		// The node no longer knows which events it has sent, so their number is unknown.
+		// The node has used earlier logs, but neither side has their sequence numbers. The loss cannot
+		// be counted, so record a gap.
 		if prunedThrough > receivedThrough {
 			loss.gap = EarlierGap
 		}
 
 	default:
-		// A new site or a legacy node gives only positions. Their difference may be too high, because
-		// a restored node skips positions.
+		// For a first site log or a legacy node, count the positions that were pruned but not received.
+		// The count may be too high, because a restored node skips positions.
 		loss.events = max(0, prunedThrough-receivedThrough)
 	}
 	return loss.withRange(receivedThrough, prunedThrough)
@@ -154,12 +157,12 @@ func estimateLossOfUnknownLog(previous *fleet.PreviousLog, receivedThrough, prun
 	seqBeforeLog := previous.FirstSeq - 1
 	loss := prunedLoss{events: previous.LostEvents(seqBeforeLog)}
 
-	// Events from before that log may be lost too. The node does not describe its earlier logs, so
-	// their number is unknown.
+	// Events from before that log may be lost too, if headquarters lacks them and the node has pruned
+	// them. The node does not describe its earlier logs, so record a gap instead of a count.
 	hadEarlierLogs := seqBeforeLog > 0
-	lacksEarlierEvents := receivedThrough < previous.StartPosition
+	lacksEventsBeforeLog := receivedThrough < previous.StartPosition
 	lacksPrunedEvents := receivedThrough < prunedThrough
-	if hadEarlierLogs && lacksEarlierEvents && lacksPrunedEvents {
+	if hadEarlierLogs && lacksEventsBeforeLog && lacksPrunedEvents {
 		loss.gap = EarlierGap
 	}
 

@@ -21,8 +21,8 @@ const renameWarningPeriod = 7 * 24 * time.Hour
 // Report adds headquarters' problems to a health report. Sites with the same problem share one
 // reason, but missing events are reported per site.
 //
-// Report ignores sites that send no requests, because a site may be off on purpose, like a shop at
-// night. SilentOrStoppedSitesReporter reports those.
+// Report does not treat silence as a problem, because a site may be off on purpose, like a shop at
+// night. SilentOrStoppedSitesReporter reports silent sites.
 func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 	h.reportLinks(r)
 	h.reportRequestProblems(r)
@@ -97,6 +97,8 @@ func (h *Headquarters) reportLinks(r *health.Report) {
 	for _, l := range h.links {
 		since, cause := l.outage.Last()
 		isDown := cause != nil
+
+		// During a total outage, the reason above replaces those of the single links.
 		if isDown && totalOutage == nil {
 			r.Add(health.CollectLinkDown.ReasonSince("collect", since,
 				"sites cannot reach headquarters through "+l.name+": "+cause.Error(),
@@ -121,16 +123,16 @@ func (a *Access) reasons(now time.Time) (list []health.Reason) {
 				"and then run `outlog sites confirm`"))
 	}
 
-	// tokensResetAt is the time of the last restore or of the hub's first start. A login that was
-	// rejected since then may come from a real site whose token this database lacks.
-	rejectedSinceReset := slices.DeleteFunc(slices.Clone(a.Rejections), func(r Rejection) bool {
-		return r.LastAt.Before(a.tokensResetAt)
+	// A login that was rejected since the last restore, or since the hub's first start, may come from a
+	// real site whose token this database lacks.
+	rejectedSinceThen := slices.DeleteFunc(slices.Clone(a.Rejections), func(r Rejection) bool {
+		return r.LastAt.Before(a.restoredOrFirstStartedAt)
 	})
-	isResetRecent := now.Sub(a.tokensResetAt) < lockoutWarningPeriod
-	if isResetRecent && len(rejectedSinceReset) > 0 {
+	isNewOrRestored := now.Sub(a.restoredOrFirstStartedAt) < lockoutWarningPeriod
+	if isNewOrRestored && len(rejectedSinceThen) > 0 {
 		detail := fmt.Sprintf(
 			"the login of %s%s was rejected; headquarters is new or restored, so a real site may be locked out",
-			rejectedSinceReset[0].Who(), andMore(len(rejectedSinceReset)))
+			rejectedSinceThen[0].Who(), andMore(len(rejectedSinceThen)))
 		list = append(list, health.LoginRejected.Reason("hub", detail,
 			"`outlog sites` lists the logins; give each real site a new token with `outlog sites add NAME --replace`"))
 	}
@@ -151,7 +153,8 @@ func (r Rejection) Who() string {
 
 // SilentOrStoppedSitesReporter returns a health reporter for a fleet whose sites should always be
 // online. A site is silent if it has sent no request for longer than maxSilence. Headquarters' own
-// downtime does not count. A site is stopped if it reports a problem that stops its events.
+// downtime does not count. A site is stopped if it reports a problem that stops its events. Operators
+// see such a site as "unhealthy".
 //
 // The reporter skips sites that have moved, are revoked or have no site log.
 func SilentOrStoppedSitesReporter(db *store.DB, maxSilence time.Duration) health.Reporter {
@@ -338,6 +341,6 @@ func MissingHubReporter(db *store.DB) health.Reporter {
 
 // HasTokenTable reports whether the database has the table fleet_tokens.
 func HasTokenTable(ctx context.Context, q store.Querier) (bool, error) {
-	version, err := schemaVersion(ctx, q)
-	return version >= schemaWithTokens, err
+	dbVersion, err := schemaVersion(ctx, q)
+	return dbVersion >= schemaWithTokens, err
 }

@@ -70,27 +70,28 @@ func (h *Headquarters) handleRequest(
 		return h.handleUploadPiece(ctx, site, req)
 	case fleet.VerbBegin:
 		resp, err = h.handleBegin(ctx, site, req)
+		h.recordWriteResult(ctx, site, resp, err)
+		return resp, err
 	case fleet.VerbImport, fleet.VerbImportUpload:
 		resp, err = h.handleImport(ctx, site, req)
+		h.recordWriteResult(ctx, site, resp, err)
+		return resp, err
 	default:
 		return fleet.Response{
 			Error:  fleet.CodeInvalid,
 			Reason: fmt.Sprintf("headquarters does not know the request %.40q; it may need a newer version", req.Verb),
 		}, nil
 	}
-
-	// Only requests that begin a log or import events get here. Their result updates the health,
-	// unless the request was cancelled or headquarters was too busy to run it.
-	wasTurnedAway := ctx.Err() != nil || errors.Is(err, errBusy)
-	if !wasTurnedAway {
-		h.recordWriteResult(ctx, site, resp, err)
-	}
-	return resp, err
 }
 
-// recordWriteResult updates the health of headquarters and of the site after a request that writes.
-// A refused event does not count as a failed request.
+// recordWriteResult updates the health of headquarters and of the site after a request that writes. It
+// changes nothing if the request has neither failed nor stored an event, such as a successful
+// VerbBegin, or a batch whose first event is refused.
 func (h *Headquarters) recordWriteResult(ctx context.Context, site string, resp fleet.Response, err error) {
+	if ctx.Err() != nil || errors.Is(err, errBusy) {
+		return // A request that was cancelled or never ran says nothing about the health.
+	}
+
 	switch {
 	case isDatabaseFailure(h.db, err):
 		h.recordStorageResult(ctx, site, err)
@@ -181,7 +182,10 @@ func (h *Headquarters) handleUploadPiece(
 	if resp.ReceivedBytes, err = h.uploads.addPiece(site, req.Upload, req.Events[0].Payload); err != nil {
 		return resp, err
 	}
-	resp.Stored = 1 // The piece travels as the request's only event, which must be acknowledged.
+
+	// The piece travels as the request's only event. Count it, because the node rejects a successful
+	// response whose Stored differs from the number of events.
+	resp.Stored = 1
 	return resp, h.bufferStatus(ctx, &log, req)
 }
 

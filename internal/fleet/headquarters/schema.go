@@ -40,10 +40,10 @@ var addedColumns = []struct {
 
 // logsTableSQL returns a subquery to use in place of fleet_logs. The subquery supplies defaults for
 // the columns that the given schema version lacks, so one query works with old and new schemas.
-func logsTableSQL(version int) string {
+func logsTableSQL(dbVersion int) string {
 	columns := "*"
 	for _, c := range addedColumns {
-		if version < c.schemaVersion {
+		if dbVersion < c.schemaVersion {
 			columns += ", " + c.defaultSQL + " AS " + c.name
 		}
 	}
@@ -52,11 +52,11 @@ func logsTableSQL(version int) string {
 
 // schemaVersion returns the version of headquarters' schema. Each version added one of the three
 // tables below, so their count is the version.
-func schemaVersion(ctx context.Context, q store.Querier) (version int, err error) {
+func schemaVersion(ctx context.Context, q store.Querier) (dbVersion int, err error) {
 	err = q.QueryRowContext(ctx, `
 		SELECT count(*) FROM sqlite_schema
-		WHERE name IN ('fleet_logs', 'fleet_tokens', 'fleet_state')`).Scan(&version)
-	return version, err
+		WHERE name IN ('fleet_logs', 'fleet_tokens', 'fleet_state')`).Scan(&dbVersion)
+	return dbVersion, err
 }
 
 // ErrOldSchema is returned for a change that needs newer tables than the database has.
@@ -66,16 +66,16 @@ var ErrOldSchema = errors.New(
 // updateWithVersion runs fn in a write transaction. fn gets the schema version, because a command
 // may open a database that headquarters has not migrated yet. For a version before
 // schemaWithTokens, fn is not called, and the result is ErrOldSchema.
-func updateWithVersion(ctx context.Context, db *store.DB, fn func(tx *store.Tx, version int) error) error {
+func updateWithVersion(ctx context.Context, db *store.DB, fn func(tx *store.Tx, dbVersion int) error) error {
 	return db.Update(ctx, func(tx *store.Tx) error {
-		version, err := schemaVersion(ctx, tx)
+		dbVersion, err := schemaVersion(ctx, tx)
 		if err != nil {
 			return err
 		}
-		if version < schemaWithTokens {
+		if dbVersion < schemaWithTokens {
 			return ErrOldSchema
 		}
-		return fn(tx, version)
+		return fn(tx, dbVersion)
 	})
 }
 
@@ -91,6 +91,6 @@ func execAll(ctx context.Context, tx *store.Tx, args []any, queries ...string) e
 
 // IsHeadquarters reports whether the database has headquarters' tables.
 func IsHeadquarters(ctx context.Context, q store.Querier) (ok bool, err error) {
-	version, err := schemaVersion(ctx, q)
-	return version != schemaAbsent, err
+	dbVersion, err := schemaVersion(ctx, q)
+	return dbVersion != schemaAbsent, err
 }

@@ -130,7 +130,7 @@ type LogSummary struct {
 
 	// These come from the node's last status; see nodeStatus.
 	head           int64
-	backlog        backlog // Its ids are parsed from backlogIDs only when they are needed.
+	backlog        backlog // Its field ids is empty; countRecovered parses backlogIDs instead.
 	backlogIDs     string
 	nextAndHeadIDs string
 	waitingSince   time.Time
@@ -200,34 +200,46 @@ func (s *Site) computeTotalsAndState(now, restoredAt time.Time) {
 	// If the two latest site logs are both in use, two nodes run under the site's name.
 	s.isCopied = len(s.Logs) > 1 && areBothNodesRunning(latest, &s.Logs[len(s.Logs)-2], now)
 
-	// Tokens apply only to the built-in hub, so the site may still send through external NATS servers.
-	hasStoppedSending := latest.LastSeen.Before(s.tokenChangedAt.Add(time.Minute))
-	isRevoked := s.Token == Revoked && hasStoppedSending
-
-	switch {
-	case latest.hasMoved:
-		s.State = Moved
-	case isRevoked:
-		s.State = Revoked
-	case !s.RejectedAt.IsZero():
-		s.State = Rejected
-	case len(s.Logs) == 0:
-		s.State = Invited
-	case s.isBlocked:
-		s.State, s.BlockedSince = Blocked, latest.waitingSince
-	case s.isCopied:
-		s.State = Copied
-	case s.MissingEvents > 0 || s.firstLogWithGap() != nil:
-		s.State = Incomplete
-	case s.stoppingProblem() != "":
-		s.State = Unhealthy
-	case s.isSilent(now, restoredAt):
-		s.State = Silent
-	case s.LagEvents > 0:
-		s.State = Behind
-	default:
-		s.State = Current
+	s.State = s.state(now, restoredAt)
+	if s.State == Blocked {
+		s.BlockedSince = latest.waitingSince
 	}
+}
+
+// state returns the first of the states that applies to the site. It requires the site's totals.
+func (s *Site) state(now, restoredAt time.Time) string {
+	switch {
+	case s.latestLog().hasMoved:
+		return Moved
+	case s.isRevoked():
+		return Revoked
+	case !s.RejectedAt.IsZero():
+		return Rejected
+	case len(s.Logs) == 0:
+		return Invited
+	case s.isBlocked:
+		return Blocked
+	case s.isCopied:
+		return Copied
+	case s.MissingEvents > 0 || s.firstLogWithGap() != nil:
+		return Incomplete
+	case s.stoppingProblem() != "":
+		return Unhealthy
+	case s.isSilent(now, restoredAt):
+		return Silent
+	case s.LagEvents > 0:
+		return Behind
+	default:
+		return Current
+	}
+}
+
+// isRevoked reports whether the site's token is revoked, and the site has stopped sending. Tokens
+// apply only to the built-in hub, so a revoked site may still send through external NATS servers.
+func (s *Site) isRevoked() bool {
+	// A site counts as still sending only if it was seen a minute or more after the revocation.
+	hasStoppedSending := s.LastSeen.Before(s.tokenChangedAt.Add(time.Minute))
+	return s.Token == Revoked && hasStoppedSending
 }
 
 // isSilent reports whether headquarters lacks a recent request from the site. A request does not

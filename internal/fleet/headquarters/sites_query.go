@@ -16,15 +16,15 @@ import (
 // not a headquarters has no sites. The cost grows with the number of logs and tokens, and not with
 // the number of imported events.
 func Sites(ctx context.Context, q store.Querier, name string, now time.Time) (sites []Site, err error) {
-	version, err := schemaVersion(ctx, q)
+	dbVersion, err := schemaVersion(ctx, q)
 	if err != nil {
 		return nil, err
 	}
-	if version == schemaAbsent {
+	if dbVersion == schemaAbsent {
 		return nil, nil
 	}
 
-	sites, err = readSites(ctx, q, name, version, now)
+	sites, err = readSites(ctx, q, name, dbVersion, now)
 	if err != nil {
 		return nil, fmt.Errorf("read the sites: %w", err)
 	}
@@ -32,21 +32,21 @@ func Sites(ctx context.Context, q store.Querier, name string, now time.Time) (si
 }
 
 // readSites reads the sites' logs and tokens, and derives their losses and states. The argument
-// version is the result of schemaVersion.
-func readSites(ctx context.Context, q store.Querier, name string, version int, now time.Time) ([]Site, error) {
-	sites, err := readLogs(ctx, q, name, version)
+// dbVersion is the result of schemaVersion.
+func readSites(ctx context.Context, q store.Querier, name string, dbVersion int, now time.Time) ([]Site, error) {
+	sites, err := readLogs(ctx, q, name, dbVersion)
 	if err != nil {
 		return nil, err
 	}
-	if version >= schemaWithTokens {
-		if sites, err = addTokens(ctx, q, name, version, sites, now); err != nil {
+	if dbVersion >= schemaWithTokens {
+		if sites, err = addTokens(ctx, q, name, dbVersion, sites, now); err != nil {
 			return nil, err
 		}
 	}
 
 	// An older schema does not record restores.
 	var restoredAt int64
-	if version == schemaCurrent {
+	if dbVersion == schemaCurrent {
 		if err := q.QueryRowContext(ctx, `SELECT restored_at FROM fleet_state`).Scan(&restoredAt); err != nil {
 			return nil, err
 		}
@@ -68,12 +68,12 @@ func fromMicros(us int64) time.Time { return time.UnixMicro(us).UTC() }
 
 // readLogs reads the site logs of the named site, or of all sites if name is "". It returns them
 // grouped into sites, which are sorted by name and have only Name and Logs set.
-func readLogs(ctx context.Context, q store.Querier, name string, version int) (sites []Site, err error) {
+func readLogs(ctx context.Context, q store.Querier, name string, dbVersion int) (sites []Site, err error) {
 	scan := func(rows *sql.Rows, row *logRow) error { return rows.Scan(row.columns().values()...) }
 	columnsSQL := new(logRow).columns().selectSQL()
 	logRows, err := store.All(ctx, q, scan, `
 		SELECT `+columnsSQL+`
-		FROM `+logsTableSQL(version)+`
+		FROM `+logsTableSQL(dbVersion)+`
 		WHERE ?1 IN ('', site)
 		ORDER BY site, seen_at, number`,
 		name)
@@ -103,6 +103,8 @@ type logRow struct {
 
 // columns returns what to select from fleet_logs, and where in r to scan each value.
 func (r *logRow) columns() columnList {
+	// refused_id and refused may outlast the refusal, so they count only while the node has parked
+	// events.
 	const hasParkedEvents = `held > 0`
 
 	l := &r.log
@@ -158,7 +160,8 @@ const (
 	// stored (-1), it is the length of their range.
 	prunedEventsSQL = `iif(pruned < 0, missing_through - missing_after, pruned)`
 
-	// uncountedBacklogIDsSQL has the backlog's ids only if countRecovered may need them.
+	// uncountedBacklogIDsSQL selects the backlog's ids only while its recovered events are not counted
+	// (`returned` is -1). countRecovered then needs the ids.
 	uncountedBacklogIDsSQL = `iif(returned < 0, ` + backlogIDsSQL + `, '')`
 )
 
@@ -169,6 +172,9 @@ func (r *logRow) summary() LogSummary {
 	l.LastSeen = fromMicros(r.seenAt)
 	l.renamedAt = fromMicros(r.renamedAt)
 	l.silenceStart = fromMicros(r.silenceStart)
+
+	// The stored time is 0 if no event waits. Ignore it without lag too, so that LagSeconds is 0
+	// whenever LagEvents is.
 	if r.waitingSince != 0 && l.LagEvents > 0 {
 		l.waitingSince = fromMicros(r.waitingSince)
 	}
@@ -187,9 +193,9 @@ func (r *logRow) summary() LogSummary {
 // addTokens adds the state of each site's token to sites, which must be sorted by name. It also
 // inserts the sites that have a token but no log yet. onlySite is a site's name, or "" for all.
 func addTokens(
-	ctx context.Context, q store.Querier, onlySite string, version int, sites []Site, now time.Time,
+	ctx context.Context, q store.Querier, onlySite string, dbVersion int, sites []Site, now time.Time,
 ) ([]Site, error) {
-	tokens, err := readTokens(ctx, q, onlySite, version)
+	tokens, err := readTokens(ctx, q, onlySite, dbVersion)
 	if err != nil {
 		return nil, err
 	}
@@ -201,7 +207,7 @@ func addTokens(
 		i, found := slices.BinarySearchFunc(sites[:sortedCount], token.site, compareName)
 		if !found {
 			i = len(sites)
-			sites = append(sites, Site{Name: token.site, Logs: []LogSummary{}})
+			sites = append(sites, Site{Name: token.site, Logs: []LogSummary{}}) // JSON shows [], not null.
 		}
 		sites[i].setToken(token, now)
 	}
@@ -223,20 +229,20 @@ type tokenRow struct {
 }
 
 // readTokens returns the token of the named site, or those of all sites if name is "".
-func readTokens(ctx context.Context, q store.Querier, name string, version int) ([]tokenRow, error) {
-	scan := func(rows *sql.Rows, t *tokenRow) error { return rows.Scan(t.columns(version).values()...) }
-	columnsSQL := new(tokenRow).columns(version).selectSQL()
+func readTokens(ctx context.Context, q store.Querier, name string, dbVersion int) ([]tokenRow, error) {
+	scan := func(rows *sql.Rows, t *tokenRow) error { return rows.Scan(t.columns(dbVersion).values()...) }
+	columnsSQL := new(tokenRow).columns(dbVersion).selectSQL()
 	return store.All(ctx, q, scan, `SELECT `+columnsSQL+` FROM fleet_tokens WHERE ?1 = '' OR site = ?1`, name)
 }
 
 // columns returns what to select from fleet_tokens, and where in t to scan each value.
-func (t *tokenRow) columns(version int) columnList {
+func (t *tokenRow) columns(dbVersion int) columnList {
 	columns := columnList{
 		{"site", &t.site},
 		{"hash IS NOT NULL", &t.isValid},
 		{"changed_at", &t.changedAt},
 	}
-	if version != schemaCurrent {
+	if dbVersion != schemaCurrent {
 		return columns // An older schema has none of the other columns.
 	}
 

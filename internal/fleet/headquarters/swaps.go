@@ -33,7 +33,7 @@ func markSwappedSites(ctx context.Context, q store.Querier, sites []Site, now ti
 }
 
 // hasRecentlyChangedDirectory reports whether the site's latest log began within swapWarningPeriod,
-// and comes from another data directory than its first log.
+// and comes from another data directory than the site's least recently seen log.
 func (s *Site) hasRecentlyChangedDirectory(now time.Time) bool {
 	if len(s.Logs) < 2 {
 		return false

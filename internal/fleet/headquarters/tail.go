@@ -20,14 +20,32 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 		return h.handleTailOutOfSync(ctx, &log, req)
 	}
 
+	if req.IsHandshake && !isLegacyNode(req) {
+		return h.handleHandshake(ctx, &log, req)
+	}
+	return log.tailResponse(), h.bufferStatus(ctx, &log, req)
+}
+
+// handleHandshake responds to a node's first VerbTail request after a start or a lost response. If
+// the node has or had a backlog, the response asks for a second request by setting ReportedHead.
+// Headquarters then stores the node's status from that second request.
+func (h *Headquarters) handleHandshake(ctx context.Context, log *siteLog, req *fleet.Request) (fleet.Response, error) {
 	resp := log.tailResponse()
-	resp.ReportedHead = h.headToVerify(&log, req)
-	if resp.ReportedHead != nil {
-		// The node will check that it still has its unsent events, and then send another request.
-		// Skip bufferStatus until then: it would overwrite the record of what the node may have lost.
+
+	// The node may have been restored, and lost the backlog that it last reported. Do not overwrite
+	// that report until the node has checked that it still has those events.
+	if head := h.lastReportedHead(log); head != nil {
+		resp.ReportedHead = head
 		return h.withHasLastAcked(ctx, resp, req)
 	}
-	return resp, h.bufferStatus(ctx, &log, req)
+
+	// Headquarters needs the ids of a new backlog, which a handshake omits.
+	if req.Report.Backlog.Events > 0 {
+		resp.ReportedHead = &fleet.ReportedHead{} // An empty head only asks for the second request.
+		return h.withHasLastAcked(ctx, resp, req)
+	}
+
+	return resp, h.bufferStatus(ctx, log, req)
 }
 
 // isInSyncWith reports whether the node that sent a VerbTail request can continue the site log.
@@ -68,11 +86,13 @@ func (h *Headquarters) handleTailOfUnknownLog(
 func (h *Headquarters) handleTailOutOfSync(
 	ctx context.Context, log *siteLog, req *fleet.Request,
 ) (fleet.Response, error) {
-	// If the node is ahead, headquarters has lost acknowledged events, and so must have been
-	// restored. That does not hold for a log that has continued at another headquarters.
+	// If the node is ahead, headquarters has lost acknowledged events, and so must have been restored. A
+	// log that has moved is the exception: its node may have sent them to the other headquarters.
 	isNodeAhead := req.Seq > log.lastSeq
 	if isNodeAhead && !log.hasMoved {
 		_ = h.recordRestore(ctx, log) // The health check reports an unwritable database.
+
+		// log was read before the restore was recorded. Update it for wereBothRestored.
 		log.unseenSinceRestore = true
 	}
 
@@ -88,23 +108,4 @@ func (h *Headquarters) withHasLastAcked(
 ) (_ fleet.Response, err error) {
 	resp.HasLastAcked, err = hasLastAcked(ctx, private.Reader(h.db), req)
 	return resp, err
-}
-
-// headToVerify returns the event that a node must look up in its local log after a handshake, or
-// nil. It is the newest event that the node has reported as unsent. A node that no longer has this
-// event was restored from a backup.
-func (h *Headquarters) headToVerify(log *siteLog, req *fleet.Request) *fleet.ReportedHead {
-	if !req.IsHandshake || isLegacyNode(req) {
-		return nil
-	}
-
-	if head := h.lastReportedHead(log); head != nil {
-		return head
-	}
-	if req.Report.Backlog.Events > 0 {
-		// The backlog is new, so there is no event to look up. An empty head still makes the node send
-		// a second request, with the backlog's ids that a handshake omits.
-		return &fleet.ReportedHead{}
-	}
-	return nil
 }

@@ -1,7 +1,6 @@
 package headquarters
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -51,8 +50,8 @@ func Add(ctx context.Context, db *store.DB, invitation Invitation) (token fleet.
 		return token, fmt.Errorf("%w: %q", fleet.ErrSite, invitation.Site)
 	}
 
-	err = updateWithVersion(ctx, db, func(tx *store.Tx, version int) (err error) {
-		token, err = createToken(ctx, tx, version, invitation)
+	err = updateWithVersion(ctx, db, func(tx *store.Tx, dbVersion int) (err error) {
+		token, err = createToken(ctx, tx, dbVersion, invitation)
 		return err
 	})
 	if err != nil {
@@ -61,51 +60,57 @@ func Add(ctx context.Context, db *store.DB, invitation Invitation) (token fleet.
 	return token, nil
 }
 
-// createToken fills in the invitation's defaults, validates its URL, and stores a new token.
-func createToken(ctx context.Context, tx *store.Tx, version int, invitation Invitation) (token fleet.Token, err error) {
+// createToken stores and returns a new token for a site. An invitation without a URL uses the stored
+// defaults. An invitation with a URL becomes the default for new sites.
+func createToken(
+	ctx context.Context, tx *store.Tx, dbVersion int, invitation Invitation,
+) (token fleet.Token, err error) {
 	hub, err := readOrCreateHub(ctx, tx)
 	if err != nil {
 		return token, err
 	}
 
-	token = fleet.Token{Site: invitation.Site, URL: invitation.URL, Secret: rand.Text()}
-	if version != schemaCurrent {
-		token.URL = cmp.Or(token.URL, hub.url) // An older schema has one default URL for all sites.
-	} else if token.URL == "" {
-		var defaultNoPin bool
-		if token.URL, defaultNoPin, err = readTokenDefaults(ctx, tx, invitation.Site); err != nil {
-			return token, err
-		}
-		invitation.NoPin = invitation.NoPin || defaultNoPin
+	if invitation.URL == "" {
+		invitation, err = withDefaultURL(ctx, tx, dbVersion, hub, invitation)
+	} else {
+		err = saveDefaultURL(ctx, tx, dbVersion, invitation) // A later error rolls this back.
 	}
-
-	if err := checkNewTokenURL(token.URL); err != nil {
+	if err != nil {
+		return token, err
+	}
+	if err := checkNewTokenURL(invitation.URL); err != nil {
 		return token, err
 	}
 
+	token = fleet.Token{Site: invitation.Site, URL: invitation.URL, Secret: rand.Text()}
 	hubServesTLS := !hub.plaintext && strings.HasPrefix(strings.ToLower(token.URL), "wss:")
 	if hubServesTLS && !invitation.NoPin {
 		if token.Pin, err = broker.Pin(hub.key); err != nil {
 			return token, err
 		}
 	}
-
-	if err := storeToken(ctx, tx, version, invitation, token); err != nil {
-		return token, err
-	}
-	return token, saveDefaultURL(ctx, tx, version, invitation)
+	return token, storeToken(ctx, tx, dbVersion, invitation, token.Secret)
 }
 
-// readTokenDefaults returns the default URL for a site's new token, and whether to leave the hub's
-// key unpinned. Both come from the site's last token if its URL is stored, and otherwise from the
-// hub's defaults. It requires the current schema.
-func readTokenDefaults(ctx context.Context, tx *store.Tx, site string) (address string, noPin bool, err error) {
-	err = tx.QueryRowContext(ctx, `
+// withDefaultURL fills in the URL and NoPin of an invitation that has no URL. They come from the
+// site's last token, or from the hub's defaults if no URL is stored for the site.
+func withDefaultURL(
+	ctx context.Context, tx *store.Tx, dbVersion int, hub hubRow, invitation Invitation,
+) (Invitation, error) {
+	if dbVersion != schemaCurrent {
+		invitation.URL = hub.url // An older schema has one default URL for all sites, and no NoPin.
+		return invitation, nil
+	}
+
+	// A token's url is empty if an older version created the token. The hub's defaults then apply.
+	var defaultNoPin bool
+	err := tx.QueryRowContext(ctx, `
 		SELECT coalesce(token.url, hub.url), coalesce(token.no_pin, hub.no_pin)
 		FROM fleet_hub hub
 		LEFT JOIN fleet_tokens token ON token.site = ? AND token.url <> ''`,
-		site).Scan(&address, &noPin)
-	return address, noPin, err
+		invitation.Site).Scan(&invitation.URL, &defaultNoPin)
+	invitation.NoPin = invitation.NoPin || defaultNoPin
+	return invitation, err
 }
 
 // checkNewTokenURL returns ErrNoURL or fleet.ErrURL unless a new token may have this hub address.
@@ -129,57 +134,73 @@ func checkNewTokenURL(address string) error {
 	return nil
 }
 
-// storeToken stores the hash of a site's new token. It returns ErrHasToken if the site already has
+// siteSecrets holds the hashes of the secrets with which a site can log in.
+type siteSecrets struct {
+	currentHash []byte // It is nil if the site has no valid token.
+	changedAt   int64  // It is when currentHash was set, in Unix microseconds.
+	nextHash    []byte // If it is not nil, it replaces currentHash at its first use.
+}
+
+// storeToken stores the hash of a site's new secret. It returns ErrHasToken if the site already has
 // a valid token, unless the invitation sets Overlap or Replace.
-func storeToken(ctx context.Context, tx *store.Tx, version int, invitation Invitation, token fleet.Token) error {
-	// Read the site's row, change these values, and write the row back.
-	var hash, nextHash []byte
-	var changedAt int64
-	row := tx.QueryRowContext(ctx, `SELECT hash, changed_at FROM fleet_tokens WHERE site = ?`, token.Site)
-	if _, err := store.Found(row, &hash, &changedAt); err != nil {
+func storeToken(ctx context.Context, tx *store.Tx, dbVersion int, invitation Invitation, secret string) error {
+	// next_hash is not read, because any new token revokes a next token that has not been used yet.
+	var secrets siteSecrets
+	row := tx.QueryRowContext(ctx, `SELECT hash, changed_at FROM fleet_tokens WHERE site = ?`, invitation.Site)
+	if _, err := store.Found(row, &secrets.currentHash, &secrets.changedAt); err != nil {
 		return err
 	}
 
-	hasToken := hash != nil
-	newHash := sha256.Sum256([]byte(token.Secret))
+	hasToken := secrets.currentHash != nil
+	newHash := sha256.Sum256([]byte(secret))
 	switch {
 	case hasToken && invitation.Overlap:
-		if version != schemaCurrent {
-			return ErrOldSchema // An older schema has no next_hash.
-		}
-		nextHash = newHash[:] // The current token stays valid until the new one is first used.
+		secrets.nextHash = newHash[:] // The current token stays valid until the new one is first used.
 	case hasToken && !invitation.Replace:
-		return fmt.Errorf("%s: %w", token.Site, ErrHasToken)
+		return fmt.Errorf("%s: %w", invitation.Site, ErrHasToken)
 	default:
-		hash, changedAt = newHash[:], tx.Now().UnixMicro() // The new token becomes current at once.
+		secrets.currentHash = newHash[:]
+		secrets.changedAt = tx.Now().UnixMicro()
 	}
 
-	if version != schemaCurrent {
-		// An older schema stores neither old tokens nor a site's URL and NoPin.
-		_, err := tx.ExecContext(ctx, `
-			REPLACE INTO fleet_tokens (site, hash, changed_at, revision)
-			VALUES (?, ?, ?, `+nextRevisionSQL+`)`,
-			token.Site, hash, changedAt)
+	if dbVersion != schemaCurrent {
+		return secrets.saveInOlderSchema(ctx, tx, invitation.Site)
+	}
+	return secrets.save(ctx, tx, invitation)
+}
+
+// save replaces the site's row of fleet_tokens. It first records the tokens that lose their validity.
+func (s siteSecrets) save(ctx context.Context, tx *store.Tx, invitation Invitation) error {
+	if err := rememberOldTokens(ctx, tx, invitation.Site, s.currentHash /* exceptHash */); err != nil {
 		return err
 	}
 
-	if err := rememberOldTokens(ctx, tx, token.Site, hash /* exceptHash */); err != nil {
-		return err
-	}
+	nextHash := sql.Null[[]byte]{V: s.nextHash, Valid: s.nextHash != nil}
 	_, err := tx.ExecContext(ctx, `
 		REPLACE INTO fleet_tokens (site, hash, next_hash, changed_at, url, no_pin, revision)
 		VALUES (?, ?, ?, ?, ?, ?, `+nextRevisionSQL+`)`,
-		token.Site, hash, sql.Null[[]byte]{V: nextHash, Valid: nextHash != nil}, changedAt, token.URL, invitation.NoPin)
+		invitation.Site, s.currentHash, nextHash, s.changedAt, invitation.URL, invitation.NoPin)
 	return err
 }
 
-// saveDefaultURL makes an invitation's URL and NoPin the defaults for new sites. An invitation
-// without a URL changes nothing. An older schema stores only the URL.
-func saveDefaultURL(ctx context.Context, tx *store.Tx, version int, invitation Invitation) error {
-	if invitation.URL == "" {
-		return nil
+// saveInOlderSchema replaces the site's row in a database that headquarters has not migrated yet.
+// That schema stores only one token for each site, so an overlap returns ErrOldSchema.
+func (s siteSecrets) saveInOlderSchema(ctx context.Context, tx *store.Tx, site string) error {
+	if s.nextHash != nil {
+		return ErrOldSchema
 	}
-	if version != schemaCurrent {
+
+	_, err := tx.ExecContext(ctx, `
+		REPLACE INTO fleet_tokens (site, hash, changed_at, revision)
+		VALUES (?, ?, ?, `+nextRevisionSQL+`)`,
+		site, s.currentHash, s.changedAt)
+	return err
+}
+
+// saveDefaultURL makes an invitation's URL and NoPin the defaults for new sites. An older schema
+// stores only the URL.
+func saveDefaultURL(ctx context.Context, tx *store.Tx, dbVersion int, invitation Invitation) error {
+	if dbVersion != schemaCurrent {
 		_, err := tx.ExecContext(ctx, `UPDATE fleet_hub SET url = ?`, invitation.URL)
 		return err
 	}
@@ -209,9 +230,9 @@ const nextRevisionSQL = `(SELECT coalesce(max(revision), 0) + 1 FROM fleet_token
 //
 // Errors: ErrNoToken, ErrOldSchema.
 func Revoke(ctx context.Context, db *store.DB, site string) error {
-	return updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
+	return updateWithVersion(ctx, db, func(tx *store.Tx, dbVersion int) error {
 		// An older schema stores neither old tokens nor next tokens.
-		if version == schemaCurrent {
+		if dbVersion == schemaCurrent {
 			if err := rememberOldTokens(ctx, tx, site, nil /* exceptHash */); err != nil {
 				return err
 			}
@@ -239,11 +260,11 @@ func Revoke(ctx context.Context, db *store.DB, site string) error {
 // NextInvitation returns the defaults for a new site's token, in the fields URL and NoPin. The
 // result is empty if no token has been created yet, or if the database has an older schema.
 func NextInvitation(ctx context.Context, q store.Querier) (invitation Invitation, err error) {
-	version, err := schemaVersion(ctx, q)
+	dbVersion, err := schemaVersion(ctx, q)
 	if err != nil {
 		return invitation, err
 	}
-	if version != schemaCurrent {
+	if dbVersion != schemaCurrent {
 		return invitation, nil // An older schema has no column no_pin.
 	}
 

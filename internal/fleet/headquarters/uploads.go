@@ -94,6 +94,7 @@ func (s *uploadStore) completePayload(site string, info fleet.Upload) ([]byte, e
 	}
 	s.mu.Unlock()
 
+	// addPiece only appends, so these bytes can be hashed without the lock.
 	if len(data) < info.Size {
 		return nil, errIncomplete
 	}

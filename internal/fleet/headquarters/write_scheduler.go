@@ -105,30 +105,31 @@ func (s *writeScheduler) run(ctx context.Context) {
 		}
 		round.Wait()
 
-		if events > maxSmallEvents {
+		isLargeRound := events > maxSmallEvents // Several small requests can also make a large round.
+		if isLargeRound {
 			s.yield(ctx, min(yieldFactor*time.Since(startedAt), maxYield))
 		}
 	}
 }
 
-// fillRound adds waiting requests from queue to round, until the round has maxRoundEvents
-// events or the queue is empty.
-func fillRound(round []pendingWrite, queue <-chan pendingWrite) []pendingWrite {
+// fillRound completes one queue's share of a round. It moves waiting requests from queue to admitted,
+// until they have at least maxRoundEvents events or the queue is empty.
+func fillRound(admitted []pendingWrite, queue <-chan pendingWrite) []pendingWrite {
 	events := 0
-	for _, pending := range round {
+	for _, pending := range admitted {
 		events += pending.events
 	}
 
 	for events < maxRoundEvents {
 		select {
 		case pending := <-queue:
-			round = append(round, pending)
+			admitted = append(admitted, pending)
 			events += pending.events
 		default:
-			return round
+			return admitted
 		}
 	}
-	return round
+	return admitted
 }
 
 // yield delays the next round until the database's writer has been idle for yieldIdleTime, or until
