@@ -103,7 +103,7 @@ func (n *Node) addUpstreamFacts(ctx context.Context, facts *health.Facts, status
 		facts.Upstream.Removed = true // The node is no longer configured as a site.
 		return
 	}
-	if !n.upstream.Connected(ctx) {
+	if !n.upstream.HasConnected(ctx) {
 		return // upstreamReasons reports a site that has never connected.
 	}
 

@@ -59,7 +59,7 @@ func (n *Node) upstreamReasons(ctx context.Context) []Reason {
 	if names := n.upstream.Rivals(); names != nil {
 		reasons = append(reasons, fleet.TwoHeadquartersReason(n.opts.Site, names))
 	}
-	if !n.upstream.Connected(ctx) {
+	if !n.upstream.HasConnected(ctx) {
 		cause := cmp.Or(n.upstreamRelay.Status().LastError, "the first request has no response so far")
 		reasons = append(reasons, fleet.NotConnectedReason(cause))
 	}

@@ -92,10 +92,10 @@ func (u *Upstream) countResends(ctx context.Context, saved savedCursor, startPos
 	return count, err
 }
 
-// needsNewLog reports whether the node must begin a new site log, because headquarters' last
-// response (u.lastTail) shows that events may be lost. Beginning a site log is what makes
-// headquarters count the losses of the previous one.
-func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, error) {
+// mayHaveLostEvents reports whether headquarters' last response (u.lastTail) shows that events may be
+// lost. The node must then begin a new site log, which makes headquarters count the losses of the
+// previous one.
+func (u *Upstream) mayHaveLostEvents(ctx context.Context, saved savedCursor) (bool, error) {
 	tail := u.lastTail
 	hasReportedUnsentEvents := tail.ReportedHead != nil && tail.ReportedHead.Position > saved.position
 
@@ -120,8 +120,8 @@ func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, er
 // hasPrunedMissingEvents reports whether the node has pruned any of the events that a restored
 // headquarters has lost.
 func (u *Upstream) hasPrunedMissingEvents(ctx context.Context, saved savedCursor) (bool, error) {
-	// Describe the current site log as if the node left it now, and resent every event that it has not
-	// pruned. Any event that would still be lost has been pruned.
+	// Suppose the node began a new site log now, and sent every unpruned event again. Any event that
+	// would still be lost has been pruned.
 	currentLog, err := u.describePreviousLog(ctx, saved, saved.prunedThrough /* startPosition */)
 	if err != nil {
 		return false, err
@@ -136,9 +136,7 @@ func (u *Upstream) isIntact(ctx context.Context, saved savedCursor) (bool, error
 		return false, nil
 	}
 
-	// needsNewLog is true only on signs of a loss. The relay also begins a new site log for other
-	// reasons, such as not knowing which parked events have arrived.
-	mayHaveLostEvents, err := u.needsNewLog(ctx, saved)
+	mayHaveLostEvents, err := u.mayHaveLostEvents(ctx, saved)
 	if err != nil {
 		return false, err
 	}

@@ -34,7 +34,8 @@ type reportState struct {
 
 // UpdateHealth sets the health that later requests report to headquarters. It returns true if the
 // health, the parked events or the rival headquarters have changed since the last call. The caller
-// should then make the relay send a request. UpdateHealth is safe for concurrent use.
+// should then make the relay send a request. A change in a reason's text alone does not count.
+// UpdateHealth is safe for concurrent use.
 func (u *Upstream) UpdateHealth(ctx context.Context, reasons []health.Reason) (changed bool) {
 	// Leave out the reasons about the link, whose state headquarters knows itself.
 	reasons = slices.DeleteFunc(slices.Clone(reasons), func(r health.Reason) bool { return r.Component == Component })
@@ -117,7 +118,8 @@ func (u *Upstream) Rivals() []string {
 }
 
 // recordSecondResponse handles two responses to one request. Only one headquarters should serve a
-// site, so if two different ones have responded, it stores their names in r.rivals for a warning.
+// site, so if two different ones have responded, it stores their names in r.rivals for a warning. It
+// cannot tell two older headquarters apart, because they send no name.
 func (r *reportState) recordSecondResponse(first, second []byte) {
 	var names []string
 	for _, data := range [][]byte{first, second} {

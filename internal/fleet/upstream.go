@@ -102,9 +102,9 @@ func (u *Upstream) Close() {
 	}
 }
 
-// Connected reports whether headquarters has ever responded to this site under the configured site
+// HasConnected reports whether headquarters has ever responded to this site under the configured site
 // name and URL. It also returns true if the database cannot be read. It is safe for concurrent use.
-func (u *Upstream) Connected(ctx context.Context) bool {
+func (u *Upstream) HasConnected(ctx context.Context) bool {
 	peer := u.configuredConn.Load().peer
 	if last := u.connectedPeer.Load(); last != nil && *last == peer {
 		return true
@@ -162,7 +162,7 @@ func (u *Upstream) reconcileTail(ctx context.Context, saved savedCursor) (needsN
 		return false, err
 	}
 
-	needsNewLog, err = u.needsNewLog(ctx, saved)
+	needsNewLog, err = u.mayHaveLostEvents(ctx, saved)
 	if err != nil {
 		return false, err
 	}
@@ -363,8 +363,8 @@ func (u *Upstream) newBeginRequest(ctx context.Context, saved savedCursor, first
 	return req, err
 }
 
-// roundTrip encodes and sends a request, and returns the response. The request reports the events
-// after the position sentThrough as the node's backlog.
+// roundTrip encodes and sends a request, and returns the response. In the request's report, the events
+// up to the position sentThrough count as sent.
 func (u *Upstream) roundTrip(ctx context.Context, req Request, sentThrough int64) (Response, error) {
 	data, err := u.encode(ctx, &req, sentThrough)
 	if err != nil {
@@ -373,8 +373,8 @@ func (u *Upstream) roundTrip(ctx context.Context, req Request, sentThrough int64
 	return u.send(ctx, &req, data)
 }
 
-// encode adds the site's identity, backlog and health to req, and encodes the request. The backlog
-// consists of the events after the position sentThrough.
+// encode adds the site's identity, backlog and health to req, and encodes the request. Events up to
+// the position sentThrough count as sent, unless they are parked.
 func (u *Upstream) encode(ctx context.Context, req *Request, sentThrough int64) ([]byte, error) {
 	req.LogName = u.logName
 	req.DirectoryID = u.directoryID

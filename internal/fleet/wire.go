@@ -200,8 +200,8 @@ type Response struct {
 	ReportedHead *ReportedHead `json:"reported,omitempty"`
 }
 
-// ReportedHead is the newest event of the backlog that a node last reported. It is zero if the
-// node reported no backlog.
+// ReportedHead is the last event of a node's local log, as of the node's last report. It is zero if
+// that report had no backlog.
 type ReportedHead struct {
 	ID       string `json:"id,omitempty"`
 	Position int64  `json:"position,omitempty"`

@@ -83,7 +83,7 @@ func (c *console) showSites(w http.ResponseWriter, r *http.Request, status int, 
 // read loads the sites and the state of their access. Unless the operator has entered a URL, it
 // also prefills the form that adds a site.
 func (p *sitesPage) read(ctx context.Context, db *store.DB) error {
-	defaults, err := headquarters.NextInvitation(ctx, private.Reader(db))
+	defaults, err := headquarters.DefaultInvitation(ctx, private.Reader(db))
 	if p.URL == "" {
 		p.URL = defaults.URL
 		p.NoPin = defaults.NoPin

@@ -53,9 +53,8 @@ func sortedIDs(text string) []string {
 	return slices.Compact(slices.Sorted(strings.FieldsSeq(text)))
 }
 
-// saveRecovered stores how many events of the backlog have arrived in other site logs. The stored
-// count (`returned`) never decreases. estimate is the caller's guess at that count, or 0 if it has
-// none.
+// saveRecovered stores how many events of the backlog have arrived in other site logs. estimate is the
+// caller's guess at that count, or 0 if it has none. A higher stored count (`returned`) stays.
 func (b *backlog) saveRecovered(ctx context.Context, tx *store.Tx, site string, estimate int64) error {
 	arrivedCount, err := countImported(ctx, tx, site, b.ids)
 	if err != nil {

@@ -56,23 +56,23 @@ func (h *Headquarters) beginLog(
 	return log.tailResponse(), err
 }
 
-// deleteLeftoverLogs deletes the empty site logs that crashes of a node have left behind.
-// directoryID identifies the node's data directory. A log is kept if it was seen within
-// SilentAfter, or if it records lost or unsent events.
+// deleteLeftoverLogs deletes the empty site logs that crashes of a node have left behind. directoryID
+// identifies the node's data directory. A log is kept if it was seen within SilentAfter, if it records
+// a loss, or if its node's last status had event ids.
 func deleteLeftoverLogs(ctx context.Context, tx *store.Tx, site, directoryID string) error {
 	const (
 		// The log records no pruned events (`missing_through`, `pruned`), no vanished events (`lost`) and
 		// no gap. The column `pruned` is -1 if no count is stored.
 		recordsNoLoss = `missing_through = 0 AND pruned <= 0 AND lost = 0 AND gap = ''`
 
-		// The node's last status named no unsent event.
-		hasNoBacklog = `unsent = ''`
+		// The column `unsent` has the ids of the node's next event and of its head.
+		hasNoReportedIDs = `unsent = ''`
 	)
 
 	_, err := tx.ExecContext(ctx, `
 		DELETE FROM fleet_logs
 		WHERE site = ? AND log_id = ? AND seen_at < ?
-			AND `+isEmptyLogSQL+` AND `+recordsNoLoss+` AND `+hasNoBacklog,
+			AND `+isEmptyLogSQL+` AND `+recordsNoLoss+` AND `+hasNoReportedIDs,
 		site, directoryID, tx.Now().Add(-SilentAfter).UnixMicro())
 	return err
 }

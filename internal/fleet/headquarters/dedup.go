@@ -123,12 +123,12 @@ func (h *Headquarters) appendUnderID(
 	}
 	if receipt.Differs {
 		// The event log has a different event under this id. The caller will append this one under a new
-		// id, in the same transaction. Keep the claim, because it makes a resend of this event a
-		// duplicate.
+		// id, in the same transaction. Keep the claim: it has this event's hash, so isDuplicate recognizes
+		// a resend.
 		return idCollision, nil
 	}
 
-	// Count the event as renamed if id is not its own. The caller has then set IDHeader.
+	// The caller sets IDHeader when it renames the event.
 	if _, isRenamed := received.Origin[IDHeader]; isRenamed {
 		log.renamedEvents++
 		log.renamedAt = tx.Now().UnixMicro()

@@ -11,8 +11,8 @@ import (
 // maxSiteBackoff is the longest delay between a site's retries while headquarters is down.
 const maxSiteBackoff = 2 * time.Minute
 
-// discountDowntime keeps headquarters' own downtime from counting as silence of the sites. It moves
-// the start of each site log's silence forward, and records a heartbeat.
+// discountDowntime moves the start of each site log's silence forward by headquarters' own downtime,
+// so that the downtime causes no alarms about silent sites. It also records a heartbeat.
 func (h *Headquarters) discountDowntime(ctx context.Context) error {
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		silences, err := readSilences(ctx, tx)

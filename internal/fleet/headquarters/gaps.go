@@ -46,8 +46,8 @@ func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Reques
 // cover. A node describes only its last site log, and a copy does not know what the original has
 // sent since.
 func mayHaveUndescribedLogs(req *fleet.Request) bool {
-	// Sequence numbers continue from one site log to the next. So if the previous log starts above 1,
-	// the node had sent events before that log.
+	// Sequence numbers do not restart in a new site log. So if the previous log starts above 1, the node
+	// had sent events before that log.
 	hadEarlierLogs := req.PreviousLog != nil && req.PreviousLog.FirstSeq > 1
 	return req.IsCopy || hadEarlierLogs
 }

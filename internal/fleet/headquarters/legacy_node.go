@@ -22,10 +22,11 @@ const isLegacyNodeSQL = `backlog < 0`
 // send the start position with their first batch, instead of with VerbBegin.
 func (l *siteLog) recordLegacyStart(ctx context.Context, tx *store.Tx, req *fleet.Request) error {
 	isOldestVersion := req.Report == nil
-	hasNoEventOrStart := l.lastEventID == "" && l.maxPosition == 0 // Recording the start sets maxPosition.
+	isFirstBatch := l.lastEventID == ""
+	isStartRecorded := l.maxPosition != 0
 	skipsPositions := req.PrevPosition > 0
 
-	if isOldestVersion && hasNoEventOrStart && skipsPositions {
+	if isOldestVersion && isFirstBatch && !isStartRecorded && skipsPositions {
 		// These versions do not name their previous log.
 		return l.recordStartAndPrunedLoss(ctx, tx, req, previousLog{})
 	}
@@ -52,8 +53,9 @@ func (s *nodeStatus) detectLegacyRestore(ctx context.Context, q store.Querier, l
 	return nil
 }
 
-// countStillVanished returns how many of the events that a legacy node lost in a restore are still
-// missing. Only the first and the last id are known. If both have arrived, so have all the others.
+// countStillVanished returns vanishedEvents, the number of events that a legacy node lost in a
+// restore. It returns 0 if the first and the last of them have arrived since. The other ids are not
+// known.
 func countStillVanished(
 	ctx context.Context, q store.Querier, site string, vanishedEvents int64, firstAndLastID string,
 ) (int64, error) {

@@ -72,7 +72,7 @@ func (s *Site) countLostBacklog(ctx context.Context, q store.Querier, log *LogSu
 	}
 
 	recovered := log.recoveredEvents
-	if recovered <= recoveryNotCounted {
+	if isCounted := recovered >= 0; !isCounted {
 		// Recovered events are normally counted when the next site log begins. That count is missing if
 		// this log's node kept running afterwards, or if headquarters ran an older version.
 		if recovered, err = s.countRecovered(ctx, q, log); err != nil {

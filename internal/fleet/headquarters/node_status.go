@@ -25,7 +25,7 @@ type nodeStatus struct {
 	parked         int64  // It counts the events that the node cannot send, and those behind them.
 	head           int64  // It is the highest position in the node's local log.
 	waitingSince   int64  // It is when the oldest unsent event began to wait, or 0 if none waits.
-	nextAndHeadIDs string // It has the first and the last unsent id, separated by a space.
+	nextAndHeadIDs string // It is Report.NextAndHeadIDs.
 	problemsJSON   string // It is Report.Problems, or "" if the request has no report.
 	backlogEvents  int64  // It is the number of unsent events, or backlogNotReported.
 	backlogIDs     string // It has their ids, but only both ends of a long backlog.
@@ -119,8 +119,8 @@ func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) er
 	return err
 }
 
-// lastReportedHead returns the newest unsent event in the node's last report. It returns nil if
-// that report named no unsent event.
+// lastReportedHead returns the head of the node's local log, as of the node's last report. It returns
+// nil if that report had no backlog, or no ids.
 func (h *Headquarters) lastReportedHead(log *siteLog) *fleet.ReportedHead {
 	h.mu.Lock()
 	buffered, isBuffered := h.pendingStatus[log.number]

@@ -44,12 +44,12 @@ func (s *Site) Remarks() (notes []string) {
 		log := &s.Logs[i]
 		isLatest := i == len(s.Logs)-1
 		isInUse := isLatest || s.isCopied // In a copied site, a second node uses an earlier log.
-		// If the site log has missing events, Losses reports those instead of the refusal.
+		// A site log with missing events gets no note about a refusal. Losses reports those events.
 		if isInUse && log.RefusedID != "" && log.MissingEvents == 0 {
 			notes = append(notes, fmt.Sprintf("event %s is refused or cannot be sent, and its aggregate waits: %s",
 				log.RefusedID, log.Refused))
 		}
-		if log.hasRenameWarning() {
+		if log.hasUndismissedRename() {
 			notes = append(notes, fmt.Sprintf("%s of log %s had the id of a different event, and got a new id",
 				human.Count(log.Renamed, "event", "events"), log.Name))
 		}
@@ -71,9 +71,10 @@ func (s *Site) rejectedNote() string {
 	return "a node at " + s.RejectedFrom + " was rejected, because its token was replaced or revoked"
 }
 
-// hasRenameWarning reports whether an event of the log has got a new id since the last Dismiss.
-// Otherwise renamedAt is the Unix epoch, which is not Go's zero time.
-func (l *LogSummary) hasRenameWarning() bool { return l.renamedAt.Unix() > 0 }
+// hasUndismissedRename reports whether an event of the log has got a new id since the last Dismiss.
+func (l *LogSummary) hasUndismissedRename() bool {
+	return l.renamedAt.Unix() > 0 // A stored 0 becomes the Unix epoch, so IsZero would not work.
+}
 
 // gapNote tells an operator why an unknown number of the site log's events may be missing.
 func (l *LogSummary) gapNote() string {
@@ -91,5 +92,5 @@ func (l *LogSummary) gapNote() string {
 // Dismissible reports whether Dismiss would clear a warning about the site.
 func (s *Site) Dismissible() bool {
 	return s.MissingEvents > 0 || s.firstLogWithGap() != nil || !s.RejectedAt.IsZero() ||
-		slices.ContainsFunc(s.Logs, func(log LogSummary) bool { return log.hasRenameWarning() })
+		slices.ContainsFunc(s.Logs, func(log LogSummary) bool { return log.hasUndismissedRename() })
 }

@@ -24,7 +24,7 @@ const renameWarningPeriod = 7 * 24 * time.Hour
 // Report does not treat silence as a problem, because a site may be off on purpose, like a shop at
 // night. SilentOrStoppedSitesReporter reports silent sites.
 func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
-	h.reportLinks(r)
+	h.reportOutageAndLinks(r)
 	h.reportRequestProblems(r)
 
 	now := h.db.Now()
@@ -86,8 +86,8 @@ func siteWarningReasons(sites []Site, now time.Time) (reasons []health.Reason) {
 	return reasons
 }
 
-// reportLinks reports an outage, links that are down, and expiring credentials.
-func (h *Headquarters) reportLinks(r *health.Report) {
+// reportOutageAndLinks reports an outage, links that are down, and expiring credentials.
+func (h *Headquarters) reportOutageAndLinks(r *health.Report) {
 	totalOutage := h.Outage() // All links are down, or the database fails.
 	if totalOutage != nil {
 		r.Add(health.CollectingFails.ReasonSince(fleet.Component, totalOutage.Since, totalOutage.Err.Error(),
@@ -143,7 +143,7 @@ func (a *Access) reasons(now time.Time) (list []health.Reason) {
 const RestoredNote = "headquarters runs on a backup or a copy, so its tokens may be outdated: " +
 	"tokens that were revoked or replaced since then work again, and newer tokens do not"
 
-// Who returns the name of the client in quotes, with its special characters escaped.
+// Who returns the client's name, quoted and escaped, or a description if the name is empty.
 func (r Rejection) Who() string {
 	if r.Name == "" {
 		return "a client with no name or another hub's token"

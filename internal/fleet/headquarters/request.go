@@ -127,14 +127,14 @@ func isDatabaseFailure(db *store.DB, err error) bool {
 	return isUnwritable || store.IsUnavailable(err)
 }
 
-// handleImport stores the events of a VerbImport or VerbImportUpload request. It first waits for
+// handleImport stores the events of a VerbImport or VerbImportUpload request. It waits for
 // the scheduler to admit the request to the database's writer. If maxQueueWait passes or ctx ends
 // before then, it stores nothing and returns errBusy.
 func (h *Headquarters) handleImport(
 	ctx context.Context, site string, req *fleet.Request,
 ) (resp fleet.Response, err error) {
 	if req.Verb == fleet.VerbImportUpload {
-		if req.Events[0].Payload, err = h.uploads.completePayload(site, req.Upload); err != nil {
+		if req.Events[0].Payload, err = h.uploads.verifiedPayload(site, req.Upload); err != nil {
 			return resp, err
 		}
 	}

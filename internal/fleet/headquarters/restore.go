@@ -10,9 +10,9 @@ import (
 	"outlog/store"
 )
 
-// RecordStart records whether headquarters was restored, and keeps its downtime from counting as
-// silence of the sites. isBackup is true if the database is a backup that has not been used yet. Call
-// it before Run and StartHub.
+// RecordStart records whether headquarters was restored, and keeps its downtime from causing alarms
+// about silent sites. isBackup is true if the database is a backup that has not been used yet. Call it
+// before Run and StartHub.
 func (h *Headquarters) RecordStart(ctx context.Context, isBackup bool) error {
 	if err := h.detectRestore(ctx, isBackup); err != nil {
 		return fmt.Errorf("check whether headquarters was restored: %w", err)

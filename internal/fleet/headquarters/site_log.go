@@ -106,7 +106,7 @@ func hasSiteMoved(ctx context.Context, q store.Querier, site string) (hasMoved b
 	return hasMoved, err
 }
 
-// tailResponse returns a response that says where the log ends.
+// tailResponse returns a response that says where the log ends, or codeMoved if the log has moved.
 func (l *siteLog) tailResponse() fleet.Response {
 	if l.hasMoved {
 		return fleet.Response{Error: codeMoved}

@@ -142,7 +142,7 @@ type LogSummary struct {
 	recoveredEvents int64     // This much of the backlog arrived in other logs; -1 if not counted.
 	dismissedEvents int64     // An operator has accepted the loss of this many events.
 	renamedAt       time.Time // It is when an event last got a new id. Dismiss resets it.
-	silenceStart    time.Time // It is LastSeen plus headquarters' downtime; see discountDowntime.
+	silenceStart    time.Time // discountDowntime sets it, and the next request resets it to the Unix epoch.
 }
 
 // IsExpectedToSend reports whether the site has a site log, and is neither moved nor revoked.
@@ -237,9 +237,8 @@ func (s *Site) state(now, restoredAt time.Time) string {
 // isRevoked reports whether the site's token is revoked, and the site has stopped sending. Tokens
 // apply only to the built-in hub, so a revoked site may still send through external NATS servers.
 func (s *Site) isRevoked() bool {
-	// A site counts as still sending only if it was seen a minute or more after the revocation.
-	hasStoppedSending := s.LastSeen.Before(s.tokenChangedAt.Add(time.Minute))
-	return s.Token == Revoked && hasStoppedSending
+	isStillSending := s.LastSeen.Sub(s.tokenChangedAt) >= time.Minute
+	return s.Token == Revoked && !isStillSending
 }
 
 // isSilent reports whether headquarters lacks a recent request from the site. A request does not

@@ -173,9 +173,8 @@ func (r *logRow) summary() LogSummary {
 	l.renamedAt = fromMicros(r.renamedAt)
 	l.silenceStart = fromMicros(r.silenceStart)
 
-	// The stored time is 0 if no event waits. Ignore it without lag too, so that LagSeconds is 0
-	// whenever LagEvents is.
-	if r.waitingSince != 0 && l.LagEvents > 0 {
+	hasWaitingEvent := r.waitingSince != 0
+	if hasWaitingEvent && l.LagEvents > 0 { // LagSeconds must be 0 whenever LagEvents is.
 		l.waitingSince = fromMicros(r.waitingSince)
 	}
 

@@ -13,7 +13,7 @@ var (
 	// ErrUnknownSite is returned for a site, or a log of it, that headquarters does not have.
 	// The caller should list the sites.
 	ErrUnknownSite = errors.New("no such site or log")
-	// ErrSiteExists is returned by Split for a name that another site has.
+	// ErrSiteExists is returned by Split if a site with the new name already has a site log.
 	ErrSiteExists = errors.New("there is a site of that name")
 )
 

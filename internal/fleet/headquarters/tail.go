@@ -48,7 +48,8 @@ func (h *Headquarters) handleHandshake(ctx context.Context, log *siteLog, req *f
 	return resp, h.bufferStatus(ctx, log, req)
 }
 
-// isInSyncWith reports whether the node that sent a VerbTail request can continue the site log.
+// isInSyncWith reports whether the node that sent a VerbTail request can continue the site log without
+// reconciling first.
 func (l *siteLog) isInSyncWith(req *fleet.Request) bool {
 	if l.wereBothRestored(req) {
 		return false // The node and headquarters may agree, and yet both lack the same events.

@@ -93,7 +93,8 @@ func createToken(
 }
 
 // withDefaultURL fills in the URL and NoPin of an invitation that has no URL. They come from the
-// site's last token, or from the hub's defaults if no URL is stored for the site.
+// site's last token, or from the hub's defaults if no URL is stored for the site. A NoPin that the
+// caller has set stays set.
 func withDefaultURL(
 	ctx context.Context, tx *store.Tx, dbVersion int, hub hubRow, invitation Invitation,
 ) (Invitation, error) {
@@ -257,9 +258,9 @@ func Revoke(ctx context.Context, db *store.DB, site string) error {
 	})
 }
 
-// NextInvitation returns the defaults for a new site's token, in the fields URL and NoPin. The
+// DefaultInvitation returns the defaults for a new site's token, in the fields URL and NoPin. The
 // result is empty if no token has been created yet, or if the database has an older schema.
-func NextInvitation(ctx context.Context, q store.Querier) (invitation Invitation, err error) {
+func DefaultInvitation(ctx context.Context, q store.Querier) (invitation Invitation, err error) {
 	dbVersion, err := schemaVersion(ctx, q)
 	if err != nil {
 		return invitation, err

@@ -83,10 +83,10 @@ func (s *uploadStore) start(site string, info fleet.Upload) *upload {
 	return u
 }
 
-// completePayload returns an uploaded payload, or errIncomplete if pieces are missing. A payload
+// verifiedPayload returns an uploaded payload, or errIncomplete if pieces are missing. A payload
 // that does not match its hash is discarded and also yields errIncomplete, so that the site sends
 // all pieces again.
-func (s *uploadStore) completePayload(site string, info fleet.Upload) ([]byte, error) {
+func (s *uploadStore) verifiedPayload(site string, info fleet.Upload) ([]byte, error) {
 	s.mu.Lock()
 	var data []byte
 	if u := s.find(site, info); u != nil {
@@ -94,10 +94,11 @@ func (s *uploadStore) completePayload(site string, info fleet.Upload) ([]byte, e
 	}
 	s.mu.Unlock()
 
-	// addPiece only appends, so these bytes can be hashed without the lock.
 	if len(data) < info.Size {
 		return nil, errIncomplete
 	}
+
+	// addPiece only appends, so these bytes can be hashed without the lock.
 	if sum := sha256.Sum256(data); !bytes.Equal(sum[:], info.Sum) {
 		s.remove(site, info)
 		return nil, errIncomplete
