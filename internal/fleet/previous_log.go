@@ -26,7 +26,10 @@ func (u *Upstream) describePreviousLog(
 	}
 
 	var err error
-	previous.ResendCount, err = u.countResends(ctx, saved, startPosition)
+	if previous.ResendCount, err = u.countResends(ctx, saved, startPosition); err != nil {
+		return nil, err
+	}
+	previous.Intact, err = u.isIntact(ctx, saved)
 	return previous, err
 }
 
@@ -52,43 +55,63 @@ func (u *Upstream) endAtHeadquarters(previous contactState) (seq uint64, positio
 	return firstSeq - 1, 0
 }
 
-// countResends counts the events that a restored headquarters has lost, but that the node will send
+// countResends counts the events that a restored headquarters lacks, and that the node will send
 // again in a new site log. That log starts after startPosition.
 //
 // Suppose the node has sent positions 1 to 100, and has pruned up to 70. If headquarters now ends
-// at 60, it has lost 40 events. A new site log that starts after 70 resends 30 of them.
-func (u *Upstream) countResends(ctx context.Context, saved savedCursor, startPosition int64) (count uint64, err error) {
-	// Headquarters has lost everything that the node sent after this point.
+// at 60, it lacks 40 events. A new site log that starts after 70 resends 30 of them.
+func (u *Upstream) countResends(ctx context.Context, saved savedCursor, startPosition int64) (uint64, error) {
+	reader := private.Reader(u.db)
 	endSeq, endPosition := u.endAtHeadquarters(saved.contact)
 
-	// The query joins each publication (pub) that headquarters lacks, wholly or in part, with its
-	// events (o). It counts rows, because backups and retention leave holes between positions.
+	count, err := countResendsAfter(ctx, reader, startPosition, endSeq, endPosition)
+	if err != nil {
+		return 0, err
+	}
+	if u.canResumeAtCursor() {
+		return count, nil
+	}
+
+	// The node will resend its whole local log, including the old events that pruning has kept.
+	keptCount, err := countResendsKeptByPruning(ctx, reader, saved.prunedThrough, endSeq)
+	return count + keptCount, err
+}
+
+// countResendsAfter counts the events after startPosition that the node has sent and headquarters
+// lacks. At headquarters, the site log ends at endSeq, with the event at endPosition.
+func countResendsAfter(
+	ctx context.Context, q store.Querier, startPosition int64, endSeq uint64, endPosition int64,
+) (count uint64, err error) {
 	const (
-		// An event is lost if its whole publication comes after headquarters' end. In a publication that
-		// has partly arrived, only the events after headquarters' last position are lost.
-		isLost = `(pub.first_stream_seq > :end_seq OR o.position > :end_position)`
-
-		// The new site log sends the events after its start.
-		isResent = `(` + isLost + ` AND o.position > :start_position)`
-
-		// Pruning keeps some old events, such as a delayed one that was sent late. A node that resends its
-		// whole local log sends these too. Each has a publication of its own, which cannot have partly
-		// arrived.
-		isKeptAndResent = `(:resends_whole_log AND pub.last_position <= :pruned_through)`
+		// Headquarters lacks a publication either wholly, or only its events after endPosition.
+		isPublicationIncomplete = `pub.last_stream_seq > :end_seq`
+		headquartersLacksEvent  = `(pub.first_stream_seq > :end_seq OR event.position > :end_position)`
 	)
 
-	err = private.Reader(u.db).QueryRowContext(ctx, `
+	// Count rows instead of subtracting positions, because backups and retention leave holes.
+	err = q.QueryRowContext(ctx, `
 		SELECT count(*)
 		FROM outlog_upstream_publications pub
-		JOIN outbox o ON o.position BETWEEN pub.first_position AND pub.last_position
-		WHERE pub.last_stream_seq > :end_seq
-			AND (`+isResent+` OR `+isKeptAndResent+`)`,
-		sql.Named("end_seq", int64(endSeq)),
+		JOIN outbox event ON event.position BETWEEN pub.first_position AND pub.last_position
+		WHERE `+isPublicationIncomplete+` AND `+headquartersLacksEvent+` AND event.position > :start_position`,
 		sql.Named("start_position", startPosition),
+		sql.Named("end_seq", int64(endSeq)),
 		sql.Named("end_position", endPosition),
-		sql.Named("pruned_through", saved.prunedThrough),
-		sql.Named("resends_whole_log", !u.canResumeAtCursor()),
 	).Scan(&count)
+	return count, err
+}
+
+// countResendsKeptByPruning counts the events up to prunedThrough that the node still has, and that it
+// sent after endSeq. Pruning keeps an event while it is parked, for example because of a delay.
+func countResendsKeptByPruning(
+	ctx context.Context, q store.Querier, prunedThrough int64, endSeq uint64,
+) (count uint64, err error) {
+	err = q.QueryRowContext(ctx, `
+		SELECT count(*)
+		FROM outlog_upstream_publications pub
+		JOIN outbox event ON event.position BETWEEN pub.first_position AND pub.last_position
+		WHERE pub.last_position <= ? AND pub.last_stream_seq > ?`,
+		prunedThrough, int64(endSeq)).Scan(&count)
 	return count, err
 }
 
@@ -120,13 +143,16 @@ func (u *Upstream) mayHaveLostEvents(ctx context.Context, saved savedCursor) (bo
 // hasPrunedMissingEvents reports whether the node has pruned any of the events that a restored
 // headquarters has lost.
 func (u *Upstream) hasPrunedMissingEvents(ctx context.Context, saved savedCursor) (bool, error) {
-	// Suppose the node began a new site log now, and sent every unpruned event again. Any event that
-	// would still be lost has been pruned.
-	currentLog, err := u.describePreviousLog(ctx, saved, saved.prunedThrough /* startPosition */)
+	if saved.contact.LogName == "" {
+		return false, nil // The node has had no site log yet.
+	}
+
+	resendableCount, err := u.countResends(ctx, saved, saved.prunedThrough /* startPosition */)
 	if err != nil {
 		return false, err
 	}
-	return currentLog != nil && currentLog.LostEvents(u.lastTail.LastSeq) > 0, nil
+	missingCount := saved.seq - u.lastTail.LastSeq
+	return missingCount > resendableCount, nil
 }
 
 // isIntact reports whether the site log that the node is about to leave shows no sign of lost

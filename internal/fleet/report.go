@@ -155,9 +155,9 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, sentThrough int6
 	if err != nil {
 		return err
 	}
-	if mayRetryParkedEvents := len(req.Events) > 0; mayRetryParkedEvents {
-		// If req retries parked event 5 while the cursor is at 90, events up to 90 still count as sent.
-		// Other requests keep their sentThrough, because a VerbBegin may start before the cursor.
+	if len(req.Events) > 0 {
+		// If req retries parked event 5 while the cursor is at 90, events up to 90 still count as sent. A
+		// request without events keeps its sentThrough, because a VerbBegin may start before the cursor.
 		sentThrough = max(sentThrough, saved.position)
 	}
 	unsent, err := delivery.ReadUnsent(ctx, tx, sentThrough)

@@ -156,7 +156,8 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 }
 
 // reconcileTail asks headquarters where the site log ends, and stores the response in lastTail. It
-// reports whether the node must begin a new site log.
+// reports whether the node must begin a new site log. It also completes a pending handshake, and saves
+// the contact.
 func (u *Upstream) reconcileTail(ctx context.Context, saved savedCursor) (needsNewLog bool, err error) {
 	if err := u.requestTail(ctx, saved); err != nil {
 		return false, err
@@ -172,14 +173,12 @@ func (u *Upstream) reconcileTail(ctx context.Context, saved savedCursor) (needsN
 		return needsNewLog, u.saveContact(ctx, saved, saved.fileID)
 	}
 
-	if u.needsHandshake {
-		u.needsHandshake = false // The handshake has succeeded.
-
-		// With ReportedHead, headquarters asks for a second request, which also lists the ids of the
-		// backlog. The call recurses only once, because needsHandshake is now false.
-		if u.lastTail.ReportedHead != nil {
-			return u.reconcileTail(ctx, saved)
-		}
+	wantsSecondRequest := u.needsHandshake && u.lastTail.ReportedHead != nil
+	u.needsHandshake = false // Both sides agree, so no handshake is needed any more.
+	if wantsSecondRequest {
+		// Repeat the request with the ids of the backlog, which a handshake omits. The repeat is not a
+		// handshake, so the call recurses only once.
+		return u.reconcileTail(ctx, saved)
 	}
 
 	// Save the current file id, so that the database no longer counts as a copy.
@@ -354,12 +353,7 @@ func (u *Upstream) newBeginRequest(ctx context.Context, saved savedCursor, first
 		req.PrevPosition = saved.prunedThrough
 	}
 
-	if req.PreviousLog, err = u.describePreviousLog(ctx, saved, req.PrevPosition); err != nil {
-		return req, err
-	}
-	if req.PreviousLog != nil {
-		req.PreviousLog.Intact, err = u.isIntact(ctx, saved)
-	}
+	req.PreviousLog, err = u.describePreviousLog(ctx, saved, req.PrevPosition)
 	return req, err
 }
 
@@ -401,9 +395,11 @@ func (u *Upstream) send(ctx context.Context, req *Request, data []byte) (resp Re
 		return resp, err
 	}
 
-	// After a handshake, leave needsHandshake set: reconcileTail clears it once both sides agree. After
-	// any other request, clear it, because the response shows what headquarters has.
-	u.needsHandshake = req.IsHandshake
+	// The response shows what headquarters has. But a handshake is complete only once both sides agree,
+	// which reconcileTail checks.
+	if !req.IsHandshake {
+		u.needsHandshake = false
+	}
 
 	isOlderHeadquarters := resp.Responder == ""
 	u.supportsPieces = !isOlderHeadquarters

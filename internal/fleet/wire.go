@@ -99,8 +99,8 @@ type PreviousLog struct {
 	// the node ran an older version when it began the site log.
 	FirstSeq      uint64 `json:"first,omitempty"`
 	StartPosition int64  `json:"after,omitempty"`
-	// Intact is true if the node still has the last event that it sent in this log, and the last
-	// event that it reported. It leaves the log only because it cannot tell which parked events
+	// Intact is true if the node still has the last event that headquarters received in this log, and
+	// sees no other sign of a loss. It leaves the log only because it cannot tell which parked events
 	// have arrived.
 	Intact bool `json:"intact,omitempty"`
 }

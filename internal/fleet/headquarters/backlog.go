@@ -53,9 +53,9 @@ func sortedIDs(text string) []string {
 	return slices.Compact(slices.Sorted(strings.FieldsSeq(text)))
 }
 
-// saveRecovered stores how many events of the backlog have arrived in other site logs. estimate is the
-// caller's guess at that count, or 0 if it has none. A higher stored count (`returned`) stays.
-func (b *backlog) saveRecovered(ctx context.Context, tx *store.Tx, site string, estimate int64) error {
+// updateRecoveredCount stores how many events of the backlog have arrived in other site logs. estimate
+// is the caller's guess at that count, or 0 if it has none. A higher stored count (`returned`) stays.
+func (b *backlog) updateRecoveredCount(ctx context.Context, tx *store.Tx, site string, estimate int64) error {
 	arrivedCount, err := countImported(ctx, tx, site, b.ids)
 	if err != nil {
 		return err
@@ -110,7 +110,7 @@ func (l *siteLog) recountBacklogsByID(ctx context.Context, tx *store.Tx) error {
 
 	const noEstimate = 0
 	for _, b := range backlogs {
-		if err := b.saveRecovered(ctx, tx, l.site, noEstimate); err != nil {
+		if err := b.updateRecoveredCount(ctx, tx, l.site, noEstimate); err != nil {
 			return err
 		}
 	}
@@ -140,7 +140,7 @@ func (l *siteLog) recordRecoveredEvents(ctx context.Context, tx *store.Tx, store
 		}
 		estimate := rowsInLogsBetween + lastMatch.outboxRowsSinceLogBegan
 
-		if err := b.saveRecovered(ctx, tx, l.site, estimate); err != nil {
+		if err := b.updateRecoveredCount(ctx, tx, l.site, estimate); err != nil {
 			return err
 		}
 	}

@@ -91,7 +91,7 @@ func (h *Headquarters) appendUnlessDuplicate(
 func (h *Headquarters) appendUnderID(
 	ctx context.Context, tx *store.Tx, log *siteLog, event *fleet.Event, received outbox.Received, id ulid.ULID,
 ) (appendResult, error) {
-	// Claim the id in the dedup table.
+	// Add the id to the dedup table.
 	hash := contentHash(event, received.Headers)
 	inserted, err := store.Affected(tx.ExecContext(ctx, insertKnownIDSQL, id[:], log.number, hash, event.CreatedAt))
 	if err != nil {
@@ -112,7 +112,7 @@ func (h *Headquarters) appendUnderID(
 	received.ID = id.String()
 	receipt, err := h.eventLog.Receive(ctx, tx, received)
 	if errors.Is(err, outbox.ErrInvalidEvent) || errors.Is(err, outbox.ErrUnknownVersion) {
-		// Release the id, or a retry of the refused event would count as a duplicate.
+		// Remove the id again, or a retry of the refused event would count as a duplicate.
 		if _, err := tx.ExecContext(ctx, `DELETE FROM fleet_known WHERE event_id = ?`, id[:]); err != nil {
 			return 0, err
 		}
@@ -122,9 +122,8 @@ func (h *Headquarters) appendUnderID(
 		return 0, err
 	}
 	if receipt.Differs {
-		// The event log has a different event under this id. The caller will append this one under a new
-		// id, in the same transaction. Keep the claim: it has this event's hash, so isDuplicate recognizes
-		// a resend.
+		// The event log has a different event under this id, so the caller will try a new id. Leave this
+		// id in the dedup table: its row has this event's hash, so a resend is recognized as a duplicate.
 		return idCollision, nil
 	}
 
@@ -228,7 +227,7 @@ func hasLastAcked(ctx context.Context, q store.Querier, req *fleet.Request) (fou
 
 	const (
 		isSameDirectory = `l.log_id = ?2`      // The site name may differ, if the node is a copy.
-		isSameTime      = `k.appended_at = ?3` // It never matches if the node has pruned the event.
+		isSameTime      = `k.appended_at = ?3` // A node that has pruned the event sends the time 0.
 		hasNoStoredTime = `k.content = 0`      // An older headquarters stored neither hash nor time.
 	)
 	err = q.QueryRowContext(ctx, `

@@ -75,9 +75,9 @@ func Simulate(ctx context.Context, line *broker.Line, site string, batches, size
 // Reasons returns what headquarters reports, before the rules have judged it.
 func (h *Headquarters) Reasons(ctx context.Context) []health.Reason { return reported(ctx, h.Report) }
 
-// Silence returns what SilentOrStoppedSitesReporter reports about silent sites.
+// Silence returns what SilentOrUnhealthySitesReporter reports about silent sites.
 func Silence(ctx context.Context, db *store.DB, limit time.Duration) (silent []health.Reason) {
-	for _, r := range reported(ctx, SilentOrStoppedSitesReporter(db, limit)) {
+	for _, r := range reported(ctx, SilentOrUnhealthySitesReporter(db, limit)) {
 		if health.SiteSilent.Is(r) {
 			silent = append(silent, r)
 		}

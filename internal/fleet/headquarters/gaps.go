@@ -21,14 +21,15 @@ const (
 // recordGap stores a warning if an unknown number of events may be missing when the new site log l
 // begins. isPreviousLogKnown is true if headquarters has the log that the node says it used last.
 func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Request, isPreviousLogKnown bool) error {
-	replaced, siteHasOtherLog, err := l.findReplacedLog(ctx, tx, req)
+	replaced, hasReplacedLog, err := l.findReplacedLog(ctx, tx, req)
 	if err != nil {
 		return err
 	}
 
-	if !siteHasOtherLog {
-		// Events may be missing before the start of l, if the node sent them in logs that
-		// headquarters does not have and req does not describe.
+	if !hasReplacedLog {
+		// Events may be missing before the start of l, if the node sent them in logs that headquarters
+		// does not have and req does not describe. The previous log may be known even here, if it is empty
+		// or belongs to another site.
 		if !isPreviousLogKnown && mayHaveUndescribedLogs(req) {
 			return setGap(ctx, tx, l.number, EarlierGap)
 		}
@@ -48,8 +49,8 @@ func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Reques
 func mayHaveUndescribedLogs(req *fleet.Request) bool {
 	// Sequence numbers do not restart in a new site log. So if the previous log starts above 1, the node
 	// had sent events before that log.
-	hadEarlierLogs := req.PreviousLog != nil && req.PreviousLog.FirstSeq > 1
-	return req.IsCopy || hadEarlierLogs
+	hadLogsBeforePrevious := req.PreviousLog != nil && req.PreviousLog.FirstSeq > 1
+	return req.IsCopy || hadLogsBeforePrevious
 }
 
 // gapAtEnd returns why events may be missing after the end of the replaced log r, or "" if nothing

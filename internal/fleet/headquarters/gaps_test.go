@@ -144,7 +144,7 @@ func TestStoppedSiteNeedsAttention(t *testing.T) {
 		require.Empty(t, ask(t, site, encoded(t, fleet.Request{Verb: fleet.VerbBegin, Seq: 1, Report: report})).Error)
 	}
 	require.Equal(t, health.OK, health.WorstLevel(h.Reasons(t.Context())))
-	list := reported(t.Context(), SilentOrStoppedSitesReporter(h.db, time.Hour))
+	list := reported(t.Context(), SilentOrUnhealthySitesReporter(h.db, time.Hour))
 	require.Len(t, list, 1)
 	require.Equal(t, "site broken: broken reports: source app.db: it is gone", list[0].String())
 	require.Equal(t, health.Degraded, list[0].Level())

@@ -232,7 +232,7 @@ func (h *Headquarters) listen(ctx context.Context, l *link, reportRecovery func(
 func (h *Headquarters) Outage() *Outage {
 	hasWorkingLink := slices.ContainsFunc(h.links, func(l *link) bool { return !l.outage.IsActive() })
 	if len(h.links) > 0 && !hasWorkingLink {
-		// All links are down. Report the error of the first, unless that link has just recovered.
+		// Report the first link's error. It is nil if that link has recovered since the check above.
 		if since, err := h.links[0].outage.Last(); err != nil {
 			return &Outage{since, fmt.Errorf("no site can reach it: %w", err)}
 		}

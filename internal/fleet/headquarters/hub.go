@@ -64,12 +64,12 @@ func (h *Headquarters) StartHub(ctx context.Context, listen HubAddress) (address
 	// Read or create the TLS key. Record whether the hub uses TLS, because new tokens pin the key only
 	// if it does. Also record the hub's first start (opened_at), which begins lockoutWarningPeriod.
 	err = h.db.Update(ctx, func(tx *store.Tx) error {
-		hub, err := readOrCreateHub(ctx, tx)
+		stored, err := readOrCreateHub(ctx, tx)
 		if err != nil {
 			return err
 		}
 		if !listen.Plain {
-			opts.Key = hub.key
+			opts.Key = stored.key
 		}
 
 		_, err = tx.ExecContext(ctx, `UPDATE fleet_hub SET plain = ?1 WHERE plain <> ?1`, listen.Plain)
@@ -135,7 +135,7 @@ func (h *Headquarters) disconnectRevokedSites(ctx context.Context, afterRevision
 
 	latestRevision = afterRevision
 	for _, change := range changes {
-		// Expel closes only connections with an invalid token. If the database cannot be read, the site
+		// Expel closes only connections with an invalid token. If Expel cannot read the token, the site
 		// stays connected, and the hub checks the token at the site's next request.
 		h.hub.Expel(ctx, change.site)
 		latestRevision = change.revision

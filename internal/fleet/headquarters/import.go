@@ -77,7 +77,7 @@ func (h *Headquarters) importEvents(
 	}
 
 	importedBefore := log.importedEvents
-	var stored []storedEvent
+	var stored []storedEvent // It includes duplicates.
 	var refused *refusedEvent
 	for i := range req.Events {
 		event := &req.Events[i]

@@ -24,9 +24,9 @@ func (l *siteLog) recordLegacyStart(ctx context.Context, tx *store.Tx, req *flee
 	isOldestVersion := req.Report == nil
 	isFirstBatch := l.lastEventID == ""
 	isStartRecorded := l.maxPosition != 0
-	skipsPositions := req.PrevPosition > 0
+	startsAfterFirstPosition := req.PrevPosition > 0
 
-	if isOldestVersion && isFirstBatch && !isStartRecorded && skipsPositions {
+	if isOldestVersion && isFirstBatch && !isStartRecorded && startsAfterFirstPosition {
 		// These versions do not name their previous log.
 		return l.recordStartAndPrunedLoss(ctx, tx, req, previousLog{})
 	}
@@ -53,8 +53,8 @@ func (s *nodeStatus) detectLegacyRestore(ctx context.Context, q store.Querier, l
 	return nil
 }
 
-// countStillVanished returns vanishedEvents, the number of events that a legacy node lost in a
-// restore. It returns 0 if the first and the last of them have arrived since. The other ids are not
+// countStillVanished returns how many of the events that a legacy node lost in a restore are still
+// missing: none if the first and the last have arrived since, and otherwise all. The other ids are not
 // known.
 func countStillVanished(
 	ctx context.Context, q store.Querier, site string, vanishedEvents int64, firstAndLastID string,

@@ -76,15 +76,15 @@ func (b *rejectionBuffer) drain() map[string]Rejection {
 // onLogin is called by the hub before it accepts or rejects a login. hash is the hash of the
 // secret that the client has sent.
 func (h *Headquarters) onLogin(ctx context.Context, name string, hash []byte, address string) {
-	if err := h.recordLogin(ctx, name, hash, address); err != nil {
+	if err := h.handleLogin(ctx, name, hash, address); err != nil {
 		h.opts.Logger.Debug("could not record a login", "error", err)
 	}
 }
 
-// recordLogin records a login attempt at the hub, so that an operator can see which sites are locked
+// handleLogin records a login attempt at the hub, so that an operator can see which sites are locked
 // out. hash is the hash of the client's secret. The first login with a site's next token also makes
 // that token the current one, so that the hub accepts it.
-func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte, address string) error {
+func (h *Headquarters) handleLogin(ctx context.Context, name string, hash []byte, address string) error {
 	login, err := classifyLogin(ctx, private.Reader(h.db), name, hash)
 	if err != nil {
 		return err
@@ -94,7 +94,7 @@ func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte
 	case login.usesCurrentToken || login.usesNextToken:
 		h.rejections.forget(name)
 		if login.usesNextToken || login.siteHasRejections {
-			return h.db.Update(ctx, func(tx *store.Tx) error { return recordValidLogin(ctx, tx, name, hash) })
+			return h.db.Update(ctx, func(tx *store.Tx) error { return acceptLogin(ctx, tx, name, hash) })
 		}
 		return nil // An ordinary login needs no write.
 
@@ -157,9 +157,9 @@ func (h *Headquarters) recordOldTokenLogin(ctx context.Context, site string, has
 	})
 }
 
-// recordValidLogin clears a site's rejected logins. If the site has used its next token for the
-// first time, that token becomes the current one.
-func recordValidLogin(ctx context.Context, tx *store.Tx, site string, hash []byte) error {
+// acceptLogin clears a site's rejected logins. If the site has used its next token for the first time,
+// that token becomes the current one.
+func acceptLogin(ctx context.Context, tx *store.Tx, site string, hash []byte) error {
 	// These two statements do nothing unless hash belongs to the next token.
 	const (
 		retireCurrentToken = `

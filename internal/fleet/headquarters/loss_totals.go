@@ -72,7 +72,7 @@ func (s *Site) countLostBacklog(ctx context.Context, q store.Querier, log *LogSu
 	}
 
 	recovered := log.recoveredEvents
-	if isCounted := recovered >= 0; !isCounted {
+	if recovered < 0 { // It is recoveryNotCounted.
 		// Recovered events are normally counted when the next site log begins. That count is missing if
 		// this log's node kept running afterwards, or if headquarters ran an older version.
 		if recovered, err = s.countRecovered(ctx, q, log); err != nil {
@@ -85,19 +85,21 @@ func (s *Site) countLostBacklog(ctx context.Context, q store.Querier, log *LogSu
 // countRecovered looks up how many events of a site log's backlog have arrived in other logs. It can
 // look up only the ids that the node has reported, so the middle of a long backlog counts as lost.
 func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *LogSummary) (int64, error) {
-	reportedIDs := sortedIDs(log.backlogIDs)
+	reportedIDs := sortedIDs(log.reportedBacklogIDs)
 	arrivedCount, err := countImported(ctx, q, s.Name, reportedIDs)
 	if err != nil {
 		return 0, err
 	}
 	missingCount := int64(len(reportedIDs)) - arrivedCount
 
-	// A legacy node reports at most three ids, so counting ids would miss most of its backlog.
+	// A legacy node reports at most three ids, including both ends of its backlog. If those have
+	// arrived, assume that the whole backlog has.
 	if log.backlog.isFromLegacyNode && s.hasLegacyBacklogArrived(log, missingCount) {
 		return log.backlog.events, nil
 	}
 
-	// The recovered and the missing events together cannot exceed the backlog.
+	// Each id that has not arrived must count as lost, even if the node has reported more ids than
+	// events.
 	atMost := max(0, log.backlog.events-missingCount)
 	return min(arrivedCount, atMost), nil
 }

@@ -51,7 +51,7 @@ func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Req
 	}
 
 	if previous.backlogSurvives(req) {
-		// The node will send its whole backlog in l, so nothing else is lost.
+		// The node will send its whole backlog in l, so count it as recovered now, and record no gap.
 		return previous.markBacklogRecovered(ctx, tx, l.site)
 	}
 

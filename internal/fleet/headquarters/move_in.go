@@ -31,7 +31,8 @@ func ImportSites(ctx context.Context, db *store.DB, r io.Reader) (logs int, err 
 
 		switch {
 		case line.End:
-			// The file is complete, so its logs may accept events.
+			// storeExportedLog has marked the logs as moved, so that they accept no events before all their
+			// ids are stored.
 			return len(logNumbers), clearMoved(ctx, db, logNumbers)
 
 		case line.Log != nil:
@@ -64,11 +65,11 @@ func storeExportedIDs(ctx context.Context, db *store.DB, logNumbers []int64, lin
 				return fmt.Errorf("%w: an event id has %d bytes", ErrInvalidExport, len(id))
 			}
 
-			var hash, appendedAt int64 // They stay 0 for a file from an older version, which has only ids.
+			var hash, createdAt int64 // They stay 0 for a file from an older version, which has only ids.
 			if i < len(line.HashesAndTimes) {
-				hash, appendedAt = line.HashesAndTimes[i][0], line.HashesAndTimes[i][1]
+				hash, createdAt = line.HashesAndTimes[i][0], line.HashesAndTimes[i][1]
 			}
-			if _, err := tx.ExecContext(ctx, insertKnownIDSQL, id, logNumber, hash, appendedAt); err != nil {
+			if _, err := tx.ExecContext(ctx, insertKnownIDSQL, id, logNumber, hash, createdAt); err != nil {
 				return err
 			}
 		}
@@ -94,13 +95,13 @@ func clearMoved(ctx context.Context, db *store.DB, logNumbers []int64) error {
 func storeExportedLog(ctx context.Context, db *store.DB, logJSON string) (number int64, err error) {
 	err = updateWithVersion(ctx, db, func(tx *store.Tx, dbVersion int) error {
 		if _, err := tx.ExecContext(ctx, upsertExportedLogSQL(dbVersion), logJSON); err != nil {
-			return wrapImportError(err)
+			return asInvalidExport(err)
 		}
 
 		row := tx.QueryRowContext(ctx,
 			`SELECT number FROM fleet_logs WHERE site = ?1 ->> 'site' AND name = ?1 ->> 'name'`, logJSON)
 		if err := row.Scan(&number); err != nil {
-			return wrapImportError(err)
+			return asInvalidExport(err)
 		}
 		return nil
 	})
@@ -135,8 +136,8 @@ func upsertExportedLogSQL(dbVersion int) string {
 		WHERE moved = 1`
 }
 
-// wrapImportError wraps an SQL error in ErrInvalidExport, unless the database is unavailable.
-func wrapImportError(err error) error {
+// asInvalidExport wraps an SQL error in ErrInvalidExport, unless the database is unavailable.
+func asInvalidExport(err error) error {
 	if store.IsUnavailable(err) {
 		return err
 	}

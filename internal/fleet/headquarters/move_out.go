@@ -43,7 +43,8 @@ const maxIDsPerLine = 5000
 // so that this headquarters no longer responds to them. It then writes their cursors and the ids of
 // their imported events to w. The cost grows with the number of those events.
 //
-// Pass the output to ImportSites at the new headquarters, or at this one to undo the move.
+// Pass the output to ImportSites at the new headquarters, or at this one to undo the move. If writing
+// fails, the sites stay marked, so export them again.
 //
 // Errors: ErrUnknownSite, and those of w.
 func ExportSites(ctx context.Context, db *store.DB, w io.Writer, sites ...string) error {
@@ -158,15 +159,15 @@ func (e exporter) writeKnownIDs(ctx context.Context, logIndexes map[int64]int) e
 	for rows.Next() {
 		var logNumber int64
 		var id []byte
-		var contentHash, appendedAt int64
-		if err := rows.Scan(&logNumber, &id, &contentHash, &appendedAt); err != nil {
+		var contentHash, createdAt int64
+		if err := rows.Scan(&logNumber, &id, &contentHash, &createdAt); err != nil {
 			return err
 		}
 
 		line := unfinished[logNumber]
 		line.LogIndex = logIndexes[logNumber]
 		line.IDs = append(line.IDs, id)
-		line.HashesAndTimes = append(line.HashesAndTimes, [2]int64{contentHash, appendedAt})
+		line.HashesAndTimes = append(line.HashesAndTimes, [2]int64{contentHash, createdAt})
 		unfinished[logNumber] = line
 
 		if len(line.IDs) == maxIDsPerLine {

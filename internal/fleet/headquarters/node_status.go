@@ -43,16 +43,20 @@ type nodeStatus struct {
 	failedID, failure string
 }
 
-// newNodeStatus extracts the backlog and the health that a node reports with each request.
+// newNodeStatus returns the status to store for a request: the backlog and the health that the node
+// reports. For a legacy node, it also compares the report with the previous one to detect a restore,
+// which may read the database.
 func newNodeStatus(
 	ctx context.Context, q store.Querier, log *siteLog, req *fleet.Request, now time.Time,
 ) (status nodeStatus, err error) {
 	status = nodeStatus{
-		seq:            log.lastSeq,
-		seenAt:         now.UnixMicro(),
-		parked:         req.Parked,
-		head:           req.Head,
-		backlogEvents:  backlogNotReported,
+		seq:           log.lastSeq,
+		seenAt:        now.UnixMicro(),
+		parked:        req.Parked,
+		head:          req.Head,
+		backlogEvents: backlogNotReported,
+
+		// Keep the losses of earlier restores. detectLegacyRestore may add to them.
 		vanishedEvents: log.vanishedEvents,
 		vanishedIDs:    log.vanishedIDs,
 	}
@@ -69,7 +73,7 @@ func newNodeStatus(
 	problems, _ := json.Marshal(append([]fleet.Problem{}, req.Report.Problems...))
 	status.nextAndHeadIDs, status.problemsJSON = req.Report.NextAndHeadIDs, string(problems)
 
-	status.overwritesFailure = true
+	status.overwritesFailure = true // An empty FailedID clears the stored failure.
 	status.failedID = req.Report.FailedID
 	status.failure = req.Report.Failure
 
@@ -99,7 +103,7 @@ func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) er
 		{"backlog", s.backlogEvents},
 		{"backlog_ids", s.backlogIDs},
 		{"captures", s.capturesTables},
-		{"returned", recoveryNotCounted}, // The old count was for the old backlog.
+		{"returned", recoveryNotCounted}, // The count of recovered events was for the previous backlog.
 		{"quiet_from", 0},                // The node is no longer silent.
 	}
 	if s.overwritesFailure {
@@ -119,27 +123,26 @@ func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) er
 	return err
 }
 
-// lastReportedHead returns the head of the node's local log, as of the node's last report. It returns
-// nil if that report had no backlog, or no ids.
-func (h *Headquarters) lastReportedHead(log *siteLog) *fleet.ReportedHead {
+// headOfReportedBacklog returns the head of the node's local log, as of the node's last report. It
+// returns nil if that report had no backlog, or no ids.
+func (h *Headquarters) headOfReportedBacklog(log *siteLog) *fleet.ReportedHead {
 	h.mu.Lock()
 	buffered, isBuffered := h.pendingStatus[log.number]
 	h.mu.Unlock()
 
+	hadBacklog, ids, head := log.hadBacklog, log.nextAndHeadIDs, log.head
+
 	// A buffered report is newer than the stored one, unless the log has advanced since.
 	if isBuffered && buffered.seq == log.lastSeq {
 		// A legacy node does not report the size of its backlog, so also check whether an event waits.
-		hadBacklog := buffered.backlogEvents > 0 || buffered.waitingSince > 0
-		if !hadBacklog {
-			return nil
-		}
-		return newReportedHead(buffered.nextAndHeadIDs, buffered.head)
+		hadBacklog = buffered.backlogEvents > 0 || buffered.waitingSince > 0
+		ids, head = buffered.nextAndHeadIDs, buffered.head
 	}
 
-	if !log.hadBacklog {
+	if !hadBacklog {
 		return nil
 	}
-	return newReportedHead(log.nextAndHeadIDs, log.head)
+	return newReportedHead(ids, head)
 }
 
 // newReportedHead returns the head of a node's local log, or nil if the node has reported no ids.

@@ -43,9 +43,9 @@ func (s *Site) Remarks() (notes []string) {
 	for i := range s.Logs {
 		log := &s.Logs[i]
 		isLatest := i == len(s.Logs)-1
-		isInUse := isLatest || s.isCopied // In a copied site, a second node uses an earlier log.
+		mayBeInUse := isLatest || s.isCopied // In a copied site, a second node uses an earlier log.
 		// A site log with missing events gets no note about a refusal. Losses reports those events.
-		if isInUse && log.RefusedID != "" && log.MissingEvents == 0 {
+		if mayBeInUse && log.RefusedID != "" && log.MissingEvents == 0 {
 			notes = append(notes, fmt.Sprintf("event %s is refused or cannot be sent, and its aggregate waits: %s",
 				log.RefusedID, log.Refused))
 		}

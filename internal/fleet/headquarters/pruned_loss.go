@@ -14,8 +14,9 @@ type prunedLoss struct {
 	after, through int64  // The missing events lie in this range of positions.
 }
 
-// recordStartAndPrunedLoss stores the position after which the new site log l starts. It also
-// stores which events before that position are lost, because the node has pruned them.
+// recordStartAndPrunedLoss stores the position after which the new site log l starts. It also stores
+// which events before that position are lost, because the node has pruned them. If the node may not
+// resend l.awaitedDuplicateID, that id is cleared.
 func (l *siteLog) recordStartAndPrunedLoss(
 	ctx context.Context, tx *store.Tx, req *fleet.Request, previous previousLog,
 ) error {
@@ -49,16 +50,16 @@ func (l *siteLog) recordStartAndPrunedLoss(
 	})
 }
 
-// willResend reports whether the site log that req begins is expected to repeat lastReceivedID, the
-// last event that headquarters has received from the node's data directory.
-func willResend(lastReceivedID string, req *fleet.Request, resumesAtCursor bool) bool {
+// willResend reports whether the site log that req begins is expected to repeat awaitedDuplicateID,
+// the last event that headquarters has received from the node's data directory.
+func willResend(awaitedDuplicateID string, req *fleet.Request, resumesAtCursor bool) bool {
 	startsAtFirstPosition := req.PrevPosition <= 0
 	switch {
 	case startsAtFirstPosition:
 		return true // The node sends all its events again.
 	case !resumesAtCursor:
 		return false // The node starts after its pruned events, which may include this event.
-	case lastReceivedID == req.LastAcked.ID:
+	case awaitedDuplicateID == req.LastAcked.ID:
 		return false // The node resumes directly after the event.
 	default:
 		return true // The node resumes before the event.
@@ -119,7 +120,7 @@ func (l *siteLog) readDirectoryHistory(ctx context.Context, tx *store.Tx) (histo
 func estimatePrunedLoss(req *fleet.Request, previous previousLog, history directoryHistory) prunedLoss {
 	prunedThrough := req.PrevPosition // The new site log starts right after the pruned events.
 	receivedThrough := history.maxPosition
-	hadEarlierLogs := req.Seq > 1 || history.logCount > 1 // A node's first site log starts at Seq 1.
+	isFirstLog := req.Seq <= 1 && history.logCount <= 1 // A node's first site log starts at Seq 1.
 
 	// FirstSeq is 0 if an older version began the previous log.
 	nodeKnowsPreviousLog := req.PreviousLog != nil && req.PreviousLog.FirstSeq > 0
@@ -134,7 +135,7 @@ func estimatePrunedLoss(req *fleet.Request, previous previousLog, history direct
 		// Only the node knows the previous log.
 		return estimateLossOfUnknownLog(req.PreviousLog, receivedThrough, prunedThrough)
 
-	case hadEarlierLogs && !isLegacyNode(req):
+	case !isFirstLog && !isLegacyNode(req):
 		// The node has used earlier logs, but neither side has their sequence numbers. The loss cannot
 		// be counted, so record a gap.
 		if prunedThrough > receivedThrough {
@@ -152,21 +153,22 @@ func estimatePrunedLoss(req *fleet.Request, previous previousLog, history direct
 // estimateLossOfUnknownLog estimates which events the node has pruned and headquarters lacks, after
 // headquarters was restored from a backup that predates the node's previous site log.
 // receivedThrough and prunedThrough are positions in the node's local log.
-func estimateLossOfUnknownLog(previous *fleet.PreviousLog, receivedThrough, prunedThrough int64) prunedLoss {
+func estimateLossOfUnknownLog(described *fleet.PreviousLog, receivedThrough, prunedThrough int64) prunedLoss {
 	// Headquarters has no event of that log, so count the loss from the log's start.
-	seqBeforeLog := previous.FirstSeq - 1
-	loss := prunedLoss{events: previous.LostEvents(seqBeforeLog)}
+	seqBeforeLog := described.FirstSeq - 1
+	loss := prunedLoss{events: described.LostEvents(seqBeforeLog)}
 
 	// Events from before that log may be lost too, if headquarters lacks them and the node has pruned
 	// them. The node does not describe its earlier logs, so record a gap instead of a count.
-	hadEarlierLogs := seqBeforeLog > 0
-	lacksEventsBeforeLog := receivedThrough < previous.StartPosition
+	hadLogsBeforePrevious := seqBeforeLog > 0
+	lacksEventsBeforeLog := receivedThrough < described.StartPosition
 	lacksPrunedEvents := receivedThrough < prunedThrough
-	if hadEarlierLogs && lacksEventsBeforeLog && lacksPrunedEvents {
+	if hadLogsBeforePrevious && lacksEventsBeforeLog && lacksPrunedEvents {
 		loss.gap = EarlierGap
 	}
 
-	missingAfter := min(receivedThrough, previous.StartPosition)
+	// The counted events lie after StartPosition, and those of a gap after receivedThrough.
+	missingAfter := min(receivedThrough, described.StartPosition)
 	return loss.withRange(missingAfter, prunedThrough)
 }
 

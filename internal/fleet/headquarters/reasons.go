@@ -22,7 +22,7 @@ const renameWarningPeriod = 7 * 24 * time.Hour
 // reason, but missing events are reported per site.
 //
 // Report does not treat silence as a problem, because a site may be off on purpose, like a shop at
-// night. SilentOrStoppedSitesReporter reports silent sites.
+// night. SilentOrUnhealthySitesReporter reports silent sites.
 func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 	h.reportOutageAndLinks(r)
 	h.reportRequestProblems(r)
@@ -151,13 +151,13 @@ func (r Rejection) Who() string {
 	return strconv.Quote(r.Name)
 }
 
-// SilentOrStoppedSitesReporter returns a health reporter for a fleet whose sites should always be
+// SilentOrUnhealthySitesReporter returns a health reporter for a fleet whose sites should always be
 // online. A site is silent if it has sent no request for longer than maxSilence. Headquarters' own
-// downtime does not count. A site is stopped if it reports a problem that stops its events. Operators
-// see such a site as "unhealthy".
+// downtime does not count. A site is unhealthy if it reports a problem that may keep events out of its
+// local log.
 //
 // The reporter skips sites that have moved, are revoked or have no site log.
-func SilentOrStoppedSitesReporter(db *store.DB, maxSilence time.Duration) health.Reporter {
+func SilentOrUnhealthySitesReporter(db *store.DB, maxSilence time.Duration) health.Reporter {
 	return func(ctx context.Context, r *health.Report) error {
 		now := db.Now()
 		sites, err := Sites(ctx, private.Reader(db), "", now)
@@ -165,7 +165,7 @@ func SilentOrStoppedSitesReporter(db *store.DB, maxSilence time.Duration) health
 			return err
 		}
 
-		var silent, stopped []Site
+		var silent, unhealthy []Site
 		for _, site := range sites {
 			if !site.IsExpectedToSend() {
 				continue
@@ -173,7 +173,7 @@ func SilentOrStoppedSitesReporter(db *store.DB, maxSilence time.Duration) health
 			if now.Sub(site.silentSince(now)) > maxSilence {
 				silent = append(silent, site)
 			} else if site.stoppingProblem() != "" {
-				stopped = append(stopped, site)
+				unhealthy = append(unhealthy, site)
 			}
 		}
 		slices.SortStableFunc(silent, func(a, b Site) int { return a.LastSeen.Compare(b.LastSeen) })
@@ -185,16 +185,16 @@ func SilentOrStoppedSitesReporter(db *store.DB, maxSilence time.Duration) health
 		}
 		r.Add(perSiteReasons(health.SiteSilent, silent, "silent", describeSilent)...)
 
-		describeStopped := func(s *Site) (since time.Time, detail, advice string) {
+		describeUnhealthy := func(s *Site) (since time.Time, detail, advice string) {
 			detail = s.Name + " reports: " + human.Printable(s.stoppingProblem())
-			return time.Time{}, detail, fmt.Sprintf(stoppedAdvice, s.Name)
+			return time.Time{}, detail, fmt.Sprintf(unhealthyAdvice, s.Name)
 		}
-		r.Add(perSiteReasons(health.SiteStopped, stopped, "unhealthy", describeStopped)...)
+		r.Add(perSiteReasons(health.SiteStopped, unhealthy, "unhealthy", describeUnhealthy)...)
 		return nil
 	}
 }
 
-// silenceAdvice tells an operator what to do about a site that has stopped sending requests.
+// silenceAdvice tells an operator what to do about a site that has unhealthy sending requests.
 func (s *Site) silenceAdvice() string {
 	advice := "check its power and its link"
 	if !s.RejectedAt.IsZero() {
@@ -204,7 +204,7 @@ func (s *Site) silenceAdvice() string {
 		"`, or `outlog sites export " + s.Name + "` if it uses external NATS servers"
 }
 
-const stoppedAdvice = "`outlog sites show %s` shows what the site reports; `outlog status` at the site says what to do"
+const unhealthyAdvice = "`outlog sites show %s` shows what the site reports; `outlog status` at the site says what to do"
 
 // lossReasons returns health reasons for the sites whose events may be missing at headquarters. It
 // skips sites that have moved to another headquarters, and losses that an operator has dismissed.
@@ -287,7 +287,7 @@ var siteWarnings = []struct {
 		kind:    health.SiteBlocked,
 		applies: func(s *Site, _ time.Time) bool { return s.stoppingProblem() != "" },
 		detail:  func(s *Site) string { return human.Printable(s.stoppingProblem()) },
-		advice:  stoppedAdvice,
+		advice:  unhealthyAdvice,
 	},
 	{
 		kind:    health.SiteCopied,

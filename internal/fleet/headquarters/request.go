@@ -193,8 +193,8 @@ func (h *Headquarters) handleUploadPiece(
 const (
 	maxLogNameBytes = 64
 	maxHostBytes    = 4096
-	numberLimit     = 1 << 62
-	countLimit      = 1 << 50
+	progressLimit   = 1 << 62
+	lossCountLimit  = 1 << 50
 	maxLagMillis    = 1 << 50
 )
 
@@ -224,18 +224,18 @@ func validateRequest(req *fleet.Request, site string) error {
 // lag.
 func hasValidProgress(req *fleet.Request) bool {
 	for _, number := range []int64{req.PrevPosition, req.Parked, req.Head} {
-		if number < 0 || number >= numberLimit {
+		if number < 0 || number >= progressLimit {
 			return false
 		}
 	}
-	return req.Seq < numberLimit && req.LagMillis >= 0 && req.LagMillis <= maxLagMillis
+	return req.Seq < progressLimit && req.LagMillis >= 0 && req.LagMillis <= maxLagMillis
 }
 
 // hasValidLossCounts checks the ranges of the values from which headquarters counts lost events: the
 // size of the backlog, and the description of the previous site log.
 func hasValidLossCounts(req *fleet.Request) bool {
 	if !isLegacyNode(req) {
-		if events := req.Report.Backlog.Events; events < 0 || events >= countLimit {
+		if events := req.Report.Backlog.Events; events < 0 || events >= lossCountLimit {
 			return false
 		}
 	}
@@ -244,7 +244,7 @@ func hasValidLossCounts(req *fleet.Request) bool {
 	if previous == nil {
 		return true
 	}
-	return max(previous.LastSeq, previous.ResendCount, previous.FirstSeq) < countLimit && previous.StartPosition >= 0
+	return max(previous.LastSeq, previous.ResendCount, previous.FirstSeq) < lossCountLimit && previous.StartPosition >= 0
 }
 
 // hasValidUpload reports whether a request has exactly one event, and a plausible Upload.

@@ -34,30 +34,31 @@ func (h *Headquarters) detectRestore(ctx context.Context, isBackup bool) error {
 	if err != nil {
 		return err
 	}
-	if !isBackup && fileID == lastFileID {
-		return nil
-	}
 
 	isDifferentFile := lastFileID != "" && fileID != "" && fileID != lastFileID // An empty id is unknown.
-	isRestored := isBackup || isDifferentFile
-	return h.db.Update(ctx, func(tx *store.Tx) error {
-		if !isRestored {
-			// One of the two ids is unknown, as at the first start.
+	switch {
+	case isBackup || isDifferentFile:
+		// An operator must confirm that the restored tokens are still the right ones.
+		return h.db.Update(ctx, func(tx *store.Tx) error {
+			_, err := tx.ExecContext(ctx, `UPDATE fleet_state SET file = ?, restored_at = ?, confirmed = 0`,
+				fileID, tx.Now().UnixMicro())
+			return err
+		})
+
+	case fileID != lastFileID:
+		// One of the two ids is unknown, as at the first start.
+		return h.db.Update(ctx, func(tx *store.Tx) error {
 			_, err := tx.ExecContext(ctx, `UPDATE fleet_state SET file = ?`, fileID)
 			return err
-		}
-
-		// An operator must confirm that the restored tokens are still the right ones.
-		_, err := tx.ExecContext(ctx, `UPDATE fleet_state SET file = ?, restored_at = ?, confirmed = 0`,
-			fileID, tx.Now().UnixMicro())
-		return err
-	})
+		})
+	}
+	return nil
 }
 
-// recordRestore records that headquarters was restored, when a node shows that events of its site
-// log are missing here. This catches a restored disk snapshot, whose unchanged file id hides it
+// recordRestoreRevealedBy records that headquarters was restored, when a node shows that events of its
+// site log are missing here. This catches a restored disk snapshot, whose unchanged file id hides it
 // from detectRestore. An operator must then confirm the tokens again.
-func (h *Headquarters) recordRestore(ctx context.Context, log *siteLog) error {
+func (h *Headquarters) recordRestoreRevealedBy(ctx context.Context, log *siteLog) error {
 	// Many sites may reveal the same restore. Skip it if one was recorded since this log was last seen.
 	const isAlreadyRecorded = `restored_at > (SELECT seen_at FROM fleet_logs WHERE number = :log)`
 

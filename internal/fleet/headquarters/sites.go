@@ -35,6 +35,12 @@ const (
 	Current = "current"
 )
 
+// The values of Site.Token.
+const (
+	tokenValid   = "valid"
+	tokenRevoked = "revoked"
+)
+
 // SilentAfter is the time without a request after which a site counts as silent. An idle site
 // sends a request every minute.
 const SilentAfter = 3 * time.Minute
@@ -129,14 +135,14 @@ type LogSummary struct {
 	isAbandoned bool  // Another log has replaced it, and no node uses it any more.
 
 	// These come from the node's last status; see nodeStatus.
-	head           int64
-	backlog        backlog // Its field ids is empty; countRecovered parses backlogIDs instead.
-	backlogIDs     string
-	nextAndHeadIDs string
-	waitingSince   time.Time
-	problems       []fleet.Problem
-	vanishedEvents int64
-	vanishedIDs    string
+	head               int64
+	backlog            backlog // Its field ids is empty; countRecovered parses reportedBacklogIDs instead.
+	reportedBacklogIDs string
+	nextAndHeadIDs     string
+	waitingSince       time.Time
+	problems           []fleet.Problem
+	vanishedEvents     int64
+	vanishedIDs        string
 
 	prunedEvents    int64     // The node had pruned this many events that headquarters lacked.
 	recoveredEvents int64     // This much of the backlog arrived in other logs; -1 if not counted.
@@ -160,7 +166,7 @@ func (s *Site) latestLog() *LogSummary {
 
 // isUnseenSinceTokenReplaced reports whether the site has sent nothing since its token was replaced.
 func (s *Site) isUnseenSinceTokenReplaced() bool {
-	return s.Token == "valid" && len(s.Logs) > 0 && s.LastSeen.Before(s.tokenChangedAt)
+	return s.Token == tokenValid && len(s.Logs) > 0 && s.LastSeen.Before(s.tokenChangedAt)
 }
 
 // firstLogWithGap returns the first log that has a Gap, or nil.
@@ -234,11 +240,12 @@ func (s *Site) state(now, restoredAt time.Time) string {
 	}
 }
 
-// isRevoked reports whether the site's token is revoked, and the site has stopped sending. Tokens
-// apply only to the built-in hub, so a revoked site may still send through external NATS servers.
+// isRevoked reports whether the site's token is revoked, unless the site was seen a minute or more
+// after the revocation. Tokens apply only to the built-in hub, so a revoked site may still send
+// through external NATS servers.
 func (s *Site) isRevoked() bool {
-	isStillSending := s.LastSeen.Sub(s.tokenChangedAt) >= time.Minute
-	return s.Token == Revoked && !isStillSending
+	seenAfterRevocation := s.LastSeen.Sub(s.tokenChangedAt) >= time.Minute
+	return s.Token == tokenRevoked && !seenAfterRevocation
 }
 
 // isSilent reports whether headquarters lacks a recent request from the site. A request does not

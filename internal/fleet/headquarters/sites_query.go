@@ -31,10 +31,10 @@ func Sites(ctx context.Context, q store.Querier, name string, now time.Time) (si
 	return sites, nil
 }
 
-// readSites reads the sites' logs and tokens, and derives their losses and states. The argument
-// dbVersion is the result of schemaVersion.
+// readSites reads the logs and tokens of the named site, or of all sites if name is "". It derives
+// their losses and states. dbVersion is the result of schemaVersion.
 func readSites(ctx context.Context, q store.Querier, name string, dbVersion int, now time.Time) ([]Site, error) {
-	sites, err := readLogs(ctx, q, name, dbVersion)
+	sites, err := readLogsBySite(ctx, q, name, dbVersion)
 	if err != nil {
 		return nil, err
 	}
@@ -66,9 +66,9 @@ func readSites(ctx context.Context, q store.Querier, name string, dbVersion int,
 
 func fromMicros(us int64) time.Time { return time.UnixMicro(us).UTC() }
 
-// readLogs reads the site logs of the named site, or of all sites if name is "". It returns them
+// readLogsBySite reads the site logs of the named site, or of all sites if name is "". It returns them
 // grouped into sites, which are sorted by name and have only Name and Logs set.
-func readLogs(ctx context.Context, q store.Querier, name string, dbVersion int) (sites []Site, err error) {
+func readLogsBySite(ctx context.Context, q store.Querier, name string, dbVersion int) (sites []Site, err error) {
 	scan := func(rows *sql.Rows, row *logRow) error { return rows.Scan(row.columns().values()...) }
 	columnsSQL := new(logRow).columns().selectSQL()
 	logRows, err := store.All(ctx, q, scan, `
@@ -138,7 +138,7 @@ func (r *logRow) columns() columnList {
 		{"iif(" + hasParkedEvents + ", refused, '')", &l.Refused},
 		{backlogEventsSQL, &l.backlog.events},
 		{isLegacyNodeSQL, &l.backlog.isFromLegacyNode},
-		{uncountedBacklogIDsSQL, &l.backlogIDs},
+		{uncountedBacklogIDsSQL, &l.reportedBacklogIDs},
 
 		// These describe the losses.
 		{prunedEventsSQL, &l.prunedEvents},
@@ -173,8 +173,10 @@ func (r *logRow) summary() LogSummary {
 	l.renamedAt = fromMicros(r.renamedAt)
 	l.silenceStart = fromMicros(r.silenceStart)
 
+	// Site.LagSeconds is computed from waitingSince. Leave it unset if no events lag, so that a site
+	// never shows a lag in seconds together with 0 events.
 	hasWaitingEvent := r.waitingSince != 0
-	if hasWaitingEvent && l.LagEvents > 0 { // LagSeconds must be 0 whenever LagEvents is.
+	if hasWaitingEvent && l.LagEvents > 0 {
 		l.waitingSince = fromMicros(r.waitingSince)
 	}
 
@@ -262,9 +264,9 @@ func (s *Site) setToken(token tokenRow, now time.Time) {
 	s.NoPin = token.noPin
 	s.Overlap = token.hasNextToken
 	s.tokenChangedAt = fromMicros(token.changedAt)
-	s.Token = "valid"
+	s.Token = tokenValid
 	if !token.isValid {
-		s.Token = Revoked
+		s.Token = tokenRevoked
 	}
 
 	rejectedAt := fromMicros(token.rejectedAt)

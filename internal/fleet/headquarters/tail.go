@@ -28,24 +28,22 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 
 // handleHandshake responds to a node's first VerbTail request after a start or a lost response. If
 // the node has or had a backlog, the response asks for a second request by setting ReportedHead.
-// Headquarters then stores the node's status from that second request.
 func (h *Headquarters) handleHandshake(ctx context.Context, log *siteLog, req *fleet.Request) (fleet.Response, error) {
 	resp := log.tailResponse()
+	resp.ReportedHead = h.headOfReportedBacklog(log)
 
-	// The node may have been restored, and lost the backlog that it last reported. Do not overwrite
-	// that report until the node has checked that it still has those events.
-	if head := h.lastReportedHead(log); head != nil {
-		resp.ReportedHead = head
-		return h.withHasLastAcked(ctx, resp, req)
+	hadBacklog := resp.ReportedHead != nil
+	hasBacklog := req.Report.Backlog.Events > 0
+	if !hadBacklog && !hasBacklog {
+		return resp, h.bufferStatus(ctx, log, req) // One request is enough.
 	}
 
-	// Headquarters needs the ids of a new backlog, which a handshake omits.
-	if req.Report.Backlog.Events > 0 {
+	// Keep the stored status until the second request. A restored node may have lost the old backlog,
+	// and a handshake omits the ids of a new one.
+	if !hadBacklog {
 		resp.ReportedHead = &fleet.ReportedHead{} // An empty head only asks for the second request.
-		return h.withHasLastAcked(ctx, resp, req)
 	}
-
-	return resp, h.bufferStatus(ctx, log, req)
+	return h.addResumeHint(ctx, resp, req) // A restored node will begin a new site log instead.
 }
 
 // isInSyncWith reports whether the node that sent a VerbTail request can continue the site log without
@@ -79,7 +77,7 @@ func (h *Headquarters) handleTailOfUnknownLog(
 		// Another headquarters now serves the site, so handleMessage drops this response.
 		return fleet.Response{Error: codeMoved}, nil
 	}
-	return h.withHasLastAcked(ctx, fleet.Response{Exists: false}, req)
+	return h.addResumeHint(ctx, fleet.Response{Exists: false}, req)
 }
 
 // handleTailOutOfSync responds to a node that must reconcile before it continues its site log. It
@@ -91,7 +89,7 @@ func (h *Headquarters) handleTailOutOfSync(
 	// log that has moved is the exception: its node may have sent them to the other headquarters.
 	isNodeAhead := req.Seq > log.lastSeq
 	if isNodeAhead && !log.hasMoved {
-		_ = h.recordRestore(ctx, log) // The health check reports an unwritable database.
+		_ = h.recordRestoreRevealedBy(ctx, log) // The health check reports an unwritable database.
 
 		// log was read before the restore was recorded. Update it for wereBothRestored.
 		log.unseenSinceRestore = true
@@ -99,12 +97,12 @@ func (h *Headquarters) handleTailOutOfSync(
 
 	resp := log.tailResponse()
 	resp.BothRestored = log.wereBothRestored(req)
-	return h.withHasLastAcked(ctx, resp, req)
+	return h.addResumeHint(ctx, resp, req)
 }
 
-// withHasLastAcked sets resp.HasLastAcked for a node that may begin a new site log next. The field
-// tells the node whether it can resume at its cursor, or must resend its whole local log.
-func (h *Headquarters) withHasLastAcked(
+// addResumeHint sets resp.HasLastAcked for a node that may begin a new site log next. The field tells
+// the node whether it can resume at its cursor, or must resend its whole local log.
+func (h *Headquarters) addResumeHint(
 	ctx context.Context, resp fleet.Response, req *fleet.Request,
 ) (_ fleet.Response, err error) {
 	resp.HasLastAcked, err = hasLastAcked(ctx, private.Reader(h.db), req)

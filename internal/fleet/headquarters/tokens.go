@@ -172,6 +172,7 @@ func storeToken(ctx context.Context, tx *store.Tx, dbVersion int, invitation Inv
 
 // save replaces the site's row of fleet_tokens. It first records the tokens that lose their validity.
 func (s siteSecrets) save(ctx context.Context, tx *store.Tx, invitation Invitation) error {
+	// s.currentHash stays valid. It is the existing token during an overlap, and otherwise the new one.
 	if err := rememberOldTokens(ctx, tx, invitation.Site, s.currentHash /* exceptHash */); err != nil {
 		return err
 	}

@@ -30,8 +30,8 @@ type pendingWrite struct {
 }
 
 const (
-	// A round admits requests from each queue until they have maxRoundEvents events.
-	maxRoundEvents = 256
+	// A round admits requests from each queue until they have eventQuotaPerQueue events.
+	eventQuotaPerQueue = 256
 	// maxSmallEvents is the size of the largest request that uses the small queue.
 	maxSmallEvents = 8
 
@@ -113,14 +113,14 @@ func (s *writeScheduler) run(ctx context.Context) {
 }
 
 // fillRound completes one queue's share of a round. It moves waiting requests from queue to admitted,
-// until they have at least maxRoundEvents events or the queue is empty.
+// until they have at least eventQuotaPerQueue events or the queue is empty.
 func fillRound(admitted []pendingWrite, queue <-chan pendingWrite) []pendingWrite {
 	events := 0
 	for _, pending := range admitted {
 		events += pending.events
 	}
 
-	for events < maxRoundEvents {
+	for events < eventQuotaPerQueue {
 		select {
 		case pending := <-queue:
 			admitted = append(admitted, pending)

@@ -31,7 +31,7 @@ func TestWriteScheduler(t *testing.T) {
 		var written, refused atomic.Int64
 		for range 50 {
 			sites.Go(func() {
-				if !turns.submit(t.Context(), maxRoundEvents, func() { written.Add(1); time.Sleep(round) }) {
+				if !turns.submit(t.Context(), eventQuotaPerQueue, func() { written.Add(1); time.Sleep(round) }) {
 					refused.Add(1)
 				}
 			})
@@ -105,7 +105,7 @@ func (c contest) shareOfSites(t *testing.T) (share float64) {
 		for range c.sites {
 			callers.Go(func() {
 				for ctx.Err() == nil {
-					turns.submit(ctx, maxRoundEvents/c.perRound, func() { assert.NoError(t, h.db.Update(t.Context(), take)) })
+					turns.submit(ctx, eventQuotaPerQueue/c.perRound, func() { assert.NoError(t, h.db.Update(t.Context(), take)) })
 				}
 			})
 		}
@@ -132,7 +132,7 @@ func TestBacklogsWaitOutsideTheWriter(t *testing.T) {
 		for i := range backlogs {
 			require.True(t, ask(t, fmt.Sprint("shop-", i), encoded(t, fleet.Request{Verb: "begin", Seq: 1})).Exists)
 			q := fleet.Request{Verb: "take"}
-			for position := range int64(maxRoundEvents / perRound) {
+			for position := range int64(eventQuotaPerQueue / perRound) {
 				q.Events = append(q.Events, sold(position+1, ulid.Make().String()))
 			}
 			backlogs[i] = encoded(t, q)
@@ -141,7 +141,7 @@ func TestBacklogsWaitOutsideTheWriter(t *testing.T) {
 		var ahead int
 		require.NoError(t, h.db.Update(t.Context(), func(*store.Tx) error {
 			for i, backlog := range backlogs {
-				requests.Go(func() { assert.Equal(t, maxRoundEvents/perRound, ask(t, fmt.Sprint("shop-", i), backlog).Stored) })
+				requests.Go(func() { assert.Equal(t, eventQuotaPerQueue/perRound, ask(t, fmt.Sprint("shop-", i), backlog).Stored) })
 			}
 			synctest.Wait()
 			ahead = h.db.Stats().Waiting

@@ -44,7 +44,8 @@ func (h *Headquarters) fixFutureTimestamps(ctx context.Context) error {
 			return err
 		}
 
-		// A log cannot have begun after its last request. All other future times become now (?1).
+		// A log cannot have begun after its last request, so correct began_at first. The other statements
+		// then set all remaining future times to now (?1).
 		statements := []string{`UPDATE fleet_logs SET began_at = seen_at WHERE began_at > ?1`}
 		for _, column := range timeColumns {
 			statements = append(statements,
@@ -65,11 +66,13 @@ func hasTimestampsAfter(ctx context.Context, q store.Querier, limit time.Time) (
 	return found, err
 }
 
-// fixFutureLastSeen corrects the site logs whose last request is dated in the future. The true time is
-// unknown, so seen_at is set to just over SilentAfter ago, and the site shows as silent.
+// fixFutureLastSeen backdates each site log's last request (seen_at) that lies in the future. The
+// true time is unknown, so it uses the later of two times:
+//
+//   - just over SilentAfter ago, so that the site shows as silent until its next request;
+//   - just after the last request of the site's other logs, so that this log remains the most
+//     recently seen one, which decides the site's state.
 func fixFutureLastSeen(ctx context.Context, tx *store.Tx, now time.Time) error {
-	// The most recently seen log decides a site's state. So seen_at must stay later than the correct
-	// times of the site's other logs, even if the site then does not show as silent yet.
 	const justAfterOtherLogs = `(
 		SELECT coalesce(max(seen_at) + 1, 0) FROM fleet_logs
 		WHERE site = l.site AND seen_at <= :now)`

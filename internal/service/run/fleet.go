@@ -9,7 +9,7 @@ import (
 // stopped sites. A site gets the function with which it rereads its join token.
 func (r *Runner) openFleet() error {
 	if limit := r.config.SilentAfter; limit > 0 {
-		health.Register(r.node.Watch(), headquarters.SilentOrStoppedSitesReporter(r.node.Store(), limit))
+		health.Register(r.node.Watch(), headquarters.SilentOrUnhealthySitesReporter(r.node.Store(), limit))
 	}
 	return r.node.RenewToken(r.config.Join, r.config.ReadJoin)
 }
