@@ -82,10 +82,10 @@ func (u *Upstream) countResends(ctx context.Context, saved savedCursor, startPos
 func countResendsAfter(
 	ctx context.Context, q store.Querier, startPosition int64, endSeq uint64, endPosition int64,
 ) (count uint64, err error) {
+	// Parked events are sent late, so positions are in order only within one publication.
 	const (
-		// Headquarters lacks a publication either wholly, or only its events after endPosition.
-		isPublicationIncomplete = `pub.last_stream_seq > :end_seq`
-		headquartersLacksEvent  = `(pub.first_stream_seq > :end_seq OR event.position > :end_position)`
+		lacksWholePublication  = `pub.first_stream_seq > :end_seq`
+		lacksRestOfPublication = `(pub.last_stream_seq > :end_seq AND event.position > :end_position)`
 	)
 
 	// Count rows instead of subtracting positions, because backups and retention leave holes.
@@ -93,7 +93,7 @@ func countResendsAfter(
 		SELECT count(*)
 		FROM outlog_upstream_publications pub
 		JOIN outbox event ON event.position BETWEEN pub.first_position AND pub.last_position
-		WHERE `+isPublicationIncomplete+` AND `+headquartersLacksEvent+` AND event.position > :start_position`,
+		WHERE (`+lacksWholePublication+` OR `+lacksRestOfPublication+`) AND event.position > :start_position`,
 		sql.Named("start_position", startPosition),
 		sql.Named("end_seq", int64(endSeq)),
 		sql.Named("end_position", endPosition),

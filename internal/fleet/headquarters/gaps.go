@@ -26,19 +26,21 @@ func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Reques
 		return err
 	}
 
-	if !hasReplacedLog {
-		// Events may be missing before the start of l, if the node sent them in logs that headquarters
-		// does not have and req does not describe. The previous log may be known even here, if it is empty
-		// or belongs to another site.
-		if !isPreviousLogKnown && mayHaveUndescribedLogs(req) {
-			return setGap(ctx, tx, l.number, EarlierGap)
+	if hasReplacedLog {
+		// Events may be missing after the end of the log that l replaces.
+		if gap := replaced.gapAtEnd(req, isPreviousLogKnown); gap != "" {
+			return setGap(ctx, tx, replaced.number, gap)
 		}
 		return nil
 	}
 
-	// Events may be missing after the end of the log that l replaces.
-	if gap := replaced.gapAtEnd(req, isPreviousLogKnown); gap != "" {
-		return setGap(ctx, tx, replaced.number, gap)
+	// l is the site's first log at this headquarters, apart from failed starts.
+	if isPreviousLogKnown {
+		return nil // The node continues from a failed start, or from a log under another site's name.
+	}
+	if mayHaveUndescribedLogs(req) {
+		// The node may have sent events before l, and headquarters cannot count them.
+		return setGap(ctx, tx, l.number, EarlierGap)
 	}
 	return nil
 }

@@ -90,8 +90,8 @@ func clearMoved(ctx context.Context, db *store.DB, logNumbers []int64) error {
 	})
 }
 
-// storeExportedLog inserts or updates the row of an exported site log, and returns its number.
-// logJSON maps column names to values.
+// storeExportedLog inserts or updates the row of an exported site log, and returns its number. logJSON
+// maps column names to values. A log that already accepts events here stays unchanged.
 func storeExportedLog(ctx context.Context, db *store.DB, logJSON string) (number int64, err error) {
 	err = updateWithVersion(ctx, db, func(tx *store.Tx, dbVersion int) error {
 		if _, err := tx.ExecContext(ctx, upsertExportedLogSQL(dbVersion), logJSON); err != nil {

@@ -18,7 +18,7 @@ func markSwappedSites(ctx context.Context, q store.Querier, sites []Site, now ti
 	var owners *directoryOwners // It is read on first use, because most fleets never need it.
 	for i := range sites {
 		site := &sites[i]
-		if !site.hasRecentlyChangedDirectory(now) {
+		if !site.mayHaveSwappedRecently(now) {
 			continue
 		}
 
@@ -32,14 +32,17 @@ func markSwappedSites(ctx context.Context, q store.Querier, sites []Site, now ti
 	return nil
 }
 
-// hasRecentlyChangedDirectory reports whether the site's latest log began within swapWarningPeriod,
-// and comes from another data directory than the site's least recently seen log.
-func (s *Site) hasRecentlyChangedDirectory(now time.Time) bool {
+// mayHaveSwappedRecently reports whether the site has recently begun a log from a data directory
+// other than its original one. swapPartner then decides whether that is a swap.
+func (s *Site) mayHaveSwappedRecently(now time.Time) bool {
 	if len(s.Logs) < 2 {
 		return false
 	}
-	latest := s.latestLog()
-	return latest.DirectoryID != s.Logs[0].DirectoryID && now.Sub(latest.BeganAt) <= swapWarningPeriod
+
+	original, latest := &s.Logs[0], s.latestLog() // Logs are sorted by LastSeen.
+	usesOtherDirectory := latest.DirectoryID != original.DirectoryID
+	beganRecently := now.Sub(latest.BeganAt) <= swapWarningPeriod
+	return usesOtherDirectory && beganRecently
 }
 
 // directoryOwners says which sites have used which data directories.
