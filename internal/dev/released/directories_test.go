@@ -127,6 +127,8 @@ func run(t *testing.T, o node.Options, open func(node.Options) (*node.Node, erro
 	o.Logger = slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn}))
 	if o.Mirror.Log == "" {
 		o.Relay = relay.Options{Poll: 10 * time.Millisecond}
+		// The server expires messages by the real clock, and those in testdata get older every day.
+		o.StreamMaxAge = 100 * 365 * 24 * time.Hour
 	}
 	n, err := open(o)
 	require.NoError(t, err)
