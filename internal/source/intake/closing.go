@@ -96,14 +96,15 @@ func deleteCloseRequest(ctx context.Context, db *store.DB, request closeRequest)
 // handleCloseRequests carries out `outlog tenants close`: it imports each tenant's last rows, and
 // marks the tenant as removed. For the waiting command it stores either the error, or the version
 // of the file that was closed. The caller must already have created the tenants' intakes.
-func (t *Tenants) handleCloseRequests(ctx context.Context, requests []closeRequest) error {
+// addErr is the error that has kept some files from getting one, or nil.
+func (t *Tenants) handleCloseRequests(ctx context.Context, requests []closeRequest, addErr error) error {
 	const (
 		saveFailure = `UPDATE intake_closings SET error = ? WHERE tenant = ?`
 		saveSuccess = `INSERT OR REPLACE INTO intake_closings (tenant, file) VALUES (?, ?)`
 	)
 
 	for _, request := range requests {
-		recordID, version, drainErr := t.drainTenant(ctx, request.tenant)
+		recordID, version, drainErr := t.drainTenant(ctx, request.tenant, addErr)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -128,8 +129,13 @@ func (t *Tenants) handleCloseRequests(ctx context.Context, requests []closeReque
 // drainTenant stops a tenant's intake, imports the rest of its file, and releases the file. It
 // fails if deleting the file would still lose rows. It returns the tenant's id in intake_sources,
 // and the version (identity, size and time) of the file that is completely imported.
-func (t *Tenants) drainTenant(ctx context.Context, name string) (recordID int64, version string, err error) {
+func (t *Tenants) drainTenant(
+	ctx context.Context, name string, addErr error,
+) (recordID int64, version string, err error) {
 	member := t.members[name]
+	if member == nil && addErr != nil {
+		return 0, "", fmt.Errorf("outlog cannot read all tenants' files: %w", addErr)
+	}
 	if member == nil {
 		return 0, "", errors.New("outlog does not read a file of that name")
 	}

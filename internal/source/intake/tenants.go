@@ -298,7 +298,7 @@ func (t *Tenants) scan(ctx context.Context, startFrom string) {
 		// Members are removed first, so that a renamed file can take over its old record.
 		removeErr := t.removeStaleMembers(ctx, files, storedTenants)
 		addErr := t.addMembers(ctx, files, startFrom)
-		closeErr := t.handleCloseRequests(ctx, closeRequests)
+		closeErr := t.handleCloseRequests(ctx, closeRequests, addErr)
 		err = cmp.Or(removeErr, addErr, closeErr)
 	}
 

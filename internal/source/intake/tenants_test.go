@@ -439,3 +439,18 @@ func TestClosedTenantStaysClosedAfterAFailedListing(t *testing.T) {
 	h.listErr = nil
 	require.Empty(t, h.settle())
 }
+
+func TestClosingAnUnreadTenantNamesTheCause(t *testing.T) {
+	h := newHouse(t)
+	h.capacity = 0
+	h.create("acme")
+	h.write("acme", 1, 1)
+	require.Empty(t, h.settle())
+
+	closed := make(chan error, 1)
+	go func() { closed <- intake.CloseTenants(t.Context(), h.db, []string{"acme"}, "has left") }()
+	for len(closed) == 0 {
+		h.tenants.Scan(t.Context())
+	}
+	require.ErrorContains(t, <-closed, "the limit of open files is too low")
+}
