@@ -241,9 +241,13 @@ func (c *sitesExportCmd) Run(ctx context.Context, out output) error {
 
 	err = headquarters.ExportSites(ctx, db, out.Out, c.Names...)
 	if errors.Is(err, headquarters.ErrUnknownSite) {
-		err = fmt.Errorf("%w; `outlog sites list` shows them", err)
+		return fmt.Errorf("%w; `outlog sites list` shows them", err)
 	}
-	return err
+	if err != nil {
+		return fmt.Errorf("%w; the sites may already count as moved, so their events wait until you export "+
+			"and import them again", err)
+	}
+	return nil
 }
 
 type sitesImportCmd struct {
@@ -268,7 +272,8 @@ func (c *sitesImportCmd) Run(ctx context.Context, out output) error {
 
 	logs, err := headquarters.ImportSites(ctx, db, file)
 	if err != nil {
-		return fmt.Errorf("%s: %w", c.File, err)
+		return fmt.Errorf("%s: %w; new sites in the file may be listed as moved, and their events wait, "+
+			"until an import succeeds", c.File, err)
 	}
 	return c.writef(out.Out, map[string]int{"logs": logs}, "imported the cursors of %s\n",
 		human.Count(int64(logs), "log of a site", "logs of sites"))

@@ -12,7 +12,7 @@ import (
 )
 
 // ErrInvalidExport is returned by ImportSites for a file that is not a complete export.
-var ErrInvalidExport = errors.New("not a whole file of `outlog sites export`")
+var ErrInvalidExport = errors.New("not a complete export of sites")
 
 // ImportSites reads a file that ExportSites wrote, so that this headquarters continues the sites'
 // logs. It returns the number of logs in the file. A log that already accepts events here is not
