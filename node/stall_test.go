@@ -159,14 +159,23 @@ func (l *receiverLedger) change(f func()) {
 // and compares the node's health with the ledger every few seconds.
 func TestStallRuleRandom(t *testing.T) {
 	testkit.OnlyWhole(t)
+	states := []string{"stalled", "failing", "failing for long", "paused", "healthy"}
 	seen := map[string]int{}
-	for history := range uint64(6) {
+	isUnseen := func(state string) bool { return seen[state] == 0 }
+
+	// Some seeds need more histories to reach every state.
+	const minHistories, maxHistories = 6, 40
+	for history := range uint64(maxHistories) {
+		if history >= minHistories && !slices.ContainsFunc(states, isUnseen) {
+			break
+		}
 		synctest.Test(t, func(t *testing.T) {
 			stallHistory(t, rand.New(rand.NewPCG(testkit.Seed(t), history)), seen)
 		})
 	}
+
 	t.Log(seen)
-	for _, state := range []string{"stalled", "failing", "failing for long", "paused", "healthy"} {
+	for _, state := range states {
 		require.Positive(t, seen[state], "no history was ever %s", state)
 	}
 }
