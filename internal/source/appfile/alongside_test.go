@@ -111,7 +111,9 @@ func TestOldSQLite(t *testing.T) {
 	in := r.intake(intake.Options{})
 	r.run(in)
 	r.eventually(func() bool { return in.Status().Imported == 1 }, "the first row is imported")
-	old(insert)
+
+	// Rows are removed only if outlog has seen the write lock, and a busy machine can miss a short one.
+	old("BEGIN IMMEDIATE;" + insert + "\n.shell sleep 1\nCOMMIT;")
 	r.eventually(func() bool { return in.Status().Removed == 1 }, "the older row is removed")
 	require.Equal(t, "ok\n", old(insert+"PRAGMA integrity_check;"))
 	r.eventually(func() bool { return in.Status().Imported == 3 }, "the next row is taken")
