@@ -88,18 +88,22 @@ func TestNackedMessageBecomesDead(t *testing.T) {
 	defer sub.Close()
 	messages, err := sub.Subscribe(t.Context(), "OrderPlaced")
 	require.NoError(t, err)
-	bad, late := message.NewMessage("bad", nil), message.NewMessage("late", []byte("x"))
-	due := time.Now().Add(time.Second)
-	delay.Message(late, delay.Until(due))
-	require.NoError(t, bus.Publisher().Publish("OrderPlaced", bad, late))
+
+	require.NoError(t, bus.Publisher().Publish("OrderPlaced", message.NewMessage("bad", nil)))
 	for range 3 {
 		m := testkit.Receive(t, messages)
 		require.Equal(t, "bad", m.UUID)
 		m.Nack()
 	}
+
+	// Watermill's metadata holds the time in whole seconds.
+	due := time.Now().Truncate(time.Second).Add(2 * time.Second)
+	late := message.NewMessage("late", []byte("x"))
+	delay.Message(late, delay.Until(due))
+	require.NoError(t, bus.Publisher().Publish("OrderPlaced", late))
 	m := testkit.Receive(t, messages)
 	require.Equal(t, "late", m.UUID)
-	require.False(t, time.Now().Before(due.Truncate(time.Second)))
+	require.False(t, time.Now().Before(due))
 	m.Ack()
 	require.ErrorIs(t, n.WaitApplied(testkit.Limited(t), "group/OrderPlaced", 1), consumer.ErrParked)
 
