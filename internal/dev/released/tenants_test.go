@@ -17,6 +17,11 @@ func unpackTenants(t *testing.T, version string) Installation {
 	in := today(t, unpack(t, version, "tenants"))
 	now := time.Now().UnixMicro()
 	in.Exec(logFile, `UPDATE outlog_parked SET next_attempt_at = min(next_attempt_at, ?) WHERE state = 'retrying'`, now)
+
+	// The rate's next token keeps its distance from the last request.
+	if hasColumn(t, in, logFile, "outlog_progress", "next_token_at") {
+		in.Exec(logFile, `UPDATE outlog_progress SET next_token_at = ? + next_token_at - last_at WHERE next_token_at > 0`, now)
+	}
 	in.Exec(logFile, `UPDATE outlog_progress SET last_at = ?`, now)
 	return in
 }
