@@ -1,5 +1,6 @@
 // Package testkit has helpers for the tests of this module: captured logs, query plans, waits
-// with a limit, and what a power cut would leave of a program's files.
+// with a limit, skips for what a machine lacks, and what a power cut would leave of a program's
+// files.
 //
 // # Power cuts
 //

@@ -13,6 +13,15 @@ import (
 // below it.
 const Limit = 2 * time.Minute
 
+// LimitOrVirtual returns virtual in a synctest bubble, where a short limit is an exact assertion,
+// and Limit in real time. It is for helpers that serve both kinds of test.
+func LimitOrVirtual(virtual time.Duration) time.Duration {
+	if platform.InBubble() {
+		return virtual
+	}
+	return Limit
+}
+
 var errLimit = errors.New("the test has waited too long")
 
 // Limited returns a context that is cancelled after the limit. It has no deadline, which would

@@ -24,7 +24,7 @@ func Sized[T any](sample, whole T) T {
 func OnlyWhole(t testing.TB) {
 	t.Helper()
 	if !Whole() {
-		t.Skip("it is long; CI=true runs it")
+		RunsElsewhere(t, "it is long; CI=true runs it")
 	}
 }
 
