@@ -5,7 +5,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"syscall"
 	"testing"
 	"time"
 
@@ -32,14 +31,8 @@ func TestStartThatHangsEndsTheProgramme(t *testing.T) {
 // TestFullDiskHeals fills a small file system until publishes fail, frees it,
 // and expects appends to go on by themselves, with everything in its place.
 func TestFullDiskHeals(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("mounting a tmpfs needs root")
-	}
 	mount := t.TempDir()
-	if err := syscall.Mount("tmpfs", mount, "tmpfs", 0, "size=24m"); err != nil {
-		t.Skip("mount: ", err)
-	}
-	t.Cleanup(func() { _ = syscall.Unmount(mount, syscall.MNT_DETACH) })
+	testkit.MountTmpfs(t, mount, "size=24m")
 	filler := filepath.Join(mount, "filler")
 	require.NoError(t, os.WriteFile(filler, make([]byte, 16<<20), 0o600))
 

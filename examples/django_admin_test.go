@@ -29,7 +29,7 @@ import (
 func TestCaptureOfDjangoAdmin(t *testing.T) {
 	python := os.Getenv("OUTLOG_TEST_PYTHON")
 	if python == "" {
-		t.Skip("OUTLOG_TEST_PYTHON is not set; `.ci/full orms` runs this test")
+		testkit.RunsElsewhere(t, "OUTLOG_TEST_PYTHON is not set; `.ci/full orms` runs this test")
 	}
 	outlog, err := built()
 	require.NoError(t, err)

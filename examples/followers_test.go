@@ -111,7 +111,7 @@ func TestStreamReaderInGo(t *testing.T) {
 func TestStreamReaderInNode(t *testing.T) {
 	modules := os.Getenv("OUTLOG_TEST_NATS_MODULES")
 	if modules == "" {
-		t.Skip("the NATS client for Node is not installed; `.ci/full projects` runs this test")
+		testkit.RunsElsewhere(t, "the NATS client for Node is not installed; `.ci/full projects` runs this test")
 	}
 	p := newPlace(t, "reader")
 	require.NoError(t, os.Symlink(modules, filepath.Join(p.dir, "node_modules")))

@@ -25,6 +25,7 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/service/run"
 	"outlog/internal/source/appfile"
 )
@@ -240,7 +241,7 @@ func TestNode(t *testing.T) {
 		modules = other
 	}
 	if _, err := os.Stat(filepath.Join(modules, "outlog")); err != nil {
-		t.Skip("the package outlog is not installed; `.ci/run clients` runs this test")
+		testkit.RunsElsewhere(t, "the package outlog is not installed; `.ci/run clients` runs this test")
 	}
 	p := &place{t: t, dir: t.TempDir(), env: os.Environ()}
 	files, err := filepath.Glob("node/*.*")

@@ -10,13 +10,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
 
 	"outlog/broker"
 	"outlog/internal/base/failpoint"
@@ -113,8 +112,8 @@ func TestStoppedOwnerIsFenced(t *testing.T) {
 
 // requireStopped waits until the kernel has stopped a process.
 func requireStopped(t *testing.T, pid int) {
-	require.Eventually(t, func() bool {
-		out, err := exec.Command("ps", "-o", "stat=", "-p", strconv.Itoa(pid)).Output()
-		return err == nil && strings.HasPrefix(strings.TrimSpace(string(out)), "T")
-	}, time.Minute, time.Millisecond)
+	var status unix.WaitStatus
+	_, err := unix.Wait4(pid, &status, unix.WUNTRACED, nil)
+	require.NoError(t, err)
+	require.False(t, status.Exited() || status.Signaled(), "the process has ended")
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
 
@@ -19,10 +20,7 @@ func TestFileWithSeveralNames(t *testing.T) {
 		"hard link": func(t *testing.T, path, other string) { require.NoError(t, os.Link(path, other)) },
 		"mount": func(t *testing.T, path, other string) {
 			require.NoError(t, os.WriteFile(other, nil, 0o600))
-			if err := syscall.Mount(path, other, "", syscall.MS_BIND, ""); err != nil {
-				t.Skip("mounts are not tested: ", err)
-			}
-			t.Cleanup(func() { _ = syscall.Unmount(other, syscall.MNT_DETACH) })
+			testkit.BindMount(t, path, other)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -66,10 +64,7 @@ func TestFailedWriteIsAFullDiskOnlyIfItIs(t *testing.T) {
 // TestFullFileSystem: it is recognised, whatever SQLite calls it.
 func TestFullFileSystem(t *testing.T) {
 	dir := t.TempDir()
-	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=2m"); err != nil {
-		t.Skip("full file systems are not tested: ", err)
-	}
-	t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
+	testkit.MountTmpfs(t, dir, "size=2m")
 	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(dir, "outlog.db")})
 	require.NoError(t, err)
 	defer db.Close()

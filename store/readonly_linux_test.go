@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
 
@@ -16,10 +17,7 @@ import (
 // lacks one is refused.
 func TestReadOnlyFileSystem(t *testing.T) {
 	dir := t.TempDir()
-	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=8m"); err != nil {
-		t.Skip("read-only file systems are not tested: ", err)
-	}
-	t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
+	testkit.MountTmpfs(t, dir, "size=8m")
 	path := filepath.Join(dir, "outlog.db")
 	db, err := store.Open(t.Context(), store.Options{Path: path})
 	require.NoError(t, err)

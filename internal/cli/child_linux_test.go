@@ -1,6 +1,7 @@
 package cli_test
 
 import (
+	"bytes"
 	"cmp"
 	"database/sql"
 	"fmt"
@@ -72,6 +73,7 @@ type parent struct {
 }
 
 func newParent(t *testing.T, settings, script string, flags ...string) *parent {
+	testkit.NeedsPrograms(t, "sh", "cat", "cp", "mkdir", "mv", "rm", "sleep", "tee", "touch") // what most scripts use
 	args := append([]string{"run", "--http", "127.0.0.1:0"}, flags...)
 	p := &parent{t: t, Cmd: exec.CommandContext(testkit.Limited(t), "outlog", append(args, "--", "sh", "-c", script)...)}
 	p.Dir = t.TempDir()
@@ -84,10 +86,7 @@ func newParent(t *testing.T, settings, script string, flags ...string) *parent {
 
 // unlimited removes drain_timeout, so that the default applies.
 func (p *parent) unlimited() *parent {
-	path := filepath.Join(p.Dir, "outlog.yaml")
-	text, err := os.ReadFile(path)
-	require.NoError(p.t, err)
-	require.NoError(p.t, os.WriteFile(path, []byte(strings.Replace(string(text), "drain_timeout: 10m\n", "", 1)), 0o600))
+	p.replaceInFile("outlog.yaml", "drain_timeout: 10m\n", "")
 	return p
 }
 
@@ -99,6 +98,24 @@ func (p *parent) shell(script string) string {
 	out, err := cmd.CombinedOutput()
 	require.NoError(p.t, err, "%s\n%s", out, &p.out)
 	return string(out)
+}
+
+// replaceInFile replaces every occurrence of a text in a file of the parent's folder.
+func (p *parent) replaceInFile(name, from, to string) {
+	p.t.Helper()
+	path := filepath.Join(p.Dir, name)
+	content, err := os.ReadFile(path)
+	require.NoError(p.t, err)
+	require.NoError(p.t, os.WriteFile(path, bytes.ReplaceAll(content, []byte(from), []byte(to)), 0o600))
+}
+
+// awaitInFile waits until a file of the parent's folder contains a text.
+func (p *parent) awaitInFile(name, text string) {
+	p.t.Helper()
+	require.Eventually(p.t, func() bool {
+		content, err := os.ReadFile(filepath.Join(p.Dir, name))
+		return err == nil && bytes.Contains(content, []byte(text))
+	}, testkit.Limit, 10*time.Millisecond, "%s in %s", text, name)
 }
 
 // inNamespace makes outlog process 1 of a PID namespace, or skips the test.
@@ -301,6 +318,7 @@ func TestChildSignals(t *testing.T) {
 // TestRandomWrappers: whatever shells lie between outlog and a server, that gets each of the host's signals once,
 // and finishes.
 func TestRandomWrappers(t *testing.T) {
+	testkit.NeedsPrograms(t, "bash")
 	wrappers := []string{
 		"exec %s",
 		"%s; true",
@@ -330,6 +348,7 @@ func TestRandomWrappers(t *testing.T) {
 
 // TestShellWithATrapDecides: its server gets only what the script sends.
 func TestShellWithATrapDecides(t *testing.T) {
+	testkit.NeedsPrograms(t, "bash")
 	for _, when := range []string{"TERM", "EXIT"} {
 		p := newParent(t, "", `exec bash -c 'signals & trap "kill -USR1 $!; wait" `+when+`; echo trapped; wait'`)
 		p.await("listening")
@@ -410,6 +429,7 @@ func TestChildWaitsForStandby(t *testing.T) {
 }
 
 func TestChildDiesWithOutlog(t *testing.T) {
+	testkit.NeedsPrograms(t, "setsid")
 	p := newParent(t, "", `trap '' TERM; sh -c 'setsid sleep 200 & echo pids $PPID $$ $!; wait'; true`)
 	pids := p.await(`pids (\d+) (\d+) (\d+)\n`)
 	p.signal(syscall.SIGKILL)
@@ -443,6 +463,7 @@ func TestChildOnTerminal(t *testing.T) {
 }
 
 func TestKilledChildLeavesAUsableTerminal(t *testing.T) {
+	testkit.NeedsPrograms(t, "stty")
 	p := newParent(t, "", "stty -echo; kill -KILL $$")
 	p.onTerminal()
 	p.exits(137)
@@ -453,10 +474,11 @@ func TestKilledChildLeavesAUsableTerminal(t *testing.T) {
 
 // TestChildOfProcess1: the orphans of the child and of commands are reaped, and no exit status is lost.
 func TestChildOfProcess1(t *testing.T) {
+	testkit.NeedsPrograms(t, "wc")
 	p := newParent(t, `deliver: { crm: { command: [sh, -c, "sleep 0.05 >/dev/null 2>&1 & echo $! >> got"] } }`, emit(40)+`
 		touch got; until test $(wc -l < got) = 40; do sleep 0.01; done
 		for pid in $(sleep 0.05 & echo $!) $(cat got); do while test -e /proc/$pid; do sleep 0.01; done; done
-		grep -qx outlog /proc/1/comm && kill -TERM 1 && while sleep 0.01; do :; done`)
+		test "$(cat /proc/1/comm)" = outlog && kill -TERM 1 && while sleep 0.01; do :; done`)
 	p.inNamespace()
 	p.exits(143)
 	require.Equal(t, 40, p.delivered())

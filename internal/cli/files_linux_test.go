@@ -20,6 +20,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/dev/chaos"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/service/status"
 	"outlog/store"
@@ -71,9 +72,7 @@ func TestFileModes(t *testing.T) {
 // be written, after an orderly stop and after a kill; those that change
 // something say that they cannot.
 func TestReadOnlyDirectory(t *testing.T) {
-	if err := chaos.CheckTmpfsSupport(); err != nil {
-		t.Skip(err)
-	}
+	testkit.NeedsRoot(t)
 	for _, killed := range []bool{true, false} {
 		dir := filepath.Join(t.TempDir(), "data")
 		mountSmall(t, dir, "size=512m")
@@ -103,9 +102,7 @@ func TestReadOnlyDirectory(t *testing.T) {
 
 // TestBackupNeedsFreeSpace: it is refused before it fills the disk that it goes to.
 func TestBackupNeedsFreeSpace(t *testing.T) {
-	if err := chaos.CheckTmpfsSupport(); err != nil {
-		t.Skip(err)
-	}
+	testkit.NeedsRoot(t)
 	dir, to := t.TempDir(), filepath.Join(t.TempDir(), "small")
 	used(t, dir, func(string) {})
 	mountSmall(t, to, "size=32k")
@@ -153,9 +150,7 @@ func TestWritersRespectExternalCheckpoint(t *testing.T) {
 // TestFilesOfAnotherUser: root does not take the stream away from the service, and a user
 // without access to the stream still gets the other results.
 func TestFilesOfAnotherUser(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root can make files of another user")
-	}
+	testkit.NeedsRoot(t)
 	const nobody = 65534
 	atWork(t, func(dir string) { settle(t, dir) })
 	require.NoError(t, os.Chown("data/outlog.db", nobody, nobody))

@@ -26,9 +26,7 @@ import (
 // with Retry-After, and stored orders can be read; with space again everything goes on without
 // a restart.
 func TestFullDisk(t *testing.T) {
-	if err := chaos.CheckTmpfsSupport(); err != nil {
-		t.Skip(err)
-	}
+	testkit.NeedsRoot(t)
 	for _, c := range []struct {
 		name          string
 		small         string // below the data directory
@@ -104,9 +102,7 @@ func TestFullDisk(t *testing.T) {
 
 // TestStoppedOnFullDisk: the database cannot even be read, and the error says why.
 func TestStoppedOnFullDisk(t *testing.T) {
-	if err := chaos.CheckTmpfsSupport(); err != nil {
-		t.Skip(err)
-	}
+	testkit.NeedsRoot(t)
 	atWork(t, nil)
 	mountSmall(t, "data", "size=4m")
 	settle(t, "data")
@@ -117,8 +113,7 @@ func TestStoppedOnFullDisk(t *testing.T) {
 
 func mountSmall(t *testing.T, dir, size string) {
 	require.NoError(t, os.MkdirAll(dir, 0o700))
-	require.NoError(t, syscall.Mount("tmpfs", dir, "tmpfs", 0, "mode=0700,"+size))
-	t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
+	testkit.MountTmpfs(t, dir, "mode=0700,"+size)
 }
 
 // fill takes all the space there is.

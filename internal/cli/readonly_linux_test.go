@@ -113,11 +113,14 @@ func (s *server) request(t *testing.T, method, path, body string) (status int, t
 // mountImage mounts a new file system in a file. mount mounts it again; a write to the
 // file fail lets the kernel find an error on it.
 func mountImage(t *testing.T, image, dir string) (mount func() error, fail string) {
+	testkit.NeedsRoot(t)
+	testkit.NeedsPrograms(t, "mkfs.ext4", "e2fsck", "mount", "findmnt")
 	require.NoError(t, os.WriteFile(image, nil, 0o600))
 	require.NoError(t, os.Truncate(image, 64<<20))
 	mount = func() error { return exec.Command("mount", "-o", "loop,errors=remount-ro", image, dir).Run() }
-	if exec.Command("mkfs.ext4", "-q", image).Run() != nil || mount() != nil {
-		t.Skip("it needs root, mkfs.ext4 and a loop device")
+	require.NoError(t, exec.Command("mkfs.ext4", "-q", image).Run())
+	if err := mount(); err != nil {
+		t.Skip("the test needs a loop device:", err)
 	}
 	t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
 	device, err := exec.Command("findmnt", "--noheadings", "--output", "SOURCE", dir).Output()

@@ -6,14 +6,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/dev/chaos"
+	"outlog/internal/dev/testkit"
 )
 
 // TestPruneOnAFullDisk: the advice that a full disk gives works on one.
 func TestPruneOnAFullDisk(t *testing.T) {
-	if err := chaos.CheckTmpfsSupport(); err != nil {
-		t.Skip(err)
-	}
+	testkit.NeedsRoot(t)
 	atWork(t, nil)
 	mountSmall(t, "data", "size=32m")
 	settle(t, "data")

@@ -15,7 +15,6 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
-	"outlog/internal/dev/chaos"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/retention"
 	"outlog/internal/source/intake"
@@ -27,9 +26,7 @@ import (
 // mountSmallData mounts a disk of 48 MiB as the directory data. Its reserve file has 3 MiB,
 // which is less than the write-ahead log takes between two regular checkpoints.
 func mountSmallData(t *testing.T) {
-	if err := chaos.CheckTmpfsSupport(); err != nil {
-		t.Skip(err)
-	}
+	testkit.NeedsRoot(t)
 	atWork(t, nil)
 	mountSmall(t, "data", "size=48m")
 }

@@ -134,8 +134,8 @@ func TestWaitsForItsPort(t *testing.T) {
 func TestRecoversWhileTheChildRuns(t *testing.T) {
 	testkit.OnlyWhole(t)
 	p := newParent(t, toFile, untilEnd)
-	p.shell(emit(1) + `outlog run --once; outlog pause crm; ` + emit(3) + `outlog run --once || true
-		sed -i 's/OrderPlacedapplication/OrderPlacezapplication/g' app.db.outlog/outlog.db`)
+	p.shell(emit(1) + `outlog run --once; outlog pause crm; ` + emit(3) + `outlog run --once || true`)
+	p.replaceInFile("app.db.outlog/outlog.db", "OrderPlacedapplication", "OrderPlacezapplication")
 	p.await(serving)
 	require.Contains(t, p.shell("outlog recover --yes"), "the pause of crm")
 	p.awaitDelivered(4)
@@ -181,9 +181,7 @@ func TestManualRestoresInAContainer(t *testing.T) {
 }
 
 func TestSecondStartAfterChown(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root can give a file away")
-	}
+	testkit.NeedsRoot(t)
 	var dir string
 	for i := range 2 {
 		p := newParent(t, toFile, "chown -R 4711 app.db.outlog; "+emit(1))
@@ -284,14 +282,16 @@ func TestTargetBeginsWhenAWaitingOutlogFirstHadIt(t *testing.T) {
 	old := newParent(t, oldTarget, untilEnd)
 	old.await(serving)
 	commit := func(row int) {
-		old.shell(emit(1) + fmt.Sprintf(`until grep -qs '"source_row":"%d"' old; do sleep 0.01; done`, row))
+		old.shell(emit(1))
+		old.awaitInFile("old", fmt.Sprintf(`"source_row":"%d"`, row))
 	}
 
 	waiting := newParent(t, "", `echo "serving $OUTLOG_URL"; exec sleep 600`)
 	waiting.Dir = old.Dir
 	waiting.await(serving)
 	commit(1)
-	old.shell("echo '" + newTargets + "' >> outlog.yaml; until grep -qs late app.db.outlog/outlog.db.overlap; do sleep 0.01; done")
+	old.shell("echo '" + newTargets + "' >> outlog.yaml")
+	old.awaitInFile("app.db.outlog/outlog.db.overlap", "late")
 	commit(2)
 	require.Regexp(t, `crm .*\n.*when a waiting outlog first had it; 1 earlier`, old.shell("outlog check"))
 	old.shell("outlog backup during")
@@ -326,7 +326,7 @@ func TestLeasedEventComesAgainAfterOneThatTheOverlapMissed(t *testing.T) {
 
 	old := newParent(t, "deliver:\n  jobs: { pull: true, types: [Old] }\n", untilEnd)
 	oldURL := old.await(serving)[0]
-	old.shell(`sed -i 's/Old/Old, New/' outlog.yaml`)
+	old.replaceInFile("outlog.yaml", "Old", "Old, New")
 	next := newParent(t, "", `echo "serving $OUTLOG_URL"; exec sleep 600`)
 	next.Dir = old.Dir
 	nextURL := next.await(serving)[0]

@@ -36,9 +36,7 @@ type mosquitto struct {
 
 // newMosquitto starts a broker. The user shop may use shop/#, and other clients may only read it.
 func newMosquitto(t *testing.T, settings string) *mosquitto {
-	if _, err := exec.LookPath("mosquitto_passwd"); err != nil {
-		t.Skip("mosquitto is not installed")
-	}
+	testkit.NeedsPrograms(t, "mosquitto_passwd")
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	require.NoError(t, ln.Close())
@@ -153,7 +151,7 @@ func TestMQTTBrokerIsKilled(t *testing.T) {
 	r.emit("0", -1)
 	r.finished()
 	if exec.Command("kill", "-STOP", strconv.Itoa(m.process.Process.Pid)).Run() != nil {
-		t.Skip("the broker cannot be frozen on this system")
+		t.Skip("the test needs the program kill, to freeze the broker")
 	}
 	for i := range 12 {
 		r.emit(strconv.Itoa(i%3), i)

@@ -104,7 +104,7 @@ func (c certificates) apache(protocol, http string) string {
 // TestLikeCurl: with the same files, outlog reaches each server that curl reaches, or says why it cannot.
 func TestLikeCurl(t *testing.T) {
 	if !*realServers {
-		t.Skip("run with -servers")
+		testkit.RunsElsewhere(t, "run with -servers")
 	}
 	c := newCertificates(t)
 	const late = "Apache, TLS 1.3"

@@ -6,14 +6,14 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
 )
 
 // TestOnlyItsUserAsksForAReload: a request of another user counts for nothing, even in a
 // directory that all users can write to.
 func TestOnlyItsUserAsksForAReload(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root can give a file away")
-	}
+	testkit.NeedsRoot(t)
 	dir := t.TempDir()
 	require.False(t, isReloadRequested(dir))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, requestFile), nil, 0o600))

@@ -10,16 +10,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/dev/testkit"
 )
 
 // TestOwnerOnFullDisk: an owner that cannot write its owner file is not taken for its killed
 // predecessor.
 func TestOwnerOnFullDisk(t *testing.T) {
 	dir := t.TempDir()
-	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=64k"); err != nil {
-		t.Skip("full disks are not tested: ", err)
-	}
-	t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
+	testkit.MountTmpfs(t, dir, "size=64k")
 	db := filepath.Join(dir, "outlog.db")
 	dead := startOwner(t, db)
 	kill(t, dead)

@@ -9,14 +9,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/deliver/targetfile"
+	"outlog/internal/dev/testkit"
 )
 
 // TestSecretMadeByRoot belongs to the user of the service: the owner of the application's
 // file, or of its folder while there is no file.
 func TestSecretMadeByRoot(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root can give a file away")
-	}
+	testkit.NeedsRoot(t)
 	folder := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(folder, "app.db"), nil, 0o600))
 	require.NoError(t, os.Chown(filepath.Join(folder, "app.db"), 4711, 4711))

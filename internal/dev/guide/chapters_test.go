@@ -4,7 +4,6 @@ package guide
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -25,11 +24,7 @@ import (
 //   - none: nothing. This is a diagram, or output that TestReadmeShowsTheDemo checks;
 //   - any other: save it in the file that its first line names.
 func TestGuide(t *testing.T) {
-	for _, program := range []string{"sqlite3", "python3", "curl", "openssl"} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skip("NOT TESTED: the guide needs", program)
-		}
-	}
+	testkit.NeedsPrograms(t, "sqlite3", "python3", "curl", "openssl", "cat", "cp", "env", "mkdir", "rm", "touch")
 	pages, err := filepath.Glob(root + "/docs/guide/*.md")
 	require.NoError(t, err)
 	require.Len(t, pages, 10)
@@ -42,7 +37,7 @@ func TestGuide(t *testing.T) {
 			if strings.HasSuffix(page, "node.md") {
 				modules := os.Getenv("OUTLOG_TEST_NODE_MODULES")
 				if modules == "" {
-					t.Skip("`.ci/run clients` runs this chapter")
+					testkit.RunsElsewhere(t, "`.ci/run clients` runs this chapter")
 				}
 				require.NoError(t, os.Symlink(modules, filepath.Join(parent, "node_modules")))
 			}

@@ -36,6 +36,7 @@ type shell struct {
 }
 
 func newShell(t *testing.T, dir string) *shell {
+	testkit.NeedsPrograms(t, "sh")
 	bin := t.TempDir()
 	program, err := os.Executable()
 	require.NoError(t, err)

@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
 )
 
 var picture = flag.String("picture", "", "the absolute path to which TestPicture writes the README's picture")
@@ -25,7 +27,7 @@ var picture = flag.String("picture", "", "the absolute path to which TestPicture
 // is its trouble. Only the charts get an hour of invented history.
 func TestPicture(t *testing.T) {
 	if *picture == "" {
-		t.Skip("`make picture` runs this test")
+		testkit.RunsElsewhere(t, "`make picture` runs this test")
 	}
 	var expired atomic.Bool
 	receiver := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -19,6 +19,7 @@ import (
 // an empty one. Git finds this source tree at the address that stands for HOST.
 func TestInstallAsGuideSays(t *testing.T) {
 	testkit.OnlyWhole(t)
+	testkit.NeedsPrograms(t, "git", "sh")
 	t.Parallel()
 	lines := regexp.MustCompile(`(?m)^go (?:mod edit|get) .*$`).FindAllString(documents(t)["docs/go/quickstart.md"], -1)
 	require.Len(t, lines, 2)

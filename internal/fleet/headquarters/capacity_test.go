@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/fleet/headquarters"
 	"outlog/node"
 	"outlog/store"
@@ -64,7 +65,7 @@ func residentKiB(t *testing.T) string {
 func TestCapacity(t *testing.T) {
 	sites := *simulated
 	if sites == 0 {
-		t.Skip("-sites 300 measures")
+		testkit.RunsElsewhere(t, "-sites 300 measures")
 	}
 	events := max(*volume, sites)
 	size := min(100, events/sites)

@@ -191,7 +191,7 @@ func requireStream(t *testing.T, hub broker.NATS, name string, log []outbox.Reco
 // has no short form, because one slow sync would decide a short run. turns_test.go tests the rule.
 func TestConsumersKeepUp(t *testing.T) {
 	if !*soak {
-		t.Skip("-soak runs it")
+		testkit.RunsElsewhere(t, "-soak runs it")
 	}
 	for name, route := range map[string]consumer.Route{
 		"database": tally,
@@ -215,7 +215,7 @@ func TestConsumersKeepUp(t *testing.T) {
 // the sites, and follows when events are pruned.
 func TestSmallDisk(t *testing.T) {
 	if !*soak {
-		t.Skip("-soak runs it")
+		testkit.RunsElsewhere(t, "-soak runs it")
 	}
 	const sites, backlog, disk = 300, 450, 64 << 20
 	hub := newHub(t, server.Options{})

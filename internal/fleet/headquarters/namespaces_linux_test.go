@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/fleet/headquarters"
 )
 
@@ -128,7 +129,7 @@ func (r *remote) listed(state string, events int64) time.Duration {
 // TestInNamespaces runs the binary with real links, each between two network namespaces.
 func TestInNamespaces(t *testing.T) {
 	if *binary == "" {
-		t.Skip("-outlog PATH runs it")
+		testkit.RunsElsewhere(t, "-outlog PATH runs it")
 	}
 	centre := newMachine(t, "hq")
 	centre.start("outlog run --dir hq --collect --hub :8443 --http 127.0.0.1:0")

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/fleet/headquarters"
 	"outlog/node"
 )
@@ -79,7 +80,7 @@ func process(t *testing.T, test, dir string, n broker.NATS) (kill func()) {
 func inProcess(t *testing.T) (dir string, n broker.NATS) {
 	dir = os.Getenv("OUTLOG_TEST_DIR")
 	if dir == "" {
-		t.Skip("runs in a process of its own")
+		testkit.RunsElsewhere(t, "runs in a process of its own")
 	}
 	go func() {
 		_, _ = io.Copy(io.Discard, os.Stdin)

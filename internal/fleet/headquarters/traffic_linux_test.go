@@ -208,7 +208,7 @@ func TestTraffic(t *testing.T) {
 // TestHubTraffic measures what an idle site of headquarters' own hub costs.
 func TestHubTraffic(t *testing.T) {
 	if *traffic == 0 {
-		t.Skip("-traffic 5m measures")
+		testkit.RunsElsewhere(t, "-traffic 5m measures")
 	}
 	t.Parallel() // it mostly waits
 	h := collect(t, t.TempDir(), ownHub, headquarters.Options{})

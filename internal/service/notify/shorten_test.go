@@ -153,7 +153,7 @@ func latestOf(t *testing.T, topic string) (m struct {
 // TestRealNtfy shows the text of each alarm with the manual's example, and takes each alarm without it.
 func TestRealNtfy(t *testing.T) {
 	if *ntfyProgram == "" {
-		t.Skip("it needs -ntfy; .ci/full monitoring runs it")
+		testkit.RunsElsewhere(t, "it needs -ntfy; .ci/full monitoring runs it")
 	}
 	page, err := os.ReadFile("../../../docs/reference/notifications.md")
 	require.NoError(t, err)

@@ -5,17 +5,16 @@ import (
 	"os"
 	"testing"
 
-	"outlog/node"
-
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+	"outlog/node"
 )
 
 // Root may run beside another user's file, and is told what that user will need. It may not
 // run in that user's log.
 func TestRunAsRoot(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root can give a file away")
-	}
+	testkit.NeedsRoot(t)
 	a := newApp(t)
 	c := a.config("")
 	s := launch(t, c)

@@ -17,15 +17,12 @@ import (
 // database's path as its first argument. Its standard output is returned.
 func (r *rig) python(program string, args ...any) string {
 	r.t.Helper()
-	path, err := exec.LookPath("python3")
-	if err != nil {
-		r.t.Skip("needs python3: ", err)
-	}
+	testkit.NeedsPrograms(r.t, "python3")
 	command := []string{"-c", program, r.path}
 	for _, a := range args {
 		command = append(command, fmt.Sprint(a))
 	}
-	out, err := exec.CommandContext(r.t.Context(), path, command...).Output()
+	out, err := exec.CommandContext(r.t.Context(), "python3", command...).Output()
 	if exit, ok := err.(*exec.ExitError); ok {
 		require.NoError(r.t, err, string(exit.Stderr))
 	}
@@ -95,7 +92,7 @@ func TestApplicationIsNotDisturbed(t *testing.T) {
 func TestOldSQLite(t *testing.T) {
 	shell := os.Getenv("OUTLOG_TEST_OLD_SQLITE")
 	if shell == "" {
-		t.Skip("OUTLOG_TEST_OLD_SQLITE is not set")
+		testkit.RunsElsewhere(t, "OUTLOG_TEST_OLD_SQLITE is not set; `.ci/full orms` runs this test")
 	}
 	r := newRig(t, `PRAGMA user_version = 1`) // a file without tables
 	r.disconnect()

@@ -24,10 +24,7 @@ import (
 // TestKilledAtRandom: after kill -9 of the application and of the intake's process at any
 // time, each order that was committed has its event, once, and no other event exists.
 func TestKilledAtRandom(t *testing.T) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("needs python3: ", err)
-	}
+	testkit.NeedsPrograms(t, "python3")
 	dir := t.TempDir()
 	path := filepath.Join(dir, "app.db")
 	app, err := sql.Open("sqlite", path)
@@ -40,7 +37,7 @@ func TestKilledAtRandom(t *testing.T) {
 
 	random := rand.New(rand.NewPCG(1, 0))
 	for range testkit.Sized(2, 6) {
-		shop := exec.Command(python, "-u", "-c", shop, path)
+		shop := exec.Command("python3", "-u", "-c", shop, path)
 		commits, err := shop.StdoutPipe()
 		require.NoError(t, err)
 		require.NoError(t, shop.Start())
@@ -111,7 +108,7 @@ func openIntake(ctx context.Context, t testing.TB, dir string) (*store.DB, *inta
 func TestIntakeProcess(t *testing.T) {
 	dir := os.Getenv("OUTLOG_TEST_DIR")
 	if dir == "" {
-		t.Skip("run by TestKilledAtRandom")
+		testkit.RunsElsewhere(t, "run by TestKilledAtRandom")
 	}
 	_, in := openIntake(t.Context(), t, dir)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // in case it is not killed

@@ -27,17 +27,15 @@ type application struct {
 
 // start connects an application with the options of an SQLite URI.
 func (r *rig) start(options string) *application {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		r.t.Skip("needs python3: ", err)
-	}
-	a := &application{t: r.t, cmd: exec.CommandContext(r.t.Context(), python, "-c", `
+	testkit.NeedsPrograms(r.t, "python3")
+	a := &application{t: r.t, cmd: exec.CommandContext(r.t.Context(), "python3", "-c", `
 import sqlite3, sys
 c = sqlite3.connect("file:" + sys.argv[1], uri=True, timeout=60, isolation_level=None)
 for line in sys.stdin:
     print(c.execute(line).fetchall(), flush=True)
 c.close()
 `, r.path+"?"+options)}
+	var err error
 	a.in, err = a.cmd.StdinPipe()
 	require.NoError(r.t, err)
 	out, err := a.cmd.StdoutPipe()

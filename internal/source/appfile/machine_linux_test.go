@@ -17,13 +17,11 @@ import (
 
 // guest returns the rig as a virtual machine sees it: through a shared folder that passes on no locks.
 func (r *rig) guest() *rig {
-	bindfs, err := exec.LookPath("bindfs")
-	if err != nil || os.Geteuid() != 0 {
-		r.t.Skip("needs bindfs and root")
-	}
+	testkit.NeedsRoot(r.t)
+	testkit.NeedsPrograms(r.t, "bindfs", "umount")
 	g := *r
 	folder := r.t.TempDir()
-	if out, err := exec.CommandContext(r.t.Context(), bindfs, filepath.Dir(r.path), folder).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(r.t.Context(), "bindfs", filepath.Dir(r.path), folder).CombinedOutput(); err != nil {
 		r.t.Skipf("bindfs cannot mount here: %s", out)
 	}
 	r.t.Cleanup(func() { require.NoError(r.t, exec.Command("umount", "--lazy", folder).Run()) })
@@ -94,11 +92,8 @@ func TestRequestsInAVirtualMachine(t *testing.T) {
 
 // requests runs an application that opens the file for each of n commits.
 func (r *rig) requests(n int) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
-		r.t.Skip("needs python3: ", err)
-	}
-	out, err := exec.CommandContext(r.t.Context(), python, "-c", `
+	testkit.NeedsPrograms(r.t, "python3")
+	out, err := exec.CommandContext(r.t.Context(), "python3", "-c", `
 import sqlite3, sys, time
 for n in range(int(sys.argv[2])):
     c = sqlite3.connect(sys.argv[1], timeout=60, isolation_level=None)

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"golang.org/x/sys/unix"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 )
 
@@ -35,10 +35,7 @@ func TestMountOfTheFileAlone(t *testing.T) {
 	require.NoError(t, os.WriteFile(alone, nil, 0o600))
 	require.NoError(t, os.Mkdir(whole, 0o700))
 	for from, to := range map[string]string{r.path: alone, filepath.Dir(r.path): whole} {
-		if err := unix.Mount(from, to, "", unix.MS_BIND, ""); err != nil {
-			t.Skip("needs the right to mount: ", err)
-		}
-		t.Cleanup(func() { require.NoError(t, unix.Unmount(to, unix.MNT_DETACH)) })
+		testkit.BindMount(t, from, to)
 	}
 	err := read(alone)
 	require.ErrorIs(t, err, appfile.ErrMountedAlone)

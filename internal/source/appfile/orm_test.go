@@ -43,7 +43,7 @@ func TestTablesOfTools(t *testing.T) {
 				return cmd.CombinedOutput()
 			}
 			if _, err := call(c.probe...); err != nil {
-				t.Skipf("%s is missing, or has no libraries of %s", c.program, c.tool)
+				testkit.RunsElsewhere(t, c.program+" is missing, or has no libraries of "+c.tool+"; `.ci/full orms` installs them")
 			}
 			text, err := os.ReadFile("testdata/" + c.app)
 			require.NoError(t, err)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 )
@@ -69,11 +70,8 @@ func TestRemovalWaitsForFrames(t *testing.T) {
 		r.order(id, "{}")
 	}
 	r.disconnect()
-	path, err := exec.LookPath("python3")
-	if err != nil {
-		t.Skip("needs python3: ", err)
-	}
-	program := exec.CommandContext(t.Context(), path, "-c", `
+	testkit.NeedsPrograms(t, "python3")
+	program := exec.CommandContext(t.Context(), "python3", "-c", `
 import sqlite3, sys
 c = sqlite3.connect(sys.argv[1], isolation_level=None, timeout=60)
 insert = "insert into outbox (aggregate_type, aggregate_id, type, payload) values ('order', '3', 'OrderPlaced', '{}')"

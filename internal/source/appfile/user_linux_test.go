@@ -10,14 +10,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 )
 
 // TestFileOfAnotherUser: a reader that is not the file's owner leaves it alone.
 func TestFileOfAnotherUser(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root can give a file away")
-	}
+	testkit.NeedsRoot(t)
 	r := newRig(t)
 	r.order(1, `{}`)
 	r.disconnect()
@@ -61,7 +60,7 @@ func TestFileOfAnotherUser(t *testing.T) {
 func TestReadAsAnother(t *testing.T) {
 	path := os.Getenv("OUTLOG_TEST_FILE")
 	if path == "" {
-		t.Skip("run by TestFileOfAnotherUser")
+		testkit.RunsElsewhere(t, "run by TestFileOfAnotherUser")
 	}
 	f, err := appfile.New(appfile.Options{Path: path})
 	require.NoError(t, err)

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capturestate"
 )
@@ -51,10 +52,7 @@ func TestReadOnlyMount(t *testing.T) {
 		r := newRigOf(t, format{pageSize: 512, encoding: "UTF-8", journal: journal}, people(100))
 		require.NoError(t, r.app.Close())
 		writable, mount := r.path, t.TempDir()
-		if err := unix.Mount(filepath.Dir(r.path), mount, "", unix.MS_BIND, ""); err != nil {
-			t.Skip("needs the right to mount: ", err)
-		}
-		t.Cleanup(func() { require.NoError(t, unix.Unmount(mount, unix.MNT_DETACH)) })
+		testkit.BindMount(t, filepath.Dir(r.path), mount)
 		require.NoError(t, unix.Mount("", mount, "", unix.MS_BIND|unix.MS_REMOUNT|unix.MS_RDONLY, ""))
 		readOnly := filepath.Join(mount, "app.db")
 		r.path = readOnly
