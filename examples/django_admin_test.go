@@ -130,7 +130,7 @@ type djangoAdmin struct {
 
 // startAdmin starts Django's server, and returns when it responds.
 func startAdmin(p *place, python string) djangoAdmin {
-	address := "127.0.0.1:" + freePort(p.t)
+	address := testkit.FreeAddress(p.t)
 	p.begin(python, "manage.py", "runserver", "--noreload", address)
 	jar, err := cookiejar.New(nil)
 	require.NoError(p.t, err)

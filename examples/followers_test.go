@@ -77,7 +77,7 @@ func TestSiteFollowsHeadquarters(t *testing.T) {
 		INSERT INTO prices VALUES ('jam', 1), ('oil', 2), ('tea', 3)`)
 	mustExec(t, catalog, insertEvent, "site", "other-shop", "Close", "{}")
 	mustExec(t, catalog, insertEvent, "site", "shop", "Count", "{}")
-	address := "127.0.0.1:" + freePort(t)
+	address := testkit.FreeAddress(t)
 	args := []string{"--file", "downward.yaml", "--http", address, "--from", "beginning"}
 	kill := p.runOutlog(args...)
 	p.begin("python3", "follow.py", "http://"+address, "shop", "--interval", "0.05")
@@ -121,7 +121,7 @@ func TestStreamReaderInNode(t *testing.T) {
 // readAcrossRebuild runs a reader while the log and its stream are replaced.
 func (p *place) readAcrossRebuild(program string, args ...string) {
 	const token = "a-token-of-sixteen-characters"
-	address := "127.0.0.1:" + freePort(p.t)
+	address := testkit.FreeAddress(p.t)
 	p.env = append(p.env, "OUTLOG_RUN_NATS_TOKEN="+token, "NATS_PASSWORD="+token, "NATS_URL=nats://"+address)
 	app := p.createDatabase("app.db")
 

@@ -10,11 +10,11 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -121,22 +121,12 @@ func next(t *testing.T, lines *bufio.Scanner, n int) (list []string) {
 	return list
 }
 
-// freePort is one that nothing listens on now.
-func freePort(t *testing.T) string {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer ln.Close()
-	_, port, err := net.SplitHostPort(ln.Addr().String())
-	require.NoError(t, err)
-	return port
-}
-
 // deliver runs an example: order places three orders, receiver and worker take them.
 func (p *place) deliver(order, receiver, worker []string) {
 	t := p.t
 	outlog, err := built()
 	require.NoError(t, err)
-	port := freePort(t)
+	port := strconv.Itoa(testkit.FreePort(t))
 	config, err := os.ReadFile(filepath.Join(p.dir, run.FileName))
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(p.dir, run.FileName), bytes.ReplaceAll(config, []byte(":3000"), []byte(":"+port)), 0o600))
@@ -204,7 +194,7 @@ func TestPHP(t *testing.T) {
 	server := `exec php -d display_errors=1 -S "127.0.0.1:$0" receiver.php`
 	p := newPlace(t, "php")
 	p.pullPath = "/pull/reports"
-	port := freePort(t)
+	port := strconv.Itoa(testkit.FreePort(t))
 	p.begin("sh", "-c", server, port) // without its secret
 	require.Eventually(t, func() bool {
 		answer, err := http.Post("http://127.0.0.1:"+port, "application/json", strings.NewReader("{}"))

@@ -2,7 +2,6 @@ package node_test
 
 import (
 	"fmt"
-	"net"
 	"net/url"
 	"path/filepath"
 	"strings"
@@ -35,10 +34,10 @@ func startServers(t *testing.T, n int) *servers {
 	c := &servers{t: t, running: make([]*server.Server, n)}
 	var routes []*url.URL
 	for i := range n {
-		o := &server.Options{ServerName: fmt.Sprint("s", i), Host: "127.0.0.1", Port: freePort(t), NoSigs: true, JetStream: true,
+		o := &server.Options{ServerName: fmt.Sprint("s", i), Host: "127.0.0.1", Port: testkit.FreePort(t), NoSigs: true, JetStream: true,
 			StoreDir: filepath.Join(t.TempDir(), "jetstream")}
 		if n > 1 {
-			o.Cluster = server.ClusterOpts{Name: "c", Host: "127.0.0.1", Port: freePort(t)}
+			o.Cluster = server.ClusterOpts{Name: "c", Host: "127.0.0.1", Port: testkit.FreePort(t)}
 			routes = append(routes, &url.URL{Scheme: "nats", Host: fmt.Sprintf("127.0.0.1:%d", o.Cluster.Port)})
 		}
 		c.options = append(c.options, o)
@@ -57,14 +56,6 @@ func startServers(t *testing.T, n int) *servers {
 		}
 	})
 	return c
-}
-
-// freePort returns an unused port.
-func freePort(t *testing.T) int {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer ln.Close()
-	return ln.Addr().(*net.TCPAddr).Port
 }
 
 func (c *servers) start(i int) {

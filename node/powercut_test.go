@@ -21,6 +21,7 @@ import (
 
 	"outlog/broker"
 	"outlog/consumer"
+	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
@@ -206,7 +207,7 @@ func recordPower(t *testing.T, synchronous string) *power {
 		trace = recorded[synchronous]
 	}
 	if trace == "" {
-		dir, err := os.MkdirTemp("", "outlog-power-*")
+		dir, err := os.MkdirTemp(platform.Resolve(os.TempDir()), "outlog-power-*")
 		require.NoError(t, err)
 		trace = filepath.Join(dir, "strace")
 		recorded[synchronous] = trace

@@ -7,13 +7,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
 
 // TestNetworkFileSystemIsRefused: by the directory that the file really is in,
 // before anything is created there; and not when told to go on.
 func TestNetworkFileSystemIsRefused(t *testing.T) {
-	local, share := t.TempDir(), t.TempDir()
+	local, share := t.TempDir(), testkit.RealTempDir(t)
 	store.PretendRemote(t, map[string]string{share: "NFS"})
 	path := filepath.Join(share, "outlog.db")
 	_, err := store.Open(t.Context(), store.Options{Path: path})

@@ -76,7 +76,7 @@ func newParent(t *testing.T, settings, script string, flags ...string) *parent {
 	testkit.NeedsPrograms(t, "sh", "cat", "cp", "mkdir", "mv", "rm", "sleep", "tee", "touch") // what most scripts use
 	args := append([]string{"run", "--http", "127.0.0.1:0"}, flags...)
 	p := &parent{t: t, Cmd: exec.CommandContext(testkit.Limited(t), "outlog", append(args, "--", "sh", "-c", script)...)}
-	p.Dir = t.TempDir()
+	p.Dir = testkit.RealTempDir(t)
 	p.Stdout = &p.out
 	p.Stderr = &p.out
 	p.WaitDelay = 10 * time.Second

@@ -2,10 +2,10 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"net"
 	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -21,7 +21,8 @@ import (
 func TestServiceManagerIsNotified(t *testing.T) {
 	atWork(t, nil)
 	require.NoError(t, os.WriteFile("outlog.yaml", []byte("dir: events\n"), 0o600))
-	socket := filepath.Join(t.TempDir(), "notify")
+	// A socket's path is limited to 107 bytes, which the temporary directory alone may exceed.
+	socket := fmt.Sprintf("/proc/%d/cwd/notify", os.Getpid())
 	manager, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
 	require.NoError(t, err)
 	defer manager.Close()

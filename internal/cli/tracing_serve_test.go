@@ -13,11 +13,12 @@ import (
 	"testing"
 	"time"
 
-	"outlog/internal/service/process"
-
 	"github.com/stretchr/testify/require"
 	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
 	"google.golang.org/protobuf/proto"
+
+	"outlog/internal/dev/testkit"
+	"outlog/internal/service/process"
 )
 
 // startTraced runs `outlog serve` with spans for an endpoint, places an order, and
@@ -92,11 +93,8 @@ func TestDeadCollectorDoesNoHarm(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer ln.Close() // accepts and says nothing
-	gone, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	require.NoError(t, gone.Close())
 	for name, c := range map[string]struct{ endpoint, drain, says string }{
-		"refuses":       {"http://" + gone.Addr().String(), longDrain, "traces are not exported and are lost"},
+		"refuses":       {"http://" + testkit.FreeAddress(t), longDrain, "traces are not exported and are lost"},
 		"never answers": {"http://" + ln.Addr().String(), "500ms", "the last spans were not exported in time"},
 	} {
 		s := startTraced(t, c.endpoint, c.drain)

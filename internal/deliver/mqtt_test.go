@@ -37,15 +37,13 @@ type mosquitto struct {
 // newMosquitto starts a broker. The user shop may use shop/#, and other clients may only read it.
 func newMosquitto(t *testing.T, settings string) *mosquitto {
 	testkit.NeedsPrograms(t, "mosquitto_passwd")
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	require.NoError(t, ln.Close())
+	port := testkit.FreePort(t)
 	me, err := user.Current()
 	require.NoError(t, err)
-	m := &mosquitto{t: t, dir: t.TempDir(), address: ln.Addr().String()}
+	m := &mosquitto{t: t, dir: t.TempDir(), address: fmt.Sprint("127.0.0.1:", port)}
 	for name, text := range map[string]string{
 		"acl":  "topic read shop/#\nuser shop\ntopic readwrite shop/#\n",
-		"conf": fmt.Sprintf("user %s\nallow_anonymous true\npassword_file passwords\nacl_file acl\nlistener %d 127.0.0.1\n%s", me.Username, ln.Addr().(*net.TCPAddr).Port, settings),
+		"conf": fmt.Sprintf("user %s\nallow_anonymous true\npassword_file passwords\nacl_file acl\nlistener %d 127.0.0.1\n%s", me.Username, port, settings),
 	} {
 		require.NoError(t, os.WriteFile(filepath.Join(m.dir, name), []byte(text), 0o600))
 	}
@@ -184,7 +182,7 @@ func TestMQTTBrokerIsKilled(t *testing.T) {
 func TestMQTTOverWebSocket(t *testing.T) {
 	t.Parallel()
 	cert, key := testkit.SelfSigned(t, "broker")
-	address := freeAddress(t)
+	address := testkit.FreeAddress(t)
 	m := newMosquitto(t, fmt.Sprintf("listener %s 127.0.0.1\nsocket_domain ipv4\nprotocol websockets\ncertfile %s\nkeyfile %s\n", address[strings.Index(address, ":")+1:], cert, key))
 	tunnels := make(chan string, 10)
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -240,11 +238,4 @@ func TestMQTTRefusalsAreExplained(t *testing.T) {
 		}()
 		require.ErrorContains(t, open(t, Spec{To: &mqtt.MQTT{URL: "mqtt://" + ln.Addr().String(), Topic: "a", Retain: true}}).sendUnlogged(t.Context(), event).Err(), want)
 	}
-}
-
-func freeAddress(t *testing.T) string {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	require.NoError(t, ln.Close())
-	return ln.Addr().String()
 }

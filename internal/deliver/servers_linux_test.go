@@ -53,7 +53,7 @@ func (c certificates) shell(line string) {
 
 // serve starts a server whose configuration has DIR and ADDRESS, and returns its URL.
 func (c certificates) serve(command, config string) string {
-	address := freeAddress(c.t)
+	address := testkit.FreeAddress(c.t)
 	file := filepath.Join(c.dir, address+".conf")
 	require.NoError(c.t, os.WriteFile(file, []byte(strings.NewReplacer("DIR", c.dir, "ADDRESS", address).Replace(config)), 0o600))
 	cmd := c.command("exec " + command + " " + file)

@@ -3,7 +3,6 @@ package webhook
 import (
 	"context"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -16,6 +15,7 @@ import (
 
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/network"
+	"outlog/internal/dev/testkit"
 )
 
 var event = kind.Event{ID: "01M8QSARB7T4FP4EPNWNG0Z3R8", Type: "OrderPlaced", Body: []byte(`{"type":"OrderPlaced","payload":{"qty":2}}`)}
@@ -113,10 +113,7 @@ func TestRetryAfter(t *testing.T) {
 // TestNoConnectionIsAnOutage: a failed connection is an outage. A connection
 // without an answer is not, because the event may be crashing the receiver.
 func TestNoConnectionIsAnOutage(t *testing.T) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	require.NoError(t, ln.Close())
-	err = hookTo(t, "http://"+ln.Addr().String()).Send(t.Context(), event).Err()
+	err := hookTo(t, "http://"+testkit.FreeAddress(t)).Send(t.Context(), event).Err()
 	require.ErrorContains(t, err, "no connection: ")
 
 	err = serving(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }).Send(t.Context(), event).Err()

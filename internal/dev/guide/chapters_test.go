@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -30,8 +31,9 @@ func TestGuide(t *testing.T) {
 	require.Len(t, pages, 10)
 	client, err := filepath.Abs(root + "/clients/python")
 	require.NoError(t, err)
-	parent, console := t.TempDir(), freePort(t)
-	ports := strings.NewReplacer("7117", console, "7118", freePort(t), "3000", freePort(t), "8443", freePort(t))
+	freePort := func() string { return strconv.Itoa(testkit.FreePort(t)) }
+	parent, console := testkit.RealTempDir(t), freePort()
+	ports := strings.NewReplacer("7117", console, "7118", freePort(), "3000", freePort(), "8443", freePort())
 	for _, page := range append(pages, root+"/docs/fleet/quickstart.md", root+"/README.md") {
 		t.Run(filepath.Base(page), func(t *testing.T) {
 			if strings.HasSuffix(page, "node.md") {

@@ -4,7 +4,6 @@ package guide
 
 import (
 	"bytes"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -81,13 +80,4 @@ func await(t *testing.T, what string, read func() string, fits func(string) bool
 		}
 		require.True(t, time.Now().Before(end), "%s\nbut it prints:\n%s", what, got)
 	}
-}
-
-func freePort(t *testing.T) string {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer listener.Close()
-	_, port, err := net.SplitHostPort(listener.Addr().String())
-	require.NoError(t, err)
-	return port
 }

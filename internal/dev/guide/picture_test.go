@@ -40,7 +40,7 @@ func TestPicture(t *testing.T) {
 		}
 	}))
 	defer receiver.Close()
-	s, console := newShell(t, t.TempDir()), "127.0.0.1:"+freePort(t)
+	s, console := newShell(t, t.TempDir()), testkit.FreeAddress(t)
 	require.NoError(t, os.WriteFile(filepath.Join(s.dir, "outlog.yaml"), fmt.Appendf(nil, `
 database: app.db
 http: %s

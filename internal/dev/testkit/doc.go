@@ -18,7 +18,7 @@
 //   - A write that is lost leaves what was there before, or zeros.
 //
 // The program must name its files in full, or by directory descriptors as Go
-// does, and not append (O_APPEND).
+// does, and not append (O_APPEND). The directory's path must have no symbolic links.
 //
 // Memory that is mapped is not seen. Recording.Mapped names the files that were
 // mapped for writing, so that a test can see that there is only SQLite's -shm,

@@ -116,9 +116,9 @@ func TestRecord(t *testing.T) {
 	if err := testkit.CanRecord(); err != nil {
 		t.Skip("NOTHING IS RECORDED: ", err)
 	}
-	root := t.TempDir()
+	root := testkit.RealTempDir(t)
 	file := filepath.Join(t.TempDir(), "trace")
-	require.NoError(t, testkit.Record(file, t.Output(), nil, "sh", "-c", `mkdir $0/a && echo one > $0/a/x && mv $0/a/x $0/a/y && echo done`, root))
+	require.NoError(t, testkit.Record(file, t.Output(), nil, "sh", "-c", `mkdir "$0/a" && echo one > "$0/a/x" && mv "$0/a/x" "$0/a/y" && echo done`, root))
 	r, err := testkit.LoadRecording(file, root)
 	require.NoError(t, err)
 	require.Len(t, r.Said, 1)

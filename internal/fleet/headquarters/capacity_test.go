@@ -29,7 +29,7 @@ var (
 
 // siteLines starts headquarters in a process of its own, and returns a line for each site.
 func siteLines(t *testing.T, dir string, sites int) (lines []*broker.Line) {
-	at := broker.NATS{Listen: fmt.Sprint("127.0.0.1:", freePort(t))}
+	at := broker.NATS{Listen: testkit.FreeAddress(t)}
 	if !*builtIn {
 		address, _ := hubProcess(t, "") // of its own, because each connection takes a file descriptor at both ends
 		at = broker.NATS{URL: "nats://" + address}

@@ -27,7 +27,7 @@ func TestKilled(t *testing.T) {
 	var direct, metered []string
 	var lines []*meter
 	var killServer func()
-	first := freePort(t)
+	first := testkit.FreePort(t)
 	for _, port := range []int{first, -1, -1} {
 		var address string
 		address, killServer = hubProcess(t, fmt.Sprintf(`cluster { name: hub, host: "127.0.0.1", port: %d, no_advertise: true, routes: ["nats://127.0.0.1:%d"] }`, port, first))

@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"fmt"
 	"io"
-	"net"
 	"net/url"
 	"os"
 	"os/exec"
@@ -22,17 +21,10 @@ import (
 	"outlog/node"
 )
 
-func freePort(t *testing.T) int {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	require.NoError(t, ln.Close())
-	return ln.Addr().(*net.TCPAddr).Port
-}
-
 // cluster starts three NATS servers that know each other, with these changes to the options
 // of each.
 func cluster(t *testing.T, changes ...func(*server.Options)) (hubs []*hub, all broker.NATS) {
-	first := freePort(t)
+	first := testkit.FreePort(t)
 	var urls []string
 	for i, port := range []int{first, server.RANDOM_PORT, server.RANDOM_PORT} {
 		o := server.Options{ServerName: fmt.Sprint("hub-", i), Cluster: server.ClusterOpts{Name: "hub", Host: "127.0.0.1", Port: port},
@@ -120,7 +112,7 @@ func TestHubProcess(t *testing.T) {
 
 // hubProcess starts a NATS server in a process of its own, with more lines of configuration.
 func hubProcess(t *testing.T, config string) (address string, kill func()) {
-	dir, address := t.TempDir(), fmt.Sprint("127.0.0.1:", freePort(t))
+	dir, address := t.TempDir(), testkit.FreeAddress(t)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "hub.conf"), fmt.Appendf(nil, "listen: %q\n%s\n", address, config), 0o600))
 	return address, process(t, "TestHubProcess", dir, broker.NATS{})
 }

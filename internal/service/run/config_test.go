@@ -15,6 +15,7 @@ import (
 
 	"outlog/internal/deliver/command"
 	"outlog/internal/deliver/webhook"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/service/settings"
 )
 
@@ -31,7 +32,7 @@ retention: 30d
 // write makes a directory with a configuration, a program and secrets.
 func write(t *testing.T, text string) string {
 	t.Helper()
-	dir := t.TempDir()
+	dir := testkit.RealTempDir(t)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "send-mail"), []byte("#!/bin/sh\n"), 0o700))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "no-program"), nil, 0o600))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "region-1.creds"), nil, 0o600))
@@ -216,8 +217,8 @@ func TestSchema(t *testing.T) {
 	document, err := jsonschema.UnmarshalJSON(strings.NewReader(settings.Schema()))
 	require.NoError(t, err)
 	compiler := jsonschema.NewCompiler()
-	require.NoError(t, compiler.AddResource("outlog.json", document))
-	schema, err := compiler.Compile("outlog.json")
+	require.NoError(t, compiler.AddResource("outlog:settings", document))
+	schema, err := compiler.Compile("outlog:settings")
 	require.NoError(t, err)
 	validate := func(text string) error {
 		text = regexp.MustCompile(`env:CRM_\w+`).ReplaceAllString(text, `"$0"`) // in a list, the library would see a mapping

@@ -282,7 +282,7 @@ func randomRows(random *rand.Rand, round int) (rows []row) {
 
 // copyWith returns a copy of the shop whose log has other content.
 func (s *shop) copyWith(t *testing.T, content []byte) *shop {
-	c := &shop{t: t, dir: t.TempDir(), targets: s.targets, rows: maps.Clone(s.rows), arrived: maps.Clone(s.arrived), verdict: s.verdict}
+	c := &shop{t: t, dir: testkit.RealTempDir(t), targets: s.targets, rows: maps.Clone(s.rows), arrived: maps.Clone(s.arrived), verdict: s.verdict}
 	require.NoError(t, os.CopyFS(c.dir, os.DirFS(s.dir)))
 	require.NoError(t, os.WriteFile(c.database(), content, 0o600))
 	return c

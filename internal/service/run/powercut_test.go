@@ -270,7 +270,7 @@ func TestPowerCut(t *testing.T) {
 		t.Skip("THE POWER CUT IS NOT TESTED: ", err)
 	}
 	t.Parallel()
-	dir, trace := platform.Resolve(t.TempDir()), filepath.Join(t.TempDir(), "strace")
+	dir, trace := testkit.RealTempDir(t), filepath.Join(t.TempDir(), "strace")
 	require.NoError(t, testkit.Record(trace, errorsOnly{t.Output()}, []string{powerRole + "=application", "GOMAXPROCS=2"}, os.Args[0], dir))
 	recording, err := testkit.LoadRecording(trace, dir)
 	require.NoError(t, err)

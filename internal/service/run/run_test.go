@@ -42,7 +42,7 @@ type app struct {
 
 func newApp(t *testing.T) *app {
 	t.Helper()
-	a := &app{t: t, dir: t.TempDir()}
+	a := &app{t: t, dir: testkit.RealTempDir(t)}
 	var err error
 	a.db, err = sql.Open("sqlite", filepath.Join(a.dir, "app.db")+"?_pragma=journal_mode(wal)&_pragma=busy_timeout(5000)")
 	require.NoError(t, err)

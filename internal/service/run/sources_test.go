@@ -184,7 +184,7 @@ func TestDataDirBehindALink(t *testing.T) {
 		{"big/v1.db", "app.db big/v1.db", "big/v1.db", true},
 		{"big/v1.db", "", "big/v1.db", true},
 	} {
-		root := realPath(t.TempDir())
+		root := testkit.RealTempDir(t)
 		if err := os.Symlink(c.target, filepath.Join(root, "app.db")); err != nil {
 			t.Skip(err)
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 )
 
@@ -29,7 +30,7 @@ func TestEmptiedLogIsNoFirstStart(t *testing.T) {
 
 func TestSeveralFilesWithoutDirGetAWarning(t *testing.T) {
 	t.Parallel()
-	path := filepath.Join(t.TempDir(), FileName)
+	path := filepath.Join(testkit.RealTempDir(t), FileName)
 	for text, want := range map[string]int{"database: [a.db, b.db]": 1, "database: [a.db]": 0, "database: [a.db, b.db]\ndir: events": 0} {
 		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 		c, err := Read(path)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
@@ -57,7 +58,7 @@ func TestReadIsSynced(t *testing.T) {
 			stop()
 			var names []string
 			for _, name := range synced() {
-				relative, err := filepath.Rel(filepath.Dir(r.path), name)
+				relative, err := filepath.Rel(filepath.Dir(platform.Resolve(r.path)), name)
 				require.NoError(t, err)
 				names = append(names, relative)
 			}
