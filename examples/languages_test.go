@@ -123,6 +123,7 @@ func next(t *testing.T, lines *bufio.Scanner, n int) (list []string) {
 
 // deliver runs an example: order places three orders, receiver and worker take them.
 func (p *place) deliver(order, receiver, worker []string) {
+	testkit.NeedsPrograms(p.t, "sh")
 	t := p.t
 	outlog, err := built()
 	require.NoError(t, err)
@@ -159,7 +160,7 @@ func (p *place) deliver(order, receiver, worker []string) {
 func needs(t *testing.T, program string, args ...string) {
 	t.Helper()
 	if out, err := exec.CommandContext(t.Context(), program, args...).CombinedOutput(); err != nil {
-		t.Skipf("%s %v: %v %s", program, args, err, out)
+		t.Skipf("the test needs `%s %s` to work: %v %s", program, strings.Join(args, " "), err, out)
 	}
 }
 

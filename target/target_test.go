@@ -6,7 +6,6 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"testing"
 
@@ -28,9 +27,7 @@ func open(t *testing.T) *node.Node {
 }
 
 func TestCommandAndWorker(t *testing.T) {
-	if runtime.GOOS == "windows" {
-		t.Skip("the command needs sh")
-	}
+	testkit.NeedsPrograms(t, "sh", "cat")
 	n, file := open(t), filepath.Join(t.TempDir(), "got")
 	ctx, stop := context.WithCancel(testkit.Limited(t))
 	defer stop()

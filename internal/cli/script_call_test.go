@@ -32,7 +32,11 @@ var ownProcess = []string{"run", "serve", "demo", "torture", "bench", "test-requ
 // surroundings guards the process's directory, environment and log, which a call borrows for its script.
 var surroundings sync.Mutex
 
-const variablesKey = "variables"
+// The keys of a script's values.
+const (
+	variablesKey = "variables"
+	testKey      = "test"
+)
 
 // runScripts runs the scripts of a folder in parallel. No other test may run meanwhile.
 func runScripts(t *testing.T, dir string, setup func(*testscript.Env) error) {
@@ -47,6 +51,7 @@ func runScripts(t *testing.T, dir string, setup func(*testscript.Env) error) {
 		Setup: func(env *testscript.Env) error {
 			env.Values[runningKey] = running{}
 			env.Values[variablesKey] = variables
+			env.Values[testKey] = env.T()
 			return setup(env)
 		},
 		Condition: func(name string) (bool, error) {

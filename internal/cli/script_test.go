@@ -51,6 +51,7 @@ var scriptCommands = map[string]func(*testscript.TestScript, bool, []string){
 	"id":     scriptID,
 	"mode":   scriptMode,
 	"murder": scriptMurder,
+	"needs":  scriptNeeds,
 	"serve":  scriptServe,
 	"sql":    scriptSQL,
 	"until":  scriptUntil,
@@ -61,6 +62,12 @@ func arguments(ts *testscript.TestScript, neg, ok bool, usage string) {
 	if neg || !ok {
 		ts.Fatalf("usage: %s", usage)
 	}
+}
+
+// scriptNeeds skips the script unless all the programs are installed.
+func scriptNeeds(ts *testscript.TestScript, neg bool, args []string) {
+	arguments(ts, neg, len(args) > 0, "needs PROGRAM...")
+	testkit.NeedsPrograms(ts.Value(testKey).(testing.TB), args...)
 }
 
 // scriptAppend puts an event into the log of a directory, which it makes if it

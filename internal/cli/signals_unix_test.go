@@ -17,6 +17,7 @@ import (
 
 // TestCommandsDoNotInheritAnIgnoredSIGPIPE: a pipeline in a command would never end.
 func TestCommandsDoNotInheritAnIgnoredSIGPIPE(t *testing.T) {
+	testkit.NeedsPrograms(t, "sh")
 	_, stop := handleSignals(false)
 	defer stop()
 	require.EqualError(t, exec.CommandContext(t.Context(), "sh", "-c", "kill -PIPE $$").Run(), "signal: broken pipe")
@@ -24,6 +25,7 @@ func TestCommandsDoNotInheritAnIgnoredSIGPIPE(t *testing.T) {
 
 // TestStopsWhenItsWrapperIsKilled: the shell stands in for the script of the npm package.
 func TestStopsWhenItsWrapperIsKilled(t *testing.T) {
+	testkit.NeedsPrograms(t, "sh")
 	dir := filepath.Join(t.TempDir(), "data")
 	wrapper := exec.Command("sh", "-c", `OUTLOG_WRAPPER_PID=$$ outlog run --dir "$0" --http 127.0.0.1:0 & wait`, dir)
 	wrapper.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}

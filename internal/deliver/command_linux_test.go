@@ -8,9 +8,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/deliver/command"
+	"outlog/internal/dev/testkit"
 )
 
 func shell(t *testing.T, script string, args ...string) *client {
+	testkit.NeedsPrograms(t, "/bin/sh", "cat")
 	return open(t, Spec{To: &command.Command{Args: append([]string{"/bin/sh", "-c", script}, args...)}, Timeout: time.Minute})
 }
 

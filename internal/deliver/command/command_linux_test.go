@@ -23,6 +23,7 @@ var event = kind.Event{ID: "01M8QSARB7T4FP4EPNWNG0Z3R8", Type: "OrderPlaced", Bo
 
 // shell returns the sender of a command that runs a script.
 func shell(t *testing.T, script string, args ...string) kind.Sender {
+	testkit.NeedsPrograms(t, "/bin/sh", "cat", "sleep")
 	sender, err := (&Command{Args: append([]string{"/bin/sh", "-c", script}, args...)}).Open(kind.Env{})
 	require.NoError(t, err)
 	return sender
@@ -79,6 +80,7 @@ func requireEnds(t *testing.T, alive *os.File) {
 
 // TestCommandDiesWithThisProcess, also when that is killed.
 func TestCommandDiesWithThisProcess(t *testing.T) {
+	testkit.NeedsPrograms(t, "/bin/sleep")
 	if os.Getenv("OUTLOG_TEST_SLEEPS") != "" {
 		_ = (&sender{path: "/bin/sleep", args: []string{"60"}}).Send(t.Context(), event)
 		return

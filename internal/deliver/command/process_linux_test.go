@@ -12,11 +12,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
+
+	"outlog/internal/dev/testkit"
 )
 
 // TestOrphansAreReaped, but no command loses its exit status to the reaper. A subreaper inherits
 // orphans as process 1 does.
 func TestOrphansAreReaped(t *testing.T) {
+	testkit.NeedsPrograms(t, "true")
 	require.NoError(t, unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
 	defer func() { require.NoError(t, unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)) }()
 	zombie := func(pid string) func() bool {

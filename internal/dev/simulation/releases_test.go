@@ -17,6 +17,7 @@ import (
 
 // launchWithChild is launch for `outlog run -- COMMAND`. It returns once the child runs.
 func (l *life) launchWithChild() (awaitReady func()) {
+	testkit.NeedsPrograms(l.t, "sh", "sleep", "touch")
 	started := l.newName("started")
 	awaitReady = l.launch("--", "sh", "-c", `trap 'exit 0' TERM; touch "$0"; while :; do sleep 0.1; done`, started)
 	l.await("the child", testkit.Limit, func() bool { return platform.Exists(started) })

@@ -113,6 +113,7 @@ func TestLie(t *testing.T) {
 
 // TestRecord records a real program, if that is possible here.
 func TestRecord(t *testing.T) {
+	testkit.NeedsPrograms(t, "sh", "mkdir", "mv")
 	if err := testkit.CanRecord(); err != nil {
 		t.Skip("NOTHING IS RECORDED: ", err)
 	}

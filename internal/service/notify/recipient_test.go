@@ -7,7 +7,6 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"runtime"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -58,9 +57,7 @@ func TestWebhookGetsTheSignedDocument(t *testing.T) {
 }
 
 func TestCommandGetsTheDocumentAndItsText(t *testing.T) {
-	if runtime.GOOS == "windows" {
-		t.Skip("it needs sh")
-	}
+	testkit.NeedsPrograms(t, "sh", "cat")
 	c := configOf(t, `notify: [sh, -c, 'cat > got; echo "$EVENT_TEXT" >> got']`)
 	to := NewRecipient(c, webhook.Secret{})
 	require.False(t, to.Signs)

@@ -214,6 +214,7 @@ func TestConfigErrors(t *testing.T) {
 
 // TestSchema: an editor with the schema accepts and refuses what the parser does.
 func TestSchema(t *testing.T) {
+	testkit.NeedsPrograms(t, "sleep")
 	document, err := jsonschema.UnmarshalJSON(strings.NewReader(settings.Schema()))
 	require.NoError(t, err)
 	compiler := jsonschema.NewCompiler()

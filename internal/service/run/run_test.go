@@ -366,6 +366,7 @@ func TestWorkersKeepTheOrder(t *testing.T) {
 // TestCommandGetsEachEvent also checks that a webhook is signed with the secret
 // that outlog generated.
 func TestCommandGetsEachEvent(t *testing.T) {
+	testkit.NeedsPrograms(t, "/bin/sh", "cat")
 	a := newApp(t)
 	require.NoError(t, os.WriteFile(filepath.Join(a.dir, "keep"), []byte("#!/bin/sh\ncat >> kept\n"), 0o700))
 	signed := make(chan error, 1)
@@ -500,6 +501,7 @@ func TestAttemptsTakeThreeDays(t *testing.T) {
 // TestLogHasNoPayloads, also of an invalid row, or when a failing target repeats them. Nor
 // does it have the path of a webhook, which may be a secret.
 func TestLogHasNoPayloads(t *testing.T) {
+	testkit.NeedsPrograms(t, "sh", "cat")
 	t.Parallel()
 	echo := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)

@@ -255,6 +255,7 @@ func TestPathIsFollowed(t *testing.T) {
 // TestClaimEndsWhileCommandsStart: a child process shares every descriptor until it runs its program.
 // The import at a stop opens the file again at once, while a target may start a command.
 func TestClaimEndsWhileCommandsStart(t *testing.T) {
+	testkit.NeedsPrograms(t, "true")
 	r := newRig(t)
 	r.order(1, `{}`)
 	ended := make(chan struct{})
