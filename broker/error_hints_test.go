@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
 )
 
 func TestServerWithoutJetStreamIsNamed(t *testing.T) {
@@ -24,7 +26,7 @@ func TestUnknownAuthorityNamesTheSetting(t *testing.T) {
 	o := quick(t)
 	o.NATS = NATS{URL: "tls://" + hub.Listening()}
 	b, _ := run(t, o)
-	require.Eventually(t, func() bool { return strings.Contains(b.State().Reason, "--nats-ca") }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(b.State().Reason, "--nats-ca") }, testkit.Limit, time.Millisecond)
 
 	line, err := NewLine(o.NATS, "site", nil)
 	require.NoError(t, err)

@@ -122,7 +122,7 @@ func TestHubEndsAConnectionThatSkipsTheLogin(t *testing.T) {
 	conn, err := tls.Dial("tcp", h.Address(), &tls.Config{InsecureSkipVerify: true})
 	require.NoError(t, err)
 	defer conn.Close()
-	require.NoError(t, conn.SetDeadline(time.Now().Add(time.Minute)))
+	require.NoError(t, conn.SetDeadline(time.Now().Add(testkit.Limit)))
 	_, err = io.WriteString(conn, "GET / HTTP/1.1\r\nHost: hub\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: b3V0bG9nb3V0bG9nb3V0bA==\r\n\r\n")
 	require.NoError(t, err)
 	in := bufio.NewReader(conn)
@@ -141,7 +141,7 @@ func TestHubConfinesASite(t *testing.T) {
 	conn, err := startTestHub(t).client("a", "secret-a")
 	require.NoError(t, err)
 	refused := func(err error, what, subject string) {
-		require.NoError(t, errors.Join(err, conn.FlushTimeout(time.Minute)))
+		require.NoError(t, errors.Join(err, conn.FlushTimeout(testkit.Limit)))
 		require.ErrorContains(t, conn.LastError(), fmt.Sprintf("Violation for %s to %q", what, subject))
 	}
 	for _, subject := range []string{"up.a", "up.b", "up.*", "_INBOX_b.>", "_INBOX_ab.>", "$SYS.>", ">"} {
@@ -161,15 +161,15 @@ func TestHubExpelsRevokedSites(t *testing.T) {
 	idle, err := h.client("b", "secret-b")
 	require.NoError(t, err)
 	h.Expel(t.Context(), "b")
-	require.NoError(t, idle.FlushTimeout(time.Minute), "its secret is still valid")
+	require.NoError(t, idle.FlushTimeout(testkit.Limit), "its secret is still valid")
 
 	h.secrets.Delete("a")
 	require.Error(t, echo(t, busy), "the very next request is not answered")
-	require.Eventually(t, func() bool { return errors.Is(echo(t, busy), nats.ErrAuthorization) }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return errors.Is(echo(t, busy), nats.ErrAuthorization) }, testkit.Limit, 10*time.Millisecond)
 
 	h.secrets.Store("b", "replaced")
 	h.Expel(t.Context(), "b")
-	require.Eventually(t, idle.IsClosed, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, idle.IsClosed, testkit.Limit, 10*time.Millisecond)
 	require.NoError(t, echo(t, h.line("b", "replaced", h.pin)))
 }
 
@@ -182,8 +182,8 @@ func TestHubLimitsConnectionsOfASite(t *testing.T) {
 		require.NoError(t, err)
 		conns = append(conns, conn)
 	}
-	require.Eventually(t, conns[0].IsClosed, time.Minute, 10*time.Millisecond)
-	require.NoError(t, conns[1].FlushTimeout(time.Minute))
+	require.Eventually(t, conns[0].IsClosed, testkit.Limit, 10*time.Millisecond)
+	require.NoError(t, conns[1].FlushTimeout(testkit.Limit))
 }
 
 // TestLineThroughAProxy reaches the hub under a name that only the proxy knows.

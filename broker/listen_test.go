@@ -53,7 +53,7 @@ func client(url string) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.Limit)
 	defer cancel()
 	c, err := js.CreateOrUpdateConsumer(ctx, "OUTLOG_testlog", jetstream.ConsumerConfig{Durable: "elsewhere", AckPolicy: jetstream.AckExplicitPolicy})
 	if err != nil {
@@ -119,7 +119,7 @@ func TestClientMayReadAndNothingElse(t *testing.T) {
 	for _, subject := range []string{"outlog.order.Placed", "$JS.API.STREAM.DELETE." + stream, "$JS.API.STREAM.PURGE." + stream, "$JS.API.STREAM.UPDATE." + stream,
 		"$JS.API.STREAM.CREATE.OTHER", "$JS.API.STREAM.MSG.DELETE." + stream, "$JS.API.STREAM.SNAPSHOT." + stream, "$JS.API.CONSUMER.DURABLE.CREATE.OTHER.x", "$SYS.REQ.SERVER.PING", "anything"} {
 		require.NoError(t, conn.Publish(subject, []byte(`{}`)))
-		require.NoError(t, conn.FlushTimeout(10*time.Second))
+		require.NoError(t, conn.FlushTimeout(testkit.Limit))
 		requireDenied(t, denied, subject)
 	}
 	_, err = conn.SubscribeSync("$SYS.>")
@@ -141,7 +141,7 @@ func TestClientMayReadAndNothingElse(t *testing.T) {
 	require.NoError(t, err)
 	for subject, request := range map[string]string{"$JS.API.INFO": "", "$JS.API.STREAM.INFO." + stream: "", "$JS.API.STREAM.MSG.GET." + stream: `{"seq":1}`} {
 		require.NoError(t, conn.PublishRequest(subject, "outlog.order.Placed", []byte(request)))
-		_, err = answers.NextMsg(10 * time.Second)
+		_, err = answers.NextMsg(testkit.Limit)
 		require.NoError(t, err, subject)
 	}
 	require.EqualValues(t, 10, tail(t, p).LastSeq)
@@ -158,7 +158,7 @@ func TestClientOfAnOlderLibrary(t *testing.T) {
 	conn, js := olderClient(t, b)
 	published, err := conn.SubscribeSync("outlog.>")
 	require.NoError(t, err)
-	require.NoError(t, conn.FlushTimeout(10*time.Second))
+	require.NoError(t, conn.FlushTimeout(testkit.Limit))
 	large := messages(11, 1000)
 	for i := range large {
 		large[i].Record.Payload = make([]byte, 4<<10)
@@ -168,7 +168,7 @@ func TestClientOfAnOlderLibrary(t *testing.T) {
 	pulled, err := js.PullSubscribe("outlog.>", "older", nats.BindStream(b.StreamName()))
 	require.NoError(t, err)
 	for position := int64(0); position < 1010; {
-		batch, err := pulled.Fetch(500, nats.MaxWait(10*time.Second))
+		batch, err := pulled.Fetch(500, nats.MaxWait(testkit.Limit))
 		require.NoError(t, err)
 		for _, m := range batch {
 			position++
@@ -177,7 +177,7 @@ func TestClientOfAnOlderLibrary(t *testing.T) {
 		}
 	}
 	for position := range int64(1000) {
-		m, err := published.NextMsg(10 * time.Second)
+		m, err := published.NextMsg(testkit.Limit)
 		require.NoError(t, err)
 		require.Equal(t, message(position+11).Record.EventID, m.Header.Get("ce-id"))
 	}
@@ -250,7 +250,7 @@ func requireDenied(t *testing.T, denied <-chan error, subject string) {
 	select {
 	case err := <-denied:
 		require.ErrorIs(t, err, nats.ErrPermissionViolation, subject)
-	case <-time.After(10 * time.Second):
+	case <-time.After(testkit.Limit):
 		require.FailNow(t, "allowed", subject)
 	}
 }

@@ -304,7 +304,7 @@ func TestFetchFailsWhileBrokerIsDown(t *testing.T) {
 		select {
 		case err := <-failed:
 			require.Error(t, err)
-		case <-time.After(time.Minute):
+		case <-time.After(testkit.Limit):
 			require.FailNow(t, "Fetch hangs")
 		}
 		_, err = s.Fetch(testkit.Limited(t), 1)
@@ -339,7 +339,7 @@ func TestCloseEndsFetch(t *testing.T) {
 			}
 			ended <- err
 		}()
-		require.Eventually(t, func() bool { return s.reader.Load() != nil }, time.Minute, time.Millisecond)
+		require.Eventually(t, func() bool { return s.reader.Load() != nil }, testkit.Limit, time.Millisecond)
 		s.Close()
 		require.ErrorIs(t, testkit.Receive(t, ended), ErrClosed)
 	})

@@ -95,7 +95,7 @@ func TestDeadConnectionIsReplaced(t *testing.T) {
 	require.Eventually(t, func() bool {
 		_, err := publisher.Append(t.Context(), 0, []relay.Message{message(1)})
 		return err == nil
-	}, 30*time.Second, 10*time.Millisecond)
+	}, testkit.Limit, 10*time.Millisecond)
 }
 
 func TestLostPublishTimesOutOnALiveConnection(t *testing.T) {

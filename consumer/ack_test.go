@@ -32,7 +32,7 @@ func TestAckComesAfterCommit(t *testing.T) {
 	require.Zero(t, src.acked.Load())
 	gate.Open()
 	require.NoError(t, r.wait(c, last))
-	require.Eventually(t, func() bool { return src.acked.Load() == 1 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return src.acked.Load() == 1 }, testkit.Limit, time.Millisecond)
 }
 
 // TestInstanceKilledBetweenEffectAndAck: two instances on one durable. One dies

@@ -127,38 +127,40 @@ func TestLaterCountsNoAttempt(t *testing.T) {
 // TestRoomBoundsEffects: no more effects begin than there is room for, and one begins as
 // soon as room is made.
 func TestRoomBoundsEffects(t *testing.T) {
-	r := newRig(t, store.Options{})
-	var granted, started atomic.Int64
-	made := make(chan struct{}, 1)
-	began := make(chan string, 10)
-	o := anyOptions(nil, func(_ context.Context, e consumer.Event[[]byte]) error {
-		started.Add(1)
-		began <- e.AggregateID
-		return nil
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, store.Options{})
+		var granted, started atomic.Int64
+		made := make(chan struct{}, 1)
+		began := make(chan string, 10)
+		o := anyOptions(nil, func(_ context.Context, e consumer.Event[[]byte]) error {
+			started.Add(1)
+			began <- e.AggregateID
+			return nil
+		})
+		o.Poll = time.Minute // so that only the channel can wake it
+		o.RoomMade = made
+		o.Room = func() int {
+			var claimed int64 // a handler counts from its claim, because its first statement may come late
+			if err := r.db.Reader().QueryRow(`SELECT coalesce(max(position), 0) FROM outlog_parked WHERE state = 'running'`).Scan(&claimed); err != nil {
+				t.Error(err)
+			}
+			return int(granted.Load() - max(claimed, started.Load()))
+		}
+		last := r.append("a", "b", "c")
+		c, _ := r.run(nil, o)
+		for _, want := range []string{"a", "b", "c"} {
+			require.Empty(t, began)
+			granted.Add(1)
+			send(t, made, struct{}{})
+			select {
+			case got := <-began:
+				require.Equal(t, want, got)
+			case <-time.After(o.Poll / 3):
+				t.Fatal("no effect began although there is room")
+			}
+		}
+		require.NoError(t, r.wait(c, last))
 	})
-	o.Poll = time.Minute // so that only the channel can wake it
-	o.RoomMade = made
-	o.Room = func() int {
-		var claimed int64 // a handler counts from its claim, because its first statement may come late
-		if err := r.db.Reader().QueryRow(`SELECT coalesce(max(position), 0) FROM outlog_parked WHERE state = 'running'`).Scan(&claimed); err != nil {
-			t.Error(err)
-		}
-		return int(granted.Load() - max(claimed, started.Load()))
-	}
-	last := r.append("a", "b", "c")
-	c, _ := r.run(nil, o)
-	for _, want := range []string{"a", "b", "c"} {
-		require.Empty(t, began)
-		granted.Add(1)
-		send(t, made, struct{}{})
-		select {
-		case got := <-began:
-			require.Equal(t, want, got)
-		case <-time.After(20 * time.Second):
-			t.Fatal("no effect began although there is room")
-		}
-	}
-	require.NoError(t, r.wait(c, last))
 }
 
 // TestNames checks consumer names, which users choose freely.

@@ -155,7 +155,7 @@ func (r *rig) run(src consumer.Source, o consumer.Options) (c *consumer.Consumer
 }
 
 func (r *rig) wait(c *consumer.Consumer, position int64) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.LimitOrVirtual(20*time.Second))
 	defer cancel()
 	return c.WaitApplied(ctx, position)
 }
@@ -169,7 +169,7 @@ func (r *rig) eventually(want, query string, args ...any) {
 		err := r.db.Reader().QueryRow(query, args...).Scan(&s)
 		got.Store(s)
 		return err == nil && s == want
-	}, 20*time.Second, time.Millisecond, "%s", query)
+	}, testkit.LimitOrVirtual(20*time.Second), time.Millisecond, "%s", query)
 	if !reached {
 		require.Equal(r.t, want, got.Load())
 	}
@@ -456,11 +456,11 @@ func TestDatabaseTroubleIsNoAttempt(t *testing.T) {
 		}
 		return nil
 	})))
-	require.Eventually(t, func() bool { return calls.Load() >= 5 && !c.Status().TroubleSince.IsZero() }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return calls.Load() >= 5 && !c.Status().TroubleSince.IsZero() }, testkit.Limit, time.Millisecond)
 	r.eventually("0", `SELECT count(*) FROM outlog_parked`)
 	full.Store(false)
 	require.NoError(t, r.wait(c, 1))
-	require.Eventually(t, func() bool { return c.Status().TroubleSince.IsZero() }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return c.Status().TroubleSince.IsZero() }, testkit.Limit, time.Millisecond)
 	require.Equal(t, "a1", r.effects("c"))
 }
 
@@ -607,7 +607,7 @@ func TestPauseInTheDatabase(t *testing.T) {
 	require.NoError(t, r.wait(c, last))
 	r.exec(`UPDATE outlog_consumers SET paused = 1`)
 	last = r.append("b")
-	require.Eventually(t, func() bool { return c.Status().Paused }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return c.Status().Paused }, testkit.Limit, time.Millisecond)
 	require.Equal(t, "a1", r.effects("c"))
 	r.exec(`UPDATE outlog_consumers SET paused = 0`)
 	require.NoError(t, r.wait(c, last))

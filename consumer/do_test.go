@@ -280,7 +280,7 @@ func TestEffectFailuresAreRecorded(t *testing.T) {
 	r.eventually("blocked", `SELECT state FROM outlog_parked WHERE position = 4`)
 	stop()
 	require.Len(t, p.got, 6)
-	require.Eventually(t, func() bool { return c.Status().Failed == 6 }, time.Minute, time.Millisecond, "counted after the commit that others have seen")
+	require.Eventually(t, func() bool { return c.Status().Failed == 6 }, testkit.Limit, time.Millisecond, "counted after the commit that others have seen")
 	require.Equal(t, uint64(6), c.Status().Handlers.Count)
 }
 
@@ -392,7 +392,7 @@ func TestPausedConsumerBeginsNoEffect(t *testing.T) {
 	c, _ := r.run(down{}, o)
 	testkit.Receive(t, entered)
 	r.exec(`UPDATE outlog_consumers SET paused = 1`)
-	require.Eventually(t, func() bool { return c.Status().Paused }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return c.Status().Paused }, testkit.Limit, time.Millisecond)
 	send(t, leave, struct{}{})
 	r.eventually("1 0", `SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked)`)
 	require.Len(t, p.got, 1)
@@ -548,7 +548,7 @@ func TestResetWaitsForEffects(t *testing.T) {
 }
 
 func (r *rig) reset(to string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.LimitOrVirtual(20*time.Second))
 	defer cancel()
 	var id int64
 	err := r.db.Update(ctx, func(tx *store.Tx) (err error) {
@@ -666,11 +666,11 @@ func TestStatusAfterReset(t *testing.T) {
 		_, err := tx.ExecContext(t.Context(), `UPDATE outlog_consumers SET paused = 1`)
 		return err
 	}))
-	require.Eventually(t, func() bool { return c.Status().Paused }, 9*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return c.Status().Paused }, testkit.Limit, time.Millisecond)
 	r.append("b", "c")
 	require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
 		_, err := consumer.RequestReset(t.Context(), tx, "c", consumer.ResetRequest{To: "now"}, tx.Now())
 		return err
 	}))
-	require.Eventually(t, func() bool { return c.Status().Position == 3 }, 9*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return c.Status().Position == 3 }, testkit.Limit, time.Millisecond)
 }

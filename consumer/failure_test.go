@@ -91,7 +91,7 @@ func TestDatabaseTroubleIsNoAttemptWhateverTheHandlerSays(t *testing.T) {
 				}
 				return effect(ctx, tx, "c", e)
 			}))
-			require.Eventually(t, func() bool { return !c.Status().TroubleSince.IsZero() }, time.Minute, time.Millisecond)
+			require.Eventually(t, func() bool { return !c.Status().TroubleSince.IsZero() }, testkit.Limit, time.Millisecond)
 			require.Contains(t, c.Status().LastError, "full")
 			r.eventually("0 0", `SELECT (SELECT count(*) FROM outlog_parked) || ' ' || (SELECT count(*) FROM outlog_attempts)`)
 			full.Store(false)
@@ -500,7 +500,7 @@ func TestSkipLetsLaterEventsGo(t *testing.T) {
 	}))
 	o.OnDead, o.MaxAttempts = consumer.Skip, 2
 	c, _ := r.run(down{}, o)
-	require.Eventually(t, func() bool { return r.wait(c, 3) == nil }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return r.wait(c, 3) == nil }, testkit.Limit, time.Millisecond)
 	r.eventually("1:dead 2:dead", `SELECT group_concat(s, ' ') FROM (SELECT position || ':' || state AS s FROM outlog_parked ORDER BY position)`)
 	require.Equal(t, "a3", r.effects("c"))
 	repaired.Store(true)
@@ -526,7 +526,7 @@ func TestOnDeadMayChange(t *testing.T) {
 	stop()
 	o.OnDead = consumer.Skip
 	c, stop := r.run(down{}, o)
-	require.Eventually(t, func() bool { return r.wait(c, 3) == nil }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return r.wait(c, 3) == nil }, testkit.Limit, time.Millisecond)
 	stop()
 	require.Equal(t, "a2 a3", r.effects("c"))
 
@@ -684,7 +684,7 @@ func TestWaitAppliedTellsWaitingFromFailed(t *testing.T) {
 	require.NoError(t, r.wait(c, 1))
 	require.ErrorIs(t, r.wait(c, 2), consumer.ErrParked)
 	r.append("a")
-	require.Eventually(t, func() bool { return errors.Is(r.wait(c, 3), consumer.ErrParked) }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return errors.Is(r.wait(c, 3), consumer.ErrParked) }, testkit.Limit, time.Millisecond)
 }
 
 // TestParkedUnseenIsTwoLines: an idle consumer that cannot look at its parked

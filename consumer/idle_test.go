@@ -90,11 +90,13 @@ func TestNotIdleWithParkedEvents(t *testing.T) {
 // TestTroubleEndsWithoutNews: a consumer that could not read the log is healthy again
 // once it can, even without new events.
 func TestTroubleEndsWithoutNews(t *testing.T) {
-	r := newRig(t, store.Options{})
-	c, _ := r.run(nil, polling(options("c", failing("c", fine)), 20*time.Millisecond))
-	require.NoError(t, r.wait(c, r.append("a")))
-	r.exec(`ALTER TABLE outbox RENAME TO gone`)
-	require.Eventually(t, func() bool { return !c.Status().TroubleSince.IsZero() }, 9*time.Second, time.Millisecond)
-	r.exec(`ALTER TABLE gone RENAME TO outbox`)
-	require.Eventually(t, func() bool { return c.Status().TroubleSince.IsZero() }, 5*time.Second, time.Millisecond, "%+v", c.Status())
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, store.Options{})
+		c, _ := r.run(nil, polling(options("c", failing("c", fine)), 20*time.Millisecond))
+		require.NoError(t, r.wait(c, r.append("a")))
+		r.exec(`ALTER TABLE outbox RENAME TO gone`)
+		require.Eventually(t, func() bool { return !c.Status().TroubleSince.IsZero() }, 5*time.Second, time.Millisecond)
+		r.exec(`ALTER TABLE gone RENAME TO outbox`)
+		require.Eventually(t, func() bool { return c.Status().TroubleSince.IsZero() }, 5*time.Second, time.Millisecond, "%+v", c.Status())
+	})
 }

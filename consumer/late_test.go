@@ -122,6 +122,6 @@ func TestFirstVersionComesLate(t *testing.T) {
 	})))
 	r.eventually("5", `SELECT position FROM outlog_consumers`)
 	close(ok)
-	require.Eventually(t, func() bool { return r.wait(c, 5) == nil && r.wait(c, 4) == nil }, 5*time.Second, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return r.wait(c, 5) == nil && r.wait(c, 4) == nil }, testkit.Limit, 10*time.Millisecond)
 	require.Equal(t, "a1 a2", r.effects("a"))
 }

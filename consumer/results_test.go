@@ -12,6 +12,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/base/failpoint"
+	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -102,7 +103,7 @@ func BenchmarkEffects(b *testing.B) {
 	b.ReportAllocs()
 	b.ResetTimer()
 	c, stop := r.run(nil, o)
-	require.Eventually(b, func() bool { return c.Status().Applied == int64(b.N) }, time.Minute, 5*time.Millisecond)
+	require.Eventually(b, func() bool { return c.Status().Applied == int64(b.N) }, testkit.Limit, 5*time.Millisecond)
 	b.StopTimer()
 	stop()
 }

@@ -115,7 +115,7 @@ func next(t *testing.T, lines *bufio.Scanner, n int) (list []string) {
 	}()
 	select {
 	case <-done:
-	case <-time.After(time.Minute):
+	case <-time.After(testkit.Limit):
 		t.Fatal("no more events came")
 	}
 	return list
@@ -204,7 +204,7 @@ func TestPHP(t *testing.T) {
 		}
 		require.NoError(t, answer.Body.Close())
 		return answer.StatusCode == http.StatusInternalServerError
-	}, time.Minute, 10*time.Millisecond)
+	}, testkit.Limit, 10*time.Millisecond)
 	p.deliver([]string{"php", "shop.php"}, []string{"sh", "-c", server}, []string{"php", "worker.php"})
 }
 

@@ -60,7 +60,7 @@ func TestMain(m *testing.M) {
 // line to stdout for each append that returned. In a cell of the table of
 // failpoints it then catches up; see failpoint_test.go.
 func child(dir, spec string) int {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute) // ends by itself whatever happens
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.Limit) // ends by itself whatever happens
 	defer cancel()
 	o, consumers, err := childOptions(dir, spec)
 	if err != nil {
@@ -170,7 +170,7 @@ func requireIntact(t *testing.T, dir string, acked []string) {
 // that was under way at a death of the process may come after other aggregates' events.
 func requireAppliedOnce(t *testing.T, n *node.Node, name string, want []string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Limit)
 	defer cancel()
 	require.NoError(t, n.Drain(ctx))
 	require.Equal(t, slices.Sorted(slices.Values(want)), slices.Sorted(slices.Values(effectIDs(t, n, name))), "each event once, and nothing else")
@@ -249,7 +249,7 @@ func TestStrayMessagesAreNeverApplied(t *testing.T) {
 	n, _ := start(t, node.Options{}, recorder("a", "Placed"))
 	first := appendOne(t, n, "x", "Placed", 1)
 	waitApplied(t, n, "a", first.Position)
-	require.Eventually(t, func() bool { return n.Status().Relay.Position == first.Position }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return n.Status().Relay.Position == first.Position }, testkit.Limit, time.Millisecond)
 	ghost := map[string][]string{"ce-specversion": {"1.0"}, "ce-id": {strings.Repeat("0", 26)}, "ce-type": {"Placed"}, "ce-source": {"outlog/" + n.Log().ID() + "/order"},
 		"ce-subject": {"x"}, "ce-time": {"2026-01-01T00:00:00.000000Z"}, "outlog-log": {n.Log().ID()}, "outlog-position": {fmt.Sprint(first.Position + 1)}, "outlog-version": {"2"}}
 	require.NoError(t, n.Broker().PublishRaw(t.Context(), "outlog.order.Placed", nil, []byte(`{"n":666}`)))

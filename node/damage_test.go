@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -175,7 +174,7 @@ func requireRepaired(t *testing.T, dir string, repair bool) {
 	t.Helper()
 	log := &testkit.Lines{}
 	n, stop := start(t, node.Options{Dir: dir, StreamMaxBytes: 16 << 20, Logger: log.Logger()}, recorder("a", "Placed"))
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Limit)
 	defer cancel()
 	require.NoError(t, n.Broker().WaitUp(ctx))
 	last := appendOne(t, n, "new", "Placed", 0)

@@ -144,7 +144,7 @@ func TestDrainDescribesRemainingWork(t *testing.T) {
 // consumer is left to fetch.
 func TestDrainAfterLastConsumerStopped(t *testing.T) {
 	n, _ := start(t, node.Options{}, recorder("a", "Placed"))
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Limit)
 	defer cancel()
 	require.NoError(t, n.StopConsumer(ctx, "a"))
 	appendOne(t, n, "1", "Placed", 1)

@@ -91,7 +91,7 @@ func ends(t *testing.T, o node.Options) error {
 	m, err := node.Open(t.Context(), o)
 	require.NoError(t, err)
 	defer m.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.LimitOrVirtual(30*time.Second))
 	defer cancel()
 	err = m.Run(ctx)
 	require.NoError(t, ctx.Err(), "it runs and runs")

@@ -113,7 +113,7 @@ func effects(t testing.TB, n *node.Node, name string) []string {
 
 func waitApplied(t testing.TB, n *node.Node, name string, position int64) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.LimitOrVirtual(20*time.Second))
 	defer cancel()
 	require.NoError(t, n.WaitApplied(ctx, name, position))
 }
@@ -130,7 +130,7 @@ func TestEventReachesBothConsumers(t *testing.T) {
 	require.Eventually(t, func() bool { // the relay's cursor is written after publishing
 		r, err := n.VerifyStream(t.Context())
 		return err == nil && r.OK && r.Detail == "2 events at their sequences, from 1 to 2"
-	}, 5*time.Second, time.Millisecond)
+	}, testkit.Limit, time.Millisecond)
 }
 
 func TestRollbackExposesNothing(t *testing.T) {

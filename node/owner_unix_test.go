@@ -12,13 +12,13 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
 	"outlog/broker"
 	"outlog/internal/base/failpoint"
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/relay"
@@ -38,7 +38,7 @@ const fencedStatus = 7
 // writes nothing, for a byte on stdin: stopped there, it does not hold the lock
 // of SQLite until it wakes.
 func stoppedOwner(dir, url, point string) int {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.Limit)
 	defer cancel()
 	stop := failpoint.At(point, 1, func() error {
 		fmt.Println("there")

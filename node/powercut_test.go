@@ -52,7 +52,7 @@ func powerChild(dir, synchronous string) int {
 }
 
 func powerLife(dir, synchronous string, life int) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.Limit)
 	defer cancel()
 	n, err := node.Open(ctx, node.Options{Dir: dir, Synchronous: synchronous, NATS: broker.NATS{Listen: "127.0.0.1:0", Token: readerToken}})
 	if err != nil {

@@ -41,7 +41,7 @@ func TestEventsAreSyncedBeforeTheyLeave(t *testing.T) {
 			t.Cleanup(goOn) // before the node is stopped
 			appendOne(t, n, "x", "Placed", 1)
 			testkit.Receive(t, told)
-			require.Eventually(t, func() bool { return n.Status().Relay.Position == 1 }, time.Minute, time.Millisecond)
+			require.Eventually(t, func() bool { return n.Status().Relay.Position == 1 }, testkit.Limit, time.Millisecond)
 
 			held.Store(true)
 			appendOne(t, n, "y", "Placed", 1)
@@ -59,7 +59,7 @@ func TestEventsAreSyncedBeforeTheyLeave(t *testing.T) {
 				return tail.LastSeq
 			}
 			if nats.Listen == "" {
-				require.Eventually(t, func() bool { return published() == 2 }, time.Minute, time.Millisecond, "without readers the stream does not wait")
+				require.Eventually(t, func() bool { return published() == 2 }, testkit.Limit, time.Millisecond, "without readers the stream does not wait")
 			} else {
 				require.EqualValues(t, 1, published())
 			}

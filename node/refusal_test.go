@@ -30,7 +30,7 @@ func TestRefusedEventReachesLocalConsumers(t *testing.T) {
 	waitApplied(t, n, "a", last.Position)
 	waitApplied(t, n, "a", blocked.Position)
 	require.Equal(t, []string{"x/1", "x/2", "x/3", "y/1"}, effects(t, n, "a"))
-	require.Eventually(t, func() bool { return n.Status().Relay.Position == last.Position }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return n.Status().Relay.Position == last.Position }, testkit.Limit, time.Millisecond)
 	require.Equal(t, 2, n.Status().Relay.Parked)
 	require.Positive(t, n.Status().Relay.Refused)
 	requireStreamAgrees(t, n)
@@ -45,7 +45,7 @@ func TestRefusedEventReachesLocalConsumers(t *testing.T) {
 	require.NoError(t, n.Broker().Publisher().Recreate(t.Context(), 1))
 	last = appendOne(t, n, "y", "Placed", 5)
 	waitApplied(t, n, "a", last.Position)
-	require.Eventually(t, func() bool { return n.Status().Relay.Position == last.Position && n.Status().Relay.StreamSeq > 10_000 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return n.Status().Relay.Position == last.Position && n.Status().Relay.StreamSeq > 10_000 }, testkit.Limit, time.Millisecond)
 	requireStreamAgrees(t, n)
 	require.Equal(t, []string{"x/1", "x/2", "x/3", "y/1", "y/2"}, effects(t, n, "a"))
 }

@@ -42,6 +42,8 @@ func newRig(t *testing.T) *rig {
 	r.Routes(mux)
 	server := httptest.NewUnstartedServer(mux)
 	server.Config.ReadTimeout = 50 * time.Millisecond // no answer may depend on it
+	server.Config.ReadHeaderTimeout = testkit.Limit
+	server.Config.IdleTimeout = testkit.Limit
 	server.Start()
 	t.Cleanup(server.Close)
 	r.url = server.URL
@@ -78,7 +80,7 @@ func (r *rig) prune(through int64) {
 // get sends a request; its headers are given as "Name: value".
 func (r *rig) get(query string, headers ...string) *http.Response {
 	r.t.Helper()
-	ctx, cancel := context.WithTimeout(r.t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(r.t.Context(), testkit.Limit)
 	r.t.Cleanup(cancel)
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, r.url+"/events"+query, nil)
 	require.NoError(r.t, err)
@@ -276,12 +278,12 @@ func TestSlowClient(t *testing.T) {
 	for range n {
 		r.emit(outbox.Event{AggregateType: "a", AggregateID: "1", Type: "Made", ContentType: "text/plain", Payload: make([]byte, 200<<10)})
 	}
-	slow := r.get("?follow=true")        // only its header is read
-	r.writeTimeout = defaultWriteTimeout // for the other client, which a busy machine can interrupt
+	slow := r.get("?follow=true")  // only its header is read
+	r.writeTimeout = testkit.Limit // for the other client, which a busy machine can interrupt
 	r.append("Made")
 	require.Equal(t, http.StatusOK, slow.StatusCode)
 	require.Len(t, lines(t, bufio.NewReader(r.get("").Body), -1), n+1)
-	require.Eventually(t, func() bool { return len(r.clientSlots) == 0 }, 20*time.Second, time.Millisecond, "it is still served")
+	require.Eventually(t, func() bool { return len(r.clientSlots) == 0 }, testkit.Limit, time.Millisecond, "it is still served")
 	_, err := io.ReadAll(slow.Body)
 	require.ErrorIs(t, err, io.ErrUnexpectedEOF, "it does not take this for the end")
 }
@@ -312,6 +314,7 @@ func TestClientsShareOneReader(t *testing.T) {
 // client that has all events sees a proper end.
 func TestShutdownDoesNotWaitForClients(t *testing.T) {
 	r := newRig(t)
+	r.writeTimeout = time.Hour
 	mux := http.NewServeMux()
 	r.Routes(mux)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -319,7 +322,7 @@ func TestShutdownDoesNotWaitForClients(t *testing.T) {
 	r.url = "http://" + ln.Addr().String()
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { ended <- web.Serve(ctx, ln, mux, time.Minute, slog.New(slog.DiscardHandler)) }()
+	go func() { ended <- web.Serve(ctx, ln, mux, time.Hour, slog.New(slog.DiscardHandler)) }()
 
 	r.append("Made")
 	idle := r.get("?follow=true")
@@ -336,7 +339,7 @@ func TestShutdownDoesNotWaitForClients(t *testing.T) {
 	select {
 	case err := <-ended:
 		require.NoError(t, err)
-	case <-time.After(20 * time.Second):
+	case <-time.After(testkit.Limit):
 		t.Fatal("the server waits for its clients")
 	}
 	_, err = io.ReadAll(in)

@@ -8,6 +8,7 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -47,7 +48,7 @@ func TestReceiveAcceptsAnyTimestamp(t *testing.T) {
 		require.Equal(t, []outbox.Receipt{{Appended: outbox.Appended{ID: e.ID, Position: int64(i) + 2, Version: int64(i) + 2}}}, out)
 		r, err := log.Get(t.Context(), e.ID)
 		require.NoError(t, err)
-		require.WithinDuration(t, time.Now(), r.CreatedAt, time.Minute)
+		require.WithinDuration(t, time.Now(), r.CreatedAt, testkit.Limit)
 		headers, err := r.Headers()
 		require.NoError(t, err)
 		require.Equal(t, map[string]string{outbox.OccurredAt: at.UTC().Format(time.RFC3339Nano)}, headers)

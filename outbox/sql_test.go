@@ -13,6 +13,7 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -34,8 +35,8 @@ func TestAppendByPlainSQL(t *testing.T) {
 	for _, r := range rows {
 		id, err := ulid.ParseStrict(r.EventID)
 		require.NoError(t, err)
-		require.WithinDuration(t, before, ulid.Time(id.Time()), 10*time.Second)
-		require.WithinDuration(t, before, r.CreatedAt, 10*time.Second)
+		require.WithinDuration(t, before, ulid.Time(id.Time()), testkit.Limit)
+		require.WithinDuration(t, before, r.CreatedAt, testkit.Limit)
 		ids[r.EventID] = true
 	}
 	require.Len(t, ids, 3)

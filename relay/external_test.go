@@ -70,7 +70,7 @@ func TestExternalStreamIsNotDeleted(t *testing.T) {
 			require.NoError(t, err)
 			var log testkit.Lines
 			re, stop := r.start(s, relay.Options{Stream: "OUTLOG_x", External: true, BackoffMax: time.Millisecond, Logger: log.Logger()})
-			require.Eventually(t, func() bool { return re.Status().LastError != "" }, time.Minute, time.Millisecond)
+			require.Eventually(t, func() bool { return re.Status().LastError != "" }, testkit.Limit, time.Millisecond)
 			text := re.Status().LastError
 			require.Contains(t, text, tc.refused)
 			require.Contains(t, text, "`outlog reconcile --dry-run`")
@@ -79,7 +79,7 @@ func TestExternalStreamIsNotDeleted(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, before, after, "nothing may be deleted or published")
 			require.NoError(t, s.Recreate(t.Context(), 1)) // the person decides
-			require.Eventually(t, func() bool { return re.Status().Position == int64(r.appended) && re.Status().LastError == "" }, time.Minute, time.Millisecond)
+			require.Eventually(t, func() bool { return re.Status().Position == int64(r.appended) && re.Status().LastError == "" }, testkit.Limit, time.Millisecond)
 			stop()
 			require.Len(t, r.stream(s), 35)
 			require.Equal(t, 1, log.With("until an operator reconciles"))
@@ -158,7 +158,7 @@ func TestTakenOverOwnerTouchesNoStream(t *testing.T) {
 	require.NoError(t, err)
 	done := make(chan error, 1)
 	go func() { done <- re.Run(t.Context()) }()
-	require.Eventually(t, func() bool { return re.Status().Position == 3 && s.stored() == 3 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return re.Status().Position == 3 && s.stored() == 3 }, testkit.Limit, time.Millisecond)
 	r.eventually(3, `SELECT position FROM outlog_relay`)
 	r.exec(`UPDATE outlog_relay SET token = token + 1`)
 	require.ErrorIs(t, testkit.Receive(t, done), relay.ErrFenced)

@@ -187,7 +187,7 @@ func (r *rig) eventually(want int, query string) {
 	got := -1
 	require.Eventually(r.t, func() bool {
 		return r.db.Reader().QueryRow(query).Scan(&got) == nil && got == want
-	}, time.Minute, time.Millisecond, query)
+	}, testkit.LimitOrVirtual(time.Minute), time.Millisecond, query)
 }
 
 // list returns the first column of a query.

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/failpoint"
+	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"
@@ -70,7 +71,7 @@ func TestPowerCutAfterParking(t *testing.T) {
 	o.External = true
 	r.of("a", "b")
 	_, stop := r.start(pub, o)
-	require.Eventually(t, func() bool { return s.stored() == 1 }, 5*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return s.stored() == 1 }, testkit.Limit, time.Millisecond)
 	stop()
 	pub.set(nil)
 	after().comesToTerms(pub, o, 2)
@@ -92,15 +93,15 @@ func TestPowerCutAfterRecreate(t *testing.T) {
 			o.External = true
 			r.of("a", "b")
 			re, stop := r.start(pub, o)
-			require.Eventually(t, func() bool { return s.stored() == 2 }, 5*time.Second, time.Millisecond)
+			require.Eventually(t, func() bool { return s.stored() == 2 }, testkit.Limit, time.Millisecond)
 			r.of("c") // syncs the cursor, too
-			require.Eventually(t, func() bool { return s.stored() == 3 }, 5*time.Second, time.Millisecond)
+			require.Eventually(t, func() bool { return s.stored() == 3 }, testkit.Limit, time.Millisecond)
 			again.Store(true)
 			s.mu.Lock()
 			s.exists, s.msgs = false, nil
 			s.mu.Unlock()
 			re.Recheck()
-			require.Eventually(t, func() bool { return s.stored() == 3 }, 5*time.Second, time.Millisecond)
+			require.Eventually(t, func() bool { return s.stored() == 3 }, testkit.Limit, time.Millisecond)
 			stop()
 			after().comesToTerms(pub, o, 3)
 		})

@@ -253,7 +253,7 @@ func TestRefusalDuringOutage(t *testing.T) {
 	}}
 	r.of("a", "b")
 	re, stop := r.start(pub, o)
-	require.Eventually(t, func() bool { return re.Status().Refused > 5 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return re.Status().Refused > 5 }, testkit.Limit, time.Millisecond)
 	pub.set(nil)
 	r.eventually(2, `SELECT count(*) FROM outbox_status WHERE state = 'published'`)
 	stop()
@@ -271,7 +271,7 @@ func TestStuckEvent(t *testing.T) {
 	pub := &scripted{Publisher: r.broker.Publisher(), fault: only("a", 1, timesOut)}
 	r.of("a", "a")
 	re, stop := r.start(pub, o)
-	require.Eventually(t, func() bool { pub.mu.Lock(); defer pub.mu.Unlock(); return pub.sent > 20 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { pub.mu.Lock(); defer pub.mu.Unlock(); return pub.sent > 20 }, testkit.Limit, time.Millisecond)
 	require.Empty(t, r.parked(), "nothing else to send: nothing is proved")
 	require.NotZero(t, re.Status().OutageSince)
 	good := 0
@@ -279,7 +279,7 @@ func TestStuckEvent(t *testing.T) {
 		r.of("b")
 		good++
 		return r.parked() != nil && r.parked()[0] == "a/1 dead 3"
-	}, 20*time.Second, time.Millisecond)
+	}, testkit.Limit, time.Millisecond)
 	r.eventually(good, `SELECT count(*) FROM outbox_status WHERE state = 'published'`)
 	require.Zero(t, re.Status().OutageSince)
 	require.Equal(t, []string{"a/1 dead 3", "a/2 blocked 0"}, r.parked())
@@ -302,13 +302,13 @@ func TestCrashAfterEveryPublish(t *testing.T) {
 	r.of("a", "a", "b", "a", "c", "b", "a")
 	o.MaxAttempts = 1
 	re, stop := r.start(pub, o)
-	require.Eventually(t, func() bool { pub.mu.Lock(); defer pub.mu.Unlock(); return pub.sent > 3 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { pub.mu.Lock(); defer pub.mu.Unlock(); return pub.sent > 3 }, testkit.Limit, time.Millisecond)
 	stop()
 	// The failpoint hides refusals too, so park it by hand.
 	r.exec(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
 		SELECT 'relay', event_id, position, aggregate_type, aggregate_id, 'dead', 0 FROM outbox WHERE position = 2`)
 	re, stop = r.start(pub, o)
-	require.Eventually(t, func() bool { return re.Status().Position == 7 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return re.Status().Position == 7 }, testkit.Limit, time.Millisecond)
 	require.Equal(t, []string{"a/2 dead 0", "a/3 blocked 0", "a/4 blocked 0"}, r.parked())
 	pub.set(nil)
 	r.exec(redriveAll)

@@ -102,7 +102,7 @@ func (r *rig) relay(pub relay.Publisher, o relay.Options) *relay.Relay {
 	ctx, cancel := context.WithCancel(r.t.Context())
 	done := make(chan error, 1)
 	go func() { done <- re.Run(ctx) }()
-	require.Eventually(r.t, func() bool { return re.Status().Position == head }, time.Minute, time.Millisecond)
+	require.Eventually(r.t, func() bool { return re.Status().Position == head }, testkit.LimitOrVirtual(time.Minute), time.Millisecond)
 	cancel()
 	require.NoError(r.t, testkit.Receive(r.t, done))
 	return re
@@ -158,7 +158,7 @@ func TestStreamOrderIsLogOrder(t *testing.T) {
 	for range 20 {
 		r.append(7)
 	}
-	require.Eventually(t, func() bool { return re.Status().Position == int64(r.appended) }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return re.Status().Position == int64(r.appended) }, testkit.Limit, time.Millisecond)
 	cancel()
 	require.NoError(t, testkit.Receive(t, done))
 	require.Greater(t, pub.broken, 5)
@@ -413,11 +413,11 @@ func TestFenced(t *testing.T) {
 	taken := &takeover{Publisher: r.broker.Publisher(), then: func() { r.exec(`UPDATE outlog_relay SET token = token + 1`) }}
 	re, err := relay.New(r.db, r.log, taken, relay.Options{})
 	require.NoError(t, err)
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second) // without the fence it would go on for ever
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Limit) // without the fence it would go on for ever
 	defer cancel()
 	done := make(chan error, 1)
 	go func() { done <- re.Run(ctx) }()
-	require.Eventually(t, func() bool { return re.Status().Position == 10 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return re.Status().Position == 10 }, testkit.Limit, time.Millisecond)
 	r.append(1) // whatever it does next, it finds out
 	require.ErrorIs(t, testkit.Receive(t, done), relay.ErrFenced)
 	var position int64
@@ -457,7 +457,7 @@ func TestTwoRelaysNeverDouble(t *testing.T) {
 	require.Eventually(t, func() bool {
 		var position int64
 		return r.db.Reader().QueryRow(`SELECT position FROM outlog_relay`).Scan(&position) == nil && position == int64(r.appended)
-	}, 20*time.Second, time.Millisecond)
+	}, testkit.Limit, time.Millisecond)
 	cancel()
 	for range 2 {
 		if err := testkit.Receive(t, done); err != nil {

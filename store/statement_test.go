@@ -5,11 +5,11 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"modernc.org/sqlite"
 
+	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
 
@@ -40,7 +40,7 @@ func init() {
 // TestPanicInSQLFunction: the store names the cause and stops, and has lost nothing.
 func TestPanicInSQLFunction(t *testing.T) {
 	const write = `INSERT INTO t VALUES (2, test_panic(?))`
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Limit)
 	defer cancel()
 	for name, statement := range map[string]func(*store.Tx){
 		"plain argument":     func(tx *store.Tx) { _, _ = tx.ExecContext(ctx, write, 1) },

@@ -236,7 +236,7 @@ func TestWALPending(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, after.Pending)
 	require.Equal(t, before.Bytes, after.Bytes, "not shorter by that")
-	require.WithinDuration(t, time.Now(), after.CheckpointedAt, time.Minute)
+	require.WithinDuration(t, time.Now(), after.CheckpointedAt, testkit.Limit)
 }
 
 // TestCloseWarnsOfARemainingWAL: another program that reads keeps the newest commits out of the

@@ -53,7 +53,7 @@ func TestHTTP(t *testing.T) {
 	var e Entry
 	require.NoError(t, json.Unmarshal([]byte(want(201, "POST", "/posts", `{"author_id":"star","body":"one"}`)), &e))
 	require.Equal(t, Entry{PostID: 1, AuthorID: "star", Body: "one", CreatedAt: e.CreatedAt}, e)
-	require.WithinDuration(t, time.Now(), e.CreatedAt, time.Minute)
+	require.WithinDuration(t, time.Now(), e.CreatedAt, 2*time.Minute)
 	want(201, "POST", "/posts", `{"author_id":"star","body":"two"}`)
 	r.Drain(t.Context())
 	require.Regexp(t, `^\{"entries":\[\{"post_id":2,"author_id":"star","body":"two","created_at":"20.*Z"\}\],"next":2\}\n$`, want(200, "GET", "/feed/ada?limit=1", ""))

@@ -156,7 +156,7 @@ func TestResetOnANode(t *testing.T) {
 	caughtUp := func() bool {
 		return r.ask(`SELECT min(position) FROM outlog_consumers`) == events && r.ask(`SELECT count(*) FROM outlog_parked`) == 0
 	}
-	require.Eventually(t, caughtUp, 10*time.Second, time.Millisecond)
+	require.Eventually(t, caughtUp, 2*time.Minute, time.Millisecond)
 	require.Empty(t, r.faults())
 	view, err := r.Show(ctx, all[2].OrderID)
 	require.NoError(t, err)
@@ -177,7 +177,7 @@ func TestResetOnANode(t *testing.T) {
 			}))
 			require.NoError(t, consumer.AwaitReset(ctx, r.Reader(), request))
 			require.Empty(t, r.faults(), "%s on its way from %d", name, after)
-			require.Eventually(t, caughtUp, 10*time.Second, time.Millisecond)
+			require.Eventually(t, caughtUp, 2*time.Minute, time.Millisecond)
 			require.Empty(t, r.faults())
 			require.Equal(t, want, r.effects(r.Reader(), name), "%s from %d", name, after)
 		}

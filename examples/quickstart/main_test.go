@@ -13,7 +13,7 @@ import (
 // TestQuickstart runs the program twice on one directory: the second run adds an
 // order, and does not apply the first event again.
 func TestQuickstart(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	dir := t.TempDir()
 	require.NoError(t, run(ctx, dir))

@@ -79,7 +79,7 @@ func (r *rig) ask(query string, args ...any) (s string) {
 func (r *rig) eventually(want, query string, args ...any) {
 	r.t.Helper()
 	got := ""
-	require.Eventually(r.t, func() bool { got = r.ask(query, args...); return got == want }, 20*time.Second, 2*time.Millisecond,
+	require.Eventually(r.t, func() bool { got = r.ask(query, args...); return got == want }, testkit.Limit, 2*time.Millisecond,
 		"%s", query)
 }
 
@@ -172,7 +172,7 @@ func (r *rig) run(o node.Options, consumers ...consumer.Options) (n *node.Node, 
 
 func (r *rig) waitApplied(n *node.Node, name string, position int64) {
 	r.t.Helper()
-	ctx, cancel := context.WithTimeout(r.t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(r.t.Context(), testkit.Limit)
 	defer cancel()
 	require.NoError(r.t, n.WaitApplied(ctx, name, position))
 }

@@ -273,7 +273,7 @@ func call(t *testing.T, ctx context.Context, line string) called {
 			}
 		}
 		return called{status, out.String(), errs.String()}
-	case <-time.After(time.Minute):
+	case <-time.After(testkit.Limit):
 		t.Fatalf("`outlog %s` does not end", line)
 		return called{}
 	}

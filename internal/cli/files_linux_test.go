@@ -30,7 +30,7 @@ import (
 // been killed; while it runs, look is called.
 func used(t *testing.T, dir string, look func(base string)) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Limit)
 	defer cancel()
 	s := chaos.NewServer(dir)
 	s.Name = "outlog" // not the test
@@ -64,7 +64,7 @@ func TestFileModes(t *testing.T) {
 			}))
 			require.Subset(t, []os.FileMode{0o600, os.ModeDir | 0o700}, slices.Collect(maps.Keys(modes)))
 			return modes[0o600] >= 8 && modes[os.ModeDir|0o700] > 5
-		}, time.Minute, 10*time.Millisecond, "database, lock, stream")
+		}, testkit.Limit, 10*time.Millisecond, "database, lock, stream")
 	})
 }
 

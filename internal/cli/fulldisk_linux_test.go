@@ -47,7 +47,7 @@ func TestFullDisk(t *testing.T) {
 			if c.roomy != "" {
 				mountSmall(t, filepath.Join(dir, c.roomy), "size=512m")
 			}
-			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+			ctx, cancel := context.WithTimeout(t.Context(), testkit.Limit)
 			defer cancel()
 			s := chaos.NewServer(dir)
 			s.Name = "outlog" // not the test
@@ -78,7 +78,7 @@ func TestFullDisk(t *testing.T) {
 			require.NoError(t, resp.Body.Close())
 			require.Equal(t, http.StatusOK, resp.StatusCode, "reads work")
 			if c.lags {
-				require.Eventually(t, func() bool { return !ready(base) }, 30*time.Second, 20*time.Millisecond, "the stream is held up, and it says so")
+				require.Eventually(t, func() bool { return !ready(base) }, testkit.Limit, 20*time.Millisecond, "the stream is held up, and it says so")
 			}
 
 			require.NoError(t, os.Remove(filler))
@@ -89,9 +89,9 @@ func TestFullDisk(t *testing.T) {
 					return true
 				}
 				return false
-			}, 30*time.Second, 50*time.Millisecond)
+			}, testkit.Limit, 50*time.Millisecond)
 			require.NoError(t, chaos.AwaitCaughtUp(ctx, dir, time.Hour)) // only the end of ctx is an error
-			require.Eventually(t, func() bool { return ready(base) }, 30*time.Second, 20*time.Millisecond)
+			require.Eventually(t, func() bool { return ready(base) }, testkit.Limit, 20*time.Millisecond)
 			s.Kill()
 			var out bytes.Buffer
 			require.Zero(t, run(ctx, []string{"verify", "--dir", dir, "--json"}, output{&out, t.Output()}), out.String())

@@ -26,7 +26,7 @@ func TestServiceManagerIsNotified(t *testing.T) {
 	manager, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
 	require.NoError(t, err)
 	defer manager.Close()
-	require.NoError(t, manager.SetReadDeadline(time.Now().Add(time.Minute)))
+	require.NoError(t, manager.SetReadDeadline(time.Now().Add(testkit.Limit)))
 	t.Setenv("NOTIFY_SOCKET", socket)
 	told := func() string {
 		b := make([]byte, 100)

@@ -51,7 +51,7 @@ func startTraced(t *testing.T, endpoint, drain string, env ...string) *server {
 		defer resp.Body.Close()
 		b, err := io.ReadAll(resp.Body)
 		return err == nil && strings.Contains(string(b), `"state":"published"`)
-	}, 30*time.Second, 5*time.Millisecond)
+	}, testkit.Limit, 5*time.Millisecond)
 	return s
 }
 

@@ -318,7 +318,7 @@ func TestLeasedEventComesAgainAfterOneThatTheOverlapMissed(t *testing.T) {
 		return response
 	}
 	lease := func(url, wantType string) (receipt string) {
-		events := post(url+"/pull/jobs?wait=30s&lease=1h", "").Events
+		events := post(url+"/pull/jobs?wait=2m&lease=1h", "").Events
 		require.Len(t, events, 1)
 		require.Equal(t, wantType, events[0].Type)
 		return events[0].Receipt

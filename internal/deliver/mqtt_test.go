@@ -154,7 +154,7 @@ func TestMQTTBrokerIsKilled(t *testing.T) {
 	for i := range 12 {
 		r.emit(strconv.Itoa(i%3), i)
 	}
-	require.Eventually(t, func() bool { return r.node.Status().Consumers[0].Running == 3 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return r.node.Status().Consumers[0].Running == 3 }, testkit.Limit, time.Millisecond)
 	m.kill()
 	r.await("1", `SELECT count(*) > 0 FROM outlog_parked WHERE cause = 'outage'`)
 	r.apply()

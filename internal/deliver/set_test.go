@@ -85,7 +85,7 @@ func (r *running) emit(order string, payload any) (position int64) {
 func (r *running) await(want, query string) {
 	r.t.Helper()
 	var got string
-	for deadline := time.Now().Add(time.Minute); got != want && time.Now().Before(deadline); time.Sleep(2 * time.Millisecond) {
+	for deadline := time.Now().Add(testkit.Limit); got != want && time.Now().Before(deadline); time.Sleep(2 * time.Millisecond) {
 		require.NoError(r.t, r.node.Store().Reader().QueryRow("SELECT coalesce(("+query+"), '')").Scan(&got))
 	}
 	require.Equal(r.t, want, got, query)
@@ -283,7 +283,7 @@ func TestWorkersAcrossReloads(t *testing.T) {
 	waiting := func() <-chan []string {
 		answered := make(chan []string, 1)
 		go func() { got, _ := r.pull(t, "?wait=5m&lease=1h"); answered <- got }()
-		require.Eventually(t, func() bool { return q.Capacity() == 1 }, time.Minute, time.Millisecond)
+		require.Eventually(t, func() bool { return q.Capacity() == 1 }, testkit.Limit, time.Millisecond)
 		return answered
 	}
 	ack := func(got []string) {

@@ -64,7 +64,7 @@ func TestLeasesHoldNoPayloads(t *testing.T) {
 	before := heap()
 	for i := range events {
 		r.emit(strconv.Itoa(i), strconv.Itoa(i)+strings.Repeat("x", size))
-		leased, _ := r.pull(t, "?wait=30s&lease=10m")
+		leased, _ := r.pull(t, "?wait=2m&lease=10m")
 		require.Len(t, leased, 1)
 	}
 	require.Less(t, heap()-before, int64(events*size/2))

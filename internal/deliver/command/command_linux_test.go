@@ -73,7 +73,7 @@ func requireEnds(t *testing.T, alive *os.File) {
 	}()
 	select {
 	case <-ended:
-	case <-time.After(time.Minute):
+	case <-time.After(testkit.Limit):
 		require.Fail(t, "it lives on")
 	}
 }
@@ -103,13 +103,13 @@ func TestCommandDiesWithThisProcess(t *testing.T) {
 			child, err = strconv.Atoi(fields[0])
 		}
 		return child > 0 && err == nil
-	}, time.Minute, time.Millisecond)
+	}, testkit.Limit, time.Millisecond)
 	require.NoError(t, cmd.Process.Kill())
 	_ = cmd.Wait()
 	require.Eventually(t, func() bool {
 		stat, err := os.ReadFile("/proc/" + strconv.Itoa(child) + "/stat")
 		return err != nil || strings.Contains(string(stat), ") Z ")
-	}, time.Minute, time.Millisecond)
+	}, testkit.Limit, time.Millisecond)
 }
 
 // TestCommandGetsSIGTERMFirst: its trap runs, and the attempt fails although the trap exits with 0.

@@ -36,7 +36,7 @@ func TestOrphansAreReaped(t *testing.T) {
 	awaitedPIDs.Store(command.Process.Pid, command)
 	defer awaitedPIDs.Delete(command.Process.Pid)
 	for _, pid := range []string{orphan, strconv.Itoa(command.Process.Pid), strconv.Itoa(other.Process.Pid)} {
-		require.Eventually(t, zombie(pid), time.Minute, time.Millisecond)
+		require.Eventually(t, zombie(pid), testkit.Limit, time.Millisecond)
 	}
 	reap()
 	require.False(t, zombie(orphan)())

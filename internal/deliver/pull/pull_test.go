@@ -23,6 +23,7 @@ import (
 
 	"outlog/internal/base/web"
 	"outlog/internal/deliver/kind"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
 )
 
@@ -181,9 +182,9 @@ func TestPullNoticesDisconnect(t *testing.T) {
 	require.NoError(t, err)
 	_, err = io.WriteString(conn, "POST /pull/reports?wait=5m HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n{}")
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return d.Capacity() == 1 }, 30*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return d.Capacity() == 1 }, testkit.Limit, time.Millisecond)
 	require.NoError(t, conn.Close())
-	require.Eventually(t, func() bool { return d.Capacity() == 0 }, 30*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return d.Capacity() == 0 }, testkit.Limit, time.Millisecond)
 
 	status, text := d.post(t, "/pull/reports?wait=0s", strings.Repeat(" ", maxRequestBytes+1))
 	require.Equal(t, 413, status, text)

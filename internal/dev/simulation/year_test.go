@@ -195,7 +195,7 @@ func (y *aYear) outage(kill, pause bool) {
 	began := time.Now()
 	y.down.Store(true)
 	for y.run(rules.StallTimeout); !y.isReported(began); y.run(time.Second) {
-		require.Less(y.t, time.Since(began), 2*time.Minute, "there was no alarm")
+		require.Less(y.t, time.Since(began), testkit.Limit, "there was no alarm")
 	}
 	if kill {
 		y.service.kill()

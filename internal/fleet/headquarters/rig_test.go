@@ -25,7 +25,7 @@ import (
 )
 
 // patience is how long a test waits for what has to happen in the end, on a slow machine.
-const patience = 2 * time.Minute
+const patience = testkit.Limit
 
 func eventually(t *testing.T, what string, holds func() bool) {
 	t.Helper()

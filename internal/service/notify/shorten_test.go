@@ -134,7 +134,7 @@ func startNtfy(t *testing.T, attachments bool) string {
 			return false
 		}
 		return r.Body.Close() == nil
-	}, time.Minute, 20*time.Millisecond)
+	}, testkit.Limit, 20*time.Millisecond)
 	return url
 }
 

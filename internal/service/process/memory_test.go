@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
 )
 
 func TestMemoryIsReleasedOnceAfterWork(t *testing.T) {
@@ -63,7 +65,7 @@ func TestOnlyASmallHeapTriples(t *testing.T) {
 			percent := []metrics.Sample{{Name: "/gc/gogc:percent"}}
 			metrics.Read(percent)
 			return percent[0].Value.Uint64() == want
-		}, time.Minute, time.Millisecond)
+		}, testkit.Limit, time.Millisecond)
 	}
 	TuneGCForSpeed()
 	becomes(200)

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/maintenance/health"
@@ -61,7 +62,7 @@ func TestSiteAndHeadquarters(t *testing.T) {
 	case e := <-target.got:
 		require.Equal(t, "shop-1/42", e.AggregateID)
 		require.Equal(t, "shop-1", e.Headers[headquarters.SiteHeader])
-	case <-time.After(2 * time.Minute):
+	case <-time.After(testkit.Limit):
 		t.Fatal("no event at headquarters")
 	}
 	for path, want := range map[string]string{"/metrics": `outlog_site_events_total{site="shop-1"} 1`, "/status/sites": "<b>shop-1</b>", "/status/": `href="./sites"`} {

@@ -416,7 +416,7 @@ func TestBulkRecipeSurvivesABacklog(t *testing.T) {
 		api.mu.Lock()
 		defer api.mu.Unlock()
 		return err == nil && dead == 1 && len(api.stored) == backlog-1
-	}, time.Minute, 10*time.Millisecond)
+	}, testkit.Limit, 10*time.Millisecond)
 	stop()
 	require.NoError(t, testkit.Receive(t, ended))
 	require.Less(t, api.requests, backlog/5)

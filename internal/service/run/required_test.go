@@ -126,7 +126,7 @@ func TestOnceLeavesLeasesAlone(t *testing.T) {
 	}
 	var leased struct{ Events []struct{ Receipt string } }
 	s := launch(t, a.config(jobs))
-	post(s, "?wait=30s&lease=10m", "", &leased)
+	post(s, "?wait=2m&lease=10m", "", &leased)
 	require.Len(t, leased.Events, 1)
 	s.stop()
 	crm := newReceiver(t)

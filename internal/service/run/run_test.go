@@ -103,7 +103,7 @@ func launch(t *testing.T, c *Config) *started {
 		ended <- err
 		require.NoError(t, err)
 		t.Fatal("it ended before it was ready")
-	case <-time.After(time.Minute):
+	case <-time.After(testkit.Limit):
 		t.Fatal("not ready")
 	}
 	return s
@@ -160,7 +160,7 @@ func (r *receiver) next(t *testing.T, n int) (payloads []string) {
 		select {
 		case e := <-r.got:
 			payloads = append(payloads, string(e.Payload))
-		case <-time.After(time.Minute):
+		case <-time.After(testkit.Limit):
 			require.Len(t, payloads, n)
 		}
 	}
@@ -213,7 +213,7 @@ func TestFailingAggregateWaitsAlone(t *testing.T) {
 	require.Eventually(t, func() bool {
 		status, err := admin.ReadStatus(t.Context(), s.node.Store())
 		return err == nil && status.Consumers[0].Dead == 1 && status.Consumers[0].Blocked == 1
-	}, time.Minute, 10*time.Millisecond)
+	}, testkit.Limit, 10*time.Millisecond)
 
 	r.answer(nil)
 	_, err := admin.Redrive(t.Context(), s.node.Store(), admin.Selector{All: true}, "")
@@ -241,7 +241,7 @@ func TestCorrectedPayloadIsDelivered(t *testing.T) {
 	require.Eventually(t, func() bool {
 		corrected, err := admin.Correct(t.Context(), s.node.Store(), id, "crm", []byte(`{"qty":1}`), "a typing mistake")
 		return err == nil && corrected
-	}, time.Minute, 10*time.Millisecond, "once the event is dead")
+	}, testkit.Limit, 10*time.Millisecond, "once the event is dead")
 	first := testkit.Receive(t, r.got)
 	require.Equal(t, id, first.EventID)
 	require.JSONEq(t, `{"qty":1}`, string(first.Payload))
@@ -258,18 +258,18 @@ func TestGonePausesTheTarget(t *testing.T) {
 	require.Eventually(t, func() bool {
 		status, err := admin.ReadStatus(t.Context(), s.node.Store())
 		return err == nil && status.Consumers[0].Paused && status.Consumers[0].PausedReason == "answered 410 Gone" && status.Consumers[0].Failing == 1
-	}, time.Minute, 10*time.Millisecond)
+	}, testkit.Limit, 10*time.Millisecond)
 	var list []admin.Explanation
 	require.Eventually(t, func() bool { // responses are stored a moment later
 		list, _, _ = admin.Explain(t.Context(), s.node.Store(), "1")
 		return len(list) == 1 && len(list[0].Consumers[0].Responses) > 0
-	}, time.Minute, 10*time.Millisecond)
+	}, testkit.Limit, 10*time.Millisecond)
 	fate := list[0].Consumers[0]
 	require.Zero(t, fate.Attempts)
 	require.Equal(t, 410, fate.Responses[0].Status)
 	require.Eventually(t, func() bool {
 		return strings.Contains(fmt.Sprintf("%#v", s.node.Health(t.Context())), "outlog discard "+list[0].EventID)
-	}, time.Minute, 10*time.Millisecond, "the advice for a receiver that refuses only this event")
+	}, testkit.Limit, 10*time.Millisecond, "the advice for a receiver that refuses only this event")
 	r.answer(nil)
 	_, err := admin.Resume(t.Context(), s.node.Store(), "crm", "")
 	require.NoError(t, err)
@@ -350,11 +350,11 @@ func TestWorkersKeepTheOrder(t *testing.T) {
 	for i := range 6 {
 		a.emit(fmt.Sprint(i%2), "OrderChanged", fmt.Sprint(i))
 	}
-	dead := s.worker("?lease=1s&wait=20s", "") // a worker that takes one and dies
+	dead := s.worker("?lease=1s&wait=2m", "") // a worker that takes one and dies
 	require.Equal(t, "0", string(dead.Events[0].Payload))
 	seen := map[string][]string{}
 	for n := 0; n < 6; {
-		for _, e := range s.worker("?max=10&wait=20s", "").Events {
+		for _, e := range s.worker("?max=10&wait=2m", "").Events {
 			seen[e.AggregateID] = append(seen[e.AggregateID], string(e.Payload))
 			s.worker("/ack", `{"receipts":["`+e.Receipt+`"]}`)
 			n++
@@ -425,7 +425,7 @@ func TestHealthReportsSourcesAndRemovedTargets(t *testing.T) {
 	require.Eventually(t, func() bool {
 		list := s.sourceReasons(t.Context())
 		return len(list) == 1 && list[0].NotReady && strings.HasPrefix(list[0].Detail, "waiting for the application: ")
-	}, time.Minute, 10*time.Millisecond)
+	}, testkit.Limit, 10*time.Millisecond)
 }
 
 // TestFolderOfTheApplicationIsNotMade: a path with a typing error ends the start, and leaves
@@ -474,7 +474,7 @@ func TestReadyWhileTheTableIsRebuilt(t *testing.T) {
 			defer answer.Body.Close()
 			body, err := io.ReadAll(answer.Body)
 			return err == nil && answer.StatusCode == status && strings.Contains(string(body), text)
-		}, time.Minute, 10*time.Millisecond)
+		}, testkit.Limit, 10*time.Millisecond)
 	}
 	a.emit("1", "OrderPlaced", "1")
 	before := r.next(t, 1)
@@ -513,7 +513,7 @@ func TestLogHasNoPayloads(t *testing.T) {
 	a.emit("1", "OrderPlaced", `{hunter2`)
 	a.emit("2", "OrderPlaced", `"hunter2"`)
 	for _, failure := range []string{"a row is invalid", "500 Internal Server Error", "exit status 1"} {
-		require.Eventually(t, func() bool { return strings.Contains(s.logged.String(), failure) }, time.Minute, 10*time.Millisecond, failure)
+		require.Eventually(t, func() bool { return strings.Contains(s.logged.String(), failure) }, testkit.Limit, 10*time.Millisecond, failure)
 	}
 	s.stop()
 	require.NotContains(t, s.logged.String(), "hunter2")
@@ -530,7 +530,7 @@ func TestRefusedRowIsNamed(t *testing.T) {
 		require.Eventually(t, func() bool {
 			list = s.sourceReasons(t.Context())
 			return len(list) == 1 && list[0].Detail == detail
-		}, time.Minute, 10*time.Millisecond)
+		}, testkit.Limit, 10*time.Millisecond)
 		return list[0]
 	}
 	a.emit("1", "OrderPlaced", "{qty:4}")
@@ -550,9 +550,9 @@ func TestTargetWithoutWorkers(t *testing.T) {
 	waits := func() bool { return s.node.Status().Consumers[0].NoRoom }
 	require.False(t, waits())
 	a.emit("1", "OrderPlaced", "{}")
-	require.Eventually(t, waits, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, waits, testkit.Limit, 10*time.Millisecond)
 	answer, err := http.Post("http://"+s.address+"/pull/reports", "", nil)
 	require.NoError(t, err)
 	require.NoError(t, answer.Body.Close())
-	require.Eventually(t, func() bool { return !waits() }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return !waits() }, testkit.Limit, 10*time.Millisecond)
 }

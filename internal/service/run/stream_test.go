@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/health"
 )
 
@@ -29,7 +30,7 @@ func TestStreamOnlyForReaders(t *testing.T) {
 		require.Eventually(t, func() bool {
 			tail, err := s.node.Broker().Tail(context.WithoutCancel(t.Context()))
 			return err == nil && tail.Msgs == n
-		}, time.Minute, 5*time.Millisecond)
+		}, testkit.Limit, 5*time.Millisecond)
 	}
 	for _, first := range []bool{true, false} { // also for a log that has had a stream
 		s := launch(t, a.config(deliver))

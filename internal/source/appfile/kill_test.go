@@ -72,7 +72,7 @@ func TestKilledAtRandom(t *testing.T) {
 		require.NoError(t, err)
 		return list
 	}
-	require.Eventually(t, func() bool { return len(events()) >= len(orders) }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return len(events()) >= len(orders) }, testkit.Limit, 10*time.Millisecond)
 	require.Equal(t, orders, events())
 	cancel()
 	require.NoError(t, testkit.Receive(t, done))
@@ -111,7 +111,7 @@ func TestIntakeProcess(t *testing.T) {
 		testkit.RunsElsewhere(t, "run by TestKilledAtRandom")
 	}
 	_, in := openIntake(t.Context(), t, dir)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // in case it is not killed
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Limit) // in case it is not killed
 	defer cancel()
 	fmt.Println(in.Run(ctx))
 }

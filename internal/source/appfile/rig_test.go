@@ -134,5 +134,5 @@ func (r *rig) payloads() []string {
 // eventually waits for a condition that another goroutine brings about.
 func (r *rig) eventually(ok func() bool, what string) {
 	r.t.Helper()
-	require.Eventually(r.t, ok, 2*time.Minute, 2*time.Millisecond, what)
+	require.Eventually(r.t, ok, testkit.Limit, 2*time.Millisecond, what)
 }
