@@ -25,6 +25,8 @@ func TestStartThatHangsEndsTheProgramme(t *testing.T) {
 	defer close(release)
 	require.ErrorIs(t, b.startWithTimeout(func() { <-release }), ErrStuck)
 	require.FileExists(t, b.dir.markerPath(), "the next start has to know")
+
+	b.opts.StartTimeout = testkit.Limit
 	require.NoError(t, b.startWithTimeout(func() {}))
 }
 

@@ -342,11 +342,12 @@ func TestChangedLimitsReachTheStream(t *testing.T) {
 // TestStopWhileTheStreamIsMade: whether the caller or the broker stops first, nothing of the
 // server is left in the process.
 func TestStopWhileTheStreamIsMade(t *testing.T) {
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	before := goleak.IgnoreCurrent()
 	for i := range 60 {
 		b, stop := run(t, quick(t))
 		require.NoError(t, b.WaitUp(deadline(t)))
-		ctx, cancel := context.WithTimeout(context.Background(), rand.N(3*time.Millisecond))
+		ctx, cancel := context.WithTimeout(context.Background(), time.Duration(random.IntN(3000))*time.Microsecond)
 		done := make(chan struct{})
 		go func() {
 			defer close(done)

@@ -30,8 +30,8 @@ func (c *setClock) set(to time.Time) { c.ahead.Store(int64(time.Until(to))) }
 // battery do, works, and has it set right: while it runs, and between two runs.
 func TestWrongClock(t *testing.T) {
 	for name, boot := range map[string]time.Time{
-		"1970": time.Unix(30, 0),
-		"2038": time.Date(2038, 1, 19, 3, 14, 8, 0, time.UTC),
+		"1970":           time.Unix(30, 0),
+		"20 years ahead": time.Now().AddDate(20, 0, 0), // beyond the 32-bit seconds that end in 2038
 	} {
 		for _, restart := range []bool{false, true} {
 			how := map[bool]string{false: "set while it runs", true: "set before the next start"}[restart]
@@ -47,6 +47,11 @@ func setRight(t *testing.T, boot time.Time, restart bool) {
 	var clock setClock
 	clock.set(boot)
 	o := node.Options{Dir: t.TempDir(), Now: clock.now, Retention: 24 * time.Hour}
+	if restart && boot.Before(time.Now()) {
+		// Only a running node notices that its clock is set. After a restart the events look decades
+		// old, and a shorter retention rightly prunes them.
+		o.Retention += time.Since(boot)
+	}
 	var repaired atomic.Bool
 	consumers := func() []consumer.Options {
 		a, b := recorder("a", "Placed"), recorder("b", "Placed")
@@ -85,7 +90,7 @@ func setRight(t *testing.T, boot time.Time, restart bool) {
 	at := func(d time.Duration) string {
 		return ulid.MustNew(ulid.Timestamp(clock.now().Add(d)), ulid.DefaultEntropy()).String()
 	}
-	require.ErrorContains(t, refused(at(time.Hour+time.Minute)), "in the future")
+	require.ErrorContains(t, refused(at(time.Hour+testkit.Limit)), "in the future")
 
 	if restart {
 		stop()
@@ -104,7 +109,7 @@ func setRight(t *testing.T, boot time.Time, restart bool) {
 	require.IsIncreasing(t, ids)
 	require.Equal(t, []string{"x/1", "y/1", "x/2"}, effects(t, n, "a")[:3])
 	require.ElementsMatch(t, []string{"late/1", "late/2", "late/3", "x/1", "x/2", "x/3", "y/1", "y/2"}, effects(t, n, "a"))
-	require.ErrorContains(t, refused(at(time.Hour+time.Minute)), "in the future")
+	require.ErrorContains(t, refused(at(time.Hour+testkit.Limit)), "in the future")
 	require.NoError(t, refused(at(30*time.Minute)))
 	requireStreamAgrees(t, n)
 	head, err := n.Log().Read(t.Context(), 0, outbox.Page{})

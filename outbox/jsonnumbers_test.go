@@ -4,9 +4,9 @@ import (
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -76,7 +76,12 @@ func TestNumbersAreFloatsWhereTheyCan(t *testing.T) {
 // TestTinyNumbersAreCheap: a payload full of them holds up no consumer.
 func TestTinyNumbersAreCheap(t *testing.T) {
 	payload := "[" + strings.Repeat("1e-999999,", 500) + "0e-999999]"
-	begin := time.Now()
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
 	require.Equal(t, strings.Replace(payload, "0e-999999", "0", 1), through[any](t, payload, nil))
-	require.Less(t, time.Since(begin), time.Second)
+	runtime.ReadMemStats(&after)
+
+	// Computing each number exactly would take 400 kB for its denominator, or 200 MB in all.
+	const maxAllocatedBytes uint64 = 20 << 20
+	require.Less(t, after.TotalAlloc-before.TotalAlloc, maxAllocatedBytes)
 }

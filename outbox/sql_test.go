@@ -13,7 +13,6 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -35,8 +34,8 @@ func TestAppendByPlainSQL(t *testing.T) {
 	for _, r := range rows {
 		id, err := ulid.ParseStrict(r.EventID)
 		require.NoError(t, err)
-		require.WithinDuration(t, before, ulid.Time(id.Time()), testkit.Limit)
-		require.WithinDuration(t, before, r.CreatedAt, testkit.Limit)
+		require.WithinRange(t, ulid.Time(id.Time()), before.Add(-time.Second), time.Now().Add(time.Second))
+		require.WithinRange(t, r.CreatedAt, before.Add(-time.Second), time.Now().Add(time.Second))
 		ids[r.EventID] = true
 	}
 	require.Len(t, ids, 3)

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -125,37 +126,39 @@ func TestSelectors(t *testing.T) {
 // TestRedriveWhileANodeRuns: the consumer takes up what a command redrives while it
 // runs, in order, and the history stays.
 func TestRedriveWhileANodeRuns(t *testing.T) {
-	r := newRig(t)
-	r.poison.Store("a/1", "smtp 4711 down")
-	o := r.options("mail")
-	o.Poll = 0 // the default
-	n, _ := r.run(node.Options{}, o)
-	last := r.append("a", "b", "a", "a")
-	r.waitApplied(n, "mail", 2)
-	r.eventually("4", `SELECT position FROM outlog_consumers`)
-	require.Equal(t, "a/1 dead, a/2 blocked, a/3 blocked", r.parked("mail"))
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t)
+		r.poison.Store("a/1", "smtp 4711 down")
+		o := r.options("mail")
+		o.Poll = 0 // the default
+		n, _ := r.run(node.Options{NoBroker: true}, o)
+		last := r.append("a", "b", "a", "a")
+		r.waitApplied(n, "mail", 2)
+		r.eventually("4", `SELECT position FROM outlog_consumers`)
+		require.Equal(t, "a/1 dead, a/2 blocked, a/3 blocked", r.parked("mail"))
 
-	redrive := func() {
-		n, err := admin.Redrive(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")}, "")
+		redrive := func() {
+			n, err := admin.Redrive(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")}, "")
+			require.NoError(t, err)
+			require.Equal(t, 1, n)
+		}
+		redrive()
+		r.eventually("2", `SELECT count(*) FROM outlog_attempts WHERE outcome = 'failed'`) // dies again
+		require.Equal(t, "failed 1, redriven 1, failed 1", r.history("mail", "a/1"))
+
+		r.poison.Clear()
+		redrive()
+		began := time.Now()
+		r.eventually("0", `SELECT count(*) FROM outlog_parked`)
+		require.Less(t, time.Since(began), 5*time.Second, "noticed at the next poll, which is every second")
+		require.Equal(t, "b/1 a/1 a/2 a/3", r.effects("mail"))
+		r.waitApplied(n, "mail", last.Position)
+		p, err := admin.ShowParked(t.Context(), r.op, r.id("a/1"), "")
 		require.NoError(t, err)
-		require.Equal(t, 1, n)
-	}
-	redrive()
-	r.eventually("2", `SELECT count(*) FROM outlog_attempts WHERE outcome = 'failed'`) // dies again
-	require.Equal(t, "failed 1, redriven 1, failed 1", r.history("mail", "a/1"))
-
-	r.poison.Clear()
-	redrive()
-	began := time.Now()
-	r.eventually("0", `SELECT count(*) FROM outlog_parked`)
-	require.Less(t, time.Since(began), 5*time.Second, "noticed at the next poll, which is every second")
-	require.Equal(t, "b/1 a/1 a/2 a/3", r.effects("mail"))
-	r.waitApplied(n, "mail", last.Position)
-	p, err := admin.ShowParked(t.Context(), r.op, r.id("a/1"), "")
-	require.NoError(t, err)
-	require.Empty(t, p.Entries[0].State)
-	require.Len(t, p.Entries[0].History, 4)
-	require.Equal(t, "smtp 4711 down", p.Entries[0].History[0].Error)
+		require.Empty(t, p.Entries[0].State)
+		require.Len(t, p.Entries[0].History, 4)
+		require.Equal(t, "smtp 4711 down", p.Entries[0].History[0].Error)
+	})
 }
 
 // TestTwoRedrivesAtOnce: every dead letter is redriven once, by either caller.

@@ -20,7 +20,7 @@ import (
 )
 
 // longDrain lets an orderly stop finish on a loaded machine.
-const longDrain = "30s"
+var longDrain = testkit.Limit.String()
 
 // server is an `outlog serve` that a test has started.
 type server struct {

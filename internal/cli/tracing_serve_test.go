@@ -98,10 +98,11 @@ func TestDeadCollectorDoesNoHarm(t *testing.T) {
 		"never answers": {"http://" + ln.Addr().String(), "500ms", "the last spans were not exported in time"},
 	} {
 		s := startTraced(t, c.endpoint, c.drain)
-		began := time.Now()
 		log := s.end(syscall.SIGTERM)
 		require.Contains(t, log, "exit status 0 ", name)
-		require.Less(t, time.Since(began), 30*time.Second, name) // not the minute that the SDK would try
+		if c.drain == longDrain {
+			require.NotContains(t, log, "not exported in time", "a refused export is not repeated until the drain ends")
+		}
 		require.Equal(t, 1, strings.Count(log, c.says), log)
 		require.NotContains(t, log, process.TracingErrorMessage, "said once")
 		require.NotContains(t, log, "hush")

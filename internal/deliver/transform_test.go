@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"testing/synctest"
 
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
 	"github.com/stretchr/testify/require"
@@ -58,20 +59,23 @@ func TestBodyReplacesTheDocument(t *testing.T) {
 // TestFailingExpressionMakesTheDeliveryDead, and the line that is logged does not quote the payload.
 func TestFailingExpressionMakesTheDeliveryDead(t *testing.T) {
 	t.Parallel()
-	for want, s := range map[string]Spec{
-		"Müller":           {When: `.payload.name + 1`},
-		"yields none":      {Body: `empty`},
-		"yields several":   {Body: `repeat(1)`},
-		"10 million steps": {When: `until(false; .)`},
-		"larger than":      {Body: `"x" * 9000000`},
-		"than 8 MiB":       {Body: `reduce range(60) as $i (.; [., .])`},
-		"halt error":       {Body: `.payload.name | halt_error`},
-	} {
-		_, r := shaped(t, s)
-		require.Equal(t, dispatch.Dead, r.Verdict, want)
-		require.Contains(t, r.Response, want)
-		require.Regexp(t, "^the (when|body) expression failed$", r.Status)
-	}
+	// Virtual time stands still during a computation, so only the limit on steps can end a loop.
+	synctest.Test(t, func(t *testing.T) {
+		for want, s := range map[string]Spec{
+			"Müller":           {When: `.payload.name + 1`},
+			"yields none":      {Body: `empty`},
+			"yields several":   {Body: `repeat(1)`},
+			"10 million steps": {When: `until(false; .)`},
+			"larger than":      {Body: `"x" * 9000000`},
+			"than 8 MiB":       {Body: `reduce range(60) as $i (.; [., .])`},
+			"halt error":       {Body: `.payload.name | halt_error`},
+		} {
+			_, r := shaped(t, s)
+			require.Equal(t, dispatch.Dead, r.Verdict, want)
+			require.Contains(t, r.Response, want)
+			require.Regexp(t, "^the (when|body) expression failed$", r.Status)
+		}
+	})
 }
 
 func TestWorkersGetTheDocument(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/gofrs/flock"
@@ -202,18 +203,20 @@ func TestOwnerOfDoesNotBlockOwn(t *testing.T) {
 
 // A busy machine can interrupt OwnerOf while it holds the shared lock.
 func TestSlowProbeIsNoOwner(t *testing.T) {
-	db := filepath.Join(t.TempDir(), "outlog.db")
-	probe := flock.New(db + ".lock")
-	locked, err := probe.TryRLock()
-	require.NoError(t, err)
-	require.True(t, locked)
-	closed := make(chan error, 1)
-	time.AfterFunc(300*time.Millisecond, func() { closed <- probe.Close() })
+	synctest.Test(t, func(t *testing.T) {
+		db := filepath.Join(t.TempDir(), "outlog.db")
+		probe := flock.New(db + ".lock")
+		locked, err := probe.TryRLock()
+		require.NoError(t, err)
+		require.True(t, locked)
+		closed := make(chan error, 1)
+		time.AfterFunc(300*time.Millisecond, func() { closed <- probe.Close() })
 
-	l, err := platform.Own(db)
-	require.NoError(t, testkit.Receive(t, closed))
-	require.NoError(t, err)
-	require.NoError(t, l.Release())
+		l, err := platform.Own(db)
+		require.NoError(t, testkit.Receive(t, closed))
+		require.NoError(t, err)
+		require.NoError(t, l.Release())
+	})
 }
 
 func TestFileModes(t *testing.T) {

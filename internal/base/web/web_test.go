@@ -11,14 +11,13 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strconv"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"outlog/internal/dev/testkit"
-
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
 )
 
 var quiet = slog.New(slog.DiscardHandler)
@@ -306,22 +305,21 @@ func TestServeBrokenListener(t *testing.T) {
 // TestServeUnusedConnection holds a connection open on which no request was
 // sent; a stop must neither wait for it nor report it.
 func TestServeUnusedConnection(t *testing.T) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	accepted := make(chan struct{})
-	ctx, cancel := context.WithCancel(t.Context())
-	stopped := make(chan error, 1)
-	go func() {
-		stopped <- Serve(ctx, signalling{ln, accepted, new(atomic.Int32)}, http.HandlerFunc(ok), time.Minute, quiet)
-	}()
-	conn, err := net.Dial("tcp", ln.Addr().String())
-	require.NoError(t, err)
-	defer conn.Close()
-	testkit.Receive(t, accepted)
-	start := time.Now()
-	cancel()
-	require.NoError(t, testkit.Receive(t, stopped))
-	require.Less(t, time.Since(start), 4*time.Second)
+	synctest.Test(t, func(t *testing.T) {
+		ln := make(pipes)
+		ctx, cancel := context.WithCancel(t.Context())
+		stopped := make(chan error, 1)
+		go func() { stopped <- Serve(ctx, ln, http.HandlerFunc(ok), time.Minute, quiet) }()
+		client, server := net.Pipe()
+		defer client.Close()
+		ln <- server
+		synctest.Wait()
+
+		start := time.Now()
+		cancel()
+		require.NoError(t, <-stopped)
+		require.Less(t, time.Since(start), time.Second)
+	})
 }
 
 // TestServeLimitsClients: a client above the limit replaces an idle one, and waits if
@@ -393,18 +391,3 @@ func (p pipes) Accept() (net.Conn, error) {
 func (p pipes) Close() error { close(p); return nil }
 
 func (pipes) Addr() net.Addr { return &net.TCPAddr{} }
-
-// signalling closes accepted when the server comes back for another
-// connection: it knows the first by then.
-type signalling struct {
-	net.Listener
-	accepted chan struct{}
-	calls    *atomic.Int32
-}
-
-func (s signalling) Accept() (net.Conn, error) {
-	if s.calls.Add(1) == 2 {
-		close(s.accepted)
-	}
-	return s.Listener.Accept()
-}

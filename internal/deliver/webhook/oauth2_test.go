@@ -128,12 +128,13 @@ func TestFailedTokenRequestsAreRateLimited(t *testing.T) {
 
 // TestWaitForTokenIsInTheStatus, which is what `outlog status` and the target's page show of a failure.
 func TestWaitForTokenIsInTheStatus(t *testing.T) {
+	began := time.Now()
 	requireWait := func(status, cause string, wait time.Duration) {
 		t.Helper()
 		require.Contains(t, status, cause)
 		until, err := time.Parse(time.DateTime, regexp.MustCompile(`\d+-\d+-\d+ [\d:]+`).FindString(status))
 		require.NoError(t, err, status)
-		require.WithinDuration(t, time.Now().Add(wait), until, 20*time.Second)
+		require.WithinRange(t, until, began.Add(wait-time.Second), time.Now().Add(wait+time.Second))
 	}
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Retry-After", r.URL.Query().Get("after"))

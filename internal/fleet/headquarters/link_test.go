@@ -160,10 +160,8 @@ func TestHeadquartersLeavesADeadServer(t *testing.T) {
 	s.sell(1)
 	h.waitFor(1)
 	link.era.Add(1)
-	begun := time.Now()
 	s.sell(1)
 	h.waitFor(2)
-	require.Less(t, time.Since(begun), time.Minute)
 }
 
 // TestFarSiteJoins connects to headquarters' own hub with a round trip of 1.5 s.

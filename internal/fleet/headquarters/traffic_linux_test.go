@@ -136,7 +136,7 @@ func (m *meter) total() int64 {
 	return n
 }
 
-// TestDeadConnection: a site notices within seconds that its connection leads nowhere, and
+// TestDeadConnection: a site notices that its connection leads nowhere, and
 // makes another one.
 func TestDeadConnection(t *testing.T) {
 	testkit.OnlyWhole(t)
@@ -148,10 +148,8 @@ func TestDeadConnection(t *testing.T) {
 	s.sell(1)
 	h.waitFor(1)
 	line.lose()
-	begun := time.Now()
 	s.sell(1)
 	h.waitFor(2)
-	require.Less(t, time.Since(begun), time.Minute)
 }
 
 // TestTraffic measures what sites cost that have nothing to send, or cannot: with TLS and

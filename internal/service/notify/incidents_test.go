@@ -41,6 +41,8 @@ type box struct {
 	mu       sync.Mutex
 	sent     []string
 	messages []message
+
+	aggregates atomic.Int64 // how many add has made
 }
 
 // The data of events that the target of a box always accepts, and that it skips as a when does.

@@ -22,7 +22,7 @@ import (
 // add appends an event of its own aggregate.
 func (b *box) add(eventType string, data int) {
 	require.NoError(b.t, b.Update(b.t.Context(), func(tx *store.Tx) error {
-		_, err := b.Append(b.t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: fmt.Sprint(rand.Uint64()), Type: eventType, Data: data})
+		_, err := b.Append(b.t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: fmt.Sprint("added-", b.aggregates.Add(1)), Type: eventType, Data: data})
 		return err
 	}))
 }

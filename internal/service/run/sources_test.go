@@ -113,12 +113,13 @@ func TestDataDirectoryIsNewOrRestored(t *testing.T) {
 	a.emit("1", "OrderPaid", "2")
 	require.Eventually(t, func() bool { return a.rows() == 1 }, testkit.Limit, 10*time.Millisecond)
 	require.Empty(t, s.sourceReasons(t.Context()))
+	r.next(t, 2)
+	require.NoError(t, s.node.Drain(testkit.Limited(t))) // The backup must have both results.
 	backup := filepath.Join(t.TempDir(), "outlog.db")
 	require.NoError(t, s.node.Store().Backup(t.Context(), backup))
 	r.answer(func(document.Event) int { return http.StatusInternalServerError })
 	a.emit("2", "OrderPlaced", "3")
 	s.stop()
-	r.next(t, 2)
 	r.answer(nil)
 
 	saved, err := os.ReadFile(backup)

@@ -1,9 +1,11 @@
 package appfile_test
 
 import (
+	"context"
+	"errors"
 	"os"
 	"path/filepath"
-	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -15,6 +17,20 @@ import (
 	"outlog/internal/source/intake"
 )
 
+// lateWakeCounter counts the changes that only a regular check has found.
+type lateWakeCounter struct {
+	*appfile.File
+	lateWakes atomic.Int64
+}
+
+func (c *lateWakeCounter) Wait(ctx context.Context) {
+	c.File.Wait(ctx)
+	timedOut := errors.Is(ctx.Err(), context.DeadlineExceeded)
+	if c.WaitedForIdlePoll() || (timedOut && c.Changed()) {
+		c.lateWakes.Add(1)
+	}
+}
+
 // TestEveryCommitIsRead: each commit is read soon, although the system's notice comes
 // before the commit is visible and nothing else happens afterwards.
 func TestEveryCommitIsRead(t *testing.T) {
@@ -23,22 +39,21 @@ func TestEveryCommitIsRead(t *testing.T) {
 			r := newRig(t)
 			r.exec("PRAGMA journal_mode = " + mode)
 			r.exec("PRAGMA synchronous = full")
-			in := r.intake(intake.Options{Remove: new(false)})
+			source := &lateWakeCounter{File: r.file(appfile.Options{})}
+			in, err := intake.New(r.db, r.log, source, intake.Options{From: intake.Beginning, Remove: new(false)})
+			require.NoError(t, err)
 			r.run(in)
-			var lags []time.Duration
-			for i := range int64(60) {
+
+			const commits int64 = 60
+			for i := range commits {
 				if i%20 == 0 { // the application closes the file now and then
 					r.disconnect()
 					r.connect()
 				}
 				r.order(i, `{}`)
-				committed := time.Now()
 				r.eventually(func() bool { return in.Status().Imported == i+1 }, "the commit is read")
-				lags = append(lags, time.Since(committed))
 			}
-			slices.Sort(lags)
-			t.Logf("median %v, slowest %v", lags[30], lags[59])
-			require.Less(t, lags[30], 100*time.Millisecond, "by notice and not by chance")
+			require.Less(t, source.lateWakes.Load(), commits/2, "by notice and not by chance")
 		})
 	}
 }

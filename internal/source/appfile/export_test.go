@@ -74,3 +74,10 @@ func Watches(folder string) bool {
 	ofFile := slices.Collect(maps.Keys(subscriptions.byKey[registryKey(path)])) // they change only under the watcher's lock too
 	return slices.ContainsFunc(ofFile, func(n *subscription) bool { return n.isWatching(path) }) && slices.Contains(sharedWatcher.WatchList(), filepath.Dir(path))
 }
+
+// WaitedForIdlePoll reports whether only the poll of an idle file, every five seconds, found the
+// change that ended the last Wait.
+func (f *follower) WaitedForIdlePoll() bool { return f.schedule.missedNotification }
+
+// SlowPollWindow is how long a file is polled after a write whose lock cannot be seen.
+const SlowPollWindow = slowPollWindow

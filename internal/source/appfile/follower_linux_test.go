@@ -35,14 +35,6 @@ func waiting(t *testing.T, f *appfile.File) <-chan struct{} {
 	return done
 }
 
-// endsSoon requires that a Wait ends long before its regular check after five seconds.
-func endsSoon(t *testing.T, done <-chan struct{}) {
-	t.Helper()
-	began := time.Now()
-	testkit.Receive(t, done)
-	require.Less(t, time.Since(began), 3*time.Second)
-}
-
 // TestOpenTransactionIsNoChange: while a transaction writes to the -wal, the file is not read and
 // its notifications are off. Its commit is noticed anyway, and they are on again.
 func TestOpenTransactionIsNoChange(t *testing.T) {
@@ -60,7 +52,8 @@ func TestOpenTransactionIsNoChange(t *testing.T) {
 		require.NoError(t, limit.Err(), "the notifications stay on")
 	}
 	app.exec(`COMMIT`)
-	endsSoon(t, done)
+	testkit.Receive(t, done)
+	require.False(t, f.WaitedForIdlePoll())
 	require.True(t, appfile.Watches(filepath.Dir(r.path)))
 }
 
@@ -85,6 +78,7 @@ func TestCommitAfterItsNotification(t *testing.T) {
 			if locks {
 				lock(unix.F_WRLCK)
 			}
+			began := time.Now()
 			require.NoError(t, os.Chtimes(r.path+"-wal", time.Time{}, time.Now()))
 			if !locks {
 				require.True(t, f.Changed())
@@ -99,7 +93,11 @@ func TestCommitAfterItsNotification(t *testing.T) {
 			}
 			index[8]++ // the number of commits
 			lock(unix.F_UNLCK)
-			endsSoon(t, done)
+			isWithinPolling := locks || time.Since(began) < appfile.SlowPollWindow // A busy machine may take longer.
+			testkit.Receive(t, done)
+			if isWithinPolling {
+				require.False(t, f.WaitedForIdlePoll())
+			}
 		})
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 )
@@ -115,7 +116,8 @@ func TestCloseThatEndsAfterARead(t *testing.T) {
 	t.Parallel()
 	r, app, f := following(t)
 	app.kill()
-	endsSoon(t, waiting(t, f))
+	testkit.Receive(t, waiting(t, f))
+	require.False(t, f.WaitedForIdlePoll())
 	require.NoFileExists(t, r.path+"-wal")
 }
 
@@ -230,5 +232,5 @@ func TestCooldownAfterARead(t *testing.T) {
 	}))
 	reader.Wait(t.Context())
 	require.GreaterOrEqual(t, time.Since(ended), 4*read)
-	require.Less(t, time.Since(ended), 3*time.Second, "it does not wait for the regular check")
+	require.False(t, reader.WaitedForIdlePoll())
 }
