@@ -15,6 +15,7 @@ import (
 	"sync"
 	"testing"
 	"time"
+	_ "time/tzdata" // for machines without the zone of the scripts
 
 	"github.com/rogpeppe/go-internal/testscript"
 	"github.com/stretchr/testify/require"
@@ -51,6 +52,7 @@ func runScripts(t *testing.T, dir string, setup func(*testscript.Env) error) {
 		Setup: func(env *testscript.Env) error {
 			env.Values[runningKey] = running{}
 			env.Values[variablesKey] = variables
+			env.Setenv("TZ", "Asia/Kolkata") // A local time in the output of a process then fails on any machine.
 			env.Values[testKey] = env.T()
 			return setup(env)
 		},

@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"net/http"
 	"strconv"
+
+	"outlog/internal/base/utc"
 )
 
 // problem is an RFC 9457 problem document. Field is an extension: the part of
@@ -27,7 +29,7 @@ func WriteProblem(w http.ResponseWriter, status int, title, detail, field string
 	writeJSONAs(w, status, "application/problem+json", problem{"about:blank", title, status, detail, field})
 }
 
-// WriteJSON responds with v as an application/json document.
+// WriteJSON responds with v as an application/json document, with its times in UTC.
 func WriteJSON(w http.ResponseWriter, status int, v any) {
 	writeJSONAs(w, status, "application/json", v)
 }
@@ -35,7 +37,7 @@ func WriteJSON(w http.ResponseWriter, status int, v any) {
 // writeJSONAs responds with v as JSON. It encodes v before it writes anything, so that an encoding
 // error causes a panic and a 500 response instead of half a document.
 func writeJSONAs(w http.ResponseWriter, status int, contentType string, v any) {
-	body, err := json.Marshal(v)
+	body, err := json.Marshal(utc.Times(v))
 	if err != nil {
 		panic(err)
 	}

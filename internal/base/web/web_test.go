@@ -391,3 +391,9 @@ func (p pipes) Accept() (net.Conn, error) {
 func (p pipes) Close() error { close(p); return nil }
 
 func (pipes) Addr() net.Addr { return &net.TCPAddr{} }
+
+func TestJSONTimesAreInUTC(t *testing.T) {
+	w := httptest.NewRecorder()
+	WriteJSON(w, http.StatusOK, time.Date(2026, 3, 1, 13, 0, 0, 0, time.FixedZone("CET", 3600)))
+	require.JSONEq(t, `"2026-03-01T12:00:00Z"`, w.Body.String())
+}

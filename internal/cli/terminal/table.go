@@ -7,13 +7,15 @@ import (
 	"text/tabwriter"
 
 	"github.com/mattn/go-isatty"
+
+	"outlog/internal/base/utc"
 )
 
-// WriteJSON prints a document on one line.
+// WriteJSON prints a document on one line, with its times in UTC.
 func WriteJSON(w io.Writer, document any) error {
 	enc := json.NewEncoder(w)
 	enc.SetEscapeHTML(false)
-	return enc.Encode(document)
+	return enc.Encode(utc.Times(document))
 }
 
 // NewTable aligns tab-separated columns; Flush prints them.

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -49,4 +51,10 @@ func TestNoBarsInPipes(t *testing.T) {
 	text, err := io.ReadAll(r)
 	require.NoError(t, err)
 	require.Empty(t, text)
+}
+
+func TestJSONTimesAreInUTC(t *testing.T) {
+	var out strings.Builder
+	require.NoError(t, WriteJSON(&out, time.Date(2026, 3, 1, 13, 0, 0, 0, time.FixedZone("CET", 3600))))
+	require.JSONEq(t, `"2026-03-01T12:00:00Z"`, out.String())
 }

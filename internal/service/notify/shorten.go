@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/utc"
 	"outlog/node"
 )
 
@@ -50,7 +51,7 @@ func (m message) document() Document {
 	if m.Health == nil {
 		m.Health = []node.Reason{}
 	}
-	body, _ := json.Marshal(m) // A message always encodes.
+	body, _ := json.Marshal(utc.Times(m)) // A message always encodes.
 	return Document{JSON: body, Text: m.Text, BypassWhen: m.Test}
 }
 

@@ -178,3 +178,9 @@ func TestRealNtfy(t *testing.T) {
 		}
 	}
 }
+
+func TestMessageTimesAreInUTC(t *testing.T) {
+	since := time.Date(2026, 3, 1, 13, 0, 0, 0, time.FixedZone("CET", 3600))
+	msg := message{Health: []node.Reason{{Since: &since}}}
+	require.Contains(t, string(msg.document().JSON), `"since":"2026-03-01T12:00:00Z"`)
+}

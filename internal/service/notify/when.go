@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/utc"
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/jq"
 	"outlog/internal/maintenance/health"
@@ -69,7 +70,7 @@ func sampleAlarm(kind *health.Kind, component string) message {
 func dryRunOnMessages(when string, messages []message) jq.DryRunResult {
 	events := make([]document.Event, len(messages))
 	for i, m := range messages {
-		events[i].Payload, _ = json.Marshal(m) // A message always encodes.
+		events[i].Payload, _ = json.Marshal(utc.Times(m)) // A message always encodes.
 	}
 
 	// The newline ends a # comment in when, which would otherwise hide the closing parenthesis.

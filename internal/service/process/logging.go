@@ -16,7 +16,7 @@ import (
 )
 
 // NewLogger returns the logger of a service. It passes every text and error through redact.
-// Each part of the program adds its component.
+// Each part of the program adds its component. In JSON, times are in UTC.
 func NewLogger(w io.Writer, config *settings.Config, redact func(string) string) *slog.Logger {
 	formatAttr := func(_ []string, a slog.Attr) slog.Attr {
 		switch v := a.Value.Any().(type) {
@@ -35,6 +35,13 @@ func NewLogger(w io.Writer, config *settings.Config, redact func(string) string)
 	wantsText := config.LogFormat == "text" || (config.LogFormat == "auto" && isTerminal(w))
 	if wantsText {
 		return slog.New(slog.NewTextHandler(w, opts))
+	}
+
+	opts.ReplaceAttr = func(groups []string, a slog.Attr) slog.Attr {
+		if a.Value.Kind() == slog.KindTime {
+			return slog.Time(a.Key, a.Value.Time().UTC())
+		}
+		return formatAttr(groups, a)
 	}
 	return slog.New(slog.NewJSONHandler(w, opts))
 }
