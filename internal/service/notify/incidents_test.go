@@ -128,6 +128,28 @@ func (b *box) history(what string) []health.HistoryEntry {
 	return slices.DeleteFunc(list, func(h health.HistoryEntry) bool { return h.Kind != what })
 }
 
+func TestStallIsAlarmedWithinAMinute(t *testing.T) {
+	for name, failure := range map[string]error{
+		"outage":     consumer.Outage(errors.New("no connection")),
+		"refusal":    errors.New("500 Internal Server Error"),
+		"throttling": consumer.Throttled(errors.New("429 Too Many Requests"), time.Second),
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				const aggregates = 7
+				b := newBox(t, health.Limit{})
+				b.answers(0, failure)
+				for i := range aggregates {
+					b.add("Placed", i)
+				}
+
+				_, messages := b.after(time.Minute)
+				require.Equal(t, 1, messages)
+			})
+		})
+	}
+}
+
 // TestIncidentOutlivesPauseAndRestart, and has its true duration.
 func TestIncidentOutlivesPauseAndRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

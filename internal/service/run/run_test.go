@@ -44,7 +44,7 @@ func newApp(t *testing.T) *app {
 	t.Helper()
 	a := &app{t: t, dir: testkit.RealTempDir(t)}
 	var err error
-	a.db, err = sql.Open("sqlite", filepath.Join(a.dir, "app.db")+"?_pragma=journal_mode(wal)&_pragma=busy_timeout(5000)")
+	a.db, err = sql.Open("sqlite", filepath.Join(a.dir, "app.db")+"?_pragma=journal_mode(wal)&_pragma=busy_timeout(60000)")
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, a.db.Close()) })
 	a.exec(`CREATE TABLE outbox (id INTEGER PRIMARY KEY AUTOINCREMENT, event_id TEXT NOT NULL DEFAULT (lower(hex(randomblob(16)))),

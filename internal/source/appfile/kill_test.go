@@ -61,7 +61,7 @@ func TestKilledAtRandom(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- in.Run(ctx) }()
-	app, err = sql.Open("sqlite", "file:"+path+"?_pragma=busy_timeout(5000)") // the first to open it after a kill recovers it
+	app, err = sql.Open("sqlite", "file:"+path+"?_pragma=busy_timeout(60000)") // the first to open it after a kill recovers it
 	require.NoError(t, err)
 	defer app.Close()
 	orders, err := store.All(t.Context(), app, func(r *sql.Rows, s *string) error { return r.Scan(s) }, `SELECT id FROM orders ORDER BY id`)

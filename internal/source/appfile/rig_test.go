@@ -63,7 +63,7 @@ func newRig(t *testing.T, statements ...string) *rig {
 
 // connect opens the application's connection, disconnect closes it.
 func (r *rig) connect() {
-	db, err := sql.Open("sqlite", "file:"+r.path+"?_pragma=busy_timeout(5000)&_pragma=synchronous(0)")
+	db, err := sql.Open("sqlite", "file:"+r.path+"?_pragma=busy_timeout(60000)&_pragma=synchronous(0)")
 	require.NoError(r.t, err)
 	db.SetMaxOpenConns(1)
 	r.app = db

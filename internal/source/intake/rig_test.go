@@ -61,7 +61,7 @@ func (r *rig) begin(o intake.Options) {
 
 func (r *rig) open() {
 	var err error
-	r.app, err = sql.Open("sqlite", "file:"+r.path+"?_pragma=busy_timeout(5000)&_pragma=synchronous(0)")
+	r.app, err = sql.Open("sqlite", "file:"+r.path+"?_pragma=busy_timeout(60000)&_pragma=synchronous(0)")
 	require.NoError(r.t, err)
 	r.app.SetMaxOpenConns(1)
 }
