@@ -157,6 +157,7 @@ func (p *place) deliver(order, receiver, worker []string) {
 	}
 }
 
+// needs skips the test unless a program succeeds with arguments that load its libraries.
 func needs(t *testing.T, program string, args ...string) {
 	t.Helper()
 	if out, err := exec.CommandContext(t.Context(), program, args...).CombinedOutput(); err != nil {
@@ -191,6 +192,7 @@ func TestPython(t *testing.T) {
 
 // TestPHP also has the receiver fail: that must not count as done, whatever PHP's settings are.
 func TestPHP(t *testing.T) {
+	t.Attr(testkit.SkipAttr, testkit.SkipExpected) // `.ci/full orms` installs PHP.
 	needs(t, "php", "-r", `new PDO("sqlite::memory:");`)
 	server := `exec php -d display_errors=1 -S "127.0.0.1:$0" receiver.php`
 	p := newPlace(t, "php")
@@ -215,6 +217,7 @@ func TestDjango(t *testing.T) {
 	if other := os.Getenv("OUTLOG_TEST_DJANGO"); other != "" {
 		python = other
 	}
+	t.Attr(testkit.SkipAttr, testkit.SkipExpected) // `.ci/run clients` installs Django.
 	needs(t, python, "-c", "import django; assert django.VERSION >= (5, 1)")
 	p := newPython(t)
 	require.NoError(t, os.CopyFS(p.dir, os.DirFS("python/django")))
