@@ -16,6 +16,7 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/base/sqlcode"
 	"outlog/internal/maintenance/health"
+	"outlog/store"
 )
 
 // gatherFacts collects the state of the node's components, from memory and from the database.
@@ -27,8 +28,11 @@ func (n *Node) gatherFacts(ctx context.Context, now time.Time) health.Facts {
 	n.addDiskFacts(ctx, &facts)
 	n.addPruningFacts(&facts)
 
-	cursors, err := n.addStoredFacts(ctx, &facts, status.Consumers)
-	facts.Database.ReadError = err
+	var cursors health.Cursors
+	facts.Database.ReadError = health.CountCacheOf(&n.watch).View(ctx, n.db, func(tx store.Querier) (err error) {
+		cursors, err = n.addStoredFacts(ctx, tx, &facts, status.Consumers)
+		return err
+	})
 	facts.Relay.Relay = cursors.Relay
 	if cursors.Upstream != nil {
 		facts.Upstream.Relay = *cursors.Upstream
@@ -179,14 +183,8 @@ func consumerFacts(stored []health.Consumer, live []consumer.Status) (facts []he
 // addStoredFacts fills in facts.Head and facts.Consumers from one snapshot of the database. It
 // returns the snapshot's cursors, which include those of the relays.
 func (n *Node) addStoredFacts(
-	ctx context.Context, facts *health.Facts, live []consumer.Status,
+	ctx context.Context, tx store.Querier, facts *health.Facts, live []consumer.Status,
 ) (health.Cursors, error) {
-	tx, err := private.Reader(n.db).BeginTx(ctx, nil)
-	if err != nil {
-		return health.Cursors{}, err
-	}
-	defer tx.Rollback()
-
 	cursors, err := health.ReadCursors(ctx, tx, true)
 	if err != nil {
 		return cursors, err

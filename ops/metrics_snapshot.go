@@ -54,7 +54,8 @@ type logState struct {
 // consumerCursor is the stored progress of a consumer.
 type consumerCursor struct {
 	health.Consumer
-	lagSeconds float64
+	eventsAfterCursor int64
+	lagSeconds        float64
 }
 
 // parkedCount describes the events that are parked in one state at one consumer or relay.
@@ -85,20 +86,23 @@ func takeSnapshot(ctx context.Context, n *node.Node) *snapshot {
 		s.diskFreeBytes = disk.Free
 	}
 
-	err := s.readDatabase(ctx, db)
+	err := s.readDatabase(ctx, db, health.CountCacheOf(n.Watch()))
 	s.isDBReadable = err == nil
 	return s
 }
 
 // readDatabase fills in the values that come from the database. It stops at the first error.
-func (s *snapshot) readDatabase(ctx context.Context, db *store.DB) (err error) {
+func (s *snapshot) readDatabase(ctx context.Context, db *store.DB, counts *delivery.CountCache) (err error) {
 	if s.wal, err = db.WAL(ctx); err != nil {
 		return err
 	}
 	if s.space, err = db.Space(ctx); err != nil {
 		return err
 	}
-	if err := s.readProgress(ctx, db); err != nil {
+
+	// The counts share one transaction, so that no event is counted in two states.
+	err = counts.View(ctx, db, func(tx store.Querier) error { return s.readProgress(ctx, tx, db.Now()) })
+	if err != nil {
 		return err
 	}
 
@@ -116,16 +120,7 @@ func (s *snapshot) readDatabase(ctx context.Context, db *store.DB) (err error) {
 
 // readProgress reads the cursors and parked events of the relays and consumers. Its cost does not
 // grow with the number of waiting events.
-func (s *snapshot) readProgress(ctx context.Context, db *store.DB) error {
-	now := db.Now()
-
-	// All queries share one transaction, so that no event is counted in two states.
-	tx, err := private.Reader(db).BeginTx(ctx, nil)
-	if err != nil {
-		return err
-	}
-	defer tx.Rollback()
-
+func (s *snapshot) readProgress(ctx context.Context, tx store.Querier, now time.Time) error {
 	if err := s.readLogState(ctx, tx, now); err != nil {
 		return err
 	}
@@ -149,8 +144,15 @@ func (s *snapshot) readProgress(ctx context.Context, db *store.DB) error {
 		if err := consumer.ReadLag(ctx, tx, consumer.Name, consumer.Position, now, allowFullScan); err != nil {
 			return err
 		}
-		lag := health.OldestPendingAge(ctx, tx, consumer.Position, now)
-		s.cursors = append(s.cursors, consumerCursor{Consumer: consumer, lagSeconds: lag.Seconds()})
+		eventsAfterCursor, err := delivery.CountEventsAfter(ctx, tx, consumer.Position)
+		if err != nil {
+			return err
+		}
+		s.cursors = append(s.cursors, consumerCursor{
+			Consumer:          consumer,
+			eventsAfterCursor: eventsAfterCursor,
+			lagSeconds:        health.OldestPendingAge(ctx, tx, consumer.Position, now).Seconds(),
+		})
 
 		if consumer.Parked+consumer.Dead > 0 {
 			namesWithParked = append(namesWithParked, consumer.Name)
@@ -162,7 +164,7 @@ func (s *snapshot) readProgress(ctx context.Context, db *store.DB) error {
 
 // readLogState reads the log's newest position, how far it is pruned, and the cursor and lag of the
 // relay to the stream.
-func (s *snapshot) readLogState(ctx context.Context, tx *sql.Tx, now time.Time) error {
+func (s *snapshot) readLogState(ctx context.Context, tx store.Querier, now time.Time) error {
 	// The relay's row is 'main'. A log that mirrors another log's stream also has the row 'mirror',
 	// which is preferred. A negative fencing token marks a relay that no longer runs.
 	const query = `
@@ -188,7 +190,9 @@ func (s *snapshot) readLogState(ctx context.Context, tx *sql.Tx, now time.Time) 
 		return nil
 	}
 
-	s.log.relayLagEvents = s.log.head - s.log.relayPosition
+	if s.log.relayLagEvents, err = delivery.CountEventsAfter(ctx, tx, s.log.relayPosition); err != nil {
+		return err
+	}
 	if oldestUnpublishedAt.Valid {
 		s.log.relayLagSeconds = max(0, now.Sub(time.UnixMicro(oldestUnpublishedAt.Int64)).Seconds())
 	}
@@ -196,7 +200,7 @@ func (s *snapshot) readLogState(ctx context.Context, tx *sql.Tx, now time.Time) 
 }
 
 // readParkedCounts counts the parked events of the named consumers and relays, by state.
-func (s *snapshot) readParkedCounts(ctx context.Context, tx *sql.Tx, names []string, now time.Time) error {
+func (s *snapshot) readParkedCounts(ctx context.Context, tx store.Querier, names []string, now time.Time) error {
 	for _, name := range names {
 		for _, state := range delivery.ParkedStates {
 			count, oldestAt, err := delivery.CountParked(ctx, tx, name, state)

@@ -214,7 +214,7 @@ var allMetrics = []metric{
 		"Events up to this position are on the stream, parked or skipped.",
 		func(s *snapshot) float64 { return float64(s.log.relayPosition) }),
 	databaseGauge("outlog_relay_lag_events",
-		"Positions between the relay and the newest event.",
+		"Events after the cursor of the relay.",
 		func(s *snapshot) float64 { return float64(s.log.relayLagEvents) }),
 	databaseGauge("outlog_relay_lag_seconds",
 		"Age of the oldest unpublished event; 0 if there is none.",
@@ -267,9 +267,15 @@ var allMetrics = []metric{
 		},
 	},
 	perCursorGauge("outlog_consumer_waiting_events",
-		"Events that are not delivered yet and have not failed, as WAITING in outlog status. "+
+		"Events that are not delivered yet and have not failed, as WAITING plus DELAYED in outlog status. "+
 			"Above 10,000 it is an estimate.",
 		func(_ *snapshot, c consumerCursor) float64 { return float64(c.Waiting) }),
+	perCursorGauge("outlog_consumer_running_events",
+		"Waiting events whose attempt is in flight. A retry counts as failing instead.",
+		func(_ *snapshot, c consumerCursor) float64 { return float64(c.InFlight) }),
+	perCursorGauge("outlog_consumer_delayed_events",
+		"Waiting events whose not_before is still ahead, as DELAYED in outlog status.",
+		func(_ *snapshot, c consumerCursor) float64 { return float64(c.Scheduled) }),
 	perCursorGauge("outlog_consumer_failing_events",
 		"Events that have failed and will be retried. The count stops at 10,001.",
 		func(_ *snapshot, c consumerCursor) float64 { return float64(c.Failing) }),
@@ -289,10 +295,10 @@ var allMetrics = []metric{
 		"Events up to this position are delivered, parked or skipped.",
 		func(_ *snapshot, c consumerCursor) float64 { return float64(c.Position) }),
 	perCursorGauge("outlog_consumer_lag_events",
-		"Positions between the cursor and the newest event, of any type. "+
+		"Events after the cursor, of any type. "+
 			"Finished and parked events are not included.",
-		func(s *snapshot, c consumerCursor) float64 {
-			return float64(s.log.head - c.Position - c.FinishedOrParkedAhead)
+		func(_ *snapshot, c consumerCursor) float64 {
+			return float64(c.eventsAfterCursor - c.FinishedOrParkedAhead)
 		}),
 	perCursorGauge("outlog_consumer_lag_seconds",
 		"Age of the oldest event after the cursor; 0 if there is none. Parked events are not included.",

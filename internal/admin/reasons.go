@@ -247,15 +247,17 @@ type Activity struct {
 	RunningSince time.Time `json:"running_since,omitzero"`
 	DelayedUntil time.Time `json:"delayed_until,omitzero"`
 	SupersededBy string    `json:"superseded_by,omitempty"` // an event id
+	IsSetAside   bool      `json:"set_aside,omitempty"`
 }
 
-// Activity reports whether the delivery is running, delayed or superseded, for JSON output.
+// Activity reports whether the delivery is running, delayed, superseded or set aside, for JSON output.
 func (e DeliveryExplanation) Activity() Activity {
-	activity := Activity{RunningSince: e.Since, SupersededBy: e.SupersededBy}
-	if e.Reason == delivery.Scheduled {
-		activity.DelayedUntil = e.Until
+	return Activity{
+		RunningSince: e.Since,
+		DelayedUntil: e.DelayedUntil,
+		SupersededBy: e.SupersededBy,
+		IsSetAside:   e.IsSetAside(),
 	}
-	return activity
 }
 
 // Text returns the reason as a clause, or "" for an event that was delivered or given up.

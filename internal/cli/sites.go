@@ -13,7 +13,6 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
 	"outlog/internal/fleet/headquarters"
-	"outlog/internal/maintenance/delivery"
 	"outlog/internal/service/locate"
 	"outlog/node"
 	"outlog/store"
@@ -56,7 +55,7 @@ func (d sitesDocument) print(w io.Writer) error {
 	t := newList(w)
 	fmt.Fprint(t, "SITE\tLAST SEEN\tEVENTS\tLAG\tOLDEST\tSTATE\n")
 	for _, site := range d.Sites {
-		oldest := oldestText(delivery.Backlog{LagEvents: site.LagEvents, LagSeconds: site.LagSeconds})
+		oldest := oldestText(site.LagEvents, site.LagSeconds)
 		fmt.Fprintf(t, "%s\t%s\t%d\t%d\t%s\t%s\n",
 			site.Name, lastSeen(&site), site.Events, site.LagEvents, oldest, site.State)
 	}

@@ -35,7 +35,8 @@ type targetsListCmd struct {
 type targetDocument struct {
 	Name          string     `json:"name"`
 	State         string     `json:"state"`
-	Waiting       int64      `json:"waiting"` // It includes Delayed.
+	Waiting       int64      `json:"waiting"` // includes Running and Delayed
+	Running       int64      `json:"running,omitempty"`
 	Delayed       int64      `json:"delayed,omitempty"`
 	Failing       int64      `json:"failing"`
 	Dead          int64      `json:"dead"`
@@ -68,6 +69,7 @@ func (c *targetsListCmd) Run(ctx context.Context, out output, config *runner.Con
 			Name:          r.name,
 			State:         r.state,
 			Waiting:       r.Waiting,
+			Running:       r.InFlight,
 			Delayed:       r.Scheduled,
 			Failing:       r.Failing,
 			Dead:          r.Dead,

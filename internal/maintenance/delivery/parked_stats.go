@@ -14,11 +14,24 @@ import (
 func CountParked(
 	ctx context.Context, q store.Querier, consumer string, state parked.State,
 ) (n int64, since time.Time, err error) {
-	const query = `SELECT count(*), coalesce(min(parked_at), 0) FROM (SELECT parked_at ` + fromParkedInState + `)`
+	query := `SELECT count(*), coalesce(min(parked_at), 0) FROM (SELECT parked_at ` + fromParkedInState + `)`
+	if state == parked.Blocked {
+		// Events become blocked in log order, apart from resent ones, so the first 1,000 have the oldest.
+		query = `
+			SELECT (SELECT count(*) FROM (SELECT 1 ` + fromParkedInState + `)), coalesce(min(parked_at), 0)
+			FROM (
+				SELECT parked_at FROM outlog_parked INDEXED BY outlog_parked_waiting
+				WHERE consumer = ?1 AND state = 'blocked'
+				ORDER BY position
+				LIMIT 1000)`
+	}
 
-	var at int64
-	err = q.QueryRowContext(ctx, query, consumer, state, CountLimit+1).Scan(&n, &at)
-	return n, fromMicros(at), err
+	type result struct{ count, parkedAt int64 }
+	found, err := cached(q, cacheKey{"oldest " + string(state), consumer}, func() (r result, err error) {
+		err = q.QueryRowContext(ctx, query, consumer, state, CountLimit+1).Scan(&r.count, &r.parkedAt)
+		return r, err
+	})
+	return found.count, fromMicros(found.parkedAt), err
 }
 
 // NextAttempt returns when a consumer next retries a failed event, or the zero time if no retry is

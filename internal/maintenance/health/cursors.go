@@ -196,6 +196,7 @@ func (c *Consumer) readBacklogAndProgress(ctx context.Context, q store.Querier) 
 	c.Delayed = counts[parked.Delayed]
 	c.Blocked = counts[parked.Blocked]
 	c.Executing = counts[parked.Running]
+	c.IsInterrupted = c.Executing > 0 && !c.Running
 
 	progress, err := parked.ReadProgress(ctx, q, c.Name)
 	if err != nil {

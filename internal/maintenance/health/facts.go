@@ -112,6 +112,8 @@ type ConsumerFacts struct {
 	Consumer
 	// Live is nil if no running program has the consumer.
 	Live *consumer.Status
+	// IsLiveAssumed is true if the program could not be asked, so that Live lacks its errors.
+	IsLiveAssumed bool
 	// Pending is set by ReadPending.
 	Pending PendingWork
 	Limit

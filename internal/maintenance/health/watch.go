@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
+	"outlog/internal/maintenance/delivery"
 	"outlog/internal/maintenance/health/rules"
 )
 
@@ -17,6 +18,7 @@ type Watch struct {
 	mu        sync.Mutex
 	limits    func(name string) Limit
 	reporters []Reporter
+	counts    delivery.CountCache // has its own lock
 
 	state rules.State
 	// checkedAt is the time of the last regular check, or of the start.
@@ -61,6 +63,9 @@ func AllowsHeartbeat(c Check) bool {
 		WorstLevel(c.Reasons) < Critical &&
 		!slices.ContainsFunc(c.Reasons, NotifyRetrying.Is)
 }
+
+// CountCacheOf returns the cache that a node's health checks and metrics share.
+func CountCacheOf(w *Watch) *delivery.CountCache { return &w.counts }
 
 // SetLimits sets the function that returns the Limit of each consumer.
 func (w *Watch) SetLimits(f func(name string) Limit) {

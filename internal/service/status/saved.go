@@ -53,6 +53,7 @@ func savedReasons(
 			// Approximate the live status. The log shows which attempts are in flight, but not why
 			// other events wait.
 			consumerFacts.Live = &consumer.Status{ActiveSince: owner.StartedAt, Running: int(consumerFacts.Executing)}
+			consumerFacts.IsLiveAssumed = true
 			consumerFacts.Limit = config.HealthLimit(consumerFacts.Name)
 		}
 		if err := consumerFacts.ReadPending(ctx, reader, facts.Now); err != nil {

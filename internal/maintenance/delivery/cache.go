@@ -1,0 +1,117 @@
+package delivery
+
+import (
+	"context"
+	"database/sql"
+	"sync"
+	"time"
+
+	"outlog/internal/base/private"
+	"outlog/store"
+)
+
+// CountCache lets the periodic checks of a log's owner reuse their counts. A count is valid until
+// any process commits, or one of its delayed events is due, so it is never stale. The zero value is
+// ready to use, and it is safe for concurrent use.
+type CountCache struct {
+	mu      sync.Mutex
+	version logVersion
+	entries *sync.Map // cacheKey to cacheEntry, all read at version
+}
+
+// logVersion identifies the content of a log. SQLite's data_version changes with each commit of
+// another connection, but only the values of one connection can be compared.
+type logVersion struct {
+	connection  any
+	dataVersion int64
+}
+
+type cacheKey struct{ count, consumer string }
+
+type cacheEntry struct {
+	value       any
+	from, until int64 // period of validity, in Unix microseconds
+}
+
+// cachingSnapshot is a read transaction, with the counts that are known for its content.
+type cachingSnapshot struct {
+	store.Querier
+	entries *sync.Map
+}
+
+// View calls read with a snapshot of the log, in which this package's counts use the cache.
+func (c *CountCache) View(ctx context.Context, db *store.DB, read func(store.Querier) error) error {
+	conn, err := private.Reader(db).Conn(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+
+	tx, err := conn.BeginTx(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer tx.Rollback()
+
+	version, err := readLogVersion(ctx, conn, tx)
+	if err != nil {
+		return err
+	}
+	return read(cachingSnapshot{Querier: tx, entries: c.entriesAt(version)})
+}
+
+// readLogVersion begins the snapshot of tx, which runs on conn, and returns its version.
+func readLogVersion(ctx context.Context, conn *sql.Conn, tx *sql.Tx) (version logVersion, err error) {
+	if err := tx.QueryRowContext(ctx, `PRAGMA data_version`).Scan(&version.dataVersion); err != nil {
+		return version, err
+	}
+
+	err = conn.Raw(func(driverConn any) error {
+		version.connection = driverConn // only compared, never used
+		return nil
+	})
+	return version, err
+}
+
+// entriesAt returns the counts of a version, and drops those of any other.
+func (c *CountCache) entriesAt(version logVersion) *sync.Map {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if c.version != version {
+		c.version = version
+		c.entries = &sync.Map{}
+	}
+	return c.entries
+}
+
+// cachedUntilDue returns the result of read, or an earlier result if q comes from a CountCache. read
+// also returns when its result expires, in Unix microseconds. Callers must not modify the result.
+func cachedUntilDue[T any](q store.Querier, key cacheKey, now time.Time, read func() (T, int64, error)) (T, error) {
+	snapshot, hasCache := q.(cachingSnapshot)
+	if !hasCache {
+		value, _, err := read()
+		return value, err
+	}
+
+	at := now.UnixMicro()
+	stored, _ := snapshot.entries.Load(key)
+	if entry, found := stored.(cacheEntry); found && entry.from <= at && at < entry.until {
+		return entry.value.(T), nil
+	}
+
+	value, until, err := read()
+	if err != nil {
+		return value, err
+	}
+	snapshot.entries.Store(key, cacheEntry{value: value, from: at, until: until})
+	return value, nil
+}
+
+// cached is cachedUntilDue for a result that does not depend on the time.
+func cached[T any](q store.Querier, key cacheKey, read func() (T, error)) (T, error) {
+	return cachedUntilDue(q, key, time.Time{}, func() (T, int64, error) {
+		value, err := read()
+		return value, never, err
+	})
+}

@@ -1,0 +1,63 @@
+package delivery
+
+import (
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/store"
+)
+
+func TestCountCache(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "outlog.db")
+	open := func() *store.DB {
+		db, err := store.Open(t.Context(), store.Options{Path: path, Synchronous: "NORMAL"})
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, db.Close()) })
+		return db
+	}
+	service, command := open(), open()
+
+	const firstDueIn = time.Hour
+	start := time.Now()
+	countsAt := func(t *testing.T, cache *CountCache, now time.Time) (hasCounted bool) {
+		require.NoError(t, cache.View(t.Context(), service, func(q store.Querier) error {
+			_, err := cachedUntilDue(q, cacheKey{}, now, func() (int, int64, error) {
+				hasCounted = true
+				return 0, start.Add(firstDueIn).UnixMicro(), nil
+			})
+			return err
+		}))
+		return hasCounted
+	}
+
+	cases := []struct {
+		name      string
+		elapsed   time.Duration
+		writer    *store.DB
+		wantCount bool
+	}{
+		{name: "does not count an unchanged log", elapsed: firstDueIn - time.Microsecond},
+		{name: "counts when an event is due", elapsed: firstDueIn, wantCount: true},
+		{name: "counts after the clock was set back", elapsed: -time.Second, wantCount: true},
+		{name: "counts after a commit of the service", writer: service, wantCount: true},
+		{name: "counts after a commit of a command", writer: command, wantCount: true},
+	}
+	for _, c := range cases {
+		t.Run(c.name, func(t *testing.T) {
+			var cache CountCache
+			require.True(t, countsAt(t, &cache, start))
+
+			if c.writer != nil {
+				require.NoError(t, c.writer.Update(t.Context(), func(tx *store.Tx) error {
+					_, err := tx.ExecContext(t.Context(), `UPDATE outlog_relay SET token = token + 1`)
+					return err
+				}))
+			}
+
+			require.Equal(t, c.wantCount, countsAt(t, &cache, start.Add(c.elapsed)))
+		})
+	}
+}

@@ -1,0 +1,238 @@
+package delivery_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/consumer"
+	"outlog/internal/admin"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health"
+	"outlog/store"
+)
+
+// Throughout a random history, all counts, lists and states are those of the ledger.
+func TestReadersAgreeWithTheLedger(t *testing.T) {
+	const steps, stepsPerFullCheck, maxRounds = 200, 8, 50
+	seed := testkit.Seed(t)
+	notSeenAfterCursor := []delivery.State{
+		delivery.Waiting, delivery.Running, delivery.Delayed, delivery.Failing, delivery.Dead,
+		delivery.Delivered, delivery.GivenUp, filtered, setAside, superseded,
+	}
+
+	for round := uint64(0); round < maxRounds && len(notSeenAfterCursor) > 0; round++ {
+		h := newHistory(t, seed+round)
+		for range 8 {
+			h.append(h.newOrder(), 0)
+		}
+
+		for step := range steps {
+			if step == steps/2 {
+				h.restoreBackup()
+			}
+			h.step()
+			h.checkServiceCounts()
+			if step%stepsPerFullCheck != 0 {
+				continue
+			}
+
+			h.checkStatusCounts()
+			h.checkFinishedCounts()
+			h.checkLists()
+			h.checkEachEvent()
+
+			notSeenAfterCursor = slices.DeleteFunc(notSeenAfterCursor, func(state delivery.State) bool {
+				return slices.ContainsFunc(h.in(state), h.isReadAhead)
+			})
+		}
+
+		h.exec(`UPDATE outlog_consumers SET running = 0`)
+		removed, err := admin.Remove(t.Context(), h.db, "crm")
+		require.NoError(t, err)
+		unfinished := h.in(delivery.Waiting, delivery.Running, delivery.Delayed, delivery.Failing, delivery.Dead, setAside)
+		require.EqualValues(t, len(unfinished), removed.Undelivered)
+	}
+	require.Empty(t, notSeenAfterCursor)
+}
+
+func (h *history) isReadAhead(e *entry) bool { return e.isRead && e.Position > h.cursor }
+
+// readAsService reads crm's state as health checks and metrics do, through the cache.
+func (h *history) readAsService() (facts health.ConsumerFacts) {
+	ctx := h.t.Context()
+	err := h.cache.View(ctx, h.db, func(q store.Querier) error {
+		cursors, err := health.ReadCursors(ctx, q, true)
+		require.NoError(h.t, err)
+
+		// The alarm about a receiver that is gone always quotes the count.
+		facts = health.ConsumerFacts{Consumer: cursors.Consumers[0], Live: &consumer.Status{}}
+		facts.Paused = true
+		facts.PausedReason = health.GoneReason
+		require.NoError(h.t, facts.ReadLag(ctx, q, "crm", facts.Position, h.now(), false))
+		return facts.ReadPending(ctx, q, h.now())
+	})
+	require.NoError(h.t, err)
+	return facts
+}
+
+func (h *history) checkStatusCounts() {
+	status, err := admin.ReadStatus(h.t.Context(), h.db)
+	require.NoError(h.t, err)
+	h.checkBacklog(status.Consumers[0].Backlog)
+}
+
+func (h *history) checkServiceCounts() {
+	facts := h.readAsService()
+	h.checkBacklog(facts.Backlog)
+	require.EqualValues(h.t, len(h.in(delivery.Waiting, delivery.Running)), facts.Pending.Waiting, "alarm")
+
+	var firstUnreadDue int64
+	if due := unread(h.in(delivery.Waiting)); len(due) > 0 {
+		firstUnreadDue = due[0].Position
+	}
+	require.Equal(h.t, firstUnreadDue, facts.Pending.Delay.FirstUnread, "the event that shows a stall")
+
+	lag, err := delivery.CountEventsAfter(h.t.Context(), h.db.Reader(), h.cursor)
+	require.NoError(h.t, err)
+	require.Len(h.t, where(h.ledger, func(e *entry) bool { return e.Position > h.cursor }), int(lag))
+}
+
+func (h *history) checkBacklog(b delivery.Backlog) {
+	t := h.t
+	require.EqualValues(t, len(h.in(delivery.Waiting, delivery.Running, delivery.Delayed)), b.Waiting, "untried")
+	require.EqualValues(t, len(h.in(delivery.Waiting, delivery.Running, delivery.Failing)), b.Due, "due")
+	require.EqualValues(t, len(h.in(delivery.Running)), b.InFlight, "running")
+	require.EqualValues(t, len(h.in(delivery.Delayed)), b.Scheduled, "delayed")
+	require.EqualValues(t, len(h.in(delivery.Failing)), b.Failing, "failing")
+	require.EqualValues(t, len(h.in(delivery.Dead, setAside)), b.Dead, "dead")
+	require.EqualValues(t, len(where(h.ledger, h.isReadAhead)), b.FinishedOrParkedAhead, "read ahead")
+
+	lagging := unread(h.in(delivery.Waiting, delivery.Delayed))
+	require.EqualValues(t, len(lagging), b.LagEvents, "lag")
+	if len(lagging) > 0 {
+		require.Equal(t, h.now().Sub(lagging[0].CreatedAt).Seconds(), b.LagSeconds)
+	}
+
+	var nextDue time.Time
+	if delayed := h.in(delivery.Delayed); len(delayed) > 0 {
+		nextDue = slices.MinFunc(delayed, byDueTime).dueAt
+	}
+	require.Equal(t, nextDue, b.NextDue)
+}
+
+func byDueTime(a, b *entry) int   { return a.dueAt.Compare(b.dueAt) }
+func byStartTime(a, b *entry) int { return a.startedAt.Compare(b.startedAt) }
+
+func (h *history) checkFinishedCounts() {
+	t, ctx := h.t, h.t.Context()
+
+	recent, err := delivery.CountRecent(ctx, h.db.Reader(), "crm", h.cursor)
+	require.NoError(t, err)
+	require.EqualValues(t, len(h.in(delivery.Delivered)), recent.Delivered)
+	require.EqualValues(t, len(h.in(filtered)), recent.Skipped)
+
+	replay, err := admin.Replay{Consumer: "crm", Since: time.Unix(1, 0)}.Preview(ctx, h.db)
+	require.NoError(t, err)
+	require.Len(t, h.in(delivery.Delivered, filtered), replay.Len())
+	require.Len(t, h.in(filtered), replay.Skipped)
+
+	skippedByResets, err := delivery.CountInSkippedRanges(ctx, h.db.Reader(), "crm")
+	require.NoError(t, err)
+	require.EqualValues(t, len(h.in(delivery.Skipped)), skippedByResets)
+}
+
+// list returns the entries of a list, and checks the label of each.
+func (h *history) list(page delivery.Page) []*entry {
+	page.Consumer = "crm"
+	page.Limit = len(h.ledger)
+	deliveries, err := admin.ListDeliveries(h.t.Context(), h.db, page)
+	require.NoError(h.t, err)
+
+	listed := []*entry{}
+	for _, d := range deliveries {
+		e := where(h.ledger, func(e *entry) bool { return e.EventID == d.EventID })[0]
+		h.checkStatus(e, d.Status)
+		listed = append(listed, e)
+	}
+	return listed
+}
+
+func (h *history) checkLists() {
+	t := h.t
+	require.Equal(t, h.in(delivery.Waiting, delivery.Running, delivery.Delayed), h.list(delivery.Page{State: delivery.Waiting}))
+	require.Equal(t, h.in(delivery.Waiting, delivery.Running), h.list(delivery.Page{State: delivery.Waiting, WithoutDelayed: true}))
+	require.Equal(t, h.in(delivery.Dead, setAside), h.list(delivery.Page{State: delivery.Dead}))
+	require.ElementsMatch(t, h.in(delivery.Failing), h.list(delivery.Page{State: delivery.Failing}))
+	require.ElementsMatch(t, h.in(delivery.Delivered), h.list(delivery.Page{State: delivery.Delivered}))
+
+	running := h.list(delivery.Page{State: delivery.Running})
+	require.ElementsMatch(t, h.in(delivery.Running), running)
+	require.True(t, slices.IsSortedFunc(running, byStartTime), "longest first")
+
+	delayed := h.list(delivery.Page{State: delivery.Delayed})
+	require.ElementsMatch(t, h.in(delivery.Delayed), delayed)
+	require.True(t, slices.IsSortedFunc(delayed, byDueTime), "next due first")
+}
+
+func (h *history) checkEachEvent() {
+	for _, e := range h.ledger {
+		if e.state == delivery.NotSubscribed { // Inside a skipped range, it counts as skipped.
+			continue
+		}
+		outcomes, err := delivery.Outcomes(h.t.Context(), h.db.Reader(), e.EventID, e.Position, e.Type, h.now())
+		require.NoError(h.t, err)
+		h.checkStatus(e, outcomes[0].StatusAt(h.now()))
+	}
+}
+
+func (h *history) checkStatus(e *entry, status delivery.Status) {
+	shown := delivery.State(status.Label())
+	switch status.Reason {
+	case delivery.Filtered:
+		shown = filtered
+	case delivery.Superseded:
+		shown = superseded
+	}
+	require.Equal(h.t, e.state, shown, "the event at position %d", e.Position)
+
+	if e.state.IsWaiting() {
+		require.Equal(h.t, delivery.Waiting, status.State, "the released state")
+	}
+	if e.state == delivery.Delayed {
+		require.Equal(h.t, e.dueAt, status.DelayedUntil)
+	}
+}
+
+func TestTargetThatIsNotRunning(t *testing.T) {
+	h := newHistory(t, 0)
+	job := h.append(h.newOrder(), 0)
+	h.beginAttempt(job)
+	reminder := h.append(h.newOrder(), time.Hour)
+	h.checkpoint()
+
+	h.exec(`UPDATE outlog_consumers SET running = 0`)
+
+	job.state = delivery.Waiting
+	reminder.state = delivery.Delayed
+	h.checkStatusCounts()
+	h.checkLists()
+}
+
+func TestManyRemindersDoNotLookLikeAnExactCount(t *testing.T) {
+	const overdue, postponed, reminders = 4, 3, delivery.CountLimit + 1
+	h := newHistory(t, 0)
+	h.exec(`
+		WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?1 + ?2 + ?3)
+		INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, cause, next_attempt_at, parked_at)
+		SELECT 'crm', i, i, 'order', i, 'delayed', iif(i - ?1 BETWEEN 1 AND ?2, 'later', ''), ?4 + i - ?1, 0 FROM n`,
+		overdue, postponed, reminders, h.now().UnixMicro())
+
+	backlog := h.readAsService().Backlog
+
+	require.EqualValues(t, overdue+postponed, backlog.WaitingNow())
+	require.Equal(t, "10,000+", health.FormatCount(backlog.Scheduled))
+}
