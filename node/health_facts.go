@@ -67,26 +67,35 @@ func (n *Node) addDatabaseFacts(ctx context.Context, facts *health.Facts, consum
 
 // addDiskFacts adds the size of the log, the state of the disk budget, and the free space.
 func (n *Node) addDiskFacts(ctx context.Context, facts *health.Facts) {
+	state := n.budget.currentState(ctx)
+	space, _ := platform.SpaceOf(filepath.Dir(n.db.Path())) // zero if the system does not report it
+	facts.Disk = diskFacts(n.budget, state, space)
+
 	if file, err := os.Stat(n.db.Path()); err == nil {
 		facts.Disk.LogBytes = file.Size()
-	}
-
-	state := n.budget.currentState(ctx)
-	facts.Disk.RecordBytes = state.recordBytes
-	facts.Disk.LimitedByFreeSpace = state.diskIsLimit
-	switch state.level {
-	case budgetExhausted:
-		facts.Disk.BudgetExhausted = state.description
-	case budgetLow:
-		facts.Disk.BudgetLow = state.description
 	}
 	if state.level != budgetOK && n.budget.streamDir != "" {
 		facts.Disk.StreamBytes, _ = platform.DiskUsage(n.budget.streamDir) // It only improves the advice.
 	}
+}
 
-	if space, err := platform.SpaceOf(filepath.Dir(n.db.Path())); err == nil {
-		facts.Disk.Free, facts.Disk.Total = space.Free, space.Total
+// diskFacts describes a disk and the state of a budget, which may be nil, for a health check.
+func diskFacts(budget *diskBudget, state budgetState, space platform.Space) health.Disk {
+	disk := health.Disk{
+		Free:               space.Free,
+		Total:              space.Total,
+		LeavesHeadroom:     budget != nil && budget.sharesDisk,
+		LimitedByFreeSpace: state.diskIsLimit,
+		RecordBytes:        state.recordBytes,
 	}
+
+	switch state.level {
+	case budgetExhausted:
+		disk.BudgetExhausted = state.description
+	case budgetLow:
+		disk.BudgetLow = state.description
+	}
+	return disk
 }
 
 // addPruningFacts adds whether pruning is blocked or failing.

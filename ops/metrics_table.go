@@ -262,7 +262,7 @@ var allMetrics = []metric{
 			"an event has waited for 30 s and none was delivered meanwhile.",
 		collect: func(s *snapshot, emit emitFunc) {
 			for _, c := range s.node.Consumers {
-				emit(boolToFloat(health.ConsumerVerdict(s.health, c.Name).Level == health.Critical), c.Name)
+				emit(boolToFloat(health.ConsumerVerdict(s.health, c.Name).State == health.Stalled), c.Name)
 			}
 		},
 	},

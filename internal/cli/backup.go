@@ -36,7 +36,11 @@ func (c *backupCmd) Run(ctx context.Context, out output, config *runner.Config) 
 		return err
 	}
 
-	result, err := c.copyWithProgress(ctx, db, prog.Checks, out)
+	opts := backup.Options{Checks: prog.Checks, IsRunLog: prog.HasTargets}
+	if config != nil {
+		opts.MaxDisk = config.MaxDisk
+	}
+	result, err := c.copyWithProgress(ctx, db, opts, out)
 	if err != nil {
 		return err
 	}
@@ -75,25 +79,23 @@ func (c *backupCmd) warnOfSharedFolder(out output, databases []string) {
 
 // copyWithProgress makes the backup, and shows a progress bar.
 func (c *backupCmd) copyWithProgress(
-	ctx context.Context, db *store.DB, checks []store.Check, out output,
+	ctx context.Context, db *store.DB, opts backup.Options, out output,
 ) (backup.Result, error) {
 	var bar terminal.Progress
 	defer func() { bar.Finish() }()
 	hasStarted := false
-	return backup.Create(ctx, db, c.To, backup.Options{
-		Checks: checks,
-		OnProgress: func(done, total int64) {
-			if !hasStarted {
-				hasStarted = true
-				bar = newByteProgress(out.Err, total, "copying the database")
-			}
-			bar.Set(done)
-		},
-		OnVerify: func() {
-			bar.Finish()
-			bar = newSpinner(out.Err, "checking the copy")
-		},
-	})
+	opts.OnProgress = func(done, total int64) {
+		if !hasStarted {
+			hasStarted = true
+			bar = newByteProgress(out.Err, total, "copying the database")
+		}
+		bar.Set(done)
+	}
+	opts.OnVerify = func() {
+		bar.Finish()
+		bar = newSpinner(out.Err, "checking the copy")
+	}
+	return backup.Create(ctx, db, c.To, opts)
 }
 
 // restoreAdvice returns the instructions for restoring the backup.

@@ -16,10 +16,6 @@ type Space struct {
 	Total int64
 }
 
-// Headroom returns how many bytes `outlog run` leaves free for the application: 64 MiB, or a
-// sixteenth of a file system below 1 GiB.
-func (s Space) Headroom() int64 { return min(64<<20, s.Total/16) }
-
 // DiskUsage returns the total size of the files below path, without opening them. A missing path,
 // or a file that is deleted during the walk, counts as zero.
 func DiskUsage(path string) (bytes int64, err error) {

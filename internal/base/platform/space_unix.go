@@ -16,3 +16,9 @@ func SpaceOf(path string) (Space, error) {
 	}
 	return Space{Free: int64(st.Bavail) * int64(st.Bsize), Total: int64(st.Blocks) * int64(st.Bsize)}, nil
 }
+
+// IsSameVolume reports whether two existing paths are known to be on the same file system.
+func IsSameVolume(a, b string) bool {
+	var statA, statB unix.Stat_t
+	return unix.Stat(a, &statA) == nil && unix.Stat(b, &statB) == nil && statA.Dev == statB.Dev
+}

@@ -2,6 +2,8 @@ package platform
 
 import (
 	"fmt"
+	"path/filepath"
+	"strings"
 
 	"golang.org/x/sys/windows"
 )
@@ -18,4 +20,9 @@ func SpaceOf(path string) (Space, error) {
 		return Space{}, fmt.Errorf("free space of %s: %w", path, err)
 	}
 	return Space{Free: int64(free), Total: int64(total)}, nil
+}
+
+// IsSameVolume reports whether two existing paths are known to be on the same file system.
+func IsSameVolume(a, b string) bool {
+	return strings.EqualFold(filepath.VolumeName(Resolve(Absolute(a))), filepath.VolumeName(Resolve(Absolute(b))))
 }

@@ -72,6 +72,8 @@ type Database struct {
 type Disk struct {
 	// Free and Total are in bytes. Total is zero if they are not known.
 	Free, Total int64
+	// LeavesHeadroom is true if imports stop before the disk is full; see platform.Space.Headroom.
+	LeavesHeadroom bool
 
 	// BudgetExhausted describes the disk budget if it refuses appends, and BudgetLow if it soon
 	// will. Otherwise they are empty.

@@ -15,13 +15,11 @@ func summarizeProblems(reasons []Reason) string {
 	for _, r := range NeedingAttention(reasons) {
 		stageKind, name := SplitStage(r.Component)
 		isConsumer := stageKind == ConsumerStage
-		isStorage := stageKind == DatabaseStage || stageKind == DiskStage
-		blocksWrites := isStorage && r.NotReady && r.Symptom != SymptomWALGrows && r.Symptom != SymptomDamaged
 
 		switch {
 		case r.Symptom == SymptomDatabaseGone:
 			return r.Symptom + "."
-		case blocksWrites:
+		case r.refusesNewEvents():
 			return "New events cannot be stored. Stored events are safe."
 		case isConsumer && r.NotReady:
 			stalled = append(stalled, name)

@@ -64,6 +64,18 @@ func NotReadyMessages(reasons []Reason) []string {
 	return messages
 }
 
+// refusesNewEvents reports whether the reason is a problem of the storage that stops appends.
+func (r Reason) refusesNewEvents() bool {
+	isStorage := r.Component == DatabaseStage || r.Component == DiskStage
+	return isStorage && r.NotReady && r.Symptom != SymptomWALGrows && r.Symptom != SymptomDamaged
+}
+
+// blocksDeliveries reports whether the results of deliveries cannot be stored either. A disk that
+// only fills still has space for those.
+func (r Reason) blocksDeliveries() bool {
+	return r.refusesNewEvents() && r.Symptom != SymptomDiskFilling
+}
+
 // reasonID identifies a reason across checks.
 type reasonID struct{ component, symptom string }
 

@@ -13,6 +13,7 @@ type Verdict struct {
 const (
 	Healthy      = "healthy"
 	Stalled      = "stalled"
+	Blocked      = "blocked" // by a log that cannot be written
 	NotConnected = "not connected yet"
 	Offline      = "offline"
 	Paused       = "paused"
@@ -33,7 +34,14 @@ var stateBySymptom = []struct{ symptom, state string }{
 
 // ConsumerVerdict returns the health of a target or consumer, given all reasons of its node.
 func ConsumerVerdict(reasons []Reason, name string) Verdict {
-	return StagesVerdict(reasons, ConsumerComponent(name))
+	verdict := StagesVerdict(reasons, ConsumerComponent(name))
+
+	// While writes fail, only the storage has a reason, so that one cause gives one alarm.
+	i := slices.IndexFunc(reasons, Reason.blocksDeliveries)
+	if i < 0 || verdict.State == Stalled || verdict.State == Paused {
+		return verdict
+	}
+	return Verdict{Level: Critical, State: Blocked, Reasons: slices.Insert(verdict.Reasons, 0, reasons[i])}
 }
 
 // StagesVerdict returns the combined health of the given stages.

@@ -33,6 +33,9 @@ type Result struct {
 // required.
 type Options struct {
 	Checks []store.Check // Checks of the application's own tables.
+	// IsRunLog is true for the log of `outlog run`, and MaxDisk is then its max_disk, or 0.
+	IsRunLog bool
+	MaxDisk  int64
 	// OnProgress is called about ten times a second, with the bytes copied so far and the estimated
 	// total.
 	OnProgress func(done, total int64)
@@ -51,7 +54,7 @@ func Create(ctx context.Context, db *store.DB, dir string, opts Options) (Result
 	if err != nil {
 		return Result{}, err
 	}
-	if err := checkFreeSpace(dir, size); err != nil {
+	if err := checkFreeSpace(db, dir, size, opts); err != nil {
 		return Result{}, err
 	}
 
@@ -98,8 +101,8 @@ func Create(ctx context.Context, db *store.DB, dir string, opts Options) (Result
 }
 
 // checkFreeSpace returns an error if a directory's disk is known to have fewer than size bytes
-// free.
-func checkFreeSpace(dir string, size int64) error {
+// free, or if the copy would stop the imports of `outlog run`.
+func checkFreeSpace(db *store.DB, dir string, size int64, opts Options) error {
 	space, err := platform.SpaceOf(dir)
 	if err != nil {
 		return nil // The backup may still fit.
@@ -107,7 +110,32 @@ func checkFreeSpace(dir string, size int64) error {
 	if space.Free < size {
 		return fmt.Errorf("%s has %s free, the backup needs %s", dir, human.Size(space.Free), human.Size(size))
 	}
-	return nil
+	if !opts.IsRunLog || !platform.IsSameVolume(dir, db.Path()) {
+		return nil
+	}
+
+	walBytes, err := db.WALBytes()
+	if err != nil {
+		return err
+	}
+	// The stream counts towards max_disk too. If its size cannot be read, the log's own must do.
+	_, streamDir := node.Options{Dir: filepath.Dir(db.Path())}.Paths()
+	streamBytes, _ := platform.DiskUsage(streamDir)
+	use := platform.DiskUse{LeavesHeadroom: true, MaxBytes: opts.MaxDisk, UsedBytes: size + walBytes + streamBytes}
+	return checkImportContinues(space, use, walBytes, size)
+}
+
+// checkImportContinues returns an error if a log would refuse new events once its disk has the copy.
+func checkImportContinues(disk platform.Space, use platform.DiskUse, walBytes, copyBytes int64) error {
+	after := platform.Space{Free: disk.Free - copyBytes - walBytes, Total: disk.Total}
+	keptFree := after.KeptFree(use)
+	if after.Free > keptFree {
+		return nil
+	}
+
+	return fmt.Errorf("the log's own disk has %s free, but the backup needs %s, "+
+		"and outlog stops importing when only %s are left; back up to another disk, or free some space",
+		human.Size(disk.Free), human.Size(copyBytes), human.Size(keptFree+walBytes))
 }
 
 // estimateCopySize returns the size of the database without its free pages.
