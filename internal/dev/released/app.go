@@ -48,8 +48,15 @@
 //	reminders.json    the documents that the version delivered when it resumed from there
 //	reminders.txt     JSON keys that it showed afterwards
 //
-// All of it is written by ./write in a clone of that version. The latest one, 8d570eb7 (0.6), has
-// format 10 of the log, format 12 of the intake and format 4 of headquarters.
+// A version in which events can be superseded also has:
+//
+//	rollback.tar.gz  an application's folder, left by a kill, with superseded and set-aside events,
+//	                 the overlap file of a waiting release, and the claim to an external stream
+//	rollback.json    the documents that the version delivered when that release took over
+//	rollback.txt     JSON keys that it showed for those events
+//
+// All of it is written by ./write in a clone of that version. The latest one, 39b0b7fa (0.7), has
+// format 12 of the log, format 12 of the intake and format 4 of headquarters.
 //
 // Additions are allowed. A missing or changed item fails the tests. A new release adds a
 // directory of its own; the older ones stay.

@@ -26,7 +26,7 @@ import (
 )
 
 // latest is the directory of the latest released version.
-var latest = filepath.Join("testdata", "8d570eb7")
+var latest = filepath.Join("testdata", "39b0b7fa")
 
 // versions are the released versions, by their directories in testdata. A short run takes only the latest.
 func versions(t *testing.T) []string {

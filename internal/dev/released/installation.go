@@ -101,14 +101,24 @@ type Service struct {
 	url string
 }
 
+// Launch starts a command line, and does not wait until it is ready.
+func (in Installation) Launch(line string) *Service {
+	return in.launch(in.command(strings.Fields(line)...))
+}
+
+func (in Installation) launch(cmd *exec.Cmd) *Service {
+	require.NoError(in.T, cmd.Start())
+	s := &Service{t: in.T, cmd: cmd}
+	in.T.Cleanup(s.Kill)
+	return s
+}
+
 // Start starts a command line and waits for its ready line.
 func (in Installation) Start(line string) *Service {
 	cmd := in.command(strings.Fields(line)...)
 	stdout, err := cmd.StdoutPipe()
 	require.NoError(in.T, err)
-	require.NoError(in.T, cmd.Start())
-	s := &Service{t: in.T, cmd: cmd}
-	in.T.Cleanup(s.Kill)
+	s := in.launch(cmd)
 	defer time.AfterFunc(testkit.Limit, func() { _ = cmd.Process.Kill() }).Stop()
 	var ready struct{ Event, HTTP, Dir string }
 	require.NoError(in.T, json.NewDecoder(stdout).Decode(&ready), "outlog %s printed no ready line", line)

@@ -87,6 +87,12 @@ func installations(ctx context.Context, outlog, dir, out string) {
 	arrivals, surface = released.ResumeReminders(in)
 	store("reminders", released.Record{Left: left}, arrivals, surface)
 
+	in = folder("rollback")
+	left = leaveRollback(in)
+	pack("rollback")
+	arrivals, surface = released.ResumeRollback(in)
+	store("rollback", released.Record{Left: left}, arrivals, surface)
+
 	in = folder("fleet")
 	left = leaveFleet(released.NewFleet(in))
 	pack("fleet")
