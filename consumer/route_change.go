@@ -78,8 +78,7 @@ func (u *routeUpdater) apply(ctx context.Context, tx *store.Tx, change routeChan
 			unordered_through = iif(on_dead = 'skip' AND ?3 = 'block', max(position, ahead_through), unordered_through)
 		WHERE name = ?1 AND (types <> ?2 OR on_dead <> ?3)`
 
-	// Work on a copy: parkMissedEvents changes the map, and the transaction may run again.
-	effects.missed = maps.Clone(change.missed)
+	effects.missed = change.missed
 	if err := u.parkMissedEvents(ctx, tx, effects.missed); err != nil {
 		return effects, err
 	}

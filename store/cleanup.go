@@ -21,6 +21,7 @@ type statementTraits struct {
 	writes            bool
 	usesSavepoint     bool
 	rollsBack         bool
+	hasAbortClause    bool
 	createsTempObject bool
 }
 
@@ -39,6 +40,7 @@ func traitsOf(query string) statementTraits {
 		writes:            true,
 		usesSavepoint:     has("savepoint"),
 		rollsBack:         has("rollback"),
+		hasAbortClause:    has("rollback") && hasAbortClause(query),
 		createsTempObject: has("temp") && has("create"),
 	}
 }
@@ -55,6 +57,7 @@ func (c *conn) beforeStatement(stmt *cachedStmt) error {
 
 	c.mayHaveWritten = c.mayHaveWritten || stmt.writes
 	c.mayHaveRolledBack = c.mayHaveRolledBack || stmt.rollsBack
+	c.hasSeenAbortClause = c.hasSeenAbortClause || stmt.hasAbortClause
 	c.mayHaveTempObjects = c.mayHaveTempObjects || stmt.createsTempObject
 
 	// Open the guard before the callback's first savepoint.

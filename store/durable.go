@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 )
 
-// The writer's connection commits without a sync. The leader (see writer.go) then gives up the
-// leadership, and syncs the write-ahead log. That costs one fsync for each group, like SQLite's own
+// The writer's connection commits without a sync. One caller of the group then syncs the
+// write-ahead log, outside of its turn. That costs one fsync for each group, like SQLite's own
 // synchronous=FULL, but the callers of UpdateLazy need not wait for it.
 //
 // A visible row is therefore not always durable. The same holds for the rows of other programs,
@@ -63,7 +63,7 @@ func (db *DB) Durable(through int64) error {
 // For packages node and ops of this module.
 func (db *DB) Settle() {
 	db.writer.mu.Lock()
-	group := db.writer.syncingGroup
+	group := db.writer.unsyncedGroup
 	db.writer.mu.Unlock()
 
 	if group != nil {

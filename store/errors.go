@@ -20,8 +20,8 @@ var (
 	ErrTxDone = errors.New("transaction is over: a Tx is valid only inside its Update callback")
 	// ErrTxAborted is returned when SQLite has rolled back the whole transaction after an
 	// earlier error. Causes include an interrupt, OR ROLLBACK, a full disk and an I/O
-	// error. The Update callback should return. Other callbacks that shared the
-	// transaction then run again.
+	// error. The Update callback should return. If another caller has caused the
+	// rollback, the error also matches ErrUnavailable, and the Update can be tried again.
 	ErrTxAborted = errors.New("transaction was rolled back by an earlier error")
 	// ErrNested is returned when code inside an Update callback writes without the
 	// callback's Tx. Such a write would deadlock. Examples are a call of Update on any
@@ -124,16 +124,24 @@ func primaryCode(err error) int { return sqlcode.Of(err) & 0xff }
 //
 // err may come from any SQLite database, not only from a DB of this package.
 // SQLITE_LOCKED does not count, because it means that the caller's own open rows block
-// the statement.
+// the statement. Neither does a write through DB.Reader.
 func IsUnavailable(err error) bool {
+	if errors.Is(err, ErrUnavailable) {
+		return true
+	}
+
 	switch primaryCode(err) {
 	case sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR,
 		sqlite3.SQLITE_NOMEM, sqlite3.SQLITE_INTERRUPT, sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN,
 		sqlite3.SQLITE_PROTOCOL:
-		return true
+		return !errors.Is(err, errWriteThroughReader)
 	}
-	return errors.Is(err, ErrUnavailable)
+	return false
 }
+
+// errWriteThroughReader marks a mistake of the caller, for which SQLite has the same code as for a
+// read-only disk.
+var errWriteThroughReader = errors.New("a reader cannot write; use the Tx of Update or of the handler")
 
 // IsFull reports whether err says that the disk is full, or that a quota or the database's
 // page limit is reached.

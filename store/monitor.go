@@ -123,7 +123,7 @@ func (m *monitor) run(ctx context.Context) error {
 			return err
 		}
 
-		areWritesFailing := m.db.writer.failures.oldest().err != nil
+		areWritesFailing := m.db.writer.oldestFailure().err != nil
 		if areWritesFailing && time.Since(m.writeProbedAt) >= writeProbeInterval {
 			_ = m.db.UpdateLazy(ctx, probeWrite) // DB.Trouble reports the error.
 			m.writeProbedAt = time.Now()

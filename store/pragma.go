@@ -75,6 +75,9 @@ func (o Options) pragmas(role connRole) []pragma {
 	if runtime.GOOS == "darwin" { // On macOS, fsync alone does not reach the disk.
 		settings = append(settings, pragma{"fullfsync", "1"}, pragma{"checkpoint_fullfsync", "1"})
 	}
+	if role == roleWriter { // See maxLockPollInterval. This comes last, because the other settings may have to wait.
+		settings = append(settings, pragma{"busy_timeout", "0"})
+	}
 	return settings
 }
 

@@ -48,10 +48,11 @@ func (db *DB) recordOpenedFiles(suffixes ...string) error {
 // For package internal/cli of this module.
 func (db *DB) Replaced() error {
 	// An immutable reader takes no locks, so it is only safe while no other process writes.
-	walSize, _ := db.WALBytes() // It is 0 after an error.
-	if db.opts.immutable && walSize > 0 {
-		return fmt.Errorf("%w: %s was opened for reading without locks, and another process now writes to it; "+
-			"open it again", ErrUnavailable, db.opts.Path)
+	if db.opts.immutable {
+		if walSize, _ := db.WALBytes(); walSize > 0 { // It is 0 after an error.
+			return fmt.Errorf("%w: %s was opened for reading without locks, and another process now writes to it; "+
+				"open it again", ErrUnavailable, db.opts.Path)
+		}
 	}
 
 	for _, file := range db.openedFiles {
@@ -82,14 +83,18 @@ func (db *DB) isReplaced(file openedFile) bool {
 		return true
 	}
 
-	hasWriter := db.writerPool != nil
-	return hasWriter && db.isOverwritten()
+	// The path still names the file that is open, so it need not be opened again.
+	return db.mainFile != nil && db.showsOverwrite(readBytes(db.mainFile, writeVersionOffset, db.canaryOffset.Load()))
 }
 
 // isOverwritten reports whether the database file has lost its content in place. Either a backup
 // was copied over it, or it was truncated, and a WAL checkpoint has since written some pages back.
 func (db *DB) isOverwritten() bool {
-	values := readBytesAt(db.opts.Path, writeVersionOffset, db.canaryOffset.Load())
+	return db.showsOverwrite(readBytesAt(db.opts.Path, writeVersionOffset, db.canaryOffset.Load()))
+}
+
+// showsOverwrite judges the file's write version and its canary. values is nil if they are unknown.
+func (db *DB) showsOverwrite(values []byte) bool {
 	if values == nil {
 		return false
 	}
@@ -162,7 +167,11 @@ func readBytesAt(path string, offsets ...int64) []byte {
 		return nil
 	}
 	defer file.Close()
+	return readBytes(file, offsets...)
+}
 
+// readBytes is readBytesAt for a file that is open.
+func readBytes(file *os.File, offsets ...int64) []byte {
 	values := make([]byte, len(offsets))
 	for i, offset := range offsets {
 		if _, err := file.ReadAt(values[i:i+1], offset); err != nil && err != io.EOF {

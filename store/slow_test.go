@@ -2,6 +2,7 @@ package store
 
 import (
 	"bytes"
+	"context"
 	"log/slog"
 	"path/filepath"
 	"strings"
@@ -33,5 +34,33 @@ func TestSlowWritesAreReportedRarely(t *testing.T) {
 		require.NotContains(t, out.String(), "callback")
 		time.Sleep(10 * time.Minute)
 		require.Equal(t, 2, hold(1, 3*time.Second))
+	})
+}
+
+// The callbacks in this file count as outlog's own.
+func TestBatchBeginsItsOwnTransaction(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "outlog.db")
+	synctest.Test(t, func(t *testing.T) {
+		db, err := Open(t.Context(), Options{Path: path})
+		require.NoError(t, err)
+		defer db.Close()
+
+		results := make(chan error, 3)
+		start := func(update func(context.Context, func(*Tx) error) error, duration time.Duration) {
+			go func() {
+				results <- update(t.Context(), func(*Tx) error {
+					time.Sleep(duration)
+					return nil
+				})
+			}()
+			synctest.Wait()
+		}
+		start(db.Update, time.Millisecond)
+		start(db.UpdateLazy, time.Hour)
+		start(db.Update, time.Millisecond)
+		time.Sleep(time.Second)
+
+		require.Len(t, results, 2, "both callers of Update have returned while the batch hangs")
+		require.EqualValues(t, 1, db.Stats().Groups.Count, "they have shared a commit")
 	})
 }

@@ -9,6 +9,13 @@ import (
 	"outlog/internal/base/retry"
 )
 
+// A callback that takes longer than its threshold causes a warning. The first threshold applies to the
+// application's callbacks, and the second to outlog's own.
+const (
+	slowCallbackThreshold    = 50 * time.Millisecond
+	slowOwnCallbackThreshold = 2 * time.Second
+)
+
 // Stats contains metrics about the database's write transactions since Open.
 type Stats struct {
 	// Waiting is the number of Update calls that are waiting for their turn, behind other
@@ -91,6 +98,7 @@ func (m *writerMetrics) allowWarning(name string) bool {
 func (db *DB) Stats() Stats {
 	w, metrics := db.writer, &db.writer.metrics
 	stats := Stats{
+		Waiting: w.failures.waitingCalls(),
 		Failed:  metrics.failedTxs.Load(),
 		Commits: metrics.commitDurations.Snapshot(),
 		Groups:  metrics.groupSizes.Snapshot(),
@@ -99,10 +107,6 @@ func (db *DB) Stats() Stats {
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	stats.Waiting = len(w.queue)
 	stats.Slow = maps.Clone(metrics.slowCallbacks)
-	if w.isBeginning.Load() { // The leader has left the queue, but still waits for the write lock.
-		stats.Waiting++
-	}
 	return stats
 }

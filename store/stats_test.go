@@ -21,12 +21,8 @@ func TestStats(t *testing.T) {
 	entered := make(chan struct{})
 	go func() {
 		done <- db.Update(t.Context(), func(tx *store.Tx) error {
-			select {
-			case <-entered: // it runs again after the failure in its group
-			default:
-				close(entered)
-				<-release
-			}
+			close(entered)
+			<-release
 			return insert(tx, 0)
 		})
 	}()

@@ -71,16 +71,19 @@ func stored(t testing.TB, db *store.DB) map[int]bool {
 // do every harmful thing a callback can do; exactly the successful are stored.
 func TestUpdateHostileGroup(t *testing.T) {
 	for _, synchronous := range []string{"FULL", "NORMAL"} {
-		t.Run(synchronous, func(t *testing.T) { updateHostileGroup(t, synchronous) })
+		for _, clause := range []string{"OR ABORT", "OR ROLLBACK"} {
+			t.Run(synchronous+"/"+clause, func(t *testing.T) { updateHostileGroup(t, synchronous, clause) })
+		}
 	}
 }
 
-func updateHostileGroup(t *testing.T, synchronous string) {
+func updateHostileGroup(t *testing.T, synchronous, conflictClause string) {
 	db := open(t, store.Options{Synchronous: synchronous})
 	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
 		_, err := tx.ExecContext(t.Context(), `CREATE TABLE child (id INTEGER PRIMARY KEY, parent INTEGER REFERENCES t (id) DEFERRABLE INITIALLY DEFERRED) STRICT`)
 		return err
 	}))
+	require.NoError(t, exec(t, db, `UPDATE `+conflictClause+` t SET v = v`)) // See TestFirstOrRollbackFailsItsGroup.
 	errOwn := errors.New("own error")
 	const callers, rounds = 64, 8
 	var mu sync.Mutex
@@ -91,6 +94,10 @@ func updateHostileGroup(t *testing.T, synchronous string) {
 			for r := range rounds {
 				id := c*1000 + r
 				kind := (c + r) % 16
+				if kind == 5 && conflictClause != "OR ROLLBACK" {
+					continue
+				}
+				runs := 0
 				ctx, cancel := context.WithCancel(t.Context())
 				err := errors.New("did not return")
 				done := make(chan struct{})
@@ -106,6 +113,7 @@ func updateHostileGroup(t *testing.T, synchronous string) {
 						update = db.UpdateLazy
 					}
 					err = update(ctx, func(tx *store.Tx) error {
+						runs++
 						if e := insert(tx, id); e != nil {
 							return e
 						}
@@ -120,8 +128,8 @@ func updateHostileGroup(t *testing.T, synchronous string) {
 							panic("boom")
 						case 3:
 							runtime.Goexit()
-						case 4: // kills the whole transaction
-							_, e := tx.ExecContext(ctx, `INSERT OR ROLLBACK INTO t (id) VALUES (?)`, id)
+						case 4: // may kill the whole transaction
+							_, e := tx.ExecContext(ctx, `INSERT `+conflictClause+` INTO t (id) VALUES (?)`, id)
 							return e
 						case 5: // the same, and hides it
 							_, _ = tx.ExecContext(ctx, `INSERT OR ROLLBACK INTO t (id) VALUES (?)`, id)
@@ -138,6 +146,7 @@ func updateHostileGroup(t *testing.T, synchronous string) {
 				}()
 				<-done
 				cancel()
+				require.Equal(t, 1, runs)
 				switch kind {
 				case 0:
 					require.ErrorIs(t, err, errOwn)
@@ -148,9 +157,6 @@ func updateHostileGroup(t *testing.T, synchronous string) {
 				case 2, 3, 4:
 					require.Error(t, err)
 				default:
-					if kind == 1 && errors.Is(err, context.Canceled) {
-						break // another callback killed its transaction, and by then it was cancelled
-					}
 					require.NoError(t, err)
 					mu.Lock()
 					want[id] = true

@@ -159,7 +159,7 @@ func (c *conn) txError() error {
 func (tx *Tx) Of(db *DB) bool { return tx.db == db }
 
 // Undone reports whether the changes made through this Tx were rolled back. The result
-// can still change until Update returns or calls the callback again.
+// can still change until Update returns.
 //
 // For package outbox of this module.
 func (tx *Tx) Undone() bool { return tx.isUndone }

@@ -371,65 +371,6 @@ func TestIdleTimeCountsAsFairnessPause(t *testing.T) {
 // saturated is how long the writer works without a pause.
 const saturated = 100 * time.Millisecond
 
-// TestFailureRunsTheGroupAgainOnce forms groups of four, the third of which fails.
-// Its first failure after a write takes the whole transaction; from then on there
-// are savepoints. One that wrote nothing disturbs no other caller.
-func TestFailureRunsTheGroupAgainOnce(t *testing.T) {
-	synctest.Test(t, failureRunsTheGroupAgainOnce)
-}
-
-func failureRunsTheGroupAgainOnce(t *testing.T) {
-	db := open(t, store.Options{})
-	errOwn := errors.New("own")
-	id := 0
-	round := func(failing string) (runs [4]int) {
-		var last [4]*store.Tx
-		var wg sync.WaitGroup
-		grouped := make(chan struct{})
-		for i := range runs {
-			query := fmt.Sprintf(`INSERT INTO t (id) VALUES (%d)`, id+i)
-			wg.Go(func() {
-				err := db.Update(t.Context(), func(tx *store.Tx) error {
-					runs[i]++
-					require.True(t, last[i] == nil || last[i].Undone())
-					last[i] = tx
-					if i == 0 {
-						<-grouped
-					}
-					if i != 2 {
-						_, err := tx.ExecContext(t.Context(), query)
-						return err
-					}
-					rows, err := tx.QueryContext(t.Context(), failing)
-					require.NoError(t, err)
-					for rows.Next() {
-					}
-					return errOwn
-				})
-				if i == 2 {
-					require.ErrorIs(t, err, errOwn)
-				} else {
-					require.NoError(t, err)
-				}
-			})
-			synctest.Wait()
-			require.Equal(t, i, db.Stats().Waiting)
-		}
-		close(grouped)
-		wg.Wait()
-		for i := range runs {
-			require.Equal(t, i != 2, stored(t, db)[id+i])
-			require.Equal(t, i == 2, last[i].Undone())
-		}
-		id += 4
-		return runs
-	}
-	require.Equal(t, [4]int{1, 1, 1, 1}, round(`SELECT id FROM t`))
-	require.Equal(t, [4]int{2, 2, 1, 1}, round(`SELECT 1; INSERT INTO t (id) VALUES (1002) RETURNING id`))
-	require.Equal(t, [4]int{1, 1, 1, 1}, round(`INSERT INTO t (id) VALUES (1002) RETURNING id`))
-	require.False(t, stored(t, db)[1002])
-}
-
 // TestReturningCallersShareASync: the first of many callers is not synced alone
 // while the others are on their way.
 func TestReturningCallersShareASync(t *testing.T) {

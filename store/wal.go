@@ -137,7 +137,7 @@ func (db *DB) truncateWAL(ctx context.Context, conn *sql.Conn) (done bool, err e
 func (w *writer) releaseCacheIfIdle(dataVersion *string) (wasIdle bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.hasLeader || w.closed {
+	if w.activeCalls > 0 || w.closed {
 		return false
 	}
 

@@ -17,7 +17,7 @@ import (
 // refuses every write would otherwise just look idle.
 
 const (
-	// maxHealthyLockWait is how long BEGIN may wait for the write lock before that is a failure.
+	// maxHealthyLockWait is how long another connection may block Update before that is a failure.
 	maxHealthyLockWait = time.Second
 
 	// writeProbeInterval is how often Run tries a write while writes are failing.
@@ -35,8 +35,10 @@ type failureTracker struct {
 	// all others succeed.
 	byCallback map[uintptr]writeFailure
 
-	// beginStartedAt is zero unless a BEGIN statement is running.
-	beginStartedAt time.Time
+	// lockWaiters counts the Update calls that wait for their turn or for the write lock. Calls have
+	// been waiting since lockWantedSince, and the last one gave up at gaveUpAt.
+	lockWaiters               int
+	lockWantedSince, gaveUpAt time.Time
 }
 
 // txFailureKey is the key for a failed BEGIN or COMMIT, which belongs to no single callback.
@@ -48,11 +50,55 @@ type writeFailure struct {
 	err             error
 }
 
-// setBeginStartedAt records when BEGIN has started. Pass the zero time when BEGIN has returned.
-func (t *failureTracker) setBeginStartedAt(at time.Time) {
+// startLockWait records that a call waits to write. It continues a wait that another call has just given
+// up, because callers with short deadlines would otherwise hide a lock that is never released.
+func (t *failureTracker) startLockWait() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.beginStartedAt = at
+
+	if !t.isLockWanted() {
+		t.lockWantedSince = time.Now()
+	}
+	t.lockWaiters++
+}
+
+// endLockWait records that a call's wait has ended with err.
+func (t *failureTracker) endLockWait(err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	t.lockWaiters--
+	if isContextError(err) {
+		t.gaveUpAt = time.Now()
+	}
+}
+
+func (t *failureTracker) waitingCalls() int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.lockWaiters
+}
+
+// isLockWanted reports whether a call is waiting, or has just given up. The caller must hold t.mu.
+func (t *failureTracker) isLockWanted() bool {
+	return t.lockWaiters > 0 || time.Since(t.gaveUpAt) < maxHealthyLockWait
+}
+
+// lockFailure returns ErrLocked if calls have waited too long without any progress of the writers.
+// Otherwise it returns the zero value. The caller must hold t.mu.
+func (t *failureTracker) lockFailure(lastProgress time.Time) writeFailure {
+	failure := writeFailure{firstAt: t.lockWantedSince, lastAt: time.Now(), err: ErrLocked}
+	if lastProgress.After(failure.firstAt) {
+		failure.firstAt = lastProgress
+	}
+	if t.lockWaiters == 0 {
+		failure.lastAt = t.gaveUpAt
+	}
+
+	if !t.isLockWanted() || failure.lastAt.Sub(failure.firstAt) <= maxHealthyLockWait {
+		return writeFailure{}
+	}
+	return failure
 }
 
 // record records a failed write. key is a callbackKey, or txFailureKey.
@@ -84,16 +130,12 @@ func (t *failureTracker) recordSuccess(group []*updateCall) {
 
 // oldest returns the failure that has lasted longest, or the zero value if there is none. It also
 // removes expired failures.
-func (t *failureTracker) oldest() (oldest writeFailure) {
+func (t *failureTracker) oldest(lastProgress time.Time) writeFailure {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	now := time.Now()
-	isLockedOut := !t.beginStartedAt.IsZero() && now.Sub(t.beginStartedAt) > maxHealthyLockWait
-	if isLockedOut {
-		oldest = writeFailure{firstAt: t.beginStartedAt, lastAt: now, err: ErrLocked}
-	}
-
+	oldest := t.lockFailure(lastProgress)
 	for key, failure := range t.byCallback {
 		isExpired := key != txFailureKey && now.Sub(failure.lastAt) > callbackFailureTTL
 		if isExpired {
@@ -108,6 +150,8 @@ func (t *failureTracker) oldest() (oldest writeFailure) {
 	}
 	return oldest
 }
+
+func (w *writer) oldestFailure() writeFailure { return w.failures.oldest(w.queue.lastProgress()) }
 
 // Trouble reports whether writes are failing. It returns the time when the failures
 // began, and their error. err is nil while writes succeed.
@@ -125,7 +169,7 @@ func (db *DB) Trouble() (since time.Time, err error) {
 		return failure.firstAt, failure.err
 	}
 
-	failure := db.writer.failures.oldest()
+	failure := db.writer.oldestFailure()
 	if errors.Is(failure.err, ErrLocked) {
 		return failure.firstAt, db.addLockOwner(failure.err)
 	}

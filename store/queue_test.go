@@ -1,0 +1,344 @@
+package store_test
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+	"outlog/store"
+)
+
+const insertAny = `INSERT INTO t DEFAULT VALUES`
+
+// withPool runs a test in fake time.
+func withPool(t *testing.T, test func(t *testing.T, db *store.DB, pool *sql.DB)) {
+	synctest.Test(t, func(t *testing.T) {
+		db := open(t, store.Options{Synchronous: "NORMAL"})
+		pool := db.OpenSQL()
+		defer pool.Close()
+		test(t, db, pool)
+	})
+}
+
+// waysToWrite returns functions that each insert a row with the value v.
+func waysToWrite(db *store.DB, pool *sql.DB) []func(ctx context.Context, v int) error {
+	const query = `INSERT INTO t (v) VALUES (?)`
+	execute := func(query string) func(context.Context, int) error {
+		return func(ctx context.Context, v int) error { _, err := pool.ExecContext(ctx, query, v); return err }
+	}
+	return []func(context.Context, int) error{
+		execute(query),
+		execute(`WITH one AS (SELECT ?) INSERT INTO t (v) SELECT * FROM one`),
+		func(ctx context.Context, v int) error {
+			return db.Update(ctx, func(tx *store.Tx) error { _, err := tx.ExecContext(ctx, query, v); return err })
+		},
+		execute(`BEGIN IMMEDIATE; ` + query + `; COMMIT`),
+		func(ctx context.Context, v int) error {
+			return pool.QueryRowContext(ctx, query+` RETURNING id`, v).Scan(new(int))
+		},
+		func(ctx context.Context, v int) error {
+			tx, err := pool.BeginTx(ctx, nil)
+			if err != nil {
+				return err
+			}
+			_, err = tx.Exec(query, v)
+			return errors.Join(err, tx.Commit())
+		},
+	}
+}
+
+// The queue takes twice as long as BusyTimeout, but it moves.
+func TestWritersTakeTurnsInOrder(t *testing.T) {
+	withPool(t, func(t *testing.T, db *store.DB, pool *sql.DB) {
+		var wg sync.WaitGroup
+		for range 20 {
+			wg.Go(func() {
+				if tx, err := pool.Begin(); assert.NoError(t, err) {
+					time.Sleep(500 * time.Millisecond)
+					_, trouble := db.Trouble()
+					assert.NoError(t, errors.Join(trouble, tx.Commit()))
+				}
+			})
+			synctest.Wait()
+		}
+		for i, write := range waysToWrite(db, pool) {
+			wg.Go(func() { assert.NoError(t, write(t.Context(), i)) })
+			synctest.Wait()
+		}
+		wg.Wait()
+
+		require.Equal(t, "012345", valuesInOrder(t, pool))
+	})
+}
+
+// This includes an Update inside the caller's own transaction.
+func TestWaitForATurnEnds(t *testing.T) {
+	withPool(t, func(t *testing.T, db *store.DB, pool *sql.DB) {
+		tx, err := pool.Begin()
+		require.NoError(t, err)
+		for _, write := range waysToWrite(db, pool) {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			began := time.Now()
+			require.ErrorIs(t, write(ctx, 0), context.DeadlineExceeded)
+			require.ErrorContains(t, write(t.Context(), 0), "SQLITE_BUSY")
+			require.InDelta(t, 6, time.Since(began).Seconds(), 0.1)
+			cancel()
+		}
+		require.NoError(t, tx.Commit())
+		require.Empty(t, stored(t, db))
+		for i, write := range waysToWrite(db, pool) {
+			require.NoError(t, write(t.Context(), i))
+		}
+	})
+}
+
+func TestCancelledUpdatesStillShowTheLock(t *testing.T) {
+	withPool(t, func(t *testing.T, db *store.DB, pool *sql.DB) {
+		tx, err := pool.Begin()
+		require.NoError(t, err)
+		for range 6 {
+			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+			require.ErrorIs(t, db.Update(ctx, nil), context.DeadlineExceeded)
+			cancel()
+		}
+		_, err = db.Trouble()
+		require.ErrorIs(t, err, store.ErrLocked)
+		require.NoError(t, tx.Commit())
+		_, err = db.Trouble()
+		require.NoError(t, err)
+	})
+}
+
+// The timeouts of queued writers do not add up.
+func TestQueueBehindAnotherProcess(t *testing.T) {
+	withPool(t, func(t *testing.T, db *store.DB, pool *sql.DB) {
+		outsider, err := store.OpenOutsider(db.Path(), time.Second)
+		require.NoError(t, err)
+		defer outsider.Close()
+		_, err = outsider.Exec(`BEGIN IMMEDIATE`)
+		require.NoError(t, err)
+
+		var wg sync.WaitGroup
+		for _, write := range waysToWrite(db, pool) {
+			wg.Go(func() {
+				began := time.Now()
+				assert.ErrorContains(t, write(t.Context(), 0), "SQLITE_BUSY")
+				assert.InDelta(t, 5, time.Since(began).Seconds(), 0.1)
+			})
+			time.Sleep(20 * time.Millisecond)
+		}
+		wg.Wait()
+	})
+}
+
+func TestUpdateIsCancellableBehindAnotherProcess(t *testing.T) {
+	db := open(t, store.Options{BusyTimeout: 10 * time.Minute})
+	outsider, err := store.OpenOutsider(db.Path(), time.Second)
+	require.NoError(t, err)
+	defer outsider.Close()
+	_, err = outsider.Exec(`BEGIN IMMEDIATE`)
+	require.NoError(t, err)
+
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	done := make(chan error, 1)
+	go func() { done <- db.Update(ctx, nil) }()
+	require.ErrorIs(t, testkit.Receive(t, done), context.DeadlineExceeded)
+}
+
+// A connection that holds the lock does not queue behind another that waits for it, and every kind
+// of end passes the turn on.
+func TestTurnEndsWithTheTransaction(t *testing.T) {
+	for name, c := range map[string]struct {
+		begin []string
+		end   string
+	}{
+		"immediate": {[]string{"BEGIN IMMEDIATE"}, "COMMIT"},
+		"deferred":  {[]string{"BEGIN", insertAny}, "ROLLBACK"},
+		"savepoint": {[]string{"SAVEPOINT s", insertAny}, "RELEASE s"},
+		"pragma":    {[]string{"BEGIN", "PRAGMA user_version = 1"}, "END"},
+		"aborted":   {[]string{"BEGIN IMMEDIATE"}, "INSERT OR ROLLBACK INTO t (id) VALUES (9), (9)"},
+		"closed":    {[]string{"BEGIN IMMEDIATE"}, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withPool(t, func(t *testing.T, _ *store.DB, pool *sql.DB) {
+				pool.SetMaxIdleConns(0)
+				conn, err := pool.Conn(t.Context())
+				require.NoError(t, err)
+				defer conn.Close()
+				do := func(query string) error { _, err := conn.ExecContext(t.Context(), query); return err }
+				for _, query := range c.begin {
+					require.NoError(t, do(query))
+				}
+
+				requireHandOver(t, pool, func() {
+					require.NoError(t, do(insertAny))
+					if c.end == "" {
+						require.NoError(t, conn.Close())
+					} else {
+						require.Equal(t, name == "aborted", do(c.end) != nil)
+					}
+				})
+			})
+		})
+	}
+}
+
+func TestTurnEndsWithReturnedRows(t *testing.T) {
+	withPool(t, func(t *testing.T, _ *store.DB, pool *sql.DB) {
+		rows, err := pool.Query(insertAny + ` RETURNING id`)
+		require.NoError(t, err)
+		requireHandOver(t, pool, func() { require.NoError(t, rows.Close()) })
+	})
+}
+
+// requireHandOver checks that another writer waits until end has run, and no longer.
+func requireHandOver(t *testing.T, pool *sql.DB, end func()) {
+	began := time.Now()
+	done := make(chan error, 1)
+	go func() { _, err := pool.ExecContext(t.Context(), insertAny); done <- err }()
+	synctest.Wait()
+	require.Empty(t, done)
+	end()
+	require.NoError(t, <-done)
+	require.Less(t, time.Since(began), 10*time.Millisecond)
+}
+
+func TestReportWithATemporaryTableBlocksNoWriter(t *testing.T) {
+	withPool(t, func(t *testing.T, db *store.DB, pool *sql.DB) {
+		tx, err := pool.BeginTx(t.Context(), &sql.TxOptions{ReadOnly: true})
+		require.NoError(t, err)
+		defer tx.Rollback()
+		_, err = tx.Exec(`CREATE TEMP TABLE report AS SELECT * FROM t`)
+		require.NoError(t, err)
+
+		began := time.Now()
+		require.NoError(t, exec(t, db, insertAny))
+		require.Zero(t, time.Since(began))
+	})
+}
+
+// Background work takes 10 ms for each batch, and never ends. A single client writes for 1 ms at a time.
+func TestBackgroundWorkYieldsToThePool(t *testing.T) {
+	const period, batchTime, writeTime = 2 * time.Second, 10 * time.Millisecond, time.Millisecond
+
+	for name, c := range map[string]struct {
+		thinkTime                time.Duration
+		wantPool, wantBackground float64 // shares of the period
+	}{
+		"saturated pool": {thinkTime: 0, wantPool: 0.9, wantBackground: 0.09},
+		"quiet pool":     {thinkTime: 4 * time.Millisecond, wantPool: 0.14, wantBackground: 0.44},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withPool(t, func(t *testing.T, db *store.DB, pool *sql.DB) {
+				end := time.Now().Add(period)
+				var poolTime, backgroundTime time.Duration
+
+				var background sync.WaitGroup
+				background.Go(func() {
+					for ; time.Now().Before(end); backgroundTime += batchTime {
+						assert.NoError(t, db.UpdateLazy(t.Context(), func(*store.Tx) error {
+							time.Sleep(batchTime)
+							return nil
+						}))
+					}
+				})
+				for ; time.Now().Before(end); poolTime += writeTime {
+					require.NoError(t, holdLock(pool, writeTime))
+					time.Sleep(c.thinkTime)
+				}
+				background.Wait()
+
+				require.InDelta(t, c.wantPool, poolTime.Seconds()/period.Seconds(), 0.03)
+				require.InDelta(t, c.wantBackground, backgroundTime.Seconds()/period.Seconds(), 0.03)
+			})
+		})
+	}
+}
+
+func holdLock(pool *sql.DB, duration time.Duration) error {
+	tx, err := pool.Begin()
+	if err != nil {
+		return err
+	}
+	time.Sleep(duration)
+	return tx.Commit()
+}
+
+func TestSaturatedPoolPausesForOtherProcesses(t *testing.T) {
+	const clients, writeTime = 4, 4 * time.Millisecond
+
+	withPool(t, func(t *testing.T, db *store.DB, pool *sql.DB) {
+		outsider, err := store.OpenOutsider(db.Path(), 2*time.Second)
+		require.NoError(t, err)
+		defer outsider.Close()
+
+		ctx, stop := context.WithCancel(t.Context())
+		var wg sync.WaitGroup
+		for range clients {
+			wg.Go(func() {
+				for ctx.Err() == nil {
+					assert.NoError(t, holdLock(pool, writeTime))
+				}
+			})
+		}
+		time.Sleep(time.Microsecond) // The outsider never tries at the very moment of a hand-over.
+
+		_, err = outsider.ExecContext(t.Context(), insertAny) // With a context, the driver waits in fake time.
+		stop()
+		wg.Wait()
+		require.NoError(t, err)
+	})
+}
+
+func TestPoolDoesNotPassAnUpdateThatWaitsForASync(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := newDisk()
+		db := openDisk(t, store.Options{}, disk)
+		pool := db.OpenSQL()
+		defer pool.Close()
+
+		disk.slow.Store(true)
+		begin(func() error { return exec(t, db, `INSERT INTO t (v) VALUES ('a')`) })
+		begin(func() error { return exec(t, db, `INSERT INTO t (v) VALUES ('b')`) })
+		begin(func() error {
+			_, err := pool.Exec(`INSERT INTO t (v) VALUES ('c')`)
+			return err
+		})
+		begin(func() error { return exec(t, db, `INSERT INTO t (v) VALUES ('d')`) })
+		disk.slow.Store(false)
+		disk.reply <- nil
+		synctest.Wait()
+
+		require.Equal(t, "abcd", valuesInOrder(t, pool))
+	})
+}
+
+func valuesInOrder(t *testing.T, pool *sql.DB) (values string) {
+	require.NoError(t, pool.QueryRow(`SELECT group_concat(v, '' ORDER BY id) FROM t`).Scan(&values))
+	return values
+}
+
+// BusyTimeout concerns other connections only.
+func TestUpdateOutwaitsASlowCallback(t *testing.T) {
+	withPool(t, func(t *testing.T, db *store.DB, _ *sql.DB) {
+		begin(func() error {
+			return db.Update(t.Context(), func(*store.Tx) error {
+				time.Sleep(time.Minute)
+				_, trouble := db.Trouble()
+				assert.NoError(t, trouble)
+				return nil
+			})
+		})
+
+		require.NoError(t, exec(t, db, insertAny))
+	})
+}
