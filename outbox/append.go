@@ -26,6 +26,10 @@ import (
 // NotBefore. Any other event is new, and never causes ErrEventConflict. Items that must each
 // count therefore need something in their events that tells them apart.
 //
+// A retried Do handler can still move, cancel and set its own delayed events. In an aggregate
+// in which it uses Supersedes, an equal earlier event counts only if it still has the same
+// effect, or if a reset or a resend has followed it.
+//
 // Appended.Repeat reports both kinds of repeat.
 //
 // If ctx has a span, Append sets the traceparent header of each event that has none.
@@ -99,7 +103,7 @@ func (l *Log) appendOne(ctx context.Context, tx Execer, event Event, now time.Ti
 	case prepared.ID != "":
 		result, err = l.checkDuplicate(ctx, tx, prepared, now)
 	case call != nil:
-		result, err = l.findRepeatOrDeriveID(ctx, tx, call, &prepared)
+		result, err = l.findRepeatOrDeriveID(ctx, tx, call, &prepared, now)
 	default:
 		prepared.ID = l.db.NewID()
 	}
