@@ -9,6 +9,12 @@ import (
 
 // This file brings outside changes into a running dispatcher: operators' commands, and new settings.
 
+// Wake makes the dispatcher look for due events now.
+func (d *Dispatcher) Wake() {
+	d.rowIsStale.Store(true)
+	d.shared.wakeLoop()
+}
+
 // refresh reads the consumer's row, and reacts to whatever has changed in it.
 func (d *Dispatcher) refresh(ctx context.Context) error {
 	before := d.row
@@ -94,8 +100,7 @@ func (d *Dispatcher) updateRowAfter(cp *checkpoint) {
 		after.LastLateID != d.row.LastLateID ||
 		after.LastSuccessionID != d.row.LastSuccessionID
 	if cursorDiffers || hasOutsideChange {
-		d.rowIsStale.Store(true)
-		d.shared.wakeLoop()
+		d.Wake()
 	}
 }
 
