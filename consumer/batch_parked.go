@@ -19,7 +19,7 @@ func (b *batchTx) handleParked() error {
 	}
 
 	searchStart := time.Now()
-	due, err := b.queue.Due(b.ctx, b.tx, b.now, b.opts.BatchRows)
+	due, err := b.queue.Due(b.ctx, b.tx, b.now, b.plan.rowsToRead(b.opts))
 	if err != nil {
 		return err
 	}
@@ -55,7 +55,8 @@ func (b *batchTx) handleOnly(eventID string) error {
 		return nil
 	}
 
-	_, err = b.handleDue(&items[0])
+	b.result.triedParked = !b.plan.skipParked // A marked event may come straight from the log.
+	b.result.unblockedID, err = b.handleDue(&items[0])
 	return err
 }
 

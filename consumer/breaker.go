@@ -53,7 +53,7 @@ func (b *applyBreaker) untilProbe() (wait time.Duration, isWaiting bool) {
 // recordBatch passes the successes and the failure of a committed batch to the breaker and the statistics.
 func (b *applyBreaker) recordBatch(plan batchPlan, result batchResult, wallTime time.Time) {
 	now := time.Now()
-	if plan.probe && result.hasTriedAny() {
+	if plan.probe && result.hasTriedAny() && result.markedID == "" { // A marked event is tried by the next batch.
 		b.flow.RecordProbe(now, result.triedParked)
 	}
 

@@ -17,9 +17,9 @@ import (
 // against each event that is stored as running, and makes it a suspect after three crashes. The detector
 // has two jobs:
 //
-//   - Normally nothing is stored before a handler runs. So after a crash, the first batch only marks its
-//     events as running, and the next batches apply them one by one. For Do handlers, the dispatcher does
-//     the marking.
+//   - Normally nothing is stored before a handler runs. So after a crash, two kinds of batches alternate:
+//     one marks a single event as running, and the next applies it. That continues through all events
+//     that the crashed batch can have reached. For Do handlers, the dispatcher does the marking.
 //   - It isolates a suspect for parked.IsolationTime, so that a crash in that time has only one possible
 //     cause. Meanwhile no Do handler and no other suspect of the same database starts. The Apply handlers
 //     of other consumers continue. If one of them crashes, its event becomes a suspect too.
@@ -33,29 +33,48 @@ type poisonDetector struct {
 	isolation *semaphore.Weighted // See dispatch.Group.Isolation.
 
 	// Only the goroutine in Run uses these.
-	markNextBatch bool
-	markedIDs     []string // These events are marked, and not applied yet.
+	marksLeft   int    // how many more events are handled one by one
+	markedID    string // the event that is marked and not applied yet, or ""
+	wasParked   bool   // that event was parked before it was marked
+	unblockedID string // the event to mark next, because the last one has unblocked it, or ""
 }
 
 func (d *poisonDetector) beginRun(ctx context.Context, isolation *semaphore.Weighted, crashed bool) {
 	d.runCtx = ctx
 	d.isolation = isolation
-	d.markNextBatch = crashed
-	d.markedIDs = nil // The start has requeued the events that an earlier run had marked.
+	d.markedID = "" // The start has requeued the event that an earlier run had marked.
+
+	d.endMarking()
+	if crashed {
+		d.marksLeft = 2 * d.opts.BatchRows // up to BatchRows parked events, and as many from the log
+	}
 }
 
 // endMarking is called when no event is left that can have caused the last crash.
-func (d *poisonDetector) endMarking() { d.markNextBatch = false }
+func (d *poisonDetector) endMarking() {
+	d.marksLeft = 0
+	d.unblockedID = ""
+}
 
-// recordBatch tracks the recovery after a crash. The first batch marks its events as running, which
-// fills markedIDs. Each following batch handles the first event of that list.
-func (d *poisonDetector) recordBatch(plan batchPlan, result batchResult) {
-	if len(d.markedIDs) > 0 {
-		d.markedIDs = d.markedIDs[1:]
+// restrict limits a batch to marking or applying a single event, during the recovery after a crash.
+func (d *poisonDetector) restrict(plan *batchPlan) {
+	switch {
+	case d.markedID != "":
+		plan.onlyEventID = d.markedID
+		plan.skipParked = !d.wasParked
+	case d.marksLeft > 0:
+		plan.markOnly = true
+		plan.onlyEventID = d.unblockedID // An ordinary batch also continues with that event.
 	}
+}
+
+// recordBatch tracks the recovery after a crash.
+func (d *poisonDetector) recordBatch(plan batchPlan, result batchResult) {
+	d.markedID = result.markedID
+	d.wasParked = result.triedParked
+	d.unblockedID = result.unblockedID
 	if plan.markOnly {
-		d.endMarking()
-		d.markedIDs = result.markedIDs
+		d.marksLeft--
 	}
 }
 
@@ -164,8 +183,8 @@ func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
 	}
 
 	// The second batch calls the handler, if the event was marked.
-	if len(result.markedIDs) > 0 {
-		plan = batchPlan{onlyEventID: result.markedIDs[0]}
+	if result.markedID != "" {
+		plan = batchPlan{onlyEventID: result.markedID}
 		if result, err = c.batches.commit(ctx, c.row, plan); err != nil {
 			return false, err
 		}

@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
@@ -81,6 +82,8 @@ func child(path, kind string) error {
 		return nil
 	}
 	switch kind {
+	case "end-of-batch":
+		o.BatchTime = time.Second
 	case "beside-ailing":
 		o.MaxAttempts = 1000
 		o.Routes = []consumer.Route{consumer.Apply("Placed", func(_ context.Context, _ *store.Tx, e consumer.Event[string]) error { return ails(e.AggregateID) })}
@@ -125,6 +128,7 @@ func TestEventThatEndsTheProcessIsIsolated(t *testing.T) {
 		"first":            {"killer", "a"},
 		"beside-ailing":    {"a", "ailing", "killer", "b"},
 		"do-beside-ailing": {"a", "killer", "ailing", "b"},
+		"end-of-batch":     append(slices.Repeat([]string{"a", "b", "c"}, 170), "d", "killer"),
 		"behind-ailing":    {"dead", "a", "dead", "killer", "dead", "b"},
 	}
 	for _, kind := range testkit.Sample(slices.Sorted(maps.Keys(kinds))) {
@@ -298,6 +302,53 @@ func TestDatabaseErrorIsNoCrash(t *testing.T) {
 	stop()
 	require.Equal(t, strings.TrimSpace(strings.Repeat("running0 ", 6)), marks.String())
 	require.Equal(t, "a1 b1 a2 b2", r.effects("c"))
+}
+
+// Any event that is stored as running would be blamed if the process were killed now.
+func TestOnlyCalledEventsAreRunningAfterACrash(t *testing.T) {
+	const backlog = 40
+
+	for _, kind := range []string{"Apply"} {
+		t.Run(kind, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := newRig(t, store.Options{})
+				calls := make(chan string)
+				proceed := make(chan struct{})
+				handle := func(e consumer.Event[string]) error {
+					send(t, calls, e.ID)
+					<-proceed
+					return nil
+				}
+				o := options("c", failing("c", handle))
+				if kind == "Do" {
+					o.Concurrency = 1
+					o.Routes = []consumer.Route{
+						consumer.Do("Placed", func(_ context.Context, e consumer.Event[string]) error { return handle(e) }),
+					}
+				}
+
+				_, stop := r.run(nil, o)
+				synctest.Wait()
+				stop()
+				for i := range backlog {
+					r.append(fmt.Sprint(i))
+				}
+				r.dies()
+				r.run(nil, o)
+
+				for range backlog {
+					calledID := <-calls
+					synctest.Wait()
+
+					var runningIDs string
+					const query = `SELECT coalesce(group_concat(event_id), '') FROM outlog_parked WHERE state = 'running'`
+					assert.NoError(t, r.db.Reader().QueryRow(query).Scan(&runningIDs))
+					assert.Equal(t, calledID, runningIDs)
+					proceed <- struct{}{}
+				}
+			})
+		})
+	}
 }
 
 // TestHandlerThatNeverReturns: it holds up all writers for five minutes. Then its event is
