@@ -51,7 +51,8 @@ func (t Type[T]) Event(aggregateID string, data T) outbox.Event {
 }
 
 // Apply returns a route that passes events of this type to handler. Use it for a handler
-// that writes to the database; see consumer.Apply.
+// that writes to the database. It can run again after a rollback, so it must change nothing
+// except through tx; see consumer.Apply.
 func (t Type[T]) Apply(handler func(ctx context.Context, tx *store.Tx, e consumer.Event[T]) error) consumer.Route {
 	return t.narrow(consumer.Apply(t.name, handler))
 }

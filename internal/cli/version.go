@@ -57,7 +57,7 @@ func readVersions() versions {
 
 // release is the version of this source. Raise it with the first change after a release, and
 // give it a section in upgrading.md.
-const release = "v0.7.0"
+const release = "v0.8.0"
 
 // module is the path of this module.
 const module = "outlog"
