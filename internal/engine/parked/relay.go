@@ -30,7 +30,8 @@ const (
 )
 
 // SkippedOrBlocked returns the positions from first to last that a relay must not publish when it
-// reads the log, each with the reason. While nothing is parked, it costs two index searches.
+// reads the log, each with the reason. The result is nil only if the relay has no parked or discarded
+// event at any position, and then costs two index searches.
 func (q Queue) SkippedOrBlocked(ctx context.Context, reader store.Querier, first, last int64) (map[int64]Obstacle, error) {
 	// Only a parked row or a discard in the history can hold an event back. History entries with an
 	// empty event_id are not about a single event.
