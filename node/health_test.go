@@ -188,3 +188,35 @@ func TestLostStreamIsNoticedWithoutAppends(t *testing.T) {
 	require.Eventually(t, func() bool { return n.Status().Relay.Reconciled > 0 }, testkit.Limit, 5*time.Millisecond)
 	requireStreamAgrees(t, n)
 }
+
+func TestAdviceGetsPastTheEventOfAnApplyOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var appliedIDs []string
+		var refusedID atomic.Value
+		o := recorder("a", "Placed")
+		o.Routes = []consumer.Route{consumer.Apply("Placed", func(_ context.Context, _ *store.Tx, e consumer.Event[placed]) error {
+			if e.AggregateID == "refused" {
+				refusedID.Store(e.ID)
+				return consumer.Outage(errors.New("no such warehouse"))
+			}
+			appliedIDs = append(appliedIDs, e.AggregateID)
+			return nil
+		})}
+		n, _ := start(t, node.Options{NoBroker: true}, o)
+		appendOne(t, n, "refused", "Placed", 1)
+		appendOne(t, n, "next", "Placed", 1)
+		time.Sleep(rules.StallTimeout + 2*rules.CheckInterval)
+
+		reasons := n.Health(t.Context())
+		require.Len(t, reasons, 1)
+		require.Contains(t, reasons[0].Advice, refusedID.Load())
+		require.Contains(t, reasons[0].Advice, "outlog targets reset a --to 1")
+
+		require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
+			_, err := consumer.RequestReset(t.Context(), tx, "a", consumer.ResetRequest{To: "1"}, tx.Now())
+			return err
+		}))
+		require.NoError(t, n.Drain(t.Context()))
+		require.Equal(t, []string{"next"}, appliedIDs)
+	})
+}
