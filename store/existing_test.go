@@ -130,3 +130,18 @@ func database(t *testing.T) []byte {
 	require.NoError(t, err)
 	return content
 }
+
+func TestNewDatabaseExplainsUnusableMigrations(t *testing.T) {
+	for name, c := range map[string]struct{ file, text, wantAdvice string }{
+		"no annotation": {"1_a.sql", "CREATE TABLE a (b);", "-- +goose Up"},
+		"subfolder":     {"sql/1_a.sql", "-- +goose Up\nCREATE TABLE a (b);", "Migrations.Dir"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			set := store.Migrations{Table: "m", FS: fstest.MapFS{c.file: {Data: []byte(c.text)}}}
+			opts := store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Migrations: []store.Migrations{set}}
+
+			_, err := store.Open(t.Context(), opts)
+			require.ErrorContains(t, err, c.wantAdvice)
+		})
+	}
+}

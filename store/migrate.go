@@ -164,6 +164,9 @@ func findPendingMigrations(ctx context.Context, db *sql.DB, opts Options) ([]pen
 		}
 
 		migrator, err := newMigrator(db, set)
+		if errors.Is(err, goose.ErrNoMigrations) {
+			return nil, fmt.Errorf("migrations of %s: %w; if the files are in a subfolder, name it in Migrations.Dir", set.Table, err)
+		}
 		if err != nil {
 			return nil, fmt.Errorf("migrations of %s: %w", set.Table, err)
 		}
@@ -373,6 +376,16 @@ func appliedVersions(ctx context.Context, db *sql.DB, table string) ([]int64, er
 
 	applied, err := All(ctx, db, scanColumn[int64], `SELECT version_id FROM "`+table+`" WHERE is_applied`)
 	return append(applied, 0), err
+}
+
+// checkMigrationFiles refuses a file that goose would reject without naming the cause.
+func (o Options) checkMigrationFiles() error {
+	for _, set := range o.Migrations {
+		if _, err := fileVersions(set); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // gooseUpPattern matches the line that must precede the statements of a migration.

@@ -107,7 +107,8 @@ func (tx *Tx) QueryContext(ctx context.Context, query string, args ...any) (*sql
 	return tx.conn.QueryContext(context.WithoutCancel(ctx), query, args...)
 }
 
-// QueryRowContext runs a query that returns at most one row.
+// QueryRowContext runs a query that returns at most one row. Once the callback has returned,
+// the row fails with context.Canceled instead of ErrTxDone.
 func (tx *Tx) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
