@@ -8,8 +8,9 @@ import (
 	"outlog/store"
 )
 
-// handleParked handles the parked events that are due. After each success, it continues with the event
-// that the success has unblocked.
+const dueEventsPerSearch = 64
+
+// handleParked handles the parked events that are due.
 func (b *batchTx) handleParked() error {
 	if b.plan.onlyEventID != "" {
 		return b.handleOnly(b.plan.onlyEventID)
@@ -18,13 +19,30 @@ func (b *batchTx) handleParked() error {
 		return nil
 	}
 
-	searchStart := time.Now()
-	due, err := b.queue.Due(b.ctx, b.tx, b.now, b.plan.rowsToRead(b.opts))
-	if err != nil {
-		return err
-	}
-	b.extendDeadline(searchStart)
+	// BatchTime often ends a batch long before BatchRows, so the events are searched in portions.
+	for left := b.plan.rowsToRead(b.opts); left > 0 && !b.mustEnd(); left -= dueEventsPerSearch {
+		searchStart := time.Now()
+		due, err := b.queue.Due(b.ctx, b.tx, b.now, min(left, dueEventsPerSearch))
+		if err != nil {
+			return err
+		}
+		b.extendDeadline(searchStart)
 
+		if err := b.handleAllDue(due); err != nil {
+			return err
+		}
+		if len(due) < dueEventsPerSearch {
+			break
+		}
+	}
+
+	b.result.triedParked = b.result.hasTriedAny()
+	return nil
+}
+
+// handleAllDue handles parked events until the batch must end. After each success, it continues with the
+// event that the success has unblocked.
+func (b *batchTx) handleAllDue(due []parked.Item) error {
 	for len(due) > 0 && !b.mustEnd() {
 		unblockedID, err := b.handleDue(&due[0])
 		if err != nil {
@@ -40,8 +58,6 @@ func (b *batchTx) handleParked() error {
 			due = append(unblocked, due...)
 		}
 	}
-
-	b.result.triedParked = b.result.hasTriedAny()
 	return nil
 }
 
