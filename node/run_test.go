@@ -47,14 +47,18 @@ func TestSavingHealthDoesNotWaitForItsGroupCommit(t *testing.T) {
 		n, err := Open(t.Context(), Options{Dir: t.TempDir(), Logger: slog.New(slog.DiscardHandler)})
 		require.NoError(t, err)
 		defer n.Close()
-		hold := func(d time.Duration) {
-			_ = n.db.UpdateLazy(t.Context(), func(*store.Tx) error { time.Sleep(d); return nil })
+		hang := func(*store.Tx) error {
+			time.Sleep(time.Hour)
+			return nil
 		}
-		go hold(2 * time.Millisecond) // the note and the next callback join its transaction
-		synctest.Wait()
-		time.AfterFunc(time.Millisecond, func() { hold(time.Hour) })
+		save := func(context.Context, *store.Tx) error {
+			go func() { _ = n.Update(t.Context(), hang) }()
+			time.Sleep(time.Millisecond) // The hanging callback queues up, and will join this transaction.
+			return nil
+		}
+
 		began := time.Now()
-		require.ErrorIs(t, health.UpdateWithTimeout(t.Context(), n.db, func(context.Context, *store.Tx) error { return nil }), context.DeadlineExceeded)
+		require.ErrorIs(t, health.UpdateWithTimeout(t.Context(), n.db, save), context.DeadlineExceeded)
 		require.Equal(t, time.Second, time.Since(began))
 	})
 }

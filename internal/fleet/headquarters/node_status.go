@@ -206,15 +206,13 @@ func (h *Headquarters) flushStatuses(ctx context.Context) {
 		return
 	}
 
-	var statuses map[int64]nodeStatus
 	err := h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		// The buffer is taken inside the transaction, so that no import can store a newer status
-		// before these writes. If the transaction is repeated, it reuses the statuses.
-		if statuses == nil {
-			h.mu.Lock()
-			statuses, h.pendingStatus = h.pendingStatus, map[int64]nodeStatus{}
-			h.mu.Unlock()
-		}
+		// before these writes.
+		h.mu.Lock()
+		statuses := h.pendingStatus
+		h.pendingStatus = map[int64]nodeStatus{}
+		h.mu.Unlock()
 
 		for logNumber, status := range statuses {
 			if err := status.save(ctx, tx, logNumber); err != nil {
