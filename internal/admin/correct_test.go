@@ -75,18 +75,18 @@ func TestCorrect(t *testing.T) {
 	}
 	done, err := admin.Correct(t.Context(), r.op, second, "do", []byte(`"x"`), "")
 	require.NoError(t, err)
-	require.False(t, done, "it only waits")
+	require.Zero(t, done.Count, "it only waits")
 
 	for name := range routes {
 		require.Empty(t, r.ask(got, name), "a correction is for one consumer")
 		done, err := admin.Correct(t.Context(), r.op, id, name, []byte(`"for `+name+`"`), "a typing error")
 		require.NoError(t, err)
-		require.True(t, done)
+		require.Equal(t, 1, done.Count)
 		r.eventually("1 for "+name, got, name)
 		r.eventually("dead", `SELECT state FROM outlog_parked WHERE consumer = ? AND event_id = ?`, name, second) // its turn came
 		done, err = admin.Correct(t.Context(), r.op, second, name, []byte(`"later"`), "")
 		require.NoError(t, err)
-		require.True(t, done)
+		require.Equal(t, 1, done.Count)
 		r.eventually("1 for "+name+", 2 later", got, name)
 	}
 

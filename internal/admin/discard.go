@@ -36,10 +36,13 @@ type DiscardResult struct {
 	// InFlight lists the selected deliveries that were not discarded, because their attempt did not
 	// end in time.
 	InFlight []InFlightDelivery `json:"in_flight,omitempty"`
+
+	// Warnings say which events will still be sent. They may be set even if Discard fails.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
-// InFlightText says which deliveries were in flight, and what to do about them.
-func (d DiscardResult) InFlightText() string {
+// inFlightText says which deliveries were in flight, and what to do about them.
+func (d DiscardResult) inFlightText() string {
 	const maxListed = 10
 	var names []string
 	for _, e := range d.InFlight[:min(len(d.InFlight), maxListed)] {
@@ -49,8 +52,8 @@ func (d DiscardResult) InFlightText() string {
 		names = append(names, fmt.Sprint(unlisted, " more"))
 	}
 
-	return fmt.Sprintf("%s in flight and not given up: %s. "+
-		"Pause the target, and try again when its attempts have ended.",
+	return fmt.Sprintf("%s in flight and not given up: %s; "+
+		"pause the target, and try again when its attempts have ended",
 		human.Count(int64(len(d.InFlight)), "event was", "events were"), strings.Join(names, ", "))
 }
 
@@ -79,10 +82,11 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (resu
 	}
 
 	s, found, err := selectForDiscard(ctx, db, s)
-	if err != nil {
-		return result, fmt.Errorf("discard: %w", err)
+	if err != nil { // A relay may send an event that no target has.
+		return DiscardResult{Warnings: found.relayWarnings()}, fmt.Errorf("discard: %w", err)
 	}
 	result, err = discardEvents(ctx, db, s, found.events, reason)
+	result.Warnings = found.relayWarnings()
 	if err != nil {
 		return result, fmt.Errorf("discard: %w", err)
 	}
@@ -94,7 +98,24 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (resu
 			return result, fmt.Errorf("discard: %w", err)
 		}
 	}
+
+	if len(result.InFlight) > 0 {
+		result.Warnings = append(result.Warnings, result.inFlightText())
+	}
+	// The events are already discarded, so a failure to build the hint is ignored.
+	if hint, _ := DelayedHint(ctx, db, s); hint != "" && !found.isEmpty() {
+		result.Warnings = append(result.Warnings, hint)
+	}
 	return result, nil
+}
+
+// PreviewDiscard counts the deliveries and rows that Discard would select.
+func PreviewDiscard(ctx context.Context, db *store.DB, s Selector) (Preview, error) {
+	s, found, err := selectForDiscard(ctx, db, s)
+	if err != nil {
+		return Preview{}, err
+	}
+	return s.previewOf(ctx, db, found)
 }
 
 // selectForDiscard finds the deliveries and invalid rows that a discard gives up, by default the

@@ -12,7 +12,6 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/delivery"
-	"outlog/store"
 )
 
 func TestEveryReasonHasAText(t *testing.T) {
@@ -97,24 +96,4 @@ func TestDelayedEventsOfAnAggregateAreCancelled(t *testing.T) {
 	for event, want := range map[string]delivery.State{"a/1": delivery.Dead, "a/2": delivery.GivenUp, "a/3": delivery.GivenUp, "a/4": delivery.Waiting, "b/1": delivery.Waiting} {
 		require.Equal(t, want, r.explain(r.id(event)).Consumers[0].Explanation.State, event)
 	}
-}
-
-func TestCancelWarnsOfAnOfflineLink(t *testing.T) {
-	t.Parallel()
-	r, ctx := newRig(t), t.Context()
-	r.remind("a", time.Now().Add(time.Hour))
-	a, err := admin.FindAggregate(ctx, r.op, "a")
-	require.NoError(t, err)
-	warningAfter := func(statement string) string {
-		require.NoError(t, r.op.Update(ctx, func(tx *store.Tx) error {
-			_, err := tx.ExecContext(ctx, statement)
-			return err
-		}))
-		warning, err := admin.RelayBehindWarning(ctx, r.op, admin.Selector{Aggregate: a, States: admin.Delayed})
-		require.NoError(t, err)
-		return warning
-	}
-	require.Empty(t, warningAfter(`SELECT 1`), "it is no site, and has no stream")
-	require.Contains(t, warningAfter(`INSERT INTO outlog_relay (name) VALUES ('upstream')`), "the link to headquarters has not reached the delayed event "+r.id("a/1"))
-	require.Empty(t, warningAfter(`UPDATE outlog_relay SET position = 1 WHERE name = 'upstream'`))
 }

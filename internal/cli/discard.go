@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"outlog/internal/admin"
-	"outlog/internal/base/human"
 	"outlog/store"
 )
 
@@ -55,44 +54,19 @@ func (c *discardCmd) run(
 	defer db.Close()
 
 	var result admin.DiscardResult
-	var selector admin.Selector
 	discard := func(ctx context.Context, s admin.Selector) (_ int, err error) {
-		selector = s
 		if err := check(ctx, db, s); err != nil {
 			return 0, err
 		}
 		result, err = admin.Discard(ctx, db, s, c.Reason)
 		return result.Count + len(result.InFlight), err
 	}
-	n, err := c.apply(ctx, db, out, c.Dir, c.states(), discard)
-
-	// Warn even after an error, because a relay may send an event that no target has.
-	warnIfStillRelayed(ctx, db, out, selector)
+	_, err = c.apply(ctx, db, out, c.Dir, c.states(), discard)
+	printWarnings(out, c.Dir, result.Warnings)
 	if err != nil {
 		return err
 	}
-
-	// The events are already discarded, so a failure to build the hint is ignored.
-	if hint, _ := admin.DelayedHint(ctx, db, selector); n > 0 && hint != "" {
-		out.note(c.Dir, human.Printable(hint))
-	}
-	if len(result.InFlight) > 0 {
-		fmt.Fprintln(out.Err, "outlog:", human.Printable(result.InFlightText()))
-	}
 	return c.writef(out.Out, result, "%d discarded\n", result.Count)
-}
-
-// warnIfStillRelayed warns if a relay will still send a selected delayed event to the stream or
-// to headquarters. It also warns if the check itself fails.
-func warnIfStillRelayed(ctx context.Context, db *store.DB, out output, s admin.Selector) {
-	warning, err := admin.RelayBehindWarning(ctx, db, s)
-	if err != nil {
-		warning = fmt.Sprintf("cannot tell whether the stream or headquarters will still get a delayed event: %v; "+
-			"repeat this command", err)
-	}
-	if warning != "" {
-		fmt.Fprintln(out.Err, "outlog:", human.Printable(warning))
-	}
 }
 
 // requireSingleTarget refuses a fingerprint that selects events of several targets. Unrelated

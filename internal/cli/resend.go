@@ -90,7 +90,7 @@ func (c *resendCmd) resendByID(ctx context.Context, db *store.DB, out output) er
 	n := 0
 	if wasResent {
 		n = 1
-		err = noteIdleTargets(ctx, db, out, c.Dir, c.Target)
+		printWarnings(out, c.Dir, admin.IdleWarnings(ctx, db, c.Target))
 	} else {
 		err = noteWhyUnchanged(ctx, db, out, c.Dir, admin.Selector{EventID: id, Consumer: c.Target})
 	}
@@ -118,8 +118,8 @@ func (c *resendCmd) resendAggregate(ctx context.Context, db *store.DB, out outpu
 	if n == 0 {
 		out.note(c.Dir, "nothing changed: none of its events is delivered to this target; `outlog explain "+
 			human.ShellQuote(c.EventID)+"` shows their states")
-	} else if err := noteIdleTargets(ctx, db, out, c.Dir, c.Target); err != nil {
-		return err
+	} else {
+		printWarnings(out, c.Dir, admin.IdleWarnings(ctx, db, c.Target))
 	}
 	return c.writef(out.Out, resentDocument{Consumer: c.Target, Selected: n, Resent: n}, "%d resent\n", n)
 }
@@ -154,9 +154,7 @@ func (c *resendCmd) resendPeriod(ctx context.Context, db *store.DB, out output) 
 	if result.Resent, err = replay.Run(withCurrentUser(ctx), db, c.Reason); err != nil {
 		return fmt.Errorf("after %d of %d events: %w", result.Resent, result.Selected, err)
 	}
-	if err := noteIdleTargets(ctx, db, out, c.Dir, c.Target); err != nil {
-		return err
-	}
+	printWarnings(out, c.Dir, admin.IdleWarnings(ctx, db, c.Target))
 	if result.Skipped > 0 {
 		return c.writef(out.Out, result, "%d offered again, of which %d had been skipped; "+
 			"the target's `when`, if it has one, decides again for each\n", result.Resent, result.Skipped)

@@ -39,40 +39,33 @@ func (c *retryCmd) run(ctx context.Context, out output, verb string) error {
 	}
 	defer db.Close()
 
-	action := func(ctx context.Context, s admin.Selector) (int, error) { return c.retry(ctx, db, s) }
+	var result admin.RetryResult
+	action := func(ctx context.Context, s admin.Selector) (_ int, err error) {
+		result, err = c.retry(ctx, db, s)
+		return result.Count, err
+	}
 	n, err := c.apply(ctx, db, out, c.Dir, admin.Dead|admin.Retrying, action)
+	printWarnings(out, c.Dir, result.Warnings)
 	if err != nil {
 		return err
-	}
-
-	if n > 0 {
-		if err := noteIdleTargets(ctx, db, out, c.Dir, string(c.Target)); err != nil {
-			return err
-		}
 	}
 	return c.writef(out.Out, map[string]int{verb: n}, "%d %s\n", n, verb)
 }
 
-func (c *retryCmd) retry(ctx context.Context, db *store.DB, s admin.Selector) (int, error) {
+func (c *retryCmd) retry(ctx context.Context, db *store.DB, s admin.Selector) (admin.RetryResult, error) {
 	if c.Payload == "" {
-		return admin.Redrive(ctx, db, s, c.Reason)
+		return admin.Retry(ctx, db, s, c.Reason)
 	}
 	if s.Aggregate != nil {
-		return 0, errors.New("--payload is for one event: give its id, which `outlog explain` shows for an aggregate")
+		return admin.RetryResult{}, errors.New(
+			"--payload is for one event: give its id, which `outlog explain` shows for an aggregate")
 	}
 
 	payload, err := readPayload(c.Payload)
 	if err != nil {
-		return 0, err
+		return admin.RetryResult{}, err
 	}
-	done, err := admin.Correct(ctx, db, s.EventID, s.Consumer, payload, c.Reason)
-	if err != nil {
-		return 0, err
-	}
-	if !done {
-		return 0, nil
-	}
-	return 1, nil
+	return admin.Correct(ctx, db, s.EventID, s.Consumer, payload, c.Reason)
 }
 
 // readPayload reads a file, or stdin for "-". It reads one byte more than the limit, so that an

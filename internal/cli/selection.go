@@ -54,27 +54,11 @@ func noteWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string,
 	return nil
 }
 
-// noteIdleTargets prints a note for each target that has events to retry, but is paused or not
-// running. If name is not "", it checks only that target.
-func noteIdleTargets(ctx context.Context, db *store.DB, out output, dir, name string) error {
-	s, err := admin.ReadStatus(ctx, db)
-	for _, c := range s.Consumers {
-		isSelected := name == "" || c.Name == name
-		if !isSelected || c.Retrying == 0 {
-			continue
-		}
-		switch {
-		case c.Paused:
-			note := fmt.Sprintf("outlog: %s is paused, so nothing is sent before `outlog resume %s`",
-				human.Printable(c.Name), human.ShellQuote(c.Name))
-			fmt.Fprintln(out.Err, withDirFlag(note, dir))
-		case !c.Running:
-			fmt.Fprintf(out.Err,
-				"outlog: no running service has %s, so nothing is sent until a service starts with that target\n",
-				human.Printable(c.Name))
-		}
+// printWarnings prints the warnings of an action.
+func printWarnings(out output, dir string, warnings []string) {
+	for _, warning := range warnings {
+		out.note(dir, human.Printable(warning))
 	}
-	return err
 }
 
 // nonEmptyArg is an optional argument that narrows a selection. An empty value is an error, so

@@ -109,6 +109,16 @@ func (a action) ReturnURL() string {
 type flashMessage struct {
 	Text        string
 	StatusClass string
+	Warnings    []string
+}
+
+// with adds an action's warnings to the message.
+func (m flashMessage) with(warnings []string) flashMessage {
+	if len(warnings) > 0 {
+		m.StatusClass = classWarn
+		m.Warnings = warnings
+	}
+	return m
 }
 
 func successMessage(format string, args ...any) flashMessage {
@@ -282,23 +292,23 @@ func (a action) parseReplay(now time.Time) (admin.Replay, error) {
 func (a action) run(ctx context.Context, db *store.DB) (flashMessage, error) {
 	switch a.Name {
 	case "redrive":
-		n, err := admin.Redrive(ctx, db, a.selector(), a.Reason)
-		return a.describeResult(ctx, db, n, "Retrying %s now.", err)
+		result, err := admin.Retry(ctx, db, a.selector(), a.Reason)
+		return a.describeResult(ctx, db, result.Count, "Retrying %s now.", result.Warnings, err)
 	case "discard":
 		return a.discard(ctx, db)
 	case "correct":
-		ok, err := admin.Correct(ctx, db, a.EventID, a.Consumer, compactJSON(a.Payload), a.Reason)
-		return a.describeResult(ctx, db, boolToInt(ok), "Retrying %s with the corrected payload.", err)
+		result, err := admin.Correct(ctx, db, a.EventID, a.Consumer, compactJSON(a.Payload), a.Reason)
+		return a.describeResult(ctx, db, result.Count, "Retrying %s with the corrected payload.", result.Warnings, err)
 	case "resend":
 		ok, err := admin.Resend(ctx, db, a.Consumer, a.EventID, a.Reason)
-		return a.describeResult(ctx, db, boolToInt(ok), "Sending %s again.", err)
+		return a.describeResult(ctx, db, boolToInt(ok), "Sending %s again.", admin.IdleWarnings(ctx, db, a.Consumer), err)
 	case "replay":
 		replay, err := a.parseReplay(db.Now())
 		if err != nil {
 			return flashMessage{}, err
 		}
 		n, err := replay.Run(ctx, db, a.Reason)
-		return a.describeResult(ctx, db, n, "Sending %s again.", err)
+		return a.describeResult(ctx, db, n, "Sending %s again.", admin.IdleWarnings(ctx, db, a.Consumer), err)
 	case "pause":
 		changed, err := admin.Pause(ctx, db, a.Consumer, a.Reason)
 		if !changed {
@@ -326,9 +336,9 @@ func (a action) discard(ctx context.Context, db *store.DB) (flashMessage, error)
 		return flashMessage{}, err
 	}
 	if len(result.InFlight) > 0 {
-		return warningMessage(fmt.Sprintf("Gave up %s. %s", a.formatCount(int64(result.Count)), result.InFlightText())), nil
+		return successMessage("Gave up %s.", a.formatCount(int64(result.Count))).with(result.Warnings), nil
 	}
-	return a.describeResult(ctx, db, result.Count, "Gave up %s.", nil)
+	return a.describeResult(ctx, db, result.Count, "Gave up %s.", result.Warnings, nil)
 }
 
 func boolToInt(ok bool) int {
@@ -342,14 +352,14 @@ func boolToInt(ok bool) int {
 // The %s in format stands for a phrase such as "3 events". If nothing changed, the message says
 // why.
 func (a action) describeResult(
-	ctx context.Context, db *store.DB, count int, format string, err error,
+	ctx context.Context, db *store.DB, count int, format string, warnings []string, err error,
 ) (flashMessage, error) {
 	switch {
 	case err != nil:
 		return flashMessage{}, err
 	case count == 0 && a.EventID != "":
 		explanation, err := admin.WhyUnchanged(ctx, db, a.selector())
-		return warningMessage("Nothing changed. " + explanation + "."), err
+		return warningMessage("Nothing changed. " + explanation + ".").with(warnings), err
 	case count == 0:
 		return warningMessage("Nothing changed: the selected events have been delivered or given up, " +
 			"or an attempt is running."), nil
@@ -360,7 +370,7 @@ func (a action) describeResult(
 		missed := a.formatCount(int64(a.previewed.Len() - count))
 		message = warningMessage(message.Text + " " + missed + " had changed in the meantime, or an attempt was running.")
 	}
-	return message, nil
+	return message.with(warnings), nil
 }
 
 // formatCount returns n with the noun for what the action changes, such as "3 rows".

@@ -183,3 +183,13 @@ func TestDelayedEventHasBothButtons(t *testing.T) {
 		time.Sleep(time.Millisecond)
 	}
 }
+
+func TestRetryWarnsOfAPausedConsumer(t *testing.T) {
+	_, pages, _, _ := shop(t)
+	post(pages, url.Values{"do": {"pause"}, "consumer": {"stock & co"}, "confirm": {"yes"}})
+
+	response := post(pages, url.Values{"do": {"redrive"}, "consumer": {"stock & co"}, "confirm": {"yes"}})
+
+	_, body := get(t, pages, "/status/"+strings.TrimPrefix(response.Header().Get("Location"), "./"))
+	require.Contains(t, body, "stock &amp; co is paused, so nothing is sent before")
+}

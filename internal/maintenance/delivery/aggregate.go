@@ -42,13 +42,13 @@ func Blockers(ctx context.Context, q store.Querier, a outbox.Aggregate, below in
 // of an aggregate.
 func FinishedThrough(ctx context.Context, q store.Querier, a outbox.Aggregate) (position int64, err error) {
 	// The result is the lowest cursor, or the position before the aggregate's first parked event if
-	// that is lower. A relay to NATS that has never published anything does not count.
+	// that is lower.
 	err = q.QueryRowContext(ctx, withFirstParked+`
 		SELECT coalesce(min(position), 0)
 		FROM (
 			SELECT position - 1 AS position FROM first_parked
 			UNION ALL SELECT position FROM outlog_consumers
-			UNION ALL SELECT position FROM outlog_relay WHERE name = 'upstream' OR position > 0)`,
+			UNION ALL SELECT position FROM outlog_relay WHERE `+isRelayInUseSQL+`)`,
 		a.Type, a.ID).Scan(&position)
 	return position, err
 }

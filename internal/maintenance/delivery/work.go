@@ -9,13 +9,17 @@ import (
 	"outlog/store"
 )
 
+// isRelayInUseSQL holds for the row of outlog_relay of a relay that will send the events after its
+// cursor. The token is 0 if the relay has never run, and negative once it is turned off.
+const isRelayInUseSQL = `token > 0`
+
 // SelectHorizon selects the position up to which all consumers and relays have finished or parked
 // every event. The result is NULL if the log has neither.
 const SelectHorizon = `
 	SELECT min(position)
 	FROM (
 		SELECT position FROM outlog_consumers
-		UNION ALL SELECT position FROM outlog_relay WHERE token > 0)`
+		UNION ALL SELECT position FROM outlog_relay WHERE ` + isRelayInUseSQL + `)`
 
 // SelectUnfinished selects the positions of the events that a consumer or relay has yet to finish.
 // The result may have duplicates.

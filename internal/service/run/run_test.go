@@ -240,7 +240,7 @@ func TestCorrectedPayloadIsDelivered(t *testing.T) {
 	id := testkit.Receive(t, refused)
 	require.Eventually(t, func() bool {
 		corrected, err := admin.Correct(t.Context(), s.node.Store(), id, "crm", []byte(`{"qty":1}`), "a typing mistake")
-		return err == nil && corrected
+		return err == nil && corrected.Count == 1
 	}, testkit.Limit, 10*time.Millisecond, "once the event is dead")
 	first := testkit.Receive(t, r.got)
 	require.Equal(t, id, first.EventID)

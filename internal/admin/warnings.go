@@ -1,0 +1,103 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"outlog/internal/base/human"
+	"outlog/internal/base/private"
+	"outlog/internal/engine/parked"
+	"outlog/internal/maintenance/delivery"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// A warning says where an action has less effect than an operator would expect. The commands and
+// the console only print warnings. The action is done by then, so a failed check is a warning too.
+
+// IdleWarnings warns of each of the named consumers that sends nothing now, because it is paused or
+// not running.
+func IdleWarnings(ctx context.Context, db *store.DB, names ...string) (warnings []string) {
+	for _, name := range names {
+		warning, err := idleWarning(ctx, db, name)
+		if err != nil {
+			warning = fmt.Sprintf("cannot tell whether %s is running: %v", name, err)
+		}
+		if warning != "" {
+			warnings = append(warnings, warning)
+		}
+	}
+	return warnings
+}
+
+func idleWarning(ctx context.Context, db *store.DB, name string) (string, error) {
+	var isPaused bool
+	row := private.Reader(db).QueryRowContext(ctx, `SELECT paused FROM outlog_consumers WHERE name = ?`, name)
+	isConsumer, err := store.Found(row, &isPaused)
+	if err != nil {
+		return "", err
+	}
+	isRunning, err := isConsumerRunning(ctx, db, private.Reader(db), name)
+	if err != nil {
+		return "", err
+	}
+
+	switch {
+	case isPaused:
+		return fmt.Sprintf("%s is paused, so nothing is sent before `outlog resume %s`", name, human.ShellQuote(name)), nil
+	case isConsumer && !isRunning:
+		return "no running service has " + name + ", so nothing is sent until a service starts with that target", nil
+	}
+	return "", nil
+}
+
+// consumers returns the sorted names of the selected deliveries' consumers.
+func (s selection) consumers() (names []string) {
+	for _, e := range s.events {
+		if !slices.Contains(names, e.consumer) {
+			names = append(names, e.consumer)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// unreachedEvent is a selected delayed event that a relay has yet to read, for example because the
+// site is offline. An action can only change the events that a relay has parked.
+type unreachedEvent struct{ relay, eventID string }
+
+var relayTitles = map[string]string{parked.Upstream: "the link to headquarters", parked.Relay: "the stream"}
+
+// findUnreached returns, for each selected relay, the first of the delayed events that it has yet
+// to read.
+func (s Selector) findUnreached(ctx context.Context, q store.Querier, delayed []outbox.Record) ([]unreachedEvent, error) {
+	var unreached []unreachedEvent
+	for _, relay := range []string{parked.Upstream, parked.Relay} {
+		if s.Consumer != "" && s.Consumer != relay {
+			continue
+		}
+
+		for _, event := range delayed {
+			isUnread, err := delivery.IsUnreadByRelay(ctx, q, relay, event.Position)
+			if err != nil {
+				return nil, err
+			}
+			if isUnread {
+				unreached = append(unreached, unreachedEvent{relay: relay, eventID: event.EventID})
+				break
+			}
+		}
+	}
+	return unreached, nil
+}
+
+// relayWarnings warns of each relay at which an action cannot change a selected delayed event.
+func (s selection) relayWarnings() (warnings []string) {
+	for _, e := range s.unreached {
+		warnings = append(warnings, fmt.Sprintf(
+			"%s has not reached the delayed event %s, and will still send it when it is due; "+
+				"repeat this action once it has caught up", relayTitles[e.relay], e.eventID))
+	}
+	return warnings
+}
