@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"database/sql"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -13,18 +14,17 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"outlog/internal/base/private"
 	"outlog/internal/fleet"
 	"outlog/outbox"
 	"outlog/store"
 )
 
 // volatileHeaders may differ when the same event is appended a second time. That happens when a
-// site has lost its data directory and imports its rows again.
+// site has lost its data directory and imports its rows again. The list is part of a stored hash, and so
+// is the set of headers that toReceived removes.
 var volatileHeaders = []string{
 	outbox.OccurredAt,
 	outbox.NotBefore,
-	private.SupersedesHeader,
 	"source_event_id",
 	"source_row",
 	"traceparent",
@@ -46,6 +46,16 @@ func contentHash(e *fleet.Event, headers map[string]string) int64 {
 
 	// Set the lowest bit, because the dedup table reserves 0 for "no hash".
 	return int64(binary.BigEndian.Uint64(hash.Sum(nil)) | 1)
+}
+
+// legacyContentHash returns the hash that releases before 0.7 have stored for an event. Unlike today's
+// hash, it covers the header outlog_supersedes, which toReceived removes.
+func legacyContentHash(e *fleet.Event) int64 {
+	var headers map[string]string
+	if err := json.Unmarshal([]byte(e.Headers), &headers); err != nil {
+		headers = nil
+	}
+	return contentHash(e, headers)
 }
 
 // appendResult is the result of an attempt to append an event under a given id.
@@ -170,7 +180,8 @@ func (l *siteLog) isDuplicate(
 	// Two sites can produce the same id and content independently. If the time matches to the
 	// microsecond too, one site's data directory is a copy of the other's.
 	isFromCopiedSite := knownCreatedAt == event.CreatedAt
-	return knownHash == hash && (isSameSite || isFromCopiedSite), nil
+	isSameContent := knownHash == hash || knownHash == legacyContentHash(event)
+	return isSameContent && (isSameSite || isFromCopiedSite), nil
 }
 
 // matchesStoredEvent reports whether a site's event duplicates the event with this id in

@@ -15,6 +15,12 @@ type event struct {
 	outbox.Received  // Its ID is assigned when it is stored.
 }
 
+// dedupKey returns the key under which the table intake_posted records the event.
+func (e *event) dedupKey() []byte {
+	sum := sha256.Sum256([]byte(e.Source + "\x00" + e.SourceID))
+	return sum[:16]
+}
+
 // Receipt is the result of posting one event.
 type Receipt struct {
 	EventID     string `json:"event_id"`           // The event's ULID in the log.
@@ -41,9 +47,7 @@ func storeAll(ctx context.Context, db *store.DB, log *outbox.Log, events []event
 
 // storeOne appends an event under the given id. For a duplicate it returns the original's receipt.
 func storeOne(ctx context.Context, tx *store.Tx, log *outbox.Log, id string, e *event) (receipt Receipt, err error) {
-	sum := sha256.Sum256([]byte(e.Source + "\x00" + e.SourceID))
-	key := sum[:16]
-
+	key := e.dedupKey()
 	row := tx.QueryRowContext(ctx, `
 		SELECT p.event_id, coalesce(o.position, 0)
 		FROM intake_posted p
