@@ -16,6 +16,7 @@ import (
 
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mask"
+	"outlog/internal/deliver/network"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/source/intake"
 	"outlog/outbox"
@@ -177,6 +178,12 @@ func (c *client) attempt(ctx context.Context, events []kind.Event) SendResult {
 
 	ctx, cancel := context.WithTimeoutCause(ctx, c.spec.Timeout, kind.ErrTimeout)
 	defer cancel()
+
+	// A target with tenants never lowers its concurrency. On a slow link, its requests arrive only
+	// because the kernel finishes those that were given up.
+	if c.spec.MultiTenant {
+		ctx = network.WithoutReset(ctx)
+	}
 
 	// A worker's lease may last for hours, so a pull target must not keep the body in memory.
 	var sentBody []byte

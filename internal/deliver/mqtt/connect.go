@@ -8,8 +8,10 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"net/url"
 	"sync/atomic"
+	"time"
 
 	"github.com/coder/websocket"
 	"github.com/eclipse/paho.golang/packets"
@@ -23,6 +25,8 @@ import (
 type connectRefusedError struct {
 	code   byte
 	reason string // The broker has written this text.
+
+	lacksClientID bool
 }
 
 func (e connectRefusedError) Error() string {
@@ -30,7 +34,13 @@ func (e connectRefusedError) Error() string {
 		return "the broker refused the connection with 0x01 Unacceptable protocol version; " +
 			"it speaks only MQTT 3, and outlog needs MQTT 5"
 	}
-	return "the broker refused the connection with " + reasonText(e.code)
+
+	text := "the broker refused the connection with " + reasonText(e.code)
+	mayBlameClientID := e.code == packets.ConnackUnspecifiedError || e.code == packets.ConnackInvalidClientID
+	if e.lacksClientID && mayBlameClientID {
+		text += "; if the broker does not assign client ids, set client_id"
+	}
+	return text
 }
 
 // unacceptableVersion is the code with which an MQTT 3 broker refuses an MQTT 5 client.
@@ -42,8 +52,23 @@ const mqtt3VersionRefusal = 0x20_02_00_00 | unacceptableVersion
 // minFailureCode is the lowest MQTT 5 reason code that means a failure.
 const minFailureCode = 0x80
 
+// sessionOptions has the properties of a connection that follow from the target's attempts.
+type sessionOptions struct {
+	timeout  time.Duration // 0 if attempts have no deadline
+	mayReset bool          // see network.MayReset
+}
+
+// sessionOptionsFor returns the options for the attempt that ctx belongs to.
+func sessionOptionsFor(ctx context.Context) sessionOptions {
+	opts := sessionOptions{mayReset: network.MayReset(ctx)}
+	if deadline, ok := ctx.Deadline(); ok {
+		opts.timeout = time.Until(deadline)
+	}
+	return opts
+}
+
 // connect opens a connection to the broker, and performs the MQTT handshake.
-func (p *publisher) connect() (*session, error) {
+func (p *publisher) connect(opts sessionOptions) (*session, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*network.ConnectTimeout)
 	defer cancel()
 	raw, err := p.dial(ctx)
@@ -57,6 +82,7 @@ func (p *publisher) connect() (*session, error) {
 	s.client = paho.NewClient(paho.ClientConfig{
 		Conn:               packets.NewThreadSafeConn(conn),
 		PacketTimeout:      kind.MaxAttemptDuration,
+		PingHandler:        &pinger{publishes: &s.inFlight},
 		AuthHandler:        noAuth{},
 		OnServerDisconnect: func(d *paho.Disconnect) { s.serverDisconnect <- d },
 	})
@@ -64,7 +90,7 @@ func (p *publisher) connect() (*session, error) {
 	ack, err := s.client.Connect(ctx, &paho.Connect{
 		ClientID:     settings.ClientID,
 		CleanStart:   true,
-		KeepAlive:    30,
+		KeepAlive:    keepAliveSeconds(opts.timeout),
 		Username:     settings.Username,
 		UsernameFlag: settings.Username != "",
 		Password:     []byte(settings.Password),
@@ -75,7 +101,11 @@ func (p *publisher) connect() (*session, error) {
 	switch {
 	case ack != nil && ack.ReasonCode >= minFailureCode:
 		properties := cmp.Or(ack.Properties, &paho.ConnackProperties{})
-		return nil, connectRefusedError{code: ack.ReasonCode, reason: properties.ReasonString}
+		return nil, connectRefusedError{
+			code:          ack.ReasonCode,
+			reason:        properties.ReasonString,
+			lacksClientID: settings.ClientID == "",
+		}
 	case conn.firstBytes.Load() == mqtt3VersionRefusal:
 		s.drop()
 		return nil, connectRefusedError{code: unacceptableVersion}
@@ -86,6 +116,7 @@ func (p *publisher) connect() (*session, error) {
 	if ack.Properties != nil && ack.Properties.MaximumPacketSize != nil {
 		s.maxPacketBytes = int64(*ack.Properties.MaximumPacketSize)
 	}
+	network.ResetOnClose(conn, opts.mayReset) // Only disconnect ends it cleanly.
 	return s, nil
 }
 
@@ -117,6 +148,10 @@ func (p *publisher) dialWebSocket(ctx context.Context, config *tls.Config) (net.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 
+	var raw net.Conn
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GotConn: func(info httptrace.GotConnInfo) { raw = info.Conn },
+	})
 	socket, resp, err := websocket.Dial(ctx, p.url.String(), &websocket.DialOptions{
 		HTTPClient:   client,
 		Subprotocols: []string{"mqtt"},
@@ -127,7 +162,7 @@ func (p *publisher) dialWebSocket(ctx context.Context, config *tls.Config) (net.
 	}
 
 	conn := websocket.NetConn(context.Background(), socket, websocket.MessageBinary)
-	return webSocketConn{Conn: conn, socket: socket}, nil
+	return webSocketConn{Conn: conn, socket: socket, raw: raw}, nil
 }
 
 // explainWebSocketError rewrites an error of websocket.Dial for the operator. resp is the
@@ -154,7 +189,11 @@ func explainWebSocketError(err error, resp *http.Response) error {
 type webSocketConn struct {
 	net.Conn
 	socket *websocket.Conn
+	raw    net.Conn
 }
+
+// NetConn returns the connection below, for network.ResetOnClose.
+func (w webSocketConn) NetConn() net.Conn { return w.raw }
 
 func (w webSocketConn) Close() error {
 	err := w.socket.CloseNow()
@@ -169,6 +208,9 @@ type firstBytesConn struct {
 	bytesRecorded int // Only the reading goroutine uses it.
 	firstBytes    atomic.Uint32
 }
+
+// NetConn returns the connection below, for network.ResetOnClose.
+func (c *firstBytesConn) NetConn() net.Conn { return c.Conn }
 
 func (c *firstBytesConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)

@@ -175,7 +175,7 @@ type session struct {
 	serverDisconnect chan *paho.Disconnect
 }
 
-// drop closes the connection, which ends all publishes that wait on it.
+// drop closes the connection, usually with a reset, which ends all publishes that wait on it.
 func (s *session) drop() {
 	s.dropped.Store(true)
 	_ = s.conn.Close() // It may be closed already.
@@ -184,6 +184,7 @@ func (s *session) drop() {
 // disconnect closes the connection cleanly, by sending DISCONNECT to the broker.
 func (s *session) disconnect() {
 	s.dropped.Store(true)
+	network.ResetOnClose(s.conn, false)
 	_ = s.conn.SetDeadline(time.Now().Add(time.Second))
 	// Disconnect closes the connection even if the packet cannot be sent.
 	_ = s.client.Disconnect(&paho.Disconnect{})
@@ -262,7 +263,7 @@ func (s *session) publish(ctx context.Context, topic string, retain bool, e kind
 	ack, err := s.client.Publish(ctx, message)
 	switch {
 	case ack != nil:
-		return ackResult(ack)
+		return ackResult(ack, retain)
 	case ctx.Err() != nil:
 		s.drop()
 		return dispatch.Result{Status: fmt.Sprint("no acknowledgement: ", context.Cause(ctx))}
@@ -280,7 +281,7 @@ func (s *session) publish(ctx context.Context, topic string, retain bool, e kind
 }
 
 // ackResult converts the broker's acknowledgement to a result.
-func ackResult(ack *paho.PublishResponse) dispatch.Result {
+func ackResult(ack *paho.PublishResponse, isRetained bool) dispatch.Result {
 	result := dispatch.Result{
 		Code:         int(ack.ReasonCode),
 		Status:       "answered " + reasonText(ack.ReasonCode),
@@ -291,6 +292,10 @@ func ackResult(ack *paho.PublishResponse) dispatch.Result {
 	}
 
 	switch {
+	case ack.ReasonCode == packets.PubackNoMatchingSubscribers && !isRetained:
+		result.Verdict = dispatch.Delivered
+		result.NoSubscriber = true
+		result.Response = strings.TrimSpace("no matching subscribers\n" + result.Response)
 	case ack.ReasonCode < minFailureCode:
 		result.Verdict = dispatch.Delivered
 	case ack.ReasonCode == packets.PubackQuotaExceeded:
@@ -385,7 +390,7 @@ func reasonText(code byte) string {
 // getSession returns an open session. If it cannot connect, it returns nil and the attempt's
 // result. Concurrent callers share one attempt to connect.
 func (p *publisher) getSession(ctx context.Context) (*session, dispatch.Result) {
-	connected := p.connectGroup.DoChan("", func() (any, error) { return p.reuseOrConnect() })
+	connected := p.connectGroup.DoChan("", func() (any, error) { return p.reuseOrConnect(sessionOptionsFor(ctx)) })
 
 	select {
 	case r := <-connected:
@@ -399,7 +404,7 @@ func (p *publisher) getSession(ctx context.Context) (*session, dispatch.Result) 
 }
 
 // reuseOrConnect returns the current session if it is still usable, and otherwise replaces it.
-func (p *publisher) reuseOrConnect() (*session, error) {
+func (p *publisher) reuseOrConnect(opts sessionOptions) (*session, error) {
 	p.mu.Lock()
 	current := p.current
 	p.mu.Unlock()
@@ -414,7 +419,7 @@ func (p *publisher) reuseOrConnect() (*session, error) {
 		}
 	}
 
-	next, err := p.connect()
+	next, err := p.connect(opts)
 	if err != nil {
 		return nil, err
 	}

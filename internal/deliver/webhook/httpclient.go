@@ -50,7 +50,8 @@ type connectionPool struct {
 	filesVersion     string      // It identifies the contents of the certificate files.
 	clientCertUnused atomic.Bool // There is a client certificate, but no handshake has asked for it.
 	inFlight         int
-	failures         int // It counts consecutive requests without a 2xx response.
+	failures         int        // It counts consecutive requests without a 2xx response.
+	abandoned        []net.Conn // HTTP/2 connections with a request that got no response
 }
 
 const (
@@ -162,6 +163,7 @@ func (c *httpClient) doOnce(
 		if requiresHTTP1 {
 			c.onlyHTTP1.Store(true)
 		}
+		c.abandon(pool, &conn)
 		c.releasePool(pool, true, false)
 		return resp, conn.reused.Load() || requiresHTTP1, explainRoundTripError(ctx, err, req, &conn)
 	}
@@ -176,6 +178,15 @@ func (c *httpClient) doOnce(
 // connectionTrace records which kind of connection the transport has used for a request.
 type connectionTrace struct {
 	connected, reused, isHTTP2 atomic.Bool
+	conn                       atomic.Pointer[net.Conn] // nil unless the connection may be reset
+}
+
+// resettable returns the connection to reset if the request is given up, or nil.
+func (t *connectionTrace) resettable() net.Conn {
+	if conn := t.conn.Load(); conn != nil {
+		return *conn
+	}
+	return nil
 }
 
 // attachTo returns a context whose request is recorded in t.
@@ -190,7 +201,14 @@ func (t *connectionTrace) attachTo(ctx context.Context) context.Context {
 			t.reused.Store(info.Reused)
 			tlsConn, ok := info.Conn.(*tls.Conn)
 			t.isHTTP2.Store(ok && tlsConn.ConnectionState().NegotiatedProtocol == "h2")
+
+			// When the request is given up, the transport closes the connection before it returns.
+			if network.MayReset(ctx) {
+				t.conn.Store(&info.Conn)
+				network.ResetOnClose(info.Conn, true)
+			}
 		},
+		GotFirstResponseByte: func() { network.ResetOnClose(t.resettable(), false) },
 	})
 }
 
@@ -298,6 +316,19 @@ func (c *httpClient) reconnect() {
 	c.discardPool()
 }
 
+// abandon resets the connection of a request that got no response. Other requests may still use an
+// HTTP/2 connection, so that is reset after the pool's last request.
+func (c *httpClient) abandon(pool *connectionPool, conn *connectionTrace) {
+	if !conn.isHTTP2.Load() {
+		network.Reset(conn.resettable())
+		return
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	pool.abandoned = append(pool.abandoned, conn.resettable())
+}
+
 // releasePool records how a request ended, and discards the pool if its connection broke or
 // requests keep failing. It closes a discarded pool after its last request.
 func (c *httpClient) releasePool(pool *connectionPool, connectionBroke, succeeded bool) {
@@ -316,6 +347,9 @@ func (c *httpClient) releasePool(pool *connectionPool, connectionBroke, succeede
 
 	c.mu.Unlock()
 	if shouldClose {
+		for _, conn := range pool.abandoned {
+			network.Reset(conn)
+		}
 		pool.CloseIdleConnections()
 	}
 }

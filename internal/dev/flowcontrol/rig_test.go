@@ -113,7 +113,7 @@ func (r *rig) add(aggregates []string) {
 func (r *rig) run(s dispatch.Settings) (stop func()) { return r.runAs("c", s) }
 
 func (r *rig) runAs(name string, s dispatch.Settings) (stop func()) {
-	s.Concurrency = 8
+	s.Concurrency = cmp.Or(s.Concurrency, 8)
 	s.MaxAttempts = cmp.Or(s.MaxAttempts, 25)
 	s.BackoffMin, s.BackoffMax = 10*time.Second, 345*time.Minute
 	c, err := consumer.New(r.db, r.log, nil, consumer.Options{Name: name, Start: consumer.Beginning, Poll: 5 * time.Second, Logger: silent,

@@ -21,6 +21,8 @@ type request struct {
 	epoch     int // It is logWindow.epoch at the start.
 	cost      int // It is what the rate limiter has charged.
 
+	earlierSuccesses int // concurrencyLimit.successes at the start
+
 	// These three slices are parallel. The sender gets events, which are copies of entries.
 	events  []Event
 	entries []*queuedEvent

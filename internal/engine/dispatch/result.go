@@ -33,6 +33,8 @@ type Result struct {
 	ConnectionLost bool
 	// Unauthorized says that the receiver refused the credentials.
 	Unauthorized bool
+	// NoSubscriber says that a broker has accepted the message, and had no subscriber to pass it to.
+	NoSubscriber bool
 	// EventCount is how many of the request's events, from the first, the result is about. 0 means all.
 	EventCount int
 	// SkippedAt has the indexes of the events that a Delivered request has skipped instead of sent.
@@ -116,6 +118,9 @@ func (r Result) Err() error {
 func (r Result) IsOutage() bool {
 	return r.Verdict == Outage || r.Verdict == DatabaseError || r.Verdict == Gone
 }
+
+// timedOut reports whether a request got no response in time. An expired lease does not count.
+func (r Result) timedOut() bool { return r.Verdict == Failed && r.TooLarge && r.Code == 0 }
 
 // postpones reports whether the events are sent again later without having failed.
 func (r Result) postpones() bool { return r.Verdict == Later || r.Verdict == Requeued }

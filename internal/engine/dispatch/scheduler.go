@@ -29,9 +29,10 @@ type scheduler struct {
 	pending  pendingWrites
 	tenants  tenantScheduler
 
-	flow    FlowControl
-	limiter rateLimiter
-	sizer   batchSizer
+	flow        FlowControl
+	limiter     rateLimiter
+	sizer       batchSizer
+	concurrency concurrencyLimit
 
 	memoryLimits   byteCounts
 	nextParkedDue  time.Time // It is a wall-clock time, and zero if no parked event is scheduled.
@@ -49,6 +50,7 @@ func newScheduler(settings *Settings) *scheduler {
 		tenants:      newTenantScheduler(settings.MultiTenant),
 		limiter:      rateLimiter{rate: settings.Rate},
 		sizer:        newBatchSizer(settings.Batch),
+		concurrency:  newConcurrencyLimit(settings.Concurrency),
 		memoryLimits: groupBudget,
 	}
 }

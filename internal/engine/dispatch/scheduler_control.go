@@ -41,6 +41,9 @@ func (s *scheduler) configure(now time.Time, settings *Settings) {
 	if isNewReceiver || settings.Batch != s.settings.Batch {
 		s.sizer = newBatchSizer(settings.Batch)
 	}
+	if settings.Concurrency != s.settings.Concurrency || settings.Timeout != s.settings.Timeout {
+		s.concurrency.reset(settings.Concurrency)
+	}
 	if isNewReceiver {
 		s.resetFlowControl()
 	}
@@ -50,9 +53,10 @@ func (s *scheduler) configure(now time.Time, settings *Settings) {
 	s.reread()
 }
 
-// resetFlowControl closes the breakers of the target and its tenants, and forgets the rate limit.
+// resetFlowControl closes the breakers of the target and its tenants, and forgets the receiver's limits.
 func (s *scheduler) resetFlowControl() {
 	s.flow.Reset()
+	s.concurrency.reset(s.concurrency.maxSlots)
 	s.tenants.resetBreakers()
 }
 

@@ -25,7 +25,7 @@ func (s *scheduler) freeSlots(now time.Time) int {
 		return 0
 	}
 
-	unused := max(s.settings.Concurrency-s.inFlight.count(), 0)
+	unused := max(s.concurrency.slots-s.inFlight.count(), 0)
 	return s.limiter.allowed(now, s.flow.sendInterval(), unused)
 }
 
@@ -169,6 +169,7 @@ func (s *scheduler) start(req *request) {
 	for _, t := range req.tenants {
 		t.recordRequestStart(req.startedAt)
 	}
+	req.earlierSuccesses = s.concurrency.successes
 	s.inFlight.add(req)
 }
 

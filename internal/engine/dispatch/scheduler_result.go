@@ -59,6 +59,7 @@ func (s *scheduler) recordSuccess(now Now, req *request, result Result, eventCou
 	}
 
 	s.detectRateLimit(now.Monotonic, out.delivered[0])
+	s.concurrency.recordSuccess(now.Monotonic, req, &s.inFlight)
 	s.sizer.recordSuccess(now.Monotonic, s.flow.limit())
 	return out
 }
@@ -137,6 +138,10 @@ func (s *scheduler) recordFailure(now Now, req *request, result Result, eventCou
 	if isBatch {
 		// An event in a batch uses no attempt, so waive it if this verdict would normally cost one.
 		failure.attemptWaived = failure.canUseAttempt()
+	}
+	// With fewer slots, a tenant that hangs would block the others. Workers set their own pace.
+	if result.timedOut() && !s.tenants.enabled && s.settings.Capacity == nil {
+		s.concurrency.recordTimeout(now.Monotonic, req, &s.inFlight, s.flow.IsTripped())
 	}
 	s.adjustBatchSize(now, events, failure)
 	s.flow.updateBreaker(now.Monotonic, failure)

@@ -68,6 +68,10 @@ type Settings struct {
 	// 0, neither limit applies.
 	MaxBytes int
 
+	// Timeout is the time after which the Sender gives up a request, or 0 if that is not known. When it
+	// changes, a lowered concurrency is restored.
+	Timeout time.Duration
+
 	// MaxLag limits how long a success waits to be stored together with those of other targets.
 	MaxLag time.Duration
 

@@ -51,6 +51,9 @@ type Stats struct {
 	lastWasRepeat    bool    // See Failure.isRepeat.
 	sameFailureSince time.Time
 
+	receiver             ReceiverState
+	noSubscriberWarnedAt time.Time
+
 	flowStates       [handlerKinds]FlowState
 	backingOffSince  [handlerKinds]time.Time
 	endedOutageStart time.Time // It is set from the end of an outage until RetryAfterOutage.
@@ -154,11 +157,12 @@ func (s *Stats) RecordSuccess(calls int, lastResponse parked.Response, breakerRe
 }
 
 // keepSuccess adds a response to the latest successes. With many targets, it saves writes by
-// overwriting the previous response, if that is equal and was not the result of a retry.
+// overwriting the previous response, if that is equal and was not the result of a retry. A response
+// without a subscriber is always kept, because an operator may need to resend its event.
 func (s *Stats) keepSuccess(response parked.Response) {
 	successes := s.unstored.Successes
 	hasManyTargets := s.group.Load().flushInterval() > 0
-	if hasManyTargets && len(successes) > 0 {
+	if hasManyTargets && len(successes) > 0 && !response.NoSubscriber {
 		previous := &successes[len(successes)-1]
 		isSameResponse := previous.Status == response.Status && previous.Answer == response.Answer
 		previousWasRetry := previous.Attempt > 1
@@ -227,6 +231,7 @@ func (s *Stats) setLastFailure(f *Failure, at time.Time) {
 	if s.lastFailure == nil || retry.FirstLine(s.lastFailure.Status) != retry.FirstLine(text) {
 		s.sameFailureSince = at
 	}
+	s.receiver.TimedOut = f.timedOut()
 	s.lastFailure = &Result{Verdict: f.Verdict, Status: text}
 
 	progress := &s.unstored.Progress

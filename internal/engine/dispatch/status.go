@@ -26,6 +26,7 @@ func (d *Dispatcher) publishState(s *scheduler, now Now) {
 	}
 	d.opts.Stats.recordRates(now, s.limiter.savedState(now), s.flow.throttle.meter)
 	d.opts.Stats.RecordFlowState(DoHandlers, s.flow.State())
+	d.opts.Stats.recordConcurrency(s.concurrency.lowered())
 }
 
 // AwaitIdle waits until the requests in flight have ended and their results are stored. It returns

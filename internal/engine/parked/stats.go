@@ -35,6 +35,8 @@ type Response struct {
 	Request  string // It says where the request went. ReadResponses leaves it empty.
 	Answer   string // It is the receiver's response, or the error.
 	At       time.Time
+
+	NoSubscriber bool // see dispatch.Result; not stored
 }
 
 // Progress is a consumer's last success and last result. A time is zero if there is none.
