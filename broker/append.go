@@ -243,6 +243,10 @@ func (p *publisher) awaitAcks(ctx context.Context, base uint64) (stored int, fir
 		}
 	}
 
+	if errors.Is(firstErr, jetstream.ErrInvalidJSAck) {
+		return stored, fmt.Errorf("%w; a plain subscriber of the stream's subjects may have replied; "+
+			"it must not acknowledge messages", firstErr)
+	}
 	if storedAfterFailure > 0 {
 		firstErr = fmt.Errorf("%w; %d later messages were stored, so another writer came in between",
 			firstErr, storedAfterFailure)

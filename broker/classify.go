@@ -58,9 +58,17 @@ func (p *publisher) classify(position int64, err error) error {
 
 // classifyAPIError is classify for an error response of the server.
 func (p *publisher) classifyAPIError(position int64, apiErr *jetstream.APIError) error {
+	if p.broker.isExternal() && isOutOfSpace(apiErr) {
+		return outageError("append", streamFullError(apiErr, adviceMoreStorage))
+	}
+
 	// A stream that discards new messages reports its limit as a failure of its store.
-	if p.broker.isExternal() && (isOutOfSpace(apiErr) || apiErr.ErrorCode == codeStoreFailed) {
-		return outageError("append", streamFullError(apiErr))
+	if p.broker.isExternal() && apiErr.ErrorCode == codeStoreFailed {
+		advice := adviceRaiseLimit
+		if p.broker.explicit.maxBytes {
+			advice = "raise StreamMaxBytes"
+		}
+		return outageError("append", streamFullError(apiErr, advice))
 	}
 
 	switch apiErr.ErrorCode {

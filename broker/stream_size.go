@@ -10,6 +10,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/private"
 	"outlog/relay"
 )
@@ -24,7 +25,7 @@ const (
 
 // These keys of the stream's metadata tell outlog's size limit from an administrator's.
 const (
-	// ownLimitKey holds the limit that outlog has set, or "none".
+	// ownLimitKey holds the limit that outlog has set, "none", or an unknownLimitRecord.
 	ownLimitKey = "outlog-max-bytes"
 
 	// ownLimitMarkKey holds the stream's mark at that time. Releases before 0.7 set the limit
@@ -35,23 +36,64 @@ const (
 // ownsLimit reports whether outlog may change the stream's size limit.
 func (b *Broker) ownsLimit(config jetstream.StreamConfig) bool {
 	ownLimit, isRecorded := config.Metadata[ownLimitKey]
+	limit := strconv.FormatInt(config.MaxBytes, 10)
 
 	// If the broker has recorded a limit that is now gone, an administrator replaced the metadata.
-	if last := b.lastOwnLimit.Load(); !isRecorded && last != 0 {
-		return b.explicit.maxBytes || config.MaxBytes == last
+	if last := b.lastLimitRecord.Load(); !isRecorded && last != nil {
+		return b.explicit.maxBytes || limit == *last
 	}
 
 	createdByEarlierRelease := !isRecorded && strings.HasPrefix(config.Description, descriptionPrefix)
 	claimedByEarlierRelease := config.Metadata[markKey] != config.Metadata[ownLimitMarkKey]
-	isUnchanged := ownLimit == strconv.FormatInt(config.MaxBytes, 10)
+	isUnchanged := ownLimit == limit
 
 	return b.explicit.maxBytes || isUnchanged || createdByEarlierRelease || claimedByEarlierRelease
 }
 
+// isLimitOwnerUnknown reports whether an edit has removed the record of who set the stream's size
+// limit. The doubt lasts until an administrator changes the limit or the record.
+func (b *Broker) isLimitOwnerUnknown(stream *jetstream.StreamInfo) bool {
+	config := stream.Config
+	if b.ownsLimit(config) {
+		return false
+	}
+	if record, isRecorded := config.Metadata[ownLimitKey]; isRecorded {
+		return record == unknownLimitRecord(config)
+	}
+	if last := b.lastLimitRecord.Load(); last != nil {
+		return *last == unknownLimitRecord(config)
+	}
+
+	// A stream that an administrator has created in advance has no record either. But it has had no
+	// message yet, and lacks outlog's unusual duplicate window.
+	return stream.State.LastSeq > 0 || config.Duplicates == minDuplicateWindow
+}
+
+// unknownLimitRecord returns the value of ownLimitKey for a limit whose owner is unknown.
+func unknownLimitRecord(config jetstream.StreamConfig) string {
+	return fmt.Sprint("unknown:", config.MaxBytes)
+}
+
+// unknownLimitRisk describes a limit at which the stream will drop messages, although it may be only
+// a step of outlog's own towards the ceiling. It returns "" if the stream has no such limit.
+func (b *Broker) unknownLimitRisk(config jetstream.StreamConfig) string {
+	isUnknown := config.Metadata[ownLimitKey] == unknownLimitRecord(config)
+	if !isUnknown || !b.isBelowCeiling(config.MaxBytes) || config.Discard == jetstream.DiscardNew {
+		return ""
+	}
+	return fmt.Sprintf("it drops its oldest messages at %s, and outlog does not raise that limit, "+
+		"because an edit has removed the metadata that says who set it; raise the stream's max_bytes, "+
+		"or set its metadata %s to none if the limit is intended", human.Size(config.MaxBytes), ownLimitKey)
+}
+
+// isBelowCeiling reports whether a stream's max_bytes is a limit that Options.MaxBytes allows to grow.
+func (b *Broker) isBelowCeiling(limit int64) bool {
+	return limit > 0 && (b.opts.MaxBytes < 0 || limit < b.opts.MaxBytes)
+}
+
 // rememberLimit keeps a copy of what recordLimit has written to the stream.
 func (b *Broker) rememberLimit(config jetstream.StreamConfig) {
-	ownLimit, _ := strconv.ParseInt(config.Metadata[ownLimitKey], 10, 64) // It is 0 for "none".
-	b.lastOwnLimit.Store(ownLimit)
+	b.lastLimitRecord.Store(new(config.Metadata[ownLimitKey]))
 }
 
 // recordLimit notes in config's metadata whether outlog has set the size limit, for ownsLimit.
@@ -86,7 +128,7 @@ func (b *Broker) createWithInitialLimit(ctx context.Context, conn *connection, c
 
 		config.MaxBytes /= 2
 		if config.MaxBytes < minInitialLimit {
-			return streamFullError(err)
+			return streamFullError(err, adviceMoreStorage)
 		}
 	}
 }
@@ -148,8 +190,10 @@ func (b *Broker) raiseSizeLimit(ctx context.Context, required, wanted int64) (fr
 			step = max(step/4, required)
 		case b.freeBytes(stream) >= required:
 			return b.freeBytes(stream), nil
+		case stream.Config.Discard == jetstream.DiscardNew:
+			return 0, streamFullError(err, adviceMoreStorage+", or "+adviceRaiseLimit)
 		default:
-			return 0, streamFullError(err)
+			return 0, streamFullError(err, adviceMoreStorage+", or "+adviceLowerLimit)
 		}
 	}
 	return b.freeBytes(stream), nil
@@ -159,12 +203,10 @@ func (b *Broker) raiseSizeLimit(ctx context.Context, required, wanted int64) (fr
 // the stream's size limit, which it does in steps so that the server drops no old messages.
 func (b *Broker) freeBytes(stream *jetstream.StreamInfo) int64 {
 	limit := stream.Config.MaxBytes
-	isUnlimited := limit <= 0
-	hasReachedConfiguredMax := b.opts.MaxBytes >= 0 && limit >= b.opts.MaxBytes
-	if isUnlimited || hasReachedConfiguredMax || !b.ownsLimit(stream.Config) {
+	if !b.isBelowCeiling(limit) || !b.ownsLimit(stream.Config) {
 		// The limit will never be raised, so publishing need not wait for that. At the configured
 		// maximum, or at a limit that an administrator has set, the server is meant to drop the
-		// oldest messages.
+		// oldest messages, or to refuse new ones.
 		return math.MaxInt64
 	}
 	return limit - int64(stream.State.Bytes)
@@ -197,8 +239,14 @@ func isOutOfSpace(err error) bool {
 	return false
 }
 
-func streamFullError(cause error) error {
-	return fmt.Errorf("%w: %w; events wait in the log until you give the NATS account more storage, "+
-		"or lower the stream's max_bytes by at least a tenth, so that it drops its oldest messages",
-		private.ErrStreamFull, cause)
+// These are the remedies for a full stream. A lower limit never helps a stream that discards new
+// messages, and would drop the unread ones that its administrator wants to keep.
+const (
+	adviceMoreStorage = "give the NATS account more storage"
+	adviceRaiseLimit  = "raise the stream's max_bytes"
+	adviceLowerLimit  = "lower the stream's max_bytes by at least a tenth, so that it drops its oldest messages"
+)
+
+func streamFullError(cause error, advice string) error {
+	return fmt.Errorf("%w: %w; events wait in the log until you %s", private.ErrStreamFull, cause, advice)
 }
