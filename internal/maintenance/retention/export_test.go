@@ -8,11 +8,13 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"testing"
 	"time"
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/parquet-go/parquet-go"
 
+	"outlog/internal/base/platform"
 	"outlog/outbox"
 )
 
@@ -109,4 +111,10 @@ func (f *fullFile) Write(b []byte) (int, error) {
 		return 0, f.err
 	}
 	return f.Writer.Write(b)
+}
+
+// SetFreeSpace makes loops see a large disk with so many free bytes, until the test ends.
+func SetFreeSpace(t *testing.T, free int64) {
+	spaceOf = func(string) (platform.Space, error) { return platform.Space{Free: free, Total: 1 << 40}, nil }
+	t.Cleanup(func() { spaceOf = platform.SpaceOf })
 }

@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"sync/atomic"
 	"time"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/consumerstate"
@@ -59,7 +61,7 @@ type LoopOptions struct {
 	ForgetAfter time.Duration
 
 	// IsBudgetLow reports whether the disk budget is nearly used up. Records are then forgotten
-	// before they reach ForgetAfter.
+	// before they reach ForgetAfter, and a site's events expire regardless of their uploads.
 	IsBudgetLow func(context.Context) bool
 
 	Logger *slog.Logger
@@ -209,6 +211,7 @@ func (l *Loop) pruneEvents(ctx context.Context) error {
 	if opts.Rule == (Rule{}) {
 		return nil
 	}
+	opts.KeepUploadsFor = l.uploadRetention(ctx)
 	if time.Since(l.ArchivedAt) < maxArchiveWait {
 		opts.MinArchiveEvents = minEventsPerArchiveFile // This avoids many small files.
 	}
@@ -216,6 +219,7 @@ func (l *Loop) pruneEvents(ctx context.Context) error {
 	result, err := prune(ctx, l.db, l.log, opts, &l.state)
 	if isDatabaseDiskFull(err) && UseReserve(l.db.Path(), l.opts.Logger) {
 		l.state.shortenPauses()
+		opts.KeepUploadsFor = 0
 		result, err = prune(ctx, l.db, l.log, opts, &l.state)
 	}
 
@@ -229,6 +233,38 @@ func (l *Loop) pruneEvents(ctx context.Context) error {
 	}
 	return err
 }
+
+// uploadRetention returns Options.KeepUploadsFor for the next round. It is 0 if space is short, because
+// keeping events for a restore of headquarters must never stop a site.
+func (l *Loop) uploadRetention(ctx context.Context) time.Duration {
+	const anyAge = 200 * 365 * 24 * time.Hour
+
+	if l.opts.OlderThan == 0 {
+		return 0
+	}
+
+	if l.isDiskLow() || (l.opts.IsBudgetLow != nil && l.opts.IsBudgetLow(ctx)) {
+		return 0
+	}
+
+	if l.clock.hasJumpedRecently() {
+		return anyAge
+	}
+	return l.opts.OlderThan
+}
+
+// isDiskLow reports whether the disk has so little free space that health warns.
+func (l *Loop) isDiskLow() bool {
+	disk, err := spaceOf(filepath.Dir(l.db.Path()))
+	if err != nil {
+		return false
+	}
+	walBytes, _ := l.db.WALBytes() // The health check reports a log that cannot be read.
+	return disk.Free < disk.LowBelow(true /* leavesHeadroom */, walBytes)
+}
+
+// spaceOf is replaced in tests.
+var spaceOf = platform.SpaceOf
 
 // Blocker is a holder that keeps expired events in the log, and makes no progress.
 type Blocker struct {

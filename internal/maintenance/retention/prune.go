@@ -44,6 +44,9 @@ const (
 type Options struct {
 	Rule
 	Needs outbox.Needs
+	// KeepUploadsFor is how long after its upload to headquarters an event does not expire by age. A
+	// Loop sets it for each round.
+	KeepUploadsFor time.Duration
 	// Archive, when set, gets the events before they are deleted.
 	Archive *Archive
 	// MinArchiveEvents is the smallest number of events for which a file is written. Fewer events
@@ -73,7 +76,7 @@ type Result struct {
 	Bytes  int64 `json:"bytes"`
 
 	// Kept counts the expired events that stay below the horizon, because they or earlier events
-	// of their aggregates are parked.
+	// of their aggregates are parked, or were uploaded recently.
 	Kept int64 `json:"kept,omitempty"`
 
 	// Holders lists what keeps the next expired event in the log, in log order.
@@ -102,6 +105,7 @@ type pruneRun struct {
 	db  *store.DB
 	log *outbox.Log
 	*pruneState
+	uploadState
 
 	// startedAt is the time at which ages are measured. With the current time, a run on a busy log
 	// might never end.
@@ -165,6 +169,9 @@ func (r *pruneRun) execute(ctx context.Context) error {
 		return err
 	}
 
+	if err := r.readUploadState(ctx); err != nil {
+		return err
+	}
 	if err := r.revisitKept(ctx); err != nil {
 		return err
 	}
@@ -239,6 +246,9 @@ func (r *pruneRun) revisitKept(ctx context.Context) error {
 			return nil
 		}
 
+		if err := r.spareKeptUploads(ctx, page); err != nil {
+			return err
+		}
 		finished := slices.DeleteFunc(slices.Clone(page), func(e outbox.Extent) bool { return e.Kept })
 		err = r.deleteInChunks(ctx, finished)
 		if isBatchOutdated(err) {
@@ -302,6 +312,11 @@ func (r *pruneRun) readPrunablePage(ctx context.Context, after, logBytes int64) 
 		return nil, err
 	}
 	if page, err = r.cutAtFirstHolder(ctx, after, page); err != nil {
+		return nil, err
+	}
+
+	// This step follows the holders, so that it sees each upload that has moved the relay's cursor.
+	if page, err = r.spareRecentUploads(ctx, page, logBytes); err != nil {
 		return nil, err
 	}
 

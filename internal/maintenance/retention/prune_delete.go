@@ -92,6 +92,9 @@ func (r *pruneRun) deleteChunk(ctx context.Context, events []outbox.Extent) (dur
 		if err := relay.Forget(ctx, tx, lastPosition); err != nil {
 			return err
 		}
+		if err := r.forgetUploads(ctx, tx, events); err != nil {
+			return err
+		}
 
 		// Remember the events' age, so that their records can be forgotten later.
 		advancesHorizon := lastPosition > r.result.Through

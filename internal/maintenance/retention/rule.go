@@ -41,6 +41,13 @@ const eventOverheadBytes = 256
 // clock, and says nothing about the event's age.
 const maxClockSkew = time.Hour
 
+// expiresAtAnyAge reports whether an event has expired by its position or by the size of the log, which
+// is logBytes from that event on.
+func (r Rule) expiresAtAnyAge(e outbox.Extent, logBytes int64) bool {
+	isLogTooLarge := r.MaxBytes > 0 && logBytes > r.MaxBytes
+	return e.Position <= r.Through || isLogTooLarge
+}
+
 // expiredPrefix returns the leading events of a page that have expired. logBytes is the size of the
 // log from the page's first event on.
 //
@@ -55,10 +62,9 @@ func (r Rule) expiredPrefix(
 
 	expiredCount := 0
 	for i, e := range page {
-		isLogTooLarge := r.MaxBytes > 0 && logBytes > r.MaxBytes
 		isTooOld := r.OlderThan > 0 && e.CreatedAt.Before(cutoff)
 		isAgeUnknown := r.OlderThan != 0 && e.CreatedAt.After(latestPlausibleTime)
-		if e.Position <= r.Through || isLogTooLarge || isTooOld {
+		if r.expiresAtAnyAge(e, logBytes) || isTooOld {
 			expiredCount = i + 1
 		} else if !isAgeUnknown {
 			return page[:expiredCount], nil
