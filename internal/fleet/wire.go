@@ -197,6 +197,7 @@ type Response struct {
 	BothRestored bool `json:"unheard,omitempty"`
 	// ReportedHead is set for a handshake if the node has or had a backlog. The node checks that it
 	// still has this event, and repeats the request. Only then does headquarters store its report.
+	// It is also set for a node that is behind its site log, and had a backlog.
 	ReportedHead *ReportedHead `json:"reported,omitempty"`
 }
 

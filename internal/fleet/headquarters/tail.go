@@ -97,6 +97,11 @@ func (h *Headquarters) handleTailOutOfSync(
 
 	resp := log.tailResponse()
 	resp.BothRestored = log.wereBothRestored(req)
+
+	// A node that is behind has either missed a response, or was restored and may have lost its backlog.
+	if req.Seq < log.lastSeq && !isLegacyNode(req) {
+		resp.ReportedHead = h.headOfReportedBacklog(log)
+	}
 	return h.addResumeHint(ctx, resp, req)
 }
 
