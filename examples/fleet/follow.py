@@ -19,8 +19,10 @@ Event = dict[str, Any]
 
 PAGE_SIZE = 500
 
-SCHEMA = """
-CREATE TABLE IF NOT EXISTS prices (sku TEXT PRIMARY KEY, cents INTEGER);
+PRICE_COLUMNS = "sku TEXT PRIMARY KEY, cents INTEGER"
+
+SCHEMA = f"""
+CREATE TABLE IF NOT EXISTS prices ({PRICE_COLUMNS});
 CREATE TABLE IF NOT EXISTS commands (
     event_id TEXT PRIMARY KEY, type TEXT NOT NULL, payload TEXT NOT NULL, done_at TEXT
 );
@@ -55,18 +57,45 @@ def fetch_following(url: str, position: int, event_id: str, created_at: str) -> 
     return events[1:]
 
 
-def apply_event(db: sqlite3.Connection, site: str, event: Event) -> None:
+def apply_event(db: sqlite3.Connection, site: str, event: Event, prices: str) -> None:
+    """Applies one event. prices is the name of the table that gets the prices."""
     payload = event["payload"]
     if event["type"] == "price.deleted":
-        db.execute("DELETE FROM prices WHERE sku = :sku", payload["key"])
+        db.execute(f"DELETE FROM {prices} WHERE sku = :sku", payload["key"])
     elif event["aggregate_type"] == "price":
-        db.execute("REPLACE INTO prices (sku, cents) VALUES (:sku, :cents)", payload["after"])
+        db.execute(f"REPLACE INTO {prices} (sku, cents) VALUES (:sku, :cents)", payload["after"])
     elif event["aggregate_type"] == "site" and event["aggregate_id"] in (site, "all"):
         # Keep finished commands in this table, so that reading the log again repeats none.
         db.execute(
             "INSERT OR IGNORE INTO commands (event_id, type, payload) VALUES (?, ?, ?)",
             (event["event_id"], event["type"], json.dumps(payload)),
         )
+
+
+def begin_rebuild(db: sqlite3.Connection) -> None:
+    """Creates a second table for the log's history, so that the shop never sees an old price."""
+    db.execute("DROP TABLE IF EXISTS prices_rebuild")
+    db.execute(f"CREATE TABLE prices_rebuild ({PRICE_COLUMNS})")
+
+
+def is_rebuilding(db: sqlite3.Connection) -> bool:
+    return bool(db.execute("SELECT 1 FROM sqlite_master WHERE name = 'prices_rebuild'").fetchall())
+
+
+def finish_rebuild(db: sqlite3.Connection) -> None:
+    """Replaces the shop's prices. Unlike a rename, a copy keeps the table's indexes and views."""
+    db.execute("DELETE FROM prices")
+    db.execute("INSERT INTO prices (sku, cents) SELECT sku, cents FROM prices_rebuild")
+    db.execute("DROP TABLE prices_rebuild")
+
+
+def send_receipt(db: sqlite3.Connection) -> None:
+    """Reports the cursor to headquarters, through the site's own outlog."""
+    db.execute(
+        """INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+        SELECT 'follower', 'headquarters', 'Applied', json_object('through', position)
+        FROM follow_cursor"""
+    )
 
 
 def apply_next_page(db: sqlite3.Connection, url: str, site: str) -> int:
@@ -78,27 +107,30 @@ def apply_next_page(db: sqlite3.Connection, url: str, site: str) -> int:
             logging.warning("headquarters' log was replaced; reading it from the beginning")
         position = 0
         events = fetch_page(url, position, PAGE_SIZE)
+
+    # Only an empty page proves the end of the log, because a broken link can shorten a page.
     if not events:
+        if position > 0 and is_rebuilding(db):
+            with db:
+                finish_rebuild(db)
+                send_receipt(db)
         return 0
 
     with db:
+        db.execute("BEGIN IMMEDIATE")  # Python begins no transaction for DROP and CREATE.
         if position == 0:
-            db.execute("DELETE FROM prices")
+            begin_rebuild(db)
+        prices = "prices_rebuild" if is_rebuilding(db) else "prices"
         for event in events:
-            apply_event(db, site, event)
+            apply_event(db, site, event, prices)
 
-        last = events[-1]
         db.execute(
             """UPDATE follow_cursor
             SET position = :position, event_id = :event_id, created_at = :created_at""",
-            last,
+            events[-1],
         )
-        # The site's own outlog sends this receipt to headquarters.
-        db.execute(
-            """INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
-            VALUES ('follower', 'headquarters', 'Applied', json_object('through', :position))""",
-            last,
-        )
+        if not is_rebuilding(db):
+            send_receipt(db)
     return len(events)
 
 
@@ -114,7 +146,8 @@ def main() -> None:
     db.executescript(SCHEMA)
     while True:
         try:
-            if apply_next_page(db, args.url, args.site) == PAGE_SIZE:
+            count = apply_next_page(db, args.url, args.site)
+            if count == PAGE_SIZE or (count > 0 and is_rebuilding(db)):
                 continue
         except (OSError, ValueError, http.client.HTTPException, sqlite3.OperationalError) as error:
             logging.warning("will try again: %s", error)
