@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/fsnotify/fsnotify"
 )
@@ -72,6 +73,9 @@ type subscription struct {
 	folder  fs.FileInfo   // The watched folder.
 	writes  chan struct{} // It holds at most one pending notification.
 	isMuted bool          // It changes only under sharedWatcher's lock.
+
+	// mayHaveEnded is set when the folder is moved or removed, which ends its watch even if it returns.
+	mayHaveEnded atomic.Bool
 }
 
 // newSubscription subscribes to the operating system's notifications of writes to a file. All
@@ -158,6 +162,11 @@ func (s *subscription) receive(event fsnotify.Event) {
 		return
 	}
 
+	hasFolderLeft := event.Name == filepath.Dir(s.path) && event.Has(fsnotify.Rename|fsnotify.Remove)
+	if hasFolderLeft || event.Name == "" {
+		s.mayHaveEnded.Store(true)
+	}
+
 	select {
 	case s.writes <- struct{}{}:
 	default:
@@ -203,13 +212,14 @@ func unwatchFolder(folder string) {
 	}
 }
 
-// isWatching reports whether s watches path, and its folder has not been replaced. s may be nil.
+// isWatching reports whether s watches path, and its folder has not been moved or replaced. s may
+// be nil.
 func (s *subscription) isWatching(path string) bool {
 	folder, err := statIdentity(filepath.Dir(path))
 	if err != nil {
 		return false
 	}
-	return s != nil && s.path == path && os.SameFile(folder, s.folder)
+	return s != nil && s.path == path && os.SameFile(folder, s.folder) && !s.mayHaveEnded.Load()
 }
 
 // close ends the subscription. The last subscription also closes the watcher. s may be nil.
