@@ -209,7 +209,7 @@ func CopyStartRecord(from, to string) error {
 		if err != nil {
 			return err
 		}
-		if err := os.WriteFile(filepath.Join(to, name), text, 0o600); err != nil {
+		if err := platform.ReplaceFileDurably(filepath.Join(to, name), text); err != nil {
 			return err
 		}
 	}
