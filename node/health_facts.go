@@ -15,6 +15,7 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
 	"outlog/internal/base/sqlcode"
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/maintenance/health"
 	"outlog/store"
 )
@@ -207,6 +208,7 @@ func (n *Node) addStoredFacts(
 		c := &facts.Consumers[i]
 		c.Limit = n.watch.Limit(c.Name)
 		c.RateInterval = n.rateInterval(c.Name)
+		c.Receiver = n.receiverState(c.Name)
 		if err := c.ReadPending(ctx, tx, facts.Now); err != nil {
 			return cursors, err
 		}
@@ -222,4 +224,14 @@ func (n *Node) rateInterval(name string) time.Duration {
 		return time.Duration(float64(time.Second) / c.rate)
 	}
 	return 0
+}
+
+// receiverState returns what a running target has learned about its receiver.
+func (n *Node) receiverState(name string) dispatch.ReceiverState {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if c := n.findConsumer(name); c != nil {
+		return private.ReceiverState(c.Consumer).(dispatch.ReceiverState)
+	}
+	return dispatch.ReceiverState{}
 }

@@ -40,6 +40,8 @@ var (
 	TargetSilent       = fault("no events", SymptomNoEvents, Degraded)
 	HandlerHoldsWriter = finding("holds the writer", SymptomHandlerHangs, Critical) // The database has the incident.
 	TargetPaused       = note("paused", SymptomNoProgress)
+	ConcurrencyLowered = note("concurrency lowered", SymptomSlowReceiver, routine)
+	SubscriberMissing  = note("no subscriber", SymptomNoSubscriber, routine)
 	TargetUnconfigured = note("left over", SymptomPruningBlocked)
 	FailingNotRunning  = finding("failed while not running", SymptomFailingEvent, Degraded, warningSeverity)
 	NotRecovered       = finding("not recovered", SymptomNotRecovered, Degraded, warningSeverity)

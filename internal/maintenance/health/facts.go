@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/engine/dispatch"
 	"outlog/store"
 )
 
@@ -116,6 +117,8 @@ type ConsumerFacts struct {
 	Live *consumer.Status
 	// IsLiveAssumed is true if the program could not be asked, so that Live lacks its errors.
 	IsLiveAssumed bool
+	// Receiver is known only to the running program.
+	Receiver dispatch.ReceiverState
 	// Pending is set by ReadPending.
 	Pending PendingWork
 	Limit

@@ -68,7 +68,8 @@ func noteAtFirst(k *Kind) { k.startsAsNote = true }
 // warningSeverity gives the reason the severity Warning at any level.
 func warningSeverity(k *Kind) { k.hasWarningSeverity = true }
 
-// routine keeps the reason out of the service's log, because it is normal at a first start.
+// routine keeps the reason out of the service's log, because it is normal at a first start, or
+// because its source logs it.
 func routine(k *Kind) { k.isRoutine = true }
 
 // hung means that outlog itself makes no progress, so that a restart may help; see Watch.Hung.

@@ -39,6 +39,8 @@ const (
 	SymptomNoProgress        = "A consumer does not move"
 	SymptomBehind            = "A target is behind"
 	SymptomRateLimited       = "A receiver has a limit"
+	SymptomSlowReceiver      = "A target sends fewer requests at once"
+	SymptomNoSubscriber      = "A broker has no subscriber"
 	SymptomNoEvents          = "No events come for a target"
 	SymptomNotRecovered      = "A target has not recovered yet"
 	SymptomReceiverGone      = "A receiver answered 410 Gone"

@@ -115,13 +115,13 @@ func (c *ConsumerFacts) addToReport(report *Report, nodeFacts *Facts, state rule
 		if timer, ok := state.Timers[rules.TimerKey(stage, rules.Stalled)]; ok {
 			since = timer.Since
 		}
-		report.Add(c.stalledReason(since, nodeFacts.Now))
+		report.Add(c.withTimeoutAdvice(c.stalledReason(since, nodeFacts.Now)))
 	}
 	if facts.Has(rules.AllFailing) {
-		report.Add(c.allFailingReason())
+		report.Add(c.withTimeoutAdvice(c.allFailingReason()))
 	}
 	if facts.Has(rules.Late) {
-		report.Add(c.lateReason(nodeFacts.Now))
+		report.Add(c.withTimeoutAdvice(c.lateReason(nodeFacts.Now)))
 	}
 	if !c.Pending.SilentSince.IsZero() {
 		report.Add(c.silentReason(nodeFacts.Now))
@@ -132,7 +132,13 @@ func (c *ConsumerFacts) addToReport(report *Report, nodeFacts *Facts, state rule
 		report.Add(c.reasonForPause(nodeFacts.Now))
 		backlog.LongestFailing = nil // A paused consumer makes no attempts, so failing events are not reported.
 	}
-	report.Add(failedEventReasons(stage, c.Name, backlog, c.Live != nil, nodeFacts.Now)...)
+	for _, reason := range failedEventReasons(stage, c.Name, backlog, c.Live != nil, nodeFacts.Now) {
+		if EventsFail.Is(reason) {
+			reason = c.withTimeoutAdvice(reason)
+		}
+		report.Add(reason)
+	}
+	report.Add(c.receiverNotes(nodeFacts.Now)...)
 }
 
 // liveFaults returns the problems that a running consumer reports itself: a handler that hangs, or

@@ -1,0 +1,121 @@
+package deliver
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
+	"outlog/internal/maintenance/health"
+)
+
+// reasonOf returns the node's health reason of a kind, or the zero value.
+func (r *running) reasonOf(kind *health.Kind) health.Reason {
+	reasons := r.node.Health(r.t.Context())
+	if i := slices.IndexFunc(reasons, kind.Is); i >= 0 {
+		return reasons[i]
+	}
+	return health.Reason{}
+}
+
+func TestRequestsThatAllTimeOut(t *testing.T) {
+	const timeout, aggregates = time.Minute, 10
+	scenario := func(name string, spec Spec, test func(*testing.T, *running, Spec)) {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				spec.Name, spec.To, spec.Timeout = "pdf", script(), timeout
+				r := start(t, spec)
+				for i := range aggregates {
+					r.emit(fmt.Sprint(i, ":1"), i)
+				}
+				time.Sleep(timeout + timeout*5/6)
+				test(t, r, spec)
+			})
+		})
+	}
+
+	scenario("lower the concurrency", Spec{}, func(t *testing.T, r *running, _ Spec) {
+		note := r.reasonOf(health.ConcurrencyLowered)
+		require.Contains(t, note.Detail, "pdf has lowered its concurrency to 1")
+		require.Equal(t, health.OK, note.Level())
+	})
+
+	scenario("raise an alarm that names the settings", Spec{}, func(t *testing.T, r *running, _ Spec) {
+		require.Contains(t, r.reasonOf(health.ReceiverFails).Advice, "`concurrency` or raise its `timeout`")
+	})
+
+	scenario("are forgotten with a new timeout", Spec{}, func(t *testing.T, r *running, spec Spec) {
+		spec.Timeout *= 2
+		r.apply(spec)
+		time.Sleep(5 * time.Second)
+
+		require.Zero(t, r.reasonOf(health.ConcurrencyLowered))
+	})
+
+	scenario("leave the concurrency of tenants alone", Spec{MultiTenant: true}, func(t *testing.T, r *running, _ Spec) {
+		require.Zero(t, r.reasonOf(health.ConcurrencyLowered))
+	})
+}
+
+func TestMQTTReportsNoSubscriber(t *testing.T) {
+	t.Parallel()
+	broker := newMosquitto(t, "")
+	send := func(t *testing.T, retain bool) SendResult {
+		target := broker.target("shop/orders")
+		target.Retain = retain
+		result := open(t, Spec{To: target}).sendUnlogged(t.Context(), event)
+		require.NoError(t, result.Err())
+		return result
+	}
+
+	t.Run("for a plain message", func(t *testing.T) {
+		result := send(t, false)
+		require.True(t, result.NoSubscriber)
+		require.Equal(t, "no matching subscribers", result.Response)
+	})
+
+	t.Run("not for a retained message", func(t *testing.T) {
+		require.False(t, send(t, true).NoSubscriber)
+	})
+
+	t.Run("not with a subscriber", func(t *testing.T) {
+		broker.subscribe()
+		require.False(t, send(t, false).NoSubscriber)
+	})
+}
+
+func TestEventsWithoutASubscriberAreANote(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const events = 3
+		broker := script()
+		r := start(t, Spec{Name: "cloud", To: broker})
+		resend := "outlog resend --target cloud --since " + time.Now().UTC().Format(time.RFC3339)
+
+		for i := range events {
+			r.emit("1", i)
+			testkit.Receive(t, broker.Attempts).result <- dispatch.Result{Verdict: dispatch.Delivered, NoSubscriber: true}
+			time.Sleep(10 * time.Second)
+		}
+		r.finished()
+
+		note := r.reasonOf(health.SubscriberMissing)
+		require.Contains(t, note.Detail, "3 events with no matching subscribers")
+		require.Contains(t, note.Advice, resend)
+		require.Equal(t, health.OK, health.WorstLevel(r.node.Health(t.Context())))
+		require.Equal(t, 1, r.logged.With(resend), "the warning is rate-limited")
+	})
+}
+
+func TestMQTTBrokerThatNeedsAClientID(t *testing.T) {
+	t.Parallel()
+	broker := newMosquitto(t, "allow_zero_length_clientid false\n")
+
+	result := open(t, Spec{To: broker.target("shop/orders")}).sendUnlogged(t.Context(), event)
+
+	require.ErrorContains(t, result.Err(), "set client_id")
+}

@@ -1,0 +1,37 @@
+package health
+
+import (
+	"fmt"
+	"time"
+
+	"outlog/internal/base/human"
+)
+
+const adviceSlowReceiver = "if the receiver or the link is only slow, " +
+	"lower the target's `concurrency` or raise its `timeout`"
+
+// withTimeoutAdvice adds the settings that help to a reason's advice, if events fail by timing out.
+func (c *ConsumerFacts) withTimeoutAdvice(reason Reason) Reason {
+	if c.Receiver.TimedOut && c.Failing > 0 {
+		reason.Advice = adviceSlowReceiver + "; otherwise " + reason.Advice
+	}
+	return reason
+}
+
+// receiverNotes reports a lowered concurrency, and events that a broker had no subscriber for.
+func (c *ConsumerFacts) receiverNotes(now time.Time) (notes []Reason) {
+	stage, name := ConsumerComponent(c.Name), human.Printable(c.Name)
+
+	if slots := c.Receiver.LoweredConcurrency; slots > 0 {
+		detail := fmt.Sprintf("%s has lowered its concurrency to %d, because requests timed out", name, slots)
+		advice := "it rises again while the responses are quick; " + adviceSlowReceiver
+		notes = append(notes, ConcurrencyLowered.Reason(stage, detail, advice))
+	}
+
+	if events := c.Receiver.NoSubscriber; events.Count > 0 {
+		detail := fmt.Sprintf("%s has published %s with no matching subscribers, last at %s",
+			name, human.Count(events.Count, "event", "events"), formatTime(events.LastSentAt, now))
+		notes = append(notes, SubscriberMissing.Reason(stage, detail, events.Advice(c.Name)))
+	}
+	return notes
+}
