@@ -256,17 +256,24 @@ func TestReplayDoesNotSetOldTimersAgain(t *testing.T) {
 func TestDrainFollowsAFakeClockAtOnce(t *testing.T) {
 	const hours, pollInterval = 10, time.Second
 
-	synctest.Test(t, func(t *testing.T) {
-		var timers []outbox.Event
-		for hour := range hours {
-			timers = append(timers, setTimer(hour+1))
-		}
-		job := startJob(t, jobCalls{timers})
+	var timers []outbox.Event
+	var moves jobCalls
+	for hour := range hours {
+		timers = append(timers, setTimer(hour+1))
+		moves = append(moves, []outbox.Event{moveTimer(min(hour+2, hours))})
+	}
 
-		began := time.Now()
-		job.runUntil(hours)
+	for name, calls := range map[string]jobCalls{"timers fire": {timers}, "a timer is moved": moves} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				job := startJob(t, calls)
 
-		require.Len(t, job.firedAt, hours)
-		require.Less(t, time.Since(began), hours*pollInterval/4)
-	})
+				began := time.Now()
+				job.runUntil(hours)
+
+				require.Contains(t, job.firedAt, hours)
+				require.Less(t, time.Since(began), hours*pollInterval/4)
+			})
+		})
+	}
 }
