@@ -308,7 +308,7 @@ func TestDatabaseErrorIsNoCrash(t *testing.T) {
 func TestOnlyCalledEventsAreRunningAfterACrash(t *testing.T) {
 	const backlog = 40
 
-	for _, kind := range []string{"Apply"} {
+	for _, kind := range []string{"Apply", "Do"} {
 		t.Run(kind, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := newRig(t, store.Options{})

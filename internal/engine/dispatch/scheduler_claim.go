@@ -300,7 +300,7 @@ type slotState struct {
 	queuesPerRound int  // So many queues can fill each slot with a whole batch.
 
 	// mayClaimAhead is false if claimed events might wait long for a slot. An operator could not discard
-	// them meanwhile.
+	// them meanwhile. It is also false after a crash, because the next one counts against all claimed events.
 	mayClaimAhead bool
 }
 
@@ -308,6 +308,6 @@ func (s *scheduler) slotState() slotState {
 	return slotState{
 		hasSpare:       s.inFlight.count() < s.settings.Concurrency-1,
 		queuesPerRound: min(s.settings.Concurrency*s.sizer.size, enoughReadyQueues),
-		mayClaimAhead:  s.settings.Capacity == nil && !s.isRateLimited(),
+		mayClaimAhead:  s.settings.Capacity == nil && !s.isRateLimited() && !s.followsCrash,
 	}
 }

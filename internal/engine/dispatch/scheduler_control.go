@@ -12,6 +12,7 @@ import (
 // consumer's previous run. The scheduler stays halted until the settings are stored.
 func (s *scheduler) prepareRun(now Now, opts Options) {
 	s.halted = true
+	s.followsCrash = opts.ParkBeforeSend
 	s.parkBeforeSend = opts.ParkBeforeSend || !opts.ReadsLog
 	singleRun := !opts.Queue.DueBy.IsZero()
 	s.flow = newFlowControl(singleRun, opts.Stats.LastSuccessStart())
