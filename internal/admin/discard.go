@@ -191,7 +191,7 @@ func discardEvents(
 			return result, err
 		}
 
-		events = slices.Compact(claimed) // A transaction may have run twice.
+		events = claimed
 		claimed = nil
 		if len(events) == 0 || time.Now().After(deadline) {
 			break
