@@ -383,22 +383,25 @@ func TestCommitThatReportsAnErrorLeavesNothingRunning(t *testing.T) {
 
 // TestPausedConsumerBeginsNoEffect: those that wait for a slot wait longer.
 func TestPausedConsumerBeginsNoEffect(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.append("a", "b", "c", "d")
-	entered, leave := make(chan struct{}, 10), make(chan struct{})
-	p := &endpoint{answer: func(context.Context, consumer.Event[string]) error { entered <- struct{}{}; <-leave; return nil }}
-	o := doing(p)
-	o.Concurrency = 1
-	c, _ := r.run(down{}, o)
-	testkit.Receive(t, entered)
-	r.exec(`UPDATE outlog_consumers SET paused = 1`)
-	require.Eventually(t, func() bool { return c.Status().Paused }, testkit.Limit, time.Millisecond)
-	send(t, leave, struct{}{})
-	r.eventually("1 0", `SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked)`)
-	require.Len(t, p.got, 1)
-	close(leave)
-	r.exec(`UPDATE outlog_consumers SET paused = 0`)
-	r.eventually("4", `SELECT count(*) FROM outlog_inbox`)
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, store.Options{})
+		r.append("a", "b", "c", "d")
+		entered, leave := make(chan struct{}, 10), make(chan struct{})
+		p := &endpoint{answer: func(context.Context, consumer.Event[string]) error { entered <- struct{}{}; <-leave; return nil }}
+		o := doing(p)
+		o.Concurrency = 1
+		c, _ := r.run(down{}, o)
+		testkit.Receive(t, entered)
+		r.exec(`UPDATE outlog_consumers SET paused = 1`)
+		time.Sleep(2 * time.Second) // The status and the dispatcher notice the pause separately.
+		require.True(t, c.Status().Paused)
+		send(t, leave, struct{}{})
+		r.eventually("1 0", `SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked)`)
+		require.Len(t, p.got, 1)
+		close(leave)
+		r.exec(`UPDATE outlog_consumers SET paused = 0`)
+		r.eventually("4", `SELECT count(*) FROM outlog_inbox`)
+	})
 }
 
 // TestRedrivenGoesFirst: under OnDead Skip, a dead event is redriven while a later one

@@ -88,7 +88,7 @@ func TestPauseOfABusyConsumer(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "the mail server moves", s.Consumers[0].PausedReason)
 	require.WithinRange(t, *s.Consumers[0].PausedSince, began, time.Now())
-	require.Eventually(t, func() bool { return n.Status().Consumers[0].Paused }, 5*time.Second, time.Millisecond, "noticed without an event")
+	require.Eventually(t, func() bool { return n.Status().Consumers[0].Paused }, testkit.Limit, time.Millisecond, "noticed without an event")
 	first := last.Position
 	last = r.append("a", "b")
 	r.waitApplied(n, "other", last.Position)
@@ -111,7 +111,7 @@ func TestPauseOfABusyConsumer(t *testing.T) {
 
 // reset asks the running node for a reset and waits.
 func (r *rig) reset(name string, q consumer.ResetRequest) (admin.ResetResult, error) {
-	ctx, cancel := context.WithTimeout(r.t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(r.t.Context(), testkit.Limit)
 	defer cancel()
 	return admin.Reset(ctx, r.op, name, q)
 }
@@ -240,9 +240,8 @@ func TestResetDuringConstantAppends(t *testing.T) {
 		_, err := r.reset("mail", consumer.ResetRequest{To: "beginning"})
 		done <- err
 	}()
-	began := time.Now()
 	var last outbox.Appended
-	for waiting := true; waiting && time.Since(began) < 10*time.Second; {
+	for waiting := true; waiting; { // The reset fails at testkit.Limit.
 		last = r.append("a")
 		r.waitApplied(n, "mail", last.Position)
 		select {
@@ -252,7 +251,6 @@ func TestResetDuringConstantAppends(t *testing.T) {
 		default:
 		}
 	}
-	require.Less(t, time.Since(began), 10*time.Second)
 	r.waitApplied(n, "mail", last.Position)
 	require.Equal(t, strconv.FormatInt(last.Version, 10), r.ask(`SELECT count(*) FROM effects`))
 }

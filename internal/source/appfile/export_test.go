@@ -81,3 +81,6 @@ func (f *follower) WaitedForIdlePoll() bool { return f.schedule.missedNotificati
 
 // SlowPollWindow is how long a file is polled after a write whose lock cannot be seen.
 const SlowPollWindow = slowPollWindow
+
+// LongProofWindow is how long a lock proof survives a missed lock.
+const LongProofWindow = longProofWindow

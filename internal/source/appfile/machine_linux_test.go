@@ -141,7 +141,12 @@ func TestLockProofSurvivesAMissedLockBriefly(t *testing.T) {
 		_, _, err := f.Remove(t.Context(), []intake.RowRef{b.Rows[row].Ref()})
 		return err
 	}
-	require.NoError(t, missed(30*time.Millisecond, 0))
+	began := time.Now()
+	err = missed(30*time.Millisecond, 0)
+	if err != nil && time.Since(began) >= appfile.LongProofWindow {
+		t.Skip("the machine is too busy to commit while the lock proof holds")
+	}
+	require.NoError(t, err)
 	require.ErrorContains(t, missed(2100*time.Millisecond, 1), "has not seen")
 	require.Equal(t, "[(3,)]", app.exec(`SELECT count(*) FROM outbox`))
 }

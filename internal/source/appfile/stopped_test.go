@@ -69,11 +69,12 @@ func TestIdleFolderIsNotWritten(t *testing.T) {
 		r.order(1, `{}`)
 	}
 	r.disconnect()
+	r.eventually(func() bool { return in.Status().Removed == 2 }, "all but the newest row are deleted")
 	r.eventually(func() bool {
 		info, err := os.Stat(filepath.Dir(r.path))
 		return err == nil && in.Status().Imported == 3 && !exists(r.path+"-shm") && time.Since(info.ModTime()) > 2*time.Second
 	}, "the folder has not changed for a while")
-	require.Equal(t, int64(2), in.Status().Removed, "all but the newest row")
+	require.Equal(t, int64(2), in.Status().Removed, "the newest row stays")
 }
 
 // TestTrimAlongsideTheService: the command removes what the run has to leave, because a program
