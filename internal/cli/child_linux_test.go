@@ -73,7 +73,7 @@ type parent struct {
 }
 
 func newParent(t *testing.T, settings, script string, flags ...string) *parent {
-	testkit.NeedsPrograms(t, "sh", "cat", "cp", "mkdir", "mv", "rm", "sleep", "tee", "touch") // what most scripts use
+	testkit.NeedsPrograms(t, "sh", "cat", "cp", "false", "mkdir", "mv", "rm", "sleep", "tee", "touch") // what most scripts use
 	args := append([]string{"run", "--http", "127.0.0.1:0"}, flags...)
 	p := &parent{t: t, Cmd: exec.CommandContext(testkit.Limited(t), "outlog", append(args, "--", "sh", "-c", script)...)}
 	p.Dir = testkit.RealTempDir(t)

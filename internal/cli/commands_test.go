@@ -203,7 +203,7 @@ func atWork(t *testing.T, data func(dir string)) {
 		require.NoError(t, os.WriteFile(file, []byte(`{"type": "object"}`), 0o600))
 	}
 	require.NoError(t, os.WriteFile("shop-042.site", []byte(`{"end":true}`), 0o600))
-	require.NoError(t, os.WriteFile("shop.yaml", []byte("dir: events\ndeliver: { mail: { command: [\"true\"] }, crm: { webhook: https://crm.example/hook } }\n"), 0o600))
+	require.NoError(t, os.WriteFile("shop.yaml", []byte("dir: events\ndeliver: { mail: { command: [outlog, version] }, crm: { webhook: https://crm.example/hook } }\n"), 0o600))
 	if data != nil {
 		require.NoError(t, os.Mkdir("data", 0o700))
 		data("data")

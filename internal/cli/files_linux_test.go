@@ -159,6 +159,7 @@ func TestFilesOfAnotherUser(t *testing.T) {
 	}
 	require.NoError(t, os.Mkdir("data/jetstream", 0o700))
 	require.NoError(t, os.Chown("data", nobody, nobody))
+	require.NoError(t, os.Chmod(".", 0o755)) // whatever the umask is
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	_, err := unix.SetfsuidRetUid(nobody) // of this thread

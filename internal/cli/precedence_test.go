@@ -19,6 +19,7 @@ import (
 // TestWhichSettingsACommandFinds: each file has a target that is named after it, so the output of a
 // command shows which file it has read. "-" stands for none.
 func TestWhichSettingsACommandFinds(t *testing.T) {
+	testkit.NeedsPrograms(t, "true")
 	for _, c := range testkit.Sample([]struct {
 		name                 string
 		files                string // NAME=FILE:DIR, a configuration with the target from-NAME

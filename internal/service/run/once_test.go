@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/deliver/document"
+	"outlog/internal/dev/testkit"
 )
 
 func once(t *testing.T, c *Config) Summary {
@@ -68,6 +69,7 @@ func TestOnce(t *testing.T) {
 
 // TestOnceReportsFailures: a failing or gone receiver, and an invalid row, fail the run.
 func TestOnceReportsFailures(t *testing.T) {
+	testkit.NeedsPrograms(t, "false")
 	a, gone := newApp(t), newReceiver(t)
 	gone.answer(func(document.Event) int { return 410 })
 	for i := range 12 {

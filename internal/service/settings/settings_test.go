@@ -18,6 +18,7 @@ import (
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/command"
 	"outlog/internal/deliver/kind"
+	"outlog/internal/dev/testkit"
 )
 
 var update = flag.Bool("update", false, "rewrite docs/reference/settings.md")
@@ -189,6 +190,7 @@ func TestCredentialFlags(t *testing.T) {
 
 // TestEquivalentSpellingsLoadAlike: each file means the same as the plain one next to it.
 func TestEquivalentSpellingsLoadAlike(t *testing.T) {
+	testkit.NeedsPrograms(t, "sh")
 	t.Setenv("HOST", "crm.example")
 	t.Setenv("DAYS", "30")
 	const hook = "deliver:\n  a:\n    webhook: https://crm.example\n"
@@ -301,6 +303,7 @@ func TestBracesOfASecretAreNotQuoted(t *testing.T) {
 }
 
 func TestWarnings(t *testing.T) {
+	testkit.NeedsPrograms(t, "sh")
 	t.Setenv("A", "one-token")
 	t.Setenv("B", "another-token")
 	const hook = "deliver: { a: { webhook: 'https://a.example', "

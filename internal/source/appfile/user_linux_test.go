@@ -45,7 +45,8 @@ func TestFileOfAnotherUser(t *testing.T) {
 	program := filepath.Join(filepath.Dir(r.path), "reader")
 	self, err := os.ReadFile(os.Args[0])
 	require.NoError(t, err)
-	require.NoError(t, os.WriteFile(program, self, 0o755))
+	require.NoError(t, os.WriteFile(program, self, 0o700))
+	require.NoError(t, os.Chmod(program, 0o755)) // whatever the umask is
 	cmd := exec.Command(program, "-test.run=^TestReadAsAnother$", "-test.v")
 	cmd.Dir, cmd.Env = "/", append(os.Environ(), "OUTLOG_TEST_FILE="+r.path)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 4712, Gid: 4712}}
