@@ -3,7 +3,10 @@ package testkit
 import (
 	"os"
 	"os/exec"
+	"runtime"
 	"testing"
+
+	"outlog/internal/base/platform"
 )
 
 // SkipAttr is the attribute that says in the output of `go test -json` why a test skips. .ci/run
@@ -32,6 +35,15 @@ func NeedsRoot(t testing.TB) {
 	if os.Geteuid() != 0 {
 		t.Attr(SkipAttr, SkipNeedsRoot)
 		t.Skip("the test needs root")
+	}
+}
+
+// NeedsOwnLocksVisible skips a test that plays the application in its own process, if outlog cannot
+// see that application's locks. That is so on macOS, where outlog then deletes no rows.
+func NeedsOwnLocksVisible(t testing.TB) {
+	t.Helper()
+	if !platform.Linux && runtime.GOOS != "windows" {
+		t.Skip("this system does not show a process its own file locks")
 	}
 }
 

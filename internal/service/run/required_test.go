@@ -69,6 +69,7 @@ func TestOutboxStaysRequired(t *testing.T) {
 // TestFirstTarget: it begins with the oldest event, however often outlog has run without one,
 // unless from says otherwise. Then the earlier rows stay.
 func TestFirstTarget(t *testing.T) {
+	testkit.NeedsOwnLocksVisible(t)
 	t.Parallel()
 	for from, want := range testkit.SampleOf(map[string]int64{"": 4, ", from: now": 1, ", from: 2": 2}) {
 		a, crm := newApp(t), newReceiver(t)

@@ -55,6 +55,7 @@ func (s *started) reports(symptom string) (reason node.Reason) {
 // TestRowsOfAnExistingTableStay: settings decide whether delivered rows are deleted. After a
 // restart with removal allowed, outlog deletes all that the first run left.
 func TestRowsOfAnExistingTableStay(t *testing.T) {
+	testkit.NeedsOwnLocksVisible(t)
 	t.Parallel()
 	for _, keeps := range []string{"table: outbox\n", "columns: { type: type }\n", "remove_rows: false\n"} {
 		t.Run(keeps, func(t *testing.T) {
@@ -105,6 +106,7 @@ func TestMigrationThatKeepsRowsIsReported(t *testing.T) {
 
 // TestDataDirectoryIsNewOrRestored: both starts say what follows, and deliver the waiting row.
 func TestDataDirectoryIsNewOrRestored(t *testing.T) {
+	testkit.NeedsOwnLocksVisible(t)
 	t.Parallel()
 	a, r := newApp(t), newReceiver(t)
 	yaml := "deliver: { crm: { webhook: " + r.url + " } }\n"

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 )
@@ -27,6 +28,7 @@ func TestRowsBecomeEvents(t *testing.T) {
 // TestRowsWithoutIdentity: rows whose event_id an ORM has filled with NULL, or with the text
 // of its default, are told apart by their content.
 func TestRowsWithoutIdentity(t *testing.T) {
+	testkit.NeedsOwnLocksVisible(t)
 	r := newRig(t)
 	in := r.intake(intake.Options{})
 	r.run(in)
@@ -39,6 +41,7 @@ func TestRowsWithoutIdentity(t *testing.T) {
 
 // TestRemovesOnlyImportedRows: another row may have a number by the time of its removal.
 func TestRemovesOnlyImportedRows(t *testing.T) {
+	testkit.NeedsOwnLocksVisible(t)
 	appfile.SkipPause(t)
 	r := newRig(t)
 	f := r.file(appfile.Options{})

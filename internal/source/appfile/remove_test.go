@@ -16,6 +16,7 @@ import (
 // TestRemovalKeepsChangedRows: a row that has the number of one to be removed, but is another
 // one, stays; a row without an event_id is removed by its content.
 func TestRemovalKeepsChangedRows(t *testing.T) {
+	testkit.NeedsOwnLocksVisible(t)
 	appfile.SkipPause(t)
 	for _, mode := range []string{"wal", "delete", "truncate", "persist"} {
 		for _, trim := range []bool{false, true} {

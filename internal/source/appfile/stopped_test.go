@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 )
@@ -15,6 +16,7 @@ import (
 // TestBackupOverStoppedFile: after the application has stopped, its file is complete
 // without -wal, and a backup that is copied over it is not undone.
 func TestBackupOverStoppedFile(t *testing.T) {
+	testkit.NeedsOwnLocksVisible(t)
 	r := newRig(t)
 	in := r.intake(intake.Options{Remove: new(false)})
 	r.run(in)
@@ -61,6 +63,7 @@ func TestFileIsLeftAlone(t *testing.T) {
 // TestIdleFolderIsNotWritten: while nothing happens no file appears beside the
 // application's, not even for a moment.
 func TestIdleFolderIsNotWritten(t *testing.T) {
+	testkit.NeedsOwnLocksVisible(t)
 	r := newRig(t)
 	in := r.intake(intake.Options{})
 	require.NoError(t, in.Begin(t.Context()))

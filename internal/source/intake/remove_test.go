@@ -99,6 +99,7 @@ func TestOnlyImportedRowsAreRemoved(t *testing.T) {
 
 // TestRowsStayInASharedTable: rows stay in a table that other programs may use, unless Remove says otherwise.
 func TestRowsStayInASharedTable(t *testing.T) {
+	testkit.NeedsOwnLocksVisible(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		column string
