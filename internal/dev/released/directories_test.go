@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"sync/atomic"
 	"testing"
@@ -54,9 +53,8 @@ func eachVersion(t *testing.T, test func(t *testing.T, version string)) {
 // unpack returns a data directory as the version left it.
 func unpack(t *testing.T, version, name string) string {
 	t.Helper()
-	dir := t.TempDir()
-	out, err := exec.CommandContext(t.Context(), "tar", "-C", dir, "-xzf", filepath.Join(version, name+".tar.gz")).CombinedOutput()
-	require.NoError(t, err, "%s", out)
+	dir := testkit.RealTempDir(t)
+	extract(t, filepath.Join(version, name+".tar.gz"), dir)
 	return filepath.Join(dir, name)
 }
 
@@ -155,7 +153,7 @@ func runApp(t *testing.T, o node.Options) (*node.Node, func()) {
 
 func drain(t *testing.T, n *node.Node) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), testkit.Limit)
 	defer cancel()
 	require.NoError(t, n.Drain(ctx))
 }

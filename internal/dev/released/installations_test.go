@@ -46,9 +46,13 @@ func today(t *testing.T, dir string) Installation {
 	return Installation{T: t, Binary: self, Env: []string{asOutlog + "=1"}, Dir: dir}
 }
 
+// programsOf lists the programs that the settings of an installation name.
+var programsOf = map[string][]string{"run": {"sh", "cat"}, "busy": {"tee"}, "tenants": {"tee"}}
+
 // eachVersionWith runs a test for each released version that has the named installation, or in a short run for the latest.
 func eachVersionWith(t *testing.T, name string, test func(t *testing.T, version string)) {
 	t.Parallel()
+	testkit.NeedsPrograms(t, programsOf[name]...)
 	found, err := filepath.Glob("testdata/*/" + name + ".tar.gz")
 	require.NoError(t, err)
 	require.NotEmpty(t, found)
