@@ -113,7 +113,9 @@ func TestSnapshotOfASiteHidesNoLoss(t *testing.T) {
 	hq = collect(t, hq.dir, hub.nats(), headquarters.Options{})
 	execAtHeadquarters(`DROP TRIGGER outage`)
 	require.NoError(t, os.WriteFile(database, snapshot, 0o600))
-	open(t, "shop", hub.nats(), options, func(s *shop) { s.sell(afterRestore) })
+
+	// The site is more than a window behind, so it begins a new site log instead of advancing its cursor.
+	open(t, "shop", hub.nats(), oneByOne, func(s *shop) { s.sell(afterRestore) })
 	hq.waitFor(inSnapshot + afterRestore)
 
 	require.EqualValues(t, lost, hq.site("shop").MissingEvents)
