@@ -10,9 +10,14 @@ import (
 const adviceSlowReceiver = "if the receiver or the link is only slow, " +
 	"lower the target's `concurrency` or raise its `timeout`"
 
-// withTimeoutAdvice adds the settings that help to a reason's advice, if events fail by timing out.
+// hasTimeouts reports whether timeouts still hold events back.
+func (c *ConsumerFacts) hasTimeouts() bool {
+	return c.Receiver.LoweredConcurrency > 0 || (c.Receiver.TimedOut && c.Failing > 0)
+}
+
+// withTimeoutAdvice adds the settings that help against timeouts to a reason's advice.
 func (c *ConsumerFacts) withTimeoutAdvice(reason Reason) Reason {
-	if c.Receiver.TimedOut && c.Failing > 0 {
+	if c.hasTimeouts() && c.Receiver.TimedOut { // A later failure may have another cause.
 		reason.Advice = adviceSlowReceiver + "; otherwise " + reason.Advice
 	}
 	return reason

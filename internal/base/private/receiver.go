@@ -1,4 +1,0 @@
-package private
-
-// ReceiverState returns the dispatch.ReceiverState of a *consumer.Consumer.
-var ReceiverState func(consumer any) any
