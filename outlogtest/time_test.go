@@ -134,9 +134,10 @@ func playStoppedClock(t *testing.T, random *rand.Rand, chargeApplies, mailApplie
 		}
 		elapsed.Add(int64(15 * time.Second))
 
-		began := time.Now()
-		n.Drain(t.Context())
-		require.Less(t, time.Since(began), 10*time.Second)
+		// Every event is due before this deadline, so a Drain that trusts the clock to move hangs.
+		ctx, cancel := context.WithTimeout(testkit.Limited(t), time.Hour)
+		n.Drain(ctx)
+		cancel()
 
 		for appended, event := range events {
 			hasOwnBreaker := event.Type == "Mail" && mailApplies && !chargeApplies

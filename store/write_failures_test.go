@@ -3,6 +3,7 @@ package store_test
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -15,22 +16,26 @@ import (
 // and its end is noticed although no caller writes again.
 func TestTroubleWhileAnotherConnectionHoldsTheLock(t *testing.T) {
 	t.Parallel()
-	db := open(t, store.Options{BusyTimeout: 1500 * time.Millisecond})
-	run(t, db)
-	forgotten, err := db.OpenSQL().Begin()
-	require.NoError(t, err)
-	failed := make(chan error, 1)
-	go func() { failed <- db.Update(t.Context(), func(tx *store.Tx) error { return insert(tx, 1) }) }()
-	require.Eventually(t, func() bool { _, err := db.Trouble(); return err != nil }, testkit.Limit, time.Millisecond)
-	require.Empty(t, failed, "it is named before the caller gives up")
-	since, err := db.Trouble()
-	require.ErrorIs(t, err, store.ErrLocked)
-	require.ErrorIs(t, testkit.Receive(t, failed), store.ErrLocked)
-	still, err := db.Trouble()
-	require.ErrorIs(t, err, store.ErrLocked)
-	require.WithinDuration(t, since, still, 2*time.Second)
-	require.NoError(t, forgotten.Rollback())
-	require.Eventually(t, func() bool { _, err := db.Trouble(); return err == nil }, testkit.Limit, time.Millisecond)
+	synctest.Test(t, func(t *testing.T) {
+		db := open(t, store.Options{BusyTimeout: 1500 * time.Millisecond})
+		run(t, db)
+		pool := db.OpenSQL()
+		defer pool.Close()
+		forgotten, err := pool.Begin()
+		require.NoError(t, err)
+		failed := make(chan error, 1)
+		go func() { failed <- db.Update(t.Context(), func(tx *store.Tx) error { return insert(tx, 1) }) }()
+		require.Eventually(t, func() bool { _, err := db.Trouble(); return err != nil }, testkit.Limit, time.Millisecond)
+		require.Empty(t, failed, "it is named before the caller gives up")
+		since, err := db.Trouble()
+		require.ErrorIs(t, err, store.ErrLocked)
+		require.ErrorIs(t, testkit.Receive(t, failed), store.ErrLocked)
+		still, err := db.Trouble()
+		require.ErrorIs(t, err, store.ErrLocked)
+		require.WithinDuration(t, since, still, 2*time.Second)
+		require.NoError(t, forgotten.Rollback())
+		require.Eventually(t, func() bool { _, err := db.Trouble(); return err == nil }, testkit.Limit, time.Millisecond)
+	})
 }
 
 // TestTroubleOfOneCallback: a callback that always meets an error of the database is
