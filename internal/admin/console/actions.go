@@ -86,6 +86,9 @@ func (a action) Button() string { return buttonLabels[a.Name] }
 // NeedsReason reports whether a reason is required.
 func (a action) NeedsReason() bool { return a.Name == "discard" }
 
+// NeedsPayload reports whether the form asks for a payload.
+func (a action) NeedsPayload() bool { return a.Name == "correct" }
+
 // ReturnURL returns the relative URL of the page that the action came from. It ends in ? or &,
 // so that the caller can append a parameter.
 func (a action) ReturnURL() string {

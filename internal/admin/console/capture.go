@@ -25,6 +25,9 @@ func tableStatusClass(t capturestate.Table) string {
 	return classGood
 }
 
+// holdsDeletions reports whether deletions of a captured table wait for an operator.
+func holdsDeletions(t capturestate.Table) bool { return t.HeldDeletions > t.AcceptedDeletions }
+
 // isAboutTable reports whether the action is on a captured table, whose name is then in Consumer.
 func (a action) isAboutTable() bool { return a.Name == "accept" || a.Name == "snapshot" }
 

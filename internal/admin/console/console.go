@@ -18,10 +18,8 @@ package console
 
 import (
 	"bytes"
-	"embed"
 	"errors"
 	"fmt"
-	"html/template"
 	"io"
 	"log/slog"
 	"net/http"
@@ -29,7 +27,6 @@ import (
 	"path"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"outlog/consumer"
@@ -44,17 +41,6 @@ import (
 	"outlog/node"
 	"outlog/outbox"
 )
-
-//go:embed pages/*.html pages/refresh.js
-var pageFiles embed.FS
-
-//go:embed pages/style.css
-var styleSheet string
-
-// templates are parsed on first use, so that a program that shows no page starts sooner.
-var templates = sync.OnceValue(func() *template.Template {
-	return template.Must(template.New("").Funcs(templateFuncs).ParseFS(pageFiles, "pages/*.html"))
-})
 
 // console serves the pages of a node.
 type console struct {
@@ -138,6 +124,12 @@ type view struct {
 func (v view) AutoRefreshes() bool {
 	return v.Name != "confirm" && v.Name != "failed" && v.Name != "find" && v.Name != "deliveries"
 }
+
+// IsGoProgram reports whether the node has consumers, and not the targets of `outlog run`.
+func (v view) IsGoProgram() bool { return v.Kind != "target" }
+
+// KindTitle returns Kind for a heading.
+func (v view) KindTitle() string { return strings.ToUpper(v.Kind[:1]) + v.Kind[1:] }
 
 // ConsumerURL returns the relative URL of the page of a target or consumer.
 func (v view) ConsumerURL(name string) string {

@@ -49,6 +49,11 @@ func (p deliveriesPage) ListsFailures() bool {
 	return len(p.Deliveries) > 0 && (p.Deliveries[0].State == delivery.Failing || p.Deliveries[0].State == delivery.Dead)
 }
 
+// ListsDelivered reports whether the list is that of the delivered events.
+func (p deliveriesPage) ListsDelivered() bool {
+	return p.Query.Get("state") == string(delivery.Delivered)
+}
+
 // handleDeliveries shows one page of the deliveries that match the URL's filters.
 func (c *console) handleDeliveries(w http.ResponseWriter, r *http.Request) {
 	ctx := r.Context()

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/base/human"
+	"outlog/internal/engine/parked"
 	"outlog/internal/maintenance/health"
 )
 
@@ -111,6 +113,22 @@ func formatDetail(entry health.HistoryEntry) string {
 		return entry.Detail
 	}
 	return strings.TrimSuffix("to "+request.To+", "+request.Reason, ", ")
+}
+
+// formatChangedCount says how many events or rows an action has changed.
+func formatChangedCount(entry health.HistoryEntry) string {
+	if entry.Consumer == parked.InvalidRows {
+		return human.Count(entry.Events, "row", "rows")
+	}
+	return human.Count(entry.Events, "event", "events")
+}
+
+// consumerLabel returns the name under which the history shows a consumer.
+func consumerLabel(name string) string {
+	if name == parked.InvalidRows {
+		return "invalid rows"
+	}
+	return name
 }
 
 // Cause returns the incident's text, without a prefix that would repeat a consumer's name.

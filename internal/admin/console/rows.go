@@ -4,6 +4,7 @@ import (
 	"net/http"
 
 	"outlog/internal/admin"
+	"outlog/internal/engine/parked"
 	"outlog/internal/source/intake"
 )
 
@@ -11,6 +12,28 @@ import (
 type rowsPage struct {
 	Rows  []intake.HeldRow
 	Total int
+}
+
+// HasSeveral reports whether there is more than one invalid row.
+func (p rowsPage) HasSeveral() bool { return p.Total > 1 }
+
+// IsTruncated reports whether some invalid rows are not listed.
+func (p rowsPage) IsTruncated() bool { return p.Total > len(p.Rows) }
+
+// rowStatus says how a held row is shown.
+type rowStatus struct {
+	Label, Class         string
+	IsInvalid, IsBlocked bool
+}
+
+func newRowStatus(state string) rowStatus {
+	switch parked.State(state) {
+	case parked.Dead:
+		return rowStatus{Label: "invalid", Class: classBad, IsInvalid: true}
+	case parked.Blocked:
+		return rowStatus{Label: "waiting", Class: classWarn, IsBlocked: true}
+	}
+	return rowStatus{Label: "being read again", Class: classWarn}
 }
 
 // rowsPerPage is how many invalid rows are listed.

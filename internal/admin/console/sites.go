@@ -34,6 +34,41 @@ type sitesPage struct {
 // RestoreWarning says what a restore of headquarters means for the tokens.
 func (sitesPage) RestoreWarning() string { return sentence(headquarters.RestoredNote, "") }
 
+// siteRow is a site in the page's table.
+type siteRow struct {
+	*headquarters.Site
+	ListedLogs []headquarters.LogSummary
+}
+
+// Rows returns the table's sites. Their logs are listed if a site has several, or is the only one.
+func (p sitesPage) Rows() []siteRow {
+	rows := make([]siteRow, len(p.Sites))
+	for i, site := range p.Sites {
+		rows[i].Site = &p.Sites[i]
+		if len(site.Logs) > 1 || len(p.Sites) == 1 {
+			rows[i].ListedLogs = site.Logs
+		}
+	}
+	return rows
+}
+
+// StatusClass returns the CSS class for the site's state.
+func (r siteRow) StatusClass() string {
+	switch r.State {
+	case headquarters.Rejected, headquarters.Blocked, headquarters.Copied, headquarters.Incomplete, headquarters.Unhealthy:
+		return classBad
+	case headquarters.Silent:
+		return classWarn
+	}
+	return ""
+}
+
+// HasActions reports whether any button applies to the site.
+func (r siteRow) HasActions() bool { return r.Token != "" || r.Dismissible() }
+
+// HasValidToken reports whether the site has a token that can be revoked.
+func (r siteRow) HasValidToken() bool { return r.Token == "valid" }
+
 // siteAction is an action that waits for confirmation.
 type siteAction struct {
 	Name, Site, Button, Effect string

@@ -8,10 +8,12 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/base/human"
 	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/internal/maintenance/delivery"
@@ -44,6 +46,31 @@ func (c consumerCard) Label() string {
 		return "not running"
 	}
 	return c.Verdict.State
+}
+
+// Subtitle returns the line below the consumer's name.
+func (c consumerCard) Subtitle() string {
+	text := c.Target.Kind
+	if c.Target.To != "" {
+		text += " · " + c.Target.To
+	}
+	if c.Scheduled > 0 {
+		text += " · " + health.FormatCount(c.Scheduled) + " delayed"
+	}
+	return text
+}
+
+// HasProblem reports whether the card shows reasons and buttons.
+func (c consumerCard) HasProblem() bool {
+	return c.StatusClass() != classGood || len(c.Verdict.Reasons) > 0
+}
+
+// HasVisibleDelay reports whether the oldest event has waited long enough to be mentioned.
+func (c consumerCard) HasVisibleDelay() bool { return c.DelaySeconds >= 1 }
+
+// LastResponse returns the result of the last attempt in one line.
+func (c consumerCard) LastResponse() string {
+	return formatResponse(c.Progress.Last.Status, parked.Summary(c.Progress.Last.Answer))
 }
 
 // consumerCards returns a card for each consumer of a snapshot, followed by those for its relays.
@@ -88,6 +115,61 @@ type targetPage struct {
 	ListQuery      delivery.Page
 	Deliveries     []delivery.Delivery
 	NextOffset     int // 0 on the last page
+}
+
+// CanPause reports whether the page offers a pause.
+func (p *targetPage) CanPause() bool { return !p.Paused && !p.IsRelay() }
+
+// HasSendableEvents reports whether an event is due, and not blocked by another.
+func (p *targetPage) HasSendableEvents() bool { return p.Due > p.Blocked }
+
+// DestinationHeading says what Target.To is.
+func (p *targetPage) DestinationHeading() string {
+	if p.Target.Kind == "command" {
+		return "Program"
+	}
+	return "Host"
+}
+
+// TypesText lists the event types that the target receives.
+func (p *targetPage) TypesText() string {
+	types := strings.Join(p.Target.Types, ", ")
+	if types == "" || types == "*" {
+		return "all"
+	}
+	return types
+}
+
+// TimeHeading says which time the list of deliveries shows.
+func (p *targetPage) TimeHeading() string {
+	switch p.ListQuery.State {
+	case delivery.Failing:
+		return "Next attempt"
+	case delivery.Dead:
+		return "Last attempt"
+	case delivery.Delivered:
+		return "Delivered"
+	}
+	return "Created"
+}
+
+// ListsSeveralFailures reports whether the list has more than one failing or dead delivery.
+func (p *targetPage) ListsSeveralFailures() bool {
+	state := p.ListQuery.State
+	return len(p.Deliveries) > 1 && (state == delivery.Failing || state == delivery.Dead)
+}
+
+// attemptSummary returns the duration of a delivery's last attempt, and the number of its attempts
+// unless the first one succeeded.
+func attemptSummary(d delivery.Delivery) string {
+	var parts []string
+	if d.Duration != 0 {
+		parts = append(parts, human.Duration(d.Duration))
+	}
+	if d.Attempts > 1 || (d.Attempts == 1 && d.State != delivery.Delivered) {
+		parts = append(parts, human.Count(int64(d.Attempts), "attempt", "attempts"))
+	}
+	return strings.Join(parts, ", ")
 }
 
 // errorGroup counts the events that have the same error and the same state, failing or dead.

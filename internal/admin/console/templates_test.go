@@ -38,6 +38,12 @@ func TestTemplatesMatchTheirGoTypes(t *testing.T) {
 	}
 }
 
+func TestJoinLines(t *testing.T) {
+	const source = "<p class=\"a\"\n  id=\"b\">\n  two\r\n  words\n\n  {{if .}}\n    , more\n  {{end}} <b>c</b>\n</p>\n"
+
+	require.Equal(t, `<p class="a" id="b">two words{{if .}}, more{{end}} <b>c</b></p>`, joinLines(source))
+}
+
 // parseTemplates parses the files again, because html/template rewrites the trees that it runs.
 func parseTemplates(t *testing.T) map[string]*parse.Tree {
 	names, err := fs.Glob(pageFiles, "pages/*.html")
