@@ -166,7 +166,7 @@ func TestDelayedEventHasBothButtons(t *testing.T) {
 		return err
 	}))
 	require.ErrorIs(t, n.WaitApplied(testkit.Limited(t), "stock & co", added[2].Position), consumer.ErrParked)
-	for _, page := range []string{"event/" + added[0].ID, "event/" + added[1].ID, "consumer/stock%20&%20co?state=waiting", "deliveries?state=waiting"} {
+	for _, page := range []string{"event/" + added[0].ID, "event/" + added[1].ID, "consumer/stock%20&%20co?state=delayed", "deliveries?state=waiting", "deliveries?state=delayed"} {
 		_, body := get(t, pages, "/status/"+page)
 		require.Regexp(t, `value="redrive">Send now…</button></form>\s*<form .*value="discard">Give up…`, body, page)
 	}

@@ -41,7 +41,9 @@ func (p deliveriesPage) Filters() string {
 
 // States returns the choices for the field state, apart from the default.
 func (deliveriesPage) States() []delivery.State {
-	return []delivery.State{delivery.Failing, delivery.Dead, delivery.Waiting, delivery.Delivered}
+	return []delivery.State{
+		delivery.Failing, delivery.Dead, delivery.Waiting, delivery.Running, delivery.Delayed, delivery.Delivered,
+	}
 }
 
 // ListsFailures reports whether the list has failing or dead deliveries.

@@ -121,7 +121,7 @@ type targetPage struct {
 func (p *targetPage) CanPause() bool { return !p.Paused && !p.IsRelay() }
 
 // HasSendableEvents reports whether an event is due, and not blocked by another.
-func (p *targetPage) HasSendableEvents() bool { return p.Due > p.Blocked }
+func (p *targetPage) HasSendableEvents() bool { return p.DelaySeconds > 0 }
 
 // DestinationHeading says what Target.To is.
 func (p *targetPage) DestinationHeading() string {
@@ -253,11 +253,12 @@ func (p *targetPage) readDeliveries(ctx context.Context, db *store.DB, query url
 	const maxOffset = 1 << 30
 	offset, _ := strconv.Atoi(query.Get("skip"))
 	p.ListQuery = delivery.Page{
-		Consumer:    p.Name,
-		State:       cmp.Or(delivery.State(query.Get("state")), p.defaultTab()),
-		Fingerprint: query.Get("error"),
-		Offset:      min(max(offset, 0), maxOffset),
-		Limit:       deliveriesPerPage + 1, // The extra row shows whether there is a next page.
+		Consumer:       p.Name,
+		State:          cmp.Or(delivery.State(query.Get("state")), p.defaultTab()),
+		Fingerprint:    query.Get("error"),
+		WithoutDelayed: true, // as in the column WAITING of the status
+		Offset:         min(max(offset, 0), maxOffset),
+		Limit:          deliveriesPerPage + 1, // The extra row shows whether there is a next page.
 	}
 
 	if p.Deliveries, err = p.ListQuery.List(ctx, db); err != nil {
@@ -283,16 +284,14 @@ func (p *targetPage) newTabs() []tab {
 		return []tab{failing, dead}
 	}
 
-	waiting := tab{State: delivery.Waiting, Count: p.waitingCount()}
-	return []tab{waiting, failing, dead, {State: delivery.Delivered}}
-}
-
-// waitingCount returns the count for the "waiting" tab, which also lists the delayed events.
-func (p *targetPage) waitingCount() string {
-	if p.Scheduled == 0 {
-		return health.FormatCount(p.Waiting)
+	return []tab{
+		{State: delivery.Waiting, Count: health.FormatCount(p.WaitingNow())},
+		{State: delivery.Running, Count: health.FormatCount(p.InFlight)},
+		{State: delivery.Delayed, Count: health.FormatCount(p.Scheduled)},
+		failing,
+		dead,
+		{State: delivery.Delivered},
 	}
-	return health.FormatCount(p.WaitingNow()) + " + " + health.FormatCount(p.Scheduled) + " delayed"
 }
 
 // defaultTab returns the state that most needs attention.
@@ -302,7 +301,7 @@ func (p *targetPage) defaultTab() delivery.State {
 		return delivery.Failing
 	case p.Dead > 0 || p.IsRelay():
 		return delivery.Dead
-	case p.StatusClass() != classGood && p.Waiting > 0:
+	case p.StatusClass() != classGood && p.WaitingNow() > 0:
 		return delivery.Waiting
 	}
 	return delivery.Delivered
