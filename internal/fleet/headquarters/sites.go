@@ -279,5 +279,5 @@ type Origin struct {
 // OriginOf reads an event's origin from its headers. ok is false if the event is not from a site.
 func OriginOf(headers map[string]string) (o Origin, ok bool) {
 	o = Origin{headers[SiteHeader], headers[PositionHeader], headers[LogHeader]}
-	return o, o.Site != ""
+	return o, o.Site != "" && o.Position != "" // An application may have a header "site" of its own.
 }
