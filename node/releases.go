@@ -36,7 +36,7 @@ func (n *Node) reportMismatches(ctx context.Context, report *health.Report) erro
 			"open the file only through Store().OpenSQL() or the driver modernc.org/sqlite; see docs/go/appending.md"))
 	}
 
-	unrouted, err := consumerstate.CountUnrouted(ctx, private.Reader(n.db))
+	unrouted, err := health.CountCacheOf(&n.watch).CountUnrouted(ctx, n.db)
 	if err != nil {
 		return err
 	}

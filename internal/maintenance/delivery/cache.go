@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"outlog/internal/base/private"
+	"outlog/internal/engine/consumerstate"
 	"outlog/store"
 )
 
@@ -58,6 +59,17 @@ func (c *CountCache) View(ctx context.Context, db *store.DB, read func(store.Que
 		return err
 	}
 	return read(cachingSnapshot{Querier: tx, entries: c.entriesAt(version)})
+}
+
+// CountUnrouted caches consumerstate.CountUnrouted, which scans the index entries of all dead events.
+func (c *CountCache) CountUnrouted(ctx context.Context, db *store.DB) (groups []consumerstate.Unrouted, err error) {
+	err = c.View(ctx, db, func(q store.Querier) (err error) {
+		groups, err = cached(q, cacheKey{count: "unrouted"}, func() ([]consumerstate.Unrouted, error) {
+			return consumerstate.CountUnrouted(ctx, q)
+		})
+		return err
+	})
+	return groups, err
 }
 
 // readLogVersion begins the snapshot of tx, which runs on conn, and returns its version.
