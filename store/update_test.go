@@ -374,6 +374,10 @@ const saturated = 100 * time.Millisecond
 // TestReturningCallersShareASync: the first of many callers is not synced alone
 // while the others are on their way.
 func TestReturningCallersShareASync(t *testing.T) {
+	synctest.Test(t, testReturningCallersShareASync) // In real time, a busy machine ends groups early.
+}
+
+func testReturningCallersShareASync(t *testing.T) {
 	const callers, rounds = 8, 20
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that no caller is running on another core
 	db := open(t, store.Options{Synchronous: "FULL"})
