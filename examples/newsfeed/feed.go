@@ -59,12 +59,14 @@ func (f *Feed) Follow(ctx context.Context, follower, followee string) error {
 	return f.Update(ctx, func(tx *store.Tx) error { return insertFollow(ctx, tx, follower, followee) })
 }
 
+const newestPostSQL = `coalesce((SELECT seq FROM sqlite_sequence WHERE name = 'posts'), 0)`
+
 // insertFollow makes follower follow followee. It records the newest post id in since_post, so that
 // the follower gets only later posts.
 func insertFollow(ctx context.Context, tx *store.Tx, follower, followee string) error {
 	_, err := tx.ExecContext(ctx, `
 		INSERT INTO follows (followee_id, follower_id, since_post)
-		VALUES (?, ?, coalesce((SELECT seq FROM sqlite_sequence WHERE name = 'posts'), 0))
+		VALUES (?, ?, `+newestPostSQL+`)
 		ON CONFLICT DO NOTHING`, followee, follower)
 	if err != nil {
 		return fmt.Errorf("follow: %w", err)

@@ -30,6 +30,8 @@ const defaultPageEntries = 20
 
 // Routes adds the service to mux:
 //
+//	GET    /                              the web page
+//	POST   /                              its forms
 //	POST   /posts                         201 Entry
 //	DELETE /posts/{id}                    204
 //	PUT    /follows/{follower}/{followee} 204
@@ -38,6 +40,8 @@ const defaultPageEntries = 20
 //
 // Errors are returned as problem documents.
 func (f *Feed) Routes(mux *http.ServeMux) {
+	mux.HandleFunc("GET /{$}", f.servePage)
+	mux.HandleFunc("POST /{$}", f.serveForm)
 	mux.HandleFunc("POST /posts", f.servePost)
 	mux.HandleFunc("DELETE /posts/{id}", f.serveDelete)
 	mux.HandleFunc("PUT /follows/{follower}/{followee}", f.followHandler(f.Follow))
@@ -82,19 +86,10 @@ func (f *Feed) serveDelete(w http.ResponseWriter, r *http.Request) {
 func (f *Feed) followHandler(action func(ctx context.Context, follower, followee string) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		follower, followee := r.PathValue("follower"), r.PathValue("followee")
-		if err := errors.Join(checkName("follower", follower), checkName("followee", followee)); err != nil {
+		if err := checkFollow(follower, followee); err != nil {
 			writeError(w, err)
 			return
 		}
-		if follower == followee {
-			writeError(w, &InputError{
-				Status: http.StatusUnprocessableEntity,
-				Field:  "followee",
-				Reason: "must be another user",
-			})
-			return
-		}
-
 		writeResult(w, action(r.Context(), follower, followee))
 	}
 }
@@ -182,8 +177,19 @@ func checkName(field, name string) error {
 	return nil
 }
 
+func checkFollow(follower, followee string) error {
+	if err := errors.Join(checkName("follower", follower), checkName("followee", followee)); err != nil {
+		return err
+	}
+	if follower == followee {
+		return &InputError{Status: http.StatusUnprocessableEntity, Field: "followee", Reason: "must be another user"}
+	}
+	return nil
+}
+
 func checkText(body string) error {
-	if strings.TrimSpace(body) == "" || len(body) > maxPostBytes || strings.ContainsRune(body, 0) {
+	isText := utf8.ValidString(body) && !strings.ContainsRune(body, 0)
+	if !isText || strings.TrimSpace(body) == "" || len(body) > maxPostBytes {
 		return badRequest("body", fmt.Sprintf("must be text of 1 to %d bytes", maxPostBytes))
 	}
 	return nil
@@ -236,17 +242,25 @@ func writeResult(w http.ResponseWriter, err error) {
 }
 
 func writeError(w http.ResponseWriter, err error) {
+	status, detail, field := problemOf(err)
+	if status == http.StatusServiceUnavailable {
+		w.Header().Set("Retry-After", "1")
+	}
+	writeProblem(w, status, detail, field)
+}
+
+// problemOf returns what a client may know about err. It logs an unexpected error instead.
+func problemOf(err error) (status int, detail, field string) {
 	inputErr, isInput := errors.AsType[*InputError](err)
 	switch {
 	case isInput:
-		writeProblem(w, inputErr.Status, inputErr.Error(), inputErr.Field)
+		return inputErr.Status, inputErr.Error(), inputErr.Field
 	case errors.Is(err, ErrNotFound):
-		writeProblem(w, http.StatusNotFound, ErrNotFound.Error(), "id")
+		return http.StatusNotFound, ErrNotFound.Error(), "id"
 	case store.IsUnavailable(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		w.Header().Set("Retry-After", "1")
-		writeProblem(w, http.StatusServiceUnavailable, "the database is unavailable; nothing was stored", "")
+		return http.StatusServiceUnavailable, "the database is unavailable; nothing was stored", ""
 	default:
 		slog.Error("request failed", "error", err)
-		writeProblem(w, http.StatusInternalServerError, "see the server's log for details", "")
+		return http.StatusInternalServerError, "see the server's log for details", ""
 	}
 }

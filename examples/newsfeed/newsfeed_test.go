@@ -168,9 +168,9 @@ func TestSmallFanOutDoesNotWait(t *testing.T) {
 		return nil
 	}
 	require.NoError(t, r.Update(t.Context(), func(tx *store.Tx) error { // one right after the other
-		_, err := r.feed.insertPost(t.Context(), tx, "star", "big")
+		_, err := r.feed.insertPost(t.Context(), tx, "", "star", "big")
 		if err == nil {
-			_, err = r.feed.insertPost(t.Context(), tx, "friend", "small")
+			_, err = r.feed.insertPost(t.Context(), tx, "", "friend", "small")
 		}
 		return err
 	}))

@@ -29,25 +29,24 @@ type pageCursor struct {
 }
 
 func (f *Feed) appendEvent(ctx context.Context, tx *store.Tx, eventType string, p pageCursor) error {
-	_, err := f.Append(ctx, tx, outbox.Event{
-		AggregateType: "post",
-		AggregateID:   strconv.FormatInt(p.PostID, 10),
-		Type:          eventType,
-		Data:          p,
-	})
+	_, err := f.Append(ctx, tx, p.event(eventType))
 	return err
+}
+
+func (p pageCursor) event(eventType string) outbox.Event {
+	return outbox.Event{AggregateType: "post", AggregateID: strconv.FormatInt(p.PostID, 10), Type: eventType, Data: p}
 }
 
 // Post stores a post and its event in one transaction.
 func (f *Feed) Post(ctx context.Context, author, body string) (e Entry, err error) {
 	err = f.Update(ctx, func(tx *store.Tx) error {
-		e, err = f.insertPost(ctx, tx, author, body)
+		e, err = f.insertPost(ctx, tx, "", author, body)
 		return err
 	})
 	return e, err
 }
 
-func (f *Feed) insertPost(ctx context.Context, tx *store.Tx, author, body string) (Entry, error) {
+func (f *Feed) insertPost(ctx context.Context, tx *store.Tx, eventID, author, body string) (Entry, error) {
 	result, err := tx.ExecContext(ctx, `INSERT INTO posts (author_id, body, created_at) VALUES (?, ?, ?)`,
 		author, body, tx.Now().UnixMicro())
 	if err != nil {
@@ -64,7 +63,10 @@ func (f *Feed) insertPost(ctx context.Context, tx *store.Tx, author, body string
 		Body:      body,
 		CreatedAt: time.UnixMicro(tx.Now().UnixMicro()).UTC(),
 	}
-	return entry, f.appendEvent(ctx, tx, PostPublished, pageCursor{PostID: id, AuthorID: author})
+	event := pageCursor{PostID: id, AuthorID: author}.event(PostPublished)
+	event.ID = eventID // If it is empty, Append generates one.
+	_, err = f.Append(ctx, tx, event)
+	return entry, err
 }
 
 // Delete hides a post from every feed at once; its entries are removed later.

@@ -58,9 +58,13 @@ func writeJSON(w http.ResponseWriter, status int, v any) {
 }
 
 func writeDocument(w http.ResponseWriter, status int, contentType string, v any) {
+	writeHeader(w, status, contentType)
+	_ = json.NewEncoder(w).Encode(v) // This fails only if the client has disconnected.
+}
+
+func writeHeader(w http.ResponseWriter, status int, contentType string) {
 	w.Header().Set("Content-Type", contentType)
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(v) // This fails only if the client has disconnected.
 }

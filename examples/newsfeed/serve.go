@@ -13,8 +13,12 @@ import (
 	"time"
 
 	"outlog/node"
+	"outlog/ops"
 	"outlog/store"
 )
+
+// opsPrefix is the path of the console, the health checks and the metrics.
+const opsPrefix = "/outlog"
 
 // serve runs the service and its HTTP server until ctx ends.
 func serve(ctx context.Context, dir, listen string, out io.Writer) (err error) {
@@ -41,9 +45,18 @@ func serve(ctx context.Context, dir, listen string, out io.Writer) (err error) {
 	if err != nil {
 		return err
 	}
+	defer ln.Close()
+	if err := n.Announce(ln.Addr().String() + opsPrefix); err != nil { // for commands such as `outlog verify`
+		n.Logger("http").Warn("the outlog command cannot find this server", "error", err)
+	}
 	fmt.Fprintf(out, "http://%s\n", ln.Addr())
 
-	server := &http.Server{Handler: f.handler(), ReadTimeout: 30 * time.Second, WriteTimeout: time.Minute}
+	server := &http.Server{
+		Handler:      f.handler(),
+		ReadTimeout:  30 * time.Second,
+		WriteTimeout: time.Minute,
+		BaseContext:  func(net.Listener) context.Context { return ctx }, // ends the clients that follow the log
+	}
 	results := make(chan error, 2)
 
 	// The node must outlive the last request, so the deferred Close stops it instead of ctx.
@@ -64,6 +77,7 @@ func serve(ctx context.Context, dir, listen string, out io.Writer) (err error) {
 func (f *Feed) handler() http.Handler {
 	mux := http.NewServeMux()
 	f.Routes(mux)
+	mux.Handle(opsPrefix+"/", http.StripPrefix(opsPrefix, ops.Handler(f.Node)))
 
 	return http.NewCrossOriginProtection().Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !isLoopback(r.Host) {

@@ -1,0 +1,126 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// fanCount is how many made-up followers the page can give an author, so that a fan-out takes a while.
+const fanCount = 100_000
+
+// serveForm carries out a form, and redirects to the page, so that a reload repeats nothing.
+func (f *Feed) serveForm(w http.ResponseWriter, r *http.Request) {
+	page := f.newPage(r)
+	author, err := f.submit(w, r, page.User)
+	if err == nil {
+		http.Redirect(w, r, "/?"+url.Values{"user": {page.User}, "author": {author}}.Encode(), http.StatusSeeOther)
+		return
+	}
+
+	// Show the form again as it was filled in. After an outage it keeps its key, because the post may
+	// have been stored.
+	_, isRefused := errors.AsType[*InputError](err)
+	for name, values := range r.PostForm {
+		if name != "key" || !isRefused {
+			page.Form[name] = values
+		}
+	}
+	f.renderPage(w, r, page, err)
+}
+
+// submit carries out a form of the user's page, and returns the author whom it concerns.
+func (f *Feed) submit(w http.ResponseWriter, r *http.Request, user string) (author string, err error) {
+	r.Body = http.MaxBytesReader(w, r.Body, maxRequestBytes)
+	if err := r.ParseForm(); err != nil {
+		return "", badRequest("request", fmt.Sprintf("must be a form of at most %d bytes", maxRequestBytes))
+	}
+
+	ctx, form := r.Context(), r.PostForm
+	switch action := form.Get("do"); action {
+	case "post":
+		author = form.Get("author_id")
+		body := strings.ReplaceAll(form.Get("body"), "\r\n", "\n") // Browsers send CRLF.
+		return author, f.postOnce(ctx, form.Get("key"), author, body)
+	case "fans":
+		author = form.Get("author_id")
+		return author, f.addFans(ctx, author)
+	case "follow", "unfollow":
+		author = form.Get("followee")
+		if err := checkFollow(user, author); err != nil {
+			return "", err
+		}
+		if action == "unfollow" {
+			return author, f.Unfollow(ctx, user, author)
+		}
+		return author, f.Follow(ctx, user, author)
+	}
+	return "", badRequest("do", "must be post, follow, unfollow or fans")
+}
+
+// postOnce is like Post, but gives the event the id key, and does nothing if that post exists already.
+func (f *Feed) postOnce(ctx context.Context, key, author, body string) error {
+	// The result is also true if the post was deleted since.
+	const selectIsSamePost = `
+		SELECT coalesce(p.author_id = ?2 AND p.body = ?3, true)
+		FROM outbox o LEFT JOIN posts p ON p.id = o.aggregate_id
+		WHERE o.event_id = ?1`
+
+	errInvalidKey := badRequest("key", "is invalid; send the form again")
+	if key == "" {
+		return errInvalidKey
+	}
+	if err := errors.Join(checkName("author_id", author), checkText(body)); err != nil {
+		return err
+	}
+
+	err := f.Update(ctx, func(tx *store.Tx) error {
+		var isSamePost bool
+		isUsed, err := store.Found(tx.QueryRowContext(ctx, selectIsSamePost, key, author, body), &isSamePost)
+		switch {
+		case err != nil:
+			return err
+		case isSamePost:
+			return nil
+		case isUsed:
+			return badRequest("form", "has already sent another post; send it again to post this one too")
+		}
+
+		_, err = f.insertPost(ctx, tx, key, author, body)
+		return err
+	})
+	if _, isInvalid := errors.AsType[*outbox.InvalidEventError](err); isInvalid || errors.Is(err, outbox.ErrEventTooOld) {
+		return errInvalidKey
+	}
+	return err
+}
+
+// addFans makes the users fan-1, fan-2 and so on follow an author, in short transactions.
+func (f *Feed) addFans(ctx context.Context, author string) error {
+	const fansPerTx = 1000
+	const insert = `
+		WITH RECURSIVE fans (n) AS (SELECT ?2 UNION ALL SELECT n + 1 FROM fans LIMIT ?3)
+		INSERT OR IGNORE INTO follows (followee_id, follower_id, since_post)
+		SELECT ?1, 'fan-' || n, ` + newestPostSQL + ` FROM fans`
+
+	if err := checkName("author_id", author); err != nil {
+		return err
+	}
+
+	for first := 1; first <= fanCount; first += fansPerTx {
+		err := f.Update(ctx, func(tx *store.Tx) error {
+			_, err := tx.ExecContext(ctx, insert, author, first, fansPerTx)
+			return err
+		})
+		if err != nil {
+			return fmt.Errorf("add followers: %w", err)
+		}
+	}
+	return nil
+}

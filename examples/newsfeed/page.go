@@ -1,0 +1,138 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"database/sql"
+	_ "embed"
+	"errors"
+	"fmt"
+	"html/template"
+	"net/http"
+	"net/url"
+	"time"
+
+	"outlog/store"
+)
+
+// The page shows this many posts of the feed, and this many fan-outs.
+const pageRows = 5
+
+//go:embed page.html
+var pageHTML string
+
+var pageTemplate = template.Must(template.New("page").Parse(pageHTML))
+
+// webPage is the data of page.html.
+type webPage struct {
+	Nonce    string // lets the page's own script and style run
+	PageSize int
+	Form     url.Values
+	Problem  string // why a form was refused, or ""
+
+	User, Author         string // the reader, and the user whom the last form has named
+	IsFollowing, HasFans bool
+	Entries              []Entry
+	Older                int64 // the cursor of the next page, or 0
+	FanOuts              []fanOutProgress
+}
+
+// fanOutProgress says how far a post has come.
+type fanOutProgress struct {
+	PostID    int64
+	AuthorID  string
+	Pages     int // the finished ones
+	Followers int // in the full pages
+	IsDone    bool
+	Duration  time.Duration
+}
+
+// newPage returns a page with empty forms. The key of its post will be the event's id, so that a form
+// that is sent twice posts once.
+func (f *Feed) newPage(r *http.Request) *webPage {
+	author := cmp.Or(r.URL.Query().Get("author"), "star")
+	return &webPage{
+		Nonce:    rand.Text(),
+		PageSize: f.pageSize,
+		User:     cmp.Or(r.URL.Query().Get("user"), "reader"),
+		Author:   author,
+		Form:     url.Values{"key": {f.Store().NewID()}, "author_id": {author}, "followee": {author}},
+	}
+}
+
+func (f *Feed) servePage(w http.ResponseWriter, r *http.Request) {
+	page := f.newPage(r)
+	f.renderPage(w, r, page, errors.Join(checkName("user", page.User), checkName("author", page.Author)))
+}
+
+// renderPage responds with the page. It shows requestErr, unless that is nil.
+func (f *Feed) renderPage(w http.ResponseWriter, r *http.Request, page *webPage, requestErr error) {
+	status := http.StatusOK
+	if requestErr != nil {
+		status, page.Problem, _ = problemOf(requestErr)
+	}
+	if err := f.readPage(r, page); err != nil {
+		writeError(w, err)
+		return
+	}
+
+	var body bytes.Buffer
+	if err := pageTemplate.Execute(&body, page); err != nil {
+		writeError(w, err)
+		return
+	}
+
+	w.Header().Set("Content-Security-Policy", fmt.Sprintf("default-src 'none'; script-src 'nonce-%s'; "+
+		"style-src 'nonce-%[1]s'; connect-src 'self'; form-action 'self'; frame-ancestors 'none'", page.Nonce))
+	writeHeader(w, status, "text/html; charset=utf-8")
+	_, _ = body.WriteTo(w) // This fails only if the client has disconnected.
+}
+
+func (f *Feed) readPage(r *http.Request, page *webPage) (err error) {
+	const selectFollows = `
+		SELECT EXISTS (SELECT 1 FROM follows WHERE followee_id = ?1 AND follower_id = ?2),
+			EXISTS (SELECT 1 FROM follows WHERE followee_id = ?1 AND follower_id = 'fan-' || ?3)`
+
+	ctx := r.Context()
+	beforeID, _, err := parsePaging(url.Values{"before": {r.URL.Query().Get("before")}})
+	if err != nil {
+		return err
+	}
+	if page.Entries, page.Older, err = f.Read(ctx, page.User, beforeID, pageRows); err != nil {
+		return err
+	}
+	if page.FanOuts, err = f.latestFanOuts(ctx); err != nil {
+		return err
+	}
+
+	row := f.Store().Reader().QueryRowContext(ctx, selectFollows, page.Author, page.User, fanCount)
+	return row.Scan(&page.IsFollowing, &page.HasFans)
+}
+
+// latestFanOuts returns the progress of the newest posts. Each full page appends one event to its post,
+// so the post's version gives the progress without counting any entries.
+func (f *Feed) latestFanOuts(ctx context.Context) ([]fanOutProgress, error) {
+	const query = `
+		SELECT p.id, p.author_id, a.version - 1, p.delivered_at - p.created_at
+		FROM posts p CROSS JOIN outlog_aggregates a ON a.aggregate_type = 'post' AND a.aggregate_id = p.id || ''
+		ORDER BY p.id DESC
+		LIMIT ?`
+
+	scan := func(rows *sql.Rows, p *fanOutProgress) error {
+		var micros sql.Null[int64]
+		if err := rows.Scan(&p.PostID, &p.AuthorID, &p.Pages, &micros); err != nil {
+			return err
+		}
+
+		p.Followers = p.Pages * f.pageSize
+		if micros.Valid {
+			p.IsDone = true
+			p.Pages++ // The last page appends no event.
+			p.Duration = (time.Duration(micros.V) * time.Microsecond).Round(100 * time.Microsecond)
+		}
+		return nil
+	}
+	return store.All(ctx, f.Store().Reader(), scan, query, pageRows)
+}
