@@ -29,5 +29,5 @@
 // nothing, and its response names the invalid field (TestRefused). The order exists as
 // soon as the response is sent. Stock and notifications are updated shortly afterwards.
 //
-// Start reading at place.go, then inventory.go.
+// Start reading at place.go, then inventory.go. README.md has the routes and a tour.
 package orders

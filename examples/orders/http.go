@@ -30,6 +30,23 @@ func (s *Service) Routes(mux *http.ServeMux) {
 	mux.HandleFunc("GET /orders/{id}", s.serveShow)
 }
 
+// ShopRoutes adds the lists, the stock and the web page to mux. Call it in addition to Routes:
+//
+//	GET  /orders           200, newest first; ?before=ID&limit=20
+//	GET  /inventory        200; ?after=SKU&limit=20
+//	PUT  /inventory/{sku}  200; the body is {"on_hand": 10}
+//	GET  /shop             the page, which links to the console of ops.Routes
+//	POST /shop             its forms
+func (s *Service) ShopRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("GET /orders", s.serveList)
+	mux.HandleFunc("GET /inventory", s.serveStock)
+	mux.HandleFunc("PUT /inventory/{sku}", s.serveSetStock)
+	mux.HandleFunc("GET /shop", s.serveShop)
+
+	// Unlike JSON, a form can come from any other website.
+	mux.Handle("POST /shop", http.NewCrossOriginProtection().Handler(http.HandlerFunc(s.serveShopForm)))
+}
+
 func (s *Service) servePlace(w http.ResponseWriter, r *http.Request) {
 	receipt, err := s.placeFromRequest(w, r)
 	s.respond(w, r, http.StatusCreated, receipt, err)
@@ -104,16 +121,25 @@ func (s *Service) respond(w http.ResponseWriter, r *http.Request, status int, v 
 
 // writeError responds with the status and the problem document for err.
 func (s *Service) writeError(w http.ResponseWriter, r *http.Request, err error) {
+	p := s.problemOf(r, err)
+	if p.Status == http.StatusServiceUnavailable {
+		w.Header().Set("Retry-After", retryAfterSeconds)
+	}
+	writeDocument(w, p.Status, "application/problem+json", p)
+}
+
+// problemOf returns what a client may know about err. It logs an unexpected error instead.
+func (s *Service) problemOf(r *http.Request, err error) problem {
 	inputErr, isInput := errors.AsType[*InputError](err)
 	switch {
 	case isInput:
-		writeProblem(w, inputErr.Status, inputErr.Error(), inputErr.Field)
+		return newProblem(inputErr.Status, inputErr.Error(), inputErr.Field)
 	case errors.Is(err, ErrNotFound):
-		writeProblem(w, http.StatusNotFound, err.Error(), "id")
+		return newProblem(http.StatusNotFound, err.Error(), "id")
 	case errors.Is(err, ErrCancelled):
-		writeProblem(w, http.StatusConflict, err.Error(), "id")
+		return newProblem(http.StatusConflict, err.Error(), "id")
 	case errors.Is(err, ErrKeyReused):
-		writeProblem(w, http.StatusUnprocessableEntity, err.Error()+": use a new one", keyHeader)
+		return newProblem(http.StatusUnprocessableEntity, err.Error()+": use a new one", keyHeader)
 	case store.IsUnavailable(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		detail := "the database is unavailable; nothing was lost, send the request again with the same " + keyHeader
 		switch {
@@ -122,11 +148,10 @@ func (s *Service) writeError(w http.ResponseWriter, r *http.Request, err error) 
 		case store.IsFull(err):
 			detail = "the disk is full; nothing can be written until there is space"
 		}
-		w.Header().Set("Retry-After", retryAfterSeconds)
-		writeProblem(w, http.StatusServiceUnavailable, detail, "")
+		return newProblem(http.StatusServiceUnavailable, detail, "")
 	default:
 		s.log.Error("request failed", "method", r.Method, "path", r.URL.Path, "error", err)
-		writeProblem(w, http.StatusInternalServerError, "see the server's log for details", "")
+		return newProblem(http.StatusInternalServerError, "see the server's log for details", "")
 	}
 }
 

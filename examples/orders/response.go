@@ -41,16 +41,17 @@ func readBody(w http.ResponseWriter, r *http.Request, limit int64, field string)
 	return body, nil
 }
 
-// writeProblem responds with a problem document (RFC 9457). field names the invalid part of the
-// request, and may be empty.
-func writeProblem(w http.ResponseWriter, status int, detail, field string) {
-	writeDocument(w, status, "application/problem+json", struct {
-		Type   string `json:"type"`
-		Title  string `json:"title"`
-		Status int    `json:"status"`
-		Detail string `json:"detail,omitempty"`
-		Field  string `json:"field,omitempty"`
-	}{"about:blank", http.StatusText(status), status, detail, field})
+// problem is a problem document (RFC 9457).
+type problem struct {
+	Type   string `json:"type"`
+	Title  string `json:"title"`
+	Status int    `json:"status"`
+	Detail string `json:"detail,omitempty"`
+	Field  string `json:"field,omitempty"` // the invalid part of the request
+}
+
+func newProblem(status int, detail, field string) problem {
+	return problem{Type: "about:blank", Title: http.StatusText(status), Status: status, Detail: detail, Field: field}
 }
 
 func writeJSON(w http.ResponseWriter, status int, v any) {
@@ -58,9 +59,13 @@ func writeJSON(w http.ResponseWriter, status int, v any) {
 }
 
 func writeDocument(w http.ResponseWriter, status int, contentType string, v any) {
+	writeHeader(w, status, contentType)
+	_ = json.NewEncoder(w).Encode(v) // This fails only if the client has disconnected.
+}
+
+func writeHeader(w http.ResponseWriter, status int, contentType string) {
 	w.Header().Set("Content-Type", contentType)
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(v) // This fails only if the client has disconnected.
 }

@@ -8,6 +8,7 @@ import (
 	"net/http"
 
 	"outlog/examples/orders"
+	"outlog/internal/admin/console"
 	"outlog/internal/dev/chaos"
 	"outlog/internal/service"
 	"outlog/internal/service/locate"
@@ -32,10 +33,15 @@ func orderService(fault string) *service.Plugin {
 		Consumers:  orders.Consumers,
 		Checks:     orders.Checks,
 		Routes: func(mux *http.ServeMux, n *node.Node, log *slog.Logger) {
-			orders.New(chaos.Wrap(fault, n), log.With(componentKey, "orders")).Routes(mux)
+			shop := orders.New(chaos.Wrap(fault, n), log.With(componentKey, "orders"))
+			shop.Routes(mux)
+			shop.ShopRoutes(mux)
 		},
 	}
 }
+
+// shopLink leads to the page of the order service.
+var shopLink = console.Link{Title: "Shop", Path: "shop"}
 
 type serveCmd struct {
 	serveFlags
@@ -84,11 +90,15 @@ func serve(ctx context.Context, n *node.Node, app *service.Plugin, c *settings.C
 	if err != nil {
 		return err
 	}
+	log := env.logger.With(componentKey, "serve")
 	return service.Run(ctx, n, service.Options{
 		HTTP:  pluginHTTP(n, app, c, env),
 		Tasks: tasks,
-		Ready: env.ready,
-		Log:   env.logger.With(componentKey, "serve"),
+		Log:   log,
+		Ready: func(address string) error {
+			log.Info("the shop is open", "url", "http://"+address+"/"+shopLink.Path)
+			return env.ready(address)
+		},
 	})
 }
 
@@ -99,6 +109,7 @@ func pluginHTTP(n *node.Node, app *service.Plugin, c *settings.Config, env servi
 		DrainTimeout: c.DrainTimeout,
 		Logger:       env.logger.With(componentKey, "http"),
 		Traces:       env.traces,
+		Wrap:         func(next http.Handler) http.Handler { return console.WithLink(next, shopLink) },
 		Routes: func(mux *http.ServeMux) {
 			app.Routes(mux, n, env.logger)
 			ops.Routes(mux, n)

@@ -115,6 +115,7 @@ type view struct {
 	User         string // empty if the user is unknown
 	LoggedIn     bool
 	HasSitesPage bool
+	Link         *Link  // nil if the program has no page of its own
 	Kind         string // "target" or "consumer"
 	Flash        flashMessage
 	Page         any
@@ -180,6 +181,7 @@ func (c *console) render(w http.ResponseWriter, r *http.Request, status int, nam
 	v := view{
 		Name:     name,
 		Root:     relativeRoot(r),
+		Link:     linkOf(r.Context()),
 		Title:    title,
 		Now:      c.node.Store().Now().UTC(),
 		MayAct:   web.MayAct(r),

@@ -1,0 +1,215 @@
+package orders
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/outlogtest"
+	"outlog/store"
+)
+
+// servedShop is the service with all its routes, on a running node.
+type servedShop struct {
+	*Service
+	t    *testing.T
+	node *outlogtest.Node
+	mux  *http.ServeMux
+}
+
+func newServedShop(t *testing.T) *servedShop {
+	n := newNode(t)
+	s := &servedShop{Service: New(n, nil), t: t, node: n, mux: http.NewServeMux()}
+	s.Routes(s.mux)
+	s.ShopRoutes(s.mux)
+	return s
+}
+
+func (s *servedShop) send(r *http.Request) *httptest.ResponseRecorder {
+	response := httptest.NewRecorder()
+	s.mux.ServeHTTP(response, r)
+	return response
+}
+
+func (s *servedShop) sendJSON(method, path, body string) *httptest.ResponseRecorder {
+	r := httptest.NewRequest(method, path, strings.NewReader(body))
+	r.Header.Set("Content-Type", "application/json")
+	return s.send(r)
+}
+
+func (s *servedShop) get(path string) string {
+	response := s.sendJSON(http.MethodGet, path, "")
+	require.Equal(s.t, http.StatusOK, response.Code, response.Body)
+	return response.Body.String()
+}
+
+func (s *servedShop) placeOrder(sku string, qty int64) string {
+	receipt, err := s.Place(s.t.Context(), "", Order{CustomerID: "c1", Lines: []Line{{SKU: sku, Qty: qty}}})
+	require.NoError(s.t, err)
+	return receipt.OrderID
+}
+
+func (s *servedShop) countRows(table string) (count int) {
+	require.NoError(s.t, s.node.Store().Reader().QueryRow(`SELECT count(*) FROM `+table).Scan(&count))
+	return count
+}
+
+// formRequest returns the request of the form that places an order, with some fields changed.
+func formRequest(changes url.Values) *http.Request {
+	form := newForm()
+	form.Set("do", "place")
+	maps.Copy(form, changes)
+
+	r := httptest.NewRequest(http.MethodPost, "/shop", strings.NewReader(form.Encode()))
+	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	return r
+}
+
+func TestRoutesLeaveTheNewPatternsToTheProgram(t *testing.T) {
+	mux := http.NewServeMux()
+	New(nil, nil).Routes(mux)
+
+	for _, pattern := range []string{"GET /orders", "GET /inventory", "PUT /inventory/{sku}", "/shop"} {
+		require.NotPanics(t, func() { mux.Handle(pattern, http.NotFoundHandler()) }, pattern)
+	}
+}
+
+func TestListsArePaged(t *testing.T) {
+	t.Parallel()
+	s := newServedShop(t)
+	skus := []string{"a", "b/c", "d&e", "ü"}
+	var newestFirst []string
+	for _, sku := range skus {
+		newestFirst = slices.Insert(newestFirst, 0, s.placeOrder(sku, 1))
+	}
+	s.node.Drain(t.Context())
+
+	readAllPages := func(path string) (keys []string) {
+		for cursor := ""; ; {
+			var page struct {
+				Orders    []orderSummary
+				Inventory []stockLevel
+				Next      string
+			}
+			require.NoError(t, json.Unmarshal([]byte(s.get(path+url.QueryEscape(cursor))), &page))
+			for _, order := range page.Orders {
+				keys = append(keys, order.OrderID)
+			}
+			for _, level := range page.Inventory {
+				keys = append(keys, level.SKU)
+			}
+
+			if cursor = page.Next; cursor == "" {
+				return keys
+			}
+		}
+	}
+
+	for limit := 1; limit <= len(skus)+1; limit++ {
+		require.Equal(t, newestFirst, readAllPages(fmt.Sprintf("/orders?limit=%d&before=", limit)))
+		require.Equal(t, skus, readAllPages(fmt.Sprintf("/inventory?limit=%d&after=", limit)))
+	}
+}
+
+func TestOrderBeyondTheStockShowsItsShortfall(t *testing.T) {
+	t.Parallel()
+	s := newServedShop(t)
+	s.sendJSON(http.MethodPut, "/inventory/tea", `{"on_hand":3}`)
+	id := s.placeOrder("tea", 5)
+	s.node.Drain(t.Context())
+
+	view, err := s.Show(t.Context(), id)
+	require.NoError(t, err)
+	require.Equal(t, "created", view.Status)
+	require.Equal(t, []Reservation{{SKU: "tea", Qty: 5, Shortfall: 2}}, view.Reservations)
+	require.Len(t, view.Notifications, 1)
+
+	restocked := s.sendJSON(http.MethodPut, "/inventory/tea", `{"on_hand":9}`)
+	require.JSONEq(t, `{"sku":"tea","on_hand":9,"reserved":5,"shortfall":0}`, restocked.Body.String())
+}
+
+func TestBadInputNamesItsFieldAndStoresNothing(t *testing.T) {
+	t.Parallel()
+	s := newServedShop(t)
+
+	for _, c := range []struct{ method, path, body, wantField string }{
+		{"PUT", "/inventory/tea", `{"on_hand":-1}`, "on_hand"},
+		{"PUT", "/inventory/tea", `{"on_hand":1.5}`, "on_hand"},
+		{"PUT", "/inventory/tea", `{}`, "on_hand"},
+		{"PUT", "/inventory/tea", `{"on_hand":1,"reserved":0}`, "reserved"},
+		{"PUT", "/inventory/%00", `{"on_hand":1}`, "sku"},
+		{"GET", "/orders?limit=101", "", "limit"},
+		{"GET", "/orders?before=yesterday", "", "before"},
+		{"GET", "/inventory?page=2", "", "page"},
+	} {
+		t.Run(c.path+c.body, func(t *testing.T) {
+			response := s.sendJSON(c.method, c.path, c.body)
+			require.Equal(t, http.StatusBadRequest, response.Code)
+			require.Contains(t, response.Body.String(), `"field":"`+c.wantField+`"`)
+		})
+	}
+
+	for field, value := range map[string]string{"qty": "0", "unit_price_cents": "4,50", "sku": " ", "customer_id": "\xff", "key": ""} {
+		t.Run("form "+field, func(t *testing.T) {
+			response := s.send(formRequest(url.Values{field: {value}}))
+			require.Equal(t, http.StatusBadRequest, response.Code)
+			require.Contains(t, response.Body.String(), "Not done: "+field)
+		})
+	}
+
+	require.Zero(t, s.countRows("orders"))
+	require.Zero(t, s.countRows("inventory"))
+}
+
+func TestFormThatIsSentTwicePlacesOneOrder(t *testing.T) {
+	t.Parallel()
+	s := newServedShop(t)
+
+	for range 2 {
+		require.Equal(t, http.StatusSeeOther, s.send(formRequest(url.Values{"key": {"k1"}})).Code)
+	}
+	edited := s.send(formRequest(url.Values{"key": {"k1"}, "qty": {"7"}}))
+
+	require.Equal(t, 1, s.countRows("orders"))
+	require.Contains(t, edited.Body.String(), "has already placed another order")
+	require.NotContains(t, edited.Body.String(), `value="k1"`, "the form gets a new key")
+}
+
+func TestFormOfAnotherSiteIsRefused(t *testing.T) {
+	t.Parallel()
+	s := newServedShop(t)
+	request := formRequest(nil)
+	request.Header.Set("Sec-Fetch-Site", "cross-site")
+
+	require.Equal(t, http.StatusForbidden, s.send(request).Code)
+	require.Zero(t, s.countRows("orders"))
+}
+
+func TestPageShowsOnlyStoredFacts(t *testing.T) {
+	t.Parallel()
+	s := newServedShop(t)
+	s.node.Drain(t.Context())
+	require.NoError(t, s.node.Update(t.Context(), func(tx *store.Tx) error {
+		_, err := tx.ExecContext(t.Context(), `UPDATE outlog_consumers SET paused = 1 WHERE name = 'inventory'`)
+		return err
+	}))
+	restoreBroker := s.node.LoseBroker(t.Context())
+	defer restoreBroker()
+
+	s.placeOrder("<b>tea</b>", 1)
+	require.NoError(t, s.node.WaitApplied(t.Context(), Notifications, 1))
+	page := s.get("/shop")
+
+	require.Contains(t, page, "Not on the stream")
+	require.Contains(t, page, "Waiting for inventory")
+	require.Contains(t, page, "Applied by notifications")
+	require.Contains(t, page, "&lt;b&gt;tea")
+}

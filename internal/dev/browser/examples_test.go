@@ -1,0 +1,162 @@
+package browser
+
+import (
+	"context"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/chromedp/chromedp"
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+)
+
+const (
+	examplePhoneWidth, exampleDesktopWidth = 360, 1180
+
+	hostileText = `<img src=x onerror=alert(1)>`
+)
+
+// exampleServer is a process of `PROGRAM serve`.
+type exampleServer struct {
+	t                     *testing.T
+	program, dir, address string
+	process               *exec.Cmd
+}
+
+func buildProgram(t *testing.T, pkg string) string {
+	path := filepath.Join(t.TempDir(), "program")
+	output, err := exec.Command("go", "-C", "../../..", "build", "-o", path, pkg).CombinedOutput()
+	require.NoError(t, err, "%s", output)
+	return path
+}
+
+func startExample(t *testing.T, program string) *exampleServer {
+	s := &exampleServer{t: t, program: program, dir: filepath.Join(t.TempDir(), "data"), address: testkit.FreeAddress(t)}
+	s.start()
+	t.Cleanup(s.kill)
+	return s
+}
+
+func (s *exampleServer) url(path string) string { return "http://" + s.address + path }
+
+func (s *exampleServer) start() {
+	s.process = exec.Command(s.program, "serve", "--dir", s.dir, "--http", s.address)
+	s.process.Stderr = s.t.Output()
+	require.NoError(s.t, s.process.Start())
+
+	require.Eventually(s.t, func() bool {
+		response, err := http.Get(s.url("/"))
+		return err == nil && response.Body.Close() == nil
+	}, testkit.Limit, 20*time.Millisecond)
+}
+
+func (s *exampleServer) kill() {
+	_ = s.process.Process.Kill()
+	_ = s.process.Wait()
+}
+
+// operate runs an outlog command on the server's data directory.
+func (s *exampleServer) operate(outlog string, args ...string) {
+	output, err := exec.Command(outlog, append(args, "--dir", s.dir)...).CombinedOutput()
+	require.NoError(s.t, err, "%s", output)
+}
+
+// awaitText waits until the page shows a text. It reads the text of the whole page, because the
+// page replaces its elements.
+func awaitText(t *testing.T, page context.Context, text string) {
+	t.Helper()
+	script := "document.readyState === 'complete' && document.body.innerText.includes(`" + text + "`)"
+	require.Eventually(t, func() bool {
+		isShown, err := chromedp.Run(page, chromedp.Evaluate[bool](script)) // This fails during a navigation.
+		return err == nil && isShown
+	}, testkit.Limit, 50*time.Millisecond, "the page lacks %q", text)
+}
+
+// checkLayout requires that a page fits its width, and writes its picture to OUTLOG_SCREENSHOTS if that is set.
+func checkLayout(t *testing.T, page context.Context, name string) {
+	t.Helper()
+	const overflow = `document.documentElement.scrollWidth - document.documentElement.clientWidth`
+	require.Zero(t, ask(t, page, chromedp.Evaluate[int](overflow)))
+
+	if dir := os.Getenv("OUTLOG_SCREENSHOTS"); dir != "" {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name+".png"), ask(t, page, chromedp.FullScreenshot(100)), 0o644))
+	}
+}
+
+// TestExamples uses the pages of both examples by keyboard, at a phone's width.
+func TestExamples(t *testing.T) {
+	chromium := browser(t)
+	outlog := buildProgram(t, ".")
+	openPage := func(t *testing.T, width int64, url string) context.Context {
+		page := tab(t, chromium, width, true)
+		do(t, page, chromedp.Navigate(url))
+		return page
+	}
+
+	t.Run("an order survives a pause and a kill", func(t *testing.T) {
+		shop := startExample(t, outlog)
+		page := openPage(t, examplePhoneWidth, shop.url("/"))
+		keyboard(t, page, `//nav//a[.="Shop"]`, "")
+		awaitText(t, page, "There are no orders yet")
+		keyboard(t, page, button("Set the stock"), "")
+		awaitText(t, page, "tea\t10\t0\t0")
+
+		shop.operate(outlog, "pause", "inventory")
+		keyboard(t, page, field("customer_id"), hostileText)
+		keyboard(t, page, button("Place the order"), "")
+		awaitText(t, page, hostileText+": 2 × tea")
+		awaitText(t, page, "Published to the stream")
+		awaitText(t, page, "Applied by notifications")
+		awaitText(t, page, "Waiting for inventory")
+		checkLayout(t, page, "shop-phone")
+
+		shop.kill()
+		awaitText(t, page, "The service is not responding")
+		shop.start()
+		shop.operate(outlog, "resume", "inventory")
+		awaitText(t, page, "tea\t10\t2\t0")
+
+		keyboard(t, page, button("Cancel"), "")
+		awaitText(t, page, "tea\t10\t0\t0")
+		shop.operate(outlog, "verify")
+	})
+
+	t.Run("the shop shows a shortfall", func(t *testing.T) {
+		shop := startExample(t, outlog)
+		page := openPage(t, exampleDesktopWidth, shop.url("/shop"))
+		keyboard(t, page, button("Place the order"), "")
+		awaitText(t, page, "tea\t0\t2\t2")
+
+		shop.operate(outlog, "pause", "inventory")
+		keyboard(t, page, field("customer_id"), "c2")
+		keyboard(t, page, button("Place the order"), "")
+		awaitText(t, page, "Waiting for inventory\nApplied by notifications")
+		checkLayout(t, page, "shop") // the picture of examples/orders/README.md
+	})
+
+	t.Run("a post reaches its follower", func(t *testing.T) {
+		feed := startExample(t, buildProgram(t, "./examples/newsfeed"))
+		page := openPage(t, examplePhoneWidth, feed.url("/"))
+		keyboard(t, page, button("Follow"), "")
+		awaitText(t, page, "reader follows star")
+		keyboard(t, page, button("Give the author 100,000 followers"), "")
+		awaitText(t, page, "made-up followers")
+
+		feed.operate(outlog, "pause", "feeds")
+		keyboard(t, page, field("body"), hostileText)
+		keyboard(t, page, button("Post"), "")
+		awaitText(t, page, "On its way")
+		feed.operate(outlog, "resume", "feeds")
+		awaitText(t, page, "Pages: 201")
+		awaitText(t, page, hostileText)
+
+		feed.operate(outlog, "verify")
+		checkLayout(t, page, "newsfeed-phone")
+		checkLayout(t, openPage(t, exampleDesktopWidth, feed.url("/")), "newsfeed")
+	})
+}
