@@ -35,6 +35,18 @@ func TestJitterIsFull(t *testing.T) {
 	}
 }
 
+func TestBackoffDoublesUpToItsLimit(t *testing.T) {
+	const first, limit = 100 * time.Millisecond, 5 * time.Minute
+	longestByFailures := map[int]time.Duration{1: first, 2: 2 * first, 5: 16 * first, 13: limit, 1000: limit}
+
+	for failures, longest := range longestByFailures {
+		delay := Backoff(first, limit, failures)
+
+		require.LessOrEqual(t, delay, longest)
+		require.GreaterOrEqual(t, delay, longest*4/5)
+	}
+}
+
 func TestFingerprintGroupsErrors(t *testing.T) {
 	same := Fingerprint(0, `order 01JABCDEF0 of "anna" failed after 3 tries at 0xc000123`)
 	require.Equal(t, same, Fingerprint(0, `order 01JXYZ9990 of "bert" failed after 12 tries at 0xc000999`+"\nstack"))
