@@ -11,6 +11,8 @@ export interface EmitOptions {
   headers?: Record<string, string>
   /** The event is not delivered for this many seconds. */
   delay?: number
+  /** The event is not delivered before this time. Pass either this or delay. */
+  notBefore?: Date
   /** Cancels the aggregate's earlier delayed events that are not due yet. With delay, that moves or debounces a reminder. */
   supersedes?: boolean
 }
@@ -56,7 +58,7 @@ export function emit(connection: Connection | AsyncConnection, ...[aggregateType
     (cause) => {
       if (!String(cause).includes('no column named headers')) throw cause
       throw new TypeError(
-        'headers, delay and supersedes require a column; add `headers TEXT` to the table outbox, as `outlog init --headers` does. ' +
+        'headers, delay, notBefore and supersedes require a column; add `headers TEXT` to the table outbox, as `outlog init --headers` does. ' +
           "For the test helper's table, pass { headers: true } to startOutbox",
         { cause },
       )
@@ -124,14 +126,16 @@ function encode(this: Record<string, unknown>, key: string, value: unknown): unk
   return typeof value === 'bigint' ? String(value) : value
 }
 
-function headersColumn({ headers = {}, delay, supersedes }: EmitOptions): { headers?: string } {
+function headersColumn({ headers = {}, delay, notBefore, supersedes }: EmitOptions): { headers?: string } {
   if (Symbol.iterator in headers) throw new TypeError('headers must be a plain object; convert it with Object.fromEntries')
   for (const [key, value] of Object.entries(headers)) {
     if (typeof value !== 'string') throw new TypeError(`the header ${JSON.stringify(key)} is not text; pass a string as its value`)
-    if (name('header name', key, maxNameBytes) === 'not_before') throw new RangeError('the header not_before is reserved; pass delay instead')
+    if (name('header name', key, maxNameBytes) === 'not_before') throw new RangeError('the header not_before is reserved; pass delay or notBefore instead')
     if (key === 'outlog_supersedes') throw new RangeError('the header outlog_supersedes is reserved; pass supersedes: true instead')
   }
   if (supersedes) headers = { ...headers, outlog_supersedes: new Date().toISOString() }
+  if (delay !== undefined && notBefore !== undefined) throw new RangeError('both delay and notBefore are set; pass only one')
+  if (notBefore !== undefined) headers = { ...headers, not_before: notBeforeText(notBefore) }
   if (delay !== undefined) {
     if (typeof delay !== 'number' || !(delay <= maxDelayDays * 86400)) throw new RangeError(`invalid delay ${delay}; pass seconds, for up to ${maxDelayDays} days`)
     headers = { ...headers, not_before: new Date(Date.now() + Math.max(delay, 0) * 1000).toISOString() }
@@ -142,6 +146,16 @@ function headersColumn({ headers = {}, delay, supersedes }: EmitOptions): { head
     throw new RangeError(`the headers have ${Buffer.byteLength(text)} bytes, but the limit is ${maxHeaderBytes}; move the data into the payload`)
   }
   return text === '{}' ? {} : { headers: text }
+}
+
+/** Accepts only a Date, because a string may lack its time zone, and a number may be in seconds. */
+function notBeforeText(notBefore: Date): string {
+  if (!types.isDate(notBefore)) throw new TypeError(`invalid notBefore ${String(notBefore)}; pass a Date`)
+
+  const latest = Date.now() + maxDelayDays * 86400 * 1000
+  const isInRange = notBefore.getTime() >= 0 && notBefore.getTime() <= latest
+  if (!isInRange) throw new RangeError(`invalid notBefore ${String(notBefore)}; pass a time up to ${maxDelayDays} days from now`)
+  return notBefore.toISOString()
 }
 
 function name(field: string, value: string, limit: number): string {

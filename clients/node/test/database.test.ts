@@ -91,3 +91,21 @@ test('emit encodes dates and bigints, and writes headers and a delay', async (t)
   add(3, 'later', { delay: 366 * 86400 })
   assert.deepEqual((await outbox.deliver()).map((e) => [e.payload, e.headers?.a]), [[['1970-01-01T00:00:00.000Z', '9223372036854775808'], largest.a], ['overdue', undefined]])
 })
+
+test('notBefore holds an event until a fixed time', async (t) => {
+  const outbox = await startOutbox(t, open)
+  outbox.db.exec('ALTER TABLE outbox ADD COLUMN headers TEXT')
+  const remind = outbox.db.transaction((options: EmitOptions) => emit(outbox.db, 'reminder', 1, 'Due', {}, options))
+  const day = 86400 * 1000
+  const tomorrow = new Date(Date.now() + day)
+
+  for (const notBefore of ['2027-01-31T10:00', tomorrow.getTime(), null, new Date(NaN), new Date(Date.now() + 367 * day)]) {
+    assert.throws(() => remind({ notBefore } as never), /invalid notBefore/)
+  }
+  assert.throws(() => remind({ notBefore: tomorrow, delay: 0 }), /pass only one/)
+  remind({ notBefore: tomorrow })
+
+  assert.deepEqual(await outbox.deliver(), [])
+  const sent = await outbox.deliver(undefined, { ahead: 86400 })
+  assert.deepEqual(sent.map((event) => event.headers?.not_before), [tomorrow.toISOString()])
+})

@@ -192,6 +192,33 @@ def test_emit_writes_headers_and_a_delay(outbox: Outbox, transaction: Transactio
     assert (now.headers["a"], overdue.type) == (largest["a"], "Overdue")
 
 
+def test_not_before_holds_an_event_until_a_fixed_time() -> None:
+    india = timezone(timedelta(hours=5, minutes=30))
+    tomorrow = datetime.now(india) + timedelta(days=1)
+
+    with Outbox(headers=True) as outbox, closing(sqlite3.connect(outbox.database)) as db:
+        with db:
+            outlog.emit(db, "reminder", 1, "Due", {}, not_before=tomorrow)
+
+        assert outbox.deliver(ahead=23 * 3600) == []
+        (sent,) = outbox.deliver(ahead=24 * 3600)
+        assert datetime.fromisoformat(sent.headers["not_before"]) == tomorrow
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"not_before": datetime.fromisoformat("2027-01-31T10:00")}, "has no time zone"),
+        ({"not_before": date(2027, 1, 31)}, "pass a datetime"),
+        ({"not_before": datetime.now(timezone.utc) + timedelta(days=367)}, "the limit is 366 days"),
+        ({"not_before": datetime.now(timezone.utc), "delay": 0}, "pass only one"),
+    ],
+)
+def test_invalid_not_before_is_refused(options: dict[str, Any], message: str) -> None:
+    with closing(sqlite3.connect(":memory:")) as db, pytest.raises((TypeError, ValueError), match=message):
+        outlog.emit(db, "reminder", 1, "Due", {}, **options)
+
+
 def test_enums_and_models_in_a_payload() -> None:
     class Size(Enum):
         LARGE = "large"
