@@ -3,7 +3,6 @@ package outbox
 import (
 	"context"
 	"maps"
-	"regexp"
 	"time"
 
 	"outlog/internal/base/private"
@@ -16,15 +15,11 @@ import (
 // sqlHasSuperseded is false if a command works on the log of a service older than 0.7.
 const sqlHasSuperseded = `EXISTS (SELECT 1 FROM main.sqlite_schema WHERE name = 'outlog_superseded')`
 
-// sqliteTimePattern excludes the forms that time.Parse accepts and the trigger cannot read, such as
-// a decimal comma.
-var sqliteTimePattern = regexp.MustCompile(`T\d\d:[\d:.]+(Z|[+-](0\d|1[0-4]):[0-5]\d)$`)
-
 // headersWithSupersedes returns an event's headers, including outlog_supersedes if Event.Supersedes
 // is set. If the caller has set that header directly, it is validated and kept.
 func headersWithSupersedes(event *Event, now time.Time) (map[string]string, error) {
 	if value, hasHeader := event.Headers[private.SupersedesHeader]; hasHeader {
-		if !isValidSupersedes(value) {
+		if !private.IsSQLiteTime(value) {
 			return nil, invalidField("Headers", value,
 				"is not an RFC 3339 time, as %s needs; write the current time, like 2027-01-31T10:00:00.123Z",
 				private.SupersedesHeader)
@@ -38,13 +33,6 @@ func headersWithSupersedes(event *Event, now time.Time) (map[string]string, erro
 	headers := map[string]string{private.SupersedesHeader: now.UTC().Format(time.RFC3339Nano)}
 	maps.Copy(headers, event.Headers)
 	return headers, nil
-}
-
-func isValidSupersedes(value string) bool {
-	if _, err := time.Parse(time.RFC3339Nano, value); err != nil {
-		return false
-	}
-	return sqliteTimePattern.MatchString(value)
 }
 
 // ignoreSupersedesTime prepares headers for a comparison. A repeated append has a later time, but

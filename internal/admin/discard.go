@@ -122,6 +122,11 @@ func PreviewDiscard(ctx context.Context, db *store.DB, s Selector) (Preview, err
 // dead ones. It also returns a copy of s with the states that it ended up selecting.
 func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, selection, error) {
 	onlyIDGiven := s.States == 0 && s.EventID != ""
+
+	// A delayed event that is set aside is stored as dead, but only its fingerprint selects it as such.
+	// Its id selects it together with its delayed deliveries, below.
+	s.sparesDelayed = s.Fingerprint == "" && (s.EventID == "" || onlyIDGiven)
+
 	s.States = cmp.Or(s.States, Dead)
 	if s.States.hasAny(Retrying) {
 		s.States |= Rerunning

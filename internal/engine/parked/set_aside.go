@@ -40,6 +40,10 @@ const (
 	IsMissed   = `(state = 'dead' AND delay_us = ` + string(routeWasAbsent) + `)`
 )
 
+// IsDelayedAside selects the delayed events whose type or route was removed. The table must have no alias.
+const IsDelayedAside = `(` + IsUnrouted + `
+	AND EXISTS (SELECT 1 FROM outbox o WHERE o.position = outlog_parked.position AND ` + HasNotBefore + `))`
+
 // SetAside sets events of one type aside because their route was removed. They need not be parked yet.
 // The caller must then call UnblockNext or UnblockAll for their aggregates.
 func (q Queue) SetAside(ctx context.Context, tx *store.Tx, eventType string, positions []int64) error {

@@ -123,5 +123,5 @@ func parseHeaders(text string) (map[string]string, error) {
 		}
 		headers[name] = value
 	}
-	return headers, nil
+	return headers, normalizeTimeHeaders(headers)
 }
