@@ -11,11 +11,12 @@ import (
 )
 
 // This file decides when a connection of OpenSQL joins and leaves the queue (see queue.go). The
-// driver does not report whether a connection holds SQLite's write lock, so there are two rules:
+// driver does not report whether a connection holds SQLite's write lock, so there are three rules:
 //
 //   - A connection that may hold the lock never queues, because the writers before it would wait for it.
 //   - A transaction that began without the lock keeps the turn only during its first write, because
 //     that write may concern a temporary table. The next writer then waits for SQLite's lock itself.
+//   - A slow statement loses the turn if a waiting writer finds the lock free; see passIdleHolder.
 
 // poolTurn is the state of a connection of OpenSQL, from its first write until it has committed.
 type poolTurn struct {
@@ -30,7 +31,7 @@ type poolTurn struct {
 // beforePoolStatement waits for the connection's turn if the statement needs it.
 func (c *conn) beforePoolStatement(ctx context.Context, stmt *cachedStmt) error {
 	if stmt.takesWriteLock {
-		if err := c.awaitTurn(ctx); err != nil {
+		if err := c.awaitTurn(ctx, &ticket{isPool: true, isStatement: true}); err != nil {
 			return err
 		}
 	}
@@ -42,14 +43,14 @@ func (c *conn) beforePoolStatement(ctx context.Context, stmt *cachedStmt) error 
 
 // awaitTurn waits until the connection may ask SQLite for the write lock. If it returns nil, the
 // caller must call updateTurn with SQLite's result.
-func (c *conn) awaitTurn(ctx context.Context) error {
+func (c *conn) awaitTurn(ctx context.Context, t *ticket) error {
 	turn := &c.poolTurn
 	if turn.mayHoldLock {
 		return nil
 	}
 
 	queue := &c.writer.queue
-	turn.ticket = &ticket{isPool: true}
+	turn.ticket = t
 	if hasTurn := queue.join(turn.ticket); !hasTurn {
 		if err := c.waitInQueue(ctx); err != nil {
 			c.leaveQueue()
@@ -73,7 +74,7 @@ func (c *conn) waitInQueue(ctx context.Context) error {
 	}
 
 	queue := &c.writer.queue
-	if err := queue.wait(ctx, c.poolTurn.ticket, timeout, c.writer.checkNotNested); err != nil {
+	if err := queue.wait(ctx, c.poolTurn.ticket, timeout, c.writer); err != nil {
 		return err
 	}
 	if err := ctx.Err(); err != nil {

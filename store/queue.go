@@ -19,13 +19,14 @@ import (
 // The turn gives a call of Update the sole use of the writer's connection. For a connection of
 // OpenSQL it only provides fairness, because SQLite's lock still excludes all other writers.
 
-// nestedCheckDelay is how long a writer waits before it checks whether it is inside an Update
-// callback, and so waits for itself.
-const nestedCheckDelay = 50 * time.Millisecond
+// waitCheckInterval is how long a writer waits before it checks whether it waits in vain: for itself,
+// inside an Update callback, or for a statement that does not hold SQLite's lock.
+const waitCheckInterval = 50 * time.Millisecond
 
 // ticket is a writer's place in a writeQueue.
 type ticket struct {
 	isPool       bool // a connection of OpenSQL, and not a call of Update or UpdateLazy
+	isStatement  bool // asked for by SQL text, whose keywords only suggest that it takes the lock
 	needsSync    bool
 	isBackground bool // a call of UpdateLazy
 	isBatch      bool // background work of outlog itself, which never joins a transaction
@@ -42,6 +43,7 @@ type writeQueue struct {
 	waiters    []*ticket
 	isSyncing  bool
 	movedAt    time.Time // when a transaction or a sync last ended
+	probedAt   time.Time // when passIdleHolder last asked SQLite
 	share      lockShare
 	yieldTimer *time.Timer
 
@@ -64,13 +66,13 @@ func (q *writeQueue) join(t *ticket) (hasTurn bool) {
 // wait returns nil when the writer may ask SQLite for the lock: either it has the turn, or another
 // connection has stalled the queue for timeout. A long queue that moves is no reason to fail.
 //
-// After nil the caller must call leave. After an error, which comes from ctx or checkNotNested, the
+// After nil the caller must call leave. After an error, which comes from ctx or is ErrNested, the
 // ticket has left the queue.
-func (q *writeQueue) wait(ctx context.Context, t *ticket, timeout time.Duration, checkNotNested func() error) error {
-	timer := time.NewTimer(min(timeout, nestedCheckDelay))
+func (q *writeQueue) wait(ctx context.Context, t *ticket, timeout time.Duration, w *writer) error {
+	timer := time.NewTimer(min(timeout, waitCheckInterval))
 	defer timer.Stop()
 
-	for {
+	for isFirstCheck := true; ; isFirstCheck = false {
 		select {
 		case <-t.granted:
 			return nil
@@ -79,9 +81,12 @@ func (q *writeQueue) wait(ctx context.Context, t *ticket, timeout time.Duration,
 		case <-timer.C:
 		}
 
-		if err := checkNotNested(); err != nil {
-			return q.giveUp(t, err)
+		if isFirstCheck {
+			if err := w.checkNotNested(); err != nil {
+				return q.giveUp(t, err)
+			}
 		}
+		w.passIdleHolder(ctx)
 
 		left := q.timeLeft(t, timeout)
 		if left == 0 {
@@ -90,8 +95,35 @@ func (q *writeQueue) wait(ctx context.Context, t *ticket, timeout time.Duration,
 			}
 			left = timeout
 		}
-		timer.Reset(left)
+		timer.Reset(min(left, waitCheckInterval))
 	}
+}
+
+// passIdleHolder takes the turn from a slow statement of OpenSQL that does not hold SQLite's lock, such as
+// a report that fills a temporary table.
+func (w *writer) passIdleHolder(ctx context.Context) {
+	if err := w.admitCall(ctx); err != nil { // A call keeps the writer's connection open.
+		return
+	}
+	defer w.releaseCall()
+
+	q := &w.queue
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.holder == nil || !q.holder.isStatement || min(time.Since(q.movedAt), time.Since(q.probedAt)) < waitCheckInterval {
+		return
+	}
+	q.probedAt = time.Now()
+
+	// No call of Update has the turn or can get it now, so its connection is free. It never waits for the lock.
+	if err := w.begin(); err != nil {
+		return
+	}
+	w.rollback()
+
+	q.holder = nil
+	q.movedAt = time.Now()
+	q.grantIfFree()
 }
 
 // giveUp removes a ticket from the queue, and returns reason. It returns nil if the ticket has just

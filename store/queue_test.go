@@ -226,6 +226,28 @@ func TestReportWithATemporaryTableBlocksNoWriter(t *testing.T) {
 	})
 }
 
+func TestSlowStatementWithoutTheLockIsPassed(t *testing.T) {
+	reports := map[string]string{
+		"temporary table":    `CREATE TEMP TABLE report (v); INSERT INTO report VALUES (1), (2) RETURNING v`,
+		"read after a write": insertAny + `; SELECT 1 UNION ALL SELECT 2`,
+	}
+	for name, report := range reports {
+		t.Run(name, func(t *testing.T) {
+			withPool(t, func(t *testing.T, db *store.DB, pool *sql.DB) {
+				began := time.Now()
+				for range 3 {
+					rows, err := pool.Query(report)
+					require.NoError(t, err)
+					defer rows.Close()
+				}
+
+				require.NoError(t, exec(t, db, insertAny))
+				require.Less(t, time.Since(began), time.Second)
+			})
+		})
+	}
+}
+
 // Background work takes 10 ms for each batch, and never ends. A single client writes for 1 ms at a time.
 func TestBackgroundWorkYieldsToThePool(t *testing.T) {
 	const period, batchTime, writeTime = 2 * time.Second, 10 * time.Millisecond, time.Millisecond
