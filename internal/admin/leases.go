@@ -15,20 +15,20 @@ import (
 // outlog cannot detect that a worker has died, so an operator can revoke the worker's lease. The
 // request is an entry in the event's history, which the process that runs the target reads.
 
-// readLeaseExpiries returns until when workers hold events of a pull target, by event id. The map
+// readActiveLeases returns the leases of a pull target that have not expired, by event id. The map
 // is empty if the leases cannot be read.
-func readLeaseExpiries(db *store.DB, target string) map[string]time.Time {
-	expiries := map[string]time.Time{}
+func readActiveLeases(db *store.DB, target string) map[string]targetfile.Lease {
+	active := map[string]targetfile.Lease{}
 	// `outlog run` keeps the lease file next to the database, and a Go program in a subdirectory.
 	for _, dir := range []string{filepath.Dir(db.Path()), db.Path() + targetfile.DirSuffix} {
 		leases, _ := targetfile.ReadLeases(targetfile.Path(dir, targetfile.Leases, target), nil)
 		for _, lease := range leases {
 			if lease.Until.After(time.Now()) {
-				expiries[lease.EventID] = lease.Until.UTC()
+				active[lease.EventID] = lease
 			}
 		}
 	}
-	return expiries
+	return active
 }
 
 // revokeLease takes the selected event away from the pull worker that holds it, for example because
@@ -40,7 +40,7 @@ func revokeLease(ctx context.Context, db *store.DB, s Selector, reason string) (
 	if !namesOneDelivery || !s.States.hasAny(Retrying) {
 		return 0, nil
 	}
-	if _, isLeased := readLeaseExpiries(db, s.Consumer)[s.EventID]; !isLeased {
+	if _, isLeased := readActiveLeases(db, s.Consumer)[s.EventID]; !isLeased {
 		return 0, nil
 	}
 

@@ -2,10 +2,10 @@ package admin
 
 import (
 	"context"
-	"time"
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
+	"outlog/internal/deliver/targetfile"
 	"outlog/internal/engine/parked"
 	"outlog/internal/maintenance/delivery"
 	"outlog/store"
@@ -14,7 +14,7 @@ import (
 // liveState says whether a process runs a consumer or relay, and which events workers have leased.
 type liveState struct {
 	hasOwner, isRunning bool
-	leaseExpiries       map[string]time.Time // by event id
+	leases              map[string]targetfile.Lease // by event id
 }
 
 // readLiveState finds out whether the named consumer or relay is running, and which of its events
@@ -28,7 +28,7 @@ func readLiveState(ctx context.Context, db *store.DB, q store.Querier, name stri
 		return s, nil
 	}
 
-	s.leaseExpiries = readLeaseExpiries(db, name)
+	s.leases = readActiveLeases(db, name)
 	s.isRunning, err = isConsumerRunning(ctx, db, q, name)
 	return s, err
 }
@@ -36,7 +36,8 @@ func readLiveState(ctx context.Context, db *store.DB, q store.Querier, name stri
 func (s liveState) addTo(facts *delivery.Facts, eventID string) {
 	facts.Stopped = !s.isRunning
 	facts.Removed = !s.isRunning && s.hasOwner
-	facts.LeasedUntil = s.leaseExpiries[eventID]
+	facts.LeasedSince = s.leases[eventID].Since.UTC()
+	facts.LeasedUntil = s.leases[eventID].Until.UTC()
 }
 
 // AddLiveState updates the status of each unfinished delivery in list, according to whether its

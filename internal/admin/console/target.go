@@ -233,6 +233,9 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	if p.NextAttempt, err = delivery.NextAttempt(ctx, private.Reader(db), name); err != nil {
 		return nil, err
 	}
+	if p.Scheduled > 0 && p.NextDue.Before(p.NextAttempt) {
+		p.NextAttempt = p.NextDue
+	}
 	// While the circuit breaker is tripped, nothing is sent before its next probe.
 	if probe := p.Progress.NextProbeAt; probe.After(db.Now()) {
 		p.NextAttempt = probe
