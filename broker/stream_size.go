@@ -243,7 +243,7 @@ func isOutOfSpace(err error) bool {
 // messages, and would drop the unread ones that its administrator wants to keep.
 const (
 	adviceMoreStorage = "give the NATS account more storage"
-	adviceRaiseLimit  = "raise the stream's max_bytes"
+	adviceRaiseLimit  = "raise the stream's max_bytes, or its max_msgs if that is reached"
 	adviceLowerLimit  = "lower the stream's max_bytes by at least a tenth, so that it drops its oldest messages"
 )
 

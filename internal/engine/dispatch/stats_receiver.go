@@ -31,7 +31,8 @@ type NoSubscriberEvents struct {
 
 // Advice says how to send the events to a target again, and how to prevent a repeat.
 func (e NoSubscriberEvents) Advice(target string) string {
-	return fmt.Sprintf("if a subscriber needs them, connect it and run `outlog resend --target %s --since %s`; "+
+	return fmt.Sprintf("if a subscriber needs them, connect it and run `outlog resend --target %s --since %s`, "+
+		"unless `outlog history` shows that this was done; "+
 		"with a persistent session, the broker keeps messages while the subscriber is away",
 		human.ShellQuote(target), e.OldestCreatedAt.UTC().Format(time.RFC3339))
 }
