@@ -3,9 +3,12 @@ package outbox
 import (
 	"context"
 	"encoding/json"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
+	"outlog/internal/base/derivedid"
 	"outlog/internal/base/private"
 )
 
@@ -88,38 +91,76 @@ func (e *ownEvent) standsForTimer(role timerRole, now time.Time) bool {
 	return !role.supersedes && e.isPending(now)
 }
 
-// readOwnEvents returns the events of an aggregate that the handler has appended for its input.
+// These conditions on the event o take the arguments of handlerCall.sqlArgs.
+const (
+	sqlIsOwn = `o.event_id BETWEEN ?1 AND ?2`
+
+	// sqlIsReplayed holds if o is older than the consumer itself, than a resend of the input (?4), or
+	// than a reset to before the input (?5). Ids derive from a consumer's first name (?3). No subquery
+	// depends on o, so SQLite runs each once.
+	sqlIsReplayed = `(
+		o.created_at < (SELECT max(created_at) FROM outlog_consumers WHERE name IN ` + sqlOwnName + `)
+		OR o.created_at <= (
+			SELECT max(at) FROM outlog_attempts
+			WHERE consumer IN ` + sqlOwnName + ` AND event_id = ?4 AND outcome = 'resent')
+		OR o.position <= (SELECT max(argument ->> 'head') ` + sqlFromResets + `)
+		OR o.created_at < (SELECT max(done_at) ` + sqlFromResets + `)) IS TRUE`
+
+	sqlOwnName    = `(SELECT name FROM outlog_consumers WHERE ?3 IN (name, names ->> 0))`
+	sqlFromResets = `
+		FROM outlog_requests
+		WHERE consumer IN ` + sqlOwnName + ` AND done_at > 0 AND error = ''
+			AND (argument ->> 'position' < ?5 OR argument ->> 'to' = 'beginning')`
+)
+
+// sqlArgs returns the parameters ?1 to ?5, followed by more.
+func (c *handlerCall) sqlArgs(more ...any) []any {
+	firstID, lastID := c.ids.Range()
+	return append([]any{firstID, lastID, c.ids.Consumer, c.EventID, c.Position}, more...)
+}
+
+// findWithdrawnTimers returns the positions of the timers that the handler itself has superseded since
+// its last replay. They are outdated for every new event, so they need not be read. A handler that
+// polls leaves one with each call.
+func (c *handlerCall) findWithdrawnTimers(ctx context.Context, tx Execer) ([]int64, error) {
+	const isWithdrawn = sqlIsOwn + `
+		AND EXISTS (SELECT 1 FROM outlog_superseded WHERE position = o.position AND by_event_id BETWEEN ?1 AND ?2)
+		AND NOT (` + sqlIsReplayed + `)`
+
+	return positionsWhere(ctx, tx, isWithdrawn, c.sqlArgs()...)
+}
+
+func (c *handlerCall) isWithdrawnTimer(position int64) bool {
+	_, found := slices.BinarySearch(c.withdrawnTimers, position)
+	return found
+}
+
+// skipOldIDs numbers the next event of some content from an outdated event's position on. Retention may
+// have pruned older timers, whose ids must not return, and positions only rise.
+func (c *handlerCall) skipOldIDs(content derivedid.ContentHash, outdatedPosition int64) {
+	c.nextOccurrence[content] = max(c.nextOccurrence[content], uint64(outdatedPosition))
+}
+
+// readOwnEvents returns the events of an aggregate that this call has loaded or appended.
 func (c *handlerCall) readOwnEvents(ctx context.Context, tx Execer, aggregate Aggregate) (events []ownEvent, err error) {
-	// The event o is older than the consumer itself, than a resend of the input (?7), or than a reset
-	// to before the input (?3). Ids derive from a consumer's first name (?6).
-	const isReplayed = `EXISTS (
-		SELECT 1 FROM outlog_consumers c
-		WHERE ?6 IN (c.name, c.names ->> 0) AND (
-			o.created_at < c.created_at
-			OR EXISTS (
-				SELECT 1 FROM outlog_attempts
-				WHERE consumer = c.name AND event_id = ?7 AND outcome = 'resent' AND at >= o.created_at)
-			OR EXISTS (
-				SELECT 1 FROM outlog_requests
-				WHERE consumer = c.name AND done_at > 0 AND error = ''
-					AND (argument ->> 'position' < ?3 OR argument ->> 'to' = 'beginning')
-					AND (argument ->> 'head' >= o.position OR done_at > o.created_at))))`
 	const isSuperseded = `EXISTS (SELECT 1 FROM outlog_superseded WHERE position = o.position)`
 
 	// An Execer can only read single rows, so the events come as one JSON array.
-	const query = sqlWithChain + `
+	const query = `
 		SELECT json_group_array(json_object(
 			'ID', o.event_id,
 			'Position', o.position,
 			'NotBefore', o.headers ->> 'not_before',
 			'IsSuperseded', json(iif(` + isSuperseded + `, 'true', 'false')),
-			'IsReplayed', json(iif(` + isReplayed + `, 'true', 'false'))))
-		FROM chain CROSS JOIN outbox o ON o.position = chain.at
-		WHERE o.event_id BETWEEN ?4 AND ?5 AND json_valid(o.headers)`
+			'IsReplayed', json(iif(` + sqlIsReplayed + `, 'true', 'false'))))
+		FROM json_each(?6) ids CROSS JOIN outbox o ON o.event_id = ids.value
+		WHERE ` + sqlIsOwn + ` AND o.aggregate_type = ?7 AND o.aggregate_id = ?8 AND json_valid(o.headers)`
 
-	firstID, lastID := c.ids.Range()
+	ids := slices.AppendSeq(slices.Clone(c.loadedIDs), maps.Keys(c.appendedIDs))
+	idsJSON, _ := json.Marshal(ids) // Strings always encode.
+
 	var eventsJSON []byte
-	row := tx.QueryRowContext(ctx, query, aggregate.Type, aggregate.ID, c.Position, firstID, lastID, c.ids.Consumer, c.EventID)
+	row := tx.QueryRowContext(ctx, query, c.sqlArgs(string(idsJSON), aggregate.Type, aggregate.ID)...)
 	if err := row.Scan(&eventsJSON); err != nil {
 		return nil, err
 	}
