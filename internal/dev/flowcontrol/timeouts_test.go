@@ -138,6 +138,7 @@ func timeoutCases() []timeoutCase {
 		{name: "serial, after an outage", maxDelay: 550, events: 60, server: serial(4.5, 5.5).during(0, 200, call.hang)},
 		{name: "serial, one hangs", maxDelay: 280, events: 60, server: serial(4.5, 5.5), hangs: span(20, 21)},
 		{name: "serial, then fast", maxDelay: 280, events: 300, server: parallel(0.9, 1.1).during(0, 200, serial(4.5, 5.5))},
+		{name: "serial, then slower but parallel", maxDelay: 1100, events: 500, server: parallel(17, 18).during(0, 300, serial(4.5, 5.5))},
 		{name: "link 6 s", maxDelay: 220, events: 40, server: shared(6, 6.5)},
 		{name: "link 1 to 12 s", maxDelay: 770, events: 100, server: shared(1, 12)},
 		{name: "link 20 s", maxDelay: 1010, events: 30, server: shared(19, 21)},

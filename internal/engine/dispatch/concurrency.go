@@ -4,7 +4,7 @@ import (
 	"time"
 )
 
-// timeoutsPerTrial is the pause after a trial that has failed, as a multiple of the timeout.
+// timeoutsPerTrial is the pause between two trials with one request, as a multiple of the timeout.
 const timeoutsPerTrial = 20
 
 // concurrencyLimit lowers the number of requests in flight when they time out because they wait for
@@ -21,6 +21,7 @@ type concurrencyLimit struct {
 	newestSuccess int // the highest request.sequence that has succeeded
 	lastLatency   time.Duration
 	minLatency    time.Duration // measured again by each success that was alone in flight
+	measuredAt    time.Time     // when minLatency was set
 	timeout       time.Duration // the duration of the last request that timed out
 
 	nextTrialAt time.Time
@@ -55,13 +56,17 @@ func (l *concurrencyLimit) recordSuccess(now time.Time, req *request, inFlight *
 	l.lastLatency = max(now.Sub(req.startedAt), time.Millisecond)
 	if inFlight.wasAlone(req) || l.minLatency == 0 || l.lastLatency < l.minLatency {
 		l.minLatency = l.lastLatency
+		l.measuredAt = now
 	}
 
 	// Below a third of the timeout, even a serial receiver has time for twice as many requests.
 	headroom := int(l.timeout / 3 / l.lastLatency)
-	if headroom > 0 || !l.latencyHasGrown() {
+	switch {
+	case headroom > 0 || !l.latencyHasGrown():
 		succeeded := l.successes - req.earlierSuccesses
 		l.slots = min(max(l.slots, succeeded*max(headroom, 2)), l.maxSlots)
+	case l.lowered() > 0 && now.Sub(l.measuredAt) > timeoutsPerTrial*l.timeout:
+		l.slots = 1 // The receiver may now be slower without any queue. One request alone shows that.
 	}
 }
 
