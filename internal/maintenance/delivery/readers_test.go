@@ -236,3 +236,20 @@ func TestManyRemindersDoNotLookLikeAnExactCount(t *testing.T) {
 	require.EqualValues(t, overdue+postponed, backlog.WaitingNow())
 	require.Equal(t, "10,000+", health.FormatCount(backlog.Scheduled))
 }
+
+func TestManyUnreadRemindersHideNoDueEvent(t *testing.T) {
+	const reminders = delivery.CountLimit + 10
+	h := newHistory(t, 0)
+	h.exec(`
+		WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?1)
+		INSERT INTO outbox_append (aggregate_type, aggregate_id, type, payload, headers)
+		SELECT 'reminder', i, 'order.due', '{}', json_object('not_before', ?2) FROM n`,
+		reminders, h.now().Add(time.Hour).Format(time.RFC3339))
+	h.append(h.newOrder(), 0)
+
+	status, err := admin.ReadStatus(t.Context(), h.db)
+
+	require.NoError(t, err)
+	require.EqualValues(t, 1, status.Consumers[0].WaitingNow())
+	require.Positive(t, h.readAsService().WaitingNow())
+}
