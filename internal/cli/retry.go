@@ -49,7 +49,12 @@ func (c *retryCmd) run(ctx context.Context, out output, verb string) error {
 	if err != nil {
 		return err
 	}
-	return c.writef(out.Out, map[string]int{verb: n}, "%d %s\n", n, verb)
+
+	document := map[string]any{verb: n}
+	if len(result.Warnings) > 0 {
+		document["warnings"] = result.Warnings
+	}
+	return c.writef(out.Out, document, "%d %s\n", n, verb)
 }
 
 func (c *retryCmd) retry(ctx context.Context, db *store.DB, s admin.Selector) (admin.RetryResult, error) {
