@@ -65,7 +65,7 @@ func TestGrowthNamesTheCommonestError(t *testing.T) {
 			require.Contains(t, b.sent[1], "invalid schema: the field total is missing")
 			require.NotContains(t, b.sent[1], "unknown customer")
 			reasons, _ := b.after(0)
-			require.Regexp(t, "14 "+state+` events, most often with the error of order/\d+: invalid schema`, reasons)
+			require.Regexp(t, "14 "+state+` events, most often with the error of order/added-\d+: invalid schema`, reasons)
 		})
 	}
 }
