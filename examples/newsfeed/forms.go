@@ -39,7 +39,7 @@ func (f *Feed) serveForm(w http.ResponseWriter, r *http.Request) {
 func (f *Feed) submit(w http.ResponseWriter, r *http.Request, user string) (author string, err error) {
 	r.Body = http.MaxBytesReader(w, r.Body, maxRequestBytes)
 	if err := r.ParseForm(); err != nil {
-		return "", badRequest("request", fmt.Sprintf("must be a form of at most %d bytes", maxRequestBytes))
+		return "", badRequest("request", fmt.Sprintf("must be a URL-encoded form of at most %d bytes", maxRequestBytes))
 	}
 
 	ctx, form := r.Context(), r.PostForm
@@ -95,7 +95,10 @@ func (f *Feed) postOnce(ctx context.Context, key, author, body string) error {
 		_, err = f.insertPost(ctx, tx, key, author, body)
 		return err
 	})
-	if _, isInvalid := errors.AsType[*outbox.InvalidEventError](err); isInvalid || errors.Is(err, outbox.ErrEventTooOld) {
+	if errors.Is(err, outbox.ErrEventTooOld) {
+		return badRequest("form", "is too old to tell whether it was posted; send it again only if the post is missing")
+	}
+	if _, isInvalid := errors.AsType[*outbox.InvalidEventError](err); isInvalid {
 		return errInvalidKey
 	}
 	return err

@@ -169,10 +169,12 @@ func checkName(field, name string) error {
 		isAllowed := unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune("-_.", r)
 		return r > unicode.MaxASCII || !isAllowed
 	})
-	isOnlyDots := strings.Trim(name, ".") == ""
 
-	if !hasValidLength || hasForbiddenRune || isOnlyDots {
+	if !hasValidLength || hasForbiddenRune {
 		return badRequest(field, fmt.Sprintf("must be 1 to %d of a-z, A-Z, 0-9, '-', '_' and '.'", maxNameBytes))
+	}
+	if strings.Trim(name, ".") == "" {
+		return badRequest(field, "must not consist only of dots")
 	}
 	return nil
 }
@@ -190,7 +192,7 @@ func checkFollow(follower, followee string) error {
 func checkText(body string) error {
 	isText := utf8.ValidString(body) && !strings.ContainsRune(body, 0)
 	if !isText || strings.TrimSpace(body) == "" || len(body) > maxPostBytes {
-		return badRequest("body", fmt.Sprintf("must be text of 1 to %d bytes", maxPostBytes))
+		return badRequest("body", fmt.Sprintf("must be text of 1 to %d bytes, and not only spaces", maxPostBytes))
 	}
 	return nil
 }
@@ -257,6 +259,8 @@ func problemOf(err error) (status int, detail, field string) {
 		return inputErr.Status, inputErr.Error(), inputErr.Field
 	case errors.Is(err, ErrNotFound):
 		return http.StatusNotFound, ErrNotFound.Error(), "id"
+	case store.IsFull(err):
+		return http.StatusServiceUnavailable, "the disk is full; nothing can be written until there is space", ""
 	case store.IsUnavailable(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		return http.StatusServiceUnavailable, "the database is unavailable; nothing was stored", ""
 	default:

@@ -47,6 +47,9 @@ type fanOutProgress struct {
 	Followers int // in the full pages
 	IsDone    bool
 	Duration  time.Duration
+
+	Failure     string // the state and the error of a page that has failed, or ""
+	IsAbandoned bool   // no event is left to continue it, as after a discard
 }
 
 // newPage returns a page with empty forms. The key of its post will be the event's id, so that a form
@@ -115,14 +118,20 @@ func (f *Feed) readPage(r *http.Request, page *webPage) (err error) {
 // so the post's version gives the progress without counting any entries.
 func (f *Feed) latestFanOuts(ctx context.Context) ([]fanOutProgress, error) {
 	const query = `
-		SELECT p.id, p.author_id, a.version - 1, p.delivered_at - p.created_at
-		FROM posts p CROSS JOIN outlog_aggregates a ON a.aggregate_type = 'post' AND a.aggregate_id = p.id || ''
+		SELECT p.id, p.author_id, coalesce(a.version - 1, 0), p.delivered_at - p.created_at,
+			coalesce(k.state || ': ' || nullif(k.last_error, ''), ''),
+			k.event_id IS NULL AND coalesce(a.last_position, 0) <= coalesce(c.position, 0)
+		FROM posts p
+			LEFT JOIN outlog_aggregates a ON a.aggregate_type = 'post' AND a.aggregate_id = p.id || ''
+			LEFT JOIN outbox o ON o.position = a.last_position
+			LEFT JOIN outlog_parked k ON k.consumer = 'feeds' AND k.event_id = o.event_id
+			LEFT JOIN outlog_consumers c ON c.name = 'feeds'
 		ORDER BY p.id DESC
 		LIMIT ?`
 
 	scan := func(rows *sql.Rows, p *fanOutProgress) error {
 		var micros sql.Null[int64]
-		if err := rows.Scan(&p.PostID, &p.AuthorID, &p.Pages, &micros); err != nil {
+		if err := rows.Scan(&p.PostID, &p.AuthorID, &p.Pages, &micros, &p.Failure, &p.IsAbandoned); err != nil {
 			return err
 		}
 

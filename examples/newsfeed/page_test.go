@@ -74,7 +74,22 @@ func TestPageShowsTheProgressOfAFanOut(t *testing.T) {
 	require.NoError(t, r.feed.Drain(t.Context()))
 	_, page := do("GET", "/", "", "")
 
-	require.Contains(t, page, "Pages so far: 2, with 6 followers")
+	require.Contains(t, page, "Stopped. Pages so far: 2, with 6 followers")
+	require.Contains(t, page, "dead: context canceled")
+}
+
+func TestPageShowsThatAFanOutWasDiscarded(t *testing.T) {
+	t.Parallel()
+	do, r := client(t)
+	r.feed.afterPage = func(context.Context, *store.Tx, pageCursor) error { return consumer.Permanent(context.Canceled) }
+	r.post(t, "star")
+	require.NoError(t, r.feed.Drain(t.Context()))
+
+	status, response := do("POST", "/outlog/status/act", formType, "do=discard&confirm=yes&reason=spam&consumer="+consumerName)
+	require.Equal(t, http.StatusOK, status, response)
+	_, page := do("GET", "/", "", "")
+
+	require.Contains(t, page, "Given up after 0 followers")
 }
 
 func TestOperatorsEndpoints(t *testing.T) {

@@ -60,7 +60,8 @@ func (s *Service) serveShop(w http.ResponseWriter, r *http.Request) {
 func (s *Service) serveShopForm(w http.ResponseWriter, r *http.Request) {
 	err := s.submit(w, r)
 	if err == nil {
-		w.Header().Set("Location", "shop") // relative, in case a proxy adds a prefix
+		samePage := url.URL{Path: "shop", RawQuery: r.URL.Query().Encode()} // relative, in case a proxy adds a prefix
+		w.Header().Set("Location", samePage.String())
 		w.WriteHeader(http.StatusSeeOther)
 		return
 	}
@@ -79,7 +80,7 @@ func (s *Service) serveShopForm(w http.ResponseWriter, r *http.Request) {
 func (s *Service) submit(w http.ResponseWriter, r *http.Request) error {
 	r.Body = http.MaxBytesReader(w, r.Body, maxBodyBytes)
 	if err := r.ParseForm(); err != nil {
-		return badRequest("body", fmt.Sprintf("must be a form of at most %d bytes", maxBodyBytes))
+		return badRequest("body", fmt.Sprintf("must be a URL-encoded form of at most %d bytes", maxBodyBytes))
 	}
 
 	switch r.PostForm.Get("do") {
@@ -129,6 +130,9 @@ func (s *Service) submitOrder(r *http.Request) (err error) {
 
 func formNumber(r *http.Request, field string) (int64, error) {
 	n, err := strconv.ParseInt(strings.TrimSpace(r.PostForm.Get(field)), 10, 64)
+	if errors.Is(err, strconv.ErrRange) {
+		return 0, badRequest(field, "has too many digits")
+	}
 	if err != nil {
 		return 0, badRequest(field, "must be a whole number")
 	}

@@ -183,6 +183,18 @@ func TestFormThatIsSentTwicePlacesOneOrder(t *testing.T) {
 	require.NotContains(t, edited.Body.String(), `value="k1"`, "the form gets a new key")
 }
 
+func TestCancellingStaysOnItsPage(t *testing.T) {
+	t.Parallel()
+	s := newServedShop(t)
+	older, newer := s.placeOrder("tea", 1), s.placeOrder("tea", 1)
+	request := formRequest(url.Values{"do": {"cancel"}, "id": {older}})
+	request.URL.RawQuery = "before=" + newer
+
+	response := s.send(request)
+
+	require.Equal(t, "shop?before="+newer, response.Header().Get("Location"))
+}
+
 func TestFormOfAnotherSiteIsRefused(t *testing.T) {
 	t.Parallel()
 	s := newServedShop(t)
