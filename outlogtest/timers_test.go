@@ -120,6 +120,13 @@ func (j *pollingJob) recordTimeout(context.Context, consumer.Event[int]) error {
 	return nil
 }
 
+// addApplyConsumer adds a consumer of the kind that waits for the stream to announce events.
+func (j *pollingJob) addApplyConsumer() {
+	ignore := func(context.Context, *store.Tx, consumer.Event[int]) error { return nil }
+	options := consumer.Options{Name: "audit", Start: consumer.Beginning, Routes: []consumer.Route{jobTimedOut.Apply(ignore)}}
+	require.NoError(j.t, j.Handle(options))
+}
+
 func (j *pollingJob) runUntil(hour int64) {
 	for j.hour.Load() < hour {
 		j.hour.Add(1)
@@ -267,6 +274,7 @@ func TestDrainFollowsAFakeClockAtOnce(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				job := startJob(t, calls)
+				job.addApplyConsumer()
 
 				began := time.Now()
 				job.runUntil(hours)
