@@ -157,7 +157,8 @@ func printPruned(
 	if result.Kept > 0 {
 		count := human.Count(result.Kept, "event that is undelivered or follows", "events that are undelivered or follow")
 		fmt.Fprintf(t, "kept\t%s\n",
-			withDirFlag(count+" an undelivered one; `outlog deliveries` lists the failed ones", dir))
+			withDirFlag(count+" an undelivered one, or whose age counts from a due time; "+
+				"`outlog deliveries` lists the failed ones", dir))
 	}
 	for _, h := range result.Holders {
 		fmt.Fprintf(t, "held\t%s\n", pruneBlockerTextWithStatus(h, status, dir, prog))

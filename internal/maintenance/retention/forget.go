@@ -42,7 +42,7 @@ func recordAgeMark(ctx context.Context, tx *store.Tx, events []outbox.Extent) er
 	now := tx.Now().UnixMicro()
 
 	// A mark is never dated in the future, and otherwise never before the previous mark.
-	const fromLatestMark = ` FROM outlog_pruned_times ORDER BY through DESC LIMIT 1`
+	const fromLatestMark = ` FROM outlog_pruned_times WHERE through > 0 ORDER BY through DESC LIMIT 1`
 	_, err := tx.ExecContext(ctx, `
 		INSERT INTO outlog_pruned_times (through, newest_at)
 		VALUES (?, min(?, max(?, coalesce((SELECT newest_at`+fromLatestMark+`), 0))))`,
@@ -68,7 +68,7 @@ func lastMarkBefore(ctx context.Context, q store.Querier, t time.Time) (mark age
 	const query = `
 		SELECT through, newest_at
 		FROM outlog_pruned_times
-		WHERE newest_at <= ?
+		WHERE through > 0 AND newest_at <= ?
 		ORDER BY through DESC
 		LIMIT 1`
 
@@ -83,7 +83,7 @@ func FirstAgeMarkSince(ctx context.Context, q store.Querier, t time.Time) (throu
 	const query = `
 		SELECT through, newest_at
 		FROM outlog_pruned_times
-		WHERE newest_at >= ?
+		WHERE through > 0 AND newest_at >= ?
 		ORDER BY through
 		LIMIT 1`
 
@@ -92,8 +92,9 @@ func FirstAgeMarkSince(ctx context.Context, q store.Querier, t time.Time) (throu
 	return through, time.UnixMicro(micros), err
 }
 
-// NewestPrunedAt returns when the newest pruned event was appended, or the zero time if nothing was
-// pruned. An older version recorded only pruned_created_at, the timestamp in that event's id.
+// NewestPrunedAt returns the latest time at which a pruned event was appended or became due, or the
+// zero time if nothing was pruned. An older version recorded only pruned_created_at, the timestamp in
+// an event's id.
 func NewestPrunedAt(ctx context.Context, q store.Querier) (time.Time, error) {
 	const query = `
 		SELECT max(pruned_created_at, coalesce((SELECT max(newest_at) FROM outlog_pruned_times), 0))
@@ -168,7 +169,7 @@ func forgetRecords(
 
 	// The earlier marks dated only events that are forgotten now.
 	err = db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `DELETE FROM outlog_pruned_times WHERE through < ?`, mark.through)
+		_, err := tx.ExecContext(ctx, `DELETE FROM outlog_pruned_times WHERE through > 0 AND through < ?`, mark.through)
 		return err
 	})
 	if err != nil {

@@ -61,7 +61,7 @@ type LoopOptions struct {
 	ForgetAfter time.Duration
 
 	// IsBudgetLow reports whether the disk budget is nearly used up. Records are then forgotten
-	// before they reach ForgetAfter, and a site's events expire regardless of their uploads.
+	// before they reach ForgetAfter, and events expire regardless of their due times and uploads.
 	IsBudgetLow func(context.Context) bool
 
 	Logger *slog.Logger
@@ -211,7 +211,12 @@ func (l *Loop) pruneEvents(ctx context.Context) error {
 	if opts.Rule == (Rule{}) {
 		return nil
 	}
-	opts.KeepUploadsFor = l.uploadRetention(ctx)
+
+	// Keeping events beyond the age of their append must never stop the import.
+	opts.isSpaceShort = l.isDiskLow() || (l.opts.IsBudgetLow != nil && l.opts.IsBudgetLow(ctx))
+	if !opts.isSpaceShort {
+		opts.KeepUploadsFor = l.uploadRetention()
+	}
 	if time.Since(l.ArchivedAt) < maxArchiveWait {
 		opts.MinArchiveEvents = minEventsPerArchiveFile // This avoids many small files.
 	}
@@ -219,6 +224,7 @@ func (l *Loop) pruneEvents(ctx context.Context) error {
 	result, err := prune(ctx, l.db, l.log, opts, &l.state)
 	if isDatabaseDiskFull(err) && UseReserve(l.db.Path(), l.opts.Logger) {
 		l.state.shortenPauses()
+		opts.isSpaceShort = true
 		opts.KeepUploadsFor = 0
 		result, err = prune(ctx, l.db, l.log, opts, &l.state)
 	}
@@ -234,20 +240,11 @@ func (l *Loop) pruneEvents(ctx context.Context) error {
 	return err
 }
 
-// uploadRetention returns Options.KeepUploadsFor for the next round. It is 0 if space is short, because
-// keeping events for a restore of headquarters must never stop a site.
-func (l *Loop) uploadRetention(ctx context.Context) time.Duration {
+// uploadRetention returns Options.KeepUploadsFor for a round with enough space.
+func (l *Loop) uploadRetention() time.Duration {
 	const anyAge = 200 * 365 * 24 * time.Hour
 
-	if l.opts.OlderThan == 0 {
-		return 0
-	}
-
-	if l.isDiskLow() || (l.opts.IsBudgetLow != nil && l.opts.IsBudgetLow(ctx)) {
-		return 0
-	}
-
-	if l.clock.hasJumpedRecently() {
+	if l.opts.OlderThan > 0 && l.clock.hasJumpedRecently() {
 		return anyAge
 	}
 	return l.opts.OlderThan

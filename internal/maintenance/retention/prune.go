@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sort"
 	"time"
 
@@ -61,6 +60,9 @@ type Options struct {
 	// Failpoint, when set, is called at the named points; an error ends the run
 	// there. For tests only.
 	Failpoint func(point string) error
+
+	// isSpaceShort makes the age of a delayed event count from its append. A Loop sets it for each round.
+	isSpaceShort bool
 }
 
 // Result describes the events that were pruned, or would be.
@@ -76,7 +78,7 @@ type Result struct {
 	Bytes  int64 `json:"bytes"`
 
 	// Kept counts the expired events that stay below the horizon, because they or earlier events
-	// of their aggregates are parked, or were uploaded recently.
+	// of their aggregates are parked, or are young by their due time or upload.
 	Kept int64 `json:"kept,omitempty"`
 
 	// Holders lists what keeps the next expired event in the log, in log order.
@@ -105,7 +107,7 @@ type pruneRun struct {
 	db  *store.DB
 	log *outbox.Log
 	*pruneState
-	uploadState
+	sparedState
 
 	// startedAt is the time at which ages are measured. With the current time, a run on a busy log
 	// might never end.
@@ -139,6 +141,7 @@ func prune(ctx context.Context, db *store.DB, log *outbox.Log, opts Options, sta
 		db:            db,
 		log:           log,
 		pruneState:    state,
+		sparedState:   sparedState{staying: map[int64]bool{}},
 		startedAt:     db.Now(),
 		nextChunkRows: initialChunkRows,
 		result:        Result{DryRun: opts.DryRun, Holders: []outbox.Holder{}, Files: []string{}},
@@ -169,9 +172,6 @@ func (r *pruneRun) execute(ctx context.Context) error {
 		return err
 	}
 
-	if err := r.readUploadState(ctx); err != nil {
-		return err
-	}
 	if err := r.revisitKept(ctx); err != nil {
 		return err
 	}
@@ -246,10 +246,10 @@ func (r *pruneRun) revisitKept(ctx context.Context) error {
 			return nil
 		}
 
-		if err := r.spareKeptUploads(ctx, page); err != nil {
+		if err := r.spareBelowHorizon(ctx, page); err != nil {
 			return err
 		}
-		finished := slices.DeleteFunc(slices.Clone(page), func(e outbox.Extent) bool { return e.Kept })
+		finished := withoutKept(page)
 		err = r.deleteInChunks(ctx, finished)
 		if isBatchOutdated(err) {
 			r.revisitAfter = 0
@@ -316,7 +316,7 @@ func (r *pruneRun) readPrunablePage(ctx context.Context, after, logBytes int64) 
 	}
 
 	// This step follows the holders, so that it sees each upload that has moved the relay's cursor.
-	if page, err = r.spareRecentUploads(ctx, page, logBytes); err != nil {
+	if page, err = r.spareAboveHorizon(ctx, page, logBytes); err != nil {
 		return nil, err
 	}
 

@@ -45,10 +45,6 @@ func (s *site) delay(position int64) {
 		UPDATE outlog_relay SET position = ?1 WHERE name = 'upstream'`, position)
 }
 
-func (s *site) wait(d time.Duration) { s.now.Add(d.Microseconds()) }
-
-func (s *site) positions() []int64 { return s.column(`SELECT position FROM outbox ORDER BY 1`) }
-
 var dayAfterUpload = retention.Options{Rule: retention.Rule{OlderThan: day}, KeepUploadsFor: day}
 
 // TestRandomUploads: through outages and reminders, a site has exactly the events that it has not

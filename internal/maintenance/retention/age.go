@@ -1,0 +1,224 @@
+package retention
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"slices"
+	"time"
+
+	"outlog/internal/base/private"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// An event's age usually counts from its append. It counts from a later time for a delayed event (its
+// due time), and at a site (its upload; see upload.go). Pruning passes such an event, and spares it and
+// the later events of its aggregate below the horizon. Rule.MaxBytes and Rule.Through apply regardless.
+
+// sparedState is what a pruneRun knows about the events that stay below the horizon.
+type sparedState struct {
+	// sparedBytes is the size of the finished events below the horizon, which logSize leaves out.
+	sparedBytes    int64
+	hasSparedBytes bool
+
+	// staying has the positions of the expired events that this run has left in the log.
+	staying map[int64]bool
+
+	// newestDueAt is the latest past due time of the events that this run has chosen to delete.
+	newestDueAt time.Time
+}
+
+// ageFacts has the later times from which an event's age may count.
+type ageFacts struct {
+	position int64
+	previous int64     // the aggregate's previous position, or 0 if the log does not have that event
+	dueAt    time.Time // zero unless the event was delayed, and is not cancelled
+	upload   upload
+}
+
+// lastActionSQL returns when an operator last took an action on the event o, at any consumer or relay.
+func lastActionSQL(outcome string) string {
+	return `(
+		SELECT max(at) FROM outlog_attempts
+		WHERE consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream'))
+			AND event_id = o.event_id AND outcome = '` + outcome + `')`
+}
+
+// readAgeFacts returns the facts of a page's events by position. The page must not be empty.
+func (r *pruneRun) readAgeFacts(ctx context.Context, page []outbox.Extent) (map[int64]ageFacts, error) {
+	query := `
+		SELECT o.position, coalesce((SELECT position FROM outbox WHERE position = o.previous_position), 0),
+			o.created_at, iif(is_delayed, o.headers, ''),
+			iif(is_delayed, ` + lastActionSQL("retried") + `, NULL),
+			iif(is_delayed, ` + lastActionSQL("discarded") + `, NULL) IS NOT NULL,
+			p.published_at, coalesce(p.first_position = p.last_position, 0)
+		FROM (
+			SELECT *, instr(headers, '"` + outbox.NotBefore + `"')
+				AND position NOT IN (SELECT position FROM outlog_superseded) AS is_delayed
+			FROM outbox) o
+		` + joinUploadsSQL + `
+		WHERE o.position BETWEEN ? AND ?`
+
+	list, err := store.All(ctx, private.Reader(r.db), r.scanAgeFacts, query, page[0].Position, page[len(page)-1].Position)
+	if err != nil {
+		return nil, fmt.Errorf("read the times of delays and uploads: %w", err)
+	}
+
+	byPosition := make(map[int64]ageFacts, len(list))
+	for _, facts := range list {
+		byPosition[facts.position] = facts
+	}
+	return byPosition, nil
+}
+
+func (r *pruneRun) scanAgeFacts(rows *sql.Rows, facts *ageFacts) error {
+	var event outbox.Record
+	var createdAt int64
+	var retriedAt, uploadedAt sql.Null[int64]
+	var isDiscarded bool
+	err := rows.Scan(&facts.position, &facts.previous, &createdAt, &event.RawHeaders,
+		&retriedAt, &isDiscarded, &uploadedAt, &facts.upload.isSingle)
+	if err != nil {
+		return err
+	}
+	if uploadedAt.Valid {
+		facts.upload.at = time.UnixMicro(uploadedAt.V)
+	}
+
+	// Before its time, an operator may have sent or cancelled the event. If another consumer still
+	// waits for it, its parked row keeps it.
+	notBefore, _ := event.NotBefore() // An invalid time delays nothing.
+	isAhead := notBefore.After(r.db.Now())
+	isCancelled := isAhead && isDiscarded
+	switch {
+	case isAhead && retriedAt.Valid:
+		facts.dueAt = time.UnixMicro(retriedAt.V)
+	case notBefore.After(time.UnixMicro(createdAt)) && !isCancelled:
+		facts.dueAt = notBefore
+	}
+	return nil
+}
+
+// isYoungByDueTime reports whether a delayed event has yet to expire by age. Under a rule without an
+// age, it never does.
+func (r *pruneRun) isYoungByDueTime(facts ageFacts) bool {
+	if facts.dueAt.IsZero() || r.isSpaceShort {
+		return false
+	}
+	return r.OlderThan == 0 || r.startedAt.Sub(facts.dueAt) <= r.OlderThan
+}
+
+// spareAboveHorizon marks the events of an expired page as Kept that are young by a later time. It ends
+// the page at the first range that was uploaded recently. logBytes is the size of the log from the
+// page's first event on.
+func (r *pruneRun) spareAboveHorizon(ctx context.Context, page []outbox.Extent, logBytes int64) ([]outbox.Extent, error) {
+	if len(page) == 0 {
+		return page, nil
+	}
+	factsByPosition, err := r.readAgeFacts(ctx, page)
+	if err != nil {
+		return nil, err
+	}
+
+	for i, event := range page {
+		facts := factsByPosition[event.Position]
+		mayStay := !r.expiresAtAnyAge(event, logBytes)
+		if mayStay && r.isRecent(facts.upload) && !facts.upload.isSingle {
+			return page[:i], nil
+		}
+
+		isYoung := r.isRecent(facts.upload) || r.isYoungByDueTime(facts)
+		r.markKept(&page[i], facts, (isYoung && mayStay) || r.followsKept(facts, r.result.Through))
+		logBytes -= event.Bytes + eventOverheadBytes
+	}
+	return page, nil
+}
+
+// spareBelowHorizon marks the events as Kept that an earlier run has passed, and that are still young
+// by a later time.
+func (r *pruneRun) spareBelowHorizon(ctx context.Context, page []outbox.Extent) error {
+	if len(withoutKept(page)) == 0 {
+		return nil
+	}
+	factsByPosition, err := r.readAgeFacts(ctx, page)
+	if err != nil {
+		return err
+	}
+	if err := r.measureSpared(ctx); err != nil {
+		return err
+	}
+
+	for i, event := range page {
+		facts := factsByPosition[event.Position]
+		mayStay := !r.expiresAtAnyAge(event, r.logSize.bytes+r.sparedBytes)
+		isYoung := r.isYoungSingleUpload(event, facts.upload) || r.isYoungByDueTime(facts)
+
+		r.markKept(&page[i], facts, (isYoung && mayStay) || r.followsKept(facts, r.revisitAfter))
+		if !page[i].Kept {
+			r.sparedBytes -= event.Bytes + eventOverheadBytes
+		}
+	}
+	return nil
+}
+
+// measureSpared sets sparedBytes once in a run, if the rule limits the log's size.
+func (r *pruneRun) measureSpared(ctx context.Context) error {
+	if r.MaxBytes == 0 || r.hasSparedBytes {
+		return nil
+	}
+
+	r.hasSparedBytes = true
+	for after := int64(0); ; {
+		page, err := r.log.Extents(ctx, after, maxChunkRows)
+		if err != nil {
+			return err
+		}
+		page = eventsThrough(page, r.result.From)
+		if len(page) == 0 {
+			return nil
+		}
+
+		r.sparedBytes += storedBytes(withoutKept(page))
+		after = page[len(page)-1].Position
+	}
+}
+
+func withoutKept(events []outbox.Extent) []outbox.Extent {
+	return slices.DeleteFunc(slices.Clone(events), func(e outbox.Extent) bool { return e.Kept })
+}
+
+// followsKept reports whether the previous event of the same aggregate stays in the log. An aggregate's
+// history must have no holes. The deletions up to the position doneThrough have been made.
+func (r *pruneRun) followsKept(facts ageFacts, doneThrough int64) bool {
+	wasLeft := facts.previous > 0 && facts.previous <= doneThrough && !r.DryRun
+	return wasLeft || r.staying[facts.previous]
+}
+
+// markKept records whether an event stays, because it is parked or because mustStay is true.
+func (r *pruneRun) markKept(event *outbox.Extent, facts ageFacts, mustStay bool) {
+	event.Kept = event.Kept || mustStay
+	if event.Kept {
+		r.staying[event.Position] = true
+		return
+	}
+
+	delete(r.staying, event.Position)
+	if facts.dueAt.After(r.newestDueAt) && !facts.dueAt.After(r.db.Now()) {
+		r.newestDueAt = facts.dueAt
+	}
+}
+
+// recordNewestDue stores newestDueAt for NewestPrunedAt. It uses the position 0, which no age mark has.
+func (r *pruneRun) recordNewestDue(ctx context.Context, tx *store.Tx) error {
+	const query = `
+		INSERT INTO outlog_pruned_times (through, newest_at) VALUES (0, ?1)
+		ON CONFLICT DO UPDATE SET newest_at = ?1 WHERE newest_at < ?1`
+
+	hasAgeMarks := r.Needs.PassParked // Both need the same version of the log's format.
+	if r.newestDueAt.IsZero() || !hasAgeMarks {
+		return nil
+	}
+	_, err := tx.ExecContext(ctx, query, r.newestDueAt.UnixMicro())
+	return err
+}
