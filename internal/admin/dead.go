@@ -39,7 +39,7 @@ func ListFailed(ctx context.Context, db *store.DB, consumer string, states State
 	if limit <= 0 {
 		limit = math.MaxInt32
 	}
-	events, err := s.failureSelector().List(ctx, private.Reader(db), limit)
+	events, err := s.failureSelector(db.Now()).List(ctx, private.Reader(db), limit)
 	if err != nil {
 		return nil, fmt.Errorf("list dead letters: %w", err)
 	}
@@ -106,7 +106,7 @@ func (s Selector) Groups(ctx context.Context, db *store.DB) ([]DeadGroup, error)
 	if err != nil {
 		return nil, err
 	}
-	groups, err := s.failureSelector().Groups(ctx, private.Reader(db))
+	groups, err := s.failureSelector(db.Now()).Groups(ctx, private.Reader(db))
 	if err != nil {
 		return nil, fmt.Errorf("group dead letters: %w", err)
 	}

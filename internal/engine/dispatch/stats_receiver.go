@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
+	"outlog/outbox"
 )
 
 const (
@@ -24,9 +25,9 @@ type ReceiverState struct {
 
 // NoSubscriberEvents describes the events that a broker has accepted without having a subscriber.
 type NoSubscriberEvents struct {
-	Count           int64
-	OldestCreatedAt time.Time
-	LastSentAt      time.Time
+	Count       int64
+	OldestDueAt time.Time
+	LastSentAt  time.Time
 }
 
 // Advice says how to send the events to a target again, and how to prevent a repeat.
@@ -34,7 +35,7 @@ func (e NoSubscriberEvents) Advice(target string) string {
 	return fmt.Sprintf("if a subscriber needs them, connect it and run `outlog resend --target %s --since %s`, "+
 		"unless `outlog history` shows that this was done; "+
 		"with a persistent session, the broker keeps messages while the subscriber is away",
-		human.ShellQuote(target), e.OldestCreatedAt.UTC().Format(time.RFC3339))
+		human.ShellQuote(target), e.OldestDueAt.UTC().Format(time.RFC3339))
 }
 
 // forgetIfOld resets e after noSubscriberMaxAge without another such event.
@@ -69,15 +70,23 @@ func (s *Stats) recordConcurrency(lowered int) {
 	}
 }
 
+// replayTime returns a time from which `outlog resend --since` selects an event that is sent now.
+func replayTime(event *outbox.Record, now time.Time) time.Time {
+	if event.Wait(now) > 0 { // An operator has ended its delay.
+		return event.CreatedAt
+	}
+	return event.DueAt()
+}
+
 // recordNoSubscriber counts an event that no subscriber has received, and logs a rate-limited warning.
-func (s *Stats) recordNoSubscriber(now, createdAt time.Time) {
+func (s *Stats) recordNoSubscriber(now, dueAt time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	events := &s.receiver.NoSubscriber
 	events.forgetIfOld(now)
 	events.Count++
-	events.OldestCreatedAt = earlier(events.OldestCreatedAt, createdAt)
+	events.OldestDueAt = earlier(events.OldestDueAt, dueAt)
 	events.LastSentAt = now
 
 	if now.Sub(s.noSubscriberWarnedAt) >= noSubscriberWarningInterval {

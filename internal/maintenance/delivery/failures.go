@@ -21,6 +21,7 @@ type FailureSelector struct {
 	// parked.AwaitsRetry, parked.IsPostponed, IsRerunningSQL, or several of them in parentheses.
 	Condition string
 	Filter    Filter
+	Now       time.Time // required if Filter has a period
 	Aggregate outbox.Aggregate
 
 	// OnlyDead promises that Condition implies parked.IsDead, so that the index of dead events can
@@ -61,7 +62,8 @@ func (s FailureSelector) whereCondition() string {
 	if s.Filter != (Filter{}) {
 		where += ` AND EXISTS (
 			SELECT 1 FROM outbox o
-			WHERE o.position = outlog_parked.position AND ` + matchesFilterSQL("outlog_parked.status") + `)`
+			WHERE o.position = outlog_parked.position
+				AND ` + matchesFilterSQL("outlog_parked.consumer", "?13", "outlog_parked.status") + `)`
 	}
 
 	if s.EventID != "" {
@@ -76,8 +78,8 @@ func (s FailureSelector) args() []any { return s.argsWithLimit(0) }
 func (s FailureSelector) argsWithLimit(limit int) []any {
 	return slices.Concat(
 		[]any{s.EventID, s.Fingerprint, s.Consumer, limit}, // ?1 to ?4
-		s.Filter.args(),                         // ?5 to ?10
-		[]any{s.Aggregate.Type, s.Aggregate.ID}, // ?11 and ?12
+		s.Filter.args(), // ?5 to ?10
+		[]any{s.Aggregate.Type, s.Aggregate.ID, s.Now.UnixMicro()}, // ?11 to ?13
 	)
 }
 

@@ -33,7 +33,7 @@ func parkedStateSQL(now, isStopped string) string {
 // Only an event with a not_before can be superseded. An operator's retry ends a delay.
 func eventStateSQL(now string) string {
 	return `CASE
-		WHEN NOT instr(o.headers, '"` + outbox.NotBefore + `"') THEN 'waiting'
+		WHEN NOT ` + hasNotBeforeSQL + ` THEN 'waiting'
 		WHEN ` + parked.IsSuperseded + ` THEN 'skipped'
 		WHEN ` + notBeforeSQL + ` > ` + now + ` AND NOT EXISTS (
 			SELECT 1 FROM outlog_attempts
@@ -54,6 +54,17 @@ func isParkedUntilLaterSQL(now string) string {
 // milliseconds.
 const notBeforeSQL = `iif(json_valid(o.headers),
 	CAST(round(unixepoch(o.headers ->> '` + outbox.NotBefore + `', 'subsec') * 1000) AS INTEGER) * 1000, NULL)`
+
+// hasNotBeforeSQL is a cheap condition that every delayed event o meets.
+const hasNotBeforeSQL = `instr(o.headers, '"` + outbox.NotBefore + `"')`
+
+// sentEarlyAtSQL returns when an operator ended the delay of the event o at a consumer, or NULL.
+func sentEarlyAtSQL(consumer string) string {
+	return `(
+		SELECT min(a.at) FROM outlog_attempts a
+		WHERE a.consumer = ` + consumer + ` AND a.event_id = o.event_id AND a.outcome = 'retried'
+			AND a.at < ` + notBeforeSQL + `)`
+}
 
 // notBeforeAtSQL is notBeforeSQL for the event at a position.
 func notBeforeAtSQL(position string) string {
