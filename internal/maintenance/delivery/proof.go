@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"maps"
 
 	"outlog/internal/base/damage"
 	"outlog/internal/base/private"
@@ -32,6 +33,11 @@ type Proof struct {
 // IsParked reports whether a consumer or relay has parked the event at a position.
 func (p *Proof) IsParked(position int64) bool {
 	return p.parkedPositions[position/64]&(1<<(position%64)) != 0
+}
+
+// Equal reports whether two proofs show the same events as finished.
+func (p *Proof) Equal(other *Proof) bool {
+	return p.Horizon == other.Horizon && maps.Equal(p.parkedPositions, other.parkedPositions)
 }
 
 func (p *Proof) markParked(position int64) {

@@ -37,3 +37,6 @@ func (in *Intake) StepAndRecord(ctx context.Context) error {
 	in.recordResult(ctx, err)
 	return err
 }
+
+// WakeByCommit schedules the work that a commit to the log does.
+func (in *Intake) WakeByCommit() { in.onLogCommit() }

@@ -131,3 +131,36 @@ func TestRowsStayInASharedTable(t *testing.T) {
 		})
 	}
 }
+
+// TestEachCommitThatFinishesAnEventRemovesItsRow finishes events in a random order, without any change
+// of the application's file, and with commits in between that finish none.
+func TestEachCommitThatFinishesAnEventRemovesItsRow(t *testing.T) {
+	t.Parallel()
+	const rows = 8
+	r := newRig(t, store.Options{})
+	r.exec(`PRAGMA journal_mode = wal`)
+	for n := range rows + 1 { // The last row always stays.
+		r.insert(n, fmt.Sprint(n))
+	}
+	r.follow()
+	r.finish("crm", 0)
+	r.update(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
+		SELECT 'crm', event_id, position, aggregate_type, aggregate_id, 'dead', 0 FROM outbox WHERE position > 1`)
+	r.follow()
+	afterCommit := func() []string {
+		r.in.WakeByCommit()
+		r.stepUntilIdle()
+		return r.rows()
+	}
+
+	r.finish("crm", everything)
+	require.Len(t, afterCommit(), rows, "the cursor has finished the first event")
+
+	const firstDead = 2
+	for finished, i := range rand.New(rand.NewPCG(testkit.Seed(t), 0)).Perm(rows - 1) {
+		require.Len(t, afterCommit(), rows-finished)
+
+		r.update(`DELETE FROM outlog_parked WHERE position = ?`, firstDead+i)
+		require.Len(t, afterCommit(), rows-finished-1)
+	}
+}

@@ -7,6 +7,7 @@ import (
 
 	"outlog/internal/base/private"
 	"outlog/internal/base/sqlcode"
+	"outlog/internal/maintenance/delivery"
 )
 
 // remover deletes finished rows while the intake runs. Each pass first gets a new proof of which
@@ -24,16 +25,27 @@ type remover struct {
 	proving       sync.WaitGroup // It tracks the proofs that this remover has started.
 	sweep         *ledgerSweep   // It is nil until the pass has its proof.
 
+	// sweptProof is the proof of the last pass, if a sweep with an equal proof would be in vain. Many
+	// commits finish no event, and a sweep costs several times as much as a proof.
+	sweptProof *delivery.Proof
+
 	// hasWaitingRows is true if the latest pass has met unfinished events, so a commit to the log
 	// may give the next pass work.
 	hasWaitingRows bool
 }
 
-func (r *remover) requestPass() { r.schedule.request() }
+// requestPass requests a pass because the ledger may have changed.
+func (r *remover) requestPass() {
+	r.sweptProof = nil
+	if r.sweep != nil {
+		r.sweep.mayDiffer = true
+	}
+	r.schedule.request()
+}
 
 // recordImport requests a pass for rows that have entered the ledger.
 func (r *remover) recordImport(rows int64) {
-	r.schedule.request()
+	r.requestPass()
 	r.countRows(rows)
 }
 
@@ -117,6 +129,12 @@ func (r *remover) nextFinishedRows(ctx context.Context) (rows []RowRef, proofDel
 			return nil, 0, attempt.err
 		}
 		r.sweep = newLedgerSweep(attempt.proof)
+		if r.sweptProof != nil && r.sweptProof.Equal(attempt.proof) {
+			r.sweep.isDone = true
+			r.hasWaitingRows = true
+			return nil, 0, nil
+		}
+		r.sweptProof = nil
 	}
 
 	startedAt := time.Now()
@@ -164,6 +182,9 @@ func (r *remover) retryPassLater(deleted int64) {
 // finishPass ends a successful pass through the ledger. It frees the pass's memory, and sets the
 // pause before the next pass.
 func (r *remover) finishPass(ctx context.Context) error {
+	if r.sweep.hasWaitingRows && !r.sweep.mayDiffer {
+		r.sweptProof = r.sweep.proof
+	}
 	r.sweep = nil
 	r.outdatedProof = nil
 	r.failureDelay = 0

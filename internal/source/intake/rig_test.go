@@ -82,6 +82,11 @@ func (r *rig) insert(aggregateID, payload any) {
 func (r *rig) follow() {
 	r.t.Helper()
 	r.in.Wake()
+	r.stepUntilIdle()
+}
+
+func (r *rig) stepUntilIdle() {
+	r.t.Helper()
 	for more := true; more; {
 		var err error
 		more, err = r.in.Step(r.t.Context())
