@@ -18,6 +18,8 @@ type CountCache struct {
 	mu      sync.Mutex
 	version logVersion
 	entries *sync.Map // cacheKey to cacheEntry, all read at version
+
+	searches sync.Map // consumer to subscribedEvents, valid across versions
 }
 
 // logVersion identifies the content of a log. SQLite's data_version changes with each commit of
@@ -37,7 +39,7 @@ type cacheEntry struct {
 // cachingSnapshot is a read transaction, with the counts that are known for its content.
 type cachingSnapshot struct {
 	store.Querier
-	entries *sync.Map
+	entries, searches *sync.Map
 }
 
 // View calls read with a snapshot of the log, in which this package's counts use the cache.
@@ -58,7 +60,7 @@ func (c *CountCache) View(ctx context.Context, db *store.DB, read func(store.Que
 	if err != nil {
 		return err
 	}
-	return read(cachingSnapshot{Querier: tx, entries: c.entriesAt(version)})
+	return read(cachingSnapshot{Querier: tx, entries: c.entriesAt(version), searches: &c.searches})
 }
 
 // CountUnrouted caches consumerstate.CountUnrouted, which scans the index entries of all dead events.
@@ -96,6 +98,9 @@ func (c *CountCache) entriesAt(version logVersion) *sync.Map {
 	}
 	return c.entries
 }
+
+// expired is the expiry time of a result that must not be reused.
+const expired int64 = 0
 
 // cachedUntilDue returns the result of read, or an earlier result if q comes from a CountCache. read
 // also returns when its result expires, in Unix microseconds. Callers must not modify the result.
