@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -35,11 +36,34 @@ func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]de
 		names = append(consumers, parked.Relay, parked.Upstream)
 	}
 
+	if page.State == delivery.Running {
+		return listRunning(ctx, db, page, names)
+	}
 	list, err := page.ListAcross(ctx, db, names, states)
 	if err != nil {
 		return nil, err
 	}
 	return list, AddLiveState(ctx, db, list)
+}
+
+// listRunning returns a page of the running deliveries, longest first. It sorts all of them, because a
+// lease can be older than the start that the database has. Concurrency limits their number.
+func listRunning(ctx context.Context, db *store.DB, page delivery.Page, names []string) ([]delivery.Delivery, error) {
+	end := page.Offset + page.Limit
+	all := page
+	all.Offset = 0
+	all.Limit = max(end, delivery.CountLimit)
+
+	list, err := all.ListAcross(ctx, db, names, []delivery.State{delivery.Running})
+	if err != nil {
+		return nil, err
+	}
+	if err := AddLiveState(ctx, db, list); err != nil {
+		return nil, err
+	}
+
+	slices.SortStableFunc(list, func(a, b delivery.Delivery) int { return a.Since.Compare(b.Since) })
+	return list[min(page.Offset, len(list)):min(end, len(list))], nil
 }
 
 // WithStatus prefixes a response's text with its status code, unless the code is 0 or the text

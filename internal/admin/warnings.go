@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -50,6 +51,28 @@ func idleWarning(ctx context.Context, db *store.DB, name string) (string, error)
 		return "no running service has " + name + ", so nothing is sent until a service starts with that target", nil
 	}
 	return "", nil
+}
+
+// blockedWarnings warns of each of the named consumers at which an event waits behind an earlier one.
+// It returns none for an empty id, because the events of a larger selection wait for each other.
+func blockedWarnings(ctx context.Context, db *store.DB, eventID string, names []string) (warnings []string) {
+	if eventID == "" {
+		return nil
+	}
+
+	blocked := delivery.FailureSelector{EventID: eventID, Condition: `+state = 'blocked'`}
+	blockedAt, err := blocked.Consumers(ctx, private.Reader(db))
+	if err != nil {
+		return []string{fmt.Sprintf("cannot tell whether an earlier event blocks %s: %v", eventID, err)}
+	}
+	for _, name := range blockedAt {
+		if slices.Contains(names, name) {
+			warnings = append(warnings, fmt.Sprintf(
+				"%s gets the event only after an earlier one of its aggregate, which `outlog explain %s` shows",
+				cmp.Or(relayTitles[name], name), human.ShellQuote(eventID)))
+		}
+	}
+	return warnings
 }
 
 // consumers returns the sorted names of the selected deliveries' consumers.

@@ -80,3 +80,28 @@ func TestRetryWarnsOnlyOfTheSelectedTargets(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{"crm is paused, so nothing is sent before `outlog resume crm`"}, result.Warnings)
 }
+
+func TestRetryWarnsOfAnEarlierEvent(t *testing.T) {
+	t.Parallel()
+	r := newRig(t)
+	r.append("a")
+	r.remind("a", time.Now().Add(time.Hour))
+	r.park("crm", "a/1 dead", "a/2 blocked")
+
+	result, err := admin.Retry(t.Context(), r.op, admin.Selector{EventID: r.id("a/2")}, "")
+
+	require.NoError(t, err)
+	require.Contains(t, result.Warnings,
+		"crm gets the event only after an earlier one of its aggregate, which `outlog explain "+r.id("a/2")+"` shows")
+}
+
+func TestWhyUnchangedLeavesOutTargetsOfOtherTypes(t *testing.T) {
+	t.Parallel()
+	r := newRigWithReminder(t, `SELECT 1`)
+
+	why, err := admin.WhyUnchanged(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")})
+
+	require.NoError(t, err)
+	require.Contains(t, why, "at crm")
+	require.NotContains(t, why, "at mail")
+}

@@ -55,6 +55,7 @@ type action struct {
 
 	// ReturnTo is "overview" or "list". If it is empty, ReturnURL chooses the page.
 	ReturnTo string
+	Skip     string // the offset of the list's page that the action came from
 
 	confirmation
 	PreviewKey string // the key of previewed in console.previews
@@ -81,7 +82,7 @@ var buttonLabels = map[string]string{
 }
 
 // Button returns the label of the action's button.
-func (a action) Button() string { return buttonLabels[a.Name] }
+func (a action) Button() string { return cmp.Or(a.buttonLabel, buttonLabels[a.Name]) }
 
 // NeedsReason reports whether a reason is required.
 func (a action) NeedsReason() bool { return a.Name == "discard" }
@@ -92,10 +93,15 @@ func (a action) NeedsPayload() bool { return a.Name == "correct" }
 // ReturnURL returns the relative URL of the page that the action came from. It ends in ? or &,
 // so that the caller can append a parameter.
 func (a action) ReturnURL() string {
+	var page string
+	if offset, _ := strconv.Atoi(a.Skip); offset > 0 {
+		page = fmt.Sprintf("skip=%d&", offset)
+	}
+
 	switch {
 	case a.Filters != "":
 		filters, _ := url.ParseQuery(a.Filters)
-		return "deliveries?" + filters.Encode() + "&"
+		return "deliveries?" + filters.Encode() + "&" + page
 	case a.ReturnTo == "overview" || a.isAboutTable():
 		return "?"
 	case a.Consumer == parked.InvalidRows:
@@ -103,7 +109,7 @@ func (a action) ReturnURL() string {
 	case a.EventID != "" && a.ReturnTo != "list":
 		return "event/" + url.PathEscape(a.EventID) + "?"
 	case a.ReturnTo == "list":
-		return a.kind + "/" + url.PathEscape(a.Consumer) + "?state=" + url.QueryEscape(string(a.State)) + "&"
+		return a.kind + "/" + url.PathEscape(a.Consumer) + "?state=" + url.QueryEscape(string(a.State)) + "&" + page
 	}
 	return a.kind + "/" + url.PathEscape(a.Consumer) + "?"
 }
@@ -202,6 +208,7 @@ func parseAction(r *http.Request) action {
 		Payload:     field("payload"),
 		Reason:      strings.TrimSpace(field("reason")),
 		ReturnTo:    field("back"),
+		Skip:        field("skip"),
 		PreviewKey:  field("shown"),
 		kind:        consumerKind(r.Context()),
 	}

@@ -193,3 +193,16 @@ func TestRetryWarnsOfAPausedConsumer(t *testing.T) {
 	_, body := get(t, pages, "/status/"+strings.TrimPrefix(response.Header().Get("Location"), "./"))
 	require.Contains(t, body, "stock &amp; co is paused, so nothing is sent before")
 }
+
+func TestActionReturnsToItsPageOfTheList(t *testing.T) {
+	_, pages, _, _ := shop(t)
+	form := url.Values{"do": {"redrive"}, "consumer": {"stock & co"}, "back": {"list"}, "state": {"dead"}, "skip": {"1"}}
+	const field = `name="skip" value="1"`
+
+	_, list := get(t, pages, "/status/consumer/stock%20&%20co?state=dead&skip=1")
+	require.Contains(t, list, field)
+	require.Contains(t, post(pages, form).Body.String(), field)
+
+	form.Set("confirm", "yes")
+	require.Contains(t, post(pages, form).Header().Get("Location"), "?state=dead&skip=1&")
+}

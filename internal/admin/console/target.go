@@ -233,7 +233,8 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	if p.NextAttempt, err = delivery.NextAttempt(ctx, private.Reader(db), name); err != nil {
 		return nil, err
 	}
-	if p.Scheduled > 0 && p.NextDue.Before(p.NextAttempt) {
+	hasOnlyDelayedEvents := p.NextAttempt.IsZero() && !p.HasSendableEvents()
+	if p.Scheduled > 0 && (hasOnlyDelayedEvents || p.NextDue.Before(p.NextAttempt)) {
 		p.NextAttempt = p.NextDue
 	}
 	// While the circuit breaker is tripped, nothing is sent before its next probe.
@@ -264,10 +265,7 @@ func (p *targetPage) readDeliveries(ctx context.Context, db *store.DB, query url
 		Limit:          deliveriesPerPage + 1, // The extra row shows whether there is a next page.
 	}
 
-	if p.Deliveries, err = p.ListQuery.List(ctx, db); err != nil {
-		return err
-	}
-	if err := admin.AddLiveState(ctx, db, p.Deliveries); err != nil {
+	if p.Deliveries, err = admin.ListDeliveries(ctx, db, p.ListQuery); err != nil {
 		return err
 	}
 	refineStatuses(ctx, p.Deliveries)

@@ -1,0 +1,64 @@
+package run
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/admin"
+	"outlog/internal/maintenance/delivery"
+	"outlog/store"
+)
+
+func TestRetrySendsASetAsideReminderNow(t *testing.T) {
+	t.Parallel()
+	a, mail := newApp(t), newReceiver(t)
+	mailTakes := func(types string) *Config {
+		return a.config("deliver: { mail: { webhook: " + mail.url + ", types: " + types + " } }\n")
+	}
+	a.emitWith("1", "Remind", `7`, notBefore(time.Now().Add(24*time.Hour)))
+	once(t, mailTakes("Remind"))
+	s := launch(t, mailTakes("Other"))
+	s.shows("target/mail?state=dead", ">set aside<")
+	events, _, err := admin.Explain(t.Context(), s.node.Store(), "order/1")
+	require.NoError(t, err)
+
+	_, err = admin.Retry(t.Context(), s.node.Store(), admin.Selector{EventID: events[0].EventID}, "")
+
+	require.NoError(t, err)
+	require.Equal(t, []string{"7"}, mail.next(t, 1))
+}
+
+func TestNextAttemptShowsALoneReminder(t *testing.T) {
+	t.Parallel()
+	a := newApp(t)
+	a.emitWith("1", "Remind", `{}`, notBefore(time.Now().Add(24*time.Hour)))
+	s := launch(t, a.config("deliver: { mail: { webhook: "+newReceiver(t).url+" } }\n"))
+
+	page := s.shows("target/mail", "delayed <b>1</b>")
+
+	require.Regexp(t, `Next attempt(\s|<[^>]*>)*in \d`, page)
+}
+
+func TestRunningJobsAreSortedByTheirLeases(t *testing.T) {
+	t.Parallel()
+	a := newApp(t)
+	a.emit("longest", "Report", `{}`)
+	s := launch(t, a.config("deliver: { reports: { pull: true } }\n"))
+	s.worker("?lease=1h", "")
+	s.shows("target/reports?state=running", "running <b>1</b>")
+	a.emit("newest", "Report", `{}`)
+	s.worker("?lease=1h", "")
+	s.shows("target/reports?state=running", "running <b>2</b>")
+
+	// A restart claims the leased events again, in any order.
+	require.NoError(t, s.node.Update(t.Context(), func(tx *store.Tx) error {
+		_, err := tx.ExecContext(t.Context(), `UPDATE outlog_parked SET started_at = ? - position`, tx.Now().UnixMicro())
+		return err
+	}))
+	running, err := admin.ListDeliveries(t.Context(), s.node.Store(), delivery.Page{State: delivery.Running, Limit: 1})
+
+	require.NoError(t, err)
+	require.Equal(t, "longest", running[0].AggregateID)
+}
