@@ -46,11 +46,18 @@ func (n *Node) monitorHealth(ctx context.Context) {
 	wasDamaged := n.hasDamageIncident(openIncidents)
 	integrityMonitor.Go(func() { n.monitorIntegrity(ctx, wasDamaged) })
 
-	var lastDelayMinute time.Time
-	for checkCount := 0; retry.Sleep(ctx, rules.CheckInterval); checkCount++ {
+	ensureReserve := func() {
 		if err := platform.EnsureReserve(n.db.Path()); err != nil {
 			log.Debug("no reserve for a full disk", "error", err)
 		}
+	}
+	if n.opts.hasRetention() { // Its next start needs the reserve if the disk fills before the first check.
+		ensureReserve()
+	}
+
+	var lastDelayMinute time.Time
+	for checkCount := 0; retry.Sleep(ctx, rules.CheckInterval); checkCount++ {
+		ensureReserve()
 
 		facts, otherReasons := n.checkHealth(ctx, regularCheckTimeout)
 		if ctx.Err() != nil {

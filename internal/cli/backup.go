@@ -2,7 +2,9 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 
 	"outlog/internal/base/human"
@@ -28,6 +30,9 @@ func (c *backupCmd) Run(ctx context.Context, out output, config *runner.Config) 
 	}
 	defer db.Close()
 
+	if _, err := os.Lstat(c.To); errors.Is(err, os.ErrNotExist) {
+		defer os.Remove(c.To) // This removes the new directory only if the backup has left it empty.
+	}
 	if _, _, err := createEmptyDir("each backup", c.To); err != nil {
 		return err
 	}

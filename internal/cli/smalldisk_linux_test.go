@@ -162,3 +162,24 @@ func TestUpgradeChecksSpaceForItsCopy(t *testing.T) {
 	require.Len(t, copies, 1)
 	require.Contains(t, call(t, t.Context(), "doctor --dir data").stdout, "iB in "+filepath.Base(copies[0]))
 }
+
+func TestNodeWithRetentionHasItsReserveFromTheStart(t *testing.T) {
+	mountSmallData(t)
+	n, err := openAsRun(t, node.Options{Retention: time.Hour})
+	require.NoError(t, err)
+
+	require.NoError(t, n.Start(t.Context()))
+	require.NoError(t, n.Close())
+
+	require.FileExists(t, "data/outlog.db.reserve")
+}
+
+func TestRefusedBackupLeavesNoDirectory(t *testing.T) {
+	mountSmallData(t)
+	writeLargeLog(t)
+
+	c := call(t, t.Context(), "backup data/copy --dir data")
+
+	require.Contains(t, c.errs, "the backup needs")
+	require.NoDirExists(t, "data/copy")
+}
