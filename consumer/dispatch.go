@@ -59,7 +59,11 @@ func (c *Consumer) storeSettings(ctx context.Context, settings *dispatch.Setting
 	if err != nil {
 		return nil, err
 	}
-	change := routeChange{patterns: routes.patternsJSON(), inFlight: append(inFlight, c.routes.leasedIDs()...)}
+	change := routeChange{
+		patterns: routes.patternsJSON(),
+		types:    settings.Types,
+		inFlight: append(inFlight, c.routes.leasedIDs()...),
+	}
 	if settings.SkipDead {
 		change.onDead = Skip
 	}

@@ -48,6 +48,10 @@ func (r *registrar) register(ctx context.Context, leasedIDs []string) (*registra
 		return nil, err
 	}
 
+	crashed, err := r.hasCrashed(ctx) // The plan may mark a target as running.
+	if err != nil {
+		return nil, err
+	}
 	change, err := r.updater.plan(ctx, leasedIDs)
 	if err != nil {
 		return nil, err
@@ -63,6 +67,7 @@ func (r *registrar) register(ctx context.Context, leasedIDs []string) (*registra
 			return err
 		}
 		result.names = names
+		result.crashed = crashed
 		if effects, err = r.updater.apply(ctx, tx, change); err != nil {
 			return err
 		}
@@ -79,12 +84,29 @@ func (r *registrar) register(ctx context.Context, leasedIDs []string) (*registra
 	return result, nil
 }
 
-// readStart finds out where the consumer starts, and how its previous run has ended.
-func (r *registrar) readStart(ctx context.Context, tx *store.Tx) (*registration, error) {
+// hasCrashed reports whether the consumer's previous run has ended without a clean stop.
+func (r *registrar) hasCrashed(ctx context.Context) (crashed bool, err error) {
 	// A crash leaves running = 1. consumerstate.MarkAllStopped may since have replaced that with
 	// died = 1.
 	const selectCrashed = `SELECT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ? AND (running OR died))`
 
+	err = private.Reader(r.db).QueryRowContext(ctx, selectCrashed, r.opts.Name).Scan(&crashed)
+	return crashed, err
+}
+
+// recordStopDuringGain marks a target as stopped whose start has ended in its search for reminders.
+func (r *registrar) recordStopDuringGain(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.opts.DrainTimeout)
+	defer cancel()
+
+	// If this fails, the next start assumes a crash, which is harmless.
+	if isGaining, _ := consumerstate.IsGaining(ctx, private.Reader(r.db), r.opts.Name); isGaining {
+		_, _ = execInTx(ctx, r.db, `UPDATE outlog_consumers SET running = 0 WHERE name = ?`, r.opts.Name)
+	}
+}
+
+// readStart finds out where the consumer starts.
+func (r *registrar) readStart(ctx context.Context, tx *store.Tx) (*registration, error) {
 	row, _, err := readConsumerRow(ctx, tx, r.opts.Name)
 	if err != nil {
 		return nil, err
@@ -99,8 +121,7 @@ func (r *registrar) readStart(ctx context.Context, tx *store.Tx) (*registration,
 		return nil, err
 	}
 
-	result := &registration{row: row, start: start}
-	return result, tx.QueryRowContext(ctx, selectCrashed, r.opts.Name).Scan(&result.crashed)
+	return &registration{row: row, start: start}, nil
 }
 
 // markRunning creates or updates the consumer's row. It also requeues the parked events that were

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"outlog/internal/base/typepattern"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
 	"outlog/store"
@@ -14,7 +15,7 @@ import (
 
 // routeUpdater compares a consumer's routes with the stored ones, and decides about the events that the
 // consumer gains or loses. It runs at each start, and when a target's settings are reloaded. The rules are in
-// route_added.go, route_removed.go and route_returned.go.
+// route_added.go, route_reminders.go, route_removed.go and route_returned.go.
 type routeUpdater struct {
 	db     *store.DB
 	opts   *Options
@@ -30,7 +31,8 @@ func (u *routeUpdater) setHeadWhenAdded(head int64) { u.headWhenAdded = head }
 
 // routeChange is a consumer's new routes, and what is known about them before the transaction.
 type routeChange struct {
-	patterns string // It is the new value of outlog_consumers.types.
+	patterns string   // It is the new value of outlog_consumers.types.
+	types    []string // the same patterns, as a target's settings have them
 	onDead   OnDead
 	inFlight []string // The requests of these events may still succeed.
 
@@ -51,10 +53,16 @@ type routeEffects struct {
 // plan compares the program's routes with the stored ones when a consumer starts. For each route
 // that is new, or back after a removal, it finds the events that the route has missed. inFlight has
 // the ids of the events that are being sent. plan may read much of the log, so call it outside of a
-// transaction.
+// transaction. It also parks the reminders that a target gains.
 func (u *routeUpdater) plan(ctx context.Context, inFlight []string) (change routeChange, err error) {
 	change = routeChange{patterns: u.routes.patternsJSON(), onDead: u.opts.OnDead, inFlight: inFlight}
+	for _, glob := range u.routes.patterns {
+		change.types = append(change.types, typepattern.FromGlob(glob))
+	}
 
+	if err := u.gainReminders(ctx, change); err != nil {
+		return change, err
+	}
 	if change.returned, err = u.findReturnedRoutes(ctx, u.opts.Name); err != nil {
 		return change, err
 	}
@@ -92,7 +100,10 @@ func (u *routeUpdater) apply(ctx context.Context, tx *store.Tx, change routeChan
 		if effects.setAside, err = u.setAsideDelayed(ctx, tx, change.patterns); err != nil {
 			return effects, err
 		}
-		effects.dropped, err = u.dropUnwanted(ctx, tx, change.patterns)
+		if effects.dropped, err = u.dropUnwanted(ctx, tx, change.patterns); err != nil {
+			return effects, err
+		}
+		err = consumerstate.EndGain(ctx, tx, u.opts.Name)
 	} else {
 		effects.setAside, err = u.retireRoutes(ctx, tx, change.patterns)
 	}
@@ -109,6 +120,9 @@ func (u *routeUpdater) apply(ctx context.Context, tx *store.Tx, change routeChan
 
 // reconfigureTarget plans, applies and logs the change of a running target.
 func (u *routeUpdater) reconfigureTarget(ctx context.Context, change routeChange) (err error) {
+	if err := u.gainReminders(ctx, change); err != nil {
+		return err
+	}
 	if change.added, err = u.findAddedRoutes(ctx, u.opts.Name, change); err != nil {
 		return err
 	}

@@ -99,9 +99,11 @@ func (u *routeUpdater) dropUnwanted(ctx context.Context, tx *store.Tx, newPatter
 	}
 
 	// Drop the events that match the old types but not the new ones. An event that
-	// matches neither may have a damaged type, so it stays. Redriven events stay too.
+	// matches neither may have a damaged type, so it stays, unless an interrupted gain may have
+	// parked it. Redriven events stay too.
 	matchesOldTypes := consumerstate.RoutesEvent("o", `(SELECT types FROM outlog_consumers WHERE name = ?1)`)
-	waiting, err := queue.DropUnwanted(ctx, tx, matchesOldTypes+` AND NOT `+matchesNewRoutes, newPatterns)
+	isUnwanted := `NOT ` + matchesNewRoutes + ` AND (` + matchesOldTypes + ` OR ` + consumerstate.HasGainIntent + `)`
+	waiting, err := queue.DropUnwanted(ctx, tx, isUnwanted, newPatterns)
 	return unread + waiting, err
 }
 
@@ -169,13 +171,7 @@ func (u *routeUpdater) restoreSetAside(ctx context.Context, tx *store.Tx, newPat
 		return nil, err
 	}
 
-	// Later events did not wait for the set-aside ones. `outlog verify` must not report that as a
-	// violation of their order.
-	const exemptFromOrderCheck = `
-		UPDATE outlog_consumers SET unordered_through = max(unordered_through, position, ahead_through)
-		WHERE name = ?`
-	_, err = tx.ExecContext(ctx, exemptFromOrderCheck, u.opts.Name)
-	return events, err
+	return events, consumerstate.ExemptFromOrderCheck(ctx, tx, u.opts.Name)
 }
 
 func (u *routeUpdater) warnOfSetAside(events positionsByType) {

@@ -72,7 +72,7 @@ func unroutedReasons(groups []consumerstate.Unrouted, consumers []*managedConsum
 			return c.Name() == name && c.info.IsTarget
 		})
 		if isTarget {
-			reasons = append(reasons, unroutedTargetReason(name, byConsumer[name]))
+			reasons = append(reasons, unroutedTargetReasons(name, byConsumer[name])...)
 		} else {
 			reasons = append(reasons, unroutedReason(name, byConsumer[name]))
 		}
@@ -108,17 +108,32 @@ func unroutedReason(name string, groups []consumerstate.Unrouted) Reason {
 	return health.TypeUnrouted.Reason(health.ConsumerComponent(name), text, strings.Join(advice, "; "))
 }
 
-// unroutedTargetReason is unroutedReason for a target, which sets aside only delayed events.
-func unroutedTargetReason(name string, groups []consumerstate.Unrouted) Reason {
+// unroutedTargetReasons is unroutedReason for a target, which sets aside only delayed events.
+func unroutedTargetReasons(name string, groups []consumerstate.Unrouted) (reasons []Reason) {
 	var events, advice []string
+	var overtaken int64
 	for _, group := range groups {
+		if group.Missed {
+			overtaken += group.Events
+			continue
+		}
 		count := human.Count(group.Events, "delayed event", "delayed events")
 		events = append(events, count+" of type "+human.Printable(group.Type))
 		advice = append(advice, parked.DelayedAdvice(name, group.Type))
 	}
 
-	text := human.Printable(name) + " has set aside " + strings.Join(events, " and ") + ", which it no longer takes"
-	return health.TypeUnrouted.Reason(health.ConsumerComponent(name), text, strings.Join(advice, "; "))
+	component := health.ConsumerComponent(name)
+	intro := human.Printable(name) + " has set aside "
+	if len(events) > 0 {
+		text := intro + strings.Join(events, " and ") + ", which it no longer takes"
+		reasons = append(reasons, health.TypeUnrouted.Reason(component, text, strings.Join(advice, "; ")))
+	}
+	if overtaken > 0 {
+		text := intro + human.Count(overtaken, "delayed event", "delayed events") +
+			" of a new type, because it had sent a newer event of the same aggregate"
+		reasons = append(reasons, health.RemindersOvertaken.Reason(component, text, parked.OvertakenAdvice(name)))
+	}
+	return reasons
 }
 
 // wildcardReasons warns about Apply and Do routes whose event type contains a *, which is not a

@@ -3,10 +3,13 @@ package cli
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/human"
+	"outlog/internal/service/check"
 )
 
 // reloadCmd makes a running `outlog run` read its configuration again.
@@ -55,6 +58,9 @@ func (c *reloadCmd) Run(ctx context.Context, out output) error {
 	addLine("changed", result.Changed)
 	addLine("removed", result.Removed)
 	addLine("unchanged", result.Unchanged)
+	for _, name := range slices.Sorted(maps.Keys(result.Gained)) {
+		text += "\n" + human.Printable(name) + " " + check.GainText(result.Gained[name])
+	}
 
 	_, err = fmt.Fprintln(out.Out, text)
 	return err

@@ -41,6 +41,9 @@ type ReloadResult struct {
 	Unchanged []string `json:"unchanged"`
 	Warnings  []string `json:"warnings"`
 	Error     string   `json:"error,omitempty"` // why the configuration was refused
+
+	// Gained counts the pending reminders that targets get because they are new or have new types.
+	Gained map[string]int64 `json:"gained,omitempty"`
 }
 
 // isReloadRequested reports whether the service's own user or root has asked for a reload.

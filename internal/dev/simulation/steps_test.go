@@ -44,6 +44,7 @@ var steps = []step{
 	{"restore", 3, (*life).restore},
 	{"restore next to a child", testkit.Sized(0, 1), (*life).restoreNextToChild},
 	{"overlapping releases", 2, (*life).overlapReleases},
+	{"renames and moved types", 2, (*life).handOverReminders},
 	{"delete the data directory", 3, func(l *life) { l.restart(l.loseDirectory) }},
 	{"move", 2, (*life).move},
 	{"trim a copy", 2, (*life).trimCopy},

@@ -17,6 +17,10 @@ import (
 //   - Only a reset moves a cursor back. It undoes the effects of the events that will be handled
 //     again, and lowers inbox_through to the new cursor.
 
+// InAnyInbox is the SQL condition that some consumer has an inbox row for the event whose id is r.event_id.
+const InAnyInbox = `EXISTS (
+	SELECT 1 FROM outlog_consumers c CROSS JOIN outlog_inbox i ON i.consumer = c.name AND i.event_id = r.event_id)`
+
 // Forget deletes the consumers' records of having applied a range of events. The range is
 // after < position <= through. Call Forget before outbox.Log.Prune deletes these events,
 // in the same transaction.

@@ -110,6 +110,15 @@ func (q Queue) recordOutcomes(
 		args = append(args, Actor(ctx), entry.PartOf)
 	}
 
+	canMark, err := hasIncidentColumn(ctx, tx)
+	if err != nil {
+		return "", 0, err
+	}
+	if canMark {
+		extraColumns += ", incident"
+		extraValues += ", iif(" + IsUnrouted + ", '" + setAsideMark + "', '')"
+	}
+
 	// Without IS TRUE, SQLite would use the index on the state, and read all events in that state.
 	query := `
 		INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at, payload` + extraColumns + `)

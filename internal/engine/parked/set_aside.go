@@ -40,8 +40,9 @@ const (
 	IsMissed   = `(state = 'dead' AND delay_us = ` + string(routeWasAbsent) + `)`
 )
 
-// IsDelayedAside selects the delayed events whose type or route was removed. The table must have no alias.
-const IsDelayedAside = `(` + IsUnrouted + `
+// IsDelayedAside selects the delayed events whose type or route was removed, and those of
+// SetAsideOvertaken. The table must have no alias.
+const IsDelayedAside = `((` + IsUnrouted + ` OR ` + IsMissed + ` AND fingerprint = '` + overtakenFingerprint + `')
 	AND EXISTS (SELECT 1 FROM outbox o WHERE o.position = outlog_parked.position AND ` + HasNotBefore + `))`
 
 // SetAside sets events of one type aside because their route was removed. They need not be parked yet.
@@ -60,9 +61,14 @@ func (q Queue) SetAsideDelayed(ctx context.Context, tx *store.Tx, eventType stri
 
 // DelayedAdvice says what becomes of the events of SetAsideDelayed, and how to discard them.
 func DelayedAdvice(target, eventType string) string {
-	return fmt.Sprintf("they are sent when %s returns to the target's types; "+
-		"if you removed it on purpose, run `outlog discard --target %s --fingerprint %s --reason TEXT`",
-		human.Printable(eventType), human.ShellQuote(target), typeFingerprint("delayed", eventType))
+	return fmt.Sprintf("they are sent when %s returns to the target's types; if you removed it on purpose, run %s",
+		human.Printable(eventType), DiscardDelayedCommand(target, eventType))
+}
+
+// DiscardDelayedCommand returns the quoted command that discards the events of SetAsideDelayed.
+func DiscardDelayedCommand(target, eventType string) string {
+	return fmt.Sprintf("`outlog discard --target %s --fingerprint %s --reason TEXT`",
+		human.ShellQuote(target), typeFingerprint("delayed", eventType))
 }
 
 // setAside stores the events at the given positions as dead letters that do not block their
@@ -108,14 +114,18 @@ func (q Queue) Restore(ctx context.Context, tx *store.Tx, positions []int64) err
 // ParkMissed sets events of one type aside because they were appended while their route was absent.
 // They are stored as dead letters, with the marker routeWasAbsent in place of a delay.
 func (q Queue) ParkMissed(ctx context.Context, tx *store.Tx, eventType string, positions []int64) error {
+	reason := fmt.Sprintf("the program had no route for %s when the event was appended", eventType)
+	return q.parkMissed(ctx, tx, positions, reason, typeFingerprint("missed", eventType))
+}
+
+func (q Queue) parkMissed(ctx context.Context, tx *store.Tx, positions []int64, reason, fingerprint string) error {
 	const query = `
 		INSERT OR IGNORE INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id,
 			state, delay_us, last_error, fingerprint, failed_at, parked_at)
 		SELECT ?1, event_id, position, aggregate_type, aggregate_id, 'dead', ` + string(routeWasAbsent) + `, ?3, ?4, ?5, ?5
 		FROM json_each(?2) j CROSS JOIN outbox ON position = j.value`
 
-	reason := fmt.Sprintf("the program had no route for %s when the event was appended", eventType)
-	return execForList(ctx, tx, positions, query, q.Consumer, reason, typeFingerprint("missed", eventType), tx.Now().UnixMicro())
+	return execForList(ctx, tx, positions, query, q.Consumer, reason, fingerprint, tx.Now().UnixMicro())
 }
 
 // typeFingerprint lets an operator decide on each type separately. The usual fingerprint

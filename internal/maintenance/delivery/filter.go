@@ -30,7 +30,7 @@ func inPeriodSQL(consumer, now string) string {
 // without an end.
 func becameDueSQL(consumer, now string) string {
 	return `(` + hasNotBeforeSQL + `
-		AND (` + notBeforeSQL + ` BETWEEN max(?6, o.created_at) AND min(?7, ` + now + `)
+		AND (` + parked.NotBeforeSQL + ` BETWEEN max(?6, o.created_at) AND min(?7, ` + now + `)
 			OR ` + sentEarlyAtSQL(consumer) + ` BETWEEN ?6 AND ?7)
 		AND NOT ` + parked.IsSuperseded + `)`
 }

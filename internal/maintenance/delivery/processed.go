@@ -51,7 +51,7 @@ func ListProcessed(ctx context.Context, q store.Querier, name string, period Per
 			WHERE previous_position >= first)
 		` + selectProcessed + `
 			AND o.position IN (SELECT position FROM history WHERE position < ?2)
-			AND coalesce(` + sentEarlyAtSQL("?1") + `, ` + notBeforeSQL + `, 0) <= ?7
+			AND coalesce(` + sentEarlyAtSQL("?1") + `, ` + parked.NotBeforeSQL + `, 0) <= ?7
 		UNION ALL ` + selectProcessed + `
 			AND o.position >= ?2 AND o.position < ?3 AND ` + inPeriodSQL("?1", "?4") + `
 		ORDER BY 1`

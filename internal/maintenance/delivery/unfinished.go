@@ -35,7 +35,7 @@ func eventStateSQL(now string) string {
 	return `CASE
 		WHEN NOT ` + hasNotBeforeSQL + ` THEN 'waiting'
 		WHEN ` + parked.IsSuperseded + ` THEN 'skipped'
-		WHEN ` + notBeforeSQL + ` > ` + now + ` AND NOT EXISTS (
+		WHEN ` + parked.NotBeforeSQL + ` > ` + now + ` AND NOT EXISTS (
 			SELECT 1 FROM outlog_attempts
 			WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'retried') THEN 'delayed'
 		ELSE 'waiting' END`
@@ -50,11 +50,6 @@ func isParkedUntilLaterSQL(now string) string {
 	return `(` + parked.AwaitsNotBefore + ` AND k.next_attempt_at > ` + now + `)`
 }
 
-// notBeforeSQL is the not_before of the event o in Unix microseconds, or NULL. SQLite rounds it to
-// milliseconds.
-const notBeforeSQL = `iif(json_valid(o.headers),
-	CAST(round(unixepoch(o.headers ->> '` + outbox.NotBefore + `', 'subsec') * 1000) AS INTEGER) * 1000, NULL)`
-
 // hasNotBeforeSQL is a cheap condition that every delayed event o meets.
 const hasNotBeforeSQL = `instr(o.headers, '"` + outbox.NotBefore + `"')`
 
@@ -63,12 +58,12 @@ func sentEarlyAtSQL(consumer string) string {
 	return `(
 		SELECT min(a.at) FROM outlog_attempts a
 		WHERE a.consumer = ` + consumer + ` AND a.event_id = o.event_id AND a.outcome = 'retried'
-			AND a.at < ` + notBeforeSQL + `)`
+			AND a.at < ` + parked.NotBeforeSQL + `)`
 }
 
-// notBeforeAtSQL is notBeforeSQL for the event at a position.
+// notBeforeAtSQL is parked.NotBeforeSQL for the event at a position.
 func notBeforeAtSQL(position string) string {
-	return `(SELECT ` + notBeforeSQL + ` FROM outbox o WHERE o.position = ` + position + `)`
+	return `(SELECT ` + parked.NotBeforeSQL + ` FROM outbox o WHERE o.position = ` + position + `)`
 }
 
 // never is the due time, in Unix microseconds, of a set of events in which none is delayed.

@@ -12,6 +12,10 @@ type Report struct {
 	reasons         []Reason
 	stageFacts      map[string]rules.Facts // The key is the component.
 	uncheckedStages []string
+
+	// withOnlySpareCopies lists the targets whose dead events are all reminders that other targets have.
+	withOnlySpareCopies []string
+	remindersUncounted  bool // see MarkRemindersUncounted
 }
 
 // Add reports problems.

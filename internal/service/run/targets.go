@@ -94,7 +94,7 @@ func (r *Runner) unsentBacklogWarnings(ctx context.Context, config *Config) (war
 				continue
 			}
 			unsent += events.Open - events.Delayed
-			if events.Delayed > 0 {
+			if events.Delayed > 0 && !isTakenByAny(config.Targets, events.Type) {
 				warnings = append(warnings, fmt.Sprintf("%s sets aside %s; %s",
 					target.Name, human.Count(events.Delayed, "delayed event", "delayed events"),
 					parked.DelayedAdvice(target.Name, events.Type)))
@@ -112,11 +112,15 @@ func (r *Runner) unsentBacklogWarnings(ctx context.Context, config *Config) (war
 
 		var backlog int64
 		for _, events := range countBacklog(target.Name) {
-			backlog += events.Open
+			backlog += events.Open - events.Delayed // strandedWarnings covers the delayed ones.
 		}
 		warn("%s is no longer in the file, and keeps %s; put it back to deliver them", target.Name, backlog)
 	}
 	return warnings, countErr
+}
+
+func isTakenByAny(targets []Target, eventType string) bool {
+	return slices.ContainsFunc(targets, func(t Target) bool { return typepattern.Matcher(t.Types...)(eventType) })
 }
 
 // storedTypes returns the sorted type patterns with which a target last ran. A new target has none.

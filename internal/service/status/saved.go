@@ -73,5 +73,10 @@ func savedReasons(
 			fleetReasons = append(fleetReasons, fleet.NotConnectedReason("the site's log has the cause"))
 		}
 	}
-	return health.Evaluate(facts, savedState, fleetReasons...), nil
+
+	reminderReasons, err := leftReminderReasons(ctx, db, &facts, config)
+	if err != nil {
+		return nil, err
+	}
+	return health.Evaluate(facts, savedState, append(fleetReasons, reminderReasons...)...), nil
 }

@@ -1,0 +1,134 @@
+package consumerstate
+
+import (
+	"context"
+	"slices"
+
+	"outlog/internal/base/private"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// eventsPerTransaction keeps a transaction short, so that imports and other targets continue.
+const eventsPerTransaction = 500
+
+// Store parks the gained events, in several transactions. The target must not send meanwhile. The caller
+// must then store the new types, and call UnblockAll. Until then, FindGain finds the events that an
+// interruption has left over.
+func (g *Gain) Store(ctx context.Context, db *store.DB) error {
+	queue, err := parked.LoadQueue(ctx, private.Reader(db), g.target)
+	if err != nil {
+		return err
+	}
+	if err := addPredecessors(ctx, db, g.target, g.predecessors); err != nil {
+		return err
+	}
+
+	for events := range slices.Chunk(g.events, eventsPerTransaction) {
+		if err := db.UpdateLazy(ctx, func(tx *store.Tx) error { return g.storeChunk(ctx, tx, queue, events) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// recheck updates the events on which an operator has acted since the search began.
+func (g *Gain) recheck(ctx context.Context, tx *store.Tx, events []gainedEvent) error {
+	const query = `SELECT position FROM outlog_attempts WHERE id > ? AND outcome <> 'failed' AND position BETWEEN ? AND ?`
+
+	changed, err := store.All(ctx, tx, scanPosition, query, g.lastHistoryID, events[0].position, events[len(events)-1].position)
+	if err != nil {
+		return err
+	}
+	for i, event := range events {
+		if !slices.Contains(changed, event.position) {
+			continue
+		}
+		states, err := g.states.read(ctx, tx, []reminder{event.reminder})
+		if err != nil {
+			return err
+		}
+		events[i].isWithdrawn = g.isWithdrawn(event.reminder, states[0])
+	}
+	return nil
+}
+
+func (g *Gain) storeChunk(ctx context.Context, tx *store.Tx, queue parked.Queue, events []gainedEvent) error {
+	if err := g.recheck(ctx, tx, events); err != nil {
+		return err
+	}
+	cursor, _, err := g.readCursor(ctx, tx)
+	if err != nil {
+		return err
+	}
+
+	var rows gainedRows
+	for _, event := range events {
+		isUnread := event.position > cursor
+		if event.isWithdrawn {
+			if isUnread {
+				rows.cancelled = append(rows.cancelled, event.reminder)
+			}
+			continue
+		}
+
+		if event.wasCleanedUp {
+			rows.undiscarded = append(rows.undiscarded, event.eventID)
+		}
+		if event.isOvertaken {
+			rows.overtaken = append(rows.overtaken, event.position)
+		} else if !isUnread {
+			rows.queued = append(rows.queued, event.position)
+			if event.isFirst {
+				rows.scheduled = append(rows.scheduled, event.position)
+			}
+		}
+	}
+	return rows.write(ctx, tx, queue)
+}
+
+// gainedRows is what one transaction of Store writes.
+type gainedRows struct {
+	queued      []int64
+	scheduled   []int64 // those of queued that are the first of their aggregates
+	overtaken   []int64
+	cancelled   []reminder
+	undiscarded []string
+}
+
+func (r gainedRows) write(ctx context.Context, tx *store.Tx, queue parked.Queue) error {
+	for _, event := range r.cancelled {
+		entry := parked.HistoryEntry{Reason: "an operator had cancelled it or sent it early at another target"}
+		if err := queue.Cancel(ctx, tx, entry, event.record()); err != nil {
+			return err
+		}
+	}
+	if err := queue.UndiscardListed(ctx, tx, r.undiscarded); err != nil {
+		return err
+	}
+
+	if err := queue.SetAsideOvertaken(ctx, tx, r.overtaken); err != nil {
+		return err
+	}
+	if err := queue.ParkReminders(ctx, tx, r.scheduled); err != nil {
+		return err
+	}
+	if err := queue.ParkBlocked(ctx, tx, r.queued); err != nil {
+		return err
+	}
+	if err := queue.SkipSuperseded(ctx, tx, slices.Concat(r.queued, r.overtaken)...); err != nil {
+		return err
+	}
+	return ExemptFromOrderCheck(ctx, tx, queue.Consumer)
+}
+
+// ExemptFromOrderCheck tells `outlog verify` that a consumer has parked old events, for which the events
+// that it has finished so far did not wait.
+func ExemptFromOrderCheck(ctx context.Context, tx *store.Tx, name string) error {
+	const query = `
+		UPDATE outlog_consumers SET unordered_through = max(unordered_through, position, ahead_through)
+		WHERE name = ?`
+
+	_, err := tx.ExecContext(ctx, query, name)
+	return err
+}

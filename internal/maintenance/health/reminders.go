@@ -1,0 +1,103 @@
+package health
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"outlog/internal/base/human"
+	"outlog/internal/engine/consumerstate"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// AddLeftReminders reports the reminders of removed targets and types. It replaces the notes about set-aside
+// events that other targets have, so call it after the node's own reporters.
+func (r *Report) AddLeftReminders(ctx context.Context, q store.Querier, counts []consumerstate.LeftReminders) error {
+	for _, left := range counts {
+		component := ConsumerComponent(left.Target)
+		if left.Stranded > 0 {
+			if left.IsRemoved { // The reminders of a removed type are reported as dead events.
+				r.Add(StrandedReason(left))
+			}
+			continue
+		}
+
+		r.reasons = slices.DeleteFunc(r.reasons, func(reason Reason) bool {
+			return TypeUnrouted.Is(reason) && reason.Component == component
+		})
+		r.Add(coveredReason(left))
+
+		hasDeadLetters, err := consumerstate.HasDeadLetters(ctx, q, left.Target)
+		if err != nil {
+			return err
+		}
+		if !hasDeadLetters {
+			r.withOnlySpareCopies = append(r.withOnlySpareCopies, left.Target)
+		}
+	}
+	return nil
+}
+
+// AddLeftReminders is Report.AddLeftReminders for a caller of Evaluate, which must pass it the result.
+func AddLeftReminders(ctx context.Context, q store.Querier, facts *Facts, counts []consumerstate.LeftReminders) ([]Reason, error) {
+	err := facts.gathered.AddLeftReminders(ctx, q, counts)
+	return facts.gathered.reasons, err
+}
+
+// MarkRemindersUncounted reports that the counts of AddLeftReminders predate a change of the targets. The
+// incidents that depend on them stay as they are.
+func (r *Report) MarkRemindersUncounted() { r.remindersUncounted = true }
+
+// applyLeftReminders returns c without its dead events, if other targets have all of them.
+func (c *ConsumerFacts) applyLeftReminders(report, gathered *Report) *ConsumerFacts {
+	hasSetAside := c.OldestFailure != nil && c.OldestFailure.IsUnrouted
+	if gathered.remindersUncounted && (c.Live == nil || hasSetAside) {
+		report.MarkUnchecked(ConsumerComponent(c.Name))
+	}
+	if !slices.Contains(gathered.withOnlySpareCopies, c.Name) {
+		return c
+	}
+
+	withoutCopies := *c
+	withoutCopies.Dead = 0
+	return &withoutCopies
+}
+
+// StrandedReason describes the reminders of a removed target that no configured target will send.
+func StrandedReason(left consumerstate.LeftReminders) Reason {
+	detail := fmt.Sprintf("%s is no longer configured, and has %s of type %s that no configured target will send",
+		human.Printable(left.Target), countDelayed(left.Stranded), joinNames(left.StrandedTypes))
+	advice := fmt.Sprintf("to send them, configure %s again, add their type to a target, "+
+		"or add or rename a target that takes it and has no `from`; to discard them, run `outlog targets remove %s`",
+		human.Printable(left.Target), human.ShellQuote(left.Target))
+	return RemindersStranded.Reason(ConsumerComponent(left.Target), detail, advice)
+}
+
+func coveredReason(left consumerstate.LeftReminders) Reason {
+	detail := fmt.Sprintf("%s keeps %s for a rollback; %s",
+		human.Printable(left.Target), countDelayed(left.Covered), OthersHaveThem(left.CoveredBy))
+
+	commands := []string{"`outlog targets remove " + human.ShellQuote(left.Target) + "`"}
+	if !left.IsRemoved {
+		commands = nil
+		for _, eventType := range left.CoveredTypes {
+			commands = append(commands, parked.DiscardDelayedCommand(left.Target, eventType))
+		}
+	}
+	advice := "once you will not go back, delete these copies with " + strings.Join(commands, " and ")
+	return RemindersCovered.Reason(ConsumerComponent(left.Target), detail, advice)
+}
+
+// OthersHaveThem says which targets have the reminders that another one has left.
+func OthersHaveThem(targets []string) string {
+	if len(targets) == 1 {
+		return joinNames(targets) + " has them"
+	}
+	return joinNames(targets) + " have them"
+}
+
+func countDelayed(n int64) string { return human.Count(n, "delayed event", "delayed events") }
+
+func joinNames(names []string) string { return human.Printable(strings.Join(names, " and ")) }
