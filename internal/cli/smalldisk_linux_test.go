@@ -174,6 +174,19 @@ func TestNodeWithRetentionHasItsReserveFromTheStart(t *testing.T) {
 	require.FileExists(t, "data/outlog.db.reserve")
 }
 
+func TestStatusOfAStoppedLogReportsAFullDisk(t *testing.T) {
+	mountSmallData(t)
+	writeLargeLog(t)
+	reader, err := store.OpenReader(t.Context(), "data/outlog.db") // It keeps the -shm file, as a kill does.
+	require.NoError(t, err)
+	defer reader.Close()
+	fill(t, "data/filler")
+
+	c := call(t, t.Context(), "status --dir data")
+
+	require.Contains(t, c.stdout, "are free, so the next writes will fail", c.errs)
+}
+
 func TestRefusedBackupLeavesNoDirectory(t *testing.T) {
 	mountSmallData(t)
 	writeLargeLog(t)

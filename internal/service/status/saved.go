@@ -2,6 +2,7 @@ package status
 
 import (
 	"context"
+	"path/filepath"
 	"time"
 
 	"outlog/consumer"
@@ -33,6 +34,8 @@ func savedReasons(
 		Stopped: owner == nil,
 		Relay:   health.RelayFacts{Relay: status.Relay},
 	}
+	facts.Disk = readDisk(db, status.IsRunLog)
+	facts.Database.WAL.Bytes, _ = db.WALBytes() // It only refines a threshold.
 	facts.Database.Damage = damage.ReadMarker(db.Path()).Err()
 	if facts.Crashes, err = health.CountCrashes(ctx, db, facts.Now.Add(-time.Hour), owner != nil); err != nil {
 		return nil, err
@@ -79,4 +82,11 @@ func savedReasons(
 		return nil, err
 	}
 	return health.Evaluate(facts, savedState, append(fleetReasons, reminderReasons...)...), nil
+}
+
+// readDisk returns the free space and the size of a log. Each is zero if the system does not report it.
+func readDisk(db *store.DB, isRunLog bool) health.Disk {
+	space, _ := platform.SpaceOf(filepath.Dir(db.Path()))
+	logBytes, _ := platform.DiskUsage(db.Path())
+	return health.Disk{Free: space.Free, Total: space.Total, LeavesHeadroom: isRunLog, LogBytes: logBytes}
 }
