@@ -64,7 +64,7 @@ test('a handler sees its attempt, postpones, and gives up', async (t) => {
   const service = await new Service(t, jobs).start()
   service.emit('hopeless')
   const { PermanentError } = createRequire(import.meta.url)('outlog') as typeof import('outlog') // from the CommonJS copy
-  const errors = [new Error('failed'), new RetryAfter(0.3), new PermanentError('no such card')]
+  const errors = [new Error('failed', { cause: new Error('reset') }), new RetryAfter(0.3), new PermanentError('no such card')]
   const stop = new AbortController()
   const calls: { attempt?: number; at: number }[] = []
   await work('jobs', ({ attempt }) => {
@@ -74,7 +74,7 @@ test('a handler sees its attempt, postpones, and gives up', async (t) => {
   assert.deepEqual(calls.map((call) => call.attempt), [1, 2, 2])
   assert.ok(calls[2]!.at - calls[1]!.at >= 300)
   for (const deadline = Date.now() + 120_000; !service.command('dead', 'list', '--json').includes('OrderPlaced'); ) assert.ok(Date.now() < deadline)
-  assert.match(service.command('explain', 'order/1', '--json'), /"stack":"Error: failed\\n +at /)
+  assert.match(service.command('explain', 'order/1', '--json'), /"stack":"Error: failed\\n +at .*Caused by: Error: reset/)
 })
 
 test('an idle worker makes one request, and cancels it to stop', async (t) => {
