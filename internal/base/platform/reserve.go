@@ -44,8 +44,10 @@ func EnsureReserve(database string) error {
 		return fmt.Errorf("keep a reserve: %w", err)
 	}
 
-	// Random bytes take up space even on a file system that compresses.
-	_, err = io.CopyN(f, rand.NewChaCha8([32]byte{}), size)
+	if !preallocate(f, size) {
+		// Random bytes take up space even on a file system that compresses.
+		_, err = io.CopyN(f, rand.NewChaCha8([32]byte{}), size)
+	}
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return errors.Join(fmt.Errorf("keep a reserve: %w", err), os.Remove(name))
 	}

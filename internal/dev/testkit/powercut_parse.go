@@ -204,8 +204,8 @@ func (r *Recording) add(c *call, positions map[string]int64) error {
 		s.kind = stepWrite
 		s.data = c.written()
 		s.offset = at
-	case c.name == "ftruncate":
-		size, err := strconv.ParseInt(c.args[1], 10, 64)
+	case c.name == "ftruncate", c.name == "fallocate" && strings.HasSuffix(name, ".reserve"): // a new, empty file
+		size, err := strconv.ParseInt(c.args[len(c.args)-1], 10, 64)
 		if err != nil {
 			return err
 		}
