@@ -89,3 +89,20 @@ func CountIdlePolls(t interface{ Cleanup(func()) }) *atomic.Int64 {
 	t.Cleanup(func() { idlePolling = before })
 	return n
 }
+
+// SchemaBytesOfPoll polls for commits as Run does, and returns the memory that the connection then
+// uses for the parsed schema.
+func SchemaBytesOfPoll(ctx context.Context, db *DB) (bytes int, err error) {
+	pollConn, err := db.pollPool.Conn(ctx)
+	if err != nil {
+		return 0, err
+	}
+	defer pollConn.Close()
+
+	(&monitor{db: db, conn: pollConn}).pollForCommit(ctx)
+	err = pollConn.Raw(func(c any) error {
+		bytes, _, err = c.(*conn).Status(sqlite.DBStatusSchemaUsed, false)
+		return err
+	})
+	return bytes, err
+}

@@ -17,6 +17,9 @@ import (
 // fileSystemOf returns the file system that holds a path. Tests replace it.
 var fileSystemOf = platform.FileSystemOf
 
+// isOnReadOnlyFS looks up the file system only if path is not writable, because that is slow.
+func isOnReadOnlyFS(path string) bool { return !platform.Writable(path) && fileSystemOf(path).ReadOnly }
+
 // checkLocation returns an error if the database could be damaged where it is stored. A database
 // that already has an event log is refused only if it is certainly on a network file system.
 // DB.Risks reports its other problems.

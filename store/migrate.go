@@ -83,9 +83,6 @@ func (o Options) migrationSets() []Migrations {
 // migrate creates the database file if it is missing, and brings all sets up to date. An
 // existing file is copied first.
 func migrate(ctx context.Context, opts Options, existed bool) (err error) {
-	if opts.isFreshCopy(ctx) {
-		return nil
-	}
 	if err := platform.CreateFile(opts.Path); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
@@ -100,13 +97,7 @@ func migrate(ctx context.Context, opts Options, existed bool) (err error) {
 	db := openPool(opts, roleMaintenance, 1, nil, initialPragmas...)
 	defer func() { err = errors.Join(err, db.Close()) }()
 
-	// Large sorts write temporary files, and a service should need only its own directory.
-	dir := strings.ReplaceAll(filepath.Dir(opts.Path), "'", "''")
-	if _, err := db.ExecContext(ctx, "PRAGMA temp_store_directory = '"+dir+"'"); err != nil {
-		opts.Logger.Warn("large sorts will use the system's temporary directory, "+
-			"because the database's directory cannot be used",
-			"error", err)
-	}
+	setTempDirectory(ctx, db, opts)
 
 	// A migration may rely on views and triggers that another tool has dropped.
 	if err := restoreViewsAndTriggers(ctx, db, opts); err != nil {
@@ -140,6 +131,31 @@ func migrate(ctx context.Context, opts Options, existed bool) (err error) {
 		return err
 	}
 	return opts.hook("store.after-migration")
+}
+
+// setTempDirectory makes SQLite write the temporary files of large sorts next to the database,
+// because a service should need only its own directory. The setting applies to the whole process.
+func setTempDirectory(ctx context.Context, db *sql.DB, opts Options) {
+	dir := strings.ReplaceAll(filepath.Dir(opts.Path), "'", "''")
+	if _, err := db.ExecContext(ctx, "PRAGMA temp_store_directory = '"+dir+"'"); err != nil {
+		opts.Logger.Warn("large sorts will use the system's temporary directory, "+
+			"because the database's directory cannot be used",
+			"error", err)
+	}
+}
+
+// isSchemaCurrent reports whether migrate would change nothing.
+func isSchemaCurrent(ctx context.Context, db *sql.DB, opts Options) (bool, error) {
+	isPending, err := hasPendingMigration(ctx, db, opts)
+	if err != nil {
+		return false, err
+	}
+	if isPending {
+		return false, nil
+	}
+
+	missing, err := findMissingObjects(ctx, db, opts)
+	return len(missing) == 0, err
 }
 
 // findPendingMigrations returns the files of all sets that have not run yet, in the order in which

@@ -3,8 +3,8 @@ package store
 import (
 	"context"
 	"database/sql"
-	"database/sql/driver"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -39,27 +39,36 @@ var idlePolling = struct {
 // Run returns ErrNotSynced if a sync has failed, and ErrReplaced if the file was removed
 // or replaced. Update refuses all writes from then on, because they would be lost.
 func (db *DB) Run(ctx context.Context) error {
-	pollConn, err := db.reader.Conn(ctx)
+	// Connecting would create a removed file again.
+	if err := db.Replaced(); err != nil {
+		return err
+	}
+
+	pollConn, err := db.pollPool.Conn(ctx)
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil
 		}
 		return fmt.Errorf("watch for commits of other connections: %w", err)
 	}
-
-	// The connection gets its own settings, so it must not return to the pool. ErrBadConn makes
-	// database/sql close it.
-	defer func() { _ = pollConn.Raw(func(any) error { return driver.ErrBadConn }) }()
-	err = pollConn.Raw(func(driverConn any) error {
-		conn := driverConn.(*conn)
-		conn.reads = nil // Polls are too short to be worth tracking.
-		return conn.configure(context.WithoutCancel(ctx), []pragma{{"busy_timeout", "1"}})
-	})
-	if err != nil {
-		return err
-	}
+	defer pollConn.Close()
 
 	return newMonitor(db, pollConn).run(ctx)
+}
+
+// openPollPool returns the pool of Run's connection. That connection reads no table, so it omits the
+// settings for which SQLite would parse the schema. It hardly waits for locks; see truncateWAL.
+func openPollPool(db *DB) *sql.DB {
+	opts := db.opts
+	opts.BusyTimeout = time.Millisecond
+
+	c := newConnector(opts, roleReader, nil)
+	c.lastDamage = &db.lastDamage
+	c.pragmas = slices.DeleteFunc(c.pragmas, func(p pragma) bool { return p.name == "synchronous" || p.name == "cache_size" })
+
+	pool := sql.OpenDB(c)
+	pool.SetMaxIdleConns(0)
+	return pool
 }
 
 // monitor does the background work of DB.Run.

@@ -9,6 +9,9 @@ import (
 	"outlog/internal/base/private"
 )
 
+// minReaders lets a query run inside a loop over the rows of another.
+const minReaders = 2
+
 func init() {
 	private.Reader = func(db interface{ Reader() *sql.DB }) private.ReadPool {
 		pool := db.(*DB).reader
@@ -55,4 +58,6 @@ func (p readPool) Scan(ctx context.Context, query string, args []any, row func([
 	return c.Raw(func(driverConn any) error { return driverConn.(*conn).scan(query, args, row) })
 }
 
-func (db *DB) closeReaders() error { return errors.Join(db.appReader.Close(), db.reader.Close()) }
+func (db *DB) closeReaders() error {
+	return errors.Join(db.pollPool.Close(), db.appReader.Close(), db.reader.Close())
+}

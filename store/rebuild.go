@@ -28,6 +28,12 @@ var (
 
 // mayRebuild reports whether a migration drops a table, or asks for foreign keys to be off.
 func mayRebuild(text string) bool {
+	// The patterns take longer than SQLite needs to run a large migration.
+	lowerText := strings.ToLower(text)
+	if !strings.Contains(lowerText, "drop") && !strings.Contains(lowerText, "foreign_keys") {
+		return false
+	}
+
 	upSection := gooseDownPattern.Split(text, 2)[0]
 	return rebuildPattern.MatchString(quotedSQLPattern.ReplaceAllString(upSection, " "))
 }

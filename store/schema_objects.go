@@ -22,9 +22,26 @@ type schemaObject struct{ name, definition string }
 // restoreViewsAndTriggers recreates the missing views and triggers of outlog's own migration sets.
 // It does not repair changed definitions, because a mirror has its own versions of some triggers.
 func restoreViewsAndTriggers(ctx context.Context, db *sql.DB, opts Options) error {
+	missing, err := findMissingObjects(ctx, db, opts)
+	if err != nil {
+		return err
+	}
+
+	for _, object := range missing {
+		if _, err := db.ExecContext(ctx, object.definition); err != nil {
+			return fmt.Errorf("restore %s, which another tool has dropped from %s: %w", object.name, opts.Path, err)
+		}
+		opts.Logger.Warn("a view or trigger of outlog was missing, and is restored; "+
+			"`outlog verify` checks what was written without it", "name", object.name)
+	}
+	return nil
+}
+
+// findMissingObjects returns outlog's views and triggers that the database lacks, in creation order.
+func findMissingObjects(ctx context.Context, db *sql.DB, opts Options) (missing []schemaObject, err error) {
 	existingNames, err := All(ctx, db, scanColumn[string], `SELECT name FROM sqlite_schema`)
 	if err != nil {
-		return fmt.Errorf("read schema: %w", err)
+		return nil, fmt.Errorf("read schema: %w", err)
 	}
 
 	for _, set := range opts.migrationSets() {
@@ -34,25 +51,20 @@ func restoreViewsAndTriggers(ctx context.Context, db *sql.DB, opts Options) erro
 
 		applied, err := appliedVersions(ctx, db, set.Table)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		objects, err := set.objectsAt(slices.Max(applied))
 		if err != nil {
-			return fmt.Errorf("migrations of %s: %w", set.Table, err)
+			return nil, fmt.Errorf("migrations of %s: %w", set.Table, err)
 		}
 
 		for _, object := range objects {
-			if slices.Contains(existingNames, object.name) {
-				continue
+			if !slices.Contains(existingNames, object.name) {
+				missing = append(missing, object)
 			}
-			if _, err := db.ExecContext(ctx, object.definition); err != nil {
-				return fmt.Errorf("restore %s, which another tool has dropped from %s: %w", object.name, opts.Path, err)
-			}
-			opts.Logger.Warn("a view or trigger of outlog was missing, and is restored; "+
-				"`outlog verify` checks what was written without it", "name", object.name)
 		}
 	}
-	return nil
+	return missing, nil
 }
 
 // objectsAt returns the views and triggers that the set has at a version, in creation order.

@@ -47,6 +47,14 @@ func FileSystemOf(path string) FileSystem {
 // IsMount reports whether a file is mounted without its directory, as a container can do with a
 // file of the host. Neighbouring files, such as the WAL, are then not shared with the host.
 func IsMount(path string) bool {
+	// Each health check asks this. Since Linux 5.8, statx spares reading the table of mounts.
+	var stat unix.Statx_t
+	err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_TYPE, &stat)
+	if err == nil && stat.Attributes_mask&unix.STATX_ATTR_MOUNT_ROOT != 0 {
+		isDir := stat.Mode&unix.S_IFMT == unix.S_IFDIR
+		return !isDir && stat.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
+	}
+
 	path = Absolute(Resolve(path))
 	info, err := os.Stat(path)
 	if err != nil {

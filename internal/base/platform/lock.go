@@ -230,3 +230,10 @@ func MayBeOwned(dbPath string) bool {
 	}
 	return owned
 }
+
+// WasOwned reports whether the database has had an owner, has none now, and is still there to be
+// written. Own then creates neither the database nor a lock file.
+func WasOwned(dbPath string) bool {
+	hasFiles := Exists(Resolve(dbPath)+".lock") && Exists(dbPath)
+	return hasFiles && Writable(dbPath) && !MayBeOwned(dbPath)
+}
