@@ -228,7 +228,7 @@ func parse(ctx context.Context, args []string, parserOf func(grammar any) *kong.
 	needsWholeGrammar := len(args) == 0 || args[0] == "man" || isCompleting
 
 	for field := range reflect.TypeFor[commands]().Fields() {
-		if needsWholeGrammar || args[0] != strings.ToLower(field.Name) {
+		if needsWholeGrammar || strings.ReplaceAll(args[0], "-", "") != strings.ToLower(field.Name) {
 			continue
 		}
 		grammar := reflect.StructOf([]reflect.StructField{field})

@@ -49,8 +49,12 @@ func (c *Config) warnOfReusedToken(key, token string) {
 func (c *Config) warnOfUnknownVariables() {
 	for _, entry := range os.Environ() {
 		name, _, _ := strings.Cut(entry, "=")
+		if c.service != Run || !strings.HasPrefix(name, "OUTLOG_RUN_") {
+			continue
+		}
+
 		isRead := slices.ContainsFunc(Rows(Run), func(row *Row) bool { return row.Variable(Run) == name })
-		if c.service == Run && strings.HasPrefix(name, "OUTLOG_RUN_") && !isRead {
+		if !isRead {
 			c.Warnings = append(c.Warnings, "outlog does not read "+name+"; "+suggestVariable(name))
 		}
 	}
