@@ -13,11 +13,20 @@ export interface EmitOptions {
   delay?: number
   /** The event is not delivered before this time. Pass either this or delay. */
   notBefore?: Date
-  /** Cancels the aggregate's earlier delayed events that are not due yet. With delay, that moves or debounces a reminder. */
+  /**
+   * Cancels the aggregate's earlier delayed events that are not due yet. With delay, that moves or
+   * debounces a reminder.
+   */
   supersedes?: boolean
 }
 
-type EmitArguments = [aggregateType: string, aggregateId: string | number | bigint, type: string, payload: unknown, options?: EmitOptions]
+type EmitArguments = [
+  aggregateType: string,
+  aggregateId: string | number | bigint,
+  type: string,
+  payload: unknown,
+  options?: EmitOptions,
+]
 
 // outlog sets a row aside if it exceeds these limits, so emit refuses it while the caller can
 // still roll back.
@@ -27,7 +36,10 @@ const maxPayloadBytes = 767 * 1024 // an event has 768 KiB, including the header
 const maxHeaderBytes = 16 * 1024
 const maxDelayDays = 366
 
-/** Tells the test helper which file emit has written to. Unlike a variable, it is shared by the ES module and the CommonJS copy of this package. */
+/**
+ * Tells the test helper which file emit has written to. Unlike a variable, it is shared by the
+ * ES module and the CommonJS copy of this package.
+ */
 export const written = channel('outlog:written')
 
 /**
@@ -37,32 +49,44 @@ export const written = channel('outlog:written')
  */
 export function emit(connection: AsyncConnection, ...event: EmitArguments): Promise<void>
 export function emit(connection: Connection, ...event: EmitArguments): void
-export function emit(connection: Connection | AsyncConnection, ...[aggregateType, aggregateId, type, payload, options]: EmitArguments): Result<void> {
+export function emit(connection: Connection | AsyncConnection, ...event: EmitArguments): Result<void> {
+  const [aggregateType, aggregateId, type, payload, options] = event
   const row: Record<string, string> = {
-    aggregate_type: name('aggregateType', aggregateType, maxNameBytes),
-    aggregate_id: name('aggregateId', idText(aggregateId), maxIdBytes),
-    type: name('type', type, maxNameBytes),
+    aggregate_type: checkName('aggregateType', aggregateType, maxNameBytes),
+    aggregate_id: checkName('aggregateId', idText(aggregateId), maxIdBytes),
+    type: checkName('type', type, maxNameBytes),
     payload: payloadText(payload),
     ...headersColumn(options ?? {}),
   }
+
   const size = Buffer.byteLength(row.payload + (row.headers ?? ''))
   if (size > maxPayloadBytes) {
-    throw new RangeError(`the payload has ${size} bytes, but the limit is ${maxPayloadBytes}; store the data in a table and send its key`)
+    throw new RangeError(
+      `the payload has ${size} bytes, but the limit is ${maxPayloadBytes}; store the data in a table and send its key`,
+    )
   }
+
   const db = driverOf(connection)
   if (db.makesIds) row.event_id = randomUUID()
+
   const columns = Object.keys(row)
+  const placeholders = columns.map(() => '?')
+  const insert = `INSERT INTO outbox (${columns.join(', ')}) VALUES (${placeholders.join(', ')})`
   return chain(
-    () => db.run(`INSERT INTO outbox (${columns.join(', ')}) VALUES (${columns.map(() => '?').join(', ')})`, Object.values(row)),
-    () => (written.hasSubscribers ? publishFile(db) : undefined),
-    (cause) => {
-      if (!String(cause).includes('no column named headers')) throw cause
-      throw new TypeError(
-        'headers, delay, notBefore and supersedes require a column; add `headers TEXT` to the table outbox, as `outlog init --headers` does. ' +
-          "For the test helper's table, pass { headers: true } to startOutbox",
-        { cause },
-      )
-    },
+    () => db.run(insert, Object.values(row)),
+    () => notifyTestHelper(db),
+    explainInsertError,
+  )
+}
+
+function explainInsertError(cause: unknown): never {
+  if (!String(cause).includes('no column named headers')) throw cause
+
+  throw new TypeError(
+    'headers, delay, notBefore and supersedes require a column; ' +
+      'add `headers TEXT` to the table outbox, as `outlog init --headers` does. ' +
+      "For the test helper's table, pass { headers: true } to startOutbox",
+    { cause },
   )
 }
 
@@ -74,13 +98,25 @@ export function emit(connection: Connection | AsyncConnection, ...[aggregateType
  */
 export function once(connection: AsyncConnection, event: Pick<Event, 'event_id'>, handler?: string): Promise<boolean>
 export function once(connection: Connection, event: Pick<Event, 'event_id'>, handler?: string): boolean
-export function once(connection: Connection | AsyncConnection, event: Pick<Event, 'event_id'>, handler = ''): Result<boolean> {
-  if (typeof event.event_id !== 'string') throw new TypeError('the event has no event_id; pass one event, not the list that verify returns')
+export function once(
+  connection: Connection | AsyncConnection,
+  event: Pick<Event, 'event_id'>,
+  handler = '',
+): Result<boolean> {
+  if (typeof event.event_id !== 'string')
+    throw new TypeError('the event has no event_id; pass one event, not the list that verify returns')
+
   const db = driverOf(connection)
-  const insert = () => db.run('INSERT OR IGNORE INTO outlog_seen (handler, event_id) VALUES (?, ?)', [handler, event.event_id])
-  const create = () => db.run(`CREATE TABLE IF NOT EXISTS outlog_seen (handler TEXT NOT NULL, event_id TEXT NOT NULL,
-    seen_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP, PRIMARY KEY (handler, event_id)) WITHOUT ROWID`, [])
+  const insert = () =>
+    db.run('INSERT OR IGNORE INTO outlog_seen (handler, event_id) VALUES (?, ?)', [handler, event.event_id])
+  const create = () =>
+    db.run(
+      `CREATE TABLE IF NOT EXISTS outlog_seen (handler TEXT NOT NULL, event_id TEXT NOT NULL,
+    seen_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP, PRIMARY KEY (handler, event_id)) WITHOUT ROWID`,
+      [],
+    )
   const isNew = (changes: number) => changes === 1
+
   // The INSERT comes first, because SQLite does not wait for the write lock in a transaction
   // that has already read something.
   return chain(insert, isNew, (error) => {
@@ -89,13 +125,20 @@ export function once(connection: Connection | AsyncConnection, event: Pick<Event
   })
 }
 
-function publishFile(db: Driver): Result<void> {
-  return chain(() => db.select("SELECT file FROM pragma_database_list WHERE name = 'main'"), ([row]) => written.publish((row as { file: string }).file))
+function notifyTestHelper(db: Driver): Result<void> {
+  if (!written.hasSubscribers) return
+
+  return chain(
+    () => db.select("SELECT file FROM pragma_database_list WHERE name = 'main'"),
+    ([row]) => written.publish((row as { file: string }).file),
+  )
 }
 
 function idText(id: string | number | bigint): string {
-  if (!['string', 'number', 'bigint'].includes(typeof id)) throw new TypeError(`aggregateId is of type ${typeof id}; pass a string or a number`)
-  if (typeof id === 'number' && !Number.isSafeInteger(id)) throw new RangeError(`aggregateId ${id} is not an exact integer; pass a string or a bigint`)
+  if (!['string', 'number', 'bigint'].includes(typeof id))
+    throw new TypeError(`aggregateId is of type ${typeof id}; pass a string or a number`)
+  if (typeof id === 'number' && !Number.isSafeInteger(id))
+    throw new RangeError(`aggregateId ${id} is not an exact integer; pass a string or a bigint`)
   return String(id)
 }
 
@@ -110,7 +153,8 @@ function isJsonText(payload: unknown): boolean {
 }
 
 export function payloadText(payload: unknown): string {
-  if (isJsonText(payload)) console.warn('outlog: the payload is JSON text, so receivers get a string; pass the value without JSON.stringify')
+  if (isJsonText(payload))
+    console.warn('outlog: the payload is JSON text, so receivers get a string; pass the value without JSON.stringify')
   const text = JSON.stringify(payload, encode) as string | undefined
   if (text === undefined) throw new TypeError('the payload cannot be written as JSON; pass {} if the event has no data')
   return text
@@ -120,32 +164,58 @@ export function payloadText(payload: unknown): string {
 function encode(this: Record<string, unknown>, key: string, value: unknown): unknown {
   // instanceof would miss the values of another realm, such as Jest's.
   if (types.isPromise(value)) throw new TypeError('the payload contains a Promise; await it first')
-  if (types.isMap(value) || types.isSet(value)) throw new TypeError('the payload contains a Map or a Set; convert it to an object or an array')
-  if (typeof value === 'number' && !Number.isFinite(value)) throw new RangeError(`the payload contains ${value}, which JSON cannot represent`)
+  if (types.isMap(value) || types.isSet(value))
+    throw new TypeError('the payload contains a Map or a Set; convert it to an object or an array')
+  if (typeof value === 'number' && !Number.isFinite(value))
+    throw new RangeError(`the payload contains ${value}, which JSON cannot represent`)
   if (value === null && types.isDate(this[key])) throw new RangeError('the payload contains an invalid Date')
   return typeof value === 'bigint' ? String(value) : value
 }
 
 function headersColumn({ headers = {}, delay, notBefore, supersedes }: EmitOptions): { headers?: string } {
-  if (Symbol.iterator in headers) throw new TypeError('headers must be a plain object; convert it with Object.fromEntries')
-  for (const [key, value] of Object.entries(headers)) {
-    if (typeof value !== 'string') throw new TypeError(`the header ${JSON.stringify(key)} is not text; pass a string as its value`)
-    if (name('header name', key, maxNameBytes) === 'not_before') throw new RangeError('the header not_before is reserved; pass delay or notBefore instead')
-    if (key === 'outlog_supersedes') throw new RangeError('the header outlog_supersedes is reserved; pass supersedes: true instead')
-  }
-  if (supersedes) headers = { ...headers, outlog_supersedes: new Date().toISOString() }
-  if (delay !== undefined && notBefore !== undefined) throw new RangeError('both delay and notBefore are set; pass only one')
-  if (notBefore !== undefined) headers = { ...headers, not_before: notBeforeText(notBefore) }
-  if (delay !== undefined) {
-    if (typeof delay !== 'number' || !(delay <= maxDelayDays * 86400)) throw new RangeError(`invalid delay ${delay}; pass seconds, for up to ${maxDelayDays} days`)
-    headers = { ...headers, not_before: new Date(Date.now() + Math.max(delay, 0) * 1000).toISOString() }
-  }
+  checkHeaders(headers)
+  if (delay !== undefined && notBefore !== undefined)
+    throw new RangeError('both delay and notBefore are set; pass only one')
+
+  const all = { ...headers }
+  if (supersedes) all.outlog_supersedes = new Date().toISOString()
+  if (notBefore !== undefined) all.not_before = notBeforeText(notBefore)
+  if (delay !== undefined) all.not_before = timeAfter(delay)
+
   // outlog measures the headers with these characters escaped.
-  const text = JSON.stringify(headers).replace(/[<>&\u2028\u2029]/g, (c) => '\\u' + c.charCodeAt(0).toString(16).padStart(4, '0'))
-  if (Buffer.byteLength(text) > maxHeaderBytes) {
-    throw new RangeError(`the headers have ${Buffer.byteLength(text)} bytes, but the limit is ${maxHeaderBytes}; move the data into the payload`)
+  const text = JSON.stringify(all).replace(/[<>&\u2028\u2029]/g, unicodeEscape)
+  const size = Buffer.byteLength(text)
+  if (size > maxHeaderBytes) {
+    throw new RangeError(
+      `the headers have ${size} bytes, but the limit is ${maxHeaderBytes}; move the data into the payload`,
+    )
   }
   return text === '{}' ? {} : { headers: text }
+}
+
+function checkHeaders(headers: Record<string, string>): void {
+  if (Symbol.iterator in headers)
+    throw new TypeError('headers must be a plain object; convert it with Object.fromEntries')
+
+  for (const [key, value] of Object.entries(headers)) {
+    if (typeof value !== 'string')
+      throw new TypeError(`the header ${JSON.stringify(key)} is not text; pass a string as its value`)
+    checkName('header name', key, maxNameBytes)
+    if (key === 'not_before') throw new RangeError('the header not_before is reserved; pass delay or notBefore instead')
+    if (key === 'outlog_supersedes')
+      throw new RangeError('the header outlog_supersedes is reserved; pass supersedes: true instead')
+  }
+}
+
+function unicodeEscape(character: string): string {
+  return '\\u' + character.charCodeAt(0).toString(16).padStart(4, '0')
+}
+
+/** Returns the time that is delay seconds from now. */
+function timeAfter(delay: number): string {
+  const isValid = typeof delay === 'number' && delay <= maxDelayDays * 86400
+  if (!isValid) throw new RangeError(`invalid delay ${delay}; pass seconds, for up to ${maxDelayDays} days`)
+  return new Date(Date.now() + Math.max(delay, 0) * 1000).toISOString()
 }
 
 /** Accepts only a Date, because a string may lack its time zone, and a number may be in seconds. */
@@ -154,13 +224,17 @@ function notBeforeText(notBefore: Date): string {
 
   const latest = Date.now() + maxDelayDays * 86400 * 1000
   const isInRange = notBefore.getTime() >= 0 && notBefore.getTime() <= latest
-  if (!isInRange) throw new RangeError(`invalid notBefore ${String(notBefore)}; pass a time up to ${maxDelayDays} days from now`)
+  if (!isInRange)
+    throw new RangeError(`invalid notBefore ${String(notBefore)}; pass a time up to ${maxDelayDays} days from now`)
   return notBefore.toISOString()
 }
 
-function name(field: string, value: string, limit: number): string {
+function checkName(field: string, value: string, limit: number): string {
   if (value === '' || Buffer.byteLength(value) > limit || /[\p{Cc}\p{Cs}]/u.test(value)) {
-    throw new RangeError(`invalid ${field} ${JSON.stringify(value.slice(0, 40))}; it must have 1 to ${limit} bytes and no control characters`)
+    throw new RangeError(
+      `invalid ${field} ${JSON.stringify(value.slice(0, 40))}; ` +
+        `it must have 1 to ${limit} bytes and no control characters`,
+    )
   }
   return value
 }

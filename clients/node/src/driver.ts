@@ -54,37 +54,68 @@ export interface Driver {
 export function driverOf(connection: Connection | AsyncConnection): Driver {
   const session = (connection as { session?: { tx?: object; client?: object } } | undefined)?.session // of Drizzle
   const db = (session?.tx ?? session?.client ?? connection) as Record<string, unknown>
-  if (has(db, '$executeRawUnsafe')) {
-    const tx = db as unknown as Prisma
-    requireTransaction(!has(db, '$connect'), 'pass the tx of prisma.$transaction(async (tx) => …)')
-    return { run: async (sql, values) => tx.$executeRawUnsafe(sql, ...values), select: async (sql) => (await tx.$queryRawUnsafe(sql)) as unknown[], makesIds: true }
+
+  if (has(db, '$executeRawUnsafe')) return prismaDriver(db as unknown as Prisma)
+  if (has(db, 'executeQuery')) return kyselyDriver(db as unknown as Kysely)
+  if (has(db, 'executeMultiple')) return libSQLDriver(db as unknown as LibSQL)
+
+  const isSynchronous = has(db, 'prepare') && (typeof db.inTransaction === 'boolean' || has(db, 'open'))
+  if (isSynchronous) return synchronousDriver(db as unknown as NodeSQLite)
+
+  throw new TypeError(
+    'unsupported connection; pass a database of better-sqlite3 or node:sqlite, ' +
+      'or a transaction of Prisma, Kysely, Drizzle or libsql',
+  )
+}
+
+function prismaDriver(tx: Prisma): Driver {
+  requireTransaction(!has(tx, '$connect'), 'pass the tx of prisma.$transaction(async (tx) => …)')
+  return {
+    run: async (sql, values) => tx.$executeRawUnsafe(sql, ...values),
+    select: async (sql) => (await tx.$queryRawUnsafe(sql)) as unknown[],
+    makesIds: true,
   }
-  if (has(db, 'executeQuery')) {
-    const tx = db as unknown as Kysely
-    requireTransaction(tx.isTransaction, 'pass the tx of db.transaction().execute(async (tx) => …)')
-    const execute = (sql: string, parameters: string[]) =>
-      tx.executeQuery({ sql, parameters, query: { kind: 'RawNode', sqlFragments: [sql], parameters: [] }, queryId: { queryId: 'outlog' } } as never)
-    return { run: async (sql, values) => Number((await execute(sql, values)).numAffectedRows), select: async (sql) => (await execute(sql, [])).rows }
+}
+
+function kyselyDriver(tx: Kysely): Driver {
+  requireTransaction(tx.isTransaction, 'pass the tx of db.transaction().execute(async (tx) => …)')
+
+  const execute = (sql: string, parameters: string[]) => {
+    const query = { kind: 'RawNode', sqlFragments: [sql], parameters: [] }
+    return tx.executeQuery({ sql, parameters, query, queryId: { queryId: 'outlog' } } as never)
   }
-  if (has(db, 'executeMultiple')) {
-    const tx = db as unknown as LibSQL
-    requireTransaction(has(db, 'commit'), 'pass the tx of db.transaction()')
-    return { run: async (sql, args) => (await tx.execute({ sql, args })).rowsAffected, select: async (sql) => (await tx.execute({ sql, args: [] })).rows }
+  return {
+    run: async (sql, values) => Number((await execute(sql, values)).numAffectedRows),
+    select: async (sql) => (await execute(sql, [])).rows,
   }
-  if (has(db, 'prepare') && (typeof db.inTransaction === 'boolean' || has(db, 'open'))) {
-    const sync = db as unknown as NodeSQLite
-    const advice = has(db, 'transaction') ? 'use db.transaction()' : 'execute BEGIN IMMEDIATE first'
-    requireTransaction((db.inTransaction ?? db.isTransaction ?? refusesBegin(sync)) === true, advice)
-    return {
-      run: (sql, values) => Number(sync.prepare(sql).run(...values).changes),
-      select: (sql) => (sync.prepare(sql) as unknown as { all(): unknown[] }).all(),
-    }
+}
+
+function libSQLDriver(tx: LibSQL): Driver {
+  requireTransaction(has(tx, 'commit'), 'pass the tx of db.transaction()')
+  return {
+    run: async (sql, args) => (await tx.execute({ sql, args })).rowsAffected,
+    select: async (sql) => (await tx.execute({ sql, args: [] })).rows,
   }
-  throw new TypeError('unsupported connection; pass a database of better-sqlite3 or node:sqlite, or a transaction of Prisma, Kysely, Drizzle or libsql')
+}
+
+/** Returns the driver for better-sqlite3, which has inTransaction, or for node:sqlite. */
+function synchronousDriver(db: NodeSQLite & { inTransaction?: unknown; isTransaction?: unknown }): Driver {
+  const isOpen = db.inTransaction ?? db.isTransaction ?? refusesBegin(db)
+  const advice = has(db, 'transaction') ? 'use db.transaction()' : 'execute BEGIN IMMEDIATE first'
+  requireTransaction(isOpen === true, advice)
+
+  return {
+    run: (sql, values) => Number(db.prepare(sql).run(...values).changes),
+    select: (sql) => (db.prepare(sql) as unknown as { all(): unknown[] }).all(),
+  }
 }
 
 /** Continues after a step at once if the driver is synchronous, and otherwise when the step's promise has settled. */
-export function chain<T, U>(step: () => Result<T>, next: (value: T) => Result<U>, failed: (error: unknown) => Result<U> = rethrow): Result<U> {
+export function chain<T, U>(
+  step: () => Result<T>,
+  next: (value: T) => Result<U>,
+  failed: (error: unknown) => Result<U> = rethrow,
+): Result<U> {
   let result
   try {
     result = step()

@@ -17,8 +17,12 @@ export async function untilSignal(run: (stop: AbortSignal) => Promise<void>): Pr
     await run(worker.signal)
   } finally {
     workers.delete(worker)
-    if (workers.size === 0) for (const name of signals) process.off(name, stopAll)
-    if (fatal && ![...workers].some((other) => other.signal.aborted)) raiseIfLingering(fatal)
+    if (workers.size === 0) {
+      for (const name of signals) process.off(name, stopAll)
+    }
+
+    const othersAreStopping = [...workers].some((other) => other.signal.aborted)
+    if (fatal && !othersAreStopping) raiseIfLingering(fatal)
   }
 }
 
