@@ -17,6 +17,7 @@ import (
 
 	"outlog/broker"
 	"outlog/consumer"
+	"outlog/event"
 	"outlog/internal/maintenance/retention"
 	"outlog/mirror"
 	"outlog/node"
@@ -39,19 +40,24 @@ func ExampleOptions_migrations() {
 	n, err := node.Open(ctx, node.Options{Dir: filepath.Join(dir, "data"), Migrations: []store.Migrations{{Table: "app_migrations", FS: sub}}})
 	check(err)
 
-	id, order := "42", map[string]int{"qty": 2}
+	type Order struct{ Qty int }
+	var orderPlaced = event.Define[Order]("order", "OrderPlaced")
+
+	id, order := "42", Order{Qty: 2}
 	err = n.Update(ctx, func(tx *store.Tx) error {
-		if _, err := tx.ExecContext(ctx, `INSERT INTO orders VALUES (?, ?)`, id, order["qty"]); err != nil {
+		if _, err := tx.ExecContext(ctx, `INSERT INTO orders VALUES (?, ?)`, id, order.Qty); err != nil {
 			return err
 		}
-		_, err := n.Append(ctx, tx, outbox.Event{AggregateType: "order", AggregateID: id, Type: "OrderPlaced", Data: order})
+		_, err := n.Append(ctx, tx, orderPlaced.Event(id, order))
 		return err
 	})
 	fmt.Println(err)
 
 	tomorrow := time.Now().Add(24 * time.Hour)
 	fmt.Println(n.Update(ctx, func(tx *store.Tx) error {
-		_, err := n.Append(ctx, tx, outbox.Event{AggregateType: "reminder", AggregateID: id, Type: "ReminderDue", Data: order, NotBefore: tomorrow})
+		reminder := event.Define[Order]("reminder", "ReminderDue").Event(id, order)
+		reminder.NotBefore = tomorrow
+		_, err := n.Append(ctx, tx, reminder)
 		return err
 	}))
 	check(n.Close())

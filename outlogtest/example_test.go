@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/event"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/outlogtest"
@@ -19,24 +20,26 @@ import (
 const shopTables = `CREATE TABLE orders (id TEXT PRIMARY KEY, sku TEXT) STRICT;
 	CREATE TABLE parcels (order_id TEXT PRIMARY KEY) STRICT;`
 
-type orderPlaced struct {
+type placedOrder struct {
 	SKU string `json:"sku"`
 }
+
+var orderPlaced = event.Define[placedOrder]("order", "OrderPlaced")
 
 func placeOrder(ctx context.Context, n *node.Node, id, sku string) error {
 	return n.Update(ctx, func(tx *store.Tx) error {
 		if _, err := tx.ExecContext(ctx, `INSERT INTO orders VALUES (?, ?)`, id, sku); err != nil {
 			return err
 		}
-		_, err := n.Append(ctx, tx, outbox.Event{AggregateType: "order", AggregateID: id, Type: "OrderPlaced", Data: orderPlaced{sku}})
+		_, err := n.Append(ctx, tx, orderPlaced.Event(id, placedOrder{sku}))
 		return err
 	})
 }
 
-// parcels packs one per order, when the packer is there.
+// parcels returns a consumer that packs a parcel for each order, unless packer fails.
 func parcels(packer func() error) consumer.Options {
 	return consumer.Options{Name: "parcels", Start: consumer.Beginning, Routes: []consumer.Route{
-		consumer.Apply("OrderPlaced", func(ctx context.Context, tx *store.Tx, e consumer.Event[orderPlaced]) error {
+		orderPlaced.Apply(func(ctx context.Context, tx *store.Tx, e consumer.Event[placedOrder]) error {
 			if err := packer(); err != nil {
 				return err
 			}
@@ -57,17 +60,17 @@ func TestOrderIsPacked(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.Drain(t.Context())
-	n.Appended(outbox.Event{AggregateID: "1", Type: "OrderPlaced", Data: orderPlaced{"tea"}})
+	n.Appended(orderPlaced.Event("1", placedOrder{"tea"}))
 	n.Applied("parcels", outbox.Event{AggregateID: "1"})
 }
 
 func TestPackerIsLate(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) { // where the minutes between attempts are over at once
+	synctest.Test(t, func(t *testing.T) { // The minutes between attempts pass at once.
 		back := time.Now().Add(5 * time.Minute)
 		n := outlogtest.New(t, outlogtest.Schema(shopTables), outlogtest.Handle(parcels(func() error {
 			if time.Now().Before(back) {
-				return consumer.RetryAfter(time.Minute, errors.New("nobody packs"))
+				return consumer.RetryAfter(time.Minute, errors.New("the packer is away"))
 			}
 			return nil
 		})))
@@ -91,5 +94,5 @@ func TestCrashWhilePacking(t *testing.T) {
 	}
 	n.Reopen(t.Context())
 	n.Drain(t.Context())
-	n.Applied("parcels", outbox.Event{AggregateID: "1"}) // once: its primary key would say so
+	n.Applied("parcels", outbox.Event{AggregateID: "1"}) // A second parcel would violate the primary key.
 }

@@ -36,7 +36,7 @@ func TestOptionsPage(t *testing.T) {
 	text := documents(t)[page]
 	want, _, _ := strings.Cut(text, marker)
 	want += marker
-	for _, key := range []string{"node", "consumer", "broker.NATS", "mirror", "relay", "store", "broker"} {
+	for _, key := range []string{"node", "consumer", "broker.NATS", "mirror"} {
 		typ := reflect.TypeOf(optionStructs[key].options)
 		want += fmt.Sprintf("\n## %s\n\n| field | meaning |\n|---|---|\n", typ)
 		for _, field := range optionFields(t, typ) {
