@@ -40,7 +40,7 @@ var built = sync.OnceValues(func() (_ string, err error) {
 		return "", err
 	}
 	path := filepath.Join(builtIn, "outlog")
-	out, err := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", path, "outlog").CombinedOutput()
+	out, err := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", path, "..").CombinedOutput()
 	if err != nil {
 		err = errors.New(string(out))
 	}

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"outlog/internal/base/platform"
 )
 
 // runCallback calls fn. Its stack frame is the marker that isInsideUpdate searches for.
@@ -26,10 +28,14 @@ func callbackName(fn func(*Tx) error) string {
 // isOwnCallback reports whether a callback belongs to outlog itself, and not to an application,
 // an example or a test.
 func isOwnCallback(fn func(*Tx) error) bool {
-	pkg, _, _ := strings.Cut(runtime.FuncForPC(callbackKey(fn)).Name(), ".")
-	return strings.HasPrefix(pkg, "outlog/") &&
-		!strings.HasPrefix(pkg, "outlog/examples/") &&
-		!strings.HasSuffix(pkg, "_test")
+	return isOwnFunction(platform.Module, runtime.FuncForPC(callbackKey(fn)).Name())
+}
+
+// isOwnFunction does the work of isOwnCallback for a name such as MODULE/relay.(*storage).save.func1.
+func isOwnFunction(module, name string) bool {
+	name, isInModule := strings.CutPrefix(name, module+"/")
+	pkg, _, _ := strings.Cut(name, ".")
+	return isInModule && !strings.HasPrefix(pkg, "examples/") && !strings.HasSuffix(pkg, "_test")
 }
 
 // Holder returns the name of the Update callback that is running, and the time when it

@@ -9,6 +9,7 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 
 	"outlog/broker"
+	"outlog/internal/base/platform"
 )
 
 type versionCmd struct {
@@ -59,15 +60,12 @@ func readVersions() versions {
 // give it a section in upgrading.md.
 const release = "v0.8.0"
 
-// module is the path of this module.
-const module = "outlog"
-
 // applyBuildInfo sets the version and the revision from Go's build information. outlog may be
 // the main module or a dependency. If it was replaced by a directory, it has no version.
 func (v *versions) applyBuildInfo(info *debug.BuildInfo) {
 	outlogModule := &info.Main
 	for _, m := range info.Deps {
-		if m.Path == module {
+		if m.Path == platform.Module {
 			outlogModule = m
 		}
 	}
@@ -87,7 +85,7 @@ func (v *versions) applyBuildInfo(info *debug.BuildInfo) {
 	}
 
 	for _, s := range info.Settings {
-		if s.Key == "vcs.revision" && info.Main.Path == module {
+		if s.Key == "vcs.revision" && info.Main.Path == platform.Module {
 			v.Revision = s.Value
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"outlog/internal/base/platform"
+
 	"github.com/stretchr/testify/require"
 )
 
@@ -13,7 +15,7 @@ import (
 // program, and that of the source where a build has none.
 func TestVersionOfEachBuild(t *testing.T) {
 	ours := func(version string, replaced *debug.Module) *debug.Module {
-		return &debug.Module{Path: module, Version: version, Replace: replaced}
+		return &debug.Module{Path: platform.Module, Version: version, Replace: replaced}
 	}
 	main := debug.Module{Path: "example.com/shop", Version: "v9.9.9"}
 	revision := []debug.BuildSetting{{Key: "vcs.revision", Value: "abc"}}

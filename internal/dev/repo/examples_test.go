@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"outlog/internal/base/platform"
+
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -21,7 +23,7 @@ func TestExamplesCanBeCopied(t *testing.T) {
 		parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.ImportsOnly)
 		require.NoError(t, err)
 		for _, imported := range parsed.Imports {
-			assert.NotContains(t, imported.Path.Value, "outlog/internal/", file)
+			assert.NotContains(t, imported.Path.Value, platform.Module+"/internal/", file)
 		}
 	}
 	require.Greater(t, files, 40)

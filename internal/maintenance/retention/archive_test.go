@@ -187,10 +187,10 @@ func TestReadsParquetWithoutRaw(t *testing.T) {
 func TestBuildTagLeavesParquetOut(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
-	deps, err := exec.Command("go", "list", "-tags", "noparquet", "-deps", "outlog/node").Output()
+	deps, err := exec.Command("go", "list", "-tags", "noparquet", "-deps", "../../../node").Output()
 	require.NoError(t, err)
 	require.NotContains(t, string(deps), "parquet")
-	out, err := exec.Command("go", "build", "-tags", "noparquet", "outlog/internal/maintenance/retention").CombinedOutput()
+	out, err := exec.Command("go", "build", "-tags", "noparquet", ".").CombinedOutput()
 	require.NoError(t, err, string(out))
 }
 

@@ -3,9 +3,13 @@ package main
 import (
 	"context"
 	"database/sql"
-	_ "embed"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -13,10 +17,14 @@ import (
 	"maragu.dev/goqite/jobs"
 )
 
-// goqiteSchema is schema_sqlite.sql of goqite v0.4.0.
-//
-//go:embed goqite.sql
-var goqiteSchema string
+// goqiteSchema reads the schema from goqite's module, which ships it as a file and does not export it.
+var goqiteSchema = sync.OnceValues(func() ([]byte, error) {
+	dir, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "maragu.dev/goqite").Output()
+	if err != nil {
+		return nil, fmt.Errorf("find goqite's module: %w; run this program in its own folder", err)
+	}
+	return os.ReadFile(filepath.Join(strings.TrimSpace(string(dir)), "schema_sqlite.sql"))
+})
 
 type goqiteSystem struct {
 	db    *sql.DB
@@ -28,12 +36,16 @@ type goqiteSystem struct {
 
 func openGoqite(tuned bool) func(context.Context, string, string) (system, error) {
 	return func(ctx context.Context, dir, synchronous string) (system, error) {
+		schema, err := goqiteSchema()
+		if err != nil {
+			return nil, err
+		}
 		db, err := openDB(dir, synchronous)
 		if err != nil {
 			return nil, err
 		}
 
-		_, err = db.Exec(goqiteSchema)
+		_, err = db.Exec(string(schema))
 		queue := goqite.New(goqite.NewOpts{DB: db, Name: "orders"})
 		return &goqiteSystem{db: db, queue: queue, tuned: tuned, stop: func() {}}, err
 	}
