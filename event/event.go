@@ -65,6 +65,6 @@ func (t Type[T]) Do(handler func(ctx context.Context, e consumer.Event[T]) error
 
 // narrow limits a route to the definition's aggregate type.
 func (t Type[T]) narrow(r consumer.Route) consumer.Route {
-	private.RestrictRoute(&r, t.aggregateType)
+	private.Of(&r).Restrict(&r, t.aggregateType)
 	return r
 }

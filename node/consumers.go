@@ -55,7 +55,7 @@ func (n *Node) Handle(opts consumer.Options) error {
 // prepareAndAdd reads a consumer's stored state, and then adds the consumer to the node. The caller
 // must not hold n.mu, because the first step may read much of the log.
 func (n *Node) prepareAndAdd(c *managedConsumer, isRunning bool) (err error) {
-	c.info, err = private.PrepareConsumer(context.Background(), c.Consumer, isRunning)
+	c.info, err = private.Of(c.Consumer).Prepare(context.Background(), isRunning)
 
 	// If the database is unavailable, the consumer waits for it and repeats the checks itself.
 	if err != nil && !store.IsUnavailable(err) {

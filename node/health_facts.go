@@ -231,7 +231,7 @@ func (n *Node) receiverState(name string) dispatch.ReceiverState {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if c := n.findConsumer(name); c != nil {
-		return private.ReceiverState(c.Consumer).(dispatch.ReceiverState)
+		return private.Of(c.Consumer).ReceiverState()
 	}
 	return dispatch.ReceiverState{}
 }

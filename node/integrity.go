@@ -14,7 +14,6 @@ import (
 	"outlog/internal/base/sqlcode"
 	"outlog/internal/maintenance/delivery"
 	"outlog/internal/maintenance/health"
-	"outlog/internal/source/intake"
 	"outlog/store"
 )
 
@@ -112,7 +111,7 @@ func (n *Node) monitorIntegrity(ctx context.Context, wasDamaged bool) {
 // confirmOrDismissDamage checks the whole file. If the check cannot run, the suspicion remains.
 func (n *Node) confirmOrDismissDamage(ctx context.Context) {
 	corruptionErr := n.lastCorruptionError()
-	finding, err := health.CheckFile(ctx, n.db.Path(), intake.Check)
+	finding, err := health.CheckFile(ctx, n.db.Path(), n.importChecks()...)
 
 	log := n.opts.logger("health")
 	switch {
@@ -127,6 +126,14 @@ func (n *Node) confirmOrDismissDamage(ctx context.Context) {
 		n.integrity.dismissedErr.Store(&corruptionErr)
 		n.setDamageMarker(nil)
 	}
+}
+
+// importChecks returns the checks that the log of `outlog run` needs in addition.
+func (n *Node) importChecks() []store.Check {
+	if !n.opts.isSidecar() {
+		return nil
+	}
+	return []store.Check{n.opts.sidecar().CheckImports}
 }
 
 // setDamageMarker stores the marker on disk and in memory. A nil marker removes the stored one.
@@ -148,7 +155,7 @@ func (n *Node) setDamageMarker(marker *damage.Marker) {
 func (n *Node) scanForDamage(ctx context.Context) {
 	n.recordScanResult(ctx, checkParkedEvents(ctx, n.db))
 	for wait := firstScanDelay; retry.Sleep(ctx, wait); wait = scanInterval {
-		n.recordScanResult(ctx, health.ScanForDamage(ctx, private.Reader(n.db).DB, intake.Check))
+		n.recordScanResult(ctx, health.ScanForDamage(ctx, private.Reader(n.db).DB, n.importChecks()...))
 	}
 }
 

@@ -5,13 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"outlog/internal/base/private"
 	"outlog/internal/engine/consumerstate"
 )
-
-func init() {
-	private.AwaitStream = func(ctx context.Context, n any) { n.(*Node).awaitStream(ctx) }
-}
 
 // streamID returns the log id after which the stream is named. On an external server, that is
 // the id of the first log that published there.

@@ -8,6 +8,7 @@ import (
 
 	"outlog/internal/base/damage"
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -47,13 +48,18 @@ func checksumOf(event *preparedEvent, version, createdAt int64) int64 {
 // repairDamaged tries to restore each record that does not match its checksum, and replaces it in
 // the slice. A record that cannot be restored stays marked as damaged.
 func (l *Log) repairDamaged(ctx context.Context, records []Record) error {
+	ownLog := private.Of(l.db).OwnLog
+	if ownLog == nil || ownLog.Repair == nil {
+		return nil
+	}
+
 	for i := range records {
 		if records[i].RawHeaders != damage.CorruptHeaders {
 			continue
 		}
 
 		position := records[i].Position
-		err := damage.Repair(ctx, position)
+		err := ownLog.Repair(ctx, position)
 		if errors.Is(err, damage.ErrCorruptEvent) {
 			continue
 		}

@@ -16,7 +16,6 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
-	"outlog/internal/base/private"
 )
 
 // unfinishedSuffix marks the file of a pre-migration backup while it is being written.
@@ -48,7 +47,7 @@ func checkSpaceForUpgrade(ctx context.Context, db *sql.DB, opts Options) error {
 	}
 
 	neededBytes, headroomText := copyBytes, ""
-	if private.OwnLogPageSize(ctx) > 0 {
+	if opts.isOwnLog() {
 		neededBytes += disk.Headroom()
 		headroomText = " and leaves " + human.Size(disk.Headroom()) + " to the application"
 	}

@@ -90,7 +90,7 @@ func migrate(ctx context.Context, opts Options, existed bool) (err error) {
 	var initialPragmas []pragma
 	if !existed { // These settings can only be chosen before the first table is created.
 		initialPragmas = []pragma{
-			{"page_size", strconv.Itoa(cmp.Or(opts.ownLogPageSize, defaultPageSize))},
+			{"page_size", strconv.Itoa(opts.pageBytes())},
 			{"auto_vacuum", strconv.Itoa(autoVacuumIncremental)},
 		}
 	}

@@ -5,19 +5,10 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"errors"
-
-	"outlog/internal/base/private"
 )
 
 // minReaders lets a query run inside a loop over the rows of another.
 const minReaders = 2
-
-func init() {
-	private.Reader = func(db interface{ Reader() *sql.DB }) private.ReadPool {
-		pool := db.(*DB).reader
-		return private.ReadPool{DB: pool.DB, RawScanner: pool}
-	}
-}
 
 // Reader returns the application's pool of read-only connections. The relay and the consumers
 // have their own, so they never wait for it.

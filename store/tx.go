@@ -25,6 +25,8 @@ type Tx struct {
 	isRevoked     bool
 	isUndone      bool
 	lastPosition  int64 // It is 0 if the callback has appended no event.
+
+	ownLog
 }
 
 // revokedCtx is already cancelled. A revoked Tx runs QueryRowContext with it, because that is the

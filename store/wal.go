@@ -8,8 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"time"
-
-	"outlog/internal/base/private"
 )
 
 // SQLite runs a WAL checkpoint about every thousand pages, and then reuses the write-ahead log from
@@ -26,13 +24,10 @@ const ownLogIdleDelay = 10 * time.Minute
 // largeWALBytes is twice the size at which SQLite runs a WAL checkpoint.
 const largeWALBytes = 8 << 20
 
-func init() { private.NotifyErased = func(db any) { db.(*DB).walMayHoldErasedData.Store(true) } }
-
 // truncateDelay returns how long the database must be idle before Run truncates the write-ahead
 // log. The longer delay applies only while that file is small, and holds no erased data.
 func (db *DB) truncateDelay() time.Duration {
-	isOwnLog := db.opts.ownLogPageSize != 0
-	if !isOwnLog || db.walMayHoldErasedData.Load() {
+	if !db.opts.isOwnLog() || db.walMayHoldErasedData.Load() {
 		return idleDelay
 	}
 	if size, _ := db.WALBytes(); size > largeWALBytes { // truncateWAL handles an error of WALBytes.

@@ -26,12 +26,8 @@ func walBytes(t *testing.T, db *store.DB) int64 {
 
 // watched runs the database's watch until the test ends.
 func watched(t *testing.T, o store.Options) *store.DB {
-	return watchedIn(t.Context(), t, o)
-}
-
-func watchedIn(opening context.Context, t *testing.T, o store.Options) *store.DB {
 	o.Path = t.TempDir() + "/outlog.db"
-	db, err := store.Open(opening, o)
+	db, err := store.Open(t.Context(), o)
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
@@ -91,7 +87,9 @@ func TestIdleDatabaseTruncatesItsWAL(t *testing.T) {
 // TestOwnLogTruncatesItsWALRarely, unless it is large, or may hold data that the service or a command has erased.
 func TestOwnLogTruncatesItsWALRarely(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db := watchedIn(private.WithOwnLog(t.Context(), 1024), t, store.Options{})
+		var options store.Options
+		private.Set(&options, &private.OwnLog{PageBytes: 1024})
+		db := watched(t, options)
 		pages, err := store.WriterPragma(db, "wal_autocheckpoint")
 		require.NoError(t, err)
 		require.Equal(t, "4000", pages)
@@ -103,7 +101,7 @@ func TestOwnLogTruncatesItsWALRarely(t *testing.T) {
 		require.Zero(t, walBytes(t, db))
 
 		write(t, db)
-		private.NotifyErased(db)
+		private.Of(db).NotifyErased()
 		time.Sleep(11 * time.Second)
 		require.Zero(t, walBytes(t, db))
 

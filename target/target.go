@@ -124,7 +124,7 @@ func Add(ctx context.Context, n *node.Node, targets ...Options) (*Set, error) {
 	dir := n.Store().Path() + targetfile.DirSuffix
 	specs := make([]deliver.Spec, len(targets))
 	for i, opts := range targets {
-		private.DefaultBackoff(n).ApplyTo(&opts.BackoffMin, &opts.BackoffMax)
+		private.Of(n).DefaultBackoff.ApplyTo(&opts.BackoffMin, &opts.BackoffMax)
 		var err error
 		if specs[i], err = opts.toSpec(dir); err != nil {
 			return nil, fmt.Errorf("target %q: %w", opts.Name, err)

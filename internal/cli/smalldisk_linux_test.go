@@ -17,6 +17,7 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/retention"
+	"outlog/internal/maintenance/sidecar"
 	"outlog/internal/source/intake"
 	"outlog/node"
 	"outlog/outbox"
@@ -33,9 +34,15 @@ func mountSmallData(t *testing.T) {
 
 // openAsRun opens the directory data as `outlog run` does.
 func openAsRun(t *testing.T, o node.Options) (*node.Node, error) {
+	return openAsRunOnce(t, o, nil)
+}
+
+// openAsRunOnce is openAsRun for a process that requests its rounds of pruning.
+func openAsRunOnce(t *testing.T, o node.Options, requests retention.RoundRequests) (*node.Node, error) {
 	o.Dir = "data"
 	o.NoBroker = true
-	return node.Open(private.WithOwnLog(t.Context(), 1024), o)
+	private.Set(&o, &sidecar.Options{Log: private.OwnLog{PageBytes: 1024}, CheckImports: intake.Check, PruneRequests: requests})
+	return node.Open(t.Context(), o)
 }
 
 // appendRandomSize appends a small event, a large one or one of about the largest size.
@@ -99,20 +106,20 @@ func TestRunLeavesSpaceForTheApplication(t *testing.T) {
 
 func TestPruningNeedsOnlyTheReserve(t *testing.T) {
 	runRetention := func(t *testing.T, afterStart func()) {
-		n, err := openAsRun(t, node.Options{RetentionBytes: 2 << 20})
+		requests := make(retention.RoundRequests)
+		n, err := openAsRunOnce(t, node.Options{RetentionBytes: 2 << 20}, requests)
 		require.NoError(t, err)
 		defer n.Close()
 		afterStart()
 
 		ctx, stop := context.WithCancel(t.Context())
-		ctx, runRound := retention.WithRoundRequests(ctx)
 		done := make(chan error)
 		go func() {
 			err := n.Run(ctx)
 			stop()
 			done <- err
 		}()
-		runRound()
+		requests.RunRound(ctx)
 		stop()
 		require.NoError(t, <-done)
 	}

@@ -141,7 +141,7 @@ func Run(ctx context.Context, n *node.Node, opts Options) error {
 			tasks.Go(func() { task(serveCtx) })
 		}
 
-		private.AwaitStream(serveCtx, n)
+		private.Of(n).AwaitStream(serveCtx)
 		err = opts.announceAndHandleReloads(serveCtx, web.LocalAddress(listener.Addr()))
 	}
 

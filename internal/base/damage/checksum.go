@@ -3,7 +3,6 @@
 package damage
 
 import (
-	"context"
 	"database/sql/driver"
 	"encoding/binary"
 	"errors"
@@ -105,22 +104,3 @@ func StripIfCorrupt(values []driver.Value) {
 // ErrCorruptEvent reports that an event does not match its checksum, and so cannot be sent.
 var ErrCorruptEvent = errors.New("the event has changed on the disk, and cannot be restored; " +
 	"if it has an intact row, `outlog recover` sends that, and a discard deletes it")
-
-type repairKey struct{}
-
-// WithRepair returns a context in which readers of the log call repair to restore a corrupt event.
-// repair returns ErrCorruptEvent if the event cannot be restored, and any other error if the reader
-// should try again later.
-func WithRepair(ctx context.Context, repair func(ctx context.Context, position int64) error) context.Context {
-	return context.WithValue(ctx, repairKey{}, repair)
-}
-
-// Repair calls the function that was passed to WithRepair, or returns ErrCorruptEvent if ctx has
-// none. The caller must not be in a write transaction.
-func Repair(ctx context.Context, position int64) error {
-	repair, ok := ctx.Value(repairKey{}).(func(context.Context, int64) error)
-	if !ok {
-		return ErrCorruptEvent
-	}
-	return repair(ctx, position)
-}

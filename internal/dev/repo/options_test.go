@@ -68,7 +68,7 @@ func optionFields(t *testing.T, typ reflect.Type) (fields []optionField) {
 			continue
 		}
 		for _, declared := range spec.Type.(*ast.StructType).Fields.List {
-			if !declared.Names[0].IsExported() {
+			if len(declared.Names) == 0 || !declared.Names[0].IsExported() {
 				continue
 			}
 			field := optionField{comment: strings.Join(strings.Fields(declared.Doc.Text()), " ")}

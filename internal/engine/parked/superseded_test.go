@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/private"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -27,8 +28,8 @@ func TestSupersededEventWithoutARowIsNotSentDuringAnImport(t *testing.T) {
 
 	var deferred bool
 	r.do(func(ctx context.Context, tx *store.Tx) (err error) {
-		importing := WithImportWait(ctx, func(time.Time) time.Duration { return time.Second })
-		deferred, err = r.queue.Defer(importing, tx, &events[0])
+		private.Set(tx, &private.OwnLog{ImportWait: func(time.Time) time.Duration { return time.Second }})
+		deferred, err = r.queue.Defer(ctx, tx, &events[0])
 		return err
 	})
 	require.True(t, deferred)

@@ -44,13 +44,13 @@ func damageReasons(damageErr error) []Reason {
 	return []Reason{LogSuspect.Reason(DatabaseStage, detail, advice)}
 }
 
-// CheckFile checks a whole log file for damage at full speed, and then runs extraCheck. It opens
+// CheckFile checks a whole log file for damage at full speed, and then runs extraChecks. It opens
 // the file again, so that cached pages cannot hide any damage.
 //
 // damageErr describes the damage, and is nil if there is none. err is set if the file could not be
 // checked.
-func CheckFile(ctx context.Context, dbPath string, extraCheck store.Check) (damageErr, err error) {
-	err = runFileChecks(ctx, dbPath, extraCheck)
+func CheckFile(ctx context.Context, dbPath string, extraChecks ...store.Check) (damageErr, err error) {
+	err = runFileChecks(ctx, dbPath, extraChecks...)
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
@@ -61,8 +61,8 @@ func CheckFile(ctx context.Context, dbPath string, extraCheck store.Check) (dama
 }
 
 // runFileChecks opens a log file, and runs SQLite's integrity check, two checks of outlog's own
-// records, and extraCheck. It returns the first error, which may or may not mean damage.
-func runFileChecks(ctx context.Context, dbPath string, extraCheck store.Check) error {
+// records, and extraChecks. It returns the first error, which may or may not mean damage.
+func runFileChecks(ctx context.Context, dbPath string, extraChecks ...store.Check) error {
 	db, err := store.OpenReader(ctx, dbPath)
 	if err != nil {
 		return err
@@ -89,7 +89,7 @@ func runFileChecks(ctx context.Context, dbPath string, extraCheck store.Check) e
 		return err
 	}
 
-	return runInSnapshot(ctx, reader.DB, extraCheck)
+	return runInSnapshot(ctx, reader.DB, extraChecks...)
 }
 
 // AsDamage converts an error from reading a log into one that matches sqlcode.ErrDamaged, because a
@@ -130,21 +130,25 @@ func CheckPages(ctx context.Context, q store.Querier, table string) error {
 	return nil
 }
 
-func runInSnapshot(ctx context.Context, db *sql.DB, check store.Check) error {
+func runInSnapshot(ctx context.Context, db *sql.DB, checks ...store.Check) error {
 	snapshot, err := db.BeginTx(ctx, nil)
 	if err != nil {
 		return err
 	}
 	defer snapshot.Rollback()
 
-	_, err = check.Run(ctx, snapshot)
-	return err
+	for _, check := range checks {
+		if _, err := check.Run(ctx, snapshot); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // ScanForDamage checks all of outlog's tables in the background of a running node, and then runs
-// extraCheck. It pauses between reads, so that it is busy for at most 5 % of the time. It stops at
+// extraChecks. It pauses between reads, so that it is busy for at most 5 % of the time. It stops at
 // the first damage, with an error that satisfies sqlcode.IsDamaged.
-func ScanForDamage(ctx context.Context, db *sql.DB, extraCheck store.Check) error {
+func ScanForDamage(ctx context.Context, db *sql.DB, extraChecks ...store.Check) error {
 	// The last condition excludes names that would need quoting.
 	const selectTables = `
 		SELECT name
@@ -167,7 +171,7 @@ func ScanForDamage(ctx context.Context, db *sql.DB, extraCheck store.Check) erro
 	if err := scanEvents(ctx, db); err != nil {
 		return err
 	}
-	return runInSnapshot(ctx, db, extraCheck)
+	return runInSnapshot(ctx, db, extraChecks...)
 }
 
 // scanEvents reads every event, and checks that the index of ids has it. It reads 500 events at a

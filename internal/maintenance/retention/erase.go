@@ -160,6 +160,6 @@ func readPage(ctx context.Context, scanner rowScanner, number uint32) (data []by
 // deletePermanently runs a transaction that deletes data. It then notifies the store, which soon
 // makes a WAL checkpoint so that the old pages are overwritten on disk.
 func deletePermanently(ctx context.Context, db *store.DB, change func(*store.Tx) error) error {
-	defer private.NotifyErased(db)
+	defer private.Of(db).NotifyErased()
 	return updateRetryingIfFull(ctx, db, change)
 }

@@ -64,6 +64,9 @@ type LoopOptions struct {
 	// before they reach ForgetAfter, and events expire regardless of their due times and uploads.
 	IsBudgetLow func(context.Context) bool
 
+	// Requests is nil unless the process will request a round before it exits.
+	Requests RoundRequests
+
 	Logger *slog.Logger
 }
 
@@ -99,7 +102,7 @@ func NewLoop(db *store.DB, log *outbox.Log, opts LoopOptions) *Loop {
 	return l
 }
 
-// Run does a round of pruning every minute, and on request (see WithRoundRequests), until ctx ends.
+// Run does a round of pruning every minute, and on request (see RoundRequests), until ctx ends.
 // It logs a failure and tries again in the next round. It writes nothing while nothing has changed
 // or expired.
 func (l *Loop) Run(ctx context.Context) {
@@ -111,7 +114,7 @@ func (l *Loop) Run(ctx context.Context) {
 
 	// If the previous process exited before its first regular round, this one may do so too. It
 	// then prunes early, unless it is going to request a round before it exits.
-	requests := roundRequestsFrom(ctx)
+	requests := l.opts.Requests
 	var earlyRound <-chan time.Time
 	if l.ShortLived && requests == nil {
 		earlyRound = time.After(earlyRoundDelay)

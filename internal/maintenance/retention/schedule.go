@@ -76,29 +76,17 @@ func writeSchedule(path string, s schedule) error {
 	return os.WriteFile(path, text, 0o600)
 }
 
-type roundRequestsKey struct{}
+// RoundRequests lets a process prune just before it exits. The Loop closes each channel that it receives
+// when that round has ended.
+type RoundRequests chan chan struct{}
 
-// roundRequest asks a Loop for a round. The Loop closes it when the round has ended.
-type roundRequest chan struct{}
-
-// WithRoundRequests lets a process prune just before it exits. Run the node with the returned
-// context. runRound then makes the node's Loop do a round, and waits for it. That round uses short
-// pauses, and erases as much as all the rounds that were missed since the last one.
-func WithRoundRequests(ctx context.Context) (_ context.Context, runRound func()) {
-	requests := make(chan roundRequest)
-	runRound = func() {
-		done := make(roundRequest)
-		select {
-		case requests <- done:
-			<-done
-		case <-ctx.Done():
-		}
+// RunRound makes the Loop do a round, and waits for it. That round uses short pauses, and erases as
+// much as all the rounds that were missed since the last one.
+func (r RoundRequests) RunRound(ctx context.Context) {
+	done := make(chan struct{})
+	select {
+	case r <- done:
+		<-done
+	case <-ctx.Done():
 	}
-	return context.WithValue(ctx, roundRequestsKey{}, requests), runRound
-}
-
-// roundRequestsFrom returns the channel that WithRoundRequests has put into ctx, or nil.
-func roundRequestsFrom(ctx context.Context) chan roundRequest {
-	requests, _ := ctx.Value(roundRequestsKey{}).(chan roundRequest)
-	return requests
 }

@@ -27,10 +27,10 @@ func (r *rig) live(o retention.LoopOptions, d time.Duration) {
 func (r *rig) once(o retention.LoopOptions) {
 	o.Logger = slog.New(slog.DiscardHandler)
 	ctx, cancel := context.WithCancel(r.t.Context())
-	ctx, round := retention.WithRoundRequests(ctx)
+	o.Requests = make(retention.RoundRequests)
 	var loop sync.WaitGroup
 	loop.Go(func() { retention.NewLoop(r.db, r.log, o).Run(ctx) })
-	round()
+	o.Requests.RunRound(ctx)
 	cancel()
 	loop.Wait()
 }

@@ -13,22 +13,18 @@ import (
 // checkSpaceForUpgrade returns an error if the disk is too full for the copy that a start makes
 // before it migrates an older log.
 func checkSpaceForUpgrade(ctx context.Context, config *settings.Config, db *store.DB) error {
-	space, err := db.Space(ctx)
-	if err != nil {
-		return err
-	}
-
 	options := store.Options{
 		Path:           db.Path(),
 		AllowNetworkFS: config.AllowNetworkFS,
 		Migrations:     []store.Migrations{intake.Migrations},
 	}
+	private.Set(&options, &private.OwnLog{})
 	if config.Hub != "" || config.Collect.URL != "" {
 		options.Migrations = append(options.Migrations, headquarters.Migrations)
 	}
 
 	// Look is a dry run of store.Open, which includes the check for free space.
-	err = store.Look(private.WithOwnLog(ctx, int(space.PageBytes)), options)
+	err := store.Look(ctx, options)
 	if store.IsFull(err) {
 		return err
 	}

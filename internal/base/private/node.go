@@ -1,0 +1,50 @@
+package private
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+// Node is the Field of a node.Node.
+type Node struct {
+	// Started is closed once the node has started to run.
+	Started <-chan struct{}
+
+	// AwaitStream waits until clients can read the embedded stream, or ctx ends.
+	AwaitStream func(ctx context.Context)
+
+	// DefaultBackoff applies to consumers and targets that configure none. It is zero unless package
+	// outlogtest sets it before the node is used.
+	DefaultBackoff *Backoff
+}
+
+// Backoff is the range of the delays before retries.
+type Backoff struct{ Min, Max time.Duration }
+
+// ApplyTo sets a pair of options to b, unless one of them is set.
+func (b Backoff) ApplyTo(minOption, maxOption *time.Duration) {
+	if *minOption == 0 && *maxOption == 0 {
+		*minOption, *maxOption = b.Min, b.Max
+	}
+}
+
+// ConsumerInfo is what a node needs to know about a consumer beyond its exported methods.
+type ConsumerInfo struct {
+	// Names lists all names that refer to the consumer, in the program and in the database.
+	Names []string
+
+	// IsNew is true if the consumer has never run, and IsTarget if it delivers to a target.
+	IsNew, IsTarget bool
+
+	// TypesWithAsterisk lists the event types of Apply and Do routes that contain a *. Those routes
+	// match the * literally.
+	TypesWithAsterisk []string
+}
+
+// DefaultLimits is the Field of broker.Options. It says which limits are only a node's defaults, and so
+// must not replace an administrator's settings.
+type DefaultLimits struct{ MaxAge, MaxBytes bool }
+
+// ErrStreamFull reports a full stream. The relay treats it as an outage, and not as a poison event.
+var ErrStreamFull = errors.New("the stream has no space left")

@@ -1,0 +1,21 @@
+// Package sidecar defines what `outlog run` tells its node beyond the public options.
+package sidecar
+
+import (
+	"outlog/internal/base/private"
+	"outlog/internal/maintenance/retention"
+	"outlog/store"
+)
+
+// Options describes a node that runs next to an application, and shares a disk with it. Pass it with
+// private.Set on the node's options.
+type Options struct {
+	// Log goes to the store, where all readers of the log find it.
+	Log private.OwnLog
+
+	// CheckImports compares the imported rows with their events. Each search for damage includes it.
+	CheckImports store.Check
+
+	// PruneRequests is set if the process will request a round of pruning before it exits.
+	PruneRequests retention.RoundRequests
+}
