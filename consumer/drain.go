@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"outlog/internal/base/private"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 )
@@ -59,7 +58,7 @@ func (c *Consumer) hasApplyWork(ctx context.Context) (bool, error) {
 
 func (c *Consumer) hasDueOrRunning(ctx context.Context, queue parked.Queue) (bool, error) {
 	// An event may change from due to running or back, so both queries need the same snapshot.
-	snapshot, err := private.Reader(c.db).BeginTx(ctx, nil)
+	snapshot, err := c.reader.BeginTx(ctx, nil)
 	if err != nil {
 		return false, err
 	}

@@ -7,7 +7,6 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"outlog/internal/base/private"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 	"outlog/store"
@@ -159,7 +158,7 @@ func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
 		return false, nil
 	}
 
-	suspects, err := c.queue.NextSuspect(ctx, private.Reader(c.db), c.db.Now())
+	suspects, err := c.queue.NextSuspect(ctx, c.reader, c.db.Now())
 	if err != nil {
 		return false, err
 	}

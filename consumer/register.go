@@ -18,6 +18,7 @@ import (
 // finishes whatever the previous run has left behind.
 type registrar struct {
 	db      *store.DB
+	reader  private.ReadPool
 	opts    *Options
 	routes  *routeTable
 	queue   parked.Queue
@@ -90,7 +91,7 @@ func (r *registrar) hasCrashed(ctx context.Context) (crashed bool, err error) {
 	// died = 1.
 	const selectCrashed = `SELECT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ? AND (running OR died))`
 
-	err = private.Reader(r.db).QueryRowContext(ctx, selectCrashed, r.opts.Name).Scan(&crashed)
+	err = r.reader.QueryRowContext(ctx, selectCrashed, r.opts.Name).Scan(&crashed)
 	return crashed, err
 }
 
@@ -100,7 +101,7 @@ func (r *registrar) recordStopDuringGain(ctx context.Context) {
 	defer cancel()
 
 	// If this fails, the next start assumes a crash, which is harmless.
-	if isGaining, _ := consumerstate.IsGaining(ctx, private.Reader(r.db), r.opts.Name); isGaining {
+	if isGaining, _ := consumerstate.IsGaining(ctx, r.reader, r.opts.Name); isGaining {
 		_, _ = execInTx(ctx, r.db, `UPDATE outlog_consumers SET running = 0 WHERE name = ?`, r.opts.Name)
 	}
 }
@@ -169,7 +170,7 @@ func (r *registrar) recoverAckLog(ctx context.Context, queue parked.Queue) error
 func (r *registrar) check(ctx context.Context, storedName string) error {
 	const selectPendingReset = `SELECT 1 FROM outlog_requests WHERE consumer = ? AND done_at = 0`
 
-	reader := private.Reader(r.db)
+	reader := r.reader
 	if storedName == "" {
 		return r.opts.Start.Check(ctx, reader, r.opts.Name)
 	}
@@ -193,7 +194,7 @@ func (r *registrar) check(ctx context.Context, storedName string) error {
 // identify returns the name under which the consumer is stored, or "" if it has never run. It also returns
 // the identity that the consumer has from this start on.
 func (r *registrar) identify(ctx context.Context) (storedName string, identity consumerstate.Identity, err error) {
-	found, err := consumerstate.Find(ctx, private.Reader(r.db), r.opts.Name, r.opts.Formerly)
+	found, err := consumerstate.Find(ctx, r.reader, r.opts.Name, r.opts.Formerly)
 	if err != nil {
 		return "", identity, err
 	}
@@ -229,7 +230,7 @@ func (r *registrar) renameIfNeeded(ctx context.Context) (names []string, err err
 	}
 
 	// The path of the ack log depends on the name, so its results must be stored before the rename.
-	queue, err := parked.LoadQueue(ctx, private.Reader(r.db), storedName)
+	queue, err := parked.LoadQueue(ctx, r.reader, storedName)
 	if err != nil {
 		return nil, err
 	}

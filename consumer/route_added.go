@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
-	"outlog/internal/base/private"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
@@ -75,7 +74,7 @@ func (u *routeUpdater) findAddedRoutes(ctx context.Context, name string, change 
 	scan := func(rows *sql.Rows, route *addedRoute) error {
 		return rows.Scan(&route.pattern, &route.firstPosition, &route.lastPosition, &route.events, &route.hasSetAside)
 	}
-	added, err := store.All(ctx, private.Reader(u.db), scan, query, name, change.patterns, change.returned.patterns())
+	added, err := store.All(ctx, u.reader, scan, query, name, change.patterns, change.returned.patterns())
 	if err != nil {
 		return nil, fmt.Errorf("events of new types of consumer %s: %w", u.opts.Name, err)
 	}
@@ -102,7 +101,7 @@ func (u *routeUpdater) checkAddedRoutes(ctx context.Context, storedName string) 
 		return err
 	}
 
-	overtaken, _, err := findOutOfOrder(ctx, private.Reader(u.db), storedName, change)
+	overtaken, _, err := findOutOfOrder(ctx, u.reader, storedName, change)
 	if err != nil {
 		return err
 	}

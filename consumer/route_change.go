@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"outlog/internal/base/private"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
@@ -18,6 +19,7 @@ import (
 // route_added.go, route_reminders.go, route_removed.go and route_returned.go.
 type routeUpdater struct {
 	db     *store.DB
+	reader private.ReadPool
 	opts   *Options
 	routes *routeTable
 	queue  parked.Queue

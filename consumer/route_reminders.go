@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"outlog/internal/base/private"
 	"outlog/internal/base/sqlcode"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/dispatch"
@@ -56,7 +55,7 @@ func (u *routeUpdater) gainIn(ctx context.Context, deployment consumerstate.Depl
 		return err
 	}
 
-	gain, err := consumerstate.FindGain(ctx, private.Reader(u.db), u.opts.Name, deployment, inFlight)
+	gain, err := consumerstate.FindGain(ctx, u.reader, u.opts.Name, deployment, inFlight)
 	if err != nil {
 		return err
 	}
@@ -76,7 +75,7 @@ func (u *routeUpdater) gainIn(ctx context.Context, deployment consumerstate.Depl
 
 // mayGain reports whether the log must be searched for the target.
 func (u *routeUpdater) mayGain(ctx context.Context, deployment consumerstate.Deployment) (bool, error) {
-	reader := private.Reader(u.db)
+	reader := u.reader
 	row, err := u.queue.ReadConsumerRow(ctx, reader)
 	if err != nil {
 		return false, err
@@ -114,7 +113,7 @@ func (u *routeUpdater) beginGain(ctx context.Context, tx *store.Tx, deployment *
 // recoverRemovedTargets stores the last successes of the targets that were killed and are no longer
 // configured. Otherwise the reminders among them would look unsent.
 func (u *routeUpdater) recoverRemovedTargets(ctx context.Context, deployment consumerstate.Deployment) error {
-	names, err := consumerstate.Names(ctx, private.Reader(u.db))
+	names, err := consumerstate.Names(ctx, u.reader)
 	if err != nil {
 		return err
 	}

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"outlog/internal/base/private"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
 	"outlog/store"
@@ -53,7 +52,7 @@ func (u *routeUpdater) findReturnedRoutes(ctx context.Context, name string) (ret
 		return rows.Scan(&route.pattern, &route.cursorAtRemoval, &route.prunedThrough)
 	}
 	removedSince := u.db.Now().Add(-rollbackWindow)
-	return store.All(ctx, private.Reader(u.db), scan, query, name, u.routes.patternsJSON(), removedSince.UnixMicro())
+	return store.All(ctx, u.reader, scan, query, name, u.routes.patternsJSON(), removedSince.UnixMicro())
 }
 
 // patterns returns the routes as a JSON array, in the form of outlog_consumers.types.
@@ -88,7 +87,7 @@ func (u *routeUpdater) findMissedEvents(ctx context.Context, routes returnedRout
 
 	// The search ends where the log ended when the program added this consumer. Later events were
 	// appended with the routes in place.
-	missed, err := selectByType(ctx, private.Reader(u.db), fromMissedEvents,
+	missed, err := selectByType(ctx, u.reader, fromMissedEvents,
 		u.opts.Name, routes.patterns(), earliestRemoval, u.headWhenAdded)
 	if err != nil {
 		return nil, fmt.Errorf("find the events that consumer %s has missed: %w", u.opts.Name, err)

@@ -201,7 +201,7 @@ func (n *Node) RemoveConsumer(ctx context.Context, name string) error {
 		return err
 	}
 
-	matches, err := consumerstate.Find(ctx, private.Reader(n.db), name, "")
+	matches, err := consumerstate.Find(ctx, n.reader, name, "")
 	if err != nil {
 		return err
 	}
@@ -280,7 +280,7 @@ func (n *Node) streamSource() *broker.Source {
 // lastPublishedSeq returns the relay's stored stream sequence. The consumers' source starts there,
 // because that one message wakes them for all earlier events too.
 func (n *Node) lastPublishedSeq(ctx context.Context) (seq uint64, err error) {
-	err = private.Reader(n.db).QueryRowContext(ctx,
+	err = n.reader.QueryRowContext(ctx,
 		`SELECT stream_seq FROM outlog_relay WHERE name = 'main'`).Scan(&seq)
 	return seq, err
 }

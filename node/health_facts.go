@@ -149,7 +149,7 @@ func (n *Node) addRelayFacts(ctx context.Context, facts *health.Facts, status St
 	if hasRun := !status.Relay.MovedAt.IsZero(); hasRun {
 		facts.Relay.Position = status.Relay.Position
 		facts.Relay.StalledFor = facts.Now.Sub(status.Relay.MovedAt)
-		facts.Relay.OldestAge = health.OldestPendingAge(ctx, private.Reader(n.db), status.Relay.Position, n.db.Now())
+		facts.Relay.OldestAge = health.OldestPendingAge(ctx, n.reader, status.Relay.Position, n.db.Now())
 	}
 
 	// The consumers share one source, so the first failure stands for all.

@@ -5,7 +5,6 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/base/private"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/maintenance/health/rules"
 )
@@ -57,7 +56,7 @@ func (n *Node) recordSample(ctx context.Context, isStalled bool) {
 		sample.Parts = append(sample.Parts, PartSample{
 			Name:     name,
 			Position: position,
-			Waits:    health.OldestPendingAge(ctx, private.Reader(n.db), position, n.db.Now()),
+			Waits:    health.OldestPendingAge(ctx, n.reader, position, n.db.Now()),
 		})
 	}
 

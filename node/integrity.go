@@ -155,14 +155,15 @@ func (n *Node) setDamageMarker(marker *damage.Marker) {
 func (n *Node) scanForDamage(ctx context.Context) {
 	n.recordScanResult(ctx, checkParkedEvents(ctx, n.db))
 	for wait := firstScanDelay; retry.Sleep(ctx, wait); wait = scanInterval {
-		n.recordScanResult(ctx, health.ScanForDamage(ctx, private.Reader(n.db).DB, n.importChecks()...))
+		n.recordScanResult(ctx, health.ScanForDamage(ctx, n.reader.DB, n.importChecks()...))
 	}
 }
 
 // checkParkedEvents compares the parked events with their control totals, and then with their
 // indexes. An index that has lost a write would hide events that are due.
 func checkParkedEvents(ctx context.Context, db *store.DB) error {
-	hasControlTotals, err := delivery.HasControlTotals(ctx, private.Reader(db))
+	reader := private.Reader(db)
+	hasControlTotals, err := delivery.HasControlTotals(ctx, reader)
 	if err != nil {
 		return err
 	}
@@ -178,7 +179,7 @@ func checkParkedEvents(ctx context.Context, db *store.DB) error {
 	if !retry.Sleep(ctx, minDamageCheckDelay) {
 		return nil
 	}
-	return health.CheckPages(ctx, private.Reader(db), "outlog_parked")
+	return health.CheckPages(ctx, reader, "outlog_parked")
 }
 
 // recordScanResult raises a suspicion if a scan has found damage, and logs any other error.

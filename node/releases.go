@@ -11,7 +11,6 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
-	"outlog/internal/base/private"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
 	"outlog/internal/maintenance/health"
@@ -140,7 +139,7 @@ func unroutedTargetReasons(name string, groups []consumerstate.Unrouted) (reason
 // wildcard there. It skips a route if a recent event has exactly that type.
 func (n *Node) wildcardReasons(ctx context.Context, c *managedConsumer) (reasons []Reason, err error) {
 	for _, eventType := range c.info.TypesWithAsterisk {
-		row := private.Reader(n.db).QueryRowContext(ctx, `
+		row := n.reader.QueryRowContext(ctx, `
 			SELECT 1
 			FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000)
 			WHERE type = ?`, eventType)
@@ -162,7 +161,7 @@ func (n *Node) wildcardReasons(ctx context.Context, c *managedConsumer) (reasons
 // The sign is a stored consumer that the program no longer has, while one of the given consumers
 // first ran after it.
 func (n *Node) renameReasons(ctx context.Context, consumers []*managedConsumer) (reasons []Reason, err error) {
-	storedConsumers, err := consumerstate.Lifetimes(ctx, private.Reader(n.db))
+	storedConsumers, err := consumerstate.Lifetimes(ctx, n.reader)
 	if err != nil {
 		return nil, err
 	}

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"outlog/internal/base/private"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
 	"outlog/relay"
@@ -132,7 +131,7 @@ func (n *Node) verifyStreamOnce(ctx context.Context) (result StreamResult, err e
 
 	// Read the relay's cursor before the stream's tail. The stream then must have every event up to
 	// that cursor, even while the relay keeps publishing.
-	expected, err := readExpectedEvents(ctx, private.Reader(n.db).DB)
+	expected, err := readExpectedEvents(ctx, n.reader.DB)
 	if err != nil {
 		return result, err
 	}
@@ -339,7 +338,7 @@ func (v *streamVerifier) recordMatch(position int64) {
 func (n *Node) findInLog(
 	ctx context.Context, seq uint64, position int64, eventID string,
 ) (isInLog, wasParked bool, prunedThrough int64, err error) {
-	err = private.Reader(n.db).QueryRowContext(ctx, `
+	err = n.reader.QueryRowContext(ctx, `
 		SELECT
 			EXISTS (SELECT 1 FROM outbox WHERE position = ?1 AND event_id = ?2),
 			EXISTS (SELECT 1 FROM `+parked.ParkedAtRelay+` WHERE event_id = ?2)

@@ -30,6 +30,7 @@ import (
 //  4. A shutdown does not wait for clients (TestShutdownDoesNotWaitForClients).
 type feed struct {
 	db          *store.DB
+	reader      private.ReadPool
 	log         *outbox.Log
 	clientSlots chan struct{} // This semaphore limits the number of clients.
 	readSlot    chan struct{} // This semaphore lets one client at a time read the log.
@@ -47,6 +48,7 @@ const (
 func newFeed(db *store.DB, log *outbox.Log) *feed {
 	return &feed{
 		db:                db,
+		reader:            private.Reader(db),
 		log:               log,
 		clientSlots:       make(chan struct{}, maxFeedClients),
 		readSlot:          make(chan struct{}, 1),
@@ -148,7 +150,7 @@ func (f *feed) isLogReplaced(ctx context.Context, lastRead eventRef) (isReplaced
 	if lastRead.id == "" {
 		return false, nil
 	}
-	err = private.Reader(f.db).QueryRowContext(ctx, query, lastRead.position, lastRead.id).Scan(&isReplaced)
+	err = f.reader.QueryRowContext(ctx, query, lastRead.position, lastRead.id).Scan(&isReplaced)
 	return isReplaced, err
 }
 

@@ -107,13 +107,14 @@ func (s *snapshot) readDatabase(ctx context.Context, db *store.DB, counts *deliv
 	}
 
 	s.now = db.Now()
-	sites, err := headquarters.Sites(ctx, private.Reader(db), "", s.now)
+	reader := private.Reader(db)
+	sites, err := headquarters.Sites(ctx, reader, "", s.now)
 	s.sites = slices.DeleteFunc(sites, func(site headquarters.Site) bool { return !site.IsExpectedToSend() })
 	if err != nil {
 		return err
 	}
 
-	tables, err := capturestate.List(ctx, private.Reader(db))
+	tables, err := capturestate.List(ctx, reader)
 	s.capturedTables = admin.TablesWithHealth(tables, s.health)
 	return err
 }

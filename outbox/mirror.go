@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"strings"
 
-	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -212,7 +211,7 @@ func (l *Log) Place(ctx context.Context) (p Place, begun bool, err error) {
 		FROM outlog_relay
 		WHERE name = 'mirror'`
 
-	err = private.Reader(l.db).QueryRowContext(ctx, query).Scan(&p.EventID, &p.Seq, &begun)
+	err = l.reader.QueryRowContext(ctx, query).Scan(&p.EventID, &p.Seq, &begun)
 	return p, begun, err
 }
 

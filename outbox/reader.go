@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"outlog/internal/base/damage"
-	"outlog/internal/base/private"
 	"outlog/internal/base/typepattern"
 	"outlog/store"
 )
@@ -180,7 +179,7 @@ func (r *Reader) readPage(ctx context.Context) (readerPage, error) {
 	}
 
 	stateQuery := `SELECT pruned_through, ` + r.sqlLastLateID() + ` FROM outlog_meta`
-	err = private.Reader(r.log.db).QueryRowContext(ctx, stateQuery).Scan(&page.prunedThrough, &page.lastLateID)
+	err = r.log.reader.QueryRowContext(ctx, stateQuery).Scan(&page.prunedThrough, &page.lastLateID)
 	return page, err
 }
 
@@ -190,7 +189,7 @@ func (r *Reader) scan(
 	ctx context.Context, query string, args []any, onRow func([]driver.Value),
 ) (matches []Record, hitLimit bool, err error) {
 	scannedBytes := 0
-	err = private.Reader(r.log.db).Scan(ctx, query, args, func(values []driver.Value) bool {
+	err = r.log.reader.Scan(ctx, query, args, func(values []driver.Value) bool {
 		onRow(values)
 		record := recordFromValues(values)
 
@@ -313,7 +312,7 @@ func (r *Reader) initialize(ctx context.Context) (err error) {
 // arrived after the log's head had reached the cursor.
 func (r *Reader) initLateCursor(ctx context.Context) error {
 	query := `SELECT coalesce((SELECT min(id) - 1 FROM outlog_late WHERE ? AND head >= ?), ` + r.sqlLastLateID() + `)`
-	return private.Reader(r.log.db).QueryRowContext(ctx, query, r.isResumed, r.cursor).Scan(&r.lateCursor)
+	return r.log.reader.QueryRowContext(ctx, query, r.isResumed, r.cursor).Scan(&r.lateCursor)
 }
 
 // seekToSince moves the cursor past the events that are older than Filter.Since, by binary search.
@@ -331,7 +330,7 @@ func (r *Reader) seekToSince(ctx context.Context) error {
 		middle := low + (high-low)/2
 
 		var position, createdAt int64
-		row := private.Reader(r.log.db).QueryRowContext(ctx, nextEventQuery, middle)
+		row := r.log.reader.QueryRowContext(ctx, nextEventQuery, middle)
 		found, err := store.Found(row, &position, &createdAt)
 		if err != nil {
 			return err
@@ -358,7 +357,7 @@ func (r *Reader) loadHistory(ctx context.Context) (err error) {
 	scanPosition := func(rows *sql.Rows, position *int64) error { return rows.Scan(position) }
 
 	aggregate := r.filter.Aggregate
-	r.history, err = store.All(ctx, private.Reader(r.log.db), scanPosition, query, aggregate.Type, aggregate.ID, r.cursor)
+	r.history, err = store.All(ctx, r.log.reader, scanPosition, query, aggregate.Type, aggregate.ID, r.cursor)
 	if err != nil {
 		return err
 	}

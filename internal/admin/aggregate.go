@@ -48,14 +48,15 @@ func FindAggregate(ctx context.Context, db *store.DB, text string) (*Aggregate, 
 		return nil, nil
 	}
 
-	candidates, err := candidateAggregates(ctx, private.Reader(db), text)
+	reader := private.Reader(db)
+	candidates, err := candidateAggregates(ctx, reader, text)
 	if err != nil {
 		return nil, err
 	}
 
 	var match *Aggregate
 	for _, candidate := range candidates {
-		inLog, err := hasEvents(ctx, private.Reader(db), candidate)
+		inLog, err := hasEvents(ctx, reader, candidate)
 		if err != nil {
 			return nil, err
 		}
@@ -124,12 +125,13 @@ func (a *Aggregate) positions(ctx context.Context, q store.Querier) (positions [
 // delayedIDs returns the ids of the aggregate's events whose not_before time is in the future,
 // in log order. It does not read the older events that all consumers and relays have finished.
 func (a *Aggregate) delayedIDs(ctx context.Context, db *store.DB) (ids []string, err error) {
-	finishedThrough, err := delivery.FinishedThrough(ctx, private.Reader(db), a.Aggregate)
+	reader := private.Reader(db)
+	finishedThrough, err := delivery.FinishedThrough(ctx, reader, a.Aggregate)
 	if err != nil {
 		return nil, err
 	}
 
-	for event, err := range NewestFirst(ctx, private.Reader(db), a.Aggregate) {
+	for event, err := range NewestFirst(ctx, reader, a.Aggregate) {
 		if err != nil {
 			return nil, err
 		}

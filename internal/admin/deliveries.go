@@ -18,7 +18,8 @@ import (
 //
 // Errors: consumer.ErrUnknown, delivery.ErrUnknownState, or the store's.
 func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]delivery.Delivery, error) {
-	if err := checkConsumerFilter(ctx, private.Reader(db), page.Consumer); err != nil {
+	reader := private.Reader(db)
+	if err := checkConsumerFilter(ctx, reader, page.Consumer); err != nil {
 		return nil, err
 	}
 
@@ -29,7 +30,7 @@ func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]de
 
 	names := []string{page.Consumer}
 	if page.Consumer == "" {
-		consumers, err := consumerstate.Names(ctx, private.Reader(db))
+		consumers, err := consumerstate.Names(ctx, reader)
 		if err != nil {
 			return nil, err
 		}

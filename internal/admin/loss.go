@@ -33,8 +33,9 @@ func CountLoss(ctx context.Context, db *store.DB) (Loss, error) {
 		return loss, err
 	}
 
+	reader := private.Reader(db)
 	for _, c := range status.Consumers {
-		countsByType, err := delivery.CountUndelivered(ctx, private.Reader(db), c.Name)
+		countsByType, err := delivery.CountUndelivered(ctx, reader, c.Name)
 		if err != nil {
 			return loss, err
 		}
@@ -57,12 +58,12 @@ func CountLoss(ctx context.Context, db *store.DB) (Loss, error) {
 		loss.InvalidRows += count.Dead + count.Retrying
 	}
 
-	tables, err := capturestate.RecordsIfAny(ctx, private.Reader(db))
+	tables, err := capturestate.RecordsIfAny(ctx, reader)
 	if err != nil {
 		return loss, err
 	}
 	loss.CapturedTables = int64(len(tables))
 
-	err = private.Reader(db).QueryRowContext(ctx, `SELECT count(*) FROM outbox`).Scan(&loss.Events)
+	err = reader.QueryRowContext(ctx, `SELECT count(*) FROM outbox`).Scan(&loss.Events)
 	return loss, err
 }

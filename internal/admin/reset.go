@@ -29,9 +29,10 @@ type ResetResult struct {
 
 // PendingReset is a reset that has been requested, but may not have run yet.
 type PendingReset struct {
-	ID   int64 // the request's id in outlog_requests
-	db   *store.DB
-	name string
+	ID     int64 // the request's id in outlog_requests
+	db     *store.DB
+	reader private.ReadPool
+	name   string
 
 	// These fields hold the consumer's state before the reset; see ResetResult.
 	from          int64
@@ -58,15 +59,17 @@ func RequestResetAsOf(
 	// The service interrupts a handler that keeps this action from getting the write lock.
 	defer platform.RequestInterrupt(db.Path())()
 
+	reader := private.Reader(db)
+
 	// Remember the consumer's state, so that the result can say what the reset changed.
 	// ahead_through is the highest position that it has worked on beyond its cursor.
-	skippedBefore, err := delivery.CountInSkippedRanges(ctx, private.Reader(db), name)
+	skippedBefore, err := delivery.CountInSkippedRanges(ctx, reader, name)
 	if err != nil {
 		return nil, fmt.Errorf("request reset: %w", err)
 	}
 
-	pending := &PendingReset{db: db, name: name, skippedBefore: skippedBefore}
-	_, err = store.Found(private.Reader(db).QueryRowContext(ctx, `
+	pending := &PendingReset{db: db, reader: reader, name: name, skippedBefore: skippedBefore}
+	_, err = store.Found(reader.QueryRowContext(ctx, `
 		SELECT position, max(position, ahead_through)
 		FROM outlog_consumers
 		WHERE name = ?`, name), &pending.from, &pending.reached)
@@ -124,7 +127,7 @@ func (p *PendingReset) Wait(ctx context.Context) (ResetResult, error) {
 
 // awaitOrWithdraw returns nil once the reset is done. If waiting fails, it withdraws the request.
 func (p *PendingReset) awaitOrWithdraw(ctx context.Context) error {
-	waitErr := consumer.AwaitReset(ctx, private.Reader(p.db).DB, p.ID)
+	waitErr := consumer.AwaitReset(ctx, p.reader.DB, p.ID)
 	if waitErr == nil {
 		return nil
 	}
@@ -147,13 +150,13 @@ func (p *PendingReset) awaitOrWithdraw(ctx context.Context) error {
 	}
 
 	// It was too late to withdraw the request, so wait for its outcome.
-	return consumer.AwaitReset(ctx, private.Reader(p.db).DB, p.ID)
+	return consumer.AwaitReset(ctx, p.reader.DB, p.ID)
 }
 
 // readResult describes the completed reset.
 func (p *PendingReset) readResult(ctx context.Context) (ResetResult, error) {
 	result := ResetResult{Consumer: p.name, From: p.from, Reached: p.reached}
-	err := private.Reader(p.db).QueryRowContext(ctx, `
+	err := p.reader.QueryRowContext(ctx, `
 		SELECT q.argument ->> 'position', c.generation
 		FROM outlog_requests q
 		JOIN outlog_consumers c ON c.name = q.consumer
@@ -162,7 +165,7 @@ func (p *PendingReset) readResult(ctx context.Context) (ResetResult, error) {
 		return ResetResult{}, err
 	}
 
-	skippedNow, err := delivery.CountInSkippedRanges(ctx, private.Reader(p.db), p.name)
+	skippedNow, err := delivery.CountInSkippedRanges(ctx, p.reader, p.name)
 	if err != nil {
 		return ResetResult{}, err
 	}

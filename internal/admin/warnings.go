@@ -34,12 +34,13 @@ func IdleWarnings(ctx context.Context, db *store.DB, names ...string) (warnings 
 
 func idleWarning(ctx context.Context, db *store.DB, name string) (string, error) {
 	var isPaused bool
-	row := private.Reader(db).QueryRowContext(ctx, `SELECT paused FROM outlog_consumers WHERE name = ?`, name)
+	reader := private.Reader(db)
+	row := reader.QueryRowContext(ctx, `SELECT paused FROM outlog_consumers WHERE name = ?`, name)
 	isConsumer, err := store.Found(row, &isPaused)
 	if err != nil {
 		return "", err
 	}
-	isRunning, err := isConsumerRunning(ctx, db, private.Reader(db), name)
+	isRunning, err := isConsumerRunning(ctx, db, reader, name)
 	if err != nil {
 		return "", err
 	}

@@ -53,7 +53,8 @@ func (t *targetRunner) Deployment(types []string) consumerstate.Deployment {
 
 // PreviewGain returns the reminders that the target would gain if the configuration specs took effect now.
 func (s Spec) PreviewGain(ctx context.Context, db *store.DB, specs []Spec) (*consumerstate.Gain, error) {
-	stored, err := consumerstate.Names(ctx, private.Reader(db))
+	reader := private.Reader(db)
+	stored, err := consumerstate.Names(ctx, reader)
 	if err != nil {
 		return nil, err
 	}
@@ -70,5 +71,5 @@ func (s Spec) PreviewGain(ctx context.Context, db *store.DB, specs []Spec) (*con
 	if err != nil {
 		return nil, err
 	}
-	return consumerstate.FindGain(ctx, private.Reader(db), s.Name, deployment, nil /* inFlight */)
+	return consumerstate.FindGain(ctx, reader, s.Name, deployment, nil /* inFlight */)
 }

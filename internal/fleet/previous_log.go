@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 
-	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -61,7 +60,7 @@ func (u *Upstream) endAtHeadquarters(previous contactState) (seq uint64, positio
 // Suppose the node has sent positions 1 to 100, and has pruned up to 70. If headquarters now ends
 // at 60, it lacks 40 events. A new site log that starts after 70 resends 30 of them.
 func (u *Upstream) countResends(ctx context.Context, saved savedCursor, startPosition int64) (uint64, error) {
-	reader := private.Reader(u.db)
+	reader := u.reader
 	endSeq, endPosition := u.endAtHeadquarters(saved.contact)
 
 	count, err := countResendsAfter(ctx, reader, startPosition, endSeq, endPosition)
@@ -181,5 +180,5 @@ func (u *Upstream) isIntact(ctx context.Context, saved savedCursor) (bool, error
 func (u *Upstream) hasEvent(ctx context.Context, position int64, eventID string) (bool, error) {
 	const query = `SELECT 1 FROM outbox WHERE position = ? AND event_id = ?`
 
-	return store.Found(private.Reader(u.db).QueryRowContext(ctx, query, position, eventID), new(int))
+	return store.Found(u.reader.QueryRowContext(ctx, query, position, eventID), new(int))
 }

@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/base/private"
 	"outlog/internal/maintenance/delivery"
 	"outlog/internal/maintenance/health"
 )
@@ -67,7 +66,7 @@ func toProblems(reasons []health.Reason) []Problem {
 // healthFingerprint returns a text that changes whenever headquarters should get a new report at once.
 func (u *Upstream) healthFingerprint(ctx context.Context, reasons []health.Reason) string {
 	const anyCursor = 0 // Parked and FailedID do not depend on the cursor.
-	unsent, err := delivery.ReadUnsent(ctx, private.Reader(u.db), anyCursor)
+	unsent, err := delivery.ReadUnsent(ctx, u.reader, anyCursor)
 	isLogUnreadable := err != nil
 
 	fingerprint := fmt.Sprint(unsent.Parked, unsent.FailedID, isLogUnreadable, u.Rivals())
@@ -145,7 +144,7 @@ func (r *reportState) recordSecondResponse(first, second []byte) {
 // addReport adds the site's backlog and health to a request. Events up to the position sentThrough
 // count as sent, unless they are parked.
 func (u *Upstream) addReport(ctx context.Context, req *Request, sentThrough int64) error {
-	tx, err := private.Reader(u.db).BeginTx(ctx, nil)
+	tx, err := u.reader.BeginTx(ctx, nil)
 	if err != nil {
 		return err
 	}

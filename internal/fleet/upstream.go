@@ -25,6 +25,7 @@ import (
 // log, and deletes nothing at headquarters.
 type Upstream struct {
 	db          *store.DB
+	reader      private.ReadPool
 	subject     string // Requests are sent to this NATS subject.
 	directoryID string // See Request.DirectoryID.
 	host        string // See Request.Host.
@@ -77,6 +78,7 @@ func NewUpstream(db *store.DB, directoryID, site string) *Upstream {
 	host, _ := os.Hostname()
 	return &Upstream{
 		db:             db,
+		reader:         private.Reader(db),
 		subject:        Subject + "." + site,
 		directoryID:    directoryID,
 		host:           cmp.Or(host, "?") + ":" + db.Path(),
@@ -110,7 +112,7 @@ func (u *Upstream) HasConnected(ctx context.Context) bool {
 		return true
 	}
 
-	hasConnected, err := HasConnected(ctx, private.Reader(u.db), peer)
+	hasConnected, err := HasConnected(ctx, u.reader, peer)
 	if err != nil {
 		return true // Avoid a second warning: the node reports an unreadable local log itself.
 	}
@@ -124,7 +126,7 @@ func (u *Upstream) ResponseCount() int64 { return u.responseCount.Load() }
 // Tail implements relay.Publisher. It asks headquarters where the site log ends, and presents the
 // site log to the relay as a stream that retains only its last message.
 func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
-	saved, err := readSavedCursor(ctx, private.Reader(u.db))
+	saved, err := readSavedCursor(ctx, u.reader)
 	if err != nil {
 		return relay.Tail{}, err
 	}
@@ -207,7 +209,7 @@ func (u *Upstream) requestTail(ctx context.Context, saved savedCursor) (err erro
 // updateCapturesTables sets u.capturesTables to whether the site captures any table. Headquarters
 // needs this to warn that captured changes may be missing when a site log is replaced.
 func (u *Upstream) updateCapturesTables(ctx context.Context) error {
-	tables, err := capturestate.List(ctx, private.Reader(u.db))
+	tables, err := capturestate.List(ctx, u.reader)
 	if err != nil {
 		return err
 	}
@@ -310,7 +312,7 @@ func newImportRequest(seq uint64, msgs []relay.Message) (req Request, maxPositio
 
 // Recreate implements relay.Publisher. It begins a new site log at headquarters.
 func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
-	saved, err := readSavedCursor(ctx, private.Reader(u.db))
+	saved, err := readSavedCursor(ctx, u.reader)
 	if err != nil {
 		return err
 	}

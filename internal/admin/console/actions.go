@@ -238,8 +238,9 @@ func (a *action) validate(ctx context.Context, db *store.DB) error {
 	if a.Button() == "" {
 		return web.BadRequest("do", "is not a known action")
 	}
+	reader := private.Reader(db)
 	if a.isAboutTable() {
-		_, err := capturestate.Find(ctx, private.Reader(db), a.Consumer)
+		_, err := capturestate.Find(ctx, reader, a.Consumer)
 		return err
 	}
 
@@ -250,7 +251,7 @@ func (a *action) validate(ctx context.Context, db *store.DB) error {
 	if usesSelector && (isBuiltInQueue || isForAllConsumers) {
 		return nil
 	}
-	return admin.CheckKnown(ctx, private.Reader(db), a.Consumer)
+	return admin.CheckKnown(ctx, reader, a.Consumer)
 }
 
 // selector selects the deliveries that a redrive or a discard applies to.

@@ -118,7 +118,8 @@ func (c *console) showSites(w http.ResponseWriter, r *http.Request, status int, 
 // read loads the sites and the state of their access. Unless the operator has entered a URL, it
 // also prefills the form that adds a site.
 func (p *sitesPage) read(ctx context.Context, db *store.DB) error {
-	defaults, err := headquarters.DefaultInvitation(ctx, private.Reader(db))
+	reader := private.Reader(db)
+	defaults, err := headquarters.DefaultInvitation(ctx, reader)
 	if p.URL == "" {
 		p.URL = defaults.URL
 		p.NoPin = defaults.NoPin
@@ -127,10 +128,10 @@ func (p *sitesPage) read(ctx context.Context, db *store.DB) error {
 		return err
 	}
 
-	if p.Access, err = headquarters.ReadAccess(ctx, private.Reader(db)); err != nil {
+	if p.Access, err = headquarters.ReadAccess(ctx, reader); err != nil {
 		return err
 	}
-	p.Sites, err = headquarters.Sites(ctx, private.Reader(db), "", db.Now())
+	p.Sites, err = headquarters.Sites(ctx, reader, "", db.Now())
 	return err
 }
 

@@ -35,8 +35,18 @@ type OwnLog struct {
 // Reader returns the read-only connections that a *store.DB reserves for outlog itself. outlog
 // never uses DB.Reader or DB.Scan, because the application may hold all of their connections.
 //
-// The pool is small, so close the rows of one query before starting the next.
-func Reader(db Owner[Store]) ReadPool { return Of(db).Reader }
+// The pool is small, so close the rows of one query before starting the next. A type that reads
+// gets the pool once, when it is made.
+func Reader[DB interface {
+	comparable
+	Owner[Store]
+}](db DB) ReadPool {
+	var none DB
+	if db == none { // A constructor accepts nil, so that options can be checked without a file.
+		return ReadPool{}
+	}
+	return Of(db).Reader
+}
 
 // ReadPool is a pool of read-only connections. Like a *store.Tx, it has the OwnLog of its database.
 type ReadPool struct {

@@ -36,6 +36,7 @@ func Recover(ctx context.Context, db *store.DB, queue parked.Queue, logger *slog
 // consumer may start at any time. isOwned reports whether a process holds the lock of the event
 // log.
 func RecoverStopped(ctx context.Context, db *store.DB, names []string, isOwned func() bool) error {
+	reader := private.Reader(db)
 	for _, name := range names {
 		// A crash leaves running = 1, so that value counts only while a process owns the log.
 		isRunning := func(q store.Querier) (storedAsRunning bool, err error) {
@@ -43,7 +44,7 @@ func RecoverStopped(ctx context.Context, db *store.DB, names []string, isOwned f
 			return storedAsRunning && isOwned(), err
 		}
 
-		running, err := isRunning(private.Reader(db))
+		running, err := isRunning(reader)
 		if err != nil {
 			return err
 		}
@@ -51,7 +52,7 @@ func RecoverStopped(ctx context.Context, db *store.DB, names []string, isOwned f
 			continue
 		}
 
-		queue, err := parked.LoadQueue(ctx, private.Reader(db), name)
+		queue, err := parked.LoadQueue(ctx, reader, name)
 		if err != nil {
 			return err
 		}

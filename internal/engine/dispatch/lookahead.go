@@ -5,7 +5,6 @@ import (
 	"database/sql/driver"
 	"slices"
 
-	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 )
@@ -77,7 +76,7 @@ func (l *lookahead) searchUntil(ctx context.Context, sub *subscription, isDone f
 		return true, nil
 	}
 
-	err = private.Reader(sub.db).Scan(ctx, query, []any{l.searchedThrough}, func(columns []driver.Value) bool {
+	err = sub.reader.Scan(ctx, query, []any{l.searchedThrough}, func(columns []driver.Value) bool {
 		l.searchedThrough, _ = columns[0].(int64)
 		aggregateType, _ := columns[1].(string)
 		aggregateID, _ := columns[2].(string)

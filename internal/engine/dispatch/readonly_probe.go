@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 )
 
@@ -61,7 +60,7 @@ func (p *readOnlyProber) startIfDue(ctx context.Context, now Now) (req *request,
 // claims its event, should go instead.
 func (p *readOnlyProber) loadNext(ctx context.Context, now time.Time, isUnreachable bool) (*parked.Item, error) {
 	queue := p.subscription.queue
-	reader := private.Reader(p.subscription.db)
+	reader := p.subscription.reader
 
 	// A receiver that responds may reject only the failing events, so untried ones go first.
 	if !isUnreachable {

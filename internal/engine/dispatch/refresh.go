@@ -3,7 +3,6 @@ package dispatch
 import (
 	"context"
 
-	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 )
 
@@ -18,7 +17,7 @@ func (d *Dispatcher) Wake() {
 // refresh reads the consumer's row, and reacts to whatever has changed in it.
 func (d *Dispatcher) refresh(ctx context.Context) error {
 	before := d.row
-	after, err := d.subscription.readState(ctx, private.Reader(d.opts.DB))
+	after, err := d.subscription.readState(ctx, d.subscription.reader)
 	if err != nil {
 		return err
 	}
@@ -170,7 +169,7 @@ func (d *Dispatcher) storeNewSettings(ctx context.Context) error {
 // a resume, such a breaker is closed, but trips at the next failure. Otherwise each restart would
 // cost a failing tenant's events more attempts.
 func (d *Dispatcher) restoreTenantFailures(ctx context.Context) error {
-	failing, err := d.opts.Queue.FailingDuringTenantOutages(ctx, private.Reader(d.opts.DB), failedAggregatesToTrip)
+	failing, err := d.opts.Queue.FailingDuringTenantOutages(ctx, d.subscription.reader, failedAggregatesToTrip)
 	if err != nil {
 		return err
 	}

@@ -38,6 +38,7 @@ const (
 // stats_flush.go stores them. It is safe for concurrent use.
 type Stats struct {
 	db     *store.DB
+	reader private.ReadPool
 	queue  parked.Queue
 	logger *slog.Logger
 	group  atomic.Pointer[Group] // Join sets it for each run.
@@ -61,12 +62,18 @@ type Stats struct {
 
 // NewStats returns the statistics of a queue's consumer. It does no I/O.
 func NewStats(db *store.DB, queue parked.Queue, logger *slog.Logger) *Stats {
-	return &Stats{db: db, queue: queue, logger: logger, timer: statsTimer{rescheduled: make(chan struct{}, 1)}}
+	return &Stats{
+		db:     db,
+		reader: private.Reader(db),
+		queue:  queue,
+		logger: logger,
+		timer:  statsTimer{rescheduled: make(chan struct{}, 1)},
+	}
 }
 
 // Load reads the progress that the consumer's last run has stored.
 func (s *Stats) Load(ctx context.Context) error {
-	progress, err := parked.ReadProgress(ctx, private.Reader(s.db), s.queue.Consumer)
+	progress, err := parked.ReadProgress(ctx, s.reader, s.queue.Consumer)
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,7 @@ import (
 // goroutine in Dispatcher.Run uses it, and the transactions that this goroutine waits for.
 type subscription struct {
 	db       *store.DB
+	reader   private.ReadPool
 	isTarget bool
 	hasRoute func(*outbox.Record) bool // See Options.HasRoute.
 
@@ -33,7 +34,7 @@ func (s *subscription) configure(settings *Settings, wantsType func(string) bool
 // reloadSuccessions learns which tenants were replaced by new ones of the same name.
 func (s *subscription) reloadSuccessions(ctx context.Context) (err error) {
 	if s.isTarget {
-		s.successions, err = parked.ReadSuccessions(ctx, private.Reader(s.db))
+		s.successions, err = parked.ReadSuccessions(ctx, s.reader)
 	}
 	return err
 }

@@ -46,7 +46,8 @@ func (q Queue) ReadEventFlags(ctx context.Context, db *store.DB, row ConsumerRow
 
 	byPosition := map[int64]EventFlags{}
 	args := []any{q.Consumer, first, last, row.AheadThrough, row.AnyParked}
-	err := private.Reader(db).Scan(ctx, q.queryText(selectEventFlags), args, func(v []driver.Value) bool {
+	reader := private.Reader(db)
+	err := reader.Scan(ctx, q.queryText(selectEventFlags), args, func(v []driver.Value) bool {
 		byPosition[valueAs[int64](v[0])] = EventFlags{FinishedOrParked: v[1] == finishedOrParked, Blocked: v[1] == blocked}
 		return true
 	})
@@ -55,7 +56,7 @@ func (q Queue) ReadEventFlags(ctx context.Context, db *store.DB, row ConsumerRow
 	}
 
 	// An operator corrects only parked events, but a reset can make the consumer read them again.
-	corrected, err := q.CorrectedPayloads(ctx, private.Reader(db), first, last)
+	corrected, err := q.CorrectedPayloads(ctx, reader, first, last)
 	if err != nil {
 		return nil, err
 	}

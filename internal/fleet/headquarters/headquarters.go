@@ -15,6 +15,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/fleet"
 	"outlog/outbox"
@@ -44,6 +45,7 @@ type Options struct {
 // Headquarters imports the events of all sites into one event log.
 type Headquarters struct {
 	db       *store.DB
+	reader   private.ReadPool
 	eventLog *outbox.Log // The sites' events are appended to it.
 	opts     Options
 	links    []*link
@@ -101,6 +103,7 @@ func New(db *store.DB, log *outbox.Log, conn *broker.Line, opts Options) *Headqu
 
 	h := &Headquarters{
 		db:                   db,
+		reader:               private.Reader(db),
 		eventLog:             log,
 		opts:                 opts,
 		scheduler:            newWriteScheduler(db),

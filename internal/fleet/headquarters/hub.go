@@ -15,7 +15,6 @@ import (
 	"strings"
 
 	"outlog/broker"
-	"outlog/internal/base/private"
 	"outlog/internal/fleet"
 	"outlog/store"
 )
@@ -109,7 +108,7 @@ func (h *Headquarters) Close() {
 // tokenHash returns the hash of a site's secret for the hub, or nil if the site has no valid token.
 // It reads the database each time, so that a change by another process takes effect at once.
 func (h *Headquarters) tokenHash(ctx context.Context, site string) (hash []byte, err error) {
-	row := private.Reader(h.db).QueryRowContext(ctx, `SELECT hash FROM fleet_tokens WHERE site = ?`, site)
+	row := h.reader.QueryRowContext(ctx, `SELECT hash FROM fleet_tokens WHERE site = ?`, site)
 	_, err = store.Found(row, &hash)
 	return hash, err
 }
@@ -127,7 +126,7 @@ func (h *Headquarters) disconnectRevokedSites(ctx context.Context, afterRevision
 		revision int64
 	}
 	scan := func(rows *sql.Rows, c *tokenChange) error { return rows.Scan(&c.site, &c.revision) }
-	changes, err := store.All(ctx, private.Reader(h.db), scan,
+	changes, err := store.All(ctx, h.reader, scan,
 		`SELECT site, revision FROM fleet_tokens WHERE revision > ? ORDER BY revision`, afterRevision)
 	if err != nil {
 		return afterRevision // The next call tries again.

@@ -7,7 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/base/private"
 	"outlog/internal/fleet"
 	"outlog/store"
 )
@@ -85,7 +84,7 @@ func (h *Headquarters) onLogin(ctx context.Context, name string, hash []byte, ad
 // out. hash is the hash of the client's secret. The first login with a site's next token also makes
 // that token the current one, so that the hub accepts it.
 func (h *Headquarters) handleLogin(ctx context.Context, name string, hash []byte, address string) error {
-	login, err := classifyLogin(ctx, private.Reader(h.db), name, hash)
+	login, err := classifyLogin(ctx, h.reader, name, hash)
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/base/private"
 	"outlog/internal/fleet"
 	"outlog/store"
 )
@@ -158,7 +157,7 @@ func newReportedHead(nextAndHeadIDs string, position int64) *fleet.ReportedHead 
 // bufferStatus keeps a node's status in memory until the next flushStatuses. It is for requests
 // that have no transaction of their own.
 func (h *Headquarters) bufferStatus(ctx context.Context, log *siteLog, req *fleet.Request) error {
-	status, err := newNodeStatus(ctx, private.Reader(h.db), log, req, h.db.Now())
+	status, err := newNodeStatus(ctx, h.reader, log, req, h.db.Now())
 	if err != nil {
 		return err
 	}

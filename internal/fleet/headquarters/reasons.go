@@ -28,14 +28,14 @@ func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 	h.reportRequestProblems(r)
 
 	now := h.db.Now()
-	sites, err := Sites(ctx, private.Reader(h.db), "", now)
+	sites, err := Sites(ctx, h.reader, "", now)
 	if err != nil {
 		return err
 	}
 	r.Add(lossReasons(sites)...)
 	r.Add(siteWarningReasons(sites, now)...)
 
-	access, err := ReadAccess(ctx, private.Reader(h.db))
+	access, err := ReadAccess(ctx, h.reader)
 	if err != nil {
 		return err
 	}

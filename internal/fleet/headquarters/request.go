@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"strings"
 
-	"outlog/internal/base/private"
 	"outlog/internal/fleet"
 	"outlog/store"
 )
@@ -158,12 +157,12 @@ func (h *Headquarters) handleImport(
 func (h *Headquarters) handleUploadPiece(
 	ctx context.Context, site string, req *fleet.Request,
 ) (resp fleet.Response, err error) {
-	log, found, err := findLog(ctx, private.Reader(h.db), site, req.LogName)
+	log, found, err := findLog(ctx, h.reader, site, req.LogName)
 	if err != nil {
 		return resp, err
 	}
 	if !found {
-		return unknownLogResponse(ctx, private.Reader(h.db), site)
+		return unknownLogResponse(ctx, h.reader, site)
 	}
 
 	resp = log.tailResponse()

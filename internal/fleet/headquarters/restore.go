@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -30,7 +29,7 @@ func (h *Headquarters) RecordStart(ctx context.Context, isBackup bool) error {
 func (h *Headquarters) detectRestore(ctx context.Context, isBackup bool) error {
 	var lastFileID string
 	fileID := platform.FileID(h.db.Path())
-	err := private.Reader(h.db).QueryRowContext(ctx, `SELECT file FROM fleet_state`).Scan(&lastFileID)
+	err := h.reader.QueryRowContext(ctx, `SELECT file FROM fleet_state`).Scan(&lastFileID)
 	if err != nil {
 		return err
 	}

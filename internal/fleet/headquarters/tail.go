@@ -3,13 +3,12 @@ package headquarters
 import (
 	"context"
 
-	"outlog/internal/base/private"
 	"outlog/internal/fleet"
 )
 
 // handleTail tells a node where its site log ends at headquarters.
 func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.Request) (fleet.Response, error) {
-	log, found, err := findLog(ctx, private.Reader(h.db), site, req.LogName)
+	log, found, err := findLog(ctx, h.reader, site, req.LogName)
 	if err != nil {
 		return fleet.Response{}, err // Treating the log as unknown would make the node begin a new one.
 	}
@@ -69,7 +68,7 @@ func (l *siteLog) wereBothRestored(req *fleet.Request) bool {
 func (h *Headquarters) handleTailOfUnknownLog(
 	ctx context.Context, site string, req *fleet.Request,
 ) (fleet.Response, error) {
-	hasMoved, err := hasSiteMoved(ctx, private.Reader(h.db), site)
+	hasMoved, err := hasSiteMoved(ctx, h.reader, site)
 	if err != nil {
 		return fleet.Response{}, err
 	}
@@ -110,6 +109,6 @@ func (h *Headquarters) handleTailOutOfSync(
 func (h *Headquarters) addResumeHint(
 	ctx context.Context, resp fleet.Response, req *fleet.Request,
 ) (_ fleet.Response, err error) {
-	resp.HasLastAcked, err = hasLastAcked(ctx, private.Reader(h.db), req)
+	resp.HasLastAcked, err = hasLastAcked(ctx, h.reader, req)
 	return resp, err
 }

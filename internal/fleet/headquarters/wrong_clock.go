@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -30,7 +29,7 @@ var timeColumns = []struct{ table, name string }{
 // fixFutureTimestamps corrects the times that were stored while the clock was ahead. They would
 // otherwise look recent until the clock reaches them.
 func (h *Headquarters) fixFutureTimestamps(ctx context.Context) error {
-	needsFix, err := hasTimestampsAfter(ctx, private.Reader(h.db), h.db.Now().Add(clockTolerance))
+	needsFix, err := hasTimestampsAfter(ctx, h.reader, h.db.Now().Add(clockTolerance))
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"outlog/internal/base/private"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -60,7 +59,7 @@ func (r *pruneRun) readAgeFacts(ctx context.Context, page []outbox.Extent) (map[
 		` + joinUploadsSQL + `
 		WHERE o.position BETWEEN ? AND ?`
 
-	list, err := store.All(ctx, private.Reader(r.db), r.scanAgeFacts, query, page[0].Position, page[len(page)-1].Position)
+	list, err := store.All(ctx, r.reader, r.scanAgeFacts, query, page[0].Position, page[len(page)-1].Position)
 	if err != nil {
 		return nil, fmt.Errorf("read the times of delays and uploads: %w", err)
 	}

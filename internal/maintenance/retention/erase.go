@@ -24,7 +24,7 @@ const eraseBlockBytes = 512 << 10
 // Erase overwrites the remains of deleted and changed rows in the whole file. It reads every page,
 // and writes only the pages that have such remains.
 func Erase(ctx context.Context, db *store.DB) error {
-	e := eraser{db: db, throttle: &pruneThrottle{commandDBPath: db.Path()}, fileChanged: true}
+	e := eraser{db: db, reader: private.Reader(db), throttle: &pruneThrottle{commandDBPath: db.Path()}, fileChanged: true}
 	return e.advance(ctx, math.MaxInt64)
 }
 
@@ -32,6 +32,7 @@ func Erase(ctx context.Context, db *store.DB) error {
 // backwards, because a file that shrinks moves its last pages towards the beginning.
 type eraser struct {
 	db       *store.DB
+	reader   private.ReadPool
 	throttle *pruneThrottle
 
 	// nextPage is the highest page of the next block. Zero means the last page of the file.
@@ -50,7 +51,7 @@ func (e *eraser) hasPendingPages() bool { return e.fileChanged || e.pagesLeft > 
 // page since the file last changed, or has read about budgetBytes.
 func (e *eraser) advance(ctx context.Context, budgetBytes int64) error {
 	for budgetBytes > 0 && e.hasPendingPages() {
-		header, err := readHeader(ctx, private.Reader(e.db))
+		header, err := readHeader(ctx, e.reader)
 		if err != nil {
 			return err
 		}
@@ -80,7 +81,7 @@ func (e *eraser) advance(ctx context.Context, budgetBytes int64) error {
 func (e *eraser) eraseBlock(ctx context.Context, header pages.Header, first, last uint32) error {
 	var pagesWithRemains []uint32
 	for number := first; number <= last; number++ {
-		data, err := readPage(ctx, private.Reader(e.db), number)
+		data, err := readPage(ctx, e.reader, number)
 		if err != nil {
 			return err
 		}

@@ -181,7 +181,8 @@ func forgetRecords(
 // forget scans the table, deletes or clears the records of the pruned events up to mark, and
 // returns their number. It does nothing if the log has no such table.
 func (t recordTable) forget(ctx context.Context, db *store.DB, mark ageMark, throttle *pruneThrottle) (int64, error) {
-	exists, err := parked.HasTable(ctx, private.Reader(db), t.table)
+	reader := private.Reader(db)
+	exists, err := parked.HasTable(ctx, reader, t.table)
 	if err != nil {
 		return 0, err
 	}
@@ -189,7 +190,7 @@ func (t recordTable) forget(ctx context.Context, db *store.DB, mark ageMark, thr
 		return 0, nil
 	}
 
-	sweep := tableSweep{recordTable: t, db: db, ageMark: mark}
+	sweep := tableSweep{recordTable: t, db: db, reader: reader, ageMark: mark}
 	if recordsImportedRows := t.binaryIDColumn != ""; recordsImportedRows {
 		// The record of a row must stay while that row is still in the application's table.
 		if sweep.ledger, err = readLedgerFilter(ctx, db); err != nil {
@@ -220,6 +221,7 @@ type tableSweep struct {
 	recordTable
 	ageMark
 	db             *store.DB
+	reader         private.ReadPool
 	ledger         ledgerFilter
 	lastKey        []any // The next chunk begins after this key.
 	forgottenCount int64
@@ -257,7 +259,7 @@ func (s *tableSweep) readChunk(ctx context.Context) (expired []expiredRecord, mo
 	args := append([]any{s.through, s.newestAt}, s.lastKey...) // The first two are for isExpiredSQL.
 
 	var rowsRead int
-	err = private.Reader(s.db).Scan(ctx, query, args, func(values []driver.Value) bool {
+	err = s.reader.Scan(ctx, query, args, func(values []driver.Value) bool {
 		isExpired := values[0] == int64(1)
 		var record expiredRecord
 		if id, ok := values[1].([]byte); ok {

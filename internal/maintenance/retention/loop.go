@@ -72,10 +72,11 @@ type LoopOptions struct {
 
 // Loop prunes a node's log, its records and its consumers' inboxes as they grow.
 type Loop struct {
-	db    *store.DB
-	log   *outbox.Log
-	opts  LoopOptions
-	state pruneState
+	db     *store.DB
+	reader private.ReadPool
+	log    *outbox.Log
+	opts   LoopOptions
+	state  pruneState
 
 	schedule
 	savedSchedule schedule
@@ -92,13 +93,15 @@ type Loop struct {
 
 // NewLoop returns the loop of a node. It does no I/O.
 func NewLoop(db *store.DB, log *outbox.Log, opts LoopOptions) *Loop {
+	reader := private.Reader(db)
 	l := &Loop{
-		db:    db,
-		log:   log,
-		opts:  opts,
-		state: pruneState{maxKeptPerRun: 20 * maxChunkRows},
+		db:     db,
+		reader: reader,
+		log:    log,
+		opts:   opts,
+		state:  pruneState{maxKeptPerRun: 20 * maxChunkRows},
 	}
-	l.eraser = eraser{db: db, throttle: &l.state.pruneThrottle, fileChanged: true}
+	l.eraser = eraser{db: db, reader: reader, throttle: &l.state.pruneThrottle, fileChanged: true}
 	return l
 }
 
@@ -174,7 +177,7 @@ func (l *Loop) HasRun() bool { return l.hasRun.Load() }
 func (l *Loop) erase(ctx context.Context, budgetBytes int64) error {
 	keepsEverything := l.opts.Rule == (Rule{}) && l.opts.ForgetAfter == 0
 	if keepsEverything {
-		importsRows, err := parked.HasTable(ctx, private.Reader(l.db), "intake_sources")
+		importsRows, err := parked.HasTable(ctx, l.reader, "intake_sources")
 		if err != nil {
 			return err
 		}
@@ -345,7 +348,7 @@ func (l *Loop) forgetOldRecords(ctx context.Context) error {
 // than ForgetAfter only while the disk budget is low. The tables are then scanned only if further
 // events have reached that age since the last scan.
 func (l *Loop) forgetOlderThan(ctx context.Context, now time.Time, age time.Duration) error {
-	mark, err := lastMarkBefore(ctx, private.Reader(l.db), now.Add(-age))
+	mark, err := lastMarkBefore(ctx, l.reader, now.Add(-age))
 	if err != nil {
 		return err
 	}
@@ -376,7 +379,7 @@ func (l *Loop) trimInboxes(ctx context.Context) error {
 	if l.opts.InboxWindow < 0 {
 		return nil
 	}
-	names, err := consumerstate.Names(ctx, private.Reader(l.db))
+	names, err := consumerstate.Names(ctx, l.reader)
 	if err != nil {
 		return err
 	}

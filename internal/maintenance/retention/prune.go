@@ -104,8 +104,9 @@ type pruneState struct {
 // pruneRun is one pass over the expired events.
 type pruneRun struct {
 	Options
-	db  *store.DB
-	log *outbox.Log
+	db     *store.DB
+	reader private.ReadPool
+	log    *outbox.Log
 	*pruneState
 	sparedState
 
@@ -139,6 +140,7 @@ func prune(ctx context.Context, db *store.DB, log *outbox.Log, opts Options, sta
 	r := &pruneRun{
 		Options:       opts,
 		db:            db,
+		reader:        private.Reader(db),
 		log:           log,
 		pruneState:    state,
 		sparedState:   sparedState{staying: map[int64]bool{}},
@@ -163,7 +165,7 @@ func (r *pruneRun) execute(ctx context.Context) error {
 	}
 
 	var err error
-	if r.Needs.PassParked, err = CanPrunePastParked(ctx, private.Reader(r.db)); err != nil {
+	if r.Needs.PassParked, err = CanPrunePastParked(ctx, r.reader); err != nil {
 		return err
 	}
 	err = r.readHorizonAndSize(ctx)
@@ -339,14 +341,14 @@ func (r *pruneRun) cutAtFirstHolder(ctx context.Context, after int64, events []o
 		return nil, nil
 	}
 	lastPosition := events[len(events)-1].Position
-	holders, err := outbox.Holders(ctx, private.Reader(r.db), after, lastPosition, r.db.Now(), r.Needs)
+	holders, err := outbox.Holders(ctx, r.reader, after, lastPosition, r.db.Now(), r.Needs)
 	if err != nil {
 		return events, err
 	}
 
 	// Events that wait for the log's first target may only be pruned into an archive.
 	if r.Archive == nil && !r.WouldArchive {
-		holder, err := NoTargetHolder(ctx, private.Reader(r.db))
+		holder, err := NoTargetHolder(ctx, r.reader)
 		if err != nil {
 			return events, err
 		}

@@ -66,10 +66,11 @@ func dryRunWhens(
 // recentEvents returns a sample of the log's latest 10,000 events, newest first. It skips events
 // that cannot be read: they may just have been pruned, and health checks report a damaged log.
 func recentEvents(ctx context.Context, db *store.DB) eventSample {
+	reader := private.Reader(db)
 	return func(matchesType func(string) bool) iter.Seq[document.Event] {
 		return func(yield func(document.Event) bool) {
 			scan := func(rows *sql.Rows, r *outbox.Record) error { return rows.Scan(&r.Position, &r.Type) }
-			recent, _ := store.All(ctx, private.Reader(db), scan,
+			recent, _ := store.All(ctx, reader, scan,
 				`SELECT position, type FROM outbox ORDER BY position DESC LIMIT ?`, recentLimit)
 
 			for _, e := range recent {
@@ -77,7 +78,7 @@ func recentEvents(ctx context.Context, db *store.DB) eventSample {
 					continue
 				}
 
-				record, err := outbox.AtFrom(ctx, private.Reader(db), e.Position)
+				record, err := outbox.AtFrom(ctx, reader, e.Position)
 				if ctx.Err() != nil {
 					return
 				}

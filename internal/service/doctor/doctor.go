@@ -199,7 +199,7 @@ func (r Request) examineLog(ctx context.Context, report *Report) error {
 		snapshot.RateAdvice(r.Config.Targets),
 	)
 
-	checker := logChecker{db: db, folder: r.log().Folder(), words: report.Words}
+	checker := logChecker{db: db, reader: private.Reader(db), folder: r.log().Folder(), words: report.Words}
 	findings, err := checker.checkAll(ctx)
 	report.Findings = append(report.Findings, findings...)
 	return err

@@ -26,6 +26,7 @@ import (
 // logChecker has the checks that read a log and its folder directly.
 type logChecker struct {
 	db     *store.DB
+	reader private.ReadPool
 	folder string
 	words  program.Words
 }
@@ -85,7 +86,7 @@ func (c logChecker) checkUnofferedRows(ctx context.Context) (findings []health.R
 // checkPages runs SQLite's quick check, which reads the whole file.
 func (c logChecker) checkPages(ctx context.Context) ([]health.Reason, error) {
 	var result string
-	err := private.Reader(c.db).QueryRowContext(ctx, `PRAGMA quick_check(1)`).Scan(&result)
+	err := c.reader.QueryRowContext(ctx, `PRAGMA quick_check(1)`).Scan(&result)
 	primaryCode := sqlcode.Of(err) & 0xff
 	if primaryCode == sqlite3.SQLITE_ERROR {
 		// A table needs a collation or function of the application, so it cannot be checked here.
@@ -126,7 +127,7 @@ func (c logChecker) checkEventChecksums(ctx context.Context) (findings []health.
 // reports nothing if the log has no consumers at all.
 func (c logChecker) checkUnroutedTypes(ctx context.Context) ([]health.Reason, error) {
 	var types string
-	err := private.Reader(c.db).QueryRowContext(ctx, `
+	err := c.reader.QueryRowContext(ctx, `
 		SELECT coalesce(group_concat(e.type, ', '), '')
 		FROM (
 			SELECT DISTINCT type
@@ -150,7 +151,7 @@ func (c logChecker) checkUnroutedTypes(ctx context.Context) ([]health.Reason, er
 // checkClock reports a clock that is a minute or more behind the time of the last event.
 func (c logChecker) checkClock(ctx context.Context) ([]health.Reason, error) {
 	var aheadMicros int64
-	err := private.Reader(c.db).QueryRowContext(ctx,
+	err := c.reader.QueryRowContext(ctx,
 		`SELECT coalesce((SELECT created_at FROM outbox ORDER BY position DESC LIMIT 1), 0) - ?`,
 		c.db.Now().UnixMicro()).Scan(&aheadMicros)
 	if err != nil {

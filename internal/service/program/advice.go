@@ -21,7 +21,8 @@ func (p Program) DescribeForeign(ctx context.Context, db *store.DB) (string, err
 		return "", nil
 	}
 
-	names, err := consumerstate.Names(ctx, private.Reader(db))
+	reader := private.Reader(db)
+	names, err := consumerstate.Names(ctx, reader)
 	if err != nil {
 		return "", err
 	}
@@ -30,7 +31,7 @@ func (p Program) DescribeForeign(ctx context.Context, db *store.DB) (string, err
 	}
 
 	var isUsed bool
-	err = private.Reader(db).
+	err = reader.
 		QueryRowContext(ctx, `SELECT pruned_through > 0 OR EXISTS (SELECT 1 FROM outbox) FROM outlog_meta`).
 		Scan(&isUsed)
 	if err != nil {

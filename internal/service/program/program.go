@@ -39,7 +39,8 @@ func Embedding() Program { return Program{Words: consumerWords} }
 // migrations. It reads only the schema, so it also works if tables are damaged.
 func Detect(ctx context.Context, db *store.DB, plugins []*service.Plugin) (Program, error) {
 	p := Embedding()
-	isRun, err := parked.HasTable(ctx, private.Reader(db), intake.Migrations.Table)
+	reader := private.Reader(db)
+	isRun, err := parked.HasTable(ctx, reader, intake.Migrations.Table)
 	if err != nil {
 		return Program{}, err
 	}
@@ -48,7 +49,7 @@ func Detect(ctx context.Context, db *store.DB, plugins []*service.Plugin) (Progr
 	}
 
 	for _, app := range plugins {
-		ownsLog, err := parked.HasTable(ctx, private.Reader(db), app.Migrations.Table)
+		ownsLog, err := parked.HasTable(ctx, reader, app.Migrations.Table)
 		if err != nil {
 			return Program{}, err
 		}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
-	"outlog/internal/base/private"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/source/capture"
 	"outlog/internal/source/capturestate"
@@ -32,7 +31,7 @@ func (r *Runner) reportTables(ctx context.Context, report *health.Report) error 
 	}
 	report.Add(slices.Concat(gapReasons(statuses, capture.NewCopy), gapReasons(statuses, capture.RestoredCopy))...)
 
-	storedTables, err := capturestate.List(ctx, private.Reader(r.node.Store()))
+	storedTables, err := capturestate.List(ctx, r.reader)
 	for _, t := range storedTables {
 		if !t.Listed && t.Rows > 0 {
 			report.Add(health.CopyKept.Reason(capturestate.Component(t.Name),

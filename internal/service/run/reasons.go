@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
-	"outlog/internal/base/private"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/engine/consumerstate"
@@ -101,7 +100,7 @@ func (c *Config) redactReasons(reasons []node.Reason) []node.Reason {
 // reportUnconfiguredTargets reports the targets that were removed from the configuration, but still
 // have a cursor in the log.
 func (r *Runner) reportUnconfiguredTargets(ctx context.Context, report *health.Report) error {
-	names, err := consumerstate.Names(ctx, private.Reader(r.node.Store()))
+	names, err := consumerstate.Names(ctx, r.reader)
 	for _, name := range names {
 		if !r.targets.Has(name) {
 			report.Add(health.TargetUnconfigured.Reason(health.ConsumerComponent(name),

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
-	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver"
@@ -69,7 +68,7 @@ func (r *Runner) applyTargets(ctx context.Context, targets []Target, warnings []
 // the warnings about the other targets.
 func (r *Runner) unsentBacklogWarnings(ctx context.Context, config *Config) (warnings []string, countErr error) {
 	countBacklog := func(name string) []delivery.UndeliveredCount {
-		byType, err := delivery.CountUndelivered(ctx, private.Reader(r.node.Store()), name)
+		byType, err := delivery.CountUndelivered(ctx, r.reader, name)
 		if err != nil {
 			countErr = fmt.Errorf("could not count the waiting events of %s: %w", name, err)
 		}
@@ -125,7 +124,7 @@ func isTakenByAny(targets []Target, eventType string) bool {
 
 // storedTypes returns the sorted type patterns with which a target last ran. A new target has none.
 func (r *Runner) storedTypes(ctx context.Context, name string) ([]string, error) {
-	stored, err := store.All(ctx, private.Reader(r.node.Store()), scanText,
+	stored, err := store.All(ctx, r.reader, scanText,
 		`SELECT value FROM outlog_consumers, json_each(types) WHERE name = ?`, name)
 	for i := range stored {
 		stored[i] = typepattern.FromGlob(stored[i])
@@ -165,7 +164,7 @@ func (r *Runner) findTypeChanges(ctx context.Context, config *Config) (changes [
 		change := typeChange{Target: target, oldCursor: r.liveStatus(target.Name).Position, oldPatterns: "[]"}
 		// If the old patterns cannot be read, the later warning counts too many events, which is
 		// safer than too few.
-		_ = private.Reader(r.node.Store()).
+		_ = r.reader.
 			QueryRowContext(ctx, `SELECT types FROM outlog_consumers WHERE name = ?`, target.Name).
 			Scan(&change.oldPatterns)
 		changes = append(changes, change)
@@ -189,7 +188,7 @@ func (r *Runner) awaitTypeChanges(ctx context.Context, changes []typeChange) (wa
 
 // alreadyPassedWarnings warns of events of a target's new types that its cursor has already passed.
 func (r *Runner) alreadyPassedWarnings(ctx context.Context, change typeChange) []string {
-	reader := private.Reader(r.node.Store())
+	reader := r.reader
 	count, first, err := delivery.CountSkippedOfNewTypes(ctx, reader, change.Name, change.oldPatterns)
 	if err != nil {
 		return nil
@@ -205,7 +204,7 @@ func (r *Runner) alreadyPassedWarnings(ctx context.Context, change typeChange) [
 // overtakenWarnings warns of events of a target's new types that it skips because they would arrive
 // out of order.
 func (r *Runner) overtakenWarnings(ctx context.Context, change typeChange) []string {
-	reader := private.Reader(r.node.Store())
+	reader := r.reader
 	count, since, err := delivery.CountOvertaken(ctx, reader, change.Name, change.oldCursor)
 	if err != nil {
 		return nil

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"outlog/internal/admin"
-	"outlog/internal/base/private"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
@@ -60,7 +59,7 @@ func (r *Runner) ReleaseDelayed(ctx context.Context, within time.Duration) error
 
 // Position returns the position of an event in the log, or 0 if there is no event with this id.
 func (r *Runner) Position(ctx context.Context, eventID string) (position int64, err error) {
-	err = private.Reader(r.node.Store()).
+	err = r.reader.
 		QueryRowContext(ctx, `SELECT coalesce(max(position), 0) FROM outbox WHERE event_id = ?`, eventID).
 		Scan(&position)
 	return position, err
@@ -68,7 +67,7 @@ func (r *Runner) Position(ctx context.Context, eventID string) (position int64, 
 
 // HasEventsForTarget reports whether the log has an event of one of the target's types.
 func (r *Runner) HasEventsForTarget(ctx context.Context) (bool, error) {
-	types, err := store.All(ctx, private.Reader(r.node.Store()), scanText, `SELECT DISTINCT type FROM outbox`)
+	types, err := store.All(ctx, r.reader, scanText, `SELECT DISTINCT type FROM outbox`)
 	return slices.ContainsFunc(types, typepattern.Matcher(r.config.Targets[0].Types...)), err
 }
 

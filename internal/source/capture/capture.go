@@ -38,6 +38,7 @@ type Options struct {
 // use.
 type Capture struct {
 	log    Log
+	reader private.ReadPool // of the log
 	file   *appfile.Reader
 	logger *slog.Logger
 	tables []*table
@@ -55,13 +56,15 @@ type Capture struct {
 
 // New returns a Capture for the given tables of a file. Pass the specs to Register first.
 func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, opts Options) (*Capture, error) {
-	records, err := capturestate.ReadRecords(ctx, private.Reader(log.Store()))
+	reader := private.Reader(log.Store())
+	records, err := capturestate.ReadRecords(ctx, reader)
 	if err != nil {
 		return nil, err
 	}
 
 	c := &Capture{
 		log:        log,
+		reader:     reader,
 		file:       file,
 		logger:     cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)),
 		tables:     make([]*table, len(specs)),
@@ -323,7 +326,7 @@ func (c *Capture) runRoundRobin(ctx context.Context, include func(*table) bool) 
 	meter := startCPUMeter()
 
 	// An operator may have accepted deletions, or requested a snapshot.
-	requests, requestsErr := capturestate.ReadRequests(ctx, private.Reader(c.log.Store()))
+	requests, requestsErr := capturestate.ReadRequests(ctx, c.reader)
 
 	for _, t := range c.tables {
 		request, hasRequest := requests[t.copy.tableID]

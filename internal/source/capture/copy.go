@@ -26,6 +26,7 @@ type Log interface {
 type tableCopy struct {
 	log     Log
 	db      *store.DB
+	reader  private.ReadPool
 	tableID int64
 	layouts []capturestate.Layout
 
@@ -65,7 +66,7 @@ func (r *copiedRow) equal(other *copiedRow) bool {
 // the application's file before any row went missing.
 func (c *tableCopy) loadCounts(ctx context.Context) error {
 	// An empty position marks a missing row.
-	return private.Reader(c.db).QueryRowContext(ctx, `
+	return c.reader.QueryRowContext(ctx, `
 		SELECT row_count, missing, iif(missing > 0, rows_before, row_count) AS baseline_rows, app_file
 		FROM capture_tables,
 			(SELECT count(*) AS missing FROM capture_rows WHERE source = ?1 AND position = x'')
@@ -138,7 +139,7 @@ const (
 // takes the table's id and that id, and selects the columns that scanCopiedRow expects.
 func (c *tableCopy) listRows(ctx context.Context, query, after string) (found []*copiedRow, err error) {
 	size := 0
-	err = private.Reader(c.db).Scan(ctx, query, []any{c.tableID, after}, func(v []driver.Value) bool {
+	err = c.reader.Scan(ctx, query, []any{c.tableID, after}, func(v []driver.Value) bool {
 		r := scanCopiedRow(v)
 		found = append(found, r)
 		size += len(r.data)
@@ -166,7 +167,7 @@ func (c *tableCopy) sampleKeys(ctx context.Context) (keys [][]any, err error) {
 	newestLayout := len(c.layouts) - 1
 	args := []any{c.tableID, int64(newestLayout), int64(maxListRows)}
 
-	err = private.Reader(c.db).Scan(ctx, query, args, func(v []driver.Value) bool {
+	err = c.reader.Scan(ctx, query, args, func(v []driver.Value) bool {
 		data, _ := v[0].([]byte)
 		values := unpack(data)
 		keyCount := c.layouts[newestLayout].KeyCount
@@ -219,7 +220,7 @@ func (c *tableCopy) diff(
 			break
 		}
 		args := []any{c.tableID, []byte(span.after), []byte(span.through), layout}
-		if err := private.Reader(c.db).Scan(ctx, selectSpan, args, visitCopiedRow); err != nil {
+		if err := c.reader.Scan(ctx, selectSpan, args, visitCopiedRow); err != nil {
 			return nil, nil, false, err
 		}
 	}
@@ -252,7 +253,7 @@ func (c *tableCopy) loadByID(ctx context.Context, query string, ids []string) (m
 		return found, nil
 	}
 
-	err := private.Reader(c.db).Scan(ctx, query, []any{c.tableID, jsonList(ids)}, func(v []driver.Value) bool {
+	err := c.reader.Scan(ctx, query, []any{c.tableID, jsonList(ids)}, func(v []driver.Value) bool {
 		r := scanCopiedRow(v)
 		found[r.id] = r
 		return true

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"outlog/internal/base/pages"
-	"outlog/internal/base/private"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capturestate"
 	"outlog/store"
@@ -156,7 +155,7 @@ func (s *scan) prefillIndex(ctx context.Context) error {
 // prefillIndex can leave such entries behind. Each call handles one range of ids, and the last sets
 // indexExact.
 func (s *scan) pruneIndex(ctx context.Context) error {
-	reader := private.Reader(s.copy.db)
+	reader := s.copy.reader
 	afterID := s.indexProgress.pruneCursor
 
 	// Before the first range, try a shortcut. Every row has an entry, so equal counts mean that there

@@ -11,7 +11,6 @@ import (
 
 	"outlog/internal/base/pages"
 	"outlog/internal/base/platform"
-	"outlog/internal/base/private"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capturestate"
 	"outlog/internal/source/intake"
@@ -253,7 +252,7 @@ func (m *Measurement) compareLayouts(ctx context.Context, s *scan) error {
 			continue
 		}
 
-		row := private.Reader(s.copy.db).QueryRowContext(ctx,
+		row := s.copy.reader.QueryRowContext(ctx,
 			`SELECT 1 FROM capture_rows WHERE source = ? AND layout = ? LIMIT 1`, s.copy.tableID, layoutIndex)
 		isUsed, err := store.Found(row, new(int))
 		if err != nil {
@@ -279,7 +278,7 @@ func (m *Measurement) compareLayouts(ctx context.Context, s *scan) error {
 // compareRows counts the created and updated rows of the whole table. It returns the number of the
 // copy's rows that the table no longer has.
 func (m *Measurement) compareRows(ctx context.Context, s *scan) (missing int64, err error) {
-	hasIDTable, err := capturestate.HasIDTable(ctx, private.Reader(s.copy.db))
+	hasIDTable, err := capturestate.HasIDTable(ctx, s.copy.reader)
 	if err != nil {
 		return 0, err
 	}

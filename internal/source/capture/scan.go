@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"outlog/internal/base/pages"
-	"outlog/internal/base/private"
 	"outlog/internal/source/capturestate"
 	"outlog/store"
 )
@@ -368,7 +367,7 @@ func (s *scan) sendSnapshotBatch(ctx context.Context) (more bool, err error) {
 	startedAt := time.Now()
 
 	var cursor string
-	err = private.Reader(s.copy.db).QueryRowContext(ctx,
+	err = s.copy.reader.QueryRowContext(ctx,
 		`SELECT resend_after FROM capture_tables WHERE id = ?`, s.copy.tableID).Scan(&cursor)
 	if err != nil {
 		return false, err

@@ -64,7 +64,7 @@ type table struct {
 func newTable(file *appfile.Reader, spec Spec, db *store.DB, r capturestate.Record) *table {
 	t := &table{
 		tableReader: newTableReader(file, spec, r),
-		copy:        tableCopy{db: db, tableID: r.ID, layouts: r.Layouts},
+		copy:        tableCopy{db: db, reader: private.Reader(db), tableID: r.ID, layouts: r.Layouts},
 		credit:      maxCredit,
 	}
 	t.inputs.record = r
@@ -227,7 +227,7 @@ func (t *table) refreshInputs(ctx context.Context, hasRequest bool) error {
 // table's columns have changed, it also updates the record's layouts: the lists of columns with
 // which the copy's rows were stored.
 func (t *table) loadInputs(ctx context.Context) error {
-	record, err := capturestate.ReadRecord(ctx, private.Reader(t.copy.db), t.copy.tableID)
+	record, err := capturestate.ReadRecord(ctx, t.copy.reader, t.copy.tableID)
 	if err != nil {
 		return err
 	}

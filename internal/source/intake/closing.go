@@ -65,7 +65,7 @@ func (t *Tenants) hasPendingCloseRequest(ctx context.Context) bool {
 // the close request instead, so that a file of that name is read again.
 func (t *Tenants) excludeClosed(ctx context.Context, pathsByTenant map[string]string, isListIncomplete bool) error {
 	const isClosed = `file <> ''` // The column has the file's version at the time of closing.
-	completed, err := readCloseRequests(ctx, private.Reader(t.db), isClosed)
+	completed, err := readCloseRequests(ctx, t.reader, isClosed)
 	if err != nil {
 		return err
 	}
@@ -155,7 +155,7 @@ func (t *Tenants) drainTenant(
 		if member.Status().State == Copy {
 			return 0, "", errors.New("its file is held as a copy, so none of its rows is imported")
 		}
-		if err := checkNoHeldRows(ctx, private.Reader(t.db), member.record.path()); err != nil {
+		if err := checkNoHeldRows(ctx, t.reader, member.record.path()); err != nil {
 			return 0, "", err
 		}
 

@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -153,7 +152,7 @@ func (r *resolver) refuseIfCopy(ctx context.Context, batch Batch) (err error) {
 		if fileID != stored.fileID && stored.evidence.fingerprint == movedAside {
 			recordToCheck.evidence = copyEvidence{}
 		}
-		if updated.evidence, err = recordToCheck.findOriginal(ctx, private.Reader(r.db), batch.Rows); err != nil {
+		if updated.evidence, err = recordToCheck.findOriginal(ctx, r.reader, batch.Rows); err != nil {
 			return err
 		}
 		updated.wasEmpty = updated.wasEmpty || batch.Last == 0 // Last is the highest row number.
@@ -207,7 +206,7 @@ func (t *Tenants) continuityOf(ctx context.Context, name, path string) continuit
 	if record.id == 0 { // The tenant is new.
 		return fileIsUnknown
 	}
-	if err := record.loadTenancy(ctx, private.Reader(t.db)); err != nil {
+	if err := record.loadTenancy(ctx, t.reader); err != nil {
 		return fileIsUnknown
 	}
 	if record.evidence.isCopy() {
@@ -223,7 +222,7 @@ func (t *Tenants) continuityOf(ctx context.Context, name, path string) continuit
 		}
 		if len(batch.Rows) > 0 {
 			firstRowNumber = batch.Rows[0].Number
-			if isCursorRow, _ := record.isCursorRow(ctx, private.Reader(t.db), &batch.Rows[0]); isCursorRow {
+			if isCursorRow, _ := record.isCursorRow(ctx, t.reader, &batch.Rows[0]); isCursorRow {
 				return fileHasCursorRow
 			}
 		}

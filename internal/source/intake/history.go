@@ -228,7 +228,8 @@ const maxEventIDs = 100
 // EventIDs translates an application's own event_id, key, to the ids of up to 100 events in the
 // log. There are several if rows have reused the key. It returns none for a log without an intake.
 func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
-	hasTable, err := parked.HasTable(ctx, private.Reader(db), "intake_imported")
+	reader := private.Reader(db)
+	hasTable, err := parked.HasTable(ctx, reader, "intake_imported")
 	if err != nil {
 		return nil, err
 	}
@@ -246,7 +247,7 @@ func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
 	canonical, _ := canonicalKey(key)
 	legacySuffix := eventIDFromKey(key, time.Time{}).Entropy()
 	scan := func(rows *sql.Rows, id *string) error { return rows.Scan(ulidScanner{id}) }
-	ids, err := store.All(ctx, private.Reader(db), scan, query, hash64(canonical), legacySuffix, maxEventIDs)
+	ids, err := store.All(ctx, reader, scan, query, hash64(canonical), legacySuffix, maxEventIDs)
 	if err != nil {
 		return nil, fmt.Errorf("find the events of an application's id: %w", err)
 	}

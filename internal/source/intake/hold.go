@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 
-	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/store"
 )
@@ -53,7 +52,7 @@ func (imp *importer) recountHeldRows(ctx context.Context) error {
 		FROM intake_held
 		WHERE source = ? AND state <> 'discarded'`
 
-	result := private.Reader(imp.db).QueryRowContext(ctx, query, heldOverhead, imp.record.path())
+	result := imp.reader.QueryRowContext(ctx, query, heldOverhead, imp.record.path())
 	err := result.Scan(&imp.held.rows, &imp.held.bytes)
 	imp.status.setHeld(imp.held.rows)
 	return err

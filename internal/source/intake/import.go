@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"strings"
 
-	"outlog/internal/base/private"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -42,7 +41,7 @@ func (imp *importer) begin(ctx context.Context) error {
 
 	// Only early releases wrote to intake_known. If it is empty, no import needs to search it.
 	const query = `SELECT EXISTS (SELECT 1 FROM intake_known)`
-	return private.Reader(imp.db).QueryRowContext(ctx, query).Scan(&imp.hasLegacyRows)
+	return imp.reader.QueryRowContext(ctx, query).Scan(&imp.hasLegacyRows)
 }
 
 // requestRead makes the next step read the source, even if the source reports no change.

@@ -6,7 +6,6 @@ import (
 	"sort"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -67,7 +66,7 @@ func (r *resolver) findRecordByLocation(ctx context.Context) (sourceRecord, erro
 // searches the orphans, which are records whose path has left the settings. An orphan matches if
 // this file has its last imported row. batch has the file's first rows.
 func (r *resolver) findRecordByLastRow(ctx context.Context, batch Batch) (sourceRecord, error) {
-	orphans, err := r.opts.Group.readOrphans(ctx, private.Reader(r.db))
+	orphans, err := r.opts.Group.readOrphans(ctx, r.reader)
 	if err != nil {
 		return sourceRecord{}, err
 	}
@@ -115,7 +114,7 @@ func (r *resolver) matchOrphan(
 
 	// The orphans are cached, so read the record again; the query returns at most one. Skip it if
 	// another file in the settings has taken it meanwhile.
-	records, err := readRecords(ctx, private.Reader(r.db), `id = ?`, orphan.id)
+	records, err := readRecords(ctx, r.reader, `id = ?`, orphan.id)
 	if err != nil {
 		return sourceRecord{}, err
 	}
@@ -158,7 +157,7 @@ func (r *resolver) findRow(ctx context.Context, batch Batch, rowNumber int64) (*
 func (r *resolver) isConclusiveMatch(
 	ctx context.Context, record sourceRecord, row *Row, isSameFile bool,
 ) (bool, error) {
-	isCursorRow, err := record.isCursorRow(ctx, private.Reader(r.db), row)
+	isCursorRow, err := record.isCursorRow(ctx, r.reader, row)
 	if err != nil {
 		return false, err
 	}
@@ -178,7 +177,7 @@ func (r *resolver) isConclusiveMatch(
 		return false, nil
 	}
 
-	return record.hasImportedSeveralRows(ctx, private.Reader(r.db))
+	return record.hasImportedSeveralRows(ctx, r.reader)
 }
 
 // hasImportedSeveralRows reports whether at least two rows were imported from the source.

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/store"
 )
@@ -95,7 +94,7 @@ func (r *releaser) cleanUpDiscarded(ctx context.Context) error {
 	const query = `SELECT EXISTS (SELECT 1 FROM intake_held WHERE ` + isNewlyDiscarded + `)`
 
 	var exists bool
-	if err := private.Reader(r.db).QueryRowContext(ctx, query, r.record.path()).Scan(&exists); err != nil {
+	if err := r.reader.QueryRowContext(ctx, query, r.record.path()).Scan(&exists); err != nil {
 		return err
 	}
 	if !exists {
@@ -139,7 +138,7 @@ func (r *releaser) readDueRows(ctx context.Context) (due []dueRow, err error) {
 		return rows.Scan(&row.id, &row.number, &row.eventID, &row.aggregateType, &row.aggregateID, &row.copySize)
 	}
 
-	retrying, err := store.All(ctx, private.Reader(r.db), scan, selectRetrying, r.record.path(), maxReleaseRows)
+	retrying, err := store.All(ctx, r.reader, scan, selectRetrying, r.record.path(), maxReleaseRows)
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +150,7 @@ func (r *releaser) readDueRows(ctx context.Context) (due []dueRow, err error) {
 		}
 
 		limitPerAggregate := maxReleaseRows / len(retrying)
-		blocked, err := store.All(ctx, private.Reader(r.db), scan, selectBlocked,
+		blocked, err := store.All(ctx, r.reader, scan, selectBlocked,
 			row.aggregateID, row.aggregateType, row.id, r.record.path(), limitPerAggregate)
 		if err != nil {
 			return nil, err

@@ -5,7 +5,6 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/base/private"
 	"outlog/internal/base/sqlcode"
 	"outlog/internal/maintenance/delivery"
 )
@@ -202,7 +201,7 @@ func (r *remover) updateLegacyBacklog(ctx context.Context) error {
 	if record.legacyHead == 0 {
 		return nil
 	}
-	hasBacklog, err := record.hasLegacyBacklog(ctx, private.Reader(r.db))
+	hasBacklog, err := record.hasLegacyBacklog(ctx, r.reader)
 	if err != nil {
 		return err
 	}

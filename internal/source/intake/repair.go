@@ -22,7 +22,8 @@ import (
 // The intakes must have begun. Repair is slow, because it scans the whole ledger.
 func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64) error {
 	const selectEvent = `SELECT ` + damage.EventColumns + `, checksum FROM outbox WHERE position = ?`
-	stored, err := damage.ScanEvent(private.Reader(db).QueryRowContext(ctx, selectEvent, position))
+	reader := private.Reader(db)
+	stored, err := damage.ScanEvent(reader.QueryRowContext(ctx, selectEvent, position))
 	if errors.Is(err, sql.ErrNoRows) {
 		return damage.ErrCorruptEvent
 	}
@@ -39,7 +40,7 @@ func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64
 		WHERE r.position = ?`
 	var path string
 	var number int64
-	_, err = store.Found(private.Reader(db).QueryRowContext(ctx, selectRow, position), &path, &number)
+	_, err = store.Found(reader.QueryRowContext(ctx, selectRow, position), &path, &number)
 	if err != nil {
 		return err
 	}

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -45,7 +44,7 @@ func (r *resolver) resolve(
 	if result.sourceRecord, err = r.findRecord(ctx, result.firstBatch, result.readErr == nil); err != nil {
 		return result, err
 	}
-	if err := result.loadTenancy(ctx, private.Reader(r.db)); err != nil {
+	if err := result.loadTenancy(ctx, r.reader); err != nil {
 		return result, err
 	}
 
@@ -102,7 +101,7 @@ func (r *resolver) register(ctx context.Context) error {
 
 	const query = `SELECT EXISTS (SELECT 1 FROM outbox)`
 	var logHasEvents bool
-	if err := private.Reader(r.db).QueryRowContext(ctx, query).Scan(&logHasEvents); err != nil {
+	if err := r.reader.QueryRowContext(ctx, query).Scan(&logHasEvents); err != nil {
 		return err
 	}
 

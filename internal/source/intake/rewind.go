@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"time"
-
-	"outlog/internal/base/private"
 )
 
 // This file handles a table that was emptied, rebuilt, replaced or configured differently.
@@ -58,7 +56,7 @@ func (imp *importer) skipCursorRow(
 		return nil, false, nil
 	}
 
-	isCursorValid, err = imp.record.current().isCursorRow(ctx, private.Reader(imp.db), &rows[0])
+	isCursorValid, err = imp.record.current().isCursorRow(ctx, imp.reader, &rows[0])
 	return rows[1:], isCursorValid, err
 }
 

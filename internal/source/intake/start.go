@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"time"
-
-	"outlog/internal/base/private"
 )
 
 // maxRowsWithoutAsking is the number of rows above which a first start asks where to begin.
@@ -126,7 +124,7 @@ func (r *resolver) hasKnownRows(ctx context.Context, record sourceRecord, rows [
 	}
 
 	record.tenant = r.opts.tenant // A new record does not have the name yet.
-	original, err := record.findOriginal(ctx, private.Reader(r.db), rows)
+	original, err := record.findOriginal(ctx, r.reader, rows)
 	if err != nil {
 		return false, err
 	}
@@ -155,7 +153,7 @@ func (r *resolver) anyKeyImported(ctx context.Context, rows []Row) (isKnown bool
 		}
 
 		id := eventIDFromKey(row.Key, row.IDTime)
-		if err := private.Reader(r.db).QueryRowContext(ctx, query, hash64(key), id[:]).Scan(&isKnown); err != nil {
+		if err := r.reader.QueryRowContext(ctx, query, hash64(key), id[:]).Scan(&isKnown); err != nil {
 			return false, err
 		}
 		if isKnown {

@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -92,7 +91,7 @@ const (
 // the tenant's name, and then by the file on disk, and returns the zero record for a new tenant. It
 // never searches by the file's rows, because the pattern may have matched a backup.
 func (r *resolver) findTenantRecord(ctx context.Context) (sourceRecord, error) {
-	byName, err := readRecords(ctx, private.Reader(r.db), whereTenantNamed, r.opts.tenant)
+	byName, err := readRecords(ctx, r.reader, whereTenantNamed, r.opts.tenant)
 	if err != nil {
 		return sourceRecord{}, err
 	}
@@ -139,7 +138,7 @@ func (r *resolver) findRecordByFile(ctx context.Context) (sourceRecord, error) {
 // readVacantRecords returns the records that meet a condition, and that neither a tenant nor a
 // listed file uses.
 func (r *resolver) readVacantRecords(ctx context.Context, where string, args ...any) ([]sourceRecord, error) {
-	records, err := readRecords(ctx, private.Reader(r.db), whereVacant+` AND `+where, args...)
+	records, err := readRecords(ctx, r.reader, whereVacant+` AND `+where, args...)
 	if err != nil {
 		return nil, err
 	}
@@ -150,7 +149,7 @@ func (r *resolver) readVacantRecords(ctx context.Context, where string, args ...
 // But after a rename such as acme to acme.old, the file may only have been moved aside to restore a
 // backup. It then gets a new record that marks it as a copy, so that it is not imported.
 func (r *resolver) recordAfterRename(ctx context.Context, record sourceRecord) (sourceRecord, error) {
-	if err := record.loadTenancy(ctx, private.Reader(r.db)); err != nil {
+	if err := record.loadTenancy(ctx, r.reader); err != nil {
 		return sourceRecord{}, err
 	}
 

@@ -82,14 +82,15 @@ func (t Tenant) isGone() bool {
 // ListTenants returns the tenants in the order of their names. It returns none for a log of an
 // earlier format.
 func ListTenants(ctx context.Context, db *store.DB) ([]Tenant, error) {
-	hasTable, err := parked.HasTable(ctx, private.Reader(db), "intake_tenants")
+	reader := private.Reader(db)
+	hasTable, err := parked.HasTable(ctx, reader, "intake_tenants")
 	if err != nil {
 		return nil, err
 	}
 	if !hasTable {
 		return nil, nil
 	}
-	return readTenants(ctx, private.Reader(db), `true`)
+	return readTenants(ctx, reader, `true`)
 }
 
 // TenantsNeedingOperator returns the tenants that wait for an operator. It requires the current format.
@@ -250,7 +251,8 @@ func recordTenantAction(ctx context.Context, tx *store.Tx, name, outcome, descri
 
 // IsRemoved reports whether a name has belonged to a tenant, and belongs to none now.
 func IsRemoved(ctx context.Context, db *store.DB, name string) (bool, error) {
-	hasTable, err := parked.HasTable(ctx, private.Reader(db), "intake_tenants")
+	reader := private.Reader(db)
+	hasTable, err := parked.HasTable(ctx, reader, "intake_tenants")
 	if err != nil {
 		return false, err
 	}
@@ -265,5 +267,5 @@ func IsRemoved(ctx context.Context, db *store.DB, name string) (bool, error) {
 		WHERE tenant = ?
 		GROUP BY tenant
 		HAVING NOT max(listed)`
-	return store.Found(private.Reader(db).QueryRowContext(ctx, query, name), new(int))
+	return store.Found(reader.QueryRowContext(ctx, query, name), new(int))
 }

@@ -37,6 +37,7 @@ const (
 // Tenants keeps an intake for each file of a folder, while files come and go.
 type Tenants struct {
 	db     *store.DB
+	reader private.ReadPool
 	log    *outbox.Log
 	folder Folder
 	opts   Options
@@ -86,6 +87,7 @@ func NewTenants(db *store.DB, log *outbox.Log, folder Folder, opts Options) *Ten
 	opts.Group.enableTenants()
 	return &Tenants{
 		db:          db,
+		reader:      private.Reader(db),
 		log:         log,
 		folder:      folder,
 		opts:        opts,
@@ -137,7 +139,7 @@ func (t *Tenants) newIntake(name, path, startFrom string) (*Intake, error) {
 // isFirstStart reports whether no start with a pattern has been completed.
 func (t *Tenants) isFirstStart(ctx context.Context) (isFirst bool, err error) {
 	const query = `SELECT NOT EXISTS (SELECT 1 FROM intake_pattern)`
-	err = private.Reader(t.db).QueryRowContext(ctx, query).Scan(&isFirst)
+	err = t.reader.QueryRowContext(ctx, query).Scan(&isFirst)
 	return isFirst, err
 }
 
@@ -191,7 +193,7 @@ func (t *Tenants) recordSuccessions(ctx context.Context, files map[string]string
 		FROM intake_tenants CROSS JOIN intake_sources ON id = source
 		GROUP BY tenant
 		HAVING NOT max(listed)`
-	removedNames, err := store.All(ctx, private.Reader(t.db), scanString, query)
+	removedNames, err := store.All(ctx, t.reader, scanString, query)
 	if err != nil {
 		return err
 	}
@@ -280,7 +282,7 @@ func (t *Tenants) scan(ctx context.Context, startFrom string) {
 	// The requests are read before the folder, so that the listing includes their files.
 	closeRequests, requestsErr := readPendingCloseRequests(ctx, t.db)
 	files, listErr := t.folder.Files()
-	tenants, tenantsErr := readTenants(ctx, private.Reader(t.db), `true`)
+	tenants, tenantsErr := readTenants(ctx, t.reader, `true`)
 	isListIncomplete := listErr != nil
 	excludeErr := t.excludeClosed(ctx, files, isListIncomplete)
 
