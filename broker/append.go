@@ -53,7 +53,7 @@ func (p *publisher) appendReserved(
 	}
 
 	continuesLastAppend := p.lastAppendConn == conn && p.lastAppendSeq == base
-	p.lastAppendConn = nil // It is set again below if this append succeeds.
+	p.lastAppendConn = nil // set again below if this append succeeds
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

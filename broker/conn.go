@@ -30,8 +30,8 @@ type Line struct {
 	nats  NATS
 	name  string
 	log   *slog.Logger
-	login hubLogin // It is zero unless the server is a Hub.
-	hub   *Hub     // It is set if the server runs in this process.
+	login hubLogin // zero unless the server is a Hub
+	hub   *Hub     // set if the server runs in this process
 	proxy *url.URL // If set, it overrides HTTPS_PROXY.
 
 	onSecondResponse atomic.Pointer[func(first, second []byte)]
@@ -51,7 +51,7 @@ type hubLogin struct{ user, secret, pin string }
 // rejection records that a reachable server has rejected the Line, for example because a
 // permission is missing. Ask then backs off, because each handshake costs some kilobytes.
 type rejection struct {
-	since   time.Time // It is the time of the first rejection in a row.
+	since   time.Time // the time of the first rejection in a row
 	retryAt time.Time
 	err     error
 }

@@ -146,7 +146,7 @@ func isNoResponders(m *nats.Msg) bool { return len(m.Data) == 0 && m.Header.Get(
 // drop the second response to a request, which OnSecondResponse must report.
 type replyInbox struct {
 	mu            sync.Mutex
-	subjectPrefix string // It is empty until the first request subscribes.
+	subjectPrefix string // empty until the first request subscribes
 	lastID        uint64
 	requests      [32]sentRequest // This is a ring buffer, indexed by request id.
 }

@@ -42,7 +42,7 @@ type Source struct {
 	isDurable    bool // The server stores the cursor, and expects acknowledgements.
 	startSeq     func(ctx context.Context) (uint64, error)
 	deliveredSeq atomic.Uint64                // Fetch has delivered or skipped all messages up to here.
-	reader       atomic.Pointer[streamReader] // It is nil before the first Fetch.
+	reader       atomic.Pointer[streamReader] // nil before the first Fetch
 	isClosed     atomic.Bool
 
 	// Only Fetch uses the remaining fields.

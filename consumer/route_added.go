@@ -214,7 +214,7 @@ type aheadEvent struct {
 	position  int64
 	eventType string
 	aggregate outbox.Aggregate
-	createdAt int64 // It is in Unix microseconds.
+	createdAt int64 // in Unix microseconds
 
 	wasSent       bool
 	isParked      bool

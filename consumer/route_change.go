@@ -33,7 +33,7 @@ func (u *routeUpdater) setHeadWhenAdded(head int64) { u.headWhenAdded = head }
 
 // routeChange is a consumer's new routes, and what is known about them before the transaction.
 type routeChange struct {
-	patterns string   // It is the new value of outlog_consumers.types.
+	patterns string   // the new value of outlog_consumers.types
 	types    []string // the same patterns, as a target's settings have them
 	onDead   OnDead
 	inFlight []string // The requests of these events may still succeed.

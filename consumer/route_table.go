@@ -26,7 +26,7 @@ type routeTable struct {
 	wildcards       []*Route        // They come from DoAny, and apply if no exact route does.
 	restrictedTypes map[string]bool // These event types have a route for a single aggregate type.
 	hasApply, hasDo bool
-	target          dispatch.Target // It is set if the only route comes from Dispatched.
+	target          dispatch.Target // set if the only route comes from Dispatched
 
 	// patterns has the sorted entries of outlog_consumers.types, with which SQL can route an event too. Each
 	// is a GLOB pattern, or a parked.TypePair for a route that is restricted to one aggregate type.

@@ -150,7 +150,7 @@ func (m *Mirror) loadCursor(ctx context.Context) (err error) {
 type batchResult struct {
 	Status
 	cursor  outbox.Place
-	stopErr error // It is the *GapError or *DivergedError that has ended the batch early.
+	stopErr error // the *GapError or *DivergedError that has ended the batch early
 }
 
 // importBatch imports messages in one transaction. At a gap or a diverged message, it commits the

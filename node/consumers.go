@@ -18,10 +18,10 @@ import (
 type managedConsumer struct {
 	*consumer.Consumer
 	info   private.ConsumerInfo
-	rate   float64            // It is a copy of consumer.Options.Rate.
-	source consumer.Source    // It is a branch of Node.sharedSource, or nil without a stream.
-	cancel context.CancelFunc // It is nil until the consumer has started.
-	done   chan struct{}      // It is closed when the consumer has stopped.
+	rate   float64            // a copy of consumer.Options.Rate
+	source consumer.Source    // a branch of Node.sharedSource, or nil without a stream
+	cancel context.CancelFunc // nil until the consumer has started
+	done   chan struct{}      // closed when the consumer has stopped
 }
 
 // Handle adds a consumer. The consumer starts at once if the node is running, and

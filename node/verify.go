@@ -167,7 +167,7 @@ type streamVerifier struct {
 	tail        relay.Tail // It was read before the scan.
 	expected    *expectedEvents
 	checkedSeq  uint64 // All sequences up to this one are checked.
-	maxPosition int64  // It is the highest position among the matched messages.
+	maxPosition int64  // the highest position among the matched messages
 	matched     uint64 // It counts the messages that are at the right sequence.
 }
 

@@ -12,7 +12,7 @@ import (
 // one publication at a time, so that it keeps no snapshot of the database open.
 type expectedEvents struct {
 	db            *sql.DB
-	cursorSeq     uint64 // It is the sequence of the relay's stored cursor.
+	cursorSeq     uint64 // the sequence of the relay's stored cursor
 	prunedThrough int64  // Events up to this position are skipped.
 	publications  []publication
 	page          []publishedEvent

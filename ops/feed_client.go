@@ -24,7 +24,7 @@ type feedClient struct {
 	pageEventCount  int
 	totalEventCount int   // It includes the current page.
 	hasMore         bool  // The log may have more events after the current page.
-	lastID          int64 // It is the highest position that was sent as an event's id.
+	lastID          int64 // the highest position that was sent as an event's id
 }
 
 const (

@@ -20,7 +20,7 @@ const scrapeTimeout = 5 * time.Second
 // metric describes one metric and the source of its values.
 type metric struct {
 	name    string
-	kind    string // It is "counter", "gauge" or "histogram".
+	kind    string // "counter", "gauge" or "histogram"
 	labels  []string
 	help    string
 	collect func(s *snapshot, emit emitFunc)
@@ -56,7 +56,7 @@ func metricsHandler(n *node.Node) http.Handler {
 // collector is the prometheus.Collector for a node.
 type collector struct {
 	node  *node.Node
-	descs []*prometheus.Desc // It has the same order as allMetrics.
+	descs []*prometheus.Desc // in the same order as allMetrics
 
 	// service is only set in `outlog run`. The handler copies it from the request's context,
 	// because Collect gets no context.

@@ -25,14 +25,14 @@ type snapshot struct {
 	node            node.Status
 	writer          store.Stats
 	health          []node.Reason
-	callbackAge     time.Duration    // It is 0 unless an Update callback is running.
+	callbackAge     time.Duration    // 0 unless an Update callback is running
 	skippedByTarget map[string]int64 // It counts the events that each target's `when` has skipped.
 
 	// If isDBReadable is false, the values from the database are incomplete.
 	isDBReadable   bool
 	wal            store.WAL
 	space          store.Space
-	diskFreeBytes  int64 // It is -1 if the system does not report it.
+	diskFreeBytes  int64 // -1 if the system does not report it
 	log            logState
 	cursors        []consumerCursor
 	parkedCounts   []parkedCount

@@ -44,7 +44,7 @@ func (f *Filter) matches(r *Record) bool {
 type Reader struct {
 	log    *Log
 	filter Filter
-	cursor int64 // It is the last position that was scanned.
+	cursor int64 // the last position that was scanned
 
 	// With Filter.Aggregate, the reader first returns the aggregate's existing events without
 	// scanning the log. history has their remaining positions. The scan continues at initialHead.

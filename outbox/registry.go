@@ -43,7 +43,7 @@ type Registry struct{ types map[string][]compiledSchema }
 // compiledSchema is a registered Schema with its compiled JSON Schema.
 type compiledSchema struct {
 	Schema
-	validator *jsonschema.Schema // It is nil if payloads are not validated.
+	validator *jsonschema.Schema // nil if payloads are not validated
 }
 
 // NewRegistry returns a registry of these schemas, in any order.

@@ -33,7 +33,7 @@ func checkSpaceForUpgrade(ctx context.Context, db *sql.DB, opts Options) error {
 		return err
 	}
 
-	disk, _ := platform.SpaceOf(filepath.Dir(opts.Path)) // It is zero if the system does not report it.
+	disk, _ := platform.SpaceOf(filepath.Dir(opts.Path)) // zero if the system does not report it
 	if !isPending || disk.Total == 0 {
 		return nil
 	}

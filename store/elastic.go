@@ -33,7 +33,7 @@ type elasticPool struct {
 	driver.Connector
 
 	runningCalls atomic.Int64  // It counts the connections that are inside a call to SQLite.
-	firstWaiter  chan struct{} // It is a semaphore, held by the caller that gets the next connection.
+	firstWaiter  chan struct{} // a semaphore, held by the caller that gets the next connection
 	connReturned chan struct{} // It wakes that caller.
 
 	mu        sync.Mutex

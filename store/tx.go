@@ -20,11 +20,11 @@ type Tx struct {
 	conn          *sql.Conn
 	now           time.Time
 	callback      func(*Tx) error
-	startedAt     time.Time // It is the real time, whereas now comes from Options.Now.
+	startedAt     time.Time // the real time, whereas now comes from Options.Now
 	preparedStmts []*sql.Stmt
 	isRevoked     bool
 	isUndone      bool
-	lastPosition  int64 // It is 0 if the callback has appended no event.
+	lastPosition  int64 // 0 if the callback has appended no event
 
 	ownLog
 }

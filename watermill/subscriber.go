@@ -33,13 +33,13 @@ type groupConsumer struct {
 	name          string
 	deliveries    chan delivery
 	subscriptions int
-	stopped       chan struct{} // It is closed when the last subscription ends.
+	stopped       chan struct{} // closed when the last subscription ends
 }
 
 // delivery is an event on its way to a subscription.
 type delivery struct {
 	event  consumer.Event[[]byte]
-	result chan error // It is buffered, so sending the result never blocks.
+	result chan error // buffered, so sending the result never blocks
 }
 
 // handle is the consumer's handler. It waits until a subscription takes the event, and returns that

@@ -28,7 +28,7 @@ var ErrNotFound = errors.New("there is no such post")
 // Feed is the news feed service.
 type Feed struct {
 	*node.Node
-	pageSize int // It is the number of feeds that one transaction changes.
+	pageSize int // the number of feeds that one transaction changes
 
 	// afterPage is a hook for tests. It runs in a page's transaction, after the entries are
 	// written.

@@ -25,7 +25,7 @@ const (
 type pageCursor struct {
 	PostID   int64  `json:"post_id"`
 	AuthorID string `json:"author_id"`
-	After    string `json:"after,omitempty"` // It is the last follower of the previous page.
+	After    string `json:"after,omitempty"` // the last follower of the previous page
 }
 
 func (f *Feed) appendEvent(ctx context.Context, tx *store.Tx, eventType string, p pageCursor) error {

@@ -103,7 +103,7 @@ type consumerProgress struct {
 	hasRun          bool
 	startPosition   int64 // The consumer ignores events up to this position.
 	unappliedEvents int64
-	isCountExact    bool // It is false if an event was left out and then pruned.
+	isCountExact    bool // false if an event was left out and then pruned
 }
 
 // readProgress reads where a consumer started, and how many order events it has not applied. The

@@ -32,7 +32,7 @@ type Sold struct {
 // Projection records sales, and maintains the read model.
 type Projection struct {
 	*node.Node
-	pausedVersion atomic.Pointer[string] // It is nil unless SwitchWhenReady has paused a version.
+	pausedVersion atomic.Pointer[string] // nil unless SwitchWhenReady has paused a version
 }
 
 // Handle adds versions of the read model to the node. Each gets a consumer that fills its table,

@@ -25,7 +25,7 @@ type resumeCmd struct {
 type pausedDocument struct {
 	Consumer string `json:"consumer"`
 	Paused   bool   `json:"paused"`
-	Changed  bool   `json:"changed"`           // It is false if the target was already in that state.
+	Changed  bool   `json:"changed"`           // false if the target was already in that state
 	Retried  int    `json:"retried,omitempty"` // The number of failing events that are now due.
 }
 

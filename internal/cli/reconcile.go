@@ -23,7 +23,7 @@ type reconcileCmd struct {
 type reconcileDocument struct {
 	relay.Plan
 	PlanText string `json:"plan"`
-	DryRun   bool   `json:"dry_run"` // It is also true if the plan was refused.
+	DryRun   bool   `json:"dry_run"` // also true if the plan was refused
 }
 
 // Run reconciles the stream with the log, as the service does when it starts. With --dry-run it

@@ -30,7 +30,7 @@ const releaseTimeout = 2 * time.Minute
 
 // recoveredDocument is the output of --json.
 type recoveredDocument struct {
-	Damage string `json:"damage,omitempty"`  // It is empty if the log is intact.
+	Damage string `json:"damage,omitempty"`  // empty if the log is intact
 	OldLog string `json:"old_log,omitempty"` // The new path of the damaged file.
 	From   string `json:"from,omitempty"`
 }

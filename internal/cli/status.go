@@ -23,7 +23,7 @@ type statusCmd struct {
 	tokenFlag
 	Watch    bool           `short:"w" help:"Refresh the status, with a trend, until interrupted."`
 	Interval time.Duration  `default:"1s" placeholder:"DURATION" help:"How often --watch refreshes (${default})."`
-	config   *runner.Config // It is nil if the settings are not known.
+	config   *runner.Config // nil if the settings are not known
 	Check    bool           `help:"Health check for Nagios and similar monitors: print one line, and exit with 0 (OK), 1 (warning), 2 (critical, not running or not responding) or 3 (unknown)."`
 }
 
@@ -39,7 +39,7 @@ func (c *statusCmd) Validate() error {
 type statusDocument struct {
 	status.Document
 	previous *statusDocument // The status that --watch showed last, or nil.
-	config   *runner.Config  // It is nil if the settings are not known.
+	config   *runner.Config  // nil if the settings are not known
 }
 
 // Run prints the status, once or repeatedly.

@@ -147,7 +147,7 @@ func (c *client) prepare(record outbox.Record) (kind.Event, *dispatch.Result) {
 // SendResult is the result of an attempt, with the body that was sent.
 type SendResult struct {
 	dispatch.Result
-	RequestBody []byte // It is nil if no request could be made, and for a pull target.
+	RequestBody []byte // nil if no request could be made, and for a pull target
 }
 
 // sendUnlogged makes one attempt for an event that is not in the log, such as a test event.

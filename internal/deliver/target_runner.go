@@ -43,7 +43,7 @@ type targetRunner struct {
 	client       *client
 	removed      bool // The target is no longer configured, and starts no attempts.
 	inFlight     int
-	idle         *sync.Cond // It is signalled when inFlight reaches 0, or the target is reconfigured.
+	idle         *sync.Cond // signalled when inFlight reaches 0, or the target is reconfigured
 	lastRereadAt time.Time
 }
 

@@ -24,7 +24,7 @@ const (
 // limit: a leaf server hides the max_payload of its hub, and a link may be slow or break after
 // a few kilobytes. So each lost request halves the limit. The zero value is ready to use.
 type requestSizer struct {
-	loweredLimit int // It is 0 if the limit has never been lowered.
+	loweredLimit int // 0 if the limit has never been lowered
 	loweredAt    time.Time
 
 	// batchBytes limits the uncompressed events in the next request, which has at least one event.

@@ -29,11 +29,11 @@ type Upstream struct {
 	subject     string // Requests are sent to this NATS subject.
 	directoryID string // See Request.DirectoryID.
 	host        string // See Request.Host.
-	fileID      string // It is the platform.FileID of db, which differs in a copy.
+	fileID      string // the platform.FileID of db, which differs in a copy
 
 	// These fields are shared with other goroutines.
 	configuredConn atomic.Pointer[peerConn] // SetConnection sets it.
-	connectedPeer  atomic.Pointer[string]   // It is the PeerID of the last response in this process.
+	connectedPeer  atomic.Pointer[string]   // the PeerID of the last response in this process
 	responseCount  atomic.Int64
 	reportState    reportState
 

@@ -84,7 +84,7 @@ type Request struct {
 // EventRef identifies an event of a node's local log.
 type EventRef struct {
 	ID        string `json:"id"`
-	CreatedAt int64  `json:"at,omitempty"` // It is in Unix microseconds, or 0 if the event was pruned.
+	CreatedAt int64  `json:"at,omitempty"` // in Unix microseconds, or 0 if the event was pruned
 }
 
 // PreviousLog describes the site log that a node leaves, so that headquarters can count which
@@ -114,9 +114,9 @@ func (p *PreviousLog) LostEvents(endSeq uint64) int64 {
 
 // Upload describes a payload that is sent in pieces.
 type Upload struct {
-	Sum    []byte `json:"sum"` // It is the SHA-256 of the whole payload.
+	Sum    []byte `json:"sum"` // the SHA-256 of the whole payload
 	Size   int    `json:"size"`
-	Offset int    `json:"offset,omitempty"` // It is where this request's piece starts.
+	Offset int    `json:"offset,omitempty"` // where this request's piece starts
 }
 
 // Report is a site's summary of its own health.
@@ -162,7 +162,7 @@ type Event struct {
 	SchemaVersion int    `json:"schema_version"`
 	ContentType   string `json:"content_type"`
 	Headers       string `json:"headers"`
-	CreatedAt     int64  `json:"created_at"` // It is in Unix microseconds.
+	CreatedAt     int64  `json:"created_at"` // in Unix microseconds
 	Payload       []byte `json:"-"`
 }
 

@@ -87,7 +87,7 @@ func (d *decoder) readVarint() (v int64) {
 type page struct {
 	hasRowid   bool
 	cells      []cell
-	rightChild uint32 // It is 0 in a leaf.
+	rightChild uint32 // 0 in a leaf
 }
 
 func (p page) isInterior() bool { return p.rightChild != 0 }

@@ -19,7 +19,7 @@ type Tree struct {
 // pageHash is a page with the hash of its bytes.
 type pageHash struct {
 	page uint32
-	hash uint64 // It is 0 if the content is unknown.
+	hash uint64 // 0 if the content is unknown
 }
 
 // node is a page of the b-tree. The spans of its children make up its own span.

@@ -27,7 +27,7 @@ var ErrOwned = errors.New("the database has an owner")
 // OwnedError is returned when the database has an owner already.
 type OwnedError struct {
 	Path  string
-	Owner Owner // It is the zero value if the owner file is missing.
+	Owner Owner // the zero value if the owner file is missing
 
 	// OtherName is true if the owner has opened the file under another name.
 	OtherName bool

@@ -33,7 +33,7 @@ func EnsureReserve(database string) error {
 		return err
 	}
 
-	space, _ := SpaceOf(filepath.Dir(database)) // It is zero if the system does not report it.
+	space, _ := SpaceOf(filepath.Dir(database)) // zero if the system does not report it
 	size := reserveSize(space)
 	if size == 0 {
 		return nil

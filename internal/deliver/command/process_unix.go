@@ -13,7 +13,7 @@ import (
 
 // These variables keep ReapOrphans from reaping a process that runProcess waits for.
 var (
-	startMu     sync.RWMutex // It is read-locked from a process's start until it is in awaitedPIDs.
+	startMu     sync.RWMutex // read-locked from a process's start until it is in awaitedPIDs
 	awaitedPIDs sync.Map
 )
 

@@ -102,7 +102,7 @@ type dryRun struct {
 // keyLookup holds the observations of one place in the expression that looks up a constant key.
 type keyLookup struct {
 	path         string
-	keys         []string // It is nil unless the whole path consists of constant keys.
+	keys         []string // nil unless the whole path consists of constant keys
 	found        bool     // At least one event has the key.
 	missingCount int64
 
@@ -113,7 +113,7 @@ type keyLookup struct {
 
 // comparison holds the observations of one comparison operator in the expression.
 type comparison struct {
-	path string // It is the first path in the operands, or "".
+	path string // the first path in the operands, or ""
 	op   gojq.Operator
 
 	// currentTypes has the operand types that were seen for the current event.

@@ -27,7 +27,7 @@ var errTooMuchMemory = errors.New("the expression needs more than 48 MiB of memo
 // heapMonitor detects that the heap has grown by maxExpressionBytes during an evaluation.
 type heapMonitor struct {
 	sample      [1]metrics.Sample
-	baseline    uint64 // It is the size of the heap at the first check.
+	baseline    uint64 // the size of the heap at the first check
 	gcThreshold uint64 // A larger heap triggers a garbage collection.
 }
 

@@ -4,7 +4,7 @@ import "encoding/json"
 
 // Event is an event as it is passed to a target.
 type Event struct {
-	ID                         string // It is a ULID, and the same at each attempt.
+	ID                         string // a ULID, and the same at each attempt
 	Type                       string
 	AggregateType, AggregateID string
 

@@ -155,7 +155,7 @@ type publisher struct {
 	connectGroup             singleflight.Group
 
 	mu      sync.Mutex
-	current *session // It is nil before the first connection.
+	current *session // nil before the first connection
 	closed  bool
 }
 
@@ -163,7 +163,7 @@ type publisher struct {
 type session struct {
 	client         *paho.Client
 	conn           net.Conn
-	maxPacketBytes int64 // It is 0 if the broker states no limit.
+	maxPacketBytes int64 // 0 if the broker states no limit
 	dropped        atomic.Bool
 
 	// A stale connection is replaced when no publish is using it.

@@ -106,7 +106,7 @@ func isLocalName(host string) bool {
 
 // Guard decides which addresses a target may connect to for one host.
 type Guard struct {
-	hostIP          netip.Addr // It is set only if the URL's host is an IP address.
+	hostIP          netip.Addr // set only if the URL's host is an IP address
 	hostIsLocalName bool
 	plaintext       bool // The connection has no TLS.
 	allow           []netip.Prefix

@@ -17,7 +17,7 @@ import (
 // Route says how to connect to a server: directly or through a configured proxy. Proxies from
 // the environment are ignored, because they would bypass the guard.
 type Route struct {
-	Proxy  *url.URL // It is nil for direct connections.
+	Proxy  *url.URL // nil for direct connections
 	Dialer *net.Dialer
 }
 

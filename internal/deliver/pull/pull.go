@@ -99,8 +99,8 @@ type longPoll struct {
 
 	offers     []offer
 	offerBytes int
-	hasOffer   chan struct{} // It is closed when the first offer is added.
-	full       chan struct{} // It is closed when no further offer fits.
+	hasOffer   chan struct{} // closed when the first offer is added
+	full       chan struct{} // closed when no further offer fits
 }
 
 // offer is a leased event on its way to a worker. Only the poll holds the document, so a leased

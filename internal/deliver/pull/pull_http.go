@@ -168,7 +168,7 @@ type receiptsRequest struct {
 	Receipts []string `json:"receipts"`
 
 	// These fields apply only to a nack.
-	Error string `json:"error"` // It is stored with the attempt.
+	Error string `json:"error"` // stored with the attempt
 	Stack string `json:"stack"` // It is a traceback, and is stored with the attempt.
 	After string `json:"after"` // It postpones the event without using an attempt.
 	Dead  bool   `json:"dead"`  // The event is not retried.

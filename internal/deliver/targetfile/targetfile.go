@@ -39,7 +39,7 @@ type Lease struct {
 	EventID string    `json:"event_id"`
 	Since   time.Time `json:"since,omitzero"`
 	Until   time.Time `json:"until,omitzero"`
-	Answer  string    `json:"answer,omitempty"` // It is "ack" or "nack" if a worker ended the lease.
+	Answer  string    `json:"answer,omitempty"` // "ack" or "nack" if a worker ended the lease
 }
 
 // ReadLeases returns the leases that have no recorded end, by receipt. If visit is not nil, it

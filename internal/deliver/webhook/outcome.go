@@ -35,7 +35,7 @@ type defaultRule struct {
 	withPlaceholder, withRetryAfter bool
 
 	outcome dispatch.Verdict
-	advice  string // It is appended to the attempt's status.
+	advice  string // appended to the attempt's status
 }
 
 // defaultRules are tried in order. The table in docs/reference/webhooks.md is generated from them.

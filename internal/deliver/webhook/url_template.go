@@ -15,7 +15,7 @@ import (
 
 // urlTemplate is a URL whose path and query may have placeholders.
 type urlTemplate struct {
-	text   string  // It is the URL as it was configured.
+	text   string  // the URL as it was configured
 	origin url.URL // It has no path and no query.
 
 	// The parts are already escaped. Each parameter includes its name, as in "id={event_id}".
@@ -30,7 +30,7 @@ type urlTemplate struct {
 // urlPart is a segment of a path, or a parameter of a query.
 type urlPart struct {
 	placeholder.Template
-	masked placeholder.Template // It is Template with possible secrets masked.
+	masked placeholder.Template // Template with possible secrets masked
 }
 
 // parseURLTemplate parses the URL of the setting settingKey. It also returns sampleURL, which has

@@ -152,7 +152,7 @@ type sender struct {
 	classifier  classifier
 	signingKeys []Secret
 	client      *httpClient
-	tokens      *tokenSource // It is nil without OAuth2.
+	tokens      *tokenSource // nil without OAuth2
 
 	lastSuccessHadRetryAfter atomic.Bool
 }

@@ -143,7 +143,7 @@ type arrivalRecorder struct {
 	mu        sync.Mutex
 	arrivedAt []time.Time // by sequence number
 	remaining int
-	done      chan struct{} // It is closed when all events have arrived.
+	done      chan struct{} // closed when all events have arrived
 }
 
 func newArrivalRecorder(n int) *arrivalRecorder {

@@ -38,7 +38,7 @@ type Server struct {
 	mu         sync.Mutex
 	generation int           // the number of successful starts
 	process    *process      // nil while the server is down
-	changed    chan struct{} // It is closed and replaced whenever process changes.
+	changed    chan struct{} // closed and replaced whenever process changes
 }
 
 // process is one run of serve.
@@ -47,8 +47,8 @@ type process struct {
 	generation   int    // 1 for the server's first process
 	baseURL      string // http://host:port
 	exitExpected atomic.Bool
-	exited       chan struct{} // It is closed when the process has exited.
-	exitErr      error         // It is valid once exited is closed.
+	exited       chan struct{} // closed when the process has exited
+	exitErr      error         // valid once exited is closed
 }
 
 // NewServer returns a server for a data directory, without starting it. flags are passed to

@@ -113,7 +113,7 @@ func (f *faultInjector) watchMemory(ctx context.Context, abort func(error)) {
 			continue
 		}
 
-		footprint, _ := platform.FootprintOf(p.cmd.Process.Pid) // It is zero if the process has just exited.
+		footprint, _ := platform.FootprintOf(p.cmd.Process.Pid) // zero if the process has just exited
 		f.peakMemory.Store(max(f.peakMemory.Load(), footprint.Peak))
 		if footprint.Peak > rssLimit {
 			abort(fmt.Errorf("the service has taken %d MiB of memory, more than %d", footprint.Peak>>20, rssLimit>>20))

@@ -38,14 +38,14 @@ var errAckLogFull = errors.New("too many results are not stored")
 // event, and stores its number in outlog_consumers.checkpoint. A replay begins after that number.
 type ackLog struct {
 	path string
-	file *os.File // It is nil until the first write.
+	file *os.File // nil until the first write
 
 	// seed is part of each checksum. It changes when the consumer is reset or created again, which
 	// invalidates all earlier records.
 	seed uint32
 
 	lastNumber   int64
-	storedNumber int64 // It is the number of the last checkpoint that has committed.
+	storedNumber int64 // the number of the last checkpoint that has committed
 }
 
 // ackLogPath returns the path of a consumer's ack log. A name may have any character, so it is hashed.

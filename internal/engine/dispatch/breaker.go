@@ -36,8 +36,8 @@ const (
 
 	minProbeInterval           = 100 * time.Millisecond
 	maxProbeInterval           = 10 * time.Second
-	maxProbeIntervalOnFailures = time.Second      // It is short, because the events may be at fault.
-	maxTenantProbeInterval     = 30 * time.Second // It is long, because each probe costs checkpoints.
+	maxProbeIntervalOnFailures = time.Second      // short, because the events may be at fault
+	maxTenantProbeInterval     = 30 * time.Second // long, because each probe costs checkpoints
 
 	maxOpenTime    = 15 * time.Minute
 	maxEarlyProbes = 3
@@ -54,7 +54,7 @@ type circuitBreaker struct {
 	isForTenant bool
 
 	state            breakerState
-	probes           probeSchedule                 // It is zero while the breaker is closed.
+	probes           probeSchedule                 // zero while the breaker is closed
 	failedAggregates map[outbox.Aggregate]struct{} // A success clears it.
 
 	// These two outlast a closing, because a rate-limited receiver accepts one probe and then trips the
@@ -67,7 +67,7 @@ type circuitBreaker struct {
 type probeSchedule struct {
 	reason    string
 	trippedAt time.Time
-	openUntil time.Time // It is the end of the receiver's Retry-After, or zero.
+	openUntil time.Time // the end of the receiver's Retry-After, or zero
 
 	nextAt          time.Time
 	nextIsUntried   bool
@@ -276,7 +276,7 @@ func (b *circuitBreaker) recordInconclusive(now, startedAt time.Time) {
 // failureStreak is a series of requests that have all failed in the same way while the breaker was
 // tripped. A long streak leads to read-only probes.
 type failureStreak struct {
-	since         time.Time // It is zero if there is no streak.
+	since         time.Time // zero if there is no streak
 	verdict       Verdict
 	fingerprint   string
 	isUnreachable bool // No connection could be made.

@@ -33,7 +33,7 @@ type Failure struct {
 
 	Event     *outbox.Record // Its payload may be missing.
 	Attempt   int            // It starts at 1, and is set even if the failure uses no attempt.
-	StartedAt time.Time      // It is zero if no request was made.
+	StartedAt time.Time      // zero if no request was made
 
 	// These describe the event's earlier failures, and are zero if it had none.
 	PreviousFailureAt time.Time

@@ -13,7 +13,7 @@ type FlowControl struct {
 	breaker  circuitBreaker
 	throttle adaptiveThrottle
 
-	lastSuccessStart time.Time // It is a wall-clock time, like the failure times that it is compared with.
+	lastSuccessStart time.Time // a wall-clock time, like the failure times that it is compared with
 	lastWasOverload  bool
 	lastOverloadCode int
 }
@@ -166,7 +166,7 @@ type FlowState struct {
 	Reason      string
 	Overloaded  bool // The last request got an overload response.
 
-	SendInterval time.Duration // It is 0 unless the throttle slows the consumer down.
+	SendInterval time.Duration // 0 unless the throttle slows the consumer down
 }
 
 func (s FlowState) isBackingOff() bool { return s.SendInterval > 0 || !s.TrippedAt.IsZero() }

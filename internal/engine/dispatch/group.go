@@ -28,7 +28,7 @@ type Group struct {
 
 	mu      sync.Mutex
 	members map[*Stats]*Dispatcher // The value is nil for a consumer without a dispatcher.
-	openTx  *sharedTx              // It is the transaction that members can still join, or nil.
+	openTx  *sharedTx              // the transaction that members can still join, or nil
 }
 
 // FullIsolation is the size of Group.Isolation.

@@ -47,7 +47,7 @@ func (g *Group) flushInterval() time.Duration {
 // sharedTx is one transaction with the work of several members.
 type sharedTx struct {
 	work       []func(*store.Tx) error
-	done       chan struct{} // It is closed when the fields below are set.
+	done       chan struct{} // closed when the fields below are set
 	err        error
 	workFailed bool // err came from one member's work, so nothing was committed.
 }

@@ -18,8 +18,8 @@ const (
 type request struct {
 	sender    Sender
 	startedAt time.Time
-	epoch     int // It is logWindow.epoch at the start.
-	cost      int // It is what the rate limiter has charged.
+	epoch     int // logWindow.epoch at the start
+	cost      int // what the rate limiter has charged
 
 	earlierSuccesses int // concurrencyLimit.successes at the start
 
@@ -27,7 +27,7 @@ type request struct {
 	events  []Event
 	entries []*queuedEvent
 	queues  []*aggregateQueue
-	tenants []*tenant // It has each tenant of the queues once.
+	tenants []*tenant // each tenant of the queues once
 
 	isRetry         bool
 	isLeased        bool // It only waits for a worker's result; see Settings.Leased.

@@ -29,7 +29,7 @@ type changeSet struct {
 	aggregates []outbox.Aggregate
 
 	cursor        int64
-	aheadThrough  int64 // It is the highest position that is finished or parked.
+	aheadThrough  int64 // the highest position that is finished or parked
 	parkedUntried int   // It counts the events that are parked only to wait, for Progress.Parked.
 }
 
@@ -56,7 +56,7 @@ type pendingWrites struct {
 
 	schedule    flushSchedule
 	lastTakenAt time.Time
-	dirtySince  time.Time // It is zero until untilDue is first called for the current changes.
+	dirtySince  time.Time // zero until untilDue is first called for the current changes
 }
 
 func (p *pendingWrites) isEmpty() bool { return len(p.touched) == 0 && len(p.changes.completed) == 0 }

@@ -18,7 +18,7 @@ type queuedEvent struct {
 	freshQueue *aggregateQueue
 
 	maxBatchSize    int // It limits any request with this event. 0 means no limit.
-	sizeBeforeSplit int // It is the batchSizer's size when a batch with this event was split, or 0.
+	sizeBeforeSplit int // the batchSizer's size when a batch with this event was split, or 0
 }
 
 // isFresh reports whether the event came straight from the log, and is neither finished nor parked.
@@ -40,12 +40,12 @@ func sizeOf(event *outbox.Record) int {
 // changes it.
 type aggregateQueue struct {
 	aggregate outbox.Aggregate
-	tenant    *tenant // It is nil without Settings.MultiTenant.
+	tenant    *tenant // nil without Settings.MultiTenant
 	events    []*queuedEvent
 	inFlight  int  // This many events at the front are in a request.
 	isParked  bool // All its events have parked rows. Otherwise none has, and the queue is fresh.
 
-	readyElement *list.Element // It is nil unless the queue is in the ready list of readyKind.
+	readyElement *list.Element // nil unless the queue is in the ready list of readyKind
 	readyKind    readyKind
 }
 

@@ -35,7 +35,7 @@ type scheduler struct {
 	concurrency concurrencyLimit
 
 	memoryLimits   byteCounts
-	nextParkedDue  time.Time // It is a wall-clock time, and zero if no parked event is scheduled.
+	nextParkedDue  time.Time // a wall-clock time, and zero if no parked event is scheduled
 	noClaimUntil   time.Time // See pauseClaims.
 	followsCrash   bool      // The last run has crashed, perhaps in a handler.
 	parkBeforeSend bool      // Every event is parked and claimed before it is sent.

@@ -16,7 +16,7 @@ type Event struct {
 	FailingSince time.Time
 	FailedAt     time.Time
 	LastDelay    time.Duration
-	Code         int  // It is the status of the last failure.
+	Code         int  // the status of the last failure
 	WasThrottled bool // The last failure had the cause parked.Throttled.
 
 	Suspect bool // It may be a poison event, because it was in flight during several crashes.

@@ -48,7 +48,7 @@ type Stats struct {
 	timer    statsTimer
 	flushed  broadcast
 
-	lastFailure      *Result // It is nil if the last call succeeded, or postponed its event.
+	lastFailure      *Result // nil if the last call succeeded, or postponed its event
 	lastWasRepeat    bool    // See Failure.isRepeat.
 	sameFailureSince time.Time
 
@@ -57,7 +57,7 @@ type Stats struct {
 
 	flowStates       [handlerKinds]FlowState
 	backingOffSince  [handlerKinds]time.Time
-	endedOutageStart time.Time // It is set from the end of an outage until RetryAfterOutage.
+	endedOutageStart time.Time // set from the end of an outage until RetryAfterOutage
 }
 
 // NewStats returns the statistics of a queue's consumer. It does no I/O.

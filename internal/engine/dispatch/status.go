@@ -9,7 +9,7 @@ import (
 
 // Limits says what holds events back.
 type Limits struct {
-	Rate     bool // It is true for both Settings.Rate and the adaptive throttle.
+	Rate     bool // true for both Settings.Rate and the adaptive throttle
 	Capacity bool // See Settings.Capacity.
 }
 

@@ -63,7 +63,7 @@ func (s *subscription) sharePayload(event *outbox.Record) {
 // storedState is what the tables say about a consumer at one moment.
 type storedState struct {
 	parked.ConsumerRow
-	dueByTenant []parked.TenantDue // It is empty for a consumer without tenants.
+	dueByTenant []parked.TenantDue // empty for a consumer without tenants
 }
 
 // stateReader is a read pool or a transaction.

@@ -13,19 +13,19 @@ type tenant struct {
 	prefix string
 	flow   FlowControl
 
-	lastTurn          int // It is tenantScheduler.turn when the tenant was last served.
+	lastTurn          int // tenantScheduler.turn when the tenant was last served
 	nextParkedDue     time.Time
 	lastRequestFailed bool
 
 	queues      int
 	ready       [readyKinds]int // It counts the tenant's queues in each ready list.
 	inFlight    int             // It counts the requests that have one of the tenant's events.
-	freshEvents int             // It is current only after tenantScheduler.recountFresh.
+	freshEvents int             // current only after tenantScheduler.recountFresh
 
 	// While the tenant's breaker is tripped, its untried events are sent as early probes, because the
 	// receiver may reject only certain events.
 	mayHaveUntried bool
-	earlyProbeAt   time.Time // It is zero if the last failure allows no early probe.
+	earlyProbeAt   time.Time // zero if the last failure allows no early probe
 }
 
 func (t *tenant) name() string { return strings.TrimSuffix(t.prefix, ":") }

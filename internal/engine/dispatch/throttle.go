@@ -37,9 +37,9 @@ type adaptiveThrottle struct {
 
 // rateLimit is what the throttle has learned about the receiver. The zero value means no limit.
 type rateLimit struct {
-	code         int // It is the status with which the receiver rejects requests above the limit.
+	code         int // the status with which the receiver rejects requests above the limit
 	confirmedAt  time.Time
-	sendInterval time.Duration // It is 0 while the consumer stays below the limit by itself.
+	sendInterval time.Duration // 0 while the consumer stays below the limit by itself
 }
 
 func (l rateLimit) isDetected() bool { return !l.confirmedAt.IsZero() }
@@ -137,10 +137,10 @@ const (
 // setting rate. The throttle does not use the result. The meter counts the successes between two moments
 // at which the limit was hit, because the receiver's burst is used up at both.
 type rateMeter struct {
-	startedAt time.Time // It is zero between measurements.
+	startedAt time.Time // zero between measurements
 	successes int
 
-	perSecond  float64 // It is the latest result, or 0.
+	perSecond  float64 // the latest result, or 0
 	measuredAt time.Time
 }
 

@@ -34,7 +34,7 @@ func Actor(ctx context.Context) string {
 // HistoryEntry is what an action adds to the history of each event.
 type HistoryEntry struct {
 	Reason  string
-	PartOf  int64  // It is the id that RecordBulkAction has returned, or 0.
+	PartOf  int64  // the id that RecordBulkAction has returned, or 0
 	Payload []byte // With Redrive, it is a corrected payload; see CorrectedPayloads.
 }
 

@@ -35,7 +35,7 @@ const IsFinishedOrParked = `(` + InInbox + ` OR ` + IsParked + ` OR ` + IsDiscar
 type EventFlags struct {
 	FinishedOrParked bool
 	Blocked          bool   // Its aggregate has parked events that go first.
-	CorrectedPayload []byte // It is nil unless an operator has corrected the event.
+	CorrectedPayload []byte // nil unless an operator has corrected the event
 }
 
 // ReadEventFlags finds the events at positions first to last that cannot be sent just as the log
@@ -175,7 +175,7 @@ func (q Queue) Release(ctx context.Context, tx *store.Tx, eventIDs []string) err
 			delay_us = iif(next_attempt_at > ?4, delay_us, 0)
 		WHERE ` + isListed + ` AND +state = 'running'`
 
-	dueAt := q.dueCutoff(tx.Now()) // It is earlier than now only if q.DueBy is set.
+	dueAt := q.dueCutoff(tx.Now()) // earlier than now only if q.DueBy is set
 	return execForList(ctx, tx, eventIDs, query, q.Consumer, dueAt.UnixMicro(), tx.Now().UnixMicro())
 }
 

@@ -29,7 +29,7 @@ type ConsumerRow struct {
 
 	Generation int64 // It starts at 1 and rises with each reset. It is 0 if there is no row.
 	CreatedAt  int64
-	Checkpoint int64 // It is the number of the last checkpoint's record in the ack log.
+	Checkpoint int64 // the number of the last checkpoint's record in the ack log
 
 	// Readers compare these three with their earlier values.
 	BackoffResetAt   int64 // It changes with each call of ResetBackoff.

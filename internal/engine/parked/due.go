@@ -18,11 +18,11 @@ type Item struct {
 	outbox.Record
 	State        State
 	Attempts     int       // It counts the failed attempts.
-	FailedAt     time.Time // It is the time of the last failure, or zero.
-	FailingSince time.Time // It is the time of the first failure, or zero if the event is not failing.
+	FailedAt     time.Time // the time of the last failure, or zero
+	FailingSince time.Time // the time of the first failure, or zero if the event is not failing
 	LastDelay    time.Duration
 	Cause        Cause
-	Status       int // It is the HTTP or exit status of the last failure.
+	Status       int // the HTTP or exit status of the last failure
 	Reason       string
 	Missing      bool // The event is no longer in the log.
 }

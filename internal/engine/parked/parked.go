@@ -84,7 +84,7 @@ type State string
 const (
 	Retrying State = "retrying" // It is due or scheduled. Despite the name, it may never have failed.
 	Delayed  State = "delayed"  // It is scheduled for another reason, or waits UntilRestart.
-	Running  State = "running"  // It is claimed: in flight or queued in memory, now or at a crash.
+	Running  State = "running"  // claimed: in flight or queued in memory, now or at a crash
 	Blocked  State = "blocked"  // An earlier event of its aggregate is parked.
 	Dead     State = "dead"     // It waits for an operator.
 )
@@ -106,7 +106,7 @@ type Wait struct {
 	State  State
 	For    time.Duration // It may be 0 or UntilRestart.
 	Reason string
-	Cause  Cause // It is Later, Outage or empty.
+	Cause  Cause // Later, Outage or empty
 }
 
 // Cause says why a parked event has its due time. It is empty if the event waits only for an earlier
@@ -191,8 +191,8 @@ type Failure struct {
 	Cause      Cause         // It defaults to Failed.
 
 	Error       string
-	Stack       string // It is set after a panic.
-	Status      int    // It is the HTTP or exit status, or 0.
+	Stack       string // set after a panic
+	Status      int    // the HTTP or exit status, or 0
 	Request     string // It says where the request went.
 	Group       string // If set, it replaces Error in the fingerprint.
 	HasResponse bool   // The lines of Error after the first are the receiver's response.

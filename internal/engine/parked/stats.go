@@ -30,10 +30,10 @@ type Response struct {
 	Position int64
 	Attempt  int // It starts at 1.
 	Failed   bool
-	Status   int // It is the HTTP or exit status, or 0.
+	Status   int // the HTTP or exit status, or 0
 	Duration time.Duration
 	Request  string // It says where the request went. ReadResponses leaves it empty.
-	Answer   string // It is the receiver's response, or the error.
+	Answer   string // the receiver's response, or the error
 	At       time.Time
 
 	NoSubscriber bool // see dispatch.Result; not stored
@@ -43,25 +43,25 @@ type Response struct {
 type Progress struct {
 	Done         int64 // It counts all successes since the consumer's first run.
 	SucceededAt  time.Time
-	FailingSince time.Time     // It is the time of the first failure after the last success.
+	FailingSince time.Time     // the time of the first failure after the last success
 	Last         Response      // Its event and attempt are not stored.
-	NextProbeAt  time.Time     // It is set while the circuit breaker is tripped.
-	SendInterval time.Duration // It is set while the adaptive throttle slows the consumer down.
+	NextProbeAt  time.Time     // set while the circuit breaker is tripped
+	SendInterval time.Duration // set while the adaptive throttle slows the consumer down
 	Rates
 }
 
 // Rates holds the state of a consumer's rate limiter, and the measured rate limit of its receiver.
 type Rates struct {
 	NextTokenAt    time.Time // The further it is in the past, the more of the burst is left.
-	LimitMetAt     time.Time // It is when LimitPerSecond was measured.
-	LimitPerSecond float64   // It is how many requests the receiver accepted.
+	LimitMetAt     time.Time // when LimitPerSecond was measured
+	LimitPerSecond float64   // how many requests the receiver accepted
 }
 
 // Minute counts the calls that ended within one minute.
 type Minute struct {
 	Start             time.Time
 	Delivered, Failed int64
-	Delay             time.Duration // It is the age of the oldest undelivered event.
+	Delay             time.Duration // the age of the oldest undelivered event
 }
 
 // Stats holds the statistics that a consumer has collected since it last stored them. Each list is

@@ -11,7 +11,7 @@ import (
 // differ from the names in the code, so a wide query lists the two side by side.
 type columnList []struct {
 	sql   string
-	value any // It is a pointer to scan into for a SELECT, and the new value for an UPDATE.
+	value any // a pointer to scan into for a SELECT, and the new value for an UPDATE
 }
 
 // selectSQL returns the columns as the list of a SELECT clause.

@@ -74,7 +74,7 @@ func (r replacedLog) gapAtEnd(req *fleet.Request, isPreviousLogKnown bool) strin
 
 // replacedLog is the site log in which headquarters last saw a site before the new log began.
 type replacedLog struct {
-	number             int64 // It is the key of the log's row in fleet_logs.
+	number             int64 // the key of the log's row in fleet_logs
 	isSameDirectory    bool  // The new log comes from the same data directory, or from a copy of it.
 	capturesTables     bool  // The replaced log's node captured tables.
 	unseenSinceRestore bool  // Headquarters was restored, and has not heard from this log since.

@@ -49,7 +49,7 @@ type Headquarters struct {
 	eventLog *outbox.Log // The sites' events are appended to it.
 	opts     Options
 	links    []*link
-	hub      *broker.Hub // It is nil unless StartHub was called.
+	hub      *broker.Hub // nil unless StartHub was called
 
 	scheduler *writeScheduler
 	uploads   uploadStore

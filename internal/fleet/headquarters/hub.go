@@ -144,8 +144,8 @@ func (h *Headquarters) disconnectRevokedSites(ctx context.Context, afterRevision
 
 // hubRow is the row of fleet_hub.
 type hubRow struct {
-	key       *ecdsa.PrivateKey // It is the TLS key, which tokens pin.
-	url       string            // It is the default address for new tokens.
+	key       *ecdsa.PrivateKey // the TLS key, which tokens pin
+	url       string            // the default address for new tokens
 	plaintext bool              // The hub last listened without TLS.
 }
 

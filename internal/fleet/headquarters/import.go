@@ -56,7 +56,7 @@ func (h *Headquarters) importBatch(
 // storedEvent is an event of the current request that headquarters now has.
 type storedEvent struct {
 	id                      string
-	outboxRowsSinceLogBegan int64 // It is siteLog.importedRows after this event.
+	outboxRowsSinceLogBegan int64 // siteLog.importedRows after this event
 }
 
 // refusedEvent is the error for an event that headquarters cannot import, because it is invalid.

@@ -28,7 +28,7 @@ type Rejection struct {
 	// Name is the unverified name that the client sent. It is empty if the client sent none, or
 	// refused the hub's key, as a site does if its token is from another headquarters.
 	Name     string    `json:"name"`
-	Address  string    `json:"address"` // It is the client's address at the last attempt.
+	Address  string    `json:"address"` // the client's address at the last attempt
 	Attempts int64     `json:"attempts"`
 	LastAt   time.Time `json:"last_at"`
 }
@@ -117,7 +117,7 @@ type loginAttempt struct {
 	usesCurrentToken  bool
 	usesNextToken     bool      // The token replaces the current one at its first use.
 	usesOldToken      bool      // The token was revoked or replaced.
-	lastRejectedAt    time.Time // It is when that old token was last rejected.
+	lastRejectedAt    time.Time // when that old token was last rejected
 	siteHasRejections bool      // Rejected logins are stored under the site's name.
 }
 
@@ -128,7 +128,7 @@ func classifyLogin(ctx context.Context, q store.Querier, site string, hash []byt
 		EXISTS (SELECT 1 FROM fleet_rejections WHERE name = ?1)
 		OR EXISTS (SELECT 1 FROM fleet_old_tokens WHERE site = ?1 AND rejected_at > 0)`
 
-	var oldTokenRejectedAt sql.NullInt64 // It is NULL if no old token has this hash.
+	var oldTokenRejectedAt sql.NullInt64 // NULL if no old token has this hash
 	columns := columnList{
 		{"coalesce(hash = ?2, false)", &login.usesCurrentToken},
 		{"coalesce(next_hash = ?2, false)", &login.usesNextToken},

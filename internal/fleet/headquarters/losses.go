@@ -66,9 +66,9 @@ func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Req
 // previousLog is headquarters' record of the site log that req.PreviousLog names. It is zero if the
 // request names none, or if headquarters does not have that log.
 type previousLog struct {
-	number  int64  // It is the key of the log's row in fleet_logs.
+	number  int64  // the key of the log's row in fleet_logs
 	lastSeq uint64 // The log ends here at headquarters.
-	head    int64  // It is the highest position that the node reported in this log.
+	head    int64  // the highest position that the node reported in this log
 }
 
 // isKnown reports whether headquarters has the log.

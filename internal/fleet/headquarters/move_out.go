@@ -93,8 +93,8 @@ func markMoved(ctx context.Context, db *store.DB, sites []string) error {
 // exporter writes the lines of an export file.
 type exporter struct {
 	db        store.Querier
-	dbVersion int    // It is the result of schemaVersion.
-	sitesJSON string // It is a JSON array of the sites' names.
+	dbVersion int    // the result of schemaVersion
+	sitesJSON string // a JSON array of the sites' names
 	out       *json.Encoder
 }
 

@@ -19,15 +19,15 @@ const backlogNotReported = -1
 type nodeStatus struct {
 	// seq is where the log ended at the time. The status is outdated once the log has advanced.
 	seq    uint64
-	seenAt int64 // It is when the request arrived.
+	seenAt int64 // when the request arrived
 
 	parked         int64  // It counts the events that the node cannot send, and those behind them.
-	head           int64  // It is the highest position in the node's local log.
-	waitingSince   int64  // It is when the oldest unsent event began to wait, or 0 if none waits.
-	nextAndHeadIDs string // It is Report.NextAndHeadIDs.
-	problemsJSON   string // It is Report.Problems, or "" if the request has no report.
-	backlogEvents  int64  // It is the number of unsent events, or backlogNotReported.
-	backlogIDs     string // It has their ids, but only both ends of a long backlog.
+	head           int64  // the highest position in the node's local log
+	waitingSince   int64  // when the oldest unsent event began to wait, or 0 if none waits
+	nextAndHeadIDs string // Report.NextAndHeadIDs
+	problemsJSON   string // Report.Problems, or "" if the request has no report
+	backlogEvents  int64  // the number of unsent events, or backlogNotReported
+	backlogIDs     string // their ids, but only both ends of a long backlog
 	capturesTables bool   // The node captures tables.
 
 	// These describe the unsent events that vanished when the node was restored. They are set only for

@@ -25,7 +25,7 @@ type problemTracker[Detail any] struct {
 type siteProblem[Detail any] struct {
 	site              string
 	since, lastSeenAt time.Time // These are the times of the first and the last such request.
-	count             int       // It is the number of such requests.
+	count             int       // the number of such requests
 	detail            Detail    // It comes from the last such request.
 }
 

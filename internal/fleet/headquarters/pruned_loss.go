@@ -10,7 +10,7 @@ import (
 // prunedLoss describes the events that a node has pruned and headquarters does not have.
 type prunedLoss struct {
 	events         int64  // This many events are known to be lost.
-	gap            string // It is EarlierGap if an unknown number of further events may be missing.
+	gap            string // EarlierGap if an unknown number of further events may be missing
 	after, through int64  // The missing events lie in this range of positions.
 }
 
@@ -101,7 +101,7 @@ func (l *siteLog) isPrunedLossRecorded(ctx context.Context, tx *store.Tx, pruned
 
 // directoryHistory summarizes the logs that a site has sent from one data directory.
 type directoryHistory struct {
-	maxPosition int64 // It is the highest position that any of these logs has reached.
+	maxPosition int64 // the highest position that any of these logs has reached
 	logCount    int   // It includes the new log.
 }
 

@@ -268,7 +268,7 @@ var siteWarnings = []struct {
 	kind    *health.Kind
 	applies func(s *Site, now time.Time) bool
 	detail  func(s *Site) string
-	advice  string // It is a format whose argument is the site's name.
+	advice  string // a format whose argument is the site's name
 }{
 	{
 		kind:    health.LoginRejected,

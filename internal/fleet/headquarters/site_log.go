@@ -18,15 +18,15 @@ type siteLog struct {
 
 	// These fields are the cursor.
 	firstSeq, lastSeq uint64 // In an empty log, lastSeq is firstSeq - 1.
-	lastEventID       string // It is the id that the node gave the last event.
-	lastPosition      int64  // It is that event's position in the node's local log.
+	lastEventID       string // the id that the node gave the last event
+	lastPosition      int64  // that event's position in the node's local log
 	maxPosition       int64  // It exceeds lastPosition if that event was parked, and came late.
 
 	importedEvents  int64 // It counts the events that were new to headquarters.
 	importedRows    int64 // It counts the imported events that came from outbox rows.
 	duplicateEvents int64 // It counts the events that headquarters already had.
 	renamedEvents   int64 // It counts the events that got a new id, because theirs was taken.
-	renamedAt       int64 // It is the time of the last rename, in Unix microseconds.
+	renamedAt       int64 // the time of the last rename, in Unix microseconds
 
 	// awaitedDuplicateID is the last event that the same directory sent before this log began. A
 	// node that starts over should send only duplicates up to that event. The id is then cleared.

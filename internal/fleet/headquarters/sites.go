@@ -129,7 +129,7 @@ type LogSummary struct {
 	ReportsHealth bool `json:"reports_health"`
 
 	number      int64 // It is the key of the log's row. A later log has a higher number.
-	firstSeq    int64 // It is above 1 if the node had sent events before this log began.
+	firstSeq    int64 // above 1 if the node had sent events before this log began
 	hasMoved    bool  // The log was exported for another headquarters.
 	isEmpty     bool  // No event has arrived in the log, not even a duplicate.
 	isAbandoned bool  // Another log has replaced it, and no node uses it any more.
@@ -272,8 +272,8 @@ func areBothNodesRunning(a, b *LogSummary, now time.Time) bool {
 // Origin says where an event of headquarters' event log is from.
 type Origin struct {
 	Site     string `json:"site"`
-	Position string `json:"position"` // It is the event's position at the site.
-	Log      string `json:"log"`      // It is the name of the site log.
+	Position string `json:"position"` // the event's position at the site
+	Log      string `json:"log"`      // the name of the site log
 }
 
 // OriginOf reads an event's origin from its headers. ok is false if the event is not from a site.

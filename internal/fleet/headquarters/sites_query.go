@@ -221,12 +221,12 @@ func addTokens(
 type tokenRow struct {
 	site         string
 	isValid      bool   // The token is not revoked.
-	changedAt    int64  // It is when the token was created or revoked, in Unix microseconds.
-	url          string // It is the hub's address in the site's latest token.
+	changedAt    int64  // when the token was created or revoked, in Unix microseconds
+	url          string // the hub's address in the site's latest token
 	noPin        bool   // The site's tokens do not pin the hub's key.
 	hasNextToken bool   // A new token will replace this one at its first use.
-	rejectedAt   int64  // It is the time of the rejected login, or 0 if there was none.
-	rejectedFrom string // It is the address from which that login came.
+	rejectedAt   int64  // the time of the rejected login, or 0 if there was none
+	rejectedFrom string // the address from which that login came
 }
 
 // readTokens returns the token of the named site, or those of all sites if name is "".

@@ -15,7 +15,7 @@ const swapWarningPeriod = 7 * 24 * time.Hour
 // markSwappedSites sets swappedWith for pairs of sites that have recently swapped their tokens. After such
 // a swap, each site's events come from the other site's data directory.
 func markSwappedSites(ctx context.Context, q store.Querier, sites []Site, now time.Time) (err error) {
-	var owners *directoryOwners // It is read on first use, because most fleets never need it.
+	var owners *directoryOwners // read on first use, because most fleets never need it
 	for i := range sites {
 		site := &sites[i]
 		if !site.mayHaveSwappedRecently(now) {

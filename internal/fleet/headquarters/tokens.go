@@ -137,8 +137,8 @@ func checkNewTokenURL(address string) error {
 
 // siteSecrets holds the hashes of the secrets with which a site can log in.
 type siteSecrets struct {
-	currentHash []byte // It is nil if the site has no valid token.
-	changedAt   int64  // It is when currentHash was set, in Unix microseconds.
+	currentHash []byte // nil if the site has no valid token
+	changedAt   int64  // when currentHash was set, in Unix microseconds
 	nextHash    []byte // If it is not nil, it replaces currentHash at its first use.
 }
 

@@ -31,9 +31,9 @@ type uploadStore struct {
 
 // upload is a large payload that arrives in pieces.
 type upload struct {
-	sum         []byte // It is the SHA-256 of the whole payload.
-	size        int    // It is the size of the whole payload.
-	data        []byte // It has the bytes that have arrived so far.
+	sum         []byte // the SHA-256 of the whole payload
+	size        int    // the size of the whole payload
+	data        []byte // the bytes that have arrived so far
 	lastPieceAt time.Time
 }
 

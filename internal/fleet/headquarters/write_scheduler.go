@@ -25,7 +25,7 @@ type writeScheduler struct {
 
 // pendingWrite is a request that waits for the writer.
 type pendingWrite struct {
-	events int // It is how many events write stores, but at least 1.
+	events int // how many events write stores, but at least 1
 	write  func()
 }
 

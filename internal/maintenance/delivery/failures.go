@@ -114,9 +114,9 @@ type DeadLetter struct {
 	AggregateType    string    `json:"aggregate_type"`
 	AggregateID      string    `json:"aggregate_id"`
 	AggregateVersion int64     `json:"aggregate_version"`
-	Position         int64     `json:"position"` // It is 0 for a row.
+	Position         int64     `json:"position"` // 0 for a row
 	Attempts         int       `json:"attempts"`
-	Error            string    `json:"error"` // It is the first line of the last error.
+	Error            string    `json:"error"` // the first line of the last error
 	Fingerprint      string    `json:"fingerprint"`
 	FailedAt         time.Time `json:"failed_at"`
 
@@ -164,9 +164,9 @@ type DeadGroup struct {
 
 	// The other fields describe the event that died last.
 	SampleEventID string `json:"sample_event_id"`
-	SampleError   string `json:"sample_error"` // It is the first line of FullError.
+	SampleError   string `json:"sample_error"` // the first line of FullError
 	FullError     string `json:"-"`
-	Status        int    `json:"-"` // It is the HTTP or exit status, or 0 if there is none.
+	Status        int    `json:"-"` // the HTTP or exit status, or 0 if there is none
 }
 
 // Groups groups the selected events by their error. The result is ordered by consumer, and then has

@@ -27,7 +27,7 @@ type Proof struct {
 	// ParkedRows is the number of rows that were read. It is a measure of the proof's cost.
 	ParkedRows int
 
-	parkedPositions map[int64]uint64 // It is a sparse bitmap with one bit for each position.
+	parkedPositions map[int64]uint64 // a sparse bitmap with one bit for each position
 }
 
 // IsParked reports whether a consumer or relay has parked the event at a position.

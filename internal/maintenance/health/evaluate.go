@@ -78,7 +78,7 @@ func (o observation) isOpenOnlyForDeadEvents(key rules.Key, incident rules.Incid
 // and says what will end it. The reason is a warning while the incident's events are undelivered,
 // or while the running node cannot check the stage. Otherwise it is only a note.
 func (o observation) notRecoveredReason(key rules.Key, incident rules.Incident, nodeFacts *Facts) Reason {
-	stageFacts := o.Stages[key.Stage] // It is nil if the stage could not be checked.
+	stageFacts := o.Stages[key.Stage] // nil if the stage could not be checked
 	subject, isConsumer := ConsumerName(key.Stage)
 	if !isConsumer {
 		subject = "it"

@@ -12,7 +12,7 @@ import (
 // means unknown or healthy.
 type Facts struct {
 	Now      time.Time
-	Head     int64 // It is the position of the newest event.
+	Head     int64 // the position of the newest event
 	Stopped  bool  // No process owns the log.
 	Database Database
 	Disk     Disk

@@ -32,7 +32,7 @@ var deliverySymptoms = []string{
 // Key identifies an incident in the history. At most one incident with each key is open.
 type Key struct {
 	Component string `json:"component"`
-	Kind      string `json:"kind"` // It is "stall", "late", or a symptom.
+	Kind      string `json:"kind"` // "stall", "late", or a symptom
 	Level     Level  `json:"level"`
 }
 
@@ -70,13 +70,13 @@ type Incident struct {
 	// Notified is true if an alarm was sent for the incident.
 	Notified bool
 
-	topic rules.Topic // It is empty if the entry was written in an earlier format.
+	topic rules.Topic // empty if the entry was written in an earlier format
 }
 
 // Change is the beginning or the end of an Incident.
 type Change struct {
 	Incident
-	Ended time.Time // It is zero for a beginning.
+	Ended time.Time // zero for a beginning
 }
 
 // incidentKey returns the key of the rules.Incident that this history entry belongs to.

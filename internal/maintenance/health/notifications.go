@@ -47,7 +47,7 @@ type Message struct {
 // Improvement is an incident that has ended, or is no longer critical.
 type Improvement struct {
 	Component string
-	Cause     string // It is the short name of the cause that was last reported.
+	Cause     string // the short name of the cause that was last reported
 	Ended     bool
 }
 

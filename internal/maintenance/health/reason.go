@@ -35,8 +35,8 @@ type Reason struct {
 	// last. Failing deliveries get it after five minutes.
 	Lasting bool `json:"lasting,omitempty"`
 
-	kind           *Kind  // It is nil if another program has created the reason.
-	redactedDetail string // It is Detail without the aggregate id, or "" if Detail has none.
+	kind           *Kind  // nil if another program has created the reason
+	redactedDetail string // Detail without the aggregate id, or "" if Detail has none
 	response       string // See ResponseOf.
 }
 

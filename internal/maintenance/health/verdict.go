@@ -5,7 +5,7 @@ import "slices"
 // Verdict is the health of a target, a consumer or a relay.
 type Verdict struct {
 	Level   Level
-	State   string   // It is a short label, such as "stalled".
+	State   string   // a short label, such as "stalled"
 	Reasons []Reason // The worst comes first.
 }
 

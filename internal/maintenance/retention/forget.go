@@ -230,7 +230,7 @@ type tableSweep struct {
 // expiredRecord is a record that had expired when the sweep read it.
 type expiredRecord struct {
 	key     []any
-	eventID string // It is empty unless the table has a binaryIDColumn.
+	eventID string // empty unless the table has a binaryIDColumn
 }
 
 // forgetNextChunk examines up to maxChunkRows records, and forgets those that have expired. It

@@ -409,7 +409,7 @@ func (l *Loop) trimHistory(ctx context.Context) error {
 // A machine that was suspended looks the same, which does no harm.
 type clockJumpDetector struct {
 	lastWall, lastMonotonic time.Time
-	settledAt               time.Time // It is compared by the monotonic clock.
+	settledAt               time.Time // compared by the monotonic clock
 }
 
 // detectJump returns how far the wall clock was moved since the last call, and whether that exceeds

@@ -93,7 +93,7 @@ func CheckExecutable(program string) error {
 // processes that it has left behind have exited. The error is a *StartError or an ExitError.
 func (c Command) Run(signals <-chan os.Signal) error {
 	stdin := int(os.Stdin.Fd())
-	modesBefore, _ := term.GetState(stdin) // It is nil without a terminal.
+	modesBefore, _ := term.GetState(stdin) // nil without a terminal
 
 	status, err := c.run(signals)
 

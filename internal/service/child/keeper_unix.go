@@ -35,12 +35,12 @@ var terminalSignals = []os.Signal{syscall.SIGINT, syscall.SIGQUIT, syscall.SIGWI
 // keeper supervises the application and its orphans. One goroutine both reaps the children and
 // signals them, so it never signals a child's process id after the system has reused it.
 type keeper struct {
-	appPID    int // It is 0 once the application has exited.
-	appStatus int // It is 1 until the application has exited.
+	appPID    int // 0 once the application has exited
+	appStatus int // 1 until the application has exited
 
 	gracePeriod   time.Duration
 	limitStopTime bool             // See Command.LimitStopTime.
-	killDeadline  <-chan time.Time // It is nil until the grace period starts.
+	killDeadline  <-chan time.Time // nil until the grace period starts
 
 	receivedDirectlyAt map[os.Signal]time.Time // When the keeper itself last received each terminal signal.
 	stopRequests       map[syscall.Signal]bool // The stop signals that outlog has asked it to forward.

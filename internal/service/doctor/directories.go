@@ -20,7 +20,7 @@ import (
 type Directory struct {
 	Dir string `json:"dir"`
 	platform.FileSystem
-	WriteError string `json:"refused,omitempty"` // It is empty if a test write has succeeded.
+	WriteError string `json:"refused,omitempty"` // empty if a test write has succeeded
 
 	isDiskFull bool // The test write has failed because the disk is full.
 }

@@ -39,7 +39,7 @@ type targetActivity struct {
 	isBusy           bool // The previous period had too many attempts, so this period shows only a summary.
 	summary          attemptSummary
 
-	probeStatus  string // It is empty unless the last attempt was a probe.
+	probeStatus  string // empty unless the last attempt was a probe
 	probeShownAt time.Time
 }
 

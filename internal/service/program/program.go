@@ -24,7 +24,7 @@ type Program struct {
 	Migrations []store.Migrations
 	Checks     []store.Check // Consistency checks for the program's own tables.
 
-	plugin *service.Plugin // It is nil unless the program is a built-in application.
+	plugin *service.Plugin // nil unless the program is a built-in application
 }
 
 // Run returns the program `outlog run`.

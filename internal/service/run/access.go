@@ -53,7 +53,7 @@ func (r *Runner) withConsoleTargets(next http.Handler) http.Handler {
 // consoleTargets implements console.Service.
 type consoleTargets struct {
 	set         *deliver.Set
-	startConfig *Config // It is only used to redact paths, which a reload cannot change.
+	startConfig *Config // only used to redact paths, which a reload cannot change
 }
 
 func (c consoleTargets) Redact(text string) string { return c.startConfig.Redact(text) }

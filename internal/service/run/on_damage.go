@@ -96,7 +96,7 @@ var ErrStartAgain = errors.New("the service has released the log for a recovery"
 // DamageGuard implements the setting on_damage. A process uses one guard for all its runs of the
 // service. The zero value is ready to use.
 type DamageGuard struct {
-	retryAt time.Time // It is set after a recovery has failed.
+	retryAt time.Time // set after a recovery has failed
 }
 
 // mayRecover reports whether a damaged log may be replaced automatically now.

@@ -85,7 +85,7 @@ func (c *Config) sourceStage(path string) string {
 type sourceHealth struct {
 	intake.Status
 	stage         string
-	stepStartedAt *time.Time // It is nil unless a step of the import is running.
+	stepStartedAt *time.Time // nil unless a step of the import is running
 	heldRows      intake.HeldCount
 	progress      intake.Progress
 }

@@ -17,8 +17,8 @@ func TestAdviceForUnknownKeys(t *testing.T) {
 		"deliver: { a: { timout: 5s } }":        "did you mean timeout?",
 		"max-disk: 1GB":                         "did you mean max_disk?",
 		"retries: 3":                            "did you mean attempts? (a target's keys go below",
-		"format: json":                          "format; valid keys:", // It is two edits from forget.
-		"deliver: { a: { name: crm } }":         "name; valid keys:",   // It is two edits from rate.
+		"format: json":                          "format; valid keys:", // two edits from forget
+		"deliver: { a: { name: crm } }":         "name; valid keys:",   // two edits from rate
 		"notify: { command: go, worker: true }": "worker; valid keys:",
 	} {
 		_, err := load(t, text)

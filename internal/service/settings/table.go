@@ -25,17 +25,17 @@ type Config struct {
 
 	Databases  []string
 	Pattern    *appfile.Pattern // The glob among Databases, or nil. Package run sets it.
-	Outbox     *bool            // It is nil if the key is not set.
+	Outbox     *bool            // nil if the key is not set
 	Table      string
 	Columns    map[string]string // A constant is enclosed in single quotes.
-	RemoveRows *bool             // It is nil if the key is not set.
+	RemoveRows *bool             // nil if the key is not set
 	Capture    []capture.Spec
 	From       string
 	OnDamage   string
 	Webhook    string // The URL of --webhook, whose target is also in Targets.
 	Targets    []deliver.Spec
 
-	Collects       bool // It is set by --collect, or by any key below collect.
+	Collects       bool // set by --collect, or by any key below collect
 	CollectSubject string
 	CollectIDs     string
 	SilentAfter    time.Duration // If it is zero, a silent site causes no warning.

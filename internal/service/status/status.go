@@ -32,14 +32,14 @@ import (
 type Request struct {
 	Log     locate.Log
 	Token   string            // The token for the HTTP server of the log's service.
-	Config  *run.Config       // It is nil if the settings are unknown.
+	Config  *run.Config       // nil if the settings are unknown
 	Plugins []*service.Plugin // The built-in applications, to which the log may belong.
 }
 
 // Document is the output of `outlog status`.
 type Document struct {
 	Dir   string          `json:"dir"`
-	Owner *platform.Owner `json:"owner"` // It is nil if no node is running.
+	Owner *platform.Owner `json:"owner"` // nil if no node is running
 	// Running is the node's live status. It is nil if no node is running, or if the request for it
 	// has failed. In the second case, RunningError says why.
 	Running      *serviceclient.Status `json:"running"`
@@ -61,10 +61,10 @@ type Document struct {
 type Sizes struct {
 	Database int64 `json:"database"`
 	WAL      int64 `json:"wal"`
-	Stream   int64 `json:"stream"` // It is -1 if this user may not read the directory.
+	Stream   int64 `json:"stream"` // -1 if this user may not read the directory
 	// Quarantine is the size of a store that the broker could not start from, and has moved away.
 	Quarantine int64 `json:"quarantine"`
-	Free       int64 `json:"disk_free"` // It is -1 if unknown.
+	Free       int64 `json:"disk_free"` // -1 if unknown
 }
 
 // Read returns the status of a log. db must be that log's database.

@@ -14,7 +14,7 @@ var processStart = time.Now()
 // follower detects commits since a reader's last Follow. The File and each Reader have their own.
 type follower struct {
 	file         *File
-	subscription *subscription // It is nil before the first Follow, and while notifications are unavailable.
+	subscription *subscription // nil before the first Follow, and while notifications are unavailable
 	schedule     pollSchedule
 	lastState    fileState // The files just before the last Follow.
 }

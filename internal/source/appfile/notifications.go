@@ -16,7 +16,7 @@ import (
 // shared because Linux allows a user only 128 watchers.
 var sharedWatcher struct {
 	sync.Mutex
-	*fsnotify.Watcher // It is nil while there is no subscription.
+	*fsnotify.Watcher // nil while there is no subscription
 	dispatchDone      chan struct{}
 	listeners         map[string]int // The number of unmuted subscriptions for each folder.
 }

@@ -427,7 +427,7 @@ func (t *table) nextScanAt() time.Time {
 	if t.credit < 0 && t.retryAt.Before(creditAt) {
 		return creditAt // No scan may begin until the budget has recovered.
 	}
-	return t.retryAt // It is zero if no retry is scheduled.
+	return t.retryAt // zero if no retry is scheduled
 }
 
 // waitForWork blocks until the application's file changes, the log has a commit (which may be an

@@ -28,7 +28,7 @@ type indexColumn struct {
 	collation    string
 	columnID     int // The column's number in the table, or one of the constants below.
 	isPrimary    bool
-	isKey        bool // It is false for the auxiliary columns that follow the key.
+	isKey        bool // false for the auxiliary columns that follow the key
 	isDescending bool
 }
 

@@ -27,7 +27,7 @@ type tableReader struct {
 	// sampleCopyKeys returns some keys of the copy. It is called only if copyLayout is not empty.
 	sampleCopyKeys func(context.Context) ([][]any, error)
 
-	schema     *tableSchema // It is reset to nil when definition changes.
+	schema     *tableSchema // reset to nil when definition changes
 	definition tableDefinition
 	readCount  int64 // The number of successful read transactions.
 }

@@ -39,7 +39,7 @@ type Status struct {
 	Skipped   int64
 	SkippedID string // An example of such an id.
 
-	Gap   Gap // It is cleared once a snapshot has been sent.
+	Gap   Gap // cleared once a snapshot has been sent
 	GapAt time.Time
 }
 

@@ -37,7 +37,7 @@ type table struct {
 
 	inputs  scanInputs
 	walker  *tableWalker
-	scan    *scan // It is nil between scans.
+	scan    *scan // nil between scans
 	skipped skippedRows
 
 	credit    time.Duration // The CPU time that the table may use; see budget.go.

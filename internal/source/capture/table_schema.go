@@ -19,7 +19,7 @@ import (
 // tableDefinition is a table's entry in sqlite_schema. Most migrations of the table change it.
 type tableDefinition struct {
 	kind, sql      string // Both are empty if the table does not exist.
-	rootPage       int64  // It is 0 for a view or a virtual table.
+	rootPage       int64  // 0 for a view or a virtual table
 	uniqueIndexSQL string
 }
 

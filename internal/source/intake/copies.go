@@ -245,8 +245,8 @@ func (t *Tenants) continuityOf(ctx context.Context, name, path string) continuit
 // copy, because only then does the order matter.
 func (t *Tenants) sortOriginalsFirst(ctx context.Context, names []string, files map[string]string) (orderMatters bool) {
 	type sortKey struct {
-		continuity    continuity // It is low if the file continues where the tenant's import stopped.
-		extendedNames int64      // It is positive for a name such as acme.bak, if acme exists too.
+		continuity    continuity // low if the file continues where the tenant's import stopped
+		extendedNames int64      // positive for a name such as acme.bak, if acme exists too
 		createdAt     int64
 	}
 	keys := make(map[string]sortKey, len(names))

@@ -30,7 +30,7 @@ const (
 // eventLocation says where the event of a row is.
 type eventLocation struct {
 	number         int64
-	position       sql.Null[int64] // It is NULL if the row is in intake_held.
+	position       sql.Null[int64] // NULL if the row is in intake_held
 	isInLog        bool
 	isAccountedFor bool // The event is in the log or was pruned, or its row is held.
 }

@@ -26,11 +26,11 @@ type Group struct {
 	// them at its first call, because that takes many system calls.
 	listedLocations func() (relative, resolved map[string]bool)
 
-	hasPattern bool // It is set before any intake begins.
+	hasPattern bool // set before any intake begins
 
 	tenantCount        atomic.Int64  // The tenants that have an intake.
 	stepSlots          chan struct{} // A semaphore for maxConcurrentSteps.
-	firstRowsMu        sync.Mutex    // It is held while a tenant's first rows are compared and imported.
+	firstRowsMu        sync.Mutex    // held while a tenant's first rows are compared and imported
 	relaysRecorded     atomic.Bool   // recordRelayStarts has run.
 	newDataDirReported atomic.Bool   // A tenant has reported a new or restored data directory.
 
@@ -38,7 +38,7 @@ type Group struct {
 	lagging laggingImports
 
 	orphansMu sync.Mutex
-	orphans   []orphanedRecord // It is nil until the first readOrphans.
+	orphans   []orphanedRecord // nil until the first readOrphans
 }
 
 // NewGroup returns the state that all intakes of a log share. files has the absolute paths of the

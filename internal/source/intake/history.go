@@ -133,7 +133,7 @@ func (t *importTx) isRecurrence(ctx context.Context, row *Row, identity rowIdent
 
 // earlierRow is what the log remembers of a row that it has imported.
 type earlierRow struct {
-	eventID    string // It is "" if the row was skipped.
+	eventID    string // "" if the row was skipped
 	createdAt  int64  // In Unix milliseconds, or 0 if it is unknown.
 	occurredAt string // The event's header. It is read only if the import history has no time.
 }

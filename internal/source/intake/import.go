@@ -25,7 +25,7 @@ type importer struct {
 	remover  *remover
 
 	needsRead     bool       // The source must be read even if it reports no change.
-	lastRead      sourceInfo // It is zero until the first read has succeeded.
+	lastRead      sourceInfo // zero until the first read has succeeded
 	hasLegacyRows bool       // The log has rows that format 1 imported.
 	rereadThrough int64      // After a rewind, duplicates are expected up to this number.
 	held          heldUsage

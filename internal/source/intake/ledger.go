@@ -21,7 +21,7 @@ type ledgerEntry struct {
 	// A hash is NULL if the settings have since named other columns for its inputs.
 	keyHash, contentHash sql.Null[int64]
 
-	eventID string // It is "" if the row was skipped.
+	eventID string // "" if the row was skipped
 	isHeld  bool
 }
 

@@ -31,7 +31,7 @@ type Options struct {
 	// Logger receives the intake's messages. If it is nil, they are discarded.
 	Logger *slog.Logger
 
-	tenant string // It is "" for a listed file.
+	tenant string // "" for a listed file
 }
 
 // forbidsRemoval reports whether the operator has explicitly turned the removal of rows off.

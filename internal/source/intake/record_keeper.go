@@ -11,7 +11,7 @@ import (
 // and change it only through these methods. A change takes effect in memory only after its commit.
 type recordKeeper struct {
 	db     *store.DB
-	record sourceRecord // It is zero until the source is registered.
+	record sourceRecord // zero until the source is registered
 }
 
 // current returns a copy of the record.

@@ -22,7 +22,7 @@ type remover struct {
 
 	outdatedProof *proofAttempt  // The group's latest proof when the pass began.
 	proving       sync.WaitGroup // It tracks the proofs that this remover has started.
-	sweep         *ledgerSweep   // It is nil until the pass has its proof.
+	sweep         *ledgerSweep   // nil until the pass has its proof
 
 	// sweptProof is the proof of the last pass, if a sweep with an equal proof would be in vain. Many
 	// commits finish no event, and a sweep costs several times as much as a proof.

@@ -44,7 +44,7 @@ type Row struct {
 	Key string `json:"-"`
 	// KeyText is Key in printable form. A binary key is written in hexadecimal.
 	KeyText   string    `json:",omitempty"`
-	CreatedAt time.Time // It is zero if the source has no time for the row.
+	CreatedAt time.Time // zero if the source has no time for the row
 	// IDTime is the time that goes into the event's id. It is zero for the forms of CreatedAt
 	// that the first release did not understand, because ids must not change.
 	IDTime  time.Time    `json:",omitzero"`

@@ -23,7 +23,7 @@ const (
 // Status is the state of an intake.
 type Status struct {
 	Source         string
-	Tenant         string // It is "" for a listed file.
+	Tenant         string // "" for a listed file
 	State          State
 	Since          time.Time // When State last changed.
 	Reason         string    // Why the intake is Waiting or Failing, and what to do.
@@ -44,7 +44,7 @@ type Status struct {
 	HasSwept       bool            // At least one pass of this run has deleted all finished rows.
 	SharedReason   string          // Batch.Shared, if Options.Remove leaves the decision to the source.
 	Notices        []Notice        // The latest notice of each kind.
-	BlockedRemoval *BlockedRemoval // It is nil unless finished rows cannot be deleted.
+	BlockedRemoval *BlockedRemoval // nil unless finished rows cannot be deleted
 
 	// HasLegacyBacklog is true if an earlier version may have deleted the rows of unfinished
 	// events.

@@ -83,7 +83,7 @@ type reservingBody struct {
 	io.ReadCloser
 	ctx                      context.Context
 	capacity                 *semaphore.Weighted
-	contentLength            int64 // It is -1 if the length is unknown.
+	contentLength            int64 // -1 if the length is unknown
 	bytesRead, bytesReserved int64
 	reserveErr               error
 }
