@@ -51,7 +51,15 @@ func TestInstallAsGuideSays(t *testing.T) {
 			run("go list -deps " + p.ImportPath) // fails if go.sum lacks an entry
 		}
 	}
-	require.Contains(t, run(lines[1]), "Every promise was kept.")
+
+	// `go tool` ignores the build flags in GOFLAGS, so it would compile SQLite and NATS a second time.
+	// `go run` builds the same package from the same modules. `.ci/full install` sets no flags.
+	demo := lines[1]
+	if strings.Contains(os.Getenv("GOFLAGS"), "-trimpath") {
+		demo = strings.Replace(demo, "go tool outlog ", "go run outlog ", 1)
+	}
+	require.Contains(t, run(demo), "Every promise was kept.")
+	require.Contains(t, strings.Fields(run("go list tool")), "outlog")
 }
 
 // serveSource returns a directory with a git repository "outlog" whose branch main
