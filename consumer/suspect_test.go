@@ -41,7 +41,7 @@ func TestMain(m *testing.M) {
 
 // child runs the consumer until it has come to the end of the log.
 func child(path, kind string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.Limit)
 	defer cancel()
 	db, err := store.Open(ctx, store.Options{Path: path, Synchronous: "NORMAL"})
 	if err != nil {

@@ -52,7 +52,7 @@ func TestCommandAndWorker(t *testing.T) {
 	var leased struct {
 		Events []struct{ Receipt, Payload string }
 	}
-	require.NoError(t, json.Unmarshal(post("/pull/reports?wait=1m", ""), &leased))
+	require.NoError(t, json.Unmarshal(post("/pull/reports?wait="+testkit.Limit.String(), ""), &leased))
 	require.Equal(t, "ada", leased.Events[0].Payload)
 	post("/pull/reports/ack", `{"receipts":["`+leased.Events[0].Receipt+`"]}`)
 	require.NoError(t, n.Drain(ctx))

@@ -45,8 +45,8 @@ func filled(t *testing.T, events, dead int) *node.Node {
 	return n
 }
 
-// TestCost: with 200,000 events and 10,000 dead letters a page takes about as long as
-// SQLite needs to count the events once, on any machine. OUTLOG_TEST_EVENTS measures another log.
+// TestCost: with 200,000 events and 10,000 dead letters a page takes about as much processor time as
+// SQLite needs to count the events once. OUTLOG_TEST_EVENTS measures another log.
 func TestCost(t *testing.T) {
 	events := 200_000
 	if n, err := strconv.Atoi(os.Getenv("OUTLOG_TEST_EVENTS")); err == nil {
@@ -58,9 +58,9 @@ func TestCost(t *testing.T) {
 	pages := http.StripPrefix("/status", Handler(n, slog.New(slog.DiscardHandler)))
 	took := map[string][]time.Duration{}
 	measure := func(what string, do func()) {
-		began := time.Now()
+		before := testkit.ProcessorTime(t)
 		do()
-		took[what] = append(took[what], time.Since(began))
+		took[what] = append(took[what], testkit.ProcessorTime(t)-before)
 	}
 	paths := []string{"/status", "/status/consumer/mail", "/status/find", "/status/find?q=150000", "/status/history"}
 	for range 15 { // in turn, so that other work on the machine slows down all of them

@@ -93,6 +93,7 @@ type aYear struct {
 	perStep, events int
 	next            time.Time
 	outages         [][2]time.Time
+	reportedAt      []time.Time // when the test saw each outage in the history
 	down            atomic.Bool
 	beats           atomic.Int64
 
@@ -197,6 +198,7 @@ func (y *aYear) outage(kill, pause bool) {
 	for y.run(rules.StallTimeout); !y.isReported(began); y.run(time.Second) {
 		require.Less(y.t, time.Since(began), testkit.Limit, "there was no alarm")
 	}
+	y.reportedAt = append(y.reportedAt, time.Now())
 	if kill {
 		y.service.kill()
 		y.start()
@@ -248,8 +250,9 @@ func (y *aYear) checkIncidents() {
 	require.Len(y.t, y.alarms, min(len(y.outages), rules.FlapThreshold))
 	require.Empty(y.t, y.early)
 	for i, outage := range y.outages {
-		require.WithinDuration(y.t, outage[0], history[2*i].At, 5*time.Second)
-		require.WithinRange(y.t, history[2*i+1].At, outage[1], outage[1].Add(time.Minute))
+		// The incident is dated from the first failure, which precedes its report by the stall timeout.
+		require.WithinRange(y.t, history[2*i].At, outage[0].Add(-5*time.Second), y.reportedAt[i].Add(-rules.StallTimeout))
+		require.WithinRange(y.t, history[2*i+1].At, outage[1], outage[1].Add(testkit.Limit))
 	}
 	for i, alarm := range y.alarms {
 		require.WithinRange(y.t, alarm, y.outages[i][0], y.outages[i][1])

@@ -250,7 +250,7 @@ func TestLongQueueCostsFewRows(t *testing.T) {
 				least := time.Hour
 				for i := head; i < head+20; i++ {
 					r.do(func(ctx context.Context, tx *store.Tx) error {
-						began := time.Now()
+						before := testkit.ProcessorTime(t)
 						due, err := r.queue.Due(ctx, tx, tx.Now().Add(time.Hour), 100)
 						require.Len(t, due, 1)
 						if err == nil {
@@ -262,7 +262,7 @@ func TestLongQueueCostsFewRows(t *testing.T) {
 						if err == nil {
 							_, err = r.queue.Complete(ctx, tx, e[i].EventID)
 						}
-						least = min(least, time.Since(began))
+						least = min(least, testkit.ProcessorTime(t)-before)
 						return err
 					})
 				}

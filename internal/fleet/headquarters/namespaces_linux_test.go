@@ -162,7 +162,7 @@ func TestInNamespaces(t *testing.T) {
 		r.run("ip address add 10.77.2.3/24 dev eth0")
 		r.run("ip route add 10.77.2.1/32 dev eth0 src 10.77.2.3")
 		r.sell(100)
-		require.Less(t, r.listed(headquarters.Current, 2), time.Minute)
+		require.Less(t, r.listed(headquarters.Current, 2), testkit.Limit, "TCP alone would retry for a quarter of an hour")
 	})
 	scenario("nginx", 3, "behind", "wss://10.77.3.1/hub/", func(t *testing.T, r *remote) {
 		example, err := filepath.Abs("../../../examples/fleet/nginx.conf")

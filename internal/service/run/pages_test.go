@@ -98,7 +98,7 @@ func TestOperatorEndsALease(t *testing.T) {
 	c := a.config("deliver: { reports: { pull: true } }\n")
 	s := launch(t, c)
 	a.emit("a", "Placed", `{}`)
-	const ask = "?lease=24h&wait=60s"
+	ask := "?lease=24h&wait=" + testkit.Limit.String()
 	first := s.worker(ask, "")
 	id := first.Events[0].EventID
 	s.shows("event/"+id, "A worker holds it")

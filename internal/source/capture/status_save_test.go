@@ -79,9 +79,11 @@ func TestScanAfterAVacuumIsFree(t *testing.T) {
 	testkit.OnlyWhole(t)
 	r := newRig(t, people(20000), `DELETE FROM t WHERE id % 7 = 3`)
 	r.start()
-	before := r.table().credit
 	r.exec(`VACUUM`)
-	began := time.Now()
+
+	creditBefore, usedBefore := r.table().credit, processorTime()
 	r.eventually(func() bool { return r.round().Scans > 1 })
-	require.Less(t, before-r.table().credit, min(r.status().ScanDuration, time.Since(began))/2)
+
+	charged, used := creditBefore-r.table().credit, processorTime()-usedBefore
+	require.Less(t, charged, used/2, "only the polls are charged")
 }
