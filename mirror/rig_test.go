@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/dev/testkit"
 	"outlog/mirror"
 	"outlog/outbox"
@@ -135,7 +136,7 @@ type rig struct {
 func bubble(t *testing.T, o store.Options, test func(t *testing.T, r *rig)) {
 	synctest.Test(t, func(t *testing.T) {
 		o.Path, o.Synchronous = filepath.Join(t.TempDir(), "mirror.db"), "NORMAL"
-		db, err := store.Open(t.Context(), o)
+		db, err := dbtemplate.Open(t.Context(), o)
 		require.NoError(t, err)
 		defer func() { require.NoError(t, db.Close()) }()
 		log, err := outbox.OpenMirror(t.Context(), db, logID)

@@ -58,6 +58,9 @@ func powerLife(dir, synchronous string, life int) error {
 	if err != nil {
 		return err
 	}
+	if err := platform.DisableReserve(node.DatabasePath(dir)); err != nil { // Each cut would copy it.
+		return err
+	}
 	err = n.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `CREATE TABLE IF NOT EXISTS orders (id TEXT PRIMARY KEY) STRICT;`+effectsTable)
 		return err

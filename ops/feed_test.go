@@ -20,6 +20,7 @@ import (
 
 	"outlog/internal/base/failpoint"
 	"outlog/internal/base/web"
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"
@@ -32,7 +33,7 @@ type rig struct {
 }
 
 func newRig(t *testing.T) *rig {
-	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL"})
+	db, err := dbtemplate.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL"})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	log, err := outbox.Open(t.Context(), db)
@@ -353,7 +354,7 @@ func TestUnsyncedEventsWait(t *testing.T) {
 	for _, mode := range []string{"FULL", "NORMAL"} {
 		synctest.Test(t, func(t *testing.T) {
 			synced := make(chan struct{})
-			db, err := store.Open(t.Context(), store.Options{Failpoint: failpoint.At(failpoint.StoreSync, 0, func() error { <-synced; return nil }),
+			db, err := dbtemplate.Open(t.Context(), store.Options{Failpoint: failpoint.At(failpoint.StoreSync, 0, func() error { <-synced; return nil }),
 				Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: mode})
 			require.NoError(t, err)
 			log, err := outbox.Open(t.Context(), db)

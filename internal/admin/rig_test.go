@@ -14,6 +14,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/health"
 	"outlog/node"
@@ -34,7 +35,9 @@ type rig struct {
 
 func newRig(t *testing.T) *rig {
 	r := &rig{t: t, dir: t.TempDir()}
-	n, err := node.Open(t.Context(), node.Options{Dir: r.dir, NoBroker: true})
+	openCtx, err := dbtemplate.CreateIfMissing(t.Context(), node.DatabasePath(r.dir))
+	require.NoError(t, err)
+	n, err := node.Open(openCtx, node.Options{Dir: r.dir, NoBroker: true})
 	require.NoError(t, err)
 	require.NoError(t, n.Close())
 	r.op, err = store.Open(t.Context(), store.Options{Path: filepath.Join(r.dir, "outlog.db"), NoMigrate: true, Synchronous: "NORMAL"})

@@ -28,6 +28,9 @@ var (
 	advisedFlag     = regexp.MustCompile(`(?:^|[\s(` + "`" + `])--([a-z][a-z-]*[a-z])`)
 	advisedVariable = regexp.MustCompile(`\bOUTLOG_[A-Z_]*[A-Z]\b`)
 	advisedKey      = regexp.MustCompile(`\b(?:nats|upstream|collect)\.[a-z_]+\b|\b(?:[Ss]et|[Aa]dd|[Rr]aise|[Ll]ower|key) ([a-z]+_[a-z_]+)\b|\b([a-z_]+): (?:true|false|beginning|skip|block)\b`)
+
+	prose      = regexp.MustCompile(`[a-z]{2} [a-z]{2}|\(`)
+	sqlKeyword = regexp.MustCompile(`\b(SELECT|UPDATE|CREATE|INSERT|PRAGMA)\b`)
 )
 
 // TestAdviceExists checks every text of the program: a command line in it uses only flags of that
@@ -62,7 +65,7 @@ func TestAdviceExists(t *testing.T) {
 			}
 			rest := otherCommand.ReplaceAllString(advisedCommand.ReplaceAllString(text, "`outlog"), "")
 			for _, f := range advisedFlag.FindAllStringSubmatch(rest, -1) {
-				if f[1] == "help" || strings.HasPrefix(text, `cmd:""`) || !regexp.MustCompile(`[a-z]{2} [a-z]{2}|\(`).MatchString(rest) { // the help of a subcommand, or an argument
+				if f[1] == "help" || strings.HasPrefix(text, `cmd:""`) || !prose.MatchString(rest) { // the help of a subcommand, or an argument
 					continue
 				}
 				checked++
@@ -130,7 +133,7 @@ func messages(t *testing.T) map[string][]string {
 			if !ok || strings.Trim(textOf(e), "X") == "" {
 				return true
 			}
-			if text := textOf(e); !regexp.MustCompile(`\b(SELECT|UPDATE|CREATE|INSERT|PRAGMA)\b`).MatchString(text) {
+			if text := textOf(e); !sqlKeyword.MatchString(text) {
 				texts[path] = append(texts[path], text)
 			}
 			return false

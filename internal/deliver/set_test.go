@@ -22,6 +22,7 @@ import (
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/pull"
 	"outlog/internal/deliver/webhook"
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/maintenance/retention"
@@ -41,7 +42,9 @@ type running struct {
 func start(t *testing.T, specs ...Spec) *running {
 	t.Helper()
 	dir, logged, mux := t.TempDir(), &testkit.Lines{}, http.NewServeMux()
-	n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true, Synchronous: "NORMAL", Logger: slog.New(slog.NewTextHandler(logged, &slog.HandlerOptions{Level: slog.LevelDebug}))})
+	openCtx, err := dbtemplate.CreateIfMissing(t.Context(), node.DatabasePath(dir))
+	require.NoError(t, err)
+	n, err := node.Open(openCtx, node.Options{Dir: dir, NoBroker: true, Synchronous: "NORMAL", Logger: slog.New(slog.NewTextHandler(logged, &slog.HandlerOptions{Level: slog.LevelDebug}))})
 	require.NoError(t, err)
 	r := &running{Set: NewSet(n, dir), desk: &desk{handler: mux}, t: t, logged: logged}
 	r.Routes(mux)

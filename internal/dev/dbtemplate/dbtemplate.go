@@ -36,15 +36,19 @@ type dbTemplate struct {
 
 // Open is like store.Open, but starts from a template if the file does not exist yet.
 func Open(ctx context.Context, opts store.Options) (*store.DB, error) {
-	if platform.Exists(opts.Path) {
-		return store.Open(ctx, opts)
-	}
-
-	ctx, err := Create(ctx, opts.Path, opts.Migrations...)
+	ctx, err := CreateIfMissing(ctx, opts.Path, opts.Migrations...)
 	if err != nil {
 		return nil, err
 	}
 	return store.Open(ctx, opts)
+}
+
+// CreateIfMissing is like Create, but leaves an existing file as it is.
+func CreateIfMissing(ctx context.Context, path string, migrations ...store.Migrations) (context.Context, error) {
+	if platform.Exists(path) {
+		return ctx, nil
+	}
+	return Create(ctx, path, migrations...)
 }
 
 // Create writes a migrated database with a new log id to path. It returns the context with which to

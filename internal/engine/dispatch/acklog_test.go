@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -16,7 +17,7 @@ import (
 // TestAckLogEndsAtTheFirstGap: a replay has the successes after the stored checkpoint, across the end
 // of the ring, up to a record that is damaged, is of another generation, or names another event.
 func TestAckLogEndsAtTheFirstGap(t *testing.T) {
-	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL"})
+	db, err := dbtemplate.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL"})
 	require.NoError(t, err)
 	defer db.Close()
 	log, err := outbox.Open(t.Context(), db)

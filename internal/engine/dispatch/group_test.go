@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
@@ -48,7 +49,7 @@ func TestRandomBudgets(t *testing.T) {
 // TestSharedCommit: work that comes together shares a transaction, and a part that fails harms no other.
 func TestSharedCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL"})
+		db, err := dbtemplate.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL"})
 		require.NoError(t, err)
 		defer db.Close()
 		g := &Group{db: db}

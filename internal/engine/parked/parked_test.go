@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"
@@ -24,7 +25,7 @@ type rig struct {
 }
 
 func newRig(t testing.TB, skipDead bool) *rig {
-	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL"})
+	db, err := dbtemplate.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL"})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	log, err := outbox.Open(t.Context(), db)

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/fleet/headquarters"
 	"outlog/node"
@@ -97,7 +98,7 @@ func collect(t *testing.T, dir string, n broker.NATS, o headquarters.Options, pr
 
 // collectAt is collect with a clock.
 func collectAt(t *testing.T, now func() time.Time, dir string, n broker.NATS, o headquarters.Options, prepare ...func(*collector)) *collector {
-	db, err := store.Open(t.Context(), store.Options{Path: node.DatabasePath(dir), Now: now, Migrations: []store.Migrations{headquarters.Migrations}})
+	db, err := dbtemplate.Open(t.Context(), store.Options{Path: node.DatabasePath(dir), Now: now, Migrations: []store.Migrations{headquarters.Migrations}})
 	require.NoError(t, err)
 	log, err := outbox.Open(t.Context(), db)
 	require.NoError(t, err)
@@ -213,7 +214,9 @@ func open(t *testing.T, name string, n broker.NATS, o node.Options, prepare ...f
 		o.Relay = relay.Options{Poll: 20 * time.Millisecond, BackoffMax: 50 * time.Millisecond, RetryMin: 10 * time.Millisecond, RetryMax: 50 * time.Millisecond}
 	}
 	o.DrainTimeout, o.Logger = 100*time.Millisecond, logger(t).With("node", name)
-	nd, err := node.Open(t.Context(), o)
+	openCtx, err := dbtemplate.CreateIfMissing(t.Context(), node.DatabasePath(o.Dir))
+	require.NoError(t, err)
+	nd, err := node.Open(openCtx, o)
 	require.NoError(t, err)
 	s, stopped := &shop{t: t, name: name, node: nd}, false
 	for _, f := range prepare {

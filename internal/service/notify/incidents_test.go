@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,6 +19,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/parked"
 	"outlog/internal/maintenance/health"
@@ -68,7 +70,10 @@ func (b *box) answers(after time.Duration, err error) {
 }
 
 func (b *box) start() {
-	n, err := node.Open(b.t.Context(), node.Options{Dir: b.dir, NoBroker: true, Synchronous: "NORMAL", Logger: slog.New(slog.DiscardHandler)})
+	require.NoError(b.t, os.MkdirAll(b.dir, 0o700))
+	openCtx, err := dbtemplate.CreateIfMissing(b.t.Context(), node.DatabasePath(b.dir))
+	require.NoError(b.t, err)
+	n, err := node.Open(openCtx, node.Options{Dir: b.dir, NoBroker: true, Synchronous: "NORMAL", Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(b.t, err)
 	require.NoError(b.t, n.Handle(consumer.Options{Name: "crm", Start: consumer.Beginning, Poll: time.Second, MaxAttempts: 1000, BackoffMax: time.Minute, HandlerTimeout: time.Hour, Routes: []consumer.Route{
 		consumer.Do("Placed", func(ctx context.Context, e consumer.Event[int]) error {

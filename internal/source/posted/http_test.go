@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/source/intake"
 	"outlog/internal/source/posted"
 	"outlog/outbox"
@@ -26,7 +27,7 @@ type poster struct {
 }
 
 func newPoster(t *testing.T) *poster {
-	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Migrations: []store.Migrations{intake.Migrations}})
+	db, err := dbtemplate.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Migrations: []store.Migrations{intake.Migrations}})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	log, err := outbox.Open(t.Context(), db)
