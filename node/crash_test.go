@@ -226,7 +226,7 @@ func TestRandomKill(t *testing.T) {
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	dir := prepareDir(t)
 	var acked []string
-	for range testkit.Sized(2, 5) {
+	for range testkit.Sized(1, 5) {
 		acked = append(acked, runChild(t, dir, "", 1+random.IntN(1500))...)
 	}
 	requireIntact(t, dir, acked)
@@ -235,9 +235,10 @@ func TestRandomKill(t *testing.T) {
 // TestStreamDeletedBetweenRuns: the broker's store is disposable.
 func TestStreamDeletedBetweenRuns(t *testing.T) {
 	dir := prepareDir(t)
-	acked := runChild(t, dir, "", 300)
+	orders := testkit.Sized(60, 300)
+	acked := runChild(t, dir, "", orders)
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "jetstream")))
-	acked = append(acked, runChild(t, dir, "", 300)...)
+	acked = append(acked, runChild(t, dir, "", orders)...)
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "jetstream")))
 	requireIntact(t, dir, acked)
 }

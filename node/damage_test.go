@@ -147,7 +147,7 @@ func TestDamagedStream(t *testing.T) {
 			}})
 		}
 	}
-	for _, d := range testkit.Sample(list) {
+	for _, d := range testkit.SampleEvery(9, list) {
 		t.Run(d.name, func(t *testing.T) {
 			t.Parallel()
 			dir := filepath.Join(t.TempDir(), "data")

@@ -62,6 +62,7 @@ func TestDrainWithoutConsumers(t *testing.T) {
 
 // TestDrainLeavesLateRetries: an attempt that is due after the deadline is not waited for.
 func TestDrainLeavesLateRetries(t *testing.T) {
+	testkit.OnlyWhole(t)
 	synctest.Test(t, func(t *testing.T) {
 		n, _ := start(t, node.Options{}, failing("a", consumer.RetryAfter(10*time.Minute, errors.New("no"))))
 		appendOne(t, n, "1", "Placed", 1)

@@ -24,6 +24,7 @@ import (
 // messages vanish before their time. It is corrected, or named where the server does not
 // allow that.
 func TestSettingsThatLoseMessages(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		change func(*jetstream.StreamConfig)
@@ -89,6 +90,7 @@ func TestSettingsThatLoseMessages(t *testing.T) {
 // TestStreamGrowsOnAServer: a stream takes little of a server's space while it holds
 // little, and drops nothing that its size limit allows.
 func TestStreamGrowsOnAServer(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	c := startServers(t, 1)
 	c.stop(0)

@@ -323,7 +323,7 @@ func TestCrash(t *testing.T) {
 	cells = slices.DeleteFunc(cells, func(c cell) bool {
 		return c.want == "—" || c.action == failpoint.ActionExit && !testkit.Whole() // an exit leaves what a SIGKILL leaves
 	})
-	for _, c := range testkit.Sample(cells) {
+	for _, c := range testkit.SampleEvery(11, cells) {
 		t.Run(c.point+"/"+string(c.action), func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()

@@ -38,11 +38,15 @@ const (
 	powerOutsider = "OUTLOG_TEST_OUTSIDER"
 )
 
+const powerLives, powerWriters = 2, 4
+
+var ordersPerWriter = testkit.Sized(20, 60)
+
 // powerChild is the recorded process: two lives of a node under load, with another program
 // that appends at NORMAL beside it, also while the node appends nothing itself. The first life
 // ends in order, the second in the middle of its work.
 func powerChild(dir, synchronous string) int {
-	for life := range 2 {
+	for life := range powerLives {
 		if err := powerLife(dir, synchronous, life); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			return 3
@@ -81,13 +85,13 @@ func powerLife(dir, synchronous string, life int) error {
 	}
 	pool := n.Store().OpenSQL()
 	var wg sync.WaitGroup
-	for g := range 4 {
+	for g := range powerWriters {
 		write := inUpdate(n)
-		if g == 3 {
+		if g == powerWriters-1 {
 			write = inPool(pool)
 		}
 		wg.Go(func() {
-			for i := range 60 {
+			for i := range ordersPerWriter {
 				if err := placeAndSay(ctx, n, write, fmt.Sprint(life, g, i%2)); err != nil {
 					fmt.Fprintln(os.Stderr, err)
 				}
@@ -170,7 +174,7 @@ func powerOutside(path string) int {
 	db, err := sql.Open("sqlite", "file:"+path+"?_pragma=busy_timeout(60000)&_pragma=synchronous(1)")
 	if err == nil {
 		db.SetMaxOpenConns(1)
-		for i := 0; err == nil && i < 300; i++ {
+		for i := 0; err == nil && i < 5*ordersPerWriter; i++ {
 			_, err = db.Exec(`INSERT INTO outbox_append (aggregate_type, aggregate_id, type, payload) VALUES ('order', ?, 'Placed', '{"n":1}')`, fmt.Sprint("outside", i%5))
 		}
 	}
@@ -240,8 +244,9 @@ func recordPower(t *testing.T, synchronous string) *power {
 		}
 	})
 	t.Logf("%d moments, %d acknowledged, %d published, read in %v", r.Moments(), len(p.acked), len(p.published), time.Since(began).Round(time.Millisecond))
-	require.Len(t, p.acked, 480)
-	require.Greater(t, len(p.published), 480)
+	orders := powerLives * powerWriters * ordersPerWriter
+	require.Len(t, p.acked, orders)
+	require.Greater(t, len(p.published), orders)
 	for _, name := range r.Mapped {
 		require.Equal(t, "data/outlog.db-shm", name, "only what SQLite recreates may be written through memory")
 	}

@@ -128,6 +128,7 @@ func TestRouteReturnsBeforeTheBacklogIsRead(t *testing.T) {
 // TestManyEventsSetAside of one aggregate do not hold its other events up. With a search among them for each
 // event, this would take many minutes.
 func TestManyEventsSetAside(t *testing.T) {
+	testkit.OnlyWhole(t)
 	d := deploy(t, recorder("mail", "Placed", "Refunded"))
 	d.release()
 	require.NoError(t, d.Update(t.Context(), func(tx *store.Tx) error {

@@ -68,6 +68,7 @@ func waitRelayError(t *testing.T, n *node.Node, text string) {
 }
 
 func TestExternalStreamKeepsWhatTheUserHasNotSet(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	const limit = 1 << 20
 	for name, tc := range map[string]struct {
@@ -174,6 +175,7 @@ func TestFullAccountDropsNoMessage(t *testing.T) {
 // TestDurableReaderSurvivesRecoveries replaces the log in random ways. One reader must get every
 // event, and a mirror must stop whenever the log has lost events.
 func TestDurableReaderSurvivesRecoveries(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	c, dir := startServers(t, 1), t.TempDir()

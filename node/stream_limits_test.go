@@ -72,6 +72,7 @@ func TestFullAccountNeverAdvisesDroppingProtectedMessages(t *testing.T) {
 }
 
 func TestLimitOfUnknownOriginIsReported(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	riskAfterStart := func(t *testing.T, options node.Options) string {
 		n, stop := start(t, options)

@@ -30,8 +30,11 @@ func OnlyWhole(t testing.TB) {
 
 // Sample returns all cases of a long table where tests run to their full length, and else every third.
 // Which third depends on the seed.
-func Sample[T any](cases []T) (some []T) {
-	step := Sized(3, 1)
+func Sample[T any](cases []T) []T { return SampleEvery(3, cases) }
+
+// SampleEvery is like Sample, but takes every nth case. It is for tables whose cases are expensive.
+func SampleEvery[T any](n int, cases []T) (some []T) {
+	step := Sized(n, 1)
 	seed, _ := seedOfRun() // Seed reports a wrong one
 	for i := int((seed - 1) % uint64(max(min(step, len(cases)), 1))); i < len(cases); i += step {
 		some = append(some, cases[i])
