@@ -20,7 +20,7 @@ func plainServer(t *testing.T) *server.Server {
 	require.NoError(t, err)
 	s.Start()
 	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
-	require.True(t, s.ReadyForConnections(time.Minute))
+	require.True(t, s.ReadyForConnections(testkit.Limit))
 	return s
 }
 

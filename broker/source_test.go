@@ -33,7 +33,7 @@ func eachWholeSource(t *testing.T, test func(*testing.T, Options, newSource)) {
 		require.NoError(t, err)
 		s.Start()
 		t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
-		require.True(t, s.ReadyForConnections(time.Minute))
+		require.True(t, s.ReadyForConnections(testkit.Limit))
 		o := quick(t)
 		o.NATS.URL = s.ClientURL()
 		test(t, o, (*Broker).Hints)

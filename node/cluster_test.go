@@ -62,7 +62,7 @@ func (c *servers) start(i int) {
 	s, err := server.NewServer(c.options[i].Clone())
 	require.NoError(c.t, err)
 	s.Start()
-	require.True(c.t, s.ReadyForConnections(10*time.Second))
+	require.True(c.t, s.ReadyForConnections(testkit.Limit))
 	c.running[i] = s
 }
 

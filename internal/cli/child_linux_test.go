@@ -229,6 +229,7 @@ func TestChildCreatesATenant(t *testing.T) {
 
 // TestChildWithManyTargets: each gets the last rows, although their results are stored late.
 func TestChildWithManyTargets(t *testing.T) {
+	testkit.OnlyWhole(t)
 	settings := "deliver:\n"
 	for i := range 30 {
 		settings += fmt.Sprintf("  t%d: { command: [tee, -a, got] }\n", i)
@@ -318,6 +319,7 @@ func TestChildSignals(t *testing.T) {
 // TestRandomWrappers: whatever shells lie between outlog and a server, that gets each of the host's signals once,
 // and finishes.
 func TestRandomWrappers(t *testing.T) {
+	testkit.OnlyWhole(t)
 	testkit.NeedsPrograms(t, "bash")
 	wrappers := []string{
 		"exec %s",
@@ -348,6 +350,7 @@ func TestRandomWrappers(t *testing.T) {
 
 // TestShellWithATrapDecides: its server gets only what the script sends.
 func TestShellWithATrapDecides(t *testing.T) {
+	testkit.OnlyWhole(t)
 	testkit.NeedsPrograms(t, "bash")
 	for _, when := range []string{"TERM", "EXIT"} {
 		p := newParent(t, "", `exec bash -c 'signals & trap "kill -USR1 $!; wait" `+when+`; echo trapped; wait'`)
@@ -474,6 +477,7 @@ func TestKilledChildLeavesAUsableTerminal(t *testing.T) {
 
 // TestChildOfProcess1: the orphans of the child and of commands are reaped, and no exit status is lost.
 func TestChildOfProcess1(t *testing.T) {
+	testkit.OnlyWhole(t)
 	testkit.NeedsPrograms(t, "wc")
 	p := newParent(t, `deliver: { crm: { command: [sh, -c, "sleep 0.05 >/dev/null 2>&1 & echo $! >> got"] } }`, emit(40)+`
 		touch got; until test $(wc -l < got) = 40; do sleep 0.01; done

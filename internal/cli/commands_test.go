@@ -176,6 +176,7 @@ func TestSamplesAreAllCommands(t *testing.T) {
 // TestExamples: --help shows each command in use, and the parser takes what it
 // shows.
 func TestExamples(t *testing.T) {
+	testkit.OnlyWhole(t)
 	atWork(t, nil)
 	leaves := newParser(t.Context(), &commands{}, output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(true)
 	require.Len(t, examples, len(leaves))
@@ -403,6 +404,7 @@ func TestCommandsRefuseInvalidDirectories(t *testing.T) {
 // TestCommandsWithUnresponsiveOwner: if the owner does not answer, commands that need the ownership or
 // the owner's answer fail, and none disturbs it.
 func TestCommandsWithUnresponsiveOwner(t *testing.T) {
+	testkit.OnlyWhole(t)
 	for address, o := range map[string]struct{ hint, symptom string }{
 		"":            {`pid \d+.*; (end|stop) it`, health.SymptomDirectoryLocked},
 		"127.0.0.1:1": {`does not answer: .*; look at its log|pid \d+(, http://127.0.0.1:1|\) would keep the old id).*; stop it`, health.SymptomNotResponding},

@@ -4,11 +4,12 @@ import (
 	"net"
 	"strconv"
 	"testing"
-	"time"
 
 	nats "github.com/nats-io/nats-server/v2/server"
 	"github.com/rogpeppe/go-internal/testscript"
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
 )
 
 // TestFleet runs the scripts of testdata/fleet, with a NATS server at $HUB and a free
@@ -18,7 +19,7 @@ func TestFleet(t *testing.T) {
 	require.NoError(t, err)
 	hub.Start()
 	t.Cleanup(func() { hub.Shutdown(); hub.WaitForShutdown() })
-	require.True(t, hub.ReadyForConnections(time.Minute))
+	require.True(t, hub.ReadyForConnections(testkit.Limit))
 	runScripts(t, "testdata/fleet", func(env *testscript.Env) error {
 		env.Setenv("HUB", hub.ClientURL())
 		free, err := net.Listen("tcp", "127.0.0.1:0")

@@ -10,6 +10,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
 )
 
 // TestHelpFitsTheScreen: --help fits 80 by 24 characters, and --all has everything that it leaves out.
@@ -39,6 +41,7 @@ func TestHelpFitsTheScreen(t *testing.T) {
 // TestNoTextNamesAHiddenCommand: no message and no page of the manual names a hidden command, except the aliases' own
 // messages and the page that lists them.
 func TestNoTextNamesAHiddenCommand(t *testing.T) {
+	testkit.OnlyWhole(t)
 	model := newParser(t.Context(), &commands{}, output{}, nil).Model
 	hidden := []string{"outlog dead", "outlog consumers", "--consumer", "--retrying"}
 	for _, leaf := range model.Leaves(false) {

@@ -26,6 +26,7 @@ import (
 // read-only under the running service, idle or under load. Orders are refused, the reason
 // is named, and the accepted orders are there when the file system has been repaired.
 func TestReadOnlyDisk(t *testing.T) {
+	testkit.OnlyWhole(t)
 	for name, clients := range map[string]int{"idle": 0, "under load": 4} {
 		t.Run(name, func(t *testing.T) {
 			image, disk := filepath.Join(t.TempDir(), "image"), t.TempDir()

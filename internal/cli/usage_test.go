@@ -7,6 +7,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
 )
 
 // wrongUsage runs an invalid command line, and returns the usage text and the error after it.
@@ -61,6 +63,7 @@ func TestUnrelatedWordsGetTheListOfCommands(t *testing.T) {
 }
 
 func TestSpellingNeverSuggestsADestructiveCommand(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Chdir(t.TempDir())
 	for _, command := range destructiveCommands {
 		require.Contains(t, samples, command)
@@ -73,6 +76,7 @@ func TestSpellingNeverSuggestsADestructiveCommand(t *testing.T) {
 
 // TestSynonymsAreNotAliases also finds a synonym that is listed twice or names no command.
 func TestSynonymsAreNotAliases(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Chdir(t.TempDir())
 	for _, synonym := range commandSynonyms {
 		want := cmp.Or(synonym.Advice, "did you mean "+synonym.Word+"?")

@@ -195,6 +195,7 @@ func TestSecondStartAfterChown(t *testing.T) {
 // TestRandomLivesBeforeTheChoice: however often the container restarts before a person chooses, "now" skips
 // exactly the rows from before the application's first start.
 func TestRandomLivesBeforeTheChoice(t *testing.T) {
+	testkit.OnlyWhole(t)
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	for i := range testkit.Sized(1, 4) {
 		old, lives, inShell := 101+random.IntN(30), random.IntN(3), random.IntN(2) == 0
@@ -276,6 +277,7 @@ func TestOverlappingDeployments(t *testing.T) {
 
 // TestTargetBeginsWhenAWaitingOutlogFirstHadIt, also if that has read it from an edited file and was then killed.
 func TestTargetBeginsWhenAWaitingOutlogFirstHadIt(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	const oldTarget = "deliver:\n  old: { command: [tee, -a, old] }\n"
 	const newTargets = "  crm: { command: [tee, -a, got] }\n  late: { command: [tee, -a, late], from: now }"
@@ -308,6 +310,7 @@ func TestTargetBeginsWhenAWaitingOutlogFirstHadIt(t *testing.T) {
 }
 
 func TestLeasedEventComesAgainAfterOneThatTheOverlapMissed(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	type leased struct{ Type, Receipt string }
 	post := func(url, body string) (response struct{ Events []leased }) {

@@ -191,6 +191,7 @@ func clock() (now func() time.Time, ahead *atomic.Int64) {
 // TestAwayLongerThanRetention brings back a shop whose events are older than its own
 // retention, and than all that headquarters has pruned.
 func TestAwayLongerThanRetention(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	const week = 7 * 24 * time.Hour
 	prune := func(db *store.DB, log *outbox.Log, o retention.Options) int64 {
@@ -400,6 +401,7 @@ func TestSitePermissions(t *testing.T) {
 
 // TestTwoHeadquarters splits the sites between two machines by a mapping on the servers.
 func TestTwoHeadquarters(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "hub.conf")
 	require.NoError(t, os.WriteFile(path, []byte(`mappings = { "up.*": "hq.{{partition(2,1)}}.{{wildcard(1)}}" }`), 0o600))

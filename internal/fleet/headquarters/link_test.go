@@ -123,6 +123,7 @@ func TestServerWithSmallMessages(t *testing.T) {
 
 // TestLinkThatBreaksAfterSomeKilobytes continues a large event where each connection ended.
 func TestLinkThatBreaksAfterSomeKilobytes(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	hub := newHub(t, server.Options{})
 	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
@@ -198,6 +199,7 @@ func TestExternalServerOverWebSocket(t *testing.T) {
 // TestCloneDoesNotDelayTheOriginal lets the clone append first. The original then sends only
 // its new event, also when it starts without one.
 func TestCloneDoesNotDelayTheOriginal(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	hub := newHub(t, server.Options{})
 	h, dir := collect(t, t.TempDir(), hub.nats(), headquarters.Options{}), t.TempDir()

@@ -143,6 +143,7 @@ func TestEachSiteKeepsItsAddress(t *testing.T) {
 
 // TestRestoreInPlace writes older contents into headquarters' own file.
 func TestRestoreInPlace(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	for _, kind := range []string{"backup", "snapshot"} {
 		t.Run(kind, func(t *testing.T) {

@@ -426,7 +426,7 @@ func flip(t *testing.T, dir, text string) {
 // its row it is dead, and the events of other aggregates continue.
 func TestDamagedEventIsRepairedFromItsRow(t *testing.T) {
 	t.Parallel()
-	for _, text := range testkit.Sample([]string{`"amount":1250`, `"amount":2250`, "Invoiced", `"source_row":"2`}) {
+	for _, text := range testkit.SampleEvery(4, []string{`"amount":1250`, `"amount":2250`, "Invoiced", `"source_row":"2`}) {
 		for _, failed := range []bool{false, true} {
 			for _, hasRow := range []bool{true, false} {
 				t.Run(fmt.Sprint(text, " failed=", failed, " row=", hasRow), func(t *testing.T) {

@@ -90,6 +90,7 @@ func TestOnceReportsFailures(t *testing.T) {
 
 // TestOnceStopsAtARateLimit: the refusals use up no attempts, and the next run sends the rest.
 func TestOnceStopsAtARateLimit(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	a, crm := newApp(t), newReceiver(t)
 	var refused atomic.Int64

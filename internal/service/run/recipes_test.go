@@ -302,6 +302,7 @@ func TestRecipeFollowsATable(t *testing.T) {
 
 // TestRecipeTrustsOnlyTheAPI: neither a proxy's 404 nor a 409 about another user's name finishes an event.
 func TestRecipeTrustsOnlyTheAPI(t *testing.T) {
+	testkit.OnlyWhole(t)
 	for _, page := range testkit.Sample([]string{"404 page not found", "<h1>Not Found</h1>", `{"message":"no route"}`, `{"error":"Not Found"}`, `[]`}) {
 		api := &usersAPI{users: map[string]string{"/v1/users/9": `{"name":"b"}`}}
 		pass := tableRecipe(t, "users", api)
@@ -317,6 +318,7 @@ func TestRecipeTrustsOnlyTheAPI(t *testing.T) {
 
 // TestSearchRecipeFollowsATable: the index ends with the table's rows, in few requests.
 func TestSearchRecipeFollowsATable(t *testing.T) {
+	testkit.OnlyWhole(t)
 	var mu sync.Mutex
 	index, requests := map[int]string{}, 0
 	pass := tableRecipe(t, "index", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -385,6 +387,7 @@ func (b *bulkAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // TestBulkRecipeSurvivesABacklog: only the invalid event is dead, and all others arrive in few requests.
 func TestBulkRecipeSurvivesABacklog(t *testing.T) {
+	testkit.OnlyWhole(t)
 	api := &bulkAPI{stored: map[string]bool{}}
 	server := httptest.NewServer(api)
 	defer server.Close()
