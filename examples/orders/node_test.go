@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -65,7 +66,7 @@ func TestOnANode(t *testing.T) {
 	for range 20 { // read your writes
 		last, err = service.Place(ctx, "", book)
 		require.NoError(t, err)
-		got := decode[View](t, send(t, http.MethodGet, server.URL+"/orders/"+last.OrderID+"?wait=20s", ""))
+		got := showAfterWait(t, server.URL+"/orders/"+last.OrderID)
 		require.Equal(t, []string{"applied", "applied"}, []string{got.Events[0].Consumers[0].State, got.Events[0].Consumers[1].State})
 	}
 	for _, bad := range []string{"soon", "-1s", "0s", "31s"} {
@@ -112,4 +113,17 @@ func TestOrderSurvivesACrash(t *testing.T) {
 			n.Applied(Notifications, created)
 		}) // whose end runs the checks of the service's tables
 	}
+}
+
+// showAfterWait gets an order with the longest wait, and asks again if a busy machine has used it up.
+func showAfterWait(t *testing.T, url string) (view View) {
+	const tries = 4
+	for range tries {
+		began := time.Now()
+		view = decode[View](t, send(t, http.MethodGet, url+"?wait="+maxWait.String(), ""))
+		if time.Since(began) < maxWait {
+			break
+		}
+	}
+	return view
 }

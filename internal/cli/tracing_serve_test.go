@@ -41,10 +41,15 @@ func startTraced(t *testing.T, endpoint, drain string, env ...string) *server {
 		EventID string `json:"event_id"`
 	}
 	require.NoError(t, json.NewDecoder(resp.Body).Decode(&placed))
-	shown, err := http.Get(s.base + "/orders/" + placed.ID + "?wait=30s")
-	require.NoError(t, err)
-	require.NoError(t, shown.Body.Close())
-	require.Equal(t, http.StatusOK, shown.StatusCode)
+	require.Eventually(t, func() bool {
+		const consumers = 2
+		shown, err := http.Get(s.base + "/orders/" + placed.ID + "?wait=30s")
+		require.NoError(t, err)
+		defer shown.Body.Close()
+		require.Equal(t, http.StatusOK, shown.StatusCode)
+		b, err := io.ReadAll(shown.Body)
+		return err == nil && strings.Count(string(b), `"state":"applied"`) == consumers
+	}, testkit.Limit, 5*time.Millisecond)
 	require.Eventually(t, func() bool {
 		resp, err := http.Get(s.base + "/events/" + placed.EventID)
 		require.NoError(t, err)

@@ -37,7 +37,7 @@ func newUnchangedApp(t *testing.T) *app {
 func (s *started) has(symptom string) (reason node.Reason) {
 	s.t.Helper()
 	require.Eventually(s.t, func() bool {
-		list := s.node.Health(s.t.Context())
+		list := currentHealth(s.t, s.node)
 		i := slices.IndexFunc(list, func(r node.Reason) bool { return r.Symptom == symptom })
 		if i >= 0 {
 			reason = list[i]
@@ -71,7 +71,7 @@ func TestCaptureNeedsNoOutbox(t *testing.T) {
 	a.exec(`UPDATE users SET name = 'ada' WHERE id = 7`)
 	require.Equal(t, []string{`{"key":{"id":7},"before":{"id":7,"name":"user"},"after":{"id":7,"name":"ada"},"changed":["name"]}`}, crm.next(t, 1))
 	require.Equal(t, intake.Unused, s.intakes[0].Status().State)
-	reasons := s.node.Health(t.Context())
+	reasons := currentHealth(t, s.node)
 	require.Equal(t, health.OK, health.WorstLevel(reasons))
 	require.Contains(t, s.has(health.SymptomNewDirectory).Detail, "earlier changes are unknown")
 	require.Zero(t, s.logged.With("rows cannot be imported"))

@@ -17,5 +17,5 @@ func TestExpiringCertificateOfHeartbeatIsReported(t *testing.T) {
 	r, err := Open(t.Context(), c, Options{Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(t, err)
 	defer r.Close()
-	require.Contains(t, fmt.Sprint(r.node.Health(t.Context())), "heartbeat.ca: the certificate")
+	require.Contains(t, fmt.Sprint(currentHealth(t, r.node)), "heartbeat.ca: the certificate")
 }

@@ -40,7 +40,7 @@ func TestCopiedSiteHasItsOwnSymptom(t *testing.T) {
 			VALUES ('shop-1', 'original', 'log', 'a', 1, 1, 1, ?1), ('shop-1', 'copy', 'log', 'b', 1, 1, 2, ?1)`, tx.Now().UnixMicro())
 		return err
 	}))
-	reasons := hq.node.Health(t.Context())
+	reasons := currentHealth(t, hq.node)
 	require.Len(t, reasons, 1)
 	require.Equal(t, health.SymptomDuplicateSite, reasons[0].Symptom)
 }

@@ -22,7 +22,7 @@ func TestRefusedReloadShows(t *testing.T) {
 	crm := "deliver:\n  crm: { webhook: " + r.url + " }\n"
 	s := launch(t, a.config(crm))
 	refusal := func() string {
-		list := s.node.Health(t.Context())
+		list := currentHealth(t, s.node)
 		if i := slices.IndexFunc(list, func(r node.Reason) bool { return r.Symptom == health.SymptomReloadRefused }); i >= 0 {
 			return list[i].Detail
 		}
@@ -103,4 +103,16 @@ func TestOnDeadSkip(t *testing.T) {
 	require.Len(t, second.Events, 1)
 	s.worker("/ack", second.receipts())
 	require.NoError(t, s.node.WaitApplied(testkit.Limited(t), "reports", 2))
+}
+
+// currentHealth returns the reasons of a complete health check. On a busy machine, Node.Health may
+// time out and repeat earlier reasons.
+func currentHealth(t testing.TB, n *node.Node) []node.Reason {
+	ctx := testkit.Limited(t)
+	for {
+		reasons := n.Health(ctx)
+		if !slices.ContainsFunc(reasons, health.ChecksSlow.Is) || ctx.Err() != nil {
+			return reasons
+		}
+	}
 }

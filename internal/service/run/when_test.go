@@ -142,7 +142,7 @@ func TestServiceCountsSkippedEventsAndWarns(t *testing.T) {
 
 	suspect := func() []node.Reason {
 		require.NoError(t, s.scanFilters(ctx, s.Runner.config))
-		return slices.DeleteFunc(s.node.Health(ctx), func(r node.Reason) bool { return r.Symptom != health.SymptomSuspiciousSetting })
+		return slices.DeleteFunc(currentHealth(t, s.node), func(r node.Reason) bool { return r.Symptom != health.SymptomSuspiciousSetting })
 	}
 	reasons := suspect()
 	require.Len(t, reasons, 1)
