@@ -42,13 +42,25 @@ type Status struct {
 
 // ReadStatus reads the status in one snapshot. It counts up to 10,000 events after each
 // cursor, and extrapolates beyond that.
-func ReadStatus(ctx context.Context, db *store.DB) (s Status, err error) {
+func ReadStatus(ctx context.Context, db *store.DB) (Status, error) {
+	return readStatusIn(ctx, db, inSnapshot)
+}
+
+// ReadCachedStatus is ReadStatus for a page that is loaded again and again.
+func ReadCachedStatus(ctx context.Context, db *store.DB, cache *delivery.CountCache) (Status, error) {
+	return readStatusIn(ctx, db, cache.View)
+}
+
+// viewFunc calls read with a snapshot of the log.
+type viewFunc func(ctx context.Context, db *store.DB, read func(store.Querier) error) error
+
+func readStatusIn(ctx context.Context, db *store.DB, view viewFunc) (s Status, err error) {
 	_, hasOwner, err := platform.OwnerOf(db.Path())
 	if err != nil {
 		return Status{}, fmt.Errorf("read status: %w", err)
 	}
 
-	err = inSnapshot(ctx, db, func(q store.Querier) (err error) {
+	err = view(ctx, db, func(q store.Querier) (err error) {
 		s, err = readStatusFrom(ctx, q, db.Now(), hasOwner)
 		return err
 	})

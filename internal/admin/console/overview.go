@@ -93,7 +93,7 @@ func (c *console) readOverview(ctx context.Context) (page overviewPage, err erro
 	page.Node = serviceclient.StatusOf(ctx, c.node)
 	page.Disk = readDiskSizes(ctx, db)
 
-	status, err := admin.ReadStatus(ctx, db)
+	status, err := admin.ReadCachedStatus(ctx, db, health.CountCacheOf(c.node.Watch()))
 	if err != nil {
 		return page, err
 	}

@@ -207,7 +207,7 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	name := r.PathValue("name")
 	query := r.URL.Query()
 
-	status, err := admin.ReadStatus(ctx, db)
+	status, err := admin.ReadCachedStatus(ctx, db, health.CountCacheOf(c.node.Watch()))
 	if err != nil {
 		return nil, err
 	}

@@ -47,6 +47,26 @@ func TestOtherTypesDoNotHideABacklog(t *testing.T) {
 	require.Zero(t, h.readAsService().Waiting, "after a change of types")
 }
 
+func TestStatusFindsTheOldestEventBehindManyReminders(t *testing.T) {
+	testkit.OnlyWhole(t)
+	const reminders = delivery.CountLimit + 500
+	h := newHistory(t, 0)
+	first := h.append(h.newOrder(), 24*time.Hour)
+	h.exec(`WITH RECURSIVE n (i) AS (SELECT 2 UNION ALL SELECT i + 1 FROM n WHERE i < ?)
+		INSERT INTO outbox_append (aggregate_type, aggregate_id, type, payload, headers)
+		SELECT 'reminder', i, ?, '{}', ? FROM n`, reminders, first.Type, first.RawHeaders)
+	h.append(h.newOrder(), 0)
+	h.advance(time.Minute)
+
+	var backlog delivery.Backlog
+	const cursor, allowFullScan = 0, true
+	require.NoError(t, backlog.ReadLag(t.Context(), h.db.Reader(), "crm", cursor, h.now(), allowFullScan))
+
+	require.EqualValues(t, reminders, backlog.Scheduled)
+	require.EqualValues(t, 1, backlog.Due)
+	require.Equal(t, time.Minute.Seconds(), backlog.DelaySeconds)
+}
+
 func TestReminderThatIsSentEarlyAgesFromTheRetry(t *testing.T) {
 	const day = 24 * time.Hour
 	for _, state := range []string{"unread", "parked"} {

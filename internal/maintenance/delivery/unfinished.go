@@ -3,6 +3,7 @@ package delivery
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"math"
 	"time"
 
@@ -124,7 +125,8 @@ const blockedRange = `(
 func countParkedStates(
 	ctx context.Context, q store.Querier, name string, now time.Time, isStopped bool,
 ) (stateCounts, error) {
-	return cachedUntilDue(q, cacheKey{"parked states", name}, now, func() (stateCounts, int64, error) {
+	key := cacheKey{fmt.Sprint("parked states ", isStopped), name}
+	return cachedUntilDue(q, key, now, func() (stateCounts, int64, error) {
 		total := stateCounts{nextDue: never}
 		for _, parkedRange := range parkedRanges {
 			counts, err := countParkedRange(ctx, q, name, now, isStopped, parkedRange)
