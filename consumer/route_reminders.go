@@ -67,7 +67,7 @@ func (u *routeUpdater) gainIn(ctx context.Context, deployment consumerstate.Depl
 		u.opts.Logger.Info("the target gains the pending delayed events of its new types", "events", gain.Reminders)
 	}
 	if gain.Overtaken > 0 {
-		u.opts.Logger.Warn("delayed events of a new type are set aside, because a newer event of their aggregate was sent",
+		u.opts.Logger.Warn("delayed events of a new type are set aside until an operator decides",
 			"events", gain.Overtaken, "advice", parked.OvertakenAdvice(u.opts.Name))
 	}
 	return nil

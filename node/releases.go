@@ -129,7 +129,7 @@ func unroutedTargetReasons(name string, groups []consumerstate.Unrouted) (reason
 	}
 	if overtaken > 0 {
 		text := intro + human.Count(overtaken, "delayed event", "delayed events") +
-			" of a new type, because it had sent a newer event of the same aggregate"
+			" of a new type, " + parked.OvertakenCause
 		reasons = append(reasons, health.RemindersOvertaken.Reason(component, text, parked.OvertakenAdvice(name)))
 	}
 	return reasons

@@ -42,7 +42,8 @@ func headersWithNotBefore(event *Event, now time.Time) (map[string]string, error
 		}
 	}
 	if notBefore.After(now.Add(MaxDelay)) {
-		return nil, invalidField("NotBefore", notBefore.Format(time.RFC3339), "lies more than %v in the future", MaxDelay)
+		return nil, invalidField("NotBefore", notBefore.Format(time.RFC3339),
+			"lies more than %d days in the future", MaxDelay/(24*time.Hour))
 	}
 	if hasHeader {
 		return event.Headers, nil

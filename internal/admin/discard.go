@@ -99,6 +99,9 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (resu
 		}
 	}
 
+	if s.Consumer == "" && (s.EventID != "" || s.States.hasAny(Delayed)) {
+		result.Warnings = append(result.Warnings, stillDueWarnings(ctx, db, found)...)
+	}
 	if len(result.InFlight) > 0 {
 		result.Warnings = append(result.Warnings, result.inFlightText())
 	}

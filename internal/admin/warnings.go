@@ -8,6 +8,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
 	"outlog/internal/maintenance/delivery"
 	"outlog/outbox"
@@ -71,6 +72,28 @@ func blockedWarnings(ctx context.Context, db *store.DB, eventID string, names []
 			warnings = append(warnings, fmt.Sprintf(
 				"%s gets the event only after an earlier one of its aggregate, which `outlog explain %s` shows",
 				cmp.Or(relayTitles[name], name), human.ShellQuote(eventID)))
+		}
+	}
+	return warnings
+}
+
+// stillDueWarnings warns of each consumer that has yet to send an event which was discarded at the others.
+// A discard does not select an event that is due and has not failed.
+func stillDueWarnings(ctx context.Context, db *store.DB, discarded selection) (warnings []string) {
+	reader := private.Reader(db)
+	names, err := consumerstate.Names(ctx, reader)
+	if err != nil {
+		return []string{fmt.Sprintf("cannot tell whether other targets still get the event: %v", err)}
+	}
+
+	for _, name := range names {
+		i := slices.IndexFunc(discarded.events, func(e selectedDelivery) bool {
+			isUntried, _ := delivery.IsUntried(ctx, reader, name, e.position) // A log of an older format cannot tell.
+			return isUntried
+		})
+		if i >= 0 {
+			warnings = append(warnings, fmt.Sprintf("%s still gets the event %s, which waits there for its first attempt",
+				name, discarded.events[i].eventID))
 		}
 	}
 	return warnings

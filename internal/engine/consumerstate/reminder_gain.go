@@ -27,7 +27,7 @@ type Deployment struct {
 // the later events of their aggregates. Other targets keep their own deliveries.
 type Gain struct {
 	// Reminders counts those that the target will send. Overtaken counts those that it sets aside,
-	// because it has sent a newer event of their aggregate.
+	// because it has sent a newer event of their aggregate, or because they are disputed.
 	Reminders, Overtaken int64
 
 	target        string
@@ -42,10 +42,10 @@ type Gain struct {
 
 type gainedEvent struct {
 	reminder
-	isFirst      bool // among the gained events of its aggregate
-	isOvertaken  bool
-	isWithdrawn  bool
-	wasCleanedUp bool // at this target
+	isFirst       bool // among the gained events of its aggregate
+	needsDecision bool // overtaken or disputed, and so set aside
+	isWithdrawn   bool
+	wasCleanedUp  bool // at this target
 }
 
 // HasNewTypes reports whether a target's patterns may match a type that it did not take so far.
@@ -101,7 +101,9 @@ func (g *Gain) search(ctx context.Context, q store.Querier, inFlight []string) e
 			return
 		}
 		if g.isWithdrawn(event, states) {
-			if hasCursor && event.position > cursor { // The target would read it, so Store cancels it.
+			if g.isDisputed(event, states) {
+				g.add(gainedEvent{reminder: event, needsDecision: true}, states)
+			} else if hasCursor && event.position > cursor { // The target would read it, so Store cancels it.
 				g.add(gainedEvent{reminder: event, isWithdrawn: true}, states)
 			}
 			return
@@ -166,7 +168,9 @@ const peerGrace = time.Hour
 
 // wasSentFor reports whether another target has sent an overdue reminder in the place of holder.
 func (g *Gain) wasSentFor(holder string, event reminder, states statesByTarget) bool {
-	ignoresPeers := g.isPredecessor(holder, event) && event.dueAt > g.dueAfter-peerGrace.Microseconds()
+	// A failure shows that holder was still in use at the due time.
+	wasInUse := states[holder] == stateFailing || event.dueAt > g.dueAfter-peerGrace.Microseconds()
+	ignoresPeers := g.isPredecessor(holder, event) && wasInUse
 	for sender, state := range states {
 		isSuccessor := g.states.successors[successorPair{successor: sender, predecessor: holder}]
 		if state == stateSent && (isSuccessor || !ignoresPeers) {
@@ -189,6 +193,8 @@ func (g *Gain) isWithdrawn(event reminder, states statesByTarget) bool {
 	for target, state := range states {
 		isPredecessor := g.isPredecessor(target, event)
 		switch {
+		case state.isUnsent() && isPredecessor && g.wasEndedFor(target, states):
+			continue // This is only a copy for a rollback.
 		case state.isUnsent():
 			isAwaited = true
 			isAwaitedByPredecessor = isAwaitedByPredecessor || isPredecessor
@@ -210,6 +216,28 @@ func (g *Gain) isWithdrawn(event reminder, states statesByTarget) bool {
 		return !isAwaitedByPredecessor
 	}
 	return hasEnded && !isAwaited
+}
+
+// wasEndedFor reports whether a predecessor or successor of holder has sent or cancelled an event.
+func (g *Gain) wasEndedFor(holder string, states statesByTarget) bool {
+	for target, state := range states {
+		hasEnded := state == stateCancelled || state == stateSent || state == stateSentSince
+		if hasEnded && g.states.areRelated(target, holder) {
+			return true
+		}
+	}
+	return false
+}
+
+// isDisputed reports whether an event that was withdrawn at one predecessor is still awaited by an unrelated
+// one, as after a discard at sms but not at mail. Only an operator knows which of them the target replaces.
+func (g *Gain) isDisputed(event reminder, states statesByTarget) bool {
+	for target, state := range states {
+		if state.isUnsent() && g.isPredecessor(target, event) && !g.wasEndedFor(target, states) {
+			return true
+		}
+	}
+	return false
 }
 
 // selectWithLaterEvents selects the events at the positions ?1, and the later events of their aggregates.
@@ -257,7 +285,7 @@ func (g *Gain) addAggregates(ctx context.Context, q store.Querier, firsts []remi
 			continue
 		}
 
-		g.add(gainedEvent{reminder: event, isFirst: !hasReminder[event.aggregate], isOvertaken: isOvertaken}, states[i])
+		g.add(gainedEvent{reminder: event, isFirst: !hasReminder[event.aggregate], needsDecision: isOvertaken}, states[i])
 		hasReminder[event.aggregate] = !isOvertaken
 	}
 	return nil
@@ -272,7 +300,7 @@ func (g *Gain) add(event gainedEvent, states statesByTarget) {
 
 	event.wasCleanedUp = own == stateCleanedUp
 	g.events = append(g.events, event)
-	if event.isOvertaken {
+	if event.needsDecision {
 		g.Overtaken++
 	} else if event.dueAt != 0 && !event.isWithdrawn {
 		g.Reminders++

@@ -75,7 +75,7 @@ func (g *Gain) storeChunk(ctx context.Context, tx *store.Tx, queue parked.Queue,
 		if event.wasCleanedUp {
 			rows.undiscarded = append(rows.undiscarded, event.eventID)
 		}
-		if event.isOvertaken {
+		if event.needsDecision {
 			rows.overtaken = append(rows.overtaken, event.position)
 		} else if !isUnread {
 			rows.queued = append(rows.queued, event.position)

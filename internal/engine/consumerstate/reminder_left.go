@@ -22,6 +22,7 @@ type LeftReminders struct {
 	Covered       int64 // those that another target has or had
 	CoveredTypes  []string
 	CoveredBy     []string
+	AwaitsGain    bool // whether one of CoveredBy has yet to gain them
 }
 
 // leftCounter has what CountLeftReminders knows about the targets.
@@ -108,6 +109,8 @@ func (c *leftCounter) count(left *LeftReminders, event reminder, states statesBy
 		return
 	}
 
+	isAboutToGain := func(target string) bool { return c.isAboutToGain(target, event) }
+	left.AwaitsGain = left.AwaitsGain || slices.ContainsFunc(others, isAboutToGain)
 	left.Covered++
 	left.CoveredTypes = addSorted(left.CoveredTypes, event.eventType)
 	for _, other := range others {
@@ -122,7 +125,7 @@ func (c *leftCounter) coveringTargets(holder string, event reminder, states stat
 		switch state {
 		case stateSent, stateSentSince:
 			covers = true
-		case statePending, stateDead: // A dead letter has its own alarm.
+		case statePending, stateFailing, stateDead: // A dead letter has its own alarm.
 			_, covers = c.configured[target]
 		case stateFiltered, stateCancelled: // Only a successor decides for the holder.
 			covers = c.successors[successorPair{successor: target, predecessor: holder}]
@@ -133,12 +136,15 @@ func (c *leftCounter) coveringTargets(holder string, event reminder, states stat
 	}
 
 	for target := range c.configured {
-		isAboutToGain := c.configured.takes(target, event.eventType) && !c.stored.takes(target, event.eventType)
-		if isAboutToGain {
+		if c.isAboutToGain(target, event) {
 			targets = append(targets, target)
 		}
 	}
 	return targets
+}
+
+func (c *leftCounter) isAboutToGain(target string, event reminder) bool {
+	return c.configured.takes(target, event.eventType) && !c.stored.takes(target, event.eventType)
 }
 
 // addSorted adds a text to a sorted set.

@@ -41,7 +41,8 @@ func StoredTypes(ctx context.Context, q store.Querier) (TargetTypes, error) {
 type reminderState string
 
 const (
-	statePending   reminderState = "pending"   // unread, or parked and not dead
+	statePending   reminderState = "pending" // unread, or parked without a failure
+	stateFailing   reminderState = "failing"
 	stateSetAside  reminderState = "set aside" // its type was removed
 	stateOvertaken reminderState = "overtaken" // see parked.Queue.SetAsideOvertaken
 	stateDead      reminderState = "dead"
@@ -54,7 +55,7 @@ const (
 )
 
 func (s reminderState) isUnsent() bool {
-	return s == statePending || s == stateSetAside || s == stateOvertaken
+	return s == statePending || s == stateFailing || s == stateSetAside || s == stateOvertaken
 }
 
 // isOfStoredType is the SQL condition that target ?1 last ran with the type of the event o. Unlike a joined
@@ -67,7 +68,7 @@ var isOfStoredType = matches("o.type", `(SELECT types FROM outlog_consumers WHER
 var selectReminderStates = `
 	SELECT * FROM (SELECT j.key, coalesce(
 		(SELECT CASE
-				WHEN state <> 'dead' THEN 'pending'
+				WHEN state <> 'dead' THEN iif(failed_at > 0, 'failing', 'pending')
 				WHEN ` + parked.IsUnrouted + ` THEN 'set aside'
 				WHEN ` + parked.IsMissed + ` THEN 'overtaken'
 				ELSE 'dead' END

@@ -30,10 +30,14 @@ var parkReminders = orderedQueryOf(`
 // overtakenFingerprint is the fingerprint of all events of SetAsideOvertaken.
 const overtakenFingerprint = "07e27a4ed0e1"
 
-// SetAsideOvertaken sets reminders aside that a target has gained after it has sent a newer event of
-// their aggregate. They are sent only if an operator retries them.
+// OvertakenCause says why the events of SetAsideOvertaken need an operator's decision.
+const OvertakenCause = "because it has sent a newer event of the same aggregate, " +
+	"or because only some of the earlier targets have sent or cancelled the event"
+
+// SetAsideOvertaken sets reminders aside that a target has gained, but must not simply send.
+// They are sent only if an operator retries them.
 func (q Queue) SetAsideOvertaken(ctx context.Context, tx *store.Tx, positions []int64) error {
-	const reason = "the target had sent a newer event of the aggregate before it gained this delayed event"
+	const reason = "the target has gained this delayed event, and set it aside " + OvertakenCause
 	return q.parkMissed(ctx, tx, positions, reason, overtakenFingerprint)
 }
 

@@ -70,12 +70,20 @@ func StrandedReason(left consumerstate.LeftReminders) Reason {
 	detail := fmt.Sprintf("%s is no longer configured, and has %s of type %s that no configured target will send",
 		human.Printable(left.Target), countDelayed(left.Stranded), joinNames(left.StrandedTypes))
 	advice := fmt.Sprintf("to send them, configure %s again, add their type to a target, "+
-		"or add or rename a target that takes it and has no `from`; to discard them, run `outlog targets remove %s`",
+		"or add or rename a target that takes it and has no `from`; to discard them, run `outlog targets remove %s`, "+
+		"and give `from: now` to any target that you add for their type before they are due",
 		human.Printable(left.Target), human.ShellQuote(left.Target))
 	return RemindersStranded.Reason(ConsumerComponent(left.Target), detail, advice)
 }
 
 func coveredReason(left consumerstate.LeftReminders) Reason {
+	if left.AwaitsGain {
+		detail := fmt.Sprintf("%s keeps %s, which a new target or type has yet to gain",
+			human.Printable(left.Target), countDelayed(left.Covered))
+		const advice = "keep them until outlog has started with this configuration"
+		return RemindersCovered.Reason(ConsumerComponent(left.Target), detail, advice)
+	}
+
 	detail := fmt.Sprintf("%s keeps %s for a rollback; %s",
 		human.Printable(left.Target), countDelayed(left.Covered), OthersHaveThem(left.CoveredBy))
 

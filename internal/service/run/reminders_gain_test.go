@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"maps"
 	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,6 +20,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/maintenance/delivery"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/service/check"
@@ -215,6 +218,33 @@ func TestGainedReminders(t *testing.T) {
 		require.Equal(t, []string{"overdue"}, b.arrived())
 	})
 
+	t.Run("a target that is added next to a paused one is only its peer", func(t *testing.T) {
+		b := newBookings(t)
+		b.deploy("mail Remind")
+		b.pause("mail")
+		b.remindIn(-time.Minute, "overdue")
+		b.deploy("mail Remind")
+		b.deploy("mail Remind", "watch Remind")
+		b.arrived()
+
+		b.deploy("email Remind", "watch Remind")
+
+		require.Equal(t, []string{"overdue"}, b.arrived())
+	})
+
+	t.Run("a reminder that has failed for hours survives a rename", func(t *testing.T) {
+		b := newBookings(t)
+		b.remindIn(-3*time.Hour, "failing")
+		broken := httptest.NewServer(http.NotFoundHandler())
+		defer broken.Close()
+		once(t, b.config("deliver: { mail: { webhook: "+broken.URL+" }, watch: { webhook: "+b.mail.url+" } }\n"))
+		b.arrived()
+
+		b.deploy("email Remind", "watch Remind")
+
+		require.Equal(t, []string{"failing"}, b.arrived())
+	})
+
 	t.Run("a new target does not get what a successor has sent", func(t *testing.T) {
 		b := newBookings(t)
 		b.deploy("mail Remind", "sms Note")
@@ -313,6 +343,57 @@ func TestOperatorsDecisionsFollowReminders(t *testing.T) {
 		require.Equal(t, []string{"early"}, b.arrivesTomorrow("email Remind"))
 	})
 
+	t.Run("a copy for a rollback does not undo a discard", func(t *testing.T) {
+		b := newBookings(t)
+		b.remindTomorrow("discarded")
+		b.deploy("mail Remind")
+		b.deploy("email Remind")
+		b.discard("discarded", "email")
+
+		require.Empty(t, b.arrivesTomorrow("watch Remind", "email Remind"))
+	})
+
+	t.Run("a discard at one of two predecessors waits for an operator", func(t *testing.T) {
+		b := newBookings(t)
+		b.remindTomorrow("disputed")
+		b.deploy("mail Remind", "sms Remind")
+		b.discard("disputed", "sms")
+
+		require.EqualValues(t, 1, once(t, b.release("email Remind")).Targets[0].Dead)
+
+		b.retry("disputed")
+		b.deploy("email Remind")
+		require.Equal(t, []string{"disputed"}, b.arrived())
+	})
+
+	t.Run("a retry sends a moved reminder once", func(t *testing.T) {
+		b := newBookings(t)
+		b.remindTomorrow("moved")
+		b.deploy("mail Remind")
+		b.deploy("mail Note", "sms Remind")
+
+		b.retry("moved")
+		b.deploy("mail Note", "sms Remind")
+
+		require.Equal(t, []string{"moved"}, b.arrived())
+	})
+
+	t.Run("a discard says that it is too late for the new target", func(t *testing.T) {
+		b := newBookings(t)
+		b.deploy("mail Remind", "sms Note")
+		b.pause("mail")
+		b.pause("sms")
+		b.remindIn(-time.Minute, "overdue")
+		b.deploy("mail Remind", "sms Note")
+		b.deploy("mail Note", "sms Remind")
+
+		b.operate(func(ctx context.Context, db *store.DB) error {
+			result, err := admin.Discard(ctx, db, b.reminderOf(db, "overdue", ""), "test")
+			require.Contains(t, fmt.Sprint(result.Warnings), "sms still gets the event")
+			return err
+		})
+	})
+
 	t.Run("a reset outlasts its target", func(t *testing.T) {
 		b := newBookings(t)
 		b.remindTomorrow("skipped")
@@ -396,6 +477,17 @@ func TestLeftReminders(t *testing.T) {
 
 		require.Contains(t, s.has(health.SymptomRemindersLeft).Detail, "sms has them")
 		require.Equal(t, health.OK, health.WorstLevel(s.node.Health(t.Context())))
+	})
+
+	t.Run("copies are not called spare before the new target has started", func(t *testing.T) {
+		setup(t).operate(func(ctx context.Context, db *store.DB) error {
+			counts, err := consumerstate.CountLeftReminders(ctx, db, consumerstate.TargetTypes{"email": {"Remind"}})
+			require.NoError(t, err)
+
+			reasons, err := health.AddLeftReminders(ctx, db.Reader(), &health.Facts{}, counts)
+			require.Contains(t, reasons[0].Advice, "keep them until")
+			return err
+		})
 	})
 
 	t.Run("a removal names the target that has them", func(t *testing.T) {
