@@ -75,6 +75,7 @@ func writeLargeLog(t *testing.T) {
 }
 
 func TestRunLeavesSpaceForTheApplication(t *testing.T) {
+	testkit.OnlyWhole(t)
 	for _, maxDisk := range []int64{0, 10 << 30} {
 		t.Run(fmt.Sprint("max_disk ", maxDisk), func(t *testing.T) {
 			mountSmallData(t)
@@ -105,6 +106,7 @@ func TestRunLeavesSpaceForTheApplication(t *testing.T) {
 }
 
 func TestPruningNeedsOnlyTheReserve(t *testing.T) {
+	testkit.OnlyWhole(t)
 	runRetention := func(t *testing.T, afterStart func()) {
 		requests := make(retention.RoundRequests)
 		n, err := openAsRunOnce(t, node.Options{RetentionBytes: 2 << 20}, requests)
@@ -148,6 +150,7 @@ func TestPruningNeedsOnlyTheReserve(t *testing.T) {
 }
 
 func TestUpgradeChecksSpaceForItsCopy(t *testing.T) {
+	testkit.OnlyWhole(t)
 	mountSmallData(t)
 	writeLargeLog(t)
 	newer := node.Options{Migrations: []store.Migrations{intake.Migrations}}
