@@ -476,7 +476,7 @@ func TestLeftReminders(t *testing.T) {
 		s := launch(t, b.release("mail Note", "sms Remind"))
 
 		require.Contains(t, s.has(health.SymptomRemindersLeft).Detail, "sms has them")
-		require.Equal(t, health.OK, health.WorstLevel(s.node.Health(t.Context())))
+		require.Equal(t, health.OK, health.WorstLevel(currentHealth(t, s.node)))
 	})
 
 	t.Run("copies are not called spare before the new target has started", func(t *testing.T) {
@@ -488,6 +488,13 @@ func TestLeftReminders(t *testing.T) {
 			require.Contains(t, reasons[0].Advice, "keep them until")
 			return err
 		})
+	})
+
+	t.Run("check counts those of a removed type", func(t *testing.T) {
+		report, err := check.Config(t.Context(), setup(t).release("mail Note").Config)
+
+		require.NoError(t, err)
+		require.Contains(t, report.Targets[0].StartText, "sets aside 1 delayed event")
 	})
 
 	t.Run("a removal names the target that has them", func(t *testing.T) {
@@ -510,7 +517,7 @@ func TestLeftReminders(t *testing.T) {
 		require.Equal(t, []string{"newer"}, b.arrivesTomorrow(withBothTypes))
 		s := launch(t, b.release(withBothTypes))
 		require.Contains(t, s.has(health.SymptomRemindersOvertaken).Advice, "outlog retry --target mail")
-		require.Equal(t, health.Degraded, health.WorstLevel(s.node.Health(t.Context())))
+		require.Equal(t, health.Degraded, health.WorstLevel(currentHealth(t, s.node)))
 		s.stop()
 
 		b.retry("overtaken")
