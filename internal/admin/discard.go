@@ -136,13 +136,14 @@ func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, 
 	}
 
 	// While a tenant's deliveries fail, only probes are sent, so most of its events stay untried.
-	// Discarding the failing events of a removed tenant includes these events.
+	// Discarding the failing events of a removed tenant includes these events, and its set-aside reminders.
 	isRemovedTenant, err := s.namesRemovedTenant(ctx, db)
 	if err != nil {
 		return s, selection{}, err
 	}
 	if isRemovedTenant && s.States.hasAny(Retrying) {
 		s.States |= untried
+		s.sparesDelayed = false
 	}
 
 	if s, err = s.restrictForLegacyLog(ctx, db); err != nil {

@@ -349,7 +349,7 @@ func (e DeliveryExplanation) expand(text string, now time.Time) string {
 
 // errorSuffix returns the first line of an error in parentheses, or "" if text is empty.
 func errorSuffix(text string) string {
-	if text == "" {
+	if text == "" || text == parked.BlockedReason { // An event keeps that text after it is unblocked.
 		return ""
 	}
 	return " (" + retry.FirstLine(text) + ")"
