@@ -18,20 +18,22 @@ import (
 // TestAckComesAfterCommit: while a batch's handlers have run and nothing is
 // committed, nothing is acked.
 func TestAckComesAfterCommit(t *testing.T) {
-	r := newRig(t, store.Options{})
-	src := newScript()
+	f := newFixture(t)
+	src := newFakeSource()
 	gate := failpoint.NewGate()
 	defer gate.Open()
-	o := polling(options("c", failing("c", fine)), time.Minute)
-	o.Failpoint = failpoint.At(failpoint.ConsumerAfterHandler, 1, gate.Wait)
-	c, _ := r.run(src, o)
-	r.eventually("1", `SELECT count(*) FROM outlog_consumers`)
-	last := r.append("a")
-	send(t, src.ch, []consumer.Delivery{src.delivery(r, 1, last)})
+	opts := withPoll(recordingOptions("c"), time.Minute)
+	opts.Failpoint = failpoint.At(failpoint.ConsumerAfterHandler, 1, gate.Wait)
+	c, _ := f.run(src, opts)
+	f.waitForCount(1, `outlog_consumers`)
+
+	last := f.appendPlaced("a")
+	send(t, src.deliveries, []consumer.Delivery{src.delivery(f, 1, last)})
 	testkit.Receive(t, gate.Reached())
 	require.Zero(t, src.acked.Load())
+
 	gate.Open()
-	require.NoError(t, r.wait(c, last))
+	require.NoError(t, f.waitApplied(c, last))
 	require.Eventually(t, func() bool { return src.acked.Load() == 1 }, testkit.Limit, time.Millisecond)
 }
 
@@ -40,10 +42,10 @@ func TestAckComesAfterCommit(t *testing.T) {
 // delivery again, acks it, and there is one effect.
 func TestInstanceKilledBetweenEffectAndAck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		first, second := newScript(), newScript()
-		o := polling(options("c", failing("c", fine)), time.Minute)
-		dying := o
+		f := newFixture(t)
+		first, second := newFakeSource(), newFakeSource()
+		opts := withPoll(recordingOptions("c"), time.Minute)
+		dying := opts
 		var dies atomic.Bool
 		committed, killed := make(chan struct{}, 10), make(chan struct{})
 		dying.Failpoint = func(point string) error {
@@ -54,89 +56,111 @@ func TestInstanceKilledBetweenEffectAndAck(t *testing.T) {
 			<-killed
 			return errors.New("killed")
 		}
-		last := r.append("z")
-		other, _ := r.run(second, o)
-		require.NoError(t, r.wait(other, last))
+
+		// The surviving instance becomes idle.
+		last := f.appendPlaced("z")
+		survivor, _ := f.run(second, opts)
+		require.NoError(t, f.waitApplied(survivor, last))
 		synctest.Wait() // it has read the log once, and now handles only what is delivered to it
-		c, stop := r.run(first, dying)
-		last = r.append("y")
-		send(t, first.ch, []consumer.Delivery{first.delivery(r, 2, last)})
-		require.NoError(t, r.wait(c, last))
+
+		// The dying instance handles one event normally.
+		c, stop := f.run(first, dying)
+		last = f.appendPlaced("y")
+		send(t, first.deliveries, []consumer.Delivery{first.delivery(f, 2, last)})
+		require.NoError(t, f.waitApplied(c, last))
 		require.Eventually(t, func() bool { return first.acked.Load() == 2 }, time.Minute, time.Millisecond)
 		synctest.Wait()
+
+		// It commits the next event, and is killed before the ack.
 		dies.Store(true)
-		last = r.append("a")
-		send(t, first.ch, []consumer.Delivery{first.delivery(r, 3, last)})
+		last = f.appendPlaced("a")
+		send(t, first.deliveries, []consumer.Delivery{first.delivery(f, 3, last)})
 		receive(t, committed)
 		stopped := make(chan struct{})
 		go func() {
 			stop()
 			close(stopped)
 		}()
-		synctest.Wait() // its context is over before it goes on
+		synctest.Wait() // its context is over before it continues
 		close(killed)
 		receive(t, stopped)
 		require.Equal(t, int64(2), first.acked.Load())
-		send(t, second.ch, []consumer.Delivery{second.delivery(r, 3, last)})
-		require.NoError(t, r.wait(other, last))
+
+		// The stream redelivers the event to the survivor.
+		send(t, second.deliveries, []consumer.Delivery{second.delivery(f, 3, last)})
+		require.NoError(t, f.waitApplied(survivor, last))
 		require.Eventually(t, func() bool { return second.acked.Load() == 3 }, time.Minute, time.Millisecond)
-		require.Equal(t, "z1 y1 a1", r.effects("c"))
-		require.Zero(t, other.Status().Strays)
+		require.Equal(t, "z1 y1 a1", f.effects("c"))
+		require.Zero(t, survivor.Status().Strays)
 	})
 }
 
-// TestStaleBatchIsNotApplied: the consumer is reset between its read of the log and
-// its transaction.
+// The consumer is reset between its read of the log and its transaction. It drops that batch, and starts
+// over.
 func TestStaleBatchIsNotApplied(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		src := newScript()
-		first := r.append("a") // before the first poll: the next one is a minute away
-		c, _ := r.run(src, polling(options("c", failing("c", fine)), time.Minute))
-		require.NoError(t, r.wait(c, first))
+		f := newFixture(t)
+		src := newFakeSource()
+		first := f.appendPlaced("a") // before the first poll: the next one is a minute away
+		c, _ := f.run(src, withPoll(recordingOptions("c"), time.Minute))
+		require.NoError(t, f.waitApplied(c, first))
 		synctest.Wait()
-		last := r.append("b")
-		require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
-			send(t, src.ch, []consumer.Delivery{src.delivery(r, 2, last)})
+
+		last := f.appendPlaced("b")
+		require.NoError(t, f.db.Update(t.Context(), func(tx *store.Tx) error {
+			send(t, src.deliveries, []consumer.Delivery{src.delivery(f, 2, last)})
 			synctest.Wait() // it has read b, and waits for the writer
-			for _, q := range []string{`UPDATE outlog_consumers SET position = 0, generation = generation + 1`, `DELETE FROM outlog_inbox`, `DELETE FROM effects`} {
+			for _, q := range []string{
+				`UPDATE outlog_consumers SET position = 0, generation = generation + 1`,
+				`DELETE FROM outlog_inbox`,
+				`DELETE FROM effects`,
+			} {
 				if _, err := tx.ExecContext(t.Context(), q); err != nil {
 					return err
 				}
 			}
 			return nil
 		}))
-		require.NoError(t, r.wait(c, last))
-		require.Equal(t, "a1 b1", r.effects("c"))
+
+		require.NoError(t, f.waitApplied(c, last))
+		require.Equal(t, "a1 b1", f.effects("c"))
 	})
 }
 
 // TestAttemptsOutliveARestart: a restart neither counts as an attempt nor resets the count.
 func TestAttemptsOutliveARestart(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.append("a")
-	o := options("c", failing("c", func(e consumer.Event[string]) error { return consumer.RetryAfter(time.Hour, errors.New("later")) }))
+	f := newFixture(t)
+	f.appendPlaced("a")
+	opts := applyOptions("c", recordThen("c", func(e placedEvent) error {
+		return consumer.RetryAfter(time.Hour, errors.New("later"))
+	}))
+
 	for range 3 {
-		_, stop := r.run(down{}, o)
-		r.eventually("retrying 1", `SELECT state || ' ' || attempts FROM outlog_parked`)
+		_, stop := f.run(unavailableSource{}, opts)
+		f.waitForValue("retrying", `SELECT state FROM outlog_parked`)
+		require.EqualValues(t, 1, f.queryInt(`SELECT attempts FROM outlog_parked`))
 		stop()
 	}
-	r.eventually("1", `SELECT count(*) FROM outlog_attempts`)
+
+	f.waitForCount(1, `outlog_attempts`)
 }
 
-// TestConsumerThatAppendsDoesNotRepeatItself: applied again after a reset, it
-// appends nothing new; and the reset has to be forced.
+// The reset of a consumer that appends events must be forced, and the replay appends nothing new.
 func TestConsumerThatAppendsDoesNotRepeatItself(t *testing.T) {
-	r := newRig(t, store.Options{})
-	last := r.append("a", "b")
-	o := appending(r)
-	c, stop := r.run(down{}, o)
-	require.NoError(t, r.wait(c, last))
-	r.eventually("4", `SELECT count(*) FROM outbox`)
-	require.ErrorContains(t, r.reset("beginning"), consumer.ErrAppends.Error())
-	r.exec(`INSERT INTO outlog_requests (consumer, verb, argument, requested_at) VALUES ('c', 'reset', '{"to":"beginning","force":true}', 0)`)
-	r.eventually("2", `SELECT generation FROM outlog_consumers`)
-	r.eventually("4 4", `SELECT position || ' ' || (SELECT count(*) FROM outbox) FROM outlog_consumers`)
+	f := newFixture(t)
+	last := f.appendPlaced("a", "b")
+	opts := appendingOptions(f)
+	c, stop := f.run(unavailableSource{}, opts)
+	require.NoError(t, f.waitApplied(c, last))
+	f.waitForCount(4, `outbox`)
+
+	require.ErrorContains(t, f.reset("beginning"), consumer.ErrAppends.Error())
+
+	f.exec(`INSERT INTO outlog_requests (consumer, verb, argument, requested_at)
+		VALUES ('c', 'reset', '{"to":"beginning","force":true}', 0)`)
+	f.waitForValue("2", `SELECT generation FROM outlog_consumers`)
+	f.waitForValue("4", `SELECT position FROM outlog_consumers`)
+	require.Equal(t, 4, f.count(`outbox`))
 	stop()
-	require.Equal(t, "a1 b1", r.effects("c"))
+	require.Equal(t, "a1 b1", f.effects("c"))
 }

@@ -3,7 +3,6 @@ package consumer_test
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"runtime"
 	"sync"
 	"testing"
@@ -15,57 +14,58 @@ import (
 	"outlog/store"
 )
 
-// text is a payload whose decoding is watched.
-type text struct{ letters []byte }
+// hookedPayload is a payload that calls a hook when it is decoded.
+type hookedPayload struct{ letters []byte }
 
-// onDecode are functions to call, by text.
+// onDecode maps the text of a payload to its hook, a func().
 var onDecode sync.Map
 
-func (d *text) UnmarshalJSON(b []byte) error {
+func (d *hookedPayload) UnmarshalJSON(b []byte) error {
 	var s string
 	if err := json.Unmarshal(b, &s); err != nil {
 		return err
 	}
-	if f, ok := onDecode.Load(s); ok {
-		f.(func())()
+	if hook, ok := onDecode.Load(s); ok {
+		hook.(func())()
 	}
 	d.letters = []byte(s)
 	return nil
 }
 
-// many appends events of as many aggregates, and returns their texts.
-func (r *rig) many(name string, n int) (texts []string, last int64) {
-	for i := range n {
-		texts = append(texts, fmt.Sprintf("%s-%d", name, i))
-	}
-	return texts, r.append(texts...)
+// appendMany appends one event to each of n aggregates, and returns the payloads.
+func (f *consumerFixture) appendMany(name string, n int) (texts []string, last int64) {
+	texts = numberedIDs(name+"-", n)
+	return texts, f.appendPlaced(texts...)
 }
 
 // A batch that is undone runs again with data that no handler has seen.
 func TestHandlersMayChangeTheirData(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, store.Options{})
-	texts, _ := r.many("change", 100)
+	f := newFixture(t)
+	texts, _ := f.appendMany("change", 100)
 	ended := make(chan struct{})
 	fails := true
 	var changed []string
-	_, stop := r.run(down{}, optionsOf("inventory", func(_ context.Context, _ *store.Tx, e consumer.Event[text]) error {
-		if e.Data.letters[0] != 'c' {
-			changed = append(changed, e.AggregateID)
-		}
-		e.Data.letters[0] = '!'
-		switch {
-		case e.AggregateID != texts[99]:
-		case fails:
-			fails = false
-			return context.DeadlineExceeded
-		default:
-			close(ended)
-		}
-		return nil
-	}))
+	_, stop := f.run(unavailableSource{},
+		applyOptions("inventory", func(_ context.Context, _ *store.Tx, e consumer.Event[hookedPayload]) error {
+			if e.Data.letters[0] != 'c' {
+				changed = append(changed, e.AggregateID)
+			}
+			e.Data.letters[0] = '!'
+			switch {
+			case e.AggregateID != texts[len(texts)-1]:
+			case fails:
+				fails = false
+				return context.DeadlineExceeded
+			default:
+				close(ended)
+			}
+			return nil
+		}))
+
 	testkit.Receive(t, ended)
 	stop()
+
 	require.Empty(t, changed)
 }
 
@@ -73,25 +73,29 @@ func TestHandlersMayChangeTheirData(t *testing.T) {
 func TestDecodingThatDoesNotReturn(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
-		event int
-		do    func()
-		says  string
+		eventIndex int
+		hook       func()
+		wantError  string
 	}{
-		"panics":             {80, func() { panic("no such letter") }, "%no such letter%"},
-		"ends its goroutine": {80, runtime.Goexit, "%Goexit%"},
-		"the first does":     {0, runtime.Goexit, "%Goexit%"},
+		"panics":             {eventIndex: 80, hook: func() { panic("no such letter") }, wantError: "%no such letter%"},
+		"ends its goroutine": {eventIndex: 80, hook: runtime.Goexit, wantError: "%Goexit%"},
+		"the first does":     {eventIndex: 0, hook: runtime.Goexit, wantError: "%Goexit%"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t, store.Options{})
-			texts, last := r.many(name, 100)
-			onDecode.Store(texts[tc.event], tc.do)
-			c, _ := r.run(down{}, optionsOf("inventory", func(ctx context.Context, tx *store.Tx, e consumer.Event[text]) error {
-				_, err := tx.ExecContext(ctx, `INSERT INTO effects (consumer, aggregate) VALUES ('inventory', ?)`, string(e.Data.letters))
-				return err
-			}))
-			require.NoError(t, r.wait(c, last))
-			r.eventually("99", `SELECT count(*) FROM effects`)
-			r.eventually(texts[tc.event], `SELECT aggregate_id FROM outlog_parked WHERE last_error LIKE ?`, tc.says)
+			f := newFixture(t)
+			texts, last := f.appendMany(name, 100)
+			onDecode.Store(texts[tc.eventIndex], tc.hook)
+			c, _ := f.run(unavailableSource{},
+				applyOptions("inventory", func(ctx context.Context, tx *store.Tx, e consumer.Event[hookedPayload]) error {
+					_, err := tx.ExecContext(ctx, `INSERT INTO effects (consumer, aggregate)
+					VALUES ('inventory', ?)`, string(e.Data.letters))
+					return err
+				}))
+
+			require.NoError(t, f.waitApplied(c, last))
+			f.waitForCount(99, `effects`)
+			f.waitForValue(texts[tc.eventIndex], `SELECT aggregate_id FROM outlog_parked
+				WHERE last_error LIKE ?`, tc.wantError)
 		})
 	}
 }

@@ -11,32 +11,27 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/outbox"
 	"outlog/store"
 )
 
-// delayed appends an event that is not delivered before wait has passed.
-func (r *rig) delayed(aggregate string, wait time.Duration) (position int64) {
-	r.t.Helper()
-	require.NoError(r.t, r.db.Update(context.Background(), func(tx *store.Tx) error {
-		out, err := r.log.Append(context.Background(), tx, outbox.Event{AggregateType: "order", AggregateID: aggregate, Type: "Placed", Data: aggregate,
-			NotBefore: tx.Now().Add(wait)})
-		if err == nil {
-			position = out[0].Position
-		}
-		return err
-	}))
-	return position
+// appendDelayed appends an event that is not delivered before wait has passed.
+func (f *consumerFixture) appendDelayed(aggregate string, wait time.Duration) (position int64) {
+	f.t.Helper()
+	event := orderEvent(aggregate, "Placed")
+	event.NotBefore = f.db.Now().Add(wait)
+	return f.appendEvents(event)[0].Position
 }
 
-// delaying are the two kinds of handler; what they get is in the table effects.
-func delaying(r *rig) map[string]consumer.Options {
-	do := options("c", nil)
-	do.Routes = []consumer.Route{consumer.Do("Placed", func(ctx context.Context, e consumer.Event[string]) error {
-		return r.db.Update(ctx, func(tx *store.Tx) error { return effect(ctx, tx, "c", e) })
-	})}
-	do.Concurrency = 1
-	return map[string]consumer.Options{"apply": polling(options("c", failing("c", fine)), time.Minute), "do": polling(do, time.Minute)}
+// recordingOptionsOfKind returns options whose "apply" or "do" handler records effects.
+func recordingOptionsOfKind(f *consumerFixture, kind string) consumer.Options {
+	opts := withPoll(recordingOptions("c"), time.Minute)
+	if kind == "do" {
+		opts.Concurrency = 1
+		opts.Routes = []consumer.Route{consumer.Do("Placed", func(ctx context.Context, e placedEvent) error {
+			return f.db.Update(ctx, func(tx *store.Tx) error { return recordEffect(ctx, tx, "c", e) })
+		})}
+	}
+	return opts
 }
 
 // TestDelayedEvent: it is not delivered before its time, and then at once. Later
@@ -46,43 +41,52 @@ func TestDelayedEvent(t *testing.T) {
 	for _, kind := range []string{"apply", "do"} {
 		t.Run(kind, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := newRig(t, store.Options{})
-				r.append("a")
-				wait := r.delayed("a", time.Hour)
+				f := newFixture(t)
+				f.appendPlaced("a")
+				inOneHour := f.appendDelayed("a", time.Hour)
 				due := time.Now().Add(time.Hour)
-				r.append("b", "a", "b")
-				r.delayed("b", -time.Hour) // long over
-				for i := range 40 {        // enough for inbox rows by the run, with one in their middle
-					r.append(fmt.Sprint("c", i, "v"))
+				f.appendPlaced("b", "a", "b")
+				f.appendDelayed("b", -time.Hour) // long over
+				for i := range 40 {              // enough for inbox rows by the run, with one in their middle
+					f.appendPlaced(fmt.Sprint("c", i, "v"))
 				}
-				late := r.delayed("d", 2*time.Hour)
-				last := r.append("d")
-				c, stop := r.run(down{}, delaying(r)[kind])
-				require.NoError(t, r.wait(c, r.append("z")))
-				err := r.wait(c, wait)
+				inTwoHours := f.appendDelayed("d", 2*time.Hour)
+				last := f.appendPlaced("d")
+
+				// Only the delayed events and those behind them wait.
+				const undelayed = 45 // a1, three of b, forty of c, and z
+				c, stop := f.run(unavailableSource{}, recordingOptionsOfKind(f, kind))
+				require.NoError(t, f.waitApplied(c, f.appendPlaced("z")))
+				err := f.waitApplied(c, inOneHour)
 				require.ErrorIs(t, err, consumer.ErrParked)
 				require.ErrorContains(t, err, "is delayed at consumer c: waits for its time")
-				require.ErrorIs(t, r.wait(c, last), consumer.ErrParked)
-				const others = `SELECT group_concat(aggregate || version, ' ' ORDER BY aggregate, n) FROM effects WHERE aggregate IN ('a', 'b', 'd')`
-				r.eventually("a1 b1 b2 b3", others)
-				r.eventually("45", `SELECT count(*) FROM effects`)
-				r.eventually("45", `SELECT count(*) FROM outlog_inbox`)
-				r.eventually("delayed0 blocked0 delayed0 blocked0", `SELECT group_concat(state || attempts, ' ' ORDER BY position) FROM outlog_parked`)
+				require.ErrorIs(t, f.waitApplied(c, last), consumer.ErrParked)
+				const selectEffects = `SELECT group_concat(aggregate || version, ' ' ORDER BY aggregate, n) FROM effects
+					WHERE aggregate IN ('a', 'b', 'd')`
+				f.waitForValue("a1 b1 b2 b3", selectEffects)
+				f.waitForCount(undelayed, `effects`)
+				f.waitForCount(undelayed, `outlog_inbox`)
+				f.waitForValue("delayed0 blocked0 delayed0 blocked0", `SELECT group_concat(state
+					|| attempts, ' ' ORDER BY position) FROM outlog_parked`)
 				stop()
 
-				c, _ = r.run(down{}, delaying(r)[kind])
+				// After a restart, the event waits until its last millisecond.
+				c, _ = f.run(unavailableSource{}, recordingOptionsOfKind(f, kind))
 				time.Sleep(time.Until(due) - time.Millisecond)
 				synctest.Wait()
-				r.eventually("45", `SELECT count(*) FROM effects`)
+				f.waitForCount(undelayed, `effects`)
+
 				time.Sleep(2 * time.Millisecond)
-				require.NoError(t, r.wait(c, wait))
+				require.NoError(t, f.waitApplied(c, inOneHour))
 				require.Less(t, time.Since(due), time.Second)
-				r.eventually("a1 a2 a3 b1 b2 b3", others)
-				require.Less(t, c.Status().Latency.Sum, 1.5*3600, "only the blocked event's hour counts as latency, not the delayed one's")
-				require.ErrorIs(t, r.wait(c, late), consumer.ErrParked)
+				f.waitForValue("a1 a2 a3 b1 b2 b3", selectEffects)
+				require.Less(t, c.Status().Latency.Sum, 1.5*3600,
+					"only the blocked event's hour counts as latency, not the delayed one's")
+				require.ErrorIs(t, f.waitApplied(c, inTwoHours), consumer.ErrParked)
+
 				time.Sleep(time.Hour)
-				require.NoError(t, r.wait(c, late))
-				r.eventually("a1 a2 a3 b1 b2 b3 d1 d2", others)
+				require.NoError(t, f.waitApplied(c, inTwoHours))
+				f.waitForValue("a1 a2 a3 b1 b2 b3 d1 d2", selectEffects)
 				require.Zero(t, c.Status().Failed)
 			})
 		})
@@ -93,22 +97,25 @@ func TestDelayedEvent(t *testing.T) {
 // still waits for it.
 func TestDelayedBehindAFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		r.append("a")
-		wait := r.delayed("a", time.Hour)
+		f := newFixture(t)
+		f.appendPlaced("a")
+		inOneHour := f.appendDelayed("a", time.Hour)
 		tries := 0
-		c, _ := r.run(down{}, polling(options("c", failing("c", func(consumer.Event[string]) error {
-			if tries++; tries < 3 {
+		c, _ := f.run(unavailableSource{}, withPoll(applyOptions("c", recordThen("c", func(placedEvent) error {
+			tries++
+			if tries < 3 {
 				return fmt.Errorf("not yet")
 			}
 			return nil
 		})), time.Minute))
+
 		time.Sleep(30 * time.Minute)
-		r.eventually("a1", `SELECT group_concat(aggregate || version) FROM effects`)
-		r.eventually("delayed", `SELECT state FROM outlog_parked`)
+		f.waitForValue("a1", `SELECT group_concat(aggregate || version) FROM effects`)
+		f.waitForValue("delayed", `SELECT state FROM outlog_parked`)
+
 		time.Sleep(31 * time.Minute)
-		require.NoError(t, r.wait(c, wait))
-		r.eventually("a1,a2", `SELECT group_concat(aggregate || version) FROM effects`)
+		require.NoError(t, f.waitApplied(c, inOneHour))
+		f.waitForValue("a1,a2", `SELECT group_concat(aggregate || version) FROM effects`)
 		require.Equal(t, 4, tries)
 	})
 }
@@ -117,11 +124,17 @@ func TestDelayedBehindAFailure(t *testing.T) {
 // Otherwise the event would be reported as failing for an hour.
 func TestFailsSinceItFailed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		r.delayed("a", time.Hour)
-		r.run(down{}, polling(options("c", failing("c", func(consumer.Event[string]) error { return fmt.Errorf("no") })), time.Minute))
+		f := newFixture(t)
+		f.appendDelayed("a", time.Hour)
+
+		f.run(unavailableSource{}, withPoll(applyOptions("c", recordThen("c", func(placedEvent) error {
+			return fmt.Errorf("no")
+		})), time.Minute))
 		time.Sleep(time.Hour + 10*time.Second)
-		r.eventually("1 1", `SELECT format('%d %d', attempts > 1, (parked_at - created_at) / 3600000000) FROM outlog_parked JOIN outbox USING (event_id)`)
+
+		f.waitForCount(1, `outlog_parked WHERE attempts > 1`)
+		micros := f.queryInt(`SELECT parked_at - created_at FROM outlog_parked JOIN outbox USING (event_id)`)
+		require.Equal(t, time.Hour, (time.Duration(micros) * time.Microsecond).Truncate(time.Hour))
 	})
 }
 
@@ -129,28 +142,34 @@ func TestFailsSinceItFailed(t *testing.T) {
 func TestDelayedWhenTheClockStepsBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var back time.Duration
-		r := newRig(t, store.Options{Now: func() time.Time { return time.Now().Add(-back) }})
-		wait := r.delayed("a", time.Hour)
-		_, stop := r.run(down{}, polling(options("c", failing("c", fine)), time.Minute))
-		r.eventually("delayed", `SELECT state FROM outlog_parked`)
+		f := newFixtureWithStore(t, store.Options{Now: func() time.Time { return time.Now().Add(-back) }})
+		inOneHour := f.appendDelayed("a", time.Hour)
+		_, stop := f.run(unavailableSource{}, withPoll(recordingOptions("c"), time.Minute))
+		f.waitForValue("delayed", `SELECT state FROM outlog_parked`)
 		stop()
+
 		back = 5 * time.Hour
-		c, _ := r.run(down{}, polling(options("c", failing("c", fine)), time.Minute))
+		c, _ := f.run(unavailableSource{}, withPoll(recordingOptions("c"), time.Minute))
 		time.Sleep(5 * time.Hour)
-		r.eventually("delayed", `SELECT state FROM outlog_parked`)
+		f.waitForValue("delayed", `SELECT state FROM outlog_parked`)
+
 		time.Sleep(61 * time.Minute)
-		require.NoError(t, r.wait(c, wait))
+		require.NoError(t, f.waitApplied(c, inOneHour))
 	})
 }
 
 // TestDamagedNotBeforeIsDead: plain SQL can append an event whose not_before is not a time.
 func TestDamagedNotBeforeIsDead(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.exec(`INSERT INTO outbox (event_id, aggregate_type, aggregate_id, aggregate_version, previous_position, type, payload, headers, created_at)
+	f := newFixture(t)
+	f.exec(`INSERT INTO outbox
+		(event_id, aggregate_type, aggregate_id, aggregate_version, previous_position, type, payload, headers, created_at)
 		VALUES ('01JZZZZZZZZZZZZZZZZZZZZZZ1', 'order', 'a', 1, 0, 'Placed', x'226122', '{"not_before":"soon"}', 0)`)
-	c, _ := r.run(down{}, options("c", failing("c", fine)))
-	require.NoError(t, r.wait(c, r.append("b")))
-	r.eventually("dead1", `SELECT state || attempts FROM outlog_parked WHERE last_error LIKE '%header not_before of event%cannot parse%'`)
+
+	c, _ := f.run(unavailableSource{}, recordingOptions("c"))
+	require.NoError(t, f.waitApplied(c, f.appendPlaced("b")))
+
+	f.waitForValue("dead1", `SELECT state || attempts FROM outlog_parked
+		WHERE last_error LIKE '%header not_before of event%cannot parse%'`)
 }
 
 // TestClockMovesDuringACheckpoint moves a test's clock just after the dispatcher has found nothing due.
@@ -159,18 +178,21 @@ func TestClockMovesDuringACheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		var elapsed atomic.Int64
-		r := newRig(t, store.Options{Now: func() time.Time { return start.Add(time.Duration(elapsed.Load())) }})
-		position := r.delayed("a", time.Minute)
+		f := newFixtureWithStore(t, store.Options{Now: func() time.Time {
+			return start.Add(time.Duration(elapsed.Load()))
+		}})
+		position := f.appendDelayed("a", time.Minute)
 
-		o := options("c", nil)
-		o.Routes = []consumer.Route{consumer.Do("Placed", func(context.Context, consumer.Event[string]) error { return nil })}
-		o.Failpoint = func(point string) error {
+		opts := baseOptions("c")
+		opts.Routes = []consumer.Route{doRoute(succeed)}
+		opts.Failpoint = func(point string) error {
 			if point == "consumer.after-handler" {
 				elapsed.Store(int64(time.Hour))
 			}
 			return nil
 		}
-		r.run(down{}, o)
-		r.eventually("1", `SELECT count(*) FROM outlog_inbox WHERE position = ?`, position)
+
+		f.run(unavailableSource{}, opts)
+		f.waitForCount(1, `outlog_inbox WHERE position = ?`, position)
 	})
 }

@@ -20,84 +20,110 @@ import (
 	"outlog/internal/base/failpoint"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
-	"outlog/outbox"
 	"outlog/store"
 )
 
-// sender is a target's sender that keeps the positions which it has accepted.
-type sender struct {
+// fakeSender stands in for a target's sender, and records the positions that it accepts.
+type fakeSender struct {
 	mu       sync.Mutex
-	answer   func(events []dispatch.Event) (time.Duration, dispatch.Result) // called under mu
+	respond  func(events []dispatch.Event) (time.Duration, dispatch.Result) // called under mu
 	accepted []int64
 	refused  int
 }
 
 var delivered = dispatch.Result{Verdict: dispatch.Delivered}
 
-func (s *sender) Send(_ context.Context, events []dispatch.Event) dispatch.Result {
-	s.mu.Lock()
-	took, r := s.answer(events)
-	for i := 0; r.OK() && i < len(events); i++ {
-		s.accepted = append(s.accepted, events[i].Position)
+// newAcceptingSender returns a sender that accepts every call after a latency.
+func newAcceptingSender(latency time.Duration) *fakeSender {
+	accept := func([]dispatch.Event) (time.Duration, dispatch.Result) { return latency, delivered }
+	return &fakeSender{respond: accept}
+}
+
+func (sender *fakeSender) Send(_ context.Context, events []dispatch.Event) dispatch.Result {
+	sender.mu.Lock()
+	latency, result := sender.respond(events)
+	if result.OK() {
+		for _, e := range events {
+			sender.accepted = append(sender.accepted, e.Position)
+		}
+	} else {
+		sender.refused++
 	}
-	if !r.OK() {
-		s.refused++
+	sender.mu.Unlock()
+
+	time.Sleep(latency)
+	return result
+}
+
+func (sender *fakeSender) counts() (accepted, refused int) {
+	sender.mu.Lock()
+	defer sender.mu.Unlock()
+	return len(sender.accepted), sender.refused
+}
+
+func (sender *fakeSender) positions() []int64 {
+	sender.mu.Lock()
+	defer sender.mu.Unlock()
+	return slices.Clone(sender.accepted)
+}
+
+// Batch sizes for targetOptions.
+const (
+	unbatched  = 1
+	largeBatch = 100
+)
+
+const targetMaxAttempts = 3
+
+// targetOptions returns the options of a target with the default schedule.
+func targetOptions(sender *fakeSender, batch int, types ...string) consumer.Options {
+	return targetOptionsWithAttempts(targetMaxAttempts, sender, batch, types...)
+}
+
+func targetOptionsWithAttempts(attempts int, sender *fakeSender, batch int, types ...string) consumer.Options {
+	opts := withPoll(baseOptions("c"), time.Second)
+	schedule := dispatch.Schedule{
+		Types:       types,
+		Concurrency: 8,
+		Batch:       batch,
+		MaxAttempts: attempts,
+		BackoffMin:  10 * time.Second,
+		BackoffMax:  time.Hour,
 	}
-	s.mu.Unlock()
-	time.Sleep(took)
-	return r
-}
-
-func (s *sender) counts() (accepted, refused int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.accepted), s.refused
-}
-
-func (s *sender) positions() []int64 {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Clone(s.accepted)
-}
-
-// sending returns the options of a target with the default schedule.
-func sending(s *sender, batch int, types ...string) consumer.Options {
-	return sendingUpTo(3, s, batch, types...)
-}
-
-func sendingUpTo(attempts int, s *sender, batch int, types ...string) consumer.Options {
-	o := polling(options("c", nil), time.Second)
-	o.OutOfProcess, o.Routes = true, []consumer.Route{consumer.Dispatched(&dispatch.Settings{Sender: s,
-		Schedule: dispatch.Schedule{Types: types, Concurrency: 8, Batch: batch, MaxAttempts: attempts, BackoffMin: 10 * time.Second, BackoffMax: time.Hour}})}
-	return o
+	opts.OutOfProcess = true
+	opts.Routes = []consumer.Route{consumer.Dispatched(&dispatch.Settings{Sender: sender, Schedule: schedule})}
+	return opts
 }
 
 // TestBatchSizeIsRemembered: batches that time out shrink, without using up an attempt, and stay small.
 func TestBatchSizeIsRemembered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		s := &sender{answer: func(events []dispatch.Event) (time.Duration, dispatch.Result) {
-			if len(events) > 30 {
+		const backlogSize, largestAccepted = 2000, 30
+		f := newFixture(t)
+		sender := &fakeSender{respond: func(events []dispatch.Event) (time.Duration, dispatch.Result) {
+			if len(events) > largestAccepted {
 				return 300 * time.Millisecond, dispatch.Result{Status: "timed out", TooLarge: true}
 			}
 			return time.Duration(len(events)) * 10 * time.Millisecond, delivered
 		}}
-		r.append(slices.Repeat([]string{"a"}, 2000)...)
-		r.run(nil, sending(s, 100))
+		f.appendPlaced(slices.Repeat([]string{"a"}, backlogSize)...)
+
+		f.run(nil, targetOptions(sender, largeBatch))
 		time.Sleep(25 * time.Second)
-		require.Equal(t, 2000, r.count(`outlog_inbox`))
-		_, refused := s.counts()
-		require.Equal(t, 2, refused)
-		require.Zero(t, r.count(`outlog_attempts`))
+
+		require.Equal(t, backlogSize, f.count(`outlog_inbox`))
+		_, refused := sender.counts()
+		require.Equal(t, 2, refused, "two halvings make a batch small enough")
+		require.Zero(t, f.count(`outlog_attempts`))
 	})
 }
 
-// TestClosedConnectionIsBlamedOnOneEvent, and on none while no other event succeeds.
+// An event that makes the receiver close the connection uses attempts, but only once other events succeed.
 func TestClosedConnectionIsBlamedOnOneEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
+		f := newFixture(t)
 		var closedAt time.Time
-		s := &sender{answer: func(events []dispatch.Event) (time.Duration, dispatch.Result) {
+		sender := &fakeSender{respond: func(events []dispatch.Event) (time.Duration, dispatch.Result) {
 			if events[0].AggregateID == "bad" {
 				closedAt = time.Now()
 			}
@@ -106,212 +132,256 @@ func TestClosedConnectionIsBlamedOnOneEvent(t *testing.T) {
 			}
 			return time.Millisecond, delivered
 		}}
-		r.append("bad")
-		r.run(nil, sending(s, 1))
+
+		f.appendPlaced("bad")
+		f.run(nil, targetOptions(sender, unbatched))
 		time.Sleep(10 * time.Minute)
-		require.Zero(t, r.count(`outlog_attempts`))
-		for range 300 {
-			r.append(named("good", 5)...)
+		require.Zero(t, f.count(`outlog_attempts`))
+
+		const rounds, goodAggregates = 300, 5
+		for range rounds {
+			f.appendPlaced(numberedIDs("good", goodAggregates)...)
 			time.Sleep(time.Second)
 		}
-		require.Equal(t, 1500, r.count(`outlog_inbox`))
-		require.Equal(t, 3, r.count(`outlog_attempts WHERE position = 1`))
-		require.Equal(t, 3, r.count(`outlog_attempts`))
+		require.Equal(t, rounds*goodAggregates, f.count(`outlog_inbox`))
+		require.Equal(t, targetMaxAttempts, f.count(`outlog_attempts WHERE position = 1`))
+		require.Equal(t, targetMaxAttempts, f.count(`outlog_attempts`))
 	})
 }
 
-// backlog parks ten events of an aggregate behind one that fails, and returns a sender that accepts all.
-func backlog(r *rig) *sender {
-	r.append(slices.Repeat([]string{"a"}, 10)...)
-	r.cancelled("a")
-	s := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) { return 0, dispatch.Result{} }}
-	_, stop := r.run(nil, sending(s, 1))
-	r.eventually("11", `SELECT count(*) FROM outlog_parked`)
+// cancelledPosition is the position of the last event of parkBacklog.
+const cancelledPosition = 11
+
+// parkBacklog parks ten Placed events and a Cancelled event of one aggregate, by failing the first.
+// It returns a sender that accepts everything.
+func parkBacklog(f *consumerFixture) *fakeSender {
+	f.appendPlaced(slices.Repeat([]string{"a"}, 10)...)
+	f.appendCancelled("a")
+	sender := &fakeSender{respond: func([]dispatch.Event) (time.Duration, dispatch.Result) { return 0, dispatch.Result{} }}
+	_, stop := f.run(nil, targetOptions(sender, unbatched))
+	f.waitForCount(11, `outlog_parked`)
 	stop()
-	return &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) { return 0, delivered }}
+	return newAcceptingSender(0)
 }
 
-// TestNarrowerTypesApplyToParkedEvents, and wider ones leave them out.
+// Removing a type from a target drops its parked events. Adding the type again does not bring them back.
 func TestNarrowerTypesApplyToParkedEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		s := backlog(r)
+		f := newFixture(t)
+		sender := parkBacklog(f)
+
 		for _, types := range []string{"Cancelled", "*"} {
-			_, stop := r.run(nil, sending(s, 1, types))
+			_, stop := f.run(nil, targetOptions(sender, unbatched, types))
 			time.Sleep(time.Second)
 			stop()
-			require.Equal(t, []int64{11}, s.positions())
-			require.Zero(t, r.count(`outlog_parked`))
+			require.Equal(t, []int64{cancelledPosition}, sender.positions())
+			require.Zero(t, f.count(`outlog_parked`))
 		}
 	})
 }
 
-// TestNarrowerTypesAndALateEvent: it was not waiting when the types changed, as if it had been in
-// flight. It is left out, unless an operator has redriven it.
+// An event of a removed type becomes due only after the types have changed, as if it had been in flight.
 func TestNarrowerTypesAndALateEvent(t *testing.T) {
-	for _, redriven := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
-			r := newRig(t, store.Options{})
-			s, want := backlog(r), []int64{11}
-			r.exec(`UPDATE outlog_parked SET state = 'dead' WHERE position = 1`)
-			_, stop := r.run(nil, sending(s, 1, "Cancelled"))
-			time.Sleep(time.Second)
-			if redriven {
-				stop()
-				_, err := admin.Redrive(t.Context(), r.db, admin.Selector{Consumer: "c"}, "")
-				require.NoError(t, err)
-				want = []int64{1, 11}
-				_, stop = r.run(nil, sending(s, 1, "Cancelled"))
-			} else {
-				r.exec(`UPDATE outlog_parked SET state = 'retrying' WHERE position = 1`)
-			}
-			time.Sleep(time.Minute)
-			stop()
-			require.Equal(t, want, s.positions())
-		})
+	startNarrowed := func(f *consumerFixture) (sender *fakeSender, stop func()) {
+		sender = parkBacklog(f)
+		f.exec(`UPDATE outlog_parked SET state = 'dead' WHERE position = 1`)
+		_, stop = f.run(nil, targetOptions(sender, unbatched, "Cancelled"))
+		time.Sleep(time.Second)
+		return sender, stop
 	}
+
+	runInBubble(t, "is left out", func(t *testing.T) {
+		f := newFixture(t)
+		sender, stop := startNarrowed(f)
+
+		f.exec(`UPDATE outlog_parked SET state = 'retrying' WHERE position = 1`)
+		time.Sleep(time.Minute)
+		stop()
+
+		require.Equal(t, []int64{cancelledPosition}, sender.positions())
+	})
+
+	runInBubble(t, "is sent after a redrive", func(t *testing.T) {
+		f := newFixture(t)
+		sender, stop := startNarrowed(f)
+		stop()
+
+		_, err := admin.Redrive(t.Context(), f.db, admin.Selector{Consumer: "c"}, "")
+		require.NoError(t, err)
+		_, stop = f.run(nil, targetOptions(sender, unbatched, "Cancelled"))
+		time.Sleep(time.Minute)
+		stop()
+
+		require.Equal(t, []int64{1, cancelledPosition}, sender.positions())
+	})
 }
 
 // TestResetToNowSkipsParkedEvents: the console sends the position of the head for "now".
 func TestResetToNowSkipsParkedEvents(t *testing.T) {
-	for _, now := range []string{"now", "11"} {
-		synctest.Test(t, func(t *testing.T) {
-			r := newRig(t, store.Options{})
-			s := backlog(r)
-			r.run(nil, sending(s, 1))
-			require.NoError(t, r.reset(now))
-			r.append("a")
+	for _, now := range []string{"now", fmt.Sprint(cancelledPosition)} {
+		runInBubble(t, "to "+now, func(t *testing.T) {
+			f := newFixture(t)
+			sender := parkBacklog(f)
+			f.run(nil, targetOptions(sender, unbatched))
+
+			require.NoError(t, f.reset(now))
+			next := f.appendPlaced("a")
 			time.Sleep(time.Minute)
-			require.Equal(t, []int64{12}, s.positions())
+
+			require.Equal(t, []int64{next}, sender.positions())
 		})
 	}
 }
 
-// TestNoCallAfterPause although the dispatcher's own goroutine has not seen the pause.
+// No call starts after Pause has returned, even if the dispatcher's goroutine has not seen the pause yet.
 func TestNoCallAfterPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		s := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) { return time.Millisecond, delivered }}
-		r.append(slices.Repeat([]string{"a"}, 500)...)
-		o, slow := sending(s, 1), atomic.Bool{}
-		o.Failpoint = failpoint.At(failpoint.ConsumerAfterCommit, 0, func() error {
+		f := newFixture(t)
+		sender := newAcceptingSender(time.Millisecond)
+		f.appendPlaced(slices.Repeat([]string{"a"}, 500)...)
+		opts := targetOptions(sender, unbatched)
+		var slow atomic.Bool
+		opts.Failpoint = failpoint.At(failpoint.ConsumerAfterCommit, 0, func() error {
 			if slow.CompareAndSwap(false, true) {
 				time.Sleep(time.Second)
 			}
 			return nil
 		})
-		r.run(nil, o)
+		f.run(nil, opts)
 		time.Sleep(200 * time.Millisecond)
-		_, err := admin.Pause(t.Context(), r.db, "c", "")
+
+		_, err := admin.Pause(t.Context(), f.db, "c", "")
 		require.NoError(t, err)
-		before, _ := s.counts()
+		before, _ := sender.counts()
 		time.Sleep(5 * time.Second)
-		after, _ := s.counts()
+
+		after, _ := sender.counts()
 		require.Equal(t, before, after)
-		require.Equal(t, after, r.count(`outlog_inbox`))
+		require.Equal(t, after, f.count(`outlog_inbox`))
 	})
 }
 
-// TestLongLineKeepsNoOtherOut: an aggregate that fills the window gets rows only if another one waits.
-func TestLongLineKeepsNoOtherOut(t *testing.T) {
+// The events of an aggregate that fills the read window are parked only when another aggregate waits behind
+// them.
+func TestLongAggregateQueueBlocksNoOther(t *testing.T) {
 	testkit.OnlyWhole(t)
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		s := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) { return 100 * time.Millisecond, delivered }}
-		r.append(slices.Repeat([]string{"long"}, 9000)...)
-		r.run(nil, sending(s, 1))
+		f := newFixture(t)
+		sender := newAcceptingSender(100 * time.Millisecond)
+		f.appendPlaced(slices.Repeat([]string{"long"}, 9000)...)
+
+		f.run(nil, targetOptions(sender, unbatched))
 		time.Sleep(time.Second)
-		require.Zero(t, r.count(`outlog_parked`))
-		other := r.append("other")
+		require.Zero(t, f.count(`outlog_parked`))
+
+		other := f.appendPlaced("other")
 		time.Sleep(time.Second)
-		require.Equal(t, 1, r.count(fmt.Sprint(`outlog_inbox WHERE position = `, other)))
+		require.Equal(t, 1, f.count(fmt.Sprint(`outlog_inbox WHERE position = `, other)))
 	})
 }
 
-// TestBatchPassesNoDeadEvent that an operator has put between two blocked ones.
+// A batch ends before a dead event that an operator has put between two blocked ones.
 func TestBatchPassesNoDeadEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		s := backlog(r)
-		r.exec(`UPDATE outlog_parked SET attempts = 0, failed_at = 0, next_attempt_at = 0, state = iif(position = 4, 'dead', state)`)
-		r.run(nil, sending(s, 100))
+		f := newFixture(t)
+		sender := parkBacklog(f)
+		f.exec(`UPDATE outlog_parked SET attempts = 0, failed_at = 0,
+			next_attempt_at = 0, state = iif(position = 4, 'dead', state)`)
+
+		f.run(nil, targetOptions(sender, largeBatch))
 		time.Sleep(time.Minute)
-		require.Equal(t, []int64{1, 2, 3}, s.positions())
+
+		require.Equal(t, []int64{1, 2, 3}, sender.positions())
 	})
 }
 
 // TestClaimedEventsWaitForTheDisk: a transaction may park events that are not on disk yet.
 func TestClaimedEventsWaitForTheDisk(t *testing.T) {
 	var syncs atomic.Int64
-	db, err := store.Open(t.Context(), store.Options{Failpoint: failpoint.At(failpoint.StoreSync, 0, func() error { syncs.Add(1); return nil }), Path: emptyDB(t), Synchronous: "NORMAL"})
-	require.NoError(t, err)
-	events, err := outbox.Open(t.Context(), db)
-	require.NoError(t, err)
-	r := rigOn(t, db, events)
-	r.append("a", "a", "a")
-	require.NoError(t, db.Durable(1))
-	r.exec(`INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at) VALUES ('c', 4, 0, '["*"]', 0, 0)`)
-	r.append("a")
-	r.exec(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, next_attempt_at, parked_at)
-		SELECT 'c', event_id, position, aggregate_type, aggregate_id, iif(position = 1, 'retrying', 'blocked'), 0, 0 FROM outbox`)
+	countSync := failpoint.At(failpoint.StoreSync, 0, func() error {
+		syncs.Add(1)
+		return nil
+	})
+	f := newFixtureWithStore(t, store.Options{Failpoint: countSync})
+	f.appendPlaced("a", "a", "a")
+	require.NoError(t, f.db.Durable(1))
+	f.exec(`INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at)
+		VALUES ('c', 4, 0, '["*"]', 0, 0)`)
+	f.appendPlaced("a")
+	f.exec(`INSERT INTO outlog_parked
+		(consumer, event_id, position, aggregate_type, aggregate_id, state, next_attempt_at, parked_at)
+		SELECT 'c', event_id, position, aggregate_type, aggregate_id, iif(position = 1, 'retrying', 'blocked'), 0, 0
+		FROM outbox`)
+
 	before := syncs.Load()
-	r.run(nil, sending(&sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) {
+	f.run(nil, targetOptions(&fakeSender{respond: func([]dispatch.Event) (time.Duration, dispatch.Result) {
 		if syncs.Load() == before {
 			t.Error("a batch was sent before its last event was on disk")
 		}
 		return 0, delivered
-	}}, 100))
-	r.eventually("4", `SELECT count(*) FROM outlog_inbox`)
+	}}, largeBatch))
+	f.waitForCount(4, `outlog_inbox`)
 }
 
-// TestRowsFirstWithoutATail: if the tail cannot be written, each success is stored before its aggregate continues.
-func TestRowsFirstWithoutATail(t *testing.T) {
+// TestUnwritableAckLog: if the ack log cannot be written, each success is stored
+// before its aggregate continues.
+func TestUnwritableAckLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		s := &sender{}
-		s.answer = func(events []dispatch.Event) (time.Duration, dispatch.Result) {
-			if stored := r.count(`outlog_inbox`); events[0].Position > 1 && int64(stored) != events[0].Position-1 {
+		f := newFixture(t)
+		sender := &fakeSender{}
+		sender.respond = func(events []dispatch.Event) (time.Duration, dispatch.Result) {
+			if stored := f.count(`outlog_inbox`); events[0].Position > 1 && int64(stored) != events[0].Position-1 {
 				t.Errorf("event %d was sent with %d stored", events[0].Position, stored)
 			}
 			return 0, delivered
 		}
-		_, stop := r.run(nil, sending(s, 1))
-		r.append("a")
+
+		_, stop := f.run(nil, targetOptions(sender, unbatched))
+		f.appendPlaced("a")
 		time.Sleep(time.Second)
-		tails, err := filepath.Glob(r.db.Path() + "-tail-*")
+		ackLogs, err := filepath.Glob(f.db.Path() + "-tail-*")
 		require.NoError(t, err)
-		require.Len(t, tails, 1)
+		require.Len(t, ackLogs, 1)
 		stop()
-		require.NoFileExists(t, tails[0])
-		r.run(nil, sending(s, 1))
+		require.NoFileExists(t, ackLogs[0])
+
+		// A directory takes the place of the ack log.
+		f.run(nil, targetOptions(sender, unbatched))
 		time.Sleep(time.Second)
-		require.NoError(t, os.Mkdir(tails[0], 0o700))
-		r.append(slices.Repeat([]string{"a"}, 20)...)
-		r.eventually("21", `SELECT count(*) FROM outlog_inbox`)
+		require.NoError(t, os.Mkdir(ackLogs[0], 0o700))
+		f.appendPlaced(slices.Repeat([]string{"a"}, 20)...)
+		f.waitForCount(21, `outlog_inbox`)
 	})
 }
 
 // TestFollowing: a handler finishes the next events of its aggregate together with its own.
 func TestFollowing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		r.append(slices.Repeat([]string{"a"}, 7)...)
-		var calls []string
-		r.run(nil, anyOptions(nil, func(ctx context.Context, e consumer.Event[[]byte]) error {
+		f := newFixture(t)
+		f.appendPlaced(slices.Repeat([]string{"a"}, 7)...)
+		var calls []string // for each call, the positions that it was offered
+		f.run(nil, doAnyOptions(nil, func(ctx context.Context, e consumer.Event[[]byte]) error {
 			call, response := fmt.Sprint(e.Position), consumer.Response{}
 			for next := range consumer.Following(ctx, 3) {
-				if call += fmt.Sprint(next.Position); len(response.Followers) < 2 {
-					response.Followers = append(response.Followers, consumer.Follower{ID: next.ID, Position: next.Position, Skipped: next.Position == 2})
+				call += fmt.Sprint(next.Position)
+				if len(response.Followers) < 2 {
+					response.Followers = append(response.Followers, consumer.Follower{
+						ID:       next.ID,
+						Position: next.Position,
+						Skipped:  next.Position == 2,
+					})
 				}
 			}
-			if consumer.Report(ctx, response); e.Position == 4 && e.Attempt == 1 {
-				calls = append(calls, call)
+			consumer.Report(ctx, response)
+			calls = append(calls, call)
+			if e.Position == 4 && e.Attempt == 1 {
 				return errors.New("once more")
 			}
-			calls = append(calls, call)
 			return nil
 		}))
-		r.eventually("7 1", `SELECT count(*) || ' ' || count(*) FILTER (WHERE applied_at = 0) FROM outlog_inbox`)
+
+		f.waitForCount(7, `outlog_inbox`)
+		require.Equal(t, 1, f.count(`outlog_inbox WHERE applied_at = 0`), "the skipped follower")
 		require.Equal(t, []string{"1234", "4567", "4", "567"}, calls)
 	})
 }

@@ -26,103 +26,123 @@ import (
 	"outlog/store"
 )
 
-// endpoint is where external effects go: it notes what it got, and whether two
-// calls for one aggregate or for one event were there at once.
-type endpoint struct {
-	mu      sync.Mutex
-	got     []string // aggregate and version, in the order of the calls
-	ids     []string
-	open    map[string]int
-	most    int // calls at once
-	clashes int
-	answer  func(ctx context.Context, e consumer.Event[string]) error
+// fakeEndpoint is the service that a Do handler calls. It records the calls and how they overlap.
+type fakeEndpoint struct {
+	mu          sync.Mutex
+	calls       []string // aggregate and version, such as "a1"
+	eventIDs    []string
+	inFlight    map[string]int // by aggregate
+	maxInFlight int
+	overlaps    int // calls that began during another call for their aggregate
+	respond     func(ctx context.Context, e placedEvent) error
 }
 
-func (p *endpoint) do(ctx context.Context, e consumer.Event[string]) error {
-	p.mu.Lock()
-	if p.open == nil {
-		p.open = map[string]int{}
+func (endpoint *fakeEndpoint) do(ctx context.Context, e placedEvent) error {
+	endpoint.mu.Lock()
+	if endpoint.inFlight == nil {
+		endpoint.inFlight = map[string]int{}
 	}
-	p.got = append(p.got, fmt.Sprint(e.AggregateID, e.AggregateVersion))
-	p.ids = append(p.ids, e.ID)
-	if p.open[e.AggregateID]++; p.open[e.AggregateID] > 1 {
-		p.clashes++
+	endpoint.calls = append(endpoint.calls, fmt.Sprint(e.AggregateID, e.AggregateVersion))
+	endpoint.eventIDs = append(endpoint.eventIDs, e.ID)
+	if endpoint.inFlight[e.AggregateID]++; endpoint.inFlight[e.AggregateID] > 1 {
+		endpoint.overlaps++
 	}
-	n := 0
-	for _, o := range p.open {
-		n += o
+	total := 0
+	for _, calls := range endpoint.inFlight {
+		total += calls
 	}
-	p.most = max(p.most, n)
-	p.mu.Unlock()
+	endpoint.maxInFlight = max(endpoint.maxInFlight, total)
+	endpoint.mu.Unlock()
+
 	defer func() {
-		p.mu.Lock()
-		p.open[e.AggregateID]--
-		p.mu.Unlock()
+		endpoint.mu.Lock()
+		endpoint.inFlight[e.AggregateID]--
+		endpoint.mu.Unlock()
 	}()
-	if p.answer == nil {
+
+	if endpoint.respond == nil {
 		return nil
 	}
-	return p.answer(ctx, e)
+	return endpoint.respond(ctx, e)
 }
 
-func (p *endpoint) of(aggregate string) (out []string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, g := range p.got {
-		if strings.HasPrefix(g, aggregate) {
-			out = append(out, g)
+func (endpoint *fakeEndpoint) callsFor(aggregate string) (out []string) {
+	endpoint.mu.Lock()
+	defer endpoint.mu.Unlock()
+	for _, call := range endpoint.calls {
+		if strings.HasPrefix(call, aggregate) {
+			out = append(out, call)
 		}
 	}
 	return out
 }
 
-func doing(p *endpoint) consumer.Options {
-	o := options("c", nil)
-	o.Routes = []consumer.Route{consumer.Do("Placed", p.do)}
-	return o
+// newBlockingEndpoint returns an endpoint whose calls signal entered, and then wait for release.
+func newBlockingEndpoint() (endpoint *fakeEndpoint, entered, release chan struct{}) {
+	entered, release = make(chan struct{}, 10), make(chan struct{})
+	endpoint = &fakeEndpoint{respond: func(context.Context, placedEvent) error {
+		entered <- struct{}{}
+		<-release
+		return nil
+	}}
+	return endpoint, entered, release
 }
 
-// TestEffectsRunBesideEachOtherInOrder: at most Concurrency at once, those of
-// an aggregate one after the other, each once.
+// doOptions returns the options of a consumer that sends Placed events to endpoint.
+func doOptions(endpoint *fakeEndpoint) consumer.Options {
+	opts := baseOptions("c")
+	opts.Routes = []consumer.Route{consumer.Do("Placed", endpoint.do)}
+	return opts
+}
+
+// At most Concurrency handlers run at once. Each event is handled once, in the order of its aggregate.
 func TestEffectsRunBesideEachOtherInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		last := r.append("a", "b", "a", "c", "d", "a", "b", "e", "c", "c")
-		p := &endpoint{answer: func(context.Context, consumer.Event[string]) error { time.Sleep(time.Second); return nil }}
-		o := polling(doing(p), time.Minute)
-		o.Concurrency = 3
-		c, stop := r.run(down{}, o)
-		require.NoError(t, r.wait(c, last))
-		r.eventually("0", `SELECT count(*) FROM outlog_parked`)
+		f := newFixture(t)
+		last := f.appendPlaced("a", "b", "a", "c", "d", "a", "b", "e", "c", "c")
+		endpoint := &fakeEndpoint{respond: func(context.Context, placedEvent) error {
+			time.Sleep(time.Second)
+			return nil
+		}}
+		opts := withPoll(doOptions(endpoint), time.Minute)
+		opts.Concurrency = 3
+
+		c, stop := f.run(unavailableSource{}, opts)
+		require.NoError(t, f.waitApplied(c, last))
+		f.waitForCount(0, `outlog_parked`)
 		stop()
-		require.Zero(t, p.clashes)
-		require.Equal(t, 3, p.most)
-		require.Len(t, p.got, 10)
+
+		require.Zero(t, endpoint.overlaps)
+		require.Equal(t, opts.Concurrency, endpoint.maxInFlight)
+		require.Len(t, endpoint.calls, 10)
 		for _, a := range []string{"a", "b", "c", "d", "e"} {
-			require.True(t, slices.IsSorted(p.of(a)), "%v", p.of(a))
+			require.True(t, slices.IsSorted(endpoint.callsFor(a)), "%v", endpoint.callsFor(a))
 		}
 	})
 }
 
-// TestChainOfEffectsNeedsNoPolls: a hundred of one aggregate, and more than
-// there is room for at once.
+// A long queue of one aggregate, among more events than there are slots, is finished without waiting for a
+// poll.
 func TestChainOfEffectsNeedsNoPolls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
+		f := newFixture(t)
+		const chainLength = 100
 		var names []string
-		for i := range 300 {
+		for i := range chainLength {
 			names = append(names, "a", fmt.Sprint("k", i))
 		}
-		last := r.append(names[:200]...)
-		p := &endpoint{}
+		last := f.appendPlaced(names...)
+		endpoint := &fakeEndpoint{}
 		start := time.Now()
-		o := polling(doing(p), time.Minute)
-		o.Concurrency = 2
-		c, _ := r.run(down{}, o)
-		require.NoError(t, r.wait(c, last))
-		r.eventually("200", `SELECT count(*) FROM outlog_inbox`)
+		opts := withPoll(doOptions(endpoint), time.Minute)
+		opts.Concurrency = 2
+
+		c, _ := f.run(unavailableSource{}, opts)
+		require.NoError(t, f.waitApplied(c, last))
+		f.waitForCount(2*chainLength, `outlog_inbox`)
+
 		require.Less(t, time.Since(start), 2*time.Second)
-		require.Len(t, p.of("a"), 100)
+		require.Len(t, endpoint.callsFor("a"), chainLength)
 	})
 }
 
@@ -135,62 +155,70 @@ func TestEffectBehindAnOutage(t *testing.T) {
 		t.Skip("much work of one goroutine")
 	}
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
+		f := newFixture(t)
+		const aggregates, events = 50, 200
 		var names []string
-		for i := range 200 {
-			names = append(names, fmt.Sprint("k", i%50, "-"))
+		for i := range events {
+			names = append(names, fmt.Sprint("k", i%aggregates, "-"))
 		}
-		last := r.append(names...)
-		over := time.Now().Add(time.Hour)
-		p := &endpoint{answer: func(_ context.Context, e consumer.Event[string]) error {
+		last := f.appendPlaced(names...)
+		outageEnd := time.Now().Add(time.Hour)
+		endpoint := &fakeEndpoint{respond: func(_ context.Context, e placedEvent) error {
 			if e.Attempt != 1 {
 				panic("an attempt was counted")
 			}
-			if time.Now().Before(over) {
+			if time.Now().Before(outageEnd) {
 				return consumer.Outage(errors.New("connection refused"))
 			}
 			return nil
 		}}
-		c, _ := r.run(down{}, polling(doing(p), time.Minute))
+
+		c, _ := f.run(unavailableSource{}, withPoll(doOptions(endpoint), time.Minute))
 		time.Sleep(59 * time.Minute)
-		r.eventually("0 0 0", `SELECT (SELECT count(*) FROM outlog_attempts) || ' ' || (SELECT count(*) FROM outlog_parked WHERE state = 'dead' OR attempts > 0) || ' ' || (SELECT count(*) FROM outlog_inbox)`)
+		f.waitForCount(0, `outlog_attempts`)
+		require.Zero(t, f.count(`outlog_parked WHERE state = 'dead' OR attempts > 0`))
+		require.Zero(t, f.count(`outlog_inbox`))
 		require.Contains(t, c.Status().PausedReason, "connection refused")
-		p.mu.Lock()
-		asked := len(p.got)
-		p.got = nil
-		p.mu.Unlock()
-		require.Less(t, asked, 2000, "the pause holds back what was started, too")
+		endpoint.mu.Lock()
+		callsDuringOutage := len(endpoint.calls)
+		endpoint.calls = nil
+		endpoint.mu.Unlock()
+		require.Less(t, callsDuringOutage, 2000, "the pause holds back what was started, too")
+
 		time.Sleep(5 * time.Minute)
-		require.NoError(t, r.wait(c, last))
-		r.eventually("200", `SELECT count(*) FROM outlog_inbox`)
-		for i := range 50 {
-			a := fmt.Sprint("k", i, "-")
-			require.Equal(t, []string{a + "1", a + "2", a + "3", a + "4"}, p.of(a)[len(p.of(a))-4:])
+		require.NoError(t, f.waitApplied(c, last))
+		f.waitForCount(events, `outlog_inbox`)
+		for i := range aggregates {
+			id := fmt.Sprint("k", i, "-")
+			want := []string{id + "1", id + "2", id + "3", id + "4"}
+			calls := endpoint.callsFor(id)
+			require.Equal(t, want, calls[len(calls)-len(want):])
 		}
-		require.Zero(t, p.clashes)
+		require.Zero(t, endpoint.overlaps)
 	})
 }
 
 // TestOutageIsOneBackoff: an effect that still waits for the disk ends no outage.
 func TestOutageIsOneBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		slow := failpoint.At(failpoint.StoreSync, 0, func() error { time.Sleep(20 * time.Millisecond); return nil })
-		db, err := store.Open(t.Context(), store.Options{Failpoint: slow, Path: emptyDB(t), Synchronous: "NORMAL"})
-		require.NoError(t, err)
-		events, err := outbox.Open(t.Context(), db)
-		require.NoError(t, err)
-		r := rigOn(t, db, events)
+		slowSync := failpoint.At(failpoint.StoreSync, 0, func() error {
+			time.Sleep(20 * time.Millisecond)
+			return nil
+		})
+		f := newFixtureWithStore(t, store.Options{Failpoint: slowSync})
 		var out testkit.Lines
-		o := polling(doing(&endpoint{answer: func(context.Context, consumer.Event[string]) error {
+		opts := withPoll(doOptions(&fakeEndpoint{respond: func(context.Context, placedEvent) error {
 			time.Sleep(200 * time.Millisecond)
 			return consumer.Outage(errors.New("connection timed out"))
 		}}), time.Second)
-		o.Logger = slog.New(slog.NewTextHandler(&out, nil))
-		r.run(down{}, o)
+		opts.Logger = slog.New(slog.NewTextHandler(&out, nil))
+
+		f.run(unavailableSource{}, opts)
 		for i := range 60 {
-			r.append(fmt.Sprint("a", i))
+			f.appendPlaced(fmt.Sprint("a", i))
 			time.Sleep(250 * time.Millisecond)
 		}
+
 		require.Equal(t, 1, strings.Count(out.String(), "backing off after failures"))
 		require.NotContains(t, out.String(), "work has resumed")
 	})
@@ -200,20 +228,23 @@ func TestOutageIsOneBackoff(t *testing.T) {
 // dead letters, even if the handler does not return Outage.
 func TestDefaultsOutlastAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		r.append("a", "b", "c", "a", "b")
-		over := time.Now().Add(5 * time.Minute)
-		p := &endpoint{answer: func(context.Context, consumer.Event[string]) error {
-			if time.Now().Before(over) {
+		f := newFixture(t)
+		f.appendPlaced("a", "b", "c", "a", "b")
+		outageEnd := time.Now().Add(5 * time.Minute)
+		endpoint := &fakeEndpoint{respond: func(context.Context, placedEvent) error {
+			if time.Now().Before(outageEnd) {
 				return errors.New("connection refused")
 			}
 			return nil
 		}}
-		o := polling(doing(p), time.Minute)
-		o.BackoffMin, o.BackoffMax = 0, 0
-		r.run(down{}, o)
+		opts := withPoll(doOptions(endpoint), time.Minute)
+		opts.BackoffMin = 0
+		opts.BackoffMax = 0
+
+		f.run(unavailableSource{}, opts)
 		time.Sleep(time.Hour)
-		r.eventually("5", `SELECT count(*) FROM outlog_inbox`)
+
+		f.waitForCount(5, `outlog_inbox`)
 	})
 }
 
@@ -221,20 +252,24 @@ func TestDefaultsOutlastAnOutage(t *testing.T) {
 // not to blame for it.
 func TestEffectMeetsDatabaseTrouble(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		last := r.append("a")
+		f := newFixture(t)
+		last := f.appendPlaced("a")
+		const firstSuccessfulCall = 15
 		calls := 0
-		p := &endpoint{answer: func(ctx context.Context, _ consumer.Event[string]) error {
-			if calls++; calls >= 15 {
+		endpoint := &fakeEndpoint{respond: func(ctx context.Context, _ placedEvent) error {
+			calls++
+			if calls >= firstSuccessfulCall {
 				return nil
 			}
-			err := r.db.Update(ctx, func(tx *store.Tx) error { return fill(ctx, tx) })
+			err := f.db.Update(ctx, func(tx *store.Tx) error { return provokeFullDatabase(ctx, tx) })
 			return fmt.Errorf("note address: %w", err)
 		}}
-		c, _ := r.run(down{}, polling(doing(p), time.Minute))
+
+		c, _ := f.run(unavailableSource{}, withPoll(doOptions(endpoint), time.Minute))
 		time.Sleep(time.Hour)
-		require.NoError(t, r.wait(c, last))
-		r.eventually("0", `SELECT count(*) FROM outlog_attempts`)
+
+		require.NoError(t, f.waitApplied(c, last))
+		f.waitForCount(0, `outlog_attempts`)
 	})
 }
 
@@ -242,89 +277,101 @@ func TestEffectMeetsDatabaseTrouble(t *testing.T) {
 // for a locked database.
 func TestOwnPoolMeetsALockedDatabase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		own, err := sql.Open("sqlite", "file:"+r.db.Path())
+		f := newFixture(t)
+		own, err := sql.Open("sqlite", "file:"+f.db.Path())
 		require.NoError(t, err)
 		defer own.Close()
-		last := r.append("a")
+		last := f.appendPlaced("a")
+		const firstSuccessfulCall = 15
 		calls := 0
-		p := &endpoint{answer: func(ctx context.Context, _ consumer.Event[string]) (err error) {
-			if calls++; calls >= 15 {
+		endpoint := &fakeEndpoint{respond: func(ctx context.Context, _ placedEvent) (err error) {
+			calls++
+			if calls >= firstSuccessfulCall {
 				return nil
 			}
-			require.NoError(t, r.db.Update(ctx, func(*store.Tx) error { // another caller's transaction
+			require.NoError(t, f.db.Update(ctx, func(*store.Tx) error { // another caller's transaction
 				_, err = own.ExecContext(ctx, `DELETE FROM effects`)
 				return nil
 			}))
 			return fmt.Errorf("forget address: %w", err)
 		}}
-		c, stop := r.run(down{}, polling(doing(p), time.Minute))
+
+		c, stop := f.run(unavailableSource{}, withPoll(doOptions(endpoint), time.Minute))
 		defer stop()
 		time.Sleep(time.Hour)
-		require.NoError(t, r.wait(c, last))
-		require.Equal(t, 15, calls)
-		r.eventually("0", `SELECT count(*) FROM outlog_attempts`)
+
+		require.NoError(t, f.waitApplied(c, last))
+		require.Equal(t, firstSuccessfulCall, calls)
+		f.waitForCount(0, `outlog_attempts`)
 	})
 }
 
-// TestEffectFailuresAreRecorded: error, panic and Goexit of a Do handler.
+// An error, a panic and a Goexit in a Do handler each count as a failed attempt.
 func TestEffectFailuresAreRecorded(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.append("panic", "goexit", "error", "error")
-	p := &endpoint{answer: func(_ context.Context, e consumer.Event[string]) error { return trouble[e.AggregateID]() }}
-	o := doing(p)
-	o.MaxAttempts = 2
-	c, stop := r.run(down{}, o)
-	r.eventually("3", `SELECT count(*) FROM outlog_parked WHERE state = 'dead' AND attempts = 2`)
-	r.eventually("4", `SELECT count(*) FROM outlog_attempts WHERE stack <> '' AND (error LIKE '%with an error value%' OR error LIKE '%Goexit%')`)
-	r.eventually("blocked", `SELECT state FROM outlog_parked WHERE position = 4`)
+	f := newFixture(t)
+	f.appendPlaced("panic", "goexit", "error", "error")
+	endpoint := &fakeEndpoint{respond: func(_ context.Context, e placedEvent) error {
+		return handlerFailures[e.AggregateID]()
+	}}
+	opts := doOptions(endpoint)
+	opts.MaxAttempts = 2
+
+	c, stop := f.run(unavailableSource{}, opts)
+	f.waitForCount(3, `outlog_parked WHERE state = 'dead' AND attempts = 2`)
+	f.waitForCount(4, `outlog_attempts
+		WHERE stack <> '' AND (error LIKE '%with an error value%' OR error LIKE '%Goexit%')`)
+	f.waitForValue("blocked", `SELECT state FROM outlog_parked WHERE position = 4`)
 	stop()
-	require.Len(t, p.got, 6)
-	require.Eventually(t, func() bool { return c.Status().Failed == 6 }, testkit.Limit, time.Millisecond, "counted after the commit that others have seen")
-	require.Equal(t, uint64(6), c.Status().Handlers.Count)
+
+	const attempts = 3 * 2 // three events fail twice each
+	require.Len(t, endpoint.calls, attempts)
+	require.Eventually(t, func() bool {
+		return c.Status().Failed == attempts
+	}, testkit.Limit, time.Millisecond, "counted after the commit that others have seen")
+	require.Equal(t, uint64(attempts), c.Status().Handlers.Count)
 }
 
 // TestMixedRoutesKeepOrder: Apply and Do events of one aggregate wait for each
 // other.
 func TestMixedRoutesKeepOrder(t *testing.T) {
-	r := newRig(t, store.Options{})
+	f := newFixture(t)
 	var mu sync.Mutex
 	var got []string
-	note := func(e consumer.Event[string]) {
+	record := func(e placedEvent) {
 		mu.Lock()
 		got = append(got, fmt.Sprint(e.Type, e.AggregateVersion))
 		mu.Unlock()
 	}
-	o := options("c", failing("c", func(e consumer.Event[string]) error { note(e); return nil }))
-	o.Routes = append(o.Routes, consumer.Do("Mailed", func(_ context.Context, e consumer.Event[string]) error {
+	opts := applyOptions("c", recordThen("c", func(e placedEvent) error {
+		record(e)
+		return nil
+	}))
+	opts.Routes = append(opts.Routes, consumer.Do("Mailed", func(_ context.Context, e placedEvent) error {
 		if e.Attempt == 1 && e.AggregateVersion == 4 {
 			return errors.New("once more")
 		}
-		note(e)
+		record(e)
 		return nil
 	}))
-	require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
-		for _, typ := range []string{"Placed", "Mailed", "Placed", "Mailed", "Mailed", "Placed"} {
-			if _, err := r.log.Append(t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: "a", Type: typ, Data: ""}); err != nil {
-				return err
-			}
-		}
-		return nil
-	}))
-	_, stop := r.run(down{}, o)
-	r.eventually("6", `SELECT count(*) FROM outlog_inbox`)
+	for _, eventType := range []string{"Placed", "Mailed", "Placed", "Mailed", "Mailed", "Placed"} {
+		f.appendEvents(orderEvent("a", eventType))
+	}
+
+	_, stop := f.run(unavailableSource{}, opts)
+	f.waitForCount(6, `outlog_inbox`)
 	stop()
+
 	require.Equal(t, []string{"Placed1", "Mailed2", "Placed3", "Mailed4", "Mailed5", "Placed6"}, got)
 }
 
 // TestEffectIsCalledAgainAfterACrash: the process dies during an effect. The next one calls it
 // again, with the same id and attempt, but not the effect that had ended and was not stored.
 func TestEffectIsCalledAgainAfterACrash(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.append("a", "a", "a")
+	f := newFixture(t)
+	f.appendPlaced("a", "a", "a")
 	died := make(chan struct{})
 	var dies atomic.Bool
-	p := &endpoint{answer: func(ctx context.Context, e consumer.Event[string]) error {
+	endpoint := &fakeEndpoint{respond: func(ctx context.Context, e placedEvent) error {
 		if e.Attempt != 1 {
 			return errors.New("an attempt was counted")
 		}
@@ -334,22 +381,25 @@ func TestEffectIsCalledAgainAfterACrash(t *testing.T) {
 		}
 		return ctx.Err()
 	}}
-	o := doing(p)
-	o.Failpoint = failpoint.At(failpoint.ConsumerAfterHandler, 0, func() error { return errors.New("dead") })
-	o.DrainTimeout = 10 * time.Millisecond
-	_, stop := r.run(down{}, o)
+	opts := doOptions(endpoint)
+	opts.Failpoint = failpoint.At(failpoint.ConsumerAfterHandler, 0, func() error { return errors.New("dead") })
+	opts.DrainTimeout = 10 * time.Millisecond
+
+	_, stop := f.run(unavailableSource{}, opts)
 	testkit.Receive(t, died)
 	stop()
-	require.Zero(t, r.count(`outlog_inbox`))
-	require.Equal(t, []string{"a1", "a2"}, p.got)
-	r.exec(`UPDATE outlog_consumers SET running = 1`) // the state that a killed process leaves
-	o.Failpoint = nil
-	_, stop = r.run(down{}, o)
-	r.eventually("3", `SELECT count(*) FROM outlog_inbox`)
+	require.Zero(t, f.count(`outlog_inbox`))
+	require.Equal(t, []string{"a1", "a2"}, endpoint.calls)
+
+	f.markCrashed()
+	opts.Failpoint = nil
+	_, stop = f.run(unavailableSource{}, opts)
+	f.waitForCount(3, `outlog_inbox`)
 	stop()
-	require.Equal(t, []string{"a1", "a2", "a2", "a3"}, p.got)
-	require.Equal(t, p.ids[1], p.ids[2])
-	require.Zero(t, p.clashes)
+
+	require.Equal(t, []string{"a1", "a2", "a2", "a3"}, endpoint.calls)
+	require.Equal(t, endpoint.eventIDs[1], endpoint.eventIDs[2])
+	require.Zero(t, endpoint.overlaps)
 }
 
 // TestCommitThatReportsAnErrorLeavesNothingRunning: the batch that started an
@@ -357,236 +407,255 @@ func TestEffectIsCalledAgainAfterACrash(t *testing.T) {
 func TestCommitThatReportsAnErrorLeavesNothingRunning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var armed atomic.Bool
-		r := newRig(t, store.Options{Failpoint: func(point string) error {
+		f := newFixtureWithStore(t, store.Options{Failpoint: func(point string) error {
 			if point == "store.after-commit" && armed.CompareAndSwap(true, false) {
 				return errors.New("who knows")
 			}
 			return nil
 		}})
-		p := &endpoint{}
-		_, stop := r.run(down{}, doing(p))
-		r.eventually("1", `SELECT count(*) FROM outlog_consumers`)
-		r.exec(`UPDATE outlog_consumers SET paused = 1`)
-		r.append("a")
+		endpoint := &fakeEndpoint{}
+		_, stop := f.run(unavailableSource{}, doOptions(endpoint))
+		f.waitForCount(1, `outlog_consumers`)
+		f.exec(`UPDATE outlog_consumers SET paused = 1`)
+		f.appendPlaced("a")
 		time.Sleep(300 * time.Millisecond) // lets the consumer become idle
+
 		armed.Store(true)
-		_ = r.db.Update(t.Context(), func(tx *store.Tx) error { // the armed one, if the consumer was not faster
+		_ = f.db.Update(t.Context(), func(tx *store.Tx) error { // the armed one, if the consumer was not faster
 			_, err := tx.ExecContext(t.Context(), `UPDATE outlog_consumers SET paused = 0`)
 			return err
 		})
 		armed.Store(true)
-		r.eventually("1", `SELECT count(*) FROM outlog_inbox`)
+		f.waitForCount(1, `outlog_inbox`)
 		armed.Store(false)
 		stop()
 	})
 }
 
-// TestPausedConsumerBeginsNoEffect: those that wait for a slot wait longer.
+// A pause lets the running handler finish. Events that wait for a slot start only after the resume.
 func TestPausedConsumerBeginsNoEffect(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		r.append("a", "b", "c", "d")
-		entered, leave := make(chan struct{}, 10), make(chan struct{})
-		p := &endpoint{answer: func(context.Context, consumer.Event[string]) error { entered <- struct{}{}; <-leave; return nil }}
-		o := doing(p)
-		o.Concurrency = 1
-		c, _ := r.run(down{}, o)
+		f := newFixture(t)
+		f.appendPlaced("a", "b", "c", "d")
+		endpoint, entered, release := newBlockingEndpoint()
+		opts := doOptions(endpoint)
+		opts.Concurrency = 1
+		c, _ := f.run(unavailableSource{}, opts)
 		testkit.Receive(t, entered)
-		r.exec(`UPDATE outlog_consumers SET paused = 1`)
+
+		f.exec(`UPDATE outlog_consumers SET paused = 1`)
 		time.Sleep(2 * time.Second) // The status and the dispatcher notice the pause separately.
 		require.True(t, c.Status().Paused)
-		send(t, leave, struct{}{})
-		r.eventually("1 0", `SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked)`)
-		require.Len(t, p.got, 1)
-		close(leave)
-		r.exec(`UPDATE outlog_consumers SET paused = 0`)
-		r.eventually("4", `SELECT count(*) FROM outlog_inbox`)
+
+		send(t, release, struct{}{})
+		f.waitForCount(1, `outlog_inbox`)
+		require.Zero(t, f.count(`outlog_parked`))
+		require.Len(t, endpoint.calls, 1)
+
+		close(release)
+		f.exec(`UPDATE outlog_consumers SET paused = 0`)
+		f.waitForCount(4, `outlog_inbox`)
 	})
 }
 
 // TestRedrivenGoesFirst: under OnDead Skip, a dead event is redriven while a later one
 // of its aggregate waits for a slot. It goes first.
 func TestRedrivenGoesFirst(t *testing.T) {
-	r := newRig(t, store.Options{})
+	f := newFixture(t)
 	var repaired atomic.Bool
-	entered, leave := make(chan struct{}), make(chan struct{})
-	p := &endpoint{answer: func(_ context.Context, e consumer.Event[string]) error {
+	entered, release := make(chan struct{}), make(chan struct{})
+	endpoint := &fakeEndpoint{respond: func(_ context.Context, e placedEvent) error {
 		switch {
 		case e.AggregateID == "a" && !repaired.Load():
 			return consumer.Permanent(errors.New("dead"))
 		case e.AggregateID == "slow" && repaired.CompareAndSwap(false, true):
 			close(entered)
-			<-leave
+			<-release
 			return consumer.Outage(errors.New("no route to host"))
 		}
 		return nil
 	}}
-	o := doing(p)
-	o.OnDead, o.Concurrency = consumer.Skip, 1
-	r.append("a")
-	r.run(down{}, o)
-	r.eventually("dead", `SELECT state FROM outlog_parked WHERE position = 1`)
-	r.append("slow")
+	opts := doOptions(endpoint)
+	opts.OnDead = consumer.Skip
+	opts.Concurrency = 1
+
+	f.appendPlaced("a")
+	f.run(unavailableSource{}, opts)
+	f.waitForValue("dead", `SELECT state FROM outlog_parked WHERE position = 1`)
+
+	f.appendPlaced("slow")
 	testkit.Receive(t, entered)
-	r.append("a")
-	_, err := admin.Redrive(t.Context(), r.db, admin.Selector{All: true}, "")
+	f.appendPlaced("a")
+	_, err := admin.Redrive(t.Context(), f.db, admin.Selector{All: true}, "")
 	require.NoError(t, err)
-	close(leave)
-	r.eventually("3", `SELECT count(*) FROM outlog_inbox`)
-	require.Equal(t, []string{"a1", "a1", "a2"}, p.of("a"))
+	close(release)
+
+	f.waitForCount(3, `outlog_inbox`)
+	require.Equal(t, []string{"a1", "a1", "a2"}, endpoint.callsFor("a"))
 }
 
 // TestLaterReleasesTheRedriven: under OnDead Skip, a dead event is redriven and waits for a
 // later one of its aggregate, whose handler then returns Later.
 func TestLaterReleasesTheRedriven(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
+		f := newFixture(t)
 		var calls atomic.Int64
-		p := &endpoint{answer: func(ctx context.Context, _ consumer.Event[string]) error {
+		endpoint := &fakeEndpoint{respond: func(ctx context.Context, _ placedEvent) error {
 			switch calls.Add(1) {
 			case 1:
 				return consumer.Permanent(errors.New("dead"))
 			case 2:
-				_, err := admin.Redrive(ctx, r.db, admin.Selector{All: true}, "")
+				_, err := admin.Redrive(ctx, f.db, admin.Selector{All: true}, "")
 				assert.NoError(t, err)
 				return consumer.Later(errors.New("not now"), time.Second)
 			}
 			return nil
 		}}
-		o := polling(doing(p), time.Second)
-		o.OnDead = consumer.Skip
-		r.append("a", "a")
-		r.run(nil, o)
+		opts := withPoll(doOptions(endpoint), time.Second)
+		opts.OnDead = consumer.Skip
+		f.appendPlaced("a", "a")
+
+		f.run(nil, opts)
 		time.Sleep(5 * time.Second)
-		require.Equal(t, []string{"a1", "a2", "a1", "a2"}, p.of("a"))
+
+		require.Equal(t, []string{"a1", "a2", "a1", "a2"}, endpoint.callsFor("a"))
 	})
 }
 
 // TestStopBeginsNoEffect: a stop waits for the effects at work, and does not
 // begin those that wait for a slot.
 func TestStopBeginsNoEffect(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.append("a", "b", "c")
-	entered, leave := make(chan struct{}, 10), make(chan struct{})
-	p := &endpoint{answer: func(context.Context, consumer.Event[string]) error { entered <- struct{}{}; <-leave; return nil }}
-	o := doing(p)
-	o.Concurrency = 1
-	c, err := consumer.New(r.db, r.log, down{}, o)
+	f := newFixture(t)
+	f.appendPlaced("a", "b", "c")
+	endpoint, entered, release := newBlockingEndpoint()
+	opts := doOptions(endpoint)
+	opts.Concurrency = 1
+	c, err := consumer.New(f.db, f.log, unavailableSource{}, opts)
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- c.Run(ctx) }()
 	testkit.Receive(t, entered)
+
 	cancel()
-	send(t, leave, struct{}{})
+	send(t, release, struct{}{})
 	require.NoError(t, testkit.Receive(t, done))
-	require.Len(t, p.got, 1)
-	r.eventually("1 0", `SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked)`)
-	close(leave)
+
+	require.Len(t, endpoint.calls, 1)
+	f.waitForCount(1, `outlog_inbox`)
+	require.Zero(t, f.count(`outlog_parked`))
+	close(release)
 }
 
 // TestDrainCutsOffSlowEffects: past the drain time a handler's context ends, and no
 // attempt is counted.
 func TestDrainCutsOffSlowEffects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		r.append("a")
-		p := &endpoint{answer: func(ctx context.Context, _ consumer.Event[string]) error { <-ctx.Done(); return ctx.Err() }}
-		o := polling(doing(p), time.Minute)
-		o.DrainTimeout, o.HandlerTimeout = 3*time.Second, time.Hour
-		c, stop := r.run(down{}, o)
+		f := newFixture(t)
+		f.appendPlaced("a")
+		endpoint := &fakeEndpoint{respond: func(ctx context.Context, _ placedEvent) error {
+			<-ctx.Done()
+			return ctx.Err()
+		}}
+		opts := withPoll(doOptions(endpoint), time.Minute)
+		opts.DrainTimeout = 3 * time.Second
+		opts.HandlerTimeout = time.Hour
+
+		c, stop := f.run(unavailableSource{}, opts)
 		time.Sleep(time.Minute)
 		require.Contains(t, c.Status().Handling, "Placed ")
 		require.GreaterOrEqual(t, c.Status().HandlingFor, 50*time.Second)
 		require.False(t, c.Status().Overdue, "it may take an hour, and holds up no other event")
+
 		start := time.Now()
 		stop()
-		require.WithinDuration(t, start.Add(3*time.Second), time.Now(), time.Second)
-		r.eventually("retrying 0", `SELECT state || ' ' || attempts FROM outlog_parked`)
-		r.eventually("0", `SELECT count(*) FROM outlog_attempts`)
+		require.WithinDuration(t, start.Add(opts.DrainTimeout), time.Now(), time.Second)
+		f.waitForValue("retrying", `SELECT state FROM outlog_parked`)
+		require.EqualValues(t, 0, f.queryInt(`SELECT attempts FROM outlog_parked`))
+		f.waitForCount(0, `outlog_attempts`)
 	})
 }
 
-// TestEffectOfAnOlderGenerationIsNotRecorded: a reset elsewhere while an effect
-// is under way, which then ends when nothing else happens any more.
+// Another process resets the consumer while a Do handler runs. That call's result is dropped, and the event
+// is handled again.
 func TestEffectOfAnOlderGenerationIsNotRecorded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		r.append("a")
-		leave := make(chan struct{})
-		p := &endpoint{answer: func(context.Context, consumer.Event[string]) error { <-leave; return nil }}
-		_, stop := r.run(down{}, polling(doing(p), time.Second))
+		f := newFixture(t)
+		f.appendPlaced("a")
+		release := make(chan struct{})
+		endpoint := &fakeEndpoint{respond: func(context.Context, placedEvent) error {
+			<-release
+			return nil
+		}}
+		_, stop := f.run(unavailableSource{}, withPoll(doOptions(endpoint), time.Second))
 		synctest.Wait()
-		r.exec(`UPDATE outlog_consumers SET generation = generation + 1`)
+
+		f.exec(`UPDATE outlog_consumers SET generation = generation + 1`)
 		time.Sleep(2500 * time.Millisecond) // the consumer has seen it, and that nothing else happens
-		send(t, leave, struct{}{})
+		send(t, release, struct{}{})
 		time.Sleep(2 * time.Second)
-		require.Len(t, p.of("a"), 2, "it is called again, for the new generation")
-		r.eventually("0", `SELECT count(*) FROM outlog_inbox`)
-		close(leave)
-		r.eventually("1", `SELECT count(*) FROM outlog_inbox`)
+		require.Len(t, endpoint.callsFor("a"), 2, "it is called again, for the new generation")
+		f.waitForCount(0, `outlog_inbox`)
+
+		close(release)
+		f.waitForCount(1, `outlog_inbox`)
 		stop()
-		require.Zero(t, p.clashes)
+		require.Zero(t, endpoint.overlaps)
 	})
 }
 
 // TestResetWaitsForEffects: a reset waits for running effects, and is refused when
 // they do not end in time.
 func TestResetWaitsForEffects(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.append("a")
-	entered, leave := make(chan struct{}, 10), make(chan struct{})
-	p := &endpoint{answer: func(context.Context, consumer.Event[string]) error { entered <- struct{}{}; <-leave; return nil }}
-	o := doing(p)
-	o.DrainTimeout = 10 * time.Millisecond
-	o.Clear = func(context.Context, *store.Tx, int64) error { return nil }
-	r.run(down{}, o)
+	f := newFixture(t)
+	f.appendPlaced("a")
+	endpoint, entered, release := newBlockingEndpoint()
+	opts := doOptions(endpoint)
+	opts.DrainTimeout = 10 * time.Millisecond
+	opts.Clear = func(context.Context, *store.Tx, int64) error { return nil }
+	f.run(unavailableSource{}, opts)
 	testkit.Receive(t, entered)
-	require.ErrorContains(t, r.reset("beginning"), consumer.ErrEffectsRunning.Error())
-	close(leave)
-	r.eventually("1", `SELECT count(*) FROM outlog_inbox`)
-	require.NoError(t, r.reset("beginning"))
+
+	require.ErrorContains(t, f.reset("beginning"), consumer.ErrEffectsRunning.Error())
+
+	close(release)
+	f.waitForCount(1, `outlog_inbox`)
+	require.NoError(t, f.reset("beginning"))
 	testkit.Receive(t, entered)
-	r.eventually("1", `SELECT count(*) FROM outlog_inbox`)
+	f.waitForCount(1, `outlog_inbox`)
 }
 
-func (r *rig) reset(to string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), testkit.LimitOrVirtual(20*time.Second))
-	defer cancel()
-	var id int64
-	err := r.db.Update(ctx, func(tx *store.Tx) (err error) {
-		id, err = consumer.RequestReset(ctx, tx, "c", consumer.ResetRequest{To: to}, tx.Now())
-		return err
-	})
-	require.NoError(r.t, err)
-	return consumer.AwaitReset(ctx, r.db.Reader(), id)
-}
-
-// appending is a consumer that appends one event for each it applies.
-func appending(r *rig) consumer.Options {
-	o := options("c", func(ctx context.Context, tx *store.Tx, e consumer.Event[string]) error {
-		if err := effect(ctx, tx, "c", e); err != nil {
+// appendingOptions returns the options of a consumer that appends an event for each one that it applies.
+func appendingOptions(f *consumerFixture) consumer.Options {
+	opts := applyOptions("c", func(ctx context.Context, tx *store.Tx, e placedEvent) error {
+		if err := recordEffect(ctx, tx, "c", e); err != nil {
 			return err
 		}
-		_, err := r.log.Append(ctx, tx, outbox.Event{AggregateType: "invoice", AggregateID: e.AggregateID, Type: "Billed", Data: e.ID})
+		_, err := f.log.Append(ctx, tx, outbox.Event{
+			AggregateType: "invoice",
+			AggregateID:   e.AggregateID,
+			Type:          "Billed",
+			Data:          e.ID,
+		})
 		return err
 	})
-	o.Clear = func(ctx context.Context, tx *store.Tx, after int64) error {
-		_, err := tx.ExecContext(ctx, `DELETE FROM effects WHERE event_id IN (SELECT event_id FROM outbox WHERE position > ?)`, after)
+	opts.Clear = func(ctx context.Context, tx *store.Tx, after int64) error {
+		_, err := tx.ExecContext(ctx, `DELETE FROM effects
+			WHERE event_id IN (SELECT event_id FROM outbox WHERE position > ?)`, after)
 		return err
 	}
-	return o
+	return opts
 }
 
 // TestEffectThatAppendsDoesNotRepeatItself: a Do handler that is called again
 // after a crash finds its events in the log.
 func TestEffectThatAppendsDoesNotRepeatItself(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.append("a")
+	f := newFixture(t)
+	f.appendPlaced("a")
 	var calls atomic.Int64
-	p := &endpoint{answer: func(ctx context.Context, e consumer.Event[string]) error {
-		err := r.db.Update(ctx, func(tx *store.Tx) error {
-			_, err := r.log.Append(ctx, tx, outbox.Event{AggregateType: "mail", AggregateID: "1", Type: "Sent", Data: e.ID})
+	endpoint := &fakeEndpoint{respond: func(ctx context.Context, e placedEvent) error {
+		err := f.db.Update(ctx, func(tx *store.Tx) error {
+			_, err := f.log.Append(ctx, tx, outbox.Event{AggregateType: "mail", AggregateID: "1", Type: "Sent", Data: e.ID})
 			return err
 		})
 		if calls.Add(1) == 1 {
@@ -594,86 +663,90 @@ func TestEffectThatAppendsDoesNotRepeatItself(t *testing.T) {
 		}
 		return err
 	}}
-	_, stop := r.run(down{}, doing(p))
-	r.eventually("1", `SELECT count(*) FROM outlog_inbox`)
+
+	_, stop := f.run(unavailableSource{}, doOptions(endpoint))
+	f.waitForCount(1, `outlog_inbox`)
 	stop()
+
 	require.Equal(t, int64(2), calls.Load())
-	r.eventually("2", `SELECT count(*) FROM outbox`)
+	f.waitForCount(2, `outbox`)
 }
 
-// TestResultNotStoredIsTwoLines: a result that cannot be stored is tried again,
+// TestUnstoredResultIsLoggedOnce: a result that cannot be stored is tried again,
 // and logged when that begins and when it is over.
-func TestResultNotStoredIsTwoLines(t *testing.T) {
-	r := newRig(t, store.Options{})
+func TestUnstoredResultIsLoggedOnce(t *testing.T) {
+	f := newFixture(t)
 	var out bytes.Buffer
+	const failedCommits = 3
 	failures := 0 // of one effect, so of one goroutine
-	o := doing(&endpoint{})
-	o.Logger = slog.New(slog.NewTextHandler(&out, nil))
-	o.Failpoint = func(point string) error {
+	opts := doOptions(&fakeEndpoint{})
+	opts.Logger = slog.New(slog.NewTextHandler(&out, nil))
+	opts.Failpoint = func(point string) error {
 		if point == failpoint.ConsumerAfterHandler {
-			if failures++; failures <= 3 {
+			failures++
+			if failures <= failedCommits {
 				return errors.New("disk full")
 			}
 		}
 		return nil
 	}
-	c, stop := r.run(down{}, o)
-	require.NoError(t, r.wait(c, r.append("a")))
+
+	c, stop := f.run(unavailableSource{}, opts)
+	require.NoError(t, f.waitApplied(c, f.appendPlaced("a")))
 	stop()
-	require.Greater(t, failures, 3)
+
+	require.Greater(t, failures, failedCommits)
 	require.Equal(t, 1, strings.Count(out.String(), "deliveries are blocked by the database"), out.String())
 	require.Equal(t, 1, strings.Count(out.String(), "deliveries are stored again"), out.String())
 }
 
-// TestNoRoomHoldsUpNoApply: parked events of an Apply route are tried again while
-// many external effects wait for room.
-func TestNoRoomHoldsUpNoApply(t *testing.T) {
+// A parked event of an Apply route is retried while many Do events wait for a slot.
+func TestBusySlotsDoNotBlockApply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		r.cancelled("x")
-		names := []string{}
-		for i := range 20 {
-			names = append(names, string(rune('a'+i)))
-		}
-		r.append(names...)
+		f := newFixture(t)
+		f.appendCancelled("x")
+		const doEvents = 20
+		f.appendPlaced(numberedIDs("a", doEvents)...)
 		later := consumer.RetryAfter(time.Hour, errors.New("later"))
-		o := options("c", nil)
-		o.Concurrency, o.BatchRows = 1, 4
-		o.Routes = []consumer.Route{
-			consumer.Apply("Cancelled", failing("c", func(consumer.Event[string]) error { return later })),
-			consumer.Do("Placed", func(context.Context, consumer.Event[string]) error { return later }),
+		opts := baseOptions("c")
+		opts.Concurrency = 1
+		opts.BatchRows = 4
+		opts.Routes = []consumer.Route{
+			consumer.Apply("Cancelled", recordThen("c", func(placedEvent) error { return later })),
+			consumer.Do("Placed", func(context.Context, placedEvent) error { return later }),
 		}
-		_, stop := r.run(down{}, o)
-		r.eventually("21", `SELECT count(*) FROM outlog_parked WHERE state = 'retrying' AND attempts = 1`)
+		_, stop := f.run(unavailableSource{}, opts)
+		f.waitForCount(doEvents+1, `outlog_parked WHERE state = 'retrying' AND attempts = 1`)
 		stop()
-		r.exec(`UPDATE outlog_parked SET delay_us = 0, next_attempt_at = CASE position WHEN 1 THEN 2 ELSE 1 END`)
+
+		// All events become due, the Apply event last. The Do handler now hangs.
+		f.exec(`UPDATE outlog_parked SET delay_us = 0, next_attempt_at = CASE position WHEN 1 THEN 2 ELSE 1 END`)
 		hang := make(chan struct{})
-		o.Routes = []consumer.Route{
-			consumer.Apply("Cancelled", failing("c", fine)),
-			consumer.Do("Placed", func(context.Context, consumer.Event[string]) error { <-hang; return nil }),
+		opts.Routes = []consumer.Route{
+			consumer.Apply("Cancelled", recordThen("c", succeed)),
+			consumer.Do("Placed", func(context.Context, placedEvent) error {
+				<-hang
+				return nil
+			}),
 		}
-		_, stop = r.run(down{}, o)
+		_, stop = f.run(unavailableSource{}, opts)
 		defer stop()
 		defer close(hang)
-		require.Eventually(t, func() bool { return r.effects("c") == "x1" }, 3*time.Second, 10*time.Millisecond)
+
+		require.Eventually(t, func() bool { return f.effects("c") == "x1" }, 3*time.Second, 10*time.Millisecond)
 	})
 }
 
-// TestStatusAfterReset: a paused consumer that was moved says where it is, and does
-// not wait for its next batch.
+// A paused consumer reports its new position after a reset, without waiting for its next batch.
 func TestStatusAfterReset(t *testing.T) {
-	r := newRig(t, store.Options{})
-	c, _ := r.run(nil, polling(options("c", failing("c", fine)), 20*time.Millisecond))
-	require.NoError(t, r.wait(c, r.append("a")))
-	require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
-		_, err := tx.ExecContext(t.Context(), `UPDATE outlog_consumers SET paused = 1`)
-		return err
-	}))
+	f := newFixture(t)
+	c, _ := f.run(nil, withPoll(recordingOptions("c"), 20*time.Millisecond))
+	require.NoError(t, f.waitApplied(c, f.appendPlaced("a")))
+	f.exec(`UPDATE outlog_consumers SET paused = 1`)
 	require.Eventually(t, func() bool { return c.Status().Paused }, testkit.Limit, time.Millisecond)
-	r.append("b", "c")
-	require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
-		_, err := consumer.RequestReset(t.Context(), tx, "c", consumer.ResetRequest{To: "now"}, tx.Now())
-		return err
-	}))
-	require.Eventually(t, func() bool { return c.Status().Position == 3 }, testkit.Limit, time.Millisecond)
+	last := f.appendPlaced("b", "c")
+
+	f.requestReset("now")
+
+	require.Eventually(t, func() bool { return c.Status().Position == last }, testkit.Limit, time.Millisecond)
 }

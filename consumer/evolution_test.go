@@ -11,9 +11,9 @@ import (
 	"outlog/store"
 )
 
-// versions registers the first n versions of Placed, whose payload gets a letter
-// with each.
-func versions(t *testing.T, n int) *outbox.Registry {
+// registryWithVersions registers the first n versions of Placed. The upcast to version 2
+// appends "b" to the payload, and that to version 3 appends "c".
+func registryWithVersions(t *testing.T, n int) *outbox.Registry {
 	var list []outbox.Schema
 	for v := range n {
 		s := outbox.Schema{Type: "Placed", Version: v + 1}
@@ -22,114 +22,122 @@ func versions(t *testing.T, n int) *outbox.Registry {
 		}
 		list = append(list, s)
 	}
-	r, err := outbox.NewRegistry(list...)
+	registry, err := outbox.NewRegistry(list...)
 	require.NoError(t, err)
-	return r
+	return registry
 }
 
-// placed appends one event of a schema version, as another program would.
-func (r *rig) placed(aggregate string, version int) (position int64) {
-	r.t.Helper()
-	known := r.log.Registry()
-	r.log.Use(nil)
-	defer r.log.Use(known)
-	require.NoError(r.t, r.db.Update(r.t.Context(), func(tx *store.Tx) error {
-		out, err := r.log.Append(r.t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: aggregate, Type: "Placed", SchemaVersion: version, Data: "x"})
-		if err == nil {
-			position = out[0].Position
-		}
-		return err
-	}))
-	return position
+// appendWithSchemaVersion appends one event of a schema version, as another program would.
+func (f *consumerFixture) appendWithSchemaVersion(aggregate string, version int) (position int64) {
+	f.t.Helper()
+	known := f.log.Registry()
+	f.log.Use(nil)
+	defer f.log.Use(known)
+
+	event := orderEvent(aggregate, "Placed")
+	event.SchemaVersion = version
+	event.Data = "x"
+	return f.appendEvents(event)[0].Position
 }
 
-// evolving is a consumer whose effect is what its handler was given.
-func evolving(do bool, r *rig) consumer.Options {
-	apply := func(ctx context.Context, tx *store.Tx, e consumer.Event[string]) error {
-		_, err := tx.ExecContext(ctx, `INSERT INTO effects (consumer, aggregate, version) VALUES (?, ?, ?)`, e.Data, e.AggregateID, e.SchemaVersion)
+// payloadRecordingOptions returns options whose "apply" or "do" handler records the payload that it
+// receives in effects.consumer, and the schema version in effects.version.
+func payloadRecordingOptions(f *consumerFixture, kind string) consumer.Options {
+	apply := func(ctx context.Context, tx *store.Tx, e placedEvent) error {
+		_, err := tx.ExecContext(ctx, `INSERT INTO effects (consumer, aggregate, version)
+			VALUES (?, ?, ?)`, e.Data, e.AggregateID, e.SchemaVersion)
 		return err
 	}
-	o := optionsOf("c", apply)
-	if do {
-		o.Routes = []consumer.Route{consumer.Do("Placed", func(ctx context.Context, e consumer.Event[string]) error {
-			return r.db.Update(ctx, func(tx *store.Tx) error { return apply(ctx, tx, e) })
+	opts := applyOptions("c", apply)
+	if kind == "do" {
+		opts.Routes = []consumer.Route{consumer.Do("Placed", func(ctx context.Context, e placedEvent) error {
+			return f.db.Update(ctx, func(tx *store.Tx) error { return apply(ctx, tx, e) })
 		})}
-		o.Concurrency = 1
+		opts.Concurrency = 1
 	}
-	o.Clear, o.ClearAll = func(ctx context.Context, tx *store.Tx, after int64) error {
+	opts.Clear = func(ctx context.Context, tx *store.Tx, after int64) error {
 		_, err := tx.ExecContext(ctx, `DELETE FROM effects`)
 		return err
-	}, true
-	return o
+	}
+	opts.ClearAll = true
+	return opts
 }
 
-const given = `SELECT coalesce(group_concat(aggregate || ' ' || consumer || version, ', ' ORDER BY aggregate, n), '') FROM effects`
+const selectPayloads = `SELECT coalesce(group_concat(aggregate || ' ' || consumer
+	|| version, ', ' ORDER BY aggregate, n), '') FROM effects`
 
 // TestOldEventsAreUpcast: handlers get every version as the newest one, one by
 // one, in a large batch, and again after a reset.
 func TestOldEventsAreUpcast(t *testing.T) {
-	r := newRig(t, store.Options{})
-	for i := range 40 {
-		r.placed("a", i%3+1)
+	f := newFixture(t)
+	const events = 40
+	for i := range events {
+		f.appendWithSchemaVersion("a", i%3+1)
 	}
-	r.log.Use(versions(t, 3))
-	c, _ := r.run(down{}, evolving(false, r))
-	require.NoError(t, r.wait(c, 40))
-	const all = `SELECT count(*) || ' ' || group_concat(DISTINCT consumer || version) FROM (SELECT * FROM effects ORDER BY consumer DESC)`
-	r.eventually("40 xc3,xbc3,x3", all)
-	r.exec(`DELETE FROM effects`)
-	require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
-		_, err := consumer.RequestReset(t.Context(), tx, "c", consumer.ResetRequest{To: "beginning"}, r.db.Now())
-		return err
-	}))
-	r.eventually("40 xc3,xbc3,x3", all)
+	f.log.Use(registryWithVersions(t, 3))
+
+	c, _ := f.run(unavailableSource{}, payloadRecordingOptions(f, "apply"))
+	require.NoError(t, f.waitApplied(c, events))
+	const selectDistinct = `SELECT group_concat(DISTINCT consumer || version)
+		FROM (SELECT * FROM effects ORDER BY consumer DESC)`
+	f.waitForCount(events, `effects`)
+	f.waitForValue("xc3,xbc3,x3", selectDistinct)
+
+	f.exec(`DELETE FROM effects`)
+	f.requestReset("beginning")
+	f.waitForCount(events, `effects`)
+	f.waitForValue("xc3,xbc3,x3", selectDistinct)
 }
 
 // TestUnknownVersionWaitsForItsProgram: a newer event parks with that reason and
-// no attempt, later ones of its aggregate wait, others go on; the program that
+// no attempt, later ones of its aggregate wait, others continue; the program that
 // knows it applies all in order.
 func TestUnknownVersionWaitsForItsProgram(t *testing.T) {
-	for name, do := range map[string]bool{"apply": false, "do": true} {
-		t.Run(name, func(t *testing.T) {
-			r := newRig(t, store.Options{})
-			r.log.Use(versions(t, 2))
-			r.placed("a", 1)
-			unknown := r.placed("a", 3)
-			blocked := r.placed("a", 2)
-			c, stop := r.run(down{}, evolving(do, r))
-			require.NoError(t, r.wait(c, r.placed("b", 2)))
-			err := r.wait(c, unknown)
+	for _, kind := range []string{"apply", "do"} {
+		t.Run(kind, func(t *testing.T) {
+			f := newFixture(t)
+			f.log.Use(registryWithVersions(t, 2))
+			f.appendWithSchemaVersion("a", 1)
+			unknown := f.appendWithSchemaVersion("a", 3)
+			blocked := f.appendWithSchemaVersion("a", 2)
+
+			c, stop := f.run(unavailableSource{}, payloadRecordingOptions(f, kind))
+			require.NoError(t, f.waitApplied(c, f.appendWithSchemaVersion("b", 2)))
+			err := f.waitApplied(c, unknown)
 			require.ErrorIs(t, err, consumer.ErrParked)
-			require.ErrorContains(t, err, "is delayed at consumer c: unknown schema version: Placed is of version 3, this program knows 1 to 2")
-			require.ErrorIs(t, r.wait(c, blocked), consumer.ErrParked)
+			require.ErrorContains(t, err,
+				"is delayed at consumer c: unknown schema version: Placed is of version 3, this program knows 1 to 2")
+			require.ErrorIs(t, f.waitApplied(c, blocked), consumer.ErrParked)
 			const parked = `SELECT group_concat(state || attempts, ' ' ORDER BY position) FROM outlog_parked`
-			r.eventually("delayed0 blocked0", parked)
-			r.eventually("a xb2, b x2", given)
+			f.waitForValue("delayed0 blocked0", parked)
+			f.waitForValue("a xb2, b x2", selectPayloads)
 			require.Zero(t, c.Status().Failed)
 			stop()
 
-			c, stop = r.run(down{}, evolving(do, r)) // the old program again
-			require.NoError(t, r.wait(c, r.placed("b", 2)))
-			r.eventually("delayed0 blocked0", parked)
+			c, stop = f.run(unavailableSource{}, payloadRecordingOptions(f, kind)) // the old program again
+			require.NoError(t, f.waitApplied(c, f.appendWithSchemaVersion("b", 2)))
+			f.waitForValue("delayed0 blocked0", parked)
 			stop()
 
-			r.log.Use(versions(t, 3))
-			r.run(down{}, evolving(do, r))
-			r.eventually("a xb2, a x3, a xc3, b x2, b x2", given)
+			f.log.Use(registryWithVersions(t, 3))
+			f.run(unavailableSource{}, payloadRecordingOptions(f, kind))
+			f.waitForValue("a xb2, a x3, a xc3, b x2, b x2", selectPayloads)
 		})
 	}
 }
 
-// TestUnknownVersionsPauseNobody: many of them are no sign that the consumer
-// itself is broken.
-func TestUnknownVersionsPauseNobody(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.log.Use(versions(t, 1))
-	for i := range 64 {
-		r.placed(string(rune('À'+i)), 2)
+// Many events of an unknown schema version do not trip the circuit breaker.
+func TestUnknownVersionsDoNotPause(t *testing.T) {
+	f := newFixture(t)
+	f.log.Use(registryWithVersions(t, 1))
+	const unknownEvents = 64
+	for _, aggregate := range numberedIDs("a", unknownEvents) {
+		f.appendWithSchemaVersion(aggregate, 2)
 	}
-	c, _ := r.run(down{}, evolving(false, r))
-	require.NoError(t, r.wait(c, r.placed("z", 1)))
+
+	c, _ := f.run(unavailableSource{}, payloadRecordingOptions(f, "apply"))
+	require.NoError(t, f.waitApplied(c, f.appendWithSchemaVersion("z", 1)))
+
 	require.Zero(t, c.Status().PausedReason)
-	r.eventually("64", `SELECT count(*) FROM outlog_parked WHERE state = 'delayed'`)
+	f.waitForCount(unknownEvents, `outlog_parked WHERE state = 'delayed'`)
 }

@@ -16,47 +16,66 @@ import (
 	"outlog/store"
 )
 
-func (r *rig) trim(window int64, limit int) (more bool) {
-	r.t.Helper()
-	more, err := consumerstate.TrimInbox(r.t.Context(), r.db, "c", window, limit)
-	require.NoError(r.t, err)
+func (f *consumerFixture) trimInbox(window int64, limit int) (more bool) {
+	f.t.Helper()
+	more, err := consumerstate.TrimInbox(f.t.Context(), f.db, "c", window, limit)
+	require.NoError(f.t, err)
 	return more
 }
 
-const inbox = `SELECT coalesce(group_concat(position, ' '), '') FROM (SELECT position FROM outlog_inbox ORDER BY position)`
+// trimWholeInbox removes every inbox row that may be removed.
+func (f *consumerFixture) trimWholeInbox() {
+	f.t.Helper()
+	for f.trimInbox(0, 1) {
+	}
+}
+
+const selectInboxPositions = `SELECT coalesce(group_concat(position, ' '), '')
+	FROM (SELECT position FROM outlog_inbox ORDER BY position)`
 
 // TestTrimInbox: rows go in log order, never within the window, nor at or above
 // the cursor or a parked event; and an idle database is not written to.
 func TestTrimInbox(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.append("a", "b", "c", "d", "e", "bad", "f", "g", "h")
-	o := options("c", failing("c", func(e consumer.Event[string]) error {
+	f := newFixture(t)
+	f.appendPlaced("a", "b", "c", "d", "e", "bad", "f", "g", "h")
+	opts := applyOptions("c", recordThen("c", func(e placedEvent) error {
 		if e.AggregateID == "bad" {
 			return consumer.Permanent(errors.New("no"))
 		}
 		return nil
 	}))
-	c, stop := r.run(down{}, o)
-	require.NoError(t, r.wait(c, 9))
+	c, stop := f.run(unavailableSource{}, opts)
+	require.NoError(t, f.waitApplied(c, 9))
 	stop()
-	r.eventually("1 2 3 4 5 7 8 9", inbox)
+	f.waitForValue("1 2 3 4 5 7 8 9", selectInboxPositions)
 
-	require.False(t, r.trim(1, 5), "four positions are not worth a transaction of five")
-	r.eventually("1 2 3 4 5 7 8 9", inbox)
-	require.True(t, r.trim(1, 3))
-	r.eventually("4 5 7 8 9", inbox)
-	require.True(t, r.trim(1, 1))
-	require.False(t, r.trim(1, 1))
-	r.eventually("5 7 8 9", inbox)
-	require.True(t, r.trim(0, 1))
-	require.False(t, r.trim(0, 1), "the parked event and later ones")
-	r.eventually("7 8 9", inbox)
-	r.exec(`DELETE FROM outlog_parked`)
-	r.exec(`INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at) SELECT 'c', event_id, 6, 1, 'discarded', '', 0 FROM outbox WHERE position = 6`)
-	for r.trim(0, 1) {
-	}
-	r.eventually("", inbox)
-	more, err := consumerstate.TrimInbox(t.Context(), r.db, "unknown", 0, 1)
+	// The window keeps one position before the parked event.
+	require.False(t, f.trimInbox(1, 5), "four positions are not worth a transaction of five")
+	f.waitForValue("1 2 3 4 5 7 8 9", selectInboxPositions)
+	require.True(t, f.trimInbox(1, 3))
+	f.waitForValue("4 5 7 8 9", selectInboxPositions)
+	require.True(t, f.trimInbox(1, 1))
+	require.False(t, f.trimInbox(1, 1))
+	f.waitForValue("5 7 8 9", selectInboxPositions)
+
+	// Without a window, trimming stops at the parked event.
+	require.True(t, f.trimInbox(0, 1))
+	require.False(t, f.trimInbox(0, 1), "the parked event and later ones")
+	f.waitForValue("7 8 9", selectInboxPositions)
+
+	// Once that event is discarded, all rows go.
+	f.exec(`DELETE FROM outlog_parked`)
+	f.exec(`INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at)
+		SELECT 'c', event_id, 6, 1, 'discarded', '', 0 FROM outbox WHERE position = 6`)
+	f.trimWholeInbox()
+	f.waitForValue("", selectInboxPositions)
+}
+
+func TestTrimInboxOfUnknownConsumer(t *testing.T) {
+	f := newFixture(t)
+
+	more, err := consumerstate.TrimInbox(t.Context(), f.db, "unknown", 0, 1)
+
 	require.NoError(t, err)
 	require.False(t, more)
 }
@@ -64,116 +83,124 @@ func TestTrimInbox(t *testing.T) {
 // TestPrunedEventsStayOnce: inbox rows and events are gone; what is delivered
 // or redriven again has no second effect.
 func TestPrunedEventsStayOnce(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.append("a", "b", "bad", "bad", "c")
-	src := newScript()
+	f := newFixture(t)
+	f.appendPlaced("a", "b", "bad", "bad", "c")
+	src := newFakeSource()
 	var old []consumer.Delivery
 	for i := range int64(5) {
-		old = append(old, src.delivery(r, uint64(i+1), i+1))
+		old = append(old, src.delivery(f, uint64(i+1), i+1))
 	}
 	var repaired atomic.Bool
-	o := options("c", failing("c", func(e consumer.Event[string]) error {
+	opts := applyOptions("c", recordThen("c", func(e placedEvent) error {
 		if e.AggregateID == "bad" && !repaired.Load() {
 			return consumer.Permanent(errors.New("no"))
 		}
 		return nil
 	}))
-	c, stop := r.run(src, o)
-	send(t, src.ch, old)
-	require.NoError(t, r.wait(c, 5))
-	stop()
-	for r.trim(0, 1) {
-	}
-	r.eventually("5", inbox)
-	require.NoError(t, r.prune(1))
-	require.NoError(t, r.prune(1))
-	held := &outbox.HeldError{}
-	require.ErrorAs(t, r.prune(1), &held, "it is parked")
 
-	c, stop = r.run(src, o)
-	send(t, src.ch, old)
-	send(t, src.ch, old)
-	repaired.Store(true)
-	r.exec(`UPDATE outlog_parked SET state = 'retrying', next_attempt_at = 0, delay_us = 0 WHERE state = 'dead'`)
-	r.eventually("0", `SELECT count(*) FROM outlog_parked`)
-	r.append("a")
-	require.NoError(t, r.wait(c, 6))
+	c, stop := f.run(src, opts)
+	send(t, src.deliveries, old)
+	require.NoError(t, f.waitApplied(c, 5))
 	stop()
-	require.Equal(t, "a1 b1 c1 bad1 bad2 a2", r.effects("c"))
+
+	f.trimWholeInbox()
+	f.waitForValue("5", selectInboxPositions)
+	require.NoError(t, f.prune(1))
+	require.NoError(t, f.prune(1))
+	held := &outbox.HeldError{}
+	require.ErrorAs(t, f.prune(1), &held, "it is parked")
+
+	c, stop = f.run(src, opts)
+	send(t, src.deliveries, old)
+	send(t, src.deliveries, old)
+	repaired.Store(true)
+	f.exec(`UPDATE outlog_parked SET state = 'retrying', next_attempt_at = 0, delay_us = 0 WHERE state = 'dead'`)
+	f.waitForCount(0, `outlog_parked`)
+	f.appendPlaced("a")
+	require.NoError(t, f.waitApplied(c, 6))
+	stop()
+
+	require.Equal(t, "a1 b1 c1 bad1 bad2 a2", f.effects("c"))
 	require.Zero(t, c.Status().Strays, "a delivery of a pruned event is none")
+
 	for range 4 {
-		require.NoError(t, r.prune(1))
+		require.NoError(t, f.prune(1))
 	}
-	r.eventually("0", `SELECT count(*) FROM outlog_inbox`)
+	f.waitForCount(0, `outlog_inbox`)
 }
 
 // prune removes the oldest events, as retention does.
-func (r *rig) prune(n int) error {
+func (f *consumerFixture) prune(n int) error {
 	ctx := context.Background()
-	events, err := r.log.Extents(ctx, 0, n)
-	require.NoError(r.t, err)
-	return r.db.Update(ctx, func(tx *store.Tx) error {
+	events, err := f.log.Extents(ctx, 0, n)
+	require.NoError(f.t, err)
+	return f.db.Update(ctx, func(tx *store.Tx) error {
 		if err := consumerstate.Forget(ctx, tx, events[0].Position-1, events[len(events)-1].Position); err != nil {
 			return err
 		}
-		return r.log.Prune(ctx, tx, events, outbox.Needs{})
+		return f.log.Prune(ctx, tx, events, outbox.Needs{})
 	})
 }
 
 // TestResetBelowTrimmedInbox: the effects are undone, so every event is applied
 // once more, and from then on every inbox row has to be there again.
 func TestResetBelowTrimmedInbox(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.append("a", "b", "c", "d")
-	o := options("c", failing("c", fine))
-	o.Clear = func(ctx context.Context, tx *store.Tx, after int64) error {
-		_, err := tx.ExecContext(ctx, `DELETE FROM effects WHERE event_id IN (SELECT event_id FROM outbox WHERE position > ?)`, after)
+	f := newFixture(t)
+	f.appendPlaced("a", "b", "c", "d")
+	opts := recordingOptions("c")
+	opts.Clear = func(ctx context.Context, tx *store.Tx, after int64) error {
+		_, err := tx.ExecContext(ctx, `DELETE FROM effects
+			WHERE event_id IN (SELECT event_id FROM outbox WHERE position > ?)`, after)
 		return err
 	}
-	c, _ := r.run(down{}, o)
-	require.NoError(t, r.wait(c, 4))
-	for r.trim(0, 1) {
-	}
-	r.eventually("4", `SELECT inbox_through FROM outlog_consumers`)
-	require.NoError(t, r.reset("1"))
-	r.eventually("2 3 4", inbox)
-	require.Equal(t, "a1 b1 c1 d1", r.effects("c"))
-	r.eventually("1", `SELECT inbox_through FROM outlog_consumers`)
+	c, _ := f.run(unavailableSource{}, opts)
+	require.NoError(t, f.waitApplied(c, 4))
+	f.trimWholeInbox()
+	f.waitForValue("4", `SELECT inbox_through FROM outlog_consumers`)
+
+	require.NoError(t, f.reset("1"))
+	f.waitForValue("2 3 4", selectInboxPositions)
+	require.Equal(t, "a1 b1 c1 d1", f.effects("c"))
+	f.waitForValue("1", `SELECT inbox_through FROM outlog_consumers`)
 }
 
-// TestTrimAttempts: old history goes, but not that of an event which is parked,
-// nor what says that an event was left out on purpose; and a wrong clock keeps
-// nothing.
+// Trimming removes old attempts up to the first recent one. It keeps discards and the attempts of parked
+// events, and a row from the future does not stop it.
 func TestTrimAttempts(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.append("a")
+	f := newFixture(t)
+	f.appendPlaced("a")
 	now := time.Now()
-	for i, a := range []struct {
+	for i, row := range []struct {
 		event, outcome string
 		age            time.Duration
 	}{
-		{"1", "failed", 48 * time.Hour},
-		{"2", "discarded", 48 * time.Hour},
-		{"parked", "failed", 48 * time.Hour},
-		{"3", "failed", -1000 * time.Hour},
-		{"4", "redriven", 47 * time.Hour},
-		{"5", "reset", 46 * time.Hour},
-		{"6", "failed", time.Hour},
-		{"7", "failed", 48 * time.Hour}, // a clock that steps back comes later in the table
+		{event: "1", outcome: "failed", age: 48 * time.Hour},
+		{event: "2", outcome: "discarded", age: 48 * time.Hour},
+		{event: "parked", outcome: "failed", age: 48 * time.Hour},
+		{event: "3", outcome: "failed", age: -1000 * time.Hour},
+		{event: "4", outcome: "redriven", age: 47 * time.Hour},
+		{event: "5", outcome: "reset", age: 46 * time.Hour},
+		{event: "6", outcome: "failed", age: time.Hour},
+		{event: "7", outcome: "failed", age: 48 * time.Hour}, // a clock that steps back comes later in the table
 	} {
-		r.exec(`INSERT INTO outlog_attempts (id, consumer, event_id, position, attempt, outcome, error, at) VALUES (?, 'c', ?, 0, 1, ?, '', ?)`,
-			i+1, a.event, a.outcome, now.Add(-a.age).UnixMicro())
+		f.exec(`INSERT INTO outlog_attempts (id, consumer, event_id, position, attempt, outcome, error, at)
+			VALUES (?, 'c', ?, 0, 1, ?, '', ?)`,
+			i+1, row.event, row.outcome, now.Add(-row.age).UnixMicro())
 	}
-	r.exec(`INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at) VALUES ('c', 1, 1, '[]', 0, 0)`)
-	r.exec(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at) SELECT 'c', event_id, 1, 'order', 'a', 'dead', 0 FROM outbox`)
-	r.exec(`UPDATE outlog_attempts SET event_id = (SELECT event_id FROM outbox) WHERE event_id = 'parked'`)
+	f.exec(`INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at)
+		VALUES ('c', 1, 1, '[]', 0, 0)`)
+	f.exec(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
+		SELECT 'c', event_id, 1, 'order', 'a', 'dead', 0 FROM outbox`)
+	f.exec(`UPDATE outlog_attempts SET event_id = (SELECT event_id FROM outbox) WHERE event_id = 'parked'`)
+
 	trim := func(limit int) bool {
-		more, err := parked.TrimHistory(t.Context(), r.db, 24*time.Hour, limit)
+		more, err := parked.TrimHistory(t.Context(), f.db, 24*time.Hour, limit)
 		require.NoError(t, err)
 		return more
 	}
+
 	require.True(t, trim(2))
 	require.False(t, trim(2))
 	require.False(t, trim(2))
-	r.eventually("2 3 4 7 8", `SELECT group_concat(id, ' ') FROM (SELECT id FROM outlog_attempts ORDER BY id)`)
+	f.waitForValue("2 3 4 7 8", `SELECT group_concat(id, ' ') FROM (SELECT id FROM outlog_attempts ORDER BY id)`)
 }

@@ -3,7 +3,6 @@ package consumer_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"path/filepath"
 	"runtime"
 	"sync"
@@ -19,24 +18,38 @@ import (
 	"outlog/store"
 )
 
-// newMirror is a rig on the log of a mirror.
-func newMirror(t *testing.T) *rig {
+// newMirrorFixture returns a fixture on the log of a mirror.
+func newMirrorFixture(t *testing.T) *consumerFixture {
 	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "mirror.db"), Synchronous: "NORMAL"})
 	require.NoError(t, err)
 	log, err := outbox.OpenMirror(t.Context(), db, "00000000000000aa")
 	require.NoError(t, err)
-	return rigOn(t, db, log)
+	f := fixtureOnLog(t, db, log)
+	t.Cleanup(f.verifyAndClose)
+	return f
 }
 
-// imports adds an event of aggregate a, below others or not.
-func (r *rig) imports(position, version int64) {
-	r.t.Helper()
-	done := r.log.Late()
+// importEvent imports an event of the aggregate a. Its position may be below the head of the log.
+func (f *consumerFixture) importEvent(position, version int64) {
+	f.t.Helper()
+	done := f.log.Late()
 	defer done()
-	e := outbox.Record{Position: position, EventID: r.db.NewID(), AggregateType: "order", AggregateID: "a", AggregateVersion: version,
-		Type: "Placed", SchemaVersion: 1, ContentType: "application/json", Payload: fmt.Append(nil, `"x"`), RawHeaders: "{}", CreatedAt: time.Now()}
-	require.NoError(r.t, r.db.Update(context.Background(), func(tx *store.Tx) error {
-		if err := r.log.Import(context.Background(), tx, &e, outbox.Place{EventID: e.EventID, Seq: uint64(position)}); err != nil {
+	e := outbox.Record{
+		Position:         position,
+		EventID:          f.db.NewID(),
+		AggregateType:    "order",
+		AggregateID:      "a",
+		AggregateVersion: version,
+		Type:             "Placed",
+		SchemaVersion:    1,
+		ContentType:      "application/json",
+		Payload:          []byte(`"x"`),
+		RawHeaders:       "{}",
+		CreatedAt:        time.Now(),
+	}
+	require.NoError(f.t, f.db.Update(context.Background(), func(tx *store.Tx) error {
+		if err := f.log.Import(context.Background(), tx, &e,
+			outbox.Place{EventID: e.EventID, Seq: uint64(position)}); err != nil {
 			return err
 		}
 		return consumerstate.RecordLateEvent(context.Background(), tx, &e)
@@ -46,50 +59,51 @@ func (r *rig) imports(position, version int64) {
 // TestLateEvent: an event that arrives below the cursor is applied once. A consumer
 // that starts after its position, or has no route for its type, does not apply it.
 func TestLateEvent(t *testing.T) {
-	r := newMirror(t)
-	r.imports(1, 1)
-	r.imports(5, 3)
-	past := options("past", failing("past", fine))
-	later := options("later", failing("later", fine))
+	f := newMirrorFixture(t)
+	f.importEvent(1, 1)
+	f.importEvent(5, 3)
+	past := recordingOptions("past")
+	later := recordingOptions("later")
 	later.Start = consumer.At(5)
-	other := options("other", failing("other", fine))
-	other.Routes = []consumer.Route{consumer.Apply("Cancelled", failing("other", fine))}
-	c, _ := r.run(nil, past)
-	l, _ := r.run(nil, later)
-	o, _ := r.run(nil, other)
-	for _, c := range []*consumer.Consumer{c, l, o} {
-		require.NoError(t, r.wait(c, 5))
+	other := recordingOptions("other")
+	other.Routes = []consumer.Route{consumer.Apply("Cancelled", recordThen("other", succeed))}
+	pastConsumer, _ := f.run(nil, past)
+	laterConsumer, _ := f.run(nil, later)
+	otherConsumer, _ := f.run(nil, other)
+	consumers := []*consumer.Consumer{pastConsumer, laterConsumer, otherConsumer}
+	for _, c := range consumers {
+		require.NoError(t, f.waitApplied(c, 5))
 	}
-	r.imports(4, 2)
-	require.NoError(t, r.wait(c, 4))
-	require.Equal(t, "a1 a3 a2", r.effects("past"))
-	r.imports(6, 4)
-	for _, c := range []*consumer.Consumer{c, l, o} {
-		require.NoError(t, r.wait(c, 6))
+
+	f.importEvent(4, 2)
+	require.NoError(t, f.waitApplied(pastConsumer, 4))
+	require.Equal(t, "a1 a3 a2", f.effects("past"))
+
+	f.importEvent(6, 4)
+	for _, c := range consumers {
+		require.NoError(t, f.waitApplied(c, 6))
 	}
-	require.Equal(t, "a1 a3 a2 a4", r.effects("past"))
-	require.Equal(t, "a4", r.effects("later"))
-	require.Empty(t, r.effects("other"))
-	var parked int
-	require.NoError(t, r.db.Reader().QueryRow(`SELECT count(*) FROM outlog_parked`).Scan(&parked))
-	require.Zero(t, parked)
+	require.Equal(t, "a1 a3 a2 a4", f.effects("past"))
+	require.Equal(t, "a4", f.effects("later"))
+	require.Empty(t, f.effects("other"))
+	require.Zero(t, f.count(`outlog_parked`))
 }
 
 // TestLateEventBesideABatch: the batch has read the log before the event came,
 // and would move the cursor past it. It fails once, and the event comes between
 // its two transactions.
 func TestLateEventBesideABatch(t *testing.T) {
-	r := newMirror(t)
-	r.imports(5, 3)
+	f := newMirrorFixture(t)
+	f.importEvent(5, 3)
 	var importing sync.WaitGroup
 	first := true
-	c, _ := r.run(nil, options("a", failing("a", func(e consumer.Event[string]) error {
+	c, _ := f.run(nil, applyOptions("a", recordThen("a", func(e placedEvent) error {
 		if e.AggregateVersion != 3 || !first {
 			return nil
 		}
 		first = false
-		importing.Go(func() { r.imports(4, 2) })
-		for began := time.Now(); r.db.Stats().Waiting == 0; {
+		importing.Go(func() { f.importEvent(4, 2) })
+		for began := time.Now(); f.db.Stats().Waiting == 0; {
 			if time.Since(began) > testkit.Limit {
 				t.Error("the import never waits for the writer")
 				break
@@ -98,30 +112,35 @@ func TestLateEventBesideABatch(t *testing.T) {
 		}
 		return errors.New("once")
 	})))
-	require.NoError(t, r.wait(c, 5))
+
+	require.NoError(t, f.waitApplied(c, 5))
 	importing.Wait()
-	require.Equal(t, "a2 a3", r.effects("a"))
+
+	require.Equal(t, "a2 a3", f.effects("a"))
 }
 
 // TestFirstVersionComesLate: an event without a predecessor here need not be its
 // aggregate's first.
 func TestFirstVersionComesLate(t *testing.T) {
-	r := newMirror(t)
-	r.imports(5, 2)
-	r.imports(4, 1)
-	ok := make(chan struct{})
-	c, _ := r.run(nil, options("a", failing("a", func(e consumer.Event[string]) error {
+	f := newMirrorFixture(t)
+	f.importEvent(5, 2)
+	f.importEvent(4, 1)
+	repaired := make(chan struct{})
+	c, _ := f.run(nil, applyOptions("a", recordThen("a", func(e placedEvent) error {
 		if e.AggregateVersion == 1 {
 			select {
-			case <-ok:
+			case <-repaired:
 			default:
 				return consumer.RetryAfter(50*time.Millisecond, errors.New("not yet"))
 			}
 		}
 		return nil
 	})))
-	r.eventually("5", `SELECT position FROM outlog_consumers`)
-	close(ok)
-	require.Eventually(t, func() bool { return r.wait(c, 5) == nil && r.wait(c, 4) == nil }, testkit.Limit, 10*time.Millisecond)
-	require.Equal(t, "a1 a2", r.effects("a"))
+
+	f.waitForValue("5", `SELECT position FROM outlog_consumers`)
+	close(repaired)
+	require.Eventually(t, func() bool {
+		return f.waitApplied(c, 5) == nil && f.waitApplied(c, 4) == nil
+	}, testkit.Limit, 10*time.Millisecond)
+	require.Equal(t, "a1 a2", f.effects("a"))
 }

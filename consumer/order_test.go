@@ -26,57 +26,44 @@ import (
 	"outlog/store"
 )
 
-// reloadable is a target whose settings a test changes.
-type reloadable struct {
+// reloadableTarget is a target whose settings a test changes.
+type reloadableTarget struct {
 	settings atomic.Pointer[dispatch.Settings]
 	changed  chan struct{}
 }
 
-func (x *reloadable) Settings() *dispatch.Settings { return x.settings.Load() }
-func (x *reloadable) Changed() <-chan struct{}     { return x.changed }
+func (target *reloadableTarget) Settings() *dispatch.Settings { return target.settings.Load() }
+func (target *reloadableTarget) Changed() <-chan struct{}     { return target.changed }
 
-func (x *reloadable) setTypes(types ...string) {
-	s := *x.Settings()
-	s.Types = types
-	x.settings.Store(&s)
+func (target *reloadableTarget) setTypes(types ...string) {
+	settings := *target.Settings()
+	settings.Types = types
+	target.settings.Store(&settings)
 	select {
-	case x.changed <- struct{}{}:
+	case target.changed <- struct{}{}:
 	default:
 	}
 }
 
-func newReloadable(s *sender, batch int, types ...string) *reloadable {
-	x := &reloadable{changed: make(chan struct{}, 1)}
-	x.settings.Store(&dispatch.Settings{Sender: s,
-		Schedule: dispatch.Schedule{Types: types, Concurrency: 4, Batch: batch, MaxAttempts: 100, BackoffMin: time.Second, BackoffMax: time.Second}})
-	return x
+func newReloadableTarget(sender *fakeSender, batch int, types ...string) *reloadableTarget {
+	target := &reloadableTarget{changed: make(chan struct{}, 1)}
+	schedule := dispatch.Schedule{
+		Types:       types,
+		Concurrency: 4,
+		Batch:       batch,
+		MaxAttempts: 100,
+		BackoffMin:  time.Second,
+		BackoffMax:  time.Second,
+	}
+	target.settings.Store(&dispatch.Settings{Sender: sender, Schedule: schedule})
+	return target
 }
 
-func (x *reloadable) options() consumer.Options {
-	o := polling(options("c", nil), time.Second)
-	o.OutOfProcess = true
-	o.Routes = []consumer.Route{consumer.Dispatched(x)}
-	return o
-}
-
-// add appends events in one transaction, and returns them.
-func (r *rig) add(events ...outbox.Event) (added []outbox.Appended) {
-	r.t.Helper()
-	require.NoError(r.t, r.db.Update(context.Background(), func(tx *store.Tx) (err error) {
-		added, err = r.log.Append(context.Background(), tx, events...)
-		return err
-	}))
-	return added
-}
-
-func orderEvent(aggregate, eventType string) outbox.Event {
-	return outbox.Event{AggregateType: "order", AggregateID: aggregate, Type: eventType, Data: aggregate}
-}
-
-func (r *rig) number(query string) (n int64) {
-	r.t.Helper()
-	require.NoError(r.t, r.db.Reader().QueryRow(query).Scan(&n))
-	return n
+func (target *reloadableTarget) options() consumer.Options {
+	opts := withPoll(baseOptions("c"), time.Second)
+	opts.OutOfProcess = true
+	opts.Routes = []consumer.Route{consumer.Dispatched(target)}
+	return opts
 }
 
 // TestRandomWiderTypes adds a type at a random moment of a backlog, by a reload or a restart. No event
@@ -85,92 +72,106 @@ func TestRandomWiderTypes(t *testing.T) {
 	seed := testkit.Seed(t)
 	var leftOutInAll int64
 	for n := range testkit.Sized(4, 40) {
-		synctest.Test(t, func(t *testing.T) {
+		runInBubble(t, fmt.Sprint("history ", n), func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, uint64(n)))
-			r := newRig(t, store.Options{})
+			f := newFixture(t)
 			events := slices.Repeat([]outbox.Event{orderEvent("busy", "Shipped")}, 200)
 			for range 150 {
-				events = append(events, orderEvent(fmt.Sprint(random.IntN(25)), []string{"Placed", "Shipped"}[random.IntN(2)]))
+				events = append(events,
+					orderEvent(fmt.Sprint(random.IntN(25)), []string{"Placed", "Shipped"}[random.IntN(2)]))
 			}
-			r.add(events...)
-			calls := rand.New(rand.NewPCG(seed, uint64(1000+n)))
+			f.appendEvents(events...)
+
+			responseRandom := rand.New(rand.NewPCG(seed, uint64(1000+n)))
 			mayArriveUntil := map[int64]time.Time{} // the end of the latest call with each position
-			answer := func(call []dispatch.Event) (time.Duration, dispatch.Result) {
-				switch luck := calls.IntN(10); {
+			respond := func(call []dispatch.Event) (time.Duration, dispatch.Result) {
+				switch roll := responseRandom.IntN(10); {
 				case slices.ContainsFunc(call, func(e dispatch.Event) bool { return e.AggregateID == "busy" }):
 					return 100 * time.Millisecond, delivered
-				case luck < 2:
+				case roll < 2:
 					return 10 * time.Millisecond, dispatch.Result{Status: "answered 500"}
-				case luck < 3:
+				case roll < 3:
 					return 2 * time.Second, delivered
 				}
 				return 50 * time.Millisecond, delivered
 			}
-			s := &sender{answer: func(call []dispatch.Event) (time.Duration, dispatch.Result) {
-				took, result := answer(call)
+			sender := &fakeSender{respond: func(call []dispatch.Event) (time.Duration, dispatch.Result) {
+				latency, result := respond(call)
 				for _, e := range call {
-					mayArriveUntil[e.Position] = time.Now().Add(took)
+					mayArriveUntil[e.Position] = time.Now().Add(latency)
 				}
-				return took, result
+				return latency, result
 			}}
-			target := newReloadable(s, 1+2*(n%2), "Shipped")
-			_, stop := r.run(nil, target.options())
+
+			// The target starts with one type, and is widened to all by a restart or a reload.
+			target := newReloadableTarget(sender, 1+2*(n%2), "Shipped")
+			_, stop := f.run(nil, target.options())
 			time.Sleep(time.Duration(100+random.IntN(2500)) * time.Millisecond)
 			if n%3 == 0 {
 				stop()
 				target.setTypes()
-				r.run(nil, target.options())
+				f.run(nil, target.options())
 			} else {
 				target.setTypes()
 			}
+
 			synctest.Wait()
-			sentBefore := s.positions()
-			s.mu.Lock()
+			sentBefore := sender.positions()
+			sender.mu.Lock()
 			for position, end := range mayArriveUntil {
 				if !end.Before(time.Now()) { // the target cannot know yet that this call will fail
 					sentBefore = append(sentBefore, position)
 				}
 			}
-			s.mu.Unlock()
+			sender.mu.Unlock()
 			time.Sleep(10 * time.Minute)
 
+			// Each aggregate's events arrived in order.
 			last := map[string]int64{}
-			for _, position := range s.positions() {
+			for _, position := range sender.positions() {
 				aggregate := events[position-1].AggregateID
 				require.Less(t, last[aggregate], position, "history %d, aggregate %s", n, aggregate)
 				last[aggregate] = position
 			}
-			cursor := r.number(`SELECT coalesce(max(through_position), 0) FROM outlog_skips`)
+
+			// An event is missing only if a newer one of its aggregate had been sent.
+			cursor := f.queryInt(`SELECT coalesce(max(through_position), 0) FROM outlog_skips`)
 			var leftOut int64
 			for position := cursor + 1; position <= int64(len(events)); position++ {
-				if e := events[position-1]; !slices.Contains(s.positions(), position) {
+				if e := events[position-1]; !slices.Contains(sender.positions(), position) {
 					leftOut++
 					require.Equal(t, "Placed", e.Type)
-					require.True(t, slices.ContainsFunc(sentBefore, func(p int64) bool { return p > position && events[p-1].AggregateID == e.AggregateID }),
-						"history %d: position %d was left out without need", n, position)
+					overtaken := slices.ContainsFunc(sentBefore, func(sent int64) bool {
+						return sent > position && events[sent-1].AggregateID == e.AggregateID
+					})
+					require.True(t, overtaken, "history %d: position %d was left out without need", n, position)
 				}
 			}
-			counted, _, err := delivery.CountOvertaken(t.Context(), r.db.Reader(), "c", 0)
+
+			// The missing events are counted.
+			counted, _, err := delivery.CountOvertaken(t.Context(), f.db.Reader(), "c", 0)
 			require.NoError(t, err)
 			require.Equal(t, leftOut, counted)
-			passedOver, _, err := delivery.CountSkippedOfNewTypes(t.Context(), r.db.Reader(), "c", `["Shipped"]`)
+			passedOver, _, err := delivery.CountSkippedOfNewTypes(t.Context(), f.db.Reader(), "c", `["Shipped"]`)
 			require.NoError(t, err)
-			require.EqualValues(t, len(events)-len(s.positions()), passedOver+counted, "history %d: each event is sent or counted", n)
+			require.EqualValues(t, len(events)-len(sender.positions()), passedOver+counted,
+				"history %d: each event is sent or counted", n)
 			leftOutInAll += leftOut
 		})
 	}
 	require.Positive(t, leftOutInAll)
 }
 
-// TestNewRouteAfterAKill: a success that only the tail knows has overtaken an event too, and a Go
+// TestNewRouteAfterAKill: a success that only the ack log knows has overtaken an event too, and a Go
 // consumer refuses to leave that event out unless it is told to.
 func TestNewRouteAfterAKill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		r.add(orderEvent("a", "Shipped"), orderEvent("b", "Placed"), orderEvent("b", "Shipped"), orderEvent("c", "Placed"))
+		f := newFixture(t)
+		f.appendEvents(orderEvent("a", "Shipped"), orderEvent("b", "Placed"), orderEvent("b", "Shipped"),
+			orderEvent("c", "Placed"))
 		var mu sync.Mutex
 		var got []int64
-		handle := func(ctx context.Context, e consumer.Event[string]) error {
+		handle := func(ctx context.Context, e placedEvent) error {
 			mu.Lock()
 			defer mu.Unlock()
 			got = append(got, e.Position)
@@ -181,49 +182,53 @@ func TestNewRouteAfterAKill(t *testing.T) {
 			defer mu.Unlock()
 			return slices.Clone(got)
 		}
-		var stores atomic.Bool
-		o := polling(options("c", nil), time.Second)
-		o.Routes = []consumer.Route{consumer.Do("Shipped", handle)}
-		o.Failpoint = func(point string) error {
-			if point == "consumer.after-handler" && !stores.Load() {
+		var canStore atomic.Bool
+		opts := withPoll(baseOptions("c"), time.Second)
+		opts.Routes = []consumer.Route{consumer.Do("Shipped", handle)}
+		opts.Failpoint = func(point string) error {
+			if point == "consumer.after-handler" && !canStore.Load() {
 				return store.ErrUnavailable
 			}
 			return nil
 		}
-		_, stop := r.run(nil, o)
+
+		_, stop := f.run(nil, opts)
 		time.Sleep(time.Second)
 		stop()
 		require.ElementsMatch(t, []int64{1, 3}, handled())
-		require.Zero(t, r.count(`outlog_inbox`))
+		require.Zero(t, f.count(`outlog_inbox`))
 
-		stores.Store(true)
-		o.Routes = append(o.Routes, consumer.Do("Placed", handle))
-		c, err := consumer.New(r.db, r.log, nil, o)
+		canStore.Store(true)
+		opts.Routes = append(opts.Routes, consumer.Do("Placed", handle))
+		c, err := consumer.New(f.db, f.log, nil, opts)
 		require.NoError(t, err)
 		require.ErrorIs(t, c.Run(t.Context()), consumer.ErrNewTypes)
-		o.NewTypes = consumer.FromNow
-		r.run(nil, o)
+
+		opts.NewTypes = consumer.FromNow
+		f.run(nil, opts)
 		time.Sleep(time.Second)
 		require.ElementsMatch(t, []int64{1, 3, 4}, handled())
 	})
 }
 
-// TestUnreadableAckLog: a tail that cannot be read stops nothing.
+// TestUnreadableAckLog: an ack log that cannot be read stops nothing.
 func TestUnreadableAckLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		s := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) { return 0, delivered }}
-		_, stop := r.run(nil, sending(s, 1))
-		r.append("a")
+		f := newFixture(t)
+		sender := newAcceptingSender(0)
+		_, stop := f.run(nil, targetOptions(sender, unbatched))
+		f.appendPlaced("a")
 		time.Sleep(time.Second)
-		tails, err := filepath.Glob(r.db.Path() + "-tail-*")
+		ackLogs, err := filepath.Glob(f.db.Path() + "-tail-*")
 		require.NoError(t, err)
 		stop()
-		require.NoError(t, os.MkdirAll(filepath.Join(tails[0], "in the way"), 0o700))
-		r.append("a", "b")
-		r.run(nil, sending(s, 1))
+
+		require.NoError(t, os.MkdirAll(filepath.Join(ackLogs[0], "in the way"), 0o700))
+		f.appendPlaced("a", "b")
+		f.run(nil, targetOptions(sender, unbatched))
 		time.Sleep(time.Second)
-		require.ElementsMatch(t, []int64{1, 2, 3}, s.positions())
+
+		require.ElementsMatch(t, []int64{1, 2, 3}, sender.positions())
 	})
 }
 
@@ -231,32 +236,35 @@ func TestUnreadableAckLog(t *testing.T) {
 // and that were not in flight, whether the consumer runs or starts later, and whichever version asked.
 func TestResetToNowIsAsOfTheRequest(t *testing.T) {
 	for _, how := range []string{"running", "stopped", "by an earlier version"} {
-		synctest.Test(t, func(t *testing.T) {
-			r := newRig(t, store.Options{})
-			s := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) { return 3 * time.Second, delivered }}
-			r.append(named("a", 30)...)
-			_, stop := r.run(nil, sending(s, 1))
+		runInBubble(t, how, func(t *testing.T) {
+			f := newFixture(t)
+			sender := newAcceptingSender(3 * time.Second)
+			f.appendPlaced(numberedIDs("a", 30)...)
+			_, stop := f.run(nil, targetOptions(sender, unbatched))
 			time.Sleep(100 * time.Millisecond)
 			if how != "running" {
 				stop()
 			}
-			want := s.positions()
-			require.Len(t, want, 8)
-			_, err := admin.RequestReset(t.Context(), r.db, "c", consumer.ResetRequest{To: "now"})
+			want := sender.positions()
+			require.Len(t, want, 8, "one call for each slot")
+
+			_, err := admin.RequestReset(t.Context(), f.db, "c", consumer.ResetRequest{To: "now"})
 			require.NoError(t, err)
 			if how == "by an earlier version" {
-				r.exec(`UPDATE outlog_requests SET argument = json_remove(argument, '$.head')`)
+				f.exec(`UPDATE outlog_requests SET argument = json_remove(argument, '$.head')`)
 			}
 			time.Sleep(time.Millisecond)
-			last := r.append(named("a", 20)...)
-			for p := last - 19; p <= last; p++ {
-				want = append(want, p)
+			const laterEvents = 20
+			last := f.appendPlaced(numberedIDs("a", laterEvents)...)
+			for position := last - laterEvents + 1; position <= last; position++ {
+				want = append(want, position)
 			}
 			if how != "running" {
-				r.run(nil, sending(s, 1))
+				f.run(nil, targetOptions(sender, unbatched))
 			}
 			time.Sleep(time.Minute)
-			require.ElementsMatch(t, want, s.positions(), how)
+
+			require.ElementsMatch(t, want, sender.positions(), how)
 		})
 	}
 }
@@ -265,110 +273,121 @@ func TestResetToNowIsAsOfTheRequest(t *testing.T) {
 // only if that came before the request.
 func TestResetSparesWhatIsAskedForLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		refusing := &sender{answer: func(call []dispatch.Event) (time.Duration, dispatch.Result) {
+		f := newFixture(t)
+		refusing := &fakeSender{respond: func(call []dispatch.Event) (time.Duration, dispatch.Result) {
 			if call[0].Type == "Refused" {
 				return 0, dispatch.Result{Status: "answered 500"}
 			}
 			return 0, delivered
 		}}
-		events := r.add(orderEvent("a", "Refused"), orderEvent("b", "Placed"), orderEvent("c", "Refused"), orderEvent("d", "Placed"))
-		_, stop := r.run(nil, sendingUpTo(1, refusing, 1))
+		events := f.appendEvents(orderEvent("a", "Refused"), orderEvent("b", "Placed"), orderEvent("c", "Refused"),
+			orderEvent("d", "Placed"))
+		_, stop := f.run(nil, targetOptionsWithAttempts(1, refusing, unbatched))
 		time.Sleep(time.Second)
 		stop()
-		askFor := func(dead, sent outbox.Appended) {
-			n, err := admin.Redrive(t.Context(), r.db, admin.Selector{EventID: dead.ID}, "")
+
+		redriveAndResend := func(dead, sent outbox.Appended) {
+			n, err := admin.Redrive(t.Context(), f.db, admin.Selector{EventID: dead.ID}, "")
 			require.NoError(t, err)
 			require.Equal(t, 1, n)
-			resent, err := admin.Resend(t.Context(), r.db, "c", sent.ID, "")
+			resent, err := admin.Resend(t.Context(), f.db, "c", sent.ID, "")
 			require.NoError(t, err)
 			require.True(t, resent)
 		}
-		askFor(events[0], events[1])
-		_, err := admin.RequestReset(t.Context(), r.db, "c", consumer.ResetRequest{To: "now"})
-		require.NoError(t, err)
-		askFor(events[2], events[3])
 
-		s := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) { return 0, delivered }}
-		r.run(nil, sending(s, 1))
+		redriveAndResend(events[0], events[1])
+		_, err := admin.RequestReset(t.Context(), f.db, "c", consumer.ResetRequest{To: "now"})
+		require.NoError(t, err)
+		redriveAndResend(events[2], events[3])
+
+		sender := newAcceptingSender(0)
+		f.run(nil, targetOptions(sender, unbatched))
 		time.Sleep(time.Minute)
-		require.ElementsMatch(t, []int64{3, 4}, s.positions())
+
+		require.ElementsMatch(t, []int64{3, 4}, sender.positions())
 	})
 }
 
-// TestDiscardUndoesARetry: giving up failing events takes dead ones that were retried, and none that has only waited.
+// Discarding failing events includes redriven ones, but not the events that only wait behind them.
 func TestDiscardUndoesARetry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		refusing := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) {
+		f := newFixture(t)
+		refusing := &fakeSender{respond: func([]dispatch.Event) (time.Duration, dispatch.Result) {
 			return 0, dispatch.Result{Status: "answered 500"}
 		}}
-		r.append("a", "b", "a")
-		_, stop := r.run(nil, sendingUpTo(1, refusing, 1))
+		f.appendPlaced("a", "b", "a")
+		_, stop := f.run(nil, targetOptionsWithAttempts(1, refusing, unbatched))
 		time.Sleep(time.Second)
 		stop()
-		n, err := admin.Redrive(t.Context(), r.db, admin.Selector{All: true}, "")
+
+		n, err := admin.Redrive(t.Context(), f.db, admin.Selector{All: true}, "")
 		require.NoError(t, err)
 		require.Equal(t, 2, n)
-		discarded, err := admin.Discard(t.Context(), r.db, admin.Selector{All: true, States: admin.Dead | admin.Retrying}, "a mistake")
+		discarded, err := admin.Discard(t.Context(), f.db,
+			admin.Selector{All: true, States: admin.Dead | admin.Retrying}, "a mistake")
 		require.NoError(t, err)
 		require.Equal(t, 2, discarded.Count)
 
-		s := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) { return 0, delivered }}
-		r.run(nil, sending(s, 1))
+		sender := newAcceptingSender(0)
+		f.run(nil, targetOptions(sender, unbatched))
 		time.Sleep(time.Minute)
-		require.Equal(t, []int64{3}, s.positions())
+
+		require.Equal(t, []int64{3}, sender.positions())
 	})
 }
 
 // TestResetToNowUndoesNothing: a consumer that has passed the position of the request stays where it is.
 func TestResetToNowUndoesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		r.append("a", "a", "a")
-		r.run(nil, polling(options("c", failing("c", fine)), time.Second))
+		f := newFixture(t)
+		f.appendPlaced("a", "a", "a")
+		f.run(nil, withPoll(recordingOptions("c"), time.Second))
 		time.Sleep(time.Second)
-		p, err := admin.RequestResetAsOf(t.Context(), r.db, "c", consumer.ResetRequest{To: "now"}, 1)
+
+		request, err := admin.RequestResetAsOf(t.Context(), f.db, "c", consumer.ResetRequest{To: "now"}, 1)
 		require.NoError(t, err)
-		result, err := p.Wait(t.Context())
+		result, err := request.Wait(t.Context())
 		require.NoError(t, err)
+
 		require.EqualValues(t, 3, result.To)
-		require.Equal(t, 3, r.count(`effects`))
+		require.Equal(t, 3, f.count(`effects`))
 	})
 }
 
 // TestRowBehindACallIsNotDue: while a resent event is in flight, the retry of a later one causes no checkpoints.
 func TestRowBehindACallIsNotDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		var took time.Duration
-		s := &sender{answer: func(call []dispatch.Event) (time.Duration, dispatch.Result) {
+		f := newFixture(t)
+		var latency time.Duration
+		sender := &fakeSender{respond: func(call []dispatch.Event) (time.Duration, dispatch.Result) {
 			if call[0].Position == 2 {
 				return 0, dispatch.Result{Status: "answered 500"}
 			}
-			return took, delivered
+			return latency, delivered
 		}}
-		first := r.add(orderEvent("a", "Placed"), orderEvent("a", "Placed"))[0]
-		o := sending(s, 1)
+		first := f.appendEvents(orderEvent("a", "Placed"), orderEvent("a", "Placed"))[0]
+		opts := targetOptions(sender, unbatched)
 		var commits atomic.Int64
-		o.Failpoint = func(point string) error {
+		opts.Failpoint = func(point string) error {
 			if point == "consumer.after-commit" && commits.Add(1) > 100 { // lets the virtual time pass
 				return errors.New("too many checkpoints")
 			}
 			return nil
 		}
-		r.run(nil, o)
+		f.run(nil, opts)
 		time.Sleep(time.Second)
-		s.mu.Lock()
-		took = 25 * time.Second
-		s.mu.Unlock()
-		resent, err := admin.Resend(t.Context(), r.db, "c", first.ID, "")
+
+		sender.mu.Lock()
+		latency = 25 * time.Second
+		sender.mu.Unlock()
+		resent, err := admin.Resend(t.Context(), f.db, "c", first.ID, "")
 		require.NoError(t, err)
 		require.True(t, resent)
 		time.Sleep(20 * time.Second)
 		require.Less(t, commits.Load(), int64(15))
+
 		time.Sleep(10 * time.Second)
-		_, refused := s.counts()
+		_, refused := sender.counts()
 		require.Equal(t, 2, refused, "the retry follows the resent event")
 	})
 }
@@ -377,62 +396,75 @@ func TestRowBehindACallIsNotDue(t *testing.T) {
 // the fast one does not wait for the slow one.
 func TestFastAggregateOvertakesASlowOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
+		f := newFixture(t)
 		var fast atomic.Int64
-		s := &sender{answer: func(call []dispatch.Event) (time.Duration, dispatch.Result) {
+		sender := &fakeSender{respond: func(call []dispatch.Event) (time.Duration, dispatch.Result) {
 			if call[0].AggregateID == "slow" {
 				return 900 * time.Millisecond, delivered
 			}
 			fast.Add(1)
 			return 10 * time.Millisecond, delivered
 		}}
+		const eventsEach = 60
 		var events []outbox.Event
-		for i := range 120 {
-			events = append(events, outbox.Event{AggregateType: "order", AggregateID: []string{"slow", "fast"}[i%2], Type: "Placed",
-				ContentType: "text/plain", Payload: make([]byte, 300<<10)})
+		for i := range 2 * eventsEach {
+			events = append(events, outbox.Event{
+				AggregateType: "order",
+				AggregateID:   []string{"slow", "fast"}[i%2],
+				Type:          "Placed",
+				ContentType:   "text/plain",
+				Payload:       make([]byte, 300<<10),
+			})
 		}
-		r.add(events...)
-		r.run(nil, sending(s, 1))
+		f.appendEvents(events...)
+
+		f.run(nil, targetOptions(sender, unbatched))
 		time.Sleep(800 * time.Millisecond) // the slow one has not finished an event yet
-		require.EqualValues(t, 60, fast.Load())
+
+		require.EqualValues(t, eventsEach, fast.Load())
 	})
 }
 
-// TestRetryKeepsTheThrottle: an action on events leaves the pace that a limit has taught, and a resume ends it.
+// TestRetryKeepsTheThrottle: a redrive or a resend keeps the adaptive throttle, and a resume ends it.
 func TestRetryKeepsTheThrottle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		s := &sender{answer: func(call []dispatch.Event) (time.Duration, dispatch.Result) {
+		f := newFixture(t)
+		sender := &fakeSender{respond: func(call []dispatch.Event) (time.Duration, dispatch.Result) {
 			if call[0].Position == 1 {
 				return 0, delivered
 			}
 			return 0, dispatch.Result{Verdict: dispatch.RateLimited, Code: 429, Status: "answered 429"}
 		}}
-		first := r.add(orderEvent("first", "Placed"))[0]
-		r.append(named("a", 100)...)
-		r.run(nil, sending(s, 1))
+		first := f.appendEvents(orderEvent("first", "Placed"))[0]
+		f.appendPlaced(numberedIDs("a", 100)...)
+		f.run(nil, targetOptions(sender, unbatched))
+
 		callsAfter := func(act func() error) int {
 			time.Sleep(time.Minute)
-			p, err := parked.ReadProgress(t.Context(), r.db.Reader(), "c")
+			progress, err := parked.ReadProgress(t.Context(), f.db.Reader(), "c")
 			require.NoError(t, err)
-			require.Positive(t, p.SendInterval)
-			_, before := s.counts()
+			require.Positive(t, progress.SendInterval)
+			_, before := sender.counts()
 			require.NoError(t, act())
 			time.Sleep(500 * time.Millisecond)
-			_, after := s.counts()
+			_, after := sender.counts()
 			return after - before
 		}
-		require.LessOrEqual(t, callsAfter(func() error {
-			_, err := admin.Redrive(t.Context(), r.db, admin.Selector{Consumer: "c"}, "")
+		redrive := func() error {
+			_, err := admin.Redrive(t.Context(), f.db, admin.Selector{Consumer: "c"}, "")
 			return err
-		}), 1)
-		require.GreaterOrEqual(t, callsAfter(func() error {
-			_, _, err := admin.ResumeAndRetry(t.Context(), r.db, "c", "")
+		}
+		resume := func() error {
+			_, _, err := admin.ResumeAndRetry(t.Context(), f.db, "c", "")
 			return err
-		}), 8)
-		require.LessOrEqual(t, callsAfter(func() error {
-			_, err := admin.Resend(t.Context(), r.db, "c", first.ID, "")
+		}
+		resend := func() error {
+			_, err := admin.Resend(t.Context(), f.db, "c", first.ID, "")
 			return err
-		}), 1)
+		}
+
+		require.LessOrEqual(t, callsAfter(redrive), 1)
+		require.GreaterOrEqual(t, callsAfter(resume), 8, "every slot is used again")
+		require.LessOrEqual(t, callsAfter(resend), 1)
 	})
 }

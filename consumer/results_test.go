@@ -13,7 +13,6 @@ import (
 	"outlog/consumer"
 	"outlog/internal/base/failpoint"
 	"outlog/internal/dev/testkit"
-	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -21,39 +20,52 @@ import (
 // effect waits for that.
 func TestEffectsOfABatchShareASync(t *testing.T) {
 	var syncs, batches atomic.Int64
-	counted := failpoint.At(failpoint.StoreSync, 0, func() error { syncs.Add(1); return nil })
-	db, err := store.Open(t.Context(), store.Options{Failpoint: counted, Path: emptyDB(t), Synchronous: "NORMAL"})
-	require.NoError(t, err)
-	events, err := outbox.Open(t.Context(), db)
-	require.NoError(t, err)
-	r := rigOn(t, db, events)
-	_, last := r.many("order", 100)
+	countSync := failpoint.At(failpoint.StoreSync, 0, func() error {
+		syncs.Add(1)
+		return nil
+	})
+	f := newFixtureWithStore(t, store.Options{Failpoint: countSync})
+	const events = 100
+	_, last := f.appendMany("order", events)
 	syncs.Store(0)
 	unsynced := atomic.Int64{}
-	o := doing(&endpoint{answer: func(context.Context, consumer.Event[string]) error {
+	opts := doOptions(&fakeEndpoint{respond: func(context.Context, placedEvent) error {
 		if syncs.Load() == 0 {
 			unsynced.Add(1)
 		}
 		return nil
 	}})
-	o.Failpoint = failpoint.At(failpoint.ConsumerAfterHandler, 0, func() error { batches.Add(1); return nil })
-	c, _ := r.run(down{}, o)
-	require.NoError(t, r.wait(c, last))
-	r.eventually("100", `SELECT count(*) FROM outlog_inbox`)
+	opts.Failpoint = failpoint.At(failpoint.ConsumerAfterHandler, 0, func() error {
+		batches.Add(1)
+		return nil
+	})
+
+	c, _ := f.run(unavailableSource{}, opts)
+	require.NoError(t, f.waitApplied(c, last))
+	f.waitForCount(events, `outlog_inbox`)
+
 	require.Zero(t, unsynced.Load())
 	require.LessOrEqual(t, syncs.Load(), batches.Load())
 }
 
-// together runs n effects that all end at once, while another caller has the writer.
-func together(t *testing.T, r *rig, n int) {
-	answer, release := make(chan struct{}), make(chan struct{})
-	o := polling(doing(&endpoint{answer: func(context.Context, consumer.Event[string]) error { <-answer; return nil }}), time.Minute)
-	o.Concurrency = n
-	r.run(down{}, o)
+// finishEffectsTogether runs n effects that all end at once, while another caller has the writer.
+func finishEffectsTogether(t *testing.T, f *consumerFixture, n int) {
+	respond, release := make(chan struct{}), make(chan struct{})
+	opts := withPoll(doOptions(&fakeEndpoint{respond: func(context.Context, placedEvent) error {
+		<-respond
+		return nil
+	}}), time.Minute)
+	opts.Concurrency = n
+	f.run(unavailableSource{}, opts)
 	synctest.Wait()
-	go func() { _ = r.db.Update(t.Context(), func(*store.Tx) error { <-release; return nil }) }()
+	go func() {
+		_ = f.db.Update(t.Context(), func(*store.Tx) error {
+			<-release
+			return nil
+		})
+	}()
 	synctest.Wait()
-	close(answer)
+	close(respond)
 	synctest.Wait()
 	close(release)
 }
@@ -61,12 +73,16 @@ func together(t *testing.T, r *rig, n int) {
 // TestResultsShareATransaction: effects that end together need few callbacks of the writer.
 func TestResultsShareATransaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		r.many("order", 60)
-		before := r.db.Stats().Holds.Count
-		together(t, r, 60)
-		r.eventually("60 0", `SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked)`)
-		require.Less(t, r.db.Stats().Holds.Count-before, uint64(20))
+		f := newFixture(t)
+		const events = 60
+		f.appendMany("order", events)
+		before := f.db.Stats().Holds.Count
+
+		finishEffectsTogether(t, f, events)
+
+		f.waitForCount(events, `outlog_inbox`)
+		require.Zero(t, f.count(`outlog_parked`))
+		require.Less(t, f.db.Stats().Holds.Count-before, uint64(20))
 	})
 }
 
@@ -74,35 +90,38 @@ func TestResultsShareATransaction(t *testing.T) {
 // and continues when that is possible again.
 func TestUnstoredResultsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const events = 6000
-		r := newRig(t, store.Options{})
-		r.append(slices.Repeat([]string{"a", "b", "c"}, events/3)...)
-		r.exec(`CREATE TRIGGER refuse BEFORE INSERT ON outlog_inbox BEGIN SELECT RAISE(ABORT, 'not now'); END`)
+		const events, maxUnstored, slots = 6000, 4096, 8
+		f := newFixture(t)
+		f.appendPlaced(slices.Repeat([]string{"a", "b", "c"}, events/3)...)
+		f.exec(`CREATE TRIGGER refuse BEFORE INSERT ON outlog_inbox BEGIN SELECT RAISE(ABORT, 'not now'); END`)
 		var calls atomic.Int64
-		o := polling(anyOptions(nil, func(context.Context, consumer.Event[[]byte]) error {
+		opts := withPoll(doAnyOptions(nil, func(context.Context, consumer.Event[[]byte]) error {
 			time.Sleep(time.Microsecond)
 			calls.Add(1)
 			return nil
 		}), time.Minute)
-		c, _ := r.run(down{}, o)
+
+		c, _ := f.run(unavailableSource{}, opts)
 		time.Sleep(time.Minute)
-		require.InDelta(t, 4096, calls.Load(), 8)
+		require.InDelta(t, maxUnstored, calls.Load(), slots)
 		require.Contains(t, c.Status().LastError, "not now")
-		r.exec(`DROP TRIGGER refuse`)
-		r.eventually("6000 0", `SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked)`)
+
+		f.exec(`DROP TRIGGER refuse`)
+		f.waitForCount(events, `outlog_inbox`)
+		require.Zero(t, f.count(`outlog_parked`))
 		require.EqualValues(t, events, calls.Load())
 	})
 }
 
 // BenchmarkEffects runs the external effects of a backlog, each of another aggregate.
 func BenchmarkEffects(b *testing.B) {
-	r := newRig(b, store.Options{})
-	r.many("order", b.N)
-	o := polling(options("c", nil), time.Second)
-	o.Routes = []consumer.Route{consumer.Do("Placed", func(context.Context, consumer.Event[string]) error { return nil })}
+	f := newFixture(b)
+	f.appendMany("order", b.N)
+	opts := withPoll(baseOptions("c"), time.Second)
+	opts.Routes = []consumer.Route{doRoute(succeed)}
 	b.ReportAllocs()
 	b.ResetTimer()
-	c, stop := r.run(nil, o)
+	c, stop := f.run(nil, opts)
 	require.Eventually(b, func() bool { return c.Status().Applied == int64(b.N) }, testkit.Limit, 5*time.Millisecond)
 	b.StopTimer()
 	stop()

@@ -14,61 +14,67 @@ import (
 	"outlog/outbox"
 )
 
-// positions are those of deliveries.
-func positions(ds []consumer.Delivery) (p []int64) {
-	for _, d := range ds {
-		p = append(p, d.Record.Position)
+// positions returns the log positions of deliveries.
+func positions(deliveries []consumer.Delivery) (result []int64) {
+	for _, d := range deliveries {
+		result = append(result, d.Record.Position)
 	}
-	return p
+	return result
 }
 
 func TestSharedSourceGivesEachConsumerAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		src := newScript()
+		src := newFakeSource()
 		deliver := func(positions ...int64) {
-			var ds []consumer.Delivery
-			for _, p := range positions {
-				ds = append(ds, consumer.Delivery{Record: outbox.Record{Position: p}, Ack: func() error { src.acked.Store(p); return nil }})
+			var deliveries []consumer.Delivery
+			for _, position := range positions {
+				ack := func() error {
+					src.acked.Store(position)
+					return nil
+				}
+				deliveries = append(deliveries, consumer.Delivery{Record: outbox.Record{Position: position}, Ack: ack})
 			}
-			src.ch <- ds
+			src.deliveries <- deliveries
 		}
 		shared := consumer.Share(src)
 		a, b, slow := shared.Source(), shared.Source(), shared.Source()
 		got := make(chan []consumer.Delivery, 2)
 		for _, s := range []consumer.Source{a, b} {
 			go func() {
-				ds, err := s.Fetch(t.Context(), 10)
+				deliveries, err := s.Fetch(t.Context(), 10)
 				require.NoError(t, err)
-				got <- ds
+				got <- deliveries
 			}()
 		}
+
 		deliver(1, 2, 3)
 		require.Equal(t, []int64{1, 2, 3}, positions(<-got))
 		require.Equal(t, []int64{1, 2, 3}, positions(<-got))
 		synctest.Wait()
 		require.EqualValues(t, 3, src.acked.Load(), "no consumer waits for the slow one")
-		ds, err := slow.Fetch(t.Context(), 10)
+
+		deliveries, err := slow.Fetch(t.Context(), 10)
 		require.NoError(t, err)
-		require.Equal(t, []int64{1, 2, 3}, positions(ds))
-		require.NoError(t, ds[0].Ack())
+		require.Equal(t, []int64{1, 2, 3}, positions(deliveries))
+		require.NoError(t, deliveries[0].Ack())
 		require.EqualValues(t, 3, src.acked.Load())
 
 		// When the consumer that fetches for all stops, another takes over.
 		ctx, cancel := context.WithCancel(t.Context())
-		gone := make(chan error)
+		fetchErr := make(chan error)
 		go func() {
 			_, err := a.Fetch(ctx, 10)
-			gone <- err
+			fetchErr <- err
 		}()
 		synctest.Wait()
 		go func() {
-			ds, err := b.Fetch(t.Context(), 10)
+			deliveries, err := b.Fetch(t.Context(), 10)
 			require.NoError(t, err)
-			got <- ds
+			got <- deliveries
 		}()
 		synctest.Wait()
 		cancel()
-		require.ErrorIs(t, <-gone, context.Canceled)
+		require.ErrorIs(t, <-fetchErr, context.Canceled)
 		deliver(4)
 		require.Equal(t, []int64{4}, positions(<-got))
 	})
@@ -87,45 +93,53 @@ func (s *failingSource) Fetch(context.Context, int) ([]consumer.Delivery, error)
 func TestSharedSourceFailsForEachConsumer(t *testing.T) {
 	src := &failingSource{}
 	shared := consumer.Share(src)
+
 	for range 3 {
 		_, err := shared.Source().Fetch(testkit.Limited(t), 1)
 		require.ErrorIs(t, err, errNoStream)
 	}
+
 	require.EqualValues(t, 3, src.calls.Load())
 }
 
-// An answer without deliveries tells each consumer that the stream is there, also one that
-// calls later.
+// An empty fetch shows that the stream is available. Each consumer gets that result, even if it fetches
+// later.
 func TestSharedSourceAnswersEachConsumer(t *testing.T) {
-	src := newScript()
+	src := newFakeSource()
 	shared := consumer.Share(src)
 	a, b := shared.Source(), shared.Source()
-	go func() { src.ch <- nil }()
+
+	go func() { src.deliveries <- nil }()
 	for _, s := range []consumer.Source{a, b} {
-		ds, err := s.Fetch(testkit.Limited(t), 1)
+		deliveries, err := s.Fetch(testkit.Limited(t), 1)
 		require.NoError(t, err)
-		require.Empty(t, ds)
+		require.Empty(t, deliveries)
 	}
 }
 
 // A consumer that is paused for long costs no more memory for that.
-func TestSharedSourceForgetsForWhoDoesNotFetch(t *testing.T) {
-	src := newScript()
+func TestSharedSourceBoundsTheBufferOfAPausedConsumer(t *testing.T) {
+	src := newFakeSource()
 	shared := consumer.Share(src)
 	busy, paused := shared.Source(), shared.Source()
-	const each, times = 1000, 50
-	for i := range int64(times) {
-		ds := make([]consumer.Delivery, each)
-		for j := range ds {
-			ds[j] = consumer.Delivery{Record: outbox.Record{Position: i*each + int64(j) + 1}, Ack: func() error { return nil }}
+
+	const batchSize, batches = 1000, 50
+	for i := range int64(batches) {
+		deliveries := make([]consumer.Delivery, batchSize)
+		for j := range deliveries {
+			deliveries[j] = consumer.Delivery{
+				Record: outbox.Record{Position: i*batchSize + int64(j) + 1},
+				Ack:    func() error { return nil },
+			}
 		}
-		go func() { src.ch <- ds }()
-		got, err := busy.Fetch(testkit.Limited(t), each)
+		go func() { src.deliveries <- deliveries }()
+		got, err := busy.Fetch(testkit.Limited(t), batchSize)
 		require.NoError(t, err)
-		require.Len(t, got, each)
+		require.Len(t, got, batchSize)
 	}
-	got, err := paused.Fetch(testkit.Limited(t), each*times)
+
+	got, err := paused.Fetch(testkit.Limited(t), batchSize*batches)
 	require.NoError(t, err)
-	require.Less(t, len(got), 20*each)
-	require.EqualValues(t, each*times, got[len(got)-1].Record.Position, "the last one leads to all the others")
+	require.Less(t, len(got), 20*batchSize)
+	require.EqualValues(t, batchSize*batches, got[len(got)-1].Record.Position, "the last one leads to all the others")
 }

@@ -14,54 +14,132 @@ import (
 	"outlog/store"
 )
 
-// evil is an error whose methods panic, as those of a nil pointer do.
-type evil struct{ wrapped error }
+// panickingError is an error whose methods panic, as those of a nil pointer do.
+type panickingError struct{ wrapped error }
 
-func (e *evil) Error() string { return e.wrapped.Error() }
-func (e *evil) Unwrap() error { return e.wrapped }
+func (e *panickingError) Error() string { return e.wrapped.Error() }
+func (e *panickingError) Unwrap() error { return e.wrapped }
 
 func TestVerdicts(t *testing.T) {
 	const maxDelay = 30 * 24 * time.Hour
 	schedule := dispatch.Schedule{MaxAttempts: 3, BackoffMin: time.Second, BackoffMax: time.Minute}
 	plain := errors.New("boom")
 	for name, tc := range map[string]struct {
-		err   error
-		n     int
-		kind  dispatch.Verdict
-		state parked.State
-		least time.Duration
-		most  time.Duration
+		err          error
+		attempt      int
+		wantVerdict  dispatch.Verdict
+		wantState    parked.State
+		wantMinDelay time.Duration
+		wantMaxDelay time.Duration
 	}{
-		"first":                {plain, 1, dispatch.Failed, "retrying", 0, time.Second},
-		"second":               {plain, 2, dispatch.Failed, "retrying", 0, 2 * time.Second},
-		"last":                 {plain, 3, dispatch.Failed, "dead", 0, 0},
-		"permanent":            {fmt.Errorf("a: %w", consumer.Permanent(plain)), 1, dispatch.Dead, "dead", 0, 0},
-		"retry after":          {fmt.Errorf("a: %w", consumer.RetryAfter(time.Hour, plain)), 1, dispatch.RetryAfter, "retrying", time.Hour, time.Hour},
-		"retry after, last":    {consumer.RetryAfter(time.Hour, plain), 3, dispatch.RetryAfter, "dead", 0, 0},
-		"retry after, never":   {consumer.RetryAfter(1<<62, plain), 1, dispatch.RetryAfter, "retrying", maxDelay, maxDelay},
-		"retry after, past":    {consumer.RetryAfter(-time.Hour, plain), 1, dispatch.RetryAfter, "retrying", 0, 0},
-		"permanent and after":  {consumer.Permanent(consumer.RetryAfter(time.Hour, plain)), 1, dispatch.Dead, "dead", 0, 0},
-		"after and permanent":  {consumer.RetryAfter(time.Hour, consumer.Permanent(plain)), 1, dispatch.Dead, "dead", 0, 0},
-		"after, twice":         {consumer.RetryAfter(time.Hour, consumer.RetryAfter(time.Minute, plain)), 1, dispatch.RetryAfter, "retrying", time.Hour, time.Hour},
-		"joined":               {errors.Join(consumer.Later(plain, time.Hour), consumer.Permanent(plain)), 1, dispatch.Dead, "dead", 0, 0},
-		"an error that panics": {(*evil)(nil), 1, dispatch.Failed, "retrying", 0, time.Second},
+		"first": {
+			err:          plain,
+			attempt:      1,
+			wantVerdict:  dispatch.Failed,
+			wantState:    "retrying",
+			wantMaxDelay: time.Second,
+		},
+		"second": {
+			err:          plain,
+			attempt:      2,
+			wantVerdict:  dispatch.Failed,
+			wantState:    "retrying",
+			wantMaxDelay: 2 * time.Second,
+		},
+		"last": {err: plain, attempt: 3, wantVerdict: dispatch.Failed, wantState: "dead"},
+		"permanent": {
+			err:         fmt.Errorf("a: %w", consumer.Permanent(plain)),
+			attempt:     1,
+			wantVerdict: dispatch.Dead,
+			wantState:   "dead",
+		},
+		"retry after": {
+			err:          fmt.Errorf("a: %w", consumer.RetryAfter(time.Hour, plain)),
+			attempt:      1,
+			wantVerdict:  dispatch.RetryAfter,
+			wantState:    "retrying",
+			wantMinDelay: time.Hour,
+			wantMaxDelay: time.Hour,
+		},
+		"retry after, last": {
+			err:         consumer.RetryAfter(time.Hour, plain),
+			attempt:     3,
+			wantVerdict: dispatch.RetryAfter,
+			wantState:   "dead",
+		},
+		"retry after, never": {
+			err:          consumer.RetryAfter(1<<62, plain),
+			attempt:      1,
+			wantVerdict:  dispatch.RetryAfter,
+			wantState:    "retrying",
+			wantMinDelay: maxDelay,
+			wantMaxDelay: maxDelay,
+		},
+		"retry after, past": {
+			err:         consumer.RetryAfter(-time.Hour, plain),
+			attempt:     1,
+			wantVerdict: dispatch.RetryAfter,
+			wantState:   "retrying",
+		},
+		"permanent and after": {
+			err:         consumer.Permanent(consumer.RetryAfter(time.Hour, plain)),
+			attempt:     1,
+			wantVerdict: dispatch.Dead,
+			wantState:   "dead",
+		},
+		"after and permanent": {
+			err:         consumer.RetryAfter(time.Hour, consumer.Permanent(plain)),
+			attempt:     1,
+			wantVerdict: dispatch.Dead,
+			wantState:   "dead",
+		},
+		"after, twice": {
+			err:          consumer.RetryAfter(time.Hour, consumer.RetryAfter(time.Minute, plain)),
+			attempt:      1,
+			wantVerdict:  dispatch.RetryAfter,
+			wantState:    "retrying",
+			wantMinDelay: time.Hour,
+			wantMaxDelay: time.Hour,
+		},
+		"joined": {
+			err:         errors.Join(consumer.Later(plain, time.Hour), consumer.Permanent(plain)),
+			attempt:     1,
+			wantVerdict: dispatch.Dead,
+			wantState:   "dead",
+		},
+		"an error that panics": {
+			err:          (*panickingError)(nil),
+			attempt:      1,
+			wantVerdict:  dispatch.Failed,
+			wantState:    "retrying",
+			wantMaxDelay: time.Second,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := classify(tc.err)
-			require.Equal(t, tc.kind, f.Verdict)
-			require.True(t, f.CountsAsAttempt())
-			require.NotEmpty(t, f.Status)
+			failure := classify(tc.err)
+			require.Equal(t, tc.wantVerdict, failure.Verdict)
+			require.True(t, failure.CountsAsAttempt())
+			require.NotEmpty(t, failure.Status)
+
 			for range 50 {
-				f.Attempt = tc.n
-				decision := schedule.Decide(f)
-				require.Equal(t, tc.state, decision.State)
-				require.GreaterOrEqual(t, decision.Delay, tc.least)
-				require.LessOrEqual(t, decision.Delay, tc.most)
+				failure.Attempt = tc.attempt
+				decision := schedule.Decide(failure)
+				require.Equal(t, tc.wantState, decision.State)
+				require.GreaterOrEqual(t, decision.Delay, tc.wantMinDelay)
+				require.LessOrEqual(t, decision.Delay, tc.wantMaxDelay)
 			}
 		})
 	}
-	for name, err := range map[string]error{"outage": consumer.Outage(plain), "of the database": fmt.Errorf("x: %w", consumer.Permanent(store.ErrUnavailable))} {
-		require.False(t, classify(err).CountsAsAttempt(), name)
+}
+
+func TestOutagesCountAsNoAttempt(t *testing.T) {
+	for name, err := range map[string]error{
+		"declared by the handler": consumer.Outage(errors.New("boom")),
+		"of the database":         fmt.Errorf("x: %w", consumer.Permanent(store.ErrUnavailable)),
+	} {
+		t.Run(name, func(t *testing.T) {
+			require.False(t, classify(err).CountsAsAttempt())
+		})
 	}
 }
 
