@@ -19,30 +19,31 @@ func BenchmarkNew(b *testing.B) { benchmarkNew(b, node.Options{}) }
 
 func BenchmarkNoBroker(b *testing.B) { benchmarkNew(b, node.Options{NoBroker: true}) }
 
-func benchmarkNew(b *testing.B, o node.Options) {
-	var took []time.Duration
+func benchmarkNew(b *testing.B, opts node.Options) {
+	var durations []time.Duration
 	for b.Loop() {
-		t := &ending{TB: b, dir: b.TempDir()}
+		t := &manualCleanupTB{TB: b, dir: b.TempDir()}
 		began := time.Now()
-		outlogtest.New(t, outlogtest.With(o), outlogtest.Schema(stockTable), stock())
-		took = append(took, time.Since(began))
-		t.end()
+		outlogtest.New(t, outlogtest.With(opts), outlogtest.Schema(stockTable), stockConsumer())
+		durations = append(durations, time.Since(began))
+		t.runCleanups()
 	}
-	slices.Sort(took)
-	b.ReportMetric(float64(took[len(took)/2].Microseconds())/1000, "ms-median/New")
+
+	slices.Sort(durations)
+	b.ReportMetric(float64(durations[len(durations)/2].Microseconds())/1000, "ms-median/New")
 }
 
-// ending is a test that ends when it is told to.
-type ending struct {
+// manualCleanupTB is a test whose cleanups run when runCleanups is called.
+type manualCleanupTB struct {
 	testing.TB
 	dir     string
 	cleanup []func()
 }
 
-func (e *ending) TempDir() string   { return e.dir }
-func (e *ending) Cleanup(fn func()) { e.cleanup = append(e.cleanup, fn) }
-func (e *ending) end() {
-	for _, fn := range slices.Backward(e.cleanup) {
+func (tb *manualCleanupTB) TempDir() string   { return tb.dir }
+func (tb *manualCleanupTB) Cleanup(fn func()) { tb.cleanup = append(tb.cleanup, fn) }
+func (tb *manualCleanupTB) runCleanups() {
+	for _, fn := range slices.Backward(tb.cleanup) {
 		fn()
 	}
 }
@@ -56,20 +57,22 @@ func TestNoLeak(t *testing.T) {
 	for range 8 {
 		tests.Go(func() {
 			for i := range work {
-				e := &ending{TB: t, dir: t.TempDir()}
-				n := outlogtest.New(e, outlogtest.Schema(stockTable), stock())
+				tb := &manualCleanupTB{TB: t, dir: t.TempDir()}
+				n := outlogtest.New(tb, outlogtest.Schema(stockTable), stockConsumer())
 				if i%10 == 0 {
-					n.MustAppend(placed("1", 1))
+					n.MustAppend(teaOrder("1", 1))
 					n.Drain(t.Context())
 				}
-				e.end()
+				tb.runCleanups()
 			}
 		})
 	}
+
 	for i := range testkit.Sized(16, 500) {
 		work <- i
 	}
 	close(work)
 	tests.Wait()
+
 	goleak.VerifyNone(t, before)
 }

@@ -10,22 +10,24 @@ import (
 	"outlog/outlogtest"
 )
 
-// recorded is a test whose output can be read.
-type recorded struct {
-	ending
+// outputRecordingTB is a test whose output can be read.
+type outputRecordingTB struct {
+	manualCleanupTB
 	lines testkit.Lines
 }
 
-func (r *recorded) Output() io.Writer { return &r.lines }
+func (r *outputRecordingTB) Output() io.Writer { return &r.lines }
 
 // TestNodeLogsToItsTest: warnings go to the test's output, and only while the test runs.
 func TestNodeLogsToItsTest(t *testing.T) {
-	test := &recorded{ending: ending{TB: t, dir: t.TempDir()}}
+	test := &outputRecordingTB{manualCleanupTB: manualCleanupTB{TB: t, dir: t.TempDir()}}
 	log := outlogtest.New(test).Logger("shop")
+
 	log.Info("routine")
 	log.Warn("in time")
-	test.end()
+	test.runCleanups()
 	log.Warn("too late")
+
 	require.Equal(t, 1, test.lines.With("component=shop"))
 	require.Equal(t, 1, test.lines.With("in time"))
 }

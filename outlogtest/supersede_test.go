@@ -19,12 +19,17 @@ func TestHandlerSupersedesWithinItsBatch(t *testing.T) {
 		paid, tick := event.Define[int]("order", "Paid"), event.Define[int]("timer", "Tick")
 		var n *outlogtest.Node
 		cancelTimeout := func(ctx context.Context, tx *store.Tx, _ consumer.Event[int]) error {
-			_, err := n.Append(ctx, tx, outbox.Event{AggregateType: "timer", AggregateID: "1", Type: "Cancelled", Data: 0, Supersedes: true})
+			_, err := n.Append(ctx, tx, outbox.Event{
+				AggregateType: "timer",
+				AggregateID:   "1",
+				Type:          "Cancelled",
+				Data:          0,
+				Supersedes:    true,
+			})
 			return err
 		}
 		ignore := func(context.Context, *store.Tx, consumer.Event[int]) error { return nil }
-		routes := []consumer.Route{paid.Apply(cancelTimeout), tick.Apply(ignore)}
-		n = outlogtest.New(t, outlogtest.Handle(consumer.Options{Name: "saga", Start: consumer.Beginning, Routes: routes}))
+		n = outlogtest.New(t, withConsumer("saga", paid.Apply(cancelTimeout), tick.Apply(ignore)))
 
 		timeout := tick.Event("1", 1)
 		timeout.NotBefore = time.Now().Add(time.Minute)

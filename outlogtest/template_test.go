@@ -19,10 +19,27 @@ func TestEachTestGetsItsOwnMigrations(t *testing.T) {
 		"billing/00001_a.sql": {Data: []byte("-- +goose Up\nCREATE TABLE billing (id TEXT);")},
 		"billing/00002-b.sql": {},
 	}
-	for _, dir := range []string{"orders", "billing", "billing"} {
-		var log testkit.Lines
-		n := outlogtest.New(t, outlogtest.With(node.Options{NoBroker: true, Logger: log.Logger(), Migrations: []store.Migrations{{Table: "m", FS: files, Dir: dir}}}))
-		require.NoError(t, n.Store().Reader().QueryRow(`SELECT count(*) FROM `+dir).Scan(new(int)))
-		require.Equal(t, dir == "billing", log.With("00002-b.sql") > 0)
+
+	for _, tc := range []struct {
+		name, dir   string
+		wantWarning bool
+	}{
+		{name: "one directory", dir: "orders"},
+		{name: "another directory with a misnamed file", dir: "billing", wantWarning: true},
+		{name: "that directory again", dir: "billing", wantWarning: true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			var log testkit.Lines
+			migrations := []store.Migrations{{Table: "m", FS: files, Dir: tc.dir}}
+
+			n := outlogtest.New(t, outlogtest.With(node.Options{
+				NoBroker:   true,
+				Logger:     log.Logger(),
+				Migrations: migrations,
+			}))
+
+			require.NoError(t, n.Store().Reader().QueryRow(`SELECT count(*) FROM `+tc.dir).Scan(new(int)))
+			require.Equal(t, tc.wantWarning, log.With("00002-b.sql") > 0)
+		})
 	}
 }

@@ -23,32 +23,42 @@ import (
 	"outlog/target"
 )
 
-// addFailing adds a consumer as a service's own constructor would, and gives it one event.
-func addFailing(t *testing.T, n *outlogtest.Node, o consumer.Options) (calls *atomic.Int64) {
+// addFailingConsumer adds a consumer as a service's own constructor would, and gives it one event.
+func addFailingConsumer(t *testing.T, n *outlogtest.Node, opts consumer.Options) (calls *atomic.Int64) {
 	calls = new(atomic.Int64)
-	o.Name, o.Start = "failing", consumer.Beginning
-	o.Routes = []consumer.Route{consumer.Do("Failed", func(context.Context, consumer.Event[int]) error {
+	opts.Name = "failing"
+	opts.Start = consumer.Beginning
+	opts.Routes = []consumer.Route{consumer.Do("Failed", func(context.Context, consumer.Event[int]) error {
 		calls.Add(1)
 		return errors.New("no such table")
 	})}
-	require.NoError(t, n.Handle(o))
+	require.NoError(t, n.Handle(opts))
 	n.MustAppend(outbox.Event{AggregateType: "order", AggregateID: "1", Type: "Failed", Data: 1})
 	return calls
 }
 
 func TestShortBackoffAppliesOnlyInRealTime(t *testing.T) {
 	t.Parallel()
-	callsWithinDrain := func(t *testing.T, o consumer.Options) int64 {
+	callsWithinDrain := func(t *testing.T, opts consumer.Options) int64 {
 		n := outlogtest.New(t, outlogtest.With(node.Options{NoBroker: true}))
-		calls := addFailing(t, n, o)
+		calls := addFailingConsumer(t, n, opts)
 		n.Drain(t.Context())
 		return calls.Load()
 	}
 
-	require.EqualValues(t, 25, callsWithinDrain(t, consumer.Options{}))
-	require.EqualValues(t, 1, callsWithinDrain(t, consumer.Options{BackoffMin: time.Hour}))
-	synctest.Test(t, func(t *testing.T) {
-		require.EqualValues(t, 10, callsWithinDrain(t, consumer.Options{}), "from 100 ms, doubling for a minute")
+	t.Run("real time uses all attempts", func(t *testing.T) {
+		const defaultMaxAttempts = 25
+		require.EqualValues(t, defaultMaxAttempts, callsWithinDrain(t, consumer.Options{}))
+	})
+
+	t.Run("an explicit backoff is kept", func(t *testing.T) {
+		require.EqualValues(t, 1, callsWithinDrain(t, consumer.Options{BackoffMin: time.Hour}))
+	})
+
+	t.Run("virtual time keeps the default backoff", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			require.EqualValues(t, 10, callsWithinDrain(t, consumer.Options{}), "from 100 ms, doubling for a minute")
+		})
 	})
 }
 
@@ -68,7 +78,7 @@ func TestTargetsGetTheShortBackoff(t *testing.T) {
 	require.NoError(t, err)
 	defer targets.Close()
 
-	n.MustAppend(placed("1", 1))
+	n.MustAppend(teaOrder("1", 1))
 	n.Drain(t.Context())
 	n.Dead("crm", outbox.Event{AggregateID: "1"})
 }
@@ -78,9 +88,12 @@ func TestDrainWaitsForACoarseClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		wholeSeconds := func() time.Time { return time.Now().Truncate(time.Second) }
 		n := outlogtest.New(t, outlogtest.With(node.Options{NoBroker: true, Now: wholeSeconds}))
-		calls := addFailing(t, n, consumer.Options{MaxAttempts: 5})
+		const maxAttempts = 5
+		calls := addFailingConsumer(t, n, consumer.Options{MaxAttempts: maxAttempts})
+
 		n.Drain(t.Context())
-		require.EqualValues(t, 5, calls.Load())
+
+		require.EqualValues(t, maxAttempts, calls.Load())
 	})
 }
 
@@ -114,7 +127,9 @@ func playStoppedClock(t *testing.T, random *rand.Rand, chargeApplies, mailApplie
 		if !applies {
 			return consumer.Do(eventType, handle)
 		}
-		return consumer.Apply(eventType, func(ctx context.Context, _ *store.Tx, e consumer.Event[int]) error { return handle(ctx, e) })
+		return consumer.Apply(eventType, func(ctx context.Context, _ *store.Tx, e consumer.Event[int]) error {
+			return handle(ctx, e)
+		})
 	}
 	routes := []consumer.Route{route("Charge", chargeApplies), route("Mail", mailApplies)}
 	require.NoError(t, n.Handle(consumer.Options{Name: "shop", Start: consumer.Beginning, Routes: routes}))
