@@ -20,13 +20,19 @@ type opened struct{ Owner string }
 
 var accountOpened = event.Define[opened]("account", "AccountOpened")
 
-// TestEventNamesItsTypeOnBothSides: what Event fills in is what the routes take.
-func TestEventNamesItsTypeOnBothSides(t *testing.T) {
-	require.Equal(t, outbox.Event{AggregateType: "account", AggregateID: "7", Type: "AccountOpened", Data: opened{"Ada"}},
-		accountOpened.Event("7", opened{"Ada"}))
+func TestEventHasTheDefinedTypes(t *testing.T) {
+	data := opened{Owner: "Ada"}
+	want := outbox.Event{AggregateType: "account", AggregateID: "7", Type: "AccountOpened", Data: data}
+
+	require.Equal(t, want, accountOpened.Event("7", data))
+}
+
+func TestRoutesHaveTheDefinedType(t *testing.T) {
 	apply := accountOpened.Apply(func(context.Context, *store.Tx, consumer.Event[opened]) error { return nil })
 	do := accountOpened.Do(func(context.Context, consumer.Event[opened]) error { return nil })
-	require.Equal(t, []string{accountOpened.Name(), accountOpened.Name()}, []string{apply.Type(), do.Type()})
+
+	require.Equal(t, accountOpened.Name(), apply.Type())
+	require.Equal(t, accountOpened.Name(), do.Type())
 }
 
 func Example() {
