@@ -31,16 +31,17 @@ func TestCaptureOfDjangoAdmin(t *testing.T) {
 	if python == "" {
 		testkit.RunsElsewhere(t, "OUTLOG_TEST_PYTHON is not set; `.ci/full orms` runs this test")
 	}
-	outlog, err := built()
+	outlog, err := buildOutlog()
 	require.NoError(t, err)
+
 	const password = "a-long-test-phrase"
-	p := &place{t: t, dir: t.TempDir(), env: append(os.Environ(), "DJANGO_SUPERUSER_PASSWORD="+password)}
-	p.do(python, "-m", "django", "startproject", "intranet", ".")
-	p.do(python, "manage.py", "migrate")
-	p.do(python, "manage.py", "migrate", "auth", "0005") // the first step at which today's Django can add a user
-	p.do(python, "manage.py", "createsuperuser", "--noinput", "--username", "root", "--email", "root@example.com")
-	control := newPlace(t, p.dir) // the same project, which outlog never sees
-	database := filepath.Join(p.dir, "db.sqlite3")
+	f := &exampleFixture{t: t, dir: t.TempDir(), env: append(os.Environ(), "DJANGO_SUPERUSER_PASSWORD="+password)}
+	f.run(python, "-m", "django", "startproject", "intranet", ".")
+	f.run(python, "manage.py", "migrate")
+	f.run(python, "manage.py", "migrate", "auth", "0005") // the first step at which today's Django can add a user
+	f.run(python, "manage.py", "createsuperuser", "--noinput", "--username", "root", "--email", "root@example.com")
+	control := newFixture(t, f.dir) // the same project, which outlog never sees
+	database := filepath.Join(f.dir, "db.sqlite3")
 
 	webhooks := make(chan string, 100)
 	receiver := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -54,15 +55,16 @@ capture:
 deliver:
   crm: { webhook: %q, types: "user.*" }
 `, receiver.URL)
-	require.NoError(t, os.WriteFile(filepath.Join(p.dir, run.FileName), []byte(config), 0o600))
-	output := p.begin(outlog, "run", "--http", "127.0.0.1:0")
+	require.NoError(t, os.WriteFile(filepath.Join(f.dir, run.FileName), []byte(config), 0o600))
+
+	output := f.start(outlog, "run", "--http", "127.0.0.1:0")
 	require.True(t, output.Scan())
 	var ready struct{ HTTP, Dir string }
 	require.NoError(t, json.Unmarshal(output.Bytes(), &ready))
-	data := filepath.Join(p.dir, ready.Dir)
+	dataDir := filepath.Join(f.dir, ready.Dir)
 
-	// expect requires the next webhook to be a certain event.
-	expect := func(kind string, id int, before, after, changed string) {
+	// requireNextWebhook requires the next webhook to be a certain event.
+	requireNextWebhook := func(kind string, id int, before, after, changed string) {
 		t.Helper()
 		body := testkit.Receive(t, webhooks)
 		require.NotContains(t, body, hashPrefix)
@@ -72,49 +74,66 @@ deliver:
 			Payload     json.RawMessage
 		}
 		require.NoError(t, json.Unmarshal([]byte(body), &e))
-		require.Equal(t, fmt.Sprint(kind, " ", id), e.Type+" "+e.AggregateID, body)
-		require.JSONEq(t, fmt.Sprintf(`{"key":{"id":%d},"before":%s,"after":%s,"changed":%s}`, id, before, after, changed), string(e.Payload))
+		require.Equal(t, kind, e.Type, body)
+		require.Equal(t, fmt.Sprint(id), e.AggregateID, body)
+		require.JSONEq(t, fmt.Sprintf(`{"key":{"id":%d},"before":%s,"after":%s,"changed":%s}`, id, before, after,
+			changed), string(e.Payload))
 	}
 	const (
 		added  = `{"id":2,"username":"first","email":"","is_active":1}`
 		edited = `{"id":2,"username":"first","email":"first@example.com","is_active":0}`
 		second = `{"id":3,"username":"second","email":"","is_active":1}`
 	)
-	admin := startAdmin(p, python)
-	add := func(name string) {
-		admin.submit("auth/user/add/", "username", name, "usable_password", "true", "password1", password, "password2", password)
+	admin := startAdmin(f, python)
+	addUser := func(name string) {
+		admin.submit("auth/user/add/", "username", name, "usable_password", "true", "password1", password, "password2",
+			password)
 	}
 
 	// A login and a new password change only columns that are not listed.
 	admin.submit("login/", "username", "root", "password", password)
-	require.Equal(t, []string{"root"}, column(t, database, `SELECT username FROM auth_user WHERE last_login IS NOT NULL`))
-	add("first")
-	expect("user.created", 2, "null", added, `[]`)
-	admin.submit("auth/user/2/password/", "usable_password", "true", "password1", password+"-2", "password2", password+"-2")
-	admin.submit("auth/user/2/change/", "username", "first", "email", "first@example.com", "date_joined_0", "2020-01-01", "date_joined_1", "12:00")
-	expect("user.updated", 2, added, edited, `["email","is_active"]`)
+	require.Equal(t, []string{"root"}, selectColumn(t, database, `SELECT username FROM auth_user
+		WHERE last_login IS NOT NULL`))
+	addUser("first")
+	requireNextWebhook("user.created", 2, "null", added, `[]`)
+	admin.submit("auth/user/2/password/", "usable_password", "true", "password1", password+"-2", "password2",
+		password+"-2")
+	admin.submit("auth/user/2/change/", "username", "first", "email", "first@example.com", "date_joined_0",
+		"2020-01-01", "date_joined_1", "12:00")
+	requireNextWebhook("user.updated", 2, added, edited, `["email","is_active"]`)
 
+	// Capture continues after migrations rebuild the table.
 	const definition = `SELECT sql FROM sqlite_schema WHERE name = 'auth_user'`
-	old := column(t, database, definition)
-	p.do(python, "manage.py", "migrate")
-	require.NotEqual(t, old, column(t, database, definition), "the migrations rebuild the table")
-	add("second")
-	expect("user.created", 3, "null", second, `[]`)
+	oldDefinition := selectColumn(t, database, definition)
+	f.run(python, "manage.py", "migrate")
+	require.NotEqual(t, oldDefinition, selectColumn(t, database, definition), "the migrations rebuild the table")
+	addUser("second")
+	requireNextWebhook("user.created", 3, "null", second, `[]`)
 	admin.submit("auth/user/3/delete/", "post", "yes")
-	expect("user.deleted", 3, second, "null", `[]`)
+	requireNextWebhook("user.deleted", 3, second, "null", `[]`)
 
 	// The last event comes from a scan after the login and the migrations, so their events would be in the log by now.
 	require.Equal(t, []string{"user.created", "user.updated", "user.created", "user.deleted"},
-		column(t, node.DatabasePath(data), `SELECT type FROM outbox ORDER BY position`))
-	require.Eventually(t, func() bool { return responds("http://" + ready.HTTP + "/readyz") }, testkit.Limit, 50*time.Millisecond)
+		selectColumn(t, node.DatabasePath(dataDir), `SELECT type FROM outbox ORDER BY position`))
+	require.Eventually(t, func() bool {
+		return responds("http://" + ready.HTTP + "/readyz")
+	}, testkit.Limit, 50*time.Millisecond)
 
-	require.Equal(t, []string{"first", "root"}, column(t, database, `SELECT username FROM auth_user WHERE password GLOB '`+hashPrefix+`*' ORDER BY 1`))
-	require.Empty(t, filesWith(t, data, hashPrefix))
-	require.NotEmpty(t, filesWith(t, data, "root@example.com"), "the search finds what the copy contains")
+	// No password hash is in outlog's files.
+	require.Equal(t, []string{"first", "root"}, selectColumn(t, database, `SELECT username FROM auth_user
+		WHERE password GLOB '`+hashPrefix+`*' ORDER BY 1`))
+	require.Empty(t, filesWith(t, dataDir, hashPrefix))
+	require.NotEmpty(t, filesWith(t, dataDir, "root@example.com"), "the search finds what the copy contains")
 
-	control.do(python, "manage.py", "migrate")
-	for _, query := range []string{`SELECT concat_ws(' ', type, name, sql) FROM sqlite_schema ORDER BY 1`, `PRAGMA schema_version`, `PRAGMA journal_mode`} {
-		require.Equal(t, column(t, filepath.Join(control.dir, "db.sqlite3"), query), column(t, database, query), query)
+	// Capture has changed nothing in the schema.
+	control.run(python, "manage.py", "migrate")
+	for _, query := range []string{
+		`SELECT concat_ws(' ', type, name, sql) FROM sqlite_schema ORDER BY 1`,
+		`PRAGMA schema_version`,
+		`PRAGMA journal_mode`,
+	} {
+		require.Equal(t, selectColumn(t, filepath.Join(control.dir, "db.sqlite3"), query),
+			selectColumn(t, database, query), query)
 	}
 }
 
@@ -129,14 +148,16 @@ type djangoAdmin struct {
 }
 
 // startAdmin starts Django's server, and returns when it responds.
-func startAdmin(p *place, python string) djangoAdmin {
-	address := testkit.FreeAddress(p.t)
-	p.begin(python, "manage.py", "runserver", "--noreload", address)
+func startAdmin(f *exampleFixture, python string) djangoAdmin {
+	address := testkit.FreeAddress(f.t)
+	f.start(python, "manage.py", "runserver", "--noreload", address)
 	jar, err := cookiejar.New(nil)
-	require.NoError(p.t, err)
-	a := djangoAdmin{p.t, "http://" + address + "/admin/", &http.Client{Jar: jar, Timeout: testkit.Limit,
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}}
-	require.Eventually(p.t, func() bool { return responds(a.url) }, testkit.Limit, 50*time.Millisecond)
+	require.NoError(f.t, err)
+	client := &http.Client{Jar: jar, Timeout: testkit.Limit, CheckRedirect: func(*http.Request, []*http.Request) error {
+		return http.ErrUseLastResponse
+	}}
+	a := djangoAdmin{t: f.t, url: "http://" + address + "/admin/", client: client}
+	require.Eventually(f.t, func() bool { return responds(a.url) }, testkit.Limit, 50*time.Millisecond)
 	return a
 }
 
@@ -147,6 +168,7 @@ func (a djangoAdmin) submit(path string, fields ...string) {
 	require.NoError(a.t, err)
 	require.NoError(a.t, page.Body.Close())
 	require.Equal(a.t, http.StatusOK, page.StatusCode, path) // without a login, it is a redirect
+
 	form := url.Values{}
 	for _, cookie := range page.Cookies() {
 		if cookie.Name == "csrftoken" {
@@ -156,6 +178,7 @@ func (a djangoAdmin) submit(path string, fields ...string) {
 	for field := range slices.Chunk(fields, 2) {
 		form.Set(field[0], field[1])
 	}
+
 	response, err := a.client.PostForm(a.url+path, form)
 	require.NoError(a.t, err)
 	defer response.Body.Close()
@@ -170,8 +193,8 @@ func responds(address string) bool {
 	return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
 }
 
-// column returns the only column of a query's result.
-func column(t *testing.T, database, query string) (values []string) {
+// selectColumn returns the only column of a query's result.
+func selectColumn(t *testing.T, database, query string) (values []string) {
 	t.Helper()
 	db, err := sql.Open("sqlite", "file:"+database+"?mode=ro&_pragma=busy_timeout(60000)")
 	require.NoError(t, err)

@@ -12,7 +12,7 @@ import (
 )
 
 func TestSiteKeepsItsPricesDuringARebuild(t *testing.T) {
-	needs(t, "python3", "-c", "import sqlite3")
+	skipUnlessWorks(t, "python3", "-c", "import sqlite3")
 	cmd := exec.CommandContext(testkit.Limited(t), "python3", "-B", "-m", "unittest", "test_follow")
 	cmd.Dir = "fleet"
 	cmd.Env = append(os.Environ(), fmt.Sprint("SEED=", testkit.Seed(t)))

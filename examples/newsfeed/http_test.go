@@ -13,110 +13,248 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// client talks to the service as it is served.
-func client(t *testing.T) (do func(method, path, contentType, body string) (int, string), r *rig) {
-	r = newRig(t, 3)
-	s := httptest.NewServer(r.feed.handler())
-	t.Cleanup(s.Close)
-	return func(method, path, contentType, body string) (int, string) {
-		req, err := http.NewRequestWithContext(t.Context(), method, s.URL+path, strings.NewReader(body))
-		require.NoError(t, err)
-		if contentType != "" {
-			req.Header.Set("Content-Type", contentType)
-		}
-		resp, err := s.Client().Do(req)
-		require.NoError(t, err)
-		defer resp.Body.Close()
-		answer, err := io.ReadAll(resp.Body)
-		require.NoError(t, err)
-		return resp.StatusCode, string(answer)
-	}, r
+// servedFeed is the service behind an HTTP server.
+type servedFeed struct {
+	*feedFixture
+	server *httptest.Server
+}
+
+func newServedFeed(t *testing.T) *servedFeed {
+	f := newFixture(t, threePerPage)
+	server := httptest.NewServer(f.feed.handler())
+	t.Cleanup(server.Close)
+	return &servedFeed{feedFixture: f, server: server}
+}
+
+func (f *servedFeed) send(t *testing.T, method, path, contentType, body string) (status int, response string) {
+	t.Helper()
+	req, err := http.NewRequestWithContext(t.Context(), method, f.server.URL+path, strings.NewReader(body))
+	require.NoError(t, err)
+	if contentType != "" {
+		req.Header.Set("Content-Type", contentType)
+	}
+
+	resp, err := f.server.Client().Do(req)
+	require.NoError(t, err)
+	defer resp.Body.Close()
+	content, err := io.ReadAll(resp.Body)
+	require.NoError(t, err)
+	return resp.StatusCode, string(content)
 }
 
 const jsonType = "application/json"
 
+// requireStatus sends a request with an optional JSON body, and returns the body of the response.
+func (f *servedFeed) requireStatus(t *testing.T, want int, method, path, body string) string {
+	t.Helper()
+	contentType := ""
+	if body != "" {
+		contentType = jsonType
+	}
+
+	status, response := f.send(t, method, path, contentType, body)
+	require.Equal(t, want, status, "%s %s: %s", method, path, response)
+	return response
+}
+
 func TestHTTP(t *testing.T) {
 	t.Parallel()
-	do, r := client(t)
-	want := func(status int, method, path, body string) string {
-		t.Helper()
-		contentType := ""
-		if body != "" {
-			contentType = jsonType
-		}
-		got, answer := do(method, path, contentType, body)
-		require.Equal(t, status, got, "%s %s: %s", method, path, answer)
-		return answer
+	f := newServedFeed(t)
+	get := func(path string) string { return f.requireStatus(t, http.StatusOK, "GET", path, "") }
+	post := func(text string) string {
+		return f.requireStatus(t, http.StatusCreated, "POST", "/posts", `{"author_id":"star","body":"`+text+`"}`)
 	}
-	want(204, "PUT", "/follows/ada/star", "")
-	want(204, "PUT", "/follows/ada/star", "")
-	var e Entry
-	require.NoError(t, json.Unmarshal([]byte(want(201, "POST", "/posts", `{"author_id":"star","body":"one"}`)), &e))
-	require.Equal(t, Entry{PostID: 1, AuthorID: "star", Body: "one", CreatedAt: e.CreatedAt}, e)
-	require.WithinDuration(t, time.Now(), e.CreatedAt, 2*time.Minute)
-	want(201, "POST", "/posts", `{"author_id":"star","body":"two"}`)
-	r.Drain(t.Context())
-	require.Regexp(t, `^\{"entries":\[\{"post_id":2,"author_id":"star","body":"two","created_at":"20.*Z"\}\],"next":2\}\n$`, want(200, "GET", "/feed/ada?limit=1", ""))
-	require.Regexp(t, `^\{"entries":\[\{"post_id":1,.*\}\],"next":0\}\n$`, want(200, "GET", "/feed/ada?limit=1&before=2", ""))
-	require.Equal(t, `{"entries":[],"next":0}`+"\n", want(200, "GET", "/feed/nobody?before=", ""))
-	want(204, "DELETE", "/posts/2", "")
-	want(404, "DELETE", "/posts/2", "")
-	want(204, "DELETE", "/follows/ada/star", "")
-	want(204, "DELETE", "/follows/ada/star", "")
-	want(201, "POST", "/posts", `{"author_id":"star","body":"three"}`)
-	r.Drain(t.Context())
-	require.Regexp(t, `^\{"entries":\[\{"post_id":1,.*\}\],"next":0\}\n$`, want(200, "GET", "/feed/ada", ""))
+	const onlyFirstPost = `^\{"entries":\[\{"post_id":1,.*\}\],"next":0\}\n$`
+
+	// Following is idempotent.
+	f.requireStatus(t, http.StatusNoContent, "PUT", "/follows/ada/star", "")
+	f.requireStatus(t, http.StatusNoContent, "PUT", "/follows/ada/star", "")
+
+	// Posting returns the entry.
+	var entry Entry
+	require.NoError(t, json.Unmarshal([]byte(post("one")), &entry))
+	require.Equal(t, Entry{PostID: 1, AuthorID: "star", Body: "one", CreatedAt: entry.CreatedAt}, entry)
+	require.WithinDuration(t, time.Now(), entry.CreatedAt, 2*time.Minute)
+
+	// The feed is paged, newest first.
+	post("two")
+	f.Drain(t.Context())
+	const firstPage = `^\{"entries":\[\{"post_id":2,"author_id":"star","body":"two","created_at":"20.*Z"\}\],"next":2\}\n$`
+	require.Regexp(t, firstPage, get("/feed/ada?limit=1"))
+	require.Regexp(t, onlyFirstPost, get("/feed/ada?limit=1&before=2"))
+	require.Equal(t, `{"entries":[],"next":0}`+"\n", get("/feed/nobody?before="))
+
+	// The feed has neither a deleted post nor one from after unfollowing.
+	f.requireStatus(t, http.StatusNoContent, "DELETE", "/posts/2", "")
+	f.requireStatus(t, http.StatusNotFound, "DELETE", "/posts/2", "")
+	f.requireStatus(t, http.StatusNoContent, "DELETE", "/follows/ada/star", "")
+	f.requireStatus(t, http.StatusNoContent, "DELETE", "/follows/ada/star", "")
+	post("three")
+	f.Drain(t.Context())
+	require.Regexp(t, onlyFirstPost, get("/feed/ada"))
 }
 
 // TestRefusals checks status and field of each refused request, and that nothing is stored.
 func TestRefusals(t *testing.T) {
 	t.Parallel()
-	do, r := client(t)
-	long := strings.Repeat("x", maxPostBytes)
-	for _, c := range []struct {
+	f := newServedFeed(t)
+	longestPost := strings.Repeat("x", maxPostBytes)
+
+	for _, tc := range []struct {
+		name                            string
 		method, path, contentType, body string
-		status                          int
-		field                           string
+		wantStatus                      int
+		wantField                       string
 	}{
-		{"POST", "/posts", "", `{"author_id":"a","body":"b"}`, 415, "Content-Type"},
-		{"POST", "/posts", "application/x-www-form-urlencoded", `author_id=a`, 415, "Content-Type"},
-		{"POST", "/posts", jsonType, `{"author_id":"a"`, 400, "request"},
-		{"POST", "/posts", jsonType, `{"author_id":"a","body":"b","admin":true}`, 400, "request"},
-		{"POST", "/posts", jsonType, `{"author_id":"a","body":"b"}{}`, 400, "request"},
-		{"POST", "/posts", jsonType, "{\"author_id\":\"a\",\"body\":\"\xff\"}", 400, "request"},
-		{"POST", "/posts", jsonType, `{"author_id":"a","body":"` + strings.Repeat("x", maxRequestBytes) + `"}`, 413, "request"},
-		{"POST", "/posts", jsonType, `{"author_id":"a","body":"` + long + `x"}`, 400, "body"},
-		{"POST", "/posts", jsonType, `{"author_id":"a","body":" \n"}`, 400, "body"},
-		{"POST", "/posts", jsonType, `{"author_id":"a","body":"a\u0000b"}`, 400, "body"},
-		{"POST", "/posts", jsonType, `{"author_id":"","body":"b"}`, 400, "author_id"},
-		{"POST", "/posts", jsonType, `{"author_id":"a b","body":"b"}`, 400, "author_id"},
-		{"POST", "/posts", jsonType, `{"author_id":"` + strings.Repeat("x", maxNameBytes+1) + `","body":"b"}`, 400, "author_id"},
-		{"DELETE", "/posts/0", "", "", 400, "id"},
-		{"DELETE", "/posts/01", "", "", 400, "id"},
-		{"DELETE", "/posts/99999999999999999999", "", "", 400, "id"},
-		{"DELETE", "/posts/7", "", "", 404, "id"},
-		{"PUT", "/follows/ada/ada", "", "", 422, "followee"},
-		{"PUT", "/follows/a%2Fb/ada", "", "", 400, "follower"},
-		{"DELETE", "/follows/ada/%C3%A4", "", "", 400, "followee"},
-		{"GET", "/feed/ada?limit=0", "", "", 400, "limit"},
-		{"GET", "/feed/ada?limit=101", "", "", 400, "limit"},
-		{"GET", "/feed/ada?limit=1&limit=2", "", "", 400, "limit"},
-		{"GET", "/feed/ada?before=-1", "", "", 400, "before"},
-		{"GET", "/feed/ada?after=1", "", "", 400, "after"},
-		{"GET", "/feed/..%00", "", "", 400, "user"},
-		{"GET", "/posts", "", "", 405, ""},
-		{"GET", "/nothing", "", "", 404, ""},
+		{
+			name:       "no content type",
+			method:     "POST",
+			path:       "/posts",
+			body:       `{"author_id":"a","body":"b"}`,
+			wantStatus: 415,
+			wantField:  "Content-Type",
+		},
+		{
+			name:        "form instead of JSON",
+			method:      "POST",
+			path:        "/posts",
+			contentType: "application/x-www-form-urlencoded",
+			body:        `author_id=a`,
+			wantStatus:  415,
+			wantField:   "Content-Type",
+		},
+		{
+			name:        "truncated JSON",
+			method:      "POST",
+			path:        "/posts",
+			contentType: jsonType,
+			body:        `{"author_id":"a"`,
+			wantStatus:  400,
+			wantField:   "request",
+		},
+		{
+			name:        "unknown field",
+			method:      "POST",
+			path:        "/posts",
+			contentType: jsonType,
+			body:        `{"author_id":"a","body":"b","admin":true}`,
+			wantStatus:  400,
+			wantField:   "request",
+		},
+		{
+			name:        "trailing data",
+			method:      "POST",
+			path:        "/posts",
+			contentType: jsonType,
+			body:        `{"author_id":"a","body":"b"}{}`,
+			wantStatus:  400,
+			wantField:   "request",
+		},
+		{
+			name:        "invalid UTF-8",
+			method:      "POST",
+			path:        "/posts",
+			contentType: jsonType,
+			body:        "{\"author_id\":\"a\",\"body\":\"\xff\"}",
+			wantStatus:  400,
+			wantField:   "request",
+		},
+		{
+			name:        "request too large",
+			method:      "POST",
+			path:        "/posts",
+			contentType: jsonType,
+			body:        `{"author_id":"a","body":"` + strings.Repeat("x", maxRequestBytes) + `"}`,
+			wantStatus:  413,
+			wantField:   "request",
+		},
+		{
+			name:        "post too long",
+			method:      "POST",
+			path:        "/posts",
+			contentType: jsonType,
+			body:        `{"author_id":"a","body":"` + longestPost + `x"}`,
+			wantStatus:  400,
+			wantField:   "body",
+		},
+		{
+			name:        "blank post",
+			method:      "POST",
+			path:        "/posts",
+			contentType: jsonType,
+			body:        `{"author_id":"a","body":" \n"}`,
+			wantStatus:  400,
+			wantField:   "body",
+		},
+		{
+			name:        "NUL in a post",
+			method:      "POST",
+			path:        "/posts",
+			contentType: jsonType,
+			body:        `{"author_id":"a","body":"a\u0000b"}`,
+			wantStatus:  400,
+			wantField:   "body",
+		},
+		{
+			name:        "empty author",
+			method:      "POST",
+			path:        "/posts",
+			contentType: jsonType,
+			body:        `{"author_id":"","body":"b"}`,
+			wantStatus:  400,
+			wantField:   "author_id",
+		},
+		{
+			name:        "space in an author",
+			method:      "POST",
+			path:        "/posts",
+			contentType: jsonType,
+			body:        `{"author_id":"a b","body":"b"}`,
+			wantStatus:  400,
+			wantField:   "author_id",
+		},
+		{
+			name:        "author too long",
+			method:      "POST",
+			path:        "/posts",
+			contentType: jsonType,
+			body:        `{"author_id":"` + strings.Repeat("x", maxNameBytes+1) + `","body":"b"}`,
+			wantStatus:  400,
+			wantField:   "author_id",
+		},
+		{name: "id zero", method: "DELETE", path: "/posts/0", wantStatus: 400, wantField: "id"},
+		{name: "leading zero", method: "DELETE", path: "/posts/01", wantStatus: 400, wantField: "id"},
+		{name: "id overflows", method: "DELETE", path: "/posts/99999999999999999999", wantStatus: 400, wantField: "id"},
+		{name: "unknown post", method: "DELETE", path: "/posts/7", wantStatus: 404, wantField: "id"},
+		{name: "self-follow", method: "PUT", path: "/follows/ada/ada", wantStatus: 422, wantField: "followee"},
+		{name: "slash in a follower", method: "PUT", path: "/follows/a%2Fb/ada", wantStatus: 400, wantField: "follower"},
+		{name: "non-ASCII followee", method: "DELETE", path: "/follows/ada/%C3%A4", wantStatus: 400, wantField: "followee"},
+		{name: "limit zero", method: "GET", path: "/feed/ada?limit=0", wantStatus: 400, wantField: "limit"},
+		{name: "limit too high", method: "GET", path: "/feed/ada?limit=101", wantStatus: 400, wantField: "limit"},
+		{name: "limit twice", method: "GET", path: "/feed/ada?limit=1&limit=2", wantStatus: 400, wantField: "limit"},
+		{name: "negative cursor", method: "GET", path: "/feed/ada?before=-1", wantStatus: 400, wantField: "before"},
+		{name: "unknown parameter", method: "GET", path: "/feed/ada?after=1", wantStatus: 400, wantField: "after"},
+		{name: "NUL in a user", method: "GET", path: "/feed/..%00", wantStatus: 400, wantField: "user"},
+		{name: "wrong method", method: "GET", path: "/posts", wantStatus: 405},
+		{name: "unknown path", method: "GET", path: "/nothing", wantStatus: 404},
 	} {
-		status, answer := do(c.method, c.path, c.contentType, c.body)
-		require.Equal(t, c.status, status, "%s %s %.40s: %s", c.method, c.path, c.body, answer)
-		var problem struct{ Field string }
-		require.NoError(t, json.Unmarshal([]byte(answer), &problem))
-		require.Equal(t, c.field, problem.Field, "%s %s %.40s", c.method, c.path, c.body)
+		t.Run(tc.name, func(t *testing.T) {
+			status, response := f.send(t, tc.method, tc.path, tc.contentType, tc.body)
+
+			require.Equal(t, tc.wantStatus, status, response)
+			var problem struct{ Field string }
+			require.NoError(t, json.Unmarshal([]byte(response), &problem))
+			require.Equal(t, tc.wantField, problem.Field)
+		})
 	}
-	status, answer := do("POST", "/posts", "application/json; charset=utf-8", `{"author_id":"a","body":"`+long+`"}`)
-	require.Equal(t, http.StatusCreated, status, answer)
+
+	// The longest post is accepted, and nothing else has been stored.
+	status, response := f.send(t, "POST", "/posts", "application/json; charset=utf-8",
+		`{"author_id":"a","body":"`+longestPost+`"}`)
+	require.Equal(t, http.StatusCreated, status, response)
 	var rows int
-	require.NoError(t, r.Store().Reader().QueryRow(`SELECT (SELECT count(*) FROM posts) + (SELECT count(*) FROM follows) + (SELECT count(*) FROM outbox)`).Scan(&rows))
+	const query = `SELECT (SELECT count(*) FROM posts) + (SELECT count(*) FROM follows) + (SELECT count(*) FROM outbox)`
+	require.NoError(t, f.Store().Reader().QueryRow(query).Scan(&rows))
 	require.Equal(t, 2, rows, "the post that was accepted and its event")
 }
 
@@ -126,7 +264,7 @@ func TestServe(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	address, ended := make(chan string, 1), make(chan error, 1)
 	dir := t.TempDir()
-	go func() { ended <- serve(ctx, dir, "127.0.0.1:0", lines(address)) }()
+	go func() { ended <- serve(ctx, dir, "127.0.0.1:0", channelWriter(address)) }()
 	var base string
 	select {
 	case line := <-address:
@@ -134,21 +272,27 @@ func TestServe(t *testing.T) {
 	case err := <-ended:
 		t.Fatal(err)
 	}
+
 	resp, err := http.Post(base+"/posts", jsonType, strings.NewReader(`{"author_id":"a","body":"b"}`))
 	require.NoError(t, err)
 	require.NoError(t, resp.Body.Close())
 	require.Equal(t, http.StatusCreated, resp.StatusCode)
+
 	stop()
 	require.NoError(t, <-ended)
-	require.NoError(t, withService(t.Context(), dir, func(f *Feed) error { return f.awaitDelivery(t.Context(), 1) }))
+	require.NoError(t, withService(t.Context(), dir, func(feed *Feed) error { return feed.awaitDelivery(t.Context(), 1) }))
+
 	require.ErrorContains(t, serve(t.Context(), dir, "0.0.0.0:0", io.Discard), "token")
 }
 
 // TestOtherSitesAreRefused: a page in a browser on this machine cannot use the service.
 func TestOtherSitesAreRefused(t *testing.T) {
 	t.Parallel()
-	handler := newRig(t, 3).feed.handler()
-	for url, status := range map[string]int{"http://localhost:8081": http.StatusForbidden, "http://other.example": http.StatusMisdirectedRequest} {
+	handler := newFixture(t, threePerPage).feed.handler()
+	for url, status := range map[string]int{
+		"http://localhost:8081": http.StatusForbidden,
+		"http://other.example":  http.StatusMisdirectedRequest,
+	} {
 		request := httptest.NewRequest("PUT", url+"/follows/ada/star", nil)
 		request.Header.Set("Origin", "http://other.example")
 		response := httptest.NewRecorder()
@@ -157,10 +301,10 @@ func TestOtherSitesAreRefused(t *testing.T) {
 	}
 }
 
-// lines is where a program says its address.
-type lines chan string
+// channelWriter passes each write to a channel.
+type channelWriter chan string
 
-func (l lines) Write(p []byte) (int, error) {
+func (l channelWriter) Write(p []byte) (int, error) {
 	l <- string(p)
 	return len(p), nil
 }

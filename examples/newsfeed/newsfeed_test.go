@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -21,137 +23,162 @@ import (
 	"outlog/store"
 )
 
-// rig is the service with small pages.
-type rig struct {
+// Page sizes of a fan-out.
+const (
+	twoPerPage     = 2
+	threePerPage   = 3
+	hundredPerPage = 100
+)
+
+// feedFixture is the service on a test node. A test may set afterPage to act during a fan-out.
+type feedFixture struct {
 	*outlogtest.Node
-	feed    *Feed // on the node that is open now
-	between func(ctx context.Context, tx *store.Tx, p pageCursor) error
+	feed      *Feed // on the node that is open now
+	afterPage func(ctx context.Context, tx *store.Tx, p pageCursor) error
 }
 
-func newRig(t *testing.T, pageSize int) *rig {
-	r := &rig{}
-	r.Node = outlogtest.New(t, outlogtest.With(node.Options{Migrations: []store.Migrations{migrations()}}), outlogtest.Setup(func(n *node.Node) (err error) {
-		r.feed, err = New(n)
-		r.feed.pageSize = pageSize
-		r.feed.afterPage = func(ctx context.Context, tx *store.Tx, p pageCursor) error {
-			if r.between == nil {
+func newFixture(t *testing.T, pageSize int) *feedFixture {
+	f := &feedFixture{}
+	setup := func(n *node.Node) (err error) {
+		f.feed, err = New(n)
+		f.feed.pageSize = pageSize
+		f.feed.afterPage = func(ctx context.Context, tx *store.Tx, p pageCursor) error {
+			if f.afterPage == nil {
 				return nil
 			}
-			return r.between(ctx, tx, p)
+			return f.afterPage(ctx, tx, p)
 		}
 		return err
-	}))
-	return r
+	}
+	options := node.Options{Migrations: []store.Migrations{migrations()}}
+	f.Node = outlogtest.New(t, outlogtest.With(options), outlogtest.Setup(setup))
+	return f
 }
 
-// followers makes n users follow an author.
-func (r *rig) followers(t *testing.T, followee string, n int) (users []string) {
+// addFollowers makes the n users u000, u001 and so on follow an author.
+func (f *feedFixture) addFollowers(t *testing.T, followee string, n int) (users []string) {
 	for i := range n {
 		users = append(users, fmt.Sprintf("u%03d", i))
-		require.NoError(t, r.feed.Follow(t.Context(), users[i], followee))
+		require.NoError(t, f.feed.Follow(t.Context(), users[i], followee))
 	}
 	return users
 }
 
-func (r *rig) post(t *testing.T, author string) int64 {
-	e, err := r.feed.Post(t.Context(), author, "hello")
+func (f *feedFixture) post(t *testing.T, author string) int64 {
+	e, err := f.feed.Post(t.Context(), author, "hello")
 	require.NoError(t, err)
 	return e.PostID
 }
 
-// readers are those in whose feed a post is, in order.
-func (r *rig) readers(t *testing.T, post int64) string {
+// readers lists the users whose feed has the post, in order.
+func (f *feedFixture) readers(t *testing.T, post int64) string {
 	var users string
-	require.NoError(t, r.Store().Reader().QueryRow(`SELECT coalesce(group_concat(follower_id, ' '), '') FROM
+	require.NoError(t, f.Store().Reader().QueryRow(`SELECT coalesce(group_concat(follower_id, ' '), '') FROM
 		(SELECT follower_id FROM feed_entries WHERE post_id = ? ORDER BY follower_id)`, post).Scan(&users))
 	return users
 }
 
 func TestFanOutReachesOnlyEarlierFollowers(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 3)
-	users := r.followers(t, "star", 7)
-	require.NoError(t, r.feed.Unfollow(t.Context(), "u002", "star"))
-	post := r.post(t, "star")
-	require.NoError(t, r.feed.Follow(t.Context(), "u007", "star"), "later than the post")
-	r.Drain(t.Context())
-	require.Equal(t, strings.Join(append(users[:2:2], users[3:]...), " "), r.readers(t, post))
-	second := r.post(t, "star")
-	r.Drain(t.Context())
-	require.Equal(t, "u000 u001 u003 u004 u005 u006 u007", r.readers(t, second))
-	require.NoError(t, r.feed.Unfollow(t.Context(), "u000", "star"))
-	entries, _, err := r.feed.Read(t.Context(), "u000", 0, 10)
+	f := newFixture(t, threePerPage)
+	f.addFollowers(t, "star", 7)
+	require.NoError(t, f.feed.Unfollow(t.Context(), "u002", "star"))
+
+	post := f.post(t, "star")
+	require.NoError(t, f.feed.Follow(t.Context(), "u007", "star"), "later than the post")
+	f.Drain(t.Context())
+	require.Equal(t, "u000 u001 u003 u004 u005 u006", f.readers(t, post))
+
+	second := f.post(t, "star")
+	f.Drain(t.Context())
+	require.Equal(t, "u000 u001 u003 u004 u005 u006 u007", f.readers(t, second))
+
+	require.NoError(t, f.feed.Unfollow(t.Context(), "u000", "star"))
+	entries, _, err := f.feed.Read(t.Context(), "u000", 0, 10)
 	require.NoError(t, err)
 	require.Len(t, entries, 2, "what was delivered stays")
 }
 
 func TestAuthorWithoutFollowers(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 3)
-	post := r.post(t, "nobody")
-	r.Drain(t.Context())
-	require.Empty(t, r.readers(t, post))
-	at, err := r.feed.deliveredAt(t.Context(), post)
+	f := newFixture(t, threePerPage)
+
+	post := f.post(t, "nobody")
+	f.Drain(t.Context())
+
+	require.Empty(t, f.readers(t, post))
+	deliveredAt, err := f.feed.deliveredAt(t.Context(), post)
 	require.NoError(t, err)
-	require.False(t, at.IsZero(), "delivered to all there are")
+	require.False(t, deliveredAt.IsZero(), "the fan-out is complete")
 }
 
 // TestFollowWhileFanOutRuns: a user who follows after the post gets only the next one; a user
 // who unfollows may still get it, depending on the page.
 func TestFollowWhileFanOutRuns(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 2)
-	r.followers(t, "star", 5)
-	r.between = func(ctx context.Context, tx *store.Tx, p pageCursor) error {
+	f := newFixture(t, twoPerPage)
+	f.addFollowers(t, "star", 5)
+	f.afterPage = func(ctx context.Context, tx *store.Tx, p pageCursor) error {
 		if p.After != "" {
 			return nil
 		}
-		return errors.Join(insertFollow(ctx, tx, "a", "star"), insertFollow(ctx, tx, "z", "star"), // before this page, and after it
-			deleteFollow(ctx, tx, "u000", "star"), deleteFollow(ctx, tx, "u004", "star")) // with and without the post
+		return errors.Join(
+			insertFollow(ctx, tx, "a", "star"),    // sorts before this page
+			insertFollow(ctx, tx, "z", "star"),    // sorts after it
+			deleteFollow(ctx, tx, "u000", "star"), // already has the post
+			deleteFollow(ctx, tx, "u004", "star"), // does not have it yet
+		)
 	}
-	post := r.post(t, "star")
-	r.Drain(t.Context())
-	require.Equal(t, "u000 u001 u002 u003", r.readers(t, post))
-	second := r.post(t, "star")
-	r.Drain(t.Context())
-	require.Equal(t, "a u001 u002 u003 z", r.readers(t, second))
+
+	post := f.post(t, "star")
+	f.Drain(t.Context())
+	require.Equal(t, "u000 u001 u002 u003", f.readers(t, post))
+
+	second := f.post(t, "star")
+	f.Drain(t.Context())
+	require.Equal(t, "a u001 u002 u003 z", f.readers(t, second))
 }
 
 func TestDelete(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 2)
-	r.followers(t, "star", 6)
-	post, other := r.post(t, "star"), r.post(t, "star")
-	r.Drain(t.Context())
-	require.NoError(t, r.feed.Delete(t.Context(), post))
-	entries, next, err := r.feed.Read(t.Context(), "u000", 0, 10)
+	f := newFixture(t, twoPerPage)
+	f.addFollowers(t, "star", 6)
+	post, other := f.post(t, "star"), f.post(t, "star")
+	f.Drain(t.Context())
+
+	require.NoError(t, f.feed.Delete(t.Context(), post))
+	entries, next, err := f.feed.Read(t.Context(), "u000", 0, 10)
 	require.NoError(t, err)
 	require.Len(t, entries, 1, "gone for readers at once")
 	require.Equal(t, other, entries[0].PostID)
 	require.Zero(t, next)
-	r.Drain(t.Context())
-	require.Empty(t, r.readers(t, post))
-	require.NotEmpty(t, r.readers(t, other))
-	require.EqualError(t, r.feed.Delete(t.Context(), post), fmt.Sprintf("%v: %d", ErrNotFound, post))
-	require.Greater(t, r.post(t, "star"), other, "an id is given out once")
+
+	f.Drain(t.Context())
+	require.Empty(t, f.readers(t, post))
+	require.NotEmpty(t, f.readers(t, other))
+
+	require.EqualError(t, f.feed.Delete(t.Context(), post), fmt.Sprintf("%v: %d", ErrNotFound, post))
+	require.Greater(t, f.post(t, "star"), other, "an id is given out once")
 }
 
 // TestDeleteWhileFanOutRuns: the page that is under way keeps nothing, and no
 // other begins.
 func TestDeleteWhileFanOutRuns(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 2)
-	r.followers(t, "star", 9)
+	f := newFixture(t, twoPerPage)
+	f.addFollowers(t, "star", 9)
 	var pages atomic.Int32
-	r.between = func(ctx context.Context, tx *store.Tx, p pageCursor) error {
+	f.afterPage = func(ctx context.Context, tx *store.Tx, p pageCursor) error {
 		if pages.Add(1) == 2 {
-			return r.feed.deletePost(ctx, tx, p.PostID)
+			return f.feed.deletePost(ctx, tx, p.PostID)
 		}
 		return nil
 	}
-	post := r.post(t, "star")
-	r.Drain(t.Context())
-	require.Empty(t, r.readers(t, post))
+
+	post := f.post(t, "star")
+	f.Drain(t.Context())
+
+	require.Empty(t, f.readers(t, post))
 	require.EqualValues(t, 2, pages.Load())
 }
 
@@ -159,59 +186,58 @@ func TestDeleteWhileFanOutRuns(t *testing.T) {
 // their turn.
 func TestSmallFanOutDoesNotWait(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 2)
-	r.followers(t, "star", 40)
-	require.NoError(t, r.feed.Follow(t.Context(), "u000", "friend"))
-	var order []string
-	r.between = func(_ context.Context, _ *store.Tx, p pageCursor) error {
-		order = append(order, p.AuthorID)
+	f := newFixture(t, twoPerPage)
+	f.addFollowers(t, "star", 40)
+	require.NoError(t, f.feed.Follow(t.Context(), "u000", "friend"))
+	var pageAuthors []string
+	f.afterPage = func(_ context.Context, _ *store.Tx, p pageCursor) error {
+		pageAuthors = append(pageAuthors, p.AuthorID)
 		return nil
 	}
-	require.NoError(t, r.Update(t.Context(), func(tx *store.Tx) error { // one right after the other
-		_, err := r.feed.insertPost(t.Context(), tx, "", "star", "big")
+
+	require.NoError(t, f.Update(t.Context(), func(tx *store.Tx) error { // one right after the other
+		_, err := f.feed.insertPost(t.Context(), tx, "", "star", "big")
 		if err == nil {
-			_, err = r.feed.insertPost(t.Context(), tx, "", "friend", "small")
+			_, err = f.feed.insertPost(t.Context(), tx, "", "friend", "small")
 		}
 		return err
 	}))
-	r.Drain(t.Context())
-	require.Len(t, order, 22)
-	require.Equal(t, []string{"star", "friend", "star"}, order[:3])
+	f.Drain(t.Context())
+
+	require.Len(t, pageAuthors, 22, "20 full pages and an empty one for star, and one for friend")
+	require.Equal(t, []string{"star", "friend", "star"}, pageAuthors[:3])
 }
 
 // TestCrashes: wherever the node ends, and however often a page is delivered,
 // each follower has the post once.
 func TestCrashes(t *testing.T) {
-	for _, point := range []outlogtest.Point{outlogtest.BeforeCommit, outlogtest.AfterCommit, outlogtest.BeforePublish,
-		outlogtest.AfterPublish, outlogtest.BeforeCursor, outlogtest.AfterHandler, outlogtest.AfterApply} {
+	for _, point := range []outlogtest.Point{
+		outlogtest.BeforeCommit,
+		outlogtest.AfterCommit,
+		outlogtest.BeforePublish,
+		outlogtest.AfterPublish,
+		outlogtest.BeforeCursor,
+		outlogtest.AfterHandler,
+		outlogtest.AfterApply,
+	} {
 		for _, nth := range []int{1, 3} {
 			t.Run(fmt.Sprintf("%s %d", point, nth), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 					defer cancel()
-					r := newRig(t, 3)
-					users := r.followers(t, "star", 20)
-					r.DuplicateDeliveries(true)
-					r.LoseAcks(2)
-					r.CrashAt(point, nth)
-					var posts []int64
-					for {
-						e, err := r.feed.Post(ctx, "star", "hello")
-						if err == nil {
-							posts = append(posts, e.PostID)
-						} else {
-							require.ErrorIs(t, err, outlogtest.ErrCrashed)
-							break
-						}
-						short, cancel := context.WithTimeout(ctx, 10*time.Second)
-						_ = r.Node.Node.Drain(short) // or the crash comes meanwhile
-						cancel()
-					}
-					r.Reopen(ctx)
-					posts = append(posts, r.post(t, "star"))
-					r.Drain(ctx)
+					f := newFixture(t, threePerPage)
+					users := f.addFollowers(t, "star", 20)
+					f.DuplicateDeliveries(true)
+					f.LoseAcks(2)
+					f.CrashAt(point, nth)
+
+					posts := f.postUntilCrash(ctx, t)
+					f.Reopen(ctx)
+					posts = append(posts, f.post(t, "star"))
+					f.Drain(ctx)
+
 					for _, post := range posts {
-						require.Equal(t, strings.Join(users, " "), r.readers(t, post))
+						require.Equal(t, strings.Join(users, " "), f.readers(t, post))
 					}
 				})
 			})
@@ -219,49 +245,69 @@ func TestCrashes(t *testing.T) {
 	}
 }
 
+// postUntilCrash returns the posts that were accepted before the node crashed.
+func (f *feedFixture) postUntilCrash(ctx context.Context, t *testing.T) (posts []int64) {
+	for {
+		entry, err := f.feed.Post(ctx, "star", "hello")
+		if err != nil {
+			require.ErrorIs(t, err, outlogtest.ErrCrashed)
+			return posts
+		}
+		posts = append(posts, entry.PostID)
+
+		drainCtx, cancel := context.WithTimeout(ctx, 10*time.Second)
+		_ = f.Node.Node.Drain(drainCtx) // fails if the node crashes meanwhile
+		cancel()
+	}
+}
+
 // TestRedrivenPage: a fan-out that was dead resumes at the same page.
 func TestRedrivenPage(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 2)
-	users := r.followers(t, "star", 7)
+	f := newFixture(t, twoPerPage)
+	users := f.addFollowers(t, "star", 7)
 	var broken atomic.Bool
 	broken.Store(true)
-	r.between = func(_ context.Context, _ *store.Tx, p pageCursor) error {
+	f.afterPage = func(_ context.Context, _ *store.Tx, p pageCursor) error {
 		if p.After == "u003" && broken.Load() {
 			return consumer.Permanent(errors.New("cannot deliver"))
 		}
 		return nil
 	}
-	post := r.post(t, "star")
-	r.Drain(t.Context())
-	require.Equal(t, "u000 u001 u002 u003", r.readers(t, post))
+
+	post := f.post(t, "star")
+	f.Drain(t.Context())
+	require.Equal(t, "u000 u001 u002 u003", f.readers(t, post))
+
 	broken.Store(false)
 	retry := httptest.NewRequest("POST", "/status/act", strings.NewReader("do=redrive&confirm=yes&consumer="+consumerName))
 	retry.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	console := httptest.NewRecorder()
-	ops.Handler(r.Node.Node).ServeHTTP(console, retry)
+	ops.Handler(f.Node.Node).ServeHTTP(console, retry)
 	require.Equal(t, http.StatusSeeOther, console.Code, console.Body)
+
 	require.NoError(t, pollUntil(t.Context(), func() (bool, error) {
-		at, err := r.feed.deliveredAt(t.Context(), post)
+		at, err := f.feed.deliveredAt(t.Context(), post)
 		return !at.IsZero(), err
 	}))
-	require.Equal(t, strings.Join(users, " "), r.readers(t, post))
+	require.Equal(t, strings.Join(users, " "), f.readers(t, post))
 }
 
 // TestPaging: every post is on one page, also when posts come and go meanwhile.
 func TestPaging(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 100)
-	r.followers(t, "star", 1)
+	f := newFixture(t, hundredPerPage)
+	f.addFollowers(t, "star", 1)
 	var posts []int64
 	for range 7 {
-		posts = append(posts, r.post(t, "star"))
+		posts = append(posts, f.post(t, "star"))
 	}
-	r.Drain(t.Context())
+	f.Drain(t.Context())
+
 	var got []int64
 	before := int64(0)
 	for {
-		entries, next, err := r.feed.Read(t.Context(), "u000", before, 3)
+		entries, next, err := f.feed.Read(t.Context(), "u000", before, 3)
 		require.NoError(t, err)
 		for _, e := range entries {
 			require.Equal(t, "star", e.AuthorID)
@@ -271,45 +317,55 @@ func TestPaging(t *testing.T) {
 		if next == 0 {
 			break
 		}
+
 		before = next
-		r.post(t, "star")
-		require.NoError(t, r.feed.Delete(t.Context(), entries[0].PostID))
-		r.Drain(t.Context())
+		f.post(t, "star")
+		require.NoError(t, f.feed.Delete(t.Context(), entries[0].PostID))
+		f.Drain(t.Context())
 	}
-	require.Equal(t, []int64{posts[6], posts[5], posts[4], posts[3], posts[2], posts[1], posts[0]}, got)
+
+	slices.Reverse(posts)
+	require.Equal(t, posts, got)
 }
 
 // TestChecksFindFaults breaks each invariant and expects its check to fail.
 func TestChecksFindFaults(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct{ damage, want string }{
-		"missing": {`DELETE FROM feed_entries WHERE follower_id = 'u001'`, "follower u001 misses post 1"},
-		"left":    {`INSERT INTO feed_entries (follower_id, post_id) VALUES ('u001', 99)`, "post 99 is deleted and still with follower u001"},
+	for name, tc := range map[string]struct{ damage, want string }{
+		"missing": {damage: `DELETE FROM feed_entries WHERE follower_id = 'u001'`, want: "follower u001 misses post 1"},
+		"left": {
+			damage: `INSERT INTO feed_entries (follower_id, post_id) VALUES ('u001', 99)`,
+			want:   "post 99 is deleted and still with follower u001",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, 3)
-			r.followers(t, "star", 3)
-			r.post(t, "star")
-			r.Drain(t.Context())
-			do := func(query string) {
-				require.NoError(t, r.Update(t.Context(), func(tx *store.Tx) error {
+			f := newFixture(t, threePerPage)
+			f.addFollowers(t, "star", 3)
+			f.post(t, "star")
+			f.Drain(t.Context())
+			exec := func(query string) {
+				require.NoError(t, f.Update(t.Context(), func(tx *store.Tx) error {
 					_, err := tx.ExecContext(t.Context(), query)
 					return err
 				}))
 			}
-			do(c.damage)
-			results, err := r.Store().Verify(t.Context())
+
+			exec(tc.damage)
+			results, err := f.Store().Verify(t.Context())
 			require.NoError(t, err)
+
 			var faults []string
-			for _, res := range results {
-				if !res.OK {
-					faults = append(faults, res.Detail)
+			for _, result := range results {
+				if !result.OK {
+					faults = append(faults, result.Detail)
 				}
 			}
-			require.Equal(t, []string{c.want}, faults)
-			do(`DELETE FROM feed_entries; `) // the kit verifies at the end
-			do(`UPDATE posts SET delivered_at = NULL`)
+			require.Equal(t, []string{tc.want}, faults)
+
+			// The node runs the checks again when the test ends.
+			exec(`DELETE FROM feed_entries; `)
+			exec(`UPDATE posts SET delivered_at = NULL`)
 		})
 	}
 }
@@ -318,6 +374,7 @@ func TestDemo(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
 	require.NoError(t, run(t.Context(), []string{"-followers", "3000", "-few", "20"}, &out))
+
 	require.Regexp(t, `^star has 3000 followers, friend has 20.
 friend's post reached all 20 after .*, when star's, posted before it, had reached \d+.
 star's post reached all 3000 after .*.
@@ -326,5 +383,9 @@ Stopped while a post of star was on its way, with \d+ feeds done.
 Started again: it is in all 3000, once in each.
 Deleted: it is in no feed. The feed of user-000000 has 3 posts, the newest is post 3.
 $`, out.String())
-	require.ErrorContains(t, run(t.Context(), []string{"-followers", "3"}, &out), "want followers >= few")
+}
+
+func TestDemoRefusesTooFewFollowers(t *testing.T) {
+	t.Parallel()
+	require.ErrorContains(t, run(t.Context(), []string{"-followers", "3"}, io.Discard), "want followers >= few")
 }

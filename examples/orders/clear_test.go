@@ -20,8 +20,8 @@ import (
 
 // effects is everything a consumer has written, without the time of writing.
 // SKUs with nothing reserved do not count: a reset leaves them.
-func (r *rig) effects(q store.Querier, name string) (s string) {
-	r.t.Helper()
+func (f *serviceFixture) effects(q store.Querier, name string) (s string) {
+	f.t.Helper()
 	query := map[string]string{
 		Inventory: `SELECT coalesce(group_concat(line, char(10)), '') FROM (
 			SELECT sku || ' ' || reserved AS line FROM inventory WHERE reserved > 0
@@ -29,21 +29,25 @@ func (r *rig) effects(q store.Querier, name string) (s string) {
 		Notifications: `SELECT coalesce(group_concat(line, char(10)), '') FROM (
 			SELECT event_id || order_id || kind || recipient || body AS line FROM notifications ORDER BY 1)`,
 	}[name]
-	require.NoError(r.t, q.QueryRowContext(context.Background(), query).Scan(&s))
+	require.NoError(f.t, q.QueryRowContext(context.Background(), query).Scan(&s))
 	return s
 }
 
-// history places and cancels orders at random, up to n events.
-func (r *rig) history(random *rand.Rand, n int) (all []Receipt) {
+// placeAndCancelAtRandom appends n events, and returns their receipts.
+func (f *serviceFixture) placeAndCancelAtRandom(random *rand.Rand, n int) (all []Receipt) {
 	var open []string
 	for range n {
-		if i := random.IntN(3); i == 0 && len(open) > 0 {
-			all = append(all, r.cancel(open[0]))
+		if random.IntN(3) == 0 && len(open) > 0 {
+			all = append(all, f.cancel(open[0]))
 			open = open[1:]
 			continue
 		}
-		lines := []Line{{"pen", 1 + random.Int64N(9), 10}, {"ink", 2, 5}, {"pen", 1, 10}}[:1+random.IntN(3)]
-		all = append(all, r.place(Order{CustomerID: "ada", Lines: lines}))
+		lines := []Line{
+			{SKU: "pen", Qty: 1 + random.Int64N(9), UnitPriceCents: 10},
+			{SKU: "ink", Qty: 2, UnitPriceCents: 5},
+			{SKU: "pen", Qty: 1, UnitPriceCents: 10},
+		}[:1+random.IntN(3)]
+		all = append(all, f.place(Order{CustomerID: "ada", Lines: lines}))
 		open = append(open, all[len(all)-1].OrderID)
 	}
 	return all
@@ -53,46 +57,43 @@ func (r *rig) history(random *rand.Rand, n int) (all []Receipt) {
 // position. Some events are parked, discarded or skipped meanwhile.
 func TestClear(t *testing.T) {
 	t.Parallel()
-	const events = 30
-	for _, o := range Consumers() {
+	const events, firstSkipped = 30, 21
+	for _, opts := range Consumers() {
 		for seed := range uint64(4) {
-			t.Run(fmt.Sprintf("%s seed %d", o.Name, seed), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%s seed %d", opts.Name, seed), func(t *testing.T) {
 				random := rand.New(rand.NewPCG(seed, 1))
-				r := open(t)
-				all := r.history(random, events)
-				parked := map[string]bool{}
-				var list []string
+				f := newFixture(t)
+				all := f.placeAndCancelAtRandom(random, events)
+				var parkedIDs []string
 				for range 4 {
-					id := all[random.IntN(len(all))].EventID
-					parked[id] = true
-					list = append(list, id)
+					parkedIDs = append(parkedIDs, all[random.IntN(len(all))].EventID)
 				}
-				at := []string{r.effects(r.Reader(), o.Name)}
-				for i := range events {
-					if i == 20 { // the next two are skipped
-						at = append(at, at[i], at[i])
-						r.exec(`UPDATE outlog_consumers SET position = position + 2 WHERE name = ?`, o.Name)
-						r.exec(`INSERT INTO outlog_skips SELECT name, position - 2, position, '', 1 FROM outlog_consumers`)
-						continue
+
+				effectsAt := []string{f.effects(f.Reader(), opts.Name)} // by position
+				for position := 1; position <= events; position++ {
+					switch position {
+					case firstSkipped:
+						f.exec(`UPDATE outlog_consumers SET position = position + 2 WHERE name = ?`, opts.Name)
+						f.exec(`INSERT INTO outlog_skips SELECT name, position - 2, position, '', 1 FROM outlog_consumers`)
+					case firstSkipped + 1: // skipped too
+					default:
+						f.consume(opts.Name, 1, parkedIDs...)
 					}
-					if i == 21 {
-						continue
-					}
-					r.consume(o.Name, 1, list...)
-					at = append(at, r.effects(r.Reader(), o.Name))
+					effectsAt = append(effectsAt, f.effects(f.Reader(), opts.Name))
 				}
+
 				// A parked event that blocks no other is discarded.
-				r.exec(`INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at)
+				f.exec(`INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at)
 					SELECT consumer, event_id, position, 1, 'discarded', 'test', 1 FROM outlog_parked k WHERE NOT EXISTS
 						(SELECT 1 FROM outlog_parked l WHERE l.aggregate_id = k.aggregate_id AND l.position > k.position)`)
-				r.exec(`DELETE FROM outlog_parked WHERE event_id IN (SELECT event_id FROM outlog_attempts)`)
-				require.Empty(t, r.faults())
+				f.exec(`DELETE FROM outlog_parked WHERE event_id IN (SELECT event_id FROM outlog_attempts)`)
+				require.Empty(t, f.failedChecks())
 
 				undo := errors.New("undo")
 				for after := range int64(events + 1) {
-					err := r.Update(t.Context(), func(tx *store.Tx) error {
-						require.NoError(t, o.Clear(t.Context(), tx, after))
-						require.Equal(t, at[after], r.effects(tx, o.Name), "after position %d", after)
+					err := f.Update(t.Context(), func(tx *store.Tx) error {
+						require.NoError(t, opts.Clear(t.Context(), tx, after))
+						require.Equal(t, effectsAt[after], f.effects(tx, opts.Name), "after position %d", after)
 						return undo
 					})
 					require.ErrorIs(t, err, undo)
@@ -104,21 +105,24 @@ func TestClear(t *testing.T) {
 
 // TestClearFromAPrunedLog undoes a cancellation whose OrderCreated is gone.
 func TestClearFromAPrunedLog(t *testing.T) {
-	r := open(t)
-	placed := r.place(book)
-	r.consume(Inventory, 100)
-	before := r.effects(r.Reader(), Inventory)
-	cancelled := r.cancel(placed.OrderID)
-	r.consume(Inventory, 100)
-	(&scene{rig: r}).prune(placed.Position)
-	require.NoError(t, r.Update(t.Context(), func(tx *store.Tx) error {
+	f := newFixture(t)
+	placed := f.place(sampleOrder)
+	f.consume(Inventory, allEvents)
+	before := f.effects(f.Reader(), Inventory)
+	cancelled := f.cancel(placed.OrderID)
+	f.consume(Inventory, allEvents)
+	f.prune(placed.Position)
+
+	require.NoError(t, f.Update(t.Context(), func(tx *store.Tx) error {
 		require.NoError(t, rewindInventory(t.Context(), tx, placed.Position))
 		_, err := tx.ExecContext(t.Context(), `UPDATE reservations SET event_id = ? WHERE event_id = ''`, placed.EventID)
 		return err
 	}))
-	require.Equal(t, before, r.effects(r.Reader(), Inventory), "but for the id, which is not kept")
-	r.exec(`UPDATE outlog_consumers SET position = ?`, placed.Position)
-	r.exec(`DELETE FROM outlog_inbox WHERE event_id = ?`, cancelled.EventID)
+	require.Equal(t, before, f.effects(f.Reader(), Inventory), "but for the id, which is not kept")
+
+	// The rest of the reset, so that the final checks pass.
+	f.exec(`UPDATE outlog_consumers SET position = ?`, placed.Position)
+	f.exec(`DELETE FROM outlog_inbox WHERE event_id = ?`, cancelled.EventID)
 }
 
 // TestResetOnANode resets both consumers to every position of a history, one
@@ -126,18 +130,23 @@ func TestClearFromAPrunedLog(t *testing.T) {
 func TestResetOnANode(t *testing.T) {
 	t.Parallel()
 	const events = 12
-	r := open(t)
-	all := r.history(rand.New(rand.NewPCG(7, 7)), events)
+	f := newFixture(t)
+	discarded := f.placeAndCancelAtRandom(rand.New(rand.NewPCG(7, 7)), events)[2]
 	names := []string{Inventory, Notifications}
 	for _, name := range names {
-		r.consume(name, events, all[2].EventID)
-		r.exec(`UPDATE outlog_parked SET state = 'dead' WHERE event_id = ?`, all[2].EventID)
+		f.consume(name, events, discarded.EventID)
+		f.exec(`UPDATE outlog_parked SET state = 'dead' WHERE event_id = ?`, discarded.EventID)
 	}
-	n, err := node.Open(t.Context(), node.Options{DB: r.Path(), NoBroker: true, Migrations: []store.Migrations{Migrations()}})
+
+	n, err := node.Open(t.Context(), node.Options{
+		DB:         f.Path(),
+		NoBroker:   true,
+		Migrations: []store.Migrations{Migrations()},
+	})
 	require.NoError(t, err)
-	for _, o := range Consumers() {
-		o.Poll = 10 * time.Millisecond
-		require.NoError(t, n.Handle(o))
+	for _, opts := range Consumers() {
+		opts.Poll = 10 * time.Millisecond
+		require.NoError(t, n.Handle(opts))
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	stopped := make(chan error, 1)
@@ -147,39 +156,48 @@ func TestResetOnANode(t *testing.T) {
 		require.NoError(t, <-stopped)
 		require.NoError(t, n.Close())
 	}()
+
+	// An operator discards the dead event, and the consumers catch up.
 	for _, name := range names {
-		discard := httptest.NewRequest("POST", "/status/act", strings.NewReader("do=discard&confirm=yes&reason=test&consumer="+name+"&event="+all[2].EventID))
+		discard := httptest.NewRequest("POST", "/status/act",
+			strings.NewReader("do=discard&confirm=yes&reason=test&consumer="+name+"&event="+discarded.EventID))
 		discard.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 		ops.Handler(n).ServeHTTP(httptest.NewRecorder(), discard)
 	}
-	require.EqualValues(t, 2, r.ask(`SELECT count(*) FROM outlog_attempts WHERE outcome = 'discarded' AND event_id <> ''`))
+	require.EqualValues(t, 2, f.queryInt(`SELECT count(*) FROM outlog_attempts
+		WHERE outcome = 'discarded' AND event_id <> ''`))
 	caughtUp := func() bool {
-		return r.ask(`SELECT min(position) FROM outlog_consumers`) == events && r.ask(`SELECT count(*) FROM outlog_parked`) == 0
+		return f.queryInt(`SELECT min(position) FROM outlog_consumers`) == events && f.queryInt(`SELECT count(*)
+			FROM outlog_parked`) == 0
 	}
 	require.Eventually(t, caughtUp, 2*time.Minute, time.Millisecond)
-	require.Empty(t, r.faults())
-	view, err := r.Show(ctx, all[2].OrderID)
+	require.Empty(t, f.failedChecks())
+
+	view, err := f.Show(ctx, discarded.OrderID)
 	require.NoError(t, err)
 	states := map[string]bool{}
 	for _, e := range view.Events {
-		for _, c := range e.Consumers {
-			states[c.State] = true
+		for _, outcome := range e.Consumers {
+			states[outcome.State] = true
 		}
 	}
 	require.Contains(t, states, "discarded")
+
+	// Each reset leads to the same effects again.
 	for _, name := range names {
-		want := r.effects(r.Reader(), name)
+		want := f.effects(f.Reader(), name)
 		for after := range events + 1 {
 			var request int64
 			require.NoError(t, n.Update(ctx, func(tx *store.Tx) (err error) {
-				request, err = consumer.RequestReset(ctx, tx, name, consumer.ResetRequest{To: fmt.Sprint(after), KeepDiscarded: true}, tx.Now())
+				request, err = consumer.RequestReset(ctx, tx, name,
+					consumer.ResetRequest{To: fmt.Sprint(after), KeepDiscarded: true}, tx.Now())
 				return err
 			}))
-			require.NoError(t, consumer.AwaitReset(ctx, r.Reader(), request))
-			require.Empty(t, r.faults(), "%s on its way from %d", name, after)
+			require.NoError(t, consumer.AwaitReset(ctx, f.Reader(), request))
+			require.Empty(t, f.failedChecks(), "%s on its way from %d", name, after)
 			require.Eventually(t, caughtUp, 2*time.Minute, time.Millisecond)
-			require.Empty(t, r.faults())
-			require.Equal(t, want, r.effects(r.Reader(), name), "%s from %d", name, after)
+			require.Empty(t, f.failedChecks())
+			require.Equal(t, want, f.effects(f.Reader(), name), "%s from %d", name, after)
 		}
 	}
 }

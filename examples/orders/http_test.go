@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"net/http"
 	"strings"
 	"sync"
 	"testing"
@@ -16,271 +17,505 @@ import (
 	"outlog/store"
 )
 
-const bookJSON = `{"customer_id":"ada","lines":[{"sku":"pen","qty":2,"unit_price_cents":150}]}`
+const sampleOrderJSON = `{"customer_id":"ada","lines":[{"sku":"pen","qty":2,"unit_price_cents":150}]}`
 
 func TestPlaceCancelShow(t *testing.T) {
-	r := open(t)
-	srv := r.server()
+	f := newFixture(t)
+	server := f.startServer()
 
-	a := send(t, "POST", srv.URL+"/orders", `{"lines": [{"qty":2, "sku":"pen","unit_price_cents":150}, {"sku":"ink \u00e9","qty":1,"unit_price_cents":0}], "customer_id":"ada"}`,
-		"Content-Type", "application/json; charset=utf-8")
-	require.Equal(t, 201, a.status, a.body)
-	placed := decode[Receipt](t, a)
-	require.Len(t, placed.OrderID, 26)
+	const orderJSON = `{"lines": [{"qty":2, "sku":"pen","unit_price_cents":150}, ` +
+		`{"sku":"ink \u00e9","qty":1,"unit_price_cents":0}], "customer_id":"ada"}`
+	response := send(t, "POST", server.URL+"/orders", orderJSON, "Content-Type", "application/json; charset=utf-8")
+	require.Equal(t, http.StatusCreated, response.status, response.body)
+	placed := decode[Receipt](t, response)
+	const ulidLength = 26
+	require.Len(t, placed.OrderID, ulidLength)
+	orderURL := server.URL + "/orders/" + placed.OrderID
 
-	a = send(t, "GET", srv.URL+"/orders/"+placed.OrderID, "")
-	require.Equal(t, 200, a.status)
-	v := decode[View](t, a)
-	require.Equal(t, []Line{{"pen", 2, 150}, {"ink é", 1, 0}}, v.Lines)
-	require.Equal(t, int64(300), v.TotalCents)
-	require.Equal(t, "created", v.Status)
-	require.Equal(t, "ada", v.CustomerID)
-	require.Len(t, v.Events, 1)
-	require.Equal(t, []any{placed.EventID, placed.Position, "OrderCreated", int64(1)},
-		[]any{v.Events[0].ID, v.Events[0].Position, v.Events[0].Type, v.Events[0].Version})
-	require.Equal(t, v.CreatedAt, v.Events[0].CreatedAt)
-	require.Empty(t, v.Events[0].Consumers)
+	t.Run("shows the order", func(t *testing.T) {
+		response := send(t, "GET", orderURL, "")
 
-	e, err := r.Log.Get(t.Context(), placed.EventID)
-	require.NoError(t, err)
-	require.JSONEq(t, fmt.Sprintf(`{"order_id":%q,"customer_id":"ada","total_cents":300,"lines":[
-		{"sku":"pen","qty":2,"unit_price_cents":150},{"sku":"ink é","qty":1,"unit_price_cents":0}]}`, placed.OrderID), string(e.Payload))
+		require.Equal(t, http.StatusOK, response.status)
+		view := decode[View](t, response)
+		require.Equal(t, []Line{
+			{SKU: "pen", Qty: 2, UnitPriceCents: 150},
+			{SKU: "ink é", Qty: 1, UnitPriceCents: 0},
+		}, view.Lines)
+		require.Equal(t, int64(300), view.TotalCents)
+		require.Equal(t, "created", view.Status)
+		require.Equal(t, "ada", view.CustomerID)
+		require.Len(t, view.Events, 1)
 
-	for _, body := range []string{"{}", ""} { // the second time it is cancelled already
-		a = send(t, "POST", srv.URL+"/orders/"+placed.OrderID+"/cancel", body)
-		if body == "" {
-			requireProblem(t, a, 409, "id")
-			continue
-		}
-		require.Equal(t, 200, a.status, a.body)
-		cancelled := decode[Receipt](t, a)
-		e, err := r.Log.Get(t.Context(), cancelled.EventID)
+		require.Equal(t, placed.EventID, view.Events[0].ID)
+		require.Equal(t, placed.Position, view.Events[0].Position)
+		require.Equal(t, "OrderCreated", view.Events[0].Type)
+		require.Equal(t, int64(1), view.Events[0].Version)
+		require.Equal(t, view.CreatedAt, view.Events[0].CreatedAt)
+		require.Empty(t, view.Events[0].Consumers)
+	})
+
+	t.Run("the event has the whole order", func(t *testing.T) {
+		e, err := f.Log.Get(t.Context(), placed.EventID)
 		require.NoError(t, err)
-		require.Equal(t, []any{cancelled.Position, TypeOrderCancelled, int64(2), placed.OrderID},
-			[]any{e.Position, e.Type, e.AggregateVersion, e.AggregateID})
-		require.JSONEq(t, fmt.Sprintf(`{"order_id":%q,"customer_id":"ada"}`, placed.OrderID), string(e.Payload))
-	}
-	require.Equal(t, "cancelled", decode[View](t, send(t, "GET", srv.URL+"/orders/"+placed.OrderID, "")).Status)
 
-	for _, id := range []string{"nope", "01ARZ3NDEKTSV4RRFFQ69G5FAV", strings.Repeat("x", 3000), "%00%ff"} {
-		requireProblem(t, send(t, "GET", srv.URL+"/orders/"+id, ""), 404, "id")
-		requireProblem(t, send(t, "POST", srv.URL+"/orders/"+id+"/cancel", ""), 404, "id")
-	}
-	require.Equal(t, 405, send(t, "GET", srv.URL+"/orders", "").status)
-	require.Equal(t, 404, send(t, "GET", srv.URL+"/order", "").status)
+		want := fmt.Sprintf(`{"order_id":%q,"customer_id":"ada","total_cents":300,"lines":[
+			{"sku":"pen","qty":2,"unit_price_cents":150},
+			{"sku":"ink é","qty":1,"unit_price_cents":0}]}`, placed.OrderID)
+		require.JSONEq(t, want, string(e.Payload))
+	})
+
+	t.Run("cancels the order once", func(t *testing.T) {
+		response := send(t, "POST", orderURL+"/cancel", "{}")
+
+		require.Equal(t, http.StatusOK, response.status, response.body)
+		cancelled := decode[Receipt](t, response)
+		e, err := f.Log.Get(t.Context(), cancelled.EventID)
+		require.NoError(t, err)
+		require.Equal(t, cancelled.Position, e.Position)
+		require.Equal(t, TypeOrderCancelled, e.Type)
+		require.Equal(t, int64(2), e.AggregateVersion)
+		require.Equal(t, placed.OrderID, e.AggregateID)
+		require.JSONEq(t, fmt.Sprintf(`{"order_id":%q,"customer_id":"ada"}`, placed.OrderID), string(e.Payload))
+
+		requireProblem(t, send(t, "POST", orderURL+"/cancel", ""), http.StatusConflict, "id")
+		require.Equal(t, "cancelled", decode[View](t, send(t, "GET", orderURL, "")).Status)
+	})
+
+	t.Run("unknown orders", func(t *testing.T) {
+		for _, id := range []string{"nope", "01ARZ3NDEKTSV4RRFFQ69G5FAV", strings.Repeat("x", 3000), "%00%ff"} {
+			requireProblem(t, send(t, "GET", server.URL+"/orders/"+id, ""), http.StatusNotFound, "id")
+			requireProblem(t, send(t, "POST", server.URL+"/orders/"+id+"/cancel", ""), http.StatusNotFound, "id")
+		}
+	})
+
+	t.Run("unknown routes", func(t *testing.T) {
+		require.Equal(t, http.StatusMethodNotAllowed, send(t, "GET", server.URL+"/orders", "").status)
+		require.Equal(t, http.StatusNotFound, send(t, "GET", server.URL+"/order", "").status)
+	})
 }
 
 // TestShowConsumers has one event in each state a consumer can have it in.
 func TestShowConsumers(t *testing.T) {
-	r := open(t)
-	placed := r.place(book)
-	r.consume(Inventory, 1, placed.EventID)
-	r.consume(Notifications, 1)
-	r.cancel(placed.OrderID)
-	r.consume(Inventory, 1, placed.EventID)
-	r.exec(`INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at)
+	f := newFixture(t)
+	placed := f.place(sampleOrder)
+	f.consume(Inventory, 1, placed.EventID)
+	f.consume(Notifications, 1)
+	f.cancel(placed.OrderID)
+	f.consume(Inventory, 1, placed.EventID)
+	f.exec(`INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at)
 		VALUES ('early', 1, 0, '["OrderCreated"]', 1, 1), ('late', 1, 1, '["OrderCreated","OrderCancelled"]', 1, 1)`)
 
-	v, err := r.Show(t.Context(), placed.OrderID)
+	view, err := f.Show(t.Context(), placed.OrderID)
 	require.NoError(t, err)
-	at := func(us int64) *consumer.Outcome { s := timeFromMicros(us); return &consumer.Outcome{AppliedAt: &s} }
+
+	appliedAt := timeFromMicros(2000000) // as applyOrPark stores them
 	next := timeFromMicros(1000000)
 	require.Equal(t, []consumer.Outcome{
 		{Name: "early", State: "applied"}, // its inbox row is gone
-		{Name: Inventory, State: "parked", Parked: &consumer.Parked{State: "retrying", Attempts: 3, LastError: "shelf on fire", NextAttemptAt: &next}},
+		{
+			Name:   Inventory,
+			State:  "parked",
+			Parked: &consumer.Parked{State: "retrying", Attempts: 3, LastError: "shelf on fire", NextAttemptAt: &next},
+		},
 		{Name: "late", State: "passed_over"},
-		{Name: Notifications, State: "applied", AppliedAt: at(2000000).AppliedAt},
-	}, v.Events[0].Consumers)
+		{Name: Notifications, State: "applied", AppliedAt: &appliedAt},
+	}, view.Events[0].Consumers)
 	require.Equal(t, []consumer.Outcome{
 		{Name: "early", State: "passed_over"},
-		{Name: Inventory, State: "parked", Parked: &consumer.Parked{State: "blocked", Attempts: 3, LastError: "shelf on fire"}},
+		{
+			Name:   Inventory,
+			State:  "parked",
+			Parked: &consumer.Parked{State: "blocked", Attempts: 3, LastError: "shelf on fire"},
+		},
 		{Name: "late", State: "pending"},
 		{Name: Notifications, State: "pending"},
-	}, v.Events[1].Consumers)
+	}, view.Events[1].Consumers)
 }
 
-// TestRefused sends everything that is not an order: the answer names the
+// TestRefused sends everything that is not an order: the response names the
 // field, and nothing is written.
 func TestRefused(t *testing.T) {
 	t.Parallel()
-	line := func(s string) string { return `{"customer_id":"ada","lines":[` + s + `]}` }
-	const good = `{"sku":"pen","qty":1,"unit_price_cents":1}`
+	orderWithLines := func(s string) string { return `{"customer_id":"ada","lines":[` + s + `]}` }
+	const validLine = `{"sku":"pen","qty":1,"unit_price_cents":1}`
 	long := strings.Repeat("x", MaxNameBytes+1)
-	r := open(t)
-	srv := r.server()
-	for _, c := range []struct {
+	f := newFixture(t)
+	server := f.startServer()
+
+	for _, tc := range []struct {
 		name, body string
-		status     int
-		field      string
+		wantStatus int
+		wantField  string
 		header     []string
 	}{
-		{"empty", ``, 400, "body", []string{"Content-Type", "application/json"}},
-		{"not JSON", `{"customer_id":`, 400, "body", nil},
-		{"not an object", `[]`, 400, "body", nil},
-		{"null", `null`, 400, "body", nil},
-		{"trailing data", bookJSON + `{}`, 400, "body", nil},
-		{"invalid UTF-8", strings.Replace(bookJSON, "ada", "a\xffa", 1), 400, "body", nil},
-		{"lone surrogate", strings.Replace(bookJSON, "ada", `\ud800`, 1), 400, "customer_id", nil},
-		{"unknown field", `{"customer_id":"ada","coupon":1,"lines":[]}`, 400, "coupon", nil},
-		{"other case", strings.Replace(bookJSON, "customer_id", "Customer_ID", 1), 400, "Customer_ID", nil},
-		{"twice", `{"customer_id":"ada","customer_id":"bob","lines":[` + good + `]}`, 400, "customer_id", nil},
-		{"no customer", `{"lines":[` + good + `]}`, 400, "customer_id", nil},
-		{"empty customer", `{"customer_id":"","lines":[` + good + `]}`, 400, "customer_id", nil},
-		{"blank customer", `{"customer_id":" \t","lines":[` + good + `]}`, 400, "customer_id", nil},
-		{"null customer", `{"customer_id":null,"lines":[` + good + `]}`, 400, "customer_id", nil},
-		{"customer is a number", `{"customer_id":7,"lines":[` + good + `]}`, 400, "customer_id", nil},
-		{"long customer", `{"customer_id":"` + long + `","lines":[` + good + `]}`, 400, "customer_id", nil},
-		{"control character", `{"customer_id":"a\u0000b","lines":[` + good + `]}`, 400, "customer_id", nil},
-		{"no lines", `{"customer_id":"ada"}`, 400, "lines", nil},
-		{"empty lines", line(``), 400, "lines", nil},
-		{"null lines", `{"customer_id":"ada","lines":null}`, 400, "lines", nil},
-		{"lines is an object", `{"customer_id":"ada","lines":{}}`, 400, "lines", nil},
-		{"line is a number", line(good + `,7`), 400, "lines[1]", nil},
-		{"unknown field in a line", line(`{"sku":"pen","qty":1,"unit_price_cents":1,"colour":"red"}`), 400, "lines[0].colour", nil},
-		{"field twice in a line", line(`{"sku":"pen","qty":1,"qty":1,"unit_price_cents":1}`), 400, "lines[0].qty", nil},
-		{"no SKU", line(`{"qty":1,"unit_price_cents":1}`), 400, "lines[0].sku", nil},
-		{"empty SKU", line(good + `,{"sku":"","qty":1,"unit_price_cents":1}`), 400, "lines[1].sku", nil},
-		{"long SKU", line(`{"sku":"` + long + `","qty":1,"unit_price_cents":1}`), 400, "lines[0].sku", nil},
-		{"no quantity", line(`{"sku":"pen","unit_price_cents":1}`), 400, "lines[0].qty", nil},
-		{"quantity 0", line(`{"sku":"pen","qty":0,"unit_price_cents":1}`), 400, "lines[0].qty", nil},
-		{"negative quantity", line(`{"sku":"pen","qty":-1,"unit_price_cents":1}`), 400, "lines[0].qty", nil},
-		{"half a pen", line(`{"sku":"pen","qty":1.5,"unit_price_cents":1}`), 400, "lines[0].qty", nil},
-		{"quantity in quotes", line(`{"sku":"pen","qty":"1","unit_price_cents":1}`), 400, "lines[0].qty", nil},
-		{"quantity over 64 bits", line(`{"sku":"pen","qty":9223372036854775808,"unit_price_cents":1}`), 400, "lines[0].qty", nil},
-		{"quantities whose sum would overflow", line(`{"sku":"pen","qty":9223372036854775807,"unit_price_cents":0},{"sku":"pen","qty":1,"unit_price_cents":0}`), 400, "lines[0].qty", nil},
-		{"no price", line(`{"sku":"pen","qty":1}`), 400, "lines[0].unit_price_cents", nil},
-		{"negative price", line(`{"sku":"pen","qty":1,"unit_price_cents":-1}`), 400, "lines[0].unit_price_cents", nil},
-		{"line that overflows", line(`{"sku":"pen","qty":2,"unit_price_cents":4611686018427387904}`), 400, "lines[0].unit_price_cents", nil},
-		{"total that overflows", line(`{"sku":"pen","qty":1,"unit_price_cents":9223372036854775807},` + good), 400, "lines[1].unit_price_cents", nil},
-		{"event too large", line(strings.Repeat(`{"sku":"`+long[1:]+`","qty":1,"unit_price_cents":1},`, 5000) + good), 413, "lines", nil},
-		{"body too large", bookJSON + strings.Repeat(" ", 1<<20), 413, "body", nil},
-		{"form", bookJSON, 415, "Content-Type", []string{"Content-Type", "application/x-www-form-urlencoded"}},
-		{"plain text", bookJSON, 415, "Content-Type", []string{"Content-Type", "text/plain"}},
-		{"no content type", bookJSON, 415, "Content-Type", []string{"Content-Type", ""}},
-		{"other charset", bookJSON, 415, "Content-Type", []string{"Content-Type", "application/json; charset=latin1"}},
-		{"long key", bookJSON, 400, "Idempotency-Key", []string{"Idempotency-Key", strings.Repeat("k", MaxKeyBytes+1)}},
-		{"key not ASCII", bookJSON, 400, "Idempotency-Key", []string{"Idempotency-Key", "clé"}},
+		{name: "empty", body: ``, wantStatus: 400, wantField: "body", header: []string{"Content-Type", "application/json"}},
+		{name: "not JSON", body: `{"customer_id":`, wantStatus: 400, wantField: "body"},
+		{name: "not an object", body: `[]`, wantStatus: 400, wantField: "body"},
+		{name: "null", body: `null`, wantStatus: 400, wantField: "body"},
+		{name: "trailing data", body: sampleOrderJSON + `{}`, wantStatus: 400, wantField: "body"},
+		{
+			name:       "invalid UTF-8",
+			body:       strings.Replace(sampleOrderJSON, "ada", "a\xffa", 1),
+			wantStatus: 400,
+			wantField:  "body",
+		},
+		{
+			name:       "lone surrogate",
+			body:       strings.Replace(sampleOrderJSON, "ada", `\ud800`, 1),
+			wantStatus: 400,
+			wantField:  "customer_id",
+		},
+		{name: "unknown field", body: `{"customer_id":"ada","coupon":1,"lines":[]}`, wantStatus: 400, wantField: "coupon"},
+		{
+			name:       "other case",
+			body:       strings.Replace(sampleOrderJSON, "customer_id", "Customer_ID", 1),
+			wantStatus: 400,
+			wantField:  "Customer_ID",
+		},
+		{
+			name:       "twice",
+			body:       `{"customer_id":"ada","customer_id":"bob","lines":[` + validLine + `]}`,
+			wantStatus: 400,
+			wantField:  "customer_id",
+		},
+		{name: "no customer", body: `{"lines":[` + validLine + `]}`, wantStatus: 400, wantField: "customer_id"},
+		{
+			name:       "empty customer",
+			body:       `{"customer_id":"","lines":[` + validLine + `]}`,
+			wantStatus: 400,
+			wantField:  "customer_id",
+		},
+		{
+			name:       "blank customer",
+			body:       `{"customer_id":" \t","lines":[` + validLine + `]}`,
+			wantStatus: 400,
+			wantField:  "customer_id",
+		},
+		{
+			name:       "null customer",
+			body:       `{"customer_id":null,"lines":[` + validLine + `]}`,
+			wantStatus: 400,
+			wantField:  "customer_id",
+		},
+		{
+			name:       "customer is a number",
+			body:       `{"customer_id":7,"lines":[` + validLine + `]}`,
+			wantStatus: 400,
+			wantField:  "customer_id",
+		},
+		{
+			name:       "long customer",
+			body:       `{"customer_id":"` + long + `","lines":[` + validLine + `]}`,
+			wantStatus: 400,
+			wantField:  "customer_id",
+		},
+		{
+			name:       "control character",
+			body:       `{"customer_id":"a\u0000b","lines":[` + validLine + `]}`,
+			wantStatus: 400,
+			wantField:  "customer_id",
+		},
+		{name: "no lines", body: `{"customer_id":"ada"}`, wantStatus: 400, wantField: "lines"},
+		{name: "empty lines", body: orderWithLines(``), wantStatus: 400, wantField: "lines"},
+		{name: "null lines", body: `{"customer_id":"ada","lines":null}`, wantStatus: 400, wantField: "lines"},
+		{name: "lines is an object", body: `{"customer_id":"ada","lines":{}}`, wantStatus: 400, wantField: "lines"},
+		{name: "line is a number", body: orderWithLines(validLine + `,7`), wantStatus: 400, wantField: "lines[1]"},
+		{
+			name:       "unknown field in a line",
+			body:       orderWithLines(`{"sku":"pen","qty":1,"unit_price_cents":1,"colour":"red"}`),
+			wantStatus: 400,
+			wantField:  "lines[0].colour",
+		},
+		{
+			name:       "field twice in a line",
+			body:       orderWithLines(`{"sku":"pen","qty":1,"qty":1,"unit_price_cents":1}`),
+			wantStatus: 400,
+			wantField:  "lines[0].qty",
+		},
+		{
+			name:       "no SKU",
+			body:       orderWithLines(`{"qty":1,"unit_price_cents":1}`),
+			wantStatus: 400,
+			wantField:  "lines[0].sku",
+		},
+		{
+			name:       "empty SKU",
+			body:       orderWithLines(validLine + `,{"sku":"","qty":1,"unit_price_cents":1}`),
+			wantStatus: 400,
+			wantField:  "lines[1].sku",
+		},
+		{
+			name:       "long SKU",
+			body:       orderWithLines(`{"sku":"` + long + `","qty":1,"unit_price_cents":1}`),
+			wantStatus: 400,
+			wantField:  "lines[0].sku",
+		},
+		{
+			name:       "no quantity",
+			body:       orderWithLines(`{"sku":"pen","unit_price_cents":1}`),
+			wantStatus: 400,
+			wantField:  "lines[0].qty",
+		},
+		{
+			name:       "quantity 0",
+			body:       orderWithLines(`{"sku":"pen","qty":0,"unit_price_cents":1}`),
+			wantStatus: 400,
+			wantField:  "lines[0].qty",
+		},
+		{
+			name:       "negative quantity",
+			body:       orderWithLines(`{"sku":"pen","qty":-1,"unit_price_cents":1}`),
+			wantStatus: 400,
+			wantField:  "lines[0].qty",
+		},
+		{
+			name:       "half a pen",
+			body:       orderWithLines(`{"sku":"pen","qty":1.5,"unit_price_cents":1}`),
+			wantStatus: 400,
+			wantField:  "lines[0].qty",
+		},
+		{
+			name:       "quantity in quotes",
+			body:       orderWithLines(`{"sku":"pen","qty":"1","unit_price_cents":1}`),
+			wantStatus: 400,
+			wantField:  "lines[0].qty",
+		},
+		{
+			name:       "quantity over 64 bits",
+			body:       orderWithLines(`{"sku":"pen","qty":9223372036854775808,"unit_price_cents":1}`),
+			wantStatus: 400,
+			wantField:  "lines[0].qty",
+		},
+		{
+			name: "quantities whose sum would overflow",
+			body: orderWithLines(`{"sku":"pen","qty":9223372036854775807,"unit_price_cents":0},` +
+				`{"sku":"pen","qty":1,"unit_price_cents":0}`),
+			wantStatus: 400,
+			wantField:  "lines[0].qty",
+		},
+		{
+			name:       "no price",
+			body:       orderWithLines(`{"sku":"pen","qty":1}`),
+			wantStatus: 400,
+			wantField:  "lines[0].unit_price_cents",
+		},
+		{
+			name:       "negative price",
+			body:       orderWithLines(`{"sku":"pen","qty":1,"unit_price_cents":-1}`),
+			wantStatus: 400,
+			wantField:  "lines[0].unit_price_cents",
+		},
+		{
+			name:       "line that overflows",
+			body:       orderWithLines(`{"sku":"pen","qty":2,"unit_price_cents":4611686018427387904}`),
+			wantStatus: 400,
+			wantField:  "lines[0].unit_price_cents",
+		},
+		{
+			name:       "total that overflows",
+			body:       orderWithLines(`{"sku":"pen","qty":1,"unit_price_cents":9223372036854775807},` + validLine),
+			wantStatus: 400,
+			wantField:  "lines[1].unit_price_cents",
+		},
+		{
+			name: "event too large",
+			body: orderWithLines(strings.Repeat(`{"sku":"`+long[1:]+`","qty":1,"unit_price_cents":1},`,
+				5000) + validLine),
+			wantStatus: 413,
+			wantField:  "lines",
+		},
+		{name: "body too large", body: sampleOrderJSON + strings.Repeat(" ", 1<<20), wantStatus: 413, wantField: "body"},
+		{
+			name:       "form",
+			body:       sampleOrderJSON,
+			wantStatus: 415,
+			wantField:  "Content-Type",
+			header:     []string{"Content-Type", "application/x-www-form-urlencoded"},
+		},
+		{
+			name:       "plain text",
+			body:       sampleOrderJSON,
+			wantStatus: 415,
+			wantField:  "Content-Type",
+			header:     []string{"Content-Type", "text/plain"},
+		},
+		{
+			name:       "no content type",
+			body:       sampleOrderJSON,
+			wantStatus: 415,
+			wantField:  "Content-Type",
+			header:     []string{"Content-Type", ""},
+		},
+		{
+			name:       "other charset",
+			body:       sampleOrderJSON,
+			wantStatus: 415,
+			wantField:  "Content-Type",
+			header:     []string{"Content-Type", "application/json; charset=latin1"},
+		},
+		{
+			name:       "long key",
+			body:       sampleOrderJSON,
+			wantStatus: 400,
+			wantField:  "Idempotency-Key",
+			header:     []string{"Idempotency-Key", strings.Repeat("k", MaxKeyBytes+1)},
+		},
+		{
+			name:       "key not ASCII",
+			body:       sampleOrderJSON,
+			wantStatus: 400,
+			wantField:  "Idempotency-Key",
+			header:     []string{"Idempotency-Key", "clé"},
+		},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			requireProblem(t, send(t, "POST", srv.URL+"/orders", c.body, c.header...), c.status, c.field)
+		t.Run(tc.name, func(t *testing.T) {
+			requireProblem(t, send(t, "POST", server.URL+"/orders", tc.body, tc.header...), tc.wantStatus, tc.wantField)
 		})
 	}
+
 	for _, table := range []string{"orders", "order_lines", "outbox", "idempotency_keys"} {
-		require.Zero(t, r.ask(`SELECT count(*) FROM `+table), table)
+		require.Zero(t, f.queryInt(`SELECT count(*) FROM `+table), table)
 	}
 
-	placed := r.place(book)
-	for _, c := range []struct {
-		body   string
-		status int
-		field  string
-		header []string
+	placed := f.place(sampleOrder)
+	for _, tc := range []struct {
+		name, body string
+		wantStatus int
+		wantField  string
+		header     []string
 	}{
-		{`{"why":"late"}`, 400, "why", nil},
-		{`[]`, 400, "body", nil},
-		{`{}{}`, 400, "body", nil},
-		{strings.Repeat(" ", 1<<20+1), 413, "body", nil},
-		{`{}`, 415, "Content-Type", []string{"Content-Type", "text/plain"}},
+		{name: "unknown field", body: `{"why":"late"}`, wantStatus: 400, wantField: "why"},
+		{name: "not an object", body: `[]`, wantStatus: 400, wantField: "body"},
+		{name: "trailing data", body: `{}{}`, wantStatus: 400, wantField: "body"},
+		{name: "body too large", body: strings.Repeat(" ", 1<<20+1), wantStatus: 413, wantField: "body"},
+		{
+			name:       "plain text",
+			body:       `{}`,
+			wantStatus: 415,
+			wantField:  "Content-Type",
+			header:     []string{"Content-Type", "text/plain"},
+		},
 	} {
-		requireProblem(t, send(t, "POST", srv.URL+"/orders/"+placed.OrderID+"/cancel", c.body, c.header...), c.status, c.field)
+		t.Run("cancel: "+tc.name, func(t *testing.T) {
+			requireProblem(t, send(t, "POST", server.URL+"/orders/"+placed.OrderID+"/cancel", tc.body, tc.header...),
+				tc.wantStatus, tc.wantField)
+		})
 	}
-	require.Equal(t, int64(1), r.ask(`SELECT version FROM orders`))
+	require.Equal(t, int64(1), f.queryInt(`SELECT version FROM orders`))
 }
 
 // TestLimits places what is just allowed.
 func TestLimits(t *testing.T) {
-	r := open(t)
-	big := Order{CustomerID: strings.Repeat("x", MaxNameBytes), Lines: []Line{{"pen", MaxQty, math.MaxInt64 / MaxQty}}}
-	for range 9000 {
-		big.Lines = append(big.Lines, Line{"ink", MaxQty, 0})
+	f := newFixture(t)
+	const inkLines = 9000
+	big := Order{
+		CustomerID: strings.Repeat("x", MaxNameBytes),
+		Lines:      []Line{{SKU: "pen", Qty: MaxQty, UnitPriceCents: math.MaxInt64 / MaxQty}},
 	}
-	r.place(big)
-	require.Equal(t, int64(9001), r.ask(`SELECT count(*) FROM order_lines`))
-	r.consume(Inventory, 1)
-	require.Equal(t, int64(9000*MaxQty), r.ask(`SELECT reserved FROM inventory WHERE sku = 'ink'`))
+	for range inkLines {
+		big.Lines = append(big.Lines, Line{SKU: "ink", Qty: MaxQty, UnitPriceCents: 0})
+	}
+
+	f.place(big)
+	require.Equal(t, int64(inkLines+1), f.queryInt(`SELECT count(*) FROM order_lines`))
+
+	f.consume(Inventory, 1)
+	require.Equal(t, int64(inkLines*MaxQty), f.queryInt(`SELECT reserved FROM inventory WHERE sku = 'ink'`))
 }
 
 func TestIdempotencyKey(t *testing.T) {
-	r := open(t)
-	srv := r.server()
-	post := func(body, key string) answer { return send(t, "POST", srv.URL+"/orders", body, keyHeader, key) }
+	f := newFixture(t)
+	server := f.startServer()
+	post := func(body, key string) httpResponse {
+		return send(t, "POST", server.URL+"/orders", body, keyHeader, key)
+	}
 
-	answers := make([]answer, 16)
+	// Concurrent requests with one key place one order.
+	responses := make([]httpResponse, 16)
 	var wg sync.WaitGroup
-	for i := range answers {
-		wg.Go(func() { answers[i] = post(bookJSON, "k1") })
+	for i := range responses {
+		wg.Go(func() { responses[i] = post(sampleOrderJSON, "k1") })
 	}
 	wg.Wait()
-	require.Equal(t, 201, answers[0].status)
-	for _, a := range answers {
-		require.Equal(t, []any{answers[0].status, answers[0].body}, []any{a.status, a.body})
+	require.Equal(t, http.StatusCreated, responses[0].status)
+	for _, response := range responses {
+		require.Equal(t, responses[0].status, response.status)
+		require.Equal(t, responses[0].body, response.body)
 	}
-	require.Equal(t, int64(1), r.ask(`SELECT count(*) FROM orders`))
+	require.Equal(t, int64(1), f.queryInt(`SELECT count(*) FROM orders`))
 
-	spaced := strings.ReplaceAll(bookJSON, ",", " ,\n")
-	require.Equal(t, answers[0].body, post(spaced, "k1").body, "the same order, written differently")
-	require.Equal(t, answers[0].body, post(bookJSON, `"k1"`).body, "the field is a string in quotes")
-	requireProblem(t, post(bookJSON, `"k1`), 400, keyHeader)
-	requireProblem(t, post(strings.Replace(bookJSON, "ada", "bob", 1), "k1"), 422, keyHeader)
-	requireProblem(t, post(`{}`, "k1"), 400, "customer_id")
-	require.NotEqual(t, answers[0].body, post(bookJSON, "k2").body)
+	// The key belongs to that order.
+	spaced := strings.ReplaceAll(sampleOrderJSON, ",", " ,\n")
+	require.Equal(t, responses[0].body, post(spaced, "k1").body, "the same order, written differently")
+	require.Equal(t, responses[0].body, post(sampleOrderJSON, `"k1"`).body, "the field is a string in quotes")
+	requireProblem(t, post(sampleOrderJSON, `"k1`), http.StatusBadRequest, keyHeader)
+	requireProblem(t, post(strings.Replace(sampleOrderJSON, "ada", "bob", 1), "k1"), http.StatusUnprocessableEntity,
+		keyHeader)
+	requireProblem(t, post(`{}`, "k1"), http.StatusBadRequest, "customer_id")
+	require.NotEqual(t, responses[0].body, post(sampleOrderJSON, "k2").body)
 
-	cancelURL := srv.URL + "/orders/" + decode[Receipt](t, answers[0]).OrderID + "/cancel"
-	requireProblem(t, send(t, "POST", cancelURL, "", keyHeader, "k1"), 422, keyHeader)
+	// Cancellations use the same keys.
+	cancelURL := server.URL + "/orders/" + decode[Receipt](t, responses[0]).OrderID + "/cancel"
+	requireProblem(t, send(t, "POST", cancelURL, "", keyHeader, "k1"), http.StatusUnprocessableEntity, keyHeader)
 	first := send(t, "POST", cancelURL, "", keyHeader, "k3")
-	require.Equal(t, 200, first.status)
+	require.Equal(t, http.StatusOK, first.status)
 	require.Equal(t, first.body, send(t, "POST", cancelURL, "{}", keyHeader, "k3").body)
-	requireProblem(t, send(t, "POST", cancelURL, "", keyHeader, "k4"), 409, "id")
-	require.Equal(t, int64(3), r.ask(`SELECT count(*) FROM idempotency_keys`), "a refused request does not use its key up")
+	requireProblem(t, send(t, "POST", cancelURL, "", keyHeader, "k4"), http.StatusConflict, "id")
+	require.Equal(t, int64(3), f.queryInt(`SELECT count(*)
+		FROM idempotency_keys`), "a refused request does not use its key up")
 
-	odd := post(bookJSON, `"a\"b\\c"`)
-	require.NoError(t, r.Update(t.Context(), func(tx *store.Tx) error {
-		_, err := tx.ExecContext(t.Context(), `UPDATE idempotency_keys SET key = '"a\"b\\c"' WHERE key = 'a"b\c'`)
-		return err
-	}))
-	require.Equal(t, odd.body, post(bookJSON, `"a\"b\\c"`).body, "early versions stored the quotes")
+	const quotedKey = `"a\"b\\c"`
+	original := post(sampleOrderJSON, quotedKey)
+	f.exec(`UPDATE idempotency_keys SET key = ? WHERE key = 'a"b\c'`, quotedKey)
+	require.Equal(t, original.body, post(sampleOrderJSON, quotedKey).body, "early versions stored the quotes")
 }
 
-// failing is an Outlog whose transactions fail when their work is done.
-type failing struct {
-	direct
+// failingOutlog is an Outlog whose transactions fail when their work is done.
+type failingOutlog struct {
+	storeOnlyOutlog
 	err error
 }
 
-func (f failing) Update(ctx context.Context, fn func(*store.Tx) error) error {
-	return f.direct.Update(ctx, func(tx *store.Tx) error { return cmp.Or(fn(tx), f.err) })
+func (f failingOutlog) Update(ctx context.Context, fn func(*store.Tx) error) error {
+	return f.storeOnlyOutlog.Update(ctx, func(tx *store.Tx) error { return cmp.Or(fn(tx), f.err) })
 }
 
-// TestUnavailable has the database fail: the answer says whether to come
-// again, nothing is written, and the same request succeeds afterwards.
+// TestUnavailable makes the database fail. The response says whether to retry,
+// nothing is written, and the same request succeeds afterwards.
 func TestUnavailable(t *testing.T) {
-	r := open(t)
-	placed := r.place(book)
-	good := r.Service
-	send := func(path, body string) answer {
-		return send(t, "POST", r.server().URL+path, body, keyHeader, "k1"+body)
+	f := newFixture(t)
+	placed := f.place(sampleOrder)
+	healthyService := f.Service
+	post := func(t *testing.T, path, body string) httpResponse {
+		return send(t, "POST", f.startServer().URL+path, body, keyHeader, "k1"+body)
 	}
-	paths := map[string]string{"/orders": bookJSON, "/orders/" + placed.OrderID + "/cancel": "{}"}
-	for _, c := range []struct {
-		err    error
-		status int
+	paths := map[string]string{"/orders": sampleOrderJSON, "/orders/" + placed.OrderID + "/cancel": "{}"}
+
+	for _, tc := range []struct {
+		name       string
+		err        error
+		wantStatus int
 	}{
-		{fmt.Errorf("commit: %w", store.ErrUnavailable), 503},
-		{store.ErrClosed, 503},
-		{context.DeadlineExceeded, 503},
-		{outbox.ErrVersionConflict, 500},
+		{name: "unavailable", err: fmt.Errorf("commit: %w", store.ErrUnavailable), wantStatus: 503},
+		{name: "closed", err: store.ErrClosed, wantStatus: 503},
+		{name: "timed out", err: context.DeadlineExceeded, wantStatus: 503},
+		{name: "version conflict", err: outbox.ErrVersionConflict, wantStatus: 500},
 	} {
-		r.Service = New(failing{r.direct, c.err}, nil)
-		for path, body := range paths {
-			a := send(path, body)
-			requireProblem(t, a, c.status, "")
-			require.Equal(t, c.status == 503, a.header.Get("Retry-After") != "")
-			require.NotContains(t, a.body, c.err.Error())
-		}
+		t.Run(tc.name, func(t *testing.T) {
+			f.Service = New(failingOutlog{storeOnlyOutlog: f.storeOnlyOutlog, err: tc.err}, nil)
+
+			for path, body := range paths {
+				response := post(t, path, body)
+				requireProblem(t, response, tc.wantStatus, "")
+				require.Equal(t, tc.wantStatus == http.StatusServiceUnavailable, response.header.Get("Retry-After") != "")
+				require.NotContains(t, response.body, tc.err.Error())
+			}
+		})
 	}
-	require.Equal(t, int64(1), r.ask(`SELECT count(*) FROM outbox`))
-	r.Service = good
+	require.Equal(t, int64(1), f.queryInt(`SELECT count(*) FROM outbox`))
+
+	f.Service = healthyService
 	for path, body := range paths {
-		require.Less(t, send(path, body).status, 300)
+		require.Less(t, post(t, path, body).status, http.StatusMultipleChoices)
 	}
 }

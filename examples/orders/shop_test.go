@@ -140,24 +140,36 @@ func TestBadInputNamesItsFieldAndStoresNothing(t *testing.T) {
 	t.Parallel()
 	s := newServedShop(t)
 
-	for _, c := range []struct{ method, path, body, wantField string }{
-		{"PUT", "/inventory/tea", `{"on_hand":-1}`, "on_hand"},
-		{"PUT", "/inventory/tea", `{"on_hand":1.5}`, "on_hand"},
-		{"PUT", "/inventory/tea", `{}`, "on_hand"},
-		{"PUT", "/inventory/tea", `{"on_hand":1,"reserved":0}`, "reserved"},
-		{"PUT", "/inventory/%00", `{"on_hand":1}`, "sku"},
-		{"GET", "/orders?limit=101", "", "limit"},
-		{"GET", "/orders?before=yesterday", "", "before"},
-		{"GET", "/inventory?page=2", "", "page"},
+	for _, tc := range []struct{ name, method, path, body, wantField string }{
+		{name: "negative stock", method: "PUT", path: "/inventory/tea", body: `{"on_hand":-1}`, wantField: "on_hand"},
+		{name: "fractional stock", method: "PUT", path: "/inventory/tea", body: `{"on_hand":1.5}`, wantField: "on_hand"},
+		{name: "no stock", method: "PUT", path: "/inventory/tea", body: `{}`, wantField: "on_hand"},
+		{
+			name:      "read-only field",
+			method:    "PUT",
+			path:      "/inventory/tea",
+			body:      `{"on_hand":1,"reserved":0}`,
+			wantField: "reserved",
+		},
+		{name: "NUL in a SKU", method: "PUT", path: "/inventory/%00", body: `{"on_hand":1}`, wantField: "sku"},
+		{name: "limit too high", method: "GET", path: "/orders?limit=101", wantField: "limit"},
+		{name: "invalid cursor", method: "GET", path: "/orders?before=yesterday", wantField: "before"},
+		{name: "unknown parameter", method: "GET", path: "/inventory?page=2", wantField: "page"},
 	} {
-		t.Run(c.path+c.body, func(t *testing.T) {
-			response := s.sendJSON(c.method, c.path, c.body)
+		t.Run(tc.name, func(t *testing.T) {
+			response := s.sendJSON(tc.method, tc.path, tc.body)
 			require.Equal(t, http.StatusBadRequest, response.Code)
-			require.Contains(t, response.Body.String(), `"field":"`+c.wantField+`"`)
+			require.Contains(t, response.Body.String(), `"field":"`+tc.wantField+`"`)
 		})
 	}
 
-	for field, value := range map[string]string{"qty": "0", "unit_price_cents": "4,50", "sku": " ", "customer_id": "\xff", "key": ""} {
+	for field, value := range map[string]string{
+		"qty":              "0",
+		"unit_price_cents": "4,50",
+		"sku":              " ",
+		"customer_id":      "\xff",
+		"key":              "",
+	} {
 		t.Run("form "+field, func(t *testing.T) {
 			response := s.send(formRequest(url.Values{field: {value}}))
 			require.Equal(t, http.StatusBadRequest, response.Code)

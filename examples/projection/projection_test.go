@@ -15,58 +15,60 @@ import (
 	"outlog/store"
 )
 
-// rig is a projection on a node of the test's own, whose end compares the models
-// with the sales.
-type rig struct {
+// projectionFixture is a projection on a test node, whose cleanup compares the models with the sales.
+type projectionFixture struct {
 	*Projection // on the node that is open now
 	t           *testing.T
-	kit         *outlogtest.Node
-	versions    []Version    // that the node has when it is opened again
-	begin       func() error // what is done before it runs then
+	testNode    *outlogtest.Node
+	versions    []Version    // registered whenever the node is opened
+	beforeRun   func() error // called after that, before the node runs
 }
 
-func newRig(t *testing.T, versions ...Version) *rig {
-	r := &rig{t: t, versions: versions, begin: func() error { return nil }}
-	r.kit = outlogtest.New(t, outlogtest.With(node.Options{Migrations: []store.Migrations{migrations()}}), outlogtest.Setup(func(n *node.Node) error {
-		r.Projection = &Projection{Node: n}
-		if err := r.Handle(r.versions...); err != nil {
+func newFixture(t *testing.T, versions ...Version) *projectionFixture {
+	f := &projectionFixture{t: t, versions: versions, beforeRun: func() error { return nil }}
+	setup := func(n *node.Node) error {
+		f.Projection = &Projection{Node: n}
+		if err := f.Handle(f.versions...); err != nil {
 			return err
 		}
-		return r.begin()
-	}))
-	return r
+		return f.beforeRun()
+	}
+	options := node.Options{Migrations: []store.Migrations{migrations()}}
+	f.testNode = outlogtest.New(t, outlogtest.With(options), outlogtest.Setup(setup))
+	return f
 }
 
 // reopen opens the node again, with other versions.
-func (r *rig) reopen(versions ...Version) {
-	r.versions = versions
-	r.kit.Reopen(r.t.Context())
+func (f *projectionFixture) reopen(versions ...Version) {
+	f.versions = versions
+	f.testNode.Reopen(f.t.Context())
 }
 
 // sell makes that many sales.
-func (r *rig) sell(count int) (last int64) {
-	last, err := r.Sell(r.t.Context(), randomSales(count)...)
-	require.NoError(r.t, err)
+func (f *projectionFixture) sell(count int) (last int64) {
+	last, err := f.Sell(f.t.Context(), randomSales(count)...)
+	require.NoError(f.t, err)
 	return last
 }
 
-// settled waits until nothing moves and says what readers see, which must be
-// what the sales give.
-func (r *rig) settled() modelTotals {
-	r.kit.Drain(r.t.Context())
-	require.Empty(r.t, r.faults())
-	s, err := r.readModel(r.t.Context())
-	require.NoError(r.t, err)
+// drainAndVerify waits for the consumers, requires that readers see the totals of the sales, and returns them.
+func (f *projectionFixture) drainAndVerify() modelTotals {
+	f.testNode.Drain(f.t.Context())
+	require.Empty(f.t, f.failedChecks())
+
+	totals, err := f.readModel(f.t.Context())
+	require.NoError(f.t, err)
 	var want modelTotals
-	require.NoError(r.t, r.Store().Reader().QueryRowContext(r.t.Context(), `SELECT count(*), sum(cents) FROM sales`).Scan(&want.sales, &want.cents))
-	require.Equal(r.t, want, s)
-	return s
+	require.NoError(f.t, f.Store().Reader().QueryRowContext(f.t.Context(), `SELECT count(*), sum(cents)
+		FROM sales`).Scan(&want.sales, &want.cents))
+	require.Equal(f.t, want, totals)
+	return totals
 }
 
-// faults are the names of the checks that see one.
-func (r *rig) faults() (names []string) {
-	results, err := r.Store().Verify(r.t.Context())
-	require.NoError(r.t, err)
+// failedChecks returns the names of the checks that fail.
+func (f *projectionFixture) failedChecks() (names []string) {
+	results, err := f.Store().Verify(f.t.Context())
+	require.NoError(f.t, err)
 	for _, result := range results {
 		if !result.OK {
 			names = append(names, result.Name)
@@ -75,9 +77,9 @@ func (r *rig) faults() (names []string) {
 	return names
 }
 
-func (r *rig) exec(query string) {
-	require.NoError(r.t, r.Update(r.t.Context(), func(tx *store.Tx) error {
-		_, err := tx.ExecContext(r.t.Context(), query)
+func (f *projectionFixture) exec(query string) {
+	require.NoError(f.t, f.Update(f.t.Context(), func(tx *store.Tx) error {
+		_, err := tx.ExecContext(f.t.Context(), query)
 		return err
 	}))
 }
@@ -85,49 +87,58 @@ func (r *rig) exec(query string) {
 // TestResetWhileSalesGoOn: a reset repairs a wrong model, including the sales made meanwhile.
 func TestResetWhileSalesGoOn(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Versions[0])
-	r.sell(150)
-	r.settled()
-	for _, query := range []string{
+	f := newFixture(t, Versions[0])
+	f.sell(150)
+	f.drainAndVerify()
+
+	for _, damage := range []string{
 		`UPDATE sales_by_day_1 SET cents = cents + 1 WHERE customer_id = (SELECT min(customer_id) FROM sales)`,
 		`DELETE FROM sales_by_day_1 WHERE customer_id = (SELECT max(customer_id) FROM sales)`,
 		`INSERT INTO sales_by_day_1 VALUES ('2000-01-01', 'nobody', 1, 1)`,
 	} {
-		r.exec(query)
-		require.Equal(t, []string{"sales-by-day-1 matches the sales"}, r.faults(), query)
-		sold, err := sellDuring(t.Context(), r.Projection, func() error { return r.resetAndReplay(t.Context(), Versions[0]) })
+		f.exec(damage)
+		require.Equal(t, []string{"sales-by-day-1 matches the sales"}, f.failedChecks(), damage)
+
+		sold, err := sellDuring(t.Context(), f.Projection, func() error {
+			return f.resetAndReplay(t.Context(), Versions[0])
+		})
 		require.NoError(t, err)
 		require.Positive(t, sold)
-		require.Empty(t, r.faults(), "in the middle of it")
-		r.settled()
+		require.Empty(t, f.failedChecks(), "during the replay")
+		f.drainAndVerify()
 	}
 }
 
-// TestReadersNeverSeeHalfAModel: the second version is built while sales go on
+// TestReadersNeverSeeHalfAModel: the second version is built while sales continue
 // and readers read, and takes over with all that they have seen.
 func TestReadersNeverSeeHalfAModel(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, Versions[0])
+	f := newFixture(t, Versions[0])
 	for range 3 {
-		r.sell(150)
+		f.sell(150)
 	}
-	r.settled()
-	r.reopen(Versions...)
-	reads, err := readDuring(t.Context(), r.Projection, func() error {
-		_, err := sellDuring(t.Context(), r.Projection, func() error { return r.SwitchWhenReady(t.Context(), Versions[0], Versions[1]) })
+	f.drainAndVerify()
+
+	f.reopen(Versions...)
+	reads, err := readDuring(t.Context(), f.Projection, func() error {
+		_, err := sellDuring(t.Context(), f.Projection, func() error {
+			return f.SwitchWhenReady(t.Context(), Versions[0], Versions[1])
+		})
 		return err
 	})
 	require.NoError(t, err)
 	require.Positive(t, reads)
-	before := r.settled()
-	var largest, of int64 // only the second version has it
-	require.NoError(t, r.Store().Reader().QueryRowContext(t.Context(), `SELECT max(largest_cents), (SELECT max(cents) FROM sales) FROM sales_by_day`).Scan(&largest, &of))
-	require.Equal(t, of, largest)
 
-	r.reopen(Versions[1]) // the old one goes
-	r.exec(`DROP TABLE sales_by_day_1`)
-	r.sell(1)
-	require.Equal(t, before.sales+1, r.settled().sales)
+	before := f.drainAndVerify()
+	var largest, wantLargest int64
+	const query = `SELECT max(largest_cents), (SELECT max(cents) FROM sales) FROM sales_by_day`
+	require.NoError(t, f.Store().Reader().QueryRowContext(t.Context(), query).Scan(&largest, &wantLargest))
+	require.Equal(t, wantLargest, largest, "only the second version has this column")
+
+	f.reopen(Versions[1]) // without the old version
+	f.exec(`DROP TABLE sales_by_day_1`)
+	f.sell(1)
+	require.Equal(t, before.sales+1, f.drainAndVerify().sales)
 }
 
 // TestSwitchRefusesLaggingVersion: a version that lacks a sale which readers may
@@ -136,68 +147,74 @@ func TestSwitchRefusesLaggingVersion(t *testing.T) {
 	t.Parallel()
 	broken := Versions[1]
 	broken.upsertSQL = `INSERT INTO sales_by_day_3 VALUES (?1, ?2, ?3)`
-	r, ctx := newRig(t, Versions[0]), t.Context()
-	last := r.sell(1)
-	r.settled()
-	require.ErrorIs(t, r.Switch(ctx, Versions[0], Versions[1]), ErrBehind, "it has never run")
+	f := newFixture(t, Versions[0])
+	ctx := t.Context()
+	last := f.sell(1)
+	f.drainAndVerify()
+	require.ErrorIs(t, f.Switch(ctx, Versions[0], Versions[1]), ErrBehind, "it has never run")
 
-	r.reopen(Versions[0], broken)
-	require.ErrorIs(t, r.WaitApplied(ctx, broken.Name, last), consumer.ErrParked)
-	require.ErrorIs(t, r.Switch(ctx, Versions[0], broken), ErrBehind, "its cursor is there, and its sale is parked")
-	require.ErrorIs(t, r.SwitchWhenReady(ctx, Versions[0], broken), consumer.ErrParked)
-	s, err := r.readModel(ctx)
+	f.reopen(Versions[0], broken)
+	require.ErrorIs(t, f.WaitApplied(ctx, broken.Name, last), consumer.ErrParked)
+	require.ErrorIs(t, f.Switch(ctx, Versions[0], broken), ErrBehind, "its cursor is there, and its sale is parked")
+	require.ErrorIs(t, f.SwitchWhenReady(ctx, Versions[0], broken), consumer.ErrParked)
+	totals, err := f.readModel(ctx)
 	require.NoError(t, err)
-	require.EqualValues(t, 1, s.sales)
+	require.EqualValues(t, 1, totals.sales)
 
-	r.reopen(Versions...) // fixed
-	r.settled()
-	require.NoError(t, r.Switch(ctx, Versions[0], Versions[1]))
-	r.settled()
+	f.reopen(Versions...) // fixed
+	f.drainAndVerify()
+	require.NoError(t, f.Switch(ctx, Versions[0], Versions[1]))
+	f.drainAndVerify()
 }
 
 // TestPausedVersionAppliesNothing: sales do not reach it, and none is lost by that.
 func TestPausedVersionAppliesNothing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, Versions...)
-		r.sell(1)
-		r.settled()
-		r.pausedVersion.Store(&Versions[0].Name)
-		require.NoError(t, r.WaitApplied(t.Context(), Versions[1].Name, r.sell(10)))
+		f := newFixture(t, Versions...)
+		f.sell(1)
+		f.drainAndVerify()
+
+		f.pausedVersion.Store(&Versions[0].Name)
+		require.NoError(t, f.WaitApplied(t.Context(), Versions[1].Name, f.sell(10)))
 		time.Sleep(5 * time.Second) // of the bubble
 		for table, want := range map[string]int64{"sales_by_day_1": 1, "sales_by_day_2": 11} {
 			var sales int64
-			require.NoError(t, r.Store().Reader().QueryRowContext(t.Context(), `SELECT sum(sales) FROM `+table).Scan(&sales))
+			require.NoError(t, f.Store().Reader().QueryRowContext(t.Context(), `SELECT sum(sales) FROM `+table).Scan(&sales))
 			require.Equal(t, want, sales, table)
 		}
-		r.pausedVersion.Store(nil)
-		require.NoError(t, r.WaitApplied(t.Context(), Versions[0].Name, r.sell(1)))
-		r.settled()
+
+		f.pausedVersion.Store(nil)
+		require.NoError(t, f.WaitApplied(t.Context(), Versions[0].Name, f.sell(1)))
+		f.drainAndVerify()
 	})
 }
 
 // TestCrashInReplay: a reset that the process does not survive is done by the
-// next one, and a replay goes on where it was.
+// next one, and a replay continues where it was.
 func TestCrashInReplay(t *testing.T) {
 	t.Parallel()
 	for _, point := range []outlogtest.Point{"consumer.after-clear", outlogtest.AfterHandler, outlogtest.AfterApply} {
 		t.Run(string(point), func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, Versions...)
-			r.sell(100)
-			before := r.settled()
-			begin := r.begin
-			r.begin = func() error { // before the node runs: its consumers have nothing else to do
-				r.kit.CrashAt(point, 1)
-				return r.Update(t.Context(), func(tx *store.Tx) error {
-					_, err := consumer.RequestReset(t.Context(), tx, Versions[0].Name, consumer.ResetRequest{To: "beginning"}, tx.Now())
+			f := newFixture(t, Versions...)
+			f.sell(100)
+			before := f.drainAndVerify()
+
+			doNothing := f.beforeRun
+			f.beforeRun = func() error { // before the node runs: its consumers have nothing else to do
+				f.testNode.CrashAt(point, 1)
+				return f.Update(t.Context(), func(tx *store.Tx) error {
+					_, err := consumer.RequestReset(t.Context(), tx, Versions[0].Name,
+						consumer.ResetRequest{To: "beginning"}, tx.Now())
 					return err
 				})
 			}
-			r.reopen(Versions...)
-			r.begin = begin
-			r.reopen(Versions...) // after the crash
-			require.Equal(t, before, r.settled())
+			f.reopen(Versions...)
+
+			f.beforeRun = doNothing
+			f.reopen(Versions...) // after the crash
+			require.Equal(t, before, f.drainAndVerify())
 		})
 	}
 }

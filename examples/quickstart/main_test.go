@@ -16,6 +16,7 @@ func TestQuickstart(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	dir := t.TempDir()
+
 	require.NoError(t, run(ctx, dir))
 	require.NoError(t, run(ctx, dir))
 
@@ -24,10 +25,11 @@ func TestQuickstart(t *testing.T) {
 	defer n.Close()
 	var reserved int
 	require.NoError(t, n.Store().Reader().QueryRowContext(ctx, `SELECT sum(qty) FROM reservations`).Scan(&reserved))
-	require.Equal(t, 4, reserved)
+	require.Equal(t, 4, reserved, "two orders of two items")
+
 	results, err := n.Store().Verify(ctx)
 	require.NoError(t, err)
-	for _, r := range results {
-		require.True(t, r.OK, "%s: %s", r.Name, r.Detail)
+	for _, result := range results {
+		require.True(t, result.OK, "%s: %s", result.Name, result.Detail)
 	}
 }
