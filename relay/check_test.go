@@ -18,38 +18,42 @@ func TestCheckGrowsWithTheLog(t *testing.T) {
 	if testing.Short() {
 		t.Skip("much work of one goroutine")
 	}
-	r := newLog(t)
-	r.published(400)
-	small := r.pagesOfCheck()
-	r.published(31 * 400)
-	big := r.pagesOfCheck()
-	t.Logf("%d pages, then %d", small, big)
-	require.Greater(t, big, small)
-	require.Less(t, big, 64*small)
+	const smallLog, growth = 400, 32
+	f := newFixture(t)
+
+	f.appendPublished(smallLog)
+	smallPages := f.pagesReadByCheck()
+	f.appendPublished((growth - 1) * smallLog)
+	largePages := f.pagesReadByCheck()
+
+	t.Logf("%d pages, then %d", smallPages, largePages)
+	require.Greater(t, largePages, smallPages)
+	require.Less(t, largePages, 2*growth*smallPages)
 }
 
-// published adds n events and says that ten at a time were published.
-func (r *rig) published(n int) {
-	r.append(n)
-	r.exec(`INSERT INTO outlog_publications
+// appendPublished appends n events, and records them as published in groups of ten.
+func (f *relayFixture) appendPublished(n int) {
+	f.appendEvents(n)
+	f.exec(`INSERT INTO outlog_publications
 		SELECT min(position), max(position), min(position), max(position), 1 FROM outbox WHERE position > ?
-		 GROUP BY (position - 1) / 10`, r.appended-n)
-	r.exec(`UPDATE outlog_relay SET position = (SELECT max(position) FROM outbox)`)
+		 GROUP BY (position - 1) / 10`, f.appended-n)
+	f.exec(`UPDATE outlog_relay SET position = (SELECT max(position) FROM outbox)`)
 }
 
-// pagesOfCheck returns how often the check asks SQLite's cache for a page. Unlike a duration,
+// pagesReadByCheck returns how often the check asks SQLite's cache for a page. Unlike a duration,
 // this is the same on every machine.
-func (r *rig) pagesOfCheck() (pages int) {
-	db, err := sql.Open("sqlite", r.db.Path())
-	require.NoError(r.t, err)
+func (f *relayFixture) pagesReadByCheck() (pages int) {
+	db, err := sql.Open("sqlite", f.db.Path())
+	require.NoError(f.t, err)
 	defer db.Close()
-	conn, err := db.Conn(r.t.Context())
-	require.NoError(r.t, err)
+	conn, err := db.Conn(f.t.Context())
+	require.NoError(f.t, err)
 	defer conn.Close()
+
 	for range 2 { // the first run also reads the schema
-		_, err = relay.Checks[0].Run(r.t.Context(), conn)
-		require.NoError(r.t, err)
-		require.NoError(r.t, conn.Raw(func(c any) error {
+		_, err = relay.Checks[0].Run(f.t.Context(), conn)
+		require.NoError(f.t, err)
+		require.NoError(f.t, conn.Raw(func(c any) error {
 			hits, _, err := c.(sqlite.DBStatus).Status(sqlite.DBStatusCacheHit, true)
 			misses, _, missErr := c.(sqlite.DBStatus).Status(sqlite.DBStatusCacheMiss, true)
 			pages = hits + misses

@@ -12,52 +12,58 @@ import (
 	"outlog/relay"
 )
 
-// counting counts what a stream is asked.
-type counting struct {
-	*memory
+// countingStream counts the read requests that a stream gets.
+type countingStream struct {
+	*fakeStream
 	tails, gets atomic.Int64
 }
 
-func (c *counting) Tail(ctx context.Context) (relay.Tail, error) {
+func (c *countingStream) Tail(ctx context.Context) (relay.Tail, error) {
 	c.tails.Add(1)
-	return c.memory.Tail(ctx)
+	return c.fakeStream.Tail(ctx)
 }
 
-func (c *counting) Get(ctx context.Context, seq uint64) (relay.Message, error) {
+func (c *countingStream) Get(ctx context.Context, seq uint64) (relay.Message, error) {
 	c.gets.Add(1)
-	return c.memory.Get(ctx, seq)
+	return c.fakeStream.Get(ctx, seq)
 }
 
-// TestExternalServerIsAskedSeldom: a relay with nothing to publish, and one that waits
-// for a person, each send a few requests an hour; and what a person decides ends the wait.
-func TestExternalServerIsAskedSeldom(t *testing.T) {
-	for _, heldUp := range []bool{false, true} {
-		t.Run(map[bool]string{false: "idle", true: "held up"}[heldUp], func(t *testing.T) {
+// A relay that is idle, or waits for an operator, sends only a few requests an hour.
+func TestExternalServerGetsFewRequests(t *testing.T) {
+	const events, maxRequestsPerHour = 30, int64(15)
+	opts := relay.Options{External: true}
+
+	for name, blocked := range map[string]bool{"idle": false, "blocked by foreign messages": true} {
+		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r, s := newLog(t), &counting{memory: &memory{}}
-				r.append(30)
-				r.relay(s, relay.Options{External: true})
-				if heldUp {
-					_, err := s.Append(t.Context(), s.last(), []relay.Message{{}, {}, {}})
-					require.NoError(t, err)
+				f, stream := newFixture(t), &countingStream{fakeStream: &fakeStream{}}
+				f.appendEvents(events)
+				f.publishAll(stream, opts)
+				if blocked {
+					stream.appendForeign(t, 3)
 				}
-				re, stop := r.start(s, relay.Options{External: true})
+				r, stop := f.startRelay(stream, opts)
+				defer stop()
 				time.Sleep(time.Minute)
-				require.Equal(t, heldUp, re.Status().NeedsPerson)
-				s.tails.Store(0)
-				s.gets.Store(0)
+				require.Equal(t, blocked, r.Status().NeedsPerson)
+
+				stream.tails.Store(0)
+				stream.gets.Store(0)
 				time.Sleep(time.Hour)
-				require.LessOrEqual(t, s.tails.Load(), int64(15))
-				require.LessOrEqual(t, s.gets.Load(), int64(15))
-				if heldUp {
-					require.Zero(t, s.gets.Load(), "messages read again")
+
+				require.LessOrEqual(t, stream.tails.Load(), maxRequestsPerHour)
+				require.LessOrEqual(t, stream.gets.Load(), maxRequestsPerHour)
+				if blocked {
+					require.Zero(t, stream.gets.Load(), "no message is read again")
 				}
-				require.NoError(t, s.Recreate(t.Context(), 1))
-				re.Recheck()
+
+				// An operator's repair still takes effect at once.
+				require.NoError(t, stream.Recreate(t.Context(), 1))
+				r.Recheck()
 				time.Sleep(10 * time.Second)
-				require.False(t, re.Status().NeedsPerson)
-				require.Equal(t, 30, s.stored())
-				stop()
+
+				require.False(t, r.Status().NeedsPerson)
+				require.Equal(t, events, stream.messageCount())
 			})
 		})
 	}

@@ -9,175 +9,177 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/outbox"
 	"outlog/relay"
-	"outlog/store"
 )
 
-// later appends an event that is not delivered before wait has passed.
-func later(r *rig, aggregate string, wait time.Duration) {
-	require.NoError(r.t, r.db.Update(context.Background(), func(tx *store.Tx) error {
-		_, err := r.log.Append(context.Background(), tx, outbox.Event{AggregateType: "order", AggregateID: aggregate, Type: "Placed", Data: 1, NotBefore: tx.Now().Add(wait)})
-		return err
-	}))
-}
-
-// TestDelayedEvent: it is not published before its time, nor are the later events of its
-// aggregate, also when one of these has been waiting for something else; others go on.
+// A delayed event blocks the later events of its aggregate until it is due, and no others.
 func TestDelayedEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newLog(t)
-		pub := &memory{first: 1}
-		r.of("a")
-		later(r, "a", time.Hour)
-		r.of("b", "a")
-		later(r, "a", 2*time.Hour)
-		r.of("a")
-		later(r, "b", 90*time.Minute)
-		o := quick
-		o.Poll = time.Minute
-		_, stop := r.start(pub, o)
+		f := newFixture(t)
+		publisher := &fakeStream{firstSeq: 1}
+		f.appendTo("a")
+		f.appendDelayed("a", time.Hour)
+		f.appendTo("b", "a")
+		f.appendDelayed("a", 2*time.Hour)
+		f.appendTo("a")
+		f.appendDelayed("b", 90*time.Minute)
+		opts := fastRetries
+		opts.Poll = time.Minute
+
+		_, stop := f.startRelay(publisher, opts)
 		begun := time.Now()
 		time.Sleep(59 * time.Minute)
-		require.Equal(t, []string{"a/1", "b/1"}, r.stream(pub))
-		require.Equal(t, []string{"a/2 delayed 0", "a/3 blocked 0", "a/4 delayed 0", "a/5 blocked 0", "b/2 delayed 0"}, r.parked())
+		require.Equal(t, []string{"a/1", "b/1"}, f.verifiedStream(publisher))
+		require.Equal(t, []string{"a/2 delayed 0", "a/3 blocked 0", "a/4 delayed 0", "a/5 blocked 0", "b/2 delayed 0"},
+			f.parkedEvents())
 		stop()
 
-		_, stop = r.start(pub, o) // a restart makes no difference
+		_, stop = f.startRelay(publisher, opts) // a restart makes no difference
 		time.Sleep(time.Until(begun.Add(time.Hour - time.Second)))
-		require.Len(t, r.stream(pub), 2)
+		require.Len(t, f.verifiedStream(publisher), 2)
+
 		time.Sleep(2 * time.Second)
-		require.Equal(t, []string{"a/1", "b/1", "a/2", "a/3"}, r.stream(pub))
+		require.Equal(t, []string{"a/1", "b/1", "a/2", "a/3"}, f.verifiedStream(publisher))
+
 		time.Sleep(31 * time.Minute)
-		require.Equal(t, []string{"a/1", "b/1", "a/2", "a/3", "b/2"}, r.stream(pub))
+		require.Equal(t, []string{"a/1", "b/1", "a/2", "a/3", "b/2"}, f.verifiedStream(publisher))
+
 		time.Sleep(31 * time.Minute)
-		require.Equal(t, []string{"a/1", "b/1", "a/2", "a/3", "b/2", "a/4", "a/5"}, r.stream(pub))
-		require.Empty(t, r.parked())
+		require.Equal(t, []string{"a/1", "b/1", "a/2", "a/3", "b/2", "a/4", "a/5"}, f.verifiedStream(publisher))
+		require.Empty(t, f.parkedEvents())
 		stop()
 	})
 }
 
-// TestPublishAfterDelayedEvent: an event published after a delayed one does not claim to follow it,
-// or a mirror would miss it; after a restart, and on a new stream.
+// A message must not name a delayed event as its predecessor, or a mirror would report a gap.
 func TestPublishAfterDelayedEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, s := newLog(t), &memory{first: 1}
-		o := relay.Options{MaxAge: time.Hour}
-		later(r, "a", time.Hour)
-		r.relay(s, o)
-		for range 2 {
-			r.of("b")
-			r.relay(s, o)
-			require.Zero(t, s.msgs[0].Prev)
-			*s = memory{}
+		f, stream := newFixture(t), &fakeStream{firstSeq: 1}
+		opts := relay.Options{MaxAge: time.Hour}
+		f.appendDelayed("a", time.Hour)
+		f.publishAll(stream, opts)
+
+		for _, when := range []string{"after a restart", "on a new stream"} {
+			f.appendTo("b")
+			f.publishAll(stream, opts)
+			require.Zero(t, stream.msgs[0].Prev, when)
+			*stream = fakeStream{}
 		}
 	})
 }
 
-// TestBlockedEventKeepsItsDelay: one that waited for a refused event still waits for its time.
 func TestBlockedEventKeepsItsDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newLog(t)
-		pub := &scripted{Publisher: &memory{first: 1}, fault: only("a", 1, refused)}
-		r.of("a")
-		o := slow
-		o.Poll = time.Minute
-		_, stop := r.start(pub, o)
+		f := newFixture(t)
+		publisher := &faultyPublisher{Publisher: &fakeStream{firstSeq: 1}, fault: onlyForEvent("a", 1, refuseAsTooLarge)}
+		f.appendTo("a")
+		opts := hourlyRetries
+		opts.Poll = time.Minute
+
+		_, stop := f.startRelay(publisher, opts)
 		time.Sleep(time.Second)
-		later(r, "a", 3*time.Hour)
+		f.appendDelayed("a", 3*time.Hour)
 		time.Sleep(time.Second)
-		require.Equal(t, []string{"a/1 retrying 1", "a/2 blocked 0"}, r.parked())
-		pub.set(nil)
+		require.Equal(t, []string{"a/1 retrying 1", "a/2 blocked 0"}, f.parkedEvents())
+
+		publisher.setFault(nil)
 		time.Sleep(2 * time.Hour)
-		require.Equal(t, []string{"a/1"}, r.stream(pub))
-		require.Equal(t, []string{"a/2 delayed 0"}, r.parked())
+		require.Equal(t, []string{"a/1"}, f.verifiedStream(publisher))
+		require.Equal(t, []string{"a/2 delayed 0"}, f.parkedEvents())
+
 		time.Sleep(2 * time.Hour)
-		require.Equal(t, []string{"a/1", "a/2"}, r.stream(pub))
+		require.Equal(t, []string{"a/1", "a/2"}, f.verifiedStream(publisher))
 		stop()
 	})
 }
 
-// TestDelayedEventsHoldUpNoRetry: events that waited for refused ones, and have to wait on,
-// cost those that are due no time.
-func TestDelayedEventsHoldUpNoRetry(t *testing.T) {
+// Each retried event releases a delayed one, which must not postpone the other retries.
+func TestDelayedEventsDoNotPostponeRetries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newLog(t)
-		pub := &scripted{Publisher: &memory{first: 1}, fault: refused}
-		r.of("a", "b", "c")
-		o := quick
-		o.Poll, o.MaxAttempts = time.Minute, 1000
-		_, stop := r.start(pub, o)
+		f := newFixture(t)
+		publisher := &faultyPublisher{Publisher: &fakeStream{firstSeq: 1}, fault: refuseAsTooLarge}
+		f.appendTo("a", "b", "c")
+		opts := fastRetries
+		opts.Poll, opts.MaxAttempts = time.Minute, 1000
+		_, stop := f.startRelay(publisher, opts)
 		time.Sleep(5 * time.Millisecond)
 		for _, aggregate := range []string{"a", "b", "c"} {
-			later(r, aggregate, time.Hour)
+			f.appendDelayed(aggregate, time.Hour)
 		}
 		time.Sleep(5 * time.Millisecond)
-		pub.set(nil)
+
+		publisher.setFault(nil)
 		time.Sleep(10 * time.Second)
-		require.Equal(t, []string{"a/2 delayed 0", "b/2 delayed 0", "c/2 delayed 0"}, r.parked())
+
+		require.Equal(t, []string{"a/2 delayed 0", "b/2 delayed 0", "c/2 delayed 0"}, f.parkedEvents())
 		stop()
 	})
 }
 
-// TestDelayedEventsAreNotStuck: how many events wait for their time says nothing
-// about the broker, which here takes all but one.
+// Many delayed events are no sign of an outage, so the relay still passes the one event that times out.
 func TestDelayedEventsAreNotStuck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newLog(t)
+		f := newFixture(t)
 		for range 20 {
-			later(r, "late", time.Hour)
+			f.appendDelayed("late", time.Hour)
 		}
-		r.of("a", "b")
-		o := quick
-		o.Poll = time.Minute
-		_, stop := r.start(&scripted{Publisher: &memory{first: 1}, fault: only("a", 1, timesOut)}, o)
+		f.appendTo("a", "b")
+		opts := fastRetries
+		opts.Poll = time.Minute
+
+		_, stop := f.startRelay(&faultyPublisher{
+			Publisher: &fakeStream{firstSeq: 1},
+			fault:     onlyForEvent("a", 1, timeOut),
+		}, opts)
 		time.Sleep(100 * time.Millisecond)
-		r.eventually(1, `SELECT count(*) FROM outbox_status WHERE state = 'published' AND aggregate_id = 'b'`)
+		f.waitForValue(1, `SELECT count(*) FROM outbox_status WHERE state = 'published' AND aggregate_id = 'b'`)
 		stop()
 	})
 }
 
-// windows notes how many events are appended at once. It may lose an answer.
-type windows struct {
+// windowRecorder records the number of messages in each publish.
+type windowRecorder struct {
 	relay.Publisher
-	sizes []int
-	lose  bool
+	sizes            []int
+	loseNextResponse bool
 }
 
-func (w *windows) Append(ctx context.Context, base uint64, msgs []relay.Message) (int, error) {
+func (w *windowRecorder) Append(ctx context.Context, base uint64, msgs []relay.Message) (int, error) {
 	w.sizes = append(w.sizes, len(msgs))
 	n, err := w.Publisher.Append(ctx, base, msgs)
-	if w.lose {
-		w.lose = false
+	if w.loseNextResponse {
+		w.loseNextResponse = false
 		return 0, relay.ErrOutage
 	}
 	return n, err
 }
 
-// TestScheduledForOneMoment: they are published together, once, whether the answer arrives or
-// not; the events that they block go with them.
-func TestScheduledForOneMoment(t *testing.T) {
-	for name, lose := range map[string]bool{"answered": false, "answer lost": true} {
+func TestEventsDueTogetherArePublishedInOneWindow(t *testing.T) {
+	const reminders = 20
+
+	for name, loseResponse := range map[string]bool{"response arrives": false, "response is lost": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := newLog(t)
-				pub := &memory{first: 1}
-				w := &windows{Publisher: pub, lose: lose}
+				f := newFixture(t)
+				publisher := &fakeStream{firstSeq: 1}
+				recorder := &windowRecorder{Publisher: publisher, loseNextResponse: loseResponse}
 				var want []string
-				for i := range 20 {
-					later(r, fmt.Sprint(i), time.Hour)
+				for i := range reminders {
+					f.appendDelayed(fmt.Sprint(i), time.Hour)
 					want = append(want, fmt.Sprint(i, "/1"))
 				}
-				r.of("7")
-				o := quick
-				o.Poll = time.Minute
-				_, stop := r.start(w, o)
+				f.appendTo("7") // blocked behind its reminder
+				opts := fastRetries
+				opts.Poll = time.Minute
+				_, stop := f.startRelay(recorder, opts)
+
 				time.Sleep(59 * time.Minute)
-				require.Empty(t, r.stream(pub))
+				require.Empty(t, f.verifiedStream(publisher))
+
 				time.Sleep(3 * time.Minute)
-				require.ElementsMatch(t, append(want, "7/2"), r.stream(pub))
-				require.Equal(t, []int{21}, w.sizes)
-				require.Empty(t, r.parked())
+				require.ElementsMatch(t, append(want, "7/2"), f.verifiedStream(publisher))
+				require.Equal(t, []int{reminders + 1}, recorder.sizes)
+				require.Empty(t, f.parkedEvents())
 				stop()
 			})
 		})

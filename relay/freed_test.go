@@ -16,14 +16,13 @@ import (
 	"outlog/store"
 )
 
-// The log is never quiet in these tests: a relay must not need that to find an event
-// that waits for nothing any more.
+// The log is never idle in these tests. The relay must still find an event that is no longer blocked.
 
-// busy keeps appending events of another aggregate until ok or 5 s are over.
-func (r *rig) busy(ok func() bool) bool {
+// waitUnderTraffic appends events of another aggregate until ok is true. It gives up after about 5 s.
+func (f *relayFixture) waitUnderTraffic(ok func() bool) bool {
 	for range 80 {
 		time.Sleep(60 * time.Millisecond)
-		r.of("traffic")
+		f.appendTo("traffic")
 		if ok() {
 			return true
 		}
@@ -31,54 +30,67 @@ func (r *rig) busy(ok func() bool) bool {
 	return false
 }
 
-func (r *rig) isPublished(aggregate string, version int) func() bool {
+func (f *relayFixture) isPublished(aggregate string, version int) func() bool {
 	return func() bool {
 		var n int
-		err := r.db.Reader().QueryRow(`SELECT count(*) FROM outbox_status s JOIN outbox o USING (event_id)
+		err := f.db.Reader().QueryRow(`SELECT count(*) FROM outbox_status s JOIN outbox o USING (event_id)
 			WHERE s.state = 'published' AND o.aggregate_id = ? AND o.aggregate_version = ?`, aggregate, version).Scan(&n)
 		return err == nil && n == 1
 	}
 }
 
-// often are options for a relay that tries again soon.
-func often() relay.Options {
-	return relay.Options{RetryMin: time.Millisecond, RetryMax: 2 * time.Millisecond, BackoffMax: time.Millisecond, Poll: 200 * time.Millisecond}
+// trafficOptions returns options with fast retries, and a poll that is slower than the traffic.
+func trafficOptions() relay.Options {
+	return relay.Options{
+		RetryMin:   time.Millisecond,
+		RetryMax:   2 * time.Millisecond,
+		BackoffMax: time.Millisecond,
+		Poll:       200 * time.Millisecond,
+	}
 }
 
-// TestFreedUnderSkip: the broker never answers for a/1, which becomes dead. With Skip, a/2 goes on.
+// The broker never responds to a/1, which becomes dead. With Skip, that unblocks a/2.
 func TestFreedUnderSkip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newLog(t)
-		o := often()
-		o.MaxAttempts, o.OnDead = 3, relay.Skip
-		o.RetryMin, o.RetryMax = 100*time.Millisecond, 100*time.Millisecond
-		pub := &scripted{Publisher: &memory{}, fault: only("a", 1, timesOut)}
-		r.of("a", "a")
-		r.start(pub, o)
-		require.True(t, r.busy(func() bool { p := r.parked(); return len(p) > 0 && p[0] == "a/1 dead 3" }))
-		require.True(t, r.busy(r.isPublished("a", 2)), "%v", r.parked())
+		f := newFixture(t)
+		opts := trafficOptions()
+		opts.MaxAttempts, opts.OnDead = 3, relay.Skip
+		opts.RetryMin, opts.RetryMax = 100*time.Millisecond, 100*time.Millisecond
+		publisher := &faultyPublisher{Publisher: &fakeStream{}, fault: onlyForEvent("a", 1, timeOut)}
+		f.appendTo("a", "a")
+
+		f.startRelay(publisher, opts)
+		require.True(t, f.waitUnderTraffic(func() bool {
+			events := f.parkedEvents()
+			return len(events) > 0 && events[0] == "a/1 dead 3"
+		}))
+		require.True(t, f.waitUnderTraffic(f.isPublished("a", 2)), "%v", f.parkedEvents())
 	})
 }
 
-// TestFreedByRedriveUnderSkip: with Skip, a person redrives the second of two dead events.
+// With Skip, an operator redrives the second of two dead events.
 func TestFreedByRedriveUnderSkip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newLog(t)
-		o := often()
-		o.MaxAttempts, o.OnDead = 1, relay.Skip
-		pub := &scripted{Publisher: &memory{}, fault: func(m *relay.Message) error {
+		f := newFixture(t)
+		opts := trafficOptions()
+		opts.MaxAttempts, opts.OnDead = 1, relay.Skip
+		publisher := &faultyPublisher{Publisher: &fakeStream{}, fault: func(m *relay.Message) error {
 			if m.Record.AggregateID == "a" {
-				return refused(m)
+				return refuseAsTooLarge(m)
 			}
 			return nil
 		}}
-		r.of("a", "a")
-		r.start(pub, o)
-		require.True(t, r.busy(func() bool { p := r.parked(); return len(p) == 2 && p[1] == "a/2 dead 1" }))
-		pub.set(only("a", 1, refused))
-		id := r.list(`SELECT event_id FROM outbox WHERE aggregate_id = 'a' AND aggregate_version = 2`)[0]
+		f.appendTo("a", "a")
+		f.startRelay(publisher, opts)
+		require.True(t, f.waitUnderTraffic(func() bool {
+			events := f.parkedEvents()
+			return len(events) == 2 && events[1] == "a/2 dead 1"
+		}))
+
+		publisher.setFault(onlyForEvent("a", 1, refuseAsTooLarge))
+		id := f.queryStrings(`SELECT event_id FROM outbox WHERE aggregate_id = 'a' AND aggregate_version = 2`)[0]
 		var n int
-		err := r.db.Update(t.Context(), func(tx *store.Tx) (err error) {
+		err := f.db.Update(t.Context(), func(tx *store.Tx) (err error) {
 			queue, err := parked.LoadQueue(t.Context(), tx, "relay")
 			if err != nil {
 				return err
@@ -86,44 +98,57 @@ func TestFreedByRedriveUnderSkip(t *testing.T) {
 			n, err = queue.Redrive(t.Context(), tx, parked.HistoryEntry{}, id)
 			return err
 		})
+
 		require.NoError(t, err)
 		require.Equal(t, 1, n)
-		require.True(t, r.busy(r.isPublished("a", 2)), "%v", r.parked())
+		require.True(t, f.waitUnderTraffic(f.isPublished("a", 2)), "%v", f.parkedEvents())
 	})
 }
 
-// TestFreedWhileItIsParked: another process discards a/1 between the relay's read of the
+// Another process discards a/1 between the relay's read of the
 // parked events and the transaction that parks a/2 as blocked.
 func TestFreedWhileItIsParked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newLog(t)
-		o := often()
-		o.MaxAttempts = 1
-		pub := &scripted{Publisher: &memory{}, fault: only("a", 1, refused)}
-		r.of("a")
-		r.start(pub, o)
-		require.True(t, r.busy(func() bool { p := r.parked(); return len(p) == 1 && p[0] == "a/1 dead 1" }))
-		id := r.list(`SELECT event_id FROM outlog_parked`)[0]
-		// Discard as admin.Discard does, in a transaction that takes a while, while the relay
-		// looks at a/2.
-		require.NoError(t, r.db.UpdateLazy(t.Context(), func(tx *store.Tx) error {
-			_, err := r.log.Append(context.Background(), tx, outbox.Event{AggregateType: "order", AggregateID: "a", Type: "Placed", Payload: []byte("1")})
+		f := newFixture(t)
+		opts := trafficOptions()
+		opts.MaxAttempts = 1
+		publisher := &faultyPublisher{Publisher: &fakeStream{}, fault: onlyForEvent("a", 1, refuseAsTooLarge)}
+		f.appendTo("a")
+		f.startRelay(publisher, opts)
+		require.True(t, f.waitUnderTraffic(func() bool {
+			events := f.parkedEvents()
+			return len(events) == 1 && events[0] == "a/1 dead 1"
+		}))
+		id := f.queryStrings(`SELECT event_id FROM outlog_parked`)[0]
+
+		// Append a/2, and discard a/1 as admin.Discard does, in a slow transaction.
+		require.NoError(t, f.db.UpdateLazy(t.Context(), func(tx *store.Tx) error {
+			_, err := f.log.Append(context.Background(), tx, outbox.Event{
+				AggregateType: "order",
+				AggregateID:   "a",
+				Type:          "Placed",
+				Payload:       []byte("1"),
+			})
 			return err
 		}))
-		require.NoError(t, r.db.UpdateLazy(t.Context(), func(tx *store.Tx) error {
+		require.NoError(t, f.db.UpdateLazy(t.Context(), func(tx *store.Tx) error {
 			ctx := context.Background()
 			time.Sleep(200 * time.Millisecond)
-			if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at)
-				SELECT consumer, event_id, position, attempts, 'discarded', 'x', 1 FROM outlog_parked WHERE event_id = ?`, id); err != nil {
+			const recordDiscard = `
+				INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at)
+				SELECT consumer, event_id, position, attempts, 'discarded', 'x', 1 FROM outlog_parked WHERE event_id = ?`
+			if _, err := tx.ExecContext(ctx, recordDiscard, id); err != nil {
 				return err
 			}
-			if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_parked WHERE consumer = 'relay' AND event_id = ?`, id); err != nil {
+			const unpark = `DELETE FROM outlog_parked WHERE consumer = 'relay' AND event_id = ?`
+			if _, err := tx.ExecContext(ctx, unpark, id); err != nil {
 				return err
 			}
 			_, err := consumer.ReleaseNext(ctx, tx, "relay", outbox.Aggregate{Type: "order", ID: "a"}, tx.Now())
 			return err
 		}))
-		require.True(t, r.busy(r.isPublished("a", 2)), "%v", r.parked())
+
+		require.True(t, f.waitUnderTraffic(f.isPublished("a", 2)), "%v", f.parkedEvents())
 	})
 }
 
@@ -131,57 +156,58 @@ func TestFreedWhileItIsParked(t *testing.T) {
 // it, has not.
 func TestFreedAfterRebuild(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newLog(t)
-		o := often()
-		o.MaxAttempts = 1000
-		s := &memory{}
+		f := newFixture(t)
+		opts := trafficOptions()
+		opts.MaxAttempts = 1000
+		stream := &fakeStream{}
 		lost := false
 		refuse := true
-		pub := &scripted{Publisher: s}
-		pub.set(func(m *relay.Message) error {
+		publisher := &faultyPublisher{Publisher: stream}
+		publisher.setFault(func(m *relay.Message) error {
 			switch {
 			case m.Record.AggregateID != "a":
 			case m.Record.AggregateVersion == 2 && refuse:
-				return refused(m)
+				return refuseAsTooLarge(m)
 			case m.Record.AggregateVersion == 3 && !lost:
 				lost = true
-				s.mu.Lock()
-				s.exists, s.msgs = false, nil
-				s.mu.Unlock()
+				stream.remove()
 				return relay.ErrConflict
 			}
 			return nil
 		})
-		r.of("a", "a", "a")
-		re, _ := r.start(pub, o)
-		require.True(t, r.busy(func() bool { return len(r.parked()) == 2 }))
-		pub.mu.Lock()
+		f.appendTo("a", "a", "a")
+		r, _ := f.startRelay(publisher, opts)
+		require.True(t, f.waitUnderTraffic(func() bool { return len(f.parkedEvents()) == 2 }))
+
+		publisher.mu.Lock()
 		refuse = false
-		pub.mu.Unlock()
-		require.True(t, r.busy(r.isPublished("a", 3)), "%v rebuilt %d", r.parked(), re.Status().Rebuilt)
+		publisher.mu.Unlock()
+
+		require.True(t, f.waitUnderTraffic(f.isPublished("a", 3)), "%v rebuilt %d", f.parkedEvents(), r.Status().Rebuilt)
 	})
 }
 
-// TestParkedIsCountedFirst: also when parked events are due at the start.
-func TestParkedIsCountedFirst(t *testing.T) {
+func TestParkedEventsAreCountedBeforeTheFirstPublish(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newLog(t)
-		pub := &scripted{Publisher: &memory{}, fault: refused}
-		r.of("a", "b", "c")
-		r.relay(pub, slow)
-		r.exec(`UPDATE outlog_parked SET next_attempt_at = 0, delay_us = 0`)
-		var re atomic.Pointer[relay.Relay]
+		f := newFixture(t)
+		publisher := &faultyPublisher{Publisher: &fakeStream{}, fault: refuseAsTooLarge}
+		f.appendTo("a", "b", "c")
+		f.publishAll(publisher, hourlyRetries)
+		f.exec(makeParkedDue)
+		var r atomic.Pointer[relay.Relay]
 		var counts []int
-		pub.set(func(*relay.Message) error {
-			for re.Load() == nil { // start has not returned
+		publisher.setFault(func(*relay.Message) error {
+			for r.Load() == nil { // start has not returned
 				time.Sleep(time.Millisecond)
 			}
-			counts = append(counts, re.Load().Status().Parked)
+			counts = append(counts, r.Load().Status().Parked)
 			return nil
 		})
-		started, stop := r.start(pub, slow)
-		re.Store(started)
+
+		started, stop := f.startRelay(publisher, hourlyRetries)
+		r.Store(started)
 		time.Sleep(time.Second)
+
 		require.Equal(t, []int{3, 2, 1}, counts)
 		require.Zero(t, started.Status().Parked)
 		stop()

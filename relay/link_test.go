@@ -1,6 +1,7 @@
 package relay_test
 
 import (
+	"cmp"
 	"context"
 	"testing"
 	"testing/synctest"
@@ -19,18 +20,19 @@ type flappingLink struct{ relay.Publisher }
 
 func (l flappingLink) Append(ctx context.Context, base uint64, msgs []relay.Message) (int, error) {
 	stored, err := l.Publisher.Append(ctx, base, msgs[:1])
-	return stored, errOr(err, errTimeout)
+	return stored, cmp.Or(err, errTimeout)
 }
 
 func TestProgressResetsTheBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, stream := newLog(t), &memory{}
-		r.append(30)
-		_, stop := r.start(flappingLink{stream}, relay.Options{BackoffMax: 2 * time.Minute})
+		f, stream := newFixture(t), &fakeStream{}
+		const events = 30
+		f.appendEvents(events)
+		_, stop := f.startRelay(flappingLink{stream}, relay.Options{BackoffMax: 2 * time.Minute})
 		defer stop()
 
 		time.Sleep(2 * time.Second)
-		require.Equal(t, 30, stream.stored())
+		require.Equal(t, events, stream.messageCount())
 	})
 }
 
@@ -44,60 +46,63 @@ func (l slowLink) Append(ctx context.Context, base uint64, msgs []relay.Message)
 
 func TestCursorKeepsMovingOnASlowLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, stream := newLog(t), &memory{}
-		later(r, "reminder", 20*time.Second)
-		r.append(500)
-		re, stop := r.start(slowLink{stream}, relay.Options{External: true})
+		f, stream := newFixture(t), &fakeStream{}
+		f.appendDelayed("reminder", 20*time.Second)
+		const backlog = 500
+		f.appendEvents(backlog)
+		r, stop := f.startRelay(slowLink{stream}, relay.Options{External: true})
 		defer stop()
 
 		for range 55 {
 			time.Sleep(time.Second)
-			require.Less(t, time.Since(re.Status().MovedAt), 15*time.Second)
+			require.Less(t, time.Since(r.Status().MovedAt), 15*time.Second)
 		}
-		require.Len(t, r.stream(stream), 501)
+		require.Len(t, f.verifiedStream(stream), backlog+1)
 	})
 }
 
 func TestDelayedEventsAndABacklogShareASlowLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const reminders, backlog = 300, 1000
-		r, stream := newLog(t), &memory{}
+		f, stream := newFixture(t), &fakeStream{}
 		for range reminders {
-			later(r, "reminder", 10*time.Second)
+			f.appendDelayed("reminder", 10*time.Second)
 		}
-		r.append(backlog)
-		re, stop := r.start(slowLink{stream}, relay.Options{External: true})
+		f.appendEvents(backlog)
+		r, stop := f.startRelay(slowLink{stream}, relay.Options{External: true})
 		defer stop()
 
 		time.Sleep(30 * time.Second)
-		require.Contains(t, r.stream(stream), "reminder/1")
+		require.Contains(t, f.verifiedStream(stream), "reminder/1")
 
-		position := re.Status().Position
+		position := r.Status().Position
 		time.Sleep(10 * time.Second)
-		require.Greater(t, re.Status().Position, position)
+		require.Greater(t, r.Status().Position, position)
 
 		time.Sleep(2 * time.Minute)
-		require.Len(t, r.stream(stream), reminders+backlog)
-		require.Empty(t, r.parked())
+		require.Len(t, f.verifiedStream(stream), reminders+backlog)
+		require.Empty(t, f.parkedEvents())
 	})
 }
 
-// TestEventsParkedAheadOfTheCursorAreNotUnread: the relay parks a page's delayed events before it
+// The relay parks a page's delayed events before it
 // publishes the others. The status must not count them twice meanwhile.
 func TestEventsParkedAheadOfTheCursorAreNotUnread(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newLog(t)
-		r.append(20)
-		later(r, "reminder", time.Hour)
-		_, stop := r.start(slowLink{&memory{}}, relay.Options{External: true})
+		f := newFixture(t)
+		const unread = 20
+		f.appendEvents(unread)
+		f.appendDelayed("reminder", time.Hour)
+		_, stop := f.startRelay(slowLink{&fakeStream{}}, relay.Options{External: true})
 		defer stop()
 		time.Sleep(time.Second)
 
 		var backlog delivery.Backlog
-		_, err := backlog.ReadParked(t.Context(), private.Reader(r.db), parked.Relay)
+		_, err := backlog.ReadParked(t.Context(), private.Reader(f.db), parked.Relay)
 		require.NoError(t, err)
-		require.NoError(t, backlog.ReadLag(t.Context(), private.Reader(r.db), parked.Relay, 0, time.Now(), false))
+		require.NoError(t, backlog.ReadLag(t.Context(), private.Reader(f.db), parked.Relay, 0, time.Now(), false))
+
 		require.EqualValues(t, 1, backlog.Parked)
-		require.EqualValues(t, 21, backlog.Waiting)
+		require.EqualValues(t, unread+1, backlog.Waiting)
 	})
 }

@@ -10,21 +10,22 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/failpoint"
-	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"
 )
 
-// diskRigs returns a rig, and how to open what the last sync before cut was set has
-// left of its database.
-func diskRigs(t *testing.T, synchronous string) (r *rig, cut *atomic.Bool, after func() *rig) {
+// newPowerCutFixture returns a fixture whose files are copied at each sync, until powerIsOff is set.
+// The function reboot opens the last copy.
+func newPowerCutFixture(t *testing.T, synchronous string) (
+	f *relayFixture, powerIsOff *atomic.Bool, reboot func() *relayFixture,
+) {
 	dir, disk := t.TempDir(), t.TempDir()
-	cut = &atomic.Bool{}
-	copied := failpoint.At(failpoint.StoreSync, 0, func() error {
+	powerIsOff = &atomic.Bool{}
+	copyOnSync := failpoint.At(failpoint.StoreSync, 0, func() error {
 		for _, name := range []string{"outlog.db", "outlog.db-wal"} {
 			b, err := os.ReadFile(filepath.Join(dir, name))
-			if err == nil && !cut.Load() {
+			if err == nil && !powerIsOff.Load() {
 				err = os.WriteFile(filepath.Join(disk, name), b, 0o600)
 			}
 			if err != nil {
@@ -33,77 +34,86 @@ func diskRigs(t *testing.T, synchronous string) (r *rig, cut *atomic.Bool, after
 		}
 		return nil
 	})
-	open := func(dir string) *rig {
-		db, err := store.Open(t.Context(), store.Options{Failpoint: copied, Path: filepath.Join(dir, "outlog.db"), Synchronous: synchronous})
+
+	open := func(dir string) *relayFixture {
+		db, err := store.Open(t.Context(), store.Options{
+			Failpoint:   copyOnSync,
+			Path:        filepath.Join(dir, "outlog.db"),
+			Synchronous: synchronous,
+		})
 		require.NoError(t, err)
 		t.Cleanup(func() { db.Close() })
 		log, err := outbox.Open(t.Context(), db)
 		require.NoError(t, err)
-		return &rig{t: t, dir: dir, db: db, log: log}
+		return &relayFixture{t: t, dir: dir, db: db, log: log}
 	}
-	return open(dir), cut, func() *rig { return open(disk) }
+	return open(dir), powerIsOff, func() *relayFixture { return open(disk) }
 }
 
-// comesToTerms starts a relay after the power cut, and expects it to recover by itself.
-func (r *rig) comesToTerms(pub relay.Publisher, o relay.Options, position int64) {
-	re, stop := r.start(pub, o)
+// requireRecovery starts a relay after the power cut, and expects it to recover by itself.
+func (f *relayFixture) requireRecovery(publisher relay.Publisher, opts relay.Options, position int64) {
+	r, stop := f.startRelay(publisher, opts)
 	defer stop()
-	for end := time.Now().Add(time.Minute); re.Status().Position < position && time.Now().Before(end); {
+	for end := time.Now().Add(time.Minute); r.Status().Position < position && time.Now().Before(end); {
 		time.Sleep(time.Millisecond)
 	}
-	require.Empty(r.t, re.Status().LastError)
-	require.Equal(r.t, position, re.Status().Position)
+
+	require.Empty(f.t, r.Status().LastError)
+	require.Equal(f.t, position, r.Status().Position)
 }
 
-// TestPowerCutAfterParking: a/1 is refused and parked, b/1 is published, and the power fails.
-// The relay still knows why a/1 is not on the stream, which it may not rebuild.
+// The power fails after a/1 is parked and b/1 is published. The relay must still know why a/1
+// is missing from the stream, because it may not rebuild an external one.
 func TestPowerCutAfterParking(t *testing.T) {
-	r, cut, after := diskRigs(t, "NORMAL")
-	s := &memory{}
-	pub := &scripted{Publisher: s, fault: func(m *relay.Message) error {
+	f, powerIsOff, reboot := newPowerCutFixture(t, "NORMAL")
+	stream := &fakeStream{}
+	publisher := &faultyPublisher{Publisher: stream, fault: func(m *relay.Message) error {
 		if m.Record.AggregateID == "a" {
-			return refused(m)
+			return refuseAsTooLarge(m)
 		}
-		cut.Store(true) // with b/1 on the stream
+		powerIsOff.Store(true) // with b/1 on the stream
 		return nil
 	}}
-	o := slow
-	o.External = true
-	r.of("a", "b")
-	_, stop := r.start(pub, o)
-	require.Eventually(t, func() bool { return s.stored() == 1 }, testkit.Limit, time.Millisecond)
+	opts := hourlyRetries
+	opts.External = true
+	f.appendTo("a", "b")
+
+	_, stop := f.startRelay(publisher, opts)
+	waitUntil(t, func() bool { return stream.messageCount() == 1 })
 	stop()
-	pub.set(nil)
-	after().comesToTerms(pub, o, 2)
+
+	publisher.setFault(nil)
+	reboot().requireRecovery(publisher, opts, 2)
 }
 
-// TestPowerCutAfterRecreate: the stream was lost, recreated and filled again, and the power
-// fails. The relay still knows that it is another one.
+// The power fails after a lost stream was recreated and refilled. The relay must still know
+// that the stream is a new one.
 func TestPowerCutAfterRecreate(t *testing.T) {
 	for _, synchronous := range []string{"NORMAL", "FULL"} {
 		t.Run(synchronous, func(t *testing.T) {
-			r, cut, after := diskRigs(t, synchronous)
-			s := &memory{}
-			var again atomic.Bool
-			pub := &scripted{Publisher: s, fault: func(m *relay.Message) error {
-				cut.Store(again.Load())
+			f, powerIsOff, reboot := newPowerCutFixture(t, synchronous)
+			stream := &fakeStream{}
+			var refilling atomic.Bool
+			publisher := &faultyPublisher{Publisher: stream, fault: func(m *relay.Message) error {
+				powerIsOff.Store(refilling.Load())
 				return nil
 			}}
-			o := slow
-			o.External = true
-			r.of("a", "b")
-			re, stop := r.start(pub, o)
-			require.Eventually(t, func() bool { return s.stored() == 2 }, testkit.Limit, time.Millisecond)
-			r.of("c") // syncs the cursor, too
-			require.Eventually(t, func() bool { return s.stored() == 3 }, testkit.Limit, time.Millisecond)
-			again.Store(true)
-			s.mu.Lock()
-			s.exists, s.msgs = false, nil
-			s.mu.Unlock()
-			re.Recheck()
-			require.Eventually(t, func() bool { return s.stored() == 3 }, testkit.Limit, time.Millisecond)
+			opts := hourlyRetries
+			opts.External = true
+			f.appendTo("a", "b")
+
+			r, stop := f.startRelay(publisher, opts)
+			waitUntil(t, func() bool { return stream.messageCount() == 2 })
+			f.appendTo("c") // syncs the cursor, too
+			waitUntil(t, func() bool { return stream.messageCount() == 3 })
+
+			refilling.Store(true)
+			stream.remove()
+			r.Recheck()
+			waitUntil(t, func() bool { return stream.messageCount() == 3 })
 			stop()
-			after().comesToTerms(pub, o, 3)
+
+			reboot().requireRecovery(publisher, opts, 3)
 		})
 	}
 }

@@ -1,6 +1,7 @@
 package relay_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,358 +18,380 @@ import (
 	"outlog/relay"
 )
 
-// logHeldUp is expected both present and absent, so a changed message fails a test.
-const logHeldUp = "relay is blocked"
+// blockedMessage is expected both present and absent, so a changed message fails a test.
+const blockedMessage = "relay is blocked"
 
-// quick retries at once; slow does not retry within a test.
-var (
-	quick = relay.Options{RetryMin: time.Millisecond, RetryMax: 2 * time.Millisecond, BackoffMax: time.Millisecond, Poll: 10 * time.Millisecond}
-	slow  = relay.Options{RetryMin: time.Hour, RetryMax: time.Hour, BackoffMax: time.Millisecond, Poll: 10 * time.Millisecond}
-)
-
-const pendingEvents = `SELECT count(*) FROM outbox_status WHERE state = 'pending'`
-
-// notDue keeps a parked event from being due by chance: its delay has full jitter.
-const notDue = `UPDATE outlog_parked SET next_attempt_at = next_attempt_at + 3600000000, delay_us = delay_us + 7200000000 WHERE state = 'retrying'`
-
-// redriveAll acts like `outlog retry --all`.
-const redriveAll = `UPDATE outlog_parked SET state = 'retrying', attempts = 0, next_attempt_at = 0, delay_us = 0 WHERE state = 'dead'`
-
-// TestRefusedEventIsParked: the real server refuses an event in the middle of a window.
-// Earlier events are stored, its aggregate waits, others go on; it stays so across a restart,
-// and when the server has been set right the aggregate follows in order.
+// An event is too large for the real server. Only its aggregate waits, until the limit is raised.
 func TestRefusedEventIsParked(t *testing.T) {
-	r := newLog(t)
-	r.maxMessage = 64 << 10
-	r.startBroker()
+	f := newFixture(t)
+	f.maxMessage = 64 << 10
+	f.startBroker()
 	log := &testkit.Lines{}
-	o := slow
-	o.Logger = log.Logger()
-	r.of("a", "b")
-	r.big("a")
-	r.of("a", "b", "c", "a")
-	re := r.relay(r.broker.Publisher(), o)
-	require.Equal(t, []string{"a/1", "b/1", "b/2", "c/1"}, r.stream(r.broker.Publisher()))
-	require.Equal(t, []string{"a/2 retrying 1", "a/3 blocked 0", "a/4 blocked 0"}, r.parked())
-	require.Equal(t, 3, re.Status().Parked)
-	require.EqualValues(t, 1, re.Status().Refused)
-	require.EqualValues(t, 4, re.Status().Latency.Count, "the events published")
+	opts := hourlyRetries
+	opts.Logger = log.Logger()
+	f.appendTo("a", "b")
+	f.appendOversized("a")
+	f.appendTo("a", "b", "c", "a")
+
+	r := f.publishAll(f.broker.Publisher(), opts)
+
+	require.Equal(t, []string{"a/1", "b/1", "b/2", "c/1"}, f.verifiedStream(f.broker.Publisher()))
+	require.Equal(t, []string{"a/2 retrying 1", "a/3 blocked 0", "a/4 blocked 0"}, f.parkedEvents())
+	require.Equal(t, 3, r.Status().Parked)
+	require.EqualValues(t, 1, r.Status().Refused)
+	require.EqualValues(t, 4, r.Status().Latency.Count, "the events published")
 	require.Equal(t, 1, log.With("refused by the broker"))
-	require.Zero(t, log.With(logHeldUp), "a refusal is no outage")
+	require.Zero(t, log.With(blockedMessage), "a refusal is no outage")
 
-	r.exec(notDue)
-	r.of("a", "c")
-	require.Equal(t, 4, r.relay(r.broker.Publisher(), o).Status().Parked)
-	require.Equal(t, []string{"a/1", "b/1", "b/2", "c/1", "c/2"}, r.stream(r.broker.Publisher()))
-	require.Equal(t, []string{"a/2 retrying 1", "a/3 blocked 0", "a/4 blocked 0", "a/5 blocked 0"}, r.parked())
+	// The events stay parked across a restart of the relay.
+	f.exec(postponeRetries)
+	f.appendTo("a", "c")
+	require.Equal(t, 4, f.publishAll(f.broker.Publisher(), opts).Status().Parked)
+	require.Equal(t, []string{"a/1", "b/1", "b/2", "c/1", "c/2"}, f.verifiedStream(f.broker.Publisher()))
+	require.Equal(t, []string{"a/2 retrying 1", "a/3 blocked 0", "a/4 blocked 0", "a/5 blocked 0"}, f.parkedEvents())
 
-	r.stop()
-	r.maxMessage = 0
-	r.startBroker()
-	r.exec(`UPDATE outlog_parked SET next_attempt_at = 0 WHERE state = 'retrying'`)
-	_, stop := r.start(r.broker.Publisher(), o)
-	r.eventually(0, `SELECT count(*) FROM outlog_parked`)
+	// With the default limit, the aggregate follows in order.
+	f.stopBroker()
+	f.maxMessage = 0
+	f.startBroker()
+	f.exec(`UPDATE outlog_parked SET next_attempt_at = 0 WHERE state = 'retrying'`)
+	_, stop := f.startRelay(f.broker.Publisher(), opts)
+	f.waitForValue(0, countParked)
 	stop()
-	require.Equal(t, []string{"a/1", "b/1", "b/2", "c/1", "c/2", "a/2", "a/3", "a/4", "a/5"}, r.stream(r.broker.Publisher()))
-	require.Equal(t, []string{"failed 1"}, r.list(`SELECT outcome || ' ' || attempt FROM outlog_attempts`))
+	require.Equal(t, []string{"a/1", "b/1", "b/2", "c/1", "c/2", "a/2", "a/3", "a/4", "a/5"},
+		f.verifiedStream(f.broker.Publisher()))
+	require.Equal(t, []string{"failed 1"}, f.queryStrings(`SELECT outcome || ' ' || attempt FROM outlog_attempts`))
 }
 
-// TestSecondRunPublishesParkedEvents: a relay that was stopped and runs again still looks for
-// parked events that are due.
 func TestSecondRunPublishesParkedEvents(t *testing.T) {
-	r := newLog(t)
-	pub := &scripted{Publisher: &memory{}, fault: refused}
-	r.of("a")
-	re := r.relay(pub, slow)
-	pub.set(nil)
-	r.exec(`UPDATE outlog_parked SET next_attempt_at = 0, delay_us = 0`)
+	f := newFixture(t)
+	publisher := &faultyPublisher{Publisher: &fakeStream{}, fault: refuseAsTooLarge}
+	f.appendTo("a")
+	r := f.publishAll(publisher, hourlyRetries)
+	publisher.setFault(nil)
+	f.exec(makeParkedDue)
+
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- re.Run(ctx) }()
-	r.eventually(0, `SELECT count(*) FROM outlog_parked`)
+	go func() { done <- r.Run(ctx) }()
+	f.waitForValue(0, countParked)
 	cancel()
 	require.NoError(t, testkit.Receive(t, done))
-	require.Equal(t, []string{"a/1"}, r.stream(pub))
+
+	require.Equal(t, []string{"a/1"}, f.verifiedStream(publisher))
 }
 
-// TestManyPoisonEvents: more refused events than a window holds.
+// The broker refuses more events than a window holds.
 func TestManyPoisonEvents(t *testing.T) {
 	t.Parallel()
-	r := newLog(t)
-	r.maxMessage = 64 << 10
-	r.startBroker()
-	n := testkit.Sized(25, 100)
-	for i := range n {
-		r.big(fmt.Sprint("poison", i))
-		r.of("good")
+	f := newFixture(t)
+	f.maxMessage = 64 << 10
+	f.startBroker()
+	pairs := testkit.Sized(25, 100)
+	for i := range pairs {
+		f.appendOversized(fmt.Sprint("poison", i))
+		f.appendTo("good")
 	}
-	o := quick
-	o.WindowRows, o.MaxAttempts = 10, 3
-	_, stop := r.start(r.broker.Publisher(), o)
-	r.eventually(n, `SELECT count(*) FROM outbox_status WHERE state = 'published'`)
-	r.eventually(n, `SELECT count(*) FROM outlog_parked WHERE state = 'dead' AND attempts = 3`)
+	opts := fastRetries
+	opts.WindowRows, opts.MaxAttempts = 10, 3
+
+	_, stop := f.startRelay(f.broker.Publisher(), opts)
+	f.waitForValue(pairs, countPublished)
+	f.waitForValue(pairs, `SELECT count(*) FROM outlog_parked WHERE state = 'dead' AND attempts = 3`)
 	stop()
-	require.Len(t, r.stream(r.broker.Publisher()), n)
-	require.Equal(t, []string{fmt.Sprint(3*n, " 1")}, r.list(`SELECT count(*) || ' ' || count(DISTINCT error) FROM outlog_attempts`))
+
+	require.Len(t, f.verifiedStream(f.broker.Publisher()), pairs)
+	require.Equal(t, opts.MaxAttempts*pairs, f.queryInt(`SELECT count(*) FROM outlog_attempts`))
+	require.Equal(t, 1, f.queryInt(`SELECT count(DISTINCT error) FROM outlog_attempts`))
 }
 
-// TestDeadThenRedriven: attempts end; a redrive sends the whole aggregate in
-// order while others never wait.
+// A dead event blocks only its own aggregate, and a redrive publishes that aggregate in order.
 func TestDeadThenRedriven(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
+	f := newFixtureWithBroker(t)
 	log := &testkit.Lines{}
-	o := quick
-	o.MaxAttempts, o.Logger = 3, log.Logger()
-	pub := &scripted{Publisher: r.broker.Publisher(), fault: only("a", 2, refused)}
-	r.of("a", "a", "b", "a")
-	re, stop := r.start(pub, o)
-	r.eventually(1, `SELECT count(*) FROM outlog_parked WHERE state = 'dead'`)
-	r.of("b")
-	for range 100 {
-		r.of("a")
+	opts := fastRetries
+	opts.MaxAttempts, opts.Logger = 3, log.Logger()
+	publisher := &faultyPublisher{Publisher: f.broker.Publisher(), fault: onlyForEvent("a", 2, refuseAsTooLarge)}
+	f.appendTo("a", "a", "b", "a")
+
+	r, stop := f.startRelay(publisher, opts)
+	f.waitForValue(1, countDead)
+	f.appendTo("b")
+	const laterEvents = 100
+	for range laterEvents {
+		f.appendTo("a")
 	}
-	r.eventually(0, pendingEvents)
-	require.Equal(t, "a/2 dead 3", r.parked()[0])
-	require.Len(t, r.parked(), 102)
-	require.EqualValues(t, 3, re.Status().Refused)
-	require.Equal(t, 2, log.With("refused by the broker"))
+	f.waitForValue(0, countPending)
+
+	require.Equal(t, "a/2 dead 3", f.parkedEvents()[0])
+	require.Len(t, f.parkedEvents(), 2+laterEvents, "a/2, a/3 and the later events")
+	require.EqualValues(t, opts.MaxAttempts, r.Status().Refused)
+	require.Equal(t, opts.MaxAttempts-1, log.With("refused by the broker"))
 	require.Equal(t, 1, log.With("is dead"))
 
-	pub.set(nil)
-	pub.mu.Lock()
-	sent := pub.sent
-	pub.mu.Unlock()
-	r.exec(redriveAll)
-	r.eventually(0, `SELECT count(*) FROM outlog_parked`)
+	publisher.setFault(nil)
+	publishesBefore := publisher.publishCount()
+	f.exec(redriveAll)
+	f.waitForValue(0, countParked)
 	stop()
-	require.LessOrEqual(t, pub.sent, sent+5, "a chain is a window, not a poll per event")
-	got := r.stream(r.broker.Publisher())
+
+	require.LessOrEqual(t, publisher.publishCount(), publishesBefore+5, "blocked events are published in windows")
+	got := f.verifiedStream(f.broker.Publisher())
 	require.Equal(t, []string{"a/1", "b/1", "b/2", "a/2", "a/3", "a/4"}, got[:6])
-	require.Len(t, got, 105)
-	require.Equal(t, []string{"3"}, r.list(`SELECT count(*) FROM outlog_attempts`))
+	require.Len(t, got, f.appended)
+	require.Equal(t, opts.MaxAttempts, f.queryInt(`SELECT count(*) FROM outlog_attempts`))
 }
 
-// TestDeadSkipped: with policy Skip the aggregate goes on without its dead event.
-func TestDeadSkipped(t *testing.T) {
-	r := newRig(t)
-	o := quick
-	o.MaxAttempts, o.OnDead = 2, relay.Skip
-	pub := &scripted{Publisher: r.broker.Publisher(), fault: only("a", 1, refused)}
-	r.of("a", "a", "b", "a")
-	_, stop := r.start(pub, o)
-	r.eventually(3, `SELECT count(*) FROM outbox_status WHERE state = 'published'`)
-	r.of("a")
-	r.eventually(4, `SELECT count(*) FROM outbox_status WHERE state = 'published'`)
+func TestSkipContinuesAnAggregateAfterItsDeadEvent(t *testing.T) {
+	f := newFixtureWithBroker(t)
+	opts := fastRetries
+	opts.MaxAttempts, opts.OnDead = 2, relay.Skip
+	publisher := &faultyPublisher{Publisher: f.broker.Publisher(), fault: onlyForEvent("a", 1, refuseAsTooLarge)}
+	f.appendTo("a", "a", "b", "a")
+
+	_, stop := f.startRelay(publisher, opts)
+	f.waitForValue(3, countPublished)
+	f.appendTo("a")
+	f.waitForValue(4, countPublished)
 	stop()
-	require.Equal(t, []string{"a/2", "a/3", "a/4", "b/1"}, sorted(r.stream(r.broker.Publisher())))
-	require.Equal(t, []string{"a/1 dead 2"}, r.parked())
+
+	require.Equal(t, []string{"a/2", "a/3", "a/4", "b/1"}, sorted(f.verifiedStream(f.broker.Publisher())))
+	require.Equal(t, []string{"a/1 dead 2"}, f.parkedEvents())
 }
 
-// TestDiscarded: a discarded event is never on the stream, nor on the next one.
+// A discarded event is never published, not even to a rebuilt stream.
 func TestDiscarded(t *testing.T) {
-	r := newRig(t)
-	o := quick
-	o.MaxAttempts = 1
-	pub := &scripted{Publisher: r.broker.Publisher(), fault: only("a", 2, refused)}
-	r.of("a", "a", "b", "a")
-	_, stop := r.start(pub, o)
-	r.eventually(1, `SELECT count(*) FROM outlog_parked WHERE state = 'dead'`)
-	r.exec(`INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at)
+	f := newFixtureWithBroker(t)
+	opts := fastRetries
+	opts.MaxAttempts = 1
+	publisher := &faultyPublisher{Publisher: f.broker.Publisher(), fault: onlyForEvent("a", 2, refuseAsTooLarge)}
+	f.appendTo("a", "a", "b", "a")
+	_, stop := f.startRelay(publisher, opts)
+	f.waitForValue(1, countDead)
+
+	f.exec(`INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at)
 		SELECT consumer, event_id, position, attempts, 'discarded', 'by hand', 0 FROM outlog_parked WHERE state = 'dead'`)
-	r.exec(`DELETE FROM outlog_parked WHERE state = 'dead'`)
-	r.eventually(3, `SELECT count(*) FROM outbox_status WHERE state = 'published'`)
+	f.exec(`DELETE FROM outlog_parked WHERE state = 'dead'`)
+	f.waitForValue(3, countPublished)
 	stop()
-	require.Equal(t, []string{"a/1", "b/1", "a/3"}, r.stream(r.broker.Publisher()))
-	require.Equal(t, []string{"2"}, r.list(`SELECT position FROM outbox_status WHERE state = 'skipped'`))
-	require.NoError(t, r.broker.Publisher().Recreate(t.Context(), 1))
-	r.relay(r.broker.Publisher(), o)
-	require.Equal(t, []string{"a/1", "a/3", "b/1"}, sorted(r.stream(r.broker.Publisher())))
+
+	require.Equal(t, []string{"a/1", "b/1", "a/3"}, f.verifiedStream(f.broker.Publisher()))
+	require.Equal(t, []string{"2"}, f.queryStrings(`SELECT position FROM outbox_status WHERE state = 'skipped'`))
+
+	require.NoError(t, f.broker.Publisher().Recreate(t.Context(), 1))
+	f.publishAll(f.broker.Publisher(), opts)
+	require.Equal(t, []string{"a/1", "a/3", "b/1"}, sorted(f.verifiedStream(f.broker.Publisher())))
 }
 
-// TestOutageCountsNoAttempt: a long time without the broker, or with a broker that
-// answers everything but publishes, uses no attempts, drains in order, and is
-// one line in the log at each end.
+// A long outage uses no attempts, and is logged once when it begins and once when it ends.
 func TestOutageCountsNoAttempt(t *testing.T) {
 	if testing.Short() {
 		t.Skip("much work of one goroutine")
 	}
-	for name, begin := range map[string]func(*memory, *scripted){
-		"no answer":              func(s *memory, _ *scripted) { s.setDown(errTimeout) },
-		"no answer to publishes": func(_ *memory, p *scripted) { p.set(timesOut) },
+	for name, tc := range map[string]struct {
+		beginOutage  func(*fakeStream, *faultyPublisher)
+		wantLogOrder bool // across aggregates too
+	}{
+		"no response": {
+			beginOutage:  func(stream *fakeStream, _ *faultyPublisher) { stream.setDown(errTimeout) },
+			wantLogOrder: true,
+		},
+		"no response to publishes": {
+			beginOutage: func(_ *fakeStream, publisher *faultyPublisher) { publisher.setFault(timeOut) },
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newLog(t)
+			f := newFixture(t)
 			synctest.Test(t, func(t *testing.T) {
-				s, log := &memory{}, &testkit.Lines{}
-				pub := &scripted{Publisher: s}
-				re, err := relay.New(r.db, r.log, pub, relay.Options{Logger: log.Logger()})
+				stream, log := &fakeStream{}, &testkit.Lines{}
+				publisher := &faultyPublisher{Publisher: stream}
+				r, err := relay.New(f.db, f.log, publisher, relay.Options{Logger: log.Logger()})
 				require.NoError(t, err)
 				ctx, cancel := context.WithCancel(context.Background())
 				done := make(chan error, 1)
-				go func() { done <- re.Run(ctx) }()
-				r.of("a", "b")
+				go func() { done <- r.Run(ctx) }()
+
+				f.appendTo("a", "b")
 				time.Sleep(2 * time.Second)
-				require.Equal(t, 2, s.stored())
-				begin(s, pub)
+				require.Equal(t, 2, stream.messageCount())
+
+				tc.beginOutage(stream, publisher)
 				minutes := testkit.Sized(10, 60)
 				for range minutes {
-					r.of("a", "b", "a", "c")
+					f.appendTo("a", "b", "a", "c")
 					time.Sleep(time.Minute)
 				}
-				require.Equal(t, 2, s.stored())
-				require.NotZero(t, re.Status().OutageSince)
-				s.setDown(nil)
-				pub.set(nil)
+				require.Equal(t, 2, stream.messageCount())
+				require.NotZero(t, r.Status().OutageSince)
+
+				stream.setDown(nil)
+				publisher.setFault(nil)
 				time.Sleep(10 * time.Minute)
 				cancel()
 				require.NoError(t, testkit.Receive(t, done))
-				require.Len(t, r.stream(s), 2+4*minutes)
-				require.Empty(t, r.list(`SELECT * FROM outlog_attempts`))
-				require.Empty(t, r.parked())
-				require.Zero(t, re.Status().OutageSince)
-				require.Equal(t, 1, log.With(logHeldUp))
+
+				require.Len(t, f.verifiedStream(stream), f.appended)
+				require.Empty(t, f.queryStrings(`SELECT * FROM outlog_attempts`))
+				require.Empty(t, f.parkedEvents())
+				require.Zero(t, r.Status().OutageSince)
+				require.Equal(t, 1, log.With(blockedMessage))
 				require.Equal(t, 1, log.With("relay resumed"))
 				require.Equal(t, 1, log.With(testkit.Sized("held_up_for=10m", "held_up_for=1h0m")))
-				if name == "no answer" {
-					require.Equal(t, r.list(`SELECT event_id FROM outbox ORDER BY position`),
-						r.list(`SELECT event_id FROM outbox_status ORDER BY stream_seq`))
+				if tc.wantLogOrder {
+					require.Equal(t, f.queryStrings(`SELECT event_id FROM outbox ORDER BY position`),
+						f.queryStrings(`SELECT event_id FROM outbox_status ORDER BY stream_seq`))
 				}
 			})
 		})
 	}
 }
 
-// TestRefusalDuringOutage: that the broker still refuses proves nothing.
-func TestRefusalDuringOutage(t *testing.T) {
-	r := newRig(t)
+func TestRefusalDoesNotEndAnOutage(t *testing.T) {
+	f := newFixtureWithBroker(t)
 	log := &testkit.Lines{}
-	o := quick
-	o.MaxAttempts, o.Logger = 1000, log.Logger()
-	pub := &scripted{Publisher: r.broker.Publisher(), fault: func(m *relay.Message) error {
+	opts := fastRetries
+	opts.MaxAttempts, opts.Logger = 1000, log.Logger()
+	publisher := &faultyPublisher{Publisher: f.broker.Publisher(), fault: func(m *relay.Message) error {
 		if m.Record.AggregateID == "a" {
-			return refused(m)
+			return refuseAsTooLarge(m)
 		}
 		return errTimeout
 	}}
-	r.of("a", "b")
-	re, stop := r.start(pub, o)
-	require.Eventually(t, func() bool { return re.Status().Refused > 5 }, testkit.Limit, time.Millisecond)
-	pub.set(nil)
-	r.eventually(2, `SELECT count(*) FROM outbox_status WHERE state = 'published'`)
+	f.appendTo("a", "b")
+
+	r, stop := f.startRelay(publisher, opts)
+	waitUntil(t, func() bool { return r.Status().Refused > 5 })
+	publisher.setFault(nil)
+	f.waitForValue(2, countPublished)
 	stop()
-	require.Equal(t, 1, log.With(logHeldUp))
+
+	require.Equal(t, 1, log.With(blockedMessage))
 	require.Equal(t, 1, log.With("relay resumed"))
 }
 
-// TestStuckEvent: the broker never answers for one event. With nothing else to
-// send that is an outage; while others are stored right before and right after,
-// it is the event.
+// The broker never responds to one event. That counts as an outage, until other events are stored
+// right before and after it.
 func TestStuckEvent(t *testing.T) {
-	r := newRig(t)
-	o := quick
-	o.MaxAttempts = 3
-	pub := &scripted{Publisher: r.broker.Publisher(), fault: only("a", 1, timesOut)}
-	r.of("a", "a")
-	re, stop := r.start(pub, o)
-	require.Eventually(t, func() bool { pub.mu.Lock(); defer pub.mu.Unlock(); return pub.sent > 20 }, testkit.Limit, time.Millisecond)
-	require.Empty(t, r.parked(), "nothing else to send: nothing is proved")
-	require.NotZero(t, re.Status().OutageSince)
-	good := 0
+	f := newFixtureWithBroker(t)
+	opts := fastRetries
+	opts.MaxAttempts = 3
+	publisher := &faultyPublisher{Publisher: f.broker.Publisher(), fault: onlyForEvent("a", 1, timeOut)}
+	f.appendTo("a", "a")
+
+	r, stop := f.startRelay(publisher, opts)
+	waitUntil(t, func() bool { return publisher.publishCount() > 20 })
+	require.Empty(t, f.parkedEvents(), "nothing else to send: nothing is proved")
+	require.NotZero(t, r.Status().OutageSince)
+
+	otherEvents := 0
 	require.Eventually(t, func() bool {
-		r.of("b")
-		good++
-		return r.parked() != nil && r.parked()[0] == "a/1 dead 3"
+		f.appendTo("b")
+		otherEvents++
+		return f.parkedEvents() != nil && f.parkedEvents()[0] == "a/1 dead 3"
 	}, testkit.Limit, time.Millisecond)
-	r.eventually(good, `SELECT count(*) FROM outbox_status WHERE state = 'published'`)
-	require.Zero(t, re.Status().OutageSince)
-	require.Equal(t, []string{"a/1 dead 3", "a/2 blocked 0"}, r.parked())
-	pub.set(nil)
-	r.exec(redriveAll)
-	r.eventually(0, `SELECT count(*) FROM outlog_parked`)
+	f.waitForValue(otherEvents, countPublished)
+	require.Zero(t, r.Status().OutageSince)
+	require.Equal(t, []string{"a/1 dead 3", "a/2 blocked 0"}, f.parkedEvents())
+
+	publisher.setFault(nil)
+	f.exec(redriveAll)
+	f.waitForValue(0, countParked)
 	stop()
-	got := r.stream(r.broker.Publisher())
+
+	got := f.verifiedStream(f.broker.Publisher())
 	require.Equal(t, []string{"a/1", "a/2"}, got[len(got)-2:])
 }
 
-// TestCrashAfterEveryPublish fails after each acknowledgement, before anything is noted,
-// parked events included: all progress comes from reconcile.
+// The relay fails after each acknowledgement, before it records anything. All progress therefore
+// comes from reconciliation.
 func TestCrashAfterEveryPublish(t *testing.T) {
-	r := newRig(t)
-	o := quick
-	o.WindowRows = 3
-	o.Failpoint = failpoint.At(failpoint.RelayAfterPublish, 0, failpoint.Fail(errors.New("crash")))
-	pub := &scripted{Publisher: r.broker.Publisher(), fault: only("a", 2, refused)}
-	r.of("a", "a", "b", "a", "c", "b", "a")
-	o.MaxAttempts = 1
-	re, stop := r.start(pub, o)
-	require.Eventually(t, func() bool { pub.mu.Lock(); defer pub.mu.Unlock(); return pub.sent > 3 }, testkit.Limit, time.Millisecond)
+	f := newFixtureWithBroker(t)
+	opts := fastRetries
+	opts.WindowRows = 3
+	opts.Failpoint = failpoint.At(failpoint.RelayAfterPublish, 0, failpoint.Fail(errors.New("crash")))
+	publisher := &faultyPublisher{Publisher: f.broker.Publisher(), fault: onlyForEvent("a", 2, refuseAsTooLarge)}
+	f.appendTo("a", "a", "b", "a", "c", "b", "a")
+	opts.MaxAttempts = 1
+	_, stop := f.startRelay(publisher, opts)
+	waitUntil(t, func() bool { return publisher.publishCount() > 3 })
 	stop()
+
 	// The failpoint hides refusals too, so park it by hand.
-	r.exec(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
+	f.exec(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
 		SELECT 'relay', event_id, position, aggregate_type, aggregate_id, 'dead', 0 FROM outbox WHERE position = 2`)
-	re, stop = r.start(pub, o)
-	require.Eventually(t, func() bool { return re.Status().Position == 7 }, testkit.Limit, time.Millisecond)
-	require.Equal(t, []string{"a/2 dead 0", "a/3 blocked 0", "a/4 blocked 0"}, r.parked())
-	pub.set(nil)
-	r.exec(redriveAll)
-	r.eventually(0, `SELECT count(*) FROM outlog_parked`)
+	r, stop := f.startRelay(publisher, opts)
+	waitUntil(t, func() bool { return r.Status().Position == int64(f.appended) })
+	require.Equal(t, []string{"a/2 dead 0", "a/3 blocked 0", "a/4 blocked 0"}, f.parkedEvents())
+
+	publisher.setFault(nil)
+	f.exec(redriveAll)
+	f.waitForValue(0, countParked)
 	stop()
-	require.Equal(t, []string{"a/1", "b/1", "c/1", "b/2", "a/2", "a/3", "a/4"}, r.stream(r.broker.Publisher()))
-	require.Less(t, re.Status().StreamSeq, uint64(8), "the stream was never rebuilt")
+
+	require.Equal(t, []string{"a/1", "b/1", "c/1", "b/2", "a/2", "a/3", "a/4"}, f.verifiedStream(f.broker.Publisher()))
+	require.LessOrEqual(t, r.Status().StreamSeq, uint64(f.appended), "the stream was never rebuilt")
 }
 
-// TestStreamLosesTailWithParkedEvents cuts a stream with late and still parked
-// events at every place, and deletes it.
+// A stream has events that were published late, and others are still parked. It is truncated to
+// every possible length, or deleted.
 func TestStreamLosesTailWithParkedEvents(t *testing.T) {
 	t.Parallel()
-	for keep := -1; keep <= 9; keep++ {
-		t.Run(fmt.Sprint(keep), func(t *testing.T) {
-			r := newLog(t)
-			s := &memory{}
-			pub := &scripted{Publisher: s}
-			pub.set(func(m *relay.Message) error {
-				if e := only("a", 1, refused)(m); e != nil {
+	const streamDeleted, streamLength, parkedEvents = -1, 9, 2
+
+	for keep := streamDeleted; keep <= streamLength; keep++ {
+		t.Run(fmt.Sprint("keep ", keep), func(t *testing.T) {
+			f := newFixture(t)
+			stream := &fakeStream{}
+			publisher := &faultyPublisher{Publisher: stream}
+			publisher.setFault(func(m *relay.Message) error {
+				if e := onlyForEvent("a", 1, refuseAsTooLarge)(m); e != nil {
 					return e
 				}
-				return only("b", 1, refused)(m)
+				return onlyForEvent("b", 1, refuseAsTooLarge)(m)
 			})
-			r.of("a", "b", "c", "a", "c", "a", "b", "c", "c")
-			o := slow
-			r.relay(pub, o)
-			pub.set(only("b", 1, refused))
-			r.exec(`UPDATE outlog_parked SET next_attempt_at = 0 WHERE aggregate_id = 'a' AND state = 'retrying'`)
-			_, stop := r.start(pub, o)
-			r.eventually(2, `SELECT count(*) FROM outlog_parked`)
-			r.of("c", "a")
-			r.eventually(0, pendingEvents)
+			f.appendTo("a", "b", "c", "a", "c", "a", "b", "c", "c")
+			opts := hourlyRetries
+			f.publishAll(publisher, opts)
+
+			// Aggregate a is published late, and b stays parked.
+			publisher.setFault(onlyForEvent("b", 1, refuseAsTooLarge))
+			f.exec(`UPDATE outlog_parked SET next_attempt_at = 0 WHERE aggregate_id = 'a' AND state = 'retrying'`)
+			_, stop := f.startRelay(publisher, opts)
+			f.waitForValue(parkedEvents, countParked)
+			f.appendTo("c", "a")
+			f.waitForValue(0, countPending)
 			stop()
-			r.exec(notDue)
-			require.Equal(t, []string{"c/1", "c/2", "c/3", "c/4", "a/1", "a/2", "a/3", "c/5", "a/4"}, r.stream(pub))
-			if keep < 0 {
-				s.exists, s.msgs = false, nil
+			f.exec(postponeRetries)
+			require.Equal(t, []string{"c/1", "c/2", "c/3", "c/4", "a/1", "a/2", "a/3", "c/5", "a/4"},
+				f.verifiedStream(publisher))
+
+			if keep == streamDeleted {
+				stream.remove()
 			} else {
-				s.cut(keep)
+				stream.truncate(keep)
 			}
-			re, stop := r.start(pub, o)
-			r.of("c")
-			r.eventually(10, `SELECT count(*) FROM outbox_status WHERE state = 'published'`)
+			r, stop := f.startRelay(publisher, opts)
+			f.appendTo("c")
+			f.waitForValue(f.appended-parkedEvents, countPublished)
 			stop()
-			got := r.stream(pub)
-			require.Len(t, got, 10)
-			require.Equal(t, keep < 1, re.Status().StreamSeq > 10_000, "only a stream that has lost everything is rebuilt")
-			require.Equal(t, []string{"b/1 retrying 1", "b/2 blocked 0"}, r.parked())
+
+			require.Len(t, f.verifiedStream(publisher), f.appended-parkedEvents)
+			wasRebuilt := r.Status().StreamSeq > 10_000
+			require.Equal(t, keep < 1, wasRebuilt, "only a stream that has lost everything is rebuilt")
+			require.Equal(t, []string{"b/1 retrying 1", "b/2 blocked 0"}, f.parkedEvents())
 
 			// Once more, with everything due before the cursor is back where it was.
-			s.cut(keep / 2)
-			pub.set(nil)
-			r.exec(`UPDATE outlog_parked SET next_attempt_at = 0`)
-			o.WindowRows = 1
-			_, stop = r.start(pub, o)
-			r.of("c")
-			r.eventually(13, `SELECT count(*) FROM outbox_status WHERE state = 'published'`)
+			stream.truncate(keep / 2)
+			publisher.setFault(nil)
+			f.exec(`UPDATE outlog_parked SET next_attempt_at = 0`)
+			opts.WindowRows = 1
+			_, stop = f.startRelay(publisher, opts)
+			f.appendTo("c")
+			f.waitForValue(f.appended, countPublished)
 			stop()
-			require.Len(t, r.stream(pub), 13)
+
+			require.Len(t, f.verifiedStream(publisher), f.appended)
 		})
 	}
 }
@@ -385,91 +408,103 @@ func TestRandomFaults(t *testing.T) {
 	}
 	first := testkit.Seed(t)
 	for seed := first; seed < first+uint64(histories); seed++ {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { randomFaults(t, seed) })
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { runRandomFaults(t, seed) })
 	}
 }
 
-func randomFaults(t *testing.T, seed uint64) {
-	r := newLog(t)
-	random := rand.New(rand.NewPCG(seed, 0)) // of the test's goroutine
-	ofRelay := rand.New(rand.NewPCG(seed, 1))
-	s := &memory{}
-	pub := &scripted{Publisher: &lossy{s, ofRelay}}
-	o := quick
-	o.MaxAttempts, o.WindowRows = 3, 1+random.IntN(12)
-	o.Failpoint = func(point string) error {
+func runRandomFaults(t *testing.T, seed uint64) {
+	const aggregates, maxFaultyVersion = 6, 12
+	f := newFixture(t)
+	random := rand.New(rand.NewPCG(seed, 0))      // for the test's goroutine
+	relayRandom := rand.New(rand.NewPCG(seed, 1)) // for the relay's goroutine
+	randomAggregate := func() string { return string('a' + rune(random.IntN(aggregates))) }
+	stream := &fakeStream{}
+	publisher := &faultyPublisher{Publisher: &lossyStream{fakeStream: stream, random: relayRandom}}
+	opts := fastRetries
+	opts.MaxAttempts, opts.WindowRows = 3, 1+random.IntN(12)
+	opts.Failpoint = func(point string) error {
 		if point != failpoint.RelayAfterPublish {
 			return nil
 		}
-		if ofRelay.IntN(10) == 0 {
+		if relayRandom.IntN(10) == 0 {
 			return errors.New("crash")
 		}
 		return nil
 	}
-	faults := []func(*relay.Message) error{refused, timesOut, refused, func(*relay.Message) error { return relay.ErrConflict }}
+	faults := []func(*relay.Message) error{refuseAsTooLarge, timeOut, refuseAsTooLarge, func(*relay.Message) error {
+		return relay.ErrConflict
+	}}
+
 	for range 3 + random.IntN(4) {
-		bad := map[string]func(*relay.Message) error{}
+		faultByEvent := map[string]func(*relay.Message) error{}
 		for range random.IntN(4) {
-			bad[fmt.Sprintf("%c/%d", 'a'+rune(random.IntN(6)), 1+random.IntN(12))] = faults[random.IntN(len(faults))]
+			event := fmt.Sprintf("%s/%d", randomAggregate(), 1+random.IntN(maxFaultyVersion))
+			faultByEvent[event] = faults[random.IntN(len(faults))]
 		}
-		pub.set(func(m *relay.Message) error {
-			if f := bad[fmt.Sprintf("%s/%d", m.Record.AggregateID, m.Record.AggregateVersion)]; f != nil {
-				return f(m)
+		publisher.setFault(func(m *relay.Message) error {
+			if fault := faultByEvent[fmt.Sprintf("%s/%d", m.Record.AggregateID, m.Record.AggregateVersion)]; fault != nil {
+				return fault(m)
 			}
 			return nil
 		})
-		_, stop := r.start(pub, o)
+
+		_, stop := f.startRelay(publisher, opts)
 		for range 1 + random.IntN(8) {
 			for range 1 + random.IntN(6) {
-				r.of(string('a' + rune(random.IntN(6))))
+				f.appendTo(randomAggregate())
 			}
-			time.Sleep(time.Duration(random.IntN(2000)) * time.Microsecond) // lets the relay get somewhere; nothing rests on how far
+			// The relay makes some progress. No assertion depends on how much.
+			time.Sleep(time.Duration(random.IntN(2000)) * time.Microsecond)
 		}
 		stop()
+
 		switch random.IntN(4) {
 		case 0:
-			s.cut(random.IntN(len(s.msgs) + 1))
+			stream.truncate(random.IntN(len(stream.msgs) + 1))
 		case 1:
-			s.exists, s.msgs = random.IntN(2) == 0, nil
+			stream.exists, stream.msgs = random.IntN(2) == 0, nil
 		}
 	}
-	pub.set(nil)
-	o.Failpoint = nil
-	o.Logger = slog.New(slog.NewTextHandler(t.Output(), nil))
-	_, stop := r.start(s, o)
-	r.exec(redriveAll)
-	r.of("z") // published after it has looked at the stream
-	r.eventually(r.appended, `SELECT count(*) FROM outbox_status WHERE state = 'published'`)
-	r.eventually(0, `SELECT count(*) FROM outlog_parked`)
+
+	publisher.setFault(nil)
+	opts.Failpoint = nil
+	opts.Logger = slog.New(slog.NewTextHandler(t.Output(), nil))
+	_, stop := f.startRelay(stream, opts)
+	f.exec(redriveAll)
+	f.appendTo("z") // published after it has looked at the stream
+	f.waitForValue(f.appended, countPublished)
+	f.waitForValue(0, countParked)
 	stop()
-	require.Len(t, r.stream(s), r.appended)
+
+	require.Len(t, f.verifiedStream(stream), f.appended)
 }
 
-// lossy stores some windows, or a part of them, and says that it did not.
-type lossy struct {
-	*memory
+// lossyStream sometimes stores a window, or a part of it, and still reports a timeout.
+type lossyStream struct {
+	*fakeStream
 	random *rand.Rand
 }
 
-func (l *lossy) Append(ctx context.Context, base uint64, msgs []relay.Message) (int, error) {
+func (l *lossyStream) Append(ctx context.Context, base uint64, msgs []relay.Message) (int, error) {
 	if l.random.IntN(6) != 0 {
-		return l.memory.Append(ctx, base, msgs)
+		return l.fakeStream.Append(ctx, base, msgs)
 	}
-	_, err := l.memory.Append(ctx, base, msgs[:l.random.IntN(len(msgs)+1)])
-	return 0, errOr(err, errTimeout)
+	_, err := l.fakeStream.Append(ctx, base, msgs[:l.random.IntN(len(msgs)+1)])
+	return 0, cmp.Or(err, errTimeout)
 }
 
-// TestFencedOwnerParksNothing: an owner that another has replaced finds that the
-// broker refuses an event, and must not write that down.
+// A relay that another owner has replaced must not record a refusal.
 func TestFencedOwnerParksNothing(t *testing.T) {
-	r := newRig(t)
-	r.of("a", "b")
-	re, err := relay.New(r.db, r.log, &scripted{Publisher: r.broker.Publisher(), fault: func(m *relay.Message) error {
-		r.exec(`UPDATE outlog_relay SET token = token + 1`)
-		return refused(m)
-	}}, quick)
+	f := newFixtureWithBroker(t)
+	f.appendTo("a", "b")
+	r, err := relay.New(f.db, f.log, &faultyPublisher{Publisher: f.broker.Publisher(), fault: func(m *relay.Message) error {
+		f.exec(changeOwner)
+		return refuseAsTooLarge(m)
+	}}, fastRetries)
 	require.NoError(t, err)
-	require.ErrorIs(t, re.Run(testkit.Limited(t)), relay.ErrFenced)
-	require.Empty(t, r.parked())
-	require.Empty(t, r.list(`SELECT * FROM outlog_attempts`))
+
+	require.ErrorIs(t, r.Run(testkit.Limited(t)), relay.ErrFenced)
+
+	require.Empty(t, f.parkedEvents())
+	require.Empty(t, f.queryStrings(`SELECT * FROM outlog_attempts`))
 }

@@ -24,7 +24,11 @@ func TestRandomRemindersWithPruning(t *testing.T) {
 	seed := testkit.Seed(t)
 	for history := range uint64(testkit.Sized(2, 12)) {
 		synctest.Test(t, func(t *testing.T) {
-			h := &reminderHistory{rig: newLog(t), random: rand.New(rand.NewPCG(seed, history)), stream: &memory{first: 1}}
+			h := &reminderHistory{
+				relayFixture: newFixture(t),
+				random:       rand.New(rand.NewPCG(seed, history)),
+				stream:       &fakeStream{firstSeq: 1},
+			}
 			h.append(outbox.Event{AggregateID: "next year", NotBefore: time.Now().AddDate(0, 11, 0)})
 			for range 30 {
 				h.appendSome()
@@ -37,8 +41,8 @@ func TestRandomRemindersWithPruning(t *testing.T) {
 			h.publishAndLose()
 			time.Sleep(time.Hour)
 			h.prune()
-			require.Equal(t, []string{"next year"}, h.list(`SELECT aggregate_id FROM outbox`))
-			require.Empty(t, h.list(`SELECT position FROM outlog_superseded`))
+			require.Equal(t, []string{"next year"}, h.queryStrings(`SELECT aggregate_id FROM outbox`))
+			require.Empty(t, h.queryStrings(`SELECT position FROM outlog_superseded`))
 
 			time.Sleep(outbox.MaxDelay)
 			h.publishAndLose()
@@ -50,9 +54,9 @@ func TestRandomRemindersWithPruning(t *testing.T) {
 }
 
 type reminderHistory struct {
-	*rig
+	*relayFixture
 	random   *rand.Rand
-	stream   *memory
+	stream   *fakeStream
 	appended []*reminder // by position, from 1
 }
 
@@ -87,7 +91,7 @@ func (h *reminderHistory) append(event outbox.Event) {
 }
 
 func (h *reminderHistory) publish() {
-	_, stop := h.start(h.stream, relay.Options{Poll: time.Second, Logger: slog.New(slog.DiscardHandler)})
+	_, stop := h.startRelay(h.stream, relay.Options{Poll: time.Second, Logger: slog.New(slog.DiscardHandler)})
 	time.Sleep(5 * time.Second)
 	stop()
 }
@@ -103,14 +107,14 @@ func (h *reminderHistory) prune() {
 }
 
 func (h *reminderHistory) publishAndLose() {
-	before := h.stream.stored()
+	before := h.stream.messageCount()
 	h.publish()
 	h.prune()
 
 	if h.random.IntN(3) == 0 {
-		h.stream = &memory{}
+		h.stream = &fakeStream{}
 	} else {
-		h.stream.cut(before + h.random.IntN(3))
+		h.stream.truncate(before + h.random.IntN(3))
 	}
 	h.publish()
 
@@ -122,7 +126,8 @@ func (h *reminderHistory) publishAndLose() {
 		}
 		require.False(h.t, slices.ContainsFunc(h.appended[:position-1], isOvertaken), "event %d is out of order", position)
 		require.False(h.t, event.NotBefore.After(time.Now()), "event %d is early", position)
-		require.True(h.t, message.Prev == 0 || h.appended[message.Prev-1].received, "a mirror misses event %d", message.Prev)
+		require.True(h.t, message.Prev == 0 || h.appended[message.Prev-1].received,
+			"a mirror misses event %d", message.Prev)
 		event.received = true
 	}
 }
