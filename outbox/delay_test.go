@@ -12,96 +12,129 @@ import (
 
 var noon = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
-// TestNotBefore: what Append makes of it, and what a record says about it.
+// reminderEvent returns an event whose time is given by the field, by the header, or by both.
+func reminderEvent(field time.Time, header string) outbox.Event {
+	e := orderPlaced("a")
+	e.ID = newIDAt(noon)
+	e.NotBefore = field
+	e.Headers = map[string]string{"own": "1"}
+	if header != "" {
+		e.Headers[outbox.NotBefore] = header
+	}
+	return e
+}
+
 func TestNotBefore(t *testing.T) {
 	t.Parallel()
-	later := noon.Add(time.Hour)
-	for name, c := range map[string]struct {
-		at     time.Time
-		header string // given beside it
+	earlier, later, latest := noon.Add(-time.Hour), noon.Add(time.Hour), noon.Add(outbox.MaxDelay)
+
+	for name, tc := range map[string]struct {
+		field  time.Time
+		header string
 		want   time.Time
-		refuse string
 	}{
-		"none":                {},
-		"later":               {at: later, want: later},
-		"elsewhere":           {at: later.In(time.FixedZone("", 3600)), want: later},
-		"to the nanosecond":   {at: later.Add(7), want: later.Add(7)},
-		"past":                {at: noon.Add(-time.Hour), want: noon.Add(-time.Hour)},
-		"as a header":         {header: "2026-03-01T14:00:00+01:00", want: later},
-		"the latest":          {at: noon.Add(outbox.MaxDelay), want: noon.Add(outbox.MaxDelay)},
-		"too late":            {at: noon.Add(outbox.MaxDelay + 1), refuse: "NotBefore"},
-		"too late, by header": {header: "9999-03-01T14:00:00Z", refuse: "NotBefore"},
-		"no time":             {header: "tomorrow", refuse: "Headers"},
-		"twice":               {at: later, header: later.Format(time.RFC3339), refuse: "Headers"},
+		"none":              {},
+		"in the future":     {field: later, want: later},
+		"in another zone":   {field: later.In(time.FixedZone("", 3600)), want: later},
+		"to the nanosecond": {field: later.Add(7 * time.Nanosecond), want: later.Add(7 * time.Nanosecond)},
+		"in the past":       {field: earlier, want: earlier},
+		"as a header":       {header: "2026-03-01T14:00:00+01:00", want: later},
+		"longest delay":     {field: latest, want: latest},
 	} {
 		t.Run(name, func(t *testing.T) {
-			db, log := open(t, store.Options{Now: func() time.Time { return noon }})
-			headers := map[string]string{"own": "1"}
-			if c.header != "" {
-				headers[outbox.NotBefore] = c.header
-			}
-			e := outbox.Event{ID: "01KJMDM600J2Q4C7X9D3S5V8B1", AggregateType: "order", AggregateID: "a", Type: "Reminded", Data: 1, Headers: headers, NotBefore: c.at}
-			given := len(headers)
-			for range 2 { // the second is the same event again
-				out, err := add(t, db, log, e)
-				if c.refuse != "" {
-					var invalid *outbox.InvalidEventError
-					require.ErrorAs(t, err, &invalid)
-					require.Equal(t, c.refuse, invalid.Field)
-					return
-				}
-				require.NoError(t, err)
-				require.EqualValues(t, 1, out[0].Position)
-			}
-			require.Len(t, headers, given, "the caller's map is not touched")
-			rec, err := log.Get(t.Context(), e.ID)
+			f := newLogFixture(t, store.Options{Now: func() time.Time { return noon }})
+			e := reminderEvent(tc.field, tc.header)
+			headerCount := len(e.Headers)
+
+			first := f.append(t, e)
+			again := f.append(t, e)
+
+			require.EqualValues(t, 1, first[0].Position)
+			require.EqualValues(t, 1, again[0].Position, "the repeat is recognized")
+			require.Len(t, e.Headers, headerCount, "the caller's map is not touched")
+
+			record := f.get(t, e.ID)
+			require.Equal(t, "1", headersOf(t, record)["own"])
+			got, err := record.NotBefore()
 			require.NoError(t, err)
-			at, err := rec.NotBefore()
-			require.NoError(t, err)
-			require.True(t, at.Equal(c.want), "%v, want %v", at, c.want)
-			if c.want.After(noon) {
-				require.Equal(t, c.want.Truncate(time.Microsecond).Sub(noon), rec.Wait(noon))
-				require.True(t, rec.DueAt().Equal(c.want))
+			require.True(t, got.Equal(tc.want), "%v, want %v", got, tc.want)
+
+			if tc.want.After(noon) {
+				require.Equal(t, tc.want.Truncate(time.Microsecond).Sub(noon), record.Wait(noon))
+				require.True(t, record.DueAt().Equal(tc.want))
 			} else {
-				require.LessOrEqual(t, rec.Wait(noon), time.Duration(0))
-				require.True(t, rec.DueAt().Equal(rec.CreatedAt))
+				require.LessOrEqual(t, record.Wait(noon), time.Duration(0))
+				require.True(t, record.DueAt().Equal(record.CreatedAt))
 			}
-			h, err := rec.Headers()
-			require.NoError(t, err)
-			require.Equal(t, "1", h["own"])
 		})
 	}
 }
 
-// TestHandlerRepeatIgnoresNotBefore: a handler that is called again counts the time from
-// another now, and finds its event. Under an id of the caller's it is another event.
-func TestHandlerRepeatIgnoresNotBefore(t *testing.T) {
-	db, log := open(t, store.Options{})
-	input := outbox.Record{EventID: db.NewID(), CreatedAt: time.Now()}
-	e := event("a")
-	e.NotBefore = time.Now().Add(time.Hour)
-	first, err := appendFrom(t, db, log, "c", input, e)
-	require.NoError(t, err)
-	e.NotBefore = e.NotBefore.Add(time.Second)
-	again, err := appendFrom(t, db, log, "c", input, e)
-	require.NoError(t, err)
-	require.Equal(t, repeats(first...), again)
-	e.ID = first[0].ID
-	_, err = add(t, db, log, e)
-	require.ErrorIs(t, err, outbox.ErrEventConflict)
+func TestInvalidNotBeforeIsRefused(t *testing.T) {
+	t.Parallel()
+	later := noon.Add(time.Hour)
+
+	for name, tc := range map[string]struct {
+		field       time.Time
+		header      string
+		wantInvalid string
+	}{
+		"field too late":    {field: noon.Add(outbox.MaxDelay + 1), wantInvalid: "NotBefore"},
+		"header too late":   {header: "9999-03-01T14:00:00Z", wantInvalid: "NotBefore"},
+		"header is no time": {header: "tomorrow", wantInvalid: "Headers"},
+		"field and header":  {field: later, header: later.Format(time.RFC3339), wantInvalid: "Headers"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newLogFixture(t, store.Options{Now: func() time.Time { return noon }})
+
+			_, err := f.tryAppend(t, reminderEvent(tc.field, tc.header))
+
+			var invalid *outbox.InvalidEventError
+			require.ErrorAs(t, err, &invalid)
+			require.Equal(t, tc.wantInvalid, invalid.Field)
+		})
+	}
 }
 
-// TestDamagedNotBefore: an invalid time causes no delay, and is reported.
-func TestDamagedNotBefore(t *testing.T) {
-	for _, raw := range []string{`{"not_before":"soon"}`, `{"not_before":`, `{"not_before":1}`} {
-		r := outbox.Record{RawHeaders: raw, CreatedAt: noon}
-		_, err := r.NotBefore()
-		require.Error(t, err, raw)
-		require.Zero(t, r.Wait(noon))
-		require.Equal(t, noon, r.DueAt())
+// A handler that is called again computes a later NotBefore, and must still find its event.
+func TestHandlerRepeatIgnoresNotBefore(t *testing.T) {
+	f := newLogFixture(t, store.Options{})
+	input := newInput()
+	e := orderPlaced("a")
+	e.NotBefore = time.Now().Add(time.Hour)
+	first := f.appendAsConsumer(t, "c", input, e)
+
+	e.NotBefore = e.NotBefore.Add(time.Second)
+	require.Equal(t, asRepeats(first...), f.appendAsConsumer(t, "c", input, e))
+
+	e.ID = first[0].ID
+	_, err := f.tryAppend(t, e)
+	require.ErrorIs(t, err, outbox.ErrEventConflict, "with an explicit id, the time must match")
+}
+
+func TestDamagedNotBeforeIsReportedAndCausesNoDelay(t *testing.T) {
+	for name, headers := range map[string]string{
+		"no time":   `{"not_before":"soon"}`,
+		"truncated": `{"not_before":`,
+		"number":    `{"not_before":1}`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			record := outbox.Record{RawHeaders: headers, CreatedAt: noon}
+
+			_, err := record.NotBefore()
+
+			require.Error(t, err)
+			require.Zero(t, record.Wait(noon))
+			require.Equal(t, noon, record.DueAt())
+		})
 	}
-	r := outbox.Record{RawHeaders: `{"note":"not_before is a header"}`}
-	at, err := r.NotBefore()
+}
+
+func TestNotBeforeInAnotherHeadersValueIsIgnored(t *testing.T) {
+	record := outbox.Record{RawHeaders: `{"note":"not_before is a header"}`}
+
+	notBefore, err := record.NotBefore()
+
 	require.NoError(t, err)
-	require.Zero(t, at)
+	require.Zero(t, notBefore)
 }

@@ -13,179 +13,224 @@ import (
 	"outlog/store"
 )
 
-const mirrored = "00000000000000aa"
+const sourceLogID = "00000000000000aa"
 
-func openMirror(t testing.TB) (*store.DB, *outbox.Log) {
+type mirrorFixture struct {
+	*logFixture
+	streamSeq uint64 // of the last import
+}
+
+// sourceEvent identifies an event of the mirrored log.
+type sourceEvent struct {
+	position int64
+	order    string
+	version  int64
+}
+
+func newMirrorFixture(t *testing.T) *mirrorFixture {
 	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "mirror.db")})
 	require.NoError(t, err)
-	log, err := outbox.OpenMirror(t.Context(), db, mirrored)
+	log, err := outbox.OpenMirror(t.Context(), db, sourceLogID)
 	require.NoError(t, err)
 	verifyAtEnd(t, db)
-	return db, log
+	return &mirrorFixture{logFixture: &logFixture{db: db, log: log}}
 }
 
-// from is an event of the mirrored log.
-func from(db *store.DB, position int64, aggregate string, version int64) outbox.Record {
-	return outbox.Record{Position: position, EventID: db.NewID(), AggregateType: "order", AggregateID: aggregate, AggregateVersion: version,
-		Type: "Placed", SchemaVersion: 2, ContentType: "text/plain", Payload: []byte("p"), RawHeaders: `{"a":"b"}`, CreatedAt: time.UnixMicro(42).UTC()}
+// importEvent imports an event as the stream's next message, and returns the record that it passed to Import.
+func (f *mirrorFixture) importEvent(t *testing.T, e sourceEvent) outbox.Record {
+	t.Helper()
+	record := outbox.Record{
+		Position:         e.position,
+		EventID:          f.db.NewID(),
+		AggregateType:    "order",
+		AggregateID:      e.order,
+		AggregateVersion: e.version,
+		Type:             "Placed",
+		SchemaVersion:    2,
+		ContentType:      "text/plain",
+		Payload:          []byte("p"),
+		RawHeaders:       `{"a":"b"}`,
+		CreatedAt:        time.UnixMicro(42).UTC(),
+	}
+
+	f.streamSeq++
+	require.NoError(t, f.db.Update(t.Context(), func(tx *store.Tx) error {
+		imported := record
+		return f.log.Import(t.Context(), tx, &imported, outbox.Place{EventID: record.EventID, Seq: f.streamSeq})
+	}))
+	return record
 }
 
-func imports(t testing.TB, db *store.DB, log *outbox.Log, seq uint64, r outbox.Record) error {
-	return db.Update(t.Context(), func(tx *store.Tx) error {
-		return log.Import(t.Context(), tx, &r, outbox.Place{EventID: r.EventID, Seq: seq})
+// A mirror accepts gaps between positions, aggregates without their first versions, and late events.
+func TestImport(t *testing.T) {
+	f := newMirrorFixture(t)
+	f.streamSeq = 9
+	wakeups, unsubscribe := f.db.Subscribe()
+	defer unsubscribe()
+
+	a5 := f.importEvent(t, sourceEvent{position: 3_000_000, order: "a", version: 5})
+	b2 := f.importEvent(t, sourceEvent{position: 3_000_004, order: "b", version: 2})
+	a7 := f.importEvent(t, sourceEvent{position: 3_000_005, order: "a", version: 7})
+	a6 := f.importEvent(t, sourceEvent{position: 3_000_003, order: "a", version: 6})
+	b1 := f.importEvent(t, sourceEvent{position: 3_000_002, order: "b", version: 1})
+
+	t.Run("wakes subscribers", func(t *testing.T) {
+		testkit.Receive(t, wakeups)
+	})
+
+	t.Run("sorts and links late events", func(t *testing.T) {
+		a6.Previous, a7.Previous, b2.Previous = a5.Position, a6.Position, b1.Position
+
+		require.Equal(t, []outbox.Record{a5, b1, a6, b2, a7}, f.readAll(t))
+		require.Equal(t, []outbox.Record{a5, a6, a7}, f.orderHistory(t, "a"))
+		require.Equal(t, a7.Position, f.head(t))
+	})
+
+	t.Run("keeps the log append-only", func(t *testing.T) {
+		require.ErrorContains(t, f.tryExec(t, `UPDATE outbox SET rowid = 7, previous_position = 0`), "append-only")
+	})
+
+	t.Run("records the last message", func(t *testing.T) {
+		place, _, err := f.log.Place(t.Context())
+
+		require.NoError(t, err)
+		require.Equal(t, outbox.Place{EventID: b1.EventID, Seq: f.streamSeq}, place)
 	})
 }
 
-// TestImport: a mirror holds what it is given, as it is given: positions with
-// gaps, aggregates from their middle on, and events that come late.
-func TestImport(t *testing.T) {
-	db, log := openMirror(t)
-	woken, unsubscribe := db.Subscribe()
-	defer unsubscribe()
-	events := []outbox.Record{from(db, 3_000_000, "a", 5), from(db, 3_000_004, "b", 2), from(db, 3_000_005, "a", 7), from(db, 3_000_003, "a", 6), from(db, 3_000_002, "b", 1)}
-	for i, e := range events {
-		require.NoError(t, imports(t, db, log, uint64(10+i), e))
-	}
-	testkit.Receive(t, woken)
-	rows, err := log.Read(t.Context(), 0, outbox.Page{})
-	require.NoError(t, err)
-	want := []outbox.Record{events[0], events[4], events[3], events[1], events[2]}
-	want[2].Previous, want[3].Previous, want[4].Previous = 3_000_000, 3_000_002, 3_000_003
-	require.Equal(t, want, rows)
-	history, err := log.Aggregate(t.Context(), outbox.Aggregate{Type: "order", ID: "a"})
-	require.NoError(t, err)
-	require.Equal(t, []outbox.Record{want[0], want[2], want[4]}, history)
-	require.ErrorContains(t, exec(t, db, `UPDATE outbox SET rowid = 7, previous_position = 0`), "append-only")
-	place, _, err := log.Place(t.Context())
-	require.NoError(t, err)
-	require.Equal(t, outbox.Place{EventID: events[4].EventID, Seq: 14}, place)
-	head, err := log.Head(t.Context())
-	require.NoError(t, err)
-	require.EqualValues(t, 3_000_005, head)
-}
-
-// TestMirrorRefuses: nothing but the stream adds to a mirror, and a database is
-// a mirror of one log, or of none, for ever.
 func TestMirrorRefuses(t *testing.T) {
-	db, log := openMirror(t)
-	require.NoError(t, imports(t, db, log, 1, from(db, 1, "a", 1)))
-	_, err := add(t, db, log, event("a"))
-	require.ErrorIs(t, err, outbox.ErrMirror)
-	require.ErrorContains(t, err, "append to log "+mirrored)
-	err = exec(t, db, `INSERT INTO outbox_append (aggregate_type, aggregate_id, type, payload) VALUES ('order', 'a', 'Placed', '{}')`)
-	require.ErrorContains(t, err, "append to the log that it mirrors")
+	f := newMirrorFixture(t)
+	f.importEvent(t, sourceEvent{position: 1, order: "a", version: 1})
 
-	_, err = outbox.OpenMirror(t.Context(), db, mirrored)
-	require.NoError(t, err)
-	_, err = outbox.OpenMirror(t.Context(), db, "00000000000000bb")
-	require.ErrorIs(t, err, outbox.ErrMirror)
-	_, err = outbox.Open(t.Context(), db)
-	require.ErrorIs(t, err, outbox.ErrMirror)
+	t.Run("Append", func(t *testing.T) {
+		_, err := f.tryAppend(t, orderPlaced("a"))
 
-	own, ownLog := open(t, store.Options{})
-	_, err = add(t, own, ownLog, event("a"))
-	require.NoError(t, err)
-	_, err = outbox.OpenMirror(t.Context(), own, mirrored)
-	require.ErrorIs(t, err, outbox.ErrMirror)
-	_, err = add(t, own, ownLog, event("a"))
-	require.NoError(t, err, "its log was touched")
-}
+		require.ErrorIs(t, err, outbox.ErrMirror)
+		require.ErrorContains(t, err, "append to log "+sourceLogID)
+	})
 
-// TestLateEventIsInTheNextPage: a follower that reads a part of the log again gets what
-// has come into it since.
-func TestLateEventIsInTheNextPage(t *testing.T) {
-	db, log := openMirror(t)
-	require.NoError(t, imports(t, db, log, 1, from(db, 1, "a", 1)))
-	require.NoError(t, imports(t, db, log, 2, from(db, 3, "a", 2)))
-	for want := 2; want <= 3; want++ {
-		rows, err := log.Follow(t.Context(), 0, outbox.Page{})
+	t.Run("an append by SQL", func(t *testing.T) {
+		err := f.tryExec(t, `INSERT INTO outbox_append (aggregate_type, aggregate_id, type, payload)
+			VALUES ('order', 'a', 'Placed', '{}')`)
+
+		require.ErrorContains(t, err, "append to the log that it mirrors")
+	})
+
+	t.Run("to mirror another log", func(t *testing.T) {
+		_, err := outbox.OpenMirror(t.Context(), f.db, sourceLogID)
 		require.NoError(t, err)
-		require.Len(t, rows, want)
-		if want == 2 {
-			require.NoError(t, imports(t, db, log, 3, from(db, 2, "b", 1)))
-		}
-	}
+
+		_, err = outbox.OpenMirror(t.Context(), f.db, "00000000000000bb")
+		require.ErrorIs(t, err, outbox.ErrMirror)
+	})
+
+	t.Run("to become a log of its own", func(t *testing.T) {
+		_, err := outbox.Open(t.Context(), f.db)
+
+		require.ErrorIs(t, err, outbox.ErrMirror)
+	})
 }
 
-// TestLateEventBehindTheHorizon: it is held until pruning revisits the events
-// below the horizon.
+func TestLogCannotBecomeAMirror(t *testing.T) {
+	f := newLogFixture(t, store.Options{})
+	f.append(t, orderPlaced("a"))
+
+	_, err := outbox.OpenMirror(t.Context(), f.db, sourceLogID)
+
+	require.ErrorIs(t, err, outbox.ErrMirror)
+	_, err = f.tryAppend(t, orderPlaced("a"))
+	require.NoError(t, err, "the log still works")
+}
+
+func TestLateEventIsInAPageThatIsReadAgain(t *testing.T) {
+	f := newMirrorFixture(t)
+	f.importEvent(t, sourceEvent{position: 1, order: "a", version: 1})
+	f.importEvent(t, sourceEvent{position: 3, order: "a", version: 2})
+	rows, err := f.log.Follow(t.Context(), 0, outbox.Page{})
+	require.NoError(t, err)
+	require.Len(t, rows, 2)
+
+	f.importEvent(t, sourceEvent{position: 2, order: "b", version: 1})
+
+	rows, err = f.log.Follow(t.Context(), 0, outbox.Page{})
+	require.NoError(t, err)
+	require.Len(t, rows, 3)
+}
+
+// The event stays until pruning revisits the positions below the horizon.
 func TestLateEventBehindTheHorizon(t *testing.T) {
-	db, log := openMirror(t)
-	for i := range int64(4) {
-		require.NoError(t, imports(t, db, log, uint64(i+1), from(db, 2*i+1, fmt.Sprint(i), 1)))
+	f := newMirrorFixture(t)
+	for i, position := range []int64{1, 3, 5, 7} {
+		f.importEvent(t, sourceEvent{position: position, order: fmt.Sprint(i), version: 1})
 	}
-	pruneMirror := func(after int64, rows int) error {
-		old, err := log.Extents(t.Context(), after, rows)
+	pruneAfter := func(position int64, count int) {
+		events, err := f.log.Extents(t.Context(), position, count)
 		require.NoError(t, err)
-		return db.Update(t.Context(), func(tx *store.Tx) error { return log.Prune(t.Context(), tx, old, outbox.Needs{NoRelay: true}) })
+		require.NoError(t, f.tryPrune(t, events, outbox.Needs{NoRelay: true}))
 	}
-	require.NoError(t, pruneMirror(0, 2))
-	require.NoError(t, imports(t, db, log, 5, from(db, 2, "late", 1)))
-	require.Equal(t, 3, count(t, log))
-	require.NoError(t, pruneMirror(0, 1))
-	require.NoError(t, pruneMirror(3, 1))
-	require.Equal(t, 1, count(t, log))
+	const horizon = 3
+	pruneAfter(0, 2)
+
+	f.importEvent(t, sourceEvent{position: horizon - 1, order: "late", version: 1})
+	require.Equal(t, []int64{2, 5, 7}, positionsOf(f.readAll(t)))
+
+	pruneAfter(0, 1)
+	pruneAfter(horizon, 1)
+	require.Equal(t, []int64{7}, positionsOf(f.readAll(t)))
 }
 
-func count(t *testing.T, log *outbox.Log) int {
-	rows, err := log.Read(t.Context(), 0, outbox.Page{})
-	require.NoError(t, err)
-	return len(rows)
-}
-
-// TestReaderGetsLateEvents: a reader that is past the position of an event that comes
-// late gets it next, once; one that is not gets it in its place.
+// A reader that has passed the position of a late event gets it next, and once. Other readers get it in order.
 func TestReaderGetsLateEvents(t *testing.T) {
 	t.Parallel()
-	db, log := openMirror(t)
-	seq := uint64(0)
-	come := func(positions ...int64) {
-		for _, p := range positions {
-			seq++
-			require.NoError(t, imports(t, db, log, seq, from(db, p, fmt.Sprint(p%2), p)))
+	f := newMirrorFixture(t)
+	importAt := func(positions ...int64) {
+		for _, position := range positions {
+			f.importEvent(t, sourceEvent{position: position, order: fmt.Sprint(position % 2), version: position})
 		}
 	}
-	come(1, 2, 5)
-	at, before := log.NewReader(0, outbox.Filter{}), log.NewReader(2, outbox.Filter{})
-	odd := log.NewReader(0, outbox.Filter{Aggregate: outbox.Aggregate{Type: "order", ID: "1"}})
-	require.Equal(t, []int64{1, 2, 5}, rest(t, at))
-	require.Equal(t, []int64{1, 5}, rest(t, odd))
-	come(4, 7, 3)
-	require.Equal(t, []int64{4, 3, 7}, rest(t, at))
-	require.Equal(t, []int64{3, 4, 5, 7}, rest(t, before))
-	require.Equal(t, []int64{3, 7}, rest(t, odd))
-	for range 300 { // more than one read returns
-		seq++
-		require.NoError(t, imports(t, db, log, seq, from(db, 1000+int64(seq), "x", int64(seq))))
-	}
-	require.Len(t, rest(t, at), 300)
-	var late []int64
-	for p := range int64(300) {
-		late = append(late, 500+p)
-	}
-	come(late...)
-	require.Equal(t, late, rest(t, at))
-	require.Empty(t, rest(t, at))
+	oddPositions := outbox.Filter{Aggregate: outbox.Aggregate{Type: "order", ID: "1"}}
 
-	// A client comes back, which has followed the log up to position 5 and has got
-	// nothing since. It may get again what came just before it left.
-	require.Equal(t, []int64{4, 3}, rest(t, log.Resume(5, outbox.Filter{}))[:2])
-	require.Contains(t, rest(t, log.Resume(7, outbox.Filter{Aggregate: outbox.Aggregate{Type: "order", ID: "1"}})), int64(3))
-	require.NotContains(t, rest(t, log.NewReader(7, outbox.Filter{})), int64(3))
+	importAt(1, 2, 5)
+	atHead := f.log.NewReader(0, outbox.Filter{})
+	lagging := f.log.NewReader(2, outbox.Filter{})
+	filtered := f.log.NewReader(0, oddPositions)
+	require.Equal(t, []int64{1, 2, 5}, readRemaining(t, atHead))
+	require.Equal(t, []int64{1, 5}, readRemaining(t, filtered))
+
+	importAt(4, 7, 3)
+	require.Equal(t, []int64{4, 3, 7}, readRemaining(t, atHead))
+	require.Equal(t, []int64{3, 4, 5, 7}, readRemaining(t, lagging))
+	require.Equal(t, []int64{3, 7}, readRemaining(t, filtered))
+
+	// More events are late than fit into one page.
+	const many = readerPageRows + 100
+	var late []int64
+	for i := range int64(many) {
+		f.importEvent(t, sourceEvent{position: 1007 + i, order: "x", version: 7 + i})
+		late = append(late, 500+i)
+	}
+	require.Len(t, readRemaining(t, atHead), many)
+	importAt(late...)
+	require.Equal(t, late, readRemaining(t, atHead))
+	require.Empty(t, readRemaining(t, atHead))
+
+	// A client that resumes gets the late events that it may have missed. A new reader does not.
+	require.Equal(t, []int64{4, 3}, readRemaining(t, f.log.Resume(5, outbox.Filter{}))[:2])
+	require.Contains(t, readRemaining(t, f.log.Resume(7, oddPositions)), int64(3))
+	require.NotContains(t, readRemaining(t, f.log.NewReader(7, outbox.Filter{})), int64(3))
 }
 
-// TestOlderMirrorIsLinked: an earlier version left late events out of the histories.
+// Earlier versions left late events out of their aggregate's history. OpenMirror repairs the links.
 func TestOlderMirrorIsLinked(t *testing.T) {
-	db, log := openMirror(t)
-	for i, version := range []int64{1, 5, 3, 2, 4, 6} {
-		require.NoError(t, imports(t, db, log, uint64(i+1), from(db, version, "a", version)))
+	f := newMirrorFixture(t)
+	for _, version := range []int64{1, 5, 3, 2, 4, 6} {
+		f.importEvent(t, sourceEvent{position: version, order: "a", version: version})
 	}
-	want, err := log.Read(t.Context(), 0, outbox.Page{})
+	want := f.readAll(t)
+	f.exec(t, `UPDATE outbox SET previous_position = CASE position WHEN 6 THEN 5 WHEN 5 THEN 1 WHEN 1 THEN 0 ELSE 5 END`)
+
+	_, err := outbox.OpenMirror(t.Context(), f.db, sourceLogID)
+
 	require.NoError(t, err)
-	require.NoError(t, exec(t, db, `UPDATE outbox SET previous_position = CASE position WHEN 6 THEN 5 WHEN 5 THEN 1 WHEN 1 THEN 0 ELSE 5 END`))
-	_, err = outbox.OpenMirror(t.Context(), db, mirrored)
-	require.NoError(t, err)
-	history, err := log.Aggregate(t.Context(), outbox.Aggregate{Type: "order", ID: "a"})
-	require.NoError(t, err)
-	require.Equal(t, want, history)
+	require.Equal(t, want, f.orderHistory(t, "a"))
 }

@@ -5,139 +5,191 @@ import (
 	"testing"
 	"time"
 
-	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
 	"outlog/outbox"
 	"outlog/store"
 )
 
-// TestPruneKeepsWhatIsNeeded: the holder of an event is named, nothing is deleted,
-// and the event before it can go.
+// If an event is still needed, Prune reports its holder and deletes nothing.
 func TestPruneKeepsWhatIsNeeded(t *testing.T) {
 	t.Parallel()
-	const consumer = `INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at) VALUES ('%s', %d, 0, '[]', 0, 0)`
-	const parked = `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
-		SELECT '%s', event_id, position, aggregate_type, aggregate_id, '%s', 0 FROM outbox WHERE position = %d`
-	const relay = `UPDATE outlog_relay SET position = %d, token = 1`
-	publication := func(first, last, seq int64, age time.Duration) string {
-		return fmt.Sprintf(`INSERT INTO outlog_publications VALUES (%d, %d, %d, %d, %d)`, first, last, seq, seq+last-first, time.Now().Add(-age).UnixMicro())
+	const head, pruneThrough = 9, 5
+	consumerAt := func(name string, position int) string {
+		return fmt.Sprintf(`INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at)
+			VALUES ('%s', %d, 0, '[]', 0, 0)`, name, position)
 	}
-	for name, c := range map[string]struct {
-		setup []string
-		held  outbox.Holder // "" in Kind: no holder
-		needs outbox.Needs
+	relayAt := func(position int) string {
+		return fmt.Sprintf(`UPDATE outlog_relay SET position = %d, token = 1`, position)
+	}
+	type publication struct {
+		first, last, firstSeq int64
+		age                   time.Duration
+	}
+
+	for name, tc := range map[string]struct {
+		setup      []string
+		published  []publication
+		needs      outbox.Needs
+		wantHolder outbox.Holder // zero if pruning succeeds
 	}{
-		"no holder":               {},
-		"a consumer's cursor":     {setup: []string{fmt.Sprintf(consumer, "mail", 3), fmt.Sprintf(consumer, "stock", 9)}, held: outbox.Holder{Kind: "consumer", Name: "mail", Position: 3}},
-		"a consumer that is past": {setup: []string{fmt.Sprintf(consumer, "mail", 5)}},
-		"a paused consumer":       {setup: []string{fmt.Sprintf(consumer, "mail", 3), `UPDATE outlog_consumers SET paused = 1`}, held: outbox.Holder{Kind: "consumer", Name: "mail", Position: 3}},
-		"an event that failed":    {setup: []string{fmt.Sprintf(consumer, "mail", 9), fmt.Sprintf(parked, "mail", "retrying", 4)}, held: outbox.Holder{Kind: "parked", Name: "mail", Position: 3}},
-		"a dead one at the relay": {setup: []string{fmt.Sprintf(relay, 9), fmt.Sprintf(parked, "relay", "dead", 5)}, held: outbox.Holder{Kind: "parked", Name: "relay", Position: 4}},
-		"one parked after them":   {setup: []string{fmt.Sprintf(consumer, "mail", 9), fmt.Sprintf(parked, "mail", "blocked", 6)}},
-		"the relay's cursor":      {setup: []string{fmt.Sprintf(relay, 2)}, held: outbox.Holder{Kind: "relay", Name: "main", Position: 2}},
-		"a relay that is not run": {setup: []string{fmt.Sprintf(relay, 2)}, needs: outbox.Needs{NoRelay: true}},
-		"what was just published": {setup: []string{fmt.Sprintf(relay, 9), publication(1, 2, 1, time.Hour), publication(3, 9, 3, time.Second)}, held: outbox.Holder{Kind: "stream", Name: "main", Position: 2}},
-		"what was published":      {setup: []string{fmt.Sprintf(relay, 9), publication(1, 9, 1, 2*time.Minute)}},
-		"a late one":              {setup: []string{fmt.Sprintf(relay, 9), publication(1, 2, 1, time.Hour), publication(4, 9, 3, time.Hour), publication(3, 3, 9, time.Second)}, held: outbox.Holder{Kind: "stream", Name: "main", Position: 2}},
-		"a wrong clock's":         {setup: []string{fmt.Sprintf(relay, 9), publication(1, 5, 1, -1000*time.Hour), publication(6, 9, 6, time.Hour)}},
-		"a wrong clock's, the last": {setup: []string{fmt.Sprintf(relay, 9), publication(1, 9, 1, -1000*time.Hour)},
-			held: outbox.Holder{Kind: "stream", Name: "main", Position: 0}},
+		"no holder": {},
+		"a consumer's cursor": {
+			setup:      []string{consumerAt("mail", 3), consumerAt("stock", head)},
+			wantHolder: outbox.Holder{Kind: "consumer", Name: "mail", Position: 3},
+		},
+		"a consumer that has finished the events": {
+			setup: []string{consumerAt("mail", pruneThrough)},
+		},
+		"a paused consumer": {
+			setup:      []string{consumerAt("mail", 3), `UPDATE outlog_consumers SET paused = 1`},
+			wantHolder: outbox.Holder{Kind: "consumer", Name: "mail", Position: 3},
+		},
+		"a failed event": {
+			setup:      []string{consumerAt("mail", head), parkedAt("mail", "retrying", 4)},
+			wantHolder: outbox.Holder{Kind: "parked", Name: "mail", Position: 3},
+		},
+		"a dead event of the relay": {
+			setup:      []string{relayAt(head), parkedAt("relay", "dead", 5)},
+			wantHolder: outbox.Holder{Kind: "parked", Name: "relay", Position: 4},
+		},
+		"a later parked event": {
+			setup: []string{consumerAt("mail", head), parkedAt("mail", "blocked", pruneThrough+1)},
+		},
+		"the relay's cursor": {
+			setup:      []string{relayAt(2)},
+			wantHolder: outbox.Holder{Kind: "relay", Name: "main", Position: 2},
+		},
+		"a relay that is turned off": {
+			setup: []string{relayAt(2)},
+			needs: outbox.Needs{NoRelay: true},
+		},
+		"a recent publication": {
+			setup: []string{relayAt(head)},
+			published: []publication{
+				{first: 1, last: 2, firstSeq: 1, age: time.Hour},
+				{first: 3, last: head, firstSeq: 3, age: time.Second},
+			},
+			wantHolder: outbox.Holder{Kind: "stream", Name: "main", Position: 2},
+		},
+		"an old publication": {
+			setup:     []string{relayAt(head)},
+			published: []publication{{first: 1, last: head, firstSeq: 1, age: 2 * time.Minute}},
+		},
+		"a recent publication of a late event": {
+			setup: []string{relayAt(head)},
+			published: []publication{
+				{first: 1, last: 2, firstSeq: 1, age: time.Hour},
+				{first: 4, last: head, firstSeq: 3, age: time.Hour},
+				{first: 3, last: 3, firstSeq: 9, age: time.Second},
+			},
+			wantHolder: outbox.Holder{Kind: "stream", Name: "main", Position: 2},
+		},
+		"a future date before an old publication": {
+			setup: []string{relayAt(head)},
+			published: []publication{
+				{first: 1, last: 5, firstSeq: 1, age: -1000 * time.Hour},
+				{first: 6, last: head, firstSeq: 6, age: time.Hour},
+			},
+		},
+		"a future date on the last publication": {
+			setup:      []string{relayAt(head)},
+			published:  []publication{{first: 1, last: head, firstSeq: 1, age: -1000 * time.Hour}},
+			wantHolder: outbox.Holder{Kind: "stream", Name: "main", Position: 0},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			db, log := open(t, store.Options{})
-			for i := range 9 {
-				_, err := add(t, db, log, event(fmt.Sprint(i)))
-				require.NoError(t, err)
+			f := newLogFixture(t, store.Options{})
+			f.appendOrders(t, head)
+			for _, statement := range tc.setup {
+				f.exec(t, statement)
 			}
-			for _, q := range c.setup {
-				require.NoError(t, exec(t, db, q))
+			for _, p := range tc.published {
+				lastSeq, publishedAt := p.firstSeq+p.last-p.first, time.Now().Add(-p.age).UnixMicro()
+				f.exec(t, insertPublications+`(?, ?, ?, ?, ?)`, p.first, p.last, p.firstSeq, lastSeq, publishedAt)
 			}
-			err := tryPrune(t, db, log, 5, c.needs)
-			if c.held.Kind == "" {
+
+			err := f.tryPruneThrough(t, pruneThrough, tc.needs)
+
+			if tc.wantHolder.Kind == "" {
 				require.NoError(t, err)
 				return
 			}
 			var held *outbox.HeldError
 			require.ErrorAs(t, err, &held)
-			require.Equal(t, c.held, held.By)
+			require.Equal(t, tc.wantHolder, held.By)
 			require.NotEmpty(t, err.Error())
-			left, err := log.Extents(t.Context(), 0, 100)
+			require.Len(t, f.readAll(t), head, "nothing may be deleted")
+
+			// The events up to the holder's position can be pruned.
+			require.NoError(t, f.tryPruneThrough(t, tc.wantHolder.Position, tc.needs))
+			horizon, err := f.log.Horizon(t.Context())
 			require.NoError(t, err)
-			require.Len(t, left, 9, "nothing may be deleted")
-			require.NoError(t, tryPrune(t, db, log, c.held.Position, c.needs), "what is before it")
-			horizon, err := log.Horizon(t.Context())
-			require.NoError(t, err)
-			require.Equal(t, c.held.Position, horizon)
+			require.Equal(t, tc.wantHolder.Position, horizon)
 		})
 	}
 }
 
-// TestPruneAcceptsOnlyTheOldestEvents: not events that are gone already, nor any out of the
-// middle.
 func TestPruneAcceptsOnlyTheOldestEvents(t *testing.T) {
-	db, log := open(t, store.Options{})
-	for i := range 6 {
-		_, err := add(t, db, log, event(fmt.Sprint(i)))
-		require.NoError(t, err)
-	}
-	events, err := log.Extents(t.Context(), 0, 10)
+	f := newLogFixture(t, store.Options{})
+	f.appendOrders(t, 6)
+	events, err := f.log.Extents(t.Context(), 0, 10)
 	require.NoError(t, err)
-	take := func(events []outbox.Extent) error {
-		return db.Update(t.Context(), func(tx *store.Tx) error { return log.Prune(t.Context(), tx, events, outbox.Needs{}) })
-	}
-	require.ErrorIs(t, take(events[1:3]), outbox.ErrHorizonMoved)
-	require.NoError(t, take(events[:2]))
-	require.ErrorIs(t, take(events[:2]), outbox.ErrHorizonMoved)
-	require.Error(t, take([]outbox.Extent{events[2], events[4]}), "one between them was not named")
-	require.NoError(t, take(nil))
-	left, err := log.Extents(t.Context(), 0, 10)
+	prune := func(events ...outbox.Extent) error { return f.tryPrune(t, events, outbox.Needs{}) }
+
+	require.ErrorIs(t, prune(events[1], events[2]), outbox.ErrHorizonMoved, "not the oldest")
+	require.NoError(t, prune(events[0], events[1]))
+	require.ErrorIs(t, prune(events[0], events[1]), outbox.ErrHorizonMoved, "already pruned")
+	require.Error(t, prune(events[2], events[4]), "not consecutive")
+	require.NoError(t, prune())
+
+	remaining, err := f.log.Extents(t.Context(), 0, 10)
 	require.NoError(t, err)
-	require.Equal(t, events[2:], left)
+	require.Equal(t, events[2:], remaining)
 }
 
-// TestPrunedIDFromAFastClockIsRefused: a client's clock may be ahead of the log's. When its event
-// is pruned, its id is refused, by Append and by SQL, and no other id is refused because
-// of it.
+// A client's clock may be ahead of the log's. After its event is pruned, that id is refused, but no other.
 func TestPrunedIDFromAFastClockIsRefused(t *testing.T) {
 	now := time.Now()
-	db, log := open(t, store.Options{Now: func() time.Time { return now }})
-	id := func(in time.Duration) string {
-		return ulid.MustNew(ulid.Timestamp(now.Add(in)), ulid.DefaultEntropy()).String()
-	}
-	with := func(id string) outbox.Event {
-		e := event("1")
-		e.ID = id
+	f := newLogFixture(t, store.Options{Now: func() time.Time { return now }})
+	eventAheadBy := func(skew time.Duration) outbox.Event {
+		e := orderPlaced("1")
+		e.ID = newIDAt(now.Add(skew))
 		return e
 	}
-	remembered := func() (n int) {
-		require.NoError(t, db.Reader().QueryRow(`SELECT count(*) FROM outlog_pruned_ids`).Scan(&n))
+	rememberedIDs := func() (n int) {
+		require.NoError(t, f.db.Reader().QueryRow(`SELECT count(*) FROM outlog_pruned_ids`).Scan(&n))
 		return n
 	}
-	own, ahead := with(id(0)), with(id(50*time.Minute))
-	_, err := add(t, db, log, own, ahead)
-	require.NoError(t, err)
-	require.NoError(t, exec(t, db, `INSERT INTO outbox (event_id, aggregate_type, aggregate_id, aggregate_version, previous_position, type, payload, created_at)
-		VALUES (?, 'order', '2', 1, 0, 'Placed', x'', 0), ('not a ULID, but as long as', 'order', '3', 1, 0, 'Placed', x'', 0)`, id(10*365*24*time.Hour)))
-	prune(t, db, log, 4)
-	refused := func(events ...outbox.Event) {
-		for _, e := range events {
-			_, err = add(t, db, log, e)
-			require.ErrorIs(t, err, outbox.ErrEventTooOld)
-			require.ErrorContains(t, exec(t, db, `INSERT INTO outbox_append (event_id, aggregate_type, aggregate_id, type, payload) VALUES (?, 'order', '2', 'Placed', '{}')`, e.ID),
-				"older than the log remembers")
-		}
+	requireTooOld := func(e outbox.Event) {
+		_, err := f.tryAppend(t, e)
+		require.ErrorIs(t, err, outbox.ErrEventTooOld)
+		err = f.tryExec(t, `INSERT INTO outbox_append (event_id, aggregate_type, aggregate_id, type, payload)
+			VALUES (?, 'order', '2', 'Placed', '{}')`, e.ID)
+		require.ErrorContains(t, err, "older than the log remembers")
 	}
-	refused(own, ahead)
-	now = now.Add(time.Second)
-	_, err = add(t, db, log, with(id(0)), with(id(time.Minute)))
-	require.NoError(t, err, "ids of the right time, and of another fast clock")
-	require.Equal(t, 1, remembered())
 
+	onTime, ahead := eventAheadBy(0), eventAheadBy(50*time.Minute)
+	f.append(t, onTime, ahead)
+	f.exec(t, `
+		INSERT INTO outbox (event_id, aggregate_type, aggregate_id, aggregate_version, previous_position,
+			type, payload, created_at)
+		VALUES (?, 'order', '2', 1, 0, 'Placed', x'', 0),
+			('not a ULID, but as long as', 'order', '3', 1, 0, 'Placed', x'', 0)`, newIDAt(now.AddDate(10, 0, 0)))
+	f.pruneThrough(t, f.head(t))
+	requireTooOld(onTime)
+	requireTooOld(ahead)
+
+	// New ids are accepted, from a correct clock and from another fast one.
+	now = now.Add(time.Second)
+	f.append(t, eventAheadBy(0), eventAheadBy(time.Minute))
+	require.Equal(t, 1, rememberedIDs())
+
+	// Once the horizon has passed an id's time, the log needs no record of it.
 	now = now.Add(time.Hour)
-	_, err = add(t, db, log, event("1"))
-	require.NoError(t, err)
-	prune(t, db, log, 7)
-	refused(own, ahead)
-	require.Zero(t, remembered(), "the log remembers nothing of their time")
+	f.append(t, orderPlaced("1"))
+	f.pruneThrough(t, f.head(t))
+	requireTooOld(onTime)
+	requireTooOld(ahead)
+	require.Zero(t, rememberedIDs())
 }

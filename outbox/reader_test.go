@@ -12,128 +12,158 @@ import (
 	"outlog/store"
 )
 
-// rest returns the positions of what a reader has not returned yet.
-func rest(t *testing.T, r *outbox.Reader) (p []int64) {
+// readerPageRows is the most events that one call of Reader.Next returns.
+const readerPageRows = 200
+
+// readRemaining reads up to the head of the log, and returns the positions of the events.
+func readRemaining(t *testing.T, reader *outbox.Reader) (positions []int64) {
 	t.Helper()
-	for more := true; more; {
-		var found []outbox.Record
-		var err error
-		found, more, err = r.Next(t.Context())
+	for {
+		page, more, err := reader.Next(t.Context())
 		require.NoError(t, err)
-		require.LessOrEqual(t, len(found), 200)
-		for _, e := range found {
-			p = append(p, e.Position)
+		require.LessOrEqual(t, len(page), readerPageRows)
+
+		positions = append(positions, positionsOf(page)...)
+		if !more {
+			return positions
 		}
 	}
-	return p
 }
 
-// TestReader: 3000 events, a minute apart, of three aggregates and two types by
-// turns: more than one read looks at.
+func skipPage(t *testing.T, reader *outbox.Reader) error {
+	_, _, err := reader.Next(t.Context())
+	return err
+}
+
+// The events are a minute apart. The one at position p has the aggregate p%3 and the type p%2.
+// The subtests share the log, so those that change it come last.
 func TestReader(t *testing.T) {
 	t.Parallel()
+	const head = 3000 // more than one read scans
 	began := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	now := began
-	db, log := open(t, store.Options{Synchronous: "NORMAL", Now: func() time.Time { return now }})
-	appendSome := func(n int) {
-		for range n {
-			i := int(now.Sub(began)/time.Minute) + 1 // its position
-			_, err := add(t, db, log, outbox.Event{AggregateType: "a", AggregateID: strconv.Itoa(i % 3), Type: fmt.Sprint("T", i%2), Data: 1})
-			require.NoError(t, err)
-			now = now.Add(time.Minute)
+	f := newLogFixture(t, store.Options{Synchronous: "NORMAL", Now: func() time.Time { return now }})
+
+	timeOf := func(position int) time.Time { return began.Add(time.Duration(position-1) * time.Minute) }
+	aggregate := func(id string) outbox.Aggregate { return outbox.Aggregate{Type: "a", ID: id} }
+	everyThird := outbox.Filter{Aggregate: aggregate("1")}
+	appendRange := func(t *testing.T, first, last int) {
+		for p := first; p <= last; p++ {
+			e := outbox.Event{AggregateType: "a", AggregateID: strconv.Itoa(p % 3), Type: fmt.Sprint("T", p%2), Data: 1}
+			if p == head-1 {
+				e.AggregateID = "rare"
+			}
+			now = timeOf(p)
+			f.append(t, e)
 		}
 	}
-	appendSome(2998)
-	_, err := add(t, db, log, outbox.Event{AggregateType: "a", AggregateID: "lone", Type: "T1", Data: 1})
-	require.NoError(t, err)
-	now = now.Add(time.Minute)
-	appendSome(1)
-	for name, c := range map[string]struct {
-		after  int64
-		filter outbox.Filter
-		first  int64 // position
-		step   int64 // from one to the next
+	appendRange(t, 1, head)
+
+	for name, tc := range map[string]struct {
+		after               int64
+		filter              outbox.Filter
+		wantFirst, wantStep int64 // of the positions up to the head
 	}{
-		"all":             {step: 1, first: 1},
-		"after":           {after: 2990, step: 1, first: 2991},
-		"type":            {filter: outbox.Filter{Type: "T0"}, step: 2, first: 2},
-		"since":           {filter: outbox.Filter{Since: began.Add(2990 * time.Minute)}, step: 1, first: 2991},
-		"aggregate":       {filter: outbox.Filter{Aggregate: outbox.Aggregate{Type: "a", ID: "1"}}, step: 3, first: 1},
-		"aggregate after": {after: 4, filter: outbox.Filter{Aggregate: outbox.Aggregate{Type: "a", ID: "1"}}, step: 3, first: 7},
-		"all of them": {after: 1000, filter: outbox.Filter{Type: "T0", Aggregate: outbox.Aggregate{Type: "a", ID: "1"},
-			Since: began.Add(2000 * time.Minute)}, step: 6, first: 2002}, // the first even one above 2000 with remainder 1
-		"nobody": {filter: outbox.Filter{Aggregate: outbox.Aggregate{Type: "a", ID: "4"}}, step: 1, first: 1 << 40},
+		"no filter":                  {wantFirst: 1, wantStep: 1},
+		"after a position":           {after: 2990, wantFirst: 2991, wantStep: 1},
+		"type":                       {filter: outbox.Filter{Type: "T0"}, wantFirst: 2, wantStep: 2},
+		"since":                      {filter: outbox.Filter{Since: timeOf(2991)}, wantFirst: 2991, wantStep: 1},
+		"aggregate":                  {filter: everyThird, wantFirst: 1, wantStep: 3},
+		"aggregate after a position": {after: 4, filter: everyThird, wantFirst: 7, wantStep: 3},
+		"unknown aggregate":          {filter: outbox.Filter{Aggregate: aggregate("4")}, wantFirst: head + 1},
+		"all filters": {
+			after:     1000,
+			filter:    outbox.Filter{Type: "T0", Aggregate: aggregate("1"), Since: timeOf(2001)},
+			wantFirst: 2002,
+			wantStep:  6,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := log.NewReader(c.after, c.filter)
 			var want []int64
-			for p := c.first; p <= 3000; p += c.step {
-				want = append(want, p)
+			for position := tc.wantFirst; position <= head; position += tc.wantStep {
+				want = append(want, position)
 			}
-			require.Equal(t, want, rest(t, r))
-			require.EqualValues(t, 3000, r.Position(), "it has looked at all")
-			require.Empty(t, rest(t, r))
+
+			reader := f.log.NewReader(tc.after, tc.filter)
+
+			require.Equal(t, want, readRemaining(t, reader))
+			require.EqualValues(t, head, reader.Position())
+			require.Empty(t, readRemaining(t, reader))
 		})
 	}
 
-	// An aggregate's events are not looked for in the log.
-	for _, id := range []string{"lone", "nobody"} {
-		r := log.NewReader(1, outbox.Filter{Aggregate: outbox.Aggregate{Type: "a", ID: id}})
-		_, _, err := r.Next(t.Context())
-		require.NoError(t, err)
-		require.EqualValues(t, 3000, r.Position(), id)
-	}
+	t.Run("finds an aggregate without a scan", func(t *testing.T) {
+		for _, id := range []string{"rare", "unknown"} {
+			reader := f.log.NewReader(1, outbox.Filter{Aggregate: aggregate(id)})
 
-	// Nor is the beginning of a time.
-	for since := range 3002 / 7 {
-		since *= 7
-		r := log.NewReader(0, outbox.Filter{Since: began.Add(time.Duration(since) * time.Minute)})
-		found, _, err := r.Next(t.Context())
-		require.NoError(t, err)
-		require.Len(t, found, min(200, max(0, 3000-since)))
-		if since < 3000 {
-			require.EqualValues(t, since+1, found[0].Position)
+			require.NoError(t, skipPage(t, reader))
+
+			require.EqualValues(t, head, reader.Position(), id)
 		}
-	}
+	})
 
-	// It goes on with what is appended.
-	one := log.NewReader(0, outbox.Filter{Aggregate: outbox.Aggregate{Type: "a", ID: "1"}})
-	require.Len(t, rest(t, one), 1000)
-	appendSome(6)
-	require.Equal(t, []int64{3001, 3004}, rest(t, one))
+	t.Run("finds a time without a scan", func(t *testing.T) {
+		for first := 1; first <= head; first += 7 {
+			page, _, err := f.log.NewReader(0, outbox.Filter{Since: timeOf(first)}).Next(t.Context())
 
-	// A reader that pruning has overtaken gets an error; one that starts at the oldest
-	// event does not.
-	slow, begin := log.NewReader(2, outbox.Filter{}), log.NewReader(0, outbox.Filter{})
-	history := log.NewReader(0, outbox.Filter{Aggregate: outbox.Aggregate{Type: "a", ID: "1"}})
-	_, _, err = history.Next(t.Context()) // positions up to 598
-	require.NoError(t, err)
-	require.NoError(t, tryPrune(t, db, log, 1000, outbox.Needs{NoRelay: true}))
-	_, _, err = slow.Next(t.Context())
-	require.ErrorIs(t, err, outbox.ErrPruned)
-	require.ErrorContains(t, err, "below the prune horizon: 2; the log begins after position 1000")
-	_, _, err = log.NewReader(999, outbox.Filter{}).Next(t.Context())
-	require.ErrorIs(t, err, outbox.ErrPruned)
-	require.Len(t, rest(t, log.NewReader(1000, outbox.Filter{})), 2006)
-	_, _, err = history.Next(t.Context())
-	require.ErrorIs(t, err, outbox.ErrPruned)
-	require.Len(t, rest(t, begin), 2006)
-	require.NoError(t, tryPrune(t, db, log, 3006, outbox.Needs{NoRelay: true}))
-	_, _, err = slow.Next(t.Context())
-	require.ErrorIs(t, err, outbox.ErrPruned, "also when the log is empty")
-	require.Empty(t, rest(t, log.NewReader(3006, outbox.Filter{})))
-	require.Empty(t, rest(t, log.NewReader(0, outbox.Filter{Aggregate: outbox.Aggregate{Type: "a", ID: "1"}})))
+			require.NoError(t, err)
+			require.Len(t, page, min(readerPageRows, head-first+1))
+			require.EqualValues(t, first, page[0].Position)
+		}
+	})
+
+	t.Run("continues with new events", func(t *testing.T) {
+		reader := f.log.NewReader(0, everyThird)
+		require.Len(t, readRemaining(t, reader), head/3)
+
+		appendRange(t, head+1, head+6)
+
+		require.Equal(t, []int64{head + 1, head + 4}, readRemaining(t, reader))
+	})
+
+	overtaken := f.log.NewReader(2, outbox.Filter{})
+
+	t.Run("fails only if pruning has overtaken it", func(t *testing.T) {
+		const horizon = 1000
+		fromOldest := f.log.NewReader(0, outbox.Filter{})
+		filtered := f.log.NewReader(0, everyThird)
+		require.NoError(t, skipPage(t, filtered)) // up to position 598
+
+		require.NoError(t, f.tryPruneThrough(t, horizon, outbox.Needs{NoRelay: true}))
+
+		err := skipPage(t, overtaken)
+		require.ErrorIs(t, err, outbox.ErrPruned)
+		require.ErrorContains(t, err, "below the prune horizon: 2; the log begins after position 1000")
+		require.ErrorIs(t, skipPage(t, f.log.NewReader(horizon-1, outbox.Filter{})), outbox.ErrPruned)
+		require.ErrorIs(t, skipPage(t, filtered), outbox.ErrPruned)
+
+		remaining := int(f.head(t)) - horizon
+		require.Len(t, readRemaining(t, f.log.NewReader(horizon, outbox.Filter{})), remaining)
+		require.Len(t, readRemaining(t, fromOldest), remaining)
+	})
+
+	t.Run("knows the horizon of an empty log", func(t *testing.T) {
+		horizon := f.head(t)
+
+		require.NoError(t, f.tryPruneThrough(t, horizon, outbox.Needs{NoRelay: true}))
+
+		require.ErrorIs(t, skipPage(t, overtaken), outbox.ErrPruned)
+		require.Empty(t, readRemaining(t, f.log.NewReader(horizon, outbox.Filter{})))
+		require.Empty(t, readRemaining(t, f.log.NewReader(0, everyThird)))
+	})
 }
 
-// TestReaderRefusesACursorBeyondTheHead: the log was restored from a backup, and a client comes back
-// with a position that the log has never reached.
+// After a restore from a backup, a client may return with a position that the log has never reached.
 func TestReaderRefusesACursorBeyondTheHead(t *testing.T) {
-	db, log := open(t, store.Options{})
-	_, err := add(t, db, log, event("1"), event("2"))
-	require.NoError(t, err)
-	require.Empty(t, rest(t, log.NewReader(2, outbox.Filter{})))
-	for _, r := range []*outbox.Reader{log.NewReader(3, outbox.Filter{}), log.Resume(3, outbox.Filter{Type: "Placed"})} {
-		_, _, err = r.Next(t.Context())
+	f := newLogFixture(t, store.Options{})
+	f.append(t, orderPlaced("1"), orderPlaced("2"))
+	require.Empty(t, readRemaining(t, f.log.NewReader(2, outbox.Filter{})))
+
+	for _, reader := range []*outbox.Reader{
+		f.log.NewReader(3, outbox.Filter{}),
+		f.log.Resume(3, outbox.Filter{Type: "Placed"}),
+	} {
+		err := skipPage(t, reader)
 		require.ErrorIs(t, err, outbox.ErrPruned)
 		require.ErrorContains(t, err, "the log ends at position 2 and has never reached 3")
 	}

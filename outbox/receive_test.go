@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
@@ -13,72 +12,89 @@ import (
 	"outlog/store"
 )
 
-func received(aggregate string, at time.Time) outbox.Received {
-	e := event(aggregate)
-	e.ID = ulid.MustNew(ulid.Timestamp(at), ulid.DefaultEntropy()).String()
+func receivedEvent(aggregate string, at time.Time) outbox.Received {
+	e := orderPlaced(aggregate)
+	e.ID = newIDAt(at)
 	return outbox.Received{Event: e, CreatedAt: at}
 }
 
-func receive(t *testing.T, db *store.DB, log *outbox.Log, events ...outbox.Received) (out []outbox.Receipt, err error) {
-	err = db.Update(t.Context(), func(tx *store.Tx) error {
-		out = nil
+func (f *logFixture) tryReceive(t *testing.T, events ...outbox.Received) (receipts []outbox.Receipt, err error) {
+	err = f.db.Update(t.Context(), func(tx *store.Tx) error {
 		for _, e := range events {
-			r, err := log.Receive(t.Context(), tx, e)
+			receipt, err := f.log.Receive(t.Context(), tx, e)
 			if err != nil {
 				return err
 			}
-			out = append(out, r)
+			receipts = append(receipts, receipt)
 		}
 		return nil
 	})
-	return out, err
+	return receipts, err
 }
 
-// TestReceiveAcceptsAnyTimestamp: a source may have been away for weeks, and its clock may be
-// anywhere. Its events get versions of this log, which keeps its own time.
+// A source may have been offline for weeks, or have a wrong clock. The log assigns its own version and time.
 func TestReceiveAcceptsAnyTimestamp(t *testing.T) {
-	db, log := open(t, store.Options{})
-	_, err := add(t, db, log, event("a"))
-	require.NoError(t, err)
-	prune(t, db, log, 1)
-	for i, at := range []time.Time{time.Now().Add(-30 * 24 * time.Hour), time.UnixMilli(0), time.Date(2080, 1, 2, 3, 4, 5, 6000, time.UTC)} {
-		e := received("a", at)
-		out, err := receive(t, db, log, e)
-		require.NoError(t, err)
-		require.Equal(t, []outbox.Receipt{{Appended: outbox.Appended{ID: e.ID, Position: int64(i) + 2, Version: int64(i) + 2}}}, out)
-		r, err := log.Get(t.Context(), e.ID)
-		require.NoError(t, err)
-		require.WithinDuration(t, time.Now(), r.CreatedAt, testkit.Limit)
-		headers, err := r.Headers()
-		require.NoError(t, err)
-		require.Equal(t, map[string]string{outbox.OccurredAt: at.UTC().Format(time.RFC3339Nano)}, headers)
+	f := newLogFixture(t, store.Options{})
+	f.append(t, orderPlaced("a"))
+	f.pruneThrough(t, 1)
+	next := int64(1) // both position and version
+
+	for name, occurredAt := range map[string]time.Time{
+		"a month ago": time.Now().Add(-30 * 24 * time.Hour),
+		"the epoch":   time.UnixMilli(0),
+		"the future":  time.Date(2080, 1, 2, 3, 4, 5, 6000, time.UTC),
+	} {
+		t.Run(name, func(t *testing.T) {
+			e := receivedEvent("a", occurredAt)
+			next++
+
+			receipts, err := f.tryReceive(t, e)
+
+			require.NoError(t, err)
+			want := outbox.Appended{ID: e.ID, Position: next, Version: next}
+			require.Equal(t, []outbox.Receipt{{Appended: want}}, receipts)
+
+			record := f.get(t, e.ID)
+			require.WithinDuration(t, time.Now(), record.CreatedAt, testkit.Limit)
+			wantHeaders := map[string]string{outbox.OccurredAt: occurredAt.UTC().Format(time.RFC3339Nano)}
+			require.Equal(t, wantHeaders, headersOf(t, record))
+		})
 	}
 }
 
-// TestReceiveSkipsDuplicates: what is here already is passed over, and the rest is appended.
 func TestReceiveSkipsDuplicates(t *testing.T) {
-	db, log := open(t, store.Options{})
-	first, second, other := received("a", time.Now()), received("b", time.Now()), received("a", time.Now())
-	_, err := receive(t, db, log, first)
+	f := newLogFixture(t, store.Options{})
+	stored := receivedEvent("a", time.Now())
+	fresh := receivedEvent("b", time.Now())
+	conflicting := receivedEvent("a", time.Now())
+	conflicting.ID = stored.ID
+	conflicting.Payload = []byte(`"other"`)
+	_, err := f.tryReceive(t, stored)
 	require.NoError(t, err)
-	other.ID = first.ID
-	other.Payload = []byte(`"other"`)
-	out, err := receive(t, db, log, first, other, second, second)
+
+	receipts, err := f.tryReceive(t, stored, conflicting, fresh, fresh)
+
 	require.NoError(t, err)
-	var got []any
-	for _, r := range out {
-		got = append(got, r.Position, r.Known, r.Differs)
+	for i, want := range []struct {
+		name           string
+		position       int64
+		known, differs bool
+	}{
+		{name: "stored", position: 1, known: true},
+		{name: "conflicting", position: 1, known: true, differs: true},
+		{name: "fresh", position: 2},
+		{name: "fresh again", position: 2, known: true},
+	} {
+		require.Equal(t, want.position, receipts[i].Position, want.name)
+		require.Equal(t, want.known, receipts[i].Known, want.name)
+		require.Equal(t, want.differs, receipts[i].Differs, want.name)
 	}
-	require.Equal(t, []any{int64(1), true, false, int64(1), true, true, int64(2), false, false, int64(2), true, false}, got)
-	head, err := log.Head(t.Context())
-	require.NoError(t, err)
-	require.EqualValues(t, 2, head)
+	require.EqualValues(t, 2, f.head(t))
 }
 
-// TestReceiveRefusesWhatAppendDoes, and an event without an id, which could not be
-// known again.
+// Receive also requires an id, without which it could not recognize a duplicate.
 func TestReceiveRefusesWhatAppendDoes(t *testing.T) {
-	db, log := open(t, store.Options{})
+	f := newLogFixture(t, store.Options{})
 	for name, change := range map[string]func(*outbox.Received){
 		"no id":       func(e *outbox.Received) { e.ID = "" },
 		"no ULID":     func(e *outbox.Received) { e.ID = "42" },
@@ -89,21 +105,29 @@ func TestReceiveRefusesWhatAppendDoes(t *testing.T) {
 		"wrong order": func(e *outbox.Received) { e.Version = 7 },
 	} {
 		t.Run(name, func(t *testing.T) {
-			e := received("a", time.Now())
+			e := receivedEvent("a", time.Now())
 			change(&e)
-			_, err := receive(t, db, log, e)
+
+			_, err := f.tryReceive(t, e)
+
 			require.Error(t, err)
 		})
 	}
-	_, err := log.Receive(t.Context(), db.Reader(), received("a", time.Now()))
-	require.ErrorIs(t, err, outbox.ErrTx)
+
+	t.Run("no transaction", func(t *testing.T) {
+		_, err := f.log.Receive(t.Context(), f.db.Reader(), receivedEvent("a", time.Now()))
+
+		require.ErrorIs(t, err, outbox.ErrTx)
+	})
 }
 
-// TestOriginHeadersAreExemptFromLimits: an event that its source could append can be received.
+// An event that its source could append can be received.
 func TestOriginHeadersAreExemptFromLimits(t *testing.T) {
-	db, log := open(t, store.Options{})
-	e := received("a", time.Now())
+	f := newLogFixture(t, store.Options{})
+	e := receivedEvent("a", time.Now())
 	e.Headers = map[string]string{"k": strings.Repeat("x", outbox.MaxHeaderBytes-len(`{"k":""}`))}
-	_, err := receive(t, db, log, e)
+
+	_, err := f.tryReceive(t, e)
+
 	require.NoError(t, err)
 }

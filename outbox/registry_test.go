@@ -16,60 +16,75 @@ import (
 const paidSchema = `{"type": "object", "required": ["sum"], "additionalProperties": false,
 	"properties": {"sum": {"type": "object", "properties": {"cents/all": {"type": "integer"}}}}}`
 
-func registry(t testing.TB, schemas ...outbox.Schema) *outbox.Registry {
+func newRegistry(t testing.TB, schemas ...outbox.Schema) *outbox.Registry {
 	r, err := outbox.NewRegistry(schemas...)
 	require.NoError(t, err)
 	return r
 }
 
-// TestAppendChecksTheSchema: a payload that is not as its version's schema says
-// is refused with the field, and the caller's transaction goes on.
+// All events share one transaction, which must stay usable after each refusal.
 func TestAppendChecksTheSchema(t *testing.T) {
-	db, log := open(t, store.Options{})
-	log.Use(registry(t, outbox.Schema{Type: "Paid", Version: 2, JSONSchema: paidSchema}))
-	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
-		appendOf := func(e outbox.Event) error {
+	const registeredVersion, otherTypesVersion = 2, 9
+	f := newLogFixture(t, store.Options{})
+	f.log.Use(newRegistry(t, outbox.Schema{Type: "Paid", Version: registeredVersion, JSONSchema: paidSchema}))
+	validPayload := []byte(`{"sum": {}}`)
+	violations := map[string]struct{ payload, wantField string }{
+		"missing field": {payload: `{}`, wantField: "/sum"},
+		"unknown field": {payload: `{"sum": {}, "note": 1}`, wantField: "/note"},
+		"wrong type":    {payload: `{"sum": 3}`, wantField: "/sum"},
+		"nested field":  {payload: `{"sum": {"cents/all": "three"}}`, wantField: "/sum/cents~1all"},
+		"no object":     {payload: `[]`, wantField: ""},
+
+		// Validating these numbers would block all writers, or end the process.
+		"huge exponent": {payload: `{"sum": {"cents/all": 1e1000001}}`, wantField: "/sum/cents~1all"},
+		"tiny exponent": {payload: `[1, 1E-99999999999999999999]`, wantField: "/1"},
+		"many digits":   {payload: `[` + strings.Repeat("7", 500) + `]`, wantField: "/0"},
+	}
+
+	require.NoError(t, f.db.Update(t.Context(), func(tx *store.Tx) error {
+		tryAppend := func(e outbox.Event) error {
 			e.AggregateType, e.AggregateID = "order", "o"
-			_, err := log.Append(t.Context(), tx, e)
+			_, err := f.log.Append(t.Context(), tx, e)
 			return err
 		}
-		for payload, field := range map[string]string{
-			`{}`:                              "/sum",
-			`{"sum": {}, "note": 1}`:          "/note",
-			`{"sum": 3}`:                      "/sum",
-			`{"sum": {"cents/all": "three"}}`: "/sum/cents~1all",
-			`[]`:                              "",
-			// Payloads that would hold up all writers, or end the process.
-			`{"sum": {"cents/all": 1e1000001}}`:  "/sum/cents~1all",
-			`[1, 1E-99999999999999999999]`:       "/1",
-			`[` + strings.Repeat("7", 500) + `]`: "/0",
-		} {
-			err := appendOf(outbox.Event{Type: "Paid", Payload: []byte(payload)})
-			wrong, ok := errors.AsType[*outbox.SchemaError](err)
-			require.True(t, ok, "%s: %v", payload, err)
-			require.ErrorIs(t, err, outbox.ErrInvalidEvent)
-			require.Equal(t, [3]any{"Paid", 2, field}, [3]any{wrong.Type, wrong.Version, wrong.Field}, payload)
-			require.NotEmpty(t, wrong.Reason)
+
+		for name, tc := range violations {
+			err := tryAppend(outbox.Event{Type: "Paid", Payload: []byte(tc.payload)})
+
+			var schemaErr *outbox.SchemaError
+			require.ErrorAs(t, err, &schemaErr, name)
+			require.ErrorIs(t, err, outbox.ErrInvalidEvent, name)
+			require.Equal(t, "Paid", schemaErr.Type, name)
+			require.Equal(t, registeredVersion, schemaErr.Version, name)
+			require.Equal(t, tc.wantField, schemaErr.Field, name)
+			require.NotEmpty(t, schemaErr.Reason, name)
 		}
-		require.ErrorContains(t, appendOf(outbox.Event{Type: "Paid", ContentType: "text/plain", Payload: []byte(`{"sum": {}}`)}), "is not JSON")
-		for _, v := range []int{1, 3} {
-			require.ErrorIs(t, appendOf(outbox.Event{Type: "Paid", SchemaVersion: v, Payload: []byte(`{"sum": {}}`)}), outbox.ErrUnknownVersion)
+
+		err := tryAppend(outbox.Event{Type: "Paid", ContentType: "text/plain", Payload: validPayload})
+		require.ErrorContains(t, err, "is not JSON")
+
+		for _, version := range []int{registeredVersion - 1, registeredVersion + 1} {
+			err := tryAppend(outbox.Event{Type: "Paid", SchemaVersion: version, Payload: validPayload})
+			require.ErrorIs(t, err, outbox.ErrUnknownVersion)
 		}
-		require.NoError(t, appendOf(outbox.Event{Type: "Other", SchemaVersion: 9, Payload: []byte(`[]`)}), "the type is not registered")
-		return appendOf(outbox.Event{Type: "Paid", Payload: []byte(`{"sum": {"cents/all": 3e+308}}`)})
+
+		err = tryAppend(outbox.Event{Type: "Other", SchemaVersion: otherTypesVersion, Payload: []byte(`[]`)})
+		require.NoError(t, err, "an unregistered type is not checked")
+
+		return tryAppend(outbox.Event{Type: "Paid", Payload: []byte(`{"sum": {"cents/all": 3e+308}}`)})
 	}))
-	list, err := log.Read(t.Context(), 0, outbox.Page{})
-	require.NoError(t, err)
-	require.Equal(t, []int{9, 2}, []int{list[0].SchemaVersion, list[1].SchemaVersion}, "0 is the newest registered version")
-	require.Len(t, list, 2)
+
+	rows := f.readAll(t)
+	require.Len(t, rows, 2)
+	require.Equal(t, otherTypesVersion, rows[0].SchemaVersion)
+	require.Equal(t, registeredVersion, rows[1].SchemaVersion, "the default is the newest registered version")
 }
 
-// TestUpcastLeadsThroughTheChain: from each version to the newest, past one
-// without an upcaster, and the record stays as it was.
-func TestUpcastLeadsThroughTheChain(t *testing.T) {
+// Version 2 splits the name, version 3 has no upcaster, and version 4 replaces braces with brackets.
+func TestUpcast(t *testing.T) {
 	type v1 struct{ Name string }
 	type v2 struct{ First, Last string }
-	r := registry(t,
+	schemas := newRegistry(t,
 		outbox.Schema{Type: "Joined", Version: 4, Upcast: func(p []byte) ([]byte, error) {
 			p[0] = '[' // it may change what it is given
 			return append(append([]byte(`[`), p[1:len(p)-1]...), ']'), nil
@@ -83,40 +98,60 @@ func TestUpcastLeadsThroughTheChain(t *testing.T) {
 			return v2{First: o.Name[:1], Last: o.Name[1:]}, nil
 		})},
 	)
-	for from, payload := range map[int]string{1: `{"Name":"ab"}`, 3: `{"First":"a","Last":"b"}`} {
-		e := outbox.Record{Type: "Joined", SchemaVersion: from, Payload: []byte(payload)}
-		up, err := r.Upcast(&e)
-		require.NoError(t, err)
-		require.Equal(t, `["First":"a","Last":"b"]`, string(up.Payload))
-		require.Equal(t, 4, up.SchemaVersion)
-		require.Equal(t, payload, string(e.Payload))
+
+	for version, payload := range map[int]string{1: `{"Name":"ab"}`, 3: `{"First":"a","Last":"b"}`} {
+		t.Run(fmt.Sprint("reaches the newest version from ", version), func(t *testing.T) {
+			original := outbox.Record{Type: "Joined", SchemaVersion: version, Payload: []byte(payload)}
+
+			got, err := schemas.Upcast(&original)
+
+			require.NoError(t, err)
+			require.Equal(t, `["First":"a","Last":"b"]`, string(got.Payload))
+			require.Equal(t, 4, got.SchemaVersion)
+			require.Equal(t, payload, string(original.Payload), "the original is not touched")
+		})
 	}
-	_, err := r.Upcast(&outbox.Record{Type: "Joined", SchemaVersion: 1, Payload: []byte(`{}`)})
-	require.ErrorContains(t, err, "cannot upcast")
-	_, err = r.Upcast(&outbox.Record{Type: "Joined", SchemaVersion: 5})
-	require.ErrorIs(t, err, outbox.ErrUnknownVersion)
-	up, err := r.Upcast(&outbox.Record{Type: "Left", SchemaVersion: 5})
-	require.NoError(t, err)
-	require.Equal(t, 5, up.SchemaVersion)
+
+	t.Run("returns the error of an upcaster", func(t *testing.T) {
+		_, err := schemas.Upcast(&outbox.Record{Type: "Joined", SchemaVersion: 1, Payload: []byte(`{}`)})
+
+		require.ErrorContains(t, err, "cannot upcast")
+	})
+
+	t.Run("refuses an unknown version", func(t *testing.T) {
+		_, err := schemas.Upcast(&outbox.Record{Type: "Joined", SchemaVersion: 5})
+
+		require.ErrorIs(t, err, outbox.ErrUnknownVersion)
+	})
+
+	t.Run("ignores an unregistered type", func(t *testing.T) {
+		got, err := schemas.Upcast(&outbox.Record{Type: "Left", SchemaVersion: 5})
+
+		require.NoError(t, err)
+		require.Equal(t, 5, got.SchemaVersion)
+	})
 }
 
-// TestAppendedAgainInANewerVersion: an event that the log holds in an older version
-// is found by a program that writes a newer one, if it says the same there.
+// An event in a newer schema version is a repeat if it equals the stored event after upcasting.
 func TestAppendedAgainInANewerVersion(t *testing.T) {
-	db, log := open(t, store.Options{})
-	schemas := []outbox.Schema{{Type: "Paid", Version: 1}, {Type: "Paid", Version: 2}, {Type: "Paid", Version: 3, Upcast: func(p []byte) ([]byte, error) {
-		return fmt.Appendf(nil, `{"sum":%s}`, p), nil
-	}}}
-	e := outbox.Event{ID: db.NewID(), AggregateType: "order", AggregateID: "o", Type: "Paid"}
-	for i, payload := range []string{`7`, `7`, `{"sum":7}`} {
-		log.Use(registry(t, schemas[:i+1]...))
-		e.Payload = []byte(payload)
-		out, err := add(t, db, log, e)
-		require.NoError(t, err)
-		require.EqualValues(t, 1, out[0].Position)
+	f := newLogFixture(t, store.Options{})
+	wrapInSum := func(payload []byte) ([]byte, error) { return fmt.Appendf(nil, `{"sum":%s}`, payload), nil }
+	schemas := []outbox.Schema{
+		{Type: "Paid", Version: 1},
+		{Type: "Paid", Version: 2},
+		{Type: "Paid", Version: 3, Upcast: wrapInSum},
 	}
+	e := outbox.Event{ID: f.db.NewID(), AggregateType: "order", AggregateID: "o", Type: "Paid"}
+
+	for i, payload := range []string{`7`, `7`, `{"sum":7}`} {
+		f.log.Use(newRegistry(t, schemas[:i+1]...))
+		e.Payload = []byte(payload)
+		appended := f.append(t, e)
+		require.EqualValues(t, 1, appended[0].Position)
+	}
+
 	e.Payload = []byte(`{"sum":8}`)
-	_, err := add(t, db, log, e)
+	_, err := f.tryAppend(t, e)
 	require.ErrorIs(t, err, outbox.ErrEventConflict)
 }
 
@@ -130,8 +165,11 @@ func TestNewRegistryRefuses(t *testing.T) {
 		"no schema": {{Type: "A", Version: 1, JSONSchema: `{"type": "number or so"}`}},
 		"elsewhere": {{Type: "A", Version: 1, JSONSchema: `{"$ref": "file:///etc/schema.json"}`}},
 	} {
-		_, err := outbox.NewRegistry(schemas...)
-		require.ErrorIs(t, err, outbox.ErrInvalidSchema, name)
+		t.Run(name, func(t *testing.T) {
+			_, err := outbox.NewRegistry(schemas...)
+
+			require.ErrorIs(t, err, outbox.ErrInvalidSchema)
+		})
 	}
 }
 

@@ -19,10 +19,12 @@ func TestStoredHashes(t *testing.T) {
 		RawHeaders:    "{}",
 	}
 
-	assert.Equal(t, "819bea8fba85dba483089b5b07a3bfe64112a841bc2d5d974f147d279f17494a", fmt.Sprintf("%x", hashContent(record)))
+	assert.Equal(t, "819bea8fba85dba483089b5b07a3bfe64112a841bc2d5d974f147d279f17494a",
+		fmt.Sprintf("%x", hashContent(record)))
 
 	record.RawHeaders = `{"user":"anna","occurred_at":"2026-01-01T00:00:00Z","not_before":"2026-02-01T00:00:00Z",` +
 		`"outlog_supersedes":"2026-01-01T00:00:00Z","source_event_id":"7","source_row":"7",` +
 		`"traceparent":"00-1-2-01","tracestate":"a=b"}`
-	assert.Equal(t, "5dbb301c15887bccee5c616cd669e71e810c50f06b99876a36fa539278c0f107", fmt.Sprintf("%x", hashContent(record)))
+	assert.Equal(t, "5dbb301c15887bccee5c616cd669e71e810c50f06b99876a36fa539278c0f107",
+		fmt.Sprintf("%x", hashContent(record)))
 }

@@ -17,17 +17,19 @@ import (
 	"outlog/store"
 )
 
-func supersededPositions(t *testing.T, db *store.DB) []int {
+func (f *logFixture) supersededPositions(t *testing.T) []int {
 	scan := func(rows *sql.Rows, position *int) error { return rows.Scan(position) }
-	positions, err := store.All(t.Context(), db.Reader(), scan, `SELECT position FROM outlog_superseded ORDER BY 1`)
+	positions, err := store.All(t.Context(), f.db.Reader(), scan, `SELECT position FROM outlog_superseded ORDER BY 1`)
 	require.NoError(t, err)
 	return positions
 }
 
 func TestSupersedingFollowsItsDefinition(t *testing.T) {
-	db, _ := open(t, store.Options{Synchronous: "NORMAL"})
-	want := appendRandomReminders(t, db)
-	require.ElementsMatch(t, want, supersededPositions(t, db))
+	f := newLogFixture(t, store.Options{Synchronous: "NORMAL"})
+
+	want := f.appendRandomReminders(t)
+
+	require.ElementsMatch(t, want, f.supersededPositions(t))
 }
 
 func TestMigrationFindsSupersededEvents(t *testing.T) {
@@ -39,19 +41,17 @@ func TestMigrationFindsSupersededEvents(t *testing.T) {
 	migration, err := os.ReadFile("../store/migrations/00012_superseded.sql")
 	require.NoError(t, err)
 
-	db, _ := open(t, store.Options{Synchronous: "NORMAL"})
-	want := appendRandomReminders(t, db)
-	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
-		_, err := tx.ExecContext(t.Context(), undoMigration+string(migration))
-		return err
-	}))
+	f := newLogFixture(t, store.Options{Synchronous: "NORMAL"})
+	want := f.appendRandomReminders(t)
 
-	require.ElementsMatch(t, want, supersededPositions(t, db))
+	f.exec(t, undoMigration+string(migration))
+
+	require.ElementsMatch(t, want, f.supersededPositions(t))
 }
 
 // appendRandomReminders uses writers whose clocks and zones disagree. It returns the positions
 // that the manual's definition calls superseded.
-func appendRandomReminders(t *testing.T, db *store.DB) (want []int) {
+func (f *logFixture) appendRandomReminders(t *testing.T) (want []int) {
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	header := func(ms int) string {
 		if ms < 0 {
@@ -61,12 +61,12 @@ func appendRandomReminders(t *testing.T, db *store.DB) (want []int) {
 		return fmt.Sprintf("%q", time.UnixMilli(1_800_000_000_000+int64(ms)).In(zone).Format(time.RFC3339Nano))
 	}
 
-	type event struct{ aggregate, notBefore, supersedes int }
+	type event struct{ aggregate, notBefore, supersedes int } // times in ms; negative if the header is null
 	var events []event
 	for range 120 {
-		e := event{random.IntN(12), random.IntN(15) - 5, random.IntN(25) - 15}
+		e := event{aggregate: random.IntN(12), notBefore: random.IntN(15) - 5, supersedes: random.IntN(25) - 15}
 		headers := fmt.Sprintf(`{"not_before":%s,"outlog_supersedes":%s}`, header(e.notBefore), header(e.supersedes))
-		require.NoError(t, sqlEvent{aggregate: e.aggregate, headers: headers}.insert(t, db))
+		require.NoError(t, f.tryAppendBySQL(t, sqlEvent{aggregate: e.aggregate, headers: headers}))
 		events = append(events, e)
 	}
 
@@ -83,31 +83,38 @@ func appendRandomReminders(t *testing.T, db *store.DB) (want []int) {
 }
 
 func TestSupersedingCrossesAPrunedLink(t *testing.T) {
-	db, _ := open(t, store.Options{Synchronous: "NORMAL"})
-	require.NoError(t, sqlEvent{aggregate: 1, headers: `{"not_before":"2030-01-01T00:00:00Z"}`}.insert(t, db))
-	require.NoError(t, sqlEvent{aggregate: 1}.insert(t, db))
-	require.NoError(t, exec(t, db, `
-		INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
-		SELECT 'relay', event_id, position, aggregate_type, aggregate_id, 'delayed', 0 FROM outbox WHERE position = 1;
-		UPDATE outlog_meta SET pruned_through = 2;
-		DELETE FROM outbox WHERE position = 2`))
+	f := newLogFixture(t, store.Options{Synchronous: "NORMAL"})
+	require.NoError(t, f.tryAppendBySQL(t, sqlEvent{aggregate: 1, headers: `{"not_before":"2030-01-01T00:00:00Z"}`}))
+	require.NoError(t, f.tryAppendBySQL(t, sqlEvent{aggregate: 1}))
+	f.exec(t, parkedAt("relay", "delayed", 1))
+	f.exec(t, `UPDATE outlog_meta SET pruned_through = 2; DELETE FROM outbox WHERE position = 2`)
 
-	require.NoError(t, sqlEvent{aggregate: 1, headers: `{"outlog_supersedes":"2029-01-01T00:00:00.000Z"}`}.insert(t, db))
-	require.Equal(t, []int{1}, supersededPositions(t, db))
+	superseding := sqlEvent{aggregate: 1, headers: `{"outlog_supersedes":"2029-01-01T00:00:00.000Z"}`}
+	require.NoError(t, f.tryAppendBySQL(t, superseding))
+
+	require.Equal(t, []int{1}, f.supersededPositions(t))
 }
 
 func TestAppendChecksSupersedes(t *testing.T) {
-	db, log := open(t, store.Options{Synchronous: "NORMAL"})
-	event := outbox.Event{ID: ulid.Make().String(), AggregateType: "a", AggregateID: "1", Type: "T", Data: 1, Supersedes: true}
+	f := newLogFixture(t, store.Options{Synchronous: "NORMAL"})
+	event := outbox.Event{
+		ID:            ulid.Make().String(),
+		AggregateType: "a",
+		AggregateID:   "1",
+		Type:          "T",
+		Data:          1,
+		Supersedes:    true,
+	}
 	appendEvent := func() error {
-		return db.Update(t.Context(), func(tx *store.Tx) error {
-			_, err := log.Append(t.Context(), tx, event)
+		return f.db.Update(t.Context(), func(tx *store.Tx) error {
+			_, err := f.log.Append(t.Context(), tx, event)
 			return err
 		})
 	}
 
 	require.NoError(t, appendEvent())
 	require.NoError(t, appendEvent(), "a repeat has a later time")
+
 	event.Supersedes = false
 	require.ErrorIs(t, appendEvent(), outbox.ErrEventConflict)
 

@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 	"go.opentelemetry.io/otel/codes"
 	sdk "go.opentelemetry.io/otel/sdk/trace"
@@ -23,197 +21,234 @@ import (
 // traceparent is the header of the nth span of the nth trace.
 func traceparent(n int) string { return fmt.Sprintf("00-%032x-%016x-01", n, n) }
 
-// under is a context in that span.
-func under(ctx context.Context, n int) context.Context {
+// withSpan returns a context in the span of traceparent(n).
+func withSpan(ctx context.Context, n int) context.Context {
 	return trace.ContextWithSpanContext(ctx, observe.ParseTraceparent(traceparent(n)))
 }
 
-// addUnder appends under ctx, and returns the event as it was stored.
-func addUnder(ctx context.Context, t testing.TB, db *store.DB, log *outbox.Log, e outbox.Event) (outbox.Record, error) {
-	var out []outbox.Appended
-	if err := db.Update(ctx, func(tx *store.Tx) (err error) {
-		out, err = log.Append(ctx, tx, e)
-		return err
-	}); err != nil {
-		return outbox.Record{}, err
-	}
-	r, err := log.Get(ctx, out[0].ID)
+// appendAndGet appends with ctx, and returns the event as it was stored.
+func (f *logFixture) appendAndGet(ctx context.Context, t *testing.T, e outbox.Event) outbox.Record {
+	t.Helper()
+	appended, err := f.tryAppendContext(ctx, e)
 	require.NoError(t, err)
-	return r, nil
+	return f.get(t, appended[0].ID)
 }
 
-// TestAppendKeepsTrace: an event belongs to the trace it is appended in, unless
-// it says otherwise, and what a consumer appends to that of its handler, or else
-// of its input.
 func TestAppendKeepsTrace(t *testing.T) {
-	db, log := open(t, store.Options{Synchronous: "NORMAL"})
-	stored := func(ctx context.Context, headers map[string]string) string {
-		e := event("1")
+	f := newLogFixture(t, store.Options{Synchronous: "NORMAL"})
+	storedHeaders := func(ctx context.Context, t *testing.T, headers map[string]string) string {
+		e := orderPlaced("1")
 		e.Headers = headers
-		r, err := addUnder(ctx, t, db, log, e)
-		require.NoError(t, err)
-		return r.RawHeaders
+		return f.appendAndGet(ctx, t, e).RawHeaders
 	}
-	own := map[string]string{"a": "b"}
-	require.Equal(t, `{}`, stored(t.Context(), nil))
-	require.Equal(t, `{"traceparent":"`+traceparent(1)+`"}`, stored(under(t.Context(), 1), nil))
-	require.Equal(t, `{"a":"b","traceparent":"`+traceparent(1)+`"}`, stored(under(t.Context(), 1), own))
-	require.Equal(t, map[string]string{"a": "b"}, own)
-	require.Equal(t, `{"traceparent":"own"}`, stored(under(t.Context(), 1), map[string]string{"traceparent": "own"}))
+	handlerContext := func(inputHeaders string) context.Context {
+		input := newInput()
+		input.RawHeaders = inputHeaders
+		return outbox.WithInput(t.Context(), "billing", &input)
+	}
+	const callerSpan, inputSpan, handlerSpan = 1, 2, 3
+	member := func(span int) string { return `"traceparent":"` + traceparent(span) + `"` }
+	tracedCaller := withSpan(t.Context(), callerSpan)
+	tracedInput := "{" + member(inputSpan) + "}"
+	explicit := map[string]string{"traceparent": "own"}
 
-	apply := func(inputHeaders string) context.Context {
-		in := outbox.Record{EventID: ulid.Make().String(), CreatedAt: time.Now(), RawHeaders: inputHeaders}
-		return outbox.WithInput(t.Context(), "billing", &in)
-	}
-	const traced = `"traceparent":"%s"`
-	of2 := `{"traceparent":"` + traceparent(2) + `"}`
-	require.Contains(t, stored(apply(of2), nil), fmt.Sprintf(traced, traceparent(2)))
-	require.Contains(t, stored(under(apply(of2), 3), nil), fmt.Sprintf(traced, traceparent(3)))
-	require.Contains(t, stored(under(apply(of2), 3), map[string]string{"traceparent": "own"}), fmt.Sprintf(traced, "own"))
-	for _, none := range []string{"{}", `{"traceparent":"own"}`, `{"traceparent":7}`} {
-		require.NotContains(t, stored(apply(none), nil), "traceparent")
-	}
+	t.Run("adds nothing without a trace", func(t *testing.T) {
+		require.Equal(t, `{}`, storedHeaders(t.Context(), t, nil))
+	})
+
+	t.Run("stores the caller's span", func(t *testing.T) {
+		require.Equal(t, "{"+member(callerSpan)+"}", storedHeaders(tracedCaller, t, nil))
+	})
+
+	t.Run("keeps other headers and the caller's map", func(t *testing.T) {
+		headers := map[string]string{"a": "b"}
+
+		require.Equal(t, `{"a":"b",`+member(callerSpan)+"}", storedHeaders(tracedCaller, t, headers))
+		require.Equal(t, map[string]string{"a": "b"}, headers)
+	})
+
+	t.Run("prefers an explicit header to the caller's span", func(t *testing.T) {
+		require.Equal(t, `{"traceparent":"own"}`, storedHeaders(tracedCaller, t, explicit))
+	})
+
+	t.Run("inherits the input's span", func(t *testing.T) {
+		require.Contains(t, storedHeaders(handlerContext(tracedInput), t, nil), member(inputSpan))
+	})
+
+	t.Run("prefers the handler's span to the input's", func(t *testing.T) {
+		ctx := withSpan(handlerContext(tracedInput), handlerSpan)
+
+		require.Contains(t, storedHeaders(ctx, t, nil), member(handlerSpan))
+	})
+
+	t.Run("prefers an explicit header to the handler's span", func(t *testing.T) {
+		ctx := withSpan(handlerContext(tracedInput), handlerSpan)
+
+		require.Contains(t, storedHeaders(ctx, t, explicit), `"traceparent":"own"`)
+	})
+
+	t.Run("inherits no missing or invalid span", func(t *testing.T) {
+		for _, inputHeaders := range []string{"{}", `{"traceparent":"own"}`, `{"traceparent":7}`} {
+			require.NotContains(t, storedHeaders(handlerContext(inputHeaders), t, nil), "traceparent")
+		}
+	})
 }
 
-// TestRetryInAnotherTrace: the same event appended again is the same.
-func TestRetryInAnotherTrace(t *testing.T) {
-	db, log := open(t, store.Options{Synchronous: "NORMAL"})
-	e := event("1")
-	e.ID, e.Headers = db.NewID(), map[string]string{"a": "b"}
-	first, err := addUnder(under(t.Context(), 1), t, db, log, e)
-	require.NoError(t, err)
-	for _, ctx := range []context.Context{t.Context(), under(t.Context(), 2)} {
-		again, err := addUnder(ctx, t, db, log, e)
-		require.NoError(t, err)
-		require.Equal(t, first, again)
-	}
+func TestRetryInAnotherTraceIsARepeat(t *testing.T) {
+	f := newLogFixture(t, store.Options{Synchronous: "NORMAL"})
+	e := orderPlaced("1")
+	e.ID, e.Headers = f.db.NewID(), map[string]string{"a": "b"}
+	first := f.appendAndGet(withSpan(t.Context(), 1), t, e)
+
+	require.Equal(t, first, f.appendAndGet(t.Context(), t, e), "without a trace")
+	require.Equal(t, first, f.appendAndGet(withSpan(t.Context(), 2), t, e), "in another trace")
+
 	e.Headers = map[string]string{"a": "b", "traceparent": "own"}
-	again, err := addUnder(t.Context(), t, db, log, e)
-	require.NoError(t, err)
-	require.Equal(t, first, again)
+	require.Equal(t, first, f.appendAndGet(t.Context(), t, e), "with an explicit header")
+
 	e.Headers = map[string]string{"a": "c"}
-	_, err = addUnder(under(t.Context(), 1), t, db, log, e)
-	require.ErrorIs(t, err, outbox.ErrEventConflict)
+	_, err := f.tryAppendContext(withSpan(t.Context(), 1), e)
+	require.ErrorIs(t, err, outbox.ErrEventConflict, "other headers must still match")
 }
 
-// TestTraceIsNotCounted: no event is too large because it is traced.
-func TestTraceIsNotCounted(t *testing.T) {
-	db, log := open(t, store.Options{Synchronous: "NORMAL"})
-	for name, fill := range map[string]func(e *outbox.Event, more int){
-		"payload": func(e *outbox.Event, more int) {
-			e.Payload = []byte(`"` + strings.Repeat("x", outbox.MaxEventBytes-len(`""{}`)+more) + `"`)
+func TestTraceDoesNotCountTowardsSizeLimits(t *testing.T) {
+	f := newLogFixture(t, store.Options{Synchronous: "NORMAL"})
+
+	for name, exceedLimitBy := range map[string]func(e *outbox.Event, excess int){
+		"payload": func(e *outbox.Event, excess int) {
+			e.Payload = []byte(`"` + strings.Repeat("x", outbox.MaxEventBytes-len(`""{}`)+excess) + `"`)
 		},
-		"headers": func(e *outbox.Event, more int) {
-			e.Headers = map[string]string{"a": strings.Repeat("x", outbox.MaxHeaderBytes-len(`{"a":""}`)+more)}
+		"headers": func(e *outbox.Event, excess int) {
+			e.Headers = map[string]string{"a": strings.Repeat("x", outbox.MaxHeaderBytes-len(`{"a":""}`)+excess)}
 		},
 	} {
-		for _, ctx := range []context.Context{t.Context(), under(t.Context(), 1)} {
-			e := event(name)
-			fill(&e, 0)
-			_, err := addUnder(ctx, t, db, log, e)
-			require.NoError(t, err, name)
-			fill(&e, 1)
-			_, err = addUnder(ctx, t, db, log, e)
-			var invalid *outbox.InvalidEventError
-			require.ErrorAs(t, err, &invalid, name)
+		for tracing, ctx := range map[string]context.Context{"untraced": t.Context(), "traced": withSpan(t.Context(), 1)} {
+			t.Run(name+"/"+tracing, func(t *testing.T) {
+				e := orderPlaced(name)
+				exceedLimitBy(&e, 0)
+				f.appendAndGet(ctx, t, e)
+
+				exceedLimitBy(&e, 1)
+				_, err := f.tryAppendContext(ctx, e)
+
+				var invalid *outbox.InvalidEventError
+				require.ErrorAs(t, err, &invalid)
+			})
 		}
 	}
 }
 
-// TestAppendSpan: one for each call that is part of a trace; its events are its
-// children.
 func TestAppendSpan(t *testing.T) {
-	db, log := open(t, store.Options{Synchronous: "NORMAL"})
-	kept := tracetest.NewInMemoryExporter()
-	log.Trace(sdk.NewTracerProvider(sdk.WithSyncer(kept)))
-	_, err := addUnder(t.Context(), t, db, log, event("1"))
-	require.NoError(t, err)
-	require.Empty(t, kept.GetSpans(), "a trace is not begun")
+	f := newLogFixture(t, store.Options{Synchronous: "NORMAL"})
+	traced := withSpan(t.Context(), 1)
+	recordSpans := func() *tracetest.InMemoryExporter {
+		exporter := tracetest.NewInMemoryExporter()
+		f.log.Trace(sdk.NewTracerProvider(sdk.WithSyncer(exporter)))
+		return exporter
+	}
 
-	r, err := addUnder(under(t.Context(), 1), t, db, log, event("1"))
-	require.NoError(t, err)
-	spans := kept.GetSpans()
-	require.Len(t, spans, 1)
-	require.Equal(t, "append Placed", spans[0].Name)
-	require.Equal(t, trace.SpanKindProducer, spans[0].SpanKind)
-	require.Equal(t, observe.ParseTraceparent(traceparent(1)), spans[0].Parent)
-	require.Equal(t, spans[0].SpanContext.SpanID(), observe.RemoteSpan(r.RawHeaders).SpanID())
-	require.Contains(t, spans[0].Attributes, observe.Position.Int64(r.Position))
+	t.Run("begins no trace", func(t *testing.T) {
+		exporter := recordSpans()
 
-	kept.Reset()
-	bad := event("1")
-	bad.Type = ""
-	ctx := under(t.Context(), 1)
-	require.Error(t, db.Update(ctx, func(tx *store.Tx) error {
-		_, err := log.Append(ctx, tx, event("2"), event("3"))
-		require.NoError(t, err)
-		_, err = log.Append(ctx, tx, bad)
-		return err
-	}))
-	spans = kept.GetSpans()
-	require.Len(t, spans, 2)
-	require.Equal(t, "append", spans[0].Name)
-	require.Equal(t, codes.Unset, spans[0].Status.Code)
-	require.Equal(t, codes.Error, spans[1].Status.Code)
+		f.append(t, orderPlaced("1"))
+
+		require.Empty(t, exporter.GetSpans())
+	})
+
+	t.Run("links the caller to the event", func(t *testing.T) {
+		exporter := recordSpans()
+
+		record := f.appendAndGet(traced, t, orderPlaced("1"))
+
+		spans := exporter.GetSpans()
+		require.Len(t, spans, 1)
+		require.Equal(t, "append Placed", spans[0].Name)
+		require.Equal(t, trace.SpanKindProducer, spans[0].SpanKind)
+		require.Equal(t, observe.ParseTraceparent(traceparent(1)), spans[0].Parent)
+		require.Equal(t, spans[0].SpanContext.SpanID(), observe.RemoteSpan(record.RawHeaders).SpanID())
+		require.Contains(t, spans[0].Attributes, observe.Position.Int64(record.Position))
+	})
+
+	t.Run("covers one call, and has its status", func(t *testing.T) {
+		exporter := recordSpans()
+		invalid := orderPlaced("1")
+		invalid.Type = ""
+
+		require.Error(t, f.db.Update(traced, func(tx *store.Tx) error {
+			_, err := f.log.Append(traced, tx, orderPlaced("2"), orderPlaced("3"))
+			require.NoError(t, err)
+			_, err = f.log.Append(traced, tx, invalid)
+			return err
+		}))
+
+		spans := exporter.GetSpans()
+		require.Len(t, spans, 2)
+		require.Equal(t, "append", spans[0].Name)
+		require.Equal(t, codes.Unset, spans[0].Status.Code)
+		require.Equal(t, codes.Error, spans[1].Status.Code)
+	})
 }
 
-// whatTracingCosts are the ways to append without a trace, and with one.
-var whatTracingCosts = []struct {
+type tracingMode struct {
 	name     string
 	provider trace.TracerProvider
-	traced   bool
-}{
-	{"off", nil, false},
-	{"does nothing", noop.NewTracerProvider(), false},
-	{"on, not of a trace", sdk.NewTracerProvider(), false},
-	{"off, of a trace", nil, true},
-	{"on, of a trace", sdk.NewTracerProvider(), true},
+	traced   bool // whether the caller has a span
 }
 
-// TestUntracedAppendAllocatesNoMore compares them with tracing off.
+var tracingModes = []tracingMode{
+	{name: "no tracer, untraced call"},
+	{name: "no-op tracer, untraced call", provider: noop.NewTracerProvider()},
+	{name: "tracer, untraced call", provider: sdk.NewTracerProvider()},
+	{name: "no tracer, traced call", traced: true},
+	{name: "tracer, traced call", provider: sdk.NewTracerProvider(), traced: true},
+}
+
 func TestUntracedAppendAllocatesNoMore(t *testing.T) {
-	db, log := open(t, store.Options{Synchronous: "NORMAL"})
-	for range 300 { // from then on every position and version needs memory
-		_, err := add(t, db, log, event("1"))
-		require.NoError(t, err)
+	f := newLogFixture(t, store.Options{Synchronous: "NORMAL"})
+	for range 300 { // past the small integers that Go boxes without an allocation
+		f.append(t, orderPlaced("1"))
 	}
-	allocs := map[bool][]float64{}
-	for _, way := range whatTracingCosts {
-		log.Trace(way.provider)
+	allocsPerAppend := func(mode tracingMode) (allocs float64) {
+		f.log.Trace(mode.provider)
 		ctx := t.Context()
-		if way.traced {
-			ctx = under(ctx, 1)
+		if mode.traced {
+			ctx = withSpan(ctx, 1)
 		}
-		require.NoError(t, db.Update(ctx, func(tx *store.Tx) error {
-			allocs[way.traced] = append(allocs[way.traced], testing.AllocsPerRun(200, func() {
-				_, err := log.Append(ctx, tx, event("1"))
+		require.NoError(t, f.db.Update(ctx, func(tx *store.Tx) error {
+			allocs = testing.AllocsPerRun(200, func() {
+				_, err := f.log.Append(ctx, tx, orderPlaced("1"))
 				require.NoError(t, err)
-			}))
+			})
 			return nil
 		}))
+		return allocs
 	}
-	for _, n := range allocs[false] {
-		require.InDelta(t, allocs[false][0], n, 1)
-	}
-	for _, n := range allocs[true] { // the test sees what there is to see
-		require.Greater(t, n, allocs[false][0]+4)
+
+	baseline := allocsPerAppend(tracingModes[0])
+
+	for _, mode := range tracingModes[1:] {
+		if mode.traced {
+			require.Greater(t, allocsPerAppend(mode), baseline+4, "%s: the cost of tracing is measurable", mode.name)
+		} else {
+			require.InDelta(t, baseline, allocsPerAppend(mode), 1, mode.name)
+		}
 	}
 }
 
-// BenchmarkAppendTraced compares their times.
 func BenchmarkAppendTraced(b *testing.B) {
-	for _, way := range whatTracingCosts {
-		b.Run(way.name, func(b *testing.B) {
-			db, log := open(b, store.Options{Synchronous: "NORMAL"})
-			log.Trace(way.provider)
+	for _, mode := range tracingModes {
+		b.Run(mode.name, func(b *testing.B) {
+			f := newLogFixture(b, store.Options{Synchronous: "NORMAL"})
+			f.log.Trace(mode.provider)
 			ctx := b.Context()
-			if way.traced {
-				ctx = under(ctx, 1)
+			if mode.traced {
+				ctx = withSpan(ctx, 1)
 			}
+
 			b.ReportAllocs()
-			require.NoError(b, db.Update(ctx, func(tx *store.Tx) error {
+			require.NoError(b, f.db.Update(ctx, func(tx *store.Tx) error {
 				for b.Loop() {
-					if _, err := log.Append(ctx, tx, event("1")); err != nil {
+					if _, err := f.log.Append(ctx, tx, orderPlaced("1")); err != nil {
 						return err
 					}
 				}
