@@ -2,6 +2,7 @@ package store_test
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -15,6 +16,7 @@ import (
 // runGroupOfFour lets four callers insert the ids from firstID on. The third then runs failingQuery.
 // Each callback must run once, and be stored exactly if its Update succeeds.
 func runGroupOfFour(t *testing.T, db *store.DB, firstID int, failingQuery string) (errs [4]error) {
+	const failingCaller = 2
 	var runs [4]int
 	var txs [4]*store.Tx
 	var wg sync.WaitGroup
@@ -25,7 +27,7 @@ func runGroupOfFour(t *testing.T, db *store.DB, firstID int, failingQuery string
 				runs[i]++
 				txs[i] = tx
 				<-grouped
-				if err := insert(tx, firstID+i); err != nil || i != 2 {
+				if err := insertRow(tx, firstID+i); err != nil || i != failingCaller {
 					return err
 				}
 				_, err := tx.ExecContext(t.Context(), failingQuery)
@@ -38,9 +40,9 @@ func runGroupOfFour(t *testing.T, db *store.DB, firstID int, failingQuery string
 	wg.Wait()
 
 	require.Equal(t, [4]int{1, 1, 1, 1}, runs)
-	require.Error(t, errs[2])
+	require.Error(t, errs[failingCaller])
 	for i, err := range errs {
-		require.Equal(t, err == nil, stored(t, db)[firstID+i])
+		require.Equal(t, err == nil, slices.Contains(storedIDs(t, db), firstID+i))
 		require.Equal(t, err != nil, txs[i].Undone())
 	}
 	return errs
@@ -51,16 +53,16 @@ func TestFailureLeavesTheGroupAlone(t *testing.T) {
 		"constraint":   `CREATE TABLE u (id UNIQUE)`,
 		"deferred key": `CREATE TABLE u (id REFERENCES t DEFERRABLE INITIALLY DEFERRED)`,
 		"on conflict":  `CREATE TABLE u (id UNIQUE on conflict /* all */ rollback)`,
-		"raise":        `CREATE TABLE u (id); CREATE TRIGGER no_u AFTER INSERT ON u BEGIN SELECT RAISE (ROLLBACK, 'no'); END`,
+		"raise": `CREATE TABLE u (id);
+			CREATE TRIGGER no_u AFTER INSERT ON u BEGIN SELECT RAISE (ROLLBACK, 'no'); END`,
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				db := open(t, store.Options{})
+				db := openWithTable(t, store.Options{})
 				runGroupOfFour(t, db, 10, `SELECT missing`) // The writer now knows the old schema.
 				pool := db.OpenSQL()
 				defer pool.Close()
-				_, err := pool.Exec(schema)
-				require.NoError(t, err)
+				mustExec(t, pool, schema)
 
 				syncsBefore := db.Stats().Groups.Count
 				errs := runGroupOfFour(t, db, 20, `INSERT INTO u VALUES (-1), (-1)`)
@@ -74,7 +76,8 @@ func TestFailureLeavesTheGroupAlone(t *testing.T) {
 func TestFirstOrRollbackFailsItsGroup(t *testing.T) {
 	const query = `INSERT OR ROLLBACK INTO t (id) VALUES (1), (1)`
 	synctest.Test(t, func(t *testing.T) {
-		db := open(t, store.Options{})
+		db := openWithTable(t, store.Options{})
+
 		errs := runGroupOfFour(t, db, 10, query)
 		require.ErrorIs(t, errs[0], store.ErrTxAborted)
 		require.ErrorIs(t, errs[0], store.ErrUnavailable)
@@ -88,9 +91,11 @@ func TestFirstOrRollbackFailsItsGroup(t *testing.T) {
 
 func TestFullDatabaseFailsTheGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db := open(t, store.Options{})
+		db := openWithTable(t, store.Options{})
 		require.NoError(t, store.SetMaxPages(db, "100"))
+
 		errs := runGroupOfFour(t, db, 10, `INSERT INTO t (id, v) VALUES (1, '`+strings.Repeat("x", 1<<20)+`')`)
+
 		require.True(t, store.IsFull(errs[0]), "%v", errs[0])
 		require.NoError(t, errs[3])
 	})

@@ -11,26 +11,27 @@ import (
 	"outlog/store"
 )
 
-// TestPageCacheStaysWithinItsLimit works on a table that is larger than the page cache, and
-// measures the memory that the cache has taken.
+// residentMiB returns the memory that the process uses, or skips the test.
+func residentMiB(t *testing.T) float64 {
+	footprint, ok := platform.FootprintOf(os.Getpid())
+	if !ok {
+		t.Skip("this system does not report the memory of a process")
+	}
+	return float64(footprint.RSS) / (1 << 20)
+}
+
 func TestPageCacheStaysWithinItsLimit(t *testing.T) {
 	testkit.OnlyWhole(t)
-	const mib = 1 << 20
-	resident := func() int64 {
-		f, ok := platform.FootprintOf(os.Getpid())
-		if !ok {
-			t.Skip("this system does not say what a process takes")
-		}
-		return f.RSS
-	}
-	db := open(t, store.Options{CacheMiB: 32})
-	before := resident()
-	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
-		_, err := tx.ExecContext(t.Context(), `CREATE TABLE large AS WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 60000)
-			SELECT i, zeroblob(1000) AS b FROM n`)
-		return err
-	}))
-	taken := resident() - before
-	require.Greater(t, taken, int64(24*mib), "the cache is used")
-	require.Less(t, taken, int64(40*mib))
+	const cacheMiB, toleranceMiB = 32.0, 8.0
+	const create60MBTable = `
+		CREATE TABLE large AS WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 60000)
+		SELECT i, zeroblob(1000) AS b FROM n`
+	db := openWithTable(t, store.Options{CacheMiB: cacheMiB})
+	before := residentMiB(t)
+
+	require.NoError(t, execInUpdate(t, db, create60MBTable))
+
+	growth := residentMiB(t) - before
+	require.Greater(t, growth, cacheMiB-toleranceMiB, "the cache is used")
+	require.Less(t, growth, cacheMiB+toleranceMiB)
 }

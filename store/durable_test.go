@@ -6,7 +6,6 @@ import (
 	"database/sql"
 	"errors"
 	"os"
-	"path/filepath"
 	"runtime"
 	"sync/atomic"
 	"syscall"
@@ -20,331 +19,386 @@ import (
 	"outlog/store"
 )
 
-// disk is one whose syncs take as long as the test likes. It must be used in a
-// bubble.
-type disk struct {
-	slow  atomic.Bool
-	syncs atomic.Int64
-	reply chan error // what a slow sync returns
+// fakeDisk counts syncs. In a synctest bubble, it can also block them.
+type fakeDisk struct {
+	blocking atomic.Bool // whether a sync waits for finishSync
+	syncs    atomic.Int64
+	results  chan error
 }
 
-func newDisk() *disk { return &disk{reply: make(chan error)} }
+func newFakeDisk() *fakeDisk { return &fakeDisk{results: make(chan error)} }
 
-func (d *disk) sync() error {
-	d.syncs.Add(1)
-	if d.slow.Load() {
-		return <-d.reply
+func (disk *fakeDisk) sync() error {
+	disk.syncs.Add(1)
+	if disk.blocking.Load() {
+		return <-disk.results
 	}
 	return nil
 }
 
-// openDisk opens a store on d, and forgets the syncs it took.
-func openDisk(t *testing.T, o store.Options, d *disk) *store.DB {
-	o.Failpoint = failpoint.At(failpoint.StoreSync, 0, d.sync)
-	db := open(t, o)
-	d.syncs.Store(0)
+// finishSync lets the blocked sync return result, and waits for the effects.
+func (disk *fakeDisk) finishSync(result error) {
+	disk.results <- result
+	synctest.Wait()
+}
+
+// openOnFakeDisk opens a store whose syncs go to disk. The syncs of Open are not counted.
+func openOnFakeDisk(t *testing.T, opts store.Options, disk *fakeDisk) *store.DB {
+	opts.Failpoint = failpoint.At(failpoint.StoreSync, 0, disk.sync)
+	db := openWithTable(t, opts)
+	disk.syncs.Store(0)
 	return db
 }
 
-// outcome is that of a goroutine.
-type outcome struct {
-	err  error
-	over bool
+// asyncCall is a call that runs in its own goroutine.
+type asyncCall struct {
+	err      error
+	returned bool
 }
 
-// begin runs fn on a goroutine, and waits until it can do no more.
-func begin(fn func() error) *outcome {
-	var o outcome
-	go func() { o.err, o.over = fn(), true }()
+// startCall runs fn in a goroutine, and waits until it returns or blocks.
+func startCall(fn func() error) *asyncCall {
+	var call asyncCall
+	go func() { call.err, call.returned = fn(), true }()
 	synctest.Wait()
-	return &o
+	return &call
 }
 
-// appends is a callback that stores a row and appends an event.
-func appends(id int) func(*store.Tx) error {
-	return func(tx *store.Tx) error {
-		tx.Appended(int64(id))
-		return insert(tx, id)
+func requireSucceeded(t *testing.T, calls ...*asyncCall) {
+	t.Helper()
+	for i, call := range calls {
+		require.True(t, call.returned, "call %d is blocked", i)
+		require.NoError(t, call.err, "call %d", i)
 	}
 }
 
-// TestOnlyLazyCallersProceedDuringASync checks what can proceed while a group is synced.
+func requireBlocked(t *testing.T, calls ...*asyncCall) {
+	t.Helper()
+	for i, call := range calls {
+		require.False(t, call.returned, "call %d has returned", i)
+	}
+}
+
+// appending returns a callback that inserts a row, and reports an event at the position id.
+func appending(id int) func(*store.Tx) error {
+	return func(tx *store.Tx) error {
+		tx.Appended(int64(id))
+		return insertRow(tx, id)
+	}
+}
+
 func TestOnlyLazyCallersProceedDuringASync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDisk()
-		db := openDisk(t, store.Options{}, d)
-		d.slow.Store(true)
-		update := func(id int) *outcome {
-			return begin(func() error { return db.Update(t.Context(), appends(id)) })
+		disk := newFakeDisk()
+		db := openOnFakeDisk(t, store.Options{}, disk)
+		disk.blocking.Store(true)
+		update := func(id int) *asyncCall {
+			return startCall(func() error { return db.Update(t.Context(), appending(id)) })
 		}
+
 		first := update(1)
-		require.Equal(t, map[int]bool{1: true}, stored(t, db), "it is committed")
+		require.Equal(t, []int{1}, storedIDs(t, db), "it is committed")
 		second, third := update(2), update(3)
-		lazy := begin(func() error { return db.UpdateLazy(t.Context(), func(tx *store.Tx) error { return insert(tx, 4) }) })
-		durable := begin(func() error { return db.Durable(1) })
-		settle := begin(func() error { db.Settle(); return nil })
+		lazy := startCall(func() error { return db.UpdateLazy(t.Context(), inserting(4)) })
+		durable := startCall(func() error { return db.Durable(1) })
+		settle := startCall(func() error {
+			db.Settle()
+			return nil
+		})
 
-		require.Equal(t, outcome{over: true}, *lazy)
-		for _, o := range []*outcome{first, second, third, durable, settle} {
-			require.False(t, o.over)
-		}
-		require.Equal(t, map[int]bool{1: true, 4: true}, stored(t, db), "no caller acts on data that is not synced")
-		require.EqualValues(t, 1, d.syncs.Load())
+		requireSucceeded(t, lazy)
+		requireBlocked(t, first, second, third, durable, settle)
+		require.Equal(t, []int{1, 4}, storedIDs(t, db), "no caller acts on data that is not synced")
+		require.EqualValues(t, 1, disk.syncs.Load())
 
-		d.reply <- nil
-		synctest.Wait()
-		for _, o := range []*outcome{first, durable, settle} {
-			require.Equal(t, outcome{over: true}, *o)
-		}
-		require.Equal(t, map[int]bool{1: true, 2: true, 3: true, 4: true}, stored(t, db))
-		require.False(t, second.over || third.over)
-		d.reply <- nil
-		synctest.Wait()
-		for _, o := range []*outcome{second, third} {
-			require.Equal(t, outcome{over: true}, *o)
-		}
-		require.EqualValues(t, 2, d.syncs.Load(), "one for both")
+		disk.finishSync(nil)
+		requireSucceeded(t, first, durable, settle)
+		require.Equal(t, []int{1, 2, 3, 4}, storedIDs(t, db))
+		requireBlocked(t, second, third)
+
+		disk.finishSync(nil)
+		requireSucceeded(t, second, third)
+		require.EqualValues(t, 2, disk.syncs.Load(), "the second and the third caller share a sync")
 	})
 }
 
 func TestCloseWaitsForTheDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDisk()
-		db, err := store.Open(t.Context(), store.Options{Failpoint: failpoint.At(failpoint.StoreSync, 0, d.sync), Path: filepath.Join(t.TempDir(), "outlog.db")})
-		require.NoError(t, err)
-		d.slow.Store(true)
-		update := begin(func() error { return db.Update(t.Context(), func(*store.Tx) error { return nil }) })
-		closed := begin(db.Close)
-		require.False(t, update.over || closed.over)
-		d.reply <- nil
-		synctest.Wait()
-		require.Equal(t, outcome{over: true}, *update)
-		require.Equal(t, outcome{over: true}, *closed)
+		disk := newFakeDisk()
+		db := mustOpen(t, store.Options{Failpoint: failpoint.At(failpoint.StoreSync, 0, disk.sync)})
+		disk.blocking.Store(true)
+
+		update := startCall(func() error { return db.Update(t.Context(), doNothing) })
+		closed := startCall(db.Close)
+		requireBlocked(t, update, closed)
+
+		disk.finishSync(nil)
+		requireSucceeded(t, update)
+		requireSucceeded(t, closed)
 	})
 }
 
-// TestSyncs counts syncs: one for each group that a caller waits for, covering all
-// earlier commits, and one for what came after it.
+// Each Update costs a sync with FULL, and none with NORMAL. Durable syncs only if no such sync has
+// covered its position.
 func TestSyncs(t *testing.T) {
-	for _, tc := range []struct {
-		synchronous                           string
-		update, lazy, known, durable, covered int64
-	}{{"FULL", 1, 1, 1, 2, 3}, {"NORMAL", 0, 0, 1, 2, 3}} {
-		t.Run(tc.synchronous, func(t *testing.T) {
-			d := newDisk()
-			db := openDisk(t, store.Options{Synchronous: tc.synchronous}, d)
-			require.NoError(t, db.Update(t.Context(), appends(1)))
-			require.Equal(t, tc.update, d.syncs.Load())
-			require.NoError(t, db.UpdateLazy(t.Context(), appends(2)))
-			require.Equal(t, tc.lazy, d.syncs.Load())
+	for synchronous, syncsPerUpdate := range map[string]int64{"FULL": 1, "NORMAL": 0} {
+		t.Run(synchronous, func(t *testing.T) {
+			disk := newFakeDisk()
+			db := openOnFakeDisk(t, store.Options{Synchronous: synchronous}, disk)
+
+			require.NoError(t, db.Update(t.Context(), appending(1)))
+			require.Equal(t, syncsPerUpdate, disk.syncs.Load())
+
+			require.NoError(t, db.UpdateLazy(t.Context(), appending(2)))
+			require.Equal(t, syncsPerUpdate, disk.syncs.Load(), "a lazy commit is not synced")
+
 			require.NoError(t, db.Durable(1))
-			require.Equal(t, tc.known, d.syncs.Load())
+			require.EqualValues(t, 1, disk.syncs.Load(), "position 1 is synced once")
+
 			require.NoError(t, db.Durable(2))
-			require.Equal(t, tc.durable, d.syncs.Load())
-			require.NoError(t, db.UpdateLazy(t.Context(), appends(3)))
-			require.NoError(t, db.Update(t.Context(), appends(4)))
+			require.EqualValues(t, 2, disk.syncs.Load(), "the lazy commit needs its own sync")
+
+			require.NoError(t, db.UpdateLazy(t.Context(), appending(3)))
+			require.NoError(t, db.Update(t.Context(), appending(4)))
 			require.NoError(t, db.Durable(3))
-			require.Equal(t, tc.covered, d.syncs.Load())
+			require.EqualValues(t, 3, disk.syncs.Load(), "one sync covers both commits")
 		})
 	}
 }
 
-// TestReusedPositionIsNotDurable: what a callback has appended and undone by a savepoint of
-// its own is not durable when its position comes again.
+// A callback appends an event and rolls back to its own savepoint. The next event at that position
+// still needs a sync.
 func TestReusedPositionIsNotDurable(t *testing.T) {
-	d := newDisk()
-	db := openDisk(t, store.Options{}, d)
+	disk := newFakeDisk()
+	db := openOnFakeDisk(t, store.Options{}, disk)
 	for range 2 { // the second time, all statements were prepared before
 		require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
 			tx.Appended(1) // by the INSERT
-			for _, q := range []string{"SAVEPOINT mine", "INSERT INTO t (id) VALUES (1)", "ROLLBACK TO mine", "RELEASE mine"} {
-				if _, err := tx.ExecContext(t.Context(), q); err != nil {
-					return err
-				}
-			}
-			return nil
+			return execInTx(t, tx, "SAVEPOINT mine", "INSERT INTO t (id) VALUES (1)", "ROLLBACK TO mine", "RELEASE mine")
 		}))
 	}
-	require.NoError(t, db.UpdateLazy(t.Context(), appends(1)))
-	d.syncs.Store(0)
+	require.NoError(t, db.UpdateLazy(t.Context(), appending(1)))
+	disk.syncs.Store(0)
+
 	require.NoError(t, db.Durable(1))
-	require.EqualValues(t, 1, d.syncs.Load())
+	require.EqualValues(t, 1, disk.syncs.Load())
 }
 
 // TestALazyCallerInAGroup shares a transaction with a caller that waits for the disk.
 func TestALazyCallerInAGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDisk()
-		db := openDisk(t, store.Options{}, d)
-		d.slow.Store(true)
+		disk := newFakeDisk()
+		db := openOnFakeDisk(t, store.Options{}, disk)
+		disk.blocking.Store(true)
+
 		release := make(chan struct{})
-		lazy := begin(func() error {
-			return db.UpdateLazy(t.Context(), func(tx *store.Tx) error { <-release; return appends(1)(tx) })
+		lazy := startCall(func() error {
+			return db.UpdateLazy(t.Context(), func(tx *store.Tx) error {
+				<-release
+				return appending(1)(tx)
+			})
 		})
-		update := begin(func() error { return db.Update(t.Context(), appends(2)) })
+		update := startCall(func() error { return db.Update(t.Context(), appending(2)) })
 		close(release)
 		synctest.Wait()
-		require.Equal(t, outcome{over: true}, *lazy)
-		require.False(t, update.over)
-		d.reply <- nil
-		synctest.Wait()
-		require.Equal(t, outcome{over: true}, *update)
+
+		requireSucceeded(t, lazy)
+		requireBlocked(t, update)
+
+		disk.finishSync(nil)
+		requireSucceeded(t, update)
 		require.EqualValues(t, 2, store.KnownDurable(db))
-		require.EqualValues(t, 1, db.Stats().Groups.Buckets[2]-db.Stats().Groups.Buckets[1])
-		d.slow.Store(false)
+		groupsBySize := db.Stats().Groups.Buckets // cumulative
+		require.EqualValues(t, 1, groupsBySize[2]-groupsBySize[1], "both callers were in one group")
+		disk.blocking.Store(false)
 	})
 }
 
-// TestFailedSyncStopsAllWrites: a disk reports a failed sync once and may then confirm
-// what it has forgotten. So after that nothing is reported as durable.
+// A disk reports a failed sync only once, although the data is lost. No later sync can be trusted.
 func TestFailedSyncStopsAllWrites(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "outlog.db")
+	path := tempPath(t)
 	synctest.Test(t, func(t *testing.T) {
-		d := newDisk()
-		db, err := store.Open(t.Context(), store.Options{Failpoint: failpoint.At(failpoint.StoreSync, 0, d.sync), Path: path})
-		require.NoError(t, err)
-		require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
-			_, err := tx.ExecContext(t.Context(), `CREATE TABLE t (id INTEGER PRIMARY KEY, v TEXT) STRICT`)
-			return err
-		}))
-		d.slow.Store(true)
-		update := func(id int) *outcome { return begin(func() error { return db.Update(t.Context(), appends(id)) }) }
+		disk := newFakeDisk()
+		db := mustOpen(t, store.Options{Failpoint: failpoint.At(failpoint.StoreSync, 0, disk.sync), Path: path})
+		require.NoError(t, execInUpdate(t, db, `CREATE TABLE t (id INTEGER PRIMARY KEY, v TEXT) STRICT`))
+		disk.blocking.Store(true)
+		update := func(id int) *asyncCall {
+			return startCall(func() error { return db.Update(t.Context(), appending(id)) })
+		}
+
 		first, waiting := update(1), update(2)
-		d.reply <- syscall.EIO
-		synctest.Wait()
-		d.slow.Store(false)
+		disk.finishSync(syscall.EIO)
+		disk.blocking.Store(false)
 		require.ErrorIs(t, first.err, syscall.EIO)
+
 		ctx, cancel := context.WithTimeout(t.Context(), testkit.Limit)
 		defer cancel()
-		later := map[string]error{"the caller": first.err, "who waited": waiting.err, "Update": update(3).err, "Durable": db.Durable(1), "Run": db.Run(ctx),
-			"UpdateLazy": db.UpdateLazy(t.Context(), func(tx *store.Tx) error { return insert(tx, 4) })}
-		for who, err := range later {
-			require.ErrorIs(t, err, store.ErrNotSynced, who)
-			require.True(t, store.IsUnavailable(err), who)
+		for caller, err := range map[string]error{
+			"syncing caller": first.err,
+			"waiting caller": waiting.err,
+			"Update":         update(3).err,
+			"Durable":        db.Durable(1),
+			"Run":            db.Run(ctx),
+			"UpdateLazy":     db.UpdateLazy(t.Context(), inserting(4)),
+		} {
+			require.ErrorIs(t, err, store.ErrNotSynced, caller)
+			require.True(t, store.IsUnavailable(err), caller)
 		}
-		require.Equal(t, map[int]bool{1: true}, stored(t, db))
+		require.Equal(t, []int{1}, storedIDs(t, db))
 		require.EqualValues(t, 1, db.Stats().Failed)
 		require.NoError(t, db.Close())
 	})
-	db := open(t, store.Options{Path: path})
-	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error { return insert(tx, 5) }))
-	require.Equal(t, map[int]bool{1: true, 5: true}, stored(t, db))
+
+	// A restart makes the database writable again.
+	db := openWithTable(t, store.Options{Path: path})
+	require.NoError(t, db.Update(t.Context(), inserting(5)))
+	require.Equal(t, []int{1, 5}, storedIDs(t, db))
 }
 
-// TestOverlappingSyncs: the system reports a failed write to one of two syncs that
+// The system reports a failed write to one of two syncs that
 // overlap. The other one must not call its commit durable, and nothing commits after it.
 func TestOverlappingSyncs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDisk()
-		db := openDisk(t, store.Options{}, d)
+		disk := newFakeDisk()
+		db := openOnFakeDisk(t, store.Options{}, disk)
 		failed := make(chan struct{})
-		lazy := begin(func() error {
-			return db.UpdateLazy(t.Context(), func(tx *store.Tx) error { <-failed; return insert(tx, 1) })
+		lazy := startCall(func() error {
+			return db.UpdateLazy(t.Context(), func(tx *store.Tx) error {
+				<-failed
+				return insertRow(tx, 1)
+			})
 		})
-		d.slow.Store(true)
-		first, second := begin(db.Sync), begin(db.Sync)
-		d.reply <- syscall.EIO
-		synctest.Wait()
-		d.slow.Store(false)
+
+		disk.blocking.Store(true)
+		first, second := startCall(db.Sync), startCall(db.Sync)
+		disk.finishSync(syscall.EIO)
+		disk.blocking.Store(false)
 		close(failed)
 		synctest.Wait()
+
 		require.ErrorIs(t, first.err, store.ErrNotSynced)
 		require.ErrorIs(t, second.err, store.ErrNotSynced)
 		require.ErrorIs(t, lazy.err, store.ErrNotSynced)
-		require.Empty(t, stored(t, db))
+		require.Empty(t, storedIDs(t, db))
 	})
 }
 
-// TestLostFilesAreNoticedAtOnce: no Update that waits for the disk succeeds once one of
-// SQLite's files has lost its name, or the database its content.
+// No Update succeeds after one of SQLite's files was removed, renamed or overwritten.
 func TestLostFilesAreNoticedAtOnce(t *testing.T) {
-	for name, lose := range map[string]func(path string) error{
-		"database":      os.Remove,
-		"log":           func(path string) error { return os.Remove(path + "-wal") },
-		"shared memory": func(path string) error { return os.Rename(path+"-shm", path+"-old") },
-		"emptied":       func(path string) error { return os.Truncate(path, 0) },
-		"overwritten":   restore,
-		"log of another": func(path string) error {
-			return errors.Join(os.Remove(path+"-wal"), os.WriteFile(path+"-wal", nil, 0o600))
+	const rows = 100 // with fewer commits, SQLite itself finds the file too short for its WAL
+	const createTable = `CREATE TABLE IF NOT EXISTS x (a)`
+
+	// The connections still have the removed WAL open, and the last one saves its commits.
+	closeSavesTheCommits := func(t *testing.T, db *store.DB) {
+		require.NoError(t, db.Close())
+
+		reopened, err := sql.Open("sqlite", db.Path())
+		require.NoError(t, err)
+		require.Equal(t, rows, queryValue[int](t, reopened, `SELECT count(*) FROM x`))
+		require.NoError(t, reopened.Close())
+	}
+
+	// The WAL has the only copy of the newest commits.
+	closeKeepsTheWAL := func(t *testing.T, db *store.DB) {
+		before := readFile(t, db.Path()+"-wal")
+
+		require.NoError(t, db.Close())
+
+		require.True(t, bytes.Equal(before, readFile(t, db.Path()+"-wal")), "the WAL has changed")
+		_, err := store.Open(t.Context(), store.Options{Path: db.Path()})
+		require.ErrorIs(t, err, store.ErrReplaced, "the WAL must not be applied to another database")
+	}
+
+	for name, tc := range map[string]struct {
+		damage     func(path string) error
+		checkClose func(*testing.T, *store.DB) // may be nil
+	}{
+		"database removed":     {damage: os.Remove, checkClose: closeKeepsTheWAL},
+		"database overwritten": {damage: overwriteWithBackup, checkClose: closeKeepsTheWAL},
+		"database emptied": {
+			damage:     func(path string) error { return os.Truncate(path, 0) },
+			checkClose: closeKeepsTheWAL,
+		},
+		"WAL removed": {
+			damage:     func(path string) error { return os.Remove(path + "-wal") },
+			checkClose: closeSavesTheCommits,
+		},
+		"WAL replaced": {
+			damage: func(path string) error { return replaceWithEmptyFile(path + "-wal") },
+		},
+		"shared memory renamed": {
+			damage: func(path string) error { return os.Rename(path+"-shm", path+"-old") },
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db")})
-			require.NoError(t, err)
+			db := mustOpen(t, store.Options{})
 			defer db.Close()
-			write := func() error {
-				return db.Update(t.Context(), func(tx *store.Tx) error { return execIn(t, tx, `CREATE TABLE IF NOT EXISTS x (a)`) })
+			require.NoError(t, execInUpdate(t, db, createTable))
+			for range rows {
+				require.NoError(t, execInUpdate(t, db, `INSERT INTO x VALUES (1)`))
 			}
-			require.NoError(t, write())
-			for range 100 { // or SQLite itself finds the file too short for its log
-				require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error { return execIn(t, tx, `INSERT INTO x VALUES (1)`) }))
-			}
-			require.NoError(t, lose(db.Path()))
+
+			require.NoError(t, tc.damage(db.Path()))
+
 			for range 2 {
-				require.ErrorIs(t, write(), store.ErrReplaced)
+				require.ErrorIs(t, execInUpdate(t, db, createTable), store.ErrReplaced)
 			}
-			_, err = db.Trouble()
-			require.ErrorIs(t, err, store.ErrReplaced)
-			if name == "log" { // the connections still have it, and the last to close saves what it holds
-				require.NoError(t, db.Close())
-				left, err := sql.Open("sqlite", db.Path())
-				require.NoError(t, err)
-				var n int
-				require.NoError(t, left.QueryRow(`SELECT count(*) FROM x`).Scan(&n))
-				require.NoError(t, left.Close())
-				require.Equal(t, 100, n)
-			}
-			if name == "emptied" || name == "database" || name == "overwritten" { // the log has the newest commits
-				before, err := os.ReadFile(db.Path() + "-wal")
-				require.NoError(t, err)
-				require.NoError(t, db.Close())
-				after, err := os.ReadFile(db.Path() + "-wal")
-				require.NoError(t, err)
-				require.Equal(t, len(before), len(after))
-				require.True(t, bytes.Equal(before, after))
-				_, err = store.Open(t.Context(), store.Options{Path: db.Path()})
-				require.ErrorIs(t, err, store.ErrReplaced, "nor is it mixed with what is there now")
+			require.ErrorIs(t, troubleOf(db), store.ErrReplaced)
+			if tc.checkClose != nil {
+				tc.checkClose(t, db)
 			}
 		})
 	}
 }
 
-// TestEmptiedDatabaseThatACheckpointFills: the file has a size and a header again before
-// the next look, and holes where most of its pages were.
+func replaceWithEmptyFile(path string) error {
+	return errors.Join(os.Remove(path), os.WriteFile(path, nil, 0o600))
+}
+
+// Before the next check, a WAL checkpoint gives the emptied file a size and a header again.
+// Most of its pages are then holes.
 func TestEmptiedDatabaseThatACheckpointFills(t *testing.T) {
 	if runtime.GOOS != "linux" {
-		t.Skip("only on Linux may this process look into the file beside SQLite")
+		t.Skip("only on Linux may this process read the file alongside SQLite")
 	}
-	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db")})
-	require.NoError(t, err)
+	db := mustOpen(t, store.Options{})
 	defer db.Close()
-	require.NoError(t, exec(t, db, `CREATE TABLE x (a)`))
-	outside, err := sql.Open("sqlite", db.Path())
+	require.NoError(t, execInUpdate(t, db, `CREATE TABLE x (a)`))
+
+	// Another program may move all pages, and that is no damage.
+	outsider, err := sql.Open("sqlite", db.Path())
 	require.NoError(t, err)
-	for range 2 { // another program may move all pages
-		_, err = outside.Exec(`DROP TABLE IF EXISTS moved; CREATE TABLE moved (a); INSERT INTO moved VALUES (zeroblob(100000)); VACUUM; PRAGMA wal_checkpoint(TRUNCATE)`)
-		require.NoError(t, err)
-		require.NoError(t, exec(t, db, `INSERT INTO x VALUES (1)`))
+	for range 2 {
+		mustExec(t, outsider, `
+			DROP TABLE IF EXISTS moved;
+			CREATE TABLE moved (a);
+			INSERT INTO moved VALUES (zeroblob(100000));
+			VACUUM;
+			PRAGMA wal_checkpoint(TRUNCATE)`)
+		require.NoError(t, execInUpdate(t, db, `INSERT INTO x VALUES (1)`))
 	}
-	require.NoError(t, outside.Close())
+	require.NoError(t, outsider.Close())
+
+	// Four of these commits stay below the 1000 pages that start a checkpoint. The fifth exceeds them.
 	const large = `UPDATE x SET a = randomblob(900000) WHERE rowid = 1`
 	for range 4 {
-		require.NoError(t, exec(t, db, large))
+		require.NoError(t, execInUpdate(t, db, large))
 	}
 	require.ErrorIs(t, db.Update(t.Context(), func(tx *store.Tx) error {
 		if err := os.Truncate(db.Path(), 0); err != nil {
 			return err
 		}
-		return execIn(t, tx, large) // with this commit SQLite makes a checkpoint, after 1000 pages
+		return execInTx(t, tx, large)
 	}), store.ErrReplaced)
+
 	info, err := os.Stat(db.Path())
 	require.NoError(t, err)
 	require.Positive(t, info.Size())
-	require.ErrorIs(t, exec(t, db, `INSERT INTO x VALUES (2)`), store.ErrReplaced)
+	require.ErrorIs(t, execInUpdate(t, db, `INSERT INTO x VALUES (2)`), store.ErrReplaced)
 }
 
-// restore puts a backup over a database, as cp does it, and leaves the write-ahead log.
-func restore(path string) error {
+// overwriteWithBackup puts a backup over a database, as cp does it, and leaves the write-ahead log.
+func overwriteWithBackup(path string) error {
 	db, err := sql.Open("sqlite", path)
 	if err != nil {
 		return err
@@ -357,21 +411,22 @@ func restore(path string) error {
 	return os.WriteFile(path, backup, 0o600)
 }
 
-// TestCallersOfDurableShareASync: also for rows of which the store did not know.
+// The callback does not report its position, so the store knows nothing about it.
 func TestCallersOfDurableShareASync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDisk()
-		db := openDisk(t, store.Options{}, d)
-		require.NoError(t, db.UpdateLazy(t.Context(), func(tx *store.Tx) error { return insert(tx, 5) }))
-		d.slow.Store(true)
-		first, second := begin(func() error { return db.Durable(5) }), begin(func() error { return db.Durable(4) })
-		require.False(t, first.over || second.over)
-		d.reply <- nil
-		synctest.Wait()
-		require.Equal(t, outcome{over: true}, *first)
-		require.Equal(t, outcome{over: true}, *second)
+		disk := newFakeDisk()
+		db := openOnFakeDisk(t, store.Options{}, disk)
+		require.NoError(t, db.UpdateLazy(t.Context(), inserting(5)))
+
+		disk.blocking.Store(true)
+		first, second := startCall(func() error { return db.Durable(5) }), startCall(func() error { return db.Durable(4) })
+		requireBlocked(t, first, second)
+
+		disk.finishSync(nil)
+		requireSucceeded(t, first)
+		requireSucceeded(t, second)
 		require.NoError(t, db.Durable(5))
-		require.EqualValues(t, 1, d.syncs.Load())
-		d.slow.Store(false)
+		require.EqualValues(t, 1, disk.syncs.Load())
+		disk.blocking.Store(false)
 	})
 }

@@ -27,14 +27,15 @@ func init() {
 
 func TestBurstOfSlowQueriesUsesFewConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db := open(t, store.Options{})
+		db := openWithTable(t, store.Options{})
 
+		const queries, maxConnections = 200, 40
 		var requests sync.WaitGroup
-		for range 200 {
+		for range queries {
 			requests.Go(func() {
 				var concurrent int
 				assert.NoError(t, db.Reader().QueryRow(`SELECT slow_query()`).Scan(&concurrent))
-				assert.Less(t, concurrent, 40)
+				assert.Less(t, concurrent, maxConnections)
 			})
 		}
 		requests.Wait()

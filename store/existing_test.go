@@ -1,7 +1,6 @@
 package store_test
 
 import (
-	"database/sql"
 	"os"
 	"path/filepath"
 	"testing"
@@ -12,49 +11,46 @@ import (
 	"outlog/store"
 )
 
-// outside changes a database as another program does.
-func outside(t *testing.T, path string, queries ...string) {
-	db, err := sql.Open("sqlite", path)
-	require.NoError(t, err)
-	defer db.Close()
-	for _, q := range queries {
-		_, err := db.Exec(q)
-		require.NoError(t, err, q)
-	}
-}
-
-// TestPartialSchemaIsRefused: tools drop tables that they do not know, or some of them.
+// Tools drop tables that they do not know, or some of them.
 func TestPartialSchemaIsRefused(t *testing.T) {
 	for _, dropped := range []string{"outlog_meta", "outlog_aggregates", "outlog_migrations"} {
-		path := filepath.Join(t.TempDir(), "outlog.db")
-		require.NoError(t, os.WriteFile(path, database(t), 0o600))
-		outside(t, path, "DROP TABLE "+dropped)
-		_, err := store.Open(t.Context(), store.Options{Path: path})
-		require.ErrorContains(t, err, "only a part of the log's schema", dropped)
-		require.ErrorContains(t, err, "outbox_status")
+		t.Run(dropped, func(t *testing.T) {
+			path := newDatabaseFile(t)
+			execFromOutside(t, path, "DROP TABLE "+dropped)
+
+			_, err := store.Open(t.Context(), store.Options{Path: path})
+
+			require.ErrorContains(t, err, "only a part of the log's schema")
+			require.ErrorContains(t, err, "outbox_status")
+		})
 	}
 }
 
-// TestTablesThatOnlyTheApplicationUnderstands: their collation is known in its program
-// alone. The rest is checked, and all is copied, before a migration too.
+// A table uses a collation that only the application has. Verify skips it, and Backup still copies it.
 func TestTablesThatOnlyTheApplicationUnderstands(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "app.db")
-	outside(t, path, `PRAGMA journal_mode = WAL`, `CREATE TABLE people (id INTEGER PRIMARY KEY, name TEXT)`, `INSERT INTO people (name) VALUES ('Ann'), ('bob')`,
+	execFromOutside(t, path,
+		`PRAGMA journal_mode = WAL`,
+		`CREATE TABLE people (id INTEGER PRIMARY KEY, name TEXT)`,
+		`INSERT INTO people (name) VALUES ('Ann'), ('bob')`,
 		`CREATE INDEX people_by_name ON people (name)`,
-		`PRAGMA writable_schema = ON`, `UPDATE sqlite_schema SET sql = replace(sql, 'name TEXT', 'name TEXT COLLATE LOCALIZED')`)
-	db, err := store.Open(t.Context(), store.Options{Path: path})
-	require.NoError(t, err)
+		`PRAGMA writable_schema = ON`,
+		`UPDATE sqlite_schema SET sql = replace(sql, 'name TEXT', 'name TEXT COLLATE LOCALIZED')`,
+	)
+	db := mustOpen(t, store.Options{Path: path})
 	defer db.Close()
-	to := filepath.Join(t.TempDir(), "copy.db")
-	require.NoError(t, db.Backup(t.Context(), to))
-	require.NoFileExists(t, to+"-wal")
-	for _, file := range []string{path, to} {
+
+	copyPath := filepath.Join(t.TempDir(), "copy.db")
+	require.NoError(t, db.Backup(t.Context(), copyPath))
+	require.NoFileExists(t, copyPath+"-wal")
+
+	for _, file := range []string{path, copyPath} {
 		reader, err := store.OpenReader(t.Context(), file)
 		require.NoError(t, err)
 		defer reader.Close()
-		var names string
-		require.NoError(t, reader.Reader().QueryRow(`SELECT group_concat(name) FROM people NOT INDEXED`).Scan(&names))
+		names := queryValue[string](t, reader.Reader(), `SELECT group_concat(name) FROM people NOT INDEXED`)
 		require.Equal(t, "Ann,bob", names)
+
 		results, err := reader.Verify(t.Context())
 		require.NoError(t, err)
 		require.True(t, results[0].OK, results[0].Detail)
@@ -62,86 +58,94 @@ func TestTablesThatOnlyTheApplicationUnderstands(t *testing.T) {
 	}
 }
 
-// TestOlderDatabase: an older service may still run beside a newer program's commands.
-func TestOlderDatabase(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "outlog.db")
-	require.NoError(t, os.WriteFile(path, database(t), 0o600))
-	outside(t, path, "DELETE FROM outlog_migrations WHERE version_id > 1")
-	db, err := store.OpenReader(t.Context(), path)
-	require.NoError(t, err)
-	require.NoError(t, db.Close())
-	outside(t, path, "CREATE TABLE m (version_id, is_applied)")
-	set := store.Migrations{Table: "m", FS: fstest.MapFS{"00001_a.sql": {Data: []byte("-- +goose Up\nCREATE TABLE a (b);\n")}}}
-	_, err = store.OpenReader(t.Context(), path, set)
-	require.ErrorIs(t, err, store.ErrOlder)
-	require.NotContains(t, err.Error(), store.ErrForeign.Error())
+// The commands of a newer program may run alongside an older service.
+func TestReaderOfAnOlderDatabase(t *testing.T) {
+	path := newDatabaseFile(t)
+	execFromOutside(t, path, "DELETE FROM outlog_migrations WHERE version_id > 1")
+
+	t.Run("accepts an older schema of the log", func(t *testing.T) {
+		db, err := store.OpenReader(t.Context(), path)
+
+		require.NoError(t, err)
+		require.NoError(t, db.Close())
+	})
+
+	t.Run("refuses an older schema of the application", func(t *testing.T) {
+		execFromOutside(t, path, "CREATE TABLE app_migrations (version_id, is_applied)")
+		files := fstest.MapFS{"00001_a.sql": upMigration("CREATE TABLE a (b);")}
+
+		_, err := store.OpenReader(t.Context(), path, appMigrations(files)...)
+
+		require.ErrorIs(t, err, store.ErrOlder)
+		require.NotContains(t, err.Error(), store.ErrForeign.Error())
+	})
 }
 
-// TestMigrationFiles: files without a number may lie beside the others, as goose has it.
-// One that lacks its mark is named, with the line that is missing.
-func TestMigrationFiles(t *testing.T) {
-	files := fstest.MapFS{"schema.sql": {Data: []byte("CREATE TABLE a (b);\n")}, "00001_a.sql": {Data: []byte("-- +goose Up\nCREATE TABLE a (b);\n")}}
-	o := store.Options{Path: filepath.Join(t.TempDir(), "x.db"), Migrations: []store.Migrations{{Table: "m", FS: files}}}
-	db, err := store.Open(t.Context(), o)
-	require.NoError(t, err)
-	require.NoError(t, db.Close())
+// As in goose, a file without a number is ignored.
+func TestOnlyNumberedMigrationsNeedAnAnnotation(t *testing.T) {
+	files := fstest.MapFS{
+		"schema.sql":  {Data: []byte("CREATE TABLE a (b);\n")},
+		"00001_a.sql": upMigration("CREATE TABLE a (b);"),
+	}
+	opts := store.Options{Path: tempPath(t), Migrations: appMigrations(files)}
+	openAndClose(t, opts)
+
 	files["00002_b.sql"] = &fstest.MapFile{Data: []byte("CREATE TABLE b (c);\n")}
-	_, err = store.Open(t.Context(), o)
+	_, err := store.Open(t.Context(), opts)
+
 	require.ErrorIs(t, err, store.ErrInvalidOption)
 	require.ErrorContains(t, err, "00002_b.sql")
 	require.ErrorContains(t, err, "-- +goose Up")
 }
 
-// TestDataSourceNames: what SQL drivers take for a database is no file name, and leaves
-// no file.
-func TestDataSourceNames(t *testing.T) {
+func TestDataSourceNameIsRefusedAndCreatesNoFile(t *testing.T) {
 	t.Chdir(t.TempDir())
-	for _, name := range []string{"file:app.db?_pragma=busy_timeout(5000)", "app.db?_pragma=busy_timeout(5000)", ":memory:", "file::memory:?cache=shared"} {
+
+	for _, name := range []string{
+		"file:app.db?_pragma=busy_timeout(5000)",
+		"app.db?_pragma=busy_timeout(5000)",
+		":memory:",
+		"file::memory:?cache=shared",
+	} {
 		_, err := store.Open(t.Context(), store.Options{Path: name})
 		require.ErrorIs(t, err, store.ErrInvalidOption, name)
 	}
-	left, err := os.ReadDir(".")
+
+	created, err := os.ReadDir(".")
 	require.NoError(t, err)
-	require.Empty(t, left)
-	require.NoError(t, os.WriteFile("file:old.db", nil, 0o600))
-	db, err := store.Open(t.Context(), store.Options{Path: "file:old.db"})
-	require.NoError(t, err, "there is such a file")
-	require.NoError(t, db.Close())
+	require.Empty(t, created)
 }
 
-// TestUTF16: plain SQL would store headers and ids that no consumer can read. A database
-// that has a log is opened.
-func TestUTF16(t *testing.T) {
+func TestExistingFileMayLookLikeADataSourceName(t *testing.T) {
+	t.Chdir(t.TempDir())
+	require.NoError(t, os.WriteFile("file:old.db", nil, 0o600))
+
+	openAndClose(t, store.Options{Path: "file:old.db"})
+}
+
+// In such a database, plain SQL would store headers and ids that no consumer can read.
+func TestNoLogIsCreatedInAUTF16Database(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "app.db")
-	outside(t, path, `PRAGMA encoding = 'UTF-16'; CREATE TABLE mine (a)`)
+	execFromOutside(t, path, `PRAGMA encoding = 'UTF-16'; CREATE TABLE mine (a)`)
+
 	_, err := store.Open(t.Context(), store.Options{Path: path})
+
 	require.ErrorIs(t, err, store.ErrForeign)
 	require.ErrorContains(t, err, "UTF-16")
 }
 
-// database returns the content of a database with a log.
-func database(t *testing.T) []byte {
-	path := filepath.Join(t.TempDir(), "outlog.db")
-	db, err := store.Open(t.Context(), store.Options{Path: path})
-	require.NoError(t, err)
-	require.Empty(t, db.Risks())
-	require.NoError(t, db.Close())
-	content, err := os.ReadFile(path)
-	require.NoError(t, err)
-	return content
-}
-
 func TestNewDatabaseExplainsUnusableMigrations(t *testing.T) {
-	for name, c := range map[string]struct{ file, text, wantAdvice string }{
-		"no annotation": {"1_a.sql", "CREATE TABLE a (b);", "-- +goose Up"},
-		"subfolder":     {"sql/1_a.sql", "-- +goose Up\nCREATE TABLE a (b);", "Migrations.Dir"},
+	for name, tc := range map[string]struct{ file, text, wantAdvice string }{
+		"no annotation": {file: "1_a.sql", text: "CREATE TABLE a (b);", wantAdvice: "-- +goose Up"},
+		"subfolder":     {file: "sql/1_a.sql", text: "-- +goose Up\nCREATE TABLE a (b);", wantAdvice: "Migrations.Dir"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			set := store.Migrations{Table: "m", FS: fstest.MapFS{c.file: {Data: []byte(c.text)}}}
-			opts := store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Migrations: []store.Migrations{set}}
+			set := store.Migrations{Table: "m", FS: fstest.MapFS{tc.file: {Data: []byte(tc.text)}}}
+			opts := store.Options{Path: tempPath(t), Migrations: []store.Migrations{set}}
 
 			_, err := store.Open(t.Context(), opts)
-			require.ErrorContains(t, err, c.wantAdvice)
+
+			require.ErrorContains(t, err, tc.wantAdvice)
 		})
 	}
 }

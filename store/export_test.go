@@ -52,7 +52,11 @@ func TryPragma(ctx context.Context, path, name, value string) error {
 	if err != nil {
 		return err
 	}
-	c := &connector{Connector: mustConnector(opts.dsn()), role: roleMaintenance, pragmas: append(opts.pragmas(roleMaintenance), pragma{name, value})}
+	c := &connector{
+		Connector: mustConnector(opts.dsn()),
+		role:      roleMaintenance,
+		pragmas:   append(opts.pragmas(roleMaintenance), pragma{name, value}),
+	}
 	conn, err := c.Connect(ctx)
 	if err != nil {
 		return err
@@ -69,8 +73,8 @@ func PretendRemote(t interface{ Cleanup(func()) }, names map[string]string) {
 	t.Cleanup(func() { fileSystemOf = before })
 }
 
-// EmptyLog truncates the write-ahead log through conn, as Run does.
-func EmptyLog(ctx context.Context, db *DB, conn *sql.Conn) (done bool, err error) {
+// TruncateWAL truncates the write-ahead log through conn, as Run does.
+func TruncateWAL(ctx context.Context, db *DB, conn *sql.Conn) (done bool, err error) {
 	return db.truncateWAL(ctx, conn)
 }
 

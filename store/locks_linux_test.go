@@ -15,21 +15,18 @@ import (
 	"outlog/store"
 )
 
-// TestLocksOutliveAClose: a program has a pool of its own on the file before it opens
-// the store, and reads the file by hand. Other programs still see that it is in use:
-// otherwise the last of them to close it would delete the write-ahead log.
+// Closing any descriptor of a file drops the process's POSIX locks on it. The store's locks must
+// survive that, or another program would consider the file unused and delete its WAL.
 func TestLocksOutliveAClose(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "app.db")
 	pool, err := sql.Open("sqlite", path)
 	require.NoError(t, err)
 	defer pool.Close()
-	_, err = pool.Exec(`PRAGMA journal_mode = WAL; CREATE TABLE mine (a)`)
-	require.NoError(t, err)
-	db, err := store.Open(t.Context(), store.Options{Path: path})
-	require.NoError(t, err)
+	mustExec(t, pool, `PRAGMA journal_mode = WAL; CREATE TABLE mine (a)`)
+	db := mustOpen(t, store.Options{Path: path})
 	defer db.Close()
-	_, err = os.ReadFile(path)
-	require.NoError(t, err)
+
+	readFile(t, path) // opens and closes a descriptor
 
 	f, err := os.Open(path)
 	require.NoError(t, err)

@@ -11,9 +11,14 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// TestSecondSQLiteIsNamed: by the modules of the program; one that is C code is
-// not in a program without cgo.
-func TestSecondSQLiteIsNamed(t *testing.T) {
+func TestSecondSQLiteInTheProgramIsReported(t *testing.T) {
+	const (
+		withCgo, withoutCgo = "1", "0"
+
+		cDriver      = "github.com/mattn/go-sqlite3"
+		cipherDriver = "github.com/mutecomm/go-sqlcipher/v4"
+		goDriver     = "github.com/ncruces/go-sqlite3"
+	)
 	program := func(cgo string, modules ...string) *debug.BuildInfo {
 		info := &debug.BuildInfo{Settings: []debug.BuildSetting{{Key: "CGO_ENABLED", Value: cgo}}}
 		for _, m := range append(modules, "modernc.org/sqlite", "gorm.io/driver/sqlite") {
@@ -21,26 +26,33 @@ func TestSecondSQLiteIsNamed(t *testing.T) {
 		}
 		return info
 	}
-	for _, c := range []struct {
+
+	for name, tc := range map[string]struct {
 		program *debug.BuildInfo
 		want    []string
 	}{
-		{nil, nil},
-		{program("1"), nil},
-		{program("1", "github.com/mattn/go-sqlite3"), []string{"github.com/mattn/go-sqlite3"}},
-		{program("0", "github.com/mattn/go-sqlite3"), nil},
-		{program("0", "github.com/ncruces/go-sqlite3"), []string{"github.com/ncruces/go-sqlite3"}},
-		{program("1", "github.com/mutecomm/go-sqlcipher/v4", "github.com/ncruces/go-sqlite3"),
-			[]string{"github.com/mutecomm/go-sqlcipher/v4", "github.com/ncruces/go-sqlite3"}},
-		{program("1", "github.com/mattn/go-sqlite3-tools"), nil},
+		"no build information": {},
+		"no other driver":      {program: program(withCgo)},
+		"C driver":             {program: program(withCgo, cDriver), want: []string{cDriver}},
+		"C driver without cgo": {program: program(withoutCgo, cDriver)},
+		"Go driver":            {program: program(withoutCgo, goDriver), want: []string{goDriver}},
+		"two drivers":          {program: program(withCgo, cipherDriver, goDriver), want: []string{cipherDriver, goDriver}},
+		"similar module name":  {program: program(withCgo, cDriver+"-tools")},
 	} {
-		require.Equal(t, c.want, platform.OtherSQLites(c.program))
-		var said bytes.Buffer
-		Options{Path: "app.db", Logger: slog.New(slog.NewTextHandler(&said, nil))}.warnOfOtherSQLites(c.program)
-		require.Equal(t, len(c.want) > 0, said.Len() > 0)
-		for _, module := range c.want {
-			require.Contains(t, said.String(), "level=WARN")
-			require.Contains(t, said.String(), module)
-		}
+		t.Run(name, func(t *testing.T) {
+			var log bytes.Buffer
+			opts := Options{Path: "app.db", Logger: slog.New(slog.NewTextHandler(&log, nil))}
+
+			opts.warnOfOtherSQLites(tc.program)
+
+			require.Equal(t, tc.want, platform.OtherSQLites(tc.program))
+			if len(tc.want) == 0 {
+				require.Empty(t, log.String())
+			}
+			for _, module := range tc.want {
+				require.Contains(t, log.String(), "level=WARN")
+				require.Contains(t, log.String(), module)
+			}
+		})
 	}
 }

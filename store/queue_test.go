@@ -16,12 +16,15 @@ import (
 	"outlog/store"
 )
 
-const insertAny = `INSERT INTO t DEFAULT VALUES`
+const (
+	insertAny          = `INSERT INTO t DEFAULT VALUES`
+	defaultBusyTimeout = 5 * time.Second
+)
 
 // withPool runs a test in fake time.
 func withPool(t *testing.T, test func(t *testing.T, db *store.DB, pool *sql.DB)) {
 	synctest.Test(t, func(t *testing.T) {
-		db := open(t, store.Options{Synchronous: "NORMAL"})
+		db := openWithTable(t, store.Options{Synchronous: "NORMAL"})
 		pool := db.OpenSQL()
 		defer pool.Close()
 		test(t, db, pool)
@@ -32,13 +35,19 @@ func withPool(t *testing.T, test func(t *testing.T, db *store.DB, pool *sql.DB))
 func waysToWrite(db *store.DB, pool *sql.DB) []func(ctx context.Context, v int) error {
 	const query = `INSERT INTO t (v) VALUES (?)`
 	execute := func(query string) func(context.Context, int) error {
-		return func(ctx context.Context, v int) error { _, err := pool.ExecContext(ctx, query, v); return err }
+		return func(ctx context.Context, v int) error {
+			_, err := pool.ExecContext(ctx, query, v)
+			return err
+		}
 	}
 	return []func(context.Context, int) error{
 		execute(query),
 		execute(`WITH one AS (SELECT ?) INSERT INTO t (v) SELECT * FROM one`),
 		func(ctx context.Context, v int) error {
-			return db.Update(ctx, func(tx *store.Tx) error { _, err := tx.ExecContext(ctx, query, v); return err })
+			return db.Update(ctx, func(tx *store.Tx) error {
+				_, err := tx.ExecContext(ctx, query, v)
+				return err
+			})
 		},
 		execute(`BEGIN IMMEDIATE; ` + query + `; COMMIT`),
 		func(ctx context.Context, v int) error {
@@ -69,6 +78,7 @@ func TestWritersTakeTurnsInOrder(t *testing.T) {
 			})
 			synctest.Wait()
 		}
+
 		for i, write := range waysToWrite(db, pool) {
 			wg.Go(func() { assert.NoError(t, write(t.Context(), i)) })
 			synctest.Wait()
@@ -84,16 +94,18 @@ func TestWaitForATurnEnds(t *testing.T) {
 	withPool(t, func(t *testing.T, db *store.DB, pool *sql.DB) {
 		tx, err := pool.Begin()
 		require.NoError(t, err)
+
 		for _, write := range waysToWrite(db, pool) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			began := time.Now()
 			require.ErrorIs(t, write(ctx, 0), context.DeadlineExceeded)
 			require.ErrorContains(t, write(t.Context(), 0), "SQLITE_BUSY")
-			require.InDelta(t, 6, time.Since(began).Seconds(), 0.1)
+			require.InDelta(t, (time.Second + defaultBusyTimeout).Seconds(), time.Since(began).Seconds(), 0.1)
 			cancel()
 		}
+
 		require.NoError(t, tx.Commit())
-		require.Empty(t, stored(t, db))
+		require.Empty(t, storedIDs(t, db))
 		for i, write := range waysToWrite(db, pool) {
 			require.NoError(t, write(t.Context(), i))
 		}
@@ -104,34 +116,32 @@ func TestCancelledUpdatesStillShowTheLock(t *testing.T) {
 	withPool(t, func(t *testing.T, db *store.DB, pool *sql.DB) {
 		tx, err := pool.Begin()
 		require.NoError(t, err)
+
 		for range 6 {
 			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 			require.ErrorIs(t, db.Update(ctx, nil), context.DeadlineExceeded)
 			cancel()
 		}
-		_, err = db.Trouble()
-		require.ErrorIs(t, err, store.ErrLocked)
+		require.ErrorIs(t, troubleOf(db), store.ErrLocked)
+
 		require.NoError(t, tx.Commit())
-		_, err = db.Trouble()
-		require.NoError(t, err)
+		require.NoError(t, troubleOf(db))
 	})
 }
 
 // The timeouts of queued writers do not add up.
 func TestQueueBehindAnotherProcess(t *testing.T) {
 	withPool(t, func(t *testing.T, db *store.DB, pool *sql.DB) {
-		outsider, err := store.OpenOutsider(db.Path(), time.Second)
-		require.NoError(t, err)
+		outsider := openOutsider(t, db.Path(), time.Second)
 		defer outsider.Close()
-		_, err = outsider.Exec(`BEGIN IMMEDIATE`)
-		require.NoError(t, err)
+		mustExec(t, outsider, `BEGIN IMMEDIATE`)
 
 		var wg sync.WaitGroup
 		for _, write := range waysToWrite(db, pool) {
 			wg.Go(func() {
 				began := time.Now()
 				assert.ErrorContains(t, write(t.Context(), 0), "SQLITE_BUSY")
-				assert.InDelta(t, 5, time.Since(began).Seconds(), 0.1)
+				assert.InDelta(t, defaultBusyTimeout.Seconds(), time.Since(began).Seconds(), 0.1)
 			})
 			time.Sleep(20 * time.Millisecond)
 		}
@@ -140,12 +150,10 @@ func TestQueueBehindAnotherProcess(t *testing.T) {
 }
 
 func TestUpdateIsCancellableBehindAnotherProcess(t *testing.T) {
-	db := open(t, store.Options{BusyTimeout: 10 * time.Minute})
-	outsider, err := store.OpenOutsider(db.Path(), time.Second)
-	require.NoError(t, err)
+	db := openWithTable(t, store.Options{BusyTimeout: 10 * time.Minute})
+	outsider := openOutsider(t, db.Path(), time.Second)
 	defer outsider.Close()
-	_, err = outsider.Exec(`BEGIN IMMEDIATE`)
-	require.NoError(t, err)
+	mustExec(t, outsider, `BEGIN IMMEDIATE`)
 
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
@@ -157,16 +165,21 @@ func TestUpdateIsCancellableBehindAnotherProcess(t *testing.T) {
 // A connection that holds the lock does not queue behind another that waits for it, and every kind
 // of end passes the turn on.
 func TestTurnEndsWithTheTransaction(t *testing.T) {
-	for name, c := range map[string]struct {
-		begin []string
-		end   string
+	for name, tc := range map[string]struct {
+		begin    []string
+		end      string // empty to close the connection
+		endFails bool
 	}{
-		"immediate": {[]string{"BEGIN IMMEDIATE"}, "COMMIT"},
-		"deferred":  {[]string{"BEGIN", insertAny}, "ROLLBACK"},
-		"savepoint": {[]string{"SAVEPOINT s", insertAny}, "RELEASE s"},
-		"pragma":    {[]string{"BEGIN", "PRAGMA user_version = 1"}, "END"},
-		"aborted":   {[]string{"BEGIN IMMEDIATE"}, "INSERT OR ROLLBACK INTO t (id) VALUES (9), (9)"},
-		"closed":    {[]string{"BEGIN IMMEDIATE"}, ""},
+		"immediate": {begin: []string{"BEGIN IMMEDIATE"}, end: "COMMIT"},
+		"deferred":  {begin: []string{"BEGIN", insertAny}, end: "ROLLBACK"},
+		"savepoint": {begin: []string{"SAVEPOINT s", insertAny}, end: "RELEASE s"},
+		"pragma":    {begin: []string{"BEGIN", "PRAGMA user_version = 1"}, end: "END"},
+		"aborted": {
+			begin:    []string{"BEGIN IMMEDIATE"},
+			end:      "INSERT OR ROLLBACK INTO t (id) VALUES (9), (9)",
+			endFails: true,
+		},
+		"closed": {begin: []string{"BEGIN IMMEDIATE"}, end: ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withPool(t, func(t *testing.T, _ *store.DB, pool *sql.DB) {
@@ -174,17 +187,20 @@ func TestTurnEndsWithTheTransaction(t *testing.T) {
 				conn, err := pool.Conn(t.Context())
 				require.NoError(t, err)
 				defer conn.Close()
-				do := func(query string) error { _, err := conn.ExecContext(t.Context(), query); return err }
-				for _, query := range c.begin {
-					require.NoError(t, do(query))
+				execute := func(query string) error {
+					_, err := conn.ExecContext(t.Context(), query)
+					return err
+				}
+				for _, query := range tc.begin {
+					require.NoError(t, execute(query))
 				}
 
 				requireHandOver(t, pool, func() {
-					require.NoError(t, do(insertAny))
-					if c.end == "" {
+					require.NoError(t, execute(insertAny))
+					if tc.end == "" {
 						require.NoError(t, conn.Close())
 					} else {
-						require.Equal(t, name == "aborted", do(c.end) != nil)
+						require.Equal(t, tc.endFails, execute(tc.end) != nil)
 					}
 				})
 			})
@@ -204,9 +220,13 @@ func TestTurnEndsWithReturnedRows(t *testing.T) {
 func requireHandOver(t *testing.T, pool *sql.DB, end func()) {
 	began := time.Now()
 	done := make(chan error, 1)
-	go func() { _, err := pool.ExecContext(t.Context(), insertAny); done <- err }()
+	go func() {
+		_, err := pool.ExecContext(t.Context(), insertAny)
+		done <- err
+	}()
 	synctest.Wait()
 	require.Empty(t, done)
+
 	end()
 	require.NoError(t, <-done)
 	require.Less(t, time.Since(began), 10*time.Millisecond)
@@ -217,11 +237,10 @@ func TestReportWithATemporaryTableBlocksNoWriter(t *testing.T) {
 		tx, err := pool.BeginTx(t.Context(), &sql.TxOptions{ReadOnly: true})
 		require.NoError(t, err)
 		defer tx.Rollback()
-		_, err = tx.Exec(`CREATE TEMP TABLE report AS SELECT * FROM t`)
-		require.NoError(t, err)
+		mustExec(t, tx, `CREATE TEMP TABLE report AS SELECT * FROM t`)
 
 		began := time.Now()
-		require.NoError(t, exec(t, db, insertAny))
+		require.NoError(t, execInUpdate(t, db, insertAny))
 		require.Zero(t, time.Since(began))
 	})
 }
@@ -241,7 +260,7 @@ func TestSlowStatementWithoutTheLockIsPassed(t *testing.T) {
 					defer rows.Close()
 				}
 
-				require.NoError(t, exec(t, db, insertAny))
+				require.NoError(t, execInUpdate(t, db, insertAny))
 				require.Less(t, time.Since(began), time.Second)
 			})
 		})
@@ -252,7 +271,7 @@ func TestSlowStatementWithoutTheLockIsPassed(t *testing.T) {
 func TestBackgroundWorkYieldsToThePool(t *testing.T) {
 	const period, batchTime, writeTime = 2 * time.Second, 10 * time.Millisecond, time.Millisecond
 
-	for name, c := range map[string]struct {
+	for name, tc := range map[string]struct {
 		thinkTime                time.Duration
 		wantPool, wantBackground float64 // shares of the period
 	}{
@@ -275,12 +294,12 @@ func TestBackgroundWorkYieldsToThePool(t *testing.T) {
 				})
 				for ; time.Now().Before(end); poolTime += writeTime {
 					require.NoError(t, holdLock(pool, writeTime))
-					time.Sleep(c.thinkTime)
+					time.Sleep(tc.thinkTime)
 				}
 				background.Wait()
 
-				require.InDelta(t, c.wantPool, poolTime.Seconds()/period.Seconds(), 0.03)
-				require.InDelta(t, c.wantBackground, backgroundTime.Seconds()/period.Seconds(), 0.03)
+				require.InDelta(t, tc.wantPool, poolTime.Seconds()/period.Seconds(), 0.03)
+				require.InDelta(t, tc.wantBackground, backgroundTime.Seconds()/period.Seconds(), 0.03)
 			})
 		})
 	}
@@ -299,8 +318,7 @@ func TestSaturatedPoolPausesForOtherProcesses(t *testing.T) {
 	const clients, writeTime = 4, 4 * time.Millisecond
 
 	withPool(t, func(t *testing.T, db *store.DB, pool *sql.DB) {
-		outsider, err := store.OpenOutsider(db.Path(), 2*time.Second)
-		require.NoError(t, err)
+		outsider := openOutsider(t, db.Path(), 2*time.Second)
 		defer outsider.Close()
 
 		ctx, stop := context.WithCancel(t.Context())
@@ -314,7 +332,7 @@ func TestSaturatedPoolPausesForOtherProcesses(t *testing.T) {
 		}
 		time.Sleep(time.Microsecond) // The outsider never tries at the very moment of a hand-over.
 
-		_, err = outsider.ExecContext(t.Context(), insertAny) // With a context, the driver waits in fake time.
+		_, err := outsider.ExecContext(t.Context(), insertAny) // With a context, the driver waits in fake time.
 		stop()
 		wg.Wait()
 		require.NoError(t, err)
@@ -323,22 +341,21 @@ func TestSaturatedPoolPausesForOtherProcesses(t *testing.T) {
 
 func TestPoolDoesNotPassAnUpdateThatWaitsForASync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		disk := newDisk()
-		db := openDisk(t, store.Options{}, disk)
+		disk := newFakeDisk()
+		db := openOnFakeDisk(t, store.Options{}, disk)
 		pool := db.OpenSQL()
 		defer pool.Close()
 
-		disk.slow.Store(true)
-		begin(func() error { return exec(t, db, `INSERT INTO t (v) VALUES ('a')`) })
-		begin(func() error { return exec(t, db, `INSERT INTO t (v) VALUES ('b')`) })
-		begin(func() error {
+		disk.blocking.Store(true)
+		startCall(func() error { return execInUpdate(t, db, `INSERT INTO t (v) VALUES ('a')`) })
+		startCall(func() error { return execInUpdate(t, db, `INSERT INTO t (v) VALUES ('b')`) })
+		startCall(func() error {
 			_, err := pool.Exec(`INSERT INTO t (v) VALUES ('c')`)
 			return err
 		})
-		begin(func() error { return exec(t, db, `INSERT INTO t (v) VALUES ('d')`) })
-		disk.slow.Store(false)
-		disk.reply <- nil
-		synctest.Wait()
+		startCall(func() error { return execInUpdate(t, db, `INSERT INTO t (v) VALUES ('d')`) })
+		disk.blocking.Store(false)
+		disk.finishSync(nil)
 
 		require.Equal(t, "abcd", valuesInOrder(t, pool))
 	})
@@ -352,7 +369,7 @@ func valuesInOrder(t *testing.T, pool *sql.DB) (values string) {
 // BusyTimeout concerns other connections only.
 func TestUpdateOutwaitsASlowCallback(t *testing.T) {
 	withPool(t, func(t *testing.T, db *store.DB, _ *sql.DB) {
-		begin(func() error {
+		startCall(func() error {
 			return db.Update(t.Context(), func(*store.Tx) error {
 				time.Sleep(time.Minute)
 				_, trouble := db.Trouble()
@@ -361,6 +378,6 @@ func TestUpdateOutwaitsASlowCallback(t *testing.T) {
 			})
 		})
 
-		require.NoError(t, exec(t, db, insertAny))
+		require.NoError(t, execInUpdate(t, db, insertAny))
 	})
 }

@@ -12,49 +12,46 @@ import (
 	"outlog/store"
 )
 
-// TestReadOnlyFileSystem: a database that was closed, or copied with all of its
-// files while it was in use, is read where nothing can be written; a copy that
-// lacks one is refused.
 func TestReadOnlyFileSystem(t *testing.T) {
 	dir := t.TempDir()
 	testkit.MountTmpfs(t, dir, "size=8m")
 	path := filepath.Join(dir, "outlog.db")
-	db, err := store.Open(t.Context(), store.Options{Path: path})
-	require.NoError(t, err)
-	write(t, db)
-	copied := func(name string, suffixes ...string) string {
-		to := filepath.Join(dir, name)
+	db := mustOpen(t, store.Options{Path: path})
+	growWAL(t, db)
+	copyFiles := func(name string, suffixes ...string) string {
+		copyPath := filepath.Join(dir, name)
 		for _, suffix := range suffixes {
-			data, err := os.ReadFile(path + suffix)
-			require.NoError(t, err)
-			require.NoError(t, os.WriteFile(to+suffix, data, 0o600))
+			data := readFile(t, path+suffix)
+			require.NoError(t, os.WriteFile(copyPath+suffix, data, 0o600))
 		}
-		return to
+		return copyPath
 	}
-	used, torn := copied("used.db", "", "-wal", "-shm"), copied("torn.db", "", "-wal")
+	completeCopy := copyFiles("used.db", "", "-wal", "-shm")
+	incompleteCopy := copyFiles("torn.db", "", "-wal")
 	require.NoError(t, db.Close())
 	require.NoError(t, syscall.Mount("", dir, "", syscall.MS_REMOUNT|syscall.MS_RDONLY, ""))
 
-	for _, p := range []string{path, used} {
-		db, err := store.OpenReader(t.Context(), p)
-		require.NoError(t, err)
-		var n int
-		require.NoError(t, db.Reader().QueryRow(`SELECT count(*) FROM x`).Scan(&n))
-		require.Equal(t, 1, n)
-		results, err := db.Verify(t.Context())
-		require.NoError(t, err)
-		require.NotEmpty(t, results)
-		for _, r := range results {
-			require.True(t, r.OK, "%s: %s", r.Name, r.Detail)
-		}
-		require.NoError(t, db.Backup(t.Context(), filepath.Join(t.TempDir(), "copy.db")), "a failing disk is mounted read-only: then it is wanted")
-		w, err := db.WAL(t.Context())
-		require.NoError(t, err)
-		require.LessOrEqual(t, w.Pending, int64(0))
-		_, err = store.Open(t.Context(), store.Options{Path: p})
-		require.True(t, store.IsReadOnly(err), "%v", err)
-		require.NoError(t, db.Close())
+	for name, path := range map[string]string{"a closed database": path, "a copy of an open one": completeCopy} {
+		t.Run("reads "+name, func(t *testing.T) {
+			db, err := store.OpenReader(t.Context(), path)
+			require.NoError(t, err)
+
+			require.Equal(t, 1, queryValue[int](t, db.Reader(), `SELECT count(*) FROM x`))
+			requireChecksPass(t, db)
+			require.NoError(t, db.Backup(t.Context(), tempPath(t)), "a failing disk is often mounted read-only")
+			wal, err := db.WAL(t.Context())
+			require.NoError(t, err)
+			require.LessOrEqual(t, wal.Pending, int64(0))
+
+			_, err = store.Open(t.Context(), store.Options{Path: path})
+			require.True(t, store.IsReadOnly(err), "%v", err)
+			require.NoError(t, db.Close())
+		})
 	}
-	_, err = store.OpenReader(t.Context(), torn)
-	require.ErrorIs(t, err, store.ErrReadOnlyFS)
+
+	t.Run("refuses a copy without the shared memory file", func(t *testing.T) {
+		_, err := store.OpenReader(t.Context(), incompleteCopy)
+
+		require.ErrorIs(t, err, store.ErrReadOnlyFS)
+	})
 }

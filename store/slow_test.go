@@ -22,18 +22,25 @@ func TestSlowWritesAreReportedRarely(t *testing.T) {
 		db, err := Open(t.Context(), Options{Path: path, Logger: slog.New(slog.NewTextHandler(&out, nil))})
 		require.NoError(t, err)
 		defer db.Close()
-		hold := func(times int, d time.Duration) int {
+		holdWriter := func(times int, duration time.Duration) {
 			for range times {
-				require.NoError(t, db.Update(t.Context(), func(*Tx) error { time.Sleep(d); return nil }))
+				require.NoError(t, db.Update(t.Context(), func(*Tx) error { time.Sleep(duration); return nil }))
 			}
-			return strings.Count(out.String(), "level=WARN")
 		}
-		require.Zero(t, hold(20, time.Second))
-		require.Equal(t, 1, hold(20, 3*time.Second))
+		warnings := func() int { return strings.Count(out.String(), "level=WARN") }
+		const tolerable, slow = time.Second, 3 * time.Second
+
+		holdWriter(20, tolerable)
+		require.Zero(t, warnings())
+
+		holdWriter(20, slow)
+		require.Equal(t, 1, warnings())
 		require.Contains(t, out.String(), "database writes are slow")
 		require.NotContains(t, out.String(), "callback")
+
 		time.Sleep(10 * time.Minute)
-		require.Equal(t, 2, hold(1, 3*time.Second))
+		holdWriter(1, slow)
+		require.Equal(t, 2, warnings())
 	})
 }
 

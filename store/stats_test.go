@@ -11,79 +11,79 @@ import (
 	"outlog/store"
 )
 
-// TestStats: a group of three after one caller, one of which fails, then a
-// callback that is slow.
+// One caller holds the writer while three others queue up. One of those fails.
 func TestStats(t *testing.T) {
-	db := open(t, store.Options{})
+	const callers, queued, successful = 4, 3, 3
+	db := openWithTable(t, store.Options{})
 	before := db.Stats()
-	done := make(chan error, 4)
+	done := make(chan error, callers)
 	release := make(chan struct{})
 	entered := make(chan struct{})
 	go func() {
 		done <- db.Update(t.Context(), func(tx *store.Tx) error {
 			close(entered)
 			<-release
-			return insert(tx, 0)
+			return insertRow(tx, 0)
 		})
 	}()
 	testkit.Receive(t, entered)
-	for i := range 3 {
+
+	for i := range queued {
 		go func() {
 			done <- db.Update(t.Context(), func(tx *store.Tx) error {
-				if i == 2 {
+				if i == queued-1 {
 					return errors.New("no")
 				}
-				return insert(tx, i+1)
+				return insertRow(tx, i+1)
 			})
 		}()
 	}
-	require.Eventually(t, func() bool { return db.Stats().Waiting == 3 }, testkit.Limit, time.Millisecond)
+	require.Eventually(t, func() bool { return db.Stats().Waiting == queued }, testkit.Limit, time.Millisecond)
+
 	close(release)
 	failed := 0
-	for range 4 {
+	for range callers {
 		if testkit.Receive(t, done) != nil {
 			failed++
 		}
 	}
-	require.Equal(t, 1, failed)
-	s := db.Stats()
-	require.Zero(t, s.Waiting)
-	require.Zero(t, s.Failed)
-	require.Equal(t, 3.0, s.Groups.Sum-before.Groups.Sum, "callers whose callbacks were committed")
-	require.Equal(t, s.Groups.Count, s.Commits.Count)
-	require.Less(t, s.Groups.Count-before.Groups.Count, uint64(3), "they shared a commit")
-	require.GreaterOrEqual(t, s.Holds.Count-before.Holds.Count, uint64(4))
-	require.Positive(t, s.Commits.Sum)
+	require.Equal(t, callers-successful, failed)
+
+	after := db.Stats()
+	require.Zero(t, after.Waiting)
+	require.Zero(t, after.Failed)
+	require.Equal(t, float64(successful), after.Groups.Sum-before.Groups.Sum)
+	require.Equal(t, after.Groups.Count, after.Commits.Count)
+	require.Less(t, after.Groups.Count-before.Groups.Count, uint64(successful), "they shared a commit")
+	require.GreaterOrEqual(t, after.Holds.Count-before.Holds.Count, uint64(callers))
+	require.Positive(t, after.Commits.Sum)
 }
 
-// TestStatsCountFailures: a transaction that cannot be begun, because another
-// program writes.
+// A transaction cannot begin, because another program holds the lock.
 func TestStatsCountFailures(t *testing.T) {
-	db := open(t, store.Options{BusyTimeout: time.Millisecond})
-	outsider, err := store.OpenOutsider(db.Path(), time.Second)
-	require.NoError(t, err)
+	db := openWithTable(t, store.Options{BusyTimeout: time.Millisecond})
+	outsider := openOutsider(t, db.Path(), time.Second)
 	defer outsider.Close()
-	_, err = outsider.Exec(`BEGIN IMMEDIATE`) // its pool has one connection
-	require.NoError(t, err)
-	require.Error(t, db.Update(t.Context(), func(tx *store.Tx) error { return insert(tx, 1) }))
-	_, err = outsider.Exec(`ROLLBACK`)
-	require.NoError(t, err)
+	mustExec(t, outsider, `BEGIN IMMEDIATE`) // its pool has one connection
+
+	require.Error(t, db.Update(t.Context(), inserting(1)))
+	mustExec(t, outsider, `ROLLBACK`)
+
 	require.Equal(t, int64(1), db.Stats().Failed)
 }
 
-// TestStatsCountACallerBehindAnotherProgram: the first caller is in no queue, but waits too.
+// The first caller is in no queue, but waits too.
 func TestStatsCountACallerBehindAnotherProgram(t *testing.T) {
-	db := open(t, store.Options{BusyTimeout: testkit.Limit})
-	outsider, err := store.OpenOutsider(db.Path(), time.Second)
-	require.NoError(t, err)
+	db := openWithTable(t, store.Options{BusyTimeout: testkit.Limit})
+	outsider := openOutsider(t, db.Path(), time.Second)
 	defer outsider.Close()
-	_, err = outsider.Exec(`BEGIN IMMEDIATE`)
-	require.NoError(t, err)
+	mustExec(t, outsider, `BEGIN IMMEDIATE`)
+
 	done := make(chan error, 1)
-	go func() { done <- db.Update(t.Context(), func(tx *store.Tx) error { return insert(tx, 1) }) }()
+	go func() { done <- db.Update(t.Context(), inserting(1)) }()
 	require.Eventually(t, func() bool { return db.Stats().Waiting == 1 }, testkit.Limit, time.Millisecond)
-	_, err = outsider.Exec(`ROLLBACK`)
-	require.NoError(t, err)
+
+	mustExec(t, outsider, `ROLLBACK`)
 	require.NoError(t, testkit.Receive(t, done))
 	require.Zero(t, db.Stats().Waiting)
 }

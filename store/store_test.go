@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -13,59 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
-
-// open returns a store in a temporary directory with a table t, and verifies
-// the database when the test ends.
-func open(t testing.TB, o store.Options) *store.DB {
-	if o.Path == "" {
-		o.Path = filepath.Join(t.TempDir(), "outlog.db")
-	}
-	db, err := store.Open(t.Context(), o)
-	require.NoError(t, err)
-	t.Cleanup(func() {
-		results, err := db.Verify(context.Background())
-		require.NoError(t, err)
-		for _, r := range results {
-			require.True(t, r.OK, "%s: %s", r.Name, r.Detail)
-		}
-		require.NoError(t, db.Close())
-	})
-	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
-		_, err := tx.ExecContext(t.Context(), `CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, v TEXT UNIQUE) STRICT`)
-		return err
-	}))
-	return db
-}
-
-// join waits for goroutines, or fails the test after the limit.
-func join(t testing.TB, wg *sync.WaitGroup) {
-	t.Helper()
-	done := make(chan struct{})
-	go func() { wg.Wait(); close(done) }()
-	testkit.Receive(t, done)
-}
-
-func insert(tx *store.Tx, id int) error {
-	_, err := tx.ExecContext(context.Background(), `INSERT INTO t (id, v) VALUES (?, ?)`, id, fmt.Sprint(id))
-	return err
-}
-
-func stored(t testing.TB, db *store.DB) map[int]bool {
-	rows, err := db.Reader().QueryContext(context.Background(), `SELECT id FROM t`)
-	require.NoError(t, err)
-	defer rows.Close()
-	ids := map[int]bool{}
-	for rows.Next() {
-		var id int
-		require.NoError(t, rows.Scan(&id))
-		ids[id] = true
-	}
-	require.NoError(t, rows.Err())
-	return ids
-}
 
 // TestUpdateHostileGroup lets 64 callers share transactions while some of them
 // do every harmful thing a callback can do; exactly the successful are stored.
@@ -77,99 +26,143 @@ func TestUpdateHostileGroup(t *testing.T) {
 	}
 }
 
+// callbackBehaviour is what a callback does after it has inserted its row.
+type callbackBehaviour int
+
+const (
+	returnsError callbackBehaviour = iota
+	cancelsItsContext
+	panics
+	exitsItsGoroutine
+	violatesUniqueness // aborts the whole transaction with OR ROLLBACK
+	hidesARollback
+	violatesDeferredKey
+	leavesRowsOpen
+
+	behaviourCount = 16 // the values without a name are harmless
+)
+
+var errFromCallback = errors.New("own error")
+
+// hostileCall is one call of Update or UpdateLazy.
+type hostileCall struct {
+	id             int
+	behaviour      callbackBehaviour
+	conflictClause string
+	lazy           bool
+}
+
+// idAfterCancel is the second row of a callback that cancels its context.
+func (call hostileCall) idAfterCancel() int { return call.id + 500 }
+
+func (call hostileCall) misbehave(ctx context.Context, cancel func(), tx *store.Tx) (err error) {
+	switch call.behaviour {
+	case returnsError:
+		err = errFromCallback
+	case cancelsItsContext:
+		cancel()
+		_, err = tx.ExecContext(ctx, `INSERT INTO t (id) VALUES (?)`, call.idAfterCancel())
+	case panics:
+		panic("boom")
+	case exitsItsGoroutine:
+		runtime.Goexit()
+	case violatesUniqueness:
+		_, err = tx.ExecContext(ctx, `INSERT `+call.conflictClause+` INTO t (id) VALUES (?)`, call.id)
+	case hidesARollback:
+		_, _ = tx.ExecContext(ctx, `INSERT OR ROLLBACK INTO t (id) VALUES (?)`, call.id)
+	case violatesDeferredKey:
+		_, err = tx.ExecContext(ctx, `INSERT INTO child (id, parent) VALUES (?, -1)`, call.id)
+	case leavesRowsOpen:
+		_, err = tx.QueryContext(ctx, `SELECT id FROM t`)
+	}
+	return err
+}
+
+// perform makes the call in its own goroutine, and turns a panic or Goexit into an error.
+func (call hostileCall) perform(t *testing.T, db *store.DB) error {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	update := db.Update
+	if call.lazy {
+		update = db.UpdateLazy
+	}
+
+	runs := 0
+	err := errors.New("did not return")
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer func() {
+			if p := recover(); p != nil {
+				err = fmt.Errorf("panic: %v", p)
+			}
+		}()
+		err = update(ctx, func(tx *store.Tx) error {
+			runs++
+			if err := insertRow(tx, call.id); err != nil {
+				return err
+			}
+			return call.misbehave(ctx, cancel, tx)
+		})
+	}()
+	<-done
+
+	require.Equal(t, 1, runs)
+	return err
+}
+
+// checkResult returns the ids that the call must have stored.
+func (call hostileCall) checkResult(t *testing.T, err error) []int {
+	switch call.behaviour {
+	case returnsError:
+		require.ErrorIs(t, err, errFromCallback)
+	case hidesARollback:
+		require.ErrorIs(t, err, store.ErrTxAborted)
+	case violatesDeferredKey:
+		require.ErrorIs(t, err, store.ErrForeignKey)
+	case panics, exitsItsGoroutine, violatesUniqueness:
+		require.Error(t, err)
+	case cancelsItsContext:
+		require.NoError(t, err)
+		return []int{call.id, call.idAfterCancel()}
+	default:
+		require.NoError(t, err)
+		return []int{call.id}
+	}
+	return nil
+}
+
 func updateHostileGroup(t *testing.T, synchronous, conflictClause string) {
-	db := open(t, store.Options{Synchronous: synchronous})
-	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
-		_, err := tx.ExecContext(t.Context(), `CREATE TABLE child (id INTEGER PRIMARY KEY, parent INTEGER REFERENCES t (id) DEFERRABLE INITIALLY DEFERRED) STRICT`)
-		return err
-	}))
-	require.NoError(t, exec(t, db, `UPDATE `+conflictClause+` t SET v = v`)) // See TestFirstOrRollbackFailsItsGroup.
-	errOwn := errors.New("own error")
 	const callers, rounds = 64, 8
-	var mu sync.Mutex
-	want := map[int]bool{}
+	db := openWithTable(t, store.Options{Synchronous: synchronous})
+	require.NoError(t, execInUpdate(t, db, `CREATE TABLE child (
+		id INTEGER PRIMARY KEY, parent INTEGER REFERENCES t (id) DEFERRABLE INITIALLY DEFERRED) STRICT`))
+	// The writer must have seen the clause once. See TestFirstOrRollbackFailsItsGroup.
+	require.NoError(t, execInUpdate(t, db, `UPDATE `+conflictClause+` t SET v = v`))
+
+	wantByCaller := make([][]int, callers)
 	var wg sync.WaitGroup
-	for c := range callers {
+	for caller := range callers {
 		wg.Go(func() {
-			for r := range rounds {
-				id := c*1000 + r
-				kind := (c + r) % 16
-				if kind == 5 && conflictClause != "OR ROLLBACK" {
+			for round := range rounds {
+				call := hostileCall{
+					id:             caller*1000 + round,
+					behaviour:      callbackBehaviour((caller + round) % behaviourCount),
+					conflictClause: conflictClause,
+					lazy:           caller%4 == 0,
+				}
+				if call.behaviour == hidesARollback && conflictClause != "OR ROLLBACK" {
 					continue
 				}
-				runs := 0
-				ctx, cancel := context.WithCancel(t.Context())
-				err := errors.New("did not return")
-				done := make(chan struct{})
-				go func() { // Goexit ends the goroutine that runs the callback
-					defer close(done)
-					defer func() {
-						if p := recover(); p != nil {
-							err = fmt.Errorf("panic: %v", p)
-						}
-					}()
-					update := db.Update
-					if c%4 == 0 {
-						update = db.UpdateLazy
-					}
-					err = update(ctx, func(tx *store.Tx) error {
-						runs++
-						if e := insert(tx, id); e != nil {
-							return e
-						}
-						switch kind {
-						case 0:
-							return errOwn
-						case 1:
-							cancel() // in the middle of the write
-							_, e := tx.ExecContext(ctx, `INSERT INTO t (id) VALUES (?)`, id+500)
-							return e
-						case 2:
-							panic("boom")
-						case 3:
-							runtime.Goexit()
-						case 4: // may kill the whole transaction
-							_, e := tx.ExecContext(ctx, `INSERT `+conflictClause+` INTO t (id) VALUES (?)`, id)
-							return e
-						case 5: // the same, and hides it
-							_, _ = tx.ExecContext(ctx, `INSERT OR ROLLBACK INTO t (id) VALUES (?)`, id)
-							return nil
-						case 6:
-							_, e := tx.ExecContext(ctx, `INSERT INTO child (id, parent) VALUES (?, -1)`, id)
-							return e
-						case 7: // leaves rows open
-							_, e := tx.QueryContext(ctx, `SELECT id FROM t`)
-							return e
-						}
-						return nil
-					})
-				}()
-				<-done
-				cancel()
-				require.Equal(t, 1, runs)
-				switch kind {
-				case 0:
-					require.ErrorIs(t, err, errOwn)
-				case 5:
-					require.ErrorIs(t, err, store.ErrTxAborted)
-				case 6:
-					require.ErrorIs(t, err, store.ErrForeignKey)
-				case 2, 3, 4:
-					require.Error(t, err)
-				default:
-					require.NoError(t, err)
-					mu.Lock()
-					want[id] = true
-					if kind == 1 {
-						want[id+500] = true
-					}
-					mu.Unlock()
-				}
+
+				err := call.perform(t, db)
+				wantByCaller[caller] = append(wantByCaller[caller], call.checkResult(t, err)...)
 			}
 		})
 	}
-	join(t, &wg)
-	require.Equal(t, want, stored(t, db))
+	waitForAll(t, &wg)
+
+	require.ElementsMatch(t, slices.Concat(wantByCaller...), storedIDs(t, db))
 }
 
 // BenchmarkCommit compares Update with a transaction of its own per caller, on
@@ -179,16 +172,16 @@ func updateHostileGroup(t *testing.T, synchronous, conflictClause string) {
 func BenchmarkCommit(b *testing.B) {
 	for _, callers := range []int{1, 64} {
 		b.Run(fmt.Sprintf("update/callers=%d", callers), func(b *testing.B) {
-			db := open(b, store.Options{})
-			each(b, callers, func(id int) error {
-				return db.Update(b.Context(), func(tx *store.Tx) error { return insert(tx, id) })
+			db := openWithTable(b, store.Options{})
+			runConcurrently(b, callers, func(id int) error {
+				return db.Update(b.Context(), inserting(id))
 			})
 		})
 		b.Run(fmt.Sprintf("direct/callers=%d", callers), func(b *testing.B) {
-			direct, err := store.OpenOutsider(open(b, store.Options{}).Path(), time.Minute)
+			direct, err := store.OpenOutsider(openWithTable(b, store.Options{}).Path(), time.Minute)
 			require.NoError(b, err)
 			defer direct.Close()
-			each(b, callers, func(id int) error {
+			runConcurrently(b, callers, func(id int) error {
 				tx, err := direct.BeginTx(b.Context(), nil)
 				if err != nil {
 					return err
@@ -202,8 +195,8 @@ func BenchmarkCommit(b *testing.B) {
 	}
 }
 
-// each calls do b.N times from so many goroutines, with ids from 1.
-func each(b *testing.B, callers int, do func(id int) error) {
+// runConcurrently calls execute b.N times, with ids from 1, in the given number of goroutines.
+func runConcurrently(b *testing.B, callers int, execute func(id int) error) {
 	var next atomic.Int64
 	var wg sync.WaitGroup
 	b.ResetTimer()
@@ -214,7 +207,7 @@ func each(b *testing.B, callers int, do func(id int) error) {
 				if id > b.N {
 					return
 				}
-				if err := do(id); err != nil {
+				if err := execute(id); err != nil {
 					b.Error(err)
 					return
 				}

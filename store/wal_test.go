@@ -2,10 +2,10 @@ package store_test
 
 import (
 	"bytes"
-	"context"
+	"fmt"
 	"log/slog"
 	"os"
-	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -24,124 +24,105 @@ func walBytes(t *testing.T, db *store.DB) int64 {
 	return n
 }
 
-// watched runs the database's watch until the test ends.
-func watched(t *testing.T, o store.Options) *store.DB {
-	o.Path = t.TempDir() + "/outlog.db"
-	db, err := store.Open(t.Context(), o)
-	require.NoError(t, err)
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan error, 1)
-	go func() { done <- db.Run(ctx) }()
-	t.Cleanup(func() {
-		cancel()
-		require.NoError(t, testkit.Receive(t, done))
-		require.NoError(t, db.Close())
-	})
-	return db
-}
+const (
+	// idleCleanupTime covers 5 s without writes, and the up to 5 s until a poll notices a commit in virtual time.
+	idleCleanupTime = 11 * time.Second
 
-// write makes the write-ahead log longer.
-func write(t *testing.T, db *store.DB) {
+	blobBytes = 100_000
+)
+
+// growWAL inserts a row of blobBytes into the table x.
+func growWAL(t *testing.T, db *store.DB) {
 	t.Helper()
-	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
-		_, err := tx.ExecContext(t.Context(), `CREATE TABLE IF NOT EXISTS x (b BLOB)`)
-		if err == nil {
-			_, err = tx.ExecContext(t.Context(), `INSERT INTO x VALUES (zeroblob(100000))`)
-		}
-		return err
-	}))
+	insertBlob := fmt.Sprintf(`INSERT INTO x VALUES (zeroblob(%d))`, blobBytes)
+	require.NoError(t, execInUpdate(t, db, `CREATE TABLE IF NOT EXISTS x (b BLOB)`, insertBlob))
 }
 
-// TestIdleDatabaseTruncatesItsWAL: the write-ahead log is emptied once, after a while
+// The write-ahead log is emptied once, after a while
 // without writes, and not while a reader uses it. Subscribers are not woken.
 func TestIdleDatabaseTruncatesItsWAL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db := watched(t, store.Options{})
-		write(t, db)
+		db := openAndRun(t, store.Options{})
+		growWAL(t, db)
 		time.Sleep(4 * time.Second)
-		require.Positive(t, walBytes(t, db))
+		require.Positive(t, walBytes(t, db), "it has not been idle for long enough")
 
 		reading, err := db.Reader().BeginTx(t.Context(), nil)
 		require.NoError(t, err)
-		var n int
-		require.NoError(t, reading.QueryRow(`SELECT count(*) FROM x`).Scan(&n))
-		write(t, db)
+		require.NoError(t, reading.QueryRow(`SELECT count(*) FROM x`).Scan(new(int)))
+		growWAL(t, db)
 		time.Sleep(20 * time.Second)
 		require.Positive(t, walBytes(t, db), "the reader would lose its snapshot")
+
 		require.NoError(t, reading.Rollback())
-		wake, stop := db.Subscribe()
+		wakeups, stop := db.Subscribe()
 		defer stop()
 		time.Sleep(6 * time.Second)
 		require.Zero(t, walBytes(t, db))
-		select {
-		case <-wake:
-			require.FailNow(t, "an emptied log is no commit")
-		default:
-		}
-		write(t, db)
-		time.Sleep(11 * time.Second) // in a bubble it is seen up to 5 s later
+		require.Empty(t, wakeups, "a truncation is no commit")
+
+		growWAL(t, db)
+		time.Sleep(idleCleanupTime)
 		require.Zero(t, walBytes(t, db), "after the next burst too")
 	})
 }
 
-// TestOwnLogTruncatesItsWALRarely, unless it is large, or may hold data that the service or a command has erased.
 func TestOwnLogTruncatesItsWALRarely(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var options store.Options
 		private.Set(&options, &private.OwnLog{PageBytes: 1024})
-		db := watched(t, options)
+		db := openAndRun(t, options)
 		pages, err := store.WriterPragma(db, "wal_autocheckpoint")
 		require.NoError(t, err)
 		require.Equal(t, "4000", pages)
-		time.Sleep(11 * time.Second)
-		write(t, db)
+		time.Sleep(idleCleanupTime)
+
+		// After an ordinary write, the WAL stays for ten minutes.
+		growWAL(t, db)
 		time.Sleep(9 * time.Minute)
 		require.Positive(t, walBytes(t, db))
 		time.Sleep(2 * time.Minute)
 		require.Zero(t, walBytes(t, db))
 
-		write(t, db)
+		// It is truncated soon if it may hold erased data.
+		growWAL(t, db)
 		private.Of(db).NotifyErased()
-		time.Sleep(11 * time.Second)
+		time.Sleep(idleCleanupTime)
 		require.Zero(t, walBytes(t, db))
 
-		command, err := store.Open(t.Context(), store.Options{Path: db.Path(), NoMigrate: true})
-		require.NoError(t, err)
-		write(t, command)
+		// The same holds after a write by a command, which may have erased data.
+		command := mustOpen(t, store.Options{Path: db.Path(), NoMigrate: true})
+		growWAL(t, command)
 		require.NoError(t, command.Close())
-		write(t, db)
-		time.Sleep(11 * time.Second)
+		growWAL(t, db)
+		time.Sleep(idleCleanupTime)
 		require.Zero(t, walBytes(t, db))
 
-		require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
-			_, err := tx.ExecContext(t.Context(), `CREATE TABLE large AS SELECT zeroblob(9000000)`)
-			return err
-		}))
-		time.Sleep(11 * time.Second)
+		// A large WAL is truncated soon too.
+		require.NoError(t, execInUpdate(t, db, `CREATE TABLE large AS SELECT zeroblob(9000000)`))
+		time.Sleep(idleCleanupTime)
 		require.Zero(t, walBytes(t, db))
 	})
 }
 
 func TestIdleWriterFreesItsCache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db := watched(t, store.Options{})
-		require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
-			_, err := tx.ExecContext(t.Context(), `CREATE TABLE large AS SELECT randomblob(2000000)`)
-			return err
-		}))
+		db := openAndRun(t, store.Options{})
+		require.NoError(t, execInUpdate(t, db, `CREATE TABLE large AS SELECT randomblob(2000000)`))
 		busy, err := store.WriterCache(db)
 		require.NoError(t, err)
-		time.Sleep(11 * time.Second)
+
+		time.Sleep(idleCleanupTime)
+
 		idle, err := store.WriterCache(db)
 		require.NoError(t, err)
 		require.Less(t, idle, busy/10)
 	})
 }
 
-// TestTruncatingTheWALHidesNoCommit: it looks like none itself, and one that came
-// just before it is still seen after it.
+// A truncation does not look like a commit, and an earlier commit is still noticed after it.
 func TestTruncatingTheWALHidesNoCommit(t *testing.T) {
-	db := open(t, store.Options{})
+	db := openWithTable(t, store.Options{})
 	conn, err := db.Reader().Conn(t.Context())
 	require.NoError(t, err)
 	defer conn.Close()
@@ -149,44 +130,46 @@ func TestTruncatingTheWALHidesNoCommit(t *testing.T) {
 		require.NoError(t, conn.QueryRowContext(t.Context(), `PRAGMA data_version`).Scan(&v))
 		return v
 	}
-	empty := func() {
+	truncate := func() {
 		require.Positive(t, walBytes(t, db))
-		done, err := store.EmptyLog(t.Context(), db, conn)
+		done, err := store.TruncateWAL(t.Context(), db, conn)
 		require.NoError(t, err)
 		require.True(t, done)
 		require.Zero(t, walBytes(t, db))
 	}
-	write(t, db)
+
+	growWAL(t, db)
 	before := version()
-	empty()
+	truncate()
 	require.Equal(t, before, version())
-	write(t, db)
-	empty()
+
+	growWAL(t, db)
+	truncate()
 	require.NotEqual(t, before, version())
 }
 
-// TestExternalCheckpoint: the log is left to the other program, however much is
-// written and however idle it is.
+// With this option, the store never resets the WAL, however large or idle it is.
 func TestExternalCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db := watched(t, store.Options{ExternalCheckpoint: true})
-		for range 60 { // 6 MB: more than the 1000 pages after which SQLite would reset the log
-			write(t, db)
+		db := openAndRun(t, store.Options{ExternalCheckpoint: true})
+		const writes = 60 // more than the 1000 pages after which SQLite would reset the WAL
+		for range writes {
+			growWAL(t, db)
 		}
 		grown := walBytes(t, db)
-		require.Greater(t, grown, int64(60*100_000))
+		require.Greater(t, grown, int64(writes*blobBytes))
+
 		time.Sleep(time.Minute)
 		require.Equal(t, grown, walBytes(t, db))
 	})
 }
 
-// TestWALReportsTheOldestRead: what keeps the log from being used again, since
-// when, whether it is a query or a transaction; and not what is over.
+// The oldest open query or transaction is what keeps the WAL from being reused.
 func TestWALReportsTheOldestRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db := watched(t, store.Options{ExternalCheckpoint: true})
-		write(t, db)
-		write(t, db)
+		db := openAndRun(t, store.Options{ExternalCheckpoint: true})
+		growWAL(t, db)
+		growWAL(t, db)
 		wal := func() store.WAL {
 			w, err := db.WAL(t.Context())
 			require.NoError(t, err)
@@ -202,59 +185,61 @@ func TestWALReportsTheOldestRead(t *testing.T) {
 		tx, err := db.Reader().BeginTx(t.Context(), nil)
 		require.NoError(t, err)
 		for range 2 {
-			var n int
-			require.NoError(t, tx.QueryRow(`SELECT count(*) FROM x`).Scan(&n))
+			require.NoError(t, tx.QueryRow(`SELECT count(*) FROM x`).Scan(new(int)))
 			time.Sleep(time.Second)
 		}
 		require.Equal(t, &store.Reading{Since: began, Query: `SELECT b FROM x`}, wal().Oldest)
+
 		require.NoError(t, rows.Close())
 		require.Equal(t, &store.Reading{Since: began.Add(time.Second), Query: `SELECT count(*) FROM x`}, wal().Oldest)
+
 		require.NoError(t, tx.Commit())
 		require.Nil(t, wal().Oldest)
 	})
 }
 
-// TestWALPending: what is in the log and not in the database file, and when that last shrank.
+// Pending counts the bytes of the WAL that no checkpoint has copied to the database file.
 func TestWALPending(t *testing.T) {
-	db := open(t, store.Options{ExternalCheckpoint: true})
-	write(t, db)
+	db := openWithTable(t, store.Options{ExternalCheckpoint: true})
+	growWAL(t, db)
 	before, err := db.WAL(t.Context())
 	require.NoError(t, err)
-	require.Greater(t, before.Pending, int64(100_000))
+	require.Greater(t, before.Pending, int64(blobBytes))
 	require.LessOrEqual(t, before.Pending, before.Bytes)
 	old := time.Now().Add(-time.Hour)
 	require.NoError(t, os.Chtimes(db.Path(), old, old))
 
-	outsider, err := store.OpenOutsider(db.Path(), time.Second)
-	require.NoError(t, err)
+	outsider := openOutsider(t, db.Path(), time.Second)
 	defer outsider.Close()
-	_, err = outsider.Exec(`PRAGMA wal_checkpoint`)
-	require.NoError(t, err)
+	mustExec(t, outsider, `PRAGMA wal_checkpoint`)
+
 	after, err := db.WAL(t.Context())
 	require.NoError(t, err)
 	require.Zero(t, after.Pending)
-	require.Equal(t, before.Bytes, after.Bytes, "not shorter by that")
+	require.Equal(t, before.Bytes, after.Bytes, "a checkpoint does not shrink the file")
 	require.WithinDuration(t, time.Now(), after.CheckpointedAt, testkit.Limit)
 }
 
-// TestCloseWarnsOfARemainingWAL: another program that reads keeps the newest commits out of the
-// database file, which may be copied now. An orderly stop says so.
+// Another program's read keeps the newest commits in the WAL, so a copy of the database file would lack them.
 func TestCloseWarnsOfARemainingWAL(t *testing.T) {
-	for _, reads := range []bool{false, true} {
-		var said bytes.Buffer
-		db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Logger: slog.New(slog.NewTextHandler(&said, nil))})
-		require.NoError(t, err)
-		if reads {
-			other, err := store.OpenOutsider(db.Path(), time.Second)
-			require.NoError(t, err)
-			defer other.Close()
-			tx, err := other.Begin()
-			require.NoError(t, err)
-			defer tx.Rollback()
-			require.NoError(t, tx.QueryRow(`SELECT count(*) FROM sqlite_schema`).Scan(new(int)))
-		}
-		write(t, db)
-		require.NoError(t, db.Close())
-		require.Equal(t, reads, bytes.Contains(said.Bytes(), []byte("the write-ahead log remains")), said.String())
+	for name, hasReader := range map[string]bool{"no reader": false, "another program reads": true} {
+		t.Run(name, func(t *testing.T) {
+			var log bytes.Buffer
+			db := mustOpen(t, store.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+			if hasReader {
+				other := openOutsider(t, db.Path(), time.Second)
+				defer other.Close()
+				tx, err := other.Begin()
+				require.NoError(t, err)
+				defer tx.Rollback()
+				require.NoError(t, tx.QueryRow(`SELECT count(*) FROM sqlite_schema`).Scan(new(int)))
+			}
+			growWAL(t, db)
+
+			require.NoError(t, db.Close())
+
+			warned := strings.Contains(log.String(), "the write-ahead log remains")
+			require.Equal(t, hasReader, warned, log.String())
+		})
 	}
 }

@@ -4,7 +4,6 @@ package store_test
 
 import (
 	"os"
-	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,7 +14,7 @@ import (
 	"outlog/store"
 )
 
-// TestIdleStoreNoticesCommits: without writes Run does not poll, and still wakes
+// Without writes Run does not poll, and still wakes
 // the subscribers when another program commits, whether just before or after Run
 // asks the kernel for notifications.
 func TestIdleStoreNoticesCommits(t *testing.T) {
@@ -23,64 +22,62 @@ func TestIdleStoreNoticesCommits(t *testing.T) {
 	opened := make(chan struct{})
 	store.StopPollingWhenIdle(t, func() {
 		<-opened
-		other, err := store.OpenOutsider(db.Path(), time.Second)
-		require.NoError(t, err)
+		other := openOutsider(t, db.Path(), time.Second)
 		defer other.Close()
-		_, err = other.Exec(`CREATE TABLE IF NOT EXISTS x (n); INSERT INTO x VALUES (1)`)
-		require.NoError(t, err)
+		mustExec(t, other, `CREATE TABLE IF NOT EXISTS x (n); INSERT INTO x VALUES (1)`)
 	})
-	db = watched(t, store.Options{})
+	db = openAndRun(t, store.Options{})
 	close(opened)
-	wake, stop := db.Subscribe()
+	wakeups, stop := db.Subscribe()
 	defer stop()
+
 	for range 20 {
-		awaitWake(t, wake)
+		awaitWakeup(t, wakeups)
 	}
 }
 
-// TestIdleStoreNoticesARemovedFile: a resting store does not poll for its file, and
-// still notices when the file is gone.
+// An idle store does not poll, so it relies on the kernel's notification.
 func TestIdleStoreNoticesARemovedFile(t *testing.T) {
-	for name, take := range map[string]func(path string) error{
+	for name, removeFile := range map[string]func(path string) error{
 		"removed": os.Remove,
 		"moved":   func(path string) error { return os.Rename(path, path+".old") },
 	} {
 		t.Run(name, func(t *testing.T) {
-			path := filepath.Join(t.TempDir(), "outlog.db")
-			rests := 0
+			path := tempPath(t)
+			idlePolls := 0
 			store.StopPollingWhenIdle(t, func() {
-				if rests++; rests == 2 { // the kernel was asked at the first
-					require.NoError(t, take(path))
+				idlePolls++
+				if idlePolls == 2 { // the first poll has started the file watcher
+					require.NoError(t, removeFile(path))
 				}
 			})
-			db, err := store.Open(t.Context(), store.Options{Path: path})
-			require.NoError(t, err)
+			db := mustOpen(t, store.Options{Path: path})
 			defer db.Close()
+
 			require.ErrorIs(t, db.Run(testkit.Limited(t)), store.ErrReplaced)
 		})
 	}
 }
 
-// TestPollingSlowsBetweenCommits: Run stops polling soon after a commit, but gradually, so that it finds a
+// Run stops polling soon after a commit, but gradually, so that it finds a
 // commit that had to wait for the disk. In virtual time the kernel reports nothing.
 func TestPollingSlowsBetweenCommits(t *testing.T) {
-	rests := store.CountIdlePolls(t)
+	idlePolls := store.CountIdlePolls(t)
 	synctest.Test(t, func(t *testing.T) {
-		db := watched(t, store.Options{})
-		other, err := store.OpenOutsider(db.Path(), time.Second)
-		require.NoError(t, err)
+		db := openAndRun(t, store.Options{})
+		other := openOutsider(t, db.Path(), time.Second)
 		defer other.Close()
 		time.Sleep(time.Second)
-		wake, stop := db.Subscribe()
+		wakeups, stop := db.Subscribe()
 		defer stop()
-		_, err = other.Exec(`CREATE TABLE late (n)`)
-		require.NoError(t, err)
+
+		mustExec(t, other, `CREATE TABLE late (n)`)
 		committed := time.Now()
-		<-wake
+		<-wakeups
 		require.LessOrEqual(t, time.Since(committed), time.Second)
 
-		rests.Store(0)
+		idlePolls.Store(0)
 		time.Sleep(4 * time.Second)
-		require.InDelta(t, 5, rests.Load(), 2, "instead of 40 looks")
+		require.InDelta(t, 5, idlePolls.Load(), 2, "instead of 40 polls")
 	})
 }
