@@ -56,7 +56,7 @@ func TestDeliveryWakesAConsumer(t *testing.T) {
 
 		send(t, src.deliveries, []consumer.Delivery{src.delivery(f, 2, 5)})
 		synctest.Wait()
-		require.Equal(t, int64(2), src.acked.Load(), "of an event that is applied already")
+		require.Equal(t, int64(2), src.acked.Load(), "the delivery of an event that is already applied is acknowledged too")
 	})
 }
 
@@ -574,7 +574,7 @@ func TestCheckFindsDisagreement(t *testing.T) {
 		},
 		"applied, not in log": {
 			damage: `UPDATE outlog_inbox SET event_id = '` + strings.Repeat("0", 26) + `' WHERE position = 3`,
-			want:   "",
+			want:   "position 3",
 		},
 		"parked, not in log": {
 			damage: park + `VALUES ('c', 'x', 1, 'order', 'x', 'dead', 0)`,

@@ -120,9 +120,9 @@ func TestDelayedBehindAFailure(t *testing.T) {
 	})
 }
 
-// TestFailsSinceItFailed: the failure time does not include an event's delay.
+// The failure time does not include an event's delay.
 // Otherwise the event would be reported as failing for an hour.
-func TestFailsSinceItFailed(t *testing.T) {
+func TestFailureTimeExcludesDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		f.appendDelayed("a", time.Hour)
@@ -132,6 +132,7 @@ func TestFailsSinceItFailed(t *testing.T) {
 		})), time.Minute))
 		time.Sleep(time.Hour + 10*time.Second)
 
+		// The first failure moves parked_at from the start of the delay to its end.
 		f.waitForCount(1, `outlog_parked WHERE attempts > 1`)
 		micros := f.queryInt(`SELECT parked_at - created_at FROM outlog_parked JOIN outbox USING (event_id)`)
 		require.Equal(t, time.Hour, (time.Duration(micros) * time.Microsecond).Truncate(time.Hour))

@@ -266,9 +266,10 @@ func TestNoCallAfterPause(t *testing.T) {
 func TestLongAggregateQueueBlocksNoOther(t *testing.T) {
 	testkit.OnlyWhole(t)
 	synctest.Test(t, func(t *testing.T) {
+		const backlog = 9000 // more than the 8,192 positions of the dispatcher's window
 		f := newFixture(t)
 		sender := newAcceptingSender(100 * time.Millisecond)
-		f.appendPlaced(slices.Repeat([]string{"long"}, 9000)...)
+		f.appendPlaced(slices.Repeat([]string{"long"}, backlog)...)
 
 		f.run(nil, targetOptions(sender, unbatched))
 		time.Sleep(time.Second)
@@ -276,7 +277,7 @@ func TestLongAggregateQueueBlocksNoOther(t *testing.T) {
 
 		other := f.appendPlaced("other")
 		time.Sleep(time.Second)
-		require.Equal(t, 1, f.count(fmt.Sprint(`outlog_inbox WHERE position = `, other)))
+		require.Equal(t, 1, f.count(fmt.Sprint(`outlog_inbox WHERE position = `, other)), "the other event is delivered")
 	})
 }
 

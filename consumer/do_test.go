@@ -198,25 +198,33 @@ func TestEffectBehindAnOutage(t *testing.T) {
 	})
 }
 
-// TestOutageIsOneBackoff: an effect that still waits for the disk ends no outage.
+// A new event cannot be sent until its commit is synced. The consumer must not mistake that idle moment for
+// the end of the outage.
 func TestOutageIsOneBackoff(t *testing.T) {
+	const (
+		syncTime       = 20 * time.Millisecond
+		requestTimeout = 200 * time.Millisecond
+		appendInterval = 250 * time.Millisecond // longer than both together
+		events         = 60                     // 15 s, which span several probes
+	)
+
 	synctest.Test(t, func(t *testing.T) {
 		slowSync := failpoint.At(failpoint.StoreSync, 0, func() error {
-			time.Sleep(20 * time.Millisecond)
+			time.Sleep(syncTime)
 			return nil
 		})
 		f := newFixtureWithStore(t, store.Options{Failpoint: slowSync})
 		var out testkit.Lines
 		opts := withPoll(doOptions(&fakeEndpoint{respond: func(context.Context, placedEvent) error {
-			time.Sleep(200 * time.Millisecond)
+			time.Sleep(requestTimeout)
 			return consumer.Outage(errors.New("connection timed out"))
 		}}), time.Second)
 		opts.Logger = slog.New(slog.NewTextHandler(&out, nil))
 
 		f.run(unavailableSource{}, opts)
-		for i := range 60 {
+		for i := range events {
 			f.appendPlaced(fmt.Sprint("a", i))
-			time.Sleep(250 * time.Millisecond)
+			time.Sleep(appendInterval)
 		}
 
 		require.Equal(t, 1, strings.Count(out.String(), "backing off after failures"))

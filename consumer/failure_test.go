@@ -491,6 +491,9 @@ func TestChainIsReleasedAtOnce(t *testing.T) {
 // TestFailingEventsDoNotStarveTheLog: parked events that are due again as soon
 // as they have failed do not keep fresh ones from being applied.
 func TestFailingEventsDoNotStarveTheLog(t *testing.T) {
+	const pastBackoff = 10 * time.Millisecond // The options back off for at most 2 ms.
+	const maxFailures = 20                    // generous; a starved log would wait until all attempts are used
+
 	var clockOffset atomic.Int64 // the store's clock runs ahead of any backoff
 	f := newFixtureWithStore(t, store.Options{Now: func() time.Time {
 		return time.Now().Add(time.Duration(clockOffset.Load()))
@@ -500,7 +503,7 @@ func TestFailingEventsDoNotStarveTheLog(t *testing.T) {
 	failures, failuresBeforeLastSuccess := 0, 0
 	opts := applyOptions("c", recordThen("c", func(e placedEvent) error {
 		if strings.HasPrefix(e.AggregateID, "bad") {
-			clockOffset.Add(int64(10 * time.Millisecond))
+			clockOffset.Add(int64(pastBackoff))
 			failures++
 			return errors.New("poison")
 		}
@@ -513,7 +516,7 @@ func TestFailingEventsDoNotStarveTheLog(t *testing.T) {
 	require.NoError(t, f.waitApplied(c, last))
 	stop()
 
-	require.Less(t, failuresBeforeLastSuccess, 20, "the log has its turn after each failure")
+	require.Less(t, failuresBeforeLastSuccess, maxFailures, "the log has its turn after each failure")
 }
 
 // TestSkipLetsLaterEventsGo: under OnDead Skip a dead event blocks nothing, but one

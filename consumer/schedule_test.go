@@ -436,12 +436,13 @@ func TestOtherTypesNeedFewBatches(t *testing.T) {
 		last := f.appendCancelled("x")
 		opts := doAnyOptions([]string{"Cancelled"}, func(context.Context, consumer.Event[[]byte]) error { return nil })
 		opts.Room = func() int { return 1 }
-		before := f.db.Stats().Holds.Count
+		updatesBefore := f.db.Stats().Holds.Count // one for each Update callback
 
 		c, _ := f.run(nil, opts)
 		require.NoError(t, f.waitApplied(c, last))
 
-		require.Less(t, f.db.Stats().Holds.Count-before, uint64(20))
+		const maxUpdates uint64 = 20 // generous; one for each skipped event would make 1000
+		require.Less(t, f.db.Stats().Holds.Count-updatesBefore, maxUpdates)
 	})
 }
 

@@ -154,6 +154,7 @@ func (f *exampleFixture) checkDelivery(programs examplePrograms) {
 	pulled := f.start(programs.worker[0], append(programs.worker[1:], "http://"+document.HTTP+f.pullPath)...)
 	f.run(programs.shop[0], append(programs.shop[1:], "2")...)
 
+	// Each line has the type, the order id and the payload. Each run of the shop counts qty from 1.
 	want := []string{
 		`OrderPlaced1{"customer":"ada","qty":1}`,
 		`OrderPlaced2{"customer":"ada","qty":1}`,
@@ -164,7 +165,8 @@ func (f *exampleFixture) checkDelivery(programs examplePrograms) {
 	require.Contains(t, f.run(outlog, "status"), "reports")
 
 	// The receiver accepts a request during a rotation, and refuses one with another secret.
-	f.env = append(f.env, "OTHER=whsec_"+strings.Repeat("QUFB", 12))
+	unrelatedSecret := "whsec_" + strings.Repeat("QUFB", 12) // 36 bytes in base64
+	f.env = append(f.env, "OTHER="+unrelatedSecret)
 	for secrets, wantOutput := range map[string]string{
 		"env:OTHER, env:WEBHOOK_SECRET": "accepted",
 		"env:OTHER":                     "401 Unauthorized",
@@ -215,7 +217,8 @@ func TestPython(t *testing.T) {
 	})
 }
 
-// TestPHP also has the receiver fail: that must not count as done, whatever PHP's settings are.
+// TestPHP also makes the receiver throw. It must then respond with 500, although display_errors makes PHP
+// default to 200.
 func TestPHP(t *testing.T) {
 	t.Attr(testkit.SkipAttr, testkit.SkipExpected) // `.ci/full orms` installs PHP.
 	skipUnlessWorks(t, "php", "-r", `new PDO("sqlite::memory:");`)

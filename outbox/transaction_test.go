@@ -32,6 +32,7 @@ func TestAppendNeedsATransaction(t *testing.T) {
 		"connection behind an interface": opaqueExecer{conn},
 	} {
 		t.Run(name, func(t *testing.T) {
+			// The check sets a pragma. If that stayed on, the second call would assume a transaction.
 			for range 2 {
 				_, err = f.log.Append(t.Context(), tx, orderPlaced("1"))
 				require.ErrorIs(t, err, outbox.ErrTx)

@@ -18,7 +18,7 @@ func TestIdleRelayReactsPromptly(t *testing.T) {
 		opts.Poll = time.Minute
 		r, stop := f.startRelay(publisher, opts)
 		f.appendTo("a", "b")
-		time.Sleep(time.Hour + time.Second)
+		time.Sleep(time.Hour + time.Second) // This ends just after an idle check, so the next is minutes away.
 
 		// Recheck repairs the stream at once.
 		stream.truncate(1)

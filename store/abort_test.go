@@ -59,15 +59,17 @@ func TestFailureLeavesTheGroupAlone(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				db := openWithTable(t, store.Options{})
-				runGroupOfFour(t, db, 10, `SELECT missing`) // The writer now knows the old schema.
+
+				// Make the writer cache its search for ROLLBACK clauses, so that it must notice the new schema.
+				runGroupOfFour(t, db, 10, `SELECT missing`)
 				pool := db.OpenSQL()
 				defer pool.Close()
 				mustExec(t, pool, schema)
 
 				syncsBefore := db.Stats().Groups.Count
-				errs := runGroupOfFour(t, db, 20, `INSERT INTO u VALUES (-1), (-1)`)
+				errs := runGroupOfFour(t, db, 20, `INSERT INTO u VALUES (-1), (-1)`) // not unique, and no parent in t
 				require.NoError(t, errors.Join(errs[0], errs[1], errs[3]))
-				require.Equal(t, syncsBefore+1, db.Stats().Groups.Count)
+				require.Equal(t, syncsBefore+1, db.Stats().Groups.Count, "the callers still share one sync")
 			})
 		})
 	}

@@ -49,7 +49,7 @@ func TestReadersEmulateTheCurrentSchema(t *testing.T) {
 		VALUES ('crm', 'a', 1, 'order', '1', 'retrying', 2, 77), ('crm', 'b', 2, 'order', '1', 'blocked', 0, 78)`
 	const readNewerColumns = `SELECT event_id || '/' || failing_since || '/' || cause FROM outlog_parked`
 	queries := queriesOfCurrentSchema(t)
-	require.Greater(t, len(queries), 20)
+	require.Greater(t, len(queries), 20, "the tables and indexes were found")
 
 	path := tempPath(t)
 	files, err := filepath.Glob("migrations/*.sql")
@@ -66,6 +66,9 @@ func TestReadersEmulateTheCurrentSchema(t *testing.T) {
 			_, err := db.Reader().Exec(query)
 			require.NoError(t, err, "format %d: %s", version, query)
 		}
+
+		// As in migration 3, the event that has failed gets its parked_at (77) as failing_since, and the cause
+		// "failed". The blocked event keeps the defaults.
 		parked := queryColumn[string](t, db.Reader(), readNewerColumns)
 		require.Equal(t, []string{"a/77/failed", "b/0/"}, parked, "format %d", version)
 

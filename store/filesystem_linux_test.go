@@ -23,6 +23,7 @@ func TestFileWithSeveralNames(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			// The second name has a space, which the mount table escapes.
 			path, other := filepath.Join(t.TempDir(), "a.db"), filepath.Join(t.TempDir(), "b c.db")
 			require.NoError(t, os.WriteFile(path, nil, 0o600))
 			addName(t, path, other)

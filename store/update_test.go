@@ -395,7 +395,8 @@ func TestOpenSQLIsNotStarved(t *testing.T) {
 
 			slices.Sort(timesOvertaken)
 			median := timesOvertaken[samples/2]
-			require.LessOrEqual(t, median, int64(2), "%v", timesOvertaken)
+			const maxOvertakes int64 = 2 // One may begin before the write queues, and one just after its end.
+			require.LessOrEqual(t, median, maxOvertakes, "%v", timesOvertaken)
 		})
 	}
 }

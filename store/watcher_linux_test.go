@@ -31,7 +31,9 @@ func TestIdleStoreNoticesCommits(t *testing.T) {
 	wakeups, stop := db.Subscribe()
 	defer stop()
 
-	for range 20 {
+	// The hook above commits each time that Run is about to idle, so a missed commit ends the wake-ups.
+	const rounds = 20
+	for range rounds {
 		awaitWakeup(t, wakeups)
 	}
 }

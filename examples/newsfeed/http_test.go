@@ -258,8 +258,7 @@ func TestRefusals(t *testing.T) {
 	require.Equal(t, 2, rows, "the post that was accepted and its event")
 }
 
-// TestServe: requests end before the node does, and the post is in the file.
-func TestServe(t *testing.T) {
+func TestPostSurvivesShutdown(t *testing.T) {
 	t.Parallel()
 	ctx, stop := context.WithCancel(t.Context())
 	address, ended := make(chan string, 1), make(chan error, 1)
@@ -280,9 +279,14 @@ func TestServe(t *testing.T) {
 
 	stop()
 	require.NoError(t, <-ended)
-	require.NoError(t, withService(t.Context(), dir, func(feed *Feed) error { return feed.awaitDelivery(t.Context(), 1) }))
+	const firstPostID = 1
+	require.NoError(t, withService(t.Context(), dir, func(feed *Feed) error {
+		return feed.awaitDelivery(t.Context(), firstPostID)
+	}))
+}
 
-	require.ErrorContains(t, serve(t.Context(), dir, "0.0.0.0:0", io.Discard), "token")
+func TestServeRefusesAPublicAddress(t *testing.T) {
+	require.ErrorContains(t, serve(t.Context(), t.TempDir(), "0.0.0.0:0", io.Discard), "has no accounts or token")
 }
 
 // TestOtherSitesAreRefused: a page in a browser on this machine cannot use the service.
