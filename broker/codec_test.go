@@ -14,15 +14,15 @@ import (
 	"outlog/relay"
 )
 
-// nasty are strings that have broken such systems.
-var nasty = []string{
+// awkwardStrings are strings that have broken such systems.
+var awkwardStrings = []string{
 	"", " ", "  padded  ", "a b", "a.b", "*", ">", "a.>", "\x00", "\r\n", "a\r\nce-id: forged", "\n", "\t",
 	"%", "%41", "%zz", `"quoted"`, `back\slash`, "größe", "日本語", "😀", "\xff\xfe not UTF-8", "$JS.API", "-", "_", "~",
 	"{}", `{"traceparent":"00-ab","name":"Zoë"}`, `{"broken": `, strings.Repeat("ü", 256), strings.Repeat("x", 5000),
 }
 
-// wire writes a header as the client library does, and reads it back.
-func wire(t testing.TB, h nats.Header) nats.Header {
+// roundTripHeader writes a header as the client library does, and reads it back.
+func roundTripHeader(t testing.TB, h nats.Header) nats.Header {
 	t.Helper()
 	var b bytes.Buffer
 	b.WriteString("NATS/1.0\r\n")
@@ -39,13 +39,13 @@ func wire(t testing.TB, h nats.Header) nats.Header {
 }
 
 func TestHeadersCarryAnyString(t *testing.T) {
-	for _, s := range nasty {
+	for _, s := range awkwardStrings {
 		m := message(7)
 		m.Record.AggregateType, m.Record.AggregateID, m.Record.Type = s, s, s
 		m.Record.ContentType, m.Record.RawHeaders = s, s
 		subject, h := encode("outlog", &m, "6")
 		requireSubject(t, subject)
-		require.Equal(t, m, decodeMessage(wire(t, h), m.Record.Payload), "%q", s)
+		require.Equal(t, m, decodeMessage(roundTripHeader(t, h), m.Record.Payload), "%q", s)
 	}
 }
 
@@ -69,7 +69,7 @@ func TestHeadersFollowTheBinding(t *testing.T) {
 	m.Record.AggregateID = "Euro € 😀"
 	m.Record.RawHeaders = `{"correlation_id":"Zoë"}`
 	subject, h := encode("outlog", &m, "6")
-	require.Len(t, wire(t, h), 13, "with Nats-Msg-Size 14, see codec.go")
+	require.Len(t, roundTripHeader(t, h), 13, "with Nats-Msg-Size 14, see codec.go")
 	require.Equal(t, "outlog.big%20order.OrderCreated", subject)
 	require.Equal(t, nats.Header{
 		"ce-specversion":              {"1.0"},
@@ -85,7 +85,7 @@ func TestHeadersFollowTheBinding(t *testing.T) {
 		"outlog-version":              {"1"},
 		"outlog-headers":              {`{"correlation_id":"Zo%C3%AB"}`},
 		"Nats-Expected-Last-Sequence": {"6"},
-	}, wire(t, h))
+	}, roundTripHeader(t, h))
 }
 
 func TestTimesWithoutRFC3339SurviveTheWire(t *testing.T) {
@@ -96,7 +96,7 @@ func TestTimesWithoutRFC3339SurviveTheWire(t *testing.T) {
 		m := message(1)
 		m.Record.CreatedAt = at.UTC()
 		_, h := encode("outlog", &m, "")
-		require.Equal(t, at.UTC(), decodeMessage(wire(t, h), nil).Record.CreatedAt)
+		require.Equal(t, at.UTC(), decodeMessage(roundTripHeader(t, h), nil).Record.CreatedAt)
 	}
 }
 
@@ -143,7 +143,7 @@ func requireSubject(t testing.TB, subject string) {
 
 func TestTokensAreUnambiguous(t *testing.T) {
 	seen := map[string]string{}
-	for _, s := range append(nasty, "%25", "%2E", "A", "a", strings.Repeat("x", 5001), strings.Repeat("x", maxSubjectTokenBytes), strings.Repeat("x", maxSubjectTokenBytes+1)) {
+	for _, s := range append(awkwardStrings, "%25", "%2E", "A", "a", strings.Repeat("x", 5001), strings.Repeat("x", maxSubjectTokenBytes), strings.Repeat("x", maxSubjectTokenBytes+1)) {
 		tok := escapeToken(s, maxSubjectTokenBytes)
 		require.LessOrEqual(t, len(tok), maxSubjectTokenBytes)
 		other, taken := seen[tok]
@@ -154,8 +154,8 @@ func TestTokensAreUnambiguous(t *testing.T) {
 }
 
 func FuzzHeaders(f *testing.F) {
-	for i, s := range nasty {
-		f.Add("log", s, nasty[(i+1)%len(nasty)], nasty[(i+2)%len(nasty)], nasty[(i+3)%len(nasty)], nasty[(i+4)%len(nasty)],
+	for i, s := range awkwardStrings {
+		f.Add("log", s, awkwardStrings[(i+1)%len(awkwardStrings)], awkwardStrings[(i+2)%len(awkwardStrings)], awkwardStrings[(i+3)%len(awkwardStrings)], awkwardStrings[(i+4)%len(awkwardStrings)],
 			int64(i+1), int64(i), int64(-i), int64(1)<<uint(i))
 	}
 	f.Fuzz(func(t *testing.T, logID, id, aggregateType, aggregateID, eventType, raw string, position, prev, version, at int64) {
@@ -166,7 +166,7 @@ func FuzzHeaders(f *testing.F) {
 		}}
 		subject, h := encode("outlog", &m, "")
 		requireSubject(t, subject)
-		got := decodeMessage(wire(t, h), nil)
+		got := decodeMessage(roundTripHeader(t, h), nil)
 		if logID == "" || id == "" || position < 1 || prev < 0 {
 			require.Equal(t, relay.Message{}, got)
 			return

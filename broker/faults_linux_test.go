@@ -15,7 +15,7 @@ import (
 )
 
 func TestStartThatHangsEndsTheProgramme(t *testing.T) {
-	o := quick(t)
+	o := fastOptions(t)
 	o.StartTimeout = 100 * time.Millisecond
 	b, err := New(o)
 	require.NoError(t, err)
@@ -38,9 +38,9 @@ func TestFullDiskHeals(t *testing.T) {
 	filler := filepath.Join(mount, "filler")
 	require.NoError(t, os.WriteFile(filler, make([]byte, 16<<20), 0o600))
 
-	o := quick(t)
+	o := fastOptions(t)
 	o.Dir, o.PublishTimeout = filepath.Join(mount, "jetstream"), 300*time.Millisecond
-	b, p, _ := up(t, o)
+	b, p, _ := startBroker(t, o)
 	payload := bytes.Repeat([]byte("x"), 16<<10)
 	base, err := uint64(0), error(nil)
 	batch := func() []relay.Message {

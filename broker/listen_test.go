@@ -72,15 +72,15 @@ func client(url string) error {
 	return batch.Error()
 }
 
-// listening is a broker that lets clients in, with ten messages on its stream.
-func listening(t *testing.T, n NATS) (*Broker, relay.Publisher) {
-	o := quick(t)
+// startListeningBroker starts a broker that accepts clients, with ten messages on its stream.
+func startListeningBroker(t *testing.T, n NATS) (*Broker, relay.Publisher) {
+	o := fastOptions(t)
 	o.NATS = n
 	if o.NATS.Listen == "" {
 		o.NATS.Listen = "127.0.0.1:0"
 	}
 	o.NATS.Token = testToken
-	b, p, _ := up(t, o)
+	b, p, _ := startBroker(t, o)
 	stored, err := p.Append(deadline(t), 0, messages(1, 10))
 	require.NoError(t, err)
 	require.Equal(t, 10, stored)
@@ -89,7 +89,7 @@ func listening(t *testing.T, n NATS) (*Broker, relay.Publisher) {
 
 // TestClientInAnotherProcess consumes the stream with nothing but a NATS client.
 func TestClientInAnotherProcess(t *testing.T) {
-	b, _ := listening(t, NATS{})
+	b, _ := startListeningBroker(t, NATS{})
 	cmd := exec.CommandContext(t.Context(), os.Args[0])
 	cmd.Env = append(os.Environ(), clientURL+"=nats://"+b.Listening(), "OUTLOG_TEST_CLIENT_TOKEN="+testToken)
 	cmd.Stderr = t.Output()
@@ -105,7 +105,7 @@ func TestClientInAnotherProcess(t *testing.T) {
 // TestClientMayReadAndNothingElse: whatever a client tries, the stream and the
 // relay's next append are as before.
 func TestClientMayReadAndNothingElse(t *testing.T) {
-	b, p := listening(t, NATS{})
+	b, p := startListeningBroker(t, NATS{})
 	for _, opts := range [][]nats.Option{nil, {nats.UserInfo("outlog", "a wrong one")}, {nats.Token(testToken)}, {nats.UserInfo(nodeUser, testToken)}} {
 		_, err := nats.Connect("nats://"+b.Listening(), opts...)
 		require.ErrorIs(t, err, nats.ErrAuthorization)
@@ -154,7 +154,7 @@ func TestClientMayReadAndNothingElse(t *testing.T) {
 // TestClientOfAnOlderLibrary pulls more of the stream than the server sends without a
 // further request, and listens to what is published.
 func TestClientOfAnOlderLibrary(t *testing.T) {
-	b, p := listening(t, NATS{})
+	b, p := startListeningBroker(t, NATS{})
 	conn, js := olderClient(t, b)
 	published, err := conn.SubscribeSync("outlog.>")
 	require.NoError(t, err)
@@ -186,7 +186,7 @@ func TestClientOfAnOlderLibrary(t *testing.T) {
 // TestNothingIsPushed: for a client that does not read, the server would queue the
 // whole stream in memory, once for each push consumer.
 func TestNothingIsPushed(t *testing.T) {
-	b, _ := listening(t, NATS{})
+	b, _ := startListeningBroker(t, NATS{})
 	conn, js := olderClient(t, b)
 	inbox := nats.NewInbox()
 	_, err := conn.SubscribeSync(inbox)
@@ -202,7 +202,7 @@ func TestNothingIsPushed(t *testing.T) {
 // TestClientCannotTouchOurDurable: a client that changes the consumer or takes its
 // messages does not keep the node from draining.
 func TestClientCannotTouchOurDurable(t *testing.T) {
-	b, _ := listening(t, NATS{})
+	b, _ := startListeningBroker(t, NATS{})
 	denied := make(chan error, 1)
 	conn, js := olderClient(t, b, nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) { denied <- err }))
 	source := b.Hints(fromStart)
@@ -224,7 +224,7 @@ func TestClientCannotTouchOurDurable(t *testing.T) {
 func TestAbandonedDurables(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
-	b, _ := listening(t, NATS{})
+	b, _ := startListeningBroker(t, NATS{})
 	_, js := olderClient(t, b)
 	add := func(n int) error {
 		_, err := js.AddConsumer(b.StreamName(), &nats.ConsumerConfig{Durable: fmt.Sprint("reader-", n), AckPolicy: nats.AckExplicitPolicy})
@@ -257,13 +257,13 @@ func requireDenied(t *testing.T, denied <-chan error, subject string) {
 
 // TestListenerComesAndGoes: the stream stays the same one.
 func TestListenerComesAndGoes(t *testing.T) {
-	o := quick(t)
+	o := fastOptions(t)
 	for n := range 3 {
 		o.NATS = NATS{}
 		if n == 1 {
 			o.NATS = NATS{Listen: "127.0.0.1:0", Token: testToken}
 		}
-		_, p, stop := up(t, o)
+		_, p, stop := startBroker(t, o)
 		_, err := p.Append(deadline(t), uint64(n), messages(int64(n)+1, 1))
 		require.NoError(t, err)
 		stop()
@@ -274,7 +274,7 @@ func TestListenerComesAndGoes(t *testing.T) {
 // server; without TLS it learns nothing.
 func TestListenerWithTLS(t *testing.T) {
 	cert, key := selfSigned(t)
-	b, _ := listening(t, NATS{Cert: cert, Key: key})
+	b, _ := startListeningBroker(t, NATS{Cert: cert, Key: key})
 	conn, err := nats.Connect("tls://"+b.Listening(), nats.UserInfo(clientUser, testToken), nats.RootCAs(cert))
 	require.NoError(t, err)
 	defer conn.Close()
@@ -293,7 +293,7 @@ func TestListenerWithTLS(t *testing.T) {
 func TestCertificatesOfBothSides(t *testing.T) {
 	t.Parallel()
 	cert, key := selfSigned(t)
-	b, _ := listening(t, NATS{Cert: cert, Key: key, CA: cert})
+	b, _ := startListeningBroker(t, NATS{Cert: cert, Key: key, CA: cert})
 	connect := func(n NATS) error {
 		n.URL = "tls://" + clientUser + ":" + testToken + "@" + b.Listening()
 		client, err := New(Options{LogID: "l", NATS: n})
@@ -351,7 +351,7 @@ func TestInsecureListenersAreRefused(t *testing.T) {
 		{NATS{Subject: "a.*"}, ErrInvalidOption, "NATS.Subject"},
 		{NATS{Creds: "f"}, ErrInvalidOption, "NATS.Creds"},
 	} {
-		o := quick(t)
+		o := fastOptions(t)
 		o.NATS = c.n
 		_, err := New(o)
 		require.ErrorIs(t, err, c.want, "%+v", c.n)
@@ -391,7 +391,7 @@ func TestSecretsTravelOverTLSOnly(t *testing.T) {
 func TestPortInUseIsNoFaultOfTheStore(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	o := quick(t)
+	o := fastOptions(t)
 	o.NATS = NATS{Listen: ln.Addr().String(), Token: "long-enough-secret"}
 	b, _ := run(t, o)
 	require.Eventually(t, func() bool { return b.State().Restarts > maxFailedStarts+2 }, testkit.Limit, time.Millisecond)

@@ -21,7 +21,7 @@ import (
 )
 
 func TestAppendStoresInOrderFromBase(t *testing.T) {
-	_, p, _ := up(t, quick(t))
+	_, p, _ := startBroker(t, fastOptions(t))
 	require.Equal(t, relay.Tail{Exists: true, FirstSeq: 1}, tail(t, p))
 	n, err := p.Append(t.Context(), 0, messages(1, 512))
 	require.NoError(t, err)
@@ -42,7 +42,7 @@ func TestAppendStoresInOrderFromBase(t *testing.T) {
 }
 
 func TestAppendAtWrongBaseIsConflict(t *testing.T) {
-	_, p, _ := up(t, quick(t))
+	_, p, _ := startBroker(t, fastOptions(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 10))
 	require.NoError(t, err)
 	for _, base := range []uint64{0, 5, 9, 11, 100} { // 9: the second message would fit
@@ -54,9 +54,9 @@ func TestAppendAtWrongBaseIsConflict(t *testing.T) {
 }
 
 func TestTooLargeMessageLeavesExactPrefix(t *testing.T) {
-	o := quick(t)
+	o := fastOptions(t)
 	o.MaxMessage = 64 << 10
-	_, p, _ := up(t, o)
+	_, p, _ := startBroker(t, o)
 	base := uint64(0)
 	for name, spoil := range map[string]func(*relay.Message){
 		"payload": func(m *relay.Message) { m.Record.Payload = bytes.Repeat([]byte("x"), 64<<10) },
@@ -78,7 +78,7 @@ func TestTooLargeMessageLeavesExactPrefix(t *testing.T) {
 // When a message in it is not stored, no later one is, no message is blamed, and the next
 // window finds out which it was.
 func TestWindowWithOneAck(t *testing.T) {
-	_, p, _ := up(t, quick(t))
+	_, p, _ := startBroker(t, fastOptions(t))
 	answers := make(chan *nats.Msg, 1000)
 	l, err := p.(*publisher).broker.connection(relayConnName)
 	require.NoError(t, err)
@@ -118,7 +118,7 @@ func TestWindowWithOneAck(t *testing.T) {
 // TestSecondWriterIsNoticed: as soon as another client may write, every message has its
 // answer, and a window that was under way is not believed.
 func TestSecondWriterIsNoticed(t *testing.T) {
-	b, p, _ := up(t, quick(t))
+	b, p, _ := startBroker(t, fastOptions(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 10))
 	require.NoError(t, err)
 	require.NoError(t, b.PublishRaw(t.Context(), "outlog.stray", nil, nil))
@@ -135,7 +135,7 @@ func TestSecondWriterIsNoticed(t *testing.T) {
 }
 
 func TestHeaderTooLargeIsRefusedByServer(t *testing.T) {
-	_, p, _ := up(t, quick(t))
+	_, p, _ := startBroker(t, fastOptions(t))
 	msgs := messages(1, 10)
 	msgs[4].Record.RawHeaders = string(bytes.Repeat([]byte("x"), 70<<10))
 	n, err := p.Append(t.Context(), 0, msgs)
@@ -148,7 +148,7 @@ func TestHeaderTooLargeIsRefusedByServer(t *testing.T) {
 }
 
 func TestMessageFromElsewhereBreaksWindow(t *testing.T) {
-	b, p, _ := up(t, quick(t))
+	b, p, _ := startBroker(t, fastOptions(t))
 	require.NoError(t, b.PublishRaw(t.Context(), "outlog.stray", nil, nil))
 	n, err := p.Append(t.Context(), 0, messages(1, 10))
 	require.ErrorIs(t, err, relay.ErrConflict)
@@ -159,7 +159,7 @@ func TestMessageFromElsewhereBreaksWindow(t *testing.T) {
 }
 
 func TestIntruderInsideWindowIsConflictWithPrefix(t *testing.T) {
-	b, p, _ := up(t, quick(t))
+	b, p, _ := startBroker(t, fastOptions(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 10))
 	require.NoError(t, err)
 	l, err := b.connection(relayConnName)
@@ -172,7 +172,7 @@ func TestIntruderInsideWindowIsConflictWithPrefix(t *testing.T) {
 }
 
 func TestTwoPublishersKeepLogOrder(t *testing.T) {
-	b, p, _ := up(t, quick(t))
+	b, p, _ := startBroker(t, fastOptions(t))
 	const n = 200
 	var stored [2]int
 	var wait sync.WaitGroup
@@ -191,7 +191,7 @@ func TestTwoPublishersKeepLogOrder(t *testing.T) {
 
 func TestAppendAcrossRestartStoresPrefix(t *testing.T) {
 	t.Parallel()
-	b, p, _ := up(t, quick(t))
+	b, p, _ := startBroker(t, fastOptions(t))
 	b.mu.Lock()
 	s := b.server
 	b.mu.Unlock()
@@ -219,7 +219,7 @@ func TestAppendAcrossRestartStoresPrefix(t *testing.T) {
 }
 
 func TestAppendEndsWithContext(t *testing.T) {
-	_, p, _ := up(t, quick(t))
+	_, p, _ := startBroker(t, fastOptions(t))
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	n, err := p.Append(ctx, 0, messages(1, 10))
@@ -231,7 +231,7 @@ func TestAppendEndsWithContext(t *testing.T) {
 }
 
 func TestAppendWithoutStreamIsOutage(t *testing.T) {
-	b, _ := run(t, quick(t))
+	b, _ := run(t, fastOptions(t))
 	require.NoError(t, b.WaitUp(deadline(t)))
 	p := b.Publisher()
 	require.False(t, tail(t, p).Exists)
@@ -242,7 +242,7 @@ func TestAppendWithoutStreamIsOutage(t *testing.T) {
 }
 
 func TestFailuresByClass(t *testing.T) {
-	b, err := New(quick(t))
+	b, err := New(fastOptions(t))
 	require.NoError(t, err)
 	p := b.Publisher().(*publisher)
 	code := func(c jetstream.ErrorCode) error { return &jetstream.APIError{ErrorCode: c, Description: "words"} }
@@ -268,7 +268,7 @@ func TestFailuresByClass(t *testing.T) {
 }
 
 func TestRecreateContinuesAboveFirstSeq(t *testing.T) {
-	b, p, stop := up(t, quick(t))
+	b, p, stop := startBroker(t, fastOptions(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 10))
 	require.NoError(t, err)
 	require.NoError(t, p.Recreate(t.Context(), 5000))
@@ -281,13 +281,13 @@ func TestRecreateContinuesAboveFirstSeq(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, relay.Tail{Exists: true, FirstSeq: 5000, LastSeq: 5002, Msgs: 3}, tail(t, p))
 	stop()
-	_, p, _ = up(t, b.opts)
+	_, p, _ = startBroker(t, b.opts)
 	require.EqualValues(t, 5002, tail(t, p).LastSeq)
 }
 
 func TestOldMessagesThatComeBackAreDeleted(t *testing.T) {
-	o := quick(t)
-	b, p, stop := up(t, o)
+	o := fastOptions(t)
+	b, p, stop := startBroker(t, o)
 	_, err := p.Append(t.Context(), 0, messages(1, 50))
 	require.NoError(t, err)
 	stop()
@@ -308,7 +308,7 @@ func TestOldMessagesThatComeBackAreDeleted(t *testing.T) {
 }
 
 func TestPurgedStreamKeepsItsEnd(t *testing.T) {
-	b, p, _ := up(t, quick(t))
+	b, p, _ := startBroker(t, fastOptions(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 20))
 	require.NoError(t, err)
 	l, err := b.connection(relayConnName)
@@ -324,11 +324,11 @@ func TestPurgedStreamKeepsItsEnd(t *testing.T) {
 }
 
 func TestChangedLimitsReachTheStream(t *testing.T) {
-	o := quick(t)
-	_, _, stop := up(t, o)
+	o := fastOptions(t)
+	_, _, stop := startBroker(t, o)
 	stop()
 	o.MaxBytes = 5 << 20
-	b, p, _ := up(t, o)
+	b, p, _ := startBroker(t, o)
 	require.NoError(t, p.(relay.Claimer).Claim(t.Context(), ""))
 	l, err := b.connection(relayConnName)
 	require.NoError(t, err)
@@ -345,7 +345,7 @@ func TestStopWhileTheStreamIsMade(t *testing.T) {
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	before := goleak.IgnoreCurrent()
 	for i := range 60 {
-		b, stop := run(t, quick(t))
+		b, stop := run(t, fastOptions(t))
 		require.NoError(t, b.WaitUp(deadline(t)))
 		ctx, cancel := context.WithTimeout(context.Background(), time.Duration(random.IntN(3000))*time.Microsecond)
 		done := make(chan struct{})
@@ -371,9 +371,9 @@ func TestStopWhileTheStreamIsMade(t *testing.T) {
 // TestPayloadAboveTheFileStoresLimit: the server reports it like a disk failure, and would
 // do so on every retry. Earlier messages of the window are stored.
 func TestPayloadAboveTheFileStoresLimit(t *testing.T) {
-	o := quick(t)
+	o := fastOptions(t)
 	o.MaxMessage = 64 << 20
-	_, p, _ := up(t, o)
+	_, p, _ := startBroker(t, o)
 	sent := messages(1, 3)
 	sent[1].Record.Payload = make([]byte, 33<<20)
 	stored, err := p.Append(deadline(t), 0, sent)
@@ -384,7 +384,7 @@ func TestPayloadAboveTheFileStoresLimit(t *testing.T) {
 }
 
 func TestFirstStreamIsCreatedOnce(t *testing.T) {
-	b, _ := run(t, quick(t))
+	b, _ := run(t, fastOptions(t))
 	require.NoError(t, b.WaitUp(deadline(t)))
 	l, err := b.connection(relayConnName)
 	require.NoError(t, err)

@@ -34,11 +34,11 @@ func eachWholeSource(t *testing.T, test func(*testing.T, Options, newSource)) {
 		s.Start()
 		t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
 		require.True(t, s.ReadyForConnections(testkit.Limit))
-		o := quick(t)
+		o := fastOptions(t)
 		o.NATS.URL = s.ClientURL()
 		test(t, o, (*Broker).Hints)
 	})
-	t.Run("durable", func(t *testing.T) { test(t, quick(t), durable) })
+	t.Run("durable", func(t *testing.T) { test(t, fastOptions(t), durable) })
 }
 
 func durable(b *Broker, start func(context.Context) (uint64, error)) *Source {
@@ -84,7 +84,7 @@ func requireOrder(t testing.TB, got []consumer.Delivery, firstSeq uint64, firstP
 func TestFetchIdentifiesEventsInOrder(t *testing.T) {
 	t.Parallel()
 	eachWholeSource(t, func(t *testing.T, o Options, source newSource) {
-		b, p, _ := up(t, o)
+		b, p, _ := startBroker(t, o)
 		_, err := p.Append(t.Context(), 0, messages(1, 1000))
 		require.NoError(t, err)
 		s := source(b, fromStart)
@@ -96,7 +96,7 @@ func TestFetchIdentifiesEventsInOrder(t *testing.T) {
 }
 
 func TestFetchWaitsForTheFirstOnly(t *testing.T) {
-	b, p, _ := up(t, quick(t))
+	b, p, _ := startBroker(t, fastOptions(t))
 	s := b.Hints(fromStart)
 	defer s.Close()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -121,7 +121,7 @@ func TestFetchWaitsForTheFirstOnly(t *testing.T) {
 }
 
 func TestSourceStartsWhereItIsTold(t *testing.T) {
-	b, p, _ := up(t, quick(t))
+	b, p, _ := startBroker(t, fastOptions(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 70))
 	require.NoError(t, err)
 	start := func(context.Context) (uint64, error) { return 51, nil }
@@ -140,7 +140,7 @@ func TestSourceStartsWhereItIsTold(t *testing.T) {
 
 // TestSourceResumes: after a restart of its server, a source resumes after its last delivery.
 func TestSourceResumes(t *testing.T) {
-	b, p, _ := up(t, quick(t))
+	b, p, _ := startBroker(t, fastOptions(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 20))
 	require.NoError(t, err)
 	s := b.Hints(fromStart)
@@ -158,7 +158,7 @@ func TestSourceResumes(t *testing.T) {
 
 func TestSourceFollowsRebuiltStream(t *testing.T) {
 	eachSource(t, func(t *testing.T, source newSource) {
-		b, p, _ := up(t, quick(t))
+		b, p, _ := startBroker(t, fastOptions(t))
 		_, err := p.Append(t.Context(), 0, messages(1, 20))
 		require.NoError(t, err)
 		from := uint64(0)
@@ -186,7 +186,7 @@ func TestSourceFollowsRebuiltStream(t *testing.T) {
 // each is delivered, sequences only rise, and most messages are left out.
 func TestHintsSkipBursts(t *testing.T) {
 	t.Parallel()
-	b, p, _ := up(t, quick(t))
+	b, p, _ := startBroker(t, fastOptions(t))
 	s := b.Hints(fromStart)
 	defer s.Close()
 	var last, at uint64
@@ -215,7 +215,7 @@ func TestHintsSkipBursts(t *testing.T) {
 
 // TestHintsAfterALostTail: a source that began after the stream's end gets the last message.
 func TestHintsAfterALostTail(t *testing.T) {
-	b, p, _ := up(t, quick(t))
+	b, p, _ := startBroker(t, fastOptions(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 10))
 	require.NoError(t, err)
 	s := b.Hints(func(context.Context) (uint64, error) { return 200, nil })
@@ -236,7 +236,7 @@ func TestLaggingSourceSkips(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
 	eachWholeSource(t, func(t *testing.T, o Options, source newSource) {
-		b, p, _ := up(t, o)
+		b, p, _ := startBroker(t, o)
 		last := uint64(0)
 		publish := func(n int) {
 			stored, err := p.Append(t.Context(), last, messages(int64(last)+1, n))
@@ -267,7 +267,7 @@ func TestLaggingSourceWithNothingToSkip(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
 	eachWholeSource(t, func(t *testing.T, o Options, source newSource) {
-		b, p, _ := up(t, o)
+		b, p, _ := startBroker(t, o)
 		s := source(b, fromStart)
 		defer s.Close()
 		const n = maxLag + 2*prefetchMessages
@@ -286,7 +286,7 @@ func TestLaggingSourceWithNothingToSkip(t *testing.T) {
 
 func TestFetchFailsWhileBrokerIsDown(t *testing.T) {
 	eachSource(t, func(t *testing.T, source newSource) {
-		b, p, stop := up(t, quick(t))
+		b, p, stop := startBroker(t, fastOptions(t))
 		s := source(b, fromStart)
 		_, err := p.Append(t.Context(), 0, messages(1, 1))
 		require.NoError(t, err)
@@ -318,7 +318,7 @@ func TestFetchFailsWhileBrokerIsDown(t *testing.T) {
 
 func TestFetchWithoutStream(t *testing.T) {
 	eachSource(t, func(t *testing.T, source newSource) {
-		b, _ := run(t, quick(t))
+		b, _ := run(t, fastOptions(t))
 		require.NoError(t, b.WaitUp(deadline(t)))
 		s := source(b, fromStart)
 		_, err := s.Fetch(testkit.Limited(t), 1)
@@ -329,7 +329,7 @@ func TestFetchWithoutStream(t *testing.T) {
 
 func TestCloseEndsFetch(t *testing.T) {
 	eachSource(t, func(t *testing.T, source newSource) {
-		b, _, _ := up(t, quick(t))
+		b, _, _ := startBroker(t, fastOptions(t))
 		s := source(b, fromStart)
 		ended := make(chan error, 1)
 		go func() {
@@ -347,7 +347,7 @@ func TestCloseEndsFetch(t *testing.T) {
 
 func TestForeignMessagesAreDeliveredAsSuch(t *testing.T) {
 	eachSource(t, func(t *testing.T, source newSource) {
-		b, p, _ := up(t, quick(t))
+		b, p, _ := startBroker(t, fastOptions(t))
 		s := source(b, fromStart)
 		defer s.Close()
 		require.NoError(t, b.PublishRaw(t.Context(), "outlog.stray", map[string][]string{hdrLog: {"testlog"}}, []byte("x")))
@@ -362,7 +362,7 @@ func TestForeignMessagesAreDeliveredAsSuch(t *testing.T) {
 
 func TestScanSeesTheWholeStream(t *testing.T) {
 	t.Parallel()
-	b, p, _ := up(t, quick(t))
+	b, p, _ := startBroker(t, fastOptions(t))
 	require.NoError(t, b.Scan(t.Context(), func(uint64, relay.Message) error { return errors.New("empty") }))
 	const n = 10_000
 	for base := 0; base < n; base += 1000 {
@@ -392,9 +392,9 @@ func TestScanSeesTheWholeStream(t *testing.T) {
 // server, and in the next process.
 func TestDurableRedeliversUnacknowledged(t *testing.T) {
 	t.Parallel()
-	o := quick(t)
+	o := fastOptions(t)
 	o.AckWait = 500 * time.Millisecond
-	b, p, stop := up(t, o)
+	b, p, stop := startBroker(t, o)
 	_, err := p.Append(t.Context(), 0, messages(1, 20))
 	require.NoError(t, err)
 	s := b.Source(Durable, fromStart)
@@ -407,7 +407,7 @@ func TestDurableRedeliversUnacknowledged(t *testing.T) {
 	requireRedelivered(t, s, 11, 20)
 	stop()
 
-	b, _, _ = up(t, o)
+	b, _, _ = startBroker(t, o)
 	s = b.Source(Durable, func(context.Context) (uint64, error) { return 0, errors.New("the durable knows its place") })
 	defer s.Close()
 	last := requireRedelivered(t, s, 11, 20)
@@ -434,7 +434,7 @@ func requireRedelivered(t *testing.T, s *Source, from, to uint64) consumer.Deliv
 // TestScanResumes deletes the scan's consumer on the server, and expects each message once.
 func TestScanResumes(t *testing.T) {
 	t.Parallel()
-	b, p, _ := up(t, quick(t))
+	b, p, _ := startBroker(t, fastOptions(t))
 	const n = 10 * prefetchMessages
 	for base := 0; base < n; base += prefetchMessages {
 		_, err := p.Append(t.Context(), uint64(base), messages(int64(base)+1, prefetchMessages))

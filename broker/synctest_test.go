@@ -14,9 +14,9 @@ import (
 // once. It also stops there without any wait, even while a source waits for messages.
 func TestBrokerRunsInSynctestBubble(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		o := quick(t)
+		o := fastOptions(t)
 		o.HealthInterval = time.Minute
-		b, p, stop := up(t, o)
+		b, p, stop := startBroker(t, o)
 		s := b.Hints(fromStart)
 		_, err := p.Append(t.Context(), 0, messages(1, 1))
 		require.NoError(t, err)

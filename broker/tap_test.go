@@ -33,7 +33,7 @@ func requireTapped(t *testing.T, got []mirror.Message, firstSeq uint64, firstPos
 // TestTap: it delivers payloads, after its place, and from the oldest message where the stream
 // does not have the place; also when the server or the stream has been replaced.
 func TestTap(t *testing.T) {
-	b, p, _ := up(t, quick(t))
+	b, p, _ := startBroker(t, fastOptions(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 9))
 	require.NoError(t, err)
 	require.NoError(t, b.PublishRaw(t.Context(), "outlog.order.Placed", nil, []byte("nobody's")))
@@ -79,9 +79,9 @@ func TestTap(t *testing.T) {
 // says so only to the client library.
 func TestTapGetsALargeMessage(t *testing.T) {
 	t.Parallel()
-	o := quick(t)
+	o := fastOptions(t)
 	o.MaxMessage = 16 << 20
-	b, p, _ := up(t, o)
+	b, p, _ := startBroker(t, o)
 	sent := messages(1, 3)
 	sent[1].Record.Payload = make([]byte, 9<<20)
 	_, err := p.Append(deadline(t), 0, sent)

@@ -34,10 +34,10 @@ func upBehindSlowProxy(t *testing.T) (*slowProxy, *Broker, relay.Publisher) {
 	proxy := &slowProxy{server: s}
 	go proxy.serve(listener)
 
-	o := quick(t)
+	o := fastOptions(t)
 	o.NATS.URL = "nats://" + listener.Addr().String()
 	o.PublishTimeout = time.Second
-	b, publisher, _ := up(t, o)
+	b, publisher, _ := startBroker(t, o)
 	return proxy, b, publisher
 }
 

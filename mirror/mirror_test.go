@@ -19,16 +19,16 @@ import (
 
 // TestMirror: the log is as the stream has it, and goes on where it was.
 func TestMirror(t *testing.T) {
-	bubble(t, store.Options{}, func(t *testing.T, r *rig) {
-		events := []outbox.Record{r.event(1, "a", 1), r.event(2, "b", 1), r.event(5, "a", 2)}
-		r.stream.publish(events[:2]...)
-		require.NoError(t, r.run(mirror.Options{}))
-		r.stream.do(func() { r.stream.msgs = append(r.stream.msgs, mirror.Message{Seq: 3}); r.stream.last = 3 }) // not written by a relay
-		r.stream.publish(events[2])
-		m, stop := r.mirror(mirror.Options{})
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		events := []outbox.Record{f.event(1, "a", 1), f.event(2, "b", 1), f.event(5, "a", 2)}
+		f.stream.publish(events[:2]...)
+		require.NoError(t, f.run(mirror.Options{}))
+		f.stream.do(func() { f.stream.msgs = append(f.stream.msgs, mirror.Message{Seq: 3}); f.stream.last = 3 }) // not written by a relay
+		f.stream.publish(events[2])
+		m, stop := f.startMirror(mirror.Options{})
 		require.NoError(t, stop())
 		events[2].Previous = 1
-		rows, err := r.log.Read(context.Background(), 0, outbox.Page{})
+		rows, err := f.log.Read(context.Background(), 0, outbox.Page{})
 		require.NoError(t, err)
 		require.Equal(t, events, rows)
 		s := m.Status()
@@ -38,11 +38,11 @@ func TestMirror(t *testing.T) {
 
 // TestStatusAfterALateEvent: the position is the highest, also when a batch ends below it.
 func TestStatusAfterALateEvent(t *testing.T) {
-	bubble(t, store.Options{}, func(t *testing.T, r *rig) {
-		late := r.event(2, "b", 1)
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		late := f.event(2, "b", 1)
 		late.Payload, late.ContentType = nil, "text/plain" // an empty payload may arrive as nil
-		r.stream.publish(r.event(1, "a", 1), r.event(3, "a", 2), late)
-		m, stop := r.mirror(mirror.Options{})
+		f.stream.publish(f.event(1, "a", 1), f.event(3, "a", 2), late)
+		m, stop := f.startMirror(mirror.Options{})
 		require.NoError(t, stop())
 		require.Equal(t, mirror.Status{Position: 3, Seq: 3, Imported: 3, Late: 1}, m.Status())
 	})
@@ -51,41 +51,41 @@ func TestStatusAfterALateEvent(t *testing.T) {
 // TestGap: missing events are requested again; if the stream lacks them, the mirror stops and
 // names the gap until a person accepts it.
 func TestGap(t *testing.T) {
-	bubble(t, store.Options{}, func(t *testing.T, r *rig) {
-		events := r.events(1, 9)
-		r.stream.publish(events[:2]...)
-		require.NoError(t, r.run(mirror.Options{}))
-		r.stream.publish(events[2:5]...)
-		_, stop := r.mirror(mirror.Options{})
-		r.stream.do(func() { r.stream.at = 4 }) // the server leaves one out
-		r.stream.publish(events[5])
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		events := f.events(1, 9)
+		f.stream.publish(events[:2]...)
+		require.NoError(t, f.run(mirror.Options{}))
+		f.stream.publish(events[2:5]...)
+		_, stop := f.startMirror(mirror.Options{})
+		f.stream.do(func() { f.stream.at = 4 }) // the server leaves one out
+		f.stream.publish(events[5])
 		synctest.Wait()
 		require.NoError(t, stop())
-		require.Equal(t, []int64{1, 2, 3, 4, 5, 6}, r.held())
+		require.Equal(t, []int64{1, 2, 3, 4, 5, 6}, f.storedPositions())
 
-		r.stream.publish(events[6:]...)
-		r.stream.expire(7)
+		f.stream.publish(events[6:]...)
+		f.stream.expire(7)
 		for range 2 {
-			err := r.run(mirror.Options{AcceptGap: 7})
+			err := f.run(mirror.Options{AcceptGap: 7})
 			require.ErrorIs(t, err, mirror.ErrGap)
 			var gap *mirror.GapError
 			require.ErrorAs(t, err, &gap)
 			require.Equal(t, mirror.GapError{After: 6, Before: 8, Prev: 7, AfterSeq: 6, Seq: 8}, *gap)
 			require.ErrorContains(t, err, "set AcceptGap to 8")
-			require.Equal(t, []int64{1, 2, 3, 4, 5, 6}, r.held())
+			require.Equal(t, []int64{1, 2, 3, 4, 5, 6}, f.storedPositions())
 		}
-		require.NoError(t, r.run(mirror.Options{AcceptGap: 8}))
-		require.Equal(t, []int64{1, 2, 3, 4, 5, 6, 8, 9}, r.held())
-		require.Equal(t, "6-7", r.leftOut())
-		r.stream.rebuild(0, events...) // it is there after all
-		require.NoError(t, r.run(mirror.Options{}))
-		require.Equal(t, []int64{1, 2, 3, 4, 5, 6, 7, 8, 9}, r.held())
+		require.NoError(t, f.run(mirror.Options{AcceptGap: 8}))
+		require.Equal(t, []int64{1, 2, 3, 4, 5, 6, 8, 9}, f.storedPositions())
+		require.Equal(t, "6-7", f.leftOut())
+		f.stream.rebuild(0, events...) // it is there after all
+		require.NoError(t, f.run(mirror.Options{}))
+		require.Equal(t, []int64{1, 2, 3, 4, 5, 6, 7, 8, 9}, f.storedPositions())
 	})
 }
 
 // leftOut returns the ranges that the mirror has recorded as skipped.
-func (r *rig) leftOut() (s string) {
-	require.NoError(r.t, r.db.Reader().QueryRow(`SELECT coalesce(group_concat(after_position || '-' || through_position, ' '), '')
+func (f *mirrorFixture) leftOut() (s string) {
+	require.NoError(f.t, f.db.Reader().QueryRow(`SELECT coalesce(group_concat(after_position || '-' || through_position, ' '), '')
 		FROM outlog_skips WHERE consumer = 'relay'`).Scan(&s))
 	return s
 }
@@ -94,31 +94,31 @@ func (r *rig) leftOut() (s string) {
 // others before it or without.
 func TestLateEventIsMissing(t *testing.T) {
 	for others, leftOut := range []string{"1-2", "1-2 3-4"} {
-		bubble(t, store.Options{}, func(t *testing.T, r *rig) {
-			e := r.events(1, 5)
-			r.stream.publish(e[0], e[2])
-			require.NoError(t, r.run(mirror.Options{}))
-			r.stream.publish(e[3 : 3+others]...)
-			r.stream.publish(e[1], e[3+others])
-			r.stream.expire(3 + others)
-			require.ErrorIs(t, r.run(mirror.Options{}), mirror.ErrGap)
-			require.NoError(t, r.run(mirror.Options{AcceptGap: e[3+others].Position}))
-			require.Equal(t, []int64{1, 3, e[3+others].Position}, r.held())
-			require.Equal(t, leftOut, r.leftOut())
+		withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+			e := f.events(1, 5)
+			f.stream.publish(e[0], e[2])
+			require.NoError(t, f.run(mirror.Options{}))
+			f.stream.publish(e[3 : 3+others]...)
+			f.stream.publish(e[1], e[3+others])
+			f.stream.expire(3 + others)
+			require.ErrorIs(t, f.run(mirror.Options{}), mirror.ErrGap)
+			require.NoError(t, f.run(mirror.Options{AcceptGap: e[3+others].Position}))
+			require.Equal(t, []int64{1, 3, e[3+others].Position}, f.storedPositions())
+			require.Equal(t, leftOut, f.leftOut())
 		})
 	}
 }
 
 // TestGapBetweenLateEvents: positions do not tell all that is missing, sequences do.
 func TestGapBetweenLateEvents(t *testing.T) {
-	bubble(t, store.Options{}, func(t *testing.T, r *rig) {
-		e := r.events(1, 5)
-		r.stream.publish(e[0])
-		require.NoError(t, r.run(mirror.Options{}))
-		r.stream.publish(e[3], e[1], e[2], e[4]) // 2 and 3 are late
-		r.stream.expire(3)
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		e := f.events(1, 5)
+		f.stream.publish(e[0])
+		require.NoError(t, f.run(mirror.Options{}))
+		f.stream.publish(e[3], e[1], e[2], e[4]) // 2 and 3 are late
+		f.stream.expire(3)
 		var gap *mirror.GapError
-		require.ErrorAs(t, r.run(mirror.Options{}), &gap)
+		require.ErrorAs(t, f.run(mirror.Options{}), &gap)
 		require.Equal(t, mirror.GapError{After: 1, Before: 3, Prev: 2, AfterSeq: 1, Seq: 4}, *gap)
 	})
 }
@@ -126,19 +126,19 @@ func TestGapBetweenLateEvents(t *testing.T) {
 // TestGapBeforeALateEvent: a late one is the first that has not expired, and hides
 // nothing of what has.
 func TestGapBeforeALateEvent(t *testing.T) {
-	bubble(t, store.Options{}, func(t *testing.T, r *rig) {
-		e := r.events(1, 6)
-		r.stream.publish(e[0], e[2])
-		require.NoError(t, r.run(mirror.Options{}))
-		r.stream.publish(e[3], e[4], e[1], e[5])
-		r.stream.expire(4)
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		e := f.events(1, 6)
+		f.stream.publish(e[0], e[2])
+		require.NoError(t, f.run(mirror.Options{}))
+		f.stream.publish(e[3], e[4], e[1], e[5])
+		f.stream.expire(4)
 		var gap *mirror.GapError
-		require.ErrorAs(t, r.run(mirror.Options{}), &gap)
+		require.ErrorAs(t, f.run(mirror.Options{}), &gap)
 		require.EqualValues(t, 5, gap.Prev)
-		require.Equal(t, []int64{1, 3}, r.held())
-		require.NoError(t, r.run(mirror.Options{AcceptGap: gap.Before}))
-		require.Equal(t, []int64{1, 2, 3, 6}, r.held())
-		require.Equal(t, "3-5", r.leftOut())
+		require.Equal(t, []int64{1, 3}, f.storedPositions())
+		require.NoError(t, f.run(mirror.Options{AcceptGap: gap.Before}))
+		require.Equal(t, []int64{1, 2, 3, 6}, f.storedPositions())
+		require.Equal(t, "3-5", f.leftOut())
 	})
 }
 
@@ -160,21 +160,21 @@ func TestNewMirror(t *testing.T) {
 		"all has expired, whole asked": {mirror.Options{}, 3, 3, nil, mirror.ErrGap},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, store.Options{}, func(t *testing.T, r *rig) {
-				e := r.events(1, c.before+2)
-				r.stream.publish(e[:c.before]...)
-				r.stream.expire(c.expired)
-				err := r.run(c.options)
+			withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+				e := f.events(1, c.before+2)
+				f.stream.publish(e[:c.before]...)
+				f.stream.expire(c.expired)
+				err := f.run(c.options)
 				if err == nil {
-					r.stream.publish(e[c.before:]...)
-					err = r.run(c.options)
+					f.stream.publish(e[c.before:]...)
+					err = f.run(c.options)
 				}
 				require.ErrorIs(t, err, c.err)
 				if c.err == nil {
-					require.Equal(t, c.held, r.held())
-					r.stream.rebuild(0, e...)
-					require.NoError(t, r.run(c.options))
-					require.Subset(t, r.held(), c.held)
+					require.Equal(t, c.held, f.storedPositions())
+					f.stream.rebuild(0, e...)
+					require.NoError(t, f.run(c.options))
+					require.Subset(t, f.storedPositions(), c.held)
 				}
 			})
 		})
@@ -184,26 +184,26 @@ func TestNewMirror(t *testing.T) {
 // TestDiverged: neither an event that contradicts the mirror nor a later one is applied.
 func TestDiverged(t *testing.T) {
 	for name, c := range map[string]struct {
-		stream func(r *rig, e []outbox.Record) []outbox.Record
+		stream func(f *mirrorFixture, e []outbox.Record) []outbox.Record
 		says   string
 	}{
-		"restored and gone on otherwise": {func(r *rig, e []outbox.Record) []outbox.Record { return append(e[:3:3], r.events(4, 3)...) }, "at position 4"},
-		"moved to another position": {func(r *rig, e []outbox.Record) []outbox.Record {
+		"restored and gone on otherwise": {func(f *mirrorFixture, e []outbox.Record) []outbox.Record { return append(e[:3:3], f.events(4, 3)...) }, "at position 4"},
+		"moved to another position": {func(f *mirrorFixture, e []outbox.Record) []outbox.Record {
 			moved := e[3]
 			moved.Position = 9
 			return append(e[:3:3], moved)
 		}, "at position 4"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, store.Options{}, func(t *testing.T, r *rig) {
-				e := r.events(1, 5)
-				r.stream.publish(e...)
-				require.NoError(t, r.run(mirror.Options{}))
-				r.stream.rebuild(0, c.stream(r, e)...)
-				err := r.run(mirror.Options{})
+			withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+				e := f.events(1, 5)
+				f.stream.publish(e...)
+				require.NoError(t, f.run(mirror.Options{}))
+				f.stream.rebuild(0, c.stream(f, e)...)
+				err := f.run(mirror.Options{})
 				require.ErrorIs(t, err, mirror.ErrDiverged)
 				require.ErrorContains(t, err, c.says)
-				require.Equal(t, []int64{1, 2, 3, 4, 5}, r.held())
+				require.Equal(t, []int64{1, 2, 3, 4, 5}, f.storedPositions())
 			})
 		})
 	}
@@ -212,59 +212,59 @@ func TestDiverged(t *testing.T) {
 // TestDivergedBelowThePruneHorizon: nothing is there to compare with, but the stream's event is
 // newer than all pruned ones.
 func TestDivergedBelowThePruneHorizon(t *testing.T) {
-	bubble(t, store.Options{}, func(t *testing.T, r *rig) {
-		e := r.events(1, 5)
-		r.stream.publish(e...)
-		require.NoError(t, r.run(mirror.Options{}))
-		r.prune()
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		e := f.events(1, 5)
+		f.stream.publish(e...)
+		require.NoError(t, f.run(mirror.Options{}))
+		f.prune()
 		time.Sleep(time.Second)
-		r.stream.rebuild(0, append(e[:3:3], r.events(4, 3)...)...)
-		require.ErrorIs(t, r.run(mirror.Options{}), mirror.ErrDiverged)
-		require.Empty(t, r.held())
+		f.stream.rebuild(0, append(e[:3:3], f.events(4, 3)...)...)
+		require.ErrorIs(t, f.run(mirror.Options{}), mirror.ErrDiverged)
+		require.Empty(t, f.storedPositions())
 	})
 }
 
 // TestPrunedAndNotDiverged: a late event may have a newer id than those beside it, if clients
 // had made theirs before. A redelivered event may have been created by a clock that was ahead.
 func TestPrunedAndNotDiverged(t *testing.T) {
-	bubble(t, store.Options{}, func(t *testing.T, r *rig) {
-		e := r.events(1, 6)
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		e := f.events(1, 6)
 		time.Sleep(time.Second)
 		for i := range e {
 			e[i].CreatedAt = e[i].CreatedAt.Add(time.Second)
 		}
-		e[1].EventID, e[2].EventID = r.db.NewID(), r.db.NewID()
+		e[1].EventID, e[2].EventID = f.db.NewID(), f.db.NewID()
 		ahead := time.Now().Add(2 * time.Hour)
 		e[4].EventID, e[4].CreatedAt = ulid.MustNew(ulid.Timestamp(ahead), rand.Reader).String(), ahead.UTC()
-		r.stream.publish(e[0], e[3], e[4], e[5])
-		require.NoError(t, r.run(mirror.Options{}))
-		r.prune()
-		r.stream.publish(e[1])
-		require.NoError(t, r.run(mirror.Options{}))
-		require.Equal(t, []int64{2}, r.held())
+		f.stream.publish(e[0], e[3], e[4], e[5])
+		require.NoError(t, f.run(mirror.Options{}))
+		f.prune()
+		f.stream.publish(e[1])
+		require.NoError(t, f.run(mirror.Options{}))
+		require.Equal(t, []int64{2}, f.storedPositions())
 		time.Sleep(90 * time.Minute)
-		r.stream.rebuild(0, e...)
-		require.NoError(t, r.run(mirror.Options{}))
-		require.Equal(t, []int64{2, 3}, r.held())
+		f.stream.rebuild(0, e...)
+		require.NoError(t, f.run(mirror.Options{}))
+		require.Equal(t, []int64{2, 3}, f.storedPositions())
 	})
 }
 
 // TestOutage: an outage is logged once when it begins and once when it ends,
 // however long it lasts.
 func TestOutage(t *testing.T) {
-	bubble(t, store.Options{}, func(t *testing.T, r *rig) {
-		m, stop := r.mirror(mirror.Options{})
-		r.stream.do(func() { r.stream.err = errDown })
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		m, stop := f.startMirror(mirror.Options{})
+		f.stream.do(func() { f.stream.err = errDown })
 		time.Sleep(time.Hour)
 		require.Equal(t, errDown.Error(), m.Status().LastError)
 		require.InDelta(t, time.Hour, time.Since(m.Status().OutageSince), float64(time.Second))
-		r.stream.do(func() { r.stream.err = nil })
-		r.stream.publish(r.events(1, 3)...)
+		f.stream.do(func() { f.stream.err = nil })
+		f.stream.publish(f.events(1, 3)...)
 		time.Sleep(2 * time.Second)
 		require.Empty(t, m.Status().LastError)
 		require.NoError(t, stop())
-		require.Equal(t, []int64{1, 2, 3}, r.held())
-		require.Equal(t, []int{1, 1}, []int{r.lines.With("the mirror is blocked"), r.lines.With("the mirror resumed")})
+		require.Equal(t, []int64{1, 2, 3}, f.storedPositions())
+		require.Equal(t, []int{1, 1}, []int{f.lines.With("the mirror is blocked"), f.lines.With("the mirror resumed")})
 	})
 }
 
@@ -281,15 +281,15 @@ func TestCommitFails(t *testing.T) {
 				}
 				return nil
 			}}
-			bubble(t, o, func(t *testing.T, r *rig) {
-				r.stream.publish(r.events(1, 3)...)
+			withFixture(t, o, func(t *testing.T, f *mirrorFixture) {
+				f.stream.publish(f.events(1, 3)...)
 				fails = 3
-				_, stop := r.mirror(mirror.Options{})
+				_, stop := f.startMirror(mirror.Options{})
 				time.Sleep(10 * time.Second)
 				require.NoError(t, stop())
 				require.Less(t, fails, 3)
-				require.Equal(t, []int64{1, 2, 3}, r.held())
-				place, _, err := r.log.Place(context.Background())
+				require.Equal(t, []int64{1, 2, 3}, f.storedPositions())
+				place, _, err := f.log.Place(context.Background())
 				require.NoError(t, err)
 				require.EqualValues(t, 3, place.Seq)
 			})
@@ -308,14 +308,14 @@ func TestOptions(t *testing.T) {
 // TestOutageEndsOnAQuietStream: the mirror is well again when the stream answers,
 // though there is nothing new on it.
 func TestOutageEndsOnAQuietStream(t *testing.T) {
-	bubble(t, store.Options{}, func(t *testing.T, r *rig) {
-		r.stream.publish(r.event(1, "a", 1))
-		m, stop := r.mirror(mirror.Options{})
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		f.stream.publish(f.event(1, "a", 1))
+		m, stop := f.startMirror(mirror.Options{})
 		require.EqualValues(t, 1, m.Status().Imported)
-		r.stream.do(func() { r.stream.err = errDown })
+		f.stream.do(func() { f.stream.err = errDown })
 		time.Sleep(time.Minute)
 		require.NotZero(t, m.Status().OutageSince)
-		r.stream.do(func() { r.stream.err = nil })
+		f.stream.do(func() { f.stream.err = nil })
 		time.Sleep(time.Hour)
 		synctest.Wait()
 		s := m.Status()

@@ -22,16 +22,16 @@ import (
 	"outlog/store"
 )
 
-// servers are NATS servers with JetStream that do not belong to the node: one,
+// natsServers are NATS servers with JetStream that do not belong to the node: one,
 // or a cluster.
-type servers struct {
+type natsServers struct {
 	t       *testing.T
 	options []*server.Options
 	running []*server.Server
 }
 
-func startServers(t *testing.T, n int) *servers {
-	c := &servers{t: t, running: make([]*server.Server, n)}
+func startServers(t *testing.T, n int) *natsServers {
+	c := &natsServers{t: t, running: make([]*server.Server, n)}
 	var routes []*url.URL
 	for i := range n {
 		o := &server.Options{ServerName: fmt.Sprint("s", i), Host: "127.0.0.1", Port: testkit.FreePort(t), NoSigs: true, JetStream: true,
@@ -47,7 +47,7 @@ func startServers(t *testing.T, n int) *servers {
 		c.start(i)
 	}
 	require.Eventually(t, func() bool { // there is a leader that knows all of them
-		_, err := c.js().AccountInfo(t.Context())
+		_, err := c.jetStream().AccountInfo(t.Context())
 		return err == nil
 	}, testkit.Limit, 20*time.Millisecond)
 	t.Cleanup(func() {
@@ -58,7 +58,7 @@ func startServers(t *testing.T, n int) *servers {
 	return c
 }
 
-func (c *servers) start(i int) {
+func (c *natsServers) start(i int) {
 	s, err := server.NewServer(c.options[i].Clone())
 	require.NoError(c.t, err)
 	s.Start()
@@ -66,12 +66,12 @@ func (c *servers) start(i int) {
 	c.running[i] = s
 }
 
-func (c *servers) stop(i int) {
+func (c *natsServers) stop(i int) {
 	c.running[i].Shutdown()
 	c.running[i].WaitForShutdown()
 }
 
-func (c *servers) url() string {
+func (c *natsServers) url() string {
 	var urls []string
 	for _, o := range c.options {
 		urls = append(urls, fmt.Sprintf("nats://127.0.0.1:%d", o.Port))
@@ -79,8 +79,8 @@ func (c *servers) url() string {
 	return strings.Join(urls, ",")
 }
 
-// js is a client of the servers.
-func (c *servers) js() jetstream.JetStream {
+// jetStream returns a client of the servers.
+func (c *natsServers) jetStream() jetstream.JetStream {
 	conn, err := nats.Connect(c.url(), nats.MaxReconnects(-1))
 	require.NoError(c.t, err)
 	c.t.Cleanup(conn.Close)
@@ -90,7 +90,7 @@ func (c *servers) js() jetstream.JetStream {
 }
 
 // leader is the server that leads a stream, -1 if there is none now.
-func (c *servers) leader(stream string) int {
+func (c *natsServers) leader(stream string) int {
 	for i, s := range c.running {
 		if s.Running() && s.JetStreamIsStreamLeader("$G", stream) {
 			return i
@@ -99,9 +99,9 @@ func (c *servers) leader(stream string) int {
 	return -1
 }
 
-// external runs a node on the servers; its consumer's effects are complete when
+// startNode runs a node on the servers; its consumer's effects are complete when
 // requireAll returns.
-func (c *servers) external(replicas int, o node.Options, consumers ...consumer.Options) (*node.Node, func()) {
+func (c *natsServers) startNode(replicas int, o node.Options, consumers ...consumer.Options) (*node.Node, func()) {
 	o.NATS = broker.NATS{URL: c.url(), Replicas: replicas}
 	o.Relay.BackoffMax = 100 * time.Millisecond
 	return start(c.t, o, consumers...)
@@ -143,11 +143,11 @@ func requireAllOnce(t *testing.T, n *node.Node, name string, last int64) {
 func TestCluster(t *testing.T) {
 	testkit.OnlyWhole(t)
 	c := startServers(t, 3)
-	n, _ := c.external(3, node.Options{}, recorder("a", "Placed"))
+	n, _ := c.startNode(3, node.Options{}, recorder("a", "Placed"))
 	stream := n.Broker().StreamName()
 	last := appendMany(t, n, 500)
 	requireAllOnce(t, n, "a", last)
-	info, err := c.js().Stream(t.Context(), stream)
+	info, err := c.jetStream().Stream(t.Context(), stream)
 	require.NoError(t, err)
 	require.Equal(t, 3, info.CachedInfo().Config.Replicas)
 
@@ -164,11 +164,11 @@ func TestCluster(t *testing.T) {
 	last = appendMany(t, n, 500)
 	requireAllOnce(t, n, "a", last)
 
-	require.NoError(t, c.js().DeleteStream(t.Context(), stream))
+	require.NoError(t, c.jetStream().DeleteStream(t.Context(), stream))
 	last = appendMany(t, n, 10)
 	requireAllOnce(t, n, "a", last)
 
-	_, err = c.js().Publish(t.Context(), "outlog.order.Placed", []byte("by another client"))
+	_, err = c.jetStream().Publish(t.Context(), "outlog.order.Placed", []byte("by another client"))
 	require.NoError(t, err)
 	last = appendMany(t, n, 10)
 	waitApplied(t, n, "a", last)
@@ -189,14 +189,14 @@ func TestCluster(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, tail, after)
 
-	require.NoError(t, c.js().DeleteStream(t.Context(), stream)) // a person decides
+	require.NoError(t, c.jetStream().DeleteStream(t.Context(), stream)) // a person decides
 	requireAllOnce(t, n, "a", last)
 }
 
 // TestExternalServerIsAwayForAWhile: no connection is an outage like any other.
 func TestExternalServerIsAwayForAWhile(t *testing.T) {
 	c := startServers(t, 1)
-	n, _ := c.external(1, node.Options{}, recorder("a", "Placed"))
+	n, _ := c.startNode(1, node.Options{}, recorder("a", "Placed"))
 	requireAllOnce(t, n, "a", appendMany(t, n, 10))
 	c.stop(0)
 	last := appendMany(t, n, 10)
@@ -214,9 +214,9 @@ func TestExternalServerIsAwayForAWhile(t *testing.T) {
 func TestTwoLogsOnOneServer(t *testing.T) {
 	t.Parallel()
 	c := startServers(t, 1)
-	n, _ := c.external(1, node.Options{}, recorder("a", "Placed"))
+	n, _ := c.startNode(1, node.Options{}, recorder("a", "Placed"))
 	requireAllOnce(t, n, "a", appendMany(t, n, 10))
-	second, stop := c.external(1, node.Options{}, recorder("a", "Placed"))
+	second, stop := c.startNode(1, node.Options{}, recorder("a", "Placed"))
 	last := appendMany(t, second, 3)
 	require.Eventually(t, func() bool { return strings.Contains(second.Status().Relay.LastError, "NATS.Subject") }, testkit.Limit, time.Millisecond)
 	waitApplied(t, second, "a", last)

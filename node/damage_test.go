@@ -26,8 +26,8 @@ import (
 // filledEvents is how many events filledBlocks writes: three blocks of the server's store.
 const filledEvents = 150
 
-// filledBlocks makes a directory whose events are applied and published.
-func filledBlocks(t *testing.T) string {
+// dirWithStreamBlocks makes a directory whose events are applied and published.
+func dirWithStreamBlocks(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	n, stop := start(t, node.Options{Dir: dir, StreamMaxBytes: 16 << 20}, recorder("a", "Placed"))
@@ -45,7 +45,7 @@ func filledBlocks(t *testing.T) string {
 	waitApplied(t, n, "a", filledEvents)
 	requireStreamAgrees(t, n)
 	stop()
-	require.Len(t, blocks(t, dir), 3)
+	require.Len(t, blockFiles(t, dir), 3)
 	return dir
 }
 
@@ -57,8 +57,8 @@ func streamFile(t *testing.T, dir, pattern string) string {
 	return found[0]
 }
 
-// blocks are the stream's files of messages, the oldest first.
-func blocks(t *testing.T, dir string) []string {
+// blockFiles returns the stream's message files, the oldest first.
+func blockFiles(t *testing.T, dir string) []string {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(dir, "jetstream", "jetstream", "*", "streams", "OUTLOG_*", "msgs", "*.blk"))
 	require.NoError(t, err)
@@ -66,9 +66,9 @@ func blocks(t *testing.T, dir string) []string {
 	return found
 }
 
-// flip turns one bit of a block over: of the head of a record, where the server
+// flipBit flips one bit of a block: of the head of a record, where the server
 // keeps its length, sequence and time, or anywhere in it.
-func flip(t *testing.T, block string, random *rand.Rand) string {
+func flipBit(t *testing.T, block string, random *rand.Rand) string {
 	t.Helper()
 	data, err := os.ReadFile(block)
 	require.NoError(t, err)
@@ -91,7 +91,7 @@ func flip(t *testing.T, block string, random *rand.Rand) string {
 // to repair it.
 func TestDamagedStream(t *testing.T) {
 	t.Parallel()
-	whole := filledBlocks(t)
+	whole := dirWithStreamBlocks(t)
 	type damage struct {
 		name   string
 		repair bool // stream and log have to be reconciled
@@ -111,7 +111,7 @@ func TestDamagedStream(t *testing.T) {
 	}
 	cut := func(block int, keep float64) func(*testing.T, string) {
 		return func(t *testing.T, dir string) {
-			name := blocks(t, dir)[block]
+			name := blockFiles(t, dir)[block]
 			st, err := os.Stat(name)
 			require.NoError(t, err)
 			require.NoError(t, os.Truncate(name, int64(keep*float64(st.Size()))))
@@ -127,15 +127,15 @@ func TestDamagedStream(t *testing.T) {
 		{"meta.sum damaged", true, spoil("meta.sum")},
 		{"newest block empty", true, cut(2, 0)},
 		{"newest block cut", true, cut(2, 0.61)},
-		{"newest block gone", true, func(t *testing.T, dir string) { require.NoError(t, os.Remove(blocks(t, dir)[2])) }},
+		{"newest block gone", true, func(t *testing.T, dir string) { require.NoError(t, os.Remove(blockFiles(t, dir)[2])) }},
 		{"old block empty", true, cut(1, 0)},
 		{"old block cut", true, cut(1, 0.37)},
-		{"old block gone", true, func(t *testing.T, dir string) { require.NoError(t, os.Remove(blocks(t, dir)[1])) }},
+		{"old block gone", true, func(t *testing.T, dir string) { require.NoError(t, os.Remove(blockFiles(t, dir)[1])) }},
 		// The oldest messages may go at any time: their limits take them.
-		{"first block gone", false, func(t *testing.T, dir string) { require.NoError(t, os.Remove(blocks(t, dir)[0])) }},
+		{"first block gone", false, func(t *testing.T, dir string) { require.NoError(t, os.Remove(blockFiles(t, dir)[0])) }},
 		{"first block cut", true, cut(0, 0.5)},
 		{"all blocks gone", true, func(t *testing.T, dir string) {
-			for _, b := range blocks(t, dir) {
+			for _, b := range blockFiles(t, dir) {
 				require.NoError(t, os.Remove(b))
 			}
 		}},
@@ -143,7 +143,7 @@ func TestDamagedStream(t *testing.T) {
 	for block, name := range []string{"oldest", "old", "newest"} {
 		for seed := range uint64(4) {
 			list = append(list, damage{fmt.Sprintf("bit in the %s block, seed %d", name, seed), true, func(t *testing.T, dir string) {
-				t.Log(flip(t, blocks(t, dir)[block], rand.New(rand.NewPCG(seed, uint64(block)))))
+				t.Log(flipBit(t, blockFiles(t, dir)[block], rand.New(rand.NewPCG(seed, uint64(block)))))
 			}})
 		}
 	}

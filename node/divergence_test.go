@@ -22,16 +22,16 @@ func replaceWith(t *testing.T, dir, copied string) {
 	require.NoError(t, os.CopyFS(dir, os.DirFS(copied)))
 }
 
-// keep copies a stopped node's directory.
-func keep(t *testing.T, dir string) string {
+// copyDataDir copies a stopped node's directory.
+func copyDataDir(t *testing.T, dir string) string {
 	t.Helper()
 	to := filepath.Join(t.TempDir(), "kept")
 	require.NoError(t, os.CopyFS(to, os.DirFS(dir)))
 	return to
 }
 
-// appendWithout appends events while neither relay nor broker runs.
-func appendWithout(t *testing.T, dir string, events int) {
+// appendWithoutBroker appends events while neither relay nor broker runs.
+func appendWithoutBroker(t *testing.T, dir string, events int) {
 	t.Helper()
 	n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true})
 	require.NoError(t, err)
@@ -101,36 +101,36 @@ func TestStreamAndLogDiverge(t *testing.T) {
 			require.NoError(t, n.Close())
 		}},
 		{"ghosts: the power cut took events that were published, their positions were given out again", true, func(t *testing.T, dir string) {
-			older := keep(t, dir)
+			older := copyDataDir(t, dir)
 			publishMore(t, dir, 3)
 			replaceDatabase(t, dir, older)
-			appendWithout(t, dir, 3)
+			appendWithoutBroker(t, dir, 3)
 		}},
 		{"ghosts: some positions were given out again", true, func(t *testing.T, dir string) {
-			older := keep(t, dir)
+			older := copyDataDir(t, dir)
 			publishMore(t, dir, 3)
 			replaceDatabase(t, dir, older)
-			appendWithout(t, dir, 1)
+			appendWithoutBroker(t, dir, 1)
 		}},
 		{"an older database beside a newer stream", true, func(t *testing.T, dir string) {
-			older := keep(t, dir)
+			older := copyDataDir(t, dir)
 			publishMore(t, dir, 3)
 			replaceDatabase(t, dir, older)
 		}},
 		{"an older stream beside a newer database", true, func(t *testing.T, dir string) {
-			older := keep(t, dir)
+			older := copyDataDir(t, dir)
 			publishMore(t, dir, 3)
 			replaceWith(t, filepath.Join(dir, "jetstream"), filepath.Join(older, "jetstream"))
 		}},
 		{"both older", false, func(t *testing.T, dir string) {
-			older := keep(t, dir)
+			older := copyDataDir(t, dir)
 			publishMore(t, dir, 3)
 			replaceWith(t, dir, older)
 		}},
 		{"both older, the stream more so", true, func(t *testing.T, dir string) {
-			oldest := keep(t, dir)
+			oldest := copyDataDir(t, dir)
 			publishMore(t, dir, 3)
-			older := keep(t, dir)
+			older := copyDataDir(t, dir)
 			publishMore(t, dir, 3)
 			replaceWith(t, dir, older)
 			replaceWith(t, filepath.Join(dir, "jetstream"), filepath.Join(oldest, "jetstream"))
@@ -167,7 +167,7 @@ func TestStreamAndLogDiverge(t *testing.T) {
 	}) {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
-			dir := filled(t)
+			dir := dirWithFiveEvents(t)
 			tc.do(t, dir)
 			requireRepaired(t, dir, tc.repair)
 			requireRepaired(t, dir, false) // it lasts

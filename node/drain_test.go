@@ -15,9 +15,9 @@ import (
 	"outlog/store"
 )
 
-// failing is recorder with a handler that fails with these errors, one by one,
+// failingRecorder is recorder with a handler that fails with these errors, one by one,
 // before it handles the first event of an aggregate.
-func failing(name string, errs ...error) consumer.Options {
+func failingRecorder(name string, errs ...error) consumer.Options {
 	o := recorder(name)
 	o.BackoffMin, o.BackoffMax = time.Minute, time.Minute
 	o.Routes = []consumer.Route{consumer.Apply("Placed", func(ctx context.Context, tx *store.Tx, e consumer.Event[placed]) error {
@@ -34,7 +34,7 @@ func failing(name string, errs ...error) consumer.Options {
 func TestDrain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		no := errors.New("no")
-		n, _ := start(t, node.Options{}, failing("a", no, consumer.RetryAfter(10*time.Minute, no), no), recorder("b", "Placed"))
+		n, _ := start(t, node.Options{}, failingRecorder("a", no, consumer.RetryAfter(10*time.Minute, no), no), recorder("b", "Placed"))
 		appendOne(t, n, "1", "Placed", 1)
 		appendOne(t, n, "1", "Placed", 2)
 		began := time.Now()
@@ -64,7 +64,7 @@ func TestDrainWithoutConsumers(t *testing.T) {
 func TestDrainLeavesLateRetries(t *testing.T) {
 	testkit.OnlyWhole(t)
 	synctest.Test(t, func(t *testing.T) {
-		n, _ := start(t, node.Options{}, failing("a", consumer.RetryAfter(10*time.Minute, errors.New("no"))))
+		n, _ := start(t, node.Options{}, failingRecorder("a", consumer.RetryAfter(10*time.Minute, errors.New("no"))))
 		appendOne(t, n, "1", "Placed", 1)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -82,7 +82,7 @@ func TestDrainLeavesLateRetries(t *testing.T) {
 func TestDrainAfterRename(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
-		n, stop := start(t, node.Options{Dir: dir, NoBroker: true}, failing("old", consumer.RetryAfter(time.Minute, errors.New("a bug"))))
+		n, stop := start(t, node.Options{Dir: dir, NoBroker: true}, failingRecorder("old", consumer.RetryAfter(time.Minute, errors.New("a bug"))))
 		appendOne(t, n, "1", "Placed", 1)
 		require.Eventually(t, func() bool { return n.Status().Consumers[0].Failed > 0 }, time.Minute, time.Second)
 		stop()

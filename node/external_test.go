@@ -41,13 +41,13 @@ func TestSettingsThatLoseMessages(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c, dir := startServers(t, 1), t.TempDir()
-			n, stop := c.external(1, node.Options{Dir: dir})
+			n, stop := c.startNode(1, node.Options{Dir: dir})
 			appendMany(t, n, tc.holds)
 			require.Eventually(t, func() bool {
 				tail, err := n.Broker().Tail(t.Context())
 				return err == nil && tail.Exists && tail.LastSeq == uint64(tc.holds)
 			}, testkit.Limit, time.Millisecond)
-			stream, js := n.Broker().StreamName(), c.js()
+			stream, js := n.Broker().StreamName(), c.jetStream()
 			stop()
 			s, err := js.Stream(t.Context(), stream)
 			require.NoError(t, err)
@@ -72,7 +72,7 @@ func TestSettingsThatLoseMessages(t *testing.T) {
 				require.NoError(t, err)
 			}
 
-			n, _ = c.external(1, node.Options{Dir: dir})
+			n, _ = c.startNode(1, node.Options{Dir: dir})
 			last := appendMany(t, n, 20)
 			require.Eventually(t, func() bool { return n.Status().Relay.Position == last }, testkit.Limit, time.Millisecond)
 			s, err = js.Stream(t.Context(), stream)
@@ -96,7 +96,7 @@ func TestStreamGrowsOnAServer(t *testing.T) {
 	c.stop(0)
 	c.options[0].JetStreamMaxStore = 128 << 20
 	c.start(0)
-	n, _ := c.external(1, node.Options{})
+	n, _ := c.startNode(1, node.Options{})
 	for range 60 { // 41 MiB
 		require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
 			_, err := n.Append(t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: "1", Type: "Placed", ContentType: "text/plain", Payload: make([]byte, 700<<10)})

@@ -250,8 +250,8 @@ func runCell(t *testing.T, dir string, spec failpoint.Spec) (outcome string, ack
 	return "", nil
 }
 
-// cell is one cell of the table.
-type cell struct {
+// failpointCell is one cell of the failpoint table.
+type failpointCell struct {
 	point  string
 	action failpoint.Action
 	want   string
@@ -259,7 +259,7 @@ type cell struct {
 }
 
 // failpointTable reads the table in README.md.
-func failpointTable(t *testing.T) (points []string, cells []cell) {
+func failpointTable(t *testing.T) (points []string, cells []failpointCell) {
 	text, err := os.ReadFile("README.md")
 	require.NoError(t, err)
 	_, table, ok := strings.Cut(string(text), "| point | error | exit | SIGKILL | disk full | what the next start, or the next try, finds |\n|---|---|---|---|---|---|\n")
@@ -273,7 +273,7 @@ func failpointTable(t *testing.T) (points []string, cells []cell) {
 		}
 		points = append(points, columns[0])
 		for i, action := range []failpoint.Action{failpoint.ActionError, failpoint.ActionExit, failpoint.ActionKill, failpoint.ActionFull} {
-			cells = append(cells, cell{columns[0], action, columns[1+i], columns[5]})
+			cells = append(cells, failpointCell{columns[0], action, columns[1+i], columns[5]})
 		}
 	}
 	return points, cells
@@ -319,8 +319,8 @@ func TestFailpointTableIsComplete(t *testing.T) {
 // acknowledged is in the log and applied once, in order.
 func TestCrash(t *testing.T) {
 	_, cells := failpointTable(t)
-	template := filled(t)
-	cells = slices.DeleteFunc(cells, func(c cell) bool {
+	template := dirWithFiveEvents(t)
+	cells = slices.DeleteFunc(cells, func(c failpointCell) bool {
 		return c.want == "—" || c.action == failpoint.ActionExit && !testkit.Whole() // an exit leaves what a SIGKILL leaves
 	})
 	for _, c := range testkit.SampleEvery(11, cells) {

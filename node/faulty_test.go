@@ -10,10 +10,10 @@ import (
 	"outlog/internal/base/failpoint"
 )
 
-// pairs is a source that delivers the next two sequences with each Fetch.
-type pairs struct{ seq uint64 }
+// pairSource is a source that delivers the next two sequences with each Fetch.
+type pairSource struct{ seq uint64 }
 
-func (s *pairs) Fetch(context.Context, int) ([]consumer.Delivery, error) {
+func (s *pairSource) Fetch(context.Context, int) ([]consumer.Delivery, error) {
 	s.seq += 2
 	return []consumer.Delivery{{Seq: s.seq - 1}, {Seq: s.seq}}, nil
 }
@@ -21,7 +21,7 @@ func (s *pairs) Fetch(context.Context, int) ([]consumer.Delivery, error) {
 // TestFaultySource doubles the second delivery and loses the first acknowledgement.
 func TestFaultySource(t *testing.T) {
 	fail := failpoint.Fail(failpoint.ErrInjected)
-	f := repeatingSource{Source: &pairs{}, hook: failpoint.All(failpoint.At(failpoint.SourceDuplicate, 2, fail), failpoint.At(failpoint.SourceAck, 1, fail))}
+	f := repeatingSource{Source: &pairSource{}, hook: failpoint.All(failpoint.At(failpoint.SourceDuplicate, 2, fail), failpoint.At(failpoint.SourceAck, 1, fail))}
 	for _, want := range [][]uint64{{1, 2, 2}, {1, 2}, {3, 4}} {
 		got, err := f.Fetch(t.Context(), 10)
 		require.NoError(t, err)

@@ -167,7 +167,7 @@ func TestStuckHandlerDoesNotHoldUpTheStop(t *testing.T) {
 // publishing.
 func TestNewDatabaseBesideOldStream(t *testing.T) {
 	t.Parallel()
-	dir := filled(t)
+	dir := dirWithFiveEvents(t)
 	for _, suffix := range []string{"", "-wal", "-shm"} {
 		if err := os.Remove(node.DatabasePath(dir) + suffix); err != nil {
 			require.ErrorIs(t, err, os.ErrNotExist)

@@ -30,7 +30,7 @@ func TestCopyLeavesTheOriginalsStream(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			c, dir, copied := startServers(t, 1), t.TempDir(), t.TempDir()
-			original, stop := c.external(1, node.Options{Dir: dir}, recorder("a", "Placed"))
+			original, stop := c.startNode(1, node.Options{Dir: dir}, recorder("a", "Placed"))
 			last := appendMany(t, original, 5)
 			requireAllOnce(t, original, "a", last)
 			if tc.cold {
@@ -49,7 +49,7 @@ func TestCopyLeavesTheOriginalsStream(t *testing.T) {
 			require.NoError(t, err)
 			require.EqualValues(t, 5, tail.Msgs)
 			if tc.cold {
-				original, _ = c.external(1, node.Options{Dir: dir}, recorder("a", "Placed"))
+				original, _ = c.startNode(1, node.Options{Dir: dir}, recorder("a", "Placed"))
 			}
 			requireAllOnce(t, original, "a", appendMany(t, original, 4))
 
@@ -71,20 +71,20 @@ func TestCopyLeavesTheOriginalsStream(t *testing.T) {
 func TestCopyTakesOver(t *testing.T) {
 	t.Parallel()
 	c, dir, copied := startServers(t, 1), t.TempDir(), t.TempDir()
-	original, stop := c.external(1, node.Options{Dir: dir}, recorder("a", "Placed"))
+	original, stop := c.startNode(1, node.Options{Dir: dir}, recorder("a", "Placed"))
 	requireAllOnce(t, original, "a", appendMany(t, original, 5))
 	require.NoError(t, original.Store().Backup(t.Context(), filepath.Join(copied, "outlog.db")))
 	stop()
 
-	second, stopSecond := c.external(1, node.Options{Dir: copied}, recorder("a", "Placed"))
+	second, stopSecond := c.startNode(1, node.Options{Dir: copied}, recorder("a", "Placed"))
 	require.Eventually(t, func() bool { return second.Status().Relay.NeedsPerson }, testkit.Limit, time.Millisecond)
 	require.NoError(t, relay.KeepStream(t.Context(), second.Store()))
 	requireAllOnce(t, second, "a", appendMany(t, second, 3))
 	stopSecond()
-	second, _ = c.external(1, node.Options{Dir: copied}, recorder("a", "Placed"))
+	second, _ = c.startNode(1, node.Options{Dir: copied}, recorder("a", "Placed"))
 	requireAllOnce(t, second, "a", appendMany(t, second, 3))
 
-	original, _ = c.external(1, node.Options{Dir: dir}, recorder("a", "Placed"))
+	original, _ = c.startNode(1, node.Options{Dir: dir}, recorder("a", "Placed"))
 	require.Eventually(t, func() bool { return original.Status().Relay.NeedsPerson }, testkit.Limit, time.Millisecond)
 	requireAllOnce(t, second, "a", appendMany(t, second, 3))
 }

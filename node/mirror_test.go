@@ -23,9 +23,9 @@ import (
 
 const readerToken = "a-token-of-sixteen-characters"
 
-// publisher runs a node whose stream can be read by others, and returns what a
+// startPublisher runs a node whose stream can be read by others, and returns what a
 // mirror of it needs.
-func publisher(t *testing.T, o node.Options) (n *node.Node, stop func(), of node.Options) {
+func startPublisher(t *testing.T, o node.Options) (n *node.Node, stop func(), of node.Options) {
 	t.Helper()
 	o.NATS = broker.NATS{Listen: "127.0.0.1:0", Token: readerToken}
 	n, stop = start(t, o, recorder("a", "Placed"))
@@ -56,7 +56,7 @@ func requireMirrored(t *testing.T, n, m *node.Node, name string, last int64) {
 func TestMirror(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	n, stop, of := publisher(t, node.Options{Dir: dir})
+	n, stop, of := startPublisher(t, node.Options{Dir: dir})
 	appendMany(t, n, 20)
 	of.Dir = t.TempDir()
 	m, stopMirror := start(t, of, recorder("remote", "Placed"))
@@ -84,8 +84,8 @@ func TestMirror(t *testing.T) {
 	require.Zero(t, attempts)
 }
 
-// ends runs a mirror until it stops by itself.
-func ends(t *testing.T, o node.Options) error {
+// runMirrorUntilExit runs a mirror until it stops by itself.
+func runMirrorUntilExit(t *testing.T, o node.Options) error {
 	t.Helper()
 	o.Logger = slog.New(slog.NewTextHandler(t.Output(), nil))
 	m, err := node.Open(t.Context(), o)
@@ -108,10 +108,10 @@ func TestMirrorStops(t *testing.T) {
 	require.Eventually(t, func() bool { return n.Status().Relay.Position == 3 }, testkit.Limit, time.Millisecond)
 	eventuallyEmpty(t, n)
 	stop()
-	n, stop, of := publisher(t, node.Options{Dir: dir})
+	n, stop, of := startPublisher(t, node.Options{Dir: dir})
 	of.Dir = t.TempDir()
 	appendMany(t, n, 1)
-	err := ends(t, of)
+	err := runMirrorUntilExit(t, of)
 	var gap *mirror.GapError
 	require.ErrorAs(t, err, &gap)
 	require.Equal(t, mirror.GapError{After: 0, Before: 4, Prev: 3, Seq: 4}, *gap)
@@ -124,8 +124,8 @@ func TestMirrorStops(t *testing.T) {
 	_, err = node.Open(t.Context(), node.Options{Dir: of.Dir})
 	require.ErrorIs(t, err, outbox.ErrMirror)
 	stop()
-	old := keep(t, dir)
-	n, stop, again := publisher(t, node.Options{Dir: dir})
+	old := copyDataDir(t, dir)
+	n, stop, again := startPublisher(t, node.Options{Dir: dir})
 	of.NATS = again.NATS
 	last := appendMany(t, n, 1)
 	m, stopMirror = start(t, of, recorder("remote", "Placed"))
@@ -133,10 +133,10 @@ func TestMirrorStops(t *testing.T) {
 	stopMirror()
 	stop()
 	replaceWith(t, dir, old) // a backup from before the last event
-	n, _, again = publisher(t, node.Options{Dir: dir})
+	n, _, again = startPublisher(t, node.Options{Dir: dir})
 	of.NATS = again.NATS
 	require.Equal(t, last, appendMany(t, n, 1))
-	err = ends(t, of)
+	err = runMirrorUntilExit(t, of)
 	require.ErrorIs(t, err, mirror.ErrDiverged)
 	require.ErrorContains(t, err, "begin a new mirror")
 }
@@ -145,7 +145,7 @@ func TestMirrorStops(t *testing.T) {
 func TestDelayedEventInAMirror(t *testing.T) {
 	var ahead atomic.Int64 // of both machines' clocks
 	now := func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
-	n, _, of := publisher(t, node.Options{Now: now, Relay: relay.Options{Poll: 10 * time.Millisecond}})
+	n, _, of := startPublisher(t, node.Options{Now: now, Relay: relay.Options{Poll: 10 * time.Millisecond}})
 	of.Dir, of.Now = t.TempDir(), now
 	later := recorder("remote", "Placed")
 	later.Poll = 10 * time.Millisecond

@@ -91,7 +91,7 @@ func TestStoppedOwnerIsFenced(t *testing.T) {
 			requireStopped(t, cmd.Process.Pid)
 
 			require.NoError(t, os.Remove(filepath.Join(dir, "outlog.db.lock"))) // by force
-			n, _ := c.external(1, node.Options{Dir: dir}, recorder("a", "Placed"))
+			n, _ := c.startNode(1, node.Options{Dir: dir}, recorder("a", "Placed"))
 			requireAllOnce(t, n, "a", appendMany(t, n, 20))
 			before, err := n.Broker().Tail(t.Context())
 			require.NoError(t, err)

@@ -12,8 +12,8 @@ import (
 	"outlog/node"
 )
 
-// narrow are the permissions that docs/fleet/nats.md lists for one log.
-func narrow(name, subject string) *server.Permissions {
+// minimalPermissions are the permissions that docs/fleet/nats.md lists for one log.
+func minimalPermissions(name, subject string) *server.Permissions {
 	stream := "OUTLOG_" + name
 	return &server.Permissions{
 		Publish: &server.SubjectPermission{Allow: []string{
@@ -25,7 +25,7 @@ func narrow(name, subject string) *server.Permissions {
 }
 
 // restrict gives the servers' only user other permissions, while they run.
-func (c *servers) restrict(p *server.Permissions) {
+func (c *natsServers) restrict(p *server.Permissions) {
 	for i, o := range c.options {
 		o.Users = []*server.User{{Username: "shop", Password: "secret", Permissions: p}}
 		require.NoError(c.t, c.running[i].ReloadOptions(o.Clone()))
@@ -46,7 +46,7 @@ func TestMissingPermission(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := startServers(t, 1)
-			p := narrow("shop", "shop")
+			p := minimalPermissions("shop", "shop")
 			tc.take(p)
 			c.restrict(p)
 			o := node.Options{NATS: broker.NATS{URL: "nats://shop:secret@" + c.url()[len("nats://"):], Subject: "shop", Name: "shop"}}
@@ -55,7 +55,7 @@ func TestMissingPermission(t *testing.T) {
 			last := appendMany(t, n, 10)
 			require.Eventually(t, func() bool { return n.Status().Relay.LastError != "" }, testkit.Limit, time.Millisecond)
 			require.Contains(t, n.Status().Relay.LastError, tc.says)
-			c.restrict(narrow("shop", "shop"))
+			c.restrict(minimalPermissions("shop", "shop"))
 			requireAllOnce(t, n, "a", last)
 		})
 	}
@@ -66,7 +66,7 @@ func TestMissingPermission(t *testing.T) {
 func TestStreamThatCannotBeMarked(t *testing.T) {
 	t.Parallel()
 	c := startServers(t, 1)
-	p := narrow("shop", "shop")
+	p := minimalPermissions("shop", "shop")
 	p.Publish.Deny = []string{"$JS.API.STREAM.UPDATE.>"}
 	c.restrict(p)
 	o := node.Options{NATS: broker.NATS{URL: "nats://shop:secret@" + c.url()[len("nats://"):], Subject: "shop", Name: "shop"}}

@@ -38,16 +38,16 @@ const (
 	powerOutsider = "OUTLOG_TEST_OUTSIDER"
 )
 
-const powerLives, powerWriters = 2, 4
+const powerRuns, powerWriters = 2, 4
 
 var ordersPerWriter = testkit.Sized(20, 60)
 
 // powerChild is the recorded process: two lives of a node under load, with another program
-// that appends at NORMAL beside it, also while the node appends nothing itself. The first life
+// that appends at NORMAL beside it, also while the node appends nothing itself. The first run
 // ends in order, the second in the middle of its work.
 func powerChild(dir, synchronous string) int {
-	for life := range powerLives {
-		if err := powerLife(dir, synchronous, life); err != nil {
+	for run := range powerRuns {
+		if err := runPowerNode(dir, synchronous, run); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			return 3
 		}
@@ -55,7 +55,7 @@ func powerChild(dir, synchronous string) int {
 	return 0
 }
 
-func powerLife(dir, synchronous string, life int) error {
+func runPowerNode(dir, synchronous string, run int) error {
 	ctx, cancel := context.WithTimeout(context.Background(), testkit.Limit)
 	defer cancel()
 	n, err := node.Open(ctx, node.Options{Dir: dir, Synchronous: synchronous, NATS: broker.NATS{Listen: "127.0.0.1:0", Token: readerToken}})
@@ -72,7 +72,7 @@ func powerLife(dir, synchronous string, life int) error {
 	if err != nil {
 		return err
 	}
-	if err := errorsOf(n.Handle(recorder("a", "Placed")), n.Handle(noting("b", n))); err != nil {
+	if err := errorsOf(n.Handle(recorder("a", "Placed")), n.Handle(appendingRecorder("b", n))); err != nil {
 		return err
 	}
 	ran := make(chan error, 1)
@@ -92,22 +92,22 @@ func powerLife(dir, synchronous string, life int) error {
 		}
 		wg.Go(func() {
 			for i := range ordersPerWriter {
-				if err := placeAndSay(ctx, n, write, fmt.Sprint(life, g, i%2)); err != nil {
+				if err := placeAndReport(ctx, n, write, fmt.Sprint(run, g, i%2)); err != nil {
 					fmt.Fprintln(os.Stderr, err)
 				}
 			}
 		})
 	}
 	wg.Wait()
-	if life > 0 {
+	if run > 0 {
 		_ = outsider.Process.Kill()
 		return nil // as if killed
 	}
 	return errorsOf(outsider.Wait(), pool.Close(), n.Close(), <-ran)
 }
 
-// noting is a recorder that also appends an event for each event.
-func noting(name string, n *node.Node) consumer.Options {
+// appendingRecorder is a recorder that also appends an event for each event.
+func appendingRecorder(name string, n *node.Node) consumer.Options {
 	o := recorder(name)
 	o.Routes = []consumer.Route{consumer.Apply("Placed", func(ctx context.Context, tx *store.Tx, e consumer.Event[placed]) error {
 		_, err := n.Append(ctx, tx, outbox.Event{AggregateType: "note", AggregateID: e.AggregateID, Type: "Noted", Data: placed{}})
@@ -125,9 +125,9 @@ func errorsOf(errs ...error) error {
 	return nil
 }
 
-// placeAndSay stores an order with its event, and says so when it is told that
+// placeAndReport stores an order with its event, and says so when it is told that
 // both are durable.
-func placeAndSay(ctx context.Context, n *node.Node, write writes, aggregate string) error {
+func placeAndReport(ctx context.Context, n *node.Node, write transactionFunc, aggregate string) error {
 	var id string
 	err := write(ctx, func(tx outbox.Execer) error {
 		a, err := n.Append(ctx, tx, outbox.Event{AggregateType: "order", AggregateID: aggregate, Type: "Placed", Data: placed{}})
@@ -144,17 +144,17 @@ func placeAndSay(ctx context.Context, n *node.Node, write writes, aggregate stri
 	return err
 }
 
-// writes runs fn in a transaction.
-type writes func(ctx context.Context, fn func(outbox.Execer) error) error
+// transactionFunc runs fn in a transaction.
+type transactionFunc func(ctx context.Context, fn func(outbox.Execer) error) error
 
-func inUpdate(n *node.Node) writes {
+func inUpdate(n *node.Node) transactionFunc {
 	return func(ctx context.Context, fn func(outbox.Execer) error) error {
 		return n.Update(ctx, func(tx *store.Tx) error { return fn(tx) })
 	}
 }
 
 // inPool uses store.OpenSQL as a library for database/sql would.
-func inPool(pool *sql.DB) writes {
+func inPool(pool *sql.DB) transactionFunc {
 	return func(ctx context.Context, fn func(outbox.Execer) error) error {
 		tx, err := pool.BeginTx(ctx, nil)
 		if err != nil {
@@ -185,8 +185,8 @@ func powerOutside(path string) int {
 	return 0
 }
 
-// power is a recorded run, and what it had promised by when.
-type power struct {
+// powerRecording is a recorded run, with the moments at which each event was acknowledged and published.
+type powerRecording struct {
 	*testkit.Recording
 	acked     map[string]int // event id → moment at which the caller was told
 	published map[string]int // event id → moment at which the stream's file was written
@@ -204,7 +204,7 @@ func forgetRecordings() {
 	}
 }
 
-func recordPower(t *testing.T, synchronous string) *power {
+func recordPower(t *testing.T, synchronous string) *powerRecording {
 	t.Helper()
 	if err := testkit.CanRecord(); err != nil {
 		t.Skip("THE POWER CUT IS NOT TESTED: ", err)
@@ -226,7 +226,7 @@ func recordPower(t *testing.T, synchronous string) *power {
 	began := time.Now()
 	r, err := testkit.LoadRecording(trace, filepath.Dir(trace))
 	require.NoError(t, err)
-	p := &power{Recording: r, acked: map[string]int{}, published: map[string]int{}, random: rand.New(rand.NewPCG(seed, 0))}
+	p := &powerRecording{Recording: r, acked: map[string]int{}, published: map[string]int{}, random: rand.New(rand.NewPCG(seed, 0))}
 	for _, s := range r.Said {
 		if id, ok := strings.CutPrefix(s.Text, "ack "); ok {
 			p.acked[strings.TrimSpace(id)] = s.At
@@ -244,7 +244,7 @@ func recordPower(t *testing.T, synchronous string) *power {
 		}
 	})
 	t.Logf("%d moments, %d acknowledged, %d published, read in %v", r.Moments(), len(p.acked), len(p.published), time.Since(began).Round(time.Millisecond))
-	orders := powerLives * powerWriters * ordersPerWriter
+	orders := powerRuns * powerWriters * ordersPerWriter
 	require.Len(t, p.acked, orders)
 	require.Greater(t, len(p.published), orders)
 	for _, name := range r.Mapped {
@@ -253,8 +253,8 @@ func recordPower(t *testing.T, synchronous string) *power {
 	return p
 }
 
-// at returns those whose moment has come.
-func at(moment int, ids map[string]int) (due []string) {
+// idsUpTo returns the ids that were recorded up to a moment.
+func idsUpTo(moment int, ids map[string]int) (due []string) {
 	for id, m := range ids {
 		if m <= moment {
 			due = append(due, id)
@@ -266,7 +266,7 @@ func at(moment int, ids map[string]int) (due []string) {
 
 // moments chooses when to cut the power: half of the moments are those at which
 // something was just promised, to a caller or on the stream.
-func (p *power) moments(n int) (chosen []int) {
+func (p *powerRecording) moments(n int) (chosen []int) {
 	promised := slices.Sorted(maps.Values(p.acked))
 	promised = append(promised, slices.Sorted(maps.Values(p.published))...)
 	for i := range n {
@@ -282,7 +282,7 @@ func (p *power) moments(n int) (chosen []int) {
 
 // cut writes what a power cut leaves, into a directory of its own that a data
 // directory is in.
-func (p *power) cut(t *testing.T, d *testkit.Disk, loss testkit.Loss) (dir string) {
+func (p *powerRecording) cut(t *testing.T, d *testkit.Disk, loss testkit.Loss) (dir string) {
 	t.Helper()
 	root := t.TempDir()
 	dir = filepath.Join(root, "data")
@@ -300,22 +300,22 @@ func (p *power) cut(t *testing.T, d *testkit.Disk, loss testkit.Loss) (dir strin
 	return dir
 }
 
-// remains is the content of a database after a power cut.
-type remains struct {
+// survivingData is the content of a database after a power cut.
+type survivingData struct {
 	log     []string // event ids in order
 	orders  []string // sorted
 	cursors map[string]int64
 }
 
-func (r remains) lacks(ids []string) (missing []string) {
+func (r survivingData) missingIDs(ids []string) (missing []string) {
 	return slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return slices.Contains(r.log, id) })
 }
 
-// look opens a directory as a node does, without letting it move anything, and
+// inspectAfterCut opens a directory as a node does, without letting it move anything, and
 // checks what must hold whatever was lost: all checks pass, an order is there
 // if and only if its event is, and each consumer has the effects of exactly the
 // events up to its cursor.
-func look(t *testing.T, dir string) (r remains) {
+func inspectAfterCut(t *testing.T, dir string) (r survivingData) {
 	t.Helper()
 	n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true})
 	require.NoError(t, err)
@@ -353,10 +353,10 @@ func column(t *testing.T, n *node.Node, query string, args ...any) (values []str
 	return values
 }
 
-// goOn starts a node on a directory, has it append one more event, and waits
+// resumeAndVerify starts a node on a directory, has it append one more event, and waits
 // until everything in the log is applied, once and in order, and on the stream,
 // which holds nothing else. The node runs until the test ends.
-func goOn(t *testing.T, dir string) *node.Node {
+func resumeAndVerify(t *testing.T, dir string) *node.Node {
 	t.Helper()
 	n, _ := start(t, node.Options{Dir: dir}, recorder("a", "Placed"), recorder("b", "Placed"))
 	last := appendOne(t, n, "outside the load", "Placed", 1) // at the position of what was lost
@@ -381,11 +381,11 @@ func TestPowerCut(t *testing.T) {
 		loss := testkit.AnyLoss(p.random)
 		t.Run(fmt.Sprintf("%d %v", m, loss), func(t *testing.T) {
 			dir := p.cut(t, d, loss)
-			r := look(t, dir)
-			require.Empty(t, r.lacks(at(m, p.acked)), "acknowledged, and lost")
-			require.Empty(t, r.lacks(at(m, p.published)), "published, and lost")
+			r := inspectAfterCut(t, dir)
+			require.Empty(t, r.missingIDs(idsUpTo(m, p.acked)), "acknowledged, and lost")
+			require.Empty(t, r.missingIDs(idsUpTo(m, p.published)), "published, and lost")
 			if i%10 == 0 {
-				goOn(t, dir)
+				resumeAndVerify(t, dir)
 			}
 		})
 	}
@@ -395,9 +395,9 @@ func TestPowerCut(t *testing.T) {
 	for _, m := range p.moments(400) {
 		require.NoError(t, d.Advance(m))
 		dir := p.cut(t, d, testkit.LoseEverything)
-		left, all := look(t, dir), look(t, p.cut(t, d, testkit.LoseNothing))
+		left, all := inspectAfterCut(t, dir), inspectAfterCut(t, p.cut(t, d, testkit.LoseNothing))
 		if all.cursors["a"] > left.cursors["a"] || all.cursors["b"] > left.cursors["b"] {
-			goOn(t, dir)
+			resumeAndVerify(t, dir)
 			return
 		}
 	}
@@ -417,11 +417,11 @@ func TestPowerCutAtNormal(t *testing.T) {
 		loss := testkit.AnyLoss(p.random)
 		t.Run(fmt.Sprintf("%d %v", m, loss), func(t *testing.T) {
 			dir := p.cut(t, d, loss)
-			r := look(t, dir)
-			lost += len(r.lacks(at(m, p.acked)))
-			require.Empty(t, r.lacks(at(m, p.published)), "published, and lost")
+			r := inspectAfterCut(t, dir)
+			lost += len(r.missingIDs(idsUpTo(m, p.acked)))
+			require.Empty(t, r.missingIDs(idsUpTo(m, p.published)), "published, and lost")
 			if i%10 == 0 {
-				goOn(t, dir)
+				resumeAndVerify(t, dir)
 			}
 		})
 	}
@@ -448,10 +448,10 @@ func TestPowerCutWithLyingDisk(t *testing.T) {
 			dir := p.cut(t, d, testkit.LoseEverything)
 			require.NoError(t, os.RemoveAll(filepath.Join(dir, "jetstream")))
 			require.NoError(t, os.Rename(filepath.Join(p.cut(t, d, testkit.LoseNothing), "jetstream"), filepath.Join(dir, "jetstream")))
-			gone := look(t, dir).lacks(at(m, p.published))
+			gone := inspectAfterCut(t, dir).missingIDs(idsUpTo(m, p.published))
 			ghosts += len(gone)
 
-			n := goOn(t, dir)
+			n := resumeAndVerify(t, dir)
 			if len(gone) > 0 {
 				require.Positive(t, n.Status().Relay.Reconciled)
 			}

@@ -66,7 +66,7 @@ func TestBlockedLoopIsNotReady(t *testing.T) {
 func TestOneFailingEventIsReady(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		no := errors.New("no such warehouse\nin the list")
-		n, _ := start(t, node.Options{}, failing("a", consumer.RetryAfter(6*time.Minute, no), consumer.Permanent(no)))
+		n, _ := start(t, node.Options{}, failingRecorder("a", consumer.RetryAfter(6*time.Minute, no), consumer.Permanent(no)))
 		appendOne(t, n, "17", "Placed", 1)
 		after := func(d time.Duration, level health.Level, text string) {
 			time.Sleep(d)

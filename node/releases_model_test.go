@@ -66,8 +66,8 @@ type removal struct {
 	head int
 }
 
-// releases plays the life of a service, and keeps the ledger.
-type releases struct {
+// releaseSimulation runs successive releases of a service, and keeps the ledger.
+type releaseSimulation struct {
 	t      *testing.T
 	random *rand.Rand
 	dir    string
@@ -92,7 +92,7 @@ func TestRandomReleases(t *testing.T) {
 	for history := range uint64(testkit.Sized(3, 150)) {
 		t.Run(fmt.Sprint(history), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := &releases{t: t, random: rand.New(rand.NewPCG(seed, history)), dir: t.TempDir(), kinds: int(history % 3)}
+				r := &releaseSimulation{t: t, random: rand.New(rand.NewPCG(seed, history)), dir: t.TempDir(), kinds: int(history % 3)}
 				r.removals = map[definition]removal{}
 				for range 9 {
 					r.run(r.next(), false)
@@ -108,7 +108,7 @@ func TestRandomReleases(t *testing.T) {
 	}
 }
 
-func (r *releases) routesOf(list []definition) map[definition]bool {
+func (r *releaseSimulation) routesOf(list []definition) map[definition]bool {
 	routes := map[definition]bool{}
 	for _, d := range list {
 		routes[d] = r.kinds == 0 || (r.kinds == 2 && r.random.IntN(2) == 0)
@@ -117,7 +117,7 @@ func (r *releases) routesOf(list []definition) map[definition]bool {
 }
 
 // next returns the release before the last one, or a new one.
-func (r *releases) next() program {
+func (r *releaseSimulation) next() program {
 	n := len(r.past)
 	if n >= 2 && r.random.IntN(3) == 0 {
 		return r.past[n-2]
@@ -135,7 +135,7 @@ func (r *releases) next() program {
 	return p
 }
 
-func (r *releases) options(p program) consumer.Options {
+func (r *releaseSimulation) options(p program) consumer.Options {
 	o := consumer.Options{Name: p.name, Formerly: p.formerly, Start: consumer.Beginning}
 	if p.fromNow {
 		o.NewTypes = consumer.FromNow
@@ -152,7 +152,7 @@ func (r *releases) options(p program) consumer.Options {
 }
 
 // apply counts only the calls whose transactions commit.
-func (r *releases) apply(ctx context.Context, tx *store.Tx, d definition, e consumer.Event[int]) error {
+func (r *releaseSimulation) apply(ctx context.Context, tx *store.Tx, d definition, e consumer.Event[int]) error {
 	r.mu.Lock()
 	r.events[e.Position-1].handled = false
 	r.mu.Unlock()
@@ -165,7 +165,7 @@ func (r *releases) apply(ctx context.Context, tx *store.Tx, d definition, e cons
 	return nil
 }
 
-func (r *releases) handle(d definition, e consumer.Event[int]) error {
+func (r *releaseSimulation) handle(d definition, e consumer.Event[int]) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if e.AggregateID == r.failing {
@@ -187,7 +187,7 @@ func (r *releases) handle(d definition, e consumer.Event[int]) error {
 }
 
 // append adds events while p is the last release that has started.
-func (r *releases) append(n *node.Node, p program, most int) (added []*entry) {
+func (r *releaseSimulation) append(n *node.Node, p program, most int) (added []*entry) {
 	for range r.random.IntN(most + 1) {
 		e := &entry{definition: definitions[r.random.IntN(len(definitions))], id: fmt.Sprint(r.random.IntN(3))}
 		e.owed = p.has(e.definition)
@@ -213,7 +213,7 @@ func (r *releases) append(n *node.Node, p program, most int) (added []*entry) {
 }
 
 // run starts a release with a backlog, lets it work, and stops it.
-func (r *releases) run(p program, final bool) {
+func (r *releaseSimulation) run(p program, final bool) {
 	t, ctx := r.t, r.t.Context()
 	time.Sleep(2 * time.Hour) // postponed events are due
 	if r.random.IntN(4) == 0 {
@@ -268,7 +268,7 @@ func (r *releases) run(p program, final bool) {
 }
 
 // compareRoutes notes the routes that a release removes, and the events that returning routes have missed.
-func (r *releases) compareRoutes(before, next program) (hasNewRoute bool) {
+func (r *releaseSimulation) compareRoutes(before, next program) (hasNewRoute bool) {
 	for _, d := range definitions {
 		if before.has(d) && !next.has(d) {
 			r.removals[d] = removal{at: time.Now(), head: len(r.events)}
@@ -291,7 +291,7 @@ func (r *releases) compareRoutes(before, next program) (hasNewRoute bool) {
 	return hasNewRoute
 }
 
-func (r *releases) retryMissed(n *node.Node, p program) {
+func (r *releaseSimulation) retryMissed(n *node.Node, p program) {
 	missed := 0
 	r.mu.Lock()
 	for _, e := range r.events {
@@ -312,7 +312,7 @@ func (r *releases) retryMissed(n *node.Node, p program) {
 }
 
 // checkIdle: what has a route is handled, and health names the types of the events that wait for theirs.
-func (r *releases) checkIdle(n *node.Node, p program) {
+func (r *releaseSimulation) checkIdle(n *node.Node, p program) {
 	ctx, cancel := context.WithTimeout(r.t.Context(), time.Minute)
 	defer cancel()
 	require.NoError(r.t, n.Drain(ctx))
@@ -344,7 +344,7 @@ func (r *releases) checkIdle(n *node.Node, p program) {
 var leftOut = regexp.MustCompile(`level=WARN msg="(?:earlier )?events of a new type are .* events=(\d+)`)
 
 // checkLeftOut: the warnings have counted exactly the events that were never handled.
-func (r *releases) checkLeftOut() {
+func (r *releaseSimulation) checkLeftOut() {
 	var counted, missing int
 	for line := range strings.Lines(r.log.String()) {
 		if m := leftOut.FindStringSubmatch(line); m != nil {

@@ -24,8 +24,8 @@ import (
 	"outlog/store"
 )
 
-// deploys runs one release after another on the same database.
-type deploys struct {
+// deployFixture runs one release after another on the same database.
+type deployFixture struct {
 	*node.Node
 	t    *testing.T
 	dir  string
@@ -34,42 +34,42 @@ type deploys struct {
 }
 
 // release stops the running release, and starts one with these consumers.
-func (d *deploys) release(consumers ...consumer.Options) {
-	if d.stop != nil {
-		d.stop()
+func (f *deployFixture) release(consumers ...consumer.Options) {
+	if f.stop != nil {
+		f.stop()
 	}
-	d.log = &testkit.Lines{}
-	d.Node, d.stop = start(d.t, node.Options{Dir: d.dir, NoBroker: true, Logger: d.log.Logger()}, consumers...)
-	d.drain()
+	f.log = &testkit.Lines{}
+	f.Node, f.stop = start(f.t, node.Options{Dir: f.dir, NoBroker: true, Logger: f.log.Logger()}, consumers...)
+	f.drain()
 }
 
-func deploy(t *testing.T, consumers ...consumer.Options) *deploys {
-	d := &deploys{t: t, dir: t.TempDir()}
-	d.release(consumers...)
-	return d
+func deploy(t *testing.T, consumers ...consumer.Options) *deployFixture {
+	f := &deployFixture{t: t, dir: t.TempDir()}
+	f.release(consumers...)
+	return f
 }
 
-func (d *deploys) drain() { require.NoError(d.t, d.Drain(testkit.Limited(d.t))) }
+func (f *deployFixture) drain() { require.NoError(f.t, f.Drain(testkit.Limited(f.t))) }
 
-func (d *deploys) health() string { return fmt.Sprint(d.Health(d.t.Context())) }
+func (f *deployFixture) health() string { return fmt.Sprint(f.Health(f.t.Context())) }
 
-func (d *deploys) count(query string, args ...any) (n int) {
-	require.NoError(d.t, d.Store().Reader().QueryRowContext(d.t.Context(), query, args...).Scan(&n))
+func (f *deployFixture) count(query string, args ...any) (n int) {
+	require.NoError(f.t, f.Store().Reader().QueryRowContext(f.t.Context(), query, args...).Scan(&n))
 	return n
 }
 
 // withBothKinds runs a test with Apply handlers and with Do handlers, which both write to the table effects.
-func withBothKinds(t *testing.T, test func(t *testing.T, d *deploys, mail func(types ...string) consumer.Options)) {
+func withBothKinds(t *testing.T, test func(t *testing.T, f *deployFixture, mail func(types ...string) consumer.Options)) {
 	t.Run("Apply", func(t *testing.T) {
 		test(t, deploy(t), func(types ...string) consumer.Options { return recorder("mail", types...) })
 	})
 	t.Run("Do", func(t *testing.T) {
-		d := deploy(t)
-		test(t, d, func(types ...string) consumer.Options {
+		f := deploy(t)
+		test(t, f, func(types ...string) consumer.Options {
 			o := recorder("mail")
 			for _, name := range types {
 				o.Routes = append(o.Routes, consumer.Do(name, func(ctx context.Context, e consumer.Event[placed]) error {
-					return d.Update(ctx, func(tx *store.Tx) error { return record("mail")(ctx, tx, e) })
+					return f.Update(ctx, func(tx *store.Tx) error { return record("mail")(ctx, tx, e) })
 				}))
 			}
 			return o
@@ -79,49 +79,49 @@ func withBothKinds(t *testing.T, test func(t *testing.T, d *deploys, mail func(t
 
 // TestOperatorAndEventsWithoutRoute: a retry cannot make them block, and discarding them ends the warning.
 func TestOperatorAndEventsWithoutRoute(t *testing.T) {
-	withBothKinds(t, func(t *testing.T, d *deploys, mail func(...string) consumer.Options) {
-		d.release(mail("Placed", "Refunded"))
-		d.release()
-		refund := appendOne(t, d.Node, "1", "Refunded", 1)
-		d.release(mail("Placed"))
-		require.Equal(t, 1, d.log.With("events are set aside"))
+	withBothKinds(t, func(t *testing.T, f *deployFixture, mail func(...string) consumer.Options) {
+		f.release(mail("Placed", "Refunded"))
+		f.release()
+		refund := appendOne(t, f.Node, "1", "Refunded", 1)
+		f.release(mail("Placed"))
+		require.Equal(t, 1, f.log.With("events are set aside"))
 
-		retried, err := admin.Redrive(t.Context(), d.Store(), admin.Selector{EventID: refund.ID}, "")
+		retried, err := admin.Redrive(t.Context(), f.Store(), admin.Selector{EventID: refund.ID}, "")
 		require.NoError(t, err)
 		require.EqualValues(t, 1, retried)
-		appendOne(t, d.Node, "1", "Placed", 2)
-		d.drain()
-		require.Equal(t, []string{"1/2"}, effects(t, d.Node, "mail"))
-		require.Contains(t, d.health(), "mail has set aside 1 event of type Refunded")
+		appendOne(t, f.Node, "1", "Placed", 2)
+		f.drain()
+		require.Equal(t, []string{"1/2"}, effects(t, f.Node, "mail"))
+		require.Contains(t, f.health(), "mail has set aside 1 event of type Refunded")
 
-		_, err = admin.Discard(t.Context(), d.Store(), admin.Selector{EventID: refund.ID}, "retired")
+		_, err = admin.Discard(t.Context(), f.Store(), admin.Selector{EventID: refund.ID}, "retired")
 		require.NoError(t, err)
-		require.NotContains(t, d.health(), "Refunded")
-		d.release(mail("Placed", "Refunded"))
-		require.Equal(t, []string{"1/2"}, effects(t, d.Node, "mail"))
+		require.NotContains(t, f.health(), "Refunded")
+		f.release(mail("Placed", "Refunded"))
+		require.Equal(t, []string{"1/2"}, effects(t, f.Node, "mail"))
 	})
 }
 
 // TestRouteReturnsBeforeTheBacklogIsRead: events that were set aside do not overtake earlier unread ones.
 func TestRouteReturnsBeforeTheBacklogIsRead(t *testing.T) {
-	withBothKinds(t, func(t *testing.T, d *deploys, mail func(...string) consumer.Options) {
+	withBothKinds(t, func(t *testing.T, f *deployFixture, mail func(...string) consumer.Options) {
 		setPaused := func(paused bool) {
-			require.NoError(t, d.Update(t.Context(), func(tx *store.Tx) error {
+			require.NoError(t, f.Update(t.Context(), func(tx *store.Tx) error {
 				_, err := parked.Queue{Consumer: "mail"}.SetPaused(t.Context(), tx, paused, "")
 				return err
 			}))
 		}
-		d.release(mail("Placed", "Refunded"))
-		d.release()
+		f.release(mail("Placed", "Refunded"))
+		f.release()
 		setPaused(true)
-		appendOne(t, d.Node, "1", "Placed", 1)
-		appendOne(t, d.Node, "1", "Refunded", 2)
-		require.NoError(t, d.Handle(mail("Placed")))
-		require.Eventually(t, func() bool { return d.log.With("events are set aside") > 0 }, testkit.Limit, time.Millisecond)
-		d.release()
+		appendOne(t, f.Node, "1", "Placed", 1)
+		appendOne(t, f.Node, "1", "Refunded", 2)
+		require.NoError(t, f.Handle(mail("Placed")))
+		require.Eventually(t, func() bool { return f.log.With("events are set aside") > 0 }, testkit.Limit, time.Millisecond)
+		f.release()
 		setPaused(false)
-		d.release(mail("Placed", "Refunded"))
-		require.Equal(t, []string{"1/1", "1/2"}, effects(t, d.Node, "mail"))
+		f.release(mail("Placed", "Refunded"))
+		require.Equal(t, []string{"1/1", "1/2"}, effects(t, f.Node, "mail"))
 	})
 }
 
@@ -129,39 +129,39 @@ func TestRouteReturnsBeforeTheBacklogIsRead(t *testing.T) {
 // event, this would take many minutes.
 func TestManyEventsSetAside(t *testing.T) {
 	testkit.OnlyWhole(t)
-	d := deploy(t, recorder("mail", "Placed", "Refunded"))
-	d.release()
-	require.NoError(t, d.Update(t.Context(), func(tx *store.Tx) error {
+	f := deploy(t, recorder("mail", "Placed", "Refunded"))
+	f.release()
+	require.NoError(t, f.Update(t.Context(), func(tx *store.Tx) error {
 		events := make([]outbox.Event, 2000)
 		for i := range events {
 			events[i] = outbox.Event{AggregateType: "order", AggregateID: "1", Type: []string{"Refunded", "Placed"}[i%2], Data: placed{}}
 		}
-		_, err := d.Append(t.Context(), tx, events...)
+		_, err := f.Append(t.Context(), tx, events...)
 		return err
 	}))
-	d.release(recorder("mail", "Placed"))
-	require.Len(t, effects(t, d.Node, "mail"), 1000)
+	f.release(recorder("mail", "Placed"))
+	require.Len(t, effects(t, f.Node, "mail"), 1000)
 }
 
 // TestAdviceOfNewTypesLosesNothing follows the error for a route that returns after an unknown time, while the node keeps running.
 func TestAdviceOfNewTypesLosesNothing(t *testing.T) {
-	withBothKinds(t, func(t *testing.T, d *deploys, mail func(...string) consumer.Options) {
+	withBothKinds(t, func(t *testing.T, f *deployFixture, mail func(...string) consumer.Options) {
 		both := mail("Placed", "Refunded")
-		d.release(both)
-		appendOne(t, d.Node, "handled", "Refunded", 1)
-		d.drain()
-		d.release()
-		appendOne(t, d.Node, "unread", "Refunded", 1)
-		d.release(mail("Placed"))
-		appendOne(t, d.Node, "passed", "Refunded", 1)
-		d.drain()
-		d.release()
-		require.NoError(t, d.Update(t.Context(), func(tx *store.Tx) error { // as the inbox's window does, and as 0.6 left it
+		f.release(both)
+		appendOne(t, f.Node, "handled", "Refunded", 1)
+		f.drain()
+		f.release()
+		appendOne(t, f.Node, "unread", "Refunded", 1)
+		f.release(mail("Placed"))
+		appendOne(t, f.Node, "passed", "Refunded", 1)
+		f.drain()
+		f.release()
+		require.NoError(t, f.Update(t.Context(), func(tx *store.Tx) error { // as the inbox's window does, and as 0.6 left it
 			_, err := tx.ExecContext(t.Context(), `DELETE FROM outlog_inbox; UPDATE outlog_consumers SET inbox_through = 1, retired_at = '{}'`)
 			return err
 		}))
 
-		refusal := d.Handle(both)
+		refusal := f.Handle(both)
 		require.ErrorIs(t, refusal, consumer.ErrNewTypes)
 		advice := regexp.MustCompile(`1 event of type Refunded; .*FromNow.* consumer.At\((\d+)\)`).FindStringSubmatch(refusal.Error())
 		require.NotNil(t, advice, refusal)
@@ -169,37 +169,37 @@ func TestAdviceOfNewTypesLosesNothing(t *testing.T) {
 		second := recorder("second", "Refunded")
 		second.Start = consumer.At(after)
 		both.NewTypes = consumer.FromNow
-		require.NoError(t, errors.Join(d.Handle(both), d.Handle(second)))
-		d.drain()
-		require.Equal(t, []string{"handled/1", "unread/1"}, effects(t, d.Node, "mail"))
-		require.Equal(t, []string{"passed/1"}, effects(t, d.Node, "second"))
+		require.NoError(t, errors.Join(f.Handle(both), f.Handle(second)))
+		f.drain()
+		require.Equal(t, []string{"handled/1", "unread/1"}, effects(t, f.Node, "mail"))
+		require.Equal(t, []string{"passed/1"}, effects(t, f.Node, "second"))
 	})
 }
 
 func TestMissedEventsAreRetriedByTypeAfterTheInboxWasTrimmed(t *testing.T) {
-	withBothKinds(t, func(t *testing.T, d *deploys, mail func(...string) consumer.Options) {
+	withBothKinds(t, func(t *testing.T, f *deployFixture, mail func(...string) consumer.Options) {
 		all := mail("Placed", "Sent.1", "Sent.2")
-		d.release(all)
-		d.release(mail("Placed"))
-		appendOne(t, d.Node, "1", "Sent.1", 1)
-		appendOne(t, d.Node, "1", "Sent.2", 2)
-		d.drain()
-		_, err := consumerstate.TrimInbox(t.Context(), d.Store(), "mail", 0, 2)
+		f.release(all)
+		f.release(mail("Placed"))
+		appendOne(t, f.Node, "1", "Sent.1", 1)
+		appendOne(t, f.Node, "1", "Sent.2", 2)
+		f.drain()
+		_, err := consumerstate.TrimInbox(t.Context(), f.Store(), "mail", 0, 2)
 		require.NoError(t, err)
 
-		d.release(all)
-		appendOne(t, d.Node, "1", "Placed", 3)
-		d.drain()
-		verify(t, d.Node)
+		f.release(all)
+		appendOne(t, f.Node, "1", "Placed", 3)
+		f.drain()
+		verify(t, f.Node)
 
-		advice := regexp.MustCompile(`type=Sent.2 .*?--fingerprint (\w+)`).FindStringSubmatch(d.log.String())
-		require.NotNil(t, advice, d.log.String())
-		_, err = admin.Redrive(t.Context(), d.Store(), admin.Selector{Consumer: "mail", Fingerprint: advice[1]}, "")
+		advice := regexp.MustCompile(`type=Sent.2 .*?--fingerprint (\w+)`).FindStringSubmatch(f.log.String())
+		require.NotNil(t, advice, f.log.String())
+		_, err = admin.Redrive(t.Context(), f.Store(), admin.Selector{Consumer: "mail", Fingerprint: advice[1]}, "")
 		require.NoError(t, err)
-		d.drain()
-		require.Equal(t, []string{"1/3", "1/2"}, effects(t, d.Node, "mail"))
-		require.Contains(t, d.health(), "mail missed 1 event of type Sent.1")
-		require.NotContains(t, d.health(), "Sent.2")
+		f.drain()
+		require.Equal(t, []string{"1/3", "1/2"}, effects(t, f.Node, "mail"))
+		require.Contains(t, f.health(), "mail missed 1 event of type Sent.1")
+		require.NotContains(t, f.health(), "Sent.2")
 	})
 }
 
@@ -230,12 +230,12 @@ func TestConsumersAreToldOfPrunedEvents(t *testing.T) {
 
 // TestHandleRefusesAStartBeyondTheLog, and the node keeps running.
 func TestHandleRefusesAStartBeyondTheLog(t *testing.T) {
-	d := deploy(t)
+	f := deploy(t)
 	o := recorder("mail", "Placed")
 	o.Start = consumer.At(7)
-	require.ErrorIs(t, d.Handle(o), consumer.ErrInvalidOption)
-	require.NoError(t, d.Handle(recorder("mail", "Placed")))
-	d.drain()
+	require.ErrorIs(t, f.Handle(o), consumer.ErrInvalidOption)
+	require.NoError(t, f.Handle(recorder("mail", "Placed")))
+	f.drain()
 }
 
 func renamed(o consumer.Options, name, formerly string) consumer.Options {
@@ -245,33 +245,33 @@ func renamed(o consumer.Options, name, formerly string) consumer.Options {
 
 // TestFormerlyKeepsTheIDs: a handler that runs again under any name appends nothing new.
 func TestFormerlyKeepsTheIDs(t *testing.T) {
-	d := deploy(t)
+	f := deploy(t)
 	var calls atomic.Int64
 	mail := consumer.Options{Name: "mail", Start: consumer.Beginning, Routes: []consumer.Route{
 		consumer.Do("Placed", func(ctx context.Context, _ consumer.Event[placed]) error {
 			calls.Add(1)
-			return consumer.Permanent(errors.Join(errors.New("no answer"), d.Update(ctx, func(tx *store.Tx) error {
-				_, err := d.Append(ctx, tx, outbox.Event{AggregateType: "mail", AggregateID: "1", Type: "Sent", Data: 1})
+			return consumer.Permanent(errors.Join(errors.New("no answer"), f.Update(ctx, func(tx *store.Tx) error {
+				_, err := f.Append(ctx, tx, outbox.Event{AggregateType: "mail", AggregateID: "1", Type: "Sent", Data: 1})
 				return err
 			})))
 		})}}
-	d.release(mail)
-	order := appendOne(t, d.Node, "1", "Placed", 1)
-	d.drain()
+	f.release(mail)
+	order := appendOne(t, f.Node, "1", "Placed", 1)
+	f.drain()
 	for i, o := range []consumer.Options{renamed(mail, "email", "mail"), renamed(mail, "email", ""), renamed(mail, "post", "email"), mail} {
-		d.release(o)
-		_, err := admin.Redrive(t.Context(), d.Store(), admin.Selector{Consumer: o.Name, EventID: order.ID}, "")
+		f.release(o)
+		_, err := admin.Redrive(t.Context(), f.Store(), admin.Selector{Consumer: o.Name, EventID: order.ID}, "")
 		require.NoError(t, err)
-		d.drain()
+		f.drain()
 		require.EqualValues(t, i+2, calls.Load())
-		require.Equal(t, 1, d.count(`SELECT count(*) FROM outbox WHERE type = 'Sent'`))
+		require.Equal(t, 1, f.count(`SELECT count(*) FROM outbox WHERE type = 'Sent'`))
 
-		tables, err := d.Store().Reader().QueryContext(t.Context(), `SELECT t.name FROM sqlite_schema t, pragma_table_info(t.name) c WHERE t.type = 'table' AND c.name = 'consumer'`)
+		tables, err := f.Store().Reader().QueryContext(t.Context(), `SELECT t.name FROM sqlite_schema t, pragma_table_info(t.name) c WHERE t.type = 'table' AND c.name = 'consumer'`)
 		require.NoError(t, err)
 		for tables.Next() {
 			var table string
 			require.NoError(t, tables.Scan(&table))
-			require.Zero(t, d.count(`SELECT count(*) FROM `+table+` WHERE consumer NOT IN ('', ?)`, o.Name), table)
+			require.Zero(t, f.count(`SELECT count(*) FROM `+table+` WHERE consumer NOT IN ('', ?)`, o.Name), table)
 		}
 		require.NoError(t, tables.Err())
 	}
@@ -280,44 +280,44 @@ func TestFormerlyKeepsTheIDs(t *testing.T) {
 // TestRenameWithoutFormerly is reported until the old consumer is removed, and Formerly then comes too late.
 func TestRenameWithoutFormerly(t *testing.T) {
 	mail, email, stock := recorder("mail", "Placed"), recorder("email", "Placed"), recorder("stock", "Placed")
-	d := deploy(t, mail, stock)
-	appendOne(t, d.Node, "1", "Placed", 1)
-	d.drain()
-	d.release(stock)
-	require.NotContains(t, d.health()+d.log.String(), "Formerly", "no consumer is new")
+	f := deploy(t, mail, stock)
+	appendOne(t, f.Node, "1", "Placed", 1)
+	f.drain()
+	f.release(stock)
+	require.NotContains(t, f.health()+f.log.String(), "Formerly", "no consumer is new")
 
-	d.release(email, stock)
-	require.Equal(t, 1, d.log.With(`Formerly: \"mail\"`))
-	require.Contains(t, d.health(), "mail is stored but not in this program, which has the new consumer email;")
-	d.release(email, stock)
-	require.Contains(t, d.health(), "Formerly")
+	f.release(email, stock)
+	require.Equal(t, 1, f.log.With(`Formerly: \"mail\"`))
+	require.Contains(t, f.health(), "mail is stored but not in this program, which has the new consumer email;")
+	f.release(email, stock)
+	require.Contains(t, f.health(), "Formerly")
 
-	d.release()
-	require.ErrorIs(t, d.Handle(renamed(email, "email", "mail")), consumer.ErrInvalidOption)
-	require.NoError(t, d.RemoveConsumer(t.Context(), "email"))
-	require.NoError(t, d.Handle(renamed(email, "email", "mail")))
-	require.ErrorIs(t, d.Handle(mail), node.ErrInvalidOption, "both names lead to one consumer")
-	require.NoError(t, d.Handle(stock))
-	d.drain()
-	require.Empty(t, d.Health(t.Context()))
+	f.release()
+	require.ErrorIs(t, f.Handle(renamed(email, "email", "mail")), consumer.ErrInvalidOption)
+	require.NoError(t, f.RemoveConsumer(t.Context(), "email"))
+	require.NoError(t, f.Handle(renamed(email, "email", "mail")))
+	require.ErrorIs(t, f.Handle(mail), node.ErrInvalidOption, "both names lead to one consumer")
+	require.NoError(t, f.Handle(stock))
+	f.drain()
+	require.Empty(t, f.Health(t.Context()))
 }
 
 // TestMisspeltAggregateType: such events are left out with one warning, and correcting the name is a new route.
 func TestMisspeltAggregateType(t *testing.T) {
 	mail := recorder("mail", "Placed")
-	d := deploy(t, mail)
-	d.release()
-	appendOne(t, d.Node, "1", "Placed", 1)
-	appendOne(t, d.Node, "2", "Placed", 1)
+	f := deploy(t, mail)
+	f.release()
+	appendOne(t, f.Node, "1", "Placed", 1)
+	appendOne(t, f.Node, "2", "Placed", 1)
 	mail.Routes = []consumer.Route{event.Define[placed]("ordr", "Placed").Apply(record("mail"))}
-	d.release(mail)
-	require.Empty(t, effects(t, d.Node, "mail"))
-	require.Equal(t, 1, d.log.With("type=Placed aggregate_type=order"))
-	require.Empty(t, d.Health(t.Context()), "the route was not removed")
+	f.release(mail)
+	require.Empty(t, effects(t, f.Node, "mail"))
+	require.Equal(t, 1, f.log.With("type=Placed aggregate_type=order"))
+	require.Empty(t, f.Health(t.Context()), "the route was not removed")
 
-	d.release()
+	f.release()
 	mail.Routes = []consumer.Route{event.Define[placed]("order", "Placed").Apply(record("mail"))}
-	require.ErrorContains(t, d.Handle(mail), "2 events of type Placed")
+	require.ErrorContains(t, f.Handle(mail), "2 events of type Placed")
 }
 
 // TestProbeOfAnotherAggregateType: during a back-off the newest event is a probe, unless it has no route.
@@ -326,8 +326,8 @@ func TestProbeOfAnotherAggregateType(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		back := time.Now().Add(time.Minute)
 		var sent atomic.Int64
-		d := deploy(t)
-		require.NoError(t, d.Update(t.Context(), func(tx *store.Tx) error {
+		f := deploy(t)
+		require.NoError(t, f.Update(t.Context(), func(tx *store.Tx) error {
 			events := make([]outbox.Event, 9000) // more than the dispatcher reads ahead
 			for i := range events {
 				events[i] = outbox.Event{AggregateType: "subscription", AggregateID: fmt.Sprint(i), Type: "Cancelled", Data: i}
@@ -335,10 +335,10 @@ func TestProbeOfAnotherAggregateType(t *testing.T) {
 			for i := range 40 {
 				events[i].AggregateType = "order"
 			}
-			_, err := d.Append(t.Context(), tx, events...)
+			_, err := f.Append(t.Context(), tx, events...)
 			return err
 		}))
-		require.NoError(t, d.Handle(consumer.Options{Name: "mail", Start: consumer.Beginning, Concurrency: 1, Routes: []consumer.Route{
+		require.NoError(t, f.Handle(consumer.Options{Name: "mail", Start: consumer.Beginning, Concurrency: 1, Routes: []consumer.Route{
 			event.Define[int]("order", "Cancelled").Do(func(context.Context, consumer.Event[int]) error {
 				if time.Now().Before(back) {
 					return consumer.Throttled(errors.New("too many"), time.Until(back)) // no failed event is due meanwhile
@@ -348,17 +348,17 @@ func TestProbeOfAnotherAggregateType(t *testing.T) {
 			})}}))
 		time.Sleep(2 * time.Minute)
 		require.EqualValues(t, 40, sent.Load())
-		require.Zero(t, d.count(`SELECT count(*) FROM outlog_parked`))
+		require.Zero(t, f.count(`SELECT count(*) FROM outlog_parked`))
 	})
 }
 
 // TestLiteralWildcardInARouteIsReported is reported, unless events have such a type.
 func TestLiteralWildcardInARouteIsReported(t *testing.T) {
-	d := deploy(t, recorder("mail", "Order*"))
-	require.Equal(t, 1, d.log.With("DoAny"))
-	require.Contains(t, d.health(), `"Order*" matches no event`)
-	appendOne(t, d.Node, "1", "Order*", 1)
-	require.Empty(t, d.Health(t.Context()))
+	f := deploy(t, recorder("mail", "Order*"))
+	require.Equal(t, 1, f.log.With("DoAny"))
+	require.Contains(t, f.health(), `"Order*" matches no event`)
+	appendOne(t, f.Node, "1", "Order*", 1)
+	require.Empty(t, f.Health(t.Context()))
 }
 
 // TestDoHandlerThatNeverReturns: Run and Close say so, and the database is free for the next start.

@@ -25,7 +25,7 @@ import (
 const day = 24 * time.Hour
 
 // shopOptions are those of a node that publishes to OUTLOG_shop, as the user of servers.restrict.
-func (c *servers) shopOptions() node.Options {
+func (c *natsServers) shopOptions() node.Options {
 	url := strings.Replace(c.url(), "//", "//shop:secret@", 1)
 	return node.Options{
 		Dir:   c.t.TempDir(),
@@ -34,15 +34,15 @@ func (c *servers) shopOptions() node.Options {
 	}
 }
 
-func (c *servers) createShopStream(config jetstream.StreamConfig) jetstream.Stream {
+func (c *natsServers) createShopStream(config jetstream.StreamConfig) jetstream.Stream {
 	config.Name = "OUTLOG_shop"
 	config.Subjects = []string{"shop.>"}
-	stream, err := c.js().CreateStream(c.t.Context(), config)
+	stream, err := c.jetStream().CreateStream(c.t.Context(), config)
 	require.NoError(c.t, err)
 	return stream
 }
 
-func (c *servers) limitAccount(bytes int64) {
+func (c *natsServers) limitAccount(bytes int64) {
 	limits := server.JetStreamAccountLimits{MaxStore: bytes, MaxStreams: -1, MaxConsumers: -1, MaxBytesRequired: true}
 	require.NoError(c.t, c.running[0].GlobalAccount().UpdateJetStreamLimits(map[string]server.JetStreamAccountLimits{"": limits}))
 }
@@ -92,7 +92,7 @@ func TestExternalStreamKeepsWhatTheUserHasNotSet(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := startServers(t, 1)
-			_, err := c.js().CreateStream(t.Context(), jetstream.StreamConfig{Name: "OTHER"})
+			_, err := c.jetStream().CreateStream(t.Context(), jetstream.StreamConfig{Name: "OTHER"})
 			require.NoError(t, err)
 			tc.config.MaxAge, tc.config.MaxBytes = 90*day, limit
 			stream := c.createShopStream(tc.config)
@@ -120,7 +120,7 @@ func TestStreamThatMayNotBeUpdatedIsUsedIfSafe(t *testing.T) {
 	startOn := func(config jetstream.StreamConfig) *node.Node {
 		c := startServers(t, 1)
 		c.createShopStream(config)
-		permissions := narrow("shop", "shop")
+		permissions := minimalPermissions("shop", "shop")
 		permissions.Publish.Deny = []string{"$JS.API.STREAM.UPDATE.>"}
 		c.restrict(permissions)
 		n, _ := start(t, c.shopOptions())
@@ -159,7 +159,7 @@ func TestFullAccountDropsNoMessage(t *testing.T) {
 		require.Never(t, func() bool { return n.Status().Relay.Parked > 0 }, 200*time.Millisecond, 10*time.Millisecond)
 		stop()
 
-		stream, err := c.js().Stream(t.Context(), "OUTLOG_shop")
+		stream, err := c.jetStream().Stream(t.Context(), "OUTLOG_shop")
 		require.NoError(t, err)
 		require.Greater(t, int(stream.CachedInfo().State.Bytes), quota-2*maxEvent-4096, "the account is not used up")
 	}
@@ -179,7 +179,7 @@ func TestDurableReaderSurvivesRecoveries(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	c, dir := startServers(t, 1), t.TempDir()
-	n, stop := c.external(1, node.Options{Dir: dir})
+	n, stop := c.startNode(1, node.Options{Dir: dir})
 	streamID := n.Log().ID()
 
 	unread := map[string]bool{}
@@ -192,7 +192,7 @@ func TestDurableReaderSurvivesRecoveries(t *testing.T) {
 		}
 	}
 	publish()
-	reader, err := c.js().CreateConsumer(t.Context(), n.Broker().StreamName(), jetstream.ConsumerConfig{Durable: "billing"})
+	reader, err := c.jetStream().CreateConsumer(t.Context(), n.Broker().StreamName(), jetstream.ConsumerConfig{Durable: "billing"})
 	require.NoError(t, err)
 
 	const recovered, restored, recoveredCopy, kinds = 0, 1, 2, 3
@@ -224,14 +224,14 @@ func TestDurableReaderSurvivesRecoveries(t *testing.T) {
 			require.NoError(t, os.Remove(node.DatabasePath(dir)))
 		}
 
-		n, stop = c.external(1, node.Options{Dir: dir})
+		n, stop = c.startNode(1, node.Options{Dir: dir})
 		if step%kinds != recovered {
 			waitRelayError(t, n, "outlog identity keep")
 			require.NoError(t, relay.KeepStream(t.Context(), n.Store()))
 		}
 		if step >= kinds { // The node restarts before it has published anything.
 			stop()
-			n, stop = c.external(1, node.Options{Dir: dir})
+			n, stop = c.startNode(1, node.Options{Dir: dir})
 		}
 		publish()
 
@@ -249,7 +249,7 @@ func TestDurableReaderSurvivesRecoveries(t *testing.T) {
 	}
 
 	// The permission to continue has ended with its use.
-	_, err = c.js().Publish(t.Context(), "outlog.stray", nil)
+	_, err = c.jetStream().Publish(t.Context(), "outlog.stray", nil)
 	require.NoError(t, err)
 	appendMany(t, n, 1)
 	waitRelayError(t, n, "is not of this log")
@@ -260,7 +260,7 @@ func TestDurableReaderSurvivesRecoveries(t *testing.T) {
 func TestAdministratorPurgesAndRecreatesTheStream(t *testing.T) {
 	t.Parallel()
 	c := startServers(t, 1)
-	_, err := c.js().CreateStream(t.Context(), jetstream.StreamConfig{Name: "OTHER"})
+	_, err := c.jetStream().CreateStream(t.Context(), jetstream.StreamConfig{Name: "OTHER"})
 	require.NoError(t, err)
 	o := c.shopOptions()
 	publish := func(eventTypes ...string) {
@@ -280,7 +280,7 @@ func TestAdministratorPurgesAndRecreatesTheStream(t *testing.T) {
 	require.NoError(t, stream.Purge(t.Context(), jetstream.WithPurgeSubject("shop.order.Paid")))
 	publish("Placed")
 
-	require.NoError(t, c.js().DeleteStream(t.Context(), "OUTLOG_shop"))
+	require.NoError(t, c.jetStream().DeleteStream(t.Context(), "OUTLOG_shop"))
 	reader, err := c.createShopStream(jetstream.StreamConfig{}).CreateConsumer(t.Context(), jetstream.ConsumerConfig{Durable: "billing"})
 	require.NoError(t, err)
 	publish("Placed")
@@ -318,18 +318,18 @@ func TestUnneededTakeoverExpires(t *testing.T) {
 	c := startServers(t, 1)
 	original, replacement := node.Options{Dir: t.TempDir()}, node.Options{Dir: t.TempDir()}
 
-	n, stop := c.external(1, original)
+	n, stop := c.startNode(1, original)
 	waitPublished(t, n, appendMany(t, n, 1))
 	require.NoError(t, relay.KeepStream(t.Context(), n.Store()))
 	waitPublished(t, n, appendMany(t, n, 1))
 	require.NoError(t, n.Store().Backup(t.Context(), node.DatabasePath(replacement.Dir)))
 	stop()
 
-	n, stop = c.external(1, replacement)
+	n, stop = c.startNode(1, replacement)
 	require.NoError(t, relay.KeepStream(t.Context(), n.Store()))
 	waitPublished(t, n, appendMany(t, n, 1))
 	stop()
 
-	n, _ = c.external(1, original)
+	n, _ = c.startNode(1, original)
 	waitRelayError(t, n, "outlog identity keep")
 }

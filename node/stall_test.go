@@ -89,10 +89,10 @@ func (l *receiverLedger) answer(ctx context.Context, e consumer.Event[placed]) e
 	return errors.New("answered 401 Unauthorized")
 }
 
-// look notes, once a second, since when the manual's condition for a stall has held. It does so twice, where
+// trackStall notes, once a second, since when the manual's condition for a stall has held. It does so twice, where
 // the manual leaves room: Retry-After may mean that the receiver limits all requests, a due retry may wait
 // for its turn, and a check does not see a gap that is shorter than itself.
-func (l *receiverLedger) look(now time.Time) {
+func (l *receiverLedger) trackStall(now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var untried, failing, fresh int
@@ -243,7 +243,7 @@ func stallHistory(t *testing.T, random *rand.Rand, seen map[string]int) {
 			for range 1 + random.IntN(25) {
 				time.Sleep(time.Second)
 				synctest.Wait()
-				l.look(time.Now())
+				l.trackStall(time.Now())
 			}
 			now, v := time.Now(), health.ConsumerVerdict(n.Health(ctx), "crm")
 			must, may, failing := l.expect(now)

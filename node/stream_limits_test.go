@@ -14,12 +14,12 @@ import (
 )
 
 // editShopStream changes the stream's settings, as its administrator would.
-func (c *servers) editShopStream(edit func(*jetstream.StreamConfig)) {
-	stream, err := c.js().Stream(c.t.Context(), "OUTLOG_shop")
+func (c *natsServers) editShopStream(edit func(*jetstream.StreamConfig)) {
+	stream, err := c.jetStream().Stream(c.t.Context(), "OUTLOG_shop")
 	require.NoError(c.t, err)
 	config := stream.CachedInfo().Config
 	edit(&config)
-	_, err = c.js().UpdateStream(c.t.Context(), config)
+	_, err = c.jetStream().UpdateStream(c.t.Context(), config)
 	require.NoError(c.t, err)
 }
 

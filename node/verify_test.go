@@ -30,8 +30,8 @@ func verifyStream(t *testing.T, dir string) (r node.StreamResult) {
 	return r
 }
 
-// filled makes a directory with five events, applied and published.
-func filled(t *testing.T) string {
+// dirWithFiveEvents makes a directory with five events, applied and published.
+func dirWithFiveEvents(t *testing.T) string {
 	dir := t.TempDir()
 	n, stop := start(t, node.Options{Dir: dir}, recorder("a", "Placed"))
 	for i := range 5 {
@@ -86,37 +86,37 @@ func TestVerifyStreamNamesFaults(t *testing.T) {
 			[]node.StreamFault{{Kind: node.FaultTail, FirstSeq: 4, LastSeq: 5, FirstPosition: 4, LastPosition: 5}},
 			"2 tail: the stream ends at sequence 3, and the log has published more: the events at positions 4 to 5", false},
 		{"lost log", func(t *testing.T, dir string) {
-			older := keep(t, dir)
+			older := copyDataDir(t, dir)
 			publishMore(t, dir, 7)
 			replaceDatabase(t, dir, older)
-		}, []node.StreamFault{single(node.FaultGhost, 6, 6), single(node.FaultGhost, 7, 7), single(node.FaultGhost, 8, 8), single(node.FaultGhost, 9, 9), single(node.FaultGhost, 10, 10)},
+		}, []node.StreamFault{singleMessageFault(node.FaultGhost, 6, 6), singleMessageFault(node.FaultGhost, 7, 7), singleMessageFault(node.FaultGhost, 8, 8), singleMessageFault(node.FaultGhost, 9, 9), singleMessageFault(node.FaultGhost, 10, 10)},
 			"7 ghost: sequence 6 holds event", false},
 		{"a foreign message", func(t *testing.T, dir string) {
 			onStream(t, dir, func(ctx context.Context, n *node.Node) {
 				require.NoError(t, n.Broker().PublishRaw(ctx, "outlog.order.Placed", nil, []byte("stray")))
 			})
-		}, []node.StreamFault{single(node.FaultStray, 6, 0)}, "1 stray: sequence 6 holds a message that no relay of this log wrote", false},
+		}, []node.StreamFault{singleMessageFault(node.FaultStray, 6, 0)}, "1 stray: sequence 6 holds a message that no relay of this log wrote", false},
 		{"a message of another log", republish(func(m []relay.Message) []relay.Message { m[1].LogID = "another"; return m }),
-			[]node.StreamFault{single(node.FaultStray, 2, 0)}, "1 stray: sequence 2", true},
+			[]node.StreamFault{singleMessageFault(node.FaultStray, 2, 0)}, "1 stray: sequence 2", true},
 		{"another event in a place", republish(func(m []relay.Message) []relay.Message { m[2].Record.EventID = "another"; return m }),
-			[]node.StreamFault{single(node.FaultGhost, 3, 3)}, "1 ghost: sequence 3", true},
+			[]node.StreamFault{singleMessageFault(node.FaultGhost, 3, 3)}, "1 ghost: sequence 3", true},
 		{"two in the wrong order", republish(func(m []relay.Message) []relay.Message { m[1], m[2] = m[2], m[1]; return m }),
-			[]node.StreamFault{single(node.FaultOrder, 2, 3), single(node.FaultOrder, 3, 2)},
+			[]node.StreamFault{singleMessageFault(node.FaultOrder, 2, 3), singleMessageFault(node.FaultOrder, 3, 2)},
 			"2 order: sequence 2 holds the event at position 3, but the log published the one at position 2 there", true},
 		{"one twice, at the end", republish(func(m []relay.Message) []relay.Message { return append(m, m[3]) }),
-			[]node.StreamFault{single(node.FaultOrder, 6, 4)}, "1 order: sequence 6 holds the event at position 4, after the one at position 5", false},
+			[]node.StreamFault{singleMessageFault(node.FaultOrder, 6, 4)}, "1 order: sequence 6 holds the event at position 4, after the one at position 5", false},
 		{"one missing in the middle", republish(func(m []relay.Message) []relay.Message { return append(m[:2], m[3:]...) }), []node.StreamFault{
-			single(node.FaultOrder, 3, 4), single(node.FaultOrder, 4, 5), {Kind: node.FaultTail, FirstSeq: 5, LastSeq: 5, FirstPosition: 5, LastPosition: 5}},
+			singleMessageFault(node.FaultOrder, 3, 4), singleMessageFault(node.FaultOrder, 4, 5), {Kind: node.FaultTail, FirstSeq: 5, LastSeq: 5, FirstPosition: 5, LastPosition: 5}},
 			"1 tail, 2 order: sequence 3", false},
 	}) {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
-			dir := filled(t)
+			dir := dirWithFiveEvents(t)
 			tc.do(t, dir)
 			r := verifyStream(t, dir)
 			require.Equal(t, tc.want == nil, r.OK)
 			require.Contains(t, r.Detail, tc.text)
-			require.Equal(t, tc.want, places(r.Faults))
+			require.Equal(t, tc.want, faultLocations(r.Faults))
 			if !tc.remains {
 				requireRepaired(t, dir, tc.want != nil)
 			}
@@ -124,13 +124,13 @@ func TestVerifyStreamNamesFaults(t *testing.T) {
 	}
 }
 
-// single is a fault of one message.
-func single(kind node.FaultKind, seq uint64, position int64) node.StreamFault {
+// singleMessageFault returns a fault of one message.
+func singleMessageFault(kind node.FaultKind, seq uint64, position int64) node.StreamFault {
 	return node.StreamFault{Kind: kind, FirstSeq: seq, LastSeq: seq, FirstPosition: position, LastPosition: position}
 }
 
-// places are faults without event ids and details.
-func places(faults []node.StreamFault) (out []node.StreamFault) {
+// faultLocations returns the faults without event ids and details.
+func faultLocations(faults []node.StreamFault) (out []node.StreamFault) {
 	for _, f := range faults {
 		f.EventID, f.Detail = "", ""
 		out = append(out, f)
@@ -142,7 +142,7 @@ func places(faults []node.StreamFault) (out []node.StreamFault) {
 // missing.
 func TestVerifyStreamBeforeTheFirstStart(t *testing.T) {
 	dir := t.TempDir()
-	appendWithout(t, dir, 1)
+	appendWithoutBroker(t, dir, 1)
 	r := verifyStream(t, dir)
 	require.True(t, r.OK, r.Detail)
 	require.Equal(t, "nothing is published, and there is no stream", r.Detail)

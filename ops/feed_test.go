@@ -26,50 +26,50 @@ import (
 	"outlog/store"
 )
 
-type rig struct {
+type feedFixture struct {
 	*feed
 	t   *testing.T
 	url string
 }
 
-func newRig(t *testing.T) *rig {
+func newFeedFixture(t *testing.T) *feedFixture {
 	db, err := dbtemplate.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL"})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	log, err := outbox.Open(t.Context(), db)
 	require.NoError(t, err)
-	r := &rig{feed: newFeed(db, log), t: t}
+	f := &feedFixture{feed: newFeed(db, log), t: t}
 	mux := http.NewServeMux()
-	r.Routes(mux)
+	f.Routes(mux)
 	server := httptest.NewUnstartedServer(mux)
 	server.Config.ReadTimeout = 50 * time.Millisecond // no answer may depend on it
 	server.Config.ReadHeaderTimeout = testkit.Limit
 	server.Config.IdleTimeout = testkit.Limit
 	server.Start()
 	t.Cleanup(server.Close)
-	r.url = server.URL
-	return r
+	f.url = server.URL
+	return f
 }
 
 // append adds events of these types to aggregate a/1, a position each.
-func (r *rig) append(types ...string) {
-	r.t.Helper()
+func (f *feedFixture) append(types ...string) {
+	f.t.Helper()
 	for _, typ := range types {
-		r.emit(outbox.Event{AggregateType: "a", AggregateID: "1", Type: typ, Payload: []byte("{\n\"n\": \"<1>\"}")})
+		f.emit(outbox.Event{AggregateType: "a", AggregateID: "1", Type: typ, Payload: []byte("{\n\"n\": \"<1>\"}")})
 	}
 }
 
-func (r *rig) emit(e outbox.Event) {
-	r.t.Helper()
-	require.NoError(r.t, r.db.Update(context.Background(), func(tx *store.Tx) error {
-		_, err := r.log.Append(context.Background(), tx, e)
+func (f *feedFixture) emit(e outbox.Event) {
+	f.t.Helper()
+	require.NoError(f.t, f.db.Update(context.Background(), func(tx *store.Tx) error {
+		_, err := f.log.Append(context.Background(), tx, e)
 		return err
 	}))
 }
 
-func (r *rig) prune(through int64) {
-	r.t.Helper()
-	require.NoError(r.t, r.db.Update(context.Background(), func(tx *store.Tx) error {
+func (f *feedFixture) prune(through int64) {
+	f.t.Helper()
+	require.NoError(f.t, f.db.Update(context.Background(), func(tx *store.Tx) error {
 		if _, err := tx.ExecContext(context.Background(), `UPDATE outlog_meta SET pruned_through = ?`, through); err != nil {
 			return err
 		}
@@ -79,24 +79,24 @@ func (r *rig) prune(through int64) {
 }
 
 // get sends a request; its headers are given as "Name: value".
-func (r *rig) get(query string, headers ...string) *http.Response {
-	r.t.Helper()
-	ctx, cancel := context.WithTimeout(r.t.Context(), testkit.Limit)
-	r.t.Cleanup(cancel)
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, r.url+"/events"+query, nil)
-	require.NoError(r.t, err)
+func (f *feedFixture) get(query string, headers ...string) *http.Response {
+	f.t.Helper()
+	ctx, cancel := context.WithTimeout(f.t.Context(), testkit.Limit)
+	f.t.Cleanup(cancel)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, f.url+"/events"+query, nil)
+	require.NoError(f.t, err)
 	for _, h := range headers {
 		name, value, _ := strings.Cut(h, ": ")
 		req.Header.Set(name, value)
 	}
 	resp, err := http.DefaultClient.Do(req)
-	require.NoError(r.t, err)
-	r.t.Cleanup(func() { _ = resp.Body.Close() })
+	require.NoError(f.t, err)
+	f.t.Cleanup(func() { _ = resp.Body.Close() })
 	return resp
 }
 
-// lines reads n lines of an answer under way, -1: all to its end.
-func lines(t *testing.T, in *bufio.Reader, n int) (all []string) {
+// readLines reads n lines of a streaming response, or all of them if n is -1.
+func readLines(t *testing.T, in *bufio.Reader, n int) (all []string) {
 	t.Helper()
 	for i := 0; i != n; i++ {
 		line, err := in.ReadString('\n')
@@ -124,10 +124,10 @@ const sse = "Accept: text/html, text/event-stream;q=0.9"
 
 // TestFeed asks for a log of four events in every way.
 func TestFeed(t *testing.T) {
-	r := newRig(t)
-	r.append("Made", "Sold")
-	r.emit(outbox.Event{AggregateType: "b", AggregateID: "x/y", Type: "Made", ContentType: "text/plain", Payload: []byte("no JSON")})
-	r.append("Sold")
+	f := newFeedFixture(t)
+	f.append("Made", "Sold")
+	f.emit(outbox.Event{AggregateType: "b", AggregateID: "x/y", Type: "Made", ContentType: "text/plain", Payload: []byte("no JSON")})
+	f.append("Sold")
 
 	for query, want := range map[string][]int64{
 		"":                             {1, 2, 3, 4},
@@ -141,13 +141,13 @@ func TestFeed(t *testing.T) {
 		"?since=1d":                    {1, 2, 3, 4},
 		"?since=2100-01-01T00:00:00Z":  nil,
 	} {
-		resp := r.get(query)
+		resp := f.get(query)
 		require.Equal(t, http.StatusOK, resp.StatusCode, query)
 		require.Equal(t, "application/x-ndjson", resp.Header.Get("Content-Type"))
-		require.Equal(t, want, positions(t, lines(t, bufio.NewReader(resp.Body), -1)), query)
+		require.Equal(t, want, positions(t, readLines(t, bufio.NewReader(resp.Body), -1)), query)
 	}
 	text := func(query string) string {
-		return strings.Join(lines(t, bufio.NewReader(r.get(query).Body), -1), "\n")
+		return strings.Join(readLines(t, bufio.NewReader(f.get(query).Body), -1), "\n")
 	}
 	require.Contains(t, text("?limit=1"), `"payload":{"n":"<1>"}`)
 	require.Contains(t, text("?after=2&limit=1"), `"payload_base64":"bm8gSlNPTg=="`)
@@ -157,19 +157,19 @@ func TestFeed(t *testing.T) {
 		"?after=-1": "after", "?after=x": "after", "?limit=-1": "limit", "?aggregate=a": "aggregate", "?since=yesterday": "since",
 		"?follow=maybe": "follow", "?payload=": "payload", "?typ=Made": "typ", "?%zz": "query",
 	} {
-		resp := r.get(query)
+		resp := f.get(query)
 		require.Equal(t, http.StatusBadRequest, resp.StatusCode, query)
 		var p struct{ Field string }
 		require.NoError(t, json.NewDecoder(resp.Body).Decode(&p))
 		require.Equal(t, field, p.Field, query)
 	}
-	require.Equal(t, http.StatusBadRequest, r.get("", "Last-Event-ID: 01J").StatusCode)
+	require.Equal(t, http.StatusBadRequest, f.get("", "Last-Event-ID: 01J").StatusCode)
 	for accept, kind := range map[string]string{"text/event-stream": "text/event-stream", "text/event-stream;q=0, */*": "application/x-ndjson"} {
-		resp := r.get("?follow=true&limit=1", "Accept: "+accept)
+		resp := f.get("?follow=true&limit=1", "Accept: "+accept)
 		require.Equal(t, kind, resp.Header.Get("Content-Type"))
 		require.Equal(t, "no", resp.Header.Get("X-Accel-Buffering"), "nginx keeps the events back")
 	}
-	head, err := http.Head(r.url + "/events?follow=true")
+	head, err := http.Head(f.url + "/events?follow=true")
 	require.NoError(t, err)
 	require.NoError(t, head.Body.Close())
 	require.Equal(t, http.StatusOK, head.StatusCode)
@@ -179,57 +179,57 @@ func TestFeed(t *testing.T) {
 // comes back too late.
 func TestResume(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	r.keepAliveInterval = 100 * time.Millisecond
-	r.append("Made", "Sold", "Made")
-	resp := r.get("?type=Made", sse)
+	f := newFeedFixture(t)
+	f.keepAliveInterval = 100 * time.Millisecond
+	f.append("Made", "Sold", "Made")
+	resp := f.get("?type=Made", sse)
 	require.Equal(t, "text/event-stream", resp.Header.Get("Content-Type"))
 	in := bufio.NewReader(resp.Body)
 	event := func() (id string) {
 		t.Helper()
-		l := lines(t, in, 2)
+		l := readLines(t, in, 2)
 		for l[1] == "" { // a keep-alive
-			l = lines(t, in, 2)
+			l = readLines(t, in, 2)
 		}
-		require.Equal(t, []string{""}, lines(t, in, 1))
+		require.Equal(t, []string{""}, readLines(t, in, 1))
 		id, ok := strings.CutPrefix(l[0], "id: ")
 		data, isData := strings.CutPrefix(l[1], "data: ")
 		require.True(t, ok && isData, l)
 		require.Equal(t, id, fmt.Sprint(positions(t, []string{data})[0]))
 		return id
 	}
-	require.Equal(t, []string{"retry: 1000", ""}, lines(t, in, 2))
+	require.Equal(t, []string{"retry: 1000", ""}, readLines(t, in, 2))
 	require.Equal(t, "1", event())
 	require.Equal(t, "3", event())
-	r.append("Sold")
+	f.append("Sold")
 	// A keep-alive says how far the log was searched, also after the server's read time-out.
 	for sign := ""; sign != "id: 4"; {
-		l := lines(t, in, 2)
+		l := readLines(t, in, 2)
 		require.Empty(t, l[1])
 		sign = l[0]
 	}
 
-	in = bufio.NewReader(r.get("?type=Made&after=1", sse, "Last-Event-ID: 4").Body)
-	require.Equal(t, []string{"retry: 1000", "", "id: 4", ""}, lines(t, in, 4))
-	r.append("Made")
+	in = bufio.NewReader(f.get("?type=Made&after=1", sse, "Last-Event-ID: 4").Body)
+	require.Equal(t, []string{"retry: 1000", "", "id: 4", ""}, readLines(t, in, 4))
+	f.append("Made")
 	require.Equal(t, "5", event())
 
-	r.prune(4)
-	late := r.get("", sse, "Last-Event-ID: 3")
+	f.prune(4)
+	late := f.get("", sse, "Last-Event-ID: 3")
 	require.Equal(t, http.StatusGone, late.StatusCode)
 	body, err := io.ReadAll(late.Body)
 	require.NoError(t, err)
 	require.Contains(t, string(body), "below the prune horizon: 3; the log begins after position 4")
-	in = bufio.NewReader(r.get("", sse).Body)
-	lines(t, in, 2)
+	in = bufio.NewReader(f.get("", sse).Body)
+	readLines(t, in, 2)
 	require.Equal(t, "5", event(), "a request for existing events is served")
 
 	// Pruning overtakes a client that is connected: the answer breaks off.
-	r.readSlot <- struct{}{}
-	r.append("Made")
-	r.prune(6)
-	r.append("Made")
-	testkit.Receive(t, r.readSlot)
+	f.readSlot <- struct{}{}
+	f.append("Made")
+	f.prune(6)
+	f.append("Made")
+	testkit.Receive(t, f.readSlot)
 	_, err = io.ReadAll(in)
 	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 }
@@ -237,23 +237,23 @@ func TestResume(t *testing.T) {
 // TestCursorBeyondTheHeadIsRefused: the log was restored from a backup, and a client that had
 // read more than there is now learns that it must begin again.
 func TestCursorBeyondTheHeadIsRefused(t *testing.T) {
-	r := newRig(t)
-	r.append("Made", "Made")
-	require.Equal(t, http.StatusOK, r.get("?limit=1", sse, "Last-Event-ID: 1").StatusCode)
-	require.Equal(t, http.StatusGone, r.get("", sse, "Last-Event-ID: 3").StatusCode)
-	require.Equal(t, http.StatusGone, r.get("?after=99999").StatusCode)
+	f := newFeedFixture(t)
+	f.append("Made", "Made")
+	require.Equal(t, http.StatusOK, f.get("?limit=1", sse, "Last-Event-ID: 1").StatusCode)
+	require.Equal(t, http.StatusGone, f.get("", sse, "Last-Event-ID: 3").StatusCode)
+	require.Equal(t, http.StatusGone, f.get("?after=99999").StatusCode)
 }
 
 // TestEventSourceRetriesAtTheClientLimit: an EventSource comes back only after an answer with status 200.
 func TestEventSourceRetriesAtTheClientLimit(t *testing.T) {
-	r := newRig(t)
+	f := newFeedFixture(t)
 	for range maxFeedClients {
-		r.clientSlots <- struct{}{}
+		f.clientSlots <- struct{}{}
 	}
-	require.Equal(t, http.StatusServiceUnavailable, r.get("").StatusCode)
-	resp := r.get("", sse)
+	require.Equal(t, http.StatusServiceUnavailable, f.get("").StatusCode)
+	resp := f.get("", sse)
 	require.Equal(t, http.StatusOK, resp.StatusCode)
-	require.Equal(t, []string{": 64 clients are already reading events", "retry: 5000", ""}, lines(t, bufio.NewReader(resp.Body), -1))
+	require.Equal(t, []string{": 64 clients are already reading events", "retry: 5000", ""}, readLines(t, bufio.NewReader(resp.Body), -1))
 }
 
 // TestLateEventDoesNotLowerTheLastEventID: a mirror returns events below those before them. Their ids
@@ -262,7 +262,7 @@ func TestLateEventDoesNotLowerTheLastEventID(t *testing.T) {
 	c := &feedClient{query: feedQuery{isSSE: true}}
 	require.NoError(t, c.encodePage([]outbox.Record{{Position: 5}, {Position: 3}, {Position: 7}}))
 	var ids []string
-	for _, line := range lines(t, bufio.NewReader(&c.page), -1) {
+	for _, line := range readLines(t, bufio.NewReader(&c.page), -1) {
 		if id, ok := strings.CutPrefix(line, "id: "); ok {
 			ids = append(ids, id)
 		}
@@ -273,18 +273,18 @@ func TestLateEventDoesNotLowerTheLastEventID(t *testing.T) {
 // TestSlowClient: one client takes nothing of a long log. Others get all of it
 // meanwhile, appending goes on, and the slow one is cut off.
 func TestSlowClient(t *testing.T) {
-	r := newRig(t)
-	r.writeTimeout = 100 * time.Millisecond
+	f := newFeedFixture(t)
+	f.writeTimeout = 100 * time.Millisecond
 	const n = 100
 	for range n {
-		r.emit(outbox.Event{AggregateType: "a", AggregateID: "1", Type: "Made", ContentType: "text/plain", Payload: make([]byte, 200<<10)})
+		f.emit(outbox.Event{AggregateType: "a", AggregateID: "1", Type: "Made", ContentType: "text/plain", Payload: make([]byte, 200<<10)})
 	}
-	slow := r.get("?follow=true")  // only its header is read
-	r.writeTimeout = testkit.Limit // for the other client, which a busy machine can interrupt
-	r.append("Made")
+	slow := f.get("?follow=true")  // only its header is read
+	f.writeTimeout = testkit.Limit // for the other client, which a busy machine can interrupt
+	f.append("Made")
 	require.Equal(t, http.StatusOK, slow.StatusCode)
-	require.Len(t, lines(t, bufio.NewReader(r.get("").Body), -1), n+1)
-	require.Eventually(t, func() bool { return len(r.clientSlots) == 0 }, testkit.Limit, time.Millisecond, "it is still served")
+	require.Len(t, readLines(t, bufio.NewReader(f.get("").Body), -1), n+1)
+	require.Eventually(t, func() bool { return len(f.clientSlots) == 0 }, testkit.Limit, time.Millisecond, "it is still served")
 	_, err := io.ReadAll(slow.Body)
 	require.ErrorIs(t, err, io.ErrUnexpectedEOF, "it does not take this for the end")
 }
@@ -292,21 +292,21 @@ func TestSlowClient(t *testing.T) {
 // TestClientsShareOneReader: a client that reads the log keeps the others waiting, and there is room for a
 // number of clients.
 func TestClientsShareOneReader(t *testing.T) {
-	r := newRig(t)
-	r.append("Made")
-	r.readSlot <- struct{}{}
+	f := newFeedFixture(t)
+	f.append("Made")
+	f.readSlot <- struct{}{}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	c := feedClient{feed: r.feed, reader: r.log.NewReader(0, outbox.Filter{})}
+	c := feedClient{feed: f.feed, reader: f.log.NewReader(0, outbox.Filter{})}
 	require.ErrorIs(t, c.readPage(ctx), context.DeadlineExceeded)
-	testkit.Receive(t, r.readSlot)
+	testkit.Receive(t, f.readSlot)
 	require.NoError(t, c.readPage(t.Context()))
 	require.Equal(t, 1, c.pageEventCount)
 
 	for range maxFeedClients {
-		r.clientSlots <- struct{}{}
+		f.clientSlots <- struct{}{}
 	}
-	resp := r.get("")
+	resp := f.get("")
 	require.Equal(t, http.StatusServiceUnavailable, resp.StatusCode)
 	require.Equal(t, "5", resp.Header.Get("Retry-After"))
 }
@@ -314,27 +314,27 @@ func TestClientsShareOneReader(t *testing.T) {
 // TestShutdownDoesNotWaitForClients: a server stops at once, although clients follow and one of them does not read; a
 // client that has all events sees a proper end.
 func TestShutdownDoesNotWaitForClients(t *testing.T) {
-	r := newRig(t)
-	r.writeTimeout = time.Hour
+	f := newFeedFixture(t)
+	f.writeTimeout = time.Hour
 	mux := http.NewServeMux()
-	r.Routes(mux)
+	f.Routes(mux)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	r.url = "http://" + ln.Addr().String()
+	f.url = "http://" + ln.Addr().String()
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- web.Serve(ctx, ln, mux, time.Hour, slog.New(slog.DiscardHandler)) }()
 
-	r.append("Made")
-	idle := r.get("?follow=true")
+	f.append("Made")
+	idle := f.get("?follow=true")
 	in := bufio.NewReader(idle.Body)
-	lines(t, in, 1)
+	readLines(t, in, 1)
 	for range 100 {
-		r.emit(outbox.Event{AggregateType: "b", AggregateID: "1", Type: "Made", ContentType: "text/plain", Payload: make([]byte, 200<<10)})
+		f.emit(outbox.Event{AggregateType: "b", AggregateID: "1", Type: "Made", ContentType: "text/plain", Payload: make([]byte, 200<<10)})
 	}
-	stuck := r.get("?follow=true")
+	stuck := f.get("?follow=true")
 	require.Equal(t, http.StatusOK, stuck.StatusCode)
-	lines(t, in, 100)
+	readLines(t, in, 100)
 
 	stop()
 	select {
@@ -359,39 +359,39 @@ func TestUnsyncedEventsWait(t *testing.T) {
 			require.NoError(t, err)
 			log, err := outbox.Open(t.Context(), db)
 			require.NoError(t, err)
-			r := &rig{feed: newFeed(db, log), t: t}
-			go r.append("Created")
+			f := &feedFixture{feed: newFeed(db, log), t: t}
+			go f.append("Created")
 			synctest.Wait()
-			w := recorder{httptest.NewRecorder()}
-			go r.serveEvents(w, httptest.NewRequest(http.MethodGet, "/events", nil))
+			w := deadlineRecorder{httptest.NewRecorder()}
+			go f.serveEvents(w, httptest.NewRequest(http.MethodGet, "/events", nil))
 			synctest.Wait()
 			require.Empty(t, w.Body.String(), mode)
 			close(synced)
 			synctest.Wait()
-			require.Equal(t, []int64{1}, positions(t, lines(t, bufio.NewReader(w.Body), -1)))
+			require.Equal(t, []int64{1}, positions(t, readLines(t, bufio.NewReader(w.Body), -1)))
 			require.NoError(t, db.Close())
 		})
 	}
 }
 
-// recorder is a ResponseRecorder that accepts write deadlines.
-type recorder struct{ *httptest.ResponseRecorder }
+// deadlineRecorder is a ResponseRecorder that accepts write deadlines.
+type deadlineRecorder struct{ *httptest.ResponseRecorder }
 
-func (recorder) SetWriteDeadline(time.Time) error { return nil }
+func (deadlineRecorder) SetWriteDeadline(time.Time) error { return nil }
 
 func TestAfterIDDetectsAReplacedLog(t *testing.T) {
-	r := newRig(t)
-	r.append("Made", "Sold", "Sold")
-	events, err := r.log.Read(t.Context(), 0, outbox.Page{})
+	f := newFeedFixture(t)
+	f.append("Made", "Sold", "Sold")
+	events, err := f.log.Read(t.Context(), 0, outbox.Page{})
 	require.NoError(t, err)
 	second := "?limit=1&after_id=" + events[1].EventID
 
-	require.Equal(t, http.StatusOK, r.get(second+"&after=2").StatusCode)
-	require.Equal(t, http.StatusGone, r.get(second+"&after=1").StatusCode)
-	require.Equal(t, http.StatusGone, r.get(second, sse, "Last-Event-ID: 1").StatusCode)
-	require.Equal(t, http.StatusOK, r.get(second+"&after=2", sse, "Last-Event-ID: 3").StatusCode, "a browser repeats its URL")
-	require.Equal(t, r.get("?after=x").StatusCode, r.get(second).StatusCode, "it is invalid without a position")
+	require.Equal(t, http.StatusOK, f.get(second+"&after=2").StatusCode)
+	require.Equal(t, http.StatusGone, f.get(second+"&after=1").StatusCode)
+	require.Equal(t, http.StatusGone, f.get(second, sse, "Last-Event-ID: 1").StatusCode)
+	require.Equal(t, http.StatusOK, f.get(second+"&after=2", sse, "Last-Event-ID: 3").StatusCode, "a browser repeats its URL")
+	require.Equal(t, f.get("?after=x").StatusCode, f.get(second).StatusCode, "it is invalid without a position")
 
-	r.prune(2)
-	require.Equal(t, http.StatusOK, r.get(second+"&after=2").StatusCode, "the client has missed nothing")
+	f.prune(2)
+	require.Equal(t, http.StatusOK, f.get(second+"&after=2").StatusCode, "the client has missed nothing")
 }

@@ -149,8 +149,8 @@ func TestScrapeWithoutDatabase(t *testing.T) {
 
 var metricName = regexp.MustCompile(`\boutlog_[a-z_]+`)
 
-// known reports the metric that a name in a query is of.
-func known(name string) bool {
+// knownMetric reports the metric to which a name in a query belongs.
+func knownMetric(name string) bool {
 	for _, m := range allMetrics {
 		if name == m.name {
 			return m.kind != "histogram"
@@ -168,7 +168,7 @@ func checkQuery(t *testing.T, query string) {
 	names := metricName.FindAllString(query, -1)
 	require.NotEmpty(t, names, query)
 	for _, name := range names {
-		require.True(t, known(name), "no metric %s, in %s", name, query)
+		require.True(t, knownMetric(name), "no metric %s, in %s", name, query)
 	}
 	for _, pair := range []string{"()", "[]", "{}"} {
 		require.Equal(t, strings.Count(query, pair[:1]), strings.Count(query, pair[1:]), query)

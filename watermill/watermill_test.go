@@ -20,8 +20,8 @@ import (
 	"outlog/watermill"
 )
 
-// running returns a node that runs until the test ends.
-func running(t *testing.T) *node.Node {
+// startNode returns a node that runs until the test ends.
+func startNode(t *testing.T) *node.Node {
 	t.Helper()
 	n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir()})
 	require.NoError(t, err)
@@ -49,7 +49,7 @@ func TestWatermillsSuiteInOrder(t *testing.T) {
 }
 
 func suite(t *testing.T, o watermill.Options, f tests.Features) {
-	bus := watermill.New(running(t), o)
+	bus := watermill.New(startNode(t), o)
 	tests.TestPubSub(t, f, func(*testing.T) (message.Publisher, message.Subscriber) {
 		return bus.Publisher(), bus.Subscriber("group")
 	}, func(_ *testing.T, group string) (message.Publisher, message.Subscriber) {
@@ -59,7 +59,7 @@ func suite(t *testing.T, o watermill.Options, f tests.Features) {
 
 // TestPublishInTransaction: messages are there if and only if the transaction commits.
 func TestPublishInTransaction(t *testing.T) {
-	n := running(t)
+	n := startNode(t)
 	bus := watermill.New(n, watermill.Options{})
 	sub := bus.Subscriber("group")
 	defer sub.Close()
@@ -82,7 +82,7 @@ func TestPublishInTransaction(t *testing.T) {
 // TestNackedMessageBecomesDead: a message that is nacked again and again becomes a dead letter,
 // and the topic goes on. One with a delay comes at its time.
 func TestNackedMessageBecomesDead(t *testing.T) {
-	n := running(t)
+	n := startNode(t)
 	bus := watermill.New(n, watermill.Options{Consumer: consumer.Options{MaxAttempts: 3, BackoffMin: time.Millisecond}})
 	sub := bus.Subscriber("group")
 	defer sub.Close()

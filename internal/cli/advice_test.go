@@ -48,7 +48,7 @@ func TestAdviceExists(t *testing.T) {
 	keys := strings.Fields(strings.ReplaceAll(strings.Join(settings.Keys(), " "), "deliver.NAME.", ""))
 	checked := 0
 	for file, texts := range messages(t) {
-		services, others := printers(file, commands)
+		services, others := commandsThatPrint(file, commands)
 		for _, text := range texts {
 			for _, m := range advisedCommand.FindAllStringSubmatch(text, -1) {
 				words := append(strings.Fields(m[1]), "")
@@ -93,9 +93,9 @@ func TestAdviceExists(t *testing.T) {
 	require.Greater(t, checked, 80)
 }
 
-// printers returns the commands that can print the texts of a file. Each of services must have a
+// commandsThatPrint returns the commands that can print the texts of a file. Each of services must have a
 // flag that such a text names; if there are no services, one of others must have it.
-func printers(file string, commands map[string]*kong.Node) (services []settings.Service, others []*kong.Node) {
+func commandsThatPrint(file string, commands map[string]*kong.Node) (services []settings.Service, others []*kong.Node) {
 	pkg := filepath.Base(filepath.Dir(file))
 	switch {
 	case slices.Contains([]string{"run", "settings", "deliver", "kind", "network", "mask", "webhook", "command", "pull", "mqtt", "intake", "appfile", "headquarters"}, pkg):

@@ -55,8 +55,8 @@ func init() {
 	}
 }
 
-// emit returns a shell command that creates the outbox table, and commits n events.
-func emit(n int) string {
+// emitCommand returns a shell command that creates the outbox table, and commits n events.
+func emitCommand(n int) string {
 	return fmt.Sprintf(`commit "CREATE TABLE IF NOT EXISTS outbox (id INTEGER PRIMARY KEY AUTOINCREMENT, event_id TEXT DEFAULT (hex(randomblob(16))),
 		aggregate_type TEXT, aggregate_id TEXT, type TEXT, payload TEXT);
 		WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < %d)
@@ -84,8 +84,8 @@ func newParent(t *testing.T, settings, script string, flags ...string) *parent {
 	return p
 }
 
-// unlimited removes drain_timeout, so that the default applies.
-func (p *parent) unlimited() *parent {
+// removeDrainTimeout removes drain_timeout, so that the default applies.
+func (p *parent) removeDrainTimeout() *parent {
 	p.replaceInFile("outlog.yaml", "drain_timeout: 10m\n", "")
 	return p
 }
@@ -146,8 +146,8 @@ func (p *parent) start() {
 	}
 }
 
-// await returns the groups of a pattern once the output has it.
-func (p *parent) await(pattern string) []string {
+// awaitOutput returns the groups of a pattern once the output has it.
+func (p *parent) awaitOutput(pattern string) []string {
 	p.t.Helper()
 	p.start()
 	re := regexp.MustCompile(pattern)
@@ -155,23 +155,23 @@ func (p *parent) await(pattern string) []string {
 	return re.FindStringSubmatch(p.out.String())[1:]
 }
 
-func (p *parent) exits(status int) {
+func (p *parent) requireExit(status int) {
 	p.t.Helper()
 	p.start()
 	_ = p.Wait()
 	require.Equal(p.t, status, p.ProcessState.ExitCode(), p.out.String())
 }
 
-func (p *parent) diesOf(s syscall.Signal) {
+func (p *parent) requireKilledBy(s syscall.Signal) {
 	p.t.Helper()
-	p.exits(-1)
+	p.requireExit(-1)
 	require.Equal(p.t, s, p.ProcessState.Sys().(syscall.WaitStatus).Signal())
 }
 
 func (p *parent) signal(s os.Signal) { require.NoError(p.t, p.Process.Signal(s)) }
 
 func (p *parent) caught() []string {
-	p.await("done")
+	p.awaitOutput("done")
 	return regexp.MustCompile(`caught \w+`).FindAllString(p.out.String(), -1)
 }
 
@@ -182,17 +182,17 @@ func (p *parent) delivered() int {
 
 func TestChildStatus(t *testing.T) {
 	for script, status := range map[string]int{"true": 0, "exit 42": 42, "kill -KILL $$": 137, "kill -TERM $$": 143} {
-		newParent(t, "", script).exits(status)
+		newParent(t, "", script).requireExit(status)
 	}
 	for program, status := range map[string]int{"no-such-program": 127, "PORT=3000": 127, "./outlog.yaml": 126} {
 		p := newParent(t, "", "")
 		p.Args = []string{"outlog", "run", "--", program}
-		p.exits(status)
+		p.requireExit(status)
 		require.NoDirExists(t, filepath.Join(p.Dir, "app.db.outlog"))
 		require.Equal(t, program == "PORT=3000", strings.Contains(p.out.String(), "sh -c"))
 	}
 	p := newParent(t, "nonsense: 1", "touch ran")
-	p.exits(1)
+	p.requireExit(1)
 	require.NoFileExists(t, filepath.Join(p.Dir, "ran"))
 }
 
@@ -201,28 +201,28 @@ func TestChildEnvironment(t *testing.T) {
 	p.Args = append(p.Args, "--help", "--all")
 	p.Env = append(os.Environ(), "MINE=mine", "OUTLOG_URL=stale")
 	p.Stdin = strings.NewReader("typed\n")
-	p.exits(0)
-	require.Contains(t, p.out.String(), "\ntyped mine --help --all http://"+p.await(`"http":"(.*?)"`)[0]+"\n")
+	p.requireExit(0)
+	require.Contains(t, p.out.String(), "\ntyped mine --help --all http://"+p.awaitOutput(`"http":"(.*?)"`)[0]+"\n")
 }
 
 // TestChildFirstDeployment: the child creates its file, commits and ends at once.
 func TestChildFirstDeployment(t *testing.T) {
-	p := newParent(t, toFile, emit(120))
-	p.exits(0)
+	p := newParent(t, toFile, emitCommand(120))
+	p.requireExit(0)
 	require.Equal(t, 120, p.delivered())
 	require.NotRegexp(t, `WARN|ERROR|→`, p.out.String())
 
 	again := newParent(t, toFile, "true")
 	again.Dir = p.Dir
 	require.NoError(t, os.Remove(filepath.Join(p.Dir, "app.db")))
-	again.exits(0)
+	again.requireExit(0)
 	require.Contains(t, again.out.String(), "rows cannot be imported", "a file that was read is not expected, but lost")
 }
 
 func TestChildCreatesATenant(t *testing.T) {
-	p := newParent(t, toFile, "cd tenants; "+emit(3), "--file", "outlog.yaml", "--db", "tenants/*.db", "--dir", "log")
+	p := newParent(t, toFile, "cd tenants; "+emitCommand(3), "--file", "outlog.yaml", "--db", "tenants/*.db", "--dir", "log")
 	require.NoError(t, os.Mkdir(filepath.Join(p.Dir, "tenants"), 0o700))
-	p.exits(0)
+	p.requireExit(0)
 	require.Equal(t, 3, p.delivered())
 	require.NotRegexp(t, `WARN|ERROR`, p.out.String())
 }
@@ -234,8 +234,8 @@ func TestChildWithManyTargets(t *testing.T) {
 	for i := range 30 {
 		settings += fmt.Sprintf("  t%d: { command: [tee, -a, got] }\n", i)
 	}
-	p := newParent(t, settings, emit(2))
-	p.exits(0)
+	p := newParent(t, settings, emitCommand(2))
+	p.requireExit(0)
 	require.Equal(t, 60, p.delivered())
 }
 
@@ -243,7 +243,7 @@ func TestChildCapture(t *testing.T) {
 	testkit.OnlyWhole(t)
 	p := newParent(t, toFile+"\ncapture: { users: { columns: [name] } }", `commit "CREATE TABLE users (id INTEGER PRIMARY KEY, name); INSERT INTO users VALUES (1, 'a')"
 		until test -s got; do sleep 0.01; done; commit "UPDATE users SET name = 'b'"`)
-	p.exits(0)
+	p.requireExit(0)
 	require.Equal(t, 2, p.delivered())
 	require.NotRegexp(t, `WARN|ERROR`, p.out.String())
 }
@@ -254,16 +254,16 @@ func TestFirstStartHasNoWarning(t *testing.T) {
 		settings, before string
 		warns            bool
 	}{
-		{"", emit(1), false},
-		{toFile, emit(1), false},
+		{"", emitCommand(1), false},
+		{toFile, emitCommand(1), false},
 		{toFile + "\ncapture: { users: { columns: [name] } }", `commit "CREATE TABLE users (id INTEGER PRIMARY KEY, name)"`, false},
-		{toFile, emit(2) + `commit "DELETE FROM outbox WHERE id = 1"`, true},
+		{toFile, emitCommand(2) + `commit "DELETE FROM outbox WHERE id = 1"`, true},
 	}) {
 		p := newParent(t, c.settings, "outlog status --check")
 		before := exec.Command("sh", "-c", c.before)
 		before.Dir = p.Dir
 		require.NoError(t, before.Run())
-		p.exits(0)
+		p.requireExit(0)
 		require.Equal(t, c.warns, strings.Contains(p.out.String(), "WARN"), p.out.String())
 	}
 }
@@ -271,48 +271,48 @@ func TestFirstStartHasNoWarning(t *testing.T) {
 func TestChildWasTheReceiver(t *testing.T) {
 	down := httptest.NewServer(nil)
 	down.Close()
-	p := newParent(t, "", emit(50), "--db", "app.db", "--webhook", down.URL)
-	p.exits(0)
+	p := newParent(t, "", emitCommand(50), "--db", "app.db", "--webhook", down.URL)
+	p.requireExit(0)
 	require.Regexp(t, `"msg":"backing off after failures".*"consumer":"webhook"`, p.out.String())
 }
 
 func TestChildSignals(t *testing.T) {
 	for _, s := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM} {
 		p := newParent(t, "", "exec signals")
-		p.await("listening")
+		p.awaitOutput("listening")
 		p.signal(syscall.SIGHUP)
 		p.signal(s)
-		p.exits(7)
+		p.requireExit(7)
 		require.Equal(t, []string{"caught " + s.String()}, p.caught())
 	}
 	t.Run("outlog works until the child has ended", func(t *testing.T) {
-		p := newParent(t, toFile, `last() { `+emit(1)+`until test -s got; do sleep 0.01; done; exit 3; }; trap last TERM; echo listening; while sleep 0.01; do :; done`)
-		p.await("listening")
+		p := newParent(t, toFile, `last() { `+emitCommand(1)+`until test -s got; do sleep 0.01; done; exit 3; }; trap last TERM; echo listening; while sleep 0.01; do :; done`)
+		p.awaitOutput("listening")
 		p.signal(syscall.SIGTERM)
-		p.exits(3)
+		p.requireExit(3)
 	})
 	t.Run("a shell does not pass it on", func(t *testing.T) {
 		p := newParent(t, "", "signals; true")
-		p.await("listening")
+		p.awaitOutput("listening")
 		p.signal(syscall.SIGTERM)
-		p.diesOf(syscall.SIGTERM)
+		p.requireKilledBy(syscall.SIGTERM)
 		require.Regexp(t, `caught terminated\ndone\n.*the application has ended`, p.out.String())
 	})
 	t.Run("two at once count as one", func(t *testing.T) {
 		p := newParent(t, "", "exec signals")
-		p.await("listening")
+		p.awaitOutput("listening")
 		for _, s := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGINT, syscall.SIGTERM, syscall.SIGCONT} {
 			p.signal(s)
 		}
-		p.exits(7)
+		p.requireExit(7)
 		require.Len(t, p.caught(), 1)
 	})
 	t.Run("ignored", func(t *testing.T) {
 		p := newParent(t, "", "trap '' TERM; echo listening; sleep 200", "--drain-timeout", "500ms")
-		p.await("listening")
+		p.awaitOutput("listening")
 		p.signal(syscall.SIGTERM)
-		p.exits(137)
-		p.await("drain_timeout")
+		p.requireExit(137)
+		p.awaitOutput("drain_timeout")
 	})
 }
 
@@ -334,15 +334,15 @@ func TestRandomWrappers(t *testing.T) {
 		outer, inner := wrappers[random.IntN(len(wrappers))], wrappers[random.IntN(len(wrappers))]
 		t.Run(fmt.Sprint(s, " ", outer, " ", inner), func(t *testing.T) {
 			t.Parallel()
-			p := newParent(t, "", fmt.Sprintf(outer, "sh inner.sh")).unlimited()
+			p := newParent(t, "", fmt.Sprintf(outer, "sh inner.sh")).removeDrainTimeout()
 			require.NoError(t, os.WriteFile(filepath.Join(p.Dir, "inner.sh"), fmt.Appendf(nil, inner, "signals"), 0o600))
 			p.Env = append(os.Environ(), "STOP_TIME=2s")
-			p.await("listening")
+			p.awaitOutput("listening")
 			p.signal(syscall.SIGUSR1)
-			p.await("caught user")
+			p.awaitOutput("caught user")
 			p.signal(s)
 			require.Equal(t, []string{"caught user", "caught " + s.String()}, p.caught())
-			p.await("the application has ended")
+			p.awaitOutput("the application has ended")
 			_ = p.Wait() // the status is that of the outermost shell
 		})
 	}
@@ -354,8 +354,8 @@ func TestShellWithATrapDecides(t *testing.T) {
 	testkit.NeedsPrograms(t, "bash")
 	for _, when := range []string{"TERM", "EXIT"} {
 		p := newParent(t, "", `exec bash -c 'signals & trap "kill -USR1 $!; wait" `+when+`; echo trapped; wait'`)
-		p.await("listening")
-		p.await("trapped")
+		p.awaitOutput("listening")
+		p.awaitOutput("trapped")
 		p.signal(syscall.SIGTERM)
 		require.Equal(t, []string{"caught user"}, p.caught())
 		_ = p.Wait()
@@ -368,10 +368,10 @@ func TestChildDecidesWhenItEnds(t *testing.T) {
 	for _, script := range []string{"exec signals", "signals; true"} {
 		t.Run(script, func(t *testing.T) {
 			t.Parallel()
-			p := newParent(t, "", "export STOP_TIME=7s; "+script).unlimited()
-			p.await("listening")
+			p := newParent(t, "", "export STOP_TIME=7s; "+script).removeDrainTimeout()
+			p.awaitOutput("listening")
 			p.signal(syscall.SIGWINCH)
-			p.await("caught window")
+			p.awaitOutput("caught window")
 			p.signal(syscall.SIGTERM)
 			require.Equal(t, []string{"caught window", "caught terminated"}, p.caught())
 			_ = p.Wait()
@@ -379,10 +379,10 @@ func TestChildDecidesWhenItEnds(t *testing.T) {
 	}
 	t.Run("what it leaves behind has a limit", func(t *testing.T) {
 		t.Parallel()
-		p := newParent(t, "", "STOP_TIME=200s signals & until test -e end; do sleep 0.01; done").unlimited()
-		p.await("listening")
+		p := newParent(t, "", "STOP_TIME=200s signals & until test -e end; do sleep 0.01; done").removeDrainTimeout()
+		p.awaitOutput("listening")
 		p.shell("touch end")
-		p.exits(0)
+		p.requireExit(0)
 		require.Contains(t, p.out.String(), "caught terminated")
 		require.NotContains(t, p.out.String(), "done")
 	})
@@ -391,15 +391,15 @@ func TestChildDecidesWhenItEnds(t *testing.T) {
 func TestSecondSignal(t *testing.T) {
 	for _, second := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT} {
 		p := newParent(t, "", "STOP_TIME=2s exec signals")
-		p.await("listening")
+		p.awaitOutput("listening")
 		p.signal(syscall.SIGINT)
-		p.await("caught interrupt") // that takes more than 0.1 s
+		p.awaitOutput("caught interrupt") // that takes more than 0.1 s
 		p.signal(second)
 		if second == syscall.SIGINT {
-			p.exits(1)
+			p.requireExit(1)
 			require.NotContains(t, p.out.String(), "done")
 		} else {
-			p.exits(7)
+			p.requireExit(7)
 			require.Equal(t, []string{"caught interrupt", "caught terminated"}, p.caught())
 		}
 	}
@@ -412,7 +412,7 @@ func TestFailingChildIsCrashing(t *testing.T) {
 	for i, status := range []int{3, 3, 0, 3, 3, 3, 3, 3} {
 		p := newParent(t, "", fmt.Sprint("exit ", status), "--db", "app.db", "--notify", "tee -a alarms")
 		p.Dir = dir
-		p.exits(status)
+		p.requireExit(status)
 		alarms, _ := os.ReadFile(filepath.Join(dir, "alarms"))
 		require.Equal(t, min(1, i/6), strings.Count(string(alarms), `"kind":"alarm"`), "after start %d: %s", i, alarms)
 	}
@@ -420,23 +420,23 @@ func TestFailingChildIsCrashing(t *testing.T) {
 
 func TestChildWaitsForStandby(t *testing.T) {
 	first := newParent(t, "", "signals; true")
-	first.await("listening")
+	first.awaitOutput("listening")
 	second := newParent(t, "", "touch ran", "--standby")
 	second.Dir = first.Dir
-	second.await("standing by")
+	second.awaitOutput("standing by")
 	require.NoFileExists(t, filepath.Join(first.Dir, "ran"))
 	first.signal(syscall.SIGTERM)
-	first.diesOf(syscall.SIGTERM)
-	second.exits(0)
+	first.requireKilledBy(syscall.SIGTERM)
+	second.requireExit(0)
 	require.FileExists(t, filepath.Join(first.Dir, "ran"))
 }
 
 func TestChildDiesWithOutlog(t *testing.T) {
 	testkit.NeedsPrograms(t, "setsid")
 	p := newParent(t, "", `trap '' TERM; sh -c 'setsid sleep 200 & echo pids $PPID $$ $!; wait'; true`)
-	pids := p.await(`pids (\d+) (\d+) (\d+)\n`)
+	pids := p.awaitOutput(`pids (\d+) (\d+) (\d+)\n`)
 	p.signal(syscall.SIGKILL)
-	p.diesOf(syscall.SIGKILL) // this waits for the keeper too, which has the output
+	p.requireKilledBy(syscall.SIGKILL) // this waits for the keeper too, which has the output
 	for _, text := range pids {
 		pid, _ := strconv.Atoi(text)
 		require.ErrorIs(t, syscall.Kill(pid, 0), syscall.ESRCH)
@@ -447,20 +447,20 @@ func TestChildOnTerminal(t *testing.T) {
 	receiver := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) }))
 	defer receiver.Close()
 	p := newParent(t, `deliver: { crm: { command: [tee, -a, got] }, bad: { command: "false" }, hook: { webhook: "`+receiver.URL+`" } }`,
-		`read line; `+emit(1)+`read line; `+emit(40)+`exec signals`)
+		`read line; `+emitCommand(1)+`read line; `+emitCommand(40)+`exec signals`)
 	keyboard := p.onTerminal()
-	p.await(`console: http://127.0.0.1:\d+/`)
+	p.awaitOutput(`console: http://127.0.0.1:\d+/`)
 	fmt.Fprint(keyboard, "\n")
-	p.await(`OrderPlaced order/1 → hook 204 \d+ ms`)
-	p.await(`WARN OrderPlaced order/1 → bad exit status 1; next attempt in \d`)
+	p.awaitOutput(`OrderPlaced order/1 → hook 204 \d+ ms`)
+	p.awaitOutput(`WARN OrderPlaced order/1 → bad exit status 1; next attempt in \d`)
 
 	fmt.Fprint(keyboard, "\x13\n") // Ctrl-S blocks the output
 	require.Eventually(t, func() bool { return p.delivered() == 41 }, testkit.Limit, 5*time.Millisecond)
 	fmt.Fprint(keyboard, "\x11")
-	p.await("listening")
+	p.awaitOutput("listening")
 
 	fmt.Fprint(keyboard, "\x03")
-	p.exits(7)
+	p.requireExit(7)
 	require.Equal(t, []string{"caught interrupt"}, p.caught())
 	require.NotRegexp(t, "consumer|event failed", p.out.String())
 }
@@ -469,7 +469,7 @@ func TestKilledChildLeavesAUsableTerminal(t *testing.T) {
 	testkit.NeedsPrograms(t, "stty")
 	p := newParent(t, "", "stty -echo; kill -KILL $$")
 	p.onTerminal()
-	p.exits(137)
+	p.requireExit(137)
 	modes, err := unix.IoctlGetTermios(int(p.Stdin.(*os.File).Fd()), unix.TCGETS)
 	require.NoError(t, err)
 	require.NotZero(t, modes.Lflag&unix.ECHO)
@@ -479,12 +479,12 @@ func TestKilledChildLeavesAUsableTerminal(t *testing.T) {
 func TestChildOfProcess1(t *testing.T) {
 	testkit.OnlyWhole(t)
 	testkit.NeedsPrograms(t, "wc")
-	p := newParent(t, `deliver: { crm: { command: [sh, -c, "sleep 0.05 >/dev/null 2>&1 & echo $! >> got"] } }`, emit(40)+`
+	p := newParent(t, `deliver: { crm: { command: [sh, -c, "sleep 0.05 >/dev/null 2>&1 & echo $! >> got"] } }`, emitCommand(40)+`
 		touch got; until test $(wc -l < got) = 40; do sleep 0.01; done
 		for pid in $(sleep 0.05 & echo $!) $(cat got); do while test -e /proc/$pid; do sleep 0.01; done; done
 		test "$(cat /proc/1/comm)" = outlog && kill -TERM 1 && while sleep 0.01; do :; done`)
 	p.inNamespace()
-	p.exits(143)
+	p.requireExit(143)
 	require.Equal(t, 40, p.delivered())
 	require.NotRegexp(t, `WARN|ERROR`, p.out.String())
 }

@@ -35,20 +35,20 @@ import (
 	"outlog/store"
 )
 
-// needs says what a command does with its directory.
-type needs int
+// directoryUse says what a command does with its directory.
+type directoryUse int
 
 const (
-	nothing  needs = iota // it has none
-	settled               // one that is there, and it is the database of outlog
-	makes                 // it makes one that is not there
-	fillsNew              // it takes only an empty one
+	nothing  directoryUse = iota // it has none
+	settled                      // one that is there, and it is the database of outlog
+	makes                        // it makes one that is not there
+	fillsNew                     // it takes only an empty one
 )
 
 // sample is how a command is called in these tests: as in real life, with a
 // directory added.
 type sample struct {
-	needs needs
+	needs directoryUse
 	forms []string // its arguments: all of them are good ones
 	wrong []string // more arguments, which are wrong in whatever directory
 	// unknown are arguments that name what is in no directory.
@@ -177,7 +177,7 @@ func TestSamplesAreAllCommands(t *testing.T) {
 // shows.
 func TestExamples(t *testing.T) {
 	testkit.OnlyWhole(t)
-	atWork(t, nil)
+	enterWorkingDir(t, nil)
 	leaves := newParser(t.Context(), &commands{}, output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(true)
 	require.Len(t, examples, len(leaves))
 	for _, leaf := range leaves {
@@ -196,9 +196,9 @@ func TestExamples(t *testing.T) {
 	}
 }
 
-// atWork makes a working directory with what samples name, and the directory data
+// enterWorkingDir makes a working directory with what samples name, and the directory data
 // in it if it is given one.
-func atWork(t *testing.T, data func(dir string)) {
+func enterWorkingDir(t *testing.T, data func(dir string)) {
 	t.Chdir(t.TempDir())
 	for _, file := range []string{"old.json", "new.json"} {
 		require.NoError(t, os.WriteFile(file, []byte(`{"type": "object"}`), 0o600))
@@ -211,9 +211,9 @@ func atWork(t *testing.T, data func(dir string)) {
 	}
 }
 
-// settle makes a data directory with three events, of which one is dead at the
+// createSettledDir makes a data directory with three events, of which one is dead at the
 // consumer old, a site, shop-042, a tenant that is held as a copy, and the captured tables tasks and notes.
-func settle(t *testing.T, dir string) {
+func createSettledDir(t *testing.T, dir string) {
 	database, err := settledDatabase()
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(node.DatabasePath(dir), database, 0o600))
@@ -255,14 +255,14 @@ var settledDatabase = sync.OnceValues(func() ([]byte, error) {
 	return os.ReadFile(node.DatabasePath(dir))
 })
 
-// called is the outcome of a command.
-type called struct {
-	status       int
-	stdout, errs string
+// commandResult is the outcome of a command.
+type commandResult struct {
+	status         int
+	stdout, stderr string
 }
 
 // call runs a command line. One that does not end fails the test.
-func call(t *testing.T, ctx context.Context, line string) called {
+func call(t *testing.T, ctx context.Context, line string) commandResult {
 	var out, errs bytes.Buffer
 	ended := make(chan int, 1)
 	go func() { ended <- run(ctx, strings.Fields(line), output{&out, &errs}) }()
@@ -273,43 +273,43 @@ func call(t *testing.T, ctx context.Context, line string) called {
 				require.Regexp(t, " --dir | --help", hint, "%s: it must work when it is pasted", line)
 			}
 		}
-		return called{status, out.String(), errs.String()}
+		return commandResult{status, out.String(), errs.String()}
 	case <-time.After(testkit.Limit):
 		t.Fatalf("`outlog %s` does not end", line)
-		return called{}
+		return commandResult{}
 	}
 }
 
-// refused checks that a command line ends with a status, in one line on stderr
+// requireRefused checks that a command line ends with a status, in one line on stderr
 // that says what to do, and leaves the working directory as it is.
-func refused(t *testing.T, status int, line, hint string) {
+func requireRefused(t *testing.T, status int, line, hint string) {
 	t.Helper()
-	before := tree(t)
+	before := workingDirContents(t)
 	c := call(t, t.Context(), line)
-	require.Equal(t, status, c.status, "%s: %s%s", line, c.stdout, c.errs)
+	require.Equal(t, status, c.status, "%s: %s%s", line, c.stdout, c.stderr)
 	require.Empty(t, c.stdout, line)
-	require.Regexp(t, hint, c.errs, line)
-	require.Regexp(t, `(\A|\n)outlog: .*\n\z`, c.errs, "%s: the last line is the error", line)
+	require.Regexp(t, hint, c.stderr, line)
+	require.Regexp(t, `(\A|\n)outlog: .*\n\z`, c.stderr, "%s: the last line is the error", line)
 	if status != exitUsage {
-		require.Equal(t, 1, strings.Count(c.errs, "\n"), "%s: %s", line, c.errs)
+		require.Equal(t, 1, strings.Count(c.stderr, "\n"), "%s: %s", line, c.stderr)
 	}
-	require.Equal(t, before, tree(t), "%s must change nothing", line)
+	require.Equal(t, before, workingDirContents(t), "%s must change nothing", line)
 }
 
-// finds checks that a command finds a symptom, and leaves the working directory
+// requireFinding checks that a command finds a symptom, and leaves the working directory
 // as it is.
-func finds(t *testing.T, line, symptom string) {
+func requireFinding(t *testing.T, line, symptom string) {
 	t.Helper()
-	before := tree(t)
+	before := workingDirContents(t)
 	c := call(t, t.Context(), line)
 	require.Equal(t, exitFailed, c.status, line)
 	require.Contains(t, c.stdout, symptom, line)
-	require.Empty(t, c.errs, line)
-	require.Equal(t, before, tree(t), "%s must change nothing", line)
+	require.Empty(t, c.stderr, line)
+	require.Equal(t, before, workingDirContents(t), "%s must change nothing", line)
 }
 
-// tree is all there is in the working directory.
-func tree(t *testing.T) map[string]string {
+// workingDirContents returns everything in the working directory.
+func workingDirContents(t *testing.T) map[string]string {
 	all := map[string]string{}
 	require.NoError(t, filepath.WalkDir(".", func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
@@ -348,20 +348,20 @@ var unfit = map[string]struct {
 		require.NoError(t, os.Mkdir(node.DatabasePath(dir), 0o700))
 	}, "not an outlog database: .*; use another", false},
 	"foreign": {func(t *testing.T, dir string) {
-		change(t, dir, `CREATE TABLE outbox (id INTEGER PRIMARY KEY, message TEXT)`)
+		execSQL(t, dir, `CREATE TABLE outbox (id INTEGER PRIMARY KEY, message TEXT)`)
 	}, "not an outlog database: .*; use another", false},
 	"truncated": {func(t *testing.T, dir string) {
-		settle(t, dir)
+		createSettledDir(t, dir)
 		require.NoError(t, os.Truncate(node.DatabasePath(dir), 3*4096))
 	}, "run `outlog recover.*docs/reference/damage.md|may hold a program's own data; .*restore a backup", false},
 	"newer": {func(t *testing.T, dir string) {
-		settle(t, dir)
-		change(t, dir, `INSERT INTO outlog_migrations (version_id, is_applied) VALUES (999, 1)`)
+		createSettledDir(t, dir)
+		execSQL(t, dir, `INSERT INTO outlog_migrations (version_id, is_applied) VALUES (999, 1)`)
 	}, "use the newer program or restore a backup", false},
 }
 
-// change runs SQL on a database directly.
-func change(t *testing.T, dir, statements string) {
+// execSQL runs SQL on a database directly.
+func execSQL(t *testing.T, dir, statements string) {
 	db, err := sql.Open("sqlite", node.DatabasePath(dir))
 	require.NoError(t, err)
 	_, err = db.Exec(statements)
@@ -374,9 +374,9 @@ func TestCommandsRefuseInvalidDirectories(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			u := unfit[name]
 			if u.make == nil {
-				atWork(t, nil)
+				enterWorkingDir(t, nil)
 			} else {
-				atWork(t, func(dir string) { u.make(t, dir) })
+				enterWorkingDir(t, func(dir string) { u.make(t, dir) })
 			}
 			for command, s := range samples {
 				forms := s.forms
@@ -386,14 +386,14 @@ func TestCommandsRefuseInvalidDirectories(t *testing.T) {
 				for _, line := range s.lines(command, forms) {
 					switch {
 					case s.finds && name == "truncated":
-						finds(t, line, health.SymptomDamaged)
+						requireFinding(t, line, health.SymptomDamaged)
 					case s.needs == settled || s.needs == makes && !u.makes:
-						refused(t, exitFailed, line, u.hint)
+						requireRefused(t, exitFailed, line, u.hint)
 						if name == "missing" {
-							refused(t, exitFailed, line+" --json", u.hint)
+							requireRefused(t, exitFailed, line+" --json", u.hint)
 						}
 					case s.needs == fillsNew && name != "missing" && name != "empty":
-						refused(t, exitFailed, line, "give "+command+" a directory of its own|--dir selects another directory")
+						requireRefused(t, exitFailed, line, "give "+command+" a directory of its own|--dir selects another directory")
 					}
 				}
 			}
@@ -413,16 +413,16 @@ func TestCommandsWithUnresponsiveOwner(t *testing.T) {
 			if s.needs != settled && s.needs != makes || s.live {
 				continue
 			}
-			atWork(t, func(dir string) { settle(t, dir) })
+			enterWorkingDir(t, func(dir string) { createSettledDir(t, dir) })
 			l, err := platform.Own(node.DatabasePath("data"))
 			require.NoError(t, err)
 			require.NoError(t, l.SetAddress(address))
 			for _, line := range s.lines(command, s.forms[:1]) {
 				switch {
 				case s.finds:
-					finds(t, line, o.symptom)
+					requireFinding(t, line, o.symptom)
 				case s.asks:
-					refused(t, exitFailed, line, o.hint)
+					requireRefused(t, exitFailed, line, o.hint)
 				default:
 					require.Zero(t, call(t, t.Context(), line).status, line)
 				}
@@ -437,11 +437,11 @@ func TestCommandsWithUnresponsiveOwner(t *testing.T) {
 
 // TestCommandsUsedWrongly: status 2, before anything is made.
 func TestCommandsUsedWrongly(t *testing.T) {
-	atWork(t, nil)
+	enterWorkingDir(t, nil)
 	for command, s := range testkit.SampleOf(samples) {
-		refused(t, exitUsage, s.lines(command, s.forms)[0]+" --nonsense", "unknown flag --nonsense")
+		requireRefused(t, exitUsage, s.lines(command, s.forms)[0]+" --nonsense", "unknown flag --nonsense")
 		for _, line := range s.lines(command, s.wrong) {
-			refused(t, exitUsage, line, "Usage: outlog "+command)
+			requireRefused(t, exitUsage, line, "Usage: outlog "+command)
 		}
 	}
 }
@@ -449,10 +449,10 @@ func TestCommandsUsedWrongly(t *testing.T) {
 // TestCommandsReportUnknownNames: an event, an aggregate or a consumer that is not
 // there is an error which says where to look.
 func TestCommandsReportUnknownNames(t *testing.T) {
-	atWork(t, func(dir string) { settle(t, dir) })
+	enterWorkingDir(t, func(dir string) { createSettledDir(t, dir) })
 	for command, s := range samples {
 		for _, line := range s.lines(command, s.unknown) {
-			refused(t, exitFailed, line, "no such .*; `outlog .*` ")
+			requireRefused(t, exitFailed, line, "no such .*; `outlog .*` ")
 		}
 	}
 }
@@ -477,10 +477,10 @@ func TestCommandsSpeakJSON(t *testing.T) {
 			if strings.Contains(line, "--watch") || strings.Contains(line, "--follow") {
 				continue // they do not end
 			}
-			atWork(t, func(dir string) { settle(t, dir) })
+			enterWorkingDir(t, func(dir string) { createSettledDir(t, dir) })
 			c := call(t, t.Context(), line+" --json")
-			require.Equal(t, c.status, map[bool]int{true: exitFailed}[s.finds], "%s: %s%s", line, c.stdout, c.errs)
-			require.Empty(t, c.errs, line)
+			require.Equal(t, c.status, map[bool]int{true: exitFailed}[s.finds], "%s: %s%s", line, c.stdout, c.stderr)
+			require.Empty(t, c.stderr, line)
 			require.NotEmpty(t, c.stdout, line)
 			for document := range strings.Lines(c.stdout) {
 				var d map[string]any

@@ -77,7 +77,7 @@ func TestUnits(t *testing.T) {
 	require.Equal(t, "1.5s", got["drain-timeout"].Value)
 	require.EqualValues(t, int64(20<<30), got["max-disk"].Value)
 	require.EqualValues(t, 500_000_000, got["retention-bytes"].Value)
-	atWork(t, nil)
+	enterWorkingDir(t, nil)
 	for line, hint := range map[string]string{
 		"config --retention 5x":        `invalid duration "5x"; write one such as 90s, 12h or 30d`,
 		"config --retention d":         `invalid duration "d"`,
@@ -88,6 +88,6 @@ func TestUnits(t *testing.T) {
 		"config --max-disk=-1":         `invalid size "-1"`,
 		"config --max-disk=10000000TB": `invalid size`,
 	} {
-		refused(t, exitUsage, line, hint)
+		requireRefused(t, exitUsage, line, hint)
 	}
 }

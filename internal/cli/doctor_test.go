@@ -44,12 +44,12 @@ func TestUnsubscribedTypeIsReported(t *testing.T) {
 // TestDoctorTriesToWrite in the data directory and in the stream's, and leaves
 // nothing there.
 func TestDoctorTriesToWrite(t *testing.T) {
-	atWork(t, func(dir string) { settle(t, dir) })
+	enterWorkingDir(t, func(dir string) { createSettledDir(t, dir) })
 	require.NoError(t, os.Mkdir("data/jetstream", 0o700))
-	finds(t, "doctor --dir data", health.SymptomDeadEvent)
+	requireFinding(t, "doctor --dir data", health.SymptomDeadEvent)
 	require.NotContains(t, call(t, t.Context(), "doctor --dir data").stdout, health.SymptomReadOnly)
 	require.NoError(t, os.Remove("data/jetstream"))
 	require.NoError(t, os.WriteFile("data/jetstream", nil, 0o600))
-	finds(t, "doctor --dir data", health.SymptomReadOnly)
+	requireFinding(t, "doctor --dir data", health.SymptomReadOnly)
 	require.NotContains(t, call(t, t.Context(), "doctor --dir data --nats-url nats://127.0.0.1:1").stdout, health.SymptomReadOnly, "the stream is elsewhere")
 }

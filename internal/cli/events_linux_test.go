@@ -16,7 +16,7 @@ import (
 )
 
 func TestEventsShowsTheNewestOnlyOnATerminal(t *testing.T) {
-	atWork(t, nil)
+	enterWorkingDir(t, nil)
 	n, err := node.Open(t.Context(), node.Options{Dir: "data", NoBroker: true})
 	require.NoError(t, err)
 	defer n.Close()
@@ -52,7 +52,7 @@ func TestEventsShowsTheNewestOnlyOnATerminal(t *testing.T) {
 		line := "events --dir data " + c.flags
 		piped := call(t, t.Context(), line)
 		require.Equal(t, c.piped, positionsIn(piped.stdout), line)
-		require.Equal(t, c.reportsCut, strings.Contains(piped.errs, "--limit 0"), line)
+		require.Equal(t, c.reportsCut, strings.Contains(piped.stderr, "--limit 0"), line)
 
 		master, tty := testkit.OpenTerminal(t)
 		require.Zero(t, run(t.Context(), strings.Fields(line), output{tty, tty}))

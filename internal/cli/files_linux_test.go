@@ -26,9 +26,9 @@ import (
 	"outlog/store"
 )
 
-// used makes a data directory in which a service has handled orders, and has
+// createUsedDir makes a data directory in which a service has handled orders, and has
 // been killed; while it runs, look is called.
-func used(t *testing.T, dir string, look func(base string)) {
+func createUsedDir(t *testing.T, dir string, look func(base string)) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testkit.Limit)
 	defer cancel()
@@ -46,7 +46,7 @@ func TestFileModes(t *testing.T) {
 	defer syscall.Umask(syscall.Umask(0))
 	root := t.TempDir()
 	dir := filepath.Join(root, "data")
-	used(t, dir, func(string) {
+	createUsedDir(t, dir, func(string) {
 		require.Eventually(t, func() bool {
 			modes := map[os.FileMode]int{}
 			require.NoError(t, filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
@@ -76,7 +76,7 @@ func TestReadOnlyDirectory(t *testing.T) {
 	for _, killed := range []bool{true, false} {
 		dir := filepath.Join(t.TempDir(), "data")
 		mountSmall(t, dir, "size=512m")
-		used(t, dir, func(string) {})
+		createUsedDir(t, dir, func(string) {})
 		if !killed {
 			require.Zero(t, run(t.Context(), []string{"consumers", "pause", "inventory", "--dir", dir}, output{t.Output(), t.Output()})) // the last to close it
 			require.NoFileExists(t, filepath.Join(dir, "outlog.db-shm"))
@@ -104,7 +104,7 @@ func TestReadOnlyDirectory(t *testing.T) {
 func TestBackupNeedsFreeSpace(t *testing.T) {
 	testkit.NeedsRoot(t)
 	dir, to := t.TempDir(), filepath.Join(t.TempDir(), "small")
-	used(t, dir, func(string) {})
+	createUsedDir(t, dir, func(string) {})
 	mountSmall(t, to, "size=32k")
 	var said bytes.Buffer
 	require.Equal(t, exitFailed, run(t.Context(), []string{"backup", to, "--dir", dir}, output{t.Output(), &said}))
@@ -119,7 +119,7 @@ func TestBackupNeedsFreeSpace(t *testing.T) {
 func TestWritersRespectExternalCheckpoint(t *testing.T) {
 	dir := t.TempDir()
 	d := dataDir{dir}
-	used(t, dir, func(string) {})
+	createUsedDir(t, dir, func(string) {})
 	written := func() int64 {
 		db, err := d.log().OpenWriter(t.Context())
 		require.NoError(t, err)
@@ -152,10 +152,10 @@ func TestWritersRespectExternalCheckpoint(t *testing.T) {
 func TestFilesOfAnotherUser(t *testing.T) {
 	testkit.NeedsRoot(t)
 	const nobody = 65534
-	atWork(t, func(dir string) { settle(t, dir) })
+	enterWorkingDir(t, func(dir string) { createSettledDir(t, dir) })
 	require.NoError(t, os.Chown("data/outlog.db", nobody, nobody))
 	for _, command := range []string{"verify --stream", "reconcile", "reconcile --dry-run"} {
-		refused(t, exitFailed, command+" --dir data", "sudo -u ")
+		requireRefused(t, exitFailed, command+" --dir data", "sudo -u ")
 	}
 	require.NoError(t, os.Mkdir("data/jetstream", 0o700))
 	require.NoError(t, os.Chown("data", nobody, nobody))

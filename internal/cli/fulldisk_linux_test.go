@@ -58,7 +58,7 @@ func TestFullDisk(t *testing.T) {
 			require.NoError(t, chaos.AwaitCaughtUp(ctx, dir, time.Hour), "the broker has started")
 
 			filler := filepath.Join(dir, c.small, "filler")
-			fill(t, filler)
+			fillDisk(t, filler)
 			accepted, refused := 1, 0
 			for try := 0; try < 2000 && refused < 5; try++ {
 				resp, body := post(t, base)
@@ -103,11 +103,11 @@ func TestFullDisk(t *testing.T) {
 // TestStoppedOnFullDisk: the database cannot even be read, and the error says why.
 func TestStoppedOnFullDisk(t *testing.T) {
 	testkit.NeedsRoot(t)
-	atWork(t, nil)
+	enterWorkingDir(t, nil)
 	mountSmall(t, "data", "size=4m")
-	settle(t, "data")
-	fill(t, "data/filler")
-	require.Contains(t, call(t, t.Context(), "status --dir data").errs, "free space outside the data directory")
+	createSettledDir(t, "data")
+	fillDisk(t, "data/filler")
+	require.Contains(t, call(t, t.Context(), "status --dir data").stderr, "free space outside the data directory")
 	require.Contains(t, call(t, t.Context(), "doctor --dir data").stdout, health.SymptomDiskFull+"\n")
 }
 
@@ -116,8 +116,8 @@ func mountSmall(t *testing.T, dir, size string) {
 	testkit.MountTmpfs(t, dir, "mode=0700,"+size)
 }
 
-// fill takes all the space there is.
-func fill(t *testing.T, name string) {
+// fillDisk uses up the free space.
+func fillDisk(t *testing.T, name string) {
 	f, err := os.Create(name)
 	require.NoError(t, err)
 	defer f.Close()

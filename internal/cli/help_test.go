@@ -84,8 +84,8 @@ func TestConfigInHelpOfRunLoads(t *testing.T) {
 	require.NoError(t, os.WriteFile("outlog.yaml", []byte(config), 0o600))
 
 	result := call(t, t.Context(), "check")
-	require.Zero(t, result.status, result.stdout+result.errs)
+	require.Zero(t, result.status, result.stdout+result.stderr)
 	assert.Regexp(t, `to +crm +.*localhost:3000.*OrderPlaced`, result.stdout)
 	assert.Regexp(t, `to +jobs `, result.stdout)
-	assert.NotContains(t, result.stdout+result.errs, "warning")
+	assert.NotContains(t, result.stdout+result.stderr, "warning")
 }

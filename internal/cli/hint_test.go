@@ -33,10 +33,10 @@ func TestErrorLine(t *testing.T) {
 	} {
 		require.Equal(t, want, errorLine(t.Context(), err))
 	}
-	atWork(t, func(dir string) { settle(t, dir) })
+	enterWorkingDir(t, func(dir string) { createSettledDir(t, dir) })
 	require.NoError(t, os.Mkdir("data/outlog.db-wal", 0o700)) // SQLite cannot open that, even as root
-	refused(t, exitFailed, "status --dir data", "unable to open.*; `ls -la` of the directory")
-	finds(t, "doctor --dir data", health.SymptomReadOnly)
+	requireRefused(t, exitFailed, "status --dir data", "unable to open.*; `ls -la` of the directory")
+	requireFinding(t, "doctor --dir data", health.SymptomReadOnly)
 	require.NotContains(t, call(t, t.Context(), "doctor --dir data").stdout, health.SymptomDatabaseLocked)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

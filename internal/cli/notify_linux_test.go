@@ -19,7 +19,7 @@ import (
 // TestServiceManagerIsNotified: when run and serve are ready and when they stop, and for a
 // reload when it begins and ends.
 func TestServiceManagerIsNotified(t *testing.T) {
-	atWork(t, nil)
+	enterWorkingDir(t, nil)
 	require.NoError(t, os.WriteFile("outlog.yaml", []byte("dir: events\n"), 0o600))
 	// A socket's path is limited to 107 bytes, which the temporary directory alone may exceed.
 	socket := fmt.Sprintf("/proc/%d/cwd/notify", os.Getpid())

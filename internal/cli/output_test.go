@@ -11,7 +11,7 @@ import (
 // TestUntrustedTextIsEscaped: text that another program stored is escaped for the terminal, and quoted
 // in suggested commands.
 func TestUntrustedTextIsEscaped(t *testing.T) {
-	atWork(t, func(dir string) { settle(t, dir) })
+	enterWorkingDir(t, func(dir string) { createSettledDir(t, dir) })
 	db, err := store.Open(t.Context(), store.Options{Path: "data/outlog.db", NoMigrate: true})
 	require.NoError(t, err)
 	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
@@ -31,7 +31,7 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 	require.NoError(t, db.Close())
 	for _, line := range []string{"events --payload", "explain 4", "explain \x1b", "dead list", "dead list --group", "consumers list", "status", "doctor", "prune --through 4 --dry-run"} {
 		c := call(t, t.Context(), line+" --dir data")
-		said := c.stdout + c.errs
+		said := c.stdout + c.stderr
 		require.NotContains(t, said, "\x1b", line)
 		require.NotRegexp(t, "`outlog [^`']*\\$\\(", said, line)
 	}

@@ -45,7 +45,7 @@ func TestWhichSettingsACommandFinds(t *testing.T) {
 		{name: "the file here before the installed one", files: "here=outlog.yaml:log installed=etc/outlog.yaml:log", started: "--file etc/outlog.yaml", check: "here", config: "here", start: "here"},
 	}) {
 		t.Run(c.name, func(t *testing.T) {
-			atWork(t, nil)
+			enterWorkingDir(t, nil)
 			installed := locate.InstalledFile
 			t.Cleanup(func() { locate.InstalledFile = installed })
 			locate.InstalledFile = platform.Absolute("etc/outlog.yaml")
@@ -58,7 +58,7 @@ func TestWhichSettingsACommandFinds(t *testing.T) {
 			}
 			if c.started != "" {
 				started := call(t, t.Context(), "run --once "+c.started)
-				require.Zero(t, started.status, started.errs)
+				require.Zero(t, started.status, started.stderr)
 			}
 			if c.then != nil {
 				c.then(t)

@@ -61,11 +61,11 @@ func ownProgram(t *testing.T, o node.Options, serve bool, consumers ...string) (
 // TestProgramOfYourOwn: the commands work on a database file that a library user's
 // program has, beside it and without it.
 func TestProgramOfYourOwn(t *testing.T) {
-	atWork(t, nil)
+	enterWorkingDir(t, nil)
 	ok := func(line, want string) {
 		t.Helper()
 		c := call(t, t.Context(), line)
-		require.Zero(t, c.status, "%s: %s%s", line, c.stdout, c.errs)
+		require.Zero(t, c.status, "%s: %s%s", line, c.stdout, c.stderr)
 		require.Regexp(t, want, c.stdout, line)
 	}
 	stop := ownProgram(t, node.Options{DB: "app.db"}, true, "mailer")
@@ -90,7 +90,7 @@ func TestProgramOfYourOwn(t *testing.T) {
 // has, by whatever name an operator gives the file.
 func TestFileNamedAnotherWay(t *testing.T) {
 	for real, o := range map[string]node.Options{"data/outlog.db": {Dir: "data"}, "disk/app.db": {DB: "app.db"}} {
-		atWork(t, nil)
+		enterWorkingDir(t, nil)
 		if o.DB != "" {
 			require.NoError(t, os.Mkdir("disk", 0o700))
 			if err := os.Symlink(real, o.DB); err != nil {
@@ -100,7 +100,7 @@ func TestFileNamedAnotherWay(t *testing.T) {
 		ownProgram(t, o, false)()
 		for _, name := range []string{real, o.Dir + o.DB} {
 			c := call(t, t.Context(), "verify --stream --dir "+name)
-			require.Zero(t, c.status, "%s: %s%s", name, c.stdout, c.errs)
+			require.Zero(t, c.status, "%s: %s%s", name, c.stdout, c.stderr)
 		}
 	}
 }
@@ -109,13 +109,13 @@ func TestFileNamedAnotherWay(t *testing.T) {
 // program of its own.
 func TestServeLeavesOtherLogsAlone(t *testing.T) {
 	for want, consumers := range map[string][]string{"the program with the consumers mailer": {"mailer"}, "a program without consumers": nil} {
-		atWork(t, nil)
+		enterWorkingDir(t, nil)
 		ownProgram(t, node.Options{Dir: "data"}, false, consumers...)()
-		before := tree(t)
+		before := workingDirContents(t)
 		c := call(t, t.Context(), "serve --dir data --http 127.0.0.1:0")
 		require.Equal(t, exitFailed, c.status)
-		require.Contains(t, c.errs, "belongs to "+want+", not to the order service")
-		require.Equal(t, before[filepath.Join("data", "outlog.db")], tree(t)[filepath.Join("data", "outlog.db")])
+		require.Contains(t, c.stderr, "belongs to "+want+", not to the order service")
+		require.Equal(t, before[filepath.Join("data", "outlog.db")], workingDirContents(t)[filepath.Join("data", "outlog.db")])
 	}
 }
 

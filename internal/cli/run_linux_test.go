@@ -26,7 +26,7 @@ import (
 // TestInstalledServiceIsFound: on a server with the package, commands mean its service,
 // unless there is a log here. serve begins a log of its own.
 func TestInstalledServiceIsFound(t *testing.T) {
-	atWork(t, nil)
+	enterWorkingDir(t, nil)
 	at := t.TempDir()
 	installed := locate.InstalledFile
 	t.Cleanup(func() { locate.InstalledFile = installed })
@@ -40,7 +40,7 @@ func TestInstalledServiceIsFound(t *testing.T) {
 	require.Contains(t, call(t, t.Context(), "status").stdout, filepath.Join(at, "events"))
 	require.Contains(t, call(t, t.Context(), "check").stdout, locate.InstalledFile)
 	require.Contains(t, call(t, t.Context(), "serve --help").stdout, locate.FallbackDir)
-	closed(t, at, func() {
+	withForbiddenWorkingDir(t, at, func() {
 		require.Equal(t, filepath.Join(at, "events"), locate.DefaultDir())
 		config, err := (&runFlags{}).loadForCheck()
 		require.NoError(t, err)
@@ -50,8 +50,8 @@ func TestInstalledServiceIsFound(t *testing.T) {
 	require.Equal(t, "mine", locate.DefaultDir(), "the configuration here comes first")
 }
 
-// closed calls fn as a user who may read the folder open, and may not enter the working directory.
-func closed(t *testing.T, open string, fn func()) {
+// withForbiddenWorkingDir calls fn as a user who may read the folder open, and may not enter the working directory.
+func withForbiddenWorkingDir(t *testing.T, open string, fn func()) {
 	here, err := os.Getwd()
 	require.NoError(t, err)
 	require.NoError(t, os.Chmod(here, 0))
@@ -73,7 +73,7 @@ func closed(t *testing.T, open string, fn func()) {
 // the other commands find by themselves; a signal to stop ends it with 0, and a wrong
 // configuration that it is told to read changes nothing.
 func TestRunSaysWhenItIsReady(t *testing.T) {
-	atWork(t, nil)
+	enterWorkingDir(t, nil)
 	require.NoError(t, os.WriteFile("outlog.yaml", []byte("dir: events\ndeliver: { reports: { pull: true } }\n"), 0o600))
 	for _, line := range []string{"run --http 127.0.0.1:0", "run --http 127.0.0.1:0 --dir other"} {
 		ctx, stop := context.WithCancel(testkit.Limited(t))

@@ -50,7 +50,7 @@ func runScripts(t *testing.T, dir string, setup func(*testscript.Env) error) {
 		RequireExplicitExec: true,
 		RequireUniqueNames:  true,
 		Setup: func(env *testscript.Env) error {
-			env.Values[runningKey] = running{}
+			env.Values[runningKey] = serversByDir{}
 			env.Values[variablesKey] = variables
 			env.Setenv("TZ", "Asia/Kolkata") // A local time in the output of a process then fails on any machine.
 			env.Values[testKey] = env.T()
@@ -153,7 +153,7 @@ func ownEnvironment() []string {
 
 // scriptCall runs a command that must succeed, or after ! fail.
 func scriptCall(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, false, len(args) > 0, "call COMMAND [ARG...]")
+	requireArguments(ts, false, len(args) > 0, "call COMMAND [ARG...]")
 	o := invoke(ts, args)
 	o.show(ts)
 	if failed := o.status != 0; failed != neg {
@@ -163,7 +163,7 @@ func scriptCall(ts *testscript.TestScript, neg bool, args []string) {
 
 // scriptExits runs a command that must end with this status.
 func scriptExits(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, neg, len(args) > 1, "exits STATUS COMMAND [ARG...]")
+	requireArguments(ts, neg, len(args) > 1, "exits STATUS COMMAND [ARG...]")
 	o := invoke(ts, args[1:])
 	o.show(ts)
 	if strconv.Itoa(o.status) != args[0] {
@@ -173,7 +173,7 @@ func scriptExits(ts *testscript.TestScript, neg bool, args []string) {
 
 // scriptUntil repeats a command until its output matches. The command must succeed each time.
 func scriptUntil(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, neg, len(args) > 1, "until REGEXP COMMAND [ARG...]")
+	requireArguments(ts, neg, len(args) > 1, "until REGEXP COMMAND [ARG...]")
 	want, err := regexp.Compile("(?m)" + args[0])
 	ts.Check(err)
 	began := time.Now()

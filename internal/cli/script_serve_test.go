@@ -76,17 +76,19 @@ func (s *server) end(signal os.Signal) string {
 	return fmt.Sprintf("%v %s\n%s", s.cmd.ProcessState, rest, s.stderr.String())
 }
 
-// running are the servers of a script, by directory.
-type running map[string]*server
+// serversByDir are the servers of a script, by directory.
+type serversByDir map[string]*server
 
 const runningKey = "running"
 
-func runningServers(ts *testscript.TestScript) running { return ts.Value(runningKey).(running) }
+func runningServers(ts *testscript.TestScript) serversByDir {
+	return ts.Value(runningKey).(serversByDir)
+}
 
 // scriptServe starts a server, which is killed when the script ends. Its address
 // is in $URL.
 func scriptServe(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, neg, len(args) > 0, "serve DIR [ARG...]")
+	requireArguments(ts, neg, len(args) > 0, "serve DIR [ARG...]")
 	env := ownEnvironment()
 	for _, e := range []string{"OUTLOG_TOKEN"} {
 		env = append(env, e+"="+ts.Getenv(e))
@@ -102,7 +104,7 @@ func scriptServe(ts *testscript.TestScript, neg bool, args []string) {
 // scriptEnd ends the directory's server with SIGTERM. It must exit with status 0 and have
 // written nothing more to stdout. Its log can be matched with stderr.
 func scriptEnd(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, neg, len(args) == 1, "end DIR")
+	requireArguments(ts, neg, len(args) == 1, "end DIR")
 	text := runningServers(ts)[args[0]].end(syscall.SIGTERM)
 	how, log, _ := strings.Cut(text, "\n")
 	if how != "exit status 0 " {
@@ -113,14 +115,14 @@ func scriptEnd(ts *testscript.TestScript, neg bool, args []string) {
 
 // scriptCrash ends the directory's server with SIGKILL.
 func scriptCrash(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, neg, len(args) == 1, "crash DIR")
+	requireArguments(ts, neg, len(args) == 1, "crash DIR")
 	runningServers(ts)[args[0]].end(os.Kill)
 }
 
 // scriptHTTP sends a request to $URL, checks the status of the answer and prints
 // its body.
 func scriptHTTP(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, neg, len(args) == 3 || len(args) == 4, "http STATUS METHOD PATH [JSON]")
+	requireArguments(ts, neg, len(args) == 3 || len(args) == 4, "http STATUS METHOD PATH [JSON]")
 	req, err := http.NewRequest(args[1], ts.Getenv("URL")+args[2], strings.NewReader(strings.Join(args[3:], "")))
 	ts.Check(err)
 	req.Header.Set("Content-Type", "application/json")

@@ -57,8 +57,8 @@ var scriptCommands = map[string]func(*testscript.TestScript, bool, []string){
 	"until":  scriptUntil,
 }
 
-// arguments fails the script when a command is used wrongly.
-func arguments(ts *testscript.TestScript, neg, ok bool, usage string) {
+// requireArguments fails the script when a command is used wrongly.
+func requireArguments(ts *testscript.TestScript, neg, ok bool, usage string) {
 	if neg || !ok {
 		ts.Fatalf("usage: %s", usage)
 	}
@@ -66,14 +66,14 @@ func arguments(ts *testscript.TestScript, neg, ok bool, usage string) {
 
 // scriptNeeds skips the script unless all the programs are installed.
 func scriptNeeds(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, neg, len(args) > 0, "needs PROGRAM...")
+	requireArguments(ts, neg, len(args) > 0, "needs PROGRAM...")
 	testkit.NeedsPrograms(ts.Value(testKey).(testing.TB), args...)
 }
 
 // scriptAppend puts an event into the log of a directory, which it makes if it
 // is not there.
 func scriptAppend(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, neg, len(args) == 4, "append DIR TYPE/ID EVENT-TYPE PAYLOAD")
+	requireArguments(ts, neg, len(args) == 4, "append DIR TYPE/ID EVENT-TYPE PAYLOAD")
 	dir := ts.MkAbs(args[0])
 	ts.Check(os.MkdirAll(dir, 0o700))
 	ctx := context.Background()
@@ -93,7 +93,7 @@ func scriptAppend(ts *testscript.TestScript, neg bool, args []string) {
 
 // scriptID puts the id of the event at a position into $ID.
 func scriptID(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, neg, len(args) == 2, "id DIR POSITION")
+	requireArguments(ts, neg, len(args) == 2, "id DIR POSITION")
 	db, err := store.OpenReader(context.Background(), filepath.Join(ts.MkAbs(args[0]), "outlog.db"))
 	ts.Check(err)
 	var id string
@@ -104,7 +104,7 @@ func scriptID(ts *testscript.TestScript, neg bool, args []string) {
 
 // scriptHold owns a directory until the script ends.
 func scriptHold(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, neg, len(args) == 1, "hold DIR")
+	requireArguments(ts, neg, len(args) == 1, "hold DIR")
 	l, err := platform.Own(filepath.Join(ts.MkAbs(args[0]), "outlog.db"))
 	ts.Check(err)
 	ts.Check(l.SetAddress("127.0.0.1:4711"))
@@ -113,7 +113,7 @@ func scriptHold(ts *testscript.TestScript, neg bool, args []string) {
 
 // scriptMode checks the permission bits of a file.
 func scriptMode(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, neg, len(args) == 2, "mode OCTAL FILE")
+	requireArguments(ts, neg, len(args) == 2, "mode OCTAL FILE")
 	st, err := os.Stat(ts.MkAbs(args[1]))
 	ts.Check(err)
 	if got := strconv.FormatUint(uint64(st.Mode()&fs.ModePerm), 8); got != args[0] {
@@ -124,7 +124,7 @@ func scriptMode(ts *testscript.TestScript, neg bool, args []string) {
 // scriptMurder kills the owner of a directory that is being tortured, after the
 // first fault.
 func scriptMurder(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, neg, len(args) == 1, "murder DIR")
+	requireArguments(ts, neg, len(args) == 1, "murder DIR")
 	dir := ts.MkAbs(args[0])
 	for began := time.Now(); time.Since(began) < testkit.Limit; time.Sleep(time.Millisecond) {
 		log, _ := os.ReadFile(filepath.Join(dir, "torture.log"))
@@ -142,7 +142,7 @@ func scriptMurder(ts *testscript.TestScript, neg bool, args []string) {
 
 // scriptSQL changes a database directly, bypassing the service.
 func scriptSQL(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, neg, len(args) == 2, "sql DIR|FILE.db STATEMENTS")
+	requireArguments(ts, neg, len(args) == 2, "sql DIR|FILE.db STATEMENTS")
 	path := ts.MkAbs(args[0])
 	if filepath.Ext(path) != ".db" {
 		path = filepath.Join(path, "outlog.db")

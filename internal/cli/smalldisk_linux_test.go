@@ -28,7 +28,7 @@ import (
 // which is less than the write-ahead log takes between two regular checkpoints.
 func mountSmallData(t *testing.T) {
 	testkit.NeedsRoot(t)
-	atWork(t, nil)
+	enterWorkingDir(t, nil)
 	mountSmall(t, "data", "size=48m")
 }
 
@@ -128,16 +128,16 @@ func TestPruningNeedsOnlyTheReserve(t *testing.T) {
 
 	for name, fillAndPrune := range map[string]func(*testing.T){
 		"command": func(t *testing.T) {
-			fill(t, "data/filler")
+			fillDisk(t, "data/filler")
 			c := call(t, t.Context(), "prune --max-bytes 2MiB --dir data")
-			require.Zero(t, c.status, c.errs)
+			require.Zero(t, c.status, c.stderr)
 		},
 		"full before the start": func(t *testing.T) {
-			fill(t, "data/filler")
+			fillDisk(t, "data/filler")
 			runRetention(t, func() {})
 		},
 		"full after the start": func(t *testing.T) {
-			runRetention(t, func() { fill(t, "data/filler") })
+			runRetention(t, func() { fillDisk(t, "data/filler") })
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -161,7 +161,7 @@ func TestUpgradeChecksSpaceForItsCopy(t *testing.T) {
 	require.Regexp(t, refusal, err.Error())
 	c := call(t, t.Context(), "check --file shop.yaml --dir=data")
 	require.NotZero(t, c.status)
-	require.Regexp(t, refusal, c.errs)
+	require.Regexp(t, refusal, c.stderr)
 
 	require.Zero(t, call(t, t.Context(), "prune --max-bytes 2MiB --dir data").status)
 	n, err := openAsRun(t, newer)
@@ -190,11 +190,11 @@ func TestStatusOfAStoppedLogReportsAFullDisk(t *testing.T) {
 	reader, err := store.OpenReader(t.Context(), "data/outlog.db") // It keeps the -shm file, as a kill does.
 	require.NoError(t, err)
 	defer reader.Close()
-	fill(t, "data/filler")
+	fillDisk(t, "data/filler")
 
 	c := call(t, t.Context(), "status --dir data")
 
-	require.Contains(t, c.stdout, "are free, so the next writes will fail", c.errs)
+	require.Contains(t, c.stdout, "are free, so the next writes will fail", c.stderr)
 }
 
 func TestRefusedBackupLeavesNoDirectory(t *testing.T) {
@@ -203,6 +203,6 @@ func TestRefusedBackupLeavesNoDirectory(t *testing.T) {
 
 	c := call(t, t.Context(), "backup data/copy --dir data")
 
-	require.Contains(t, c.errs, "the backup needs")
+	require.Contains(t, c.stderr, "the backup needs")
 	require.NoDirExists(t, "data/copy")
 }

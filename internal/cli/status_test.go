@@ -12,13 +12,13 @@ import (
 	"outlog/store"
 )
 
-// documents cancels a context after a given number of writes.
-type documents struct {
+// cancellingWriter cancels a context after a given number of writes.
+type cancellingWriter struct {
 	left   int
 	cancel context.CancelFunc
 }
 
-func (d *documents) Write(p []byte) (int, error) {
+func (d *cancellingWriter) Write(p []byte) (int, error) {
 	if d.left--; d.left == 0 {
 		d.cancel()
 	}
@@ -33,7 +33,7 @@ func TestStatusWatch(t *testing.T) {
 	require.NoError(t, db.Close())
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		out := &documents{10, cancel}
+		out := &cancellingWriter{10, cancel}
 		began := time.Now()
 		require.Zero(t, run(ctx, []string{"status", "--dir", dir, "--watch", "--json"}, output{out, out}))
 		require.Zero(t, out.left)

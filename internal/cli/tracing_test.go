@@ -30,7 +30,7 @@ func TestOneTrace(t *testing.T) {
 	n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir(), Migrations: []store.Migrations{orders.Migrations()}, TracerProvider: provider})
 	require.NoError(t, err)
 	defer n.Close()
-	for _, o := range append(orders.Consumers(), packing(n)...) {
+	for _, o := range append(orders.Consumers(), packingConsumers(n)...) {
 		require.NoError(t, n.Handle(o))
 	}
 	handler := shopHandler(n, provider)
@@ -81,8 +81,8 @@ func TestOneTrace(t *testing.T) {
 	}, got)
 }
 
-// packing are a consumer that appends, and one with an effect outside.
-func packing(n *node.Node) []consumer.Options {
+// packingConsumers returns a consumer that appends events, and one with an external effect.
+func packingConsumers(n *node.Node) []consumer.Options {
 	return []consumer.Options{
 		{Name: "packing", Start: consumer.Beginning, Routes: []consumer.Route{
 			consumer.Apply(orders.TypeOrderCreated, func(ctx context.Context, tx *store.Tx, e consumer.Event[[]byte]) error {

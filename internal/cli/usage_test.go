@@ -17,7 +17,7 @@ func wrongUsage(t *testing.T, line string) (usage, message string) {
 	result := call(t, t.Context(), line)
 	require.Equal(t, exitUsage, result.status, line)
 	require.Empty(t, result.stdout, line)
-	usage, message, _ = strings.Cut(result.errs, "\noutlog: ")
+	usage, message, _ = strings.Cut(result.stderr, "\noutlog: ")
 	return usage, strings.TrimSpace(message)
 }
 

@@ -60,17 +60,17 @@ func (p *parent) statusOf(command string) string {
 func TestWaitsAndContinues(t *testing.T) {
 	const ranBefore = "outlog run --once >/dev/null; "
 	for name, c := range testkit.SampleOf(map[string]struct{ cause, reason, cure string }{
-		"header zeroed":       {emit(1) + ranBefore + "dd if=/dev/zero of=app.db.outlog/outlog.db bs=4096 count=1 conv=notrunc", "is damaged.*outlog recover", "outlog recover --yes"},
-		"many unknown rows":   {emit(150), "outlog recover --from now", "outlog recover --from now"},
-		"directory is a file": {emit(1) + "touch app.db.outlog", "not a directory", "rm app.db.outlog"},
-		"table does not fit":  {`commit "CREATE TABLE outbox (x)"`, "AUTOINCREMENT", `commit "DROP TABLE outbox"; ` + emit(1)},
+		"header zeroed":       {emitCommand(1) + ranBefore + "dd if=/dev/zero of=app.db.outlog/outlog.db bs=4096 count=1 conv=notrunc", "is damaged.*outlog recover", "outlog recover --yes"},
+		"many unknown rows":   {emitCommand(150), "outlog recover --from now", "outlog recover --from now"},
+		"directory is a file": {emitCommand(1) + "touch app.db.outlog", "not a directory", "rm app.db.outlog"},
+		"table does not fit":  {`commit "CREATE TABLE outbox (x)"`, "AUTOINCREMENT", `commit "DROP TABLE outbox"; ` + emitCommand(1)},
 	}) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			p := newParent(t, toFile, untilEnd)
 			p.shell(c.cause)
-			url := p.await(serving)[0]
-			p.await(`"level":"ERROR".*outlog waits.*` + c.reason)
+			url := p.awaitOutput(serving)[0]
+			p.awaitOutput(`"level":"ERROR".*outlog waits.*` + c.reason)
 			status, _, _ := get(t, url+"/healthz", "")
 			require.Equal(t, http.StatusOK, status)
 			status, retryAfter, body := get(t, url+"/readyz", "")
@@ -82,9 +82,9 @@ func TestWaitsAndContinues(t *testing.T) {
 			}
 
 			p.shell(c.cure)
-			p.await(isReady)
-			p.shell(emit(2) + "touch end")
-			p.exits(0)
+			p.awaitOutput(isReady)
+			p.shell(emitCommand(2) + "touch end")
+			p.requireExit(0)
 			require.Contains(t, p.out.String(), `"http":"`+strings.TrimPrefix(url, "http://"))
 			require.Equal(t, 1, strings.Count(p.out.String(), "serving"))
 			require.GreaterOrEqual(t, p.delivered(), 2)
@@ -99,15 +99,15 @@ func TestWaitingEndsWithTheChild(t *testing.T) {
 	for exit, want := range map[int]int{0: 1, 42: 42} {
 		p := newParent(t, toFile, untilEnd+fmt.Sprint("; exit ", exit))
 		p.Env = append(os.Environ(), "OUTLOG_TOKEN="+token)
-		p.shell(emit(150))
-		url := p.await(serving)[0]
+		p.shell(emitCommand(150))
+		url := p.awaitOutput(serving)[0]
 		for sent, tells := range map[string]bool{"": false, "of-a-worker": false, token: true} {
 			status, _, body := get(t, url+"/status", sent)
 			require.Equal(t, http.StatusServiceUnavailable, status)
 			require.Equal(t, tells, strings.Contains(body, "app.db"), body)
 		}
 		p.shell("touch end")
-		p.exits(want)
+		p.requireExit(want)
 	}
 }
 
@@ -115,9 +115,9 @@ func TestWaitsForItsPort(t *testing.T) {
 	testkit.OnlyWhole(t)
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	p := newParent(t, toFile, emit(150)+untilEnd, "--http", taken.Addr().String())
-	p.shell(emit(3))
-	own, configured := p.await(serving)[0], "http://"+taken.Addr().String()
+	p := newParent(t, toFile, emitCommand(150)+untilEnd, "--http", taken.Addr().String())
+	p.shell(emitCommand(3))
+	own, configured := p.awaitOutput(serving)[0], "http://"+taken.Addr().String()
 	require.NotEqual(t, configured, own)
 	require.Regexp(t, "outlog is waiting.*in use(?s:.*)status 0", p.statusOf("check"))
 	require.NoError(t, taken.Close())
@@ -127,34 +127,34 @@ func TestWaitsForItsPort(t *testing.T) {
 		require.Contains(t, body, "OrderPlaced")
 	}
 	p.shell("touch end")
-	p.exits(0)
+	p.requireExit(0)
 }
 
 // TestRecoversWhileTheChildRuns: the service runs with its damaged log, and makes way for the command.
 func TestRecoversWhileTheChildRuns(t *testing.T) {
 	testkit.OnlyWhole(t)
 	p := newParent(t, toFile, untilEnd)
-	p.shell(emit(1) + `outlog run --once; outlog pause crm; ` + emit(3) + `outlog run --once || true`)
+	p.shell(emitCommand(1) + `outlog run --once; outlog pause crm; ` + emitCommand(3) + `outlog run --once || true`)
 	p.replaceInFile("app.db.outlog/outlog.db", "OrderPlacedapplication", "OrderPlacezapplication")
-	p.await(serving)
+	p.awaitOutput(serving)
 	require.Contains(t, p.shell("outlog recover --yes"), "the pause of crm")
 	p.awaitDelivered(4)
 	p.shell("touch end")
-	p.exits(0)
+	p.requireExit(0)
 	require.Equal(t, 1, strings.Count(p.out.String(), "serving"))
 }
 
 func TestChildOutlivesItsLog(t *testing.T) {
 	testkit.OnlyWhole(t)
-	p := newParent(t, toFile, "rm -r app.db.outlog; "+emit(2)+untilEnd)
-	p.await(`outlog waits.*has disappeared`)
+	p := newParent(t, toFile, "rm -r app.db.outlog; "+emitCommand(2)+untilEnd)
+	p.awaitOutput(`outlog waits.*has disappeared`)
 	require.Regexp(t, "has disappeared.*\nstatus 2", p.statusOf("status --check"))
 	require.Contains(t, p.statusOf("recover"), "nothing was changed")
 	require.Never(t, func() bool { return platform.Exists(filepath.Join(p.Dir, "app.db.outlog")) }, 4*time.Second, 50*time.Millisecond)
 	p.shell("outlog recover --yes")
 	p.awaitDelivered(2)
 	p.shell("touch end")
-	p.exits(0)
+	p.requireExit(0)
 }
 
 // TestManualRestoresInAContainer runs the commands of backup.md and upgrading.md next to the application.
@@ -168,14 +168,14 @@ func TestManualRestoresInAContainer(t *testing.T) {
 			steps := regexp.MustCompile("(?s)# In a container.*?```sh\n(.*?)```").FindStringSubmatch(string(text))[1]
 
 			p := newParent(t, toFile, untilEnd)
-			p.await(serving)
+			p.awaitOutput(serving)
 			p.shell(`outlog pause crm; outlog backup monday; outlog resume crm
 				cp monday/outlog.db app.db.outlog/outlog.db.before-migration-TIME`)
 			p.shell(strings.ReplaceAll(steps, "/mnt/backup/", ""))
-			p.await(`(?s)has disappeared.*` + isReady)
+			p.awaitOutput(`(?s)has disappeared.*` + isReady)
 			require.Contains(t, p.shell("outlog verify; outlog targets"), "paused")
 			p.shell("touch end")
-			p.exits(0)
+			p.requireExit(0)
 		})
 	}
 }
@@ -184,10 +184,10 @@ func TestSecondStartAfterChown(t *testing.T) {
 	testkit.NeedsRoot(t)
 	var dir string
 	for i := range 2 {
-		p := newParent(t, toFile, "chown -R 4711 app.db.outlog; "+emit(1))
+		p := newParent(t, toFile, "chown -R 4711 app.db.outlog; "+emitCommand(1))
 		p.Dir = cmp.Or(dir, p.Dir)
 		dir = p.Dir
-		p.exits(0)
+		p.requireExit(0)
 		require.Equal(t, i+1, p.delivered())
 	}
 }
@@ -202,17 +202,17 @@ func TestRandomLivesBeforeTheChoice(t *testing.T) {
 		from := []string{"now", "beginning"}[i%2]
 		t.Run(fmt.Sprint(old, " rows, ", lives, " lives, ", from, ", in a shell: ", inShell), func(t *testing.T) {
 			t.Parallel()
-			last := newParent(t, toFile, emit(2)+untilEnd)
-			last.shell(emit(old))
+			last := newParent(t, toFile, emitCommand(2)+untilEnd)
+			last.shell(emitCommand(old))
 			for range lives {
-				p := newParent(t, "", emit(2))
+				p := newParent(t, "", emitCommand(2))
 				p.Dir = last.Dir
-				p.exits(1)
+				p.requireExit(1)
 			}
 			if !inShell {
 				last.Args = slices.Insert(last.Args, 2, "--from", from)
 			}
-			last.await(serving)
+			last.awaitOutput(serving)
 			if inShell {
 				last.shell("outlog recover --from " + from)
 			}
@@ -220,7 +220,7 @@ func TestRandomLivesBeforeTheChoice(t *testing.T) {
 			total := old + 2*(lives+1)
 			last.awaitDelivered(total - first + 1)
 			last.shell("touch end")
-			last.exits(0)
+			last.requireExit(0)
 			var want []int
 			for row := first; row <= total; row++ {
 				want = append(want, row)
@@ -245,7 +245,7 @@ func (p *parent) deliveredRows() (rows []int) {
 func TestOverlappingDeployments(t *testing.T) {
 	testkit.OnlyWhole(t)
 	// A site takes orders until it is stopped, and finishes the one in progress.
-	site := `trap 'stop=1' TERM; ` + emit(1) + `echo "serving $OUTLOG_URL"; until test $stop; do ` + emit(1) + `sleep 0.02; done`
+	site := `trap 'stop=1' TERM; ` + emitCommand(1) + `echo "serving $OUTLOG_URL"; until test $stop; do ` + emitCommand(1) + `sleep 0.02; done`
 	var running *parent
 	for range 3 {
 		next := newParent(t, toFile, site)
@@ -253,7 +253,7 @@ func TestOverlappingDeployments(t *testing.T) {
 			next.Dir = running.Dir
 		}
 		next.inNamespace()
-		health := next.await(serving)[0] + "/healthz"
+		health := next.awaitOutput(serving)[0] + "/healthz"
 		isHealthy := func() {
 			status, _, _ := get(t, health, "")
 			require.Equal(t, http.StatusOK, status)
@@ -269,7 +269,7 @@ func TestOverlappingDeployments(t *testing.T) {
 	}
 	running.stopContainer()
 	require.NotRegexp(t, "WARN|ERROR", running.out.String())
-	running.shell(emit(1) + "outlog run --once")
+	running.shell(emitCommand(1) + "outlog run --once")
 	rows := running.deliveredRows()
 	require.Len(t, rows, slices.Max(rows), "each row arrives once")
 	require.Len(t, slices.Compact(slices.Sorted(slices.Values(rows))), len(rows))
@@ -282,15 +282,15 @@ func TestTargetBeginsWhenAWaitingOutlogFirstHadIt(t *testing.T) {
 	const oldTarget = "deliver:\n  old: { command: [tee, -a, old] }\n"
 	const newTargets = "  crm: { command: [tee, -a, got] }\n  late: { command: [tee, -a, late], from: now }"
 	old := newParent(t, oldTarget, untilEnd)
-	old.await(serving)
+	old.awaitOutput(serving)
 	commit := func(row int) {
-		old.shell(emit(1))
+		old.shell(emitCommand(1))
 		old.awaitInFile("old", fmt.Sprintf(`"source_row":"%d"`, row))
 	}
 
 	waiting := newParent(t, "", `echo "serving $OUTLOG_URL"; exec sleep 600`)
 	waiting.Dir = old.Dir
-	waiting.await(serving)
+	waiting.awaitOutput(serving)
 	commit(1)
 	old.shell("echo '" + newTargets + "' >> outlog.yaml")
 	old.awaitInFile("app.db.outlog/outlog.db.overlap", "late")
@@ -299,9 +299,9 @@ func TestTargetBeginsWhenAWaitingOutlogFirstHadIt(t *testing.T) {
 	old.shell("outlog backup during")
 	require.FileExists(t, filepath.Join(old.Dir, "during", "outlog.db.overlap"))
 	require.NoError(t, waiting.Process.Kill())
-	waiting.exits(-1)
+	waiting.requireExit(-1)
 	old.shell("touch end")
-	old.exits(0)
+	old.requireExit(0)
 
 	old.shell("outlog run --once")
 	require.Equal(t, []int{2}, old.deliveredRows())
@@ -328,17 +328,17 @@ func TestLeasedEventComesAgainAfterOneThatTheOverlapMissed(t *testing.T) {
 	}
 
 	old := newParent(t, "deliver:\n  jobs: { pull: true, types: [Old] }\n", untilEnd)
-	oldURL := old.await(serving)[0]
+	oldURL := old.awaitOutput(serving)[0]
 	old.replaceInFile("outlog.yaml", "Old", "Old, New")
 	next := newParent(t, "", `echo "serving $OUTLOG_URL"; exec sleep 600`)
 	next.Dir = old.Dir
-	nextURL := next.await(serving)[0]
+	nextURL := next.awaitOutput(serving)[0]
 
-	old.shell(strings.Replace(emit(1), "OrderPlaced", "New", 1) + strings.Replace(emit(1), "OrderPlaced", "Old", 1))
+	old.shell(strings.Replace(emitCommand(1), "OrderPlaced", "New", 1) + strings.Replace(emitCommand(1), "OrderPlaced", "Old", 1))
 	heldReceipt := lease(oldURL, "Old")
 	old.shell("touch end")
-	old.exits(0)
-	next.await(isReady)
+	old.requireExit(0)
+	next.awaitOutput(isReady)
 
 	for _, receipt := range []string{heldReceipt, lease(nextURL, "New")} {
 		post(nextURL+"/pull/jobs/ack", fmt.Sprintf(`{"receipts": [%q]}`, receipt))
@@ -356,5 +356,5 @@ func (p *parent) stopContainer() {
 	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
 	require.NoError(p.t, err)
 	require.NoError(p.t, syscall.Kill(pid, syscall.SIGTERM))
-	p.exits(0)
+	p.requireExit(0)
 }

@@ -22,61 +22,61 @@ import (
 	"outlog/internal/engine/dispatch"
 )
 
-// warehouse is a receiver of batches that keeps a ledger of what it has accepted.
-type warehouse struct {
+// batchReceiver is a receiver of batches that keeps a ledger of what it has accepted.
+type batchReceiver struct {
 	mu       sync.Mutex
-	status   func(batch []ware) int
+	status   func(batch []batchEvent) int
 	accepted map[string][]int // numbers, by aggregate
 	sizes    []int            // of all requests, in events
 	largest  int              // request, in bytes
 	url      string
 }
 
-type ware struct {
-	Aggregate string `json:"aggregate_id"`
-	Payload   load   `json:"payload"`
+type batchEvent struct {
+	Aggregate string       `json:"aggregate_id"`
+	Payload   batchPayload `json:"payload"`
 }
 
-type load struct {
+type batchPayload struct {
 	N    int    `json:"n"`
 	Kind string `json:"kind"`
 	Text string `json:"text"`
 }
 
-func newWarehouse(t *testing.T, status func([]ware) int) *warehouse {
-	w := &warehouse{status: status, accepted: map[string][]int{}}
+func newBatchReceiver(t *testing.T, status func([]batchEvent) int) *batchReceiver {
+	receiver := &batchReceiver{status: status, accepted: map[string][]int{}}
 	server := httptest.NewServer(http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		var batch []ware
+		var batch []batchEvent
 		assert.NoError(t, json.Unmarshal(body, &batch))
 		assert.Regexp(t, `^batch_[0-9a-f]{32}$`, r.Header.Get("Webhook-Id"))
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		w.sizes, w.largest = append(w.sizes, len(batch)), max(w.largest, len(body))
-		code := w.status(batch)
+		receiver.mu.Lock()
+		defer receiver.mu.Unlock()
+		receiver.sizes, receiver.largest = append(receiver.sizes, len(batch)), max(receiver.largest, len(body))
+		code := receiver.status(batch)
 		for _, e := range batch {
 			if code == http.StatusOK {
-				w.accepted[e.Aggregate] = append(w.accepted[e.Aggregate], e.Payload.N)
+				receiver.accepted[e.Aggregate] = append(receiver.accepted[e.Aggregate], e.Payload.N)
 			}
 		}
 		out.WriteHeader(code)
 	}))
 	t.Cleanup(server.Close)
-	w.url = server.URL
-	return w
+	receiver.url = server.URL
+	return receiver
 }
 
-// backlog starts a target for w, and calls emit while it is paused.
-func (w *warehouse) backlog(t *testing.T, spec Spec, emit func(*running)) *running {
-	spec.Name, spec.To = "wms", &webhook.Webhook{URL: w.url}
-	r := start(t, spec)
-	r.await("1", `SELECT count(*) FROM outlog_consumers`)
-	_, err := admin.Pause(t.Context(), r.node.Store(), "wms", "")
+// startWithBacklog starts a target for the receiver, and calls emit while it is paused.
+func (receiver *batchReceiver) startWithBacklog(t *testing.T, spec Spec, emit func(*setFixture)) *setFixture {
+	spec.Name, spec.To = "wms", &webhook.Webhook{URL: receiver.url}
+	f := start(t, spec)
+	f.awaitQuery("1", `SELECT count(*) FROM outlog_consumers`)
+	_, err := admin.Pause(t.Context(), f.node.Store(), "wms", "")
 	require.NoError(t, err)
-	emit(r)
-	_, err = admin.Resume(t.Context(), r.node.Store(), "wms", "")
+	emit(f)
+	_, err = admin.Resume(t.Context(), f.node.Store(), "wms", "")
 	require.NoError(t, err)
-	return r
+	return f
 }
 
 // TestBatchesAreFilled: the backlog of one aggregate and that of many need few requests, which keep
@@ -87,19 +87,19 @@ func TestBatchesAreFilled(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := newWarehouse(t, func([]ware) int { return http.StatusOK })
-			r := w.backlog(t, Spec{Schedule: dispatch.Schedule{Batch: 50, Concurrency: 1}}, func(r *running) {
+			receiver := newBatchReceiver(t, func([]batchEvent) int { return http.StatusOK })
+			f := receiver.startWithBacklog(t, Spec{Schedule: dispatch.Schedule{Batch: 50, Concurrency: 1}}, func(f *setFixture) {
 				for n := range tc.events {
-					r.emit(fmt.Sprint(n%tc.aggregates), load{N: n, Text: strings.Repeat("x", tc.bytes)})
+					f.emit(fmt.Sprint(n%tc.aggregates), batchPayload{N: n, Text: strings.Repeat("x", tc.bytes)})
 				}
 			})
-			r.finished()
-			r.await(fmt.Sprint(tc.events), `SELECT count(*) FROM outlog_responses WHERE status = 200`)
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			require.LessOrEqual(t, len(w.sizes), tc.requests)
-			require.LessOrEqual(t, slices.Max(w.sizes), 50)
-			require.Less(t, w.largest, maxBatchBytes+100)
+			f.awaitDelivered()
+			f.awaitQuery(fmt.Sprint(tc.events), `SELECT count(*) FROM outlog_responses WHERE status = 200`)
+			receiver.mu.Lock()
+			defer receiver.mu.Unlock()
+			require.LessOrEqual(t, len(receiver.sizes), tc.requests)
+			require.LessOrEqual(t, slices.Max(receiver.sizes), 50)
+			require.Less(t, receiver.largest, maxBatchBytes+100)
 		})
 	}
 }
@@ -113,11 +113,11 @@ func TestRandomBatches(t *testing.T) {
 		t.Run(fmt.Sprint(refusal), func(t *testing.T) {
 			t.Parallel()
 			random, skip, requests := rand.New(rand.NewPCG(seed, uint64(refusal))), refusal < 420, 0
-			w := newWarehouse(t, func(batch []ware) int {
+			receiver := newBatchReceiver(t, func(batch []batchEvent) int {
 				if requests++; requests == 3 {
 					return http.StatusBadGateway
 				}
-				if slices.ContainsFunc(batch, func(e ware) bool { return e.Payload.Kind == "bad" }) {
+				if slices.ContainsFunc(batch, func(e batchEvent) bool { return e.Payload.Kind == "bad" }) {
 					return refusal
 				}
 				return http.StatusOK
@@ -125,7 +125,7 @@ func TestRandomBatches(t *testing.T) {
 			want, blocked, dead, waiting := map[string][]int{}, map[string]bool{}, 0, 0
 			spec := Spec{When: `.payload.kind != "unwanted"`,
 				Schedule: dispatch.Schedule{Batch: 16, Concurrency: 2, MaxAttempts: 2, BackoffMax: time.Millisecond, SkipDead: skip}}
-			r := w.backlog(t, spec, func(r *running) {
+			f := receiver.startWithBacklog(t, spec, func(f *setFixture) {
 				for n := range 120 {
 					order, kind := fmt.Sprint(random.IntN(6)), ""
 					switch dice := random.IntN(25); {
@@ -139,17 +139,17 @@ func TestRandomBatches(t *testing.T) {
 					default:
 						want[order] = append(want[order], n)
 					}
-					r.emit(order, load{N: n, Kind: kind})
+					f.emit(order, batchPayload{N: n, Kind: kind})
 				}
 			})
-			r.await(fmt.Sprint(dead, waiting, 120-dead-waiting), `SELECT count(*) FILTER (WHERE state = 'dead') || ' ' || count(*) FILTER (WHERE state = 'blocked')
+			f.awaitQuery(fmt.Sprint(dead, waiting, 120-dead-waiting), `SELECT count(*) FILTER (WHERE state = 'dead') || ' ' || count(*) FILTER (WHERE state = 'blocked')
 				|| ' ' || (SELECT count(*) FROM outlog_inbox) FROM outlog_parked`)
-			r.await("0", `SELECT count(*) FROM outlog_attempts JOIN outbox USING (position)
+			f.awaitQuery("0", `SELECT count(*) FROM outlog_attempts JOIN outbox USING (position)
 				WHERE outcome = 'failed' AND status <> 502 AND CAST(outbox.payload AS TEXT) NOT LIKE '%"bad"%'`)
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			require.Equal(t, want, w.accepted)
-			require.Greater(t, slices.Max(w.sizes), 1)
+			receiver.mu.Lock()
+			defer receiver.mu.Unlock()
+			require.Equal(t, want, receiver.accepted)
+			require.Greater(t, slices.Max(receiver.sizes), 1)
 		})
 	}
 }
@@ -168,12 +168,12 @@ func TestTestEventIsABatch(t *testing.T) {
 }
 
 func TestFailureThatHalvingHidesIsLogged(t *testing.T) {
-	w := newWarehouse(t, func([]ware) int { return http.StatusOK })
-	r := w.backlog(t, Spec{BatchBody: ".[] | [.]", Schedule: dispatch.Schedule{Batch: 8}}, func(r *running) {
+	receiver := newBatchReceiver(t, func([]batchEvent) int { return http.StatusOK })
+	f := receiver.startWithBacklog(t, Spec{BatchBody: ".[] | [.]", Schedule: dispatch.Schedule{Batch: 8}}, func(f *setFixture) {
 		for n := range 8 {
-			r.emit("a", load{N: n})
+			f.emit("a", batchPayload{N: n})
 		}
 	})
-	r.finished()
-	require.Equal(t, 1, r.logged.With("batch_body failed for a batch"))
+	f.awaitDelivered()
+	require.Equal(t, 1, f.logged.With("batch_body failed for a batch"))
 }

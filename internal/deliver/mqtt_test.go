@@ -145,23 +145,23 @@ func TestMQTTBrokerIsKilled(t *testing.T) {
 	m := newMosquitto(t, "")
 	spec := Spec{Name: "cloud", To: m.target("shop/{aggregate_id}"), Timeout: time.Hour,
 		Schedule: dispatch.Schedule{MaxAttempts: 1}}
-	r := start(t, spec)
-	r.emit("0", -1)
-	r.finished()
+	f := start(t, spec)
+	f.emit("0", -1)
+	f.awaitDelivered()
 	if exec.Command("kill", "-STOP", strconv.Itoa(m.process.Process.Pid)).Run() != nil {
 		t.Skip("the test needs the program kill, to freeze the broker")
 	}
 	for i := range 12 {
-		r.emit(strconv.Itoa(i%3), i)
+		f.emit(strconv.Itoa(i%3), i)
 	}
-	require.Eventually(t, func() bool { return r.node.Status().Consumers[0].Running == 3 }, testkit.Limit, time.Millisecond)
+	require.Eventually(t, func() bool { return f.node.Status().Consumers[0].Running == 3 }, testkit.Limit, time.Millisecond)
 	m.kill()
-	r.await("1", `SELECT count(*) > 0 FROM outlog_parked WHERE cause = 'outage'`)
-	r.apply()
-	r.await("0", `SELECT running FROM outlog_consumers`) // so that the subscriber is there first
+	f.awaitQuery("1", `SELECT count(*) > 0 FROM outlog_parked WHERE cause = 'outage'`)
+	f.apply()
+	f.awaitQuery("0", `SELECT running FROM outlog_consumers`) // so that the subscriber is there first
 	m.start()
 	got, seen := m.subscribe(), map[string][]int{}
-	r.apply(spec)
+	f.apply(spec)
 	for range 12 {
 		var e struct{ Payload int }
 		message := testkit.Receive(t, got)
@@ -169,13 +169,13 @@ func TestMQTTBrokerIsKilled(t *testing.T) {
 		seen[message.Topic] = append(seen[message.Topic], e.Payload)
 	}
 	require.Equal(t, map[string][]int{"shop/0": {0, 3, 6, 9}, "shop/1": {1, 4, 7, 10}, "shop/2": {2, 5, 8, 11}}, seen)
-	r.finished()
+	f.awaitDelivered()
 
 	m.kill()
-	r.emit("0", 12)
-	r.await("outage", `SELECT cause FROM outlog_parked`)
+	f.emit("0", 12)
+	f.awaitQuery("outage", `SELECT cause FROM outlog_parked`)
 	m.start()
-	r.finished() // the same sender has reconnected
+	f.awaitDelivered() // the same sender has reconnected
 }
 
 // TestMQTTOverWebSocket, directly and through a proxy. A retained message reaches a later subscriber.

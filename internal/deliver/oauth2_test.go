@@ -79,17 +79,17 @@ func TestReloadAndResumeDropTheToken(t *testing.T) {
 	}))
 	defer srv.Close()
 	spec := Spec{Name: "erp", To: &webhook.Webhook{URL: srv.URL, OAuth2: webhook.OAuth2{TokenURL: srv.URL + "/token", ClientID: "shop", ClientSecret: "s"}}}
-	r := start(t, spec)
+	f := start(t, spec)
 	next := func() string {
-		r.emit("1", 1)
-		defer r.finished()
+		f.emit("1", 1)
+		defer f.awaitDelivered()
 		return testkit.Receive(t, used)
 	}
 	require.Equal(t, []string{"Bearer 1", "Bearer 1"}, []string{next(), next()})
-	r.apply(spec)
+	f.apply(spec)
 	require.Equal(t, []string{"Bearer 2", "Bearer 2"}, []string{next(), next()})
-	_, _, err := admin.ResumeAndRetry(t.Context(), r.node.Store(), "erp", "")
+	_, _, err := admin.ResumeAndRetry(t.Context(), f.node.Store(), "erp", "")
 	require.NoError(t, err)
-	require.Eventually(t, r.runner("erp").credentialsStale.Load, testkit.Limit, time.Millisecond)
+	require.Eventually(t, f.runner("erp").credentialsStale.Load, testkit.Limit, time.Millisecond)
 	require.Equal(t, []string{"Bearer 3", "Bearer 3"}, []string{next(), next()})
 }

@@ -22,8 +22,8 @@ import (
 	"outlog/internal/engine/dispatch"
 )
 
-// recording returns the URL of a server, and the requests that it gets with their bodies in Pattern.
-func recording(t *testing.T) (string, <-chan *http.Request) {
+// startRecordingServer returns the URL of a server, and the requests that it gets with their bodies in Pattern.
+func startRecordingServer(t *testing.T) (string, <-chan *http.Request) {
 	got := make(chan *http.Request, 1)
 	srv := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
@@ -49,7 +49,7 @@ func unescaped(t *testing.T, text string) string {
 func TestPlaceholdersKeepTheirPlace(t *testing.T) {
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	pieces := []string{"", ".", "..", "/", `\`, "?", "#", "&", "=", "%", "%2F", "%2e", "+", " ", "\r\n", "X-Added: 1", "\x00", "\t", ";", ",", `"`, "$SYS", "@", ":", "{type}", "é", "\u2028", "😀", "a"}
-	origin, got := recording(t)
+	origin, got := startRecordingServer(t)
 	for _, name := range []string{"type", "aggregate_type", "aggregate_id", "event_id", "payload.a.b"} {
 		p := "{" + name + "}"
 		c := open(t, Spec{Body: ".payload.a", To: &webhook.Webhook{URL: origin + "/v1/{x y}/" + p + "/end?first=1&q=" + p + "&last={2}", Headers: map[string]string{"X-Value": p, "X-Json": `{"a":1}`}}})
@@ -100,7 +100,7 @@ func TestPlaceholdersKeepTheirPlace(t *testing.T) {
 }
 
 func TestSlashesInAPath(t *testing.T) {
-	origin, got := recording(t)
+	origin, got := startRecordingServer(t)
 	for _, setting := range []string{"", webhook.EncodeSlashes, webhook.RefuseSlashes} {
 		hook := &webhook.Webhook{URL: origin + "/users/{aggregate_id}?next={type}", Slashes: setting}
 		require.Equal(t, setting == "", len(hook.Warnings(nil)) > 0)
@@ -154,7 +154,7 @@ func TestHiddenPartsOfAURL(t *testing.T) {
 }
 
 func TestValuesOfPlaceholders(t *testing.T) {
-	origin, got := recording(t)
+	origin, got := startRecordingServer(t)
 	c := open(t, Spec{When: `.payload != {skip: true}`, To: &webhook.Webhook{URL: origin + "/{payload.v}?also={payload.list.1}"}})
 	for v, want := range map[string]string{`12345678901234567891`: "/12345678901234567891?also=", `1.50`: "/1.50?also=", `false`: "/false?also="} {
 		require.NoError(t, c.sendUnlogged(t.Context(), withPayload(`{"v":`+v+`,"list":[1,""]}`)).Err())
@@ -194,7 +194,7 @@ func TestRequestSettingsAreChecked(t *testing.T) {
 }
 
 func TestMostSpecificMethodWins(t *testing.T) {
-	origin, got := recording(t)
+	origin, got := startRecordingServer(t)
 	c := open(t, Spec{Body: ".payload", To: &webhook.Webhook{URL: origin, Methods: map[string]string{"user.deleted": "DELETE", "user.deleted*": "POST", "user.*": "put", "*.changed": "PATCH"}}})
 	for eventType, want := range map[string]string{"user.deleted": "DELETE ", "user.created": "PUT null", "user.changed": "PATCH null", "userXcreated": "POST null"} {
 		e := withPayload("null")
@@ -212,14 +212,14 @@ func TestAttemptsKeepTheirRequest(t *testing.T) {
 	statuses <- 200
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(<-statuses) }))
 	defer srv.Close()
-	r := start(t, Spec{Name: "crm", KnownSecrets: []string{"hunter2"}, To: &webhook.Webhook{Methods: map[string]string{"*": "PUT"},
+	f := start(t, Spec{Name: "crm", KnownSecrets: []string{"hunter2"}, To: &webhook.Webhook{Methods: map[string]string{"*": "PUT"},
 		URL: srv.URL + "/hunter2/0123456789abcdef%2f/{aggregate_id}?api_key=abc&n={payload.n}&v=2"},
 		Schedule: dispatch.Schedule{BackoffMin: 1e6}})
-	r.emit("a b", map[string]int{"n": 7})
+	f.emit("a b", map[string]int{"n": 7})
 	want := "PUT " + srv.URL + "/[secret]/[secret]/a%20b?api_key=[secret]&n=7&v=2"
-	r.await(want, `SELECT request FROM outlog_attempts WHERE outcome = 'failed'`)
-	r.await(want, `SELECT request FROM outlog_responses`)
-	require.NotContains(t, r.logged.String(), "n=7")
+	f.awaitQuery(want, `SELECT request FROM outlog_attempts WHERE outcome = 'failed'`)
+	f.awaitQuery(want, `SELECT request FROM outlog_responses`)
+	require.NotContains(t, f.logged.String(), "n=7")
 }
 
 // TestBatchBody: an event for which the expression fails is the only one that is dead.
@@ -232,17 +232,17 @@ func TestBatchBody(t *testing.T) {
 		}
 	}))
 	defer srv.Close()
-	r := start(t)
+	f := start(t)
 	for i, payload := range []any{1, 2, 3, "four", 5, 6, 7} {
-		r.emit(string(rune('a'+i)), payload)
+		f.emit(string(rune('a'+i)), payload)
 	}
-	r.apply(Spec{Name: "bulk", Body: "{n: .payload}", BatchBody: `map("\(.n + 10)\n") | add`, To: &webhook.Webhook{URL: srv.URL},
+	f.apply(Spec{Name: "bulk", Body: "{n: .payload}", BatchBody: `map("\(.n + 10)\n") | add`, To: &webhook.Webhook{URL: srv.URL},
 		Schedule: dispatch.Schedule{Batch: 10, Concurrency: 1}})
 	var lines []string
 	for range 6 {
 		lines = append(lines, testkit.Receive(t, got))
 	}
 	require.Equal(t, []string{"11\n", "12\n", "13\n", "15\n", "16\n", "17\n"}, slices.Sorted(slices.Values(lines)))
-	r.await("d dead", `SELECT group_concat(aggregate_id || ' ' || state) FROM outlog_parked`)
-	r.await("1", `SELECT last_error LIKE 'the batch_body expression failed%' FROM outlog_parked`)
+	f.awaitQuery("d dead", `SELECT group_concat(aggregate_id || ' ' || state) FROM outlog_parked`)
+	f.awaitQuery("1", `SELECT last_error LIKE 'the batch_body expression failed%' FROM outlog_parked`)
 }

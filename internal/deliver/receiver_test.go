@@ -15,8 +15,8 @@ import (
 )
 
 // reasonOf returns the node's health reason of a kind, or the zero value.
-func (r *running) reasonOf(kind *health.Kind) health.Reason {
-	reasons := r.node.Health(r.t.Context())
+func (f *setFixture) reasonOf(kind *health.Kind) health.Reason {
+	reasons := f.node.Health(f.t.Context())
 	if i := slices.IndexFunc(reasons, kind.Is); i >= 0 {
 		return reasons[i]
 	}
@@ -25,40 +25,40 @@ func (r *running) reasonOf(kind *health.Kind) health.Reason {
 
 func TestRequestsThatAllTimeOut(t *testing.T) {
 	const timeout, aggregates = time.Minute, 10
-	scenario := func(name string, spec Spec, test func(*testing.T, *running, Spec)) {
+	scenario := func(name string, spec Spec, test func(*testing.T, *setFixture, Spec)) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				spec.Name, spec.To, spec.Timeout = "pdf", script(), timeout
-				r := start(t, spec)
+				spec.Name, spec.To, spec.Timeout = "pdf", newScriptedTarget(), timeout
+				f := start(t, spec)
 				for i := range aggregates {
-					r.emit(fmt.Sprint(i, ":1"), i)
+					f.emit(fmt.Sprint(i, ":1"), i)
 				}
 				time.Sleep(timeout + timeout*5/6)
-				test(t, r, spec)
+				test(t, f, spec)
 			})
 		})
 	}
 
-	scenario("lower the concurrency", Spec{}, func(t *testing.T, r *running, _ Spec) {
-		note := r.reasonOf(health.ConcurrencyLowered)
+	scenario("lower the concurrency", Spec{}, func(t *testing.T, f *setFixture, _ Spec) {
+		note := f.reasonOf(health.ConcurrencyLowered)
 		require.Contains(t, note.Detail, "pdf has lowered its concurrency to 1")
 		require.Equal(t, health.OK, note.Level())
 	})
 
-	scenario("raise an alarm that names the settings", Spec{}, func(t *testing.T, r *running, _ Spec) {
-		require.Contains(t, r.reasonOf(health.ReceiverFails).Advice, "`concurrency` or raise its `timeout`")
+	scenario("raise an alarm that names the settings", Spec{}, func(t *testing.T, f *setFixture, _ Spec) {
+		require.Contains(t, f.reasonOf(health.ReceiverFails).Advice, "`concurrency` or raise its `timeout`")
 	})
 
-	scenario("are forgotten with a new timeout", Spec{}, func(t *testing.T, r *running, spec Spec) {
+	scenario("are forgotten with a new timeout", Spec{}, func(t *testing.T, f *setFixture, spec Spec) {
 		spec.Timeout *= 2
-		r.apply(spec)
+		f.apply(spec)
 		time.Sleep(5 * time.Second)
 
-		require.Zero(t, r.reasonOf(health.ConcurrencyLowered))
+		require.Zero(t, f.reasonOf(health.ConcurrencyLowered))
 	})
 
-	scenario("leave the concurrency of tenants alone", Spec{MultiTenant: true}, func(t *testing.T, r *running, _ Spec) {
-		require.Zero(t, r.reasonOf(health.ConcurrencyLowered))
+	scenario("leave the concurrency of tenants alone", Spec{MultiTenant: true}, func(t *testing.T, f *setFixture, _ Spec) {
+		require.Zero(t, f.reasonOf(health.ConcurrencyLowered))
 	})
 }
 
@@ -92,22 +92,22 @@ func TestMQTTReportsNoSubscriber(t *testing.T) {
 func TestEventsWithoutASubscriberAreANote(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const events = 3
-		broker := script()
-		r := start(t, Spec{Name: "cloud", To: broker})
+		broker := newScriptedTarget()
+		f := start(t, Spec{Name: "cloud", To: broker})
 		resend := "outlog resend --target cloud --since " + time.Now().UTC().Format(time.RFC3339)
 
 		for i := range events {
-			r.emit("1", i)
+			f.emit("1", i)
 			testkit.Receive(t, broker.Attempts).result <- dispatch.Result{Verdict: dispatch.Delivered, NoSubscriber: true}
 			time.Sleep(10 * time.Second)
 		}
-		r.finished()
+		f.awaitDelivered()
 
-		note := r.reasonOf(health.SubscriberMissing)
+		note := f.reasonOf(health.SubscriberMissing)
 		require.Contains(t, note.Detail, "3 events with no matching subscribers")
 		require.Contains(t, note.Advice, resend)
-		require.Equal(t, health.OK, health.WorstLevel(r.node.Health(t.Context())))
-		require.Equal(t, 1, r.logged.With(resend), "the warning is rate-limited")
+		require.Equal(t, health.OK, health.WorstLevel(f.node.Health(t.Context())))
+		require.Equal(t, 1, f.logged.With(resend), "the warning is rate-limited")
 	})
 }
 

@@ -31,51 +31,51 @@ import (
 	"outlog/store"
 )
 
-// running is a Set on a running node.
-type running struct {
+// setFixture is a Set on a running node.
+type setFixture struct {
 	*Set
-	*desk  // for the pull target "reports"
-	t      *testing.T
-	logged *testkit.Lines
+	*pullClient // for the pull target "reports"
+	t           *testing.T
+	logged      *testkit.Lines
 }
 
-func start(t *testing.T, specs ...Spec) *running {
+func start(t *testing.T, specs ...Spec) *setFixture {
 	t.Helper()
 	dir, logged, mux := t.TempDir(), &testkit.Lines{}, http.NewServeMux()
 	openCtx, err := dbtemplate.CreateIfMissing(t.Context(), node.DatabasePath(dir))
 	require.NoError(t, err)
 	n, err := node.Open(openCtx, node.Options{Dir: dir, NoBroker: true, Synchronous: "NORMAL", Logger: slog.New(slog.NewTextHandler(logged, &slog.HandlerOptions{Level: slog.LevelDebug}))})
 	require.NoError(t, err)
-	r := &running{Set: NewSet(n, dir), desk: &desk{handler: mux}, t: t, logged: logged}
-	r.Routes(mux)
+	f := &setFixture{Set: NewSet(n, dir), pullClient: &pullClient{handler: mux}, t: t, logged: logged}
+	f.Routes(mux)
 	ended := make(chan error, 1)
 	go func() { ended <- n.Run(t.Context()) }()
 	t.Cleanup(func() {
-		r.Set.Release()
+		f.Set.Release()
 		require.NoError(t, testkit.Receive(t, ended))
-		r.Set.Close()
+		f.Set.Close()
 		require.NoError(t, n.Close())
 	})
-	r.apply(specs...)
-	return r
+	f.apply(specs...)
+	return f
 }
 
 // apply reloads. New targets begin with the oldest event.
-func (r *running) apply(specs ...Spec) Changes {
-	r.t.Helper()
+func (f *setFixture) apply(specs ...Spec) Changes {
+	f.t.Helper()
 	for i := range specs {
 		specs[i].Start = consumer.Beginning
 	}
-	changes, err := r.Apply(r.t.Context(), specs)
-	require.NoError(r.t, err)
+	changes, err := f.Apply(f.t.Context(), specs)
+	require.NoError(f.t, err)
 	return changes
 }
 
 // emit appends an event of an order, and returns its position.
-func (r *running) emit(order string, payload any) (position int64) {
-	r.t.Helper()
-	require.NoError(r.t, r.node.Update(r.t.Context(), func(tx *store.Tx) error {
-		at, err := r.node.Append(r.t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: order, Type: "OrderPlaced", Data: payload})
+func (f *setFixture) emit(order string, payload any) (position int64) {
+	f.t.Helper()
+	require.NoError(f.t, f.node.Update(f.t.Context(), func(tx *store.Tx) error {
+		at, err := f.node.Append(f.t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: order, Type: "OrderPlaced", Data: payload})
 		if err == nil {
 			position = at[0].Position
 		}
@@ -84,24 +84,24 @@ func (r *running) emit(order string, payload any) (position int64) {
 	return position
 }
 
-// await waits until a query returns want.
-func (r *running) await(want, query string) {
-	r.t.Helper()
+// awaitQuery waits until a query returns want.
+func (f *setFixture) awaitQuery(want, query string) {
+	f.t.Helper()
 	var got string
 	for deadline := time.Now().Add(testkit.Limit); got != want && time.Now().Before(deadline); time.Sleep(2 * time.Millisecond) {
-		require.NoError(r.t, r.node.Store().Reader().QueryRow("SELECT coalesce(("+query+"), '')").Scan(&got))
+		require.NoError(f.t, f.node.Store().Reader().QueryRow("SELECT coalesce(("+query+"), '')").Scan(&got))
 	}
-	require.Equal(r.t, want, got, query)
+	require.Equal(f.t, want, got, query)
 }
 
-// finished waits until every event is delivered.
-func (r *running) finished() {
-	r.t.Helper()
-	r.await("0", `SELECT (SELECT count(*) FROM outlog_parked) + sum(position < (SELECT max(position) FROM outbox)) FROM outlog_consumers`)
+// awaitDelivered waits until every event is delivered.
+func (f *setFixture) awaitDelivered() {
+	f.t.Helper()
+	f.awaitQuery("0", `SELECT (SELECT count(*) FROM outlog_parked) + sum(position < (SELECT max(position) FROM outbox)) FROM outlog_consumers`)
 }
 
-// scripted is a kind of target whose attempts the test answers.
-type scripted struct {
+// scriptedTarget is a kind of target whose attempts the test answers.
+type scriptedTarget struct {
 	Label    string
 	Attempts chan attempt
 	Senders  *atomic.Int32 // senders that are not closed
@@ -115,18 +115,18 @@ type attempt struct {
 	result    chan dispatch.Result
 }
 
-func script() *scripted {
-	return &scripted{Attempts: make(chan attempt, 1000), Senders: new(atomic.Int32)}
+func newScriptedTarget() *scriptedTarget {
+	return &scriptedTarget{Attempts: make(chan attempt, 1000), Senders: new(atomic.Int32)}
 }
 
-func (s scripted) as(label string) *scripted { s.Label = label; return &s }
+func (s scriptedTarget) as(label string) *scriptedTarget { s.Label = label; return &s }
 
-func (*scripted) Describe(string) kind.Description     { return kind.Description{Kind: "scripted"} }
-func (*scripted) Check() error                         { return nil }
-func (s *scripted) Open(kind.Env) (kind.Sender, error) { s.Senders.Add(1); return s, nil }
-func (s *scripted) Close()                             { s.Senders.Add(-1) }
+func (*scriptedTarget) Describe(string) kind.Description     { return kind.Description{Kind: "scripted"} }
+func (*scriptedTarget) Check() error                         { return nil }
+func (s *scriptedTarget) Open(kind.Env) (kind.Sender, error) { s.Senders.Add(1); return s, nil }
+func (s *scriptedTarget) Close()                             { s.Senders.Add(-1) }
 
-func (s *scripted) Send(ctx context.Context, e kind.Event) dispatch.Result {
+func (s *scriptedTarget) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	a := attempt{label: s.Label, ctx: ctx, result: make(chan dispatch.Result, 1)}
 	_ = json.Unmarshal(e.Body, &a)
 	s.Attempts <- a
@@ -144,31 +144,31 @@ var accepted = dispatch.Result{Verdict: dispatch.Delivered, Status: "accepted"}
 // attempt is neither cut off nor repeated, whichever setting changes.
 func TestReloadLetsDeliveriesFinish(t *testing.T) {
 	t.Parallel()
-	s := script()
+	s := newScriptedTarget()
 	for name, next := range map[string]Spec{
 		"the sender":   {To: s.as("new")},
 		"the consumer": {To: s.as("old"), Schedule: dispatch.Schedule{MaxAttempts: 3}},
 		"both":         {To: s.as("new"), Schedule: dispatch.Schedule{Types: []string{"Order*"}}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := start(t, Spec{Name: "crm", To: s.as("old"), Timeout: time.Hour})
-			r.emit("slow", 1)
-			r.emit("slow", 2)
+			f := start(t, Spec{Name: "crm", To: s.as("old"), Timeout: time.Hour})
+			f.emit("slow", 1)
+			f.emit("slow", 2)
 			slow := testkit.Receive(t, s.Attempts)
 			next.Name = "crm"
-			require.Equal(t, Changes{Changed: []string{"crm"}}, r.apply(next))
-			require.Equal(t, Changes{Unchanged: []string{"crm"}}, r.apply(next))
+			require.Equal(t, Changes{Changed: []string{"crm"}}, f.apply(next))
+			require.Equal(t, Changes{Unchanged: []string{"crm"}}, f.apply(next))
 
-			r.emit("other", 3)
+			f.emit("other", 3)
 			a := testkit.Receive(t, s.Attempts)
-			require.Equal(t, []any{3, next.To.(*scripted).Label}, []any{a.Payload, a.label})
+			require.Equal(t, []any{3, next.To.(*scriptedTarget).Label}, []any{a.Payload, a.label})
 			a.result <- accepted
 			require.NoError(t, slow.ctx.Err())
 			slow.result <- accepted
 			a = testkit.Receive(t, s.Attempts)
 			require.Equal(t, 2, a.Payload)
 			a.result <- accepted
-			r.finished()
+			f.awaitDelivered()
 			require.Empty(t, s.Attempts)
 		})
 		require.Zero(t, s.Senders.Load(), "every sender is closed")
@@ -178,23 +178,23 @@ func TestReloadLetsDeliveriesFinish(t *testing.T) {
 // TestRemovedTargetFinishesItsDeliveries and starts no others.
 func TestRemovedTargetFinishesItsDeliveries(t *testing.T) {
 	t.Parallel()
-	s := script()
-	r := start(t, Spec{Name: "crm", To: s, Timeout: time.Hour})
-	r.emit("1", 1)
+	s := newScriptedTarget()
+	f := start(t, Spec{Name: "crm", To: s, Timeout: time.Hour})
+	f.emit("1", 1)
 	slow := testkit.Receive(t, s.Attempts)
-	require.Equal(t, Changes{Removed: []string{"crm"}}, r.apply())
-	require.False(t, r.Has("crm"))
-	r.emit("2", 2)
+	require.Equal(t, Changes{Removed: []string{"crm"}}, f.apply())
+	require.False(t, f.Has("crm"))
+	f.emit("2", 2)
 	slow.result <- accepted
-	r.await("0", `SELECT running FROM outlog_consumers`)
-	r.await("1", `SELECT count(*) FROM outlog_inbox`)
+	f.awaitQuery("0", `SELECT running FROM outlog_consumers`)
+	f.awaitQuery("1", `SELECT count(*) FROM outlog_inbox`)
 	require.Empty(t, s.Attempts)
 
-	r.apply(Spec{Name: "crm", To: s})
+	f.apply(Spec{Name: "crm", To: s})
 	a := testkit.Receive(t, s.Attempts)
 	require.Equal(t, 2, a.Payload)
 	a.result <- accepted
-	r.finished()
+	f.awaitDelivered()
 }
 
 // TestRandomReloads: whatever is changed, removed and added while attempts run, the receiver
@@ -202,8 +202,8 @@ func TestRemovedTargetFinishesItsDeliveries(t *testing.T) {
 func TestRandomReloads(t *testing.T) {
 	t.Parallel()
 	const events = 150
-	s, random := script(), rand.New(rand.NewPCG(testkit.Seed(t), 0))
-	r := start(t, Spec{Name: "crm", To: s})
+	s, random := newScriptedTarget(), rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	f := start(t, Spec{Name: "crm", To: s})
 	sent, got := map[string][]int{}, map[string][]int{}
 	var held []attempt
 	received := 0
@@ -221,13 +221,13 @@ func TestRandomReloads(t *testing.T) {
 	}
 	for n := range events {
 		order := strconv.Itoa(random.IntN(12))
-		r.emit(order, n)
+		f.emit(order, n)
 		sent[order] = append(sent[order], n)
 		switch random.IntN(8) {
 		case 0:
-			r.apply()
+			f.apply()
 		case 1, 2, 3:
-			r.apply(Spec{Name: "crm", To: s.as(strconv.Itoa(random.IntN(2))), Timeout: time.Hour,
+			f.apply(Spec{Name: "crm", To: s.as(strconv.Itoa(random.IntN(2))), Timeout: time.Hour,
 				Schedule: dispatch.Schedule{Concurrency: 1 + random.IntN(3)}})
 		}
 		for len(s.Attempts) > 0 {
@@ -237,14 +237,14 @@ func TestRandomReloads(t *testing.T) {
 			answer(random.IntN(len(held)))
 		}
 	}
-	r.apply(Spec{Name: "crm", To: s})
+	f.apply(Spec{Name: "crm", To: s})
 	for received < events || len(held) > 0 {
 		if len(held) == 0 {
 			receive(testkit.Receive(t, s.Attempts))
 		}
 		answer(0)
 	}
-	r.finished()
+	f.awaitDelivered()
 	require.Equal(t, sent, got)
 	require.Empty(t, s.Attempts)
 }
@@ -252,11 +252,11 @@ func TestRandomReloads(t *testing.T) {
 // TestRefusedReloadChangesNothing: the valid change in the same reload is not applied either.
 func TestRefusedReloadChangesNothing(t *testing.T) {
 	t.Parallel()
-	s := script()
-	r := start(t)
-	_, err := r.Apply(t.Context(), []Spec{{Name: "crm", To: s.as("old"), Start: consumer.At(5000)}})
+	s := newScriptedTarget()
+	f := start(t)
+	_, err := f.Apply(t.Context(), []Spec{{Name: "crm", To: s.as("old"), Start: consumer.At(5000)}})
 	require.NoError(t, err, "a new log ignores the position")
-	r.emit("1", 0)
+	f.emit("1", 0)
 	testkit.Receive(t, s.Attempts).result <- accepted
 	for want, wrong := range map[string]Spec{
 		"deliver.audit.from: ": {Name: "audit", To: s, Start: consumer.At(5000)},
@@ -264,16 +264,16 @@ func TestRefusedReloadChangesNothing(t *testing.T) {
 		"not in PATH":          {Name: "audit", To: &command.Command{Args: []string{"set_test.go"}}},
 		"Name":                 {Name: "relay", To: s},
 	} {
-		_, err := r.Apply(t.Context(), []Spec{{Name: "crm", To: s.as("new")}, wrong})
+		_, err := f.Apply(t.Context(), []Spec{{Name: "crm", To: s.as("new")}, wrong})
 		require.ErrorContains(t, err, want)
-		require.Equal(t, []string{"crm"}, r.Names())
+		require.Equal(t, []string{"crm"}, f.Names())
 	}
-	r.emit("1", 1)
+	f.emit("1", 1)
 	a := testkit.Receive(t, s.Attempts)
 	require.Equal(t, "old", a.label)
 	a.result <- accepted
-	r.finished()
-	_, err = r.Apply(t.Context(), []Spec{{Name: "crm", To: s.as("old"), Start: consumer.At(5000)}})
+	f.awaitDelivered()
+	_, err = f.Apply(t.Context(), []Spec{{Name: "crm", To: s.as("old"), Start: consumer.At(5000)}})
 	require.NoError(t, err, "from matters only the first time")
 }
 
@@ -281,46 +281,46 @@ func TestRefusedReloadChangesNothing(t *testing.T) {
 // the request is answered when the target is removed.
 func TestWorkersAcrossReloads(t *testing.T) {
 	t.Parallel()
-	r := start(t, Spec{Name: "reports", To: &pull.Pull{}})
-	q := r.client("reports").sender.puller()
+	f := start(t, Spec{Name: "reports", To: &pull.Pull{}})
+	q := f.client("reports").sender.puller()
 	waiting := func() <-chan []string {
 		answered := make(chan []string, 1)
-		go func() { got, _ := r.pull(t, "?wait=5m&lease=1h"); answered <- got }()
+		go func() { got, _ := f.pull(t, "?wait=5m&lease=1h"); answered <- got }()
 		require.Eventually(t, func() bool { return q.Capacity() == 1 }, testkit.Limit, time.Millisecond)
 		return answered
 	}
 	ack := func(got []string) {
-		status, text := r.post(t, "/pull/reports/ack", receipts(got...))
+		status, text := f.post(t, "/pull/reports/ack", receipts(got...))
 		require.Equal(t, 200, status, text)
-		r.finished()
+		f.awaitDelivered()
 	}
 	worker := waiting()
-	r.apply(Spec{Name: "reports", To: &pull.Pull{}, Token: "its-own", Schedule: dispatch.Schedule{MaxAttempts: 5}})
-	require.Equal(t, "its-own", r.Token("reports"))
-	r.emit("1", 1)
+	f.apply(Spec{Name: "reports", To: &pull.Pull{}, Token: "its-own", Schedule: dispatch.Schedule{MaxAttempts: 5}})
+	require.Equal(t, "its-own", f.Token("reports"))
+	f.emit("1", 1)
 	leased := testkit.Receive(t, worker)
-	r.apply(Spec{Name: "reports", To: &pull.Pull{}, Schedule: dispatch.Schedule{MaxAttempts: 6}})
+	f.apply(Spec{Name: "reports", To: &pull.Pull{}, Schedule: dispatch.Schedule{MaxAttempts: 6}})
 	ack(leased) // it is stored although no worker asks for more
 
 	worker = waiting()
-	r.apply()
+	f.apply()
 	require.Empty(t, testkit.Receive(t, worker))
 }
 
 // TestPullWithoutWaiting: wait=0s returns the events that are due, and at once if there are none.
 func TestPullWithoutWaiting(t *testing.T) {
 	t.Parallel()
-	r := start(t, Spec{Name: "reports", To: &pull.Pull{MinBacklogWait: time.Hour}}) // longer than a busy machine needs, and than the test may take
+	f := start(t, Spec{Name: "reports", To: &pull.Pull{MinBacklogWait: time.Hour}}) // longer than a busy machine needs, and than the test may take
 	for i := range 5 {
-		r.emit(strconv.Itoa(i), i)
+		f.emit(strconv.Itoa(i), i)
 	}
 	for range 5 {
-		got, _ := r.pull(t, "?wait=0s")
+		got, _ := f.pull(t, "?wait=0s")
 		require.Len(t, got, 1)
-		r.post(t, "/pull/reports/ack", receipts(got...))
+		f.post(t, "/pull/reports/ack", receipts(got...))
 	}
-	r.finished()
-	got, _ := r.pull(t, "?wait=0s")
+	f.awaitDelivered()
+	got, _ := f.pull(t, "?wait=0s")
 	require.Empty(t, got)
 }
 
@@ -328,49 +328,49 @@ func TestPullWithoutWaiting(t *testing.T) {
 func TestOnDead(t *testing.T) {
 	t.Parallel()
 	for skip, want := range map[bool]string{false: "dead,blocked", true: "dead"} {
-		s := script()
-		r := start(t, Spec{Name: "crm", To: s, Schedule: dispatch.Schedule{MaxAttempts: 1, SkipDead: skip}})
-		r.emit("1", 1)
-		r.emit("1", 2)
+		s := newScriptedTarget()
+		f := start(t, Spec{Name: "crm", To: s, Schedule: dispatch.Schedule{MaxAttempts: 1, SkipDead: skip}})
+		f.emit("1", 1)
+		f.emit("1", 2)
 		testkit.Receive(t, s.Attempts).result <- dispatch.Result{Status: "refused"}
 		if skip {
 			testkit.Receive(t, s.Attempts).result <- accepted
 		}
-		r.await(want, `SELECT group_concat(state ORDER BY position) FROM outlog_parked`)
+		f.awaitQuery(want, `SELECT group_concat(state ORDER BY position) FROM outlog_parked`)
 	}
 }
 
 // TestBackoffAndRateReachTheConsumer: with the default back-off, these retries would take hours.
 func TestBackoffAndRateReachTheConsumer(t *testing.T) {
 	t.Parallel()
-	s, began := script(), time.Now()
-	r := start(t, Spec{Name: "crm", To: s,
+	s, began := newScriptedTarget(), time.Now()
+	f := start(t, Spec{Name: "crm", To: s,
 		Schedule: dispatch.Schedule{MaxAttempts: 11, BackoffMin: time.Millisecond, BackoffMax: time.Millisecond, Rate: dispatch.Rate{PerSecond: 20}}})
-	r.emit("1", 1)
+	f.emit("1", 1)
 	for range 11 {
 		testkit.Receive(t, s.Attempts).result <- dispatch.Result{Status: "refused"}
 	}
 	require.Greater(t, time.Since(began), 450*time.Millisecond)
-	r.await("dead", `SELECT state FROM outlog_parked`)
+	f.awaitQuery("dead", `SELECT state FROM outlog_parked`)
 }
 
 // TestFailuresAreGroupedByResponse, and each has its status. The log has one line for each
 // delivery, without the answer or the payload.
 func TestFailuresAreGroupedByResponse(t *testing.T) {
 	t.Parallel()
-	s := script()
-	r := start(t, Spec{Name: "mail", To: s, Schedule: dispatch.Schedule{MaxAttempts: 1}}, Spec{Name: "reports", To: &pull.Pull{}, Schedule: dispatch.Schedule{MaxAttempts: 1}})
+	s := newScriptedTarget()
+	f := start(t, Spec{Name: "mail", To: s, Schedule: dispatch.Schedule{MaxAttempts: 1}}, Spec{Name: "reports", To: &pull.Pull{}, Schedule: dispatch.Schedule{MaxAttempts: 1}})
 	for i, why := range []string{"card 17 expired", "card 18 expired", "database is down"} {
-		r.emit(strconv.Itoa(i), 123456789)
+		f.emit(strconv.Itoa(i), 123456789)
 		code := 1 + i/2
 		testkit.Receive(t, s.Attempts).result <- dispatch.Result{Code: code, Status: fmt.Sprint("exit status ", code), Response: why}
-		got, _ := r.pull(t, "")
-		r.post(t, "/pull/reports/nack", `{"receipts":["`+got[0]+`"],"error":"`+why+`"}`)
+		got, _ := f.pull(t, "")
+		f.post(t, "/pull/reports/nack", `{"receipts":["`+got[0]+`"],"error":"`+why+`"}`)
 	}
-	r.await("mail 1 2,mail 2 1,reports 0 1,reports 0 2", `SELECT group_concat(line ORDER BY line) FROM (
+	f.awaitQuery("mail 1 2,mail 2 1,reports 0 1,reports 0 2", `SELECT group_concat(line ORDER BY line) FROM (
 		SELECT consumer || ' ' || status || ' ' || count(*) AS line FROM outlog_parked WHERE state = 'dead' GROUP BY consumer, fingerprint)`)
-	require.Equal(t, 6, r.logged.With("msg=delivery"))
-	require.NotRegexp(t, "expired|123456789", r.logged.String())
+	require.Equal(t, 6, f.logged.With("msg=delivery"))
+	require.NotRegexp(t, "expired|123456789", f.logged.String())
 }
 
 // TestSecretIsReadAgainAfter401: the refused request uses up no attempt if the secret has changed.
@@ -393,14 +393,14 @@ func TestSecretIsReadAgainAfter401(t *testing.T) {
 			Schedule: dispatch.Schedule{MaxAttempts: 1}}, nil
 	}
 	spec, _ := read()
-	r := start(t, spec)
-	r.emit("1", 1)
-	r.finished()
+	f := start(t, spec)
+	f.emit("1", 1)
+	f.awaitDelivered()
 
 	valid.Store("revoked")
-	r.emit("1", 2)
-	r.await("answered 401 Unauthorized\nunknown [secret]\n", `SELECT last_error FROM outlog_parked WHERE state = 'dead'`)
-	test, err := r.SendTest(t.Context(), "crm")
+	f.emit("1", 2)
+	f.awaitQuery("answered 401 Unauthorized\nunknown [secret]\n", `SELECT last_error FROM outlog_parked WHERE state = 'dead'`)
+	test, err := f.SendTest(t.Context(), "crm")
 	require.NoError(t, err)
 	require.Equal(t, []any{401, "unknown [secret]\n"}, []any{test.Code, test.Response})
 }
@@ -408,9 +408,9 @@ func TestSecretIsReadAgainAfter401(t *testing.T) {
 // TestWorkerSeesItsAttemptAndGivesUp: a postponed event keeps its number, and dead ends the retries.
 func TestWorkerSeesItsAttemptAndGivesUp(t *testing.T) {
 	t.Parallel()
-	r := start(t, Spec{Name: "reports", To: &pull.Pull{},
+	f := start(t, Spec{Name: "reports", To: &pull.Pull{},
 		Schedule: dispatch.Schedule{BackoffMin: time.Millisecond, BackoffMax: time.Millisecond}})
-	r.emit("1", 1)
+	f.emit("1", 1)
 	var attempts []int
 	for _, answer := range []string{`"error":"no"`, `"after":"1ms"`, `"dead":true`} {
 		var leased struct {
@@ -419,17 +419,17 @@ func TestWorkerSeesItsAttemptAndGivesUp(t *testing.T) {
 				Attempt int
 			}
 		}
-		_, text := r.post(t, "/pull/reports", "")
+		_, text := f.post(t, "/pull/reports", "")
 		require.NoError(t, json.Unmarshal([]byte(text), &leased))
 		require.Len(t, leased.Events, 1)
 		attempts = append(attempts, leased.Events[0].Attempt)
 		receipts := `{"receipts":["` + leased.Events[0].Receipt + `"],`
-		status, _ := r.post(t, "/pull/reports/nack", receipts+`"dead":true,"after":"1s"}`)
+		status, _ := f.post(t, "/pull/reports/nack", receipts+`"dead":true,"after":"1s"}`)
 		require.Equal(t, http.StatusBadRequest, status)
-		r.post(t, "/pull/reports/nack", receipts+answer+`}`)
+		f.post(t, "/pull/reports/nack", receipts+answer+`}`)
 	}
 	require.Equal(t, []int{1, 2, 2}, attempts)
-	r.await("dead 2", `SELECT state || ' ' || attempts FROM outlog_parked`)
+	f.awaitQuery("dead 2", `SELECT state || ' ' || attempts FROM outlog_parked`)
 }
 
 // TestBeginningIncludesKeptEvents: a target that replaces a failing one gets the events that pruning has
@@ -437,29 +437,29 @@ func TestWorkerSeesItsAttemptAndGivesUp(t *testing.T) {
 func TestBeginningIncludesKeptEvents(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
-	old, replacement := script(), script()
+	old, replacement := newScriptedTarget(), newScriptedTarget()
 	specs := []Spec{{Name: "old", To: old, Schedule: dispatch.Schedule{BackoffMin: time.Hour}}}
-	r := start(t, specs...)
-	r.emit("1", 1)
+	f := start(t, specs...)
+	f.emit("1", 1)
 	testkit.Receive(t, old.Attempts).result <- dispatch.Result{Status: "refused"}
-	r.emit("1", 2)
-	r.await("2 2", `SELECT (SELECT count(*) FROM outlog_parked) || ' ' || position FROM outlog_consumers`)
-	pruned, err := retention.Prune(t.Context(), r.node.Store(), r.node.Log(), retention.Options{Rule: retention.Rule{Through: 2}, Needs: outbox.Needs{NoRelay: true}})
+	f.emit("1", 2)
+	f.awaitQuery("2 2", `SELECT (SELECT count(*) FROM outlog_parked) || ' ' || position FROM outlog_consumers`)
+	pruned, err := retention.Prune(t.Context(), f.node.Store(), f.node.Log(), retention.Options{Rule: retention.Rule{Through: 2}, Needs: outbox.Needs{NoRelay: true}})
 	require.NoError(t, err)
 	require.Equal(t, []int64{2, 2}, []int64{pruned.Through, pruned.Kept})
 
-	r.apply(append(specs, Spec{Name: "crm", To: replacement}, Spec{Name: "other", To: script(), Schedule: dispatch.Schedule{Types: []string{"Other"}}})...)
+	f.apply(append(specs, Spec{Name: "crm", To: replacement}, Spec{Name: "other", To: newScriptedTarget(), Schedule: dispatch.Schedule{Types: []string{"Other"}}})...)
 	for range 2 {
 		for _, want := range []int{1, 2} {
 			a := testkit.Receive(t, replacement.Attempts)
 			require.Equal(t, want, a.Payload)
 			a.result <- accepted
 		}
-		r.await("old,old", `SELECT group_concat(consumer) FROM outlog_parked`)
-		_, err := consumer.Checks[0].Run(t.Context(), r.node.Store().Reader())
+		f.awaitQuery("old,old", `SELECT group_concat(consumer) FROM outlog_parked`)
+		_, err := consumer.Checks[0].Run(t.Context(), f.node.Store().Reader())
 		require.NoError(t, err)
 		for _, name := range []string{"old", "crm"} {
-			_, err := admin.Reset(t.Context(), r.node.Store(), name, consumer.ResetRequest{To: "beginning"})
+			_, err := admin.Reset(t.Context(), f.node.Store(), name, consumer.ResetRequest{To: "beginning"})
 			require.NoError(t, err)
 		}
 	}

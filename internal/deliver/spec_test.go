@@ -41,10 +41,10 @@ func TestRateOfRequestsReachesTheDispatcher(t *testing.T) {
 		require.InDelta(t, 2, rate, 1e-9, text)
 		require.True(t, ofCalls, text)
 	}
-	to := script()
-	r := start(t, Spec{Name: "crm", To: to, Schedule: dispatch.Schedule{Rate: dispatch.Rate{PerSecond: 2}}})
-	r.apply(Spec{Name: "crm", To: to, Schedule: dispatch.Schedule{Rate: dispatch.Rate{PerSecond: 2, CountsRequests: true, Burst: 20}}})
-	reloaded := r.runner("crm").Settings()
+	to := newScriptedTarget()
+	f := start(t, Spec{Name: "crm", To: to, Schedule: dispatch.Schedule{Rate: dispatch.Rate{PerSecond: 2}}})
+	f.apply(Spec{Name: "crm", To: to, Schedule: dispatch.Schedule{Rate: dispatch.Rate{PerSecond: 2, CountsRequests: true, Burst: 20}}})
+	reloaded := f.runner("crm").Settings()
 	require.True(t, reloaded.Rate.CountsRequests)
 	require.Equal(t, 20, reloaded.Rate.Burst)
 }

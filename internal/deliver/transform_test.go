@@ -20,7 +20,7 @@ import (
 var order = kind.Event{ID: event.ID, Body: []byte(`{"type":"OrderPlaced","payload":{"id":12345678901234567891,"total":500.10,"name":"Müller <&>","lines":[1,200]}}`)}
 
 func shaped(t *testing.T, s Spec) (kind.Event, *dispatch.Result) {
-	s.To = script()
+	s.To = newScriptedTarget()
 	shape, err := newTransform(s)
 	require.NoError(t, err)
 	return shape.apply(order)
@@ -108,16 +108,16 @@ func TestBodyIsSigned(t *testing.T) {
 // TestSkippedEventIsNoSuccess: it is finished, but proves nothing about the receiver.
 func TestSkippedEventIsNoSuccess(t *testing.T) {
 	t.Parallel()
-	s := script()
-	r := start(t, Spec{Name: "crm", To: s, When: `.payload + 0 > 5`})
-	r.emit("1", 1)
-	r.finished()
-	require.Zero(t, r.node.Status().Consumers[0].LastSuccessAt)
-	r.emit("2", "hunter2")
-	r.emit("1", 6)
+	s := newScriptedTarget()
+	f := start(t, Spec{Name: "crm", To: s, When: `.payload + 0 > 5`})
+	f.emit("1", 1)
+	f.awaitDelivered()
+	require.Zero(t, f.node.Status().Consumers[0].LastSuccessAt)
+	f.emit("2", "hunter2")
+	f.emit("1", 6)
 	a := testkit.Receive(t, s.Attempts)
 	require.Equal(t, 6, a.Payload)
 	a.result <- accepted
-	r.await("dead 1", `SELECT group_concat(state || ' ' || attempts) FROM outlog_parked`)
-	require.NotContains(t, r.logged.String(), "hunter2")
+	f.awaitQuery("dead 1", `SELECT group_concat(state || ' ' || attempts) FROM outlog_parked`)
+	require.NotContains(t, f.logged.String(), "hunter2")
 }

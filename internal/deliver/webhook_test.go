@@ -30,8 +30,8 @@ func open(t *testing.T, spec Spec) *client {
 	return c
 }
 
-// serving returns a client for a webhook at a server with handler.
-func serving(t *testing.T, handler http.HandlerFunc) *client {
+// clientForHandler returns a client for a webhook at a server with handler.
+func clientForHandler(t *testing.T, handler http.HandlerFunc) *client {
 	t.Helper()
 	srv := httptest.NewServer(handler)
 	t.Cleanup(srv.Close)
@@ -79,7 +79,7 @@ func TestWebhookResponses(t *testing.T) {
 		{name: "busy", status: 429, header: "Retry-After: 7", first: "answered 429 Too Many Requests"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			err := serving(t, responding(c.status, c.header, c.body)).sendUnlogged(t.Context(), event).Err()
+			err := clientForHandler(t, responding(c.status, c.header, c.body)).sendUnlogged(t.Context(), event).Err()
 			if c.first == "" {
 				require.NoError(t, err)
 				return
@@ -89,7 +89,7 @@ func TestWebhookResponses(t *testing.T) {
 			require.Equal(t, c.kept, kept)
 		})
 	}
-	require.Equal(t, dispatch.Gone, serving(t, responding(410, "", "bye")).sendUnlogged(t.Context(), event).Verdict)
+	require.Equal(t, dispatch.Gone, clientForHandler(t, responding(410, "", "bye")).sendUnlogged(t.Context(), event).Verdict)
 }
 
 // TestRedirectIsNotFollowed: it could lead anywhere, with the event.
@@ -98,7 +98,7 @@ func TestRedirectIsNotFollowed(t *testing.T) {
 	elsewhere := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { followed.Store(true) }))
 	defer elsewhere.Close()
 	for _, status := range []int{301, 302, 303, 307, 308} {
-		require.Error(t, serving(t, responding(status, "Location: "+elsewhere.URL, "")).sendUnlogged(t.Context(), event).Err())
+		require.Error(t, clientForHandler(t, responding(status, "Location: "+elsewhere.URL, "")).sendUnlogged(t.Context(), event).Err())
 	}
 	require.False(t, followed.Load())
 }

@@ -15,22 +15,22 @@ import (
 	"outlog/internal/deliver/pull"
 )
 
-// desk is the HTTP interface of the pull targets, called without a network.
-type desk struct{ handler http.Handler }
+// pullClient is the HTTP interface of the pull targets, called without a network.
+type pullClient struct{ handler http.Handler }
 
-func (d *desk) post(t *testing.T, path, body string) (int, string) {
+func (client *pullClient) post(t *testing.T, path, body string) (int, string) {
 	t.Helper()
 	w := httptest.NewRecorder()
-	d.handler.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "POST", path, strings.NewReader(body)))
+	client.handler.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "POST", path, strings.NewReader(body)))
 	answer, err := io.ReadAll(w.Result().Body)
 	require.NoError(t, err)
 	return w.Code, string(answer)
 }
 
 // pull asks for events and returns their receipts and ids.
-func (d *desk) pull(t *testing.T, query string) (receipts, ids []string) {
+func (client *pullClient) pull(t *testing.T, query string) (receipts, ids []string) {
 	t.Helper()
-	status, text := d.post(t, "/pull/reports"+query, "")
+	status, text := client.post(t, "/pull/reports"+query, "")
 	require.Equal(t, 200, status, text)
 	var answer struct {
 		Events []struct{ Receipt, Type, ID string }
@@ -60,11 +60,11 @@ func TestLeasesHoldNoPayloads(t *testing.T) {
 		runtime.ReadMemStats(&m)
 		return int64(m.HeapAlloc)
 	}
-	r := start(t, Spec{Name: "reports", To: &pull.Pull{}})
+	f := start(t, Spec{Name: "reports", To: &pull.Pull{}})
 	before := heap()
 	for i := range events {
-		r.emit(strconv.Itoa(i), strconv.Itoa(i)+strings.Repeat("x", size))
-		leased, _ := r.pull(t, "?wait=2m&lease=10m")
+		f.emit(strconv.Itoa(i), strconv.Itoa(i)+strings.Repeat("x", size))
+		leased, _ := f.pull(t, "?wait=2m&lease=10m")
 		require.Len(t, leased, 1)
 	}
 	require.Less(t, heap()-before, int64(events*size/2))

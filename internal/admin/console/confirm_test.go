@@ -27,8 +27,8 @@ func hiddenFields(page string) url.Values {
 	return form
 }
 
-// die appends an event that the shop's consumer gives up.
-func die(t *testing.T, n *node.Node, aggregate string) outbox.Appended {
+// appendDeadEvent appends an event that the shop's consumer gives up.
+func appendDeadEvent(t *testing.T, n *node.Node, aggregate string) outbox.Appended {
 	var one []outbox.Appended
 	require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) (err error) {
 		one, err = n.Append(t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: aggregate, Type: "Placed", Data: "tea"})
@@ -41,10 +41,10 @@ func die(t *testing.T, n *node.Node, aggregate string) outbox.Appended {
 // TestConfirmationActsOnWhatItShowed: an event that dies while the page is open stays, and a
 // confirmation that the console no longer remembers changes nothing.
 func TestConfirmationActsOnWhatItShowed(t *testing.T) {
-	n, pages, _, _ := shop(t)
+	n, pages, _, _ := startShop(t)
 	question := post(pages, url.Values{"do": {"discard"}, "consumer": {"stock & co"}}).Body.String()
 	require.Contains(t, question, "Give up 2 events?")
-	late := die(t, n, "3")
+	late := appendDeadEvent(t, n, "3")
 	form := hiddenFields(question)
 	form.Set("reason", "test orders")
 
@@ -65,12 +65,12 @@ func TestConfirmationActsOnWhatItShowed(t *testing.T) {
 
 // TestPagesShowOnlyTheirOwnWords: a link cannot write a result, and an id cannot reverse the text after it.
 func TestPagesShowOnlyTheirOwnWords(t *testing.T) {
-	n, pages, _, _ := shop(t)
+	n, pages, _, _ := startShop(t)
 	_, body := get(t, pages, "/status?done=All+is+delivered")
 	require.NotContains(t, body, "All is delivered")
 	require.NotContains(t, body, `role="status"`)
 
-	e := die(t, n, "17\u202e24")
+	e := appendDeadEvent(t, n, "17\u202e24")
 	for _, path := range []string{"/status", "/status/event/" + e.ID, "/status/consumer/stock%20&%20co"} {
 		_, body = get(t, pages, path)
 		require.Contains(t, body, `17\u202e24`, path)

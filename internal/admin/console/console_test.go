@@ -22,8 +22,8 @@ import (
 
 const hostile = `<script>alert("x")</script>`
 
-// shop runs a node whose consumer gives up every order until fixed is closed.
-func shop(t *testing.T) (n *node.Node, pages http.Handler, placed []outbox.Appended, fixed chan struct{}) {
+// startShop runs a node whose consumer gives up every order until fixed is closed.
+func startShop(t *testing.T) (n *node.Node, pages http.Handler, placed []outbox.Appended, fixed chan struct{}) {
 	n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir(), NoBroker: true})
 	require.NoError(t, err)
 	fixed = make(chan struct{})
@@ -76,7 +76,7 @@ func post(pages http.Handler, form url.Values) *httptest.ResponseRecorder {
 // TestPages: each page names the trouble, leads to the next one, and shows what
 // events bring with them as text.
 func TestPages(t *testing.T) {
-	_, pages, placed, _ := shop(t)
+	_, pages, placed, _ := startShop(t)
 	for target, want := range map[string][]string{
 		"/status":                                       {"dead events", `href="status/event/`, `href="status/consumer/stock%20&amp;%20co"`},
 		"/status/":                                      {`href="./event/`},
@@ -113,7 +113,7 @@ func TestPages(t *testing.T) {
 // TestActions: an action says first what it means; confirmed, it is done, and the
 // history says by whom and why.
 func TestActions(t *testing.T) {
-	n, pages, placed, fixed := shop(t)
+	n, pages, placed, fixed := startShop(t)
 	redrive := url.Values{"do": {"redrive"}, "consumer": {"stock & co"}, "event": {placed[0].ID}}
 	w := post(pages, redrive)
 	require.Equal(t, 200, w.Code)
@@ -143,7 +143,7 @@ func TestActions(t *testing.T) {
 
 // TestForeignPageCannotAct: a page of another origin gets nothing done.
 func TestForeignPageCannotAct(t *testing.T) {
-	_, pages, _, _ := shop(t)
+	_, pages, _, _ := startShop(t)
 	r := httptest.NewRequest("POST", "/status/act", strings.NewReader("do=pause&consumer=stock+%26+co&confirm=yes"))
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	r.Header.Set("Sec-Fetch-Site", "cross-site")
@@ -155,7 +155,7 @@ func TestForeignPageCannotAct(t *testing.T) {
 // TestDelayedEventHasBothButtons: the pages that show a delayed event can send it now or give it up, and
 // the target's page says that others wait for it.
 func TestDelayedEventHasBothButtons(t *testing.T) {
-	n, pages, _, fixed := shop(t)
+	n, pages, _, fixed := startShop(t)
 	close(fixed)
 	var added []outbox.Appended
 	require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) (err error) {
@@ -185,7 +185,7 @@ func TestDelayedEventHasBothButtons(t *testing.T) {
 }
 
 func TestRetryWarnsOfAPausedConsumer(t *testing.T) {
-	_, pages, _, _ := shop(t)
+	_, pages, _, _ := startShop(t)
 	post(pages, url.Values{"do": {"pause"}, "consumer": {"stock & co"}, "confirm": {"yes"}})
 
 	response := post(pages, url.Values{"do": {"redrive"}, "consumer": {"stock & co"}, "confirm": {"yes"}})
@@ -195,7 +195,7 @@ func TestRetryWarnsOfAPausedConsumer(t *testing.T) {
 }
 
 func TestActionReturnsToItsPageOfTheList(t *testing.T) {
-	_, pages, _, _ := shop(t)
+	_, pages, _, _ := startShop(t)
 	form := url.Values{"do": {"redrive"}, "consumer": {"stock & co"}, "back": {"list"}, "state": {"dead"}, "skip": {"1"}}
 	const field = `name="skip" value="1"`
 

@@ -18,8 +18,8 @@ import (
 	"outlog/store"
 )
 
-// filled is a node with so many events, the first of which are dead at the consumer mail.
-func filled(t *testing.T, events, dead int) *node.Node {
+// nodeWithEvents returns a node with the given number of events, the first of which are dead at the consumer mail.
+func nodeWithEvents(t *testing.T, events, dead int) *node.Node {
 	n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir(), NoBroker: true, Synchronous: "NORMAL", Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, n.Close()) })
@@ -54,7 +54,7 @@ func TestCost(t *testing.T) {
 	} else {
 		testkit.OnlyWhole(t)
 	}
-	n := filled(t, events, 10_000)
+	n := nodeWithEvents(t, events, 10_000)
 	pages := http.StripPrefix("/status", Handler(n, slog.New(slog.DiscardHandler)))
 	took := map[string][]time.Duration{}
 	measure := func(what string, do func()) {

@@ -14,7 +14,7 @@ import (
 
 // TestOneSearchBox finds text whatever its case and escaping, and the event's page shows it as it was found.
 func TestOneSearchBox(t *testing.T) {
-	n, pages, _, _ := shop(t)
+	n, pages, _, _ := startShop(t)
 	var id string
 	require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
 		events, err := n.Append(t.Context(), tx, outbox.Event{AggregateType: "invoice", AggregateID: "Shop-7", Type: "Sent",
@@ -36,7 +36,7 @@ func TestOneSearchBox(t *testing.T) {
 
 // TestDeliveriesAreFiltered, and the buttons act on what the filters show.
 func TestDeliveriesAreFiltered(t *testing.T) {
-	n, pages, placed, _ := shop(t)
+	n, pages, placed, _ := startShop(t)
 	require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
 		_, err := tx.ExecContext(t.Context(), `UPDATE outlog_parked SET status = 422 WHERE position = ?`, placed[2].Position)
 		return err

@@ -12,7 +12,7 @@ import (
 
 // TestGroupsOfErrorPages uses one group whose last member is too far down to be compared.
 func TestGroupsOfErrorPages(t *testing.T) {
-	n := filled(t, 1, 1500)
+	n := nodeWithEvents(t, 1, 1500)
 	require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
 		_, err := tx.ExecContext(t.Context(), `UPDATE outlog_parked SET status = 500, fingerprint = iif(position <= 2, 'few', 'many'),
 			last_error = 'answered 500' || char(10) || '<html><title>' || iif(position = 1400, 'ValueError', 'KeyError') || '</title>' WHERE 1`)

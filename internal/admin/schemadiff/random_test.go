@@ -16,76 +16,76 @@ import (
 
 type object = map[string]any
 
-// random makes schemas and payloads of a few names and values, so that they often meet.
-type random struct{ *rand.Rand }
+// generator makes schemas and payloads of a few names and values, so that they often meet.
+type generator struct{ *rand.Rand }
 
-func pick[T any](r random, of ...T) T { return of[r.IntN(len(of))] }
+func pick[T any](g generator, of ...T) T { return of[g.IntN(len(of))] }
 
 var names = []string{"a", "b", "definitions", "$ref"}
 
-func (r random) value(depth int) any {
-	if depth <= 0 || r.IntN(3) > 0 {
-		return pick[any](r, nil, true, 0, 1, 2, 1.5, int64(9007199254740992), json.Number("9007199254740993"), "", "a", "ab", "abc", []any{}, object{})
+func (g generator) value(depth int) any {
+	if depth <= 0 || g.IntN(3) > 0 {
+		return pick[any](g, nil, true, 0, 1, 2, 1.5, int64(9007199254740992), json.Number("9007199254740993"), "", "a", "ab", "abc", []any{}, object{})
 	}
-	if r.IntN(2) == 0 {
-		return []any{r.value(depth - 1), r.value(depth - 1)}
+	if g.IntN(2) == 0 {
+		return []any{g.value(depth - 1), g.value(depth - 1)}
 	}
 	o := object{}
 	for _, name := range names {
-		if r.IntN(2) == 0 {
-			o[name] = r.value(depth - 1)
+		if g.IntN(2) == 0 {
+			o[name] = g.value(depth - 1)
 		}
 	}
 	return o
 }
 
-func (r random) schemas(depth int) []any { return []any{r.schema(depth - 1), r.schema(depth - 1)} }
+func (g generator) schemas(depth int) []any { return []any{g.schema(depth - 1), g.schema(depth - 1)} }
 
-func (r random) fields(depth int) object {
+func (g generator) fields(depth int) object {
 	o := object{}
 	for _, name := range names { // all of them: see TestValidatorAgrees
-		o[name] = r.schema(depth - 1)
+		o[name] = g.schema(depth - 1)
 	}
 	return o
 }
 
 // schema returns one with some keywords of every kind.
-func (r random) schema(depth int) any {
+func (g generator) schema(depth int) any {
 	if depth <= 0 {
-		return pick[any](r, true, true, false, object{"type": "string"}, object{"type": []any{"integer", "object"}}, object{"minimum": 1})
+		return pick[any](g, true, true, false, object{"type": "string"}, object{"type": []any{"integer", "object"}}, object{"minimum": 1})
 	}
 	s := object{}
-	for range 1 + r.IntN(3) {
-		r.keyword(s, depth)
+	for range 1 + g.IntN(3) {
+		g.keyword(s, depth)
 	}
 	return s
 }
 
-func (r random) keyword(s object, depth int) {
-	one := pick(r, "additionalProperties", "items", "contains", "propertyNames", "not", "if", "then", "else", "unevaluatedProperties", "additionalItems")
-	switch r.IntN(12) {
+func (g generator) keyword(s object, depth int) {
+	one := pick(g, "additionalProperties", "items", "contains", "propertyNames", "not", "if", "then", "else", "unevaluatedProperties", "additionalItems")
+	switch g.IntN(12) {
 	case 0:
-		s["type"] = pick[any](r, "string", "integer", "number", "object", "array", []any{"string", "null"}, []any{"object", "integer"})
+		s["type"] = pick[any](g, "string", "integer", "number", "object", "array", []any{"string", "null"}, []any{"object", "integer"})
 	case 1:
-		s[pick(r, "minimum", "maximum", "exclusiveMinimum", "minLength", "maxLength", "minItems", "maxItems", "minProperties", "maxProperties", "minContains")] =
-			pick[any](r, 0, 1, 2, 3)
+		s[pick(g, "minimum", "maximum", "exclusiveMinimum", "minLength", "maxLength", "minItems", "maxItems", "minProperties", "maxProperties", "minContains")] =
+			pick[any](g, 0, 1, 2, 3)
 	case 2:
-		s["enum"] = []any{r.value(0), r.value(0), r.value(1)}
+		s["enum"] = []any{g.value(0), g.value(0), g.value(1)}
 	case 3:
-		s["const"] = r.value(0)
+		s["const"] = g.value(0)
 	case 4, 5:
-		s["properties"] = r.fields(depth)
+		s["properties"] = g.fields(depth)
 	case 6:
-		s["required"] = []any{pick(r, names...)}
+		s["required"] = []any{pick(g, names...)}
 	case 7:
-		s[one] = r.schema(depth - 1)
+		s[one] = g.schema(depth - 1)
 	case 8:
-		s[pick(r, "allOf", "anyOf", "oneOf", "prefixItems")] = r.schemas(depth)
+		s[pick(g, "allOf", "anyOf", "oneOf", "prefixItems")] = g.schemas(depth)
 	case 9, 10:
-		s["$ref"] = pick(r, "#", "#/$defs/s", "#/$defs/t", "#/$defs/s")
+		s["$ref"] = pick(g, "#", "#/$defs/s", "#/$defs/t", "#/$defs/s")
 	case 11:
-		k := pick(r, keyword{"pattern", "b"}, keyword{"uniqueItems", true}, keyword{"multipleOf", 2}, keyword{"dependentRequired", object{"a": []any{"b"}}},
-			keyword{"patternProperties", object{"^a": r.schema(depth - 1)}})
+		k := pick(g, keyword{"pattern", "b"}, keyword{"uniqueItems", true}, keyword{"multipleOf", 2}, keyword{"dependentRequired", object{"a": []any{"b"}}},
+			keyword{"patternProperties", object{"^a": g.schema(depth - 1)}})
 		s[k.name] = k.value
 	}
 }
@@ -95,17 +95,17 @@ type keyword struct {
 	value any
 }
 
-func (r random) document() object {
-	d := r.schema(3).(object)
-	d["$defs"] = object{"s": r.schema(2), "t": r.schema(2)}
-	if r.IntN(4) == 0 {
+func (g generator) document() object {
+	d := g.schema(3).(object)
+	d["$defs"] = object{"s": g.schema(2), "t": g.schema(2)}
+	if g.IntN(4) == 0 {
 		d["$schema"] = "http://json-schema.org/draft-07/schema#"
 	}
 	return d
 }
 
 // change returns a copy of a schema with something else in one place.
-func (r random) change(v any) any {
+func (g generator) change(v any) any {
 	switch v := v.(type) {
 	case object:
 		keys := make([]string, 0, len(v))
@@ -118,17 +118,17 @@ func (r random) change(v any) any {
 		if len(keys) == 0 {
 			return true
 		}
-		switch key := pick(r, keys...); r.IntN(6) {
+		switch key := pick(g, keys...); g.IntN(6) {
 		case 0:
 			if !slices.Contains(names, key) || key == "$ref" {
 				delete(out, key)
 			}
 		case 1:
 			if _, isMap := v["a"]; !isMap && v["s"] == nil {
-				r.keyword(out, 1)
+				g.keyword(out, 1)
 			}
 		default:
-			out[key] = r.change(v[key])
+			out[key] = g.change(v[key])
 		}
 		return out
 	case []any:
@@ -136,13 +136,13 @@ func (r random) change(v any) any {
 			return v
 		}
 		out := slices.Clone(v)
-		i := r.IntN(len(out))
-		out[i] = r.change(out[i])
+		i := g.IntN(len(out))
+		out[i] = g.change(out[i])
 		return out
 	case int:
-		return max(0, v+pick(r, -1, 1))
+		return max(0, v+pick(g, -1, 1))
 	case bool:
-		return pick[any](r, !v, object{"type": "integer"})
+		return pick[any](g, !v, object{"type": "integer"})
 	}
 	return v
 }
@@ -172,13 +172,13 @@ func refuses(s *jsonschema.Schema, payload any) (refuses, known bool) {
 // are left out: old payloads are assumed not to have them.
 func TestValidatorAgrees(t *testing.T) {
 	t.Parallel()
-	r := random{rand.New(rand.NewPCG(20, 26))}
+	g := generator{rand.New(rand.NewPCG(20, 26))}
 	compared, compatible := 0, 0
 	for range 250 {
-		old := r.document()
-		new := r.change(old)
-		for range r.IntN(3) {
-			new = r.change(new)
+		old := g.document()
+		new := g.change(old)
+		for range g.IntN(3) {
+			new = g.change(new)
 		}
 		before, _ := json.Marshal(old)
 		after, _ := json.Marshal(new)
@@ -205,7 +205,7 @@ func TestValidatorAgrees(t *testing.T) {
 		}
 		compatible++
 		for range 60 {
-			text, _ := json.Marshal(r.value(3))
+			text, _ := json.Marshal(g.value(3))
 			payload, err := jsonschema.UnmarshalJSON(strings.NewReader(string(text)))
 			require.NoError(t, err)
 			if refused, known := refuses(o, payload); refused || !known {

@@ -33,8 +33,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// child returns what a child process printed and how it ended.
-func child(t *testing.T, spec failpoint.Spec) (string, *os.ProcessState) {
+// runChild returns what a child process printed and how it ended.
+func runChild(t *testing.T, spec failpoint.Spec) (string, *os.ProcessState) {
 	exe, err := os.Executable()
 	require.NoError(t, err)
 	cmd := exec.Command(exe, childFlag, spec.String())
@@ -49,15 +49,15 @@ func TestActionsInChild(t *testing.T) {
 	at := func(a failpoint.Action) failpoint.Spec {
 		return failpoint.Spec{Point: failpoint.StoreAfterCommit, Hit: 2, Action: a}
 	}
-	out, state := child(t, at(failpoint.ActionError))
+	out, state := runChild(t, at(failpoint.ActionError))
 	require.Equal(t, "1 <nil>\n2 store.after-commit: injected failure\n3 <nil>\n", out)
 	require.Zero(t, state.ExitCode())
 
-	out, state = child(t, at(failpoint.ActionExit))
+	out, state = runChild(t, at(failpoint.ActionExit))
 	require.Equal(t, "1 <nil>\n", out)
 	require.Equal(t, failpoint.ExitStatus, state.ExitCode())
 
-	out, state = child(t, at(failpoint.ActionKill))
+	out, state = runChild(t, at(failpoint.ActionKill))
 	require.Equal(t, "1 <nil>\n", out)
 	if runtime.GOOS != "windows" {
 		require.Equal(t, "signal: killed", state.String())

@@ -71,8 +71,8 @@ func TestPositionsSortLikeSQLite(t *testing.T) {
 	}
 }
 
-// image is a file in memory. It agrees with any page about its number of rows.
-type image struct {
+// memoryFile is a file in memory. It agrees with any page about its number of rows.
+type memoryFile struct {
 	data   []byte
 	last   []byte // the page that was read last
 	end    Position
@@ -80,14 +80,14 @@ type image struct {
 	gapped bool // a span has not begun where the previous one ended
 }
 
-func (m *image) ReadPage(number uint32) ([]byte, error) {
+func (m *memoryFile) ReadPage(number uint32) ([]byte, error) {
 	if m.last = nil; number > 0 && int64(number)*512 <= int64(len(m.data)) {
 		m.last = m.data[(number-1)*512:][:512]
 	}
 	return m.last, nil
 }
 
-func (m *image) ReadRows(s Span) (count, size int, err error) {
+func (m *memoryFile) ReadRows(s Span) (count, size int, err error) {
 	m.gapped, m.end, m.spans = m.gapped || s.After.Position != m.end || s.Through.Position <= m.end, s.Through.Position, m.spans+1
 	if count = int(bigEndian.Uint16(m.last[3:])); m.last[0] == 10 && s.Through.Position != End {
 		count++
@@ -108,7 +108,7 @@ func FuzzTree(f *testing.F) {
 		f.Add(withoutRowid, uint16(20), []byte{255})
 	}
 	f.Fuzz(func(t *testing.T, withoutRowid bool, offset uint16, damage []byte) {
-		m, order := &image{data: bytes.Clone(files[withoutRowid])}, Order{}
+		m, order := &memoryFile{data: bytes.Clone(files[withoutRowid])}, Order{}
 		if copy(m.data[int(offset)%len(m.data):], damage); withoutRowid {
 			order.Collations = []string{"BINARY", "BINARY"}
 		}

@@ -25,13 +25,13 @@ const childFlag = "-own-database"
 
 func TestMain(m *testing.M) {
 	if len(os.Args) == 3 && os.Args[1] == childFlag {
-		own(os.Args[2])
+		holdDatabase(os.Args[2])
 	}
 	os.Exit(m.Run())
 }
 
-// own holds the database until its standard input ends, or it is killed.
-func own(dbPath string) {
+// holdDatabase holds the database until its standard input ends, or it is killed.
+func holdDatabase(dbPath string) {
 	l, err := platform.Own(dbPath)
 	if err == nil {
 		err = l.SetAddress("127.0.0.1:4711")

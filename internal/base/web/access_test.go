@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func ask(h http.Handler, method, target string, header http.Header, body string) *httptest.ResponseRecorder {
+func serveRequest(h http.Handler, method, target string, header http.Header, body string) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(method, "http://127.0.0.1"+target, strings.NewReader(body))
 	for name, values := range header {
 		r.Header[name] = values
@@ -34,7 +34,7 @@ var whoami = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 
 func logIn(h http.Handler, target, token, next string) *httptest.ResponseRecorder {
 	form := http.Header{"Content-Type": {"application/x-www-form-urlencoded"}, "Origin": {"https://127.0.0.1"}}
-	return ask(h, "POST", target, form, url.Values{"name": {"Ada"}, "token": {token}, "next": {next}}.Encode())
+	return serveRequest(h, "POST", target, form, url.Values{"name": {"Ada"}, "token": {token}, "next": {next}}.Encode())
 }
 
 func cookieOf(w *httptest.ResponseRecorder) http.Header {
@@ -54,32 +54,32 @@ func TestLogin(t *testing.T) {
 			cookie, kept := w.Result().Cookies()[0], cookieOf(w)
 			require.True(t, cookie.HttpOnly && cookie.Secure && cookie.SameSite == http.SameSiteLaxMode)
 			require.Empty(t, cookie.Path, "the browser limits it to the folder of the form")
-			require.Equal(t, want, ask(h, "GET", "/status", kept, "").Body.String())
-			require.Equal(t, token == actToken, ask(h, "POST", "/status/act", kept, "").Code == 200)
+			require.Equal(t, want, serveRequest(h, "GET", "/status", kept, "").Body.String())
+			require.Equal(t, token == actToken, serveRequest(h, "POST", "/status/act", kept, "").Code == 200)
 			for _, path := range []string{"/events", "/pull/w", "/statuses", "/internal/status", "/status%2Fx"} {
-				require.Equal(t, 401, ask(h, "GET", path, kept, "").Code, path)
+				require.Equal(t, 401, serveRequest(h, "GET", path, kept, "").Code, path)
 			}
 			stored, err := os.ReadFile(filepath.Join(access.Dir, sessionsFile))
 			require.NoError(t, err)
 			require.NotContains(t, string(stored), cookie.Value)
 
 			changed := Access{Addr: access.Addr, Token: "another-token-than-before", Dir: access.Dir}
-			require.Equal(t, 401, ask(Guard(whoami, changed), "GET", "/status", kept, "").Code)
-			require.Equal(t, want, ask(Guard(whoami, access), "GET", "/status", kept, "").Body.String(), "after a restart")
+			require.Equal(t, 401, serveRequest(Guard(whoami, changed), "GET", "/status", kept, "").Code)
+			require.Equal(t, want, serveRequest(Guard(whoami, access), "GET", "/status", kept, "").Body.String(), "after a restart")
 
 			other := cookieOf(logIn(h, "/status/?login", token, ""))
-			require.Negative(t, ask(h, "POST", "/status/?logout", kept, "").Result().Cookies()[0].MaxAge)
-			require.Equal(t, 401, ask(h, "GET", "/status", kept, "").Code)
-			require.Equal(t, 401, ask(Guard(whoami, access), "GET", "/status", kept, "").Code, "after a restart")
-			require.Equal(t, 200, ask(h, "GET", "/status", other, "").Code, "another browser stays logged in")
+			require.Negative(t, serveRequest(h, "POST", "/status/?logout", kept, "").Result().Cookies()[0].MaxAge)
+			require.Equal(t, 401, serveRequest(h, "GET", "/status", kept, "").Code)
+			require.Equal(t, 401, serveRequest(Guard(whoami, access), "GET", "/status", kept, "").Code, "after a restart")
+			require.Equal(t, 200, serveRequest(h, "GET", "/status", other, "").Code, "another browser stays logged in")
 			time.Sleep(sessionLifetime + time.Second)
-			require.Equal(t, 401, ask(h, "GET", "/status", other, "").Code)
+			require.Equal(t, 401, serveRequest(h, "GET", "/status", other, "").Code)
 		}
 		require.Equal(t, "/status", logIn(h, "/status?login", actToken, "").Result().Cookies()[0].Path)
 
 		access.Dir = filepath.Join(access.Dir, "missing")
 		h = Guard(whoami, access)
-		require.Equal(t, 200, ask(h, "GET", "/status", cookieOf(logIn(h, "/status/?login", actToken, "")), "").Code, "although it cannot be saved")
+		require.Equal(t, 200, serveRequest(h, "GET", "/status", cookieOf(logIn(h, "/status/?login", actToken, "")), "").Code, "although it cannot be saved")
 	})
 }
 
@@ -92,12 +92,12 @@ func TestLoginReturnsToTheLink(t *testing.T) {
 		"/status/event/7":        `action="./../?login"><input type="hidden" name="next" value="event/7">`,
 		"/status/find?q=order/1": `action="./?login"><input type="hidden" name="next" value="find?q=order/1">`,
 	} {
-		w := ask(h, "GET", target, browser, "")
+		w := serveRequest(h, "GET", target, browser, "")
 		require.Equal(t, 401, w.Code)
 		require.Contains(t, w.Body.String(), want)
 		require.NotContains(t, w.Header().Get("WWW-Authenticate"), "Basic", "no window of the browser's")
 	}
-	require.Equal(t, "./status", ask(h, "GET", "/", browser, "").Header().Get("Location"))
+	require.Equal(t, "./status", serveRequest(h, "GET", "/", browser, "").Header().Get("Location"))
 	for next, want := range map[string]string{"find?q=a..b": "./find?q=a..b", "../x": "./", "%2e%2e/x": "./", "https://x.example": "./https://x.example"} {
 		require.Equal(t, want, logIn(h, "/status/?login", actToken, next).Header().Get("Location"))
 	}
@@ -110,12 +110,12 @@ func TestScopedToken(t *testing.T) {
 		for _, main := range []string{"", actToken} {
 			h := Guard(whoami, Access{Addr: "127.0.0.1:80", Token: main, RouteToken: scoped})
 			allowed := func(path, token string) bool {
-				return ask(h, "POST", path, http.Header{"Authorization": {"Bearer " + token}}, "").Code == 200
+				return serveRequest(h, "POST", path, http.Header{"Authorization": {"Bearer " + token}}, "").Code == 200
 			}
 			require.True(t, allowed("/a", "token-a"))
 			require.False(t, allowed("/b", "token-a"))
 			require.False(t, allowed("/a", ""))
-			require.Equal(t, 401, ask(h, "POST", "/a", nil, "").Code)
+			require.Equal(t, 401, serveRequest(h, "POST", "/a", nil, "").Code)
 			require.Equal(t, main != "", allowed("/a", actToken))
 			require.Equal(t, main == "", allowed("/status/act", "token-a"))
 			require.Empty(t, logIn(h, "/status/?login", "token-a", "").Result().Cookies())
@@ -136,7 +136,7 @@ func TestWrongTokensAreSlowedAndLogged(t *testing.T) {
 			return time.Since(began)
 		}
 		form := func() { logIn(h, "/status/?login", "gue55", "") }
-		header := func() { ask(h, "GET", "/events", http.Header{"Authorization": {"Bearer gue55"}}, "") }
+		header := func() { serveRequest(h, "GET", "/events", http.Header{"Authorization": {"Bearer gue55"}}, "") }
 		require.Equal(t, failureDelayMin, took(form))
 		for range 30 {
 			form()

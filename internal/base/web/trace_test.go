@@ -56,7 +56,7 @@ func TestTrace(t *testing.T) {
 		if c.traceparent != "" {
 			header.Set("traceparent", c.traceparent)
 		}
-		do(t, h, c.method, c.path, "", header)
+		sendRequest(t, h, c.method, c.path, "", header)
 		spans := kept.GetSpans()
 		if c.name == "" {
 			require.Empty(t, spans, c.path)
@@ -74,7 +74,7 @@ func TestTrace(t *testing.T) {
 		}
 	}
 	kept.Reset()
-	do(t, h, "POST", "/write/1", "", nil)
+	sendRequest(t, h, "POST", "/write/1", "", nil)
 	require.Empty(t, kept.GetSpans(), "a refused request makes no span")
 	off := Trace(nil, http.NotFoundHandler())
 	require.IsType(t, http.NotFoundHandler(), off, "off is nothing in between")

@@ -24,8 +24,8 @@ var quiet = slog.New(slog.DiscardHandler)
 
 func ok(w http.ResponseWriter, _ *http.Request) { WriteJSON(w, http.StatusOK, "ok") }
 
-// do sends a real request to a server with handler.
-func do(t *testing.T, handler http.Handler, method, path, host string, header http.Header) (*http.Response, string) {
+// sendRequest sends a real request to a server with handler.
+func sendRequest(t *testing.T, handler http.Handler, method, path, host string, header http.Header) (*http.Response, string) {
 	srv := httptest.NewServer(handler)
 	defer srv.Close()
 	r, err := http.NewRequestWithContext(t.Context(), method, srv.URL+path, nil)
@@ -110,7 +110,7 @@ func TestGuard(t *testing.T) {
 				c.host = "localhost"
 			}
 			h := Guard(http.HandlerFunc(ok), Access{Addr: "Orders.example:80", Token: c.token})
-			res, body := do(t, h, c.method, c.path, c.host, c.header)
+			res, body := sendRequest(t, h, c.method, c.path, c.host, c.header)
 			require.NotContains(t, body, token)
 			if c.status == http.StatusOK {
 				require.Equal(t, c.status, res.StatusCode, body)
@@ -128,7 +128,7 @@ func TestGuardOnEveryInterface(t *testing.T) {
 	for _, addr := range []string{":80", "0.0.0.0:80", "[::]:80"} {
 		for token, status := range map[string]int{"": http.StatusMisdirectedRequest, "s3cret": http.StatusOK} {
 			h := Guard(http.HandlerFunc(ok), Access{Addr: addr, Token: token})
-			res, body := do(t, h, "GET", "/", "box.lan:8080", http.Header{"Authorization": {"Bearer " + token}})
+			res, body := sendRequest(t, h, "GET", "/", "box.lan:8080", http.Header{"Authorization": {"Bearer " + token}})
 			require.Equal(t, status, res.StatusCode, body)
 		}
 	}
@@ -138,7 +138,7 @@ func TestGuardOnEveryInterface(t *testing.T) {
 func TestGuardBehindAProxy(t *testing.T) {
 	h := Guard(http.HandlerFunc(ok), Access{Addr: "127.0.0.1:8080", PublicHost: "Shop.example.com"})
 	for host, status := range map[string]int{"shop.example.com": 200, "shop.example.com:443": 200, "localhost": 200, "other.example.com": 421} {
-		res, body := do(t, h, "GET", "/", host, nil)
+		res, body := sendRequest(t, h, "GET", "/", host, nil)
 		require.Equal(t, status, res.StatusCode, "%q: %s", host, body)
 	}
 }
@@ -188,17 +188,17 @@ func TestMux(t *testing.T) {
 	})
 	h := Mux(mux)
 
-	res, body := do(t, h, "GET", "/things/7", "", nil)
+	res, body := sendRequest(t, h, "GET", "/things/7", "", nil)
 	require.Equal(t, 200, res.StatusCode)
 	require.Equal(t, "\"7\"\n", body)
-	res, body = do(t, h, "GET", "/things/0", "", nil)
+	res, body = sendRequest(t, h, "GET", "/things/0", "", nil)
 	requireProblem(t, res, body, 404, "id")
-	res, body = do(t, h, "GET", "/other", "", nil)
+	res, body = sendRequest(t, h, "GET", "/other", "", nil)
 	requireProblem(t, res, body, 404, "")
-	res, body = do(t, h, "DELETE", "/things/7", "", nil)
+	res, body = sendRequest(t, h, "DELETE", "/things/7", "", nil)
 	requireProblem(t, res, body, 405, "")
 	require.Equal(t, "GET, HEAD", res.Header.Get("Allow"))
-	res, _ = do(t, h, "GET", "/x/../things/7", "", nil)
+	res, _ = sendRequest(t, h, "GET", "/x/../things/7", "", nil)
 	require.Equal(t, "/things/7", res.Header.Get("Location"))
 }
 
@@ -206,7 +206,7 @@ func TestRecover(t *testing.T) {
 	var logged bytes.Buffer
 	h := func(f http.HandlerFunc) http.Handler { return Recover(slog.New(slog.NewTextHandler(&logged, nil)), f) }
 
-	res, body := do(t, h(func(w http.ResponseWriter, _ *http.Request) {
+	res, body := sendRequest(t, h(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Etag", "stale")
 		panic("boom")
 	}), "GET", "/", "", nil)
@@ -234,14 +234,14 @@ func TestHealth(t *testing.T) {
 	mux := http.NewServeMux()
 	RegisterHealth(mux, func() bool { return false }, func(context.Context) (_, _ []string) { return reasons, nil })
 
-	res, body := do(t, mux, "GET", "/readyz", "", nil)
+	res, body := sendRequest(t, mux, "GET", "/readyz", "", nil)
 	require.Equal(t, 200, res.StatusCode)
 	require.JSONEq(t, `{"ready":true,"reasons":[]}`, body)
 	reasons = []string{"the broker is starting"}
-	res, body = do(t, mux, "GET", "/readyz", "", nil)
+	res, body = sendRequest(t, mux, "GET", "/readyz", "", nil)
 	require.Equal(t, 503, res.StatusCode)
 	require.JSONEq(t, `{"ready":false,"reasons":["the broker is starting"]}`, body)
-	res, _ = do(t, mux, "GET", "/healthz", "", nil)
+	res, _ = sendRequest(t, mux, "GET", "/healthz", "", nil)
 	require.Equal(t, 200, res.StatusCode)
 }
 
@@ -306,7 +306,7 @@ func TestServeBrokenListener(t *testing.T) {
 // sent; a stop must neither wait for it nor report it.
 func TestServeUnusedConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ln := make(pipes)
+		ln := make(pipeListener)
 		ctx, cancel := context.WithCancel(t.Context())
 		stopped := make(chan error, 1)
 		go func() { stopped <- Serve(ctx, ln, http.HandlerFunc(ok), time.Minute, quiet) }()
@@ -326,7 +326,7 @@ func TestServeUnusedConnection(t *testing.T) {
 // none is idle.
 func TestServeLimitsClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ln := make(pipes)
+		ln := make(pipeListener)
 		ctx, cancel := context.WithCancel(t.Context())
 		stopped, answer := make(chan error, 1), make(chan struct{})
 		wait := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -378,19 +378,19 @@ func TestServeLimitsClients(t *testing.T) {
 	})
 }
 
-// pipes is a listener in memory.
-type pipes chan net.Conn
+// pipeListener is a listener in memory.
+type pipeListener chan net.Conn
 
-func (p pipes) Accept() (net.Conn, error) {
+func (p pipeListener) Accept() (net.Conn, error) {
 	if conn, open := <-p; open {
 		return conn, nil
 	}
 	return nil, net.ErrClosed
 }
 
-func (p pipes) Close() error { close(p); return nil }
+func (p pipeListener) Close() error { close(p); return nil }
 
-func (pipes) Addr() net.Addr { return &net.TCPAddr{} }
+func (pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
 func TestJSONTimesAreInUTC(t *testing.T) {
 	w := httptest.NewRecorder()

@@ -21,8 +21,8 @@ import (
 
 var event = kind.Event{ID: "01M8QSARB7T4FP4EPNWNG0Z3R8", Type: "OrderPlaced", Body: []byte(`{"type":"OrderPlaced","payload":{"qty":2}}`)}
 
-// shell returns the sender of a command that runs a script.
-func shell(t *testing.T, script string, args ...string) kind.Sender {
+// shellSender returns the sender of a command that runs a script.
+func shellSender(t *testing.T, script string, args ...string) kind.Sender {
 	testkit.NeedsPrograms(t, "/bin/sh", "cat", "sleep")
 	sender, err := (&Command{Args: append([]string{"/bin/sh", "-c", script}, args...)}).Open(kind.Env{})
 	require.NoError(t, err)
@@ -38,7 +38,7 @@ func TestMissingProgramIsAnOutage(t *testing.T) {
 // TestCommandGetsTheEvent on its standard input, and no shell reads its arguments.
 func TestCommandGetsTheEvent(t *testing.T) {
 	out := filepath.Join(t.TempDir(), "out")
-	c := shell(t, `{ cat; printf '%s\n' "$EVENT_ID" "$EVENT_TYPE" "$1"; } > "$0"`, out, "$(id); rm")
+	c := shellSender(t, `{ cat; printf '%s\n' "$EVENT_ID" "$EVENT_TYPE" "$1"; } > "$0"`, out, "$(id); rm")
 	require.NoError(t, c.Send(t.Context(), event).Err())
 	got, err := os.ReadFile(out)
 	require.NoError(t, err)
@@ -53,7 +53,7 @@ func TestCommandIsStoppedAtItsTimeout(t *testing.T) {
 	require.NoError(t, syscall.Mkfifo(fifo, 0o600))
 	ctx, cancel := context.WithCancel(t.Context())
 	sent := make(chan error, 1)
-	c := shell(t, `(trap "" TERM; exec sleep 600 > "$0") & wait`, fifo)
+	c := shellSender(t, `(trap "" TERM; exec sleep 600 > "$0") & wait`, fifo)
 	go func() { sent <- c.Send(ctx, event).Err() }()
 	alive, err := os.Open(fifo) // returns when the grandchild has it open
 	require.NoError(t, err)
@@ -118,7 +118,7 @@ func TestCommandGetsSIGTERMFirst(t *testing.T) {
 	fifo := filepath.Join(t.TempDir(), "ready")
 	require.NoError(t, syscall.Mkfifo(fifo, 0o600))
 	ctx, cancel := context.WithCancel(t.Context())
-	c, sent := shell(t, `trap "echo cleaned up; exit 0" TERM; echo > "$0"; while :; do sleep 0.05; done`, fifo), make(chan dispatch.Result, 1)
+	c, sent := shellSender(t, `trap "echo cleaned up; exit 0" TERM; echo > "$0"; while :; do sleep 0.05; done`, fifo), make(chan dispatch.Result, 1)
 	go func() { sent <- c.Send(ctx, event) }()
 	_, err := os.ReadFile(fifo)
 	require.NoError(t, err)

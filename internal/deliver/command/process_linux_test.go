@@ -28,7 +28,7 @@ func TestOrphansAreReaped(t *testing.T) {
 			return strings.Contains(string(stat), ") Z ")
 		}
 	}
-	orphan := shell(t, `(while kill -0 $$; do sleep 0.01; done) >/dev/null 2>&1 & printf $!`).Send(t.Context(), event).Response
+	orphan := shellSender(t, `(while kill -0 $$; do sleep 0.01; done) >/dev/null 2>&1 & printf $!`).Send(t.Context(), event).Response
 	command, other := exec.Command("true"), exec.Command("true")
 	command.SysProcAttr = processAttributes()
 	require.NoError(t, command.Start())

@@ -29,16 +29,16 @@ import (
 
 var event = kind.Event{ID: "01M8QSARB7T4FP4EPNWNG0Z3R8", Type: "OrderPlaced", Body: []byte(`{"type":"OrderPlaced","payload":{"qty":2}}`)}
 
-// desk is the HTTP interface of one pull target, called without a network.
-type desk struct {
+// pullFixture is the HTTP interface of one pull target, called without a network.
+type pullFixture struct {
 	*queue
 	handler http.Handler
 }
 
-func newDesk(t *testing.T) *desk { return openDesk(t, t.TempDir()) }
+func newPullFixture(t *testing.T) *pullFixture { return openPullFixture(t, t.TempDir()) }
 
-// openDesk keeps its leases in dir.
-func openDesk(t *testing.T, dir string) *desk {
+// openPullFixture keeps its leases in dir.
+func openPullFixture(t *testing.T, dir string) *pullFixture {
 	sender, err := (&Pull{}).Open(kind.Env{Name: "reports", Dir: dir})
 	require.NoError(t, err)
 	t.Cleanup(sender.Close)
@@ -49,22 +49,22 @@ func openDesk(t *testing.T, dir string) *desk {
 		}
 		return nil
 	})
-	return &desk{q, web.Recover(slog.New(slog.DiscardHandler), web.Mux(mux))}
+	return &pullFixture{q, web.Recover(slog.New(slog.DiscardHandler), web.Mux(mux))}
 }
 
-func (d *desk) post(t *testing.T, path, body string) (int, string) {
+func (f *pullFixture) post(t *testing.T, path, body string) (int, string) {
 	t.Helper()
 	w := httptest.NewRecorder()
-	d.handler.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "POST", path, strings.NewReader(body)))
+	f.handler.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "POST", path, strings.NewReader(body)))
 	answer, err := io.ReadAll(w.Result().Body)
 	require.NoError(t, err)
 	return w.Code, string(answer)
 }
 
 // pull asks for events and returns their receipts and ids.
-func (d *desk) pull(t *testing.T, query string) (receipts, ids []string) {
+func (f *pullFixture) pull(t *testing.T, query string) (receipts, ids []string) {
 	t.Helper()
-	status, text := d.post(t, "/pull/reports"+query, "")
+	status, text := f.post(t, "/pull/reports"+query, "")
 	require.Equal(t, 200, status, text)
 	var answer struct {
 		Events []struct{ Receipt, Type, ID string }
@@ -79,13 +79,13 @@ func (d *desk) pull(t *testing.T, query string) (receipts, ids []string) {
 }
 
 // send hands an event over as a consumer does, as soon as a worker asks.
-func (d *desk) send(t *testing.T, id string) <-chan error {
+func (f *pullFixture) send(t *testing.T, id string) <-chan error {
 	result := make(chan error, 1)
 	go func() {
-		for d.Capacity() == 0 {
-			<-d.CapacityFreed()
+		for f.Capacity() == 0 {
+			<-f.CapacityFreed()
 		}
-		result <- d.Send(t.Context(), kind.Event{ID: id, Type: "OrderPlaced", Body: []byte(`{"type":"OrderPlaced","id":"` + id + `"}`)}).Err()
+		result <- f.Send(t.Context(), kind.Event{ID: id, Type: "OrderPlaced", Body: []byte(`{"type":"OrderPlaced","id":"` + id + `"}`)}).Err()
 	}()
 	return result
 }
@@ -97,19 +97,19 @@ func receipts(list ...string) string {
 
 func TestPullAcknowledges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDesk(t)
-		a := d.send(t, "a")
-		got, ids := d.pull(t, "")
+		f := newPullFixture(t)
+		a := f.send(t, "a")
+		got, ids := f.pull(t, "")
 		require.Equal(t, []string{"a"}, ids)
-		status, text := d.post(t, "/pull/reports/ack", receipts(got...))
+		status, text := f.post(t, "/pull/reports/ack", receipts(got...))
 		require.Equal(t, 200, status, text)
 		require.NoError(t, <-a)
-		require.Zero(t, d.Capacity(), "no worker asks any more")
+		require.Zero(t, f.Capacity(), "no worker asks any more")
 
-		status, text = d.post(t, "/pull/reports/ack", receipts(got...))
+		status, text = f.post(t, "/pull/reports/ack", receipts(got...))
 		require.Equal(t, 200, status, "a repeated ack is harmless: %s", text)
 		for _, other := range []string{"nack", "extend"} {
-			status, text = d.post(t, "/pull/reports/"+other, receipts(got...))
+			status, text = f.post(t, "/pull/reports/"+other, receipts(got...))
 			require.Equal(t, 409, status, text)
 		}
 	})
@@ -118,19 +118,19 @@ func TestPullAcknowledges(t *testing.T) {
 // TestPollReturnsSeveralEvents: a request takes as many events as it wants and no more.
 func TestPollReturnsSeveralEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDesk(t)
-		results := []<-chan error{d.send(t, "a"), d.send(t, "b")}
+		f := newPullFixture(t)
+		results := []<-chan error{f.send(t, "a"), f.send(t, "b")}
 		synctest.Wait()
 		var got, ids []string
 		done := make(chan struct{})
-		go func() { defer close(done); got, ids = d.pull(t, "?max=2&wait=1s") }()
+		go func() { defer close(done); got, ids = f.pull(t, "?max=2&wait=1s") }()
 		<-done
 		if len(ids) == 1 { // only one of the senders saw the room
-			more, id := d.pull(t, "?max=1&wait=1s")
+			more, id := f.pull(t, "?max=1&wait=1s")
 			got, ids = append(got, more...), append(ids, id...)
 		}
 		require.ElementsMatch(t, []string{"a", "b"}, ids)
-		status, text := d.post(t, "/pull/reports/ack", receipts(got...))
+		status, text := f.post(t, "/pull/reports/ack", receipts(got...))
 		require.Equal(t, 200, status, text)
 		for _, r := range results {
 			require.NoError(t, <-r)
@@ -142,18 +142,18 @@ func TestPollReturnsSeveralEvents(t *testing.T) {
 // void; another worker that extends its lease keeps it.
 func TestPullLeaseEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDesk(t)
-		a := d.send(t, "a")
-		got, _ := d.pull(t, "?lease=10s")
+		f := newPullFixture(t)
+		a := f.send(t, "a")
+		got, _ := f.pull(t, "?lease=10s")
 		time.Sleep(9 * time.Second)
-		status, text := d.post(t, "/pull/reports/extend?lease=20s", receipts(got...))
+		status, text := f.post(t, "/pull/reports/extend?lease=20s", receipts(got...))
 		require.Equal(t, 200, status, text)
 		time.Sleep(19 * time.Second)
 		require.Empty(t, a)
 		time.Sleep(2 * time.Second)
 		require.EqualError(t, <-a, resultLeaseExpired.Status)
 		for _, path := range []string{"ack", "nack", "extend"} {
-			status, text = d.post(t, "/pull/reports/"+path, receipts(got...))
+			status, text = f.post(t, "/pull/reports/"+path, receipts(got...))
 			require.Equal(t, 409, status, text)
 		}
 	})
@@ -162,10 +162,10 @@ func TestPullLeaseEnds(t *testing.T) {
 // TestPullNack: what a worker says is kept below the first line.
 func TestPullNack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDesk(t)
-		a := d.send(t, "a")
-		got, _ := d.pull(t, "")
-		status, text := d.post(t, "/pull/reports/nack", `{"receipts":["`+got[0]+`"],"error":"no such card"}`)
+		f := newPullFixture(t)
+		a := f.send(t, "a")
+		got, _ := f.pull(t, "")
+		status, text := f.post(t, "/pull/reports/nack", `{"receipts":["`+got[0]+`"],"error":"no such card"}`)
 		require.Equal(t, 200, status, text)
 		require.EqualError(t, <-a, "the worker failed\nno such card")
 	})
@@ -173,8 +173,8 @@ func TestPullNack(t *testing.T) {
 
 // TestPullNoticesDisconnect checks that a request with a body stops waiting when its worker disconnects.
 func TestPullNoticesDisconnect(t *testing.T) {
-	d := newDesk(t)
-	server := httptest.NewUnstartedServer(d.handler)
+	f := newPullFixture(t)
+	server := httptest.NewUnstartedServer(f.handler)
 	server.Config.BaseContext = func(net.Listener) context.Context { return t.Context() }
 	server.Start()
 	t.Cleanup(server.Close)
@@ -182,31 +182,31 @@ func TestPullNoticesDisconnect(t *testing.T) {
 	require.NoError(t, err)
 	_, err = io.WriteString(conn, "POST /pull/reports?wait=5m HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n{}")
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return d.Capacity() == 1 }, testkit.Limit, time.Millisecond)
+	require.Eventually(t, func() bool { return f.Capacity() == 1 }, testkit.Limit, time.Millisecond)
 	require.NoError(t, conn.Close())
-	require.Eventually(t, func() bool { return d.Capacity() == 0 }, testkit.Limit, time.Millisecond)
+	require.Eventually(t, func() bool { return f.Capacity() == 0 }, testkit.Limit, time.Millisecond)
 
-	status, text := d.post(t, "/pull/reports?wait=0s", strings.Repeat(" ", maxRequestBytes+1))
+	status, text := f.post(t, "/pull/reports?wait=0s", strings.Repeat(" ", maxRequestBytes+1))
 	require.Equal(t, 413, status, text)
 }
 
 // TestPullWaits as long as it is told to, and a stop gives back what workers have.
 func TestPullWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDesk(t)
+		f := newPullFixture(t)
 		began := time.Now()
-		got, _ := d.pull(t, "?wait=7s")
+		got, _ := f.pull(t, "?wait=7s")
 		require.Empty(t, got)
 		require.Equal(t, 7*time.Second, time.Since(began))
-		require.Equal(t, NoWorker, d.Send(t.Context(), event))
+		require.Equal(t, NoWorker, f.Send(t.Context(), event))
 
-		a := d.send(t, "a")
-		_, ids := d.pull(t, "")
+		a := f.send(t, "a")
+		_, ids := f.pull(t, "")
 		require.Len(t, ids, 1)
-		d.Close()
+		f.Close()
 		require.EqualError(t, <-a, resultStopping.Status)
 		began = time.Now()
-		got, _ = d.pull(t, "?wait=7s")
+		got, _ = f.pull(t, "?wait=7s")
 		require.Empty(t, got)
 		require.Zero(t, time.Since(began))
 	})
@@ -215,53 +215,53 @@ func TestPullWaits(t *testing.T) {
 // TestLeasesOutlastARestart: the event of a worker stays with it, also if the process before
 // was killed, and is due again if the worker does not answer in time.
 func TestLeasesOutlastARestart(t *testing.T) {
-	kill := func(d *desk) { // its file is closed, and it writes no more
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		d.leaseFile.close()
-		d.leaseFile.path = filepath.Join(d.leaseFile.path, "unreachable")
+	kill := func(f *pullFixture) { // its file is closed, and it writes no more
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		f.leaseFile.close()
+		f.leaseFile.path = filepath.Join(f.leaseFile.path, "unreachable")
 	}
-	for name, stop := range map[string]func(*desk){"stopped": func(d *desk) { d.Close() }, "killed": kill} {
+	for name, stop := range map[string]func(*pullFixture){"stopped": func(f *pullFixture) { f.Close() }, "killed": kill} {
 		t.Run(name, func(t *testing.T) {
 			path := t.TempDir()
 			synctest.Test(t, func(t *testing.T) {
-				d := openDesk(t, path)
+				f := openPullFixture(t, path)
 				var results []<-chan error
 				receipt := map[string]string{}
 				for _, id := range []string{"a", "b", "c", "d"} {
-					results = append(results, d.send(t, id))
-					got, ids := d.pull(t, "?lease=10s")
+					results = append(results, f.send(t, id))
+					got, ids := f.pull(t, "?lease=10s")
 					receipt[ids[0]] = got[0]
 				}
-				status, text := d.post(t, "/pull/reports/ack", receipts(receipt["d"]))
+				status, text := f.post(t, "/pull/reports/ack", receipts(receipt["d"]))
 				require.Equal(t, 200, status, text)
-				stop(d)
+				stop(f)
 
-				d = openDesk(t, path)
-				status, text = d.post(t, "/pull/reports/ack", receipts(receipt["a"]))
+				f = openPullFixture(t, path)
+				status, text = f.post(t, "/pull/reports/ack", receipts(receipt["a"]))
 				require.Equal(t, 200, status, text)
 				again := func(id string) <-chan error { // one at a time: CapacityFreed wakes one sender
-					result := d.send(t, id)
-					got, _ := d.pull(t, "?wait=1s")
+					result := f.send(t, id)
+					got, _ := f.pull(t, "?wait=1s")
 					require.Empty(t, got, "no other worker gets it")
 					return result
 				}
 				a, b := again("a"), again("b")
 				require.NoError(t, <-a, "answered before the consumer had sent it")
-				status, text = d.post(t, "/pull/reports/ack", receipts(receipt["d"]))
+				status, text = f.post(t, "/pull/reports/ack", receipts(receipt["d"]))
 				require.Equal(t, 200, status, "the ack is repeated after the restart: %s", text)
 				time.Sleep(10 * time.Second)
 				require.EqualError(t, <-b, resultLeaseExpired.Status)
-				c := d.send(t, "c")
-				got, _ := d.pull(t, "")
+				c := f.send(t, "c")
+				got, _ := f.pull(t, "")
 				require.Len(t, got, 1, "the lease ended before the consumer had sent it")
-				status, text = d.post(t, "/pull/reports/ack", receipts(got...))
+				status, text = f.post(t, "/pull/reports/ack", receipts(got...))
 				require.Equal(t, 200, status, text)
 				require.NoError(t, <-c)
 				for _, r := range results {
 					<-r
 				}
-				d.Close()
+				f.Close()
 			})
 		})
 	}
@@ -285,16 +285,16 @@ func TestLeaseFileIsCompacted(t *testing.T) {
 }
 
 func TestPullRejectsInvalidRequests(t *testing.T) {
-	d := newDesk(t)
+	f := newPullFixture(t)
 	for path, want := range map[string]int{
 		"/pull/other": 404, "/pull/reports?max=0": 400, "/pull/reports?max=x": 400, "/pull/reports?wait=30": 400, "/pull/reports?wait=1h": 400,
 		"/pull/reports?lease=1ms": 400, "/pull/reports/ack": 400, "/pull/reports/nack": 400, "/pull/other/ack": 404,
 	} {
-		status, text := d.post(t, path, `{"receipts":[]}`)
+		status, text := f.post(t, path, `{"receipts":[]}`)
 		require.Equal(t, want, status, "%s: %s", path, text)
 		require.Contains(t, text, `"detail"`)
 	}
-	status, text := d.post(t, "/pull/reports/nack", `{"receipts":["x"],"after":"soon"}`)
+	status, text := f.post(t, "/pull/reports/nack", `{"receipts":["x"],"after":"soon"}`)
 	require.Equal(t, 400, status, text)
 }
 
@@ -302,17 +302,17 @@ func TestPullRejectsInvalidRequests(t *testing.T) {
 func TestExtendedLeaseOutlastsARestart(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		d := openDesk(t, dir)
-		a := d.send(t, "a")
-		got, _ := d.pull(t, "?lease=10s")
-		d.post(t, "/pull/reports/extend?lease=1h", receipts(got...))
-		d.Close()
+		f := openPullFixture(t, dir)
+		a := f.send(t, "a")
+		got, _ := f.pull(t, "?lease=10s")
+		f.post(t, "/pull/reports/extend?lease=1h", receipts(got...))
+		f.Close()
 		<-a
-		status, text := d.post(t, "/pull/reports/ack", receipts(got...))
+		status, text := f.post(t, "/pull/reports/ack", receipts(got...))
 		require.Equal(t, 503, status, "the worker is asked to repeat it: %s", text)
 
 		time.Sleep(time.Minute)
-		status, text = openDesk(t, dir).post(t, "/pull/reports/ack", receipts(got...))
+		status, text = openPullFixture(t, dir).post(t, "/pull/reports/ack", receipts(got...))
 		require.Equal(t, 200, status, text)
 	})
 }
@@ -320,10 +320,10 @@ func TestExtendedLeaseOutlastsARestart(t *testing.T) {
 // TestDisconnectedWorkerReturnsItsEvents at once, and without using up an attempt.
 func TestDisconnectedWorkerReturnsItsEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDesk(t)
+		f := newPullFixture(t)
 		ctx, disconnect := context.WithCancel(t.Context())
-		go d.handler.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, "POST", "/pull/reports?max=2", nil))
-		a := d.send(t, "a")
+		go f.handler.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, "POST", "/pull/reports?max=2", nil))
+		a := f.send(t, "a")
 		synctest.Wait() // the request has one event, and waits for a second
 		began := time.Now()
 		disconnect()
@@ -336,17 +336,17 @@ func TestDisconnectedWorkerReturnsItsEvents(t *testing.T) {
 // refers to its documents.
 func TestLeasedEventsCostNoMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDesk(t)
+		f := newPullFixture(t)
 		answered := make(chan []string)
-		go func() { got, _ := d.pull(t, "?max=100"); answered <- got }()
+		go func() { got, _ := f.pull(t, "?max=100"); answered <- got }()
 		var documents []weak.Pointer[byte]
 		for i := 0; i < 100; i++ {
-			if synctest.Wait(); d.Capacity() == 0 {
+			if synctest.Wait(); f.Capacity() == 0 {
 				break
 			}
 			body := []byte(`{"type":"OrderPlaced","id":"` + strings.Repeat("x", 1<<20) + `"}`)
 			documents = append(documents, weak.Make(&body[0]))
-			go d.Send(t.Context(), kind.Event{ID: strconv.Itoa(i), Body: body})
+			go f.Send(t.Context(), kind.Event{ID: strconv.Itoa(i), Body: body})
 		}
 		require.Len(t, <-answered, maxResponseBytes>>20)
 		runtime.GC()
@@ -361,21 +361,21 @@ func TestLeasedEventsCostNoMemory(t *testing.T) {
 func TestLeaseOutlastsALongDowntime(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		d := openDesk(t, dir)
+		f := openPullFixture(t, dir)
 		receipt := map[string]string{}
 		for _, id := range []string{"busy", "gone"} {
-			d.send(t, id)
-			got, _ := d.pull(t, "?lease=10s")
+			f.send(t, id)
+			got, _ := f.pull(t, "?lease=10s")
 			receipt[id] = got[0]
 		}
-		d.Close()
+		f.Close()
 		time.Sleep(time.Hour)
 
-		d = openDesk(t, dir)
-		busy, gone := d.leaseToWorker(kind.Event{ID: "busy"}), d.leaseToWorker(kind.Event{ID: "gone"})
+		f = openPullFixture(t, dir)
+		busy, gone := f.leaseToWorker(kind.Event{ID: "busy"}), f.leaseToWorker(kind.Event{ID: "gone"})
 		require.NotNil(t, busy, "the event does not wait for another worker")
 		time.Sleep(restartGrace - time.Second)
-		status, text := d.post(t, "/pull/reports/extend?lease=1m", receipts(receipt["busy"]))
+		status, text := f.post(t, "/pull/reports/extend?lease=1m", receipts(receipt["busy"]))
 		require.Equal(t, 200, status, text)
 		began := time.Now()
 		require.Equal(t, dispatch.Requeued, (<-gone.result).Verdict)
@@ -387,11 +387,11 @@ func TestLeaseOutlastsALongDowntime(t *testing.T) {
 
 func TestCancelEndsOnlyItsRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDesk(t)
+		f := newPullFixture(t)
 		for id, want := range map[string]time.Duration{"mine": time.Second, "other": defaultWait} {
 			began := time.Now()
-			time.AfterFunc(time.Second, func() { d.post(t, "/pull/reports/cancel?request=mine", "") })
-			got, _ := d.pull(t, "?request="+id)
+			time.AfterFunc(time.Second, func() { f.post(t, "/pull/reports/cancel?request=mine", "") })
+			got, _ := f.pull(t, "?request="+id)
 			require.Empty(t, got)
 			require.Equal(t, want, time.Since(began))
 		}

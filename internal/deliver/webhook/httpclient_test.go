@@ -22,8 +22,8 @@ import (
 	"outlog/internal/engine/dispatch"
 )
 
-// secure starts an HTTPS server and returns a client that trusts it.
-func secure(t *testing.T, srv *httptest.Server) *sender {
+// startTLSServer starts an HTTPS server and returns a client that trusts it.
+func startTLSServer(t *testing.T, srv *httptest.Server) *sender {
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 	srv.StartTLS()
 	t.Cleanup(srv.Close)
@@ -42,7 +42,7 @@ func TestSilentConnectionIsReplaced(t *testing.T) {
 		}
 	}))
 	srv.EnableHTTP2 = true
-	c := secure(t, srv)
+	c := startTLSServer(t, srv)
 	require.Equal(t, dispatch.Delivered, c.Send(t.Context(), event).Verdict)
 	require.Equal(t, dispatch.Failed, c.Send(ctx, event).Verdict)
 	require.Equal(t, dispatch.Delivered, c.Send(t.Context(), event).Verdict)
@@ -55,7 +55,7 @@ func TestSilentConnectionIsReplaced(t *testing.T) {
 // TestFailingConnectionIsReplaced: after a failover, the old server may answer 502 for ever.
 func TestFailingConnectionIsReplaced(t *testing.T) {
 	peers := make(chan string, 1)
-	c := serving(t, func(w http.ResponseWriter, r *http.Request) {
+	c := senderForHandler(t, func(w http.ResponseWriter, r *http.Request) {
 		peers <- r.RemoteAddr
 		w.WriteHeader(http.StatusBadGateway)
 	})
@@ -132,12 +132,12 @@ func TestUnprocessedRequestIsNoAttempt(t *testing.T) {
 	srv := httptest.NewUnstartedServer(nil)
 	srv.EnableHTTP2 = true
 	srv.Config.TLSNextProto = map[string]func(*http.Server, *tls.Conn, http.Handler){"h2": serve}
-	require.NoError(t, secure(t, srv).Send(t.Context(), event).Err())
+	require.NoError(t, startTLSServer(t, srv).Send(t.Context(), event).Err())
 	require.EqualValues(t, 2, connections.Load())
 }
 
 func TestBusyConnectionIsReplaced(t *testing.T) {
-	c := serving(t, func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.RemoteAddr) })
+	c := senderForHandler(t, func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.RemoteAddr) })
 	first := c.Send(t.Context(), event).Response
 	require.Equal(t, first, c.Send(t.Context(), event).Response)
 	c.client.pool.createdAt = time.Now().Add(-maxPoolAge)
@@ -146,7 +146,7 @@ func TestBusyConnectionIsReplaced(t *testing.T) {
 
 func TestClosedConnectionSuggestsTheSize(t *testing.T) {
 	t.Parallel()
-	c := serving(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+	c := senderForHandler(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
 	require.Contains(t, c.Send(t.Context(), kind.Event{Body: make([]byte, 1<<20)}).Status, "may be too large")
 	require.NotContains(t, c.Send(t.Context(), event).Status, "may be too large")
 }
@@ -154,7 +154,7 @@ func TestClosedConnectionSuggestsTheSize(t *testing.T) {
 // TestClosedIdleConnectionIsNoFailure: the second request goes over a new connection.
 func TestClosedIdleConnectionIsNoFailure(t *testing.T) {
 	var requests atomic.Int32
-	c := serving(t, func(http.ResponseWriter, *http.Request) {
+	c := senderForHandler(t, func(http.ResponseWriter, *http.Request) {
 		if requests.Add(1) == 2 {
 			panic(http.ErrAbortHandler)
 		}
@@ -186,7 +186,7 @@ func TestServerThatDropsEveryConnectionIsAnOutage(t *testing.T) {
 	for _, http2 := range []bool{false, true} {
 		srv := httptest.NewUnstartedServer(nil)
 		srv.TLS, srv.EnableHTTP2 = &tls.Config{ClientAuth: tls.RequireAnyClientCert}, http2
-		requireOutage(secure(t, srv), "no connection: ")
+		requireOutage(startTLSServer(t, srv), "no connection: ")
 		requireOutage(hookTo(t, srv.URL), "certificate signed by unknown authority")
 	}
 }
@@ -218,7 +218,7 @@ func TestOldTLSServerIsExplained(t *testing.T) {
 	} {
 		srv := httptest.NewUnstartedServer(nil)
 		srv.TLS = config
-		r := secure(t, srv).Send(t.Context(), event)
+		r := startTLSServer(t, srv).Send(t.Context(), event)
 		require.Equal(t, dispatch.Outage, r.Verdict)
 		require.Contains(t, r.Status, "old TLS versions or ciphers")
 	}

@@ -60,8 +60,8 @@ func TestOAuth2SecretWithSpecialCharacters(t *testing.T) {
 	}
 }
 
-// provider issues numbered tokens with further JSON members, and has a receiver that answers as told.
-func provider(t *testing.T, members string, answer func(authorization string) int) (h *sender, issued *atomic.Int32) {
+// startTokenProvider issues numbered tokens with further JSON members, and has a receiver that answers as told.
+func startTokenProvider(t *testing.T, members string, answer func(authorization string) int) (h *sender, issued *atomic.Int32) {
 	issued = new(atomic.Int32)
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/token" {
@@ -80,7 +80,7 @@ func TestTokenReplacementIsRateLimited(t *testing.T) {
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	for _, statuses := range [][]int{{401}, {403}, {200, 401}, {200, 401, 403, 500}} {
 		var status atomic.Int32
-		h, issued := provider(t, `,"expires_in":86400`, func(string) int { return int(status.Load()) })
+		h, issued := startTokenProvider(t, `,"expires_in":86400`, func(string) int { return int(status.Load()) })
 		returned := 0
 		for range 200 {
 			status.Store(int32(statuses[random.IntN(len(statuses))]))
@@ -155,7 +155,7 @@ func TestWaitForTokenIsInTheStatus(t *testing.T) {
 	}
 	requireWait(h.Send(t.Context(), event).Status, "many token requests have failed", fetchRetryInterval)
 
-	h, _ = provider(t, `,"expires_in":86400`, func(string) int { return http.StatusUnauthorized })
+	h, _ = startTokenProvider(t, `,"expires_in":86400`, func(string) int { return http.StatusUnauthorized })
 	for range tokenRequestBurst * kind.MaxAuthFailures {
 		h.Send(t.Context(), event)
 	}
@@ -165,7 +165,7 @@ func TestWaitForTokenIsInTheStatus(t *testing.T) {
 func TestRunOf403ReplacesTheToken(t *testing.T) {
 	var valid atomic.Value
 	valid.Store("Bearer token-1")
-	h, _ := provider(t, "", func(got string) int { return map[bool]int{true: 200, false: 403}[got == valid.Load()] })
+	h, _ := startTokenProvider(t, "", func(got string) int { return map[bool]int{true: 200, false: 403}[got == valid.Load()] })
 	require.NoError(t, h.Send(t.Context(), event).Err())
 	valid.Store("Bearer token-2")
 	for _, want := range []dispatch.Verdict{dispatch.Failed, dispatch.Failed, dispatch.Requeued, dispatch.Delivered} {
@@ -177,7 +177,7 @@ func TestRunOf403ReplacesTheToken(t *testing.T) {
 func TestSchemeIsBearer(t *testing.T) {
 	for scheme, want := range map[string]int32{"Bearer": 3, "BearerToken": 4} {
 		var requests atomic.Int32
-		h, _ := provider(t, `,"token_type":"BearerToken"`, func(got string) int {
+		h, _ := startTokenProvider(t, `,"token_type":"BearerToken"`, func(got string) int {
 			requests.Add(1)
 			return map[bool]int{true: 200, false: 401}[got == scheme+" token-1"]
 		})
@@ -192,7 +192,7 @@ func TestSchemeIsBearer(t *testing.T) {
 func TestSingleRefusalsLeaveTokensForARevocation(t *testing.T) {
 	var requests atomic.Int32
 	var revoked atomic.Value
-	h, issued := provider(t, `,"expires_in":86400`, func(got string) int {
+	h, issued := startTokenProvider(t, `,"expires_in":86400`, func(got string) int {
 		n := requests.Add(1)
 		return map[bool]int{true: 401, false: 200}[n <= 40 && n%2 == 1 || got == revoked.Load()]
 	})
@@ -209,7 +209,7 @@ func TestSingleRefusalsLeaveTokensForARevocation(t *testing.T) {
 // TestRetriesLeaveTokensForARevocation: the receiver forbids a few events, whose retries follow each other.
 func TestRetriesLeaveTokensForARevocation(t *testing.T) {
 	var revoked atomic.Value
-	h, issued := provider(t, `,"expires_in":86400`, func(got string) int {
+	h, issued := startTokenProvider(t, `,"expires_in":86400`, func(got string) int {
 		return map[bool]int{true: 403, false: 200}[revoked.Load() == nil || got == revoked.Load()]
 	})
 	for i := range 60 {
@@ -224,7 +224,7 @@ func TestRetriesLeaveTokensForARevocation(t *testing.T) {
 
 func TestNonIntegerExpiresIn(t *testing.T) {
 	for _, lifetime := range []string{`3600.0`, `"3599.5"`, `""`, `"1799"`, `10`} {
-		h, issued := provider(t, `,"expires_in": `+lifetime, func(string) int { return 200 })
+		h, issued := startTokenProvider(t, `,"expires_in": `+lifetime, func(string) int { return 200 })
 		for range 3 {
 			require.NoError(t, h.Send(t.Context(), event).Err(), lifetime)
 		}
@@ -261,12 +261,12 @@ func TestOAuth2ObeysRetryAfter(t *testing.T) {
 func TestTokenMustFitIntoAHeader(t *testing.T) {
 	var got atomic.Value
 	accept := func(authorization string) int { got.Store(authorization); return http.StatusOK }
-	h, _ := provider(t, `,"access_token":" private\r\n"`, accept)
+	h, _ := startTokenProvider(t, `,"access_token":" private\r\n"`, accept)
 	require.NoError(t, h.Send(t.Context(), event).Err())
 	require.Equal(t, "Bearer private", got.Load())
 
 	for _, token := range []string{`private\nline`, `\n`} {
-		h, issued := provider(t, `,"access_token":"`+token+`"`, accept)
+		h, issued := startTokenProvider(t, `,"access_token":"`+token+`"`, accept)
 		for range 100 {
 			r := h.Send(t.Context(), event)
 			require.Equal(t, dispatch.Outage, r.Verdict)
@@ -277,7 +277,7 @@ func TestTokenMustFitIntoAHeader(t *testing.T) {
 		require.LessOrEqual(t, issued.Load(), int32(1+tokenRequestBurst))
 	}
 
-	h, _ = provider(t, `,"token_type":"a\nb"`, func(string) int { return http.StatusUnauthorized })
+	h, _ = startTokenProvider(t, `,"token_type":"a\nb"`, func(string) int { return http.StatusUnauthorized })
 	require.Equal(t, http.StatusUnauthorized, h.Send(t.Context(), event).Code, "such a type is not tried")
 }
 
@@ -327,7 +327,7 @@ func TestLifetimeThatCountsDownToZero(t *testing.T) {
 
 func TestFailuresDropATokenOfUnknownLifetime(t *testing.T) {
 	for members, want := range map[string]int{`,"expires_in":0`: 1 + tokenRequestBurst/2, `,"expires_in":3600`: 1} {
-		h, issued := provider(t, members, func(string) int { return http.StatusBadRequest })
+		h, issued := startTokenProvider(t, members, func(string) int { return http.StatusBadRequest })
 		for range 50 {
 			require.Equal(t, dispatch.Failed, h.Send(t.Context(), event).Verdict)
 		}

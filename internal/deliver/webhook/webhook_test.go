@@ -30,8 +30,8 @@ func open(t *testing.T, to *Webhook) *sender {
 	return opened.(*sender)
 }
 
-// serving returns the sender of a webhook at a server with handler.
-func serving(t *testing.T, handler http.HandlerFunc, secrets ...Secret) *sender {
+// senderForHandler returns the sender of a webhook at a server with handler.
+func senderForHandler(t *testing.T, handler http.HandlerFunc, secrets ...Secret) *sender {
 	t.Helper()
 	srv := httptest.NewServer(handler)
 	t.Cleanup(srv.Close)
@@ -59,9 +59,9 @@ func TestWebhookIsAcceptedByTheOfficialLibrary(t *testing.T) {
 			requests, bodies = append(requests, r), append(bodies, body)
 		}
 	}
-	require.NoError(t, serving(t, record, before).Send(t.Context(), event).Err())
-	require.NoError(t, serving(t, record, after, before).Send(t.Context(), event).Err())
-	require.NoError(t, serving(t, record, after).Send(t.Context(), event).Err())
+	require.NoError(t, senderForHandler(t, record, before).Send(t.Context(), event).Err())
+	require.NoError(t, senderForHandler(t, record, after, before).Send(t.Context(), event).Err())
+	require.NoError(t, senderForHandler(t, record, after).Send(t.Context(), event).Err())
 
 	accepts := func(s Secret, i int) bool {
 		receiver, err := standardwebhooks.NewWebhook(s.Reveal())
@@ -116,11 +116,11 @@ func TestNoConnectionIsAnOutage(t *testing.T) {
 	err := hookTo(t, "http://"+testkit.FreeAddress(t)).Send(t.Context(), event).Err()
 	require.ErrorContains(t, err, "no connection: ")
 
-	err = serving(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }).Send(t.Context(), event).Err()
+	err = senderForHandler(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }).Send(t.Context(), event).Err()
 	require.Regexp(t, "^no answer: .*(the server closed the connection|reset|broken pipe)", err.Error())
 
 	ctx, cancel := context.WithCancel(t.Context())
-	err = serving(t, func(_ http.ResponseWriter, r *http.Request) {
+	err = senderForHandler(t, func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body) // only then does a server notice that the client has gone
 		cancel()
 		<-r.Context().Done()
@@ -131,7 +131,7 @@ func TestNoConnectionIsAnOutage(t *testing.T) {
 // TestGuardChecksWhenConnecting: the dialer of a webhook asks the guard.
 func TestGuardChecksWhenConnecting(t *testing.T) {
 	var reached atomic.Bool
-	c := serving(t, func(http.ResponseWriter, *http.Request) { reached.Store(true) })
+	c := senderForHandler(t, func(http.ResponseWriter, *http.Request) { reached.Store(true) })
 	require.NoError(t, c.Send(t.Context(), event).Err())
 	require.True(t, reached.Swap(false))
 

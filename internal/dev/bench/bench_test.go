@@ -24,15 +24,15 @@ import (
 var tiny = Size{rounds: 1, appends: 100, backlogEvents: 300, pipelineTime: 10 * time.Millisecond, latencyTime: time.Second, quietEvents: 3, pendingEvents: 200, capturedRows: []int{300},
 	growthSeconds: 1, growthCounts: []int{1, 2}, fileCounts: []int{2, 3}, largeLogEvents: 5000} // more than two windows of the relay
 
-// inside is the shop as a service, in the process of the test.
-type inside struct {
+// inProcessService is the shop as a service, in the process of the test.
+type inProcessService struct {
 	stop func()
 	done chan error
 }
 
-func (p inside) PID() int { return os.Getpid() }
+func (p inProcessService) PID() int { return os.Getpid() }
 
-func (p inside) Stop(context.Context) error {
+func (p inProcessService) Stop(context.Context) error {
 	p.stop()
 	select {
 	case err := <-p.done:
@@ -52,7 +52,7 @@ func shopService() Service {
 				return nil, err
 			}
 			ctx, stop := context.WithCancel(ctx)
-			p := inside{stop, make(chan error, 1)}
+			p := inProcessService{stop, make(chan error, 1)}
 			go func() { p.done <- errors.Join(nd.Run(ctx), nd.Close()) }()
 			return p, nil
 		},
@@ -70,7 +70,7 @@ func runBeside(ctx context.Context, dir string) (Process, error) {
 		return nil, err
 	}
 	ctx, stop := context.WithCancel(ctx)
-	p, ready := inside{stop, make(chan error, 1)}, make(chan struct{})
+	p, ready := inProcessService{stop, make(chan error, 1)}, make(chan struct{})
 	go func() {
 		p.done <- errors.Join(r.Run(ctx, func(string) error { close(ready); return nil }), r.Close())
 	}()

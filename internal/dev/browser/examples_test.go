@@ -81,19 +81,19 @@ func awaitText(t *testing.T, page context.Context, text string) {
 func checkLayout(t *testing.T, page context.Context, name string) {
 	t.Helper()
 	const overflow = `document.documentElement.scrollWidth - document.documentElement.clientWidth`
-	require.Zero(t, ask(t, page, chromedp.Evaluate[int](overflow)))
+	require.Zero(t, resultOf(t, page, chromedp.Evaluate[int](overflow)))
 
 	if dir := os.Getenv("OUTLOG_SCREENSHOTS"); dir != "" {
-		require.NoError(t, os.WriteFile(filepath.Join(dir, name+".png"), ask(t, page, chromedp.FullScreenshot(100)), 0o644))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name+".png"), resultOf(t, page, chromedp.FullScreenshot(100)), 0o644))
 	}
 }
 
 // TestExamples uses the pages of both examples by keyboard, at a phone's width.
 func TestExamples(t *testing.T) {
-	chromium := browser(t)
+	chromium := startBrowser(t)
 	outlog := buildProgram(t, ".")
 	openPage := func(t *testing.T, width int64, url string) context.Context {
-		page := tab(t, chromium, width, true)
+		page := openTab(t, chromium, width, true)
 		do(t, page, chromedp.Navigate(url))
 		return page
 	}

@@ -17,7 +17,7 @@ import (
 // TestLoginBehindAProxy: behind a proxy that serves the node under a path of its own, a
 // person logs in and acts under a name, and one with the other token can only look.
 func TestLoginBehindAProxy(t *testing.T) {
-	chromium := browser(t)
+	chromium := startBrowser(t)
 	s := newShop(t, ops.Options{Token: "may-act", ReadToken: "may-read"})
 	s.append("1", "bad")
 	target, err := url.Parse(s.url)
@@ -31,15 +31,15 @@ func TestLoginBehindAProxy(t *testing.T) {
 	proxy := httptest.NewServer(mux)
 	defer proxy.Close()
 
-	tab := tab(t, chromium, 390, true)
+	tab := openTab(t, chromium, 390, true)
 	login := func(token string) {
 		do(t, tab, chromedp.Navigate(proxy.URL+"/shop/outlog/status/consumer/"+url.PathEscape(name)+"?state=dead"), chromedp.SendKeys(`//input[@name="name"]`, "Ada"),
 			chromedp.SendKeys(`//input[@name="token"]`, token+kb.Enter), chromedp.Query(`//h2[.="Errors"]`, chromedp.NodeVisible))
 	}
 	login("may-read")
-	require.Equal(t, "?state=dead", ask(t, tab, chromedp.Evaluate[string](`location.search`)), "the login keeps the link")
-	require.Empty(t, ask(t, tab, chromedp.Evaluate[string](`document.cookie`)))
-	require.Zero(t, ask(t, tab, chromedp.Evaluate[int](`document.querySelectorAll("main button").length`)))
+	require.Equal(t, "?state=dead", resultOf(t, tab, chromedp.Evaluate[string](`location.search`)), "the login keeps the link")
+	require.Empty(t, resultOf(t, tab, chromedp.Evaluate[string](`document.cookie`)))
+	require.Zero(t, resultOf(t, tab, chromedp.Evaluate[int](`document.querySelectorAll("main button").length`)))
 	do(t, tab, chromedp.Click(`//button[.="Log out"]`), chromedp.Query(`//input[@name="token"]`, chromedp.NodeVisible))
 
 	login("may-act")
@@ -49,5 +49,5 @@ func TestLoginBehindAProxy(t *testing.T) {
 	do(t, tab, chromedp.Query(`//*[@role="status"]`, chromedp.NodeVisible), chromedp.Click(`//a[.="History"]`), chromedp.Query(`//tr[td[normalize-space()="Ada"]]/td[normalize-space()="sold out"]`, chromedp.NodeVisible))
 
 	do(t, tab, chromedp.Navigate(proxy.URL+"/shop/cart"))
-	require.Equal(t, "cookies:", ask(t, tab, chromedp.Evaluate[string](`document.body.innerText`)), "the shop on the same host does not get the login")
+	require.Equal(t, "cookies:", resultOf(t, tab, chromedp.Evaluate[string](`document.body.innerText`)), "the shop on the same host does not get the login")
 }

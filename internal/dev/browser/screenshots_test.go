@@ -20,16 +20,16 @@ func TestScreenshots(t *testing.T) {
 	if dir == "" {
 		t.Skip("OUTLOG_SCREENSHOTS names no directory")
 	}
-	chromium := browser(t)
+	chromium := startBrowser(t)
 	s := newShop(t, ops.Options{})
 	shoot := func(tabs string, pages map[string]string) {
 		for _, width := range []int64{390, 1280} {
-			tab := tab(t, chromium, width, true)
+			tab := openTab(t, chromium, width, true)
 			for _, scheme := range []string{"light", "dark"} {
-				call(t, tab, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}})
+				callProtocol(t, tab, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}})
 				for name, path := range pages {
 					do(t, tab, chromedp.Navigate(s.url+path))
-					picture := ask(t, tab, chromedp.FullScreenshot(100))
+					picture := resultOf(t, tab, chromedp.FullScreenshot(100))
 					require.NoError(t, os.WriteFile(filepath.Join(dir, fmt.Sprintf("%s-%s-%d-%s.png", tabs, name, width, scheme)), picture, 0o600))
 				}
 			}

@@ -22,7 +22,7 @@ import (
 
 // service is `outlog run` with one webhook, whose retries are an hour apart.
 type service struct {
-	*night
+	*operatorSession
 	app      *sql.DB
 	status   atomic.Int64 // of the receiver's responses
 	accepted atomic.Int64
@@ -73,7 +73,7 @@ func newService(t *testing.T, tab context.Context) *service {
 	t.Cleanup(s.stop)
 	var ready struct{ HTTP string }
 	require.NoError(t, json.NewDecoder(out).Decode(&ready))
-	s.night = &night{&shop{url: "http://" + ready.HTTP + "/status"}, tab, mouse}
+	s.operatorSession = &operatorSession{&shop{url: "http://" + ready.HTTP + "/status"}, tab, mouse}
 	return s
 }
 
@@ -91,24 +91,24 @@ func (s *service) insert(t *testing.T, order, payload string) {
 // openWith reloads a page until it has a number of elements.
 func (s *service) openWith(t *testing.T, path string, n int, at string) {
 	t.Helper()
-	for began := time.Now(); time.Since(began) < patience; time.Sleep(100 * time.Millisecond) {
+	for began := time.Now(); time.Since(began) < stepTimeout; time.Sleep(100 * time.Millisecond) {
 		s.open(t, path)
-		if ask(t, s.tab, chromedp.Evaluate[int]("document.evaluate(`count("+at+")`, document, null, 1).numberValue")) == n {
-			require.NotRegexp(t, "(?i)relay|stream|cursor|consumer|position", ask(t, s.tab, chromedp.Evaluate[string](`document.body.innerText`)))
+		if resultOf(t, s.tab, chromedp.Evaluate[int]("document.evaluate(`count("+at+")`, document, null, 1).numberValue")) == n {
+			require.NotRegexp(t, "(?i)relay|stream|cursor|consumer|position", resultOf(t, s.tab, chromedp.Evaluate[string](`document.body.innerText`)))
 			return
 		}
 	}
-	t.Fatalf("%s never has %d of %s: %s", path, n, at, ask(t, s.tab, chromedp.Evaluate[string](`document.body.innerText`)))
+	t.Fatalf("%s never has %d of %s: %s", path, n, at, resultOf(t, s.tab, chromedp.Evaluate[string](`document.body.innerText`)))
 }
 
 func (s *service) awaitAccepted(t *testing.T, n int64) {
 	t.Helper()
-	require.Eventually(t, func() bool { return s.accepted.Load() == n }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return s.accepted.Load() == n }, stepTimeout, 10*time.Millisecond)
 }
 
 // TestTargetButtons presses each button of `outlog run` on a phone, and checks what the receiver gets.
 func TestTargetButtons(t *testing.T) {
-	s := newService(t, tab(t, browser(t), 390, false))
+	s := newService(t, openTab(t, startBrowser(t), 390, false))
 	const failing, delivered, rows = "/target/crm?state=failing", "/target/crm?state=delivered", `//td//button[.="Retry now"]`
 	fail := func(orders ...string) {
 		s.status.Store(http.StatusInternalServerError)
@@ -119,40 +119,40 @@ func TestTargetButtons(t *testing.T) {
 	}
 
 	fail("1", "2", "3")
-	require.Contains(t, s.tap(t, button("Send test")), "The test event failed: answered 500")
+	require.Contains(t, s.pressForResult(t, button("Send test")), "The test event failed: answered 500")
 	s.open(t, failing)
-	s.press(t, inList("Give up…"), "Give up", "reason", "test order")
+	s.pressAndConfirm(t, inList("Give up…"), "Give up", "reason", "test order")
 	s.status.Store(http.StatusOK)
 	s.openWith(t, failing, 2, rows)
-	require.Equal(t, "Retrying 1 event now.", s.tap(t, inList("Retry now")))
+	require.Equal(t, "Retrying 1 event now.", s.pressForResult(t, inList("Retry now")))
 	s.awaitAccepted(t, 1)
 	s.openWith(t, failing, 1, rows)
-	s.tap(t, button("Retry now"))
+	s.pressForResult(t, button("Retry now"))
 	s.awaitAccepted(t, 2)
 
 	fail("4")
 	s.status.Store(http.StatusOK)
 	s.openWith(t, "", 1, `//button[.="Retry now"]`)
-	s.tap(t, button("Retry now"))
+	s.pressForResult(t, button("Retry now"))
 	s.awaitAccepted(t, 3)
 
 	s.openWith(t, delivered, 3, `//td//button[.="Resend…"]`)
-	s.press(t, inList("Resend…"), "Resend")
+	s.pressAndConfirm(t, inList("Resend…"), "Resend")
 	s.awaitAccepted(t, 4)
 	s.openWith(t, "/find?q=order/1", 1, `//h2[.="Payload"]`)
 	s.openWith(t, delivered, 4, `//td//button[.="Resend…"]`)
-	s.use(t, s.tab, field("since"), "1h")
-	s.press(t, button("Resend a period…"), "Resend a period")
+	s.input(t, s.tab, field("since"), "1h")
+	s.pressAndConfirm(t, button("Resend a period…"), "Resend a period")
 	s.awaitAccepted(t, 7)
 	s.open(t, delivered)
-	require.Contains(t, s.tap(t, button("Send test")), "The test event was delivered")
+	require.Contains(t, s.pressForResult(t, button("Send test")), "The test event was delivered")
 	s.awaitAccepted(t, 8)
 
 	s.open(t, delivered)
-	s.press(t, button("Pause…"), "Pause")
+	s.pressAndConfirm(t, button("Pause…"), "Pause")
 	s.insert(t, "5", "{}")
 	s.open(t, "")
-	s.tap(t, button("Resume"))
+	s.pressForResult(t, button("Resume"))
 	s.awaitAccepted(t, 9)
 
 	for _, order := range []string{"6", "7", "8", "9"} {
@@ -161,26 +161,26 @@ func TestTargetButtons(t *testing.T) {
 	s.openWith(t, "", 1, `//a[.="Show invalid rows"]`)
 	s.openWith(t, "/rows", 4, `//button[.="Retry now"]`)
 	s.exec(t, `UPDATE outbox SET payload = '{}' WHERE aggregate_id = '6'`)
-	s.tap(t, button("Retry now"))
+	s.pressForResult(t, button("Retry now"))
 	s.awaitAccepted(t, 10)
 	s.openWith(t, "/rows", 3, `//button[.="Retry now"]`)
-	s.press(t, button("Give up…"), "Give up", "reason", "test order")
+	s.pressAndConfirm(t, button("Give up…"), "Give up", "reason", "test order")
 	s.openWith(t, "/rows", 2, `//button[.="Retry now"]`)
-	s.press(t, button("Give up all…"), "Give up", "reason", "two test orders")
+	s.pressAndConfirm(t, button("Give up all…"), "Give up", "reason", "two test orders")
 	s.openWith(t, "/history", 1, `//td[contains(., "two test orders")]`)
 	s.openWith(t, "", 0, `//a[.="Show invalid rows"]`)
 }
 
 // TestOpenPageFollowsTheNode: an open page shows a new event, and says so when the node is gone.
 func TestOpenPageFollowsTheNode(t *testing.T) {
-	s := newService(t, tab(t, browser(t), 390, true))
+	s := newService(t, openTab(t, startBrowser(t), 390, true))
 	s.open(t, "")
 	s.insert(t, "1", "{}")
 	do(t, s.tab, chromedp.Query(`//td//*[.="crm: delivered"]`, chromedp.NodeVisible))
-	require.True(t, ask(t, s.tab, chromedp.Evaluate[bool](`document.getElementById("stale").hidden`)))
+	require.True(t, resultOf(t, s.tab, chromedp.Evaluate[bool](`document.getElementById("stale").hidden`)))
 	s.stop()
 	do(t, s.tab, chromedp.Query(`//*[@role="alert"][contains(., "outlog is not responding")]`, chromedp.NodeVisible))
-	require.Contains(t, ask(t, s.tab, chromedp.Evaluate[string](`document.title`)), "Out of date")
+	require.Contains(t, resultOf(t, s.tab, chromedp.Evaluate[string](`document.title`)), "Out of date")
 }
 
 // TestTextsAreNotCutOff: a list shows the end of a usual error, and each field its whole placeholder.
@@ -192,16 +192,16 @@ func TestTextsAreNotCutOff(t *testing.T) {
 		e.value = e.placeholder
 		return e.scrollWidth > e.clientWidth
 	}).map(e => e.placeholder)).join("; ")`
-	chromium := browser(t)
-	s := newService(t, tab(t, chromium, 390, false))
+	chromium := startBrowser(t)
+	s := newService(t, openTab(t, chromium, 390, false))
 	s.status.Store(http.StatusInternalServerError)
 	s.insert(t, "1", "{}")
 	s.openWith(t, "/deliveries", 1, `//code[contains(@class, "clip")]`)
 	for _, width := range []int64{390, 1280} {
-		tab := tab(t, chromium, width, false)
+		tab := openTab(t, chromium, width, false)
 		for _, path := range []string{"/deliveries", "/target/crm?state=failing", "/find"} {
 			do(t, tab, chromedp.Navigate(s.url+path))
-			assert.Empty(t, ask(t, tab, chromedp.Evaluate[string](cutOff)), "%s at %d pixels", path, width)
+			assert.Empty(t, resultOf(t, tab, chromedp.Evaluate[string](cutOff)), "%s at %d pixels", path, width)
 		}
 	}
 }

@@ -17,9 +17,9 @@ import (
 	"outlog/store"
 )
 
-// finished makes a directory as a service leaves it, with 20 orders, and returns
+// createFinishedDir makes a directory as a service leaves it, with 20 orders, and returns
 // what its client was told. The first order is cancelled.
-func finished(t *testing.T) (string, []order) {
+func createFinishedDir(t *testing.T) (string, []order) {
 	t.Helper()
 	dir := t.TempDir()
 	n, err := node.Open(t.Context(), node.Options{Dir: dir, Migrations: []store.Migrations{orders.Migrations()}})
@@ -54,7 +54,7 @@ func finished(t *testing.T) (string, []order) {
 // TestAuditFindsDamage does to finished directories what a fault of outlog would
 // do, and checks that the outside check counts it.
 func TestAuditFindsDamage(t *testing.T) {
-	whole, list := finished(t)
+	whole, list := createFinishedDir(t)
 	first, second := list[0], list[1] // the first is cancelled
 	created := "(SELECT event_id FROM outbox WHERE aggregate_id = '" + second.id + "')"
 	cancelled := "(SELECT event_id FROM outbox WHERE aggregate_id = '" + first.id + "' AND aggregate_version = 2)"

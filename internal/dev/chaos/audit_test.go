@@ -11,9 +11,9 @@ import (
 	"outlog/internal/maintenance/health"
 )
 
-// history is a kept promise: order a with two lines of one SKU, order b
+// correctHistory returns a history without violations: order a with two lines of one SKU, order b
 // cancelled.
-func history() (*databaseState, []order) {
+func correctHistory() (*databaseState, []order) {
 	list := []order{
 		{id: "a", eventID: "a1", body: orders.Order{Lines: []orders.Line{{SKU: "x", Qty: 1}, {SKU: "x", Qty: 2}}}},
 		{id: "b", eventID: "b1", shouldCancel: true, body: orders.Order{Lines: []orders.Line{{SKU: "x", Qty: 5}}}},
@@ -62,7 +62,7 @@ func TestCompareDatabase(t *testing.T) {
 		"notified, not in the log":   {func(f *databaseState) { f.notifications["z"] = 1 }, counts{ghosts: 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f, list := history()
+			f, list := correctHistory()
 			c.change(f)
 			var v auditResult
 			v.compareDatabase(f, list, []string{"gone"})

@@ -21,69 +21,69 @@ import (
 	"outlog/store"
 )
 
-// ledger is a receiver whose answers a test changes while it runs.
-type ledger struct {
+// switchableReceiver is a receiver whose answers a test changes while it runs.
+type switchableReceiver struct {
 	mu       sync.Mutex
 	answer   func(dispatch.Event) dispatch.Result // nil accepts everything
 	calls    int
 	accepted []string // ids of aggregates
 }
 
-func (l *ledger) Send(_ context.Context, events []dispatch.Event) dispatch.Result {
-	l.mu.Lock()
-	l.calls++
-	answer := l.answer
-	l.mu.Unlock()
+func (recv *switchableReceiver) Send(_ context.Context, events []dispatch.Event) dispatch.Result {
+	recv.mu.Lock()
+	recv.calls++
+	answer := recv.answer
+	recv.mu.Unlock()
 	r := dispatch.Result{Verdict: dispatch.Delivered}
 	if answer != nil {
 		r = answer(events[0])
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	recv.mu.Lock()
+	defer recv.mu.Unlock()
 	if r.OK() {
-		l.accepted = append(l.accepted, events[0].AggregateID)
+		recv.accepted = append(recv.accepted, events[0].AggregateID)
 	}
 	return r
 }
 
-func (l *ledger) set(answer func(dispatch.Event) dispatch.Result) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.answer = answer
+func (recv *switchableReceiver) set(answer func(dispatch.Event) dispatch.Result) {
+	recv.mu.Lock()
+	defer recv.mu.Unlock()
+	recv.answer = answer
 }
 
-func (l *ledger) settings() dispatch.Settings {
-	return dispatch.Settings{Sender: l, Receiver: l, MaxLag: time.Minute, MaxBytes: dispatch.MaxBytesInFlight, Schedule: dispatch.Schedule{Batch: 1}}
+func (recv *switchableReceiver) settings() dispatch.Settings {
+	return dispatch.Settings{Sender: recv, Receiver: recv, MaxLag: time.Minute, MaxBytes: dispatch.MaxBytesInFlight, Schedule: dispatch.Schedule{Batch: 1}}
 }
 
 func always(r dispatch.Result) func(dispatch.Event) dispatch.Result {
 	return func(dispatch.Event) dispatch.Result { return r }
 }
 
-// pass lets time pass, until everything that is due then has happened.
-func pass(d time.Duration) {
+// advanceTime lets time pass, until everything that is due then has happened.
+func advanceTime(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-// meteredRig has a write-ahead log that only grows, and checks the consumers' tables at the end.
-func meteredRig(t *testing.T) *rig {
-	r := rigWith(t, store.Options{ExternalCheckpoint: true})
+// newMeteredFixture has a write-ahead log that only grows, and checks the consumers' tables at the end.
+func newMeteredFixture(t *testing.T) *logFixture {
+	f := newLogFixtureWith(t, store.Options{ExternalCheckpoint: true})
 	t.Cleanup(func() {
-		_, err := consumer.Checks[0].Run(context.Background(), r.db.Reader())
+		_, err := consumer.Checks[0].Run(context.Background(), f.db.Reader())
 		require.NoError(t, err)
 	})
-	return r
+	return f
 }
 
-func (r *rig) written() int64 {
-	n, err := r.db.WALBytes()
-	require.NoError(r.t, err)
+func (f *logFixture) walBytes() int64 {
+	n, err := f.db.WALBytes()
+	require.NoError(f.t, err)
 	return n
 }
 
-func (r *rig) number(query string) (n int64) {
-	require.NoError(r.t, r.db.Reader().QueryRow(query).Scan(&n))
+func (f *logFixture) queryInt(query string) (n int64) {
+	require.NoError(f.t, f.db.Reader().QueryRow(query).Scan(&n))
 	return n
 }
 
@@ -100,19 +100,19 @@ func TestRandomOutagesWriteNothing(t *testing.T) {
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 4))
 	for _, failure := range []dispatch.Result{{Verdict: dispatch.Outage}, status(503, 0), status(500, 0)} {
 		synctest.Test(t, func(t *testing.T) {
-			r, to := meteredRig(t), &ledger{answer: always(failure)}
+			f, to := newMeteredFixture(t), &switchableReceiver{answer: always(failure)}
 			ids := aggregates(22 + random.IntN(10))
-			r.add(append(ids, ids...))
-			defer r.run(to.settings())()
-			pass(5 * time.Minute)
+			f.appendEvents(append(ids, ids...))
+			defer f.run(to.settings())()
+			advanceTime(5 * time.Minute)
 
-			written, calls := r.written(), to.calls
-			pass(4 * time.Minute)
-			require.Equal(t, written, r.written())
+			written, calls := f.walBytes(), to.calls
+			advanceTime(4 * time.Minute)
+			require.Equal(t, written, f.walBytes())
 			require.GreaterOrEqual(t, to.calls-calls, 23)
-			dispatch.Flush(t.Context(), r.db)
-			require.EqualValues(t, to.calls, r.number(`SELECT sum(failed) FROM outlog_minutes`))
-			require.WithinDuration(t, time.Now(), time.UnixMicro(r.number(`SELECT max(failed_at) FROM outlog_parked`)), 10*time.Second)
+			dispatch.Flush(t.Context(), f.db)
+			require.EqualValues(t, to.calls, f.queryInt(`SELECT sum(failed) FROM outlog_minutes`))
+			require.WithinDuration(t, time.Now(), time.UnixMicro(f.queryInt(`SELECT max(failed_at) FROM outlog_parked`)), 10*time.Second)
 
 			if failure.Code != 0 {
 				good := ids[random.IntN(len(ids))]
@@ -124,11 +124,11 @@ func TestRandomOutagesWriteNothing(t *testing.T) {
 				})
 				for probes := 0; len(to.accepted) == 0; probes++ {
 					require.LessOrEqual(t, probes, len(ids))
-					pass(10 * time.Second)
+					advanceTime(10 * time.Second)
 				}
 			}
 			to.set(nil)
-			pass(2 * time.Minute)
+			advanceTime(2 * time.Minute)
 			require.ElementsMatch(t, append(ids, ids...), to.accepted)
 		})
 	}
@@ -139,10 +139,10 @@ func TestRandomOutagesWriteNothing(t *testing.T) {
 func TestDiscardDuringARepeat(t *testing.T) {
 	for _, verdict := range []dispatch.Verdict{dispatch.Outage, dispatch.Dead, dispatch.Later, dispatch.Delivered} {
 		synctest.Test(t, func(t *testing.T) {
-			r, to := meteredRig(t), &ledger{answer: always(dispatch.Result{Verdict: dispatch.Outage})}
-			r.add([]string{"a", "a"})
-			defer r.run(to.settings())()
-			pass(2 * time.Minute)
+			f, to := newMeteredFixture(t), &switchableReceiver{answer: always(dispatch.Result{Verdict: dispatch.Outage})}
+			f.appendEvents([]string{"a", "a"})
+			defer f.run(to.settings())()
+			advanceTime(2 * time.Minute)
 			began := make(chan string)
 			to.set(func(e dispatch.Event) dispatch.Result {
 				to.set(nil)
@@ -153,18 +153,18 @@ func TestDiscardDuringARepeat(t *testing.T) {
 			id := <-began
 			calls := to.calls
 			var discarded int
-			require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) (err error) {
+			require.NoError(t, f.db.Update(t.Context(), func(tx *store.Tx) (err error) {
 				discarded, err = parked.Queue{Consumer: "c"}.Discard(t.Context(), tx, parked.AwaitsRetry, parked.HistoryEntry{}, id)
 				return err
 			}))
 			require.Equal(t, 1, discarded)
-			written := r.written()
-			pass(24 * time.Second)
+			written := f.walBytes()
+			advanceTime(24 * time.Second)
 			require.Equal(t, calls, to.calls)
-			require.Equal(t, written, r.written())
-			pass(time.Minute)
+			require.Equal(t, written, f.walBytes())
+			advanceTime(time.Minute)
 			require.Equal(t, calls+1, to.calls)
-			require.Zero(t, r.number(`SELECT count(*) FROM outlog_parked`))
+			require.Zero(t, f.queryInt(`SELECT count(*) FROM outlog_parked`))
 		})
 	}
 }
@@ -176,26 +176,26 @@ func TestManyTargetsShareTheirWrites(t *testing.T) {
 	const backlog, events = 100, 61 // after the backlog, each target has pages of its own
 	cost := func(targets int) (written int64) {
 		synctest.Test(t, func(t *testing.T) {
-			r := meteredRig(t)
-			r.add(aggregates(backlog))
+			f := newMeteredFixture(t)
+			f.appendEvents(aggregates(backlog))
 			for i := range targets {
 				takes := time.Duration(random.IntN(500)) * time.Millisecond
-				to := &ledger{answer: func(dispatch.Event) dispatch.Result {
+				to := &switchableReceiver{answer: func(dispatch.Event) dispatch.Result {
 					time.Sleep(takes)
 					return dispatch.Result{Verdict: dispatch.Delivered}
 				}}
-				defer r.runAs(fmt.Sprint("t", i), to.settings())()
+				defer f.runAs(fmt.Sprint("t", i), to.settings())()
 			}
-			pass(61 * time.Second)
-			before := r.written()
+			advanceTime(61 * time.Second)
+			before := f.walBytes()
 			for _, id := range aggregates(events) {
-				r.add([]string{id})
-				pass(time.Second)
+				f.appendEvents([]string{id})
+				advanceTime(time.Second)
 			}
-			written = r.written() - before
-			dispatch.Flush(t.Context(), r.db)
-			require.EqualValues(t, targets*(backlog+events), r.number(`SELECT count(*) FROM outlog_inbox WHERE applied_at > 0`))
-			listed, err := delivery.Page{Consumer: "t0", State: delivery.Delivered, Limit: 1000}.List(t.Context(), r.db)
+			written = f.walBytes() - before
+			dispatch.Flush(t.Context(), f.db)
+			require.EqualValues(t, targets*(backlog+events), f.queryInt(`SELECT count(*) FROM outlog_inbox WHERE applied_at > 0`))
+			listed, err := delivery.Page{Consumer: "t0", State: delivery.Delivered, Limit: 1000}.List(t.Context(), f.db)
 			require.NoError(t, err)
 			require.Len(t, listed, backlog+events, "each delivery is listed, whether or not its response was kept")
 			require.NotZero(t, listed[0].Attempts)
@@ -213,30 +213,30 @@ func TestManyTargetsShareTheirWrites(t *testing.T) {
 func TestHangingTargetsStarveNoOther(t *testing.T) {
 	const targets, events, size = 16, 10, 700_000
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t)
+		f := newLogFixture(t)
 		released := make(chan struct{})
-		hanging := &ledger{answer: func(dispatch.Event) dispatch.Result {
+		hanging := &switchableReceiver{answer: func(dispatch.Event) dispatch.Result {
 			<-released
 			return dispatch.Result{Verdict: dispatch.Delivered}
 		}}
 		for i := range targets {
-			defer r.runAs(fmt.Sprint("t", i), hanging.settings())()
+			defer f.runAs(fmt.Sprint("t", i), hanging.settings())()
 		}
 		defer close(released)
 		synctest.Wait()
 		for _, id := range aggregates(events) {
-			require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
-				_, err := r.log.Append(t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: id, Type: "Placed", Data: id + strings.Repeat("x", size)})
+			require.NoError(t, f.db.Update(t.Context(), func(tx *store.Tx) error {
+				_, err := f.log.Append(t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: id, Type: "Placed", Data: id + strings.Repeat("x", size)})
 				return err
 			}))
 		}
-		pass(10 * time.Second)
+		advanceTime(10 * time.Second)
 		require.GreaterOrEqual(t, hanging.calls, targets)
 		require.LessOrEqual(t, hanging.calls*size, 32<<20+targets*size)
 
-		healthy := &ledger{}
-		defer r.run(healthy.settings())()
-		pass(time.Second)
+		healthy := &switchableReceiver{}
+		defer f.run(healthy.settings())()
+		advanceTime(time.Second)
 		require.ElementsMatch(t, aggregates(events), healthy.accepted)
 	})
 }

@@ -36,33 +36,33 @@ type bounds struct {
 	refusals float64 // for each accepted request
 }
 
-// limits have three attempts, so that a limit which used them up would kill events.
-func limits(random *rand.Rand) []scenario {
+// rateLimitScenarios have three attempts, so that a limit which used them up would kill events.
+func rateLimitScenarios(random *rand.Rand) []scenario {
 	const far = 100 * time.Millisecond
 	one := func(int, int) string { return "a" }
 	all := []scenario{
-		{name: "2 a minute", requests: 41, ideal: 1200, single: bounds{1.5, 6}, batched: bounds{1.9, 9}, receiver: bucket(1.0/30, 1, rtt, 429, false)},
-		{name: "60, then 12 a minute", requests: 100, ideal: 200, single: bounds{1.2, 1.3}, batched: bounds{1.4, 2}, receiver: bucket(0.2, 60, rtt, 429, false)},
-		{name: "1 a second", requests: 185, ideal: 180, single: bounds{1.1, 1.2}, batched: bounds{1.2, 2}, receiver: bucket(1, 5, rtt, 429, false)},
-		{name: "1 a second, Retry-After", requests: 185, ideal: 180, single: bounds{1.1, 1}, batched: bounds{1.2, 1.2}, receiver: bucket(1, 5, rtt, 429, true)},
-		{name: "10 a second", requests: 610, ideal: 60, single: bounds{1.1, 0.4}, batched: bounds{1.1, 0.5}, receiver: bucket(10, 10, rtt, 429, false)},
-		{name: "10 a second, Retry-After", requests: 610, ideal: 60, single: bounds{1.1, 0.6}, batched: bounds{1.15, 0.6}, receiver: bucket(10, 10, rtt, 429, true)},
-		{name: "10 a second, outcome limit", requests: 610, ideal: 60, single: bounds{1.1, 0.2}, batched: bounds{1.1, 0.2}, receiver: saysLimit(bucket(10, 10, rtt, 400, false))},
-		{name: "100 a second", requests: 2100, ideal: 20, single: bounds{1.1, 0.15}, batched: bounds{1.1, 0.15}, receiver: bucket(100, 100, rtt, 429, false)},
-		{name: "25 a second, distant", requests: 525, ideal: 20, single: bounds{1.1, 0.3}, batched: bounds{1.2, 0.4}, receiver: bucket(25, 25, far, 429, false)},
-		{name: "25 a second, distant, 503", requests: 525, ideal: 20, single: bounds{1.6, 1.4}, batched: bounds{1.8, 1.4}, receiver: bucket(25, 25, far, 503, false)},
-		{name: "10 a second, one aggregate", requests: 310, ideal: 30, single: bounds{1.2, 0.1}, batched: bounds{1.2, 0.1}, receiver: bucket(10, 10, rtt, 429, true), id: one},
+		{name: "2 a minute", requests: 41, ideal: 1200, single: bounds{1.5, 6}, batched: bounds{1.9, 9}, receiver: tokenBucket(1.0/30, 1, rtt, 429, false)},
+		{name: "60, then 12 a minute", requests: 100, ideal: 200, single: bounds{1.2, 1.3}, batched: bounds{1.4, 2}, receiver: tokenBucket(0.2, 60, rtt, 429, false)},
+		{name: "1 a second", requests: 185, ideal: 180, single: bounds{1.1, 1.2}, batched: bounds{1.2, 2}, receiver: tokenBucket(1, 5, rtt, 429, false)},
+		{name: "1 a second, Retry-After", requests: 185, ideal: 180, single: bounds{1.1, 1}, batched: bounds{1.2, 1.2}, receiver: tokenBucket(1, 5, rtt, 429, true)},
+		{name: "10 a second", requests: 610, ideal: 60, single: bounds{1.1, 0.4}, batched: bounds{1.1, 0.5}, receiver: tokenBucket(10, 10, rtt, 429, false)},
+		{name: "10 a second, Retry-After", requests: 610, ideal: 60, single: bounds{1.1, 0.6}, batched: bounds{1.15, 0.6}, receiver: tokenBucket(10, 10, rtt, 429, true)},
+		{name: "10 a second, outcome limit", requests: 610, ideal: 60, single: bounds{1.1, 0.2}, batched: bounds{1.1, 0.2}, receiver: saysLimit(tokenBucket(10, 10, rtt, 400, false))},
+		{name: "100 a second", requests: 2100, ideal: 20, single: bounds{1.1, 0.15}, batched: bounds{1.1, 0.15}, receiver: tokenBucket(100, 100, rtt, 429, false)},
+		{name: "25 a second, distant", requests: 525, ideal: 20, single: bounds{1.1, 0.3}, batched: bounds{1.2, 0.4}, receiver: tokenBucket(25, 25, far, 429, false)},
+		{name: "25 a second, distant, 503", requests: 525, ideal: 20, single: bounds{1.6, 1.4}, batched: bounds{1.8, 1.4}, receiver: tokenBucket(25, 25, far, 503, false)},
+		{name: "10 a second, one aggregate", requests: 310, ideal: 30, single: bounds{1.2, 0.1}, batched: bounds{1.2, 0.1}, receiver: tokenBucket(10, 10, rtt, 429, true), id: one},
 		{name: "100 a minute", requests: 500, ideal: 240.5, single: bounds{1.1, 0.4}, batched: bounds{1.4, 0.6}, receiver: perMinute(100, 429, false)},
 		{name: "4 in flight", requests: 1200, ideal: 60, single: bounds{1.3, 0.9}, batched: bounds{1.4, 0.9}, receiver: inFlight(4)},
 		{name: "restarting penalty", requests: 500, ideal: 82.5, single: bounds{1.15, 0.15}, batched: bounds{1.4, 0.25}, receiver: penalty()},
-		{name: "nginx, 429", requests: 300, ideal: 30, single: bounds{2, 1.1}, batched: bounds{2, 1}, receiver: leaky(random, 10, 429)},
-		{name: "nginx, 503", requests: 300, ideal: 30, single: bounds{2, 1.4}, batched: bounds{2.6, 1.4}, receiver: leaky(random, 10, 503)},
-		{name: "nginx, 503, outcome limit", requests: 300, ideal: 30, single: bounds{1.3, 0.2}, batched: bounds{1.3, 0.2}, receiver: saysLimit(leaky(random, 10, 503))},
-		{name: "nginx, 503, rate", requests: 300, ideal: 30, single: bounds{1.1, 0.01}, batched: bounds{1.1, 0.01}, receiver: leaky(random, 10, 503), rate: 9.5},
-		{name: "nginx, 2 a second", requests: 120, ideal: 60, single: bounds{1.4, 1.9}, batched: bounds{1.9, 1.9}, receiver: leaky(random, 2, 503)},
-		{name: "nginx, 50 a second", requests: 1000, ideal: 20, single: bounds{3, 1.2}, batched: bounds{4, 1.3}, receiver: leaky(random, 50, 503)},
-		{name: "10 a second, lifted", requests: 1000, ideal: 14.5, single: bounds{1.25, 0.2}, batched: bounds{1.25, 0.1}, receiver: until(10, bucket(10, 10, rtt, 429, false))},
-		{name: "1 a second, lifted", requests: 1000, ideal: 64.7, single: bounds{1.35, 0.15}, batched: bounds{1.35, 0.1}, receiver: until(60, bucket(1, 5, rtt, 429, false))},
+		{name: "nginx, 429", requests: 300, ideal: 30, single: bounds{2, 1.1}, batched: bounds{2, 1}, receiver: leakyBucket(random, 10, 429)},
+		{name: "nginx, 503", requests: 300, ideal: 30, single: bounds{2, 1.4}, batched: bounds{2.6, 1.4}, receiver: leakyBucket(random, 10, 503)},
+		{name: "nginx, 503, outcome limit", requests: 300, ideal: 30, single: bounds{1.3, 0.2}, batched: bounds{1.3, 0.2}, receiver: saysLimit(leakyBucket(random, 10, 503))},
+		{name: "nginx, 503, rate", requests: 300, ideal: 30, single: bounds{1.1, 0.01}, batched: bounds{1.1, 0.01}, receiver: leakyBucket(random, 10, 503), rate: 9.5},
+		{name: "nginx, 2 a second", requests: 120, ideal: 60, single: bounds{1.4, 1.9}, batched: bounds{1.9, 1.9}, receiver: leakyBucket(random, 2, 503)},
+		{name: "nginx, 50 a second", requests: 1000, ideal: 20, single: bounds{3, 1.2}, batched: bounds{4, 1.3}, receiver: leakyBucket(random, 50, 503)},
+		{name: "10 a second, lifted", requests: 1000, ideal: 14.5, single: bounds{1.25, 0.2}, batched: bounds{1.25, 0.1}, receiver: recoversAt(10, tokenBucket(10, 10, rtt, 429, false))},
+		{name: "1 a second, lifted", requests: 1000, ideal: 64.7, single: bounds{1.35, 0.15}, batched: bounds{1.35, 0.1}, receiver: recoversAt(60, tokenBucket(1, 5, rtt, 429, false))},
 		{name: "lock-out", requests: 100, ideal: 20, single: bounds{17, 1.9}, batched: bounds{17, 2.4}, receiver: lockOut()},
 		{name: "lock-out, rate", requests: 100, ideal: 20, single: bounds{1.05, 0}, batched: bounds{1.05, 0}, receiver: lockOut(), rate: 4.8},
 	}
@@ -72,8 +72,8 @@ func limits(random *rand.Rand) []scenario {
 	return all
 }
 
-// faults are receivers that are down, fail at random, or refuse some events for ever.
-func faults(random *rand.Rand) []scenario {
+// faultScenarios are receivers that are down, fail at random, or refuse some events for ever.
+func faultScenarios(random *rand.Rand) []scenario {
 	between := func(from, to float64) func(float64, []dispatch.Event) bool {
 		return func(t float64, _ []dispatch.Event) bool { return t >= from && t < to }
 	}
@@ -93,26 +93,26 @@ func faults(random *rand.Rand) []scenario {
 	percent := badIf(func(i int) bool { return i%100 == 5 })
 	three := badIf(func(int) bool { return random.IntN(33) == 0 })
 	many := badIf(func(i int) bool { return i < 40 || random.IntN(5) == 0 })
-	refuses, postpones := when(hasBad, status(429, 0)), when(hasBad, status(429, 60))
-	later := when(hasBad, dispatch.Result{Verdict: dispatch.Later, Code: 429, After: time.Minute})
+	refuses, postpones := refusesWhen(hasBad, status(429, 0)), refusesWhen(hasBad, status(429, 60))
+	later := refusesWhen(hasBad, dispatch.Result{Verdict: dispatch.Later, Code: 429, After: time.Minute})
 	return []scenario{
-		{name: "down", requests: 1000, ideal: 125, single: bounds{1.1, 0.1}, batched: bounds{1.1, 0.1}, receiver: when(between(1, 121), dispatch.Result{Verdict: dispatch.Outage})},
-		{name: "two minutes of 503", requests: 1000, ideal: 125, single: bounds{1.1, 0.1}, batched: bounds{1.1, 0.15}, receiver: when(between(1, 121), status(503, 0))},
-		{name: "two minutes of 500", requests: 1000, ideal: 125, single: bounds{1.1, 0.2}, batched: bounds{1.1, 0.3}, receiver: when(between(1, 121), status(500, 0))},
-		{name: "a blip, then 4% 503", requests: 2000, ideal: 11.4, single: bounds{1.7, 0.08}, batched: bounds{1.2, 0.1}, receiver: both(when(between(1, 2), status(503, 0)), when(percentOf(4), status(503, 0)))},
-		{name: "15% 503", requests: 1000, ideal: 5.9, single: bounds{1.6, 0.25}, batched: bounds{1.6, 0.25}, receiver: when(percentOf(15), status(503, 0))},
-		{name: "25% 502", requests: 1000, ideal: 6.7, single: bounds{6, 0.45}, batched: bounds{6, 0.45}, receiver: when(percentOf(25), status(502, 0))},
-		{name: "8% 429", requests: 1000, ideal: 5.4, single: bounds{2.6, 0.13}, batched: bounds{1.3, 0.13}, receiver: when(percentOf(8), status(429, 0))},
-		{name: "a blip, then 15% 503", requests: 1000, ideal: 6.9, single: bounds{3.5, 0.27}, batched: bounds{2.5, 0.3}, receiver: both(when(between(1, 2), status(503, 0)), when(percentOf(15), status(503, 0)))},
-		{name: "a blip, then 8% 429", requests: 1000, ideal: 6.4, single: bounds{7, 0.16}, batched: bounds{2.5, 0.2}, receiver: both(when(between(1, 2), status(429, 0)), when(percentOf(8), status(429, 0)))},
-		{name: "5% 500", requests: 1000, ideal: 5.3, single: bounds{1, 0.1}, batched: bounds{1.1, 0.1}, receiver: when(percentOf(5), status(500, 0)), batch: 20, stragglers: 0.15},
+		{name: "down", requests: 1000, ideal: 125, single: bounds{1.1, 0.1}, batched: bounds{1.1, 0.1}, receiver: refusesWhen(between(1, 121), dispatch.Result{Verdict: dispatch.Outage})},
+		{name: "two minutes of 503", requests: 1000, ideal: 125, single: bounds{1.1, 0.1}, batched: bounds{1.1, 0.15}, receiver: refusesWhen(between(1, 121), status(503, 0))},
+		{name: "two minutes of 500", requests: 1000, ideal: 125, single: bounds{1.1, 0.2}, batched: bounds{1.1, 0.3}, receiver: refusesWhen(between(1, 121), status(500, 0))},
+		{name: "a blip, then 4% 503", requests: 2000, ideal: 11.4, single: bounds{1.7, 0.08}, batched: bounds{1.2, 0.1}, receiver: firstRefusal(refusesWhen(between(1, 2), status(503, 0)), refusesWhen(percentOf(4), status(503, 0)))},
+		{name: "15% 503", requests: 1000, ideal: 5.9, single: bounds{1.6, 0.25}, batched: bounds{1.6, 0.25}, receiver: refusesWhen(percentOf(15), status(503, 0))},
+		{name: "25% 502", requests: 1000, ideal: 6.7, single: bounds{6, 0.45}, batched: bounds{6, 0.45}, receiver: refusesWhen(percentOf(25), status(502, 0))},
+		{name: "8% 429", requests: 1000, ideal: 5.4, single: bounds{2.6, 0.13}, batched: bounds{1.3, 0.13}, receiver: refusesWhen(percentOf(8), status(429, 0))},
+		{name: "a blip, then 15% 503", requests: 1000, ideal: 6.9, single: bounds{3.5, 0.27}, batched: bounds{2.5, 0.3}, receiver: firstRefusal(refusesWhen(between(1, 2), status(503, 0)), refusesWhen(percentOf(15), status(503, 0)))},
+		{name: "a blip, then 8% 429", requests: 1000, ideal: 6.4, single: bounds{7, 0.16}, batched: bounds{2.5, 0.2}, receiver: firstRefusal(refusesWhen(between(1, 2), status(429, 0)), refusesWhen(percentOf(8), status(429, 0)))},
+		{name: "5% 500", requests: 1000, ideal: 5.3, single: bounds{1, 0.1}, batched: bounds{1.1, 0.1}, receiver: refusesWhen(percentOf(5), status(500, 0)), batch: 20, stragglers: 0.15},
 		{name: "closed connections", requests: 1000, ideal: 5, single: bounds{1.3, 0.05}, batched: bounds{2.5, 0.05}, receiver: hangsUp(), id: one, attempts: 3},
 		{name: "one hopeless, Retry-After", requests: 1000, ideal: 5, single: bounds{1.1, 0.02}, batched: bounds{1.1, 0.02}, receiver: postpones, id: one},
 		{name: "3% hopeless", requests: 1000, ideal: 5, single: bounds{1.3, 0.3}, batched: bounds{6, 2.4}, receiver: refuses, id: three},
 		{name: "five hopeless, quiet, Retry-After", requests: 1000, ideal: 5, single: bounds{1.3, 0.05}, batched: bounds{1.3, 0.05}, receiver: postpones, id: five, quiet: 310 * time.Second},
 		{name: "40, then 20% hopeless", requests: 500, ideal: 2.5, single: bounds{2.8, 2.1}, batched: bounds{24, 5.8}, receiver: refuses, id: many},
 		{name: "40, then 20% hopeless, outcome later", requests: 500, ideal: 2.5, single: bounds{1.1, 0.5}, batched: bounds{12, 2.4}, receiver: later, id: many},
-		{name: "10 a second, 1% hopeless", requests: 310, ideal: 30, single: bounds{1.3, 1.1}, batched: bounds{4, 1.8}, receiver: both(bucket(10, 10, rtt, 429, false), refuses), id: percent, stragglers: 0.1},
+		{name: "10 a second, 1% hopeless", requests: 310, ideal: 30, single: bounds{1.3, 1.1}, batched: bounds{4, 1.8}, receiver: firstRefusal(tokenBucket(10, 10, rtt, 429, false), refuses), id: percent, stragglers: 0.1},
 	}
 }
 
@@ -122,7 +122,7 @@ func TestReceivers(t *testing.T) {
 	seed := testkit.Seed(t)
 	table := func() []scenario {
 		random := rand.New(rand.NewPCG(seed, 2))
-		return append(limits(random), faults(random)...)
+		return append(rateLimitScenarios(random), faultScenarios(random)...)
 	}
 	for i, sc := range table() {
 		for batch, most := range map[int]bounds{1: sc.single, cmp.Or(sc.batch, 10): sc.batched} {
@@ -173,12 +173,12 @@ func (sc scenario) backlog(n int) (first, second []string, good int) {
 func (sc scenario) play(t *testing.T, seed uint64, batch int, most bounds) {
 	first, second, good := sc.backlog(sc.requests * batch)
 	good -= int(sc.stragglers * float64(good))
-	r, to := newRig(t), newReceiver(seed, good, sc.receiver)
-	r.add(first)
-	stop := r.run(dispatch.Settings{Sender: to,
+	f, to := newLogFixture(t), newReceiver(seed, good, sc.receiver)
+	f.appendEvents(first)
+	stop := f.run(dispatch.Settings{Sender: to,
 		Schedule: dispatch.Schedule{Batch: batch, MaxAttempts: sc.attempts, Rate: dispatch.Rate{PerSecond: sc.rate, CountsRequests: true}}})
 	time.Sleep(sc.quiet)
-	r.add(second)
+	f.appendEvents(second)
 	select {
 	case <-to.done:
 	case <-time.After(time.Duration(most.time * sc.ideal * float64(time.Second))):
@@ -186,7 +186,7 @@ func (sc scenario) play(t *testing.T, seed uint64, batch int, most bounds) {
 	stop()
 
 	var dead int
-	require.NoError(t, r.db.Reader().QueryRow(`SELECT count(*) FROM outlog_parked WHERE state = 'dead' AND aggregate_id NOT LIKE 'b%'`).Scan(&dead))
+	require.NoError(t, f.db.Reader().QueryRow(`SELECT count(*) FROM outlog_parked WHERE state = 'dead' AND aggregate_id NOT LIKE 'b%'`).Scan(&dead))
 	require.Zero(t, dead, "good events that died")
 	require.GreaterOrEqual(t, len(to.times), good, "good events that were accepted in time")
 	refusals := float64(to.refused) / float64(to.passed)

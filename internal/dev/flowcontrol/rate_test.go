@@ -35,10 +35,10 @@ func TestRandomRatesAreKeptAndUsed(t *testing.T) {
 			Rate: dispatch.Rate{PerSecond: []float64{0.1, 2, 20}[random.IntN(3)], CountsRequests: random.IntN(2) == 0, Burst: []int{0, 1, 5, 20}[random.IntN(4)]}}}
 		synctest.Test(t, func(t *testing.T) {
 			const calls = 40
-			r, to := newRig(t), newReceiver(seed, calls*s.Batch, accepts)
-			r.add(distinct(to.want))
+			f, to := newLogFixture(t), newReceiver(seed, calls*s.Batch, accepts)
+			f.appendEvents(distinct(to.want))
 			s.Sender = to
-			stop := r.run(s)
+			stop := f.run(s)
 			<-to.done
 			stop()
 			require.Equal(t, calls, to.passed, "%+v", s)
@@ -62,9 +62,9 @@ func TestRandomRatesAreKeptAndUsed(t *testing.T) {
 func TestCallThatReachesNobodyIsFree(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		down := func(t float64, _ []dispatch.Event) bool { return t < 5 }
-		r, to := newRig(t), newReceiver(1, 2, when(down, dispatch.Result{Verdict: dispatch.Outage}))
-		r.add(distinct(2))
-		stop := r.run(dispatch.Settings{Sender: to, Schedule: dispatch.Schedule{Batch: 1, Rate: dispatch.Rate{PerSecond: 1.0 / 3600}}})
+		f, to := newLogFixture(t), newReceiver(1, 2, refusesWhen(down, dispatch.Result{Verdict: dispatch.Outage}))
+		f.appendEvents(distinct(2))
+		stop := f.run(dispatch.Settings{Sender: to, Schedule: dispatch.Schedule{Batch: 1, Rate: dispatch.Rate{PerSecond: 1.0 / 3600}}})
 		<-to.done
 		stop()
 		require.Less(t, to.times[0], 7.0)
@@ -74,10 +74,10 @@ func TestCallThatReachesNobodyIsFree(t *testing.T) {
 
 func TestRestartKeepsASlowRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, to := newRig(t), newReceiver(1, 0, accepts)
-		r.add(distinct(10))
+		f, to := newLogFixture(t), newReceiver(1, 0, accepts)
+		f.appendEvents(distinct(10))
 		for range 9 {
-			stop := r.run(dispatch.Settings{Sender: to, Schedule: dispatch.Schedule{Batch: 1, Rate: dispatch.Rate{PerSecond: 1.0 / 3600}}})
+			stop := f.run(dispatch.Settings{Sender: to, Schedule: dispatch.Schedule{Batch: 1, Rate: dispatch.Rate{PerSecond: 1.0 / 3600}}})
 			time.Sleep(10 * time.Minute)
 			stop()
 		}
@@ -91,12 +91,12 @@ func TestRandomRestartsKeepTheBurst(t *testing.T) {
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	synctest.Test(t, func(t *testing.T) {
 		const burst = 30
-		r, to := newRig(t), newReceiver(1, 0, accepts)
+		f, to := newLogFixture(t), newReceiver(1, 0, accepts)
 		added, began := 0, time.Now()
 		for range 12 {
-			stop := r.run(dispatch.Settings{Sender: to, Schedule: dispatch.Schedule{Batch: 1, Rate: dispatch.Rate{PerSecond: 1.0 / 3600, Burst: burst}}})
+			stop := f.run(dispatch.Settings{Sender: to, Schedule: dispatch.Schedule{Batch: 1, Rate: dispatch.Rate{PerSecond: 1.0 / 3600, Burst: burst}}})
 			n := 1 + random.IntN(8)
-			r.add(distinct(n))
+			f.appendEvents(distinct(n))
 			added += n
 			time.Sleep(20*time.Minute - time.Second)
 			stop()
@@ -108,14 +108,14 @@ func TestRandomRestartsKeepTheBurst(t *testing.T) {
 // TestEventsThatACallLeavesAreFree: a rate of events pays only for those that the sender has taken.
 func TestEventsThatACallLeavesAreFree(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, to := newRig(t), &ledger{answer: always(dispatch.Result{Verdict: dispatch.Delivered, EventCount: 1})}
-		r.add(distinct(40))
+		f, to := newLogFixture(t), &switchableReceiver{answer: always(dispatch.Result{Verdict: dispatch.Delivered, EventCount: 1})}
+		f.appendEvents(distinct(40))
 		s := to.settings()
 		s.Batch, s.Rate = 20, dispatch.Rate{PerSecond: 2}
-		defer r.run(s)()
+		defer f.run(s)()
 		time.Sleep(21 * time.Second)
 		var done int
-		require.NoError(t, r.db.Reader().QueryRow(`SELECT count(*) FROM outlog_inbox`).Scan(&done))
+		require.NoError(t, f.db.Reader().QueryRow(`SELECT count(*) FROM outlog_inbox`).Scan(&done))
 		require.Equal(t, 40, done)
 	})
 }
@@ -127,17 +127,17 @@ func TestAdvisedRateAvoidsRefusals(t *testing.T) {
 		limit    float64
 		receiver func() answer
 	}{
-		"bucket":      {10, func() answer { return bucket(10, 50, rtt, 429, false) }},
-		"Retry-After": {1, func() answer { return bucket(1, 5, rtt, 429, true) }},
+		"bucket":      {10, func() answer { return tokenBucket(10, 50, rtt, 429, false) }},
+		"Retry-After": {1, func() answer { return tokenBucket(1, 5, rtt, 429, true) }},
 		"per minute":  {100.0 / 60, func() answer { return perMinute(100, 429, false) }},
-		"nginx":       {2, func() answer { return leaky(rand.New(rand.NewPCG(seed, 0)), 2, 503) }},
+		"nginx":       {2, func() answer { return leakyBucket(rand.New(rand.NewPCG(seed, 0)), 2, 503) }},
 	}) {
 		synctest.Test(t, func(t *testing.T) {
-			r, to := newRig(t), newReceiver(seed, 0, c.receiver())
-			r.add(distinct(500))
-			stop := r.run(dispatch.Settings{Sender: to, Schedule: dispatch.Schedule{Batch: 1}})
+			f, to := newLogFixture(t), newReceiver(seed, 0, c.receiver())
+			f.appendEvents(distinct(500))
+			stop := f.run(dispatch.Settings{Sender: to, Schedule: dispatch.Schedule{Batch: 1}})
 			time.Sleep(time.Duration(400 / c.limit * float64(time.Second)))
-			status, err := health.ReadCursors(t.Context(), r.db.Reader(), true)
+			status, err := health.ReadCursors(t.Context(), f.db.Reader(), true)
 			require.NoError(t, err)
 			stop()
 			target := status.Consumers[0]

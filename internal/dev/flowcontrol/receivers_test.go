@@ -29,8 +29,8 @@ func status(code int, after float64) dispatch.Result {
 // answer gets the seconds since the start, the calls in flight and the events.
 type answer func(t float64, flying int, events []dispatch.Event) (time.Duration, dispatch.Result)
 
-// bucket is a limit by tokens. says makes it send Retry-After.
-func bucket(rate, burst float64, took time.Duration, code int, says bool) answer {
+// tokenBucket is a limit by tokens. says makes it send Retry-After.
+func tokenBucket(rate, burst float64, took time.Duration, code int, says bool) answer {
 	tokens, at := burst, 0.0
 	return func(t float64, _ int, _ []dispatch.Event) (time.Duration, dispatch.Result) {
 		tokens, at = min(burst, tokens+rate*(t-at)), t
@@ -45,8 +45,8 @@ func bucket(rate, burst float64, took time.Duration, code int, says bool) answer
 	}
 }
 
-// leaky is nginx's limit_req without burst. Calls arrive up to 3 ms late.
-func leaky(random *rand.Rand, rate float64, code int) answer {
+// leakyBucket is nginx's limit_req without burst. Calls arrive up to 3 ms late.
+func leakyBucket(random *rand.Rand, rate float64, code int) answer {
 	last := math.Inf(-1)
 	return func(t float64, _ int, _ []dispatch.Event) (time.Duration, dispatch.Result) {
 		late := time.Duration(random.Int64N(int64(3 * time.Millisecond)))
@@ -59,8 +59,8 @@ func leaky(random *rand.Rand, rate float64, code int) answer {
 	}
 }
 
-// until is a receiver that accepts everything from a time on.
-func until(end float64, a answer) answer {
+// recoversAt is a receiver that accepts everything from a time on.
+func recoversAt(end float64, a answer) answer {
 	return func(t float64, flying int, events []dispatch.Event) (time.Duration, dispatch.Result) {
 		if t < end {
 			return a(t, flying, events)
@@ -152,8 +152,8 @@ func hangsUp() answer {
 	}
 }
 
-// when answers r to the calls that it refuses.
-func when(refuses func(t float64, events []dispatch.Event) bool, r dispatch.Result) answer {
+// refusesWhen answers r to the calls that it refuses.
+func refusesWhen(refuses func(t float64, events []dispatch.Event) bool, r dispatch.Result) answer {
 	return func(t float64, _ int, events []dispatch.Event) (time.Duration, dispatch.Result) {
 		if refuses(t, events) {
 			return rtt, r
@@ -162,8 +162,8 @@ func when(refuses func(t float64, events []dispatch.Event) bool, r dispatch.Resu
 	}
 }
 
-// both returns the first refusal of two receivers.
-func both(a, b answer) answer {
+// firstRefusal returns the first refusal of two receivers.
+func firstRefusal(a, b answer) answer {
 	return func(t float64, flying int, events []dispatch.Event) (time.Duration, dispatch.Result) {
 		if took, r := a(t, flying, events); !r.OK() {
 			return took, r

@@ -21,61 +21,62 @@ import (
 	"outlog/store"
 )
 
-// landlord is a receiver for several tenants. It treats each call with an event of the tenant bad in one way.
-type landlord struct {
+// tenantReceiver is a receiver for several tenants. It returns badResult for each call with an event of the
+// tenant "bad".
+type tenantReceiver struct {
 	t *testing.T
 
-	mu       sync.Mutex
-	trouble  dispatch.Result
-	takes    time.Duration // for such a call
-	flying   int           // of those
-	calls    int           // those so far
-	versions map[string]int64
-	delays   map[string]time.Duration // the longest of each tenant
-	accepted map[string]int
+	mu          sync.Mutex
+	badResult   dispatch.Result
+	badDuration time.Duration // for such a call
+	badInFlight int           // of those
+	badCalls    int           // those so far
+	versions    map[string]int64
+	delays      map[string]time.Duration // the longest of each tenant
+	accepted    map[string]int
 }
 
-func newLandlord(t *testing.T, trouble dispatch.Result, takes time.Duration) *landlord {
-	return &landlord{t: t, trouble: trouble, takes: takes, versions: map[string]int64{}, delays: map[string]time.Duration{}, accepted: map[string]int{}}
+func newTenantReceiver(t *testing.T, trouble dispatch.Result, takes time.Duration) *tenantReceiver {
+	return &tenantReceiver{t: t, badResult: trouble, badDuration: takes, versions: map[string]int64{}, delays: map[string]time.Duration{}, accepted: map[string]int{}}
 }
 
-func (l *landlord) Send(_ context.Context, events []dispatch.Event) dispatch.Result {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (recv *tenantReceiver) Send(_ context.Context, events []dispatch.Event) dispatch.Result {
+	recv.mu.Lock()
+	defer recv.mu.Unlock()
 	r, takes := dispatch.Result{Verdict: dispatch.Delivered}, rtt
 	if slices.ContainsFunc(events, func(e dispatch.Event) bool { return strings.HasPrefix(e.AggregateID, "bad:") }) {
-		r, takes = l.trouble, l.takes
-		l.calls++
-		l.flying++
-		defer func() { l.flying-- }()
-		if l.flying == 8 && !r.IsOutage() {
-			l.t.Error("one tenant has every request")
+		r, takes = recv.badResult, recv.badDuration
+		recv.badCalls++
+		recv.badInFlight++
+		defer func() { recv.badInFlight-- }()
+		if recv.badInFlight == 8 && !r.IsOutage() {
+			recv.t.Error("one tenant has every request")
 		}
 	}
-	l.mu.Unlock()
+	recv.mu.Unlock()
 	time.Sleep(takes)
-	l.mu.Lock()
+	recv.mu.Lock()
 	for i := 0; r.OK() && i < len(events); i++ {
 		e := events[i]
 		tenant, _, _ := strings.Cut(e.AggregateID, ":")
-		if e.AggregateVersion <= l.versions[e.AggregateID] {
-			l.t.Errorf("%s got version %d after %d", e.AggregateID, e.AggregateVersion, l.versions[e.AggregateID])
+		if e.AggregateVersion <= recv.versions[e.AggregateID] {
+			recv.t.Errorf("%s got version %d after %d", e.AggregateID, e.AggregateVersion, recv.versions[e.AggregateID])
 		}
-		l.versions[e.AggregateID] = e.AggregateVersion
-		l.accepted[tenant]++
-		l.delays[tenant] = max(l.delays[tenant], time.Since(e.CreatedAt))
+		recv.versions[e.AggregateID] = e.AggregateVersion
+		recv.accepted[tenant]++
+		recv.delays[tenant] = max(recv.delays[tenant], time.Since(e.CreatedAt))
 	}
 	return r
 }
 
-func (l *landlord) heal() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.trouble, l.takes = dispatch.Result{Verdict: dispatch.Delivered}, rtt
+func (recv *tenantReceiver) heal() {
+	recv.mu.Lock()
+	defer recv.mu.Unlock()
+	recv.badResult, recv.badDuration = dispatch.Result{Verdict: dispatch.Delivered}, rtt
 }
 
-func (l *landlord) settings(batch int) dispatch.Settings {
-	return dispatch.Settings{Sender: l, MultiTenant: true, Schedule: dispatch.Schedule{Batch: batch, MaxAttempts: 3}}
+func (recv *tenantReceiver) settings(batch int) dispatch.Settings {
+	return dispatch.Settings{Sender: recv, MultiTenant: true, Schedule: dispatch.Schedule{Batch: batch, MaxAttempts: 3}}
 }
 
 func ofTenant(random *rand.Rand, tenant string, events, aggregates int) (ids []string) {
@@ -85,8 +86,8 @@ func ofTenant(random *rand.Rand, tenant string, events, aggregates int) (ids []s
 	return ids
 }
 
-func (r *rig) count(from string) (n int) {
-	require.NoError(r.t, r.db.Reader().QueryRow(`SELECT count(*) FROM `+from).Scan(&n))
+func (f *logFixture) count(from string) (n int) {
+	require.NoError(f.t, f.db.Reader().QueryRow(`SELECT count(*) FROM `+from).Scan(&n))
 	return n
 }
 
@@ -112,7 +113,7 @@ func TestRandomTenantsTakeTurns(t *testing.T) {
 				t.Parallel()
 				synctest.Test(t, func(t *testing.T) {
 					random := rand.New(rand.NewPCG(seed, uint64(i)))
-					r, to := meteredRig(t), newLandlord(t, bad.result, bad.takes)
+					f, to := newMeteredFixture(t), newTenantReceiver(t, bad.result, bad.takes)
 					s := to.settings(1)
 					if strings.Contains(mode, "batch") {
 						s.Batch = 20
@@ -124,19 +125,19 @@ func TestRandomTenantsTakeTurns(t *testing.T) {
 						s.Capacity = func() int { return 8 }
 					}
 					backlog := ofTenant(random, "bad", 1100+random.IntN(200), []int{40, 5000}[random.IntN(2)])
-					r.add(backlog)
-					stop := r.run(s)
-					pass(time.Second)
+					f.appendEvents(backlog)
+					stop := f.run(s)
+					advanceTime(time.Second)
 					want := map[string]int{"bad": len(backlog)}
 					for round := range 12 {
 						tenant, n := fmt.Sprint("good", random.IntN(3)), 1+random.IntN(5)
-						r.add(slices.Concat(ofTenant(random, tenant, n, 4), ofTenant(random, "bad", 3, 5000)))
+						f.appendEvents(slices.Concat(ofTenant(random, tenant, n, 4), ofTenant(random, "bad", 3, 5000)))
 						want[tenant] += n
 						want["bad"] += 3
-						pass(time.Duration(5000+random.IntN(9000)) * time.Millisecond)
+						advanceTime(time.Duration(5000+random.IntN(9000)) * time.Millisecond)
 						if round == 6 && bad.takes == rtt {
 							stop()
-							stop = r.run(s)
+							stop = f.run(s)
 						}
 					}
 					to.mu.Lock()
@@ -147,14 +148,14 @@ func TestRandomTenantsTakeTurns(t *testing.T) {
 						}
 					}
 					if !bad.result.OK() {
-						require.Less(t, to.calls, 400, "calls for the tenant in trouble")
+						require.Less(t, to.badCalls, 400, "calls for the tenant in trouble")
 					}
 					to.mu.Unlock()
 					to.heal()
-					pass(5 * time.Minute)
+					advanceTime(5 * time.Minute)
 					stop()
 					require.Equal(t, want, to.accepted)
-					require.Zero(t, r.count(`outlog_parked`))
+					require.Zero(t, f.count(`outlog_parked`))
 				})
 			})
 		}
@@ -165,12 +166,12 @@ func TestRandomTenantsTakeTurns(t *testing.T) {
 func TestBacklogsShareTheTarget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
-		r, to := newRig(t), newLandlord(t, dispatch.Result{}, rtt)
-		r.add(slices.Concat(ofTenant(random, "a", 1200, 5000), ofTenant(random, "b", 600, 5000), ofTenant(random, "c", 150, 5000)))
+		f, to := newLogFixture(t), newTenantReceiver(t, dispatch.Result{}, rtt)
+		f.appendEvents(slices.Concat(ofTenant(random, "a", 1200, 5000), ofTenant(random, "b", 600, 5000), ofTenant(random, "c", 150, 5000)))
 		s := to.settings(1)
 		s.Rate.PerSecond = 10
-		stop := r.run(s)
-		pass(30 * time.Second)
+		stop := f.run(s)
+		advanceTime(30 * time.Second)
 		stop()
 		for _, tenant := range []string{"a", "b", "c"} {
 			require.Greater(t, to.accepted[tenant], 70, "%v", to.accepted)
@@ -187,9 +188,9 @@ func TestTroubleOfAllTenantsConcernsTheTarget(t *testing.T) {
 		receiver     func() answer
 		seconds, not int
 	}{
-		"down":  {func() answer { return when(during, dispatch.Result{Verdict: dispatch.Outage}) }, 80, 50},
-		"500":   {func() answer { return when(during, status(500, 0)) }, 100, 200},
-		"limit": {func() answer { return bucket(10, 10, rtt, 429, false) }, 70, 300},
+		"down":  {func() answer { return refusesWhen(during, dispatch.Result{Verdict: dispatch.Outage}) }, 80, 50},
+		"500":   {func() answer { return refusesWhen(during, status(500, 0)) }, 100, 200},
+		"limit": {func() answer { return tokenBucket(10, 10, rtt, 429, false) }, 70, 300},
 		"held":  {func() answer { return perMinute(300, 429, true) }, 70, 50},
 	} {
 		for _, tenants := range []int{3, 1, 100} {
@@ -197,14 +198,14 @@ func TestTroubleOfAllTenantsConcernsTheTarget(t *testing.T) {
 				t.Parallel()
 				synctest.Test(t, func(t *testing.T) {
 					const events = 600
-					r, to := newRig(t), newReceiver(seed, events, c.receiver())
+					f, to := newLogFixture(t), newReceiver(seed, events, c.receiver())
 					var ids []string
 					for i := range events {
 						ids = append(ids, fmt.Sprint("t", i%tenants, ":", i))
 					}
-					r.add(ids)
-					stop := r.run(dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 1, MaxAttempts: 3}})
-					pass(time.Duration(c.seconds) * time.Second)
+					f.appendEvents(ids)
+					stop := f.run(dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 1, MaxAttempts: 3}})
+					advanceTime(time.Duration(c.seconds) * time.Second)
 					stop()
 					require.Len(t, to.times, events)
 					require.Less(t, to.refused, c.not)
@@ -217,13 +218,13 @@ func TestTroubleOfAllTenantsConcernsTheTarget(t *testing.T) {
 // TestSmallTenantsShareBatches: a limit on requests is still used for many events each.
 func TestSmallTenantsShareBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, to := newRig(t), newReceiver(1, 600, accepts)
+		f, to := newLogFixture(t), newReceiver(1, 600, accepts)
 		var ids []string
 		for i := range 600 {
 			ids = append(ids, fmt.Sprint("t", i%300, ":", i))
 		}
-		r.add(ids)
-		stop := r.run(dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 50, Rate: dispatch.Rate{PerSecond: 1, CountsRequests: true}}})
+		f.appendEvents(ids)
+		stop := f.run(dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 50, Rate: dispatch.Rate{PerSecond: 1, CountsRequests: true}}})
 		<-to.done
 		stop()
 		require.LessOrEqual(t, to.passed, 13)
@@ -238,35 +239,35 @@ func TestRandomSuccessorsGetNoOldEvents(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, history))
 			trouble := []dispatch.Result{status(500, 0), {Verdict: dispatch.Dead}, {Verdict: dispatch.Outage}}[random.IntN(3)]
-			r, to := meteredRig(t), newLandlord(t, trouble, time.Duration(random.IntN(3000))*time.Millisecond+rtt)
+			f, to := newMeteredFixture(t), newTenantReceiver(t, trouble, time.Duration(random.IntN(3000))*time.Millisecond+rtt)
 			s := to.settings(1 + 9*random.IntN(2))
 			old := 1 + random.IntN([]int{10, 1500}[random.IntN(2)])
-			r.add(slices.Concat(ofTenant(random, "bad", old, 1+random.IntN(old)), []string{"badge:1"}))
-			stop := r.run(s)
-			pass(time.Duration(random.IntN(20_000)) * time.Millisecond)
+			f.appendEvents(slices.Concat(ofTenant(random, "bad", old, 1+random.IntN(old)), []string{"badge:1"}))
+			stop := f.run(s)
+			advanceTime(time.Duration(random.IntN(20_000)) * time.Millisecond)
 			stopped := random.IntN(3) == 0
 			if stopped {
 				stop()
 			}
-			require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error { return parked.RecordSuccession(t.Context(), tx, "bad") }))
+			require.NoError(t, f.db.Update(t.Context(), func(tx *store.Tx) error { return parked.RecordSuccession(t.Context(), tx, "bad") }))
 			if stopped {
-				stop = r.run(s)
+				stop = f.run(s)
 			}
-			pass(time.Millisecond)
+			advanceTime(time.Millisecond)
 			to.heal()
-			r.add(ofTenant(random, "bad", 20, 10))
-			pass(time.Minute)
+			f.appendEvents(ofTenant(random, "bad", 20, 10))
+			advanceTime(time.Minute)
 			require.Equal(t, map[string]int{"bad": 20, "badge": 1}, to.accepted)
-			require.Equal(t, old, r.count(`outlog_parked WHERE `+parked.IsOfPredecessor))
+			require.Equal(t, old, f.count(`outlog_parked WHERE `+parked.IsOfPredecessor))
 
 			var id, aggregate string
-			require.NoError(t, r.db.Reader().QueryRow(`SELECT event_id, aggregate_id FROM outbox WHERE position = 1`).Scan(&id, &aggregate))
-			r.add([]string{aggregate}) // It overtakes the event that the operator retries.
-			pass(time.Minute)
+			require.NoError(t, f.db.Reader().QueryRow(`SELECT event_id, aggregate_id FROM outbox WHERE position = 1`).Scan(&id, &aggregate))
+			f.appendEvents([]string{aggregate}) // It overtakes the event that the operator retries.
+			advanceTime(time.Minute)
 			to.mu.Lock()
 			clear(to.versions)
 			to.mu.Unlock()
-			require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
+			require.NoError(t, f.db.Update(t.Context(), func(tx *store.Tx) error {
 				_, err := parked.Queue{Consumer: "c"}.Redrive(t.Context(), tx, parked.HistoryEntry{}, id)
 				if err != nil {
 					return err
@@ -274,7 +275,7 @@ func TestRandomSuccessorsGetNoOldEvents(t *testing.T) {
 				_, err = consumer.Checks[0].Run(t.Context(), tx)
 				return err
 			}))
-			pass(time.Minute)
+			advanceTime(time.Minute)
 			stop()
 			require.Equal(t, 22, to.accepted["bad"])
 		})
@@ -285,12 +286,12 @@ func TestRandomSuccessorsGetNoOldEvents(t *testing.T) {
 func TestFewHeldTenantsHoldNoOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
-		r, to := newRig(t), newReceiver(1, 5, when(hasBad, status(429, 600)))
-		r.add(slices.Concat(ofTenant(random, "bad1", 20, 5000), ofTenant(random, "bad2", 20, 5000), ofTenant(random, "bad3", 20, 5000)))
-		stop := r.run(dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 1}})
-		pass(10 * time.Second)
-		r.add(slices.Concat(ofTenant(random, "good", 5, 5000), ofTenant(random, "bad1", 20, 5000)))
-		pass(time.Second)
+		f, to := newLogFixture(t), newReceiver(1, 5, refusesWhen(hasBad, status(429, 600)))
+		f.appendEvents(slices.Concat(ofTenant(random, "bad1", 20, 5000), ofTenant(random, "bad2", 20, 5000), ofTenant(random, "bad3", 20, 5000)))
+		stop := f.run(dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 1}})
+		advanceTime(10 * time.Second)
+		f.appendEvents(slices.Concat(ofTenant(random, "good", 5, 5000), ofTenant(random, "bad1", 20, 5000)))
+		advanceTime(time.Second)
 		stop()
 		require.Len(t, to.times, 5)
 	})
@@ -310,7 +311,7 @@ func TestValidEventsPassRejectedOnesOfTheirTenant(t *testing.T) {
 					}
 					contacts := func(n int) []string { return ofTenant(random, "acme:contact", n, 1<<30) }
 
-					r, to := newRig(t), newReceiver(seed, 1, when(hasContact, status(code, 0)))
+					f, to := newLogFixture(t), newReceiver(seed, 1, refusesWhen(hasContact, status(code, 0)))
 					s := dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 1}}
 					switch mode {
 					case "workers":
@@ -324,18 +325,18 @@ func TestValidEventsPassRejectedOnesOfTheirTenant(t *testing.T) {
 						return to.refused, to.passed
 					}
 
-					r.add(contacts(100))
-					defer r.run(s)()
-					pass(3 * time.Minute)
+					f.appendEvents(contacts(100))
+					defer f.run(s)()
+					advanceTime(3 * time.Minute)
 					before, _ := requests()
-					pass(2*time.Minute + time.Duration(random.IntN(30_000))*time.Millisecond)
+					advanceTime(2*time.Minute + time.Duration(random.IntN(30_000))*time.Millisecond)
 					after, _ := requests()
 					require.InDelta(t, 5, after-before, 2, "probes")
-					require.LessOrEqual(t, r.count(`outlog_parked WHERE attempts > 0`), 20)
+					require.LessOrEqual(t, f.count(`outlog_parked WHERE attempts > 0`), 20)
 
 					newer := map[int]int{422: 15, 500: 1}[code]
-					r.add(slices.Concat(contacts(5+random.IntN(10)), []string{"acme:order"}, contacts(newer)))
-					pass(5 * time.Second)
+					f.appendEvents(slices.Concat(contacts(5+random.IntN(10)), []string{"acme:order"}, contacts(newer)))
+					advanceTime(5 * time.Second)
 					_, passed := requests()
 					require.Equal(t, 1, passed, "the order")
 				})
@@ -349,13 +350,13 @@ func TestRejectedTenantLeavesTheRateToTheOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		isBad := func(_ float64, events []dispatch.Event) bool { return strings.HasPrefix(events[0].AggregateID, "bad:") }
-		r, to := newRig(t), newReceiver(seed, 1, when(isBad, status(422, 0)))
-		r.add(ofTenant(random, "bad", 400, 1<<30))
-		defer r.run(dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 1, Rate: dispatch.Rate{PerSecond: 5}}})()
-		pass(20 * time.Second)
+		f, to := newLogFixture(t), newReceiver(seed, 1, refusesWhen(isBad, status(422, 0)))
+		f.appendEvents(ofTenant(random, "bad", 400, 1<<30))
+		defer f.run(dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 1, Rate: dispatch.Rate{PerSecond: 5}}})()
+		advanceTime(20 * time.Second)
 
-		r.add(ofTenant(random, "good", 50, 1<<30))
-		pass(12 * time.Second)
+		f.appendEvents(ofTenant(random, "good", 50, 1<<30))
+		advanceTime(12 * time.Second)
 		to.mu.Lock()
 		defer to.mu.Unlock()
 		require.Equal(t, 50, to.passed)
@@ -366,10 +367,10 @@ func TestRejectedImportSparesTheReceiversQuota(t *testing.T) {
 	seed := testkit.Seed(t)
 	synctest.Test(t, func(t *testing.T) {
 		always := func(float64, []dispatch.Event) bool { return true }
-		r, to := newRig(t), newReceiver(seed, 1, when(always, status(422, 0)))
-		r.add(ofTenant(rand.New(rand.NewPCG(seed, 0)), "bad", 500, 1<<30))
-		defer r.run(dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 1}})()
-		pass(time.Minute)
+		f, to := newLogFixture(t), newReceiver(seed, 1, refusesWhen(always, status(422, 0)))
+		f.appendEvents(ofTenant(rand.New(rand.NewPCG(seed, 0)), "bad", 500, 1<<30))
+		defer f.run(dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 1}})()
+		advanceTime(time.Minute)
 
 		to.mu.Lock()
 		defer to.mu.Unlock()
@@ -389,22 +390,22 @@ func TestRandomRestartsCostAFailingTenantNoAttempts(t *testing.T) {
 				return isDown || e.AggregateID == "bad:invalid"
 			})
 		}
-		r, to := newRig(t), newReceiver(seed, 1, when(fails, status(500, 0)))
+		f, to := newLogFixture(t), newReceiver(seed, 1, refusesWhen(fails, status(500, 0)))
 		settings := dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 1 + random.IntN(4), MaxAttempts: 2}}
 
-		r.add(append(ofTenant(random, "bad", 30+random.IntN(20), 1<<30), "bad:invalid"))
+		f.appendEvents(append(ofTenant(random, "bad", 30+random.IntN(20), 1<<30), "bad:invalid"))
 		for range 6 {
-			stop := r.run(settings)
-			r.add(ofTenant(random, "good", random.IntN(3), 4))
-			pass(time.Duration(20+random.IntN(100)) * time.Second)
+			stop := f.run(settings)
+			f.appendEvents(ofTenant(random, "good", random.IntN(3), 4))
+			advanceTime(time.Duration(20+random.IntN(100)) * time.Second)
 			stop()
-			require.Zero(t, r.count(`outlog_parked WHERE state = 'dead'`))
+			require.Zero(t, f.count(`outlog_parked WHERE state = 'dead'`))
 		}
 
 		isRepaired.Store(true)
-		defer r.run(settings)()
-		pass(time.Minute)
-		require.Equal(t, 1, r.count(`outlog_parked`))
-		require.Equal(t, 1, r.count(`outlog_parked WHERE state = 'dead' AND aggregate_id = 'bad:invalid'`))
+		defer f.run(settings)()
+		advanceTime(time.Minute)
+		require.Equal(t, 1, f.count(`outlog_parked`))
+		require.Equal(t, 1, f.count(`outlog_parked WHERE state = 'dead' AND aggregate_id = 'bad:invalid'`))
 	})
 }

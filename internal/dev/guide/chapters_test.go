@@ -95,7 +95,7 @@ func (r *reader) follow(page string) {
 				r.do(line, strings.TrimSpace(want))
 			}
 		case "text":
-			r.find(body)
+			r.awaitOutput(body)
 		default:
 			r.save(body)
 		}
@@ -124,8 +124,8 @@ func (r *reader) do(line, want string) {
 	}
 }
 
-// find waits until a running program has printed a text once more.
-func (r *reader) find(text string) {
+// awaitOutput waits until a running program has printed a text once more.
+func (r *reader) awaitOutput(text string) {
 	all := func() (printed string) {
 		for _, out := range r.terminals {
 			printed += out.String()

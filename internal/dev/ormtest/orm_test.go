@@ -32,11 +32,11 @@ type order struct {
 	ID            string `db:"id"`
 }
 
-// place stores an order and calls then in the same transaction, which commits
+// placeOrderFunc stores an order and calls then in the same transaction, which commits
 // if then returns nil.
-type place func(ctx context.Context, db *sql.DB, o order, then func(outbox.Execer) error) error
+type placeOrderFunc func(ctx context.Context, db *sql.DB, o order, then func(outbox.Execer) error) error
 
-var libraries = map[string]place{
+var libraries = map[string]placeOrderFunc{
 	"database/sql": func(ctx context.Context, db *sql.DB, o order, then func(outbox.Execer) error) error {
 		tx, err := db.BeginTx(ctx, nil)
 		if err != nil {
@@ -136,7 +136,7 @@ func TestAppendInTheTransactionOf(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := outlogtest.New(t, outlogtest.Schema(`CREATE TABLE orders (id TEXT PRIMARY KEY, qty INTEGER) STRICT; CREATE TABLE parcels (order_id TEXT PRIMARY KEY) STRICT`),
-				outlogtest.Handle(parcels()))
+				outlogtest.Handle(parcelConsumer()))
 			db := n.Store().OpenSQL()
 			defer db.Close()
 			placed := func(id string) outbox.Event {
@@ -185,8 +185,8 @@ func TestSecondSQLite(t *testing.T) {
 	}
 }
 
-// parcels packs one per order.
-func parcels() consumer.Options {
+// parcelConsumer packs one parcel for each order.
+func parcelConsumer() consumer.Options {
 	return consumer.Options{Name: "parcels", Start: consumer.Beginning, Routes: []consumer.Route{
 		consumer.Apply("OrderPlaced", func(ctx context.Context, tx *store.Tx, e consumer.Event[map[string]string]) error {
 			_, err := tx.ExecContext(ctx, `INSERT INTO parcels VALUES (?)`, e.AggregateID)

@@ -25,27 +25,27 @@ func TestProjects(t *testing.T) {
 		t.Skip("`.ci/full projects` runs this test")
 	}
 	out := t.TempDir()
-	require.NoError(t, release(tagged(t), out, []string{"linux/" + runtime.GOARCH}))
+	require.NoError(t, release(taggedClone(t), out, []string{"linux/" + runtime.GOARCH}))
 
 	t.Run("Django", func(t *testing.T) {
-		w := newPythonWalk(t, out, python)
+		w := newPythonWalkthrough(t, out, python)
 		require.Contains(t, w.follow("A Django project"), "Ran 3 tests")
 		require.Contains(t, w.run("python -m pytest --ds mysite.settings "+w.copy("test_django.py")), "3 passed")
 	})
 	t.Run("FastAPI", func(t *testing.T) {
-		w := newPythonWalk(t, out, python)
+		w := newPythonWalkthrough(t, out, python)
 		require.Contains(t, w.follow("A FastAPI project"), "1 passed")
 		require.Contains(t, w.run("python -m pytest "+w.copy("test_fastapi.py")), "2 passed")
 	})
 	t.Run("Express", func(t *testing.T) {
-		w := newNodeWalk(t, out, modules)
+		w := newNodeWalkthrough(t, out, modules)
 		require.Contains(t, w.follow("An Express project"), "2 passed")
 		for _, module := range []string{"commonjs", "node16"} {
 			w.run("npx tsc --noEmit --strict --skipLibCheck --esModuleInterop --target es2022 --module " + module + " " + w.copy("commonjs.ts"))
 		}
 	})
 	t.Run("Prisma", func(t *testing.T) {
-		w := newNodeWalk(t, out, modules)
+		w := newNodeWalkthrough(t, out, modules)
 		require.Contains(t, w.follow("A Prisma project"), "1 passed")
 		drivers := w.copy("drivers.test.ts")
 		w.run("npx tsc --noEmit --strict --skipLibCheck --target es2022 --module nodenext server.ts shop.test.ts " + drivers)
@@ -56,18 +56,18 @@ func TestProjects(t *testing.T) {
 	})
 }
 
-// walk is a project whose reader follows a chapter line by line. It departs from the page in three
+// walkthrough is a project whose reader follows a chapter line by line. It departs from the page in three
 // ways: it uses free ports, the frameworks are installed beforehand at pinned versions, and Prisma 6
 // stands in for `prisma db push`.
-type walk struct {
+type walkthrough struct {
 	project
 	env     []string
 	address string // of the application
 	outlog  string
 }
 
-func newWalk(t *testing.T, release, port string, pages ...string) *walk {
-	w := &walk{project: newProject(t, release, pages...), address: freeAddress(t), outlog: freeAddress(t)}
+func newWalkthrough(t *testing.T, release, port string, pages ...string) *walkthrough {
+	w := &walkthrough{project: newProject(t, release, pages...), address: freeAddress(t), outlog: freeAddress(t)}
 	_, free, _ := net.SplitHostPort(w.address)
 	w.page = strings.NewReplacer(port, free,
 		`work("reports", report)`, `work("reports", report, url="http://`+w.outlog+`")`,
@@ -77,23 +77,23 @@ func newWalk(t *testing.T, release, port string, pages ...string) *walk {
 	return w
 }
 
-func newPythonWalk(t *testing.T, release, python string) *walk {
+func newPythonWalkthrough(t *testing.T, release, python string) *walkthrough {
 	if python == "" {
 		t.Skip("OUTLOG_TEST_FRAMEWORKS is not set")
 	}
-	w, venv := newWalk(t, release, "8000", "tutorials/django.md", "tutorials/fastapi.md", "guide/03-python.md"), t.TempDir()
+	w, venv := newWalkthrough(t, release, "8000", "tutorials/django.md", "tutorials/fastapi.md", "guide/03-python.md"), t.TempDir()
 	w.env = []string{"PIP_NO_INDEX=1", "PATH=" + venv + "/bin:" + filepath.Dir(python) + ":" + os.Getenv("PATH")}
 	w.run(python + " -m venv --system-site-packages " + venv)
 	w.run(w.find(`(?m)^(pip install \./dist.*)$`))
 	return w
 }
 
-// newNodeWalk puts the frameworks into the folder above the project, where Node and npx find them too.
-func newNodeWalk(t *testing.T, release, modules string) *walk {
+// newNodeWalkthrough puts the frameworks into the folder above the project, where Node and npx find them too.
+func newNodeWalkthrough(t *testing.T, release, modules string) *walkthrough {
 	if modules == "" {
 		t.Skip("OUTLOG_TEST_PROJECT_MODULES is not set")
 	}
-	w := newWalk(t, release, "3000", "tutorials/express.md", "tutorials/prisma.md", "guide/04-node.md")
+	w := newWalkthrough(t, release, "3000", "tutorials/express.md", "tutorials/prisma.md", "guide/04-node.md")
 	require.NoError(t, os.Symlink(modules, filepath.Join(filepath.Dir(w.dir), "node_modules")))
 	// With the last two, Prisma neither reports its use nor downloads an engine.
 	w.env = []string{"npm_config_yes=false", "npm_config_audit=false", "npm_config_prefer_offline=true", "NO_COLOR=1", "CHECKPOINT_DISABLE=1", "PRISMA_SCHEMA_ENGINE_BINARY=/bin/false"}
@@ -115,7 +115,7 @@ func freeAddress(t *testing.T) string {
 }
 
 // follow runs the commands and writes the listings of a chapter, and returns the output of its last command.
-func (w *walk) follow(chapter string) (last string) {
+func (w *walkthrough) follow(chapter string) (last string) {
 	log := filepath.Join(w.t.TempDir(), "terminals.log")
 	printed := func() string { text, _ := os.ReadFile(log); return string(text) }
 	w.t.Cleanup(func() {
@@ -157,7 +157,7 @@ func (w *walk) follow(chapter string) (last string) {
 // listingName matches the first line of a listing, such as "// Add to app.js, before app.use(…)".
 var listingName = regexp.MustCompile(`^(?:#|//) (Add to )?([\w./]+)(?:, before (.+))?\n`)
 
-func (w *walk) write(listing string) {
+func (w *walkthrough) write(listing string) {
 	m := listingName.FindStringSubmatch(listing)
 	require.NotNil(w.t, m, "the listing does not name its file:\n%s", listing)
 	path := filepath.Join(w.dir, m[2])
@@ -172,19 +172,19 @@ func (w *walk) write(listing string) {
 }
 
 // copy puts a file of testdata into the project, and returns its name.
-func (w *walk) copy(name string) string {
+func (w *walkthrough) copy(name string) string {
 	text, err := os.ReadFile(filepath.Join("testdata", name))
 	require.NoError(w.t, err)
 	require.NoError(w.t, os.WriteFile(filepath.Join(w.dir, name), text, 0o600))
 	return name
 }
 
-func (w *walk) run(line string) string {
+func (w *walkthrough) run(line string) string {
 	return command(w.t, "env", append(w.env, "sh", "-ec", `cd "$0"; exec 2>&1; `+line, w.dir)...)
 }
 
 // start runs a command as a terminal would. stop sends SIGTERM to its processes.
-func (w *walk) start(line, log string) (stop func()) {
+func (w *walkthrough) start(line, log string) (stop func()) {
 	cmd := exec.Command("env", append(w.env, "sh", "-ec", `exec >>"$0" 2>&1; `+line, log)...)
 	cmd.Dir, cmd.SysProcAttr = w.dir, &syscall.SysProcAttr{Setpgid: true}
 	require.NoError(w.t, cmd.Start())
@@ -192,7 +192,7 @@ func (w *walk) start(line, log string) (stop func()) {
 	return func() { require.NoError(w.t, syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM)) }
 }
 
-func (w *walk) awaitListener(address string, want bool) {
+func (w *walkthrough) awaitListener(address string, want bool) {
 	require.Eventually(w.t, func() bool {
 		connection, err := net.Dial("tcp", address)
 		return want == (err == nil && connection.Close() == nil)

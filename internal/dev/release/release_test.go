@@ -36,9 +36,9 @@ func command(t *testing.T, name string, args ...string) string {
 	return string(out)
 }
 
-// tagged returns a clone of this source tree, changes that are not committed included,
+// taggedClone returns a clone of this source tree, changes that are not committed included,
 // whose only commit has the tag v1.98.7.
-func tagged(t *testing.T) string {
+func taggedClone(t *testing.T) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "outlog")
 	git := []string{"--git-dir=" + filepath.Join(dir, ".git"), "-c", "user.name=test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false"}
@@ -54,7 +54,7 @@ func tagged(t *testing.T) string {
 // as version. The program of the archive works where nothing else is, as in a container,
 // and the packages hold what they should.
 func TestRelease(t *testing.T) {
-	source, out, again := tagged(t), t.TempDir(), t.TempDir()
+	source, out, again := taggedClone(t), t.TempDir(), t.TempDir()
 	target := "linux/" + runtime.GOARCH
 	require.NoError(t, release(source, out, []string{target}))
 	other := filepath.Join(t.TempDir(), "elsewhere")
@@ -93,12 +93,12 @@ func TestRelease(t *testing.T) {
 
 	t.Run("pip", func(t *testing.T) { followPython(t, out) })
 	t.Run("npm", func(t *testing.T) { followNode(t, out) })
-	installed(t, filepath.Join(out, "outlog_1.98.7_"+runtime.GOARCH+".deb"))
+	checkInstallation(t, filepath.Join(out, "outlog_1.98.7_"+runtime.GOARCH+".deb"))
 }
 
-// installed installs the package, runs what its unit runs, and removes it again. That
+// checkInstallation installs the package, runs what its unit runs, and removes it again. That
 // changes the machine, so it has to be allowed.
-func installed(t *testing.T, deb string) {
+func checkInstallation(t *testing.T, deb string) {
 	if os.Getenv("OUTLOG_TEST_INSTALL") == "" {
 		t.Log("the package is not installed: OUTLOG_TEST_INSTALL=1 allows that to root on Debian")
 		return

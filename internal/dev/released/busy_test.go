@@ -15,7 +15,7 @@ import (
 // unpackBusy unpacks the installation "busy". Whatever the date is, its retries are due, and its
 // delayed event waits until the given time.
 func unpackBusy(t *testing.T, version string, delayedUntil time.Time) Installation {
-	in := today(t, unpack(t, version, "busy"))
+	in := currentInstallation(t, unpack(t, version, "busy"))
 	changeEvents(t, in, `
 		UPDATE outbox SET headers = json_set(headers, '$.not_before', ?)
 		WHERE headers ->> 'not_before' IS NOT NULL`, delayedUntil.UTC().Format(time.RFC3339Nano))
@@ -50,7 +50,7 @@ func TestBusyResumes(t *testing.T) {
 					stayInPlace(t, in)
 				}
 				arrivals, surface := ResumeBusy(in)
-				requireDelivered(t, record(t, version, "busy"), want, arrivals)
+				requireDelivered(t, loadRecord(t, version, "busy"), want, arrivals)
 				var states string
 				db := in.Open(logFile)
 				defer db.Close()

@@ -70,8 +70,8 @@ func (c *clock) now() time.Time {
 	return c.left.Add(time.Since(c.began)).Add(time.Duration(c.ahead.Load()))
 }
 
-// found is what a directory held before today's code opened it.
-type found struct {
+// originalState is what a directory held before today's code opened it.
+type originalState struct {
 	events  []outbox.Record
 	parked  map[string]int // rows by consumer and state
 	suspect bool           // stock has noted an event as a possible cause of the kills
@@ -79,8 +79,8 @@ type found struct {
 	clock   *clock
 }
 
-// look reads a copy of the directory with nothing but SQLite.
-func look(t *testing.T, version, name string) found {
+// readOriginalState reads a copy of the directory with nothing but SQLite.
+func readOriginalState(t *testing.T, version, name string) originalState {
 	t.Helper()
 	path := node.DatabasePath(unpack(t, version, name))
 	tails, err := filepath.Glob(path + "-tail-*")
@@ -88,7 +88,7 @@ func look(t *testing.T, version, name string) found {
 	db, err := sql.Open("sqlite", path)
 	require.NoError(t, err)
 	defer db.Close()
-	f := found{parked: map[string]int{}, tailed: len(tails) > 0, clock: &clock{began: time.Now()}}
+	f := originalState{parked: map[string]int{}, tailed: len(tails) > 0, clock: &clock{began: time.Now()}}
 	rows, err := db.Query(`SELECT position, event_id, aggregate_id, aggregate_version, payload, created_at FROM outbox ORDER BY position`)
 	require.NoError(t, err)
 	defer rows.Close()
@@ -172,7 +172,7 @@ func query[T any](t *testing.T, n *node.Node, query string, args ...any) (v T) {
 
 // requireWhole: all events that were there are there, every check passes, and the
 // stream says the same as the log.
-func requireWhole(t *testing.T, n *node.Node, f found) {
+func requireWhole(t *testing.T, n *node.Node, f originalState) {
 	t.Helper()
 	for _, want := range f.events {
 		got, err := n.Log().Get(t.Context(), want.EventID)
@@ -203,7 +203,7 @@ func requireAppliedOnce(t *testing.T, n *node.Node, consumers ...string) {
 // they wait for is there; then each is applied once, in order.
 func TestLogGoesOn(t *testing.T) {
 	eachVersion(t, func(t *testing.T, version string) {
-		f := look(t, version, "log")
+		f := readOriginalState(t, version, "log")
 		require.Equal(t, map[string]int{"stock retrying": 1, "stock dead": 1, "stock delayed": 1, "stock blocked": 3,
 			"mail retrying": 1, "mail dead": 1, "mail delayed": 1, "mail blocked": 3, "relay delayed": 1, "relay blocked": 1}, f.parked)
 		require.Greater(t, f.events[0].Position, int64(1), "nothing was pruned")
@@ -242,7 +242,7 @@ func TestKilledNodesGoOn(t *testing.T) {
 	for _, name := range []string{"effect", "suspect"} {
 		t.Run(name, func(t *testing.T) {
 			eachVersion(t, func(t *testing.T, version string) {
-				f := look(t, version, name)
+				f := readOriginalState(t, version, name)
 				calling := f.parked["mail running"] == 1 || f.tailed
 				require.Equal(t, name == "effect", calling && !f.suspect)
 				require.Equal(t, name == "suspect", f.suspect)
@@ -265,7 +265,7 @@ func TestKilledNodesGoOn(t *testing.T) {
 func TestMirrorGoesOn(t *testing.T) {
 	eachVersion(t, func(t *testing.T, version string) {
 		const token = "a-token-of-sixteen-characters"
-		f, of := look(t, version, "log"), look(t, version, "mirror")
+		f, of := readOriginalState(t, version, "log"), readOriginalState(t, version, "mirror")
 		n, _ := runApp(t, node.Options{Dir: unpack(t, version, "log"), Now: f.clock.now, NATS: broker.NATS{Listen: "127.0.0.1:0", Token: token}})
 		require.NoError(t, n.Broker().WaitUp(testkit.Limited(t)))
 		m, _ := runApp(t, node.Options{Dir: unpack(t, version, "mirror"), Now: f.clock.now, Mirror: mirror.Options{Log: n.Log().ID()},
@@ -285,7 +285,7 @@ func TestMirrorGoesOn(t *testing.T) {
 // TestOrderServiceGoesOn opens the directory of a killed `outlog serve`.
 func TestOrderServiceGoesOn(t *testing.T) {
 	eachVersion(t, func(t *testing.T, version string) {
-		f := look(t, version, "service")
+		f := readOriginalState(t, version, "service")
 		n, _ := run(t, node.Options{Dir: unpack(t, version, "service"), Now: f.clock.now, Migrations: []store.Migrations{orders.Migrations()}}, func(o node.Options) (*node.Node, error) {
 			n, err := node.Open(t.Context(), o)
 			if err == nil {

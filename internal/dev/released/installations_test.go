@@ -39,8 +39,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// today returns an installation of today's code in a folder.
-func today(t *testing.T, dir string) Installation {
+// currentInstallation returns an installation of today's code in a folder.
+func currentInstallation(t *testing.T, dir string) Installation {
 	self, err := os.Executable()
 	require.NoError(t, err)
 	return Installation{T: t, Binary: self, Env: []string{asOutlog + "=1"}, Dir: dir}
@@ -64,7 +64,7 @@ func eachVersionWith(t *testing.T, name string, test func(t *testing.T, version 
 	}
 }
 
-func record(t *testing.T, version, name string) (r Record) {
+func loadRecord(t *testing.T, version, name string) (r Record) {
 	text, err := os.ReadFile(filepath.Join(version, name+".json"))
 	require.NoError(t, err)
 	require.NoError(t, json.Unmarshal(text, &r))
@@ -74,7 +74,7 @@ func record(t *testing.T, version, name string) (r Record) {
 // unpackRun unpacks the installation "run", and moves the end of the worker's lease to an hour
 // from now. A lease lasts a day at most, and the test runs years later.
 func unpackRun(t *testing.T, version string, left Left) Installation {
-	in := today(t, unpack(t, version, "run"))
+	in := currentInstallation(t, unpack(t, version, "run"))
 	files, err := filepath.Glob(filepath.Join(in.Dir, "app.db.outlog", "leases-*"))
 	require.NoError(t, err)
 	require.Len(t, files, 1)
@@ -133,10 +133,10 @@ func changeEvents(t *testing.T, in Installation, update string, args ...any) {
 	in.Exec(logFile, createTrigger)
 }
 
-// unfinished lists what each target must get for each aggregate, in order, when the
+// unfinishedDeliveries lists what each target must get for each aggregate, in order, when the
 // installation "run" resumes. An aggregate whose list starts at 2 or 3 had its earlier events
 // delivered by the released version.
-func unfinished(left Left) map[string]string {
+func unfinishedDeliveries(left Left) map[string]string {
 	want := map[string]string{
 		"crm removed": "3", "crm hex": "2", "crm ulid": "2", "crm uuid": "2", "crm text": "2", "crm null": "2", "crm posted": "2",
 		"crm retrying": "1 2 3", "crm sending": "1 2 3", "crm unread": "1 2", "crm invalid": "1 2 3",
@@ -217,11 +217,11 @@ func requireSigned(t *testing.T, a Arrival, eventID any, secret string) {
 func TestRunResumesInPlace(t *testing.T) {
 	testkit.OnlyWhole(t)
 	eachVersionWith(t, "run", func(t *testing.T, version string) {
-		r := record(t, version, "run")
+		r := loadRecord(t, version, "run")
 		in := unpackRun(t, version, r.Left)
 		stayInPlace(t, in)
 		arrivals, surface := Resume(in, r.Left)
-		requireDelivered(t, r, unfinished(r.Left), arrivals)
+		requireDelivered(t, r, unfinishedDeliveries(r.Left), arrivals)
 		requireLines(t, version, "run.txt", surface)
 	})
 }
@@ -229,17 +229,17 @@ func TestRunResumesInPlace(t *testing.T) {
 // TestRunResumesInAnotherFolder upgrades an installation and moves it at the same time.
 func TestRunResumesInAnotherFolder(t *testing.T) {
 	eachVersionWith(t, "run", func(t *testing.T, version string) {
-		r := record(t, version, "run")
+		r := loadRecord(t, version, "run")
 		in := unpackRun(t, version, r.Left)
 		arrivals, _ := Resume(in, r.Left)
-		requireDelivered(t, r, unfinished(r.Left), arrivals)
+		requireDelivered(t, r, unfinishedDeliveries(r.Left), arrivals)
 	})
 }
 
 // TestVerifyMigratesNothing: the released version can still open a log that today's has checked.
 func TestVerifyMigratesNothing(t *testing.T) {
 	eachVersionWith(t, "run", func(t *testing.T, version string) {
-		in := today(t, unpack(t, version, "run"))
+		in := currentInstallation(t, unpack(t, version, "run"))
 		require.Regexp(t, `ok +events on the stream +nothing is published, and there is no stream`, in.Do("verify"))
 		copies, err := filepath.Glob(filepath.Join(in.Dir, "*", "outlog.db.before-migration-*"))
 		require.NoError(t, err)
@@ -252,7 +252,7 @@ func TestVerifyMigratesNothing(t *testing.T) {
 func TestAttemptsStillCount(t *testing.T) {
 	eachVersionWith(t, "run", func(t *testing.T, version string) {
 		r := NewReceiver(t, map[string]int{"crm retrying-1": http.StatusInternalServerError})
-		in := today(t, unpack(t, version, "run")).Sending(r)
+		in := currentInstallation(t, unpack(t, version, "run")).Sending(r)
 		s := in.Start("run")
 		in.Until("the delivery is retried", r.Has("crm", "retrying-1"))
 		s.Stop()
@@ -266,9 +266,9 @@ func TestAttemptsStillCount(t *testing.T) {
 // TestFleetResumes upgrades a site and its headquarters.
 func TestFleetResumes(t *testing.T) {
 	eachVersionWith(t, "fleet", func(t *testing.T, version string) {
-		f := NewFleet(today(t, unpack(t, version, "fleet")))
+		f := NewFleet(currentInstallation(t, unpack(t, version, "fleet")))
 		_, surface := f.Resume()
-		r := record(t, version, "fleet")
+		r := loadRecord(t, version, "fleet")
 		for name, document := range r.Documents { // a site that has moved starts a log with a new name
 			r.Documents[name] = regexp.MustCompile(`"site_log": "\w+",`).ReplaceAll(document, nil)
 		}
@@ -281,7 +281,7 @@ func TestFleetResumes(t *testing.T) {
 // and reads the responses as that site would.
 func TestReleasedSiteIsUnderstood(t *testing.T) {
 	eachVersionWith(t, "fleet", func(t *testing.T, version string) {
-		f, r := NewFleet(today(t, unpack(t, version, "fleet"))), record(t, version, "fleet")
+		f, r := NewFleet(currentInstallation(t, unpack(t, version, "fleet"))), loadRecord(t, version, "fleet")
 		hq := f.StartHeadquarters()
 		var last map[string]any
 		stored := 0.0
@@ -306,10 +306,10 @@ func TestReleasedSiteIsUnderstood(t *testing.T) {
 // where they are. The site joins with its old token, and continues its old log.
 func TestHubResumes(t *testing.T) {
 	eachVersionWith(t, "hub", func(t *testing.T, version string) {
-		h := NewHub(today(t, unpack(t, version, "hub")))
+		h := NewHub(currentInstallation(t, unpack(t, version, "hub")))
 		stayInPlace(t, h.Installation)
 		surface := h.Resume()
-		requireDelivered(t, record(t, version, "hub"), map[string]string{"webhook sale": "3 4 5"}, h.Receiver.Arrivals())
+		requireDelivered(t, loadRecord(t, version, "hub"), map[string]string{"webhook sale": "3 4 5"}, h.Receiver.Arrivals())
 		requireLines(t, version, "hub.txt", surface)
 	})
 }
@@ -349,9 +349,9 @@ func requireRejected(t *testing.T, h Hub, name string) {
 // the released headquarters has issued.
 func TestReleasedSiteLogsIn(t *testing.T) {
 	eachVersionWith(t, "hub", func(t *testing.T, version string) {
-		h := NewHub(today(t, unpack(t, version, "hub")))
+		h := NewHub(currentInstallation(t, unpack(t, version, "hub")))
 		h.StartHeadquarters()
-		request := record(t, version, "fleet").Requests[0] // asks how much of a log headquarters has
+		request := loadRecord(t, version, "fleet").Requests[0] // asks how much of a log headquarters has
 		for _, site := range []string{"shop-1", "invited"} {
 			conn, err := logIn(t, h, site)
 			require.NoError(t, err, site)
@@ -373,7 +373,7 @@ func TestReleasedSiteLogsIn(t *testing.T) {
 // TestTokensStillOverlap: a site's old token works until its new one is first used.
 func TestTokensStillOverlap(t *testing.T) {
 	eachVersionWith(t, "busy", func(t *testing.T, version string) { // older versions have one token for a site
-		h := NewHub(today(t, unpack(t, version, "hub")))
+		h := NewHub(currentInstallation(t, unpack(t, version, "hub")))
 		stayInPlace(t, h.Installation)
 		h.StartHeadquarters()
 		for _, name := range []string{"shop-1", "shop-1", "shop-1.next"} {
@@ -394,7 +394,7 @@ func TestTokensStillOverlap(t *testing.T) {
 // version has not started yet.
 func TestTokensChangeBeforeTheRestart(t *testing.T) {
 	eachVersionWith(t, "hub", func(t *testing.T, version string) {
-		in := today(t, unpack(t, version, "hub"))
+		in := currentInstallation(t, unpack(t, version, "hub"))
 		for _, command := range []string{"add new", "add invited --replace", "revoke shop-1", "dismiss shop-1"} {
 			in.Do("sites " + command + " --dir hq")
 		}
@@ -406,6 +406,6 @@ func TestTokensChangeBeforeTheRestart(t *testing.T) {
 // TestSettingsStayValid: outlog.yaml has all the keys that it had, and accepts their values.
 func TestSettingsStayValid(t *testing.T) {
 	eachVersionWith(t, "run", func(t *testing.T, version string) {
-		requireLines(t, version, "settings.txt", Settings(today(t, t.TempDir())))
+		requireLines(t, version, "settings.txt", Settings(currentInstallation(t, t.TempDir())))
 	})
 }

@@ -10,18 +10,18 @@ func TestTenantsRemindersSurviveTheUpgrade(t *testing.T) {
 	want := map[string]string{"crm soon": "1 2 3", "crm cancelled": "3", "crm other": "1 2"}
 
 	eachVersionWith(t, "reminders", func(t *testing.T, version string) {
-		in := today(t, unpack(t, version, "reminders"))
+		in := currentInstallation(t, unpack(t, version, "reminders"))
 		keepTenantsInPlace(t, in)
 
 		arrivals, surface := ResumeReminders(in)
-		requireDelivered(t, record(t, version, "reminders"), want, arrivals)
+		requireDelivered(t, loadRecord(t, version, "reminders"), want, arrivals)
 		requireLines(t, version, "reminders.txt", surface)
 	})
 }
 
 func TestReleasedChecksumsDetectAChangedEvent(t *testing.T) {
 	eachVersionWith(t, "reminders", func(t *testing.T, version string) {
-		in := today(t, unpack(t, version, "reminders"))
+		in := currentInstallation(t, unpack(t, version, "reminders"))
 		in.Do("verify")
 
 		changeEvents(t, in, `UPDATE outbox SET type = 'Changed' WHERE aggregate_id = 'globex:other'`)

@@ -19,18 +19,18 @@ func TestSetAsideAndSupersededEventsSurviveTheUpgrade(t *testing.T) {
 	}
 
 	eachVersionWith(t, "rollback", func(t *testing.T, version string) {
-		in := today(t, unpack(t, version, "rollback"))
+		in := currentInstallation(t, unpack(t, version, "rollback"))
 		stayInPlace(t, in)
 
 		arrivals, surface := ResumeRollback(in)
-		requireDelivered(t, record(t, version, "rollback"), want, arrivals)
+		requireDelivered(t, loadRecord(t, version, "rollback"), want, arrivals)
 		requireLines(t, version, "rollback.txt", surface)
 	})
 }
 
 func TestNewLogInheritsTheReleasedStreamClaim(t *testing.T) {
 	eachVersionWith(t, "rollback", func(t *testing.T, version string) {
-		in := today(t, unpack(t, version, "rollback"))
+		in := currentInstallation(t, unpack(t, version, "rollback"))
 		oldLog := in.Open(logFile)
 		defer oldLog.Close()
 		var oldLogID string

@@ -14,7 +14,7 @@ import (
 // unpackTenants unpacks the installation "tenants". Whatever the date is, its retries are due, and
 // the last request of each target was a moment ago.
 func unpackTenants(t *testing.T, version string) Installation {
-	in := today(t, unpack(t, version, "tenants"))
+	in := currentInstallation(t, unpack(t, version, "tenants"))
 	now := time.Now().UnixMicro()
 	in.Exec(logFile, `UPDATE outlog_parked SET next_attempt_at = min(next_attempt_at, ?) WHERE state = 'retrying'`, now)
 
@@ -54,7 +54,7 @@ func TestTenantsResume(t *testing.T) {
 					keepTenantsInPlace(t, in)
 				}
 				arrivals, surface := ResumeTenants(in)
-				requireDelivered(t, record(t, version, "tenants"), want, arrivals)
+				requireDelivered(t, loadRecord(t, version, "tenants"), want, arrivals)
 				if place == "in place" {
 					requireLines(t, version, "tenants.txt", surface)
 				}

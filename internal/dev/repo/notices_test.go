@@ -33,7 +33,7 @@ var noticeFile = regexp.MustCompile(`^(?i)(licen[cs]e|copying|notice|patents|cop
 // licence and notices of every module in it.
 func TestNoticesOfWhatIsLinked(t *testing.T) {
 	texts := map[string][]string{} // text → the modules that have it
-	modules := linked(t)
+	modules := linkedModules(t)
 	for _, module := range slices.Sorted(maps.Keys(modules)) {
 		found := notices(t, modules[module])
 		require.NotEmpty(t, found, "%s has no licence", module)
@@ -54,9 +54,9 @@ func TestNoticesOfWhatIsLinked(t *testing.T) {
 	require.True(t, b.String() == string(committed), "what is linked has changed: run `go test -run TestNotices ./internal/dev/repo -update`")
 }
 
-// linked maps each module in the binary to the directories of its packages there,
+// linkedModules maps each module in the binary to the directories of its packages there,
 // and the standard library to Go's own.
-func linked(t *testing.T) map[string]map[string]bool {
+func linkedModules(t *testing.T) map[string]map[string]bool {
 	t.Helper()
 	goroot, err := exec.CommandContext(t.Context(), "go", "env", "GOROOT").Output()
 	require.NoError(t, err)

@@ -118,9 +118,9 @@ var optionStructs = map[string]struct {
 	}},
 }
 
-// constructed returns what the constructors make of empty options, by the keys of
+// constructedDefaults returns what the constructors make of empty options, by the keys of
 // optionStructs.
-func constructed(t *testing.T) map[string]reflect.Value {
+func constructedDefaults(t *testing.T) map[string]reflect.Value {
 	t.Helper()
 	n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir()})
 	require.NoError(t, err)
@@ -155,14 +155,14 @@ var (
 // and accepts the ends of its range and nothing beyond.
 func TestOptionCommentsAreTrue(t *testing.T) {
 	ranges := 0
-	for key, made := range constructed(t) {
+	for key, made := range constructedDefaults(t) {
 		for _, field := range optionFields(t, made.Type()) {
 			_, stated, _ := strings.Cut(field.comment, "efault") // with either D or d
 			defaults := statedQuantity.FindAllString(stated, -1)
 			for i, name := range field.names {
 				switch value := made.FieldByName(name); {
 				case value.CanInt() && i < len(defaults):
-					require.Equal(t, quantity(t, defaults[i]), value.Int(), "default of %s in %s", name, key)
+					require.Equal(t, parseQuantity(t, defaults[i]), value.Int(), "default of %s in %s", name, key)
 				case value.CanInt(), value.Kind() == reflect.Bool:
 					require.True(t, value.IsZero(), "%s in %s states no default", name, key)
 				case value.Kind() == reflect.String && stated != "":
@@ -188,7 +188,7 @@ func tryRange(t *testing.T, key, name, lowest, highest string) {
 		v.FieldByName(name).SetInt(value)
 		return x.try(v.Interface())
 	}
-	low := quantity(t, lowest)
+	low := parseQuantity(t, lowest)
 	below := low - 1
 	if low <= 1 {
 		below = -2 // 0 and -1 have meanings of their own
@@ -196,14 +196,14 @@ func tryRange(t *testing.T, key, name, lowest, highest string) {
 	require.NoError(t, set(low), "%s: %s = %s", key, name, lowest)
 	require.Error(t, set(below), "%s: %s below %s", key, name, lowest)
 	if highest != "" {
-		top := quantity(t, highest)
+		top := parseQuantity(t, highest)
 		require.NoError(t, set(top), "%s: %s = %s", key, name, highest)
 		require.Error(t, set(top+1), "%s: %s above %s", key, name, highest)
 	}
 }
 
-// quantity reads a number, a size or a duration.
-func quantity(t *testing.T, text string) int64 {
+// parseQuantity reads a number, a size or a duration.
+func parseQuantity(t *testing.T, text string) int64 {
 	t.Helper()
 	number, unit, _ := strings.Cut(text, " ")
 	n, err := strconv.ParseInt(number, 10, 64)

@@ -21,8 +21,8 @@ import (
 	"outlog/store"
 )
 
-// migrated opens a fresh database through the migrations.
-func migrated(t *testing.T) *store.DB {
+// openMigrated opens a fresh database through the migrations.
+func openMigrated(t *testing.T) *store.DB {
 	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "migrated.db"),
 		Synchronous: "NORMAL", Migrations: []store.Migrations{orders.Migrations(), intake.Migrations, headquarters.Migrations}})
 	require.NoError(t, err)
@@ -32,7 +32,7 @@ func migrated(t *testing.T) *store.DB {
 
 // TestSchemaFile proves that schema.sql is what the migrations make.
 func TestSchemaFile(t *testing.T) {
-	want := schemaOf(t, migrated(t).Reader())
+	want := schemaOf(t, openMigrated(t).Reader())
 
 	text, err := os.ReadFile("schema.sql")
 	require.NoError(t, err)
@@ -75,7 +75,7 @@ func TestFirstVersionMigrates(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, rows, 2)
 	require.Equal(t, []string{"not JSON", "not JSON"}, []string{string(rows[0].Payload), string(rows[1].Payload)})
-	require.Equal(t, schemaOf(t, migrated(t).Reader()), schemaOf(t, db.Reader()))
+	require.Equal(t, schemaOf(t, openMigrated(t).Reader()), schemaOf(t, db.Reader()))
 }
 
 // schemaOf maps each object of a database, and each initial row, to its text.
@@ -143,20 +143,20 @@ func TestNormalSQL(t *testing.T) {
 	require.NotEqual(t, normalSQL("a INTEGER"), normalSQL("aINTEGER"))
 }
 
-// planned is a Querier that notes the plan of every query it runs.
-type planned struct {
+// planRecorder is a Querier that notes the plan of every query it runs.
+type planRecorder struct {
 	t  *testing.T
 	db *sql.DB
 
 	plan []string
 }
 
-func (p *planned) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
+func (p *planRecorder) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
 	p.plan = append(p.plan, testkit.QueryPlan(p.t, p.db, query, args...)...)
 	return p.db.QueryContext(ctx, query, args...)
 }
 
-func (p *planned) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
+func (p *planRecorder) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
 	p.plan = append(p.plan, testkit.QueryPlan(p.t, p.db, query, args...)...)
 	return p.db.QueryRowContext(ctx, query, args...)
 }
@@ -164,14 +164,14 @@ func (p *planned) QueryRowContext(ctx context.Context, query string, args ...any
 // TestQueryPlans pins how the log is read: it explains the very statements that
 // the code runs.
 func TestQueryPlans(t *testing.T) {
-	db := migrated(t)
+	db := openMigrated(t)
 	t.Run("the oldest pending event is the first row after the cursor", func(t *testing.T) {
-		p := &planned{t: t, db: db.Reader()}
+		p := &planRecorder{t: t, db: db.Reader()}
 		require.Zero(t, health.OldestPendingAge(t.Context(), p, 10, db.Now()))
 		require.Equal(t, []string{"SEARCH outbox USING INTEGER PRIMARY KEY (rowid>?)"}, p.plan)
 	})
 	t.Run("a history is one look-up by primary key per event", func(t *testing.T) {
-		p := &planned{t: t, db: db.Reader()}
+		p := &planRecorder{t: t, db: db.Reader()}
 		_, err := outbox.AggregateFrom(t.Context(), p, outbox.Aggregate{Type: "order", ID: "1"})
 		require.NoError(t, err)
 		text := fmt.Sprint(p.plan)

@@ -14,8 +14,8 @@ import (
 	"outlog/store"
 )
 
-// habit is how an application uses SQLite and the column event_id.
-type habit struct {
+// appProfile is how an application uses SQLite and the column event_id.
+type appProfile struct {
 	journal string
 	options string // of the URI; "": the default locks
 	key     func(n int) any
@@ -23,7 +23,7 @@ type habit struct {
 
 func randomKey(n int) any { return fmt.Sprintf("%032x", uint64(n+2)*0x9e3779b97f4a7c15) }
 
-var habits = []habit{
+var appProfiles = []appProfile{
 	{"wal", "", randomKey},
 	{"delete", "&vfs=unix-dotfile", func(n int) any { return n }},
 	{"wal", "", func(int) any { return nil }},
@@ -35,7 +35,7 @@ var habits = []habit{
 
 // application has one connection to a file with an outbox table.
 type application struct {
-	habit
+	appProfile
 	t            *testing.T
 	name, path   string // the name stays when the file moves
 	tenant       string // "" for a listed file
@@ -43,8 +43,8 @@ type application struct {
 	wroteInvalid bool
 }
 
-func newApplication(t *testing.T, path string, h habit) *application {
-	a := &application{habit: h, t: t, name: filepath.Base(filepath.Dir(path)) + "-" + filepath.Base(path), path: path}
+func newApplication(t *testing.T, path string, profile appProfile) *application {
+	a := &application{appProfile: profile, t: t, name: filepath.Base(filepath.Dir(path)) + "-" + filepath.Base(path), path: path}
 	a.open()
 	t.Cleanup(a.close)
 	table, err := appfile.Definition("sql")
@@ -88,8 +88,8 @@ func (a *application) insert(id any, e *event, n int, payload string) {
 	a.exec(`INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload, event_id) VALUES (?, 'order', ?, ?, ?, ?)`, id, e.aggregate, e.kind, payload, a.key(n))
 }
 
-// correct makes the invalid rows valid.
-func (a *application) correct() {
+// fixInvalidRows makes the invalid rows valid.
+func (a *application) fixInvalidRows() {
 	if a.wroteInvalid {
 		a.exec(`UPDATE outbox SET payload = substr(payload, 2) WHERE payload LIKE ?`, invalid+"%")
 	}

@@ -68,29 +68,29 @@ func TestCaptureLives(t *testing.T) {
 	onlyWholeOrSoak(t)
 	t.Parallel()
 	seed := testkit.Seed(t)
-	for n := range min(*lives, max(4, *lives/10)) {
+	for n := range min(*simulationCount, max(4, *simulationCount/10)) {
 		t.Run(fmt.Sprint("life ", n), func(t *testing.T) {
 			t.Parallel()
-			l := &life{t: t, random: rand.New(rand.NewPCG(seed, uint64(n))), root: t.TempDir()}
-			l.folder = l.root
-			app := newApplication(t, filepath.Join(l.folder, "app.db"), habits[[]int{0, 3, 1, 5}[n%4]])
+			sim := &simulation{t: t, random: rand.New(rand.NewPCG(seed, uint64(n))), root: t.TempDir()}
+			sim.folder = sim.root
+			app := newApplication(t, filepath.Join(sim.folder, "app.db"), appProfiles[[]int{0, 3, 1, 5}[n%4]])
 			app.exec(`CREATE TABLE t (id INTEGER PRIMARY KEY, v, secret)`)
 			got, orders := &replica{rows: map[string]string{}, seen: map[string]bool{}}, newReceiver(t, "crm", "Paid")
 			server := httptest.NewServer(got)
 			defer server.Close()
 			config := fmt.Sprintf("database: app.db\nhttp: 127.0.0.1:0\ncapture: { t: { columns: v } }\ndeliver:\n  replica: { webhook: %q, types: t.*, backoff: 20ms }\n  crm: { webhook: %q, types: Paid, backoff: 20ms }\n", server.URL, orders.url)
-			require.NoError(t, os.WriteFile(filepath.Join(l.folder, "outlog.yaml"), []byte(config), 0o600))
+			require.NoError(t, os.WriteFile(filepath.Join(sim.folder, "outlog.yaml"), []byte(config), 0o600))
 			t.Cleanup(func() {
 				if t.Failed() {
-					t.Logf("outlog said:\n%s", l.said())
+					t.Logf("outlog said:\n%s", sim.serviceLog())
 				}
 			})
-			l.start()
+			sim.start()
 
 			committed, table := map[string]bool{}, map[string]string{}
 			steps := testkit.Sized(45, 90)
 			for step := range steps {
-				app.exec(l.statement(step, step >= steps*2/3))
+				app.exec(sim.randomStatement(step, step >= steps*2/3))
 				app.insert(nil, &event{aggregate: "1", kind: "Paid"}, step, payloadOf(step))
 				clear(table)
 				for _, row := range app.column(`SELECT json_object('id', id, 'v', v) FROM t`) {
@@ -98,43 +98,43 @@ func TestCaptureLives(t *testing.T) {
 					require.NoError(t, json.Unmarshal([]byte(row), &key))
 					committed[row], table[key.ID.String()] = true, row
 				}
-				time.Sleep(time.Duration(l.random.IntN(60)) * time.Millisecond)
-				if l.random.IntN(15) == 0 {
-					l.replaceFile(app)
+				time.Sleep(time.Duration(sim.random.IntN(60)) * time.Millisecond)
+				if sim.random.IntN(15) == 0 {
+					sim.replaceFile(app)
 				}
-				if l.random.IntN(6) == 0 {
-					l.service.kill()
-					l.start()
+				if sim.random.IntN(6) == 0 {
+					sim.service.kill()
+					sim.start()
 				}
 			}
-			for end := time.Now().Add(testkit.Limit); time.Now().Before(end) && (!maps.Equal(table, got.copy()) || len(orders.got()) < steps); time.Sleep(200 * time.Millisecond) {
-				_ = l.command(l.folder, "capture", "accept", "t").Run() // it fails unless a scan is held
+			for end := time.Now().Add(testkit.Limit); time.Now().Before(end) && (!maps.Equal(table, got.copy()) || len(orders.acceptedEvents()) < steps); time.Sleep(200 * time.Millisecond) {
+				_ = sim.command(sim.folder, "capture", "accept", "t").Run() // it fails unless a scan is held
 			}
-			l.service.stop()
+			sim.service.stop()
 			require.Equal(t, table, got.copy())
 			require.Empty(t, got.faults)
 			require.Empty(t, slices.DeleteFunc(got.states, func(state string) bool { return committed[state] }), "states that were never committed")
-			require.Len(t, orders.got(), steps)
+			require.Len(t, orders.acceptedEvents(), steps)
 			require.Equal(t, []string{"ok"}, app.column(`PRAGMA integrity_check`))
 		})
 	}
 }
 
-// statement returns a random change of table t. Migrations come late, because each stops the scans
+// randomStatement returns a random change of table t. Migrations come late, because each stops the scans
 // for five seconds.
-func (l *life) statement(step int, migrate bool) string {
-	id := l.random.IntN(1500)
+func (sim *simulation) randomStatement(step int, migrate bool) string {
+	id := sim.random.IntN(1500)
 	choices := []string{
-		fmt.Sprintf(`WITH RECURSIVE n (i) AS (SELECT %d UNION ALL SELECT i + 1 FROM n WHERE i < %d) REPLACE INTO t (id, v, secret) SELECT i, %d, i FROM n`, id, id+l.random.IntN(300), step),
+		fmt.Sprintf(`WITH RECURSIVE n (i) AS (SELECT %d UNION ALL SELECT i + 1 FROM n WHERE i < %d) REPLACE INTO t (id, v, secret) SELECT i, %d, i FROM n`, id, id+sim.random.IntN(300), step),
 		fmt.Sprintf(`UPDATE t SET v = %d WHERE id %% 13 = %d`, step, id%13),
 		fmt.Sprintf(`UPDATE OR REPLACE t SET id = id - 700 WHERE id BETWEEN %d AND %[1]d + 20`, id),
 		fmt.Sprintf(`DELETE FROM t WHERE id BETWEEN %d AND %[1]d + 60`, id),
 		`UPDATE t SET secret = random()`,
 		`BEGIN; UPDATE t SET v = 'rolled back'; ROLLBACK`,
 	}
-	if migrate && l.random.IntN(4) == 0 {
+	if migrate && sim.random.IntN(4) == 0 {
 		choices = []string{`VACUUM`, `DELETE FROM t WHERE id % 3 <> 0`, fmt.Sprintf(`ALTER TABLE t ADD COLUMN c%d`, step),
 			`CREATE TABLE saved AS SELECT id, v FROM t; DROP TABLE t; CREATE TABLE t (secret, v, id INT PRIMARY KEY); INSERT INTO t (id, v) SELECT * FROM saved ORDER BY v; DROP TABLE saved`}
 	}
-	return choices[l.random.IntN(len(choices))]
+	return choices[sim.random.IntN(len(choices))]
 }

@@ -30,27 +30,27 @@ func TestConfigurationLives(t *testing.T) {
 	onlyWholeOrSoak(t)
 	t.Parallel()
 	seed := testkit.Seed(t)
-	for n := range max(min(*lives, 4), *lives/3) {
+	for n := range max(min(*simulationCount, 4), *simulationCount/3) {
 		t.Run(fmt.Sprint("life ", n), func(t *testing.T) {
 			t.Parallel()
 			d := newDeployment(t, n, rand.New(rand.NewPCG(seed, uint64(n))))
 			d.start()
-			for range stepsPerLife {
+			for range stepsPerSimulation {
 				c := changes[d.random.IntN(len(changes))]
-				d.story = append(d.story, c.name)
+				d.stepNames = append(d.stepNames, c.name)
 				c.do(d)
 				d.write()
 				d.checkRows()
 			}
-			for _, g := range d.known {
-				d.release(g)
+			for _, tgt := range d.known {
+				d.resumeTarget(tgt)
 			}
 			d.checkpoint()
 			d.service.stop()
 			d.checkRows()
 			d.checkArrivals()
-			for _, g := range d.all {
-				require.ElementsMatch(t, g.owed, slices.Collect(maps.Keys(g.got())), g.name)
+			for _, tgt := range d.all {
+				require.ElementsMatch(t, tgt.owed, slices.Collect(maps.Keys(tgt.acceptedEvents())), tgt.name)
 			}
 		})
 	}
@@ -62,25 +62,32 @@ var changes = []struct {
 }{
 	{"add a target", (*deployment).addTarget},
 	{"add a target", (*deployment).addTarget},
-	{"rename a target", onTarget(func(d *deployment, g *target) { d.hold(g); d.apply(func() { g.listed = false; d.newTarget() }) })},
-	{"take a target out", onTarget(func(d *deployment, g *target) { d.hold(g); d.apply(func() { g.listed = false }) })},
+	{"rename a target", onTarget(func(d *deployment, tgt *target) {
+		d.drainAndPause(tgt)
+		d.apply(func() { tgt.listed = false; d.newTarget() })
+	})},
+	{"take a target out", onTarget(func(d *deployment, tgt *target) { d.drainAndPause(tgt); d.apply(func() { tgt.listed = false }) })},
 	{"remove a target", onTarget((*deployment).removeTarget)},
-	{"pause a target", onTarget((*deployment).hold)},
-	{"bring a target back", onTarget((*deployment).release)},
-	{"receiver fails", onTarget(func(_ *deployment, g *target) { g.answer(status(http.StatusInternalServerError, "")) })},
-	{"change a filter", onTarget(func(d *deployment, g *target) { d.release(g); d.checkpoint(); d.apply(func() { d.chooseFilter(g) }) })},
+	{"pause a target", onTarget((*deployment).drainAndPause)},
+	{"bring a target back", onTarget((*deployment).resumeTarget)},
+	{"receiver fails", onTarget(func(_ *deployment, tgt *target) { tgt.setBehaviour(status(http.StatusInternalServerError, "")) })},
+	{"change a filter", onTarget(func(d *deployment, tgt *target) {
+		d.resumeTarget(tgt)
+		d.checkpoint()
+		d.apply(func() { d.chooseFilter(tgt) })
+	})},
 	{"add a file", (*deployment).addFile},
 	{"remove a file", (*deployment).removeFile},
-	{"switch capture", func(d *deployment) { d.stopped(func() { d.captures = !d.captures }) }},
-	{"once", (*deployment).once},
+	{"switch capture", func(d *deployment) { d.whileStopped(func() { d.captures = !d.captures }) }},
+	{"once", (*deployment).checkSinglePass},
 	{"kill", func(d *deployment) { d.restart(func() {}) }},
 	{"trim", func(d *deployment) { d.trim() }},
 	{"checkpoint", (*deployment).checkpoint},
 }
 
-// deployment is a life whose configuration changes.
+// deployment is a simulation whose configuration changes.
 type deployment struct {
-	*life
+	*simulation
 	log      []int // the ledger's indexes of the events that outlog must have imported
 	deleted  []int // those whose rows are gone
 	all      []*target
@@ -103,7 +110,7 @@ type target struct {
 }
 
 func newDeployment(t *testing.T, n int, random *rand.Rand) *deployment {
-	d := &deployment{life: newLife(t, n, random)}
+	d := &deployment{simulation: newSimulation(t, n, random)}
 	d.targets = nil
 	d.apps[0].exec(`CREATE TABLE users (id INTEGER PRIMARY KEY, name)`)
 	if n%2 == 1 {
@@ -124,9 +131,9 @@ func (d *deployment) configure() {
 		text += fmt.Sprintf("capture:\n  users: { columns: name, database: %s }\n", files[0])
 	}
 	heading := "deliver:\n"
-	for _, g := range d.known {
-		if g.listed {
-			text += heading + fmt.Sprintf("  %s: { webhook: %q, types: %q, attempts: 1000, backoff: 20ms..200ms%s%s }\n", g.name, g.url, g.types, g.when, g.from)
+	for _, tgt := range d.known {
+		if tgt.listed {
+			text += heading + fmt.Sprintf("  %s: { webhook: %q, types: %q, attempts: 1000, backoff: 20ms..200ms%s%s }\n", tgt.name, tgt.url, tgt.types, tgt.when, tgt.from)
 			heading = ""
 		}
 	}
@@ -137,52 +144,52 @@ func (d *deployment) configure() {
 func (d *deployment) write() {
 	before := len(d.ledger)
 	d.commit()
-	d.imports(before)
+	d.recordImports(before)
 }
 
-// imports adds the ledger's events from index first on to the log.
-func (d *deployment) imports(first int) {
+// recordImports adds the ledger's events from index first on to the log.
+func (d *deployment) recordImports(first int) {
 	for n := first; n < len(d.ledger); n++ {
 		d.log = append(d.log, n)
-		for _, g := range d.known {
-			d.offer(g, n)
+		for _, tgt := range d.known {
+			d.offer(tgt, n)
 		}
 	}
 }
 
-func (d *deployment) offer(g *target, n int) {
-	switch wanted, _ := path.Match(g.types, d.ledger[n].kind); {
-	case wanted && g.when != "" && n%2 == 1:
-		g.skipped = append(g.skipped, n)
+func (d *deployment) offer(tgt *target, n int) {
+	switch wanted, _ := path.Match(tgt.types, d.ledger[n].kind); {
+	case wanted && tgt.when != "" && n%2 == 1:
+		tgt.skipped = append(tgt.skipped, n)
 	case wanted:
-		g.owed = append(g.owed, n)
+		tgt.owed = append(tgt.owed, n)
 	}
 }
 
-func (d *deployment) chooseFilter(g *target) {
-	g.types = []string{"*", "Paid", "Placed", "Pa*", "P*d"}[d.random.IntN(5)]
-	g.when = []string{"", "", ", when: '.payload.n % 2 == 0'"}[d.random.IntN(3)]
+func (d *deployment) chooseFilter(tgt *target) {
+	tgt.types = []string{"*", "Paid", "Placed", "Pa*", "P*d"}[d.random.IntN(5)]
+	tgt.when = []string{"", "", ", when: '.payload.n % 2 == 0'"}[d.random.IntN(3)]
 }
 
 // newTarget adds a target to the ledger. The caller writes the configuration.
 func (d *deployment) newTarget() {
-	g := &target{receiver: newReceiver(d.t, fmt.Sprint("target-", len(d.all)), "*"), listed: true, start: len(d.log), added: len(d.log)}
-	d.chooseFilter(g)
+	tgt := &target{receiver: newReceiver(d.t, fmt.Sprint("target-", len(d.all)), "*"), listed: true, start: len(d.log), added: len(d.log)}
+	d.chooseFilter(tgt)
 	switch n := d.random.IntN(6); {
 	case n == 0:
-		g.from = ", from: now"
+		tgt.from = ", from: now"
 	case n == 1:
-		g.from, g.start = ", from: beginning", 0
+		tgt.from, tgt.start = ", from: beginning", 0
 	case len(d.known) == 0:
-		g.start = 0
+		tgt.start = 0
 		for _, removed := range d.all {
-			g.start = max(g.start, removed.cursor)
+			tgt.start = max(tgt.start, removed.cursor)
 		}
 	}
-	for _, n := range d.log[g.start:] {
-		d.offer(g, n)
+	for _, n := range d.log[tgt.start:] {
+		d.offer(tgt, n)
 	}
-	d.all, d.known, d.targets = append(d.all, g), append(d.known, g), append(d.targets, g.receiver)
+	d.all, d.known, d.targets = append(d.all, tgt), append(d.known, tgt), append(d.targets, tgt.receiver)
 }
 
 // onTarget returns a change of a random target, which changes nothing while there is none.
@@ -200,44 +207,44 @@ func (d *deployment) addTarget() {
 	}
 }
 
-// hold lets a target finish its events, and pauses it.
-func (d *deployment) hold(g *target) {
-	if !g.held {
+// drainAndPause lets a target finish its events, and pauses it.
+func (d *deployment) drainAndPause(tgt *target) {
+	if !tgt.held {
 		d.checkpoint()
-		d.outlog(d.folder, "consumers", "pause", g.name)
-		g.held, g.cursor = true, len(d.log)
+		d.outlog(d.folder, "consumers", "pause", tgt.name)
+		tgt.held, tgt.cursor = true, len(d.log)
 	}
 }
 
-// release lets a target deliver again.
-func (d *deployment) release(g *target) {
-	if !g.listed {
-		d.apply(func() { g.listed = true })
+// resumeTarget lets a target deliver again.
+func (d *deployment) resumeTarget(tgt *target) {
+	if !tgt.listed {
+		d.apply(func() { tgt.listed = true })
 	}
-	if g.held {
-		g.held = false
-		d.outlog(d.folder, "consumers", "resume", g.name)
+	if tgt.held {
+		tgt.held = false
+		d.outlog(d.folder, "consumers", "resume", tgt.name)
 	}
 }
 
 // removeTarget gives up the events that wait for a target.
-func (d *deployment) removeTarget(g *target) {
-	d.hold(g)
-	d.stopped(func() {
-		d.outlog(d.folder, "consumers", "remove", g.name)
-		d.known = slices.DeleteFunc(d.known, func(other *target) bool { return other == g })
-		g.owed = slices.DeleteFunc(g.owed, func(n int) bool { return slices.Contains(d.log[g.cursor:], n) })
+func (d *deployment) removeTarget(tgt *target) {
+	d.drainAndPause(tgt)
+	d.whileStopped(func() {
+		d.outlog(d.folder, "consumers", "remove", tgt.name)
+		d.known = slices.DeleteFunc(d.known, func(other *target) bool { return other == tgt })
+		tgt.owed = slices.DeleteFunc(tgt.owed, func(n int) bool { return slices.Contains(d.log[tgt.cursor:], n) })
 	})
 }
 
 // apply changes the targets at a reload or at a restart.
 func (d *deployment) apply(change func()) {
 	if d.random.IntN(2) == 0 {
-		d.stopped(change)
+		d.whileStopped(change)
 		return
 	}
 	d.awaitImport()
-	reloads := func() int { return strings.Count(string(d.said()), "configuration read again") }
+	reloads := func() int { return strings.Count(string(d.serviceLog()), "configuration read again") }
 	before := reloads()
 	change()
 	d.configure()
@@ -245,8 +252,8 @@ func (d *deployment) apply(change func()) {
 	d.await("the reload", testkit.Limit, func() bool { return reloads() > before })
 }
 
-// stopped changes the configuration between two starts.
-func (d *deployment) stopped(change func()) {
+// whileStopped changes the configuration between two starts.
+func (d *deployment) whileStopped(change func()) {
 	d.awaitImport()
 	d.restart(func() { change(); d.configure() })
 }
@@ -255,15 +262,15 @@ func (d *deployment) stopped(change func()) {
 func (d *deployment) addFile() {
 	folder := filepath.Join(d.folder, filepath.Base(d.newName("tenant")))
 	require.NoError(d.t, os.Mkdir(folder, 0o700))
-	app, first := newApplication(d.t, filepath.Join(folder, "app.db"), habits[d.random.IntN(len(habits))]), len(d.ledger)
+	app, first := newApplication(d.t, filepath.Join(folder, "app.db"), appProfiles[d.random.IntN(len(appProfiles))]), len(d.ledger)
 	for range 3 {
-		n, e := d.enter(app)
+		n, e := d.addToLedger(app)
 		app.insert(nil, e, n, payloadOf(n))
 	}
-	d.stopped(func() {
+	d.whileStopped(func() {
 		d.apps = append(d.apps, app)
 		if d.from = []string{"now", "beginning"}[d.random.IntN(2)]; d.from == "beginning" {
-			d.imports(first)
+			d.recordImports(first)
 		}
 	})
 	d.from = "beginning"
@@ -274,7 +281,7 @@ func (d *deployment) removeFile() {
 	if len(d.apps) <= 2 {
 		return
 	}
-	d.stopped(func() {
+	d.whileStopped(func() {
 		app, to := d.apps[2], d.newName("former")
 		app.close()
 		require.NoError(d.t, os.Rename(filepath.Dir(app.path), to))
@@ -284,15 +291,15 @@ func (d *deployment) removeFile() {
 	})
 }
 
-// once requires that one pass delivers what a service would.
-func (d *deployment) once() {
+// checkSinglePass requires that one pass delivers what a service would.
+func (d *deployment) checkSinglePass() {
 	d.checkpoint()
 	d.restart(func() {
 		d.write()
 		d.outlog(d.folder, "run", "--once")
-		for _, g := range d.known {
-			if !g.held {
-				require.ElementsMatch(d.t, g.owed, slices.Collect(maps.Keys(g.got())), g.name)
+		for _, tgt := range d.known {
+			if !tgt.held {
+				require.ElementsMatch(d.t, tgt.owed, slices.Collect(maps.Keys(tgt.acceptedEvents())), tgt.name)
 			}
 		}
 	})
@@ -330,24 +337,24 @@ func (d *deployment) awaitImport() {
 // checkpoint repairs the receivers, and waits until status shows the counts of the ledger.
 func (d *deployment) checkpoint() {
 	want := map[string]counts{}
-	for _, g := range d.known {
-		g.answer(healthy)
+	for _, tgt := range d.known {
+		tgt.setBehaviour(healthy)
 		var c counts
-		for _, n := range slices.Concat(g.owed, g.skipped) {
+		for _, n := range slices.Concat(tgt.owed, tgt.skipped) {
 			switch {
-			case g.held && slices.Contains(d.log[g.cursor:], n):
+			case tgt.held && slices.Contains(d.log[tgt.cursor:], n):
 				c.Waiting++
-			case slices.Contains(g.owed, n):
+			case slices.Contains(tgt.owed, n):
 				c.Delivered++
 			default:
 				c.Skipped++
 			}
 		}
-		want[g.name] = c
+		want[tgt.name] = c
 	}
 	for end := time.Now().Add(testkit.Limit); ; time.Sleep(10 * time.Millisecond) {
 		head, got, behind := d.status()
-		moves := slices.ContainsFunc(d.known, func(g *target) bool { return !g.held && slices.Contains(behind, g.name) })
+		moves := slices.ContainsFunc(d.known, func(tgt *target) bool { return !tgt.held && slices.Contains(behind, tgt.name) })
 		if head == len(d.log) && maps.Equal(want, got) && !moves {
 			return
 		}
@@ -364,12 +371,12 @@ func (d *deployment) checkRows() {
 	}
 	for n := range d.ledger {
 		if at := slices.Index(d.log, n); !slices.Contains(there, n) && !slices.Contains(d.deleted, n) {
-			offered := slices.ContainsFunc(d.all, func(g *target) bool { return at >= g.start && (!g.held || at < g.cursor) })
+			offered := slices.ContainsFunc(d.all, func(tgt *target) bool { return at >= tgt.start && (!tgt.held || at < tgt.cursor) })
 			require.True(d.t, offered, "row %d was deleted, but no target was offered its event", n)
-			for _, g := range d.known {
-				_, got := g.got()[n]
+			for _, tgt := range d.known {
+				_, got := tgt.acceptedEvents()[n]
 				// A target that was added with an earlier start may have come after the deletion.
-				require.True(d.t, got || !slices.Contains(g.owed, n) || at < g.added, "row %d was deleted before %s had its event", n, g.name)
+				require.True(d.t, got || !slices.Contains(tgt.owed, n) || at < tgt.added, "row %d was deleted before %s had its event", n, tgt.name)
 			}
 			d.deleted = append(d.deleted, n)
 		}

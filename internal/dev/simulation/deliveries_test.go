@@ -18,42 +18,42 @@ import (
 	"outlog/internal/dev/testkit"
 )
 
-// change gives a receiver another behaviour. If that repairs a failure that lingers, the operator
+// changeBehaviour gives a receiver another behaviour. If that repairs a failure that lingers, the operator
 // runs one command.
-func (l *life) change(r *receiver, b behaviour) {
-	r.answer(b)
+func (sim *simulation) changeBehaviour(r *receiver, b behaviour) {
+	r.setBehaviour(b)
 	if b.cause != "" || !r.lingered {
 		return
 	}
 	// A response from before the repair could pause the target again.
-	l.await("the attempts of "+r.name+" to end", testkit.Limit, func() bool {
-		_, metrics := l.get("/metrics")
+	sim.await("the attempts of "+r.name+" to end", testkit.Limit, func() bool {
+		_, metrics := sim.get("/metrics")
 		return strings.Contains(metrics, fmt.Sprintf("outlog_consumer_handling_seconds{consumer=%q} 0\n", r.name))
 	})
-	l.outlog(l.folder, "consumers", "resume", r.name)
+	sim.outlog(sim.folder, "consumers", "resume", r.name)
 }
 
 // postHealthy posts the only event of a new aggregate, which every target wants, and returns its
 // index in the ledger.
-func (l *life) postHealthy() int {
-	n, e := l.enter(nil)
+func (sim *simulation) postHealthy() int {
+	n, e := sim.addToLedger(nil)
 	e.aggregate, e.kind = fmt.Sprint(healthyAggregate, n), "Paid"
-	l.postEvent(n, e)
+	sim.postEvent(n, e)
 	return n
 }
 
 // checkHealthyAggregate checks that a new aggregate's event reaches every receiver that accepts
 // it, however many other events and targets fail. The manual has one exception: Retry-After for
 // several aggregates in a row may hold the whole target, and that must then be reported.
-func (l *life) checkHealthyAggregate() {
-	n := l.postHealthy()
-	for _, r := range l.targets {
+func (sim *simulation) checkHealthyAggregate() {
+	n := sim.postHealthy()
+	for _, r := range sim.targets {
 		if b := r.current(); b.cause == "" {
-			l.await(fmt.Sprintf("event %d at %s", n, r.name), testkit.Limit, func() bool {
-				_, arrived := r.got()[n]
-				held := !arrived && b.lingers && l.isStalled(r)
+			sim.await(fmt.Sprintf("event %d at %s", n, r.name), testkit.Limit, func() bool {
+				_, arrived := r.acceptedEvents()[n]
+				held := !arrived && b.lingers && sim.isStalled(r)
 				if held {
-					l.t.Logf("event %d waits for a hold of %s", n, r.name)
+					sim.t.Logf("event %d waits for a hold of %s", n, r.name)
 				}
 				return arrived || held
 			})
@@ -62,8 +62,8 @@ func (l *life) checkHealthyAggregate() {
 }
 
 // isStalled reports whether outlog says that a target's deliveries stand still.
-func (l *life) isStalled(r *receiver) bool {
-	_, metrics := l.get("/metrics")
+func (sim *simulation) isStalled(r *receiver) bool {
+	_, metrics := sim.get("/metrics")
 	return strings.Contains(metrics, fmt.Sprintf("outlog_consumer_stalled{consumer=%q} 1\n", r.name))
 }
 
@@ -73,106 +73,106 @@ func (l *life) isStalled(r *receiver) bool {
 func TestStandstillsAreReported(t *testing.T) {
 	testkit.OnlyWhole(t) // it waits for 45 s
 	t.Parallel()
-	l := newLife(t, 0, rand.New(rand.NewPCG(testkit.Seed(t), 0)))
+	sim := newSimulation(t, 0, rand.New(rand.NewPCG(testkit.Seed(t), 0)))
 	var stalled []*receiver
 	for i, b := range failures {
 		r := newReceiver(t, fmt.Sprint("target-", i), "*")
-		r.answer(b)
-		if l.targets = append(l.targets, r); b.cause != "" {
+		r.setBehaviour(b)
+		if sim.targets = append(sim.targets, r); b.cause != "" {
 			stalled = append(stalled, r)
 		}
 	}
-	l.configure()
-	l.start()
-	l.postHealthy()
-	l.postHealthy()
+	sim.configure()
+	sim.start()
+	sim.postHealthy()
+	sim.postHealthy()
 	for range 5 {
-		l.commit()
+		sim.commit()
 	}
-	l.await("an alarm for every stalled target", testkit.Limit, func() bool {
-		l.checkHealthyAggregate()
+	sim.await("an alarm for every stalled target", testkit.Limit, func() bool {
+		sim.checkHealthyAggregate()
 		time.Sleep(time.Second)
-		return slices.ContainsFunc(l.pager.all(), func(a arrival) bool {
+		return slices.ContainsFunc(sim.pager.allArrivals(), func(a arrival) bool {
 			return !slices.ContainsFunc(stalled, func(r *receiver) bool { return !strings.Contains(a.Summary, r.name) })
 		})
 	})
 
-	code, ready := l.get("/readyz")
+	code, ready := sim.get("/readyz")
 	require.Equal(t, http.StatusServiceUnavailable, code)
-	_, overview := l.get("/status")
-	_, metrics := l.get("/metrics")
-	status, doctor := l.exits(0, "status"), l.exits(1, "doctor")
-	require.Regexp(t, `^CRITICAL - `, l.exits(2, "status", "--check"))
-	for _, r := range l.targets {
+	_, overview := sim.get("/status")
+	_, metrics := sim.get("/metrics")
+	status, doctor := sim.requireExit(0, "status"), sim.requireExit(1, "doctor")
+	require.Regexp(t, `^CRITICAL - `, sim.requireExit(2, "status", "--check"))
+	for _, r := range sim.targets {
 		if !slices.Contains(stalled, r) {
 			require.Contains(t, metrics, fmt.Sprintf("outlog_consumer_stalled{consumer=%q} 0\n", r.name))
 			continue
 		}
 		require.Contains(t, metrics, fmt.Sprintf("outlog_consumer_stalled{consumer=%q} 1\n", r.name))
-		_, page := l.get("/status/target/" + r.name)
+		_, page := sim.get("/status/target/" + r.name)
 		for _, text := range []string{ready, overview, page, status, doctor} {
 			require.Regexp(t, r.name+" (has )?"+r.current().cause, text)
 		}
 	}
 
 	told := map[string]bool{}
-	for _, a := range l.pager.all() {
+	for _, a := range sim.pager.allArrivals() {
 		require.True(t, a.Alarm, "good news during the outage: %s", a.Text)
 		require.False(t, told[a.Summary], "an alarm names no new target: %s", a.Text)
 		told[a.Summary] = true
 	}
 
-	l.settle()
-	l.await("status --check to be OK", testkit.Limit, func() bool { return l.command(l.folder, "status", "--check").Run() == nil })
-	l.service.stop()
-	l.checkArrivals()
+	sim.repairAndDrain()
+	sim.await("status --check to be OK", testkit.Limit, func() bool { return sim.command(sim.folder, "status", "--check").Run() == nil })
+	sim.service.stop()
+	sim.checkArrivals()
 }
 
 // TestHealthyLifeIsSilent, although outlog gets a tenth of a processor, and restarts.
 func TestHealthyLifeIsSilent(t *testing.T) {
 	testkit.OnlyWhole(t) // it takes 50 s
 	t.Parallel()
-	l := newLife(t, 0, rand.New(rand.NewPCG(testkit.Seed(t), 0)))
-	l.start()
+	sim := newSimulation(t, 0, rand.New(rand.NewPCG(testkit.Seed(t), 0)))
+	sim.start()
 	for _, seconds := range []int{5, 45} {
 		for range seconds {
-			l.service.signal(syscall.SIGSTOP)
+			sim.service.signal(syscall.SIGSTOP)
 			time.Sleep(900 * time.Millisecond)
-			l.service.signal(syscall.SIGCONT)
+			sim.service.signal(syscall.SIGCONT)
 			time.Sleep(100 * time.Millisecond)
-			l.commit()
+			sim.commit()
 		}
-		l.service.stop()
-		l.start()
+		sim.service.stop()
+		sim.start()
 	}
-	l.settle()
-	l.service.stop()
-	require.Empty(t, l.pager.all())
-	require.NotContains(t, l.outlog(l.folder, "history"), "trouble")
+	sim.repairAndDrain()
+	sim.service.stop()
+	require.Empty(t, sim.pager.allArrivals())
+	require.NotContains(t, sim.outlog(sim.folder, "history"), "trouble")
 }
 
 // await polls until done reports true, and fails the test after the given time.
-func (l *life) await(what string, within time.Duration, done func() bool) {
-	l.t.Helper()
+func (sim *simulation) await(what string, within time.Duration, done func() bool) {
+	sim.t.Helper()
 	for end := time.Now().Add(within); !done(); time.Sleep(5 * time.Millisecond) {
-		require.True(l.t, time.Now().Before(end), "waited in vain for %s", what)
+		require.True(sim.t, time.Now().Before(end), "waited in vain for %s", what)
 	}
 }
 
 // get requests a path of the service, and returns the status and the body.
-func (l *life) get(path string) (int, string) {
-	response, err := http.Get(l.service.url + path)
-	require.NoError(l.t, err)
+func (sim *simulation) get(path string) (int, string) {
+	response, err := http.Get(sim.service.url + path)
+	require.NoError(sim.t, err)
 	defer response.Body.Close()
 	body, err := io.ReadAll(response.Body)
-	require.NoError(l.t, err)
+	require.NoError(sim.t, err)
 	return response.StatusCode, string(body)
 }
 
-// exits runs a command that must end with the given status, and returns its output.
-func (l *life) exits(status int, args ...string) string {
-	cmd := l.command(l.folder, args...)
+// requireExit runs a command that must end with the given status, and returns its output.
+func (sim *simulation) requireExit(status int, args ...string) string {
+	cmd := sim.command(sim.folder, args...)
 	out, err := cmd.CombinedOutput()
-	require.Equal(l.t, status, cmd.ProcessState.ExitCode(), "outlog %v: %v: %s", args, err, out)
+	require.Equal(sim.t, status, cmd.ProcessState.ExitCode(), "outlog %v: %v: %s", args, err, out)
 	return string(out)
 }

@@ -22,32 +22,32 @@ func TestManyKills(t *testing.T) {
 	t.Parallel()
 	const aggregates = 4
 	kills := testkit.Sized(4, 30)
-	l := newLife(t, 0, rand.New(rand.NewPCG(testkit.Seed(t), 0)))
-	l.targets = l.targets[:1]
-	app, crm := l.apps[0], l.targets[0]
-	crm.answer(failsOnce())
+	sim := newSimulation(t, 0, rand.New(rand.NewPCG(testkit.Seed(t), 0)))
+	sim.targets = sim.targets[:1]
+	app, crm := sim.apps[0], sim.targets[0]
+	crm.setBehaviour(failsOnce())
 	text := fmt.Sprintf("database: north.db\nhttp: 127.0.0.1:0\ndeliver:\n  crm: { webhook: %q, backoff: 5ms }\n", crm.url)
-	require.NoError(t, os.WriteFile(filepath.Join(l.folder, "outlog.yaml"), []byte(text), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(sim.folder, "outlog.yaml"), []byte(text), 0o600))
 	for range kills {
 		app.exec(`BEGIN`)
 		for range 400 {
-			n, e := l.enter(app)
+			n, e := sim.addToLedger(app)
 			app.insert(nil, e, n, payloadOf(n))
 		}
 		app.exec(`COMMIT`)
-		l.start()
-		enough := len(l.ledger) - 1 - l.random.IntN(380)
-		for end := time.Now().Add(testkit.Limit); crm.requests() < enough; time.Sleep(200 * time.Microsecond) {
+		sim.start()
+		enough := len(sim.ledger) - 1 - sim.random.IntN(380)
+		for end := time.Now().Add(testkit.Limit); crm.requestCount() < enough; time.Sleep(200 * time.Microsecond) {
 			require.True(t, time.Now().Before(end))
 		}
-		l.service.kill()
+		sim.service.kill()
 	}
-	l.start()
-	l.settle()
-	l.service.stop()
-	l.checkArrivals()
+	sim.start()
+	sim.repairAndDrain()
+	sim.service.stop()
+	sim.checkArrivals()
 	newest, repeats := map[string]int{}, 0
-	for _, a := range crm.all() {
+	for _, a := range crm.allArrivals() {
 		last, seen := newest[a.AggregateID]
 		require.GreaterOrEqual(t, a.Payload.N, last, "an older event of %s came after a newer one", a.AggregateID)
 		if a.accepted && seen && a.Payload.N == last {
@@ -58,5 +58,5 @@ func TestManyKills(t *testing.T) {
 		}
 	}
 	require.LessOrEqual(t, repeats, kills*aggregates)
-	l.outlog(l.folder, "verify")
+	sim.outlog(sim.folder, "verify")
 }

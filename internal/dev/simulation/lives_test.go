@@ -19,17 +19,17 @@ import (
 	"outlog/internal/dev/testkit"
 )
 
-var lives = flag.Int("lives", testkit.Sized(1, 6), "how many lives TestDeploymentLives runs; TestConfigurationLives and TestCaptureLives run up to 4, or a third and a tenth")
+var simulationCount = flag.Int("lives", testkit.Sized(1, 6), "how many lives TestDeploymentLives runs; TestConfigurationLives and TestCaptureLives run up to 4, or a third and a tenth")
 
 // onlyWholeOrSoak skips a test, unless tests run to their full length or -lives asks for several lives.
 func onlyWholeOrSoak(t *testing.T) {
-	if *lives == 1 {
+	if *simulationCount == 1 {
 		testkit.OnlyWhole(t)
 	}
 }
 
-// stepsPerLife is the length of a life.
-const stepsPerLife = 40
+// stepsPerSimulation is the number of random steps in each simulation.
+const stepsPerSimulation = 40
 
 // asOutlog is the variable that makes the test's binary run as outlog.
 const asOutlog = "LIVES_AS_OUTLOG"
@@ -47,48 +47,49 @@ func TestMain(m *testing.M) {
 func TestDeploymentLives(t *testing.T) {
 	t.Parallel()
 	seed := testkit.Seed(t)
-	for n := range *lives {
+	for n := range *simulationCount {
 		t.Run(fmt.Sprint("life ", n), func(t *testing.T) {
 			t.Parallel()
-			l := newLife(t, n, rand.New(rand.NewPCG(seed, uint64(n))))
+			sim := newSimulation(t, n, rand.New(rand.NewPCG(seed, uint64(n))))
 			if n%2 == 1 {
-				l.hasPattern = true
-				l.configure()
-				l.addTenant()
+				sim.hasPattern = true
+				sim.configure()
+				sim.addTenant()
 			}
-			l.start()
-			for range stepsPerLife {
-				s := l.pick()
-				l.story = append(l.story, s.name)
-				s.do(l)
-				l.checkTables()
-				l.checkHealthyAggregate()
+			sim.start()
+			for range stepsPerSimulation {
+				s := sim.randomStep()
+				sim.stepNames = append(sim.stepNames, s.name)
+				s.do(sim)
+				sim.checkTables()
+				sim.checkHealthyAggregate()
 			}
-			l.settle()
-			l.service.stop()
-			l.checkArrivals()
-			for _, app := range l.apps {
+			sim.repairAndDrain()
+			sim.service.stop()
+			sim.checkArrivals()
+			for _, app := range sim.apps {
 				require.Equal(t, []string{"ok"}, app.column(`PRAGMA integrity_check`))
 			}
 		})
 	}
 }
 
-// life is one deployment: two applications, two targets and outlog.
-type life struct {
-	t       *testing.T
-	random  *rand.Rand
-	root    string // holds the folder and its backups
-	folder  string // of the applications' files and outlog.yaml
-	apps    []*application
-	targets []*receiver
-	pager   *receiver // of notifications
-	service *service
-	ledger  []*event
-	backup  string // the latest, "" for none
-	from    string // the value of --from
-	names   int    // of folders made so far
-	story   []string
+// simulation is one deployment: two applications, two targets and outlog. Test names and the -lives flag call
+// it a life.
+type simulation struct {
+	t         *testing.T
+	random    *rand.Rand
+	root      string // holds the folder and its backups
+	folder    string // of the applications' files and outlog.yaml
+	apps      []*application
+	targets   []*receiver
+	pager     *receiver // of notifications
+	service   *service
+	ledger    []*event
+	backup    string // the latest, "" for none
+	from      string // the value of --from
+	names     int    // of folders made so far
+	stepNames []string
 
 	leastConcurrency int
 	hasPattern       bool // applications may be added as tenants
@@ -104,51 +105,51 @@ type event struct {
 	superseded bool
 }
 
-func newLife(t *testing.T, n int, random *rand.Rand) *life {
-	l := &life{t: t, random: random, root: t.TempDir(), from: "beginning"}
-	l.folder = l.newName("shop")
-	require.NoError(t, os.Mkdir(l.folder, 0o700))
+func newSimulation(t *testing.T, n int, random *rand.Rand) *simulation {
+	sim := &simulation{t: t, random: random, root: t.TempDir(), from: "beginning"}
+	sim.folder = sim.newName("shop")
+	require.NoError(t, os.Mkdir(sim.folder, 0o700))
 	for i, name := range []string{"north.db", "south.db"} {
-		l.apps = append(l.apps, newApplication(t, filepath.Join(l.folder, name), habits[(2*n+i)%len(habits)]))
+		sim.apps = append(sim.apps, newApplication(t, filepath.Join(sim.folder, name), appProfiles[(2*n+i)%len(appProfiles)]))
 	}
-	l.targets = []*receiver{newReceiver(t, "crm", "*"), newReceiver(t, "mail", "Paid")}
-	l.pager = newReceiver(t, "notify", "")
-	l.configure()
+	sim.targets = []*receiver{newReceiver(t, "crm", "*"), newReceiver(t, "mail", "Paid")}
+	sim.pager = newReceiver(t, "notify", "")
+	sim.configure()
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Logf("the life: %s\noutlog said:\n%s", strings.Join(l.story, ", "), l.said())
+			t.Logf("the life: %s\noutlog said:\n%s", strings.Join(sim.stepNames, ", "), sim.serviceLog())
 		}
 	})
-	return l
+	return sim
 }
 
-func (l *life) newName(what string) string {
-	l.names++
-	return filepath.Join(l.root, fmt.Sprint(what, l.names))
+func (sim *simulation) newName(what string) string {
+	sim.names++
+	return filepath.Join(sim.root, fmt.Sprint(what, sim.names))
 }
 
 // configure writes outlog.yaml.
-func (l *life) configure() { l.configureWith(l.targets) }
+func (sim *simulation) configure() { sim.configureWith(sim.targets) }
 
-func (l *life) configureWith(targets []*receiver) {
-	text := fmt.Sprintf("database:\n  - %s\n  - %s\n", filepath.Base(l.apps[0].path), filepath.Base(l.apps[1].path))
-	if l.hasPattern {
+func (sim *simulation) configureWith(targets []*receiver) {
+	text := fmt.Sprintf("database:\n  - %s\n  - %s\n", filepath.Base(sim.apps[0].path), filepath.Base(sim.apps[1].path))
+	if sim.hasPattern {
 		text += "  - " + tenantPattern + "\ndir: data.outlog\n"
 	}
-	text += fmt.Sprintf("http: 127.0.0.1:0\nnotify: %s\ndeliver:\n", l.pager.url)
+	text += fmt.Sprintf("http: 127.0.0.1:0\nnotify: %s\ndeliver:\n", sim.pager.url)
 	for _, r := range targets {
-		text += fmt.Sprintf("  %s: { webhook: %q, types: %q, concurrency: %d, attempts: 1000, timeout: 2s, backoff: 20ms..200ms }\n", r.name, r.url, r.types, max(1+l.random.IntN(8), l.leastConcurrency))
+		text += fmt.Sprintf("  %s: { webhook: %q, types: %q, concurrency: %d, attempts: 1000, timeout: 2s, backoff: 20ms..200ms }\n", r.name, r.url, r.types, max(1+sim.random.IntN(8), sim.leastConcurrency))
 	}
-	next := filepath.Join(l.root, "next.yaml") // a reload that is under way must not read half of it
-	require.NoError(l.t, os.WriteFile(next, []byte(text), 0o600))
-	require.NoError(l.t, os.Rename(next, filepath.Join(l.folder, "outlog.yaml")))
+	next := filepath.Join(sim.root, "next.yaml") // a reload that is under way must not read half of it
+	require.NoError(sim.t, os.WriteFile(next, []byte(text), 0o600))
+	require.NoError(sim.t, os.Rename(next, filepath.Join(sim.folder, "outlog.yaml")))
 }
 
-// missing returns the events that a target wants and has not got.
-func (l *life) missing() (list []int) {
-	for _, r := range l.targets {
-		got := r.got()
-		for n, e := range l.ledger {
+// missingEvents returns the events that a target wants and has not got.
+func (sim *simulation) missingEvents() (list []int) {
+	for _, r := range sim.targets {
+		got := r.acceptedEvents()
+		for n, e := range sim.ledger {
 			if _, ok := got[n]; !ok && r.wants(e.kind) && !e.mayLack && !e.superseded {
 				list = append(list, n)
 			}
@@ -159,59 +160,59 @@ func (l *life) missing() (list []int) {
 
 // checkTables checks the promise that the applications' files hold every undelivered event. The
 // tables are read first: a row that is gone then must have arrived before.
-func (l *life) checkTables() {
+func (sim *simulation) checkTables() {
 	there := map[*application][]int{}
-	for _, app := range l.apps {
+	for _, app := range sim.apps {
 		there[app] = app.events()
 	}
-	for _, n := range l.missing() {
-		if app := l.ledger[n].app; app != nil {
-			require.Contains(l.t, there[app], n, "an undelivered row was deleted from %s", app.path)
+	for _, n := range sim.missingEvents() {
+		if app := sim.ledger[n].app; app != nil {
+			require.Contains(sim.t, there[app], n, "an undelivered row was deleted from %s", app.path)
 		}
 	}
 }
 
-// settle repairs receivers and rows, with at most one command for each target, and waits until
+// repairAndDrain repairs receivers and rows, with at most one command for each target, and waits until
 // everything has arrived.
-func (l *life) settle() {
-	for _, r := range l.targets {
-		l.change(r, healthy)
+func (sim *simulation) repairAndDrain() {
+	for _, r := range sim.targets {
+		sim.changeBehaviour(r, healthy)
 	}
-	for _, app := range l.apps {
-		app.correct()
+	for _, app := range sim.apps {
+		app.fixInvalidRows()
 	}
 	next := time.Now()
-	for end := time.Now().Add(testkit.Limit); len(l.missing()) > 0; time.Sleep(5 * time.Millisecond) {
-		require.True(l.t, time.Now().Before(end), "events %v have not arrived", l.missing())
-		if time.Now().After(next) && slices.ContainsFunc(l.apps, func(a *application) bool { return a.wroteInvalid }) {
-			l.resolveInvalidRows()
+	for end := time.Now().Add(testkit.Limit); len(sim.missingEvents()) > 0; time.Sleep(5 * time.Millisecond) {
+		require.True(sim.t, time.Now().Before(end), "events %v have not arrived", sim.missingEvents())
+		if time.Now().After(next) && slices.ContainsFunc(sim.apps, func(a *application) bool { return a.wroteInvalid }) {
+			sim.resolveInvalidRows()
 			next = time.Now().Add(500 * time.Millisecond)
 		}
 	}
 }
 
 // checkArrivals compares what the receivers got with the ledger.
-func (l *life) checkArrivals() {
+func (sim *simulation) checkArrivals() {
 	idOf, eventOf := map[int]string{}, map[string]int{}
-	for _, r := range l.targets {
+	for _, r := range sim.targets {
 		seen, last := map[int]bool{}, map[string]int{}
-		for _, a := range r.all() {
+		for _, a := range r.allArrivals() {
 			n := a.Payload.N
-			require.True(l.t, n >= 0 && n < len(l.ledger), "%s got an event that was never committed", r.name)
-			e := l.ledger[n]
-			require.False(l.t, e.superseded, "%s got the superseded event %d", r.name, n)
+			require.True(sim.t, n >= 0 && n < len(sim.ledger), "%s got an event that was never committed", r.name)
+			e := sim.ledger[n]
+			require.False(sim.t, e.superseded, "%s got the superseded event %d", r.name, n)
 			tenant, aggregateID := e.delivered()
-			require.True(l.t, r.wants(e.kind) && a.Type == e.kind && a.AggregateID == aggregateID && a.Headers.Tenant == tenant, "%s got %+v for %+v", r.name, a, e)
+			require.True(sim.t, r.wants(e.kind) && a.Type == e.kind && a.AggregateID == aggregateID && a.Headers.Tenant == tenant, "%s got %+v for %+v", r.name, a, e)
 			if _, ok := idOf[n]; !ok {
 				idOf[n] = a.EventID
 			}
 			if _, ok := eventOf[a.EventID]; !ok {
 				eventOf[a.EventID] = n
 			}
-			require.Equal(l.t, idOf[n], a.EventID, "event %d has two ids", n)
-			require.Equal(l.t, eventOf[a.EventID], n, "two events have one id")
+			require.Equal(sim.t, idOf[n], a.EventID, "event %d has two ids", n)
+			require.Equal(sim.t, eventOf[a.EventID], n, "two events have one id")
 			if a.accepted && !seen[n] {
-				require.LessOrEqual(l.t, last[e.aggregate], n, "%s got the events of %s out of order", r.name, e.aggregate)
+				require.LessOrEqual(sim.t, last[e.aggregate], n, "%s got the events of %s out of order", r.name, e.aggregate)
 				seen[n], last[e.aggregate] = true, n
 			}
 		}

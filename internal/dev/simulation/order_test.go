@@ -27,18 +27,18 @@ func TestOrderLives(t *testing.T) {
 	onlyWholeOrSoak(t)
 	t.Parallel()
 	seed := testkit.Seed(t)
-	for n := range max(min(*lives, 3), *lives/3) {
+	for n := range max(min(*simulationCount, 3), *simulationCount/3) {
 		t.Run(fmt.Sprint("life ", n), func(t *testing.T) {
 			t.Parallel()
-			s := newSteered(t, rand.New(rand.NewPCG(seed, uint64(n))))
+			s := newOrderSimulation(t, rand.New(rand.NewPCG(seed, uint64(n))))
 			for range testkit.Sized(1, 2) {
-				for _, i := range s.random.Perm(len(steering)) {
-					s.story = append(s.story, steering[i].name)
-					steering[i].do(s)
+				for _, i := range s.random.Perm(len(operatorActions)) {
+					s.stepNames = append(s.stepNames, operatorActions[i].name)
+					operatorActions[i].do(s)
 					s.checkOrder()
 				}
 			}
-			s.rest()
+			s.checkIdle()
 			s.service.stop()
 			s.checkOrder()
 			s.outlog(s.folder, "verify")
@@ -46,25 +46,28 @@ func TestOrderLives(t *testing.T) {
 	}
 }
 
-var steering = []struct {
+var operatorActions = []struct {
 	name string
-	do   func(*steered)
+	do   func(*orderSimulation)
 }{
-	{"commit", (*steered).commit},
-	{"wider types", (*steered).widen},
-	{"reset", (*steered).reset},
-	{"resend and retry", (*steered).resend},
-	{"delay", (*steered).delay},
-	{"delay", (*steered).delay},
-	{"end a delay", (*steered).endDelay},
-	{"receiver fails", func(s *steered) { s.crm.answer(some(status(http.StatusInternalServerError, ""))); s.commit() }},
-	{"kill", func(s *steered) { s.commit(); s.restart(func() {}); s.drain() }},
-	{"rest", (*steered).rest},
+	{"commit", (*orderSimulation).commit},
+	{"wider types", (*orderSimulation).widenTypes},
+	{"reset", (*orderSimulation).reset},
+	{"resend and retry", (*orderSimulation).resend},
+	{"delay", (*orderSimulation).delay},
+	{"delay", (*orderSimulation).delay},
+	{"end a delay", (*orderSimulation).endDelay},
+	{"receiver fails", func(s *orderSimulation) {
+		s.crm.setBehaviour(forSomeEvents(status(http.StatusInternalServerError, "")))
+		s.commit()
+	}},
+	{"kill", func(s *orderSimulation) { s.commit(); s.restart(func() {}); s.drain() }},
+	{"rest", (*orderSimulation).checkIdle},
 }
 
-// steered is a life with one application and one target.
-type steered struct {
-	*life
+// orderSimulation is a simulation with one application and one target.
+type orderSimulation struct {
+	*simulation
 	app      *application
 	crm      *receiver
 	delayed  []int        // the ledger's indexes of the events that wait for their time
@@ -72,55 +75,55 @@ type steered struct {
 	resent   map[int]bool
 }
 
-func newSteered(t *testing.T, random *rand.Rand) *steered {
-	l := newLife(t, 0, random)
-	s := &steered{life: l, app: l.apps[0], crm: l.targets[0], withheld: map[int]bool{}, resent: map[int]bool{}}
+func newOrderSimulation(t *testing.T, random *rand.Rand) *orderSimulation {
+	sim := newSimulation(t, 0, random)
+	s := &orderSimulation{simulation: sim, app: sim.apps[0], crm: sim.targets[0], withheld: map[int]bool{}, resent: map[int]bool{}}
 	s.targets = s.targets[:1]
 	s.setTypes("*")
 	s.start()
 	return s
 }
 
-func (s *steered) setTypes(types string) {
+func (s *orderSimulation) setTypes(types string) {
 	text := fmt.Sprintf("database: %s\nhttp: 127.0.0.1:0\ndeliver:\n  crm: { webhook: %q, types: %q, concurrency: 4, attempts: 1000, backoff: 20ms..200ms }\n",
 		filepath.Base(s.app.path), s.crm.url, types)
 	require.NoError(s.t, os.WriteFile(filepath.Join(s.folder, "outlog.yaml"), []byte(text), 0o600))
 }
 
 // add commits an event of each kind for one aggregate, and returns the ledger's index of the last.
-func (s *steered) add(aggregate string, kinds ...string) int {
+func (s *orderSimulation) add(aggregate string, kinds ...string) int {
 	for _, kind := range kinds {
-		n, e := s.enter(s.app)
+		n, e := s.addToLedger(s.app)
 		e.aggregate, e.kind = aggregate, kind
 		s.app.insert(nil, e, n, payloadOf(n))
 	}
 	return len(s.ledger) - 1
 }
 
-func (s *steered) commit() {
+func (s *orderSimulation) commit() {
 	s.app.exec(`BEGIN IMMEDIATE`)
 	for range 5 + s.random.IntN(20) {
-		n, e := s.enter(s.app)
+		n, e := s.addToLedger(s.app)
 		s.app.insert(nil, e, n, payloadOf(n))
 	}
 	s.app.exec(`COMMIT`)
 }
 
-// number reads a number from the log.
-func (s *steered) number(query string) (n int64) {
-	db, err := sql.Open("sqlite", "file:"+filepath.Join(s.directory(), "outlog.db")+"?mode=ro&_pragma=busy_timeout(60000)")
+// queryInt reads a number from the log.
+func (s *orderSimulation) queryInt(query string) (n int64) {
+	db, err := sql.Open("sqlite", "file:"+filepath.Join(s.dataDir(), "outlog.db")+"?mode=ro&_pragma=busy_timeout(60000)")
 	require.NoError(s.t, err)
 	defer db.Close()
 	require.NoError(s.t, db.QueryRow(query).Scan(&n))
 	return n
 }
 
-func (s *steered) awaitImport() {
-	s.await("the import", testkit.Limit, func() bool { return s.number(`SELECT count(*) FROM outbox`) == int64(len(s.ledger)) })
+func (s *orderSimulation) awaitImport() {
+	s.await("the import", testkit.Limit, func() bool { return s.queryInt(`SELECT count(*) FROM outbox`) == int64(len(s.ledger)) })
 }
 
 // idOf returns the id of the ledger's event n, which is at position n+1 of the log.
-func (s *steered) idOf(n int) string {
+func (s *orderSimulation) idOf(n int) string {
 	s.awaitImport()
 	var e arrival
 	require.NoError(s.t, json.Unmarshal([]byte(s.outlog(s.folder, "events", "--json", "--after", fmt.Sprint(n), "--limit", "1")), &e))
@@ -128,25 +131,25 @@ func (s *steered) idOf(n int) string {
 }
 
 // drain repairs the receiver, ends all delays, and waits until the target has finished every event.
-func (s *steered) drain() {
-	s.crm.answer(healthy)
+func (s *orderSimulation) drain() {
+	s.crm.setBehaviour(healthy)
 	for len(s.delayed) > 0 {
 		s.endDelay()
 	}
 	s.awaitImport()
 	s.await("the target to finish", testkit.Limit, func() bool {
-		return s.number(`SELECT position - (SELECT count(*) FROM outlog_parked) FROM outlog_consumers`) == int64(len(s.ledger))
+		return s.queryInt(`SELECT position - (SELECT count(*) FROM outlog_parked) FROM outlog_consumers`) == int64(len(s.ledger))
 	})
-	require.Empty(s.t, s.missing())
+	require.Empty(s.t, s.missingEvents())
 }
 
-// rest checks that a target with nothing to send makes no checkpoints.
-func (s *steered) rest() {
+// checkIdle checks that a target with nothing to send makes no checkpoints.
+func (s *orderSimulation) checkIdle() {
 	s.drain()
 	const checkpoint = `SELECT checkpoint FROM outlog_consumers`
-	before := s.number(checkpoint)
+	before := s.queryInt(checkpoint)
 	time.Sleep(300 * time.Millisecond)
-	require.Equal(s.t, before, s.number(checkpoint))
+	require.Equal(s.t, before, s.queryInt(checkpoint))
 }
 
 // slowly is a receiver that needs some time for each event.
@@ -155,13 +158,13 @@ var slowly = behaviour{respond: func(http.ResponseWriter, *http.Request, arrival
 	return true
 }}
 
-// widen adds a type during a backlog, in which one busy aggregate holds the cursor back. It then
+// widenTypes adds a type during a backlog, in which one busy aggregate holds the cursor back. It then
 // follows the warning's advice, after which nothing is missing.
-func (s *steered) widen() {
+func (s *orderSimulation) widenTypes() {
 	s.drain()
 	s.setTypes("Paid")
 	s.outlog(s.folder, "reload")
-	s.crm.answer(slowly)
+	s.crm.setBehaviour(slowly)
 	first := len(s.ledger)
 	s.app.exec(`BEGIN IMMEDIATE`)
 	s.add(fmt.Sprint("busy-", first), slices.Repeat([]string{"Paid"}, 60)...)
@@ -169,12 +172,12 @@ func (s *steered) widen() {
 		s.add(fmt.Sprint("order-", first, "-", i%30), "Placed", "Paid")
 	}
 	s.app.exec(`COMMIT`)
-	sent := s.crm.requests() + 10 + s.random.IntN(30)
-	s.await("some deliveries", testkit.Limit, func() bool { return s.crm.requests() >= sent })
+	sent := s.crm.requestCount() + 10 + s.random.IntN(30)
+	s.await("some deliveries", testkit.Limit, func() bool { return s.crm.requestCount() >= sent })
 	s.setTypes("*")
 	var reloaded struct{ Warnings []string }
 	require.NoError(s.t, json.Unmarshal([]byte(s.outlog(s.folder, "reload", "--json")), &reloaded))
-	passed := s.number(`SELECT coalesce(max(through_position), 0) FROM outlog_skips`) // on a slow machine, the cursor may have got there
+	passed := s.queryInt(`SELECT coalesce(max(through_position), 0) FROM outlog_skips`) // on a slow machine, the cursor may have got there
 	for n, e := range s.ledger[first:] {
 		e.mayLack = e.kind == "Placed"
 		s.withheld[first+n] = e.mayLack && int64(first+n) < passed
@@ -183,7 +186,7 @@ func (s *steered) widen() {
 	s.checkOrder()
 
 	var leftOut, passedOver []int
-	got := s.crm.got()
+	got := s.crm.acceptedEvents()
 	for n := first; n < len(s.ledger); n++ {
 		if _, arrived := got[n]; !arrived && s.withheld[n] {
 			passedOver = append(passedOver, n)
@@ -219,10 +222,10 @@ func (s *steered) widen() {
 }
 
 // reset skips a backlog while the receiver hangs, and commits more before the reset can be carried out.
-func (s *steered) reset() {
+func (s *orderSimulation) reset() {
 	free := make(chan struct{})
-	s.crm.answer(behaviour{respond: func(http.ResponseWriter, *http.Request, arrival) bool { <-free; return true }})
-	defer s.crm.answer(slowly)
+	s.crm.setBehaviour(behaviour{respond: func(http.ResponseWriter, *http.Request, arrival) bool { <-free; return true }})
+	defer s.crm.setBehaviour(slowly)
 	s.commit()
 	s.awaitImport()
 	s.outlog(s.folder, "targets", "reset", "crm", "--to", "now", "--no-wait")
@@ -233,16 +236,16 @@ func (s *steered) reset() {
 	s.commit()
 	s.awaitImport()
 	close(free)
-	s.await("the reset", testkit.Limit, func() bool { return s.number(`SELECT count(*) FROM outlog_requests WHERE done_at = 0`) == 0 })
+	s.await("the reset", testkit.Limit, func() bool { return s.queryInt(`SELECT count(*) FROM outlog_requests WHERE done_at = 0`) == 0 })
 }
 
 // resend sends an event again while the next one of its aggregate fails, and retries that one.
-func (s *steered) resend() {
+func (s *orderSimulation) resend() {
 	aggregate := fmt.Sprint(healthyAggregate, len(s.ledger))
 	first := s.add(aggregate, "Paid")
 	id := s.idOf(first)
 	s.await("the first event", testkit.Limit, func() bool { return strings.Contains(s.outlog(s.folder, "explain", id, "--json"), `"state":"applied"`) })
-	s.crm.answer(behaviour{respond: func(w http.ResponseWriter, r *http.Request, a arrival) bool {
+	s.crm.setBehaviour(behaviour{respond: func(w http.ResponseWriter, r *http.Request, a arrival) bool {
 		if a.Payload.N == first+1 {
 			w.WriteHeader(http.StatusInternalServerError)
 			return false
@@ -258,13 +261,13 @@ func (s *steered) resend() {
 	s.outlog(s.folder, "resend", "--target", "crm", id)
 	s.outlog(s.folder, "retry", second)
 	other := s.add(fmt.Sprint(healthyAggregate, len(s.ledger)), "Paid")
-	s.await("another aggregate's event", testkit.Limit, func() bool { _, ok := s.crm.got()[other]; return ok })
+	s.await("another aggregate's event", testkit.Limit, func() bool { _, ok := s.crm.acceptedEvents()[other]; return ok })
 }
 
 // delay commits an event for next week, with others behind it, and checks that no selection of many
 // events takes it.
-func (s *steered) delay() {
-	n, e := s.enter(s.app)
+func (s *orderSimulation) delay() {
+	n, e := s.addToLedger(s.app)
 	headers := fmt.Sprintf(`{"not_before":%q}`, time.Now().Add(7*24*time.Hour).UTC().Format(time.RFC3339))
 	s.app.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, headers) VALUES ('order', ?, ?, ?, ?)`, e.aggregate, e.kind, payloadOf(n), headers)
 	s.delayed = append(s.delayed, n)
@@ -276,7 +279,7 @@ func (s *steered) delay() {
 }
 
 // endDelay sends any delayed event now, or cancels it.
-func (s *steered) endDelay() {
+func (s *orderSimulation) endDelay() {
 	if len(s.delayed) == 0 {
 		return
 	}
@@ -295,9 +298,9 @@ func (s *steered) endDelay() {
 
 // checkOrder compares the accepted events with the ledger. An event may repeat the last one of its
 // aggregate, as after a kill.
-func (s *steered) checkOrder() {
+func (s *orderSimulation) checkOrder() {
 	last := map[string]int{}
-	for _, a := range s.crm.all() {
+	for _, a := range s.crm.allArrivals() {
 		n := a.Payload.N
 		require.False(s.t, s.withheld[n], "event %d must not be sent", n)
 		if !a.accepted {

@@ -42,8 +42,8 @@ func status(code int, retryAfter string) behaviour {
 		}}
 }
 
-// some is a receiver that fails like b for two of three events, and never for a healthy aggregate.
-func some(b behaviour) behaviour {
+// forSomeEvents is a receiver that fails like b for two of three events, and never for a healthy aggregate.
+func forSomeEvents(b behaviour) behaviour {
 	return behaviour{lingers: b.lingers, respond: func(w http.ResponseWriter, r *http.Request, a arrival) bool {
 		return a.Payload.N%3 == 0 || strings.HasPrefix(a.AggregateID, healthyAggregate) || b.respond(w, r, a)
 	}}
@@ -68,8 +68,8 @@ var failures = []behaviour{
 	status(http.StatusGone, ""),
 	status(http.StatusServiceUnavailable, "3600"),
 	status(http.StatusTooManyRequests, "0"),
-	some(status(http.StatusUnprocessableEntity, "")),
-	some(status(http.StatusTooManyRequests, "3600")),
+	forSomeEvents(status(http.StatusUnprocessableEntity, "")),
+	forSomeEvents(status(http.StatusTooManyRequests, "3600")),
 	{cause: "failed every attempt", respond: func(w http.ResponseWriter, _ *http.Request, _ arrival) bool { // the connection breaks
 		if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
 			_ = conn.Close()
@@ -127,8 +127,8 @@ func (r *receiver) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 
 func (r *receiver) wants(kind string) bool { return r.types == "*" || r.types == kind }
 
-// answer sets how the receiver answers from now on.
-func (r *receiver) answer(b behaviour) {
+// setBehaviour sets how the receiver answers from now on.
+func (r *receiver) setBehaviour(b behaviour) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.behaviour, r.lingered = b, r.lingered || b.lingers
@@ -140,24 +140,24 @@ func (r *receiver) current() behaviour {
 	return r.behaviour
 }
 
-// requests returns how many requests have come.
-func (r *receiver) requests() int {
+// requestCount returns how many requests have come.
+func (r *receiver) requestCount() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.arrivals)
 }
 
-// all returns every request so far.
-func (r *receiver) all() []arrival {
+// allArrivals returns every request so far.
+func (r *receiver) allArrivals() []arrival {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.arrivals)
 }
 
-// got returns the ledger's indexes of the accepted events.
-func (r *receiver) got() map[int]struct{} {
+// acceptedEvents returns the ledger's indexes of the accepted events.
+func (r *receiver) acceptedEvents() map[int]struct{} {
 	got := map[int]struct{}{}
-	for _, a := range r.all() {
+	for _, a := range r.allArrivals() {
 		if a.accepted {
 			got[a.Payload.N] = struct{}{}
 		}

@@ -16,55 +16,55 @@ import (
 )
 
 // launchWithChild is launch for `outlog run -- COMMAND`. It returns once the child runs.
-func (l *life) launchWithChild() (awaitReady func()) {
-	testkit.NeedsPrograms(l.t, "sh", "sleep", "touch")
-	started := l.newName("started")
-	awaitReady = l.launch("--", "sh", "-c", `trap 'exit 0' TERM; touch "$0"; while :; do sleep 0.1; done`, started)
-	l.await("the child", testkit.Limit, func() bool { return platform.Exists(started) })
+func (sim *simulation) launchWithChild() (awaitReady func()) {
+	testkit.NeedsPrograms(sim.t, "sh", "sleep", "touch")
+	started := sim.newName("started")
+	awaitReady = sim.launch("--", "sh", "-c", `trap 'exit 0' TERM; touch "$0"; while :; do sleep 0.1; done`, started)
+	sim.await("the child", testkit.Limit, func() bool { return platform.Exists(started) })
 	return awaitReady
 }
 
 // overlapReleases deploys a release with a new target, and then one that gives it another type. Each time the old
 // outlog first handles some events of the new release. The target gets those, and ends with each aggregate's newest.
-func (l *life) overlapReleases() {
-	l.settle()
-	audit := newReceiver(l.t, fmt.Sprint("audit", len(l.ledger)), "")
-	before := l.postHealthy()
+func (sim *simulation) overlapReleases() {
+	sim.repairAndDrain()
+	audit := newReceiver(sim.t, fmt.Sprint("audit", len(sim.ledger)), "")
+	before := sim.postHealthy()
 
 	for _, types := range []string{"Paid", "*"} {
 		audit.types = types
-		l.configureWith(append(slices.Clone(l.targets), audit))
-		moveReminder := l.scheduleReminder()
-		awaitTakeOver := l.launchWithChild()
+		sim.configureWith(append(slices.Clone(sim.targets), audit))
+		moveReminder := sim.scheduleReminder()
+		awaitTakeOver := sim.launchWithChild()
 
-		first := len(l.ledger)
+		first := len(sim.ledger)
 		moveReminder()
 		for range 3 {
-			l.commit()
+			sim.commit()
 		}
-		l.settle()
-		if l.random.IntN(2) == 0 {
-			l.service.kill()
+		sim.repairAndDrain()
+		if sim.random.IntN(2) == 0 {
+			sim.service.kill()
 		} else {
-			l.service.stop()
+			sim.service.stop()
 		}
 		awaitTakeOver()
-		l.await("the events of the overlap", testkit.Limit, func() bool { return l.isUpToDate(audit, first) })
+		sim.await("the events of the overlap", testkit.Limit, func() bool { return sim.isUpToDate(audit, first) })
 	}
-	require.NotContains(l.t, audit.got(), before)
-	l.outlog(l.folder, "verify")
+	require.NotContains(sim.t, audit.acceptedEvents(), before)
+	sim.outlog(sim.folder, "verify")
 
-	l.restart(func() {
-		l.configure()
-		l.outlog(l.folder, "targets", "remove", audit.name)
+	sim.restart(func() {
+		sim.configure()
+		sim.outlog(sim.folder, "targets", "remove", audit.name)
 	})
 }
 
 // scheduleReminder commits an event for next week. move commits one that supersedes it, and is due in a moment.
-func (l *life) scheduleReminder() (move func()) {
-	app, aggregate := l.app(), fmt.Sprint("reminder-", len(l.ledger))
+func (sim *simulation) scheduleReminder() (move func()) {
+	app, aggregate := sim.randomApp(), fmt.Sprint("reminder-", len(sim.ledger))
 	remind := func(delay string) *event {
-		n, e := l.enter(app)
+		n, e := sim.addToLedger(app)
 		e.aggregate = aggregate
 		app.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, event_id, headers)
 			VALUES ('order', ?, ?, ?, ?, json_object('outlog_supersedes', strftime('%FT%H:%M:%fZ'), 'not_before', strftime('%FT%H:%M:%fZ', 'now', ?)))`,
@@ -79,15 +79,15 @@ func (l *life) scheduleReminder() (move func()) {
 
 // isUpToDate reports whether a receiver has its events from an index of the ledger on, and got the newest of each
 // aggregate last.
-func (l *life) isUpToDate(r *receiver, first int) bool {
-	got := r.got()
+func (sim *simulation) isUpToDate(r *receiver, first int) bool {
+	got := r.acceptedEvents()
 	last := map[string]int{}
-	for _, a := range r.all() {
-		last[l.ledger[a.Payload.N].aggregate] = a.Payload.N
+	for _, a := range r.allArrivals() {
+		last[sim.ledger[a.Payload.N].aggregate] = a.Payload.N
 	}
 
-	for n := first; n < len(l.ledger); n++ {
-		e := l.ledger[n]
+	for n := first; n < len(sim.ledger); n++ {
+		e := sim.ledger[n]
 		_, arrived := got[n]
 		if r.wants(e.kind) && (!arrived || last[e.aggregate] < n) {
 			return false
@@ -97,23 +97,23 @@ func (l *life) isUpToDate(r *receiver, first int) bool {
 }
 
 // restoreNextToChild moves the data directory away while outlog runs an application, and restores a backup later.
-func (l *life) restoreNextToChild() {
-	l.backUp()
-	l.service.stop()
-	awaitReady := l.launchWithChild()
+func (sim *simulation) restoreNextToChild() {
+	sim.backUp()
+	sim.service.stop()
+	awaitReady := sim.launchWithChild()
 	awaitReady()
-	l.commit()
+	sim.commit()
 
-	dir, logged := l.directory(), len(l.said())
-	require.NoError(l.t, os.Rename(dir, l.newName("old")))
-	l.losePostedEvents()
-	l.commit()
-	l.await("outlog to wait", testkit.Limit, func() bool { return bytes.Contains(l.said()[logged:], []byte("outlog waits")) })
-	time.Sleep(time.Duration(l.random.IntN(3000)) * time.Millisecond)
+	dir, logged := sim.dataDir(), len(sim.serviceLog())
+	require.NoError(sim.t, os.Rename(dir, sim.newName("old")))
+	sim.losePostedEvents()
+	sim.commit()
+	sim.await("outlog to wait", testkit.Limit, func() bool { return bytes.Contains(sim.serviceLog()[logged:], []byte("outlog waits")) })
+	time.Sleep(time.Duration(sim.random.IntN(3000)) * time.Millisecond)
 
-	require.NoError(l.t, os.Mkdir(dir, 0o700), "outlog has made a new directory")
-	require.NoError(l.t, os.CopyFS(dir, os.DirFS(l.backup)))
+	require.NoError(sim.t, os.Mkdir(dir, 0o700), "outlog has made a new directory")
+	require.NoError(sim.t, os.CopyFS(dir, os.DirFS(sim.backup)))
 	awaitReady()
-	l.settle()
-	l.restart(func() {})
+	sim.repairAndDrain()
+	sim.restart(func() {})
 }

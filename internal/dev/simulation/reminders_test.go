@@ -14,11 +14,11 @@ import (
 
 // handOverReminders renames a target, moves a type to another target, and goes back, while reminders are
 // pending and become due. Each reminder must reach the receiver that these targets share.
-func (l *life) handOverReminders() {
+func (sim *simulation) handOverReminders() {
 	const deployments = 4
-	l.settle()
-	shared := newReceiver(l.t, "", "")
-	prefix := fmt.Sprint("remind", len(l.ledger))
+	sim.repairAndDrain()
+	shared := newReceiver(sim.t, "", "")
+	prefix := fmt.Sprint("remind", len(sim.ledger))
 	target := func(suffix, types string) *receiver {
 		return &receiver{name: prefix + suffix, types: types, url: shared.url}
 	}
@@ -28,53 +28,53 @@ func (l *life) handOverReminders() {
 		{target("c", "Due"), target("b", "Other")},
 		{target("d", "Due")},
 	}
-	l.restart(func() { l.configureWith(slices.Concat(l.targets, releases[0])) })
+	sim.restart(func() { sim.configureWith(slices.Concat(sim.targets, releases[0])) })
 
 	var reminders []int
 	for range deployments {
 		for range 3 {
-			reminders = append(reminders, l.remindWithinASecond())
+			reminders = append(reminders, sim.remindWithinASecond())
 		}
-		l.deploy(slices.Concat(l.targets, releases[l.random.IntN(len(releases))]))
+		sim.deploy(slices.Concat(sim.targets, releases[sim.random.IntN(len(releases))]))
 	}
 
-	l.await("the reminders", testkit.Limit, func() bool {
-		got := shared.got()
+	sim.await("the reminders", testkit.Limit, func() bool {
+		got := shared.acceptedEvents()
 		return !slices.ContainsFunc(reminders, func(n int) bool { _, arrived := got[n]; return !arrived })
 	})
-	l.outlog(l.folder, "verify")
+	sim.outlog(sim.folder, "verify")
 
-	l.restart(func() {
-		l.configure()
+	sim.restart(func() {
+		sim.configure()
 		for _, suffix := range []string{"a", "b", "c", "d"} {
-			_ = l.command(l.folder, "targets", "remove", prefix+suffix).Run() // It may never have run.
+			_ = sim.command(sim.folder, "targets", "remove", prefix+suffix).Run() // It may never have run.
 		}
-		require.NotContains(l.t, l.outlog(l.folder, "targets"), prefix)
+		require.NotContains(sim.t, sim.outlog(sim.folder, "targets"), prefix)
 	})
 }
 
 // remindWithinASecond commits a reminder, and returns its index in the ledger.
-func (l *life) remindWithinASecond() int {
-	app := l.app()
-	n, e := l.enter(app)
+func (sim *simulation) remindWithinASecond() int {
+	app := sim.randomApp()
+	n, e := sim.addToLedger(app)
 	e.aggregate = fmt.Sprint("reminder-", n)
 	e.kind = "Due"
 	app.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, event_id, headers)
 		VALUES ('order', ?, ?, ?, ?, json_object('not_before', strftime('%FT%H:%M:%fZ', 'now', ? || ' seconds')))`,
-		e.aggregate, e.kind, payloadOf(n), app.key(n), fmt.Sprintf("%.3f", l.random.Float64()))
+		e.aggregate, e.kind, payloadOf(n), app.key(n), fmt.Sprintf("%.3f", sim.random.Float64()))
 	return n
 }
 
 // deploy changes the targets by a reload, a restart, or a reload that a restart interrupts.
-func (l *life) deploy(targets []*receiver) {
-	l.configureWith(targets)
-	switch l.random.IntN(3) {
+func (sim *simulation) deploy(targets []*receiver) {
+	sim.configureWith(targets)
+	switch sim.random.IntN(3) {
 	case 0:
-		l.outlog(l.folder, "reload")
+		sim.outlog(sim.folder, "reload")
 	case 1:
-		l.restart(func() {})
+		sim.restart(func() {})
 	case 2:
-		l.service.signal(syscall.SIGHUP)
-		l.restart(func() {})
+		sim.service.signal(syscall.SIGHUP)
+		sim.restart(func() {})
 	}
 }

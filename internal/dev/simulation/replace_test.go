@@ -17,7 +17,7 @@ const closeTries = 40
 
 // replaceFile has an application with WAL copy its file, keep writing, close the file and move the
 // copy into place. The file must then be the copy, without the later writes.
-func (l *life) replaceFile(app *application) {
+func (sim *simulation) replaceFile(app *application) {
 	if app.journal != "wal" {
 		return
 	}
@@ -27,26 +27,26 @@ func (l *life) replaceFile(app *application) {
 			app.exec(`INSERT INTO ballast VALUES ('later')`)
 			time.Sleep(5 * time.Millisecond)
 		}
-		if l.replaceIfLast(app, copied) {
+		if sim.replaceIfLast(app, copied) {
 			break
 		}
-		require.Less(l.t, try, closeTries, "outlog outlives the application's connection")
+		require.Less(sim.t, try, closeTries, "outlog outlives the application's connection")
 	}
-	require.Empty(l.t, app.column(`SELECT bytes FROM ballast WHERE bytes = 'later'`), "the old -wal was applied to the new file")
-	require.Equal(l.t, []string{"ok"}, app.column(`PRAGMA integrity_check`))
+	require.Empty(sim.t, app.column(`SELECT bytes FROM ballast WHERE bytes = 'later'`), "the old -wal was applied to the new file")
+	require.Equal(sim.t, []string{"ok"}, app.column(`PRAGMA integrity_check`))
 }
 
 // replaceIfLast closes the application's file, and replaces it if that close was the last one. The
 // service is suspended meanwhile, so that it cannot open the file between the check and the rename.
-func (l *life) replaceIfLast(app *application, with string) (replaced bool) {
-	l.service.suspend()
-	defer l.service.signal(syscall.SIGCONT)
+func (sim *simulation) replaceIfLast(app *application, with string) (replaced bool) {
+	sim.service.suspend()
+	defer sim.service.signal(syscall.SIGCONT)
 	app.close()
 	defer app.open()
 	if _, err := os.Stat(app.path + "-wal"); err == nil {
 		return false
 	}
-	require.NoError(l.t, os.Rename(with, app.path))
+	require.NoError(sim.t, os.Rename(with, app.path))
 	return true
 }
 

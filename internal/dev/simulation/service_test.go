@@ -24,54 +24,54 @@ type service struct {
 }
 
 // command prepares a call of outlog in a folder.
-func (l *life) command(folder string, args ...string) *exec.Cmd {
+func (sim *simulation) command(folder string, args ...string) *exec.Cmd {
 	self, err := os.Executable()
-	require.NoError(l.t, err)
-	cmd := exec.CommandContext(l.t.Context(), self, args...)
+	require.NoError(sim.t, err)
+	cmd := exec.CommandContext(sim.t.Context(), self, args...)
 	cmd.Dir, cmd.Env = folder, append(os.Environ(), asOutlog+"=1")
 	return cmd
 }
 
 // outlog runs a command that must succeed, and returns its output.
-func (l *life) outlog(folder string, args ...string) string {
-	l.t.Helper()
+func (sim *simulation) outlog(folder string, args ...string) string {
+	sim.t.Helper()
 	var said bytes.Buffer
-	cmd := l.command(folder, args...)
+	cmd := sim.command(folder, args...)
 	cmd.Stderr = &said
 	out, err := cmd.Output()
-	require.NoError(l.t, err, "outlog %v: %s%s", args, out, &said)
+	require.NoError(sim.t, err, "outlog %v: %s%s", args, out, &said)
 	return string(out)
 }
 
-func (l *life) logPath() string { return filepath.Join(l.root, "outlog.log") }
+func (sim *simulation) logPath() string { return filepath.Join(sim.root, "outlog.log") }
 
-// said returns the log of all runs.
-func (l *life) said() []byte {
-	text, _ := os.ReadFile(l.logPath())
+// serviceLog returns the log of all runs.
+func (sim *simulation) serviceLog() []byte {
+	text, _ := os.ReadFile(sim.logPath())
 	return text
 }
 
 // start starts the service, and returns at its ready line.
-func (l *life) start() { l.launch()() }
+func (sim *simulation) start() { sim.launch()() }
 
-// launch starts outlog. Each call of awaitReady waits for its next ready line, and makes it the life's service.
-func (l *life) launch(args ...string) (awaitReady func()) {
-	log, err := os.OpenFile(l.logPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	require.NoError(l.t, err)
+// launch starts outlog. Each call of awaitReady waits for its next ready line, and makes it the simulation's service.
+func (sim *simulation) launch(args ...string) (awaitReady func()) {
+	log, err := os.OpenFile(sim.logPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	require.NoError(sim.t, err)
 	defer log.Close()
-	cmd := l.command(l.folder, append([]string{"run", "--from", l.from}, args...)...)
+	cmd := sim.command(sim.folder, append([]string{"run", "--from", sim.from}, args...)...)
 	cmd.Stderr = log
 	out, err := cmd.StdoutPipe()
-	require.NoError(l.t, err)
-	require.NoError(l.t, cmd.Start())
-	l.t.Cleanup(func() { _ = cmd.Wait() }) // the test's context has killed it
+	require.NoError(sim.t, err)
+	require.NoError(sim.t, cmd.Start())
+	sim.t.Cleanup(func() { _ = cmd.Wait() }) // the test's context has killed it
 	lines := json.NewDecoder(out)
 	return func() {
 		var ready struct{ HTTP string }
 		read := make(chan error, 1)
 		go func() { read <- lines.Decode(&ready) }()
-		require.NoError(l.t, testkit.Receive(l.t, read), "outlog did not start")
-		l.service = &service{l.t, cmd, "http://" + ready.HTTP}
+		require.NoError(sim.t, testkit.Receive(sim.t, read), "outlog did not start")
+		sim.service = &service{sim.t, cmd, "http://" + ready.HTTP}
 	}
 }
 

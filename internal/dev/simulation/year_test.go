@@ -42,14 +42,14 @@ func TestYear(t *testing.T) {
 		testkit.OnlyWhole(t)
 	}
 	t.Parallel()
-	y := newYear(t)
+	y := newYearSimulation(t)
 	season, seasons := 5*time.Minute, int(*year/(5*time.Minute))
 	if *year == 0 {
 		season, seasons, y.perStep = 150*time.Second, 1, 4
 	}
 	y.start()
 	y.run(20 * time.Second)
-	var uses []use
+	var uses []resourceUsage
 	for n := range seasons {
 		end := time.Now().Add(season - 20*time.Second*time.Duration(1-min(n, 1)))
 		y.outage(n%4 == 0 && n <= seasons/2, n%2 == 0) // the last process lives long enough to show a leak
@@ -87,9 +87,9 @@ func TestYear(t *testing.T) {
 // yearStep is the time between two transactions of the application.
 const yearStep = 100 * time.Millisecond
 
-// aYear is the application, the receivers and the ledger of TestYear.
-type aYear struct {
-	*life
+// yearSimulation is the application, the receivers and the ledger of TestYear.
+type yearSimulation struct {
+	*simulation
 	perStep, events int
 	next            time.Time
 	outages         [][2]time.Time
@@ -104,12 +104,12 @@ type aYear struct {
 	early   []string    // messages that have told of its end before it
 }
 
-func newYear(t *testing.T) *aYear {
-	y := &aYear{life: newLife(t, 0, rand.New(rand.NewPCG(testkit.Seed(t), 0))), perStep: 28, next: time.Now(), arrived: make([]bool, 1+28*int((*year+time.Hour)/yearStep))}
+func newYearSimulation(t *testing.T) *yearSimulation {
+	y := &yearSimulation{simulation: newSimulation(t, 0, rand.New(rand.NewPCG(testkit.Seed(t), 0))), perStep: 28, next: time.Now(), arrived: make([]bool, 1+28*int((*year+time.Hour)/yearStep))}
 	y.folder = t.TempDir()
 	server := httptest.NewServer(http.HandlerFunc(y.receive))
 	t.Cleanup(server.Close)
-	y.app().Close()
+	y.openApp().Close()
 	text := fmt.Sprintf(`
 database: app.db
 http: 127.0.0.1:0
@@ -125,8 +125,8 @@ deliver:
 	return y
 }
 
-// app opens the application's file, and creates its table if it is new.
-func (y *aYear) app() *sql.DB {
+// openApp opens the application's file, and creates its table if it is new.
+func (y *yearSimulation) openApp() *sql.DB {
 	path := filepath.Join(y.folder, "app.db")
 	_, missing := os.Stat(path)
 	db, err := sql.Open("sqlite", "file:"+path+"?_pragma=busy_timeout(10000)&_pragma=journal_mode(wal)&_pragma=synchronous(1)&_txlock=immediate")
@@ -138,7 +138,7 @@ func (y *aYear) app() *sql.DB {
 	return db
 }
 
-func (y *aYear) receive(w http.ResponseWriter, r *http.Request) {
+func (y *yearSimulation) receive(w http.ResponseWriter, r *http.Request) {
 	y.mu.Lock()
 	defer y.mu.Unlock()
 	var batch []struct{ Payload struct{ N int } }
@@ -166,7 +166,7 @@ func (y *aYear) receive(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func (y *aYear) missing() (n int) {
+func (y *yearSimulation) missing() (n int) {
 	y.mu.Lock()
 	defer y.mu.Unlock()
 	for _, arrived := range y.arrived[:y.events+1] {
@@ -178,8 +178,8 @@ func (y *aYear) missing() (n int) {
 }
 
 // run commits events at the year's rate.
-func (y *aYear) run(d time.Duration) {
-	db := y.app()
+func (y *yearSimulation) run(d time.Duration) {
+	db := y.openApp()
 	defer db.Close()
 	for end := time.Now().Add(d); time.Now().Before(end); y.next = y.next.Add(yearStep) {
 		time.Sleep(time.Until(y.next))
@@ -192,7 +192,7 @@ func (y *aYear) run(d time.Duration) {
 }
 
 // outage breaks the receiver until some time after its alarm.
-func (y *aYear) outage(kill, pause bool) {
+func (y *yearSimulation) outage(kill, pause bool) {
 	began := time.Now()
 	y.down.Store(true)
 	for y.run(rules.StallTimeout); !y.isReported(began); y.run(time.Second) {
@@ -218,7 +218,7 @@ func (y *aYear) outage(kill, pause bool) {
 }
 
 // isReported reports whether the history has an outage that began at a time, and its alarm if it gets one.
-func (y *aYear) isReported(began time.Time) (is bool) {
+func (y *yearSimulation) isReported(began time.Time) (is bool) {
 	what := "notified"
 	if len(y.outages) >= rules.FlapThreshold {
 		what = "trouble"
@@ -228,19 +228,19 @@ func (y *aYear) isReported(began time.Time) (is bool) {
 	return is
 }
 
-func (y *aYear) log() *store.DB {
+func (y *yearSimulation) log() *store.DB {
 	db, err := store.OpenReader(y.t.Context(), filepath.Join(y.folder, "app.db.outlog", "outlog.db"))
 	require.NoError(y.t, err)
 	return db
 }
 
-func (y *aYear) read(query string, into ...any) {
+func (y *yearSimulation) read(query string, into ...any) {
 	db := y.log()
 	defer db.Close()
 	require.NoError(y.t, db.Reader().QueryRow(query).Scan(into...))
 }
 
-func (y *aYear) checkIncidents() {
+func (y *yearSimulation) checkIncidents() {
 	db := y.log()
 	defer db.Close()
 	history, err := health.ReadHistory(y.t.Context(), db, 0, 10_000)
@@ -260,10 +260,10 @@ func (y *aYear) checkIncidents() {
 	require.Contains(y.t, y.outlog(y.folder, "dead", "list", "--json"), `"bad"`)
 }
 
-// use is what the service takes at one time. Memory and descriptors are 0 outside Linux.
-type use struct{ Events, Records, DiskKiB, MemoryKiB, Descriptors int64 }
+// resourceUsage is what the service takes at one time. Memory and descriptors are 0 outside Linux.
+type resourceUsage struct{ Events, Records, DiskKiB, MemoryKiB, Descriptors int64 }
 
-func (y *aYear) measure() (u use) {
+func (y *yearSimulation) measure() (u resourceUsage) {
 	y.read(`SELECT (SELECT count(*) FROM outbox), (SELECT count(*) FROM outlog_aggregates) + (SELECT count(*) FROM intake_imported)`, &u.Events, &u.Records)
 	disk, err := platform.DiskUsage(filepath.Join(y.folder, "app.db.outlog"))
 	require.NoError(y.t, err)
@@ -277,9 +277,9 @@ func (y *aYear) measure() (u use) {
 	return u
 }
 
-func peak(uses []use) (p use) {
+func peak(uses []resourceUsage) (p resourceUsage) {
 	for _, u := range uses {
-		p = use{DiskKiB: max(p.DiskKiB, u.DiskKiB), MemoryKiB: max(p.MemoryKiB, u.MemoryKiB), Descriptors: max(p.Descriptors, u.Descriptors)}
+		p = resourceUsage{DiskKiB: max(p.DiskKiB, u.DiskKiB), MemoryKiB: max(p.MemoryKiB, u.MemoryKiB), Descriptors: max(p.Descriptors, u.Descriptors)}
 	}
 	return p
 }

@@ -17,27 +17,27 @@ import (
 	"outlog/outbox"
 )
 
-// world is a scheduler with a model of everything around it: the log, the tables, the ack log and a receiver.
-type world struct {
-	t      *testing.T
-	random *rand.Rand
-	now    Now
-	s      *scheduler
-	log    []outbox.Record // position n is at n-1
+// schedulerModel is a scheduler with a model of everything around it: the log, the tables, the ack log and a receiver.
+type schedulerModel struct {
+	t         *testing.T
+	random    *rand.Rand
+	now       Now
+	scheduler *scheduler
+	log       []outbox.Record // position n is at n-1
 
-	cursor int64
-	rows   map[int64]*row
-	inbox  map[int64]bool
-	ackLog []completion
-	open   *checkpoint // taken, and not stored yet
+	cursor         int64
+	rows           map[int64]*row
+	inbox          map[int64]bool
+	ackLog         []completion
+	openCheckpoint *checkpoint // taken, and not stored yet
 
-	calls     []*request
-	crowded   map[*request]bool // another call was in flight with it
-	poison    map[int64]bool    // the receiver refuses each call with such an event
-	delivered map[int64]bool    // by the receiver's ledger
-	blamed    map[int64]int64   // failures of each event alone, by that ledger
-	down      bool              // every call meets an outage
-	repeats   int
+	calls        []*request
+	overlapped   map[*request]bool // another call was in flight with it
+	poison       map[int64]bool    // the receiver refuses each call with such an event
+	delivered    map[int64]bool    // by the receiver's ledger
+	soloFailures map[int64]int64   // failures of each event alone, by that ledger
+	down         bool              // every call meets an outage
+	repeats      int
 }
 
 type row struct {
@@ -46,10 +46,10 @@ type row struct {
 	due time.Time
 }
 
-func newWorld(t *testing.T, seed, history uint64) *world {
+func newSchedulerModel(t *testing.T, seed, history uint64) *schedulerModel {
 	start := time.Unix(1e9, 0)
-	m := &world{t: t, random: rand.New(rand.NewPCG(seed, history)), now: Now{start, start}, rows: map[int64]*row{}, inbox: map[int64]bool{},
-		crowded: map[*request]bool{}, poison: map[int64]bool{}, delivered: map[int64]bool{}, blamed: map[int64]int64{}}
+	m := &schedulerModel{t: t, random: rand.New(rand.NewPCG(seed, history)), now: Now{start, start}, rows: map[int64]*row{}, inbox: map[int64]bool{},
+		overlapped: map[*request]bool{}, poison: map[int64]bool{}, delivered: map[int64]bool{}, soloFailures: map[int64]int64{}}
 	m.restart()
 	return m
 }
@@ -60,22 +60,22 @@ func TestSchedulerModel(t *testing.T) {
 	seed := testkit.Seed(t)
 	repeats := 0
 	for history := range uint64(testkit.Sized(60, 400)) {
-		m := newWorld(t, seed, history)
+		m := newSchedulerModel(t, seed, history)
 		for range 500 {
 			m.step(true)
 		}
-		m.s.setHalted(false)
-		for steps := 0; m.open != nil || m.cursor < int64(len(m.log)) || len(m.calls) > 0 || m.unfinished(); steps++ {
+		m.scheduler.setHalted(false)
+		for steps := 0; m.openCheckpoint != nil || m.cursor < int64(len(m.log)) || len(m.calls) > 0 || m.hasUnfinishedRows(); steps++ {
 			require.Less(t, steps, 100_000, "history %d does not end", history)
 			m.step(false)
 		}
 		for _, r := range m.log {
-			require.True(t, m.inbox[r.Position] || m.poison[m.first(r.AggregateID)], "history %d: event %d was not delivered", history, r.Position)
+			require.True(t, m.inbox[r.Position] || m.poison[m.firstUndelivered(r.AggregateID)], "history %d: event %d was not delivered", history, r.Position)
 			require.Equal(t, m.delivered[r.Position], m.inbox[r.Position])
 		}
-		require.Empty(t, m.s.queues.byAggregate)
-		require.Zero(t, m.s.queues.bytes)
-		require.Zero(t, m.s.inFlight.retries+m.s.pending.unstored)
+		require.Empty(t, m.scheduler.queues.byAggregate)
+		require.Zero(t, m.scheduler.queues.bytes)
+		require.Zero(t, m.scheduler.inFlight.retries+m.scheduler.pending.unstored)
 		repeats += m.repeats
 	}
 	require.Positive(t, repeats)
@@ -88,23 +88,23 @@ func TestRandomRefusalsAreNotRepeatedAtOnce(t *testing.T) {
 	refusals := slices.DeleteFunc(slices.Clone(failures), func(r Result) bool { return r.postpones() || r.Verdict == Unsent })
 	refusals = append(refusals, Result{Verdict: Overloaded, Code: 503})
 	for history := range 30 * len(refusals) {
-		m, r := newWorld(t, seed, uint64(history)), refusals[history%len(refusals)]
+		m, r := newSchedulerModel(t, seed, uint64(history)), refusals[history%len(refusals)]
 		s, aggregates := m.settings(), 1+m.random.IntN(12)
 		s.BackoffMin, s.BackoffMax = 10*time.Second, time.Hour
 		for i := range int64(1 + m.random.IntN(20)) {
 			m.log = append(m.log, outbox.Record{Position: i + 1, EventID: fmt.Sprint(i + 1), AggregateID: fmt.Sprint(m.random.IntN(aggregates)), Payload: []byte("{}")})
 		}
-		m.s.configure(m.now.Monotonic, s)
-		m.s.window.mayHaveMore = true
+		m.scheduler.configure(m.now.Monotonic, s)
+		m.scheduler.window.mayHaveMore = true
 		calls := 0
 		for range 1000 {
 			m.now = Now{m.now.Monotonic.Add(4 * time.Millisecond), m.now.Wall.Add(4 * time.Millisecond)}
-			m.s.tick(m.now, m.capacity())
-			m.drive()
-			if c := m.s.nextRequest(m.now); c != nil {
+			m.scheduler.tick(m.now, m.capacity())
+			m.checkpointOrRead()
+			if c := m.scheduler.nextRequest(m.now); c != nil {
 				calls++
-				m.blamed[c.events[0].Position]++
-				m.s.complete(m.now, c, r)
+				m.soloFailures[c.events[0].Position]++
+				m.scheduler.complete(m.now, c, r)
 			}
 		}
 		const probes, tries = 15, 6 // in these 4 s: of an outage, and of a refused event whose wait doubles from 0.1 s
@@ -113,7 +113,7 @@ func TestRandomRefusalsAreNotRepeatedAtOnce(t *testing.T) {
 	}
 }
 
-func (m *world) settings() *Settings {
+func (m *schedulerModel) settings() *Settings {
 	s := &Settings{Receiver: "one", MaxBytes: MaxBytesInFlight,
 		Schedule: Schedule{MaxAttempts: 1000, BackoffMin: 10 * time.Millisecond, BackoffMax: time.Second,
 			Concurrency: 1 + m.random.IntN(5), Batch: []int{1, 1, 8}[m.random.IntN(3)], Rate: Rate{PerSecond: []float64{0, 0, 50}[m.random.IntN(3)]}}}
@@ -123,30 +123,30 @@ func (m *world) settings() *Settings {
 	return s
 }
 
-func (m *world) capacity() int {
-	if m.s.settings.Capacity != nil {
-		return m.s.settings.Capacity()
+func (m *schedulerModel) capacity() int {
+	if m.scheduler.settings.Capacity != nil {
+		return m.scheduler.settings.Capacity()
 	}
 	return math.MaxInt
 }
 
 // restart kills the process, and starts it again.
-func (m *world) restart() {
+func (m *schedulerModel) restart() {
 	m.store(changeSet{completed: m.ackLog, cursor: m.cursor})
 	for _, r := range m.rows {
 		if r.state == parked.Running {
 			r.state, r.due = parked.Retrying, m.now.Wall
 		}
 	}
-	m.calls, m.open, m.ackLog, m.s = nil, nil, nil, newScheduler(m.settings())
-	m.s.reset(m.cursor)
+	m.calls, m.openCheckpoint, m.ackLog, m.scheduler = nil, nil, nil, newScheduler(m.settings())
+	m.scheduler.reset(m.cursor)
 	for _, r := range m.log {
 		m.next(r.AggregateID)
 	}
 	m.setDue()
 }
 
-func (m *world) step(withFaults bool) {
+func (m *schedulerModel) step(withFaults bool) {
 	switch n := m.random.IntN(100); {
 	case n < 10 && withFaults:
 		for range 1 + m.random.IntN(6) {
@@ -154,51 +154,51 @@ func (m *world) step(withFaults bool) {
 			m.log = append(m.log, outbox.Record{Position: position, EventID: fmt.Sprint(position), AggregateID: fmt.Sprint(m.random.IntN(25)), Payload: []byte("{}"), CreatedAt: m.now.Wall})
 			m.poison[position] = m.random.IntN(60) == 0
 		}
-		m.s.window.mayHaveMore = true
+		m.scheduler.window.mayHaveMore = true
 	case n < 11 && withFaults:
 		m.restart()
 	case n < 13 && withFaults:
-		m.s.setHalted(m.random.IntN(3) == 0)
+		m.scheduler.setHalted(m.random.IntN(3) == 0)
 	case n < 14 && withFaults:
-		m.s.configure(m.now.Monotonic, m.settings())
+		m.scheduler.configure(m.now.Monotonic, m.settings())
 	case n < 15 && withFaults:
 		m.down = !m.down
 	case n < 16 && withFaults:
-		m.s.memoryLimits = byteCounts{1 + m.random.IntN(9000), 1 + m.random.IntN(9000), 1 + m.random.IntN(9000)}
-		m.s.pending.schedule = flushSchedule{m.now.Monotonic, time.Duration(m.random.IntN(3)) * time.Second}
+		m.scheduler.memoryLimits = byteCounts{1 + m.random.IntN(9000), 1 + m.random.IntN(9000), 1 + m.random.IntN(9000)}
+		m.scheduler.pending.schedule = flushSchedule{m.now.Monotonic, time.Duration(m.random.IntN(3)) * time.Second}
 	case n < 20 && withFaults && m.down:
 		m.now = Now{m.now.Monotonic.Add(longOutage), m.now.Wall.Add(longOutage)}
 	case n < 55 && len(m.calls) > 0:
-		m.answer(withFaults)
+		m.finishRandomCall(withFaults)
 	case n < 65:
-		d := min(m.s.tick(m.now, m.capacity()), time.Duration(m.random.IntN(1500))*time.Millisecond)
+		d := min(m.scheduler.tick(m.now, m.capacity()), time.Duration(m.random.IntN(1500))*time.Millisecond)
 		m.now = Now{m.now.Monotonic.Add(d), m.now.Wall.Add(d)}
 	default:
-		m.drive()
+		m.checkpointOrRead()
 	}
-	for c := m.s.nextRequest(m.now); c != nil; c = m.s.nextRequest(m.now) {
-		m.begin(c)
+	for c := m.scheduler.nextRequest(m.now); c != nil; c = m.scheduler.nextRequest(m.now) {
+		m.beginCall(c)
 	}
 }
 
-// first returns the position of an aggregate's first event that the receiver has not accepted.
-func (m *world) first(aggregate string) int64 {
+// firstUndelivered returns the position of an aggregate's first event that the receiver has not accepted.
+func (m *schedulerModel) firstUndelivered(aggregate string) int64 {
 	return int64(1 + slices.IndexFunc(m.log, func(r outbox.Record) bool { return r.AggregateID == aggregate && !m.delivered[r.Position] }))
 }
 
-// begin checks a call against the receiver's ledger.
-func (m *world) begin(c *request) {
-	require.False(m.t, m.s.halted)
-	require.Less(m.t, len(m.calls), m.s.settings.Concurrency)
-	require.LessOrEqual(m.t, len(c.events), m.s.settings.Batch)
+// beginCall checks a call against the receiver's ledger.
+func (m *schedulerModel) beginCall(c *request) {
+	require.False(m.t, m.scheduler.halted)
+	require.Less(m.t, len(m.calls), m.scheduler.settings.Concurrency)
+	require.LessOrEqual(m.t, len(c.events), m.scheduler.settings.Batch)
 	for _, e := range c.events {
-		require.Equal(m.t, m.first(e.AggregateID), e.Position, "it is not the first unfinished event of its aggregate")
+		require.Equal(m.t, m.firstUndelivered(e.AggregateID), e.Position, "it is not the first unfinished event of its aggregate")
 		require.NotEmpty(m.t, e.Payload)
-		require.True(m.t, !m.s.inFlight.sendAlone[e.EventID] || len(m.calls) == 0 && len(c.events) == 1, "a suspect of a shared failure has company")
+		require.True(m.t, !m.scheduler.inFlight.sendAlone[e.EventID] || len(m.calls) == 0 && len(c.events) == 1, "a suspect of a shared failure has company")
 		require.False(m.t, slices.ContainsFunc(m.calls, func(other *request) bool {
 			return slices.ContainsFunc(other.events, func(o Event) bool { return o.AggregateID == e.AggregateID })
 		}), "two calls of one aggregate")
-		require.True(m.t, m.s.settings.Capacity == nil || m.rows[e.Position].state == parked.Running, "a leased event has no row")
+		require.True(m.t, m.scheduler.settings.Capacity == nil || m.rows[e.Position].state == parked.Running, "a leased event has no row")
 		m.delivered[e.Position] = true // for the next event of this call
 	}
 	for _, e := range c.events {
@@ -208,7 +208,7 @@ func (m *world) begin(c *request) {
 		require.Equal(m.t, c.events[0].FailedAt.IsZero(), l.first().FailedAt.IsZero(), "a retry shares its call with an untried aggregate")
 	}
 	for _, other := range m.calls {
-		m.crowded[c], m.crowded[other] = true, true
+		m.overlapped[c], m.overlapped[other] = true, true
 	}
 	m.calls = append(m.calls, c)
 }
@@ -216,8 +216,8 @@ func (m *world) begin(c *request) {
 var failures = []Result{{Verdict: Failed}, {Verdict: Overloaded, Code: 429}, {Verdict: Failed, ConnectionLost: true}, {Verdict: Outage, ConnectionLost: true},
 	{Verdict: Outage}, {Verdict: Throttled, After: time.Second}, {Verdict: Later}, {Verdict: Unsent}}
 
-// answer ends a random call.
-func (m *world) answer(withFaults bool) {
+// finishRandomCall ends a random call.
+func (m *schedulerModel) finishRandomCall(withFaults bool) {
 	i := m.random.IntN(len(m.calls))
 	c, r := m.calls[i], Result{Verdict: Delivered}
 	m.calls = slices.Delete(m.calls, i, i+1)
@@ -235,17 +235,17 @@ func (m *world) answer(withFaults bool) {
 	for _, e := range taken {
 		m.delivered[e.Position] = r.OK()
 	}
-	if !r.OK() && len(taken) == 1 && !(r.ConnectionLost && m.crowded[c]) {
-		m.blamed[taken[0].Position]++
+	if !r.OK() && len(taken) == 1 && !(r.ConnectionLost && m.overlapped[c]) {
+		m.soloFailures[taken[0].Position]++
 	}
-	m.ackLog = append(m.ackLog, m.s.complete(m.now, c, r).completed...)
+	m.ackLog = append(m.ackLog, m.scheduler.complete(m.now, c, r).completed...)
 }
 
-// drive does the next half of a checkpoint, or reads a page.
-func (m *world) drive() {
-	s := m.s
-	if p := m.open; p != nil {
-		m.open, m.ackLog = nil, m.ackLog[len(p.changes.completed):]
+// checkpointOrRead does the next half of a checkpoint, or reads a page.
+func (m *schedulerModel) checkpointOrRead() {
+	s := m.scheduler
+	if p := m.openCheckpoint; p != nil {
+		m.openCheckpoint, m.ackLog = nil, m.ackLog[len(p.changes.completed):]
 		m.store(p.changes)
 		claimed := m.claim(p)
 		if s.changesCommitted(p.changes); p.plan.isProbe && len(claimed) > 0 {
@@ -260,8 +260,8 @@ func (m *world) drive() {
 	} else if s.isReadOnlyProbeDue(m.now) && m.repeat() {
 		return
 	} else if wait, needed := s.untilCheckpoint(m.now, m.capacity()); needed && wait <= 0 {
-		m.open = &checkpoint{plan: s.parkAndPlanClaim(m.now, m.capacity(), untriedCandidates{}), epoch: s.window.epoch}
-		m.open.changes = s.takeChanges(m.now.Monotonic)
+		m.openCheckpoint = &checkpoint{plan: s.parkAndPlanClaim(m.now, m.capacity(), untriedCandidates{}), epoch: s.window.epoch}
+		m.openCheckpoint.changes = s.takeChanges(m.now.Monotonic)
 		return
 	}
 	if positions, _ := s.readLimits(); positions > 0 {
@@ -278,15 +278,15 @@ func (m *world) drive() {
 }
 
 // repeat starts a repeat for the first row that is due after a failure, and reports whether it has.
-func (m *world) repeat() bool {
+func (m *schedulerModel) repeat() bool {
 	for _, position := range slices.Sorted(maps.Keys(m.rows)) {
 		r := m.rows[position]
 		if r.state != parked.Retrying || r.FailedAt.IsZero() || r.due.After(m.now.Wall) {
 			continue
 		}
-		if c := m.s.startReadOnlyProbe(m.now, r.Event); c != nil {
+		if c := m.scheduler.startReadOnlyProbe(m.now, r.Event); c != nil {
 			m.repeats++
-			m.begin(c)
+			m.beginCall(c)
 			return true
 		}
 	}
@@ -294,19 +294,19 @@ func (m *world) repeat() bool {
 }
 
 // rowsOf returns the rows of an aggregate, in order.
-func (m *world) rowsOf(aggregate string) []*row {
+func (m *schedulerModel) rowsOf(aggregate string) []*row {
 	line := slices.DeleteFunc(slices.Collect(maps.Values(m.rows)), func(r *row) bool { return r.AggregateID != aggregate })
 	slices.SortFunc(line, func(a, b *row) int { return int(a.Position - b.Position) })
 	return line
 }
 
-func (m *world) next(aggregate string) {
+func (m *schedulerModel) next(aggregate string) {
 	if line := m.rowsOf(aggregate); len(line) > 0 && line[0].state == parked.Blocked {
 		line[0].state, line[0].due = parked.Retrying, m.now.Wall
 	}
 }
 
-func (m *world) rowOf(id string) *row {
+func (m *schedulerModel) rowOf(id string) *row {
 	var position int64
 	_, _ = fmt.Sscan(id, &position)
 	require.NotNil(m.t, m.rows[position], "event %s has no row", id)
@@ -314,7 +314,7 @@ func (m *world) rowOf(id string) *row {
 }
 
 // store applies changes to the tables, and checks the cursor and the attempts.
-func (m *world) store(c changeSet) {
+func (m *schedulerModel) store(c changeSet) {
 	for _, position := range c.blocked {
 		require.True(m.t, m.rows[position] == nil && !m.inbox[position], "event %d is parked again", position)
 		m.rows[position] = &row{state: parked.Blocked, Event: Event{Record: m.log[position-1]}}
@@ -334,7 +334,7 @@ func (m *world) store(c changeSet) {
 	}
 	for _, f := range c.failed {
 		r := m.rowOf(f.Event.EventID)
-		decision := m.s.settings.Decide(f)
+		decision := m.scheduler.settings.Decide(f)
 		state, delay := decision.State, decision.Delay
 		r.state, r.due = parked.Retrying, m.now.Wall.Add(delay)
 		r.FailedAt, r.FailingSince = m.now.Wall, cmp.Or(r.FailingSince, m.now.Wall)
@@ -345,7 +345,7 @@ func (m *world) store(c changeSet) {
 		if f.CountsAsAttempt() {
 			r.Attempts++
 		}
-		require.LessOrEqual(m.t, int64(r.Attempts), m.blamed[r.Position], "event %d has used up an attempt without failing alone", r.Position)
+		require.LessOrEqual(m.t, int64(r.Attempts), m.soloFailures[r.Position], "event %d has used up an attempt without failing alone", r.Position)
 	}
 	for _, a := range c.aggregates {
 		m.next(a.ID)
@@ -356,7 +356,7 @@ func (m *world) store(c changeSet) {
 	}
 }
 
-func (m *world) claim(p *checkpoint) (claimed [][]Event) {
+func (m *schedulerModel) claim(p *checkpoint) (claimed [][]Event) {
 	var due []*row
 	for _, id := range p.plan.preferredIDs {
 		due = append(due, m.rowOf(id))
@@ -366,7 +366,7 @@ func (m *world) claim(p *checkpoint) (claimed [][]Event) {
 	}
 	for _, r := range due {
 		most := p.plan.eventLimit(claimed, &r.Event)
-		if most == 0 || len(claimed) >= p.plan.maxAggregates || r.state != parked.Retrying || r.due.After(m.now.Wall) || !m.s.prepareClaim(r.Aggregate()) {
+		if most == 0 || len(claimed) >= p.plan.maxAggregates || r.state != parked.Retrying || r.due.After(m.now.Wall) || !m.scheduler.prepareClaim(r.Aggregate()) {
 			continue
 		}
 		var events []Event
@@ -378,23 +378,23 @@ func (m *world) claim(p *checkpoint) (claimed [][]Event) {
 	return claimed
 }
 
-func (m *world) setDue() {
-	m.s.nextParkedDue = time.Time{}
+func (m *schedulerModel) setDue() {
+	m.scheduler.nextParkedDue = time.Time{}
 	for _, r := range m.rows {
-		if r.state == parked.Retrying && (m.s.nextParkedDue.IsZero() || r.due.Before(m.s.nextParkedDue)) {
-			m.s.nextParkedDue = r.due
+		if r.state == parked.Retrying && (m.scheduler.nextParkedDue.IsZero() || r.due.Before(m.scheduler.nextParkedDue)) {
+			m.scheduler.nextParkedDue = r.due
 		}
 	}
 }
 
-// unfinished reports whether a row is left that neither is dead nor waits for a dead one.
-func (m *world) unfinished() bool {
+// hasUnfinishedRows reports whether a row is left that neither is dead nor waits for a dead one.
+func (m *schedulerModel) hasUnfinishedRows() bool {
 	for _, r := range m.rows {
 		if m.rowsOf(r.AggregateID)[0].state != parked.Dead {
 			return true
 		}
 	}
-	return m.s.isDirty()
+	return m.scheduler.isDirty()
 }
 
 // TestNewSettingsEndOldWaits: a higher rate and another receiver apply at once.

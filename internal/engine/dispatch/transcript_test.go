@@ -51,7 +51,7 @@ func TestTranscripts(t *testing.T) {
 			require.NoError(t, err)
 			commands, want, _ := strings.Cut(string(text), "----\n")
 			var got string
-			synctest.Test(t, func(t *testing.T) { got = play(t, commands) })
+			synctest.Test(t, func(t *testing.T) { got = playTranscript(t, commands) })
 			if *update {
 				require.NoError(t, os.WriteFile(file, []byte(commands+"----\n"+got), 0o644))
 				return
@@ -61,8 +61,8 @@ func TestTranscripts(t *testing.T) {
 	}
 }
 
-// stage is a target with a receiver, and what they have printed.
-type stage struct {
+// transcriptFixture is a target with a receiver, and what they have printed.
+type transcriptFixture struct {
 	t     *testing.T
 	db    *store.DB
 	log   *outbox.Log
@@ -100,13 +100,13 @@ func (o options) duration(key string) time.Duration {
 	return d
 }
 
-func play(t *testing.T, commands string) string {
+func playTranscript(t *testing.T, commands string) string {
 	db, err := dbtemplate.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL"})
 	require.NoError(t, err)
 	defer db.Close()
 	log, err := outbox.Open(t.Context(), db)
 	require.NoError(t, err)
-	s := &stage{t: t, db: db, log: log, began: time.Now(), pace: "flowing"}
+	f := &transcriptFixture{t: t, db: db, log: log, began: time.Now(), pace: "flowing"}
 	for line := range strings.Lines(commands) {
 		words := strings.Fields(line)
 		if len(words) == 0 || words[0] == "#" {
@@ -119,22 +119,22 @@ func play(t *testing.T, commands string) string {
 		}
 		switch words[0] {
 		case "target":
-			defer s.start(o)()
+			defer f.start(o)()
 		case "append":
-			s.append(words[1:])
+			f.append(words[1:])
 		case "answer":
-			s.answers = append(s.answers, newAnswer(t, words[1], o))
+			f.answers = append(f.answers, newAnswer(t, words[1], o))
 		case "heal":
-			s.answers = slices.DeleteFunc(s.answers, func(a *answer) bool { return a.to == o["to"] })
+			f.answers = slices.DeleteFunc(f.answers, func(a *answer) bool { return a.to == o["to"] })
 		case "run", "skip":
-			s.shown = o["to"]
-			s.pass(words[1], words[0] == "run")
+			f.shown = o["to"]
+			f.advanceTime(words[1], words[0] == "run")
 		default:
 			t.Fatalf("unknown command %q", line)
 		}
 		synctest.Wait()
 	}
-	return strings.Join(s.printed, "\n") + "\n"
+	return strings.Join(f.printed, "\n") + "\n"
 }
 
 func newAnswer(t *testing.T, status string, o options) *answer {
@@ -157,22 +157,22 @@ func newAnswer(t *testing.T, status string, o options) *answer {
 	return &answer{result: r, to: o["to"], every: o.duration("every"), each: o.number("each", 1), above: o.number("above", 0)}
 }
 
-func (s *stage) start(o options) (stop func()) {
+func (f *transcriptFixture) start(o options) (stop func()) {
 	schedule := dispatch.Schedule{Concurrency: o.number("concurrency", 1), Batch: o.number("batch", 1), MaxAttempts: o.number("attempts", 25),
 		BackoffMin: cmp.Or(o.duration("backoff"), 10*time.Second), BackoffMax: time.Hour}
-	c, err := consumer.New(s.db, s.log, nil, consumer.Options{Name: "crm", Start: consumer.Beginning, Poll: time.Minute, OutOfProcess: true,
-		Logger: slog.New(slog.DiscardHandler), Routes: []consumer.Route{consumer.Dispatched(&dispatch.Settings{Sender: s, Schedule: schedule, Observe: s.observe})}})
-	require.NoError(s.t, err)
-	ctx, cancel := context.WithCancel(s.t.Context())
+	c, err := consumer.New(f.db, f.log, nil, consumer.Options{Name: "crm", Start: consumer.Beginning, Poll: time.Minute, OutOfProcess: true,
+		Logger: slog.New(slog.DiscardHandler), Routes: []consumer.Route{consumer.Dispatched(&dispatch.Settings{Sender: f, Schedule: schedule, Observe: f.observe})}})
+	require.NoError(f.t, err)
+	ctx, cancel := context.WithCancel(f.t.Context())
 	ended := make(chan error)
 	go func() { ended <- c.Run(ctx) }()
 	return func() {
 		cancel()
-		require.NoError(s.t, <-ended)
+		require.NoError(f.t, <-ended)
 	}
 }
 
-func (s *stage) append(names []string) {
+func (f *transcriptFixture) append(names []string) {
 	var events []outbox.Event
 	for _, name := range names {
 		prefix, times, several := strings.Cut(name, "*")
@@ -184,48 +184,48 @@ func (s *stage) append(names []string) {
 			events = append(events, outbox.Event{AggregateType: "order", AggregateID: name, Type: "Placed", Data: i})
 		}
 	}
-	require.NoError(s.t, s.db.Update(s.t.Context(), func(tx *store.Tx) error {
-		_, err := s.log.Append(s.t.Context(), tx, events...)
+	require.NoError(f.t, f.db.Update(f.t.Context(), func(tx *store.Tx) error {
+		_, err := f.log.Append(f.t.Context(), tx, events...)
 		return err
 	}))
 }
 
-// pass lets time pass. The microsecond keeps the next command apart from the timers of the dispatcher.
-func (s *stage) pass(text string, prints bool) {
+// advanceTime lets time pass. The microsecond keeps the next command apart from the timers of the dispatcher.
+func (f *transcriptFixture) advanceTime(text string, prints bool) {
 	d, err := time.ParseDuration(text)
-	require.NoError(s.t, err)
-	s.prints, s.accepted, s.refused = prints, 0, 0
+	require.NoError(f.t, err)
+	f.prints, f.accepted, f.refused = prints, 0, 0
 	time.Sleep(d + time.Microsecond/2)
 	synctest.Wait()
 	if !prints {
-		s.pace = dispatch.FlowStateOf(s.db)
-		s.print(fmt.Sprintf("… %d accepted, %d not; %s", s.accepted, s.refused, s.pace))
+		f.pace = dispatch.FlowStateOf(f.db)
+		f.print(fmt.Sprintf("… %d accepted, %d not; %s", f.accepted, f.refused, f.pace))
 	}
-	s.prints = false
+	f.prints = false
 }
 
-func (s *stage) print(text string) {
-	s.printed = append(s.printed, fmt.Sprintf("%7.2fs  %s", time.Since(s.began).Seconds(), text))
+func (f *transcriptFixture) print(text string) {
+	f.printed = append(f.printed, fmt.Sprintf("%7.2fs  %s", time.Since(f.began).Seconds(), text))
 }
 
 // Send takes 40 ms. The position of the first event keeps requests apart that begin together.
-func (s *stage) Send(_ context.Context, events []dispatch.Event) dispatch.Result {
+func (f *transcriptFixture) Send(_ context.Context, events []dispatch.Event) dispatch.Result {
 	time.Sleep(40*time.Millisecond + time.Duration(events[0].Position)*time.Microsecond)
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	var names []string
 	for _, e := range events {
 		names = append(names, e.AggregateID)
 	}
 	r := dispatch.Result{Verdict: dispatch.Delivered, Status: "ok"}
-	if i := slices.IndexFunc(s.answers, func(a *answer) bool { return a.applies(names) }); i >= 0 {
-		r = s.answers[i].result
-		s.refused++
+	if i := slices.IndexFunc(f.answers, func(a *answer) bool { return a.applies(names) }); i >= 0 {
+		r = f.answers[i].result
+		f.refused++
 	} else {
-		s.accepted++
+		f.accepted++
 	}
-	if s.printedLast = s.prints && hasOne(names, s.shown); s.printedLast {
-		s.print(strings.Join(names, " ") + ": " + r.Status)
+	if f.printedLast = f.prints && hasOne(names, f.shown); f.printedLast {
+		f.print(strings.Join(names, " ") + ": " + r.Status)
 	}
 	return r
 }
@@ -247,18 +247,18 @@ func hasOne(names []string, prefix string) bool {
 }
 
 // observe adds to the last line what has followed from its result.
-func (s *stage) observe(a dispatch.Attempt) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.printedLast {
+func (f *transcriptFixture) observe(a dispatch.Attempt) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if !f.printedLast {
 		return
 	}
-	last := &s.printed[len(s.printed)-1]
+	last := &f.printed[len(f.printed)-1]
 	if a.Dead {
 		*last += ", dead"
 	}
-	if pace := dispatch.FlowStateOf(s.db); pace != s.pace {
-		s.pace = pace
+	if pace := dispatch.FlowStateOf(f.db); pace != f.pace {
+		f.pace = pace
 		*last += " → " + pace
 	}
 }

@@ -14,29 +14,29 @@ import (
 // both values of SkipDead.
 func TestSkippedOrBlocked(t *testing.T) {
 	for _, skipDead := range []bool{false, true} {
-		r := newRig(t, skipDead)
-		a, b := r.append("a", 3), r.append("b", 3)
-		none, err := r.queue.SkippedOrBlocked(t.Context(), r.db.Reader(), 1, 6)
+		f := newQueueFixture(t, skipDead)
+		a, b := f.append("a", 3), f.append("b", 3)
+		none, err := f.queue.SkippedOrBlocked(t.Context(), f.db.Reader(), 1, 6)
 		require.NoError(t, err)
 		require.Empty(t, none)
-		r.do(func(ctx context.Context, tx *store.Tx) error {
-			err := r.queue.Fail(ctx, tx, &a[0], Failure{Attempt: 1, Dead: true, Error: "no"})
+		f.inTransaction(func(ctx context.Context, tx *store.Tx) error {
+			err := f.queue.Fail(ctx, tx, &a[0], Failure{Attempt: 1, Dead: true, Error: "no"})
 			if err == nil {
-				err = r.queue.Fail(ctx, tx, &b[0], Failure{Attempt: 1, Dead: true, Error: "no"})
+				err = f.queue.Fail(ctx, tx, &b[0], Failure{Attempt: 1, Dead: true, Error: "no"})
 			}
 			if err == nil {
-				_, err = r.queue.Discard(ctx, tx, IsDead, HistoryEntry{Reason: "enough"}, b[0].EventID)
+				_, err = f.queue.Discard(ctx, tx, IsDead, HistoryEntry{Reason: "enough"}, b[0].EventID)
 			}
 			return err
 		})
-		got, err := r.queue.SkippedOrBlocked(t.Context(), r.db.Reader(), 1, 6)
+		got, err := f.queue.SkippedOrBlocked(t.Context(), f.db.Reader(), 1, 6)
 		require.NoError(t, err)
 		want := map[int64]Obstacle{a[0].Position: ParkedOrDiscarded, b[0].Position: ParkedOrDiscarded}
 		if !skipDead {
 			want[a[1].Position], want[a[2].Position] = BehindParkedEvent, BehindParkedEvent
 		}
 		require.Equal(t, want, got)
-		require.Contains(t, testkit.QueryPlan(t, r.db.Reader(), r.queue.queryText(selectSkippedOrBlocked), "c", 1, 6),
+		require.Contains(t, testkit.QueryPlan(t, f.db.Reader(), f.queue.queryText(selectSkippedOrBlocked), "c", 1, 6),
 			"SEARCH e USING COVERING INDEX outlog_parked_aggregate (aggregate_id=? AND aggregate_type=? AND consumer=? AND state=? AND position<?)")
 	}
 }

@@ -16,63 +16,63 @@ import (
 	"outlog/store"
 )
 
-// rig is a log with one consumer's row and its queue.
-type rig struct {
+// queueFixture is a log with one consumer's row and its queue.
+type queueFixture struct {
 	t     testing.TB
 	db    *store.DB
 	log   *outbox.Log
 	queue Queue
 }
 
-func newRig(t testing.TB, skipDead bool) *rig {
+func newQueueFixture(t testing.TB, skipDead bool) *queueFixture {
 	db, err := dbtemplate.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL"})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	log, err := outbox.Open(t.Context(), db)
 	require.NoError(t, err)
-	return &rig{t, db, log, Queue{Consumer: "c", SkipDead: skipDead}}
+	return &queueFixture{t, db, log, Queue{Consumer: "c", SkipDead: skipDead}}
 }
 
-// do runs fn in a transaction.
-func (r *rig) do(fn func(ctx context.Context, tx *store.Tx) error) {
-	r.t.Helper()
-	require.NoError(r.t, r.db.Update(r.t.Context(), func(tx *store.Tx) error { return fn(r.t.Context(), tx) }))
+// inTransaction runs fn in a transaction.
+func (f *queueFixture) inTransaction(fn func(ctx context.Context, tx *store.Tx) error) {
+	f.t.Helper()
+	require.NoError(f.t, f.db.Update(f.t.Context(), func(tx *store.Tx) error { return fn(f.t.Context(), tx) }))
 }
 
 // append adds n events of one aggregate.
-func (r *rig) append(aggregate string, n int) []outbox.Record {
+func (f *queueFixture) append(aggregate string, n int) []outbox.Record {
 	events := make([]outbox.Event, n)
 	for i := range events {
 		events[i] = outbox.Event{AggregateType: "order", AggregateID: aggregate, Type: "Placed", Data: i}
 	}
-	r.do(func(ctx context.Context, tx *store.Tx) error {
-		_, err := r.log.Append(ctx, tx, events...)
+	f.inTransaction(func(ctx context.Context, tx *store.Tx) error {
+		_, err := f.log.Append(ctx, tx, events...)
 		return err
 	})
-	all, err := r.log.Aggregate(r.t.Context(), outbox.Aggregate{Type: "order", ID: aggregate})
-	require.NoError(r.t, err)
+	all, err := f.log.Aggregate(f.t.Context(), outbox.Aggregate{Type: "order", ID: aggregate})
+	require.NoError(f.t, err)
 	return all
 }
 
 // states returns the states of an aggregate's parked events, in order.
-func (r *rig) states(aggregate string) string {
+func (f *queueFixture) states(aggregate string) string {
 	var s string
-	require.NoError(r.t, r.db.Reader().QueryRow(`SELECT coalesce(group_concat(state, ' ' ORDER BY position), '') FROM outlog_parked WHERE aggregate_id = ?`, aggregate).Scan(&s))
+	require.NoError(f.t, f.db.Reader().QueryRow(`SELECT coalesce(group_concat(state, ' ' ORDER BY position), '') FROM outlog_parked WHERE aggregate_id = ?`, aggregate).Scan(&s))
 	return s
 }
 
-// line parks all events, the first as it failed, and the others after it.
-func (r *rig) line(events []outbox.Record, dead int) {
-	r.do(func(ctx context.Context, tx *store.Tx) error {
+// parkAll parks all events, the first as it failed, and the others after it.
+func (f *queueFixture) parkAll(events []outbox.Record, dead int) {
+	f.inTransaction(func(ctx context.Context, tx *store.Tx) error {
 		for i := range events {
 			var err error
 			switch {
 			case i < dead:
-				err = r.queue.Fail(ctx, tx, &events[i], Failure{Attempt: 1, Dead: true, Error: "no"})
+				err = f.queue.Fail(ctx, tx, &events[i], Failure{Attempt: 1, Dead: true, Error: "no"})
 			case i == dead:
-				err = r.queue.Fail(ctx, tx, &events[i], Failure{Attempt: 1, Error: "no"})
+				err = f.queue.Fail(ctx, tx, &events[i], Failure{Attempt: 1, Error: "no"})
 			default:
-				err = r.queue.Park(ctx, tx, &events[i], Wait{State: Blocked})
+				err = f.queue.Park(ctx, tx, &events[i], Wait{State: Blocked})
 			}
 			if err != nil {
 				return err
@@ -84,28 +84,28 @@ func (r *rig) line(events []outbox.Record, dead int) {
 
 // TestCompleteUnblocksTheNextEvent: what leaves makes the next one due, and only that.
 func TestCompleteUnblocksTheNextEvent(t *testing.T) {
-	r := newRig(t, false)
-	e := r.append("a", 4)
-	r.line(e, 0)
-	require.Equal(t, "retrying blocked blocked blocked", r.states("a"))
-	r.do(func(ctx context.Context, tx *store.Tx) error {
-		next, err := r.queue.Complete(ctx, tx, e[0].EventID)
+	f := newQueueFixture(t, false)
+	e := f.append("a", 4)
+	f.parkAll(e, 0)
+	require.Equal(t, "retrying blocked blocked blocked", f.states("a"))
+	f.inTransaction(func(ctx context.Context, tx *store.Tx) error {
+		next, err := f.queue.Complete(ctx, tx, e[0].EventID)
 		require.Equal(t, e[1].EventID, next)
 		return err
 	})
-	require.Equal(t, "retrying blocked blocked", r.states("a"))
-	r.do(func(ctx context.Context, tx *store.Tx) error {
-		return r.queue.Fail(ctx, tx, &e[1], Failure{Attempt: 2, Dead: true, Error: "no"})
+	require.Equal(t, "retrying blocked blocked", f.states("a"))
+	f.inTransaction(func(ctx context.Context, tx *store.Tx) error {
+		return f.queue.Fail(ctx, tx, &e[1], Failure{Attempt: 2, Dead: true, Error: "no"})
 	})
-	require.Equal(t, "dead blocked blocked", r.states("a"))
-	r.do(func(ctx context.Context, tx *store.Tx) error {
-		done, err := r.queue.Discard(ctx, tx, IsDead, HistoryEntry{Reason: "enough"}, e[1].EventID)
+	require.Equal(t, "dead blocked blocked", f.states("a"))
+	f.inTransaction(func(ctx context.Context, tx *store.Tx) error {
+		done, err := f.queue.Discard(ctx, tx, IsDead, HistoryEntry{Reason: "enough"}, e[1].EventID)
 		require.Equal(t, 1, done)
 		return err
 	})
-	require.Equal(t, "retrying blocked", r.states("a"))
-	r.do(func(ctx context.Context, tx *store.Tx) error {
-		done, err := r.queue.Redrive(ctx, tx, HistoryEntry{}, e[2].EventID)
+	require.Equal(t, "retrying blocked", f.states("a"))
+	f.inTransaction(func(ctx context.Context, tx *store.Tx) error {
+		done, err := f.queue.Redrive(ctx, tx, HistoryEntry{}, e[2].EventID)
 		require.Zero(t, done, "it is not dead")
 		return err
 	})
@@ -113,18 +113,18 @@ func TestCompleteUnblocksTheNextEvent(t *testing.T) {
 
 // TestRedrivenWaitsForEarlier: of two dead events that are redriven, the later one waits.
 func TestRedrivenWaitsForEarlier(t *testing.T) {
-	r := newRig(t, true)
-	e := r.append("a", 3)
-	r.line(e, 2)
-	require.Equal(t, "dead dead retrying", r.states("a"))
-	r.do(func(ctx context.Context, tx *store.Tx) error {
+	f := newQueueFixture(t, true)
+	e := f.append("a", 3)
+	f.parkAll(e, 2)
+	require.Equal(t, "dead dead retrying", f.states("a"))
+	f.inTransaction(func(ctx context.Context, tx *store.Tx) error {
 		for _, i := range []int{1, 0} {
-			if _, err := r.queue.Redrive(ctx, tx, HistoryEntry{}, e[i].EventID); err != nil {
+			if _, err := f.queue.Redrive(ctx, tx, HistoryEntry{}, e[i].EventID); err != nil {
 				return err
 			}
 		}
 		for _, i := range []int{2, 1, 0} {
-			blocked, err := r.queue.BlockIfOutOfOrder(ctx, tx, &e[i])
+			blocked, err := f.queue.BlockIfOutOfOrder(ctx, tx, &e[i])
 			require.Equal(t, i > 0, blocked)
 			if err != nil {
 				return err
@@ -132,49 +132,49 @@ func TestRedrivenWaitsForEarlier(t *testing.T) {
 		}
 		return nil
 	})
-	require.Equal(t, "retrying blocked blocked", r.states("a"))
+	require.Equal(t, "retrying blocked blocked", f.states("a"))
 }
 
 // TestRunningEventMakesWay: a redriven event waits for a later one that is running. If that
 // one is blocked before its handler begins, as one that was marked after a death is, the
 // redriven one is due.
 func TestRunningEventMakesWay(t *testing.T) {
-	r := newRig(t, true)
-	e := r.append("a", 2)
-	r.line(e, 1)
-	r.do(func(ctx context.Context, tx *store.Tx) error {
-		if err := r.queue.MarkRunning(ctx, tx, e[1].EventID, false); err != nil {
+	f := newQueueFixture(t, true)
+	e := f.append("a", 2)
+	f.parkAll(e, 1)
+	f.inTransaction(func(ctx context.Context, tx *store.Tx) error {
+		if err := f.queue.MarkRunning(ctx, tx, e[1].EventID, false); err != nil {
 			return err
 		}
-		_, err := r.queue.Redrive(ctx, tx, HistoryEntry{}, e[0].EventID)
+		_, err := f.queue.Redrive(ctx, tx, HistoryEntry{}, e[0].EventID)
 		return err
 	})
-	require.Equal(t, "blocked running", r.states("a"))
-	r.do(func(ctx context.Context, tx *store.Tx) error {
-		_, err := r.queue.BlockIfOutOfOrder(ctx, tx, &e[1])
+	require.Equal(t, "blocked running", f.states("a"))
+	f.inTransaction(func(ctx context.Context, tx *store.Tx) error {
+		_, err := f.queue.BlockIfOutOfOrder(ctx, tx, &e[1])
 		return err
 	})
-	require.Equal(t, "retrying blocked", r.states("a"))
+	require.Equal(t, "retrying blocked", f.states("a"))
 }
 
 // TestCrashesMakeAPoisonEvent: three deaths make it a suspect, which is due last; then only those
 // while it is alone count, and three of them make it dead.
 func TestCrashesMakeAPoisonEvent(t *testing.T) {
-	r := newRig(t, false)
-	e := r.append("a", 1)
-	r.do(func(ctx context.Context, tx *store.Tx) error {
-		return r.queue.Park(ctx, tx, &e[0], Wait{State: Running})
+	f := newQueueFixture(t, false)
+	e := f.append("a", 1)
+	f.inTransaction(func(ctx context.Context, tx *store.Tx) error {
+		return f.queue.Park(ctx, tx, &e[0], Wait{State: Running})
 	})
 	due := func() (plain, suspects int) {
-		p, err := r.queue.Due(t.Context(), r.db.Reader(), r.db.Now(), 10)
+		p, err := f.queue.Due(t.Context(), f.db.Reader(), f.db.Now(), 10)
 		require.NoError(t, err)
-		s, err := r.queue.NextSuspect(t.Context(), r.db.Reader(), r.db.Now())
+		s, err := f.queue.NextSuspect(t.Context(), f.db.Reader(), f.db.Now())
 		require.NoError(t, err)
 		return len(p), len(s)
 	}
 	die := func(isolated, outlives bool) {
-		r.do(func(ctx context.Context, tx *store.Tx) error {
-			if err := r.queue.MarkRunning(ctx, tx, e[0].EventID, isolated); err != nil {
+		f.inTransaction(func(ctx context.Context, tx *store.Tx) error {
+			if err := f.queue.MarkRunning(ctx, tx, e[0].EventID, isolated); err != nil {
 				return err
 			}
 			if outlives {
@@ -182,7 +182,7 @@ func TestCrashesMakeAPoisonEvent(t *testing.T) {
 					return err
 				}
 			}
-			return r.queue.RequeueAfterRestart(ctx, tx, true)
+			return f.queue.RequeueAfterRestart(ctx, tx, true)
 		})
 	}
 	for range 2 {
@@ -199,20 +199,20 @@ func TestCrashesMakeAPoisonEvent(t *testing.T) {
 		plain, suspects := due()
 		require.Equal(t, []int{0, 1}, []int{plain, suspects})
 	}
-	r.do(func(ctx context.Context, tx *store.Tx) error { // a graceful stop does not count
-		if err := r.queue.MarkRunning(ctx, tx, e[0].EventID, true); err != nil {
+	f.inTransaction(func(ctx context.Context, tx *store.Tx) error { // a graceful stop does not count
+		if err := f.queue.MarkRunning(ctx, tx, e[0].EventID, true); err != nil {
 			return err
 		}
-		return r.queue.RequeueAfterRestart(ctx, tx, false)
+		return f.queue.RequeueAfterRestart(ctx, tx, false)
 	})
-	require.Equal(t, "retrying", r.states("a"))
+	require.Equal(t, "retrying", f.states("a"))
 	die(true, false)
-	require.Equal(t, "dead", r.states("a"))
+	require.Equal(t, "dead", f.states("a"))
 }
 
 // TestPlans: no statement for each event reads all parked events, or a whole line.
 func TestPlans(t *testing.T) {
-	r := newRig(t, false)
+	f := newQueueFixture(t, false)
 	const due, line = "outlog_parked_due (consumer=? AND state=?", "outlog_parked_aggregate (aggregate_id=? AND aggregate_type=? AND consumer=? AND state=?"
 	for query, args := range map[string][]any{
 		selectItems + whereDue:                      {"c", 1, 1, 3, "", false},
@@ -225,7 +225,7 @@ func TestPlans(t *testing.T) {
 		selectItems + whereBlockedAfter.blockOnDead: {"c", "order", "1", 1, 1},
 		selectBlockedEvents.blockOnDead:             {"c", "order", "1", 1, 1},
 	} {
-		steps := testkit.QueryPlan(t, r.db.Reader(), query, args...)
+		steps := testkit.QueryPlan(t, f.db.Reader(), query, args...)
 		require.True(t, slices.ContainsFunc(steps, func(s string) bool { return strings.Contains(s, due) || strings.Contains(s, line) }), "%s\n%s", query, strings.Join(steps, "\n"))
 		for _, s := range steps {
 			require.NotContains(t, s, "PRIMARY KEY (consumer=?)", query)
@@ -244,24 +244,24 @@ func TestLongQueueCostsFewRows(t *testing.T) {
 	}{"blocked": {false, 0}, "dead and skipped": {true, 9}} {
 		t.Run(name, func(t *testing.T) {
 			cost := func(events int) time.Duration {
-				r := newRig(t, tc.skipDead)
-				e := r.append("a", events)
-				r.line(e, events*tc.dead/10)
+				f := newQueueFixture(t, tc.skipDead)
+				e := f.append("a", events)
+				f.parkAll(e, events*tc.dead/10)
 				head := events * tc.dead / 10
 				least := time.Hour
 				for i := head; i < head+20; i++ {
-					r.do(func(ctx context.Context, tx *store.Tx) error {
+					f.inTransaction(func(ctx context.Context, tx *store.Tx) error {
 						before := testkit.ProcessorTime(t)
-						due, err := r.queue.Due(ctx, tx, tx.Now().Add(time.Hour), 100)
+						due, err := f.queue.Due(ctx, tx, tx.Now().Add(time.Hour), 100)
 						require.Len(t, due, 1)
 						if err == nil {
-							_, err = r.queue.BlockIfOutOfOrder(ctx, tx, &e[i])
+							_, err = f.queue.BlockIfOutOfOrder(ctx, tx, &e[i])
 						}
 						if err == nil {
-							err = r.queue.MarkRunning(ctx, tx, e[i].EventID, false)
+							err = f.queue.MarkRunning(ctx, tx, e[i].EventID, false)
 						}
 						if err == nil {
-							_, err = r.queue.Complete(ctx, tx, e[i].EventID)
+							_, err = f.queue.Complete(ctx, tx, e[i].EventID)
 						}
 						least = min(least, testkit.ProcessorTime(t)-before)
 						return err

@@ -12,18 +12,18 @@ import (
 	"outlog/store"
 )
 
-// page returns an error page as Django writes it.
-func page(title string) string {
+// djangoErrorPage returns an error page as Django writes it.
+func djangoErrorPage(title string) string {
 	return "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n  <title>" + title + "\n   at /hook</title>\n</head><body><h1>Sorry</h1>"
 }
 
 func TestSummary(t *testing.T) {
 	for response, want := range map[string]string{
-		"\n":                             "refused",
-		page("Can&#39;t parse"):          "refused: Can't parse at /hook",
-		"<h1>Server Error (500)</h1>":    "refused: Server Error (500)",
-		"<HTML><title> </title><style>p": "refused: an HTML page",
-		"<fault>no stock</fault>":        "refused: <fault>no stock</fault>",
+		"\n":                               "refused",
+		djangoErrorPage("Can&#39;t parse"): "refused: Can't parse at /hook",
+		"<h1>Server Error (500)</h1>":      "refused: Server Error (500)",
+		"<HTML><title> </title><style>p":   "refused: an HTML page",
+		"<fault>no stock</fault>":          "refused: <fault>no stock</fault>",
 		`{"status":"error","error":"Bad Request","message":"no\nstock","trace":"a` + "\n[…]\n": "refused: no stock",
 		`{"detail":[{"msg":"Field required","input":{"message":"hello"}}]}`:                    "refused: Field required",
 		"{\r\n\t\"code\": 422\r\n}": `refused: { "code": 422 }`,
@@ -40,7 +40,7 @@ func TestLabelIsTrueOfAllMembers(t *testing.T) {
 		"no key 'to'":                   {"no key 'to'", "no key 'to'"},
 		"card * of order * has expired": {"card 1 of order a-7 has expired", "card 1 of order a-8 has expired", "card 2 of order a-7 has expired"},
 		`no user "*" here`:              {`no user "Anna Berg" here`, `no user "Carl" here`, `no user "A B C" here`},
-		"answered 500: * at /hook":      {"answered 500\n" + page("KeyError"), "answered 500\n" + page("ZeroDivisionError")},
+		"answered 500: * at /hook":      {"answered 500\n" + djangoErrorPage("KeyError"), "answered 500\n" + djangoErrorPage("ZeroDivisionError")},
 		"answered 500*":                 {"answered 500\nKeyError", "answered 500"},
 	} {
 		var label Label
@@ -65,9 +65,9 @@ func TestLabelOfMembersThatWereNotRead(t *testing.T) {
 }
 
 // failWith records a failure, and returns the event's fingerprint.
-func (r *rig) failWith(e outbox.Record, f Failure) (fingerprint string) {
-	r.do(func(ctx context.Context, tx *store.Tx) error { return r.queue.Fail(ctx, tx, &e, f) })
-	require.NoError(r.t, r.db.Reader().QueryRow(`SELECT fingerprint FROM outlog_parked WHERE event_id = ?`, e.EventID).Scan(&fingerprint))
+func (fixture *queueFixture) failWith(e outbox.Record, f Failure) (fingerprint string) {
+	fixture.inTransaction(func(ctx context.Context, tx *store.Tx) error { return fixture.queue.Fail(ctx, tx, &e, f) })
+	require.NoError(fixture.t, fixture.db.Reader().QueryRow(`SELECT fingerprint FROM outlog_parked WHERE event_id = ?`, e.EventID).Scan(&fingerprint))
 	return fingerprint
 }
 
@@ -76,27 +76,27 @@ func answered(response string) Failure {
 }
 
 func TestResponsesTellFailuresApart(t *testing.T) {
-	r := newRig(t, false)
-	e := r.append("a", 1)[0]
-	bare := r.failWith(e, Failure{Status: 500, Error: "answered 500"})
-	keyError := r.failWith(e, answered(page("KeyError")))
+	f := newQueueFixture(t, false)
+	e := f.append("a", 1)[0]
+	bare := f.failWith(e, Failure{Status: 500, Error: "answered 500"})
+	keyError := f.failWith(e, answered(djangoErrorPage("KeyError")))
 	require.NotEqual(t, bare, keyError)
-	require.NotEqual(t, keyError, r.failWith(e, answered(page("ZeroDivisionError"))))
+	require.NotEqual(t, keyError, f.failWith(e, answered(djangoErrorPage("ZeroDivisionError"))))
 
-	taken := r.failWith(e, answered(`{"message":"order 7: anna@a.example is taken"}`))
-	require.Equal(t, taken, r.failWith(e, answered(`{"message":"order 8: bert@b.example is taken"}`)))
-	require.NotEqual(t, taken, r.failWith(e, answered(`{"message":"the database is down"}`)))
+	taken := f.failWith(e, answered(`{"message":"order 7: anna@a.example is taken"}`))
+	require.Equal(t, taken, f.failWith(e, answered(`{"message":"order 8: bert@b.example is taken"}`)))
+	require.NotEqual(t, taken, f.failWith(e, answered(`{"message":"the database is down"}`)))
 
-	require.Equal(t, bare, r.failWith(e, Failure{Status: 500, Error: "answered 500\na handler's own second line"}))
+	require.Equal(t, bare, f.failWith(e, Failure{Status: 500, Error: "answered 500\na handler's own second line"}))
 }
 
 func TestFormerFingerprintSurvivesTheNextFailure(t *testing.T) {
-	r := newRig(t, false)
-	e := r.append("a", 1)[0]
-	former := answered(page("KeyError"))
+	f := newQueueFixture(t, false)
+	e := f.append("a", 1)[0]
+	former := answered(djangoErrorPage("KeyError"))
 	former.HasResponse = false
-	noted := r.failWith(e, former)
+	noted := f.failWith(e, former)
 	require.Equal(t, retry.Fingerprint(500, "answered 500"), noted)
-	require.Equal(t, noted, r.failWith(e, answered(page("KeyError"))))
-	require.NotEqual(t, noted, r.failWith(e, Failure{Status: 404, Error: "answered 404\ngone", HasResponse: true}))
+	require.Equal(t, noted, f.failWith(e, answered(djangoErrorPage("KeyError"))))
+	require.NotEqual(t, noted, f.failWith(e, Failure{Status: 404, Error: "answered 404\ngone", HasResponse: true}))
 }

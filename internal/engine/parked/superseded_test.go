@@ -15,21 +15,21 @@ import (
 // A relay lists its due events first, and then asks about each. Skipping one of them also
 // deletes the rows of the other superseded events of its aggregate.
 func TestSupersededEventWithoutARowIsNotSentDuringAnImport(t *testing.T) {
-	r := newRig(t, false)
+	f := newQueueFixture(t, false)
 	reminder := outbox.Event{AggregateType: "order", AggregateID: "1", Type: "Remind", Data: 1, NotBefore: time.Now().Add(-time.Minute)}
 	cancel := outbox.Event{AggregateType: "order", AggregateID: "1", Type: "Cancel", Data: 1,
 		Headers: map[string]string{"outlog_supersedes": time.Now().Add(-time.Hour).Format(time.RFC3339)}}
-	r.do(func(ctx context.Context, tx *store.Tx) error {
-		_, err := r.log.Append(ctx, tx, reminder, cancel)
+	f.inTransaction(func(ctx context.Context, tx *store.Tx) error {
+		_, err := f.log.Append(ctx, tx, reminder, cancel)
 		return err
 	})
-	events, err := r.log.Read(t.Context(), 0, outbox.Page{})
+	events, err := f.log.Read(t.Context(), 0, outbox.Page{})
 	require.NoError(t, err)
 
 	var deferred bool
-	r.do(func(ctx context.Context, tx *store.Tx) (err error) {
+	f.inTransaction(func(ctx context.Context, tx *store.Tx) (err error) {
 		private.Set(tx, &private.OwnLog{ImportWait: func(time.Time) time.Duration { return time.Second }})
-		deferred, err = r.queue.Defer(ctx, tx, &events[0])
+		deferred, err = f.queue.Defer(ctx, tx, &events[0])
 		return err
 	})
 	require.True(t, deferred)

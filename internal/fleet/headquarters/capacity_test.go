@@ -34,7 +34,7 @@ func siteLines(t *testing.T, dir string, sites int) (lines []*broker.Line) {
 		address, _ := hubProcess(t, "") // of its own, because each connection takes a file descriptor at both ends
 		at = broker.NATS{URL: "nats://" + address}
 	}
-	process(t, "TestHeadquartersProcess", dir, at)
+	startTestProcess(t, "TestHeadquartersProcess", dir, at)
 	db, err := store.Open(t.Context(), store.Options{Path: node.DatabasePath(dir), NoMigrate: true, Synchronous: "NORMAL", ExternalCheckpoint: true})
 	require.NoError(t, err)
 	defer db.Close()

@@ -75,23 +75,23 @@ var tally = consumer.Apply("Sold", func(ctx context.Context, tx *store.Tx, e con
 	return err
 })
 
-// number returns the result of a query.
-func (h *collector) number(query string) (n int) {
+// queryInt returns the result of a query.
+func (h *collector) queryInt(query string) (n int) {
 	require.NoError(h.t, h.db.Reader().QueryRow(query).Scan(&n))
 	return n
 }
 
 // head returns how many events have come in, pruned ones included.
-func (h *collector) head() int { return h.number(`SELECT coalesce(sum(taken), 0) FROM fleet_logs`) }
+func (h *collector) head() int { return h.queryInt(`SELECT coalesce(sum(taken), 0) FROM fleet_logs`) }
 
 // applied returns the cursor of the consumer.
 func (h *collector) applied() int {
-	return h.number(`SELECT coalesce(max(position), 0) FROM outlog_consumers`)
+	return h.queryInt(`SELECT coalesce(max(position), 0) FROM outlog_consumers`)
 }
 
-// crowd starts sites that each have a backlog, all at once, and returns their events. A site
+// startSitesWithBacklogs starts sites that each have a backlog, all at once, and returns their events. A site
 // has the database, relay and connection of a node, but no stream of its own.
-func crowd(t *testing.T, hub broker.NATS, sites, backlog int) (logs [][]outbox.Record) {
+func startSitesWithBacklogs(t *testing.T, hub broker.NATS, sites, backlog int) (logs [][]outbox.Record) {
 	ctx, silent := t.Context(), slog.New(slog.DiscardHandler)
 	var relays []*relay.Relay
 	for i := range sites {
@@ -137,20 +137,20 @@ func TestHubOf20GB(t *testing.T) {
 		testkit.OnlyWhole(t)
 	}
 	sites, backlog := sized(25, 300), sized(20, 300)
-	hubs, all := cluster(t, func(o *server.Options) {
+	hubs, all := startCluster(t, func(o *server.Options) {
 		o.JetStream, o.JetStreamMaxStore, o.StoreDir = true, 20_000_000_000/3, t.TempDir()
 	})
 	eventually(t, "JetStream has a leader and three servers", func() bool {
 		return len(hubs[0].server.JetStreamClusterPeers())+len(hubs[1].server.JetStreamClusterPeers())+len(hubs[2].server.JetStreamClusterPeers()) == 3
 	})
 	h := collectInNode(t, all, node.Options{NATS: broker.NATS{URL: all.URL, Name: "hq", Replicas: 3}}, tally)
-	logs, began := crowd(t, all, sites, backlog), time.Now()
+	logs, began := startSitesWithBacklogs(t, all, sites, backlog), time.Now()
 	requireUnion(t, h, logs...)
 	t.Logf("collected after %v", time.Since(began))
-	eventually(t, "each is applied once, in order", func() bool { return h.number(`SELECT coalesce(sum(events), 0) FROM tally`) == sites*backlog })
-	require.Equal(t, sites, h.number(`SELECT count(*) FROM fleet_logs`))
+	eventually(t, "each is applied once, in order", func() bool { return h.queryInt(`SELECT coalesce(sum(events), 0) FROM tally`) == sites*backlog })
+	require.Equal(t, sites, h.queryInt(`SELECT count(*) FROM fleet_logs`))
 
-	eventually(t, "all are published", func() bool { return h.number(`SELECT max(position) FROM outlog_relay`) == sites*backlog })
+	eventually(t, "all are published", func() bool { return h.queryInt(`SELECT max(position) FROM outlog_relay`) == sites*backlog })
 	t.Logf("published after %v", time.Since(began))
 	requireStream(t, all, "OUTLOG_hq", h.events())
 	for _, hub := range hubs {
@@ -169,7 +169,7 @@ func requireStream(t *testing.T, hub broker.NATS, name string, log []outbox.Reco
 	defer conn.Close()
 	js, err := jetstream.New(conn)
 	require.NoError(t, err)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitLimit)
 	defer cancel()
 	stream, err := js.Stream(ctx, name)
 	require.NoError(t, err)
@@ -201,7 +201,7 @@ func TestConsumersKeepUp(t *testing.T) {
 			const sites, backlog = 300, 250
 			hub := newHub(t, server.Options{})
 			h := collectInNode(t, hub.nats(), node.Options{Synchronous: "FULL"}, route)
-			crowd(t, hub.nats(), sites, backlog)
+			startSitesWithBacklogs(t, hub.nats(), sites, backlog)
 			began := time.Now()
 			eventually(t, "most events", func() bool { return h.head() >= sites*backlog*3/4 })
 			applied, head := h.applied(), h.head()
@@ -220,7 +220,7 @@ func TestSmallDisk(t *testing.T) {
 	const sites, backlog, disk = 300, 450, 64 << 20
 	hub := newHub(t, server.Options{})
 	h := collectInNode(t, hub.nats(), node.Options{MaxDisk: disk}, tally)
-	crowd(t, hub.nats(), sites, backlog)
+	startSitesWithBacklogs(t, hub.nats(), sites, backlog)
 	var most int64
 	watch := func(what string, holds func() bool) {
 		eventually(t, what, func() bool {
@@ -245,5 +245,5 @@ func TestSmallDisk(t *testing.T) {
 	})
 	watch("all are applied", func() bool { return h.applied() >= sites*backlog })
 	require.Equal(t, sites*backlog, h.head())
-	require.Equal(t, sites*backlog, h.number(`SELECT sum(events) FROM tally`))
+	require.Equal(t, sites*backlog, h.queryInt(`SELECT sum(events) FROM tally`))
 }

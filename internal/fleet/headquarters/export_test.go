@@ -73,11 +73,13 @@ func Simulate(ctx context.Context, line *broker.Line, site string, batches, size
 }
 
 // Reasons returns what headquarters reports, before the rules have judged it.
-func (h *Headquarters) Reasons(ctx context.Context) []health.Reason { return reported(ctx, h.Report) }
+func (h *Headquarters) Reasons(ctx context.Context) []health.Reason {
+	return reportedReasons(ctx, h.Report)
+}
 
 // Silence returns what SilentOrUnhealthySitesReporter reports about silent sites.
 func Silence(ctx context.Context, db *store.DB, limit time.Duration) (silent []health.Reason) {
-	for _, r := range reported(ctx, SilentOrUnhealthySitesReporter(db, limit)) {
+	for _, r := range reportedReasons(ctx, SilentOrUnhealthySitesReporter(db, limit)) {
 		if health.SiteSilent.Is(r) {
 			silent = append(silent, r)
 		}
@@ -85,7 +87,7 @@ func Silence(ctx context.Context, db *store.DB, limit time.Duration) (silent []h
 	return silent
 }
 
-func reported(ctx context.Context, r health.Reporter) []health.Reason {
+func reportedReasons(ctx context.Context, r health.Reporter) []health.Reason {
 	var w health.Watch
 	health.Register(&w, r)
 	return health.Gather(ctx, &w, &health.Facts{})

@@ -28,12 +28,12 @@ func TestEventsOfAllSitesAreMerged(t *testing.T) {
 	t.Parallel() // it mostly waits
 	hub := newHub(t, server.Options{})
 	dir := t.TempDir()
-	h := collect(t, dir, hub.nats(), headquarters.Options{})
+	h := startCollector(t, dir, hub.nats(), headquarters.Options{})
 	var shops []*shop
 	var dirs []string
 	for _, name := range []string{"shop-1", "shop-2", "shop-3"} {
 		dirs = append(dirs, t.TempDir())
-		shops = append(shops, open(t, name, hub.nats(), node.Options{Dir: dirs[len(dirs)-1]}))
+		shops = append(shops, openShop(t, name, hub.nats(), node.Options{Dir: dirs[len(dirs)-1]}))
 	}
 	sell := func() {
 		for _, s := range shops {
@@ -48,9 +48,9 @@ func TestEventsOfAllSitesAreMerged(t *testing.T) {
 	sell()
 	h.stop()
 	sell()
-	h = collect(t, dir, hub.nats(), headquarters.Options{})
+	h = startCollector(t, dir, hub.nats(), headquarters.Options{})
 	shops[0].stop()
-	shops[0] = open(t, "shop-1", hub.nats(), node.Options{Dir: dirs[0]})
+	shops[0] = openShop(t, "shop-1", hub.nats(), node.Options{Dir: dirs[0]})
 	sell()
 	var logs [][]outbox.Record
 	for _, s := range shops {
@@ -63,7 +63,7 @@ func TestEventsOfAllSitesAreMerged(t *testing.T) {
 // a copy.
 func copiedShop(t *testing.T, all broker.NATS, h *collector) (dir, copied string) {
 	dir = t.TempDir()
-	s := open(t, "shop-1", all, node.Options{Dir: dir})
+	s := openShop(t, "shop-1", all, node.Options{Dir: dir})
 	s.sell(10)
 	h.waitFor(10)
 	s.stop()
@@ -73,11 +73,11 @@ func copiedShop(t *testing.T, all broker.NATS, h *collector) (dir, copied string
 // TestCopiedNode runs a shop and a copy of its directory under one name.
 func TestCopiedNode(t *testing.T) {
 	t.Parallel() // it mostly waits
-	_, all := cluster(t)
-	h := collect(t, t.TempDir(), all, headquarters.Options{})
+	_, all := startCluster(t)
+	h := startCollector(t, t.TempDir(), all, headquarters.Options{})
 	dir, copied := copiedShop(t, all, h)
-	original := open(t, "shop-1", all, node.Options{Dir: dir})
-	twin := open(t, "shop-1", all, node.Options{Dir: copied})
+	original := openShop(t, "shop-1", all, node.Options{Dir: dir})
+	twin := openShop(t, "shop-1", all, node.Options{Dir: copied})
 	for range 5 {
 		original.sell(3)
 		twin.sell(2)
@@ -98,15 +98,15 @@ func TestCopiedNode(t *testing.T) {
 // TestRestoredNode runs a shop on yesterday's backup.
 func TestRestoredNode(t *testing.T) {
 	t.Parallel()
-	_, all := cluster(t)
-	h := collect(t, t.TempDir(), all, headquarters.Options{})
+	_, all := startCluster(t)
+	h := startCollector(t, t.TempDir(), all, headquarters.Options{})
 	dir, backup := copiedShop(t, all, h)
-	s := open(t, "shop-1", all, node.Options{Dir: dir})
+	s := openShop(t, "shop-1", all, node.Options{Dir: dir})
 	s.sell(5)
 	h.waitFor(15)
 	lost := s.events()
 	s.stop()
-	s = open(t, "shop-1", all, node.Options{Dir: backup})
+	s = openShop(t, "shop-1", all, node.Options{Dir: backup})
 	s.sell(7)
 	requireUnion(t, h, lost, s.events())
 	require.True(t, h.site("shop-1").Logs[1].Diverged)
@@ -116,20 +116,20 @@ func TestRestoredNode(t *testing.T) {
 // lacks.
 func TestRestoredHeadquarters(t *testing.T) {
 	t.Parallel() // it mostly waits
-	_, all := cluster(t)
+	_, all := startCluster(t)
 	dir := t.TempDir()
-	h := collect(t, dir, all, headquarters.Options{})
-	first, second := open(t, "shop-1", all, node.Options{Dir: t.TempDir()}), open(t, "shop-2", all, node.Options{Dir: t.TempDir()})
+	h := startCollector(t, dir, all, headquarters.Options{})
+	first, second := openShop(t, "shop-1", all, node.Options{Dir: t.TempDir()}), openShop(t, "shop-2", all, node.Options{Dir: t.TempDir()})
 	first.sell(10)
 	h.waitFor(10)
 	h.stop()
 	backup := copyDir(t, dir)
-	h = collect(t, dir, all, headquarters.Options{})
+	h = startCollector(t, dir, all, headquarters.Options{})
 	first.sell(5)
 	second.sell(5) // a shop that the backup does not know
 	h.waitFor(20)
 	h.stop()
-	h = collect(t, backup, all, headquarters.Options{})
+	h = startCollector(t, backup, all, headquarters.Options{})
 	first.sell(1)
 	requireUnion(t, h, first.events(), second.events())
 	require.Len(t, h.site("shop-1").Logs, 1)
@@ -141,7 +141,7 @@ func TestRestoredHeadquarters(t *testing.T) {
 func TestOldEventHidesNoLoss(t *testing.T) {
 	t.Parallel()
 	at := newHub(t, server.Options{}).nats()
-	h, s := collect(t, t.TempDir(), at, headquarters.Options{}), open(t, "shop", at, node.Options{Dir: t.TempDir(), NoBroker: true})
+	h, s := startCollector(t, t.TempDir(), at, headquarters.Options{}), openShop(t, "shop", at, node.Options{Dir: t.TempDir(), NoBroker: true})
 	sell := func(n int) {
 		for range n {
 			s.sell(1)
@@ -157,7 +157,7 @@ func TestOldEventHidesNoLoss(t *testing.T) {
 		_, err := tx.ExecContext(t.Context(), `UPDATE outlog_meta SET pruned_through = 5; DELETE FROM outbox WHERE position IN (1, 2, 4, 5)`)
 		return err
 	}))
-	h = collect(t, backup, at, headquarters.Options{})
+	h = startCollector(t, backup, at, headquarters.Options{})
 	eventually(t, "each event is imported or counted", func() bool {
 		site := h.site("shop")
 		return site.State == headquarters.Incomplete && site.LagEvents == 0 && site.Events+site.MissingEvents == 6
@@ -167,12 +167,12 @@ func TestOldEventHidesNoLoss(t *testing.T) {
 // TestClocks has shops whose clocks are wrong.
 func TestClocks(t *testing.T) {
 	t.Parallel()
-	_, all := cluster(t)
-	h := collect(t, t.TempDir(), all, headquarters.Options{})
+	_, all := startCluster(t)
+	h := startCollector(t, t.TempDir(), all, headquarters.Options{})
 	var logs [][]outbox.Record
 	for name, year := range map[string]int{"shop-1970": 1970, "shop-2000": 2000, "shop-2090": 2090} {
 		at := time.Date(year, 1, 2, 0, 0, 0, 0, time.UTC)
-		s := open(t, name, all, node.Options{Dir: t.TempDir(), Now: func() time.Time { return at }})
+		s := openShop(t, name, all, node.Options{Dir: t.TempDir(), Now: func() time.Time { return at }})
 		s.sell(5)
 		logs = append(logs, s.events())
 	}
@@ -203,7 +203,7 @@ func TestAwayLongerThanRetention(t *testing.T) {
 	now, ahead := clock()
 	ahead.Store(int64(-6 * week))
 	dir := t.TempDir()
-	away := open(t, "shop-1", newHub(t, server.Options{}).nats(), node.Options{Dir: dir, Now: now}) // leads to no headquarters
+	away := openShop(t, "shop-1", newHub(t, server.Options{}).nats(), node.Options{Dir: dir, Now: now}) // leads to no headquarters
 	away.sell(10)
 	eventually(t, "its own stream has them", func() bool {
 		held, err := outbox.Holders(t.Context(), away.node.Store().Reader(), 0, 10, time.Now(), outbox.Needs{})
@@ -213,13 +213,13 @@ func TestAwayLongerThanRetention(t *testing.T) {
 	require.Zero(t, prune(away.node.Store(), away.node.Log(), weekly))
 	away.stop()
 
-	_, all := cluster(t)
-	h := collect(t, t.TempDir(), all, headquarters.Options{})
-	open(t, "shop-2", all, node.Options{Dir: t.TempDir()}).sell(5)
+	_, all := startCluster(t)
+	h := startCollector(t, t.TempDir(), all, headquarters.Options{})
+	openShop(t, "shop-2", all, node.Options{Dir: t.TempDir()}).sell(5)
 	h.waitFor(5)
 	require.EqualValues(t, 5, prune(h.db, h.log, retention.Options{Rule: retention.Rule{Through: 5}, Needs: outbox.Needs{NoRelay: true}}))
 
-	back := open(t, "shop-1", all, node.Options{Dir: dir, Now: now})
+	back := openShop(t, "shop-1", all, node.Options{Dir: dir, Now: now})
 	require.Len(t, back.events(), 10)
 	requireUnion(t, h, back.events())
 	eventually(t, "now the shop prunes", func() bool {
@@ -232,9 +232,9 @@ func TestAwayLongerThanRetention(t *testing.T) {
 func TestKeepIDs(t *testing.T) {
 	t.Parallel()
 	hub := newHub(t, server.Options{})
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{KeepIDs: true})
-	open(t, "shard-1", hub.nats(), node.Options{Dir: t.TempDir()}).sell(1)
-	open(t, "shard-2", hub.nats(), node.Options{Dir: t.TempDir()}).sell(1)
+	h := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{KeepIDs: true})
+	openShop(t, "shard-1", hub.nats(), node.Options{Dir: t.TempDir()}).sell(1)
+	openShop(t, "shard-2", hub.nats(), node.Options{Dir: t.TempDir()}).sell(1)
 	h.waitFor(2)
 	for i, r := range h.events() {
 		require.Equal(t, "42", r.AggregateID)
@@ -246,15 +246,15 @@ func TestKeepIDs(t *testing.T) {
 func TestForgottenEventsStayKnown(t *testing.T) {
 	t.Parallel()
 	hub := newHub(t, server.Options{})
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	h := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	dir, twin := copiedShop(t, hub.nats(), h)
-	s := open(t, "shop-1", hub.nats(), node.Options{Dir: dir})
+	s := openShop(t, "shop-1", hub.nats(), node.Options{Dir: dir})
 	s.sell(1)
 	h.waitFor(11)
 	extents, err := h.log.Extents(t.Context(), 0, 8)
 	require.NoError(t, err)
 	require.NoError(t, h.db.Update(t.Context(), func(tx *store.Tx) error { return h.log.Prune(t.Context(), tx, extents, outbox.Needs{NoRelay: true}) }))
-	s = open(t, "shop-1", hub.nats(), node.Options{Dir: twin})
+	s = openShop(t, "shop-1", hub.nats(), node.Options{Dir: twin})
 	s.sell(1)
 	eventually(t, "the copy's event", func() bool { return h.site("shop-1").Events == 12 })
 	require.Equal(t, 4, h.count())
@@ -264,11 +264,11 @@ func TestForgottenEventsStayKnown(t *testing.T) {
 // both have an event with the same id.
 func TestSameIDs(t *testing.T) {
 	t.Parallel()
-	_, all := cluster(t)
-	h := collect(t, t.TempDir(), all, headquarters.Options{})
+	_, all := startCluster(t)
+	h := startCollector(t, t.TempDir(), all, headquarters.Options{})
 	const id = "00000000000000000000000001"
 	for _, name := range []string{"shop-1", "shop-2"} {
-		s := open(t, name, all, node.Options{Dir: t.TempDir()})
+		s := openShop(t, name, all, node.Options{Dir: t.TempDir()})
 		require.NoError(t, s.node.Update(t.Context(), func(tx *store.Tx) error {
 			_, err := s.node.Log().Receive(t.Context(), tx, outbox.Received{Event: outbox.Event{ID: id, AggregateType: "order", AggregateID: "42", Type: "Sold", Payload: []byte(`{}`)}})
 			return err
@@ -286,7 +286,7 @@ func TestSameIDs(t *testing.T) {
 func TestNothingIsPrunedBeforeHeadquartersHasIt(t *testing.T) {
 	t.Parallel()
 	hub := newHub(t, server.Options{})
-	s := open(t, "shop-1", hub.nats(), node.Options{Dir: t.TempDir()})
+	s := openShop(t, "shop-1", hub.nats(), node.Options{Dir: t.TempDir()})
 	s.sell(3)
 	ctx := t.Context()
 	holders := func() (kinds []string) {
@@ -298,7 +298,7 @@ func TestNothingIsPrunedBeforeHeadquartersHasIt(t *testing.T) {
 		return kinds
 	}
 	eventually(t, "the stream has them", func() bool { return slices.Equal(holders(), []string{"relay upstream"}) })
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	h := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	h.waitFor(3)
 	eventually(t, "the events have no holder", func() bool { return len(holders()) == 0 })
 }
@@ -309,9 +309,9 @@ func TestRefusedEvent(t *testing.T) {
 	t.Parallel() // it mostly waits
 	now, ahead := clock()
 	hub := newHub(t, server.Options{})
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
-	s := open(t, "shop-1", hub.nats(), node.Options{Dir: t.TempDir(), Now: now})
-	eventually(t, "a site without events appears", func() bool { return h.number(`SELECT count(*) FROM fleet_logs`) == 1 })
+	h := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	s := openShop(t, "shop-1", hub.nats(), node.Options{Dir: t.TempDir(), Now: now})
+	eventually(t, "a site without events appears", func() bool { return h.queryInt(`SELECT count(*) FROM fleet_logs`) == 1 })
 	require.Equal(t, headquarters.Current, h.site("shop-1").State)
 	long := outbox.Event{AggregateType: "order", AggregateID: strings.Repeat("9", outbox.MaxAggregateIDBytes), Type: "Sold", Payload: []byte(`{}`)}
 	require.NoError(t, s.node.Update(t.Context(), func(tx *store.Tx) error {
@@ -326,8 +326,8 @@ func TestRefusedEvent(t *testing.T) {
 	eventually(t, "the site is held by its first event", held)
 	s.sell(5)
 	h.waitFor(5)
-	eventually(t, "it stays so after later ones", func() bool { return h.number(`SELECT head FROM fleet_logs`) == 7 && held() })
-	require.WithinDuration(t, time.Now().Add(-time.Hour), h.site("shop-1").BlockedSince, patience)
+	eventually(t, "it stays so after later ones", func() bool { return h.queryInt(`SELECT head FROM fleet_logs`) == 7 && held() })
+	require.WithinDuration(t, time.Now().Add(-time.Hour), h.site("shop-1").BlockedSince, waitLimit)
 	require.Contains(t, h.site("shop-1").Logs[0].Refused, "AggregateID")
 }
 
@@ -335,7 +335,7 @@ func TestRefusedEvent(t *testing.T) {
 func TestHeadquartersWithoutFreeSpace(t *testing.T) {
 	t.Parallel()
 	hub := newHub(t, server.Options{})
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	h := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	var full atomic.Bool
 	var refusals atomic.Int64
 	h.log.Admit(func(context.Context) error {
@@ -345,7 +345,7 @@ func TestHeadquartersWithoutFreeSpace(t *testing.T) {
 		}
 		return nil
 	})
-	s := open(t, "shop-1", hub.nats(), node.Options{Dir: t.TempDir()})
+	s := openShop(t, "shop-1", hub.nats(), node.Options{Dir: t.TempDir()})
 	s.sell(5)
 	h.waitFor(5)
 	require.Nil(t, h.hq.Outage())
@@ -376,9 +376,9 @@ func TestSitePermissions(t *testing.T) {
 	as := func(name string) broker.NATS {
 		return broker.NATS{URL: strings.Replace(hub.nats().URL, "//", "//"+name+":secret-"+name+"@", 1)}
 	}
-	h := collect(t, t.TempDir(), as("hq"), headquarters.Options{})
-	good, poor := open(t, "shop-1", as("shop-1"), node.Options{Dir: t.TempDir()}), open(t, "shop-2", as("shop-2"), node.Options{Dir: t.TempDir()})
-	other := open(t, "shop-2", as("shop-1"), node.Options{Dir: t.TempDir()})
+	h := startCollector(t, t.TempDir(), as("hq"), headquarters.Options{})
+	good, poor := openShop(t, "shop-1", as("shop-1"), node.Options{Dir: t.TempDir()}), openShop(t, "shop-2", as("shop-2"), node.Options{Dir: t.TempDir()})
+	other := openShop(t, "shop-2", as("shop-1"), node.Options{Dir: t.TempDir()})
 	good.sell(2)
 	poor.sell(2)
 	other.sell(2)
@@ -408,10 +408,10 @@ func TestTwoHeadquarters(t *testing.T) {
 	o, err := server.ProcessConfigFile(path)
 	require.NoError(t, err)
 	hub := newHub(t, *o)
-	first := collect(t, t.TempDir(), hub.nats(), headquarters.Options{Subjects: []string{"hq.0.*"}})
-	second := collect(t, t.TempDir(), hub.nats(), headquarters.Options{Subjects: []string{"hq.1.*"}})
+	first := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{Subjects: []string{"hq.0.*"}})
+	second := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{Subjects: []string{"hq.1.*"}})
 	for i := range 5 {
-		open(t, fmt.Sprint("shop-", i), hub.nats(), node.Options{Dir: t.TempDir()}).sell(2)
+		openShop(t, fmt.Sprint("shop-", i), hub.nats(), node.Options{Dir: t.TempDir()}).sell(2)
 	}
 	eventually(t, "all events", func() bool { return first.count()+second.count() == 10 })
 	require.NotZero(t, first.count())

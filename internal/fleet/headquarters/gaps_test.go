@@ -17,9 +17,9 @@ import (
 
 // TestBacklogOfAnOlderSite names only its first and its last event. The others are counted.
 func TestBacklogOfAnOlderSite(t *testing.T) {
-	event := func(n int64) fleet.Event { return sold(n, ulid.MustNew(uint64(n), nil).String()) }
+	event := func(n int64) fleet.Event { return saleEvent(n, ulid.MustNew(uint64(n), nil).String()) }
 	for missing, back := range [][]int64{{1, 2, 3, 4, 5, 6}, {2, 3, 4, 5}, {1, 3, 5, 6, 7}, {1, 5}} {
-		ask, h := asked(t)
+		ask, h := directRequester(t)
 		send := func(name string, q fleet.Request) {
 			q.LogName, q.DirectoryID = name, name
 			data, err := q.Encode()
@@ -37,9 +37,10 @@ func TestBacklogOfAnOlderSite(t *testing.T) {
 	}
 }
 
-// begun returns a headquarters at which the sites shop-0, shop-1 and so on have each begun a log with q.
-func begun(t *testing.T, sites int, q fleet.Request) (h *Headquarters, exec func(query string, args ...any)) {
-	ask, h := asked(t)
+// headquartersWithSiteLogs returns a headquarters at which the sites shop-0, shop-1 and so on have each begun
+// a log with q.
+func headquartersWithSiteLogs(t *testing.T, sites int, q fleet.Request) (h *Headquarters, exec func(query string, args ...any)) {
+	ask, h := directRequester(t)
 	q.Verb, q.Report = fleet.VerbBegin, &fleet.Report{Backlog: &fleet.Backlog{}}
 	for i := range sites {
 		require.Empty(t, ask(t, fmt.Sprint("shop-", i), encoded(t, q)).Error)
@@ -60,7 +61,7 @@ func TestFirstLogAtHeadquarters(t *testing.T) {
 		"runs on a backup":               {fleet.Request{Seq: 99, IsCopy: true, PreviousLog: &fleet.PreviousLog{Name: "old", LastSeq: 5, ResendCount: 5, FirstSeq: 1}}, true},
 		"pruned across a backup's gap":   {fleet.Request{Seq: 99, PrevPosition: 500_010, PreviousLog: &fleet.PreviousLog{Name: "old", LastSeq: 49, FirstSeq: 50, StartPosition: 500_010}}, true},
 	} {
-		h, _ := begun(t, 1, c.q)
+		h, _ := headquartersWithSiteLogs(t, 1, c.q)
 		sites, err := Sites(t.Context(), h.db.Reader(), "", h.db.Now())
 		require.NoError(t, err)
 		require.Equal(t, c.lost, sites[0].State == Incomplete, name)
@@ -71,7 +72,7 @@ func TestFirstLogAtHeadquarters(t *testing.T) {
 
 // TestSilence: each silent site is an incident, and only headquarters' running time counts.
 func TestSilence(t *testing.T) {
-	h, exec := begun(t, maxSiteReasons+3, fleet.Request{Seq: 1})
+	h, exec := headquartersWithSiteLogs(t, maxSiteReasons+3, fleet.Request{Seq: 1})
 	ago := func(d time.Duration) int64 { return h.db.Now().Add(-d).UnixMicro() }
 	exec(`UPDATE fleet_logs SET seen_at = ?`, ago(10*time.Hour))
 	exec(`UPDATE fleet_state SET alive_at = ?`, ago(7*time.Hour))
@@ -89,7 +90,7 @@ func TestSilence(t *testing.T) {
 
 // TestUnusedToken: a site is not current while it cannot log in.
 func TestUnusedToken(t *testing.T) {
-	h, exec := begun(t, 1, fleet.Request{Seq: 1})
+	h, exec := headquartersWithSiteLogs(t, 1, fleet.Request{Seq: 1})
 	add := func(in Invitation) *Site {
 		in.Site, in.URL = "shop-0", "wss://hq.example"
 		_, err := Add(t.Context(), h.db, in)
@@ -109,7 +110,7 @@ func TestUnusedToken(t *testing.T) {
 
 // TestOneLinkDown: headquarters is ready until all ways to it are down.
 func TestOneLinkDown(t *testing.T) {
-	_, h := asked(t)
+	_, h := directRequester(t)
 	h.links = append(h.links, &link{name: "the hub", conn: h.links[0].conn})
 	for i, want := range []health.Level{health.Degraded, health.Critical} {
 		synctest.Test(t, func(*testing.T) { h.links[i].outage.Fail(errors.New("refused")) }) // in the year 2000
@@ -127,7 +128,7 @@ func TestLossOutlastsRevocation(t *testing.T) {
 }
 
 func TestSilenceOfARejectedSite(t *testing.T) {
-	h, exec := begun(t, 1, fleet.Request{Seq: 1})
+	h, exec := headquartersWithSiteLogs(t, 1, fleet.Request{Seq: 1})
 	for range 2 {
 		_, err := Add(t.Context(), h.db, Invitation{Site: "shop-0", URL: "wss://hq.example", Replace: true})
 		require.NoError(t, err)
@@ -138,13 +139,13 @@ func TestSilenceOfARejectedSite(t *testing.T) {
 
 // TestStoppedSiteNeedsAttention at a headquarters that expects its sites to be at work, and only there.
 func TestStoppedSiteNeedsAttention(t *testing.T) {
-	ask, h := asked(t)
+	ask, h := directRequester(t)
 	for site, stops := range map[string]bool{"broken": true, "paused": false} {
 		report := &fleet.Report{Backlog: &fleet.Backlog{}, Problems: []fleet.Problem{{Text: "source app.db: it is gone", StopsEvents: stops}}}
 		require.Empty(t, ask(t, site, encoded(t, fleet.Request{Verb: fleet.VerbBegin, Seq: 1, Report: report})).Error)
 	}
 	require.Equal(t, health.OK, health.WorstLevel(h.Reasons(t.Context())))
-	list := reported(t.Context(), SilentOrUnhealthySitesReporter(h.db, time.Hour))
+	list := reportedReasons(t.Context(), SilentOrUnhealthySitesReporter(h.db, time.Hour))
 	require.Len(t, list, 1)
 	require.Equal(t, "site broken: broken reports: source app.db: it is gone", list[0].String())
 	require.Equal(t, health.Degraded, list[0].Level())

@@ -19,8 +19,8 @@ import (
 	"outlog/store"
 )
 
-// asked returns a way to ask a headquarters without a connection.
-func asked(t testing.TB) (ask func(t testing.TB, site string, data []byte) fleet.Response, h *Headquarters) {
+// directRequester returns a function that sends requests to a headquarters without a connection.
+func directRequester(t testing.TB) (ask func(t testing.TB, site string, data []byte) fleet.Response, h *Headquarters) {
 	db, err := dbtemplate.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "hq.db"), Synchronous: "NORMAL", Migrations: []store.Migrations{Migrations}})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
@@ -43,15 +43,15 @@ func encoded(t testing.TB, q fleet.Request) []byte {
 	return data
 }
 
-func sold(position int64, id string) fleet.Event {
+func saleEvent(position int64, id string) fleet.Event {
 	return fleet.Event{Position: position, ID: id, AggregateType: "order", AggregateID: "42", Type: "Sold", SchemaVersion: 1, ContentType: "application/json", Headers: `{"source_row":"1"}`, Payload: []byte("{}")}
 }
 
 // TestRequestsOutOfOrder repeats questions, reorders and damages them.
 func TestRequestsOutOfOrder(t *testing.T) {
-	ask, h := asked(t)
+	ask, h := directRequester(t)
 	const a, b, c = "00000000000000000000000001", "00000000000000000000000002", "00000000000000000000000003"
-	first, second := encoded(t, fleet.Request{Verb: "take", Events: []fleet.Event{sold(1, a), sold(2, b)}}), encoded(t, fleet.Request{Verb: "take", Seq: 2, PrevPosition: 2, Events: []fleet.Event{sold(3, c)}})
+	first, second := encoded(t, fleet.Request{Verb: "take", Events: []fleet.Event{saleEvent(1, a), saleEvent(2, b)}}), encoded(t, fleet.Request{Verb: "take", Seq: 2, PrevPosition: 2, Events: []fleet.Event{saleEvent(3, c)}})
 	require.Equal(t, fleet.CodeConflict, ask(t, "shop-1", first).Error, "the log has not begun")
 	require.True(t, ask(t, "shop-1", encoded(t, fleet.Request{Verb: "begin", Seq: 1})).Exists)
 	require.Equal(t, fleet.CodeConflict, ask(t, "shop-1", second).Error)
@@ -79,7 +79,7 @@ func FuzzEvent(f *testing.F) {
 	f.Add("", "", "", "", "", "", []byte(nil), int64(-1), int64(math.MinInt64), -1)
 	f.Add("7ZZZZZZZZZZZZZZZZZZZZZZZZZ", "a\x00b", "\xff", strings.Repeat("x", 300), `{"site":"shop-2","not_before":"soon","occurred_at":"x"}`, "text/plain", []byte{0xff}, int64(math.MaxInt64), int64(math.MaxInt64), math.MaxInt)
 	f.Add("00000000000000000000000002", "order", strings.Repeat("9", 1000), "Sold", `{"a":1}`, "application/json", []byte("{"), int64(2), int64(1)<<61, 0)
-	ask, _ := asked(f)
+	ask, _ := directRequester(f)
 	seq := uint64(0)
 	require.True(f, ask(f, "shop-1", encoded(f, fleet.Request{Verb: "begin", Seq: 1})).Exists)
 	f.Fuzz(func(t *testing.T, id, aggregateType, aggregateID, eventType, headers, contentType string, payload []byte, position, createdAt int64, schema int) {
@@ -99,7 +99,7 @@ func FuzzEvent(f *testing.F) {
 
 // TestOneSiteIsNoOutage sends batches that do not continue the log, and a log's name twice.
 func TestOneSiteIsNoOutage(t *testing.T) {
-	ask, h := asked(t)
+	ask, h := directRequester(t)
 	for range 2 {
 		require.True(t, ask(t, "shop-9", encoded(t, fleet.Request{Verb: fleet.VerbBegin, Seq: 1})).Exists)
 	}
@@ -116,7 +116,7 @@ func TestOneSiteIsNoOutage(t *testing.T) {
 
 // TestPiecesOutOfOrder repeats, skips and damages the pieces of a payload.
 func TestPiecesOutOfOrder(t *testing.T) {
-	ask, h := asked(t)
+	ask, h := directRequester(t)
 	ask(t, "shop-1", encoded(t, fleet.Request{Verb: fleet.VerbBegin, Seq: 1}))
 	const payload = `{"note":"0123456789"}`
 	sum := sha256.Sum256([]byte(payload))
@@ -125,7 +125,7 @@ func TestPiecesOutOfOrder(t *testing.T) {
 		return ask(t, "shop-1", encoded(t, fleet.Request{Verb: fleet.VerbUploadPiece, Seq: seq, Upload: fleet.Upload{Sum: sum[:], Size: len(payload), Offset: offset}, Events: []fleet.Event{{Payload: []byte(piece)}}})).ReceivedBytes
 	}
 	finish := func() fleet.Response {
-		return ask(t, "shop-1", encoded(t, fleet.Request{Verb: fleet.VerbImportUpload, Upload: fleet.Upload{Sum: sum[:], Size: len(payload)}, Events: []fleet.Event{sold(1, "00000000000000000000000001")}}))
+		return ask(t, "shop-1", encoded(t, fleet.Request{Verb: fleet.VerbImportUpload, Upload: fleet.Upload{Sum: sum[:], Size: len(payload)}, Events: []fleet.Event{saleEvent(1, "00000000000000000000000001")}}))
 	}
 	require.Equal(t, 0, part(5, payload[5:]))
 	require.Equal(t, 5, part(0, payload[:5]))
@@ -153,8 +153,8 @@ func TestPiecesOutOfOrder(t *testing.T) {
 
 // TestEventsOfAnOlderVersion have no stored hash, so they are compared with the log.
 func TestEventsOfAnOlderVersion(t *testing.T) {
-	ask, h := asked(t)
-	e := sold(1, "00000000000000000000000001")
+	ask, h := directRequester(t)
+	e := saleEvent(1, "00000000000000000000000001")
 	send := func(seq uint64) (events int) {
 		require.Equal(t, 1, ask(t, "shop-1", encoded(t, fleet.Request{Verb: fleet.VerbImport, Seq: seq, Events: []fleet.Event{e}})).Stored)
 		require.NoError(t, h.db.Reader().QueryRow(`SELECT count(*) FROM outbox`).Scan(&events))

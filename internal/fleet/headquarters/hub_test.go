@@ -148,10 +148,10 @@ func TestHubFiles(t *testing.T) {
 	o.LeafNode.Remotes[0].URLs = leaves[1:2]
 	leaf := newHub(t, o)
 
-	hq := collect(t, t.TempDir(), f.at(hubs[0], "headquarters"), headquarters.Options{})
-	direct := open(t, "shop-041", f.at(hubs[2], "shop-041"), node.Options{Dir: t.TempDir()})
-	behindLeaf := open(t, "shop-042", leaf.nats(), node.Options{Dir: t.TempDir()})
-	thief := open(t, "shop-042", f.at(hubs[1], "shop-041"), node.Options{Dir: t.TempDir()})
+	hq := startCollector(t, t.TempDir(), f.at(hubs[0], "headquarters"), headquarters.Options{})
+	direct := openShop(t, "shop-041", f.at(hubs[2], "shop-041"), node.Options{Dir: t.TempDir()})
+	behindLeaf := openShop(t, "shop-042", leaf.nats(), node.Options{Dir: t.TempDir()})
+	thief := openShop(t, "shop-042", f.at(hubs[1], "shop-041"), node.Options{Dir: t.TempDir()})
 	direct.sell(3)
 	behindLeaf.sell(3)
 	thief.sell(3)

@@ -25,21 +25,21 @@ func TestKilled(t *testing.T) {
 	}
 	t.Parallel() // it mostly waits
 	var direct, metered []string
-	var lines []*meter
+	var lines []*meteringProxy
 	var killServer func()
 	first := testkit.FreePort(t)
 	for _, port := range []int{first, -1, -1} {
 		var address string
 		address, killServer = hubProcess(t, fmt.Sprintf(`cluster { name: hub, host: "127.0.0.1", port: %d, no_advertise: true, routes: ["nats://127.0.0.1:%d"] }`, port, first))
-		line := newMeter(t, address)
+		line := newMeteringProxy(t, address)
 		lines, direct, metered = append(lines, line), append(direct, "nats://"+address), append(metered, "nats://"+line.address)
 	}
 	near, far := broker.NATS{URL: strings.Join(direct, ",")}, broker.NATS{URL: strings.Join(metered, ",")}
 	hq, dir := t.TempDir(), t.TempDir()
-	killHeadquarters := process(t, "TestHeadquartersProcess", hq, near)
+	killHeadquarters := startTestProcess(t, "TestHeadquartersProcess", hq, near)
 	shops := make([]*shop, 19)
 	for i := range shops {
-		shops[i] = open(t, fmt.Sprint("shop-", i+1), far, node.Options{Dir: t.TempDir(), Relay: relay.Options{Poll: time.Second, BackoffMax: 500 * time.Millisecond}})
+		shops[i] = openShop(t, fmt.Sprint("shop-", i+1), far, node.Options{Dir: t.TempDir(), Relay: relay.Options{Poll: time.Second, BackoffMax: 500 * time.Millisecond}})
 	}
 	var sold int64 // by each of them
 	sellUntil := func(what string, holds func() bool) {
@@ -53,17 +53,17 @@ func TestKilled(t *testing.T) {
 		})
 		t.Logf("%s: %s", time.Now().Format(time.TimeOnly), what)
 	}
-	goOn := func() {
+	awaitProgress := func() {
 		before := sold
 		sellUntil("all shops reach headquarters", func() bool {
 			return !slices.ContainsFunc(shops, func(s *shop) bool { return s.node.Status().Upstream.Position <= before })
 		})
 	}
-	killShop := process(t, "TestShopProcess", dir, far)
-	goOn()
+	killShop := startTestProcess(t, "TestShopProcess", dir, far)
+	awaitProgress()
 	killHeadquarters()
-	killHeadquarters = process(t, "TestHeadquartersProcess", hq, near)
-	goOn()
+	killHeadquarters = startTestProcess(t, "TestHeadquartersProcess", hq, near)
+	awaitProgress()
 
 	restores := []func(){lines[0].cut(), lines[1].cut(), lines[2].cut()}
 	before, end := sold, time.Now().Add(sized(time.Second, time.Minute))
@@ -74,17 +74,17 @@ func TestKilled(t *testing.T) {
 	for _, restore := range restores {
 		restore()
 	}
-	goOn()
+	awaitProgress()
 
 	killShop()
-	killShop = process(t, "TestShopProcess", dir, far)
+	killShop = startTestProcess(t, "TestShopProcess", dir, far)
 	killServer()
-	goOn()
+	awaitProgress()
 	killHeadquarters()
 	killShop()
 
-	h := collect(t, hq, near, headquarters.Options{})
-	shops = append(shops, open(t, "shop-0", far, node.Options{Dir: dir}))
+	h := startCollector(t, hq, near, headquarters.Options{})
+	shops = append(shops, openShop(t, "shop-0", far, node.Options{Dir: dir}))
 	var logs [][]outbox.Record
 	for _, s := range shops {
 		logs = append(logs, s.events())

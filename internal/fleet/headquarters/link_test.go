@@ -22,8 +22,8 @@ import (
 	"outlog/store"
 )
 
-// wire passes connections on to a server, with faults.
-type wire struct {
+// faultyProxy passes connections on to a server, with faults.
+type faultyProxy struct {
 	address string
 	budget  atomic.Int64 // a new connection ends after this many bytes towards the server; 0: never
 	era     atomic.Int64 // connections of an earlier era stay open and lead nowhere
@@ -31,53 +31,53 @@ type wire struct {
 	sent    atomic.Int64 // bytes towards the server
 }
 
-func newWire(t *testing.T, to string) *wire {
+func newFaultyProxy(t *testing.T, to string) *faultyProxy {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = ln.Close() })
-	w := &wire{address: ln.Addr().String()}
+	proxy := &faultyProxy{address: ln.Addr().String()}
 	go func() {
 		for c, err := ln.Accept(); err == nil; c, err = ln.Accept() {
-			go w.pass(c, to)
+			go proxy.forward(c, to)
 		}
 	}()
-	return w
+	return proxy
 }
 
-func (w *wire) pass(client net.Conn, to string) {
+func (proxy *faultyProxy) forward(client net.Conn, to string) {
 	defer client.Close()
 	server, err := net.Dial("tcp", to)
 	if err != nil {
 		return
 	}
 	defer server.Close()
-	era := w.era.Load()
+	era := proxy.era.Load()
 	forward := func(to net.Conn, from io.Reader, count *atomic.Int64) {
 		buffer := make([]byte, 16<<10)
 		for n, err := from.Read(buffer); err == nil; n, err = from.Read(buffer) {
-			time.Sleep(time.Duration(w.delay.Load()))
-			if count.Add(int64(n)); w.era.Load() == era {
+			time.Sleep(time.Duration(proxy.delay.Load()))
+			if count.Add(int64(n)); proxy.era.Load() == era {
 				_, _ = to.Write(buffer[:n])
 			}
 		}
-		if w.era.Load() == era {
+		if proxy.era.Load() == era {
 			_ = to.Close()
 		}
 	}
 	var up io.Reader = client
-	if budget := w.budget.Load(); budget > 0 {
+	if budget := proxy.budget.Load(); budget > 0 {
 		up = io.LimitReader(client, budget)
 	}
 	go forward(client, server, &atomic.Int64{})
-	forward(server, up, &w.sent)
+	forward(server, up, &proxy.sent)
 }
 
-func (w *wire) nats() broker.NATS { return broker.NATS{URL: "nats://" + w.address} }
+func (proxy *faultyProxy) nats() broker.NATS { return broker.NATS{URL: "nats://" + proxy.address} }
 
 func (h *hub) address() string { return fmt.Sprint("127.0.0.1:", h.options.Port) }
 
-// scan appends an event for each size, with a payload that cannot be compressed.
-func (s *shop) scan(sizes ...int) {
+// appendIncompressible appends an event for each size, with a payload that cannot be compressed.
+func (s *shop) appendIncompressible(sizes ...int) {
 	s.t.Helper()
 	var events []outbox.Event
 	for _, size := range sizes {
@@ -101,9 +101,9 @@ func (s *shop) append(events ...outbox.Event) {
 func TestServerWithSmallMessages(t *testing.T) {
 	t.Parallel()
 	hub := newHub(t, server.Options{MaxPayload: 6 << 10})
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
-	s := open(t, "shop", hub.nats(), node.Options{Dir: t.TempDir()})
-	s.scan(4<<10, 4<<10, 200<<10, 4<<10, 20<<10)
+	h := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	s := openShop(t, "shop", hub.nats(), node.Options{Dir: t.TempDir()})
+	s.appendIncompressible(4<<10, 4<<10, 200<<10, 4<<10, 20<<10)
 	arrive := s.events()
 	requireUnion(t, h, arrive)
 
@@ -126,11 +126,11 @@ func TestLinkThatBreaksAfterSomeKilobytes(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
 	hub := newHub(t, server.Options{})
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
-	link := newWire(t, hub.address())
+	h := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	link := newFaultyProxy(t, hub.address())
 	link.budget.Store(70 << 10)
-	s := open(t, "shop", link.nats(), node.Options{Dir: t.TempDir()})
-	s.scan(100, 700<<10, 100)
+	s := openShop(t, "shop", link.nats(), node.Options{Dir: t.TempDir()})
+	s.appendIncompressible(100, 700<<10, 100)
 	requireUnion(t, h, s.events())
 	require.Less(t, link.sent.Load(), int64(2*700<<10), "no upload starts over")
 	h.waitUntil("shop", headquarters.Current)
@@ -144,9 +144,9 @@ func TestLeafHidesASmallerHub(t *testing.T) {
 	hub := newHub(t, server.Options{MaxPayload: 32 << 10, LeafNode: server.LeafNodeOpts{Host: "127.0.0.1", Port: server.RANDOM_PORT}})
 	leaf := newHub(t, server.Options{LeafNode: server.LeafNodeOpts{ReconnectInterval: 50 * time.Millisecond,
 		Remotes: []*server.RemoteLeafOpts{{URLs: []*url.URL{{Scheme: "nats", Host: fmt.Sprint("127.0.0.1:", hub.leafPort())}}}}}})
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
-	s := open(t, "shop", leaf.nats(), node.Options{Dir: t.TempDir()})
-	s.scan(400<<10, 100)
+	h := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	s := openShop(t, "shop", leaf.nats(), node.Options{Dir: t.TempDir()})
+	s.appendIncompressible(400<<10, 100)
 	requireUnion(t, h, s.events())
 }
 
@@ -155,9 +155,9 @@ func TestHeadquartersLeavesADeadServer(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel() // it mostly waits
 	hub := newHub(t, server.Options{})
-	link := newWire(t, hub.address())
-	h := collect(t, t.TempDir(), link.nats(), headquarters.Options{})
-	s := open(t, "shop", hub.nats(), node.Options{Dir: t.TempDir()})
+	link := newFaultyProxy(t, hub.address())
+	h := startCollector(t, t.TempDir(), link.nats(), headquarters.Options{})
+	s := openShop(t, "shop", hub.nats(), node.Options{Dir: t.TempDir()})
 	s.sell(1)
 	h.waitFor(1)
 	link.era.Add(1)
@@ -169,8 +169,8 @@ func TestHeadquartersLeavesADeadServer(t *testing.T) {
 func TestFarSiteJoins(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel() // it mostly waits
-	h := collect(t, t.TempDir(), ownHub, headquarters.Options{})
-	link := newWire(t, h.hub)
+	h := startCollector(t, t.TempDir(), ownHub, headquarters.Options{})
+	link := newFaultyProxy(t, h.hub)
 	link.delay.Store(int64(750 * time.Millisecond))
 	s := join(t, "shop", h.invite("shop", link.address), t.TempDir())
 	s.sell(1)
@@ -187,11 +187,11 @@ func TestExternalServerOverWebSocket(t *testing.T) {
 	require.GreaterOrEqual(t, min(o.TLSTimeout, o.AuthTimeout, o.LeafNode.TLSTimeout, o.LeafNode.AuthTimeout, o.Websocket.AuthTimeout, o.Websocket.HandshakeTimeout.Seconds()), 15.0,
 		"a site with a round trip of 1.5 s needs 7 s to connect")
 	hub := newHub(t, o)
-	h := collect(t, t.TempDir(), f.at(hub, "headquarters"), headquarters.Options{})
+	h := startCollector(t, t.TempDir(), f.at(hub, "headquarters"), headquarters.Options{})
 	at := f.at(hub, "shop-042")
 	at.URL = hub.server.WebsocketURL()
 	require.True(t, strings.HasPrefix(at.URL, "wss://"))
-	s := open(t, "shop-042", at, node.Options{Dir: t.TempDir()})
+	s := openShop(t, "shop-042", at, node.Options{Dir: t.TempDir()})
 	s.sell(3)
 	requireUnion(t, h, s.events())
 }
@@ -202,17 +202,17 @@ func TestCloneDoesNotDelayTheOriginal(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
 	hub := newHub(t, server.Options{})
-	h, dir := collect(t, t.TempDir(), hub.nats(), headquarters.Options{}), t.TempDir()
-	original := open(t, "shop", hub.nats(), node.Options{Dir: dir})
-	original.scan(200<<10, 200<<10, 200<<10)
+	h, dir := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{}), t.TempDir()
+	original := openShop(t, "shop", hub.nats(), node.Options{Dir: dir})
+	original.appendIncompressible(200<<10, 200<<10, 200<<10)
 	require.NoError(t, original.node.Drain(testkit.Limited(t)))
 	original.stop()
-	clone := open(t, "shop", hub.nats(), node.Options{Dir: copyDir(t, dir)})
+	clone := openShop(t, "shop", hub.nats(), node.Options{Dir: copyDir(t, dir)})
 	clone.sell(1)
 	h.waitFor(4)
 
-	link := newWire(t, hub.address())
-	original = open(t, "shop", link.nats(), node.Options{Dir: dir})
+	link := newFaultyProxy(t, hub.address())
+	original = openShop(t, "shop", link.nats(), node.Options{Dir: dir})
 	h.waitUntil("shop", headquarters.Copied)
 	original.sell(1)
 	requireUnion(t, h, original.events(), clone.events())
@@ -227,12 +227,12 @@ func TestCloneDoesNotDelayTheOriginal(t *testing.T) {
 func TestTwoOnOneSubject(t *testing.T) {
 	t.Parallel()
 	hub := newHub(t, server.Options{})
-	first := collect(t, t.TempDir(), hub.nats(), headquarters.Options{Name: "rack-1", Subjects: []string{"up.*", "up.shop-1"}})
-	s := open(t, "shop-1", hub.nats(), node.Options{Dir: t.TempDir()})
+	first := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{Name: "rack-1", Subjects: []string{"up.*", "up.shop-1"}})
+	s := openShop(t, "shop-1", hub.nats(), node.Options{Dir: t.TempDir()})
 	s.sell(20)
 	first.waitFor(20)
 	require.NotContains(t, first.reasons(), "two headquarters", "its own subjects overlap")
-	second := collect(t, t.TempDir(), hub.nats(), headquarters.Options{Name: "rack-2"})
+	second := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{Name: "rack-2"})
 	const want = "two headquarters respond to site shop-1: rack-1 and rack-2"
 	eventually(t, "all three report it", func() bool {
 		return strings.Contains(first.reasons(), want) && strings.Contains(second.reasons(), want) && strings.Contains(fmt.Sprint(s.node.Health(t.Context())), want)

@@ -31,19 +31,19 @@ import (
 	"outlog/store"
 )
 
-// life is a fleet with a ledger that is kept without asking outlog.
-type life struct {
-	t      *testing.T
-	random *rand.Rand
-	h      *collector
-	at     broker.NATS // where headquarters collects
-	full   atomic.Bool // headquarters' disk is
-	now    func() time.Time
-	ahead  *atomic.Int64 // of headquarters' clock
-	stores []*business
-	till   *till
-	sales  int
-	booked []string // the site and sale of each event that headquarters must have
+// fleetSimulation is a fleet with a ledger that is kept without asking outlog.
+type fleetSimulation struct {
+	t             *testing.T
+	random        *rand.Rand
+	hq            *collector
+	hubOptions    broker.NATS // where headquarters collects
+	diskFull      atomic.Bool // headquarters' disk is
+	now           func() time.Time
+	ahead         *atomic.Int64 // of headquarters' clock
+	sites         []*simulatedSite
+	service       *serviceSite
+	sales         int
+	expectedSales []string // the site and sale of each event that headquarters must have
 
 	restored  bool     // and no operator has confirmed the tokens
 	strangers []string // the names of rejected logins that belong to no site
@@ -52,8 +52,8 @@ type life struct {
 // eagerRelay sends a request every 600 ms when it is idle.
 var eagerRelay = relay.Options{Poll: 10 * time.Millisecond, BackoffMax: 50 * time.Millisecond, RetryMin: 10 * time.Millisecond, RetryMax: 50 * time.Millisecond}
 
-// business is one site and what the ledger says about it.
-type business struct {
+// simulatedSite is one site and what the ledger says about it.
+type simulatedSite struct {
 	*shop
 	dir, token string
 	number     uint64 // its application numbers its events from 1
@@ -61,7 +61,7 @@ type business struct {
 
 	imported, missing int64
 	uncounted         bool   // more events may be missing
-	apart             string // its state while it is stopped or locked out, otherwise ""
+	offlineState      string // its state while it is stopped or locked out, otherwise ""
 	rejected          bool   // a node uses one of its old tokens
 }
 
@@ -71,64 +71,64 @@ func TestRandomFleetLives(t *testing.T) {
 	for _, kind := range []string{"external", "built-in"} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			l := &life{t: t, random: rand.New(rand.NewPCG(testkit.Seed(t), uint64(len(kind)))), at: ownHub}
-			l.now, l.ahead = clock()
+			sim := &fleetSimulation{t: t, random: rand.New(rand.NewPCG(testkit.Seed(t), uint64(len(kind)))), hubOptions: ownHub}
+			sim.now, sim.ahead = clock()
 			if kind == "external" {
-				l.at = newHub(t, server.Options{MaxPayload: 64 << 10}).nats()
+				sim.hubOptions = newHub(t, server.Options{MaxPayload: 64 << 10}).nats()
 			}
-			l.startHeadquarters(t.TempDir())
+			sim.startHeadquarters(t.TempDir())
 			for i := range 3 {
-				b := &business{shop: &shop{name: fmt.Sprint("shop-", i)}}
+				site := &simulatedSite{shop: &shop{name: fmt.Sprint("shop-", i)}}
 				if kind == "built-in" {
-					b.token = l.h.invite(b.name, l.h.hub)
+					site.token = sim.hq.invite(site.name, sim.hq.hub)
 				}
-				l.start(b, t.TempDir())
-				l.stores = append(l.stores, b)
+				sim.start(site, t.TempDir())
+				sim.sites = append(sim.sites, site)
 			}
-			l.openTill()
-			steps := []func(*business){l.replaceBox, l.loseBacklog, l.loseAndImportAgain, l.restoreOlderBackup, l.cloneImage, l.sendLargeEvent,
-				l.breakSource, l.refuseEvent, l.restoreHeadquarters, l.loseLongBacklog, l.pruneAfterBackupGap, l.copyPrunedSite,
-				l.replaceBoxAfterBackup, l.wrongClock, l.loseTill, l.restoreTill, l.restoreBoth, l.rejoin, l.restoreTwice}
+			sim.openServiceSite()
+			steps := []func(*simulatedSite){sim.replaceMachine, sim.loseBacklog, sim.loseAndImportAgain, sim.restoreOlderBackup, sim.cloneImage, sim.sendLargeEvent,
+				sim.breakSource, sim.refuseEvent, sim.restoreHeadquarters, sim.loseLongBacklog, sim.pruneAfterBackupGap, sim.copyPrunedSite,
+				sim.replaceMachineAfterBackup, sim.wrongClock, sim.loseServiceSite, sim.restoreServiceSite, sim.restoreBoth, sim.rejoin, sim.restoreTwice}
 			// Without -soak, each of them runs over only one kind of hub.
 			rand.New(rand.NewPCG(testkit.Seed(t), 0)).Shuffle(len(steps), reflect.Swapper(steps))
 			if kind == "external" {
 				steps = steps[:sized(10, len(steps))]
 			} else {
 				steps = steps[sized(10, 0):]
-				steps = append(steps, l.replaceToken, l.overlapTokens, l.revokeToken, l.tryStrangers, l.reviveToken)
+				steps = append(steps, sim.replaceToken, sim.overlapTokens, sim.revokeToken, sim.tryStrangers, sim.reviveToken)
 			}
-			for _, i := range l.random.Perm(len(steps))[:sized(testkit.Sized(2, len(steps)), len(steps))] {
-				b := l.stores[l.random.IntN(len(l.stores))]
-				t.Logf("%s at %s", runtime.FuncForPC(reflect.ValueOf(steps[i]).Pointer()).Name(), b.name)
-				l.deliver(b, 1+l.random.IntN(3))
-				l.agree()
-				steps[i](b)
-				l.agree()
+			for _, i := range sim.random.Perm(len(steps))[:sized(testkit.Sized(2, len(steps)), len(steps))] {
+				site := sim.sites[sim.random.IntN(len(sim.sites))]
+				t.Logf("%s at %s", runtime.FuncForPC(reflect.ValueOf(steps[i]).Pointer()).Name(), site.name)
+				sim.deliver(site, 1+sim.random.IntN(3))
+				sim.awaitLedgerMatch()
+				steps[i](site)
+				sim.awaitLedgerMatch()
 			}
 		})
 	}
 }
 
-func (l *life) startHeadquarters(dir string) {
-	l.h = collectAt(l.t, l.now, dir, l.at, headquarters.Options{}, func(h *collector) {
+func (sim *fleetSimulation) startHeadquarters(dir string) {
+	sim.hq = startCollectorAt(sim.t, sim.now, dir, sim.hubOptions, headquarters.Options{}, func(h *collector) {
 		h.hq.Hurry()
 		h.log.Admit(func(context.Context) error {
-			if l.full.Load() {
+			if sim.diskFull.Load() {
 				return fmt.Errorf("%w: no room", store.ErrUnavailable)
 			}
 			return nil
 		})
 	})
-	if l.at.Listen != "" {
-		l.at.Listen = l.h.hub
+	if sim.hubOptions.Listen != "" {
+		sim.hubOptions.Listen = sim.hq.hub
 	}
 }
 
-func (l *life) start(b *business, dir string, prepare ...func(*shop)) {
-	b.dir = dir
-	b.shop = open(l.t, b.name, broker.NATS{URL: l.at.URL}, node.Options{Dir: dir, Join: b.token, NoBroker: true, Relay: eagerRelay}, append(prepare, func(s *shop) {
+func (sim *fleetSimulation) start(site *simulatedSite, dir string, prepare ...func(*shop)) {
+	site.dir = dir
+	site.shop = openShop(sim.t, site.name, broker.NATS{URL: sim.hubOptions.URL}, node.Options{Dir: dir, Join: site.token, NoBroker: true, Relay: eagerRelay}, append(prepare, func(s *shop) {
 		s.node.AddReasons(func(context.Context) []node.Reason {
-			if r := b.broken.Load(); r != nil {
+			if r := site.broken.Load(); r != nil {
 				return []node.Reason{*r}
 			}
 			return nil
@@ -137,20 +137,20 @@ func (l *life) start(b *business, dir string, prepare ...func(*shop)) {
 }
 
 // newSales returns n different sales, whose ids are their numbers at the site.
-func (l *life) newSales(b *business, n int) (events []outbox.Event) {
+func (sim *fleetSimulation) newSales(site *simulatedSite, n int) (events []outbox.Event) {
 	for range n {
-		l.sales++
-		b.number++
-		events = append(events, outbox.Event{ID: ulid.MustNew(b.number, nil).String(), AggregateType: "order", AggregateID: "1", Type: "Sold", Payload: fmt.Appendf(nil, `{"sale":%d}`, l.sales),
-			Headers: map[string]string{outbox.SourceRow: fmt.Sprint(b.number)}})
+		sim.sales++
+		site.number++
+		events = append(events, outbox.Event{ID: ulid.MustNew(site.number, nil).String(), AggregateType: "order", AggregateID: "1", Type: "Sold", Payload: fmt.Appendf(nil, `{"sale":%d}`, sim.sales),
+			Headers: map[string]string{outbox.SourceRow: fmt.Sprint(site.number)}})
 	}
 	return events
 }
 
 // sell appends n new sales.
-func (l *life) sell(b *business, n int) []outbox.Event {
-	events := l.newSales(b, n)
-	receive(b.shop, events)
+func (sim *fleetSimulation) sell(site *simulatedSite, n int) []outbox.Event {
+	events := sim.newSales(site, n)
+	receive(site.shop, events)
 	return events
 }
 
@@ -165,9 +165,9 @@ func receive(s *shop, events []outbox.Event) {
 	}))
 }
 
-func (l *life) book(b *business, events []outbox.Event) []outbox.Event {
+func (sim *fleetSimulation) expectSales(site *simulatedSite, events []outbox.Event) []outbox.Event {
 	for _, e := range events {
-		l.booked, b.imported = append(l.booked, b.name+" "+saleOf(e.Payload)), b.imported+1
+		sim.expectedSales, site.imported = append(sim.expectedSales, site.name+" "+saleOf(e.Payload)), site.imported+1
 	}
 	return events
 }
@@ -179,48 +179,50 @@ func saleOf(payload []byte) string {
 	return cmp.Or(saleForm.FindString(string(payload)), string(payload))
 }
 
-func (l *life) deliver(b *business, n int) []outbox.Event { return l.book(b, l.sell(b, n)) }
+func (sim *fleetSimulation) deliver(site *simulatedSite, n int) []outbox.Event {
+	return sim.expectSales(site, sim.sell(site, n))
+}
 
-// agree waits until headquarters' log, site list and warnings say what the ledger says.
-func (l *life) agree() {
-	l.t.Helper()
-	require.EventuallyWithT(l.t, func(c *assert.CollectT) {
+// awaitLedgerMatch waits until headquarters' log, site list and warnings say what the ledger says.
+func (sim *fleetSimulation) awaitLedgerMatch() {
+	sim.t.Helper()
+	require.EventuallyWithT(sim.t, func(c *assert.CollectT) {
 		rejected := false
-		for _, b := range append([]*business{l.till.business}, l.stores...) {
-			want, s := headquarters.Current, l.h.site(b.name)
-			if b.missing > 0 || b.uncounted {
+		for _, simulated := range append([]*simulatedSite{sim.service.simulatedSite}, sim.sites...) {
+			want, s := headquarters.Current, sim.hq.site(simulated.name)
+			if simulated.missing > 0 || simulated.uncounted {
 				want = headquarters.Incomplete
 			}
-			if b.apart != "" && (b.apart != headquarters.Silent || want == headquarters.Current) {
-				want = b.apart
+			if simulated.offlineState != "" && (simulated.offlineState != headquarters.Silent || want == headquarters.Current) {
+				want = simulated.offlineState
 			}
 			uncounted := slices.ContainsFunc(s.Logs, func(l headquarters.LogSummary) bool { return l.Gap != "" })
-			assert.Equal(c, []any{want, b.imported, b.missing, b.uncounted, b.rejected, int64(0)},
+			assert.Equal(c, []any{want, simulated.imported, simulated.missing, simulated.uncounted, simulated.rejected, int64(0)},
 				[]any{s.State, s.Events, s.MissingEvents, uncounted, !s.RejectedAt.IsZero(), s.LagEvents}, "%+v", s)
-			if b.apart == "" && b.node != nil {
-				assert.NoError(c, drained(b.shop))
+			if simulated.offlineState == "" && simulated.node != nil {
+				assert.NoError(c, drained(simulated.shop))
 			}
-			rejected = rejected || b.rejected
+			rejected = rejected || simulated.rejected
 		}
-		lost := l.till.missing > 0 || slices.ContainsFunc(l.stores, func(b *business) bool { return b.missing > 0 })
-		access, err := headquarters.ReadAccess(l.t.Context(), l.h.db.Reader())
+		lost := sim.service.missing > 0 || slices.ContainsFunc(sim.sites, func(simulated *simulatedSite) bool { return simulated.missing > 0 })
+		access, err := headquarters.ReadAccess(sim.t.Context(), sim.hq.db.Reader())
 		assert.NoError(c, err)
 		var names []string
 		for _, r := range access.Rejections {
 			names = append(names, r.Name)
 		}
-		assert.ElementsMatch(c, l.strangers, names)
-		reasons := l.h.reasons()
+		assert.ElementsMatch(c, sim.strangers, names)
+		reasons := sim.hq.reasons()
 		warns := func(text string) bool { return strings.Contains(reasons, text) }
-		assert.Equal(c, []bool{lost, rejected, l.restored && l.at.Listen != "", len(l.strangers) > 0},
+		assert.Equal(c, []bool{lost, rejected, sim.restored && sim.hubOptions.Listen != "", len(sim.strangers) > 0},
 			[]bool{warns("lacks up to"), warns("replaced or revoked"), warns(headquarters.RestoredNote), warns("may be locked out")}, reasons)
-	}, patience, 50*time.Millisecond)
+	}, waitLimit, 50*time.Millisecond)
 	var has []string
-	for _, r := range l.h.events() {
+	for _, r := range sim.hq.events() {
 		site, _, _ := strings.Cut(r.AggregateID, "/")
 		has = append(has, site+" "+saleOf(r.Payload))
 	}
-	require.ElementsMatch(l.t, l.booked, has)
+	require.ElementsMatch(sim.t, sim.expectedSales, has)
 }
 
 func drained(s *shop) error {
@@ -229,319 +231,323 @@ func drained(s *shop) error {
 	return s.node.Drain(ctx)
 }
 
-// backlog stops a site while it has n events that headquarters knows of and lacks.
-func (l *life) backlog(b *business, n int) []outbox.Event {
-	l.full.Store(true)
-	defer l.full.Store(false)
-	events := l.sell(b, n)
-	eventually(l.t, "headquarters knows the lag", func() bool { return l.h.site(b.name).LagEvents == int64(n) })
-	require.NotEqual(l.t, headquarters.Current, l.h.site(b.name).State)
-	b.stop()
-	l.h.stop() // ends the site's last request
-	l.startHeadquarters(l.h.dir)
+// stopWithBacklog stops a site while it has n events that headquarters knows of and lacks.
+func (sim *fleetSimulation) stopWithBacklog(simulated *simulatedSite, n int) []outbox.Event {
+	sim.diskFull.Store(true)
+	defer sim.diskFull.Store(false)
+	events := sim.sell(simulated, n)
+	eventually(sim.t, "headquarters knows the lag", func() bool { return sim.hq.site(simulated.name).LagEvents == int64(n) })
+	require.NotEqual(sim.t, headquarters.Current, sim.hq.site(simulated.name).State)
+	simulated.stop()
+	sim.hq.stop() // ends the site's last request
+	sim.startHeadquarters(sim.hq.dir)
 	return events
 }
 
-// replaceBox starts an empty box, whose application uses the old one's ids for new sales.
-func (l *life) replaceBox(b *business) {
-	b.stop()
-	b.number = 0
-	l.start(b, l.t.TempDir())
-	l.deliver(b, 4)
-	eventually(l.t, "the ids are reported", func() bool { return strings.Contains(l.h.reasons(), "under a new id") })
+// replaceMachine starts an empty machine, whose application uses the old one's ids for new sales.
+func (sim *fleetSimulation) replaceMachine(site *simulatedSite) {
+	site.stop()
+	site.number = 0
+	sim.start(site, sim.t.TempDir())
+	sim.deliver(site, 4)
+	eventually(sim.t, "the ids are reported", func() bool { return strings.Contains(sim.hq.reasons(), "under a new id") })
 }
 
 // loseBacklog loses the directory, and the application's table has only one of the unsent rows.
-func (l *life) loseBacklog(b *business) {
-	l.fresh(b)
-	rows := l.backlog(b, 5)
-	b.missing += 4
-	back := l.random.IntN(5)
-	l.start(b, l.t.TempDir(), func(s *shop) { receive(s, l.book(b, rows[back:back+1])) })
-	l.dismiss(b)
+func (sim *fleetSimulation) loseBacklog(site *simulatedSite) {
+	sim.useFreshIDs(site)
+	rows := sim.stopWithBacklog(site, 5)
+	site.missing += 4
+	back := sim.random.IntN(5)
+	sim.start(site, sim.t.TempDir(), func(s *shop) { receive(s, sim.expectSales(site, rows[back:back+1])) })
+	sim.acceptLoss(site)
 }
 
 // loseLongBacklog loses more events than a report names. The table lacks some rows in the middle.
-func (l *life) loseLongBacklog(b *business) {
-	l.fresh(b)
-	rows, gone := l.backlog(b, 300), l.random.IntN(3)
-	b.missing += int64(gone)
-	posted := l.newSales(b, 2) // new events in their place do not hide the loss
+func (sim *fleetSimulation) loseLongBacklog(site *simulatedSite) {
+	sim.useFreshIDs(site)
+	rows, gone := sim.stopWithBacklog(site, 300), sim.random.IntN(3)
+	site.missing += int64(gone)
+	posted := sim.newSales(site, 2) // new events in their place do not hide the loss
 	posted[0].Headers, posted[1].Headers = nil, nil
 	rows = slices.Replace(rows, 150, 150+gone, posted...)
-	l.start(b, l.t.TempDir(), func(s *shop) { receive(s, l.book(b, rows)) })
-	l.deliver(b, 3) // later sales do not make up for them
-	l.dismiss(b)
+	sim.start(site, sim.t.TempDir(), func(s *shop) { receive(s, sim.expectSales(site, rows)) })
+	sim.deliver(site, 3) // later sales do not make up for them
+	sim.acceptLoss(site)
 }
 
-// dismiss checks the site list, and accepts what a site has lost.
-func (l *life) dismiss(b *business) {
-	l.t.Helper()
-	l.agree()
-	dismissed, err := headquarters.Dismiss(l.t.Context(), l.h.db, b.name)
-	require.NoError(l.t, err)
-	require.Equal(l.t, b.missing, dismissed)
-	b.missing, b.uncounted, b.rejected = 0, false, false
+// acceptLoss checks the site list, and accepts what a site has lost.
+func (sim *fleetSimulation) acceptLoss(site *simulatedSite) {
+	sim.t.Helper()
+	sim.awaitLedgerMatch()
+	dismissed, err := headquarters.Dismiss(sim.t.Context(), sim.hq.db, site.name)
+	require.NoError(sim.t, err)
+	require.Equal(sim.t, site.missing, dismissed)
+	site.missing, site.uncounted, site.rejected = 0, false, false
 }
 
-// fresh makes a site's next ids ones that no box has used.
-func (l *life) fresh(b *business) { b.number = uint64(1000 * (l.sales + 1)) }
+// useFreshIDs makes a site's next ids ones that no machine has used.
+func (sim *fleetSimulation) useFreshIDs(site *simulatedSite) {
+	site.number = uint64(1000 * (sim.sales + 1))
+}
 
 // loseAndImportAgain loses the directory, but the application's table still has the unsent rows
 // and some that were sent.
-func (l *life) loseAndImportAgain(b *business) {
-	l.fresh(b)
-	rows := l.deliver(b, 2)
-	l.agree()
-	rows = append(rows, l.book(b, l.backlog(b, 3))...)
-	l.start(b, l.t.TempDir(), func(s *shop) { receive(s, rows) })
+func (sim *fleetSimulation) loseAndImportAgain(site *simulatedSite) {
+	sim.useFreshIDs(site)
+	rows := sim.deliver(site, 2)
+	sim.awaitLedgerMatch()
+	rows = append(rows, sim.expectSales(site, sim.stopWithBacklog(site, 3))...)
+	sim.start(site, sim.t.TempDir(), func(s *shop) { receive(s, rows) })
 }
 
 // restoreOlderBackup goes back to a backup that lacks only events that were never sent.
-func (l *life) restoreOlderBackup(b *business) {
-	l.fresh(b)
-	b.stop()
-	backup := copyDir(l.t, b.dir)
-	l.start(b, b.dir)
-	b.missing += int64(len(l.backlog(b, 2)))
+func (sim *fleetSimulation) restoreOlderBackup(site *simulatedSite) {
+	sim.useFreshIDs(site)
+	site.stop()
+	backup := copyDir(sim.t, site.dir)
+	sim.start(site, site.dir)
+	site.missing += int64(len(sim.stopWithBacklog(site, 2)))
 	var more []outbox.Event // so the log may be as long as it was
-	l.start(b, backup, func(s *shop) { b.shop = s; more = l.sell(b, l.random.IntN(4)) })
-	l.book(b, more)
+	sim.start(site, backup, func(s *shop) { site.shop = s; more = sim.sell(site, sim.random.IntN(4)) })
+	sim.expectSales(site, more)
 }
 
 // cloneImage opens another shop from this one's disk image. Both then make the same sale.
-func (l *life) cloneImage(b *business) {
-	b.stop()
-	l.fresh(b)
-	image := l.t.TempDir()
-	l.start(b, image)
-	l.deliver(b, 2)
-	l.agree()
-	b.stop()
-	clone := &business{shop: &shop{name: b.name + "-clone"}, number: b.number}
-	if b.token != "" {
-		clone.token = l.h.invite(clone.name, l.h.hub)
+func (sim *fleetSimulation) cloneImage(site *simulatedSite) {
+	site.stop()
+	sim.useFreshIDs(site)
+	image := sim.t.TempDir()
+	sim.start(site, image)
+	sim.deliver(site, 2)
+	sim.awaitLedgerMatch()
+	site.stop()
+	clone := &simulatedSite{shop: &shop{name: site.name + "-clone"}, number: site.number}
+	if site.token != "" {
+		clone.token = sim.hq.invite(clone.name, sim.hq.hub)
 	}
-	l.start(clone, copyDir(l.t, image))
-	l.start(b, image)
-	l.stores = append(l.stores, clone)
-	same := l.deliver(b, 1)
+	sim.start(clone, copyDir(sim.t, image))
+	sim.start(site, image)
+	sim.sites = append(sim.sites, clone)
+	same := sim.deliver(site, 1)
 	clone.number++
-	receive(clone.shop, l.book(clone, same))
-	l.deliver(b, 1)
-	l.deliver(clone, 1)
+	receive(clone.shop, sim.expectSales(clone, same))
+	sim.deliver(site, 1)
+	sim.deliver(clone, 1)
 }
 
-func (l *life) sendLargeEvent(b *business) {
-	b.scan(700 << 10)
-	events := b.events()
-	l.book(b, []outbox.Event{{Payload: events[len(events)-1].Payload}})
+func (sim *fleetSimulation) sendLargeEvent(site *simulatedSite) {
+	site.appendIncompressible(700 << 10)
+	events := site.events()
+	sim.expectSales(site, []outbox.Event{{Payload: events[len(events)-1].Payload}})
 }
 
 // breakSource gives the site a problem that stops events, and then one that does not.
-func (l *life) breakSource(b *business) {
-	b.broken.Store(&node.Reason{Component: "source app.db", Symptom: health.SymptomInvalidRows, Severity: health.Problem, Detail: "1 row is invalid"})
-	eventually(l.t, "the problem is a warning at headquarters", func() bool { return strings.Contains(l.h.reasons(), b.name+": source app.db: 1 row is invalid") })
-	require.NotEqual(l.t, headquarters.Current, l.h.site(b.name).State)
-	b.broken.Store(&node.Reason{Component: "consumer printer", Symptom: health.SymptomDeadEvent, Severity: health.Problem, Detail: "1 event is dead"})
-	eventually(l.t, "the other problem is shown", func() bool {
-		s := l.h.site(b.name)
+func (sim *fleetSimulation) breakSource(simulated *simulatedSite) {
+	simulated.broken.Store(&node.Reason{Component: "source app.db", Symptom: health.SymptomInvalidRows, Severity: health.Problem, Detail: "1 row is invalid"})
+	eventually(sim.t, "the problem is a warning at headquarters", func() bool {
+		return strings.Contains(sim.hq.reasons(), simulated.name+": source app.db: 1 row is invalid")
+	})
+	require.NotEqual(sim.t, headquarters.Current, sim.hq.site(simulated.name).State)
+	simulated.broken.Store(&node.Reason{Component: "consumer printer", Symptom: health.SymptomDeadEvent, Severity: health.Problem, Detail: "1 event is dead"})
+	eventually(sim.t, "the other problem is shown", func() bool {
+		s := sim.hq.site(simulated.name)
 		return slices.Contains(s.Notes(), "the site reports: consumer printer: 1 event is dead")
 	})
 }
 
 // refuseEvent appends an event that headquarters cannot import, which an operator then discards.
-func (l *life) refuseEvent(b *business) {
-	b.append(outbox.Event{AggregateType: "order", AggregateID: strings.Repeat("9", outbox.MaxAggregateIDBytes), Type: "Sold", Payload: []byte(`{}`)})
-	l.deliver(b, 1)
-	eventually(l.t, "the site is held", func() bool {
-		s := l.h.site(b.name)
-		return s.State == headquarters.Blocked && s.Events == b.imported && s.LagEvents == 1
+func (sim *fleetSimulation) refuseEvent(simulated *simulatedSite) {
+	simulated.append(outbox.Event{AggregateType: "order", AggregateID: strings.Repeat("9", outbox.MaxAggregateIDBytes), Type: "Sold", Payload: []byte(`{}`)})
+	sim.deliver(simulated, 1)
+	eventually(sim.t, "the site is held", func() bool {
+		s := sim.hq.site(simulated.name)
+		return s.State == headquarters.Blocked && s.Events == simulated.imported && s.LagEvents == 1
 	})
-	eventually(l.t, "the event is dead, and is discarded", func() bool {
-		r, err := admin.Discard(l.t.Context(), b.node.Store(), admin.Selector{Consumer: "relay:upstream"}, "too long")
+	eventually(sim.t, "the event is dead, and is discarded", func() bool {
+		r, err := admin.Discard(sim.t.Context(), simulated.node.Store(), admin.Selector{Consumer: "relay:upstream"}, "too long")
 		return err == nil && r.Count > 0
 	})
 }
 
 // backUpHeadquarters returns a copy of headquarters' directory.
-func (l *life) backUpHeadquarters() string {
-	l.h.stop()
-	defer l.startHeadquarters(l.h.dir)
-	return copyDir(l.t, l.h.dir)
+func (sim *fleetSimulation) backUpHeadquarters() string {
+	sim.hq.stop()
+	defer sim.startHeadquarters(sim.hq.dir)
+	return copyDir(sim.t, sim.hq.dir)
 }
 
 // restore runs headquarters on a backup.
-func (l *life) restore(backup string) {
-	l.h.stop()
-	l.restored = true
-	l.startHeadquarters(backup)
+func (sim *fleetSimulation) restore(backup string) {
+	sim.hq.stop()
+	sim.restored = true
+	sim.startHeadquarters(backup)
 }
 
-// confirm checks the site list, and ends the warnings about the hub.
-func (l *life) confirm() {
-	l.t.Helper()
-	l.agree()
-	require.NoError(l.t, headquarters.ConfirmTokens(l.t.Context(), l.h.db))
-	l.restored, l.strangers = false, nil
+// confirmTokens checks the site list, and ends the warnings about the hub.
+func (sim *fleetSimulation) confirmTokens() {
+	sim.t.Helper()
+	sim.awaitLedgerMatch()
+	require.NoError(sim.t, headquarters.ConfirmTokens(sim.t.Context(), sim.hq.db))
+	sim.restored, sim.strangers = false, nil
 }
 
 // prune waits until headquarters has a site's events, and removes them there.
-func (l *life) prune(b *business) {
-	eventually(l.t, "the site prunes its events", func() bool {
-		_, err := retention.Prune(l.t.Context(), b.node.Store(), b.node.Log(), retention.Options{Rule: retention.Rule{Through: 1 << 40}, Needs: outbox.Needs{NoRelay: true}})
-		return err == nil && len(b.events()) == 0
+func (sim *fleetSimulation) prune(site *simulatedSite) {
+	eventually(sim.t, "the site prunes its events", func() bool {
+		_, err := retention.Prune(sim.t.Context(), site.node.Store(), site.node.Log(), retention.Options{Rule: retention.Rule{Through: 1 << 40}, Needs: outbox.Needs{NoRelay: true}})
+		return err == nil && len(site.events()) == 0
 	})
 }
 
 // restoreHeadquarters goes back to a backup. One site has pruned some of what that lacks.
-func (l *life) restoreHeadquarters(b *business) {
-	backup := l.backUpHeadquarters()
-	b.missing += int64(len(l.sell(b, 3)))
-	l.prune(b)
-	l.deliver(b, l.random.IntN(3))
-	for _, other := range l.stores {
-		if other != b {
-			l.deliver(other, 2)
+func (sim *fleetSimulation) restoreHeadquarters(site *simulatedSite) {
+	backup := sim.backUpHeadquarters()
+	site.missing += int64(len(sim.sell(site, 3)))
+	sim.prune(site)
+	sim.deliver(site, sim.random.IntN(3))
+	for _, other := range sim.sites {
+		if other != site {
+			sim.deliver(other, 2)
 		}
-		require.NoError(l.t, other.node.Drain(testkit.Limited(l.t)))
+		require.NoError(sim.t, other.node.Drain(testkit.Limited(sim.t)))
 	}
-	l.restore(backup)
-	l.confirm()
+	sim.restore(backup)
+	sim.confirmTokens()
 }
 
 // pruneAfterBackupGap is restoreHeadquarters for a site whose positions have jumped, because it
 // runs on a backup of its own.
-func (l *life) pruneAfterBackupGap(b *business) {
-	dir := l.t.TempDir()
-	require.NoError(l.t, b.node.Store().Backup(l.t.Context(), node.DatabasePath(dir)))
-	b.stop()
-	l.start(b, dir)
-	l.restoreHeadquarters(b)
+func (sim *fleetSimulation) pruneAfterBackupGap(site *simulatedSite) {
+	dir := sim.t.TempDir()
+	require.NoError(sim.t, site.node.Store().Backup(sim.t.Context(), node.DatabasePath(dir)))
+	site.stop()
+	sim.start(site, dir)
+	sim.restoreHeadquarters(site)
 }
 
 // restoreBoth takes headquarters and a site back to backups that lack the same sales. The site's
 // backup is as old as headquarters', or later.
-func (l *life) restoreBoth(b *business) {
-	backup := l.backUpHeadquarters()
-	l.deliver(b, l.random.IntN(2))
-	require.NoError(l.t, b.node.Drain(testkit.Limited(l.t)))
-	b.stop()
-	own := copyDir(l.t, b.dir)
-	l.start(b, b.dir)
-	l.sell(b, 3)
-	require.NoError(l.t, b.node.Drain(testkit.Limited(l.t)))
-	b.stop()
-	l.restore(backup)
-	l.start(b, own)
-	b.uncounted = true
-	l.confirm()
-	l.dismiss(b)
+func (sim *fleetSimulation) restoreBoth(site *simulatedSite) {
+	backup := sim.backUpHeadquarters()
+	sim.deliver(site, sim.random.IntN(2))
+	require.NoError(sim.t, site.node.Drain(testkit.Limited(sim.t)))
+	site.stop()
+	own := copyDir(sim.t, site.dir)
+	sim.start(site, site.dir)
+	sim.sell(site, 3)
+	require.NoError(sim.t, site.node.Drain(testkit.Limited(sim.t)))
+	site.stop()
+	sim.restore(backup)
+	sim.start(site, own)
+	site.uncounted = true
+	sim.confirmTokens()
+	sim.acceptLoss(site)
 }
 
 // restoreTwice restores one backup of headquarters twice. The site has pruned what that lacks, at
 // positions after the gap of a backup of its own.
-func (l *life) restoreTwice(b *business) {
-	backup, dir := l.backUpHeadquarters(), l.t.TempDir()
-	require.NoError(l.t, b.node.Store().Backup(l.t.Context(), node.DatabasePath(dir)))
-	b.stop()
-	l.start(b, dir)
-	l.sell(b, 3)
-	l.prune(b)
-	b.missing += 3
-	l.restore(copyDir(l.t, backup))
-	l.agree()
+func (sim *fleetSimulation) restoreTwice(site *simulatedSite) {
+	backup, dir := sim.backUpHeadquarters(), sim.t.TempDir()
+	require.NoError(sim.t, site.node.Store().Backup(sim.t.Context(), node.DatabasePath(dir)))
+	site.stop()
+	sim.start(site, dir)
+	sim.sell(site, 3)
+	sim.prune(site)
+	site.missing += 3
+	sim.restore(copyDir(sim.t, backup))
+	sim.awaitLedgerMatch()
 	// A site that still knows only its old log lets headquarters count the three events again.
-	eventually(l.t, "the site has stored headquarters' confirmation of its new log", func() bool {
+	eventually(sim.t, "the site has stored headquarters' confirmation of its new log", func() bool {
 		var confirmed bool
-		err := b.node.Store().Reader().QueryRow(`SELECT mark = mark_before ->> 'name' FROM outlog_relay WHERE name = 'upstream'`).Scan(&confirmed)
+		err := site.node.Store().Reader().QueryRow(`SELECT mark = mark_before ->> 'name' FROM outlog_relay WHERE name = 'upstream'`).Scan(&confirmed)
 		return err == nil && confirmed
 	})
-	b.missing, b.uncounted = b.missing-3, true
-	l.restore(backup)
-	l.confirm()
-	l.dismiss(b)
+	site.missing, site.uncounted = site.missing-3, true
+	sim.restore(backup)
+	sim.confirmTokens()
+	sim.acceptLoss(site)
 }
 
 // rejoin lets a site leave the fleet, prune sales that it has not sent, and join again.
-func (l *life) rejoin(b *business) {
-	b.stop()
-	db, err := store.Open(l.t.Context(), store.Options{Path: node.DatabasePath(b.dir), NoMigrate: true})
-	require.NoError(l.t, err)
-	_, err = admin.Remove(l.t.Context(), db, "relay:upstream")
-	require.NoError(l.t, err)
-	require.NoError(l.t, db.Close())
-	alone, err := node.Open(l.t.Context(), node.Options{Dir: b.dir, NoBroker: true})
-	require.NoError(l.t, err)
-	b.node = alone
-	l.sell(b, 2)
-	l.prune(b)
-	require.NoError(l.t, alone.Close())
-	l.start(b, b.dir)
-	l.deliver(b, 1)
-	b.uncounted = true
-	l.dismiss(b)
+func (sim *fleetSimulation) rejoin(site *simulatedSite) {
+	site.stop()
+	db, err := store.Open(sim.t.Context(), store.Options{Path: node.DatabasePath(site.dir), NoMigrate: true})
+	require.NoError(sim.t, err)
+	_, err = admin.Remove(sim.t.Context(), db, "relay:upstream")
+	require.NoError(sim.t, err)
+	require.NoError(sim.t, db.Close())
+	alone, err := node.Open(sim.t.Context(), node.Options{Dir: site.dir, NoBroker: true})
+	require.NoError(sim.t, err)
+	site.node = alone
+	sim.sell(site, 2)
+	sim.prune(site)
+	require.NoError(sim.t, alone.Close())
+	sim.start(site, site.dir)
+	sim.deliver(site, 1)
+	site.uncounted = true
+	sim.acceptLoss(site)
 }
 
 // copyPrunedSite gives a copy of a site that prunes a name of its own.
-func (l *life) copyPrunedSite(b *business) {
-	l.prune(b)
-	l.fresh(b)
-	l.deliver(b, l.random.IntN(2))
-	l.agree()
-	b.stop()
-	twin := &business{shop: &shop{name: b.name + "-copy"}}
-	if b.token != "" {
-		twin.token = l.h.invite(twin.name, l.h.hub)
+func (sim *fleetSimulation) copyPrunedSite(site *simulatedSite) {
+	sim.prune(site)
+	sim.useFreshIDs(site)
+	sim.deliver(site, sim.random.IntN(2))
+	sim.awaitLedgerMatch()
+	site.stop()
+	twin := &simulatedSite{shop: &shop{name: site.name + "-copy"}}
+	if site.token != "" {
+		twin.token = sim.hq.invite(twin.name, sim.hq.hub)
 	}
-	l.start(twin, copyDir(l.t, b.dir))
-	l.start(b, b.dir)
-	l.stores = append(l.stores, twin)
-	twin.number = b.number + 500
-	l.deliver(twin, 1)
+	sim.start(twin, copyDir(sim.t, site.dir))
+	sim.start(site, site.dir)
+	sim.sites = append(sim.sites, twin)
+	twin.number = site.number + 500
+	sim.deliver(twin, 1)
 }
 
-// replaceBoxAfterBackup restores a headquarters that lacks the last sales of a box that is gone.
-func (l *life) replaceBoxAfterBackup(b *business) {
-	backup := l.backUpHeadquarters()
-	l.sell(b, 5)
-	require.NoError(l.t, b.node.Drain(testkit.Limited(l.t)))
-	b.stop()
-	l.fresh(b)
-	b.uncounted = true
-	if l.random.IntN(2) == 0 {
-		l.start(b, l.t.TempDir())
-		l.deliver(b, 2)
-		require.NoError(l.t, b.node.Drain(testkit.Limited(l.t)))
-		l.restore(backup)
+// replaceMachineAfterBackup restores a headquarters that lacks the last sales of a machine that is gone.
+func (sim *fleetSimulation) replaceMachineAfterBackup(site *simulatedSite) {
+	backup := sim.backUpHeadquarters()
+	sim.sell(site, 5)
+	require.NoError(sim.t, site.node.Drain(testkit.Limited(sim.t)))
+	site.stop()
+	sim.useFreshIDs(site)
+	site.uncounted = true
+	if sim.random.IntN(2) == 0 {
+		sim.start(site, sim.t.TempDir())
+		sim.deliver(site, 2)
+		require.NoError(sim.t, site.node.Drain(testkit.Limited(sim.t)))
+		sim.restore(backup)
 	} else {
-		l.restore(backup)
-		l.start(b, l.t.TempDir())
+		sim.restore(backup)
+		sim.start(site, sim.t.TempDir())
 	}
-	l.confirm()
-	l.dismiss(b)
+	sim.confirmTokens()
+	sim.acceptLoss(site)
 }
 
 // wrongClock lets a site die while headquarters' clock is three years ahead.
-func (l *life) wrongClock(b *business) {
+func (sim *fleetSimulation) wrongClock(simulated *simulatedSite) {
 	const years, limit = 3 * 365 * 24 * time.Hour, 4 * time.Minute
-	l.ahead.Add(int64(years))
-	l.deliver(b, 1)
-	require.NoError(l.t, b.node.Drain(testkit.Limited(l.t)))
-	b.stop()
-	l.h.stop()
-	l.ahead.Add(int64(-years))
-	l.startHeadquarters(l.h.dir)
-	require.NotEqual(l.t, headquarters.Current, l.h.site(b.name).State)
-	eventually(l.t, "the time is corrected", func() bool { return l.h.site(b.name).LastSeen.Before(l.now()) })
-	l.ahead.Add(int64(limit))
-	b.apart = headquarters.Silent
-	l.agree()
-	eventually(l.t, "only this site raises the alarm", func() bool {
-		alarms := headquarters.Silence(l.t.Context(), l.h.db, limit)
-		return health.WorstLevel(alarms) == health.Degraded && len(alarms) == 1 && strings.HasPrefix(alarms[0].Detail, b.name+" has sent nothing")
+	sim.ahead.Add(int64(years))
+	sim.deliver(simulated, 1)
+	require.NoError(sim.t, simulated.node.Drain(testkit.Limited(sim.t)))
+	simulated.stop()
+	sim.hq.stop()
+	sim.ahead.Add(int64(-years))
+	sim.startHeadquarters(sim.hq.dir)
+	require.NotEqual(sim.t, headquarters.Current, sim.hq.site(simulated.name).State)
+	eventually(sim.t, "the time is corrected", func() bool { return sim.hq.site(simulated.name).LastSeen.Before(sim.now()) })
+	sim.ahead.Add(int64(limit))
+	simulated.offlineState = headquarters.Silent
+	sim.awaitLedgerMatch()
+	eventually(sim.t, "only this site raises the alarm", func() bool {
+		alarms := headquarters.Silence(sim.t.Context(), sim.hq.db, limit)
+		return health.WorstLevel(alarms) == health.Degraded && len(alarms) == 1 && strings.HasPrefix(alarms[0].Detail, simulated.name+" has sent nothing")
 	})
-	b.apart = ""
-	l.start(b, b.dir)
-	eventually(l.t, "the alarm ends", func() bool { return headquarters.Silence(l.t.Context(), l.h.db, limit) == nil })
+	simulated.offlineState = ""
+	sim.start(simulated, simulated.dir)
+	eventually(sim.t, "the alarm ends", func() bool { return headquarters.Silence(sim.t.Context(), sim.hq.db, limit) == nil })
 }

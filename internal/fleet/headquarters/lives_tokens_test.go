@@ -15,91 +15,91 @@ import (
 
 // logIn reports whether the hub accepts a login.
 func (h *collector) logIn(name, secret string) bool {
-	conn, err := nats.Connect("wss://"+h.hub, nats.Secure(&tls.Config{InsecureSkipVerify: true}), nats.UserInfo(name, secret), nats.NoReconnect(), nats.Timeout(patience))
+	conn, err := nats.Connect("wss://"+h.hub, nats.Secure(&tls.Config{InsecureSkipVerify: true}), nats.UserInfo(name, secret), nats.NoReconnect(), nats.Timeout(waitLimit))
 	if err == nil {
 		conn.Close()
 	}
 	return err == nil
 }
 
-func (l *life) logIn(token string) bool {
+func (sim *fleetSimulation) logIn(token string) bool {
 	t, err := fleet.ParseToken(token)
-	require.NoError(l.t, err)
-	return l.h.logIn(t.Site, t.Secret)
+	require.NoError(sim.t, err)
+	return sim.hq.logIn(t.Site, t.Secret)
 }
 
 // replaceToken locks a site out, until the new token is in the place from which it reads it.
-func (l *life) replaceToken(b *business) {
+func (sim *fleetSimulation) replaceToken(simulated *simulatedSite) {
 	var file atomic.Value
-	file.Store(b.token)
-	require.NoError(l.t, b.node.RenewToken(b.token, func() (string, error) { return file.Load().(string), nil }))
-	b.token = l.h.invite(b.name, l.h.hub)
-	require.NotEqual(l.t, headquarters.Current, l.h.site(b.name).State)
-	waiting := l.sell(b, 2)
-	b.apart, b.rejected = headquarters.Rejected, true
-	l.agree()
-	file.Store(b.token)
-	b.apart, b.rejected = "", false
-	l.book(b, waiting)
+	file.Store(simulated.token)
+	require.NoError(sim.t, simulated.node.RenewToken(simulated.token, func() (string, error) { return file.Load().(string), nil }))
+	simulated.token = sim.hq.invite(simulated.name, sim.hq.hub)
+	require.NotEqual(sim.t, headquarters.Current, sim.hq.site(simulated.name).State)
+	waiting := sim.sell(simulated, 2)
+	simulated.offlineState, simulated.rejected = headquarters.Rejected, true
+	sim.awaitLedgerMatch()
+	file.Store(simulated.token)
+	simulated.offlineState, simulated.rejected = "", false
+	sim.expectSales(simulated, waiting)
 }
 
 // overlapTokens replaces a token while the site keeps sending.
-func (l *life) overlapTokens(b *business) {
-	old := b.token
-	token, err := headquarters.Add(l.t.Context(), l.h.db, headquarters.Invitation{Site: b.name, Overlap: true})
-	require.NoError(l.t, err)
-	require.True(l.t, l.logIn(old))
-	l.deliver(b, 1)
-	l.agree()
-	require.True(l.t, l.h.site(b.name).Overlap)
-	b.token = token.Reveal()
-	require.NoError(l.t, b.node.RenewToken(b.token, nil))
-	eventually(l.t, "the new token is used", func() bool { return !l.h.site(b.name).Overlap })
-	l.deliver(b, 1)
-	l.agree()
+func (sim *fleetSimulation) overlapTokens(simulated *simulatedSite) {
+	old := simulated.token
+	token, err := headquarters.Add(sim.t.Context(), sim.hq.db, headquarters.Invitation{Site: simulated.name, Overlap: true})
+	require.NoError(sim.t, err)
+	require.True(sim.t, sim.logIn(old))
+	sim.deliver(simulated, 1)
+	sim.awaitLedgerMatch()
+	require.True(sim.t, sim.hq.site(simulated.name).Overlap)
+	simulated.token = token.Reveal()
+	require.NoError(sim.t, simulated.node.RenewToken(simulated.token, nil))
+	eventually(sim.t, "the new token is used", func() bool { return !sim.hq.site(simulated.name).Overlap })
+	sim.deliver(simulated, 1)
+	sim.awaitLedgerMatch()
 
-	require.False(l.t, l.logIn(old))
-	b.apart, b.rejected = headquarters.Rejected, true
-	l.dismiss(b)
-	b.apart = ""
-	require.False(l.t, l.logIn(old))
-	l.strangers = []string{b.name}
-	l.confirm()
+	require.False(sim.t, sim.logIn(old))
+	simulated.offlineState, simulated.rejected = headquarters.Rejected, true
+	sim.acceptLoss(simulated)
+	simulated.offlineState = ""
+	require.False(sim.t, sim.logIn(old))
+	sim.strangers = []string{simulated.name}
+	sim.confirmTokens()
 }
 
 // revokeToken revokes a site that has two tokens, and keeps running.
-func (l *life) revokeToken(b *business) {
-	next, err := headquarters.Add(l.t.Context(), l.h.db, headquarters.Invitation{Site: b.name, Overlap: true})
-	require.NoError(l.t, err)
-	require.NoError(l.t, headquarters.Revoke(l.t.Context(), l.h.db, b.name))
-	b.apart, b.rejected = headquarters.Revoked, true
-	l.agree()
-	require.False(l.t, l.logIn(next.Reveal()))
-	b.stop()
-	b.token, b.apart, b.rejected = l.h.invite(b.name, l.h.hub), "", false
-	l.start(b, b.dir)
+func (sim *fleetSimulation) revokeToken(site *simulatedSite) {
+	next, err := headquarters.Add(sim.t.Context(), sim.hq.db, headquarters.Invitation{Site: site.name, Overlap: true})
+	require.NoError(sim.t, err)
+	require.NoError(sim.t, headquarters.Revoke(sim.t.Context(), sim.hq.db, site.name))
+	site.offlineState, site.rejected = headquarters.Revoked, true
+	sim.awaitLedgerMatch()
+	require.False(sim.t, sim.logIn(next.Reveal()))
+	site.stop()
+	site.token, site.offlineState, site.rejected = sim.hq.invite(site.name, sim.hq.hub), "", false
+	sim.start(site, site.dir)
 }
 
 // tryStrangers logs in with wrong secrets, also under the name of a site.
-func (l *life) tryStrangers(b *business) {
-	l.strangers = []string{b.name, "shop-99", "*", "$headquarters"}
-	for _, name := range l.strangers {
-		require.False(l.t, l.h.logIn(name, "guess"))
+func (sim *fleetSimulation) tryStrangers(site *simulatedSite) {
+	sim.strangers = []string{site.name, "shop-99", "*", "$headquarters"}
+	for _, name := range sim.strangers {
+		require.False(sim.t, sim.hq.logIn(name, "guess"))
 	}
-	l.confirm()
+	sim.confirmTokens()
 }
 
 // reviveToken restores a backup from before a token was replaced.
-func (l *life) reviveToken(b *business) {
-	old, backup := b.token, l.backUpHeadquarters()
-	b.stop()
-	b.token = l.h.invite(b.name, l.h.hub)
-	l.restore(backup)
-	require.True(l.t, l.logIn(old))
-	l.start(b, b.dir)
-	b.apart, l.strangers = headquarters.Silent, []string{b.name}
-	l.agree()
-	b.token, b.apart, l.strangers = l.h.invite(b.name, l.h.hub), "", nil
-	require.NoError(l.t, b.node.RenewToken(b.token, nil))
-	l.confirm()
+func (sim *fleetSimulation) reviveToken(site *simulatedSite) {
+	old, backup := site.token, sim.backUpHeadquarters()
+	site.stop()
+	site.token = sim.hq.invite(site.name, sim.hq.hub)
+	sim.restore(backup)
+	require.True(sim.t, sim.logIn(old))
+	sim.start(site, site.dir)
+	site.offlineState, sim.strangers = headquarters.Silent, []string{site.name}
+	sim.awaitLedgerMatch()
+	site.token, site.offlineState, sim.strangers = sim.hq.invite(site.name, sim.hq.hub), "", nil
+	require.NoError(sim.t, site.node.RenewToken(site.token, nil))
+	sim.confirmTokens()
 }

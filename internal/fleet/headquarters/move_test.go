@@ -16,10 +16,10 @@ import (
 func TestSplit(t *testing.T) {
 	t.Parallel() // it mostly waits
 	hub := newHub(t, server.Options{})
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	h := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	dir, copied := copiedShop(t, hub.nats(), h)
-	original := open(t, "shop-1", hub.nats(), node.Options{Dir: dir})
-	twin := open(t, "shop-1", hub.nats(), node.Options{Dir: copied})
+	original := openShop(t, "shop-1", hub.nats(), node.Options{Dir: dir})
+	twin := openShop(t, "shop-1", hub.nats(), node.Options{Dir: copied})
 	original.sell(2)
 	h.waitFor(12) // the node that comes second gets the new log
 	twin.sell(3)
@@ -52,7 +52,7 @@ func TestSplit(t *testing.T) {
 	require.Equal(t, map[string]int{"shop-1": 1, "shop-2": 1}, sites)
 
 	twin.stop()
-	twin = open(t, "shop-2", hub.nats(), node.Options{Dir: copied})
+	twin = openShop(t, "shop-2", hub.nats(), node.Options{Dir: copied})
 	twin.sell(1)
 	h.waitFor(18)
 	require.Len(t, h.site("shop-2").Logs, 1, "under its own name it goes on where it was")
@@ -63,16 +63,16 @@ func TestSplit(t *testing.T) {
 func TestMove(t *testing.T) {
 	t.Parallel() // it mostly waits
 	hub := newHub(t, server.Options{})
-	first, other := collect(t, t.TempDir(), hub.nats(), headquarters.Options{}), t.TempDir()
-	second := collect(t, other, hub.nats(), headquarters.Options{Subjects: []string{"other.*"}})
+	first, other := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{}), t.TempDir()
+	second := startCollector(t, other, hub.nats(), headquarters.Options{Subjects: []string{"other.*"}})
 	dir := t.TempDir()
-	stays, goes := open(t, "shop-1", hub.nats(), node.Options{Dir: t.TempDir()}), open(t, "shop-2", hub.nats(), node.Options{Dir: dir})
+	stays, goes := openShop(t, "shop-1", hub.nats(), node.Options{Dir: t.TempDir()}), openShop(t, "shop-2", hub.nats(), node.Options{Dir: dir})
 	stays.sell(5)
 	goes.sell(5)
 	first.waitFor(10)
 	goes.stop()
 	backup := copyDir(t, dir)
-	goes = open(t, "shop-2", hub.nats(), node.Options{Dir: dir})
+	goes = openShop(t, "shop-2", hub.nats(), node.Options{Dir: dir})
 	goes.sell(5)
 	first.waitFor(15)
 
@@ -92,10 +92,10 @@ func TestMove(t *testing.T) {
 		require.Equal(t, 1, logs)
 	}
 	second.stop()
-	second = collect(t, other, hub.nats(), headquarters.Options{Subjects: []string{"other.*", "up.shop-2"}})
+	second = startCollector(t, other, hub.nats(), headquarters.Options{Subjects: []string{"other.*", "up.shop-2"}})
 	second.waitFor(5)
 	goes.stop()
-	goes = open(t, "shop-2", hub.nats(), node.Options{Dir: backup})
+	goes = openShop(t, "shop-2", hub.nats(), node.Options{Dir: backup})
 	goes.sell(2)
 	second.waitFor(7)
 	_, err = headquarters.ImportSites(t.Context(), second.db, bytes.NewReader(file.Bytes()))

@@ -74,8 +74,8 @@ func (m *machine) write(name, text string) {
 	require.NoError(m.t, os.WriteFile(filepath.Join(m.dir, name), []byte(text), 0o600))
 }
 
-// remote is a site on a machine of its own, with the application's database.
-type remote struct {
+// remoteSite is a site on a machine of its own, with the application's database.
+type remoteSite struct {
 	*machine
 	site, hq string // hq is the data directory of its headquarters
 	centre   *machine
@@ -83,9 +83,9 @@ type remote struct {
 	process  *os.Process // of the site
 }
 
-// newRemote links a new machine to centre as 10.77.n.2, and makes its token.
-func newRemote(t *testing.T, centre *machine, n int, site, hq, url string) *remote {
-	r := &remote{machine: newMachine(t, site), site: site, hq: hq, centre: &machine{t, centre.name, centre.dir}}
+// newRemoteSite links a new machine to centre as 10.77.n.2, and makes its token.
+func newRemoteSite(t *testing.T, centre *machine, n int, site, hq, url string) *remoteSite {
+	r := &remoteSite{machine: newMachine(t, site), site: site, hq: hq, centre: &machine{t, centre.name, centre.dir}}
 	r.run("ip link add eth0 type veth peer name %s netns %s", site, centre.name)
 	r.run("ip address add 10.77.%d.2/24 dev eth0", n)
 	r.run("ip link set eth0 up")
@@ -101,20 +101,20 @@ func newRemote(t *testing.T, centre *machine, n int, site, hq, url string) *remo
 	return r
 }
 
-func (r *remote) join(environment string) {
+func (r *remoteSite) join(environment string) {
 	r.process = r.start("env %s outlog run --db app.db --join file:token", environment)
 }
 
 // sell commits a row with this many characters of base64 in its payload.
-func (r *remote) sell(size int) {
+func (r *remoteSite) sell(size int) {
 	noise := make([]byte, size*3/4)
 	_, _ = rand.Read(noise)
 	_, err := r.app.Exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', '1', 'Sold', ?)`, `"`+base64.StdEncoding.EncodeToString(noise)+`"`)
 	require.NoError(r.t, err)
 }
 
-// listed waits until `outlog sites` shows a state and a number of events, and returns how long that took.
-func (r *remote) listed(state string, events int64) time.Duration {
+// awaitListed waits until `outlog sites` shows a state and a number of events, and returns how long that took.
+func (r *remoteSite) awaitListed(state string, events int64) time.Duration {
 	r.t.Helper()
 	begun := time.Now()
 	require.EventuallyWithT(r.t, func(c *assert.CollectT) {
@@ -122,7 +122,7 @@ func (r *remote) listed(state string, events int64) time.Duration {
 		out, _ := r.centre.command("outlog sites show %s --json --dir %s", r.site, r.hq).Output()
 		assert.NoError(c, json.Unmarshal(out, &s))
 		assert.Equal(c, []any{state, events}, []any{s.State, s.Events})
-	}, 2*patience, time.Second)
+	}, 2*waitLimit, time.Second)
 	return time.Since(begun).Round(time.Second)
 }
 
@@ -137,55 +137,55 @@ func TestInNamespaces(t *testing.T) {
 	for _, port := range []string{"8443", "8080"} {
 		eventually(t, "the hub listens", func() bool { return centre.run("ss -Hltn sport = :%s", port) != "" })
 	}
-	scenario := func(site string, n int, hq, url string, steps func(*testing.T, *remote)) {
+	scenario := func(site string, n int, hq, url string, steps func(*testing.T, *remoteSite)) {
 		t.Run(site, func(t *testing.T) {
 			t.Parallel()
-			r := newRemote(t, centre, n, site, hq, url)
+			r := newRemoteSite(t, centre, n, site, hq, url)
 			r.sell(100)
 			steps(t, r)
 		})
 	}
 
-	scenario("slow", 1, "hq", "wss://10.77.1.1:8443", func(t *testing.T, r *remote) {
+	scenario("slow", 1, "hq", "wss://10.77.1.1:8443", func(t *testing.T, r *remoteSite) {
 		r.run("tc qdisc add dev eth0 root tbf rate 64kbit burst 4k latency 1s")
 		r.join("")
-		r.listed(headquarters.Current, 1)
+		r.awaitListed(headquarters.Current, 1)
 		r.sell(700 << 10)
-		r.listed(headquarters.Behind, 1)
-		t.Log("700 KiB crossed 64 kbit/s in", r.listed(headquarters.Current, 2))
+		r.awaitListed(headquarters.Behind, 1)
+		t.Log("700 KiB crossed 64 kbit/s in", r.awaitListed(headquarters.Current, 2))
 	})
-	scenario("hole", 2, "hq", "wss://10.77.2.1:8443", func(t *testing.T, r *remote) {
+	scenario("hole", 2, "hq", "wss://10.77.2.1:8443", func(t *testing.T, r *remoteSite) {
 		r.join("")
-		r.listed(headquarters.Current, 1)
+		r.awaitListed(headquarters.Current, 1)
 		// The site gets a new address, and all that it sends from the old one vanishes.
 		r.centre.run("ip route add blackhole 10.77.2.2/32")
 		r.run("ip address add 10.77.2.3/24 dev eth0")
 		r.run("ip route add 10.77.2.1/32 dev eth0 src 10.77.2.3")
 		r.sell(100)
-		require.Less(t, r.listed(headquarters.Current, 2), testkit.Limit, "TCP alone would retry for a quarter of an hour")
+		require.Less(t, r.awaitListed(headquarters.Current, 2), testkit.Limit, "TCP alone would retry for a quarter of an hour")
 	})
-	scenario("nginx", 3, "behind", "wss://10.77.3.1/hub/", func(t *testing.T, r *remote) {
+	scenario("nginx", 3, "behind", "wss://10.77.3.1/hub/", func(t *testing.T, r *remoteSite) {
 		example, err := filepath.Abs("../../../examples/fleet/nginx.conf")
 		require.NoError(t, err)
 		writeCertificates(t, centre.dir, net.IPv4(10, 77, 3, 1))
 		r.centre.write("nginx.conf", fmt.Sprintf("daemon off; master_process off; pid nginx.pid; events {} http { access_log off; include %s; }", example))
 		r.centre.start("nginx -e stderr -p %s -c nginx.conf", centre.dir)
 		r.join("SSL_CERT_FILE=" + filepath.Join(centre.dir, "ca.pem"))
-		r.listed(headquarters.Current, 1)
+		r.awaitListed(headquarters.Current, 1)
 		connection := r.run("ss -Htn state established")
 		r.sell(300 << 10)
-		r.listed(headquarters.Current, 2)
+		r.awaitListed(headquarters.Current, 2)
 		time.Sleep(70 * time.Second) // nginx closes a connection that is idle for 60 s
 		require.Equal(t, strings.Fields(connection)[2:], strings.Fields(r.run("ss -Htn state established"))[2:])
 	})
-	scenario("proxy", 4, "hq", "wss://10.78.0.1:8443", func(t *testing.T, r *remote) {
+	scenario("proxy", 4, "hq", "wss://10.78.0.1:8443", func(t *testing.T, r *remoteSite) {
 		r.centre.run("ip address add 10.78.0.1/32 dev lo") // the site has no route to it
 		r.centre.write("proxy.conf", "Port 3128\nBasicAuth shop sesame\nLogLevel Error\n")
 		r.centre.start("tinyproxy -d -c proxy.conf")
 		r.join("HTTPS_PROXY=http://shop:sesame@10.77.4.1:3128")
-		r.listed(headquarters.Current, 1)
+		r.awaitListed(headquarters.Current, 1)
 	})
-	scenario("renewed", 6, "hq", "wss://10.77.6.1:8444", func(t *testing.T, r *remote) {
+	scenario("renewed", 6, "hq", "wss://10.77.6.1:8444", func(t *testing.T, r *remoteSite) {
 		r.join("")
 		eventually(t, "the site says that its port is wrong", func() bool {
 			time.Sleep(time.Second)
@@ -194,16 +194,16 @@ func TestInNamespaces(t *testing.T) {
 		})
 		r.write("token", r.centre.run("outlog sites add renewed --dir hq --overlap --url wss://10.77.6.1:8443"))
 		require.NoError(t, r.process.Signal(syscall.SIGHUP))
-		r.listed(headquarters.Current, 1)
+		r.awaitListed(headquarters.Current, 1)
 		token := r.centre.run("outlog sites add renewed --dir hq --replace")
 		r.sell(100)
-		r.listed(headquarters.Rejected, 1)
+		r.awaitListed(headquarters.Rejected, 1)
 		r.write("token", token)
-		r.listed(headquarters.Current, 2)
+		r.awaitListed(headquarters.Current, 2)
 	})
-	scenario("revoked", 5, "hq", "wss://10.77.5.1:8443", func(t *testing.T, r *remote) {
+	scenario("revoked", 5, "hq", "wss://10.77.5.1:8443", func(t *testing.T, r *remoteSite) {
 		r.join("")
-		r.listed(headquarters.Current, 1)
+		r.awaitListed(headquarters.Current, 1)
 		r.centre.run("outlog sites revoke revoked --dir hq")
 		eventually(t, "the idle site is disconnected", func() bool { return r.run("ss -Htn state established dport = :8443") == "" })
 		r.sell(100)
@@ -212,6 +212,6 @@ func TestInNamespaces(t *testing.T) {
 			out, _ := r.command("outlog status --dir app.db.outlog").CombinedOutput()
 			return strings.Contains(string(out), "revoked or replaced this token")
 		})
-		r.listed(headquarters.Revoked, 1)
+		r.awaitListed(headquarters.Revoked, 1)
 	})
 }

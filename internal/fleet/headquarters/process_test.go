@@ -21,9 +21,9 @@ import (
 	"outlog/node"
 )
 
-// cluster starts three NATS servers that know each other, with these changes to the options
+// startCluster starts three NATS servers that know each other, with these changes to the options
 // of each.
-func cluster(t *testing.T, changes ...func(*server.Options)) (hubs []*hub, all broker.NATS) {
+func startCluster(t *testing.T, changes ...func(*server.Options)) (hubs []*hub, all broker.NATS) {
 	first := testkit.FreePort(t)
 	var urls []string
 	for i, port := range []int{first, server.RANDOM_PORT, server.RANDOM_PORT} {
@@ -38,9 +38,9 @@ func cluster(t *testing.T, changes ...func(*server.Options)) (hubs []*hub, all b
 	return hubs, broker.NATS{URL: strings.Join(urls, ",")}
 }
 
-// process runs one of the tests below in a process of its own, and returns when that says
+// startTestProcess runs one of the tests below in a process of its own, and returns when that says
 // that it is at work. kill is kill -9.
-func process(t *testing.T, test, dir string, n broker.NATS) (kill func()) {
+func startTestProcess(t *testing.T, test, dir string, n broker.NATS) (kill func()) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], "-test.run=^"+test+"$")
 	cmd.Env = append(os.Environ(), "OUTLOG_TEST_DIR="+dir, "OUTLOG_TEST_URL="+n.URL, "OUTLOG_TEST_HUB="+n.Listen)
@@ -83,14 +83,14 @@ func inProcess(t *testing.T) (dir string, n broker.NATS) {
 
 func TestHeadquartersProcess(t *testing.T) {
 	dir, n := inProcess(t)
-	collect(t, dir, n, headquarters.Options{})
+	startCollector(t, dir, n, headquarters.Options{})
 	fmt.Println("at work")
 	select {}
 }
 
 func TestShopProcess(t *testing.T) {
 	dir, n := inProcess(t)
-	s := open(t, "shop-0", n, node.Options{Dir: dir})
+	s := openShop(t, "shop-0", n, node.Options{Dir: dir})
 	s.sell(5)
 	fmt.Println("at work")
 	for range 1000 {
@@ -114,5 +114,5 @@ func TestHubProcess(t *testing.T) {
 func hubProcess(t *testing.T, config string) (address string, kill func()) {
 	dir, address := t.TempDir(), testkit.FreeAddress(t)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "hub.conf"), fmt.Appendf(nil, "listen: %q\n%s\n", address, config), 0o600))
-	return address, process(t, "TestHubProcess", dir, broker.NATS{})
+	return address, startTestProcess(t, "TestHubProcess", dir, broker.NATS{})
 }

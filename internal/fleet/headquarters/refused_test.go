@@ -23,7 +23,7 @@ func TestRefusedSubscription(t *testing.T) {
 	hub := newHub(t, server.Options{Users: allow("other")})
 	n := hub.nats()
 	n.URL = strings.Replace(n.URL, "//", "//hq:secret@", 1)
-	h := collect(t, t.TempDir(), n, headquarters.Options{})
+	h := startCollector(t, t.TempDir(), n, headquarters.Options{})
 	var first *headquarters.Outage
 	eventually(t, "the outage begins", func() bool { first = h.hq.Outage(); return first != nil })
 	require.ErrorContains(t, first.Err, "a permission is missing")
@@ -44,8 +44,8 @@ func TestRefusedSubscription(t *testing.T) {
 func TestAnotherProgramResponds(t *testing.T) {
 	t.Parallel()
 	hub := newHub(t, server.Options{JetStream: true, StoreDir: t.TempDir()})
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
-	s := open(t, "shop", hub.nats(), node.Options{Dir: t.TempDir()})
+	h := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	s := openShop(t, "shop", hub.nats(), node.Options{Dir: t.TempDir()})
 	s.sell(3)
 	h.waitFor(3)
 	h.stop()
@@ -61,7 +61,7 @@ func TestAnotherProgramResponds(t *testing.T) {
 	eventually(t, "the site says who answers", func() bool { return strings.Contains(s.node.Status().Upstream.LastError, "AUDIT") })
 
 	require.NoError(t, js.DeleteStream(t.Context(), "AUDIT"))
-	h = collect(t, h.dir, hub.nats(), headquarters.Options{})
+	h = startCollector(t, h.dir, hub.nats(), headquarters.Options{})
 	requireUnion(t, h, s.events())
 	require.Len(t, h.site("shop").Logs, 1, "the site has begun no other log")
 }

@@ -38,9 +38,9 @@ func (s *shop) appendDelayed(aggregate string, delay time.Duration) string {
 func TestSiteWithRemindersIsComplete(t *testing.T) {
 	t.Parallel()
 	hub := newHub(t, server.Options{})
-	hq := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	hq := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	options := node.Options{Dir: t.TempDir(), NoBroker: true}
-	site := open(t, "shop", hub.nats(), options)
+	site := openShop(t, "shop", hub.nats(), options)
 	site.appendDelayed("next month", 720*time.Hour)
 	site.appendDelayed("next month", 0)
 	site.appendDelayed("a", time.Hour)
@@ -54,25 +54,25 @@ func TestSiteWithRemindersIsComplete(t *testing.T) {
 	beforeSending, err := os.ReadFile(database)
 	require.NoError(t, err)
 	options.Now = func() time.Time { return time.Now().Add(2 * time.Hour) }
-	site = open(t, "shop", hub.nats(), options)
+	site = openShop(t, "shop", hub.nats(), options)
 	hq.waitFor(3)
 	site.stop()
 	require.NoError(t, os.WriteFile(database, beforeSending, 0o600))
 
 	// Captured tables would make any doubt about the site's log a gap.
 	hq.stop()
-	hq = collect(t, hq.dir, hub.nats(), headquarters.Options{})
+	hq = startCollector(t, hq.dir, hub.nats(), headquarters.Options{})
 	require.NoError(t, hq.db.Update(t.Context(), func(tx *store.Tx) error {
 		_, err := tx.ExecContext(t.Context(), `UPDATE fleet_logs SET captures = 1`)
 		return err
 	}))
-	site = open(t, "shop", hub.nats(), options, func(s *shop) { s.sell(1) })
+	site = openShop(t, "shop", hub.nats(), options, func(s *shop) { s.sell(1) })
 	hq.waitFor(4)
 	require.NotEqual(t, headquarters.Incomplete, hq.site("shop").State, "after a kill")
 	site.stop()
 
 	options.Dir = t.TempDir()
-	open(t, "shop", hub.nats(), options).sell(1)
+	openShop(t, "shop", hub.nats(), options).sell(1)
 	hq.waitFor(5)
 	require.NotEqual(t, headquarters.Incomplete, hq.site("shop").State, "after a recovery")
 }
@@ -82,7 +82,7 @@ func TestBacklogNamesWhatArrives(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	hub := newHub(t, server.Options{})
-	hq := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	hq := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	options := node.Options{Dir: t.TempDir(), NoBroker: true}
 
 	var backlog delivery.SiteBacklog
@@ -90,7 +90,7 @@ func TestBacklogNamesWhatArrives(t *testing.T) {
 		var count int64
 		var ids, lastID string
 		arrivedBefore := hq.count()
-		site := open(t, "shop", hub.nats(), options, func(s *shop) {
+		site := openShop(t, "shop", hub.nats(), options, func(s *shop) {
 			cursor := int64(len(s.events()))
 			for i := range 10 {
 				s.appendDelayed(fmt.Sprint(random.IntN(12)), time.Duration(random.IntN(4)/3)*time.Hour)
@@ -119,9 +119,9 @@ func TestBacklogNamesWhatArrives(t *testing.T) {
 func TestKeptReminderOutlastsARestoreOfHeadquarters(t *testing.T) {
 	t.Parallel()
 	hub := newHub(t, server.Options{})
-	hq := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	hq := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	options := node.Options{Dir: t.TempDir(), NoBroker: true}
-	site := open(t, "shop", hub.nats(), options)
+	site := openShop(t, "shop", hub.nats(), options)
 	reminderID := site.appendDelayed("later", time.Hour)
 	site.sell(3)
 	hq.waitFor(3)
@@ -138,8 +138,8 @@ func TestKeptReminderOutlastsARestoreOfHeadquarters(t *testing.T) {
 	backup := hq.dir
 	options.Now = func() time.Time { return time.Now().Add(2 * time.Hour) }
 	for range 2 {
-		hq = collect(t, copyDir(t, backup), hub.nats(), headquarters.Options{})
-		site = open(t, "shop", hub.nats(), options)
+		hq = startCollector(t, copyDir(t, backup), hub.nats(), headquarters.Options{})
+		site = openShop(t, "shop", hub.nats(), options)
 		hq.waitFor(4)
 		require.Equal(t, reminderID, hq.events()[3].EventID)
 		require.NotEqual(t, headquarters.Incomplete, hq.site("shop").State)
@@ -151,8 +151,8 @@ func TestKeptReminderOutlastsARestoreOfHeadquarters(t *testing.T) {
 func TestEventBehindAReminderDoesNotHoldItsSite(t *testing.T) {
 	t.Parallel()
 	hub := newHub(t, server.Options{})
-	hq := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
-	site := open(t, "shop", hub.nats(), node.Options{Dir: t.TempDir(), NoBroker: true})
+	hq := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	site := openShop(t, "shop", hub.nats(), node.Options{Dir: t.TempDir(), NoBroker: true})
 	reminderID := site.appendDelayed("visit", time.Hour)
 	site.appendDelayed("visit", 0)
 	site.sell(1)

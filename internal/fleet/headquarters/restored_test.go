@@ -25,10 +25,10 @@ func TestRestoredHeadquartersGetsLateUploadsAgain(t *testing.T) {
 	const week, mixedEvents = 7 * 24 * time.Hour, 30
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	hub := newHub(t, server.Options{})
-	hq := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	hq := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	options := node.Options{Dir: t.TempDir(), NoBroker: true}
 
-	site := open(t, "shop", hub.nats(), options)
+	site := openShop(t, "shop", hub.nats(), options)
 	site.appendDelayed("0", week)
 	for range mixedEvents {
 		site.appendDelayed(fmt.Sprint(random.IntN(8)), time.Duration(random.IntN(3)/2)*week)
@@ -43,8 +43,8 @@ func TestRestoredHeadquartersGetsLateUploadsAgain(t *testing.T) {
 	backup := hq.dir
 	options.Now = func() time.Time { return time.Now().Add(2 * week) }
 	for range 3 {
-		hq = collect(t, copyDir(t, backup), hub.nats(), headquarters.Options{})
-		site = open(t, "shop", hub.nats(), options)
+		hq = startCollector(t, copyDir(t, backup), hub.nats(), headquarters.Options{})
+		site = openShop(t, "shop", hub.nats(), options)
 		requireUnion(t, hq, events)
 		require.NotEqual(t, headquarters.Incomplete, hq.site("shop").State)
 
@@ -80,9 +80,9 @@ func TestSnapshotOfASiteHidesNoLoss(t *testing.T) {
 	t.Parallel()
 	const inSnapshot, lost, afterRestore = 4, 3, 5
 	hub := newHub(t, server.Options{})
-	hq := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	hq := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	options := node.Options{Dir: t.TempDir(), NoBroker: true}
-	site := open(t, "shop", hub.nats(), options)
+	site := openShop(t, "shop", hub.nats(), options)
 	site.sell(1)
 	site.waitUntilUploaded()
 	hq.stop()
@@ -99,23 +99,23 @@ func TestSnapshotOfASiteHidesNoLoss(t *testing.T) {
 			return err
 		}))
 	}
-	hq = collect(t, hq.dir, hub.nats(), headquarters.Options{})
+	hq = startCollector(t, hq.dir, hub.nats(), headquarters.Options{})
 	execAtHeadquarters(fmt.Sprintf(`CREATE TRIGGER outage BEFORE INSERT ON fleet_known
 		WHEN (SELECT count(*) FROM outbox) >= %d BEGIN SELECT RAISE(ABORT, 'outage'); END`, inSnapshot))
 	oneByOne := options
 	oneByOne.Relay.Poll = 20 * time.Millisecond
 	oneByOne.Relay.WindowRows = 1
-	site = open(t, "shop", hub.nats(), oneByOne, func(s *shop) { s.sell(lost) })
+	site = openShop(t, "shop", hub.nats(), oneByOne, func(s *shop) { s.sell(lost) })
 	hq.waitFor(inSnapshot)
 	site.stop()
 	hq.stop()
 
-	hq = collect(t, hq.dir, hub.nats(), headquarters.Options{})
+	hq = startCollector(t, hq.dir, hub.nats(), headquarters.Options{})
 	execAtHeadquarters(`DROP TRIGGER outage`)
 	require.NoError(t, os.WriteFile(database, snapshot, 0o600))
 
 	// The site is more than a window behind, so it begins a new site log instead of advancing its cursor.
-	open(t, "shop", hub.nats(), oneByOne, func(s *shop) { s.sell(afterRestore) })
+	openShop(t, "shop", hub.nats(), oneByOne, func(s *shop) { s.sell(afterRestore) })
 	hq.waitFor(inSnapshot + afterRestore)
 
 	require.EqualValues(t, lost, hq.site("shop").MissingEvents)

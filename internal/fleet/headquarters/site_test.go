@@ -30,7 +30,7 @@ func (s *shop) published() store.Result {
 func TestDrainAndVerifyAtASite(t *testing.T) {
 	t.Parallel()
 	hub := newHub(t, server.Options{})
-	s := open(t, "shop", hub.nats(), node.Options{Dir: t.TempDir()})
+	s := openShop(t, "shop", hub.nats(), node.Options{Dir: t.TempDir()})
 	s.sell(3)
 	eventually(t, "the stream has them", func() bool { return s.node.Status().Relay.Position == 3 })
 	eventually(t, "Drain waits for headquarters", func() bool {
@@ -41,7 +41,7 @@ func TestDrainAndVerifyAtASite(t *testing.T) {
 	})
 	require.Contains(t, s.published().Detail, "headquarters: 0 published, 0 parked, 3 pending")
 
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	h := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
 	require.NoError(t, s.node.Drain(testkit.Limited(t)))
 	require.Equal(t, 3, h.count())
 	require.Contains(t, s.published().Detail, "headquarters: 3 published, 0 parked, 0 pending")
@@ -59,7 +59,7 @@ func TestDrainAndVerifyAtASite(t *testing.T) {
 func TestNoLongerASite(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	s := open(t, "shop", newHub(t, server.Options{}).nats(), node.Options{Dir: dir})
+	s := openShop(t, "shop", newHub(t, server.Options{}).nats(), node.Options{Dir: dir})
 	s.sell(3)
 	s.stop()
 

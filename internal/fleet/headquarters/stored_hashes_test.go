@@ -13,7 +13,7 @@ import (
 
 // TestStoredHashes pins values that released versions have stored or sent. They must never change.
 func TestStoredHashes(t *testing.T) {
-	ask, h := asked(t)
+	ask, h := directRequester(t)
 	require.Empty(t, ask(t, "shop", encoded(t, fleet.Request{Verb: fleet.VerbBegin, Seq: 1})).Error)
 	require.Empty(t, ask(t, "shop", encoded(t, fleet.Request{Verb: fleet.VerbImport, Events: []fleet.Event{movedReminder}})).Error)
 	require.NoError(t, h.db.Update(t.Context(), func(tx *store.Tx) error {
@@ -46,7 +46,7 @@ var movedReminder = fleet.Event{
 
 func TestHashFromBeforeRelease07IdentifiesADuplicate(t *testing.T) {
 	const hashOfRelease06 int64 = -6003540843606777463
-	ask, h := asked(t)
+	ask, h := directRequester(t)
 	require.Empty(t, ask(t, "shop", encoded(t, fleet.Request{Verb: fleet.VerbBegin, Seq: 1})).Error)
 	countAfterImport := func(seq uint64, event fleet.Event) (count int) {
 		event.Position = int64(seq) + 1

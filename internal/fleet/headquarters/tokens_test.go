@@ -28,13 +28,13 @@ var ownHub = broker.NATS{Listen: "127.0.0.1:0"}
 // join starts a site with a token.
 func join(t *testing.T, name, token, dir string) *shop {
 	t.Helper()
-	return open(t, name, broker.NATS{}, node.Options{Dir: dir, Join: token, NoBroker: true})
+	return openShop(t, name, broker.NATS{}, node.Options{Dir: dir, Join: token, NoBroker: true})
 }
 
 // TestTokens adds a site, revokes it, and gives it a new token, all while headquarters runs.
 func TestTokens(t *testing.T) {
 	t.Parallel()
-	h, dir := collect(t, t.TempDir(), ownHub, headquarters.Options{}), t.TempDir()
+	h, dir := startCollector(t, t.TempDir(), ownHub, headquarters.Options{}), t.TempDir()
 	add := func(in headquarters.Invitation) (fleet.Token, error) { return headquarters.Add(t.Context(), h.db, in) }
 	_, err := add(headquarters.Invitation{Site: "shop"})
 	require.ErrorIs(t, err, headquarters.ErrNoURL)
@@ -88,7 +88,7 @@ func requireRejected(t *testing.T, s *shop, why string) {
 // TestTokenOfALostHeadquarters joins a hub that has another key than the token's.
 func TestTokenOfALostHeadquarters(t *testing.T) {
 	t.Parallel()
-	lost, h := collect(t, t.TempDir(), ownHub, headquarters.Options{}), collect(t, t.TempDir(), ownHub, headquarters.Options{})
+	lost, h := startCollector(t, t.TempDir(), ownHub, headquarters.Options{}), startCollector(t, t.TempDir(), ownHub, headquarters.Options{})
 	requireRejected(t, join(t, "shop", lost.invite("shop", h.hub), t.TempDir()), "has lost its database")
 	eventually(t, "the new headquarters warns", func() bool { return strings.Contains(h.reasons(), "another hub's token was rejected") })
 }
@@ -97,7 +97,7 @@ func TestTokenOfALostHeadquarters(t *testing.T) {
 func TestUnknownClientsAreRejected(t *testing.T) {
 	t.Parallel()
 	now, ahead := clock()
-	h := collectAt(t, now, t.TempDir(), ownHub, headquarters.Options{})
+	h := startCollectorAt(t, now, t.TempDir(), ownHub, headquarters.Options{})
 	token := h.invite("shop", h.hub)
 	listed := func(name string) (list []headquarters.Rejection) {
 		eventually(t, "the login is listed", func() bool {
@@ -122,7 +122,7 @@ func TestUnknownClientsAreRejected(t *testing.T) {
 // TestEachSiteKeepsItsAddress makes tokens without a URL, for old and new sites.
 func TestEachSiteKeepsItsAddress(t *testing.T) {
 	t.Parallel()
-	h := collect(t, t.TempDir(), ownHub, headquarters.Options{})
+	h := startCollector(t, t.TempDir(), ownHub, headquarters.Options{})
 	const direct, proxy = "wss://hq.example:8443, pinned to the hub's key", "wss://proxy.example, without a pin"
 	for _, step := range []struct {
 		in   headquarters.Invitation
@@ -148,7 +148,7 @@ func TestRestoreInPlace(t *testing.T) {
 	for _, kind := range []string{"backup", "snapshot"} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			h, saved := collect(t, t.TempDir(), ownHub, headquarters.Options{}), node.DatabasePath(t.TempDir())
+			h, saved := startCollector(t, t.TempDir(), ownHub, headquarters.Options{}), node.DatabasePath(t.TempDir())
 			at, file := broker.NATS{Listen: h.hub}, node.DatabasePath(h.dir)
 			s := join(t, "shop", h.invite("shop", h.hub), t.TempDir())
 			s.sell(1)
@@ -159,7 +159,7 @@ func TestRestoreInPlace(t *testing.T) {
 			}
 			old, err := os.ReadFile(saved)
 			require.NoError(t, err)
-			h = collect(t, h.dir, at, headquarters.Options{})
+			h = startCollector(t, h.dir, at, headquarters.Options{})
 			if kind == "snapshot" { // only a site that is ahead shows it
 				s.sell(1)
 				require.NoError(t, s.node.Drain(testkit.Limited(t)))
@@ -182,7 +182,7 @@ func TestRestoreInPlace(t *testing.T) {
 // TestNotConnectedYet starts a site while headquarters is down: new, known, and at another address.
 func TestNotConnectedYet(t *testing.T) {
 	t.Parallel()
-	h, dir := collect(t, t.TempDir(), ownHub, headquarters.Options{}), t.TempDir()
+	h, dir := startCollector(t, t.TempDir(), ownHub, headquarters.Options{}), t.TempDir()
 	token, elsewhere := h.invite("shop", h.hub), "wss://"+h.hub+"/moved/"
 	why := func(s *shop) string {
 		for _, r := range s.node.Health(t.Context()) {
@@ -196,7 +196,7 @@ func TestNotConnectedYet(t *testing.T) {
 	s := join(t, "shop", token, dir)
 	require.Contains(t, why(s), "not connected yet")
 	eventually(t, "it gives the cause", func() bool { return strings.Contains(why(s), "hub "+h.hub) })
-	h = collect(t, h.dir, broker.NATS{Listen: h.hub}, headquarters.Options{})
+	h = startCollector(t, h.dir, broker.NATS{Listen: h.hub}, headquarters.Options{})
 	h.waitUntil("shop", headquarters.Current)
 	require.Empty(t, why(s))
 	h.stop()
@@ -204,13 +204,13 @@ func TestNotConnectedYet(t *testing.T) {
 	s = join(t, "shop", token, dir)
 	require.Empty(t, why(s))
 	s.stop()
-	require.NotEmpty(t, why(open(t, "shop", broker.NATS{URL: elsewhere}, node.Options{Dir: dir, Join: token, NoBroker: true})))
+	require.NotEmpty(t, why(openShop(t, "shop", broker.NATS{URL: elsewhere}, node.Options{Dir: dir, Join: token, NoBroker: true})))
 }
 
 // TestSwappedTokens gives two sites each other's token, and then their own again.
 func TestSwappedTokens(t *testing.T) {
 	t.Parallel()
-	h, sold := collect(t, t.TempDir(), ownHub, headquarters.Options{}), 0
+	h, sold := startCollector(t, t.TempDir(), ownHub, headquarters.Options{}), 0
 	tokens := map[string]string{"a": h.invite("a", h.hub), "b": h.invite("b", h.hub)}
 	run := func(name, dir string) {
 		s := join(t, name, tokens[name], dir)
@@ -240,12 +240,12 @@ func TestSwappedTokens(t *testing.T) {
 // TestBackupHasKeyAndSites starts headquarters from a copy of its database alone.
 func TestBackupHasKeyAndSites(t *testing.T) {
 	t.Parallel()
-	h, restored := collect(t, t.TempDir(), ownHub, headquarters.Options{}), t.TempDir()
+	h, restored := startCollector(t, t.TempDir(), ownHub, headquarters.Options{}), t.TempDir()
 	token := h.invite("shop", h.hub)
 	require.NoError(t, h.db.Backup(t.Context(), node.DatabasePath(restored)))
 	h.stop()
-	h = collect(t, restored, ownHub, headquarters.Options{})
-	s := open(t, "shop", broker.NATS{URL: "wss://" + h.hub}, node.Options{Dir: t.TempDir(), Join: token}) // at a new address
+	h = startCollector(t, restored, ownHub, headquarters.Options{})
+	s := openShop(t, "shop", broker.NATS{URL: "wss://" + h.hub}, node.Options{Dir: t.TempDir(), Join: token}) // at a new address
 	s.sell(1)
 	h.waitFor(1)
 }
@@ -253,11 +253,11 @@ func TestBackupHasKeyAndSites(t *testing.T) {
 // TestHubWithoutTLS makes tokens without a pin, because sites see the proxy's certificate.
 func TestHubWithoutTLS(t *testing.T) {
 	t.Parallel()
-	h := collect(t, t.TempDir(), broker.NATS{Listen: "ws://127.0.0.1:0"}, headquarters.Options{})
+	h := startCollector(t, t.TempDir(), broker.NATS{Listen: "ws://127.0.0.1:0"}, headquarters.Options{})
 	token, err := headquarters.Add(t.Context(), h.db, headquarters.Invitation{Site: "shop", URL: "wss://hq.example/hub/"})
 	require.NoError(t, err)
 	require.Empty(t, token.Pin)
-	open(t, "shop", broker.NATS{URL: "ws://" + h.hub}, node.Options{Dir: t.TempDir(), Join: token.Reveal()}).sell(1)
+	openShop(t, "shop", broker.NATS{URL: "ws://" + h.hub}, node.Options{Dir: t.TempDir(), Join: token.Reveal()}).sell(1)
 	h.waitFor(1)
 }
 
@@ -297,7 +297,7 @@ func TestNodeRunsTheHub(t *testing.T) {
 func TestTokenMadeWhileTheClockWasAhead(t *testing.T) {
 	t.Parallel()
 	now, ahead := clock()
-	h := collectAt(t, now, t.TempDir(), ownHub, headquarters.Options{})
+	h := startCollectorAt(t, now, t.TempDir(), ownHub, headquarters.Options{})
 
 	ahead.Store(int64(365 * 24 * time.Hour))
 	token := h.invite("shop", h.hub)

@@ -24,8 +24,8 @@ import (
 
 var traffic = flag.Duration("traffic", 0, "measure for this long what a site's connection carries, instead of a few seconds at twenty times the pace")
 
-// meter passes connections on to a server, and counts what they carry.
-type meter struct {
+// meteringProxy passes connections on to a server, and counts what they carry.
+type meteringProxy struct {
 	address string
 	mu      sync.Mutex
 	open    map[*net.TCPConn]*atomic.Bool // true: what it carries is lost
@@ -34,20 +34,20 @@ type meter struct {
 	down    bool                          // new connections lead nowhere
 }
 
-func newMeter(t *testing.T, to string) *meter {
+func newMeteringProxy(t *testing.T, to string) *meteringProxy {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	m := &meter{address: ln.Addr().String(), open: map[*net.TCPConn]*atomic.Bool{}}
+	m := &meteringProxy{address: ln.Addr().String(), open: map[*net.TCPConn]*atomic.Bool{}}
 	t.Cleanup(func() { _ = ln.Close() })
 	go func() {
 		for c, err := ln.Accept(); err == nil; c, err = ln.Accept() {
-			go m.pass(c.(*net.TCPConn), to)
+			go m.forward(c.(*net.TCPConn), to)
 		}
 	}()
 	return m
 }
 
-func (m *meter) pass(c *net.TCPConn, to string) {
+func (m *meteringProxy) forward(c *net.TCPConn, to string) {
 	lost := &atomic.Bool{}
 	m.mu.Lock()
 	m.open[c] = lost
@@ -57,7 +57,7 @@ func (m *meter) pass(c *net.TCPConn, to string) {
 		var both sync.WaitGroup
 		for _, way := range [][2]*net.TCPConn{{c, server.(*net.TCPConn)}, {server.(*net.TCPConn), c}} {
 			both.Go(func() {
-				_, _ = io.Copy(leaky{way[0], lost}, way[1])
+				_, _ = io.Copy(lossyWriter{way[0], lost}, way[1])
 				_ = way[0].CloseWrite()
 			})
 		}
@@ -66,28 +66,28 @@ func (m *meter) pass(c *net.TCPConn, to string) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.bytes += carried(c)
+	m.bytes += bytesOnWire(c)
 	m.ended++
 	delete(m.open, c)
 	_ = c.Close()
 }
 
-// leaky loses what is written to a connection.
-type leaky struct {
+// lossyWriter loses what is written to a connection.
+type lossyWriter struct {
 	io.Writer
 	lost *atomic.Bool
 }
 
-func (l leaky) Write(p []byte) (int, error) {
+func (l lossyWriter) Write(p []byte) (int, error) {
 	if l.lost.Load() {
 		return len(p), nil
 	}
 	return l.Writer.Write(p)
 }
 
-// lose makes open connections lead nowhere, as those of a mobile line that gets another
+// blackholeOpenConnections makes open connections lead nowhere, as those of a mobile line that gets another
 // address.
-func (m *meter) lose() {
+func (m *meteringProxy) blackholeOpenConnections() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, lost := range m.open {
@@ -96,11 +96,11 @@ func (m *meter) lose() {
 }
 
 // cut makes open and new connections lead nowhere. restore resets them.
-func (m *meter) cut() (restore func()) {
+func (m *meteringProxy) cut() (restore func()) {
 	m.mu.Lock()
 	m.down = true
 	m.mu.Unlock()
-	m.lose()
+	m.blackholeOpenConnections()
 	return func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()
@@ -111,9 +111,9 @@ func (m *meter) cut() (restore func()) {
 	}
 }
 
-// carried is what a connection has taken on the wire in both directions: its bytes, and 52
+// bytesOnWire is what a connection has taken on the wire in both directions: its bytes, and 52
 // of IP and TCP for each segment.
-func carried(c *net.TCPConn) (bytes int64) {
+func bytesOnWire(c *net.TCPConn) (bytes int64) {
 	raw, err := c.SyscallConn()
 	if err != nil {
 		return 0
@@ -126,12 +126,12 @@ func carried(c *net.TCPConn) (bytes int64) {
 	return bytes
 }
 
-func (m *meter) total() int64 {
+func (m *meteringProxy) total() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	n := m.bytes
 	for c := range m.open {
-		n += carried(c)
+		n += bytesOnWire(c)
 	}
 	return n
 }
@@ -142,12 +142,12 @@ func TestDeadConnection(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel() // it mostly waits
 	hub := newHub(t, server.Options{})
-	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
-	line := newMeter(t, fmt.Sprintf("127.0.0.1:%d", hub.options.Port))
-	s := open(t, "shop-1", broker.NATS{URL: "nats://" + line.address}, node.Options{Dir: t.TempDir()})
+	h := startCollector(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	line := newMeteringProxy(t, fmt.Sprintf("127.0.0.1:%d", hub.options.Port))
+	s := openShop(t, "shop-1", broker.NATS{URL: "nats://" + line.address}, node.Options{Dir: t.TempDir()})
 	s.sell(1)
 	h.waitFor(1)
-	line.lose()
+	line.blackholeOpenConnections()
 	s.sell(1)
 	h.waitFor(2)
 }
@@ -168,14 +168,14 @@ func TestTraffic(t *testing.T) {
 	o.Cluster.Port, o.Routes, o.LeafNode.Port, o.Websocket.Port = 0, nil, 0, 0
 	o.PingInterval = 2 * time.Minute / pace
 	hub := newHub(t, o)
-	hq := collect(t, t.TempDir(), f.at(hub, "headquarters"), headquarters.Options{Subjects: []string{"up.idle"}})
+	hq := startCollector(t, t.TempDir(), f.at(hub, "headquarters"), headquarters.Options{Subjects: []string{"up.idle"}})
 
-	meters, before := map[string]*meter{}, map[string]int64{}
+	meters, before := map[string]*meteringProxy{}, map[string]int64{}
 	for _, name := range names {
-		m := newMeter(t, fmt.Sprintf("127.0.0.1:%d", hub.options.Port))
+		m := newMeteringProxy(t, fmt.Sprintf("127.0.0.1:%d", hub.options.Port))
 		at := f.at(hub, strings.Replace(name, "forbidden", "other", 1))
 		at.URL = "tls://" + m.address
-		open(t, name, at, node.Options{Dir: t.TempDir(), Relay: relay.Options{Poll: time.Second / pace, BackoffMax: 2 * time.Minute / pace}}).sell(1)
+		openShop(t, name, at, node.Options{Dir: t.TempDir(), Relay: relay.Options{Poll: time.Second / pace, BackoffMax: 2 * time.Minute / pace}}).sell(1)
 		meters[name] = m
 	}
 	hq.waitFor(1)
@@ -209,9 +209,9 @@ func TestHubTraffic(t *testing.T) {
 		testkit.RunsElsewhere(t, "-traffic 5m measures")
 	}
 	t.Parallel() // it mostly waits
-	h := collect(t, t.TempDir(), ownHub, headquarters.Options{})
-	m := newMeter(t, h.hub)
-	open(t, "shop", broker.NATS{}, node.Options{Dir: t.TempDir(), Join: h.invite("shop", m.address), NoBroker: true, Relay: relay.Options{Poll: time.Second}}).sell(1)
+	h := startCollector(t, t.TempDir(), ownHub, headquarters.Options{})
+	m := newMeteringProxy(t, h.hub)
+	openShop(t, "shop", broker.NATS{}, node.Options{Dir: t.TempDir(), Join: h.invite("shop", m.address), NoBroker: true, Relay: relay.Options{Poll: time.Second}}).sell(1)
 	h.waitFor(1)
 	time.Sleep(10 * time.Second)
 	before := m.total()

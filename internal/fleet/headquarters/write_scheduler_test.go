@@ -22,7 +22,7 @@ import (
 
 // TestWriteScheduler queues more backlogs than can be stored in time, and then a single event.
 func TestWriteScheduler(t *testing.T) {
-	_, h := asked(t)
+	_, h := directRequester(t)
 	synctest.Test(t, func(t *testing.T) {
 		const round = 100 * time.Millisecond
 		turns, began := newWriteScheduler(h.db), time.Now()
@@ -55,7 +55,7 @@ func TestRandomSharesOfTheWriter(t *testing.T) {
 		return least + time.Duration(random.Int64N(int64(most-least)))
 	}
 	for i := range testkit.Sized(2, 8) {
-		c := contest{
+		c := writerContention{
 			sites:    40 + random.IntN(260),
 			perRound: 1 << random.IntN(5),
 			round:    between(100*time.Millisecond, 160*time.Millisecond),
@@ -75,8 +75,8 @@ func TestRandomSharesOfTheWriter(t *testing.T) {
 	}
 }
 
-// contest describes sites with endless backlogs, and a consumer that wants the writer too.
-type contest struct {
+// writerContention describes sites with endless backlogs, and a consumer that wants the writer too.
+type writerContention struct {
 	sites    int
 	perRound int           // how many requests fill a round
 	round    time.Duration // how long those requests hold the writer together
@@ -85,10 +85,10 @@ type contest struct {
 }
 
 // shareOfSites returns the part of the time in which the sites hold the writer.
-func (c contest) shareOfSites(t *testing.T) (share float64) {
+func (c writerContention) shareOfSites(t *testing.T) (share float64) {
 	const rounds = 5
 	synctest.Test(t, func(t *testing.T) {
-		_, h := asked(t)
+		_, h := directRequester(t)
 		ctx, stop := context.WithCancel(t.Context())
 		request := c.round / time.Duration(c.perRound)
 		var began []time.Time // of each request; only the writer's holder touches it
@@ -127,13 +127,13 @@ func (c contest) shareOfSites(t *testing.T) (share float64) {
 func TestBacklogsWaitOutsideTheWriter(t *testing.T) {
 	const sites, perRound = 12, 4
 	synctest.Test(t, func(t *testing.T) {
-		ask, h := asked(t)
+		ask, h := directRequester(t)
 		var backlogs [sites][]byte
 		for i := range backlogs {
 			require.True(t, ask(t, fmt.Sprint("shop-", i), encoded(t, fleet.Request{Verb: "begin", Seq: 1})).Exists)
 			q := fleet.Request{Verb: "take"}
 			for position := range int64(eventQuotaPerQueue / perRound) {
-				q.Events = append(q.Events, sold(position+1, ulid.Make().String()))
+				q.Events = append(q.Events, saleEvent(position+1, ulid.Make().String()))
 			}
 			backlogs[i] = encoded(t, q)
 		}

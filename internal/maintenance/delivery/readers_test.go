@@ -46,14 +46,14 @@ func TestReadersAgreeWithTheLedger(t *testing.T) {
 			h.checkEachEvent()
 
 			notSeenAfterCursor = slices.DeleteFunc(notSeenAfterCursor, func(state delivery.State) bool {
-				return slices.ContainsFunc(h.in(state), h.isReadAhead)
+				return slices.ContainsFunc(h.entriesIn(state), h.isReadAhead)
 			})
 		}
 
 		h.exec(`UPDATE outlog_consumers SET running = 0`)
 		removed, err := admin.Remove(t.Context(), h.db, "crm")
 		require.NoError(t, err)
-		unfinished := h.in(delivery.Waiting, delivery.Running, delivery.Delayed, delivery.Failing, delivery.Dead, setAside)
+		unfinished := h.entriesIn(delivery.Waiting, delivery.Running, delivery.Delayed, delivery.Failing, delivery.Dead, setAside)
 		require.EqualValues(t, len(unfinished), removed.Undelivered)
 	}
 	require.Empty(t, notSeenAfterCursor)
@@ -88,10 +88,10 @@ func (h *history) checkStatusCounts() {
 func (h *history) checkServiceCounts() {
 	facts := h.readAsService()
 	h.checkBacklog(facts.Backlog)
-	require.EqualValues(h.t, len(h.in(delivery.Waiting, delivery.Running)), facts.Pending.Waiting, "alarm")
+	require.EqualValues(h.t, len(h.entriesIn(delivery.Waiting, delivery.Running)), facts.Pending.Waiting, "alarm")
 
 	var firstUnreadDue int64
-	if due := unread(h.in(delivery.Waiting)); len(due) > 0 {
+	if due := unread(h.entriesIn(delivery.Waiting)); len(due) > 0 {
 		firstUnreadDue = due[0].Position
 	}
 	require.Equal(h.t, firstUnreadDue, facts.Pending.Delay.FirstUnread, "the event that shows a stall")
@@ -103,22 +103,22 @@ func (h *history) checkServiceCounts() {
 
 func (h *history) checkBacklog(b delivery.Backlog) {
 	t := h.t
-	require.EqualValues(t, len(h.in(delivery.Waiting, delivery.Running, delivery.Delayed)), b.Waiting, "untried")
-	require.EqualValues(t, len(h.in(delivery.Waiting, delivery.Running, delivery.Failing)), b.Due, "due")
-	require.EqualValues(t, len(h.in(delivery.Running)), b.InFlight, "running")
-	require.EqualValues(t, len(h.in(delivery.Delayed)), b.Scheduled, "delayed")
-	require.EqualValues(t, len(h.in(delivery.Failing)), b.Failing, "failing")
-	require.EqualValues(t, len(h.in(delivery.Dead, setAside)), b.Dead, "dead")
+	require.EqualValues(t, len(h.entriesIn(delivery.Waiting, delivery.Running, delivery.Delayed)), b.Waiting, "untried")
+	require.EqualValues(t, len(h.entriesIn(delivery.Waiting, delivery.Running, delivery.Failing)), b.Due, "due")
+	require.EqualValues(t, len(h.entriesIn(delivery.Running)), b.InFlight, "running")
+	require.EqualValues(t, len(h.entriesIn(delivery.Delayed)), b.Scheduled, "delayed")
+	require.EqualValues(t, len(h.entriesIn(delivery.Failing)), b.Failing, "failing")
+	require.EqualValues(t, len(h.entriesIn(delivery.Dead, setAside)), b.Dead, "dead")
 	require.EqualValues(t, len(where(h.ledger, h.isReadAhead)), b.FinishedOrParkedAhead, "read ahead")
 
-	lagging := unread(h.in(delivery.Waiting, delivery.Delayed))
+	lagging := unread(h.entriesIn(delivery.Waiting, delivery.Delayed))
 	require.EqualValues(t, len(lagging), b.LagEvents, "lag")
 	if len(lagging) > 0 {
 		require.Equal(t, h.now().Sub(lagging[0].CreatedAt).Seconds(), b.LagSeconds)
 	}
 
 	var nextDue time.Time
-	if delayed := h.in(delivery.Delayed); len(delayed) > 0 {
+	if delayed := h.entriesIn(delivery.Delayed); len(delayed) > 0 {
 		nextDue = slices.MinFunc(delayed, byDueTime).dueAt
 	}
 	require.Equal(t, nextDue, b.NextDue)
@@ -132,17 +132,17 @@ func (h *history) checkFinishedCounts() {
 
 	recent, err := delivery.CountRecent(ctx, h.db.Reader(), "crm", h.cursor)
 	require.NoError(t, err)
-	require.EqualValues(t, len(h.in(delivery.Delivered)), recent.Delivered)
-	require.EqualValues(t, len(h.in(filtered)), recent.Skipped)
+	require.EqualValues(t, len(h.entriesIn(delivery.Delivered)), recent.Delivered)
+	require.EqualValues(t, len(h.entriesIn(filtered)), recent.Skipped)
 
 	replay, err := admin.Replay{Consumer: "crm", Since: time.Unix(1, 0)}.Preview(ctx, h.db)
 	require.NoError(t, err)
-	require.Len(t, h.in(delivery.Delivered, filtered), replay.Len())
-	require.Len(t, h.in(filtered), replay.Skipped)
+	require.Len(t, h.entriesIn(delivery.Delivered, filtered), replay.Len())
+	require.Len(t, h.entriesIn(filtered), replay.Skipped)
 
 	skippedByResets, err := delivery.CountInSkippedRanges(ctx, h.db.Reader(), "crm")
 	require.NoError(t, err)
-	require.EqualValues(t, len(h.in(delivery.Skipped)), skippedByResets)
+	require.EqualValues(t, len(h.entriesIn(delivery.Skipped)), skippedByResets)
 }
 
 // list returns the entries of a list, and checks the label of each.
@@ -163,18 +163,18 @@ func (h *history) list(page delivery.Page) []*entry {
 
 func (h *history) checkLists() {
 	t := h.t
-	require.Equal(t, h.in(delivery.Waiting, delivery.Running, delivery.Delayed), h.list(delivery.Page{State: delivery.Waiting}))
-	require.Equal(t, h.in(delivery.Waiting, delivery.Running), h.list(delivery.Page{State: delivery.Waiting, WithoutDelayed: true}))
-	require.Equal(t, h.in(delivery.Dead, setAside), h.list(delivery.Page{State: delivery.Dead}))
-	require.ElementsMatch(t, h.in(delivery.Failing), h.list(delivery.Page{State: delivery.Failing}))
-	require.ElementsMatch(t, h.in(delivery.Delivered), h.list(delivery.Page{State: delivery.Delivered}))
+	require.Equal(t, h.entriesIn(delivery.Waiting, delivery.Running, delivery.Delayed), h.list(delivery.Page{State: delivery.Waiting}))
+	require.Equal(t, h.entriesIn(delivery.Waiting, delivery.Running), h.list(delivery.Page{State: delivery.Waiting, WithoutDelayed: true}))
+	require.Equal(t, h.entriesIn(delivery.Dead, setAside), h.list(delivery.Page{State: delivery.Dead}))
+	require.ElementsMatch(t, h.entriesIn(delivery.Failing), h.list(delivery.Page{State: delivery.Failing}))
+	require.ElementsMatch(t, h.entriesIn(delivery.Delivered), h.list(delivery.Page{State: delivery.Delivered}))
 
 	running := h.list(delivery.Page{State: delivery.Running})
-	require.ElementsMatch(t, h.in(delivery.Running), running)
+	require.ElementsMatch(t, h.entriesIn(delivery.Running), running)
 	require.True(t, slices.IsSortedFunc(running, byStartTime), "longest first")
 
 	delayed := h.list(delivery.Page{State: delivery.Delayed})
-	require.ElementsMatch(t, h.in(delivery.Delayed), delayed)
+	require.ElementsMatch(t, h.entriesIn(delivery.Delayed), delayed)
 	require.True(t, slices.IsSortedFunc(delayed, byDueTime), "next due first")
 }
 

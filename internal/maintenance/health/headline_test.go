@@ -50,7 +50,7 @@ func TestSummaryAgreesWithLevel(t *testing.T) {
 }
 
 func TestHeadlinesOfAFleet(t *testing.T) {
-	offline := lasted(time.Minute, Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Outage: Outage{Since: now.Add(-time.Hour), Cause: "refused"}}})
+	offline := reasonsAfter(time.Minute, Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Outage: Outage{Since: now.Add(-time.Hour), Cause: "refused"}}})
 	loss := []Reason{{Component: "site a", Symptom: SymptomNotUploaded, Severity: Warning, Lasting: true}}
 	require.Equal(t, []string{"This site is offline, so events for headquarters wait in its log.", "Events of a site may be missing at headquarters."},
 		[]string{Headline(offline), Headline(loss)})

@@ -14,14 +14,14 @@ import (
 	"outlog/store"
 )
 
-// planned is a Querier that fails its test for a query that would read or sort a whole table of
+// planChecker is a Querier that fails its test for a query that would read or sort a whole table of
 // events.
-type planned struct {
+type planChecker struct {
 	store.Querier
 	t *testing.T
 }
 
-func (p planned) check(ctx context.Context, query string, args []any) {
+func (p planChecker) check(ctx context.Context, query string, args []any) {
 	steps, err := store.All(ctx, p.Querier, func(rows *sql.Rows, step *string) error {
 		return rows.Scan(new(int), new(int), new(int), step)
 	}, "EXPLAIN QUERY PLAN "+query, args...)
@@ -34,12 +34,12 @@ func (p planned) check(ctx context.Context, query string, args []any) {
 	}
 }
 
-func (p planned) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
+func (p planChecker) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
 	p.check(ctx, query, args)
 	return p.Querier.QueryContext(ctx, query, args...)
 }
 
-func (p planned) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
+func (p planChecker) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
 	p.check(ctx, query, args)
 	return p.Querier.QueryRowContext(ctx, query, args...)
 }
@@ -60,14 +60,14 @@ func TestCostIsBounded(t *testing.T) {
 			SELECT 'crm', i, i, 'order', i, iif(i <= 2, 'dead', 'retrying'), ?2, 'answered 500', ?2, iif(i <= 2, 0, ?2 + i) FROM n`, delivery.CountLimit, ago(time.Hour).UnixMicro())
 		return err
 	}))
-	q := planned{db.Reader(), t}
+	q := planChecker{db.Reader(), t}
 	cursors, err := ReadCursors(ctx, q, true)
 	require.NoError(t, err)
 	c := ConsumerFacts{Consumer: cursors.Consumers[0], Live: &consumer.Status{ActiveSince: now}, Limit: Limit{MaxDelay: time.Minute, SilentAfter: time.Minute}}
 	require.NoError(t, c.ReadPending(ctx, q, now))
 	require.Equal(t, []int64{delivery.CountLimit + 1, delivery.CountLimit + 1, 2}, []int64{c.Retrying, c.Failing, c.Dead})
 	require.Equal(t, "3", c.LongestFailing.EventID)
-	require.Contains(t, NotReadyMessages(lasted(time.Minute, Facts{Consumers: []ConsumerFacts{c}}))[0], "; 10,000+ events are failing")
+	require.Contains(t, NotReadyMessages(reasonsAfter(time.Minute, Facts{Consumers: []ConsumerFacts{c}}))[0], "; 10,000+ events are failing")
 }
 
 func TestFormatCount(t *testing.T) {

@@ -31,7 +31,7 @@ func TestVerdictOfATargetDuringAStorageProblem(t *testing.T) {
 				Live:     &consumer.Status{ActiveSince: ago(time.Hour)},
 			}}
 
-			reasons := lasted(time.Minute, c.facts)
+			reasons := reasonsAfter(time.Minute, c.facts)
 
 			require.Equal(t, c.want, ConsumerVerdict(reasons, "crm").State)
 			require.Len(t, NeedingAttention(reasons), 1, "one cause gives one alarm")

@@ -60,13 +60,13 @@ func (c *checker) history() (lines []string) {
 	return lines
 }
 
-// lasted returns the reasons now, for facts that have been the same for a while.
-func lasted(d time.Duration, f Facts) []Reason {
+// reasonsAfter returns the reasons now, for facts that have been the same for a while.
+func reasonsAfter(d time.Duration, f Facts) []Reason {
 	return checkerAt(ago(d)).check(d+rules.CheckInterval, f)
 }
 
-// named are consumers a, b, …, each with this state.
-func named(n int, live consumer.Status, w PendingWork) (list []ConsumerFacts) {
+// consumersWithStates returns consumers a, b, …, each with this state.
+func consumersWithStates(n int, live consumer.Status, w PendingWork) (list []ConsumerFacts) {
 	for i := range n {
 		c := live
 		c.Name, c.ActiveSince = string(rune('a'+i)), ago(time.Hour)
@@ -85,11 +85,11 @@ func TestEachProblemIsReported(t *testing.T) {
 		facts Facts
 		want  []string // component, not_ready, symptom
 	}{
-		"healthy": {Facts{Consumers: named(3, consumer.Status{}, PendingWork{})}, nil},
+		"healthy": {Facts{Consumers: consumersWithStates(3, consumer.Status{}, PendingWork{})}, nil},
 		"writes fail, and so all wait": {Facts{Database: Database{WriteError: errors.New("disk I/O error"), FailingSince: ago(time.Second)},
-			Relay: RelayFacts{RelayLag: stands, Outage: Outage{ago(time.Minute), "x"}}, Consumers: named(3, consumer.Status{TroubleSince: ago(time.Minute)}, waits)},
+			Relay: RelayFacts{RelayLag: stands, Outage: Outage{ago(time.Minute), "x"}}, Consumers: consumersWithStates(3, consumer.Status{TroubleSince: ago(time.Minute)}, waits)},
 			[]string{"database true " + SymptomWritesFail}},
-		"a callback holds the writer, and so all wait": {Facts{Database: Database{WriterHolder: "f", HolderSince: ago(time.Minute)}, Relay: RelayFacts{RelayLag: stands}, Consumers: named(9, consumer.Status{}, waits)},
+		"a callback holds the writer, and so all wait": {Facts{Database: Database{WriterHolder: "f", HolderSince: ago(time.Minute)}, Relay: RelayFacts{RelayLag: stands}, Consumers: consumersWithStates(9, consumer.Status{}, waits)},
 			[]string{"database true " + SymptomSlowCallback}},
 		"an own write on a busy machine": {Facts{Database: Database{WriterHolder: "f", HolderIsOwn: true, HolderSince: ago(slowOwnCallbackAfter)}}, nil},
 		"an own write hangs":             {Facts{Database: Database{WriterHolder: "f", HolderIsOwn: true, HolderSince: ago(time.Minute)}}, []string{"database true " + SymptomWritesFail}},
@@ -102,9 +102,9 @@ func TestEachProblemIsReported(t *testing.T) {
 		"the relay stands still":         {Facts{Relay: RelayFacts{RelayLag: stands}}, []string{"relay true " + SymptomNotPublished}},
 		"the mirror is held up":          {Facts{Relay: RelayFacts{Relay: Relay{Mirror: true}, Outage: Outage{ago(time.Minute), "x"}}}, []string{"mirror true " + SymptomNotPublished}},
 		"consumers without the stream":   {Facts{StreamReadOutage: Outage{ago(time.Minute), "permission denied"}}, []string{"stream false " + SymptomStreamUnreadable}},
-		"a handler holds the writer": {Facts{Database: Database{WriterHolder: "f", HolderSince: ago(time.Minute)}, Consumers: named(1, consumer.Status{Overdue: true}, PendingWork{})},
+		"a handler holds the writer": {Facts{Database: Database{WriterHolder: "f", HolderSince: ago(time.Minute)}, Consumers: consumersWithStates(1, consumer.Status{Overdue: true}, PendingWork{})},
 			[]string{"database true " + SymptomSlowCallback, "consumer a true " + SymptomHandlerHangs}},
-		"a consumer is stalled": {Facts{Consumers: named(1, consumer.Status{}, waits)}, []string{"consumer a true " + SymptomNoProgress}},
+		"a consumer is stalled": {Facts{Consumers: consumersWithStates(1, consumer.Status{}, waits)}, []string{"consumer a true " + SymptomNoProgress}},
 		"dead":                  {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: delivery.Backlog{Dead: 2, OldestFailure: event}}}}}, []string{"consumer a false " + SymptomDeadEvent}},
 		"tried again": {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: delivery.Backlog{Parked: 1, LongestFailing: event}}, Live: &consumer.Status{ActiveSince: now}}}},
 			[]string{"consumer a false " + SymptomFailingEvent}},
@@ -122,7 +122,7 @@ func TestEachProblemIsReported(t *testing.T) {
 		"killed again and again":        {Facts{Crashes: frequentCrashesPerHour}, []string{"node false " + SymptomKilled}},
 	} {
 		var got []string
-		for _, r := range lasted(time.Minute, c.facts) {
+		for _, r := range reasonsAfter(time.Minute, c.facts) {
 			got = append(got, fmt.Sprintf("%s %v %s", r.Component, r.NotReady, r.Symptom))
 			require.NotEmpty(t, r.Detail, name)
 			require.NotEmpty(t, r.Advice, name)
@@ -135,8 +135,8 @@ func TestEachProblemIsReported(t *testing.T) {
 
 // TestBriefProblemsAreNotReported until its cause has lasted.
 func TestBriefProblemsAreNotReported(t *testing.T) {
-	require.Empty(t, lasted(0, Facts{Relay: RelayFacts{Outage: Outage{now, "x"}}}))
-	require.Empty(t, lasted(30*time.Second, Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Outage: Outage{now, "x"}}}))
+	require.Empty(t, reasonsAfter(0, Facts{Relay: RelayFacts{Outage: Outage{now, "x"}}}))
+	require.Empty(t, reasonsAfter(30*time.Second, Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Outage: Outage{now, "x"}}}))
 }
 
 // TestWatchLogsStartAndEndOnce for each reason, however often it is seen, and dates it by the first check.
@@ -159,7 +159,7 @@ func TestWatchLogsStartAndEndOnce(t *testing.T) {
 	require.Equal(t, 2, log.With("problem detected"))
 }
 
-var waitingTarget = Facts{Consumers: named(1, consumer.Status{}, PendingWork{UntriedSince: ago(time.Minute)})}
+var waitingTarget = Facts{Consumers: consumersWithStates(1, consumer.Status{}, PendingWork{UntriedSince: ago(time.Minute)})}
 
 // TestQueriesAdvanceNoTimer, however often and for however long.
 func TestQueriesAdvanceNoTimer(t *testing.T) {
@@ -230,7 +230,7 @@ func TestFullBudgetHidesNoStall(t *testing.T) {
 // TestFullDiskNamesItsRootCause, although that is only a note by itself.
 func TestFullDiskNamesItsRootCause(t *testing.T) {
 	for _, disk := range []Disk{{BudgetLow: "58 MiB are used"}, {BudgetExhausted: "64 MiB are used"}, {Free: 1 << 20, Total: 1 << 30, LogBytes: 1 << 29}} {
-		r := lasted(0, Facts{Disk: disk, PruningBlocker: Outage{now, "legacy has not received them"}, PruningBlockerAdvice: "resume legacy"})[0]
+		r := reasonsAfter(0, Facts{Disk: disk, PruningBlocker: Outage{now, "legacy has not received them"}, PruningBlockerAdvice: "resume legacy"})[0]
 		require.Greater(t, r.Level(), OK)
 		require.Contains(t, r.Detail, "because legacy has not received them")
 		require.Contains(t, r.Advice, "resume legacy")
@@ -288,7 +288,7 @@ func TestStateIsRebuiltFromHistory(t *testing.T) {
 	}
 	require.Empty(t, c.history())
 
-	delivered := Facts{Consumers: named(1, consumer.Status{}, PendingWork{})}
+	delivered := Facts{Consumers: consumersWithStates(1, consumer.Status{}, PendingWork{})}
 	delivered.Consumers[0].successes = 1
 	require.Empty(t, c.check(rules.SettleTime+rules.CheckInterval, delivered))
 	require.Len(t, c.history(), 3)
@@ -331,16 +331,16 @@ func TestTargetIsNotTheRemedyWhileNothingCanBeStored(t *testing.T) {
 	defer db.Close()
 	_, f.Database.WriteError = db.Exec(`PRAGMA max_page_count = 1; CREATE TABLE t (x)`)
 
-	require.Contains(t, lasted(time.Minute, f)[0].Advice, "free space")
+	require.Contains(t, reasonsAfter(time.Minute, f)[0].Advice, "free space")
 }
 
 func TestFullDiskNamesALargeStream(t *testing.T) {
 	disk := Disk{BudgetExhausted: "6 MiB are left", LimitedByFreeSpace: true, Total: 96 << 20, Free: 6 << 20, LogBytes: 4 << 20, StreamBytes: 64 << 20}
-	require.Contains(t, lasted(0, Facts{Disk: disk})[0].Advice, "set a max_disk")
+	require.Contains(t, reasonsAfter(0, Facts{Disk: disk})[0].Advice, "set a max_disk")
 }
 
 func TestFullDiskNamesALargeWriteAheadLog(t *testing.T) {
 	f := Facts{Disk: Disk{BudgetExhausted: "6 MiB are left", LimitedByFreeSpace: true, Total: 96 << 20, Free: 6 << 20, LogBytes: 100 << 10}}
 	f.Database.WAL = store.WAL{Bytes: 77 << 20, Pending: 77 << 20}
-	require.Contains(t, lasted(0, f)[0].Advice, "external_checkpoint")
+	require.Contains(t, reasonsAfter(0, f)[0].Advice, "external_checkpoint")
 }

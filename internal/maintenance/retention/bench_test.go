@@ -24,8 +24,8 @@ func BenchmarkAppendWhilePruning(b *testing.B) {
 		expired = 100_000
 	}
 	for b.Loop() {
-		r := newRig(b)
-		r.append(int(expired), 10*day)
+		f := newLogFixture(b)
+		f.append(int(expired), 10*day)
 		times := map[string][]time.Duration{}
 		spent := map[string]time.Duration{}
 		for pruned := int64(0); pruned < expired; {
@@ -33,9 +33,9 @@ func BenchmarkAppendWhilePruning(b *testing.B) {
 				ctx, stop := context.WithTimeout(b.Context(), 3*time.Second)
 				var wg sync.WaitGroup
 				start := time.Now()
-				wg.Go(func() { times[what] = append(times[what], r.load(ctx, 16)...) })
+				wg.Go(func() { times[what] = append(times[what], f.appendConcurrently(ctx, 16)...) })
 				if what == "pruning" {
-					res, err := retention.Prune(ctx, r.db, r.log, older(day))
+					res, err := retention.Prune(ctx, f.db, f.log, olderThan(day))
 					if ctx.Err() == nil {
 						require.NoError(b, err)
 						stop()
@@ -57,8 +57,8 @@ func BenchmarkAppendWhilePruning(b *testing.B) {
 	}
 }
 
-// load appends from n callers until ctx ends and returns what each append took.
-func (r *rig) load(ctx context.Context, n int) (all []time.Duration) {
+// appendConcurrently appends from n callers until ctx ends and returns what each append took.
+func (f *logFixture) appendConcurrently(ctx context.Context, n int) (all []time.Duration) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	for range n {
@@ -66,11 +66,11 @@ func (r *rig) load(ctx context.Context, n int) (all []time.Duration) {
 			var mine []time.Duration
 			for ctx.Err() == nil {
 				start := time.Now()
-				err := r.db.Update(context.WithoutCancel(ctx), func(tx *store.Tx) error {
-					_, err := r.log.Append(context.WithoutCancel(ctx), tx, outbox.Event{AggregateType: "order", AggregateID: r.db.NewID(), Type: "Placed", Data: "x"})
+				err := f.db.Update(context.WithoutCancel(ctx), func(tx *store.Tx) error {
+					_, err := f.log.Append(context.WithoutCancel(ctx), tx, outbox.Event{AggregateType: "order", AggregateID: f.db.NewID(), Type: "Placed", Data: "x"})
 					return err
 				})
-				require.NoError(r.t, err)
+				require.NoError(f.t, err)
 				mine = append(mine, time.Since(start))
 			}
 			mu.Lock()

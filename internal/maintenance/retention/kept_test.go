@@ -23,24 +23,24 @@ import (
 	"outlog/store"
 )
 
-func (r *rig) column(query string) []int64 {
-	list, err := store.All(r.t.Context(), r.db.Reader(), func(rows *sql.Rows, n *int64) error { return rows.Scan(n) }, query)
-	require.NoError(r.t, err)
+func (f *logFixture) column(query string) []int64 {
+	list, err := store.All(f.t.Context(), f.db.Reader(), func(rows *sql.Rows, n *int64) error { return rows.Scan(n) }, query)
+	require.NoError(f.t, err)
 	return list
 }
 
-func (r *rig) place(aggregate string, data any) outbox.Appended {
+func (f *logFixture) appendPlaced(aggregate string, data any) outbox.Appended {
 	var events []outbox.Appended
-	require.NoError(r.t, r.db.UpdateLazy(r.t.Context(), func(tx *store.Tx) (err error) {
-		events, err = r.log.Append(r.t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: aggregate, Type: "Placed", Data: data})
+	require.NoError(f.t, f.db.UpdateLazy(f.t.Context(), func(tx *store.Tx) (err error) {
+		events, err = f.log.Append(f.t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: aggregate, Type: "Placed", Data: data})
 		return err
 	}))
 	return events[0]
 }
 
 // kill makes the event at a position dead at the consumer crm.
-func (r *rig) kill(position int64) {
-	r.exec(`INSERT OR IGNORE INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
+func (f *logFixture) kill(position int64) {
+	f.exec(`INSERT OR IGNORE INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
 		SELECT 'crm', event_id, position, aggregate_type, aggregate_id, 'dead', 0 FROM outbox WHERE position = ?`, position)
 }
 
@@ -49,28 +49,28 @@ func (r *rig) kill(position int64) {
 func TestRandomPruning(t *testing.T) {
 	for round := range uint64(testkit.Sized(2, 8)) {
 		synctest.Test(t, func(t *testing.T) {
-			r, random := newRig(t), rand.New(rand.NewPCG(testkit.Seed(t), round))
+			f, random := newLogFixture(t), rand.New(rand.NewPCG(testkit.Seed(t), round))
 			left, dead, head := map[int64]string{}, map[int64]bool{}, int64(0)
-			r.consumer("crm", 0)
-			r.consumer("mail", 0)
+			f.consumer("crm", 0)
+			f.consumer("mail", 0)
 			for range 25 {
 				for range random.IntN(120) {
 					aggregate := fmt.Sprint(random.IntN(150))
-					head = r.place(aggregate, fmt.Sprintf("secret-%d-%s", head+1, strings.Repeat("x", random.IntN(1<<random.IntN(14))))).Position
+					head = f.appendPlaced(aggregate, fmt.Sprintf("secret-%d-%s", head+1, strings.Repeat("x", random.IntN(1<<random.IntN(14))))).Position
 					if left[head] = aggregate; random.IntN(40) == 0 {
-						r.kill(head)
+						f.kill(head)
 						dead[head] = true
 					}
 				}
 				for _, p := range slices.Sorted(maps.Keys(dead)) {
 					if random.IntN(4) == 0 {
-						r.exec(`DELETE FROM outlog_parked WHERE position = ?`, p)
+						f.exec(`DELETE FROM outlog_parked WHERE position = ?`, p)
 						delete(dead, p)
 					}
 				}
-				r.exec(`INSERT INTO outlog_inbox (consumer, event_id, position, applied_at) SELECT 'mail', event_id, position, 1 FROM outbox
+				f.exec(`INSERT INTO outlog_inbox (consumer, event_id, position, applied_at) SELECT 'mail', event_id, position, 1 FROM outbox
 					WHERE position > (SELECT position FROM outlog_consumers WHERE name = 'mail'); UPDATE outlog_consumers SET position = ?`, head)
-				through := max(1, head-random.Int64N(30), r.column(`SELECT pruned_through FROM outlog_meta`)[0])
+				through := max(1, head-random.Int64N(30), f.column(`SELECT pruned_through FROM outlog_meta`)[0])
 				before := len(left)
 				stuck := map[string]bool{}
 				for _, p := range slices.Sorted(maps.Keys(left)) {
@@ -79,18 +79,18 @@ func TestRandomPruning(t *testing.T) {
 					}
 				}
 				o := retention.Options{Rule: retention.Rule{Through: through}, DryRun: true}
-				dry := r.prune(o)
+				dry := f.prune(o)
 				o.DryRun = false
-				result := r.prune(o)
+				result := f.prune(o)
 				require.EqualValues(t, before-len(left), result.Events)
 				require.Equal(t, []int64{result.Events, result.Kept}, []int64{dry.Events, dry.Kept})
 				want := append([]int64{}, slices.Sorted(maps.Keys(left))...)
-				require.Equal(t, want, r.column(`SELECT position FROM outbox ORDER BY 1`))
-				require.Equal(t, want, r.column(`SELECT position FROM outlog_inbox ORDER BY 1`))
+				require.Equal(t, want, f.column(`SELECT position FROM outbox ORDER BY 1`))
+				require.Equal(t, want, f.column(`SELECT position FROM outlog_inbox ORDER BY 1`))
 
-				_, err := r.db.Reader().Exec(`PRAGMA wal_checkpoint(TRUNCATE)`)
+				_, err := f.db.Reader().Exec(`PRAGMA wal_checkpoint(TRUNCATE)`)
 				require.NoError(t, err)
-				file, err := os.ReadFile(r.db.Path())
+				file, err := os.ReadFile(f.db.Path())
 				require.NoError(t, err)
 				for _, found := range regexp.MustCompile(`secret-\d+-`).FindAll(file, -1) {
 					var p int64
@@ -105,14 +105,14 @@ func TestRandomPruning(t *testing.T) {
 
 // TestKeptEventsAreRead by aggregate, but a reader of the whole log begins after them.
 func TestKeptEventsAreRead(t *testing.T) {
-	r := newRig(t)
-	r.append(600, day)
-	r.consumer("crm", 600)
-	r.kill(201)
-	require.EqualValues(t, 3, r.prune(retention.Options{Rule: retention.Rule{Through: 500}}).Kept)
+	f := newLogFixture(t)
+	f.append(600, day)
+	f.consumer("crm", 600)
+	f.kill(201)
+	require.EqualValues(t, 3, f.prune(retention.Options{Rule: retention.Rule{Through: 500}}).Kept)
 	for filter, want := range map[outbox.Filter]int{{}: 100, {Aggregate: outbox.Aggregate{Type: "order", ID: "0"}}: 4} {
 		n := 0
-		for reader, more := r.log.NewReader(0, filter), true; more; {
+		for reader, more := f.log.NewReader(0, filter), true; more; {
 			found, again, err := reader.Next(t.Context())
 			require.NoError(t, err)
 			n, more = n+len(found), again
@@ -125,24 +125,24 @@ func TestKeptEventsAreRead(t *testing.T) {
 // disk budget forgets younger ones, and a holder that does not move is reported.
 func TestForget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t)
-		r.consumer("crm", 0)
-		_, pass := r.loop(retention.LoopOptions{Options: older(10 * time.Minute), ForgetAfter: time.Hour, InboxWindow: -1, HistoryAge: -1,
-			IsBudgetLow: func(context.Context) bool { return r.column(`SELECT count(*) FROM outlog_aggregates`)[0] > 50 }})
-		r.place("old", 0)
-		r.kill(r.place("dead", 0).Position)
+		f := newLogFixture(t)
+		f.consumer("crm", 0)
+		_, pass := f.startLoop(retention.LoopOptions{Options: olderThan(10 * time.Minute), ForgetAfter: time.Hour, InboxWindow: -1, HistoryAge: -1,
+			IsBudgetLow: func(context.Context) bool { return f.column(`SELECT count(*) FROM outlog_aggregates`)[0] > 50 }})
+		f.appendPlaced("old", 0)
+		f.kill(f.appendPlaced("dead", 0).Position)
 		pass(30 * time.Minute)
-		require.Equal(t, "crm", r.pruning.Blocker().Name)
-		r.consumer("crm", r.place("young", 0).Position)
+		require.Equal(t, "crm", f.pruning.Blocker().Name)
+		f.consumer("crm", f.appendPlaced("young", 0).Position)
 		pass(40 * time.Minute)
-		require.Nil(t, r.pruning.Blocker())
-		require.Equal(t, 1, r.left())
+		require.Nil(t, f.pruning.Blocker())
+		require.Equal(t, 1, f.eventCount())
 		for aggregate, version := range map[string]int64{"old": 1, "dead": 2, "young": 2} {
-			require.Equal(t, version, r.place(aggregate, 0).Version, aggregate)
+			require.Equal(t, version, f.appendPlaced(aggregate, 0).Version, aggregate)
 		}
-		r.append(100, 0)
-		r.consumer("crm", 106)
+		f.append(100, 0)
+		f.consumer("crm", 106)
 		pass(15 * time.Minute)
-		require.Equal(t, []int64{1}, r.column(`SELECT count(*) FROM outlog_aggregates`))
+		require.Equal(t, []int64{1}, f.column(`SELECT count(*) FROM outlog_aggregates`))
 	})
 }

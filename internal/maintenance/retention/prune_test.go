@@ -23,27 +23,27 @@ import (
 	"outlog/store"
 )
 
-// rig is a log whose clock the test sets.
-type rig struct {
+// logFixture is a log whose clock the test sets.
+type logFixture struct {
 	t   testing.TB
 	db  *store.DB
 	log *outbox.Log
 	now atomic.Int64 // µs
 
-	pruning *retention.Loop // see loop
+	pruning *retention.Loop // see startLoop
 }
 
-func newRig(t testing.TB) *rig {
-	r := &rig{t: t}
-	r.now.Store(time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC).UnixMicro())
+func newLogFixture(t testing.TB) *logFixture {
+	f := &logFixture{t: t}
+	f.now.Store(time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC).UnixMicro())
 	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: "NORMAL",
-		Now: func() time.Time { return time.UnixMicro(r.now.Load()) }})
+		Now: func() time.Time { return time.UnixMicro(f.now.Load()) }})
 	require.NoError(t, err)
 	log, err := outbox.Open(t.Context(), db)
 	require.NoError(t, err)
 	db.Register(relay.Checks...)
 	db.Register(consumer.Checks...)
-	r.db, r.log = db, log
+	f.db, f.log = db, log
 	t.Cleanup(func() {
 		results, err := db.Verify(context.Background())
 		require.NoError(t, err)
@@ -52,70 +52,70 @@ func newRig(t testing.TB) *rig {
 		}
 		require.NoError(t, db.Close())
 	})
-	return r
+	return f
 }
 
-func (r *rig) exec(query string, args ...any) {
-	r.t.Helper()
-	require.NoError(r.t, r.db.Update(context.Background(), func(tx *store.Tx) error {
+func (f *logFixture) exec(query string, args ...any) {
+	f.t.Helper()
+	require.NoError(f.t, f.db.Update(context.Background(), func(tx *store.Tx) error {
 		_, err := tx.ExecContext(context.Background(), query, args...)
 		return err
 	}))
 }
 
 // append adds n events and then lets time pass.
-func (r *rig) append(n int, then time.Duration) {
-	r.t.Helper()
+func (f *logFixture) append(n int, then time.Duration) {
+	f.t.Helper()
 	for n > 0 {
 		some := min(n, 5000)
 		n -= some
-		require.NoError(r.t, r.db.Update(context.Background(), func(tx *store.Tx) error {
+		require.NoError(f.t, f.db.Update(context.Background(), func(tx *store.Tx) error {
 			for i := range some {
-				if _, err := r.log.Append(context.Background(), tx, outbox.Event{AggregateType: "order", AggregateID: fmt.Sprint(i % 100), Type: "Placed", Data: i}); err != nil {
+				if _, err := f.log.Append(context.Background(), tx, outbox.Event{AggregateType: "order", AggregateID: fmt.Sprint(i % 100), Type: "Placed", Data: i}); err != nil {
 					return err
 				}
 			}
 			return nil
 		}))
 	}
-	r.now.Add(then.Microseconds())
+	f.now.Add(then.Microseconds())
 }
 
-// at makes the next events be written by a clock that goes wrong by this much.
-func (r *rig) at(wrong time.Duration, n int) {
-	r.t.Helper()
-	r.now.Add(wrong.Microseconds())
-	r.append(n, -wrong)
+// skewClock sets the error of the clock that dates the next events.
+func (f *logFixture) skewClock(wrong time.Duration, n int) {
+	f.t.Helper()
+	f.now.Add(wrong.Microseconds())
+	f.append(n, -wrong)
 }
 
-func (r *rig) consumer(name string, position int64) {
-	r.t.Helper()
-	r.exec(`INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at) VALUES (?1, ?2, 0, '[]', 0, 0)
+func (f *logFixture) consumer(name string, position int64) {
+	f.t.Helper()
+	f.exec(`INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at) VALUES (?1, ?2, 0, '[]', 0, 0)
 		ON CONFLICT (name) DO UPDATE SET position = ?2`, name, position)
 }
 
-func (r *rig) prune(o retention.Options) retention.Result {
-	r.t.Helper()
-	res, err := retention.Prune(r.t.Context(), r.db, r.log, o)
-	require.NoError(r.t, err)
+func (f *logFixture) prune(o retention.Options) retention.Result {
+	f.t.Helper()
+	res, err := retention.Prune(f.t.Context(), f.db, f.log, o)
+	require.NoError(f.t, err)
 	return res
 }
 
-func (r *rig) left() (n int) {
-	r.t.Helper()
-	require.NoError(r.t, r.db.Reader().QueryRow(`SELECT count(*) FROM outbox`).Scan(&n))
+func (f *logFixture) eventCount() (n int) {
+	f.t.Helper()
+	require.NoError(f.t, f.db.Reader().QueryRow(`SELECT count(*) FROM outbox`).Scan(&n))
 	return n
 }
 
 const day = 24 * time.Hour
 
-func older(d time.Duration) retention.Options {
+func olderThan(d time.Duration) retention.Options {
 	return retention.Options{Rule: retention.Rule{OlderThan: d}}
 }
 
-// unpaused runs a test in virtual time, where pruning does not pause and its transactions keep
+// inVirtualTime runs a test in virtual time, where pruning does not pause and its transactions keep
 // their first size. Where tests run whole, it runs in real time.
-func unpaused(t *testing.T, test func(*testing.T)) {
+func inVirtualTime(t *testing.T, test func(*testing.T)) {
 	if testkit.Whole() {
 		test(t)
 	} else {
@@ -140,19 +140,19 @@ func TestRules(t *testing.T) {
 		"size, none to spare":        {retention.Rule{MaxBytes: 1 << 40}, 0},
 	}) {
 		t.Run(name, func(t *testing.T) {
-			unpaused(t, func(t *testing.T) {
-				r := newRig(t)
-				r.append(1000, 2*day)
-				r.append(1000, 3*day)
-				r.append(1000, day)
-				r.append(1000, 0)
+			inVirtualTime(t, func(t *testing.T) {
+				f := newLogFixture(t)
+				f.append(1000, 2*day)
+				f.append(1000, 3*day)
+				f.append(1000, day)
+				f.append(1000, 0)
 				o := retention.Options{Rule: c.rule, DryRun: true}
-				planned := r.prune(o)
-				require.Equal(t, 4000, r.left())
+				planned := f.prune(o)
+				require.Equal(t, 4000, f.eventCount())
 				o.DryRun = false
 				told := 0
 				o.Progress = func(events int) { told += events }
-				done := r.prune(o)
+				done := f.prune(o)
 				require.EqualValues(t, done.Events, told)
 				if c.rule.MaxBytes > 0 && c.through > 0 { // payloads of one to three digits
 					require.InDelta(t, c.through, done.Through, 20)
@@ -160,17 +160,17 @@ func TestRules(t *testing.T) {
 				}
 				require.Equal(t, c.through, done.Through)
 				require.Equal(t, c.through, done.Events)
-				require.Equal(t, int(4000-c.through), r.left())
+				require.Equal(t, int(4000-c.through), f.eventCount())
 				require.Empty(t, done.Holders)
 				planned.DryRun = false
 				require.Equal(t, done, planned)
-				require.Zero(t, r.prune(o).Events, "a second time there is nothing to do")
+				require.Zero(t, f.prune(o).Events, "a second time there is nothing to do")
 			})
 		})
 	}
 	for _, rule := range []retention.Rule{{}, {OlderThan: -1}, {Through: -1}} {
-		r := newRig(t)
-		_, err := retention.Prune(t.Context(), r.db, r.log, retention.Options{Rule: rule})
+		f := newLogFixture(t)
+		_, err := retention.Prune(t.Context(), f.db, f.log, retention.Options{Rule: rule})
 		require.ErrorIs(t, err, retention.ErrNoRule)
 	}
 }
@@ -179,17 +179,17 @@ func TestRules(t *testing.T) {
 // count towards the size, so the run takes none that the rule keeps.
 func TestSizeLimitWithConcurrentPruner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t)
-		r.append(3000, 0)
+		f := newLogFixture(t)
+		f.append(3000, 0)
 		o := retention.Options{Rule: retention.Rule{MaxBytes: 500 * (4 + 2 + 256)}}
 		pruned := 0
 		o.Progress = func(events int) {
 			if pruned += events; pruned == 1000 {
-				r.prune(retention.Options{Rule: retention.Rule{Through: 1500}})
+				f.prune(retention.Options{Rule: retention.Rule{Through: 1500}})
 			}
 		}
-		require.Equal(t, int64(2500), r.prune(o).Through)
-		require.Equal(t, 500, r.left())
+		require.Equal(t, int64(2500), f.prune(o).Through)
+		require.Equal(t, 500, f.eventCount())
 	})
 }
 
@@ -197,58 +197,58 @@ func TestSizeLimitWithConcurrentPruner(t *testing.T) {
 // earlier event with it.
 func TestWrongClocks(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	r.append(5, 0)
-	r.at(1000*day, 2500) // more than a page
-	r.append(5, 2*day)   // through 2510
-	r.at(-1000*day, 5)   // their age is right for no other event
-	r.append(5, 0)
-	r.at(1000*day, 5)
-	require.Equal(t, int64(2515), r.prune(older(day)).Through)
-	require.Equal(t, int64(2515), r.prune(older(day)).Through)
-	r.append(5, 2*day)
-	require.Equal(t, int64(2530), r.prune(older(day)).Through)
+	f := newLogFixture(t)
+	f.append(5, 0)
+	f.skewClock(1000*day, 2500) // more than a page
+	f.append(5, 2*day)          // through 2510
+	f.skewClock(-1000*day, 5)   // their age is right for no other event
+	f.append(5, 0)
+	f.skewClock(1000*day, 5)
+	require.Equal(t, int64(2515), f.prune(olderThan(day)).Through)
+	require.Equal(t, int64(2515), f.prune(olderThan(day)).Through)
+	f.append(5, 2*day)
+	require.Equal(t, int64(2530), f.prune(olderThan(day)).Through)
 }
 
 // TestHolderKeepsExpiredEvents: an event with a holder stays until the holder is gone, and the holder is named.
 func TestHolderKeepsExpiredEvents(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	r.append(3000, 10*day)
-	r.consumer("mail", 1500)
-	r.consumer("stock", 2999)
-	o := older(day)
+	f := newLogFixture(t)
+	f.append(3000, 10*day)
+	f.consumer("mail", 1500)
+	f.consumer("stock", 2999)
+	o := olderThan(day)
 	o.DryRun = true
-	require.Equal(t, int64(1500), r.prune(o).Events)
+	require.Equal(t, int64(1500), f.prune(o).Events)
 	o.DryRun = false
-	res := r.prune(o)
+	res := f.prune(o)
 	require.Equal(t, int64(1500), res.Through)
 	require.Equal(t, []outbox.Holder{{Kind: "consumer", Name: "mail", Position: 1500}}, res.Holders[:1])
-	require.Zero(t, r.prune(o).Events)
-	r.exec(`DELETE FROM outlog_consumers WHERE name = 'mail'`)
-	res = r.prune(o)
+	require.Zero(t, f.prune(o).Events)
+	f.exec(`DELETE FROM outlog_consumers WHERE name = 'mail'`)
+	res = f.prune(o)
 	require.Equal(t, int64(1499), res.Events)
 	require.Equal(t, "stock", res.Holders[0].Name)
 }
 
-func (r *rig) archive(f retention.Format) (*retention.Archive, string) {
-	path := filepath.Join(r.t.TempDir(), "archive")
-	d, err := retention.OpenArchive(path, r.log.ID(), f)
-	require.NoError(r.t, err)
+func (fixture *logFixture) archive(f retention.Format) (*retention.Archive, string) {
+	path := filepath.Join(fixture.t.TempDir(), "archive")
+	d, err := retention.OpenArchive(path, fixture.log.ID(), f)
+	require.NoError(fixture.t, err)
 	return d, path
 }
 
-// archived are the ids that the files hold, each once, in log order.
-func (r *rig) archived(d *retention.Archive) (ids []string) {
-	r.t.Helper()
+// archivedIDs returns the ids that the files hold, each once, in log order.
+func (fixture *logFixture) archivedIDs(d *retention.Archive) (ids []string) {
+	fixture.t.Helper()
 	files, err := d.Files()
-	require.NoError(r.t, err)
+	require.NoError(fixture.t, err)
 	last := int64(0)
 	for _, f := range files {
 		events, err := retention.ReadArchive(f)
-		require.NoError(r.t, err)
+		require.NoError(fixture.t, err)
 		for _, e := range events {
-			require.Greater(r.t, e.Position, last, "%s", f)
+			require.Greater(fixture.t, e.Position, last, "%s", f)
 			last = e.Position
 			ids = append(ids, e.EventID)
 		}
@@ -256,10 +256,10 @@ func (r *rig) archived(d *retention.Archive) (ids []string) {
 	return ids
 }
 
-func (r *rig) ids() (ids []string) {
-	r.t.Helper()
-	events, err := r.log.Extents(r.t.Context(), 0, 1<<20)
-	require.NoError(r.t, err)
+func (f *logFixture) ids() (ids []string) {
+	f.t.Helper()
+	events, err := f.log.Extents(f.t.Context(), 0, 1<<20)
+	require.NoError(f.t, err)
 	for _, e := range events {
 		ids = append(ids, e.EventID)
 	}
@@ -273,41 +273,41 @@ func TestArchiveBeforeDeletion(t *testing.T) {
 	t.Parallel()
 	for _, f := range []retention.Format{retention.NDJSON, retention.Parquet} {
 		t.Run(string(f), func(t *testing.T) {
-			r := newRig(t)
-			r.append(3000, 10*day)
-			r.consumer("mail", 2000)
-			d, _ := r.archive(f)
-			all := r.ids()
-			o := older(day)
+			fixture := newLogFixture(t)
+			fixture.append(3000, 10*day)
+			fixture.consumer("mail", 2000)
+			d, _ := fixture.archive(f)
+			all := fixture.ids()
+			o := olderThan(day)
 			o.Archive = d
 
 			crash := errors.New("crash")
 			o.Failpoint = func(string) error { return crash }
-			_, err := retention.Prune(t.Context(), r.db, r.log, o)
+			_, err := retention.Prune(t.Context(), fixture.db, fixture.log, o)
 			require.ErrorIs(t, err, crash)
-			require.Equal(t, 3000, r.left(), "nothing is deleted")
-			require.Equal(t, all[:2000], r.archived(d), "but all is stored that may be")
+			require.Equal(t, 3000, fixture.eventCount(), "nothing is deleted")
+			require.Equal(t, all[:2000], fixture.archivedIDs(d), "but all is stored that may be")
 			o.Failpoint = nil
 
 			// In the middle of the deletions, which take several transactions.
 			ctx, cancel := context.WithCancel(t.Context())
-			wake, unsubscribe := r.db.Subscribe()
+			wake, unsubscribe := fixture.db.Subscribe()
 			defer unsubscribe()
 			go func() { <-wake; cancel() }()
-			r.append(1, 0)
-			res, err := retention.Prune(ctx, r.db, r.log, o)
+			fixture.append(1, 0)
+			res, err := retention.Prune(ctx, fixture.db, fixture.log, o)
 			if err != nil {
 				require.ErrorIs(t, err, context.Canceled)
 			}
 			require.Empty(t, res.Files, "what is stored already is not stored again")
-			require.Equal(t, all[:2000], r.archived(d))
+			require.Equal(t, all[:2000], fixture.archivedIDs(d))
 
-			require.Equal(t, int64(2000), r.prune(o).Through)
-			r.consumer("mail", 2500)
-			res = r.prune(o)
+			require.Equal(t, int64(2000), fixture.prune(o).Through)
+			fixture.consumer("mail", 2500)
+			res = fixture.prune(o)
 			require.Equal(t, int64(2500), res.Through)
 			require.Len(t, res.Files, 1)
-			require.Equal(t, all[:2500], r.archived(d))
+			require.Equal(t, all[:2500], fixture.archivedIDs(d))
 		})
 	}
 }
@@ -315,81 +315,81 @@ func TestArchiveBeforeDeletion(t *testing.T) {
 // TestHolderComesBetweenFileAndDeletion: the events that the holder needs stay,
 // though they are archived, and are not archived again when they go.
 func TestHolderComesBetweenFileAndDeletion(t *testing.T) {
-	r := newRig(t)
-	r.append(1000, 10*day)
-	d, _ := r.archive(retention.NDJSON)
-	o := older(day)
+	f := newLogFixture(t)
+	f.append(1000, 10*day)
+	d, _ := f.archive(retention.NDJSON)
+	o := olderThan(day)
 	o.Archive = d
 	o.Failpoint = func(string) error {
-		r.consumer("mail", 0)
-		r.exec(`UPDATE outlog_consumers SET position = 400`)
+		f.consumer("mail", 0)
+		f.exec(`UPDATE outlog_consumers SET position = 400`)
 		return nil
 	}
-	all := r.ids()
-	res := r.prune(o)
+	all := f.ids()
+	res := f.prune(o)
 	require.Equal(t, int64(400), res.Through)
 	require.Equal(t, "mail", res.Holders[0].Name)
 	o.Failpoint = nil
-	r.consumer("mail", 1000)
-	res = r.prune(o)
+	f.consumer("mail", 1000)
+	res = f.prune(o)
 	require.Equal(t, int64(1000), res.Through)
 	require.Empty(t, res.Files)
-	require.Equal(t, all, r.archived(d))
+	require.Equal(t, all, f.archivedIDs(d))
 }
 
 // TestNotArchivedIsNotDeleted: events stay if their file cannot be written.
 func TestNotArchivedIsNotDeleted(t *testing.T) {
-	r := newRig(t)
-	r.append(100, 10*day)
-	d, path := r.archive(retention.NDJSON)
-	o := older(day)
+	f := newLogFixture(t)
+	f.append(100, 10*day)
+	d, path := f.archive(retention.NDJSON)
+	o := olderThan(day)
 	o.Archive = d
 	require.NoError(t, os.Remove(path))
 	require.NoError(t, os.WriteFile(path, nil, 0o600))
-	_, err := retention.Prune(t.Context(), r.db, r.log, o)
+	_, err := retention.Prune(t.Context(), f.db, f.log, o)
 	require.Error(t, err)
-	require.Equal(t, 100, r.left())
+	require.Equal(t, 100, f.eventCount())
 
 	require.NoError(t, os.Remove(path))
 	require.NoError(t, os.Mkdir(path, 0o700))
-	other := newRig(t)
+	other := newLogFixture(t)
 	other.append(100, 10*day)
-	foreign, err := retention.OpenArchive(path, r.log.ID(), retention.NDJSON) // as of a log that was restored from a backup
+	foreign, err := retention.OpenArchive(path, f.log.ID(), retention.NDJSON) // as of a log that was restored from a backup
 	require.NoError(t, err)
-	fo := older(day)
+	fo := olderThan(day)
 	fo.Archive = foreign
 	other.prune(fo)
-	_, err = retention.Prune(t.Context(), r.db, r.log, o)
+	_, err = retention.Prune(t.Context(), f.db, f.log, o)
 	require.ErrorIs(t, err, retention.ErrConflict)
-	require.Equal(t, 100, r.left())
+	require.Equal(t, 100, f.eventCount())
 }
 
 // TestFewEventsAreNotWorthAFile waits for more of them.
 func TestFewEventsAreNotWorthAFile(t *testing.T) {
-	r := newRig(t)
-	r.append(50, 10*day)
-	d, _ := r.archive(retention.NDJSON)
-	o := older(day)
+	f := newLogFixture(t)
+	f.append(50, 10*day)
+	d, _ := f.archive(retention.NDJSON)
+	o := olderThan(day)
 	o.Archive, o.MinArchiveEvents = d, 51
-	require.Zero(t, r.prune(o).Events)
-	r.append(1, 10*day)
-	require.Equal(t, int64(51), r.prune(o).Events)
+	require.Zero(t, f.prune(o).Events)
+	f.append(1, 10*day)
+	require.Equal(t, int64(51), f.prune(o).Events)
 }
 
 // TestLargeEventsDoNotWait for more, because they may fill the disk meanwhile.
 func TestLargeEventsDoNotWait(t *testing.T) {
-	r := newRig(t)
+	f := newLogFixture(t)
 	for range 7 {
-		require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
-			_, err := r.log.Append(t.Context(), tx, outbox.Event{AggregateType: "scan", AggregateID: "1", Type: "Stored", Data: strings.Repeat("a", 700<<10)})
+		require.NoError(t, f.db.Update(t.Context(), func(tx *store.Tx) error {
+			_, err := f.log.Append(t.Context(), tx, outbox.Event{AggregateType: "scan", AggregateID: "1", Type: "Stored", Data: strings.Repeat("a", 700<<10)})
 			return err
 		}))
 	}
-	r.append(0, 10*day)
-	o := older(day)
-	o.Archive, _ = r.archive(retention.NDJSON)
+	f.append(0, 10*day)
+	o := olderThan(day)
+	o.Archive, _ = f.archive(retention.NDJSON)
 	o.MinArchiveEvents = 10_000
-	require.Equal(t, int64(7), r.prune(o).Events)
+	require.Equal(t, int64(7), f.prune(o).Events)
 }
 
 // TestPruneDuringAppendsAndNewConsumers prunes while events are appended, and
@@ -398,23 +398,23 @@ func TestLargeEventsDoNotWait(t *testing.T) {
 func TestPruneDuringAppendsAndNewConsumers(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
-	r := newRig(t)
+	f := newLogFixture(t)
 	old := 4000 // more than a page
-	r.append(old, 10*day)
+	f.append(old, 10*day)
 	ctx, cancel := context.WithCancel(testkit.Limited(t))
 	defer cancel()
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for ctx.Err() == nil {
-			r.append(10, 0)
+			f.append(10, 0)
 		}
 	})
 	var done atomic.Bool
 	wg.Go(func() {
 		defer done.Store(true)
 		for horizon := 0; horizon < old && ctx.Err() == nil; {
-			require.NoError(t, r.db.Reader().QueryRow(`SELECT pruned_through FROM outlog_meta`).Scan(&horizon))
-			if _, err := retention.Prune(ctx, r.db, r.log, older(day)); ctx.Err() == nil {
+			require.NoError(t, f.db.Reader().QueryRow(`SELECT pruned_through FROM outlog_meta`).Scan(&horizon))
+			if _, err := retention.Prune(ctx, f.db, f.log, olderThan(day)); ctx.Err() == nil {
 				require.NoError(t, err)
 			}
 		}
@@ -425,7 +425,7 @@ func TestPruneDuringAppendsAndNewConsumers(t *testing.T) {
 		if i%3 == 0 {
 			start = consumer.At(int64(i * 10))
 		}
-		if r.begins(fmt.Sprint("c", i), start) {
+		if f.requireConsumerStart(fmt.Sprint("c", i), start) {
 			began++
 		} else {
 			refused++
@@ -438,18 +438,18 @@ func TestPruneDuringAppendsAndNewConsumers(t *testing.T) {
 	require.NotZero(t, began)
 	t.Log(began, "consumers began,", refused, "were refused")
 	var head, horizon, left int64
-	require.NoError(t, r.db.Reader().QueryRow(`SELECT max(position), pruned_through, count(*) FROM outbox, outlog_meta`).Scan(&head, &horizon, &left))
+	require.NoError(t, f.db.Reader().QueryRow(`SELECT max(position), pruned_through, count(*) FROM outbox, outlog_meta`).Scan(&head, &horizon, &left))
 	require.Equal(t, head-horizon, left, "every event above the horizon is there")
 }
 
-// begins runs a consumer until it has applied ten events, which must be the ten
+// requireConsumerStart runs a consumer until it has applied ten events, which must be the ten
 // after its start, and removes it.
-func (r *rig) begins(name string, start consumer.Start) bool {
-	r.t.Helper()
+func (f *logFixture) requireConsumerStart(name string, start consumer.Start) bool {
+	f.t.Helper()
 	var got []int64
 	var once sync.Once
 	enough := make(chan struct{})
-	c, err := consumer.New(r.db, r.log, silent{}, consumer.Options{Name: name, Start: start, BatchRows: 10, Routes: []consumer.Route{
+	c, err := consumer.New(f.db, f.log, silentSource{}, consumer.Options{Name: name, Start: start, BatchRows: 10, Routes: []consumer.Route{
 		consumer.Apply("Placed", func(_ context.Context, _ *store.Tx, e consumer.Event[int]) error {
 			for len(got) > 0 && got[len(got)-1] >= e.Position { // a batch may run again
 				got = got[:len(got)-1]
@@ -459,47 +459,47 @@ func (r *rig) begins(name string, start consumer.Start) bool {
 			}
 			return nil
 		})}})
-	require.NoError(r.t, err)
+	require.NoError(f.t, err)
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- c.Run(ctx) }()
 	select {
 	case err := <-ended:
 		cancel()
-		require.ErrorIs(r.t, err, consumer.ErrPruned)
+		require.ErrorIs(f.t, err, consumer.ErrPruned)
 		return false
 	case <-enough:
 	case <-time.After(testkit.Limit):
-		r.t.Error("the consumer has not applied ten events")
+		f.t.Error("the consumer has not applied ten events")
 	}
 	cancel()
-	require.NoError(r.t, testkit.Receive(r.t, ended))
+	require.NoError(f.t, testkit.Receive(f.t, ended))
 	var began int64
-	require.NoError(r.t, r.db.Reader().QueryRow(`SELECT start_position FROM outlog_consumers WHERE name = ?`, name).Scan(&began))
+	require.NoError(f.t, f.db.Reader().QueryRow(`SELECT start_position FROM outlog_consumers WHERE name = ?`, name).Scan(&began))
 	for i, p := range got {
-		require.Equal(r.t, began+int64(i)+1, p)
+		require.Equal(f.t, began+int64(i)+1, p)
 	}
-	r.exec(`DELETE FROM outlog_inbox WHERE consumer = ?`, name)
-	r.exec(`DELETE FROM outlog_consumers WHERE name = ?`, name)
+	f.exec(`DELETE FROM outlog_inbox WHERE consumer = ?`, name)
+	f.exec(`DELETE FROM outlog_consumers WHERE name = ?`, name)
 	return true
 }
 
-type silent struct{}
+type silentSource struct{}
 
-func (silent) Fetch(context.Context, int) ([]consumer.Delivery, error) {
+func (silentSource) Fetch(context.Context, int) ([]consumer.Delivery, error) {
 	return nil, errors.New("no stream here")
 }
 
 // TestFileShrinks: the space of pruned events goes back to the file system.
 func TestFileShrinks(t *testing.T) {
 	testkit.OnlyWhole(t)
-	unpaused(t, func(t *testing.T) {
-		r := newRig(t)
-		r.append(20_000, 10*day)
-		before, err := r.db.Space(t.Context())
+	inVirtualTime(t, func(t *testing.T) {
+		f := newLogFixture(t)
+		f.append(20_000, 10*day)
+		before, err := f.db.Space(t.Context())
 		require.NoError(t, err)
-		r.prune(older(day))
-		after, err := r.db.Space(t.Context())
+		f.prune(olderThan(day))
+		after, err := f.db.Space(t.Context())
 		require.NoError(t, err)
 		require.Less(t, after.Pages, before.Pages/2)
 	})

@@ -17,19 +17,19 @@ import (
 	"outlog/internal/maintenance/retention"
 )
 
-// site is a log whose uploads the test records, as the relay to headquarters would.
-type site struct {
-	*rig
+// siteFixture is a log whose uploads the test records, as the relay to headquarters would.
+type siteFixture struct {
+	*logFixture
 	lastSeq int64
 }
 
-func newSite(t *testing.T) *site {
-	s := &site{rig: newRig(t)}
+func newSiteFixture(t *testing.T) *siteFixture {
+	s := &siteFixture{logFixture: newLogFixture(t)}
 	s.exec(`INSERT INTO outlog_relay (name, token) VALUES ('upstream', 1)`)
 	return s
 }
 
-func (s *site) upload(first, last int64) {
+func (s *siteFixture) upload(first, last int64) {
 	count := last - first + 1
 	s.exec(`INSERT INTO outlog_upstream_publications VALUES (?1, ?2, ?3, ?4, ?5);
 		DELETE FROM outlog_parked WHERE consumer = 'relay:upstream' AND position = ?1;
@@ -39,7 +39,7 @@ func (s *site) upload(first, last int64) {
 }
 
 // delay parks an event at the relay.
-func (s *site) delay(position int64) {
+func (s *siteFixture) delay(position int64) {
 	s.exec(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at, next_attempt_at)
 		SELECT 'relay:upstream', event_id, position, aggregate_type, aggregate_id, 'delayed', 0, 1 FROM outbox WHERE position = ?1;
 		UPDATE outlog_relay SET position = ?1 WHERE name = 'upstream'`, position)
@@ -51,7 +51,7 @@ var dayAfterUpload = retention.Options{Rule: retention.Rule{OlderThan: day}, Kee
 // uploaded yet, or has uploaded within its retention.
 func TestRandomUploads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, random := newSite(t), rand.New(rand.NewPCG(testkit.Seed(t), 0))
+		s, random := newSiteFixture(t), rand.New(rand.NewPCG(testkit.Seed(t), 0))
 		uploadedAt := map[int64]time.Time{} // zero until the upload
 		var cursor, head int64
 		var reminders []int64
@@ -64,7 +64,7 @@ func TestRandomUploads(t *testing.T) {
 
 		for range testkit.Sized(60, 400) {
 			for range random.IntN(6) {
-				head = s.place(fmt.Sprint(head), 0).Position
+				head = s.appendPlaced(fmt.Sprint(head), 0).Position
 				uploadedAt[head] = time.Time{}
 			}
 
@@ -102,13 +102,13 @@ func TestLateUploads(t *testing.T) {
 	lateUploads := []int64{1, 2, 4, 5}
 
 	// All events are a week old. 1 and 2 are reminders, and 4 and 5 have waited for the link.
-	scenario := func(name string, test func(*testing.T, *site)) {
+	scenario := func(name string, test func(*testing.T, *siteFixture)) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				retention.SetFreeSpace(t, 1<<30)
-				s := newSite(t)
+				s := newSiteFixture(t)
 				for i := range 5 {
-					s.place(fmt.Sprint(i), strings.Repeat("x", eventBytes))
+					s.appendPlaced(fmt.Sprint(i), strings.Repeat("x", eventBytes))
 				}
 				s.upload(3, 3)
 				s.wait(7 * day)
@@ -120,19 +120,19 @@ func TestLateUploads(t *testing.T) {
 			})
 		})
 	}
-	runRound := func(s *site, opts retention.LoopOptions) {
+	runRound := func(s *siteFixture, opts retention.LoopOptions) {
 		opts.OlderThan = day
-		_, pass := s.loop(opts)
+		_, pass := s.startLoop(opts)
 		pass(time.Minute)
 	}
 
-	scenario("stay in a running node", func(t *testing.T, s *site) {
+	scenario("stay in a running node", func(t *testing.T, s *siteFixture) {
 		runRound(s, retention.LoopOptions{})
 		require.Equal(t, lateUploads, s.positions())
 	})
 
 	for fitting := range len(lateUploads) + 1 {
-		scenario(fmt.Sprint("go oldest first if the size allows ", fitting), func(t *testing.T, s *site) {
+		scenario(fmt.Sprint("go oldest first if the size allows ", fitting), func(t *testing.T, s *siteFixture) {
 			var opts retention.LoopOptions
 			opts.MaxBytes = int64(fitting*eventBytes + eventBytes/2)
 			runRound(s, opts)
@@ -140,32 +140,32 @@ func TestLateUploads(t *testing.T) {
 		})
 	}
 
-	scenario("go near the budget", func(t *testing.T, s *site) {
+	scenario("go near the budget", func(t *testing.T, s *siteFixture) {
 		runRound(s, retention.LoopOptions{IsBudgetLow: func(context.Context) bool { return true }})
 		require.Empty(t, s.positions())
 	})
 
-	scenario("go near the disk's reserve", func(t *testing.T, s *site) {
+	scenario("go near the disk's reserve", func(t *testing.T, s *siteFixture) {
 		retention.SetFreeSpace(t, 100<<20)
 		runRound(s, retention.LoopOptions{})
 		require.Empty(t, s.positions())
 	})
 
-	scenario("go by a command", func(t *testing.T, s *site) {
-		s.prune(older(day))
+	scenario("go by a command", func(t *testing.T, s *siteFixture) {
+		s.prune(olderThan(day))
 		require.Empty(t, s.positions())
 	})
 
-	scenario("stay if a command's age is longer", func(t *testing.T, s *site) {
-		s.prune(older(30 * day))
+	scenario("stay if a command's age is longer", func(t *testing.T, s *siteFixture) {
+		s.prune(olderThan(30 * day))
 		require.Equal(t, lateUploads, s.positions())
 	})
 
 	for _, jump := range []time.Duration{365 * day, -365 * day} {
-		scenario(fmt.Sprint("stay if the clock jumps by ", jump), func(t *testing.T, s *site) {
+		scenario(fmt.Sprint("stay if the clock jumps by ", jump), func(t *testing.T, s *siteFixture) {
 			var opts retention.LoopOptions
 			opts.Rule = retention.Rule{OlderThan: day, MaxBytes: 1 << 30}
-			_, pass := s.loop(opts)
+			_, pass := s.startLoop(opts)
 
 			s.wait(jump)
 			pass(time.Minute)
@@ -177,9 +177,9 @@ func TestLateUploads(t *testing.T) {
 
 func TestLateUploadKeepsTheLaterEventsOfItsAggregate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newSite(t)
+		s := newSiteFixture(t)
 		for _, aggregate := range []string{"late", "late", "other"} {
-			s.place(aggregate, 0)
+			s.appendPlaced(aggregate, 0)
 		}
 		s.upload(2, 3)
 		s.wait(7 * day)

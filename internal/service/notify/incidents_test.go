@@ -29,8 +29,8 @@ import (
 	"outlog/store"
 )
 
-// box is a node in virtual time with one target, crm, and a recipient of notifications.
-type box struct {
+// nodeFixture is a node in virtual time with one target, crm, and a recipient of notifications.
+type nodeFixture struct {
 	*node.Node
 	t        *testing.T
 	dir      string
@@ -44,22 +44,22 @@ type box struct {
 	sent     []string
 	messages []message
 
-	aggregates atomic.Int64 // how many add has made
+	aggregates atomic.Int64 // how many appendToNewAggregate has made
 }
 
-// The data of events that the target of a box always accepts, and that it skips as a when does.
+// The data of events that the target of a nodeFixture always accepts, and that it skips as a when does.
 const accepted, skipped = -1, -2
 
-func newBox(t *testing.T, limit health.Limit) *box {
-	b := &box{t: t, dir: t.TempDir(), limit: limit}
-	b.answers(0, nil)
-	b.start()
-	t.Cleanup(func() { b.stop() })
-	return b
+func newNodeFixture(t *testing.T, limit health.Limit) *nodeFixture {
+	f := &nodeFixture{t: t, dir: t.TempDir(), limit: limit}
+	f.setAnswer(0, nil)
+	f.start()
+	t.Cleanup(func() { f.stop() })
+	return f
 }
 
-func (b *box) answers(after time.Duration, err error) {
-	b.answer.Store(new(func(ctx context.Context) error {
+func (f *nodeFixture) setAnswer(after time.Duration, err error) {
+	f.answer.Store(new(func(ctx context.Context) error {
 		select {
 		case <-time.After(after):
 			return err
@@ -69,13 +69,13 @@ func (b *box) answers(after time.Duration, err error) {
 	}))
 }
 
-func (b *box) start() {
-	require.NoError(b.t, os.MkdirAll(b.dir, 0o700))
-	openCtx, err := dbtemplate.CreateIfMissing(b.t.Context(), node.DatabasePath(b.dir))
-	require.NoError(b.t, err)
-	n, err := node.Open(openCtx, node.Options{Dir: b.dir, NoBroker: true, Synchronous: "NORMAL", Logger: slog.New(slog.DiscardHandler)})
-	require.NoError(b.t, err)
-	require.NoError(b.t, n.Handle(consumer.Options{Name: "crm", Start: consumer.Beginning, Poll: time.Second, MaxAttempts: 1000, BackoffMax: time.Minute, HandlerTimeout: time.Hour, Routes: []consumer.Route{
+func (f *nodeFixture) start() {
+	require.NoError(f.t, os.MkdirAll(f.dir, 0o700))
+	openCtx, err := dbtemplate.CreateIfMissing(f.t.Context(), node.DatabasePath(f.dir))
+	require.NoError(f.t, err)
+	n, err := node.Open(openCtx, node.Options{Dir: f.dir, NoBroker: true, Synchronous: "NORMAL", Logger: slog.New(slog.DiscardHandler)})
+	require.NoError(f.t, err)
+	require.NoError(f.t, n.Handle(consumer.Options{Name: "crm", Start: consumer.Beginning, Poll: time.Second, MaxAttempts: 1000, BackoffMax: time.Minute, HandlerTimeout: time.Hour, Routes: []consumer.Route{
 		consumer.Do("Placed", func(ctx context.Context, e consumer.Event[int]) error {
 			if e.Data == accepted {
 				return nil
@@ -85,51 +85,51 @@ func (b *box) start() {
 				consumer.Report(ctx, consumer.Response{Skipped: true})
 				return nil
 			}
-			if err, ok := b.errorOf.Load(e.Data); ok {
+			if err, ok := f.errorOf.Load(e.Data); ok {
 				return err.(error)
 			}
-			return (*b.answer.Load())(ctx)
+			return (*f.answer.Load())(ctx)
 		})}}))
-	n.Watch().SetLimits(func(string) health.Limit { return b.limit })
+	n.Watch().SetLimits(func(string) health.Limit { return f.limit })
 	ctx, cancel := context.WithCancel(context.Background())
 	var parts sync.WaitGroup
 	parts.Go(func() { _ = n.Run(ctx) })
 	parts.Go(func() {
 		Run(ctx, n, &Recipient{Name: "pager", Send: func(_ context.Context, d Document) error {
-			b.mu.Lock()
-			defer b.mu.Unlock()
-			b.sent = append(b.sent, d.Text)
-			b.messages = append(b.messages, message{})
-			return json.Unmarshal(d.JSON, &b.messages[len(b.messages)-1])
-		}}, Options{NeedsAllClear: b.restored, Logger: slog.New(slog.DiscardHandler)})
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			f.sent = append(f.sent, d.Text)
+			f.messages = append(f.messages, message{})
+			return json.Unmarshal(d.JSON, &f.messages[len(f.messages)-1])
+		}}, Options{NeedsAllClear: f.restored, Logger: slog.New(slog.DiscardHandler)})
 	})
-	b.Node, b.stop = n, func() {
+	f.Node, f.stop = n, func() {
 		cancel()
 		parts.Wait()
-		require.NoError(b.t, n.Close())
+		require.NoError(f.t, n.Close())
 	}
 }
 
-func (b *box) place(events int, headers map[string]string) {
-	require.NoError(b.t, b.Update(b.t.Context(), func(tx *store.Tx) (err error) {
+func (f *nodeFixture) place(events int, headers map[string]string) {
+	require.NoError(f.t, f.Update(f.t.Context(), func(tx *store.Tx) (err error) {
 		for i := 0; i < events && err == nil; i++ {
-			_, err = b.Append(b.t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: "1", Type: "Placed", Data: i, Headers: headers})
+			_, err = f.Append(f.t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: "1", Type: "Placed", Data: i, Headers: headers})
 		}
 		return err
 	}))
 }
 
-// after lets time pass, and returns the reasons as text and the number of messages.
-func (b *box) after(d time.Duration) (reasons string, messages int) {
+// stateAfter lets time pass, and returns the reasons as text and the number of messages.
+func (f *nodeFixture) stateAfter(d time.Duration) (reasons string, messages int) {
 	time.Sleep(d)
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return fmt.Sprint(b.Health(b.t.Context())), len(b.sent)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return fmt.Sprint(f.Health(f.t.Context())), len(f.sent)
 }
 
-func (b *box) history(what string) []health.HistoryEntry {
-	list, err := health.ReadHistory(b.t.Context(), b.Store(), 0, 100)
-	require.NoError(b.t, err)
+func (f *nodeFixture) history(what string) []health.HistoryEntry {
+	list, err := health.ReadHistory(f.t.Context(), f.Store(), 0, 100)
+	require.NoError(f.t, err)
 	return slices.DeleteFunc(list, func(h health.HistoryEntry) bool { return h.Kind != what })
 }
 
@@ -142,13 +142,13 @@ func TestStallIsAlarmedWithinAMinute(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				const aggregates = 7
-				b := newBox(t, health.Limit{})
-				b.answers(0, failure)
+				f := newNodeFixture(t, health.Limit{})
+				f.setAnswer(0, failure)
 				for i := range aggregates {
-					b.add("Placed", i)
+					f.appendToNewAggregate("Placed", i)
 				}
 
-				_, messages := b.after(time.Minute)
+				_, messages := f.stateAfter(time.Minute)
 				require.Equal(t, 1, messages)
 			})
 		})
@@ -158,31 +158,31 @@ func TestStallIsAlarmedWithinAMinute(t *testing.T) {
 // TestIncidentOutlivesPauseAndRestart, and has its true duration.
 func TestIncidentOutlivesPauseAndRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b, began := newBox(t, health.Limit{MaxDelay: time.Minute}), time.Now()
-		b.answers(0, consumer.Outage(errors.New("no connection")))
-		b.place(3, nil)
-		_, messages := b.after(time.Minute)
+		f, began := newNodeFixture(t, health.Limit{MaxDelay: time.Minute}), time.Now()
+		f.setAnswer(0, consumer.Outage(errors.New("no connection")))
+		f.place(3, nil)
+		_, messages := f.stateAfter(time.Minute)
 		require.Equal(t, 1, messages)
-		b.stop()
-		b.start()
+		f.stop()
+		f.start()
 		time.Sleep(2 * time.Minute)
-		_, err := admin.Pause(t.Context(), b.Store(), "crm", "until morning")
+		_, err := admin.Pause(t.Context(), f.Store(), "crm", "until morning")
 		require.NoError(t, err)
-		reasons, messages := b.after(10 * time.Minute)
+		reasons, messages := f.stateAfter(10 * time.Minute)
 		require.Contains(t, reasons, "the incident is acknowledged")
-		require.Equal(t, "Deliveries to crm are paused.", health.Headline(b.Health(t.Context())))
+		require.Equal(t, "Deliveries to crm are paused.", health.Headline(f.Health(t.Context())))
 		require.Equal(t, 1, messages)
-		require.Empty(t, b.history("recovered"))
+		require.Empty(t, f.history("recovered"))
 
-		b.answers(0, nil)
-		_, _, err = admin.ResumeAndRetry(t.Context(), b.Store(), "crm", "")
+		f.setAnswer(0, nil)
+		_, _, err = admin.ResumeAndRetry(t.Context(), f.Store(), "crm", "")
 		require.NoError(t, err)
-		reasons, messages = b.after(2 * time.Minute)
+		reasons, messages = f.stateAfter(2 * time.Minute)
 		require.Equal(t, "[]", reasons)
 		require.Equal(t, 2, messages)
-		require.Len(t, b.history("trouble"), 1)
-		require.WithinDuration(t, began, b.history("trouble")[0].At, time.Second)
-		require.WithinDuration(t, began.Add(13*time.Minute), b.history("recovered")[0].At, 6*time.Second)
+		require.Len(t, f.history("trouble"), 1)
+		require.WithinDuration(t, began, f.history("trouble")[0].At, time.Second)
+		require.WithinDuration(t, began.Add(13*time.Minute), f.history("recovered")[0].At, 6*time.Second)
 	})
 }
 
@@ -190,64 +190,64 @@ func TestIncidentOutlivesPauseAndRestart(t *testing.T) {
 // others are delivered meanwhile, and although outlog restarts.
 func TestRetryEndsNoIncident(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBox(t, health.Limit{})
-		b.answers(0, consumer.Permanent(errors.New("refused")))
-		b.place(1, nil)
-		_, messages := b.after(time.Minute)
+		f := newNodeFixture(t, health.Limit{})
+		f.setAnswer(0, consumer.Permanent(errors.New("refused")))
+		f.place(1, nil)
+		_, messages := f.stateAfter(time.Minute)
 		require.Equal(t, 1, messages)
 
-		b.answers(0, errors.New("refused"))
-		_, err := admin.Redrive(t.Context(), b.Store(), admin.Selector{Consumer: "crm"}, "")
+		f.setAnswer(0, errors.New("refused"))
+		_, err := admin.Redrive(t.Context(), f.Store(), admin.Selector{Consumer: "crm"}, "")
 		require.NoError(t, err)
 		time.Sleep(time.Minute)
-		require.NoError(t, b.Update(t.Context(), func(tx *store.Tx) error {
-			_, err := b.Append(t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: "2", Type: "Placed", Data: accepted})
+		require.NoError(t, f.Update(t.Context(), func(tx *store.Tx) error {
+			_, err := f.Append(t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: "2", Type: "Placed", Data: accepted})
 			return err
 		}))
 		time.Sleep(30 * time.Second)
-		b.stop()
-		b.start()
-		reasons, messages := b.after(150 * time.Second)
-		require.Empty(t, b.history("recovered"))
+		f.stop()
+		f.start()
+		reasons, messages := f.stateAfter(150 * time.Second)
+		require.Empty(t, f.history("recovered"))
 		require.Equal(t, 1, messages)
 		require.Contains(t, reasons, "crm has not finished the events of the incident")
 
-		b.answers(0, nil)
-		reasons, _ = b.after(30 * time.Minute)
+		f.setAnswer(0, nil)
+		reasons, _ = f.stateAfter(30 * time.Minute)
 		require.Equal(t, "[]", reasons)
-		require.Len(t, b.history("recovered"), len(b.history("trouble")))
-		require.Contains(t, b.sent[len(b.sent)-1], health.HealthyHeadline)
+		require.Len(t, f.history("recovered"), len(f.history("trouble")))
+		require.Contains(t, f.sent[len(f.sent)-1], health.HealthyHeadline)
 	})
 }
 
 // TestDelayBeyondTheLimitIsDegraded: a target that delivers is degraded beyond its limit, with its trend. A wait for not_before is no delay.
 func TestDelayBeyondTheLimitIsDegraded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBox(t, health.Limit{MaxDelay: 2 * time.Minute})
-		b.answers(4*time.Second, nil)
-		b.place(1, map[string]string{outbox.NotBefore: time.Now().Add(5 * time.Minute).UTC().Format(time.RFC3339)})
-		reasons, messages := b.after(6 * time.Minute)
+		f := newNodeFixture(t, health.Limit{MaxDelay: 2 * time.Minute})
+		f.setAnswer(4*time.Second, nil)
+		f.place(1, map[string]string{outbox.NotBefore: time.Now().Add(5 * time.Minute).UTC().Format(time.RFC3339)})
+		reasons, messages := f.stateAfter(6 * time.Minute)
 		require.Equal(t, "[]", reasons)
 		require.Zero(t, messages)
 
-		b.place(100, nil)
-		reasons, _ = b.after(110 * time.Second)
+		f.place(100, nil)
+		reasons, _ = f.stateAfter(110 * time.Second)
 		require.Equal(t, "[]", reasons)
-		reasons, messages = b.after(70 * time.Second)
+		reasons, messages = f.stateAfter(70 * time.Second)
 		require.Regexp(t, `crm is 3m behind and is catching up: its last attempt took 4s; 5\d events are waiting`, reasons)
 		require.Equal(t, 1, messages)
-		status, err := admin.ReadStatus(t.Context(), b.Store())
+		status, err := admin.ReadStatus(t.Context(), f.Store())
 		require.NoError(t, err)
 		require.InDelta(t, 180, status.Consumers[0].DelaySeconds, 1)
-		b.place(100, nil)
-		reasons, _ = b.after(20 * time.Second)
+		f.place(100, nil)
+		reasons, _ = f.stateAfter(20 * time.Second)
 		require.Contains(t, reasons, "is not catching up")
 
-		reasons, messages = b.after(15 * time.Minute)
+		reasons, messages = f.stateAfter(15 * time.Minute)
 		require.Equal(t, "[]", reasons)
 		require.Equal(t, 2, messages)
-		require.Equal(t, health.Degraded, b.history("trouble")[0].Incident.Level)
-		minutes, err := parked.ReadMinutes(t.Context(), b.Store().Reader(), "crm", time.Time{}, time.Now())
+		require.Equal(t, health.Degraded, f.history("trouble")[0].Incident.Level)
+		minutes, err := parked.ReadMinutes(t.Context(), f.Store().Reader(), "crm", time.Time{}, time.Now())
 		require.NoError(t, err)
 		require.True(t, slices.ContainsFunc(minutes, func(m parked.Minute) bool { return m.Delay > 8*time.Minute }))
 	})
@@ -256,97 +256,97 @@ func TestDelayBeyondTheLimitIsDegraded(t *testing.T) {
 // TestMaxDelayReplacesTheStall for a target whose workers come rarely.
 func TestMaxDelayReplacesTheStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBox(t, health.Limit{MaxDelay: 4 * time.Minute, Patient: true})
-		b.answers(0, consumer.Outage(errors.New("no worker")))
-		b.place(1, nil)
-		_, messages := b.after(3 * time.Minute)
+		f := newNodeFixture(t, health.Limit{MaxDelay: 4 * time.Minute, Patient: true})
+		f.setAnswer(0, consumer.Outage(errors.New("no worker")))
+		f.place(1, nil)
+		_, messages := f.stateAfter(3 * time.Minute)
 		require.Zero(t, messages)
-		reasons, messages := b.after(90 * time.Second)
+		reasons, messages := f.stateAfter(90 * time.Second)
 		require.Contains(t, reasons, "behind")
 		require.Equal(t, 1, messages)
-		require.Empty(t, b.NotReady(t.Context()))
+		require.Empty(t, f.NotReady(t.Context()))
 	})
 }
 
 // TestOnlyAStuckHealthCheckCountsAsHung: a receiver that is down is no reason for a restart, but a health check that does not end is.
 func TestOnlyAStuckHealthCheckCountsAsHung(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBox(t, health.Limit{})
-		b.answers(0, consumer.Outage(errors.New("no connection")))
-		b.place(3, nil)
+		f := newNodeFixture(t, health.Limit{})
+		f.setAnswer(0, consumer.Outage(errors.New("no connection")))
+		f.place(3, nil)
 		time.Sleep(10 * time.Minute)
-		require.Empty(t, b.Watch().Hung(time.Now()))
+		require.Empty(t, f.Watch().Hung(time.Now()))
 		release := make(chan struct{})
-		b.AddReasons(func(context.Context) []node.Reason { <-release; return nil })
+		f.AddReasons(func(context.Context) []node.Reason { <-release; return nil })
 		time.Sleep(health.HungAfter + 10*time.Second)
-		require.Contains(t, b.Watch().Hung(time.Now()), "no health check has ended")
+		require.Contains(t, f.Watch().Hung(time.Now()), "no health check has ended")
 		close(release)
 		time.Sleep(10 * time.Second)
-		require.Empty(t, b.Watch().Hung(time.Now()))
+		require.Empty(t, f.Watch().Hung(time.Now()))
 	})
 }
 
-// kinds returns the kinds of the messages so far.
-func (b *box) kinds() (kinds []rules.MessageKind) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, m := range b.messages {
+// messageKinds returns the kinds of the messages so far.
+func (f *nodeFixture) messageKinds() (kinds []rules.MessageKind) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, m := range f.messages {
 		kinds = append(kinds, m.Kind)
 	}
 	return kinds
 }
 
-func (b *box) restart() {
-	b.stop()
-	b.start()
+func (f *nodeFixture) restart() {
+	f.stop()
+	f.start()
 }
 
 // TestRestoredLogSendsAnAllClear, because it knows nothing of the alarm that has led to its restore.
 func TestRestoredLogSendsAnAllClear(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBox(t, health.Limit{})
-		b.restored = true
-		b.restart()
+		f := newNodeFixture(t, health.Limit{})
+		f.restored = true
+		f.restart()
 		time.Sleep(10 * time.Second)
-		b.restored = false
-		b.restart()
+		f.restored = false
+		f.restart()
 		time.Sleep(10 * time.Minute)
-		require.Equal(t, []rules.MessageKind{rules.AllClear}, b.kinds())
+		require.Equal(t, []rules.MessageKind{rules.AllClear}, f.messageKinds())
 	})
 }
 
 // TestCrashLoop has one alarm and no heartbeat. A kill is a stop after which the saved state is that from before it.
 func TestCrashLoop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBox(t, health.Limit{})
-		for life := range 12 {
-			check, _ := b.Watch().Next(t.Context())
-			require.Equal(t, life == 0, health.AllowsHeartbeat(check))
+		f := newNodeFixture(t, health.Limit{})
+		for restarts := range 12 {
+			check, _ := f.Watch().Next(t.Context())
+			require.Equal(t, restarts == 0, health.AllowsHeartbeat(check))
 			time.Sleep(3 * time.Second)
 			var saved string
-			require.NoError(t, b.Store().Reader().QueryRow(`SELECT state FROM outlog_health`).Scan(&saved))
-			b.stop()
-			b.edit(`UPDATE outlog_health SET state = ?`, saved)
-			b.start()
+			require.NoError(t, f.Store().Reader().QueryRow(`SELECT state FROM outlog_health`).Scan(&saved))
+			f.stop()
+			f.editLog(`UPDATE outlog_health SET state = ?`, saved)
+			f.start()
 		}
-		require.Equal(t, []rules.MessageKind{rules.Alarm}, b.kinds())
-		require.Contains(t, b.sent[0], "times in a row")
+		require.Equal(t, []rules.MessageKind{rules.Alarm}, f.messageKinds())
+		require.Contains(t, f.sent[0], "times in a row")
 		time.Sleep(3 * time.Minute)
-		require.Equal(t, []rules.MessageKind{rules.Alarm, rules.AllClear}, b.kinds())
-		check, _ := b.Watch().Next(t.Context())
+		require.Equal(t, []rules.MessageKind{rules.Alarm, rules.AllClear}, f.messageKinds())
+		check, _ := f.Watch().Next(t.Context())
 		require.True(t, health.AllowsHeartbeat(check))
 	})
 }
 
-// edit changes the log of a stopped box.
-func (b *box) edit(statement string, args ...any) {
-	db, err := store.Open(b.t.Context(), store.Options{Path: node.DatabasePath(b.dir)})
-	require.NoError(b.t, err)
-	require.NoError(b.t, db.Update(b.t.Context(), func(tx *store.Tx) error {
-		_, err := tx.ExecContext(b.t.Context(), statement, args...)
+// editLog changes the log of a stopped nodeFixture.
+func (f *nodeFixture) editLog(statement string, args ...any) {
+	db, err := store.Open(f.t.Context(), store.Options{Path: node.DatabasePath(f.dir)})
+	require.NoError(f.t, err)
+	require.NoError(f.t, db.Update(f.t.Context(), func(tx *store.Tx) error {
+		_, err := tx.ExecContext(f.t.Context(), statement, args...)
 		return err
 	}))
-	require.NoError(b.t, db.Close())
+	require.NoError(f.t, db.Close())
 }
 
 // TestOutageOutlastsItsSavedState: with a state that is missing, as after an upgrade, or unreadable, the history's
@@ -354,20 +354,20 @@ func (b *box) edit(statement string, args ...any) {
 func TestOutageOutlastsItsSavedState(t *testing.T) {
 	for _, loss := range []string{`DELETE FROM outlog_health WHERE id = 1`, `UPDATE outlog_health SET state = '{'`} {
 		synctest.Test(t, func(t *testing.T) {
-			b := newBox(t, health.Limit{})
-			b.answers(0, consumer.Outage(errors.New("no connection")))
-			b.place(3, nil)
+			f := newNodeFixture(t, health.Limit{})
+			f.setAnswer(0, consumer.Outage(errors.New("no connection")))
+			f.place(3, nil)
 			time.Sleep(time.Minute)
-			b.stop()
-			b.edit(loss)
-			b.start()
+			f.stop()
+			f.editLog(loss)
+			f.start()
 			time.Sleep(5 * time.Minute)
-			require.Equal(t, []rules.MessageKind{rules.Alarm}, b.kinds())
-			b.answers(0, nil)
+			require.Equal(t, []rules.MessageKind{rules.Alarm}, f.messageKinds())
+			f.setAnswer(0, nil)
 			time.Sleep(5 * time.Minute)
-			require.Equal(t, []rules.MessageKind{rules.Alarm, rules.AllClear}, b.kinds())
-			require.Len(t, b.history("trouble"), 1)
-			require.Len(t, b.history("recovered"), 1)
+			require.Equal(t, []rules.MessageKind{rules.Alarm, rules.AllClear}, f.messageKinds())
+			require.Len(t, f.history("trouble"), 1)
+			require.Len(t, f.history("recovered"), 1)
 		})
 	}
 }
@@ -375,10 +375,10 @@ func TestOutageOutlastsItsSavedState(t *testing.T) {
 // TestHealthyLogWritesNothing once it has survived its first minute.
 func TestHealthyLogWritesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBox(t, health.Limit{})
-		b.place(3, nil)
+		f := newNodeFixture(t, health.Limit{})
+		f.place(3, nil)
 		time.Sleep(3 * time.Minute)
-		commits, stop := b.Store().SubscribeAll()
+		commits, stop := f.Store().SubscribeAll()
 		defer stop()
 		time.Sleep(30 * time.Minute)
 		require.Empty(t, commits)
@@ -391,107 +391,107 @@ func TestHealthyLogWritesNothing(t *testing.T) {
 func TestRandomOutages(t *testing.T) {
 	for round := range uint64(testkit.Sized(1, 3)) {
 		synctest.Test(t, func(t *testing.T) {
-			l := &ledger{box: newBox(t, health.Limit{}), random: rand.New(rand.NewPCG(testkit.Seed(t), round))}
-			l.watch()
+			sim := &incidentSimulation{nodeFixture: newNodeFixture(t, health.Limit{}), random: rand.New(rand.NewPCG(testkit.Seed(t), round))}
+			sim.injectSlowChecks()
 			for range rules.FlapThreshold - 1 {
-				l.healthy()
-				l.outage()
+				sim.healthy()
+				sim.outage()
 			}
-			l.healthy()
+			sim.healthy()
 		})
 	}
 }
 
-type ledger struct {
-	*box
+type incidentSimulation struct {
+	*nodeFixture
 	random            *rand.Rand
 	placed, delivered atomic.Int64
 	slow              atomic.Bool
 }
 
-// watch makes the checks of this process run out of time while l.slow is set.
-func (l *ledger) watch() {
-	l.AddReasons(func(ctx context.Context) []node.Reason {
-		if l.slow.Load() {
+// injectSlowChecks makes the checks of this process run out of time while sim.slow is set.
+func (sim *incidentSimulation) injectSlowChecks() {
+	sim.AddReasons(func(ctx context.Context) []node.Reason {
+		if sim.slow.Load() {
 			<-ctx.Done()
 		}
 		return nil
 	})
 }
 
-// accepts makes the receiver take a while for each event.
-func (l *ledger) accepts(after time.Duration) {
-	l.answer.Store(new(func(context.Context) error {
+// acceptWithDelay makes the receiver take a while for each event.
+func (sim *incidentSimulation) acceptWithDelay(after time.Duration) {
+	sim.answer.Store(new(func(context.Context) error {
 		time.Sleep(after)
-		l.delivered.Add(1)
+		sim.delivered.Add(1)
 		return nil
 	}))
 }
 
-// live places an event now and then, with accidents in between.
-func (l *ledger) live(steps int, every time.Duration, restarts bool) {
+// runWithFaults places an event now and then, with random faults in between.
+func (sim *incidentSimulation) runWithFaults(steps int, every time.Duration, restarts bool) {
 	for range steps {
-		require.NoError(l.t, l.Update(l.t.Context(), func(tx *store.Tx) error {
-			_, err := l.Append(l.t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: fmt.Sprint(l.placed.Add(1) % 5), Type: "Placed", Data: 1})
+		require.NoError(sim.t, sim.Update(sim.t.Context(), func(tx *store.Tx) error {
+			_, err := sim.Append(sim.t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: fmt.Sprint(sim.placed.Add(1) % 5), Type: "Placed", Data: 1})
 			return err
 		}))
-		roll := l.random.IntN(10)
+		roll := sim.random.IntN(10)
 		if roll == 0 && restarts {
-			l.restart()
-			l.watch()
+			sim.restart()
+			sim.injectSlowChecks()
 		}
-		l.slow.Store(roll == 1)
+		sim.slow.Store(roll == 1)
 		time.Sleep(min(every, 12*time.Second))
-		l.slow.Store(false)
-		time.Sleep(every - min(every, 12*time.Second) + time.Duration(l.random.IntN(5000))*time.Millisecond)
+		sim.slow.Store(false)
+		time.Sleep(every - min(every, 12*time.Second) + time.Duration(sim.random.IntN(5000))*time.Millisecond)
 	}
 }
 
-func (l *ledger) healthy() {
-	before := l.kinds()
-	l.accepts(0)
-	l.live(10, 15*time.Second, true)
-	job := time.Duration(40+l.random.IntN(200)) * time.Second
-	l.accepts(job)
-	l.live(6, job, false)
+func (sim *incidentSimulation) healthy() {
+	before := sim.messageKinds()
+	sim.acceptWithDelay(0)
+	sim.runWithFaults(10, 15*time.Second, true)
+	job := time.Duration(40+sim.random.IntN(200)) * time.Second
+	sim.acceptWithDelay(job)
+	sim.runWithFaults(6, job, false)
 	time.Sleep(job)
-	require.Equal(l.t, before, l.kinds())
+	require.Equal(sim.t, before, sim.messageKinds())
 }
 
-func (l *ledger) outage() {
-	want := append(l.kinds(), rules.Alarm)
+func (sim *incidentSimulation) outage() {
+	want := append(sim.messageKinds(), rules.Alarm)
 	no := errors.New("no")
-	l.answers(0, []error{consumer.Outage(no), no, consumer.Throttled(no, 20*time.Second)}[l.random.IntN(3)])
-	l.live(10+l.random.IntN(30), 15*time.Second, true)
-	require.Equal(l.t, want, l.kinds())
+	sim.setAnswer(0, []error{consumer.Outage(no), no, consumer.Throttled(no, 20*time.Second)}[sim.random.IntN(3)])
+	sim.runWithFaults(10+sim.random.IntN(30), 15*time.Second, true)
+	require.Equal(sim.t, want, sim.messageKinds())
 
-	l.accepts(time.Duration(l.random.IntN(20)) * time.Second)
-	for l.delivered.Load() < l.placed.Load() {
-		require.NotContains(l.t, l.kinds()[len(want):], rules.AllClear)
+	sim.acceptWithDelay(time.Duration(sim.random.IntN(20)) * time.Second)
+	for sim.delivered.Load() < sim.placed.Load() {
+		require.NotContains(sim.t, sim.messageKinds()[len(want):], rules.AllClear)
 		time.Sleep(time.Second)
 	}
 	time.Sleep(rules.SettleTime + 3*rules.CheckInterval)
-	after := slices.DeleteFunc(l.kinds()[len(want):], func(k rules.MessageKind) bool { return k == rules.Update })
-	require.Equal(l.t, []rules.MessageKind{rules.AllClear}, after)
+	after := slices.DeleteFunc(sim.messageKinds()[len(want):], func(k rules.MessageKind) bool { return k == rules.Update })
+	require.Equal(sim.t, []rules.MessageKind{rules.AllClear}, after)
 }
 
 // TestPauseAcknowledgesA410, although the receiver has paused the target already.
 func TestPauseAcknowledgesA410(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBox(t, health.Limit{})
+		f := newNodeFixture(t, health.Limit{})
 		time.Sleep(time.Second)
 		for _, c := range []struct {
 			reason  string
 			changed bool
 			level   health.Level
 		}{{health.GoneReason, true, health.Critical}, {"known", true, health.OK}, {"again", false, health.OK}} {
-			changed, err := admin.Pause(t.Context(), b.Store(), "crm", c.reason)
+			changed, err := admin.Pause(t.Context(), f.Store(), "crm", c.reason)
 			require.NoError(t, err)
 			require.Equal(t, c.changed, changed)
 			time.Sleep(5 * time.Minute)
-			require.Equal(t, c.level, health.WorstLevel(b.Health(t.Context())))
+			require.Equal(t, c.level, health.WorstLevel(f.Health(t.Context())))
 		}
-		require.Equal(t, []rules.MessageKind{rules.Alarm}, b.kinds())
-		require.Len(t, b.history("paused"), 2)
+		require.Equal(t, []rules.MessageKind{rules.Alarm}, f.messageKinds())
+		require.Len(t, f.history("paused"), 2)
 	})
 }

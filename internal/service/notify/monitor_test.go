@@ -42,7 +42,7 @@ func TestPingReadsTheResponse(t *testing.T) {
 }
 
 func TestPingIsAPlainGet(t *testing.T) {
-	handler, got := recorder()
+	handler, got := recordingHandler()
 	server := httptest.NewServer(handler)
 	defer server.Close()
 	const path = "/api/push/abc?status=up&msg=OK&ping="
@@ -69,7 +69,7 @@ func forBoth(t *testing.T, test func(t *testing.T, send func(value string) error
 func TestCertificatesAndHeaders(t *testing.T) {
 	t.Setenv("TOKEN", "correct-horse")
 	forBoth(t, func(t *testing.T, send func(string) error) {
-		handler, got := recorder()
+		handler, got := recordingHandler()
 		server := httptest.NewUnstartedServer(handler)
 		server.TLS = &tls.Config{ClientAuth: tls.RequireAnyClientCert}
 		server.StartTLS()
@@ -87,7 +87,7 @@ func TestCertificatesAndHeaders(t *testing.T) {
 
 func TestProxy(t *testing.T) {
 	forBoth(t, func(t *testing.T, send func(string) error) {
-		handler, got := recorder()
+		handler, got := recordingHandler()
 		proxy := httptest.NewServer(handler)
 		defer proxy.Close()
 		server := httptest.NewServer(http.NotFoundHandler())

@@ -146,14 +146,14 @@ func TestNotify(t *testing.T) {
 func TestAlarmHasAnAbsoluteDirectory(t *testing.T) {
 	t.Chdir(t.TempDir())
 	synctest.Test(t, func(t *testing.T) {
-		b := &box{t: t, dir: "data"}
-		b.answers(0, consumer.Permanent(errors.New("refused")))
-		b.start()
-		defer b.stop()
-		b.place(1, nil)
-		_, messages := b.after(time.Minute)
+		f := &nodeFixture{t: t, dir: "data"}
+		f.setAnswer(0, consumer.Permanent(errors.New("refused")))
+		f.start()
+		defer f.stop()
+		f.place(1, nil)
+		_, messages := f.stateAfter(time.Minute)
 		require.Equal(t, 1, messages)
-		require.Contains(t, b.sent[0], "--dir "+human.ShellQuote(platform.Absolute("data"))+"`")
+		require.Contains(t, f.sent[0], "--dir "+human.ShellQuote(platform.Absolute("data"))+"`")
 	})
 }
 

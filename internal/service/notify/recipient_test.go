@@ -26,25 +26,25 @@ func configOf(t *testing.T, format string, args ...any) *settings.Config {
 	return c
 }
 
-// received is a request with its body.
-type received struct {
+// receivedRequest is a request with its body.
+type receivedRequest struct {
 	*http.Request
 	body string
 }
 
-// recorder returns a handler that accepts every request, and the requests.
-func recorder() (http.Handler, <-chan received) {
-	got := make(chan received, 10)
+// recordingHandler returns a handler that accepts every request, and the requests.
+func recordingHandler() (http.Handler, <-chan receivedRequest) {
+	got := make(chan receivedRequest, 10)
 	return http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		got <- received{r, string(body)}
+		got <- receivedRequest{r, string(body)}
 	}), got
 }
 
 var allClear = Document{JSON: []byte(`{"ok":true}`), Text: "All is OK."}
 
 func TestWebhookGetsTheSignedDocument(t *testing.T) {
-	handler, got := recorder()
+	handler, got := recordingHandler()
 	server := httptest.NewServer(handler)
 	defer server.Close()
 	to := NewRecipient(configOf(t, "notify: %s/hook", server.URL), webhook.NewSecret())

@@ -42,8 +42,9 @@ func outageOf(t *testing.T, targets int, failure string) message {
 	return composed(t, health.Message{Kind: rules.Alarm, News: news})
 }
 
-// limited returns a recipient that answers a status to bodies above a size, and the bodies that it has got.
-func limited(t *testing.T, size, status int, settings string) (*Recipient, *[][]byte) {
+// sizeLimitedRecipient returns a recipient that answers a status to bodies above a size, and the bodies that
+// it has got.
+func sizeLimitedRecipient(t *testing.T, size, status int, settings string) (*Recipient, *[][]byte) {
 	var bodies [][]byte
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
@@ -63,7 +64,7 @@ func TestRandomAlarmsFit(t *testing.T) {
 		size, targets := 1000+random.IntN(5000), 1+random.IntN(1<<random.IntN(9))
 		m := outageOf(t, targets, strings.Repeat([]string{"x", "€", "&", `"`, "🔥"}[random.IntN(5)], random.IntN(1<<random.IntN(12))))
 		lastTarget := fmt.Sprintf(`notify_when: any(.health[]; .component == "consumer target%d")`, targets-1)
-		to, bodies := limited(t, size, []int{400, 413, 422, 500}[random.IntN(4)], lastTarget)
+		to, bodies := sizeLimitedRecipient(t, size, []int{400, 413, 422, 500}[random.IntN(4)], lastTarget)
 		_, err := to.sendMessage(t.Context(), m)
 		require.NoError(t, err)
 
@@ -94,7 +95,7 @@ func TestTruncateLeavesNoPartOfACommand(t *testing.T) {
 // TestOtherRefusalsShortenNothing, so that the retry brings the whole alarm.
 func TestOtherRefusalsShortenNothing(t *testing.T) {
 	for _, status := range []int{401, 403, 429, 502, 503} {
-		to, bodies := limited(t, 4096, status, "")
+		to, bodies := sizeLimitedRecipient(t, 4096, status, "")
 		_, err := to.sendMessage(t.Context(), outageOf(t, 30, "no connection"))
 		require.ErrorContains(t, err, fmt.Sprint(status))
 		require.Len(t, *bodies, 1)
@@ -103,13 +104,13 @@ func TestOtherRefusalsShortenNothing(t *testing.T) {
 
 // TestSendTestIsAsLargeAsAnAlarm, so it fails where no alarm fits.
 func TestSendTestIsAsLargeAsAnAlarm(t *testing.T) {
-	to, bodies := limited(t, 4096, 400, "")
+	to, bodies := sizeLimitedRecipient(t, 4096, 400, "")
 	shortenedTo, err := to.SendTest(t.Context())
 	require.NoError(t, err)
 	require.Len(t, (*bodies)[1], shortenedTo)
 	require.Greater(t, len((*bodies)[0]), len(outageOf(t, 2*maxReasonsPerSection, strings.Repeat("x", 200)).document().JSON))
 
-	to, _ = limited(t, 500, 400, "")
+	to, _ = sizeLimitedRecipient(t, 500, 400, "")
 	_, err = to.SendTest(t.Context())
 	require.ErrorContains(t, err, "answered 400")
 }

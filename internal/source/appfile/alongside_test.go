@@ -13,20 +13,20 @@ import (
 	"outlog/internal/source/intake"
 )
 
-// python runs a program of another language and library beside the test, with the
+// runPython runs a program of another language and library beside the test, with the
 // database's path as its first argument. Its standard output is returned.
-func (r *rig) python(program string, args ...any) string {
-	r.t.Helper()
-	testkit.NeedsPrograms(r.t, "python3")
-	command := []string{"-c", program, r.path}
+func (fixture *appFixture) runPython(program string, args ...any) string {
+	fixture.t.Helper()
+	testkit.NeedsPrograms(fixture.t, "python3")
+	command := []string{"-c", program, fixture.path}
 	for _, a := range args {
 		command = append(command, fmt.Sprint(a))
 	}
-	out, err := exec.CommandContext(r.t.Context(), "python3", command...).Output()
+	out, err := exec.CommandContext(fixture.t.Context(), "python3", command...).Output()
 	if exit, ok := err.(*exec.ExitError); ok {
-		require.NoError(r.t, err, string(exit.Stderr))
+		require.NoError(fixture.t, err, string(exit.Stderr))
 	}
-	require.NoError(r.t, err)
+	require.NoError(fixture.t, err)
 	return strings.TrimSpace(string(out))
 }
 
@@ -73,16 +73,16 @@ func TestApplicationIsNotDisturbed(t *testing.T) {
 	}{{"wal", 0}, {"wal", 5}, {"delete", 5}} {
 		t.Run(fmt.Sprintf("%s, busy timeout %d s", c.mode, c.timeout), func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t)
-			r.exec("PRAGMA journal_mode = " + c.mode)
-			r.disconnect()
-			in := r.intake(intake.Options{})
-			r.run(in)
-			failed := r.python(deferred, c.timeout, transactions)
+			fixture := newAppFixture(t)
+			fixture.exec("PRAGMA journal_mode = " + c.mode)
+			fixture.disconnect()
+			in := fixture.intake(intake.Options{})
+			fixture.run(in)
+			failed := fixture.runPython(deferred, c.timeout, transactions)
 			require.Equal(t, "0", failed, "transactions that failed, of %d", transactions)
 			t.Log("rows removed meanwhile:", in.Status().Removed) // few where the machine is busy
-			r.python(slowCommit)                                  // the last fast one may not have been seen under its lock
-			r.eventually(func() bool { return in.Status().Removed == transactions }, "all rows but the newest are taken and removed")
+			fixture.runPython(slowCommit)                         // the last fast one may not have been seen under its lock
+			fixture.eventually(func() bool { return in.Status().Removed == transactions }, "all rows but the newest are taken and removed")
 		})
 	}
 }
@@ -94,10 +94,10 @@ func TestOldSQLite(t *testing.T) {
 	if shell == "" {
 		testkit.RunsElsewhere(t, "OUTLOG_TEST_OLD_SQLITE is not set; `.ci/full orms` runs this test")
 	}
-	r := newRig(t, `PRAGMA user_version = 1`) // a file without tables
-	r.disconnect()
+	fixture := newAppFixture(t, `PRAGMA user_version = 1`) // a file without tables
+	fixture.disconnect()
 	old := func(statements string) string {
-		cmd := exec.CommandContext(t.Context(), shell, "-bail", r.path)
+		cmd := exec.CommandContext(t.Context(), shell, "-bail", fixture.path)
 		cmd.Stdin = strings.NewReader(".timeout 60000\n" + statements)
 		out, err := cmd.CombinedOutput()
 		require.NoError(t, err, string(out))
@@ -105,13 +105,13 @@ func TestOldSQLite(t *testing.T) {
 	}
 	const insert = `INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', 1, 'OrderPlaced', '{}');`
 	old(ddl + insert)
-	in := r.intake(intake.Options{})
-	r.run(in)
-	r.eventually(func() bool { return in.Status().Imported == 1 }, "the first row is imported")
+	in := fixture.intake(intake.Options{})
+	fixture.run(in)
+	fixture.eventually(func() bool { return in.Status().Imported == 1 }, "the first row is imported")
 
 	// Rows are removed only if outlog has seen the write lock, and a busy machine can miss a short one.
 	old("BEGIN IMMEDIATE;" + insert + "\n.shell sleep 1\nCOMMIT;")
-	r.eventually(func() bool { return in.Status().Removed == 1 }, "the older row is removed")
+	fixture.eventually(func() bool { return in.Status().Removed == 1 }, "the older row is removed")
 	require.Equal(t, "ok\n", old(insert+"PRAGMA integrity_check;"))
-	r.eventually(func() bool { return in.Status().Imported == 3 }, "the next row is taken")
+	fixture.eventually(func() bool { return in.Status().Imported == 3 }, "the next row is taken")
 }

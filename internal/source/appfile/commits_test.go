@@ -36,22 +36,22 @@ func (c *lateWakeCounter) Wait(ctx context.Context) {
 func TestEveryCommitIsRead(t *testing.T) {
 	for _, mode := range testkit.Sample([]string{"wal", "delete", "truncate", "persist"}) {
 		t.Run(mode, func(t *testing.T) {
-			r := newRig(t)
-			r.exec("PRAGMA journal_mode = " + mode)
-			r.exec("PRAGMA synchronous = full")
-			source := &lateWakeCounter{File: r.file(appfile.Options{})}
-			in, err := intake.New(r.db, r.log, source, intake.Options{From: intake.Beginning, Remove: new(false)})
+			fixture := newAppFixture(t)
+			fixture.exec("PRAGMA journal_mode = " + mode)
+			fixture.exec("PRAGMA synchronous = full")
+			source := &lateWakeCounter{File: fixture.newFile(appfile.Options{})}
+			in, err := intake.New(fixture.db, fixture.log, source, intake.Options{From: intake.Beginning, Remove: new(false)})
 			require.NoError(t, err)
-			r.run(in)
+			fixture.run(in)
 
 			const commits int64 = 60
 			for i := range commits {
 				if i%20 == 0 { // the application closes the file now and then
-					r.disconnect()
-					r.connect()
+					fixture.disconnect()
+					fixture.connect()
 				}
-				r.order(i, `{}`)
-				r.eventually(func() bool { return in.Status().Imported == i+1 }, "the commit is read")
+				fixture.insertEvent(i, `{}`)
+				fixture.eventually(func() bool { return in.Status().Imported == i+1 }, "the commit is read")
 			}
 			require.Less(t, source.lateWakes.Load(), commits/2, "by notice and not by chance")
 		})
@@ -63,17 +63,17 @@ func TestEveryCommitIsRead(t *testing.T) {
 func TestReadIsSynced(t *testing.T) {
 	for mode, want := range map[string][]string{"wal": {"app.db", "app.db-wal", "."}, "delete": {"app.db", "."}, "persist": {"app.db", "app.db-journal", "."}} {
 		t.Run(mode, func(t *testing.T) {
-			r := newRig(t)
-			r.exec("PRAGMA journal_mode = " + mode)
-			r.order(1, `{}`)
+			fixture := newAppFixture(t)
+			fixture.exec("PRAGMA journal_mode = " + mode)
+			fixture.insertEvent(1, `{}`)
 			synced := appfile.RecordSyncs(t)
-			in := r.intake(intake.Options{Remove: new(false)})
-			stop := r.run(in)
-			r.eventually(func() bool { return in.Status().Imported == 1 }, "the row is imported")
+			in := fixture.intake(intake.Options{Remove: new(false)})
+			stop := fixture.run(in)
+			fixture.eventually(func() bool { return in.Status().Imported == 1 }, "the row is imported")
 			stop()
 			var names []string
 			for _, name := range synced() {
-				relative, err := filepath.Rel(filepath.Dir(platform.Resolve(r.path)), name)
+				relative, err := filepath.Rel(filepath.Dir(platform.Resolve(fixture.path)), name)
 				require.NoError(t, err)
 				names = append(names, relative)
 			}
@@ -85,12 +85,12 @@ func TestReadIsSynced(t *testing.T) {
 // TestOnlyChangesAreSynced: in WAL mode the -wal is always synced, and the file and its folder
 // whenever they may have changed since their last sync.
 func TestOnlyChangesAreSynced(t *testing.T) {
-	r := newRig(t)
-	f := r.file(appfile.Options{})
+	fixture := newAppFixture(t)
+	f := fixture.newFile(appfile.Options{})
 	defer f.Close()
-	folder, recorded := filepath.Dir(r.path), appfile.RecordSyncs(t)
+	folder, recorded := filepath.Dir(fixture.path), appfile.RecordSyncs(t)
 	synced := func() (names []string) {
-		r.order(1, `{}`)
+		fixture.insertEvent(1, `{}`)
 		before := len(recorded())
 		require.NoError(t, f.Sync())
 		for _, name := range recorded()[before:] {
@@ -103,15 +103,15 @@ func TestOnlyChangesAreSynced(t *testing.T) {
 	time.Sleep(rest)
 	require.Equal(t, all, synced())
 	require.Equal(t, all[1:2], synced(), "only the -wal has changed")
-	r.exec(`PRAGMA wal_checkpoint(RESTART)`)
+	fixture.exec(`PRAGMA wal_checkpoint(RESTART)`)
 	time.Sleep(rest)
 	require.Equal(t, all[:2], synced(), "a checkpoint has moved rows into the file")
-	r.disconnect()
-	r.connect()
+	fixture.disconnect()
+	fixture.connect()
 	require.Equal(t, all, synced(), "the -wal is a new file")
 
 	// On a file system that counts whole seconds, a write can leave the file's time as it is.
-	require.NoError(t, os.Chtimes(r.path, time.Time{}, time.Now().Round(time.Second)))
+	require.NoError(t, os.Chtimes(fixture.path, time.Time{}, time.Now().Round(time.Second)))
 	synced()
 	require.Contains(t, synced(), "app.db", "its time is too recent to prove anything")
 }

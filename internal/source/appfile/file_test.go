@@ -14,49 +14,49 @@ import (
 
 // TestRowsBecomeEvents: what an application commits is in the log, in its order.
 func TestRowsBecomeEvents(t *testing.T) {
-	r := newRig(t)
-	r.run(r.intake(intake.Options{}))
+	fixture := newAppFixture(t)
+	fixture.run(fixture.intake(intake.Options{}))
 	var want []string
 	for i := range 20 {
 		want = append(want, fmt.Sprintf(`{"n":%d}`, i))
-		r.order(i%3, want[i])
+		fixture.insertEvent(i%3, want[i])
 	}
-	r.eventually(func() bool { return len(r.payloads()) == 20 }, "all rows are taken")
-	require.Equal(t, want, r.payloads())
+	fixture.eventually(func() bool { return len(fixture.payloads()) == 20 }, "all rows are taken")
+	require.Equal(t, want, fixture.payloads())
 }
 
 // TestRowsWithoutIdentity: rows whose event_id an ORM has filled with NULL, or with the text
 // of its default, are told apart by their content.
 func TestRowsWithoutIdentity(t *testing.T) {
 	testkit.NeedsOwnLocksVisible(t)
-	r := newRig(t)
-	in := r.intake(intake.Options{})
-	r.run(in)
+	fixture := newAppFixture(t)
+	in := fixture.intake(intake.Options{})
+	fixture.run(in)
 	for i, id := range []any{nil, nil, "lower(hex(randomblob(16)))", "lower(hex(randomblob(16)))"} {
-		r.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, event_id) VALUES ('order', 5, 'OrderPlaced', ?, ?)`, fmt.Sprint(i), id)
+		fixture.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, event_id) VALUES ('order', 5, 'OrderPlaced', ?, ?)`, fmt.Sprint(i), id)
 	}
-	r.eventually(func() bool { return len(r.payloads()) == 4 }, "all rows are taken")
-	r.eventually(func() bool { return in.Status().Removed == 3 }, "and removed but for the newest")
+	fixture.eventually(func() bool { return len(fixture.payloads()) == 4 }, "all rows are taken")
+	fixture.eventually(func() bool { return in.Status().Removed == 3 }, "and removed but for the newest")
 }
 
 // TestRemovesOnlyImportedRows: another row may have a number by the time of its removal.
 func TestRemovesOnlyImportedRows(t *testing.T) {
 	testkit.NeedsOwnLocksVisible(t)
 	appfile.SkipPause(t)
-	r := newRig(t)
-	f := r.file(appfile.Options{})
+	fixture := newAppFixture(t)
+	f := fixture.newFile(appfile.Options{})
 	for i := range 4 {
-		r.order(1, fmt.Sprint(i))
+		fixture.insertEvent(1, fmt.Sprint(i))
 	}
-	r.exec(`UPDATE outbox SET event_id = NULL WHERE id > 2`)
+	fixture.exec(`UPDATE outbox SET event_id = NULL WHERE id > 2`)
 	b, err := f.Read(t.Context(), 1)
 	require.NoError(t, err)
-	r.exec(`DELETE FROM outbox`)
-	r.exec(`DELETE FROM sqlite_sequence`)
+	fixture.exec(`DELETE FROM outbox`)
+	fixture.exec(`DELETE FROM sqlite_sequence`)
 	for i := range 4 {
-		r.order(1, fmt.Sprint("new ", i))
+		fixture.insertEvent(1, fmt.Sprint("new ", i))
 	}
-	r.exec(`UPDATE outbox SET event_id = NULL WHERE id > 2`)
+	fixture.exec(`UPDATE outbox SET event_id = NULL WHERE id > 2`)
 	places := make([]intake.RowRef, len(b.Rows))
 	for i := range places {
 		places[i] = b.Rows[i].Ref()
@@ -70,19 +70,19 @@ func TestRemovesOnlyImportedRows(t *testing.T) {
 // TestOtherSchemaAtTheSameVersion: the table is checked again if a file with another schema was
 // copied over the closed file, even if both have the same schema_version.
 func TestOtherSchemaAtTheSameVersion(t *testing.T) {
-	r, other := newRig(t), newRig(t, `CREATE TABLE outbox (id TEXT PRIMARY KEY)`)
-	r.disconnect()
+	fixture, other := newAppFixture(t), newAppFixture(t, `CREATE TABLE outbox (id TEXT PRIMARY KEY)`)
+	fixture.disconnect()
 	other.disconnect()
-	f := r.file(appfile.Options{})
+	f := fixture.newFile(appfile.Options{})
 	defer f.Close()
 	_, err := f.Follow(t.Context(), 1)
 	require.NoError(t, err)
 	content, err := os.ReadFile(other.path)
 	require.NoError(t, err)
-	own, err := os.ReadFile(r.path)
+	own, err := os.ReadFile(fixture.path)
 	require.NoError(t, err)
 	require.Equal(t, own[40:44], content[40:44], "the versions")
-	require.NoError(t, os.WriteFile(r.path, content, 0o600))
+	require.NoError(t, os.WriteFile(fixture.path, content, 0o600))
 	_, err = f.Follow(t.Context(), 1)
 	require.ErrorIs(t, err, appfile.ErrTable)
 }

@@ -13,22 +13,22 @@ import (
 	"outlog/internal/source/appfile"
 )
 
-// following returns a file that has just read a commit of an application that stays connected.
-func following(t *testing.T) (*rig, *application, *appfile.File) {
-	r := newRig(t)
-	r.disconnect()
-	app, f := r.start(""), r.file(appfile.Options{})
+// followedFile returns a file that has just read a commit of an application that stays connected.
+func followedFile(t *testing.T) (*appFixture, *application, *appfile.File) {
+	fixture := newAppFixture(t)
+	fixture.disconnect()
+	app, f := fixture.startApplication(""), fixture.newFile(appfile.Options{})
 	t.Cleanup(func() { require.NoError(t, f.Close()) })
 	for range 2 { // the first read opens the file, so only the second sees the lock with the change
 		app.exec(insertOf("1"))
 		_, err := f.Follow(t.Context(), 1)
 		require.NoError(t, err)
 	}
-	return r, app, f
+	return fixture, app, f
 }
 
-// waiting calls Wait. The channel is closed when that returns.
-func waiting(t *testing.T, f *appfile.File) <-chan struct{} {
+// startWait calls Wait. The channel is closed when that returns.
+func startWait(t *testing.T, f *appfile.File) <-chan struct{} {
 	done := make(chan struct{})
 	go func() { defer close(done); f.Wait(t.Context()) }()
 	t.Cleanup(func() { <-done })
@@ -39,10 +39,10 @@ func waiting(t *testing.T, f *appfile.File) <-chan struct{} {
 // its notifications are off. Its commit is noticed anyway, and they are on again.
 func TestOpenTransactionIsNoChange(t *testing.T) {
 	t.Parallel()
-	r, app, f := following(t)
-	done := waiting(t, f)
+	fixture, app, f := followedFile(t)
+	done := startWait(t, f)
 	app.exec(spill...)
-	for limit := testkit.Limited(t); appfile.Watches(filepath.Dir(r.path)); {
+	for limit := testkit.Limited(t); appfile.Watches(filepath.Dir(fixture.path)); {
 		app.exec(insertOf(`hex(zeroblob(5000))`))
 		select {
 		case <-done:
@@ -54,7 +54,7 @@ func TestOpenTransactionIsNoChange(t *testing.T) {
 	app.exec(`COMMIT`)
 	testkit.Receive(t, done)
 	require.False(t, f.WaitedForIdlePoll())
-	require.True(t, appfile.Watches(filepath.Dir(r.path)))
+	require.True(t, appfile.Watches(filepath.Dir(fixture.path)))
 }
 
 // TestCommitAfterItsNotification: a commit that becomes visible long after its last write is noticed,
@@ -65,8 +65,8 @@ func TestCommitAfterItsNotification(t *testing.T) {
 	for name, locks := range map[string]bool{"with a lock": true, "without": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r, _, f := following(t)
-			shm, err := os.OpenFile(r.path+"-shm", os.O_RDWR, 0)
+			fixture, _, f := followedFile(t)
+			shm, err := os.OpenFile(fixture.path+"-shm", os.O_RDWR, 0)
 			require.NoError(t, err)
 			defer shm.Close()
 			index, err := unix.Mmap(int(shm.Fd()), 0, 4096, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
@@ -79,13 +79,13 @@ func TestCommitAfterItsNotification(t *testing.T) {
 				lock(unix.F_WRLCK)
 			}
 			began := time.Now()
-			require.NoError(t, os.Chtimes(r.path+"-wal", time.Time{}, time.Now()))
+			require.NoError(t, os.Chtimes(fixture.path+"-wal", time.Time{}, time.Now()))
 			if !locks {
 				require.True(t, f.Changed())
 				_, err := f.Follow(t.Context(), 1)
 				require.NoError(t, err)
 			}
-			done := waiting(t, f)
+			done := startWait(t, f)
 			select {
 			case <-done:
 				t.Fatal("Wait has returned before the commit")

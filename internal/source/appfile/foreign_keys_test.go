@@ -19,12 +19,12 @@ func TestReferencedRowsStay(t *testing.T) {
 			`INSERT INTO mail VALUES ('OrderPlaced', '2'), ('OrderPlaced', '3')`, `DELETE FROM mail WHERE b = '2'`},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t, ddl, c.define)
+			fixture := newAppFixture(t, ddl, c.define)
 			for id := range 3 {
-				r.order(id+1, "{}")
+				fixture.insertEvent(id+1, "{}")
 			}
-			r.exec(c.refer)
-			f := r.file(appfile.Options{Trim: true})
+			fixture.exec(c.refer)
+			f := fixture.newFile(appfile.Options{Trim: true})
 			defer f.Close()
 			b, err := f.Read(t.Context(), 1)
 			require.NoError(t, err)
@@ -34,12 +34,12 @@ func TestReferencedRowsStay(t *testing.T) {
 			require.ErrorContains(t, err, "refers to row 2 with a foreign key")
 			require.Zero(t, deleted+done)
 
-			r.exec(c.release)
+			fixture.exec(c.release)
 			deleted, _, err = f.Remove(t.Context(), places)
 			require.NoError(t, err)
 			require.Equal(t, 2, deleted)
 			var broken int
-			require.NoError(t, r.app.QueryRow(`SELECT count(*) FROM pragma_foreign_key_check`).Scan(&broken))
+			require.NoError(t, fixture.app.QueryRow(`SELECT count(*) FROM pragma_foreign_key_check`).Scan(&broken))
 			require.Zero(t, broken)
 		})
 	}
@@ -47,8 +47,8 @@ func TestReferencedRowsStay(t *testing.T) {
 
 // TestOtherForeignKeys: a foreign key to another table does not keep rows.
 func TestOtherForeignKeys(t *testing.T) {
-	r := newRig(t, ddl, `CREATE TABLE outbox_rules (id INTEGER PRIMARY KEY)`, `CREATE TABLE mail (rule REFERENCES outbox_rules)`)
-	f := r.file(appfile.Options{})
+	fixture := newAppFixture(t, ddl, `CREATE TABLE outbox_rules (id INTEGER PRIMARY KEY)`, `CREATE TABLE mail (rule REFERENCES outbox_rules)`)
+	f := fixture.newFile(appfile.Options{})
 	defer f.Close()
 	b, err := f.Read(t.Context(), 1)
 	require.NoError(t, err)
@@ -57,9 +57,9 @@ func TestOtherForeignKeys(t *testing.T) {
 
 // TestTriggerRefusesRemoval: the error says that the application's trigger is the cause.
 func TestTriggerRefusesRemoval(t *testing.T) {
-	r := newRig(t, ddl, `CREATE TRIGGER keep BEFORE DELETE ON outbox BEGIN SELECT raise(ABORT, 'append only'); END`)
-	r.order(1, "{}")
-	f := r.file(appfile.Options{Trim: true})
+	fixture := newAppFixture(t, ddl, `CREATE TRIGGER keep BEFORE DELETE ON outbox BEGIN SELECT raise(ABORT, 'append only'); END`)
+	fixture.insertEvent(1, "{}")
+	f := fixture.newFile(appfile.Options{Trim: true})
 	defer f.Close()
 	b, err := f.Read(t.Context(), 1)
 	require.NoError(t, err)

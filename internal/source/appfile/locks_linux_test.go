@@ -17,7 +17,7 @@ import (
 	"outlog/internal/source/intake"
 )
 
-// application is another process with one connection to the rig's file.
+// application is another process with one connection to the fixture's file.
 type application struct {
 	t     *testing.T
 	cmd   *exec.Cmd
@@ -25,24 +25,24 @@ type application struct {
 	lines *bufio.Scanner
 }
 
-// start connects an application with the options of an SQLite URI.
-func (r *rig) start(options string) *application {
-	testkit.NeedsPrograms(r.t, "python3")
-	a := &application{t: r.t, cmd: exec.CommandContext(r.t.Context(), "python3", "-c", `
+// startApplication connects an application with the options of an SQLite URI.
+func (fixture *appFixture) startApplication(options string) *application {
+	testkit.NeedsPrograms(fixture.t, "python3")
+	a := &application{t: fixture.t, cmd: exec.CommandContext(fixture.t.Context(), "python3", "-c", `
 import sqlite3, sys
 c = sqlite3.connect("file:" + sys.argv[1], uri=True, timeout=60, isolation_level=None)
 for line in sys.stdin:
     print(c.execute(line).fetchall(), flush=True)
 c.close()
-`, r.path+"?"+options)}
+`, fixture.path+"?"+options)}
 	var err error
 	a.in, err = a.cmd.StdinPipe()
-	require.NoError(r.t, err)
+	require.NoError(fixture.t, err)
 	out, err := a.cmd.StdoutPipe()
-	require.NoError(r.t, err)
+	require.NoError(fixture.t, err)
 	a.lines, a.cmd.Stderr = bufio.NewScanner(out), os.Stderr
-	require.NoError(r.t, a.cmd.Start())
-	r.t.Cleanup(a.kill)
+	require.NoError(fixture.t, a.cmd.Start())
+	fixture.t.Cleanup(a.kill)
 	return a
 }
 
@@ -82,13 +82,13 @@ func TestOtherLocks(t *testing.T) {
 	t.Parallel()
 	for _, options := range []string{"vfs=unix-dotfile", "nolock=1", "vfs=unix-none"} {
 		t.Run(options, func(t *testing.T) {
-			r := newRig(t, ddl, `PRAGMA journal_mode = delete`)
-			r.disconnect()
-			f := r.file(appfile.Options{})
+			fixture := newAppFixture(t, ddl, `PRAGMA journal_mode = delete`)
+			fixture.disconnect()
+			f := fixture.newFile(appfile.Options{})
 			defer f.Close()
 			_, err := f.Follow(t.Context(), 1)
 			require.NoError(t, err)
-			app := r.start(options)
+			app := fixture.startApplication(options)
 			app.exec(`BEGIN`, insertOf("1"), insertOf("2"))
 			f.Changed()
 			app.exec(`COMMIT`)
@@ -113,11 +113,11 @@ func TestOtherLocks(t *testing.T) {
 // into the file under it.
 func TestWALWithoutLocks(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	r.disconnect()
-	app := r.start("vfs=unix-none")
+	fixture := newAppFixture(t)
+	fixture.disconnect()
+	app := fixture.startApplication("vfs=unix-none")
 	app.exec(`PRAGMA locking_mode = exclusive`)
-	f := r.file(appfile.Options{})
+	f := fixture.newFile(appfile.Options{})
 	defer f.Close()
 	for i := range 3 {
 		app.exec(insertOf("1"))
@@ -126,7 +126,7 @@ func TestWALWithoutLocks(t *testing.T) {
 		require.Len(t, b.Rows, i+1)
 	}
 	require.NoError(t, f.Close())
-	require.FileExists(t, r.path+"-wal")
+	require.FileExists(t, fixture.path+"-wal")
 }
 
 // TestUnreadableFileIsReported: an exclusive lock and the journal of a crashed application are
@@ -135,32 +135,32 @@ func TestUnreadableFileIsReported(t *testing.T) {
 	t.Parallel()
 	t.Run("exclusive", func(t *testing.T) {
 		t.Parallel()
-		r := newRig(t)
-		r.disconnect()
-		in := r.intake(intake.Options{})
+		fixture := newAppFixture(t)
+		fixture.disconnect()
+		in := fixture.intake(intake.Options{})
 		require.NoError(t, in.Begin(t.Context()))
-		r.run(in)
-		app := r.start("")
+		fixture.run(in)
+		app := fixture.startApplication("")
 		app.exec(`PRAGMA locking_mode = exclusive`, insertOf("1"))
-		r.eventually(func() bool { return strings.Contains(in.Status().Reason, "locking_mode") }, "the lock is reported")
+		fixture.eventually(func() bool { return strings.Contains(in.Status().Reason, "locking_mode") }, "the lock is reported")
 		app.kill()
-		r.eventually(func() bool { return in.Status().Imported == 1 && in.Status().State == intake.Following }, "the row is imported")
+		fixture.eventually(func() bool { return in.Status().Imported == 1 && in.Status().State == intake.Following }, "the row is imported")
 	})
 	t.Run("crashed", func(t *testing.T) {
 		t.Parallel()
-		r := newRig(t, ddl, `PRAGMA journal_mode = delete`, insertOf("1"))
-		r.disconnect()
-		app := r.start("")
+		fixture := newAppFixture(t, ddl, `PRAGMA journal_mode = delete`, insertOf("1"))
+		fixture.disconnect()
+		app := fixture.startApplication("")
 		app.exec(spill...)
 		app.kill()
-		in := r.intake(intake.Options{})
+		in := fixture.intake(intake.Options{})
 		require.NoError(t, in.Check(t.Context()))
-		r.run(in)
-		r.eventually(func() bool { return strings.Contains(in.Status().Reason, "must open the file first") }, "the journal is reported")
-		require.FileExists(t, r.path+"-journal")
-		r.start("").exec(`SELECT count(*) FROM outbox`)
-		r.eventually(func() bool { return in.Status().State == intake.Following }, "reading resumes")
-		require.Equal(t, []string{"1"}, r.payloads())
+		fixture.run(in)
+		fixture.eventually(func() bool { return strings.Contains(in.Status().Reason, "must open the file first") }, "the journal is reported")
+		require.FileExists(t, fixture.path+"-journal")
+		fixture.startApplication("").exec(`SELECT count(*) FROM outbox`)
+		fixture.eventually(func() bool { return in.Status().State == intake.Following }, "reading resumes")
+		require.Equal(t, []string{"1"}, fixture.payloads())
 	})
 }
 
@@ -169,12 +169,12 @@ func TestUnreadableFileIsReported(t *testing.T) {
 func TestRemovalLeavesReadersAlone(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{"wal", "delete"} {
-		r := newRig(t, ddl, `PRAGMA journal_mode = `+mode, insertOf("1"))
-		r.disconnect()
-		f := r.file(appfile.Options{})
+		fixture := newAppFixture(t, ddl, `PRAGMA journal_mode = `+mode, insertOf("1"))
+		fixture.disconnect()
+		f := fixture.newFile(appfile.Options{})
 		b, err := f.Follow(t.Context(), 1)
 		require.NoError(t, err)
-		app := r.start("")
+		app := fixture.startApplication("")
 		app.exec(`BEGIN IMMEDIATE`, insertOf("2"))
 		f.Changed()
 		app.exec(`COMMIT`, `BEGIN`, `SELECT count(*) FROM outbox`)
@@ -197,11 +197,11 @@ func TestRemovalLeavesReadersAlone(t *testing.T) {
 func TestTrimKeepsTheWALShort(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
-	r := newRig(t, ddl, `WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 500)
+	fixture := newAppFixture(t, ddl, `WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 500)
 		INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', i, 'T', zeroblob(2500) FROM n`)
-	r.disconnect()
-	r.start("").exec(`SELECT count(*) FROM outbox`)
-	f := r.file(appfile.Options{Trim: true})
+	fixture.disconnect()
+	fixture.startApplication("").exec(`SELECT count(*) FROM outbox`)
+	f := fixture.newFile(appfile.Options{Trim: true})
 	b, err := f.Read(t.Context(), 1)
 	require.NoError(t, err)
 	for i := range b.Rows { // each commit writes three or four pages
@@ -210,7 +210,7 @@ func TestTrimKeepsTheWALShort(t *testing.T) {
 		require.Equal(t, 1, n)
 	}
 	require.NoError(t, f.Close())
-	info, err := os.Stat(r.path + "-wal")
+	info, err := os.Stat(fixture.path + "-wal")
 	require.NoError(t, err)
 	require.Less(t, info.Size(), int64(4500<<10))
 }
@@ -218,12 +218,12 @@ func TestTrimKeepsTheWALShort(t *testing.T) {
 // TestPathIsFollowed: the file is found again after its folder was replaced by a copy, and after a
 // symbolic link was switched; one watcher serves all files.
 func TestPathIsFollowed(t *testing.T) {
-	r := newRig(t)
+	fixture := newAppFixture(t)
 	root := t.TempDir()
 	release := func(name string) {
 		require.NoError(t, os.Mkdir(filepath.Join(root, name), 0o700))
-		r.exec(`VACUUM INTO ?`, filepath.Join(root, name, "app.db"))
-		r.disconnect()
+		fixture.exec(`VACUUM INTO ?`, filepath.Join(root, name, "app.db"))
+		fixture.disconnect()
 	}
 	link := func(name string) {
 		require.NoError(t, os.Symlink(name, filepath.Join(root, "next")))
@@ -231,10 +231,10 @@ func TestPathIsFollowed(t *testing.T) {
 	}
 	release("1")
 	link("1")
-	r.path = filepath.Join(root, "current", "app.db")
-	in := r.intake(intake.Options{})
+	fixture.path = filepath.Join(root, "current", "app.db")
+	in := fixture.intake(intake.Options{})
 	require.NoError(t, in.Begin(t.Context()))
-	r.run(in)
+	fixture.run(in)
 	for i, deploy := range []func(){
 		func() {},
 		func() {
@@ -245,9 +245,9 @@ func TestPathIsFollowed(t *testing.T) {
 		func() { release("2"); link("2") },
 	} {
 		deploy()
-		r.connect()
-		r.order(1, `{}`)
-		r.eventually(func() bool { return in.Status().Imported == int64(i+1) && appfile.Watches(filepath.Dir(r.path)) }, "the row is imported, and its folder watched")
+		fixture.connect()
+		fixture.insertEvent(1, `{}`)
+		fixture.eventually(func() bool { return in.Status().Imported == int64(i+1) && appfile.Watches(filepath.Dir(fixture.path)) }, "the row is imported, and its folder watched")
 	}
 	require.Contains(t, in.Status().Notices[0].Text, "now leads to")
 }
@@ -256,8 +256,8 @@ func TestPathIsFollowed(t *testing.T) {
 // The import at a stop opens the file again at once, while a target may start a command.
 func TestClaimEndsWhileCommandsStart(t *testing.T) {
 	testkit.NeedsPrograms(t, "true")
-	r := newRig(t)
-	r.order(1, `{}`)
+	fixture := newAppFixture(t)
+	fixture.insertEvent(1, `{}`)
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -266,7 +266,7 @@ func TestClaimEndsWhileCommandsStart(t *testing.T) {
 		}
 	}()
 	defer func() { <-ended }()
-	f := r.file(appfile.Options{})
+	f := fixture.newFile(appfile.Options{})
 	for {
 		_, err := f.Read(t.Context(), 1)
 		require.NoError(t, err)

@@ -16,8 +16,8 @@ import (
 // TestMountOfTheFileAlone: a file whose -wal is out of sight is refused, and mounted with its
 // directory it is read. So is the directory that a container engine makes of a missing file.
 func TestMountOfTheFileAlone(t *testing.T) {
-	r := newRig(t)
-	r.order(1, `{}`)
+	fixture := newAppFixture(t)
+	fixture.insertEvent(1, `{}`)
 	read := func(path string) error {
 		f, err := appfile.New(appfile.Options{Path: path})
 		require.NoError(t, err)
@@ -34,7 +34,7 @@ func TestMountOfTheFileAlone(t *testing.T) {
 	alone, whole := filepath.Join(dir, "app.db"), filepath.Join(dir, "data")
 	require.NoError(t, os.WriteFile(alone, nil, 0o600))
 	require.NoError(t, os.Mkdir(whole, 0o700))
-	for from, to := range map[string]string{r.path: alone, filepath.Dir(r.path): whole} {
+	for from, to := range map[string]string{fixture.path: alone, filepath.Dir(fixture.path): whole} {
 		testkit.BindMount(t, from, to)
 	}
 	err := read(alone)

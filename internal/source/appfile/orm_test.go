@@ -51,20 +51,20 @@ func TestTablesOfTools(t *testing.T) {
 			definition, err := appfile.Definition(c.tool)
 			require.NoError(t, err)
 			require.NoError(t, os.WriteFile(filepath.Join(dir, "outbox.txt"), []byte(definition), 0o600))
-			r := newRig(t, `PRAGMA user_version = 1`) // a file without tables
-			r.disconnect()
-			out, err := call(c.app, r.path, "outbox.txt")
+			fixture := newAppFixture(t, `PRAGMA user_version = 1`) // a file without tables
+			fixture.disconnect()
+			out, err := call(c.app, fixture.path, "outbox.txt")
 			require.NoError(t, err, string(out))
 
-			r.connect()
+			fixture.connect()
 			var rows, ids int
-			require.NoError(t, r.app.QueryRow(`SELECT count(*), count(DISTINCT event_id) FROM outbox WHERE length(event_id) >= 32 AND created_at IS NOT NULL`).Scan(&rows, &ids))
+			require.NoError(t, fixture.app.QueryRow(`SELECT count(*), count(DISTINCT event_id) FROM outbox WHERE length(event_id) >= 32 AND created_at IS NOT NULL`).Scan(&rows, &ids))
 			require.Equal(t, []int{2, 2}, []int{rows, ids}, "each row has an id of its own")
-			in := r.intake(intake.Options{})
+			in := fixture.intake(intake.Options{})
 			require.NoError(t, in.Check(t.Context()))
-			r.run(in)
-			r.eventually(func() bool { return in.Status().Imported == 2 }, "both rows are taken")
-			require.Equal(t, []string{`{"n": 1}`, `{"n": 2}`}, r.payloads())
+			fixture.run(in)
+			fixture.eventually(func() bool { return in.Status().Imported == 2 }, "both rows are taken")
+			require.Equal(t, []string{`{"n": 1}`, `{"n": 2}`}, fixture.payloads())
 		})
 	}
 }

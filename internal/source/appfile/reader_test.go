@@ -13,9 +13,9 @@ import (
 
 // TestScanReportsAnErrorOnce: the query fails at its second row, so closing the rows fails too.
 func TestScanReportsAnErrorOnce(t *testing.T) {
-	r := newRig(t)
-	r.exec(`CREATE TABLE notes (body TEXT); INSERT INTO notes VALUES ('{}'), ('no JSON')`)
-	reader := r.file(appfile.Options{}).Reader()
+	fixture := newAppFixture(t)
+	fixture.exec(`CREATE TABLE notes (body TEXT); INSERT INTO notes VALUES ('{}'), ('no JSON')`)
+	reader := fixture.newFile(appfile.Options{}).Reader()
 	defer reader.Close()
 
 	err := reader.Read(t.Context(), func(ctx context.Context, snapshot appfile.Snapshot) error {

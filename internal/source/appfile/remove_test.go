@@ -20,23 +20,23 @@ func TestRemovalKeepsChangedRows(t *testing.T) {
 	appfile.SkipPause(t)
 	for _, mode := range []string{"wal", "delete", "truncate", "persist"} {
 		for _, trim := range []bool{false, true} {
-			r := newRig(t)
-			r.exec("PRAGMA journal_mode = " + mode)
-			r.order("1", "{}")
-			r.order("2", "{}")
-			r.exec(`UPDATE outbox SET event_id = NULL WHERE id = 1`)
-			r.order("3", "{}")
-			f := r.file(appfile.Options{Trim: trim})
+			fixture := newAppFixture(t)
+			fixture.exec("PRAGMA journal_mode = " + mode)
+			fixture.insertEvent("1", "{}")
+			fixture.insertEvent("2", "{}")
+			fixture.exec(`UPDATE outbox SET event_id = NULL WHERE id = 1`)
+			fixture.insertEvent("3", "{}")
+			f := fixture.newFile(appfile.Options{Trim: trim})
 			b, err := f.Read(t.Context(), 1)
 			require.NoError(t, err)
 			places := []intake.RowRef{b.Rows[0].Ref(), b.Rows[1].Ref(), b.Rows[2].Ref()}
-			r.witnessed(f, `UPDATE outbox SET event_id = 'another' WHERE id = 2`)
+			fixture.commitWithLockProof(f, `UPDATE outbox SET event_id = 'another' WHERE id = 2`)
 			n, _, err := f.Remove(t.Context(), places)
 			require.NoError(t, err)
 			require.Equal(t, 2, n)
 			require.NoError(t, f.Close())
 			var left string
-			require.NoError(t, r.app.QueryRow(`SELECT group_concat(event_id) FROM outbox`).Scan(&left))
+			require.NoError(t, fixture.app.QueryRow(`SELECT group_concat(event_id) FROM outbox`).Scan(&left))
 			require.Equal(t, "another", left)
 		}
 	}
@@ -45,11 +45,11 @@ func TestRemovalKeepsChangedRows(t *testing.T) {
 // TestRemovalReadsItsRowsOnly: other programs wait for a removal, so that does not read the
 // whole table.
 func TestRemovalReadsItsRowsOnly(t *testing.T) {
-	r := newRig(t)
-	r.order("1", "{}")
-	r.order("2", "{}")
-	r.exec(`UPDATE outbox SET event_id = NULL WHERE id = 2`)
-	f := r.file(appfile.Options{})
+	fixture := newAppFixture(t)
+	fixture.insertEvent("1", "{}")
+	fixture.insertEvent("2", "{}")
+	fixture.exec(`UPDATE outbox SET event_id = NULL WHERE id = 2`)
+	f := fixture.newFile(appfile.Options{})
 	b, err := f.Read(t.Context(), 1)
 	require.NoError(t, err)
 	named, nameless := b.Rows[0].Ref(), b.Rows[1].Ref()
@@ -66,11 +66,11 @@ func TestRemovalReadsItsRowsOnly(t *testing.T) {
 // in the file, a removal would let it read a state that ends at once. So it waits for the
 // program's next commit.
 func TestRemovalWaitsForFrames(t *testing.T) {
-	r := newRig(t)
+	fixture := newAppFixture(t)
 	for _, id := range []string{"1", "2"} {
-		r.order(id, "{}")
+		fixture.insertEvent(id, "{}")
 	}
-	r.disconnect()
+	fixture.disconnect()
 	testkit.NeedsPrograms(t, "python3")
 	program := exec.CommandContext(t.Context(), "python3", "-c", `
 import sqlite3, sys
@@ -83,14 +83,14 @@ sys.stdin.readline()
 c.execute(insert)
 print("committed", flush=True)
 sys.stdin.readline()
-`, r.path)
+`, fixture.path)
 	in, err := program.StdinPipe()
 	require.NoError(t, err)
 	out, err := program.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, program.Start())
 	said := bufio.NewScanner(out)
-	f := r.file(appfile.Options{})
+	f := fixture.newFile(appfile.Options{})
 	remove := func() int {
 		require.True(t, said.Scan())
 		appfile.NeverIdle(t)
@@ -106,5 +106,5 @@ sys.stdin.readline()
 	require.Equal(t, 1, remove())
 	require.NoError(t, program.Wait())
 	require.NoError(t, f.Close())
-	r.connect()
+	fixture.connect()
 }

@@ -15,13 +15,13 @@ import (
 )
 
 // backUp returns the content of another file in WAL mode, whose outbox table has 7 rows.
-func (r *rig) backUp() []byte {
-	other := newRig(r.t)
+func (fixture *appFixture) backUp() []byte {
+	other := newAppFixture(fixture.t)
 	for range 7 {
-		other.order(7, `{}`)
+		other.insertEvent(7, `{}`)
 	}
 	other.disconnect()
-	return contentOf(r.t, other.path)
+	return contentOf(fixture.t, other.path)
 }
 
 func contentOf(t *testing.T, path string) []byte {
@@ -89,10 +89,10 @@ func TestCloseAfterAUse(t *testing.T) {
 	}
 	for name, use := range uses {
 		t.Run(name, func(t *testing.T) {
-			r, app, f := following(t)
+			fixture, app, f := followedFile(t)
 			use(t, f)
 			app.close()
-			require.NoFileExists(t, r.path+"-wal")
+			require.NoFileExists(t, fixture.path+"-wal")
 		})
 	}
 }
@@ -100,25 +100,25 @@ func TestCloseAfterAUse(t *testing.T) {
 // TestCloseDuringARead: the -wal that such a close leaves is in the file when the read returns.
 func TestCloseDuringARead(t *testing.T) {
 	t.Parallel()
-	r, app, f := following(t)
+	fixture, app, f := followedFile(t)
 	_, err := duringARead(t, f, func() {
 		app.close()
-		require.FileExists(t, r.path+"-wal")
+		require.FileExists(t, fixture.path+"-wal")
 	})
 	require.NoError(t, err)
-	require.NoFileExists(t, r.path+"-wal")
-	require.Equal(t, "[(2,)]", r.start("").exec(`SELECT count(*) FROM outbox`))
+	require.NoFileExists(t, fixture.path+"-wal")
+	require.Equal(t, "[(2,)]", fixture.startApplication("").exec(`SELECT count(*) FROM outbox`))
 }
 
 // TestCloseThatEndsAfterARead: an application that still had its lock when the read ended, but
 // leaves its -wal, is tidied up after at the next poll.
 func TestCloseThatEndsAfterARead(t *testing.T) {
 	t.Parallel()
-	r, app, f := following(t)
+	fixture, app, f := followedFile(t)
 	app.kill()
-	testkit.Receive(t, waiting(t, f))
+	testkit.Receive(t, startWait(t, f))
 	require.False(t, f.WaitedForIdlePoll())
-	require.NoFileExists(t, r.path+"-wal")
+	require.NoFileExists(t, fixture.path+"-wal")
 }
 
 // TestReplacedDuringARead: the old -wal is never moved into the new file.
@@ -126,16 +126,16 @@ func TestReplacedDuringARead(t *testing.T) {
 	t.Parallel()
 	for name, replace := range replacements {
 		t.Run(name, func(t *testing.T) {
-			r, app, f := following(t)
-			backup := r.backUp()
+			fixture, app, f := followedFile(t)
+			backup := fixture.backUp()
 			_, err := duringARead(t, f, func() {
 				app.close()
-				replace(t, r.path, backup)
+				replace(t, fixture.path, backup)
 			})
 			require.NoError(t, err)
 			require.NoError(t, f.Close())
-			require.Equal(t, backup, contentOf(t, r.path))
-			require.FileExists(t, r.path+"-wal")
+			require.Equal(t, backup, contentOf(t, fixture.path))
+			require.FileExists(t, fixture.path+"-wal")
 		})
 	}
 }
@@ -146,34 +146,34 @@ func TestRestoreAsAdvised(t *testing.T) {
 	t.Parallel()
 	for name, replace := range replacements {
 		t.Run(name, func(t *testing.T) {
-			r, app, f := following(t)
-			backup := r.backUp()
+			fixture, app, f := followedFile(t)
+			backup := fixture.backUp()
 			rows, err := duringARead(t, f, func() {
 				app.close()
-				replace(t, r.path, backup)
-				require.NoError(t, os.Remove(r.path+"-wal"))
-				require.NoError(t, os.Remove(r.path+"-shm"))
-				app = r.start("")
+				replace(t, fixture.path, backup)
+				require.NoError(t, os.Remove(fixture.path+"-wal"))
+				require.NoError(t, os.Remove(fixture.path+"-shm"))
+				app = fixture.startApplication("")
 				app.exec(insertOf("1"))
 			})
 			require.NoError(t, err)
 			require.Equal(t, 8, rows)
 			require.NoError(t, f.Close())
 			app.kill()
-			app = r.start("")
+			app = fixture.startApplication("")
 			require.Equal(t, "[('ok',)]", app.exec(`PRAGMA integrity_check`))
 			require.Equal(t, "[(8,)]", app.exec(`SELECT count(*) FROM outbox`))
 		})
 	}
 }
 
-// between is a context that runs a function when a removal asks it whether to continue.
-type between struct {
+// hookContext is a context that runs a function when a removal asks it whether to continue.
+type hookContext struct {
 	context.Context
 	do func()
 }
 
-func (b between) Err() error {
+func (b hookContext) Err() error {
 	b.do()
 	return b.Context.Err()
 }
@@ -181,8 +181,8 @@ func (b between) Err() error {
 // TestReplacedDuringARemoval: no further transaction writes to a -wal that is by now another file's.
 func TestReplacedDuringARemoval(t *testing.T) {
 	t.Parallel()
-	r, app, f := following(t)
-	backup := r.backUp()
+	fixture, app, f := followedFile(t)
+	backup := fixture.backUp()
 	app.exec(`WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 200) INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', i, 'T', 1 FROM n`)
 	b, err := f.Read(t.Context(), 1)
 	require.NoError(t, err)
@@ -192,26 +192,26 @@ func TestReplacedDuringARemoval(t *testing.T) {
 	}
 	replace := sync.OnceFunc(func() {
 		app.close()
-		replacements["rename"](t, r.path, backup)
+		replacements["rename"](t, fixture.path, backup)
 	})
-	deleted, _, err := f.Remove(between{context.Background(), replace}, rows)
+	deleted, _, err := f.Remove(hookContext{context.Background(), replace}, rows)
 	require.ErrorContains(t, err, "was replaced")
 	require.Equal(t, 100, deleted)
 
 	// A write that begins now would open the new file, without proof for it.
 	require.ErrorContains(t, f.RemoveInRollbackMode(t.Context(), rows), "was replaced")
-	require.Equal(t, backup, contentOf(t, r.path))
+	require.Equal(t, backup, contentOf(t, fixture.path))
 }
 
 // TestReadAfterAClose: a read that follows the application's close takes no lock and creates no
 // file, so it cannot disturb the next request or a restore.
 func TestReadAfterAClose(t *testing.T) {
 	t.Parallel()
-	r, app, f := following(t)
+	fixture, app, f := followedFile(t)
 	app.close()
 	now := time.Now() // the process may have taken long to end
-	require.NoError(t, os.Chtimes(r.path, now, now))
-	rows, err := duringARead(t, f, func() { require.NoFileExists(t, r.path+"-shm") })
+	require.NoError(t, os.Chtimes(fixture.path, now, now))
+	rows, err := duringARead(t, f, func() { require.NoFileExists(t, fixture.path+"-shm") })
 	require.NoError(t, err)
 	require.Equal(t, 2, rows)
 }
@@ -220,7 +220,7 @@ func TestReadAfterAClose(t *testing.T) {
 func TestCooldownAfterARead(t *testing.T) {
 	t.Parallel()
 	const read = 20 * time.Millisecond
-	_, app, f := following(t)
+	_, app, f := followedFile(t)
 	reader := f.Reader()
 	defer reader.Close()
 	var ended time.Time

@@ -12,9 +12,9 @@ import (
 // TestSeveralFiles: the rows of several applications come into one log, each file in its
 // order, and a copy of one brings nothing twice.
 func TestSeveralFiles(t *testing.T) {
-	first := newRig(t)
-	first.order(0, `"copied"`)
-	second, third := newRig(t), newRig(t, `PRAGMA user_version = 1`)
+	first := newAppFixture(t)
+	first.insertEvent(0, `"copied"`)
+	second, third := newAppFixture(t), newAppFixture(t, `PRAGMA user_version = 1`)
 	third.exec(`VACUUM`)
 	first.exec(`VACUUM INTO ?`, third.path+".copy")
 	third.disconnect()
@@ -23,15 +23,15 @@ func TestSeveralFiles(t *testing.T) {
 
 	var want int64 = 1
 	var intakes []*intake.Intake
-	for _, r := range []*rig{first, second, third} {
-		r.db, r.log = first.db, first.log
-		in := r.intake(intake.Options{Remove: new(false)})
+	for _, fixture := range []*appFixture{first, second, third} {
+		fixture.db, fixture.log = first.db, first.log
+		in := fixture.intake(intake.Options{Remove: new(false)})
 		intakes = append(intakes, in)
-		r.run(in)
+		fixture.run(in)
 	}
 	for n := range 30 {
-		for i, r := range []*rig{first, second, third} {
-			r.order(i, fmt.Sprintf(`[%d,%d]`, i, n))
+		for i, fixture := range []*appFixture{first, second, third} {
+			fixture.insertEvent(i, fmt.Sprintf(`[%d,%d]`, i, n))
 			want++
 		}
 	}

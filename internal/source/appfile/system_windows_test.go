@@ -15,17 +15,17 @@ import (
 func TestRemovalNeedsLocksOnWindows(t *testing.T) {
 	for mode, pragmas := range map[string]string{"delete": "PRAGMA journal_mode = delete", "wal": "PRAGMA locking_mode = exclusive"} {
 		t.Run(mode, func(t *testing.T) {
-			r := newRig(t)
-			r.disconnect()
+			fixture := newAppFixture(t)
+			fixture.disconnect()
 			var err error
-			r.app, err = sql.Open("sqlite", "file:"+r.path+"?vfs=win32-none&_pragma=locking_mode(exclusive)")
+			fixture.app, err = sql.Open("sqlite", "file:"+fixture.path+"?vfs=win32-none&_pragma=locking_mode(exclusive)")
 			require.NoError(t, err)
-			r.app.SetMaxOpenConns(1)
-			r.exec(pragmas)
-			f := r.file(appfile.Options{})
+			fixture.app.SetMaxOpenConns(1)
+			fixture.exec(pragmas)
+			f := fixture.newFile(appfile.Options{})
 			defer f.Close()
-			r.order(1, `{}`)
-			r.witnessed(f, `INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', 2, 'OrderPlaced', '{}')`)
+			fixture.insertEvent(1, `{}`)
+			fixture.commitWithLockProof(f, `INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', 2, 'OrderPlaced', '{}')`)
 			b, err := f.Follow(t.Context(), 1)
 			require.NoError(t, err)
 			require.Len(t, b.Rows, 2)
@@ -39,9 +39,9 @@ func TestRemovalNeedsLocksOnWindows(t *testing.T) {
 // TestRemovalWaitsForAPauseOnWindows: rows stay in a file with a -wal while the application has
 // written recently or is reading.
 func TestRemovalWaitsForAPauseOnWindows(t *testing.T) {
-	r := newRig(t)
-	r.order(1, `{}`)
-	f := r.file(appfile.Options{})
+	fixture := newAppFixture(t)
+	fixture.insertEvent(1, `{}`)
+	f := fixture.newFile(appfile.Options{})
 	defer f.Close()
 	b, err := f.Read(t.Context(), 1)
 	require.NoError(t, err)
@@ -54,8 +54,8 @@ func TestRemovalWaitsForAPauseOnWindows(t *testing.T) {
 		require.ErrorIs(t, remove(), appfile.ErrFileInUse)
 	})
 	appfile.SkipPause(t)
-	r.exec(`BEGIN; SELECT count(*) FROM outbox`)
+	fixture.exec(`BEGIN; SELECT count(*) FROM outbox`)
 	require.ErrorIs(t, remove(), appfile.ErrFileInUse)
-	r.exec(`COMMIT`)
+	fixture.exec(`COMMIT`)
 	require.NoError(t, remove())
 }

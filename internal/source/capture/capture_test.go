@@ -18,49 +18,49 @@ import (
 )
 
 func TestRunFollowsCommitsAndRequests(t *testing.T) {
-	r := newRig(t, people(200))
-	r.limits.settleTime = 50 * time.Millisecond
-	r.start()
-	defer r.run()()
+	f := newCaptureFixture(t, peopleTable(200))
+	f.limits.settleTime = 50 * time.Millisecond
+	f.start()
+	defer f.run()()
 	arrived := 0
 	arrive := func(n int) {
 		t.Helper()
-		r.eventually(func() bool { arrived += len(r.events()); return arrived >= n })
+		f.eventually(func() bool { arrived += len(f.events()); return arrived >= n })
 		require.Equal(t, n, arrived)
 	}
-	r.exec(`UPDATE t SET name = '' WHERE id = 1`)
+	f.exec(`UPDATE t SET name = '' WHERE id = 1`)
 	arrive(1)
-	r.exec(`CREATE INDEX name ON t (name); UPDATE t SET name = '' WHERE id = 2`) // no commit follows the wait
+	f.exec(`CREATE INDEX name ON t (name); UPDATE t SET name = '' WHERE id = 2`) // no commit follows the wait
 	arrive(2)
-	require.NoError(t, capturestate.Resend(t.Context(), r.db, "t", ""))
+	require.NoError(t, capturestate.Resend(t.Context(), f.db, "t", ""))
 	arrive(202)
-	r.exec(`DELETE FROM t`)
-	r.eventually(func() bool { return r.stored().HeldDeletions == 200 && r.stored().State == capturestate.NeedsAccept })
-	_, err := capturestate.Accept(t.Context(), r.db, "t", capturestate.AllDeletions, "")
+	f.exec(`DELETE FROM t`)
+	f.eventually(func() bool { return f.stored().HeldDeletions == 200 && f.stored().State == capturestate.NeedsAccept })
+	_, err := capturestate.Accept(t.Context(), f.db, "t", capturestate.AllDeletions, "")
 	require.NoError(t, err)
 	arrive(402)
-	r.exec(fill(1, 1))
+	f.exec(fill(1, 1))
 	arrive(403)
-	r.eventually(func() bool { return r.stored().ScannedAt.UnixMicro() == r.status().ScannedAt.UnixMicro() })
+	f.eventually(func() bool { return f.stored().ScannedAt.UnixMicro() == f.status().ScannedAt.UnixMicro() })
 }
 
 // TestNoScanWithoutACommit: a program that opens the file, reads and closes it causes none.
 func TestNoScanWithoutACommit(t *testing.T) {
-	r := newRig(t, people(10))
-	require.NoError(t, r.app.Close())
+	f := newCaptureFixture(t, peopleTable(10))
+	require.NoError(t, f.app.Close())
 	old := time.Now().Add(-time.Hour)
-	require.NoError(t, os.Chtimes(r.path, old, old))
-	before, err := os.ReadFile(r.path)
+	require.NoError(t, os.Chtimes(f.path, old, old))
+	before, err := os.ReadFile(f.path)
 	require.NoError(t, err)
-	r.start()
-	reader, err := sql.Open("sqlite", r.path)
+	f.start()
+	reader, err := sql.Open("sqlite", f.path)
 	require.NoError(t, err)
 	require.NoError(t, reader.QueryRow(`SELECT count(*) FROM t`).Scan(new(int)))
-	require.EqualValues(t, 1, r.round().Scans)
+	require.EqualValues(t, 1, f.runRound().Scans)
 	require.NoError(t, reader.Close())
-	require.EqualValues(t, 1, r.round().Scans)
-	r.stop()
-	after, err := os.ReadFile(r.path)
+	require.EqualValues(t, 1, f.runRound().Scans)
+	f.stop()
+	after, err := os.ReadFile(f.path)
 	require.NoError(t, err)
 	require.Equal(t, before, after)
 }
@@ -68,22 +68,22 @@ func TestNoScanWithoutACommit(t *testing.T) {
 // TestCPUBudgetDelaysTheNextScan makes the read of each scan expensive, on a file that is always busy.
 func TestCPUBudgetDelaysTheNextScan(t *testing.T) {
 	const cost = 40 * time.Millisecond
-	r := newRig(t, people(1))
-	r.spec = Spec{Table: "t", Columns: []string{"id"}} // storing a change would not count
-	r.start()
+	f := newCaptureFixture(t, peopleTable(1))
+	f.spec = Spec{Table: "t", Columns: []string{"id"}} // storing a change would not count
+	f.start()
 	began := time.Now()
-	r.table().credit, r.capture.refilledAt = 0, began
+	f.table().credit, f.capture.refilledAt = 0, began
 	reads := make(chan time.Time, 100)
-	r.afterRead = func() {
+	f.afterRead = func() {
 		reads <- time.Now()
 		for began := processorTime(); processorTime()-began < cost; {
 			runtime.Gosched()
 		}
 		time.Sleep(cost) // other threads may have used that processor time
-		r.exec(`UPDATE t SET name = random()`)
+		f.exec(`UPDATE t SET name = random()`)
 	}
-	r.exec(`UPDATE t SET name = ''`)
-	defer r.run()()
+	f.exec(`UPDATE t SET name = ''`)
+	defer f.run()()
 	for range 2 {
 		testkit.Receive(t, reads)
 	}
@@ -100,89 +100,89 @@ func TestTablesShareTheBudget(t *testing.T) {
 
 // TestLargeTableDoesNotDelayASmallOne, neither during its scan nor with its debt.
 func TestLargeTableDoesNotDelayASmallOne(t *testing.T) {
-	r := newRig(t, people(2000), `CREATE TABLE small (id INTEGER PRIMARY KEY)`)
-	r.others = []Spec{{Table: "small", All: true}}
-	r.start()
-	r.open()
+	f := newCaptureFixture(t, peopleTable(2000), `CREATE TABLE small (id INTEGER PRIMARY KEY)`)
+	f.others = []Spec{{Table: "small", All: true}}
+	f.start()
+	f.open()
 	var arrived atomic.Bool
-	r.table().limits.afterRead = func() {
+	f.table().limits.afterRead = func() {
 		if !arrived.Load() {
 			time.Sleep(200 * time.Millisecond) // its scan has dozens of reads
 		}
 	}
-	stop := r.run()
-	r.exec(`INSERT INTO small VALUES (1)`)
-	r.eventually(func() bool { return len(r.events()) == 1 })
-	require.Equal(t, capturestate.Starting, r.status().State)
+	stop := f.run()
+	f.exec(`INSERT INTO small VALUES (1)`)
+	f.eventually(func() bool { return len(f.events()) == 1 })
+	require.Equal(t, capturestate.Starting, f.status().State)
 	arrived.Store(true)
-	r.eventually(func() bool { return r.status().State == capturestate.Watching })
+	f.eventually(func() bool { return f.status().State == capturestate.Watching })
 	stop()
 
-	r.table().credit = -time.Hour
-	defer r.run()()
-	r.exec(`UPDATE t SET name = '' WHERE id = 1; INSERT INTO small VALUES (2)`)
-	r.eventually(func() bool { return len(r.events()) == 1 })
-	require.EqualValues(t, 1, r.status().Scans)
+	f.table().credit = -time.Hour
+	defer f.run()()
+	f.exec(`UPDATE t SET name = '' WHERE id = 1; INSERT INTO small VALUES (2)`)
+	f.eventually(func() bool { return len(f.events()) == 1 })
+	require.EqualValues(t, 1, f.status().Scans)
 }
 
 func TestResendContinuesAfterAFailure(t *testing.T) {
-	r := newRig(t, people(600))
-	r.start()
-	require.NoError(t, capturestate.Resend(t.Context(), r.db, "T", ""))
-	r.failAppend(2)
-	require.Equal(t, capturestate.Failing, r.round().State)
-	r.open()
+	f := newCaptureFixture(t, peopleTable(600))
+	f.start()
+	require.NoError(t, capturestate.Resend(t.Context(), f.db, "T", ""))
+	f.failAppend(2)
+	require.Equal(t, capturestate.Failing, f.runRound().State)
+	f.open()
 	seen := map[string]bool{}
-	for _, e := range r.scan() {
+	for _, e := range f.scan() {
 		require.True(t, e.kind == kindSnapshot && e.Before == nil && !seen[e.id] && string(e.Key["id"]) == e.id, "%+v", e)
 		seen[e.id] = true
 	}
 	require.Len(t, seen, 600)
-	require.False(t, r.stored().Resending)
+	require.False(t, f.stored().Resending)
 }
 
 func TestRemovedTable(t *testing.T) {
-	r := newRig(t, people(20))
-	r.start()
-	r.stop()
-	require.NoError(t, Register(t.Context(), r.db, nil))
-	require.Equal(t, "removed", r.stored().Label(true))
-	require.ErrorContains(t, capturestate.Resend(t.Context(), r.db, "t", ""), "no longer listed")
-	r.exec(`DELETE FROM t WHERE id = 1`)
-	require.Equal(t, []string{"deleted 1"}, r.start(), "the copy was kept")
+	f := newCaptureFixture(t, peopleTable(20))
+	f.start()
+	f.stop()
+	require.NoError(t, Register(t.Context(), f.db, nil))
+	require.Equal(t, "removed", f.stored().Label(true))
+	require.ErrorContains(t, capturestate.Resend(t.Context(), f.db, "t", ""), "no longer listed")
+	f.exec(`DELETE FROM t WHERE id = 1`)
+	require.Equal(t, []string{"deleted 1"}, f.start(), "the copy was kept")
 
-	r.stop()
-	require.NoError(t, capturestate.Remove(t.Context(), r.db, "t"))
+	f.stop()
+	require.NoError(t, capturestate.Remove(t.Context(), f.db, "t"))
 	var left int
-	require.NoError(t, r.db.Reader().QueryRow(`SELECT (SELECT count(*) FROM capture_rows) + (SELECT count(*) FROM capture_ids) + (SELECT count(*) FROM capture_tables)`).Scan(&left))
+	require.NoError(t, f.db.Reader().QueryRow(`SELECT (SELECT count(*) FROM capture_rows) + (SELECT count(*) FROM capture_ids) + (SELECT count(*) FROM capture_tables)`).Scan(&left))
 	require.Zero(t, left)
-	require.ErrorIs(t, capturestate.Remove(t.Context(), r.db, "t"), capturestate.ErrUnknownTable)
-	r.exec(`DELETE FROM t WHERE id = 2`)
-	require.Empty(t, r.start())
+	require.ErrorIs(t, capturestate.Remove(t.Context(), f.db, "t"), capturestate.ErrUnknownTable)
+	f.exec(`DELETE FROM t WHERE id = 2`)
+	require.Empty(t, f.start())
 }
 
 // TestFileIsSyncedBeforeItsEvents, because a power cut must not undo a commit whose event was sent.
 func TestFileIsSyncedBeforeItsEvents(t *testing.T) {
-	r := newRig(t, people(100))
-	r.spec.Existing = Send
-	r.open()
-	r.refuse = func() error {
-		if table := r.table(); table.copy.syncedReadCount != table.readCount {
+	f := newCaptureFixture(t, peopleTable(100))
+	f.spec.Existing = Send
+	f.open()
+	f.refuse = func() error {
+		if table := f.table(); table.copy.syncedReadCount != table.readCount {
 			return errors.New("a read was not synced")
 		}
 		return nil
 	}
-	require.Len(t, r.scan(), 100)
-	require.Len(t, r.scan(`DELETE FROM t WHERE id < 5`), 4)
+	require.Len(t, f.scan(), 100)
+	require.Len(t, f.scan(`DELETE FROM t WHERE id < 5`), 4)
 }
 
 func TestCopyObeysTheDiskBudget(t *testing.T) {
-	r := newRig(t, people(100))
-	r.open()
-	r.refuse = func() error { return store.ErrUnavailable }
-	require.True(t, strings.HasPrefix(r.round().Reason, "its changes cannot be stored"))
-	require.Zero(t, r.stored().Rows)
-	r.refuse = nil
-	defer r.run()()
-	r.eventually(func() bool { return r.stored().Rows == 100 }) // without a commit
+	f := newCaptureFixture(t, peopleTable(100))
+	f.open()
+	f.refuse = func() error { return store.ErrUnavailable }
+	require.True(t, strings.HasPrefix(f.runRound().Reason, "its changes cannot be stored"))
+	require.Zero(t, f.stored().Rows)
+	f.refuse = nil
+	defer f.run()()
+	f.eventually(func() bool { return f.stored().Rows == 100 }) // without a commit
 }

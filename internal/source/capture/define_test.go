@@ -17,95 +17,95 @@ import (
 const bookmarks = `CREATE TABLE t (id INTEGER PRIMARY KEY, url TEXT UNIQUE, title, private DEFAULT 0);
 	INSERT INTO t (url, title) VALUES ('a', 'A'), ('b', 'B'), ('c', 'C'), ('d', 'D')`
 
-// usable returns why the rig's table is refused with a spec, or nil.
-func (r *rig) usable(spec Spec) error {
-	file := r.reader()
+// validateSpec returns why the fixture's table is refused with a spec, or nil.
+func (f *captureFixture) validateSpec(spec Spec) error {
+	file := f.reader()
 	defer file.Close()
 	spec.Table, spec.All = "t", spec.Columns == nil
-	return Validate(r.t.Context(), file, spec)
+	return Validate(f.t.Context(), file, spec)
 }
 
-// reconfigure restarts with the rig's spec. The events must be as many as `outlog check` announces.
-func (r *rig) reconfigure() []string {
-	r.t.Helper()
-	m, got := r.measure(), r.start()
+// reconfigure restarts with the fixture's spec. The events must be as many as `outlog check` announces.
+func (f *captureFixture) reconfigure() []string {
+	f.t.Helper()
+	m, got := f.stopAndCheck(), f.start()
 	count := func(kind string) int64 { return int64(strings.Count(strings.Join(got, " "), kind)) }
-	require.Equal(r.t, []int64{m.Creations, m.Updates, m.Deletions}, []int64{count(kindCreated), count(kindUpdated), count(kindDeleted)})
+	require.Equal(f.t, []int64{m.Creations, m.Updates, m.Deletions}, []int64{count(kindCreated), count(kindUpdated), count(kindDeleted)})
 	return got
 }
 
 func TestKeySurvivesRenumbering(t *testing.T) {
-	r := newRig(t, bookmarks)
-	r.spec = Spec{Table: "t", Columns: []string{"title"}, Key: []string{"URL"}}
-	r.start()
-	events := r.scan(`DELETE FROM t WHERE id = 2; UPDATE t SET id = 2 WHERE id = 4`)
+	f := newCaptureFixture(t, bookmarks)
+	f.spec = Spec{Table: "t", Columns: []string{"title"}, Key: []string{"URL"}}
+	f.start()
+	events := f.scan(`DELETE FROM t WHERE id = 2; UPDATE t SET id = 2 WHERE id = 4`)
 	require.Len(t, events, 1)
 	require.Equal(t, `{"key":{"url":"b"},"before":{"url":"b","title":"B"},"after":null,"changed":[]}`, events[0].payload)
 
-	r.spec.Key = nil
-	require.Empty(t, r.reconfigure(), "the copy keeps its key")
-	r.spec.Key = []string{"id"}
-	require.Equal(t, []string{"created 1", "created 2", "created 3", "deleted a", "deleted c", "deleted d"}, r.reconfigure())
+	f.spec.Key = nil
+	require.Empty(t, f.reconfigure(), "the copy keeps its key")
+	f.spec.Key = []string{"id"}
+	require.Equal(t, []string{"created 1", "created 2", "created 3", "deleted a", "deleted c", "deleted d"}, f.reconfigure())
 }
 
 func TestKeyNeedsAUniqueIndex(t *testing.T) {
-	r := newRig(t, `CREATE TABLE t (a, b, c, d, e, UNIQUE (b, a)); CREATE UNIQUE INDEX same ON t (a, b); CREATE INDEX plain ON t (c);
+	f := newCaptureFixture(t, `CREATE TABLE t (a, b, c, d, e, UNIQUE (b, a)); CREATE UNIQUE INDEX same ON t (a, b); CREATE INDEX plain ON t (c);
 		CREATE UNIQUE INDEX some ON t (d) WHERE d > 0; CREATE UNIQUE INDEX computed ON t (lower(e)); INSERT INTO t VALUES (1, 2, 3, 4, 5)`)
 	for key, want := range map[string]string{"a": "no unique index on a; set key to [a, b]", "c": "no unique index", "d": "no unique index", "e": "no unique index", "x": "has no column x"} {
-		require.ErrorContains(t, r.usable(Spec{Key: []string{key}}), want)
+		require.ErrorContains(t, f.validateSpec(Spec{Key: []string{key}}), want)
 	}
-	require.NoError(t, r.usable(Spec{Key: []string{"b", "c", "a"}}))
+	require.NoError(t, f.validateSpec(Spec{Key: []string{"b", "c", "a"}}))
 
-	r.start()
-	require.Equal(t, []string{"updated 1/2"}, r.changes(`CREATE UNIQUE INDEX another ON t (c); UPDATE t SET d = 0`), "a second index leaves the key alone")
-	require.Empty(t, r.start())
-	r.stop()
-	require.ErrorContains(t, r.usable(Spec{}), "several unique indexes; set key to [c] or [a, b]")
-	file := r.reader()
+	f.start()
+	require.Equal(t, []string{"updated 1/2"}, f.changes(`CREATE UNIQUE INDEX another ON t (c); UPDATE t SET d = 0`), "a second index leaves the key alone")
+	require.Empty(t, f.start())
+	f.stop()
+	require.ErrorContains(t, f.validateSpec(Spec{}), "several unique indexes; set key to [c] or [a, b]")
+	file := f.reader()
 	list, err := Candidates(t.Context(), file)
 	require.NoError(t, file.Close())
 	require.NoError(t, err)
 	require.True(t, list[0].NeedsKeySetting && list[0].Key[0] == "c", "%+v", list)
 
-	r.spec.Key = []string{"c"}
-	r.start()
-	r.exec(`DROP INDEX another`)
-	require.Contains(t, r.round().Reason, "has no unique index on c")
+	f.spec.Key = []string{"c"}
+	f.start()
+	f.exec(`DROP INDEX another`)
+	require.Contains(t, f.runRound().Reason, "has no unique index on c")
 }
 
 func TestWhere(t *testing.T) {
-	r := newRig(t, bookmarks, `UPDATE t SET private = 1, title = 'hidden' WHERE id = 4`)
-	r.spec = Spec{Table: "t", Columns: []string{"title"}, Where: `"private" = 0 -- public`, Existing: Send}
-	require.Len(t, r.start(), 3)
-	events := r.scan(`UPDATE t SET private = 1, title = 'hidden' WHERE id = 1; INSERT INTO t VALUES (5, 'e', 'hidden', NULL)`)
+	f := newCaptureFixture(t, bookmarks, `UPDATE t SET private = 1, title = 'hidden' WHERE id = 4`)
+	f.spec = Spec{Table: "t", Columns: []string{"title"}, Where: `"private" = 0 -- public`, Existing: Send}
+	require.Len(t, f.start(), 3)
+	events := f.scan(`UPDATE t SET private = 1, title = 'hidden' WHERE id = 1; INSERT INTO t VALUES (5, 'e', 'hidden', NULL)`)
 	require.Len(t, events, 1)
 	require.Equal(t, `{"key":{"id":1},"before":{"id":1,"title":"A"},"after":null,"changed":[]}`, events[0].payload)
-	text, err := os.ReadFile(r.db.Path() + "-wal")
+	text, err := os.ReadFile(f.db.Path() + "-wal")
 	require.NoError(t, err)
 	require.NotContains(t, string(text), "hidden")
-	require.Equal(t, []string{"created 4"}, r.changes(`UPDATE t SET private = 0 WHERE id = 4`))
+	require.Equal(t, []string{"created 4"}, f.changes(`UPDATE t SET private = 0 WHERE id = 4`))
 
-	r.spec.Where = "id IN (1, 2, 4)"
-	require.Equal(t, []string{"created 1", "deleted 3"}, r.reconfigure())
-	r.spec.Where = ""
-	require.Equal(t, []string{"created 3", "created 5"}, r.reconfigure())
+	f.spec.Where = "id IN (1, 2, 4)"
+	require.Equal(t, []string{"created 1", "deleted 3"}, f.reconfigure())
+	f.spec.Where = ""
+	require.Equal(t, []string{"created 3", "created 5"}, f.reconfigure())
 
-	r.spec.Where = `"private" IS NOT 7`
-	r.start()
-	r.exec(alter("DROP private"))
-	s := r.round()
+	f.spec.Where = `"private" IS NOT 7`
+	f.start()
+	f.exec(alter("DROP private"))
+	s := f.runRound()
 	require.Equal(t, capturestate.Failing, s.State)
 	require.Contains(t, s.Reason, "no such column: private")
 }
 
 func TestRefusedConditions(t *testing.T) {
-	r := newRig(t, bookmarks, `CREATE TABLE other (a)`)
+	f := newCaptureFixture(t, bookmarks, `CREATE TABLE other (a)`)
 	for _, where := range []string{
 		`title > date('now')`, `0 AND title > DateTime ( /**/ 'NOW', '-1 day')`, `id < unixepoch()`, `id < strftime('%s')`, `id < "unixepoch"('subsec')`, `title < CURRENT_TIMESTAMP`,
 		`date(title, 'localtime') > 1`, `random() > 0`, `id IN (SELECT a FROM other)`, `id IN other`, `EXISTS (SELECT 1 FROM t)`, `other.a = 1`, `typo = 1`, `"typo" = 1`,
 		`id = ?`, `1) OR (1`, `1; DROP TABLE t`, `title = 'open`, `count(*) > 0`, `-- nothing`,
 	} {
-		err := r.usable(Spec{Where: where})
+		err := f.validateSpec(Spec{Where: where})
 		require.ErrorIs(t, err, appfile.ErrTable, where)
 		require.ErrorContains(t, err, "has an invalid `where` expression", where)
 	}
@@ -113,7 +113,7 @@ func TestRefusedConditions(t *testing.T) {
 		`title = 'now'`, `date(title) > '2026-01-01' AND t.private`, `strftime('%Y', title) = '2026';`, `title LIKE '%;)"--%'`, `title ->> 'a' IN (1, 2)`, "[title] <> `url`",
 		`date(title) > '2026' AND url = 'now'`,
 	} {
-		require.NoError(t, r.usable(Spec{Where: where}), where)
+		require.NoError(t, f.validateSpec(Spec{Where: where}), where)
 	}
 }
 
@@ -121,12 +121,12 @@ const tasks = `CREATE TABLE t (id INTEGER PRIMARY KEY, owner_id, hidden); CREATE
 	INSERT INTO users VALUES (1, 'ada', '1815-12-10'), (2, 'bob', NULL)`
 
 func TestLookup(t *testing.T) {
-	r := newRig(t, tasks)
-	r.spec = Spec{Table: "t", Columns: []string{"owner_id"}, Lookup: map[string]string{
+	f := newCaptureFixture(t, tasks)
+	f.spec = Spec{Table: "t", Columns: []string{"owner_id"}, Lookup: map[string]string{
 		"owner": `SELECT name FROM users WHERE id = :Owner_ID;`, "both": `SELECT born, ':id' AS "a b" FROM users WHERE id >= @owner_id ORDER BY id`}}
-	r.start()
+	f.start()
 	lookups := func(statement string) (list []string) {
-		for _, e := range r.scan(statement) {
+		for _, e := range f.scan(statement) {
 			_, text, _ := strings.Cut(e.payload, `,"lookup":`)
 			list = append(list, text)
 		}
@@ -136,39 +136,39 @@ func TestLookup(t *testing.T) {
 	require.Empty(t, lookups(`UPDATE users SET name = 'Ada' WHERE id = 1`), "results are not compared")
 	require.Contains(t, lookups(`DELETE FROM t WHERE id = 1`)[0], `"owner":"Ada"`)
 	require.Contains(t, lookups(`UPDATE users SET name = hex(zeroblob(30000)); UPDATE t SET owner_id = 2`)[0], `"owner":{"omitted":60000`)
-	require.NoError(t, capturestate.Resend(t.Context(), r.db, "t", ""))
+	require.NoError(t, capturestate.Resend(t.Context(), f.db, "t", ""))
 	require.Len(t, lookups(`UPDATE users SET name = 'bob'`), 1)
 
-	r.exec(`ALTER TABLE users RENAME TO people; UPDATE t SET owner_id = 1`)
-	require.Contains(t, r.round().Reason, "the lookup both fails for row 2")
+	f.exec(`ALTER TABLE users RENAME TO people; UPDATE t SET owner_id = 1`)
+	require.Contains(t, f.runRound().Reason, "the lookup both fails for row 2")
 	require.Len(t, lookups(`ALTER TABLE people RENAME TO users`), 1, "the change has waited")
 }
 
 func TestRefusedLookups(t *testing.T) {
-	r := newRig(t, tasks)
+	f := newCaptureFixture(t, tasks)
 	for query, want := range map[string]string{
 		`DELETE FROM users`: "syntax error", `UPDATE users SET name = '' RETURNING id`: "syntax error", `PRAGMA user_version = 1`: "syntax error", `ATTACH 'x' AS x`: "syntax error",
 		`SELECT 1; SELECT 2`: "more than one statement", `SELECT 1) AS a, (SELECT 2`: "parentheses", `SELECT :hidden`: ":hidden is not a captured column", `SELECT ?`: "? is not",
 		`SELECT "typo" FROM users`: "no such column", `SELECT 1 FROM typo`: "no such table",
 	} {
-		require.ErrorContains(t, r.usable(Spec{Columns: []string{"owner_id"}, Lookup: map[string]string{"x": query}}), want, query)
+		require.ErrorContains(t, f.validateSpec(Spec{Columns: []string{"owner_id"}, Lookup: map[string]string{"x": query}}), want, query)
 	}
 }
 
 func TestSlowLookups(t *testing.T) {
 	testkit.OnlyWhole(t)
-	r := newRig(t, people(1))
-	r.spec.Lookup = map[string]string{"n": `WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 10000 OR :name = 'endless') SELECT max(i) FROM n`}
-	r.start()
-	require.Len(t, r.scan(fill(2, 40)), 39, "a part is stored in pieces")
-	require.NoError(t, capturestate.Resend(t.Context(), r.db, "t", ""))
-	require.Len(t, r.scan(), 40)
-	require.Len(t, r.scan(`DELETE FROM t WHERE id > 1`), 39)
+	f := newCaptureFixture(t, peopleTable(1))
+	f.spec.Lookup = map[string]string{"n": `WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 10000 OR :name = 'endless') SELECT max(i) FROM n`}
+	f.start()
+	require.Len(t, f.scan(fill(2, 40)), 39, "a part is stored in pieces")
+	require.NoError(t, capturestate.Resend(t.Context(), f.db, "t", ""))
+	require.Len(t, f.scan(), 40)
+	require.Len(t, f.scan(`DELETE FROM t WHERE id > 1`), 39)
 
-	r.table().limits.lookupTimeout = 50 * time.Millisecond
-	r.exec(`UPDATE t SET name = 'endless'`)
-	require.Contains(t, r.round().Reason, "it takes more than 50ms")
-	require.Empty(t, r.events())
+	f.table().limits.lookupTimeout = 50 * time.Millisecond
+	f.exec(`UPDATE t SET name = 'endless'`)
+	require.Contains(t, f.runRound().Reason, "it takes more than 50ms")
+	require.Empty(t, f.events())
 }
 
 // TestDroppedColumn: the other columns continue, and no change is lost if it was in fact renamed.
@@ -188,42 +188,42 @@ func TestDroppedColumn(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, bits)
-			r.start()
-			require.Empty(t, r.scan(alter("RENAME a TO x")))
-			events := r.scan(`UPDATE t SET x = 1 WHERE id = 1; UPDATE t SET x = 0, b = 1 WHERE id = 2; INSERT INTO t VALUES (9, NULL, 0)`)
+			f := newCaptureFixture(t, bits)
+			f.start()
+			require.Empty(t, f.scan(alter("RENAME a TO x")))
+			events := f.scan(`UPDATE t SET x = 1 WHERE id = 1; UPDATE t SET x = 0, b = 1 WHERE id = 2; INSERT INTO t VALUES (9, NULL, 0)`)
 			require.Len(t, events, 2)
 			require.Equal(t, `{"key":{"id":2},"before":{"id":2,"b":0},"after":{"id":2,"b":1},"changed":["b"]}`, events[0].payload)
 			require.Equal(t, `{"key":{"id":9},"before":null,"after":{"id":9,"b":0},"changed":[]}`, events[1].payload)
-			require.Empty(t, r.start())
-			require.Equal(t, []string{"a"}, r.status().Dropped)
-			require.Equal(t, c.want, r.upgrade("", c.columns, c.renamed))
-			require.Equal(t, name == "old name stays", r.status().Dropped != nil)
+			require.Empty(t, f.start())
+			require.Equal(t, []string{"a"}, f.status().Dropped)
+			require.Equal(t, c.want, f.upgrade("", c.columns, c.renamed))
+			require.Equal(t, name == "old name stays", f.status().Dropped != nil)
 		})
 	}
 }
 
 // TestFileThatAppearsLater has new rows only if the application has made it.
 func TestFileThatAppearsLater(t *testing.T) {
-	old := newRig(t, people(3), `PRAGMA wal_checkpoint(TRUNCATE)`).backUp()[""].data
+	old := newCaptureFixture(t, peopleTable(3), `PRAGMA wal_checkpoint(TRUNCATE)`).backUp()[""].data
 	for name, want := range map[string]int{"copied": 0, "made": 3} {
-		r := newRig(t)
-		require.NoError(t, r.app.Close())
-		r.path = filepath.Join(t.TempDir(), "app.db")
-		r.open()
-		require.True(t, r.round().Absent)
-		require.NoError(t, os.WriteFile(r.path, nil, 0o600))
-		require.True(t, r.round().Absent)
+		f := newCaptureFixture(t)
+		require.NoError(t, f.app.Close())
+		f.path = filepath.Join(t.TempDir(), "app.db")
+		f.open()
+		require.True(t, f.runRound().Absent)
+		require.NoError(t, os.WriteFile(f.path, nil, 0o600))
+		require.True(t, f.runRound().Absent)
 		if name == "copied" {
-			require.NoError(t, os.WriteFile(r.path, old, 0o600))
+			require.NoError(t, os.WriteFile(f.path, old, 0o600))
 		} else {
-			r.connect()
-			r.exec(`CREATE TABLE migrations (name)`)
-			require.True(t, r.round().Absent)
-			r.exec(people(3))
+			f.connect()
+			f.exec(`CREATE TABLE migrations (name)`)
+			require.True(t, f.runRound().Absent)
+			f.exec(peopleTable(3))
 		}
-		require.Len(t, r.scan(), want, name)
-		require.EqualValues(t, 3, r.stored().Rows)
+		require.Len(t, f.scan(), want, name)
+		require.EqualValues(t, 3, f.stored().Rows)
 	}
 }
 
@@ -246,56 +246,56 @@ func TestMigrationNeverChoosesAKey(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, `CREATE TABLE t (`+c.columns+`); INSERT INTO t VALUES (1, 3, 0), (2, 7001, 0), (3, 7002, 0)`)
-			r.spec = Spec{Table: "t", Columns: []string{"v"}, Existing: Skip}
-			r.start()
-			if r.exec(c.migration); c.key == "" {
-				require.Contains(t, r.round().Reason, "no longer has a unique index on its key id; set key to [token]")
-				require.Empty(t, r.events())
+			f := newCaptureFixture(t, `CREATE TABLE t (`+c.columns+`); INSERT INTO t VALUES (1, 3, 0), (2, 7001, 0), (3, 7002, 0)`)
+			f.spec = Spec{Table: "t", Columns: []string{"v"}, Existing: Skip}
+			f.start()
+			if f.exec(c.migration); c.key == "" {
+				require.Contains(t, f.runRound().Reason, "no longer has a unique index on its key id; set key to [token]")
+				require.Empty(t, f.events())
 				return
 			}
-			require.NotContains(t, strings.Join(r.changes(), " "), "ated")
-			require.Empty(t, r.start())
-			require.Equal(t, []string{"deleted 1"}, r.changes(`DELETE FROM t WHERE `+c.key+` = 1`))
+			require.NotContains(t, strings.Join(f.changes(), " "), "ated")
+			require.Empty(t, f.start())
+			require.Equal(t, []string{"deleted 1"}, f.changes(`DELETE FROM t WHERE `+c.key+` = 1`))
 		})
 	}
 }
 
 func TestDeletionAfterARenamedKey(t *testing.T) {
-	r := newRig(t, bookmarks)
-	r.spec = Spec{Table: "t", Columns: []string{"title"}, Key: []string{"url"}, Existing: Skip}
-	r.start()
-	r.exec(alter("RENAME url TO slug") + `DELETE FROM t WHERE id = 2`)
-	r.spec.Key, r.spec.Lookup = []string{"slug"}, map[string]string{"x": "SELECT :slug"}
-	r.open()
-	events := r.scan()
+	f := newCaptureFixture(t, bookmarks)
+	f.spec = Spec{Table: "t", Columns: []string{"title"}, Key: []string{"url"}, Existing: Skip}
+	f.start()
+	f.exec(alter("RENAME url TO slug") + `DELETE FROM t WHERE id = 2`)
+	f.spec.Key, f.spec.Lookup = []string{"slug"}, map[string]string{"x": "SELECT :slug"}
+	f.open()
+	events := f.scan()
 	require.Len(t, events, 1)
 	require.Equal(t, `{"key":{"slug":"b"},"before":{"url":"b","title":"B"},"after":null,"changed":[],"lookup":{"x":"b"}}`, events[0].payload)
-	r.spec.Renamed = renames{"url": "slug"}
-	require.Empty(t, r.measure().IgnoredRenames)
+	f.spec.Renamed = renames{"url": "slug"}
+	require.Empty(t, f.stopAndCheck().IgnoredRenames)
 }
 
 func TestNewKeyWithTheSameIDs(t *testing.T) {
-	r := newRig(t, `CREATE TABLE t (id INTEGER PRIMARY KEY, n UNIQUE, v); INSERT INTO t VALUES (1, 2, 0), (2, 1, 0)`)
-	r.spec = Spec{Table: "t", Columns: []string{"v"}, Existing: Skip}
-	r.start()
-	r.spec.Key = []string{"n"}
-	require.Equal(t, []string{"updated 2", "updated 1"}, r.reconfigure())
-	require.Empty(t, r.reconfigure())
+	f := newCaptureFixture(t, `CREATE TABLE t (id INTEGER PRIMARY KEY, n UNIQUE, v); INSERT INTO t VALUES (1, 2, 0), (2, 1, 0)`)
+	f.spec = Spec{Table: "t", Columns: []string{"v"}, Existing: Skip}
+	f.start()
+	f.spec.Key = []string{"n"}
+	require.Equal(t, []string{"updated 2", "updated 1"}, f.reconfigure())
+	require.Empty(t, f.reconfigure())
 }
 
 func TestValuesThatBreakAStatement(t *testing.T) {
-	r := newRig(t, people(60), `UPDATE t SET name = iif(id = 42, 'no JSON', '{}')`)
-	r.spec.Lookup = map[string]string{"a": `SELECT coalesce(:name ->> 'a', 'none')`}
-	r.start()
-	events := r.scan(`DELETE FROM t WHERE id = 42`)
+	f := newCaptureFixture(t, peopleTable(60), `UPDATE t SET name = iif(id = 42, 'no JSON', '{}')`)
+	f.spec.Lookup = map[string]string{"a": `SELECT coalesce(:name ->> 'a', 'none')`}
+	f.start()
+	events := f.scan(`DELETE FROM t WHERE id = 42`)
 	require.Len(t, events, 1)
 	require.Equal(t, "null", string(events[0].Lookup["a"]))
-	r.exec(`UPDATE t SET name = '' WHERE id = 47`)
-	require.Contains(t, r.round().Reason, "the lookup a fails for row 47", "a row that exists can be corrected")
+	f.exec(`UPDATE t SET name = '' WHERE id = 47`)
+	require.Contains(t, f.runRound().Reason, "the lookup a fails for row 47", "a row that exists can be corrected")
 
-	r.spec.Lookup, r.spec.Where = nil, `name ->> 'a' IS NULL`
-	r.open()
-	require.Contains(t, r.round().Reason, "`where` expression that fails for row 47: malformed JSON")
-	require.Empty(t, r.scan(`UPDATE t SET name = '{}'`))
+	f.spec.Lookup, f.spec.Where = nil, `name ->> 'a' IS NULL`
+	f.open()
+	require.Contains(t, f.runRound().Reason, "`where` expression that fails for row 47: malformed JSON")
+	require.Empty(t, f.scan(`UPDATE t SET name = '{}'`))
 }

@@ -13,12 +13,12 @@ import (
 )
 
 // requireExactIndex checks that each id has one row and one entry, with the same position.
-func (r *rig) requireExactIndex() {
-	r.t.Helper()
+func (f *captureFixture) requireExactIndex() {
+	f.t.Helper()
 	var rows, ids, entries, matches int
-	require.NoError(r.t, r.db.Reader().QueryRow(`SELECT count(*), count(DISTINCT source || '/' || id), (SELECT count(*) FROM capture_ids),
+	require.NoError(f.t, f.db.Reader().QueryRow(`SELECT count(*), count(DISTINCT source || '/' || id), (SELECT count(*) FROM capture_ids),
 		(SELECT count(*) FROM capture_ids NATURAL JOIN capture_rows) FROM capture_rows`).Scan(&rows, &ids, &entries, &matches))
-	require.Equal(r.t, []int{rows, rows, rows}, []int{ids, entries, matches})
+	require.Equal(f.t, []int{rows, rows, rows}, []int{ids, entries, matches})
 }
 
 const (
@@ -34,23 +34,23 @@ func TestRandomKeysAreWrittenInOrder(t *testing.T) {
 		f, _ := platform.FootprintOf(os.Getpid())
 		return f.Written
 	}
-	r := newRig(t, `CREATE TABLE t `+withRandomKeys)
+	fixture := newCaptureFixture(t, `CREATE TABLE t `+withRandomKeys)
 	if written() == 0 {
 		t.Skip("this system does not count written bytes")
 	}
-	r.exec(fillRandomKeys, 15000)
+	fixture.exec(fillRandomKeys, 15000)
 	var size int64
-	require.NoError(t, r.app.QueryRow(`SELECT page_count * page_size FROM pragma_page_count, pragma_page_size`).Scan(&size))
-	r.limits.batchRows = 300
+	require.NoError(t, fixture.app.QueryRow(`SELECT page_count * page_size FROM pragma_page_count, pragma_page_size`).Scan(&size))
+	fixture.limits.batchRows = 300
 	before := written()
-	require.Empty(t, r.start())
+	require.Empty(t, fixture.start())
 	require.Less(t, written()-before, 5*size)
 
-	r.exec(renumber)
+	fixture.exec(renumber)
 	before = written()
-	require.Len(t, r.scan(), 1)
+	require.Len(t, fixture.scan(), 1)
 	require.Less(t, written()-before, 8*size)
-	r.requireExactIndex()
+	fixture.requireExactIndex()
 }
 
 // TestEntriesWithoutRowsAreDeleted after a restart at any step, and the keys of rows that where
@@ -58,31 +58,31 @@ func TestRandomKeysAreWrittenInOrder(t *testing.T) {
 func TestEntriesWithoutRowsAreDeleted(t *testing.T) {
 	testkit.OnlyWhole(t)
 	for step := 1; step <= 8; step++ {
-		r := newRig(t, `CREATE TABLE t `+withRandomKeys, `INSERT INTO t VALUES ('0 hidden', NULL)`)
-		r.exec(fillRandomKeys, 100)
-		r.spec.Where = "name IS NOT NULL"
-		r.spec.Deletions = Ignore
-		r.open()
-		r.failAppend(step)
-		require.Equal(t, capturestate.Failing, r.round().State)
-		require.False(t, r.logHas("hidden"))
-		r.exec(`DELETE FROM t WHERE rowid > 6`) // the next scan has no reason to fill the index
-		require.Empty(t, r.start())
-		require.EqualValues(t, 5, r.stored().Rows)
-		r.requireExactIndex()
+		f := newCaptureFixture(t, `CREATE TABLE t `+withRandomKeys, `INSERT INTO t VALUES ('0 hidden', NULL)`)
+		f.exec(fillRandomKeys, 100)
+		f.spec.Where = "name IS NOT NULL"
+		f.spec.Deletions = Ignore
+		f.open()
+		f.failAppend(step)
+		require.Equal(t, capturestate.Failing, f.runRound().State)
+		require.False(t, f.logHas("hidden"))
+		f.exec(`DELETE FROM t WHERE rowid > 6`) // the next scan has no reason to fill the index
+		require.Empty(t, f.start())
+		require.EqualValues(t, 5, f.stored().Rows)
+		f.requireExactIndex()
 	}
 }
 
 // TestRemoveBeforeTheMigration: a command also works on the log of an older service.
 func TestRemoveBeforeTheMigration(t *testing.T) {
-	r := newRig(t, people(10))
-	r.start()
-	require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
+	f := newCaptureFixture(t, peopleTable(10))
+	f.start()
+	require.NoError(t, f.db.Update(t.Context(), func(tx *store.Tx) error {
 		_, err := tx.ExecContext(t.Context(), `DROP TABLE capture_ids`)
 		return err
 	}))
-	require.NoError(t, capturestate.Remove(t.Context(), r.db, "t"))
+	require.NoError(t, capturestate.Remove(t.Context(), f.db, "t"))
 	var left int
-	require.NoError(t, r.db.Reader().QueryRow(`SELECT count(*) FROM capture_rows`).Scan(&left))
+	require.NoError(t, f.db.Reader().QueryRow(`SELECT count(*) FROM capture_rows`).Scan(&left))
 	require.Zero(t, left)
 }

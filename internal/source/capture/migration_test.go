@@ -25,7 +25,7 @@ func TestCopyWithChunksIsMigrated(t *testing.T) {
 	}
 	older.FS = files
 	for table, untouched := range map[string]bool{`(id INTEGER PRIMARY KEY, name)`: true, `(id INT PRIMARY KEY, name)`: false, `(id INT PRIMARY KEY, name) WITHOUT ROWID`: false} {
-		r, path := newRig(t, `CREATE TABLE t `+table), filepath.Join(t.TempDir(), "outlog.db")
+		f, path := newCaptureFixture(t, `CREATE TABLE t `+table), filepath.Join(t.TempDir(), "outlog.db")
 		db, err := store.Open(t.Context(), store.Options{Path: path, Migrations: []store.Migrations{older}})
 		require.NoError(t, err)
 		ids := []int64{0, 15, 16, 1 << 40, 1<<63 - 1}
@@ -36,19 +36,19 @@ func TestCopyWithChunksIsMigrated(t *testing.T) {
 			_, err := tx.ExecContext(t.Context(), `INSERT INTO capture_tables (id, name, event_name, layouts, first_scan, begun_at, row_count)
 				VALUES (1, 't', 't', '[{"columns":["id","name"],"keys":1}]', 'done', 1, ?)`, len(ids))
 			for _, id := range ids {
-				r.exec(`INSERT INTO t VALUES (?, 'a')`, id)
+				f.exec(`INSERT INTO t VALUES (?, 'a')`, id)
 				_, failed := tx.ExecContext(t.Context(), `INSERT INTO capture_rows VALUES (1, ?, ?, 0, ?)`, id/64*2+1, aggregateID(packAll([]any{id})), packAll([]any{id, "a"}))
 				err = errors.Join(err, failed)
 			}
 			return err
 		}))
 		require.NoError(t, db.Close())
-		r.openLog(path)
+		f.openLog(path)
 		if untouched {
-			r.refuse = func() error { return errors.New("the copy was written") }
+			f.refuse = func() error { return errors.New("the copy was written") }
 		}
-		require.Empty(t, r.start(), table)
-		r.refuse = nil
-		require.Equal(t, []string{"deleted 16"}, r.changes(`DELETE FROM t WHERE id = 16`))
+		require.Empty(t, f.start(), table)
+		f.refuse = nil
+		require.Equal(t, []string{"deleted 16"}, f.changes(`DELETE FROM t WHERE id = 16`))
 	}
 }

@@ -30,12 +30,12 @@ type savedFile struct {
 	modified time.Time
 }
 
-func (r *rig) backUp() backup {
+func (f *captureFixture) backUp() backup {
 	b := backup{}
 	for _, suffix := range []string{"", "-wal"} {
-		if info, err := os.Stat(r.path + suffix); err == nil {
-			data, err := os.ReadFile(r.path + suffix)
-			require.NoError(r.t, err)
+		if info, err := os.Stat(f.path + suffix); err == nil {
+			data, err := os.ReadFile(f.path + suffix)
+			require.NoError(f.t, err)
 			b[suffix] = savedFile{data, info.ModTime()}
 		}
 	}
@@ -44,19 +44,19 @@ func (r *rig) backUp() backup {
 
 // restore restarts the application on a backup, or on its own file if b is nil. The capture keeps
 // what it knows. With rename, the files are new ones.
-func (r *rig) restore(b backup, rename bool) {
-	require.NoError(r.t, r.capture.Close())
-	require.NoError(r.t, r.app.Close())
+func (fixture *captureFixture) restore(b backup, rename bool) {
+	require.NoError(fixture.t, fixture.capture.Close())
+	require.NoError(fixture.t, fixture.app.Close())
 	for _, suffix := range []string{"-wal", "-shm", "-journal"} {
-		require.NoError(r.t, os.RemoveAll(r.path+suffix))
+		require.NoError(fixture.t, os.RemoveAll(fixture.path+suffix))
 	}
 	for suffix, f := range b {
-		name := r.path + suffix + map[bool]string{true: ".new"}[rename]
-		require.NoError(r.t, os.WriteFile(name, f.data, 0o600))
-		require.NoError(r.t, os.Chtimes(name, f.modified, f.modified))
-		require.NoError(r.t, os.Rename(name, r.path+suffix))
+		name := fixture.path + suffix + map[bool]string{true: ".new"}[rename]
+		require.NoError(fixture.t, os.WriteFile(name, f.data, 0o600))
+		require.NoError(fixture.t, os.Chtimes(name, f.modified, f.modified))
+		require.NoError(fixture.t, os.Rename(name, fixture.path+suffix))
 	}
-	r.connect()
+	fixture.connect()
 }
 
 // disturbances is how many kinds disturb has.
@@ -66,7 +66,7 @@ const disturbances = 10
 func (h *history) disturb(kind int) {
 	change := func(n int) {
 		for range n {
-			h.commit(h.statement())
+			h.commit(h.randomStatement())
 		}
 	}
 	restore := func(b backup) {
@@ -95,7 +95,7 @@ func (h *history) disturb(kind int) {
 		one()
 		saved := h.backUp()
 		one()
-		h.rest()
+		h.catchUpAndCompare()
 		restore(saved)
 		for range 4 {
 			one()
@@ -106,19 +106,19 @@ func (h *history) disturb(kind int) {
 		h.commit(`UPDATE t SET b = 1 - b WHERE b IN (0, 1); PRAGMA wal_checkpoint(TRUNCATE)`)
 		if now := h.backUp()[""]; len(now.data) == len(old.data) && bytes.Equal(now.data[28:40], old.data[28:40]) && h.journal == "wal" {
 			h.commit(`PRAGMA user_version = 1`)
-			h.rest()
+			h.catchUpAndCompare()
 			restore(backup{"": {old.data, time.Now().Add(time.Millisecond)}, "-wal": h.backUp()["-wal"]})
 		}
 	case 5: // a transaction's pages reach the -wal before its commit
 		if h.commit(`INSERT INTO other VALUES (1)`); h.journal == "wal" {
 			h.counter++
 			h.exec(fmt.Sprintf(`PRAGMA cache_size = 2; BEGIN; UPDATE t SET a = %d`, h.counter))
-			h.round()
+			h.runRound()
 			h.commit(`COMMIT; PRAGMA cache_size = 2000`)
 		}
 	case 6: // rows move during a scan, and the pages that they have left get their old bytes back
 		h.commit(h.rebuild(layouts[1]) + `;` + h.insert(0, 250))
-		h.rest()
+		h.catchUpAndCompare()
 		saved := h.backUp()
 		h.open()
 		reads := 2 + h.random.IntN(3)
@@ -127,21 +127,21 @@ func (h *history) disturb(kind int) {
 				h.commit(`REPLACE INTO t (id, a, b) SELECT id, 'moved', b FROM t WHERE CAST(id AS INTEGER) % 9 = 0`)
 			}
 		}
-		h.round()
+		h.runRound()
 		restore(saved)
 	case 7: // the rows change, and their pages do not
 		h.commit(`BEGIN;` + alter("RENAME a TO x", "RENAME b TO a", "RENAME x TO b") + `COMMIT`)
-		h.rest()
+		h.catchUpAndCompare()
 		h.commit(`BEGIN;` + alter("RENAME a TO x", "RENAME b TO a", "RENAME x TO b") + `COMMIT`)
 	case 8: // only overflow pages change, and without a rowid some belong to interior pages
 		h.commit(h.rebuild(layouts[[]int{0, 2, 5}[h.random.IntN(3)]]))
 		h.commit(fmt.Sprintf(`UPDATE t SET b = hex(zeroblob(1500)) WHERE CAST(id AS INTEGER) %% 13 = %d`, h.random.IntN(13)))
-		h.rest()
+		h.catchUpAndCompare()
 		h.commit(h.overwrite())
 	case 9: // whole leaves are freed, and their neighbours may stay as they are
 		h.commit(`REPLACE INTO t (id, a, b) SELECT value, 0, printf('%.*c', page_size * 6 / 10 / length(CAST('x' AS BLOB)), 'x') FROM json_each('[996, 997, 998, 999]'), pragma_page_size`)
 		for id := 999; id >= 996; id-- {
-			h.rest()
+			h.catchUpAndCompare()
 			h.commit(fmt.Sprint(`DELETE FROM t WHERE id = `, id))
 		}
 	}

@@ -31,13 +31,13 @@ var layouts = []string{
 
 // history is a table that changes between any two reads, and a ledger of its committed states.
 type history struct {
-	*rig
-	random  *rand.Rand
-	counter int
-	saved   backup
-	ledger  map[string][]string // each row's states in order; "" while it does not exist
-	told    map[string]string   // each row as the events describe it
-	at      map[string]int      // the earliest index in ledger that its last event may be about
+	*captureFixture
+	random      *rand.Rand
+	counter     int
+	saved       backup
+	ledger      map[string][]string // each row's states in order; "" while it does not exist
+	replica     map[string]string   // each row as the events describe it
+	ledgerIndex map[string]int      // the earliest index in ledger that its last event may be about
 }
 
 // TestRandomHistories runs random statements and migrations between the reads of scans, fails
@@ -51,17 +51,17 @@ func TestRandomHistories(t *testing.T) {
 		t.Run(fmt.Sprint("history ", n), func(t *testing.T) {
 			t.Parallel()
 			random := rand.New(rand.NewPCG(seed, uint64(n)))
-			h := &history{rig: newRigOf(t, randomFormat(random, n), `CREATE TABLE other (a); CREATE TABLE t `+layouts[n%len(layouts)]), random: random,
-				ledger: map[string][]string{}, told: map[string]string{}, at: map[string]int{}}
+			h := &history{captureFixture: newFixtureWithFormat(t, randomFormat(random, n), `CREATE TABLE other (a); CREATE TABLE t `+layouts[n%len(layouts)]), random: random,
+				ledger: map[string][]string{}, replica: map[string]string{}, ledgerIndex: map[string]int{}}
 			h.spec = Spec{Table: "t", Columns: []string{"a", "b"}, Existing: Send, Where: []string{"", "", "b IS NOT 2"}[random.IntN(3)]}
 			h.commit(h.insert(0, 250))
 			h.open()
 			for _, kind := range random.Perm(disturbances) {
-				h.stir()
-				h.rest()
+				h.scanWithFaults()
+				h.catchUpAndCompare()
 				for _, kind := range []int{kind, random.IntN(disturbances)} {
 					h.disturb(kind)
-					h.rest()
+					h.catchUpAndCompare()
 				}
 			}
 		})
@@ -72,11 +72,11 @@ func TestRandomHistories(t *testing.T) {
 	}
 }
 
-// stir runs a few scans, with changes and failures during them.
-func (h *history) stir() {
+// scanWithFaults runs a few scans, with changes and failures during them.
+func (h *history) scanWithFaults() {
 	h.afterRead = func() {
 		if h.random.IntN(6) == 0 {
-			h.commit(h.statement())
+			h.commit(h.randomStatement())
 		}
 	}
 	h.refuse = func() error {
@@ -86,8 +86,8 @@ func (h *history) stir() {
 		return nil
 	}
 	for range 4 {
-		h.commit(h.statement())
-		if h.round().State == capturestate.Failing || h.random.IntN(8) == 0 {
+		h.commit(h.randomStatement())
+		if h.runRound().State == capturestate.Failing || h.random.IntN(8) == 0 {
 			h.open()
 		}
 		if h.random.IntN(20) == 0 {
@@ -97,22 +97,22 @@ func (h *history) stir() {
 	}
 }
 
-// rest lets the capture catch up, and compares the result with the table.
-func (h *history) rest() {
+// catchUpAndCompare lets the capture catch up, and compares the result with the table.
+func (h *history) catchUpAndCompare() {
 	h.afterRead, h.refuse = nil, nil
 	h.table().retryAt = h.db.Now()
-	if h.round().State == capturestate.NeedsAccept {
+	if h.runRound().State == capturestate.NeedsAccept {
 		_, err := capturestate.Accept(h.t.Context(), h.db, "t", capturestate.AllDeletions, "")
 		require.NoError(h.t, err)
 	}
-	s := h.round()
+	s := h.runRound()
 	require.Equal(h.t, capturestate.Watching, s.State, s.Reason)
 	h.checkEvents()
 	rows := h.rows()
 	for id := range h.ledger {
-		require.Equal(h.t, rows[id], h.told[id], "the last event of row %s does not match the table", id)
+		require.Equal(h.t, rows[id], h.replica[id], "the last event of row %s does not match the table", id)
 	}
-	require.EqualValues(h.t, len(h.told), h.stored().Rows)
+	require.EqualValues(h.t, len(h.replica), h.stored().Rows)
 	var missing int
 	require.NoError(h.t, h.db.Reader().QueryRow(`SELECT count(*) FROM capture_rows WHERE position = x''`).Scan(&missing))
 	require.Zero(h.t, missing, "the next scan would have work to do")
@@ -125,8 +125,8 @@ func (h *history) insert(from, n int) string {
 	return fmt.Sprintf(`WITH RECURSIVE n (i) AS (SELECT %d UNION ALL SELECT i + 1 FROM n WHERE i < %d) REPLACE INTO t (id, a, b) SELECT i, %d, i %% 3 FROM n`, from, from+n-1, h.counter)
 }
 
-// statement returns a random transaction. Column a gets a new value each time, and b few values.
-func (h *history) statement() string {
+// randomStatement returns a random transaction. Column a gets a new value each time, and b few values.
+func (h *history) randomStatement() string {
 	h.counter++
 	id, number := h.random.IntN(300), `CAST(id AS INTEGER)`
 	choices := []string{
@@ -197,18 +197,18 @@ func stateOf(row map[string]json.RawMessage) string {
 func (h *history) checkEvents() {
 	for _, e := range h.events() {
 		before, after := stateOf(e.Before), stateOf(e.After)
-		if e.kind == kindSnapshot && h.told[e.id] != "" {
-			require.Equal(h.t, h.told[e.id], after, "a snapshot repeats the last event of row %s", e.id)
+		if e.kind == kindSnapshot && h.replica[e.id] != "" {
+			require.Equal(h.t, h.replica[e.id], after, "a snapshot repeats the last event of row %s", e.id)
 			continue
 		}
-		require.Equal(h.t, h.told[e.id], before, "%s %s does not continue the previous event", e.kind, e.id)
+		require.Equal(h.t, h.replica[e.id], before, "%s %s does not continue the previous event", e.kind, e.id)
 		require.NotEqual(h.t, before, after)
 		require.Equal(h.t, e.kind == kindUpdated, before != "" && after != "" && len(e.Changed) > 0)
 		require.Equal(h.t, e.kind == kindDeleted, after == "")
-		later := slices.Index(h.ledger[e.id][h.at[e.id]:], after)
+		later := slices.Index(h.ledger[e.id][h.ledgerIndex[e.id]:], after)
 		require.GreaterOrEqual(h.t, later, 0, "%s %s is no committed state after that of its previous event: %s", e.kind, e.id, e.payload)
-		if h.at[e.id], h.told[e.id] = h.at[e.id]+later, after; after == "" {
-			delete(h.told, e.id)
+		if h.ledgerIndex[e.id], h.replica[e.id] = h.ledgerIndex[e.id]+later, after; after == "" {
+			delete(h.replica, e.id)
 		}
 	}
 }

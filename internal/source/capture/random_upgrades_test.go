@@ -14,10 +14,10 @@ import (
 	"outlog/internal/source/capturestate"
 )
 
-// upgrades is a table whose columns are renamed, dropped and added. Its values are 0 and 1, so that
+// upgradeHistory is a table whose columns are renamed, dropped and added. Its values are 0 and 1, so that
 // they often agree by chance. The ledger follows each column by a number that renames do not change.
-type upgrades struct {
-	*rig
+type upgradeHistory struct {
+	*captureFixture
 	random  *rand.Rand
 	counter int
 	names   map[int]string
@@ -29,7 +29,7 @@ type upgrades struct {
 // runUpgrades migrates the table while outlog is stopped, with a true, missing, outdated or mistyped
 // renamed, and interrupts the scans. No change may be lost, and a true renamed must leave no doubt.
 func runUpgrades(t *testing.T, random *rand.Rand) {
-	u := &upgrades{rig: newRig(t, people(40), alter("DROP name")), random: random, names: map[int]string{}, table: map[string]map[int]string{}}
+	u := &upgradeHistory{captureFixture: newCaptureFixture(t, peopleTable(40), alter("DROP name")), random: random, names: map[int]string{}, table: map[string]map[int]string{}}
 	for id := range 40 {
 		u.table[fmt.Sprint(id+1)] = map[int]string{}
 	}
@@ -49,12 +49,12 @@ func runUpgrades(t *testing.T, random *rand.Rand) {
 			u.migrate()
 			exact = false
 		}
-		edited := u.differing()
-		announced, arrived := u.measure().Updates, u.attempt()+u.attempt()
+		edited := u.outdatedRows()
+		announced, arrived := u.stopAndCheck().Updates, u.attempt()+u.attempt()
 		u.refuse = nil
 		u.open()
 		arrived += u.receive(u.scan())
-		require.Empty(t, u.differing(), "the last events do not match the table")
+		require.Empty(t, u.outdatedRows(), "the last events do not match the table")
 		require.EqualValues(t, announced, arrived)
 		if exact {
 			require.Equal(t, edited, slices.Sorted(maps.Keys(u.updated)))
@@ -62,14 +62,14 @@ func runUpgrades(t *testing.T, random *rand.Rand) {
 	}
 }
 
-func (u *upgrades) columns() []string { return slices.Sorted(maps.Values(u.names)) }
+func (u *upgradeHistory) columns() []string { return slices.Sorted(maps.Values(u.names)) }
 
-func (u *upgrades) newName() string {
+func (u *upgradeHistory) newName() string {
 	u.counter++
 	return fmt.Sprint("c", u.counter)
 }
 
-func (u *upgrades) add() {
+func (u *upgradeHistory) add() {
 	name := u.newName()
 	u.exec(alter("ADD " + name + " DEFAULT 1"))
 	u.names[u.counter] = name
@@ -79,7 +79,7 @@ func (u *upgrades) add() {
 }
 
 // migrate changes columns, rows and the configuration. It reports whether only edited rows may get an update.
-func (u *upgrades) migrate() (exact bool) {
+func (u *upgradeHistory) migrate() (exact bool) {
 	order := slices.Sorted(maps.Keys(u.names))
 	u.random.Shuffle(len(order), func(i, j int) { order[i], order[j] = order[j], order[i] })
 	old, truth := maps.Clone(u.names), renames{}
@@ -123,7 +123,7 @@ func (u *upgrades) migrate() (exact bool) {
 }
 
 // attempt starts, is probably killed during the scan, and returns the number of events.
-func (u *upgrades) attempt() int {
+func (u *upgradeHistory) attempt() int {
 	u.refuse = func() error {
 		if u.random.IntN(3) == 0 {
 			return errors.New("the process was killed")
@@ -131,13 +131,13 @@ func (u *upgrades) attempt() int {
 		return nil
 	}
 	u.open()
-	if s := u.round(); s.State != capturestate.Watching {
+	if s := u.runRound(); s.State != capturestate.Watching {
 		require.Contains(u.t, s.Reason, "killed")
 	}
 	return u.receive(u.events())
 }
 
-func (u *upgrades) receive(events []event) int {
+func (u *upgradeHistory) receive(events []event) int {
 	for _, e := range events {
 		require.True(u.t, e.kind == kindUpdated && len(e.Changed) > 0, e.payload)
 		for column, name := range u.names {
@@ -152,8 +152,8 @@ func (u *upgrades) receive(events []event) int {
 	return len(events)
 }
 
-// differing returns the rows of which receivers have an outdated value.
-func (u *upgrades) differing() (ids []string) {
+// outdatedRows returns the rows of which receivers have an outdated value.
+func (u *upgradeHistory) outdatedRows() (ids []string) {
 	for id, row := range u.told {
 		for column := range u.names {
 			if told, ok := row[column]; ok && told != u.table[id][column] {

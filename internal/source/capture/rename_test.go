@@ -22,30 +22,30 @@ func alter(clauses ...string) string {
 	return "ALTER TABLE t " + strings.Join(clauses, "; ALTER TABLE t ") + ";"
 }
 
-// measure stops the service, and returns what `outlog check` finds.
-func (r *rig) measure() Measurement {
-	records, err := capturestate.ReadRecords(r.t.Context(), r.db.Reader())
-	require.NoError(r.t, err)
-	r.stop()
-	file := r.reader()
+// stopAndCheck stops the service, and returns what `outlog check` finds.
+func (f *captureFixture) stopAndCheck() Measurement {
+	records, err := capturestate.ReadRecords(f.t.Context(), f.db.Reader())
+	require.NoError(f.t, err)
+	f.stop()
+	file := f.reader()
 	defer file.Close()
-	m, err := Measure(r.t.Context(), file, r.spec, r.db, records[0])
-	require.NoError(r.t, err)
+	m, err := Measure(f.t.Context(), file, f.spec, f.db, records[0])
+	require.NoError(f.t, err)
 	return m
 }
 
 // upgrade migrates the table and restarts. It returns each update as its id and changed columns.
-func (r *rig) upgrade(statements, columns string, renamed renames) string {
-	r.t.Helper()
-	r.exec(statements)
-	r.spec.Columns, r.spec.All, r.spec.Renamed = strings.Fields(columns), columns == "", renamed
-	announced := r.measure().Updates
-	r.open()
+func (f *captureFixture) upgrade(statements, columns string, renamed renames) string {
+	f.t.Helper()
+	f.exec(statements)
+	f.spec.Columns, f.spec.All, f.spec.Renamed = strings.Fields(columns), columns == "", renamed
+	announced := f.stopAndCheck().Updates
+	f.open()
 	var list []string
-	for _, e := range r.scan() {
+	for _, e := range f.scan() {
 		list = append(list, e.id+":"+strings.Join(e.Changed, ""))
 	}
-	require.Len(r.t, list, int(announced))
+	require.Len(f.t, list, int(announced))
 	return strings.Join(list, " ")
 }
 
@@ -80,41 +80,41 @@ func TestRenamedColumns(t *testing.T) {
 	}) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, bits)
-			r.start()
-			require.Equal(t, c.want, r.upgrade(c.statements, c.columns, c.renamed))
-			require.Equal(t, strings.HasPrefix(name, "mistyped"), r.said.With("entries of renamed are ignored") == 1)
-			require.False(t, r.measure().Migrated)
-			require.Empty(t, r.start(), "the setting stays in the file")
-			require.Empty(t, r.upgrade("", c.columns, nil), "the setting is removed")
+			f := newCaptureFixture(t, bits)
+			f.start()
+			require.Equal(t, c.want, f.upgrade(c.statements, c.columns, c.renamed))
+			require.Equal(t, strings.HasPrefix(name, "mistyped"), f.logLines.With("entries of renamed are ignored") == 1)
+			require.False(t, f.stopAndCheck().Migrated)
+			require.Empty(t, f.start(), "the setting stays in the file")
+			require.Empty(t, f.upgrade("", c.columns, nil), "the setting is removed")
 		})
 	}
 }
 
 // TestRenamedAppliesOnce, and says nothing about the next migration.
 func TestRenamedAppliesOnce(t *testing.T) {
-	r := newRig(t, bits)
-	r.start()
-	require.Empty(t, r.upgrade(alter("DROP b", "ADD c DEFAULT 1"), "a c", renames{}))
-	require.Equal(t, "1:x", r.upgrade(`UPDATE t SET a = 1 WHERE id = 1;`+alter("RENAME a TO x"), "x c", renames{}))
-	require.Empty(t, r.upgrade(alter("DROP c", "ADD d DEFAULT 2"), "x d", renames{"c": ""}))
-	require.Empty(t, r.upgrade(alter("RENAME x TO y"), "y d", renames{"c": "", "x": "y"}))
-	require.Empty(t, r.upgrade(alter("RENAME y TO x"), "x d", renames{"x": "y", "y": "x"}))
-	require.Equal(t, "1:y", r.upgrade(`UPDATE t SET x = 0 WHERE id = 1;`+alter("RENAME x TO y", "RENAME d TO e"), "y e", renames{"x": "y", "y": "x", "d": "e"}))
-	require.Zero(t, r.said.With("entries of renamed are ignored"))
+	f := newCaptureFixture(t, bits)
+	f.start()
+	require.Empty(t, f.upgrade(alter("DROP b", "ADD c DEFAULT 1"), "a c", renames{}))
+	require.Equal(t, "1:x", f.upgrade(`UPDATE t SET a = 1 WHERE id = 1;`+alter("RENAME a TO x"), "x c", renames{}))
+	require.Empty(t, f.upgrade(alter("DROP c", "ADD d DEFAULT 2"), "x d", renames{"c": ""}))
+	require.Empty(t, f.upgrade(alter("RENAME x TO y"), "y d", renames{"c": "", "x": "y"}))
+	require.Empty(t, f.upgrade(alter("RENAME y TO x"), "x d", renames{"x": "y", "y": "x"}))
+	require.Equal(t, "1:y", f.upgrade(`UPDATE t SET x = 0 WHERE id = 1;`+alter("RENAME x TO y", "RENAME d TO e"), "y e", renames{"x": "y", "y": "x", "d": "e"}))
+	require.Zero(t, f.logLines.With("entries of renamed are ignored"))
 }
 
 // TestRenamedAfterAnInterruption: the operator stops a flood of updates, and then states a chain.
 func TestRenamedAfterAnInterruption(t *testing.T) {
-	r := newRig(t, people(100), alter("ADD b"), `UPDATE t SET b = name`, alter("ADD c DEFAULT 1"))
-	r.start()
-	r.exec(alter("RENAME b TO x", "RENAME name TO b", "DROP c", "ADD y DEFAULT 2") + `UPDATE t SET x = 0 WHERE id = 1`)
-	r.spec = Spec{Table: "t", Columns: []string{"b", "x", "y"}}
-	r.open()
-	r.failAppend(3)
-	require.Equal(t, capturestate.Failing, r.round().State)
-	require.NotEmpty(t, r.events())
-	require.Equal(t, "100:b", r.upgrade(`UPDATE t SET b = '' WHERE id = 100`, "b x y", renames{"name": "b", "b": "x"}))
+	f := newCaptureFixture(t, peopleTable(100), alter("ADD b"), `UPDATE t SET b = name`, alter("ADD c DEFAULT 1"))
+	f.start()
+	f.exec(alter("RENAME b TO x", "RENAME name TO b", "DROP c", "ADD y DEFAULT 2") + `UPDATE t SET x = 0 WHERE id = 1`)
+	f.spec = Spec{Table: "t", Columns: []string{"b", "x", "y"}}
+	f.open()
+	f.failAppend(3)
+	require.Equal(t, capturestate.Failing, f.runRound().State)
+	require.NotEmpty(t, f.events())
+	require.Equal(t, "100:b", f.upgrade(`UPDATE t SET b = '' WHERE id = 100`, "b x y", renames{"name": "b", "b": "x"}))
 }
 
 // TestBeforeHasOnlyCapturedColumns: a column that has left the table is sent only if renamed says
@@ -136,12 +136,12 @@ func TestBeforeHasOnlyCapturedColumns(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, bits)
-			r.start()
-			r.exec(c.statements + `UPDATE t SET a = 5 WHERE id = 1; DELETE FROM t WHERE id = 2`)
-			r.spec = Spec{Table: "t", Columns: strings.Fields(c.columns), Renamed: c.renamed}
-			r.open()
-			events := r.scan()
+			f := newCaptureFixture(t, bits)
+			f.start()
+			f.exec(c.statements + `UPDATE t SET a = 5 WHERE id = 1; DELETE FROM t WHERE id = 2`)
+			f.spec = Spec{Table: "t", Columns: strings.Fields(c.columns), Renamed: c.renamed}
+			f.open()
+			events := f.scan()
 			require.GreaterOrEqual(t, len(events), 2)
 			for _, e := range events {
 				require.Equal(t, strings.Fields(c.want), slices.Sorted(maps.Keys(e.Before)), e.payload)

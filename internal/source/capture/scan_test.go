@@ -22,12 +22,12 @@ import (
 )
 
 func TestPayloads(t *testing.T) {
-	r := newRig(t, `CREATE TABLE t (name TEXT, id INTEGER PRIMARY KEY, email TEXT); INSERT INTO t VALUES ('root', 1, NULL)`)
-	r.spec.As, r.spec.Existing = "user", Send
-	r.open()
+	f := newCaptureFixture(t, `CREATE TABLE t (name TEXT, id INTEGER PRIMARY KEY, email TEXT); INSERT INTO t VALUES ('root', 1, NULL)`)
+	f.spec.As, f.spec.Existing = "user", Send
+	f.open()
 	var got []string
 	for _, statement := range []string{"", `INSERT INTO t VALUES ('ada', 2, '')`, `UPDATE t SET email = 'ada@example.com' WHERE id = 2`, `UPDATE t SET name = name`, `DELETE FROM t WHERE id = 1`} {
-		for _, e := range r.scan(statement) {
+		for _, e := range f.scan(statement) {
 			got = append(got, e.kind+" "+e.id+" "+e.payload)
 		}
 	}
@@ -37,12 +37,12 @@ func TestPayloads(t *testing.T) {
 		`updated 2 {"key":{"id":2},"before":{"id":2,"name":"ada","email":""},"after":{"id":2,"name":"ada","email":"ada@example.com"},"changed":["email"]}`,
 		`deleted 1 {"key":{"id":1},"before":{"id":1,"name":"root","email":null},"after":null,"changed":[]}`,
 	}, got)
-	require.EqualValues(t, 1, r.stored().Rows)
+	require.EqualValues(t, 1, f.stored().Rows)
 }
 
 func TestValuesAsJSON(t *testing.T) {
-	r := newRig(t, `CREATE TABLE t (id INTEGER PRIMARY KEY, v, day DATETIME)`)
-	r.start()
+	f := newCaptureFixture(t, `CREATE TABLE t (id INTEGER PRIMARY KEY, v, day DATETIME)`)
+	f.start()
 	large := strings.Repeat("a", maxValueBytes+1)
 	for value, want := range map[string]string{
 		`9007199254740991`:                    `9007199254740991`,
@@ -60,7 +60,7 @@ func TestValuesAsJSON(t *testing.T) {
 		`'` + large + `'`:                     fmt.Sprintf(`{"omitted":65537,"sha256":"%x"}`, sha256.Sum256([]byte(large))),
 		`zeroblob(` + fmt.Sprint(3<<20) + `)`: fmt.Sprintf(`{"omitted":%d,"sha256":"%x"}`, 3<<20, sha256.Sum256(make([]byte, 3<<20))),
 	} {
-		events := r.scan(`INSERT INTO t (v, day) VALUES (` + value + `, '2026-01-02 03:04:05')`)
+		events := f.scan(`INSERT INTO t (v, day) VALUES (` + value + `, '2026-01-02 03:04:05')`)
 		require.Len(t, events, 1)
 		require.Equal(t, want, string(events[0].After["v"]))
 		require.Equal(t, `"2026-01-02 03:04:05"`, string(events[0].After["day"]))
@@ -69,15 +69,15 @@ func TestValuesAsJSON(t *testing.T) {
 
 // TestLargeRowFitsIntoAnEvent also checks that a value is not changed only because it is omitted now.
 func TestLargeRowFitsIntoAnEvent(t *testing.T) {
-	r := newRig(t, `CREATE TABLE t (id INTEGER PRIMARY KEY, a, b, c, d, e); INSERT INTO t VALUES (1, randomblob(65000), hex(randomblob(32500)), 0, 0, 0)`)
-	r.start()
+	f := newCaptureFixture(t, `CREATE TABLE t (id INTEGER PRIMARY KEY, a, b, c, d, e); INSERT INTO t VALUES (1, randomblob(65000), hex(randomblob(32500)), 0, 0, 0)`)
+	f.start()
 	escapes := `replace(hex(zeroblob(10000)), '0', char(1))` // six bytes each in JSON
-	events := r.scan(`UPDATE t SET c = hex(randomblob(30000)), d = hex(randomblob(30000)), e = ` + escapes)
+	events := f.scan(`UPDATE t SET c = hex(randomblob(30000)), d = hex(randomblob(30000)), e = ` + escapes)
 	require.Len(t, events, 1)
 	require.Equal(t, []string{"c", "d", "e"}, events[0].Changed)
 	require.Contains(t, string(events[0].Before["a"]), "base64")
 	require.Contains(t, string(events[0].After["a"]), "omitted")
-	require.Equal(t, []string{"a"}, r.scan(`UPDATE t SET a = randomblob(65000)`)[0].Changed)
+	require.Equal(t, []string{"a"}, f.scan(`UPDATE t SET a = randomblob(65000)`)[0].Changed)
 }
 
 func TestAggregateIDs(t *testing.T) {
@@ -112,21 +112,21 @@ func TestKeys(t *testing.T) {
 		"column named rowid": {`(a TEXT PRIMARY KEY, b, v, _rowid_ DEFAULT 1, rowid DEFAULT 1)`, `i, 0`},
 	}) {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t, `CREATE TABLE t `+c.table, `WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 90) INSERT INTO t (a, b, v) SELECT `+c.key+`, i FROM n`)
-			r.spec.Existing, r.limits.batchRows = Send, 1
-			require.Len(t, slices.Compact(slices.Sorted(slices.Values(r.start()))), 90)
-			events := r.scan(`UPDATE t SET v = 0 WHERE v = 50; DELETE FROM t WHERE v = 1`)
+			f := newCaptureFixture(t, `CREATE TABLE t `+c.table, `WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 90) INSERT INTO t (a, b, v) SELECT `+c.key+`, i FROM n`)
+			f.spec.Existing, f.limits.batchRows = Send, 1
+			require.Len(t, slices.Compact(slices.Sorted(slices.Values(f.start()))), 90)
+			events := f.scan(`UPDATE t SET v = 0 WHERE v = 50; DELETE FROM t WHERE v = 1`)
 			require.Equal(t, []string{kindUpdated, kindDeleted}, []string{events[0].kind, events[1].kind})
 			require.Len(t, events, 2)
-			sh := r.table().schema
-			require.Equal(t, name == "hidden rowid", r.table().walker.tree == nil, r.table().walker.fallbackReason)
+			sh := f.table().schema
+			require.Equal(t, name == "hidden rowid", f.table().walker.tree == nil, f.table().walker.fallbackReason)
 			bound := pages.Bound{Key: make([]any, len(sh.orderIndexes))}
 			queries := map[string]int{sh.selectByKey: sh.KeyCount}
 			for _, c := range sh.spanClauses(pages.Span{After: bound, Through: bound}) {
 				queries[sh.selectAll+c.sql] = len(c.args)
 			}
 			for query, arguments := range queries {
-				plan := testkit.QueryPlan(t, r.app, query, make([]any, arguments)...)
+				plan := testkit.QueryPlan(t, f.app, query, make([]any, arguments)...)
 				require.True(t, len(plan) == 1 && strings.HasPrefix(plan[0], "SEARCH"), "%s: %v", query, plan)
 			}
 		})
@@ -134,162 +134,162 @@ func TestKeys(t *testing.T) {
 }
 
 func TestKeyThatChangesItsCase(t *testing.T) {
-	r := newRig(t, `CREATE TABLE t (id TEXT PRIMARY KEY COLLATE NOCASE); INSERT INTO t VALUES ('ada')`)
-	r.start()
-	require.Equal(t, []string{"created Ada", "deleted ada"}, r.changes(`UPDATE t SET id = 'Ada'`))
+	f := newCaptureFixture(t, `CREATE TABLE t (id TEXT PRIMARY KEY COLLATE NOCASE); INSERT INTO t VALUES ('ada')`)
+	f.start()
+	require.Equal(t, []string{"created Ada", "deleted ada"}, f.changes(`UPDATE t SET id = 'Ada'`))
 }
 
 // TestRowsWithCollidingIDs: the first keeps the id, and the other gets it afterwards.
 func TestRowsWithCollidingIDs(t *testing.T) {
 	for _, keys := range [][2]string{{"NULL", "NULL"}, {"1000", "'1000'"}} {
-		r := newRig(t, `CREATE TABLE t (id PRIMARY KEY, name); INSERT INTO t VALUES (`+keys[0]+`, 'first');`+fill(1, 50))
-		r.start()
-		require.Empty(t, r.scan(`INSERT INTO t VALUES (`+keys[1]+`, 'second')`))
-		require.EqualValues(t, 1, r.status().Skipped)
-		require.Equal(t, []string{"updated 7"}, r.changes(`UPDATE t SET name = '' WHERE id = 7`))
-		events := r.scan(`DELETE FROM t WHERE name = 'first'`)
+		f := newCaptureFixture(t, `CREATE TABLE t (id PRIMARY KEY, name); INSERT INTO t VALUES (`+keys[0]+`, 'first');`+fill(1, 50))
+		f.start()
+		require.Empty(t, f.scan(`INSERT INTO t VALUES (`+keys[1]+`, 'second')`))
+		require.EqualValues(t, 1, f.status().Skipped)
+		require.Equal(t, []string{"updated 7"}, f.changes(`UPDATE t SET name = '' WHERE id = 7`))
+		events := f.scan(`DELETE FROM t WHERE name = 'first'`)
 		require.Len(t, events, 1)
 		require.Equal(t, `"second"`, string(events[0].After["name"]))
-		require.Zero(t, r.status().Skipped)
+		require.Zero(t, f.status().Skipped)
 	}
 }
 
 func TestRowThatMovesIsNotDeleted(t *testing.T) {
-	r := newRig(t, `CREATE TABLE t (id TEXT PRIMARY KEY, name);`+fill(1, 100), `DELETE FROM t WHERE rowid < 5`)
-	r.start()
-	r.open()
-	r.atRead(2, `UPDATE t SET rowid = 1, name = 'moved' WHERE id = '90'`)
-	require.Empty(t, r.scan())
-	require.EqualValues(t, 1, r.table().copy.missingCount)
-	require.Equal(t, []string{"updated 90"}, r.changes())
-	require.Equal(t, []string{"deleted 90"}, r.changes(`DELETE FROM t WHERE id = '90'`))
+	f := newCaptureFixture(t, `CREATE TABLE t (id TEXT PRIMARY KEY, name);`+fill(1, 100), `DELETE FROM t WHERE rowid < 5`)
+	f.start()
+	f.open()
+	f.atRead(2, `UPDATE t SET rowid = 1, name = 'moved' WHERE id = '90'`)
+	require.Empty(t, f.scan())
+	require.EqualValues(t, 1, f.table().copy.missingCount)
+	require.Equal(t, []string{"updated 90"}, f.changes())
+	require.Equal(t, []string{"deleted 90"}, f.changes(`DELETE FROM t WHERE id = '90'`))
 }
 
 // TestRowThatMovesAndReturns during an unfinished scan gets its position again.
 func TestRowThatMovesAndReturns(t *testing.T) {
-	r := newRig(t, `CREATE TABLE t (id TEXT PRIMARY KEY, name);`+fill(1, 90))
-	r.start()
-	r.exec(`UPDATE t SET rowid = 0 WHERE id = '80'`)
-	r.limits.settleTime = time.Hour
-	r.open()
-	r.atRead(3, `CREATE TABLE other (a)`)
-	require.Equal(t, capturestate.Waiting, r.round().State)
-	r.table().limits.settleTime = 0
-	require.Empty(t, r.scan(`UPDATE t SET rowid = 80 WHERE id = '80'`))
-	require.Zero(t, r.table().copy.missingCount)
+	f := newCaptureFixture(t, `CREATE TABLE t (id TEXT PRIMARY KEY, name);`+fill(1, 90))
+	f.start()
+	f.exec(`UPDATE t SET rowid = 0 WHERE id = '80'`)
+	f.limits.settleTime = time.Hour
+	f.open()
+	f.atRead(3, `CREATE TABLE other (a)`)
+	require.Equal(t, capturestate.Waiting, f.runRound().State)
+	f.table().limits.settleTime = 0
+	require.Empty(t, f.scan(`UPDATE t SET rowid = 80 WHERE id = '80'`))
+	require.Zero(t, f.table().copy.missingCount)
 }
 
 func TestOnlyListedColumnsAreStored(t *testing.T) {
-	r := newRig(t, `CREATE TABLE t (id INTEGER PRIMARY KEY, Name, email, password); INSERT INTO t VALUES (1, 'ada', 'a@example.com', 'hunter2'), (2, 'bob', 'b@example.com', 'hunter2')`)
-	r.spec = Spec{Table: "T", Columns: []string{"name", "email"}, Existing: Send}
-	require.Len(t, r.start(), 2)
-	require.Empty(t, r.scan(`UPDATE t SET password = 'hunter3'`))
-	for _, file := range []string{r.db.Path(), r.db.Path() + "-wal"} {
+	f := newCaptureFixture(t, `CREATE TABLE t (id INTEGER PRIMARY KEY, Name, email, password); INSERT INTO t VALUES (1, 'ada', 'a@example.com', 'hunter2'), (2, 'bob', 'b@example.com', 'hunter2')`)
+	f.spec = Spec{Table: "T", Columns: []string{"name", "email"}, Existing: Send}
+	require.Len(t, f.start(), 2)
+	require.Empty(t, f.scan(`UPDATE t SET password = 'hunter3'`))
+	for _, file := range []string{f.db.Path(), f.db.Path() + "-wal"} {
 		text, err := os.ReadFile(file)
 		require.NoError(t, err)
 		require.NotContains(t, string(text), "hunter")
 	}
 
-	r.spec.Columns = []string{"name"}
-	r.open()
-	events := r.scan(`UPDATE t SET name = 'Ada' WHERE id = 1; DELETE FROM t WHERE id = 2`)
+	f.spec.Columns = []string{"name"}
+	f.open()
+	events := f.scan(`UPDATE t SET name = 'Ada' WHERE id = 1; DELETE FROM t WHERE id = 2`)
 	require.Len(t, events, 2)
 	require.NotContains(t, events[0].payload+events[1].payload, "example.com", "a column that is no longer listed is not in before")
 }
 
 func TestColumnsComeAndGo(t *testing.T) {
-	r := newRig(t, people(30))
-	r.start()
-	require.Empty(t, r.scan(`ALTER TABLE t ADD COLUMN token DEFAULT 'secret'`))
-	require.Equal(t, []string{"token"}, r.status().NewColumns)
-	require.Empty(t, r.start(), "all keeps its meaning after a restart")
-	require.Empty(t, r.scan(`UPDATE t SET token = 'other'`))
+	f := newCaptureFixture(t, peopleTable(30))
+	f.start()
+	require.Empty(t, f.scan(`ALTER TABLE t ADD COLUMN token DEFAULT 'secret'`))
+	require.Equal(t, []string{"token"}, f.status().NewColumns)
+	require.Empty(t, f.start(), "all keeps its meaning after a restart")
+	require.Empty(t, f.scan(`UPDATE t SET token = 'other'`))
 
-	r.exec(`ALTER TABLE t RENAME COLUMN name TO title; UPDATE t SET title = '' WHERE id = 3`)
-	s := r.round()
+	f.exec(`ALTER TABLE t RENAME COLUMN name TO title; UPDATE t SET title = '' WHERE id = 3`)
+	s := f.runRound()
 	require.Equal(t, []string{"name"}, s.Dropped)
 	require.Contains(t, s.Reason, "have left the table: name")
-	require.Equal(t, s.Reason, r.stored().Reason)
-	require.Equal(t, []string{"updated 3"}, r.changes(`ALTER TABLE t RENAME COLUMN title TO name`))
+	require.Equal(t, s.Reason, f.stored().Reason)
+	require.Equal(t, []string{"updated 3"}, f.changes(`ALTER TABLE t RENAME COLUMN title TO name`))
 
-	r.spec = Spec{Table: "t", Columns: []string{"token", "name"}}
-	require.Empty(t, r.start(), "a column that is added to the list makes no events")
-	events := r.scan(`UPDATE t SET token = 'new' WHERE id = 4`)
+	f.spec = Spec{Table: "t", Columns: []string{"token", "name"}}
+	require.Empty(t, f.start(), "a column that is added to the list makes no events")
+	events := f.scan(`UPDATE t SET token = 'new' WHERE id = 4`)
 	require.Equal(t, `"other"`, string(events[0].Before["token"]))
 
-	r.spec = Spec{Table: "t", All: true}
-	r.start()
-	require.Equal(t, []string{"token"}, r.status().NewColumns, "all still means the columns of the first scan")
+	f.spec = Spec{Table: "t", All: true}
+	f.start()
+	require.Equal(t, []string{"token"}, f.status().NewColumns, "all still means the columns of the first scan")
 }
 
 // TestRenamesLoseNoChange renames the table, its key and a column, and changes rows before the
 // configuration is corrected.
 func TestRenamesLoseNoChange(t *testing.T) {
-	r := newRig(t, people(30))
-	r.spec = Spec{Table: "t", Columns: []string{"name"}, Existing: Skip}
-	r.start()
-	r.exec(`ALTER TABLE t RENAME TO u; ALTER TABLE u RENAME COLUMN name TO title; ALTER TABLE u RENAME COLUMN id TO pk;
+	f := newCaptureFixture(t, peopleTable(30))
+	f.spec = Spec{Table: "t", Columns: []string{"name"}, Existing: Skip}
+	f.start()
+	f.exec(`ALTER TABLE t RENAME TO u; ALTER TABLE u RENAME COLUMN name TO title; ALTER TABLE u RENAME COLUMN id TO pk;
 		UPDATE u SET title = 'new' WHERE pk = 3; DELETE FROM u WHERE pk = 4`)
-	r.spec = Spec{Table: "u", As: "t", Columns: []string{"title"}, Existing: Skip}
-	r.open()
-	events := r.scan()
+	f.spec = Spec{Table: "u", As: "t", Columns: []string{"title"}, Existing: Skip}
+	f.open()
+	events := f.scan()
 	require.Len(t, events, 2)
 	require.Equal(t, `{"key":{"pk":3},"before":{"id":3},"after":{"pk":3,"title":"new"},"changed":["title"]}`, events[0].payload)
 	require.Equal(t, `{"key":{"pk":4},"before":{"id":4},"after":null,"changed":[]}`, events[1].payload)
 
-	r.exec(`ALTER TABLE u ADD COLUMN other DEFAULT 1`)
-	r.spec.Columns = []string{"other"}
-	require.Empty(t, r.start(), "a column that the table still has was not renamed")
+	f.exec(`ALTER TABLE u ADD COLUMN other DEFAULT 1`)
+	f.spec.Columns = []string{"other"}
+	require.Empty(t, f.start(), "a column that the table still has was not renamed")
 }
 
 func TestRebuildToTextKeysKeepsTheAggregates(t *testing.T) {
-	r := newRig(t, people(150))
-	r.start()
-	events := r.scan(`BEGIN; CREATE TABLE new (id TEXT PRIMARY KEY, name); INSERT INTO new SELECT * FROM t; DROP TABLE t; ALTER TABLE new RENAME TO t; COMMIT`)
+	f := newCaptureFixture(t, peopleTable(150))
+	f.start()
+	events := f.scan(`BEGIN; CREATE TABLE new (id TEXT PRIMARY KEY, name); INSERT INTO new SELECT * FROM t; DROP TABLE t; ALTER TABLE new RENAME TO t; COMMIT`)
 	require.Len(t, events, 150)
 	for _, e := range events {
 		require.Equal(t, []string{kindUpdated, e.id, `"` + e.id + `"`}, []string{e.kind, string(e.Before["id"]), string(e.After["id"])})
 	}
-	require.Empty(t, r.scan(`VACUUM`))
+	require.Empty(t, f.scan(`VACUUM`))
 }
 
 // TestRebuildMakesNoEvents scans after each step of a migration without a transaction. The table is
 // too small for the guard.
 func TestRebuildMakesNoEvents(t *testing.T) {
-	r := newRig(t, people(50))
-	r.limits.settleTime = time.Hour
-	r.start()
+	f := newCaptureFixture(t, peopleTable(50))
+	f.limits.settleTime = time.Hour
+	f.start()
 	for _, step := range []string{`CREATE TABLE saved AS SELECT * FROM t`, `DROP TABLE t`, `CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT)`, `INSERT INTO t SELECT * FROM saved WHERE id < 20`} {
-		r.exec(step)
-		require.Equal(t, capturestate.Waiting, r.round().State, step)
+		f.exec(step)
+		require.Equal(t, capturestate.Waiting, f.runRound().State, step)
 	}
-	r.open()
-	require.Equal(t, capturestate.Waiting, r.round().State, "also after a restart")
-	r.table().limits.settleTime = 0
-	require.Empty(t, r.scan(`INSERT INTO t SELECT * FROM saved WHERE id >= 20`))
+	f.open()
+	require.Equal(t, capturestate.Waiting, f.runRound().State, "also after a restart")
+	f.table().limits.settleTime = 0
+	require.Empty(t, f.scan(`INSERT INTO t SELECT * FROM saved WHERE id >= 20`))
 
-	r.table().limits.settleTime = time.Hour
-	r.table().migration = migrationDetector{}
-	r.atRead(2, `DROP TABLE t; CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT)`)
-	r.exec(`DELETE FROM saved`)
-	r.table().walker = nil
-	require.Equal(t, capturestate.Waiting, r.round().State, "a change during a scan ends it")
-	require.Empty(t, r.events())
+	f.table().limits.settleTime = time.Hour
+	f.table().migration = migrationDetector{}
+	f.atRead(2, `DROP TABLE t; CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT)`)
+	f.exec(`DELETE FROM saved`)
+	f.table().walker = nil
+	require.Equal(t, capturestate.Waiting, f.runRound().State, "a change during a scan ends it")
+	require.Empty(t, f.events())
 }
 
 // TestScanEndsAWait when it begins, because it may take long.
 func TestScanEndsAWait(t *testing.T) {
-	r := newRig(t, people(50))
-	r.limits.settleTime = time.Hour
-	r.start()
-	r.exec(`CREATE TABLE other (id)`)
-	require.Equal(t, capturestate.Waiting, r.round().State)
-	r.table().reportScanning()
-	r.capture.saveStatusesIfDue(t.Context())
-	require.Equal(t, []capturestate.State{capturestate.Starting, capturestate.Starting}, []capturestate.State{r.status().State, r.stored().State})
-	r.table().limits.settleTime = 0
-	require.Len(t, r.scan(`UPDATE t SET name = 'new' WHERE id = 1`), 1)
-	require.Equal(t, capturestate.Watching, r.status().State)
+	f := newCaptureFixture(t, peopleTable(50))
+	f.limits.settleTime = time.Hour
+	f.start()
+	f.exec(`CREATE TABLE other (id)`)
+	require.Equal(t, capturestate.Waiting, f.runRound().State)
+	f.table().reportScanning()
+	f.capture.saveStatusesIfDue(t.Context())
+	require.Equal(t, []capturestate.State{capturestate.Starting, capturestate.Starting}, []capturestate.State{f.status().State, f.stored().State})
+	f.table().limits.settleTime = 0
+	require.Len(t, f.scan(`UPDATE t SET name = 'new' WHERE id = 1`), 1)
+	require.Equal(t, capturestate.Watching, f.status().State)
 }
 
 func TestScratchTablesDoNotStopScans(t *testing.T) {
@@ -308,10 +308,10 @@ func TestScratchTablesDoNotStopScans(t *testing.T) {
 }
 
 func TestRefusedTables(t *testing.T) {
-	r := newRig(t, `CREATE TABLE plain (a); CREATE VIEW v AS SELECT 1; CREATE VIRTUAL TABLE search USING fts5(a);
+	f := newCaptureFixture(t, `CREATE TABLE plain (a); CREATE VIEW v AS SELECT 1; CREATE VIRTUAL TABLE search USING fts5(a);
 		CREATE TABLE computed (id INTEGER PRIMARY KEY, a, b AS (abs(a))); CREATE TABLE sorted (id TEXT PRIMARY KEY COLLATE nocase);
 		PRAGMA writable_schema = on; UPDATE sqlite_schema SET sql = replace(replace(sql, 'abs', 'own'), 'nocase', 'own')`)
-	file := r.reader()
+	file := f.reader()
 	defer file.Close()
 	for table, want := range map[string]string{"plain": "no primary key", "v": "is a view", "search": "is a virtual table", "computed": "only the application has", "sorted": "only the application has"} {
 		err := Validate(t.Context(), file, Spec{Table: table, All: true})
@@ -326,79 +326,79 @@ func TestRefusedTables(t *testing.T) {
 }
 
 func TestTableThatAppearsLater(t *testing.T) {
-	r := newRig(t, `CREATE TABLE other (a)`)
-	r.open()
-	s := r.round()
+	f := newCaptureFixture(t, `CREATE TABLE other (a)`)
+	f.open()
+	s := f.runRound()
 	require.True(t, s.State == capturestate.Waiting && s.Absent)
-	require.Equal(t, []string{"created 1", "created 2"}, r.changes(people(2)))
-	require.Empty(t, r.status().Gap)
+	require.Equal(t, []string{"created 1", "created 2"}, f.changes(peopleTable(2)))
+	require.Empty(t, f.status().Gap)
 }
 
 // TestOldFileThatAppearsLater: its rows existed before the start, as on a disk that is mounted late.
 func TestOldFileThatAppearsLater(t *testing.T) {
-	r := newRig(t, people(2))
-	require.NoError(t, r.app.Close())
-	original := r.path
+	f := newCaptureFixture(t, peopleTable(2))
+	require.NoError(t, f.app.Close())
+	original := f.path
 	require.NoError(t, os.Chtimes(original, time.Time{}, time.Now().Add(-time.Hour)))
-	r.path = filepath.Join(t.TempDir(), "app.db")
-	r.open()
-	require.True(t, r.round().Absent)
-	require.NoError(t, os.Rename(original, r.path))
-	require.Empty(t, r.scan())
-	require.EqualValues(t, 2, r.stored().Rows)
+	f.path = filepath.Join(t.TempDir(), "app.db")
+	f.open()
+	require.True(t, f.runRound().Absent)
+	require.NoError(t, os.Rename(original, f.path))
+	require.Empty(t, f.scan())
+	require.EqualValues(t, 2, f.stored().Rows)
 }
 
 // TestInterruptedFirstScan: the rest of the rows are treated like the first ones.
 func TestInterruptedFirstScan(t *testing.T) {
 	for existing, want := range map[string]int{Skip: 0, Send: 300} {
-		r := newRig(t, people(300))
-		r.spec.Existing = existing
-		r.open()
+		f := newCaptureFixture(t, peopleTable(300))
+		f.spec.Existing = existing
+		f.open()
 		left := 3
-		r.refuse = func() error {
+		f.refuse = func() error {
 			if left--; left < 0 {
 				return errors.New("the disk is full")
 			}
 			return nil
 		}
-		require.Equal(t, capturestate.Failing, r.round().State)
-		r.refuse = nil
-		got := r.start()
+		require.Equal(t, capturestate.Failing, f.runRound().State)
+		f.refuse = nil
+		got := f.start()
 		require.Len(t, got, want)
 		require.False(t, slices.ContainsFunc(got, func(e string) bool { return !strings.HasPrefix(e, kindSnapshot) }))
 	}
 }
 
 func TestGapsAreReported(t *testing.T) {
-	r := newRig(t, people(3))
-	r.start()
-	require.Equal(t, NewCopy, r.status().Gap)
-	r.start()
-	require.Empty(t, r.status().Gap)
+	f := newCaptureFixture(t, peopleTable(3))
+	f.start()
+	require.Equal(t, NewCopy, f.status().Gap)
+	f.start()
+	require.Empty(t, f.status().Gap)
 
 	backup := filepath.Join(t.TempDir(), "outlog.db")
-	require.NoError(t, r.db.Backup(t.Context(), backup))
-	require.Equal(t, []string{"deleted 1"}, r.changes(`DELETE FROM t WHERE id = 1`))
-	r.openLog(backup)
-	r.read = 0
-	require.Equal(t, []string{"deleted 1"}, r.start(), "the backup has the copy")
-	require.Equal(t, RestoredCopy, r.status().Gap)
-	require.Equal(t, 1, r.said.With("changes of a captured table are unknown"), "only the restore is a warning")
+	require.NoError(t, f.db.Backup(t.Context(), backup))
+	require.Equal(t, []string{"deleted 1"}, f.changes(`DELETE FROM t WHERE id = 1`))
+	f.openLog(backup)
+	f.read = 0
+	require.Equal(t, []string{"deleted 1"}, f.start(), "the backup has the copy")
+	require.Equal(t, RestoredCopy, f.status().Gap)
+	require.Equal(t, 1, f.logLines.With("changes of a captured table are unknown"), "only the restore is a warning")
 }
 
 // TestCopyIsReadOnlyWhereItDiffers damages the copy of each row that has not changed.
 func TestCopyIsReadOnlyWhereItDiffers(t *testing.T) {
-	r := newRig(t, people(500))
-	r.start()
-	require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
+	f := newCaptureFixture(t, peopleTable(500))
+	f.start()
+	require.NoError(t, f.db.Update(t.Context(), func(tx *store.Tx) error {
 		_, err := tx.ExecContext(t.Context(), `UPDATE capture_rows SET data = x'74ff' WHERE abs(id - 250) > 50`)
 		return err
 	}))
-	require.Equal(t, []string{"updated 250"}, r.changes(`UPDATE t SET name = '' WHERE id = 250`))
-	r.exec(`UPDATE t SET name = '' WHERE id = 1`)
-	require.Contains(t, r.round().Reason, "its copy is damaged")
+	require.Equal(t, []string{"updated 250"}, f.changes(`UPDATE t SET name = '' WHERE id = 250`))
+	f.exec(`UPDATE t SET name = '' WHERE id = 1`)
+	require.Contains(t, f.runRound().Reason, "its copy is damaged")
 	for query, index := range map[string]string{selectByIDs: " AND id", selectMissing: "position=? AND id", selectAfterID: " AND id", selectSpan: " AND position"} {
-		plan := strings.Join(testkit.QueryPlan(t, r.db.Reader(), query, []any{1, "[]", 0, 0}[:2+2*strings.Count(query, "?4")]...), "\n")
+		plan := strings.Join(testkit.QueryPlan(t, f.db.Reader(), query, []any{1, "[]", 0, 0}[:2+2*strings.Count(query, "?4")]...), "\n")
 		require.Contains(t, plan, index, query)
 		require.NotContains(t, plan, "TEMP B-TREE", query)
 	}
@@ -409,18 +409,18 @@ func TestCopyIsReadOnlyWhereItDiffers(t *testing.T) {
 func BenchmarkScan(b *testing.B) {
 	const n = 100_000
 	for _, suffix := range []string{"", " WITHOUT ROWID"} {
-		r := newRigOf(b, format{pageSize: 4096, encoding: "UTF-8", journal: "wal"}, `CREATE TABLE t (id INTEGER PRIMARY KEY, name, email, state, total, note)`+suffix)
-		r.exec(`WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < :n) INSERT INTO t SELECT i, 'name ' || i, i || '@example.com', 'new', i, hex(randomblob(25)) FROM n`, sql.Named("n", n))
-		r.limits = defaultLimits
-		r.start()
+		f := newFixtureWithFormat(b, format{pageSize: 4096, encoding: "UTF-8", journal: "wal"}, `CREATE TABLE t (id INTEGER PRIMARY KEY, name, email, state, total, note)`+suffix)
+		f.exec(`WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < :n) INSERT INTO t SELECT i, 'name ' || i, i || '@example.com', 'new', i, hex(randomblob(25)) FROM n`, sql.Named("n", n))
+		f.limits = defaultLimits
+		f.start()
 		b.Run("start"+suffix, func(b *testing.B) {
 			for b.Loop() {
-				r.start()
+				f.start()
 			}
 		})
 		b.Run("commit"+suffix, func(b *testing.B) {
 			for b.Loop() {
-				r.scan(`UPDATE t SET total = total + 1 WHERE id = 1 + abs((SELECT random()) % 100000)`)
+				f.scan(`UPDATE t SET total = total + 1 WHERE id = 1 + abs((SELECT random()) % 100000)`)
 			}
 		})
 	}

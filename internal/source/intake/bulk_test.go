@@ -14,9 +14,9 @@ import (
 // whether its repetition is in the same read or a later one.
 func TestRandomBacklogsRepeatNoRow(t *testing.T) {
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
-	h := newHouse(t)
-	h.create("a")
-	h.settle()
+	f := newTenantsFixture(t)
+	f.create("a")
+	f.importTenants()
 	var want []string
 	seen, rows := map[[2]int]bool{}, 0
 	for range 3 {
@@ -31,10 +31,10 @@ func TestRandomBacklogsRepeatNoRow(t *testing.T) {
 			seen[[2]int{key, content}] = true
 			rows++
 		}
-		h.run("a", statements+"COMMIT")
-		h.settle()
+		f.execIn("a", statements+"COMMIT")
+		f.importTenants()
 	}
-	require.Equal(t, want, h.logged())
-	require.Equal(t, []string{fmt.Sprint(rows)}, column(t, h.db.Reader(), `SELECT count(*) FROM intake_rows WHERE position > 0`))
-	require.Equal(t, []string{fmt.Sprint(len(want))}, column(t, h.db.Reader(), `SELECT count(*) FROM intake_imported`))
+	require.Equal(t, want, f.loggedEvents())
+	require.Equal(t, []string{fmt.Sprint(rows)}, column(t, f.db.Reader(), `SELECT count(*) FROM intake_rows WHERE position > 0`))
+	require.Equal(t, []string{fmt.Sprint(len(want))}, column(t, f.db.Reader(), `SELECT count(*) FROM intake_imported`))
 }

@@ -13,15 +13,15 @@ import (
 
 func TestDueEventsWaitOnlyForAWorkingImport(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, store.Options{})
-	group := intake.NewGroup(r.db, []string{r.path})
-	r.begin(intake.Options{From: intake.Beginning, Group: group})
+	f := newIntakeFixture(t, store.Options{})
+	group := intake.NewGroup(f.db, []string{f.path})
+	f.restartIntake(intake.Options{From: intake.Beginning, Group: group})
 	commit := func(rows int) time.Time {
-		r.exec(`WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?)
+		f.exec(`WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?)
 			INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', i, 'Placed', '{}' FROM n`, rows)
 		return time.Now()
 	}
-	step := func() { require.NoError(t, r.in.StepAndRecord(t.Context())) }
+	step := func() { require.NoError(t, f.intake.StepAndRecord(t.Context())) }
 
 	// A step imports 500 rows.
 	first := commit(600)
@@ -34,7 +34,7 @@ func TestDueEventsWaitOnlyForAWorkingImport(t *testing.T) {
 
 	// The application commits while the last step runs.
 	var during time.Time
-	r.log.Admit(func(context.Context) error {
+	f.log.Admit(func(context.Context) error {
 		if during.IsZero() {
 			during = commit(1)
 		}
@@ -44,47 +44,47 @@ func TestDueEventsWaitOnlyForAWorkingImport(t *testing.T) {
 	require.Zero(t, group.ImportWait(second))
 	require.Positive(t, group.ImportWait(during))
 
-	r.log.Admit(func(context.Context) error { return store.ErrUnavailable })
-	require.Error(t, r.in.StepAndRecord(t.Context()))
+	f.log.Admit(func(context.Context) error { return store.ErrUnavailable })
+	require.Error(t, f.intake.StepAndRecord(t.Context()))
 	require.Zero(t, group.ImportWait(during), "a stopped import holds up no event")
 
-	r.log.Admit(nil)
+	f.log.Admit(nil)
 	step()
 	require.Zero(t, group.ImportWait(time.Now()), "nor does an idle one")
 }
 
 func TestDueEventsKeepWaitingWhileTheLogCannotBeWritten(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, store.Options{BusyTimeout: 1500 * time.Millisecond})
-	group := intake.NewGroup(r.db, []string{r.path})
-	r.begin(intake.Options{From: intake.Beginning, Group: group})
-	r.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('visit', 1, 'Cancelled', '{}')`)
+	f := newIntakeFixture(t, store.Options{BusyTimeout: 1500 * time.Millisecond})
+	group := intake.NewGroup(f.db, []string{f.path})
+	f.restartIntake(intake.Options{From: intake.Beginning, Group: group})
+	f.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('visit', 1, 'Cancelled', '{}')`)
 
-	pool := r.db.OpenSQL()
+	pool := f.db.OpenSQL()
 	defer pool.Close()
 	writeLock, err := pool.Begin()
 	require.NoError(t, err)
-	require.Error(t, r.in.StepAndRecord(t.Context()))
+	require.Error(t, f.intake.StepAndRecord(t.Context()))
 	require.NoError(t, writeLock.Rollback())
 
 	due := time.Now()
 	require.Positive(t, group.ImportWait(due), "the cancellation is not imported yet")
-	require.NoError(t, r.in.StepAndRecord(t.Context()))
+	require.NoError(t, f.intake.StepAndRecord(t.Context()))
 	require.Zero(t, group.ImportWait(due))
 }
 
 func TestDueEventsWaitForAFileThatIsLockedAtTheStart(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, store.Options{})
-	group := intake.NewGroup(r.db, []string{r.path})
-	r.begin(intake.Options{From: intake.Beginning, Group: group})
+	f := newIntakeFixture(t, store.Options{})
+	group := intake.NewGroup(f.db, []string{f.path})
+	f.restartIntake(intake.Options{From: intake.Beginning, Group: group})
 	due := time.Now()
 
-	r.exec(`PRAGMA journal_mode = delete; BEGIN EXCLUSIVE`)
-	require.ErrorIs(t, r.in.StepAndRecord(t.Context()), intake.ErrBusy)
+	f.exec(`PRAGMA journal_mode = delete; BEGIN EXCLUSIVE`)
+	require.ErrorIs(t, f.intake.StepAndRecord(t.Context()), intake.ErrBusy)
 	require.Positive(t, group.ImportWait(due))
 
-	r.exec(`COMMIT`)
-	require.NoError(t, r.in.StepAndRecord(t.Context()))
+	f.exec(`COMMIT`)
+	require.NoError(t, f.intake.StepAndRecord(t.Context()))
 	require.Zero(t, group.ImportWait(due))
 }

@@ -24,30 +24,30 @@ func TestLivesOfASource(t *testing.T) {
 	t.Parallel()
 	for seed := range *lives {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			l := newLife(t, uint64(seed))
+			h := newFileHistory(t, uint64(seed))
 			for range 120 {
-				l.happen()
-				if l.random.Float64() < 0.6 {
-					l.look()
+				h.randomChange()
+				if h.random.Float64() < 0.6 {
+					h.catchUp()
 				}
 			}
-			l.look()
+			h.catchUp()
 			got := map[string]int{}
-			for _, p := range l.events() {
+			for _, p := range h.events() {
 				got[p]++
 				require.Equal(t, 1, got[p], "event %s came in twice", p)
 			}
-			for p := range l.visible {
+			for p := range h.visible {
 				require.Contains(t, got, p, "event %s was lost", p)
 			}
-			require.Len(t, got, len(l.visible), "events that no row says")
+			require.Len(t, got, len(h.visible), "events that no row says")
 		})
 	}
 }
 
-// life is what happens to a file beside its intake.
-type life struct {
-	*rig
+// fileHistory makes random changes to a file that an intake reads.
+type fileHistory struct {
+	*intakeFixture
 	random  *rand.Rand
 	key     string          // SQL for the event_id of a new row
 	rows    int             // inserted so far
@@ -56,84 +56,84 @@ type life struct {
 	visible map[string]bool // payloads that were in the table at a look
 }
 
-func newLife(t *testing.T, seed uint64) *life {
-	l := &life{rig: newRig(t, store.Options{}), random: rand.New(rand.NewPCG(seed, 0)), backup: -1, visible: map[string]bool{}}
-	l.exec(`PRAGMA journal_mode = ` + []string{"wal", "delete"}[seed%2])
-	l.key = []string{`lower(hex(randomblob(16)))`, `(SELECT count(*) FROM outbox)`, `printf('%032d', (SELECT count(*) % 3 FROM outbox))`}[seed%3]
-	l.finish("crm", everything)
-	return l
+func newFileHistory(t *testing.T, seed uint64) *fileHistory {
+	h := &fileHistory{intakeFixture: newIntakeFixture(t, store.Options{}), random: rand.New(rand.NewPCG(seed, 0)), backup: -1, visible: map[string]bool{}}
+	h.exec(`PRAGMA journal_mode = ` + []string{"wal", "delete"}[seed%2])
+	h.key = []string{`lower(hex(randomblob(16)))`, `(SELECT count(*) FROM outbox)`, `printf('%032d', (SELECT count(*) % 3 FROM outbox))`}[seed%3]
+	h.setCursor("crm", everything)
+	return h
 }
 
-// happen does one thing to the file.
-func (l *life) happen() {
-	switch x := l.random.Float64(); {
+// randomChange makes one random change to the file.
+func (h *fileHistory) randomChange() {
+	switch x := h.random.Float64(); {
 	case x < 0.70:
-		for range 1 + l.random.IntN(6) {
-			l.rows++
-			l.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, event_id) VALUES ('a', ?, 'T', ?, `+l.key+`)`, l.rows%5, fmt.Sprint(l.rows))
+		for range 1 + h.random.IntN(6) {
+			h.rows++
+			h.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, event_id) VALUES ('a', ?, 'T', ?, `+h.key+`)`, h.rows%5, fmt.Sprint(h.rows))
 		}
 	case x < 0.75: // a flush, or migrate:fresh
-		l.exec(`DELETE FROM outbox`)
-		l.exec(`DELETE FROM sqlite_sequence`)
+		h.exec(`DELETE FROM outbox`)
+		h.exec(`DELETE FROM sqlite_sequence`)
 	case x < 0.80: // a migration rebuilds the table
-		l.columns++
+		h.columns++
 		names := "id, aggregate_type, aggregate_id, type, payload, event_id, created_at"
 		var more strings.Builder
-		for i := range l.columns {
+		for i := range h.columns {
 			fmt.Fprintf(&more, ", x%d", i)
 		}
-		l.exec(fmt.Sprintf(table, "new__outbox", more.String()))
-		l.exec(`INSERT INTO new__outbox (` + names + `) SELECT ` + names + ` FROM outbox`)
-		l.exec(`DROP TABLE outbox`)
-		l.exec(`ALTER TABLE new__outbox RENAME TO outbox`)
+		h.exec(fmt.Sprintf(table, "new__outbox", more.String()))
+		h.exec(`INSERT INTO new__outbox (` + names + `) SELECT ` + names + ` FROM outbox`)
+		h.exec(`DROP TABLE outbox`)
+		h.exec(`ALTER TABLE new__outbox RENAME TO outbox`)
 	case x < 0.85: // a backup
-		require.NoError(l.t, os.RemoveAll(l.path+".backup"))
-		l.exec(`VACUUM INTO ?`, l.path+".backup")
-		l.backup = l.columns
-	case x < 0.90 && l.backup >= 0: // the application stops, the backup is copied over its file or takes its place
-		l.columns = l.backup
-		require.NoError(l.t, l.app.Close())
-		require.NoError(l.t, l.file.Close()) // a moment later
-		if l.random.IntN(2) == 0 {
-			copyFile(l.t, l.path+".backup", l.path)
+		require.NoError(h.t, os.RemoveAll(h.path+".backup"))
+		h.exec(`VACUUM INTO ?`, h.path+".backup")
+		h.backup = h.columns
+	case x < 0.90 && h.backup >= 0: // the application stops, the backup is copied over its file or takes its place
+		h.columns = h.backup
+		require.NoError(h.t, h.app.Close())
+		require.NoError(h.t, h.file.Close()) // a moment later
+		if h.random.IntN(2) == 0 {
+			copyFile(h.t, h.path+".backup", h.path)
 		} else {
-			copyFile(l.t, l.path+".backup", l.path+".new")
-			require.NoError(l.t, os.Rename(l.path+".new", l.path))
+			copyFile(h.t, h.path+".backup", h.path+".new")
+			require.NoError(h.t, os.Rename(h.path+".new", h.path))
 		}
-		l.open()
+		h.open()
 	case x < 0.92: // a fixture takes a free id
-		l.rows++
-		l.exec(`INSERT OR IGNORE INTO outbox (id, aggregate_type, aggregate_id, type, payload) VALUES (?, 'a', 1, 'T', ?)`, l.random.IntN(l.rows), fmt.Sprint(l.rows))
+		h.rows++
+		h.exec(`INSERT OR IGNORE INTO outbox (id, aggregate_type, aggregate_id, type, payload) VALUES (?, 'a', 1, 'T', ?)`, h.random.IntN(h.rows), fmt.Sprint(h.rows))
 	case x < 0.95:
-		l.exec(`VACUUM`)
+		h.exec(`VACUUM`)
 	default: // the application removes old rows itself, perhaps all
-		l.exec(`DELETE FROM outbox WHERE id <= (SELECT max(id) FROM outbox) - ? AND payload IN (SELECT value FROM json_each(?))`, l.random.IntN(3), l.seen())
+		h.exec(`DELETE FROM outbox WHERE id <= (SELECT max(id) FROM outbox) - ? AND payload IN (SELECT value FROM json_each(?))`, h.random.IntN(3), h.visiblePayloads())
 	}
 }
 
-// seen are the payloads that have been visible, as JSON: a row that is removed before it
+// visiblePayloads returns the payloads that have been visible, as JSON: a row that is removed before it
 // was read is no event.
-func (l *life) seen() string {
-	list := make([]string, 0, len(l.visible))
-	for p := range l.visible {
+func (h *fileHistory) visiblePayloads() string {
+	list := make([]string, 0, len(h.visible))
+	for p := range h.visible {
 		list = append(list, `"`+p+`"`)
 	}
 	return "[" + strings.Join(list, ",") + "]"
 }
 
-// look lets the intake read until there is nothing more.
-func (l *life) look() {
-	rows, err := store.All(l.t.Context(), l.app, func(r *sql.Rows, s *string) error { return r.Scan(s) }, `SELECT payload FROM outbox`)
-	require.NoError(l.t, err)
+// catchUp lets the intake read until there is nothing more.
+func (h *fileHistory) catchUp() {
+	rows, err := store.All(h.t.Context(), h.app, func(r *sql.Rows, s *string) error { return r.Scan(s) }, `SELECT payload FROM outbox`)
+	require.NoError(h.t, err)
 	for _, p := range rows {
-		l.visible[p] = true
+		h.visible[p] = true
 	}
-	l.follow()
-	if l.random.IntN(3) == 0 {
-		l.trim()
+	h.importAll()
+	if h.random.IntN(3) == 0 {
+		h.trim()
 	}
-	if l.random.IntN(2) == 0 { // nothing happens for a while
-		require.NoError(l.t, l.file.Close())
+	if h.random.IntN(2) == 0 { // nothing happens for a while
+		require.NoError(h.t, h.file.Close())
 	}
 }
 

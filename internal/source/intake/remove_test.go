@@ -20,26 +20,26 @@ func TestRandomRemoval(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 1))
 	for range 6 {
-		r := newRig(t, store.Options{})
-		r.begin(intake.Options{Remove: new(false)})
+		f := newIntakeFixture(t, store.Options{})
+		f.restartIntake(intake.Options{Remove: new(false)})
 		const rows = 40
 		aggregates := make([]int, rows+1) // by position
 		for n := 1; n <= rows; n++ {
 			aggregates[n] = random.IntN(6)
-			r.insert(aggregates[n], fmt.Sprint(n))
+			f.insert(aggregates[n], fmt.Sprint(n))
 		}
-		r.follow()
-		require.Zero(t, r.trim(), "without a target nothing is finished")
+		f.importAll()
+		require.Zero(t, f.trim(), "without a target nothing is finished")
 		crm, mail, upstream := 20+random.IntN(21), 20+random.IntN(21), 20+random.IntN(21)
-		r.finish("crm", int64(crm))
-		r.finish("mail", int64(mail))
-		r.update(`INSERT INTO outlog_relay (name, position, token) VALUES ('upstream', ?, 1)`, upstream)
+		f.setCursor("crm", int64(crm))
+		f.setCursor("mail", int64(mail))
+		f.execInLog(`INSERT INTO outlog_relay (name, position, token) VALUES ('upstream', ?, 1)`, upstream)
 		var want []string
 		blocked := map[int]bool{}
 		for n := 1; n <= rows; n++ {
 			if random.IntN(12) == 0 {
 				blocked[aggregates[n]] = true
-				r.update(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
+				f.execInLog(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
 					SELECT ?, event_id, position, aggregate_type, aggregate_id, ?, 0 FROM outbox WHERE position = ?`,
 					[]string{"crm", "mail", "relay:upstream"}[random.IntN(3)], []string{"dead", "retrying", "running"}[random.IntN(3)], n)
 			}
@@ -47,54 +47,54 @@ func TestRandomRemoval(t *testing.T) {
 				want = append(want, fmt.Sprint(n))
 			}
 		}
-		r.trim()
-		require.Equal(t, want, r.rows())
+		f.trim()
+		require.Equal(t, want, f.rows())
 	}
 }
 
 // TestRemovalWaitsForTheDisk: no row is deleted unless the log has been synced.
 func TestRemovalWaitsForTheDisk(t *testing.T) {
 	var fail error
-	r := newRig(t, store.Options{Failpoint: func(point string) error {
+	f := newIntakeFixture(t, store.Options{Failpoint: func(point string) error {
 		if point == "store.sync" {
 			return fail
 		}
 		return nil
 	}})
-	r.exec(`PRAGMA journal_mode = wal`)
-	r.insert(1, `1`)
-	r.insert(1, `2`)
-	r.follow()
-	r.finish("crm", everything)
+	f.exec(`PRAGMA journal_mode = wal`)
+	f.insert(1, `1`)
+	f.insert(1, `2`)
+	f.importAll()
+	f.setCursor("crm", everything)
 	fail = errors.New("the disk has failed")
-	r.follow()
-	require.Equal(t, []string{`1`, `2`}, r.rows())
-	require.Contains(t, r.in.Status().BlockedRemoval.Reason, fail.Error())
+	f.importAll()
+	require.Equal(t, []string{`1`, `2`}, f.rows())
+	require.Contains(t, f.intake.Status().BlockedRemoval.Reason, fail.Error())
 }
 
 // TestOnlyImportedRowsAreRemoved: an invalid row, the rows behind it, and a row that has taken the
 // number of a finished one all stay until they are delivered or discarded.
 func TestOnlyImportedRowsAreRemoved(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.begin(intake.Options{Remove: new(false)})
+	f := newIntakeFixture(t, store.Options{})
+	f.restartIntake(intake.Options{Remove: new(false)})
 	for _, row := range [][2]string{{"a", `1`}, {"a", `2`}, {"b", `{`}, {"b", `4`}, {"c", `5`}, {"c", `6`}} {
-		r.insert(row[0], row[1])
+		f.insert(row[0], row[1])
 	}
-	r.follow()
-	r.finish("crm", 4)
-	r.exec(`REPLACE INTO outbox (id, aggregate_type, aggregate_id, type, payload) VALUES (2, 'order', 'd', 'T', '7'), (0, 'order', 'd', 'T', '8')`)
-	require.EqualValues(t, 2, r.trim())
-	require.Equal(t, []string{`8`, `7`, `{`, `4`, `6`}, r.rows())
-	r.follow()
-	require.Equal(t, []string{`1`, `2`, `5`, `6`, `8`, `7`}, r.events())
-	require.Equal(t, []intake.NoticeKind{intake.NoticeLateRow}, r.noticed())
+	f.importAll()
+	f.setCursor("crm", 4)
+	f.exec(`REPLACE INTO outbox (id, aggregate_type, aggregate_id, type, payload) VALUES (2, 'order', 'd', 'T', '7'), (0, 'order', 'd', 'T', '8')`)
+	require.EqualValues(t, 2, f.trim())
+	require.Equal(t, []string{`8`, `7`, `{`, `4`, `6`}, f.rows())
+	f.importAll()
+	require.Equal(t, []string{`1`, `2`, `5`, `6`, `8`, `7`}, f.events())
+	require.Equal(t, []intake.NoticeKind{intake.NoticeLateRow}, f.noticeKinds())
 
-	_, err := intake.Discard(t.Context(), r.db, "", "a test")
+	_, err := intake.Discard(t.Context(), f.db, "", "a test")
 	require.NoError(t, err)
-	r.follow()
-	r.finish("crm", everything)
-	r.trim()
-	require.Equal(t, []string{`6`}, r.rows())
+	f.importAll()
+	f.setCursor("crm", everything)
+	f.trim()
+	require.Equal(t, []string{`6`}, f.rows())
 }
 
 // TestRowsStayInASharedTable: rows stay in a table that other programs may use, unless Remove says otherwise.
@@ -116,18 +116,18 @@ func TestRowsStayInASharedTable(t *testing.T) {
 		"removal is refused":  {remove: new(false), left: 3},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t, store.Options{})
-			r.exec(`PRAGMA journal_mode = wal`)
+			f := newIntakeFixture(t, store.Options{})
+			f.exec(`PRAGMA journal_mode = wal`)
 			if c.column != "" {
-				r.exec(`ALTER TABLE outbox ADD COLUMN ` + c.column)
+				f.exec(`ALTER TABLE outbox ADD COLUMN ` + c.column)
 			}
-			r.finish("crm", everything)
-			r.reopen(c.file, intake.Options{Remove: c.remove})
+			f.setCursor("crm", everything)
+			f.reopen(c.file, intake.Options{Remove: c.remove})
 			for i := range 3 {
-				r.insert(i, `{}`)
+				f.insert(i, `{}`)
 			}
-			r.follow()
-			require.Len(t, r.rows(), c.left)
+			f.importAll()
+			require.Len(t, f.rows(), c.left)
 		})
 	}
 }
@@ -137,30 +137,30 @@ func TestRowsStayInASharedTable(t *testing.T) {
 func TestEachCommitThatFinishesAnEventRemovesItsRow(t *testing.T) {
 	t.Parallel()
 	const rows = 8
-	r := newRig(t, store.Options{})
-	r.exec(`PRAGMA journal_mode = wal`)
+	f := newIntakeFixture(t, store.Options{})
+	f.exec(`PRAGMA journal_mode = wal`)
 	for n := range rows + 1 { // The last row always stays.
-		r.insert(n, fmt.Sprint(n))
+		f.insert(n, fmt.Sprint(n))
 	}
-	r.follow()
-	r.finish("crm", 0)
-	r.update(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
+	f.importAll()
+	f.setCursor("crm", 0)
+	f.execInLog(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
 		SELECT 'crm', event_id, position, aggregate_type, aggregate_id, 'dead', 0 FROM outbox WHERE position > 1`)
-	r.follow()
+	f.importAll()
 	afterCommit := func() []string {
-		r.in.WakeByCommit()
-		r.stepUntilIdle()
-		return r.rows()
+		f.intake.WakeByCommit()
+		f.stepUntilIdle()
+		return f.rows()
 	}
 
-	r.finish("crm", everything)
+	f.setCursor("crm", everything)
 	require.Len(t, afterCommit(), rows, "the cursor has finished the first event")
 
 	const firstDead = 2
 	for finished, i := range rand.New(rand.NewPCG(testkit.Seed(t), 0)).Perm(rows - 1) {
 		require.Len(t, afterCommit(), rows-finished)
 
-		r.update(`DELETE FROM outlog_parked WHERE position = ?`, firstDead+i)
+		f.execInLog(`DELETE FROM outlog_parked WHERE position = ?`, firstDead+i)
 		require.Len(t, afterCommit(), rows-finished-1)
 	}
 }

@@ -20,42 +20,42 @@ import (
 // TestAddedFile: a table that was used before suggests a lost data directory only if the log
 // has imported nothing yet.
 func TestAddedFile(t *testing.T) {
-	r := newRig(t, store.Options{})
+	f := newIntakeFixture(t, store.Options{})
 	used := func() {
-		r.insert(1, `1`)
-		r.insert(1, `2`)
-		r.exec(`DELETE FROM outbox WHERE id = 1`)
+		f.insert(1, `1`)
+		f.insert(1, `2`)
+		f.exec(`DELETE FROM outbox WHERE id = 1`)
 	}
 	used()
-	r.follow()
-	require.Equal(t, []intake.NoticeKind{intake.NoticeNewDataDir}, r.noticed())
+	f.importAll()
+	require.Equal(t, []intake.NoticeKind{intake.NoticeNewDataDir}, f.noticeKinds())
 
-	first := r.path
-	require.NoError(t, r.app.Close())
-	r.path = filepath.Join(filepath.Dir(first), "second.db")
-	r.open()
-	r.exec(fmt.Sprintf(table, "outbox", ""))
+	first := f.path
+	require.NoError(t, f.app.Close())
+	f.path = filepath.Join(filepath.Dir(first), "second.db")
+	f.open()
+	f.exec(fmt.Sprintf(table, "outbox", ""))
 	used()
-	r.reopen(appfile.Options{}, intake.Options{Group: intake.NewGroup(r.db, []string{first, r.path})})
-	r.follow()
-	require.Equal(t, []string{`2`, `2`}, r.events())
-	require.Empty(t, r.noticed())
+	f.reopen(appfile.Options{}, intake.Options{Group: intake.NewGroup(f.db, []string{first, f.path})})
+	f.importAll()
+	require.Equal(t, []string{`2`, `2`}, f.events())
+	require.Empty(t, f.noticeKinds())
 }
 
 // TestRemainingCountsWaitingRows: the rows that wait for a target are counted, the newest one is not.
 func TestRemainingCountsWaitingRows(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.begin(intake.Options{Remove: new(false)})
+	f := newIntakeFixture(t, store.Options{})
+	f.restartIntake(intake.Options{Remove: new(false)})
 	for i := range 5 {
-		r.insert(i, `{}`)
+		f.insert(i, `{}`)
 	}
-	r.follow()
-	known, err := intake.KnownSources(t.Context(), r.db)
+	f.importAll()
+	known, err := intake.KnownSources(t.Context(), f.db)
 	require.NoError(t, err)
 	for _, c := range [][2]int64{{0, 4}, {3, 1}, {5, 0}} {
-		r.finish("crm", c[0])
-		r.trim()
-		n, _, err := known[0].Remaining(t.Context(), r.db)
+		f.setCursor("crm", c[0])
+		f.trim()
+		n, _, err := known[0].Remaining(t.Context(), f.db)
 		require.NoError(t, err)
 		require.Equal(t, c[1], n)
 	}
@@ -66,80 +66,80 @@ func TestRemainingCountsWaitingRows(t *testing.T) {
 func TestNewFileInheritsNothing(t *testing.T) {
 	t.Parallel()
 	for _, samePlace := range []bool{false, true} {
-		r := newRig(t, store.Options{})
+		f := newIntakeFixture(t, store.Options{})
 		old := filepath.Join(t.TempDir(), "old.db")
 		replace := func(path string) {
-			require.NoError(t, errors.Join(r.file.Close(), r.app.Close(), os.Rename(r.path, old)))
-			_, err := intake.NewGroup(r.db, nil).Unlist(t.Context(), r.db)
+			require.NoError(t, errors.Join(f.file.Close(), f.app.Close(), os.Rename(f.path, old)))
+			_, err := intake.NewGroup(f.db, nil).Unlist(t.Context(), f.db)
 			require.NoError(t, err)
-			r.path, old = path, filepath.Join(t.TempDir(), "old.db")
-			r.open()
+			f.path, old = path, filepath.Join(t.TempDir(), "old.db")
+			f.open()
 		}
 		next := func() string {
-			return map[bool]string{true: r.path, false: filepath.Join(t.TempDir(), "app.db")}[samePlace]
+			return map[bool]string{true: f.path, false: filepath.Join(t.TempDir(), "app.db")}[samePlace]
 		}
 		first := old
-		r.keyed("a", `1`)
-		r.keyed("b", `2`)
-		r.follow()
+		f.insertWithID("a", `1`)
+		f.insertWithID("b", `2`)
+		f.importAll()
 		for i, from := range []string{intake.Now, intake.Beginning, intake.Beginning} {
 			replace(next())
-			r.exec(fmt.Sprintf(table, "outbox", ""))
-			r.keyed("old", `"old"`)
-			r.reopen(appfile.Options{}, intake.Options{From: from})
+			f.exec(fmt.Sprintf(table, "outbox", ""))
+			f.insertWithID("old", `"old"`)
+			f.reopen(appfile.Options{}, intake.Options{From: from})
 			if i > 0 {
-				r.exec(`UPDATE outbox SET payload = ?`, i)
+				f.exec(`UPDATE outbox SET payload = ?`, i)
 			}
-			r.follow()
-			r.keyed("a", `1`)
-			r.keyed(fmt.Sprint("last", i), `0`)
-			r.follow()
+			f.importAll()
+			f.insertWithID("a", `1`)
+			f.insertWithID(fmt.Sprint("last", i), `0`)
+			f.importAll()
 		}
 		want := []string{`1`, `2`, `1`, `0`, `1`, `1`, `0`, `2`, `1`, `0`}
-		require.Equal(t, want, r.events())
+		require.Equal(t, want, f.events())
 
 		replace(first)
-		r.reopen(appfile.Options{}, intake.Options{})
-		r.keyed("c", `3`)
-		r.follow()
-		require.Equal(t, append(want, `3`), r.events())
+		f.reopen(appfile.Options{}, intake.Options{})
+		f.insertWithID("c", `3`)
+		f.importAll()
+		require.Equal(t, append(want, `3`), f.events())
 	}
 }
 
 // TestRowsThatNoTargetWasOffered: a row stays if every target began after its event, or was removed
 // before it had finished it, also once the event is pruned.
 func TestRowsThatNoTargetWasOffered(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.begin(intake.Options{Remove: new(false)})
+	f := newIntakeFixture(t, store.Options{})
+	f.restartIntake(intake.Options{Remove: new(false)})
 	for i := 1; i <= 9; i++ {
-		r.insert(i, i)
+		f.insert(i, i)
 	}
-	r.follow()
+	f.importAll()
 	target := func(name string, after, position int64) {
-		r.finish(name, position)
-		r.update(`UPDATE outlog_consumers SET start_position = ? WHERE name = ?`, after, name)
+		f.setCursor(name, position)
+		f.execInLog(`UPDATE outlog_consumers SET start_position = ? WHERE name = ?`, after, name)
 	}
 	target("old", 2, 4)
-	_, err := consumer.Remove(t.Context(), r.db, "old")
+	_, err := consumer.Remove(t.Context(), f.db, "old")
 	require.NoError(t, err)
-	after, none, err := intake.FirstTargetStart(t.Context(), r.db)
+	after, none, err := intake.FirstTargetStart(t.Context(), f.db)
 	require.NoError(t, err)
 	require.True(t, none)
 	require.EqualValues(t, 4, after)
-	require.Zero(t, r.trim())
+	require.Zero(t, f.trim())
 
 	target("new", 6, 9)
-	r.update(`UPDATE outlog_meta SET pruned_through = 1`)
-	r.update(`DELETE FROM outbox WHERE position = 1`)
-	r.trim()
-	require.Equal(t, []string{"1", "2", "5", "6", "9"}, r.rows())
+	f.execInLog(`UPDATE outlog_meta SET pruned_through = 1`)
+	f.execInLog(`DELETE FROM outbox WHERE position = 1`)
+	f.trim()
+	require.Equal(t, []string{"1", "2", "5", "6", "9"}, f.rows())
 
-	r.update(`UPDATE outlog_relay SET token = 1`)
-	r.begin(intake.Options{Remove: new(false)})
-	r.follow()
-	r.update(`UPDATE outlog_relay SET position = 9`)
-	r.trim()
-	require.Equal(t, []string{"1", "9"}, r.rows(), "a stream is offered what is still in the log")
+	f.execInLog(`UPDATE outlog_relay SET token = 1`)
+	f.restartIntake(intake.Options{Remove: new(false)})
+	f.importAll()
+	f.execInLog(`UPDATE outlog_relay SET position = 9`)
+	f.trim()
+	require.Equal(t, []string{"1", "9"}, f.rows(), "a stream is offered what is still in the log")
 }
 
 // TestRecognitionNeedsEvidence: a file that has another file's last row is taken for that file only
@@ -164,50 +164,50 @@ func TestRecognitionNeedsEvidence(t *testing.T) {
 		"listed again":          {1, nil, 1, "listed again", true},
 	}) {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t, store.Options{})
+			f := newIntakeFixture(t, store.Options{})
 			fill := func() {
 				for i := range c.rows {
-					r.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, event_id, created_at) VALUES ('order', '1', 'T', ?, ?, ?)`, i, c.key, c.at)
+					f.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, event_id, created_at) VALUES ('order', '1', 'T', ?, ?, ?)`, i, c.key, c.at)
 				}
 			}
 			fill()
-			r.follow()
-			_, err := intake.NewGroup(r.db, nil).Unlist(t.Context(), r.db)
-			require.NoError(t, errors.Join(err, r.file.Close(), r.app.Close()))
-			old, kept := r.path, c.old == "renamed" || c.old == "listed again"
+			f.importAll()
+			_, err := intake.NewGroup(f.db, nil).Unlist(t.Context(), f.db)
+			require.NoError(t, errors.Join(err, f.file.Close(), f.app.Close()))
+			old, kept := f.path, c.old == "renamed" || c.old == "listed again"
 			if kept && platform.FileID(old) == "" {
 				t.Skip("this file system does not identify files")
 			}
 			if c.old != "listed again" {
-				r.path = filepath.Join(t.TempDir(), "app.db")
+				f.path = filepath.Join(t.TempDir(), "app.db")
 			}
 			if kept {
-				require.NoError(t, os.Rename(old, r.path))
+				require.NoError(t, os.Rename(old, f.path))
 			}
-			if r.open(); !kept {
-				r.exec(fmt.Sprintf(table, "outbox", ""))
+			if f.open(); !kept {
+				f.exec(fmt.Sprintf(table, "outbox", ""))
 				fill()
 			}
 			if c.old == "removed" {
 				require.NoError(t, os.Remove(old))
 			}
-			r.reopen(appfile.Options{}, intake.Options{})
-			r.follow()
+			f.reopen(appfile.Options{}, intake.Options{})
+			f.importAll()
 			files := map[bool]int{true: 1, false: 2}[c.same]
-			require.Len(t, r.events(), files*c.rows)
-			require.Len(t, column(t, r.db.Reader(), `SELECT name FROM intake_sources`), files)
+			require.Len(t, f.events(), files*c.rows)
+			require.Len(t, column(t, f.db.Reader(), `SELECT name FROM intake_sources`), files)
 		})
 	}
 }
 
 // TestChangedTableIsNotReportedAsRestore: the notice reports a change of the setting table as the cause.
 func TestChangedTableIsNotReportedAsRestore(t *testing.T) {
-	r := newRig(t, store.Options{})
-	r.insert(1, `1`)
-	r.follow()
-	r.exec(fmt.Sprintf(table, "events", ""))
-	r.reopen(appfile.Options{Table: "events"}, intake.Options{})
-	r.follow()
-	require.Equal(t, []intake.NoticeKind{intake.NoticeReread}, r.noticed())
-	require.Contains(t, r.in.Status().Notices[0].Text, "table has changed from outbox to events")
+	f := newIntakeFixture(t, store.Options{})
+	f.insert(1, `1`)
+	f.importAll()
+	f.exec(fmt.Sprintf(table, "events", ""))
+	f.reopen(appfile.Options{Table: "events"}, intake.Options{})
+	f.importAll()
+	require.Equal(t, []intake.NoticeKind{intake.NoticeReread}, f.noticeKinds())
+	require.Contains(t, f.intake.Status().Notices[0].Text, "table has changed from outbox to events")
 }

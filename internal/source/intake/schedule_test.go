@@ -60,12 +60,12 @@ func (s *countedSource) Wait(ctx context.Context) {
 // are deleted within a second, and rows that wait for a target cause no work until it moves.
 func TestPassesAreRare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		r.finish("crm", everything)
-		file, err := appfile.New(appfile.Options{Path: r.path, Trim: true})
+		f := newIntakeFixture(t, store.Options{})
+		f.setCursor("crm", everything)
+		file, err := appfile.New(appfile.Options{Path: f.path, Trim: true})
 		require.NoError(t, err)
 		source := &countedSource{File: file, written: make(chan struct{}, 1)}
-		in, err := intake.New(r.db, r.log, source, intake.Options{})
+		in, err := intake.New(f.db, f.log, source, intake.Options{})
 		require.NoError(t, err)
 		ctx, stop := context.WithCancel(t.Context())
 		done := make(chan error)
@@ -76,7 +76,7 @@ func TestPassesAreRare(t *testing.T) {
 			for range seconds {
 				synctest.Wait()
 				for range rows {
-					r.insert(1, `{}`)
+					f.insert(1, `{}`)
 				}
 				source.written <- struct{}{}
 				sleep(time.Second)
@@ -88,7 +88,7 @@ func TestPassesAreRare(t *testing.T) {
 		commit(1, 40)
 		require.Equal(t, []int{4, 4}, []int{source.audits, source.removals})
 		commit(100, 1)
-		require.Len(t, r.rows(), 1, "many rows do not wait")
+		require.Len(t, f.rows(), 1, "many rows do not wait")
 
 		commit(1, 20)
 		for source.refuse = true; source.refuse; {
@@ -104,16 +104,16 @@ func TestPassesAreRare(t *testing.T) {
 		commit(1, 3)
 		require.GreaterOrEqual(t, source.removals, 2, "after a quiet time the pauses are short again")
 
-		r.finish("crm", 0)
+		f.setCursor("crm", 0)
 		commit(1, 3)
 		sleep(time.Minute)
 		source.waits = 0
 		sleep(time.Minute)
 		require.Zero(t, source.waits, "nothing is polled")
-		require.Greater(t, len(r.rows()), 3)
-		r.finish("crm", everything)
+		require.Greater(t, len(f.rows()), 3)
+		f.setCursor("crm", everything)
 		sleep(time.Second)
-		require.Len(t, r.rows(), 1, "the target has moved")
+		require.Len(t, f.rows(), 1, "the target has moved")
 	})
 }
 
@@ -129,17 +129,17 @@ func (s undatedSource) Follow(ctx context.Context, from int64) (intake.Batch, er
 // TestRowBelowTheCursorWithoutANewModificationTime checks that an audit follows every commit. In WAL
 // mode, a commit becomes visible some time after its last write.
 func TestRowBelowTheCursorWithoutANewModificationTime(t *testing.T) {
-	r := newRig(t, store.Options{})
+	f := newIntakeFixture(t, store.Options{})
 	var err error
-	r.in, err = intake.New(r.db, r.log, undatedSource{r.file}, intake.Options{From: intake.Beginning})
+	f.intake, err = intake.New(f.db, f.log, undatedSource{f.file}, intake.Options{From: intake.Beginning})
 	require.NoError(t, err)
-	r.insert("1", "{}")
-	r.follow()
+	f.insert("1", "{}")
+	f.importAll()
 
-	r.exec(`INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload) VALUES (-1, 'order', '2', 'OrderPlaced', '{}')`)
+	f.exec(`INSERT INTO outbox (id, aggregate_type, aggregate_id, type, payload) VALUES (-1, 'order', '2', 'OrderPlaced', '{}')`)
 	for more := true; more; {
-		more, err = r.in.Step(t.Context())
+		more, err = f.intake.Step(t.Context())
 		require.NoError(t, err)
 	}
-	require.Len(t, r.events(), 2)
+	require.Len(t, f.events(), 2)
 }

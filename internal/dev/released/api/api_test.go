@@ -17,14 +17,14 @@ import (
 	"golang.org/x/tools/txtar"
 )
 
-// stored imports outlog's packages from an archive of declarations, and all others from a clone.
-type stored struct {
+// archiveImporter imports outlog's packages from an archive of declarations, and all others from a clone.
+type archiveImporter struct {
 	sources  map[string][]byte
 	packages map[string]*types.Package
 	others   types.Importer
 }
 
-func (s stored) Import(path string) (p *types.Package, err error) {
+func (s archiveImporter) Import(path string) (p *types.Package, err error) {
 	if !isOurs(path) {
 		return s.others.Import(path)
 	}
@@ -43,8 +43,8 @@ func (s stored) Import(path string) (p *types.Package, err error) {
 }
 
 // unpack returns the version that an archive of declarations describes.
-func unpack(t *testing.T, archive []byte, today clone) (stored, clone) {
-	s := stored{map[string][]byte{}, map[string]*types.Package{}, today}
+func unpack(t *testing.T, archive []byte, today clone) (archiveImporter, clone) {
+	s := archiveImporter{map[string][]byte{}, map[string]*types.Package{}, today}
 	for _, f := range txtar.Parse(archive).Files {
 		s.sources[f.Name] = f.Data
 	}

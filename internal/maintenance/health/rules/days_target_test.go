@@ -35,7 +35,7 @@ type setup struct {
 
 // target is a target with its receiver.
 type target struct {
-	s    *sim
+	s    *simulation
 	name string
 	setup
 
@@ -55,11 +55,11 @@ type target struct {
 	pass       int64
 
 	facts Facts
-	truth truth
-	memory
+	truth groundTruth
+	targetMemory
 }
 
-func newTarget(s *sim, name string) *target {
+func newTarget(s *simulation, name string) *target {
 	q := &target{s: s, name: name, receiver: "ok"}
 	q.perCheck = pick(s, 0.05, 0.3, 1, 5)
 	q.filtered = pick(s, 0, 0, 0.75)
@@ -88,7 +88,7 @@ func (q *target) act(what string) {
 		q.nextFate = "dead"
 	case "pause":
 		q.paused = true
-		s.run(s.between(20*time.Second, 30*time.Minute))
+		s.run(s.randomDuration(20*time.Second, 30*time.Minute))
 		q.paused = false
 		q.streak = 0
 		q.resumedAt = s.now
@@ -250,8 +250,8 @@ func (q *target) attempt(e *event, probe bool) (accepted bool) {
 	return false
 }
 
-// truth is what the user could find out by looking at each event. Waits count from the last resume.
-type truth struct {
+// groundTruth is what the user could find out by looking at each event. Waits count from the last resume.
+type groundTruth struct {
 	failing, lasting, dead int64
 	unread, late           int64         // of the events that wait only for their turn
 	longest                time.Duration // wait of an event that is not dead or behind a dead one
@@ -264,7 +264,7 @@ type truth struct {
 // measure sets the truth, and derives the facts as health.ConsumerFacts.flow does.
 func (q *target) measure() {
 	f := Facts{Successes: q.done, Head: q.head, MaxDelay: q.maxDelay, Paused: q.paused, MayStall: q.patient, Grace: q.interval}
-	var t truth
+	var t groundTruth
 	var overdue int64
 	now := q.s.now
 	q.pass++

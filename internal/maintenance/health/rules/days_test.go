@@ -31,7 +31,7 @@ func TestRandomDaysOfAUser(t *testing.T) {
 	}
 	broken, messages := map[string][]int{}, map[MessageKind]int{}
 	for n := first; n <= last; n++ {
-		s := newSim(rand.New(rand.NewPCG(seed, uint64(n))))
+		s := newSimulation(rand.New(rand.NewPCG(seed, uint64(n))))
 		s.play()
 		for _, kind := range s.kinds {
 			messages[kind]++
@@ -50,8 +50,8 @@ func TestRandomDaysOfAUser(t *testing.T) {
 	}
 }
 
-// sim is a process with a disk, and one or two targets.
-type sim struct {
+// simulation is a process with a disk, and one or two targets.
+type simulation struct {
 	random *rand.Rand
 	now    time.Duration
 	story  []string
@@ -66,24 +66,24 @@ type sim struct {
 	user
 }
 
-func pick[T any](s *sim, of ...T) T { return of[s.random.IntN(len(of))] }
+func pick[T any](s *simulation, of ...T) T { return of[s.random.IntN(len(of))] }
 
-func newSim(random *rand.Rand) *sim {
-	s := &sim{random: random, user: newUser()}
+func newSimulation(random *rand.Rand) *simulation {
+	s := &simulation{random: random, user: newUser()}
 	for _, name := range []string{"crm", "mail"}[:pick(s, 1, 1, 2)] {
 		s.targets = append(s.targets, newTarget(s, name))
 	}
 	return s
 }
 
-func (s *sim) note(format string, args ...any) {
+func (s *simulation) note(format string, args ...any) {
 	if *oneDay != 0 {
 		s.story = append(s.story, s.now.String()+" "+fmt.Sprintf(format, args...))
 	}
 }
 
 // play has one or two episodes of some steps, each of which ends with a full repair.
-func (s *sim) play() {
+func (s *simulation) play() {
 	s.run(time.Minute)
 	if s.random.IntN(3) == 0 { // an old warning
 		s.act(pick(s, "one fails", "one fails", "one dies"))
@@ -93,22 +93,22 @@ func (s *sim) play() {
 		for range 1 + s.random.IntN(6) {
 			s.act(pick(s, "ok", "ok", "down", "down", "broken", "flaky", "fail", "fail", "dead", "slow", "one fails", "one dies",
 				"pause", "partial repair", "discard", "restart", "kill", "disk fills", "disk is freed"))
-			s.run(pick(s, s.between(20*time.Second, 5*time.Minute), s.between(5*time.Minute, 40*time.Minute)))
+			s.run(pick(s, s.randomDuration(20*time.Second, 5*time.Minute), s.randomDuration(5*time.Minute, 40*time.Minute)))
 		}
 		s.act("disk is freed")
 		for _, q := range s.targets {
 			q.act("repair")
 		}
-		s.run(s.between(4*time.Minute, 15*time.Minute))
+		s.run(s.randomDuration(4*time.Minute, 15*time.Minute))
 	}
 }
 
-func (s *sim) between(least, most time.Duration) time.Duration {
+func (s *simulation) randomDuration(least, most time.Duration) time.Duration {
 	return time.Duration(float64(least) * math.Pow(float64(most)/float64(least), s.random.Float64()))
 }
 
 // act does something to the process, to the disk, or to one of the targets.
-func (s *sim) act(what string) {
+func (s *simulation) act(what string) {
 	switch what {
 	case "restart", "kill":
 		s.note("> %s", what)
@@ -125,7 +125,7 @@ func (s *sim) act(what string) {
 	case "disk fills":
 		if s.disk == OK && s.random.IntN(3) > 0 {
 			s.setDisk(Degraded)
-			s.run(s.between(20*time.Second, 10*time.Minute))
+			s.run(s.randomDuration(20*time.Second, 10*time.Minute))
 		}
 		s.setDisk(max(s.disk, pick(s, Degraded, Critical, Critical)))
 	case "disk is freed":
@@ -135,12 +135,12 @@ func (s *sim) act(what string) {
 	}
 }
 
-func (s *sim) setDisk(level Level) {
+func (s *simulation) setDisk(level Level) {
 	s.note("> disk at level %d", level)
 	s.disk = level
 }
 
-func (s *sim) run(d time.Duration) {
+func (s *simulation) run(d time.Duration) {
 	for range d / CheckInterval {
 		s.now += CheckInterval
 		if (s.now-s.started)%time.Minute == 0 {
@@ -154,7 +154,7 @@ func (s *sim) run(d time.Duration) {
 			}
 			q.measure()
 		}
-		s.state = s.state.Advance(s.look())
+		s.state = s.state.Advance(s.checkHealth())
 		m := s.state.DueMessage()
 		s.judge(m)
 		if m.Kind != "" {
@@ -166,8 +166,8 @@ func (s *sim) run(d time.Duration) {
 	}
 }
 
-// look follows health.Facts.observe and the catalogue.
-func (s *sim) look() CheckResult {
+// checkHealth follows health.Facts.observe and the catalogue.
+func (s *simulation) checkHealth() CheckResult {
 	l := CheckResult{Stages: map[string]*Facts{"disk": {}}, Complete: s.disk < Critical, Elapsed: CheckInterval}
 	l.Stages["disk"].fault("filling", s.disk == Degraded)
 	l.Stages["disk"].fault("full", s.disk == Critical)

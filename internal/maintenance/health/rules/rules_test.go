@@ -34,221 +34,225 @@ func TestScenarios(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		stages stages
-		play   func(w *world)
+		play   func(s *scenario)
 		want   []string
 	}{
-		{"idle system", crm(queue{idle: true}), func(w *world) { w.run(day).shows(OK, beating).wroteNothing() }, nil},
-		{"healthy traffic, restarts, clock steps", crm(queue{}), func(w *world) {
-			w.run(10 * minute).kill().clock(30 * day).run(10 * minute).restart().clock(-day).run(10 * minute).wroteNothing()
+		{"idle system", crm(queue{idle: true}), func(s *scenario) { s.run(day).requireLevel(OK, beating).requireNoWrites() }, nil},
+		{"healthy traffic, restarts, clock steps", crm(queue{}), func(s *scenario) {
+			s.run(10 * minute).kill().setClockSkew(30 * day).run(10 * minute).restart().setClockSkew(-day).run(10 * minute).requireNoWrites()
 		}, nil},
-		{"receiver away for 20 s", crm(queue{}), func(w *world) { w.down("down", 20*second).is("ok").run(5 * minute) }, nil},
-		{"receiver down, kill, restart, back", crm(queue{}), func(w *world) {
-			w.down("down", 2*minute).shows(Critical, silent).kill().run(90*second).restart().run(90*second).is("ok").run(90*second).shows(OK, beating)
+		{"receiver away for 20 s", crm(queue{}), func(s *scenario) { s.outage("down", 20*second).alwaysAnswers("ok").run(5 * minute) }, nil},
+		{"receiver down, kill, restart, back", crm(queue{}), func(s *scenario) {
+			s.outage("down", 2*minute).requireLevel(Critical, silent).kill().run(90*second).restart().run(90*second).alwaysAnswers("ok").run(90*second).requireLevel(OK, beating)
 		}, []string{stall, allClear}},
-		{"outage of nine hours", crm(queue{every: minute}), func(w *world) { w.down("down", 9*hour).is("ok").run(5 * minute) }, []string{stall, remind, remind, allClear}},
-		{"long catch-up", crm(queue{speed: 3}), func(w *world) {
-			w.down("down", hour).is("ok").run(minute).shows(Degraded, silent).run(hour)
+		{"outage of nine hours", crm(queue{every: minute}), func(s *scenario) { s.outage("down", 9*hour).alwaysAnswers("ok").run(5 * minute) }, []string{stall, remind, remind, allClear}},
+		{"long catch-up", crm(queue{speed: 3}), func(s *scenario) {
+			s.outage("down", hour).alwaysAnswers("ok").run(minute).requireLevel(Degraded, silent).run(hour)
 		}, []string{stall, update, allClear}},
-		{"jobs of ten minutes", crm(queue{every: 5 * minute, takes: 10 * minute}), func(w *world) { w.run(2*hour).shows(OK, beating).wroteNothing() }, nil},
-		{"a restart during a job of ten minutes", crm(queue{idle: true, takes: 10 * minute, maxDelay: -1}), func(w *world) {
-			w.add(1).run(5 * minute).restart().do(func() { w.q.running = 0 }).run(hour)
+		{"jobs of ten minutes", crm(queue{every: 5 * minute, takes: 10 * minute}), func(s *scenario) { s.run(2*hour).requireLevel(OK, beating).requireNoWrites() }, nil},
+		{"a restart during a job of ten minutes", crm(queue{idle: true, takes: 10 * minute, maxDelay: -1}), func(s *scenario) {
+			s.add(1).run(5 * minute).restart().do(func() { s.selected.running = 0 }).run(hour)
 		}, nil},
-		{"a filter skips a long backlog", crm(queue{speed: 2, answer: always("skip")}), func(w *world) { w.add(100).run(hour).wroteNothing() }, nil},
-		{"a filter skips some events during an outage", crm(queue{speed: 1}), func(w *world) {
-			w.add(100).answers(func(p int64, _ time.Duration) string { return []string{"skip", "fail"}[p%2] }).run(minute)
+		{"a filter skips a long backlog", crm(queue{speed: 2, answer: always("skip")}), func(s *scenario) { s.add(100).run(hour).requireNoWrites() }, nil},
+		{"a filter skips some events during an outage", crm(queue{speed: 1}), func(s *scenario) {
+			s.add(100).answers(func(p int64, _ time.Duration) string { return []string{"skip", "fail"}[p%2] }).run(minute)
 		}, []string{stall}},
-		{"receiver hangs until a timeout of 40 s", crm(queue{takes: 40 * second}), func(w *world) { w.is("fail").run(55 * second) }, []string{stall}},
-		{"the only worker dies", crm(queue{aggregates: 1}), func(w *world) { w.down("absent", 45*second) }, []string{stall}},
-		{"three aggregates get 500", crm(queue{aggregates: 3}), func(w *world) { w.down("fail", 50*second) }, []string{stall}},
-		{"poison event among healthy traffic", crm(queue{answer: poison}), func(w *world) { w.run(hour).shows(Degraded, beating) }, []string{failing}},
-		{"poison event, no other traffic", crm(queue{idle: true}), func(w *world) { w.is("fail").add(1).run(3*hour).shows(Degraded, beating) }, []string{failing}},
+		{"receiver hangs until a timeout of 40 s", crm(queue{takes: 40 * second}), func(s *scenario) { s.alwaysAnswers("fail").run(55 * second) }, []string{stall}},
+		{"the only worker dies", crm(queue{aggregates: 1}), func(s *scenario) { s.outage("absent", 45*second) }, []string{stall}},
+		{"three aggregates get 500", crm(queue{aggregates: 3}), func(s *scenario) { s.outage("fail", 50*second) }, []string{stall}},
+		{"poison event among healthy traffic", crm(queue{answer: poison}), func(s *scenario) { s.run(hour).requireLevel(Degraded, beating) }, []string{failing}},
+		{"poison event, no other traffic", crm(queue{idle: true}), func(s *scenario) { s.alwaysAnswers("fail").add(1).run(3*hour).requireLevel(Degraded, beating) }, []string{failing}},
 		{"a broken tenant, sparse traffic", crm(queue{every: 10 * minute, answer: only("fail", func(p int64) bool { return p <= 24 && p%2 == 1 })}),
-			func(w *world) { w.add(24).run(6 * hour) }, []string{failing}},
-		{"poison event, then an outage now and then", crm(queue{every: 10 * second, answer: poison}), func(w *world) {
-			w.run(10*minute).repeat(3, func() { w.is("down").run(2 * minute).answers(poison).run(2 * hour) })
+			func(s *scenario) { s.add(24).run(6 * hour) }, []string{failing}},
+		{"poison event, then an outage now and then", crm(queue{every: 10 * second, answer: poison}), func(s *scenario) {
+			s.run(10*minute).repeat(3, func() { s.alwaysAnswers("down").run(2 * minute).answers(poison).run(2 * hour) })
 		}, []string{failing, "worse: crm stalled", update, "worse: crm stalled", update, "worse: crm stalled", update}},
-		{"one aggregate only, wrong key", crm(queue{aggregates: 1}), func(w *world) {
-			w.down("fail", 10*minute).shows(Critical, silent)
+		{"one aggregate only, wrong key", crm(queue{aggregates: 1}), func(s *scenario) {
+			s.outage("fail", 10*minute).requireLevel(Critical, silent)
 		}, []string{failing, "worse: crm shut out"}},
-		{"low rate, one blip", crm(queue{idle: true, rate: 345 * second}), func(w *world) {
-			w.is("down").add(1).run(CheckInterval).is("ok").run(200*second).shows(OK, beating).run(10 * minute)
+		{"low rate, one blip", crm(queue{idle: true, rate: 345 * second}), func(s *scenario) {
+			s.alwaysAnswers("down").add(1).run(CheckInterval).alwaysAnswers("ok").run(200*second).requireLevel(OK, beating).run(10 * minute)
 		}, nil},
-		{"low rate, receiver down", crm(queue{idle: true, rate: 345 * second}), func(w *world) { w.is("down").add(1).run(hour) }, []string{stall}},
-		{"rate too low", crm(queue{every: 30 * second, rate: minute}), func(w *world) { w.run(2*hour).shows(Degraded, beating) }, []string{"alarm: crm late"}},
-		{"per-minute quota with a backlog", crm(queue{idle: true, answer: quota(30, minute)}), func(w *world) { w.add(300).run(15 * minute) }, []string{stall, allClear}},
-		{"hourly quota with a backlog", crm(queue{idle: true, speed: 5, answer: quota(100, hour)}), func(w *world) { w.add(330).run(4 * hour) }, []string{stall, allClear}},
-		{"one success among 40 failures", crm(queue{idle: true}), func(w *world) {
-			w.is("fail").add(40).run(minute).answers(only("fail", func(p int64) bool { return p != 1 })).run(hour).shows(Degraded, beating)
+		{"low rate, receiver down", crm(queue{idle: true, rate: 345 * second}), func(s *scenario) { s.alwaysAnswers("down").add(1).run(hour) }, []string{stall}},
+		{"rate too low", crm(queue{every: 30 * second, rate: minute}), func(s *scenario) { s.run(2*hour).requireLevel(Degraded, beating) }, []string{"alarm: crm late"}},
+		{"per-minute quota with a backlog", crm(queue{idle: true, answer: quota(30, minute)}), func(s *scenario) { s.add(300).run(15 * minute) }, []string{stall, allClear}},
+		{"hourly quota with a backlog", crm(queue{idle: true, speed: 5, answer: quota(100, hour)}), func(s *scenario) { s.add(330).run(4 * hour) }, []string{stall, allClear}},
+		{"one success among 40 failures", crm(queue{idle: true}), func(s *scenario) {
+			s.alwaysAnswers("fail").add(40).run(minute).answers(only("fail", func(p int64) bool { return p != 1 })).run(hour).requireLevel(Degraded, beating)
 		}, []string{stall, update}},
-		{"back, but the outage's events still fail", crm(queue{}), func(w *world) {
-			w.down("fail", 50*second).answers(only("fail", upTo(22))).run(hour).shows(Degraded, beating).is("ok").retry().run(90 * second)
+		{"back, but the outage's events still fail", crm(queue{}), func(s *scenario) {
+			s.outage("fail", 50*second).answers(only("fail", upTo(22))).run(hour).requireLevel(Degraded, beating).alwaysAnswers("ok").retry().run(90 * second)
 		}, []string{stall, update, allClear}},
-		{"all events given up, receiver still down", crm(queue{idle: true}), func(w *world) {
-			w.is("down").add(5).run(minute).do(func() { w.q.items = nil }).run(5*hour).shows(OK, beating)
+		{"all events given up, receiver still down", crm(queue{idle: true}), func(s *scenario) {
+			s.alwaysAnswers("down").add(5).run(minute).do(func() { s.selected.items = nil }).run(5*hour).requireLevel(OK, beating)
 		}, []string{stall}},
-		{"410, resumed too early", crm(queue{}), func(w *world) {
-			w.down("gone", minute).is("ok").is("gone").run(2 * minute).is("ok").run(90 * second)
+		{"410, resumed too early", crm(queue{}), func(s *scenario) {
+			s.outage("gone", minute).alwaysAnswers("ok").alwaysAnswers("gone").run(2 * minute).alwaysAnswers("ok").run(90 * second)
 		}, []string{"alarm: crm gone", allClear}},
-		{"nightly worker", crm(queue{every: 10 * minute, patient: true, maxDelay: 26 * hour}), func(w *world) {
-			w.repeat(2, func() { w.is("ok").run(minute).is("absent").run(day - minute) }).wroteNothing()
+		{"nightly worker", crm(queue{every: 10 * minute, patient: true, maxDelay: 26 * hour}), func(s *scenario) {
+			s.repeat(2, func() { s.alwaysAnswers("ok").run(minute).alwaysAnswers("absent").run(day - minute) }).requireNoWrites()
 		}, nil},
-		{"nightly worker misses a night", crm(queue{every: 30 * minute, patient: true, maxDelay: 26 * hour}), func(w *world) {
-			w.is("absent").run(2 * day).is("ok").run(90 * second)
+		{"nightly worker misses a night", crm(queue{every: 30 * minute, patient: true, maxDelay: 26 * hour}), func(s *scenario) {
+			s.alwaysAnswers("absent").run(2 * day).alwaysAnswers("ok").run(90 * second)
 		}, []string{"alarm: crm late", allClear}},
-		{"pause of a healthy target", crm(queue{every: 5 * minute}), func(w *world) {
-			w.pause(true).run(5*hour).shows(OK, beating).pause(false).run(5 * minute)
+		{"pause of a healthy target", crm(queue{every: 5 * minute}), func(s *scenario) {
+			s.pause(true).run(5*hour).requireLevel(OK, beating).pause(false).run(5 * minute)
 		}, nil},
-		{"pause of a healthy target, slow catch-up", crm(queue{every: minute, speed: 1}), func(w *world) {
-			w.pause(true).run(2 * hour).pause(false).run(hour)
+		{"pause of a healthy target, slow catch-up", crm(queue{every: minute, speed: 1}), func(s *scenario) {
+			s.pause(true).run(2 * hour).pause(false).run(hour)
 		}, nil},
-		{"pause of a healthy target, no catch-up", crm(queue{speed: 1}), func(w *world) {
-			w.pause(true).run(hour).pause(false).run(15*minute).shows(OK, beating).run(minute)
+		{"pause of a healthy target, no catch-up", crm(queue{speed: 1}), func(s *scenario) {
+			s.pause(true).run(hour).pause(false).run(15*minute).requireLevel(OK, beating).run(minute)
 		}, []string{"alarm: crm late"}},
-		{"forgotten pause, with kills", crm(queue{every: 2 * hour}), func(w *world) {
-			w.pause(true).repeat(9, func() { w.run(6 * hour).kill() }).shows(OK, beating).pause(false).run(hour)
+		{"forgotten pause, with kills", crm(queue{every: 2 * hour}), func(s *scenario) {
+			s.pause(true).repeat(9, func() { s.run(6 * hour).kill() }).requireLevel(OK, beating).pause(false).run(hour)
 		}, []string{remind, remind}},
-		{"pause without events", crm(queue{idle: true}), func(w *world) { w.pause(true).run(2 * day).wroteNothing() }, nil},
-		{"forgotten pause in an outage", crm(queue{every: 2 * hour}), func(w *world) {
-			w.is("down").add(1).run(minute).pause(true).run(day+hour).shows(OK, beating).is("ok").pause(false).run(5 * minute)
+		{"pause without events", crm(queue{idle: true}), func(s *scenario) { s.pause(true).run(2 * day).requireNoWrites() }, nil},
+		{"forgotten pause in an outage", crm(queue{every: 2 * hour}), func(s *scenario) {
+			s.alwaysAnswers("down").add(1).run(minute).pause(true).run(day+hour).requireLevel(OK, beating).alwaysAnswers("ok").pause(false).run(5 * minute)
 		}, []string{stall, remind, allClear}},
-		{"dead events, retried in vain", crm(queue{idle: true}), func(w *world) {
-			w.is("dead").add(9).run(minute).is("ok").add(1).run(CheckInterval).is("dead").add(9).run(CheckInterval).is("ok").add(1).run(minute)
-			w.do(func() { w.q.speed = 1 }).is("dead").retry().run(3 * minute)
+		{"dead events, retried in vain", crm(queue{idle: true}), func(s *scenario) {
+			s.alwaysAnswers("dead").add(9).run(minute).alwaysAnswers("ok").add(1).run(CheckInterval).alwaysAnswers("dead").add(9).run(CheckInterval).alwaysAnswers("ok").add(1).run(minute)
+			s.do(func() { s.selected.speed = 1 }).alwaysAnswers("dead").retry().run(3 * minute)
 		}, []string{dead}},
-		{"a failing event dies, and blocks all others", crm(queue{idle: true, aggregates: 1}), func(w *world) {
-			w.is("fail").add(1).run(6 * minute).is("dead").retry().run(5 * minute).add(ManyFailures).run(10 * minute)
+		{"a failing event dies, and blocks all others", crm(queue{idle: true, aggregates: 1}), func(s *scenario) {
+			s.alwaysAnswers("fail").add(1).run(6 * minute).alwaysAnswers("dead").retry().run(5 * minute).add(ManyFailures).run(10 * minute)
 		}, []string{failing, dead, "worse: crm shut out"}},
-		{"410 for a day has only its own reminders", crm(queue{every: hour}), func(w *world) {
-			w.has("gone").pause(true).run(day + 2*hour)
+		{"410 for a day has only its own reminders", crm(queue{every: hour}), func(s *scenario) {
+			s.setFault("gone").pause(true).run(day + 2*hour)
 		}, []string{"alarm: crm gone", remind, remind, remind, remind, remind, remind}},
-		{"pause in an outage, repair, resume", crm(queue{every: minute}), func(w *world) {
-			w.down("down", 2*minute).pause(true).run(5*hour).shows(OK, beating).is("ok").pause(false).run(5 * minute)
+		{"pause in an outage, repair, resume", crm(queue{every: minute}), func(s *scenario) {
+			s.outage("down", 2*minute).pause(true).run(5*hour).requireLevel(OK, beating).alwaysAnswers("ok").pause(false).run(5 * minute)
 		}, []string{stall, allClear}},
-		{"pause in an outage, resume unrepaired", crm(queue{}), func(w *world) {
-			w.down("down", 2*minute).pause(true).run(hour).pause(false).run(2 * minute)
+		{"pause in an outage, resume unrepaired", crm(queue{}), func(s *scenario) {
+			s.outage("down", 2*minute).pause(true).run(hour).pause(false).run(2 * minute)
 		}, []string{stall, stall}},
-		{"pause in an outage, slow catch-up", crm(queue{speed: 3}), func(w *world) {
-			w.down("down", 2*minute).pause(true).run(hour).is("ok").pause(false).run(hour)
+		{"pause in an outage, slow catch-up", crm(queue{speed: 3}), func(s *scenario) {
+			s.outage("down", 2*minute).pause(true).run(hour).alwaysAnswers("ok").pause(false).run(hour)
 		}, []string{stall, update, allClear}},
-		{"stalled target is unconfigured, then removed", stages{"crm": {}, "mail": {}}, func(w *world) {
-			w.is("down").run(minute).do(func() { w.q.removed = true }).run(10*minute).shows(Degraded, beating)
-			w.do(func() { delete(w.queues, "crm") }).run(90 * second)
+		{"stalled target is unconfigured, then removed", stages{"crm": {}, "mail": {}}, func(s *scenario) {
+			s.alwaysAnswers("down").run(minute).do(func() { s.selected.removed = true }).run(10*minute).requireLevel(Degraded, beating)
+			s.do(func() { delete(s.queues, "crm") }).run(90 * second)
 		}, []string{stall, update, allClear}},
-		{"flapping receiver", crm(queue{}), func(w *world) {
-			w.repeat(100, func() { w.is("down").run(50 * second).is("ok").run(15 * second) }).run(2 * hour)
+		{"flapping receiver", crm(queue{}), func(s *scenario) {
+			s.repeat(100, func() { s.alwaysAnswers("down").run(50 * second).alwaysAnswers("ok").run(15 * second) }).run(2 * hour)
 		}, []string{stall, stall, "flapping: crm stalled", allClear}},
-		{"slow flapping, then down for good", crm(queue{}), func(w *world) {
-			w.repeat(9, func() { w.is("down").run(2 * minute).is("ok").run(5 * minute) }).is("down").run(hour)
+		{"slow flapping, then down for good", crm(queue{}), func(s *scenario) {
+			s.repeat(9, func() { s.alwaysAnswers("down").run(2 * minute).alwaysAnswers("ok").run(5 * minute) }).alwaysAnswers("down").run(hour)
 		}, []string{stall, allClear, stall, allClear, "flapping: crm stalled", stall}},
-		{"dead event for a day, retried in vain", crm(queue{every: 5 * minute, answer: only("dead", at(1))}), func(w *world) {
-			w.run(day + hour).answers(only("fail", at(1))).retry().run(200 * second).is("ok").retry().run(90 * second)
+		{"dead event for a day, retried in vain", crm(queue{every: 5 * minute, answer: only("dead", at(1))}), func(s *scenario) {
+			s.run(day + hour).answers(only("fail", at(1))).retry().run(200 * second).alwaysAnswers("ok").retry().run(90 * second)
 		}, []string{dead, remind, allClear}},
-		{"old dead event, then total failure", crm(queue{answer: only("dead", at(1))}), func(w *world) {
-			w.run(hour).is("dead").run(hour).shows(Critical, silent)
+		{"old dead event, then total failure", crm(queue{answer: only("dead", at(1))}), func(s *scenario) {
+			s.run(hour).alwaysAnswers("dead").run(hour).requireLevel(Critical, silent)
 		}, []string{dead, "worse: crm aside", "alarm: crm shut out"}},
-		{"old dead event, then 40 more", crm(queue{answer: only("dead", at(1))}), func(w *world) {
-			w.run(20 * second).answers(only("dead", upTo(44))).add(40).run(hour)
+		{"old dead event, then 40 more", crm(queue{answer: only("dead", at(1))}), func(s *scenario) {
+			s.run(20 * second).answers(only("dead", upTo(44))).add(40).run(hour)
 		}, []string{dead, "worse: crm aside"}},
-		{"old dead event, then too slow", crm(queue{speed: 1, answer: only("dead", at(1))}), func(w *world) {
-			w.run(10 * minute).add(400).run(hour)
+		{"old dead event, then too slow", crm(queue{speed: 1, answer: only("dead", at(1))}), func(s *scenario) {
+			s.run(10 * minute).add(400).run(hour)
 		}, []string{dead, "alarm: crm late"}},
-		{"bad deploy, then fix", stages{"rows": {}}, func(w *world) {
-			w.down("dead", 10*minute).is("ok").run(5*minute).shows(Degraded, beating).retry().run(90 * second)
+		{"bad deploy, then fix", stages{"rows": {}}, func(s *scenario) {
+			s.outage("dead", 10*minute).alwaysAnswers("ok").run(5*minute).requireLevel(Degraded, beating).retry().run(90 * second)
 		}, []string{"alarm: rows aside", "worse: rows aside", "alarm: rows shut out", update, allClear}},
-		{"two troubles 5 s apart", stages{"rows": {idle: true}, "crm": {idle: true}}, func(w *world) {
-			w.on("rows").is("dead").add(1).run(CheckInterval).on("crm").is("dead").add(1).run(5 * minute)
+		{"two troubles 5 s apart", stages{"rows": {idle: true}, "crm": {idle: true}}, func(s *scenario) {
+			s.selectStage("rows").alwaysAnswers("dead").add(1).run(CheckInterval).selectStage("crm").alwaysAnswers("dead").add(1).run(5 * minute)
 		}, []string{"alarm: crm aside, rows aside"}},
-		{"three receivers go down within 10 s", stages{"a": {}, "b": {}, "c": {}}, func(w *world) {
-			w.on("a").is("down").run(CheckInterval).on("b").is("down").run(CheckInterval).on("c").is("down").run(minute)
+		{"three receivers go down within 10 s", stages{"a": {}, "b": {}, "c": {}}, func(s *scenario) {
+			s.selectStage("a").alwaysAnswers("down").run(CheckInterval).selectStage("b").alwaysAnswers("down").run(CheckInterval).selectStage("c").alwaysAnswers("down").run(minute)
 		}, []string{"alarm: a stalled, b stalled, c stalled"}},
-		{"events die during an outage", crm(queue{}), func(w *world) {
-			w.down("fail", minute).is("dead").run(2 * minute).is("ok").retry().run(90 * second)
+		{"events die during an outage", crm(queue{}), func(s *scenario) {
+			s.outage("fail", minute).alwaysAnswers("dead").run(2 * minute).alwaysAnswers("ok").retry().run(90 * second)
 		}, []string{stall, allClear}},
-		{"two outages end one by one", stages{"crm": {}, "rows": {}}, func(w *world) {
-			w.is("down").run(90 * second).on("rows").is("unreadable").run(90 * second)
-			w.on("crm").is("ok").run(90 * second).on("rows").is("ok").run(90 * second)
+		{"two outages end one by one", stages{"crm": {}, "rows": {}}, func(s *scenario) {
+			s.alwaysAnswers("down").run(90 * second).selectStage("rows").alwaysAnswers("unreadable").run(90 * second)
+			s.selectStage("crm").alwaysAnswers("ok").run(90 * second).selectStage("rows").alwaysAnswers("ok").run(90 * second)
 		}, []string{stall, "alarm: rows unreadable", update, allClear}},
-		{"crash loop", crm(queue{}), func(w *world) {
-			w.repeat(40, func() { w.run(CheckInterval).kill() }).run(CheckInterval).shows(Degraded, silent).run(3*minute).shows(OK, beating)
+		{"crash loop", crm(queue{}), func(s *scenario) {
+			s.repeat(40, func() { s.run(CheckInterval).kill() }).run(CheckInterval).requireLevel(Degraded, silent).run(3*minute).requireLevel(OK, beating)
 		}, []string{"alarm: process crashing", allClear}},
-		{"crash loop that does not end", crm(queue{}), func(w *world) { w.repeat(40, func() { w.run(CheckInterval).kill() }) }, []string{"alarm: process crashing"}},
-		{"clean restarts every 10 s, receiver down", crm(queue{}), func(w *world) {
-			w.is("down").repeat(20, func() { w.run(10 * second).restart() })
+		{"crash loop that does not end", crm(queue{}), func(s *scenario) { s.repeat(40, func() { s.run(CheckInterval).kill() }) }, []string{"alarm: process crashing"}},
+		{"clean restarts every 10 s, receiver down", crm(queue{}), func(s *scenario) {
+			s.alwaysAnswers("down").repeat(20, func() { s.run(10 * second).restart() })
 		}, []string{stall}},
-		{"clock set back in a stall, next stall", crm(queue{}), func(w *world) {
-			w.down("down", 2*minute).restart().clock(-day).is("ok").run(15*second).shows(OK, beating).is("fail").run(minute)
+		{"clock set back in a stall, next stall", crm(queue{}), func(s *scenario) {
+			s.outage("down", 2*minute).restart().setClockSkew(-day).alwaysAnswers("ok").run(15*second).requireLevel(OK, beating).alwaysAnswers("fail").run(minute)
 		}, []string{stall, stall}},
-		{"slow checks for 45 s", crm(queue{answer: only("dead", at(1))}), func(w *world) {
-			w.run(minute).repeat(9, func() { w.busy(true).run(45*second).shows(Degraded, beating).busy(false).run(CheckInterval) })
+		{"slow checks for 45 s", crm(queue{answer: only("dead", at(1))}), func(s *scenario) {
+			s.run(minute).repeat(9, func() {
+				s.setBusy(true).run(45*second).requireLevel(Degraded, beating).setBusy(false).run(CheckInterval)
+			})
 		}, []string{dead}},
-		{"slow checks for ten minutes", crm(queue{}), func(w *world) {
-			w.busy(true).run(10 * minute).busy(false).run(90 * second)
+		{"slow checks for ten minutes", crm(queue{}), func(s *scenario) {
+			s.setBusy(true).run(10 * minute).setBusy(false).run(90 * second)
 		}, []string{"alarm: process slow", allClear}},
-		{"site offline for six hours", site(), func(w *world) { w.is("offline").run(6*hour).shows(OK, beating).is("ok").run(5 * minute) }, nil},
-		{"site locked out, then offline", site(), func(w *world) {
-			w.is("locked out").run(2*minute).is("offline").restart().run(hour).shows(Degraded, beating).is("ok").run(90 * second)
+		{"site offline for six hours", site(), func(s *scenario) {
+			s.alwaysAnswers("offline").run(6*hour).requireLevel(OK, beating).alwaysAnswers("ok").run(5 * minute)
+		}, nil},
+		{"site locked out, then offline", site(), func(s *scenario) {
+			s.alwaysAnswers("locked out").run(2*minute).alwaysAnswers("offline").restart().run(hour).requireLevel(Degraded, beating).alwaysAnswers("ok").run(90 * second)
 		}, []string{"alarm: link locked out", allClear}},
-		{"idle site locked out, then offline", stages{"link": {idle: true, patient: true}}, func(w *world) {
-			w.has("locked out").run(minute).has("offline").restart().run(hour)
+		{"idle site locked out, then offline", stages{"link": {idle: true, patient: true}}, func(s *scenario) {
+			s.setFault("locked out").run(minute).setFault("offline").restart().run(hour)
 		}, []string{"alarm: link locked out"}},
-		{"live site cannot read its table", stages{"shop": {idle: true}}, func(w *world) {
-			w.has("site stopped").run(10 * minute).has("").run(90 * second)
+		{"live site cannot read its table", stages{"shop": {idle: true}}, func(s *scenario) {
+			s.setFault("site stopped").run(10 * minute).setFault("").run(90 * second)
 		}, []string{"alarm: shop site stopped", allClear}},
-		{"forgotten pause fills the disk", stages{"crm": {}, "old": {paused: true, maxDelay: -1}}, func(w *world) {
-			w.do(func() { w.room = 500 }).run(hour).shows(Critical, silent).on("old").pause(false).run(5 * minute)
+		{"forgotten pause fills the disk", stages{"crm": {}, "old": {paused: true, maxDelay: -1}}, func(s *scenario) {
+			s.do(func() { s.diskCapacity = 500 }).run(hour).requireLevel(Critical, silent).selectStage("old").pause(false).run(5 * minute)
 		}, []string{"alarm: storage filling", "worse: storage full", allClear}},
-		{"disk refuses writes, five targets", stages{"a": {}, "b": {}, "c": {}, "d": {}, "e": {}}, func(w *world) {
-			w.run(minute).writable(false).run(10 * minute).writable(true).run(90 * second)
+		{"disk refuses writes, five targets", stages{"a": {}, "b": {}, "c": {}, "d": {}, "e": {}}, func(s *scenario) {
+			s.run(minute).setWritable(false).run(10 * minute).setWritable(true).run(90 * second)
 		}, []string{"alarm: storage full", allClear}},
-		{"disk refuses writes during a stall", crm(queue{}), func(w *world) {
-			w.down("down", 2*minute).writable(false).run(10 * minute).writable(true).run(2 * minute).is("ok").run(90 * second)
+		{"disk refuses writes during a stall", crm(queue{}), func(s *scenario) {
+			s.outage("down", 2*minute).setWritable(false).run(10 * minute).setWritable(true).run(2 * minute).alwaysAnswers("ok").run(90 * second)
 		}, []string{stall, "alarm: storage full", update, allClear}},
-		{"expiring certificate hides no outage", crm(queue{every: 20 * second}), func(w *world) {
-			w.has("expiring").run(day + minute).is("down").run(2 * minute).is("ok").has("").run(90 * second)
+		{"expiring certificate hides no outage", crm(queue{every: 20 * second}), func(s *scenario) {
+			s.setFault("expiring").run(day + minute).alwaysAnswers("down").run(2 * minute).alwaysAnswers("ok").setFault("").run(90 * second)
 		}, []string{"alarm: crm expiring", remind, stall, allClear}},
-		{"a worse fault for a moment", crm(queue{idle: true}), func(w *world) {
-			w.has("filling").run(minute).has("full").run(CheckInterval).has("filling").run(minute)
+		{"a worse fault for a moment", crm(queue{idle: true}), func(s *scenario) {
+			s.setFault("filling").run(minute).setFault("full").run(CheckInterval).setFault("filling").run(minute)
 		}, []string{"alarm: crm filling"}},
-		{"one fault follows another of its topic", crm(queue{idle: true}), func(w *world) {
-			w.has("full").run(minute).has("filling").run(CheckInterval).has("full").run(minute).has("").run(90 * second)
+		{"one fault follows another of its topic", crm(queue{idle: true}), func(s *scenario) {
+			s.setFault("full").run(minute).setFault("filling").run(CheckInterval).setFault("full").run(minute).setFault("").run(90 * second)
 		}, []string{"alarm: crm full", allClear}},
-		{"restored while an event fails", crm(queue{answer: poison}), func(w *world) {
-			w.do(func() { w.state.Notified = map[Key]Incident{{Name: "earlier"}: {}} }).run(hour).is("ok").retry().run(90 * second)
+		{"restored while an event fails", crm(queue{answer: poison}), func(s *scenario) {
+			s.do(func() { s.state.Notified = map[Key]Incident{{Name: "earlier"}: {}} }).run(hour).alwaysAnswers("ok").retry().run(90 * second)
 		}, []string{failing, allClear}},
-		{"restored during an outage", crm(queue{}), func(w *world) {
-			w.do(func() { w.state.Notified = map[Key]Incident{{Name: "earlier"}: {}} }).is("down").run(hour)
+		{"restored during an outage", crm(queue{}), func(s *scenario) {
+			s.do(func() { s.state.Notified = map[Key]Incident{{Name: "earlier"}: {}} }).alwaysAnswers("down").run(hour)
 		}, []string{stall}},
-		{"good news after a pause lasts too", crm(queue{}), func(w *world) {
-			w.down("down", 2*minute).pause(true).run(5 * minute).is("ok").pause(false).run(SettleTime - CheckInterval)
+		{"good news after a pause lasts too", crm(queue{}), func(s *scenario) {
+			s.outage("down", 2*minute).pause(true).run(5 * minute).alwaysAnswers("ok").pause(false).run(SettleTime - CheckInterval)
 		}, []string{stall}},
-		{"pager down for the alarm and the all-clear", crm(queue{}), func(w *world) {
-			w.pager(false).is("down").run(5 * minute).kill().pager(true).run(minute)
-			w.pager(false).is("ok").run(2 * hour).kill().pager(true).run(90 * second)
+		{"pager down for the alarm and the all-clear", crm(queue{}), func(s *scenario) {
+			s.setPagerUp(false).alwaysAnswers("down").run(5 * minute).kill().setPagerUp(true).run(minute)
+			s.setPagerUp(false).alwaysAnswers("ok").run(2 * hour).kill().setPagerUp(true).run(90 * second)
 		}, []string{stall, allClear}},
-		{"pager down for a whole outage", crm(queue{}), func(w *world) {
-			w.pager(false).is("down").run(5 * minute).is("ok").run(10 * second).pager(true).run(5 * minute)
+		{"pager down for a whole outage", crm(queue{}), func(s *scenario) {
+			s.setPagerUp(false).alwaysAnswers("down").run(5 * minute).alwaysAnswers("ok").run(10 * second).setPagerUp(true).run(5 * minute)
 		}, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			w := newWorld(t, c.stages)
-			c.play(w)
+			s := newScenario(t, c.stages)
+			c.play(s)
 			var got []string
-			for _, m := range w.messages {
+			for _, m := range s.messages {
 				got = append(got, m.text)
 			}
-			require.Equal(t, c.want, got, "%v", w.messages)
+			require.Equal(t, c.want, got, "%v", s.messages)
 		})
 	}
 }
 
 // TestUncheckedStageKeepsItsState, whether one stage or the whole check could not look.
 func TestUncheckedStageKeepsItsState(t *testing.T) {
-	w := newWorld(t, crm(queue{answer: only("dead", at(1))})).down("down", 2*minute)
-	require.Len(t, w.state.Incidents, 2)
+	s := newScenario(t, crm(queue{answer: only("dead", at(1))})).outage("down", 2*minute)
+	require.Len(t, s.state.Incidents, 2)
 	for _, l := range []CheckResult{{Elapsed: CheckInterval}, {Elapsed: CheckInterval, Complete: true, Stages: map[string]*Facts{"crm": nil}}} {
-		after := w.state.Advance(l)
-		require.Equal(t, w.state.Timers, after.Timers)
-		require.Equal(t, w.state.Incidents, after.Incidents)
+		after := s.state.Advance(l)
+		require.Equal(t, s.state.Timers, after.Timers)
+		require.Equal(t, s.state.Incidents, after.Incidents)
 	}
 }
 
@@ -265,8 +269,8 @@ func TestGraceOutlastsItsAttempt(t *testing.T) {
 	require.Equal(t, Critical, s.Advance(look(Facts{OldestWaitingID: 1, LastAttemptFailed: true})).Level())
 }
 
-// judged returns the state after some checks of one stage.
-func judged(s State, checks int, facts func(check int64) Facts) State {
+// stateAfterChecks returns the state after some checks of one stage.
+func stateAfterChecks(s State, checks int, facts func(check int64) Facts) State {
 	for i := range int64(checks) {
 		s = s.Advance(CheckResult{Stages: map[string]*Facts{"crm": new(facts(i))}, Elapsed: CheckInterval})
 	}
@@ -275,23 +279,23 @@ func judged(s State, checks int, facts func(check int64) Facts) State {
 
 // TestSuccessBetweenRefusalsIsNoStall: a receiver at its limit may refuse the last call before every check.
 func TestSuccessBetweenRefusalsIsNoStall(t *testing.T) {
-	s := judged(State{}, 100, func(i int64) Facts { return Facts{Successes: i, ReceiverDown: true} })
+	s := stateAfterChecks(State{}, 100, func(i int64) Facts { return Facts{Successes: i, ReceiverDown: true} })
 	require.Empty(t, s.Incidents)
 }
 
 // TestRestoredLogIgnoresLostPositions: new events that get the positions of lost ones keep no incident open.
 func TestRestoredLogIgnoresLostPositions(t *testing.T) {
 	flow := Key{"crm", string(FlowTopic)}
-	s := judged(State{}, 10, func(int64) Facts { return Facts{ReceiverDown: true, FirstUndelivered: 900, Head: 1000} })
+	s := stateAfterChecks(State{}, 10, func(int64) Facts { return Facts{ReceiverDown: true, FirstUndelivered: 900, Head: 1000} })
 	require.True(t, s.Incidents[flow].Open)
-	s = judged(s, 3, func(i int64) Facts { return Facts{Successes: 1 + i, FirstUndelivered: 10 + i, Head: 10 + i} })
+	s = stateAfterChecks(s, 3, func(i int64) Facts { return Facts{Successes: 1 + i, FirstUndelivered: 10 + i, Head: 10 + i} })
 	require.False(t, s.Incidents[flow].Open)
 }
 
 // TestPassingFailuresDelayNoAllClear: at a busy receiver, some event is always waiting for its first retry.
 func TestPassingFailuresDelayNoAllClear(t *testing.T) {
-	s := judged(State{}, 10, func(int64) Facts { return Facts{ReceiverDown: true} })
-	s = judged(s.AfterMessage(s.DueMessage()), 15, func(i int64) Facts { return Facts{Successes: 1 + i, Failing: 3, FailingFor: 8 * second} })
+	s := stateAfterChecks(State{}, 10, func(int64) Facts { return Facts{ReceiverDown: true} })
+	s = stateAfterChecks(s.AfterMessage(s.DueMessage()), 15, func(i int64) Facts { return Facts{Successes: 1 + i, Failing: 3, FailingFor: 8 * second} })
 	require.Equal(t, AllClear, s.DueMessage().Kind)
 }
 
@@ -311,7 +315,7 @@ func TestEarlierStateContinues(t *testing.T) {
 		require.NoError(t, err)
 		var s State
 		require.NoError(t, json.Unmarshal(text, &s))
-		require.Equal(t, c.want, judged(s.AfterStart(), 20, func(int64) Facts { return c.facts }).DueMessage().Kind, "%+v", c)
+		require.Equal(t, c.want, stateAfterChecks(s.AfterStart(), 20, func(int64) Facts { return c.facts }).DueMessage().Kind, "%+v", c)
 	}
 }
 
@@ -324,44 +328,44 @@ func TestSuspensionConfirmsNoCause(t *testing.T) {
 // TestRandomDays has outages, kills, clock steps and slow checks, and compares the messages with the outages.
 func TestRandomDays(t *testing.T) {
 	for n := range uint64(6) {
-		d := randomDay{world: newWorld(t, crm(queue{})), random: rand.New(rand.NewPCG(testkit.Seed(t), n))}
+		d := randomDay{scenario: newScenario(t, crm(queue{})), random: rand.New(rand.NewPCG(testkit.Seed(t), n))}
 		scale := []time.Duration{minute, 10 * minute, hour}[n%3]
 		for d.now < day {
-			d.outage(d.about(scale / 2))
-			d.live(d.about(scale))
+			d.outage(d.randomDuration(scale / 2))
+			d.runWithFaults(d.randomDuration(scale))
 		}
 		require.LessOrEqual(t, len(d.messages), 2*FlapThreshold*int(d.now/FlapResetTime))
-		d.retry().busy(false).run(2*hour+10*minute).shows(OK, beating)
+		d.retry().setBusy(false).run(2*hour+10*minute).requireLevel(OK, beating)
 		require.Equal(t, allClear, d.messages[len(d.messages)-1].text)
 		d.writes = 0
-		d.run(hour).wroteNothing()
+		d.run(hour).requireNoWrites()
 	}
 }
 
 type randomDay struct {
-	*world
+	*scenario
 	random *rand.Rand
 	owed   int64 // the last item of the last lasting outage
 }
 
-func (d *randomDay) about(mean time.Duration) time.Duration {
+func (d *randomDay) randomDuration(mean time.Duration) time.Duration {
 	return time.Duration(d.random.ExpFloat64() * float64(mean))
 }
 
-// live runs with accidents, and checks that no all-clear comes while an outage's work is unfinished.
-func (d *randomDay) live(length time.Duration) {
+// runWithFaults runs with random faults, and checks that no all-clear comes while an outage's work is unfinished.
+func (d *randomDay) runWithFaults(length time.Duration) {
 	for range length / CheckInterval {
 		roll, before := d.random.Float64(), len(d.messages)
-		d.busy(roll < 0.02)
+		d.setBusy(roll < 0.02)
 		if roll > 0.998 {
-			[]func() *world{d.kill, d.restart}[d.random.IntN(2)]()
-			if len(d.q.items) == 0 || d.random.IntN(5) == 0 {
-				d.clock(time.Duration(d.random.Int64N(int64(2*day))) - day)
+			[]func() *scenario{d.kill, d.restart}[d.random.IntN(2)]()
+			if len(d.selected.items) == 0 || d.random.IntN(5) == 0 {
+				d.setClockSkew(time.Duration(d.random.Int64N(int64(2*day))) - day)
 			}
 		}
 		d.step()
-		if len(d.messages) > before && d.messages[before].text == allClear && len(d.q.items) > 0 {
-			require.Greater(d.t, d.q.items[0].position, d.owed, "an all-clear at %v with unfinished work", d.now)
+		if len(d.messages) > before && d.messages[before].text == allClear && len(d.selected.items) > 0 {
+			require.Greater(d.t, d.selected.items[0].position, d.owed, "an all-clear at %v with unfinished work", d.now)
 		}
 	}
 }
@@ -369,14 +373,14 @@ func (d *randomDay) live(length time.Duration) {
 func (d *randomDay) outage(length time.Duration) {
 	const lasting = 2 * minute
 	flow, before := d.state.Incidents[Key{"crm", string(FlowTopic)}], len(d.messages)
-	d.is([]string{"down", "fail", "absent"}[d.random.IntN(3)])
-	d.live(min(length, lasting))
+	d.alwaysAnswers([]string{"down", "fail", "absent"}[d.random.IntN(3)])
+	d.runWithFaults(min(length, lasting))
 	if length >= lasting {
 		require.NotEmpty(d.t, d.messages, "silence at %v", d.now)
 		require.NotEqual(d.t, allClear, d.messages[len(d.messages)-1].text, "silence at %v", d.now)
 		require.NotEqual(d.t, d.now, d.lastBeat, "a heartbeat at %v", d.now)
-		d.live(length - lasting)
-		d.owed = d.q.head
+		d.runWithFaults(length - lasting)
+		d.owed = d.selected.head
 	}
 	alarms := 0
 	for _, m := range d.messages[before:] {
@@ -392,7 +396,7 @@ func (d *randomDay) outage(length time.Duration) {
 	if !flow.Open && length >= mustAlarmAfter {
 		require.Equal(d.t, 1, alarms, "for the outage that ended at %v", d.now)
 	}
-	d.is("ok")
+	d.alwaysAnswers("ok")
 	if d.random.IntN(10) < 7 {
 		d.retry()
 	}

@@ -70,8 +70,8 @@ func (s *receiver) begin(events []dispatch.Event) (time.Duration, dispatch.Resul
 	return took, r
 }
 
-// rig is a log for targets.
-type rig struct {
+// logFixture is a log for targets.
+type logFixture struct {
 	t   *testing.T
 	db  *store.DB
 	log *outbox.Log
@@ -79,11 +79,11 @@ type rig struct {
 
 var silent = slog.New(slog.DiscardHandler)
 
-func newRig(t *testing.T) *rig {
-	return rigWith(t, store.Options{})
+func newLogFixture(t *testing.T) *logFixture {
+	return newLogFixtureWith(t, store.Options{})
 }
 
-func rigWith(t *testing.T, o store.Options) *rig {
+func newLogFixtureWith(t *testing.T, o store.Options) *logFixture {
 	o.Path = filepath.Join(t.TempDir(), "outlog.db")
 	o.Synchronous = "NORMAL"
 	o.Logger = silent
@@ -92,38 +92,38 @@ func rigWith(t *testing.T, o store.Options) *rig {
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	log, err := outbox.Open(t.Context(), db)
 	require.NoError(t, err)
-	return &rig{t, db, log}
+	return &logFixture{t, db, log}
 }
 
-// add appends an event for each aggregate.
-func (r *rig) add(aggregates []string) {
+// appendEvents appends an event for each aggregate.
+func (f *logFixture) appendEvents(aggregates []string) {
 	events := make([]outbox.Event, len(aggregates))
 	for i, id := range aggregates {
 		events[i] = outbox.Event{AggregateType: "order", AggregateID: id, Type: "Placed", Data: i}
 	}
 	for part := range slices.Chunk(events, 1000) {
-		require.NoError(r.t, r.db.Update(r.t.Context(), func(tx *store.Tx) error {
-			_, err := r.log.Append(r.t.Context(), tx, part...)
+		require.NoError(f.t, f.db.Update(f.t.Context(), func(tx *store.Tx) error {
+			_, err := f.log.Append(f.t.Context(), tx, part...)
 			return err
 		}))
 	}
 }
 
 // run starts a target with the default concurrency and back-off, and returns a function that stops it.
-func (r *rig) run(s dispatch.Settings) (stop func()) { return r.runAs("c", s) }
+func (f *logFixture) run(s dispatch.Settings) (stop func()) { return f.runAs("c", s) }
 
-func (r *rig) runAs(name string, s dispatch.Settings) (stop func()) {
+func (f *logFixture) runAs(name string, s dispatch.Settings) (stop func()) {
 	s.Concurrency = cmp.Or(s.Concurrency, 8)
 	s.MaxAttempts = cmp.Or(s.MaxAttempts, 25)
 	s.BackoffMin, s.BackoffMax = 10*time.Second, 345*time.Minute
-	c, err := consumer.New(r.db, r.log, nil, consumer.Options{Name: name, Start: consumer.Beginning, Poll: 5 * time.Second, Logger: silent,
+	c, err := consumer.New(f.db, f.log, nil, consumer.Options{Name: name, Start: consumer.Beginning, Poll: 5 * time.Second, Logger: silent,
 		OutOfProcess: true, Routes: []consumer.Route{consumer.Dispatched(&s)}})
-	require.NoError(r.t, err)
-	ctx, cancel := context.WithCancel(r.t.Context())
+	require.NoError(f.t, err)
+	ctx, cancel := context.WithCancel(f.t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- c.Run(ctx) }()
 	return func() {
 		cancel()
-		require.NoError(r.t, <-ended)
+		require.NoError(f.t, <-ended)
 	}
 }

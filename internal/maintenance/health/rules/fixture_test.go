@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A small world for the rules: queues whose receivers answer as told, a disk, a pager and a process.
+// The fixture for the rules models queues with scripted receivers, a disk, a pager and a process.
 
 const (
 	second = time.Second
@@ -21,7 +21,7 @@ const (
 	day    = 24 * hour
 )
 
-// faults are those that the world's stages report.
+// faults are those that a scenario's stages report.
 var faults = map[string]Cause{
 	"gone":         {Topic: FlowTopic, Level: Critical, NeedsSuccess: true},
 	"unreadable":   {Topic: FlowTopic, Level: Critical},
@@ -205,169 +205,175 @@ func (q *queue) facts(now, wall time.Duration) *Facts {
 	return f
 }
 
-type sent struct {
+type sentMessage struct {
 	at   time.Duration
 	text string
 }
 
-type world struct {
-	t      *testing.T
-	queues map[string]*queue
-	q      *queue // that the next steps are about
+type scenario struct {
+	t        *testing.T
+	queues   map[string]*queue
+	selected *queue // that the next steps are about
 
-	now, skew, life, lastBeat   time.Duration
+	now, skew, uptime, lastBeat time.Duration
 	slow, pagerDown, unwritable bool
-	room                        int // items that the disk holds; 0: any number
+	diskCapacity                int // items that the disk holds; 0: any number
 
 	state, disk State
 	savedAt     time.Duration
 	writes      int
-	messages    []sent
+	messages    []sentMessage
 }
 
-func newWorld(t *testing.T, queues map[string]*queue) *world {
-	w := &world{t: t, queues: queues, q: queues[slices.Min(slices.Collect(maps.Keys(queues)))]}
-	w.state = w.state.AfterStart()
-	w.disk = w.state
-	return w
+func newScenario(t *testing.T, queues map[string]*queue) *scenario {
+	s := &scenario{t: t, queues: queues, selected: queues[slices.Min(slices.Collect(maps.Keys(queues)))]}
+	s.state = s.state.AfterStart()
+	s.disk = s.state
+	return s
 }
 
 // save stores the state as a node does, so that every scenario also tests the stored format.
-func (w *world) save() {
-	text, err := json.Marshal(w.state)
-	require.NoError(w.t, err)
-	w.disk, w.savedAt = State{}, w.now
-	require.NoError(w.t, json.Unmarshal(text, &w.disk))
+func (s *scenario) save() {
+	text, err := json.Marshal(s.state)
+	require.NoError(s.t, err)
+	s.disk, s.savedAt = State{}, s.now
+	require.NoError(s.t, json.Unmarshal(text, &s.disk))
 }
 
-func (w *world) kill() *world {
-	w.state = w.disk.AfterStart()
-	w.life = 0
-	w.save()
-	return w
+func (s *scenario) kill() *scenario {
+	s.state = s.disk.AfterStart()
+	s.uptime = 0
+	s.save()
+	return s
 }
 
-func (w *world) restart() *world {
-	w.state = w.state.AfterStableRun()
-	w.save()
-	return w.kill()
+func (s *scenario) restart() *scenario {
+	s.state = s.state.AfterStableRun()
+	s.save()
+	return s.kill()
 }
 
-func (w *world) look() CheckResult {
-	wall, used := w.now+w.skew, 0.0
-	for _, q := range w.queues {
-		if w.room > 0 {
-			used = max(used, float64(len(q.items))/float64(w.room))
+func (s *scenario) checkHealth() CheckResult {
+	wall, used := s.now+s.skew, 0.0
+	for _, q := range s.queues {
+		if s.diskCapacity > 0 {
+			used = max(used, float64(len(q.items))/float64(s.diskCapacity))
 		}
 	}
 	storage, process := &Facts{}, &Facts{}
-	storage.fault("full", used >= 1 || w.unwritable)
+	storage.fault("full", used >= 1 || s.unwritable)
 	storage.fault("filling", used > 0.84)
-	process.fault("slow", w.slow)
-	process.fault("crashing", w.state.IsCrashLooping())
-	l := CheckResult{Stages: map[string]*Facts{"storage": storage, "process": process}, Complete: !w.slow && !w.unwritable, Elapsed: CheckInterval}
-	for name, q := range w.queues {
-		if w.unwritable {
+	process.fault("slow", s.slow)
+	process.fault("crashing", s.state.IsCrashLooping())
+	l := CheckResult{Stages: map[string]*Facts{"storage": storage, "process": process}, Complete: !s.slow && !s.unwritable, Elapsed: CheckInterval}
+	for name, q := range s.queues {
+		if s.unwritable {
 			continue
 		}
-		if !q.idle && used < 1 && w.now%cmp.Or(q.every, CheckInterval) == 0 {
+		if !q.idle && used < 1 && s.now%cmp.Or(q.every, CheckInterval) == 0 {
 			q.add(1, wall)
 		}
-		q.work(w.now)
-		if !w.slow {
-			l.Stages[name] = q.facts(w.now, wall)
+		q.work(s.now)
+		if !s.slow {
+			l.Stages[name] = q.facts(s.now, wall)
 		}
 	}
 	return l
 }
 
-func (w *world) step() {
-	w.now += CheckInterval
-	w.life += CheckInterval
-	if w.life >= SettleTime {
-		w.state = w.state.AfterStableRun()
+func (s *scenario) step() {
+	s.now += CheckInterval
+	s.uptime += CheckInterval
+	if s.uptime >= SettleTime {
+		s.state = s.state.AfterStableRun()
 	}
-	w.state = w.state.Advance(w.look())
-	if m := w.state.DueMessage(); m.Kind != "" && !w.pagerDown {
+	s.state = s.state.Advance(s.checkHealth())
+	if m := s.state.DueMessage(); m.Kind != "" && !s.pagerDown {
 		var news []string
 		for _, k := range m.News {
-			news = append(news, k.Stage+" "+w.state.Incidents[k].Cause)
+			news = append(news, k.Stage+" "+s.state.Incidents[k].Cause)
 		}
-		w.messages = append(w.messages, sent{w.now, strings.TrimSuffix(string(m.Kind)+": "+strings.Join(news, ", "), ": ")})
-		w.state = w.state.AfterMessage(m)
+		s.messages = append(s.messages, sentMessage{s.now, strings.TrimSuffix(string(m.Kind)+": "+strings.Join(news, ", "), ": ")})
+		s.state = s.state.AfterMessage(m)
 	}
-	if w.state.AllowsHeartbeat() {
-		w.lastBeat = w.now
+	if s.state.AllowsHeartbeat() {
+		s.lastBeat = s.now
 	}
-	if !w.unwritable && w.state.NeedsSaving(w.disk, w.now-w.savedAt, w.life) {
-		if w.state.ShortRuns == w.disk.ShortRuns { // each process notes once that it has survived
-			w.writes++
+	if !s.unwritable && s.state.NeedsSaving(s.disk, s.now-s.savedAt, s.uptime) {
+		if s.state.ShortRuns == s.disk.ShortRuns { // each process notes once that it has survived
+			s.writes++
 		}
-		w.save()
+		s.save()
 	}
 }
 
-func (w *world) run(d time.Duration) *world {
+func (s *scenario) run(d time.Duration) *scenario {
 	for range d / CheckInterval {
-		w.step()
+		s.step()
 	}
-	return w
+	return s
 }
 
-func (w *world) on(stage string) *world { return w.do(func() { w.q = w.queues[stage] }) }
-func (w *world) add(n int) *world       { return w.do(func() { w.q.add(n, w.now+w.skew) }) }
-func (w *world) answers(a answer) *world {
-	return w.do(func() { w.q.answer = a })
+func (s *scenario) selectStage(stage string) *scenario {
+	return s.do(func() { s.selected = s.queues[stage] })
 }
-func (w *world) is(how string) *world {
+func (s *scenario) add(n int) *scenario { return s.do(func() { s.selected.add(n, s.now+s.skew) }) }
+func (s *scenario) answers(a answer) *scenario {
+	return s.do(func() { s.selected.answer = a })
+}
+func (s *scenario) alwaysAnswers(how string) *scenario {
 	if how == "ok" {
-		w.q.failed = ""
+		s.selected.failed = ""
 	}
-	return w.answers(always(how))
+	return s.answers(always(how))
 }
-func (w *world) pause(is bool) *world         { return w.do(func() { w.q.paused, w.q.resumedAt = is, w.now }) }
-func (w *world) has(fault string) *world      { return w.do(func() { w.q.fault = fault }) }
-func (w *world) clock(d time.Duration) *world { return w.do(func() { w.skew = d }) }
-func (w *world) busy(is bool) *world          { return w.do(func() { w.slow = is }) }
-func (w *world) pager(works bool) *world      { return w.do(func() { w.pagerDown = !works }) }
-func (w *world) writable(is bool) *world      { return w.do(func() { w.unwritable = !is }) }
+func (s *scenario) pause(is bool) *scenario {
+	return s.do(func() { s.selected.paused, s.selected.resumedAt = is, s.now })
+}
+func (s *scenario) setFault(fault string) *scenario        { return s.do(func() { s.selected.fault = fault }) }
+func (s *scenario) setClockSkew(d time.Duration) *scenario { return s.do(func() { s.skew = d }) }
+func (s *scenario) setBusy(is bool) *scenario              { return s.do(func() { s.slow = is }) }
+func (s *scenario) setPagerUp(works bool) *scenario        { return s.do(func() { s.pagerDown = !works }) }
+func (s *scenario) setWritable(is bool) *scenario          { return s.do(func() { s.unwritable = !is }) }
 
-func (w *world) do(change func()) *world {
+func (s *scenario) do(change func()) *scenario {
 	change()
-	return w
+	return s
 }
 
-func (w *world) retry() *world {
-	for _, e := range w.q.items {
+func (s *scenario) retry() *scenario {
+	for _, e := range s.selected.items {
 		if e.dead {
-			e.born = w.now + w.skew
+			e.born = s.now + s.skew
 		}
 		*e = item{position: e.position, aggregate: e.aggregate, born: e.born, counted: e.counted, retried: e.dead}
 	}
-	return w
+	return s
 }
 
-func (w *world) repeat(n int, what func()) *world {
+func (s *scenario) repeat(n int, what func()) *scenario {
 	for range n {
 		what()
 	}
-	return w
+	return s
 }
 
-// down lets a healthy minute pass, and then gives every attempt one answer for a while.
-func (w *world) down(how string, d time.Duration) *world { return w.run(minute).is(how).run(d) }
+// outage lets a healthy minute pass, and then gives every attempt one answer for a while.
+func (s *scenario) outage(how string, d time.Duration) *scenario {
+	return s.run(minute).alwaysAnswers(how).run(d)
+}
 
 const beating, silent = true, false
 
-func (w *world) shows(level Level, beats bool) *world {
-	w.t.Helper()
-	require.Equal(w.t, level, w.state.Level(), "the level at %v", w.now)
-	require.Equal(w.t, beats, w.lastBeat == w.now, "the heartbeat at %v", w.now)
-	return w
+func (s *scenario) requireLevel(level Level, beats bool) *scenario {
+	s.t.Helper()
+	require.Equal(s.t, level, s.state.Level(), "the level at %v", s.now)
+	require.Equal(s.t, beats, s.lastBeat == s.now, "the heartbeat at %v", s.now)
+	return s
 }
 
-func (w *world) wroteNothing() *world {
-	w.t.Helper()
-	require.Zero(w.t, w.writes)
-	return w
+func (s *scenario) requireNoWrites() *scenario {
+	s.t.Helper()
+	require.Zero(s.t, s.writes)
+	return s
 }

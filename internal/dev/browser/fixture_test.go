@@ -30,8 +30,8 @@ import (
 // errors and people can fill.
 const hostile = `"><script>document.title='hacked'</script><img src=x onerror="document.title='hacked'">`
 
-// patience is how long a page or a consumer may take on a slow machine.
-const patience = time.Minute
+// stepTimeout is how long a page or a consumer may take on a slow machine.
+const stepTimeout = time.Minute
 
 // name is that of the consumer, which is part of paths.
 const name = `a/b & "c" <i>`
@@ -45,7 +45,7 @@ type shop struct {
 }
 
 func newShop(t *testing.T, o ops.Options) *shop {
-	o.Listen = free(t)
+	o.Listen = freeAddress(t)
 	n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir(), NoBroker: true, Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(t, err)
 	s := &shop{t: t, node: n, url: "http://" + o.Listen + "/status"}
@@ -69,7 +69,7 @@ func newShop(t *testing.T, o ops.Options) *shop {
 	require.Eventually(t, func() bool {
 		answer, err := http.Get("http://" + o.Listen + "/healthz")
 		return err == nil && answer.Body.Close() == nil && answer.StatusCode == http.StatusOK
-	}, patience, 10*time.Millisecond)
+	}, stepTimeout, 10*time.Millisecond)
 	return s
 }
 
@@ -88,7 +88,7 @@ func (s *shop) append(aggregate string, payloads ...string) (ids []string) {
 		}
 		return nil
 	}))
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), stepTimeout)
 	defer cancel()
 	if err := s.node.WaitApplied(ctx, name, last); err != nil {
 		require.ErrorIs(s.t, err, consumer.ErrParked)
@@ -96,17 +96,17 @@ func (s *shop) append(aggregate string, payloads ...string) (ids []string) {
 	return ids
 }
 
-// free returns an unused address.
-func free(t *testing.T) string {
+// freeAddress returns an unused address.
+func freeAddress(t *testing.T) string {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer ln.Close()
 	return ln.Addr().String()
 }
 
-// browser starts a browser, which ends with the test. The library gives it an empty
+// startBrowser starts a browser, which ends with the test. The library gives it an empty
 // profile, and takes away its sandbox only where root starts it.
-func browser(t *testing.T) context.Context {
+func startBrowser(t *testing.T) context.Context {
 	var program string
 	for _, name := range []string{"chromium", "chromium-browser", "google-chrome"} {
 		if path, err := exec.LookPath(name); err == nil && program == "" {
@@ -116,7 +116,7 @@ func browser(t *testing.T) context.Context {
 	if program == "" {
 		t.Skip("NOT TESTED: there is no chromium here")
 	}
-	flags := []chromedp.ExecAllocatorOption{chromedp.ExecPath(program), chromedp.WSURLReadTimeout(patience)}
+	flags := []chromedp.ExecAllocatorOption{chromedp.ExecPath(program), chromedp.WSURLReadTimeout(stepTimeout)}
 	for _, f := range []string{"headless", "disable-gpu", "disable-quic", "no-first-run", "disable-background-networking", "disable-component-update", "disable-sync"} {
 		flags = append(flags, chromedp.Flag(f, true))
 	}
@@ -128,8 +128,8 @@ func browser(t *testing.T) context.Context {
 	return ctx
 }
 
-// tab opens a tab as wide as a device.
-func tab(t *testing.T, browser context.Context, width int64, script bool) context.Context {
+// openTab opens a tab as wide as a device.
+func openTab(t *testing.T, browser context.Context, width int64, script bool) context.Context {
 	ctx, closeTab := chromedp.NewContext(browser)
 	t.Cleanup(closeTab)
 	require.NoError(t, chromedp.Listen(ctx, func(event any) {
@@ -142,32 +142,32 @@ func tab(t *testing.T, browser context.Context, width int64, script bool) contex
 		device = append(device, chromedp.EmulateMobile)
 	}
 	do(t, ctx, chromedp.EmulateViewport(width, 844, device...))
-	call(t, ctx, emulation.SetScriptExecutionDisabled, emulation.SetScriptExecutionDisabledParams{Value: !script})
+	callProtocol(t, ctx, emulation.SetScriptExecutionDisabled, emulation.SetScriptExecutionDisabledParams{Value: !script})
 	return ctx
 }
 
-// do runs steps within patience.
+// do runs steps within stepTimeout.
 func do(t *testing.T, tab context.Context, steps ...chromedp.Action[chromedp.Void]) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(tab, patience)
+	ctx, cancel := context.WithTimeout(tab, stepTimeout)
 	defer cancel()
 	require.NoError(t, chromedp.Do(ctx, steps...))
 }
 
-// ask runs a step that returns something.
-func ask[T any](t *testing.T, tab context.Context, step chromedp.Action[T]) T {
+// resultOf runs a step that returns something.
+func resultOf[T any](t *testing.T, tab context.Context, step chromedp.Action[T]) T {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(tab, patience)
+	ctx, cancel := context.WithTimeout(tab, stepTimeout)
 	defer cancel()
 	answer, err := chromedp.Run(ctx, step)
 	require.NoError(t, err)
 	return answer
 }
 
-// call sends a command of the browser's protocol.
-func call[P, R any](t *testing.T, tab context.Context, command cdp.Command[P, R], params P) {
+// callProtocol sends a command of the browser's protocol.
+func callProtocol[P, R any](t *testing.T, tab context.Context, command cdp.Command[P, R], params P) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(tab, patience)
+	ctx, cancel := context.WithTimeout(tab, stepTimeout)
 	defer cancel()
 	_, err := chromedp.Call(ctx, command, params)
 	require.NoError(t, err)

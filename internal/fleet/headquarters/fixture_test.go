@@ -25,12 +25,12 @@ import (
 	"outlog/store"
 )
 
-// patience is how long a test waits for what has to happen in the end, on a slow machine.
-const patience = testkit.Limit
+// waitLimit is how long a test waits for what has to happen in the end, on a slow machine.
+const waitLimit = testkit.Limit
 
 func eventually(t *testing.T, what string, holds func() bool) {
 	t.Helper()
-	require.Eventually(t, holds, patience, 20*time.Millisecond, what)
+	require.Eventually(t, holds, waitLimit, 20*time.Millisecond, what)
 }
 
 func logger(t *testing.T) *slog.Logger {
@@ -60,7 +60,7 @@ func (h *hub) start() {
 	s, err := server.NewServer(h.options.Clone())
 	require.NoError(h.t, err)
 	s.Start()
-	require.True(h.t, s.ReadyForConnections(patience))
+	require.True(h.t, s.ReadyForConnections(waitLimit))
 	h.options.Port, h.server = s.Addr().(*net.TCPAddr).Port, s
 }
 
@@ -91,13 +91,13 @@ type collector struct {
 	stop func()
 }
 
-// collect starts a headquarters on the servers of n.URL, or with its own hub on n.Listen.
-func collect(t *testing.T, dir string, n broker.NATS, o headquarters.Options, prepare ...func(*collector)) *collector {
-	return collectAt(t, time.Now, dir, n, o, prepare...)
+// startCollector starts a headquarters on the servers of n.URL, or with its own hub on n.Listen.
+func startCollector(t *testing.T, dir string, n broker.NATS, o headquarters.Options, prepare ...func(*collector)) *collector {
+	return startCollectorAt(t, time.Now, dir, n, o, prepare...)
 }
 
-// collectAt is collect with a clock.
-func collectAt(t *testing.T, now func() time.Time, dir string, n broker.NATS, o headquarters.Options, prepare ...func(*collector)) *collector {
+// startCollectorAt is startCollector with a clock.
+func startCollectorAt(t *testing.T, now func() time.Time, dir string, n broker.NATS, o headquarters.Options, prepare ...func(*collector)) *collector {
 	db, err := dbtemplate.Open(t.Context(), store.Options{Path: node.DatabasePath(dir), Now: now, Migrations: []store.Migrations{headquarters.Migrations}})
 	require.NoError(t, err)
 	log, err := outbox.Open(t.Context(), db)
@@ -174,7 +174,7 @@ func (h *collector) waitUntil(site, state string) headquarters.Site {
 	require.EventuallyWithT(h.t, func(c *assert.CollectT) {
 		s = h.site(site)
 		assert.Equal(c, state, s.State, "%+v", s)
-	}, patience, 20*time.Millisecond)
+	}, waitLimit, 20*time.Millisecond)
 	return s
 }
 
@@ -206,8 +206,8 @@ type shop struct {
 	stop func()
 }
 
-// open starts a site. prepare runs between Open and Run.
-func open(t *testing.T, name string, n broker.NATS, o node.Options, prepare ...func(*shop)) *shop {
+// openShop starts a site. prepare runs between Open and Run.
+func openShop(t *testing.T, name string, n broker.NATS, o node.Options, prepare ...func(*shop)) *shop {
 	t.Helper()
 	o.Site, o.Upstream, o.Synchronous = name, n, "NORMAL"
 	if o.Relay.Poll == 0 {

@@ -22,8 +22,8 @@ import (
 
 const logID = "00000000000000aa"
 
-// stream is a scripted one, and a Source on it.
-type stream struct {
+// fakeStream is a stream in memory that implements Source.
+type fakeStream struct {
 	mu      sync.Mutex
 	msgs    []mirror.Message // by sequence, which may have gaps
 	last    uint64           // sequence given out
@@ -35,9 +35,9 @@ type stream struct {
 	restarts int
 }
 
-func newStream() *stream { return &stream{changed: make(chan struct{}), at: -1} }
+func newFakeStream() *fakeStream { return &fakeStream{changed: make(chan struct{}), at: -1} }
 
-func (s *stream) do(fn func()) {
+func (s *fakeStream) do(fn func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	fn()
@@ -46,7 +46,7 @@ func (s *stream) do(fn func()) {
 }
 
 // publish adds events at the end.
-func (s *stream) publish(events ...outbox.Record) {
+func (s *fakeStream) publish(events ...outbox.Record) {
 	s.do(func() {
 		for _, e := range events {
 			s.last++
@@ -58,7 +58,7 @@ func (s *stream) publish(events ...outbox.Record) {
 
 // rebuild recreates the stream with these events; before is the position that the first of
 // them follows.
-func (s *stream) rebuild(before int64, events ...outbox.Record) {
+func (s *fakeStream) rebuild(before int64, events ...outbox.Record) {
 	s.do(func() {
 		s.msgs, s.prev, s.at = nil, before, -1
 		s.last += 10_000
@@ -67,11 +67,11 @@ func (s *stream) rebuild(before int64, events ...outbox.Record) {
 }
 
 // expire removes the first n messages.
-func (s *stream) expire(n int) {
+func (s *fakeStream) expire(n int) {
 	s.do(func() { s.msgs, s.at = s.msgs[n:], max(-1, s.at-n) })
 }
 
-func (s *stream) Fetch(ctx context.Context, place outbox.Place, max int) ([]mirror.Message, error) {
+func (s *fakeStream) Fetch(ctx context.Context, place outbox.Place, max int) ([]mirror.Message, error) {
 	for {
 		s.mu.Lock()
 		changed := s.changed
@@ -104,14 +104,14 @@ func (s *stream) Fetch(ctx context.Context, place outbox.Place, max int) ([]mirr
 	}
 }
 
-func (s *stream) Restart() {
+func (s *fakeStream) Restart() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.at = -1
 	s.restarts++
 }
 
-func (s *stream) Last(context.Context) (mirror.Message, error) {
+func (s *fakeStream) Last(context.Context) (mirror.Message, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.err != nil {
@@ -123,17 +123,17 @@ func (s *stream) Last(context.Context) (mirror.Message, error) {
 	return s.msgs[len(s.msgs)-1], nil
 }
 
-// rig is a mirror's database in a bubble.
-type rig struct {
+// mirrorFixture is a mirror's database in a synctest bubble.
+type mirrorFixture struct {
 	t      *testing.T
 	db     *store.DB
 	log    *outbox.Log
-	stream *stream
+	stream *fakeStream
 	lines  *testkit.Lines
 }
 
-// bubble runs a test on a rig in a bubble of its own.
-func bubble(t *testing.T, o store.Options, test func(t *testing.T, r *rig)) {
+// withFixture runs a test with a new fixture in its own synctest bubble.
+func withFixture(t *testing.T, o store.Options, test func(t *testing.T, f *mirrorFixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		o.Path, o.Synchronous = filepath.Join(t.TempDir(), "mirror.db"), "NORMAL"
 		db, err := dbtemplate.Open(t.Context(), o)
@@ -142,9 +142,9 @@ func bubble(t *testing.T, o store.Options, test func(t *testing.T, r *rig)) {
 		log, err := outbox.OpenMirror(t.Context(), db, logID)
 		require.NoError(t, err)
 		db.Register(consumer.Checks...)
-		r := &rig{t: t, db: db, log: log, stream: newStream(), lines: &testkit.Lines{}}
-		r.exec(`CREATE TABLE effects (n INTEGER PRIMARY KEY AUTOINCREMENT, event_id TEXT) STRICT`)
-		test(t, r)
+		f := &mirrorFixture{t: t, db: db, log: log, stream: newFakeStream(), lines: &testkit.Lines{}}
+		f.exec(`CREATE TABLE effects (n INTEGER PRIMARY KEY AUTOINCREMENT, event_id TEXT) STRICT`)
+		test(t, f)
 		results, err := db.Verify(context.Background())
 		require.NoError(t, err)
 		for _, c := range results {
@@ -153,34 +153,34 @@ func bubble(t *testing.T, o store.Options, test func(t *testing.T, r *rig)) {
 	})
 }
 
-func (r *rig) exec(query string, args ...any) {
-	r.t.Helper()
-	require.NoError(r.t, r.db.Update(context.Background(), func(tx *store.Tx) error {
+func (f *mirrorFixture) exec(query string, args ...any) {
+	f.t.Helper()
+	require.NoError(f.t, f.db.Update(context.Background(), func(tx *store.Tx) error {
 		_, err := tx.ExecContext(context.Background(), query, args...)
 		return err
 	}))
 }
 
-// event is one of the mirrored log.
-func (r *rig) event(position int64, aggregate string, version int64) outbox.Record {
-	return outbox.Record{Position: position, EventID: r.db.NewID(), AggregateType: "order", AggregateID: aggregate, AggregateVersion: version,
+// event returns an event of the mirrored log.
+func (f *mirrorFixture) event(position int64, aggregate string, version int64) outbox.Record {
+	return outbox.Record{Position: position, EventID: f.db.NewID(), AggregateType: "order", AggregateID: aggregate, AggregateVersion: version,
 		Type: "Placed", SchemaVersion: 1, ContentType: "application/json", Payload: fmt.Append(nil, position), RawHeaders: "{}", CreatedAt: time.Now().UTC().Truncate(time.Microsecond)}
 }
 
 // events are n of as many aggregates, from a position on.
-func (r *rig) events(from int64, n int) (out []outbox.Record) {
+func (f *mirrorFixture) events(from int64, n int) (out []outbox.Record) {
 	for i := range int64(n) {
-		out = append(out, r.event(from+i, fmt.Sprint(from+i), 1))
+		out = append(out, f.event(from+i, fmt.Sprint(from+i), 1))
 	}
 	return out
 }
 
-// mirror runs one; stop ends it and returns what Run did.
-func (r *rig) mirror(o mirror.Options) (m *mirror.Mirror, stop func() error) {
-	r.t.Helper()
-	o.Log, o.Logger = logID, r.lines.Logger()
-	m, err := mirror.New(r.db, r.log, r.stream, o)
-	require.NoError(r.t, err)
+// startMirror runs a mirror. stop ends it, and returns the result of Run.
+func (f *mirrorFixture) startMirror(o mirror.Options) (m *mirror.Mirror, stop func() error) {
+	f.t.Helper()
+	o.Log, o.Logger = logID, f.lines.Logger()
+	m, err := mirror.New(f.db, f.log, f.stream, o)
+	require.NoError(f.t, err)
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- m.Run(ctx) }()
@@ -192,28 +192,28 @@ func (r *rig) mirror(o mirror.Options) (m *mirror.Mirror, stop func() error) {
 }
 
 // run mirrors what the stream holds and returns how that ended.
-func (r *rig) run(o mirror.Options) error {
-	r.t.Helper()
-	r.stream.Restart()
-	_, stop := r.mirror(o)
+func (f *mirrorFixture) run(o mirror.Options) error {
+	f.t.Helper()
+	f.stream.Restart()
+	_, stop := f.startMirror(o)
 	return stop()
 }
 
 // prune takes away all that the mirror's log holds.
-func (r *rig) prune() {
-	r.t.Helper()
-	old, err := r.log.Extents(context.Background(), 0, 100)
-	require.NoError(r.t, err)
-	require.NoError(r.t, r.db.Update(context.Background(), func(tx *store.Tx) error {
-		return r.log.Prune(context.Background(), tx, old, outbox.Needs{NoRelay: true})
+func (f *mirrorFixture) prune() {
+	f.t.Helper()
+	old, err := f.log.Extents(context.Background(), 0, 100)
+	require.NoError(f.t, err)
+	require.NoError(f.t, f.db.Update(context.Background(), func(tx *store.Tx) error {
+		return f.log.Prune(context.Background(), tx, old, outbox.Needs{NoRelay: true})
 	}))
 }
 
-// held are the positions in the mirror's log.
-func (r *rig) held() (positions []int64) {
-	r.t.Helper()
-	rows, err := r.log.Read(context.Background(), 0, outbox.Page{})
-	require.NoError(r.t, err)
+// storedPositions returns the positions in the mirror's log.
+func (f *mirrorFixture) storedPositions() (positions []int64) {
+	f.t.Helper()
+	rows, err := f.log.Read(context.Background(), 0, outbox.Page{})
+	require.NoError(f.t, err)
 	for _, e := range rows {
 		positions = append(positions, e.Position)
 	}
