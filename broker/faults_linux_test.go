@@ -31,33 +31,38 @@ func TestStartThatHangsEndsTheProgramme(t *testing.T) {
 }
 
 // TestFullDiskHeals fills a small file system until publishes fail, frees it,
-// and expects appends to go on by themselves, with everything in its place.
+// and expects appends to resume by themselves, in log order.
 func TestFullDiskHeals(t *testing.T) {
 	mount := t.TempDir()
 	testkit.MountTmpfs(t, mount, "size=24m")
 	filler := filepath.Join(mount, "filler")
 	require.NoError(t, os.WriteFile(filler, make([]byte, 16<<20), 0o600))
 
-	o := fastOptions(t)
-	o.Dir, o.PublishTimeout = filepath.Join(mount, "jetstream"), 300*time.Millisecond
-	b, p, _ := startBroker(t, o)
+	options := fastOptions(t)
+	options.Dir, options.PublishTimeout = filepath.Join(mount, "jetstream"), 300*time.Millisecond
+	b, publisher, _ := startBroker(t, options)
+
+	const batchSize, maxBatches = 50, 100 // far more than the disk holds
 	payload := bytes.Repeat([]byte("x"), 16<<10)
-	base, err := uint64(0), error(nil)
-	batch := func() []relay.Message {
-		msgs := messages(int64(base)+1, 50)
+	var lastSeq uint64
+	nextBatch := func() []relay.Message {
+		msgs := messages(int64(lastSeq)+1, batchSize)
 		for i := range msgs {
 			msgs[i].Record.Payload = payload
 		}
 		return msgs
 	}
-	for range 100 {
-		var n int
-		n, err = p.Append(t.Context(), base, batch())
-		base += uint64(n)
+
+	// Publish until the disk is full.
+	var err error
+	for range maxBatches {
+		var stored int
+		stored, err = publisher.Append(t.Context(), lastSeq, nextBatch())
+		lastSeq += uint64(stored)
 		if errors.Is(err, relay.ErrConflict) { // a window that was not stored to its end
 			var end relay.Tail
-			end, err = p.Tail(deadline(t)) // the outage may begin just before this request
-			base = end.LastSeq
+			end, err = publisher.Tail(deadline(t)) // the outage may begin just before this request
+			lastSeq = end.LastSeq
 		}
 		if err != nil {
 			break
@@ -66,30 +71,30 @@ func TestFullDiskHeals(t *testing.T) {
 	require.ErrorIs(t, err, relay.ErrOutage)
 	require.NotErrorIs(t, err, relay.ErrConflict)
 
-	// The disk stays full for a while; the relay and the supervisor go on trying.
+	// The disk stays full for a while; the relay and the supervisor keep trying.
 	require.Eventually(t, func() bool {
-		if end, err := p.Tail(t.Context()); err == nil && end.Exists {
-			_, _ = p.Append(t.Context(), end.LastSeq, messages(int64(end.LastSeq)+1, 1000))
+		if end, err := publisher.Tail(t.Context()); err == nil && end.Exists {
+			_, _ = publisher.Append(t.Context(), end.LastSeq, messages(int64(end.LastSeq)+1, 1000))
 		}
 		return b.State().Restarts > maxFailedStarts+1
 	}, testkit.Limit, time.Millisecond)
+
+	// Once there is free space, a batch is stored again.
 	require.NoError(t, os.Remove(filler))
 	require.Eventually(t, func() bool {
-		end, err := p.Tail(t.Context())
+		end, err := publisher.Tail(t.Context())
 		if err != nil {
 			return false
 		}
 		if !end.Exists {
 			require.FailNow(t, "the stream is lost")
 		}
-		base = end.LastSeq
-		n, err := p.Append(t.Context(), base, batch())
-		base += uint64(n)
+		lastSeq = end.LastSeq
+		stored, err := publisher.Append(t.Context(), lastSeq, nextBatch())
+		lastSeq += uint64(stored)
 		return err == nil
 	}, testkit.Limit, 10*time.Millisecond, "%+v", b.State())
+
 	require.Zero(t, b.State().Quarantines, "a full disk is not the store's fault")
-	require.NoError(t, b.Scan(t.Context(), func(seq uint64, m relay.Message) error {
-		require.EqualValues(t, seq, m.Record.Position)
-		return nil
-	}))
+	requireSequencesMatchPositions(t, b)
 }

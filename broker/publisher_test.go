@@ -172,17 +172,26 @@ func TestIntruderInsideWindowIsConflictWithPrefix(t *testing.T) {
 }
 
 func TestTwoPublishersKeepLogOrder(t *testing.T) {
-	b, p, _ := startBroker(t, fastOptions(t))
-	const n = 200
+	b, publisher, _ := startBroker(t, fastOptions(t))
+	const count = 200
+
+	// Both publishers append the same messages to the empty stream.
 	var stored [2]int
-	var wait sync.WaitGroup
+	var publishers sync.WaitGroup
 	ctx := testkit.Limited(t)
 	for i := range stored {
-		wait.Go(func() { stored[i], _ = b.Publisher().Append(ctx, 0, messages(1, n)) })
+		publishers.Go(func() { stored[i], _ = b.Publisher().Append(ctx, 0, messages(1, count)) })
 	}
-	wait.Wait()
-	require.Equal(t, 0, min(stored[0], stored[1]), "the first message is one publisher's")
-	require.EqualValues(t, n, tail(t, p).LastSeq)
+	publishers.Wait()
+
+	require.Zero(t, min(stored[0], stored[1]), "only one publisher can store the first message")
+	require.EqualValues(t, count, tail(t, publisher).LastSeq)
+	requireSequencesMatchPositions(t, b)
+}
+
+// requireSequencesMatchPositions checks that the nth message of the stream is the nth event of the log.
+func requireSequencesMatchPositions(t *testing.T, b *Broker) {
+	t.Helper()
 	require.NoError(t, b.Scan(t.Context(), func(seq uint64, m relay.Message) error {
 		require.EqualValues(t, seq, m.Record.Position)
 		return nil

@@ -223,23 +223,29 @@ func prepareDir(t *testing.T) string {
 // TestRandomKill kills the process under load at random moments.
 // OUTLOG_TEST_SEED repeats a run.
 func TestRandomKill(t *testing.T) {
+	const maxAppendsBeforeKill = 1500
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	dir := prepareDir(t)
+
 	var acked []string
 	for range testkit.Sized(1, 5) {
-		acked = append(acked, runChild(t, dir, "", 1+random.IntN(1500))...)
+		killAfter := 1 + random.IntN(maxAppendsBeforeKill)
+		acked = append(acked, runChild(t, dir, "", killAfter)...)
 	}
+
 	requireIntact(t, dir, acked)
 }
 
 // TestStreamDeletedBetweenRuns: the broker's store is disposable.
 func TestStreamDeletedBetweenRuns(t *testing.T) {
 	dir := prepareDir(t)
-	orders := testkit.Sized(60, 300)
-	acked := runChild(t, dir, "", orders)
+	killAfter := testkit.Sized(60, 300)
+
+	acked := runChild(t, dir, "", killAfter)
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "jetstream")))
-	acked = append(acked, runChild(t, dir, "", orders)...)
+	acked = append(acked, runChild(t, dir, "", killAfter)...)
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "jetstream")))
+
 	requireIntact(t, dir, acked)
 }
 
@@ -250,17 +256,33 @@ func TestStrayMessagesAreNeverApplied(t *testing.T) {
 	n, _ := start(t, node.Options{}, recorder("a", "Placed"))
 	first := appendOne(t, n, "x", "Placed", 1)
 	waitApplied(t, n, "a", first.Position)
-	require.Eventually(t, func() bool { return n.Status().Relay.Position == first.Position }, testkit.Limit, time.Millisecond)
-	ghost := map[string][]string{"ce-specversion": {"1.0"}, "ce-id": {strings.Repeat("0", 26)}, "ce-type": {"Placed"}, "ce-source": {"outlog/" + n.Log().ID() + "/order"},
-		"ce-subject": {"x"}, "ce-time": {"2026-01-01T00:00:00.000000Z"}, "outlog-log": {n.Log().ID()}, "outlog-position": {fmt.Sprint(first.Position + 1)}, "outlog-version": {"2"}}
+	firstIsPublished := func() bool { return n.Status().Relay.Position == first.Position }
+	require.Eventually(t, firstIsPublished, testkit.Limit, time.Millisecond)
+
+	ghostID := strings.Repeat("0", len(first.ID))
+	ghostHeader := map[string][]string{
+		"ce-specversion":  {"1.0"},
+		"ce-id":           {ghostID},
+		"ce-type":         {"Placed"},
+		"ce-source":       {"outlog/" + n.Log().ID() + "/order"},
+		"ce-subject":      {"x"},
+		"ce-time":         {"2026-01-01T00:00:00.000000Z"},
+		"outlog-log":      {n.Log().ID()},
+		"outlog-position": {fmt.Sprint(first.Position + 1)},
+		"outlog-version":  {"2"},
+	}
+
 	require.NoError(t, n.Broker().PublishRaw(t.Context(), "outlog.order.Placed", nil, []byte(`{"n":666}`)))
-	require.NoError(t, n.Broker().PublishRaw(t.Context(), "outlog.order.Placed", ghost, []byte(`{"n":666}`)))
+	require.NoError(t, n.Broker().PublishRaw(t.Context(), "outlog.order.Placed", ghostHeader, []byte(`{"n":666}`)))
 	last := appendOne(t, n, "x", "Placed", 2)
 	waitApplied(t, n, "a", last.Position)
+
 	require.Equal(t, []string{"x/1", "x/2"}, effects(t, n, "a"))
 	requireStreamAgrees(t, n)
 	require.Positive(t, n.Status().Relay.Reconciled)
-	var ghosts int
-	require.NoError(t, n.Store().Reader().QueryRow(`SELECT count(*) FROM outlog_inbox WHERE event_id = ?`, strings.Repeat("0", 26)).Scan(&ghosts))
-	require.Zero(t, ghosts)
+
+	var appliedGhosts int
+	row := n.Store().Reader().QueryRow(`SELECT count(*) FROM outlog_inbox WHERE event_id = ?`, ghostID)
+	require.NoError(t, row.Scan(&appliedGhosts))
+	require.Zero(t, appliedGhosts)
 }

@@ -91,16 +91,51 @@ func flipBit(t *testing.T, block string, random *rand.Rand) string {
 // to repair it.
 func TestDamagedStream(t *testing.T) {
 	t.Parallel()
-	whole := dirWithStreamBlocks(t)
-	type damage struct {
-		name   string
-		repair bool // stream and log have to be reconciled
-		do     func(t *testing.T, dir string)
+	intactDir := dirWithStreamBlocks(t)
+
+	for _, damage := range testkit.SampleEvery(9, streamDamages()) {
+		t.Run(damage.name, func(t *testing.T) {
+			t.Parallel()
+			dir := filepath.Join(t.TempDir(), "data")
+			require.NoError(t, os.CopyFS(dir, os.DirFS(intactDir)))
+
+			damage.apply(t, dir)
+
+			if damage.wantOneHole {
+				requireOneHole(t, dir)
+			}
+			requireRepaired(t, dir, damage.wantRepair)
+			requireRepaired(t, dir, false) // nothing left to repair at the second start
+		})
 	}
+}
+
+// requireOneHole checks that the stream lacks one range of messages, and is otherwise intact.
+func requireOneHole(t *testing.T, dir string) {
+	t.Helper()
+	report := verifyStream(t, dir)
+	require.Len(t, report.Faults, 1, report.Detail)
+
+	hole := report.Faults[0]
+	require.Equal(t, node.FaultHole, hole.Kind)
+	require.Equal(t, int64(hole.FirstSeq), hole.FirstPosition, report.Detail)
+	require.Equal(t, int64(hole.LastSeq), hole.LastPosition, report.Detail)
+	require.EqualValues(t, hole.LastSeq-hole.FirstSeq+1, report.Found[node.FaultHole])
+}
+
+type streamDamage struct {
+	name        string
+	apply       func(t *testing.T, dir string)
+	wantRepair  bool // stream and log have to be reconciled
+	wantOneHole bool
+}
+
+// streamDamages returns the ways to damage a directory made by dirWithStreamBlocks.
+func streamDamages() []streamDamage {
 	remove := func(pattern string) func(*testing.T, string) {
 		return func(t *testing.T, dir string) { require.NoError(t, os.Remove(streamFile(t, dir, pattern))) }
 	}
-	spoil := func(pattern string) func(*testing.T, string) {
+	corrupt := func(pattern string) func(*testing.T, string) {
 		return func(t *testing.T, dir string) {
 			name := streamFile(t, dir, pattern)
 			data, err := os.ReadFile(name)
@@ -109,62 +144,59 @@ func TestDamagedStream(t *testing.T) {
 			require.NoError(t, os.WriteFile(name, data, 0o600))
 		}
 	}
-	cut := func(block int, keep float64) func(*testing.T, string) {
+	truncateBlock := func(block int, keptShare float64) func(*testing.T, string) {
 		return func(t *testing.T, dir string) {
 			name := blockFiles(t, dir)[block]
-			st, err := os.Stat(name)
+			info, err := os.Stat(name)
 			require.NoError(t, err)
-			require.NoError(t, os.Truncate(name, int64(keep*float64(st.Size()))))
+			require.NoError(t, os.Truncate(name, int64(keptShare*float64(info.Size()))))
 		}
 	}
-	list := []damage{
-		{"none", false, func(*testing.T, string) {}},
-		{"store deleted", true, func(t *testing.T, dir string) { require.NoError(t, os.RemoveAll(filepath.Join(dir, "jetstream"))) }},
-		{"stream deleted", true, func(t *testing.T, dir string) { require.NoError(t, os.RemoveAll(streamFile(t, dir, ""))) }},
-		{"meta.inf missing", true, remove("meta.inf")},
-		{"meta.sum missing", true, remove("meta.sum")},
-		{"meta.inf damaged", true, spoil("meta.inf")},
-		{"meta.sum damaged", true, spoil("meta.sum")},
-		{"newest block empty", true, cut(2, 0)},
-		{"newest block cut", true, cut(2, 0.61)},
-		{"newest block gone", true, func(t *testing.T, dir string) { require.NoError(t, os.Remove(blockFiles(t, dir)[2])) }},
-		{"old block empty", true, cut(1, 0)},
-		{"old block cut", true, cut(1, 0.37)},
-		{"old block gone", true, func(t *testing.T, dir string) { require.NoError(t, os.Remove(blockFiles(t, dir)[1])) }},
-		// The oldest messages may go at any time: their limits take them.
-		{"first block gone", false, func(t *testing.T, dir string) { require.NoError(t, os.Remove(blockFiles(t, dir)[0])) }},
-		{"first block cut", true, cut(0, 0.5)},
-		{"all blocks gone", true, func(t *testing.T, dir string) {
-			for _, b := range blockFiles(t, dir) {
-				require.NoError(t, os.Remove(b))
-			}
-		}},
+	removeBlock := func(block int) func(*testing.T, string) {
+		return func(t *testing.T, dir string) { require.NoError(t, os.Remove(blockFiles(t, dir)[block])) }
 	}
-	for block, name := range []string{"oldest", "old", "newest"} {
-		for seed := range uint64(4) {
-			list = append(list, damage{fmt.Sprintf("bit in the %s block, seed %d", name, seed), true, func(t *testing.T, dir string) {
-				t.Log(flipBit(t, blockFiles(t, dir)[block], rand.New(rand.NewPCG(seed, uint64(block)))))
-			}})
+	removeAllBlocks := func(t *testing.T, dir string) {
+		for _, name := range blockFiles(t, dir) {
+			require.NoError(t, os.Remove(name))
 		}
 	}
-	for _, d := range testkit.SampleEvery(9, list) {
-		t.Run(d.name, func(t *testing.T) {
-			t.Parallel()
-			dir := filepath.Join(t.TempDir(), "data")
-			require.NoError(t, os.CopyFS(dir, os.DirFS(whole)))
-			d.do(t, dir)
-			if d.name == "old block gone" { // what is left of the stream is sound
-				r := verifyStream(t, dir)
-				require.Len(t, r.Faults, 1, r.Detail)
-				f := r.Faults[0]
-				require.Equal(t, node.FaultHole, f.Kind)
-				require.Equal(t, []int64{int64(f.FirstSeq), int64(f.LastSeq)}, []int64{f.FirstPosition, f.LastPosition}, r.Detail)
-				require.EqualValues(t, f.LastSeq-f.FirstSeq+1, r.Found[node.FaultHole])
-			}
-			requireRepaired(t, dir, d.repair)
-			requireRepaired(t, dir, false) // it lasts
-		})
+	removeStore := func(t *testing.T, dir string) { require.NoError(t, os.RemoveAll(filepath.Join(dir, "jetstream"))) }
+	removeStream := func(t *testing.T, dir string) { require.NoError(t, os.RemoveAll(streamFile(t, dir, ""))) }
+
+	const oldest, middle, newest = 0, 1, 2
+	damages := []streamDamage{
+		{name: "none", apply: func(*testing.T, string) {}},
+		{name: "store deleted", apply: removeStore, wantRepair: true},
+		{name: "stream deleted", apply: removeStream, wantRepair: true},
+		{name: "meta.inf missing", apply: remove("meta.inf"), wantRepair: true},
+		{name: "meta.sum missing", apply: remove("meta.sum"), wantRepair: true},
+		{name: "meta.inf damaged", apply: corrupt("meta.inf"), wantRepair: true},
+		{name: "meta.sum damaged", apply: corrupt("meta.sum"), wantRepair: true},
+		{name: "newest block empty", apply: truncateBlock(newest, 0), wantRepair: true},
+		{name: "newest block cut", apply: truncateBlock(newest, 0.61), wantRepair: true},
+		{name: "newest block gone", apply: removeBlock(newest), wantRepair: true},
+		{name: "middle block empty", apply: truncateBlock(middle, 0), wantRepair: true},
+		{name: "middle block cut", apply: truncateBlock(middle, 0.37), wantRepair: true},
+		{name: "middle block gone", apply: removeBlock(middle), wantRepair: true, wantOneHole: true},
+		// The stream's limits may remove the oldest messages at any time, so this needs no repair.
+		{name: "oldest block gone", apply: removeBlock(oldest)},
+		{name: "oldest block cut", apply: truncateBlock(oldest, 0.5), wantRepair: true},
+		{name: "all blocks gone", apply: removeAllBlocks, wantRepair: true},
 	}
+
+	const flipsPerBlock = 4
+	for block, name := range []string{"oldest", "middle", "newest"} {
+		for seed := range uint64(flipsPerBlock) {
+			damages = append(damages, streamDamage{
+				name: fmt.Sprintf("bit in the %s block, seed %d", name, seed),
+				apply: func(t *testing.T, dir string) {
+					t.Log(flipBit(t, blockFiles(t, dir)[block], rand.New(rand.NewPCG(seed, uint64(block)))))
+				},
+				wantRepair: true,
+			})
+		}
+	}
+	return damages
 }
 
 // requireRepaired starts a node on what is left, appends one event, and

@@ -82,95 +82,154 @@ func eventuallyEmpty(t *testing.T, n *node.Node) {
 }
 
 // TestStreamAndLogDiverge makes stream and log diverge in every way other than damage:
-// crashes, restored copies, people.
+// crashes, restored copies, and other NATS clients.
 func TestStreamAndLogDiverge(t *testing.T) {
-	for _, tc := range testkit.Sample([]struct {
-		name   string
-		repair bool
-		do     func(t *testing.T, dir string)
+	cases := []struct {
+		name       string
+		wantRepair bool
+		diverge    func(t *testing.T, dir string)
 	}{
-		{"equal", false, func(*testing.T, string) {}},
-		{"ahead: the cursor was not stored", true, func(t *testing.T, dir string) {
-			n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true})
-			require.NoError(t, err)
-			require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
-				_, err := tx.ExecContext(t.Context(), `UPDATE outlog_relay SET position = 2, event_id = (SELECT event_id FROM outbox WHERE position = 2), stream_seq = 2;
-					DELETE FROM outlog_publications; INSERT INTO outlog_publications VALUES (1, 2, 1, 2, 0)`)
-				return err
-			}))
-			require.NoError(t, n.Close())
-		}},
-		{"ghosts: the power cut took events that were published, their positions were given out again", true, func(t *testing.T, dir string) {
-			older := copyDataDir(t, dir)
-			publishMore(t, dir, 3)
-			replaceDatabase(t, dir, older)
-			appendWithoutBroker(t, dir, 3)
-		}},
-		{"ghosts: some positions were given out again", true, func(t *testing.T, dir string) {
-			older := copyDataDir(t, dir)
-			publishMore(t, dir, 3)
-			replaceDatabase(t, dir, older)
-			appendWithoutBroker(t, dir, 1)
-		}},
-		{"an older database beside a newer stream", true, func(t *testing.T, dir string) {
-			older := copyDataDir(t, dir)
-			publishMore(t, dir, 3)
-			replaceDatabase(t, dir, older)
-		}},
-		{"an older stream beside a newer database", true, func(t *testing.T, dir string) {
-			older := copyDataDir(t, dir)
-			publishMore(t, dir, 3)
-			replaceWith(t, filepath.Join(dir, "jetstream"), filepath.Join(older, "jetstream"))
-		}},
-		{"both older", false, func(t *testing.T, dir string) {
-			older := copyDataDir(t, dir)
-			publishMore(t, dir, 3)
-			replaceWith(t, dir, older)
-		}},
-		{"both older, the stream more so", true, func(t *testing.T, dir string) {
-			oldest := copyDataDir(t, dir)
-			publishMore(t, dir, 3)
-			older := copyDataDir(t, dir)
-			publishMore(t, dir, 3)
-			replaceWith(t, dir, older)
-			replaceWith(t, filepath.Join(dir, "jetstream"), filepath.Join(oldest, "jetstream"))
-		}},
-		{"recreated by another client", true, func(t *testing.T, dir string) {
-			onStream(t, dir, func(ctx context.Context, n *node.Node) { require.NoError(t, n.Broker().Publisher().Recreate(ctx, 1)) })
-		}},
-		{"deleted by another client", true, func(t *testing.T, dir string) {
-			onStream(t, dir, func(ctx context.Context, n *node.Node) {
-				_ = n.Broker().PublishRaw(ctx, "$JS.API.STREAM.DELETE."+n.Broker().StreamName(), nil, nil) // its answer is none of a publish
-				tail, err := n.Broker().Tail(ctx)
+		{name: "equal", diverge: func(*testing.T, string) {}},
+		{
+			name:       "ahead: the cursor was not stored",
+			wantRepair: true,
+			diverge: func(t *testing.T, dir string) {
+				n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true})
 				require.NoError(t, err)
-				require.False(t, tail.Exists)
-			})
-		}},
-		{"a foreign message at the end", true, func(t *testing.T, dir string) {
-			onStream(t, dir, func(ctx context.Context, n *node.Node) {
-				require.NoError(t, n.Broker().PublishRaw(ctx, "outlog.order.Placed", nil, []byte("stray")))
-			})
-		}},
-		// Neither is a loss: the sequence goes on.
-		{"purged by another client", false, func(t *testing.T, dir string) {
-			onStream(t, dir, func(ctx context.Context, n *node.Node) {
-				_ = n.Broker().PublishRaw(ctx, "$JS.API.STREAM.PURGE."+n.Broker().StreamName(), nil, nil)
-				eventuallyEmpty(t, n)
-			})
-		}},
-		{"all expired", false, func(t *testing.T, dir string) {
-			onStreamOf(t, node.Options{Dir: dir, StreamMaxAge: time.Second}, func(ctx context.Context, n *node.Node) {
-				require.NoError(t, n.Broker().Publisher().(relay.Claimer).Claim(ctx, "")) // gives the stream its shorter limit
-				eventuallyEmpty(t, n)
-			})
-		}},
-	}) {
+				require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
+					_, err := tx.ExecContext(t.Context(), `
+						UPDATE outlog_relay SET position = 2, stream_seq = 2,
+							event_id = (SELECT event_id FROM outbox WHERE position = 2);
+						DELETE FROM outlog_publications;
+						INSERT INTO outlog_publications VALUES (1, 2, 1, 2, 0)`)
+					return err
+				}))
+				require.NoError(t, n.Close())
+			},
+		},
+		{
+			name:       "ghosts: the power cut took events that were published, their positions were given out again",
+			wantRepair: true,
+			diverge: func(t *testing.T, dir string) {
+				older := copyDataDir(t, dir)
+				publishMore(t, dir, 3)
+				replaceDatabase(t, dir, older)
+				appendWithoutBroker(t, dir, 3)
+			},
+		},
+		{
+			name:       "ghosts: some positions were given out again",
+			wantRepair: true,
+			diverge: func(t *testing.T, dir string) {
+				older := copyDataDir(t, dir)
+				publishMore(t, dir, 3)
+				replaceDatabase(t, dir, older)
+				appendWithoutBroker(t, dir, 1)
+			},
+		},
+		{
+			name:       "an older database beside a newer stream",
+			wantRepair: true,
+			diverge: func(t *testing.T, dir string) {
+				older := copyDataDir(t, dir)
+				publishMore(t, dir, 3)
+				replaceDatabase(t, dir, older)
+			},
+		},
+		{
+			name:       "an older stream beside a newer database",
+			wantRepair: true,
+			diverge: func(t *testing.T, dir string) {
+				older := copyDataDir(t, dir)
+				publishMore(t, dir, 3)
+				replaceWith(t, filepath.Join(dir, "jetstream"), filepath.Join(older, "jetstream"))
+			},
+		},
+		{
+			name:       "both older",
+			wantRepair: false,
+			diverge: func(t *testing.T, dir string) {
+				older := copyDataDir(t, dir)
+				publishMore(t, dir, 3)
+				replaceWith(t, dir, older)
+			},
+		},
+		{
+			name:       "both older, the stream more so",
+			wantRepair: true,
+			diverge: func(t *testing.T, dir string) {
+				oldest := copyDataDir(t, dir)
+				publishMore(t, dir, 3)
+				older := copyDataDir(t, dir)
+				publishMore(t, dir, 3)
+				replaceWith(t, dir, older)
+				replaceWith(t, filepath.Join(dir, "jetstream"), filepath.Join(oldest, "jetstream"))
+			},
+		},
+		{
+			name:       "recreated by another client",
+			wantRepair: true,
+			diverge: func(t *testing.T, dir string) {
+				onStream(t, dir, func(ctx context.Context, n *node.Node) {
+					require.NoError(t, n.Broker().Publisher().Recreate(ctx, 1))
+				})
+			},
+		},
+		{
+			name:       "deleted by another client",
+			wantRepair: true,
+			diverge: func(t *testing.T, dir string) {
+				onStream(t, dir, func(ctx context.Context, n *node.Node) {
+					// The call returns an error, because the response is not that of a publish.
+					_ = n.Broker().PublishRaw(ctx, "$JS.API.STREAM.DELETE."+n.Broker().StreamName(), nil, nil)
+					tail, err := n.Broker().Tail(ctx)
+					require.NoError(t, err)
+					require.False(t, tail.Exists)
+				})
+			},
+		},
+		{
+			name:       "a foreign message at the end",
+			wantRepair: true,
+			diverge: func(t *testing.T, dir string) {
+				onStream(t, dir, func(ctx context.Context, n *node.Node) {
+					require.NoError(t, n.Broker().PublishRaw(ctx, "outlog.order.Placed", nil, []byte("stray")))
+				})
+			},
+		},
+		// The last two cases need no repair, because the stream keeps its sequence number.
+		{
+			name:       "purged by another client",
+			wantRepair: false,
+			diverge: func(t *testing.T, dir string) {
+				onStream(t, dir, func(ctx context.Context, n *node.Node) {
+					_ = n.Broker().PublishRaw(ctx, "$JS.API.STREAM.PURGE."+n.Broker().StreamName(), nil, nil)
+					eventuallyEmpty(t, n)
+				})
+			},
+		},
+		{
+			name:       "all expired",
+			wantRepair: false,
+			diverge: func(t *testing.T, dir string) {
+				onStreamOf(t, node.Options{Dir: dir, StreamMaxAge: time.Second}, func(ctx context.Context, n *node.Node) {
+					// Claim gives the stream its shorter limit.
+					require.NoError(t, n.Broker().Publisher().(relay.Claimer).Claim(ctx, ""))
+					eventuallyEmpty(t, n)
+				})
+			},
+		},
+	}
+
+	for _, tc := range testkit.Sample(cases) {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
 			dir := dirWithFiveEvents(t)
-			tc.do(t, dir)
-			requireRepaired(t, dir, tc.repair)
-			requireRepaired(t, dir, false) // it lasts
+
+			tc.diverge(t, dir)
+
+			requireRepaired(t, dir, tc.wantRepair)
+			requireRepaired(t, dir, false) // nothing left to repair at the second start
 		})
 	}
 }

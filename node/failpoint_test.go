@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -315,29 +316,32 @@ func TestFailpointTableIsComplete(t *testing.T) {
 	require.Empty(t, used, "points that package fault does not list")
 }
 
-// TestCrash runs each cell of the table: the outcome is as listed, and afterwards everything
-// acknowledged is in the log and applied once, in order.
+// TestCrash runs each cell of the failpoint table in README.md. The outcome must be as listed, and
+// afterwards every acknowledged event must be in the log and be applied once, in order.
 func TestCrash(t *testing.T) {
+	const defaultHit = 20 // late enough for the node to be under load
 	_, cells := failpointTable(t)
 	template := dirWithFiveEvents(t)
-	cells = slices.DeleteFunc(cells, func(c failpointCell) bool {
-		return c.want == "—" || c.action == failpoint.ActionExit && !testkit.Whole() // an exit leaves what a SIGKILL leaves
+	cells = slices.DeleteFunc(cells, func(cell failpointCell) bool {
+		notApplicable := cell.want == "—"
+		sameAsKill := cell.action == failpoint.ActionExit // an exit leaves what a SIGKILL leaves
+		return notApplicable || sameAsKill && !testkit.Whole()
 	})
-	for _, c := range testkit.SampleEvery(11, cells) {
-		t.Run(c.point+"/"+string(c.action), func(t *testing.T) {
+
+	for _, cell := range testkit.SampleEvery(11, cells) {
+		t.Run(cell.point+"/"+string(cell.action), func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
 			require.NoError(t, os.CopyFS(dir, os.DirFS(template)))
-			scene := pointScenes[c.point]
+			scene := pointScenes[cell.point]
 			if scene.prepare != nil {
 				scene.prepare(t, dir)
 			}
-			hit := scene.hit
-			if hit == 0 {
-				hit = 20 // in full flight
-			}
-			got, acked := runCell(t, dir, failpoint.Spec{Point: c.point, Hit: hit, Action: c.action})
-			require.Equal(t, c.want, got)
+			hit := cmp.Or(scene.hit, defaultHit)
+
+			outcome, acked := runCell(t, dir, failpoint.Spec{Point: cell.point, Hit: hit, Action: cell.action})
+
+			require.Equal(t, cell.want, outcome)
 			requireApplied(t, dir, acked)
 		})
 	}

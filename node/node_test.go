@@ -140,18 +140,23 @@ func TestEventReachesBothConsumers(t *testing.T) {
 
 func TestRollbackExposesNothing(t *testing.T) {
 	n, _ := start(t, node.Options{}, recorder("a", "Placed"))
-	errNo := errors.New("no")
+	errRollback := errors.New("roll back")
+	rolledBack := outbox.Event{AggregateType: "order", AggregateID: "x", Type: "Placed", Data: placed{}}
+
 	err := n.Update(t.Context(), func(tx *store.Tx) error {
-		if _, err := n.Append(t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: "x", Type: "Placed", Data: placed{}}); err != nil {
+		if _, err := n.Append(t.Context(), tx, rolledBack); err != nil {
 			return err
 		}
-		return errNo
+		return errRollback
 	})
-	require.ErrorIs(t, err, errNo)
+	require.ErrorIs(t, err, errRollback)
+
+	// The consumer applies a later event, and nothing before it.
 	last := appendOne(t, n, "y", "Placed", 1)
 	waitApplied(t, n, "a", last.Position)
 	require.Equal(t, []string{"y/1"}, effects(t, n, "a"))
-	got, err := n.Log().Aggregate(t.Context(), outbox.Aggregate{Type: "order", ID: "x"})
+
+	stored, err := n.Log().Aggregate(t.Context(), outbox.Aggregate{Type: "order", ID: "x"})
 	require.NoError(t, err)
-	require.Empty(t, got)
+	require.Empty(t, stored)
 }

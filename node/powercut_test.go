@@ -371,60 +371,74 @@ func resumeAndVerify(t *testing.T, dir string) *node.Node {
 
 // TestPowerCut: at FULL, at any moment and with any loss of unsynced data, every acknowledged
 // order and its event are there, nothing is on the stream that is not in the log, and a node
-// that goes on from there applies every event once, in order.
+// that resumes from there applies every event once, in order.
 func TestPowerCut(t *testing.T) {
-	p := recordPower(t, "FULL")
-	d := p.Disk()
+	recording := recordPower(t, "FULL")
+	disk := recording.Disk()
 	cuts := testkit.Sized(5, 200)
-	for i, m := range p.moments(cuts) {
-		require.NoError(t, d.Advance(m))
-		loss := testkit.AnyLoss(p.random)
-		t.Run(fmt.Sprintf("%d %v", m, loss), func(t *testing.T) {
-			dir := p.cut(t, d, loss)
-			r := inspectAfterCut(t, dir)
-			require.Empty(t, r.missingIDs(idsUpTo(m, p.acked)), "acknowledged, and lost")
-			require.Empty(t, r.missingIDs(idsUpTo(m, p.published)), "published, and lost")
-			if i%10 == 0 {
+
+	for i, moment := range recording.moments(cuts) {
+		require.NoError(t, disk.Advance(moment))
+		loss := testkit.AnyLoss(recording.random)
+		t.Run(fmt.Sprintf("%d %v", moment, loss), func(t *testing.T) {
+			dir := recording.cut(t, disk, loss)
+
+			survived := inspectAfterCut(t, dir)
+			require.Empty(t, survived.missingIDs(idsUpTo(moment, recording.acked)), "acknowledged, and lost")
+			require.Empty(t, survived.missingIDs(idsUpTo(moment, recording.published)), "published, and lost")
+			if i%cutsPerResume == 0 {
 				resumeAndVerify(t, dir)
 			}
 		})
 	}
 
-	// Few moments have a batch that is not synced, so a sample may miss them all.
-	d = p.Disk()
-	for _, m := range p.moments(400) {
-		require.NoError(t, d.Advance(m))
-		dir := p.cut(t, d, testkit.LoseEverything)
-		left, all := inspectAfterCut(t, dir), inspectAfterCut(t, p.cut(t, d, testkit.LoseNothing))
-		if all.cursors["a"] > left.cursors["a"] || all.cursors["b"] > left.cursors["b"] {
-			resumeAndVerify(t, dir)
-			return
+	t.Run("a consumer's unsynced batch is lost", func(t *testing.T) {
+		// Few moments have such a batch, so the sample above may miss them all.
+		const candidates = 400
+		disk := recording.Disk()
+		for _, moment := range recording.moments(candidates) {
+			require.NoError(t, disk.Advance(moment))
+			dir := recording.cut(t, disk, testkit.LoseEverything)
+			synced := inspectAfterCut(t, dir)
+			written := inspectAfterCut(t, recording.cut(t, disk, testkit.LoseNothing))
+
+			if written.cursors["a"] > synced.cursors["a"] || written.cursors["b"] > synced.cursors["b"] {
+				resumeAndVerify(t, dir)
+				return
+			}
 		}
-	}
-	t.Fatal("no power cut took a consumer's batch back: the recording proves nothing about it")
+		t.Fatal("no power cut took a consumer's batch back: the recording proves nothing about it")
+	})
 }
+
+// cutsPerResume is how many power cuts are inspected for each one from which a node also resumes.
+const cutsPerResume = 10
 
 // TestPowerCutAtNormal: without syncs, acknowledged orders are lost, which shows
 // that the recording detects losses. They are lost whole and from the end, and none
 // had been published for others to read.
 func TestPowerCutAtNormal(t *testing.T) {
 	testkit.OnlyWhole(t) // it needs a recording of its own
-	p := recordPower(t, "NORMAL")
-	d := p.Disk()
+	recording := recordPower(t, "NORMAL")
+	disk := recording.Disk()
+
+	const cuts = 100
 	lost := 0
-	for i, m := range p.moments(100) {
-		require.NoError(t, d.Advance(m))
-		loss := testkit.AnyLoss(p.random)
-		t.Run(fmt.Sprintf("%d %v", m, loss), func(t *testing.T) {
-			dir := p.cut(t, d, loss)
-			r := inspectAfterCut(t, dir)
-			lost += len(r.missingIDs(idsUpTo(m, p.acked)))
-			require.Empty(t, r.missingIDs(idsUpTo(m, p.published)), "published, and lost")
-			if i%10 == 0 {
+	for i, moment := range recording.moments(cuts) {
+		require.NoError(t, disk.Advance(moment))
+		loss := testkit.AnyLoss(recording.random)
+		t.Run(fmt.Sprintf("%d %v", moment, loss), func(t *testing.T) {
+			dir := recording.cut(t, disk, loss)
+
+			survived := inspectAfterCut(t, dir)
+			lost += len(survived.missingIDs(idsUpTo(moment, recording.acked)))
+			require.Empty(t, survived.missingIDs(idsUpTo(moment, recording.published)), "published, and lost")
+			if i%cutsPerResume == 0 {
 				resumeAndVerify(t, dir)
 			}
 		})
 	}
+
 	require.Positive(t, lost, "no acknowledged order was lost at NORMAL: the recording proves nothing")
 	t.Logf("%d acknowledged orders lost", lost)
 }
@@ -434,29 +448,41 @@ func TestPowerCutAtNormal(t *testing.T) {
 // log does not have; they are never applied, and the next start removes them.
 func TestPowerCutWithLyingDisk(t *testing.T) {
 	testkit.OnlyWhole(t)
-	p := recordPower(t, "FULL")
+	recording := recordPower(t, "FULL")
+	publishedAt := slices.Sorted(maps.Values(recording.published))
+	const (
+		cuts        = 8
+		lyingMargin = 50 // the disk starts to lie at least this many events before the end
+		cutWindow   = 40 // the power fails during this many last events
+	)
+
 	ghosts := 0
-	for range 8 {
-		promised := slices.Sorted(maps.Values(p.published))
-		lies := promised[p.random.IntN(len(promised)-50)]
-		m := promised[len(promised)-1-p.random.IntN(40)]
-		t.Run(fmt.Sprintf("%d to %d", lies, m), func(t *testing.T) {
-			d := p.Disk()
-			require.NoError(t, d.Advance(lies))
-			d.Lie(func(name string) bool { return !strings.Contains(name, "jetstream") })
-			require.NoError(t, d.Advance(m))
-			dir := p.cut(t, d, testkit.LoseEverything)
-			require.NoError(t, os.RemoveAll(filepath.Join(dir, "jetstream")))
-			require.NoError(t, os.Rename(filepath.Join(p.cut(t, d, testkit.LoseNothing), "jetstream"), filepath.Join(dir, "jetstream")))
-			gone := inspectAfterCut(t, dir).missingIDs(idsUpTo(m, p.published))
-			ghosts += len(gone)
+	for range cuts {
+		liesFrom := publishedAt[recording.random.IntN(len(publishedAt)-lyingMargin)]
+		cutAt := publishedAt[len(publishedAt)-1-recording.random.IntN(cutWindow)]
+		t.Run(fmt.Sprintf("%d to %d", liesFrom, cutAt), func(t *testing.T) {
+			disk := recording.Disk()
+			require.NoError(t, disk.Advance(liesFrom))
+			disk.Lie(func(name string) bool { return !strings.Contains(name, "jetstream") })
+			require.NoError(t, disk.Advance(cutAt))
+
+			// The database loses all unsynced writes, and the stream loses none.
+			dir := recording.cut(t, disk, testkit.LoseEverything)
+			stream := filepath.Join(dir, "jetstream")
+			completeStream := filepath.Join(recording.cut(t, disk, testkit.LoseNothing), "jetstream")
+			require.NoError(t, os.RemoveAll(stream))
+			require.NoError(t, os.Rename(completeStream, stream))
+			lostIDs := inspectAfterCut(t, dir).missingIDs(idsUpTo(cutAt, recording.published))
+			ghosts += len(lostIDs)
 
 			n := resumeAndVerify(t, dir)
-			if len(gone) > 0 {
+
+			if len(lostIDs) > 0 {
 				require.Positive(t, n.Status().Relay.Reconciled)
 			}
 		})
 	}
+
 	require.Positive(t, ghosts, "the stream never held what the log had lost")
 	t.Logf("%d ghosts", ghosts)
 }

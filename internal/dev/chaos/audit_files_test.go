@@ -51,70 +51,131 @@ func createFinishedDir(t *testing.T) (string, []order) {
 	return dir, list
 }
 
-// TestAuditFindsDamage does to finished directories what a fault of outlog would
-// do, and checks that the outside check counts it.
+// TestAuditFindsDamage damages copies of a finished directory as a bug in outlog would, and checks
+// that the audit counts each violation.
 func TestAuditFindsDamage(t *testing.T) {
-	whole, list := createFinishedDir(t)
-	first, second := list[0], list[1] // the first is cancelled
-	created := "(SELECT event_id FROM outbox WHERE aggregate_id = '" + second.id + "')"
-	cancelled := "(SELECT event_id FROM outbox WHERE aggregate_id = '" + first.id + "' AND aggregate_version = 2)"
-	for name, c := range map[string]struct {
-		sql    string
-		stream func(t *testing.T, n *node.Node)
-		list   []order
-		gone   []string
-		want   violations
-		checks bool // verify passes: it knows nothing of the clients
+	const eventCount = 21 // 20 orders and one cancellation
+	intactDir, accepted := createFinishedDir(t)
+	cancelledOrder, openOrder := accepted[0], accepted[1]
+	creationID := "(SELECT event_id FROM outbox WHERE aggregate_id = '" + openOrder.id + "')"
+	cancellationID := "(SELECT event_id FROM outbox WHERE aggregate_id = '" + cancelledOrder.id +
+		"' AND aggregate_version = 2)"
+	repeatLastMessage := republish(func(m []relay.Message) []relay.Message { return append(m, m[eventCount-1]) })
+
+	cases := map[string]struct {
+		sql          string
+		damageStream func(t *testing.T, n *node.Node)
+		accepted     []order // the clients' record; nil for the true one
+		undoneEvents []string
+		want         violations
+		verifyPasses bool // verify knows nothing of the clients
 	}{
-		"nothing":                       {checks: true},
-		"a notification is missing":     {sql: `DELETE FROM notifications WHERE event_id = ` + created, want: violations{Lost: 1}},
-		"a reservation is missing":      {sql: `DELETE FROM reservations WHERE order_id = '` + second.id + `'`, want: violations{Lost: 1}},
-		"an effect was never applied":   {sql: `DELETE FROM outlog_inbox WHERE consumer = 'inventory' AND event_id = ` + created, want: violations{Lost: 1}},
-		"a cancellation had no effect":  {sql: `INSERT INTO reservations (order_id, sku, qty, event_id) SELECT aggregate_id, 'SKU-00', 1, event_id FROM outbox WHERE position = 1`, want: violations{Lost: 1}},
-		"an accepted order is missing":  {list: append(slices.Clone(list), order{id: "never", eventID: "never"}), want: violations{Lost: 1}, checks: true},
-		"a reservation was made twice":  {sql: `UPDATE reservations SET qty = 2 * qty WHERE (order_id, sku) = (SELECT order_id, sku FROM reservations LIMIT 1)`, want: violations{Duplicated: 1}},
-		"an order was placed twice":     {list: list[:19], want: violations{Duplicated: 1}, checks: true},
-		"effects in the wrong order":    {sql: `UPDATE outlog_inbox SET applied_at = applied_at - 60000000 WHERE consumer = 'inventory' AND event_id = ` + cancelled, want: violations{OutOfOrder: 1}, checks: true},
-		"an effect of no event":         {sql: `INSERT INTO outlog_inbox (consumer, event_id, position, applied_at) VALUES ('inventory', 'ghost', 1, 1)`, want: violations{Ghosts: 1}},
-		"what was undone has come back": {gone: []string{first.eventID}, want: violations{Ghosts: 1}, checks: true},
-		"a message of no event": {stream: func(t *testing.T, n *node.Node) {
-			require.NoError(t, n.Broker().PublishRaw(t.Context(), "outlog.order.OrderCreated", nil, []byte("{}")))
-		}, want: violations{Ghosts: 1}},
-		"a message twice": {stream: republish(func(m []relay.Message) []relay.Message {
-			return append(m, m[20])
-		}), want: violations{Duplicated: 1}},
-		"a message twice, that was published alone": {sql: `UPDATE outlog_publications SET first_position = 21, first_stream_seq = 21 WHERE last_position = 21`,
-			stream: republish(func(m []relay.Message) []relay.Message {
-				return append(m, m[20])
-			}), want: violations{Duplicated: 1}},
-		"a message is missing": {stream: republish(func(m []relay.Message) []relay.Message {
-			return slices.Delete(m, 5, 6)
-		}), want: violations{Lost: 1}},
-		"messages in the wrong order": {stream: republish(func(m []relay.Message) []relay.Message {
-			m[0], m[1] = m[1], m[0] // both of the first order
-			return m
-		}), want: violations{OutOfOrder: 1}},
-		"no stream": {stream: func(t *testing.T, n *node.Node) {
-			require.NoError(t, n.Broker().Publisher().Recreate(t.Context(), 1))
-		}, want: violations{Lost: 21}},
-	} {
+		"nothing": {verifyPasses: true},
+		"a notification is missing": {
+			sql:  `DELETE FROM notifications WHERE event_id = ` + creationID,
+			want: violations{Lost: 1},
+		},
+		"a reservation is missing": {
+			sql:  `DELETE FROM reservations WHERE order_id = '` + openOrder.id + `'`,
+			want: violations{Lost: 1},
+		},
+		"an effect was never applied": {
+			sql:  `DELETE FROM outlog_inbox WHERE consumer = 'inventory' AND event_id = ` + creationID,
+			want: violations{Lost: 1},
+		},
+		"a cancellation had no effect": {
+			sql: `INSERT INTO reservations (order_id, sku, qty, event_id)
+				SELECT aggregate_id, 'SKU-00', 1, event_id FROM outbox WHERE position = 1`,
+			want: violations{Lost: 1},
+		},
+		"an accepted order is missing": {
+			accepted:     append(slices.Clone(accepted), order{id: "never", eventID: "never"}),
+			want:         violations{Lost: 1},
+			verifyPasses: true,
+		},
+		"a reservation was made twice": {
+			sql: `UPDATE reservations SET qty = 2 * qty
+				WHERE (order_id, sku) = (SELECT order_id, sku FROM reservations LIMIT 1)`,
+			want: violations{Duplicated: 1},
+		},
+		"an order was placed twice": {
+			accepted:     accepted[:len(accepted)-1],
+			want:         violations{Duplicated: 1},
+			verifyPasses: true,
+		},
+		"effects in the wrong order": {
+			sql: `UPDATE outlog_inbox SET applied_at = applied_at - 60000000
+				WHERE consumer = 'inventory' AND event_id = ` + cancellationID,
+			want:         violations{OutOfOrder: 1},
+			verifyPasses: true,
+		},
+		"an effect of no event": {
+			sql: `INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
+				VALUES ('inventory', 'ghost', 1, 1)`,
+			want: violations{Ghosts: 1},
+		},
+		"an undone event has come back": {
+			undoneEvents: []string{cancelledOrder.eventID},
+			want:         violations{Ghosts: 1},
+			verifyPasses: true,
+		},
+		"a message of no event": {
+			damageStream: func(t *testing.T, n *node.Node) {
+				require.NoError(t, n.Broker().PublishRaw(t.Context(), "outlog.order.OrderCreated", nil, []byte("{}")))
+			},
+			want: violations{Ghosts: 1},
+		},
+		"a message twice": {
+			damageStream: repeatLastMessage,
+			want:         violations{Duplicated: 1},
+		},
+		"a message twice, that was published alone": {
+			sql: `UPDATE outlog_publications SET first_position = 21, first_stream_seq = 21
+				WHERE last_position = 21`,
+			damageStream: repeatLastMessage,
+			want:         violations{Duplicated: 1},
+		},
+		"a message is missing": {
+			damageStream: republish(func(m []relay.Message) []relay.Message { return slices.Delete(m, 5, 6) }),
+			want:         violations{Lost: 1},
+		},
+		"messages in the wrong order": {
+			damageStream: republish(func(m []relay.Message) []relay.Message {
+				m[0], m[1] = m[1], m[0] // both of the first order
+				return m
+			}),
+			want: violations{OutOfOrder: 1},
+		},
+		"no stream": {
+			damageStream: func(t *testing.T, n *node.Node) {
+				require.NoError(t, n.Broker().Publisher().Recreate(t.Context(), 1))
+			},
+			want: violations{Lost: eventCount},
+		},
+	}
+	for name, tc := range cases {
 		t.Run(name, func(t *testing.T) {
-			dir := t.TempDir()
-			require.NoError(t, os.CopyFS(dir, os.DirFS(whole)))
-			if c.sql != "" {
-				tamper(t, dir, c.sql)
+			options := node.Options{Dir: t.TempDir()}
+			require.NoError(t, os.CopyFS(options.Dir, os.DirFS(intactDir)))
+			if tc.sql != "" {
+				tamper(t, options.Dir, tc.sql)
 			}
-			if c.stream != nil {
-				require.NoError(t, serviceclient.WithTemporaryNode(t.Context(), node.Options{Dir: dir}, func(n *node.Node) error { c.stream(t, n); return nil }))
+			if tc.damageStream != nil {
+				require.NoError(t, serviceclient.WithTemporaryNode(t.Context(), options, func(n *node.Node) error {
+					tc.damageStream(t, n)
+					return nil
+				}))
 			}
-			if c.list == nil {
-				c.list = list
+			if tc.accepted == nil {
+				tc.accepted = accepted
 			}
-			v, err := audit(t.Context(), node.Options{Dir: dir}, c.list, c.gone)
+
+			result, err := audit(t.Context(), options, tc.accepted, tc.undoneEvents)
+
 			require.NoError(t, err)
-			require.Equal(t, c.want, v.violations)
-			require.Equal(t, c.checks, allOK(v.checks), "%+v", v.checks)
-			require.Equal(t, name == "nothing", v.passed())
+			require.Equal(t, tc.want, result.violations)
+			require.Equal(t, tc.verifyPasses, allOK(result.checks), "%+v", result.checks)
+			require.Equal(t, name == "nothing", result.passed())
 		})
 	}
 }

@@ -31,6 +31,8 @@ func unpackBusy(t *testing.T, version string, delayedUntil time.Time) Installati
 // TestBusyResumes upgrades an installation that was killed at work, in place and in another folder.
 func TestBusyResumes(t *testing.T) {
 	testkit.OnlyWhole(t)
+
+	// The events that must arrive, by target and aggregate.
 	want := map[string]string{
 		"crm tailed": "3 4", // the tail file holds the successes of 1 and 2
 		"crm other":  "1",   // nothing of the aggregate "delayed" arrives
@@ -41,20 +43,25 @@ func TestBusyResumes(t *testing.T) {
 	for _, name := range Limited() {
 		want["picky "+strings.TrimSuffix(name, "-1")] = "1"
 	}
+
 	eachVersionWith(t, "busy", func(t *testing.T, version string) {
 		for _, place := range []string{"in place", "in another folder"} {
 			t.Run(place, func(t *testing.T) {
 				t.Parallel()
-				in := unpackBusy(t, version, time.Now().Add(time.Hour))
+				installation := unpackBusy(t, version, time.Now().Add(time.Hour))
 				if place == "in place" {
-					stayInPlace(t, in)
+					stayInPlace(t, installation)
 				}
-				arrivals, surface := ResumeBusy(in)
+
+				arrivals, surface := ResumeBusy(installation)
+
 				requireDelivered(t, loadRecord(t, version, "busy"), want, arrivals)
-				var states string
-				db := in.Open(logFile)
+
+				db := installation.Open(logFile)
 				defer db.Close()
-				require.NoError(t, db.QueryRow(`SELECT group_concat(consumer || ' ' || state ORDER BY position) FROM outlog_parked`).Scan(&states))
+				const parkedStates = `SELECT group_concat(consumer || ' ' || state ORDER BY position) FROM outlog_parked`
+				var states string
+				require.NoError(t, db.QueryRow(parkedStates).Scan(&states))
 				require.Equal(t, "crm delayed,crm blocked,crm blocked", states)
 				if place == "in place" {
 					requireLines(t, version, "busy.txt", surface)

@@ -229,10 +229,12 @@ func TestRunResumesInPlace(t *testing.T) {
 // TestRunResumesInAnotherFolder upgrades an installation and moves it at the same time.
 func TestRunResumesInAnotherFolder(t *testing.T) {
 	eachVersionWith(t, "run", func(t *testing.T, version string) {
-		r := loadRecord(t, version, "run")
-		in := unpackRun(t, version, r.Left)
-		arrivals, _ := Resume(in, r.Left)
-		requireDelivered(t, r, unfinishedDeliveries(r.Left), arrivals)
+		recorded := loadRecord(t, version, "run")
+		installation := unpackRun(t, version, recorded.Left)
+
+		arrivals, _ := Resume(installation, recorded.Left)
+
+		requireDelivered(t, recorded, unfinishedDeliveries(recorded.Left), arrivals)
 	})
 }
 

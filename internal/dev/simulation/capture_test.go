@@ -68,56 +68,87 @@ func TestCaptureLives(t *testing.T) {
 	onlyWholeOrSoak(t)
 	t.Parallel()
 	seed := testkit.Seed(t)
-	for n := range min(*simulationCount, max(4, *simulationCount/10)) {
+	// WAL and a rollback journal with the default locks, then dot-file locks, then no locks.
+	profiles := []appProfile{appProfiles[0], appProfiles[3], appProfiles[1], appProfiles[5]}
+
+	for n := range min(*simulationCount, max(len(profiles), *simulationCount/10)) {
 		t.Run(fmt.Sprint("life ", n), func(t *testing.T) {
 			t.Parallel()
-			sim := &simulation{t: t, random: rand.New(rand.NewPCG(seed, uint64(n))), root: t.TempDir()}
-			sim.folder = sim.root
-			app := newApplication(t, filepath.Join(sim.folder, "app.db"), appProfiles[[]int{0, 3, 1, 5}[n%4]])
-			app.exec(`CREATE TABLE t (id INTEGER PRIMARY KEY, v, secret)`)
-			got, orders := &replica{rows: map[string]string{}, seen: map[string]bool{}}, newReceiver(t, "crm", "Paid")
-			server := httptest.NewServer(got)
-			defer server.Close()
-			config := fmt.Sprintf("database: app.db\nhttp: 127.0.0.1:0\ncapture: { t: { columns: v } }\ndeliver:\n  replica: { webhook: %q, types: t.*, backoff: 20ms }\n  crm: { webhook: %q, types: Paid, backoff: 20ms }\n", server.URL, orders.url)
-			require.NoError(t, os.WriteFile(filepath.Join(sim.folder, "outlog.yaml"), []byte(config), 0o600))
-			t.Cleanup(func() {
-				if t.Failed() {
-					t.Logf("outlog said:\n%s", sim.serviceLog())
-				}
-			})
-			sim.start()
-
-			committed, table := map[string]bool{}, map[string]string{}
-			steps := testkit.Sized(45, 90)
-			for step := range steps {
-				app.exec(sim.randomStatement(step, step >= steps*2/3))
-				app.insert(nil, &event{aggregate: "1", kind: "Paid"}, step, payloadOf(step))
-				clear(table)
-				for _, row := range app.column(`SELECT json_object('id', id, 'v', v) FROM t`) {
-					var key struct{ ID json.Number }
-					require.NoError(t, json.Unmarshal([]byte(row), &key))
-					committed[row], table[key.ID.String()] = true, row
-				}
-				time.Sleep(time.Duration(sim.random.IntN(60)) * time.Millisecond)
-				if sim.random.IntN(15) == 0 {
-					sim.replaceFile(app)
-				}
-				if sim.random.IntN(6) == 0 {
-					sim.service.kill()
-					sim.start()
-				}
-			}
-			for end := time.Now().Add(testkit.Limit); time.Now().Before(end) && (!maps.Equal(table, got.copy()) || len(orders.acceptedEvents()) < steps); time.Sleep(200 * time.Millisecond) {
-				_ = sim.command(sim.folder, "capture", "accept", "t").Run() // it fails unless a scan is held
-			}
-			sim.service.stop()
-			require.Equal(t, table, got.copy())
-			require.Empty(t, got.faults)
-			require.Empty(t, slices.DeleteFunc(got.states, func(state string) bool { return committed[state] }), "states that were never committed")
-			require.Len(t, orders.acceptedEvents(), steps)
-			require.Equal(t, []string{"ok"}, app.column(`PRAGMA integrity_check`))
+			simulateCapture(t, profiles[n%len(profiles)], rand.New(rand.NewPCG(seed, uint64(n))))
 		})
 	}
+}
+
+const captureConfig = `database: app.db
+http: 127.0.0.1:0
+capture: { t: { columns: v } }
+deliver:
+  replica: { webhook: %q, types: t.*, backoff: 20ms }
+  crm: { webhook: %q, types: Paid, backoff: 20ms }
+`
+
+func simulateCapture(t *testing.T, profile appProfile, random *rand.Rand) {
+	sim := &simulation{t: t, random: random, root: t.TempDir()}
+	sim.folder = sim.root
+	app := newApplication(t, filepath.Join(sim.folder, "app.db"), profile)
+	app.exec(`CREATE TABLE t (id INTEGER PRIMARY KEY, v, secret)`)
+
+	crm := newReceiver(t, "crm", "Paid")
+	replicated := &replica{rows: map[string]string{}, seen: map[string]bool{}}
+	server := httptest.NewServer(replicated)
+	defer server.Close()
+
+	config := fmt.Sprintf(captureConfig, server.URL, crm.url)
+	require.NoError(t, os.WriteFile(filepath.Join(sim.folder, "outlog.yaml"), []byte(config), 0o600))
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("outlog said:\n%s", sim.serviceLog())
+		}
+	})
+	sim.start()
+
+	// Each step changes the captured table, and commits one outbox row.
+	const stepsPerReplacement, stepsPerKill = 15, 6 // on average
+	committed := map[string]bool{}                  // every state that a row has had
+	table := map[string]string{}                    // the current rows, by id
+	steps := testkit.Sized(45, 90)
+	for step := range steps {
+		mayMigrate := step >= steps*2/3
+		app.exec(sim.randomStatement(step, mayMigrate))
+		app.insert(nil, &event{aggregate: "1", kind: "Paid"}, step, payloadOf(step))
+
+		clear(table)
+		for _, row := range app.column(`SELECT json_object('id', id, 'v', v) FROM t`) {
+			var key struct{ ID json.Number }
+			require.NoError(t, json.Unmarshal([]byte(row), &key))
+			committed[row] = true
+			table[key.ID.String()] = row
+		}
+
+		time.Sleep(time.Duration(random.IntN(60)) * time.Millisecond)
+		if random.IntN(stepsPerReplacement) == 0 {
+			sim.replaceFile(app)
+		}
+		if random.IntN(stepsPerKill) == 0 {
+			sim.service.kill()
+			sim.start()
+		}
+	}
+
+	caughtUp := func() bool { return maps.Equal(table, replicated.copy()) && len(crm.acceptedEvents()) >= steps }
+	deadline := time.Now().Add(testkit.Limit)
+	for time.Now().Before(deadline) && !caughtUp() {
+		_ = sim.command(sim.folder, "capture", "accept", "t").Run() // fails unless a scan is held
+		time.Sleep(200 * time.Millisecond)
+	}
+	sim.service.stop()
+
+	require.Equal(t, table, replicated.copy())
+	require.Empty(t, replicated.faults)
+	uncommitted := slices.DeleteFunc(replicated.states, func(state string) bool { return committed[state] })
+	require.Empty(t, uncommitted, "states that were never committed")
+	require.Len(t, crm.acceptedEvents(), steps)
+	require.Equal(t, []string{"ok"}, app.column(`PRAGMA integrity_check`))
 }
 
 // randomStatement returns a random change of table t. Migrations come late, because each stops the scans

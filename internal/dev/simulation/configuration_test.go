@@ -30,18 +30,22 @@ func TestConfigurationLives(t *testing.T) {
 	onlyWholeOrSoak(t)
 	t.Parallel()
 	seed := testkit.Seed(t)
+
 	for n := range max(min(*simulationCount, 4), *simulationCount/3) {
 		t.Run(fmt.Sprint("life ", n), func(t *testing.T) {
 			t.Parallel()
 			d := newDeployment(t, n, rand.New(rand.NewPCG(seed, uint64(n))))
 			d.start()
+
 			for range stepsPerSimulation {
-				c := changes[d.random.IntN(len(changes))]
-				d.stepNames = append(d.stepNames, c.name)
-				c.do(d)
+				change := changes[d.random.IntN(len(changes))]
+				d.stepNames = append(d.stepNames, change.name)
+				change.do(d)
 				d.write()
 				d.checkRows()
 			}
+
+			// Let every target finish.
 			for _, tgt := range d.known {
 				d.resumeTarget(tgt)
 			}

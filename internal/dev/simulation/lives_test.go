@@ -41,31 +41,35 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestDeploymentLives: after each step, every row that some target has not got is still in its
-// table, and a healthy aggregate's event arrives whatever else fails. At the end, every committed row has reached every target that wants it, under one id
-// and first in the order of its aggregate; nothing else has arrived; and the files are intact.
+// TestDeploymentLives takes the real service through random steps. After each step, every row that some
+// target lacks is still in its table, and a healthy aggregate's event arrives whatever else fails. At the
+// end, every committed row has reached every target that wants it, under one id and first in the order of
+// its aggregate. Nothing else has arrived, and the files are intact.
 func TestDeploymentLives(t *testing.T) {
 	t.Parallel()
 	seed := testkit.Seed(t)
+
 	for n := range *simulationCount {
 		t.Run(fmt.Sprint("life ", n), func(t *testing.T) {
 			t.Parallel()
 			sim := newSimulation(t, n, rand.New(rand.NewPCG(seed, uint64(n))))
-			if n%2 == 1 {
+			if hasTenants := n%2 == 1; hasTenants {
 				sim.hasPattern = true
 				sim.configure()
 				sim.addTenant()
 			}
 			sim.start()
+
 			for range stepsPerSimulation {
-				s := sim.randomStep()
-				sim.stepNames = append(sim.stepNames, s.name)
-				s.do(sim)
+				next := sim.randomStep()
+				sim.stepNames = append(sim.stepNames, next.name)
+				next.do(sim)
 				sim.checkTables()
 				sim.checkHealthyAggregate()
 			}
 			sim.repairAndDrain()
 			sim.service.stop()
+
 			sim.checkArrivals()
 			for _, app := range sim.apps {
 				require.Equal(t, []string{"ok"}, app.column(`PRAGMA integrity_check`))

@@ -27,21 +27,26 @@ func TestOrderLives(t *testing.T) {
 	onlyWholeOrSoak(t)
 	t.Parallel()
 	seed := testkit.Seed(t)
+
 	for n := range max(min(*simulationCount, 3), *simulationCount/3) {
 		t.Run(fmt.Sprint("life ", n), func(t *testing.T) {
 			t.Parallel()
-			s := newOrderSimulation(t, rand.New(rand.NewPCG(seed, uint64(n))))
+			sim := newOrderSimulation(t, rand.New(rand.NewPCG(seed, uint64(n))))
+
+			// Each round runs all actions in a random order.
 			for range testkit.Sized(1, 2) {
-				for _, i := range s.random.Perm(len(operatorActions)) {
-					s.stepNames = append(s.stepNames, operatorActions[i].name)
-					operatorActions[i].do(s)
-					s.checkOrder()
+				for _, i := range sim.random.Perm(len(operatorActions)) {
+					action := operatorActions[i]
+					sim.stepNames = append(sim.stepNames, action.name)
+					action.do(sim)
+					sim.checkOrder()
 				}
 			}
-			s.checkIdle()
-			s.service.stop()
-			s.checkOrder()
-			s.outlog(s.folder, "verify")
+
+			sim.checkIdle()
+			sim.service.stop()
+			sim.checkOrder()
+			sim.outlog(sim.folder, "verify")
 		})
 	}
 }

@@ -57,28 +57,43 @@ func newSchedulerModel(t *testing.T, seed, history uint64) *schedulerModel {
 // TestSchedulerModel plays seeded random histories of results, checkpoints, pauses, new settings and
 // kills, and checks each call and each checkpoint against the receiver's own ledger.
 func TestSchedulerModel(t *testing.T) {
+	const faultySteps, maxDrainSteps = 500, 100_000
+	const withFaults, withoutFaults = true, false
 	seed := testkit.Seed(t)
 	repeats := 0
+
 	for history := range uint64(testkit.Sized(60, 400)) {
 		m := newSchedulerModel(t, seed, history)
-		for range 500 {
-			m.step(true)
+		for range faultySteps {
+			m.step(withFaults)
 		}
+
+		// Let the scheduler finish.
 		m.scheduler.setHalted(false)
-		for steps := 0; m.openCheckpoint != nil || m.cursor < int64(len(m.log)) || len(m.calls) > 0 || m.hasUnfinishedRows(); steps++ {
-			require.Less(t, steps, 100_000, "history %d does not end", history)
-			m.step(false)
+		for steps := 0; m.hasWork(); steps++ {
+			require.Less(t, steps, maxDrainSteps, "history %d does not end", history)
+			m.step(withoutFaults)
 		}
-		for _, r := range m.log {
-			require.True(t, m.inbox[r.Position] || m.poison[m.firstUndelivered(r.AggregateID)], "history %d: event %d was not delivered", history, r.Position)
-			require.Equal(t, m.delivered[r.Position], m.inbox[r.Position])
+
+		for _, record := range m.log {
+			blockedByPoison := m.poison[m.firstUndelivered(record.AggregateID)]
+			require.True(t, m.inbox[record.Position] || blockedByPoison,
+				"history %d: event %d was not delivered", history, record.Position)
+			require.Equal(t, m.delivered[record.Position], m.inbox[record.Position])
 		}
 		require.Empty(t, m.scheduler.queues.byAggregate)
 		require.Zero(t, m.scheduler.queues.bytes)
-		require.Zero(t, m.scheduler.inFlight.retries+m.scheduler.pending.unstored)
+		require.Zero(t, m.scheduler.inFlight.retries)
+		require.Zero(t, m.scheduler.pending.unstored)
 		repeats += m.repeats
 	}
-	require.Positive(t, repeats)
+
+	require.Positive(t, repeats, "no history has exercised a repeat")
+}
+
+// hasWork reports whether a checkpoint, an unread event, a call or a parked row is outstanding.
+func (m *schedulerModel) hasWork() bool {
+	return m.openCheckpoint != nil || m.cursor < int64(len(m.log)) || len(m.calls) > 0 || m.hasUnfinishedRows()
 }
 
 // TestRandomRefusalsAreNotRepeatedAtOnce: a receiver fails every call in the same way. Whatever the

@@ -84,25 +84,32 @@ func TestOtherLocks(t *testing.T) {
 		t.Run(options, func(t *testing.T) {
 			fixture := newAppFixture(t, ddl, `PRAGMA journal_mode = delete`)
 			fixture.disconnect()
-			f := fixture.newFile(appfile.Options{})
-			defer f.Close()
-			_, err := f.Follow(t.Context(), 1)
+			file := fixture.newFile(appfile.Options{})
+			defer file.Close()
+			_, err := file.Follow(t.Context(), 1)
 			require.NoError(t, err)
+
+			// Committed rows are read.
 			app := fixture.startApplication(options)
 			app.exec(`BEGIN`, insertOf("1"), insertOf("2"))
-			f.Changed()
+			file.Changed()
 			app.exec(`COMMIT`)
-			b, err := f.Follow(t.Context(), 1)
+			batch, err := file.Follow(t.Context(), 1)
 			require.NoError(t, err)
-			require.Len(t, b.Rows, 2)
-			n, _, err := f.Remove(t.Context(), []intake.RowRef{b.Rows[0].Ref()})
-			require.ErrorContains(t, err, "default locks")
-			require.Zero(t, n)
+			require.Len(t, batch.Rows, 2)
 
+			// They are not deleted.
+			removed, _, err := file.Remove(t.Context(), []intake.RowRef{batch.Rows[0].Ref()})
+			require.ErrorContains(t, err, "default locks")
+			require.Zero(t, removed)
+
+			// Uncommitted pages in the file are not read.
 			app.exec(spill...)
-			_, err = f.Follow(t.Context(), 1)
+			_, err = file.Follow(t.Context(), 1)
 			require.ErrorIs(t, err, intake.ErrBusy)
-			require.NoError(t, f.Close())
+
+			// The application can still commit its open transaction.
+			require.NoError(t, file.Close())
 			require.Equal(t, "[('ok',)]", app.exec(`COMMIT`, `PRAGMA integrity_check`), "its journal was left alone")
 			require.Equal(t, "[(4,)]", app.exec(`SELECT count(*) FROM outbox`))
 		})

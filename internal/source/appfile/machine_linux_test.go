@@ -1,6 +1,7 @@
 package appfile_test
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -29,47 +30,66 @@ func (fixture *appFixture) asGuest() *appFixture {
 	return &g
 }
 
-// TestApplicationInAVirtualMachine: its rows are read, and none of its files is written or
-// deleted, not even right after a program on the host has held the locks.
+// TestApplicationInAVirtualMachine checks that the application's rows are read, and that none of its
+// files is written or deleted.
 func TestApplicationInAVirtualMachine(t *testing.T) {
 	t.Parallel()
-	for _, migrated := range []bool{false, true} {
-		fixture := newAppFixture(t)
-		fixture.disconnect()
-		f, app := fixture.newFile(appfile.Options{}), fixture.asGuest().startApplication("")
-		if migrated {
-			host := fixture.startApplication("")
-			host.exec(`CREATE TABLE orders (n)`)
-			_, err := f.Follow(t.Context(), 1)
-			require.NoError(t, err)
-			host.kill()
-			require.NoError(t, f.Close())
-			require.NoFileExists(t, fixture.path+"-wal", "the host's program was proof")
-		}
-		for i := range 5 {
-			app.exec(insertOf("1"))
-			files := func() (all [][]byte) {
-				for _, suffix := range []string{"", "-wal", "-shm"} {
-					content, err := os.ReadFile(fixture.path + suffix)
-					require.NoError(t, err)
-					all = append(all, content)
-				}
-				return all
+	for _, tc := range []struct {
+		name           string
+		migratedOnHost bool
+	}{
+		{name: "only the guest has opened the file"},
+		{name: "a program on the host has just held the locks", migratedOnHost: true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			fixture := newAppFixture(t)
+			fixture.disconnect()
+			file := fixture.newFile(appfile.Options{})
+			guest := fixture.asGuest().startApplication("")
+			if tc.migratedOnHost {
+				host := fixture.startApplication("")
+				host.exec(`CREATE TABLE orders (n)`)
+				_, err := file.Follow(t.Context(), 1)
+				require.NoError(t, err)
+				host.kill()
+				require.NoError(t, file.Close())
+				require.NoFileExists(t, fixture.path+"-wal", "the host's program gave a lock proof")
 			}
-			before := files()
-			b, err := f.Follow(t.Context(), 1)
-			require.NoError(t, err)
-			require.Len(t, b.Rows, i+1)
-			_, _, err = f.Remove(t.Context(), []intake.RowRef{b.Rows[0].Ref()})
-			require.ErrorIs(t, err, intake.ErrLocksNotShared)
-			_, err = f.Follow(t.Context(), 1)
-			require.NoError(t, err)
-			require.Equal(t, before, files())
-		}
-		require.NoError(t, f.Close())
-		app.kill()
-		require.Equal(t, "[(5,)]", fixture.startApplication("").exec(`SELECT count(*) FROM outbox`))
+
+			const rows = 5
+			for i := range rows {
+				guest.exec(insertOf("1"))
+				before := readDatabaseFiles(t, fixture.path)
+
+				batch, err := file.Follow(t.Context(), 1)
+				require.NoError(t, err)
+				require.Len(t, batch.Rows, i+1)
+
+				_, _, err = file.Remove(t.Context(), []intake.RowRef{batch.Rows[0].Ref()})
+				require.ErrorIs(t, err, intake.ErrLocksNotShared)
+
+				_, err = file.Follow(t.Context(), 1)
+				require.NoError(t, err)
+				require.Equal(t, before, readDatabaseFiles(t, fixture.path))
+			}
+
+			require.NoError(t, file.Close())
+			guest.kill()
+			count := fixture.startApplication("").exec(`SELECT count(*) FROM outbox`)
+			require.Equal(t, fmt.Sprintf("[(%d,)]", rows), count)
+		})
 	}
+}
+
+// readDatabaseFiles returns the contents of a database, its -wal and its -shm.
+func readDatabaseFiles(t *testing.T, path string) (contents [][]byte) {
+	t.Helper()
+	for _, suffix := range []string{"", "-wal", "-shm"} {
+		content, err := os.ReadFile(path + suffix)
+		require.NoError(t, err)
+		contents = append(contents, content)
+	}
+	return contents
 }
 
 // TestRequestsInAVirtualMachine: an application there that closes the file after each request

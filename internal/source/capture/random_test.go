@@ -51,25 +51,46 @@ func TestRandomHistories(t *testing.T) {
 		t.Run(fmt.Sprint("history ", n), func(t *testing.T) {
 			t.Parallel()
 			random := rand.New(rand.NewPCG(seed, uint64(n)))
-			h := &history{captureFixture: newFixtureWithFormat(t, randomFormat(random, n), `CREATE TABLE other (a); CREATE TABLE t `+layouts[n%len(layouts)]), random: random,
-				ledger: map[string][]string{}, replica: map[string]string{}, ledgerIndex: map[string]int{}}
-			h.spec = Spec{Table: "t", Columns: []string{"a", "b"}, Existing: Send, Where: []string{"", "", "b IS NOT 2"}[random.IntN(3)]}
-			h.commit(h.insert(0, 250))
+			h := newRandomHistory(t, random, n)
+			const initialRows = 250
+			h.commit(h.insert(0, initialRows))
 			h.open()
+
 			for _, kind := range random.Perm(disturbances) {
 				h.scanWithFaults()
 				h.catchUpAndCompare()
-				for _, kind := range []int{kind, random.IntN(disturbances)} {
-					h.disturb(kind)
-					h.catchUpAndCompare()
-				}
+
+				secondKind := random.IntN(disturbances)
+				h.disturb(kind)
+				h.catchUpAndCompare()
+
+				h.disturb(secondKind)
+				h.catchUpAndCompare()
 			}
 		})
+
 		t.Run(fmt.Sprint("upgrades ", n), func(t *testing.T) {
 			t.Parallel()
 			runUpgrades(t, rand.New(rand.NewPCG(seed, uint64(n))))
 		})
 	}
+}
+
+// newRandomHistory creates an empty table with the nth layout. One history in three captures only some rows.
+func newRandomHistory(t *testing.T, random *rand.Rand, n int) *history {
+	schema := `CREATE TABLE other (a); CREATE TABLE t ` + layouts[n%len(layouts)]
+	h := &history{
+		captureFixture: newFixtureWithFormat(t, randomFormat(random, n), schema),
+		random:         random,
+		ledger:         map[string][]string{},
+		replica:        map[string]string{},
+		ledgerIndex:    map[string]int{},
+	}
+
+	conditions := []string{"", "", "b IS NOT 2"}
+	where := conditions[random.IntN(len(conditions))]
+	h.spec = Spec{Table: "t", Columns: []string{"a", "b"}, Existing: Send, Where: where}
+	return h
 }
 
 // scanWithFaults runs a few scans, with changes and failures during them.

@@ -19,45 +19,56 @@ import (
 func TestRandomRemoval(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 1))
-	for range 6 {
+	const histories, rows, aggregateCount = 6, 40, 6
+	const rowsPerParkedEvent = 12 // on average
+	cursorInSecondHalf := func() int { return rows/2 + random.IntN(rows/2+1) }
+	oneOf := func(values ...string) string { return values[random.IntN(len(values))] }
+
+	for range histories {
 		f := newIntakeFixture(t, store.Options{})
 		f.restartIntake(intake.Options{Remove: new(false)})
-		const rows = 40
 		aggregates := make([]int, rows+1) // by position
 		for n := 1; n <= rows; n++ {
-			aggregates[n] = random.IntN(6)
+			aggregates[n] = random.IntN(aggregateCount)
 			f.insert(aggregates[n], fmt.Sprint(n))
 		}
 		f.importAll()
 		require.Zero(t, f.trim(), "without a target nothing is finished")
-		crm, mail, upstream := 20+random.IntN(21), 20+random.IntN(21), 20+random.IntN(21)
+
+		crm, mail, upstream := cursorInSecondHalf(), cursorInSecondHalf(), cursorInSecondHalf()
 		f.setCursor("crm", int64(crm))
 		f.setCursor("mail", int64(mail))
 		f.execInLog(`INSERT INTO outlog_relay (name, position, token) VALUES ('upstream', ?, 1)`, upstream)
-		var want []string
+
+		// Park random events. Each keeps its row, and the later rows of its aggregate.
+		var wantKept []string
 		blocked := map[int]bool{}
 		for n := 1; n <= rows; n++ {
-			if random.IntN(12) == 0 {
+			if random.IntN(rowsPerParkedEvent) == 0 {
 				blocked[aggregates[n]] = true
-				f.execInLog(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
+				f.execInLog(`INSERT INTO outlog_parked
+					(consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
 					SELECT ?, event_id, position, aggregate_type, aggregate_id, ?, 0 FROM outbox WHERE position = ?`,
-					[]string{"crm", "mail", "relay:upstream"}[random.IntN(3)], []string{"dead", "retrying", "running"}[random.IntN(3)], n)
+					oneOf("crm", "mail", "relay:upstream"), oneOf("dead", "retrying", "running"), n)
 			}
-			if blocked[aggregates[n]] || n > min(crm, mail, upstream) || n == rows {
-				want = append(want, fmt.Sprint(n))
+			unfinished := blocked[aggregates[n]] || n > min(crm, mail, upstream)
+			if unfinished || n == rows { // the newest row always stays
+				wantKept = append(wantKept, fmt.Sprint(n))
 			}
 		}
+
 		f.trim()
-		require.Equal(t, want, f.rows())
+
+		require.Equal(t, wantKept, f.rows())
 	}
 }
 
 // TestRemovalWaitsForTheDisk: no row is deleted unless the log has been synced.
 func TestRemovalWaitsForTheDisk(t *testing.T) {
-	var fail error
+	var syncErr error
 	f := newIntakeFixture(t, store.Options{Failpoint: func(point string) error {
 		if point == "store.sync" {
-			return fail
+			return syncErr
 		}
 		return nil
 	}})
@@ -66,10 +77,12 @@ func TestRemovalWaitsForTheDisk(t *testing.T) {
 	f.insert(1, `2`)
 	f.importAll()
 	f.setCursor("crm", everything)
-	fail = errors.New("the disk has failed")
+
+	syncErr = errors.New("the disk has failed")
 	f.importAll()
+
 	require.Equal(t, []string{`1`, `2`}, f.rows())
-	require.Contains(t, f.intake.Status().BlockedRemoval.Reason, fail.Error())
+	require.Contains(t, f.intake.Status().BlockedRemoval.Reason, syncErr.Error())
 }
 
 // TestOnlyImportedRowsAreRemoved: an invalid row, the rows behind it, and a row that has taken the

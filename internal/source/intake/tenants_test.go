@@ -151,76 +151,113 @@ func TestRandomTenants(t *testing.T) {
 	seed := testkit.Seed(t)
 	for kind, key := range tenantKeys {
 		t.Run(kind, func(t *testing.T) {
-			f, random := newTenantsFixture(t), rand.New(rand.NewPCG(seed, uint64(len(kind))))
-			want := tenantStates{}
-			var ledger []string
-			write := func(names ...string) { // the same row in each
-				n := len(ledger)
-				for _, name := range names {
-					f.write(name, key(n), n)
-					ledger = append(ledger, fmt.Sprint(name, " ", n))
-				}
-			}
+			random := rand.New(rand.NewPCG(seed, uint64(len(kind))))
+			h := &tenantHistory{tenantsFixture: newTenantsFixture(t), key: key, want: tenantStates{}}
+
 			for step := range testkit.Sized(30, 600) {
-				if random.IntN(4) == 0 {
-					f.stop()
-				}
-				name, other := fmt.Sprint("t", random.IntN(6)), fmt.Sprint("t", random.IntN(6))
-				switch state, choice := want[name], random.IntN(6); {
-				case state == "" && choice == 0:
-					f.execIn(name, `CREATE TABLE orders (id)`)
-					want[name] = intake.Waiting
-				case state == "" && choice < 4 && want[other] == intake.Following: // its first rows also overwrite another tenant
-					f.create(name)
-					f.importTenants()
-					f.stop()
-					write(name)
-					write(name)
-					f.copy(other, ".saved")
-					if choice == 1 {
-						f.replace(name, other)
-					} else {
-						f.copy(name, other)
-					}
-					require.Equal(t, intake.Copy, f.importTenants()[other], "step %d", step)
-					f.rename(".saved", other)
-					want[name] = intake.Following
-				case state == intake.Copy, state == intake.Waiting && choice < 2:
-					f.delete(name)
-					delete(want, name)
-				case state == intake.Missing && choice < 4:
-					require.NoError(t, intake.RemoveTenants(t.Context(), f.db, []string{name}, ""))
-					delete(want, name)
-				case state != intake.Following:
-					f.create(name)
-					write(name)
-					write(name)
-					want[name] = intake.Following
-				case choice == 0:
-					f.delete(name)
-					want[name] = intake.Missing
-				case choice == 1:
-					f.replace(name, name)
-				case want[other] == "" && choice == 2 && platform.FileID(f.folder) != "":
-					f.rename(name, other)
-					delete(want, name)
-					want[other] = intake.Following
-					write(other)
-				case want[other] == "", want[other] == intake.Copy:
-					if choice == 3 { // the copy then has no row that was imported before
-						f.stop()
-						f.execIn(name, `DELETE FROM outbox`)
-					}
-					write(name)
-					f.copy(name, other)
-					want[other] = intake.Copy
-				case want[other] == intake.Following && other != name:
-					write(name, other)
-				}
-				require.Equal(t, want, f.importTenants(), "step %d", step)
-				require.ElementsMatch(t, ledger, f.loggedEvents(), "step %d", step)
+				h.randomChange(random, step)
+
+				require.Equal(t, h.want, h.importTenants(), "step %d", step)
+				require.ElementsMatch(t, h.ledger, h.loggedEvents(), "step %d", step)
 			}
 		})
+	}
+}
+
+// tenantHistory changes the tenants' files, and records what outlog must make of them.
+type tenantHistory struct {
+	*tenantsFixture
+	key    func(n int) any // the event_id of the nth row
+	want   tenantStates
+	ledger []string // the tenant and payload of each committed row
+}
+
+// commitRow commits the same new row in each tenant's file.
+func (h *tenantHistory) commitRow(tenants ...string) {
+	n := len(h.ledger)
+	for _, name := range tenants {
+		h.write(name, h.key(n), n)
+		h.ledger = append(h.ledger, fmt.Sprint(name, " ", n))
+	}
+}
+
+// randomChange picks two tenants, and rolls a die to choose among the changes that their states allow.
+func (h *tenantHistory) randomChange(random *rand.Rand, step int) {
+	const tenantCount, stepsPerStop = 6, 4
+	const absent intake.State = ""
+	if random.IntN(stepsPerStop) == 0 {
+		h.stop()
+	}
+	name, other := fmt.Sprint("t", random.IntN(tenantCount)), fmt.Sprint("t", random.IntN(tenantCount))
+	state, otherState := h.want[name], h.want[other]
+
+	switch roll := random.IntN(6); {
+	case state == absent && roll == 0:
+		// A file appears that has no outbox table yet.
+		h.execIn(name, `CREATE TABLE orders (id)`)
+		h.want[name] = intake.Waiting
+
+	case state == absent && roll < 4 && otherState == intake.Following:
+		// A new tenant's file overwrites that of another tenant, which is then restored.
+		h.create(name)
+		h.importTenants()
+		h.stop()
+		h.commitRow(name)
+		h.commitRow(name)
+		h.copy(other, ".saved")
+		if roll == 1 {
+			h.replace(name, other)
+		} else {
+			h.copy(name, other)
+		}
+		require.Equal(h.t, intake.Copy, h.importTenants()[other], "step %d", step)
+		h.rename(".saved", other)
+		h.want[name] = intake.Following
+
+	case state == intake.Copy, state == intake.Waiting && roll < 2:
+		// A file that was never imported is deleted, and leaves no trace.
+		h.delete(name)
+		delete(h.want, name)
+
+	case state == intake.Missing && roll < 4:
+		// The operator removes a tenant whose file is gone.
+		require.NoError(h.t, intake.RemoveTenants(h.t.Context(), h.db, []string{name}, ""))
+		delete(h.want, name)
+
+	case state != intake.Following:
+		// The tenant gets an outbox. In all later cases it already has one.
+		h.create(name)
+		h.commitRow(name)
+		h.commitRow(name)
+		h.want[name] = intake.Following
+
+	case roll == 0:
+		h.delete(name)
+		h.want[name] = intake.Missing
+
+	case roll == 1:
+		// The file is replaced by a copy of itself.
+		h.replace(name, name)
+
+	case otherState == absent && roll == 2 && platform.FileID(h.folder) != "":
+		h.rename(name, other)
+		delete(h.want, name)
+		h.want[other] = intake.Following
+		h.commitRow(other)
+
+	case otherState == absent, otherState == intake.Copy:
+		// The file is copied to another name, under which it must not be imported.
+		if roll == 3 { // the copy then has no row that was imported before
+			h.stop()
+			h.execIn(name, `DELETE FROM outbox`)
+		}
+		h.commitRow(name)
+		h.copy(name, other)
+		h.want[other] = intake.Copy
+
+	case otherState == intake.Following && other != name:
+		// An equal row in two files does not make one a copy of the other.
+		h.commitRow(name, other)
 	}
 }
 
