@@ -24,9 +24,9 @@ import (
 	"outlog/outbox"
 )
 
-// failing marks the retrying events of all consumers as failed, with a retry in the far future.
-func (r *rig) failing() {
-	r.exec(`UPDATE outlog_parked SET failing_since = 1, cause = 'failed', next_attempt_at = 1 << 60 WHERE state = 'retrying'`)
+// markFailing marks the retrying events of all consumers as failed, with a retry in the far future.
+func (f *adminFixture) markFailing() {
+	f.exec(`UPDATE outlog_parked SET failing_since = 1, cause = 'failed', next_attempt_at = 1 << 60 WHERE state = 'retrying'`)
 }
 
 // TestWhatAnActionSelects: redrive includes retrying events; discard does only by id or when
@@ -47,24 +47,24 @@ func TestWhatAnActionSelects(t *testing.T) {
 		{name: "running", event: "c/1", after: before, why: "at mail the event is waiting: its attempt was interrupted"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			r := newRig(t)
-			r.append("a", "b", "b", "c", "d")
-			r.park("mail", strings.Split(before, ", ")...)
-			r.failing()
-			r.exec(`UPDATE outlog_parked SET last_error = ? WHERE state = 'delayed'`, outbox.WaitsForTime)
+			f := newAdminFixture(t)
+			f.append("a", "b", "b", "c", "d")
+			f.park("mail", strings.Split(before, ", ")...)
+			f.markFailing()
+			f.exec(`UPDATE outlog_parked SET last_error = ? WHERE state = 'delayed'`, outbox.WaitsForTime)
 			s := admin.Selector{All: true, States: c.states}
 			if c.event != "" {
-				s = admin.Selector{EventID: r.id(c.event)}
+				s = admin.Selector{EventID: f.eventID(c.event)}
 			}
-			gone, err := admin.Discard(t.Context(), r.op, s, "test order")
+			gone, err := admin.Discard(t.Context(), f.operatorDB, s, "test order")
 			require.NoError(t, err)
 			require.Equal(t, c.n, gone.Count)
-			require.Equal(t, c.after, r.parked("mail"))
+			require.Equal(t, c.after, f.parkedEvents("mail"))
 			if c.why != "" {
-				why, err := admin.WhyUnchanged(t.Context(), r.op, s)
+				why, err := admin.WhyUnchanged(t.Context(), f.operatorDB, s)
 				require.NoError(t, err)
 				require.Contains(t, why, c.why)
-				n, err := admin.Redrive(t.Context(), r.op, s, "")
+				n, err := admin.Redrive(t.Context(), f.operatorDB, s, "")
 				require.NoError(t, err)
 				require.Zero(t, n)
 			}
@@ -75,96 +75,96 @@ func TestWhatAnActionSelects(t *testing.T) {
 // TestGivingUpADeadEventSparesOtherTargets: where the same event may still succeed, it stays.
 func TestGivingUpADeadEventSparesOtherTargets(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	r.append("a")
-	r.park("mail", "a/1 dead")
-	r.park("crm", "a/1 retrying")
-	r.failing()
-	gone, err := admin.Discard(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")}, "no address")
+	f := newAdminFixture(t)
+	f.append("a")
+	f.park("mail", "a/1 dead")
+	f.park("crm", "a/1 retrying")
+	f.markFailing()
+	gone, err := admin.Discard(t.Context(), f.operatorDB, admin.Selector{EventID: f.eventID("a/1")}, "no address")
 	require.NoError(t, err)
-	require.Equal(t, []any{1, "", "a/1 retrying"}, []any{gone.Count, r.parked("mail"), r.parked("crm")})
-	why, err := admin.WhyUnchanged(t.Context(), r.op, admin.Selector{All: true})
+	require.Equal(t, []any{1, "", "a/1 retrying"}, []any{gone.Count, f.parkedEvents("mail"), f.parkedEvents("crm")})
+	why, err := admin.WhyUnchanged(t.Context(), f.operatorDB, admin.Selector{All: true})
 	require.NoError(t, err)
 	require.Contains(t, why, "1 is failing; add --failing")
 
-	resumed, retried, err := admin.ResumeAndRetry(t.Context(), r.op, "crm", "")
+	resumed, retried, err := admin.ResumeAndRetry(t.Context(), f.operatorDB, "crm", "")
 	require.NoError(t, err)
 	require.Equal(t, []any{false, 1}, []any{resumed, retried})
-	require.Equal(t, "1 10", r.ask(`SELECT (next_attempt_at < 1 << 60) || ' ' || attempts FROM outlog_parked`), "it is due, and keeps its attempts")
-	require.Equal(t, "crm mail", r.ask(`SELECT group_concat(name, ' ' ORDER BY nudged_at = 0, name) FROM outlog_consumers`))
-	require.Equal(t, "1", r.ask(`SELECT count(*) FROM outlog_consumers WHERE nudged_at > 0`))
+	require.Equal(t, "1 10", f.queryString(`SELECT (next_attempt_at < 1 << 60) || ' ' || attempts FROM outlog_parked`), "it is due, and keeps its attempts")
+	require.Equal(t, "crm mail", f.queryString(`SELECT group_concat(name, ' ' ORDER BY nudged_at = 0, name) FROM outlog_consumers`))
+	require.Equal(t, "1", f.queryString(`SELECT count(*) FROM outlog_consumers WHERE nudged_at > 0`))
 }
 
 // TestDiscardWaitsForARunningRetry: the event is given up once that attempt has failed too.
 func TestDiscardWaitsForARunningRetry(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	r.append("a", "b")
-	r.park("crm", "a/1 retrying", "b/1 retrying")
-	r.failing()
-	r.exec(`UPDATE outlog_parked SET state = 'running' WHERE aggregate_id = 'b'`)
+	f := newAdminFixture(t)
+	f.append("a", "b")
+	f.park("crm", "a/1 retrying", "b/1 retrying")
+	f.markFailing()
+	f.exec(`UPDATE outlog_parked SET state = 'running' WHERE aggregate_id = 'b'`)
 	// The attempt ends in the transaction that gives up the other event, after the discard has seen it running.
-	r.exec(`CREATE TRIGGER attempt_ends AFTER UPDATE OF events ON outlog_attempts BEGIN UPDATE outlog_parked SET state = 'retrying'; END`)
-	gone, err := admin.Discard(t.Context(), r.op, admin.Selector{All: true, States: admin.Retrying}, "enough")
+	f.exec(`CREATE TRIGGER attempt_ends AFTER UPDATE OF events ON outlog_attempts BEGIN UPDATE outlog_parked SET state = 'retrying'; END`)
+	gone, err := admin.Discard(t.Context(), f.operatorDB, admin.Selector{All: true, States: admin.Retrying}, "enough")
 	require.NoError(t, err)
 	require.Equal(t, 2, gone.Count)
-	require.Equal(t, "2", r.ask(`SELECT group_concat(events) FROM outlog_attempts WHERE event_id = ''`))
+	require.Equal(t, "2", f.queryString(`SELECT group_concat(events) FROM outlog_attempts WHERE event_id = ''`))
 }
 
 // TestActionOnWhatWasShown: events that die after the preview stay, and an action of several
 // transactions is one entry in the history, with its user.
 func TestActionOnWhatWasShown(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
+	f := newAdminFixture(t)
 	const shown, later = 1200, 5
 	var aggregates []string
 	for i := range shown + later {
 		aggregates = append(aggregates, strconv.Itoa(i))
 	}
-	r.append(append(aggregates, "7", "7")...)
-	r.known("mail")
+	f.append(append(aggregates, "7", "7")...)
+	f.addCaughtUpConsumer("mail")
 	die := func(where string) {
-		r.exec(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
+		f.exec(`INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, parked_at)
 			SELECT 'mail', event_id, position, aggregate_type, aggregate_id, iif(aggregate_version = 1, 'dead', 'blocked'), 0 FROM outbox WHERE ` + where)
 	}
 	die("position > 5")
 	s := admin.Selector{Consumer: "mail", States: admin.Dead}
-	p, err := s.Preview(t.Context(), r.op)
+	p, err := s.Preview(t.Context(), f.operatorDB)
 	require.NoError(t, err)
 	require.Equal(t, []int64{shown, 2}, []int64{p.Total(), p.Blocked})
 	die("position <= 5")
 
 	s.Previewed = p.Set
 	for _, want := range []int{shown, 0} {
-		gone, err := admin.Discard(parked.WithActor(t.Context(), "ada"), r.op, s, "load test")
+		gone, err := admin.Discard(parked.WithActor(t.Context(), "ada"), f.operatorDB, s, "load test")
 		require.NoError(t, err)
 		require.Equal(t, want, gone.Count)
 	}
-	require.Equal(t, "0/1 dead, 1/1 dead, 2/1 dead, 3/1 dead, 4/1 dead, 7/2 retrying, 7/3 blocked", r.parked("mail"))
-	list, err := health.ReadHistory(t.Context(), r.op, 0, 100)
+	require.Equal(t, "0/1 dead, 1/1 dead, 2/1 dead, 3/1 dead, 4/1 dead, 7/2 retrying, 7/3 blocked", f.parkedEvents("mail"))
+	list, err := health.ReadHistory(t.Context(), f.operatorDB, 0, 100)
 	require.NoError(t, err)
 	require.Len(t, list, 1)
 	require.Equal(t, health.HistoryEntry{ID: list[0].ID, At: list[0].At, Kind: "discarded", Consumer: "mail", Detail: "load test", User: "ada", Events: shown}, list[0])
-	require.Equal(t, "discarded 0", r.history("mail", "100/1"), "each event keeps its own proof")
+	require.Equal(t, "discarded 0", f.history("mail", "100/1"), "each event keeps its own proof")
 }
 
 // TestEventIDs: the beginning of an id names its event, unless several share it.
 func TestEventIDs(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	r.append("a", "b")
-	a := r.id("a/1")
+	f := newAdminFixture(t)
+	f.append("a", "b")
+	a := f.eventID("a/1")
 	for _, text := range []string{a, strings.ToLower(a)} {
-		id, err := admin.OneEventID(t.Context(), r.op, text)
+		id, err := admin.OneEventID(t.Context(), f.operatorDB, text)
 		require.NoError(t, err)
 		require.Equal(t, a, id)
 	}
-	if r.id("b/1")[:8] == a[:8] { // unless a second has begun between them
-		_, err := admin.OneEventID(t.Context(), r.op, a[:8])
+	if f.eventID("b/1")[:8] == a[:8] { // unless a second has begun between them
+		_, err := admin.OneEventID(t.Context(), f.operatorDB, a[:8])
 		require.ErrorContains(t, err, "matches several events")
 	}
-	r.park("mail", "a/1 dead")
-	id, err := admin.OneEventID(t.Context(), r.op, a[:8]+"…")
+	f.park("mail", "a/1 dead")
+	id, err := admin.OneEventID(t.Context(), f.operatorDB, a[:8]+"…")
 	require.NoError(t, err)
 	require.Equal(t, a, id, "only one of them is parked")
 }
@@ -193,7 +193,7 @@ func TestParseSince(t *testing.T) {
 func TestRandomOperatorActions(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(uint64(testkit.Seed(t)), 0))
-	r, ctx := newRig(t), t.Context()
+	f, ctx := newAdminFixture(t), t.Context()
 	var mu sync.Mutex
 	broken, arrived := map[string]error{}, []string{}
 	send := func(_ context.Context, e consumer.Event[string]) error {
@@ -205,11 +205,11 @@ func TestRandomOperatorActions(t *testing.T) {
 		}
 		return broken[name]
 	}
-	r.known("other")
-	r.run(node.Options{NoBroker: true, Synchronous: "NORMAL", Logger: slog.New(slog.DiscardHandler)}, consumer.Options{Name: "crm", Start: consumer.Beginning,
+	f.addCaughtUpConsumer("other")
+	f.run(node.Options{NoBroker: true, Synchronous: "NORMAL", Logger: slog.New(slog.DiscardHandler)}, consumer.Options{Name: "crm", Start: consumer.Beginning,
 		Poll: 10 * time.Millisecond, BackoffMin: time.Hour, BackoffMax: time.Hour, Routes: []consumer.Route{consumer.Do("Placed", send)}})
-	r.eventually("1", `SELECT count(*) FROM outlog_consumers WHERE resendable`)
-	_, err := admin.Resend(ctx, r.op, "other", "", "")
+	f.eventually("1", `SELECT count(*) FROM outlog_consumers WHERE resendable`)
+	_, err := admin.Resend(ctx, f.operatorDB, "other", "", "")
 	require.ErrorIs(t, err, admin.ErrResend)
 
 	var events []string
@@ -223,27 +223,27 @@ func TestRandomOperatorActions(t *testing.T) {
 			mu.Lock()
 			broken[name] = []error{errors.New("500"), consumer.Permanent(errors.New("400")), nil, nil, nil}[random.IntN(5)]
 			mu.Unlock()
-			r.append(aggregate)
+			f.append(aggregate)
 			events, owed[name] = append(events, name), 1
-			r.eventually("1", `SELECT position = (SELECT max(position) FROM outbox) OR ? FROM outlog_consumers WHERE name = 'crm'`, step > 30)
+			f.eventually("1", `SELECT position = (SELECT max(position) FROM outbox) OR ? FROM outlog_consumers WHERE name = 'crm'`, step > 30)
 			continue
 		}
 		name := events[random.IntN(len(events))]
-		s := admin.Selector{EventID: r.id(name), Consumer: "crm"}
+		s := admin.Selector{EventID: f.eventID(name), Consumer: "crm"}
 		switch random.IntN(3) {
 		case 0:
 			mu.Lock()
 			broken[name] = nil
 			mu.Unlock()
-			_, err = admin.Redrive(ctx, r.op, s, "")
+			_, err = admin.Redrive(ctx, f.operatorDB, s, "")
 		case 1:
 			var d admin.DiscardResult
-			d, err = admin.Discard(ctx, r.op, s, "enough")
+			d, err = admin.Discard(ctx, f.operatorDB, s, "enough")
 			n := d.Count
 			owed[name], done["discard"], reordered[name] = owed[name]-n, done["discard"]+n, reordered[name] || n > 0
 		default:
 			var ok bool
-			if ok, err = admin.Resend(ctx, r.op, "crm", s.EventID, ""); ok {
+			if ok, err = admin.Resend(ctx, f.operatorDB, "crm", s.EventID, ""); ok {
 				owed[name]++
 				done["resend"]++
 			}
@@ -258,32 +258,32 @@ func TestRandomOperatorActions(t *testing.T) {
 	mu.Lock()
 	clear(broken)
 	mu.Unlock()
-	r.eventually("0", `SELECT count(*) FROM outlog_parked WHERE state = 'running'`)
+	f.eventually("0", `SELECT count(*) FROM outlog_parked WHERE state = 'running'`)
 	const left = `SELECT (SELECT count(*) FROM outlog_parked) + (SELECT max(position) FROM outbox) - position FROM outlog_consumers WHERE name = 'crm'`
-	_, err = admin.Redrive(ctx, r.op, admin.Selector{All: true}, "")
+	_, err = admin.Redrive(ctx, f.operatorDB, admin.Selector{All: true}, "")
 	require.NoError(t, err)
-	r.eventually("0", left)
+	f.eventually("0", left)
 
 	replay := admin.Replay{Consumer: "crm", Since: time.Unix(1, 0)}
-	replay.Previewed, err = replay.Preview(ctx, r.op)
+	replay.Previewed, err = replay.Preview(ctx, f.operatorDB)
 	require.NoError(t, err)
 	var replayed []string
 	for _, name := range events {
-		if r.ask(`SELECT count(*) FROM outlog_attempts WHERE event_id = ? AND outcome = 'discarded'`, r.id(name)) == "0" {
+		if f.queryString(`SELECT count(*) FROM outlog_attempts WHERE event_id = ? AND outcome = 'discarded'`, f.eventID(name)) == "0" {
 			replayed = append(replayed, name)
 			owed[name]++
 		}
 	}
-	r.append("after the preview")
+	f.append("after the preview")
 	owed["after the preview/1"] = 1
-	r.eventually("0", left)
+	f.eventually("0", left)
 	mu.Lock()
 	before := len(arrived)
 	mu.Unlock()
-	n, err := replay.Run(ctx, r.op, "")
+	n, err := replay.Run(ctx, f.operatorDB, "")
 	require.NoError(t, err)
 	require.Len(t, replayed, n)
-	r.eventually("0", left)
+	f.eventually("0", left)
 
 	mu.Lock()
 	defer mu.Unlock()
@@ -303,16 +303,16 @@ func TestRandomOperatorActions(t *testing.T) {
 	for name, want := range owed {
 		require.Len(t, slices.DeleteFunc(slices.Clone(arrived), func(a string) bool { return a != name }), want, name)
 	}
-	r.exec(`DELETE FROM outlog_consumers WHERE name = 'other'`)
+	f.exec(`DELETE FROM outlog_consumers WHERE name = 'other'`)
 }
 
 // TestDiscardSparesEventsThatNeverFailed: they are neither listed, counted nor given up with the
 // failing ones. A redrive still sends a postponed event now, and its id still gives it up.
 func TestDiscardSparesEventsThatNeverFailed(t *testing.T) {
 	t.Parallel()
-	r, ctx := newRig(t), t.Context()
-	r.append("failed", "outage", "failedBefore", "returned", "postponed", "due")
-	r.park("jobs", "failed/1 retrying", "outage/1 retrying", "failedBefore/1 retrying", "returned/1 retrying", "postponed/1 retrying", "due/1 retrying")
+	f, ctx := newAdminFixture(t), t.Context()
+	f.append("failed", "outage", "failedBefore", "returned", "postponed", "due")
+	f.park("jobs", "failed/1 retrying", "outage/1 retrying", "failedBefore/1 retrying", "returned/1 retrying", "postponed/1 retrying", "due/1 retrying")
 	for aggregate, set := range map[string]string{
 		"failed":       `attempts = 1, failing_since = 1, cause = 'failed'`,
 		"outage":       `attempts = 0, failing_since = 1, cause = 'outage'`,
@@ -321,23 +321,23 @@ func TestDiscardSparesEventsThatNeverFailed(t *testing.T) {
 		"postponed":    `attempts = 0, cause = 'later', next_attempt_at = 1 << 60`,
 		"due":          `attempts = 0, failed_at = 0`,
 	} {
-		r.exec(`UPDATE outlog_parked SET `+set+` WHERE aggregate_id = ?`, aggregate)
+		f.exec(`UPDATE outlog_parked SET `+set+` WHERE aggregate_id = ?`, aggregate)
 	}
-	listed, err := admin.ListFailed(ctx, r.op, "", admin.Retrying|admin.Rerunning, 0)
+	listed, err := admin.ListFailed(ctx, f.operatorDB, "", admin.Retrying|admin.Rerunning, 0)
 	require.NoError(t, err)
-	p, err := admin.Selector{Consumer: "jobs", States: admin.Retrying | admin.Rerunning}.Preview(ctx, r.op)
+	p, err := admin.Selector{Consumer: "jobs", States: admin.Retrying | admin.Rerunning}.Preview(ctx, f.operatorDB)
 	require.NoError(t, err)
-	gone, err := admin.Discard(ctx, r.op, admin.Selector{All: true, States: admin.Dead | admin.Retrying}, "give up what fails")
+	gone, err := admin.Discard(ctx, f.operatorDB, admin.Selector{All: true, States: admin.Dead | admin.Retrying}, "give up what fails")
 	require.NoError(t, err)
 	require.Equal(t, []int{3, 3, 3}, []int{len(listed), int(p.Total()), gone.Count})
-	require.Equal(t, "returned/1 retrying, postponed/1 retrying, due/1 retrying", r.parked("jobs"))
+	require.Equal(t, "returned/1 retrying, postponed/1 retrying, due/1 retrying", f.parkedEvents("jobs"))
 
-	_, n, err := admin.ResumeAndRetry(ctx, r.op, "jobs", "")
+	_, n, err := admin.ResumeAndRetry(ctx, f.operatorDB, "jobs", "")
 	require.NoError(t, err)
 	require.Equal(t, 2, n)
-	require.Equal(t, "0", r.ask(`SELECT count(*) FROM outlog_parked WHERE next_attempt_at = 1 << 60`))
+	require.Equal(t, "0", f.queryString(`SELECT count(*) FROM outlog_parked WHERE next_attempt_at = 1 << 60`))
 
-	gone, err = admin.Discard(ctx, r.op, admin.Selector{EventID: r.id("postponed/1")}, "a test order")
+	gone, err = admin.Discard(ctx, f.operatorDB, admin.Selector{EventID: f.eventID("postponed/1")}, "a test order")
 	require.NoError(t, err)
-	require.Equal(t, []any{1, "returned/1 retrying, due/1 retrying"}, []any{gone.Count, r.parked("jobs")})
+	require.Equal(t, []any{1, "returned/1 retrying, due/1 retrying"}, []any{gone.Count, f.parkedEvents("jobs")})
 }

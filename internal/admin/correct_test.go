@@ -21,8 +21,8 @@ import (
 // correction again.
 func TestCorrect(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	r.exec(`CREATE TABLE got (n INTEGER PRIMARY KEY AUTOINCREMENT, consumer TEXT, version INTEGER, data TEXT) STRICT`)
+	f := newAdminFixture(t)
+	f.exec(`CREATE TABLE got (n INTEGER PRIMARY KEY AUTOINCREMENT, consumer TEXT, version INTEGER, data TEXT) STRICT`)
 	take := func(ctx context.Context, tx *store.Tx, name string, version int64, data string) error {
 		if strings.Contains(data, "bad") {
 			return consumer.Permanent(context.DeadlineExceeded)
@@ -32,7 +32,7 @@ func TestCorrect(t *testing.T) {
 	}
 	outside := func(name string) func(ctx context.Context, version int64, data string) error {
 		return func(ctx context.Context, version int64, data string) error {
-			return r.op.Update(ctx, func(tx *store.Tx) error { return take(ctx, tx, name, version, data) })
+			return f.operatorDB.Update(ctx, func(tx *store.Tx) error { return take(ctx, tx, name, version, data) })
 		}
 	}
 	routes := map[string]consumer.Route{
@@ -54,43 +54,43 @@ func TestCorrect(t *testing.T) {
 				return err
 			}})
 	}
-	r.append("bad", "bad")
-	r.run(node.Options{NoBroker: true}, all...)
+	f.append("bad", "bad")
+	f.run(node.Options{NoBroker: true}, all...)
 	const got = `SELECT coalesce(group_concat(version || ' ' || data, ', ' ORDER BY n), '') FROM got WHERE consumer = ?`
-	id, second := r.id("bad/1"), r.id("bad/2")
+	id, second := f.eventID("bad/1"), f.eventID("bad/2")
 	for name := range routes {
-		r.eventually("bad/1 dead, bad/2 blocked", `SELECT coalesce(group_concat(k.aggregate_id || '/' || o.aggregate_version || ' ' || k.state, ', ' ORDER BY k.position), '')
+		f.eventually("bad/1 dead, bad/2 blocked", `SELECT coalesce(group_concat(k.aggregate_id || '/' || o.aggregate_version || ' ' || k.state, ', ' ORDER BY k.position), '')
 			FROM outlog_parked k JOIN outbox o USING (position) WHERE k.consumer = ?`, name)
 	}
 
-	_, err := admin.Correct(t.Context(), r.op, id, "", []byte(`"x"`), "")
+	_, err := admin.Correct(t.Context(), f.operatorDB, id, "", []byte(`"x"`), "")
 	require.ErrorIs(t, err, admin.ErrCorrect, "it is dead at several consumers")
 	for _, relay := range []string{"relay", "relay:upstream"} {
-		_, err = admin.Correct(t.Context(), r.op, id, relay, []byte(`"x"`), "")
+		_, err = admin.Correct(t.Context(), f.operatorDB, id, relay, []byte(`"x"`), "")
 		require.ErrorIs(t, err, admin.ErrCorrect, "stream and headquarters have the log's copy")
 	}
 	for _, payload := range []string{`{`, `"` + strings.Repeat("x", outbox.MaxEventBytes) + `"`} {
-		_, err = admin.Correct(t.Context(), r.op, id, "do", []byte(payload), "")
+		_, err = admin.Correct(t.Context(), f.operatorDB, id, "do", []byte(payload), "")
 		require.ErrorIs(t, err, outbox.ErrInvalidEvent)
 	}
-	done, err := admin.Correct(t.Context(), r.op, second, "do", []byte(`"x"`), "")
+	done, err := admin.Correct(t.Context(), f.operatorDB, second, "do", []byte(`"x"`), "")
 	require.NoError(t, err)
 	require.Zero(t, done.Count, "it only waits")
 
 	for name := range routes {
-		require.Empty(t, r.ask(got, name), "a correction is for one consumer")
-		done, err := admin.Correct(t.Context(), r.op, id, name, []byte(`"for `+name+`"`), "a typing error")
+		require.Empty(t, f.queryString(got, name), "a correction is for one consumer")
+		done, err := admin.Correct(t.Context(), f.operatorDB, id, name, []byte(`"for `+name+`"`), "a typing error")
 		require.NoError(t, err)
 		require.Equal(t, 1, done.Count)
-		r.eventually("1 for "+name, got, name)
-		r.eventually("dead", `SELECT state FROM outlog_parked WHERE consumer = ? AND event_id = ?`, name, second) // its turn came
-		done, err = admin.Correct(t.Context(), r.op, second, name, []byte(`"later"`), "")
+		f.eventually("1 for "+name, got, name)
+		f.eventually("dead", `SELECT state FROM outlog_parked WHERE consumer = ? AND event_id = ?`, name, second) // its turn came
+		done, err = admin.Correct(t.Context(), f.operatorDB, second, name, []byte(`"later"`), "")
 		require.NoError(t, err)
 		require.Equal(t, 1, done.Count)
-		r.eventually("1 for "+name+", 2 later", got, name)
+		f.eventually("1 for "+name+", 2 later", got, name)
 	}
 
-	x, err := admin.ExplainEvent(t.Context(), r.op, id)
+	x, err := admin.ExplainEvent(t.Context(), f.operatorDB, id)
 	require.NoError(t, err)
 	require.Equal(t, `"bad"`, string(x.Payload), "the log does not change")
 	require.Len(t, x.Consumers, len(routes))
@@ -100,7 +100,7 @@ func TestCorrect(t *testing.T) {
 		require.Equal(t, `"for `+c.Name+`"`, string(redriven.Corrected.Payload))
 	}
 
-	_, err = admin.Reset(t.Context(), r.op, "apply", consumer.ResetRequest{To: "beginning"})
+	_, err = admin.Reset(t.Context(), f.operatorDB, "apply", consumer.ResetRequest{To: "beginning"})
 	require.NoError(t, err)
-	r.eventually("1 for apply, 2 later", got, "apply")
+	f.eventually("1 for apply, 2 later", got, "apply")
 }

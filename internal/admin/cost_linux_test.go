@@ -29,26 +29,26 @@ func bytesRead(t *testing.T) (bytes int) {
 }
 
 // appendDead adds dead events of the aggregates order/0, order/1 and so on.
-func (r *rig) appendDead(events int) {
+func (f *adminFixture) appendDead(events int) {
 	ids := make([]string, events)
 	for i := range ids {
 		ids[i] = fmt.Sprint(i)
 	}
-	r.append(ids...)
-	r.parkFrom("mail", 1, "dead")
+	f.append(ids...)
+	f.parkFrom("mail", 1, "dead")
 }
 
 // lookUpCosts returns how many bytes each look-up reads with an empty cache.
-func (r *rig) lookUpCosts() map[string]int {
-	ctx := r.t.Context()
+func (f *adminFixture) lookUpCosts() map[string]int {
+	ctx := f.t.Context()
 	costs := map[string]int{}
 	measure := func(name string, lookUp func(*store.DB) error) {
-		db, err := store.Open(ctx, store.Options{Path: r.op.Path(), NoMigrate: true, CacheMiB: 8})
-		require.NoError(r.t, err)
+		db, err := store.Open(ctx, store.Options{Path: f.operatorDB.Path(), NoMigrate: true, CacheMiB: 8})
+		require.NoError(f.t, err)
 		defer db.Close()
-		before := bytesRead(r.t)
-		require.NoError(r.t, lookUp(db))
-		costs[name] = bytesRead(r.t) - before
+		before := bytesRead(f.t)
+		require.NoError(f.t, lookUp(db))
+		costs[name] = bytesRead(f.t) - before
 	}
 
 	measure("explain", func(db *store.DB) error {
@@ -72,7 +72,7 @@ func (r *rig) lookUpCosts() map[string]int {
 	})
 	measure("retry", func(db *store.DB) error {
 		aggregate, err := admin.FindAggregate(ctx, db, "order/7")
-		require.NoError(r.t, err)
+		require.NoError(f.t, err)
 		_, err = admin.Redrive(ctx, db, admin.Selector{Aggregate: aggregate}, "")
 		return err
 	})
@@ -82,18 +82,18 @@ func (r *rig) lookUpCosts() map[string]int {
 func TestLookUpsCostAtMostOnePassOverAnIndex(t *testing.T) {
 	const few, indexEntryBytes = 1000, 100
 	many := testkit.Sized(8000, 30_000)
-	for history, write := range map[string]func(r *rig, events int){
-		"delivered": func(r *rig, events int) {
-			r.append(slices.Repeat([]string{"7"}, events)...)
-			r.park("mail")
+	for history, write := range map[string]func(f *adminFixture, events int){
+		"delivered": func(f *adminFixture, events int) {
+			f.append(slices.Repeat([]string{"7"}, events)...)
+			f.park("mail")
 		},
-		"behind a dead one": func(r *rig, events int) {
-			r.append(slices.Repeat([]string{"7"}, events)...)
-			r.parkFrom("mail", 1, "dead")
+		"behind a dead one": func(f *adminFixture, events int) {
+			f.append(slices.Repeat([]string{"7"}, events)...)
+			f.parkFrom("mail", 1, "dead")
 		},
-		"dead": (*rig).appendDead,
+		"dead": (*adminFixture).appendDead,
 	} {
-		small, large := newRig(t), newRig(t)
+		small, large := newAdminFixture(t), newAdminFixture(t)
 		write(small, few)
 		write(large, many)
 		smallCosts := small.lookUpCosts()
@@ -106,15 +106,15 @@ func TestLookUpsCostAtMostOnePassOverAnIndex(t *testing.T) {
 func TestBulkActionMakesCheckpointsUnlessTheyAreExternal(t *testing.T) {
 	const events = 3000
 	for _, external := range []bool{false, true} {
-		r := newRig(t)
-		r.appendDead(events)
-		r.exec(`UPDATE outlog_parked SET last_error = hex(zeroblob(2000))`)
-		_, err := r.op.Reader().Exec(`PRAGMA wal_checkpoint(TRUNCATE)`)
+		f := newAdminFixture(t)
+		f.appendDead(events)
+		f.exec(`UPDATE outlog_parked SET last_error = hex(zeroblob(2000))`)
+		_, err := f.operatorDB.Reader().Exec(`PRAGMA wal_checkpoint(TRUNCATE)`)
 		require.NoError(t, err)
-		service, err := node.Open(t.Context(), node.Options{Dir: r.dir, NoBroker: true, ExternalCheckpoint: external})
+		service, err := node.Open(t.Context(), node.Options{Dir: f.dir, NoBroker: true, ExternalCheckpoint: external})
 		require.NoError(t, err)
 		defer service.Close()
-		command, err := serviceclient.OpenTables(t.Context(), r.op.Path())
+		command, err := serviceclient.OpenTables(t.Context(), f.operatorDB.Path())
 		require.NoError(t, err)
 		defer command.Close()
 

@@ -20,20 +20,20 @@ import (
 	"outlog/store"
 )
 
-// remind appends an event that is delayed until a time.
-func (r *rig) remind(aggregate string, until time.Time) {
-	r.t.Helper()
-	require.NoError(r.t, r.op.Update(context.Background(), func(tx *store.Tx) error {
-		_, err := r.log.Append(context.Background(), tx, outbox.Event{AggregateType: "order", AggregateID: aggregate, Type: "Placed", Data: aggregate, NotBefore: until})
+// appendDelayed appends an event that is delayed until a time.
+func (f *adminFixture) appendDelayed(aggregate string, until time.Time) {
+	f.t.Helper()
+	require.NoError(f.t, f.operatorDB.Update(context.Background(), func(tx *store.Tx) error {
+		_, err := f.log.Append(context.Background(), tx, outbox.Event{AggregateType: "order", AggregateID: aggregate, Type: "Placed", Data: aggregate, NotBefore: until})
 		return err
 	}))
 }
 
-// mailer returns the options of a consumer with a Do route that writes one effect per event.
-func (r *rig) mailer(name string) consumer.Options {
-	o := r.options(name)
+// mailerOptions returns the options of a consumer with a Do route that writes one effect per event.
+func (f *adminFixture) mailerOptions(name string) consumer.Options {
+	o := f.options(name)
 	o.Routes = []consumer.Route{consumer.Do("Placed", func(ctx context.Context, e consumer.Event[string]) error {
-		return r.op.Update(ctx, func(tx *store.Tx) error { return r.effect(name)(ctx, tx, e) })
+		return f.operatorDB.Update(ctx, func(tx *store.Tx) error { return f.effect(name)(ctx, tx, e) })
 	})}
 	return o
 }
@@ -42,69 +42,69 @@ func (r *rig) mailer(name string) consumer.Options {
 // and at the relay, also behind another delayed event and before a paused consumer has read it. No
 // selection of several events takes one.
 func TestOperatorEndsADelay(t *testing.T) {
-	r, ctx := newRig(t), t.Context()
+	f, ctx := newAdminFixture(t), t.Context()
 	consumers := []string{"apply", "do", "paused apply", "paused do"}
-	n, _ := r.run(node.Options{}, r.options("apply"), r.mailer("do"), r.options("paused apply"), r.mailer("paused do"))
+	n, _ := f.run(node.Options{}, f.options("apply"), f.mailerOptions("do"), f.options("paused apply"), f.mailerOptions("paused do"))
 	for _, name := range consumers {
-		r.waitApplied(n, name, 0)
+		f.waitApplied(n, name, 0)
 	}
 	for _, name := range consumers[2:] {
-		_, err := admin.Pause(ctx, r.op, name, "")
+		_, err := admin.Pause(ctx, f.operatorDB, name, "")
 		require.NoError(t, err)
 	}
 	until := time.Now().Add(14 * 24 * time.Hour).Truncate(time.Second).UTC()
-	r.remind("a", until)
-	r.remind("a", until)
-	r.remind("a", until)
-	r.append("a")
+	f.appendDelayed("a", until)
+	f.appendDelayed("a", until)
+	f.appendDelayed("a", until)
+	f.append("a")
 	for _, name := range []string{"apply", "do", parked.Relay} {
-		r.eventually("4", `SELECT count(*) FROM outlog_parked WHERE consumer = ?`, name)
+		f.eventually("4", `SELECT count(*) FROM outlog_parked WHERE consumer = ?`, name)
 	}
-	behind := r.consumers()[0].BlockedByDelay
-	require.Equal(t, []any{int64(3), until, r.id("a/1")}, []any{behind.Events, behind.Until, behind.EventID})
+	behind := f.consumers()[0].BlockedByDelay
+	require.Equal(t, []any{int64(3), until, f.eventID("a/1")}, []any{behind.Events, behind.Until, behind.EventID})
 
 	for _, s := range []admin.Selector{{All: true}, {Consumer: "do"}, {Consumer: parked.Relay}} {
-		retried, err := admin.Redrive(ctx, r.op, s, "")
+		retried, err := admin.Redrive(ctx, f.operatorDB, s, "")
 		require.NoError(t, err)
 		s.States = admin.Dead | admin.Retrying
-		gone, err := admin.Discard(ctx, r.op, s, "enough")
+		gone, err := admin.Discard(ctx, f.operatorDB, s, "enough")
 		require.NoError(t, err)
 		require.Zero(t, retried+gone.Count)
 	}
 
 	retry := func(event string) int {
-		n, err := admin.Redrive(ctx, r.op, admin.Selector{EventID: r.id(event)}, "")
+		n, err := admin.Redrive(ctx, f.operatorDB, admin.Selector{EventID: f.eventID(event)}, "")
 		require.NoError(t, err)
 		return n
 	}
 	discard := func(event string) int {
-		gone, err := admin.Discard(ctx, r.op, admin.Selector{EventID: r.id(event)}, "paid already")
+		gone, err := admin.Discard(ctx, f.operatorDB, admin.Selector{EventID: f.eventID(event)}, "paid already")
 		require.NoError(t, err)
 		return gone.Count
 	}
 	require.Equal(t, []int{5, 0}, []int{retry("a/3"), retry("a/3")})
 	require.Equal(t, []int{5, 0}, []int{discard("a/2"), discard("a/2")})
-	require.Equal(t, "0", r.ask(`SELECT count(*) FROM effects`), "the order holds")
+	require.Equal(t, "0", f.queryString(`SELECT count(*) FROM effects`), "the order holds")
 	require.Equal(t, 5, retry("a/1"))
 	for _, name := range consumers {
-		_, err := admin.Resume(ctx, r.op, name, "")
+		_, err := admin.Resume(ctx, f.operatorDB, name, "")
 		require.NoError(t, err)
-		r.eventually("3", `SELECT count(*) FROM effects WHERE consumer = ?`, name)
-		require.Equal(t, "a/1 a/3 a/4", r.effects(name))
+		f.eventually("3", `SELECT count(*) FROM effects WHERE consumer = ?`, name)
+		require.Equal(t, "a/1 a/3 a/4", f.effects(name))
 	}
-	r.eventually("published skipped published published", `SELECT group_concat(state, ' ' ORDER BY position) FROM outbox_status`)
-	require.Nil(t, r.consumers()[0].BlockedByDelay)
+	f.eventually("published skipped published published", `SELECT group_concat(state, ' ' ORDER BY position) FROM outbox_status`)
+	require.Nil(t, f.consumers()[0].BlockedByDelay)
 }
 
 // TestDiscardIncludesQueuedRetries: of the failing events, only those stay whose retry is in flight, and the
 // result names them.
 func TestDiscardIncludesQueuedRetries(t *testing.T) {
-	r := newRig(t)
+	f := newAdminFixture(t)
 	var failures atomic.Int64
 	var mu sync.Mutex
 	var inFlight []admin.InFlightDelivery
 	hanging, free := make(chan struct{}, 15), make(chan struct{})
-	o := r.options("crm")
+	o := f.options("crm")
 	o.Concurrency, o.BackoffMin, o.BackoffMax = 4, time.Hour, time.Hour
 	o.Routes = []consumer.Route{consumer.Do("Placed", func(_ context.Context, e consumer.Event[string]) error {
 		if failures.Add(1) <= 15 {
@@ -118,41 +118,41 @@ func TestDiscardIncludesQueuedRetries(t *testing.T) {
 		return nil
 	})}
 	for i := range 15 {
-		r.append(fmt.Sprint(i))
+		f.append(fmt.Sprint(i))
 	}
-	r.run(node.Options{NoBroker: true}, o)
+	f.run(node.Options{NoBroker: true}, o)
 	defer close(free)
-	r.eventually("15", `SELECT count(*) FROM outlog_parked WHERE state = 'retrying' AND attempts = 1`)
-	_, err := admin.Redrive(t.Context(), r.op, admin.Selector{Consumer: "crm"}, "")
+	f.eventually("15", `SELECT count(*) FROM outlog_parked WHERE state = 'retrying' AND attempts = 1`)
+	_, err := admin.Redrive(t.Context(), f.operatorDB, admin.Selector{Consumer: "crm"}, "")
 	require.NoError(t, err)
 	for range 3 { // retries leave one slot free
 		testkit.Receive(t, hanging)
 	}
-	require.Equal(t, "15", r.ask(`SELECT count(*) FROM outlog_parked WHERE state = 'running'`))
+	require.Equal(t, "15", f.queryString(`SELECT count(*) FROM outlog_parked WHERE state = 'running'`))
 
-	gone, err := admin.Discard(t.Context(), r.op, admin.Selector{Consumer: "crm", States: admin.Retrying}, "obsolete")
+	gone, err := admin.Discard(t.Context(), f.operatorDB, admin.Selector{Consumer: "crm", States: admin.Retrying}, "obsolete")
 	require.NoError(t, err)
 	require.Equal(t, 12, gone.Count)
 	mu.Lock()
 	defer mu.Unlock()
 	require.ElementsMatch(t, inFlight, gone.InFlight)
-	require.Equal(t, "12", r.ask(`SELECT events FROM outlog_attempts WHERE event_id = '' AND outcome = 'discarded'`))
+	require.Equal(t, "12", f.queryString(`SELECT events FROM outlog_attempts WHERE event_id = '' AND outcome = 'discarded'`))
 }
 
 // TestDiscardAfterAKill: a row that a dead process has left as running is not in flight, and neither is
 // a retry that waits for a resent event.
 func TestDiscardAfterAKill(t *testing.T) {
-	r := newRig(t)
-	r.append("a", "b", "b")
-	r.park("crm", "a/1 running", "b/1 retrying", "b/2 blocked")
-	r.exec(`UPDATE outlog_consumers SET running = 1`)
-	r.exec(`UPDATE outlog_parked SET failing_since = 1, failed_at = 1, cause = 'failed' WHERE state <> 'retrying'`)
-	r.exec(`UPDATE outlog_parked SET attempts = 0, failed_at = 0 WHERE state = 'retrying'`) // the resent event
-	why, err := admin.WhyUnchanged(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")})
+	f := newAdminFixture(t)
+	f.append("a", "b", "b")
+	f.park("crm", "a/1 running", "b/1 retrying", "b/2 blocked")
+	f.exec(`UPDATE outlog_consumers SET running = 1`)
+	f.exec(`UPDATE outlog_parked SET failing_since = 1, failed_at = 1, cause = 'failed' WHERE state <> 'retrying'`)
+	f.exec(`UPDATE outlog_parked SET attempts = 0, failed_at = 0 WHERE state = 'retrying'`) // the resent event
+	why, err := admin.WhyUnchanged(t.Context(), f.operatorDB, admin.Selector{EventID: f.eventID("a/1")})
 	require.NoError(t, err)
 	require.Contains(t, why, "interrupted")
-	gone, err := admin.Discard(t.Context(), r.op, admin.Selector{All: true, States: admin.Retrying}, "obsolete")
+	gone, err := admin.Discard(t.Context(), f.operatorDB, admin.Selector{All: true, States: admin.Retrying}, "obsolete")
 	require.NoError(t, err)
 	require.Equal(t, admin.DiscardResult{Count: 2}, gone)
-	require.Equal(t, "b/1 retrying", r.parked("crm"))
+	require.Equal(t, "b/1 retrying", f.parkedEvents("crm"))
 }

@@ -10,12 +10,12 @@ import (
 	"outlog/store"
 )
 
-// newRigWithReminder returns a log with the delayed event a/1 and the stopped targets crm and mail,
+// newFixtureWithReminder returns a log with the delayed event a/1 and the stopped targets crm and mail,
 // after a statement has changed it.
-func newRigWithReminder(t *testing.T, statement string) *rig {
-	r := newRig(t)
-	r.remind("a", time.Now().Add(time.Hour))
-	require.NoError(t, r.op.Update(t.Context(), func(tx *store.Tx) error {
+func newFixtureWithReminder(t *testing.T, statement string) *adminFixture {
+	f := newAdminFixture(t)
+	f.appendDelayed("a", time.Now().Add(time.Hour))
+	require.NoError(t, f.operatorDB.Update(t.Context(), func(tx *store.Tx) error {
 		_, err := tx.ExecContext(t.Context(), `
 			INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at)
 			VALUES ('crm', 0, 0, '["*"]', 0, 0), ('mail', 0, 0, '["Other"]', 0, 0)`)
@@ -25,7 +25,7 @@ func newRigWithReminder(t *testing.T, statement string) *rig {
 		_, err = tx.ExecContext(t.Context(), statement)
 		return err
 	}))
-	return r
+	return f
 }
 
 func TestCancelWarnsOfARelayThatIsBehind(t *testing.T) {
@@ -50,21 +50,21 @@ func TestCancelWarnsOfARelayThatIsBehind(t *testing.T) {
 	for _, c := range cases {
 		for _, by := range []string{"id", "aggregate"} {
 			t.Run(c.name+" by "+by, func(t *testing.T) {
-				r := newRigWithReminder(t, c.statement)
-				selector := admin.Selector{EventID: r.id("a/1"), Consumer: c.target}
+				f := newFixtureWithReminder(t, c.statement)
+				selector := admin.Selector{EventID: f.eventID("a/1"), Consumer: c.target}
 				if by == "aggregate" {
-					aggregate, err := admin.FindAggregate(t.Context(), r.op, "a")
+					aggregate, err := admin.FindAggregate(t.Context(), f.operatorDB, "a")
 					require.NoError(t, err)
 					selector = admin.Selector{Aggregate: aggregate, States: admin.Delayed, Consumer: c.target}
 				}
 
-				result, err := admin.Discard(t.Context(), r.op, selector, "cancelled")
+				result, err := admin.Discard(t.Context(), f.operatorDB, selector, "cancelled")
 
 				require.NoError(t, err)
 				require.Equal(t, 1, result.Count)
 				require.Len(t, result.Warnings, len(c.wantRelays))
 				for i, relay := range c.wantRelays {
-					require.Contains(t, result.Warnings[i], relay+" has not reached the delayed event "+r.id("a/1"))
+					require.Contains(t, result.Warnings[i], relay+" has not reached the delayed event "+f.eventID("a/1"))
 				}
 			})
 		}
@@ -73,9 +73,9 @@ func TestCancelWarnsOfARelayThatIsBehind(t *testing.T) {
 
 func TestRetryWarnsOnlyOfTheSelectedTargets(t *testing.T) {
 	t.Parallel()
-	r := newRigWithReminder(t, `UPDATE outlog_consumers SET paused = 1`)
+	f := newFixtureWithReminder(t, `UPDATE outlog_consumers SET paused = 1`)
 
-	result, err := admin.Retry(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")}, "")
+	result, err := admin.Retry(t.Context(), f.operatorDB, admin.Selector{EventID: f.eventID("a/1")}, "")
 
 	require.NoError(t, err)
 	require.Equal(t, []string{"crm is paused, so nothing is sent before `outlog resume crm`"}, result.Warnings)
@@ -83,23 +83,23 @@ func TestRetryWarnsOnlyOfTheSelectedTargets(t *testing.T) {
 
 func TestRetryWarnsOfAnEarlierEvent(t *testing.T) {
 	t.Parallel()
-	r := newRig(t)
-	r.append("a")
-	r.remind("a", time.Now().Add(time.Hour))
-	r.park("crm", "a/1 dead", "a/2 blocked")
+	f := newAdminFixture(t)
+	f.append("a")
+	f.appendDelayed("a", time.Now().Add(time.Hour))
+	f.park("crm", "a/1 dead", "a/2 blocked")
 
-	result, err := admin.Retry(t.Context(), r.op, admin.Selector{EventID: r.id("a/2")}, "")
+	result, err := admin.Retry(t.Context(), f.operatorDB, admin.Selector{EventID: f.eventID("a/2")}, "")
 
 	require.NoError(t, err)
 	require.Contains(t, result.Warnings,
-		"crm gets the event only after an earlier one of its aggregate, which `outlog explain "+r.id("a/2")+"` shows")
+		"crm gets the event only after an earlier one of its aggregate, which `outlog explain "+f.eventID("a/2")+"` shows")
 }
 
 func TestWhyUnchangedLeavesOutTargetsOfOtherTypes(t *testing.T) {
 	t.Parallel()
-	r := newRigWithReminder(t, `SELECT 1`)
+	f := newFixtureWithReminder(t, `SELECT 1`)
 
-	why, err := admin.WhyUnchanged(t.Context(), r.op, admin.Selector{EventID: r.id("a/1")})
+	why, err := admin.WhyUnchanged(t.Context(), f.operatorDB, admin.Selector{EventID: f.eventID("a/1")})
 
 	require.NoError(t, err)
 	require.Contains(t, why, "at crm")

@@ -33,8 +33,8 @@ func newUnchangedApp(t *testing.T) *app {
 	return a
 }
 
-// has waits until the node's health has a symptom, and returns its reason.
-func (s *started) has(symptom string) (reason node.Reason) {
+// awaitSymptom waits until the node's health has a symptom, and returns its reason.
+func (s *runningService) awaitSymptom(symptom string) (reason node.Reason) {
 	s.t.Helper()
 	require.Eventually(s.t, func() bool {
 		list := currentHealth(s.t, s.node)
@@ -48,7 +48,7 @@ func (s *started) has(symptom string) (reason node.Reason) {
 }
 
 // page requests a page of the console, with POST if there is a form.
-func (s *started) page(path string, form url.Values) string {
+func (s *runningService) page(path string, form url.Values) string {
 	s.t.Helper()
 	request := http.Get
 	if form != nil {
@@ -73,7 +73,7 @@ func TestCaptureNeedsNoOutbox(t *testing.T) {
 	require.Equal(t, intake.Unused, s.intakes[0].Status().State)
 	reasons := currentHealth(t, s.node)
 	require.Equal(t, health.OK, health.WorstLevel(reasons))
-	require.Contains(t, s.has(health.SymptomNewDirectory).Detail, "earlier changes are unknown")
+	require.Contains(t, s.awaitSymptom(health.SymptomNewDirectory).Detail, "earlier changes are unknown")
 	require.Zero(t, s.logged.With("rows cannot be imported"))
 
 	report, err := check.Config(t.Context(), c.Config)
@@ -84,10 +84,10 @@ func TestCaptureNeedsNoOutbox(t *testing.T) {
 	a.emit("1", "OrderPlaced", "1")
 	require.Equal(t, []string{"1"}, crm.next(t, 1))
 	a.exec(`DROP TABLE outbox`)
-	require.True(t, s.reports(health.SymptomFileNotRead).NotReady)
+	require.True(t, s.awaitSourceSymptom(health.SymptomFileNotRead).NotReady)
 	s.stop()
 	s = launch(t, c)
-	require.Contains(t, s.reports(health.SymptomFileNotRead).Advice, "outbox: false")
+	require.Contains(t, s.awaitSourceSymptom(health.SymptomFileNotRead).Advice, "outbox: false")
 	s.stop()
 	require.Empty(t, launch(t, a.config("outbox: false\ncapture: { users: { columns: name, as: user } }\n")).intakes)
 }
@@ -97,7 +97,7 @@ func TestConsoleAcceptsDeletions(t *testing.T) {
 	a, crm := newUnchangedApp(t), newReceiver(t)
 	s := launch(t, a.config("capture: { users: { columns: name } }\ndeliver: { crm: { webhook: "+crm.url+" } }\n"))
 	a.exec(`DELETE FROM users WHERE id > 10`)
-	reason := s.has(health.SymptomTableEmptied)
+	reason := s.awaitSymptom(health.SymptomTableEmptied)
 	require.True(t, reason.NotReady)
 	require.Contains(t, reason.Advice, "`outlog capture accept users")
 	require.Contains(t, s.page("", nil), "Accept deletions…")
@@ -125,18 +125,18 @@ func TestKnownTableDoesNotPreventAStart(t *testing.T) {
 	a.exec(`ALTER TABLE users DROP COLUMN name; PRAGMA wal_checkpoint(TRUNCATE)`)
 	require.NoError(t, os.Chtimes(filepath.Join(a.dir, "app.db"), time.Time{}, time.Now().Add(-time.Minute))) // the migration is over
 	s := launch(t, c)
-	reason := s.has(health.SymptomPartlyCaptured)
+	reason := s.awaitSymptom(health.SymptomPartlyCaptured)
 	require.Equal(t, health.Degraded, reason.Level())
 	require.Contains(t, reason.Detail, "have left the table: name")
 	s.stop()
 
 	s = launch(t, a.config("capture: { users: { columns: id, where: name > 0 } }\n"))
-	reason = s.has(health.SymptomNotCaptured)
+	reason = s.awaitSymptom(health.SymptomNotCaptured)
 	require.True(t, reason.NotReady)
 	require.Contains(t, reason.Detail, "no such column: name")
 	s.stop()
 
-	require.Contains(t, launch(t, a.config("capture: { later: { columns: type } }\n")).has(health.SymptomTableCopyKept).Advice, "`outlog capture remove users")
+	require.Contains(t, launch(t, a.config("capture: { later: { columns: type } }\n")).awaitSymptom(health.SymptomTableCopyKept).Advice, "`outlog capture remove users")
 }
 
 // TestCheckAnnouncesUpdates after a migration that renames the table too.

@@ -44,8 +44,9 @@ type row struct {
 	headers                       string   // JSON members, each after a comma
 }
 
-// shop is a folder with an application's file and a log, and a ledger of what was committed and what has arrived.
-type shop struct {
+// damageFixture is a folder with an application's file and a log, and a ledger of what was committed and what
+// has arrived.
+type damageFixture struct {
 	t       *testing.T
 	dir     string
 	targets string
@@ -57,59 +58,59 @@ type shop struct {
 	changed []string        // the events that differed from their rows
 }
 
-// shopTarget is the receiver of a target.
-type shopTarget struct {
+// ledgerTarget is the receiver of a target.
+type ledgerTarget struct {
 	kind.Target
 	name string
-	shop *shop
+	shop *damageFixture
 }
 
-func (r shopTarget) Open(kind.Env) (kind.Sender, error) { return r, nil }
-func (r shopTarget) Close()                             {}
+func (r ledgerTarget) Open(kind.Env) (kind.Sender, error) { return r, nil }
+func (r ledgerTarget) Close()                             {}
 
-func (r shopTarget) Send(_ context.Context, e kind.Event) dispatch.Result {
-	s := r.shop
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (r ledgerTarget) Send(_ context.Context, e kind.Event) dispatch.Result {
+	f := r.shop
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	var d document.Event
 	_ = json.Unmarshal(e.Body, &d)
 	number := d.Headers[outbox.SourceRow]
-	if want := s.rows[number]; d.AggregateID != want.aggregate || d.Type != want.eventType || string(d.Payload) != want.payload {
-		s.changed = append(s.changed, fmt.Sprintf("%.300s", e.Body))
+	if want := f.rows[number]; d.AggregateID != want.aggregate || d.Type != want.eventType || string(d.Payload) != want.payload {
+		f.changed = append(f.changed, fmt.Sprintf("%.300s", e.Body))
 	}
-	if row, known := s.rows[number]; known && row.targets == nil {
-		s.t.Errorf("the superseded row %s was sent", number)
+	if row, known := f.rows[number]; known && row.targets == nil {
+		f.t.Errorf("the superseded row %s was sent", number)
 	}
-	verdict := s.verdict(r.name, d.AggregateID)
+	verdict := f.verdict(r.name, d.AggregateID)
 	if verdict == dispatch.Delivered {
-		s.arrived[r.name+" "+number] = true
+		f.arrived[r.name+" "+number] = true
 	}
 	return dispatch.Result{Verdict: verdict, Status: "as the test says"}
 }
 
 func accepts(string, string) dispatch.Verdict { return dispatch.Delivered }
 
-func (s *shop) database() string { return filepath.Join(s.dir, "app.db.outlog", "outlog.db") }
+func (f *damageFixture) database() string { return filepath.Join(f.dir, "app.db.outlog", "outlog.db") }
 
-func (s *shop) config() *Config {
-	path := filepath.Join(s.dir, FileName)
-	require.NoError(s.t, os.WriteFile(path, []byte("database: app.db\ndeliver:\n"+s.targets), 0o600))
+func (f *damageFixture) config() *Config {
+	path := filepath.Join(f.dir, FileName)
+	require.NoError(f.t, os.WriteFile(path, []byte("database: app.db\ndeliver:\n"+f.targets), 0o600))
 	c, err := Read(path)
-	require.NoError(s.t, err)
+	require.NoError(f.t, err)
 	for i := range c.Targets {
-		c.Targets[i].To = shopTarget{c.Targets[i].To, c.Targets[i].Name, s}
+		c.Targets[i].To = ledgerTarget{c.Targets[i].To, c.Targets[i].Name, f}
 	}
 	return c
 }
 
-func (s *shop) inApplication(do func(*sql.DB) error) {
-	db, err := sql.Open("sqlite", filepath.Join(s.dir, "app.db"))
-	require.NoError(s.t, err)
-	require.NoError(s.t, errors.Join(do(db), db.Close()))
+func (f *damageFixture) inApplication(do func(*sql.DB) error) {
+	db, err := sql.Open("sqlite", filepath.Join(f.dir, "app.db"))
+	require.NoError(f.t, err)
+	require.NoError(f.t, errors.Join(do(db), db.Close()))
 }
 
-func (s *shop) commit(rows ...row) {
-	s.inApplication(func(db *sql.DB) error {
+func (f *damageFixture) commit(rows ...row) {
+	f.inApplication(func(db *sql.DB) error {
 		for _, r := range rows {
 			var number string
 			err := db.QueryRow(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, headers) VALUES ('order', ?, ?, ?, '{"by":"<Zoë>"' || ? || '}') RETURNING id`,
@@ -117,43 +118,43 @@ func (s *shop) commit(rows ...row) {
 			if err != nil {
 				return err
 			}
-			s.rows[number] = r
+			f.rows[number] = r
 		}
 		return nil
 	})
 }
 
-// pass runs Once. With a damaged log that may fail in any way, and it is ended soon after a suspicion.
-func (s *shop) pass() error {
-	ctx, cancel := context.WithTimeout(s.t.Context(), testkit.Limit)
+// runOnce runs Once. With a damaged log that may fail in any way, and it is ended soon after a suspicion.
+func (f *damageFixture) runOnce() error {
+	ctx, cancel := context.WithTimeout(f.t.Context(), testkit.Limit)
 	defer cancel()
-	r, err := Open(ctx, s.config(), Options{Once: true, From: intake.Beginning, Logger: slog.New(slog.DiscardHandler)})
+	r, err := Open(ctx, f.config(), Options{Once: true, From: intake.Beginning, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return err
 	}
 	var watching sync.WaitGroup
 	watching.Go(func() {
 		for retry.Sleep(ctx, 20*time.Millisecond) {
-			if damage.ReadMarker(s.database()) != nil || len(r.node.Store().Risks()) > 0 {
+			if damage.ReadMarker(f.database()) != nil || len(r.node.Store().Risks()) > 0 {
 				retry.Sleep(ctx, 300*time.Millisecond)
 				cancel()
 			}
 		}
 	})
 	_, err = r.Once(ctx)
-	require.NotErrorIs(s.t, ctx.Err(), context.DeadlineExceeded, "the run hangs, and reports nothing")
+	require.NotErrorIs(f.t, ctx.Err(), context.DeadlineExceeded, "the run hangs, and reports nothing")
 	cancel()
 	watching.Wait()
 	return errors.Join(err, r.Close())
 }
 
 // operate does what a command does.
-func (s *shop) operate(do func(context.Context, *store.DB) error) error {
-	db, err := store.Open(s.t.Context(), store.Options{Path: s.database(), NoMigrate: true})
+func (f *damageFixture) operate(do func(context.Context, *store.DB) error) error {
+	db, err := store.Open(f.t.Context(), store.Options{Path: f.database(), NoMigrate: true})
 	if err != nil {
 		return err
 	}
-	return errors.Join(do(s.t.Context(), db), db.Close())
+	return errors.Join(do(f.t.Context(), db), db.Close())
 }
 
 func trim(ctx context.Context, db *store.DB) error {
@@ -187,16 +188,16 @@ func resume(ctx context.Context, db *store.DB) error {
 	return err
 }
 
-// missing returns the deliveries that have not arrived, and those of them whose row is gone.
-func (s *shop) missing() (all, lost []string) {
+// missingDeliveries returns the deliveries that have not arrived, and those of them whose row is gone.
+func (f *damageFixture) missingDeliveries() (all, lost []string) {
 	var left []string
-	s.inApplication(func(db *sql.DB) (err error) {
-		left, err = store.All(s.t.Context(), db, scanText, `SELECT id FROM outbox`)
+	f.inApplication(func(db *sql.DB) (err error) {
+		left, err = store.All(f.t.Context(), db, scanText, `SELECT id FROM outbox`)
 		return err
 	})
-	for number, r := range s.rows {
+	for number, r := range f.rows {
 		for _, target := range r.targets {
-			if s.arrived[target+" "+number] {
+			if f.arrived[target+" "+number] {
 				continue
 			}
 			all = append(all, target+" "+number)
@@ -208,24 +209,24 @@ func (s *shop) missing() (all, lost []string) {
 	return all, lost
 }
 
-// newShop plays a random history, and returns the contents that the log has had. At its end the log has
+// newDamageFixture plays a random history, and returns the contents that the log has had. At its end the log has
 // finished, pruned, failing, dead and waiting events, and the table has invalid rows and rows behind those.
-func newShop(t *testing.T, random *rand.Rand) (s *shop, contents [][]byte) {
+func newDamageFixture(t *testing.T, random *rand.Rand) (f *damageFixture, contents [][]byte) {
 	a := newApp(t)
 	require.NoError(t, a.db.Close())
-	s = &shop{t: t, dir: a.dir, rows: map[string]row{}, arrived: map[string]bool{}}
+	f = &damageFixture{t: t, dir: a.dir, rows: map[string]row{}, arrived: map[string]bool{}}
 	const settings = `webhook: "https://shop.example", backoff: 1ms..1ms, attempts: 1000`
-	s.targets = "  crm: { " + settings + " }\n  erp: { " + settings + ", types: Invoiced }\n"
+	f.targets = "  crm: { " + settings + " }\n  erp: { " + settings + ", types: Invoiced }\n"
 	for round := range 6 {
 		if round == 3 {
-			s.targets += "  late: { " + settings + " }\n"
-			require.NoError(t, s.pass())
+			f.targets += "  late: { " + settings + " }\n"
+			require.NoError(t, f.runOnce())
 		}
 		failing := map[string]bool{}
 		for range 4 {
 			failing[fmt.Sprint([]string{"crm", "erp", "late"}[random.IntN(3)], " a", random.IntN(12))] = round > 0
 		}
-		s.verdict = func(target, aggregate string) dispatch.Verdict {
+		f.verdict = func(target, aggregate string) dispatch.Verdict {
 			switch {
 			case target == "crm" && aggregate == "dead":
 				return dispatch.Dead
@@ -234,9 +235,9 @@ func newShop(t *testing.T, random *rand.Rand) (s *shop, contents [][]byte) {
 			}
 			return dispatch.Delivered
 		}
-		s.commit(randomRows(random, round)...)
-		require.NoError(t, s.pass())
-		require.NoError(t, s.operate(func(ctx context.Context, db *store.DB) (err error) {
+		f.commit(randomRows(random, round)...)
+		require.NoError(t, f.runOnce())
+		require.NoError(t, f.operate(func(ctx context.Context, db *store.DB) (err error) {
 			switch round {
 			case 1:
 				return errors.Join(trim(ctx, db), pruneAll(ctx, db))
@@ -245,11 +246,11 @@ func newShop(t *testing.T, random *rand.Rand) (s *shop, contents [][]byte) {
 			}
 			return err
 		}))
-		content, err := os.ReadFile(s.database())
+		content, err := os.ReadFile(f.database())
 		require.NoError(t, err)
-		contents = append(contents, append(content, make([]byte, -len(content)&(block-1))...)) // whole blocks
+		contents = append(contents, append(content, make([]byte, -len(content)&(blockSize-1))...)) // whole blocks
 	}
-	return s, contents
+	return f, contents
 }
 
 func randomRows(random *rand.Rand, round int) (rows []row) {
@@ -281,33 +282,33 @@ func randomRows(random *rand.Rand, round int) (rows []row) {
 }
 
 // copyWith returns a copy of the shop whose log has other content.
-func (s *shop) copyWith(t *testing.T, content []byte) *shop {
-	c := &shop{t: t, dir: testkit.RealTempDir(t), targets: s.targets, rows: maps.Clone(s.rows), arrived: maps.Clone(s.arrived), verdict: s.verdict}
-	require.NoError(t, os.CopyFS(c.dir, os.DirFS(s.dir)))
+func (f *damageFixture) copyWith(t *testing.T, content []byte) *damageFixture {
+	c := &damageFixture{t: t, dir: testkit.RealTempDir(t), targets: f.targets, rows: maps.Clone(f.rows), arrived: maps.Clone(f.arrived), verdict: f.verdict}
+	require.NoError(t, os.CopyFS(c.dir, os.DirFS(f.dir)))
 	require.NoError(t, os.WriteFile(c.database(), content, 0o600))
 	return c
 }
 
-// harm replaces bytes of a log.
-type harm struct {
-	name string
-	at   int
-	with []byte
+// corruption replaces bytes of a log.
+type corruption struct {
+	name   string
+	offset int
+	data   []byte
 }
 
-const block = 4096
+const blockSize = 4096
 
-// harms lists the ways in which each block of the last content can be damaged. vital are those to the blocks
-// that have changed most often, which hold the cursors and the unfinished events.
-func harms(random *rand.Rand, contents [][]byte) (vital, others []harm) {
+// possibleCorruptions lists the ways in which each block of the last content can be damaged. vital are those
+// to the blocks that have changed most often, which hold the cursors and the unfinished events.
+func possibleCorruptions(random *rand.Rand, contents [][]byte) (vital, others []corruption) {
 	now := contents[len(contents)-1]
-	for at := 0; at < len(now); at += block {
-		page := now[at : at+block]
-		var older []harm
+	for at := 0; at < len(now); at += blockSize {
+		page := now[at : at+blockSize]
+		var older []corruption
 		for age, content := range contents {
-			isNew := func(h harm) bool { return !bytes.Equal(h.with, content[at:at+block]) }
-			if at < len(content) && isNew(harm{with: page}) && (older == nil || isNew(older[len(older)-1])) {
-				older = append(older, harm{fmt.Sprint("as after round ", age), at, content[at : at+block]})
+			isNew := func(c corruption) bool { return !bytes.Equal(c.data, content[at:at+blockSize]) }
+			if at < len(content) && isNew(corruption{data: page}) && (older == nil || isNew(older[len(older)-1])) {
+				older = append(older, corruption{fmt.Sprint("as after round ", age), at, content[at : at+blockSize]})
 			}
 		}
 		if len(older) >= 3 {
@@ -315,11 +316,11 @@ func harms(random *rand.Rand, contents [][]byte) (vital, others []harm) {
 		} else {
 			others = append(others, older...)
 		}
-		others = append(others, harm{"zeroed", at, make([]byte, block)}, harm{"has a zeroed sector", at + 512*random.IntN(8), make([]byte, 512)})
+		others = append(others, corruption{"zeroed", at, make([]byte, blockSize)}, corruption{"has a zeroed sector", at + 512*random.IntN(8), make([]byte, 512)})
 		for _, text := range []string{`"amount":`, "xxxxxxxx", "Invoice", "order", `source_row":"`} {
-			if i := bytes.Index(page[:block-1], []byte(text)); i >= 0 {
+			if i := bytes.Index(page[:blockSize-1], []byte(text)); i >= 0 {
 				i += len(text)
-				others = append(others, harm{"has a changed bit after " + text, at + i, []byte{page[i] ^ 1}})
+				others = append(others, corruption{"has a changed bit after " + text, at + i, []byte{page[i] ^ 1}})
 			}
 		}
 	}
@@ -327,11 +328,11 @@ func harms(random *rand.Rand, contents [][]byte) (vital, others []harm) {
 }
 
 // pagesOf returns a harm for each page that the harm to a block changes.
-func pagesOf(h harm, now []byte) (list []harm) {
+func pagesOf(c corruption, now []byte) (list []corruption) {
 	size := int(binary.BigEndian.Uint16(now[16:]))
-	for i := 0; i < block; i += size {
-		if page := h.with[i : i+size]; !bytes.Equal(page, now[h.at+i:][:size]) {
-			list = append(list, harm{fmt.Sprint("page ", i/size, " ", h.name), h.at + i, page})
+	for i := 0; i < blockSize; i += size {
+		if page := c.data[i : i+size]; !bytes.Equal(page, now[c.offset+i:][:size]) {
+			list = append(list, corruption{fmt.Sprint("page ", i/size, " ", c.name), c.offset + i, page})
 		}
 	}
 	return list
@@ -342,79 +343,79 @@ func pagesOf(h harm, now []byte) (list []harm) {
 func TestRandomDamage(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
-	original, contents := newShop(t, random)
+	original, contents := newDamageFixture(t, random)
 	now := contents[len(contents)-1]
 	t.Run("sound", func(t *testing.T) {
-		s := original.copyWith(t, now)
-		require.NoError(t, s.live())
-		require.Nil(t, damage.ReadMarker(s.database()))
-		require.NoError(t, s.operate(func(ctx context.Context, db *store.DB) error {
+		f := original.copyWith(t, now)
+		require.NoError(t, f.deliverAndDelete())
+		require.Nil(t, damage.ReadMarker(f.database()))
+		require.NoError(t, f.operate(func(ctx context.Context, db *store.DB) error {
 			blocks, err := store.All(ctx, db.Reader(), scanText, `SELECT DISTINCT (rootpage - 1) * page_size / 4096 FROM sqlite_schema, pragma_page_size
 				WHERE page_size = 1024 AND name IN ('outlog_meta', 'outlog_consumers', 'outlog_parked', 'intake_rows')`)
 			require.Len(t, blocks, 4, "tables that check each other must not share a block")
 			return err
 		}))
 		var left []string
-		s.inApplication(func(db *sql.DB) (err error) {
+		f.inApplication(func(db *sql.DB) (err error) {
 			left, err = store.All(t.Context(), db, scanText, `SELECT DISTINCT aggregate_id FROM outbox WHERE id < (SELECT max(id) FROM outbox) ORDER BY 1`)
 			return err
 		})
 		require.Equal(t, []string{"dead", "invalid"}, left, "all other rows are deleted")
 	})
-	vital, others := harms(random, contents)
-	sample := func(list []harm) []harm {
+	vital, others := possibleCorruptions(random, contents)
+	sample := func(list []corruption) []corruption {
 		if *exhaustive {
 			return list
 		}
 		random.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
 		return list[:min(len(list), testkit.Sized(1, 25))]
 	}
-	for _, h := range append(sample(vital), sample(others)...) {
-		t.Run(fmt.Sprint("block ", h.at/block, " ", h.name), func(t *testing.T) {
+	for _, c := range append(sample(vital), sample(others)...) {
+		t.Run(fmt.Sprint("block ", c.offset/blockSize, " ", c.name), func(t *testing.T) {
 			t.Parallel()
 			content := slices.Clone(now)
-			copy(content[h.at:], h.with)
-			s := original.copyWith(t, content)
-			_ = s.live()
-			_, lost := s.missing()
+			copy(content[c.offset:], c.data)
+			f := original.copyWith(t, content)
+			_ = f.deliverAndDelete()
+			_, lost := f.missingDeliveries()
 			require.Empty(t, lost, "these have neither arrived nor kept their rows")
 
-			lock, err := platform.Own(s.database())
+			lock, err := platform.Own(f.database())
 			require.NoError(t, err)
-			_, err = QuarantineLog(lock, filepath.Dir(s.database()))
+			_, err = QuarantineLog(lock, filepath.Dir(f.database()))
 			require.NoError(t, errors.Join(err, lock.Release()))
-			require.NoError(t, s.pass())
-			missing, _ := s.missing()
-			require.Empty(t, slices.DeleteFunc(missing, func(m string) bool { return s.rows[strings.Fields(m)[1]].aggregate == "invalid" }))
-			require.Empty(t, s.changed)
+			require.NoError(t, f.runOnce())
+			missing, _ := f.missingDeliveries()
+			require.Empty(t, slices.DeleteFunc(missing, func(m string) bool { return f.rows[strings.Fields(m)[1]].aggregate == "invalid" }))
+			require.Empty(t, f.changed)
 		})
 	}
 }
 
-// live does everything that deletes, first while the receivers still fail, and then after their repair. No
+// deliverAndDelete does everything that deletes, first while the receivers still fail, and then after their repair. No
 // step may rely on the note of an earlier one, which a full disk can prevent.
-func (s *shop) live() error {
+func (f *damageFixture) deliverAndDelete() error {
 	var errs []error
 	for _, step := range []func() error{
-		func() error { return s.operate(trim) },
-		s.pass,
+		func() error { return f.operate(trim) },
+		f.runOnce,
 		func() error {
-			s.verdict = accepts
-			s.commit(row{"a1", "Invoiced", `{"amount":1}`, []string{"crm", "erp", "late"}, ""})
-			return s.operate(resume)
+			f.verdict = accepts
+			f.commit(row{"a1", "Invoiced", `{"amount":1}`, []string{"crm", "erp", "late"}, ""})
+			return f.operate(resume)
 		},
-		s.pass,
-		func() error { return s.operate(pruneAll) },
-		func() error { return s.operate(trim) },
+		f.runOnce,
+		func() error { return f.operate(pruneAll) },
+		func() error { return f.operate(trim) },
 	} {
-		require.NoError(s.t, damage.RemoveMarker(s.database()))
+		require.NoError(f.t, damage.RemoveMarker(f.database()))
 		errs = append(errs, step())
 	}
 	return errors.Join(errs...)
 }
 
-// flip changes one bit of a text in the log.
-func flip(t *testing.T, dir, text string) {
+// flipBit changes one bit of a text in the log.
+func flipBit(t *testing.T, dir, text string) {
 	content, err := os.ReadFile(node.DatabasePath(dir))
 	require.NoError(t, err)
 	require.Contains(t, string(content), text)
@@ -434,13 +435,13 @@ func TestDamagedEventIsRepairedFromItsRow(t *testing.T) {
 					a, crm := newApp(t), newReceiver(t)
 					c := a.config("deliver: { crm: { webhook: " + crm.url + ", types: [Placed, Invoiced], backoff: 1ms } }\n")
 					once(t, c)
-					s := &shop{t: t, dir: a.dir}
+					f := &damageFixture{t: t, dir: a.dir}
 					pause := func(ctx context.Context, db *store.DB) error {
 						_, err := admin.Pause(ctx, db, "crm", "")
 						return err
 					}
 					if !failed {
-						require.NoError(t, s.operate(pause))
+						require.NoError(t, f.operate(pause))
 					}
 					a.emit("1", "Placed", `{"amount":1250}`)
 					a.emit("1", "Invoiced", `{"amount":2250}`)
@@ -448,19 +449,19 @@ func TestDamagedEventIsRepairedFromItsRow(t *testing.T) {
 					crm.answer(func(document.Event) int { return 500 })
 					once(t, c)
 					crm.answer(nil)
-					require.NoError(t, s.operate(func(ctx context.Context, db *store.DB) error {
+					require.NoError(t, f.operate(func(ctx context.Context, db *store.DB) error {
 						_, err := admin.Resume(ctx, db, "crm", "")
 						return err
 					}))
-					content, err := os.ReadFile(s.database())
+					content, err := os.ReadFile(f.database())
 					require.NoError(t, err)
 					if text == "Invoiced" { // the target's types have it too
 						content = bytes.ReplaceAll(content, []byte("Invoicedapplication"), []byte("Invoiceeapplication"))
-						require.NoError(t, os.WriteFile(s.database(), content, 0o600))
+						require.NoError(t, os.WriteFile(f.database(), content, 0o600))
 					} else {
-						flip(t, c.Dir, text)
+						flipBit(t, c.Dir, text)
 					}
-					require.Contains(t, verified(t, c.Dir), "1 event has changed on the disk")
+					require.Contains(t, verifyFindings(t, c.Dir), "1 event has changed on the disk")
 					if !hasRow {
 						a.exec(`DELETE FROM outbox WHERE aggregate_id = '1'`)
 					}
@@ -469,13 +470,13 @@ func TestDamagedEventIsRepairedFromItsRow(t *testing.T) {
 					got := crm.next(t, len(crm.got))
 					if hasRow {
 						require.ElementsMatch(t, []string{`{"amount":1250}`, `{"amount":2250}`, `{"amount":3250}`}, got)
-						require.Empty(t, verified(t, c.Dir))
+						require.Empty(t, verifyFindings(t, c.Dir))
 						return
 					}
 					require.Subset(t, []string{`{"amount":1250}`, `{"amount":3250}`}, got)
 					require.Contains(t, got, `{"amount":3250}`)
 					require.EqualValues(t, 1, summary.Targets[0].Dead)
-					require.NoError(t, s.operate(func(ctx context.Context, db *store.DB) error {
+					require.NoError(t, f.operate(func(ctx context.Context, db *store.DB) error {
 						reasons, err := store.All(ctx, db.Reader(), scanText, `SELECT last_error FROM outlog_parked WHERE state = 'dead'`)
 						require.Equal(t, []string{damage.ErrCorruptEvent.Error()}, reasons)
 						return err
@@ -495,22 +496,22 @@ func TestPruningKeepsTheEvidence(t *testing.T) {
 		a.emit(fmt.Sprint(i), "Placed", "{}")
 	}
 	once(t, c)
-	s := &shop{t: t, dir: a.dir}
-	damage.MarkIfDamaged(s.database(), damage.Errorf("a read has failed"))
-	require.ErrorContains(t, s.operate(pruneAll), "may be damaged")
+	f := &damageFixture{t: t, dir: a.dir}
+	damage.MarkIfDamaged(f.database(), damage.Errorf("a read has failed"))
+	require.ErrorContains(t, f.operate(pruneAll), "may be damaged")
 
-	require.NoError(t, damage.RemoveMarker(s.database()))
-	require.NoError(t, s.operate(func(ctx context.Context, db *store.DB) error {
+	require.NoError(t, damage.RemoveMarker(f.database()))
+	require.NoError(t, f.operate(func(ctx context.Context, db *store.DB) error {
 		return db.Update(ctx, func(tx *store.Tx) error {
 			_, err := tx.ExecContext(ctx, `DROP TRIGGER outbox_no_delete; DELETE FROM outbox WHERE position = 2`)
 			return err
 		})
 	}))
-	require.ErrorContains(t, s.operate(pruneAll), "has lost the event of a row")
+	require.ErrorContains(t, f.operate(pruneAll), "has lost the event of a row")
 }
 
-// verified returns the findings of `outlog verify`.
-func verified(t *testing.T, dir string) (findings string) {
+// verifyFindings returns the findings of `outlog verify`.
+func verifyFindings(t *testing.T, dir string) (findings string) {
 	db, err := store.OpenReader(t.Context(), node.DatabasePath(dir))
 	require.NoError(t, err)
 	defer db.Close()

@@ -26,7 +26,7 @@ import (
 func zeroHeader(t *testing.T, dir string) {
 	f, err := os.OpenFile(node.DatabasePath(dir), os.O_WRONLY, 0)
 	require.NoError(t, err)
-	_, err = f.Write(make([]byte, block))
+	_, err = f.Write(make([]byte, blockSize))
 	require.NoError(t, errors.Join(err, f.Close()))
 }
 
@@ -58,7 +58,7 @@ func TestOnDamageWaitsForAnOperator(t *testing.T) {
 		},
 		"crm is paused": func(a *app, text string) string {
 			once(t, a.config(text))
-			require.NoError(t, (&shop{t: t, dir: a.dir}).operate(func(ctx context.Context, db *store.DB) error {
+			require.NoError(t, (&damageFixture{t: t, dir: a.dir}).operate(func(ctx context.Context, db *store.DB) error {
 				_, err := admin.Pause(ctx, db, "crm", "")
 				return err
 			}))
@@ -113,7 +113,7 @@ func TestRecoversAutomatically(t *testing.T) {
 		a.emit("1", "Placed", fmt.Sprint(i))
 	}
 	once(t, c)
-	require.NoError(t, (&shop{t: t, dir: a.dir}).operate(func(ctx context.Context, db *store.DB) error {
+	require.NoError(t, (&damageFixture{t: t, dir: a.dir}).operate(func(ctx context.Context, db *store.DB) error {
 		return db.Update(ctx, func(tx *store.Tx) error { // as a lost page would
 			_, err := tx.ExecContext(ctx, `DROP TRIGGER intake_tally_unparked; DELETE FROM outlog_parked WHERE position > 20`)
 			return err

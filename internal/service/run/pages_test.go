@@ -26,8 +26,8 @@ import (
 	"outlog/store"
 )
 
-// shows waits until a page of the console contains a text, and returns the page.
-func (s *started) shows(path, text string) (page string) {
+// awaitPageText waits until a page of the console contains a text, and returns the page.
+func (s *runningService) awaitPageText(path, text string) (page string) {
 	s.t.Helper()
 	require.EventuallyWithT(s.t, func(t *assert.CollectT) {
 		resp, err := http.Get("http://" + s.address + "/status/" + path)
@@ -42,7 +42,7 @@ func (s *started) shows(path, text string) (page string) {
 }
 
 // eventPage waits for the event at a position, and returns the path of its page.
-func (s *started) eventPage(position int64) string {
+func (s *runningService) eventPage(position int64) string {
 	var r outbox.Record
 	require.Eventually(s.t, func() bool {
 		var err error
@@ -57,13 +57,13 @@ func TestPagesShowWhatWhenSkipped(t *testing.T) {
 	a, batches := newApp(t), newBatchReceiver(t)
 	a.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', 'a', 'Placed', value FROM json_each('[1, 900, 2, 901]')`)
 	s := launch(t, a.config(fmt.Sprintf("deliver: { crm: { webhook: %q, batch: 10, from: beginning, when: .payload > 500 } }\n", batches)))
-	s.shows(s.eventPage(4), ">delivered<")
-	s.shows(s.eventPage(2), ">delivered<")
+	s.awaitPageText(s.eventPage(4), ">delivered<")
+	s.awaitPageText(s.eventPage(2), ">delivered<")
 	for _, position := range []int64{1, 3} {
-		page := s.shows(s.eventPage(position), "<code>when</code> expression did not accept it")
+		page := s.awaitPageText(s.eventPage(position), "<code>when</code> expression did not accept it")
 		require.NotContains(t, page, ">delivered<")
 	}
-	require.Equal(t, 2, strings.Count(s.shows("find?q=order/a", "skipped"), "skipped"))
+	require.Equal(t, 2, strings.Count(s.awaitPageText("find?q=order/a", "skipped"), "skipped"))
 }
 
 func newBatchReceiver(t *testing.T) (url string) {
@@ -76,9 +76,9 @@ func TestEventPageNamesTheRate(t *testing.T) {
 	a, crm := newApp(t), newReceiver(t)
 	s := launch(t, a.config(fmt.Sprintf("deliver: { crm: { webhook: %q, rate: 2/h } }\n", crm.url)))
 	a.emit("a", "Placed", `{}`)
-	require.NotContains(t, s.shows(s.eventPage(1), ">delivered<"), "rate</code>")
+	require.NotContains(t, s.awaitPageText(s.eventPage(1), ">delivered<"), "rate</code>")
 	a.emit("b", "Placed", `{}`)
-	s.shows(s.eventPage(2), "the <code>rate</code> of crm limits it to 2 attempts per hour")
+	s.awaitPageText(s.eventPage(2), "the <code>rate</code> of crm limits it to 2 attempts per hour")
 }
 
 func TestEventPageNamesARateOfRequests(t *testing.T) {
@@ -87,7 +87,7 @@ func TestEventPageNamesARateOfRequests(t *testing.T) {
 	for range 3 {
 		a.emit("a", "Placed", `{}`)
 	}
-	s.shows(s.eventPage(3), "limits it to 2 requests per hour, after a burst of 2")
+	s.awaitPageText(s.eventPage(3), "limits it to 2 requests per hour, after a burst of 2")
 }
 
 // TestOperatorEndsALease: only a redrive that names the event and the target does, also while
@@ -99,9 +99,9 @@ func TestOperatorEndsALease(t *testing.T) {
 	s := launch(t, c)
 	a.emit("a", "Placed", `{}`)
 	ask := "?lease=24h&wait=" + testkit.Limit.String()
-	first := s.worker(ask, "")
+	first := s.workerRequest(ask, "")
 	id := first.Events[0].EventID
-	s.shows("event/"+id, "A worker holds it")
+	s.awaitPageText("event/"+id, "A worker holds it")
 	n, err := admin.Redrive(t.Context(), s.node.Store(), admin.Selector{Consumer: "reports"}, "")
 	require.NoError(t, err)
 	require.Zero(t, n)
@@ -118,7 +118,7 @@ func TestOperatorEndsALease(t *testing.T) {
 	pressed, err := http.PostForm("http://"+s.address+"/status/act", url.Values{"do": {"redrive"}, "consumer": {"reports"}, "event": {id}, "confirm": {"yes"}})
 	require.NoError(t, err)
 	require.NoError(t, pressed.Body.Close())
-	require.Len(t, s.worker(ask, "").Events, 1)
+	require.Len(t, s.workerRequest(ask, "").Events, 1)
 	late, err := http.Post("http://"+s.address+"/pull/reports/ack", "application/json", strings.NewReader(first.receipts()))
 	require.NoError(t, err)
 	require.NoError(t, late.Body.Close())
@@ -131,11 +131,11 @@ func TestOperatorEndsALease(t *testing.T) {
 	require.NoError(t, errors.Join(err, db.Close()))
 	require.Equal(t, 1, n)
 	s = launch(t, c)
-	third := s.worker(ask, "")
+	third := s.workerRequest(ask, "")
 	require.Len(t, third.Events, 1)
-	require.Empty(t, s.worker("?wait=1500ms", "").Events, "the queue has checked the requests again by now")
-	s.worker("/ack", third.receipts())
-	require.Contains(t, s.shows("event/"+id, ">delivered<"), "lease: the machine is gone")
+	require.Empty(t, s.workerRequest("?wait=1500ms", "").Events, "the queue has checked the requests again by now")
+	s.workerRequest("/ack", third.receipts())
+	require.Contains(t, s.awaitPageText("event/"+id, ">delivered<"), "lease: the machine is gone")
 	x, err := admin.ExplainEvent(t.Context(), s.node.Store(), id)
 	require.NoError(t, err)
 	require.Equal(t, 1, x.Consumers[0].Attempts)
@@ -150,9 +150,9 @@ func TestPagesHideVariablesInPaths(t *testing.T) {
 	require.NoError(t, err)
 	s := launch(t, c)
 	a.emit("a", "Placed", `{`)
-	require.NotContains(t, s.shows("rows", "${STATE}"), filepath.Base(filepath.Dir(a.dir)))
+	require.NotContains(t, s.awaitPageText("rows", "${STATE}"), filepath.Base(filepath.Dir(a.dir)))
 	s.node.AddReasons(func(context.Context) []node.Reason {
 		return []node.Reason{{Component: "disk", Symptom: health.SymptomDiskFilling, Severity: health.Warning, Advice: "run `outlog prune`"}}
 	})
-	require.NotContains(t, s.shows("", "outlog prune --dir ${STATE}"), filepath.Base(filepath.Dir(a.dir)))
+	require.NotContains(t, s.awaitPageText("", "outlog prune --dir ${STATE}"), filepath.Base(filepath.Dir(a.dir)))
 }

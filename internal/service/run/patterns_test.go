@@ -45,7 +45,7 @@ func TestPatternsCountLikeExactTypes(t *testing.T) {
 			require.NotZero(t, facts.Pending.UntriedSince, "health")
 			require.EqualValues(t, 3, facts.Pending.Unread, "health")
 
-			s.shows("target/jobs?state=waiting", "waiting <b>3</b>")
+			s.awaitPageText("target/jobs?state=waiting", "waiting <b>3</b>")
 			waiting, err := delivery.Page{Consumer: "jobs", State: delivery.Waiting, Limit: 10}.List(ctx, db)
 			require.NoError(t, err)
 			require.Len(t, waiting, 3, "the console's list")

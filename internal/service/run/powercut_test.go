@@ -205,8 +205,8 @@ func nameOf(e document.Event) string {
 	return payload.Name + payload.After.Name
 }
 
-// seen is an event that has left the service.
-type seen struct {
+// sentEvent is an event that has left the service.
+type sentEvent struct {
 	at       int
 	position int64
 	id, name string
@@ -216,7 +216,7 @@ type seen struct {
 type powerRecord struct {
 	installed, ready int
 	signed           int // the first webhook
-	seen             []seen
+	seen             []sentEvent
 	accepted         map[string]int
 	secret           string
 }
@@ -239,14 +239,14 @@ func readPowerRecord(t *testing.T, r *testkit.Recording, dir string) powerRecord
 		}
 		for _, m := range shownEvent.FindAllStringSubmatch(s.Text, -1) {
 			position, _ := strconv.ParseInt(m[1], 10, 64)
-			p.seen = append(p.seen, seen{s.At, position, m[2], m[3]})
+			p.seen = append(p.seen, sentEvent{s.At, position, m[2], m[3]})
 		}
 	}
 	secret, err := webhook.GeneratedSecret(filepath.Join(dir, "data"), "crm")
 	require.NoError(t, err)
 	p.secret = secret.Reveal()
 	for _, prefix := range []string{"order-0", "order-1", "tenant-0", "tenant-1", "item-0"} {
-		require.True(t, slices.ContainsFunc(p.seen, func(s seen) bool { return strings.HasPrefix(s.name, prefix) }), prefix)
+		require.True(t, slices.ContainsFunc(p.seen, func(s sentEvent) bool { return strings.HasPrefix(s.name, prefix) }), prefix)
 	}
 	return p
 }
@@ -303,8 +303,8 @@ func (w errorsOnly) Write(text []byte) (int, error) {
 	return len(text), nil
 }
 
-// survivors returns the orders that the application's files have, and those that still have a row.
-func survivors(t *testing.T, dir string) (orders, rows []string) {
+// survivingOrders returns the orders that the application's files have, and those that still have a row.
+func survivingOrders(t *testing.T, dir string) (orders, rows []string) {
 	files, err := filepath.Glob(filepath.Join(dir, "tenants/*/app.db"))
 	require.NoError(t, err)
 	for _, file := range append(files, filepath.Join(dir, "app.db")) {
@@ -323,7 +323,7 @@ func survivors(t *testing.T, dir string) (orders, rows []string) {
 func (p powerRecord) check(t *testing.T, dir string, moment int) {
 	data := filepath.Join(dir, "data")
 	_ = os.Remove(node.DatabasePath(data) + "-shm")
-	orders, rows := survivors(t, dir)
+	orders, rows := survivingOrders(t, dir)
 	wasAccepted := func(name string) bool { return p.accepted[name] != 0 && p.accepted[name] <= moment }
 	for _, name := range orders {
 		require.True(t, wasAccepted(name) || slices.Contains(rows, name), "the row of %s is deleted, and it was not delivered", name)

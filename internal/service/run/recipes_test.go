@@ -120,8 +120,8 @@ func (s *limitedService) Send(_ context.Context, e kind.Event) dispatch.Result {
 	return dispatch.Result{Verdict: dispatch.Delivered}
 }
 
-// format returns a check that decodes a body, and asks valid.
-func format[T any](valid func(m T, body []byte) bool) func([]byte) error {
+// formatCheck returns a check that decodes a body, and asks valid.
+func formatCheck[T any](valid func(m T, body []byte) bool) func([]byte) error {
 	return func(body []byte) error {
 		var m T
 		if err := json.Unmarshal(body, &m); err != nil || !valid(m, body) {
@@ -136,21 +136,21 @@ type textElement struct{ Type, Text string }
 // services has the published limits and formats, by the name of the recipe's target.
 func services() map[string]*limitedService {
 	return map[string]*limitedService{
-		"slack": {limits: map[time.Duration]int{time.Second: 1}, check: format(func(m struct {
+		"slack": {limits: map[time.Duration]int{time.Second: 1}, check: formatCheck(func(m struct {
 			Text   string
 			Blocks []struct{ Text textElement }
 		}, _ []byte) bool {
 			shown := m.Blocks[0].Text
 			return !strings.ContainsAny(m.Text, "<>") && shown.Type == "plain_text" && strings.Contains(shown.Text, markup) && len([]rune(shown.Text)) <= 3000
 		})},
-		"discord": {limits: map[time.Duration]int{time.Minute: 30, 2 * time.Second: 5}, check: format(func(m struct {
+		"discord": {limits: map[time.Duration]int{time.Minute: 30, 2 * time.Second: 5}, check: formatCheck(func(m struct {
 			Content string
 			Allowed struct{ Parse []string } `json:"allowed_mentions"`
 		}, _ []byte) bool {
 			inBlock := regexp.MustCompile("^```\n[^`]*pay here[^`]*\n```$").MatchString(m.Content)
 			return inBlock && len(utf16.Encode([]rune(m.Content))) <= 2000 && m.Allowed.Parse != nil && len(m.Allowed.Parse) == 0
 		})},
-		"teams": {limits: map[time.Duration]int{5 * time.Minute: 25}, check: format(func(m struct {
+		"teams": {limits: map[time.Duration]int{5 * time.Minute: 25}, check: formatCheck(func(m struct {
 			Attachments []struct {
 				Content struct {
 					Body []struct{ Inlines []textElement }
@@ -167,10 +167,10 @@ func services() map[string]*limitedService {
 			return nil
 		}},
 		// A subscriber that handles 100 messages a second, and an API that takes 10.
-		"cloud":   {limits: map[time.Duration]int{time.Second: 100}, check: format(func(m struct{ Type string }, _ []byte) bool { return m.Type != "" })},
-		"home":    {limits: map[time.Duration]int{time.Second: 100}, check: format(func(stock int, _ []byte) bool { return stock == 7 })},
-		"users":   {limits: map[time.Duration]int{time.Second: 10}, check: format(func(m struct{ Name string }, _ []byte) bool { return m.Name == "a" })},
-		"records": {limits: map[time.Duration]int{time.Second: 5}, batch: 10, check: format(func(m struct{ Records []any }, _ []byte) bool { return len(m.Records) == 10 })},
+		"cloud":   {limits: map[time.Duration]int{time.Second: 100}, check: formatCheck(func(m struct{ Type string }, _ []byte) bool { return m.Type != "" })},
+		"home":    {limits: map[time.Duration]int{time.Second: 100}, check: formatCheck(func(stock int, _ []byte) bool { return stock == 7 })},
+		"users":   {limits: map[time.Duration]int{time.Second: 10}, check: formatCheck(func(m struct{ Name string }, _ []byte) bool { return m.Name == "a" })},
+		"records": {limits: map[time.Duration]int{time.Second: 5}, batch: 10, check: formatCheck(func(m struct{ Records []any }, _ []byte) bool { return len(m.Records) == 10 })},
 	}
 }
 

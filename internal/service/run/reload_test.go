@@ -97,11 +97,11 @@ func TestOnDeadSkip(t *testing.T) {
 	s := launch(t, a.config("deliver: { reports: { pull: true, attempts: 1, on_dead: skip } }\n"))
 	a.emit("1", "OrderPlaced", "1")
 	a.emit("1", "OrderPaid", "2")
-	first := s.worker("", "")
-	s.worker("/nack", first.receipts())
-	second := s.worker("", "")
+	first := s.workerRequest("", "")
+	s.workerRequest("/nack", first.receipts())
+	second := s.workerRequest("", "")
 	require.Len(t, second.Events, 1)
-	s.worker("/ack", second.receipts())
+	s.workerRequest("/ack", second.receipts())
 	require.NoError(t, s.node.WaitApplied(testkit.Limited(t), "reports", 2))
 }
 

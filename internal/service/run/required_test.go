@@ -116,7 +116,7 @@ func TestOnceLeavesLeasesAlone(t *testing.T) {
 	const jobs = "deliver:\n  jobs: { pull: true }\n"
 	a := newApp(t)
 	a.emit("1", "Placed", `{}`)
-	post := func(s *started, path, body string, answer any) {
+	post := func(s *runningService, path, body string, answer any) {
 		response, err := http.Post("http://"+s.address+"/pull/jobs"+path, "application/json", strings.NewReader(body))
 		require.NoError(t, err)
 		defer response.Body.Close()

@@ -73,8 +73,8 @@ func (a *app) config(text string) *Config {
 	return c
 }
 
-// started is a Runner at work.
-type started struct {
+// runningService is a Runner that a test has started.
+type runningService struct {
 	t *testing.T
 	*Runner
 	address string
@@ -83,7 +83,7 @@ type started struct {
 }
 
 // launch runs a configuration until the test ends, or stop is called.
-func launch(t *testing.T, c *Config) *started {
+func launch(t *testing.T, c *Config) *runningService {
 	t.Helper()
 	logged := &testkit.Lines{}
 	r, err := Open(t.Context(), c, Options{From: c.From, Logger: slog.New(slog.NewTextHandler(logged, &slog.HandlerOptions{Level: slog.LevelDebug}))})
@@ -91,7 +91,7 @@ func launch(t *testing.T, c *Config) *started {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	ready, ended := make(chan string, 1), make(chan error, 1)
 	go func() { ended <- r.Run(ctx, func(address string) error { ready <- address; return nil }) }()
-	s := &started{t: t, Runner: r, logged: logged, stop: sync.OnceFunc(func() {
+	s := &runningService{t: t, Runner: r, logged: logged, stop: sync.OnceFunc(func() {
 		cancel()
 		require.NoError(t, testkit.Receive(t, ended))
 		require.NoError(t, r.Close())
@@ -110,7 +110,7 @@ func launch(t *testing.T, c *Config) *started {
 }
 
 // reloadTo reloads with a configuration that was already read.
-func (s *started) reloadTo(c *Config) error {
+func (s *runningService) reloadTo(c *Config) error {
 	_, err := s.Reload(s.t.Context(), func() (*Config, error) { return c, nil })
 	return err
 }
@@ -153,7 +153,7 @@ func (r *receiver) answer(status func(document.Event) int) {
 	r.status = status
 }
 
-// next are the payloads of the next n accepted events.
+// next returns the payloads of the next n accepted events.
 func (r *receiver) next(t *testing.T, n int) (payloads []string) {
 	t.Helper()
 	for range n {
@@ -297,16 +297,16 @@ func TestReload(t *testing.T) {
 	require.Equal(t, []string{"4", "4"}, append(kept.next(t, 1), other.next(t, 1)...), "nothing has changed")
 }
 
-// leased is what a worker gets.
-type leased struct {
+// leasedEvents is what a worker gets.
+type leasedEvents struct {
 	Events []struct {
 		Receipt string
 		document.Event
 	}
 }
 
-// worker sends a request of a worker for reports.
-func (s *started) worker(path, body string) (answer leased) {
+// workerRequest sends a request of a worker for reports.
+func (s *runningService) workerRequest(path, body string) (answer leasedEvents) {
 	resp, err := http.Post("http://"+s.address+"/pull/reports"+path, "application/json", strings.NewReader(body))
 	require.NoError(s.t, err)
 	defer resp.Body.Close()
@@ -315,7 +315,7 @@ func (s *started) worker(path, body string) (answer leased) {
 	return answer
 }
 
-func (l *leased) receipts() string {
+func (l *leasedEvents) receipts() string {
 	var list []string
 	for _, e := range l.Events {
 		list = append(list, e.Receipt)
@@ -330,14 +330,14 @@ func TestWorkerAnswersAfterARestart(t *testing.T) {
 	c := a.config("deliver: { reports: { pull: true } }\n")
 	s := launch(t, c)
 	a.emit("1", "OrderPlaced", `1`)
-	first := s.worker("?lease=1h", "")
+	first := s.workerRequest("?lease=1h", "")
 	s.stop()
 	a.emit("1", "OrderPaid", `2`)
 	s = launch(t, c)
-	s.worker("/ack", first.receipts())
-	second := s.worker("", "")
+	s.workerRequest("/ack", first.receipts())
+	second := s.workerRequest("", "")
 	require.Equal(t, "2", string(second.Events[0].Payload))
-	s.worker("/ack", second.receipts())
+	s.workerRequest("/ack", second.receipts())
 	require.NoError(t, s.node.WaitApplied(testkit.Limited(t), "reports", 2))
 }
 
@@ -350,13 +350,13 @@ func TestWorkersKeepTheOrder(t *testing.T) {
 	for i := range 6 {
 		a.emit(fmt.Sprint(i%2), "OrderChanged", fmt.Sprint(i))
 	}
-	dead := s.worker("?lease=1s&wait=2m", "") // a worker that takes one and dies
+	dead := s.workerRequest("?lease=1s&wait=2m", "") // a worker that takes one and dies
 	require.Equal(t, "0", string(dead.Events[0].Payload))
 	seen := map[string][]string{}
 	for n := 0; n < 6; {
-		for _, e := range s.worker("?max=10&wait=2m", "").Events {
+		for _, e := range s.workerRequest("?max=10&wait=2m", "").Events {
 			seen[e.AggregateID] = append(seen[e.AggregateID], string(e.Payload))
-			s.worker("/ack", `{"receipts":["`+e.Receipt+`"]}`)
+			s.workerRequest("/ack", `{"receipts":["`+e.Receipt+`"]}`)
 			n++
 		}
 	}
@@ -410,9 +410,9 @@ func TestHealthReportsSourcesAndRemovedTargets(t *testing.T) {
 	s := launch(t, a.config("deliver: { crm: { webhook: "+r.url+" } }\n"))
 	a.emit("1", "OrderPlaced", "1")
 	r.next(t, 1)
-	require.Empty(t, reported(t.Context(), s.reportUnconfiguredTargets))
+	require.Empty(t, reportedReasons(t.Context(), s.reportUnconfiguredTargets))
 	require.NoError(t, s.reloadTo(a.config("deliver: { new: { webhook: "+r.url+" } }\n")))
-	list := reported(t.Context(), s.reportUnconfiguredTargets)
+	list := reportedReasons(t.Context(), s.reportUnconfiguredTargets)
 	require.Len(t, list, 1)
 	require.Equal(t, "consumer crm", list[0].Component)
 	require.Contains(t, list[0].Advice, "`outlog targets remove crm`")

@@ -22,19 +22,19 @@ func TestNodeConfirmsThatARowHasLostItsEvent(t *testing.T) {
 	}
 	once(t, config)
 
-	s := &shop{t: t, dir: a.dir}
-	require.NoError(t, s.operate(func(ctx context.Context, db *store.DB) error {
+	f := &damageFixture{t: t, dir: a.dir}
+	require.NoError(t, f.operate(func(ctx context.Context, db *store.DB) error {
 		return db.Update(ctx, func(tx *store.Tx) error {
 			_, err := tx.ExecContext(ctx, `DROP TRIGGER outbox_no_delete; DELETE FROM outbox WHERE position = 2`)
 			return err
 		})
 	}))
-	damage.MarkIfDamaged(s.database(), damage.Errorf("a read has failed"))
+	damage.MarkIfDamaged(f.database(), damage.Errorf("a read has failed"))
 
 	launch(t, config)
 	var marker *damage.Marker
 	require.Eventually(t, func() bool {
-		marker = damage.ReadMarker(s.database())
+		marker = damage.ReadMarker(f.database())
 		return marker == nil || marker.Confirmed
 	}, testkit.Limit, 50*time.Millisecond)
 

@@ -27,19 +27,19 @@ func (a *app) rows() (n int) {
 	return n
 }
 
-// reported returns the reasons of a reporter, before the rules have judged them.
-func reported(ctx context.Context, r health.Reporter) []node.Reason {
+// reportedReasons returns the reasons of a reporter, before the rules have judged them.
+func reportedReasons(ctx context.Context, r health.Reporter) []node.Reason {
 	var w health.Watch
 	health.Register(&w, r)
 	return health.Gather(ctx, &w, &health.Facts{})
 }
 
-func (s *started) sourceReasons(ctx context.Context) []node.Reason {
-	return reported(ctx, s.reportSources)
+func (s *runningService) sourceReasons(ctx context.Context) []node.Reason {
+	return reportedReasons(ctx, s.reportSources)
 }
 
-// reports waits until the sources have a reason with a symptom, and returns it.
-func (s *started) reports(symptom string) (reason node.Reason) {
+// awaitSourceSymptom waits until the sources have a reason with a symptom, and returns it.
+func (s *runningService) awaitSourceSymptom(symptom string) (reason node.Reason) {
 	s.t.Helper()
 	require.Eventually(s.t, func() bool {
 		list := s.sourceReasons(s.t.Context())
@@ -92,7 +92,7 @@ func TestMigrationThatKeepsRowsIsReported(t *testing.T) {
 		s := launch(t, a.config(target))
 		a.exec(migration)
 		a.emit("1", "OrderPlaced", "{}")
-		reason := s.reports(health.SymptomRowsKept)
+		reason := s.awaitSourceSymptom(health.SymptomRowsKept)
 		require.Contains(t, reason.Detail, cause)
 		require.Contains(t, reason.Advice, "remove_rows: true")
 		s.stop()
@@ -128,13 +128,13 @@ func TestDataDirectoryIsNewOrRestored(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(node.DatabasePath(s.config.Dir), saved, 0o600)) // the same file, with other content
 	s = launch(t, a.config(yaml))
-	require.Contains(t, s.reports(health.SymptomNewDirectory).Detail, "restored")
+	require.Contains(t, s.awaitSourceSymptom(health.SymptomNewDirectory).Detail, "restored")
 	require.Equal(t, []string{"3"}, r.next(t, 1))
 	s.stop()
 
 	require.NoError(t, os.RemoveAll(s.config.Dir))
 	s = launch(t, a.config(yaml))
-	require.Contains(t, s.reports(health.SymptomNewDirectory).Detail, "versions start again")
+	require.Contains(t, s.awaitSourceSymptom(health.SymptomNewDirectory).Detail, "versions start again")
 }
 
 // TestWhyRowsStay: a removed target is named at once, and a lasting obstacle after a while.
@@ -147,7 +147,7 @@ func TestWhyRowsStay(t *testing.T) {
 	a.emit("1", "OrderPlaced", "1")
 	a.emit("1", "OrderPaid", "2")
 	r.next(t, 2)
-	require.Contains(t, reported(t.Context(), s.reportUnconfiguredTargets)[0].Detail, "their rows in the application's table")
+	require.Contains(t, reportedReasons(t.Context(), s.reportUnconfiguredTargets)[0].Detail, "their rows in the application's table")
 	require.Equal(t, 2, a.rows())
 
 	stuck := intake.BlockedRemoval{Since: time.Now(), Rows: blockedRemovalMinRows, Reason: "Litestream"}
@@ -218,7 +218,7 @@ func TestSourceIsAllFailing(t *testing.T) {
 		defer r.Close()
 		_, err = r.Once(t.Context())
 		require.NoError(t, err)
-		return slices.ContainsFunc(reported(t.Context(), r.reportSources), health.RowsAllInvalid.Is)
+		return slices.ContainsFunc(reportedReasons(t.Context(), r.reportSources), health.RowsAllInvalid.Is)
 	}
 	emit(5, "{oops")
 	emit(1, "1")

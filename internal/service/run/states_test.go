@@ -20,7 +20,7 @@ func TestRetrySendsASetAsideReminderNow(t *testing.T) {
 	a.emitWith("1", "Remind", `7`, notBefore(time.Now().Add(24*time.Hour)))
 	once(t, mailTakes("Remind"))
 	s := launch(t, mailTakes("Other"))
-	s.shows("target/mail?state=dead", ">set aside<")
+	s.awaitPageText("target/mail?state=dead", ">set aside<")
 	events, _, err := admin.Explain(t.Context(), s.node.Store(), "order/1")
 	require.NoError(t, err)
 
@@ -36,7 +36,7 @@ func TestNextAttemptShowsALoneReminder(t *testing.T) {
 	a.emitWith("1", "Remind", `{}`, notBefore(time.Now().Add(24*time.Hour)))
 	s := launch(t, a.config("deliver: { mail: { webhook: "+newReceiver(t).url+" } }\n"))
 
-	page := s.shows("target/mail", "delayed <b>1</b>")
+	page := s.awaitPageText("target/mail", "delayed <b>1</b>")
 
 	require.Regexp(t, `Next attempt(\s|<[^>]*>)*in \d`, page)
 }
@@ -46,11 +46,11 @@ func TestRunningJobsAreSortedByTheirLeases(t *testing.T) {
 	a := newApp(t)
 	a.emit("longest", "Report", `{}`)
 	s := launch(t, a.config("deliver: { reports: { pull: true } }\n"))
-	s.worker("?lease=1h", "")
-	s.shows("target/reports?state=running", "running <b>1</b>")
+	s.workerRequest("?lease=1h", "")
+	s.awaitPageText("target/reports?state=running", "running <b>1</b>")
 	a.emit("newest", "Report", `{}`)
-	s.worker("?lease=1h", "")
-	s.shows("target/reports?state=running", "running <b>2</b>")
+	s.workerRequest("?lease=1h", "")
+	s.awaitPageText("target/reports?state=running", "running <b>2</b>")
 
 	// A restart claims the leased events again, in any order.
 	require.NoError(t, s.node.Update(t.Context(), func(tx *store.Tx) error {

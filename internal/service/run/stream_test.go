@@ -20,12 +20,12 @@ func TestStreamOnlyForReaders(t *testing.T) {
 	a, hook := newApp(t), newReceiver(t)
 	deliver := "deliver: { crm: { webhook: " + hook.url + " } }\n"
 	listen := "nats: { listen: 127.0.0.1:0, token: env:OUTLOG_TEST_TOKEN }\n"
-	relay := func(s *started) health.Relay {
+	relay := func(s *runningService) health.Relay {
 		status, err := admin.ReadStatus(t.Context(), s.node.Store())
 		require.NoError(t, err)
 		return status.Relay
 	}
-	published := func(s *started, n uint64) {
+	published := func(s *runningService, n uint64) {
 		require.NoError(t, s.node.Broker().WaitUp(t.Context()))
 		require.Eventually(t, func() bool {
 			tail, err := s.node.Broker().Tail(context.WithoutCancel(t.Context()))

@@ -126,7 +126,7 @@ func TestServiceCountsSkippedEventsAndWarns(t *testing.T) {
 		require.NoError(t, err)
 		return string(text)
 	}
-	s.shows("target/crm", "10 delivered, 20 skipped by <code>when</code>")
+	s.awaitPageText("target/crm", "10 delivered, 20 skipped by <code>when</code>")
 	require.EventuallyWithT(t, func(t *assert.CollectT) {
 		metrics := body(http.Get("http://" + s.address + "/metrics"))
 		for _, line := range []string{`applied_total{consumer="crm"} 10`, `skipped_total{consumer="crm"} 20`, `apply_seconds_count{consumer="crm"} 10`,
