@@ -344,24 +344,32 @@ func TestRandomDamage(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	original, contents := newDamageFixture(t, random)
-	now := contents[len(contents)-1]
-	t.Run("sound", func(t *testing.T) {
-		f := original.copyWith(t, now)
+	intactLog := contents[len(contents)-1]
+
+	t.Run("undamaged", func(t *testing.T) {
+		f := original.copyWith(t, intactLog)
+
 		require.NoError(t, f.deliverAndDelete())
+
 		require.Nil(t, damage.ReadMarker(f.database()))
 		require.NoError(t, f.operate(func(ctx context.Context, db *store.DB) error {
-			blocks, err := store.All(ctx, db.Reader(), scanText, `SELECT DISTINCT (rootpage - 1) * page_size / 4096 FROM sqlite_schema, pragma_page_size
+			const tables = 4
+			blocks, err := store.All(ctx, db.Reader(), scanText, `
+				SELECT DISTINCT (rootpage - 1) * page_size / 4096 FROM sqlite_schema, pragma_page_size
 				WHERE page_size = 1024 AND name IN ('outlog_meta', 'outlog_consumers', 'outlog_parked', 'intake_rows')`)
-			require.Len(t, blocks, 4, "tables that check each other must not share a block")
+			require.Len(t, blocks, tables, "tables that check each other must not share a block")
 			return err
 		}))
-		var left []string
+
+		var keptAggregates []string
 		f.inApplication(func(db *sql.DB) (err error) {
-			left, err = store.All(t.Context(), db, scanText, `SELECT DISTINCT aggregate_id FROM outbox WHERE id < (SELECT max(id) FROM outbox) ORDER BY 1`)
+			keptAggregates, err = store.All(t.Context(), db, scanText,
+				`SELECT DISTINCT aggregate_id FROM outbox WHERE id < (SELECT max(id) FROM outbox) ORDER BY 1`)
 			return err
 		})
-		require.Equal(t, []string{"dead", "invalid"}, left, "all other rows are deleted")
+		require.Equal(t, []string{"dead", "invalid"}, keptAggregates, "all other rows are deleted")
 	})
+
 	vital, others := possibleCorruptions(random, contents)
 	sample := func(list []corruption) []corruption {
 		if *exhaustive {
@@ -373,20 +381,27 @@ func TestRandomDamage(t *testing.T) {
 	for _, c := range append(sample(vital), sample(others)...) {
 		t.Run(fmt.Sprint("block ", c.offset/blockSize, " ", c.name), func(t *testing.T) {
 			t.Parallel()
-			content := slices.Clone(now)
+			content := slices.Clone(intactLog)
 			copy(content[c.offset:], c.data)
 			f := original.copyWith(t, content)
-			_ = f.deliverAndDelete()
+
+			_ = f.deliverAndDelete() // may fail in any way
+
 			_, lost := f.missingDeliveries()
 			require.Empty(t, lost, "these have neither arrived nor kept their rows")
 
+			// Recover with a new log.
 			lock, err := platform.Own(f.database())
 			require.NoError(t, err)
 			_, err = QuarantineLog(lock, filepath.Dir(f.database()))
 			require.NoError(t, errors.Join(err, lock.Release()))
 			require.NoError(t, f.runOnce())
+
 			missing, _ := f.missingDeliveries()
-			require.Empty(t, slices.DeleteFunc(missing, func(m string) bool { return f.rows[strings.Fields(m)[1]].aggregate == "invalid" }))
+			isInvalidRow := func(delivery string) bool {
+				return f.rows[strings.Fields(delivery)[1]].aggregate == "invalid"
+			}
+			require.Empty(t, slices.DeleteFunc(missing, isInvalidRow))
 			require.Empty(t, f.changed)
 		})
 	}

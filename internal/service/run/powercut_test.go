@@ -270,24 +270,29 @@ func TestPowerCut(t *testing.T) {
 		t.Skip("THE POWER CUT IS NOT TESTED: ", err)
 	}
 	t.Parallel()
+
 	dir, trace := testkit.RealTempDir(t), filepath.Join(t.TempDir(), "strace")
-	require.NoError(t, testkit.Record(trace, errorsOnly{t.Output()}, []string{powerRole + "=application", "GOMAXPROCS=2"}, os.Args[0], dir))
+	env := []string{powerRole + "=application", "GOMAXPROCS=2"}
+	require.NoError(t, testkit.Record(trace, errorsOnly{t.Output()}, env, os.Args[0], dir))
 	recording, err := testkit.LoadRecording(trace, dir)
 	require.NoError(t, err)
-	p := readPowerRecord(t, recording, dir)
+	record := readPowerRecord(t, recording, dir)
+
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
-	n := testkit.Sized(1, 40)
+	cuts := testkit.Sized(1, 40)
 	if *exhaustive {
-		n = 600
+		cuts = 600
 	}
+
 	disk := recording.Disk()
-	for _, moment := range p.moments(random, recording.Moments(), n) {
+	for _, moment := range record.moments(random, recording.Moments(), cuts) {
 		require.NoError(t, disk.Advance(moment))
 		for _, loss := range []testkit.Loss{testkit.LoseEverything, testkit.AnyLoss(random)} {
 			t.Run(fmt.Sprint(moment, " loses ", loss), func(t *testing.T) {
-				left := t.TempDir()
-				require.NoError(t, disk.Cut(left, loss, random))
-				p.check(t, left, moment)
+				dirAfterCut := t.TempDir()
+				require.NoError(t, disk.Cut(dirAfterCut, loss, random))
+
+				record.check(t, dirAfterCut, moment)
 			})
 		}
 	}
