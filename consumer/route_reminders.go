@@ -44,8 +44,11 @@ func (u *routeUpdater) gainReminders(ctx context.Context, change routeChange) er
 
 func (u *routeUpdater) gainIn(ctx context.Context, deployment consumerstate.Deployment, inFlight []string) error {
 	mayGain, err := u.mayGain(ctx, deployment)
-	if err != nil || !mayGain {
+	if err != nil {
 		return err
+	}
+	if !mayGain {
+		return nil
 	}
 
 	if err := u.db.Update(ctx, func(tx *store.Tx) error { return u.beginGain(ctx, tx, &deployment) }); err != nil {

@@ -40,8 +40,11 @@ func CountLeftReminders(ctx context.Context, db *store.DB, configured TargetType
 		return nil, err
 	}
 	after, err := counter.findScanStart(ctx, q)
-	if err != nil || after == math.MaxInt64 {
+	if err != nil {
 		return nil, err
+	}
+	if after == math.MaxInt64 {
+		return nil, nil
 	}
 	reader, err := newStateReader(ctx, q, db.Now())
 	if err != nil {

@@ -211,8 +211,11 @@ func (r stateReader) scanReminders(
 	for {
 		var first int64
 		found, err := store.Found(q.QueryRowContext(ctx, selectNext, after), &first)
-		if err != nil || !found {
+		if err != nil {
 			return err
+		}
+		if !found {
+			return nil
 		}
 		after = first + positionsPerScan
 
