@@ -225,6 +225,7 @@ func TestGainedReminders(t *testing.T) {
 		f.remindIn(-time.Minute, "overdue")
 		f.deploy("mail Remind")
 		f.deploy("mail Remind", "watch Remind")
+		f.execInLog(`UPDATE outlog_consumers SET updated_at = created_at`) // A reload would not have restarted mail.
 		f.arrived()
 
 		f.deploy("email Remind", "watch Remind")
@@ -350,7 +351,7 @@ func TestOperatorsDecisionsFollowReminders(t *testing.T) {
 		f.deploy("email Remind")
 		f.discard("discarded", "email")
 
-		require.Empty(t, f.arrivesTomorrow("watch Remind", "email Remind"))
+		require.Empty(t, f.arrivesTomorrow("audit Remind", "email Remind"))
 	})
 
 	t.Run("a discard at one of two predecessors waits for an operator", func(t *testing.T) {
