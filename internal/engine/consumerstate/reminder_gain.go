@@ -74,7 +74,21 @@ func FindGain(ctx context.Context, q store.Querier, target string, d Deployment,
 	if d.IsFirstTarget && g.states.lastRemovalAt > 0 { // It continues where the removed targets stopped.
 		g.dueAfter = min(g.dueAfter, g.states.lastRemovalAt)
 	}
+	for other := range g.stored {
+		if g.takesOverFrom(other) {
+			g.predecessors[other] = true
+		}
+	}
 	return g, g.search(ctx, q, inFlight)
+}
+
+// takesOverFrom reports whether the target gains a type that another target has lost. That makes the other
+// one a predecessor even if no reminder exists yet, because a removed target keeps collecting them.
+func (g *Gain) takesOverFrom(other string) bool {
+	patterns := slices.Concat(g.stored[other], g.deployment.Targets[g.target])
+	return slices.ContainsFunc(patterns, func(pattern string) bool {
+		return g.isNewType(pattern) && g.stored.takes(other, pattern) && !g.deployment.Targets.takes(other, pattern)
+	})
 }
 
 // search fills in the events. It decides on a reminder at once, unless its aggregate has later events.
@@ -97,13 +111,16 @@ func (g *Gain) search(ctx context.Context, q store.Querier, inFlight []string) e
 			}
 		}
 
-		if !g.isPending(event, states) {
+		isPending, isWithdrawn := g.isPending(event, states), g.isWithdrawn(event, states)
+		if (!isPending || isWithdrawn) && g.isDisputed(event, states) {
+			g.add(gainedEvent{reminder: event, needsDecision: true}, states)
 			return
 		}
-		if g.isWithdrawn(event, states) {
-			if g.isDisputed(event, states) {
-				g.add(gainedEvent{reminder: event, needsDecision: true}, states)
-			} else if hasCursor && event.position > cursor { // The target would read it, so Store cancels it.
+		if !isPending {
+			return
+		}
+		if isWithdrawn {
+			if hasCursor && event.position > cursor { // The target would read it, so Store cancels it.
 				g.add(gainedEvent{reminder: event, isWithdrawn: true}, states)
 			}
 			return
@@ -229,8 +246,8 @@ func (g *Gain) wasEndedFor(holder string, states statesByTarget) bool {
 	return false
 }
 
-// isDisputed reports whether an event that was withdrawn at one predecessor is still awaited by an unrelated
-// one, as after a discard at sms but not at mail. Only an operator knows which of them the target replaces.
+// isDisputed reports whether a predecessor still awaits an event that only unrelated targets have sent or
+// cancelled, as after a discard at sms but not at mail. Only an operator knows which of them the target replaces.
 func (g *Gain) isDisputed(event reminder, states statesByTarget) bool {
 	for target, state := range states {
 		if state.isUnsent() && g.isPredecessor(target, event) && !g.wasEndedFor(target, states) {

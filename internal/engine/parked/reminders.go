@@ -3,6 +3,7 @@ package parked
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"outlog/internal/base/human"
 	"outlog/outbox"
@@ -38,6 +39,13 @@ const OvertakenCause = "because it has sent a newer event of the same aggregate,
 // They are sent only if an operator retries them.
 func (q Queue) SetAsideOvertaken(ctx context.Context, tx *store.Tx, positions []int64) error {
 	const reason = "the target has gained this delayed event, and set it aside " + OvertakenCause
+	if len(positions) == 0 {
+		return nil
+	}
+
+	if err := q.extendAhead(ctx, tx, slices.Max(positions)); err != nil {
+		return err
+	}
 	return q.parkMissed(ctx, tx, positions, reason, overtakenFingerprint)
 }
 

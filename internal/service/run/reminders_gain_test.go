@@ -246,6 +246,49 @@ func TestGainedReminders(t *testing.T) {
 		require.Equal(t, []string{"failing"}, f.arrived())
 	})
 
+	t.Run("a reminder that a peer has sent hours ago waits for an operator", func(t *testing.T) {
+		f := newReminderFixture(t)
+		f.deploy("mail Remind", "watch Remind")
+		f.pause("mail")
+		f.remindIn(-3*time.Hour, "overdue")
+		f.deploy("mail Remind", "watch Remind")
+
+		email := once(t, f.configWithTargets("email Remind", "watch Remind")).Targets[0]
+
+		require.EqualValues(t, 1, email.Dead)
+	})
+
+	t.Run("a rename before the first reminder leaves nothing to decide", func(t *testing.T) {
+		f := newReminderFixture(t)
+		f.deploy("mail Remind")
+		f.deploy("email Remind")
+		f.remindIn(-time.Minute, "sent")
+		f.deploy("email Remind")
+
+		post := once(t, f.configWithTargets("post Remind")).Targets[0]
+
+		require.Zero(t, post.Dead)
+		require.Equal(t, []string{"sent"}, f.arrived())
+	})
+
+	t.Run("a target does not read a reminder that it has set aside", func(t *testing.T) {
+		f := newReminderFixture(t)
+		f.deploy("mail Remind", "sms Remind", "post Note")
+		f.pause("mail")
+		f.remindIn(-time.Minute, "disputed")
+		f.deploy("mail Remind", "sms Remind")
+		f.arrived()
+
+		service := launch(t, f.configWithTargets("mail Remind", "sms Remind"))
+		_, err := service.Reload(t.Context(), func() (*Config, error) { return f.configWithTargets("post Remind"), nil })
+		require.NoError(t, err)
+		f.emit("other", "Remind", `"later"`)
+
+		require.Equal(t, []string{`"later"`}, f.mail.next(t, 1))
+		service.stop()
+		require.Empty(t, f.arrived())
+	})
+
 	t.Run("a new target does not get what a successor has sent", func(t *testing.T) {
 		f := newReminderFixture(t)
 		f.deploy("mail Remind", "sms Note")
