@@ -113,12 +113,8 @@ type parkFunc func(ctx context.Context, tx *store.Tx, eventType string, position
 // setAside parks events that must not run for now, by calling park for each type. Superseded events
 // are finished as skipped instead, and removed from the caller's map.
 func (u *routeUpdater) setAside(ctx context.Context, tx *store.Tx, events positionsByType, park parkFunc) error {
-	// Readers assume that no event after both the cursor and `ahead_through` is parked. These
-	// events may be unread, so raise `ahead_through` to cover them.
-	const extendAhead = `UPDATE outlog_consumers SET ahead_through = max(ahead_through, ?) WHERE name = ?`
-
 	for eventType, positions := range events {
-		if _, err := tx.ExecContext(ctx, extendAhead, slices.Max(positions), u.opts.Name); err != nil {
+		if err := u.queue.ExtendAhead(ctx, tx, slices.Max(positions)); err != nil {
 			return err
 		}
 

@@ -187,7 +187,7 @@ func positionsOf(events []reminder) []int64 {
 }
 
 // isValidReminder is the SQL condition that the event o mentions a not_before, and is not superseded.
-const isValidReminder = `iif(instr(o.headers, '"` + outbox.NotBefore + `"'), NOT ` + parked.IsSuperseded + `, false)`
+const isValidReminder = `iif(` + parked.MentionsNotBefore + `, NOT ` + parked.IsSuperseded + `, false)`
 
 // positionsPerScan bounds one query of scanReminders, so that no snapshot stays open for long.
 const positionsPerScan = 10_000

@@ -43,7 +43,7 @@ func (q Queue) SetAsideOvertaken(ctx context.Context, tx *store.Tx, positions []
 		return nil
 	}
 
-	if err := q.extendAhead(ctx, tx, slices.Max(positions)); err != nil {
+	if err := q.ExtendAhead(ctx, tx, slices.Max(positions)); err != nil {
 		return err
 	}
 	return q.parkMissed(ctx, tx, positions, reason, overtakenFingerprint)

@@ -29,7 +29,7 @@ func inPeriodSQL(consumer, now string) string {
 // time or by an operator's retry. A time after now does not count, because it would be in every period
 // without an end.
 func becameDueSQL(consumer, now string) string {
-	return `(` + hasNotBeforeSQL + `
+	return `(` + parked.MentionsNotBefore + `
 		AND (` + parked.NotBeforeSQL + ` BETWEEN max(?6, o.created_at) AND min(?7, ` + now + `)
 			OR ` + sentEarlyAtSQL(consumer) + ` BETWEEN ?6 AND ?7)
 		AND NOT ` + parked.IsSuperseded + `)`

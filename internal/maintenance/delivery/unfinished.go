@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"outlog/internal/engine/parked"
-	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -34,7 +33,7 @@ func parkedStateSQL(now, isStopped string) string {
 // Only an event with a not_before can be superseded. An operator's retry ends a delay.
 func eventStateSQL(now string) string {
 	return `CASE
-		WHEN NOT ` + hasNotBeforeSQL + ` THEN 'waiting'
+		WHEN NOT ` + parked.MentionsNotBefore + ` THEN 'waiting'
 		WHEN ` + parked.IsSuperseded + ` THEN 'skipped'
 		WHEN ` + parked.NotBeforeSQL + ` > ` + now + ` AND NOT EXISTS (
 			SELECT 1 FROM outlog_attempts
@@ -50,9 +49,6 @@ var isParkedUnfinishedSQL = parkedStateSQL("0x7fffffffffffffff", "false") + ` <>
 func isParkedUntilLaterSQL(now string) string {
 	return `(` + parked.AwaitsNotBefore + ` AND k.next_attempt_at > ` + now + `)`
 }
-
-// hasNotBeforeSQL is a cheap condition that every delayed event o meets.
-const hasNotBeforeSQL = `instr(o.headers, '"` + outbox.NotBefore + `"')`
 
 // sentEarlyAtSQL returns when an operator ended the delay of the event o at a consumer, or NULL.
 func sentEarlyAtSQL(consumer string) string {

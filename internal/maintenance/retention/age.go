@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -53,9 +54,9 @@ func (r *pruneRun) readAgeFacts(ctx context.Context, page []outbox.Extent) (map[
 			iif(is_delayed, ` + lastActionSQL("discarded") + `, NULL) IS NOT NULL,
 			p.published_at, coalesce(p.first_position = p.last_position, 0)
 		FROM (
-			SELECT *, instr(headers, '"` + outbox.NotBefore + `"')
+			SELECT *, ` + parked.MentionsNotBefore + `
 				AND position NOT IN (SELECT position FROM outlog_superseded) AS is_delayed
-			FROM outbox) o
+			FROM outbox o) o
 		` + joinUploadsSQL + `
 		WHERE o.position BETWEEN ? AND ?`
 
