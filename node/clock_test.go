@@ -19,12 +19,12 @@ import (
 	"outlog/store"
 )
 
-// setClock is a clock that the test sets.
-type setClock struct{ ahead atomic.Int64 }
+// adjustableClock is a clock that the test sets.
+type adjustableClock struct{ ahead atomic.Int64 }
 
-func (c *setClock) now() time.Time { return time.Now().Add(time.Duration(c.ahead.Load())) }
+func (c *adjustableClock) now() time.Time { return time.Now().Add(time.Duration(c.ahead.Load())) }
 
-func (c *setClock) set(to time.Time) { c.ahead.Store(int64(time.Until(to))) }
+func (c *adjustableClock) set(to time.Time) { c.ahead.Store(int64(time.Until(to))) }
 
 // TestWrongClock boots with a clock that is far off, as machines without a
 // battery do, works, and has it set right: while it runs, and between two runs.
@@ -44,7 +44,7 @@ func TestWrongClock(t *testing.T) {
 }
 
 func setRight(t *testing.T, boot time.Time, restart bool) {
-	var clock setClock
+	var clock adjustableClock
 	clock.set(boot)
 	o := node.Options{Dir: t.TempDir(), Now: clock.now, Retention: 24 * time.Hour}
 	if restart && boot.Before(time.Now()) {
@@ -122,7 +122,7 @@ func setRight(t *testing.T, boot time.Time, restart bool) {
 // slow reach the stream, although it is rebuilt when they seem to be older than its MaxAge.
 func TestNeverPublishedIsNotTooOld(t *testing.T) {
 	t.Parallel()
-	var clock setClock
+	var clock adjustableClock
 	clock.set(time.Unix(30, 0))
 	dir := t.TempDir()
 	file := filepath.Join(dir, "jetstream")

@@ -16,6 +16,7 @@ import (
 	"outlog/consumer"
 	"outlog/event"
 	"outlog/internal/admin"
+	"outlog/internal/dev/healthtest"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
@@ -51,7 +52,7 @@ func deploy(t *testing.T, consumers ...consumer.Options) *deployFixture {
 
 func (f *deployFixture) drain() { require.NoError(f.t, f.Drain(testkit.Limited(f.t))) }
 
-func (f *deployFixture) health() string { return fmt.Sprint(f.Health(f.t.Context())) }
+func (f *deployFixture) health() string { return fmt.Sprint(healthtest.Reasons(f.t, f)) }
 
 func (f *deployFixture) count(query string, args ...any) (n int) {
 	require.NoError(f.t, f.Store().Reader().QueryRowContext(f.t.Context(), query, args...).Scan(&n))
@@ -299,7 +300,7 @@ func TestRenameWithoutFormerly(t *testing.T) {
 	require.ErrorIs(t, f.Handle(mail), node.ErrInvalidOption, "both names lead to one consumer")
 	require.NoError(t, f.Handle(stock))
 	f.drain()
-	require.Empty(t, f.Health(t.Context()))
+	require.Empty(t, healthtest.Reasons(t, f))
 }
 
 // TestMisspeltAggregateType: such events are left out with one warning, and correcting the name is a new route.
@@ -313,7 +314,7 @@ func TestMisspeltAggregateType(t *testing.T) {
 	f.release(mail)
 	require.Empty(t, effects(t, f.Node, "mail"))
 	require.Equal(t, 1, f.log.With("type=Placed aggregate_type=order"))
-	require.Empty(t, f.Health(t.Context()), "the route was not removed")
+	require.Empty(t, healthtest.Reasons(t, f), "the route was not removed")
 
 	f.release()
 	mail.Routes = []consumer.Route{event.Define[placed]("order", "Placed").Apply(record("mail"))}
@@ -358,7 +359,7 @@ func TestLiteralWildcardInARouteIsReported(t *testing.T) {
 	require.Equal(t, 1, f.log.With("DoAny"))
 	require.Contains(t, f.health(), `"Order*" matches no event`)
 	appendOne(t, f.Node, "1", "Order*", 1)
-	require.Empty(t, f.Health(t.Context()))
+	require.Empty(t, healthtest.Reasons(t, f))
 }
 
 // TestDoHandlerThatNeverReturns: Run and Close say so, and the database is free for the next start.

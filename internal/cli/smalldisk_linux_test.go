@@ -15,6 +15,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
+	"outlog/internal/dev/healthtest"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/retention"
 	"outlog/internal/maintenance/sidecar"
@@ -93,7 +94,7 @@ func TestRunLeavesSpaceForTheApplication(t *testing.T) {
 				}
 				require.ErrorIs(t, err, node.ErrDiskBudget)
 				require.Less(t, freeInData(t), int64(10<<20), "most of the disk can be used")
-				health := fmt.Sprintf("%#v", n.Health(t.Context()))
+				health := fmt.Sprintf("%#v", healthtest.Reasons(t, n))
 				require.Contains(t, health, "outlog keeps 3 MiB free")
 				require.NotContains(t, health, "raise max_disk")
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/healthtest"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/maintenance/health"
@@ -16,7 +17,7 @@ import (
 
 // reasonOf returns the node's health reason of a kind, or the zero value.
 func (f *setFixture) reasonOf(kind *health.Kind) health.Reason {
-	reasons := f.node.Health(f.t.Context())
+	reasons := healthtest.Reasons(f.t, f.node)
 	if i := slices.IndexFunc(reasons, kind.Is); i >= 0 {
 		return reasons[i]
 	}
@@ -106,7 +107,7 @@ func TestEventsWithoutASubscriberAreANote(t *testing.T) {
 		note := f.reasonOf(health.SubscriberMissing)
 		require.Contains(t, note.Detail, "3 events with no matching subscribers")
 		require.Contains(t, note.Advice, resend)
-		require.Equal(t, health.OK, health.WorstLevel(f.node.Health(t.Context())))
+		require.Equal(t, health.OK, health.WorstLevel(healthtest.Reasons(t, f.node)))
 		require.Equal(t, 1, f.logged.With(resend), "the warning is rate-limited")
 	})
 }

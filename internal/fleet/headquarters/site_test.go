@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
+	"outlog/internal/dev/healthtest"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
@@ -68,7 +69,7 @@ func TestNoLongerASite(t *testing.T) {
 		require.NoError(t, err)
 		defer n.Close()
 		require.Empty(t, n.NotReady(t.Context()))
-		return slices.ContainsFunc(n.Health(t.Context()), func(r node.Reason) bool { return r.Symptom == health.SymptomNotUploaded })
+		return slices.ContainsFunc(healthtest.Reasons(t, n), func(r node.Reason) bool { return r.Symptom == health.SymptomNotUploaded })
 	}
 	require.True(t, apart())
 	db, err := store.Open(t.Context(), store.Options{Path: node.DatabasePath(dir), NoMigrate: true})

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
+	"outlog/internal/dev/healthtest"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/maintenance/health/rules"
@@ -37,7 +38,7 @@ func newUnchangedApp(t *testing.T) *app {
 func (s *runningService) awaitSymptom(symptom string) (reason node.Reason) {
 	s.t.Helper()
 	require.Eventually(s.t, func() bool {
-		list := currentHealth(s.t, s.node)
+		list := healthtest.Reasons(s.t, s.node)
 		i := slices.IndexFunc(list, func(r node.Reason) bool { return r.Symptom == symptom })
 		if i >= 0 {
 			reason = list[i]
@@ -71,7 +72,7 @@ func TestCaptureNeedsNoOutbox(t *testing.T) {
 	a.exec(`UPDATE users SET name = 'ada' WHERE id = 7`)
 	require.Equal(t, []string{`{"key":{"id":7},"before":{"id":7,"name":"user"},"after":{"id":7,"name":"ada"},"changed":["name"]}`}, crm.next(t, 1))
 	require.Equal(t, intake.Unused, s.intakes[0].Status().State)
-	reasons := currentHealth(t, s.node)
+	reasons := healthtest.Reasons(t, s.node)
 	require.Equal(t, health.OK, health.WorstLevel(reasons))
 	require.Contains(t, s.awaitSymptom(health.SymptomNewDirectory).Detail, "earlier changes are unknown")
 	require.Zero(t, s.logged.With("rows cannot be imported"))

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/healthtest"
 	"outlog/internal/dev/testkit"
 )
 
@@ -17,5 +18,5 @@ func TestExpiringCertificateOfHeartbeatIsReported(t *testing.T) {
 	r, err := Open(t.Context(), c, Options{Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(t, err)
 	defer r.Close()
-	require.Contains(t, fmt.Sprint(currentHealth(t, r.node)), "heartbeat.ca: the certificate")
+	require.Contains(t, fmt.Sprint(healthtest.Reasons(t, r.node)), "heartbeat.ca: the certificate")
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/healthtest"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
@@ -40,7 +41,7 @@ func TestCopiedSiteHasItsOwnSymptom(t *testing.T) {
 			VALUES ('shop-1', 'original', 'log', 'a', 1, 1, 1, ?1), ('shop-1', 'copy', 'log', 'b', 1, 1, 2, ?1)`, tx.Now().UnixMicro())
 		return err
 	}))
-	reasons := currentHealth(t, hq.node)
+	reasons := healthtest.Reasons(t, hq.node)
 	require.Len(t, reasons, 1)
 	require.Equal(t, health.SymptomDuplicateSite, reasons[0].Symptom)
 }

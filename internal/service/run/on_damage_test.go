@@ -16,6 +16,7 @@ import (
 	"outlog/internal/base/damage"
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/webhook"
+	"outlog/internal/dev/healthtest"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/source/intake"
@@ -136,7 +137,7 @@ func TestRecoversAutomatically(t *testing.T) {
 	s := launch(t, c)
 	require.Len(t, crm.next(t, 150), 150)
 	warns := func() bool {
-		for _, reason := range s.node.Health(t.Context()) {
+		for _, reason := range healthtest.Reasons(t, s.node) {
 			if health.LogRecovered.Is(reason) {
 				return true
 			}

@@ -124,19 +124,20 @@ func powerApplication(dir string) error {
 		return err
 	}
 	fmt.Println("installed")
-	for life := range 2 {
-		if life == 1 {
+	for round := range 2 {
+		if round == 1 {
 			close(healthy)
 		}
-		if err := powerLife(dir, crm.URL, app, life); err != nil {
+		if err := runServiceRound(dir, crm.URL, app, round); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// powerLife starts the service, and commits until it has deleted rows. It stops the first life, and kills the second.
-func powerLife(dir, crm string, app *sql.DB, life int) error {
+// runServiceRound starts the service, and commits until it has deleted rows. It stops the service in round 0,
+// and kills it in round 1.
+func runServiceRound(dir, crm string, app *sql.DB, round int) error {
 	service := exec.Command(os.Args[0], dir)
 	service.Env = append(os.Environ(), powerRole+"=service", "CRM="+crm)
 	service.Stderr = os.Stderr
@@ -159,11 +160,11 @@ func powerLife(dir, crm string, app *sql.DB, life int) error {
 	}()
 	for i := range 5 { // no target sends these, so nothing else syncs the log
 		time.Sleep(100 * time.Millisecond)
-		if _, err := app.Exec(`UPDATE items SET name = ? WHERE id = 2`, fmt.Sprint("item-", life, "-", i)); err != nil {
+		if _, err := app.Exec(`UPDATE items SET name = ? WHERE id = 2`, fmt.Sprint("item-", round, "-", i)); err != nil {
 			return err
 		}
 	}
-	folder := filepath.Join(dir, "tenants", fmt.Sprint("t", life))
+	folder := filepath.Join(dir, "tenants", fmt.Sprint("t", round))
 	if err := os.Mkdir(folder, 0o700); err != nil {
 		return err
 	}
@@ -177,7 +178,7 @@ func powerLife(dir, crm string, app *sql.DB, life int) error {
 	}
 	for i, deadline := 0, time.Now().Add(testkit.Limit); time.Now().Before(deadline); i++ {
 		if i < 40 {
-			err = errors.Join(place(app, fmt.Sprint("order-", life, "-", i), i%5), place(tenant, fmt.Sprint("tenant-", life, "-", i), i%2))
+			err = errors.Join(place(app, fmt.Sprint("order-", round, "-", i), i%5), place(tenant, fmt.Sprint("tenant-", round, "-", i), i%2))
 		}
 		var here, there int
 		err = errors.Join(err, app.QueryRow(`SELECT count(*) FROM outbox WHERE aggregate_id <> '3'`).Scan(&here), tenant.QueryRow(`SELECT count(*) FROM outbox`).Scan(&there))
@@ -188,7 +189,7 @@ func powerLife(dir, crm string, app *sql.DB, life int) error {
 			time.Sleep(30 * time.Millisecond)
 			continue
 		}
-		if life == 1 {
+		if round == 1 {
 			return nil
 		}
 		return errors.Join(service.Process.Signal(os.Interrupt), service.Wait())

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/healthtest"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/service/check"
@@ -22,7 +23,7 @@ func TestRefusedReloadShows(t *testing.T) {
 	crm := "deliver:\n  crm: { webhook: " + r.url + " }\n"
 	s := launch(t, a.config(crm))
 	refusal := func() string {
-		list := currentHealth(t, s.node)
+		list := healthtest.Reasons(t, s.node)
 		if i := slices.IndexFunc(list, func(r node.Reason) bool { return r.Symptom == health.SymptomReloadRefused }); i >= 0 {
 			return list[i].Detail
 		}
@@ -103,16 +104,4 @@ func TestOnDeadSkip(t *testing.T) {
 	require.Len(t, second.Events, 1)
 	s.workerRequest("/ack", second.receipts())
 	require.NoError(t, s.node.WaitApplied(testkit.Limited(t), "reports", 2))
-}
-
-// currentHealth returns the reasons of a complete health check. On a busy machine, Node.Health may
-// time out and repeat earlier reasons.
-func currentHealth(t testing.TB, n *node.Node) []node.Reason {
-	ctx := testkit.Limited(t)
-	for {
-		reasons := n.Health(ctx)
-		if !slices.ContainsFunc(reasons, health.ChecksSlow.Is) || ctx.Err() != nil {
-			return reasons
-		}
-	}
 }

@@ -19,6 +19,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/dev/healthtest"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/maintenance/delivery"
@@ -520,7 +521,7 @@ func TestLeftReminders(t *testing.T) {
 		s := launch(t, f.configWithTargets("mail Note", "sms Remind"))
 
 		require.Contains(t, s.awaitSymptom(health.SymptomRemindersLeft).Detail, "sms has them")
-		require.Equal(t, health.OK, health.WorstLevel(currentHealth(t, s.node)))
+		require.Equal(t, health.OK, health.WorstLevel(healthtest.Reasons(t, s.node)))
 	})
 
 	t.Run("copies are not called spare before the new target has started", func(t *testing.T) {
@@ -561,7 +562,7 @@ func TestLeftReminders(t *testing.T) {
 		require.Equal(t, []string{"newer"}, f.arrivesTomorrow(withBothTypes))
 		s := launch(t, f.configWithTargets(withBothTypes))
 		require.Contains(t, s.awaitSymptom(health.SymptomRemindersOvertaken).Advice, "outlog retry --target mail")
-		require.Equal(t, health.Degraded, health.WorstLevel(currentHealth(t, s.node)))
+		require.Equal(t, health.Degraded, health.WorstLevel(healthtest.Reasons(t, s.node)))
 		s.stop()
 
 		f.retry("overtaken")

@@ -11,6 +11,7 @@ import (
 
 	"outlog/internal/deliver/targetfile"
 	"outlog/internal/deliver/webhook"
+	"outlog/internal/dev/healthtest"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/service/notify"
 )
@@ -99,7 +100,7 @@ func TestLostSecretOfNotifyIsInTheHealth(t *testing.T) {
 	_, err = NotificationTasks(r.node, c.Config, false)
 	require.NoError(t, err)
 	require.NoError(t, os.Remove(targetfile.Path(c.Dir, targetfile.Secret, notify.RecipientKey)))
-	require.Contains(t, fmt.Sprint(currentHealth(t, r.node)), "no longer has the signing secret that outlog has used for notify")
+	require.Contains(t, fmt.Sprint(healthtest.Reasons(t, r.node)), "no longer has the signing secret that outlog has used for notify")
 }
 
 // TestNewSigningSecretIsLogged, because a renamed target gets one that its receiver does not know.

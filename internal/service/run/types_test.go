@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/deliver/document"
+	"outlog/internal/dev/healthtest"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/service/check"
@@ -24,7 +25,7 @@ func TestMisspelledTypeShows(t *testing.T) {
 	r.next(t, 1)
 	ctx := testkit.Limited(t)
 	require.NoError(t, s.scanFilters(ctx, s.Runner.config))
-	suspect := slices.DeleteFunc(currentHealth(t, s.node), func(r node.Reason) bool { return r.Symptom != health.SymptomSuspiciousSetting })
+	suspect := slices.DeleteFunc(healthtest.Reasons(t, s.node), func(r node.Reason) bool { return r.Symptom != health.SymptomSuspiciousSetting })
 	require.Len(t, suspect, 1)
 	require.Equal(t, `deliver.crm.types: "order_placed" matches no recent event; did you mean "OrderPlaced"?`, suspect[0].Detail)
 	require.Contains(t, suspect[0].Advice, "`outlog targets reset")
@@ -62,7 +63,7 @@ func TestEverySuspectSettingShows(t *testing.T) {
 	r.next(t, 1)
 	ctx := testkit.Limited(t)
 	require.NoError(t, s.scanFilters(ctx, s.Runner.config))
-	shown := fmt.Sprint(currentHealth(t, s.node))
+	shown := fmt.Sprint(healthtest.Reasons(t, s.node))
 	for _, entry := range []string{`api.method: "OrderPlacd"`, `crm.types: "order_placed"`, `mail.types: "orderplaced"`} {
 		require.Contains(t, shown, entry)
 	}

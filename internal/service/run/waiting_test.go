@@ -17,6 +17,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/web"
+	"outlog/internal/dev/healthtest"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/service/settings"
 	"outlog/node"
@@ -82,7 +83,7 @@ func TestMigrationTimeOutlastsARestart(t *testing.T) {
 		stopped, stop := context.WithCancel(t.Context())
 		stop()
 		r.trackMigrationWait(stopped)
-		return slices.ContainsFunc(r.node.Health(t.Context()), health.FileExpected.Is)
+		return slices.ContainsFunc(healthtest.Reasons(t, r.node), health.FileExpected.Is)
 	}
 	require.True(t, start())
 	require.Positive(t, readMigrationWait(c.Dir))

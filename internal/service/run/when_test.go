@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
+	"outlog/internal/dev/healthtest"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/service/check"
@@ -142,7 +143,7 @@ func TestServiceCountsSkippedEventsAndWarns(t *testing.T) {
 
 	suspect := func() []node.Reason {
 		require.NoError(t, s.scanFilters(ctx, s.Runner.config))
-		return slices.DeleteFunc(currentHealth(t, s.node), func(r node.Reason) bool { return r.Symptom != health.SymptomSuspiciousSetting })
+		return slices.DeleteFunc(healthtest.Reasons(t, s.node), func(r node.Reason) bool { return r.Symptom != health.SymptomSuspiciousSetting })
 	}
 	reasons := suspect()
 	require.Len(t, reasons, 1)

@@ -170,13 +170,13 @@ func TestValuesOfDrivers(t *testing.T) {
 	require.Equal(t, int64(2), f.trim(), "all but the newest of the three")
 }
 
-// cutOff is a source that fails at its n-th read.
-type cutOff struct {
+// interruptedSource is a source that fails at its n-th read.
+type interruptedSource struct {
 	intake.Source
 	left int
 }
 
-func (c *cutOff) Read(ctx context.Context, from int64) (intake.Batch, error) {
+func (c *interruptedSource) Read(ctx context.Context, from int64) (intake.Batch, error) {
 	if c.left--; c.left == 0 {
 		return intake.Batch{}, errors.New("cut off")
 	}
@@ -191,7 +191,7 @@ func TestInterruptedFromNowStillSkips(t *testing.T) {
 	for range 1200 {
 		f.insert("1", "{}")
 	}
-	in, err := intake.New(f.db, f.log, &cutOff{Source: f.file, left: 2}, intake.Options{From: intake.Now})
+	in, err := intake.New(f.db, f.log, &interruptedSource{Source: f.file, left: 2}, intake.Options{From: intake.Now})
 	require.NoError(t, err)
 	_, err = in.Step(t.Context())
 	require.NoError(t, err)
@@ -213,7 +213,7 @@ func TestFromNowEndsWithItsRows(t *testing.T) {
 	f.insert("1", `"old"`)
 	f.insert("1", `"old too"`)
 	cutOffStart := func() error {
-		in, err := intake.New(f.db, f.log, &cutOff{Source: f.file, left: 1}, intake.Options{From: intake.Now})
+		in, err := intake.New(f.db, f.log, &interruptedSource{Source: f.file, left: 1}, intake.Options{From: intake.Now})
 		require.NoError(t, err)
 		_, err = in.Step(t.Context())
 		return err

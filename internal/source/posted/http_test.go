@@ -20,25 +20,25 @@ import (
 	"outlog/store"
 )
 
-type poster struct {
+type postFixture struct {
 	t   *testing.T
 	mux *http.ServeMux
 	log *outbox.Log
 }
 
-func newPoster(t *testing.T) *poster {
+func newPostFixture(t *testing.T) *postFixture {
 	db, err := dbtemplate.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Migrations: []store.Migrations{intake.Migrations}})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	log, err := outbox.Open(t.Context(), db)
 	require.NoError(t, err)
-	r := &poster{t: t, mux: http.NewServeMux(), log: log}
+	r := &postFixture{t: t, mux: http.NewServeMux(), log: log}
 	posted.RegisterHandler(r.mux, db, log, slog.New(slog.DiscardHandler))
 	return r
 }
 
 // post sends a body with headers, written "Name: value", and returns the answer.
-func (r *poster) post(body string, headers ...string) (status int, answer posted.Response, text string) {
+func (r *postFixture) post(body string, headers ...string) (status int, answer posted.Response, text string) {
 	request := httptest.NewRequest("POST", "/events", strings.NewReader(body))
 	for _, h := range headers {
 		name, value, _ := strings.Cut(h, ": ")
@@ -52,7 +52,7 @@ func (r *poster) post(body string, headers ...string) (status int, answer posted
 	return w.Code, answer, w.Body.String()
 }
 
-func (r *poster) events() []outbox.Record {
+func (r *postFixture) events() []outbox.Record {
 	list, err := r.log.Read(r.t.Context(), 0, outbox.Page{Rows: 100})
 	require.NoError(r.t, err)
 	return list
@@ -66,7 +66,7 @@ const (
 
 // TestEventIsStoredOncePerID: an event that is posted again, in any mode, is stored once.
 func TestEventIsStoredOncePerID(t *testing.T) {
-	r := newPoster(t)
+	r := newPostFixture(t)
 	status, first, _ := r.post(fmt.Sprintf(event, "a", `{"sku": "tea"}`), one)
 	require.Equal(t, http.StatusOK, status)
 	require.Equal(t, []posted.Receipt{{EventID: first.Events[0].EventID, Position: 1}}, first.Events)
@@ -82,7 +82,7 @@ func TestEventIsStoredOncePerID(t *testing.T) {
 
 // TestAttributes: what a CloudEvent says is in the event.
 func TestAttributes(t *testing.T) {
-	r := newPoster(t)
+	r := newPostFixture(t)
 	r.post(fmt.Sprintf(event, "a", `{"sku": "tea"}`), one)
 	r.post("two lines\n", "Content-Type: text/plain", "ce-specversion: 1.0", "ce-id: b", "ce-source: https://shop.example/", "ce-type: T", "ce-subject: K%C3%B6ln", "ce-aggregatetype: city")
 	r.post(`{"specversion":"1.0","id":"c","source":"urn:shop:order","type":"T","subject":"1","datacontenttype":"text/csv","data":"a,b"}`, one)
@@ -105,7 +105,7 @@ func TestAttributes(t *testing.T) {
 
 // TestEveryValidForm: what the specification allows is accepted, and bytes stay as they are.
 func TestEveryValidForm(t *testing.T) {
-	r := newPoster(t)
+	r := newPostFixture(t)
 	for i, more := range []string{`"data":{}`, `"partitionkey":"k","data_base64":"AAH/"`, `"subject":"1","datacontenttype":"text/plain"`, `"time":"2016-12-31t23:59:60z"`} {
 		status, _, text := r.post(fmt.Sprintf(`{"specversion":"1.0","id":"%d","source":"/meter","type":"Read",%s}`, i, more), one)
 		require.Equal(t, http.StatusOK, status, text)
@@ -124,7 +124,7 @@ func TestEveryValidForm(t *testing.T) {
 
 // TestRefused: a request that is not right stores nothing, and is told why.
 func TestInvalidRequestsAreRefused(t *testing.T) {
-	r := newPoster(t)
+	r := newPostFixture(t)
 	for name, c := range map[string]struct {
 		body, contentType, says string
 		status                  int
@@ -149,7 +149,7 @@ func TestInvalidRequestsAreRefused(t *testing.T) {
 
 // TestPartsAreCountedBeforeTheyAreDecoded: a decoded part takes far more memory than its text.
 func TestPartsAreCountedBeforeTheyAreDecoded(t *testing.T) {
-	r := newPoster(t)
+	r := newPostFixture(t)
 	for contentType, body := range map[string]string{
 		"application/cloudevents-batch+json": "[" + strings.Repeat("0,", 2<<20) + "0]",
 		"application/cloudevents+json":       "{" + strings.Repeat(`"a":0,`, 1<<19) + `"a":0}`,
