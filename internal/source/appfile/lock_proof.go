@@ -45,7 +45,7 @@ const (
 
 // A lock proves something about a change only if it was seen at most this long before the change.
 // longProofWindow applies only where the system shows that no program has the -wal open without a
-// lock.
+// lock. It covers applications that open the file for each request.
 const (
 	shortProofWindow = 20 * time.Millisecond
 	longProofWindow  = 2 * time.Second
