@@ -539,7 +539,7 @@ func TestSlowHandlerIsNamed(t *testing.T) {
 	f.appendPlaced("a")
 	var out testkit.Lines
 	opts := applyOptions("c", recordThen("c", func(placedEvent) error {
-		<-time.After(60 * time.Millisecond)
+		<-time.After(60 * time.Millisecond) // longer than the 50 ms of slowApplyTime
 		return nil
 	}))
 	opts.Logger = slog.New(slog.NewTextHandler(&out, nil))

@@ -109,6 +109,7 @@ func TestBatchSizeIsRemembered(t *testing.T) {
 		f.appendPlaced(slices.Repeat([]string{"a"}, backlogSize)...)
 
 		f.run(nil, targetOptions(sender, largeBatch))
+		// The backlog takes 20 s, and batches grow again only after 30 s (batchGrowthInterval).
 		time.Sleep(25 * time.Second)
 
 		require.Equal(t, backlogSize, f.count(`outlog_inbox`))
@@ -248,6 +249,7 @@ func TestNoCallAfterPause(t *testing.T) {
 			return nil
 		})
 		f.run(nil, opts)
+		// The first checkpoint comes within 100 ms (checkpointInterval), and then hangs in the failpoint.
 		time.Sleep(200 * time.Millisecond)
 
 		_, err := admin.Pause(t.Context(), f.db, "c", "")

@@ -183,6 +183,7 @@ func TestEffectBehindAnOutage(t *testing.T) {
 		callsDuringOutage := len(endpoint.calls)
 		endpoint.calls = nil
 		endpoint.mu.Unlock()
+		// The bound is generous: one probe every 10 s (maxProbeInterval) makes about 360 calls.
 		require.Less(t, callsDuringOutage, 2000, "the pause holds back what was started, too")
 
 		time.Sleep(5 * time.Minute)
@@ -250,6 +251,7 @@ func TestDefaultsOutlastAnOutage(t *testing.T) {
 		opts.BackoffMax = 0
 
 		f.run(unavailableSource{}, opts)
+		// By default, a Do route has 25 attempts, with a backoff that starts at 100 ms and doubles.
 		time.Sleep(time.Hour)
 
 		f.waitForCount(5, `outlog_inbox`)

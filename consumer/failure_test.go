@@ -37,6 +37,7 @@ func TestFailuresAreRecorded(t *testing.T) {
 	opts.MaxAttempts = 2
 
 	c, stop := f.run(unavailableSource{}, opts)
+	// A fingerprint is six bytes of a hash, in hexadecimal.
 	f.waitForCount(3, `outlog_parked WHERE state = 'dead' AND failed_at > 0 AND length(fingerprint) = 12`)
 	stop()
 
@@ -196,6 +197,7 @@ func TestOutageInTheMiddleOfABatch(t *testing.T) {
 		require.NoError(t, f.waitApplied(c, last))
 		require.Equal(t, "a1 b1 c1 b2", f.effects("c"))
 		require.Zero(t, c.Status().PausedSince)
+		// One probe every 10 s (maxProbeInterval) makes 360 calls in an hour, and the first ones come faster.
 		require.Less(t, calls, 400, "the pauses grow to 10 s")
 		require.Equal(t, int64(calls), c.Status().Outages)
 		require.Equal(t, uint64(4), c.Status().Latency.Count)
@@ -203,7 +205,7 @@ func TestOutageInTheMiddleOfABatch(t *testing.T) {
 	})
 }
 
-// manyAggregates is enough aggregates for their failures to trip the circuit breaker.
+// manyAggregates is twice the number of failing aggregates that trips the circuit breaker.
 const manyAggregates = 40
 
 // When the events of many aggregates fail in a row, the consumer reports that and backs off until one
@@ -232,6 +234,7 @@ func TestStormPausesTheConsumer(t *testing.T) {
 		require.Equal(t, "events of many aggregates fail in a row", c.Status().PausedReason)
 
 		broken.Store(false)
+		// After ordinary failures, probes are at most a second apart (maxProbeIntervalOnFailures).
 		time.Sleep(15 * time.Second)
 		require.Zero(t, c.Status().PausedSince)
 		f.waitForCount(manyAggregates, `effects`)
@@ -797,6 +800,7 @@ func TestClockAheadForAMoment(t *testing.T) {
 		f.waitForCount(1, `outlog_parked`)
 
 		ahead.Store(0)
+		// The consumer checks the clock every five polls (clockCheckPolls), which is 1.5 s here.
 		require.Eventually(t, func() bool { return f.effects("c") == "a1" }, 3*time.Second, 10*time.Millisecond)
 	})
 }

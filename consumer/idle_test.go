@@ -27,6 +27,7 @@ func TestIdleConsumerIsWoken(t *testing.T) {
 		opts.Poll = time.Second
 		c, stop := f.run(newFakeSource(), opts)
 		defer stop()
+		// An idle consumer polls once a minute (idlePollInterval).
 		idleTime := 5*time.Minute + 30*time.Second // between two polls of an idle consumer
 
 		time.Sleep(idleTime)
@@ -39,7 +40,7 @@ func TestIdleConsumerIsWoken(t *testing.T) {
 		defer other.Close()
 		_, err := other.Exec(`UPDATE outlog_consumers SET paused = 1`)
 		require.NoError(t, err)
-		time.Sleep(opts.Poll + 5*time.Second) // a bubble gets no kernel notifications, so the store polls
+		time.Sleep(opts.Poll + 5*time.Second) // a bubble gets no kernel notifications, so the store polls every 5 s
 		require.True(t, c.Status().Paused)
 	})
 }
@@ -88,7 +89,7 @@ func TestNotIdleWithParkedEvents(t *testing.T) {
 		require.Empty(t, f.effects("a"))
 
 		back.Store(int64(10 * time.Hour))
-		time.Sleep(6 * opts.Poll)
+		time.Sleep(6 * opts.Poll) // The consumer checks the clock every five polls (clockCheckPolls).
 		require.Equal(t, "x1", f.effects("a"))
 	})
 }

@@ -383,6 +383,7 @@ func TestRowBehindACallIsNotDue(t *testing.T) {
 		resent, err := admin.Resend(t.Context(), f.db, "c", first.ID, "")
 		require.NoError(t, err)
 		require.True(t, resent)
+		// The retry's backoff of 8 to 10 s (targetOptions) ends while the resent event is in flight.
 		time.Sleep(20 * time.Second)
 		require.Less(t, commits.Load(), int64(15))
 

@@ -90,6 +90,7 @@ func TestResultsShareATransaction(t *testing.T) {
 // and continues when that is possible again.
 func TestUnstoredResultsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
+		// maxUnstored is the dispatcher's constant of that name, and slots is the default Concurrency.
 		const events, maxUnstored, slots = 6000, 4096, 8
 		f := newFixture(t)
 		f.appendPlaced(slices.Repeat([]string{"a", "b", "c"}, events/3)...)

@@ -183,6 +183,7 @@ func TestBacklogStarvesNoRetry(t *testing.T) {
 			f.appendPlaced(append([]string{"bad"}, numberedIDs("new", 60)...)...)
 
 			f.run(nil, opts)
+			// The first retry is due after 8 to 10 s (receiverOptions), and the backlog takes a minute.
 			time.Sleep(15 * time.Second)
 
 			require.Len(t, receiver.callsFor("bad"), 2)
@@ -201,12 +202,13 @@ func TestRetriesLeaveASlotFree(t *testing.T) {
 		f.run(nil, receiverOptions(receiver))
 		time.Sleep(time.Second)
 		receiver.respondTo("bad", 4*time.Second, errRefused)
-		time.Sleep(10 * time.Second)
+		time.Sleep(10 * time.Second) // The first retries are due after 8 to 10 s (receiverOptions).
 
 		f.appendPlaced("good")
 		time.Sleep(time.Millisecond)
 		require.Len(t, receiver.callsFor("good"), 1)
 
+		// The retries need two rounds of 4 s, because they use seven of the default eight slots.
 		time.Sleep(8 * time.Second)
 		require.Equal(t, failingEvents, f.count(`outlog_parked WHERE attempts = 2`))
 	})
@@ -225,6 +227,7 @@ func TestProbesAlternate(t *testing.T) {
 		f.appendPlaced(append(numberedIDs("a", aggregates), "a98")...)
 
 		f.run(nil, opts)
+		// Six probes fit into this time, because the first ones are about 100 ms apart (minProbeInterval).
 		time.Sleep(700 * time.Millisecond)
 
 		var probes []string
@@ -336,6 +339,7 @@ func TestThrottledBacklogSlowsDown(t *testing.T) {
 		require.True(t, c.Status().Down)
 		progress, err := parked.ReadProgress(t.Context(), f.db.Reader(), "c")
 		require.NoError(t, err)
+		// About 20 s are left of the two minutes that the receiver has asked for.
 		require.WithinRange(t, progress.NextProbeAt, time.Now(), time.Now().Add(21*time.Second),
 			"it holds as long as it was asked to")
 
@@ -364,6 +368,7 @@ func TestRate(t *testing.T) {
 			c, _ := f.run(nil, opts)
 			interval := time.Duration(float64(time.Second) / rate)
 			time.Sleep(events / 2 * interval)
+			// The rate limiter may be ahead by 0.02 s, to make up for late timers (timerSlack).
 			require.InDelta(t, events/2+0.02*rate, len(receiver.callsFor(allAggregates)), 1.5)
 			require.True(t, c.Status().Throttled)
 
@@ -412,6 +417,7 @@ func TestResetWaitsOnlyForRunningEffects(t *testing.T) {
 		receiver := &fakeReceiver{}
 		receiver.respondTo(allAggregates, 8*time.Second, nil)
 		opts := receiverOptions(receiver)
+		// A reset waits for six times this long (resetDrainTimeouts), which covers a call of 8 s.
 		opts.DrainTimeout = 5 * time.Second
 		opts.Clear = func(context.Context, *store.Tx, int64) error { return nil }
 		f.appendPlaced(slices.Repeat(numberedIDs("a", aggregates), eventsEach)...)
@@ -595,7 +601,7 @@ func TestStatsAreStored(t *testing.T) {
 		}, successes[0])
 
 		receiver.respondTo("bad", 0, consumer.Throttled(errRefused, time.Hour))
-		time.Sleep(10 * time.Second)
+		time.Sleep(10 * time.Second) // The retry is due within the BackoffMin of receiverOptions.
 		stop()
 		uncounted, err := parked.ReadResponses(ctx, db, "c", true, 10)
 		require.NoError(t, err)

@@ -140,6 +140,7 @@ func TestSharedSourceBoundsTheBufferOfAPausedConsumer(t *testing.T) {
 
 	got, err := paused.Fetch(testkit.Limited(t), batchSize*batches)
 	require.NoError(t, err)
+	// The bound is generous: a buffer with 1,024 deliveries (maxDeliveries) is replaced by the next batch.
 	require.Less(t, len(got), 20*batchSize)
 	require.EqualValues(t, batchSize*batches, got[len(got)-1].Record.Position, "the last one leads to all the others")
 }

@@ -271,6 +271,7 @@ func TestSuspectRunsAlone(t *testing.T) {
 		stopPictures := start(f, "pictures", nil)
 		stopPictures()
 		f.appendPlaced("a")
+		// Three crashes make an event a suspect (crashesUntilSuspect).
 		f.exec(`INSERT INTO outlog_parked
 			(consumer, event_id, position, aggregate_type, aggregate_id, state, next_attempt_at, parked_at, deaths)
 			SELECT 'pictures', event_id, position, aggregate_type, aggregate_id, 'retrying', 1, 1, 3 FROM outbox`)

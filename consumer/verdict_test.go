@@ -21,7 +21,7 @@ func (e *panickingError) Error() string { return e.wrapped.Error() }
 func (e *panickingError) Unwrap() error { return e.wrapped }
 
 func TestVerdicts(t *testing.T) {
-	const maxDelay = 30 * 24 * time.Hour
+	const maxDelay = 30 * 24 * time.Hour // the dispatcher's maxHandlerDelay
 	schedule := dispatch.Schedule{MaxAttempts: 3, BackoffMin: time.Second, BackoffMax: time.Minute}
 	plain := errors.New("boom")
 	for name, tc := range map[string]struct {

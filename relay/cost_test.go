@@ -30,6 +30,7 @@ func (c *countingStream) Get(ctx context.Context, seq uint64) (relay.Message, er
 
 // A relay that is idle, or waits for an operator, sends only a few requests an hour.
 func TestExternalServerGetsFewRequests(t *testing.T) {
+	// By default, the relay checks an external server every five minutes (externalSlowdown), or 12 times an hour.
 	const events, maxRequestsPerHour = 30, int64(15)
 	opts := relay.Options{External: true}
 

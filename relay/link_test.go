@@ -31,6 +31,7 @@ func TestProgressResetsTheBackoff(t *testing.T) {
 		_, stop := f.startRelay(flappingLink{stream}, relay.Options{BackoffMax: 2 * time.Minute})
 		defer stop()
 
+		// This is enough only if each backoff stays at its first step of up to 20 ms (minOutageDelay).
 		time.Sleep(2 * time.Second)
 		require.Equal(t, events, stream.messageCount())
 	})
@@ -55,6 +56,7 @@ func TestCursorKeepsMovingOnASlowLink(t *testing.T) {
 
 		for range 55 {
 			time.Sleep(time.Second)
+			// The relay sizes its windows to take about 8 s (targetWindowTime).
 			require.Less(t, time.Since(r.Status().MovedAt), 15*time.Second)
 		}
 		require.Len(t, f.verifiedStream(stream), backlog+1)

@@ -63,6 +63,7 @@ func TestComparisonOverAWeakLink(t *testing.T) {
 		runFor(f, stream, 5*time.Second)
 
 		require.Len(t, f.verifiedStream(stream), unconfirmed)
+		// Batches have 1, 4, 16, 64 and then 128 messages (readBatchGrowth, maxReadBatchRows).
 		require.Less(t, stream.roundTrips, 10)
 	})
 

@@ -377,7 +377,7 @@ func TestStreamLosesTailWithParkedEvents(t *testing.T) {
 			stop()
 
 			require.Len(t, f.verifiedStream(publisher), f.appended-parkedEvents)
-			wasRebuilt := r.Status().StreamSeq > 10_000
+			wasRebuilt := r.Status().StreamSeq > 10_000 // A rebuilt stream skips 10,000 sequences (rebuildSeqGap).
 			require.Equal(t, keep < 1, wasRebuilt, "only a stream that has lost everything is rebuilt")
 			require.Equal(t, []string{"b/1 retrying 1", "b/2 blocked 0"}, f.parkedEvents())
 

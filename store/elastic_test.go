@@ -29,6 +29,7 @@ func TestBurstOfSlowQueriesUsesFewConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := openWithTable(t, store.Options{})
 
+		// The pool opens 16 connections at once (basePoolSize), and more only while few queries run.
 		const queries, maxConnections = 200, 40
 		var requests sync.WaitGroup
 		for range queries {

@@ -261,6 +261,7 @@ func TestSlowStatementWithoutTheLockIsPassed(t *testing.T) {
 				}
 
 				require.NoError(t, execInUpdate(t, db, insertAny))
+				// Each report delays the next writer by about 50 ms (waitCheckInterval), and not by BusyTimeout.
 				require.Less(t, time.Since(began), time.Second)
 			})
 		})
@@ -271,6 +272,7 @@ func TestSlowStatementWithoutTheLockIsPassed(t *testing.T) {
 func TestBackgroundWorkYieldsToThePool(t *testing.T) {
 	const period, batchTime, writeTime = 2 * time.Second, 10 * time.Millisecond, time.Millisecond
 
+	// Background work gets about a tenth of the time next to a saturated pool (poolWeight), and up to half otherwise.
 	for name, tc := range map[string]struct {
 		thinkTime                time.Duration
 		wantPool, wantBackground float64 // shares of the period

@@ -28,7 +28,7 @@ func TestSlowWritesAreReportedRarely(t *testing.T) {
 			}
 		}
 		warnings := func() int { return strings.Count(out.String(), "level=WARN") }
-		const tolerable, slow = time.Second, 3 * time.Second
+		const tolerable, slow = time.Second, 3 * time.Second // on either side of slowOwnCallbackThreshold
 
 		holdWriter(20, tolerable)
 		require.Zero(t, warnings())
@@ -38,7 +38,7 @@ func TestSlowWritesAreReportedRarely(t *testing.T) {
 		require.Contains(t, out.String(), "database writes are slow")
 		require.NotContains(t, out.String(), "callback")
 
-		time.Sleep(10 * time.Minute)
+		time.Sleep(10 * time.Minute) // retry.LogInterval
 		holdWriter(1, slow)
 		require.Equal(t, 2, warnings())
 	})

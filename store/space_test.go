@@ -33,6 +33,7 @@ func giveBack(t *testing.T, db *store.DB, pages int64) (left int64) {
 }
 
 func TestGiveBackShrinksTheFile(t *testing.T) {
+	// The reserve has 256 pages (reservedFreePages). createFreePages keeps 101 of 4,000 rows, each a page large.
 	const firstStepPages, maxReservePages, remainingRows = 500, 1000, 101
 	t.Parallel()
 	path := tempPath(t)

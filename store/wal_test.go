@@ -44,7 +44,7 @@ func TestIdleDatabaseTruncatesItsWAL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := openAndRun(t, store.Options{})
 		growWAL(t, db)
-		time.Sleep(4 * time.Second)
+		time.Sleep(4 * time.Second) // less than the 5 s of idleDelay
 		require.Positive(t, walBytes(t, db), "it has not been idle for long enough")
 
 		reading, err := db.Reader().BeginTx(t.Context(), nil)
@@ -57,7 +57,7 @@ func TestIdleDatabaseTruncatesItsWAL(t *testing.T) {
 		require.NoError(t, reading.Rollback())
 		wakeups, stop := db.Subscribe()
 		defer stop()
-		time.Sleep(6 * time.Second)
+		time.Sleep(6 * time.Second) // An idle store polls every 5 s.
 		require.Zero(t, walBytes(t, db))
 		require.Empty(t, wakeups, "a truncation is no commit")
 
@@ -74,7 +74,7 @@ func TestOwnLogTruncatesItsWALRarely(t *testing.T) {
 		db := openAndRun(t, options)
 		pages, err := store.WriterPragma(db, "wal_autocheckpoint")
 		require.NoError(t, err)
-		require.Equal(t, "4000", pages)
+		require.Equal(t, "4000", pages) // about 4 MB (defaultCheckpointPages)
 		time.Sleep(idleCleanupTime)
 
 		// After an ordinary write, the WAL stays for ten minutes.
@@ -99,7 +99,7 @@ func TestOwnLogTruncatesItsWALRarely(t *testing.T) {
 		require.Zero(t, walBytes(t, db))
 
 		// A large WAL is truncated soon too.
-		require.NoError(t, execInUpdate(t, db, `CREATE TABLE large AS SELECT zeroblob(9000000)`))
+		require.NoError(t, execInUpdate(t, db, `CREATE TABLE large AS SELECT zeroblob(9000000)`)) // above largeWALBytes
 		time.Sleep(idleCleanupTime)
 		require.Zero(t, walBytes(t, db))
 	})

@@ -80,6 +80,7 @@ func TestPollingSlowsBetweenCommits(t *testing.T) {
 
 		idlePolls.Store(0)
 		time.Sleep(4 * time.Second)
+		// The pauses double from 100 ms (maxPollInterval), so about five fit into 4 s.
 		require.InDelta(t, 5, idlePolls.Load(), 2, "instead of 40 polls")
 	})
 }

@@ -26,7 +26,7 @@ func TestConsumers(t *testing.T) {
 func TestInventory(t *testing.T) {
 	f := newFixture(t)
 	f.exec(`INSERT INTO inventory (sku, on_hand) VALUES ('pen', 4)`)
-	first, second := f.place(sampleOrder), f.place(sampleOrder)
+	first, second := f.place(sampleOrder), f.place(sampleOrder) // Each order has five pens and one ink.
 
 	f.consume(Inventory, allEvents)
 	require.Equal(t, int64(10), f.queryInt(`SELECT reserved FROM inventory
@@ -73,7 +73,7 @@ func TestNotifications(t *testing.T) {
 // handler must refuse or change nothing.
 func TestSecondTimeFails(t *testing.T) {
 	f := newFixture(t)
-	placed := f.place(sampleOrder)
+	placed := f.place(sampleOrder) // five pens and one ink
 	f.consume(Inventory, allEvents)
 	f.consume(Notifications, allEvents)
 	events, err := f.Log.Read(t.Context(), 0, outbox.Page{})

@@ -224,5 +224,6 @@ func TestProgram(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
 	require.NoError(t, demo{sales: 200, out: io.MultiWriter(&out, t.Output())}.run(t.Context()))
+	// The demo verifies the model after the first build, the replay and the switch.
 	require.Equal(t, 3, strings.Count(out.String(), "which matches the sales"))
 }
