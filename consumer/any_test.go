@@ -147,8 +147,8 @@ func TestRoomBoundsEffects(t *testing.T) {
 		opts.RoomMade = made
 		opts.Room = func() int {
 			var claimed int64 // a handler counts from its claim, because its first statement may come late
-			if err := f.db.Reader().QueryRow(`SELECT coalesce(max(position), 0) FROM outlog_parked
-				WHERE state = 'running'`).Scan(&claimed); err != nil {
+			const selectLastRunning = `SELECT coalesce(max(position), 0) FROM outlog_parked WHERE state = 'running'`
+			if err := f.db.Reader().QueryRow(selectLastRunning).Scan(&claimed); err != nil {
 				t.Error(err)
 			}
 			return int(granted.Load() - max(claimed, started.Load()))

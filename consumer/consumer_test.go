@@ -173,10 +173,10 @@ func TestParkedAggregateWaitsInOrder(t *testing.T) {
 			require.ErrorIs(t, f.waitApplied(c, 5), consumer.ErrParked)
 			require.Equal(t, "b1 b2", f.effects("c"), "a failed handler leaves no effect")
 			f.waitForCount(0, `outlog_inbox WHERE position IN (1, 3, 5)`)
-			f.waitForValue("1:retrying 3:blocked 5:blocked", `SELECT group_concat(position || ':'
-				|| state, ' ' ORDER BY position) FROM outlog_parked`)
-			f.waitForValue("1", `SELECT attempts >= 3 AND last_error LIKE '%not yet%' OR last_error LIKE '%Goexit%'
-				FROM outlog_parked WHERE position = 1`)
+			f.waitForValue("1:retrying 3:blocked 5:blocked",
+				`SELECT group_concat(position || ':' || state, ' ' ORDER BY position) FROM outlog_parked`)
+			f.waitForValue("1",
+				`SELECT attempts >= 3 AND last_error LIKE '%not yet%' OR last_error LIKE '%Goexit%' FROM outlog_parked WHERE position = 1`)
 
 			last := f.appendPlaced("a", "b")
 			require.NoError(t, f.waitApplied(c, last))
@@ -231,13 +231,13 @@ func TestDeadLetter(t *testing.T) {
 	opts.MaxAttempts = 3
 
 	c, stop := f.run(unavailableSource{}, opts)
-	f.waitForValue("1:dead 3:blocked", `SELECT group_concat(position || ':' || state, ' ' ORDER BY position)
-		FROM outlog_parked`)
+	f.waitForValue("1:dead 3:blocked",
+		`SELECT group_concat(position || ':' || state, ' ' ORDER BY position) FROM outlog_parked`)
 	require.EqualValues(t, 3, f.queryInt(`SELECT attempts FROM outlog_parked WHERE position = 1`))
 	f.waitForValue("attempt 3", `SELECT last_error FROM outlog_parked WHERE position = 1`)
 	require.EqualValues(t, 0, f.queryInt(`SELECT attempts FROM outlog_parked WHERE position = 3`))
-	f.waitForValue("waits for an earlier event of its aggregate", `SELECT last_error FROM outlog_parked
-		WHERE position = 3`)
+	f.waitForValue("waits for an earlier event of its aggregate",
+		`SELECT last_error FROM outlog_parked WHERE position = 3`)
 
 	last := f.appendPlaced("b")
 	require.NoError(t, f.waitApplied(c, last))

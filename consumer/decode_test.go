@@ -87,15 +87,15 @@ func TestDecodingThatDoesNotReturn(t *testing.T) {
 			onDecode.Store(texts[tc.eventIndex], tc.hook)
 			c, _ := f.run(unavailableSource{},
 				applyOptions("inventory", func(ctx context.Context, tx *store.Tx, e consumer.Event[hookedPayload]) error {
-					_, err := tx.ExecContext(ctx, `INSERT INTO effects (consumer, aggregate)
-					VALUES ('inventory', ?)`, string(e.Data.letters))
+					const insertEffect = `INSERT INTO effects (consumer, aggregate) VALUES ('inventory', ?)`
+					_, err := tx.ExecContext(ctx, insertEffect, string(e.Data.letters))
 					return err
 				}))
 
 			require.NoError(t, f.waitApplied(c, last))
 			f.waitForCount(99, `effects`)
-			f.waitForValue(texts[tc.eventIndex], `SELECT aggregate_id FROM outlog_parked
-				WHERE last_error LIKE ?`, tc.wantError)
+			f.waitForValue(texts[tc.eventIndex],
+				`SELECT aggregate_id FROM outlog_parked WHERE last_error LIKE ?`, tc.wantError)
 		})
 	}
 }

@@ -66,8 +66,8 @@ func TestDelayedEvent(t *testing.T) {
 				f.waitForValue("a1 b1 b2 b3", selectEffects)
 				f.waitForCount(undelayed, `effects`)
 				f.waitForCount(undelayed, `outlog_inbox`)
-				f.waitForValue("delayed0 blocked0 delayed0 blocked0", `SELECT group_concat(state
-					|| attempts, ' ' ORDER BY position) FROM outlog_parked`)
+				f.waitForValue("delayed0 blocked0 delayed0 blocked0",
+					`SELECT group_concat(state || attempts, ' ' ORDER BY position) FROM outlog_parked`)
 				stop()
 
 				// After a restart, the event waits until its last millisecond.
@@ -169,8 +169,8 @@ func TestDamagedNotBeforeIsDead(t *testing.T) {
 	c, _ := f.run(unavailableSource{}, recordingOptions("c"))
 	require.NoError(t, f.waitApplied(c, f.appendPlaced("b")))
 
-	f.waitForValue("dead1", `SELECT state || attempts FROM outlog_parked
-		WHERE last_error LIKE '%header not_before of event%cannot parse%'`)
+	f.waitForValue("dead1",
+		`SELECT state || attempts FROM outlog_parked WHERE last_error LIKE '%header not_before of event%cannot parse%'`)
 }
 
 // TestClockMovesDuringACheckpoint moves a test's clock just after the dispatcher has found nothing due.

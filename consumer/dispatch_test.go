@@ -288,8 +288,7 @@ func TestBatchPassesNoDeadEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		sender := parkBacklog(f)
-		f.exec(`UPDATE outlog_parked SET attempts = 0, failed_at = 0,
-			next_attempt_at = 0, state = iif(position = 4, 'dead', state)`)
+		f.exec(`UPDATE outlog_parked SET attempts = 0, failed_at = 0, next_attempt_at = 0, state = iif(position = 4, 'dead', state)`)
 
 		f.run(nil, targetOptions(sender, largeBatch))
 		time.Sleep(time.Minute)

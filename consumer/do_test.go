@@ -650,8 +650,8 @@ func appendingOptions(f *consumerFixture) consumer.Options {
 		return err
 	})
 	opts.Clear = func(ctx context.Context, tx *store.Tx, after int64) error {
-		_, err := tx.ExecContext(ctx, `DELETE FROM effects
-			WHERE event_id IN (SELECT event_id FROM outbox WHERE position > ?)`, after)
+		const deleteLaterEffects = `DELETE FROM effects WHERE event_id IN (SELECT event_id FROM outbox WHERE position > ?)`
+		_, err := tx.ExecContext(ctx, deleteLaterEffects, after)
 		return err
 	}
 	return opts

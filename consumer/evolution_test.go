@@ -44,8 +44,8 @@ func (f *consumerFixture) appendWithSchemaVersion(aggregate string, version int)
 // receives in effects.consumer, and the schema version in effects.version.
 func payloadRecordingOptions(f *consumerFixture, kind string) consumer.Options {
 	apply := func(ctx context.Context, tx *store.Tx, e placedEvent) error {
-		_, err := tx.ExecContext(ctx, `INSERT INTO effects (consumer, aggregate, version)
-			VALUES (?, ?, ?)`, e.Data, e.AggregateID, e.SchemaVersion)
+		const insertEffect = `INSERT INTO effects (consumer, aggregate, version) VALUES (?, ?, ?)`
+		_, err := tx.ExecContext(ctx, insertEffect, e.Data, e.AggregateID, e.SchemaVersion)
 		return err
 	}
 	opts := applyOptions("c", apply)

@@ -45,8 +45,8 @@ func TestFailuresAreRecorded(t *testing.T) {
 	require.Equal(t, int64(attempts), c.Status().Failed)
 	require.Zero(t, c.Status().Latency.Count, "nothing was applied")
 	require.GreaterOrEqual(t, c.Status().Handlers.Count, uint64(attempts))
-	f.waitForValue("2 2 2", `SELECT group_concat(n, ' ')
-		FROM (SELECT count(*) AS n FROM outlog_attempts WHERE outcome = 'failed' GROUP BY event_id)`)
+	f.waitForValue("2 2 2",
+		`SELECT group_concat(n, ' ') FROM (SELECT count(*) AS n FROM outlog_attempts WHERE outcome = 'failed' GROUP BY event_id)`)
 	f.waitForCount(4, `outlog_attempts
 		WHERE stack LIKE '%failure_test.go%' AND (error LIKE '%with an error value%' OR error LIKE '%Goexit%')`)
 	f.waitForCount(0, `outlog_inbox`)
@@ -540,8 +540,8 @@ func TestSkipLetsLaterEventsGo(t *testing.T) {
 
 	c, _ := f.run(unavailableSource{}, opts)
 	require.Eventually(t, func() bool { return f.waitApplied(c, 3) == nil }, testkit.Limit, time.Millisecond)
-	f.waitForValue("1:dead 2:dead", `SELECT group_concat(position || ':' || state, ' ' ORDER BY position)
-		FROM outlog_parked`)
+	f.waitForValue("1:dead 2:dead",
+		`SELECT group_concat(position || ':' || state, ' ' ORDER BY position) FROM outlog_parked`)
 	require.Equal(t, "a3", f.effects("c"))
 
 	// Both dead events are redriven, and the second is due before the first.
@@ -578,15 +578,15 @@ func TestOnDeadMayChange(t *testing.T) {
 	opts.OnDead = consumer.Block
 	f.run(unavailableSource{}, opts)
 	f.appendPlaced("a")
-	f.waitForValue("4:blocked", `SELECT coalesce(group_concat(position || ':' || state), '') FROM outlog_parked
-		WHERE state <> 'dead'`)
+	f.waitForValue("4:blocked",
+		`SELECT coalesce(group_concat(position || ':' || state), '') FROM outlog_parked WHERE state <> 'dead'`)
 	_, err := consumer.Checks[0].Run(t.Context(), f.db.Reader())
 	require.NoError(t, err, "what Skip let go is no fault under Block")
 
 	// The check still finds an event that overtakes the dead one under Block.
 	checkErr := f.db.Update(t.Context(), func(tx *store.Tx) error {
-		_, err := tx.ExecContext(t.Context(), `INSERT INTO outlog_inbox SELECT consumer, event_id, position, 1
-			FROM outlog_parked WHERE position = 4`)
+		_, err := tx.ExecContext(t.Context(),
+			`INSERT INTO outlog_inbox SELECT consumer, event_id, position, 1 FROM outlog_parked WHERE position = 4`)
 		require.NoError(t, err)
 		_, err = tx.ExecContext(t.Context(), `DELETE FROM outlog_parked WHERE position = 4`)
 		require.NoError(t, err)

@@ -178,8 +178,8 @@ type (
 
 // recordEffect inserts a row for the event into the table effects.
 func recordEffect(ctx context.Context, tx *store.Tx, name string, e placedEvent) error {
-	_, err := tx.ExecContext(ctx, `INSERT INTO effects (consumer, event_id, aggregate, version)
-		VALUES (?, ?, ?, ?)`, name, e.ID, e.AggregateID, e.AggregateVersion)
+	const insertEffect = `INSERT INTO effects (consumer, event_id, aggregate, version) VALUES (?, ?, ?, ?)`
+	_, err := tx.ExecContext(ctx, insertEffect, name, e.ID, e.AggregateID, e.AggregateVersion)
 	return err
 }
 
@@ -310,8 +310,10 @@ func (f *consumerFixture) reset(to string) error {
 func (f *consumerFixture) effects(name string) string {
 	f.t.Helper()
 	var s string
-	require.NoError(f.t, f.db.Reader().QueryRow(`SELECT coalesce(group_concat(a, ' '), '') FROM
-		(SELECT aggregate || version AS a FROM effects WHERE consumer = ? ORDER BY n)`, name).Scan(&s))
+	const query = `
+		SELECT coalesce(group_concat(a, ' '), '') FROM
+		(SELECT aggregate || version AS a FROM effects WHERE consumer = ? ORDER BY n)`
+	require.NoError(f.t, f.db.Reader().QueryRow(query, name).Scan(&s))
 	return s
 }
 

@@ -149,8 +149,8 @@ func TestResetBelowTrimmedInbox(t *testing.T) {
 	f.appendPlaced("a", "b", "c", "d")
 	opts := recordingOptions("c")
 	opts.Clear = func(ctx context.Context, tx *store.Tx, after int64) error {
-		_, err := tx.ExecContext(ctx, `DELETE FROM effects
-			WHERE event_id IN (SELECT event_id FROM outbox WHERE position > ?)`, after)
+		const deleteLaterEffects = `DELETE FROM effects WHERE event_id IN (SELECT event_id FROM outbox WHERE position > ?)`
+		_, err := tx.ExecContext(ctx, deleteLaterEffects, after)
 		return err
 	}
 	c, _ := f.run(unavailableSource{}, opts)

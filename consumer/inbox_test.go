@@ -26,8 +26,8 @@ func TestBatchThatEndsEarly(t *testing.T) {
 	opts.Failpoint = func(point string) error {
 		if point == "consumer.after-commit" && inboxRows == position {
 			commits++
-			return f.db.Reader().QueryRow(`SELECT (SELECT count(*) FROM outlog_inbox), position
-				FROM outlog_consumers`).Scan(&inboxRows, &position)
+			const selectProgress = `SELECT (SELECT count(*) FROM outlog_inbox), position FROM outlog_consumers`
+			return f.db.Reader().QueryRow(selectProgress).Scan(&inboxRows, &position)
 		}
 		return nil
 	}

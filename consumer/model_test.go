@@ -334,8 +334,8 @@ func (f *modelFixture) nextAction(id string, do bool) func() error {
 }
 
 func (f *modelFixture) apply(ctx context.Context, tx *store.Tx, e placedEvent) error {
-	if _, err := tx.ExecContext(ctx, `INSERT INTO effects (event_id, position, aggregate, version)
-		VALUES (?, ?, ?, ?)`, e.ID, e.Position, e.AggregateID, e.AggregateVersion); err != nil {
+	const insertEffect = `INSERT INTO effects (event_id, position, aggregate, version) VALUES (?, ?, ?, ?)`
+	if _, err := tx.ExecContext(ctx, insertEffect, e.ID, e.Position, e.AggregateID, e.AggregateVersion); err != nil {
 		return err
 	}
 	f.mu.Lock()
@@ -525,8 +525,8 @@ func (f *modelFixture) resetBackward() {
 		return
 	}
 	var cursor, pruned int64
-	require.NoError(f.t, f.db.Reader().QueryRow(`SELECT position, pruned_through
-		FROM outlog_consumers, outlog_meta`).Scan(&cursor, &pruned))
+	const selectPositions = `SELECT position, pruned_through FROM outlog_consumers, outlog_meta`
+	require.NoError(f.t, f.db.Reader().QueryRow(selectPositions).Scan(&cursor, &pruned))
 	to := f.rng.Int64N(cursor + 1)
 	keep := f.rng.IntN(2) == 0
 	f.logStep("reset back to %d, cursor %d, horizon %d, keep=%v", to, cursor, pruned, keep)
@@ -569,8 +569,9 @@ func (f *modelFixture) request(q consumer.ResetRequest) error {
 // randomDeadEvent returns nil if no event is dead.
 func (f *modelFixture) randomDeadEvent() *modelEvent {
 	var id string
-	err := f.db.Reader().QueryRow(`SELECT coalesce((SELECT event_id FROM outlog_parked
-		WHERE state = 'dead' ORDER BY (position * 7919 + ?) % 101 LIMIT 1), '')`, f.rng.IntN(101)).Scan(&id)
+	const selectRandomDead = `SELECT coalesce(
+		(SELECT event_id FROM outlog_parked WHERE state = 'dead' ORDER BY (position * 7919 + ?) % 101 LIMIT 1), '')`
+	err := f.db.Reader().QueryRow(selectRandomDead, f.rng.IntN(101)).Scan(&id)
 	require.NoError(f.t, err)
 
 	f.mu.Lock()
@@ -681,8 +682,10 @@ func (f *modelFixture) check() {
 	require.NoError(f.t, rows.Err())
 
 	var failed, maxAttempts int
-	require.NoError(f.t, f.db.Reader().QueryRow(`SELECT (SELECT count(*) FROM outlog_attempts WHERE outcome = 'failed'),
-		coalesce((SELECT max(attempts) FROM outlog_parked), 0)`).Scan(&failed, &maxAttempts))
+	const selectAttempts = `
+		SELECT (SELECT count(*) FROM outlog_attempts WHERE outcome = 'failed'),
+		coalesce((SELECT max(attempts) FROM outlog_parked), 0)`
+	require.NoError(f.t, f.db.Reader().QueryRow(selectAttempts).Scan(&failed, &maxAttempts))
 	f.mu.Lock()
 	counted := f.countedFailures // read last: the consumer continues meanwhile
 	f.mu.Unlock()
@@ -724,10 +727,11 @@ func (f *modelFixture) finish() {
 
 	for _, e := range f.order {
 		var effects, inbox, pruned int
-		require.NoError(f.t, f.db.Reader().QueryRow(`SELECT (SELECT count(*) FROM effects
-			WHERE event_id = ?1), (SELECT count(*) FROM outlog_inbox WHERE event_id = ?1),
-			(SELECT max(m.pruned_through, c.inbox_through) >= ?2
-			FROM outlog_meta m, outlog_consumers c)`, e.id, e.position).Scan(&effects, &inbox, &pruned))
+		const selectOutcome = `SELECT
+			(SELECT count(*) FROM effects WHERE event_id = ?1),
+			(SELECT count(*) FROM outlog_inbox WHERE event_id = ?1),
+			(SELECT max(m.pruned_through, c.inbox_through) >= ?2 FROM outlog_meta m, outlog_consumers c)`
+		require.NoError(f.t, f.db.Reader().QueryRow(selectOutcome, e.id, e.position).Scan(&effects, &inbox, &pruned))
 		givenUp := e.discarded || e.skipped
 		want := 1
 		if givenUp || e.do {

@@ -65,8 +65,8 @@ func TestNewTypesFromNow(t *testing.T) {
 	require.Equal(t, "1 consumer, 4 applied, 0 parked, 1 left out", f.checkDetail())
 
 	f.requestReset("beginning")
-	f.waitForValue("a1 b1 a2 b2 b3", `SELECT coalesce(group_concat(aggregate || version, ' ' ORDER BY n), '')
-		FROM effects`)
+	f.waitForValue("a1 b1 a2 b2 b3",
+		`SELECT coalesce(group_concat(aggregate || version, ' ' ORDER BY n), '') FROM effects`)
 	require.Equal(t, "1 consumer, 5 applied, 0 parked, 0 left out", f.checkDetail())
 }
 

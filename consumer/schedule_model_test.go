@@ -98,8 +98,9 @@ func playSchedule(t *testing.T, random *rand.Rand) {
 	}
 	require.Equal(t, f.count(`outbox`), delivered)
 	require.Equal(t, len(receiver.calls)-delivered, failed)
-	require.Equal(t, failed, f.count(`outlog_attempts WHERE outcome = 'failed'`)+f.count(`outlog_responses
-		WHERE failed`), "each failure is kept once")
+	require.Equal(t, failed,
+		f.count(`outlog_attempts WHERE outcome = 'failed'`)+f.count(`outlog_responses WHERE failed`),
+		"each failure is kept once")
 	require.Zero(t, f.count(`outlog_parked`))
 }
 

@@ -113,9 +113,11 @@ func runChild(path, kind string) error {
 
 	for {
 		var idle bool
-		err := db.Reader().QueryRowContext(ctx, `SELECT position = (SELECT max(position) FROM outbox) AND
+		const selectIsIdle = `
+			SELECT position = (SELECT max(position) FROM outbox) AND
 			NOT EXISTS (SELECT 1 FROM outlog_parked WHERE state IN ('running', 'retrying'))
-			FROM outlog_consumers UNION ALL SELECT 0 LIMIT 1`).Scan(&idle)
+			FROM outlog_consumers UNION ALL SELECT 0 LIMIT 1`
+		err := db.Reader().QueryRowContext(ctx, selectIsIdle).Scan(&idle)
 		if err != nil {
 			return err
 		}
@@ -324,8 +326,8 @@ func TestDatabaseErrorIsNoCrash(t *testing.T) {
 			return nil
 		}
 		var mark string
-		require.NoError(t, f.db.Reader().QueryRow(`SELECT state || deaths FROM outlog_parked
-			WHERE event_id = ?`, e.ID).Scan(&mark))
+		const selectMark = `SELECT state || deaths FROM outlog_parked WHERE event_id = ?`
+		require.NoError(t, f.db.Reader().QueryRow(selectMark, e.ID).Scan(&mark))
 		marks.add(mark)
 		return store.ErrUnavailable
 	})).Routes

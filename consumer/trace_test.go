@@ -41,8 +41,9 @@ func (f *consumerFixture) appendTraced(aggregates ...string) (last int64) {
 // waitUntilSettled waits until nothing is parked and position is passed.
 func (f *consumerFixture) waitUntilSettled(position int64) {
 	f.t.Helper()
-	f.waitForValue("1", `SELECT position >= ? AND NOT EXISTS (SELECT 1 FROM outlog_parked WHERE state <> 'dead')
-		FROM outlog_consumers`, position)
+	f.waitForValue("1",
+		`SELECT position >= ? AND NOT EXISTS (SELECT 1 FROM outlog_parked WHERE state <> 'dead') FROM outlog_consumers`,
+		position)
 }
 
 // spanSummaries describes each span of an aggregate's trace, in the order in which they ended.

@@ -92,8 +92,8 @@ deliver:
 
 	// A login and a new password change only columns that are not listed.
 	admin.submit("login/", "username", "root", "password", password)
-	require.Equal(t, []string{"root"}, selectColumn(t, database, `SELECT username FROM auth_user
-		WHERE last_login IS NOT NULL`))
+	const selectLoggedIn = `SELECT username FROM auth_user WHERE last_login IS NOT NULL`
+	require.Equal(t, []string{"root"}, selectColumn(t, database, selectLoggedIn))
 	addUser("first")
 	requireNextWebhook("user.created", 2, "null", added, `[]`)
 	admin.submit("auth/user/2/password/", "usable_password", "true", "password1", password+"-2", "password2",
@@ -120,8 +120,8 @@ deliver:
 	}, testkit.Limit, 50*time.Millisecond)
 
 	// No password hash is in outlog's files.
-	require.Equal(t, []string{"first", "root"}, selectColumn(t, database, `SELECT username FROM auth_user
-		WHERE password GLOB '`+hashPrefix+`*' ORDER BY 1`))
+	require.Equal(t, []string{"first", "root"},
+		selectColumn(t, database, `SELECT username FROM auth_user WHERE password GLOB '`+hashPrefix+`*' ORDER BY 1`))
 	require.Empty(t, filesWith(t, dataDir, hashPrefix))
 	require.NotEmpty(t, filesWith(t, dataDir, "root@example.com"), "the search finds what the copy contains")
 

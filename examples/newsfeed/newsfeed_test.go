@@ -73,8 +73,10 @@ func (f *feedFixture) post(t *testing.T, author string) int64 {
 // readers lists the users whose feed has the post, in order.
 func (f *feedFixture) readers(t *testing.T, post int64) string {
 	var users string
-	require.NoError(t, f.Store().Reader().QueryRow(`SELECT coalesce(group_concat(follower_id, ' '), '') FROM
-		(SELECT follower_id FROM feed_entries WHERE post_id = ? ORDER BY follower_id)`, post).Scan(&users))
+	const query = `
+		SELECT coalesce(group_concat(follower_id, ' '), '') FROM
+		(SELECT follower_id FROM feed_entries WHERE post_id = ? ORDER BY follower_id)`
+	require.NoError(t, f.Store().Reader().QueryRow(query, post).Scan(&users))
 	return users
 }
 

@@ -142,7 +142,8 @@ func TestTamper(t *testing.T) {
 			tamper: func(f *checksFixture) {
 				for _, name := range []string{Inventory, Notifications} {
 					f.exec(`INSERT INTO outlog_skips (consumer, after_position, through_position, type, skipped_at)
-						VALUES (?, 0, ?, 'OrderCancelled', 1)`, name, f.applied.Position)
+						VALUES (?, 0, ?, 'OrderCancelled', 1)`,
+						name, f.applied.Position)
 				}
 				require.Empty(f.t, f.failedChecks())
 				f.exec(`DELETE FROM notifications WHERE event_id = ?`, f.applied.EventID)
@@ -173,16 +174,16 @@ func TestTamper(t *testing.T) {
 		{
 			name: "notification before its event is applied",
 			tamper: func(f *checksFixture) {
-				f.exec(`INSERT INTO notifications
-					VALUES (?, ?, 'order_created', 'bob', '', 1)`, f.fresh.EventID, f.fresh.OrderID)
+				f.exec(`INSERT INTO notifications VALUES (?, ?, 'order_created', 'bob', '', 1)`,
+					f.fresh.EventID, f.fresh.OrderID)
 			},
 			wantFailed: []string{notified},
 		},
 		{
 			name: "notification of a parked event",
 			tamper: func(f *checksFixture) {
-				f.exec(`INSERT INTO notifications
-					VALUES (?, ?, 'order_cancelled', 'ada', '', 1)`, f.parkedCancel.EventID, f.parked.OrderID)
+				f.exec(`INSERT INTO notifications VALUES (?, ?, 'order_cancelled', 'ada', '', 1)`,
+					f.parkedCancel.EventID, f.parked.OrderID)
 			},
 			wantFailed: []string{notified},
 		},
@@ -402,7 +403,8 @@ func TestChecksFromAPrunedLog(t *testing.T) {
 
 	for _, name := range []string{Inventory, Notifications} {
 		f.exec(`INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at)
-			VALUES (?, ?2, ?2, '[]', 1, 1)`, name, cancelledLater.Position)
+			VALUES (?, ?2, ?2, '[]', 1, 1)`,
+			name, cancelledLater.Position)
 		require.Empty(t, f.failedChecks())
 		f.consume(name, allEvents)
 		require.Empty(t, f.failedChecks())

@@ -164,11 +164,11 @@ func TestResetOnANode(t *testing.T) {
 		discard.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 		ops.Handler(n).ServeHTTP(httptest.NewRecorder(), discard)
 	}
-	require.EqualValues(t, 2, f.queryInt(`SELECT count(*) FROM outlog_attempts
-		WHERE outcome = 'discarded' AND event_id <> ''`))
+	const countDiscarded = `SELECT count(*) FROM outlog_attempts WHERE outcome = 'discarded' AND event_id <> ''`
+	require.EqualValues(t, 2, f.queryInt(countDiscarded))
 	caughtUp := func() bool {
-		return f.queryInt(`SELECT min(position) FROM outlog_consumers`) == events && f.queryInt(`SELECT count(*)
-			FROM outlog_parked`) == 0
+		return f.queryInt(`SELECT min(position) FROM outlog_consumers`) == events &&
+			f.queryInt(`SELECT count(*) FROM outlog_parked`) == 0
 	}
 	require.Eventually(t, caughtUp, 2*time.Minute, time.Millisecond)
 	require.Empty(t, f.failedChecks())

@@ -29,13 +29,13 @@ func TestInventory(t *testing.T) {
 	first, second := f.place(sampleOrder), f.place(sampleOrder) // Each order has five pens and one ink.
 
 	f.consume(Inventory, allEvents)
-	require.Equal(t, int64(10), f.queryInt(`SELECT reserved FROM inventory
-		WHERE sku = 'pen'`), "more than on hand: a backorder")
+	const selectReservedPens = `SELECT reserved FROM inventory WHERE sku = 'pen'`
+	require.Equal(t, int64(10), f.queryInt(selectReservedPens), "more than on hand: a backorder")
 	require.Equal(t, int64(4), f.queryInt(`SELECT on_hand FROM inventory WHERE sku = 'pen'`))
-	require.Equal(t, int64(0), f.queryInt(`SELECT on_hand FROM inventory
-		WHERE sku = 'ink'`), "a SKU seen for the first time")
-	require.Equal(t, int64(5), f.queryInt(`SELECT qty FROM reservations
-		WHERE order_id = ? AND sku = 'pen' AND event_id = ?`, first.OrderID, first.EventID))
+	const selectInkOnHand = `SELECT on_hand FROM inventory WHERE sku = 'ink'`
+	require.Equal(t, int64(0), f.queryInt(selectInkOnHand), "a SKU seen for the first time")
+	const selectPensOfOrder = `SELECT qty FROM reservations WHERE order_id = ? AND sku = 'pen' AND event_id = ?`
+	require.Equal(t, int64(5), f.queryInt(selectPensOfOrder, first.OrderID, first.EventID))
 
 	f.cancel(first.OrderID)
 	f.consume(Inventory, allEvents)
@@ -63,9 +63,10 @@ func TestNotifications(t *testing.T) {
 			body:    "Dear ada, your order " + placed.OrderID + " was cancelled.",
 		},
 	} {
-		require.Equal(t, int64(1), f.queryInt(`SELECT count(*) FROM notifications
-			WHERE (event_id, order_id, kind, recipient, body) = (?, ?, ?, 'ada', ?)`, want.eventID, placed.OrderID,
-			want.kind, want.body))
+		const countMatching = `
+			SELECT count(*) FROM notifications
+			WHERE (event_id, order_id, kind, recipient, body) = (?, ?, ?, 'ada', ?)`
+		require.Equal(t, int64(1), f.queryInt(countMatching, want.eventID, placed.OrderID, want.kind, want.body))
 	}
 }
 

@@ -461,8 +461,8 @@ func TestIdempotencyKey(t *testing.T) {
 	require.Equal(t, http.StatusOK, first.status)
 	require.Equal(t, first.body, send(t, "POST", cancelURL, "{}", keyHeader, "k3").body)
 	requireProblem(t, send(t, "POST", cancelURL, "", keyHeader, "k4"), http.StatusConflict, "id")
-	require.Equal(t, int64(3), f.queryInt(`SELECT count(*)
-		FROM idempotency_keys`), "a refused request does not use its key up")
+	require.Equal(t, int64(3), f.queryInt(`SELECT count(*) FROM idempotency_keys`),
+		"a refused request does not use its key up")
 
 	const quotedKey = `"a\"b\\c"`
 	original := post(sampleOrderJSON, quotedKey)

@@ -142,16 +142,18 @@ func (f *serviceFixture) consume(name string, limit int, parked ...string) {
 	f.t.Helper()
 	ctx := context.Background()
 	require.NoError(f.t, f.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `INSERT OR IGNORE INTO outlog_consumers
+		const insertConsumer = `
+			INSERT OR IGNORE INTO outlog_consumers
 			(name, position, start_position, types, created_at, updated_at)
-			VALUES (?, 0, 0, '["OrderCancelled","OrderCreated"]', 1, 1)`, name)
+			VALUES (?, 0, 0, '["OrderCancelled","OrderCreated"]', 1, 1)`
+		_, err := tx.ExecContext(ctx, insertConsumer, name)
 		if err != nil {
 			return err
 		}
 
 		var cursor int64
-		if err := tx.QueryRowContext(ctx, `SELECT position FROM outlog_consumers
-			WHERE name = ?`, name).Scan(&cursor); err != nil {
+		const selectCursor = `SELECT position FROM outlog_consumers WHERE name = ?`
+		if err := tx.QueryRowContext(ctx, selectCursor, name).Scan(&cursor); err != nil {
 			return err
 		}
 		events, err := f.Log.Read(ctx, cursor, outbox.Page{Rows: limit})
@@ -163,8 +165,8 @@ func (f *serviceFixture) consume(name string, limit int, parked ...string) {
 			if err := applyOrPark(ctx, tx, name, e, parked); err != nil {
 				return err
 			}
-			if _, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET position = ?
-				WHERE name = ?`, e.Position, name); err != nil {
+			const moveCursor = `UPDATE outlog_consumers SET position = ? WHERE name = ?`
+			if _, err := tx.ExecContext(ctx, moveCursor, e.Position, name); err != nil {
 				return err
 			}
 		}
@@ -186,10 +188,10 @@ func applyOrPark(ctx context.Context, tx *store.Tx, name string, e outbox.Record
 			if blocked {
 				state = "blocked"
 			}
-			_, err := tx.ExecContext(ctx, `INSERT INTO outlog_parked (consumer, event_id, position,
-					aggregate_type, aggregate_id, state, attempts, next_attempt_at, last_error, parked_at)
-				VALUES (?, ?, ?, 'order', ?, ?, 3, 1000000, 'shelf on fire', 1)`, name, e.EventID, e.Position,
-				e.AggregateID, state)
+			const park = `INSERT INTO outlog_parked
+				(consumer, event_id, position, aggregate_type, aggregate_id, state, attempts, next_attempt_at, last_error, parked_at)
+				VALUES (?, ?, ?, 'order', ?, ?, 3, 1000000, 'shelf on fire', 1)`
+			_, err := tx.ExecContext(ctx, park, name, e.EventID, e.Position, e.AggregateID, state)
 			return err
 		}
 	}
@@ -197,8 +199,10 @@ func applyOrPark(ctx context.Context, tx *store.Tx, name string, e outbox.Record
 	if err := handlers[name][e.Type](ctx, tx, e); err != nil {
 		return err
 	}
-	_, err = tx.ExecContext(ctx, `INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
-		VALUES (?, ?, ?, 2000000)`, name, e.EventID, e.Position)
+	const insertInboxRow = `
+		INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
+		VALUES (?, ?, ?, 2000000)`
+	_, err = tx.ExecContext(ctx, insertInboxRow, name, e.EventID, e.Position)
 	return err
 }
 

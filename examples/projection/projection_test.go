@@ -59,8 +59,8 @@ func (f *projectionFixture) drainAndVerify() modelTotals {
 	totals, err := f.readModel(f.t.Context())
 	require.NoError(f.t, err)
 	var want modelTotals
-	require.NoError(f.t, f.Store().Reader().QueryRowContext(f.t.Context(), `SELECT count(*), sum(cents)
-		FROM sales`).Scan(&want.sales, &want.cents))
+	const selectTotals = `SELECT count(*), sum(cents) FROM sales`
+	require.NoError(f.t, f.Store().Reader().QueryRowContext(f.t.Context(), selectTotals).Scan(&want.sales, &want.cents))
 	require.Equal(f.t, want, totals)
 	return totals
 }
