@@ -188,9 +188,9 @@ func TestParkedAggregateWaitsInOrder(t *testing.T) {
 	}
 }
 
-// TestAlwaysDueHoldsUpNobody: an event that is due again as soon as it has failed
+// TestImmediateRetriesDoNotBlockNewEvents: an event that is due again as soon as it has failed
 // does not keep the consumer from seeing new ones.
-func TestAlwaysDueHoldsUpNobody(t *testing.T) {
+func TestImmediateRetriesDoNotBlockNewEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		src := newFakeSource()
@@ -248,7 +248,7 @@ func TestDeadLetter(t *testing.T) {
 }
 
 // Failing events that fill many batches do not block a good one, and each is handled once per attempt.
-func TestMorePoisonThanABatchHolds(t *testing.T) {
+func TestManyFailingEventsDoNotBlockAGoodOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		const poisonEvents = 100
@@ -276,7 +276,7 @@ func TestMorePoisonThanABatchHolds(t *testing.T) {
 }
 
 // A handler that returns a wrapped store.ErrUnavailable uses no attempt, and its event is not parked.
-func TestDatabaseTroubleIsNoAttempt(t *testing.T) {
+func TestDatabaseErrorUsesNoAttempt(t *testing.T) {
 	f := newFixture(t)
 	f.appendPlaced("a")
 	var full atomic.Bool
@@ -386,7 +386,7 @@ func TestCorruptRowIsParked(t *testing.T) {
 	f.waitForCount(2, `outlog_parked WHERE last_error LIKE '%headers of event%' OR last_error LIKE '%decode payload%'`)
 }
 
-func TestOtherTypesArePassedOver(t *testing.T) {
+func TestTypesWithoutARouteAreSkipped(t *testing.T) {
 	f := newFixture(t)
 	f.exec(`INSERT INTO outbox_append (aggregate_type, aggregate_id, type, payload)
 		VALUES ('order', 'a', 'Unknown', '"x"')`)
@@ -532,9 +532,9 @@ func TestStopCountsNoAttempt(t *testing.T) {
 	f.waitForCount(0, `outlog_parked`)
 }
 
-// TestSlowHandlerIsNamed: a handler that keeps all writers waiting is named in
+// TestSlowHandlerIsLogged: a handler that keeps all writers waiting is named in
 // the log with the time it took.
-func TestSlowHandlerIsNamed(t *testing.T) {
+func TestSlowHandlerIsLogged(t *testing.T) {
 	f := newFixture(t)
 	f.appendPlaced("a")
 	var out testkit.Lines

@@ -96,7 +96,7 @@ func doOptions(endpoint *fakeEndpoint) consumer.Options {
 }
 
 // At most Concurrency handlers run at once. Each event is handled once, in the order of its aggregate.
-func TestEffectsRunBesideEachOtherInOrder(t *testing.T) {
+func TestDoRunsAggregatesConcurrentlyAndEachInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		last := f.appendPlaced("a", "b", "a", "c", "d", "a", "b", "e", "c", "c")
@@ -123,7 +123,7 @@ func TestEffectsRunBesideEachOtherInOrder(t *testing.T) {
 
 // A long queue of one aggregate, among more events than there are slots, is finished without waiting for a
 // poll.
-func TestChainOfEffectsNeedsNoPolls(t *testing.T) {
+func TestAggregateQueueNeedsNoPolls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		const chainLength = 100
@@ -146,10 +146,10 @@ func TestChainOfEffectsNeedsNoPolls(t *testing.T) {
 	})
 }
 
-// TestEffectBehindAnOutage: an endpoint that is down for an hour is called rarely,
+// TestOutageInDoUsesNoAttempt: an endpoint that is down for an hour is called rarely,
 // and causes no dead letters and no counted attempts. Afterwards all events are
 // applied in order.
-func TestEffectBehindAnOutage(t *testing.T) {
+func TestOutageInDoUsesNoAttempt(t *testing.T) {
 	testkit.OnlyWhole(t)
 	if testing.Short() {
 		t.Skip("much work of one goroutine")
@@ -258,9 +258,9 @@ func TestDefaultsOutlastAnOutage(t *testing.T) {
 	})
 }
 
-// TestEffectMeetsDatabaseTrouble: a Do handler that uses the database itself is
+// TestDatabaseErrorInDoUsesNoAttempt: a Do handler that uses the database itself is
 // not to blame for it.
-func TestEffectMeetsDatabaseTrouble(t *testing.T) {
+func TestDatabaseErrorInDoUsesNoAttempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		last := f.appendPlaced("a")
@@ -283,9 +283,9 @@ func TestEffectMeetsDatabaseTrouble(t *testing.T) {
 	})
 }
 
-// TestOwnPoolMeetsALockedDatabase: a Do handler that uses its own pool is not blamed
+// TestLockErrorOfOwnPoolUsesNoAttempt: a Do handler that uses its own pool is not blamed
 // for a locked database.
-func TestOwnPoolMeetsALockedDatabase(t *testing.T) {
+func TestLockErrorOfOwnPoolUsesNoAttempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		own, err := sql.Open("sqlite", "file:"+f.db.Path())
@@ -504,9 +504,9 @@ func TestRedrivenGoesFirst(t *testing.T) {
 	require.Equal(t, []string{"a1", "a1", "a2"}, endpoint.callsFor("a"))
 }
 
-// TestLaterReleasesTheRedriven: under OnDead Skip, a dead event is redriven and waits for a
+// TestLaterUnblocksARedrivenEvent: under OnDead Skip, a dead event is redriven and waits for a
 // later one of its aggregate, whose handler then returns Later.
-func TestLaterReleasesTheRedriven(t *testing.T) {
+func TestLaterUnblocksARedrivenEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		var calls atomic.Int64

@@ -27,11 +27,11 @@
 //  5. Only deliveries that are finished are acked (TestAckComesAfterCommit).
 //  6. Only a handler's own failure counts as an attempt. Outages, database errors,
 //     stops and crashes do not (TestOutageInTheMiddleOfABatch,
-//     TestDatabaseTroubleIsNoAttemptWhateverTheHandlerSays, TestStopCountsNoAttempt).
+//     TestHiddenDatabaseErrorUsesNoAttempt, TestStopCountsNoAttempt).
 //  7. An event that is marked as running, but that this run is not handling, becomes
 //     due again within Options.Poll (TestCommitThatReportsAnErrorLeavesNothingRunning).
 //  8. Crashes make an event dead only if the process has crashed three times while that
-//     event ran alone (TestInnocentLongEffect, TestEventThatEndsTheProcessIsIsolated).
+//     event ran alone (TestLongDoHandlerIsNotBlamedForCrashes, TestEventThatEndsTheProcessIsIsolated).
 //
 // TestModel checks all of these invariants with random histories, and TestScheduleModel
 // checks the rules of scheduling.

@@ -127,7 +127,7 @@ func TestUnknownVersionWaitsForItsProgram(t *testing.T) {
 }
 
 // Many events of an unknown schema version do not trip the circuit breaker.
-func TestUnknownVersionsDoNotPause(t *testing.T) {
+func TestUnknownVersionsDoNotTripTheBreaker(t *testing.T) {
 	f := newFixture(t)
 	f.log.Use(registryWithVersions(t, 1))
 	const unknownEvents = 64

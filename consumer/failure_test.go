@@ -58,10 +58,10 @@ func provokeFullDatabase(ctx context.Context, tx *store.Tx) error {
 	return err
 }
 
-// TestDatabaseTroubleIsNoAttemptWhateverTheHandlerSays: a statement of the
+// TestHiddenDatabaseErrorUsesNoAttempt: a statement of the
 // handler meets a full database, and the handler loses the error, panics over
 // it, or hides it.
-func TestDatabaseTroubleIsNoAttemptWhateverTheHandlerSays(t *testing.T) {
+func TestHiddenDatabaseErrorUsesNoAttempt(t *testing.T) {
 	for name, react := range map[string]func(error) error{
 		"chain lost": func(err error) error { return fmt.Errorf("reserve: %v", err) },
 		"permanent":  func(err error) error { return consumer.Permanent(fmt.Errorf("reserve: %v", err)) },
@@ -98,7 +98,7 @@ func TestDatabaseTroubleIsNoAttemptWhateverTheHandlerSays(t *testing.T) {
 }
 
 // A handler cannot open a SQLite file of the application. That fails its event, and blocks no other.
-func TestTroubleOfAnotherDatabaseIsAnAttempt(t *testing.T) {
+func TestErrorOfAnotherDatabaseUsesAnAttempt(t *testing.T) {
 	missing := "file:" + filepath.Join(t.TempDir(), "tenant.db") + "?mode=ro"
 	lookUp := func(e placedEvent) error {
 		if e.AggregateID != "tenant" {
@@ -210,7 +210,7 @@ const manyAggregates = 40
 
 // When the events of many aggregates fail in a row, the consumer reports that and backs off until one
 // succeeds.
-func TestStormPausesTheConsumer(t *testing.T) {
+func TestManyFailuresTripTheCircuitBreaker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		f.appendPlaced(numberedIDs("k", manyAggregates)...)
@@ -243,9 +243,9 @@ func TestStormPausesTheConsumer(t *testing.T) {
 	})
 }
 
-// TestPermanentFailuresAreNoStorm: many events that can never be applied are dead at
+// TestPermanentFailuresDoNotTripTheBreaker: many events that can never be applied are dead at
 // once, and later events do not wait.
-func TestPermanentFailuresAreNoStorm(t *testing.T) {
+func TestPermanentFailuresDoNotTripTheBreaker(t *testing.T) {
 	failPermanently := func(placedEvent) error { return consumer.Permanent(errors.New("no use")) }
 	for name, route := range map[string]consumer.Route{
 		"Apply": consumer.Apply("Placed", recordThen("c", failPermanently)),
@@ -287,9 +287,9 @@ func TestRetryAfterIsKept(t *testing.T) {
 	})
 }
 
-// TestDueEventsAreReadInTurn: of many large events that are due together, a batch
+// TestDueEventsAreReadOnlyOnce: of many large events that are due together, a batch
 // reads those it has time for.
-func TestDueEventsAreReadInTurn(t *testing.T) {
+func TestDueEventsAreReadOnlyOnce(t *testing.T) {
 	if testing.Short() {
 		t.Skip("much work of one goroutine")
 	}
@@ -330,9 +330,9 @@ func TestDueEventsAreReadInTurn(t *testing.T) {
 	})
 }
 
-// TestManyBlocked: however many events a dead one blocks, a batch does not read them
+// TestBlockedEventsAreNotReadAgain: however many events a dead one blocks, a batch does not read them
 // all for each new one.
-func TestManyBlocked(t *testing.T) {
+func TestBlockedEventsAreNotReadAgain(t *testing.T) {
 	if testing.Short() {
 		t.Skip("much work of one goroutine")
 	}
@@ -462,9 +462,9 @@ func TestTimeZoneDoesNotMatter(t *testing.T) {
 	}
 }
 
-// TestChainIsReleasedAtOnce: once the first of a hundred succeeds the others follow
+// TestBlockedEventsAreReleasedAtOnce: once the first of a hundred succeeds the others follow
 // at once, without a poll in between.
-func TestChainIsReleasedAtOnce(t *testing.T) {
+func TestBlockedEventsAreReleasedAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		const chainLength = 100
@@ -522,10 +522,10 @@ func TestFailingEventsDoNotStarveTheLog(t *testing.T) {
 	require.Less(t, failuresBeforeLastSuccess, maxFailures, "the log has its turn after each failure")
 }
 
-// TestSkipLetsLaterEventsGo: under OnDead Skip a dead event blocks nothing, but one
+// TestDeadEventDoesNotBlockUnderSkip: under OnDead Skip a dead event blocks nothing, but one
 // that is still being retried does. A redriven event is handled before a later one
 // that is waiting.
-func TestSkipLetsLaterEventsGo(t *testing.T) {
+func TestDeadEventDoesNotBlockUnderSkip(t *testing.T) {
 	f := newFixture(t)
 	f.appendPlaced("a", "a", "a")
 	var repaired atomic.Bool
@@ -637,9 +637,9 @@ func TestHandlerContextEndsWithIt(t *testing.T) {
 	require.ErrorIs(t, f.db.Update(handlerCtx, func(*store.Tx) error { return nil }), context.Canceled)
 }
 
-// TestStopNamesAStuckHandler: a handler that never returns does not block Run,
+// TestStopReportsAStuckHandler: a handler that never returns does not block Run,
 // whose error names it. Its work is not stored.
-func TestStopNamesAStuckHandler(t *testing.T) {
+func TestStopReportsAStuckHandler(t *testing.T) {
 	f := newFixture(t)
 	f.appendPlaced("a")
 	entered, release := make(chan struct{}), make(chan struct{})
@@ -719,9 +719,9 @@ func TestConsumerBelowTheHorizonIsRefused(t *testing.T) {
 	require.ErrorIs(t, c.Run(testkit.Limited(t)), consumer.ErrPruned)
 }
 
-// TestWaitAppliedTellsWaitingFromFailed: it waits for an event whose turn has not
+// TestWaitAppliedGivesUpOnlyAfterAFailure: it waits for an event whose turn has not
 // come, and gives up on one that failed or is blocked by one that did.
-func TestWaitAppliedTellsWaitingFromFailed(t *testing.T) {
+func TestWaitAppliedGivesUpOnlyAfterAFailure(t *testing.T) {
 	f := newFixture(t)
 	f.appendPlaced("a", "a")
 	entered, release := make(chan struct{}, 2), make(chan struct{})

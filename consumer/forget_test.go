@@ -80,9 +80,9 @@ func TestTrimInboxOfUnknownConsumer(t *testing.T) {
 	require.False(t, more)
 }
 
-// TestPrunedEventsStayOnce: inbox rows and events are gone; what is delivered
+// TestPrunedEventsAreNotAppliedAgain: inbox rows and events are gone; what is delivered
 // or redriven again has no second effect.
-func TestPrunedEventsStayOnce(t *testing.T) {
+func TestPrunedEventsAreNotAppliedAgain(t *testing.T) {
 	f := newFixture(t)
 	f.appendPlaced("a", "b", "bad", "bad", "c")
 	src := newFakeSource()

@@ -89,10 +89,10 @@ func TestLateEvent(t *testing.T) {
 	require.Zero(t, f.count(`outlog_parked`))
 }
 
-// TestLateEventBesideABatch: the batch has read the log before the event came,
+// TestLateEventDuringABatch: the batch has read the log before the event came,
 // and would move the cursor past it. It fails once, and the event comes between
 // its two transactions.
-func TestLateEventBesideABatch(t *testing.T) {
+func TestLateEventDuringABatch(t *testing.T) {
 	f := newMirrorFixture(t)
 	f.importEvent(5, 3)
 	var importing sync.WaitGroup

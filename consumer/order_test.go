@@ -269,9 +269,9 @@ func TestResetToNowIsAsOfTheRequest(t *testing.T) {
 	}
 }
 
-// TestResetSparesWhatIsAskedForLater: a reset that waits for the next start skips a retry or a resend
+// TestResetKeepsLaterRedrivesAndResends: a reset that waits for the next start skips a retry or a resend
 // only if that came before the request.
-func TestResetSparesWhatIsAskedForLater(t *testing.T) {
+func TestResetKeepsLaterRedrivesAndResends(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		refusing := &fakeSender{respond: func(call []dispatch.Event) (time.Duration, dispatch.Result) {
@@ -354,8 +354,8 @@ func TestResetToNowUndoesNothing(t *testing.T) {
 	})
 }
 
-// TestRowBehindACallIsNotDue: while a resent event is in flight, the retry of a later one causes no checkpoints.
-func TestRowBehindACallIsNotDue(t *testing.T) {
+// While a resent event is in flight, the retry of a later one causes no checkpoints.
+func TestRetryBehindAnEventInFlightIsNotDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		var latency time.Duration

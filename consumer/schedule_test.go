@@ -143,9 +143,9 @@ func TestFailuresStarveNoGoodEvent(t *testing.T) {
 	}
 }
 
-// TestParkedEventsLeaveRoom: while more parked events are due than can be pending, a new event
+// TestParkedEventsDoNotStarveNewOnes: while more parked events are due than can be pending, a new event
 // still gets the next free worker.
-func TestParkedEventsLeaveRoom(t *testing.T) {
+func TestParkedEventsDoNotStarveNewOnes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		receiver := &fakeReceiver{}
@@ -246,9 +246,9 @@ func TestProbesAlternate(t *testing.T) {
 	})
 }
 
-// TestHopelessEventsDie: many events fail in a row, but successes in between prove that this is
+// TestFailingEventsDieOnlyIfOthersSucceed: many events fail in a row, but successes in between prove that this is
 // their own fault. Without successes none dies.
-func TestHopelessEventsDie(t *testing.T) {
+func TestFailingEventsDieOnlyIfOthersSucceed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const badEvents, goodEvents = 60, 8
 		f := newFixture(t)
@@ -271,7 +271,7 @@ func TestHopelessEventsDie(t *testing.T) {
 	})
 }
 
-// TestRecoveryEndsTheBackoffOfFewEvents: too few events fail for a storm, for an hour. The first
+// TestRecoveryEndsTheBackoffOfFewEvents: too few events to trip the breaker fail for an hour. The first
 // success makes them due, but a later success does not do so again.
 func TestRecoveryEndsTheBackoffOfFewEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -378,9 +378,9 @@ func TestRate(t *testing.T) {
 	}
 }
 
-// TestSkippedProvesNothing: events that the handler skips are finished at once, and neither end
+// TestSkippedEventsDoNotEndAnOutage: events that the handler skips are finished at once, and neither end
 // an outage nor use up the rate.
-func TestSkippedProvesNothing(t *testing.T) {
+func TestSkippedEventsDoNotEndAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const skippedEvents = 20
 		f := newFixture(t)
@@ -495,8 +495,8 @@ func TestPayloadsInMemoryAreBounded(t *testing.T) {
 	}
 }
 
-// TestRecordsOutlastTrouble: records that cannot be stored are kept until they can.
-func TestRecordsOutlastTrouble(t *testing.T) {
+// TestStatsSurviveADatabaseError: records that cannot be stored are kept until they can.
+func TestStatsSurviveADatabaseError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		receiver := &fakeReceiver{}

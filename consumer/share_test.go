@@ -104,7 +104,7 @@ func TestSharedSourceFailsForEachConsumer(t *testing.T) {
 
 // An empty fetch shows that the stream is available. Each consumer gets that result, even if it fetches
 // later.
-func TestSharedSourceAnswersEachConsumer(t *testing.T) {
+func TestSharedSourceGivesEachConsumerAnEmptyFetch(t *testing.T) {
 	src := newFakeSource()
 	shared := consumer.Share(src)
 	a, b := shared.Source(), shared.Source()

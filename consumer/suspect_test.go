@@ -192,8 +192,8 @@ func TestEventThatEndsTheProcessIsIsolated(t *testing.T) {
 	}
 }
 
-// TestCleanStopsAreNoSuspicion: graceful stops, however many, make no event suspect or dead.
-func TestCleanStopsAreNoSuspicion(t *testing.T) {
+// TestCleanStopsMakeNoSuspect: graceful stops, however many, make no event suspect or dead.
+func TestCleanStopsMakeNoSuspect(t *testing.T) {
 	f := newFixture(t)
 	last := f.appendPlaced("a")
 
@@ -212,7 +212,7 @@ func (f *consumerFixture) markCrashed() { f.exec(`UPDATE outlog_consumers SET ru
 
 // The process is killed repeatedly during a long Do handler. The event never becomes dead, because it
 // survives its first ten seconds in isolation, and other events are handled alongside it.
-func TestInnocentLongEffect(t *testing.T) {
+func TestLongDoHandlerIsNotBlamedForCrashes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		f.appendPlaced("long")

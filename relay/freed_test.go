@@ -50,7 +50,7 @@ func trafficOptions() relay.Options {
 }
 
 // The broker never responds to a/1, which becomes dead. With Skip, that unblocks a/2.
-func TestFreedUnderSkip(t *testing.T) {
+func TestDeadEventUnblocksTheNextUnderSkip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		opts := trafficOptions()
@@ -69,7 +69,7 @@ func TestFreedUnderSkip(t *testing.T) {
 }
 
 // With Skip, an operator redrives the second of two dead events.
-func TestFreedByRedriveUnderSkip(t *testing.T) {
+func TestUnblockedByRedriveUnderSkip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		opts := trafficOptions()
@@ -107,7 +107,7 @@ func TestFreedByRedriveUnderSkip(t *testing.T) {
 
 // Another process discards a/1 between the relay's read of the
 // parked events and the transaction that parks a/2 as blocked.
-func TestFreedWhileItIsParked(t *testing.T) {
+func TestUnblockedWhileBeingParked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		opts := trafficOptions()
@@ -154,7 +154,7 @@ func TestFreedWhileItIsParked(t *testing.T) {
 
 // The stream is lost when a/2 has been published late and a/3, which waited for
 // it, has not.
-func TestFreedAfterRebuild(t *testing.T) {
+func TestUnblockedAfterRebuild(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		opts := trafficOptions()

@@ -322,9 +322,9 @@ func (p *hookedPublisher) Append(ctx context.Context, base uint64, msgs []relay.
 	return n, err
 }
 
-// TestTwoRelaysNeverDouble runs two relays of two owners on one stream: the relay that loses
+// TestTwoRelaysPublishNoDuplicate runs two relays of two owners on one stream: the relay that loses
 // the race for a sequence reconciles, and each event is on the stream once.
-func TestTwoRelaysNeverDouble(t *testing.T) {
+func TestTwoRelaysPublishNoDuplicate(t *testing.T) {
 	t.Parallel()
 	f := newFixtureWithBroker(t)
 	f.appendEvents(500)

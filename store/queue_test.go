@@ -65,7 +65,7 @@ func waysToWrite(db *store.DB, pool *sql.DB) []func(ctx context.Context, v int) 
 }
 
 // The queue takes twice as long as BusyTimeout, but it moves.
-func TestWritersTakeTurnsInOrder(t *testing.T) {
+func TestWritersAreServedInOrder(t *testing.T) {
 	withPool(t, func(t *testing.T, db *store.DB, pool *sql.DB) {
 		var wg sync.WaitGroup
 		for range 20 {
@@ -369,7 +369,7 @@ func valuesInOrder(t *testing.T, pool *sql.DB) (values string) {
 }
 
 // BusyTimeout concerns other connections only.
-func TestUpdateOutwaitsASlowCallback(t *testing.T) {
+func TestUpdateDoesNotTimeOutBehindASlowCallback(t *testing.T) {
 	withPool(t, func(t *testing.T, db *store.DB, _ *sql.DB) {
 		startCall(func() error {
 			return db.Update(t.Context(), func(*store.Tx) error {

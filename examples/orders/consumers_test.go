@@ -70,9 +70,9 @@ func TestNotifications(t *testing.T) {
 	}
 }
 
-// TestSecondTimeFails applies each event again, as a broken engine would: each
+// TestHandlersRefuseADuplicate applies each event again, as a broken engine would: each
 // handler must refuse or change nothing.
-func TestSecondTimeFails(t *testing.T) {
+func TestHandlersRefuseADuplicate(t *testing.T) {
 	f := newFixture(t)
 	placed := f.place(sampleOrder) // five pens and one ink
 	f.consume(Inventory, allEvents)

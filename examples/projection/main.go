@@ -10,7 +10,7 @@
 // Reset and replay is the way to fix a model that is wrong. The consumer's Clear empties
 // the table in the transaction that moves its cursor to the beginning, and the consumer
 // then applies every event again. This needs no second table, but readers see an
-// incomplete model until it has caught up (TestResetWhileSalesGoOn).
+// incomplete model until it has caught up (TestResetWhileSalesContinue).
 //
 // Shadow and switch is the way to change a model. The new version is a second consumer
 // with its own table. It starts at the beginning of the log, while readers still use the

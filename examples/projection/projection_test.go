@@ -84,8 +84,8 @@ func (f *projectionFixture) exec(query string) {
 	}))
 }
 
-// TestResetWhileSalesGoOn: a reset repairs a wrong model, including the sales made meanwhile.
-func TestResetWhileSalesGoOn(t *testing.T) {
+// TestResetWhileSalesContinue: a reset repairs a wrong model, including the sales made meanwhile.
+func TestResetWhileSalesContinue(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, Versions[0])
 	f.sell(150)
