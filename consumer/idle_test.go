@@ -111,3 +111,42 @@ func TestReadErrorClearsWithoutNewEvents(t *testing.T) {
 		}, 5*time.Second, time.Millisecond, "%+v", c.Status())
 	})
 }
+
+// A consumer commits nothing while it has no events, waits for a retry, or is paused.
+func TestIdleConsumerOpensNoTransaction(t *testing.T) {
+	for name, begin := range map[string]func(f *consumerFixture){
+		"nothing to do": func(*consumerFixture) {},
+		"parked":        func(f *consumerFixture) { f.appendPlaced("later") },
+		"paused": func(f *consumerFixture) {
+			f.exec(`UPDATE outlog_consumers SET paused = 1`)
+			f.appendPlaced("a")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var commits atomic.Int64
+				f := newFixtureWithStore(t, store.Options{Failpoint: func(point string) error {
+					if point == "store.before-commit" {
+						commits.Add(1)
+					}
+					return nil
+				}})
+				opts := applyOptions("c", recordThen("c", func(e placedEvent) error {
+					if e.AggregateID == "later" {
+						return consumer.RetryAfter(time.Hour, errors.New("later"))
+					}
+					return nil
+				}))
+				opts.Poll = time.Second
+				f.run(unavailableSource{}, opts)
+				time.Sleep(time.Second)
+				begin(f)
+				time.Sleep(10 * time.Second)
+
+				before := commits.Load()
+				time.Sleep(10 * time.Minute)
+				require.Equal(t, before, commits.Load())
+			})
+		})
+	}
+}
