@@ -102,6 +102,7 @@ func TestSiteFollowsHeadquarters(t *testing.T) {
 }
 
 func TestStreamReaderInGo(t *testing.T) {
+	testkit.OnlyWhole(t)
 	f := newFixture(t, "reader")
 	reader := filepath.Join(f.dir, "reader")
 	out, err := exec.Command("go", "build", "-buildvcs=false", "-o", reader, "./reader").CombinedOutput()

@@ -393,6 +393,8 @@ func TestPowerCut(t *testing.T) {
 	}
 
 	t.Run("a consumer's unsynced batch is lost", func(t *testing.T) {
+		testkit.OnlyWhole(t)
+
 		// Few moments have such a batch, so the sample above may miss them all.
 		const candidates = 400
 		disk := recording.Disk()

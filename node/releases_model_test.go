@@ -89,7 +89,7 @@ type releaseSimulation struct {
 // A route that returns within a week starts, and what it has missed runs only after a retry.
 func TestRandomReleases(t *testing.T) {
 	seed := testkit.Seed(t)
-	for history := range uint64(testkit.Sized(3, 150)) {
+	for history := range uint64(testkit.Sized(1, 150)) {
 		t.Run(fmt.Sprint(history), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := &releaseSimulation{t: t, random: rand.New(rand.NewPCG(seed, history)), dir: t.TempDir(), kinds: int(history % 3)}

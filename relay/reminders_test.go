@@ -22,7 +22,7 @@ import (
 // is deleted. A reader must still get exactly the events that are not superseded, in order and without a gap.
 func TestRandomRemindersWithPruning(t *testing.T) {
 	seed := testkit.Seed(t)
-	for history := range uint64(testkit.Sized(2, 12)) {
+	for history := range uint64(testkit.Sized(1, 12)) {
 		synctest.Test(t, func(t *testing.T) {
 			h := &reminderHistory{
 				relayFixture: newFixture(t),

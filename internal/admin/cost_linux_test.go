@@ -80,8 +80,8 @@ func (f *adminFixture) lookUpCosts() map[string]int {
 }
 
 func TestLookUpsCostAtMostOnePassOverAnIndex(t *testing.T) {
-	const few, indexEntryBytes = 1000, 100
-	many := testkit.Sized(8000, 30_000)
+	testkit.OnlyWhole(t)
+	const few, many, indexEntryBytes = 1000, 30_000, 100
 	for history, write := range map[string]func(f *adminFixture, events int){
 		"delivered": func(f *adminFixture, events int) {
 			f.append(slices.Repeat([]string{"7"}, events)...)
@@ -104,6 +104,7 @@ func TestLookUpsCostAtMostOnePassOverAnIndex(t *testing.T) {
 }
 
 func TestBulkActionMakesCheckpointsUnlessTheyAreExternal(t *testing.T) {
+	testkit.OnlyWhole(t)
 	const events = 3000
 	for _, external := range []bool{false, true} {
 		f := newAdminFixture(t)

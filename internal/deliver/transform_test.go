@@ -61,7 +61,7 @@ func TestFailingExpressionMakesTheDeliveryDead(t *testing.T) {
 	t.Parallel()
 	// Virtual time stands still during a computation, so only the limit on steps can end a loop.
 	synctest.Test(t, func(t *testing.T) {
-		for want, s := range map[string]Spec{
+		for want, s := range testkit.SampleOf(map[string]Spec{
 			"Müller":           {When: `.payload.name + 1`},
 			"yields none":      {Body: `empty`},
 			"yields several":   {Body: `repeat(1)`},
@@ -69,7 +69,7 @@ func TestFailingExpressionMakesTheDeliveryDead(t *testing.T) {
 			"larger than":      {Body: `"x" * 9000000`},
 			"than 8 MiB":       {Body: `reduce range(60) as $i (.; [., .])`},
 			"halt error":       {Body: `.payload.name | halt_error`},
-		} {
+		}) {
 			_, r := shaped(t, s)
 			require.Equal(t, dispatch.Dead, r.Verdict, want)
 			require.Contains(t, r.Response, want)

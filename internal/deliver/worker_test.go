@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/deliver/pull"
+	"outlog/internal/dev/testkit"
 )
 
 // pullClient is the HTTP interface of the pull targets, called without a network.
@@ -52,6 +53,7 @@ func receipts(list ...string) string {
 // TestLeasesHoldNoPayloads: no layer between the log and a worker keeps an event that is leased.
 // It measures the heap, so it must not run in parallel.
 func TestLeasesHoldNoPayloads(t *testing.T) {
+	testkit.OnlyWhole(t)
 	const events, size = 40, 512 << 10
 	heap := func() int64 {
 		runtime.GC()

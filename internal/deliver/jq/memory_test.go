@@ -3,6 +3,8 @@ package jq
 import (
 	"testing"
 
+	"outlog/internal/dev/testkit"
+
 	"github.com/itchyny/gojq"
 	"github.com/stretchr/testify/require"
 )
@@ -10,12 +12,12 @@ import (
 // TestExpressionsCannotUseUpMemory: each of these would take gigabytes.
 func TestExpressionsCannotUseUpMemory(t *testing.T) {
 	const many = `("x" * 100000) as $s | [range(20000) | $s] | `
-	for _, when := range []string{
+	for _, when := range testkit.Sample([]string{
 		`.type * 100000000`, `100000000 * .type`, `.type *= 100000000`, `reduce range(40) as $i (.type; . + .)`, `reduce range(40) as $i ([1]; . + .)`,
 		`[] | .[400000000] = 1`, `{} | .a[4e8] |= 1`, `null | setpath([400000000]; 1)`, `[range(20000) | "a"] | join("x" * 100000)`,
 		many + `add`, many + `tojson`, many + `"\(.)"`, many + `@csv`, many + `@base64`, many + `join("")`, many + `map(. + "y")`,
 		`[range(20000)] as $a | [range(20000) | $a] | flatten`,
-	} {
+	}) {
 		_, err := evaluate(t, "("+when+") | length", order)
 		require.ErrorContains(t, err, "8 MiB", when)
 	}

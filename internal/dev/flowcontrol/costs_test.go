@@ -172,6 +172,7 @@ func TestDiscardDuringARepeat(t *testing.T) {
 // TestManyTargetsShareTheirWrites: with receivers of random speeds, 30 targets write a few times as much as
 // one, and a reader who asks sees every success at once.
 func TestManyTargetsShareTheirWrites(t *testing.T) {
+	testkit.OnlyWhole(t)
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 5))
 	const backlog, events = 100, 61 // after the backlog, each target has pages of its own
 	cost := func(targets int) (written int64) {

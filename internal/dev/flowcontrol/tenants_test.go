@@ -108,7 +108,7 @@ func TestRandomTenantsTakeTurns(t *testing.T) {
 		{"hangs", dispatch.Result{TooLarge: true}, 30 * time.Second},
 		{"hangs again", dispatch.Result{}, 15 * time.Second},
 	}) {
-		for i, mode := range testkit.Sample([]string{"single", "rate", "workers", "batch", "batch and rate"}) {
+		for i, mode := range testkit.SampleEvery(5, []string{"single", "rate", "workers", "batch", "batch and rate"}) {
 			t.Run(bad.name+", "+mode, func(t *testing.T) {
 				t.Parallel()
 				synctest.Test(t, func(t *testing.T) {

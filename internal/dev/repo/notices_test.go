@@ -17,6 +17,8 @@ import (
 	"strings"
 	"testing"
 
+	"outlog/internal/dev/testkit"
+
 	"github.com/stretchr/testify/require"
 )
 
@@ -32,6 +34,10 @@ var noticeFile = regexp.MustCompile(`^(?i)(licen[cs]e|copying|notice|patents|cop
 // TestNoticesOfWhatIsLinked: THIRD_PARTY.txt, which goes with each binary, has the
 // licence and notices of every module in it.
 func TestNoticesOfWhatIsLinked(t *testing.T) {
+	if !*update {
+		testkit.OnlyWhole(t)
+	}
+
 	texts := map[string][]string{} // text → the modules that have it
 	modules := linkedModules(t)
 	for _, module := range slices.Sorted(maps.Keys(modules)) {

@@ -17,7 +17,8 @@ import (
 
 // Throughout a random history, all counts, lists and states are those of the ledger.
 func TestReadersAgreeWithTheLedger(t *testing.T) {
-	const steps, stepsPerFullCheck, maxRounds = 200, 8, 50
+	const steps, stepsPerFullCheck = 200, 8
+	maxRounds := testkit.Sized[uint64](1, 50)
 	seed := testkit.Seed(t)
 	notSeenAfterCursor := []delivery.State{
 		delivery.Waiting, delivery.Running, delivery.Delayed, delivery.Failing, delivery.Dead,
@@ -56,7 +57,9 @@ func TestReadersAgreeWithTheLedger(t *testing.T) {
 		unfinished := h.entriesIn(delivery.Waiting, delivery.Running, delivery.Delayed, delivery.Failing, delivery.Dead, setAside)
 		require.EqualValues(t, len(unfinished), removed.Undelivered)
 	}
-	require.Empty(t, notSeenAfterCursor)
+	if testkit.Whole() { // One round may miss a state.
+		require.Empty(t, notSeenAfterCursor)
+	}
 }
 
 func (h *history) isReadAhead(e *entry) bool { return e.isRead && e.Position > h.cursor }

@@ -47,7 +47,7 @@ func (f *logFixture) kill(position int64) {
 // TestRandomPruning: events die and are given up between runs. Exactly the dead ones and the later
 // ones of their aggregates stay, with their inbox rows, and no other payload can be read from the file.
 func TestRandomPruning(t *testing.T) {
-	for round := range uint64(testkit.Sized(2, 8)) {
+	for round := range uint64(testkit.Sized(1, 8)) {
 		synctest.Test(t, func(t *testing.T) {
 			f, random := newLogFixture(t), rand.New(rand.NewPCG(testkit.Seed(t), round))
 			left, dead, head := map[int64]string{}, map[int64]bool{}, int64(0)

@@ -352,6 +352,7 @@ func (f *nodeFixture) editLog(statement string, args ...any) {
 // TestOutageOutlastsItsSavedState: with a state that is missing, as after an upgrade, or unreadable, the history's
 // entries carry the incident on.
 func TestOutageOutlastsItsSavedState(t *testing.T) {
+	testkit.OnlyWhole(t)
 	for _, loss := range []string{`DELETE FROM outlog_health WHERE id = 1`, `UPDATE outlog_health SET state = '{'`} {
 		synctest.Test(t, func(t *testing.T) {
 			f := newNodeFixture(t, health.Limit{})
@@ -393,7 +394,7 @@ func TestRandomOutages(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			sim := &incidentSimulation{nodeFixture: newNodeFixture(t, health.Limit{}), random: rand.New(rand.NewPCG(testkit.Seed(t), round))}
 			sim.injectSlowChecks()
-			for range rules.FlapThreshold - 1 {
+			for range testkit.Sized(1, rules.FlapThreshold-1) {
 				sim.healthy()
 				sim.outage()
 			}

@@ -143,7 +143,7 @@ func TestRandomDeploymentsKeepReminders(t *testing.T) {
 		return order
 	}
 
-	for round := range testkit.Sized(10, 80) {
+	for round := range testkit.Sized(5, 80) {
 		for i := range 3 {
 			order := fmt.Sprint(round, "-", i)
 			f.remindTomorrow(order)
@@ -205,6 +205,42 @@ func TestGainedReminders(t *testing.T) {
 
 		require.Equal(t, []string{"overdue"}, f.arrived())
 	})
+
+	t.Run("a delivered one is listed", func(t *testing.T) {
+		f := newReminderFixture(t)
+		f.remindTomorrow("pending")
+		f.deploy("mail Remind")
+		f.arrivesTomorrow("email Remind")
+
+		f.operate(func(ctx context.Context, db *store.DB) error {
+			list, err := admin.ListDeliveries(ctx, db, delivery.Page{Consumer: "email", State: delivery.Delivered, Limit: 10})
+			require.Len(t, list, 1)
+			return err
+		})
+	})
+
+	t.Run("check and reload count them", func(t *testing.T) {
+		f := newReminderFixture(t)
+		f.remindTomorrow("pending")
+		f.deploy("mail Remind")
+		s := launch(t, f.configWithTargets("mail Remind"))
+		renamed := f.configWithTargets("email Remind")
+
+		report, err := check.Config(t.Context(), renamed.Config)
+		require.NoError(t, err)
+		result, err := s.Reload(t.Context(), func() (*Config, error) { return renamed, nil })
+		require.NoError(t, err)
+
+		require.EqualValues(t, 1, report.Targets[0].Gained)
+		require.Zero(t, report.Targets[0].Missed)
+		require.Equal(t, map[string]int64{"email": 1}, result.Gained)
+		require.Empty(t, result.Warnings)
+	})
+}
+
+func TestGainedRemindersWithPeersAndSuccessors(t *testing.T) {
+	testkit.OnlyWhole(t)
+	t.Parallel()
 
 	t.Run("a peer's delivery does not stand for an overdue reminder", func(t *testing.T) {
 		f := newReminderFixture(t)
@@ -314,40 +350,10 @@ func TestGainedReminders(t *testing.T) {
 
 		require.Equal(t, []string{"sent", "pending"}, f.arrivesTomorrow("email Remind"))
 	})
-
-	t.Run("a delivered one is listed", func(t *testing.T) {
-		f := newReminderFixture(t)
-		f.remindTomorrow("pending")
-		f.deploy("mail Remind")
-		f.arrivesTomorrow("email Remind")
-
-		f.operate(func(ctx context.Context, db *store.DB) error {
-			list, err := admin.ListDeliveries(ctx, db, delivery.Page{Consumer: "email", State: delivery.Delivered, Limit: 10})
-			require.Len(t, list, 1)
-			return err
-		})
-	})
-
-	t.Run("check and reload count them", func(t *testing.T) {
-		f := newReminderFixture(t)
-		f.remindTomorrow("pending")
-		f.deploy("mail Remind")
-		s := launch(t, f.configWithTargets("mail Remind"))
-		renamed := f.configWithTargets("email Remind")
-
-		report, err := check.Config(t.Context(), renamed.Config)
-		require.NoError(t, err)
-		result, err := s.Reload(t.Context(), func() (*Config, error) { return renamed, nil })
-		require.NoError(t, err)
-
-		require.EqualValues(t, 1, report.Targets[0].Gained)
-		require.Zero(t, report.Targets[0].Missed)
-		require.Equal(t, map[string]int64{"email": 1}, result.Gained)
-		require.Empty(t, result.Warnings)
-	})
 }
 
 func TestOperatorsDecisionsFollowReminders(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 
 	t.Run("a discard at one target follows only that target", func(t *testing.T) {
@@ -458,6 +464,7 @@ func TestOperatorsDecisionsFollowReminders(t *testing.T) {
 }
 
 func TestInterruptedGain(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	const reminders = 510 // more than one transaction parks
 

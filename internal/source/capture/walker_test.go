@@ -73,7 +73,7 @@ func TestDamagedFile(t *testing.T) {
 	for _, suffix := range []string{"", " WITHOUT ROWID"} {
 		f := newFixtureWithFormat(t, format{pageSize: 512, encoding: "UTF-8", journal: "delete"}, `CREATE TABLE t (id INTEGER PRIMARY KEY, name)`+suffix+`;`+fill(1, 300))
 		data, failures := f.backUp()[""].data, 0
-		for n := range testkit.Sized(40, 400) {
+		for n := range testkit.Sized(16, 400) {
 			f.start()
 			damaged, page, offset, value := slices.Clone(data), 1+random.IntN(len(data)/512-1), random.IntN(25), byte(random.IntN(1<<random.IntN(9)))
 			if n%8 == 0 { // one cell fewer, which SQLite reads without an error

@@ -16,7 +16,7 @@ import (
 	"outlog/store"
 )
 
-var lives = flag.Int("lives", testkit.Sized(2, 8), "how many lives TestLivesOfASource runs")
+var lives = flag.Int("lives", testkit.Sized(1, 8), "how many lives TestLivesOfASource runs")
 
 // TestLivesOfASource: whatever an application and its owner do to the file, each row
 // that the intake could see becomes one event.

@@ -149,7 +149,7 @@ var tenantKeys = map[string]func(int) any{
 // each committed row becomes one event of its own tenant, and each file has the state that the ledger says.
 func TestRandomTenants(t *testing.T) {
 	seed := testkit.Seed(t)
-	for kind, key := range tenantKeys {
+	for kind, key := range testkit.SampleOf(tenantKeys) {
 		t.Run(kind, func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, uint64(len(kind))))
 			h := &tenantHistory{tenantsFixture: newTenantsFixture(t), key: key, want: tenantStates{}}

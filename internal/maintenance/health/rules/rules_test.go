@@ -31,7 +31,7 @@ func site() stages { return stages{"link": {every: 30 * second, patient: true, m
 // TestScenarios asserts the exact messages of each story.
 func TestScenarios(t *testing.T) {
 	poison := only("fail", at(3))
-	for _, c := range []struct {
+	for _, c := range testkit.Sample([]struct {
 		name   string
 		stages stages
 		play   func(s *scenario)
@@ -232,7 +232,7 @@ func TestScenarios(t *testing.T) {
 		{"pager down for a whole outage", crm(queue{}), func(s *scenario) {
 			s.setPagerUp(false).alwaysAnswers("down").run(5 * minute).alwaysAnswers("ok").run(10 * second).setPagerUp(true).run(5 * minute)
 		}, nil},
-	} {
+	}) {
 		t.Run(c.name, func(t *testing.T) {
 			s := newScenario(t, c.stages)
 			c.play(s)
@@ -327,7 +327,7 @@ func TestSuspensionConfirmsNoCause(t *testing.T) {
 
 // TestRandomDays has outages, kills, clock steps and slow checks, and compares the messages with the outages.
 func TestRandomDays(t *testing.T) {
-	for n := range uint64(6) {
+	for n := range uint64(testkit.Sized(1, 6)) {
 		d := randomDay{scenario: newScenario(t, crm(queue{})), random: rand.New(rand.NewPCG(testkit.Seed(t), n))}
 		scale := []time.Duration{minute, 10 * minute, hour}[n%3]
 		for d.now < day {
