@@ -527,6 +527,10 @@ func TestLeftReminders(t *testing.T) {
 
 		s := launch(t, f.configWithTargets("mail Note", "sms Remind"))
 
+		// The service may be ready before sms has gained the reminder.
+		require.Eventually(t, func() bool {
+			return strings.Contains(fmt.Sprint(healthtest.Reasons(t, s.node)), "sms has them")
+		}, testkit.Limit, 10*time.Millisecond)
 		require.Contains(t, s.awaitSymptom(health.SymptomRemindersLeft).Detail, "sms has them")
 		require.Equal(t, health.OK, health.WorstLevel(healthtest.Reasons(t, s.node)))
 	})
