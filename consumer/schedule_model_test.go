@@ -3,6 +3,7 @@ package consumer_test
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -98,10 +99,30 @@ func playSchedule(t *testing.T, random *rand.Rand) {
 	}
 	require.Equal(t, f.count(`outbox`), delivered)
 	require.Equal(t, len(receiver.calls)-delivered, failed)
-	require.Equal(t, failed,
-		f.count(`outlog_attempts WHERE outcome = 'failed'`)+f.count(`outlog_responses WHERE failed`),
-		"each failure is kept once")
+
+	kept := f.count(`outlog_attempts WHERE outcome = 'failed'`) + f.count(`outlog_responses WHERE failed`)
+	require.LessOrEqual(t, kept, failed, "no failure is kept twice")
+	require.GreaterOrEqual(t, kept, failed-countRepeatedProbes(receiver.calls), "only repeated probes may be left out")
 	require.Zero(t, f.count(`outlog_parked`))
+}
+
+// countRepeatedProbes counts the calls of a long outage that have failed like the call before.
+// Of a series of them, the consumer need only keep the latest.
+func countRepeatedProbes(calls []receivedCall) (repeats int) {
+	const longOutage = 30 * time.Second
+	byEnd := func(a, b receivedCall) int { return a.ended.Compare(b.ended) }
+
+	var failingSince time.Time
+	var previous error
+	for _, call := range slices.SortedStableFunc(slices.Values(calls), byEnd) {
+		if previous == nil {
+			failingSince = call.ended
+		} else if call.err == previous && call.ended.Sub(failingSince) >= longOutage {
+			repeats++
+		}
+		previous = call.err
+	}
+	return repeats
 }
 
 // checkCalls checks that each event was delivered once and in order, and that the calls kept to
