@@ -272,11 +272,22 @@ func checkSchema(ctx context.Context, db *sql.DB, opts Options, noMigrate bool) 
 		return true, nil
 	}
 
-	if hasLog, err = checkEventLog(ctx, db, opts.Path, noMigrate); err != nil {
+	// Another process may be migrating, and a mix of two versions would look like damage.
+	// Only the queries watch ctx, so that they return its error instead of sql.ErrTxDone.
+	snapshot, err := db.BeginTx(context.WithoutCancel(ctx), nil)
+	if primaryCode(err) == sqlite3.SQLITE_NOTADB {
+		return false, foreignFileError(opts.Path, "is not an SQLite database, or is encrypted")
+	}
+	if err != nil {
+		return false, fmt.Errorf("read schema: %w", err)
+	}
+	defer snapshot.Rollback()
+
+	if hasLog, err = checkEventLog(ctx, snapshot, opts.Path, noMigrate); err != nil {
 		return false, err
 	}
 	for _, set := range opts.migrationSets() {
-		if err := set.checkVersion(ctx, db, opts.Path, noMigrate); err != nil {
+		if err := set.checkVersion(ctx, snapshot, opts.Path, noMigrate); err != nil {
 			return false, err
 		}
 	}
@@ -284,7 +295,7 @@ func checkSchema(ctx context.Context, db *sql.DB, opts Options, noMigrate bool) 
 }
 
 // checkVersion compares the set's files with the versions that have run in the database.
-func (m Migrations) checkVersion(ctx context.Context, db *sql.DB, path string, noMigrate bool) error {
+func (m Migrations) checkVersion(ctx context.Context, db Querier, path string, noMigrate bool) error {
 	applied, err := appliedVersions(ctx, db, m.Table)
 	if err != nil {
 		return err
@@ -322,11 +333,8 @@ func (m Migrations) checkVersion(ctx context.Context, db *sql.DB, path string, n
 // checkEventLog reports whether the database has an event log. It returns an error if no log can
 // be added to the database, or if only a part of the log's schema is left. That happens because
 // some migration tools drop the tables that they do not know.
-func checkEventLog(ctx context.Context, db *sql.DB, path string, noMigrate bool) (hasLog bool, err error) {
+func checkEventLog(ctx context.Context, db Querier, path string, noMigrate bool) (hasLog bool, err error) {
 	applied, err := appliedVersions(ctx, db, coreTable)
-	if primaryCode(err) == sqlite3.SQLITE_NOTADB {
-		return false, foreignFileError(path, "is not an SQLite database, or is encrypted")
-	}
 	if err != nil {
 		return false, err
 	}
@@ -367,7 +375,7 @@ func checkEventLog(ctx context.Context, db *sql.DB, path string, noMigrate bool)
 }
 
 // checkEncoding returns an error unless the database stores text as UTF-8.
-func checkEncoding(ctx context.Context, db *sql.DB, path string) error {
+func checkEncoding(ctx context.Context, db Querier, path string) error {
 	var encoding string
 	if err := db.QueryRowContext(ctx, "PRAGMA encoding").Scan(&encoding); err != nil {
 		return err
@@ -380,7 +388,7 @@ func checkEncoding(ctx context.Context, db *sql.DB, path string) error {
 
 // appliedVersions returns the versions of a migration set that have run in the database. The result
 // always includes 0, so that it has a maximum.
-func appliedVersions(ctx context.Context, db *sql.DB, table string) ([]int64, error) {
+func appliedVersions(ctx context.Context, db Querier, table string) ([]int64, error) {
 	row := db.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE type IN ('table', 'view') AND name = ?`, table)
 	exists, err := Found(row, new(int))
 	if err != nil {

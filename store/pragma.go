@@ -36,8 +36,10 @@ const (
 // synchronousLevels maps Options.Synchronous to SQLite's numbers.
 var synchronousLevels = map[string]string{"FULL": "2", "NORMAL": "1"}
 
-// pragmas lists the settings of a connection in the order they must be applied.
-func (o Options) pragmas(role connRole) []pragma {
+// pragmas lists the settings of a connection in the order they must be applied. busy_timeout
+// comes first, because any other setting may need a lock. initial comes next, before the file is
+// written.
+func (o Options) pragmas(role connRole, initial ...pragma) []pragma {
 	synchronous := synchronousLevels[o.Synchronous]
 	if role == roleWriter { // The writer syncs after the commit instead. See durable.go.
 		synchronous = synchronousLevels["NORMAL"]
@@ -54,6 +56,7 @@ func (o Options) pragmas(role connRole) []pragma {
 	}
 
 	settings := []pragma{{"busy_timeout", strconv.FormatInt(o.BusyTimeout.Milliseconds(), 10)}}
+	settings = append(settings, initial...)
 	if role == roleReader {
 		settings = append(settings, pragma{"query_only", "1"})
 	} else {
