@@ -536,10 +536,12 @@ func (sim *fleetSimulation) wrongClock(simulated *simulatedSite) {
 	require.NoError(sim.t, simulated.node.Drain(testkit.Limited(sim.t)))
 	simulated.stop()
 	sim.hq.stop()
-	sim.ahead.Add(int64(-years))
+	// Time has passed meanwhile. A recent request for an earlier log of the site would rightly keep it current.
+	sim.ahead.Add(int64(headquarters.SilentAfter - years))
 	sim.startHeadquarters(sim.hq.dir)
 	require.NotEqual(sim.t, headquarters.Current, sim.hq.site(simulated.name).State)
 	eventually(sim.t, "the time is corrected", func() bool { return sim.hq.site(simulated.name).LastSeen.Before(sim.now()) })
+	require.NotEqual(sim.t, headquarters.Current, sim.hq.site(simulated.name).State, "after the correction")
 	sim.ahead.Add(int64(limit))
 	simulated.offlineState = headquarters.Silent
 	sim.awaitLedgerMatch()
