@@ -59,6 +59,7 @@ type simulation struct {
 	targets      []*target
 	disk         Level
 	pruningFails bool
+	isLinkDown   bool // no message can be sent
 
 	state, saved     State
 	savedAt, started time.Duration
@@ -92,7 +93,7 @@ func (s *simulation) play() {
 	for range 1 + s.random.IntN(2) {
 		for range 1 + s.random.IntN(6) {
 			s.act(pick(s, "ok", "ok", "down", "down", "broken", "flaky", "fail", "fail", "dead", "slow", "one fails", "one dies",
-				"pause", "partial repair", "discard", "restart", "kill", "disk fills", "disk is freed"))
+				"pause", "partial repair", "discard", "restart", "kill", "disk fills", "disk is freed", "link outage"))
 			s.run(pick(s, s.randomDuration(20*time.Second, 5*time.Minute), s.randomDuration(5*time.Minute, 40*time.Minute)))
 		}
 		s.act("disk is freed")
@@ -130,6 +131,14 @@ func (s *simulation) act(what string) {
 		s.setDisk(max(s.disk, pick(s, Degraded, Critical, Critical)))
 	case "disk is freed":
 		s.setDisk(OK)
+	case "link outage": // it cuts off a receiver and the recipient of messages together
+		s.note("> %s", what)
+		q := pick(s, s.targets...)
+		s.isLinkDown = true
+		q.act("down")
+		s.run(s.randomDuration(time.Minute, 30*time.Minute))
+		s.isLinkDown = false
+		q.act(pick(s, "ok", "slow"))
 	default:
 		pick(s, s.targets...).act(what)
 	}
@@ -156,6 +165,10 @@ func (s *simulation) run(d time.Duration) {
 		}
 		s.state = s.state.Advance(s.checkHealth())
 		m := s.state.DueMessage()
+		if s.isLinkDown {
+			m = Message{}
+			clear(s.since) // the user's patience counts from the link's return
+		}
 		s.judge(m)
 		if m.Kind != "" {
 			s.state = s.state.AfterMessage(m)

@@ -230,7 +230,7 @@ func (s *simulation) checkMessage(m Message) {
 	for _, k := range slices.Concat(m.News, m.Improved) {
 		s.sentAt[k] = append(slices.DeleteFunc(s.sentAt[k], func(at time.Duration) bool { return s.now-at >= time.Hour }), s.now)
 		s.reportViolationIf(fewMessages, len(s.sentAt[k]) > 10)
-		s.heard[k] = s.state.Incidents[k].Level
+		s.heard[k] = m.notified[k].Level
 		if !s.state.Incidents[k].Open {
 			delete(s.flaps, k)
 		}

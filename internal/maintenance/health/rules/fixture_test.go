@@ -291,7 +291,7 @@ func (s *scenario) step() {
 	if m := s.state.DueMessage(); m.Kind != "" && !s.pagerDown {
 		var news []string
 		for _, k := range m.News {
-			news = append(news, k.Stage+" "+s.state.Incidents[k].Cause)
+			news = append(news, k.Stage+" "+m.notified[k].Cause)
 		}
 		s.messages = append(s.messages, sentMessage{s.now, strings.TrimSuffix(string(m.Kind)+": "+strings.Join(news, ", "), ": ")})
 		s.state = s.state.AfterMessage(m)

@@ -75,7 +75,7 @@ func (s State) notifiedAfter(reported []Key) map[Key]Incident {
 	maps.Copy(notified, s.Notified)
 
 	for _, key := range reported {
-		if incident := s.Incidents[key]; incident.Open {
+		if incident := s.incidentToReport(key); incident.Open {
 			notified[key] = incident
 		} else {
 			delete(notified, key)
@@ -103,7 +103,7 @@ func (s State) pauseReminder() Message {
 // isFlowCritical reports whether a stage's flow incident is critical. That suppresses the messages
 // about the stage's other problems.
 func (s State) isFlowCritical(stage string) bool {
-	return s.Incidents[IncidentKey(stage, FlowTopic)].Level == Critical
+	return s.incidentToReport(IncidentKey(stage, FlowTopic)).Level == Critical
 }
 
 // AfterMessage returns the state once a message has been sent.
@@ -132,10 +132,29 @@ func (s State) unreportedIncidents() map[Key]MessageKind {
 	return unreported
 }
 
+// incidentToReport returns an incident as a message would describe it. An incident stays critical
+// while its stage catches up, which spares the recipient of its alarm further messages. If that
+// alarm was never sent, the incident counts as degraded, so that the remaining problems are reported.
+func (s State) incidentToReport(key Key) Incident {
+	incident := s.Incidents[key]
+	isCatchingUp := incident.Level == Critical && !incident.CausePresent
+	if !isCatchingUp || s.Notified[key].Level == Critical {
+		return incident
+	}
+
+	incident.Level = Degraded
+	incident.Serial = 0 // as after any fall
+	if timer := s.worstCauses(s.Timers)[key]; timer != nil && timer.timeUntilConfirmed() <= 0 {
+		incident.Cause = timer.Cause.Name
+		incident.CausePresent = true
+	}
+	return incident
+}
+
 // neededMessageKind returns the kind of notification that an incident needs because it is new, worse or
 // back again. It returns "" if it needs none.
 func (s State) neededMessageKind(key Key) MessageKind {
-	incident := s.Incidents[key]
+	incident := s.incidentToReport(key)
 
 	// While no events get through a stage, its other problems are not reported.
 	isSuppressed := key.topic() != FlowTopic && s.isFlowCritical(key.Stage)
@@ -173,7 +192,7 @@ func hasMultiplied(count, previous int64) bool { return count >= ManyFailures*ma
 func (s State) WithLoweredCounts(notified map[Key]Incident) map[Key]Incident {
 	lowered := maps.Clone(notified)
 	for key, lastReport := range notified {
-		if incident := s.Incidents[key]; incident.CausePresent {
+		if incident := s.Incidents[key]; incident.Open {
 			lastReport.Count = min(lastReport.Count, incident.Count)
 			lowered[key] = lastReport
 		}

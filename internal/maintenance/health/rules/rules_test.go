@@ -17,6 +17,7 @@ const (
 	stall    = "alarm: crm stalled"
 	dead     = "alarm: crm aside"
 	failing  = "alarm: crm failing"
+	late     = "alarm: crm late"
 	update   = "update"
 	remind   = "reminder"
 	allClear = "all-clear"
@@ -74,7 +75,7 @@ func TestScenarios(t *testing.T) {
 			s.alwaysAnswers("down").add(1).run(CheckInterval).alwaysAnswers("ok").run(200*second).requireLevel(OK, beating).run(10 * minute)
 		}, nil},
 		{"low rate, receiver down", crm(queue{idle: true, rate: 345 * second}), func(s *scenario) { s.alwaysAnswers("down").add(1).run(hour) }, []string{stall}},
-		{"rate too low", crm(queue{every: 30 * second, rate: minute}), func(s *scenario) { s.run(2*hour).requireLevel(Degraded, beating) }, []string{"alarm: crm late"}},
+		{"rate too low", crm(queue{every: 30 * second, rate: minute}), func(s *scenario) { s.run(2*hour).requireLevel(Degraded, beating) }, []string{late}},
 		{"per-minute quota with a backlog", crm(queue{idle: true, answer: quota(30, minute)}), func(s *scenario) { s.add(300).run(15 * minute) }, []string{stall, allClear}},
 		{"hourly quota with a backlog", crm(queue{idle: true, speed: 5, answer: quota(100, hour)}), func(s *scenario) { s.add(330).run(4 * hour) }, []string{stall, allClear}},
 		{"one success among 40 failures", crm(queue{idle: true}), func(s *scenario) {
@@ -94,7 +95,7 @@ func TestScenarios(t *testing.T) {
 		}, nil},
 		{"nightly worker misses a night", crm(queue{every: 30 * minute, patient: true, maxDelay: 26 * hour}), func(s *scenario) {
 			s.alwaysAnswers("absent").run(2 * day).alwaysAnswers("ok").run(90 * second)
-		}, []string{"alarm: crm late", allClear}},
+		}, []string{late, allClear}},
 		{"pause of a healthy target", crm(queue{every: 5 * minute}), func(s *scenario) {
 			s.pause(true).run(5*hour).requireLevel(OK, beating).pause(false).run(5 * minute)
 		}, nil},
@@ -103,7 +104,7 @@ func TestScenarios(t *testing.T) {
 		}, nil},
 		{"pause of a healthy target, no catch-up", crm(queue{speed: 1}), func(s *scenario) {
 			s.pause(true).run(hour).pause(false).run(15*minute).requireLevel(OK, beating).run(minute)
-		}, []string{"alarm: crm late"}},
+		}, []string{late}},
 		{"forgotten pause, with kills", crm(queue{every: 2 * hour}), func(s *scenario) {
 			s.pause(true).repeat(9, func() { s.run(6 * hour).kill() }).requireLevel(OK, beating).pause(false).run(hour)
 		}, []string{remind, remind}},
@@ -151,7 +152,7 @@ func TestScenarios(t *testing.T) {
 		}, []string{dead, "worse: crm aside"}},
 		{"old dead event, then too slow", crm(queue{speed: 1, answer: only("dead", at(1))}), func(s *scenario) {
 			s.run(10 * minute).add(400).run(hour)
-		}, []string{dead, "alarm: crm late"}},
+		}, []string{dead, late}},
 		{"bad deploy, then fix", stages{"rows": {}}, func(s *scenario) {
 			s.outage("dead", 10*minute).alwaysAnswers("ok").run(5*minute).requireLevel(Degraded, beating).retry().run(90 * second)
 		}, []string{"alarm: rows aside", "worse: rows aside", "alarm: rows shut out", update, allClear}},
@@ -232,6 +233,13 @@ func TestScenarios(t *testing.T) {
 		{"pager down for a whole outage", crm(queue{}), func(s *scenario) {
 			s.setPagerUp(false).alwaysAnswers("down").run(5 * minute).alwaysAnswers("ok").run(10 * second).setPagerUp(true).run(5 * minute)
 		}, nil},
+		{"pager down for an outage, but not for the long catch-up", crm(queue{speed: 3}), func(s *scenario) {
+			s.setPagerUp(false).alwaysAnswers("down").run(hour).alwaysAnswers("ok").run(10 * second).setPagerUp(true).run(hour)
+		}, []string{late, allClear}},
+		{"pager down for an outage, which returns during the catch-up", crm(queue{speed: 3}), func(s *scenario) {
+			s.setPagerUp(false).alwaysAnswers("down").run(hour).alwaysAnswers("ok").run(10 * second).setPagerUp(true).run(minute)
+			s.alwaysAnswers("down").run(2 * minute)
+		}, []string{late, "worse: crm stalled"}},
 	}) {
 		t.Run(c.name, func(t *testing.T) {
 			s := newScenario(t, c.stages)
@@ -297,6 +305,21 @@ func TestPassingFailuresDelayNoAllClear(t *testing.T) {
 	s := stateAfterChecks(State{}, 10, func(int64) Facts { return Facts{ReceiverDown: true} })
 	s = stateAfterChecks(s.AfterMessage(s.DueMessage()), 15, func(i int64) Facts { return Facts{Successes: 1 + i, Failing: 3, FailingFor: 8 * second} })
 	require.Equal(t, AllClear, s.DueMessage().Kind)
+}
+
+// After a discard of all dead events, a running job keeps their incident open.
+func TestGrowthAfterADiscardCountsFromZero(t *testing.T) {
+	const checksToConfirm = int(ConfirmTime/CheckInterval) + 1
+	withDead := func(count int64) func(int64) Facts {
+		return func(int64) Facts { return Facts{Dead: count, FirstUndelivered: 100, Head: 100} }
+	}
+	s := stateAfterChecks(State{}, checksToConfirm, withDead(50))
+	s = s.AfterMessage(s.DueMessage())
+
+	s = stateAfterChecks(s, 1, withDead(0))
+	s = stateAfterChecks(s, checksToConfirm, withDead(ManyFailures))
+
+	require.Equal(t, Worse, s.DueMessage().Kind)
 }
 
 // TestEarlierStateContinues: it has the key backlog, and no count of failing items. Only ManyFailures of those are news.
