@@ -103,14 +103,22 @@ func (b *Broker) awaitSilence(ctx context.Context, s *socket) bool {
 // queue behind other data. So the first pong shows that the request has arrived, and the second
 // that no response is still on its way. A prompt response needs neither.
 func (b *Broker) awaitOverdue(ctx context.Context, conn *connection) {
+	var roundTrip time.Duration
 	for _, delay := range []time.Duration{b.opts.PublishTimeout / checksPerTimeout, b.opts.PublishTimeout} {
 		if !retry.Sleep(ctx, delay) {
 			return
 		}
+
+		pingedAt := time.Now()
 		if err := conn.nc.FlushWithContext(ctx); err != nil {
 			return
 		}
+		roundTrip = time.Since(pingedAt)
 	}
+
+	// A slow pong may have arrived just behind the response. The client library passes that on in
+	// another goroutine, which must not lose the race against the cancellation.
+	retry.Sleep(ctx, min(roundTrip, b.opts.PublishTimeout))
 }
 
 // dropConnections closes all connections to the server of a dead socket. The client library

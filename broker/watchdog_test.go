@@ -19,6 +19,7 @@ type slowProxy struct {
 	server      *server.Server
 	connections atomic.Int32
 	deadThrough atomic.Int32 // Connections up to this number stay open, and carry nothing.
+	nextDelay   atomic.Int64 // The next bytes are held for this many nanoseconds.
 }
 
 func upBehindSlowProxy(t *testing.T) (*slowProxy, *Broker, relay.Publisher) {
@@ -67,6 +68,7 @@ func (p *slowProxy) carry(number int32, from, to net.Conn) {
 			return
 		}
 		if number > p.deadThrough.Load() {
+			time.Sleep(time.Duration(p.nextDelay.Swap(0)))
 			_, _ = to.Write(buffer[:n])
 			time.Sleep(25 * time.Millisecond)
 		}
@@ -82,6 +84,10 @@ func TestSlowConnectionIsKept(t *testing.T) {
 
 	_, err := publisher.Append(testkit.Limited(t), 0, []relay.Message{large})
 	require.NoError(t, err)
+
+	// The first Get looks up the stream. If that outlasts the watchdog's first ping, its last ping
+	// queues behind the message.
+	proxy.nextDelay.Store(int64(500 * time.Millisecond))
 	_, err = publisher.Get(testkit.Limited(t), 1)
 	require.NoError(t, err)
 	require.Equal(t, connections, proxy.connections.Load())
