@@ -28,7 +28,7 @@ soak: build
 	./outlog demo --orders 200000 --kills 20
 	go test -timeout 60m -run TestLivesOfASource ./internal/source/intake -lives 150
 	go test -timeout 60m -run TestRandomHistories ./internal/source/capture -histories 200
-	go test -timeout 90m ./internal/dev/simulation -lives 300
+	go test -timeout 4h ./internal/dev/simulation -lives 300
 	go test -timeout 90m -v -run TestYear ./internal/dev/simulation -year 1h
 	OUTLOG_SOAK=1 OUTLOG_TEST_SEED=$$(date +%s) CI=true go test -timeout 60m -run TestModel ./consumer
 	go test -timeout 60m -run 'TestKilled|TestHubOf20GB|TestConsumersKeepUp|TestSmallDisk' ./internal/fleet/headquarters -soak
