@@ -116,7 +116,7 @@ func (c *ConsumerFacts) addToReport(report *Report, nodeFacts *Facts, state rule
 		if timer, ok := state.Timers[rules.TimerKey(stage, rules.Stalled)]; ok {
 			since = timer.Since
 		}
-		report.Add(c.withTimeoutAdvice(c.stalledReason(since, nodeFacts.Now)))
+		report.Add(c.withTimeoutAdvice(c.stalledReason(since, nodeFacts.Now, writesFail)))
 	}
 	if facts.Has(rules.AllFailing) {
 		report.Add(c.withTimeoutAdvice(c.allFailingReason()))
@@ -163,8 +163,7 @@ func (c *ConsumerFacts) liveFaults(now time.Time, writesFail bool) []Reason {
 	if !live.TroubleSince.IsZero() && !writesFail {
 		detail := fmt.Sprintf("%s has been blocked by the database for %s: %s",
 			human.Printable(c.Name), human.Duration(now.Sub(live.TroubleSince)), live.LastError)
-		advice := "it resumes by itself when the database accepts writes again"
-		return []Reason{ConsumerBlocked.ReasonSince(stage, live.TroubleSince, detail, advice)}
+		return []Reason{ConsumerBlocked.ReasonSince(stage, live.TroubleSince, detail, adviceBlocked)}
 	}
 	return nil
 }
