@@ -369,8 +369,8 @@ func checkEventLog(ctx context.Context, db Querier, path string, noMigrate bool)
 	case has("outbox"):
 		return false, foreignFileError(path, "has a table of its own named outbox")
 	case noMigrate:
-		return false, fmt.Errorf("%w: %s has no log in it; try again if its service is just starting, "+
-			"or use another file", ErrForeign, path)
+		return false, fmt.Errorf("%w, or try again if its service is just starting",
+			foreignFileError(path, "has no log in it"))
 	}
 	return false, checkEncoding(ctx, db, path)
 }
