@@ -57,7 +57,7 @@
 // Two processes must never share a store directory. The server takes no lock on it, and
 // relies on the caller's lock on the database.
 //
-// Start reading in broker.go (Run), then server.go, health.go, publisher.go, append.go and
-// reader.go. The wire format is in codec.go. The connection between a site and headquarters is
-// independent of the stream, and is in hub.go and conn*.go.
+// Start reading in broker.go (Run), then server.go, health.go, publisher.go, append.go, get.go
+// and reader.go. The wire format is in codec.go. The connection between a site and headquarters
+// is independent of the stream, and is in hub.go and conn*.go.
 package broker

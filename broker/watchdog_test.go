@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"context"
 	"net"
 	"sync/atomic"
 	"testing"
@@ -22,17 +23,20 @@ type slowProxy struct {
 	nextDelay   atomic.Int64 // The next bytes are held for this many nanoseconds.
 }
 
-func upBehindSlowProxy(t *testing.T) (*slowProxy, *Broker, relay.Publisher) {
+func startExternalServer(t *testing.T) *server.Server {
 	s, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, JetStream: true, StoreDir: t.TempDir()})
 	require.NoError(t, err)
 	s.Start()
 	t.Cleanup(s.Shutdown)
 	require.True(t, s.ReadyForConnections(testkit.Limit))
+	return s
+}
 
+func upBehindSlowProxy(t *testing.T) (*slowProxy, *Broker, relay.Publisher) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = listener.Close() })
-	proxy := &slowProxy{server: s}
+	proxy := &slowProxy{server: startExternalServer(t)}
 	go proxy.serve(listener)
 
 	o := fastOptions(t)
@@ -127,4 +131,27 @@ func TestLostPublishTimesOutOnALiveConnection(t *testing.T) {
 	_, err = publisher.Append(t.Context(), 1, []relay.Message{message(2)})
 	require.NoError(t, err)
 	require.Equal(t, connections, proxy.connections.Load())
+}
+
+func TestTailEndsWithContextWhileAWriteIsBlocked(t *testing.T) {
+	t.Parallel()
+	_, b, _ := upBehindSlowProxy(t)
+
+	// The health check holds connMu while it waits for the client library's lock.
+	b.connMu.Lock()
+	defer b.connMu.Unlock()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+	defer cancel()
+	result := make(chan error, 1)
+	go func() {
+		_, err := b.Tail(ctx)
+		result <- err
+	}()
+
+	select {
+	case err := <-result:
+		require.ErrorIs(t, err, relay.ErrOutage)
+	case <-time.After(testkit.Limit):
+		require.FailNow(t, "Tail does not return")
+	}
 }

@@ -20,9 +20,24 @@ type remoteStream struct {
 	breaks    func() bool // asked before each message; may be nil
 
 	roundTrips, messagesRead int
+	lastSeq                  uint64
+	isObservationNew         bool
+}
+
+func (s *remoteStream) Tail(ctx context.Context) (relay.Tail, error) {
+	tail, err := s.fakeStream.Tail(ctx)
+	s.lastSeq, s.isObservationNew = tail.LastSeq, true
+	return tail, err
 }
 
 func (s *remoteStream) GetRange(ctx context.Context, firstSeq uint64, count int) (messages []*relay.Message, _ error) {
+	// Each observation begins with the last message. That read is not part of the comparison.
+	if firstSeq == s.lastSeq && s.isObservationNew {
+		s.isObservationNew = false
+		message, err := s.Get(ctx, firstSeq)
+		return []*relay.Message{&message}, err
+	}
+
 	s.roundTrips++
 	time.Sleep(s.roundTrip)
 	for i := range uint64(count) {
