@@ -144,6 +144,7 @@ func (n *Node) addStreamFacts(ctx context.Context, facts *health.Facts, status S
 func (n *Node) addRelayFacts(ctx context.Context, facts *health.Facts, status Status) {
 	facts.Relay.Outage = health.Outage{Since: status.Relay.OutageSince, Cause: status.Relay.LastError}
 	facts.Relay.NeedsOperator = status.Relay.NeedsPerson
+	facts.Relay.External = n.relayOptions.External
 	facts.Relay.LossRisk = status.Relay.Risk
 
 	if hasRun := !status.Relay.MovedAt.IsZero(); hasRun {

@@ -31,7 +31,8 @@ func runOnStream(
 	runAsOwner := func() error { return withTemporaryNode(ctx, dir, nats, locally) }
 	return serviceclient.RunLocalOrRemote(dir.log().Database(), runAsOwner, func(owner platform.Owner) error {
 		if owner.Address == "" {
-			return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; stop it and run this command again. "+
+			return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; "+
+				"run this command again if it is just starting, and otherwise stop it first. "+
 				"A Go program can answer such requests with ops.Serve; see docs/go/embedding.md", dir.Dir, owner.PID)
 		}
 		return remotely(serviceclient.Peer{Address: owner.Address, Token: token})

@@ -17,6 +17,7 @@ var (
 	HandlerStalls    = kindForCause("handler stalls", SymptomHandlerHangs, rules.Stalled)
 	NothingIsSent    = kindForCause("nothing is sent", SymptomNoProgress, rules.Stalled, hung)
 	RelayStalled     = kindForCause("relay stands", SymptomNotPublished, rules.Stalled, hung)
+	RelayLinkSlow    = kindForCause("slow link to NATS", SymptomNotPublished, rules.Stalled)
 	TargetAllFailing = kindForCause("target shut out", SymptomNoProgress, rules.AllFailing)
 	RowsAllInvalid   = kindForCause("rows shut out", SymptomInvalidRows, rules.AllFailing)
 	EventsFail       = kindForCause("events fail", SymptomFailingEvent, rules.Failing, noteAtFirst, warningSeverity)

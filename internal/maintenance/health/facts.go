@@ -100,6 +100,8 @@ type RelayFacts struct {
 	// Removed is true if the program no longer has this relay, but the log still keeps events for
 	// it.
 	Removed bool
+	// External is true if the relay publishes to a NATS server outside this process.
+	External bool
 	// NeedsOperator is true if the outage will not end without an operator's action.
 	NeedsOperator bool
 	// LossRisk says why other readers of the stream may miss messages.

@@ -79,8 +79,13 @@ func (f *Facts) reportPublishing(report *Report, stage string) {
 		facts.OldestWaitingID = relay.Position + 1
 		detail := fmt.Sprintf("nothing was published for %s, and the oldest event has waited for %s",
 			human.Duration(relay.StalledFor), human.Duration(relay.OldestAge))
-		advice := "over a slow link to a NATS server, wait a few minutes; otherwise " + adviceRestart
-		report.Add(RelayStalled.Reason(stage, detail, advice))
+		kind, advice := RelayStalled, adviceRestart
+		if relay.External { // A restart would only begin the transfer again.
+			kind = RelayLinkSlow
+			advice = "check the link to the NATS server; a large event can take minutes, " +
+				"and outlog replaces a dead connection by itself"
+		}
+		report.Add(kind.Reason(stage, detail, advice))
 	}
 	report.SetFacts(stage, facts)
 
@@ -88,6 +93,9 @@ func (f *Facts) reportPublishing(report *Report, stage string) {
 		detail := "events are read from the log without it: " + outage.Cause
 		advice := "deliveries continue, more slowly; check with `" + platform.ByShell("ls -lR", "icacls /t") +
 			"` whether files in jetstream/ belong to another user"
+		if relay.External {
+			advice = "deliveries continue, more slowly; check the link to the NATS server, and its limits and permissions"
+		}
 		report.Add(StreamUnreadable.ReasonSince(StreamStage, outage.Since, detail, advice))
 	}
 }

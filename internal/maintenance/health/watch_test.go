@@ -344,3 +344,18 @@ func TestFullDiskNamesALargeWriteAheadLog(t *testing.T) {
 	f.Database.WAL = store.WAL{Bytes: 77 << 20, Pending: 77 << 20}
 	require.Contains(t, reasonsAfter(0, f)[0].Advice, "external_checkpoint")
 }
+
+func TestStalledRelayAsksForARestartOnlyOfTheEmbeddedServer(t *testing.T) {
+	for name, isExternal := range map[string]bool{"embedded": false, "external": true} {
+		t.Run(name, func(t *testing.T) {
+			c := checkerAt(now)
+			lag := RelayLag{OldestAge: time.Hour, StalledFor: time.Hour}
+
+			reasons := c.check(2*HungAfter, Facts{Relay: RelayFacts{External: isExternal, RelayLag: lag}})
+
+			require.Len(t, reasons, 1)
+			require.Equal(t, Critical, reasons[0].Level())
+			require.Equal(t, isExternal, c.Hung(c.at) == "")
+		})
+	}
+}
