@@ -176,6 +176,8 @@ func (p *publisher) sendWindowWithWatchdog(
 
 	ctx, markSent, done := p.broker.watchExchange(ctx, conn)
 	defer done()
+	finished := conn.socket.interruptAfter(ctx, p.broker.opts.PublishTimeout/checksPerTimeout)
+	defer finished()
 
 	sendErr := p.publishAsync(ctx, conn, base, msgs)
 	markSent()

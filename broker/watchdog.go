@@ -58,6 +58,22 @@ func (s *socket) track(dial dialFunc) dialFunc {
 	}
 }
 
+// interruptAfter closes the connection if the caller has not called finished within grace after ctx
+// has ended. Nothing else ends a blocked write, because the client library ignores ctx.
+func (s *socket) interruptAfter(ctx context.Context, grace time.Duration) (finished func()) {
+	running, cancel := context.WithCancel(context.Background())
+	stop := context.AfterFunc(ctx, func() {
+		if retry.Sleep(running, grace) {
+			_ = s.conn.Load().Close() // It may be closed already.
+		}
+	})
+
+	return func() {
+		stop()
+		cancel()
+	}
+}
+
 // watchExchange returns the context for an exchange with an external server. A fixed timeout
 // would fail on a slow link. So the context ends when the connection is dead, or when the
 // server has had the request for PublishTimeout.

@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"net"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -20,6 +21,7 @@ type slowProxy struct {
 	server      *server.Server
 	connections atomic.Int32
 	deadThrough atomic.Int32 // Connections up to this number stay open, and carry nothing.
+	pause       sync.RWMutex // While it is locked, the proxy stops reading.
 	nextDelay   atomic.Int64 // The next bytes are held for this many nanoseconds.
 }
 
@@ -71,7 +73,11 @@ func (p *slowProxy) carry(number int32, from, to net.Conn) {
 		if err != nil {
 			return
 		}
-		if number > p.deadThrough.Load() {
+		p.pause.RLock()
+		isAlive := number > p.deadThrough.Load()
+		p.pause.RUnlock()
+
+		if isAlive {
 			time.Sleep(time.Duration(p.nextDelay.Swap(0)))
 			_, _ = to.Write(buffer[:n])
 			time.Sleep(25 * time.Millisecond)
@@ -142,16 +148,44 @@ func TestTailEndsWithContextWhileAWriteIsBlocked(t *testing.T) {
 	defer b.connMu.Unlock()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
-	result := make(chan error, 1)
-	go func() {
-		_, err := b.Tail(ctx)
-		result <- err
-	}()
 
-	select {
-	case err := <-result:
-		require.ErrorIs(t, err, relay.ErrOutage)
-	case <-time.After(testkit.Limit):
-		require.FailNow(t, "Tail does not return")
+	err := awaitReturn(t, func() error {
+		_, err := b.Tail(ctx)
+		return err
+	})
+
+	require.ErrorIs(t, err, relay.ErrOutage)
+}
+
+func TestAppendEndsWithContextWhileAWriteIsBlocked(t *testing.T) {
+	t.Parallel()
+	proxy, b, started := upBehindSlowProxy(t)
+	conn, err := b.connection(relayConnName)
+	require.NoError(t, err)
+	proxy.pause.Lock()
+	defer proxy.pause.Unlock()
+	proxy.deadThrough.Store(proxy.connections.Load())
+
+	// This is more than the system's buffers hold.
+	window, payload := messages(1, 100), make([]byte, 900<<10)
+	for i := range window {
+		window[i].Record.Payload = payload
 	}
+	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+	defer cancel()
+
+	err = awaitReturn(t, func() error {
+		_, err := started.(*publisher).sendWindow(ctx, conn, 0, window)
+		return err
+	})
+
+	require.Error(t, err)
+}
+
+// awaitReturn returns the result of call, and fails the test if call hangs.
+func awaitReturn(t *testing.T, call func() error) error {
+	t.Helper()
+	var err error
+	require.True(t, finishesWithin(testkit.Limit, func() { err = call() }), "the call does not return")
+	return err
 }

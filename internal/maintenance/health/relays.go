@@ -18,8 +18,12 @@ func (f *Facts) reportRelays(report *Report) {
 	}
 
 	if f.BrokerError != "" {
-		report.Add(BrokerDown.Reason(BrokerStage, f.BrokerError,
-			"local deliveries continue; search the service's log for errors of the NATS server"))
+		advice := "local deliveries continue; search the service's log for errors of the NATS server"
+		if f.Relay.External {
+			advice = "local deliveries continue; check the NATS server and the link to it; " +
+				"if the server logs a slow consumer, raise its write_deadline"
+		}
+		report.Add(BrokerDown.Reason(BrokerStage, f.BrokerError, advice))
 		report.MarkUnchecked(stage)
 		report.MarkUnchecked(StreamStage)
 	} else {
