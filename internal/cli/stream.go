@@ -32,7 +32,7 @@ func runOnStream(
 	return serviceclient.RunLocalOrRemote(dir.log().Database(), runAsOwner, func(owner platform.Owner) error {
 		if owner.Address == "" {
 			return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; "+
-				"run this command again if it is just starting, and otherwise stop it first. "+
+				"stop it, or wait if it is just starting, and run this command again. "+
 				"A Go program can answer such requests with ops.Serve; see docs/go/embedding.md", dir.Dir, owner.PID)
 		}
 		return remotely(serviceclient.Peer{Address: owner.Address, Token: token})
