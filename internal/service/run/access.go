@@ -47,7 +47,7 @@ func (r *Runner) warnOfShortTokens(config *Config) {
 
 // withConsoleTargets is middleware that makes the configured targets available to the console.
 func (r *Runner) withConsoleTargets(next http.Handler) http.Handler {
-	return console.WithService(next, consoleTargets{r.targets, r.config})
+	return console.WithService(next, consoleTargets{r.targets, r.currentConfig()})
 }
 
 // consoleTargets implements console.Service.

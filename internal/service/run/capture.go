@@ -114,7 +114,7 @@ func findStoredTable(storedTables []capturestate.Table, spec capture.Spec) captu
 // openCaptures sets up change data capture for each file that has captured tables. files[i] must be
 // the file at Config.Files()[i].
 func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error {
-	config, db := r.config, r.node.Store()
+	config, db := r.currentConfig(), r.node.Store()
 	paths := config.Files()
 	storedTables, err := capturestate.List(ctx, private.Reader(db))
 	if err != nil {

@@ -102,7 +102,7 @@ func (r *Runner) filterReasons(context.Context) []node.Reason {
 // logFilterWarnings logs likely mistakes in the targets' `types` and `when`. It is for `outlog run
 // --once`, which has no health report to show them in.
 func (r *Runner) logFilterWarnings(ctx context.Context) {
-	_ = r.scanFilters(ctx, r.config) // The node itself reports an unreadable log.
+	_ = r.scanFilters(ctx, r.currentConfig()) // The node itself reports an unreadable log.
 	for _, reason := range r.filterReasons(ctx) {
 		r.log.Warn("a setting may not do what you expect", "detail", reason.Detail, "advice", reason.Advice)
 	}

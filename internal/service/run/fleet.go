@@ -8,10 +8,10 @@ import (
 // openFleet sets up the node's role in a fleet. A headquarters gets a health check for silent and
 // stopped sites. A site gets the function with which it rereads its join token.
 func (r *Runner) openFleet() error {
-	if limit := r.config.SilentAfter; limit > 0 {
+	if limit := r.currentConfig().SilentAfter; limit > 0 {
 		health.Register(r.node.Watch(), headquarters.SilentOrUnhealthySitesReporter(r.node.Store(), limit))
 	}
-	return r.node.RenewToken(r.config.Join, r.config.ReadJoin)
+	return r.node.RenewToken(r.currentConfig().Join, r.currentConfig().ReadJoin)
 }
 
 // requireSameSite returns an error if a reload has read the token of another site.

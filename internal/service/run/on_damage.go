@@ -263,7 +263,7 @@ func (r *Runner) untilRecovery(ctx context.Context) (_ context.Context, stop fun
 	// With a child, an operator cannot stop outlog without stopping the application too. So the
 	// service releases the log when `outlog recover` asks for it.
 	releasesOnRequest := r.opts.Application != nil
-	mayNeedToStop := r.opts.Guard != nil && (r.config.autoRecovers() || releasesOnRequest)
+	mayNeedToStop := r.opts.Guard != nil && (r.currentConfig().autoRecovers() || releasesOnRequest)
 	if !mayNeedToStop {
 		return ctx, func() {}
 	}

@@ -126,13 +126,13 @@ func TestDataDirectoryIsNewOrRestored(t *testing.T) {
 
 	saved, err := os.ReadFile(backup)
 	require.NoError(t, err)
-	require.NoError(t, os.WriteFile(node.DatabasePath(s.config.Dir), saved, 0o600)) // the same file, with other content
+	require.NoError(t, os.WriteFile(node.DatabasePath(s.currentConfig().Dir), saved, 0o600)) // the same file, with other content
 	s = launch(t, a.config(yaml))
 	require.Contains(t, s.awaitSourceSymptom(health.SymptomNewDirectory).Detail, "restored")
 	require.Equal(t, []string{"3"}, r.next(t, 1))
 	s.stop()
 
-	require.NoError(t, os.RemoveAll(s.config.Dir))
+	require.NoError(t, os.RemoveAll(s.currentConfig().Dir))
 	s = launch(t, a.config(yaml))
 	require.Contains(t, s.awaitSourceSymptom(health.SymptomNewDirectory).Detail, "versions start again")
 }

@@ -30,7 +30,7 @@ func (r *Runner) openTargets(ctx context.Context) error {
 	}
 
 	// The start continues after an error here, so that the node can report an unreadable log.
-	warnings, _ := r.unsentBacklogWarnings(ctx, r.config)
+	warnings, _ := r.unsentBacklogWarnings(ctx, r.currentConfig())
 	if _, err := r.applyTargets(ctx, targets, warnings); err != nil {
 		return err
 	}
@@ -38,14 +38,10 @@ func (r *Runner) openTargets(ctx context.Context) error {
 	for _, target := range r.targets.List() {
 		r.log.Info("target", "name", target.Name, "to", target.Text)
 	}
-	r.warnOfShortTokens(r.config)
+	r.warnOfShortTokens(r.currentConfig())
 
 	r.node.AddReasons(r.reloadReasons)
-	r.node.Watch().SetLimits(func(name string) health.Limit {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		return r.config.HealthLimit(name)
-	})
+	r.node.Watch().SetLimits(func(name string) health.Limit { return r.currentConfig().HealthLimit(name) })
 	return nil
 }
 

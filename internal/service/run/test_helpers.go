@@ -28,7 +28,7 @@ func (r *Runner) ReleaseDelayed(ctx context.Context, within time.Duration) error
 		return err
 	}
 
-	queue := parked.Queue{Consumer: r.config.Targets[0].Name}
+	queue := parked.Queue{Consumer: r.currentConfig().Targets[0].Name}
 	var after int64
 	for {
 		page, err := r.node.Log().Read(ctx, after, outbox.Page{Rows: 100})
@@ -68,7 +68,7 @@ func (r *Runner) Position(ctx context.Context, eventID string) (position int64, 
 // HasEventsForTarget reports whether the log has an event of one of the target's types.
 func (r *Runner) HasEventsForTarget(ctx context.Context) (bool, error) {
 	types, err := store.All(ctx, r.reader, scanText, `SELECT DISTINCT type FROM outbox`)
-	return slices.ContainsFunc(types, typepattern.Matcher(r.config.Targets[0].Types...)), err
+	return slices.ContainsFunc(types, typepattern.Matcher(r.currentConfig().Targets[0].Types...)), err
 }
 
 // DescribeUndelivered explains a Summary that is not OK: it counts the invalid rows and the failed

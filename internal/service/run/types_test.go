@@ -24,7 +24,7 @@ func TestMisspelledTypeShows(t *testing.T) {
 	a.emit("1", "OrderPlaced", "1")
 	r.next(t, 1)
 	ctx := testkit.Limited(t)
-	require.NoError(t, s.scanFilters(ctx, s.Runner.config))
+	require.NoError(t, s.scanFilters(ctx, s.currentConfig()))
 	suspect := slices.DeleteFunc(healthtest.Reasons(t, s.node), func(r node.Reason) bool { return r.Symptom != health.SymptomSuspiciousSetting })
 	require.Len(t, suspect, 1)
 	require.Equal(t, `deliver.crm.types: "order_placed" matches no recent event; did you mean "OrderPlaced"?`, suspect[0].Detail)
@@ -62,7 +62,7 @@ func TestEverySuspectSettingShows(t *testing.T) {
 	a.emit("1", "OrderPlaced", "1")
 	r.next(t, 1)
 	ctx := testkit.Limited(t)
-	require.NoError(t, s.scanFilters(ctx, s.Runner.config))
+	require.NoError(t, s.scanFilters(ctx, s.currentConfig()))
 	shown := fmt.Sprint(healthtest.Reasons(t, s.node))
 	for _, entry := range []string{`api.method: "OrderPlacd"`, `crm.types: "order_placed"`, `mail.types: "orderplaced"`} {
 		require.Contains(t, shown, entry)

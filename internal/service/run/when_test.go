@@ -142,7 +142,7 @@ func TestServiceCountsSkippedEventsAndWarns(t *testing.T) {
 	require.Contains(t, body(http.PostForm("http://"+s.address+"/status/act", url.Values{"do": {"replay"}, "consumer": {"crm"}, "since": {"1h"}})), "10 were delivered and 20 were skipped")
 
 	suspect := func() []node.Reason {
-		require.NoError(t, s.scanFilters(ctx, s.Runner.config))
+		require.NoError(t, s.scanFilters(ctx, s.currentConfig()))
 		return slices.DeleteFunc(healthtest.Reasons(t, s.node), func(r node.Reason) bool { return r.Symptom != health.SymptomSuspiciousSetting })
 	}
 	reasons := suspect()
