@@ -15,7 +15,16 @@ func WithoutJitter(t *testing.T) {
 	t.Cleanup(func() { backoff = retry.Backoff })
 }
 
-// FlowStateOf describes the flow control of the only dispatcher of a database. Call it in Settings.Observe, or while all goroutines wait.
+// LockedFlowStateOf is FlowStateOf for a caller outside of Settings.Observe.
+func LockedFlowStateOf(db *store.DB) string {
+	for _, d := range membersOf(db) {
+		d.shared.mu.Lock()
+		defer d.shared.mu.Unlock()
+	}
+	return FlowStateOf(db)
+}
+
+// FlowStateOf describes the flow control of the only dispatcher of a database. Call it in Settings.Observe.
 func FlowStateOf(db *store.DB) (text string) {
 	for _, d := range membersOf(db) {
 		s := d.shared.scheduler

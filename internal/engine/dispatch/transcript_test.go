@@ -123,18 +123,32 @@ func playTranscript(t *testing.T, commands string) string {
 		case "append":
 			f.append(words[1:])
 		case "answer":
-			f.answers = append(f.answers, newAnswer(t, words[1], o))
+			f.addAnswer(newAnswer(t, words[1], o))
 		case "heal":
-			f.answers = slices.DeleteFunc(f.answers, func(a *answer) bool { return a.to == o["to"] })
+			f.heal(o["to"])
 		case "run", "skip":
-			f.shown = o["to"]
-			f.advanceTime(words[1], words[0] == "run")
+			f.advanceTime(words[1], o["to"], words[0] == "run")
 		default:
 			t.Fatalf("unknown command %q", line)
 		}
 		synctest.Wait()
 	}
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	return strings.Join(f.printed, "\n") + "\n"
+}
+
+func (f *transcriptFixture) addAnswer(a *answer) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.answers = append(f.answers, a)
+}
+
+func (f *transcriptFixture) heal(prefix string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.answers = slices.DeleteFunc(f.answers, func(a *answer) bool { return a.to == prefix })
 }
 
 func newAnswer(t *testing.T, status string, o options) *answer {
@@ -191,14 +205,24 @@ func (f *transcriptFixture) append(names []string) {
 }
 
 // advanceTime lets time pass. The microsecond keeps the next command apart from the timers of the dispatcher.
-func (f *transcriptFixture) advanceTime(text string, prints bool) {
+func (f *transcriptFixture) advanceTime(text, shown string, prints bool) {
 	d, err := time.ParseDuration(text)
 	require.NoError(f.t, err)
-	f.prints, f.accepted, f.refused = prints, 0, 0
+
+	f.mu.Lock()
+	f.shown = shown
+	f.prints = prints
+	f.accepted, f.refused = 0, 0
+	f.mu.Unlock()
+
 	time.Sleep(d + time.Microsecond/2)
 	synctest.Wait()
+	pace := dispatch.LockedFlowStateOf(f.db)
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	if !prints {
-		f.pace = dispatch.FlowStateOf(f.db)
+		f.pace = pace
 		f.print(fmt.Sprintf("… %d accepted, %d not; %s", f.accepted, f.refused, f.pace))
 	}
 	f.prints = false
