@@ -135,7 +135,7 @@ func (b *Broker) openConnection(name string) (*connection, error) {
 		}),
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 			b.log.Debug("connection", "name", name, "error", err)
-			if errors.Is(err, nats.ErrPermissionViolation) {
+			if errors.Is(err, nats.ErrPermissionViolation) && !b.isDeniedCleanup(err) {
 				deny(fmt.Errorf("a permission is missing on the NATS server: %w", err))
 			}
 		}),

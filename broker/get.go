@@ -88,18 +88,25 @@ func (p *publisher) fillWithHeaders(
 		return err
 	}
 	state := consumer.CachedInfo()
-	defer func() { _ = conn.js.DeleteConsumer(ctx, state.Stream, state.Name) }() // It also expires by itself.
+	defer conn.deleteIfTemporary(state)
 	if state.NumPending == 0 {
 		return nil
 	}
 
 	count := uint64(len(messages))
+	if limit := state.Config.MaxRequestBatch; limit > 0 {
+		count = min(count, uint64(limit))
+	}
 	batch, err := consumer.Fetch(int(min(count, state.NumPending)), jetstream.FetchContext(ctx))
 	if err != nil {
 		return err
 	}
 	for m := range batch.Messages() {
-		if seq, _ := sequenceOf(m); seq >= firstSeq && seq < firstSeq+count {
+		meta, err := m.Metadata()
+		if err != nil {
+			return err
+		}
+		if seq := meta.Sequence.Stream; seq >= firstSeq && seq < firstSeq+count {
 			messages[seq-firstSeq] = new(decodeMessage(m.Headers(), nil))
 		}
 	}

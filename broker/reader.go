@@ -2,11 +2,17 @@ package broker
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
+	"strings"
+	"sync"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"outlog/internal/base/retry"
 )
 
 const (
@@ -20,14 +26,35 @@ const (
 
 	// inactiveThreshold is how long the server keeps an ephemeral consumer that sends no requests.
 	inactiveThreshold = 30 * time.Second
+
+	// requestExpiry is how long a pull request stays open.
+	requestExpiry = 30 * time.Second
+
+	// temporaryPrefix begins the name of each consumer that is deleted when its reader stops.
+	temporaryPrefix = "outlog-reader-"
 )
 
 // streamReader reads the stream in order through one NATS consumer. It does not recover from an
 // error, so the caller must then open a new reader.
 type streamReader struct {
-	messages chan jetstream.Msg
-	ctx      context.Context // It ends when the reader stops, and its cause says why.
-	stop     context.CancelCauseFunc
+	messages   chan *nats.Msg
+	heartbeats chan struct{}   // unbuffered, so that no heartbeat overtakes a message
+	ctx        context.Context // It ends when the reader stops, and its cause says why.
+	stop       context.CancelCauseFunc
+	released   chan struct{} // closed once the reader has stopped, and has given up its consumer
+}
+
+// readerOptions say how a reader pulls. Its buffer holds one batch.
+type readerOptions struct {
+	pullRequest
+
+	// detectsLoss makes the reader fail with errLostInTransit. It requires a new consumer.
+	detectsLoss bool
+}
+
+// inBatchesOf returns the usual options for a batch size.
+func inBatchesOf(size int) readerOptions {
+	return readerOptions{pullRequest: pullRequest{Batch: size, Expires: requestExpiry, Heartbeat: heartbeatInterval}}
 }
 
 // bindFunc creates or looks up the NATS consumer that a reader pulls from.
@@ -58,7 +85,9 @@ func (b *Broker) replaceConsumer(
 		config.OptStartSeq = startSeq
 	}
 
-	if config.Name != "" {
+	if config.Name == "" {
+		config.Name = temporaryPrefix + rand.Text()
+	} else {
 		err := js.DeleteConsumer(ctx, b.streamName, config.Name)
 		if err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
 			return nil, err
@@ -67,84 +96,90 @@ func (b *Broker) replaceConsumer(
 	return js.CreateConsumer(ctx, b.streamName, config)
 }
 
-// openReader starts a reader that buffers up to bufferSize messages. The reader outlives ctx, and
-// stops when the server goes down.
-func (b *Broker) openReader(ctx context.Context, bind bindFunc, bufferSize int, pull pullFunc) (*streamReader, error) {
-	conn, ctx, done, err := b.beginRequest(ctx, consumerConnName)
+// consumerSubject returns the subject of a request about a consumer.
+func consumerSubject(operation string, consumer *jetstream.ConsumerInfo) string {
+	return jetstream.DefaultAPIPrefix + "CONSUMER." + operation + "." + consumer.Stream + "." + consumer.Name
+}
+
+// deleteIfTemporary asks the server to delete a consumer with a random name. If that fails, the
+// consumer expires after inactiveThreshold.
+func (c *connection) deleteIfTemporary(consumer *jetstream.ConsumerInfo) {
+	if !strings.HasPrefix(consumer.Name, temporaryPrefix) {
+		return
+	}
+	if err := c.nc.PublishRequest(consumerSubject("DELETE", consumer), c.nc.NewInbox(), nil); err != nil {
+		return
+	}
+
+	// Wait until the request has arrived. Without the permission, no response would come.
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	_ = c.nc.FlushWithContext(ctx)
+}
+
+// isDeniedCleanup reports whether a permission error is about deleteIfTemporary, which a reader can
+// do without. The server gives the subject only in the error's text.
+func (b *Broker) isDeniedCleanup(err error) bool {
+	anyTemporary := &jetstream.ConsumerInfo{Stream: b.streamName, Name: temporaryPrefix}
+	return strings.Contains(err.Error(), consumerSubject("DELETE", anyTemporary))
+}
+
+// openReader starts a reader, which outlives ctx, and stops when the server goes down. An external
+// server may create a consumer and yet refuse to serve it, so openReader waits for its first response.
+func (b *Broker) openReader(ctx context.Context, bind bindFunc, opts readerOptions) (*streamReader, error) {
+	conn, consumer, err := b.bindConsumer(ctx, bind)
 	if err != nil {
 		return nil, err
+	}
+	upCtx, err := b.upContext()
+	if err != nil {
+		return nil, err
+	}
+
+	r := &streamReader{
+		messages:   make(chan *nats.Msg, opts.Batch),
+		heartbeats: make(chan struct{}),
+		released:   make(chan struct{}),
+	}
+	r.ctx, r.stop = context.WithCancelCause(upCtx)
+
+	responded := make(chan struct{})
+	p := &puller{readerOptions: opts, reader: r, conn: conn, consumer: consumer}
+	p.onResponse = sync.OnceFunc(func() { close(responded) })
+	go func() {
+		defer close(r.released)
+		err := p.run()
+		conn.deleteIfTemporary(consumer) // The next reader may replace the connection.
+		r.stop(err)
+	}()
+	if !b.isExternal() {
+		return r, nil
+	}
+
+	select {
+	case <-responded:
+		return r, nil
+	case <-r.ctx.Done():
+		return nil, readError(context.Cause(r.ctx))
+	case <-ctx.Done():
+		r.close()
+		return nil, ctx.Err()
+	}
+}
+
+// bindConsumer calls bind within the time limit of a request.
+func (b *Broker) bindConsumer(ctx context.Context, bind bindFunc) (*connection, *jetstream.ConsumerInfo, error) {
+	conn, ctx, done, err := b.beginRequest(ctx, consumerConnName)
+	if err != nil {
+		return nil, nil, err
 	}
 	defer done()
 
 	consumer, err := bind(ctx, conn.js)
 	if err != nil {
-		return nil, readError(conn.explainError(err))
+		return nil, nil, readError(conn.explainError(err))
 	}
-
-	upCtx, err := b.upContext()
-	if err != nil {
-		return nil, err
-	}
-	r := &streamReader{messages: make(chan jetstream.Msg, bufferSize)}
-	r.ctx, r.stop = context.WithCancelCause(upCtx)
-	if err := pull(r, consumer); err != nil {
-		r.stop(err)
-		return nil, readError(err)
-	}
-	return r, nil
-}
-
-// pullFunc starts passing a consumer's messages to a reader, until the reader ends.
-type pullFunc func(*streamReader, jetstream.Consumer) error
-
-// pullAhead returns a pullFunc that requests the next batch while the previous one still arrives.
-//
-// Use it only for large batches, because the client library has a race. If a whole batch arrives
-// before the library has returned from sending the request, it never requests another. The reader
-// then fails after two missed heartbeats.
-func pullAhead(options ...jetstream.PullConsumeOpt) pullFunc {
-	return func(r *streamReader, c jetstream.Consumer) error {
-		onError := func(_ jetstream.ConsumeContext, err error) {
-			// A change of leader is the only error that the client library recovers from.
-			if !errors.Is(err, jetstream.ErrConsumerLeadershipChanged) {
-				r.stop(err)
-			}
-		}
-
-		subscription, err := c.Consume(r.deliver, append(options, jetstream.ConsumeErrHandler(onError))...)
-		if err != nil {
-			return err
-		}
-		context.AfterFunc(r.ctx, subscription.Stop)
-		return nil
-	}
-}
-
-// pullSequentially is a pullFunc that requests the next batch only after the previous one has
-// ended. Unlike pullAhead, it is safe for small batches.
-func pullSequentially(r *streamReader, c jetstream.Consumer) error {
-	go func() {
-		for r.ctx.Err() == nil {
-			if err := r.pullBatch(c); err != nil {
-				r.stop(err)
-			}
-		}
-	}()
-	return nil
-}
-
-// pullBatch requests as many messages as the buffer holds, and delivers them as they arrive.
-func (r *streamReader) pullBatch(consumer jetstream.Consumer) error {
-	batch, err := consumer.Fetch(cap(r.messages),
-		jetstream.FetchContext(r.ctx), jetstream.FetchHeartbeat(heartbeatInterval))
-	if err != nil {
-		return err
-	}
-
-	for m := range batch.Messages() {
-		r.deliver(m)
-	}
-	return batch.Error()
+	return conn, consumer.CachedInfo(), nil
 }
 
 func readError(err error) error {
@@ -154,22 +189,20 @@ func readError(err error) error {
 	return fmt.Errorf("read the stream: %w", err)
 }
 
-// deliver adds a message to the buffer. It blocks while the buffer is full, which keeps the client
-// library from requesting more.
-func (r *streamReader) deliver(m jetstream.Msg) {
-	select {
-	case r.messages <- m:
-	case <-r.ctx.Done():
-	}
+// close stops the reader, and waits until it has given up its consumer.
+func (r *streamReader) close() {
+	r.stop(ErrClosed)
+	<-r.released
 }
 
-// next waits for a message, and returns up to limit buffered messages. A reader that has stopped
-// returns its remaining messages before it returns its error.
-func (r *streamReader) next(ctx context.Context, limit int) ([]jetstream.Msg, error) {
-	var msgs []jetstream.Msg
+// next waits for a message, and returns up to limit buffered messages. After a heartbeat it may
+// return none. A reader that has stopped returns its remaining messages before it returns its error.
+func (r *streamReader) next(ctx context.Context, limit int) ([]*nats.Msg, error) {
+	var msgs []*nats.Msg
 	select {
 	case m := <-r.messages:
-		msgs = append(make([]jetstream.Msg, 0, min(limit, len(r.messages)+1)), m)
+		msgs = append(make([]*nats.Msg, 0, min(limit, len(r.messages)+1)), m)
+	case <-r.heartbeats:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	case <-r.ctx.Done():
@@ -186,10 +219,51 @@ func (r *streamReader) next(ctx context.Context, limit int) ([]jetstream.Msg, er
 }
 
 // sequenceOf returns a message's stream sequence, and the number of messages that follow it.
-func sequenceOf(m jetstream.Msg) (seq, pending uint64) {
+func sequenceOf(m *nats.Msg) (seq, pending uint64) {
 	meta, err := m.Metadata()
 	if err != nil {
 		return 0, 0
 	}
 	return meta.Sequence.Stream, meta.NumPending
+}
+
+// The delay between failing readers doubles from minReaderDelay. A reader that may not delete its
+// consumers then has about three on the server, which wait for their expiry.
+const (
+	minReaderDelay = 100 * time.Millisecond
+	maxReaderDelay = inactiveThreshold / 3
+
+	// maxHintsDelay is longer because consumers work without hints, and the link may be metered.
+	maxHintsDelay = 5 * time.Minute
+)
+
+// readerBackoff delays the next reader after several in a row have failed. Only a message or a
+// heartbeat resets it.
+type readerBackoff struct {
+	failures int
+	lastErr  error
+	retryAt  time.Time
+}
+
+// fail records the failure of a reader. It ignores the end of ctx, and a server that is down.
+func (b *readerBackoff) fail(ctx context.Context, err error, maxDelay time.Duration) {
+	if ctx.Err() != nil || errors.Is(err, ErrDown) {
+		return
+	}
+
+	if b.failures > 0 {
+		b.retryAt = time.Now().Add(retry.Backoff(minReaderDelay, maxDelay, b.failures))
+	}
+	b.failures++
+	b.lastErr = err
+}
+
+func (b *readerBackoff) reset() { *b = readerBackoff{} }
+
+// check returns the last error if it is too early for another reader.
+func (b *readerBackoff) check() error {
+	if time.Now().Before(b.retryAt) {
+		return b.lastErr
+	}
+	return nil
 }

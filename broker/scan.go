@@ -4,18 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"outlog/internal/base/retry"
 	"outlog/relay"
 )
-
-// scanIdleTimeout is how long a scan waits for a message before it checks whether the remaining
-// messages have expired.
-const scanIdleTimeout = 10 * time.Second
 
 // Scan calls fn for each message of the stream in order, without the payload. Messages
 // published after Scan began are not included, and messages that expire meanwhile may be
@@ -34,57 +28,73 @@ func (b *Broker) Scan(ctx context.Context, fn func(seq uint64, m relay.Message) 
 	case tail.Msgs == 0:
 		return nil
 	}
-	return b.scanRange(ctx, 0, tail.LastSeq, scanRetries, fn)
+
+	scan := streamScan{broker: b, lastSeq: tail.LastSeq, visit: fn}
+	for attempt := 1; ; attempt++ {
+		err := scan.readRest(ctx)
+		switch {
+		case scan.finalErr != nil:
+			return scan.finalErr
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case err == nil:
+			return nil
+		case attempt == maxScanAttempts || errors.Is(err, ErrDown) || errors.Is(err, ErrNoStream):
+			return fmt.Errorf("scan: %w", err)
+		}
+		retry.Sleep(ctx, retry.Backoff(minReaderDelay, maxReaderDelay, attempt))
+	}
 }
 
-// scanRetries is how often a scan opens another reader after its reader has failed. In a
-// cluster the first request can arrive before all servers know the consumer.
-const scanRetries = 5
+const (
+	// maxScanAttempts limits the readers that one scan opens.
+	maxScanAttempts = 5
 
-// scanRange calls fn for the messages after seq, up to and including lastSeq.
-func (b *Broker) scanRange(
-	ctx context.Context, seq, lastSeq uint64, retries int, fn func(uint64, relay.Message) error,
-) error {
-	reader, err := b.openReader(ctx, b.bindEphemeral("", seq+1, true), prefetchMessages,
-		pullAhead(jetstream.PullMaxMessages(4*prefetchMessages), jetstream.PullHeartbeat(heartbeatInterval)))
+	// scanIdleHeartbeats is for how many heartbeats a scan waits for a message, before it checks
+	// whether the remaining messages have expired.
+	scanIdleHeartbeats = 5
+)
+
+// streamScan is the progress of one call of Scan.
+type streamScan struct {
+	broker   *Broker
+	seq      uint64 // of the last message that was read
+	lastSeq  uint64
+	visit    func(uint64, relay.Message) error
+	finalErr error // an error that another reader would not fix
+}
+
+// readRest opens a reader, and visits the messages after seq, up to and including lastSeq.
+func (s *streamScan) readRest(ctx context.Context) error {
+	opts := inBatchesOf(2 * prefetchMessages)
+	opts.detectsLoss = true
+	reader, err := s.broker.openReader(ctx, s.broker.bindEphemeral("", s.seq+1, true), opts)
 	if err != nil {
-		return fmt.Errorf("scan: %w", err)
+		return err
 	}
-	defer reader.stop(ErrClosed)
+	defer reader.close()
 
 	pending := uint64(1) // Each message reports how many follow. Until then, assume that some do.
-	for seq < lastSeq {
-		idleCtx, cancel := context.WithTimeout(ctx, scanIdleTimeout)
-		msgs, err := reader.next(idleCtx, prefetchMessages)
-		cancel()
-		if err != nil {
-			switch {
-			case ctx.Err() != nil:
-				return ctx.Err()
-			case errors.Is(err, context.DeadlineExceeded):
-				hasExpired := b.hasExpired(ctx, lastSeq)
-				if pending == 0 || hasExpired {
-					return nil
-				}
-				return fmt.Errorf("scan: the server sends nothing after sequence %d of %d", seq, lastSeq)
-			case retries > 0 && !errors.Is(err, ErrDown):
-				retry.Sleep(ctx, 100*time.Millisecond)
-				return b.scanRange(ctx, seq, lastSeq, retries-1, fn)
-			default:
-				return fmt.Errorf("scan: %w", err)
+	for idle := 0; s.seq < s.lastSeq; idle++ {
+		if idle > scanIdleHeartbeats {
+			if pending > 0 && !s.broker.hasExpired(ctx, s.lastSeq) {
+				s.finalErr = fmt.Errorf("scan: the server sends nothing after sequence %d of %d", s.seq, s.lastSeq)
 			}
+			return s.finalErr
 		}
 
+		msgs, err := reader.next(ctx, prefetchMessages)
+		if err != nil {
+			return err
+		}
 		for _, m := range msgs {
-			seq, pending = sequenceOf(m)
-			if seq > lastSeq {
-				return nil
-			}
-			if err := fn(seq, decodeMessage(m.Headers(), nil)); err != nil {
-				return err
-			}
-			if ctx.Err() != nil {
+			idle = 0
+			s.seq, pending = sequenceOf(m)
+			if s.seq > s.lastSeq || ctx.Err() != nil {
 				return ctx.Err()
+			}
+			if s.finalErr = s.visit(s.seq, decodeMessage(m.Header, nil)); s.finalErr != nil {
+				return s.finalErr
 			}
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outlog/consumer"
@@ -46,10 +47,9 @@ type Source struct {
 	isClosed     atomic.Bool
 
 	// Only Fetch uses the remaining fields.
-	mustSkip     bool         // The next reader must begin at the start sequence.
-	skippedToSeq uint64       // See skipBurst.
-	outage       retry.Outage // See backOff.
-	retryAt      time.Time
+	mustSkip     bool   // The next reader must begin at the start sequence.
+	skippedToSeq uint64 // See skipBurst.
+	backoff      readerBackoff
 }
 
 var _ consumer.Source = (*Source)(nil)
@@ -107,7 +107,7 @@ func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error
 	}
 
 	reader := s.reader.Load()
-	msgs, err := reader.next(ctx, max)
+	msgs, err := s.awaitMessages(ctx, reader, max)
 	if err != nil {
 		return nil, fmt.Errorf("consumer %s: %w", s.name, err)
 	}
@@ -115,14 +115,14 @@ func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error
 	deliveries := make([]consumer.Delivery, len(msgs))
 	var pending uint64
 	for i, m := range msgs {
-		event := decodeMessage(m.Headers(), nil)
+		event := decodeMessage(m.Header, nil)
 		deliveries[i] = consumer.Delivery{
 			LogID:  event.LogID,
 			Record: outbox.Record{Position: event.Record.Position, EventID: event.Record.EventID},
 			Ack:    func() error { return nil },
 		}
 		if s.isDurable {
-			deliveries[i].Ack = m.Ack
+			deliveries[i].Ack = func() error { return m.Ack() }
 		}
 		deliveries[i].Seq, pending = sequenceOf(m)
 	}
@@ -134,6 +134,18 @@ func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error
 		s.skipBacklog(ctx, reader)
 	}
 	return deliveries, nil
+}
+
+// awaitMessages returns the reader's next messages, and at least one.
+func (s *Source) awaitMessages(ctx context.Context, reader *streamReader, limit int) (msgs []*nats.Msg, err error) {
+	for len(msgs) == 0 {
+		if msgs, err = reader.next(ctx, limit); err != nil {
+			s.backOff(ctx, err)
+			return nil, err
+		}
+		s.backoff.reset()
+	}
+	return msgs, nil
 }
 
 // skipBacklog stops the reader if the start sequence is ahead of it. The next Fetch then opens a
@@ -197,18 +209,16 @@ func (s *Source) hasUsableReader() bool {
 
 // reopen replaces the source's reader. During a backoff it returns the previous error instead.
 func (s *Source) reopen(ctx context.Context) error {
-	if time.Now().Before(s.retryAt) {
-		_, lastErr := s.outage.Last()
-		return lastErr
+	if err := s.backoff.check(); err != nil {
+		return err
 	}
 
 	reader, err := s.newReader(ctx)
 	if err != nil {
-		s.backOff(err)
+		s.backOff(ctx, err)
 		return err
 	}
 
-	s.outage.End()
 	s.mustSkip = false
 	s.skippedToSeq = 0
 	s.reader.Store(reader)
@@ -225,17 +235,13 @@ func (s *Source) reopen(ctx context.Context) error {
 func (s *Source) newReader(ctx context.Context) (*streamReader, error) {
 	switch {
 	case s.skipsBursts():
-		return s.broker.openReader(ctx, s.bindHints, hintBatchSize, pullSequentially)
+		return s.broker.openReader(ctx, s.bindHints, inBatchesOf(hintBatchSize))
 	case s.isDurable:
-		return s.broker.openReader(ctx, s.bindDurable, prefetchMessages, pullAhead(
-			jetstream.PullMaxMessages(prefetchMessages),
-			jetstream.PullHeartbeat(heartbeatInterval)))
+		return s.broker.openReader(ctx, s.bindDurable, inBatchesOf(prefetchMessages))
 	default:
 		// The connection to an external server may be metered, so an idle reader sends little.
-		return s.broker.openReader(ctx, s.bindHints, prefetchMessages, pullAhead(
-			jetstream.PullMaxMessages(prefetchMessages),
-			jetstream.PullExpiry(10*time.Minute),
-			jetstream.PullHeartbeat(30*time.Second)))
+		request := pullRequest{Batch: prefetchMessages, Expires: 10 * time.Minute, Heartbeat: 30 * time.Second}
+		return s.broker.openReader(ctx, s.bindHints, readerOptions{pullRequest: request})
 	}
 }
 
@@ -306,14 +312,18 @@ func isCompatibleConsumer(have, want jetstream.ConsumerConfig) bool {
 	return hasSameAcks && have.HeadersOnly && !isPaused && !isFiltered
 }
 
-// backOff delays the next attempt to open a reader for hints from an external server. The consumer
-// calls Fetch again every second, and the connection may be metered.
-func (s *Source) backOff(err error) {
-	usesExternalHints := !s.isDurable && s.broker.isExternal()
-	if usesExternalHints && !errors.Is(err, ErrDown) {
-		s.outage.Fail(err)
-		s.retryAt = time.Now().Add(s.outage.Delay(100*time.Millisecond, 5*time.Minute))
+// backOff delays the next reader on an external server. On the embedded server the caller's own
+// backoff is enough, because each consumer there replaces the previous one.
+func (s *Source) backOff(ctx context.Context, err error) {
+	if !s.broker.isExternal() {
+		return
 	}
+
+	maxDelay := maxHintsDelay
+	if s.isDurable {
+		maxDelay = maxReaderDelay
+	}
+	s.backoff.fail(ctx, err, maxDelay)
 }
 
 // Drained blocks until every message of the stream has been delivered and, if the source

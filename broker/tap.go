@@ -3,9 +3,6 @@ package broker
 import (
 	"context"
 	"errors"
-	"fmt"
-
-	"github.com/nats-io/nats.go/jetstream"
 
 	"outlog/mirror"
 	"outlog/outbox"
@@ -21,9 +18,10 @@ const (
 // Tap reads the stream's messages, including their payloads. A mirror uses it to copy a
 // log.
 type Tap struct {
-	broker *Broker
-	stream relay.Publisher // The Tap calls only Tail and Get.
-	reader *streamReader   // If it is nil, the next Fetch opens a reader.
+	broker  *Broker
+	stream  relay.Publisher // The Tap calls only Tail and Get.
+	reader  *streamReader   // If it is nil, the next Fetch opens a reader.
+	backoff readerBackoff
 }
 
 var _ mirror.Source = (*Tap)(nil)
@@ -40,23 +38,31 @@ func (b *Broker) Tap() *Tap {
 // Errors: ctx's error, ErrDown, ErrNoStream, and the client library's error.
 func (t *Tap) Fetch(ctx context.Context, place outbox.Place, max int) ([]mirror.Message, error) {
 	if t.reader == nil {
-		if err := t.open(ctx, place); err != nil {
-			return nil, fmt.Errorf("open tap: %w", err)
-		}
-		return nil, nil // The empty result shows that the stream is available.
+		return nil, t.connect(ctx, place) // The empty result shows that the stream is available.
 	}
 
 	msgs, err := t.reader.next(ctx, max)
 	if err != nil {
-		if ctx.Err() == nil {
-			t.Restart()
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
 		}
-		return nil, fmt.Errorf("tap: %w", err)
+		t.Restart()
+		t.backoff.fail(ctx, err, maxReaderDelay)
+		if !errors.Is(err, errLostInTransit) {
+			return nil, readError(err)
+		}
+
+		// The stream still has the message, so a single loss is no outage.
+		if err := t.connect(ctx, place); err != nil {
+			return nil, err
+		}
+		return t.Fetch(ctx, place, max)
 	}
+	t.backoff.reset()
 
 	out := make([]mirror.Message, len(msgs))
 	for i, m := range msgs {
-		event := decodeMessage(m.Headers(), m.Data())
+		event := decodeMessage(m.Header, m.Data)
 		out[i] = mirror.Message{LogID: event.LogID, Prev: event.Prev, Record: event.Record}
 		out[i].Seq, _ = sequenceOf(m)
 	}
@@ -67,7 +73,7 @@ func (t *Tap) Fetch(ctx context.Context, place outbox.Place, max int) ([]mirror.
 // mirror.Source.
 func (t *Tap) Restart() {
 	if t.reader != nil {
-		t.reader.stop(ErrClosed)
+		t.reader.close()
 		t.reader = nil
 	}
 }
@@ -94,6 +100,19 @@ func (t *Tap) Last(ctx context.Context) (mirror.Message, error) {
 	return mirror.Message{LogID: m.LogID, Seq: tail.LastSeq, Prev: m.Prev, Record: m.Record}, err
 }
 
+// connect opens a reader. During a backoff it returns the previous error instead.
+func (t *Tap) connect(ctx context.Context, cursor outbox.Place) error {
+	if err := t.backoff.check(); err != nil {
+		return err
+	}
+
+	err := t.open(ctx, cursor)
+	if err != nil && !errors.Is(err, ErrNoStream) { // A missing stream gets no consumers.
+		t.backoff.fail(ctx, err, maxReaderDelay)
+	}
+	return err
+}
+
 // open starts a reader after the cursor. If the cursor does not match the stream, the reader starts
 // at the oldest message.
 func (t *Tap) open(ctx context.Context, cursor outbox.Place) error {
@@ -112,14 +131,14 @@ func (t *Tap) open(ctx context.Context, cursor outbox.Place) error {
 	}
 
 	// A request must be large enough for any message. The server never delivers a message that
-	// exceeds the request, and the client library reports no error.
+	// exceeds the request.
 	const maxStoredPayload, maxHeaderBytes = 32 << 20, 64 << 10
 	maxMessageBytes := int(min(conn.nc.MaxPayload(), maxStoredPayload)) + maxHeaderBytes
-	pull := pullAhead(
-		jetstream.PullMaxMessagesWithBytesLimit(tapPrefetchMessages, max(tapPrefetchBytes, maxMessageBytes)),
-		jetstream.PullHeartbeat(heartbeatInterval))
+	opts := inBatchesOf(tapPrefetchMessages)
+	opts.MaxBytes = max(tapPrefetchBytes, maxMessageBytes)
+	opts.detectsLoss = true
 
-	t.reader, err = t.broker.openReader(ctx, t.broker.bindEphemeral("", startSeq, false), prefetchMessages, pull)
+	t.reader, err = t.broker.openReader(ctx, t.broker.bindEphemeral("", startSeq, false), opts)
 	return err
 }
 
