@@ -24,10 +24,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
+from ._attempt import Runner
 from .database import _DJANGO_MEMORY, _payload_text, _seconds, _watchers
 from .event import Event
 from .webhook import _events, _key, _signature
-from .worker import Handler, PermanentError, RetryAfter, _Loop
+from .worker import Handler, PermanentError, RetryAfter, _Loop, _ungroup
 
 _open: list["Outbox"] = []  # the helpers that are not closed yet
 _CANNOT_SEE = "outlog cannot see the application's rows: "
@@ -150,18 +151,19 @@ class Outbox:
         once; after attempts calls for one event, or after a PermanentError, the exception is raised here.
         With ahead, delayed events that are due within so many seconds are passed too.
         """
+        runner = Runner(target, handler, self._loop.finish, is_test=True)
 
         def handle(event: Event) -> Event:
             event = replace(event, attempt=1)
             for _ in range(attempts - 1):
                 try:
-                    self._loop.finish(handler(event))
+                    runner.run(event)
                     return event
                 except PermanentError:
                     raise
                 except Exception as error:
-                    event = replace(event, attempt=event.attempt + (not isinstance(error, RetryAfter)))
-            self._loop.finish(handler(event))
+                    event = replace(event, attempt=event.attempt + (not isinstance(_ungroup(error), RetryAfter)))
+            runner.run(event)
             return event
 
         def split(request: Request) -> list[Event]:

@@ -4,13 +4,25 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
+import django.conf
+import django.db
 import pytest
 
 import outlog
 from outlog.testing import binary
 
 LIMIT = 120  # seconds; it only guards against a hang
+
+django.conf.settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3"}})
+django.setup()
+
+
+def django_connection(path: Path) -> Any:
+    django.db.connection.close()
+    django.db.connection.settings_dict["NAME"] = path
+    return django.db.connection
 
 
 class Service:

@@ -1,7 +1,9 @@
 import asyncio
+import gc
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
+from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
@@ -9,26 +11,17 @@ from pathlib import Path
 from typing import Any
 from uuid import UUID
 
-import django.conf
 import django.db
 import pytest
 import sqlalchemy
 import sqlalchemy.ext.asyncio
 import sqlalchemy.orm
+from conftest import django_connection
 
 import outlog
 from outlog.testing import Outbox, make_event
 
 Transaction = Callable[[Path], AbstractContextManager[Any]]
-
-django.conf.settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3"}})
-django.setup()
-
-
-def django_connection(path: Path) -> Any:
-    django.db.connection.close()
-    django.db.connection.settings_dict["NAME"] = path
-    return django.db.connection
 
 
 @contextmanager
@@ -228,3 +221,56 @@ def test_enums_and_models_in_a_payload() -> None:
             return {"mode": mode}
 
     assert make_event("Placed", [Size.LARGE, Model()]).payload == ["large", {"mode": "json"}]
+
+
+def test_dataclasses_in_a_payload_and_an_enum_as_the_id(outbox: Outbox) -> None:
+    class Shop(str, Enum):
+        NORTH = "north"
+
+    @dataclass
+    class Line:
+        price: Decimal
+        parts: list["Line"]
+
+    with with_sqlite3(outbox.database) as db:
+        outlog.emit(db, "shop", Shop.NORTH, "Sold", Line(Decimal("1.50"), [Line(Decimal(1), [])]))
+
+    [event] = outbox.deliver()
+    assert event.aggregate_id == "north"
+    assert event.payload == {"price": "1.50", "parts": [{"price": "1", "parts": []}]}
+
+
+@pytest.mark.parametrize(
+    ("steps", "stored", "warnings"),
+    [
+        ("emit commit close", 1, 0),
+        ("emit rollback close", 0, 0),
+        ("commit emit close", 0, 1),
+        ("emit commit emit emit close", 1, 2),
+        ("emit close emit commit", 1, 1),
+        ("emit", 0, 1),
+        ("emit savepoint emit release close", 0, 2),
+        ("emit savepoint emit release commit", 2, 0),
+        ("emit savepoint emit undo close", 0, 1),
+        ("emit savepoint savepoint emit release undo commit", 1, 0),
+        ("emit savepoint emit rollback close", 0, 0),
+        ("emit savepoint emit close", 0, 2),
+        ("savepoint emit release close", 1, 0),
+    ],
+)
+def test_a_session_that_drops_an_event_warns(outbox: Outbox, caplog: pytest.LogCaptureFixture, steps: str, stored: int, warnings: int) -> None:
+    def run(session: Any) -> None:
+        actions = {
+            "emit": lambda: outlog.emit(session, "order", 7, "OrderPlaced", {}),
+            "savepoint": session.begin_nested,
+            "release": lambda: session.get_nested_transaction().commit(),
+            "undo": lambda: session.get_nested_transaction().rollback(),
+        }
+        for step in steps.split():
+            (actions.get(step) or getattr(session, step))()
+
+    run(sqlalchemy.orm.Session(sqlalchemy.create_engine(f"sqlite:///{outbox.database}")))
+    gc.collect()
+
+    assert caplog.text.count("OrderPlaced of order/7 was dropped") == warnings
+    assert len(outbox.deliver()) == stored

@@ -1,4 +1,5 @@
 import asyncio
+import contextvars
 import json
 import signal
 import sqlite3
@@ -215,3 +216,48 @@ def test_the_address_and_the_token_come_from_the_environment(service: Service, m
         outlog.work("jobs", lambda _: stop.set(), token="", stop=stop)
     outlog.work("jobs", lambda _: stop.set(), stop=stop)
     assert stop.is_set()
+
+
+def test_an_async_handler_keeps_the_context_and_may_postpone_in_a_task_group(service: Service) -> None:
+    service.start(JOBS)
+    service.emit("job")
+    tenant = contextvars.ContextVar("tenant", default="")
+    calls: asyncio.Queue[tuple[str, int]] = asyncio.Queue()
+
+    async def postpone(event: outlog.Event) -> None:
+        calls.put_nowait((tenant.get(), event.attempt))
+        raise outlog.RetryAfter(0.01)
+
+    async def handler(event: outlog.Event) -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(postpone(event))
+
+    async def first_calls() -> list[tuple[str, int]]:
+        tenant.set("north")
+        worker = asyncio.create_task(outlog.work_async("jobs", handler, url=service.url))
+        try:
+            return [await asyncio.wait_for(calls.get(), LIMIT) for _ in range(2)]
+        finally:
+            worker.cancel()
+            await asyncio.wait([worker])
+
+    assert asyncio.run(first_calls()) == [("north", 1), ("north", 1)]
+
+
+def test_a_payload_that_python_cannot_decode_fails_only_its_attempt(service: Service, monkeypatch: pytest.MonkeyPatch) -> None:
+    service.start("deliver: { jobs: { pull: true, attempts: 1, on_dead: skip } }\n")
+    service.emit(json.loads("[" * 1500 + "]" * 1500), "flat")
+    # Since Python 3.12, only the scanner that is written in Python has so low a limit.
+    decoder = json.JSONDecoder()
+    monkeypatch.setattr(decoder, "scan_once", sys.modules["json.scanner"].py_make_scanner(decoder))
+    monkeypatch.setattr(json, "_default_decoder", decoder)
+    stop, payloads = threading.Event(), []
+
+    def handler(event: outlog.Event) -> None:
+        payloads.append(event.payload)
+        stop.set()
+
+    outlog.work("jobs", handler, url=service.url, stop=stop)
+
+    assert payloads == ["flat"]
+    assert "nested too deeply" in service.command("deliveries", "--state", "dead", "--json")

@@ -1,0 +1,103 @@
+"""Runs statements on the connection of each supported library."""
+
+import sqlite3
+from contextlib import closing, suppress
+from typing import Any
+
+
+def is_django(connection: Any) -> bool:
+    return hasattr(connection, "in_atomic_block")
+
+
+def session_of(connection: Any) -> Any:
+    """Return the SQLAlchemy Session that a connection stands for, or None if it is not a session."""
+    if is_django(connection) or not hasattr(connection, "get_bind"):
+        return None
+    is_scoped = hasattr(connection, "session_factory")
+    return connection() if is_scoped else connection
+
+
+def dbapi_of(connection: Any) -> Any:
+    """Return the DB-API connection below a library's. Its statements do not count in Django's assertNumQueries."""
+    if isinstance(connection, sqlite3.Connection):
+        return connection
+    if is_django(connection):
+        return connection.connection
+    if session_of(connection) is not None:
+        connection = connection.connection()
+    return connection.connection.dbapi_connection
+
+
+def driver_of(connection: Any) -> Any:
+    """Return the lowest connection, which is usually a sqlite3.Connection, also below aiosqlite."""
+    dbapi = dbapi_of(connection)
+    driver = getattr(dbapi, "driver_connection", dbapi)
+    return getattr(driver, "_conn", driver)
+
+
+def query(dbapi: Any, statement: str, values: tuple[str, ...] = ()) -> list[str]:
+    """Return the first column of a statement's rows, whatever row_factory and text_factory the application has set."""
+    with closing(dbapi.cursor()) as cursor:
+        if isinstance(cursor, sqlite3.Cursor):
+            cursor.row_factory = None
+        cursor.execute(statement, values)
+        return [row[0].decode() if isinstance(row[0], bytes) else row[0] for row in cursor.fetchall()]
+
+
+def file_of(connection: Any) -> str:
+    """Return the path of a connection's database, or "" if that is in memory."""
+    files = query(dbapi_of(connection), "SELECT file FROM pragma_database_list WHERE name = 'main'")
+    return files[0] if files else ""
+
+
+def is_in_transaction(driver: Any) -> bool:
+    try:
+        return bool(getattr(driver, "in_transaction", True))
+    except sqlite3.ProgrammingError:  # the connection is closed
+        return False
+
+
+def is_always_in_transaction(driver: Any) -> bool:
+    """Report whether each commit and rollback begins the next transaction, as with autocommit=False."""
+    with suppress(sqlite3.ProgrammingError):  # the connection is closed, or belongs to another thread
+        return getattr(driver, "autocommit", None) is False
+    return False
+
+
+def execute(connection: Any, statement: str, values: tuple[str, ...]) -> int:
+    """Run a statement in the connection's transaction, and return the number of changed rows."""
+    if isinstance(connection, sqlite3.Connection):
+        _require_transaction(not _autocommits(connection), "execute BEGIN first")
+        return connection.execute(statement, values).rowcount
+    if is_django(connection):
+        _require_transaction(connection.in_atomic_block or not connection.get_autocommit(), "use transaction.atomic()")
+        with connection.cursor() as cursor:
+            cursor.execute(statement.replace("?", "%s"), values)
+            return int(cursor.rowcount)
+    if hasattr(connection, "run_sync"):
+        raise TypeError(f"unsupported connection {connection.__class__.__name__}; write `await session.run_sync(outlog.emit, ...)`")
+    if hasattr(connection, "get_bind"):  # an SQLAlchemy Session
+        connection = connection.connection()
+    if hasattr(connection, "exec_driver_sql"):
+        if not connection.in_transaction():
+            connection.begin()  # as the statement would, so that a hook which sends BEGIN has run
+        driver = driver_of(connection)
+        _require_transaction(not (hasattr(driver, "in_transaction") and _autocommits(driver)), "turn AUTOCOMMIT off")
+        return int(connection.exec_driver_sql(statement, values).rowcount)
+    raise TypeError(
+        f"unsupported connection {connection.__class__.__name__}; pass a sqlite3.Connection, django.db.connection, "
+        "or a synchronous SQLAlchemy Session or Connection"
+    )
+
+
+def _autocommits(connection: Any) -> bool:
+    """Report whether the next INSERT would be committed at once."""
+    begins_by_itself = connection.isolation_level is not None
+    with suppress(sqlite3.ProgrammingError):  # with check_same_thread, only aiosqlite's own thread may read this
+        begins_by_itself &= getattr(connection, "autocommit", None) is not True
+    return not connection.in_transaction and not begins_by_itself
+
+
+def _require_transaction(holds: bool, advice: str) -> None:
+    if not holds:
+        raise RuntimeError(f"there is no transaction, so the row would be committed without your data; {advice}")

@@ -1,0 +1,207 @@
+import asyncio
+import random
+import re
+import sqlite3
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+import sqlalchemy
+from conftest import django_connection
+from django.db import transaction
+from sqlalchemy.orm import Session
+from styles import COUNT, SHIP, Shop, ship, ship_and_commit
+
+import outlog
+from outlog._attempt import Runner
+from outlog.testing import Outbox, make_event
+from outlog.worker import Handler, _Loop
+
+MANUAL = Path(__file__).parents[3] / "docs/reference/clients.md"
+
+
+@pytest.fixture
+def shop(tmp_path: Path) -> Shop:
+    """Return a shop whose file is not the test helper's, so that a transaction may stay open."""
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as db:
+        db.execute("PRAGMA journal_mode = wal")
+    return Shop(tmp_path / "shop.db")
+
+
+@pytest.fixture
+def orders(outbox: Outbox) -> Outbox:
+    with closing(sqlite3.connect(outbox.database)) as db, db:
+        for order in (1, 2):
+            outlog.emit(db, "order", order, "OrderPlaced", {})
+    return outbox
+
+
+def worker(handler: Handler, target: str = "shipping") -> Callable[[outlog.Event], None]:
+    """Return a function that runs one attempt as a worker does."""
+    return Runner(target, handler, _Loop().finish).run
+
+
+@pytest.fixture(params=["sqlite3", "django", "connection", "joined session", "session"])
+def outer(request: pytest.FixtureRequest, shop: Shop) -> Iterator[Any]:
+    """Yield a connection in a transaction that isolates the test."""
+    if request.param == "sqlite3":
+        yield shop.db().execute("BEGIN").connection
+    elif request.param == "django":
+        connection = django_connection(shop.path)
+        with transaction.atomic():
+            yield connection
+    elif request.param == "session":
+        with shop.session.begin():
+            yield shop.session
+    else:
+        with shop.engine.begin() as connection:
+            yield connection if request.param == "connection" else Session(connection)
+
+
+def test_an_outer_transaction_is_never_ended(orders: Outbox, outer: Any, caplog: pytest.LogCaptureFixture) -> None:
+    def fail_for_the_second_order(event: outlog.Event) -> None:
+        ship(outer, replace(event, attempt=2) if event.aggregate_id == "1" else event)
+
+    first, second = orders.deliver(fail_for_the_second_order)
+
+    [report] = caplog.messages
+    assert f"{second.event_id} has left its record" in report
+    assert not outlog.once(outer, first, "shipping")
+
+
+def test_a_read_before_the_delivery_is_no_outer_transaction(orders: Outbox, shop: Shop) -> None:
+    shop.session.execute(sqlalchemy.text(COUNT))
+    orders.deliver(lambda event: ship_and_commit(shop.session, event))
+    assert shop.shipped() == 2
+
+
+def test_a_write_after_the_commit_stays_for_the_next_commit(orders: Outbox, shop: Shop) -> None:
+    def handler(event: outlog.Event) -> None:
+        with shop.db() as db:
+            outlog.once(db, event, "shipping")
+        db.execute(SHIP)
+
+    orders.deliver(handler)
+    shop.db().commit()
+
+    assert shop.shipped() == 2
+
+
+def test_a_shared_transaction_is_never_ended(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+    db = shop.db(check_same_thread=False)
+    other_worker = worker(lambda event: ship(db, event))
+
+    def handler(event: outlog.Event) -> None:
+        ship(db, event)
+        with ThreadPoolExecutor() as pool, pytest.raises(ConnectionError):
+            pool.submit(other_worker, make_event("Fails", {})).result()
+        db.commit()
+
+    worker(handler)(make_event("Succeeds", {}, attempt=2))
+
+    assert shop.shipped() == 1
+    assert "has left its record" in caplog.text
+
+
+@pytest.mark.parametrize("in_memory", [False, True])
+@pytest.mark.parametrize("options", [{}, {"autocommit": False}])
+def test_random_slips_ship_each_order_once(shop: Shop, options: dict[str, Any], in_memory: bool) -> None:
+    db = sqlite3.connect(":memory:" if in_memory else shop.path, **options)
+    with db:
+        db.execute("CREATE TABLE done (id)")
+    dice, acknowledged = random.Random(1), set()
+
+    def handler(event: outlog.Event) -> None:
+        slip = dice.choice(["none", "raise", "roll back and raise", "no commit"])
+        if outlog.once(db, event):
+            if slip == "roll back and raise":
+                db.rollback()
+            if "raise" in slip:
+                raise ConnectionError
+            db.execute("INSERT INTO done VALUES (?)", [event.event_id])
+            if slip == "no commit":
+                return
+        db.commit()
+
+    run = worker(handler)
+    for event in dice.choices([make_event("OrderPlaced", {}) for _ in range(40)], k=100):
+        with suppress(ConnectionError, RuntimeError):
+            run(event)
+            acknowledged.add(event.event_id)
+        with shop.db(timeout=0) as site:  # no lock and no old snapshot may remain
+            site.execute(SHIP)
+
+    db.rollback()
+    assert acknowledged
+    assert sorted(row[0] for row in db.execute("SELECT id FROM done")) == sorted(acknowledged)
+
+
+def test_once_in_a_task_that_outlives_the_handler_warns(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+    tasks, may_start = [], asyncio.Event()
+
+    async def later(event: outlog.Event) -> None:
+        await may_start.wait()
+        ship_and_commit(shop.db(), event)
+
+    async def handler(event: outlog.Event) -> None:
+        tasks.append(asyncio.create_task(later(event)))
+
+    with closing(_Loop()) as loop:
+        Runner("shipping", handler, loop.finish).run(make_event("OrderPlaced", {}, attempt=2))
+        may_start.set()
+        loop.finish(tasks[0])
+
+    assert "after its handler had returned" in caplog.text
+
+
+def test_only_a_duplicate_is_false(shop: Shop) -> None:
+    db, event = shop.db(), make_event("OrderPlaced", {})
+    assert outlog.once(db, event, None)
+    assert not outlog.once(db, event)
+
+    db.execute("CREATE UNIQUE INDEX mistaken ON outlog_seen (event_id)")
+    with pytest.raises(sqlite3.IntegrityError):
+        outlog.once(db, event, "billing")
+    with pytest.raises(sqlite3.IntegrityError):
+        outlog.once(db, make_event("OrderPlaced", {}, event_id=None))
+
+
+def test_another_targets_record_is_reported_and_the_manual_repairs_it(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+    first, second = make_event("First", {}), make_event("Second", {})
+    done = []
+
+    def deliver(target: str, name: str | None, *events: outlog.Event) -> None:
+        def handler(event: outlog.Event) -> None:
+            with shop.db() as db:
+                if outlog.once(db, event, name):
+                    done.append(f"{target} {event.type}")
+
+        for event in events:
+            worker(handler, target)(event)
+
+    deliver("shipping", None, first, first)
+    deliver("billing", None, second, first)
+    [report] = caplog.messages
+    assert f"billing skips event {first.event_id}, because the target shipping has" in report
+
+    [remedy] = re.findall("```sql\n(.*?)```", MANUAL.read_text(), re.DOTALL)
+    for target in ("shipping", "billing"):
+        shop.db().executescript(remedy.replace("shipping", target))
+        deliver(target, target, first, second)
+    assert sorted(done) == ["billing First", "billing Second", "shipping First", "shipping Second"]
+
+
+def test_a_webhooks_record_is_reported_to_a_worker(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+    def handler(event: outlog.Event) -> None:
+        with shop.db() as db:
+            outlog.once(db, event)
+
+    event = make_event("OrderPlaced", {})
+    handler(replace(event, attempt=0))
+    worker(handler)(event)
+
+    assert "because the target (webhook) has" in caplog.text
