@@ -2,8 +2,7 @@
 import { randomUUID } from 'node:crypto'
 import { channel } from 'node:diagnostics_channel'
 import { types } from 'node:util'
-import { chain, driverOf, type AsyncConnection, type Connection, type Driver, type Result } from './driver.js'
-import type { Event } from './event.js'
+import { chain, driverOf, fileOf, type AsyncConnection, type Connection, type Driver, type Result } from './driver.js'
 
 /** All options require the column headers in the table outbox. */
 export interface EmitOptions {
@@ -13,6 +12,8 @@ export interface EmitOptions {
   delay?: number
   /** The event is not delivered before this time. Pass either this or delay. */
   notBefore?: Date
+  /** Another spelling of notBefore, as in the Python client. */
+  not_before?: Date
   /**
    * Cancels the aggregate's earlier delayed events that are not due yet. With delay, that moves or
    * debounces a reminder.
@@ -90,47 +91,12 @@ function explainInsertError(cause: unknown): never {
   )
 }
 
-/**
- * Records the event in the connection's current transaction, and returns false if it was recorded
- * before. Apply the event in the same transaction if the result is true. Handlers that share a
- * database and get the same events must each pass their own name. The first call creates the
- * table outlog_seen. With an asynchronous library, await the result.
- */
-export function once(connection: AsyncConnection, event: Pick<Event, 'event_id'>, handler?: string): Promise<boolean>
-export function once(connection: Connection, event: Pick<Event, 'event_id'>, handler?: string): boolean
-export function once(
-  connection: Connection | AsyncConnection,
-  event: Pick<Event, 'event_id'>,
-  handler = '',
-): Result<boolean> {
-  if (typeof event.event_id !== 'string')
-    throw new TypeError('the event has no event_id; pass one event, not the list that verify returns')
-
-  const db = driverOf(connection)
-  const insert = () =>
-    db.run('INSERT OR IGNORE INTO outlog_seen (handler, event_id) VALUES (?, ?)', [handler, event.event_id])
-  const create = () =>
-    db.run(
-      `CREATE TABLE IF NOT EXISTS outlog_seen (handler TEXT NOT NULL, event_id TEXT NOT NULL,
-    seen_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP, PRIMARY KEY (handler, event_id)) WITHOUT ROWID`,
-      [],
-    )
-  const isNew = (changes: number) => changes === 1
-
-  // The INSERT comes first, because SQLite does not wait for the write lock in a transaction
-  // that has already read something.
-  return chain(insert, isNew, (error) => {
-    if (!String(error).includes('no such table: outlog_seen')) throw error
-    return chain(create, () => chain(insert, isNew))
-  })
-}
-
 function notifyTestHelper(db: Driver): Result<void> {
   if (!written.hasSubscribers) return
 
   return chain(
-    () => db.select("SELECT file FROM pragma_database_list WHERE name = 'main'"),
-    ([row]) => written.publish((row as { file: string }).file),
+    () => fileOf(db),
+    (file) => written.publish(file),
   )
 }
 
@@ -172,8 +138,12 @@ function encode(this: Record<string, unknown>, key: string, value: unknown): unk
   return typeof value === 'bigint' ? String(value) : value
 }
 
-function headersColumn({ headers = {}, delay, notBefore, supersedes }: EmitOptions): { headers?: string } {
+function headersColumn(options: EmitOptions): { headers?: string } {
+  const { headers = {}, delay, notBefore: camelCase, not_before: snakeCase, supersedes, ...unknown } = options
+  warnOfUnknownOptions(Object.keys(unknown))
   checkHeaders(headers)
+
+  const notBefore = camelCase === undefined ? (snakeCase ?? undefined) : camelCase
   if (delay !== undefined && notBefore !== undefined)
     throw new RangeError('both delay and notBefore are set; pass only one')
 
@@ -191,6 +161,20 @@ function headersColumn({ headers = {}, delay, notBefore, supersedes }: EmitOptio
     )
   }
   return text === '{}' ? {} : { headers: text }
+}
+
+const reportedOptions = new Set<string>()
+
+function warnOfUnknownOptions(names: string[]): void {
+  for (const name of names) {
+    if (reportedOptions.has(name)) continue
+
+    reportedOptions.add(name)
+    console.warn(
+      `outlog: emit ignores the unknown option ${JSON.stringify(name)}; ` +
+        'valid options: headers, delay, notBefore, supersedes',
+    )
+  }
 }
 
 function checkHeaders(headers: Record<string, string>): void {

@@ -20,7 +20,7 @@ interface Drizzle {
 
 interface Prisma {
   $executeRawUnsafe(sql: string, ...values: string[]): PromiseLike<number>
-  $queryRawUnsafe(sql: string): PromiseLike<unknown>
+  $queryRawUnsafe(sql: string, ...values: string[]): PromiseLike<unknown>
 }
 
 interface Kysely {
@@ -43,11 +43,47 @@ export type Result<T> = T | Promise<T>
 
 /** An open transaction. */
 export interface Driver {
-  /** Runs a statement, and returns the number of changed rows. */
+  /** Runs a statement, and returns the number of changed rows, or NaN if the library does not report it. */
   run(sql: string, values: string[]): Result<number>
-  select(sql: string): Result<unknown[]>
+  select(sql: string, values: string[]): Result<unknown[]>
   /** The library fills event_id itself, so the column has no default in the database. */
   makesIds?: boolean
+  /** It is absent if the library ends each transaction itself. */
+  control?: TransactionControl
+}
+
+/** Inspects and ends a transaction that the application must end by hand. */
+interface TransactionControl {
+  /** The library's own object. Drivers that have the same one share their transaction. */
+  connection: object
+  /** A transaction is open, or the connection is idle, or it can no longer be used. */
+  state(): 'open' | 'idle' | 'closed'
+  execute(sql: string): Result<unknown>
+  rollBack(): Result<unknown>
+  /** Runs a query on a second connection. */
+  selectCommitted?: (file: string, sql: string, values: string[]) => unknown[]
+}
+
+/** The result of Kysely's startTransaction. */
+interface ManualKysely extends Kysely {
+  isCommitted: boolean
+  isRolledBack: boolean
+  rollback(): { execute(): Promise<void> }
+}
+
+interface LibSQLTransaction extends LibSQL {
+  closed: boolean
+  rollback(): Promise<void>
+}
+
+/** A database of better-sqlite3, which has inTransaction and the flag open, or of node:sqlite. */
+interface SynchronousDatabase {
+  inTransaction?: boolean
+  isTransaction?: boolean
+  open: unknown
+  exec(sql: string): void
+  close(): void
+  prepare(sql: string): { run(...values: string[]): { changes: unknown }; all?(...values: string[]): unknown[] }
 }
 
 /** Returns the driver of a connection, which must have an open transaction. */
@@ -57,10 +93,10 @@ export function driverOf(connection: Connection | AsyncConnection): Driver {
 
   if (has(db, '$executeRawUnsafe')) return prismaDriver(db as unknown as Prisma)
   if (has(db, 'executeQuery')) return kyselyDriver(db as unknown as Kysely)
-  if (has(db, 'executeMultiple')) return libSQLDriver(db as unknown as LibSQL)
+  if (has(db, 'executeMultiple')) return libSQLDriver(db as unknown as LibSQLTransaction)
 
   const isSynchronous = has(db, 'prepare') && (typeof db.inTransaction === 'boolean' || has(db, 'open'))
-  if (isSynchronous) return synchronousDriver(db as unknown as NodeSQLite)
+  if (isSynchronous) return synchronousDriver(db as unknown as SynchronousDatabase)
 
   throw new TypeError(
     'unsupported connection; pass a database of better-sqlite3 or node:sqlite, ' +
@@ -71,8 +107,8 @@ export function driverOf(connection: Connection | AsyncConnection): Driver {
 function prismaDriver(tx: Prisma): Driver {
   requireTransaction(!has(tx, '$connect'), 'pass the tx of prisma.$transaction(async (tx) => …)')
   return {
-    run: async (sql, values) => tx.$executeRawUnsafe(sql, ...values),
-    select: async (sql) => (await tx.$queryRawUnsafe(sql)) as unknown[],
+    run: async (sql, values) => countOf(await tx.$executeRawUnsafe(sql, ...values)),
+    select: async (sql, values) => (await tx.$queryRawUnsafe(sql, ...values)) as unknown[],
     makesIds: true,
   }
 }
@@ -84,30 +120,89 @@ function kyselyDriver(tx: Kysely): Driver {
     const query = { kind: 'RawNode', sqlFragments: [sql], parameters: [] }
     return tx.executeQuery({ sql, parameters, query, queryId: { queryId: 'outlog' } } as never)
   }
+  const manual = tx as ManualKysely
+  const control: TransactionControl = {
+    connection: tx,
+    state: () => (manual.isCommitted || manual.isRolledBack ? 'closed' : 'open'),
+    execute: async (sql) => execute(sql, []),
+    rollBack: () => manual.rollback().execute(),
+  }
   return {
-    run: async (sql, values) => Number((await execute(sql, values)).numAffectedRows),
-    select: async (sql) => (await execute(sql, [])).rows,
+    run: async (sql, values) => countOf((await execute(sql, values)).numAffectedRows),
+    select: async (sql, values) => (await execute(sql, values)).rows,
+    control: has(tx, 'rollback') ? control : undefined,
   }
 }
 
-function libSQLDriver(tx: LibSQL): Driver {
+function libSQLDriver(tx: LibSQLTransaction): Driver {
   requireTransaction(has(tx, 'commit'), 'pass the tx of db.transaction()')
   return {
-    run: async (sql, args) => (await tx.execute({ sql, args })).rowsAffected,
-    select: async (sql) => (await tx.execute({ sql, args: [] })).rows,
+    run: async (sql, args) => countOf((await tx.execute({ sql, args })).rowsAffected),
+    select: async (sql, args) => (await tx.execute({ sql, args })).rows,
+    control: {
+      connection: tx,
+      state: () => (tx.closed === false ? 'open' : 'closed'),
+      execute: async (sql) => tx.execute({ sql, args: [] }),
+      rollBack: () => tx.rollback(),
+    },
   }
 }
 
-/** Returns the driver for better-sqlite3, which has inTransaction, or for node:sqlite. */
-function synchronousDriver(db: NodeSQLite & { inTransaction?: unknown; isTransaction?: unknown }): Driver {
-  const isOpen = db.inTransaction ?? db.isTransaction ?? refusesBegin(db)
+function synchronousDriver(db: SynchronousDatabase): Driver {
   const advice = has(db, 'transaction') ? 'use db.transaction()' : 'execute BEGIN IMMEDIATE first'
-  requireTransaction(isOpen === true, advice)
+  requireTransaction(isInTransaction(db), advice)
 
   return {
-    run: (sql, values) => Number(db.prepare(sql).run(...values).changes),
-    select: (sql) => (db.prepare(sql) as unknown as { all(): unknown[] }).all(),
+    run: (sql, values) => countOf(db.prepare(sql).run(...values).changes),
+    select: (sql, values) => db.prepare(sql).all?.(...values) ?? [],
+    control: has(db, 'exec') ? synchronousControl(db) : undefined,
   }
+}
+
+function synchronousControl(db: SynchronousDatabase): TransactionControl {
+  return {
+    connection: db,
+    state() {
+      if (db.open === false) return 'closed'
+      try {
+        return isInTransaction(db) ? 'open' : 'idle'
+      } catch {
+        return 'closed' // node:sqlite throws then.
+      }
+    },
+    execute: (sql) => db.exec(sql),
+    rollBack: () => db.exec('ROLLBACK'),
+    selectCommitted(file, sql, values) {
+      // The constructor of a subclass may ignore the path, or run migrations, so this takes the library's own.
+      let prototype: object = db
+      while (!Object.hasOwn(prototype, 'prepare')) prototype = Object.getPrototypeOf(prototype) as object
+      const Database = prototype.constructor as new (file: string, options: object) => SynchronousDatabase
+
+      const reader = new Database(file, { fileMustExist: true, timeout: 100 })
+      try {
+        return reader.prepare(sql).all!(...values)
+      } finally {
+        reader.close()
+      }
+    },
+  }
+}
+
+export function isInTransaction(database: object): boolean {
+  const db = database as SynchronousDatabase
+  return db.inTransaction ?? db.isTransaction ?? refusesBegin(db)
+}
+
+function countOf(changes: unknown): number {
+  return Number(changes ?? NaN)
+}
+
+/** Returns the path of a driver's database, or '' if that is in memory. */
+export function fileOf(db: Driver): Result<string> {
+  return chain(
+    () => db.select("SELECT file FROM pragma_database_list WHERE name = 'main'", []),
+    ([row]) => (row as { file: string } | undefined)?.file ?? '',
+  )
 }
 
 /** Continues after a step at once if the driver is synchronous, and otherwise when the step's promise has settled. */
@@ -129,12 +224,12 @@ function rethrow(error: unknown): never {
   throw error
 }
 
-function has(value: unknown, method: string): boolean {
+export function has(value: unknown, method: string): boolean {
   return typeof (value as Record<string, unknown> | undefined)?.[method] === 'function'
 }
 
 /** Reports whether a transaction is open. Before Node 22.16, node:sqlite has no isTransaction. */
-function refusesBegin(db: NodeSQLite): boolean {
+function refusesBegin(db: SynchronousDatabase): boolean {
   try {
     db.exec('BEGIN; ROLLBACK')
     return false

@@ -1,6 +1,7 @@
 // A client for outlog, the transactional outbox. It has no dependencies.
-export { emit, once, type EmitOptions } from './database.js'
+export { emit, type EmitOptions } from './database.js'
 export type { AsyncConnection, Connection } from './driver.js'
 export type { Event } from './event.js'
+export { once } from './once.js'
 export { VerificationError, verify, verifyBody, verifySignature } from './webhook.js'
 export { OutlogError, PermanentError, RetryAfter, work, type Handler, type WorkOptions } from './worker.js'

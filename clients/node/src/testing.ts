@@ -4,7 +4,9 @@ import { existsSync, mkdtempSync, realpathSync, rmSync } from 'node:fs'
 import type { RequestListener } from 'node:http'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
+import { Runner } from './attempt.js'
 import { payloadText, written } from './database.js'
+import { isInTransaction } from './driver.js'
 import type { Event } from './event.js'
 import { withRoute, type App, type Call, type FetchHandler } from './route.js'
 import { defaultTimeoutSeconds, runOutlog } from './subprocess.js'
@@ -253,13 +255,17 @@ class Helper implements Outbox<Database | undefined> {
 
     const { target = '', attempts = 3, config, timeout, ahead } = options
     const notEventsMessage = `the target ${target} has a \`body\`, so it sends no events; test it with send`
+
+    // The helper cannot know who has begun a transaction in another database than its own.
+    const hasOuterTransaction = this.db !== undefined && isInTransaction(this.db)
+    const runner = new Runner(target, handler, ({ file }) => hasOuterTransaction || !isSameFile(file, this.database))
     return this.#drain<Event<Payload>>({
       method: 'deliver',
       target,
       options: withDefaults({ config, timeout, ahead }),
       isSent: false,
       itemsOf: (request) => eventsOf<Payload>(request.body, notEventsMessage),
-      handle: (event) => callWithRetries(handler, event, attempts),
+      handle: (event) => callWithRetries(runner, event, attempts),
     })
   }
 
@@ -389,16 +395,16 @@ function withDefaults(options: SendOptions): Required<SendOptions> {
   return { config, timeout, ahead, secret }
 }
 
-/** Calls handler until it succeeds, and throws its last error after maxCalls or a PermanentError. */
+/** Calls a handler until it succeeds, and throws its last error after maxCalls or a PermanentError. */
 async function callWithRetries<Payload>(
-  handler: Handler<Payload>,
+  runner: Runner<Payload>,
   event: Event<Payload>,
   maxCalls: number,
 ): Promise<void> {
   let attempt = 1
   for (let calls = 1; ; calls++) {
     try {
-      await handler({ ...event, attempt })
+      await runner.run({ ...event, attempt })
       return
     } catch (error) {
       const { dead, after } = outcomeOf(error)

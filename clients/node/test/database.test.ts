@@ -4,6 +4,7 @@ import Database from 'better-sqlite3'
 import { drizzle } from 'drizzle-orm/better-sqlite3'
 import { emit, once, type Connection, type EmitOptions } from 'outlog'
 import { startOutbox } from 'outlog/testing'
+import { recordReports } from './service.js'
 
 const open = (path: string) => new Database(path)
 
@@ -108,4 +109,16 @@ test('notBefore holds an event until a fixed time', async (t) => {
   assert.deepEqual(await outbox.deliver(), [])
   const sent = await outbox.deliver(undefined, { ahead: 86400 })
   assert.deepEqual(sent.map((event) => event.headers?.not_before), [tomorrow.toISOString()])
+})
+
+test('emit accepts not_before, and warns once about an unknown option', async (t) => {
+  const outbox = await startOutbox(t, open, { headers: true })
+  const reports = recordReports(t)
+  const options = { not_before: new Date(Date.now() + 86400 * 1000), priority: 1 }
+
+  outbox.db.transaction(() => [1, 2].forEach((id) => emit(outbox.db, 'reminder', id, 'Due', {}, options)))()
+
+  assert.deepEqual(await outbox.deliver(), [])
+  assert.equal((await outbox.deliver(undefined, { ahead: 86400 })).length, 2)
+  assert.match(reports.join('\n'), /^.*unknown option "priority".*$/)
 })

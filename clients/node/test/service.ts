@@ -11,7 +11,8 @@ import { emit } from 'outlog'
 /** An `outlog run` with a configuration of the test's choice, which can be killed and restarted. */
 export class Service {
   readonly #cwd = mkdtempSync(join(tmpdir(), 'outlog-test-'))
-  readonly #db = new Database(join(this.#cwd, 'app.db'), { timeout: 120_000 })
+  readonly database = join(this.#cwd, 'app.db')
+  readonly #db = new Database(this.database, { timeout: 120_000 })
   #address = '127.0.0.1:0'
   #child?: ChildProcess
 
@@ -47,4 +48,15 @@ export class Service {
   emit(...payloads: unknown[]) {
     this.#db.transaction(() => payloads.forEach((payload) => emit(this.#db, 'order', 1, 'OrderPlaced', payload))).immediate()
   }
+}
+
+/** Returns a list that collects the client's warnings and errors, except those about a failed attempt. */
+export function recordReports(t: TestContext): string[] {
+  const messages: string[] = []
+  const record = (message: string) => {
+    if (!message.includes('the handler failed')) messages.push(message)
+  }
+  t.mock.method(console, 'warn', record)
+  t.mock.method(console, 'error', record)
+  return messages
 }

@@ -1,0 +1,114 @@
+import assert from 'node:assert/strict'
+import { test, type TestContext } from 'node:test'
+import { setImmediate as nextTurn } from 'node:timers/promises'
+import Database from 'better-sqlite3'
+import { emit, once, work, type Event, type Handler } from 'outlog'
+import { makeEvent, startOutbox } from 'outlog/testing'
+import { recordReports, Service } from './service.js'
+
+async function outboxWithTwoOrders(t: TestContext) {
+  const outbox = await startOutbox(t, (path) => new Database(path))
+  outbox.db.transaction(() => [1, 2].forEach((id) => emit(outbox.db, 'order', id, 'OrderPlaced', {})))()
+  return outbox
+}
+
+/** Starts two targets that have the same event. attempt runs a worker of one target for one attempt. */
+async function startTwoTargets(t: TestContext) {
+  const service = await new Service(t, 'deliver: { shipping: { pull: true }, billing: { pull: true } }').start()
+  service.emit('order')
+
+  const attempt = (target: string, handler: Handler) => {
+    const stop = new AbortController()
+    const handleLast: Handler = (event) => {
+      stop.abort()
+      return handler(event)
+    }
+    return work(target, handleLast, { url: service.url, signal: stop.signal })
+  }
+  return { attempt, db: new Database(service.database), reports: recordReports(t) }
+}
+
+test('only a duplicate is false', () => {
+  const db = new Database(':memory:').exec('BEGIN')
+  const event = makeEvent('OrderPlaced', {})
+  assert.equal(once(db, event, null), true)
+  assert.equal(once(db, event), false)
+
+  db.exec('CREATE UNIQUE INDEX mistaken ON outlog_seen (event_id)')
+  assert.throws(() => once(db, event, 'billing'), /UNIQUE/)
+  for (const changes of [undefined, null, -1]) {
+    const unknownDriver = { inTransaction: true, prepare: () => ({ run: () => ({ changes: changes as number }) }) }
+    assert.throws(() => once(unknownDriver, event), /does not report/)
+  }
+})
+
+test("another target's unnamed record is reported, and a target's own is not", async (t) => {
+  const { attempt, db, reports } = await startTwoTargets(t)
+  const results: boolean[] = []
+  const record = db.transaction((event: Event) => results.push(once(db, event)))
+
+  await attempt('shipping', (event) => [record(event), record(event)])
+  await attempt('billing', record)
+
+  assert.deepEqual(results, [true, false, false])
+  assert.match(reports.join('\n'), /^outlog: the target billing skips event \w+, because the target shipping has.*$/)
+})
+
+test('a transaction that another attempt shares is never ended', async (t) => {
+  const { attempt, db, reports } = await startTwoTargets(t)
+
+  await attempt('shipping', async (event) => {
+    once(db.exec('BEGIN'), event, 'shipping')
+    await attempt('billing', (event) => {
+      once(db, event, 'billing')
+      throw new Error('the bank is down')
+    })
+    db.exec('COMMIT')
+  })
+
+  assert.ok(db.prepare("SELECT 1 FROM outlog_seen WHERE handler = 'shipping'").get())
+  assert.match(reports.join('\n'), /has left its record/)
+})
+
+test("the application's transaction around a handler's own is never ended", async (t) => {
+  const { attempt, db, reports } = await startTwoTargets(t)
+  db.exec('BEGIN')
+
+  await attempt('shipping', db.transaction((event: Event) => once(db, event, 'shipping')))
+
+  assert.ok(db.inTransaction)
+  assert.match(reports.join('\n'), /is not committed/)
+})
+
+test("a test's outer transaction is never ended", async (t) => {
+  const outbox = await outboxWithTwoOrders(t)
+  const reports = recordReports(t)
+  const db = new Database(':memory:').exec('BEGIN')
+
+  await outbox.deliver((event) => {
+    if (event.aggregate_id === '1') db.transaction(() => once(db, event))()
+    else if (once(db, event)) throw new Error('the carrier is down')
+  })
+
+  assert.ok(db.inTransaction)
+  assert.match(reports.join('\n'), /^.*has left its record.*$/)
+})
+
+test('a handler that expects done and returns a function gets each warning once', async (t) => {
+  const outbox = await outboxWithTwoOrders(t)
+  const reports = recordReports(t)
+
+  await outbox.deliver((_: Event, done?: () => void) => () => done?.())
+
+  assert.match(reports.join('\n'), /^.*such as done.*\n.*returned a function.*$/)
+})
+
+test('once in work that outlives the handler warns', async (t) => {
+  const outbox = await outboxWithTwoOrders(t)
+  const { db } = outbox
+  const reports = recordReports(t)
+
+  await outbox.deliver((event) => void nextTurn().then(db.transaction(() => once(db, event))))
+
+  assert.match(reports.join('\n'), /after its handler had returned/)
+})
