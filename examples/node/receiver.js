@@ -8,7 +8,7 @@ import { once, VerificationError, verify } from 'outlog'
 const db = new Database('crm.db')
 
 const apply = db.transaction((event) => {
-  if (!once(db, event)) return
+  if (!once(db, event, 'crm')) return
   // Write your own rows here, in the same transaction.
   console.log(event.event_id, event.type, event.aggregate_id, JSON.stringify(event.payload))
 })

@@ -26,7 +26,7 @@ class Receiver(BaseHTTPRequestHandler):
             return
         with closing(sqlite3.connect("crm.db", timeout=5)) as db, db:
             for event in events:
-                if outlog.once(db, event):  # write your own rows in this transaction
+                if outlog.once(db, event, "crm"):  # write your own rows in this transaction
                     # A single write, because other threads print too.
                     print(f"{event.event_id} {event.type} {event.aggregate_id} {event.payload}\n", end="", flush=True)
         self.send_response(204)

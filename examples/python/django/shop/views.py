@@ -22,6 +22,6 @@ def hook(request):
         return HttpResponse(status=401)
     for event in events:
         with transaction.atomic():
-            if outlog.once(connection, event):  # write your own rows in this transaction
+            if outlog.once(connection, event, "crm"):  # write your own rows in this transaction
                 print(f"{event.event_id} {event.type} {event.aggregate_id} {event.payload}\n", end="", flush=True)
     return HttpResponse(status=204)
