@@ -94,6 +94,16 @@ node_client() {
   npm run --prefix "$dir" --silent build >&2 && echo "$dir"
 }
 
+# race_test GO-TEST-ARGUMENT… runs tests with the race detector. SQLite's translated C code is not
+# instrumented: it would be twenty times slower, and the detector does not watch its heap, which is
+# outside Go's. Its driver and libc are instrumented.
+race_test() {
+  debian "$(go env CC)" gcc libc6-dev
+  CGO_ENABLED=1 go test -race -vet=off \
+    -gcflags 'all=-dwarf=false' -gcflags 'github.com/...=-l -dwarf=false' \
+    -gcflags 'modernc.org/sqlite/lib=-race=false -l -dwarf=false' "$@"
+}
+
 # main SECTIONS [NAME…] runs the named sections, or all of them. A failed section does not
 # stop the others, so one run shows everything that is wrong.
 main() {

@@ -168,31 +168,32 @@ func TestNestedUpdateIsAnError(t *testing.T) {
 
 // TestQueuedUpdateIsCancellable cancels a caller that waits for a slow one.
 func TestQueuedUpdateIsCancellable(t *testing.T) {
-	db := openWithTable(t, store.Options{})
-	holding, release := make(chan struct{}), make(chan struct{})
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
-			close(holding)
-			<-release
-			return insertRow(tx, 1)
-		}))
+	synctest.Test(t, func(t *testing.T) {
+		db := openWithTable(t, store.Options{})
+		release := make(chan struct{})
+		holder := startCall(func() error {
+			return db.Update(t.Context(), func(tx *store.Tx) error {
+				<-release
+				return insertRow(tx, 1)
+			})
+		})
+		ctx, cancel := context.WithCancel(t.Context())
+		queued := startCall(func() error { return db.Update(ctx, inserting(2)) })
+		requireBlocked(t, holder, queued)
+
+		cancel()
+		synctest.Wait()
+
+		require.ErrorIs(t, queued.err, context.Canceled)
+		name, _, ok := db.Holder()
+		require.True(t, ok)
+		require.Contains(t, name, "TestQueuedUpdateIsCancellable")
+
+		close(release)
+		synctest.Wait()
+		requireSucceeded(t, holder)
+		require.Equal(t, []int{1}, storedIDs(t, db))
 	})
-	testkit.Receive(t, holding)
-
-	ctx, cancel := context.WithCancel(t.Context())
-	cancelled := make(chan error, 1)
-	go func() { cancelled <- db.Update(ctx, inserting(2)) }()
-	cancel()
-
-	require.ErrorIs(t, testkit.Receive(t, cancelled), context.Canceled)
-	name, _, ok := db.Holder()
-	require.True(t, ok)
-	require.Contains(t, name, "TestQueuedUpdateIsCancellable")
-
-	close(release)
-	waitForAll(t, &wg)
-	require.Equal(t, []int{1}, storedIDs(t, db))
 }
 
 func TestSlowCallbackIsNamed(t *testing.T) {

@@ -3,6 +3,7 @@ package fastjson
 import (
 	"encoding/json"
 	"fmt"
+	"math"
 	"net/netip"
 	"reflect"
 	"strings"
@@ -43,6 +44,8 @@ type everyKind struct {
 	X int     `json:"-"`
 	Y float64 `json:",string"`
 	Z *bool   `json:",string"`
+
+	hadNaN bool // see replaceNaNs
 }
 
 // FuzzUnmarshal: a handler gets what encoding/json would give it, or its error.
@@ -67,7 +70,25 @@ func FuzzUnmarshal(f *testing.F) {
 func sameAsStandard[T any](t *testing.T, payload []byte) {
 	var want, got T
 	wantErr, gotErr := json.Unmarshal(payload, &want), Unmarshal(payload, &got)
+	replaceNaNs(&want)
+	replaceNaNs(&got)
 	if fmt.Sprint(wantErr) != fmt.Sprint(gotErr) || !reflect.DeepEqual(want, got) {
 		t.Errorf("%s: error %v, want %v\n got %+v\nwant %+v", payload, gotErr, wantErr, got, want)
+	}
+}
+
+// replaceNaNs makes a decoded value equal to itself. From Go 1.27 on, a quoted number may be "NaN".
+func replaceNaNs(decoded any) {
+	value, _ := decoded.(*everyKind)
+	if value == nil {
+		return
+	}
+
+	if math.IsNaN(value.Y) {
+		value.Y, value.hadNaN = 0, true
+	}
+	replaceNaNs(value.P)
+	for i := range value.L {
+		replaceNaNs(&value.L[i])
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/network"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
 )
 
 var event = kind.Event{ID: "01M8QSARB7T4FP4EPNWNG0Z3R8", Type: "OrderPlaced", Body: []byte(`{"type":"OrderPlaced","payload":{"qty":2}}`)}
@@ -113,19 +114,22 @@ func TestRetryAfter(t *testing.T) {
 // TestNoConnectionIsAnOutage: a failed connection is an outage. A connection
 // without an answer is not, because the event may be crashing the receiver.
 func TestNoConnectionIsAnOutage(t *testing.T) {
-	err := hookTo(t, "http://"+testkit.FreeAddress(t)).Send(t.Context(), event).Err()
-	require.ErrorContains(t, err, "no connection: ")
+	refused := hookTo(t, "http://"+testkit.FreeAddress(t)).Send(t.Context(), event)
+	require.Equal(t, dispatch.Outage, refused.Verdict)
+	require.ErrorContains(t, refused.Err(), "no connection: ")
 
-	err = senderForHandler(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }).Send(t.Context(), event).Err()
-	require.Regexp(t, "^no answer: .*(the server closed the connection|reset|broken pipe)", err.Error())
+	closed := senderForHandler(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }).Send(t.Context(), event)
+	require.Equal(t, dispatch.Failed, closed.Verdict)
+	require.Regexp(t, "^no answer: .*(the server closed the connection|reset|broken pipe)", closed.Err().Error())
 
 	ctx, cancel := context.WithCancel(t.Context())
-	err = senderForHandler(t, func(_ http.ResponseWriter, r *http.Request) {
+	unanswered := senderForHandler(t, func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body) // only then does a server notice that the client has gone
 		cancel()
 		<-r.Context().Done()
-	}).Send(ctx, event).Err()
-	require.ErrorContains(t, err, "no answer: ")
+	}).Send(ctx, event)
+	require.Equal(t, dispatch.Failed, unanswered.Verdict)
+	require.ErrorContains(t, unanswered.Err(), "no answer: ")
 }
 
 // TestGuardChecksWhenConnecting: the dialer of a webhook asks the guard.

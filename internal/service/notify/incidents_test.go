@@ -92,6 +92,7 @@ func (f *nodeFixture) start() {
 		})}}))
 	n.Watch().SetLimits(func(string) health.Limit { return f.limit })
 	ctx, cancel := context.WithCancel(context.Background())
+	opts := Options{NeedsAllClear: f.restored, Logger: slog.New(slog.DiscardHandler)}
 	var parts sync.WaitGroup
 	parts.Go(func() { _ = n.Run(ctx) })
 	parts.Go(func() {
@@ -101,7 +102,7 @@ func (f *nodeFixture) start() {
 			f.sent = append(f.sent, d.Text)
 			f.messages = append(f.messages, message{})
 			return json.Unmarshal(d.JSON, &f.messages[len(f.messages)-1])
-		}}, Options{NeedsAllClear: f.restored, Logger: slog.New(slog.DiscardHandler)})
+		}}, opts)
 	})
 	f.Node, f.stop = n, func() {
 		cancel()
