@@ -55,8 +55,17 @@
 //	rollback.json    the documents that the version delivered when that release took over
 //	rollback.txt     JSON keys that it showed for those events
 //
-// All of it is written by ./write in a clone of that version. The latest one, 39b0b7fa (0.7), has
-// format 12 of the log, format 12 of the intake and format 4 of headquarters.
+// A version in which a new target gains reminders also has:
+//
+//	gained.tar.gz       an application's folder, left by a kill, with a renamed target that has gained
+//	                    an overdue reminder and a pending one
+//	gained.json         the documents that the version delivered when it resumed from there
+//	gained.txt          JSON keys that it showed afterwards
+//	late.tar.gz         a log with one timer that is published, and one that is pending
+//	late-mirror.tar.gz  its mirror, whose last message was that timer
+//
+// All of it is written by ./write in a clone of that version. The latest one, 0bc94dce (0.8), has
+// format 12 of the log, format 12 of the intake, format 4 of headquarters and format 2 of the orders.
 //
 // Additions are allowed. A missing or changed item fails the tests. A new release adds a
 // directory of its own; the older ones stay.

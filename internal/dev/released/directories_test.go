@@ -25,7 +25,7 @@ import (
 )
 
 // latest is the directory of the latest released version.
-var latest = filepath.Join("testdata", "39b0b7fa")
+var latest = filepath.Join("testdata", "0bc94dce")
 
 // versions are the released versions, by their directories in testdata. A short run takes only the latest.
 func versions(t *testing.T) []string {
@@ -264,22 +264,33 @@ func TestKilledNodesGoOn(t *testing.T) {
 // version, after the log's stream was rebuilt.
 func TestMirrorGoesOn(t *testing.T) {
 	eachVersion(t, func(t *testing.T, version string) {
-		const token = "a-token-of-sixteen-characters"
-		f, of := readOriginalState(t, version, "log"), readOriginalState(t, version, "mirror")
-		n, _ := runApp(t, node.Options{Dir: unpack(t, version, "log"), Now: f.clock.now, NATS: broker.NATS{Listen: "127.0.0.1:0", Token: token}})
-		require.NoError(t, n.Broker().WaitUp(testkit.Limited(t)))
-		m, _ := runApp(t, node.Options{Dir: unpack(t, version, "mirror"), Now: f.clock.now, Mirror: mirror.Options{Log: n.Log().ID()},
-			NATS: broker.NATS{URL: "nats://outlog:" + token + "@" + n.Broker().Listening()}})
-		out, err := Append(t.Context(), n, "0", time.Time{}, Fact{N: 9})
-		require.NoError(t, err)
-		requireApplied(t, m, Stock, out[0].Position)
-		f.clock.ahead.Store(int64(366 * 24 * time.Hour)) // the delayed event and the one after it come late
-		require.Eventually(t, func() bool {
-			return query[int](t, m, `SELECT count(*) FROM effects`) == 2*int(out[0].Position)
-		}, testkit.Limit, 10*time.Millisecond)
-		requireAppliedOnce(t, m, Stock, Audit)
-		requireWhole(t, m, of)
+		requireMirrorContinues(t, version, "log", "mirror")
 	})
+}
+
+func TestMirrorContinuesAfterALateEvent(t *testing.T) {
+	eachVersionWith(t, "late", func(t *testing.T, version string) {
+		requireMirrorContinues(t, version, "late", "late-mirror")
+	})
+}
+
+// requireMirrorContinues runs a source and its mirror, until the mirror has applied each event once.
+func requireMirrorContinues(t *testing.T, version, sourceName, mirrorName string) {
+	const token = "a-token-of-sixteen-characters"
+	f, of := readOriginalState(t, version, sourceName), readOriginalState(t, version, mirrorName)
+	n, _ := runApp(t, node.Options{Dir: unpack(t, version, sourceName), Now: f.clock.now, NATS: broker.NATS{Listen: "127.0.0.1:0", Token: token}})
+	require.NoError(t, n.Broker().WaitUp(testkit.Limited(t)))
+	m, _ := runApp(t, node.Options{Dir: unpack(t, version, mirrorName), Now: f.clock.now, Mirror: mirror.Options{Log: n.Log().ID()},
+		NATS: broker.NATS{URL: "nats://outlog:" + token + "@" + n.Broker().Listening()}})
+	out, err := Append(t.Context(), n, "0", time.Time{}, Fact{N: 9})
+	require.NoError(t, err)
+	requireApplied(t, m, Stock, out[0].Position)
+	f.clock.ahead.Store(int64(366 * 24 * time.Hour)) // the delayed event and the one after it come late
+	require.Eventually(t, func() bool {
+		return query[int](t, m, `SELECT count(*) FROM effects`) == 2*int(out[0].Position)
+	}, testkit.Limit, 10*time.Millisecond)
+	requireAppliedOnce(t, m, Stock, Audit)
+	requireWhole(t, m, of)
 }
 
 // TestOrderServiceGoesOn opens the directory of a killed `outlog serve`.

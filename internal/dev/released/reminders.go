@@ -20,3 +20,23 @@ func ResumeReminders(in Installation) (arrivals []Arrival, surface []string) {
 	}
 	return receiver.Arrivals(), unique(surface)
 }
+
+// ResumeGained starts outlog on the installation "gained", and waits for the reminders that the renamed
+// target has gained.
+//
+// It returns all deliveries, and lines that describe the commands' output.
+func ResumeGained(in Installation) (arrivals []Arrival, surface []string) {
+	receiver := NewReceiver(in.T, nil)
+	in = in.Sending(receiver)
+
+	service := in.Start("run")
+	followUps := []string{"sent-2", "overdue-2", "pending-2", "cancelled-2"}
+	in.Emit("Reminded", followUps...)
+	in.Until("crm has caught up", receiver.Has("crm", followUps...))
+	service.Stop()
+
+	for _, command := range []string{"targets --json", "verify --json"} {
+		surface = append(surface, printed(in.Try, "gained: "+command, strings.Fields(command))...)
+	}
+	return receiver.Arrivals(), unique(surface)
+}

@@ -19,6 +19,19 @@ func TestTenantsRemindersSurviveTheUpgrade(t *testing.T) {
 	})
 }
 
+func TestGainedRemindersSurviveTheUpgrade(t *testing.T) {
+	want := map[string]string{"crm sent": "2", "crm overdue": "1 2", "crm pending": "1 2", "crm cancelled": "2"}
+
+	eachVersionWith(t, "gained", func(t *testing.T, version string) {
+		in := currentInstallation(t, unpack(t, version, "gained"))
+		stayInPlace(t, in)
+
+		arrivals, surface := ResumeGained(in)
+		requireDelivered(t, loadRecord(t, version, "gained"), want, arrivals)
+		requireLines(t, version, "gained.txt", surface)
+	})
+}
+
 func TestReleasedChecksumsDetectAChangedEvent(t *testing.T) {
 	eachVersionWith(t, "reminders", func(t *testing.T, version string) {
 		in := currentInstallation(t, unpack(t, version, "reminders"))

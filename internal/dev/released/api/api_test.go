@@ -111,7 +111,10 @@ func TestProgramsStillCompile(t *testing.T) {
 			require.NoError(t, err)
 			incompatible, _ := changes(t, []byte(moved.Replace(string(archive))), today)
 			for _, change := range incompatible {
-				t.Error(change)
+				// This constant promises the version of the embedded server, and not one value.
+				if !strings.HasPrefix(change, "outlog/broker: ServerVersion: value changed") {
+					t.Error(change)
+				}
 			}
 		})
 	}

@@ -93,6 +93,12 @@ func installations(ctx context.Context, outlog, dir, out string) {
 	arrivals, surface = released.ResumeRollback(in)
 	store("rollback", released.Record{Left: left}, arrivals, surface)
 
+	in = folder("gained")
+	left = leaveGained(in)
+	pack("gained")
+	arrivals, surface = released.ResumeGained(in)
+	store("gained", released.Record{Left: left}, arrivals, surface)
+
 	in = folder("fleet")
 	left = leaveFleet(released.NewFleet(in))
 	pack("fleet")

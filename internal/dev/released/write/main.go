@@ -34,7 +34,7 @@ const forever = 100 * 365 * 24 * time.Hour
 
 func main() {
 	log.SetFlags(0)
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Minute)
 	defer cancel()
 	switch len(os.Args) {
 	case 3:
@@ -81,6 +81,8 @@ func write(ctx context.Context, outlog, out string) error {
 		func() error { return step("apply", "log") },
 		func() error { return run(outlog, "consumers", "pause", released.Audit, "--dir", data("log")) },
 		func() error { return step("park", "log") },
+		func() error { return step("late", "late") },
+		func() error { return os.Rename(filepath.Join(data("late"), "mirror"), data("late-mirror")) },
 		func() error { return step("apply", "effect") },
 		func() error { return killed("effect", "effect") },
 		func() error { return step("apply", "suspect") },
@@ -93,7 +95,7 @@ func write(ctx context.Context, outlog, out string) error {
 			return err
 		}
 	}
-	for _, name := range []string{"log", "mirror", "effect", "suspect", "service"} {
+	for _, name := range []string{"log", "mirror", "late", "late-mirror", "effect", "suspect", "service"} {
 		if err := run("tar", "-C", dir, "-czf", filepath.Join(out, name+".tar.gz"), name); err != nil {
 			return err
 		}
@@ -165,21 +167,24 @@ var steps = map[string]func(context.Context, string) error{
 	},
 	// A mirror that has applied all that is on the stream.
 	"mirror": func(ctx context.Context, dir string) error {
-		const token = "a-token-of-sixteen-characters"
-		o := node.Options{Dir: dir, StreamMaxAge: forever, NATS: broker.NATS{Listen: "127.0.0.1:0", Token: token}}
-		return liveWith(ctx, released.App{Options: o, Handle: fail}, func(n *node.Node) error {
-			if err := n.Broker().WaitUp(ctx); err != nil {
+		return liveWithMirror(ctx, dir, func(n, m *node.Node) error {
+			var last int64
+			if err := n.Store().Reader().QueryRowContext(ctx, `SELECT max(last_position) FROM outlog_publications`).Scan(&last); err != nil {
 				return err
 			}
-			m := node.Options{Dir: filepath.Join(dir, "mirror"), Mirror: mirror.Options{Log: n.Log().ID()}}
-			m.NATS.URL = "nats://outlog:" + token + "@" + n.Broker().Listening()
-			return liveWith(ctx, released.App{Options: m}, func(m *node.Node) error {
-				var last int64
-				if err := n.Store().Reader().QueryRowContext(ctx, `SELECT max(last_position) FROM outlog_publications`).Scan(&last); err != nil {
-					return err
-				}
-				return reaches(ctx, m.Store(), fmt.Sprintf(`SELECT min(position) >= %d AND count(*) = 3 FROM outlog_consumers`, last))
-			})
+			return reaches(ctx, m.Store(), fmt.Sprintf(`SELECT min(position) >= %d AND count(*) = 3 FROM outlog_consumers`, last))
+		})
+	},
+	// A mirror whose last message is a timer, which has arrived after a later event. Another timer is pending.
+	"late": func(ctx context.Context, dir string) error {
+		return liveWithMirror(ctx, dir, func(n, m *node.Node) error {
+			_, lateErr := released.Append(ctx, n, "late", time.Now().Add(5*time.Second), released.Fact{N: 1})
+			_, pendingErr := released.Append(ctx, n, "pending", time.Now().Add(365*24*time.Hour), released.Fact{N: 1})
+			_, promptErr := released.Append(ctx, n, "0", time.Time{}, released.Fact{N: 1})
+			if err := errors.Join(lateErr, pendingErr, promptErr); err != nil {
+				return err
+			}
+			return reaches(ctx, m.Store(), `SELECT group_concat(aggregate ORDER BY n) = '0,0,late,late' FROM effects`)
 		})
 	},
 	// The process dies while an external effect is under way.
@@ -222,6 +227,21 @@ func dieOf(name string) func(string, released.Fact) error {
 
 func live(ctx context.Context, dir string, handle func(string, released.Fact) error, do func(*node.Node) error) error {
 	return liveWith(ctx, released.App{Options: node.Options{Dir: dir, StreamMaxAge: forever}, Handle: handle}, do)
+}
+
+// liveWithMirror runs an App, and its mirror in a folder below dir, until do returns.
+func liveWithMirror(ctx context.Context, dir string, do func(source, mirror *node.Node) error) error {
+	const token = "a-token-of-sixteen-characters"
+	o := node.Options{Dir: dir, StreamMaxAge: forever, NATS: broker.NATS{Listen: "127.0.0.1:0", Token: token}}
+	return liveWith(ctx, released.App{Options: o, Handle: fail}, func(n *node.Node) error {
+		if err := n.Broker().WaitUp(ctx); err != nil {
+			return err
+		}
+
+		m := node.Options{Dir: filepath.Join(dir, "mirror"), Mirror: mirror.Options{Log: n.Log().ID()}}
+		m.NATS.URL = "nats://outlog:" + token + "@" + n.Broker().Listening()
+		return liveWith(ctx, released.App{Options: m}, func(m *node.Node) error { return do(n, m) })
+	})
 }
 
 // liveWith runs an App until do returns, then stops it gracefully.

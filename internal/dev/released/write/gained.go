@@ -1,0 +1,62 @@
+package main
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/released"
+)
+
+const gainedConfig = `database: app.db
+http: 127.0.0.1:0
+history_age: -1ns
+deliver:
+  %s: { webhook: "env:%s", types: [Reminded] }
+`
+
+// leaveGained renames the target erp to crm, and kills outlog once crm has gained its reminders. One of
+// them is overdue and in flight, and one is due in half a minute. erp has sent a third, and an operator
+// has cancelled a fourth.
+func leaveGained(in released.Installation) released.Left {
+	receiver := released.NewReceiver(in.T, map[string]int{"crm overdue-1": released.Hang})
+	in = in.Sending(receiver)
+	in.Write("outlog.yaml", fmt.Sprintf(gainedConfig, "erp", "ERP"))
+	in.CreateTable()
+	in.Exec("app.db", `ALTER TABLE outbox ADD COLUMN headers TEXT`)
+
+	remind := func(aggregate string, delay time.Duration) (dueAt time.Time) {
+		dueAt = time.Now().Add(delay)
+		in.Exec("app.db", `
+			INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, headers)
+			VALUES ('order', ?1, 'Reminded', json_object('name', ?1 || '-1'), json_object('not_before', ?2))`,
+			aggregate, dueAt.UTC().Format(time.RFC3339))
+		return dueAt
+	}
+
+	service := in.Start("run")
+	remind("sent", 2*time.Second)
+	in.Until("the first reminder is sent", receiver.Has("erp", "sent-1"))
+
+	overdueAt := remind("overdue", 10*time.Second)
+	remind("pending", 40*time.Second)
+	remind("cancelled", 40*time.Second)
+	in.Until("the others are parked", holds(in, logFile, `SELECT count(*) = 3 FROM outlog_parked WHERE state = 'delayed'`))
+	in.Do("discard order/cancelled --delayed --reason paid")
+	service.Stop()
+	time.Sleep(time.Until(overdueAt))
+
+	in.Write("outlog.yaml", fmt.Sprintf(gainedConfig, "crm", "CRM"))
+	service = in.Start("run")
+	in.Until("the overdue reminder is in flight", receiver.Has("crm", "overdue-1"))
+
+	left := released.Left{
+		Head:    int64(len(strings.Split(in.Do("events --json"), "\n"))),
+		Secrets: map[string]string{"crm": in.Do("secret crm")},
+	}
+	service.Kill()
+	require.Len(in.T, receiver.Arrivals(), 2, "a reminder became due too early")
+	return left
+}
