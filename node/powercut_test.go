@@ -58,7 +58,9 @@ func powerChild(dir, synchronous string) int {
 func runPowerNode(dir, synchronous string, run int) error {
 	ctx, cancel := context.WithTimeout(context.Background(), testkit.Limit)
 	defer cancel()
-	n, err := node.Open(ctx, node.Options{Dir: dir, Synchronous: synchronous, NATS: broker.NATS{Listen: "127.0.0.1:0", Token: readerToken}})
+	n, err := node.Open(ctx, node.Options{
+		Dir: dir, Synchronous: synchronous, ShareSyncs: run > 0, NATS: broker.NATS{Listen: "127.0.0.1:0", Token: readerToken},
+	})
 	if err != nil {
 		return err
 	}

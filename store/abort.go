@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql/driver"
 	"fmt"
-	"regexp"
 )
 
 // Some failures make SQLite roll back the whole transaction, in spite of any savepoint. That would
@@ -15,14 +14,7 @@ import (
 // and a group shares only its sync.
 //
 // That leaves a full disk, an I/O error, and a conflict in the first callback that uses OR ROLLBACK.
-// The earlier callers of the group then get an error, as they do when COMMIT fails.
-
-var abortClausePattern = regexp.MustCompile(`(?i)\b(or\s|conflict\s|raise\s*\()\s*rollback\b`)
-
-// hasAbortClause reports whether SQL asks for a rollback of the whole transaction when it fails.
-func hasAbortClause(query string) bool {
-	return abortClausePattern.MatchString(quotedSQLPattern.ReplaceAllString(query, " "))
-}
+// All callers of the group then get an error, as they do when COMMIT fails.
 
 // canShareTx reports whether another callback may run in the transaction of the group's calls.
 func (w *writer) canShareTx() (canShare bool) {
@@ -50,7 +42,7 @@ func (c *conn) searchSchemaForAbortClause() error {
 	}
 
 	err = c.scan(query, nil, func(row []driver.Value) bool {
-		c.hasSeenAbortClause = hasAbortClause(fmt.Sprint(row[0]))
+		c.hasSeenAbortClause = traitsOf(fmt.Sprint(row[0])).hasAbortClause
 		return !c.hasSeenAbortClause
 	})
 	if err != nil {
@@ -60,11 +52,11 @@ func (c *conn) searchSchemaForAbortClause() error {
 	return nil
 }
 
-// abortedByOtherError returns the error for calls that another call's failure has undone. It wraps
-// the cause only if that concerns the whole database. A caller could mistake another's violated
-// constraint for proof that its own row is already stored.
-func abortedByOtherError(cause error) error {
-	err := fmt.Errorf("%w of another caller, so nothing was stored", ErrTxAborted)
+// abortedGroupError returns the error for the calls of a transaction that one of them has aborted. It
+// wraps the cause only if that concerns the whole database. A caller could mistake a violated constraint
+// for proof that its own row is already stored.
+func abortedGroupError(cause error) error {
+	err := fmt.Errorf("%w of one of its callers, so nothing was stored", ErrTxAborted)
 	if IsUnavailable(cause) {
 		err = fmt.Errorf("%w: %w", err, cause)
 	}

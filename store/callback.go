@@ -1,6 +1,7 @@
 package store
 
 import (
+	"fmt"
 	"reflect"
 	"runtime"
 	"slices"
@@ -35,7 +36,8 @@ func isOwnCallback(fn func(*Tx) error) bool {
 func isOwnFunction(module, name string) bool {
 	name, isInModule := strings.CutPrefix(name, module+"/")
 	pkg, _, _ := strings.Cut(name, ".")
-	return isInModule && !strings.HasPrefix(pkg, "examples/") && !strings.HasSuffix(pkg, "_test")
+	writesForApplication := pkg == "outlogtest" || pkg == "watermill"
+	return isInModule && !writesForApplication && !strings.HasPrefix(pkg, "examples/") && !strings.HasSuffix(pkg, "_test")
 }
 
 // Holder returns the name of the Update callback that is running, and the time when it
@@ -78,6 +80,21 @@ func (w *writer) checkNotNested() error {
 		return nil
 	}
 	return ErrNested
+}
+
+// checkMayClose returns ErrNested if Close would wait for the callback that has called it. The stack does
+// not show whose callback that is, so another DB's caller gets time to see this one's end.
+func (w *writer) checkMayClose() error {
+	tx := w.runningTx.Load()
+	if tx == nil || !isInsideUpdate() {
+		return nil
+	}
+
+	time.Sleep(waitCheckInterval)
+	if w.runningTx.Load() != tx {
+		return nil
+	}
+	return fmt.Errorf("close: %w", ErrNested)
 }
 
 // isInsideUpdate reports whether this goroutine is inside an Update callback.

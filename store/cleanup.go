@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 )
 
 // All callbacks use the same connection, so one callback must leave nothing behind for the next.
@@ -14,36 +13,6 @@ import (
 // guardSavepoint encloses all savepoints of a callback. Releasing it releases them too, whatever
 // their names are.
 const guardSavepoint = "outlog_callback"
-
-// statementTraits says what a statement may do, judging by its text. False positives are possible,
-// because the text may be a script, or contain a keyword inside a string.
-type statementTraits struct {
-	writes            bool
-	usesSavepoint     bool
-	rollsBack         bool
-	hasAbortClause    bool
-	createsTempObject bool
-}
-
-// traitsOf treats a query as read-only only if it is a single statement that starts with SELECT.
-func traitsOf(query string) statementTraits {
-	const keyword = "SELECT"
-	query = strings.TrimSpace(query)
-	isSelect := len(query) > len(keyword) && strings.EqualFold(query[:len(keyword)], keyword)
-	if isSelect && !strings.Contains(query, ";") {
-		return statementTraits{}
-	}
-
-	lowerQuery := strings.ToLower(query)
-	has := func(word string) bool { return strings.Contains(lowerQuery, word) }
-	return statementTraits{
-		writes:            true,
-		usesSavepoint:     has("savepoint"),
-		rollsBack:         has("rollback"),
-		hasAbortClause:    has("rollback") && hasAbortClause(query),
-		createsTempObject: has("temp") && has("create"),
-	}
-}
 
 // beforeStatement runs before each statement. On a connection of OpenSQL, it checks that a write
 // outside a transaction is safe. On the writer, it records what the statement may leave behind.

@@ -19,6 +19,8 @@
 //  4. Callbacks cannot commit, roll back or begin (TestTransactionControlRefused).
 //  5. Each connection verifies that SQLite has accepted its settings
 //     (TestPragmasReadBack).
+//  6. A callback's error is returned only when all that it could see is as durable as a
+//     success would be (TestPowerCutKeepsWhatCallsHaveSeen).
 //
 // With Synchronous FULL, an Update that returns nil survives a power loss. The writer
 // commits first and syncs afterwards (durable.go). If a sync fails, Update returns

@@ -2,8 +2,8 @@ package store
 
 import (
 	"errors"
-	"fmt"
 	"os"
+	"sync"
 	"sync/atomic"
 )
 
@@ -15,21 +15,67 @@ import (
 // because synchronous is a setting of each connection. So the relay and the consumers call Durable
 // before an event has an effect outside the database.
 
-// syncState tracks which events are on disk.
+// syncState tracks the syncs of the write-ahead log, and which events are on disk. All callers that ask
+// before a sync begins share it.
 type syncState struct {
-	// walFile stays valid, because SQLite keeps the file while the writer's connection is open.
+	// mu guards the fields in this block.
+	mu               sync.Mutex
+	lastBegun        syncNumber
+	lastSucceeded    syncNumber
+	committedThrough int64 // the highest position that is known to be committed
+
+	// running is nil unless a sync runs, and is closed at its end. Syncs must not overlap, because the
+	// operating system reports a failure to only one of them.
+	running chan struct{}
+
+	// walFile stays valid, because SQLite keeps the file while the writer's connection is open. It is nil
+	// after Close, and does not change while a sync runs.
 	walFile *os.File
 
-	// lock is a semaphore with one slot. Syncs must not overlap, because the operating system
-	// reports a failure to only one of them.
-	lock chan struct{}
-
 	// syncedThrough is the position up to which all events are on disk. One position is enough,
-	// because positions rise and a sync covers all earlier commits. Raising it requires lock.
+	// because positions rise and a sync covers all earlier commits. Raising it requires mu.
 	syncedThrough atomic.Int64
 }
 
+// syncNumber counts the syncs of a DB from 1.
+type syncNumber int64
+
 func (s *syncState) isSynced(position int64) bool { return position <= s.syncedThrough.Load() }
+
+// request returns the sync that will cover all commits so far. position is that of a committed event, or 0.
+func (s *syncState) request(position int64) syncNumber {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.committedThrough = max(s.committedThrough, position)
+	return s.lastBegun + 1
+}
+
+func (s *syncState) markSynced(position int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.syncedThrough.Store(max(position, s.syncedThrough.Load()))
+}
+
+// awaitRunning waits for the end of the running sync. The caller holds s.mu, which is released meanwhile.
+func (s *syncState) awaitRunning() {
+	running := s.running
+	s.mu.Unlock()
+	<-running
+	s.mu.Lock()
+}
+
+// close closes the write-ahead log once no sync runs.
+func (s *syncState) close() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for s.running != nil {
+		s.awaitRunning()
+	}
+
+	file := s.walFile
+	s.walFile = nil
+	return file.Close()
+}
 
 // Durable blocks until all events up to position through are on disk, and flushes them if
 // necessary. These events must already be committed.
@@ -42,19 +88,9 @@ func (db *DB) Durable(through int64) error {
 		return nil
 	}
 
-	// A sync that is already running may cover the events.
-	db.Settle()
-	if db.syncState.isSynced(through) {
-		return nil
-	}
-
-	state := &db.syncState
-	state.lock <- struct{}{}
-	defer func() { <-state.lock }()
-	if state.isSynced(through) { // Another caller has synced the events meanwhile.
-		return nil
-	}
-	return db.syncLocked(through)
+	db.Settle() // The sync of a committed group may cover the events.
+	db.syncState.request(through)
+	return db.syncUntil(func() bool { return db.syncState.isSynced(through) })
 }
 
 // Settle waits until the current flush to disk has finished, if there is one. Every
@@ -76,18 +112,54 @@ func (db *DB) Settle() {
 //
 // For packages internal/source/intake, internal/maintenance/retention, internal/service/run and
 // relay of this module.
-func (db *DB) Sync() error { return db.syncThrough(0) }
+func (db *DB) Sync() error { return db.awaitSync(db.syncState.request(0)) }
 
-// syncThrough is like Sync, and also records that the events up to position are durable. These
-// events must already be committed.
-func (db *DB) syncThrough(position int64) error {
-	db.syncState.lock <- struct{}{}
-	defer func() { <-db.syncState.lock }()
-	return db.syncLocked(position)
+// awaitSync returns once a sync has succeeded, and runs it unless another caller does.
+func (db *DB) awaitSync(number syncNumber) error {
+	return db.syncUntil(func() bool { return db.syncState.lastSucceeded >= number })
 }
 
-// syncLocked is syncThrough for a caller that holds syncState.lock.
-func (db *DB) syncLocked(position int64) error {
+// syncUntil waits for syncs, or runs them, until isDone returns true. It calls isDone with syncState.mu held.
+func (db *DB) syncUntil(isDone func() bool) error {
+	s := &db.syncState
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for !isDone() {
+		if s.running != nil {
+			s.awaitRunning()
+			continue
+		}
+		if err := db.runSync(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// runSync runs the next sync. The caller holds syncState.mu, which is released meanwhile.
+func (db *DB) runSync() error {
+	s := &db.syncState
+	s.running = make(chan struct{})
+	s.lastBegun++
+	position := s.committedThrough
+
+	s.mu.Unlock()
+	err := db.syncAndCheck()
+	s.mu.Lock()
+
+	close(s.running)
+	s.running = nil
+	if err != nil {
+		return err
+	}
+	s.lastSucceeded = s.lastBegun
+	s.syncedThrough.Store(max(position, s.syncedThrough.Load()))
+	return nil
+}
+
+// syncAndCheck syncs the write-ahead log, and returns an error unless its data is then safe.
+func (db *DB) syncAndCheck() error {
 	// After a failed sync, no later sync can be trusted: the disk may report the failure only
 	// once, and discard the data.
 	if err := db.writer.fatalError(); err != nil {
@@ -95,21 +167,24 @@ func (db *DB) syncLocked(position int64) error {
 	}
 
 	if err := db.flushWAL(); err != nil {
-		err = fmt.Errorf("%w: %w", ErrNotSynced, err)
+		err = notSyncedError{err}
 		db.writer.setFatalError(err)
 		return err
 	}
 
-	// Syncing a deleted file succeeds, but its data is lost anyway.
-	if err := db.Replaced(); err != nil {
-		return err
+	// Syncing a deleted file succeeds, but its data is lost anyway. Close itself may delete the file.
+	if db.syncState.walFile == nil {
+		return nil
 	}
-
-	db.syncState.syncedThrough.Store(max(position, db.syncState.syncedThrough.Load()))
-	return nil
+	return db.Replaced()
 }
 
 func (db *DB) flushWAL() error {
+	// A pool of OpenSQL can outlive its DB. Its connection keeps the file in place.
+	if db.syncState.walFile == nil {
+		return syncFile(db.opts.Path + "-wal")
+	}
+
 	if err := fdatasync(db.syncState.walFile); err != nil {
 		return err
 	}

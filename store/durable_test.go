@@ -214,6 +214,14 @@ func TestALazyCallerInAGroup(t *testing.T) {
 	})
 }
 
+// requireRefusedAfterFailedSync checks the error of a write that is not stored.
+func requireRefusedAfterFailedSync(t *testing.T, err error) {
+	t.Helper()
+	require.ErrorIs(t, err, store.ErrUnavailable)
+	require.ErrorIs(t, err, syscall.EIO)
+	require.NotErrorIs(t, err, store.ErrNotSynced)
+}
+
 // A disk reports a failed sync only once, although the data is lost. No later sync can be trusted.
 func TestFailedSyncStopsAllWrites(t *testing.T) {
 	path := tempPath(t)
@@ -233,17 +241,13 @@ func TestFailedSyncStopsAllWrites(t *testing.T) {
 
 		ctx, cancel := context.WithTimeout(t.Context(), testkit.Limit)
 		defer cancel()
-		for caller, err := range map[string]error{
-			"syncing caller": first.err,
-			"waiting caller": waiting.err,
-			"Update":         update(3).err,
-			"Durable":        db.Durable(1),
-			"Run":            db.Run(ctx),
-			"UpdateLazy":     db.UpdateLazy(t.Context(), inserting(4)),
-		} {
+		for caller, err := range map[string]error{"syncing caller": first.err, "Durable": db.Durable(1), "Run": db.Run(ctx)} {
 			require.ErrorIs(t, err, store.ErrNotSynced, caller)
 			require.True(t, store.IsUnavailable(err), caller)
 		}
+		requireRefusedAfterFailedSync(t, waiting.err)
+		requireRefusedAfterFailedSync(t, update(3).err)
+		requireRefusedAfterFailedSync(t, db.UpdateLazy(t.Context(), inserting(4)))
 		require.Equal(t, []int{1}, storedIDs(t, db))
 		require.EqualValues(t, 1, db.Stats().Failed)
 		require.NoError(t, db.Close())
@@ -278,7 +282,7 @@ func TestOverlappingSyncs(t *testing.T) {
 
 		require.ErrorIs(t, first.err, store.ErrNotSynced)
 		require.ErrorIs(t, second.err, store.ErrNotSynced)
-		require.ErrorIs(t, lazy.err, store.ErrNotSynced)
+		requireRefusedAfterFailedSync(t, lazy.err)
 		require.Empty(t, storedIDs(t, db))
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"syscall"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/base/sqlcode"
 
 	sqlite3 "modernc.org/sqlite/lib"
@@ -20,8 +21,8 @@ var (
 	ErrTxDone = errors.New("transaction is over: a Tx is valid only inside its Update callback")
 	// ErrTxAborted is returned when SQLite has rolled back the whole transaction after an
 	// earlier error. Causes include an interrupt, OR ROLLBACK, a full disk and an I/O
-	// error. The Update callback should return. If another caller has caused the
-	// rollback, the error also matches ErrUnavailable, and the Update can be tried again.
+	// error. The Update callback should return. If the transaction had the writes of
+	// other callers, the error also matches ErrUnavailable, and the Update can be tried again.
 	ErrTxAborted = errors.New("transaction was rolled back by an earlier error")
 	// ErrNested is returned when code inside an Update callback writes without the
 	// callback's Tx. Such a write would deadlock. Examples are a call of Update on any
@@ -31,7 +32,7 @@ var (
 	// ErrControl is returned when a callback begins or ends a transaction, attaches a
 	// database or changes a setting. To end its transaction, a callback returns nil to
 	// commit or an error to roll back.
-	ErrControl = errors.New("an Update callback must not control its transaction: " +
+	ErrControl = errors.New("an Update callback must not control its transaction or change a setting: " +
 		"return nil to commit, an error to roll back")
 	// ErrForeignKey is returned when a callback leaves a deferred foreign key
 	// violated, or a migration that drops a table violates a foreign key.
@@ -70,7 +71,8 @@ var (
 	ErrReplaced error = unavailableError{errors.New("the database file was removed or replaced")}
 	// ErrNotSynced is returned when a commit could not be flushed to disk. The commit is
 	// visible, but a power loss may undo it. The store then refuses every further Update,
-	// because later flushes cannot be trusted. The caller must exit.
+	// because later flushes cannot be trusted. The caller must exit. The error of a write that
+	// is not stored matches only ErrUnavailable.
 	ErrNotSynced error = unavailableError{errors.New("committed, but the disk did not confirm it")}
 	// ErrSQLPanic is returned after a panic in an SQL function or collation that the program has
 	// registered. SQLite cannot finish that statement, so every further Update is refused;
@@ -103,6 +105,29 @@ type unavailableError struct{ error }
 
 func (e unavailableError) Unwrap() error      { return e.error }
 func (unavailableError) Is(target error) bool { return target == ErrUnavailable }
+
+// notSyncedError is ErrNotSynced with the disk's error.
+type notSyncedError struct{ cause error }
+
+func (e notSyncedError) Error() string { return ErrNotSynced.Error() + ": " + e.cause.Error() }
+func (e notSyncedError) Unwrap() []error {
+	return []error{ErrNotSynced, private.ErrSyncFailed, e.cause}
+}
+
+// withoutNotSynced adapts an error for a write that is not stored, because ErrNotSynced says that it is.
+func withoutNotSynced(err error) error {
+	if notSynced, ok := errors.AsType[notSyncedError](err); ok {
+		return unavailableError{fmt.Errorf("%w: %w", private.ErrSyncFailed, notSynced.cause)}
+	}
+	return err
+}
+
+// uncertainError replaces the result of a failed write that could see writes whose commit or sync has
+// failed. It leaves out even the text of that result, because programs search it for "UNIQUE".
+func uncertainError(cause error) error {
+	return unavailableError{fmt.Errorf("the write has failed, and the data that it saw may not be stored: %w",
+		withoutNotSynced(cause))}
+}
 
 // markUnavailable makes err match ErrUnavailable if IsUnavailable accepts it. err may be nil.
 func markUnavailable(err error) error {

@@ -33,7 +33,7 @@ import (
 // other files run with foreign keys on.
 type Migrations struct {
 	// Table is the name of the table that records which files have run, for example
-	// "orders_migrations".
+	// "app_migrations".
 	Table string
 	FS    fs.FS
 	// Dir is the directory in FS that contains the files. Defaults to the root of FS.

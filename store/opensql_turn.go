@@ -28,10 +28,15 @@ type poolTurn struct {
 	fullTimeout  time.Duration // zero unless busy_timeout is shortened for the running statement
 }
 
+// hasWaitedInVain reports whether the step that has asked for the lock has given up with err.
+func (t *poolTurn) hasWaitedInVain(err error) bool {
+	return t.isAsking && (isContextError(err) || primaryCode(err) == sqlite3.SQLITE_BUSY)
+}
+
 // beforePoolStatement waits for the connection's turn if the statement needs it.
 func (c *conn) beforePoolStatement(ctx context.Context, stmt *cachedStmt) error {
 	if stmt.takesWriteLock {
-		if err := c.awaitTurn(ctx, &ticket{isPool: true, isStatement: true}); err != nil {
+		if err := c.beginWrite(ctx, &ticket{isPool: true, isStatement: true}, stmt.isScript); err != nil {
 			return err
 		}
 	}
@@ -41,8 +46,20 @@ func (c *conn) beforePoolStatement(ctx context.Context, stmt *cachedStmt) error 
 	return nil
 }
 
-// awaitTurn waits until the connection may ask SQLite for the write lock. If it returns nil, the
-// caller must call updateTurn with SQLite's result.
+// beginWrite prepares a step that takes the write lock. If it returns nil, the caller must call
+// finishStep with SQLite's result.
+func (c *conn) beginWrite(ctx context.Context, t *ticket, isScript bool) error {
+	if err := c.prepareSync(isScript); err != nil {
+		return err
+	}
+	if err := c.awaitTurn(ctx, t); err != nil {
+		c.endWrite()
+		return err
+	}
+	return nil
+}
+
+// awaitTurn waits until the connection may ask SQLite for the write lock.
 func (c *conn) awaitTurn(ctx context.Context, t *ticket) error {
 	turn := &c.poolTurn
 	if turn.mayHoldLock {
@@ -102,8 +119,8 @@ func (c *conn) setBusyTimeout(timeout time.Duration) error {
 	return c.execInternal(fmt.Sprintf("PRAGMA busy_timeout = %d", timeout.Milliseconds()))
 }
 
-// updateTurn passes the turn on if the connection no longer needs it. Call it after any step that
-// can end a transaction. err is the result of that step.
+// updateTurn passes the turn on if the connection no longer needs it. err is the result of its
+// last step.
 func (c *conn) updateTurn(err error) {
 	turn := &c.poolTurn
 	if !turn.mayHoldLock && !turn.hasSavepoint {
@@ -114,7 +131,7 @@ func (c *conn) updateTurn(err error) {
 	}
 
 	// Waiting in vain for another process does not move the queue.
-	if turn.isAsking && (isContextError(err) || primaryCode(err) == sqlite3.SQLITE_BUSY) {
+	if turn.hasWaitedInVain(err) {
 		turn.ticket.lockedAt = time.Time{}
 	}
 	turn.isAsking = false

@@ -313,8 +313,8 @@ func (q *writeQueue) nextJoiner() *ticket {
 	return nil
 }
 
-// waitsForSync reports whether a call must wait, so that it never acts on data that the running sync
-// could still lose.
+// waitsForSync reports whether a call must wait, so that it shares a transaction with the others that
+// arrive during the running sync.
 func (q *writeQueue) waitsForSync(t *ticket) bool { return t.needsSync && q.isSyncing }
 
 func (q *writeQueue) grant(t *ticket) {

@@ -46,7 +46,12 @@ func (p readPool) Scan(ctx context.Context, query string, args []any, row func([
 		return err
 	}
 	defer c.Close()
-	return c.Raw(func(driverConn any) error { return driverConn.(*conn).scan(query, args, row) })
+
+	namedArgs, err := convertScanArgs(args)
+	if err != nil {
+		return err
+	}
+	return c.Raw(func(driverConn any) error { return driverConn.(*conn).scan(query, namedArgs, row) })
 }
 
 func (db *DB) closeReaders() error {

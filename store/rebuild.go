@@ -21,21 +21,12 @@ import (
 // transaction. So the migrator turns them off for a migration that may rebuild a table, and checks
 // them before the commit. See https://sqlite.org/lang_altertable.html#otheralter.
 
-var (
-	gooseDownPattern = regexp.MustCompile(`(?mi)^\s*--\s*\+goose\s+Down\b`)
-	rebuildPattern   = regexp.MustCompile(`(?i)\bdrop\s+table\b|\bpragma\s+foreign_keys\s*[=(]\s*(off|0|false|no)\b`)
-)
+var gooseDownPattern = regexp.MustCompile(`(?mi)^\s*--\s*\+goose\s+Down\b`)
 
 // mayRebuild reports whether a migration drops a table, or asks for foreign keys to be off.
 func mayRebuild(text string) bool {
-	// The patterns take longer than SQLite needs to run a large migration.
-	lowerText := strings.ToLower(text)
-	if !strings.Contains(lowerText, "drop") && !strings.Contains(lowerText, "foreign_keys") {
-		return false
-	}
-
-	upSection := gooseDownPattern.Split(text, 2)[0]
-	return rebuildPattern.MatchString(quotedSQLPattern.ReplaceAllString(upSection, " "))
+	// The pattern takes longer than SQLite needs to run a large migration, so it runs only if it matters.
+	return traitsOf(text).mayRebuildTable && traitsOf(gooseDownPattern.Split(text, 2)[0]).mayRebuildTable
 }
 
 // migrator runs the files of one migration set. It also wraps goose's version store, because goose

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -23,7 +24,7 @@ type Tx struct {
 	startedAt     time.Time // the real time, whereas now comes from Options.Now
 	preparedStmts []*sql.Stmt
 	isRevoked     bool
-	isUndone      bool
+	isUndone      atomic.Bool
 	lastPosition  int64 // 0 if the callback has appended no event
 
 	ownLog
@@ -66,10 +67,15 @@ func (tx *Tx) ExecContext(ctx context.Context, query string, args ...any) (sql.R
 // Scan is like DB.Scan, but runs in the transaction. Use it only for small results,
 // because it reads the whole result into memory first. The function row may use the Tx.
 func (tx *Tx) Scan(_ context.Context, query string, args []any, row func([]driver.Value) bool) error {
+	namedArgs, err := convertScanArgs(args)
+	if err != nil {
+		return err
+	}
+
 	var buffer []driver.Value // It holds the values of all rows, one row after another.
 	columns := 0
-	err := tx.withConn(func(conn *conn) error {
-		return conn.scan(query, args, func(values []driver.Value) bool {
+	err = tx.withConn(func(conn *conn) error {
+		return conn.scan(query, namedArgs, func(values []driver.Value) bool {
 			buffer = append(buffer, values...)
 			columns = len(values)
 			return true
@@ -165,7 +171,7 @@ func (tx *Tx) Of(db *DB) bool { return tx.db == db }
 // can still change until Update returns.
 //
 // For package outbox of this module.
-func (tx *Tx) Undone() bool { return tx.isUndone }
+func (tx *Tx) Undone() bool { return tx.isUndone.Load() }
 
 // Now returns the transaction's timestamp, which stays the same for the whole callback.
 func (tx *Tx) Now() time.Time { return tx.now }
@@ -175,7 +181,9 @@ func (tx *Tx) Now() time.Time { return tx.now }
 func (tx *Tx) Appended(position int64) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	tx.lastPosition = max(tx.lastPosition, position)
+	if !tx.isRevoked {
+		tx.lastPosition = max(tx.lastPosition, position)
+	}
 }
 
 // revoke makes every later use of the Tx fail, and closes its prepared statements.

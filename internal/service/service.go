@@ -96,7 +96,7 @@ const lostLogGracePeriod = 5 * time.Second
 // IsLogLost reports whether a node has ended because its database file has disappeared or the disk
 // has failed to write.
 func IsLogLost(err error) bool {
-	return errors.Is(err, store.ErrReplaced) || errors.Is(err, store.ErrNotSynced)
+	return errors.Is(err, store.ErrReplaced) || errors.Is(err, private.ErrSyncFailed)
 }
 
 // Run runs the node and its HTTP server until ctx ends or one of them fails. It returns nil

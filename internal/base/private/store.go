@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"time"
 )
 
@@ -14,7 +15,17 @@ type Store struct {
 
 	// NotifyErased reports that a commit has deleted data that must not stay in the WAL.
 	NotifyErased func()
+
+	// CheckMayClose returns an error if the caller is inside one of the DB's callbacks.
+	CheckMayClose func() error
+
+	// IsApplicationCommit reports whether the current commit has an Update of the application. Only the
+	// failpoints before and after that commit may call it.
+	IsApplicationCommit func() bool
 }
+
+// ErrSyncFailed matches all errors that follow from a failed sync, whether or not their write is stored.
+var ErrSyncFailed = errors.New("the disk has failed to sync, so writes are refused until a restart")
 
 // OwnLog describes the database of `outlog run`, which has only outlog's tables, and whose events are
 // copies of an application's rows. The store empties its WAL less often, to reduce disk wear.

@@ -186,3 +186,30 @@ func TestGoose(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, n.Close())
 }
+
+func TestConcurrentOrdersWithShareSyncs(t *testing.T) {
+	const orders = 32
+	ctx, path := t.Context(), filepath.Join(t.TempDir(), "app.db")
+	require.NoError(t, migrateUp(path))
+	n, err := node.Open(ctx, node.Options{DB: path, ShareSyncs: true})
+	require.NoError(t, err)
+	defer n.Close()
+	db := n.Store().OpenSQL()
+	defer db.Close()
+	shop, err := NewShop(n, db)
+	require.NoError(t, err)
+	require.NoError(t, n.Start(ctx))
+
+	results := make(chan error, orders)
+	for range orders {
+		go func() { results <- shop.Place(ctx, Order{Qty: 2}) }()
+	}
+	for range orders {
+		require.NoError(t, <-results)
+	}
+	require.NoError(t, n.Drain(ctx))
+
+	var reserved int64
+	require.NoError(t, shop.orm.Model(&Order{}).Where("reserved").Count(&reserved).Error)
+	require.EqualValues(t, orders, reserved)
+}
