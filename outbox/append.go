@@ -32,6 +32,8 @@ import (
 //
 // Appended.Repeat reports both kinds of repeat.
 //
+// Goroutines may append in the same transaction. Their calls run one at a time, in no fixed order.
+//
 // If ctx has a span, Append sets the traceparent header of each event that has none.
 //
 // Append returns ErrTx if tx is not a transaction on this database, and ErrMirror if the
@@ -49,6 +51,9 @@ func (l *Log) Append(ctx context.Context, tx Execer, events ...Event) ([]Appende
 }
 
 func (l *Log) appendAll(ctx context.Context, tx Execer, events []Event) ([]Appended, error) {
+	lock := l.locks.acquire(tx)
+	defer l.locks.release(lock)
+
 	now, err := l.beginAppend(ctx, tx)
 	if err != nil {
 		return nil, err

@@ -25,7 +25,8 @@ func (l *Log) checkTx(ctx context.Context, tx Execer) error {
 	// For any other type, the log's id identifies the database. Reading it takes 10 µs.
 	var id string
 	err := tx.QueryRowContext(ctx, `SELECT log_id FROM outlog_meta`).Scan(&id)
-	isInconclusive := errors.Is(err, sql.ErrTxDone) || ctx.Err() != nil || store.IsUnavailable(err)
+	hasEnded := errors.Is(err, sql.ErrTxDone) || errors.Is(err, store.ErrTxAborted)
+	isInconclusive := hasEnded || ctx.Err() != nil || store.IsUnavailable(err)
 	if isInconclusive {
 		return fmt.Errorf("check the transaction: %w", cmp.Or(err, ctx.Err()))
 	}

@@ -159,15 +159,17 @@ func TestRandomWriters(t *testing.T) {
 	for name, c := range map[string]struct {
 		synchronous string
 		mayAbort    bool
+		shareSyncs  bool
 	}{
 		"FULL":                  {synchronous: "FULL"},
+		"FULL with ShareSyncs":  {synchronous: "FULL", shareSyncs: true},
 		"NORMAL":                {synchronous: "NORMAL"},
 		"FULL with OR ROLLBACK": {synchronous: "FULL", mayAbort: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			seed := testkit.Seed(t)
 			n := outlogtest.New(t, outlogtest.Schema(shopSchema),
-				outlogtest.With(node.Options{Synchronous: c.synchronous, Logger: slog.New(slog.DiscardHandler)}),
+				outlogtest.With(node.Options{Synchronous: c.synchronous, ShareSyncs: c.shareSyncs, Logger: slog.New(slog.DiscardHandler)}),
 				outlogtest.Handle(consumer.Options{Name: "billing", Start: consumer.Beginning, Routes: []consumer.Route{bill}}))
 			pool := n.Store().OpenSQL()
 			defer pool.Close()
@@ -195,6 +197,52 @@ func TestRandomWriters(t *testing.T) {
 			require.Equal(t, confirmed, selectColumn(t, n, `SELECT id FROM orders ORDER BY 1`))
 			require.Equal(t, lines, selectColumn(t, n, `SELECT aggregate_id FROM outbox ORDER BY 1`))
 			require.Equal(t, lines, selectColumn(t, n, `SELECT id FROM invoices ORDER BY 1`))
+		})
+	}
+}
+
+func TestGoroutinesAppendInOneTransaction(t *testing.T) {
+	const orders, parcels = 10, 20
+	packed := event.Define[int]("parcel", "Packed")
+
+	for _, kind := range []string{"Apply", "Do with the pool"} {
+		t.Run(kind, func(t *testing.T) {
+			n := outlogtest.New(t, outlogtest.With(node.Options{NoBroker: true}))
+			pool := n.Store().OpenSQL()
+			defer pool.Close()
+			pack := func(ctx context.Context, tx outbox.Execer, order string) {
+				var wg sync.WaitGroup
+				for parcel := range parcels {
+					wg.Go(func() {
+						_, err := n.Append(ctx, tx, packed.Event(order, parcel))
+						assert.NoError(t, err)
+					})
+				}
+				wg.Wait()
+			}
+
+			route := lineOrdered.Apply(func(ctx context.Context, tx *store.Tx, e consumer.Event[int]) error {
+				pack(ctx, tx, e.AggregateID)
+				return nil
+			})
+			if kind != "Apply" {
+				route = lineOrdered.Do(func(ctx context.Context, e consumer.Event[int]) error {
+					tx, err := pool.BeginTx(ctx, nil)
+					if err != nil {
+						return err
+					}
+					pack(ctx, tx, e.AggregateID)
+					return tx.Commit()
+				})
+			}
+			require.NoError(t, n.Handle(consumer.Options{Name: "packing", Start: consumer.Beginning, Routes: []consumer.Route{route}}))
+
+			for order := range orders {
+				n.MustAppend(lineOrdered.Event(fmt.Sprint(order), 1))
+			}
+			n.Drain(t.Context())
+
+			require.Len(t, selectColumn(t, n, `SELECT event_id FROM outbox WHERE type = 'Packed'`), orders*parcels)
 		})
 	}
 }
