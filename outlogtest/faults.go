@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"outlog/internal/base/failpoint"
+	"outlog/internal/base/private"
 	"outlog/relay"
 )
 
@@ -72,7 +73,23 @@ type plannedCrash struct {
 	countdown countdown
 	once      sync.Once
 	happened  chan struct{}
+
+	isApplicationCommit func() bool
 }
+
+// isDue counts a visit of a failpoint, and reports whether the crash happens there. The node's own
+// commits do not count, because a test cannot predict them.
+func (c *plannedCrash) isDue(point string) bool {
+	if point != string(c.point) {
+		return false
+	}
+	if c.isAtCommit() && !c.isApplicationCommit() {
+		return false
+	}
+	return c.countdown.tick()
+}
+
+func (c *plannedCrash) isAtCommit() bool { return c.point == BeforeCommit || c.point == AfterCommit }
 
 func failIf(shouldFail bool) error {
 	if shouldFail {
@@ -97,7 +114,7 @@ func (f *faultInjector) onFailpoint(point string) error {
 
 	// A sync still succeeds after the crash, because a finished commit survives a killed process.
 	if crash := f.crash.Load(); crash != nil && point != failpoint.StoreSync {
-		if point == string(crash.point) && crash.countdown.tick() {
+		if crash.isDue(point) {
 			crash.once.Do(func() { close(crash.happened) })
 		}
 		if f.hasCrashed() {
@@ -181,24 +198,49 @@ func (n *Node) LoseBroker(ctx context.Context) (restore func()) {
 // CrashAt simulates a crash the nth time that the node reaches point, where 1 is the next
 // time. From then until Reopen, nothing is stored or published, and writes return
 // ErrCrashed.
+//
+// BeforeCommit and AfterCommit count only the commits of your own calls of Update, UpdateLazy and
+// MustAppend. Use AfterHandler and AfterApply for the commits of Apply handlers.
 func (n *Node) CrashAt(point Point, nth int) {
-	crash := &plannedCrash{point: point, happened: make(chan struct{})}
+	crash := &plannedCrash{
+		point:               point,
+		happened:            make(chan struct{}),
+		isApplicationCommit: private.Of(n.Store()).IsApplicationCommit,
+	}
 	crash.countdown.remaining.Store(int64(max(nth, 1)))
 	n.faults.crash.Store(crash)
 }
 
+// awaitCrash waits for the crash that CrashAt has planned, if any.
+func (n *Node) awaitCrash(ctx context.Context) {
+	n.t.Helper()
+	crash := n.faults.crash.Load()
+	if crash == nil {
+		return
+	}
+
+	ctx, cancel := withDefaultDeadline(ctx)
+	defer cancel()
+	select {
+	case <-crash.happened:
+		return
+	case <-ctx.Done():
+	}
+
+	advice := "call CrashAt before the step that should crash"
+	if crash.isAtCommit() {
+		advice += "; only your own calls of Update count, and not Apply handlers or the pool of OpenSQL"
+	}
+	n.t.Fatalf("outlogtest: the crash never came, because the node has not reached %s often enough (%d missing): %v; %s",
+		crash.point, crash.countdown.remaining.Load(), ctx.Err(), advice)
+}
+
 // Reopen restarts the node on the same files. If CrashAt was called, Reopen first waits
-// for that crash, and fails the test if ctx ends before it. Without CrashAt, Reopen stops
-// the node cleanly. No other goroutine may use n meanwhile.
+// for that crash. It fails the test if ctx ends before it, or after a minute if ctx has no deadline.
+// Without CrashAt, Reopen stops the node cleanly. No other goroutine may use n meanwhile.
 func (n *Node) Reopen(ctx context.Context) {
 	n.t.Helper()
-	if crash := n.faults.crash.Load(); crash != nil {
-		select {
-		case <-crash.happened:
-		case <-ctx.Done():
-			n.t.Fatalf("outlogtest: the node has not reached %s: %v", crash.point, ctx.Err())
-		}
-	}
+	n.awaitCrash(ctx)
 
 	n.faults.restoreBroker()
 	n.stop()

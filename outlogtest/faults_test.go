@@ -145,6 +145,33 @@ func TestCrash(t *testing.T) {
 	}
 }
 
+func TestCrashSkipsTheNodesOwnCommits(t *testing.T) {
+	t.Parallel()
+	n := outlogtest.New(t, outlogtest.Schema(stockTable), stockConsumer())
+	n.CrashAt(outlogtest.AfterCommit, 2)
+
+	n.MustAppend(teaOrder("1", 1))
+	n.Drain(testkit.Limited(t)) // The consumer and the relay commit.
+	require.ErrorIs(t, tryAppend(n, teaOrder("1", 2)), outlogtest.ErrCrashed)
+
+	n.Reopen(t.Context())
+	n.Appended(teaOrder("1", 1), teaOrder("1", 2))
+}
+
+func TestReopenReportsACrashThatNeverCame(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		tb := &failureRecordingTB{TB: t}
+		n := outlogtest.New(tb)
+		n.CrashAt(outlogtest.AfterCommit, 1)
+
+		n.Reopen(t.Context())
+
+		require.Len(t, tb.messages, 1)
+		require.Contains(t, tb.messages[0], "the crash never came")
+	})
+}
+
 // TestDrainAfterACrash: Drain reports the crash at once, even if the relay is waiting for
 // its broker and has not noticed.
 func TestDrainAfterACrash(t *testing.T) {

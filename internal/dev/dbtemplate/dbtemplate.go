@@ -14,6 +14,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
+	"path"
 	"path/filepath"
 	"sync"
 
@@ -100,22 +101,17 @@ func fingerprint(migrations []store.Migrations) (string, error) {
 	hash := sha256.New()
 	for _, set := range migrations {
 		fmt.Fprintf(hash, "%q %q\n", set.Table, set.Dir)
-		err := fs.WalkDir(set.FS, ".", func(path string, entry fs.DirEntry, err error) error {
-			if err != nil {
-				return err
-			}
-			if entry.IsDir() {
-				return nil
-			}
-			content, err := fs.ReadFile(set.FS, path)
-			if err != nil {
-				return err
-			}
-			fmt.Fprintf(hash, "%q %q\n", path, content)
-			return nil
-		})
+		names, err := fs.Glob(set.FS, path.Join(set.Dir, "*.sql"))
 		if err != nil {
 			return "", fmt.Errorf("migrations of %s: %w", set.Table, err)
+		}
+
+		for _, name := range names {
+			content, err := fs.ReadFile(set.FS, name)
+			if err != nil {
+				return "", fmt.Errorf("migrations of %s: %w", set.Table, err)
+			}
+			fmt.Fprintf(hash, "%q %q\n", name, content)
 		}
 	}
 	return string(hash.Sum(nil)), nil
