@@ -18,9 +18,9 @@ type backliteSystem struct {
 	client *backlite.Client
 }
 
-func openBacklite(workers int) func(context.Context, string, string) (system, error) {
-	return func(ctx context.Context, dir, synchronous string) (system, error) {
-		db, err := openDB(dir, synchronous)
+func openBacklite(workers int) func(context.Context, database) (system, error) {
+	return func(ctx context.Context, file database) (system, error) {
+		db, err := file.open()
 		if err != nil {
 			return nil, err
 		}

@@ -34,13 +34,13 @@ type goqiteSystem struct {
 	wg    sync.WaitGroup
 }
 
-func openGoqite(tuned bool) func(context.Context, string, string) (system, error) {
-	return func(ctx context.Context, dir, synchronous string) (system, error) {
+func openGoqite(tuned bool) func(context.Context, database) (system, error) {
+	return func(ctx context.Context, file database) (system, error) {
 		schema, err := goqiteSchema()
 		if err != nil {
 			return nil, err
 		}
-		db, err := openDB(dir, synchronous)
+		db, err := file.open()
 		if err != nil {
 			return nil, err
 		}

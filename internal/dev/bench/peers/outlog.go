@@ -16,12 +16,12 @@ type outlogSystem struct {
 	node *node.Node
 }
 
-func openOutlog(ctx context.Context, dir, synchronous string) (system, error) {
-	return startNode(ctx, dir, synchronous)
+func openOutlog(ctx context.Context, file database) (system, error) {
+	return startNode(ctx, file, false)
 }
 
-func startNode(ctx context.Context, dir, synchronous string) (*outlogSystem, error) {
-	n, err := node.Open(ctx, node.Options{Dir: dir, Synchronous: synchronous})
+func startNode(ctx context.Context, file database, shareSyncs bool) (*outlogSystem, error) {
+	n, err := node.Open(ctx, node.Options{Dir: file.dir, Synchronous: file.synchronous, ShareSyncs: shareSyncs})
 	if err != nil {
 		return nil, err
 	}
@@ -103,15 +103,19 @@ type outlogPoolSystem struct {
 	db *sql.DB
 }
 
-func openOutlogPool(ctx context.Context, dir, synchronous string) (system, error) {
-	s, err := startNode(ctx, dir, synchronous)
-	if err != nil {
-		return nil, err
-	}
+func openOutlogPool(shareSyncs bool) func(context.Context, database) (system, error) {
+	return func(ctx context.Context, file database) (system, error) {
+		s, err := startNode(ctx, file, shareSyncs)
+		if err != nil {
+			return nil, err
+		}
 
-	db := s.node.Store().OpenSQL()
-	db.SetMaxOpenConns(1) // The other queues have one connection too; see openDB.
-	return &outlogPoolSystem{outlogSystem: s, db: db}, nil
+		db := s.node.Store().OpenSQL()
+		if !shareSyncs {
+			file.limit(db)
+		}
+		return &outlogPoolSystem{outlogSystem: s, db: db}, nil
+	}
 }
 
 func (s *outlogPoolSystem) Place(ctx context.Context, o order) error {

@@ -27,8 +27,8 @@ type placement struct {
 }
 
 // openRaw opens the baseline that uses a plain table as its queue, and starts its writer.
-func openRaw(ctx context.Context, dir, synchronous string) (system, error) {
-	db, err := openDB(dir, synchronous)
+func openRaw(ctx context.Context, file database) (system, error) {
+	db, err := file.open()
 	if err != nil {
 		return nil, err
 	}

@@ -35,9 +35,9 @@ func (w *riverWorker) Work(ctx context.Context, job *river.Job[order]) error {
 	return nil
 }
 
-func openRiver(workers int, fetchInterval time.Duration) func(context.Context, string, string) (system, error) {
-	return func(ctx context.Context, dir, synchronous string) (system, error) {
-		db, err := openDB(dir, synchronous)
+func openRiver(workers int, fetchInterval time.Duration) func(context.Context, database) (system, error) {
+	return func(ctx context.Context, file database) (system, error) {
+		db, err := file.open()
 		if err != nil {
 			return nil, err
 		}

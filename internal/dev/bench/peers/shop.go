@@ -59,24 +59,34 @@ func (o order) notify(ctx context.Context, db execer) error {
 	return err
 }
 
-// openDB opens a database with outlog's pragmas. It uses one connection, as the peers'
-// documentation advises, because more connections would cause SQLITE_BUSY.
-func openDB(dir, synchronous string) (*sql.DB, error) {
+// database says where and how a system opens its file.
+type database struct {
+	dir, synchronous string
+	connections      int // the size of the pool, for the systems that are not fastest with their own
+}
+
+// open opens the file with outlog's pragmas.
+func (d database) open() (*sql.DB, error) {
 	q := url.Values{
 		"_txlock": {"immediate"},
 		"_pragma": {
-			"busy_timeout(5000)", "journal_mode(WAL)", "synchronous(" + synchronous + ")",
+			"busy_timeout(5000)", "journal_mode(WAL)", "synchronous(" + d.synchronous + ")",
 			"foreign_keys(1)", "cache_size(-32768)", "journal_size_limit(67108864)",
 		},
 	}
-	db, err := sql.Open("sqlite", "file:"+filepath.Join(dir, "shop.db")+"?"+q.Encode())
+	db, err := sql.Open("sqlite", "file:"+filepath.Join(d.dir, "shop.db")+"?"+q.Encode())
 	if err != nil {
 		return nil, err
 	}
 
-	db.SetMaxOpenConns(1)
+	d.limit(db)
 	_, err = db.Exec(tables)
 	return db, err
+}
+
+func (d database) limit(pool *sql.DB) {
+	pool.SetMaxOpenConns(d.connections)
+	pool.SetMaxIdleConns(d.connections)
 }
 
 // inTx runs fn in a transaction, and rolls back if fn fails.
