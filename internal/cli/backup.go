@@ -42,6 +42,9 @@ func (c *backupCmd) Run(ctx context.Context, out output, config *runner.Config) 
 	}
 
 	opts := backup.Options{Checks: prog.Checks, IsRunLog: prog.HasTargets}
+	if prog.IsExample() {
+		opts.Checks = append(opts.Checks, prog.BusinessChecks...)
+	}
 	if config != nil {
 		opts.MaxDisk = config.MaxDisk
 	}

@@ -36,7 +36,7 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 		Config:           config,
 		ConfigError:      settingsErr,
 		IgnoredVariables: process.IgnoredVariables(),
-		Plugins:          plugins(),
+		Example:          orderService(""),
 	})
 	if err != nil {
 		return errors.Join(err, checkChosenDir(out.Err, c.request(), config.Dir))

@@ -205,7 +205,7 @@ func (c *recoverCmd) withLock(ctx context.Context, out output, fn func(*platform
 // new log, or nil. err is set if the checks could not be run.
 func (c *recoverCmd) findDamage(ctx context.Context, out output) (damageErr, err error) {
 	bar := newSpinner(out.Err, "checking the database")
-	results, err := verifyDatabase(ctx, c.dataDir)
+	verified, err := verifyDatabase(ctx, c.dataDir)
 	bar.Finish()
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
@@ -231,7 +231,7 @@ func (c *recoverCmd) findDamage(ctx context.Context, out output) (damageErr, err
 	}
 	defer db.Close()
 
-	for _, r := range results {
+	for _, r := range verified.storageChecks {
 		if r.OK {
 			continue
 		}

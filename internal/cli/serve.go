@@ -9,6 +9,7 @@ import (
 
 	"outlog/examples/orders"
 	"outlog/internal/admin/console"
+	"outlog/internal/base/private"
 	"outlog/internal/dev/chaos"
 	"outlog/internal/service"
 	"outlog/internal/service/locate"
@@ -19,9 +20,6 @@ import (
 	"outlog/ops"
 	"outlog/store"
 )
-
-// plugins returns the applications that are built into the program.
-func plugins() []*service.Plugin { return []*service.Plugin{orderService("")} }
 
 // orderService returns the example order service. fault names a fault that the service injects
 // into itself for `outlog torture`, and is normally "".
@@ -80,6 +78,7 @@ func (c *serveCmd) Run(ctx context.Context, out output) error {
 
 // serve runs a plug-in on an open node.
 func serve(ctx context.Context, n *node.Node, app *service.Plugin, c *settings.Config, env serviceEnv) error {
+	private.Of(n).RunAsExample()
 	for _, o := range app.Consumers() {
 		if err := n.Handle(o); err != nil {
 			return err
@@ -130,6 +129,10 @@ func checkMayServe(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
+	if prog.HasExampleTables() {
+		return nil
+	}
+
 	otherProgram, err := prog.DescribeForeign(ctx, db)
 	if err != nil {
 		return err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 
 	"outlog/broker"
 	"outlog/internal/admin"
@@ -26,6 +27,9 @@ type verifyCmd struct {
 type verifyDocument struct {
 	OK     bool                `json:"ok"`
 	Checks []node.StreamResult `json:"checks"` // Only the stream's check lists individual faults.
+
+	storageChecks []store.Result  // those whose failure may mean damage
+	notes         map[string]bool // the names of failed checks that do not count
 }
 
 // Run runs the checks, and fails if any of them fails. It also works while a node is running.
@@ -33,14 +37,14 @@ func (c *verifyCmd) Run(ctx context.Context, out output) error {
 	d := verifyDocument{OK: true}
 	if !c.Stream {
 		bar := newSpinner(out.Err, "checking the database")
-		checks, err := verifyDatabase(ctx, c.dataDir)
+		var err error
+		d, err = verifyDatabase(ctx, c.dataDir)
 		bar.Finish()
 		if err != nil {
 			return err
 		}
-		d = newVerifyDocument(checks)
 	}
-	isDamaged := !d.OK
+	isDamaged := slices.ContainsFunc(d.storageChecks, func(r store.Result) bool { return !r.OK })
 
 	if !c.NoStream {
 		bar := newSpinner(out.Err, "comparing the stream with the log")
@@ -59,6 +63,10 @@ func (c *verifyCmd) Run(ctx context.Context, out output) error {
 	if isDamaged {
 		out.note(c.Dir, "`outlog recover` says whether the log has to be replaced, and how to continue")
 	}
+	if len(d.notes) > 0 {
+		out.note(c.Dir, "the tables are those of the example order service, but it has not marked this log as its own; "+
+			"ignore the notes if your own program runs it")
+	}
 	if err != nil {
 		return err
 	}
@@ -68,16 +76,8 @@ func (c *verifyCmd) Run(ctx context.Context, out output) error {
 	return nil
 }
 
-func newVerifyDocument(checks []store.Result) verifyDocument {
-	d := verifyDocument{OK: true}
-	for _, r := range checks {
-		d.add(node.StreamResult{Result: r})
-	}
-	return d
-}
-
 func (d *verifyDocument) add(r node.StreamResult) {
-	d.OK = d.OK && r.OK
+	d.OK = d.OK && (r.OK || d.notes[r.Name])
 	d.Checks = append(d.Checks, r)
 }
 
@@ -85,7 +85,9 @@ func (d verifyDocument) print(w io.Writer) error {
 	t := newTable(w)
 	for _, r := range d.Checks {
 		verdict := "ok"
-		if !r.OK {
+		if d.notes[r.Name] {
+			verdict = "note"
+		} else if !r.OK {
 			verdict = "FAILED"
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\n", verdict, r.Name, human.Printable(r.Detail))
@@ -97,18 +99,31 @@ func (d verifyDocument) print(w io.Writer) error {
 }
 
 // verifyDatabase runs the checks that need nothing but the database.
-func verifyDatabase(ctx context.Context, dir dataDir) ([]store.Result, error) {
+func verifyDatabase(ctx context.Context, dir dataDir) (d verifyDocument, err error) {
 	db, err := dir.log().OpenReader(ctx)
 	if err != nil {
-		return nil, err
+		return d, err
 	}
 	defer db.Close()
 
 	prog, err := programOf(ctx, db)
 	if err != nil {
-		return nil, err
+		return d, err
 	}
-	return admin.Verify(ctx, db, prog.Checks...)
+	results, err := admin.Verify(ctx, db, slices.Concat(prog.Checks, prog.BusinessChecks)...)
+	if err != nil {
+		return d, err
+	}
+
+	firstBusinessCheck := len(results) - len(prog.BusinessChecks)
+	d = verifyDocument{OK: true, storageChecks: results[:firstBusinessCheck], notes: map[string]bool{}}
+	for i, r := range results {
+		if !r.OK && i >= firstBusinessCheck && !prog.IsExample() {
+			d.notes[r.Name] = true
+		}
+		d.add(node.StreamResult{Result: r})
+	}
+	return d, nil
 }
 
 // verifyStream compares the stream with the log.

@@ -10,7 +10,7 @@ import (
 )
 
 // Plugin is an application that is built into the program, such as the example shop. It applies
-// only to data directories in which its migrations have run.
+// only to data directories that it has marked as its own.
 type Plugin struct {
 	Title      string // Its name in messages, such as "the order service".
 	Command    string // The outlog command that runs it.

@@ -17,6 +17,9 @@ type Node struct {
 	// DefaultBackoff applies to consumers and targets that configure none. It is zero unless package
 	// outlogtest sets it before the node is used.
 	DefaultBackoff *Backoff
+
+	// RunAsExample makes Run set ExampleMark, which it otherwise clears. Call it before Run.
+	RunAsExample func()
 }
 
 // Backoff is the range of the delays before retries.

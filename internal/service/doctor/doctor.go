@@ -30,9 +30,9 @@ import (
 // Request says what to examine.
 type Request struct {
 	Config           *settings.Config
-	ConfigError      error             // The error from loading the settings, or nil.
-	IgnoredVariables error             // It lists the OpenTelemetry variables that are ignored, or is nil.
-	Plugins          []*service.Plugin // The built-in applications to which the log may belong.
+	ConfigError      error           // The error from loading the settings, or nil.
+	IgnoredVariables error           // It lists the OpenTelemetry variables that are ignored, or is nil.
+	Example          *service.Plugin // The built-in application, to which the log may belong.
 }
 
 func (r Request) log() locate.Log { return locate.Log(r.Config.Dir) }
@@ -162,7 +162,7 @@ func (r Request) examineLog(ctx context.Context, report *Report) error {
 		Log:     r.log(),
 		Token:   r.Config.Access.Token,
 		Config:  &run.Config{Config: r.Config},
-		Plugins: r.Plugins,
+		Example: r.Example,
 	})
 	if err != nil {
 		return err

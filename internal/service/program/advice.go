@@ -46,6 +46,9 @@ func (p Program) DescribeForeign(ctx context.Context, db *store.DB) (string, err
 // CheckUsableByRun returns an error if the log belongs to a built-in application. `outlog run` must
 // not use such a log, because it would begin to deliver that application's events.
 func (p Program) CheckUsableByRun(dir string) error {
+	if p.lookalike != nil {
+		return fmt.Errorf("the log in %s has the tables of %s; choose another directory with --dir", dir, p.lookalike.Title)
+	}
 	if p.plugin == nil {
 		return nil
 	}

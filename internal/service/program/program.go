@@ -19,13 +19,26 @@ type Program struct {
 	// HasTargets says that the log's consumers are the targets of a configuration, which can be
 	// reloaded.
 	HasTargets bool
-	// Title and Migrations are set only for a built-in application.
+	// Checks are the consistency checks for the tables of `outlog run`.
+	Checks []store.Check
+
+	// Title and Migrations are set only if the built-in example has marked the log as its own.
 	Title      string
 	Migrations []store.Migrations
-	Checks     []store.Check // Consistency checks for the program's own tables.
 
-	plugin *service.Plugin // nil unless the program is a built-in application
+	// BusinessChecks are the example's checks. An unmarked log gets them too if it has exactly the example's
+	// tables, but there they only inform, because it may belong to a changed copy of the example.
+	BusinessChecks []store.Check
+
+	plugin    *service.Plugin // nil unless the log is marked
+	lookalike *service.Plugin // nil unless the log has that plug-in's tables, and no mark
 }
+
+// IsExample reports whether the built-in example has marked the log as its own.
+func (p Program) IsExample() bool { return p.plugin != nil }
+
+// HasExampleTables reports whether the example can run on the log, which an earlier version did not mark.
+func (p Program) HasExampleTables() bool { return p.plugin != nil || p.lookalike != nil }
 
 // Run returns the program `outlog run`.
 func Run() Program {
@@ -35,9 +48,9 @@ func Run() Program {
 // Embedding returns the description of an unknown Go program that embeds outlog.
 func Embedding() Program { return Program{Words: consumerWords} }
 
-// Detect finds the program that a log belongs to, by looking for each program's table of
-// migrations. It reads only the schema, so it also works if tables are damaged.
-func Detect(ctx context.Context, db *store.DB, plugins []*service.Plugin) (Program, error) {
+// Detect finds the program that a log belongs to. It reads only the file's header and its schema, so it
+// also works if tables are damaged. example may be nil.
+func Detect(ctx context.Context, db *store.DB, example *service.Plugin) (Program, error) {
 	p := Embedding()
 	reader := private.Reader(db)
 	isRun, err := parked.HasTable(ctx, reader, intake.Migrations.Table)
@@ -47,19 +60,31 @@ func Detect(ctx context.Context, db *store.DB, plugins []*service.Plugin) (Progr
 	if isRun {
 		p = Run()
 	}
+	if example == nil {
+		return p, nil
+	}
 
-	for _, app := range plugins {
-		ownsLog, err := parked.HasTable(ctx, reader, app.Migrations.Table)
-		if err != nil {
-			return Program{}, err
-		}
-		if ownsLog {
-			p.plugin = app
-			p.Title = app.Title
-			p.Migrations = []store.Migrations{app.Migrations}
-			p.Checks = app.Checks()
-			break
-		}
+	isMarked, err := private.HasExampleMark(ctx, reader)
+	if err != nil {
+		return Program{}, err
+	}
+	if isMarked {
+		p.plugin = example
+		p.Title = example.Title
+		p.Migrations = []store.Migrations{example.Migrations}
+		p.BusinessChecks = example.Checks()
+		return p, nil
+	}
+
+	hasAll, hasExactly, err := compareTables(ctx, reader, example.Migrations)
+	if err != nil {
+		return Program{}, err
+	}
+	if hasAll {
+		p.lookalike = example
+	}
+	if hasExactly {
+		p.BusinessChecks = example.Checks()
 	}
 	return p, nil
 }

@@ -2,41 +2,79 @@ package program
 
 import (
 	"testing"
+	"testing/fstest"
 
 	"github.com/stretchr/testify/require"
 
 	"outlog/examples/orders"
+	"outlog/internal/base/private"
 	"outlog/internal/service"
 	"outlog/internal/source/intake"
 	"outlog/node"
 	"outlog/store"
 )
 
-// TestDetect: a log's migrations decide its words and advice, and only the shop's log gets the shop's code.
+// TestDetect: only a log that the shop has run last gets the shop's code.
 func TestDetect(t *testing.T) {
 	shop := &service.Plugin{Title: "the shop", Migrations: orders.Migrations(), Consumers: orders.Consumers, Checks: orders.Checks}
+	shopTables := []store.Migrations{shop.Migrations}
+	ownTables := func(table string) store.Migrations {
+		return store.Migrations{Table: table, FS: fstest.MapFS{"00001_a.sql": {Data: []byte("-- +goose Up\nCREATE TABLE sales (id);")}}}
+	}
+	const byShop, byUser = true, false
+
 	for name, c := range map[string]struct {
-		migrations            []store.Migrations
-		finished, start, idle string
-		builtIn               bool
+		migrations                    []store.Migrations
+		runs                          []bool
+		isRun, isExample              bool
+		hasShopTables, getsShopChecks bool
 	}{
-		"unused": {nil, "applied", "outlog serve", "if no program has it", false},
-		"run":    {[]store.Migrations{intake.Migrations}, "delivered", "outlog run", "start `outlog run`", false},
-		"shop":   {[]store.Migrations{shop.Migrations}, "applied", "outlog serve", "belongs to the shop", true},
+		"unused": {},
+		"run":    {migrations: []store.Migrations{intake.Migrations}, isRun: true},
+		"shop":   {migrations: shopTables, runs: []bool{byUser, byShop}, isExample: true, hasShopTables: true, getsShopChecks: true},
+
+		"shop of an earlier version": {migrations: shopTables, hasShopTables: true, getsShopChecks: true},
+		"taken over by a copy":       {migrations: shopTables, runs: []bool{byShop, byUser}, hasShopTables: true, getsShopChecks: true},
+		"copy with another table":    {migrations: append(shopTables, ownTables("app_migrations")), hasShopTables: true},
+		"same table of migrations":   {migrations: []store.Migrations{ownTables(shop.Migrations.Table)}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			db, err := store.Open(t.Context(), store.Options{Path: node.DatabasePath(t.TempDir()), Migrations: c.migrations})
+			dir := t.TempDir()
+			for _, isShop := range c.runs {
+				n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true, Migrations: c.migrations})
+				require.NoError(t, err)
+				if isShop {
+					private.Of(n).RunAsExample()
+				}
+				require.NoError(t, n.Start(t.Context()))
+				require.NoError(t, n.Close())
+			}
+			db, err := store.Open(t.Context(), store.Options{Path: node.DatabasePath(dir), Migrations: c.migrations})
 			require.NoError(t, err)
 			defer db.Close()
-			p, err := Detect(t.Context(), db, []*service.Plugin{shop})
+
+			p, err := Detect(t.Context(), db, shop)
 			require.NoError(t, err)
-			require.Equal(t, c.finished, p.Words.Finished)
-			require.Equal(t, name != "unused", len(p.Checks) > 0)
-			require.Equal(t, c.builtIn, p.CheckUsableByRun("data") != nil)
-			require.Contains(t, p.IdleAdvice(shop.Consumers()[0].Name), c.idle)
-			start, err := p.StartAdvice(t.Context(), db)
+
+			consumerName := shop.Consumers()[0].Name
+			_, hasHandlers := p.Consumer(consumerName)
+			require.Equal(t, c.isExample, hasHandlers)
+			require.Equal(t, c.getsShopChecks, len(p.BusinessChecks) > 0)
+			require.Equal(t, c.hasShopTables, p.HasExampleTables())
+			require.Equal(t, c.hasShopTables, p.CheckUsableByRun("data") != nil)
+			require.Equal(t, c.isRun, len(p.Checks) > 0)
+
+			finished, start, idle := "applied", "outlog serve", "if no program has it"
+			if c.isRun {
+				finished, start, idle = "delivered", "outlog run", "start `outlog run`"
+			} else if c.isExample {
+				idle = "belongs to the shop"
+			}
+			require.Equal(t, finished, p.Words.Finished)
+			require.Contains(t, p.IdleAdvice(consumerName), idle)
+			advice, err := p.StartAdvice(t.Context(), db)
 			require.NoError(t, err)
-			require.Contains(t, start, c.start)
+			require.Contains(t, advice, start)
 		})
 	}
 }

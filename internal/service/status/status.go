@@ -31,9 +31,9 @@ import (
 // Request says which log to read.
 type Request struct {
 	Log     locate.Log
-	Token   string            // The token for the HTTP server of the log's service.
-	Config  *run.Config       // nil if the settings are unknown
-	Plugins []*service.Plugin // The built-in applications, to which the log may belong.
+	Token   string          // The token for the HTTP server of the log's service.
+	Config  *run.Config     // nil if the settings are unknown
+	Example *service.Plugin // The built-in application, to which the log may belong.
 }
 
 // Document is the output of `outlog status`.
@@ -74,7 +74,7 @@ func Read(ctx context.Context, db *store.DB, req Request) (Document, error) {
 	if err != nil {
 		return doc, err
 	}
-	if doc.Program, err = program.Detect(ctx, db, req.Plugins); err != nil {
+	if doc.Program, err = program.Detect(ctx, db, req.Example); err != nil {
 		return doc, err
 	}
 
