@@ -150,6 +150,7 @@ var missingValueMessages = []usageHint{
 
 // usageHints apply to all commands.
 var usageHints = []usageHint{
+	{`^--for .* but got "(?i:sqlalchemy)"$`, "for SQLAlchemy, write --for alembic"},
 	{`^(unknown flag -+(config|c|f)|unexpected argument \S+\.ya?ml)$`, "name the configuration with --file"},
 	{`^unexpected argument \S+\.(db|sqlite3?)$`, "name the application's file with --db"},
 	{`^unexpected argument \S+\.outlog/?$`, "name the data directory with --dir"},
