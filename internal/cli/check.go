@@ -52,6 +52,9 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	if report.IsSite {
 		addUploadProblems(ctx, config, &report)
 	}
+	for _, reason := range check.Lockouts(config.Config) {
+		report.Warnings = append(report.Warnings, reason.Detail+"; "+reason.Advice)
+	}
 
 	var text strings.Builder
 	if err := c.write(&text, report, func(w io.Writer) error { return printCheckReport(w, report) }); err != nil {

@@ -71,6 +71,8 @@ var (
 		flowTopic, after(rules.SettleTime), noteAtFirst)
 	TableEmptied      = fault("emptied", SymptomTableEmptied, Critical)
 	ColumnsDropped    = fault("columns dropped", SymptomPartlyCaptured, Degraded)
+	GroupLockedOut    = fault("group locked out", SymptomLockout, Degraded)
+	LockoutPossible   = note("lockout possible", SymptomLockout)
 	CaptureIncomplete = note("partly captured", SymptomPartlyCaptured)
 	CopyKept          = note("copy kept", SymptomTableCopyKept)
 	RowsUnlisted      = note("rows of an unlisted file", SymptomInvalidRows)

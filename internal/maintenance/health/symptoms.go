@@ -29,6 +29,7 @@ const (
 	SymptomTenantCopied       = "A tenant's file is a copy"
 	SymptomInvalidRows        = "Rows of the application cannot become events"
 	SymptomTableReread        = "The application's table was read again"
+	SymptomLockout            = "The application may be unable to write its file"
 	SymptomRowsKept           = "Delivered rows stay in the application's table"
 	SymptomRowWarning         = "A row was imported with a warning"
 	SymptomNewDirectory       = "The data directory is new or restored"

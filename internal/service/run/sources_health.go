@@ -10,6 +10,7 @@ import (
 	"outlog/internal/engine/parked"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/maintenance/health/rules"
+	"outlog/internal/service/check"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
@@ -66,6 +67,8 @@ func (r *Runner) reportSources(ctx context.Context, report *health.Report) error
 		delete(heldByFile, source.Source)
 	}
 
+	report.Add(r.lockoutReasons(config)...)
+
 	// The remaining held rows belong to files that no longer have an intake.
 	for path, held := range heldByFile {
 		report.Add(health.RowsUnlisted.ReasonSince(config.sourceStage(path), held.Since,
@@ -74,6 +77,17 @@ func (r *Runner) reportSources(ctx context.Context, report *health.Report) error
 				"`outlog intake list` shows them"))
 	}
 	return nil
+}
+
+// lockoutReasons reports the files that this process can lock the application out of.
+func (r *Runner) lockoutReasons(config *Config) []node.Reason {
+	var tenantFiles []string
+	if r.tenants != nil {
+		for _, in := range r.tenants.Intakes() {
+			tenantFiles = append(tenantFiles, in.Status().Source)
+		}
+	}
+	return check.OwnLockouts(config.Config, tenantFiles)
 }
 
 // sourceStage returns the name under which an application's file appears in health reports.

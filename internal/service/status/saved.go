@@ -3,6 +3,7 @@ package status
 import (
 	"context"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"outlog/consumer"
@@ -12,6 +13,7 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/fleet"
 	"outlog/internal/maintenance/health"
+	"outlog/internal/service/check"
 	"outlog/internal/service/run"
 	"outlog/store"
 )
@@ -81,7 +83,12 @@ func savedReasons(
 	if err != nil {
 		return nil, err
 	}
-	return health.Evaluate(facts, savedState, append(fleetReasons, reminderReasons...)...), nil
+
+	var lockouts []health.Reason
+	if config != nil {
+		lockouts = check.Lockouts(config.Config)
+	}
+	return health.Evaluate(facts, savedState, slices.Concat(fleetReasons, reminderReasons, lockouts)...), nil
 }
 
 // readDisk returns the free space and the size of a log. Each is zero if the system does not report it.

@@ -20,7 +20,8 @@
 //     (TestCloseAfterAUse, TestCloseDuringARead, TestReplacedDuringARead).
 //  3. outlog must run as the file's owner. The first reader of a file in WAL mode creates the -shm
 //     and the -wal, and the application could not write them if they belonged to another user
-//     (TestFileOfAnotherUser).
+//     (TestFileOfAnotherUser). An application that writes through the file's group can still be
+//     locked out, which is only reported (lockout.go; TestFindLockout).
 //  4. Checking for a commit takes no lock. The files are checked after each notification from the
 //     operating system. They are also polled while a writer holds its lock, because the
 //     notification comes before the commit is visible (poll_schedule.go; TestEveryCommitIsRead,

@@ -53,6 +53,7 @@ func TestFileOfAnotherUser(t *testing.T) {
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, string(out))
 	require.Contains(t, string(out), "another user")
+	require.Contains(t, string(out), "the data directory to the application's user with `chown -R`")
 	require.False(t, exists(fixture.path+"-shm"))
 	fixture.connect()
 }

@@ -32,9 +32,10 @@ func checkUser(path string, info fs.FileInfo) error {
 	if u, err := user.LookupId(owner); err == nil {
 		owner = u.Username
 	}
-	advice := "run outlog as " + owner
-	if stat.Uid == 0 { // A deployment has probably left the file to root.
-		advice = "give the file back to the application's user with `chown`, and run outlog as that user"
+	advice := "give the file, its -wal and -shm, and the data directory to the application's user with `chown -R`, " +
+		"and run outlog as that user"
+	if stat.Uid != 0 { // A file of root's is probably left from a deployment.
+		advice = fmt.Sprintf("if the application runs as %s, run outlog as %[1]s too; otherwise %s", owner, advice)
 	}
 	return fmt.Errorf("%w: %s belongs to %s, and that user could not write the files "+
 		"that outlog would create next to it; %s", ErrWrongUser, path, owner, advice)
