@@ -10,6 +10,8 @@ export interface Attempt {
   target: string
   event: Event
   records: SeenRecord[]
+  /** The attempt still counts as running while its records are settled. */
+  hasReturned?: boolean
 }
 
 interface Registry {
@@ -30,14 +32,17 @@ const { current, running, suspects } = (globals[Symbol.for('outlog.attempts')] ?
 })
 
 /** Returns the caller's attempt. The event itself is tried first, because a queue of callbacks can lose the context. */
-export function attemptOf(event: object): Attempt | undefined {
-  return [...running].find((attempt) => attempt.event === event) ?? current.getStore()
+export function attemptOf(event: Pick<Event, 'event_id'>): Attempt | undefined {
+  const attempt = [...running].find((attempt) => attempt.event === event) ?? current.getStore()
+
+  // A timer or server that a handler has started keeps its context, even if it continues with other events.
+  return attempt && (running.has(attempt) || attempt.event.event_id === event.event_id) ? attempt : undefined
 }
 
 /** Adds a record that once has just inserted to an attempt. */
 export function track(attempt: Attempt, db: Driver, key: RecordKey): Result<unknown> {
   suspects.delete(JSON.stringify(key))
-  if (!running.has(attempt)) {
+  if (attempt.hasReturned) {
     console.warn(
       `outlog: once was called for event ${attempt.event.event_id} after its handler had returned, ` +
         'so a failure of this work is not retried; await the work, or return its promise',
@@ -108,16 +113,13 @@ export class Runner<Payload> {
     running.add(attempt)
 
     let hasFailed = true
-    let isUndone = false
+    let isUndone
     try {
       await current.run(attempt, () => this.#finish(handler(event), new Set()))
       hasFailed = false
     } finally {
-      running.delete(attempt)
-      // The newest record comes first, because releasing a savepoint also releases the later ones.
-      for (const record of attempt.records.reverse()) {
-        if (await this.#settle(attempt, record, hasFailed)) isUndone = true
-      }
+      attempt.hasReturned = true
+      isUndone = await this.#settleAll(attempt, hasFailed).finally(() => running.delete(attempt))
     }
 
     if (isUndone) {
@@ -163,6 +165,15 @@ export class Runner<Payload> {
           'finish all work before the handler returns',
       )
     }
+  }
+
+  /** Settles the newest record first, because releasing a savepoint also releases the later ones. */
+  async #settleAll(attempt: Attempt, hasFailed: boolean): Promise<boolean> {
+    let isUndone = false
+    for (const record of attempt.records.reverse()) {
+      if (await this.#settle(attempt, record, hasFailed)) isUndone = true
+    }
+    return isUndone
   }
 
   /**

@@ -57,8 +57,10 @@ export class SeenRecord {
     return hasRows(() => this.db.select(findRecord, this.key))
   }
 
-  /** Looks for the record on a second connection. Returns undefined if that is not possible. */
+  /** Looks for the record outside any transaction. Returns undefined if that is not possible. */
   isCommitted(): Result<boolean | undefined> {
+    if (this.db.control?.state() === 'idle') return this.isVisible()
+
     const selectCommitted = this.db.control?.selectCommitted
     if (!selectCommitted || !this.file) return undefined
     return hasRows(() => selectCommitted(this.file, findRecord, this.key))

@@ -25,9 +25,11 @@ class Attempt:
     """It is empty if the test helper was given no target."""
     event: Event
     records: list[Record] = field(default_factory=list)
+    has_returned: bool = False
+    """The attempt still counts as running while its records are settled."""
 
     def add(self, record: Record) -> None:
-        if self not in _running:
+        if self.has_returned:
             _log.warning(
                 "once was called for event %s after its handler had returned, so a failure of this work is not retried; "
                 "await the work, or return its future",
@@ -51,7 +53,13 @@ _current: ContextVar[Attempt | None] = ContextVar("outlog_attempt", default=None
 
 def attempt_of(event: Event) -> Attempt | None:
     """Return the caller's attempt. The event itself is tried first, because a thread pool does not pass the context on."""
-    return next((attempt for attempt in _running.copy() if attempt.event is event), _current.get())
+    for attempt in _running.copy():
+        if attempt.event is event:
+            return attempt
+
+    # A task that a handler has started keeps its context, even if it continues with other events.
+    current = _current.get()
+    return current if current and (current in _running or current.event.event_id == event.event_id) else None
 
 
 class Runner:
@@ -79,9 +87,10 @@ class Runner:
             has_failed = False
         finally:
             _current.reset(token)
-            _running.remove(attempt)
+            attempt.has_returned = True
             # The newest record comes first, because the rollback for an older one would remove it unnoticed.
             undone = [record for record in reversed(attempt.records) if self._settle_in_its_thread(attempt, record, has_failed)]
+            _running.remove(attempt)
 
         if undone:
             raise RuntimeError("the handler returned without a commit after once, so its work was rolled back; commit before it returns")

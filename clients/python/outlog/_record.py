@@ -171,4 +171,9 @@ class _SQLAlchemyRecord(Record):
         self._is_dropped = True
 
     def _roll_back(self) -> None:
-        self._connection.rollback()
+        if self._session:
+            self._session.rollback()
+        elif self.transaction.is_active:
+            self.transaction.rollback()
+        else:  # the Connection knows nothing of a read on its DB-API connection
+            self._dbapi.rollback()
