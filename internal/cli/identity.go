@@ -51,14 +51,21 @@ func (c *identityKeepCmd) Run(ctx context.Context, out output) error {
 	}
 
 	const query = `
-		SELECT log_id, coalesce(nullif(stream, ''), 'OUTLOG_' || ?)
+		SELECT log_id, coalesce(nullif(stream, ''), 'OUTLOG_' || ?), stream <> ''
 		FROM outlog_meta, outlog_relay
 		WHERE name = 'main'`
 	d := identityDocument{}
-	if err := private.Reader(db).QueryRowContext(ctx, query, takeover.StreamID).Scan(&d.LogID, &d.Stream); err != nil {
+	var hasPublished bool
+	row := private.Reader(db).QueryRowContext(ctx, query, takeover.StreamID)
+	if err := row.Scan(&d.LogID, &d.Stream, &hasPublished); err != nil {
 		return err
 	}
-	return c.writef(out.Out, d, "log %s continues with the stream %s, whichever database wrote to it\n", d.LogID, d.Stream)
+
+	stream := d.Stream
+	if !hasPublished { // Only the service knows its settings.
+		stream = "that nats.name selects (without that setting, " + d.Stream + ")"
+	}
+	return c.writef(out.Out, d, "log %s continues with the stream %s, whichever database wrote to it\n", d.LogID, stream)
 }
 
 // Run gives the log a new id. It fails while a node is running, which would keep the old id.
