@@ -103,6 +103,9 @@ func Read(ctx context.Context, db *store.DB, req Request) (Document, error) {
 		slices.SortStableFunc(reasons, func(a, b health.Reason) int { return cmp.Compare(b.Level(), a.Level()) })
 	}
 	doc.Snapshot = stored.WithHealth(reasons)
+	if lag, isKnown := doc.MirrorLag(); isKnown {
+		doc.Relay.LagEvents = lag
+	}
 
 	if doc.Tenants, err = countTenants(ctx, db, reasons, req.Config); err != nil {
 		return doc, err
