@@ -97,8 +97,9 @@ const (
 	selectApplied          = `SELECT position` + fromPage + ` AND ` + parked.InInbox
 	selectFinishedOrParked = `SELECT position` + fromPage + ` AND ` + parked.IsFinishedOrParked
 
-	// Nothing can block an aggregate's first event.
-	selectLaterVersions = `SELECT position` + fromPage + ` AND aggregate_version > 1`
+	// Nothing can block an aggregate's first event. Its version cannot show that in a mirror, whose
+	// source may have forgotten the aggregate.
+	selectLaterVersions = `SELECT position` + fromPage + ` AND previous_position > 0`
 
 	andNotDead = ` AND state IN ('retrying', 'delayed', 'running', 'blocked')`
 )

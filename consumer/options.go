@@ -39,11 +39,13 @@ var (
 	// consumer logs a warning.
 	Beginning = Start{kind: startBeginning}
 	// Now starts with the first event appended after node.Node.Handle was called, or, without a
-	// node, after Run has begun. The position is stored when the consumer first runs.
+	// node, after Run has begun. The position is stored when the consumer first runs. In a mirror,
+	// the consumer also skips the earlier events that the mirror has yet to import.
 	Now = Start{kind: startNow}
 )
 
-// At starts with the first event after this position.
+// At starts with the first event after this position. In a mirror, that may be a position of the
+// original log which the mirror has not reached yet.
 func At(position int64) Start { return Start{kind: startAt, position: position} }
 
 // Options describes one consumer. Name, Start and Routes are required.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
@@ -24,14 +25,16 @@ type registrar struct {
 	queue   parked.Queue
 	stats   *dispatch.Stats
 	updater *routeUpdater
+	addedAt time.Time // when the program added the consumer to a node, or zero
 }
 
 // registration is the state in which a run begins.
 type registration struct {
-	row     consumerRow
-	names   []string // See consumerstate.Identity.All.
-	crashed bool     // The previous run did not stop cleanly.
-	start   Start
+	row      consumerRow
+	names    []string // See consumerstate.Identity.All.
+	crashed  bool     // The previous run did not stop cleanly.
+	start    Start
+	isMirror bool
 }
 
 // register marks the consumer as running, and creates its row at the first start. leasedIDs are the events
@@ -53,6 +56,10 @@ func (r *registrar) register(ctx context.Context, leasedIDs []string) (*registra
 	if err != nil {
 		return nil, err
 	}
+	isMirror, isFirstStart, err := r.readMirrorFacts(ctx)
+	if err != nil {
+		return nil, err
+	}
 	change, err := r.updater.plan(ctx, leasedIDs)
 	if err != nil {
 		return nil, err
@@ -69,10 +76,17 @@ func (r *registrar) register(ctx context.Context, leasedIDs []string) (*registra
 		}
 		result.names = names
 		result.crashed = crashed
+		result.isMirror = isMirror
 		if effects, err = r.updater.apply(ctx, tx, change); err != nil {
 			return err
 		}
-		return r.markRunning(ctx, tx, result)
+		if err := r.markRunning(ctx, tx, result); err != nil {
+			return err
+		}
+		if isMirror && isFirstStart {
+			return r.recordStartInMirror(ctx, tx)
+		}
+		return nil
 	})
 	if err != nil {
 		return nil, fmt.Errorf("register consumer %s: %w", r.opts.Name, err)

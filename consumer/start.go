@@ -32,30 +32,62 @@ func (s Start) Check(ctx context.Context, q store.Querier, name string) error {
 	return err
 }
 
+// logBounds are the positions at which a consumer can start.
+type logBounds struct {
+	prunedThrough, head int64
+	isEmpty             bool
+	isMirror            bool
+	hasSkipped          bool // The mirror has begun with its option Now.
+}
+
+func readLogBounds(ctx context.Context, q store.Querier) (log logBounds, err error) {
+	const query = `
+		SELECT pruned_through, max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)),
+			NOT EXISTS (SELECT 1 FROM outbox), name IS NOT NULL, coalesce(token, 0) > 0
+		FROM outlog_meta
+		LEFT JOIN outlog_relay ON name = 'mirror'`
+
+	err = q.QueryRowContext(ctx, query).Scan(&log.prunedThrough, &log.head, &log.isEmpty, &log.isMirror, &log.hasSkipped)
+	return log, err
+}
+
+// hasOnlySkipped reports whether the log is a mirror that has skipped its history, and has no event.
+func (l logBounds) hasOnlySkipped() bool { return l.hasSkipped && l.isEmpty }
+
 // resolve returns the cursor of a consumer that begins at s. It returns ErrPruned if the events after that
 // cursor may have been pruned.
 func (s Start) resolve(ctx context.Context, q store.Querier) (int64, error) {
-	const query = `
-		SELECT pruned_through, max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0))
-		FROM outlog_meta`
-
-	var prunedThrough, head int64
-	if err := q.QueryRowContext(ctx, query).Scan(&prunedThrough, &head); err != nil {
+	log, err := readLogBounds(ctx, q)
+	if err != nil {
 		return 0, err
 	}
 
 	switch {
-	case s.kind == startBeginning:
-		return prunedThrough, nil
-	case s.kind == startNow:
-		return head, nil
-	case s.position < prunedThrough:
-		return 0, fmt.Errorf("%w: %d; the first position still held is %d, so %d is the lowest to start after",
-			ErrPruned, s.position, prunedThrough+1, prunedThrough)
-	case s.position > head && s.kind == startAt:
-		return 0, invalidOption("position", s.position, fmt.Sprintf("at most the log's head, %d", head))
+	case s == Beginning, s == At(0) && log.hasOnlySkipped():
+		return log.prunedThrough, nil
+	case s == Now:
+		return log.head, nil
+	case s.kind == startStored && log.hasSkipped:
+		return s.position, nil // An earlier release has left the cursor among the skipped events.
+	case s.kind == startStored, log.isMirror: // A mirror may not have reached the position yet.
+		return s.position, log.checkNotPruned(s.position)
 	}
-	return s.position, nil
+	return s.position, log.checkContains(s.position)
+}
+
+func (l logBounds) checkNotPruned(position int64) error {
+	if position < l.prunedThrough {
+		return fmt.Errorf("%w: %d; the first position still held is %d, so %d is the lowest to start after",
+			ErrPruned, position, l.prunedThrough+1, l.prunedThrough)
+	}
+	return nil
+}
+
+func (l logBounds) checkContains(position int64) error {
+	if position > l.head {
+		return invalidOption("position", position, fmt.Sprintf("at most the log's head, %d", l.head))
+	}
+	return l.checkNotPruned(position)
 }
 
 // warnOfPrunedHistory warns a consumer that has asked for the whole log if part of it was pruned.

@@ -12,15 +12,27 @@ type messageClass int
 const (
 	classNext      messageClass = iota // The event continues the log.
 	classLate                          // The event is new, but the mirror already has higher positions.
-	classDuplicate                     // The mirror has the event, or has pruned it.
+	classDuplicate                     // The mirror has the event, or has pruned or skipped it.
 	classForeign                       // The message was not published by a relay.
 	classAfterGap                      // Events before this one are missing.
 	classDiverged                      // The event contradicts the mirror's log.
 )
 
+// evidence is what the mirror knows about a message and its event.
+type evidence struct {
+	outbox.Known
+	cursor cursor
+
+	// These are not set for a message that simply continues the log.
+	aggregateHead    int64 // the highest position of the event's aggregate, or 0
+	wasSkipped       bool  // by Options.Now
+	holdsPredecessor bool
+}
+
 // classify compares a message with what the mirror knows about its event. reason is set only for
 // classDiverged.
-func classify(logID string, known outbox.Known, msg *Message) (class messageClass, reason string) {
+func classify(logID string, known evidence, msg *Message) (class messageClass, reason string) {
+	position := msg.Record.Position
 	switch {
 	case msg.LogID == "":
 		return classForeign, ""
@@ -32,34 +44,55 @@ func classify(logID string, known outbox.Known, msg *Message) (class messageClas
 		return classDiverged, fmt.Sprintf("the mirror has event %s at this position", known.Holds)
 	case known.HeldAt != 0:
 		return classDiverged, fmt.Sprintf("the mirror has this event at position %d", known.HeldAt)
-	}
-
-	position := msg.Record.Position
-	if position <= known.Pruned {
-		if known.Newer {
-			return classDiverged, fmt.Sprintf(
-				"the mirror has pruned through position %d, and all those events were older", known.Pruned)
-		}
-
-		// A pruned event cannot be looked up. But an aggregate's events arrive in version order, so
-		// an old version is normally a duplicate. The exception is a dead event that the relay has
-		// skipped and now publishes. It arrives out of log order, and with a new sequence.
-		isInLogOrder := msg.Prev < position
-		isRedelivered := msg.Seq <= known.Seq
-		if !known.Ahead && (isInLogOrder || isRedelivered) {
-			return classDuplicate, ""
-		}
-	}
-
-	followsWithoutGap := known.Before
-	if followsWithoutGap && position < known.Head {
+	case position <= known.Pruned && known.Newer:
+		return classDiverged, fmt.Sprintf(
+			"the mirror has pruned through position %d, and all those events were older", known.Pruned)
+	case known.wasPrunedOrSkipped(msg):
+		return classDuplicate, ""
+	case !known.followsWithoutGap(msg):
+		return classAfterGap, ""
+	case position < known.Head:
 		return classLate, ""
+	}
+	return classNext, ""
+}
+
+// wasPrunedOrSkipped reports whether an event that the log does not hold is a duplicate anyway.
+//
+// An aggregate's events arrive in order, so the position of its last one decides. Its version would
+// not do, because versions start again when the source has forgotten the aggregate.
+func (e *evidence) wasPrunedOrSkipped(msg *Message) bool {
+	position := msg.Record.Position
+	switch {
+	case position == e.aggregateHead:
+		return true
+	case !e.cursor.mayRepeat(msg):
+		return false
+	case position > e.aggregateHead:
+		return e.wasSkipped && e.aggregateHead == 0 // Otherwise it has waited for an imported event.
+	case e.wasSkipped:
+		return true
+	}
+
+	// The exception to that order is a dead event that the relay has skipped and now publishes. It
+	// arrives out of log order, and with a new sequence.
+	isRetriedDead := msg.Prev > position && msg.Seq > e.Seq && !isReminder(&msg.Record)
+	return position <= e.Pruned && !isRetriedDead
+}
+
+// followsWithoutGap reports whether the mirror has read the event before msg on the stream.
+func (e *evidence) followsWithoutGap(msg *Message) bool {
+	if msg.Prev == 0 || msg.Prev == e.cursor.Position {
+		return true
+	}
+
+	// Either the stream was rebuilt, or it has lost unread messages. The last of those may be an old
+	// reminder, so it proves nothing that the predecessor lies below the prune horizon.
+	if e.cursor.jumpsTo(msg) {
+		return e.holdsPredecessor || msg.Prev == e.Head
 	}
 
 	// With Options.Now, the cursor can have a sequence but no event. Any event may then come first.
-	isFirstEvent := known.EventID == "" && known.Seq > 0
-	if followsWithoutGap || isFirstEvent {
-		return classNext, ""
-	}
-	return classAfterGap, ""
+	isFirstEvent := e.EventID == "" && e.Seq > 0
+	return e.Before || isFirstEvent
 }

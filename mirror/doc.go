@@ -25,7 +25,8 @@
 //	the mirror already has the event           ► ignored
 //	new, and the mirror has the previous one   ► imported
 //	late: its relay had parked it              ► imported, and parked at the consumers
-//	new, and the previous one is missing       ► the stream is read once more; then ErrGap
+//	after a jump in the stream's sequence      ► the stream is read once more first
+//	new, and the previous one is missing       ► ErrGap
 //	a different event has the same position    ► ErrDiverged
 //	not written by a relay                     ► ignored and counted
 //

@@ -55,8 +55,8 @@ type DivergedError struct {
 
 func (e *DivergedError) Error() string {
 	return fmt.Sprintf("%v: sequence %d is event %s at position %d, but %s; "+
-		"begin a new mirror in an empty database, "+
-		"with the option Now if the stream still has messages from before a recovery or restore",
+		"keep this database, and begin a new mirror as docs/fleet/mirrors.md describes in \"After the source was restored\"; "+
+		"the option Now would skip the events since the restore",
 		ErrDiverged, e.Seq, e.EventID, e.Position, e.Reason)
 }
 

@@ -2,9 +2,11 @@ package mirror_test
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -31,8 +33,9 @@ type fakeStream struct {
 	err     error            // what Fetch returns, nil: messages
 	changed chan struct{}
 
-	at       int // index of the next message to return, -1: find it
-	restarts int
+	at          int // index of the next message to return, -1: find it
+	isConnected bool
+	lostSeq     uint64 // this message is lost once on its way
 }
 
 func newFakeStream() *fakeStream { return &fakeStream{changed: make(chan struct{}), at: -1} }
@@ -79,8 +82,13 @@ func (s *fakeStream) Fetch(ctx context.Context, place outbox.Place, max int) ([]
 			s.mu.Unlock()
 			return nil, s.err
 		}
+		if s.at < 0 && s.isConnected {
+			s.mu.Unlock()
+			return nil, errors.New("the reader's position is gone")
+		}
 		if s.at < 0 {
 			s.at = 0
+			s.isConnected = true
 			for i, m := range s.msgs {
 				if m.Seq == place.Seq && m.Record.EventID == place.EventID {
 					s.at = i + 1
@@ -92,6 +100,10 @@ func (s *fakeStream) Fetch(ctx context.Context, place outbox.Place, max int) ([]
 		n := min(max, len(s.msgs)-s.at)
 		out := s.msgs[s.at : s.at+n]
 		s.at += n
+		if i := slices.IndexFunc(out, func(m mirror.Message) bool { return m.Seq == s.lostSeq }); i >= 0 && i < n-1 {
+			out = slices.Concat(out[:i], out[i+1:])
+			s.lostSeq = 0
+		}
 		s.mu.Unlock()
 		if n > 0 {
 			return out, nil
@@ -108,7 +120,7 @@ func (s *fakeStream) Restart() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.at = -1
-	s.restarts++
+	s.isConnected = false
 }
 
 func (s *fakeStream) Last(context.Context) (mirror.Message, error) {
@@ -143,7 +155,7 @@ func withFixture(t *testing.T, o store.Options, test func(t *testing.T, f *mirro
 		require.NoError(t, err)
 		db.Register(consumer.Checks...)
 		f := &mirrorFixture{t: t, db: db, log: log, stream: newFakeStream(), lines: &testkit.Lines{}}
-		f.exec(`CREATE TABLE effects (n INTEGER PRIMARY KEY AUTOINCREMENT, event_id TEXT) STRICT`)
+		f.exec(`CREATE TABLE effects (n INTEGER PRIMARY KEY AUTOINCREMENT, consumer TEXT, position INTEGER) STRICT`)
 		test(t, f)
 		results, err := db.Verify(context.Background())
 		require.NoError(t, err)
@@ -167,6 +179,44 @@ func (f *mirrorFixture) event(position int64, aggregate string, version int64) o
 		Type: "Placed", SchemaVersion: 1, ContentType: "application/json", Payload: fmt.Append(nil, position), RawHeaders: "{}", CreatedAt: time.Now().UTC().Truncate(time.Microsecond)}
 }
 
+// reminder returns an event that is due after a delay.
+func (f *mirrorFixture) reminder(position int64, aggregate string, version int64, delay time.Duration) outbox.Record {
+	event := f.event(position, aggregate, version)
+	event.RawHeaders = fmt.Sprintf(`{"not_before":%q}`, event.CreatedAt.Add(delay).Format(time.RFC3339Nano))
+	return event
+}
+
+// startConsumer runs a consumer that records its events in the table effects. stop returns the result of Run.
+func (f *mirrorFixture) startConsumer(name string, start consumer.Start) (stop func() error) {
+	record := consumer.Apply("Placed", func(ctx context.Context, tx *store.Tx, e consumer.Event[[]byte]) error {
+		_, err := tx.ExecContext(ctx, `INSERT INTO effects (consumer, position) VALUES (?, ?)`, name, e.Position)
+		return err
+	})
+	options := consumer.Options{Name: name, Start: start, Routes: []consumer.Route{record}, Logger: f.lines.Logger()}
+	c, err := consumer.New(f.db, f.log, nil, options)
+	require.NoError(f.t, err)
+	return f.runInBackground(c.Run)
+}
+
+func (f *mirrorFixture) runInBackground(run func(context.Context) error) (stop func() error) {
+	ctx, cancel := context.WithCancel(f.t.Context())
+	ended := make(chan error, 1)
+	go func() { ended <- run(ctx) }()
+	synctest.Wait()
+	return func() error {
+		cancel()
+		return <-ended
+	}
+}
+
+// appliedPositions returns the events that a consumer has applied, in that order.
+func (f *mirrorFixture) appliedPositions(name string) []int64 {
+	scan := func(rows *sql.Rows, position *int64) error { return rows.Scan(position) }
+	positions, err := store.All(f.t.Context(), f.db.Reader(), scan, `SELECT position FROM effects WHERE consumer = ? ORDER BY n`, name)
+	require.NoError(f.t, err)
+	return positions
+}
+
 // events are n of as many aggregates, from a position on.
 func (f *mirrorFixture) events(from int64, n int) (out []outbox.Record) {
 	for i := range int64(n) {
@@ -181,20 +231,13 @@ func (f *mirrorFixture) startMirror(o mirror.Options) (m *mirror.Mirror, stop fu
 	o.Log, o.Logger = logID, f.lines.Logger()
 	m, err := mirror.New(f.db, f.log, f.stream, o)
 	require.NoError(f.t, err)
-	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
-	go func() { ended <- m.Run(ctx) }()
-	synctest.Wait()
-	return m, func() error {
-		cancel()
-		return <-ended
-	}
+	f.stream.Restart()
+	return m, f.runInBackground(m.Run)
 }
 
 // run mirrors what the stream holds and returns how that ended.
 func (f *mirrorFixture) run(o mirror.Options) error {
 	f.t.Helper()
-	f.stream.Restart()
 	_, stop := f.startMirror(o)
 	return stop()
 }

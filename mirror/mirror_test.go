@@ -323,3 +323,81 @@ func TestOutageEndsOnAQuietStream(t *testing.T) {
 		require.Zero(t, s.OutageSince, s.LastError)
 	})
 }
+
+func TestReportedGapStaysAcceptable(t *testing.T) {
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		reportedGap := func(accepted int64) int64 {
+			gap, isGap := errors.AsType[*mirror.GapError](f.run(mirror.Options{AcceptGap: accepted}))
+			require.True(t, isGap)
+			return gap.Before
+		}
+		f.stream.publish(f.events(1, 7)...)
+		f.stream.expire(2)
+		require.EqualValues(t, 3, reportedGap(0))
+		f.stream.expire(2)
+		require.EqualValues(t, 5, reportedGap(4), "4 was never reported")
+
+		f.stream.expire(2)
+		require.NoError(t, f.run(mirror.Options{AcceptGap: 3}))
+		require.Equal(t, []int64{7}, f.storedPositions())
+
+		f.stream.publish(f.events(8, 2)...)
+		f.stream.expire(2)
+		require.EqualValues(t, 9, reportedGap(3), "a later gap is not accepted")
+	})
+}
+
+func TestRestartWhileTheStreamRepeats(t *testing.T) {
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		events := []outbox.Record{f.event(1, "a", 1), f.event(2, "a", 2), f.event(3, "a", 3)}
+		f.stream.publish(events...)
+		require.NoError(t, f.run(mirror.Options{}))
+		f.prune()
+		f.stream.rebuild(0, events[0])
+		require.NoError(t, f.run(mirror.Options{}))
+
+		f.stream.publish(events[1:]...)
+		require.NoError(t, f.run(mirror.Options{}))
+
+		require.Empty(t, f.storedPositions())
+	})
+}
+
+func TestTruncatedStreamIsRefilledInAnotherOrder(t *testing.T) {
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		events := f.events(1, 3)
+		f.stream.publish(events[2], events[1])
+		require.NoError(t, f.run(mirror.Options{}))
+
+		f.stream = newFakeStream()
+		f.stream.publish(events...) // Position 2 has sequence 2 again.
+		require.NoError(t, f.run(mirror.Options{}))
+
+		require.Equal(t, []int64{1, 2, 3}, f.storedPositions())
+	})
+}
+
+func TestPurgedRangeEndsWithAnOldReminder(t *testing.T) {
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		events := f.publishHistory()
+		require.NoError(t, f.run(mirror.Options{Now: true}))
+
+		f.stream.publish(f.event(7, "d", 1), events[2], f.event(8, "d", 2))
+		f.stream.expire(len(f.stream.msgs) - 1)
+
+		require.ErrorIs(t, f.run(mirror.Options{Now: true}), mirror.ErrGap)
+	})
+}
+
+func TestEventBehindAPurgedReminderHidesNoGap(t *testing.T) {
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		reminder, blocked := f.reminder(1, "a", 1, time.Hour), f.event(2, "a", 2)
+		f.stream.publish(f.event(3, "b", 1))
+		require.NoError(t, f.run(mirror.Options{Now: true}))
+
+		f.stream.publish(reminder, blocked)
+		f.stream.expire(2)
+
+		require.ErrorIs(t, f.run(mirror.Options{Now: true}), mirror.ErrGap)
+	})
+}

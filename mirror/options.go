@@ -11,13 +11,14 @@ type Options struct {
 	// Log is the id of the original log, which has 16 hexadecimal digits. Run `outlog
 	// status` on the original to see it.
 	Log string
-	// Now makes a new mirror start after the stream's last message. By default, it starts
-	// with the log's first event.
+	// Now makes a new mirror start after the message that is the stream's last at their
+	// first contact. The mirror still gets the reminders that become due later. By default,
+	// it starts with the log's first event.
 	Now bool
 	// AcceptGap lets the mirror continue although some events are missing from the
 	// stream. Set it to GapError.Before from the error that Run returned. The mirror then
-	// skips that one gap and records it. Any other gap still ends Run. If zero, no gap is
-	// accepted.
+	// skips that one gap, even if it has grown since, and records it. Any other gap still
+	// ends Run. If zero, no gap is accepted.
 	AcceptGap int64
 	// Logger receives the mirror's messages. If nil, they are discarded.
 	Logger *slog.Logger

@@ -1,11 +1,10 @@
 package mirror_test
 
 import (
-	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -20,188 +19,308 @@ import (
 	"outlog/store"
 )
 
-// mirrorSimulation is the mirrored log, its stream, and a mirror with a consumer.
-type mirrorSimulation struct {
-	*mirrorFixture
-	rng    *rand.Rand
-	log    []outbox.Record // in order
-	parked map[string][]outbox.Record
-	sent   map[int64]bool
-	stop   func() // mirror and consumer
-}
-
-// TestRandomStream: events come in order and late, messages are repeated, streams are rebuilt,
-// the mirror ends and starts, prunes, and cannot reach the stream. Each event is applied once,
-// each aggregate in its order, and the mirror's log is the other's.
+// TestRandomStream follows a source with reminders, refused events and forgotten aggregates. Its
+// stream loses messages in transit, and is rebuilt, truncated and purged. The mirror joins late,
+// restarts, prunes and forgets. Each published event is applied once, or an error has said why not.
 func TestRandomStream(t *testing.T) {
-	for i := range uint64(2) {
-		seed := testkit.Seed(t) + i
-		withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
-			t.Log("seed", seed)
-			sim := &mirrorSimulation{mirrorFixture: f, rng: rand.New(rand.NewPCG(seed, 0)), parked: map[string][]outbox.Record{}, sent: map[int64]bool{}}
-			sim.begin()
-			for range 120 {
-				sim.step()
-			}
-			sim.stream.do(func() { sim.stream.err = nil })
-			for a := range sim.parked {
-				sim.release(a)
-			}
-			time.Sleep(10 * time.Second)
-			sim.stop()
-			sim.checkInvariants(t)
+	firstSeed := testkit.Seed(t)
+	for i := range uint64(testkit.Sized(6, 90)) {
+		seed := firstSeed + i
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+				sim := &mirrorSimulation{
+					mirrorFixture: f,
+					random:        rand.New(rand.NewPCG(seed, 0)),
+					versions:      map[string]int64{},
+					options:       mirror.Options{Now: seed%3 == 1},
+					start:         consumer.Beginning,
+				}
+				if seed%3 == 2 {
+					sim.start = consumer.Now
+				}
+
+				sim.joinLate()
+				for range 80 {
+					sim.step()
+				}
+				sim.finish()
+
+				sim.checkEffects()
+				sim.checkLog()
+			})
 		})
 	}
 }
 
-func (sim *mirrorSimulation) begin() {
-	_, stopMirror := sim.startMirror(mirror.Options{})
-	c, err := consumer.New(sim.db, sim.mirrorFixture.log, nil, consumer.Options{Name: "a", Start: consumer.Beginning, Routes: []consumer.Route{
-		consumer.Apply("Placed", func(ctx context.Context, tx *store.Tx, e consumer.Event[[]byte]) error {
-			_, err := tx.ExecContext(ctx, `INSERT INTO effects (event_id) VALUES (?)`, e.ID)
-			return err
-		})}})
-	require.NoError(sim.t, err)
-	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
-	go func() { ended <- c.Run(ctx) }()
-	sim.stop = func() {
-		cancel()
-		require.NoError(sim.t, testkit.Receive(sim.t, ended))
-		require.NoError(sim.t, stopMirror())
+// sourceEvent is an event of the mirrored log, with what the judge knows about it.
+type sourceEvent struct {
+	outbox.Record
+	releaseAt time.Time // when its delay or its refusal ends
+	seq       uint64    // of its latest publication, or 0
+
+	isSkipped  bool // It was published before "now".
+	isReported bool // A GapError has covered it.
+}
+
+// mirrorSimulation is the mirrored log, its stream, and a mirror with a consumer.
+type mirrorSimulation struct {
+	*mirrorFixture
+	random *rand.Rand
+
+	history        []*sourceEvent // in log order
+	versions       map[string]int64
+	expiredThrough int64 // No rebuild goes back to this position.
+	hasPurged      bool
+
+	options                  mirror.Options
+	start                    consumer.Start
+	stopMirror, stopConsumer func() error
+}
+
+// joinLate starts the mirror on a stream that has a history, and often ends with old reminders.
+func (sim *mirrorSimulation) joinLate() {
+	for range sim.random.IntN(8) {
+		sim.append()
+		sim.wait()
 	}
+	for _, event := range sim.history {
+		event.isSkipped = event.seq > 0 && (sim.options.Now || sim.start == consumer.Now)
+	}
+
+	sim.stopConsumer = sim.startConsumer("a", sim.start)
+	_, sim.stopMirror = sim.startMirror(sim.options)
 }
 
 func (sim *mirrorSimulation) step() {
-	switch sim.rng.IntN(11) {
+	switch sim.random.IntN(14) {
 	case 0:
-		for a := range sim.parked {
-			sim.release(a)
-			break
-		}
+		sim.whileOffline(sim.rebuild)
 	case 1:
-		sim.rebuild()
+		sim.whileOffline(sim.truncate)
 	case 2:
-		sim.stop()
-		sim.begin()
+		sim.purge()
 	case 3:
-		sim.stream.do(func() { sim.stream.err, sim.stream.at = errDown, -1 })
-		time.Sleep(time.Duration(sim.rng.IntN(3000)) * time.Millisecond)
-		sim.stream.do(func() { sim.stream.err = nil })
+		sim.restart()
 	case 4:
+		sim.stream.do(func() { sim.stream.lostSeq = sim.stream.last + 1 + sim.random.Uint64N(2) })
+		sim.wait()
+		sim.append()
+	case 5, 6:
 		sim.prune()
-	case 5:
-		time.Sleep(2 * time.Second)
+	case 7:
+		sim.forgetAtSource()
+	case 8:
+		sim.expireAndForget()
+	case 9:
+		sim.wait()
 	default:
 		sim.append()
 	}
-	if sim.rng.IntN(2) == 0 {
-		synctest.Wait()
-	}
+	synctest.Wait()
 }
 
-// append adds events, some of which the relay parks, and with them what follows
-// of their aggregate.
+func (sim *mirrorSimulation) finish() {
+	time.Sleep(time.Minute)
+	sim.publishDue()
+	sim.catchUp()
+	require.NoError(sim.t, sim.stopConsumer())
+	require.NoError(sim.t, sim.stopMirror())
+}
+
+// append adds events, some of which are reminders, or are refused by the broker for a while.
 func (sim *mirrorSimulation) append() {
-	for range 1 + sim.rng.IntN(5) {
-		a := fmt.Sprint(sim.rng.IntN(6))
-		position, version := int64(1), int64(1)
-		for _, e := range sim.log {
-			position = e.Position + 1 + int64(sim.rng.IntN(2))
-			if e.AggregateID == a {
-				version = e.AggregateVersion + 1
-			}
+	for range 1 + sim.random.IntN(5) {
+		position := int64(2*len(sim.history) + 1 + sim.random.IntN(2))
+		aggregate := fmt.Sprint(sim.random.IntN(16))
+		sim.versions[aggregate]++
+
+		event := &sourceEvent{Record: sim.event(position, aggregate, sim.versions[aggregate])}
+		delay := time.Duration(1+sim.random.IntN(3)) * 7 * time.Second
+		hasJoined := sim.stopMirror != nil
+		switch kind := sim.random.IntN(12); {
+		case kind < 4:
+			event.Record = sim.reminder(position, aggregate, sim.versions[aggregate], delay)
+			event.releaseAt = event.DueAt()
+		case kind == 4 && hasJoined:
+			event.releaseAt = time.Now().Add(delay)
 		}
-		e := sim.event(position, a, version)
-		sim.log = append(sim.log, e)
-		if len(sim.parked[a]) > 0 || sim.rng.IntN(8) == 0 {
-			sim.parked[a] = append(sim.parked[a], e)
-			continue
+		sim.history = append(sim.history, event)
+	}
+	sim.publishDue()
+}
+
+func (sim *mirrorSimulation) wait() {
+	time.Sleep(time.Duration(1+sim.random.IntN(8)) * time.Second)
+	sim.publishDue()
+}
+
+// publishDue publishes the events that wait neither for their time nor for their aggregate.
+func (sim *mirrorSimulation) publishDue() {
+	var due []*sourceEvent
+	isBlocked := map[string]bool{}
+	for _, event := range sim.history {
+		if event.releaseAt.After(time.Now()) {
+			isBlocked[event.AggregateID] = true
 		}
-		sim.send(e)
+		if event.seq == 0 && !isBlocked[event.AggregateID] {
+			due = append(due, event)
+		}
 	}
+	sim.publish(due)
 }
 
-func (sim *mirrorSimulation) send(events ...outbox.Record) {
-	for _, e := range events {
-		sim.sent[e.Position] = true
+func (sim *mirrorSimulation) publish(events []*sourceEvent) {
+	var records []outbox.Record
+	for i, event := range events {
+		event.seq = sim.stream.last + 1 + uint64(i)
+		records = append(records, event.Record)
 	}
-	sim.stream.publish(events...)
+	sim.stream.publish(records...)
 }
 
-func (sim *mirrorSimulation) release(aggregate string) {
-	sim.send(sim.parked[aggregate]...)
-	delete(sim.parked, aggregate)
+// whileOffline lets the source continue, and then changes the stream, while the mirror cannot reach it.
+func (sim *mirrorSimulation) whileOffline(change func()) {
+	sim.stream.do(func() { sim.stream.err, sim.stream.at = errDown, -1 })
+	for range sim.random.IntN(3) {
+		sim.append()
+		sim.wait()
+	}
+	change()
+	sim.stream.do(func() { sim.stream.err = nil })
+	sim.catchUp()
 }
 
-// rebuild publishes all that was sent once more, or the newer part of it when
-// the mirror has all of it.
+// rebuild publishes the events that have not expired once more, in log order.
 func (sim *mirrorSimulation) rebuild() {
-	var all []outbox.Record
-	for _, e := range sim.log {
-		if sim.sent[e.Position] {
-			all = append(all, e)
-		}
-	}
-	before := int64(0)
-	if sim.rng.IntN(2) == 0 && len(all) > 0 {
-		time.Sleep(2 * time.Second)
-		n := sim.rng.IntN(len(all))
-		before, all = all[n].Position, all[n+1:]
-	}
-	sim.stream.rebuild(before, all...)
+	sim.stream.rebuild(sim.expiredThrough)
+	sim.publish(slices.DeleteFunc(slices.Clone(sim.history), func(event *sourceEvent) bool {
+		return event.seq == 0 || event.Position <= sim.expiredThrough
+	}))
 }
 
-// prune takes events away that the consumer has applied.
+// truncate drops the stream's last messages, as a power cut does. The relay publishes them again.
+func (sim *mirrorSimulation) truncate() {
+	stream := sim.stream
+	if kept := len(stream.msgs) - 1 - sim.random.IntN(6); kept > 0 {
+		stream.do(func() {
+			last := stream.msgs[kept-1]
+			stream.msgs, stream.last, stream.prev = slices.Clone(stream.msgs[:kept]), last.Seq, last.Record.Position
+		})
+	}
+	sim.publish(slices.DeleteFunc(slices.Clone(sim.history), func(event *sourceEvent) bool { return event.seq <= stream.last }))
+}
+
+// purge drops all but the last few messages, whether or not the mirror has read them.
+func (sim *mirrorSimulation) purge() {
+	sim.hasPurged = true
+	sim.whileOffline(func() { sim.stream.expire(max(0, len(sim.stream.msgs)-1-sim.random.IntN(4))) })
+}
+
+func (sim *mirrorSimulation) restart() {
+	require.NoError(sim.t, sim.stopConsumer())
+	sim.restartMirror()
+	sim.stopConsumer = sim.startConsumer("a", sim.start)
+}
+
+// restartMirror acts as an operator who accepts each gap that the mirror reports.
+func (sim *mirrorSimulation) restartMirror() {
+	err := sim.stopMirror()
+	if gap, isGap := errors.AsType[*mirror.GapError](err); isGap && sim.mayHaveGap() {
+		for _, event := range sim.history {
+			isMissing := event.seq > gap.AfterSeq && event.seq < gap.Seq
+			event.isReported = event.isReported || isMissing
+		}
+		sim.options.AcceptGap = gap.Before
+	} else {
+		require.NoError(sim.t, err)
+	}
+	sim.hasPurged = false
+	_, sim.stopMirror = sim.startMirror(sim.options)
+}
+
+// mayHaveGap reports whether the stream has just lost messages, or begins after an event that the
+// mirror can no longer look up.
+func (sim *mirrorSimulation) mayHaveGap() bool {
+	beginsAfterExpired := sim.expiredThrough > 0 && sim.stream.msgs[0].Prev == sim.expiredThrough
+	return sim.hasPurged || (beginsAfterExpired && !slices.Contains(sim.storedPositions(), sim.expiredThrough))
+}
+
+func (sim *mirrorSimulation) catchUp() {
+	time.Sleep(2 * time.Second)
+	sim.restartMirror()
+	time.Sleep(2 * time.Second)
+}
+
+// prune deletes the mirror's oldest events, unless the consumer still needs them.
 func (sim *mirrorSimulation) prune() {
-	horizon, err := sim.mirrorFixture.log.Horizon(context.Background())
+	ctx := sim.t.Context()
+	horizon, err := sim.log.Horizon(ctx)
 	require.NoError(sim.t, err)
-	old, err := sim.mirrorFixture.log.Extents(context.Background(), horizon, 1+sim.rng.IntN(20))
+	old, err := sim.log.Extents(ctx, horizon, 1+sim.random.IntN(30))
 	require.NoError(sim.t, err)
 	if len(old) == 0 {
 		return
 	}
-	_ = sim.db.Update(context.Background(), func(tx *store.Tx) error { // refused if an event has a holder
-		if err := consumerstate.Forget(context.Background(), tx, horizon, old[len(old)-1].Position); err != nil {
+
+	err = sim.db.Update(ctx, func(tx *store.Tx) error {
+		if err := consumerstate.Forget(ctx, tx, 0, old[len(old)-1].Position); err != nil {
 			return err
 		}
-		return sim.mirrorFixture.log.Prune(context.Background(), tx, old, outbox.Needs{NoRelay: true})
+		return sim.log.Prune(ctx, tx, old, outbox.Needs{NoRelay: true})
 	})
+	if _, isHeld := errors.AsType[*outbox.HeldError](err); !isHeld {
+		require.NoError(sim.t, err)
+		sim.exec(`DELETE FROM outbox WHERE position <= ?`, horizon) // the late events
+	}
 }
 
-func (sim *mirrorSimulation) checkInvariants(t *testing.T) {
-	var want []string
-	version := map[string]int64{}
-	for _, e := range sim.log {
-		want = append(want, e.EventID)
+// forgetAtSource lets the versions start again for each aggregate that has no waiting event.
+func (sim *mirrorSimulation) forgetAtSource() {
+	for aggregate := range sim.versions {
+		isWaiting := func(event *sourceEvent) bool { return event.AggregateID == aggregate && event.seq == 0 }
+		if !slices.ContainsFunc(sim.history, isWaiting) {
+			delete(sim.versions, aggregate)
+		}
 	}
-	rows, err := sim.db.Reader().Query(`SELECT event_id FROM effects ORDER BY n`)
-	require.NoError(t, err)
-	defer rows.Close()
-	var got []string
-	for rows.Next() {
-		var id string
-		require.NoError(t, rows.Scan(&id))
-		got = append(got, id)
-		e := sim.log[slices.Index(want, id)]
-		require.Equal(t, version[e.AggregateID]+1, e.AggregateVersion, "aggregate %s", e.AggregateID)
-		version[e.AggregateID]++
-	}
-	slices.SortFunc(got, func(a, b string) int { return strings.Compare(a, b) })
-	slices.Sort(want)
-	require.Equal(t, want, got)
+}
 
-	horizon, err := sim.mirrorFixture.log.Horizon(context.Background())
-	require.NoError(t, err)
-	held, err := sim.mirrorFixture.log.Read(context.Background(), horizon, outbox.Page{})
-	require.NoError(t, err)
-	at := slices.IndexFunc(sim.log, func(e outbox.Record) bool { return e.Position > horizon })
-	if at < 0 {
-		at = len(sim.log)
+// expireAndForget rebuilds the stream without the older events, whose aggregates the mirror forgets.
+func (sim *mirrorSimulation) expireAndForget() {
+	for _, event := range sim.history[:len(sim.history)/2] {
+		if event.seq == 0 {
+			break
+		}
+		sim.expiredThrough = event.Position
 	}
-	require.Len(t, held, len(sim.log)-at)
-	for i, e := range held {
-		e.Previous = 0
-		require.Equal(t, sim.log[at+i], e)
+	sim.whileOffline(sim.rebuild)
+
+	sim.exec(`DELETE FROM outlog_aggregates WHERE last_position <= ? AND last_position NOT IN (SELECT position FROM outbox)`,
+		sim.expiredThrough)
+}
+
+// checkEffects expects each event once, and in the order of its aggregate.
+func (sim *mirrorSimulation) checkEffects() {
+	applied := sim.appliedPositions("a")
+	lastIndex := map[string]int{}
+	for _, event := range sim.history {
+		index := slices.Index(applied, event.Position)
+		require.NotContains(sim.t, applied[index+1:], event.Position, "applied twice")
+
+		if event.isSkipped {
+			require.Negative(sim.t, index, "position %d is from before now", event.Position)
+		} else if !event.isReported {
+			require.GreaterOrEqual(sim.t, index, lastIndex[event.AggregateID], "position %d is lost or out of order", event.Position)
+			lastIndex[event.AggregateID] = index
+		}
+	}
+}
+
+// checkLog expects the mirror's events to be exact copies.
+func (sim *mirrorSimulation) checkLog() {
+	copies, err := sim.log.Read(sim.t.Context(), 0, outbox.Page{})
+	require.NoError(sim.t, err)
+	for _, copied := range copies {
+		copied.Previous = 0
+		require.Equal(sim.t, sim.history[(copied.Position-1)/2].Record, copied)
 	}
 }

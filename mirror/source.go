@@ -21,7 +21,9 @@ type Message struct {
 }
 
 // cursor returns the mirror's cursor after it has read the message.
-func (m *Message) cursor() outbox.Place { return outbox.Place{EventID: m.Record.EventID, Seq: m.Seq} }
+func (m *Message) cursor() cursor {
+	return cursor{Place: outbox.Place{EventID: m.Record.EventID, Seq: m.Seq}, Position: m.Record.Position}
+}
 
 // Source reads a stream. Its methods are called from one goroutine at a time.
 type Source interface {
@@ -30,7 +32,8 @@ type Source interface {
 	// The first call only connects, and returns no messages. The same is true after an
 	// error or Restart. place is the mirror's cursor, and reading continues after that
 	// message. If the stream no longer has that message, reading starts at the oldest
-	// one.
+	// one. A later call returns no messages only as a heartbeat: the stream works, and has
+	// nothing new.
 	//
 	// Fetch returns ctx's error when ctx ends. Any other error means that the broker is
 	// down or the stream is missing, and the caller backs off and calls again.

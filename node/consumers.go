@@ -119,8 +119,9 @@ func (n *Node) newConsumer(opts consumer.Options) (c *managedConsumer, isRunning
 		opts.Failpoint = n.opts.Failpoint
 	}
 
-	// Resolve "now" here, so that the consumer also gets the events appended before Run.
-	if opts.Start == consumer.Now {
+	// Resolve "now" here, so that the consumer also gets the events appended before Run. In a mirror,
+	// only the stream knows where that is.
+	if opts.Start == consumer.Now && n.mirror == nil {
 		head, err := n.log.Head(context.Background())
 		if err != nil {
 			return nil, false, fmt.Errorf("find where consumer %s starts: %w", opts.Name, err)

@@ -137,6 +137,7 @@ func (n *Node) addStreamFacts(ctx context.Context, facts *health.Facts, status S
 		n.addRelayFacts(ctx, facts, status)
 	case n.mirror != nil:
 		facts.Relay.Outage = health.Outage{Since: status.Mirror.OutageSince, Cause: status.Mirror.LastError}
+		facts.Relay.External = true
 	}
 }
 

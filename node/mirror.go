@@ -2,10 +2,13 @@ package node
 
 import (
 	"context"
+	"fmt"
 	"reflect"
+	"time"
 
 	"outlog/broker"
 	"outlog/mirror"
+	"outlog/relay"
 )
 
 // isMirror reports whether the node is a mirror of another log.
@@ -46,7 +49,10 @@ func (n *Node) openMirror(brokerOpts broker.Options) (err error) {
 
 	opts := n.opts.Mirror
 	opts.Logger = n.opts.logger("mirror")
-	n.tap = n.broker.Tap()
+	n.tap = &mirrorSource{
+		Tap:            n.broker.Tap(),
+		awaitConsumers: func(ctx context.Context) { pollUntil(ctx, n.areConsumersRunning) },
+	}
 	n.mirror, err = mirror.New(n.db, n.log, n.tap, opts)
 	return err
 }
@@ -54,6 +60,55 @@ func (n *Node) openMirror(brokerOpts broker.Options) (err error) {
 // runMirror copies the events of the stream into the log.
 func (n *Node) runMirror(ctx context.Context) error {
 	defer n.tap.Close()
-	_ = n.broker.WaitUp(ctx) // Otherwise the mirror would begin by reporting an outage.
+
+	// Wait for the first attempt to connect. Otherwise the mirror would begin by reporting an outage.
+	pollUntil(ctx, func() bool {
+		state := n.broker.State()
+		return state.Up || state.Restarts > 0
+	})
 	return n.mirror.Run(ctx)
+}
+
+// firstContactTimeout limits how long Start waits for a server that neither responds nor refuses.
+const firstContactTimeout = 2 * time.Second
+
+// awaitFirstContact gives a mirror the time to fix its "now", so that it gets the events that are
+// appended after Start has returned.
+func (n *Node) awaitFirstContact(ctx context.Context) {
+	if n.mirror == nil {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, firstContactTimeout)
+	defer cancel()
+	pollUntil(ctx, func() bool { return n.tap.hasContact.Load() || n.isMirrorInOutage() })
+}
+
+func (n *Node) isMirrorInOutage() bool { return !n.mirror.Status().OutageSince.IsZero() }
+
+// drainMirror blocks until a mirror has imported what its stream has now, or is in an outage.
+func (n *Node) drainMirror(ctx context.Context) error {
+	if n.mirror == nil {
+		return nil
+	}
+
+	// The stream may lose its last messages meanwhile. Heartbeats then end the wait, but the first one
+	// may have been on its way already.
+	idleAt := n.tap.heartbeats.Load() + 2
+	var tail relay.Tail
+	isDrained := pollUntil(ctx, func() bool {
+		if n.isMirrorInOutage() || n.tap.heartbeats.Load() >= idleAt {
+			return true
+		}
+		if !tail.Exists {
+			tail, _ = n.broker.Tail(ctx) // The mirror reports an error that lasts.
+		}
+
+		hasAll := tail.Msgs == 0 || n.mirror.Status().Seq == tail.LastSeq || n.tap.storedSeq.Load() >= tail.LastSeq
+		return tail.Exists && n.tap.hasContact.Load() && hasAll
+	})
+	if !isDrained {
+		return fmt.Errorf("drain: %w: the mirror has not reached the end of its stream", context.Cause(ctx))
+	}
+	return nil
 }

@@ -110,7 +110,7 @@ BEGIN
     INSERT INTO outlog_aggregates (aggregate_type, aggregate_id, version, last_position)
     VALUES (NEW.aggregate_type, NEW.aggregate_id, NEW.aggregate_version, NEW.position)
     ON CONFLICT (aggregate_type, aggregate_id) DO UPDATE SET version = excluded.version, last_position = excluded.last_position
-     WHERE excluded.version > version;
+     WHERE excluded.last_position > last_position;
     INSERT INTO outlog_late (position, head) SELECT NEW.position, position FROM outlog_relay WHERE name = 'mirror' AND position > NEW.position;
 END`,
 	"outbox_no_update": `CREATE TRIGGER outbox_no_update BEFORE UPDATE ON outbox
@@ -328,7 +328,7 @@ func (l *Log) LeaveOut(ctx context.Context, tx *store.Tx, after, through int64) 
 }
 
 // BeginBehind sets where an empty mirror starts. The mirror skips the message p and all
-// earlier messages. r is the event in that message, or an empty Record if the stream has
+// earlier messages. r is the newest event among them, or an empty Record if the stream has
 // no messages.
 //
 // For package mirror of this module.

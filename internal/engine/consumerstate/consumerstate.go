@@ -58,7 +58,7 @@ func parkLateEvent(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
 	selectConsumersPastIt := `
 		SELECT name
 		FROM outlog_consumers, (SELECT ?2 AS type, ?4 AS aggregate_type) o
-		WHERE start_position < ?1 AND position >= ?1 AND ` + RoutesEvent("o", "types") + `
+		WHERE start_position < ?1 AND position >= ?1 AND NOT ` + isNewcomer + ` AND ` + RoutesEvent("o", "types") + `
 			AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = name AND event_id = ?3)`
 	const exemptFromOrderCheck = `
 		UPDATE outlog_consumers SET unordered_through = max(unordered_through, position, ahead_through)

@@ -73,7 +73,7 @@ var selectEventFlags = orderedQueryOf(`
 	SELECT * FROM (
 		SELECT position, CASE
 			WHEN ` + InInbox + ` OR position <= ?4 AND (` + IsParked + ` OR ` + IsDiscarded + `) THEN 1
-			WHEN ?5 AND aggregate_version > 1
+			WHEN ?5 AND previous_position > 0
 				AND EXISTS (` + selectSameAggregate("o") + ` AND e.state IN ('blocked', BLOCKING)) > 0 THEN 2
 			END AS flag
 		FROM outbox o

@@ -35,7 +35,7 @@ func eventStateSQL(now string) string {
 	return `CASE
 		WHEN NOT ` + parked.MentionsNotBefore + ` THEN 'waiting'
 		WHEN ` + parked.IsSuperseded + ` THEN 'skipped'
-		WHEN ` + parked.NotBeforeSQL + ` > ` + now + ` AND NOT EXISTS (
+		WHEN ` + parked.NotBeforeSQL + ` > ` + now + ` AND NOT ` + parked.IsMirror + ` AND NOT EXISTS (
 			SELECT 1 FROM outlog_attempts
 			WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'retried') THEN 'delayed'
 		ELSE 'waiting' END`

@@ -73,6 +73,9 @@ func (f *Facts) reportPublishing(report *Report, stage string) {
 
 	if since := relay.Outage.Since; !since.IsZero() {
 		advice := "it resumes by itself when the cause ends"
+		if relay.Mirror {
+			advice = "no new events arrive; check the source, and the NATS server's permissions and limits; " + advice
+		}
 		if relay.NeedsOperator {
 			advice = "this needs your decision: `outlog reconcile --dry-run` shows how stream and log differ"
 		}

@@ -1,0 +1,175 @@
+package mirror
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"outlog/internal/base/private"
+	"outlog/internal/engine/consumerstate"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// surveyedMessages is how many of the stream's last messages a mirror with Options.Now reads to find
+// the end of the log. The very last ones may be reminders, which have old positions.
+const surveyedMessages = 10_000
+
+// beginning records what Options.Now has skipped, so that the mirror recognizes those events on a
+// rebuilt stream. The zero value has skipped nothing. Times are in Unix microseconds.
+type beginning struct {
+	// End is the stream's last message at the first contact.
+	End       cursor `json:"end"`
+	ContactAt int64  `json:"contact_at"`
+
+	// Head is the highest position that was published by then.
+	Head int64 `json:"head"`
+
+	// NewestAt is when the newest published event without a delay was appended. It is 0 if the stream
+	// had no such event. Head may then be too low, and ContactAt has to decide.
+	NewestAt int64 `json:"newest_at"`
+
+	// Seen has the sorted positions of the stream's last messages. Unless CompleteFrom is 0, these
+	// include every skipped event from that position on.
+	Seen         []int64 `json:"seen"`
+	CompleteFrom int64   `json:"complete_from"`
+}
+
+// hasSkipped reports whether an event was published before the mirror began.
+func (b *beginning) hasSkipped(event *outbox.Record) bool {
+	if _, wasSeen := slices.BinarySearch(b.Seen, event.Position); wasSeen {
+		return true
+	}
+	if b.CompleteFrom > 0 && event.Position >= b.CompleteFrom {
+		return false
+	}
+	if b.NewestAt == 0 {
+		return b.End.Seq > 0 && event.DueAt().UnixMicro() < b.ContactAt
+	}
+
+	wasPending := isReminder(event) && event.DueAt().UnixMicro() > b.NewestAt
+	return event.Position <= b.Head && !wasPending
+}
+
+// mayLieAfter reports whether skipped events may follow an event in the log, although it lies above Head.
+func (b *beginning) mayLieAfter(event *outbox.Record) bool {
+	return b.NewestAt == 0 && event.CreatedAt.UnixMicro() < b.ContactAt
+}
+
+func isReminder(event *outbox.Record) bool { return event.DueAt().After(event.CreatedAt) }
+
+// add takes note of a skipped message.
+func (b *beginning) add(msg *Message) {
+	event := &msg.Record
+	b.Head = max(b.Head, event.Position, msg.Prev)
+	b.Seen = append(b.Seen, event.Position)
+	if isReminder(event) {
+		return
+	}
+	b.NewestAt = max(b.NewestAt, event.CreatedAt.UnixMicro())
+
+	// An aggregate's first event waits for no other, so all later positions follow it on the stream.
+	if b.CompleteFrom == 0 && event.AggregateVersion == 1 {
+		b.CompleteFrom = event.Position
+	}
+}
+
+// loadBeginning reads the stored beginning. An earlier release has only set the token, and moved
+// the prune horizon over the skipped events, so its beginning is derived from that.
+func (m *Mirror) loadBeginning(ctx context.Context) (b beginning, err error) {
+	const selectDerived = `
+		SELECT pruned_through, created_at FROM outlog_meta, outlog_relay
+		WHERE name = 'mirror' AND token > 0`
+
+	isStored, err := m.loadJSON(ctx, beginningRow, &b)
+	if err != nil {
+		return b, err
+	}
+	if isStored {
+		return b, nil
+	}
+	_, err = store.Found(private.Reader(m.db).QueryRowContext(ctx, selectDerived), &b.Head, &b.NewestAt)
+	return b, err
+}
+
+// recordFirstContact fixes the beginning after last, the stream's last message.
+func (m *Mirror) recordFirstContact(ctx context.Context, last Message) error {
+	if last.LogID != m.opts.Log {
+		last = Message{Seq: last.Seq} // It has no event of the mirrored log.
+	}
+
+	b := beginning{End: last.cursor(), ContactAt: m.db.Now().UnixMicro()}
+	if err := m.db.Update(ctx, func(tx *store.Tx) error { return saveJSON(ctx, tx, beginningRow, b) }); err != nil {
+		return fmt.Errorf("begin after sequence %d: %w", last.Seq, err)
+	}
+	m.beginning = b
+	return nil
+}
+
+// skipToBeginning moves the cursors of the mirror and its consumers to the recorded beginning.
+func (m *Mirror) skipToBeginning(ctx context.Context) error {
+	b, err := m.survey(ctx, m.beginning)
+	if err != nil {
+		return err
+	}
+	slices.Sort(b.Seen)
+
+	err = m.db.Update(ctx, func(tx *store.Tx) error {
+		newest := outbox.Record{Position: b.Head, CreatedAt: time.UnixMicro(b.NewestAt)}
+		if err := m.log.BeginBehind(ctx, tx, &newest, b.End.Place); err != nil {
+			return err
+		}
+		if err := m.saveCursor(ctx, tx, b.End); err != nil {
+			return err
+		}
+		if err := saveJSON(ctx, tx, beginningRow, b); err != nil {
+			return err
+		}
+		return consumerstate.MoveToMirrorBeginning(ctx, tx)
+	})
+	if err != nil {
+		return fmt.Errorf("begin after sequence %d: %w", b.End.Seq, err)
+	}
+
+	m.beginning = b
+	m.cursor = b.End
+	m.hasBegun = true
+	m.status.Store(&Status{Seq: b.End.Seq})
+	return nil
+}
+
+// survey completes the beginning of a first contact from the last messages that it skips.
+func (m *Mirror) survey(ctx context.Context, contact beginning) (beginning, error) {
+	b := contact
+	if b.End.EventID == "" {
+		return b, nil
+	}
+	defer m.source.Restart()
+
+	var at cursor
+	at.Seq = b.End.Seq - min(b.End.Seq, surveyedMessages)
+	for isFirst := true; at.Seq < b.End.Seq; isFirst = false {
+		msgs, err := m.source.Fetch(ctx, at.Place, maxBatchSize)
+		if err != nil {
+			return b, err
+		}
+		if len(msgs) == 0 && !isFirst {
+			break // The rest has expired.
+		}
+
+		for i := range msgs {
+			msg := &msgs[i]
+			if msg.LogID == m.opts.Log && msg.Seq <= b.End.Seq {
+				if at.jumpsTo(msg) {
+					b.CompleteFrom = 0
+				} else if msg.Prev < at.Position {
+					b = contact // After a restore, the positions of the earlier messages may be used again.
+				}
+				b.add(msg)
+			}
+			at = msg.cursor()
+		}
+	}
+	return b, nil
+}
