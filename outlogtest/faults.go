@@ -234,26 +234,3 @@ func (n *Node) awaitCrash(ctx context.Context) {
 	n.t.Fatalf("outlogtest: the crash never came, because the node has not reached %s often enough (%d missing): %v; %s",
 		crash.point, crash.countdown.remaining.Load(), ctx.Err(), advice)
 }
-
-// Reopen restarts the node on the same files. If CrashAt was called, Reopen first waits
-// for that crash. It fails the test if ctx ends before it, or after a minute if ctx has no deadline.
-// Without CrashAt, Reopen stops the node cleanly. No other goroutine may use n meanwhile.
-func (n *Node) Reopen(ctx context.Context) {
-	n.t.Helper()
-	n.awaitCrash(ctx)
-
-	n.faults.restoreBroker()
-	n.stop()
-	<-n.runDone
-	if err := n.Close(); err != nil {
-		n.t.Fatalf("outlogtest: close: %v", err)
-	}
-	if n.runErr != nil && !n.faults.hasCrashed() {
-		n.t.Fatalf("outlogtest: the node ended with: %v", n.runErr)
-	}
-
-	n.faults.crash.Store(nil)
-	if err := n.start(context.Background()); err != nil {
-		n.t.Fatalf("outlogtest: reopen: %v", err)
-	}
-}
