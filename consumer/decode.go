@@ -3,10 +3,12 @@ package consumer
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 
 	"outlog/internal/base/fastjson"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/dispatch"
 	"outlog/outbox"
 	"outlog/store"
@@ -17,6 +19,12 @@ func decode[T any](record *outbox.Record, attempt int) (*Event[T], error) {
 	headers, err := record.Headers()
 	if err != nil {
 		return nil, err
+	}
+
+	// This header describes the stored payload, so a handler must not copy it to another event.
+	delete(headers, private.ReaderVersionHeader)
+	if len(headers) == 0 {
+		headers = nil
 	}
 
 	// An invalid not_before header makes the event fail here.
@@ -46,23 +54,33 @@ func decode[T any](record *outbox.Record, attempt int) (*Event[T], error) {
 	return event, nil
 }
 
-// withUpcasters returns a route that upcasts each event before decoding it, if the event's type is
-// registered. An event of an unknown version waits for a newer program. Any other error is permanent.
-func (r Route) withUpcasters(registry *outbox.Registry) Route {
-	if !registry.Has(r.eventType) {
+func isRawPayload[T any]() bool {
+	switch any(new(T)).(type) {
+	case *[]byte, *json.RawMessage:
+		return true
+	}
+	return false
+}
+
+// withUpcasters returns a route that converts each event to the handler's version before decoding it. An
+// event that the handler could misread waits for another program. Any other error is permanent.
+func (r Route) withUpcasters(log *outbox.Log) Route {
+	if log == nil { // Options can be checked without a log.
 		return r
 	}
+	rules := private.Of(log)
+	rules.RecordUse(r.eventType, r.aggregateType, r.versions)
 
 	handle := r.handle
 	r.handle = func(ctx context.Context, tx *store.Tx, record *outbox.Record, attempt int) error {
-		upcast, err := registry.Upcast(record)
+		upcast, err := rules.Convert(record, r.versions, r.isRaw)
 		switch {
 		case errors.Is(err, outbox.ErrUnknownVersion):
 			return withVerdict(err, dispatch.UnknownSchemaVersion)
 		case err != nil:
 			return Permanent(err)
 		}
-		return handle(ctx, tx, &upcast, attempt)
+		return handle(ctx, tx, upcast, attempt)
 	}
 	return r
 }

@@ -55,7 +55,7 @@ func (c *Consumer) storeSettings(ctx context.Context, settings *dispatch.Setting
 		return c.routes.mayHaveDoRoute, nil
 	}
 
-	routes, err := newRouteTable([]Route{filterRoute(settings.Types)}, c.log.Registry(), c.opts.Logger)
+	routes, err := newRouteTable([]Route{filterRoute(settings.Types)}, c.log, c.opts.Logger)
 	if err != nil {
 		return nil, err
 	}

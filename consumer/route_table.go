@@ -36,8 +36,8 @@ type routeTable struct {
 	warned sync.Map // It holds each routeKey that routeOf has warned about.
 }
 
-// newRouteTable validates routes, and adds the upcasters of registered types.
-func newRouteTable(routes []Route, registry *outbox.Registry, logger *slog.Logger) (*routeTable, error) {
+// newRouteTable validates routes, and adds their upcasters.
+func newRouteTable(routes []Route, log *outbox.Log, logger *slog.Logger) (*routeTable, error) {
 	t := &routeTable{
 		exact:           map[routeKey]*Route{},
 		restrictedTypes: map[string]bool{},
@@ -59,7 +59,7 @@ func newRouteTable(routes []Route, registry *outbox.Registry, logger *slog.Logge
 		case route.matches != nil:
 			t.wildcards = append(t.wildcards, &route)
 		default:
-			t.exact[routeKey{route.eventType, route.aggregateType}] = new(route.withUpcasters(registry))
+			t.exact[routeKey{route.eventType, route.aggregateType}] = new(route.withUpcasters(log))
 		}
 
 		if route.aggregateType != "" {

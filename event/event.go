@@ -9,6 +9,8 @@
 //	n.Append(ctx, tx, OrderPlaced.Event(orderID, Placed{Qty: 2}))
 //	n.Handle(consumer.Options{…, Routes: []consumer.Route{OrderPlaced.Apply(reserve)}})
 //
+// When the payload changes, [Upgrade] makes the definition's next version.
+//
 // If an event's type is known only at run time, use outbox.Event and consumer.Apply
 // directly.
 package event
@@ -22,8 +24,11 @@ import (
 	"outlog/store"
 )
 
-// Type is an event type with payload T. Make one with Define.
-type Type[T any] struct{ aggregateType, name string }
+// Type is an event type with payload T. Make one with Define, and its next version with Upgrade.
+type Type[T any] struct {
+	aggregateType, name string
+	history             *history // nil unless Upgrade or AtVersion has made the definition
+}
 
 // Define returns an event type. aggregateType is the kind of entity, such as "order", and
 // name is the event's name in the past tense, such as "OrderPlaced". Call it once per
@@ -42,12 +47,17 @@ func (t Type[T]) Name() string { return t.name }
 // Event returns an event about one aggregate, for Append. Set further fields of
 // the result as needed: ID, Version, Headers, NotBefore.
 func (t Type[T]) Event(aggregateID string, data T) outbox.Event {
-	return outbox.Event{
+	event := outbox.Event{
 		AggregateType: t.aggregateType,
 		AggregateID:   aggregateID,
 		Type:          t.name,
 		Data:          data,
 	}
+	if t.history != nil {
+		event.SchemaVersion = t.history.version()
+		event.Registry = t.history.registry
+	}
+	return event
 }
 
 // Apply returns a route that passes events of this type to handler. Use it for a handler
@@ -63,8 +73,11 @@ func (t Type[T]) Do(handler func(ctx context.Context, e consumer.Event[T]) error
 	return t.narrow(consumer.Do(t.name, handler))
 }
 
-// narrow limits a route to the definition's aggregate type.
+// narrow limits a route to the definition's aggregate type and versions.
 func (t Type[T]) narrow(r consumer.Route) consumer.Route {
 	private.Of(&r).Restrict(&r, t.aggregateType)
+	if t.history != nil {
+		private.Of(&r).SetVersions(&r, t.history.registry)
+	}
 	return r
 }

@@ -156,7 +156,10 @@ func (c *handlerCall) readOwnEvents(ctx context.Context, tx Execer, aggregate Ag
 		FROM json_each(?6) ids CROSS JOIN outbox o ON o.event_id = ids.value
 		WHERE ` + sqlIsOwn + ` AND o.aggregate_type = ?7 AND o.aggregate_id = ?8 AND json_valid(o.headers)`
 
-	ids := slices.AppendSeq(slices.Clone(c.loadedIDs), maps.Keys(c.appendedIDs))
+	ids := slices.Collect(maps.Keys(c.appendedIDs))
+	for _, earlier := range c.loadedEvents {
+		ids = append(ids, earlier.ID)
+	}
 	idsJSON, _ := json.Marshal(ids) // Strings always encode.
 
 	var eventsJSON []byte

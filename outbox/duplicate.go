@@ -7,9 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"time"
 
 	"outlog/internal/base/observe"
+	"outlog/internal/base/private"
 )
 
 // checkDuplicate handles an event whose id the caller has supplied. If the log already has the
@@ -67,7 +69,10 @@ func (l *Log) findByID(ctx context.Context, tx Execer, event preparedEvent) (exi
 
 	// An older program may have appended the event. If upcasting fails, it is compared unchanged.
 	if record.SchemaVersion < event.SchemaVersion {
-		record, _ = l.registry.Upcast(&record)
+		record = l.versions.asAppendedNow(&record, &event.Event)
+		if isSameJSON(record.Payload, event.Payload) { // An upcaster may write the keys in another order.
+			record.Payload = event.Payload
+		}
 	}
 	if field := differingField(&record, &event); field != "" {
 		return existing, true, fmt.Errorf("%w: %s is at position %d, and differs in its %s",
@@ -100,8 +105,7 @@ func differingField(stored *Record, incoming *preparedEvent) string {
 	return ""
 }
 
-// sameHeaders reports whether a stored event and a repeated append have the same headers. It
-// ignores the trace and the time of superseding, which differ from one attempt to the next.
+// sameHeaders reports whether a stored event and a repeated append have the same headers.
 func sameHeaders(storedJSON, incomingJSON string) bool {
 	if storedJSON == incomingJSON {
 		return true
@@ -115,9 +119,23 @@ func sameHeaders(storedJSON, incomingJSON string) bool {
 		return false
 	}
 
-	delete(stored, observe.TraceHeader)
-	delete(incoming, observe.TraceHeader)
-	ignoreSupersedesTime(stored)
-	ignoreSupersedesTime(incoming)
+	removeIncidentalHeaders(stored)
+	removeIncidentalHeaders(incoming)
 	return maps.Equal(stored, incoming)
+}
+
+// removeIncidentalHeaders removes what differs between two attempts to append the same event: the trace,
+// the time of superseding, and the version that a reader needs.
+func removeIncidentalHeaders(headers map[string]string) {
+	delete(headers, observe.TraceHeader)
+	delete(headers, private.ReaderVersionHeader)
+	ignoreSupersedesTime(headers)
+}
+
+func isSameJSON(a, b []byte) bool {
+	var valueA, valueB any
+	if err := errors.Join(decodeExact(a, &valueA), decodeExact(b, &valueB)); err != nil {
+		return false
+	}
+	return reflect.DeepEqual(valueA, valueB)
 }

@@ -34,11 +34,24 @@ type Schema struct {
 	// must be a pure function, because it is called from several goroutines each time an
 	// old event is read. See Upcaster.
 	Upcast func(payload []byte) ([]byte, error)
+	// AggregateType limits the schema to the events of one aggregate type. Set it on all versions if
+	// several aggregate types use the same Type. If empty, the schema applies to each aggregate type
+	// that has none of its own.
+	AggregateType string
 }
 
 // Registry contains the schema versions of event types. Events of a type that is not
 // registered are not validated. A Registry is immutable and safe for concurrent use.
-type Registry struct{ types map[string][]compiledSchema }
+type Registry struct{ types map[schemaKey]schemaVersions }
+
+// schemaKey identifies an event type. In a Registry, an empty aggregateType stands for all others.
+type schemaKey struct{ eventType, aggregateType string }
+
+func (e *Event) schemaKey() schemaKey  { return schemaKey{e.Type, e.AggregateType} }
+func (r *Record) schemaKey() schemaKey { return schemaKey{r.Type, r.AggregateType} }
+
+// schemaVersions is the consecutive versions of one type, or nil if the type is not registered.
+type schemaVersions []compiledSchema
 
 // compiledSchema is a registered Schema with its compiled JSON Schema.
 type compiledSchema struct {
@@ -51,21 +64,22 @@ type compiledSchema struct {
 // It returns ErrInvalidSchema for an invalid name or version, a duplicate version, a gap
 // between versions, or a JSON Schema that does not compile.
 func NewRegistry(schemas ...Schema) (*Registry, error) {
-	r := &Registry{types: map[string][]compiledSchema{}}
+	r := &Registry{types: map[schemaKey]schemaVersions{}}
 	for _, schema := range schemas {
 		validator, err := compileSchema(schema)
 		if err != nil {
 			return nil, fmt.Errorf("%w: %s version %d: %w", ErrInvalidSchema, schema.Type, schema.Version, err)
 		}
-		r.types[schema.Type] = append(r.types[schema.Type], compiledSchema{schema, validator})
+		key := schemaKey{schema.Type, schema.AggregateType}
+		r.types[key] = append(r.types[key], compiledSchema{schema, validator})
 	}
 
-	for eventType, versions := range r.types {
+	for _, versions := range r.types {
 		slices.SortFunc(versions, func(a, b compiledSchema) int { return a.Version - b.Version })
 		for i, schema := range versions {
 			if want := versions[0].Version + i; schema.Version != want {
 				return nil, fmt.Errorf("%w: %s has version %d where %d is expected; "+
-					"register each version once, without gaps", ErrInvalidSchema, eventType, schema.Version, want)
+					"register each version once, without gaps", ErrInvalidSchema, schema.Type, schema.Version, want)
 			}
 		}
 	}
@@ -115,8 +129,29 @@ func Upcaster[Old, New any](convert func(Old) (New, error)) func([]byte) ([]byte
 	}
 }
 
-// Has reports whether versions of a type are registered.
-func (r *Registry) Has(eventType string) bool { return r != nil && r.types[eventType] != nil }
+// Has reports whether versions of a type are registered, for any aggregate type.
+func (r *Registry) Has(eventType string) bool {
+	if r == nil {
+		return false
+	}
+	for key := range r.types {
+		if key.eventType == eventType {
+			return true
+		}
+	}
+	return false
+}
+
+// versionsOf returns the versions that apply to a type. r may be nil.
+func (r *Registry) versionsOf(key schemaKey) schemaVersions {
+	if r == nil {
+		return nil
+	}
+	if versions, ok := r.types[key]; ok {
+		return versions
+	}
+	return r.types[schemaKey{eventType: key.eventType}]
+}
 
 // Upcast returns a copy of e whose payload and SchemaVersion are converted to the newest
 // registered version. It changes neither e nor the log. An event whose type is not
@@ -124,12 +159,22 @@ func (r *Registry) Has(eventType string) bool { return r != nil && r.types[event
 //
 // It returns ErrUnknownVersion, or the error of an upcaster.
 func (r *Registry) Upcast(e *Record) (Record, error) {
-	if !r.Has(e.Type) {
+	versions := r.versionsOf(e.schemaKey())
+	if versions == nil {
 		return *e, nil
 	}
-	versions, err := r.versionsFrom(e.Type, e.SchemaVersion)
+	result, err := versions.upcast(e)
 	if err != nil {
 		return *e, err
+	}
+	return *result, nil
+}
+
+// upcast returns a copy of e in the newest version.
+func (s schemaVersions) upcast(e *Record) (*Record, error) {
+	versions, err := s.from(e.SchemaVersion)
+	if err != nil {
+		return nil, err
 	}
 
 	result := *e
@@ -142,41 +187,50 @@ func (r *Registry) Upcast(e *Record) (Record, error) {
 		// The upcaster gets a copy, because other goroutines share the record.
 		payload, err := schema.Upcast(bytes.Clone(result.Payload))
 		if err != nil {
-			return *e, fmt.Errorf("upcast %s %s to version %d: %w", e.Type, e.EventID, schema.Version, err)
+			return nil, fmt.Errorf("upcast %s %s to version %d: %w", e.Type, e.EventID, schema.Version, err)
 		}
 		result.Payload = payload
 	}
-	return result, nil
+	return &result, nil
 }
 
-// versionsFrom returns the schemas of a registered type, from the given version to the newest.
-func (r *Registry) versionsFrom(eventType string, version int) ([]compiledSchema, error) {
-	versions := r.types[eventType]
-	index := version - versions[0].Version
-	if index < 0 || index >= len(versions) {
+// from returns the schemas from the given version to the newest.
+func (s schemaVersions) from(version int) (schemaVersions, error) {
+	index := version - s[0].Version
+	if index < 0 || index >= len(s) {
 		return nil, fmt.Errorf("%w: %s is of version %d, this program knows %d to %d", ErrUnknownVersion,
-			eventType, version, versions[0].Version, versions[len(versions)-1].Version)
+			s[0].Type, version, s[0].Version, s.newest())
 	}
-	return versions[index:], nil
+	return s[index:], nil
 }
 
-// newestVersion returns a type's highest schema version, or 0 if the type is not registered.
-func (r *Registry) newestVersion(eventType string) int {
-	if !r.Has(eventType) {
-		return 0
+// newest returns the highest version, which is 1 for a type that is not registered.
+func (s schemaVersions) newest() int {
+	if s == nil {
+		return 1
 	}
-	versions := r.types[eventType]
-	return versions[len(versions)-1].Version
+	return s[len(s)-1].Version
+}
+
+// lastChange returns the last version up to limit that has an upcaster, or else the oldest one.
+func (s schemaVersions) lastChange(limit int) int {
+	for i, schema := range slices.Backward(s) {
+		if i == 0 || (schema.Version <= limit && schema.Upcast != nil) {
+			return schema.Version
+		}
+	}
+	return 1
 }
 
 // validate checks an event's payload against the JSON Schema of its type and version, if it has
 // one.
 func (r *Registry) validate(event *Event) error {
-	if !r.Has(event.Type) {
+	registered := r.versionsOf(event.schemaKey())
+	if registered == nil {
 		return nil
 	}
 
-	versions, err := r.versionsFrom(event.Type, event.SchemaVersion)
+	versions, err := registered.from(event.SchemaVersion)
 	if err != nil {
 		return err
 	}

@@ -34,11 +34,11 @@ func (d demo) run(ctx context.Context) (err error) {
 
 	err = withNode(ctx, dir, Versions[:1], func(p *Projection) error {
 		for sold := 0; sold < d.sales; sold += 100 {
-			if _, err := p.Sell(ctx, randomSales(min(100, d.sales-sold))...); err != nil {
+			if _, err := p.sellWith(ctx, eventOfFirstRelease, randomSales(min(100, d.sales-sold))); err != nil {
 				return err
 			}
 		}
-		if err := d.drainAndVerify(ctx, p, "First build"); err != nil {
+		if err := d.drainAndVerify(ctx, p, "First build, from events in euros that are upcast to cents"); err != nil {
 			return err
 		}
 

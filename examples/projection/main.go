@@ -23,6 +23,9 @@
 // first one on. If the log is pruned, a reset fails with consumer.ErrPruned, and a new
 // version starts at the oldest remaining event.
 //
+// The payload of Sold has changed too, from euros to cents. The demonstration begins with events
+// of the old version, and events.go upgrades them for each rebuild (TestModelHasBothVersionsOfSold).
+//
 // Start reading at projection.go, then switch.go.
 package main
 

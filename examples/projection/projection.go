@@ -22,13 +22,6 @@ func migrations() store.Migrations {
 	return store.Migrations{Table: "projection_migrations", FS: migrationFiles, Dir: "migrations"}
 }
 
-// Sold is the payload of the event of that name.
-type Sold struct {
-	CustomerID string    `json:"customer_id"`
-	Cents      int64     `json:"cents"`
-	At         time.Time `json:"at"`
-}
-
 // Projection records sales, and maintains the read model.
 type Projection struct {
 	*node.Node
@@ -49,6 +42,12 @@ func (p *Projection) Handle(versions ...Version) error {
 
 // Sell stores sales and their events, and returns the last one's position.
 func (p *Projection) Sell(ctx context.Context, sales ...Sold) (lastPosition int64, err error) {
+	return p.sellWith(ctx, soldV2.Event, sales)
+}
+
+func (p *Projection) sellWith(
+	ctx context.Context, newEvent func(id string, s Sold) outbox.Event, sales []Sold,
+) (lastPosition int64, err error) {
 	err = p.Update(ctx, func(tx *store.Tx) error {
 		for _, s := range sales {
 			id := p.Store().NewID()
@@ -57,7 +56,7 @@ func (p *Projection) Sell(ctx context.Context, sales ...Sold) (lastPosition int6
 				return fmt.Errorf("sell: %w", err)
 			}
 
-			appended, err := p.Append(ctx, tx, outbox.Event{AggregateType: "sale", AggregateID: id, Type: "Sold", Data: s})
+			appended, err := p.Append(ctx, tx, newEvent(id, s))
 			if err != nil {
 				return err
 			}
@@ -120,7 +119,7 @@ func (p *Projection) consumerOptions(v Version) consumer.Options {
 		Name:     v.Name,
 		Start:    consumer.Beginning,
 		Poll:     100 * time.Millisecond, // The short interval makes a reset begin sooner.
-		Routes:   []consumer.Route{consumer.Apply("Sold", addSale)},
+		Routes:   []consumer.Route{soldV2.Apply(addSale)},
 		ClearAll: true,
 		Clear: func(ctx context.Context, tx *store.Tx, _ int64) error {
 			_, err := tx.ExecContext(ctx, `DELETE FROM `+v.Table)

@@ -227,3 +227,15 @@ func TestProgram(t *testing.T) {
 	// The demo verifies the model after the first build, the replay and the switch.
 	require.Equal(t, 3, strings.Count(out.String(), "which matches the sales"))
 }
+
+func TestModelHasBothVersionsOfSold(t *testing.T) {
+	f := newFixture(t, Versions[0])
+	sale := Sold{CustomerID: "c1", Cents: 1999, At: time.Now()}
+
+	_, err := f.sellWith(t.Context(), eventOfFirstRelease, []Sold{sale})
+	require.NoError(t, err)
+	_, err = f.Sell(t.Context(), sale)
+	require.NoError(t, err)
+
+	require.Equal(t, modelTotals{sales: 2, cents: 3998}, f.drainAndVerify())
+}

@@ -93,7 +93,7 @@ func (r schemaReport) print(w io.Writer) error {
 	}
 
 	if !r.Compatible {
-		verdict = fmt.Sprintf("breaking changes: %d; register the new version with an upcaster", r.Breaking)
+		verdict = fmt.Sprintf("breaking changes: %d; give the new version an upcaster", r.Breaking)
 	}
 	_, err := fmt.Fprintln(w, verdict)
 	return err

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"errors"
+	"log/slog"
 	"time"
 )
 
@@ -12,6 +13,7 @@ import (
 type Store struct {
 	Reader ReadPool
 	OwnLog *OwnLog // nil in a Go program
+	Logger *slog.Logger
 
 	// NotifyErased reports that a commit has deleted data that must not stay in the WAL.
 	NotifyErased func()
