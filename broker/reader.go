@@ -44,7 +44,7 @@ type streamReader struct {
 	released   chan struct{} // closed once the reader has stopped, and has given up its consumer
 }
 
-// readerOptions say how a reader pulls. Its buffer holds one batch.
+// readerOptions say how a reader pulls. It holds up to two batches: one in its buffer, and the next.
 type readerOptions struct {
 	pullRequest
 

@@ -237,10 +237,10 @@ func (s *Source) newReader(ctx context.Context) (*streamReader, error) {
 	case s.skipsBursts():
 		return s.broker.openReader(ctx, s.bindHints, inBatchesOf(hintBatchSize))
 	case s.isDurable:
-		return s.broker.openReader(ctx, s.bindDurable, inBatchesOf(prefetchMessages))
+		return s.broker.openReader(ctx, s.bindDurable, inBatchesOf(prefetchMessages/2))
 	default:
 		// The connection to an external server may be metered, so an idle reader sends little.
-		request := pullRequest{Batch: prefetchMessages, Expires: 10 * time.Minute, Heartbeat: 30 * time.Second}
+		request := pullRequest{Batch: prefetchMessages / 2, Expires: 10 * time.Minute, Heartbeat: 30 * time.Second}
 		return s.broker.openReader(ctx, s.bindHints, readerOptions{pullRequest: request})
 	}
 }
