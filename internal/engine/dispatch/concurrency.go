@@ -7,6 +7,9 @@ import (
 // timeoutsPerTrial is the pause between two trials with one request, as a multiple of the timeout.
 const timeoutsPerTrial = 20
 
+// timeoutsUntilRestored is how long a lowered limit outlasts the last timeout, as a multiple of the timeout.
+const timeoutsUntilRestored = 40
+
 // concurrencyLimit lowers the number of requests in flight when they time out because they wait for
 // each other, as at a receiver with one worker or on a slow link. Like TCP's slow start, it then
 // begins again with one request, and doubles that while the responses are quick.
@@ -23,6 +26,7 @@ type concurrencyLimit struct {
 	minLatency    time.Duration // measured again by each success that was alone in flight
 	measuredAt    time.Time     // when minLatency was set
 	timeout       time.Duration // the duration of the last request that timed out
+	timedOutAt    time.Time
 
 	nextTrialAt time.Time
 	trialFailed bool // cleared by a success
@@ -70,9 +74,18 @@ func (l *concurrencyLimit) recordSuccess(now time.Time, req *request, inFlight *
 	}
 }
 
+// restoreIfQuiet ends a lowered limit after a long time without a timeout. Successes alone may never do that,
+// because they raise the limit only as far as the load uses it.
+func (l *concurrencyLimit) restoreIfQuiet(now time.Time) {
+	if now.Sub(l.timedOutAt) > timeoutsUntilRestored*l.timeout {
+		l.slots = l.maxSlots
+	}
+}
+
 // recordTimeout may lower the limit. req has left inFlight already.
 func (l *concurrencyLimit) recordTimeout(now time.Time, req *request, inFlight *inFlightSet, isTripped bool) {
 	l.timeout = now.Sub(req.startedAt)
+	l.timedOutAt = now
 	succeeded := l.successes - req.earlierSuccesses
 	isQueueing := l.latencyHasGrown() && l.lastLatency > l.timeout/2
 	wasFull := inFlight.count()+1 >= l.slots // Retries leave a slot free, and so may probes.

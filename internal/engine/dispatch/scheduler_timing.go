@@ -21,6 +21,7 @@ const (
 // tick does the work that the passing of time has made due. It returns how long the Dispatcher may
 // sleep. capacity is the number of further requests that the receiver can take.
 func (s *scheduler) tick(now Now, capacity int) time.Duration {
+	s.concurrency.restoreIfQuiet(now.Monotonic)
 	sleep := never
 	wakeIn := func(d time.Duration) {
 		if d > 0 {
