@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -37,30 +38,28 @@ type ageFacts struct {
 	upload   upload
 }
 
-// lastActionSQL returns when an operator last took an action on the event o, at any consumer or relay.
-func lastActionSQL(outcome string) string {
-	return `(
-		SELECT max(at) FROM outlog_attempts
-		WHERE consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream'))
-			AND event_id = o.event_id AND outcome = '` + outcome + `')`
-}
+// lastRetrySQL is when an operator last retried the event o, at any consumer or relay.
+const lastRetrySQL = `(
+	SELECT max(at) FROM outlog_attempts
+	WHERE consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream'))
+		AND event_id = o.event_id AND outcome = 'retried')`
 
 // readAgeFacts returns the facts of a page's events by position. The page must not be empty.
 func (r *pruneRun) readAgeFacts(ctx context.Context, page []outbox.Extent) (map[int64]ageFacts, error) {
 	query := `
 		SELECT o.position, coalesce((SELECT position FROM outbox WHERE position = o.previous_position), 0),
 			o.created_at, iif(is_delayed, o.headers, ''),
-			iif(is_delayed, ` + lastActionSQL("retried") + `, NULL),
-			iif(is_delayed, ` + lastActionSQL("discarded") + `, NULL) IS NOT NULL,
+			iif(is_delayed, ` + lastRetrySQL + `, NULL),
+			iif(is_delayed, ` + consumerstate.IsCancelledEverywhere + `, false),
 			p.published_at, coalesce(p.first_position = p.last_position, 0)
 		FROM (
 			SELECT *, ` + parked.MentionsNotBefore + `
 				AND position NOT IN (SELECT position FROM outlog_superseded) AS is_delayed
 			FROM outbox o) o
 		` + joinUploadsSQL + `
-		WHERE o.position BETWEEN ? AND ?`
+		WHERE o.position BETWEEN ?2 AND ?3`
 
-	list, err := store.All(ctx, r.reader, r.scanAgeFacts, query, page[0].Position, page[len(page)-1].Position)
+	list, err := store.All(ctx, r.reader, r.scanAgeFacts, query, r.db.Now().UnixMicro(), page[0].Position, page[len(page)-1].Position)
 	if err != nil {
 		return nil, fmt.Errorf("read the times of delays and uploads: %w", err)
 	}
@@ -76,9 +75,9 @@ func (r *pruneRun) scanAgeFacts(rows *sql.Rows, facts *ageFacts) error {
 	var event outbox.Record
 	var createdAt int64
 	var retriedAt, uploadedAt sql.Null[int64]
-	var isDiscarded bool
+	var isCancelled bool
 	err := rows.Scan(&facts.position, &facts.previous, &createdAt, &event.RawHeaders,
-		&retriedAt, &isDiscarded, &uploadedAt, &facts.upload.isSingle)
+		&retriedAt, &isCancelled, &uploadedAt, &facts.upload.isSingle)
 	if err != nil {
 		return err
 	}
@@ -86,11 +85,10 @@ func (r *pruneRun) scanAgeFacts(rows *sql.Rows, facts *ageFacts) error {
 		facts.upload.at = time.UnixMicro(uploadedAt.V)
 	}
 
-	// Before its time, an operator may have sent or cancelled the event. If another consumer still
+	// An operator may have sent the event early, or cancelled it. If another consumer still
 	// waits for it, its parked row keeps it.
 	notBefore, _ := event.NotBefore() // An invalid time delays nothing.
 	isAhead := notBefore.After(r.db.Now())
-	isCancelled := isAhead && isDiscarded
 	switch {
 	case isAhead && retriedAt.Valid:
 		facts.dueAt = time.UnixMicro(retriedAt.V)

@@ -126,6 +126,41 @@ func TestOperatorEndsTheDelayOfAnOldReminder(t *testing.T) {
 	require.Empty(t, f.positions())
 }
 
+func TestCancelledReminderExpiresFromItsAppend(t *testing.T) {
+	history := func(consumer, outcome, reason string, attempts int) string {
+		return fmt.Sprintf(`INSERT INTO outlog_attempts (consumer, event_id, position, outcome, error, attempt, at)
+			SELECT '%s', event_id, position, '%s', '%s', %d, 1 FROM outbox;`, consumer, outcome, reason, attempts)
+	}
+	cancelledAtSMS := history("sms", "discarded", "has paid", 0)
+	const trimInbox = `UPDATE outlog_consumers SET inbox_through = 2;`
+
+	cases := []struct {
+		name, setup string
+		stays       bool
+	}{
+		{name: "discarded", setup: history("crm", "discarded", "has paid", 0) + trimInbox},
+		{name: "skipped by a reset", setup: history("crm", "reset", "skipped by a reset", 0)},
+		{name: "in a skipped range", setup: `INSERT INTO outlog_skips VALUES ('crm', 0, 2, '', 1);` + trimInbox},
+		{name: "cancelled at a target that is gone", setup: cancelledAtSMS},
+		{name: "discarded as a dead letter", setup: history("crm", "discarded", "refused", 3), stays: true},
+		{name: "sent elsewhere", setup: cancelledAtSMS + `INSERT INTO outlog_inbox SELECT 'crm', event_id, position, 1 FROM outbox`, stays: true},
+		{name: "sent elsewhere, without an inbox row", setup: cancelledAtSMS + trimInbox, stays: true},
+	}
+
+	for _, c := range cases {
+		t.Run(c.name, func(t *testing.T) {
+			f := newFixtureWithOldReminders(t)
+			f.consumer("crm", 2)
+			f.exec(`UPDATE outlog_consumers SET types = '["*"]';` + c.setup)
+			f.wait(5*day + time.Hour)
+
+			f.prune(afterADay)
+
+			require.Equal(t, c.stays, len(f.positions()) > 0)
+		})
+	}
+}
+
 func TestPruningRemembersTheNewestDueTime(t *testing.T) {
 	f := newFixtureWithOldReminders(t)
 	dueAt := f.db.Now().Add(5 * day)

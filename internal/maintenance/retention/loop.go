@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"log/slog"
 	"path/filepath"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -201,7 +203,11 @@ func (l *Loop) erase(ctx context.Context, budgetBytes int64) error {
 
 // Outage returns since when pruning has been failing, and why. The time is zero while it works. A
 // holder that keeps expired events is not a failure; see Blocker. It is safe for concurrent use.
-func (l *Loop) Outage() (since time.Time, reason string) { return l.outage.Status() }
+func (l *Loop) Outage() (since time.Time, reason string) {
+	since, reason = l.outage.Status()
+	stepErrors := slices.Compact(strings.Split(reason, "\n")) // errors.Join gives each step a line.
+	return since, strings.Join(stepErrors, "; ")
+}
 
 // pruneEvents archives and deletes the expired events. On a full disk it frees the reserve file and
 // tries once more.
