@@ -99,6 +99,9 @@ func (k *Kind) ReasonSince(component string, since time.Time, detail, advice str
 	return r.withLevel(Level(k.cause.Level))
 }
 
+// Name returns the name under which the kind is stored.
+func (k *Kind) Name() string { return k.name }
+
 // Is reports whether a reason has this kind.
 func (k *Kind) Is(r Reason) bool { return r.kind == k }
 

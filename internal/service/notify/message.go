@@ -132,6 +132,10 @@ func describeImprovement(improvement health.Improvement) string {
 			cause = "invalid rows"
 		}
 	}
+	// This cause is named after max_disk, but a nearly full disk has it too.
+	if cause == health.BudgetExhausted.Name() {
+		cause = "no space for new events"
+	}
 
 	if improvement.Ended {
 		return fmt.Sprintf("Ended: %s (%s).", subject, cause)

@@ -76,3 +76,9 @@ func TestUpdateSaysWhatRemains(t *testing.T) {
 	require.Contains(t, composed(t, health.Message{Kind: rules.Update}).Text, "The all-clear follows")
 	require.NotContains(t, composed(t, health.Message{Kind: rules.AllClear}).Text, "The all-clear follows")
 }
+
+func TestAllClearOfAFullDiskNamesNoSetting(t *testing.T) {
+	ended := health.Improvement{Component: health.DiskStage, Cause: health.BudgetExhausted.Name(), Ended: true}
+
+	require.Equal(t, "Ended: disk (no space for new events).", describeImprovement(ended))
+}
