@@ -99,6 +99,12 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (resu
 		}
 	}
 
+	stillUnread, err := s.unreadWarnings(ctx, db)
+	if err != nil {
+		return result, fmt.Errorf("discard: %w", err)
+	}
+	result.Warnings = append(result.Warnings, stillUnread...)
+
 	if s.Consumer == "" && (s.EventID != "" || s.States.hasAny(Delayed)) {
 		result.Warnings = append(result.Warnings, stillDueWarnings(ctx, db, found)...)
 	}
@@ -217,7 +223,7 @@ func discardEvents(
 }
 
 // discardUnclaimed discards the failed events of a batch that match the SQL condition, cancels
-// the delayed events, and returns the total. It skips events that a running dispatcher has
+// the delayed and unread events, and returns the total. It skips events that a running dispatcher has
 // claimed.
 func discardUnclaimed(
 	ctx context.Context, db *store.DB, tx *store.Tx,
@@ -236,10 +242,15 @@ func discardUnclaimed(
 		return 0, err
 	}
 
+	unread, err := cancelUnread(ctx, tx, queue, running, entry, batch)
+	if err != nil {
+		return 0, err
+	}
+
 	cancelled, err := changeDelayed(ctx, tx, batch, func(event *outbox.Record) (bool, error) {
 		return true, queue.Cancel(ctx, tx, entry, event)
 	})
-	return discarded + cancelled, err
+	return discarded + unread + cancelled, err
 }
 
 // requestRelease asks the dispatcher to release the given events that it has claimed for a

@@ -90,6 +90,22 @@ type Key struct {
 	Dead              bool
 }
 
+// UnreadKeys is Keys for the events that a consumer has yet to read. It ignores Consumer and Condition.
+func (s FailureSelector) UnreadKeys(ctx context.Context, q store.Querier, consumer string) ([]Key, error) {
+	if s.Fingerprint != "" { // Such an event has not failed.
+		return nil, nil
+	}
+
+	const noStatus = "0"
+	query := `SELECT c.name, o.event_id, o.position` + fromConsumerAndLogWhere + matchesFilterSQL("?1", "?11", noStatus) + `
+			AND ?2 IN ('', o.event_id) AND ?3 IN ('', o.aggregate_type) AND ?4 IN ('', o.aggregate_id) AND ` + isUnreadSQL + `
+		ORDER BY o.position`
+	args := slices.Concat([]any{consumer, s.EventID, s.Aggregate.Type, s.Aggregate.ID}, s.Filter.args(), []any{s.Now.UnixMicro()})
+
+	scan := func(rows *sql.Rows, k *Key) error { return rows.Scan(&k.Consumer, &k.EventID, &k.Position) }
+	return store.All(ctx, q, scan, query, args...)
+}
+
 // Keys returns the keys of the selected events, ordered by consumer and position.
 func (s FailureSelector) Keys(ctx context.Context, q store.Querier) ([]Key, error) {
 	query := `SELECT consumer, event_id, position, state = 'dead' ` + s.fromClause() + ` ORDER BY consumer, position`
