@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"outlog/internal/base/private"
 	"outlog/internal/base/typepattern"
@@ -27,6 +28,8 @@ type routeUpdater struct {
 	// headWhenAdded is the log's head when the program added the consumer. Later events were appended under
 	// the new routes, so the change does not concern them.
 	headWhenAdded int64
+
+	handoverDeadline time.Time // zero unless the target waits for the attempts of another one
 }
 
 func (u *routeUpdater) setHeadWhenAdded(head int64) { u.headWhenAdded = head }
@@ -38,6 +41,7 @@ type routeChange struct {
 	onDead   OnDead
 	inFlight []string // The requests of these events may still succeed.
 
+	gain     *consumerstate.Gain // nil if there is none
 	added    []addedRoute
 	returned returnedRoutes
 	missed   positionsByType // They were appended while a returned route was absent.
@@ -62,7 +66,7 @@ func (u *routeUpdater) plan(ctx context.Context, inFlight []string) (change rout
 		change.types = append(change.types, typepattern.FromGlob(glob))
 	}
 
-	if err := u.gainReminders(ctx, change); err != nil {
+	if change.gain, err = u.gainRemindersAtStart(ctx, change); err != nil {
 		return change, err
 	}
 	if change.returned, err = u.findReturnedRoutes(ctx, u.opts.Name); err != nil {
@@ -105,6 +109,9 @@ func (u *routeUpdater) apply(ctx context.Context, tx *store.Tx, change routeChan
 		if effects.dropped, err = u.dropUnwanted(ctx, tx, change.patterns); err != nil {
 			return effects, err
 		}
+		if err := change.gain.Finish(ctx, tx); err != nil {
+			return effects, err
+		}
 		err = consumerstate.EndGain(ctx, tx, u.opts.Name)
 	} else {
 		effects.setAside, err = u.retireRoutes(ctx, tx, change.patterns)
@@ -122,7 +129,7 @@ func (u *routeUpdater) apply(ctx context.Context, tx *store.Tx, change routeChan
 
 // reconfigureTarget plans, applies and logs the change of a running target.
 func (u *routeUpdater) reconfigureTarget(ctx context.Context, change routeChange) (err error) {
-	if err := u.gainReminders(ctx, change); err != nil {
+	if change.gain, err = u.gainReminders(ctx, change); err != nil {
 		return err
 	}
 	if change.added, err = u.findAddedRoutes(ctx, u.opts.Name, change); err != nil {
@@ -143,7 +150,7 @@ func (u *routeUpdater) reconfigureTarget(ctx context.Context, change routeChange
 	}
 
 	u.logEffects(change, effects)
-	return nil
+	return u.awaitReload(ctx, change)
 }
 
 // logEffects tells the operator what a committed change has done.

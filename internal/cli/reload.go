@@ -58,6 +58,9 @@ func (c *reloadCmd) Run(ctx context.Context, out output) error {
 	addLine("changed", result.Changed)
 	addLine("removed", result.Removed)
 	addLine("unchanged", result.Unchanged)
+	for _, name := range slices.Sorted(maps.Keys(result.RenamedFrom)) {
+		text += "\n" + human.Printable(result.RenamedFrom[name]+" was renamed to "+name)
+	}
 	for _, name := range slices.Sorted(maps.Keys(result.Gained)) {
 		text += "\n" + human.Printable(name) + " " + check.GainText(result.Gained[name])
 	}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"os"
@@ -30,8 +31,8 @@ type secretDocument struct {
 }
 
 // Run prints only the secret, so that a script can capture it.
-func (c *secretCmd) Run(out output) error {
-	secret, err := c.findSecret(out)
+func (c *secretCmd) Run(ctx context.Context, out output) error {
+	secret, err := c.findSecret(ctx, out)
 	if err != nil {
 		return err
 	}
@@ -51,10 +52,10 @@ func warnIfSecretChanged(out output, dir, name string) {
 }
 
 // findSecret returns the target's first configured secret, or else its generated one.
-func (c *secretCmd) findSecret(out output) (secret webhook.Secret, err error) {
-	generatedSecret := func(dir string) (webhook.Secret, error) {
-		warnIfSecretChanged(out, dir, c.Target)
-		return webhook.GeneratedSecret(dir, c.Target)
+func (c *secretCmd) findSecret(ctx context.Context, out output) (secret webhook.Secret, err error) {
+	generatedSecret := func(dir, name string) (webhook.Secret, error) {
+		warnIfSecretChanged(out, dir, name)
+		return webhook.GeneratedSecret(dir, name)
 	}
 
 	dir, err := c.explicitDir()
@@ -66,7 +67,7 @@ func (c *secretCmd) findSecret(out output) (secret webhook.Secret, err error) {
 		input, _ := locate.Find(locate.Request{Purpose: locate.Operate, Flags: map[string][]string{"dir": {dir}}})
 		flags.File = cmp.Or(c.File, input.File)
 		if flags.File == "" {
-			return generatedSecret(dir) // Only outlog.yaml can configure a secret.
+			return generatedSecret(dir, c.Target) // Only outlog.yaml can configure a secret.
 		}
 		flags.flagValues()["dir"] = []string{dir}
 	}
@@ -84,7 +85,7 @@ func (c *secretCmd) findSecret(out output) (secret webhook.Secret, err error) {
 		// The service may have got the receiver from --notify or --webhook.
 		mayBeFromFlag := c.Target == notify.RecipientKey || (dir != "" && c.Target == "webhook")
 		if mayBeFromFlag {
-			return generatedSecret(config.Dir)
+			return generatedSecret(config.Dir, c.Target)
 		}
 		return secret, err
 	}
@@ -94,7 +95,7 @@ func (c *secretCmd) findSecret(out output) (secret webhook.Secret, err error) {
 		return secret, fmt.Errorf("%s is a %s target; only webhooks are signed", target.Name, target.Describe().Kind)
 	}
 	if runner.UsesGeneratedSecret(*target) {
-		return generatedSecret(config.Dir)
+		return generatedSecret(config.Dir, runner.SecretOwner(ctx, config.Dir, *target))
 	}
 	return webhook.ParseSecret(hook.Secrets[0])
 }

@@ -165,10 +165,12 @@ func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Confi
 		return result, err
 	}
 
-	if runner.UsesGeneratedSecret(*target) {
-		warnIfSecretChanged(out, config.Dir, target.Name)
+	spec := *target
+	if runner.UsesGeneratedSecret(spec) {
+		spec.Name = runner.SecretOwner(ctx, config.Dir, spec)
+		warnIfSecretChanged(out, config.Dir, spec.Name)
 	}
-	return deliver.SendOnce(ctx, *target, config.Dir, e)
+	return deliver.SendOnce(ctx, spec, config.Dir, e)
 }
 
 func sendTestNotification(ctx context.Context, out output, config *runner.Config) (result deliver.SendResult, err error) {

@@ -29,9 +29,10 @@ type targetRunner struct {
 	log *slog.Logger
 
 	settings         atomic.Pointer[dispatch.Settings]
-	settingsChanged  chan struct{} // It holds at most one pending signal.
-	credentialsStale atomic.Bool   // An operator has resumed the target since its last attempt.
-	skippedCount     atomic.Int64  // It counts the events that `when` has skipped.
+	adopted          atomic.Pointer[dispatch.Settings] // those of the dispatcher, or nil while there is none
+	settingsChanged  chan struct{}                     // It holds at most one pending signal.
+	credentialsStale atomic.Bool                       // An operator has resumed the target since its last attempt.
+	skippedCount     atomic.Int64                      // It counts the events that `when` has skipped.
 
 	// refreshMu blocks new attempts while stale credentials are being replaced.
 	refreshMu sync.Mutex
@@ -65,6 +66,7 @@ func (t *targetRunner) Settings() *dispatch.Settings { return t.settings.Load() 
 func (t *targetRunner) Changed() <-chan struct{} { return t.settingsChanged }
 
 func (t *targetRunner) setSettings(s dispatch.Settings) {
+	s.Adopted = func() { t.adopted.Store(&s) }
 	t.settings.Store(&s)
 	select {
 	case t.settingsChanged <- struct{}{}:
@@ -78,6 +80,7 @@ func (t *targetRunner) consumerOptions(c *client, target dispatch.Target) consum
 	spec := c.spec
 	options := consumer.Options{
 		Name:         spec.Name,
+		Formerly:     spec.Formerly,
 		Start:        spec.Start,
 		Routes:       []consumer.Route{consumer.Dispatched(target)},
 		DueBy:        t.set.DueBy,
@@ -341,14 +344,15 @@ func (t *targetRunner) stopConsumer() error {
 	}
 
 	t.hasConsumer = false
+	defer t.adopted.Store(nil)
 	if err := t.set.node.StopConsumer(context.Background(), t.env.Name); err != nil {
 		return fmt.Errorf("stop target %s: %w", t.env.Name, err)
 	}
 	return nil
 }
 
-// markRemoved prevents new attempts, and reports whether any attempts are still in flight.
-func (t *targetRunner) markRemoved() (busy bool) {
+// markRemoved prevents new attempts.
+func (t *targetRunner) markRemoved() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.removed {
@@ -358,6 +362,12 @@ func (t *targetRunner) markRemoved() (busy bool) {
 		t.setSettings(settings)
 		t.set.closeWhenIdle(t.client.sender)
 	}
+}
+
+// isBusy reports whether any attempts are in flight.
+func (t *targetRunner) isBusy() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	return t.inFlight > 0
 }
 

@@ -42,6 +42,9 @@ type ReloadResult struct {
 	Warnings  []string `json:"warnings"`
 	Error     string   `json:"error,omitempty"` // why the configuration was refused
 
+	// RenamedFrom has the previous name of each renamed target. Such a target is also in Changed.
+	RenamedFrom map[string]string `json:"renamed_from,omitempty"`
+
 	// Gained counts the pending reminders that targets get because they are new or have new types.
 	Gained map[string]int64 `json:"gained,omitempty"`
 }

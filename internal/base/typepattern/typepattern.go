@@ -39,6 +39,38 @@ func Matcher(patterns ...string) func(eventType string) bool {
 	}
 }
 
+// Intersect returns a pattern whose types match both a and b, or false if there is no such type. Unless one
+// of the two includes the other, the result leaves out the types in which their texts overlap or are in
+// another order: for Order* and *Due it is Order*Due.
+func Intersect(a, b string) (pattern string, ok bool) {
+	if Match(a, b) {
+		return b, true
+	}
+	if Match(b, a) {
+		return a, true
+	}
+
+	partsA, partsB := strings.Split(a, "*"), strings.Split(b, "*")
+	lastA, lastB := len(partsA)-1, len(partsB)-1
+	if lastA == 0 || lastB == 0 {
+		return "", false
+	}
+
+	prefix, suffix := longer(partsA[0], partsB[0]), longer(partsA[lastA], partsB[lastB])
+	pattern = strings.Join(slices.Concat([]string{prefix}, partsA[1:lastA], partsB[1:lastB], []string{suffix}), "*")
+	if !Match(a, pattern) || !Match(b, pattern) {
+		return "", false
+	}
+	return pattern, true
+}
+
+func longer(a, b string) string {
+	if len(b) > len(a) {
+		return b
+	}
+	return a
+}
+
 // SQLite's GLOB has three special characters, which are escaped by putting them in brackets.
 var (
 	toGlob    = strings.NewReplacer("?", "[?]", "[", "[[]")

@@ -60,3 +60,21 @@ func TestSQLiteAgrees(t *testing.T) {
 		require.Equal(t, pattern, typepattern.FromGlob(typepattern.ExactGlob(pattern)))
 	}
 }
+
+func TestIntersect(t *testing.T) {
+	for _, c := range []struct{ a, b, want string }{
+		{"*", "Order*", "Order*"},
+		{"Order*", "OrderDue", "OrderDue"},
+		{"Order*", "*Due", "Order*Due"},
+		{"Order*", "*.v2.*", "Order*.v2.*"},
+		{"Order*", "Visit*", ""},
+		{"*Due", "*Paid", ""},
+		{"Order*", "VisitDue", ""},
+	} {
+		for _, pair := range [][2]string{{c.a, c.b}, {c.b, c.a}} {
+			pattern, ok := typepattern.Intersect(pair[0], pair[1])
+			require.Equal(t, c.want, pattern, pair)
+			require.Equal(t, c.want != "", ok, pair)
+		}
+	}
+}

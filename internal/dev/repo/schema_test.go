@@ -14,6 +14,7 @@ import (
 
 	"outlog/examples/orders"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/source/intake"
@@ -30,9 +31,12 @@ func openMigrated(t *testing.T) *store.DB {
 	return db
 }
 
-// TestSchemaFile proves that schema.sql is what the migrations make.
+// TestSchemaFile proves that schema.sql is what the migrations and the first target make.
 func TestSchemaFile(t *testing.T) {
-	want := schemaOf(t, openMigrated(t).Reader())
+	db := openMigrated(t)
+	deployment := consumerstate.Deployment{Targets: consumerstate.TargetTypes{"mail": {"*"}}, At: db.Now()}
+	require.NoError(t, consumerstate.RecordDeployment(t.Context(), db, deployment))
+	want := schemaOf(t, db.Reader())
 
 	text, err := os.ReadFile("schema.sql")
 	require.NoError(t, err)

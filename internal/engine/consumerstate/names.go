@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"encoding/json"
 	"fmt"
+	"slices"
 
 	"outlog/store"
 )
@@ -71,6 +72,26 @@ func Rename(ctx context.Context, tx *store.Tx, from string, to Identity) error {
 		}
 	}
 	return nil
+}
+
+// RenameTarget is Rename for a stored target. It also renames it in the handovers.
+func RenameTarget(ctx context.Context, tx *store.Tx, from, to string) error {
+	found, err := Find(ctx, tx, from, "")
+	if err != nil {
+		return err
+	}
+	if len(found) != 1 {
+		return fmt.Errorf("%s was removed meanwhile", from)
+	}
+	names := found[0].All
+	if !slices.Contains(names, to) {
+		names = append(names, to)
+	}
+
+	if err := renameInHandovers(ctx, tx, from, to); err != nil {
+		return err
+	}
+	return Rename(ctx, tx, from, Identity{Name: to, All: names})
 }
 
 // Lifetime says when a stored consumer first ran, and when its row last changed, in microseconds.

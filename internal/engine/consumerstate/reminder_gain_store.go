@@ -12,15 +12,25 @@ import (
 // eventsPerTransaction keeps a transaction short, so that imports and other targets continue.
 const eventsPerTransaction = 500
 
+// Finish marks the handovers to the target as done. g may be nil.
+func (g *Gain) Finish(ctx context.Context, tx *store.Tx) error {
+	if g == nil {
+		return nil
+	}
+	for _, h := range g.incoming {
+		if err := h.markDone(ctx, tx, g.kept); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // Store parks the gained events, in several transactions. The target must not send meanwhile. The caller
-// must then store the new types, and call UnblockAll. Until then, FindGain finds the events that an
+// must then store the new types, and call Finish and UnblockAll. Until then, Search finds the events that an
 // interruption has left over.
 func (g *Gain) Store(ctx context.Context, db *store.DB) error {
 	queue, err := parked.LoadQueue(ctx, private.Reader(db), g.target)
 	if err != nil {
-		return err
-	}
-	if err := addPredecessors(ctx, db, g.target, g.predecessors); err != nil {
 		return err
 	}
 
@@ -48,7 +58,7 @@ func (g *Gain) recheck(ctx context.Context, tx *store.Tx, events []gainedEvent) 
 		if err != nil {
 			return err
 		}
-		events[i].isWithdrawn = g.isWithdrawn(event.reminder, states[0])
+		events[i].verdict = decide(g.factsOf(event, states[0]))
 	}
 	return nil
 }
@@ -57,7 +67,8 @@ func (g *Gain) storeChunk(ctx context.Context, tx *store.Tx, queue parked.Queue,
 	if err := g.recheck(ctx, tx, events); err != nil {
 		return err
 	}
-	cursor, _, err := g.readCursor(ctx, tx)
+	var cursor int64
+	err := tx.QueryRowContext(ctx, `SELECT position FROM outlog_consumers WHERE name = ?`, g.target).Scan(&cursor)
 	if err != nil {
 		return err
 	}
@@ -65,21 +76,21 @@ func (g *Gain) storeChunk(ctx context.Context, tx *store.Tx, queue parked.Queue,
 	var rows gainedRows
 	for _, event := range events {
 		isUnread := event.position > cursor
-		if event.isWithdrawn {
-			if isUnread {
-				rows.cancelled = append(rows.cancelled, event.reminder)
-			}
+		if event.verdict == withdraw && isUnread {
+			rows.cancelled = append(rows.cancelled, event.reminder)
+		}
+		if event.verdict != take && event.verdict != ask {
 			continue
 		}
 
 		if event.wasCleanedUp {
 			rows.undiscarded = append(rows.undiscarded, event.eventID)
 		}
-		if event.needsDecision {
+		if event.verdict == ask {
 			rows.overtaken = append(rows.overtaken, event.position)
 		} else if !isUnread {
 			rows.queued = append(rows.queued, event.position)
-			if event.isFirst {
+			if !event.followsGained {
 				rows.scheduled = append(rows.scheduled, event.position)
 			}
 		}
@@ -98,7 +109,7 @@ type gainedRows struct {
 
 func (r gainedRows) write(ctx context.Context, tx *store.Tx, queue parked.Queue) error {
 	for _, event := range r.cancelled {
-		entry := parked.HistoryEntry{Reason: "an operator had cancelled it or sent it early at another target"}
+		entry := parked.HistoryEntry{Reason: "it was sent or cancelled at another target before this one gained its type"}
 		if err := queue.Cancel(ctx, tx, entry, event.record()); err != nil {
 			return err
 		}

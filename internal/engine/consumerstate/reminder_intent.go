@@ -2,6 +2,7 @@ package consumerstate
 
 import (
 	"context"
+	"database/sql"
 	"time"
 
 	"outlog/store"
@@ -10,28 +11,40 @@ import (
 // A target stores an intent before it searches for a Gain, so that the next start can resume the work.
 
 // gainIntent is the JSON path of the intent in outlog_consumers.retired_at, where a target stores no
-// routes. The intent has the fields of a Deployment that a later start could not work out.
+// routes. The intent has the time of the deployment, and a field that version 0.8 requires.
 const gainIntent = `$.outlog_gain`
 
 // HasGainIntent is the SQL condition that target ?1 has begun a gain, and not finished it.
 const HasGainIntent = `(SELECT retired_at -> '` + gainIntent + `' IS NOT NULL FROM outlog_consumers WHERE name = ?1)`
 
-// BeginGain stores the intent, and marks the target as running. If an interrupted gain has left an intent,
-// it updates deployment from that instead.
-func BeginGain(ctx context.Context, tx *store.Tx, name string, deployment *Deployment) error {
-	const storeIntent = `
-		UPDATE outlog_consumers
-		SET running = 1, retired_at = json_insert(retired_at, '` + gainIntent + `', json_object('at', ?2, 'first', ?3))
-		WHERE name = ?1
-		RETURNING retired_at ->> '` + gainIntent + `.at', retired_at ->> '` + gainIntent + `.first'`
+// readIntent continues with the time of an interrupted gain, if there is one.
+func (g *Gain) readIntent(ctx context.Context, q store.Querier) (hasCursor bool, err error) {
+	const query = `SELECT retired_at ->> '` + gainIntent + `.at', running FROM outlog_consumers WHERE name = ?`
 
-	var at int64
-	intent := tx.QueryRowContext(ctx, storeIntent, name, deployment.At.UnixMicro(), deployment.IsFirstTarget)
-	if err := intent.Scan(&at, &deployment.IsFirstTarget); err != nil {
-		return err
+	var at sql.Null[int64]
+	var isRunning bool
+	if hasCursor, err = store.Found(q.QueryRowContext(ctx, query, g.target), &at, &isRunning); err != nil {
+		return false, err
 	}
-	deployment.At = time.UnixMicro(at)
-	return nil
+	if at.Valid {
+		g.deployment.At = time.UnixMicro(at.V)
+		g.hasBegun = isRunning
+	}
+	return hasCursor, nil
+}
+
+// HasBegun reports whether Begin was called earlier in this run of the target.
+func (g *Gain) HasBegun() bool { return g.hasBegun }
+
+// Begin stores the intent, and marks the target as running.
+func (g *Gain) Begin(ctx context.Context, tx *store.Tx) error {
+	const query = `
+		UPDATE outlog_consumers
+		SET running = 1, retired_at = json_insert(retired_at, '` + gainIntent + `', json_object('at', ?2, 'first', 0))
+		WHERE name = ?1`
+
+	_, err := tx.ExecContext(ctx, query, g.target, g.deployment.At.UnixMicro())
+	return err
 }
 
 // EndGain deletes the intent, if there is one.

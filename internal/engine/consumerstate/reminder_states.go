@@ -3,9 +3,7 @@ package consumerstate
 import (
 	"context"
 	"database/sql"
-	"encoding/json"
 	"slices"
-	"time"
 
 	"outlog/internal/base/typepattern"
 	"outlog/internal/engine/parked"
@@ -13,16 +11,23 @@ import (
 	"outlog/store"
 )
 
-// A reminder is an event with a not_before. It belongs to its due time, and not to its position, so a
-// cursor does not decide who gets it. This file reads what each target has done with a reminder. From that,
-// reminder_gain.go decides whether a new target or type gets it, and reminder_left.go whether it is stranded.
+// This file reads what each target has done with a reminder. reminder_rules.go draws the conclusions.
 
-// TargetTypes has the type patterns of each configured target. An empty list means all types.
+// TargetTypes has the type patterns of each target.
 type TargetTypes map[string][]string
 
-func (t TargetTypes) takes(target, eventType string) bool {
-	patterns, isConfigured := t[target]
-	return isConfigured && typepattern.Matcher(patterns...)(eventType)
+func (t TargetTypes) takes(target, eventType string) bool { return matchesAny(t[target], eventType) }
+
+// Patterns returns a target's `types` as an entry of TargetTypes. No `types` means all.
+func Patterns(types []string) []string {
+	if len(types) == 0 {
+		return []string{"*"}
+	}
+	return union(types, nil)
+}
+
+func matchesAny(patterns []string, eventType string) bool {
+	return len(patterns) > 0 && typepattern.Matcher(patterns...)(eventType)
 }
 
 // StoredTypes returns the types with which each consumer last ran.
@@ -41,89 +46,87 @@ func StoredTypes(ctx context.Context, q store.Querier) (TargetTypes, error) {
 type reminderState string
 
 const (
-	statePending   reminderState = "pending" // unread, or parked without a failure
-	stateFailing   reminderState = "failing"
-	stateSetAside  reminderState = "set aside" // its type was removed
-	stateOvertaken reminderState = "overtaken" // see parked.Queue.SetAsideOvertaken
-	stateDead      reminderState = "dead"
+	stateUnsent    reminderState = "unsent"    // unread, waiting, failing, or set aside with its type
+	stateInFlight  reminderState = "in flight" // running or leased
+	stateDead      reminderState = "dead"      // waiting for an operator
 	stateSent      reminderState = "sent"
-	stateSentSince reminderState = "sent since" // sent after the time in question
+	stateSentEarly reminderState = "sent early" // by an operator
 	stateFiltered  reminderState = "filtered"   // skipped by `when`
-	stateCancelled reminderState = "cancelled"  // discarded, skipped or sent early by an operator
+	stateCancelled reminderState = "cancelled"  // discarded or skipped by an operator
 	stateCleanedUp reminderState = "cleaned up" // discarded while it was set aside
-	stateAbandoned reminderState = "abandoned"  // unfinished at the latest removal of a target
-)
 
-func (s reminderState) isUnsent() bool {
-	return s == statePending || s == stateFailing || s == stateSetAside || s == stateOvertaken
-}
+	// stateMaybeSkipped is for a reset from before the target was recorded. Version 0.7 has stored only the
+	// skipped range, and not which types the target had then.
+	stateMaybeSkipped reminderState = "maybe skipped"
+)
 
 // isOfStoredType is the SQL condition that target ?1 last ran with the type of the event o. Unlike a joined
 // column, the subquery lets SQLite parse the patterns only once.
 var isOfStoredType = matches("o.type", `(SELECT types FROM outlog_consumers WHERE name = ?1)`)
 
-// selectReminderStates returns the state at target ?1 of each event in the list of positions ?2. ?3 is the
-// time in question, and ?4 is the id of the latest removal in the history. A removed target has no row c,
-// so only its history tells. The LIMIT keeps SQLite from working out each state twice.
-var selectReminderStates = `
-	SELECT * FROM (SELECT j.key, coalesce(
-		(SELECT CASE
-				WHEN state <> 'dead' THEN iif(failed_at > 0, 'failing', 'pending')
-				WHEN ` + parked.IsUnrouted + ` THEN 'set aside'
-				WHEN ` + parked.IsMissed + ` THEN 'overtaken'
-				ELSE 'dead' END
-			FROM outlog_parked WHERE consumer = ?1 AND event_id = o.event_id),
-		(SELECT CASE WHEN applied_at <= 0 THEN 'filtered' WHEN applied_at > ?3 THEN 'sent since' ELSE 'sent' END
-			FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id),
-		iif(o.position > c.position AND ` + isOfStoredType + ` AND NOT ` + parked.IsDiscarded + `, 'pending', NULL),
-		(SELECT CASE
-				WHEN ` + parked.EntryIsDiscard + ` THEN iif(` + parked.EntryIsOfSetAside + `, 'cleaned up', 'cancelled')
-				WHEN ` + parked.EntryIsSkip + ` OR outcome = 'retried' THEN 'cancelled'
-				WHEN ` + parked.EntryIsDelivery + ` THEN 'sent'
-				WHEN ` + parked.EntryIsRemoval + ` AND id > ?4 THEN 'abandoned' END
-			FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id AND outcome <> 'failed'
-			ORDER BY id DESC LIMIT 1),
-		iif(o.position > c.start_position AND ` + isOfStoredType + `, coalesce(
-			(SELECT iif(s.type = '', 'cancelled', '') FROM outlog_skips s
-				WHERE s.consumer = ?1 AND o.position > after_position AND o.position <= through_position
-					AND (s.type = '' OR o.type GLOB s.type)),
-			iif(o.position <= c.inbox_through, 'sent', '')), '')) AS state
-	FROM json_each(?2) j
-	CROSS JOIN outbox o ON o.position = j.value
-	LEFT JOIN outlog_consumers c ON c.name = ?1
-	LIMIT -1) WHERE state <> ''`
+// isInFlightSQL is the condition that the target c is sending a parked event. A kill leaves such rows behind
+// until the target's next start.
+const isInFlightSQL = `state = 'running' AND c.running AND NOT c.died`
 
-// stateReader reads the states of reminders at all targets that the log has or once had.
+// deliveryStateSQL is the state of the event o at target ?1, whose row is c. It is NULL if that has no delivery.
+var deliveryStateSQL = `coalesce(
+	(SELECT CASE
+			WHEN ` + isInFlightSQL + ` THEN 'in flight'
+			WHEN state <> 'dead' OR ` + parked.IsUnrouted + ` THEN 'unsent'
+			ELSE 'dead' END
+		FROM outlog_parked WHERE consumer = ?1 AND event_id = o.event_id),
+	(SELECT CASE
+			WHEN applied_at <= 0 THEN 'filtered'
+			WHEN applied_at < ` + parked.NotBeforeSQL + ` THEN 'sent early'
+			ELSE 'sent' END
+		FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id),
+	iif(o.position > c.position AND ` + isOfStoredType + ` AND NOT ` + parked.IsDiscarded + `, 'unsent', NULL))`
+
+// endSQL says how a delivery has ended that has no row any more. An operator's cancellation exists only in
+// the history, where it outlasts the target.
+var endSQL = `coalesce(
+	(SELECT CASE
+			WHEN ` + parked.EntryIsDiscard + ` THEN iif(` + parked.EntryIsOfSetAside + `, 'cleaned up', 'cancelled')
+			WHEN ` + parked.EntryIsSkip + ` OR outcome = 'retried' THEN 'cancelled' END
+		FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id AND outcome <> 'failed'
+			AND NOT ` + parked.EntryIsDelivery + `
+		ORDER BY id DESC LIMIT 1),
+	(SELECT CASE
+			WHEN ` + isOfStoredType + ` THEN iif(s.type = '', 'cancelled', '')
+			WHEN s.type = '' AND s.skipped_at < ?3 THEN 'maybe skipped' END
+		FROM outlog_skips s
+		WHERE s.consumer = ?1 AND o.position > after_position AND o.position <= through_position
+			AND (s.type = '' OR o.type GLOB s.type)),
+	iif(o.position > c.start_position AND o.position <= c.inbox_through AND ` + isOfStoredType + `, 'sent', ''))`
+
+// selectReminderStates returns the state at target ?1 of each event in the list of positions ?2. ?3 is when
+// the target was first recorded. The LIMIT keeps SQLite from working out each state twice.
+var selectReminderStates = `
+	SELECT * FROM (
+		SELECT j.key, coalesce(` + deliveryStateSQL + `, ` + endSQL + `) AS state
+		FROM json_each(?2) j
+		CROSS JOIN outbox o ON o.position = j.value
+		LEFT JOIN outlog_consumers c ON c.name = ?1
+		LIMIT -1)
+	WHERE state <> ''`
+
+// stateReader reads the states of reminders at some targets.
 type stateReader struct {
-	targets       []string
-	successors    map[successorPair]bool
-	at            time.Time
-	lastRemovalID int64
-	lastRemovalAt int64 // Unix microseconds, or 0
+	targets    []string
+	recordedAt map[string]int64 // see Handovers
 }
 
-func newStateReader(ctx context.Context, q store.Querier, at time.Time) (r stateReader, err error) {
+// newStateReader returns a reader for all targets that the log has or once had.
+func newStateReader(ctx context.Context, q store.Querier, handovers Handovers) (r stateReader, err error) {
 	const selectTargets = `
 		SELECT name FROM outlog_consumers
-		UNION SELECT * FROM (SELECT DISTINCT consumer FROM outlog_attempts)
-		EXCEPT VALUES (''), (?), (?), (?)`
-	const selectLastRemoval = `SELECT id, at` + fromOperatorHistory + ` AND outcome = 'removed' ORDER BY id DESC LIMIT 1`
+		UNION SELECT * FROM (` + selectNamesInHistory + `)
+		EXCEPT VALUES (?), (?), (?)`
 
-	r.at = at
-	if r.successors, err = readSuccessors(ctx, q); err != nil {
-		return r, err
-	}
+	r.recordedAt = handovers.recordedAt
 	r.targets, err = store.All(ctx, q, scanName, selectTargets, parked.Relay, parked.Upstream, parked.InvalidRows)
-	if err != nil {
-		return r, err
-	}
-	_, err = store.Found(q.QueryRowContext(ctx, selectLastRemoval), &r.lastRemovalID, &r.lastRemovalAt)
 	return r, err
 }
-
-// fromOperatorHistory selects the entries of the index outlog_attempts_history.
-const fromOperatorHistory = `
-	FROM outlog_attempts WHERE outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') AND part_of = 0`
 
 // statesByTarget has the states of one event, without the empty ones.
 type statesByTarget map[string]reminderState
@@ -138,7 +141,7 @@ func (r stateReader) read(ctx context.Context, q store.Querier, events []reminde
 	for i := range states {
 		states[i] = statesByTarget{}
 	}
-	positions, _ := json.Marshal(positionsOf(events)) // Numbers always encode.
+	positions := jsonArray(positionsOf(events))
 
 	for _, target := range r.targets {
 		scan := func(rows *sql.Rows, index *int) error {
@@ -147,7 +150,7 @@ func (r stateReader) read(ctx context.Context, q store.Querier, events []reminde
 			states[*index][target] = reminderState(state)
 			return err
 		}
-		_, err := store.All(ctx, q, scan, selectReminderStates, target, string(positions), r.at.UnixMicro(), r.lastRemovalID)
+		_, err := store.All(ctx, q, scan, selectReminderStates, target, positions, r.recordedAt[target])
 		if err != nil {
 			return nil, err
 		}
@@ -192,10 +195,10 @@ const isValidReminder = `iif(` + parked.MentionsNotBefore + `, NOT ` + parked.Is
 // positionsPerScan bounds one query of scanReminders, so that no snapshot stays open for long.
 const positionsPerScan = 10_000
 
-// scanReminders calls visit for each valid reminder of a wanted type after a position, in log order. It
+// scanReminders calls visit for each valid and wanted reminder after a position, in log order. It
 // leaves out the reminders of replaced tenants, which are never sent.
 func (r stateReader) scanReminders(
-	ctx context.Context, q store.Querier, after int64, wants func(eventType string) bool, visit func(reminder, statesByTarget),
+	ctx context.Context, q store.Querier, after int64, wants func(reminder) bool, visit func(reminder, statesByTarget),
 ) error {
 	const selectNext = `SELECT position FROM outbox WHERE position > ? ORDER BY position LIMIT 1`
 	const selectRange = `
@@ -224,7 +227,7 @@ func (r stateReader) scanReminders(
 			return err
 		}
 		events = slices.DeleteFunc(events, func(event reminder) bool {
-			return event.dueAt == 0 || !wants(event.eventType) || successions.BelongsToPredecessor(event.record())
+			return event.dueAt == 0 || !wants(event) || successions.BelongsToPredecessor(event.record())
 		})
 
 		states, err := r.read(ctx, q, events)

@@ -34,7 +34,7 @@ type Options struct {
 	HasRoute func(event *outbox.Record) bool
 
 	// Configure stores the Types and SkipDead of new settings before they are used. It gets the ids of the
-	// events in flight, and returns the filter for event types.
+	// events in flight, and returns the filter for event types. It may return ErrAwaitsHandover.
 	Configure func(ctx context.Context, s *Settings, inFlight []string) (wantsType func(string) bool, err error)
 
 	// OnProgress is called after each checkpoint, and when something else has moved the cursor.

@@ -33,7 +33,7 @@ const overtakenFingerprint = "07e27a4ed0e1"
 
 // OvertakenCause says why the events of SetAsideOvertaken need an operator's decision.
 const OvertakenCause = "because it has sent a newer event of the same aggregate, " +
-	"or because only some of the earlier targets have sent or cancelled the event"
+	"or because an earlier target may have sent or cancelled the event"
 
 // SetAsideOvertaken sets reminders aside that a target has gained, but must not simply send.
 // They are sent only if an operator retries them.
@@ -48,6 +48,9 @@ func (q Queue) SetAsideOvertaken(ctx context.Context, tx *store.Tx, positions []
 	}
 	return q.parkMissed(ctx, tx, positions, reason, overtakenFingerprint)
 }
+
+// IsOvertakenFingerprint reports whether a fingerprint is that of the events of SetAsideOvertaken.
+func IsOvertakenFingerprint(fingerprint string) bool { return fingerprint == overtakenFingerprint }
 
 // OvertakenAdvice says how to send or discard the events of SetAsideOvertaken.
 func OvertakenAdvice(target string) string {
@@ -67,7 +70,7 @@ func (q Queue) UndiscardListed(ctx context.Context, tx *store.Tx, eventIDs []str
 // These texts are stored in "reset" entries of the history, so they must not change.
 const (
 	skippedByReset    = "skipped by a reset"
-	sentBeforeRemoval = removedPrefix + "delivered"
+	sentBeforeRemoval = removedPrefix + "delivered" // Only version 0.8 wrote it.
 )
 
 // setAsideMark is outlog_attempts.incident of an action on an event whose type or route was removed. As
@@ -88,25 +91,14 @@ const (
 	EntryIsOfSetAside = `incident = '` + setAsideMark + `'`
 	EntryIsSkip       = `(outcome = 'reset' AND error = '` + skippedByReset + `')`
 	EntryIsDelivery   = `(outcome = 'reset' AND error = '` + sentBeforeRemoval + `')`
-	EntryIsRemoval    = `(outcome = 'reset' AND error GLOB '` + removedPrefix + `*')`
 )
 
 // RecordSkipped adds to the history that a reset skips the reminders at the given positions.
 func (q Queue) RecordSkipped(ctx context.Context, tx *store.Tx, positions []int64) error {
-	return q.recordResetEntries(ctx, tx, positions, skippedByReset)
-}
-
-// RecordSent adds to the history that a consumer, which is about to lose its inbox, has sent the
-// reminders at the given positions.
-func (q Queue) RecordSent(ctx context.Context, tx *store.Tx, positions []int64) error {
-	return q.recordResetEntries(ctx, tx, positions, sentBeforeRemoval)
-}
-
-func (q Queue) recordResetEntries(ctx context.Context, tx *store.Tx, positions []int64, text string) error {
 	const query = `
 		INSERT INTO outlog_attempts (consumer, event_id, position, outcome, error, at)
 		SELECT ?1, event_id, position, 'reset', ?3, ?4
 		FROM json_each(?2) j CROSS JOIN outbox ON position = j.value`
 
-	return execForList(ctx, tx, positions, query, q.Consumer, text, tx.Now().UnixMicro())
+	return execForList(ctx, tx, positions, query, q.Consumer, skippedByReset, tx.Now().UnixMicro())
 }

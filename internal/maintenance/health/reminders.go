@@ -65,13 +65,13 @@ func (c *ConsumerFacts) applyLeftReminders(report, gathered *Report) *ConsumerFa
 	return &withoutCopies
 }
 
-// StrandedReason describes the reminders of a removed target that no configured target will send.
+// StrandedReason describes the reminders of a removed target that no other target has taken over.
 func StrandedReason(left consumerstate.LeftReminders) Reason {
-	detail := fmt.Sprintf("%s is no longer configured, and has %s of type %s that no configured target will send",
+	detail := fmt.Sprintf("%s is no longer configured, and has %s of type %s that no other target has taken over",
 		human.Printable(left.Target), countDelayed(left.Stranded), joinNames(left.StrandedTypes))
-	advice := fmt.Sprintf("to send them, configure %s again, add their type to a target, "+
-		"or add or rename a target that takes it and has no `from`; to discard them, run `outlog targets remove %s`, "+
-		"and give `from: now` to any target that you add for their type before they are due",
+	advice := fmt.Sprintf("to send them, configure %[1]s again, or add a target with `formerly: %[1]s`; "+
+		"to discard them, or if another target sends them anyway, run `outlog targets remove %[2]s`, "+
+		"and give `from: now` to any later target that must not get those that are not due yet",
 		human.Printable(left.Target), human.ShellQuote(left.Target))
 	return RemindersStranded.Reason(ConsumerComponent(left.Target), detail, advice)
 }
@@ -98,13 +98,8 @@ func coveredReason(left consumerstate.LeftReminders) Reason {
 	return RemindersCovered.Reason(ConsumerComponent(left.Target), detail, advice)
 }
 
-// OthersHaveThem says which targets have the reminders that another one has left.
-func OthersHaveThem(targets []string) string {
-	if len(targets) == 1 {
-		return joinNames(targets) + " has them"
-	}
-	return joinNames(targets) + " have them"
-}
+// OthersHaveThem says which targets took over the reminders that another one has left.
+func OthersHaveThem(targets []string) string { return joinNames(targets) + " took them over" }
 
 func countDelayed(n int64) string { return human.Count(n, "delayed event", "delayed events") }
 

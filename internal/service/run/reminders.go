@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"outlog/internal/base/private"
-	"outlog/internal/deliver"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
 	"outlog/internal/maintenance/health"
@@ -19,7 +18,7 @@ import (
 // reportLeftReminders is the health.Reporter for the reminders of removed targets and types.
 func (r *Runner) reportLeftReminders(ctx context.Context, report *health.Report) error {
 	db := r.node.Store()
-	counts, isCurrent, err := r.leftReminders.get(ctx, db, r.targets.Types())
+	counts, isCurrent, err := r.leftReminders.get(ctx, db, r.targets.Deployment())
 	if err != nil {
 		return err
 	}
@@ -57,15 +56,15 @@ type leftReminderCount struct {
 
 // get returns the latest counts. isCurrent is false if the targets have changed since they were made.
 func (c *leftReminderCache) get(
-	ctx context.Context, db *store.DB, targets consumerstate.TargetTypes,
+	ctx context.Context, db *store.DB, deployment consumerstate.Deployment,
 ) (counts []consumerstate.LeftReminders, isCurrent bool, err error) {
 	version, err := consumerstate.TargetsVersion(ctx, private.Reader(db))
 	if err != nil {
 		return nil, false, err
 	}
-	version += fmt.Sprintf("%q", targets)
+	version += fmt.Sprintf("%q", deployment.Targets)
 
-	if count := c.startIfStale(ctx, db, targets, version); count != nil {
+	if count := c.startIfStale(ctx, db, deployment, version); count != nil {
 		select {
 		case <-count.done:
 		case <-time.After(maxCountWait - time.Since(count.startedAt)):
@@ -80,7 +79,7 @@ func (c *leftReminderCache) get(
 
 // startIfStale returns the count that is under way, or nil if none is needed.
 func (c *leftReminderCache) startIfStale(
-	ctx context.Context, db *store.DB, targets consumerstate.TargetTypes, version string,
+	ctx context.Context, db *store.DB, deployment consumerstate.Deployment, version string,
 ) *leftReminderCount {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -96,7 +95,7 @@ func (c *leftReminderCache) startIfStale(
 	go func() {
 		defer cancel()
 		defer close(count.done)
-		count.counts, count.err = consumerstate.CountLeftReminders(ctx, db, targets)
+		count.counts, count.err = consumerstate.CountLeftReminders(ctx, private.Reader(db), deployment)
 		count.expiresAt = time.Now().Add(recountFactor * time.Since(count.startedAt))
 
 		c.mu.Lock()
@@ -119,11 +118,18 @@ func (c *leftReminderCache) stop() {
 	}
 }
 
-// previewGains counts the reminders that each target gains by a reload, and warns of the overtaken ones.
-func (r *Runner) previewGains(ctx context.Context, next *Config) (gained map[string]int64, warnings []string) {
+// previewGains counts the reminders that each target gains by a reload, and warns of the overdue and the
+// overtaken ones. stored has next's targets under the names with which they last ran.
+func (r *Runner) previewGains(ctx context.Context, next *Config, stored []Target) (gained map[string]int64, warnings []string) {
+	names, err := consumerstate.Names(ctx, r.reader)
+	if err != nil {
+		return nil, nil // The node itself reports an unreadable log.
+	}
+	change := check.TargetChange{Targets: next.Targets, AsStored: stored, StoredNames: names, IsReload: true}
+
 	gained = map[string]int64{}
-	for _, target := range next.Targets {
-		gain, err := target.PreviewGain(ctx, r.node.Store(), next.Targets)
+	for i, target := range next.Targets {
+		gain, err := stored[i].PreviewGain(ctx, r.node.Store(), stored)
 		if err != nil {
 			continue // The target meets the same error, and reports it.
 		}
@@ -131,6 +137,7 @@ func (r *Runner) previewGains(ctx context.Context, next *Config) (gained map[str
 		if gain.Reminders > 0 {
 			gained[next.Redact(target.Name)] = gain.Reminders
 		}
+		warnings = append(warnings, change.Warnings(i, gain.OverdueFrom)...)
 		if gain.Overtaken > 0 {
 			warnings = append(warnings,
 				target.Name+" "+check.OvertakenText(gain.Overtaken)+"; "+parked.OvertakenAdvice(target.Name))
@@ -140,13 +147,16 @@ func (r *Runner) previewGains(ctx context.Context, next *Config) (gained map[str
 }
 
 // strandedWarnings warns of the reminders that no target will send after a reload has removed targets.
-func (r *Runner) strandedWarnings(ctx context.Context, next *Config, removed []string) (warnings []string) {
+func (r *Runner) strandedWarnings(ctx context.Context, removed []string) (warnings []string) {
 	if len(removed) == 0 {
 		return nil
 	}
 
+	ctx, cancel := context.WithTimeout(ctx, startWaitTimeout)
+	defer cancel()
+
 	// After an error or a timeout, the health check reports these reminders.
-	counts, err := consumerstate.CountLeftReminders(ctx, r.node.Store(), deliver.TypesOf(next.Targets))
+	counts, err := consumerstate.CountLeftReminders(ctx, r.reader, r.targets.Deployment())
 	if err != nil {
 		return nil
 	}

@@ -283,7 +283,7 @@ func TestGainedRemindersWithPeersAndSuccessors(t *testing.T) {
 		require.Equal(t, []string{"failing"}, f.arrived())
 	})
 
-	t.Run("a reminder that a peer has sent hours ago waits for an operator", func(t *testing.T) {
+	t.Run("a reminder that a peer has sent hours ago survives a rename", func(t *testing.T) {
 		f := newReminderFixture(t)
 		f.deploy("mail Remind", "watch Remind")
 		f.pause("mail")
@@ -292,7 +292,39 @@ func TestGainedRemindersWithPeersAndSuccessors(t *testing.T) {
 
 		email := once(t, f.configWithTargets("email Remind", "watch Remind")).Targets[0]
 
-		require.EqualValues(t, 1, email.Dead)
+		require.EqualValues(t, 1, email.Delivered)
+	})
+
+	t.Run("a paused peer passes on no overdue reminder", func(t *testing.T) {
+		f := newReminderFixture(t)
+		f.deploy("mail Remind")
+		f.pause("mail")
+		f.remindIn(-time.Minute, "overdue")
+		f.deploy("mail Remind")
+
+		f.deploy("mail Remind", "sms Remind")
+
+		require.Empty(t, f.arrived())
+	})
+
+	t.Run("a target that has left earlier keeps its overdue reminders", func(t *testing.T) {
+		f := newReminderFixture(t)
+		f.deploy("mail Remind", "crm Note")
+		f.remindIn(-time.Minute, "overdue")
+		f.remindTomorrow("pending")
+		f.deploy("crm Note")
+
+		require.Equal(t, []string{"pending"}, f.arrivesTomorrow("email Remind"))
+		require.EqualValues(t, 1, f.remove("mail").Stranded)
+	})
+
+	t.Run("a peer takes nothing over", func(t *testing.T) {
+		f := newReminderFixture(t)
+		f.remindTomorrow("pending")
+		f.deploy("mail Remind", "watch Remind")
+		f.deploy("watch Remind")
+
+		require.EqualValues(t, 1, f.remove("mail").Stranded)
 	})
 
 	t.Run("a rename before the first reminder leaves nothing to decide", func(t *testing.T) {
@@ -518,7 +550,7 @@ func TestLeftReminders(t *testing.T) {
 		reason := launch(t, f.configWithTargets("email Remind, from: now")).awaitSymptom(health.SymptomRemindersLeft)
 
 		require.Equal(t, health.Degraded, reason.Level())
-		require.Contains(t, reason.Detail, "1 delayed event of type Remind that no configured target will send")
+		require.Contains(t, reason.Detail, "1 delayed event of type Remind that no other target has taken over")
 		require.Contains(t, reason.Advice, "outlog targets remove mail")
 	})
 
@@ -529,15 +561,16 @@ func TestLeftReminders(t *testing.T) {
 
 		// The service may be ready before sms has gained the reminder.
 		require.Eventually(t, func() bool {
-			return strings.Contains(fmt.Sprint(healthtest.Reasons(t, s.node)), "sms has them")
+			return strings.Contains(fmt.Sprint(healthtest.Reasons(t, s.node)), "sms took them over")
 		}, testkit.Limit, 10*time.Millisecond)
-		require.Contains(t, s.awaitSymptom(health.SymptomRemindersLeft).Detail, "sms has them")
+		require.Contains(t, s.awaitSymptom(health.SymptomRemindersLeft).Detail, "sms took them over")
 		require.Equal(t, health.OK, health.WorstLevel(healthtest.Reasons(t, s.node)))
 	})
 
 	t.Run("copies are not called spare before the new target has started", func(t *testing.T) {
 		setup(t).operate(func(ctx context.Context, db *store.DB) error {
-			counts, err := consumerstate.CountLeftReminders(ctx, db, consumerstate.TargetTypes{"email": {"Remind"}})
+			renamed := consumerstate.Deployment{Targets: consumerstate.TargetTypes{"email": {"Remind"}}, At: db.Now()}
+			counts, err := consumerstate.CountLeftReminders(ctx, db.Reader(), renamed)
 			require.NoError(t, err)
 
 			reasons, err := health.AddLeftReminders(ctx, db.Reader(), &health.Facts{}, counts)

@@ -17,6 +17,7 @@ import (
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/maintenance/health"
 	"outlog/node"
+	"outlog/store"
 )
 
 // keyring caches the signing secrets that outlog generates for targets and for notifications.
@@ -38,6 +39,20 @@ const SecretAdvice = "a running outlog keeps the old secret until it stops; " +
 func UsesGeneratedSecret(t deliver.Spec) bool {
 	w, ok := t.To.(*webhook.Webhook)
 	return ok && len(w.Secrets) == 0
+}
+
+// SecretOwner returns the name whose generated secret a target signs with. That is its previous name until
+// the service has renamed it.
+func SecretOwner(ctx context.Context, dir string, target Target) string {
+	// A command must find the secret even if the log is missing or unreadable.
+	db, err := store.OpenReader(ctx, node.DatabasePath(dir))
+	if err != nil {
+		return target.SecretOwner(dir)
+	}
+	defer db.Close()
+
+	stored, _ := deliver.AsStored(ctx, private.Reader(db), []Target{target})
+	return stored[0].SecretOwner(dir)
 }
 
 // CheckSecret returns an error if the file with the named target's generated signing secret was

@@ -12,6 +12,7 @@ import (
 	"outlog/internal/base/retry"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
 	"outlog/internal/maintenance/delivery"
 	"outlog/internal/maintenance/health"
@@ -24,13 +25,14 @@ type Target = deliver.Spec
 
 // openTargets adds a consumer for each target of the configuration.
 func (r *Runner) openTargets(ctx context.Context) error {
-	targets, err := r.catchUpTargets(ctx)
+	stored, _ := deliver.AsStored(ctx, r.reader, r.currentConfig().Targets) // Apply reports an error.
+	targets, err := r.catchUpTargets(ctx, stored)
 	if err != nil {
 		return err
 	}
 
 	// The start continues after an error here, so that the node can report an unreadable log.
-	warnings, _ := r.unsentBacklogWarnings(ctx, r.currentConfig())
+	warnings, _ := r.unsentBacklogWarnings(ctx, stored)
 	if _, err := r.applyTargets(ctx, targets, warnings); err != nil {
 		return err
 	}
@@ -61,8 +63,8 @@ func (r *Runner) applyTargets(ctx context.Context, targets []Target, warnings []
 
 // unsentBacklogWarnings returns a warning for each target whose waiting events a new configuration
 // would no longer send. If it cannot count one target's events, it returns the error together with
-// the warnings about the other targets.
-func (r *Runner) unsentBacklogWarnings(ctx context.Context, config *Config) (warnings []string, countErr error) {
+// the warnings about the other targets. The targets must come from deliver.AsStored.
+func (r *Runner) unsentBacklogWarnings(ctx context.Context, targets []Target) (warnings []string, countErr error) {
 	countBacklog := func(name string) []delivery.UndeliveredCount {
 		byType, err := delivery.CountUndelivered(ctx, r.reader, name)
 		if err != nil {
@@ -76,8 +78,10 @@ func (r *Runner) unsentBacklogWarnings(ctx context.Context, config *Config) (war
 		}
 	}
 
+	handovers, countErr := consumerstate.PlanHandovers(ctx, r.reader, deliver.DeploymentOf(targets, r.node.Store().Now()))
+
 	// Check the targets whose `types` have become narrower.
-	for _, target := range config.Targets {
+	for _, target := range targets {
 		if !check.MayDropAType(ctx, r.node.Store(), target) {
 			continue
 		}
@@ -89,7 +93,7 @@ func (r *Runner) unsentBacklogWarnings(ctx context.Context, config *Config) (war
 				continue
 			}
 			unsent += events.Open - events.Delayed
-			if events.Delayed > 0 && !isTakenByAny(config.Targets, events.Type) {
+			if events.Delayed > 0 && !handovers.HasType(target.Name, events.Type) {
 				warnings = append(warnings, fmt.Sprintf("%s sets aside %s; %s",
 					target.Name, human.Count(events.Delayed, "delayed event", "delayed events"),
 					parked.DelayedAdvice(target.Name, events.Type)))
@@ -101,7 +105,7 @@ func (r *Runner) unsentBacklogWarnings(ctx context.Context, config *Config) (war
 
 	// Check the running targets that the new configuration removes.
 	for _, target := range r.targets.List() {
-		if _, err := config.Target(target.Name); err == nil {
+		if slices.ContainsFunc(targets, func(t Target) bool { return t.Name == target.Name }) {
 			continue
 		}
 
@@ -112,10 +116,6 @@ func (r *Runner) unsentBacklogWarnings(ctx context.Context, config *Config) (war
 		warn("%s is no longer in the file, and keeps %s; put it back to deliver them", target.Name, backlog)
 	}
 	return warnings, countErr
-}
-
-func isTakenByAny(targets []Target, eventType string) bool {
-	return slices.ContainsFunc(targets, func(t Target) bool { return typepattern.Matcher(t.Types...)(eventType) })
 }
 
 // storedTypes returns the sorted type patterns with which a target last ran. A new target has none.
@@ -150,14 +150,14 @@ type typeChange struct {
 
 // findTypeChanges returns the targets whose `types` a reload to config would change. It notes their
 // current cursors and patterns, so that the reload can afterwards warn of the events that they
-// miss.
-func (r *Runner) findTypeChanges(ctx context.Context, config *Config) (changes []typeChange) {
-	for _, target := range config.Targets {
+// miss. stored has config's targets under the names with which they last ran.
+func (r *Runner) findTypeChanges(ctx context.Context, config *Config, stored []Target) (changes []typeChange) {
+	for i, target := range stored {
 		if !r.hasPendingTypeChange(ctx, target) {
 			continue
 		}
 
-		change := typeChange{Target: target, oldCursor: r.liveStatus(target.Name).Position, oldPatterns: "[]"}
+		change := typeChange{Target: config.Targets[i], oldCursor: r.liveStatus(target.Name).Position, oldPatterns: "[]"}
 		// If the old patterns cannot be read, the later warning counts too many events, which is
 		// safer than too few.
 		_ = r.reader.

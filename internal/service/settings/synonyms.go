@@ -28,6 +28,7 @@ var keySynonyms = []suggest.Synonym{
 	{Guesses: "retry_delay retry_interval", Word: "backoff"},
 	{Guesses: "rate_limit throttle", Word: "rate"},
 	{Guesses: "parallel parallelism threads", Word: "concurrency"},
+	{Guesses: "renamed_from old_name previous_name alias", Word: "formerly"},
 	{Guesses: "batch_size", Word: "batch"},
 	{Guesses: "signing_secret hmac", Word: "secrets"},
 	{

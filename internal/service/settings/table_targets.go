@@ -296,6 +296,11 @@ var targetTable = []Row{
 		Help:        "Where a new target starts: now, beginning, or after a position in the log.",
 	},
 	{
+		Key:         "formerly",
+		TargetField: func(t *deliver.Spec) any { return &t.Formerly },
+		Help:        "The previous name of a renamed target, which keeps its backlog, pause, leases and signing secret.",
+	},
+	{
 		Key:         "concurrency",
 		Kinds:       pushKinds,
 		Type:        Int,

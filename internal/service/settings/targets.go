@@ -78,6 +78,7 @@ func (c *Config) decodeTargets(entries []yamlPair) error {
 		}
 		errs = append(errs, err)
 	}
+	errs = append(errs, c.checkFormerNames())
 	c.warnOfSharedClientIDs()
 
 	// Each target must mask all secrets, because a command inherits the environment and may print
@@ -85,6 +86,30 @@ func (c *Config) decodeTargets(entries []yamlPair) error {
 	for i := range c.Targets {
 		c.Targets[i].KnownSecrets = c.secrets
 		c.Targets[i].Redact = c.Redact
+	}
+	return errors.Join(errs...)
+}
+
+// checkFormerNames refuses a `formerly` that is no name, or that another target has or had.
+func (c *Config) checkFormerNames() error {
+	usedBy := map[string]string{}
+	for _, spec := range c.Targets {
+		usedBy[spec.Name] = spec.Name
+	}
+
+	var errs []error
+	for _, spec := range c.Targets {
+		if spec.Formerly == "" {
+			continue
+		}
+
+		key := targetKey(spec.Name, "formerly")
+		if spec.Formerly == spec.Name || !parked.IsConsumerName(spec.Formerly) {
+			errs = append(errs, c.errorf(key, "must be the target's previous name"))
+		} else if other, isUsed := usedBy[spec.Formerly]; isUsed {
+			errs = append(errs, c.errorf(key, "deliver.%s uses this name too; a name can belong to only one target", other))
+		}
+		usedBy[spec.Formerly] = spec.Name
 	}
 	return errors.Join(errs...)
 }

@@ -18,7 +18,8 @@ func leftReminderReasons(ctx context.Context, db *store.DB, facts *health.Facts,
 		return nil, nil
 	}
 
-	counts, err := consumerstate.CountLeftReminders(ctx, db, deliver.TypesOf(config.Targets))
+	targets, _ := deliver.AsStored(ctx, private.Reader(db), config.Targets) // `outlog check` reports an error.
+	counts, err := consumerstate.CountLeftReminders(ctx, private.Reader(db), deliver.DeploymentOf(targets, db.Now()))
 	if err != nil {
 		return nil, err
 	}

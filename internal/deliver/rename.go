@@ -1,0 +1,237 @@
+package deliver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+
+	"outlog/internal/base/human"
+	"outlog/internal/base/platform"
+	"outlog/internal/base/retry"
+	"outlog/internal/deliver/targetfile"
+	"outlog/internal/engine/consumerstate"
+	"outlog/internal/engine/dispatch"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// A target with Formerly is the same target under a new name. The log keeps all its names, so the old
+// configuration renames it back.
+
+// AsStored returns specs with the names under which they last ran. It refuses names that are ambiguous. After
+// an error, it returns specs as they are.
+func AsStored(ctx context.Context, q store.Querier, specs []Spec) ([]Spec, error) {
+	stored := slices.Clone(specs)
+	claimedBy := map[string]string{}
+	for i, spec := range specs {
+		found, err := consumerstate.Find(ctx, q, spec.Name, spec.Formerly)
+		if err != nil {
+			return specs, err
+		}
+		if len(found) == 0 {
+			continue
+		}
+		if len(found) > 1 {
+			return specs, fmt.Errorf("deliver.%s.formerly: %s and %s have run as separate targets; delete this key, "+
+				"or stop outlog and remove the one that must not continue with `outlog targets remove NAME`",
+				spec.Name, found[0].Name, found[1].Name)
+		}
+
+		name := found[0].Name
+		if other, isClaimed := claimedBy[name]; isClaimed {
+			return specs, fmt.Errorf("deliver: %s and %s are two names of one renamed target; "+
+				"give the new target a name that the other has never had", other, spec.Name)
+		}
+		claimedBy[name] = spec.Name
+
+		if name != spec.Name {
+			stored[i].Name = name
+			stored[i].Formerly = ""
+		}
+	}
+	return stored, nil
+}
+
+// SecretOwner returns the name whose generated secret a target signs with, once its settings are applied. The
+// target must come from AsStored, if there is a log. Formerly matters if the log is new, as after a recovery.
+func (s Spec) SecretOwner(dir string) string {
+	hasSecret := func(name string) bool { return platform.Exists(targetfile.Path(dir, targetfile.Secret, name)) }
+	if s.Formerly != "" && !hasSecret(s.Name) && hasSecret(s.Formerly) {
+		return s.Formerly
+	}
+	return s.Name
+}
+
+// renameAndApply gives each stored target the name that it has in specs, and then applies specs. If a rename
+// fails, the previous targets continue. The caller must hold changeMu.
+func (s *Set) renameAndApply(ctx context.Context, specs []Spec) (Changes, error) {
+	stored, err := AsStored(ctx, s.reader, specs)
+	if err != nil {
+		return Changes{}, err
+	}
+
+	oldNames := map[string]string{}
+	for i, spec := range specs {
+		if err := s.copySecret(stored[i].SecretOwner(s.dir), stored[i].Name); err != nil {
+			return Changes{}, fmt.Errorf("give %s the signing secret of its former name: %w", spec.Name, err)
+		}
+		if stored[i].Name != spec.Name {
+			oldNames[spec.Name] = stored[i].Name
+		}
+	}
+	if len(oldNames) == 0 {
+		return s.apply(ctx, specs)
+	}
+
+	// An invalid configuration must rename nothing.
+	targets, err := s.prepareAll(ctx, stored)
+	if err != nil {
+		return Changes{}, err
+	}
+	s.closeUnused(targets)
+
+	s.renameMu.Lock()
+	defer s.renameMu.Unlock()
+
+	previous := s.clients()
+	if err := s.rename(ctx, oldNames); err != nil {
+		return Changes{}, errors.Join(err, s.restart(ctx, previous))
+	}
+
+	changes, err := s.apply(ctx, specs)
+	changes.markRenamed(oldNames)
+	return changes, err
+}
+
+func (c *Changes) markRenamed(oldNames map[string]string) {
+	c.Renamed = oldNames
+	for name := range oldNames {
+		c.Added = slices.DeleteFunc(c.Added, func(added string) bool { return added == name })
+		c.Changed = append(c.Changed, name)
+	}
+	slices.Sort(c.Changed)
+}
+
+// restart starts those of the given targets again that a failed rename has stopped.
+func (s *Set) restart(ctx context.Context, previous []*client) error {
+	var errs []error
+	for _, c := range previous {
+		if s.Has(c.spec.Name) || ctx.Err() != nil {
+			continue
+		}
+
+		target, err := s.prepare(ctx, c.spec)
+		if err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		errs = append(errs, target.runner.apply(target.newClient))
+	}
+	return errors.Join(errs...)
+}
+
+// rename stops targets, and gives their files and rows new names. oldNames has the new names as its keys. The
+// rows come last, in one transaction, so either configuration can continue after a kill.
+func (s *Set) rename(ctx context.Context, oldNames map[string]string) error {
+	if _, err := s.storedDeployment(ctx); err != nil { // An unstored configuration has the old names.
+		return err
+	}
+
+	for to, from := range oldNames {
+		if err := s.stopForRename(ctx, from); err != nil {
+			return fmt.Errorf("rename %s to %s: %w", from, to, err)
+		}
+		if err := errors.Join(s.copySecret(from, to), s.copyFile(targetfile.Leases, from, to)); err != nil {
+			return fmt.Errorf("rename %s to %s: %w", from, to, err)
+		}
+	}
+
+	err := s.node.Store().Update(ctx, func(tx *store.Tx) error {
+		for to, from := range oldNames {
+			if err := consumerstate.RenameTarget(ctx, tx, from, to); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("store a target's new name: %w", err)
+	}
+
+	for to, from := range oldNames {
+		s.log.Info("the target was renamed, and continues at its cursor", "target", to, "formerly", from)
+	}
+	return nil
+}
+
+// stopForRename awaits a target's attempts, stops it, and stores its ack log, whose path depends on the name.
+func (s *Set) stopForRename(ctx context.Context, name string) error {
+	if runner := s.runner(name); runner != nil {
+		runner.markRemoved()
+
+		waitCtx, cancel := context.WithTimeout(ctx, dispatch.MaxHandoverWait)
+		defer cancel()
+		for runner.isBusy() {
+			if !retry.Sleep(waitCtx, dispatch.HandoverPollInterval) {
+				return fmt.Errorf("its attempts are still running; run `outlog pause %s`, and reload when they have ended",
+					human.ShellQuote(name))
+			}
+		}
+		if err := runner.stopConsumer(); err != nil {
+			return err
+		}
+	}
+
+	queue, err := parked.LoadQueue(ctx, s.reader, name)
+	if err != nil {
+		return err
+	}
+	return dispatch.Recover(ctx, s.node.Store(), queue, s.log)
+}
+
+// copySecret gives a name the generated secret of another one, if that has any.
+func (s *Set) copySecret(from, to string) error {
+	if from == to || !platform.Exists(targetfile.Path(s.dir, targetfile.Secret, from)) {
+		return nil
+	}
+
+	if s.ForgetSecret != nil {
+		s.ForgetSecret(to)
+	}
+	if err := s.copyFile(targetfile.Signed, from, to); err != nil {
+		return err
+	}
+	return s.copyFile(targetfile.Secret, from, to)
+}
+
+// copyFile replaces a file of the name `to` with that of `from`, or deletes it if `from` has none.
+func (s *Set) copyFile(kind, from, to string) error {
+	path := targetfile.Path(s.dir, kind, to)
+	content, err := os.ReadFile(targetfile.Path(s.dir, kind, from))
+	if errors.Is(err, fs.ErrNotExist) {
+		return os.RemoveAll(path) // Unlike Remove, it accepts a missing file.
+	}
+	if err != nil {
+		return err
+	}
+	return platform.ReplaceFileDurably(path, content)
+}
+
+// workerClient is like client, but also accepts a former name, so that workers need not change at once.
+func (s *Set) workerClient(name string) *client {
+	if c := s.client(name); c != nil || name == "" {
+		return c
+	}
+
+	s.renameMu.RLock()
+	defer s.renameMu.RUnlock()
+	for _, c := range s.clients() {
+		if c.spec.Name == name || c.spec.Formerly == name {
+			return c
+		}
+	}
+	return nil
+}

@@ -1,0 +1,214 @@
+package consumerstate
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"maps"
+	"slices"
+
+	"outlog/internal/base/private"
+	"outlog/internal/base/typepattern"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// createHandoverTables is no migration, so that version 0.8 can still open the log. schema.sql explains the columns.
+const createHandoverTables = `
+	CREATE TABLE IF NOT EXISTS outlog_targets (
+		name TEXT NOT NULL PRIMARY KEY,
+		types TEXT NOT NULL,
+		recorded_at INTEGER NOT NULL
+	) STRICT, WITHOUT ROWID;
+
+	CREATE TABLE IF NOT EXISTS outlog_handovers (
+		old_target TEXT NOT NULL,
+		new_target TEXT NOT NULL,
+		pattern TEXT NOT NULL,
+		except_patterns TEXT NOT NULL,
+		lost TEXT NOT NULL CONSTRAINT outlog_handovers_lost CHECK (lost IN ('same change', 'earlier', 'unrecorded')),
+		decided_at INTEGER NOT NULL,
+		head INTEGER NOT NULL,
+		done INTEGER NOT NULL CONSTRAINT outlog_handovers_done CHECK (done IN (0, 1)),
+		kept TEXT NOT NULL
+	) STRICT`
+
+const handoverColumns = `old_target, new_target, pattern, except_patterns, lost, decided_at, head, done, kept`
+
+// ReadHandovers returns the stored configuration and handovers.
+func ReadHandovers(ctx context.Context, q store.Querier) (Handovers, error) {
+	all := Handovers{types: TargetTypes{}, recordedAt: map[string]int64{}}
+	if err := all.readTables(ctx, q); err != nil {
+		return all, err
+	}
+	err := all.readPredecessors(ctx, q)
+	return all, err
+}
+
+func (all *Handovers) readTables(ctx context.Context, q store.Querier) error {
+	hasTables, err := parked.HasTable(ctx, q, "outlog_handovers")
+	if err != nil {
+		return err
+	}
+	if !hasTables {
+		return nil
+	}
+
+	if _, err := store.All(ctx, q, all.scanTarget, `SELECT name, types, recorded_at FROM outlog_targets`); err != nil {
+		return err
+	}
+	all.list, err = store.All(ctx, q, scanHandover, `SELECT `+handoverColumns+` FROM outlog_handovers ORDER BY rowid`)
+	return err
+}
+
+func (all *Handovers) scanTarget(rows *sql.Rows, types *[]string) error {
+	var name string
+	var typesJSON []byte
+	var recordedAt int64
+	if err := rows.Scan(&name, &typesJSON, &recordedAt); err != nil {
+		return err
+	}
+	if err := json.Unmarshal(typesJSON, types); err != nil {
+		return err
+	}
+
+	all.types[name] = *types
+	all.recordedAt[name] = recordedAt
+	return nil
+}
+
+func scanHandover(rows *sql.Rows, h *handover) error {
+	var except, kept []byte
+	if err := rows.Scan(&h.from, &h.to, &h.pattern, &except, &h.lost, &h.decidedAt, &h.head, &h.isDone, &kept); err != nil {
+		return err
+	}
+	return errors.Join(json.Unmarshal(except, &h.except), json.Unmarshal(kept, &h.kept))
+}
+
+// readPredecessors adds the handovers that version 0.8 has made to targets which are not recorded yet.
+func (all *Handovers) readPredecessors(ctx context.Context, q store.Querier) error {
+	// That version keeps its entry after a rollback, so leave out an old target that has run with the type since.
+	const query = `
+		SELECT old.name, new.name, pattern.value
+		FROM outlog_consumers new, json_each(new.retired_at, '$.outlog_predecessors') p, json_each(new.types) pattern
+		JOIN outlog_consumers old ON old.name = p.key
+		WHERE new.updated_at > old.updated_at OR pattern.value NOT IN (SELECT value FROM json_each(old.types))`
+
+	scan := func(rows *sql.Rows, h *handover) error { return rows.Scan(&h.from, &h.to, &h.pattern) }
+	found, err := store.All(ctx, q, scan, query)
+	if err != nil {
+		return err
+	}
+
+	for _, h := range found {
+		if _, isRecorded := all.types[h.to]; !isRecorded {
+			h.pattern = typepattern.FromGlob(h.pattern)
+			h.lost = lostUnrecorded
+			h.isDone = true
+			all.list = append(all.list, h)
+		}
+	}
+	return nil
+}
+
+// RecordDeployment stores the result of PlanHandovers. It writes nothing for an unchanged configuration.
+func RecordDeployment(ctx context.Context, db *store.DB, d Deployment) error {
+	change, err := readTargetChange(ctx, private.Reader(db), d)
+	if err != nil {
+		return err
+	}
+	if change.plan().isEquivalentTo(change.recorded) {
+		return nil
+	}
+
+	return db.Update(ctx, func(tx *store.Tx) error {
+		next, err := PlanHandovers(ctx, tx, d) // A target may have finished a handover meanwhile.
+		if err != nil {
+			return err
+		}
+		return next.write(ctx, tx)
+	})
+}
+
+func (all Handovers) isEquivalentTo(other Handovers) bool {
+	isSame := func(a, b handover) bool { return a.from == b.from && a.to == b.to && a.pattern == b.pattern }
+	return maps.EqualFunc(all.types, other.types, slices.Equal) && slices.EqualFunc(all.list, other.list, isSame)
+}
+
+// write replaces the content of both tables.
+func (all Handovers) write(ctx context.Context, tx *store.Tx) error {
+	const insertTarget = `INSERT INTO outlog_targets (name, types, recorded_at) VALUES (?, ?, ?)`
+	const insertHandover = `INSERT INTO outlog_handovers (` + handoverColumns + `) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)`
+
+	if _, err := tx.ExecContext(ctx, createHandoverTables); err != nil {
+		return err
+	}
+	if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_targets; DELETE FROM outlog_handovers`); err != nil {
+		return err
+	}
+
+	for name, types := range all.types {
+		if _, err := tx.ExecContext(ctx, insertTarget, name, jsonArray(types), all.recordedAt[name]); err != nil {
+			return err
+		}
+	}
+	for _, h := range all.list {
+		_, err := tx.ExecContext(ctx, insertHandover,
+			h.from, h.to, h.pattern, jsonArray(h.except), string(h.lost), h.decidedAt, h.head, h.isDone, jsonArray(h.kept))
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// markDone stores that the new target has taken over, except for the reminders at the kept positions.
+func (h handover) markDone(ctx context.Context, tx *store.Tx, kept []int64) error {
+	// This changes no row if a reload has interrupted the handover meanwhile.
+	const query = `
+		UPDATE outlog_handovers SET done = 1, kept = ?
+		WHERE old_target = ? AND new_target = ? AND pattern = ? AND decided_at = ? AND NOT done`
+
+	_, err := tx.ExecContext(ctx, query, jsonArray(kept), h.from, h.to, h.pattern, h.decidedAt)
+	return err
+}
+
+// ForgetTarget deletes the record of a target that is removed for good, and the handovers from it.
+func ForgetTarget(ctx context.Context, tx *store.Tx, name string) error {
+	return updateHandoverTables(ctx, tx, []string{
+		`DELETE FROM outlog_targets WHERE name = ?`,
+		`DELETE FROM outlog_handovers WHERE old_target = ?`,
+	}, name)
+}
+
+func renameInHandovers(ctx context.Context, tx *store.Tx, from, to string) error {
+	return updateHandoverTables(ctx, tx, []string{
+		`UPDATE OR REPLACE outlog_targets SET name = ?2 WHERE name = ?1`,
+		`UPDATE outlog_handovers SET old_target = ?2 WHERE old_target = ?1`,
+		`UPDATE outlog_handovers SET new_target = ?2 WHERE new_target = ?1`,
+	}, from, to)
+}
+
+// updateHandoverTables runs statements with the same arguments, unless the log lacks the tables.
+func updateHandoverTables(ctx context.Context, tx *store.Tx, statements []string, args ...any) error {
+	hasTables, err := parked.HasTable(ctx, tx, "outlog_handovers")
+	if err != nil {
+		return err
+	}
+	if !hasTables {
+		return nil
+	}
+
+	for _, statement := range statements {
+		if _, err := tx.ExecContext(ctx, statement, args...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func jsonArray[T string | int64](list []T) string {
+	text, _ := json.Marshal(append([]T{}, list...)) // Strings and numbers always encode.
+	return string(text)
+}
