@@ -3,6 +3,7 @@
 package simulation
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -105,7 +106,7 @@ type event struct {
 	app        *application // nil for a posted one
 	aggregate  string
 	kind       string
-	mayLack    bool // it was posted, and the data directory was lost since; or its tenant has a successor
+	mayLack    bool // it was posted, and the data directory was lost since; its tenant has a successor; or a rollout has cancelled it
 	superseded bool
 }
 
@@ -142,7 +143,11 @@ func (sim *simulation) configureWith(targets []*receiver) {
 	}
 	text += fmt.Sprintf("http: 127.0.0.1:0\nnotify: %s\ndeliver:\n", sim.pager.url)
 	for _, r := range targets {
-		text += fmt.Sprintf("  %s: { webhook: %q, types: %q, concurrency: %d, attempts: 1000, timeout: 2s, backoff: 20ms..200ms }\n", r.name, r.url, r.types, max(1+sim.random.IntN(8), sim.leastConcurrency))
+		keys := fmt.Sprintf("concurrency: %d, timeout: %s", max(1+sim.random.IntN(8), sim.leastConcurrency), cmp.Or(r.timeout, 2*time.Second))
+		if r.formerly != "" {
+			keys += ", formerly: " + r.formerly
+		}
+		text += fmt.Sprintf("  %s: { webhook: %q, types: %q, attempts: 1000, backoff: 20ms..200ms, %s }\n", r.name, r.url, r.types, keys)
 	}
 	next := filepath.Join(sim.root, "next.yaml") // a reload that is under way must not read half of it
 	require.NoError(sim.t, os.WriteFile(next, []byte(text), 0o600))

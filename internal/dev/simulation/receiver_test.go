@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 )
 
 // behaviour is how a receiver answers.
@@ -92,12 +93,15 @@ type arrival struct {
 	Summary, Text string // of a notification
 	Alarm         bool
 	accepted      bool
+	path          string
 }
 
 // receiver is the webhook of a target.
 type receiver struct {
 	name, types, url string
-	lingered         bool // it has had a behaviour that lingers, which a restore can bring back
+	formerly         string
+	timeout          time.Duration // of its target; 2 s if zero
+	lingered         bool          // it has had a behaviour that lingers, which a restore can bring back
 
 	mu        sync.Mutex
 	behaviour behaviour
@@ -119,6 +123,7 @@ func (r *receiver) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
+	a.path = request.URL.Path
 	a.accepted = r.current().respond(w, request, a)
 	r.mu.Lock()
 	defer r.mu.Unlock()
