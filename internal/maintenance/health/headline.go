@@ -41,6 +41,8 @@ func summarizeProblems(reasons []Reason) string {
 			silent = append(silent, name)
 		case r.Symptom == SymptomNotRecovered:
 			otherSentences = append(otherSentences, notRecoveredYet)
+		case stageKind == MirrorStage:
+			otherSentences = append(otherSentences, "The mirror receives no events.")
 		case r.Symptom == SymptomNotUploaded && r.Lasting:
 			// Events were lost in the past. The symptom would wrongly say that none arrive now.
 			otherSentences = append(otherSentences, "Events of a site may be missing at headquarters.")

@@ -16,6 +16,7 @@ func TestSummary(t *testing.T) {
 	dead := Reason{Component: "consumer mail", Symptom: SymptomDeadEvent, Severity: Problem}
 	for want, list := range map[string][]Reason{
 		HealthyHeadline:                             {{Component: "consumer mail", Symptom: SymptomNoProgress, Severity: Warning}, {Component: "consumer mail", Symptom: SymptomFailingEvent, Severity: Warning}},
+		"The mirror receives no events.":            {{Component: "mirror", Symptom: SymptomNotPublished, Severity: Problem, NotReady: true}},
 		"There are dead events for mail.":           {dead, dead},
 		"Deliveries to mail and stock are stalled.": {stock, mail, mail},
 		"Deliveries to mail are stalled. There are dead events for mail. " + SymptomNotPublished + ".": {dead, relay, mail},
