@@ -29,6 +29,10 @@ type Access struct {
 	// is empty. RouteToken may be nil.
 	RouteToken func(*http.Request) string
 
+	// Page is the name of a page at the root that the program also serves in the console's folder, or "". A
+	// browser without credentials is sent there.
+	Page string
+
 	// Dir is the directory in which sessions are stored. If empty, a restart ends all sessions.
 	Dir string
 

@@ -149,3 +149,30 @@ func TestWrongTokensAreSlowedAndLogged(t *testing.T) {
 		require.Equal(t, failureDelayMin, took(header))
 	})
 }
+
+func TestAuthorizationHeaderOfAProxy(t *testing.T) {
+	for authorization, formStatus := range map[string]int{"Basic c3RhZmY6c2VjcmV0": 403, "Bearer of-a-sign-on-proxy": 401} {
+		t.Run(authorization, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				h := Guard(whoami, Access{Addr: "127.0.0.1:80", Token: actToken, ReadToken: readToken, Page: "shop"})
+				program := http.Header{"Authorization": {authorization}, "Accept": {"text/html, */*"}}
+				browser := http.Header{"Authorization": {authorization}, "Accept": {"text/html"}, "Sec-Fetch-Site": {"none"}}
+
+				began := time.Now()
+				form := serveRequest(h, "GET", "/status/", browser, "")
+				require.Equal(t, formStatus, form.Code)
+				require.Contains(t, form.Body.String(), `name="token"`)
+				require.Equal(t, failureDelayMin, time.Since(began))
+				require.Equal(t, "./status/shop?order=7", serveRequest(h, "GET", "/shop?order=7", browser, "").Header().Get("Location"))
+
+				for _, path := range []string{"/", "/shop", "/status/"} {
+					require.Equal(t, 401, serveRequest(h, "GET", path, program, "").Code, path)
+				}
+
+				browser["Cookie"] = cookieOf(logIn(h, "/status/?login", readToken, ""))["Cookie"]
+				require.Equal(t, "Ada reads", serveRequest(h, "GET", "/status/", browser, "").Body.String())
+				require.Equal(t, 401, serveRequest(h, "GET", "/orders", browser, "").Code)
+			})
+		})
+	}
+}

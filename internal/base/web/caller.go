@@ -7,9 +7,10 @@ import (
 
 // caller is the sender of a request, as identified by the guard.
 type caller struct {
-	name       string
-	readOnly   bool
-	hasSession bool // The caller was identified by the session cookie.
+	name        string
+	readOnly    bool
+	hasSession  bool // The caller was identified by the session cookie.
+	hasPassword bool // The caller was identified by a token that it sent as its Basic password.
 }
 
 type callerKey struct{}
@@ -40,4 +41,10 @@ func CallerName(r *http.Request) string {
 func LoggedIn(r *http.Request) bool {
 	c, _ := r.Context().Value(callerKey{}).(caller)
 	return c.hasSession
+}
+
+// HasTokenAsPassword reports whether a request was let in by its Basic password, which no logout can end.
+func HasTokenAsPassword(r *http.Request) bool {
+	c, _ := r.Context().Value(callerKey{}).(caller)
+	return c.hasPassword
 }

@@ -50,7 +50,9 @@ func Guard(next http.Handler, access Access) http.Handler {
 				"this server does not answer for that host name; a proxy's own name must be set as the public host",
 				"Host")
 		case crossOrigin.Check(r) != nil:
-			WriteProblem(w, http.StatusForbidden, "", "cross-origin requests are not allowed", "Origin")
+			WriteProblem(w, http.StatusForbidden, "",
+				"cross-origin requests are not allowed; a proxy must pass on the Host header, "+
+					"in nginx with proxy_set_header Host $http_host", "Origin")
 		case isConsoleForm && r.URL.RawQuery == loginQuery:
 			g.login(w, r)
 		case isConsoleForm && r.URL.RawQuery == logoutQuery:
@@ -74,7 +76,7 @@ func (g *guard) serveIfAuthorized(w http.ResponseWriter, r *http.Request) {
 	sender, isAuthenticated := g.identify(r)
 	switch {
 	case !isAuthenticated:
-		if askToLogIn(w, r) {
+		if g.askToLogIn(w, r) {
 			return
 		}
 
@@ -102,16 +104,7 @@ func (g *guard) identify(r *http.Request) (c caller, ok bool) {
 		return caller{}, true
 	}
 
-	if name, token, sent := credentialsOf(r); sent {
-		if sameToken(token, routeToken) {
-			return caller{name: name}, true
-		}
-		if c, ok = g.authenticate(name, token); !ok {
-			g.throttle.delayFailure(r)
-		}
-		return c, ok
-	}
-
+	// A session comes first, because a proxy may pass on an Authorization header of its own.
 	if _, inConsole := consoleSubpath(r); inConsole {
 		for _, cookie := range r.CookiesNamed(sessionCookie) {
 			if c, ok = g.sessions.lookup(cookie.Value); ok {
@@ -119,7 +112,20 @@ func (g *guard) identify(r *http.Request) (c caller, ok bool) {
 			}
 		}
 	}
-	return caller{}, false
+
+	name, token, sent := credentialsOf(r)
+	if !sent {
+		return caller{}, false
+	}
+	if sameToken(token, routeToken) {
+		return caller{name: name}, true
+	}
+	if c, ok = g.authenticate(name, token); !ok {
+		g.throttle.delayFailure(r)
+		return caller{}, false
+	}
+	_, _, c.hasPassword = r.BasicAuth()
+	return c, true
 }
 
 // hostName returns a Host header in lower case, without its port and IPv6 brackets.

@@ -118,16 +118,21 @@ func staysInFolder(relative string) bool {
 
 // askToLogIn shows the login form to a browser, and reports whether it has written a response. It
 // ignores other clients, and paths outside the console, where the session cookie is not valid.
-func askToLogIn(w http.ResponseWriter, r *http.Request) bool {
-	isBrowser := r.Header.Get("Authorization") == "" && strings.Contains(r.Header.Get("Accept"), "text/html")
-	if !isBrowser {
+func (g *guard) askToLogIn(w http.ResponseWriter, r *http.Request) bool {
+	if !strings.Contains(r.Header.Get("Accept"), "text/html") {
 		return false
 	}
 
+	// Some HTTP libraries accept HTML too, and must still get 401 for a wrong token.
+	mayRedirect := r.Header.Get("Authorization") == "" || isFromBrowser(r)
+
 	subpath, inConsole := consoleSubpath(r)
 	switch {
-	case r.URL.Path == "/":
+	case mayRedirect && r.URL.Path == "/":
 		SeeOther(w, "."+ConsolePath)
+	case mayRedirect && r.URL.Path == "/"+g.Page:
+		page := url.URL{Path: "." + ConsolePath + r.URL.Path, RawQuery: r.URL.RawQuery}
+		SeeOther(w, page.String())
 	case !inConsole:
 		return false
 	case r.URL.RawQuery != "":
@@ -136,6 +141,12 @@ func askToLogIn(w http.ResponseWriter, r *http.Request) bool {
 		writeLoginForm(w, r, subpath, "")
 	}
 	return true
+}
+
+// isFromBrowser reports whether a request has a header that only browsers send. Without HTTPS they omit
+// the first one.
+func isFromBrowser(r *http.Request) bool {
+	return r.Header.Get("Sec-Fetch-Site") != "" || r.Header.Get("Upgrade-Insecure-Requests") != ""
 }
 
 // SeeOther redirects to a relative URL. http.Redirect would make the URL absolute, which breaks
@@ -170,7 +181,13 @@ func writeLoginForm(w http.ResponseWriter, r *http.Request, next, errorText stri
 		"default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'")
 	h.Set("Cache-Control", "no-store")
 	h.Set("WWW-Authenticate", `Bearer realm="outlog"`) // Basic would open the browser's own dialog.
-	w.WriteHeader(http.StatusUnauthorized)
+
+	// After a 401, a browser forgets the password that it has sent, which may be a proxy's.
+	status := http.StatusUnauthorized
+	if _, _, hasPassword := r.BasicAuth(); hasPassword && isFromBrowser(r) {
+		status = http.StatusForbidden
+	}
+	w.WriteHeader(status)
 
 	data := struct{ Folder, Next, Error string }{consoleFolder(r), next, errorText}
 	_ = loginPage.Execute(w, data) // An error means that the client has disconnected.
