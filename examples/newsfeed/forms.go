@@ -8,7 +8,6 @@ import (
 	"net/url"
 	"strings"
 
-	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -19,9 +18,15 @@ const fanCount = 100_000
 func (f *Feed) serveForm(w http.ResponseWriter, r *http.Request) {
 	page := f.newPage(r)
 	author, err := f.submit(w, r, page.User)
+	hasUnsentPost := r.PostForm.Get("do") == "fans" && r.PostForm.Get("body") != ""
 	if err == nil {
-		http.Redirect(w, r, "/?"+url.Values{"user": {page.User}, "author": {author}}.Encode(), http.StatusSeeOther)
-		return
+		page.Author = author
+		if !hasUnsentPost {
+			// http.Redirect would make the URL absolute, and so lose a proxy's prefix.
+			w.Header().Set("Location", "./?"+url.Values{"user": {page.User}, "author": {author}}.Encode())
+			w.WriteHeader(http.StatusSeeOther)
+			return
+		}
 	}
 
 	// Show the form again as it was filled in. After an outage it keeps its key, because the post may
@@ -47,7 +52,7 @@ func (f *Feed) submit(w http.ResponseWriter, r *http.Request, user string) (auth
 	case "post":
 		author = form.Get("author_id")
 		body := strings.ReplaceAll(form.Get("body"), "\r\n", "\n") // Browsers send CRLF.
-		return author, f.postOnce(ctx, form.Get("key"), author, body)
+		return author, f.submitPost(ctx, form["key"], author, body)
 	case "fans":
 		author = form.Get("author_id")
 		return author, f.addFans(ctx, author)
@@ -64,42 +69,15 @@ func (f *Feed) submit(w http.ResponseWriter, r *http.Request, user string) (auth
 	return "", badRequest("do", "must be post, follow, unfollow or fans")
 }
 
-// postOnce is like Post, but gives the event the id key, and does nothing if that post exists already.
-func (f *Feed) postOnce(ctx context.Context, key, author, body string) error {
-	// The result is also true if the post was deleted since.
-	const selectIsSamePost = `
-		SELECT coalesce(p.author_id = ?2 AND p.body = ?3, true)
-		FROM outbox o LEFT JOIN posts p ON p.id = o.aggregate_id
-		WHERE o.event_id = ?1`
-
-	errInvalidKey := badRequest("key", "is invalid; send the form again")
-	if key == "" {
-		return errInvalidKey
-	}
-	if err := errors.Join(checkName("author_id", author), checkText(body)); err != nil {
+func (f *Feed) submitPost(ctx context.Context, keys []string, author, body string) error {
+	key, keyErr := parseKey("key", keys)
+	if err := errors.Join(keyErr, checkName("author_id", author), checkText(body)); err != nil {
 		return err
 	}
 
-	err := f.Update(ctx, func(tx *store.Tx) error {
-		var isSamePost bool
-		isUsed, err := store.Found(tx.QueryRowContext(ctx, selectIsSamePost, key, author, body), &isSamePost)
-		switch {
-		case err != nil:
-			return err
-		case isSamePost:
-			return nil
-		case isUsed:
-			return badRequest("form", "has already sent another post; send it again to post this one too")
-		}
-
-		_, err = f.insertPost(ctx, tx, key, author, body)
-		return err
-	})
-	if errors.Is(err, outbox.ErrEventTooOld) {
-		return badRequest("form", "is too old to tell whether it was posted; send it again only if the post is missing")
-	}
-	if _, isInvalid := errors.AsType[*outbox.InvalidEventError](err); isInvalid {
-		return errInvalidKey
+	_, err := f.postOnce(ctx, key, author, body)
+	if errors.Is(err, errKeyReused) {
+		return badRequest("form", "has already sent another post; send it again to post this one too")
 	}
 	return err
 }

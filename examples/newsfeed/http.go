@@ -32,21 +32,26 @@ const defaultPageEntries = 20
 //
 //	GET    /                              the web page
 //	POST   /                              its forms
-//	POST   /posts                         201 Entry
+//	POST   /posts                         201 Entry; it accepts an Idempotency-Key
+//	GET    /posts/{id}                    200 Entry
 //	DELETE /posts/{id}                    204
 //	PUT    /follows/{follower}/{followee} 204
 //	DELETE /follows/{follower}/{followee} 204
 //	GET    /feed/{user}?before=&limit=    200 {"entries": […], "next": 0}
 //
-// Errors are returned as problem documents.
+// Errors are returned as problem documents. No other website can make a browser write.
 func (f *Feed) Routes(mux *http.ServeMux) {
-	mux.HandleFunc("GET /{$}", f.servePage)
-	mux.HandleFunc("POST /{$}", f.serveForm)
-	mux.HandleFunc("POST /posts", f.servePost)
-	mux.HandleFunc("DELETE /posts/{id}", f.serveDelete)
-	mux.HandleFunc("PUT /follows/{follower}/{followee}", f.followHandler(f.Follow))
-	mux.HandleFunc("DELETE /follows/{follower}/{followee}", f.followHandler(f.Unfollow))
-	mux.HandleFunc("GET /feed/{user}", f.serveFeed)
+	protection := http.NewCrossOriginProtection()
+	handle := func(pattern string, handler http.HandlerFunc) { mux.Handle(pattern, protection.Handler(handler)) }
+
+	handle("GET /{$}", f.servePage)
+	handle("POST /{$}", f.serveForm)
+	handle("POST /posts", f.servePost)
+	handle("GET /posts/{id}", f.serveShow)
+	handle("DELETE /posts/{id}", f.serveDelete)
+	handle("PUT /follows/{follower}/{followee}", f.followHandler(f.Follow))
+	handle("DELETE /follows/{follower}/{followee}", f.followHandler(f.Unfollow))
+	handle("GET /feed/{user}", f.serveFeed)
 }
 
 func (f *Feed) servePost(w http.ResponseWriter, r *http.Request) {
@@ -63,7 +68,7 @@ func (f *Feed) servePost(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	entry, err := f.Post(r.Context(), input.AuthorID, input.Body)
+	entry, err := f.postWithKey(r, input.AuthorID, input.Body)
 	if err != nil {
 		writeError(w, err)
 		return
@@ -71,6 +76,35 @@ func (f *Feed) servePost(w http.ResponseWriter, r *http.Request) {
 
 	w.Header().Set("Location", fmt.Sprintf("/posts/%d", entry.PostID))
 	writeJSON(w, http.StatusCreated, entry)
+}
+
+// postWithKey posts once for each idempotency key, or every time if the request has none.
+func (f *Feed) postWithKey(r *http.Request, author, body string) (Entry, error) {
+	keys := r.Header.Values(keyHeader)
+	if len(keys) == 0 {
+		return f.Post(r.Context(), author, body)
+	}
+
+	key, err := parseKey(keyHeader, keys)
+	if err != nil {
+		return Entry{}, err
+	}
+	return f.postOnce(r.Context(), key, author, body)
+}
+
+func (f *Feed) serveShow(w http.ResponseWriter, r *http.Request) {
+	id, err := parsePostID("id", r.PathValue("id"))
+	if err != nil {
+		writeError(w, err)
+		return
+	}
+
+	entry, err := f.Show(r.Context(), id)
+	if err != nil {
+		writeError(w, err)
+		return
+	}
+	writeJSON(w, http.StatusOK, entry)
 }
 
 func (f *Feed) serveDelete(w http.ResponseWriter, r *http.Request) {

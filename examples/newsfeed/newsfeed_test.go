@@ -198,9 +198,9 @@ func TestSmallFanOutDoesNotWait(t *testing.T) {
 	}
 
 	require.NoError(t, f.Update(t.Context(), func(tx *store.Tx) error { // one right after the other
-		_, err := f.feed.insertPost(t.Context(), tx, "", "star", "big")
+		_, err := f.feed.insertPost(t.Context(), tx, "star", "big")
 		if err == nil {
-			_, err = f.feed.insertPost(t.Context(), tx, "", "friend", "small")
+			_, err = f.feed.insertPost(t.Context(), tx, "friend", "small")
 		}
 		return err
 	}))

@@ -52,8 +52,7 @@ type fanOutProgress struct {
 	IsAbandoned bool   // no event is left to continue it, as after a discard
 }
 
-// newPage returns a page with empty forms. The key of its post will be the event's id, so that a form
-// that is sent twice posts once.
+// newPage returns a page with empty forms. Its idempotency key makes a form that is sent twice post once.
 func (f *Feed) newPage(r *http.Request) *webPage {
 	author := cmp.Or(r.URL.Query().Get("author"), "star")
 	return &webPage{

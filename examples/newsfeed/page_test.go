@@ -102,3 +102,13 @@ func TestOperatorsEndpoints(t *testing.T) {
 		require.Equal(t, http.StatusOK, status, path)
 	}
 }
+
+func TestButtonForFollowersKeepsATypedPost(t *testing.T) {
+	t.Parallel()
+	f := newServedFeed(t)
+
+	_, page := f.send(t, "POST", "/", formType, "do=fans&author_id=star&body=half+a+thought")
+
+	require.Contains(t, page, "half a thought</textarea>")
+	require.Contains(t, page, "made-up followers")
+}

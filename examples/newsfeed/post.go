@@ -40,13 +40,13 @@ func (p pageCursor) event(eventType string) outbox.Event {
 // Post stores a post and its event in one transaction.
 func (f *Feed) Post(ctx context.Context, author, body string) (e Entry, err error) {
 	err = f.Update(ctx, func(tx *store.Tx) error {
-		e, err = f.insertPost(ctx, tx, "", author, body)
+		e, err = f.insertPost(ctx, tx, author, body)
 		return err
 	})
 	return e, err
 }
 
-func (f *Feed) insertPost(ctx context.Context, tx *store.Tx, eventID, author, body string) (Entry, error) {
+func (f *Feed) insertPost(ctx context.Context, tx *store.Tx, author, body string) (Entry, error) {
 	result, err := tx.ExecContext(ctx, `INSERT INTO posts (author_id, body, created_at) VALUES (?, ?, ?)`,
 		author, body, tx.Now().UnixMicro())
 	if err != nil {
@@ -63,10 +63,24 @@ func (f *Feed) insertPost(ctx context.Context, tx *store.Tx, eventID, author, bo
 		Body:      body,
 		CreatedAt: time.UnixMicro(tx.Now().UnixMicro()).UTC(),
 	}
-	event := pageCursor{PostID: id, AuthorID: author}.event(PostPublished)
-	event.ID = eventID // If it is empty, Append generates one.
-	_, err = f.Append(ctx, tx, event)
-	return entry, err
+	return entry, f.appendEvent(ctx, tx, PostPublished, pageCursor{PostID: id, AuthorID: author})
+}
+
+// Show returns a post, or ErrNotFound.
+func (f *Feed) Show(ctx context.Context, postID int64) (Entry, error) {
+	entry := Entry{PostID: postID}
+	var createdMicros int64
+	row := f.Store().Reader().QueryRowContext(ctx, `SELECT author_id, body, created_at FROM posts WHERE id = ?`, postID)
+	found, err := store.Found(row, &entry.AuthorID, &entry.Body, &createdMicros)
+	if err != nil {
+		return Entry{}, err
+	}
+	if !found {
+		return Entry{}, fmt.Errorf("%w: %d", ErrNotFound, postID)
+	}
+
+	entry.CreatedAt = time.UnixMicro(createdMicros).UTC()
+	return entry, nil
 }
 
 // Delete hides a post from every feed at once; its entries are removed later.

@@ -72,14 +72,14 @@ func serve(ctx context.Context, dir, listen string, out io.Writer) (err error) {
 	return errors.Join(err, server.Shutdown(shutdownCtx))
 }
 
-// handler returns the service's routes. It rejects cross-origin writes and unknown host names, so
+// handler returns the service's routes. It rejects unknown host names, so
 // that other websites cannot use the service through a browser on this machine.
 func (f *Feed) handler() http.Handler {
 	mux := http.NewServeMux()
 	f.Routes(mux)
 	mux.Handle(opsPrefix+"/", http.StripPrefix(opsPrefix, ops.Handler(f.Node)))
 
-	return http.NewCrossOriginProtection().Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !isLoopback(r.Host) {
 			writeProblem(w, http.StatusMisdirectedRequest, "this server does not answer for that host name", "Host")
 			return
@@ -88,7 +88,7 @@ func (f *Feed) handler() http.Handler {
 			w = problemWriter{w} // No route matches, so turn the mux's 404 or 405 into a problem document.
 		}
 		mux.ServeHTTP(w, r)
-	}))
+	})
 }
 
 // problemWriter turns a ServeMux's own responses, such as 404 and 405, into problem documents.
