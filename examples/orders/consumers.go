@@ -20,7 +20,7 @@ func Consumers() []consumer.Options {
 			Start: consumer.Beginning,
 			Clear: rewindInventory,
 			Routes: []consumer.Route{
-				consumer.Apply(TypeOrderCreated, reserveStock),
+				consumer.Apply(TypeOrderCreated, extras{}.wrap(Inventory, reserveStock)),
 				consumer.Apply(TypeOrderCancelled, releaseStock),
 			},
 		},
@@ -29,7 +29,7 @@ func Consumers() []consumer.Options {
 			Start: consumer.Beginning,
 			Clear: rewindNotifications,
 			Routes: []consumer.Route{
-				consumer.Apply(TypeOrderCreated, notifyCreated),
+				consumer.Apply(TypeOrderCreated, extras{}.wrap(Notifications, notifyCreated)),
 				consumer.Apply(TypeOrderCancelled, notifyCancelled),
 			},
 		},

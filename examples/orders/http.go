@@ -25,8 +25,8 @@ const (
 //
 // Errors are returned as problem documents.
 func (s *Service) Routes(mux *http.ServeMux) {
-	mux.HandleFunc("POST /orders", s.servePlace)
-	mux.HandleFunc("POST /orders/{id}/cancel", s.serveCancel)
+	mux.HandleFunc("POST /orders", s.refuseCrossSite(s.servePlace))
+	mux.HandleFunc("POST /orders/{id}/cancel", s.refuseCrossSite(s.serveCancel))
 	mux.HandleFunc("GET /orders/{id}", s.serveShow)
 }
 
@@ -40,11 +40,24 @@ func (s *Service) Routes(mux *http.ServeMux) {
 func (s *Service) ShopRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("GET /orders", s.serveList)
 	mux.HandleFunc("GET /inventory", s.serveStock)
-	mux.HandleFunc("PUT /inventory/{sku}", s.serveSetStock)
+	mux.HandleFunc("PUT /inventory/{sku}", s.refuseCrossSite(s.serveSetStock))
 	mux.HandleFunc("GET /shop", s.serveShop)
+	mux.HandleFunc("POST /shop", s.refuseCrossSite(s.serveShopForm))
+}
 
-	// Unlike JSON, a form can come from any other website.
-	mux.Handle("POST /shop", http.NewCrossOriginProtection().Handler(http.HandlerFunc(s.serveShopForm)))
+// refuseCrossSite refuses the requests that any website can make a browser send, such as forms. A browser
+// sends JSON or an idempotency key to another site only if that site allows it with CORS.
+func (s *Service) refuseCrossSite(next http.HandlerFunc) http.HandlerFunc {
+	protection := http.NewCrossOriginProtection()
+	return func(w http.ResponseWriter, r *http.Request) {
+		mediaType, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type"))
+		neededConsent := mediaType == "application/json" || r.Header.Get(keyHeader) != ""
+		if !neededConsent && protection.Check(r) != nil {
+			s.writeError(w, r, &InputError{Status: http.StatusForbidden, Field: "Origin", Reason: "is another website"})
+			return
+		}
+		next(w, r)
+	}
 }
 
 func (s *Service) servePlace(w http.ResponseWriter, r *http.Request) {

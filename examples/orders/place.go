@@ -35,6 +35,11 @@ type Order struct {
 // Errors: *InputError, ErrKeyReused, or the store's. Cost: four statements,
 // two more with a key.
 func (s *Service) Place(ctx context.Context, key string, o Order) (Receipt, error) {
+	return s.place(ctx, key, o, nil)
+}
+
+// place is Place with headers for the event.
+func (s *Service) place(ctx context.Context, key string, o Order, headers map[string]string) (Receipt, error) {
 	total, err := o.validate()
 	if err != nil {
 		return Receipt{}, err
@@ -58,12 +63,14 @@ func (s *Service) Place(ctx context.Context, key string, o Order) (Receipt, erro
 	}
 
 	return s.runIdempotent(ctx, key, o.requestHash(), func(tx *store.Tx) (Receipt, error) {
-		return s.insertOrder(ctx, tx, created, payload)
+		return s.insertOrder(ctx, tx, created, payload, headers)
 	})
 }
 
 // insertOrder writes the order, its lines and its event. payload is the order as JSON.
-func (s *Service) insertOrder(ctx context.Context, tx *store.Tx, order OrderCreated, payload []byte) (Receipt, error) {
+func (s *Service) insertOrder(
+	ctx context.Context, tx *store.Tx, order OrderCreated, payload []byte, headers map[string]string,
+) (Receipt, error) {
 	_, err := tx.ExecContext(ctx, `INSERT INTO orders (id, customer_id, status, version, total_cents, created_at)
 		VALUES (?, ?, 'created', 1, ?, ?)`, order.OrderID, order.CustomerID, order.TotalCents, tx.Now().UnixMicro())
 	if err != nil {
@@ -79,6 +86,7 @@ func (s *Service) insertOrder(ctx context.Context, tx *store.Tx, order OrderCrea
 		Version:       1,
 		Type:          TypeOrderCreated,
 		Payload:       payload,
+		Headers:       headers,
 	})
 }
 

@@ -2,6 +2,7 @@ package orders
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	_ "embed"
 	"errors"
@@ -14,6 +15,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"outlog/store"
 )
 
 // The page shows this many orders and articles, and this many lines of each order.
@@ -24,23 +27,50 @@ var shopHTML string
 
 // shopTemplate is parsed on first use, because every outlog command links this package.
 var shopTemplate = sync.OnceValue(func() *template.Template {
-	return template.Must(template.New("shop").Funcs(template.FuncMap{
-		"money":      func(cents int64) string { return fmt.Sprintf("%d.%02d", cents/100, cents%100) },
-		"clock":      func(t time.Time) string { return t.Format("15:04:05.000") },
-		"firstLines": func(lines []Line) []Line { return lines[:min(len(lines), shopRows)] },
-	}).Parse(shopHTML))
+	return template.Must(template.New("shop").Funcs(templateFuncs).Parse(shopHTML))
 })
+
+var templateFuncs = template.FuncMap{
+	"money":      formatCents,
+	"clock":      func(t time.Time) string { return t.Format("15:04:05.000") },
+	"firstLines": func(lines []Line) []Line { return lines[:min(len(lines), shopRows)] },
+}
+
+// pageHost is an Outlog whose program has logins, or serves the page below the console.
+type pageHost interface {
+	// MayAct reports whether to show the forms. The program itself must refuse them otherwise.
+	MayAct(*http.Request) bool
+	// ConsoleURL returns the console's folder, relative to the page.
+	ConsoleURL() string
+}
 
 // shopPage is the data of shop.html.
 type shopPage struct {
-	Nonce   string // lets the page's own script and style run
-	PID     int
-	Form    url.Values
-	Problem *problem // nil unless a form was refused
+	Nonce           string // lets the page's own script and style run
+	PID             int
+	URL, ConsoleURL string // relative, in case a proxy adds a prefix
+	MayAct          bool
+	Form            url.Values
+	ExtraFields     template.HTML
+	Problem         *problem // nil unless a form was refused
+	ToCancel        *View    // nil unless the page asks whether to cancel this order
 
-	Orders                 []View
+	Orders                 []shownOrder
 	Stock                  []stockLevel
 	OlderOrders, MoreStock string // the cursors of the next pages, or ""
+}
+
+type shownOrder struct {
+	View
+	IsPinned bool // the visitor has just placed or chosen it, so it stays at the top
+	Details  template.HTML
+}
+
+// pageURL returns the URL of a request's page, without a question that it asks.
+func pageURL(r *http.Request) *url.URL {
+	query := r.URL.Query()
+	query.Del("ask")
+	return &url.URL{Path: "shop", RawQuery: query.Encode()}
 }
 
 // newForm returns the values with which the page's forms begin. Its idempotency key makes a form that
@@ -58,10 +88,10 @@ func (s *Service) serveShop(w http.ResponseWriter, r *http.Request) {
 
 // serveShopForm carries out a form, and redirects to the page, so that a reload repeats nothing.
 func (s *Service) serveShopForm(w http.ResponseWriter, r *http.Request) {
-	err := s.submit(w, r)
+	next := pageURL(r)
+	err := s.submit(w, r, next)
 	if err == nil {
-		samePage := url.URL{Path: "shop", RawQuery: r.URL.Query().Encode()} // relative, in case a proxy adds a prefix
-		w.Header().Set("Location", samePage.String())
+		w.Header().Set("Location", next.String())
 		w.WriteHeader(http.StatusSeeOther)
 		return
 	}
@@ -77,7 +107,8 @@ func (s *Service) serveShopForm(w http.ResponseWriter, r *http.Request) {
 	s.renderShop(w, r, page.Problem.Status, page)
 }
 
-func (s *Service) submit(w http.ResponseWriter, r *http.Request) error {
+// submit carries out a form, and points next at its result.
+func (s *Service) submit(w http.ResponseWriter, r *http.Request, next *url.URL) error {
 	r.Body = http.MaxBytesReader(w, r.Body, maxBodyBytes)
 	if err := r.ParseForm(); err != nil {
 		return badRequest("body", fmt.Sprintf("must be a URL-encoded form of at most %d bytes", maxBodyBytes))
@@ -85,8 +116,11 @@ func (s *Service) submit(w http.ResponseWriter, r *http.Request) error {
 
 	switch r.PostForm.Get("do") {
 	case "place":
-		return s.submitOrder(r)
+		return s.submitOrder(r, next)
 	case "cancel":
+		if next.Query().Has("order") {
+			next.Fragment = "orders"
+		}
 		_, err := s.Cancel(r.Context(), "", r.PostForm.Get("id"))
 		if errors.Is(err, ErrCancelled) {
 			return nil // The form was sent twice.
@@ -103,7 +137,7 @@ func (s *Service) submit(w http.ResponseWriter, r *http.Request) error {
 	return badRequest("do", "must be place, cancel or stock")
 }
 
-func (s *Service) submitOrder(r *http.Request) (err error) {
+func (s *Service) submitOrder(r *http.Request, next *url.URL) (err error) {
 	key := r.PostForm.Get("key")
 	if key == "" {
 		return badRequest("key", "is required")
@@ -116,8 +150,12 @@ func (s *Service) submitOrder(r *http.Request) (err error) {
 	if line.UnitPriceCents, err = formNumber(r, "unit_price_cents"); err != nil {
 		return err
 	}
+	headers, err := extras{}.eventHeaders(r.PostForm)
+	if err != nil {
+		return err
+	}
 
-	_, err = s.Place(r.Context(), key, Order{CustomerID: r.PostForm.Get("customer_id"), Lines: []Line{line}})
+	receipt, err := s.place(r.Context(), key, Order{CustomerID: r.PostForm.Get("customer_id"), Lines: []Line{line}}, headers)
 	if errors.Is(err, ErrKeyReused) {
 		const reason = "has already placed another order; send it again to place this one too"
 		return &InputError{Status: http.StatusUnprocessableEntity, Field: "form", Reason: reason}
@@ -125,7 +163,13 @@ func (s *Service) submitOrder(r *http.Request) (err error) {
 	if inputErr, ok := errors.AsType[*InputError](err); ok {
 		inputErr.Field = strings.TrimPrefix(inputErr.Field, "lines[0].") // The form has only one line.
 	}
-	return err
+	if err != nil {
+		return err
+	}
+
+	next.RawQuery = "order=" + receipt.OrderID
+	next.Fragment = "orders"
+	return nil
 }
 
 func formNumber(r *http.Request, field string) (int64, error) {
@@ -147,6 +191,14 @@ func (s *Service) renderShop(w http.ResponseWriter, r *http.Request, status int,
 
 	page.Nonce = rand.Text()
 	page.PID = os.Getpid()
+	page.URL = pageURL(r).String()
+	page.MayAct = true
+	page.ConsoleURL = "status/"
+	if host, ok := s.node.(pageHost); ok {
+		page.MayAct = host.MayAct(r)
+		page.ConsoleURL = host.ConsoleURL()
+	}
+
 	var body bytes.Buffer
 	if err := shopTemplate().Execute(&body, page); err != nil {
 		s.writeError(w, r, err)
@@ -168,18 +220,50 @@ func (s *Service) readShop(r *http.Request, page *shopPage) error {
 	}
 	defer tx.Rollback()
 
-	var orders []orderSummary
-	if orders, page.OlderOrders, err = readOrders(ctx, tx, r.URL.Query().Get("before"), shopRows); err != nil {
+	query := r.URL.Query()
+	if err := page.readOrders(ctx, tx, query); err != nil {
 		return err
 	}
+	if page.Stock, page.MoreStock, err = readStock(ctx, tx, query.Get("after"), shopRows); err != nil {
+		return err
+	}
+	page.ExtraFields, err = extras{}.orderFields(page.Form)
+	return err
+}
+
+// readOrders reads the pinned order, if there is one, and a page of the others.
+func (page *shopPage) readOrders(ctx context.Context, q store.Querier, query url.Values) error {
+	orders, older, err := readOrders(ctx, q, query.Get("before"), shopRows)
+	if err != nil {
+		return err
+	}
+	page.OlderOrders = older
+
+	pinnedID := query.Get("order")
+	ids := []string{pinnedID}
 	for _, order := range orders {
-		view, err := readView(ctx, tx, order.OrderID)
+		if order.OrderID != pinnedID {
+			ids = append(ids, order.OrderID)
+		}
+	}
+
+	for _, id := range ids {
+		view, err := readView(ctx, q, id)
+		if errors.Is(err, ErrNotFound) {
+			continue
+		}
 		if err != nil {
 			return err
 		}
-		page.Orders = append(page.Orders, view)
-	}
+		details, err := extras{}.orderDetails(ctx, q, view)
+		if err != nil {
+			return err
+		}
 
-	page.Stock, page.MoreStock, err = readStock(ctx, tx, r.URL.Query().Get("after"), shopRows)
-	return err
+		page.Orders = append(page.Orders, shownOrder{View: view, IsPinned: id == pinnedID, Details: details})
+		if id == pinnedID && query.Get("ask") == "cancel" && view.Status == "created" {
+			page.ToCancel = &view
+		}
+	}
+	return nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/ops"
 	"outlog/outlogtest"
 	"outlog/store"
 )
@@ -236,4 +237,36 @@ func TestPageShowsOnlyStoredFacts(t *testing.T) {
 	require.Contains(t, page, "Waiting for inventory")
 	require.Contains(t, page, "Applied by notifications")
 	require.Contains(t, page, "&lt;b&gt;tea")
+}
+
+func TestEachWriteRefusesCrossSiteForms(t *testing.T) {
+	s := newServedShop(t)
+	ops.Routes(s.mux, s.node.Node)
+	cancel := "POST /orders/" + s.placeOrder("tea", 1) + "/cancel"
+	sendCrossSite := func(route, contentType string) int {
+		method, path, _ := strings.Cut(route, " ")
+		r := httptest.NewRequest(method, path, nil)
+		r.Header.Set("Content-Type", contentType)
+		r.Header.Set("Sec-Fetch-Site", "cross-site")
+		return s.send(r).Code
+	}
+
+	for _, route := range []string{"POST /orders", cancel, "PUT /inventory/tea", "POST /shop", "POST /internal/reconcile"} {
+		for _, contentType := range []string{"", "application/x-www-form-urlencoded", "text/plain; a=application/json"} {
+			require.Equal(t, http.StatusForbidden, sendCrossSite(route, contentType), route)
+		}
+	}
+	require.Equal(t, http.StatusOK, sendCrossSite(cancel, "application/json"), "the program's CORS policy has allowed it")
+}
+
+func TestPlacedOrderStaysOnItsPage(t *testing.T) {
+	s := newServedShop(t)
+	next, err := s.send(formRequest(url.Values{"customer_id": {"the visitor"}})).Result().Location()
+	require.NoError(t, err)
+
+	for range shopRows {
+		s.placeOrder("tea", 1)
+	}
+
+	require.Contains(t, s.get("/"+next.RequestURI()), "the visitor")
 }

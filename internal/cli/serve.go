@@ -10,6 +10,7 @@ import (
 	"outlog/examples/orders"
 	"outlog/internal/admin/console"
 	"outlog/internal/base/private"
+	"outlog/internal/base/web"
 	"outlog/internal/dev/chaos"
 	"outlog/internal/service"
 	"outlog/internal/service/locate"
@@ -31,12 +32,31 @@ func orderService(fault string) *service.Plugin {
 		Consumers:  orders.Consumers,
 		Checks:     orders.Checks,
 		Routes: func(mux *http.ServeMux, n *node.Node, log *slog.Logger) {
-			shop := orders.New(chaos.Wrap(fault, n), log.With(componentKey, "orders"))
-			shop.Routes(mux)
-			shop.ShopRoutes(mux)
+			addShop := func(mux *http.ServeMux, consoleURL string) {
+				shop := orders.New(shopHost{chaos.Wrap(fault, n), consoleURL}, log.With(componentKey, "orders"))
+				shop.Routes(mux)
+				shop.ShopRoutes(mux)
+			}
+			addShop(mux, "status/")
+
+			// The console's login covers only its own folder, so the page and its links are there too.
+			inConsole := http.NewServeMux()
+			addShop(inConsole, "./")
+			for _, pattern := range []string{"GET /status/shop", "POST /status/shop", "GET /status/orders/{id}"} {
+				mux.Handle(pattern, http.StripPrefix(web.ConsolePath, inConsole))
+			}
 		},
 	}
 }
+
+// shopHost tells the shop's page about the login and the console.
+type shopHost struct {
+	orders.Outlog
+	consoleURL string
+}
+
+func (shopHost) MayAct(r *http.Request) bool { return web.MayAct(r) }
+func (h shopHost) ConsoleURL() string        { return h.consoleURL }
 
 // shopLink leads to the page of the order service.
 var shopLink = console.Link{Title: "Shop", Path: "shop"}
@@ -103,8 +123,10 @@ func serve(ctx context.Context, n *node.Node, app *service.Plugin, c *settings.C
 
 // pluginHTTP returns the server for a plug-in's clients and for operators.
 func pluginHTTP(n *node.Node, app *service.Plugin, c *settings.Config, env serviceEnv) service.HTTP {
+	access := c.Access
+	access.Page = shopLink.Path
 	return service.HTTP{
-		Access:       c.Access,
+		Access:       access,
 		DrainTimeout: c.DrainTimeout,
 		Logger:       env.logger.With(componentKey, "http"),
 		Traces:       env.traces,

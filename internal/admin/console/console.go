@@ -114,6 +114,7 @@ type view struct {
 	MayAct       bool
 	User         string // empty if the user is unknown
 	LoggedIn     bool
+	HasPassword  bool // the browser sends a token as its password
 	HasSitesPage bool
 	Link         *Link  // nil if the program has no page of its own
 	Kind         string // "target" or "consumer"
@@ -179,16 +180,17 @@ func (v view) Buttons(explanation admin.DeliveryExplanation, pairs ...any) view 
 // render responds with a page. name is a template in pages/.
 func (c *console) render(w http.ResponseWriter, r *http.Request, status int, name, title string, data any) {
 	v := view{
-		Name:     name,
-		Root:     relativeRoot(r),
-		Link:     linkOf(r.Context()),
-		Title:    title,
-		Now:      c.node.Store().Now().UTC(),
-		MayAct:   web.MayAct(r),
-		User:     web.CallerName(r),
-		LoggedIn: web.LoggedIn(r),
-		Kind:     consumerKind(r.Context()),
-		Page:     data,
+		Name:        name,
+		Root:        relativeRoot(r),
+		Link:        linkOf(r.Context()),
+		Title:       title,
+		Now:         c.node.Store().Now().UTC(),
+		MayAct:      web.MayAct(r),
+		User:        web.CallerName(r),
+		LoggedIn:    web.LoggedIn(r),
+		HasPassword: web.HasTokenAsPassword(r),
+		Kind:        consumerKind(r.Context()),
+		Page:        data,
 	}
 	// If this query fails, the page only lacks the link to the sites.
 	v.HasSitesPage, _ = headquarters.IsHeadquarters(r.Context(), private.Reader(c.node.Store()))

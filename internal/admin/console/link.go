@@ -8,7 +8,7 @@ import (
 // Link leads from the console to a page of the program that serves it.
 type Link struct {
 	Title string
-	Path  string // relative to the folder in which the console is mounted
+	Path  string // relative to the console's folder, so that its login covers the page
 }
 
 type linkKey struct{}

@@ -50,7 +50,7 @@ func PeerRoutes(mux *http.ServeMux, n *node.Node) {
 		web.WriteJSON(w, http.StatusOK, plan)
 	}
 	mux.HandleFunc("GET "+reconcilePath, reconcile)
-	mux.HandleFunc("POST "+reconcilePath, reconcile)
+	mux.Handle("POST "+reconcilePath, http.NewCrossOriginProtection().Handler(http.HandlerFunc(reconcile)))
 }
 
 // verifyHandler responds with the result of verify. It serves one client at a time and refuses

@@ -25,6 +25,7 @@ const (
 type exampleServer struct {
 	t                     *testing.T
 	program, dir, address string
+	flags                 []string
 	process               *exec.Cmd
 }
 
@@ -35,8 +36,8 @@ func buildProgram(t *testing.T, pkg string) string {
 	return path
 }
 
-func startExample(t *testing.T, program string) *exampleServer {
-	s := &exampleServer{t: t, program: program, dir: filepath.Join(t.TempDir(), "data"), address: testkit.FreeAddress(t)}
+func startExample(t *testing.T, program string, flags ...string) *exampleServer {
+	s := &exampleServer{t: t, program: program, flags: flags, dir: filepath.Join(t.TempDir(), "data"), address: testkit.FreeAddress(t)}
 	s.start()
 	t.Cleanup(s.kill)
 	return s
@@ -45,7 +46,7 @@ func startExample(t *testing.T, program string) *exampleServer {
 func (s *exampleServer) url(path string) string { return "http://" + s.address + path }
 
 func (s *exampleServer) start() {
-	s.process = exec.Command(s.program, "serve", "--dir", s.dir, "--http", s.address)
+	s.process = exec.Command(s.program, append([]string{"serve", "--dir", s.dir, "--http", s.address}, s.flags...)...)
 	s.process.Stderr = s.t.Output()
 	require.NoError(s.t, s.process.Start())
 
@@ -88,6 +89,12 @@ func checkLayout(t *testing.T, page context.Context, name string) {
 	}
 }
 
+func placeExperiment(t *testing.T, page context.Context, id string) {
+	t.Helper()
+	resultOf(t, page, chromedp.Evaluate[string](`document.querySelector('[name=experiment]').value = '`+id+`'`))
+	keyboard(t, page, button("Place the order"), "")
+}
+
 // TestExamples uses the pages of both examples by keyboard, at a phone's width.
 func TestExamples(t *testing.T) {
 	chromium := startBrowser(t)
@@ -121,7 +128,8 @@ func TestExamples(t *testing.T) {
 		shop.operate(outlog, "resume", "inventory")
 		awaitText(t, page, "tea\t10\t2\t0")
 
-		keyboard(t, page, button("Cancel"), "")
+		keyboard(t, page, button("Cancel…"), "")
+		keyboard(t, page, `//button[.="Cancel the order"]`, "")
 		awaitText(t, page, "tea\t10\t0\t0")
 		shop.operate(outlog, "verify")
 	})
@@ -129,7 +137,7 @@ func TestExamples(t *testing.T) {
 	t.Run("the shop shows a shortfall", func(t *testing.T) {
 		shop := startExample(t, outlog)
 		page := openPage(t, exampleDesktopWidth, shop.url("/shop"))
-		keyboard(t, page, button("Place the order"), "")
+		placeExperiment(t, page, "repeat")
 		awaitText(t, page, "tea\t0\t2\t2")
 
 		shop.operate(outlog, "pause", "inventory")
