@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
-	"fmt"
 	"net/http"
 	"regexp"
 	"time"
@@ -36,7 +35,7 @@ func parseKey(field string, values []string) (string, error) {
 // postOnce is like Post, but returns the first result again if key is known. The key is stored in the
 // post's transaction, so a failed request does not use it up.
 func (f *Feed) postOnce(ctx context.Context, key, author, body string) (entry Entry, err error) {
-	hash := sha256.Sum256(fmt.Appendf(nil, "%q %q", author, body))
+	hash := requestHash(author, body)
 
 	err = f.Update(ctx, func(tx *store.Tx) error {
 		var firstHash []byte
@@ -46,7 +45,7 @@ func (f *Feed) postOnce(ctx context.Context, key, author, body string) (entry En
 		if err != nil {
 			return err
 		}
-		if isKnown && !bytes.Equal(firstHash, hash[:]) {
+		if isKnown && !bytes.Equal(firstHash, hash) {
 			return errKeyReused
 		}
 		if isKnown {
@@ -58,8 +57,13 @@ func (f *Feed) postOnce(ctx context.Context, key, author, body string) (entry En
 			return err
 		}
 		_, err = tx.ExecContext(ctx, `INSERT INTO post_keys (key, request, post_id, created_at) VALUES (?, ?, ?, ?)`,
-			key, hash[:], entry.PostID, entry.CreatedAt.UnixMicro())
+			key, hash, entry.PostID, entry.CreatedAt.UnixMicro())
 		return err
 	})
 	return entry, err
+}
+
+func requestHash(author, body string) []byte {
+	hash := sha256.Sum256([]byte(author + "\n" + body)) // A name has no line break.
+	return hash[:]
 }
