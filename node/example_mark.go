@@ -30,20 +30,21 @@ func (n *Node) updateExampleMark(ctx context.Context) {
 
 // writeExampleMark sets or clears the mark. It leaves an application's own id as it is.
 func (n *Node) writeExampleMark(ctx context.Context) error {
-	isMarked, err := private.HasExampleMark(ctx, n.reader)
-	if err != nil {
+	oldID, newID := private.ExampleMark, 0
+	if n.isExample {
+		oldID, newID = 0, private.ExampleMark
+	}
+
+	var id int
+	if err := n.reader.QueryRowContext(ctx, "PRAGMA application_id").Scan(&id); err != nil {
 		return err
 	}
-	if isMarked == n.isExample {
+	if id != oldID {
 		return nil
 	}
 
-	id := 0
-	if n.isExample {
-		id = private.ExampleMark
-	}
 	return n.db.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, fmt.Sprintf("PRAGMA application_id = %d", id))
+		_, err := tx.ExecContext(ctx, fmt.Sprintf("PRAGMA application_id = %d", newID))
 		return err
 	})
 }

@@ -32,12 +32,15 @@ func isOwnCallback(fn func(*Tx) error) bool {
 	return isOwnFunction(platform.Module, runtime.FuncForPC(callbackKey(fn)).Name())
 }
 
+// ownFolders have the packages that write for outlog itself. An application's packages may be next to them.
+var ownFolders = []string{"consumer", "internal", "mirror", "node", "ops", "outbox", "relay", "store", "target"}
+
 // isOwnFunction does the work of isOwnCallback for a name such as MODULE/relay.(*storage).save.func1.
 func isOwnFunction(module, name string) bool {
 	name, isInModule := strings.CutPrefix(name, module+"/")
 	pkg, _, _ := strings.Cut(name, ".")
-	writesForApplication := pkg == "outlogtest" || pkg == "watermill"
-	return isInModule && !writesForApplication && !strings.HasPrefix(pkg, "examples/") && !strings.HasSuffix(pkg, "_test")
+	folder, _, _ := strings.Cut(pkg, "/")
+	return isInModule && slices.Contains(ownFolders, folder) && !strings.HasSuffix(pkg, "_test")
 }
 
 // Holder returns the name of the Update callback that is running, and the time when it

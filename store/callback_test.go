@@ -15,6 +15,7 @@ func TestOwnFunctionsAreRecognizedUnderAnyModuleName(t *testing.T) {
 			require.False(t, isOwnFunction(module, module+"/relay_test.TestPublish.func1"))
 			require.False(t, isOwnFunction(module, module+"/examples/orders.(*Service).Place.func1"))
 			require.False(t, isOwnFunction(module, module+"-shop/orders.Place.func1"))
+			require.False(t, isOwnFunction(module, module+"/shop.Place.func1"))
 			require.False(t, isOwnFunction(module, "main.run.func1"))
 		})
 	}

@@ -130,7 +130,7 @@ func (c *conn) finishStep(err error) error {
 	}
 
 	syncErr := db.awaitSync(needed)
-	if syncErr == nil {
+	if syncErr == nil || IsUnavailable(err) { // Such an error says nothing about other writes' data.
 		return err
 	}
 	if isStored := state.sawCommit && err == nil; isStored {

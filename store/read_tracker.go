@@ -40,8 +40,12 @@ func (t *readTracker) recordQuery(conn *conn, query string) {
 }
 
 // IsValid reports whether the connection can be reused. database/sql calls it when the connection
-// returns to the pool, so IsValid also records the end of the connection's read.
+// returns to the pool, so IsValid also ends an orphaned transaction, and records the end of the connection's read.
 func (c *conn) IsValid() bool {
+	if !c.endOrphanedTx() {
+		return false
+	}
+
 	if tracker := c.reads; tracker != nil {
 		tracker.mu.Lock()
 		defer tracker.mu.Unlock()
