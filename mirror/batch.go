@@ -20,6 +20,7 @@ type batch struct {
 	log       *outbox.Log
 	opts      *Options
 	beginning *beginning
+	endSeq    uint64 // where the stream ended at the last connect
 
 	status       Status
 	cursor       cursor
@@ -51,6 +52,8 @@ func (b *batch) handle(ctx context.Context, msg *Message) error {
 		b.stopErr = errReadAgain
 		return nil
 	}
+
+	b.followRebuild(msg)
 
 	known, err := b.gatherEvidence(ctx, msg)
 	if err != nil {
@@ -168,6 +171,16 @@ func (b *batch) importEvent(ctx context.Context, msg *Message, head int64) error
 		return consumerstate.RecordLateEvent(ctx, b.tx, event)
 	}
 	return nil
+}
+
+// followRebuild moves the end of each newcomer's history to a rebuilt stream, which repeats that history
+// at higher sequences.
+func (b *batch) followRebuild(msg *Message) {
+	for i, newcomer := range b.newcomers {
+		if msg.Seq != b.cursor.nextSeq() && msg.Seq >= newcomer.EndSeq+rebuildSeqGap {
+			b.newcomers[i].EndSeq = b.endSeq
+		}
+	}
 }
 
 // admitNewcomers starts the waiting consumers whose history has ended.

@@ -3,6 +3,7 @@ package mirror
 import (
 	"fmt"
 
+	"outlog/internal/base/private"
 	"outlog/outbox"
 )
 
@@ -37,7 +38,7 @@ func classify(logID string, known evidence, msg *Message) (class messageClass, r
 	case msg.LogID == "":
 		return classForeign, ""
 	case msg.LogID != logID:
-		return classDiverged, "it belongs to log " + msg.LogID + ", so the mirrored log was recovered or replaced"
+		return classDiverged, "it belongs to log " + msg.LogID + ", so the option Log is wrong, or that log has replaced the mirrored one"
 	case known.Holds == msg.Record.EventID:
 		return classDuplicate, ""
 	case known.Holds != "":
@@ -47,6 +48,9 @@ func classify(logID string, known evidence, msg *Message) (class messageClass, r
 	case position <= known.Pruned && known.Newer:
 		return classDiverged, fmt.Sprintf(
 			"the mirror has pruned through position %d, and all those events were older", known.Pruned)
+	case known.followsOlderBackup(msg):
+		return classDiverged, fmt.Sprintf(
+			"the mirrored log was restored from a backup that lacks the mirror's position %d", known.Head)
 	case known.wasPrunedOrSkipped(msg):
 		return classDuplicate, ""
 	case !known.followsWithoutGap(msg):
@@ -55,6 +59,17 @@ func classify(logID string, known evidence, msg *Message) (class messageClass, r
 		return classLate, ""
 	}
 	return classNext, ""
+}
+
+// followsOlderBackup reports whether a rebuilt stream continues a backup that is older than the mirror's
+// log. Positions do not collide then, because a restored backup skips a fixed number of them.
+func (e *evidence) followsOlderBackup(msg *Message) bool {
+	position := msg.Record.Position
+	backupHead := position - private.BackupPositionGap - 1
+
+	// Prev also lies far back if it is an old reminder, but the event is then close to the mirror's head.
+	skipsPositions := position-e.Head > e.Head-backupHead
+	return e.cursor.mayRepeat(msg) && msg.Prev <= backupHead && backupHead < e.Head && skipsPositions
 }
 
 // wasPrunedOrSkipped reports whether an event that the log does not hold is a duplicate anyway.

@@ -201,6 +201,7 @@ func (m *Mirror) commit(ctx context.Context, fill func(*batch) error) error {
 			log:          m.log,
 			opts:         &m.opts,
 			beginning:    &m.beginning,
+			endSeq:       m.endSeq,
 			status:       *m.status.Load(),
 			cursor:       m.cursor,
 			hasReadAgain: m.hasReadAgain,

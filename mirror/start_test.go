@@ -115,3 +115,22 @@ func TestNowOfAnEarlierRelease(t *testing.T) {
 		require.Equal(t, []int64{4}, f.appliedPositions("a"))
 	})
 }
+
+func TestNowSurvivesARebuildBeforeTheHistoryIsImported(t *testing.T) {
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		history := f.events(1, 6)
+		f.stream.publish(history...)
+		f.stream.expire(3)
+		time.Sleep(time.Second)
+		stop := f.startConsumer("a", consumer.Now)
+		require.ErrorIs(t, f.run(mirror.Options{}), mirror.ErrGap)
+
+		time.Sleep(time.Second)
+		f.stream.rebuild(0, append(history, f.events(7, 2)...)...)
+		require.NoError(t, f.run(mirror.Options{}))
+		time.Sleep(2 * time.Second)
+
+		require.NoError(t, stop())
+		require.Equal(t, []int64{7, 8}, f.appliedPositions("a"))
+	})
+}

@@ -16,6 +16,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 )
 
 // unfinishedSuffix marks the file of a pre-migration backup while it is being written.
@@ -137,7 +138,7 @@ func prepareForRestore(ctx context.Context, backup *sql.DB) error {
 		UPDATE sqlite_sequence
 		SET seq = seq + ?
 		WHERE name = 'outbox' AND seq > 0
-			AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`, backupPositionGap)
+			AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`, private.BackupPositionGap)
 	if err != nil {
 		return err
 	}
@@ -159,10 +160,6 @@ func markSiteBackup(ctx context.Context, backup *sql.DB) error {
 	}
 	return err
 }
-
-// backupPositionGap is how many positions a restored backup skips. The log accepts a gap of up to
-// a million.
-const backupPositionGap = 500_000
 
 // copyPages copies the database page by page, without reading its tables. It does so in one
 // step, because a copy in several steps restarts at each write.
