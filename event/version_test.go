@@ -40,7 +40,6 @@ var (
 	paid3      = event.Upgrade(paid2, 3, toV3)
 	paid4      = event.Upgrade[paidV3, paidV4](paid3, 4, nil)
 	plain2     = event.Define[paidV2]("invoice", "Paid")
-	plain3     = event.Define[paidV3]("invoice", "Paid")
 	salaryPaid = event.Define[salary]("employee", "Paid")
 )
 

@@ -76,10 +76,24 @@ func AcceptReload(dir string) bool {
 		ensureRemoved(filepath.Join(dir, requestFile))
 }
 
-// WriteReloadResult writes the result of an accepted request.
+// WriteReloadResult writes the result of an accepted request. If that fails, as on a full disk, it tries
+// to leave an empty file, which ends the command's wait.
 func WriteReloadResult(dir string, result ReloadResult) error {
+	path := filepath.Join(dir, resultFile)
 	text, _ := json.Marshal(result) // Encoding strings cannot fail.
-	return platform.ReplaceFile(filepath.Join(dir, resultFile), text)
+	if err := platform.ReplaceFile(path, text); err != nil {
+		return errors.Join(err, platform.CreateFile(path))
+	}
+	return nil
+}
+
+func decodeReloadResult(text []byte) (result ReloadResult, err error) {
+	if len(text) == 0 {
+		return result, errors.New("the reload has ended, but outlog could not store its result; the disk may be full, " +
+			"and `outlog status` shows whether the reload was refused")
+	}
+	err = json.Unmarshal(text, &result)
+	return result, err
 }
 
 // ensureRemoved removes a file, and reports whether it no longer exists.
@@ -126,8 +140,7 @@ func awaitReloadResult(ctx context.Context, dir string, pid int) (result ReloadR
 		isAccepted = isAccepted || !platform.Exists(requestPath)
 		if isAccepted {
 			if text, err := os.ReadFile(filepath.Join(dir, resultFile)); err == nil {
-				err = json.Unmarshal(text, &result)
-				return result, err
+				return decodeReloadResult(text)
 			}
 		}
 

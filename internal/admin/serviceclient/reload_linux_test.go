@@ -21,3 +21,15 @@ func TestOnlyItsUserAsksForAReload(t *testing.T) {
 	require.NoError(t, os.Chown(filepath.Join(dir, requestFile), 4711, 4711))
 	require.False(t, isReloadRequested(dir))
 }
+
+func TestReloadOnAFullDiskEndsTheWait(t *testing.T) {
+	testkit.NeedsRoot(t)
+	dir := t.TempDir()
+	testkit.MountTmpfs(t, dir, "size=64k")
+	require.Error(t, os.WriteFile(filepath.Join(dir, "filler"), make([]byte, 1<<20), 0o600))
+
+	require.Error(t, WriteReloadResult(dir, ReloadResult{}))
+
+	_, err := awaitReloadResult(t.Context(), dir, os.Getpid())
+	require.ErrorContains(t, err, "the disk may be full")
+}

@@ -30,7 +30,7 @@ type handover struct {
 	head      int64 // the log's last position at that time
 
 	isDone bool    // whether `to` has stored the reminders
-	kept   []int64 // positions that `from` was still sending then
+	kept   []int64 // positions that `from` was still sending then, or had as dead letters
 }
 
 // lossTime says when the old target of a handover lost the type. The values are stored.
@@ -64,6 +64,15 @@ func (h handover) includes(event reminder) bool {
 	return h.passesOverdue() || h.precedes(event)
 }
 
+// followedBy returns the part of a handover that its new target has passed on with next.
+func (h handover) followedBy(next handover) (joined handover, ok bool) {
+	joined = h
+	joined.to = next.to
+	joined.except = union(h.except, next.except)
+	joined.pattern, ok = typepattern.Intersect(h.pattern, next.pattern)
+	return joined, ok && joined.to != joined.from && !joined.isEmpty()
+}
+
 // Handovers is the last configuration of a log's targets, with the handovers that have led to it.
 type Handovers struct {
 	types      TargetTypes      // empty for a removed target, and absent for an unrecorded one
@@ -79,6 +88,25 @@ func (all Handovers) from(target string, condition func(handover) bool) (found [
 		}
 	}
 	return found
+}
+
+// bypass takes out a target that is removed for good. What it has taken over continues to its successors, or
+// else counts as not taken over.
+func (all *Handovers) bypass(target string) {
+	var list []handover
+	for _, h := range all.list {
+		switch {
+		case h.to == target && h.isDone:
+			for _, next := range all.from(target, func(next handover) bool { return next.isDone }) {
+				if joined, ok := h.followedBy(next); ok {
+					list = append(list, joined)
+				}
+			}
+		case h.from != target:
+			list = append(list, h)
+		}
+	}
+	all.list = list
 }
 
 // HasType reports whether another target takes over a target's reminders of one type.

@@ -38,15 +38,34 @@ const handoverColumns = `old_target, new_target, pattern, except_patterns, lost,
 
 // ReadHandovers returns the stored configuration and handovers.
 func ReadHandovers(ctx context.Context, q store.Querier) (Handovers, error) {
-	all := Handovers{types: TargetTypes{}, recordedAt: map[string]int64{}}
+	var all Handovers
 	if err := all.readTables(ctx, q); err != nil {
+		return all, err
+	}
+	if err := all.dropAbandoned(ctx, q); err != nil {
 		return all, err
 	}
 	err := all.readPredecessors(ctx, q)
 	return all, err
 }
 
+// dropAbandoned bypasses the targets that were removed without ForgetTarget, as version 0.8 does.
+func (all *Handovers) dropAbandoned(ctx context.Context, q store.Querier) error {
+	existing, err := store.All(ctx, q, scanName, `SELECT name FROM outlog_consumers`)
+	if err != nil {
+		return err
+	}
+
+	for _, h := range slices.Clone(all.list) {
+		if h.isDone && !slices.Contains(existing, h.to) {
+			all.bypass(h.to)
+		}
+	}
+	return nil
+}
+
 func (all *Handovers) readTables(ctx context.Context, q store.Querier) error {
+	*all = Handovers{types: TargetTypes{}, recordedAt: map[string]int64{}}
 	hasTables, err := parked.HasTable(ctx, q, "outlog_handovers")
 	if err != nil {
 		return err
@@ -174,12 +193,19 @@ func (h handover) markDone(ctx context.Context, tx *store.Tx, kept []int64) erro
 	return err
 }
 
-// ForgetTarget deletes the record of a target that is removed for good, and the handovers from it.
+// ForgetTarget deletes the record of a target that is removed for good, and its handovers.
 func ForgetTarget(ctx context.Context, tx *store.Tx, name string) error {
-	return updateHandoverTables(ctx, tx, []string{
-		`DELETE FROM outlog_targets WHERE name = ?`,
-		`DELETE FROM outlog_handovers WHERE old_target = ?`,
-	}, name)
+	var all Handovers
+	if err := all.readTables(ctx, tx); err != nil {
+		return err
+	}
+	if _, isRecorded := all.types[name]; !isRecorded {
+		return nil
+	}
+
+	delete(all.types, name)
+	all.bypass(name)
+	return all.write(ctx, tx)
 }
 
 func renameInHandovers(ctx context.Context, tx *store.Tx, from, to string) error {

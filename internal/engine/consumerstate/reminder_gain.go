@@ -27,7 +27,7 @@ type Gain struct {
 
 	states        stateReader
 	events        []gainedEvent // in log order
-	kept          []int64       // the positions that an old target is still sending
+	kept          []int64       // the positions that stay with an old target
 	lastHistoryID int64         // when the search began
 }
 

@@ -66,6 +66,11 @@ func decide(f reminderFacts) verdict {
 		return withdraw
 	}
 
+	// A dead letter stays with its target, also once an operator has retried it.
+	if !f.isAhead && f.atLosing.has(stateDead) {
+		return leave
+	}
+
 	// Rule 2: the reminder must be neither due nor cancelled. A cancellation at some other target concerns
 	// only that target, as long as a third one still awaits the reminder.
 	if !f.isAhead || f.own == stateCleanedUp {

@@ -23,7 +23,7 @@ func TestDecide(t *testing.T) {
 		{name: "sent by the losing target", losing: stateList{stateSent}, want: withdraw},
 		{name: "sent by one of two losing targets", losing: stateList{stateSent, stateUnsent}, want: ask},
 		{name: "still in flight", losing: stateList{stateInFlight}, want: leave},
-		{name: "a dead letter", losing: stateList{stateDead}, want: ignore},
+		{name: "a dead letter", losing: stateList{stateDead}, want: leave},
 		{name: "set aside by the losing target", facts: reminderFacts{isAhead: true}, losing: stateList{stateDead}, want: ask},
 		{name: "out of order", facts: reminderFacts{isAhead: true, isOvertaken: true}, want: ask},
 		{name: "cancelled everywhere", facts: reminderFacts{isAhead: true}, peers: stateList{stateCancelled}, want: withdraw},

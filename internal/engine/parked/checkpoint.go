@@ -144,7 +144,8 @@ func ResendAdvice(consumer string, since time.Time) string {
 // ResetAdvice tells an operator how to send the events that a target has skipped, from position
 // first on.
 func ResetAdvice(target string, first int64) string {
-	return fmt.Sprintf("`outlog targets reset %s --to %d` sends them, and all later events again, in order",
+	return fmt.Sprintf("`outlog targets reset %s --to %d` sends them, and all later events again, in order, "+
+		"including any that were discarded only at another target",
 		human.ShellQuote(target), first-1)
 }
 

@@ -73,6 +73,10 @@ func StrandedReason(left consumerstate.LeftReminders) Reason {
 		"to discard them, or if another target sends them anyway, run `outlog targets remove %[2]s`, "+
 		"and give `from: now` to any later target that must not get those that are not due yet",
 		human.Printable(left.Target), human.ShellQuote(left.Target))
+	if left.Covered > 0 {
+		advice += fmt.Sprintf("; if it returns, it also repeats the %s that %s took over",
+			countDelayed(left.Covered), joinNames(left.CoveredBy))
+	}
 	return RemindersStranded.Reason(ConsumerComponent(left.Target), detail, advice)
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/admin/serviceclient"
 	"outlog/internal/deliver/document"
@@ -134,6 +135,54 @@ func TestHandover(t *testing.T) {
 		require.Regexp(t, want, report.Warnings)
 		require.Regexp(t, want, result.Warnings)
 		require.NotRegexp(t, "put it back", result.Warnings)
+	})
+
+	t.Run("a retried dead letter does not count as taken over", func(t *testing.T) {
+		f := newReminderFixture(t)
+		f.mail.answer(func(document.Event) int { return http.StatusUnprocessableEntity })
+		f.remindIn(-time.Minute, "dead")
+		f.deploy("mail Remind, attempts: 1")
+		f.deploy("email Remind")
+
+		f.operate(func(ctx context.Context, db *store.DB) error {
+			_, err := admin.Redrive(ctx, db, admin.Selector{All: true}, "")
+			return err
+		})
+
+		require.EqualValues(t, 1, f.remove("mail").Stranded)
+	})
+
+	for version, remove := range map[string]func(*reminderFixture){
+		"this version": func(f *reminderFixture) { f.remove("email") },
+		"0.8": func(f *reminderFixture) {
+			f.operate(func(ctx context.Context, db *store.DB) error {
+				_, err := consumer.Remove(ctx, db, "email")
+				return err
+			})
+		},
+	} {
+		for next, want := range map[string][]string{"post Remind": {"post"}, "post Note": nil} {
+			t.Run("a target that "+version+" has removed covers nothing, before "+next, func(t *testing.T) {
+				f := newReminderFixture(t)
+				f.remindTomorrow("pending")
+				f.deploy("mail Remind")
+				f.deploy("email Remind")
+				f.deploy(next)
+
+				remove(f)
+
+				require.ElementsMatch(t, want, f.remove("mail").CoveredBy)
+			})
+		}
+	}
+
+	t.Run("a reload reports that a split by when passes nothing on", func(t *testing.T) {
+		f := newFixtureWithOverdueReminder(t, "Remind")
+		s := launch(t, f.configWithTargets("mail Remind"))
+
+		result := f.reload(s, "mail Remind, when: .payload == 1", "sms Remind, when: .payload != 1")
+
+		require.Regexp(t, "`when` of mail also applies to its 1 waiting event", result.Warnings)
 	})
 
 	t.Run("covers patterns that only overlap", func(t *testing.T) {

@@ -103,19 +103,35 @@ func (r *Runner) unsentBacklogWarnings(ctx context.Context, targets []Target) (w
 			"if that is a mistake, correct them, and see `outlog targets reset --help`", target.Name, unsent)
 	}
 
-	// Check the running targets that the new configuration removes.
+	// Check the running targets that the new configuration removes, or filters differently.
 	for _, target := range r.targets.List() {
-		if slices.ContainsFunc(targets, func(t Target) bool { return t.Name == target.Name }) {
+		next, isKept := findTarget(targets, target.Name)
+		current, _ := findTarget(r.currentConfig().Targets, target.Name)
+		if isKept && (next.When == "" || next.When == current.When) {
 			continue
 		}
 
-		var backlog int64
+		var waiting, delayed int64
 		for _, events := range countBacklog(target.Name) {
-			backlog += events.Open - events.Delayed // strandedWarnings covers the delayed ones.
+			waiting += events.Open
+			delayed += events.Delayed
 		}
-		warn("%s is no longer in the file, and keeps %s; put it back to deliver them", target.Name, backlog)
+		if isKept {
+			warn("the new `when` of %s also applies to its %s; if it skips any that are due, "+
+				"no other target takes them over; see `outlog targets reset --help`", target.Name, waiting)
+		} else { // strandedWarnings covers the delayed ones.
+			warn("%s is no longer in the file, and keeps %s; put it back to deliver them", target.Name, waiting-delayed)
+		}
 	}
 	return warnings, countErr
+}
+
+func findTarget(targets []Target, name string) (target Target, found bool) {
+	index := slices.IndexFunc(targets, func(t Target) bool { return t.Name == name })
+	if index < 0 {
+		return Target{}, false
+	}
+	return targets[index], true
 }
 
 // storedTypes returns the sorted type patterns with which a target last ran. A new target has none.
