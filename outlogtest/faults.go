@@ -197,7 +197,7 @@ func (n *Node) LoseBroker(ctx context.Context) (restore func()) {
 
 // CrashAt simulates a crash the nth time that the node reaches point, where 1 is the next
 // time. From then until Reopen, nothing is stored or published, and writes return
-// ErrCrashed.
+// ErrCrashed. That does not apply to the pool of OpenSQL.
 //
 // BeforeCommit and AfterCommit count only the commits of your own calls of Update, UpdateLazy and
 // MustAppend. Use AfterHandler and AfterApply for the commits of Apply handlers.
@@ -229,7 +229,7 @@ func (n *Node) awaitCrash(ctx context.Context) {
 
 	advice := "call CrashAt before the step that should crash"
 	if crash.isAtCommit() {
-		advice += "; only your own calls of Update count, and not Apply handlers or the pool of OpenSQL"
+		advice += "; only the commits of your own calls of Update count, and not Apply handlers or the pool of OpenSQL"
 	}
 	n.t.Fatalf("outlogtest: the crash never came, because the node has not reached %s often enough (%d missing): %v; %s",
 		crash.point, crash.countdown.remaining.Load(), ctx.Err(), advice)

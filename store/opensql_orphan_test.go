@@ -72,3 +72,25 @@ func TestBeginThatTimesOutLeavesNoTransaction(t *testing.T) {
 		require.Equal(t, beginErr == nil, rollbackErr == nil, "BEGIN: %v; ROLLBACK: %v", beginErr, rollbackErr)
 	}
 }
+
+func TestCancelledEndOfATransactionSwallowsNoLaterWrite(t *testing.T) {
+	for _, end := range []string{"COMMIT", "ROLLBACK"} {
+		t.Run(end, func(t *testing.T) {
+			w := newPathWriter(t, store.Options{}, newFakeDisk())
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			conn, err := w.pool.Conn(ctx)
+			require.NoError(t, err)
+			_, err = conn.ExecContext(ctx, `BEGIN IMMEDIATE; INSERT INTO t (id) VALUES (1)`)
+			require.NoError(t, err)
+
+			cancel()
+			_, err = conn.ExecContext(ctx, end)
+			require.ErrorIs(t, err, context.Canceled)
+			require.NoError(t, conn.Close())
+			require.NoError(t, writePaths["statement"](w, 2, func() {}))
+
+			require.Equal(t, []int{2}, storedIDs(t, w.db))
+		})
+	}
+}
