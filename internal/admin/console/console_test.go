@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/base/web"
 	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
@@ -205,4 +206,18 @@ func TestActionReturnsToItsPageOfTheList(t *testing.T) {
 
 	form.Set("confirm", "yes")
 	require.Contains(t, post(pages, form).Header().Get("Location"), "?state=dead&skip=1&")
+}
+
+func TestConsoleSaysHowToEndAPassword(t *testing.T) {
+	const token = "a-token-of-sixteen-characters"
+	_, pages, _, _ := startShop(t)
+	guarded := web.Guard(pages, web.Access{Addr: "127.0.0.1:80", Token: token})
+	request := httptest.NewRequest("GET", "http://localhost/status/", nil)
+	request.SetBasicAuth("operator", token)
+	response := httptest.NewRecorder()
+
+	guarded.ServeHTTP(response, request)
+
+	require.Contains(t, response.Body.String(), "Quit the browser")
+	require.NotContains(t, response.Body.String(), "Log out")
 }
