@@ -109,13 +109,16 @@ func (m *Mirror) recordFirstContact(ctx context.Context, last Message) error {
 
 // skipToBeginning moves the cursors of the mirror and its consumers to the recorded beginning.
 func (m *Mirror) skipToBeginning(ctx context.Context) error {
-	b, err := m.survey(ctx, m.beginning)
-	if err != nil {
+	if m.survey == nil {
+		m.survey = newSurvey(m.beginning)
+	}
+	if err := m.continueSurvey(ctx); err != nil {
 		return err
 	}
+	b := m.survey.result
 	slices.Sort(b.Seen)
 
-	err = m.db.Update(ctx, func(tx *store.Tx) error {
+	err := m.db.Update(ctx, func(tx *store.Tx) error {
 		newest := outbox.Record{Position: b.Head, CreatedAt: time.UnixMicro(b.NewestAt)}
 		if err := m.log.BeginBehind(ctx, tx, &newest, b.End.Place); err != nil {
 			return err
@@ -140,19 +143,29 @@ func (m *Mirror) skipToBeginning(ctx context.Context) error {
 }
 
 // survey completes the beginning of a first contact from the last messages that it skips.
-func (m *Mirror) survey(ctx context.Context, contact beginning) (beginning, error) {
-	b := contact
-	if b.End.EventID == "" {
-		return b, nil
+type survey struct {
+	result beginning
+	at     cursor
+}
+
+func newSurvey(contact beginning) *survey {
+	s := &survey{result: contact}
+	s.at.Seq = contact.End.Seq - min(contact.End.Seq, surveyedMessages)
+	return s
+}
+
+// continueSurvey resumes where an error has interrupted it, so that it also ends on an unsteady link.
+func (m *Mirror) continueSurvey(ctx context.Context) error {
+	s, end := m.survey, m.beginning.End
+	if end.EventID == "" {
+		return nil
 	}
 	defer m.source.Restart()
 
-	var at cursor
-	at.Seq = b.End.Seq - min(b.End.Seq, surveyedMessages)
-	for isFirst := true; at.Seq < b.End.Seq; isFirst = false {
-		msgs, err := m.source.Fetch(ctx, at.Place, maxBatchSize)
+	for isFirst := true; s.at.Seq < end.Seq; isFirst = false {
+		msgs, err := m.source.Fetch(ctx, s.at.Place, maxBatchSize)
 		if err != nil {
-			return b, err
+			return err
 		}
 		if len(msgs) == 0 && !isFirst {
 			break // The rest has expired.
@@ -160,16 +173,16 @@ func (m *Mirror) survey(ctx context.Context, contact beginning) (beginning, erro
 
 		for i := range msgs {
 			msg := &msgs[i]
-			if msg.LogID == m.opts.Log && msg.Seq <= b.End.Seq {
-				if at.jumpsTo(msg) {
-					b.CompleteFrom = 0
-				} else if msg.Prev < at.Position {
-					b = contact // After a restore, the positions of the earlier messages may be used again.
+			if msg.LogID == m.opts.Log && msg.Seq <= end.Seq {
+				if s.at.jumpsTo(msg) {
+					s.result.CompleteFrom = 0
+				} else if msg.Prev < s.at.Position {
+					s.result = m.beginning // After a restore, the positions of the earlier messages may be used again.
 				}
-				b.add(msg)
+				s.result.add(msg)
 			}
-			at = msg.cursor()
+			s.at = msg.cursor()
 		}
 	}
-	return b, nil
+	return nil
 }

@@ -23,18 +23,23 @@ type Mirror struct {
 	source Source
 	opts   Options
 
-	// Only the goroutine in Run uses these fields.
+	*runState // A pointer keeps Mirror comparable.
+
+	outage retry.Outage
+	status atomic.Pointer[Status]
+}
+
+// runState has the fields that only the goroutine in Run uses.
+type runState struct {
 	isLoaded        bool
 	hasBegun        bool // as of the load, or through Options.Now
 	beginning       beginning
+	survey          *survey // nil until Options.Now needs one
 	cursor          cursor
 	isConnected     bool
 	endSeq          uint64 // where the stream ended at the last connect
 	hasReadAgain    bool   // after a jump at this cursor
 	lastBatchFailed bool
-
-	outage retry.Outage
-	status atomic.Pointer[Status]
 }
 
 // New returns a mirror that copies events from source into log. Open log with
@@ -45,7 +50,7 @@ func New(db *store.DB, log *outbox.Log, source Source, opts Options) (*Mirror, e
 	}
 	opts.Logger = cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
 
-	m := &Mirror{db: db, log: log, source: source, opts: opts}
+	m := &Mirror{db: db, log: log, source: source, opts: opts, runState: &runState{}}
 	m.status.Store(&Status{})
 	return m, nil
 }

@@ -1,6 +1,7 @@
 package mirror_test
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -132,5 +133,37 @@ func TestNowSurvivesARebuildBeforeTheHistoryIsImported(t *testing.T) {
 
 		require.NoError(t, stop())
 		require.Equal(t, []int64{7, 8}, f.appliedPositions("a"))
+	})
+}
+
+// unsteadyStream brings one message, and then loses its connection.
+type unsteadyStream struct {
+	*fakeStream
+	isCut bool
+}
+
+func (s *unsteadyStream) Fetch(ctx context.Context, place outbox.Place, _ int) ([]mirror.Message, error) {
+	if s.isCut {
+		s.isCut = false
+		return nil, errDown
+	}
+
+	msgs, err := s.fakeStream.Fetch(ctx, place, 1)
+	s.isCut = len(msgs) > 0
+	return msgs, err
+}
+
+func TestNowBeginsOnAnUnsteadyLink(t *testing.T) {
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		f.publishHistory()
+		m, err := mirror.New(f.db, f.log, &unsteadyStream{fakeStream: f.stream}, mirror.Options{Log: logID, Now: true})
+		require.NoError(t, err)
+		stop := f.runInBackground(m.Run)
+
+		f.stream.publish(f.event(7, "d", 1))
+		time.Sleep(time.Minute)
+
+		require.NoError(t, stop())
+		require.Equal(t, []int64{7}, f.storedPositions())
 	})
 }
