@@ -1,8 +1,10 @@
 // One call of a handler. It succeeds only if its work is finished, and its records of once are committed or gone.
 import { AsyncLocalStorage } from 'node:async_hooks'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { types } from 'node:util'
 import { has, type Driver, type Result } from './driver.js'
 import type { Event } from './event.js'
+import { PendingPromises } from './pending.js'
 import { SeenRecord, type RecordKey } from './record.js'
 
 export interface Attempt {
@@ -12,6 +14,8 @@ export interface Attempt {
   records: SeenRecord[]
   /** The attempt still counts as running while its records are settled. */
   hasReturned?: boolean
+  /** The handler's promises since its first record that outlog could roll back. */
+  pending?: PendingPromises
 }
 
 interface Registry {
@@ -22,6 +26,10 @@ interface Registry {
 }
 
 const maxSuspects = 10_000
+
+// A transaction that outlives its handler holds the write lock, for which other writers usually wait 5 s.
+const maxOverrunMs = 4000
+const overrunPollMs = 10
 
 // The ES module and the CommonJS copy of this package share one registry.
 const globals = globalThis as unknown as Record<symbol, Registry | undefined>
@@ -52,6 +60,7 @@ export function track(attempt: Attempt, db: Driver, key: RecordKey): Result<unkn
 
   const record = new SeenRecord(db, key)
   attempt.records.push(record)
+  if (db.control) attempt.pending ??= new PendingPromises(() => current.getStore() === attempt)
   for (const other of othersSharing(attempt, record)) other.wasShared = record.wasShared = true
   return record.mark()
 }
@@ -119,7 +128,10 @@ export class Runner<Payload> {
       hasFailed = false
     } finally {
       attempt.hasReturned = true
-      isUndone = await this.#settleAll(attempt, hasFailed).finally(() => running.delete(attempt))
+      isUndone = await this.#settleAll(attempt, hasFailed).finally(() => {
+        attempt.pending?.stop?.()
+        running.delete(attempt)
+      })
     }
 
     if (isUndone) {
@@ -137,7 +149,9 @@ export class Runner<Payload> {
 
     if (!Array.isArray(value) && !types.isSet(value)) return this.#checkResult(value)
 
-    const outcomes = await Promise.allSettled(Array.from(value, (item) => this.#finish(item, seen)))
+    // A query of Drizzle or Knex runs again with each await, and the handler may have run it already.
+    const finishItem = async (item: unknown) => (has(item, 'toSQL') ? this.#checkResult(item) : this.#finish(item, seen))
+    const outcomes = await Promise.allSettled(Array.from(value, finishItem))
     const failure = outcomes.find((outcome) => outcome.status === 'rejected')
     if (failure) throw failure.reason
   }
@@ -157,8 +171,8 @@ export class Runner<Payload> {
       throw new TypeError(`the handler has returned a transaction that has not run; call it, as in ${call}`)
     }
 
-    const isKyselyQuery = has(value, 'execute') && has(value, 'compile')
-    if ((isFunction || isKyselyQuery) && !this.#hasWarned) {
+    const isQuery = has(value, 'toSQL') || (has(value, 'execute') && has(value, 'compile'))
+    if ((isFunction || isQuery) && !this.#hasWarned) {
       this.#hasWarned = true
       console.warn(
         `outlog: the handler has returned a ${isFunction ? 'function' : 'query'}, which outlog does not run; ` +
@@ -171,9 +185,32 @@ export class Runner<Payload> {
   async #settleAll(attempt: Attempt, hasFailed: boolean): Promise<boolean> {
     let isUndone = false
     for (const record of attempt.records.reverse()) {
+      await this.#awaitOverrun(attempt, record)
       if (await this.#settle(attempt, record, hasFailed)) isUndone = true
     }
     return isUndone
+  }
+
+  /** Lets code that is still running end its own transaction. After a rollback, it would commit half of its work. */
+  async #awaitOverrun(attempt: Attempt, record: SeenRecord): Promise<void> {
+    const mayBeInUse = async () =>
+      attempt.pending?.size &&
+      record.db.control?.state() === 'open' &&
+      othersSharing(attempt, record).length === 0 &&
+      !this.#mayBelongToTest?.(record) &&
+      !(await record.isCommitted())
+
+    const deadline = performance.now() + maxOverrunMs
+    while (await mayBeInUse()) {
+      if (performance.now() > deadline) {
+        console.error(
+          `outlog: the handler of event ${attempt.event.event_id} has ended with an open transaction and pending promises; ` +
+            'if that code writes after the rollback, a retry repeats its writes; await it before the handler ends',
+        )
+        return
+      }
+      await sleep(overrunPollMs)
+    }
   }
 
   /**

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import { test, type TestContext } from 'node:test'
-import { setImmediate as nextTurn } from 'node:timers/promises'
+import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises'
 import Database from 'better-sqlite3'
 import { emit, once, work, type Event, type Handler } from 'outlog'
 import { makeEvent, startOutbox } from 'outlog/testing'
@@ -111,4 +111,32 @@ test('once in work that outlives the handler warns', async (t) => {
   await outbox.deliver((event) => void nextTurn().then(db.transaction(() => once(db, event))))
 
   assert.match(reports.join('\n'), /after its handler had returned/)
+})
+
+test('a transaction that outlives its handler stays whole', async (t) => {
+  const { attempt, db } = await startTwoTargets(t)
+  const ship = async (event: Event) => {
+    once(db.exec('BEGIN'), event, 'shipping')
+    await sleep(100)
+    db.exec('COMMIT')
+  }
+
+  await attempt('shipping', (event) => Promise.all([ship(event), Promise.reject(new Error('the bank is down'))]))
+
+  assert.ok(!db.inTransaction)
+  assert.ok(db.prepare('SELECT 1 FROM outlog_seen').get())
+})
+
+test('a query in a returned list does not run again', async (t) => {
+  const { attempt, reports } = await startTwoTargets(t)
+  let runs = 0
+  const query = { toSQL: () => '', then: (resolve: (count: number) => void) => resolve(++runs) }
+
+  await attempt('shipping', async () => {
+    await query
+    return [query]
+  })
+
+  assert.equal(runs, 1)
+  assert.match(reports.join('\n'), /returned a query/)
 })

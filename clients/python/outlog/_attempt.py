@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
 
+from ._caller import Caller
 from ._record import OuterTransactions, Record, is_in_event_loop
 from .event import Event
 
@@ -25,6 +26,7 @@ class Attempt:
     """It is empty if the test helper was given no target."""
     event: Event
     records: list[Record] = field(default_factory=list)
+    caller: Caller = field(default_factory=Caller)
     has_returned: bool = False
     """The attempt still counts as running while its records are settled."""
 
@@ -172,8 +174,16 @@ class Runner:
         is_committed = record.is_committed()
         is_pending = is_open and not is_committed
         is_foreign = is_pending and (record.is_outer(self._outer) or bool(attempt.others_sharing(record)))
-        if is_pending and not is_foreign and record.undo():
-            return True
+        if is_pending and not is_foreign:
+            if record.caller.runs_beside(attempt.caller):  # after a rollback, it would commit half of its work
+                _log.error(
+                    "the handler of event %s has ended while another task or thread has the transaction of once open; "
+                    "its work may be lost, so wait for its commit or rollback",
+                    attempt.event.event_id,
+                )
+                return False
+            if record.undo():
+                return True
 
         if has_failed and (record.is_visible() if is_foreign else record.is_committed()):
             _log.error(

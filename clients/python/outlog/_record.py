@@ -8,6 +8,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
+from ._caller import Caller
 from ._driver import dbapi_of, driver_of, file_of, is_always_in_transaction, is_django, is_in_transaction, query, session_of
 from ._session import call_if_dropped
 
@@ -72,6 +73,7 @@ class Record:
         self._file = file_of(connection)
 
         self.transaction: Any = self._driver  # the same object for records that may share a transaction
+        self.caller = Caller()
         self.was_shared = False  # with another attempt, at any time
         self.needs_greenlet = hasattr(type(self._dbapi), "run_async")  # SQLAlchemy's adapter for an async driver
         self.is_from_event_loop = is_in_event_loop()

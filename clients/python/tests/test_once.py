@@ -2,6 +2,7 @@ import asyncio
 import random
 import re
 import sqlite3
+import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -205,3 +206,46 @@ def test_a_webhooks_record_is_reported_to_a_worker(shop: Shop, caplog: pytest.Lo
     worker(handler)(event)
 
     assert "because the target (webhook) has" in caplog.text
+
+
+@pytest.mark.parametrize("in_thread", [False, True])
+def test_a_transaction_that_outlives_its_handler_stays_whole(shop: Shop, caplog: pytest.LogCaptureFixture, in_thread: bool) -> None:
+    db = sqlite3.connect(shop.path, check_same_thread=False)
+    has_begun, may_finish = threading.Event(), threading.Event()
+    event = make_event("OrderPlaced", {})
+    jobs = []
+
+    def work_in_thread() -> None:
+        with db:
+            outlog.once(db, event, "shipping")
+            has_begun.set()
+            may_finish.wait()
+
+    async def work_in_task() -> None:
+        with db:
+            outlog.once(db, event, "shipping")
+            has_begun.set()
+            await asyncio.to_thread(may_finish.wait)
+
+    async def time_out(_: outlog.Event) -> None:
+        jobs.append(asyncio.create_task(asyncio.to_thread(work_in_thread) if in_thread else work_in_task()))
+        await asyncio.to_thread(has_begun.wait)
+        raise TimeoutError
+
+    loop = _Loop()
+    with pytest.raises(TimeoutError):
+        Runner("shipping", time_out, loop.finish).run(event)
+    may_finish.set()
+    loop.finish(jobs[0])
+
+    assert not outlog.once(db, event, "shipping")
+    assert "another task or thread" in caplog.text
+
+
+def test_the_transaction_of_a_finished_job_is_rolled_back(shop: Shop) -> None:
+    db = sqlite3.connect(shop.path, check_same_thread=False)
+
+    with pytest.raises(RuntimeError, match="without a commit"):
+        worker(lambda event: shop.pool.submit(outlog.once, db, event))(make_event("OrderPlaced", {}))
+
+    assert not db.in_transaction
