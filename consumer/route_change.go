@@ -123,7 +123,12 @@ func (u *routeUpdater) apply(ctx context.Context, tx *store.Tx, change routeChan
 	if effects.restored, err = u.restoreSetAside(ctx, tx, change.patterns); err != nil {
 		return effects, err
 	}
-	_, err = tx.ExecContext(ctx, storeRoutes, u.opts.Name, change.patterns, change.onDead.String())
+	if _, err := tx.ExecContext(ctx, storeRoutes, u.opts.Name, change.patterns, change.onDead.String()); err != nil {
+		return effects, err
+	}
+	if u.routes.isTarget() {
+		err = consumerstate.ConfirmTypes(ctx, tx, u.opts.Name)
+	}
 	return effects, err
 }
 

@@ -206,7 +206,7 @@ func (sim *simulation) loseDirectory() {
 
 func (sim *simulation) losePostedEvents() {
 	for _, e := range sim.ledger {
-		e.mayLack = e.app == nil
+		e.mayLack = e.mayLack || e.app == nil
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 	"slices"
 
 	"outlog/internal/base/private"
-	"outlog/internal/base/typepattern"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -45,23 +44,11 @@ func ReadHandovers(ctx context.Context, q store.Querier) (Handovers, error) {
 	if err := all.dropAbandoned(ctx, q); err != nil {
 		return all, err
 	}
+	if err := all.dropOutdated(ctx, q); err != nil {
+		return all, err
+	}
 	err := all.readPredecessors(ctx, q)
 	return all, err
-}
-
-// dropAbandoned bypasses the targets that were removed without ForgetTarget, as version 0.8 does.
-func (all *Handovers) dropAbandoned(ctx context.Context, q store.Querier) error {
-	existing, err := store.All(ctx, q, scanName, `SELECT name FROM outlog_consumers`)
-	if err != nil {
-		return err
-	}
-
-	for _, h := range slices.Clone(all.list) {
-		if h.isDone && !slices.Contains(existing, h.to) {
-			all.bypass(h.to)
-		}
-	}
-	return nil
 }
 
 func (all *Handovers) readTables(ctx context.Context, q store.Querier) error {
@@ -105,32 +92,6 @@ func scanHandover(rows *sql.Rows, h *handover) error {
 	return errors.Join(json.Unmarshal(except, &h.except), json.Unmarshal(kept, &h.kept))
 }
 
-// readPredecessors adds the handovers that version 0.8 has made to targets which are not recorded yet.
-func (all *Handovers) readPredecessors(ctx context.Context, q store.Querier) error {
-	// That version keeps its entry after a rollback, so leave out an old target that has run with the type since.
-	const query = `
-		SELECT old.name, new.name, pattern.value
-		FROM outlog_consumers new, json_each(new.retired_at, '$.outlog_predecessors') p, json_each(new.types) pattern
-		JOIN outlog_consumers old ON old.name = p.key
-		WHERE new.updated_at > old.updated_at OR pattern.value NOT IN (SELECT value FROM json_each(old.types))`
-
-	scan := func(rows *sql.Rows, h *handover) error { return rows.Scan(&h.from, &h.to, &h.pattern) }
-	found, err := store.All(ctx, q, scan, query)
-	if err != nil {
-		return err
-	}
-
-	for _, h := range found {
-		if _, isRecorded := all.types[h.to]; !isRecorded {
-			h.pattern = typepattern.FromGlob(h.pattern)
-			h.lost = lostUnrecorded
-			h.isDone = true
-			all.list = append(all.list, h)
-		}
-	}
-	return nil
-}
-
 // RecordDeployment stores the result of PlanHandovers. It writes nothing for an unchanged configuration.
 func RecordDeployment(ctx context.Context, db *store.DB, d Deployment) error {
 	change, err := readTargetChange(ctx, private.Reader(db), d)
@@ -145,6 +106,11 @@ func RecordDeployment(ctx context.Context, db *store.DB, d Deployment) error {
 		next, err := PlanHandovers(ctx, tx, d) // A target may have finished a handover meanwhile.
 		if err != nil {
 			return err
+		}
+		for name := range next.types {
+			if err := ConfirmTypes(ctx, tx, name); err != nil {
+				return err
+			}
 		}
 		return next.write(ctx, tx)
 	})

@@ -274,6 +274,28 @@ func TestHandover(t *testing.T) {
 		require.Equal(t, []string{"overdue"}, f.arrived())
 	})
 
+	t.Run("is made again after 0.8 has moved the type back", func(t *testing.T) {
+		f := newReminderFixture(t)
+		f.deploy("mail [Other, Remind]", "sms Note")
+		f.deploy("mail Other", "sms [Note, Remind]")
+		f.execInLog(`CREATE TABLE saved_targets AS SELECT * FROM outlog_targets;
+			CREATE TABLE saved_handovers AS SELECT * FROM outlog_handovers;
+			CREATE TABLE saved_consumers AS SELECT name, retired_at FROM outlog_consumers`)
+
+		// Go back, and undo what only this version records.
+		f.deploy("mail [Other, Remind]", "sms Note")
+		f.pause("mail")
+		f.remindIn(-time.Minute, "overdue")
+		f.deploy("mail [Other, Remind]", "sms Note")
+		f.execInLog(`REPLACE INTO outlog_targets SELECT * FROM saved_targets;
+			DELETE FROM outlog_handovers; INSERT INTO outlog_handovers SELECT * FROM saved_handovers;
+			UPDATE outlog_consumers AS c SET retired_at = s.retired_at FROM saved_consumers s WHERE s.name = c.name`)
+
+		f.deploy("mail Other", "sms [Note, Remind]")
+
+		require.Equal(t, []string{"overdue"}, f.arrived())
+	})
+
 	t.Run("one that 0.8 has made stays valid", func(t *testing.T) {
 		f := newFixtureWithOverdueReminder(t, "Remind")
 		f.deploy("email Remind")
