@@ -1,6 +1,7 @@
 package event
 
 import (
+	"encoding/json"
 	"fmt"
 	"slices"
 
@@ -50,12 +51,29 @@ func Upgrade[Old, New any](previous Type[Old], version int, upcast func(Old) (Ne
 
 	schema := outbox.Schema{Type: previous.name, Version: version}
 	if upcast != nil {
-		schema.Upcast = outbox.Upcaster(upcast)
+		schema.Upcast = payloadUpcaster(upcast)
 	}
 
 	next := Define[New](previous.aggregateType, previous.name)
 	next.history = newHistory(append(slices.Clone(previous.history.schemas), schema)...)
 	return next
+}
+
+// payloadUpcaster is like outbox.Upcaster, but a function of []byte gets the stored payload, as a route does.
+// Its result is encoded like the data of Type.Event.
+func payloadUpcaster[Old, New any](upcast func(Old) (New, error)) func([]byte) ([]byte, error) {
+	fromBytes, wantsBytes := any(upcast).(func([]byte) (New, error))
+	if !wantsBytes {
+		return outbox.Upcaster(upcast)
+	}
+
+	return func(payload []byte) ([]byte, error) {
+		data, err := fromBytes(slices.Clone(payload)) // Other consumers share the payload.
+		if err != nil {
+			return nil, err
+		}
+		return json.Marshal(data)
+	}
 }
 
 // AtVersion returns a definition that has this version, and no predecessors. Its routes let older events

@@ -258,3 +258,15 @@ func TestMirrorWaitsForTheVersion(t *testing.T) {
 	n.Drain(ctx)
 	require.Equal(t, "3 {1 5000}", got)
 }
+
+func TestUpcasterOfBytesGetsTheStoredPayload(t *testing.T) {
+	var got string
+	asText := func(payload []byte) (string, error) { return string(payload), nil }
+	paid := event.Upgrade(event.Define[[]byte]("invoice", "Paid"), 2, asText)
+	n := outlogtest.New(t, with(nil), handle("books", reads(paid, &got)))
+
+	n.MustAppend(outbox.Event{AggregateType: "invoice", AggregateID: "a", Type: "Paid", Payload: []byte("1;5"), ContentType: "text/csv"})
+	n.Drain(t.Context())
+
+	require.Equal(t, "2 1;5", got)
+}
