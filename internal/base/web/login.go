@@ -162,7 +162,8 @@ func RedirectHandler(relative string) http.Handler {
 }
 
 var loginPage = template.Must(template.New("login").Parse(`<!doctype html>
-<html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width, initial-scale=1"><title>Log in – outlog</title>
+<html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width, initial-scale=1">
+<meta name="referrer" content="same-origin"><title>Log in – outlog</title>
 <style>:root{color-scheme:light dark}body{font:16px/1.5 system-ui,sans-serif;max-width:22rem;margin:15vh auto;padding:0 1rem}label,input,button{display:block;width:100%;font:inherit}input,button{padding:.6rem .7rem;margin:.25rem 0 1rem;box-sizing:border-box;border:1px solid #8b95a1;border-radius:.45rem}button{background:#1857c4;border-color:#1857c4;color:#fff;font-weight:600}p{color:light-dark(#b3261e,#ff9f97)}</style>
 <main><h1>Log in to outlog</h1>
 {{with .Error}}<p role="alert">{{.}}</p>{{end}}
