@@ -176,3 +176,12 @@ func TestAuthorizationHeaderOfAProxy(t *testing.T) {
 		})
 	}
 }
+
+func TestRefreshAfterALogoutKeepsAProxysPassword(t *testing.T) {
+	h := Guard(whoami, Access{Addr: "127.0.0.1:80", Token: actToken})
+
+	response := serveRequest(h, "GET", "/status/", http.Header{"Accept": {"text/html"}, "X-Requested-With": {"outlog"}}, "")
+
+	require.Equal(t, http.StatusForbidden, response.Code, "a 401 would make the browser ask for it again")
+	require.NotEmpty(t, response.Header().Get("WWW-Authenticate"))
+}

@@ -146,8 +146,11 @@ func (g *guard) askToLogIn(w http.ResponseWriter, r *http.Request) bool {
 // isFromBrowser reports whether a request has a header that only browsers send. Without HTTPS they omit
 // the first one.
 func isFromBrowser(r *http.Request) bool {
-	return r.Header.Get("Sec-Fetch-Site") != "" || r.Header.Get("Upgrade-Insecure-Requests") != ""
+	return r.Header.Get("Sec-Fetch-Site") != "" || r.Header.Get("Upgrade-Insecure-Requests") != "" || isPageRefresh(r)
 }
+
+// isPageRefresh reports whether a request comes from the script of an open page.
+func isPageRefresh(r *http.Request) bool { return r.Header.Get("X-Requested-With") == "outlog" }
 
 // SeeOther redirects to a relative URL. http.Redirect would make the URL absolute, which breaks
 // behind a proxy that strips a path prefix.
@@ -185,7 +188,7 @@ func writeLoginForm(w http.ResponseWriter, r *http.Request, next, errorText stri
 
 	// After a 401, a browser forgets the password that it has sent, which may be a proxy's.
 	status := http.StatusUnauthorized
-	if _, _, hasPassword := r.BasicAuth(); hasPassword && isFromBrowser(r) {
+	if _, _, hasPassword := r.BasicAuth(); (hasPassword && isFromBrowser(r)) || isPageRefresh(r) {
 		status = http.StatusForbidden
 	}
 	w.WriteHeader(status)

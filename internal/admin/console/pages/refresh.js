@@ -41,12 +41,14 @@ function setStaleWarning(reason) {
 
 async function refresh() {
   try {
-    const response = await fetch(location.href, { headers: { Accept: "text/html" }, signal: AbortSignal.timeout(15000) });
+    const headers = { Accept: "text/html", "X-Requested-With": "outlog" };
+    const response = await fetch(location.href, { headers, signal: AbortSignal.timeout(15000) });
     if (response.ok) {
       updatePage(new DOMParser().parseFromString(await response.text(), "text/html"));
       setStaleWarning("");
     } else {
-      setStaleWarning(response.status === 401 ? "Your login has ended; reload to log in." : `outlog is not available (HTTP ${response.status}).`);
+      const needsLogin = response.status === 401 || response.headers.has("WWW-Authenticate");
+      setStaleWarning(needsLogin ? "Your login has ended; reload to log in." : `outlog is not available (HTTP ${response.status}).`);
     }
   } catch {
     setStaleWarning("outlog is not responding.");
