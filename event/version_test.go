@@ -221,7 +221,11 @@ func TestHandlersEventIsARepeatInANewerVersion(t *testing.T) {
 	input, first := accountOpened.Event("7", opened{}), paid1.Event("a", paidV1{1, 5})
 	n.MustAppend(input)
 
-	for _, output := range []outbox.Event{first, paid2.Event("a", paidV2{1, 500}), paid4.Event("a", paidV4{1, 5000, 0})} {
+	errBroken := errors.New("the upcaster is broken")
+	broken := event.Upgrade(paid1, 2, func(paidV1) (paidV2, error) { return paidV2{}, errBroken }).Event("a", paidV2{1, 500})
+	wantErrs := map[*outbox.Registry]error{broken.Registry: errBroken}
+
+	for _, output := range []outbox.Event{first, broken, paid2.Event("a", paidV2{1, 500}), paid4.Event("a", paidV4{1, 5000, 0})} {
 		appended := make(chan error, 1)
 		n.Deploy(t.Context(), with(nil), handle("c", accountOpened.Do(func(ctx context.Context, _ consumer.Event[opened]) error {
 			err := n.Update(ctx, func(tx *store.Tx) error {
@@ -234,7 +238,7 @@ func TestHandlersEventIsARepeatInANewerVersion(t *testing.T) {
 			}
 			return consumer.Outage(errors.New("call me again"))
 		})))
-		require.NoError(t, testkit.Receive(t, appended))
+		require.ErrorIs(t, testkit.Receive(t, appended), wantErrs[output.Registry])
 		n.Appended(input, first, first)
 	}
 }

@@ -67,9 +67,11 @@ func (l *Log) findByID(ctx context.Context, tx Execer, event preparedEvent) (exi
 	}
 	existing = Appended{ID: record.EventID, Position: record.Position, Version: record.AggregateVersion}
 
-	// An older program may have appended the event. If upcasting fails, it is compared unchanged.
+	// An older program may have appended the event.
 	if record.SchemaVersion < event.SchemaVersion {
-		record = l.versions.asAppendedNow(&record, &event.Event)
+		if record, err = l.versions.asAppendedNow(&record, &event.Event); err != nil {
+			return existing, true, fmt.Errorf("%w: %w", ErrEventConflict, err)
+		}
 		if isSameJSON(record.Payload, event.Payload) { // An upcaster may write the keys in another order.
 			record.Payload = event.Payload
 		}

@@ -3,6 +3,7 @@ package outbox
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -171,23 +172,27 @@ func (r *Record) readerVersion() (version int, isStated bool) {
 }
 
 // asAppendedNow converts an older stored event to what the program of incoming would append for it, so that
-// the two can be compared. If that fails, it returns the event unchanged.
-func (v *versionRules) asAppendedNow(stored *Record, incoming *Event) Record {
+// the two can be compared. If that fails, it returns the event unchanged. Only the failure of a definition's
+// upcaster is an error, because a corrected one may show that incoming is a repeat.
+func (v *versionRules) asAppendedNow(stored *Record, incoming *Event) (Record, error) {
 	converted, err := cmp.Or(incoming.Registry, v.registry).Upcast(stored)
+	if err != nil && incoming.Registry != nil && !errors.Is(err, ErrUnknownVersion) {
+		return *stored, fmt.Errorf("compare with the earlier event %s: %w", stored.EventID, err)
+	}
 	if err != nil {
-		return *stored
+		return *stored, nil
 	}
 	if incoming.Registry == nil || incoming.Data == nil {
-		return converted
+		return converted, nil
 	}
 
 	// A version without an upcaster may have added fields, which are now encoded with their zero values.
 	data := reflect.New(reflect.TypeOf(incoming.Data))
 	if err := decodeExact(converted.Payload, data.Interface()); err != nil {
-		return *stored
+		return *stored, nil
 	}
 	if converted.Payload, err = json.Marshal(data.Elem().Interface()); err != nil {
-		return *stored
+		return *stored, nil
 	}
-	return converted
+	return converted, nil
 }
