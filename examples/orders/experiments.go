@@ -63,7 +63,7 @@ var experiments = []experiment{
 		Title:    "A poison event",
 		Consumer: Notifications,
 		Explanation: "No further attempt can help, so the event becomes a dead letter. It is kept until an operator " +
-			"decides. Follow the link OrderCreated to the console, and retry it there.",
+			"decides. While it is dead, follow the link OrderCreated to the console, and retry it there.",
 		fail: func(h history) error {
 			if h.WasRetried {
 				return nil // The operator has fixed the cause.
