@@ -135,7 +135,7 @@ func readCalls(f io.Reader) (calls []*call, lines int, err error) {
 			}
 			c := &call{name: name, entry: lines, exit: math.MaxInt}
 			calls = append(calls, c)
-			if begun, unfinished := strings.CutSuffix(rest, " <unfinished ...>"); unfinished {
+			if begun, unfinished := cutUnfinished(rest); unfinished {
 				c.args = strings.Split(begun, ", ")
 				open[thread] = c
 				continue
@@ -148,6 +148,15 @@ func readCalls(f io.Reader) (calls []*call, lines int, err error) {
 			c.ret, c.exit = ret, lines
 		}
 	}
+}
+
+// cutUnfinished removes the mark of a call that has not returned. strace writes "detached" if the
+// process has ended during the call.
+func cutUnfinished(text string) (begun string, isUnfinished bool) {
+	if begun, isDetached := strings.CutSuffix(text, " <detached ...>"); isDetached {
+		return begun, true
+	}
+	return strings.CutSuffix(text, " <unfinished ...>")
 }
 
 func cutLast(s, sep string) (before, after string, ok bool) {

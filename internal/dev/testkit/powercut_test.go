@@ -127,3 +127,16 @@ func TestRecord(t *testing.T) {
 	require.Equal(t, map[string]string{"/a/y": "one\n"}, cut(t, r, r.Moments(), testkit.LoseNothing))
 	require.Empty(t, cut(t, r, r.Moments(), testkit.LoseEverything))
 }
+
+func TestProcessEndsDuringACall(t *testing.T) {
+	lines := fmt.Sprintf("10 pwrite64(3<%s>, \"%s\", 2, 0 <detached ...>\n11 ???( <detached ...>\n", hexed("/r/f"), hexed("bb"))
+	file := filepath.Join(t.TempDir(), "trace")
+	require.NoError(t, os.WriteFile(file, []byte(lines), 0o600))
+
+	recording, err := testkit.LoadRecording(file, "/r")
+	require.NoError(t, err)
+
+	var written string
+	recording.Written(func(_ int, _ string, data []byte) { written += string(data) })
+	require.Equal(t, "bb", written, "the write may have happened")
+}
