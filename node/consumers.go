@@ -26,7 +26,7 @@ type managedConsumer struct {
 
 // Handle adds a consumer. The consumer starts at once if the node is running, and
 // otherwise with Run. A new consumer with consumer.Now gets every event that is appended
-// after Handle has returned.
+// after Handle has returned. By default, a consumer uses the node's Logger and TracerProvider.
 //
 // Handle returns consumer.ErrInvalidOption for invalid options, ErrInvalidOption for a
 // name that is already in use, and ErrClosed after Close or the end of Run. If the node is

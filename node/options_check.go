@@ -49,6 +49,15 @@ func (e *OptionsError) Unwrap() []error { return append([]error{ErrInvalidOption
 
 // Check validates the options without opening anything. It returns an *OptionsError that
 // lists all options that Open would refuse, or nil if all are valid.
+//
+// Besides values outside their range, it refuses contradictions such as these:
+//   - both or neither of Dir and DB
+//   - Retention below a StreamMaxAge that you have set
+//   - StreamMaxBytes above half of MaxDisk, or RetentionBytes above MaxDisk
+//   - NoBroker with an address for NATS
+//   - Mirror without an address for NATS, or with StreamMaxAge, StreamMaxBytes, MaxDisk,
+//     Relay or NATS.Replicas
+//   - NATS.Creds or more than one replica without NATS.URL, and NATS.Listen with it
 func (o Options) Check() error {
 	_, err := o.withDefaults()
 	return err

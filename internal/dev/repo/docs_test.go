@@ -246,7 +246,7 @@ func TestLimitsInManual(t *testing.T) {
 
 func kib(n int) string { return fmt.Sprintf("%d KiB", n>>10) }
 
-// TestLogLinesAreLogged: the messages that messages.md explains are those of
+// TestLogLinesAreLogged: the messages that troubleshooting.md explains are those of
 // the code, at their level.
 func TestLogLinesAreLogged(t *testing.T) {
 	logged := map[string]bool{}
@@ -266,10 +266,10 @@ func TestLogLinesAreLogged(t *testing.T) {
 			logged["WARN `"+string(m[1])+"`"], logged["INFO `"+string(m[2])+"`"] = true, true
 		}
 	}
-	explained := regexp.MustCompile("(?m)^\\| ((?:INFO|WARN|ERROR) `[^`]+`) \\|").FindAllStringSubmatch(documents(t)["docs/reference/messages.md"]+documents(t)["docs/fleet/messages.md"], -1)
+	explained := regexp.MustCompile("(?m)^\\| ((?:INFO|WARN|ERROR) `[^`]+`) \\|").FindAllStringSubmatch(documents(t)["docs/reference/troubleshooting.md"], -1)
 	require.Greater(t, len(explained), 15)
 	for _, m := range explained {
-		assert.True(t, logged[m[1]], "messages.md explains %s, which the code does not log", m[1])
+		assert.True(t, logged[m[1]], "troubleshooting.md explains %s, which the code does not log", m[1])
 	}
 }
 

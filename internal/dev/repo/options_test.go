@@ -7,7 +7,6 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"os"
 	"path/filepath"
 	"reflect"
 	"regexp"
@@ -25,30 +24,6 @@ import (
 	"outlog/relay"
 	"outlog/store"
 )
-
-// TestOptionsPage generates the tables of docs/go/options.md from the comments of the fields.
-func TestOptionsPage(t *testing.T) {
-	const (
-		page    = "docs/go/options.md"
-		command = "`go test -run TestOptionsPage ./internal/dev/repo -update`"
-		marker  = "<!-- The rest is generated from the fields' comments by " + command + ". Do not edit. -->\n"
-	)
-	text := documents(t)[page]
-	want, _, _ := strings.Cut(text, marker)
-	want += marker
-	for _, key := range []string{"node", "consumer", "broker.NATS", "mirror"} {
-		typ := reflect.TypeOf(optionStructs[key].options)
-		want += fmt.Sprintf("\n## %s\n\n| field | meaning |\n|---|---|\n", typ)
-		for _, field := range optionFields(t, typ) {
-			want += fmt.Sprintf("| `%s` | %s |\n", strings.Join(field.names, "`, `"), strings.NewReplacer("*", `\*`, "_", `\_`).Replace(field.comment))
-		}
-	}
-	if *update {
-		require.NoError(t, os.WriteFile(page, []byte(want), 0o644))
-		return
-	}
-	require.Equal(t, want, text, "run "+command)
-}
 
 // optionField is one or more exported fields that share a comment.
 type optionField struct {

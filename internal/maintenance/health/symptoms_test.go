@@ -1,6 +1,7 @@
 package health
 
 import (
+	"bytes"
 	"os"
 	"regexp"
 	"testing"
@@ -12,6 +13,8 @@ import (
 func TestSymptomsAreHeadings(t *testing.T) {
 	text, err := os.ReadFile("../../../docs/reference/troubleshooting.md")
 	require.NoError(t, err)
+	text, _, _ = bytes.Cut(text, []byte("\n## Log lines\n"))
+
 	var headings []string
 	for _, m := range regexp.MustCompile(`(?m)^### (.*)$`).FindAllSubmatch(text, -1) {
 		headings = append(headings, string(m[1]))
