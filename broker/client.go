@@ -110,7 +110,7 @@ func (b *Broker) openConnection(name string) (*connection, error) {
 	reconnectWait := 100 * time.Millisecond // awaitReconnect cuts this wait short.
 	if b.isExternal() {
 		url = b.opts.NATS.URL
-		baseOptions = b.opts.NATS.connectOptions
+		baseOptions = b.externalOptions
 		dial = b.sockets[name].track(dial)
 		publishTimeout = 0 // See watchExchange.
 		pingInterval = nats.DefaultPingInterval

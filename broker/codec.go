@@ -8,6 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"outlog/internal/base/private"
 	"outlog/outbox"
 	"outlog/relay"
 )
@@ -32,6 +33,7 @@ const (
 	hdrLog       = "outlog-log"            // id of the log that the event belongs to
 	hdrPosition  = "outlog-position"       // position in the log
 	hdrPrev      = "outlog-prev"           // position of the stream's previous event; absent for the first
+	hdrTally     = "outlog-tally"          // count and checksum of the events published before; only with a NATS.Name
 	hdrVersion   = "outlog-version"        // aggregate version
 	hdrSchema    = "outlog-schema-version" // version of the payload's schema; absent when 1
 	hdrHeaders   = "outlog-headers"        // the event's own headers as the log holds them; absent when {}
@@ -76,6 +78,7 @@ func encodeHeader(header nats.Header, msg *relay.Message, expectedLastSeq string
 	set(hdrLog, escape(msg.LogID, headerSafe))
 	set(hdrPosition, strconv.FormatInt(record.Position, 10))
 	set(hdrPrev, formatUnlessDefault(msg.Prev, 0))
+	set(hdrTally, private.Of(msg))
 	set(hdrVersion, strconv.FormatInt(record.AggregateVersion, 10))
 	set(hdrSchema, formatUnlessDefault(int64(record.SchemaVersion), 1))
 	set(hdrExpectedLastSeq, expectedLastSeq)
@@ -132,6 +135,8 @@ func decodeMessage(header nats.Header, payload []byte) relay.Message {
 			CreatedAt:        r.createdAt(),
 		},
 	}
+
+	private.Set(&msg, r.text(hdrTally))
 
 	// These two headers are present only if they differ from the defaults above.
 	if len(header[hdrSchema]) > 0 {

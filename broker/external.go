@@ -3,6 +3,10 @@ package broker
 import (
 	"context"
 	"fmt"
+
+	"github.com/nats-io/nats.go"
+
+	"outlog/internal/base/private"
 )
 
 // runExternal connects to the external server, and blocks until a connection is lost. It returns
@@ -32,4 +36,16 @@ func (b *Broker) checkConnections(context.Context) error {
 		}
 	}
 	return nil
+}
+
+// externalOptions returns the options of the connections to an external server.
+func (b *Broker) externalOptions() []nats.Option {
+	settings := b.opts.NATS
+	opts := settings.connectOptions()
+
+	// A node's listener expects the token as a password. A server that expects a token ignores that.
+	if private.Of(&b.opts).MayBeListener && settings.Token != "" && settings.Creds == "" {
+		opts = append(opts, nats.UserInfo(clientUser, settings.Token))
+	}
+	return opts
 }

@@ -42,6 +42,7 @@ type streamReader struct {
 	ctx        context.Context // It ends when the reader stops, and its cause says why.
 	stop       context.CancelCauseFunc
 	released   chan struct{} // closed once the reader has stopped, and has given up its consumer
+	backlog    uint64        // the messages that were waiting at the start
 }
 
 // readerOptions say how a reader pulls. It holds up to two batches: one in its buffer, and the next.
@@ -140,6 +141,7 @@ func (b *Broker) openReader(ctx context.Context, bind bindFunc, opts readerOptio
 		messages:   make(chan *nats.Msg, opts.Batch),
 		heartbeats: make(chan struct{}),
 		released:   make(chan struct{}),
+		backlog:    consumer.NumPending,
 	}
 	r.ctx, r.stop = context.WithCancelCause(upCtx)
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"outlog/internal/base/private"
 	"outlog/mirror"
 	"outlog/outbox"
 	"outlog/relay"
@@ -15,14 +16,18 @@ const (
 	tapPrefetchBytes    = 8 << 20
 )
 
-// Tap reads the stream's messages, including their payloads. A mirror uses it to copy a
-// log.
+// Tap reads the stream's messages, including their payloads. Mirrors and subscriptions use it.
 type Tap struct {
 	broker  *Broker
 	stream  relay.Publisher // The Tap calls only Tail and Get.
 	reader  *streamReader   // If it is nil, the next Fetch opens a reader.
 	backoff readerBackoff
+
+	pendingMessages
 }
+
+// pendingMessages is how many messages the stream had after those of the last Fetch.
+type pendingMessages = private.Field[uint64]
 
 var _ mirror.Source = (*Tap)(nil)
 
@@ -61,12 +66,20 @@ func (t *Tap) Fetch(ctx context.Context, place outbox.Place, max int) ([]mirror.
 	t.backoff.reset()
 
 	out := make([]mirror.Message, len(msgs))
+	var seq, pending uint64
 	for i, m := range msgs {
-		event := decodeMessage(m.Header, m.Data)
-		out[i] = mirror.Message{LogID: event.LogID, Prev: event.Prev, Record: event.Record}
-		out[i].Seq, _ = sequenceOf(m)
+		seq, pending = sequenceOf(m)
+		out[i] = tapped(decodeMessage(m.Header, m.Data), seq)
 	}
+	private.Set(t, pending)
 	return out, nil
+}
+
+// tapped returns the form in which a Tap's caller gets a message.
+func tapped(m relay.Message, seq uint64) mirror.Message {
+	msg := mirror.Message{LogID: m.LogID, Seq: seq, Prev: m.Prev, Record: m.Record}
+	private.Set(&msg, private.Of(&m))
+	return msg
 }
 
 // Restart makes the next Fetch start again from the cursor passed to it; see
@@ -97,7 +110,7 @@ func (t *Tap) Last(ctx context.Context) (mirror.Message, error) {
 	if errors.Is(err, relay.ErrNoMessage) { // The message has expired.
 		err = nil
 	}
-	return mirror.Message{LogID: m.LogID, Seq: tail.LastSeq, Prev: m.Prev, Record: m.Record}, err
+	return tapped(m, tail.LastSeq), err
 }
 
 // connect opens a reader. During a backoff it returns the previous error instead.
@@ -139,7 +152,11 @@ func (t *Tap) open(ctx context.Context, cursor outbox.Place) error {
 	opts.detectsLoss = true
 
 	t.reader, err = t.broker.openReader(ctx, t.broker.bindEphemeral("", startSeq, false), opts)
-	return err
+	if err != nil {
+		return err
+	}
+	private.Set(t, t.reader.backlog)
+	return nil
 }
 
 // isOnStream reports whether the stream has the cursor's event at the cursor's sequence. For a

@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/base/fastjson"
 	"outlog/internal/base/private"
+	"outlog/internal/base/received"
 	"outlog/internal/engine/dispatch"
 	"outlog/outbox"
 	"outlog/store"
@@ -36,7 +37,7 @@ func decode[T any](record *outbox.Record, attempt int) (*Event[T], error) {
 		ID:               record.EventID,
 		Position:         record.Position,
 		AggregateType:    record.AggregateType,
-		AggregateID:      record.AggregateID,
+		AggregateID:      received.AggregateID(record.AggregateID),
 		AggregateVersion: record.AggregateVersion,
 		Type:             record.Type,
 		SchemaVersion:    record.SchemaVersion,

@@ -3,6 +3,7 @@ package mirror
 import (
 	"context"
 
+	"outlog/internal/base/private"
 	"outlog/outbox"
 )
 
@@ -18,7 +19,12 @@ type Message struct {
 	Prev int64
 	// Record is the event, with its payload.
 	Record outbox.Record
+
+	tallyHeader
 }
+
+// tallyHeader stands for all events that the log has published before a message. It is "" if the log keeps no tally.
+type tallyHeader = private.Field[string]
 
 // cursor returns the mirror's cursor after it has read the message.
 func (m *Message) cursor() cursor {

@@ -72,16 +72,16 @@ func (n *Node) runMirror(ctx context.Context) error {
 // firstContactTimeout limits how long Start waits for a server that neither responds nor refuses.
 const firstContactTimeout = 2 * time.Second
 
-// awaitFirstContact gives a mirror the time to fix its "now", so that it gets the events that are
-// appended after Start has returned.
+// awaitFirstContact gives a mirror or the subscriptions the time to fix their "now", so that they get the events
+// that are appended after Start has returned.
 func (n *Node) awaitFirstContact(ctx context.Context) {
-	if n.mirror == nil {
-		return
-	}
-
 	ctx, cancel := context.WithTimeout(ctx, firstContactTimeout)
 	defer cancel()
-	pollUntil(ctx, func() bool { return n.tap.hasContact.Load() || n.isMirrorInOutage() })
+
+	n.awaitSources(ctx)
+	if n.mirror != nil {
+		pollUntil(ctx, func() bool { return n.tap.hasContact.Load() || n.isMirrorInOutage() })
+	}
 }
 
 func (n *Node) isMirrorInOutage() bool { return !n.mirror.Status().OutageSince.IsZero() }

@@ -81,6 +81,7 @@ func (o Options) validate() error {
 	e.checkBrokerAndRelay(o)
 	e.checkUpstream(o)
 	e.checkHeadquarters(o)
+	e.checkSubscriptions(o)
 
 	if len(e.Refused) == 0 {
 		return nil

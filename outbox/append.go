@@ -9,6 +9,7 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
+	"outlog/internal/base/derivedid"
 	"outlog/internal/base/observe"
 	"outlog/store"
 )
@@ -87,6 +88,7 @@ func (l *Log) beginAppend(ctx context.Context, tx Execer) (now time.Time, err er
 
 // appendOne validates an event, gives it an id if it has none, and stores it unless it is a repeat.
 func (l *Log) appendOne(ctx context.Context, tx Execer, event Event, now time.Time) (result Appended, err error) {
+	event.Headers = l.withoutSourceHeader(event.Headers)
 	call := handlerCallOf(ctx)
 	traceparent := observe.Traceparent(ctx)
 	if call != nil {
@@ -94,12 +96,8 @@ func (l *Log) appendOne(ctx context.Context, tx Execer, event Event, now time.Ti
 		event.Headers, inputTraceparent = call.inheritHeaders(event.Headers)
 		traceparent = cmp.Or(traceparent, inputTraceparent)
 	}
-	var extraHeaders map[string]string
-	if traceparent != "" {
-		extraHeaders = map[string]string{observe.TraceHeader: traceparent}
-	}
 
-	prepared, err := l.prepare(event, extraHeaders, now)
+	prepared, err := l.prepare(event, automaticHeaders(call, traceparent), now)
 	if err != nil {
 		return result, err
 	}
@@ -127,6 +125,23 @@ func (l *Log) appendOne(ctx context.Context, tx Execer, event Event, now time.Ti
 		}
 	}
 	return l.insert(ctx, tx, prepared, now)
+}
+
+// automaticHeaders returns the headers that Append adds beyond the limits, or nil. call may be nil.
+func automaticHeaders(call *handlerCall, traceparent string) map[string]string {
+	isReply := call != nil && call.ids.IsShared
+	if !isReply && traceparent == "" {
+		return nil
+	}
+
+	headers := map[string]string{}
+	if isReply {
+		headers[derivedid.ReplyHeader] = "true"
+	}
+	if traceparent != "" {
+		headers[observe.TraceHeader] = traceparent
+	}
+	return headers
 }
 
 // insert stores a new event as its aggregate's next version.

@@ -10,6 +10,7 @@ import (
 	"reflect"
 	"time"
 
+	"outlog/internal/base/derivedid"
 	"outlog/internal/base/observe"
 	"outlog/internal/base/private"
 )
@@ -131,6 +132,7 @@ func sameHeaders(storedJSON, incomingJSON string) bool {
 func removeIncidentalHeaders(headers map[string]string) {
 	delete(headers, observe.TraceHeader)
 	delete(headers, private.ReaderVersionHeader)
+	delete(headers, derivedid.ReplyHeader)
 	ignoreSupersedesTime(headers)
 }
 

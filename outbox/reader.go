@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"outlog/internal/base/damage"
+	"outlog/internal/base/received"
 	"outlog/internal/base/typepattern"
 	"outlog/store"
 )
@@ -32,7 +33,7 @@ func (f *Filter) matches(r *Record) bool {
 	if r.CreatedAt.Before(f.Since) {
 		return false
 	}
-	return f.Aggregate == Aggregate{} || r.Aggregate() == f.Aggregate
+	return f.Aggregate == Aggregate{} || f.Aggregate == Aggregate{r.AggregateType, received.AggregateID(r.AggregateID)}
 }
 
 // Reader reads the events that match a Filter, in log order. It holds no snapshot or
@@ -211,7 +212,7 @@ func (r *Reader) scan(
 		return nil, false, err
 	}
 	matches = slices.DeleteFunc(matches, func(record Record) bool { return !r.filter.matches(&record) })
-	return matches, hitLimit, nil
+	return withoutKeys(matches), hitLimit, nil
 }
 
 // readLateEvents returns events that a mirror has received at positions that the reader has already
@@ -353,7 +354,7 @@ func (r *Reader) seekToSince(ctx context.Context) error {
 // loadHistory loads the positions of the filtered aggregate's events after the cursor. If there are
 // none, it moves the cursor to the head of the log.
 func (r *Reader) loadHistory(ctx context.Context) (err error) {
-	const query = sqlWithChain + `SELECT at FROM chain WHERE at > ?3 ORDER BY at`
+	query := sqlWithChain(received.MatchesSQL("aggregate_id", "?2")) + `SELECT at FROM chain WHERE at > ?3 ORDER BY at`
 	scanPosition := func(rows *sql.Rows, position *int64) error { return rows.Scan(position) }
 
 	aggregate := r.filter.Aggregate

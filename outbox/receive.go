@@ -6,6 +6,7 @@ import (
 	"maps"
 	"time"
 
+	"outlog/internal/base/derivedid"
 	"outlog/internal/base/private"
 	"outlog/store"
 )
@@ -118,7 +119,7 @@ func (r *Received) splitHeaders() (own, origin map[string]string) {
 	}
 
 	// The source log may have added these headers. They were exempt there, so they are exempt here.
-	for _, name := range []string{OccurredAt, SourceEventID, SourceRow, private.ReaderVersionHeader} {
+	for _, name := range []string{OccurredAt, SourceEventID, SourceRow, private.ReaderVersionHeader, derivedid.ReplyHeader} {
 		if value, ok := r.Headers[name]; ok && len(value) <= maxOriginBytes {
 			origin[name] = value
 		}

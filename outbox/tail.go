@@ -51,7 +51,7 @@ func (l *Log) Follow(ctx context.Context, after int64, page Page) ([]Record, err
 	if records := l.tail.get(after, page); len(records) > 0 {
 		return records, nil
 	}
-	return l.Read(ctx, after, page)
+	return l.readStored(ctx, after, page)
 }
 
 // ReadAhead speeds up the next Follow by loading events in the background. It loads up to

@@ -27,8 +27,6 @@ type versionRules struct {
 	hasDefinition      sync.Map // has the schemaKey of each registered type that a versioned definition uses too
 }
 
-type versionAccess = private.Field[*versionRules]
-
 type versionWarning struct {
 	kind string
 	schemaKey

@@ -61,7 +61,20 @@ const oldestUsableVersion = 1
 // ownMigrationTables identifies outlog's own migration sets. Open refuses a database that has a
 // newer version of one of them. An application decides for itself whether it can run on a newer
 // version of its own schema.
-var ownMigrationTables = []string{coreTable, "intake_migrations", "fleet_migrations"}
+var ownMigrationTables = []string{coreTable, "intake_migrations", "fleet_migrations", "outlog_subscription_migrations"}
+
+// subscriberVersion is the version of a log that has subscribed to another service. The migration of
+// subscriptions records it, so that older programs refuse the log: they would publish the received events.
+// It has no file, and the log's next migration must have a higher number.
+const subscriberVersion = 13
+
+// newestKnown returns the highest version of the set that this program can use, given that of its last file.
+func (m Migrations) newestKnown(lastFileVersion int64) int64 {
+	if m.Table == coreTable {
+		return max(lastFileVersion, subscriberVersion)
+	}
+	return lastFileVersion
+}
 
 // squashed returns the single-step form of one of outlog's own sets. Other sets are unchanged.
 func (m Migrations) squashed() Migrations {
@@ -188,7 +201,7 @@ func findPendingMigrations(ctx context.Context, db *sql.DB, opts Options) ([]pen
 		}
 		files := migrator.provider.ListSources()
 
-		if programVersion := files[len(files)-1].Version; dbVersion > programVersion {
+		if programVersion := set.newestKnown(files[len(files)-1].Version); dbVersion > programVersion {
 			opts.Logger.Warn("the application's schema is newer than this program's migrations",
 				"table", set.Table, "version", dbVersion, "known", programVersion)
 		}
@@ -307,10 +320,10 @@ func (m Migrations) checkVersion(ctx context.Context, db Querier, path string, n
 
 	dbVersion := slices.Max(applied)
 	programVersion := slices.Max(available)
-	if dbVersion > programVersion && slices.Contains(ownMigrationTables, m.Table) {
+	if known := m.newestKnown(programVersion); dbVersion > known && slices.Contains(ownMigrationTables, m.Table) {
 		return fmt.Errorf("%w: %s has version %d of %s, this program knows %d; "+
 			"use the newer program or restore a backup",
-			ErrNewer, path, dbVersion, m.Table, programVersion)
+			ErrNewer, path, dbVersion, m.Table, known)
 	}
 
 	for _, version := range available {

@@ -38,7 +38,8 @@ type Options struct {
 	To Destination
 	// Start is where the target begins when it runs for the first time.
 	Start consumer.Start
-	// Types lists the event types to deliver; * matches any text. If empty, all are delivered.
+	// Types lists the event types to deliver; * matches any text. If empty, all are delivered,
+	// except for the events that the node has received through a node.Subscription.
 	Types []string
 	// Concurrency is the maximum number of deliveries that run at once, from 1 to 1024.
 	// Defaults to 8, or to 1024 for Pull.

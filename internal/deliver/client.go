@@ -14,6 +14,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"outlog/internal/base/received"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mask"
 	"outlog/internal/deliver/network"
@@ -133,6 +134,11 @@ func (c *client) sendBatch(ctx context.Context, events []dispatch.Event) dispatc
 // prepare encodes and transforms an event. If the event is skipped or cannot be sent, it
 // returns the delivery's result instead.
 func (c *client) prepare(record outbox.Record) (kind.Event, *dispatch.Result) {
+	// A target for all types may be older than the subscription, and must not send out another service's data.
+	if len(c.spec.Types) == 0 && received.Is(record.AggregateID) {
+		return kind.Event{}, new(skippedResult)
+	}
+
 	e, err := NewEvent(record)
 	if err != nil {
 		return e, &dispatch.Result{

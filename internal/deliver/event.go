@@ -1,6 +1,7 @@
 package deliver
 
 import (
+	"outlog/internal/base/received"
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/kind"
 	"outlog/outbox"
@@ -21,7 +22,7 @@ func NewEvent(record outbox.Record) (kind.Event, error) {
 		ID:            record.EventID,
 		Type:          record.Type,
 		AggregateType: record.AggregateType,
-		AggregateID:   record.AggregateID,
+		AggregateID:   received.AggregateID(record.AggregateID),
 		Body:          body,
 	}, nil
 }

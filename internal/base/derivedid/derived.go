@@ -15,9 +15,12 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"math"
+	"strings"
 	"time"
 
 	"github.com/oklog/ulid/v2"
+
+	"outlog/internal/base/received"
 )
 
 // Input is an event that a consumer handles.
@@ -25,10 +28,42 @@ type Input struct {
 	Consumer  string
 	EventID   string
 	CreatedAt time.Time
+
+	// IsShared is true if the event was received from another service, or results from such an event.
+	IsShared bool
+}
+
+// ReplyHeader marks an event that results from a received one, over any number of handlers.
+const ReplyHeader = "outlog_reply"
+
+// For completes in with its event's stored aggregate id and headers.
+//
+// A shared event gets the time of its id. A restored service appends its replies again at a later time, and
+// the events that result from them must keep their ids, or other services would apply them twice.
+func (in Input) For(aggregateKey, rawHeaders string) Input {
+	in.IsShared = received.Is(aggregateKey) || strings.Contains(rawHeaders, `"`+ReplyHeader+`":"true"`)
+	if !in.IsShared {
+		return in
+	}
+
+	if id, err := ulid.ParseStrict(in.EventID); err == nil {
+		in.CreatedAt = ulid.Time(id.Time())
+	}
+	return in
+}
+
+// Substitute returns the id for a source's event whose own id belongs to another event.
+func Substitute(source, eventID string) string {
+	id, _ := ulid.Parse(eventID) // Any time will do if it is no ULID.
+	return Input{Consumer: "source " + source, EventID: eventID, CreatedAt: ulid.Time(id.Time())}.idWithSuffix(0)
 }
 
 // ContentHash is a hash of the fields that decide whether two events are equal.
 type ContentHash [sha256.Size]byte
+
+// By returns the hash of this content as a service's reply. Two services may have consumers of the same name,
+// and their equal replies to one event are still two events.
+func (h ContentHash) By(service string) ContentHash { return sha256.Sum256(append(h[:], service...)) }
 
 // ID returns the id of an appended event. occurrence is the number of events with the same content
 // that were appended before it for this input.

@@ -20,6 +20,12 @@ type Node struct {
 
 	// RunAsExample makes Run set ExampleMark, which it otherwise clears. Call it before Run.
 	RunAsExample func()
+
+	// AwaitSources waits until each subscription has fixed its start, or has failed to.
+	AwaitSources func(ctx context.Context)
+
+	// CatchUp waits until each subscription has stored what its source's stream has, or says why it cannot.
+	CatchUp func(ctx context.Context) error
 }
 
 // Backoff is the range of the delays before retries.
@@ -45,7 +51,18 @@ type ConsumerInfo struct {
 	TypesWithAsterisk []string
 }
 
-// DefaultLimits is the Field of broker.Options. It says which limits are only a node's defaults, and so
+// BrokerOptions is the Field of broker.Options.
+type BrokerOptions struct {
+	DefaultLimits
+
+	// Source is the NATS.Name of another node, whose stream the broker reads instead of its own.
+	Source string
+
+	// MayBeListener is true if NATS.URL may be the NATS.Listen of that node.
+	MayBeListener bool
+}
+
+// DefaultLimits says which limits are only a node's defaults, and so
 // must not replace an administrator's settings.
 type DefaultLimits struct{ MaxAge, MaxBytes bool }
 

@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"outlog/internal/base/mediatype"
+	"outlog/internal/base/received"
 	"outlog/outbox"
 )
 
@@ -48,7 +49,7 @@ func NewEvent(r *outbox.Record, includePayload bool) Event {
 		Position:         r.Position,
 		EventID:          r.EventID,
 		AggregateType:    r.AggregateType,
-		AggregateID:      r.AggregateID,
+		AggregateID:      received.AggregateID(r.AggregateID),
 		AggregateVersion: r.AggregateVersion,
 		Type:             r.Type,
 		SchemaVersion:    r.SchemaVersion,

@@ -16,6 +16,7 @@ import (
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/fleet/subscription"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/source/intake"
 	"outlog/outbox"
@@ -25,7 +26,7 @@ import (
 // openMigrated opens a fresh database through the migrations.
 func openMigrated(t *testing.T) *store.DB {
 	db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "migrated.db"),
-		Synchronous: "NORMAL", Migrations: []store.Migrations{orders.Migrations(), intake.Migrations, headquarters.Migrations}})
+		Synchronous: "NORMAL", Migrations: []store.Migrations{orders.Migrations(), intake.Migrations, headquarters.Migrations, subscription.Migrations}})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	return db
@@ -66,7 +67,7 @@ func TestFirstVersionMigrates(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, old.Close())
 
-	db, err := store.Open(t.Context(), store.Options{Path: path, Synchronous: "NORMAL", Migrations: []store.Migrations{orders.Migrations(), intake.Migrations, headquarters.Migrations}})
+	db, err := store.Open(t.Context(), store.Options{Path: path, Synchronous: "NORMAL", Migrations: []store.Migrations{orders.Migrations(), intake.Migrations, headquarters.Migrations, subscription.Migrations}})
 	require.NoError(t, err)
 	defer db.Close()
 	log, err := outbox.Open(t.Context(), db)

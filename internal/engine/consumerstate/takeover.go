@@ -74,6 +74,12 @@ func ForgetStream(ctx context.Context, db *store.DB, tx *store.Tx) error {
 	return err
 }
 
+// ConfirmSubscriber lets the subscriptions of a copied or restored database continue in this file.
+func ConfirmSubscriber(ctx context.Context, db *store.DB, tx *store.Tx) error {
+	_, err := tx.ExecContext(ctx, `UPDATE outlog_relay SET file = ?, mark = '' WHERE name = 'subscriber'`, platform.FileID(db.Path()))
+	return err
+}
+
 // streamClaim is a log's claim to an external stream. It is kept in a file next to the log, so
 // that it survives the log's damage.
 type streamClaim struct {

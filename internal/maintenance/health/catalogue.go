@@ -138,6 +138,14 @@ var (
 	HubRestored     = note("hub restored", SymptomHubRestored)
 )
 
+// Faults of subscriptions. None is critical, because the service still handles its own events.
+var (
+	SubscriptionWaits = fault("subscription waits", SymptomNotReceived, Degraded, after(rules.StallTimeout), noteAtFirst)
+	SubscriptionHeld  = fault("subscription held", SymptomNotReceived, Degraded)
+	RoutedTypeDropped = fault("routed type dropped", SymptomTypeDropped, Degraded, warningSeverity)
+	SubscriptionLeft  = note("former source", SymptomNotReceived)
+)
+
 // Only `outlog doctor` reports these kinds.
 var (
 	SettingsRefused  = finding("settings refused", SymptomInvalidSettings, Degraded)

@@ -11,21 +11,22 @@ import (
 
 // These kinds of stages are used by several packages.
 const (
-	ConsumerStage = "consumer" // a target or a Go consumer
-	SourceStage   = "source"   // the import from an application's file
-	TableStage    = "table"    // a captured table
-	SiteStage     = "site"     // a site, as headquarters sees it
-	LinkStage     = "headquarters"
-	RelayStage    = "relay"
-	MirrorStage   = "mirror"
-	BrokerStage   = "broker"
-	StreamStage   = "stream"
-	DatabaseStage = "database"
-	DiskStage     = "disk"
-	PruningStage  = "pruning"
-	ProcessStage  = "node"
-	SettingsStage = "settings"
-	NotifyStage   = "notify"
+	ConsumerStage     = "consumer"     // a target or a Go consumer
+	SourceStage       = "source"       // the import from an application's file
+	TableStage        = "table"        // a captured table
+	SiteStage         = "site"         // a site, as headquarters sees it
+	SubscriptionStage = "subscription" // to another service
+	LinkStage         = "headquarters"
+	RelayStage        = "relay"
+	MirrorStage       = "mirror"
+	BrokerStage       = "broker"
+	StreamStage       = "stream"
+	DatabaseStage     = "database"
+	DiskStage         = "disk"
+	PruningStage      = "pruning"
+	ProcessStage      = "node"
+	SettingsStage     = "settings"
+	NotifyStage       = "notify"
 )
 
 // Stage returns the component of a stage that has a name.

@@ -19,6 +19,8 @@ const (
 	SymptomSlowCallback       = "An Update callback holds up all writers"
 	SymptomNotPublished       = "Events are in the log but not on the stream"
 	SymptomStreamLossy        = "The stream loses messages"
+	SymptomNotReceived        = "Events of another service do not arrive"
+	SymptomTypeDropped        = "A subscription drops a type that has a route"
 	SymptomNotUploaded        = "Events do not reach headquarters"
 	SymptomDuplicateSite      = "Two nodes run as one site"
 	SymptomTwoHeadquarters    = "Two headquarters serve the same sites"

@@ -1,0 +1,58 @@
+package subscription
+
+import (
+	"fmt"
+
+	"outlog/internal/base/human"
+	"outlog/internal/maintenance/health"
+)
+
+// Reasons returns a subscription's problems, and how to heal them.
+func (s Status) Reasons() (reasons []health.Reason) {
+	component := health.Stage(health.SubscriptionStage, s.Name)
+
+	switch {
+	case s.State == Former:
+		reasons = append(reasons, health.SubscriptionLeft.Reason(component,
+			"the program no longer subscribes to this source; its cursor and ids are kept for a rollback",
+			fmt.Sprintf("if that is final, run `outlog subscriptions remove %s`", s.Name)))
+	case s.State == OtherLog, s.State == Copy:
+		reasons = append(reasons, health.SubscriptionHeld.ReasonSince(component, s.Since, s.Reason, s.advice()))
+	case s.State.isWaiting(): // Even a gap may close by itself, while the source is rebuilding its stream.
+		reasons = append(reasons, health.SubscriptionWaits.ReasonSince(component, s.Since, s.Reason, s.advice()))
+	}
+
+	for _, drop := range s.Dropped {
+		if drop.Consumer == "" {
+			continue
+		}
+		reasons = append(reasons, health.RoutedTypeDropped.Reason(component,
+			fmt.Sprintf("Types has dropped %s of type %s, for which consumer %s has a route",
+				human.Count(drop.Events, "event", "events"), human.Printable(drop.Type), human.Printable(drop.Consumer)),
+			"add the type to the subscription's Types; the events that were dropped do not arrive again"))
+	}
+	return reasons
+}
+
+// advice says how to end a wait.
+func (s Status) advice() string {
+	accept := fmt.Sprintf("`outlog subscriptions accept %s`", s.Name)
+
+	switch s.State {
+	case NoStream:
+		return fmt.Sprintf("start the source with NATS.Name %q on this server, or correct the subscription's Name", s.Name)
+	case NoTally:
+		return "upgrade the source to outlog 0.9; the subscription continues at the source's next event"
+	case NoSpace, NotStored:
+		return "free some disk space, prune the log or raise MaxDisk; the events wait on the source's stream until they expire"
+	case Gap:
+		return "if the source's log still has the events, raise its StreamMaxAge and StreamMaxBytes and delete its stream, " +
+			"which it then rebuilds; to continue without them, run " + accept
+	case OtherLog:
+		return "check that this is the right server; if the source's database was replaced on purpose, run " + accept
+	case Copy:
+		return "if the original is gone for good, run `outlog identity keep`; " +
+			"if it still runs, stop this service and run `outlog identity new`, after which both handle each event"
+	}
+	return "check the NATS server or the source's listener, and the credentials; the subscription continues by itself"
+}

@@ -1,0 +1,119 @@
+package subscription
+
+import (
+	"context"
+	"embed"
+	"encoding/json"
+	"errors"
+
+	"github.com/oklog/ulid/v2"
+
+	"outlog/internal/base/tally"
+	"outlog/store"
+)
+
+//go:embed migrations
+var migrationFiles embed.FS
+
+// Migrations creates the tables of a subscriber. A source needs none.
+var Migrations = store.Migrations{Table: "outlog_subscription_migrations", FS: migrationFiles, Dir: "migrations"}
+
+// row is a row of outlog_subscriptions.
+type row struct {
+	id     int64
+	name   string
+epoch int64
+	cursor cursor
+	link   Link
+}
+
+const selectRows = `SELECT id, name, epoch, cursor, link FROM outlog_subscriptions`
+
+// readRow returns a subscription's row, or sql.ErrNoRows.
+func readRow(ctx context.Context, q store.Querier, name string) (r row, err error) {
+	err = r.scan(q.QueryRowContext(ctx, selectRows+` WHERE name = ?`, name))
+	return r, err
+}
+
+func (r *row) scan(source interface{ Scan(...any) error }) error {
+	var cursorJSON, linkJSON []byte
+	if err := source.Scan(&r.id, &r.name, &r.epoch, &cursorJSON, &linkJSON); err != nil {
+		return err
+	}
+	return errors.Join(json.Unmarshal(cursorJSON, &r.cursor), json.Unmarshal(linkJSON, &r.link))
+}
+
+func (r *row) write(ctx context.Context, tx *store.Tx) error {
+	const query = `UPDATE outlog_subscriptions SET cursor = ?, link = ? WHERE id = ?`
+
+	cursorJSON, cursorErr := json.Marshal(r.cursor)
+	linkJSON, linkErr := json.Marshal(r.link)
+	if err := errors.Join(cursorErr, linkErr); err != nil {
+		return err
+	}
+	_, err := tx.ExecContext(ctx, query, string(cursorJSON), string(linkJSON), r.id)
+	return err
+}
+
+// storedMemory implements memory within one transaction, which must be rolled back if err is set.
+type storedMemory struct {
+	ctx          context.Context
+	tx           *store.Tx
+	subscription int64
+epoch int64
+	err          error
+}
+
+func (m *storedMemory) hasID(eventID string) bool {
+	return m.exists(`SELECT 1 FROM outlog_subscription_ids WHERE subscription = ? AND event_id = ?`, m.subscription, keyOf(eventID))
+}
+
+func (m *storedMemory) addID(eventID string) (isNew bool) {
+	return m.change(`INSERT OR IGNORE INTO outlog_subscription_ids VALUES (?, ?)`, m.subscription, keyOf(eventID))
+}
+
+func (m *storedMemory) isSettled(t tally.Tally) bool {
+	const query = `SELECT 1 FROM outlog_subscription_tallies WHERE subscription = ? AND epoch = ? AND count = ? AND hash = ?`
+	return m.exists(query, m.subscription, m.epoch, t.Count, t.Hash)
+}
+
+func (m *storedMemory) settle(t tally.Tally) {
+	m.change(`INSERT OR IGNORE INTO outlog_subscription_tallies VALUES (?, ?, ?, ?)`, m.subscription, m.epoch, t.Count, t.Hash)
+}
+
+// unsettleAll leaves the old tallies to Purge, because deleting them here could block all writers for minutes.
+func (m *storedMemory) unsettleAll() {
+m.epoch++
+	m.change(`UPDATE outlog_subscriptions SET epoch = ? WHERE id = ?`, m.epoch, m.subscription)
+}
+
+// countDrop counts an event that the option Types has dropped.
+func (m *storedMemory) countDrop(eventType string) {
+	const query = `INSERT INTO outlog_subscription_drops VALUES (?, ?, 1) ON CONFLICT DO UPDATE SET events = events + 1`
+	m.change(query, m.subscription, eventType)
+}
+
+func (m *storedMemory) exists(query string, args ...any) (found bool) {
+	if m.err == nil {
+		found, m.err = store.Found(m.tx.QueryRowContext(m.ctx, query, args...), new(int))
+	}
+	return found
+}
+
+func (m *storedMemory) change(query string, args ...any) (hasChanged bool) {
+	if m.err != nil {
+		return false
+	}
+
+	count, err := store.Affected(m.tx.ExecContext(m.ctx, query, args...))
+	m.err = err
+	return count > 0
+}
+
+// keyOf shortens an id. A plain INSERT at the source may use any 26 characters, also in lower case.
+func keyOf(eventID string) []byte {
+	if id, err := ulid.ParseStrict(eventID); err == nil && id.String() == eventID {
+		return id[:]
+	}
+	return []byte(eventID)
+}

@@ -1,0 +1,30 @@
+package outbox
+
+import (
+	"context"
+
+	"outlog/internal/base/private"
+	"outlog/store"
+)
+
+// engineAccess lets the other packages of this module call the methods of engineView.
+type engineAccess = private.Field[engineView]
+
+// engineView has the methods of a Log that users do not need.
+type engineView struct {
+	*versionRules
+	log *Log
+}
+
+// ReadStored is like Log.Read, but a received event has its key as the aggregate id; see package received.
+func (v engineView) ReadStored(ctx context.Context, after int64, page Page) ([]Record, error) {
+	return v.log.readStored(ctx, after, page)
+}
+
+// StoreReceived stores an event of the named source, unless the log has it.
+func (v engineView) StoreReceived(ctx context.Context, tx *store.Tx, source string, event *Record) error {
+	return v.log.storeReceived(ctx, tx, source, event)
+}
+
+// SetService names the service that owns the log. Call it before the log is shared between goroutines.
+func (v engineView) SetService(name string) { v.log.service = name }
