@@ -31,7 +31,7 @@ def test_reminders_are_moved_and_cancelled(outbox: Outbox) -> None:
 
 
 def test_the_mail_recipe_holds_no_lock_while_it_sends(tmp_path: Path) -> None:
-    manual = Path(__file__).parents[3] / "docs/reference/python.md"
+    manual = Path(__file__).parents[1] / "README.md"
     assert Path(mail_recipe.__file__).read_text() in manual.read_text(encoding="utf-8")
     responses = [b"451 try later\r\n", b"250 accepted\r\n"]
 

@@ -4,6 +4,7 @@ import (
 	"debug/buildinfo"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -87,17 +88,21 @@ type file struct {
 // archived is the file's name in an archive.
 func (f file) archived() string { return f.folder + filepath.Base(f.source) }
 
-// manual returns the pages that messages of the program name, such as docs/reference/run.md.
+// manual returns the pages that messages of the program name, such as docs/reference/run.md, and the
+// parts of the manual outside docs/.
 func manual(root string) (files []file, err error) {
-	err = filepath.WalkDir(filepath.Join(root, "docs"), func(path string, d os.DirEntry, err error) error {
-		if err != nil || d.IsDir() {
-			return err
+	names := []string{"clients/node/README.md", "clients/python/README.md"}
+	err = fs.WalkDir(os.DirFS(root), "docs", func(name string, d fs.DirEntry, err error) error {
+		if err == nil && !d.IsDir() {
+			names = append(names, name)
 		}
-		name, err := filepath.Rel(root, path)
-		name = filepath.ToSlash(name)
-		files = append(files, file{path, "usr/share/doc/outlog/" + name, name[:strings.LastIndex(name, "/")+1]})
 		return err
 	})
+
+	for _, name := range names {
+		folder := name[:strings.LastIndex(name, "/")+1]
+		files = append(files, file{filepath.Join(root, name), "usr/share/doc/outlog/" + name, folder})
+	}
 	return files, err
 }
 

@@ -43,6 +43,16 @@ func TestEveryTargetHasAWheel(t *testing.T) {
 	}
 }
 
+func TestPackagedReadmesHaveNoDeadLinks(t *testing.T) {
+	for _, client := range []string{"python", "node"} {
+		readme, err := clientReadme("../../..", client)
+		require.NoError(t, err)
+
+		require.Contains(t, readme, "what both clients do (`docs/reference/clients.md`)")
+		require.NotRegexp(t, `\]\([^#):][^):]*\)`, readme, "a relative link")
+	}
+}
+
 // project is an empty folder in which a user follows a page of the manual.
 type project struct {
 	t    *testing.T
@@ -82,32 +92,34 @@ func (p project) save(name, containing string) {
 	require.NoError(p.t, os.WriteFile(filepath.Join(p.dir, name), []byte(block), 0o600))
 }
 
-// followPython installs the wheel and runs the test of docs/reference/python.md. OUTLOG_TEST_PYTHON names
+// followPython installs the wheel and runs the test of clients/python/README.md. OUTLOG_TEST_PYTHON names
 // a Python that has pytest.
 func followPython(t *testing.T, release string) {
 	python := os.Getenv("OUTLOG_TEST_PYTHON")
 	if python == "" {
 		t.Skip("OUTLOG_TEST_PYTHON is not set")
 	}
-	p := newProject(t, release, "guide/03-python.md", "reference/python.md")
+	p := newProject(t, release, "guide/03-python.md", "../clients/python/README.md")
 	p.sh(python + " -m venv --system-site-packages venv")
 	const activate = ". venv/bin/activate; "
 	p.sh(activate + p.find(`(?m)^(pip install .*)$`))
 	require.Contains(t, p.sh(activate+"outlog version"), "v1.98.7")
+	require.Contains(t, p.sh("cat venv/lib/*/site-packages/outlog-*/METADATA"), "\n\n# outlog for Python\n")
 	p.save("test_orders.py", "def test_order_is_shipped")
 	require.Contains(t, p.sh("venv/bin/python -m pytest"), "1 passed", "the fixture finds the binary without PATH")
 }
 
-// followNode installs the two packages and runs the test of docs/reference/node.md. It borrows the
+// followNode installs the two packages and runs the test of clients/node/README.md. It borrows the
 // compiled better-sqlite3 from OUTLOG_TEST_NODE_MODULES.
 func followNode(t *testing.T, release string) {
 	modules := os.Getenv("OUTLOG_TEST_NODE_MODULES")
 	if modules == "" {
 		t.Skip("OUTLOG_TEST_NODE_MODULES is not set")
 	}
-	p := newProject(t, release, "guide/04-node.md", "reference/node.md")
+	p := newProject(t, release, "guide/04-node.md", "../clients/node/README.md")
 	p.sh(`echo '{"type": "module"}' >package.json; export npm_config_offline=true; ` + p.find(`(?m)^(npm install .*)$`))
 	require.Contains(t, p.sh(p.find(`(?m)^(npx .*version)$`)), "v1.98.7")
+	require.FileExists(t, filepath.Join(p.dir, "node_modules", "outlog", "README.md"))
 	require.Equal(t, "2\n", p.sh("node_modules/.bin/outlog no-such-command 2>/dev/null || echo $?"))
 
 	run := exec.CommandContext(t.Context(), "node_modules/.bin/outlog", "run", "--dir", "events", "--http", "127.0.0.1:0")

@@ -50,7 +50,13 @@ func (b *binary) writeClientPackage(work, out string) error {
 	}
 	delete(manifest, "scripts")
 	delete(manifest, "devDependencies")
+
+	readme, err := clientReadme(b.root, "node")
+	if err != nil {
+		return err
+	}
 	var p packed
+	p.addText("package/README.md", readme)
 	p.addAll("package/dist/", filepath.Join(dir, "dist"), "*.*", "cjs/*")
 	p.addAll("package/", b.root, "LICENSE")
 	return b.writeNPM(out, p, manifest)

@@ -71,7 +71,7 @@ func TestRelease(t *testing.T) {
 	root := t.TempDir()
 	command(t, "tar", "-C", root, "-xzf", name+".tar.gz")
 	root = filepath.Join(root, "outlog-1.98.7")
-	for _, file := range []string{"LICENSE", "THIRD_PARTY.txt", "Containerfile", "outlog.bash", "outlog.service", "outlog-run.1", "docs/guide/01-install.md", "docs/reference/run.md", "docs/monitoring/rules.yml"} {
+	for _, file := range []string{"LICENSE", "THIRD_PARTY.txt", "Containerfile", "outlog.bash", "outlog.service", "outlog-run.1", "docs/guide/01-install.md", "docs/reference/run.md", "docs/monitoring/rules.yml", "clients/node/README.md"} {
 		require.FileExists(t, filepath.Join(root, file))
 	}
 	require.Regexp(t, `outlog +v1\.98\.7\n`, command(t, filepath.Join(root, "outlog"), "version"))

@@ -38,6 +38,11 @@ func (b *binary) writeWheel(out string) error {
 	if !ok {
 		return nil
 	}
+	readme, err := clientReadme(b.root, "python")
+	if err != nil {
+		return err
+	}
+
 	version := wheelVersion(b.version)
 	name := "outlog-" + version
 	var p packed
@@ -47,7 +52,8 @@ func (b *binary) writeWheel(out string) error {
 	p.addAll(info+"licenses/", b.root, "LICENSE", "THIRD_PARTY.txt")
 	p.addText(info+"METADATA", "Metadata-Version: 2.4\nName: outlog\nVersion: "+version+"\n"+
 		"Summary: The outlog command, and a client for the transactional outbox\nRequires-Python: >=3.10\n"+
-		"License-Expression: Apache-2.0\nLicense-File: LICENSE\nLicense-File: THIRD_PARTY.txt\n")
+		"License-Expression: Apache-2.0\nLicense-File: LICENSE\nLicense-File: THIRD_PARTY.txt\n"+
+		"Description-Content-Type: text/markdown\n\n"+readme)
 	p.addText(info+"WHEEL", "Wheel-Version: 1.0\nGenerator: outlog\nRoot-Is-Purelib: false\nTag: py3-none-"+
 		strings.ReplaceAll(platforms, ".", "\nTag: py3-none-")+"\n")
 	p.addText(info+"entry_points.txt", "[pytest11]\noutlog = outlog.pytest_plugin\n")

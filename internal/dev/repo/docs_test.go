@@ -20,7 +20,7 @@ import (
 func documents(t *testing.T) map[string]string {
 	t.Helper()
 	names := []string{"README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"}
-	for _, pattern := range []string{"docs/*.md", "docs/*/*.md", "*/README.md", "internal/*/README.md", "internal/*/*/README.md"} {
+	for _, pattern := range []string{"docs/*.md", "docs/*/*.md", "*/README.md", "clients/*/README.md", "internal/*/README.md", "internal/*/*/README.md"} {
 		found, err := filepath.Glob(pattern)
 		require.NoError(t, err)
 		names = append(names, found...)
@@ -125,7 +125,7 @@ func TestNamedTestsExist(t *testing.T) {
 	schema, err := os.ReadFile("schema.sql")
 	require.NoError(t, err)
 	texts["schema.sql"] = string(schema)
-	for _, page := range []string{"docs/guide/08-tests.md", "docs/reference/python.md", "docs/tutorials/django.md", "docs/tutorials/fastapi.md"} {
+	for _, page := range []string{"docs/guide/08-tests.md", "clients/python/README.md", "docs/tutorials/django.md", "docs/tutorials/fastapi.md"} {
 		texts[page] = strings.NewReplacer("TestCase", "", "TestClient", "").Replace(texts[page]) // classes of unittest, Django and FastAPI
 	}
 	for name, text := range texts {
@@ -181,7 +181,7 @@ func TestPagesNamedInCodeExist(t *testing.T) {
 
 // TestClientPagesShowTheirTests: the tests on the clients' pages are the ones that CI runs.
 func TestClientPagesShowTheirTests(t *testing.T) {
-	for page, file := range map[string]string{"docs/reference/python.md": "clients/python/tests/test_example.py", "docs/reference/node.md": "clients/node/test/example.test.ts"} {
+	for page, file := range map[string]string{"clients/python/README.md": "clients/python/tests/test_example.py", "clients/node/README.md": "clients/node/test/example.test.ts"} {
 		test, err := os.ReadFile(file)
 		require.NoError(t, err)
 		assert.True(t, strings.Contains(documents(t)[page], string(test)), "copy %s into %s", file, page)
