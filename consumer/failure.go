@@ -16,6 +16,7 @@ func Permanent(err error) error { return withVerdict(err, dispatch.Dead) }
 
 // RetryAfter wraps a handler's error to schedule the next attempt after d, instead of the
 // usual backoff. The failure counts as an attempt. It does so even if err is nil.
+// A delay of more than 30 days is cut to 30 days.
 func RetryAfter(d time.Duration, err error) error { return withDelay(err, dispatch.RetryAfter, d) }
 
 // Outage wraps a handler's error to say that a service it needs is down, and that the
@@ -26,7 +27,7 @@ func Outage(err error) error { return withVerdict(err, dispatch.Outage) }
 
 // Later wraps a handler's error to postpone the event by delay. This does not count as an
 // attempt. Later events of the same aggregate wait for it, and all other events continue.
-// The event is postponed even if err is nil.
+// The event is postponed even if err is nil. A delay of more than 30 days is cut to 30 days.
 func Later(err error, delay time.Duration) error { return withDelay(err, dispatch.Later, delay) }
 
 // Throttled wraps a handler's error to say that the receiver is overloaded, for example
@@ -38,7 +39,7 @@ func Later(err error, delay time.Duration) error { return withDelay(err, dispatc
 // shortens the pause with each success. Apply handlers instead continue with one event at a time,
 // as after Outage.
 //
-// The event is postponed even if err is nil.
+// The event is postponed even if err is nil. A delay of more than 30 days is cut to 30 days.
 func Throttled(err error, delay time.Duration) error {
 	return withDelay(err, dispatch.Throttled, max(delay, time.Second))
 }

@@ -254,7 +254,9 @@ var generalTable = []Row{
 		Off:         "0s",
 		DefaultHelp: "keep for ever",
 		Field:       func(c *Config) any { return &c.Retention },
-		Help:        "Delete events that are older than this, unless they still have to be delivered.",
+		Help: "Delete events that are older than this, unless they still have to be delivered. " +
+			"The age counts from a delayed event's due time, and at a site from the upload. " +
+			"The remains of deleted rows are overwritten in all pages of the log's file.",
 	},
 	{
 		Key:         "retention_bytes",
