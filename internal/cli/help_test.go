@@ -58,10 +58,11 @@ func TestNoTextNamesAHiddenCommand(t *testing.T) {
 		for _, page := range pages {
 			text, err := os.ReadFile(page)
 			require.NoError(t, err)
-			texts[page] = []string{string(text)}
+			current, _, _ := strings.Cut(string(text), "\n## Earlier names of commands\n")
+			texts[page] = []string{current}
 		}
 	}
-	exempt := []string{"aliases.go", "aliases_dead.go", "usage.go", "upgrading.md", "client.go"} // the last names a NATS connection
+	exempt := []string{"aliases.go", "aliases_dead.go", "usage.go", "client.go"} // the last names a NATS connection
 	for file, list := range texts {
 		if name := filepath.Base(file); !slices.Contains(exempt, name) {
 			assert.Empty(t, old.FindAllString(strings.Join(list, "\n"), -1), file)
