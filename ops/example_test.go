@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"time"
 
 	"outlog/node"
 	"outlog/ops"
@@ -14,12 +15,21 @@ import (
 
 func ExampleServe() {
 	ctx := context.Background() // yours ends when the program is told to stop
-	n, err := node.Open(ctx, node.Options{Dir: "data"})
+	n, err := node.Open(ctx, node.Options{
+		Dir:       "data",
+		Retention: 30 * 24 * time.Hour, // delete finished events after this time
+		Forget:    90 * 24 * time.Hour, // and their aggregates' ids after this time
+		MaxDisk:   10 << 30,            // refuse new events before the disk is full
+	})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer n.Close()
-	go ops.Serve(ctx, n, ops.Options{Listen: "127.0.0.1:9090"}) // beside n.Run(ctx); it returns an error
+	go func() {
+		if err := ops.Serve(ctx, n, ops.Options{Listen: "127.0.0.1:9090", Token: os.Getenv("OUTLOG_TOKEN")}); err != nil {
+			log.Fatal(err)
+		}
+	}()
 	log.Print(n.Run(ctx))
 }
 
