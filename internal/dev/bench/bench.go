@@ -74,7 +74,7 @@ var (
 		scenarios:      Scenarios(),
 	}
 
-	// Full produces the figures in the manual.
+	// Full has the longest rounds, and the largest logs and tables.
 	Full = Size{
 		rounds:         5,
 		appends:        50_000,
