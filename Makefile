@@ -33,7 +33,7 @@ soak: build
 	OUTLOG_SOAK=1 OUTLOG_TEST_SEED=$$(date +%s) CI=true go test -timeout 60m -run TestModel ./consumer
 	go test -timeout 60m -run 'TestKilled|TestHubOf20GB|TestConsumersKeepUp|TestSmallDisk' ./internal/fleet/headquarters -soak
 
-# The README's picture of the console (requires chromium and sqlite3).
+# The manual's picture of the console (requires chromium and sqlite3).
 picture:
 	go test -count=1 -run TestPicture ./internal/dev/guide -picture $(CURDIR)/docs/console.png
 

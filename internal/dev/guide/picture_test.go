@@ -21,7 +21,7 @@ import (
 	"outlog/internal/dev/testkit"
 )
 
-var picture = flag.String("picture", "", "the absolute path to which TestPicture writes the README's picture")
+var picture = flag.String("picture", "", "the absolute path to which TestPicture writes the manual's picture")
 
 // TestPicture takes a screenshot of the console with chromium; `make picture` runs it. The service is real, and so
 // is its trouble. Only the charts get an hour of invented history.
