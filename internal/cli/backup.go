@@ -9,7 +9,9 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/cli/terminal"
+	"outlog/internal/fleet/subscription"
 	"outlog/internal/service/backup"
 	"outlog/internal/service/program"
 	runner "outlog/internal/service/run"
@@ -112,10 +114,18 @@ func (c *backupCmd) restoreAdvice(ctx context.Context, db *store.DB, prog progra
 	if err != nil {
 		return "", err
 	}
-	if c.streamLocation(ctx) == streamExternal {
-		advice += "\nthe stream is on an external NATS server: once the copy is in its place, " +
-			"run `outlog identity keep` there if it replaces the original, " +
-			"or `outlog identity new` if both will run"
+	hasSubscribed, err := subscription.HasSubscribed(ctx, private.Reader(db))
+	if err != nil {
+		return "", err
+	}
+
+	const chooseIdentity = "once the copy is in its place, " +
+		"run `outlog identity keep` there if it replaces the original, or `outlog identity new` if both will run"
+	switch {
+	case hasSubscribed:
+		advice += "\nthe copy's subscriptions wait for your decision: " + chooseIdentity
+	case c.streamLocation(ctx) == streamExternal:
+		advice += "\nthe stream is on an external NATS server: " + chooseIdentity
 	}
 	return advice, nil
 }

@@ -75,9 +75,10 @@ type commands struct {
 	Recover recoverCmd `cmd:"" group:"Maintain:" help:"Replace a damaged (corrupt) log. The new log starts from the application's rows, and the signing secrets are kept. An intact log is not changed."`
 	Verify  verifyCmd  `cmd:"" group:"Maintain:" help:"Check the integrity of the log and the deliveries. It finds corrupt or inconsistent data, and also checks the NATS stream if there is one."`
 
-	Sites     sitesCmd     `cmd:"" group:"Fleets and NATS:" help:"Show the sites from which headquarters collects events."`
-	Reconcile reconcileCmd `cmd:"" group:"Fleets and NATS:" help:"Repair differences between the stream and the log."`
-	Identity  identityCmd  `cmd:"" group:"Fleets and NATS:" help:"Choose the NATS stream that a copied database publishes to."`
+	Sites         sitesCmd         `cmd:"" group:"Fleets and NATS:" help:"Show the sites from which headquarters collects events."`
+	Subscriptions subscriptionsCmd `cmd:"" group:"Fleets and NATS:" help:"Resolve a Go service's subscriptions to other services. \"outlog status\" lists them."`
+	Reconcile     reconcileCmd     `cmd:"" group:"Fleets and NATS:" help:"Repair differences between the stream and the log."`
+	Identity      identityCmd      `cmd:"" group:"Fleets and NATS:" help:"Say whether a copied database replaces its original. That chooses its NATS stream, and releases its subscriptions."`
 
 	Serve   serveCmd   `cmd:"" group:"Example and benchmarks:" help:"Run the example order service."`
 	Demo    demoCmd    `cmd:"" group:"Example and benchmarks:" help:"Show that crashes lose no event. It places orders, kills the example service several times, and checks every guarantee."`

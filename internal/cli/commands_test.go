@@ -57,7 +57,7 @@ type sample struct {
 	asks bool
 	// finds: it prints on stdout what is wrong with a database or its owner.
 	finds bool
-	// live: it succeeds only with a real `outlog run`, which its script in testdata has.
+	// live: it succeeds only with a real service, which its own test has.
 	live bool
 }
 
@@ -144,6 +144,9 @@ var samples = map[string]sample{
 	"completion":       {needs: nothing, forms: []string{"bash", "zsh", "fish"}, wrong: []string{"", "csh"}},
 	"man":              {needs: nothing, forms: []string{"pages"}, wrong: []string{""}},
 	"version":          {needs: nothing, forms: []string{""}, wrong: []string{"surplus"}},
+
+	"subscriptions accept": {needs: settled, live: true, forms: []string{"orders"}, unknown: []string{"nobody"}, wrong: []string{"", "orders --sequence last"}},
+	"subscriptions remove": {needs: settled, live: true, forms: []string{"orders"}, unknown: []string{"nobody"}, wrong: []string{""}},
 }
 
 // lines are a command's lines with these arguments.

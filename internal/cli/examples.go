@@ -84,14 +84,18 @@ var examples = map[string][]string{
 	"reconcile":     {"outlog reconcile --dry-run"},
 	"identity keep": {"outlog identity keep"},
 	"identity new":  {"outlog identity new"},
-	"prune":         {"outlog prune --older-than 30d --dry-run", "outlog prune --older-than 30d --archive /mnt/archive"},
-	"backup":        {"outlog backup /mnt/backup/monday"},
-	"config":        {"outlog config --retention 30d", "outlog config --file outlog.yaml"},
-	"doctor":        {"outlog doctor --dir /var/lib/orders"},
-	"schema check":  {"outlog schema check old.json new.json"},
-	"man":           {"outlog man /usr/local/share/man/man1"},
-	"completion":    {"source <(outlog completion bash)"},
-	"version":       {"outlog version"},
+
+	"subscriptions accept": {"outlog subscriptions accept orders", "outlog subscriptions accept orders --sequence 1200"},
+	"subscriptions remove": {"outlog subscriptions remove orders"},
+
+	"prune":        {"outlog prune --older-than 30d --dry-run", "outlog prune --older-than 30d --archive /mnt/archive"},
+	"backup":       {"outlog backup /mnt/backup/monday"},
+	"config":       {"outlog config --retention 30d", "outlog config --file outlog.yaml"},
+	"doctor":       {"outlog doctor --dir /var/lib/orders"},
+	"schema check": {"outlog schema check old.json new.json"},
+	"man":          {"outlog man /usr/local/share/man/man1"},
+	"completion":   {"source <(outlog completion bash)"},
+	"version":      {"outlog version"},
 }
 
 // exampleConfig is the outlog.yaml that `outlog run --help` shows.

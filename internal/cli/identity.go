@@ -9,12 +9,13 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/engine/consumerstate"
 	"outlog/relay"
+	"outlog/store"
 )
 
-// identityCmd groups the commands that choose the stream to which a copied database publishes.
+// identityCmd groups the commands that choose the stream of a copied database, and release its subscriptions.
 type identityCmd struct {
-	Keep identityKeepCmd `cmd:"" help:"Continue with the stream of the original database. The original must never run again. This works while the service runs."`
-	New  identityNewCmd  `cmd:"" help:"Give the copy a new id and its own stream. The original keeps the old ones. Stop the service first."`
+	Keep identityKeepCmd `cmd:"" help:"Continue with the original's stream and subscriptions. The original must never run again. This works while the service runs."`
+	New  identityNewCmd  `cmd:"" help:"Give the copy a new id and its own stream. The original keeps the old ones. If they subscribe to other services, both handle each event. Stop the service first."`
 }
 
 type identityKeepCmd struct {
@@ -65,7 +66,13 @@ func (c *identityKeepCmd) Run(ctx context.Context, out output) error {
 	if !hasPublished { // Only the service knows its settings.
 		stream = "that nats.name selects (without that setting, " + d.Stream + ")"
 	}
-	return c.writef(out.Out, d, "log %s continues with the stream %s, whichever database wrote to it\n", d.LogID, stream)
+	text, err := describeIdentity(ctx, db,
+		fmt.Sprintf("log %s continues with the stream %s, whichever database wrote to it", d.LogID, stream),
+		fmt.Sprintf("the subscriptions of log %s continue in this database; the original must never run again", d.LogID))
+	if err != nil {
+		return err
+	}
+	return c.writef(out.Out, d, "%s\n", text)
 }
 
 // Run gives the log a new id. It fails while a node is running, which would keep the old id.
@@ -91,8 +98,35 @@ func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
 		return err
 	}
 	d := identityDocument{id, "OUTLOG_" + id}
-	return c.writef(out.Out, d, "log %s now has the stream %s, which the next start creates; "+
+	aboutStream := fmt.Sprintf("log %s now has the stream %s, which the next start creates; "+
 		"on the original's NATS server, "+
 		"start the service with a subject prefix of its own (`outlog run --nats-subject PREFIX`), "+
-		"and change or remove nats.name, which would select the original's stream\n", d.LogID, d.Stream)
+		"and change or remove nats.name, which would select the original's stream", d.LogID, d.Stream)
+	text, err := describeIdentity(ctx, db, aboutStream,
+		fmt.Sprintf("the subscriptions of log %s continue at the next start; it and the original both handle each event", d.LogID))
+	if err != nil {
+		return err
+	}
+	return c.writef(out.Out, d, "%s\n", text)
+}
+
+// describeIdentity returns the lines that apply to a log. A subscriber without a broker has no stream.
+func describeIdentity(ctx context.Context, db *store.DB, aboutStream, aboutSubscriptions string) (string, error) {
+	const query = `
+		SELECT token >= 0, EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'subscriber')
+		FROM outlog_relay
+		WHERE name = 'main'`
+
+	var hasRelay, hasSubscribed bool
+	if err := private.Reader(db).QueryRowContext(ctx, query).Scan(&hasRelay, &hasSubscribed); err != nil {
+		return "", err
+	}
+
+	switch {
+	case !hasSubscribed:
+		return aboutStream, nil
+	case !hasRelay:
+		return aboutSubscriptions, nil
+	}
+	return aboutStream + "\n" + aboutSubscriptions, nil
 }

@@ -7,7 +7,7 @@ import "outlog/internal/base/suggest"
 var destructiveCommands = []string{
 	"clear", "discard", "prune", "recover", "trim",
 	"capture accept", "capture remove", "identity keep", "identity new", "sites export", "sites revoke",
-	"targets remove", "targets reset", "tenants close", "tenants remove",
+	"subscriptions accept", "subscriptions remove", "targets remove", "targets reset", "tenants close", "tenants remove",
 }
 
 const replayAdvice = "`outlog retry` sends failed events now, and `outlog resend` sends delivered ones again"

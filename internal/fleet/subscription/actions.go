@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
@@ -19,6 +20,14 @@ type Accepted struct {
 	Reason   string `json:"reason"`
 	LogID    string `json:"log_id"`
 	Sequence uint64 `json:"sequence"` // 0 means the first unread message
+}
+
+func (a Accepted) String() string {
+	start := "the first unread message"
+	if a.Sequence > 0 {
+		start = fmt.Sprint("sequence ", a.Sequence)
+	}
+	return fmt.Sprintf("continues at %s, although %s", start, a.Reason)
 }
 
 // Accept lets a subscription continue after the gap or with the new log that it has reported. It continues at a
@@ -42,7 +51,12 @@ func Accept(ctx context.Context, tx *store.Tx, name string, sequence uint64) (Ac
 	if r.link.State == state {
 		r.link.wait(Connecting, "")
 	}
-	return Accepted{Name: name, State: state, Reason: reason, LogID: r.cursor.LogID, Sequence: sequence}, r.write(ctx, tx)
+	if err := r.write(ctx, tx); err != nil {
+		return Accepted{}, err
+	}
+
+	accepted := Accepted{Name: name, State: state, Reason: reason, LogID: r.cursor.LogID, Sequence: sequence}
+	return accepted, recordAction(ctx, tx, name, "resumed", accepted.String())
 }
 
 // Remove forgets a former source. Its events stay in the log. Call Purge after the commit.
@@ -56,7 +70,15 @@ func Remove(ctx context.Context, tx *store.Tx, name string) error {
 			"remove it from Options.Subscribe and start the program first", name)
 	}
 
-	_, err = tx.ExecContext(ctx, `DELETE FROM outlog_subscriptions WHERE id = ?`, r.id)
+	if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_subscriptions WHERE id = ?`, r.id); err != nil {
+		return err
+	}
+	return recordAction(ctx, tx, name, "removed", "deleted its cursor and ids")
+}
+
+// recordAction adds an entry to the history, with the user of parked.WithActor.
+func recordAction(ctx context.Context, tx *store.Tx, name, outcome, description string) error {
+	_, err := parked.Queue{}.RecordBulkAction(ctx, tx, outcome, "subscription "+name+": "+description, 0)
 	return err
 }
 
