@@ -12,7 +12,7 @@ import (
 // transaction.
 var checks = []store.Check{
 	{Name: "each order has what its last event says", Run: newInvariantCheck(inconsistentOrdersSQL)},
-	{Name: "stock and money are all there", Run: newInvariantCheck(wrongBalancesSQL)},
+	{Name: "stock and money are all there", Run: newInvariantCheck(wrongStockSQL + ` UNION ALL ` + wrongAccountsSQL)},
 	{Name: "each event was caused by the one before it", Run: newInvariantCheck(brokenChainsSQL)},
 }
 
@@ -42,11 +42,13 @@ UNION ALL
 SELECT 'there is an event of order ' || a.aggregate_id || ', and no order' FROM outlog_aggregates a
  WHERE a.aggregate_type = 'order' AND a.aggregate_id NOT IN (SELECT id FROM orders)`
 
-// wrongBalancesSQL finds stock and money that appeared or vanished.
-const wrongBalancesSQL = `
+// wrongStockSQL finds stock that appeared or vanished.
+const wrongStockSQL = `
 SELECT 'stock of ' || sku || ' is wrong' FROM stock s
- WHERE delivered <> free + (SELECT coalesce(sum(qty), 0) FROM reservations WHERE sku = s.sku)
-UNION ALL
+ WHERE delivered <> free + (SELECT coalesce(sum(qty), 0) FROM reservations WHERE sku = s.sku)`
+
+// wrongAccountsSQL finds money that appeared or vanished.
+const wrongAccountsSQL = `
 SELECT 'account of ' || customer_id || ' is wrong' FROM accounts a
  WHERE opening_cents <> cents + (SELECT coalesce(sum(cents), 0) FROM payments WHERE customer_id = a.customer_id)`
 

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -65,7 +66,7 @@ func (d demo) withNode(ctx context.Context, dir string, saga *Saga, fn func() er
 	errorsOnly := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	saga.Node, err = node.Open(ctx, node.Options{
 		Dir:        dir,
-		Migrations: []store.Migrations{migrations()},
+		Migrations: migrations(allServices...),
 		Logger:     errorsOnly,
 	})
 	if err != nil {
@@ -73,7 +74,7 @@ func (d demo) withNode(ctx context.Context, dir string, saga *Saga, fn func() er
 	}
 
 	saga.Store().Register(checks...)
-	if err := saga.Handle(); err != nil {
+	if err := saga.Handle(allServices...); err != nil {
 		return errors.Join(err, saga.Close())
 	}
 
@@ -92,7 +93,7 @@ func (d demo) runPhase(
 	ctx context.Context, saga Saga, rng *rand.Rand, phase int, out io.Writer, failures *atomic.Int64,
 ) error {
 	if phase == 0 {
-		if err := saga.seedDatabase(ctx, int64(d.orders)); err != nil {
+		if err := saga.seedDatabase(ctx, d.orders, allServices...); err != nil {
 			return err
 		}
 	}
@@ -120,18 +121,24 @@ var (
 	customers = []string{"ada", "bob", "cem", "dee", "eve"}
 )
 
-// seedDatabase creates the stock and the customers' accounts. The amounts are enough for most of
-// the given number of orders, so that some orders are refused.
-func (s Saga) seedDatabase(ctx context.Context, orders int64) error {
-	return s.Update(ctx, func(tx *store.Tx) error {
-		for _, sku := range skus {
-			if _, err := tx.ExecContext(ctx, `INSERT INTO stock VALUES (?1, ?2, ?2)`, sku, orders*2/5); err != nil {
-				return err
-			}
+// seedDatabase creates the stock and the customers' accounts of these services, unless they exist.
+// The amounts are enough for most of the given number of orders, so that some orders are refused.
+func (s Saga) seedDatabase(ctx context.Context, orders int, services ...string) error {
+	if slices.Contains(services, "stock") {
+		if err := s.seedTable(ctx, "stock", skus, orders*2/5); err != nil {
+			return err
 		}
+	}
+	if slices.Contains(services, "payments") {
+		return s.seedTable(ctx, "accounts", customers, orders*150)
+	}
+	return nil
+}
 
-		for _, c := range customers {
-			if _, err := tx.ExecContext(ctx, `INSERT INTO accounts VALUES (?1, ?2, ?2)`, c, orders*150); err != nil {
+func (s Saga) seedTable(ctx context.Context, table string, keys []string, amount int) error {
+	return s.Update(ctx, func(tx *store.Tx) error {
+		for _, key := range keys {
+			if _, err := tx.ExecContext(ctx, `INSERT INTO `+table+` VALUES (?1, ?2, ?2) ON CONFLICT DO NOTHING`, key, amount); err != nil {
 				return err
 			}
 		}

@@ -20,6 +20,9 @@
 // append the result in a separate Update. The result's id is derived from the event, so it
 // is appended only once.
 //
+// With --processes or --nats-url, the same handlers run as four processes, each with its own
+// database. README.md describes that.
+//
 // Start reading at saga.go, then services.go; checks.go has the invariants.
 package main
 
@@ -28,16 +31,38 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/signal"
+	"syscall"
 )
 
 func main() {
-	d := demo{}
-	flag.Uint64Var(&d.seed, "seed", 1, "random seed for the orders and the failures")
-	flag.IntVar(&d.orders, "orders", 200, "number of orders")
-	flag.Parse()
-
-	if err := d.run(context.Background(), os.Stdout); err != nil {
+	if err := run(context.Background()); err != nil {
 		fmt.Fprintln(os.Stderr, "saga:", err)
 		os.Exit(1)
 	}
+}
+
+func run(ctx context.Context) error {
+	if settings := os.Getenv(childVariable); settings != "" {
+		return runChild(ctx, settings)
+	}
+
+	d := demo{}
+	flag.Uint64Var(&d.seed, "seed", 1, "random seed for the orders and the failures")
+	flag.IntVar(&d.orders, "orders", 200, "number of orders")
+	asProcesses := flag.Bool("processes", false, "run each service as a process, and kill them under load")
+	natsURL := flag.String("nats-url", "", "like --processes, but through the NATS server at this `URL`")
+	flag.Parse()
+	if !*asProcesses && *natsURL == "" {
+		return d.run(ctx, os.Stdout)
+	}
+
+	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
+	defer stop()
+
+	network, err := newNetwork(*natsURL)
+	if err != nil {
+		return err
+	}
+	return d.runProcesses(ctx, network, os.Stdout)
 }

@@ -40,7 +40,9 @@ type Order struct {
 // limit, and is retried until it succeeds.
 const maxAttempts = 3
 
-// Saga runs the four services on one node.
+var allServices = []string{"orders", "stock", "payments", "shipping"}
+
+// Saga runs some or all of the services on one node.
 type Saga struct {
 	*node.Node
 	// InjectFailure is called at the end of each step, and decides whether the step fails. If
@@ -48,12 +50,15 @@ type Saga struct {
 	InjectFailure func(eventType, orderID string, attempt int) error
 }
 
-//go:embed migrations/*.sql
+//go:embed migrations
 var migrationFiles embed.FS
 
-// migrations returns the migrations that create the services' tables.
-func migrations() store.Migrations {
-	return store.Migrations{Table: "saga_migrations", FS: migrationFiles, Dir: "migrations"}
+// migrations returns the migrations that create the tables of these services. No service reads another's tables.
+func migrations(services ...string) (all []store.Migrations) {
+	for _, name := range services {
+		all = append(all, store.Migrations{Table: name + "_migrations", FS: migrationFiles, Dir: "migrations/" + name})
+	}
+	return all
 }
 
 // Place stores an order and the event that begins its saga.
@@ -66,10 +71,10 @@ func (s Saga) Place(ctx context.Context, orderID string, order Order) error {
 	})
 }
 
-// Handle adds one consumer to the node for each service.
-func (s Saga) Handle() error {
+// Handle adds one consumer to the node for each of these services.
+func (s Saga) Handle(services ...string) error {
 	// Each step has the event that triggers it, its work, and the event to append if it gives up.
-	services := map[string][]consumer.Route{
+	routes := map[string][]consumer.Route{
 		"stock": {
 			s.step(OrderPlaced, reserveStock, StockRefused),
 			s.step(PaymentRefused, releaseStock, neverGiveUp),
@@ -89,11 +94,11 @@ func (s Saga) Handle() error {
 		},
 	}
 
-	for name, routes := range services {
+	for _, name := range services {
 		err := s.Node.Handle(consumer.Options{
 			Name:   name,
 			Start:  consumer.Beginning,
-			Routes: routes,
+			Routes: routes[name],
 			// A real service would back off for longer.
 			BackoffMin: time.Millisecond,
 			BackoffMax: 20 * time.Millisecond,

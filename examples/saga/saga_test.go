@@ -26,9 +26,9 @@ type failureInjector = func(eventType, orderID string, attempt int) error
 func newSaga(t *testing.T, injectFailure failureInjector) (*outlogtest.Node, func() Saga) {
 	setup := func(n *node.Node) error {
 		n.Store().Register(checks...)
-		return Saga{Node: n, InjectFailure: injectFailure}.Handle()
+		return Saga{Node: n, InjectFailure: injectFailure}.Handle(allServices...)
 	}
-	options := node.Options{Migrations: []store.Migrations{migrations()}}
+	options := node.Options{Migrations: migrations(allServices...)}
 	n := outlogtest.New(t, outlogtest.With(options), outlogtest.Setup(setup))
 	return n, func() Saga { return Saga{Node: n.Node} }
 }
@@ -46,7 +46,7 @@ func TestEverySagaEnds(t *testing.T) {
 			defer cancel()
 			n, saga := newSaga(t, randomFailures(seed))
 			rng := rand.New(rand.NewPCG(seed, 1))
-			require.NoError(t, saga().seedDatabase(ctx, 24))
+			require.NoError(t, saga().seedDatabase(ctx, 24, allServices...))
 
 			placed := 0
 			const crashes = 4
@@ -130,7 +130,7 @@ func TestCompensation(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n, saga := newSaga(t, nil)
-			require.NoError(t, saga().seedDatabase(t.Context(), 10)) // 4 of each article, 1500 cents for each customer
+			require.NoError(t, saga().seedDatabase(t.Context(), 10, allServices...)) // 4 of each article, 1500 cents for each customer
 
 			require.NoError(t, saga().Place(t.Context(), "1", tc.order))
 			n.Drain(t.Context())
@@ -182,7 +182,7 @@ func TestChecksSeeHalfASaga(t *testing.T) {
 			ctx := t.Context()
 			s := Saga{}
 			require.NoError(t, demo{}.withNode(ctx, t.TempDir(), &s, func() error {
-				require.NoError(t, s.seedDatabase(ctx, 10))
+				require.NoError(t, s.seedDatabase(ctx, 10, allServices...))
 				require.NoError(t, s.Place(ctx, "1", Order{CustomerID: "ada", Address: "home", SKU: "tea", Qty: 1, Cents: 1}))
 				require.NoError(t, s.Drain(ctx))
 

@@ -3,7 +3,9 @@ package main
 import (
 	"context"
 	"fmt"
+	"time"
 
+	"outlog/consumer"
 	"outlog/store"
 )
 
@@ -12,7 +14,7 @@ import (
 
 // reserveStock reserves the order's items if enough are free, and returns the next event's type.
 func reserveStock(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error) {
-	n, err := exec(ctx, tx, `UPDATE stock SET free = free - ?2 WHERE sku = ?1 AND free >= ?2`, o.SKU, o.Qty)
+	n, err := execCount(ctx, tx, `UPDATE stock SET free = free - ?2 WHERE sku = ?1 AND free >= ?2`, o.SKU, o.Qty)
 	if err != nil {
 		return "", err
 	}
@@ -27,7 +29,7 @@ func reserveStock(ctx context.Context, tx *store.Tx, id string, o *Order) (strin
 
 // releaseStock compensates reserveStock.
 func releaseStock(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error) {
-	if err := execOne(ctx, tx, `DELETE FROM reservations WHERE order_id = ?`, id); err != nil {
+	if err := undo(ctx, tx, `DELETE FROM reservations WHERE order_id = ?`, id); err != nil {
 		return "", err
 	}
 	return StockReleased, execOne(ctx, tx, `UPDATE stock SET free = free + ? WHERE sku = ?`, o.Qty, o.SKU)
@@ -35,7 +37,7 @@ func releaseStock(ctx context.Context, tx *store.Tx, id string, o *Order) (strin
 
 // pay charges the customer's account if it has enough money, and returns the next event's type.
 func pay(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error) {
-	n, err := exec(ctx, tx, `UPDATE accounts SET cents = cents - ?2 WHERE customer_id = ?1 AND cents >= ?2`,
+	n, err := execCount(ctx, tx, `UPDATE accounts SET cents = cents - ?2 WHERE customer_id = ?1 AND cents >= ?2`,
 		o.CustomerID, o.Cents)
 	if err != nil {
 		return "", err
@@ -51,7 +53,7 @@ func pay(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error)
 
 // refund compensates pay.
 func refund(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error) {
-	if err := execOne(ctx, tx, `DELETE FROM payments WHERE order_id = ?`, id); err != nil {
+	if err := undo(ctx, tx, `DELETE FROM payments WHERE order_id = ?`, id); err != nil {
 		return "", err
 	}
 	return PaymentRefunded, execOne(ctx, tx,
@@ -74,8 +76,23 @@ func finishAs(state string) stepFunc {
 	}
 }
 
-// exec runs a statement, and returns the number of rows that it changed.
-func exec(ctx context.Context, tx *store.Tx, query string, args ...any) (int64, error) {
+// undo deletes the row of an earlier step, or postpones the event until that row exists.
+//
+// The events of two sources arrive in any order. A stock service that was restored from a backup
+// can get PaymentRefused from payments before it has got OrderPlaced from orders again.
+func undo(ctx context.Context, tx *store.Tx, query, orderID string) error {
+	n, err := execCount(ctx, tx, query, orderID)
+	if err != nil {
+		return err
+	}
+	if n == 0 {
+		return consumer.Later(fmt.Errorf("order %s has nothing to undo yet", orderID), time.Second)
+	}
+	return nil
+}
+
+// execCount runs a statement, and returns the number of rows that it changed.
+func execCount(ctx context.Context, tx *store.Tx, query string, args ...any) (int64, error) {
 	r, err := tx.ExecContext(ctx, query, args...)
 	if err != nil {
 		return 0, err
@@ -85,7 +102,7 @@ func exec(ctx context.Context, tx *store.Tx, query string, args ...any) (int64, 
 
 // execOne runs a statement that must change exactly one row.
 func execOne(ctx context.Context, tx *store.Tx, query string, args ...any) error {
-	n, err := exec(ctx, tx, query, args...)
+	n, err := execCount(ctx, tx, query, args...)
 	if err != nil {
 		return err
 	}
