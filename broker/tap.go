@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"errors"
+	"time"
 
 	"outlog/internal/base/private"
 	"outlog/mirror"
@@ -19,15 +20,27 @@ const (
 // Tap reads the stream's messages, including their payloads. Mirrors and subscriptions use it.
 type Tap struct {
 	broker  *Broker
-	stream  relay.Publisher // The Tap calls only Tail and Get.
-	reader  *streamReader   // If it is nil, the next Fetch opens a reader.
+	stream  *publisher    // The Tap calls only Tail and Get.
+	reader  *streamReader // If it is nil, the next Fetch opens a reader.
 	backoff readerBackoff
+	pending uint64
 
-	pendingMessages
+	subscriptionAccess
 }
 
-// pendingMessages is how many messages the stream had after those of the last Fetch.
-type pendingMessages = private.Field[uint64]
+// subscriptionAccess lets a subscription call the methods of tapView.
+type subscriptionAccess = private.Field[tapView]
+
+type tapView struct{ tap *Tap }
+
+// Pending returns how many messages the stream had after those of the last Fetch.
+func (v tapView) Pending() uint64 { return v.tap.pending }
+
+// Tail returns where the stream ends, and when it was created.
+func (v tapView) Tail(ctx context.Context) (tail relay.Tail, createdAt time.Time, err error) {
+	tail, err = v.tap.stream.Tail(ctx)
+	return tail, v.tap.stream.createdAt, err
+}
 
 var _ mirror.Source = (*Tap)(nil)
 
@@ -35,7 +48,9 @@ var _ mirror.Source = (*Tap)(nil)
 //
 // For package node of this module.
 func (b *Broker) Tap() *Tap {
-	return &Tap{broker: b, stream: &publisher{broker: b}}
+	t := &Tap{broker: b, stream: &publisher{broker: b}}
+	private.Set(t, tapView{t})
+	return t
 }
 
 // Fetch returns up to max messages that follow the cursor place; see mirror.Source.
@@ -71,7 +86,7 @@ func (t *Tap) Fetch(ctx context.Context, place outbox.Place, max int) ([]mirror.
 		seq, pending = sequenceOf(m)
 		out[i] = tapped(decodeMessage(m.Header, m.Data), seq)
 	}
-	private.Set(t, pending)
+	t.pending = pending
 	return out, nil
 }
 
@@ -155,7 +170,7 @@ func (t *Tap) open(ctx context.Context, cursor outbox.Place) error {
 	if err != nil {
 		return err
 	}
-	private.Set(t, t.reader.backlog)
+	t.pending = t.reader.backlog
 	return nil
 }
 

@@ -28,6 +28,9 @@ type start struct {
 	// IsFixed is true if the message must be the one after cursor.Seq. Otherwise it is the next that is read.
 	IsFixed bool `json:"is_fixed,omitzero"`
 
+	// Stream is when the stream was created in which cursor.Seq counts.
+	Stream int64 `json:"stream,omitzero"`
+
 	// NeedsAll also allows the source's very first event, wherever a rebuild has put it.
 	NeedsAll bool `json:"needs_all,omitzero"`
 }
@@ -64,13 +67,14 @@ func (m message) after() tally.Tally { return m.before.Plus(tally.Of(m.eventID))
 // streamEnd is the end of a source's stream at one moment.
 type streamEnd struct {
 	exists, isEmpty bool
+	createdAt       int64 // tells the stream from its replacement
 	last            message
 }
 
 // begin fixes the start of a new subscription, at its first contact with the source's server.
 func (c *cursor) begin(m memory, cause startCause, end streamEnd) {
 	c.HasContact = true
-	c.Start = start{Cause: cause}
+	c.Start = start{Cause: cause, Stream: end.createdAt}
 
 	switch {
 	case cause == atBeginning && !end.isEmpty:
@@ -87,15 +91,32 @@ func (c *cursor) begin(m memory, cause startCause, end streamEnd) {
 	}
 }
 
+// resume returns the cursor for a new reader of an existing stream.
+func (c cursor) resume(end streamEnd) cursor {
+	// Another stream may use the same sequences again, so a fixed start needs all of it.
+	if c.Start.IsFixed && c.Start.Stream != end.createdAt {
+		c.Seq, c.EventID = 0, ""
+	}
+	if c.isStarting() {
+		c.Start.Stream = end.createdAt
+	}
+
+	// If the stream ends with the cursor's message, a stop was about another stream, such as a wrong server's.
+	if end.last.logID != "" && end.last.seq == c.Seq && end.last.eventID == c.EventID {
+		c.Stop = stop{}
+	}
+	return c
+}
+
 // accept gives up what the stop has reported. Reading continues at a sequence, or if that is 0, at the first
 // unread message.
 func (c *cursor) accept(seq uint64) {
 	if c.LogID != c.Stop.LogID {
 		c.LogID, c.Latest = c.Stop.LogID, tally.Tally{}
 	}
-if seq == 0 && c.Stop.State == OtherLog { // The stream may repeat the old log before that.
-seq = c.Stop.Seq
-}
+	if seq == 0 && c.Stop.State == OtherLog { // The stream may repeat the old log before that.
+		seq = c.Stop.Seq
+	}
 	if seq > 0 {
 		c.Seq, c.EventID = seq-1, ""
 	}

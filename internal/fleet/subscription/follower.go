@@ -71,10 +71,8 @@ func (f *follower) open(ctx context.Context) error {
 		return broker.ErrNoStream
 	}
 
-	// If the stream ends with the cursor's message, a stop was about another stream, such as a wrong server's.
-	endsAtCursor := end.last.logID != "" && end.last.seq == f.reading.Seq && end.last.eventID == f.reading.EventID
-	if endsAtCursor && f.reading.Stop != (stop{}) {
-		if err := f.update(ctx, func(*storedMemory) { f.reading.Stop = stop{} }); err != nil {
+	if resumed := f.reading.resume(end); resumed != f.reading.cursor {
+		if err := f.update(ctx, func(*storedMemory) { f.reading.cursor = resumed }); err != nil {
 			return err
 		}
 	}
@@ -82,7 +80,7 @@ func (f *follower) open(ctx context.Context) error {
 	if _, err := f.fetch(ctx); err != nil {
 		return err
 	}
-	if private.Of(f.tap) > 0 {
+	if private.Of(f.tap).Pending() > 0 {
 		return nil // A wait ends only when a batch is stored.
 	}
 	f.show(end.last.seq, f.linkWithLag(0))
@@ -90,16 +88,21 @@ func (f *follower) open(ctx context.Context) error {
 }
 
 func (f *follower) readEnd(ctx context.Context) (streamEnd, error) {
-	tail, err := f.source.Tail(ctx)
+	tail, createdAt, err := private.Of(f.tap).Tail(ctx)
 	if err != nil {
 		return streamEnd{}, err
 	}
-	if tail.Msgs == 0 {
-		return streamEnd{exists: tail.Exists, isEmpty: tail.Exists, last: message{seq: tail.LastSeq}}, nil
+	if !tail.Exists {
+		return streamEnd{}, nil
 	}
 
+	end := streamEnd{exists: true, isEmpty: tail.Msgs == 0, createdAt: createdAt.UnixNano(), last: message{seq: tail.LastSeq}}
+	if end.isEmpty {
+		return end, nil
+	}
 	last, err := f.tap.Last(ctx)
-	return streamEnd{exists: true, last: summarize(&last)}, err
+	end.last = summarize(&last)
+	return end, err
 }
 
 // begin stores the start, and waits for the disk. After a power cut, Now would otherwise mean a later time.
@@ -147,7 +150,7 @@ func (f *follower) readUntilProof(ctx context.Context) error {
 		for len(msgs) > 0 {
 			batch := firstBatch(msgs)
 			msgs = msgs[len(batch):]
-			mustReread, err := f.storeBatch(ctx, batch, private.Of(f.tap)+uint64(len(msgs)))
+			mustReread, err := f.storeBatch(ctx, batch, private.Of(f.tap).Pending()+uint64(len(msgs)))
 			if err != nil {
 				return err
 			}

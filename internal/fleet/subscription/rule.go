@@ -48,15 +48,15 @@ func (r *reading) restart() { *r = reading{cursor: r.cursor, cleared: r.cleared}
 
 // judge decides about the stream's next message, and moves the cursor accordingly.
 func (r *reading) judge(m memory, msg message) verdict {
-isOfOtherLog := r.LogID != "" && msg.logID != r.LogID
+	isOfOtherLog := r.LogID != "" && msg.logID != r.LogID
 	switch {
 	case msg.logID == "":
 		return r.passForeign(msg)
 	case r.isStuck:
 		return r.hold(msg, r.obstacle.State)
-case r.untallied.hasNewEvents() && (msg.hasTally || isOfOtherLog):
-return r.endUntalliedRun(msg)
-case isOfOtherLog:
+	case r.untallied.hasNewEvents() && (msg.hasTally || isOfOtherLog):
+		return r.endUntalliedRun(msg)
+	case isOfOtherLog:
 		r.isStuck = true
 		return r.hold(msg, OtherLog)
 	case !msg.hasTally:

@@ -22,7 +22,7 @@ var Migrations = store.Migrations{Table: "outlog_subscription_migrations", FS: m
 type row struct {
 	id     int64
 	name   string
-epoch int64
+	epoch  int64
 	cursor cursor
 	link   Link
 }
@@ -60,7 +60,7 @@ type storedMemory struct {
 	ctx          context.Context
 	tx           *store.Tx
 	subscription int64
-epoch int64
+	epoch        int64
 	err          error
 }
 
@@ -83,7 +83,7 @@ func (m *storedMemory) settle(t tally.Tally) {
 
 // unsettleAll leaves the old tallies to Purge, because deleting them here could block all writers for minutes.
 func (m *storedMemory) unsettleAll() {
-m.epoch++
+	m.epoch++
 	m.change(`UPDATE outlog_subscriptions SET epoch = ? WHERE id = ?`, m.epoch, m.subscription)
 }
 

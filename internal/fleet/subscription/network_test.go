@@ -1,0 +1,80 @@
+package subscription_test
+
+import (
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/broker"
+	"outlog/consumer"
+	"outlog/internal/dev/testkit"
+	"outlog/mirror"
+	"outlog/node"
+	"outlog/outlogtest"
+	"outlog/target"
+)
+
+// connectPair starts orders, and a subscriber with the given options.
+func connectPair(t *testing.T, opts node.Options) (orders, stock *outlogtest.Node) {
+	opts.Subscribe = []node.Subscription{{Name: "orders", Start: consumer.Beginning}}
+	orders = outlogtest.New(t, outlogtest.With(node.Options{NATS: broker.NATS{Name: "orders"}}))
+	stock = outlogtest.New(t, outlogtest.With(opts))
+	outlogtest.Connect(orders, stock)
+	return orders, stock
+}
+
+func TestTargetGetsReceivedEventsOnlyIfItListsTypes(t *testing.T) {
+	requests := make(chan string, 10)
+	receiver := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		var event struct {
+			AggregateID string `json:"aggregate_id"`
+		}
+		_ = json.NewDecoder(r.Body).Decode(&event)
+		requests <- r.URL.Path + " " + event.AggregateID
+	}))
+	defer receiver.Close()
+	webhook := func(name string, types ...string) target.Options {
+		to := target.Webhook{URL: receiver.URL + "/" + name, Secrets: []string{"whsec_" + strings.Repeat("abcd", 8)}}
+		return target.Options{Name: name, Start: consumer.Beginning, Types: types, To: to}
+	}
+	orders, stock := connectPair(t, node.Options{})
+	t.Cleanup(must(target.Add(t.Context(), stock.Node, webhook("all"), webhook("jobs", "Job"))).Close)
+
+	orders.MustAppend(job("received"))
+	stock.MustAppend(job("own"))
+	stock.Drain(testkit.Limited(t))
+
+	require.Len(t, requests, 3)
+	require.ElementsMatch(t, []string{"/all own", "/jobs own", "/jobs received"}, []string{<-requests, <-requests, <-requests})
+}
+
+func TestMirrorOfASubscriberSeesNoGap(t *testing.T) {
+	const token = "0123456789abcdef"
+	address := testkit.FreeAddress(t)
+	orders, stock := connectPair(t, node.Options{NATS: broker.NATS{Name: "stock", Listen: address, Token: token}})
+	stock.MustAppend(job("1"))
+	orders.MustAppend(job("received"))
+	stock.Drain(testkit.Limited(t))
+	copied := outlogtest.New(t, outlogtest.With(node.Options{
+		NATS:   broker.NATS{Name: "stock", URL: "nats://outlog:" + token + "@" + address},
+		Mirror: mirror.Options{Log: stock.Log().ID()},
+	}))
+	copied.Drain(testkit.Limited(t))
+
+	pruneAll(stock.Node)
+	require.NoError(t, stock.Close())
+	require.NoError(t, os.RemoveAll(filepath.Join(filepath.Dir(stock.Store().Path()), "jetstream")))
+	stock.Reopen(testkit.Limited(t))
+	stock.MustAppend(job("2"))
+	stock.Drain(testkit.Limited(t))
+	copied.Reopen(testkit.Limited(t))
+	copied.Drain(testkit.Limited(t))
+
+	copied.Appended(job("1"), job("2"))
+}
