@@ -19,11 +19,12 @@ import (
 
 // subscriber is the state of a node's subscriptions.
 type subscriber struct {
-	hasSubscribed bool // now, or in an earlier run
-	subscriptions []*subscription.Subscription
-	clients       []*broker.Broker
-	budget        *diskBudget
-	ownsStream    atomic.Bool // checkOwnsStream has found no conflict.
+	hasSubscribed   bool // now, or in an earlier run
+	subscriptions   []*subscription.Subscription
+	clients         []*broker.Broker
+	budget          *diskBudget
+	unmeasuredBytes atomic.Int64 // received since the budget was last measured for them
+	ownsStream      atomic.Bool  // checkOwnsStream has found no conflict.
 }
 
 // openSubscriptions prepares the import from other services. isBackup is true if the log was just restored.
@@ -108,10 +109,11 @@ func (n *Node) tidySubscriptions(ctx context.Context) {
 }
 
 // admitReceived stops the subscriptions before Append fails, because their events can wait on the stream.
-func (n *Node) admitReceived(ctx context.Context) error {
+func (n *Node) admitReceived(ctx context.Context, bytes int) error {
 	// A backlog arrives faster than the regular measurements.
 	budget := n.subscriber.budget
-	if state := budget.lastState(); state.remainingBytes < maxBurstBytes && time.Since(state.measuredAt) >= time.Millisecond {
+	if n.subscriber.unmeasuredBytes.Add(int64(bytes)) >= 1<<20 {
+		n.subscriber.unmeasuredBytes.Store(0)
 		_ = budget.update(ctx) // After a failure, the last state still applies.
 	}
 	if state := budget.currentState(ctx); state.level != budgetOK {

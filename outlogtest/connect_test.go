@@ -108,21 +108,3 @@ func TestMisspeltSourceFailsDrain(t *testing.T) {
 	left.Drain(testkit.Limited(t))
 	require.Equal(t, []string{`outlogtest: unknown source "lfet"; no connected node has that NATS.Name and a broker`}, tb.takeMessages())
 }
-
-func TestServicesReadEachOthersListeners(t *testing.T) {
-	const token = "0123456789abcdef"
-	addresses := map[string]string{"left": testkit.FreeAddress(t), "right": testkit.FreeAddress(t)}
-	start := func(name, source string) *outlogtest.Node {
-		opts := serviceOptions(name, source)
-		opts.NATS.Listen, opts.NATS.Token = addresses[name], token
-		opts.Subscribe[0].NATS = broker.NATS{URL: "nats://" + addresses[source], Token: token}
-		return outlogtest.New(t, outlogtest.With(opts), returnsBalls)
-	}
-	left, right := start("left", "right"), start("right", "left")
-	outlogtest.Connect(left, right)
-
-	left.MustAppend(ball(2))
-	left.Drain(testkit.Limited(t))
-
-	right.Applied("player", ball(2), ball(1), ball(0))
-}

@@ -148,7 +148,11 @@ func (f *follower) readUntilProof(ctx context.Context) error {
 		lastSeq = msgs[len(msgs)-1].Seq
 
 		for len(msgs) > 0 {
-			batch := firstBatch(msgs)
+			batch, bytes := firstBatch(msgs)
+			if err := f.opts.Admit(ctx, bytes); err != nil {
+				return err
+			}
+
 			msgs = msgs[len(batch):]
 			mustReread, err := f.storeBatch(ctx, batch, private.Of(f.tap).Pending()+uint64(len(msgs)))
 			if err != nil {
@@ -161,14 +165,16 @@ func (f *follower) readUntilProof(ctx context.Context) error {
 	}
 }
 
-// firstBatch returns the messages that fit into one transaction.
-func firstBatch(msgs []mirror.Message) []mirror.Message {
-	count, bytes := 0, 0
+// firstBatch returns the messages that fit into one transaction, and about how much space they take.
+func firstBatch(msgs []mirror.Message) (batch []mirror.Message, bytes int) {
+	const rowBytes = 512
+
+	count := 0
 	for count < len(msgs) && bytes < maxBatchBytes {
-		bytes += len(msgs[count].Record.Payload) + len(msgs[count].Record.RawHeaders)
+		bytes += rowBytes + len(msgs[count].Record.Payload) + len(msgs[count].Record.RawHeaders)
 		count++
 	}
-	return msgs[:count]
+	return msgs[:count], bytes
 }
 
 // handleHeartbeat records that the server works, and has nothing new.
@@ -187,10 +193,6 @@ func (f *follower) handleHeartbeat(ctx context.Context) error {
 
 // storeBatch stores events, their ids and the cursor in one transaction. pending is the number of later messages.
 func (f *follower) storeBatch(ctx context.Context, batch []mirror.Message, pending uint64) (mustReread bool, err error) {
-	if err := f.opts.Admit(ctx); err != nil {
-		return false, err
-	}
-
 	hasStored := false
 	err = f.update(ctx, func(m *storedMemory) {
 		for i := range batch {

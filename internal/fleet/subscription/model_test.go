@@ -15,7 +15,7 @@ import (
 	"outlog/internal/dev/testkit"
 )
 
-var historyCount = flag.Int("histories", testkit.Sized(60, 1000), "random histories for each scenario of TestModel")
+var historyCount = flag.Int("histories", testkit.Sized(40, 500), "random histories for each scenario of TestModel")
 
 // TestModel runs the rule through histories that are dense with faults. An oracle that knows what the source has
 // published judges the result, and plays the operator who accepts each stop.

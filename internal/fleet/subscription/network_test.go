@@ -8,15 +8,18 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/fleet/subscription"
 	"outlog/mirror"
 	"outlog/node"
 	"outlog/outlogtest"
+	"outlog/relay"
 	"outlog/target"
 )
 
@@ -77,4 +80,39 @@ func TestMirrorOfASubscriberSeesNoGap(t *testing.T) {
 	copied.Drain(testkit.Limited(t))
 
 	copied.Appended(job("1"), job("2"))
+}
+
+// A snapshot of the disk brings back the same file, so only the mark on the stream reveals it.
+func TestOlderStateOfTheSameFileReceivesNothing(t *testing.T) {
+	ctx, url := testkit.Limited(t), startServer(t)
+	start := func(name string, sources ...string) *outlogtest.Node {
+		opts := optionsOf(name, sources...)
+		opts.NATS.URL, opts.NATS.Subject = url, name
+		return outlogtest.New(t, outlogtest.With(opts))
+	}
+	orders, stock := start("orders"), start("stock", "orders")
+	outlogtest.Connect(orders, stock)
+	publishAndStop := func(id string) {
+		stock.MustAppend(job(id))
+		stock.Drain(ctx)
+		require.NoError(t, stock.Close())
+	}
+
+	publishAndStop("own")
+	snapshot := must(os.ReadFile(stock.Store().Path()))
+	stock.Reopen(ctx)
+	publishAndStop("erased")
+	require.NoError(t, os.WriteFile(stock.Store().Path(), snapshot, 0o600))
+	orders.MustAppend(job("received"))
+	stock.Reopen(ctx)
+
+	isHeld := func() bool {
+		return must(subscription.ReadStatuses(ctx, stock.Store().Reader()))[0].State == subscription.Copy
+	}
+	require.Eventually(t, isHeld, testkit.Limit, time.Millisecond)
+	stock.Appended(job("own"))
+
+	require.NoError(t, relay.KeepStream(ctx, stock.Store()))
+	stock.Drain(ctx)
+	stock.Appended(job("own"), job("received"))
 }

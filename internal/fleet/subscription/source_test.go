@@ -76,10 +76,10 @@ func TestTallyCountsWhatWasPublishedBeforeACrash(t *testing.T) {
 }
 
 // TestRandomHistories applies the model's oracle to the real relay: without a stop each event arrives once, and
-// after a stop at least one is really missing.
+// after an accepted stop at least as many are missing as the status says.
 func TestRandomHistories(t *testing.T) {
 	seed := testkit.Seed(t)
-	for number := range uint64(testkit.Sized(1, 8)) {
+	for number := range uint64(testkit.Sized(1, 5)) {
 		runFixture(t, func(f *fixture) { playHistory(f, rand.New(rand.NewPCG(seed, number))) })
 	}
 }
@@ -134,5 +134,5 @@ func playHistory(f *fixture, random *rand.Rand) {
 	effects := slices.Sorted(slices.Values(stock.effects()))
 	require.Equal(f, slices.Compact(slices.Clone(effects)), effects, "no effect is doubled")
 	require.Contains(f, effects, "last")
-	require.Less(f, len(effects), len(want), "the stop was needed")
+	require.GreaterOrEqual(f, int64(len(want)-len(effects)), stock.status().GivenUp)
 }

@@ -30,8 +30,8 @@ type Options struct {
 	// and is nil until the nodes are connected.
 	Source func() *broker.Broker
 
-	// Admit returns ErrNoSpace or ErrCopy if the node must not store more events now.
-	Admit func(ctx context.Context) error
+	// Admit returns ErrNoSpace or ErrCopy if the node must not store a batch of that size now.
+	Admit func(ctx context.Context, bytes int) error
 
 	// OnStored is called after a commit with new events.
 	OnStored func()
@@ -116,7 +116,7 @@ func (s *Subscription) attempt(ctx context.Context) error {
 	if err := checkNotCopy(ctx, private.Reader(s.db)); err != nil {
 		return err
 	}
-	if err := s.opts.Admit(ctx); err != nil {
+	if err := s.opts.Admit(ctx, 0); err != nil {
 		return err
 	}
 
