@@ -27,6 +27,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -64,5 +65,6 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return d.runProcesses(ctx, network, os.Stdout)
+	err = d.runProcesses(ctx, network, os.Stdout)
+	return cmp.Or(context.Cause(ctx), err) // After Ctrl-C, err only says that a service has stopped.
 }
