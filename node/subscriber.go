@@ -143,8 +143,15 @@ func (n *Node) checkOwnsStream(ctx context.Context) error {
 	return nil
 }
 
+func (n *Node) readSubscriptions(ctx context.Context) ([]subscription.Status, error) {
+	if !n.subscriber.hasSubscribed {
+		return nil, nil
+	}
+	return subscription.ReadStatuses(ctx, n.reader, n.subscriber.subscriptions...)
+}
+
 func (n *Node) reportSubscriptions(ctx context.Context, report *health.Report) error {
-	statuses, err := subscription.ReadStatuses(ctx, n.reader, n.subscriber.subscriptions...)
+	statuses, err := n.readSubscriptions(ctx)
 	for _, status := range statuses {
 		report.Add(status.Reasons()...)
 		if status.State == subscription.Connecting {

@@ -20,6 +20,7 @@ var headings = map[string]string{
 	"outlog_relay_position":     "The NATS stream",
 	"outlog_consumer_stalled":   "Targets and consumers",
 	"outlog_upstream_position":  "Sites and headquarters",
+	"outlog_subscription_up":    "Subscriptions",
 	"outlog_capture_state":      "Capture",
 	"outlog_database_bytes":     "Disk",
 }

@@ -13,6 +13,7 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/fleet/subscription"
 	"outlog/internal/maintenance/delivery"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/source/capturestate"
@@ -38,6 +39,7 @@ type snapshot struct {
 	parkedCounts   []parkedCount
 	sites          []headquarters.Site // Only headquarters has sites.
 	capturedTables []capturestate.Table
+	subscriptions  []subscription.Status
 	now            time.Time
 
 	// emitHistogram reports a sample of the histogram that is being collected.
@@ -87,7 +89,9 @@ func takeSnapshot(ctx context.Context, n *node.Node) *snapshot {
 	}
 
 	err := s.readDatabase(ctx, db, health.CountCacheOf(n.Watch()))
-	s.isDBReadable = err == nil
+	subscriptions, subscriptionsErr := private.Of(n).Subscriptions(ctx)
+	s.subscriptions = subscriptions
+	s.isDBReadable = err == nil && subscriptionsErr == nil
 	return s
 }
 
@@ -174,21 +178,30 @@ func (s *snapshot) readLogState(ctx context.Context, tx store.Querier, now time.
 			pruned_through,
 			r.position,
 			r.token >= 0 OR r.name = 'mirror',
+			EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'subscriber'),
 			(SELECT created_at FROM outbox WHERE position > r.position ORDER BY position LIMIT 1)
 		FROM outlog_meta, outlog_relay r
 		WHERE r.name IN ('main', 'mirror')
 		ORDER BY r.name = 'mirror' DESC
 		LIMIT 1`
 
-	var hasRelay bool
+	var hasRelay, hasSubscribed bool
 	var oldestUnpublishedAt sql.NullInt64
 	row := tx.QueryRowContext(ctx, query)
-	err := row.Scan(&s.log.head, &s.log.prunedThrough, &s.log.relayPosition, &hasRelay, &oldestUnpublishedAt)
+	err := row.Scan(&s.log.head, &s.log.prunedThrough, &s.log.relayPosition, &hasRelay, &hasSubscribed, &oldestUnpublishedAt)
 	if err != nil {
 		return err
 	}
 	if !hasRelay {
 		return nil
+	}
+
+	if hasSubscribed { // Positions would also count the received events, which are not published.
+		const allowFullScan = false
+		var backlog delivery.Backlog
+		err := backlog.ReadLag(ctx, tx, parked.Relay, s.log.relayPosition, now, allowFullScan)
+		s.log.relayLagEvents, s.log.relayLagSeconds = backlog.LagEvents, backlog.LagSeconds
+		return err
 	}
 
 	if s.log.relayLagEvents, err = delivery.CountEventsAfter(ctx, tx, s.log.relayPosition); err != nil {

@@ -378,6 +378,19 @@ var allMetrics = []metric{
 		"Age of the oldest of those events at that time; 0 if there was none.",
 		func(_ *snapshot, site *headquarters.Site) float64 { return site.LagSeconds }),
 
+	perSource("gauge", "outlog_subscription_up",
+		"1 while the subscription receives events, and 0 while it connects or waits.",
+		sourceUp),
+	perSource("gauge", "outlog_subscription_lag_events",
+		"Unread messages on the source's stream; missing while the stream is not read, as in an outage.",
+		sourceLag),
+	perSource("gauge", "outlog_subscription_last_contact_time_seconds",
+		"When the source's stream was last read, as Unix time; 0 if it never was.",
+		sourceLastContact),
+	perSource("counter", "outlog_subscription_dropped_events_total",
+		"Events that the subscription's `Types` has dropped. A restart does not reset it.",
+		sourceDrops),
+
 	{
 		name:   "outlog_capture_state",
 		kind:   "gauge",

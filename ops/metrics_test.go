@@ -85,8 +85,11 @@ func TestScrape(t *testing.T) {
 		require.Contains(t, got, "\n"+line+"\n")
 	}
 	require.Regexp(t, `\noutlog_update_holding_seconds [0-9.e-]*[1-9]`, got)
+
+	// No callback was slow, and the node has no sites, captured tables or subscriptions.
+	withoutSamples := regexp.MustCompile(`^outlog_(update_slow_total|site_|capture_|subscription_)`)
 	for _, m := range allMetrics {
-		if m.name != "outlog_update_slow_total" && !strings.HasPrefix(m.name, "outlog_site_") && !strings.HasPrefix(m.name, "outlog_capture_") { // no callback was slow, this is no headquarters, and it captures nothing
+		if !withoutSamples.MatchString(m.name) {
 			require.Contains(t, got, "# TYPE "+m.name+" "+m.kind+"\n")
 		}
 	}
@@ -199,8 +202,8 @@ func TestRules(t *testing.T) {
 		if r.Labels["severity"] != "info" && r.Alert != "OutlogDown" {
 			require.Contains(t, r.Expr, "outlog_health_level", "only outlog's own judgement may page: %s", r.Alert)
 		}
-		if strings.Contains(r.Expr, "symptom") {
-			require.Contains(t, r.Expr, `="`+health.SymptomBehind+`"`, r.Alert)
+		for _, match := range regexp.MustCompile(`symptom[!=~]+"(.*?)"`).FindAllStringSubmatch(r.Expr, -1) {
+			require.Contains(t, []string{health.SymptomBehind, health.SymptomNotReceived}, match[1], r.Alert)
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"outlog/internal/base/damage"
 	"outlog/internal/base/human"
+	"outlog/internal/base/received"
 	"outlog/store"
 )
 
@@ -81,7 +82,8 @@ func checkLastEvents(ctx context.Context, q store.Querier) error {
 		return err
 	}
 	if isMissing {
-		return fmt.Errorf("the last event of %s %s, at position %d, is missing", aggregate.Type, aggregate.ID, position)
+		return fmt.Errorf("the last event of %s %s, at position %d, is missing",
+			aggregate.Type, received.AggregateID(aggregate.ID), position)
 	}
 	return nil
 }

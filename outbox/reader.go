@@ -297,7 +297,7 @@ func (r *Reader) initialize(ctx context.Context) (err error) {
 	switch {
 	case r.filter.Aggregate != Aggregate{}:
 		err = r.loadHistory(ctx)
-	case !r.filter.Since.IsZero():
+	case !r.filter.Since.IsZero() && !r.log.hasSubscribed: // Received events keep their sources' times.
 		err = r.seekToSince(ctx)
 	}
 	if err != nil {

@@ -1,4 +1,4 @@
-# Alerts for Prometheus. The first five need no tuning, because outlog judges
+# Alerts for Prometheus. The first six need no tuning, because outlog judges
 # its own health. The others are only info; adjust them to your service.
 groups:
   - name: outlog
@@ -16,7 +16,7 @@ groups:
           summary: "outlog does not respond {{ $labels.instance }}"
           action: "Run outlog doctor on that machine."
 
-      # These four report what outlog status reports. Each symptom is a heading
+      # These five report what outlog status reports. Each symptom is a heading
       # of docs/reference/troubleshooting.md.
       - alert: OutlogNotReady
         expr: outlog_health_level == 2
@@ -27,7 +27,7 @@ groups:
           action: "outlog status shows the cause and what to do."
 
       - alert: OutlogProblem
-        expr: outlog_health_level{symptom!="A target is behind"} == 1
+        expr: outlog_health_level{symptom!="A target is behind",symptom!="Events of another service do not arrive"} == 1
         for: 15s
         labels: {severity: warning}
         annotations:
@@ -42,6 +42,17 @@ groups:
         annotations:
           summary: "{{ $labels.consumer }} on {{ $labels.instance }} is further behind than its max_delay"
           action: "outlog status shows the cause and what to do."
+
+      # A Go service cannot read one of its sources, or waits for an operator.
+      - alert: OutlogSubscriptionWaits
+        expr: >-
+          label_replace(outlog_health_level{symptom="Events of another service do not arrive"} == 1,
+          "source", "$1", "component", "subscription (.*)")
+        for: 15s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} receives no events from {{ $labels.source }}"
+          action: "outlog status shows the cause and what to do. Act before the source's stream expires."
 
       - alert: OutlogWarning
         expr: outlog_health_level == 0

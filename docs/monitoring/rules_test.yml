@@ -43,6 +43,17 @@ tests:
         eval_time: 20m
         exp_samples: [{ labels: '{alertname="OutlogConsumerBehind",consumer="crm",severity="warning"}', value: 1 }]
 
+  - name: a subscription that waits has one alert, and a short outage has none
+    interval: 1m
+    input_series:
+      - { series: 'outlog_start_time_seconds{instance="a"}', values: "1x5" }
+      - { series: 'outlog_health_level{instance="a",component="subscription orders",symptom="Events of another service do not arrive"}', values: "0 1x4" }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 45s, exp_samples: [] }
+      - expr: count by (alertname, source, severity) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{ labels: '{alertname="OutlogSubscriptionWaits",source="orders",severity="warning"}', value: 1 }]
+
   - name: the forecast for a disk needs six hours of data
     interval: 1m
     input_series:

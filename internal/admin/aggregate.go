@@ -8,13 +8,14 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
+	"outlog/internal/base/received"
 	"outlog/internal/maintenance/delivery"
 	"outlog/internal/source/intake"
 	"outlog/outbox"
 	"outlog/store"
 )
 
-// Aggregate limits an action to the events and rows of one aggregate.
+// Aggregate limits an action to the events and rows of one aggregate, from all sources.
 type Aggregate struct{ outbox.Aggregate }
 
 // matchesRow reports whether a held row belongs to the aggregate. A nil Aggregate matches all
@@ -106,7 +107,7 @@ func hasEvents(ctx context.Context, q store.Querier, a outbox.Aggregate) (bool, 
 		SELECT 1
 		FROM outlog_aggregates a
 		CROSS JOIN outbox ON position = a.last_position
-		WHERE a.aggregate_type = ? AND a.aggregate_id = ?`, a.Type, a.ID), new(int))
+		WHERE a.aggregate_type = ?1 AND `+received.MatchesSQL("a.aggregate_id", "?2"), a.Type, a.ID), new(int))
 }
 
 // positions returns the positions of all the aggregate's events, in log order.

@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 
+	"outlog/internal/base/received"
+	"outlog/internal/fleet/subscription"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -99,6 +101,15 @@ func lookupByAggregate(
 
 // notFoundError returns the error for a lookup without a result. It mentions pruned events.
 func notFoundError(ctx context.Context, q store.Querier, text string) error {
+	source, wasRead, err := subscription.FindSourceOf(ctx, q, text)
+	if err != nil {
+		return err
+	}
+	if wasRead {
+		return fmt.Errorf("%w: %s was read from %s, but the subscription's Types dropped it, or it was pruned",
+			outbox.ErrNotFound, text, source)
+	}
+
 	var prunedThrough int64
 	if err := q.QueryRowContext(ctx, `SELECT pruned_through FROM outlog_meta`).Scan(&prunedThrough); err != nil {
 		return err
@@ -141,8 +152,8 @@ func candidateAggregates(ctx context.Context, q store.Querier, text string) ([]o
 			FROM types
 			WHERE type IS NOT NULL
 		)
-		SELECT aggregate_type, aggregate_id
+		SELECT DISTINCT aggregate_type, ?1
 		FROM types
-		JOIN outlog_aggregates ON aggregate_type = type AND aggregate_id = ?`, text)
+		JOIN outlog_aggregates ON aggregate_type = type AND `+received.MatchesSQL("aggregate_id", "?1"), text)
 	return append(list, splitAtEachSlash(text)...), err
 }

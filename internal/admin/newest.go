@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/received"
 	"outlog/internal/maintenance/delivery"
 	"outlog/outbox"
 	"outlog/store"
@@ -26,13 +27,14 @@ func NewestFirst(ctx context.Context, q store.Querier, a outbox.Aggregate) iter.
 			ORDER BY position DESC`)
 	}
 
-	// The recursion yields the newest event first. ORDER BY would make SQLite read the whole chain
-	// before it returns a row.
+	// The recursion merges the chains of all sources, newest event first. An outer ORDER BY would make SQLite
+	// read the whole chains before it returns a row.
 	return readSummaries(ctx, q, `
 		WITH RECURSIVE chain (at) AS (
-			SELECT last_position FROM outlog_aggregates WHERE aggregate_type = ? AND aggregate_id = ?
+			SELECT last_position FROM outlog_aggregates WHERE aggregate_type = ?1 AND `+received.MatchesSQL("aggregate_id", "?2")+`
 			UNION ALL
 			SELECT previous_position FROM chain CROSS JOIN outbox ON position = at
+			ORDER BY 1 DESC
 		)`+selectSummary+`
 		FROM chain
 		CROSS JOIN outbox ON position = at`, a.Type, a.ID)

@@ -328,6 +328,9 @@ func (e DeliveryExplanation) expand(text string, now time.Time) string {
 	if e.isTarget {
 		filter = "the target's `when` expression did not accept it"
 	}
+	if e.event.Source != "" { // Only a Go program subscribes, and its targets have no `when`.
+		filter = "it is from " + e.event.Source + ", and a target without Types gets only this service's own events"
+	}
 
 	return strings.NewReplacer(
 		"{name}", e.Target,

@@ -8,8 +8,10 @@ import (
 	"time"
 
 	"outlog/internal/base/private"
+	"outlog/internal/base/received"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver/document"
+	"outlog/internal/fleet/subscription"
 	"outlog/store"
 )
 
@@ -86,9 +88,10 @@ func (s Search) scan(
 			iif(?4, payload, NULL), iif(?4, headers, NULL)
 		FROM outbox
 		WHERE position >= ?1 AND position < ?2 AND (?3 = '' OR type GLOB ?3)
+			AND (?5 IS NULL OR created_at >= ?5) AND (?6 IS NULL OR created_at <= ?6)
 		ORDER BY position DESC`
 	isTextSearch := s.Text != ""
-	args := []any{from, before, typepattern.Glob(s.Type), isTextSearch}
+	args := []any{from, before, typepattern.Glob(s.Type), isTextSearch, microsOrNull(s.Since), microsOrNull(s.Until)}
 	// Without a text, the needle is empty and matches every event.
 	needle := foldCase([]byte(s.Text))
 
@@ -113,12 +116,20 @@ func (s Search) scan(
 	return through, err
 }
 
+func microsOrNull(t time.Time) any {
+	if t.IsZero() {
+		return nil
+	}
+	return t.UnixMicro()
+}
+
 // decodeSearchRow converts a row of the query in Search.scan. A NULL becomes the zero value.
 func decodeSearchRow(columns []driver.Value) (event document.Event, payload []byte, headers string) {
 	event.Position, _ = columns[0].(int64)
 	event.EventID, _ = columns[1].(string)
 	event.AggregateType, _ = columns[2].(string)
-	event.AggregateID, _ = columns[3].(string)
+	key, _ := columns[3].(string)
+	event.AggregateID, event.Source = received.Split(key)
 	event.AggregateVersion, _ = columns[4].(int64)
 	event.Type, _ = columns[5].(string)
 	createdAt, _ := columns[6].(int64)
@@ -129,13 +140,21 @@ func decodeSearchRow(columns []driver.Value) (event document.Event, payload []by
 	return event, payload, headers
 }
 
-// positionRange returns the positions [start, end) of the events between Since and Until.
+// positionRange returns the positions [start, end) that include the events between Since and Until.
 func (s Search) positionRange(ctx context.Context, q store.Querier) (start, end int64, err error) {
 	err = q.QueryRowContext(ctx, `
 		SELECT coalesce((SELECT min(position) FROM outbox), 1),
 			coalesce((SELECT max(position) FROM outbox), 0) + 1`).Scan(&start, &end)
 	if err != nil {
 		return start, end, err
+	}
+
+	hasSubscribed, err := subscription.HasSubscribed(ctx, q)
+	if err != nil {
+		return start, end, err
+	}
+	if hasSubscribed { // Received events keep their sources' times, so the log is not sorted by time.
+		return start, end, nil
 	}
 
 	if !s.Until.IsZero() {

@@ -8,6 +8,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/parked"
+	"outlog/internal/fleet/subscription"
 	"outlog/internal/maintenance/delivery"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/maintenance/retention"
@@ -35,6 +36,9 @@ type Status struct {
 
 	// Capture lists the tables that are compared with a copy.
 	Capture []capturestate.Table `json:"capture,omitempty"`
+
+	// Subscriptions lists the services from which the log receives events, or has received some.
+	Subscriptions []subscription.Status `json:"subscriptions,omitempty"`
 
 	// IsRunLog is true if the log belongs to `outlog run`, whose consumers are called targets.
 	IsRunLog bool `json:"-"`
@@ -108,6 +112,9 @@ func readStatusFrom(ctx context.Context, q store.Querier, now time.Time, hasOwne
 	}
 
 	if s.Capture, err = capturestate.List(ctx, q); err != nil {
+		return s, err
+	}
+	if s.Subscriptions, err = readSubscriptions(ctx, q, hasOwner); err != nil {
 		return s, err
 	}
 	s.AppendRate, err = appendRate(ctx, q, now)

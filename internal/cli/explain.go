@@ -152,10 +152,14 @@ func printExplanation(
 	}
 	printLinks(t, "caused by", event.Causes)
 
-	if occurredAt, hasOwnTime := event.OccurredAt(); hasOwnTime {
+	occurredAt, hasOwnTime := event.OccurredAt()
+	switch {
+	case event.Source != "":
+		fmt.Fprintf(t, "source\treceived from %s, which created it at %s\n", human.Printable(event.Source), formatTimeMillis(event.CreatedAt))
+	case hasOwnTime:
 		fmt.Fprintf(t, "occurred\t%s\nimported\t%s%s\n",
 			formatTimeMillis(occurredAt), formatTimeMillis(event.CreatedAt), latencySuffix(event, event.CreatedAt))
-	} else {
+	default:
 		fmt.Fprintf(t, "%s\t%s\n", words.Stored, formatTimeMillis(event.CreatedAt))
 	}
 	printRelayStates(t, event, dir)
@@ -271,7 +275,11 @@ func printDeliveryState(t io.Writer, name, state string, failures *admin.Failure
 
 func printLinks(t io.Writer, label string, links []admin.EventRef) {
 	for _, l := range links {
-		fmt.Fprintf(t, "%s\t%s %s of %s\n",
-			label, human.Printable(l.EventID), human.Printable(l.Type), formatAggregate(l.AggregateType, l.AggregateID))
+		source := ""
+		if l.Source != "" {
+			source = ", received from " + human.Printable(l.Source)
+		}
+		fmt.Fprintf(t, "%s\t%s %s of %s%s\n",
+			label, human.Printable(l.EventID), human.Printable(l.Type), formatAggregate(l.AggregateType, l.AggregateID), source)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
 	"outlog/internal/engine/consumerstate"
+	"outlog/internal/fleet/subscription"
 	"outlog/relay"
 	"outlog/store"
 )
@@ -45,6 +46,11 @@ func (c *identityKeepCmd) Run(ctx context.Context, out output) error {
 
 	if err := relay.KeepStream(ctx, db); err != nil {
 		return err
+	}
+	if c.isKnownToBeStopped() {
+		if err := subscription.ClearCopyState(ctx, db); err != nil {
+			return err
+		}
 	}
 	takeover, err := consumerstate.ReadTakeover(ctx, db)
 	if err != nil {
@@ -97,6 +103,10 @@ func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
 	if err != nil {
 		return err
 	}
+	if err := subscription.ClearCopyState(ctx, db); err != nil {
+		return err
+	}
+
 	d := identityDocument{id, "OUTLOG_" + id}
 	aboutStream := fmt.Sprintf("log %s now has the stream %s, which the next start creates; "+
 		"on the original's NATS server, "+
@@ -113,7 +123,7 @@ func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
 // describeIdentity returns the lines that apply to a log. A subscriber without a broker has no stream.
 func describeIdentity(ctx context.Context, db *store.DB, aboutStream, aboutSubscriptions string) (string, error) {
 	const query = `
-		SELECT token >= 0, EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'subscriber')
+		SELECT token > 0, EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'subscriber')
 		FROM outlog_relay
 		WHERE name = 'main'`
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/sqlcode"
 	"outlog/internal/maintenance/health"
@@ -39,6 +40,9 @@ func (c *statusCmd) check(ctx context.Context, db *store.DB, w io.Writer) error 
 
 // verdict returns the exit status of status --check, and the text of its line.
 func (d *statusDocument) verdict() (status int, text string) {
+	// A subscription stores its state, so its problems are known without asking the node.
+	hasUnhealthySource := slices.ContainsFunc(d.SourceRows(), func(r admin.SourceRow) bool { return r.Level != health.OK })
+
 	switch {
 	case d.IsWaiting():
 		return exitCritical, d.Waiting.Detail
@@ -46,7 +50,7 @@ func (d *statusDocument) verdict() (status int, text string) {
 		return exitCritical, "outlog is not running."
 	case d.Unresponsive:
 		return exitCritical, d.RunningError
-	case d.Running == nil:
+	case d.Running == nil && !hasUnhealthySource:
 		return exitUnknown, "The node was not asked: " + d.RunningError
 	case len(d.Health) == 0:
 		return exitOK, d.Headline()

@@ -66,6 +66,7 @@ func withTemporaryNode(ctx context.Context, dir dataDir, nats broker.NATS, fn fu
 }
 
 // lastStreamName returns the NATS.Name that selects the stream to which the log has last published.
+// It returns "" for the default stream, because a name makes a log keep a tally from then on.
 func (d dataDir) lastStreamName(ctx context.Context) (string, error) {
 	db, err := d.log().OpenReader(ctx)
 	if err != nil {
@@ -73,8 +74,9 @@ func (d dataDir) lastStreamName(ctx context.Context) (string, error) {
 	}
 	defer db.Close()
 
+	const query = `SELECT iif(stream = 'OUTLOG_' || log_id, '', stream) FROM outlog_relay, outlog_meta WHERE name = 'main'`
 	var stream string
-	err = private.Reader(db).QueryRowContext(ctx, `SELECT stream FROM outlog_relay WHERE name = 'main'`).Scan(&stream)
+	err = private.Reader(db).QueryRowContext(ctx, query).Scan(&stream)
 	return strings.TrimPrefix(stream, "OUTLOG_"), err
 }
 

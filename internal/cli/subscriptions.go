@@ -1,10 +1,14 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"io"
 
+	"outlog/internal/base/human"
 	"outlog/internal/fleet/subscription"
+	"outlog/internal/maintenance/health"
 	"outlog/store"
 )
 
@@ -69,4 +73,33 @@ func (c *subscriptionsRemoveCmd) Run(ctx context.Context, out output) error {
 
 	document := map[string]string{"removed": c.Name}
 	return c.writef(out.Out, document, "removed subscription %s; its events stay in the log\n", c.Name)
+}
+
+// printSources writes a row for each subscription, and below them the counts of the events that were not stored.
+func (d *statusDocument) printSources(w io.Writer) error {
+	if len(d.Subscriptions) == 0 {
+		return nil
+	}
+
+	var omissions string
+	t := newList(w)
+	fmt.Fprintln(t, "SOURCE\tSTATE\tBEHIND\tLAST CONTACT\tSEQUENCE\tLOG\tSERVER")
+	for _, r := range d.SourceRows() {
+		contact := "never"
+		if r.LastContact != nil {
+			contact = human.Duration(max(0, d.At.Sub(*r.LastContact))) + " ago"
+		}
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%d\t%s\t%s%s\n", r.Name, r.Label(), r.LagText(), contact, r.Sequence,
+			cmp.Or(human.Printable(r.LogID), "-"), human.Printable(r.Server), alarmIf(r.Level != health.OK))
+
+		for _, line := range r.Omissions() {
+			omissions += r.Name + ": " + line + "\n"
+		}
+	}
+	if err := t.Flush(); err != nil {
+		return err
+	}
+
+	_, err := fmt.Fprintln(w, omissions)
+	return err
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -65,8 +66,8 @@ func toProblems(reasons []health.Reason) []Problem {
 
 // healthFingerprint returns a text that changes whenever headquarters should get a new report at once.
 func (u *Upstream) healthFingerprint(ctx context.Context, reasons []health.Reason) string {
-	const anyCursor = 0 // Parked and FailedID do not depend on the cursor.
-	unsent, err := delivery.ReadUnsent(ctx, u.reader, anyCursor)
+	const endOfLog = math.MaxInt64 // Parked and FailedID do not depend on the cursor.
+	unsent, err := delivery.ReadUnsent(ctx, u.reader, endOfLog)
 	isLogUnreadable := err != nil
 
 	fingerprint := fmt.Sprint(unsent.Parked, unsent.FailedID, isLogUnreadable, u.Rivals())
@@ -90,6 +91,7 @@ var harmlessStages = []string{
 	health.NotifyStage,
 	health.SettingsStage,
 	health.SiteStage,
+	health.SubscriptionStage, // Its events are not for headquarters.
 	CredentialsComponent,
 }
 

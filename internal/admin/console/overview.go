@@ -10,6 +10,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/platform"
+	"outlog/internal/fleet/subscription"
 	"outlog/internal/maintenance/health"
 	"outlog/node"
 	"outlog/store"
@@ -52,6 +53,14 @@ var levelClasses = map[health.Level]string{
 	health.OK:       classGood,
 	health.Degraded: classWarn,
 	health.Critical: classBad,
+}
+
+// sourceStatusClass returns the CSS class of a subscription, which is green only while it receives.
+func sourceStatusClass(r admin.SourceRow) string {
+	if r.State != subscription.Receiving {
+		return classWarn
+	}
+	return levelClasses[r.Level]
 }
 
 // Problems returns the node-wide health reasons that need attention.
@@ -97,6 +106,7 @@ func (c *console) readOverview(ctx context.Context) (page overviewPage, err erro
 	if err != nil {
 		return page, err
 	}
+	status.Subscriptions = page.Node.Subscriptions
 	page.Snapshot = status.WithHealth(page.Node.Health)
 
 	page.Cards = consumerCards(ctx, page.Snapshot, page.Node.Stream.Name != "")

@@ -66,6 +66,7 @@ var templateFuncs = template.FuncMap{
 	// Appearance.
 	"stateClass":  func(state any) string { return stateClasses[fmt.Sprint(state)] },
 	"reasonClass": func(r health.Reason) string { return levelClasses[max(r.Level(), health.Degraded)] },
+	"sourceClass": sourceStatusClass,
 	"tableClass":  tableStatusClass,
 	"style":       func() template.CSS { return template.CSS(styleSheet) },
 	"favicon":     favicon,

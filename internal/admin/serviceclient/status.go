@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/private"
+	"outlog/internal/fleet/subscription"
 	"outlog/internal/maintenance/health"
 	"outlog/node"
 	"outlog/store"
@@ -27,6 +29,9 @@ type Status struct {
 
 	// Paused lists the consumers that have paused themselves.
 	Paused []PausedConsumer `json:"paused"`
+
+	// Subscriptions is more recent than the state that the log has stored.
+	Subscriptions []subscription.Status `json:"subscriptions,omitempty"`
 
 	// OldestReading is the node's oldest open read of the database, or nil if there is none.
 	OldestReading *store.Reading `json:"oldest_reading"`
@@ -77,6 +82,7 @@ func StatusOf(ctx context.Context, n *node.Node) Status {
 	if wal, err := n.Store().WAL(ctx); err == nil {
 		status.OldestReading = wal.Oldest
 	}
+	status.Subscriptions, _ = private.Of(n).Subscriptions(ctx) // Health reports the error.
 	return status
 }
 

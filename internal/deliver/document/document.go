@@ -24,6 +24,9 @@ type Event struct {
 	Headers          map[string]string `json:"headers,omitempty"`
 	CreatedAt        time.Time         `json:"created_at"`
 	Body
+
+	// Source is the service from which a stored event was received, or "". The JSON has it as a header.
+	Source string `json:"-"`
 }
 
 // Body holds a JSON payload unchanged, and any other payload as base64. If a payload of another
@@ -49,13 +52,13 @@ func NewEvent(r *outbox.Record, includePayload bool) Event {
 		Position:         r.Position,
 		EventID:          r.EventID,
 		AggregateType:    r.AggregateType,
-		AggregateID:      received.AggregateID(r.AggregateID),
 		AggregateVersion: r.AggregateVersion,
 		Type:             r.Type,
 		SchemaVersion:    r.SchemaVersion,
 		ContentType:      r.ContentType,
 		CreatedAt:        r.CreatedAt,
 	}
+	e.AggregateID, e.Source = received.Split(r.AggregateID)
 	e.Headers, _ = r.Headers() // Damaged headers must not hide the event.
 
 	if includePayload {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"outlog/internal/engine/parked"
 	"outlog/store"
@@ -74,6 +75,45 @@ func Remove(ctx context.Context, tx *store.Tx, name string) error {
 		return err
 	}
 	return recordAction(ctx, tx, name, "removed", "deleted its cursor and ids")
+}
+
+// ClearCopyState updates what commands show for a stopped service, once an operator has chosen its identity.
+func ClearCopyState(ctx context.Context, db *store.DB) error {
+	return db.Update(ctx, func(tx *store.Tx) error {
+		rows, err := readRows(ctx, tx)
+		if err != nil {
+			return err
+		}
+
+		for _, r := range rows {
+			if r.link.State != Copy {
+				continue
+			}
+			r.link.wait(Stopped, "")
+			if err := r.write(ctx, tx); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// FindSourceOf returns the subscription that has read an event, whether or not the log has that event.
+func FindSourceOf(ctx context.Context, q store.Querier, eventID string) (name string, found bool, err error) {
+	const query = `
+		SELECT name FROM outlog_subscriptions
+		CROSS JOIN outlog_subscription_ids ON subscription = id AND event_id IN (?, ?)`
+
+	hasSubscribed, err := HasSubscribed(ctx, q)
+	if err != nil {
+		return "", false, err
+	}
+	if !hasSubscribed {
+		return "", false, nil
+	}
+
+	found, err = store.Found(q.QueryRowContext(ctx, query, keyOf(eventID), keyOf(strings.ToUpper(eventID))), &name)
+	return name, found, err
 }
 
 // recordAction adds an entry to the history, with the user of parked.WithActor.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/base/received"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
@@ -43,7 +44,7 @@ func (s FailureSelector) fromClause() string {
 	switch {
 	case s.Aggregate != (outbox.Aggregate{}):
 		return `FROM outlog_parked INDEXED BY outlog_parked_aggregate
-			WHERE aggregate_type = ?11 AND aggregate_id = ?12 AND ` + s.whereCondition()
+			WHERE aggregate_type = ?11 AND aggregate_id IN (` + selectKeys("?11", "?12") + `) AND ` + s.whereCondition()
 	case s.OnlyDead && s.EventID == "":
 		return `FROM outlog_parked INDEXED BY outlog_parked_dead WHERE ` + s.whereCondition()
 	}
@@ -98,7 +99,8 @@ func (s FailureSelector) UnreadKeys(ctx context.Context, q store.Querier, consum
 
 	const noStatus = "0"
 	query := `SELECT c.name, o.event_id, o.position` + fromConsumerAndLogWhere + matchesFilterSQL("?1", "?11", noStatus) + `
-			AND ?2 IN ('', o.event_id) AND ?3 IN ('', o.aggregate_type) AND ?4 IN ('', o.aggregate_id) AND ` + isUnreadSQL + `
+			AND ?2 IN ('', o.event_id) AND ?3 IN ('', o.aggregate_type)
+			AND (?4 = '' OR ` + received.MatchesSQL("o.aggregate_id", "?4") + `) AND ` + isUnreadSQL + `
 		ORDER BY o.position`
 	args := slices.Concat([]any{consumer, s.EventID, s.Aggregate.Type, s.Aggregate.ID}, s.Filter.args(), []any{s.Now.UnixMicro()})
 
@@ -160,6 +162,7 @@ func (s FailureSelector) List(ctx context.Context, q store.Querier, limit int) (
 		err := rows.Scan(&d.Consumer, &d.EventID, &d.Type, &d.AggregateType, &d.AggregateID,
 			&d.AggregateVersion, &d.Position, &d.Attempts, &d.Error, &d.Fingerprint,
 			&failedAt, &d.Waiting, &d.Retrying)
+		d.AggregateID = received.AggregateID(d.AggregateID)
 		d.Error = retry.FirstLine(d.Error)
 		d.FailedAt = fromMicros(failedAt)
 		return err

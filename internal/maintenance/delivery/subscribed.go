@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -38,7 +37,7 @@ func (r logReader) findSubscribed(ctx context.Context, q store.Querier) (found s
 	search := `
 		SELECT position FROM outbox o
 		WHERE position > ?1 AND position <= ?2
-			AND CASE WHEN ?3 = '' OR ` + consumerstate.RoutesEvent("o", "?3") + ` THEN NOT ` + parked.IsSuperseded + ` END
+			AND CASE WHEN ` + isForReaderSQL("?3") + ` THEN NOT ` + parked.IsSuperseded + ` END
 		ORDER BY position
 		LIMIT ?4`
 

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"slices"
 
+	"outlog/internal/base/received"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -19,6 +20,7 @@ const followsParkedDelaySQL = `EXISTS (
 
 // SiteBacklog counts the events that headquarters can expect from a site. It leaves out delayed
 // events, which may be cancelled or not be due for months, and the events that wait behind them.
+// Events from other services are never uploaded.
 //
 // It remembers what it has read, so that a long backlog is not read again for each request. The
 // zero value is ready to use. It is not safe for concurrent use.
@@ -69,7 +71,7 @@ func (b *SiteBacklog) Read(
 }
 
 // updateExpected updates the cached list of the events after cursor that headquarters can expect from this
-// site (b.expected). These are all events except delayed ones, and those that wait behind a delayed
+// site (b.expected). These are its own events except delayed ones, and those that wait behind a delayed
 // event of their aggregate. It reads only the events that were appended since the last call.
 func (b *SiteBacklog) updateExpected(ctx context.Context, q store.Querier, cursor int64) error {
 	const query = `
@@ -102,7 +104,7 @@ func (b *SiteBacklog) updateExpected(ctx context.Context, q store.Querier, curso
 		}
 		isOrFollowsUnreadDelay := b.lastDelayed[aggregate] > cursor
 		mustWait := followsParkedDelay || isOrFollowsUnreadDelay
-		if !mustWait {
+		if !mustWait && !received.Is(aggregate.ID) {
 			b.expect(position)
 		}
 		b.scanned.through = position

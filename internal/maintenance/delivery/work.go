@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"time"
 
+	"outlog/internal/base/received"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -141,7 +142,8 @@ type UnsentEvents struct {
 
 // ReadUnsent summarizes what a site has yet to send to headquarters: the next event after cursor,
 // the log's last event, and the first parked event that has failed. Parked events are counted only
-// if one has failed, and never those that wait for their not_before.
+// if one has failed, and never those that wait for their not_before. The search for the next event
+// passes over at most CountLimit received ones.
 func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (unsent UnsentEvents, err error) {
 	const query = `
 		WITH waiting AS (
@@ -151,9 +153,11 @@ func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (unsent Unse
 			SELECT event_id, position, last_error FROM waiting
 			WHERE attempts > 0 OR state <> 'blocked' AND NOT (` + parked.IsUntried + `)
 			ORDER BY position LIMIT 1),
+		start (position) AS (SELECT max(?1, pruned_through) FROM outlog_meta),
 		next AS (
-			SELECT event_id, created_at FROM outbox
-			WHERE position > max(?1, (SELECT pruned_through FROM outlog_meta))
+			SELECT event_id, created_at FROM outbox o
+			WHERE position > (SELECT position FROM start)
+				AND (` + received.IsOwnSQL + ` OR position > (SELECT position FROM start) + ?3)
 			ORDER BY position LIMIT 1),
 		head AS (
 			SELECT event_id, position FROM outbox
@@ -169,7 +173,7 @@ func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (unsent Unse
 			coalesce((SELECT created_at FROM outbox WHERE position = failed.position), next.created_at, 0) AS oldest_at
 		FROM outlog_meta m LEFT JOIN next LEFT JOIN head LEFT JOIN failed`
 
-	err = q.QueryRowContext(ctx, query, cursor, parked.Upstream).Scan(
+	err = q.QueryRowContext(ctx, query, cursor, parked.Upstream, CountLimit).Scan(
 		&unsent.Head, &unsent.NextID, &unsent.HeadID, &unsent.FailedID, &unsent.Failure,
 		&unsent.Parked, &unsent.OldestAt)
 	return unsent, err

@@ -9,7 +9,7 @@ import (
 // there are none. It contains no numbers or times, so the same problem always has the same summary.
 func summarizeProblems(reasons []Reason) string {
 	// These collect the names of the affected stages, for one sentence each.
-	var stalled, unreadable, refused, uncaptured, failing, behind, unrecovered, dead, silent []string
+	var stalled, unreadable, refused, uncaptured, failing, behind, unrecovered, dead, silent, sources []string
 	var otherSentences []string
 
 	for _, r := range NeedingAttention(reasons) {
@@ -41,6 +41,8 @@ func summarizeProblems(reasons []Reason) string {
 			silent = append(silent, name)
 		case r.Symptom == SymptomNotRecovered:
 			otherSentences = append(otherSentences, notRecoveredYet)
+		case r.Symptom == SymptomNotReceived:
+			sources = append(sources, name)
 		case stageKind == MirrorStage:
 			otherSentences = append(otherSentences, "The mirror receives no events.")
 		case r.Symptom == SymptomNotUploaded && r.Lasting:
@@ -54,6 +56,7 @@ func summarizeProblems(reasons []Reason) string {
 	slices.Sort(otherSentences)
 	return joinHeadline(
 		sentenceAbout("Events cannot be read from ", unreadable, "."),
+		sentenceAbout("Events from ", sources, " do not arrive."),
 		sentenceAbout("All new rows of ", refused, " are refused."),
 		sentenceAbout("Changes of ", uncaptured, " are not captured."),
 		sentenceAbout("Deliveries to ", stalled, " are stalled."),
@@ -75,7 +78,7 @@ func Headline(reasons []Reason) string {
 		return summarizeProblems(reasons)
 	}
 
-	var paused, failing, unrecovered, unconfigured []string
+	var paused, failing, unrecovered, unconfigured, sources []string
 	var offlineSentence, otherSentence string
 	for _, r := range reasons {
 		name, isConsumer := ConsumerName(r.Component)
@@ -92,12 +95,16 @@ func Headline(reasons []Reason) string {
 			otherSentence = notRecoveredYet
 		case r.Symptom == SymptomSlowChecks:
 			otherSentence = SymptomSlowChecks + "."
+		case SubscriptionWaits.Is(r):
+			_, source := SplitStage(r.Component)
+			sources = append(sources, source)
 		case SiteOffline.Is(r):
 			offlineSentence = "This site is offline, so events for headquarters wait in its log."
 		}
 	}
 
 	return joinHeadline(
+		sentenceAbout("Events from ", sources, " do not arrive."),
 		sentenceAbout("Deliveries to ", paused, " are paused."),
 		sentenceAbout("Deliveries to ", unrecovered, " have not recovered yet."),
 		sentenceAbout("Some deliveries to ", failing, " have failed."),

@@ -14,6 +14,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
+	"outlog/internal/base/received"
 	"outlog/internal/base/sqlcode"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/maintenance/delivery"
@@ -148,11 +149,12 @@ func (c logChecker) checkUnroutedTypes(ctx context.Context) ([]health.Reason, er
 	return []health.Reason{health.TypeUnrouted.Reason("consumers", detail, c.words.UnroutedAdvice)}, nil
 }
 
-// checkClock reports a clock that is a minute or more behind the time of the last event.
+// checkClock reports a clock that is a minute or more behind the time of the last event, unless
+// another service's clock has dated that.
 func (c logChecker) checkClock(ctx context.Context) ([]health.Reason, error) {
 	var aheadMicros int64
 	err := c.reader.QueryRowContext(ctx,
-		`SELECT coalesce((SELECT created_at FROM outbox ORDER BY position DESC LIMIT 1), 0) - ?`,
+		`SELECT coalesce((SELECT iif(`+received.IsOwnSQL+`, created_at, 0) FROM outbox o ORDER BY position DESC LIMIT 1), 0) - ?`,
 		c.db.Now().UnixMicro()).Scan(&aheadMicros)
 	if err != nil {
 		return nil, err

@@ -78,6 +78,9 @@ func savedReasons(
 			fleetReasons = append(fleetReasons, fleet.NotConnectedReason("the site's log has the cause"))
 		}
 	}
+	for _, source := range status.Subscriptions {
+		fleetReasons = append(fleetReasons, source.Reasons()...)
+	}
 
 	reminderReasons, err := leftReminderReasons(ctx, db, &facts, config)
 	if err != nil {

@@ -86,6 +86,11 @@ func Read(ctx context.Context, db *store.DB, req Request) (Document, error) {
 		doc.fetchLiveStatus(ctx, req.Token)
 	}
 
+	if doc.Running != nil && doc.Running.Subscriptions != nil {
+		stored.Subscriptions = doc.Running.Subscriptions
+		doc.Running.Subscriptions = nil // The document lists them only once.
+	}
+
 	var reasons []health.Reason
 	if doc.Running != nil {
 		reasons = slices.Clone(doc.Running.Health)
