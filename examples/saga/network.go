@@ -2,6 +2,8 @@ package main
 
 import (
 	"crypto/rand"
+	"fmt"
+	mathrand "math/rand/v2"
 	"net"
 
 	"outlog/broker"
@@ -54,7 +56,7 @@ func newNetwork(natsURL string) (network, error) {
 
 	n := network{Listeners: map[string]string{}, Token: rand.Text()}
 	for _, service := range allServices {
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
+		listener, err := listenOnFreePort()
 		if err != nil {
 			return network{}, err
 		}
@@ -62,4 +64,15 @@ func newNetwork(natsURL string) (network, error) {
 		n.Listeners[service] = listener.Addr().String()
 	}
 	return n, nil
+}
+
+// listenOnFreePort avoids port 0. The system could give such a port to another program while its service restarts.
+func listenOnFreePort() (listener net.Listener, err error) {
+	for range 100 {
+		listener, err = net.Listen("tcp", fmt.Sprint("127.0.0.1:", 10_000+mathrand.IntN(10_000)))
+		if err == nil {
+			return listener, nil
+		}
+	}
+	return nil, err
 }

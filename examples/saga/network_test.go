@@ -11,7 +11,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/outlogtest"
@@ -94,9 +93,6 @@ func TestProcesses(t *testing.T) {
 	t.Parallel()
 	network, err := newNetwork("")
 	require.NoError(t, err)
-	for service := range network.Listeners {
-		network.Listeners[service] = testkit.FreeAddress(t) // No other test can take this port during a restart.
-	}
 
 	var out strings.Builder
 	require.NoError(t, demo{seed: 7, orders: 40}.runProcesses(t.Context(), network, &out))
