@@ -12,7 +12,7 @@ import (
 
 // BenchmarkRelay measures what the tally costs a source. Only a node with a NATS.Name keeps one.
 func BenchmarkRelay(b *testing.B) {
-	const events = 50_000
+	const events = 20_000
 	s := startBenchServer(b)
 	publish := func(b *testing.B, name string) {
 		opts := s.serviceOptions(newName())

@@ -23,7 +23,7 @@ import (
 
 // Each benchmark does a fixed amount of work, whatever b.N is, and reports its own units.
 const (
-	backlogEvents = 20_000
+	backlogEvents = 10_000
 	rounds        = 3 // The candidates alternate, so that a change in the machine's load hits all of them.
 )
 

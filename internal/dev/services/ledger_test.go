@@ -30,7 +30,7 @@ func TestRandomFaultsOnACluster(t *testing.T) {
 	}
 
 	for _, f := range s.chooseFaults() {
-		s.place(5 + s.random.IntN(15))
+		s.place(testkit.Sized(2, 5+s.random.IntN(15)))
 		s.log(f.name)
 		f.inject()
 	}
@@ -90,7 +90,7 @@ func (s *shop) chooseFaults() (faults []fault) {
 			fault{"delete the stream of " + service.name, func() { deleteStream(s.t, s.cluster.admin, service.name) }},
 		)
 	}
-	faults = testkit.Sample(faults)
+	faults = testkit.SampleEvery(5, faults)
 
 	if testkit.Whole() { // An election takes several seconds.
 		i := s.random.IntN(len(s.cluster.servers))

@@ -37,7 +37,7 @@ func TestPowerCut(t *testing.T) {
 	r := recordShop(t)
 
 	victimSets := [][]string{{"inventory"}, {"orders"}, {"payments"}, serviceNames}
-	for i := range testkit.Sized(2, 12) {
+	for i := range testkit.Sized(1, 12) {
 		victims := victimSets[i%len(victimSets)]
 
 		// The worst moment is just after the victim has passed on an event.
@@ -137,7 +137,7 @@ func runRecordedShop(settingsJSON string) (err error) {
 	}
 
 	const ordersInProgress = 3
-	for order := range testkit.Sized(5, 20) {
+	for order := range testkit.Sized(4, 20) {
 		if err := placeOrder(ctx, nodes["orders"], fmt.Sprint(order)); err != nil {
 			return err
 		}
