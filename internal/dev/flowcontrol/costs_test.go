@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -44,6 +45,18 @@ func (recv *switchableReceiver) Send(_ context.Context, events []dispatch.Event)
 		recv.accepted = append(recv.accepted, events[0].AggregateID)
 	}
 	return r
+}
+
+func (recv *switchableReceiver) callCount() int {
+	recv.mu.Lock()
+	defer recv.mu.Unlock()
+	return recv.calls
+}
+
+func (recv *switchableReceiver) acceptedIDs() []string {
+	recv.mu.Lock()
+	defer recv.mu.Unlock()
+	return slices.Clone(recv.accepted)
 }
 
 func (recv *switchableReceiver) set(answer func(dispatch.Event) dispatch.Result) {
@@ -106,12 +119,12 @@ func TestRandomOutagesWriteNothing(t *testing.T) {
 			defer f.run(to.settings())()
 			advanceTime(5 * time.Minute)
 
-			written, calls := f.walBytes(), to.calls
+			written, calls := f.walBytes(), to.callCount()
 			advanceTime(4 * time.Minute)
 			require.Equal(t, written, f.walBytes())
-			require.GreaterOrEqual(t, to.calls-calls, 23)
+			require.GreaterOrEqual(t, to.callCount()-calls, 23)
 			dispatch.Flush(t.Context(), f.db)
-			require.EqualValues(t, to.calls, f.queryInt(`SELECT sum(failed) FROM outlog_minutes`))
+			require.EqualValues(t, to.callCount(), f.queryInt(`SELECT sum(failed) FROM outlog_minutes`))
 			require.WithinDuration(t, time.Now(), time.UnixMicro(f.queryInt(`SELECT max(failed_at) FROM outlog_parked`)), 10*time.Second)
 
 			if failure.Code != 0 {
@@ -122,14 +135,14 @@ func TestRandomOutagesWriteNothing(t *testing.T) {
 					}
 					return failure
 				})
-				for probes := 0; len(to.accepted) == 0; probes++ {
+				for probes := 0; len(to.acceptedIDs()) == 0; probes++ {
 					require.LessOrEqual(t, probes, len(ids))
 					advanceTime(10 * time.Second)
 				}
 			}
 			to.set(nil)
 			advanceTime(2 * time.Minute)
-			require.ElementsMatch(t, append(ids, ids...), to.accepted)
+			require.ElementsMatch(t, append(ids, ids...), to.acceptedIDs())
 		})
 	}
 }
@@ -151,7 +164,7 @@ func TestDiscardDuringARepeat(t *testing.T) {
 				return dispatch.Result{Verdict: verdict}
 			})
 			id := <-began
-			calls := to.calls
+			calls := to.callCount()
 			var discarded int
 			require.NoError(t, f.db.Update(t.Context(), func(tx *store.Tx) (err error) {
 				discarded, err = parked.Queue{Consumer: "c"}.Discard(t.Context(), tx, parked.AwaitsRetry, parked.HistoryEntry{}, id)
@@ -160,10 +173,10 @@ func TestDiscardDuringARepeat(t *testing.T) {
 			require.Equal(t, 1, discarded)
 			written := f.walBytes()
 			advanceTime(24 * time.Second)
-			require.Equal(t, calls, to.calls)
+			require.Equal(t, calls, to.callCount())
 			require.Equal(t, written, f.walBytes())
 			advanceTime(time.Minute)
-			require.Equal(t, calls+1, to.calls)
+			require.Equal(t, calls+1, to.callCount())
 			require.Zero(t, f.queryInt(`SELECT count(*) FROM outlog_parked`))
 		})
 	}
@@ -232,12 +245,12 @@ func TestHangingTargetsStarveNoOther(t *testing.T) {
 			}))
 		}
 		advanceTime(10 * time.Second)
-		require.GreaterOrEqual(t, hanging.calls, targets)
-		require.LessOrEqual(t, hanging.calls*size, 32<<20+targets*size)
+		require.GreaterOrEqual(t, hanging.callCount(), targets)
+		require.LessOrEqual(t, hanging.callCount()*size, 32<<20+targets*size)
 
 		healthy := &switchableReceiver{}
 		defer f.run(healthy.settings())()
 		advanceTime(time.Second)
-		require.ElementsMatch(t, aggregates(events), healthy.accepted)
+		require.ElementsMatch(t, aggregates(events), healthy.acceptedIDs())
 	})
 }
