@@ -25,12 +25,20 @@ type publishedTally struct {
 	// withdrawn. They may be millions, so the repair's transaction does not read them.
 	WithdrawThrough int64 `json:"withdraw_through,omitempty"`
 
-	// Cursor shows whether a version before 0.9 has published without updating the sum.
-	Cursor string `json:"cursor"`
+	// SavedAt shows whether a version before 0.9 has published without updating the sum.
+	SavedAt tallyCursor `json:"saved_at"`
 
 	logID   string
 	isKept  bool
 	isStale bool
+}
+
+// tallyCursor is the relay's cursor when a tally was saved.
+type tallyCursor struct {
+	LogID    string `json:"log_id"`
+	Position int64  `json:"position"`
+	EventID  string `json:"event_id"`
+	Seq      uint64 `json:"seq"`
 }
 
 // loadTally reads the tally that belongs to the saved cursor.
@@ -41,12 +49,12 @@ func loadTally(ctx context.Context, tx *store.Tx, cursor Cursor) (t publishedTal
 	if t.isKept, err = store.Found(tx.QueryRowContext(ctx, query), &t.logID, &text); err != nil {
 		return t, fmt.Errorf("read the relay's tally: %w", err)
 	}
-	t.isStale = json.Unmarshal(text, &t) != nil || t.Cursor != t.describe(cursor)
+	t.isStale = json.Unmarshal(text, &t) != nil || t.SavedAt != t.at(cursor)
 	return t, nil
 }
 
-func (t *publishedTally) describe(cursor Cursor) string {
-	return fmt.Sprintf("%s %d %s %d", t.logID, cursor.Position, cursor.EventID, cursor.StreamSeq)
+func (t *publishedTally) at(cursor Cursor) tallyCursor {
+	return tallyCursor{t.logID, cursor.Position, cursor.EventID, cursor.StreamSeq}
 }
 
 // save must be called in each transaction that writes the cursor.
@@ -55,7 +63,7 @@ func (t *publishedTally) save(ctx context.Context, tx *store.Tx, cursor Cursor) 
 		return nil
 	}
 
-	t.Cursor = t.describe(cursor)
+	t.SavedAt = t.at(cursor)
 	text, _ := json.Marshal(t) // Strings and numbers always encode.
 	_, err := tx.ExecContext(ctx, `UPDATE outlog_relay SET mark = ? WHERE name = 'tally'`, string(text))
 	return err
@@ -101,7 +109,7 @@ func (t *progressTracker) completeTally(ctx context.Context) error {
 
 	var err error
 	if next.isStale {
-		next.Sum, err = t.storage.recount(ctx, next.logID, t.cursor)
+		next.Sum, err = t.storage.refreshTally(ctx, next, t.cursor)
 	} else {
 		next.Sum, err = t.storage.withdraw(ctx, next.Sum, t.cursor, next.WithdrawThrough)
 	}
@@ -115,6 +123,31 @@ func (t *progressTracker) completeTally(ctx context.Context) error {
 	}
 	t.published = next
 	return nil
+}
+
+// refreshTally brings a stale tally up to the cursor. It adds what an older version has published, if the log still
+// has an event for each of those sequences. Otherwise it counts again.
+func (s *storage) refreshTally(ctx context.Context, stale publishedTally, cursor Cursor) (tally.Tally, error) {
+	const isPublishedLater = `position IN (
+		SELECT position FROM outlog_publications CROSS JOIN outbox ON position BETWEEN first_position AND last_position
+		WHERE first_stream_seq > ?)`
+
+	if stale.SavedAt.LogID != stale.logID || stale.WithdrawThrough != 0 {
+		return s.recount(ctx, stale.logID, cursor)
+	}
+	later, err := s.tallyOf(ctx, isPublishedLater, stale.SavedAt.Seq)
+	if err != nil {
+		return tally.Tally{}, err
+	}
+	prunedThrough, err := s.lastPrunedPosition(ctx)
+	if err != nil {
+		return tally.Tally{}, err
+	}
+
+	if prunedThrough > stale.SavedAt.Position || stale.SavedAt.Seq+uint64(later.Count) != cursor.StreamSeq {
+		return s.recount(ctx, stale.logID, cursor)
+	}
+	return stale.Sum.Plus(later), nil
 }
 
 // recount computes the tally from the log. If events were pruned, a random id stands for them, so that no

@@ -14,7 +14,7 @@ import (
 
 type subscriptionsCmd struct {
 	Accept subscriptionsAcceptCmd `cmd:"" help:"Continue after a gap, or with the source's new log. The missing events are given up, and earlier history may arrive. This works while the service runs."`
-	Remove subscriptionsRemoveCmd `cmd:"" help:"Forget a source that the program no longer subscribes to. Its events stay in the log."`
+	Remove subscriptionsRemoveCmd `cmd:"" help:"Forget a source that the program no longer subscribes to. Its events stay in the log. A new subscription to it repeats those that were pruned here."`
 }
 
 type subscriptionsAcceptCmd struct {
@@ -72,7 +72,8 @@ func (c *subscriptionsRemoveCmd) Run(ctx context.Context, out output) error {
 	}
 
 	document := map[string]string{"removed": c.Name}
-	return c.writef(out.Out, document, "removed subscription %s; its events stay in the log\n", c.Name)
+	return c.writef(out.Out, document, "removed subscription %s; its events stay in the log, "+
+		"but a new subscription to it would repeat those that were pruned here\n", c.Name)
 }
 
 // printSources writes a row for each subscription, and below them the counts of the events that were not stored.

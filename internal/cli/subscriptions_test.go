@@ -281,6 +281,7 @@ func TestCommandsAndPagesShowReceivedEvents(t *testing.T) {
 		require.NoError(t, stock.Drain(testkit.Limited(t)))
 		stock.stop()
 
+		require.Contains(t, succeed(t, "status --dir data"), "published through sequence 2")
 		require.Regexp(t, `events on the stream +2 events`, succeed(t, "verify --dir data"))
 		require.Contains(t, succeed(t, "reconcile --dry-run --dir data"), "stream and log agree")
 		succeed(t, "recover --dir data")

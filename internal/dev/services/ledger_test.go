@@ -20,8 +20,7 @@ func TestRandomFaultsOnACluster(t *testing.T) {
 	s := startShop(t)
 	s.settle()
 
-	// All services have read what is pruned here, and so have their backups. So no event goes missing, and
-	// no subscription may stop.
+	// All services have read what is pruned here, and so have their backups. So no event goes missing.
 	for _, service := range s.services {
 		if s.random.IntN(3) > 0 {
 			service.prune()
@@ -57,13 +56,15 @@ type shop struct {
 	services                    []*service
 	orders, inventory, payments *service
 
+	isRestored map[string]bool // by service
+
 	orderCount int
 	surviving  []string // the orders that must get all effects
 	backedUp   []string // those in the order service's backup
 }
 
 func startShop(t *testing.T) *shop {
-	s := &shop{t: t, random: rand.New(rand.NewPCG(testkit.Seed(t), 0)), cluster: startCluster(t)}
+	s := &shop{t: t, random: rand.New(rand.NewPCG(testkit.Seed(t), 0)), cluster: startCluster(t), isRestored: map[string]bool{}}
 	s.orders = startServiceProcess(t, s.cluster.natsOptions("orders"))
 	s.inventory = startServiceProcess(t, s.cluster.natsOptions("inventory"))
 	s.payments = startServiceProcess(t, s.cluster.natsOptions("payments"))
@@ -118,6 +119,7 @@ func (s *shop) backUp(service *service) {
 
 func (s *shop) restore(service *service) {
 	service.restore()
+	s.isRestored[service.name] = true
 	if service == s.orders {
 		s.surviving = slices.Clone(s.backedUp)
 	}
@@ -145,11 +147,26 @@ func (s *shop) settle() {
 			return nil
 		}
 		for _, service := range s.services {
-			err = fmt.Errorf("%w\n%s: %s", err, service.name, toJSON(s.t, service.call("status", "").Subscriptions))
+			statuses := service.call("status", "").Subscriptions
+			s.followAdvice(statuses)
+			err = fmt.Errorf("%w\n%s: %s", err, service.name, toJSON(s.t, statuses))
 		}
 		return err
 	})
+	clear(s.isRestored)
 	s.log("all orders are complete")
+}
+
+// followAdvice rebuilds the stream of a restored source once, if a subscriber keeps reporting a gap. No tally can prove
+// a state that the subscriber has never read. Every other stop fails the test.
+func (s *shop) followAdvice(statuses []subscription.Status) {
+	for _, status := range statuses {
+		if status.State == subscription.Gap && s.isRestored[status.Name] && time.Since(status.Since) > 10*time.Second {
+			s.log("rebuild the stream of " + status.Name + ", because " + status.Reason)
+			deleteStream(s.t, s.cluster.admin, status.Name)
+			delete(s.isRestored, status.Name)
+		}
+	}
 }
 
 func (s *shop) readLedger(services ...*service) ledger {

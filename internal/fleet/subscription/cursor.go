@@ -8,6 +8,8 @@ type cursor struct {
 	Seq     uint64 `json:"seq,omitzero"`
 	EventID string `json:"event_id,omitzero"`
 
+	Position int64 `json:"position,omitzero"` // of that message in the source's log; only for advice
+
 	LogID  string      `json:"log_id,omitzero"` // of the source; "" before its first message
 	Latest tally.Tally `json:"latest,omitzero"` // the source's tally with the last message
 
@@ -58,6 +60,7 @@ type message struct {
 	seq      uint64
 	logID    string // "" if no relay has written it, or the stream does not have it
 	eventID  string
+	position int64
 	before   tally.Tally
 	hasTally bool
 }
@@ -149,5 +152,6 @@ func (c *cursor) startAt(m memory, t tally.Tally) {
 
 func (c *cursor) moveTo(msg message) {
 	c.Seq, c.EventID, c.LogID = msg.seq, msg.eventID, msg.logID
+	c.Position = msg.position
 	c.Stop = stop{}
 }

@@ -155,14 +155,14 @@ func (s *service) keepIdentity() {
 	settle()
 }
 
-// publishAsOldVersion publishes events without a tally, and leaves the stored one behind, as 0.8 does.
+// publishAsOldVersion publishes events without a tally, and leaves the stored one behind, as 0.8 does. The next
+// start is the upgrade.
 func (s *service) publishAsOldVersion(events ...outbox.Event) {
 	s.exec(`UPDATE outlog_relay SET name = 'hidden' WHERE name = 'tally';
 		CREATE TRIGGER old_version BEFORE INSERT ON outlog_relay WHEN NEW.name = 'tally' BEGIN SELECT RAISE(IGNORE); END`)
 	s.start()
 	s.append(events...)
 	s.exec(`UPDATE outlog_relay SET name = 'tally' WHERE name = 'hidden'; DROP TRIGGER old_version`)
-	s.start()
 }
 
 func (s *service) append(events ...outbox.Event) {

@@ -223,8 +223,11 @@ func (f *follower) storeBatch(ctx context.Context, batch []mirror.Message, pendi
 	return mustReread, nil
 }
 
-// storeEvent stores a new event, unless its type is dropped.
+// storeEvent stores a new event, unless its type is dropped, or it has arrived under an earlier name of its source.
 func (f *follower) storeEvent(m *storedMemory, event *outbox.Record) (isStored bool) {
+	if m.wasReadUnderOtherName(f.reading.LogID, event.EventID) {
+		return false
+	}
 	if !f.isWanted(event.Type) {
 		m.countDrop(event.Type)
 		return false
@@ -265,6 +268,9 @@ func (f *follower) update(ctx context.Context, fn func(*storedMemory)) error {
 	if missing := f.reading.Missing - before.Missing; missing > 0 {
 		f.opts.Logger.Warn("the subscription begins without earlier events that the source's stream no longer has", "events", missing)
 	}
+	if givenUp := f.reading.GivenUp - before.GivenUp; givenUp > 0 {
+		f.opts.Logger.Warn("the subscription continues without the events of an accepted gap", "events", givenUp)
+	}
 	return nil
 }
 
@@ -294,5 +300,5 @@ func summarize(msg *mirror.Message) message {
 	}
 
 	before, hasTally := tally.Parse(private.Of(msg))
-	return message{seq: msg.Seq, logID: msg.LogID, eventID: event.EventID, before: before, hasTally: hasTally}
+	return message{seq: msg.Seq, logID: msg.LogID, eventID: event.EventID, position: event.Position, before: before, hasTally: hasTally}
 }

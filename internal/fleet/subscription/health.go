@@ -42,17 +42,19 @@ func (s Status) advice() string {
 	case NoStream:
 		return fmt.Sprintf("start the source with NATS.Name %q on this server, or correct the subscription's Name", s.Name)
 	case NoTally:
-		return "upgrade the source to outlog 0.9; the subscription continues at the source's next event"
+		return "upgrade the source to outlog 0.9, and let it append any event; the waiting events then arrive too"
 	case NoSpace, NotStored:
 		return "free some disk space, prune the log or raise MaxDisk; the events wait on the source's stream until they expire"
 	case Gap:
-		return "if the source's log still has the events, raise its StreamMaxAge and StreamMaxBytes and delete its stream, " +
-			"which it then rebuilds; to continue without them, run " + accept
+		return fmt.Sprintf("if the source has pruned nothing after its position %d, raise its StreamMaxAge and StreamMaxBytes "+
+			"and delete its stream, which it then rebuilds; otherwise keep the stream, and run %s to continue with what it has",
+			s.Position, accept)
 	case OtherLog:
 		return "check that this is the right server; if the source's database was replaced on purpose, run " + accept
 	case Copy:
 		return "if the original is gone for good, run `outlog identity keep`; " +
-			"if it still runs, stop this service and run `outlog identity new`, after which both handle each event"
+			"if it still runs, stop this copy, run `outlog identity new`, and give it its own NATS.Name and Subject; " +
+			"both then handle each event"
 	}
 	return "check the NATS server or the source's listener, and the credentials; the subscription continues by itself"
 }

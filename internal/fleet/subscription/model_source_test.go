@@ -61,6 +61,7 @@ type modelDatabase struct {
 	seq                   uint64
 	lastID                string
 	tally                 tally.Tally
+	talliedThrough        int // the cursor when the tally was last saved
 	isTallyStale          bool
 	isPublished           eventSet
 }
@@ -88,13 +89,14 @@ func (s *modelSource) newLog() {
 	s.tally = tally.Empty(s.log)
 }
 
-// deploy starts a version of the source. Today's counts again if an older one has moved the cursor.
+// deploy starts a version of the source. Today's counts again if an older one has repaired the stream, or has
+// pruned what it had published.
 func (s *modelSource) deploy(isOldVersion bool) {
-	if s.isOldVersion = isOldVersion; isOldVersion || !s.isTallyStale {
+	if s.isOldVersion = isOldVersion; isOldVersion || (!s.isTallyStale && s.prunedThrough <= s.talliedThrough) {
 		return
 	}
 
-	s.tally, s.isTallyStale = tally.Empty(s.log), false
+	s.tally, s.isTallyStale, s.talliedThrough = tally.Empty(s.log), false, s.cursor
 	for _, e := range s.events {
 		if e.state == published && !e.isPruned {
 			s.tally = s.tally.Plus(tally.Of(e.id))
@@ -133,6 +135,9 @@ func (s *modelSource) relay() {
 			s.publishOrPark(e)
 		}
 	}
+	if !s.isOldVersion {
+		s.talliedThrough = s.cursor
+	}
 	s.expire()
 }
 
@@ -165,7 +170,6 @@ func (s *modelSource) publishOrPark(e *modelEvent) {
 		modelEvent: *e, log: s.log, hasTally: !s.isOldVersion, before: s.tally, follows: follows, isBefore: s.isPublished,
 	})
 	s.isPublished[e.number] = true
-	s.isTallyStale = s.isOldVersion
 	s.seq, s.lastID, s.tally = s.lastSeq, e.id, s.tally.Plus(tally.Of(e.id))
 }
 
@@ -242,6 +246,7 @@ func (s *modelSource) loseTail(count int) {
 			return
 		}
 	}
+	s.isTallyStale = s.isOldVersion
 	s.incarnation++
 	s.stream = slices.Clone(s.stream[:len(s.stream)-count])
 	last := s.stream[len(s.stream)-1]

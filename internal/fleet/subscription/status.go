@@ -26,18 +26,18 @@ const (
 	// These end when their cause does.
 	Unreachable State = "unreachable"
 	NoStream    State = "no_stream"
-	NoTally     State = "old_source"
 	NoSpace     State = "no_space"
 	NotStored   State = "not_stored"
 
 	// These need an operator.
+	NoTally  State = "old_source"
 	Gap      State = "gap"
 	OtherLog State = "other_log"
 	Copy     State = "copy"
 )
 
-// NeedsOperator reports whether a subscription waits for a decision.
-func (s State) NeedsOperator() bool { return s == Gap || s == OtherLog || s == Copy }
+// NeedsOperator reports whether a subscription waits for an operator.
+func (s State) NeedsOperator() bool { return s == NoTally || s == Gap || s == OtherLog || s == Copy }
 
 // isWaiting reports whether a running subscription has met an obstacle.
 func (s State) isWaiting() bool {
@@ -80,7 +80,7 @@ func (c cursor) describe() (state State, reason string) {
 	switch c.Stop.State {
 	case Gap:
 		if missing := c.Stop.Earlier - c.Latest.Count; missing > 0 && c.LogID != "" {
-			return Gap, fmt.Sprintf("the stream lacks at least %s before sequence %d",
+			return Gap, fmt.Sprintf("the stream lacks at least %s before sequence %d, and the gap grows as later ones expire",
 				human.Count(missing, "unread event", "unread events"), c.Stop.Seq)
 		}
 		return Gap, fmt.Sprintf("the source's history before sequence %d is not what this service has read, "+
@@ -100,6 +100,7 @@ type Status struct {
 	Link
 	LogID    string `json:"log_id"`
 	Sequence uint64 `json:"sequence"`
+	Position int64  `json:"position"` // in the source's log
 
 	// These count the source's events that were never read. They are lower bounds.
 	Missing int64 `json:"missing"`  // no longer on the stream at the start
@@ -144,6 +145,7 @@ func ReadStatuses(ctx context.Context, q store.Querier, running ...*Subscription
 			Link:     r.link,
 			LogID:    r.cursor.LogID,
 			Sequence: r.cursor.Seq,
+			Position: r.cursor.Position,
 			Missing:  r.cursor.Missing,
 			Skipped:  r.cursor.Skipped,
 			GivenUp:  r.cursor.GivenUp,

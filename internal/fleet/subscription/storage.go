@@ -62,6 +62,8 @@ type storedMemory struct {
 	subscription int64
 	epoch        int64
 	err          error
+
+	hasOtherName *bool // nil until wasReadUnderOtherName has looked
 }
 
 func (m *storedMemory) hasID(eventID string) bool {
@@ -85,6 +87,17 @@ func (m *storedMemory) settle(t tally.Tally) {
 func (m *storedMemory) unsettleAll() {
 	m.epoch++
 	m.change(`UPDATE outlog_subscriptions SET epoch = ? WHERE id = ?`, m.epoch, m.subscription)
+}
+
+// wasReadUnderOtherName reports whether another subscription to the same log has read an event.
+func (m *storedMemory) wasReadUnderOtherName(logID, eventID string) bool {
+	const others = `SELECT id FROM outlog_subscriptions WHERE id <> ?1 AND cursor ->> 'log_id' = ?2`
+	const query = `SELECT 1 FROM outlog_subscription_ids WHERE subscription IN (` + others + `) AND event_id = ?3`
+
+	if m.hasOtherName == nil {
+		m.hasOtherName = new(m.exists(others, m.subscription, logID))
+	}
+	return *m.hasOtherName && m.exists(query, m.subscription, logID, keyOf(eventID))
 }
 
 // countDrop counts an event that the option Types has dropped.

@@ -93,8 +93,9 @@ func TestGap(t *testing.T) {
 		orders.append(job("3"), job("4"))
 
 		stock.start().requireState(subscription.Gap, "1")
-		require.Equal(f, "the stream lacks at least 1 unread event before sequence 3", stock.status().Reason)
+		require.Contains(f, stock.status().Reason, "the stream lacks at least 1 unread event before sequence 3,")
 		require.EqualValues(f, 2, *stock.status().Lag)
+		require.Contains(f, stock.reasons()[0].Advice, "nothing after its position 1,")
 		return orders, stock
 	}
 
@@ -159,16 +160,18 @@ func TestSourceOfAnOldVersion(t *testing.T) {
 		stock := f.define("stock", "orders").start()
 		stock.requireState(subscription.NoTally)
 
-		orders.append(job("2"))
+		orders.start().append(job("2"))
 		stock.requireEffects("1", "2")
 
+		orders.prune()
 		orders.publishAsOldVersion(job("3"))
-		orders.append(job("4"))
+		orders.start().append(job("4"))
 		stock.requireEffects("1", "2", "3", "4")
 
-		orders.prune()
+		// Nothing can be proved once the old version has pruned an event that it has published.
 		orders.publishAsOldVersion(job("5"))
-		orders.append(job("6"))
+		orders.prune()
+		orders.start().append(job("6"))
 		stock.requireState(subscription.Gap, "1", "2", "3", "4")
 		require.NoError(f, stock.accept(0))
 		stock.requireEffects("1", "2", "3", "4", "5", "6")
@@ -265,6 +268,19 @@ func TestFormerSourceKeepsItsCursor(t *testing.T) {
 
 		stock.prune()
 		stock.opts.Subscribe = subscriptions
+		stock.start().requireEffects("1", "2")
+	})
+}
+
+func TestRenamedSourceRepeatsNothing(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		orders, stock := f.startPair()
+		orders.append(job("1"))
+		stock.prune()
+		stock.stop()
+
+		orders.opts.NATS.Name, stock.opts.Subscribe[0].Name = "checkout", "checkout"
+		orders.start().append(job("2"))
 		stock.start().requireEffects("1", "2")
 	})
 }
