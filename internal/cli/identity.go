@@ -111,7 +111,8 @@ func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
 	aboutStream := fmt.Sprintf("log %s now has the stream %s, which the next start creates; "+
 		"on the original's NATS server, "+
 		"start the service with a subject prefix of its own (`outlog run --nats-subject PREFIX`), "+
-		"and change or remove nats.name, which would select the original's stream", d.LogID, d.Stream)
+		"and change or remove nats.name, which would select the original's stream; "+
+		"in a Go program, these are NATS.Subject and NATS.Name", d.LogID, d.Stream)
 	text, err := describeIdentity(ctx, db, aboutStream,
 		fmt.Sprintf("the subscriptions of log %s continue at the next start; it and the original both handle each event", d.LogID))
 	if err != nil {

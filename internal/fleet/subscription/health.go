@@ -46,9 +46,7 @@ func (s Status) advice() string {
 	case NoSpace, NotStored:
 		return "free some disk space, prune the log or raise MaxDisk; the events wait on the source's stream until they expire"
 	case Gap:
-		return fmt.Sprintf("if the source has pruned nothing after its position %d, raise its StreamMaxAge and StreamMaxBytes "+
-			"and delete its stream, which it then rebuilds; otherwise keep the stream, and run %s to continue with what it has",
-			s.Position, accept)
+		return s.gapAdvice(accept)
 	case OtherLog:
 		return "check that this is the right server; if the source's database was replaced on purpose, run " + accept
 	case Copy:
@@ -57,4 +55,16 @@ func (s Status) advice() string {
 			"both then handle each event"
 	}
 	return "check the NATS server or the source's listener, and the credentials; the subscription continues by itself"
+}
+
+// gapAdvice says when a rebuild helps. It can also delete the only copy of an event, or bring back old history.
+func (s Status) gapAdvice(accept string) string {
+	rebuild := fmt.Sprintf("if the source has pruned nothing after its position %d, raise its StreamMaxAge and StreamMaxBytes "+
+		"and delete its stream, which it then rebuilds", s.Position)
+
+	if s.isGapCertain {
+		return rebuild + "; otherwise keep the stream, and run " + accept + " to continue with what it has"
+	}
+	return "if the source was restored or rolled back, and no unread message has expired, keep the stream and run " + accept +
+		"; otherwise, " + rebuild
 }

@@ -79,7 +79,7 @@ func (l *Link) update(c cursor, lag uint64) {
 func (c cursor) describe() (state State, reason string) {
 	switch c.Stop.State {
 	case Gap:
-		if missing := c.Stop.Earlier - c.Latest.Count; missing > 0 && c.LogID != "" {
+		if missing := c.knownMissing(); missing > 0 {
 			return Gap, fmt.Sprintf("the stream lacks at least %s before sequence %d, and the gap grows as later ones expire",
 				human.Count(missing, "unread event", "unread events"), c.Stop.Seq)
 		}
@@ -92,6 +92,14 @@ func (c cursor) describe() (state State, reason string) {
 		return NoTally, "the source's latest events are from outlog 0.8 or older, which cannot prove that none is missing"
 	}
 	return Receiving, ""
+}
+
+// knownMissing returns how many events a gap certainly lacks. If that is 0, only the proof may have failed.
+func (c cursor) knownMissing() int64 {
+	if c.LogID == "" {
+		return 0
+	}
+	return max(c.Stop.Earlier-c.Latest.Count, 0)
 }
 
 // Status describes a subscription to an operator.
@@ -108,6 +116,8 @@ type Status struct {
 	GivenUp int64 `json:"given_up"` // in accepted gaps
 
 	Dropped []Drop `json:"dropped"`
+
+	isGapCertain bool
 }
 
 // Drop counts the events of one type that the option Types has dropped.
@@ -150,6 +160,8 @@ func ReadStatuses(ctx context.Context, q store.Querier, running ...*Subscription
 			Skipped:  r.cursor.Skipped,
 			GivenUp:  r.cursor.GivenUp,
 			Dropped:  dropped,
+
+			isGapCertain: r.cursor.knownMissing() > 0,
 		})
 	}
 	return statuses, nil

@@ -173,6 +173,7 @@ func TestSourceOfAnOldVersion(t *testing.T) {
 		orders.prune()
 		orders.start().append(job("6"))
 		stock.requireState(subscription.Gap, "1", "2", "3", "4")
+		require.Regexp(f, "^if the source was restored or rolled back", stock.reasons()[0].Advice)
 		require.NoError(f, stock.accept(0))
 		stock.requireEffects("1", "2", "3", "4", "5", "6")
 	})
