@@ -49,7 +49,7 @@ var _ mirror.Source = (*Tap)(nil)
 // For package node of this module.
 func (b *Broker) Tap() *Tap {
 	t := &Tap{broker: b, stream: &publisher{broker: b}}
-	private.Set(t, tapView{t})
+	private.Set(&t.subscriptionAccess, tapView{t})
 	return t
 }
 

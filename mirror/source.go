@@ -20,6 +20,7 @@ type Message struct {
 	// Record is the event, with its payload.
 	Record outbox.Record
 
+	//lint:ignore U1000 Package broker sets it, and subscriptions read it.
 	tallyHeader
 }
 

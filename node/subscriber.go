@@ -59,7 +59,7 @@ func (n *Node) addSubscription(s Subscription) error {
 		StartsNow: s.Start == consumer.Now,
 		Types:     slices.Clone(s.Types),
 		Server:    "in this process",
-		Source:    private.Of(&s),
+		Source:    private.Of(&s.testSource),
 		Admit:     n.admitReceived,
 		OnStored:  n.wakeConsumers, // No message on the node's own stream announces these events.
 		Logger:    n.opts.subscriptionLogger(s),

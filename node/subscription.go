@@ -93,7 +93,7 @@ func (e *OptionsError) checkSubscription(o Options, s Subscription) {
 	refuseIf(slices.Contains(s.Types, ""), "has an empty entry in Types")
 	refuseIf(s.NATS.Subject != "" || s.NATS.Replicas != 0 || s.NATS.Listen != "",
 		"must not set NATS.Subject, Replicas or Listen, because the stream belongs to the source")
-	refuseIf(cmp.Or(s.NATS, o.NATS).URL == "" && private.Of(&s) == nil,
+	refuseIf(cmp.Or(s.NATS, o.NATS).URL == "" && private.Of(&s.testSource) == nil,
 		"needs a NATS.URL, of a server or of the source's listener; if its NATS is zero, the node's own is used")
 
 	if s.NATS.URL != "" {

@@ -12,8 +12,8 @@ import (
 
 // Tally stands for a set of events. Two different sets have the same one with a chance of 1 in 2^64.
 type Tally struct {
-Count int64 `json:"count"`
-Hash int64 `json:"hash"`
+	Count int64 `json:"count"`
+	Hash  int64 `json:"hash"`
 }
 
 // Of returns the tally of one event. Tallies are stored and published, so it must never change.
