@@ -93,17 +93,23 @@ func (f file) archived() string { return f.folder + filepath.Base(f.source) }
 func manual(root string) (files []file, err error) {
 	names := []string{"SECURITY.md", "clients/node/README.md", "clients/python/README.md", "examples/orders/shop.png"}
 	err = fs.WalkDir(os.DirFS(root), "docs", func(name string, d fs.DirEntry, err error) error {
-		if err == nil && !d.IsDir() {
+		if err != nil {
+			return err
+		}
+		if !d.IsDir() {
 			names = append(names, name)
 		}
-		return err
+		return nil
 	})
+	if err != nil {
+		return nil, err
+	}
 
 	for _, name := range names {
 		folder := name[:strings.LastIndex(name, "/")+1]
 		files = append(files, file{filepath.Join(root, name), "usr/share/doc/outlog/" + name, folder})
 	}
-	return files, err
+	return files, nil
 }
 
 func ownFile(root, name string) string {
