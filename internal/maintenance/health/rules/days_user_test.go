@@ -201,10 +201,15 @@ func (q *target) judgeLevel() {
 
 func (q *target) judgeGrowth() {
 	s, t := q.s, q.truth
-	q.least.failing = min(q.least.failing, t.failing)
-	if !t.retrying {
-		q.least.dead = min(q.least.dead, t.dead)
+
+	// Growth counts from the lowest number at a check, and targets are not checked while the disk is full.
+	if s.disk < Critical {
+		q.least.failing = min(q.least.failing, t.failing)
+		if !t.retrying {
+			q.least.dead = min(q.least.dead, t.dead)
+		}
 	}
+
 	listens := q.isActive() && s.heard[q.flowKey()] < Critical
 	tenfold := func(now, told int64) bool { return listens && now >= 10*max(1, told) }
 	forFlow, forAside := s.patienceFor(q.flowKey()), s.patienceFor(q.operatorKey())
