@@ -50,12 +50,13 @@ not_tested() {
   echo "NOT TESTED: $1" | tee -a "$scratch/not-tested"
 }
 
-# debian COMMAND PACKAGE… installs the packages unless the command exists. Their versions
-# are those of the machine's Debian release.
+# debian COMMAND PACKAGE… installs the packages unless the command exists.
 debian() {
-  local command=$1
-  shift
-  command -v "$command" >/dev/null && return
+  command -v "$1" >/dev/null || apt_install "${@:2}"
+}
+
+# apt_install PACKAGE… installs packages in the versions of the machine's Debian release.
+apt_install() {
   if [[ ! -e $scratch/apt-updated ]]; then
     apt-get update -qq && touch "$scratch/apt-updated"
   fi
