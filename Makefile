@@ -22,7 +22,8 @@ bench: build
 
 # Runs that are too long for CI: faults of every kind, many orders, random lives of an
 # application's file and of a whole deployment, a year in an hour, and 300 sites.
-# The year requires an idle processor: pruning yields to other work, and the test bounds its backlog.
+# Use an idle machine: the year bounds the backlog of pruning, which yields to other work, and the
+# sites must catch up within two minutes.
 soak: build
 	./outlog torture --for 10m
 	./outlog demo --orders 200000 --kills 20
