@@ -217,7 +217,8 @@ func TestRetryEndsNoIncident(t *testing.T) {
 		reasons, _ = f.stateAfter(30 * time.Minute)
 		require.Equal(t, "[]", reasons)
 		require.Len(t, f.history("recovered"), len(f.history("trouble")))
-		require.Contains(t, f.sent[len(f.sent)-1], health.HealthyHeadline)
+		texts := f.messageTexts()
+		require.Contains(t, texts[len(texts)-1], health.HealthyHeadline)
 	})
 }
 
@@ -297,6 +298,12 @@ func (f *nodeFixture) messageKinds() (kinds []rules.MessageKind) {
 	return kinds
 }
 
+func (f *nodeFixture) messageTexts() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.sent)
+}
+
 func (f *nodeFixture) restart() {
 	f.stop()
 	f.start()
@@ -331,7 +338,7 @@ func TestCrashLoop(t *testing.T) {
 			f.start()
 		}
 		require.Equal(t, []rules.MessageKind{rules.Alarm}, f.messageKinds())
-		require.Contains(t, f.sent[0], "times in a row")
+		require.Contains(t, f.messageTexts()[0], "times in a row")
 		time.Sleep(3 * time.Minute)
 		require.Equal(t, []rules.MessageKind{rules.Alarm, rules.AllClear}, f.messageKinds())
 		check, _ := f.Watch().Next(t.Context())

@@ -153,7 +153,7 @@ func TestAlarmHasAnAbsoluteDirectory(t *testing.T) {
 		f.place(1, nil)
 		_, messages := f.stateAfter(time.Minute)
 		require.Equal(t, 1, messages)
-		require.Contains(t, f.sent[0], "--dir "+human.ShellQuote(platform.Absolute("data"))+"`")
+		require.Contains(t, f.messageTexts()[0], "--dir "+human.ShellQuote(platform.Absolute("data"))+"`")
 	})
 }
 
