@@ -69,6 +69,7 @@ func TestReadinessNamesAnOutage(t *testing.T) {
 		require.Equal(t, []string{"a has failed every attempt since 00:00 UTC (warehouse does not answer); 1 event is waiting"}, n.NotReady(t.Context()))
 		down.Store(false)
 		require.NoError(t, n.Drain(t.Context()))
+		synctest.Wait() // Drain returns at the commit, and the consumer counts its success just after it.
 		require.Empty(t, n.Health(t.Context()))
 	})
 }
