@@ -30,14 +30,14 @@ func registryWithVersions(t *testing.T, n int) *outbox.Registry {
 // appendWithSchemaVersion appends one event of a schema version, as another program would.
 func (f *consumerFixture) appendWithSchemaVersion(aggregate string, version int) (position int64) {
 	f.t.Helper()
-	known := f.log.Registry()
-	f.log.Use(nil)
-	defer f.log.Use(known)
+	logWithoutRegistry, err := outbox.Open(f.t.Context(), f.db)
+	require.NoError(f.t, err)
+	otherProgram := &consumerFixture{t: f.t, db: f.db, log: logWithoutRegistry}
 
 	event := orderEvent(aggregate, "Placed")
 	event.SchemaVersion = version
 	event.Data = "x"
-	return f.appendEvents(event)[0].Position
+	return otherProgram.appendEvents(event)[0].Position
 }
 
 // payloadRecordingOptions returns options whose "apply" or "do" handler records the payload that it
