@@ -133,8 +133,18 @@ func TestRequestsOnThisMachine(t *testing.T) {
 	in := fixture.intake(intake.Options{})
 	require.NoError(t, in.Begin(t.Context()))
 	fixture.run(in)
+	isTidyAfter := func(requests int64) bool { return in.Status().Removed == requests-1 && !exists(fixture.path+"-wal") }
+	isBlocked := func() bool { return in.Status().BlockedRemoval != nil }
+
 	fixture.commitWithReopens(150)
-	fixture.eventually(func() bool { return in.Status().Removed == 149 && !exists(fixture.path+"-wal") }, "the rows and the -wal are gone")
+	fixture.eventually(func() bool { return isTidyAfter(150) || isBlocked() }, "the rows are gone or reported")
+
+	// On a busy machine, the last request can look like a backup that was copied over the file.
+	// Then outlog must not write before further requests.
+	if !isTidyAfter(150) {
+		fixture.commitWithReopens(150)
+		fixture.eventually(func() bool { return isTidyAfter(300) }, "the rows and the -wal are gone")
+	}
 	require.Nil(t, in.Status().BlockedRemoval)
 }
 
