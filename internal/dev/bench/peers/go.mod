@@ -11,7 +11,7 @@ require (
 	github.com/riverqueue/river v0.51.2
 	github.com/riverqueue/river/riverdriver/riversqlite v0.51.2
 	maragu.dev/goqite v0.4.0
-	modernc.org/sqlite v1.62.0
+	modernc.org/sqlite v1.64.0
 	outlog v0.0.0
 )
 
