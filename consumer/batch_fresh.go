@@ -2,9 +2,9 @@ package consumer
 
 import (
 	"context"
-	"encoding/json"
 	"time"
 
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -41,7 +41,7 @@ func (b *batchTx) handlePage() error {
 	if err := b.unblockAfterSuperseding(); err != nil {
 		return err
 	}
-	if err := b.writeInbox(); err != nil {
+	if err := consumerstate.AddPageToInbox(b.ctx, b.tx, b.opts.Name, b.applied, b.now); err != nil {
 		return err
 	}
 	return b.moveCursor(passed)
@@ -126,35 +126,6 @@ func (b *batchTx) unblockAfterSuperseding() error {
 		}
 	}
 	return nil
-}
-
-// writeInbox writes the inbox rows of the page's applied events. One statement for all takes half the time
-// of one for each.
-func (b *batchTx) writeInbox() error {
-	const insert = `
-		INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
-		SELECT ?, event_id, position, ? `
-	const insertRange = insert + `FROM outbox WHERE position BETWEEN ? AND ?`
-	const insertList = insert + `FROM json_each(?) CROSS JOIN outbox ON position = value`
-
-	if len(b.applied) == 0 {
-		return nil
-	}
-
-	// A range needs no search for each event, which saves 5 % of the whole pipeline's processor time.
-	first, last := b.applied[0], b.applied[len(b.applied)-1]
-	isContiguous := last-first == int64(len(b.applied)-1)
-	if isContiguous {
-		_, err := b.tx.ExecContext(b.ctx, insertRange, b.opts.Name, b.now.UnixMicro(), first, last)
-		return err
-	}
-
-	positions, err := json.Marshal(b.applied)
-	if err != nil {
-		return err
-	}
-	_, err = b.tx.ExecContext(b.ctx, insertList, b.opts.Name, b.now.UnixMicro(), string(positions))
-	return err
 }
 
 // moveCursor moves the cursor past the first eventCount events of the page. It returns

@@ -3,9 +3,9 @@ package consumer
 import (
 	"time"
 
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
-	"outlog/store"
 )
 
 const dueEventsPerSearch = 64
@@ -78,10 +78,6 @@ func (b *batchTx) handleOnly(eventID string) error {
 
 // handleDue applies a parked event, and returns the id of the event that this has unblocked, or "".
 func (b *batchTx) handleDue(item *parked.Item) (unblockedID string, err error) {
-	const insertInbox = `
-		INSERT INTO outlog_inbox (consumer, event_id, position, applied_at) VALUES (?, ?, ?, ?)
-		ON CONFLICT DO NOTHING`
-
 	event := &batchEvent{
 		Record:   &item.Record,
 		route:    b.routes.routeOf(&item.Record),
@@ -108,12 +104,11 @@ func (b *batchTx) handleDue(item *parked.Item) (unblockedID string, err error) {
 	}
 
 	// If the inbox row exists, the event was applied before, and only its parked row has to go.
-	inserted, err := store.Affected(b.tx.ExecContext(b.ctx, insertInbox,
-		b.opts.Name, event.EventID, event.Position, b.now.UnixMicro()))
+	isNew, err := consumerstate.AddToInbox(b.ctx, b.tx, b.opts.Name, event.Record, b.now)
 	if err != nil {
 		return "", err
 	}
-	if inserted > 0 {
+	if isNew {
 		if err := b.apply(event); err != nil {
 			return "", err
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/relayrow"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
 	"outlog/store"
@@ -71,7 +72,7 @@ var inconsistencies = []struct{ description, query string }{
 		WHERE k.position <= c.inbox_through
 			AND k.position > c.unordered_through
 			AND NOT ` + wasResent + `
-			AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`},
+			AND NOT ` + relayrow.IsMirrorSQL},
 
 	{"is blocked by no event", `
 		SELECT k.consumer, k.position

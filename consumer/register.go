@@ -41,7 +41,7 @@ type registration struct {
 // that workers still hold.
 func (r *registrar) register(ctx context.Context, leasedIDs []string) (*registration, error) {
 	// The removal of an earlier consumer with this name may have been interrupted.
-	if _, err := removeInbox(ctx, r.db, r.opts.Name); err != nil {
+	if _, err := consumerstate.RemoveInbox(ctx, r.db, r.opts.Name); err != nil {
 		return nil, err
 	}
 	names, err := r.renameIfNeeded(ctx)
@@ -116,7 +116,7 @@ func (r *registrar) recordStopDuringGain(ctx context.Context) {
 
 	// If this fails, the next start assumes a crash, which is harmless.
 	if isGaining, _ := consumerstate.IsGaining(ctx, r.reader, r.opts.Name); isGaining {
-		_, _ = execInTx(ctx, r.db, `UPDATE outlog_consumers SET running = 0 WHERE name = ?`, r.opts.Name)
+		_ = consumerstate.MarkStopped(ctx, r.db, r.opts.Name)
 	}
 }
 
@@ -168,8 +168,7 @@ func (r *registrar) markRunning(ctx context.Context, tx *store.Tx, run *registra
 // recordCleanStop stores the last statistics, and marks the consumer as stopped.
 func (r *registrar) recordCleanStop(ctx context.Context) error {
 	statsErr := r.stats.Close(ctx)
-	_, err := execInTx(ctx, r.db, `UPDATE outlog_consumers SET running = 0 WHERE name = ?`, r.opts.Name)
-	return errors.Join(statsErr, err)
+	return errors.Join(statsErr, consumerstate.MarkStopped(ctx, r.db, r.opts.Name))
 }
 
 func (r *registrar) recoverAckLog(ctx context.Context, queue parked.Queue) error {

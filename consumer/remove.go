@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"outlog/internal/base/private"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -32,9 +32,9 @@ type Removed struct {
 // For packages internal/admin and node of this module.
 func Remove(ctx context.Context, db *store.DB, name string) (Removed, error) {
 	removed := Removed{Consumer: name}
-	var isHalfRemoved bool
-	err := db.Update(ctx, func(tx *store.Tx) (err error) {
-		if err := tx.QueryRowContext(ctx, selectHalfRemoved, name).Scan(&isHalfRemoved); err != nil {
+	err := db.Update(ctx, func(tx *store.Tx) error {
+		isHalfRemoved, err := consumerstate.IsHalfRemoved(ctx, tx, name)
+		if err != nil {
 			return err
 		}
 		if isHalfRemoved {
@@ -47,7 +47,7 @@ func Remove(ctx context.Context, db *store.DB, name string) (Removed, error) {
 		return removed, fmt.Errorf("remove: %w", err)
 	}
 
-	removed.Inbox, err = removeInbox(ctx, db, name)
+	removed.Inbox, err = consumerstate.RemoveInbox(ctx, db, name)
 	if err != nil {
 		return removed, fmt.Errorf("remove: %w", err)
 	}
@@ -71,32 +71,4 @@ func removeConsumer(ctx context.Context, tx *store.Tx, name string) (parkedCount
 		return 0, err
 	}
 	return parked.Queue{Consumer: name}.Remove(ctx, tx)
-}
-
-// selectHalfRemoved reports whether a removed consumer still has inbox rows.
-const selectHalfRemoved = `
-	SELECT NOT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ?1)
-		AND EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1)`
-
-// removeChunk is how many inbox rows one transaction deletes.
-const removeChunk = 5000
-
-// removeInbox deletes the inbox rows of a removed consumer. It does nothing if the consumer exists.
-func removeInbox(ctx context.Context, db *store.DB, name string) (total int64, err error) {
-	for {
-		var isHalfRemoved bool
-		if err := private.Reader(db).QueryRowContext(ctx, selectHalfRemoved, name).Scan(&isHalfRemoved); err != nil {
-			return total, err
-		}
-		if !isHalfRemoved {
-			return total, nil
-		}
-
-		n, err := execInTx(ctx, db, `DELETE FROM outlog_inbox WHERE consumer = ?1
-			AND event_id IN (SELECT event_id FROM outlog_inbox WHERE consumer = ?1 LIMIT ?2)`, name, removeChunk)
-		if err != nil {
-			return total, err
-		}
-		total += n
-	}
 }

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"time"
 
+	"outlog/internal/base/relayrow"
 	"outlog/internal/engine/consumerstate"
-	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
@@ -17,7 +17,7 @@ import (
 // readMirrorFacts reports whether the log is a mirror, and whether the consumer has never been
 // registered. A new target has a row without types while it searches for reminders.
 func (r *registrar) readMirrorFacts(ctx context.Context) (isMirror, isFirstStart bool, err error) {
-	const query = `SELECT ` + parked.IsMirror + `,
+	const query = `SELECT ` + relayrow.IsMirrorSQL + `,
 		NOT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ? AND types <> '[]')`
 
 	err = r.reader.QueryRowContext(ctx, query, r.opts.Name).Scan(&isMirror, &isFirstStart)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"outlog/internal/base/private"
+	"outlog/internal/base/relayrow"
 	"outlog/internal/engine/consumerstate"
 	"outlog/outbox"
 	"outlog/store"
@@ -82,7 +83,7 @@ func (m *Mirror) loadBeginning(ctx context.Context) (b beginning, err error) {
 		SELECT pruned_through, created_at FROM outlog_meta, outlog_relay
 		WHERE name = 'mirror' AND token > 0`
 
-	isStored, err := m.loadJSON(ctx, beginningRow, &b)
+	isStored, err := m.loadJSON(ctx, relayrow.MirrorBeginning, &b)
 	if err != nil {
 		return b, err
 	}
@@ -100,7 +101,7 @@ func (m *Mirror) recordFirstContact(ctx context.Context, last Message) error {
 	}
 
 	b := beginning{End: last.cursor(), ContactAt: m.db.Now().UnixMicro()}
-	if err := m.db.Update(ctx, func(tx *store.Tx) error { return saveJSON(ctx, tx, beginningRow, b) }); err != nil {
+	if err := m.db.Update(ctx, func(tx *store.Tx) error { return relayrow.MirrorBeginning.Save(ctx, tx, b) }); err != nil {
 		return fmt.Errorf("begin after sequence %d: %w", last.Seq, err)
 	}
 	m.beginning = b
@@ -126,7 +127,7 @@ func (m *Mirror) skipToBeginning(ctx context.Context) error {
 		if err := m.saveCursor(ctx, tx, b.End); err != nil {
 			return err
 		}
-		if err := saveJSON(ctx, tx, beginningRow, b); err != nil {
+		if err := relayrow.MirrorBeginning.Save(ctx, tx, b); err != nil {
 			return err
 		}
 		return consumerstate.MoveToMirrorBeginning(ctx, tx)

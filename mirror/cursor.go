@@ -6,14 +6,9 @@ import (
 	"fmt"
 
 	"outlog/internal/base/private"
+	"outlog/internal/base/relayrow"
 	"outlog/outbox"
 	"outlog/store"
-)
-
-// The mirror has these rows in outlog_relay. Their column mark holds a cursor and a beginning as JSON.
-const (
-	cursorRow    = "mirror"
-	beginningRow = "beginning"
 )
 
 // cursor is the last event that the mirror has read from the stream, and what it knows there.
@@ -72,7 +67,7 @@ func (m *Mirror) loadCursor(ctx context.Context) (c cursor, hasBegun bool, err e
 	if err != nil {
 		return c, false, err
 	}
-	if _, err := m.loadJSON(ctx, cursorRow, &c); err != nil {
+	if _, err := m.loadJSON(ctx, relayrow.MirrorCursor, &c); err != nil {
 		return c, false, err
 	}
 
@@ -87,18 +82,15 @@ func (m *Mirror) saveCursor(ctx context.Context, tx *store.Tx, c cursor) error {
 	if err := m.log.Pass(ctx, tx, c.Place); err != nil {
 		return err
 	}
-	return saveJSON(ctx, tx, cursorRow, c)
+	return relayrow.MirrorCursor.Save(ctx, tx, c)
 }
 
-func (m *Mirror) loadJSON(ctx context.Context, row string, value any) (found bool, err error) {
-	const query = `SELECT mark FROM outlog_relay WHERE name = ? AND mark LIKE '{%'`
-
-	var text []byte
-	found, err = store.Found(private.Reader(m.db).QueryRowContext(ctx, query, row), &text)
+func (m *Mirror) loadJSON(ctx context.Context, row relayrow.Document, value any) (found bool, err error) {
+	text, _, err := row.Read(ctx, private.Reader(m.db))
 	if err != nil {
 		return false, err
 	}
-	if !found {
+	if len(text) == 0 {
 		return false, nil
 	}
 
@@ -106,15 +98,4 @@ func (m *Mirror) loadJSON(ctx context.Context, row string, value any) (found boo
 		return false, fmt.Errorf("read the row %q of outlog_relay: %w", row, err)
 	}
 	return true, nil
-}
-
-func saveJSON(ctx context.Context, tx *store.Tx, row string, value any) error {
-	const query = `INSERT INTO outlog_relay (name, mark) VALUES (?1, ?2) ON CONFLICT (name) DO UPDATE SET mark = ?2`
-
-	text, err := json.Marshal(value)
-	if err != nil {
-		return err
-	}
-	_, err = tx.ExecContext(ctx, query, row, string(text))
-	return err
 }

@@ -10,6 +10,7 @@ import (
 	"outlog/broker"
 	"outlog/consumer"
 	"outlog/internal/base/private"
+	"outlog/internal/base/relayrow"
 	"outlog/internal/engine/consumerstate"
 	"outlog/store"
 )
@@ -281,9 +282,8 @@ func (n *Node) streamSource() *broker.Source {
 // lastPublishedSeq returns the relay's stored stream sequence. The consumers' source starts there,
 // because that one message wakes them for all earlier events too.
 func (n *Node) lastPublishedSeq(ctx context.Context) (seq uint64, err error) {
-	err = n.reader.QueryRowContext(ctx,
-		`SELECT stream_seq FROM outlog_relay WHERE name = 'main'`).Scan(&seq)
-	return seq, err
+	cursor, err := relayrow.Main.Read(ctx, n.reader)
+	return cursor.StreamSeq, err
 }
 
 // WaitApplied waits until a consumer has applied the event at position; see

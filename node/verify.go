@@ -341,9 +341,9 @@ func (n *Node) findInLog(
 	err = n.reader.QueryRowContext(ctx, `
 		SELECT
 			EXISTS (SELECT 1 FROM outbox WHERE position = ?1 AND event_id = ?2),
-			EXISTS (SELECT 1 FROM `+parked.ParkedAtRelay+` WHERE event_id = ?2)
+			EXISTS (SELECT 1 FROM `+parked.ParkedAtRelay("?4")+` WHERE event_id = ?2)
 				OR EXISTS (SELECT 1 FROM outlog_publications WHERE first_position = ?1 AND first_stream_seq = ?3),
 			(SELECT pruned_through FROM outlog_meta)`,
-		position, eventID, int64(seq)).Scan(&isInLog, &wasParked, &prunedThrough)
+		position, eventID, int64(seq), parked.Relay).Scan(&isInLog, &wasParked, &prunedThrough)
 	return isInLog, wasParked, prunedThrough, err
 }

@@ -11,6 +11,7 @@ import (
 	"outlog/internal/base/observe"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
+	"outlog/internal/base/relayrow"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/fleet/subscription"
@@ -178,7 +179,7 @@ func (s *snapshot) readLogState(ctx context.Context, tx store.Querier, now time.
 			pruned_through,
 			r.position,
 			r.token >= 0 OR r.name = 'mirror',
-			EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'subscriber'),
+			` + relayrow.HasSubscribedSQL + `,
 			(SELECT created_at FROM outbox WHERE position > r.position ORDER BY position LIMIT 1)
 		FROM outlog_meta, outlog_relay r
 		WHERE r.name IN ('main', 'mirror')

@@ -7,6 +7,7 @@ import (
 	"outlog/internal/base/damage"
 	"outlog/internal/base/human"
 	"outlog/internal/base/received"
+	"outlog/internal/base/relayrow"
 	"outlog/store"
 )
 
@@ -43,7 +44,7 @@ func checkPreviousEvents(ctx context.Context, q store.Querier) error {
 		WHERE CASE
 			WHEN o.previous_position <= m.pruned_through AND o.previous_position > 0
 				THEN 0
-			WHEN ` + sqlIsMirror + `
+			WHEN ` + relayrow.IsMirrorSQL + `
 				THEN o.previous_position > 0
 					AND (p.aggregate_type, p.aggregate_id) IS NOT (o.aggregate_type, o.aggregate_id)
 			WHEN o.previous_position = 0

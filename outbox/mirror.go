@@ -7,13 +7,13 @@ import (
 	"fmt"
 	"strings"
 
+	"outlog/internal/base/relayrow"
 	"outlog/store"
 )
 
 // A mirror is a copy of another log, which package mirror fills from that log's stream. It has the
 // original's id, positions, versions and times, so all code that reads a log works on it. A
-// database is a mirror if outlog_relay has a row named "mirror". That row is the mirror's stream
-// cursor.
+// database is a mirror if it has a relayrow.Mirror, which is its stream cursor.
 //
 // A mirror must accept positions and versions as they arrive. It may begin in the middle of an
 // aggregate. And an event that the original's relay had parked arrives late, after events with
@@ -64,7 +64,7 @@ func OpenMirror(ctx context.Context, db *store.DB, logID string) (*Log, error) {
 func becomeMirror(ctx context.Context, tx *store.Tx, logID string) error {
 	const query = `SELECT
 			log_id,
-			` + sqlIsMirror + `,
+			` + relayrow.IsMirrorSQL + `,
 			pruned_through > 0
 				OR EXISTS (SELECT 1 FROM outbox)
 				OR EXISTS (SELECT 1 FROM outlog_relay WHERE token > 0)
@@ -87,13 +87,11 @@ func becomeMirror(ctx context.Context, tx *store.Tx, logID string) error {
 			ErrMirror, currentID)
 	}
 
-	_, err := tx.ExecContext(ctx, `
-		UPDATE outlog_meta SET log_id = ?;
-		INSERT INTO outlog_relay (name) VALUES ('mirror')`, logID)
-	return err
+	if _, err := tx.ExecContext(ctx, `UPDATE outlog_meta SET log_id = ?`, logID); err != nil {
+		return err
+	}
+	return relayrow.CreateMirror(ctx, tx)
 }
-
-const sqlIsMirror = `EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`
 
 // mirrorTriggers replace the log's triggers of the same names. Their text is compared with the
 // stored schema.
@@ -205,23 +203,23 @@ func (l *Log) Known(ctx context.Context, tx *store.Tx, r *Record, prev int64) (k
 // Place returns the mirror's cursor in the stream. begun is false until the mirror has
 // read a message or BeginBehind was called.
 func (l *Log) Place(ctx context.Context) (p Place, begun bool, err error) {
-	// BeginBehind sets the token, because the sequence stays 0 on an empty stream.
-	const query = `
-		SELECT event_id, stream_seq, stream_seq > 0 OR token > 0
-		FROM outlog_relay
-		WHERE name = 'mirror'`
+	cursor, isMirror, err := relayrow.ReadMirror(ctx, l.reader)
+	if err != nil {
+		return p, false, err
+	}
+	if !isMirror {
+		return p, false, sql.ErrNoRows
+	}
 
-	err = l.reader.QueryRowContext(ctx, query).Scan(&p.EventID, &p.Seq, &begun)
-	return p, begun, err
+	// After BeginBehind on an empty stream, the sequence is still 0.
+	return Place{EventID: cursor.EventID, Seq: cursor.StreamSeq}, cursor.StreamSeq > 0 || cursor.HasSkipped, nil
 }
 
 // Pass moves the mirror's stream cursor to p, without storing an event.
 //
 // For package mirror of this module.
 func (l *Log) Pass(ctx context.Context, tx *store.Tx, p Place) error {
-	const query = `UPDATE outlog_relay SET event_id = ?, stream_seq = ? WHERE name = 'mirror'`
-	_, err := tx.ExecContext(ctx, query, p.EventID, int64(p.Seq))
-	return err
+	return relayrow.MoveMirror(ctx, tx, p.EventID, p.Seq, 0 /* position */)
 }
 
 // Import copies the event r into the mirror, at the position that r has in the original
@@ -230,11 +228,7 @@ func (l *Log) Pass(ctx context.Context, tx *store.Tx, p Place) error {
 // For package mirror of this module.
 func (l *Log) Import(ctx context.Context, tx *store.Tx, r *Record, p Place) error {
 	// The cursor moves first, because the triggers accept only the event that it points to.
-	const moveCursor = `
-		UPDATE outlog_relay
-		SET position = max(position, ?), event_id = ?, stream_seq = ?
-		WHERE name = 'mirror'`
-	if _, err := tx.ExecContext(ctx, moveCursor, r.Position, p.EventID, int64(p.Seq)); err != nil {
+	if err := relayrow.MoveMirror(ctx, tx, p.EventID, p.Seq, r.Position); err != nil {
 		return err
 	}
 
@@ -340,10 +334,5 @@ func (l *Log) BeginBehind(ctx context.Context, tx *store.Tx, r *Record, p Place)
 		return err
 	}
 
-	const moveCursor = `
-		UPDATE outlog_relay
-		SET position = ?, event_id = ?, stream_seq = ?, token = 1
-		WHERE name = 'mirror'`
-	_, err := tx.ExecContext(ctx, moveCursor, r.Position, p.EventID, int64(p.Seq))
-	return err
+	return relayrow.Mirror{Head: r.Position, EventID: p.EventID, StreamSeq: p.Seq, HasSkipped: true}.Save(ctx, tx)
 }

@@ -13,9 +13,6 @@ import (
 	"outlog/store"
 )
 
-// sqlHasSubscribed is true if the log has ever had a subscription.
-const sqlHasSubscribed = `EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'subscriber')`
-
 // storeReceived stores an event of another service, with its id and time. It checks no limit and no schema,
 // because one refusal would stop all later events. A consumer that cannot read the event parks it.
 func (l *Log) storeReceived(ctx context.Context, tx *store.Tx, source string, original *Record) error {

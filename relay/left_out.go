@@ -18,10 +18,10 @@ type leftOutEvents struct {
 
 // findLeftOut returns the recently published events that a stream lacks if it is filled from cursor.
 func (s *storage) findLeftOut(ctx context.Context, tx *store.Tx, cursor Cursor, maxAge time.Duration) (leftOutEvents, error) {
-	const query = `
+	query := `
 		WITH left_out AS (
 			SELECT position, created_at
-			FROM outlog_publications
+			FROM ` + s.tables.publications + `
 			CROSS JOIN outbox ON position BETWEEN first_position AND last_position
 			WHERE published_at >= ?1 AND last_position <= ?2 AND ` + sqlEventAfterPruned + `
 		)
@@ -31,7 +31,7 @@ func (s *storage) findLeftOut(ctx context.Context, tx *store.Tx, cursor Cursor, 
 
 	var events leftOutEvents
 	var oldestAt int64
-	row := s.tables.queryRow(ctx, tx, query, tx.Now().Add(-maxAge).UnixMicro(), cursor.Position)
+	row := tx.QueryRowContext(ctx, query, tx.Now().Add(-maxAge).UnixMicro(), cursor.Position)
 	if err := row.Scan(&events.count, &oldestAt, &events.positions); err != nil {
 		return events, fmt.Errorf("find the events that the new stream lacks: %w", err)
 	}

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 
+	"outlog/internal/base/relayrow"
 	"outlog/internal/base/tally"
 	"outlog/internal/engine/parked"
 	"outlog/store"
@@ -17,7 +18,7 @@ import (
 // An event is added when the stream has stored it, and withdrawn only when a repair queues it again. So an
 // event that has expired, was pruned or was left out of a rebuild stays in it.
 //
-// It is stored as JSON in the row 'tally' of outlog_relay. A log without that row keeps no tally.
+// It is stored as relayrow.Tally. A log without that row keeps no tally.
 type publishedTally struct {
 	Sum tally.Tally `json:"sum"`
 
@@ -43,10 +44,12 @@ type tallyCursor struct {
 
 // loadTally reads the tally that belongs to the saved cursor.
 func loadTally(ctx context.Context, tx *store.Tx, cursor Cursor) (t publishedTally, err error) {
-	const query = `SELECT log_id, mark FROM outlog_meta, outlog_relay WHERE name = 'tally'`
+	if err := tx.QueryRowContext(ctx, `SELECT log_id FROM outlog_meta`).Scan(&t.logID); err != nil {
+		return t, fmt.Errorf("read the relay's tally: %w", err)
+	}
 
 	var text []byte
-	if t.isKept, err = store.Found(tx.QueryRowContext(ctx, query), &t.logID, &text); err != nil {
+	if text, t.isKept, err = relayrow.Tally.Read(ctx, tx); err != nil {
 		return t, fmt.Errorf("read the relay's tally: %w", err)
 	}
 	t.isStale = json.Unmarshal(text, &t) != nil || t.SavedAt != t.at(cursor)
@@ -64,9 +67,7 @@ func (t *publishedTally) save(ctx context.Context, tx *store.Tx, cursor Cursor) 
 	}
 
 	t.SavedAt = t.at(cursor)
-	text, _ := json.Marshal(t) // Strings and numbers always encode.
-	_, err := tx.ExecContext(ctx, `UPDATE outlog_relay SET mark = ? WHERE name = 'tally'`, string(text))
-	return err
+	return relayrow.Tally.Save(ctx, tx, t)
 }
 
 func (t *publishedTally) add(eventID string) {
@@ -130,7 +131,7 @@ func (t *progressTracker) completeTally(ctx context.Context) error {
 func (s *storage) refreshTally(ctx context.Context, stale publishedTally, cursor Cursor) (tally.Tally, error) {
 	const isPublishedLater = `position IN (
 		SELECT position FROM outlog_publications CROSS JOIN outbox ON position BETWEEN first_position AND last_position
-		WHERE first_stream_seq > ?)`
+		WHERE first_stream_seq > ?2)`
 
 	if stale.SavedAt.LogID != stale.logID || stale.WithdrawThrough != 0 {
 		return s.recount(ctx, stale.logID, cursor)
@@ -153,7 +154,7 @@ func (s *storage) refreshTally(ctx context.Context, stale publishedTally, cursor
 // recount computes the tally from the log. If events were pruned, a random id stands for them, so that no
 // subscriber concludes that it has them all.
 func (s *storage) recount(ctx context.Context, logID string, cursor Cursor) (tally.Tally, error) {
-	sum, err := s.tallyOf(ctx, `position <= ?`, cursor.Position)
+	sum, err := s.tallyOf(ctx, `position <= ?2`, cursor.Position)
 	if err != nil {
 		return sum, err
 	}
@@ -170,15 +171,16 @@ func (s *storage) recount(ctx context.Context, logID string, cursor Cursor) (tal
 
 // withdraw returns sum without the events after the cursor, up to a position.
 func (s *storage) withdraw(ctx context.Context, sum tally.Tally, cursor Cursor, through int64) (tally.Tally, error) {
-	queued, err := s.tallyOf(ctx, `position > ? AND position <= ? AND `+sqlEventAfterPruned, cursor.Position, through)
+	queued, err := s.tallyOf(ctx, `position > ?2 AND position <= ?3 AND `+sqlEventAfterPruned, cursor.Position, through)
 	return sum.Minus(queued), err
 }
 
-// tallyOf returns the tally of the events that meet a condition, and belong on the stream.
+// tallyOf returns the tally of the events that meet a condition, and belong on the stream. The condition's
+// parameters begin with ?2.
 func (s *storage) tallyOf(ctx context.Context, condition string, args ...any) (sum tally.Tally, err error) {
-	const query = `SELECT event_id FROM outbox o WHERE ` + sqlIsPublishable + ` AND NOT (` + parked.IsSuperseded + `) AND `
+	query := `SELECT event_id FROM outbox o WHERE ` + sqlIsPublishable("?1") + ` AND NOT (` + parked.IsSuperseded + `) AND `
 
-	rows, err := s.reader.QueryContext(ctx, query+condition, args...)
+	rows, err := s.reader.QueryContext(ctx, query+condition, append([]any{s.tables.consumer}, args...)...)
 	if err != nil {
 		return sum, err
 	}

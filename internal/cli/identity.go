@@ -7,6 +7,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
+	"outlog/internal/base/relayrow"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/fleet/subscription"
 	"outlog/relay"
@@ -123,20 +124,19 @@ func (c *identityNewCmd) Run(ctx context.Context, out output) (err error) {
 
 // describeIdentity returns the lines that apply to a log. A subscriber without a broker has no stream.
 func describeIdentity(ctx context.Context, db *store.DB, aboutStream, aboutSubscriptions string) (string, error) {
-	const query = `
-		SELECT token > 0, EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'subscriber')
-		FROM outlog_relay
-		WHERE name = 'main'`
-
-	var hasRelay, hasSubscribed bool
-	if err := private.Reader(db).QueryRowContext(ctx, query).Scan(&hasRelay, &hasSubscribed); err != nil {
+	saved, err := relayrow.Main.Read(ctx, private.Reader(db))
+	if err != nil {
+		return "", err
+	}
+	_, hasSubscribed, err := relayrow.ReadSubscriber(ctx, private.Reader(db))
+	if err != nil {
 		return "", err
 	}
 
 	switch {
 	case !hasSubscribed:
 		return aboutStream, nil
-	case !hasRelay:
+	case !saved.IsRegistered():
 		return aboutSubscriptions, nil
 	}
 	return aboutStream + "\n" + aboutSubscriptions, nil

@@ -12,6 +12,7 @@ import (
 	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
+	"outlog/internal/base/relayrow"
 	"outlog/node"
 	"outlog/store"
 )
@@ -104,19 +105,17 @@ func (d dataDir) streamLocation(ctx context.Context) streamLocation {
 	}
 	defer db.Close()
 
-	// The relay stores an ownership mark only for a stream on an external server.
-	const query = `
-		SELECT mark NOT IN ('', '*'), position > 0
-		FROM outlog_relay
-		WHERE name = 'main'`
-	var hasMark, hasPublished bool
-	err = private.Reader(db).QueryRowContext(ctx, query).Scan(&hasMark, &hasPublished)
+	claim, err := relayrow.ReadClaim(ctx, private.Reader(db))
+	if err != nil {
+		return streamEmbedded
+	}
+	cursor, err := relayrow.Main.Read(ctx, private.Reader(db))
 	switch {
 	case err != nil:
 		return streamEmbedded
-	case hasMark:
+	case claim.HasOwnMark():
 		return streamExternal
-	case hasPublished:
+	case cursor.Position > 0:
 		return streamEmbedded
 	}
 	return streamNone

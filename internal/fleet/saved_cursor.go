@@ -6,11 +6,12 @@ import (
 	"encoding/hex"
 	"encoding/json"
 
+	"outlog/internal/base/relayrow"
 	"outlog/store"
 )
 
-// contactState records a site's last contact with headquarters. It is stored as JSON in the column
-// mark_before of the relay's row. Older versions of the node did not write it.
+// contactState records a site's last contact with headquarters. It is stored as JSON in
+// relayrow.Site. Older versions of the node did not write it.
 type contactState struct {
 	// Peer is the PeerID under which headquarters last responded.
 	Peer string `json:"peer,omitempty"`
@@ -48,25 +49,27 @@ type savedCursor struct {
 // readSavedCursor reads how far this node has uploaded its local log to headquarters. It returns the
 // zero value if the node has never been a site.
 func readSavedCursor(ctx context.Context, q store.Querier) (saved savedCursor, err error) {
-	// outlog_relay has a row for each relay. The row 'upstream' stores the site log's name in the
-	// column mark, and a contactState in mark_before. The subquery finds the creation time of the
-	// last acknowledged event; 0 means that the local log does not have that event.
-	var contactJSON []byte
+	site, err := relayrow.ReadSite(ctx, q)
+	if err != nil {
+		return saved, err
+	}
+	saved.logName, saved.fileID = site.LogName, site.FileID
+
+	// The subquery finds the creation time of the last acknowledged event; 0 means that the local log
+	// does not have that event.
 	row := q.QueryRowContext(ctx, `
-		SELECT r.mark AS site_log_name, r.file, r.mark_before AS contact_json,
-			r.position, m.pruned_through, r.stream_seq,
+		SELECT r.position, m.pruned_through, r.stream_seq,
 			r.event_id, coalesce((SELECT created_at FROM outbox WHERE event_id = r.event_id), 0)
 		FROM outlog_relay r, outlog_meta m
-		WHERE r.name = 'upstream'`)
+		WHERE r.name = ?`, string(relayrow.Upstream))
 	_, err = store.Found(row,
-		&saved.logName, &saved.fileID, &contactJSON,
 		&saved.position, &saved.prunedThrough, &saved.seq,
 		&saved.lastAcked.ID, &saved.lastAcked.CreatedAt)
 	if err != nil {
 		return saved, err
 	}
 
-	if json.Unmarshal(contactJSON, &saved.contact) != nil {
+	if json.Unmarshal([]byte(site.ContactJSON), &saved.contact) != nil {
 		// No contact is stored: the row is missing or new, or an older version of outlog wrote it.
 		saved.contact = contactState{LogName: saved.logName}
 	}
@@ -79,14 +82,11 @@ func (u *Upstream) isCopy(saved savedCursor) bool {
 }
 
 // saveState stores the name of the site log, the database's file id and the last contact with
-// headquarters. It reuses the NATS relay's columns: mark for the name, mark_before for the contact.
+// headquarters.
 func (u *Upstream) saveState(ctx context.Context, logName, fileID string, contact contactState) error {
 	text, _ := json.Marshal(contact) // This type always encodes.
 	return u.db.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx,
-			`UPDATE outlog_relay SET mark = ?, file = ?, mark_before = ? WHERE name = 'upstream'`,
-			logName, fileID, string(text))
-		return err
+		return relayrow.Site{LogName: logName, FileID: fileID, ContactJSON: string(text)}.Save(ctx, tx)
 	})
 }
 

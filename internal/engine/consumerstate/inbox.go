@@ -2,9 +2,12 @@ package consumerstate
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
+	"time"
 
 	"outlog/internal/base/private"
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -20,6 +23,103 @@ import (
 // InAnyInbox is the SQL condition that some consumer has an inbox row for the event whose id is r.event_id.
 const InAnyInbox = `EXISTS (
 	SELECT 1 FROM outlog_consumers c CROSS JOIN outlog_inbox i ON i.consumer = c.name AND i.event_id = r.event_id)`
+
+// AddToInbox records that a consumer applies an event. isNew is false if it has done so before.
+func AddToInbox(ctx context.Context, tx *store.Tx, name string, event *outbox.Record, now time.Time) (isNew bool, err error) {
+	const query = `
+		INSERT INTO outlog_inbox (consumer, event_id, position, applied_at) VALUES (?, ?, ?, ?)
+		ON CONFLICT DO NOTHING`
+
+	inserted, err := store.Affected(tx.ExecContext(ctx, query, name, event.EventID, event.Position, now.UnixMicro()))
+	return inserted > 0, err
+}
+
+// AddPageToInbox records that a consumer has applied the events at some ascending positions. One
+// statement for all takes half the time of one for each.
+func AddPageToInbox(ctx context.Context, tx *store.Tx, name string, positions []int64, now time.Time) error {
+	const insert = `
+		INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
+		SELECT ?, event_id, position, ? `
+	const insertRange = insert + `FROM outbox WHERE position BETWEEN ? AND ?`
+	const insertList = insert + `FROM json_each(?) CROSS JOIN outbox ON position = value`
+
+	if len(positions) == 0 {
+		return nil
+	}
+
+	// A range needs no search for each event, which saves 5 % of the whole pipeline's processor time.
+	first, last := positions[0], positions[len(positions)-1]
+	isContiguous := last-first == int64(len(positions)-1)
+	if isContiguous {
+		_, err := tx.ExecContext(ctx, insertRange, name, now.UnixMicro(), first, last)
+		return err
+	}
+
+	list, err := json.Marshal(positions)
+	if err != nil {
+		return err
+	}
+	_, err = tx.ExecContext(ctx, insertList, name, now.UnixMicro(), string(list))
+	return err
+}
+
+// AddDiscardedToInbox makes the events after a position count as applied if they were discarded.
+func AddDiscardedToInbox(ctx context.Context, tx *store.Tx, name string, after int64) error {
+	const query = `
+		INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
+		SELECT DISTINCT consumer, event_id, position, ?
+		FROM outlog_attempts
+		WHERE consumer = ? AND position > ? AND outcome = 'discarded'`
+
+	_, err := tx.ExecContext(ctx, query, tx.Now().UnixMicro(), name, after)
+	return err
+}
+
+// RewindInbox forgets that a consumer has applied the events after a position.
+func RewindInbox(ctx context.Context, tx *store.Tx, name string, after int64) error {
+	_, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE consumer = ? AND position > ?`, name, after)
+	return err
+}
+
+// IsHalfRemoved reports whether a removed consumer still has inbox rows.
+func IsHalfRemoved(ctx context.Context, q store.Querier, name string) (isHalfRemoved bool, err error) {
+	const query = `
+		SELECT NOT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ?1)
+			AND EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1)`
+
+	err = q.QueryRowContext(ctx, query, name).Scan(&isHalfRemoved)
+	return isHalfRemoved, err
+}
+
+// removeChunk is how many inbox rows one transaction of RemoveInbox deletes.
+const removeChunk = 5000
+
+// RemoveInbox deletes the inbox rows of a removed consumer. It does nothing if the consumer exists.
+func RemoveInbox(ctx context.Context, db *store.DB, name string) (total int64, err error) {
+	const query = `
+		DELETE FROM outlog_inbox
+		WHERE consumer = ?1 AND event_id IN (SELECT event_id FROM outlog_inbox WHERE consumer = ?1 LIMIT ?2)`
+
+	for {
+		isHalfRemoved, err := IsHalfRemoved(ctx, private.Reader(db), name)
+		if err != nil {
+			return total, err
+		}
+		if !isHalfRemoved {
+			return total, nil
+		}
+
+		var deleted int64
+		err = db.Update(ctx, func(tx *store.Tx) (err error) {
+			deleted, err = store.Affected(tx.ExecContext(ctx, query, name, removeChunk))
+			return err
+		})
+		if err != nil {
+			return total, err
+		}
+		total += deleted
+	}
+}
 
 // Forget deletes the consumers' records of having applied a range of events. The range is
 // after < position <= through. Call Forget before outbox.Log.Prune deletes these events,

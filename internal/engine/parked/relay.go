@@ -7,12 +7,16 @@ import (
 	"outlog/store"
 )
 
-// These subqueries list the events that the relay has parked, and those that an operator has
-// discarded there. Consistency checks use them.
-const (
-	ParkedAtRelay    = `(SELECT position, event_id FROM outlog_parked WHERE consumer = 'relay')`
-	DiscardedAtRelay = `(SELECT position, event_id FROM outlog_attempts WHERE consumer = 'relay' AND outcome = 'discarded')`
-)
+// ParkedAtRelay returns a subquery for the position and event_id of the events that a relay has
+// parked. consumer is the parameter that has the relay's name, such as "?3".
+func ParkedAtRelay(consumer string) string {
+	return `(SELECT position, event_id FROM outlog_parked WHERE consumer = ` + consumer + `)`
+}
+
+// DiscardedAtRelay is like ParkedAtRelay, for the events that were discarded there.
+func DiscardedAtRelay(consumer string) string {
+	return `(SELECT position, event_id FROM outlog_attempts WHERE consumer = ` + consumer + ` AND outcome = 'discarded')`
+}
 
 // Count returns how many events are parked.
 func (q Queue) Count(ctx context.Context, reader store.Querier) (n int, err error) {

@@ -6,13 +6,14 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
+	"outlog/internal/base/relayrow"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
 // KeepTally makes the log's relay put a tally into each message from now on, so that it can have subscribers.
 func KeepTally(ctx context.Context, db *store.DB) error {
-	isKept, err := store.Found(private.Reader(db).QueryRowContext(ctx, `SELECT 1 FROM outlog_relay WHERE name = 'tally'`), new(int))
+	_, isKept, err := relayrow.Tally.Read(ctx, private.Reader(db))
 	if err != nil {
 		return err
 	}
@@ -20,10 +21,7 @@ func KeepTally(ctx context.Context, db *store.DB) error {
 		return nil
 	}
 
-	return db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `INSERT INTO outlog_relay (name) VALUES ('tally')`)
-		return err
-	})
+	return db.UpdateLazy(ctx, func(tx *store.Tx) error { return relayrow.Tally.Create(ctx, tx) })
 }
 
 // HasSubscribed reports whether a log has ever had a subscription.
@@ -35,27 +33,39 @@ func HasSubscribed(ctx context.Context, q store.Querier) (bool, error) {
 var ErrCopy = errors.New("this database is a copy or a restored backup")
 
 // DetectCopy holds all subscriptions if the database is an unused backup, or another file than at the last
-// start. consumerstate.ConfirmSubscriber releases them.
+// start. relay.KeepStream and relay.NewStream release them.
 func DetectCopy(ctx context.Context, db *store.DB, isBackup bool) error {
-	// An empty file id is unknown. An application's own file may look like a backup when it first gets a log.
-	const query = `
-		UPDATE outlog_relay SET file = ?1, mark = iif(
-			(?2 AND EXISTS (SELECT 1 FROM outlog_subscriptions)) OR (file NOT IN ('', ?1) AND ?1 <> ''), 'copy', mark)
-		WHERE name = 'subscriber' AND (?2 OR file <> ?1)`
-
+	fileID := platform.FileID(db.Path())
 	return db.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, query, platform.FileID(db.Path()), isBackup)
-		return err
+		saved, _, err := relayrow.ReadSubscriber(ctx, tx)
+		if err != nil {
+			return err
+		}
+		if saved.FileID == fileID && !isBackup {
+			return nil
+		}
+
+		// An application's own file may look like a backup when it first gets a log.
+		var hasCursors bool
+		if err := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_subscriptions)`).Scan(&hasCursors); err != nil {
+			return err
+		}
+		isRestored := isBackup && hasCursors
+		isOtherFile := saved.FileID != "" && fileID != "" && saved.FileID != fileID
+		return relayrow.Subscriber{FileID: fileID, IsCopy: saved.IsCopy || isRestored || isOtherFile}.Save(ctx, tx)
 	})
 }
 
 // checkNotCopy returns ErrCopy while DetectCopy holds the subscriptions.
 func checkNotCopy(ctx context.Context, q store.Querier) error {
-	isCopy, err := store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM outlog_relay WHERE name = 'subscriber' AND mark = 'copy'`), new(int))
-	if isCopy {
+	saved, _, err := relayrow.ReadSubscriber(ctx, q)
+	if err != nil {
+		return err
+	}
+	if saved.IsCopy {
 		return ErrCopy
 	}
-	return err
+	return nil
 }
 
 // MarkFormer records which stored subscriptions the program no longer has. They keep their cursors, for a

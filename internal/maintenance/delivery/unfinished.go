@@ -7,6 +7,7 @@ import (
 	"math"
 	"time"
 
+	"outlog/internal/base/relayrow"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -35,7 +36,7 @@ func eventStateSQL(now string) string {
 	return `CASE
 		WHEN NOT ` + parked.MentionsNotBefore + ` THEN 'waiting'
 		WHEN ` + parked.IsSuperseded + ` THEN 'skipped'
-		WHEN ` + parked.NotBeforeSQL + ` > ` + now + ` AND NOT ` + parked.IsMirror + ` AND NOT EXISTS (
+		WHEN ` + parked.NotBeforeSQL + ` > ` + now + ` AND NOT ` + relayrow.IsMirrorSQL + ` AND NOT EXISTS (
 			SELECT 1 FROM outlog_attempts
 			WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'retried') THEN 'delayed'
 		ELSE 'waiting' END`

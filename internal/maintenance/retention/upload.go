@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"outlog/internal/base/private"
+	"outlog/internal/base/relayrow"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -25,7 +26,7 @@ type upload struct {
 // joinUploadsSQL adds the record p of its upload to the event o, if the log is a site's.
 const joinUploadsSQL = `
 	LEFT JOIN outlog_upstream_publications p ON p.last_position >= o.position AND p.first_position = iif(
-		EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'upstream'),
+		` + relayrow.IsSiteSQL + `,
 		(SELECT max(first_position) FROM outlog_upstream_publications WHERE first_position <= o.position), NULL)`
 
 // isRecent reports whether an upload is younger than KeepUploadsFor. A time in the future comes from a

@@ -1,0 +1,86 @@
+package relayrow
+
+import "context"
+
+// Relay names the row of one of a log's two relays.
+type Relay string
+
+// Main publishes to the stream, and Upstream uploads to headquarters.
+const (
+	Main     Relay = mainRow
+	Upstream Relay = upstreamRow
+)
+
+// Cursor is how far a relay has got.
+type Cursor struct {
+	Position  int64  // Each event up to it is published, parked or skipped.
+	EventID   string // of the last message
+	Stream    string // "" until the first save
+	StreamSeq uint64 // of the last message
+}
+
+// RelayState is a relay's cursor and fencing token.
+type RelayState struct {
+	Cursor
+	Exists bool
+	Token  int64 // 0 if no relay has run
+}
+
+// IsRegistered reports whether retention waits for the relay.
+func (s RelayState) IsRegistered() bool { return s.Token > 0 }
+
+// IsRetired reports whether the log has been run without the relay since it was last registered.
+func (s RelayState) IsRetired() bool { return s.Token < 0 }
+
+// Read returns the relay's stored state.
+func (r Relay) Read(ctx context.Context, q Querier) (s RelayState, err error) {
+	s.Exists, err = read(ctx, q, string(r), `position, event_id, stream, stream_seq, token`,
+		&s.Position, &s.EventID, &s.Stream, &s.StreamSeq, &s.Token)
+	return s, err
+}
+
+// SaveCursor stores the relay's cursor.
+func (r Relay) SaveCursor(ctx context.Context, tx Tx, c Cursor) error {
+	return update(ctx, tx, string(r), `position = ?, event_id = ?, stream = ?, stream_seq = ?`,
+		c.Position, c.EventID, c.Stream, int64(c.StreamSeq))
+}
+
+// Register makes retention wait for the relay.
+func (r Relay) Register(ctx context.Context, tx Tx) error {
+	return upsert(ctx, tx, string(r), `token = max(abs(token), 1)`)
+}
+
+// Retire reverses Register. It negates the token instead of clearing it, because the next owner's
+// token must be higher than all earlier ones.
+func (r Relay) Retire(ctx context.Context, tx Tx) error {
+	return update(ctx, tx, string(r), `token = -max(abs(token), 1)`)
+}
+
+// AcquireToken increments the fencing token of a registered relay, and returns it.
+func (r Relay) AcquireToken(ctx context.Context, tx Tx) (token int64, err error) {
+	const query = `UPDATE outlog_relay SET token = token + 1 WHERE name = ? RETURNING token`
+
+	err = tx.QueryRowContext(ctx, query, string(r)).Scan(&token)
+	return token, err
+}
+
+// Site is what the upstream relay knows about headquarters, apart from its cursor.
+type Site struct {
+	LogName     string // of the site log at headquarters
+	FileID      string // the database's file when both sides last agreed; "" if unknown
+	ContactJSON string // the last contact; "" in the row of an older release
+}
+
+// ReadSite returns the zero value if the log is not a site's.
+func ReadSite(ctx context.Context, q Querier) (s Site, err error) {
+	_, err = read(ctx, q, upstreamRow, `mark, file, mark_before`, &s.LogName, &s.FileID, &s.ContactJSON)
+	return s, err
+}
+
+// Save stores s in the row of the upstream relay, which must be registered.
+func (s Site) Save(ctx context.Context, tx Tx) error {
+	return update(ctx, tx, upstreamRow, `mark = ?, file = ?, mark_before = ?`, s.LogName, s.FileID, s.ContactJSON)
+}
+
+// DeleteSite removes the Site, and with it the cursor of the upstream relay.
+func DeleteSite(ctx context.Context, tx Tx) error { return remove(ctx, tx, upstreamRow) }
