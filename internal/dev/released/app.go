@@ -64,8 +64,17 @@
 //	late.tar.gz         a log with one timer that is published, and one that is pending
 //	late-mirror.tar.gz  its mirror, whose last message was that timer
 //
-// All of it is written by ./write in a clone of that version. The latest one, 0bc94dce (0.8), has
-// format 12 of the log, format 12 of the intake, format 4 of headquarters and format 2 of the orders.
+// A version that has subscriptions also has:
+//
+//	source.tar.gz      a log with a tally and a pending timer, left by a kill
+//	subscriber.tar.gz  its subscriber, killed while it sent a mail
+//	follow-ups.tar.gz  two dead letters whose handlers have appended events
+//
+// Its gained.tar.gz has a stored handover.
+//
+// All of it is written by ./write in a clone of that version. The latest one, c157a863 (0.9), has
+// format 12 of the log (13 in a subscriber), format 12 of the intake, format 4 of headquarters,
+// format 2 of the orders and format 1 of subscriptions.
 //
 // Additions are allowed. A missing or changed item fails the tests. A new release adds a
 // directory of its own; the older ones stay.

@@ -83,6 +83,9 @@ func write(ctx context.Context, outlog, out string) error {
 		func() error { return step("park", "log") },
 		func() error { return step("late", "late") },
 		func() error { return os.Rename(filepath.Join(data("late"), "mirror"), data("late-mirror")) },
+		func() error { return killed("subscriber", "source") },
+		func() error { return os.Rename(filepath.Join(data("source"), "subscriber"), data("subscriber")) },
+		func() error { return step("follow-ups", "follow-ups") },
 		func() error { return step("apply", "effect") },
 		func() error { return killed("effect", "effect") },
 		func() error { return step("apply", "suspect") },
@@ -95,7 +98,8 @@ func write(ctx context.Context, outlog, out string) error {
 			return err
 		}
 	}
-	for _, name := range []string{"log", "mirror", "late", "late-mirror", "effect", "suspect", "service"} {
+	names := []string{"log", "mirror", "late", "late-mirror", "source", "subscriber", "follow-ups", "effect", "suspect", "service"}
+	for _, name := range names {
 		if err := run("tar", "-C", dir, "-czf", filepath.Join(out, name+".tar.gz"), name); err != nil {
 			return err
 		}
@@ -187,6 +191,8 @@ var steps = map[string]func(context.Context, string) error{
 			return reaches(ctx, m.Store(), `SELECT group_concat(aggregate ORDER BY n) = '0,0,late,late' FROM effects`)
 		})
 	},
+	"subscriber": leaveSubscriber,
+	"follow-ups": leaveFollowUps,
 	// The process dies while an external effect is under way.
 	"effect": func(ctx context.Context, dir string) error {
 		return live(ctx, dir, dieOf(released.Mail), func(n *node.Node) error {
