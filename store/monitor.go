@@ -84,9 +84,6 @@ type monitor struct {
 	dataVersion int64
 	ownCommits  int64
 
-	// writerDataVersion is the state of releaseCacheIfIdle.
-	writerDataVersion string
-
 	idleSince        time.Time
 	filesCheckedAt   time.Time
 	writeProbedAt    time.Time
@@ -143,7 +140,11 @@ func (m *monitor) run(ctx context.Context) error {
 		}
 
 		if !m.isCacheReleased && time.Since(m.idleSince) >= idleDelay {
-			m.isCacheReleased = m.db.writer.releaseCacheIfIdle(&m.writerDataVersion)
+			m.isCacheReleased = m.db.writer.releaseCacheIfIdle()
+			if m.isCacheReleased {
+				// A power cut must undo only the last seconds of lazy commits, such as deliveries.
+				_ = m.db.Sync() // checkForFatalError reports a failure.
+			}
 		}
 		m.truncateWALIfDue(ctx)
 
@@ -205,7 +206,6 @@ func (m *monitor) truncateWALIfDue(ctx context.Context) {
 	}
 
 	m.truncateDeadline = time.Now().Add(maxTruncateInterval)
-	hadErasedData := m.db.walMayHoldErasedData.Swap(false)
 	m.isWALTruncated, _ = m.db.truncateWAL(context.WithoutCancel(ctx), m.conn)
 	if m.isWALTruncated {
 		return
@@ -214,9 +214,6 @@ func (m *monitor) truncateWALIfDue(ctx context.Context) {
 	// The attempt has failed, usually because another connection is busy. Try again soon.
 	m.idleSince = time.Now()
 	m.truncateDeadline = time.Now().Add(idleDelay)
-	if hadErasedData {
-		m.db.walMayHoldErasedData.Store(true)
-	}
 }
 
 // nextPause returns the time until the next poll. If the database is idle, it also arms the file

@@ -46,7 +46,7 @@ func (o Options) pragmas(role connRole, initial ...pragma) []pragma {
 	}
 
 	cacheKiB := o.CacheMiB * 1024 / cacheOverheadFactor
-	if role == roleReader {
+	if role == roleReader || role == roleOpenSQL { // There may be many of these.
 		cacheKiB /= readerCacheDivisor
 	}
 

@@ -169,8 +169,6 @@ func (tx *Tx) Of(db *DB) bool { return tx.db == db }
 
 // Undone reports whether the changes made through this Tx were rolled back. The result
 // can still change until Update returns.
-//
-// For package outbox of this module.
 func (tx *Tx) Undone() bool { return tx.isUndone.Load() }
 
 // Now returns the transaction's timestamp, which stays the same for the whole callback.

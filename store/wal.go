@@ -8,33 +8,37 @@ import (
 	"io/fs"
 	"os"
 	"time"
+
+	"outlog/internal/base/retry"
 )
 
 // SQLite runs a WAL checkpoint about every thousand pages, and then reuses the write-ahead log from
 // its beginning. That never shrinks the file. So Run truncates the write-ahead log once the
 // database is idle. This frees disk space, and makes the database file complete by itself.
 
-// idleDelay is how long the database must be idle before Run truncates the write-ahead log.
+// idleDelay is how long after its last write the database counts as idle.
 const idleDelay = 5 * time.Second
 
-// ownLogIdleDelay replaces idleDelay for a database that has only outlog's tables. If events are
-// rare, truncating after each of them would double the writes to the disk.
-const ownLogIdleDelay = 10 * time.Minute
+// smallWALIdleDelay is how long an idle database keeps a small write-ahead log. If events are rare,
+// truncating after each of them would double the writes to the disk.
+const smallWALIdleDelay = 10 * time.Minute
 
 // largeWALBytes is twice the size at which SQLite runs a WAL checkpoint.
 const largeWALBytes = 8 << 20
 
 // truncateDelay returns how long the database must be idle before Run truncates the write-ahead
-// log. The longer delay applies only while that file is small, and holds no erased data.
+// log. The longer delay applies only while that file is small, and its space is not needed.
 func (db *DB) truncateDelay() time.Duration {
-	if !db.opts.isOwnLog() || db.walMayHoldErasedData.Load() {
+	size, _ := db.WALBytes() // truncateWAL handles an error.
+	areWritesFailing := db.writer.oldestFailure().err != nil
+	if size > db.maxIdleWALBytes.Load() || areWritesFailing {
 		return idleDelay
 	}
-	if size, _ := db.WALBytes(); size > largeWALBytes { // truncateWAL handles an error of WALBytes.
-		return idleDelay
-	}
-	return ownLogIdleDelay
+	return smallWALIdleDelay
 }
+
+// setSpareBytes implements private.Store.SetSpareBytes.
+func (db *DB) setSpareBytes(spare int64) { db.maxIdleWALBytes.Store(min(largeWALBytes, spare/8)) }
 
 // maxTruncateInterval is how often Run truncates the write-ahead log of a database that is never
 // idle. It limits how long deleted rows stay in that file.
@@ -108,7 +112,7 @@ func walBytes(dbPath string) (int64, error) {
 
 // truncateWAL empties the write-ahead log. It returns false if another connection is writing, or is
 // reading an old snapshot. conn should have a short busy timeout, because writers are blocked while
-// it waits. Truncating does not change the data_version of any connection.
+// it waits. Truncating changes the data_version of every connection except conn.
 func (db *DB) truncateWAL(ctx context.Context, conn *sql.Conn) (done bool, err error) {
 	size, err := db.WALBytes()
 	if err != nil {
@@ -125,33 +129,41 @@ func (db *DB) truncateWAL(ctx context.Context, conn *sql.Conn) (done bool, err e
 	return busy == 0, nil
 }
 
+// truncateWALNow implements private.Store.TruncateWAL.
+func (db *DB) truncateWALNow(ctx context.Context) {
+	if size, _ := db.WALBytes(); size == 0 {
+		return
+	}
+	if db.opts.ExternalCheckpoint || db.Replaced() != nil {
+		return
+	}
+	conn, err := db.pollPool.Conn(ctx)
+	if err != nil {
+		return
+	}
+	defer conn.Close()
+
+	const attempts, pause = 20, 50 * time.Millisecond
+	for range attempts {
+		done, err := db.truncateWAL(ctx, conn)
+		if err != nil {
+			return
+		}
+		if done || !retry.Sleep(ctx, pause) {
+			return
+		}
+	}
+}
+
 // releaseCacheIfIdle frees the writer's page cache, unless the writer is busy or closed. Refilling
 // the cache is cheap, because the operating system has cached the same pages.
-//
-// It also checks for commits of other programs. dataVersion keeps the state between such checks.
-func (w *writer) releaseCacheIfIdle(dataVersion *string) (wasIdle bool) {
+func (w *writer) releaseCacheIfIdle() (wasIdle bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.activeCalls > 0 || w.closed {
 		return false
 	}
 
-	_ = w.withConn(func(conn *conn) error {
-		if othersMayHaveCommitted(conn, dataVersion) {
-			w.db.walMayHoldErasedData.Store(true) // The other program may have pruned events.
-		}
-		return conn.execInternal("PRAGMA shrink_memory")
-	})
+	_ = w.withConn(func(conn *conn) error { return conn.execInternal("PRAGMA shrink_memory") })
 	return true
-}
-
-// othersMayHaveCommitted reports whether the connection's data_version differs from *dataVersion,
-// and updates *dataVersion. Only the commits of other connections change that value.
-func othersMayHaveCommitted(conn *conn, dataVersion *string) bool {
-	previous := *dataVersion
-	var err error
-	if *dataVersion, err = conn.queryText(context.Background(), "PRAGMA data_version"); err != nil {
-		return true
-	}
-	return *dataVersion != previous
 }

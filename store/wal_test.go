@@ -44,14 +44,14 @@ func TestIdleDatabaseTruncatesItsWAL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := openAndRun(t, store.Options{})
 		growWAL(t, db)
-		time.Sleep(4 * time.Second) // less than the 5 s of idleDelay
+		time.Sleep(9 * time.Minute) // less than smallWALIdleDelay
 		require.Positive(t, walBytes(t, db), "it has not been idle for long enough")
 
 		reading, err := db.Reader().BeginTx(t.Context(), nil)
 		require.NoError(t, err)
 		require.NoError(t, reading.QueryRow(`SELECT count(*) FROM x`).Scan(new(int)))
 		growWAL(t, db)
-		time.Sleep(20 * time.Second)
+		time.Sleep(11 * time.Minute)
 		require.Positive(t, walBytes(t, db), "the reader would lose its snapshot")
 
 		require.NoError(t, reading.Rollback())
@@ -62,7 +62,7 @@ func TestIdleDatabaseTruncatesItsWAL(t *testing.T) {
 		require.Empty(t, wakeups, "a truncation is no commit")
 
 		growWAL(t, db)
-		time.Sleep(idleCleanupTime)
+		time.Sleep(11 * time.Minute)
 		require.Zero(t, walBytes(t, db), "after the next burst too")
 	})
 }
@@ -84,18 +84,16 @@ func TestOwnLogTruncatesItsWALRarely(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		require.Zero(t, walBytes(t, db))
 
-		// It is truncated soon if it may hold erased data.
+		// One truncation does not cause the next.
 		growWAL(t, db)
-		private.Of(db).NotifyErased()
-		time.Sleep(idleCleanupTime)
-		require.Zero(t, walBytes(t, db))
+		time.Sleep(time.Minute)
+		require.Positive(t, walBytes(t, db))
 
-		// The same holds after a write by a command, which may have erased data.
+		// A command that has erased data truncates it itself.
 		command := mustOpen(t, store.Options{Path: db.Path(), NoMigrate: true})
 		growWAL(t, command)
+		private.Of(command).TruncateWAL(t.Context())
 		require.NoError(t, command.Close())
-		growWAL(t, db)
-		time.Sleep(idleCleanupTime)
 		require.Zero(t, walBytes(t, db))
 
 		// A large WAL is truncated soon too.
@@ -241,5 +239,22 @@ func TestCloseWarnsOfARemainingWAL(t *testing.T) {
 			warned := strings.Contains(log.String(), "the write-ahead log remains")
 			require.Equal(t, hasReader, warned, log.String())
 		})
+	}
+}
+
+func TestCloseBeforeThePoolLeavesACompleteFile(t *testing.T) {
+	for _, sharesSyncs := range []bool{false, true} {
+		var log bytes.Buffer
+		db := mustOpen(t, store.Options{ShareSyncs: sharesSyncs, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		pool := db.OpenSQL()
+		_, err := pool.Exec(`CREATE TABLE mailed (id)`)
+		require.NoError(t, err)
+
+		require.NoError(t, db.Close())
+
+		require.NotContains(t, log.String(), "the write-ahead log remains")
+		require.Zero(t, walBytes(t, db))
+		require.NoError(t, pool.Close())
+		require.NoFileExists(t, db.Path()+"-wal")
 	}
 }

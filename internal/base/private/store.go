@@ -15,8 +15,12 @@ type Store struct {
 	OwnLog *OwnLog // nil in a Go program
 	Logger *slog.Logger
 
-	// NotifyErased reports that a commit has deleted data that must not stay in the WAL.
-	NotifyErased func()
+	// TruncateWAL empties the WAL, to remove erased data or to free space. It gives up after a second,
+	// and leaves the work to the DB's Run.
+	TruncateWAL func(context.Context)
+
+	// SetSpareBytes reports how much more the node may store. An idle WAL keeps only a small part of that.
+	SetSpareBytes func(int64)
 
 	// CheckMayClose returns an error if the caller is inside one of the DB's callbacks.
 	CheckMayClose func() error
@@ -30,7 +34,7 @@ type Store struct {
 var ErrSyncFailed = errors.New("the disk has failed to sync, so writes are refused until a restart")
 
 // OwnLog describes the database of `outlog run`, which has only outlog's tables, and whose events are
-// copies of an application's rows. The store empties its WAL less often, to reduce disk wear.
+// copies of an application's rows.
 type OwnLog struct {
 	// PageBytes is the page size of a new file, or 0 for the default.
 	PageBytes int

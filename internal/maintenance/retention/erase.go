@@ -22,8 +22,9 @@ import (
 const eraseBlockBytes = 512 << 10
 
 // Erase overwrites the remains of deleted and changed rows in the whole file. It reads every page,
-// and writes only the pages that have such remains.
+// and writes only the pages that have such remains. It then empties the write-ahead log.
 func Erase(ctx context.Context, db *store.DB) error {
+	defer private.Of(db).TruncateWAL(ctx)
 	e := eraser{db: db, reader: private.Reader(db), throttle: &pruneThrottle{commandDBPath: db.Path()}, fileChanged: true}
 	return e.advance(ctx, math.MaxInt64)
 }
@@ -156,11 +157,4 @@ func readPage(ctx context.Context, scanner rowScanner, number uint32) (data []by
 		return nil, fmt.Errorf("read page %d: %w", number, err)
 	}
 	return data, nil
-}
-
-// deletePermanently runs a transaction that deletes data. It then notifies the store, which soon
-// makes a WAL checkpoint so that the old pages are overwritten on disk.
-func deletePermanently(ctx context.Context, db *store.DB, change func(*store.Tx) error) error {
-	defer private.Of(db).NotifyErased()
-	return updateRetryingIfFull(ctx, db, change)
 }

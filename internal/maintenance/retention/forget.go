@@ -289,7 +289,7 @@ func (s *tableSweep) forgetExpired(ctx context.Context, expired []expiredRecord)
 		s.forgetSQL(), s.compareKeySQL("="), s.isExpiredSQL, eventIDParameter)
 
 	var count int64
-	err := deletePermanently(ctx, s.db, func(tx *store.Tx) error {
+	err := updateRetryingIfFull(ctx, s.db, func(tx *store.Tx) error {
 		count = 0 // The transaction may be repeated.
 		for _, record := range expired {
 			args := slices.Concat([]any{s.through, s.newestAt}, record.key, []any{record.eventID})

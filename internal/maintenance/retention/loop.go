@@ -158,6 +158,7 @@ func (l *Loop) Run(ctx context.Context) {
 // runRound does all periodic work once, and erases up to eraseBytes of the file. A step that fails
 // does not prevent the others.
 func (l *Loop) runRound(ctx context.Context, eraseBytes int64) {
+	forgotAt, wasSpaceShort := l.ForgotAt, l.isSpaceShort(ctx)
 	err := errors.Join(
 		l.pruneEvents(ctx),
 		l.forgetOldRecords(ctx),
@@ -165,6 +166,9 @@ func (l *Loop) runRound(ctx context.Context, eraseBytes int64) {
 		l.trimHistory(ctx),
 		l.erase(ctx, eraseBytes),
 	)
+	if wasSpaceShort || !l.ForgotAt.Equal(forgotAt) { // Otherwise the store does it within an hour.
+		private.Of(l.db).TruncateWAL(ctx)
+	}
 	l.outage.Report(ctx, l.opts.Logger, err, "pruning is blocked", "pruning resumed")
 	l.hasRun.Store(true)
 }
@@ -225,7 +229,7 @@ func (l *Loop) pruneEvents(ctx context.Context) error {
 	}
 
 	// Keeping events beyond the age of their append must never stop the import.
-	opts.isSpaceShort = l.isDiskLow() || (l.opts.IsBudgetLow != nil && l.opts.IsBudgetLow(ctx))
+	opts.isSpaceShort = l.isSpaceShort(ctx)
 	if !opts.isSpaceShort {
 		opts.KeepUploadsFor = l.uploadRetention()
 	}
@@ -260,6 +264,10 @@ func (l *Loop) uploadRetention() time.Duration {
 		return anyAge
 	}
 	return l.opts.OlderThan
+}
+
+func (l *Loop) isSpaceShort(ctx context.Context) bool {
+	return l.isDiskLow() || (l.opts.IsBudgetLow != nil && l.opts.IsBudgetLow(ctx))
 }
 
 // isDiskLow reports whether the disk has so little free space that health warns.

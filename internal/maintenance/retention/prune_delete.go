@@ -68,7 +68,7 @@ func (r *pruneRun) deleteChunk(ctx context.Context, events []outbox.Extent) (dur
 	}
 
 	lastPosition := events[len(events)-1].Position
-	err = deletePermanently(ctx, r.db, func(tx *store.Tx) error {
+	err = updateRetryingIfFull(ctx, r.db, func(tx *store.Tx) error {
 		start := time.Now()
 		defer func() { duration = time.Since(start) }()
 

@@ -53,9 +53,9 @@ func run(ctx context.Context, path string, serve func(*Shop) error) error {
 	if err != nil {
 		return err
 	}
-	defer n.Close()
 	db := n.Store().OpenSQL() // instead of sql.Open
 	defer db.Close()
+	defer n.Close() // This runs first, because handlers need the pool until they have finished.
 	shop, err := NewShop(n, db)
 	if err != nil {
 		return err
@@ -193,9 +193,9 @@ func TestConcurrentOrdersWithShareSyncs(t *testing.T) {
 	require.NoError(t, migrateUp(path))
 	n, err := node.Open(ctx, node.Options{DB: path, ShareSyncs: true})
 	require.NoError(t, err)
-	defer n.Close()
 	db := n.Store().OpenSQL()
 	defer db.Close()
+	defer n.Close()
 	shop, err := NewShop(n, db)
 	require.NoError(t, err)
 	require.NoError(t, n.Start(ctx))
