@@ -41,6 +41,7 @@ var (
 	TargetSilent       = fault("no events", SymptomNoEvents, Degraded)
 	HandlerHoldsWriter = finding("holds the writer", SymptomHandlerHangs, Critical) // The database has the incident.
 	TargetPaused       = note("paused", SymptomNoProgress)
+	EventPostponed     = note("postponed", SymptomPostponed)
 	ConcurrencyLowered = note("concurrency lowered", SymptomSlowReceiver, routine)
 	SubscriberMissing  = note("no subscriber", SymptomNoSubscriber, routine)
 	TargetUnconfigured = note("left over", SymptomPruningBlocked)

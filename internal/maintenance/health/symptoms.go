@@ -56,6 +56,7 @@ const (
 	SymptomTypeUnrouted       = "No consumer takes an event type"
 	SymptomRemindersLeft      = "A removed target or type has delayed events"
 	SymptomRemindersOvertaken = "A delayed event would arrive out of order"
+	SymptomPostponed          = "An event has been postponed for a day"
 	SymptomDeadEvent          = "An event is dead"
 	SymptomFailingEvent       = "An event is tried again and again"
 	SymptomPruningBlocked     = "Pruning is held up"

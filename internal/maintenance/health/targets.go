@@ -127,6 +127,9 @@ func (c *ConsumerFacts) addToReport(report *Report, nodeFacts *Facts, state rule
 	if !c.Pending.SilentSince.IsZero() {
 		report.Add(c.silentReason(nodeFacts.Now))
 	}
+	if c.Pending.Delay.PostponedFor >= longPostponement && !c.Paused {
+		report.Add(c.postponedNote(nodeFacts.Now))
+	}
 
 	backlog := c.Backlog
 	if c.Paused {
@@ -140,6 +143,17 @@ func (c *ConsumerFacts) addToReport(report *Report, nodeFacts *Facts, state rule
 		report.Add(reason)
 	}
 	report.Add(c.receiverNotes(nodeFacts.Now)...)
+}
+
+// longPostponement is how long a postponed event waits before a note shows it. It uses no attempts, so it
+// could otherwise wait unseen for ever.
+const longPostponement = 24 * time.Hour
+
+func (c *ConsumerFacts) postponedNote(now time.Time) Reason {
+	wait := c.Pending.Delay.PostponedFor
+	detail := fmt.Sprintf("%s postpones an event that has waited for %s", human.Printable(c.Name), human.Duration(wait))
+	advice := "`outlog deliveries --state waiting` shows it and the reason; discard it if what it waits for will never come"
+	return EventPostponed.ReasonSince(ConsumerComponent(c.Name), now.Add(-wait), detail, advice)
 }
 
 // liveFaults returns the problems that a running consumer reports itself: a handler that hangs, or
