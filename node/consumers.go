@@ -23,6 +23,7 @@ type managedConsumer struct {
 	source consumer.Source    // a branch of Node.sharedSource, or nil without a stream
 	cancel context.CancelFunc // nil until the consumer has started
 	done   chan struct{}      // closed when the consumer has stopped
+	runErr error              // set before done is closed
 }
 
 // Handle adds a consumer. The consumer starts at once if the node is running, and
@@ -251,14 +252,30 @@ func (n *Node) startConsumers(start func(*managedConsumer)) {
 	for _, c := range n.consumers {
 		start(c)
 	}
+	close(n.consumersStarted)
 }
 
-// areConsumersRunning reports whether every consumer has started, and registered in the database.
-func (n *Node) areConsumersRunning() bool {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	isStarting := func(c *managedConsumer) bool { return c.Status().ActiveSince.IsZero() }
-	return n.startConsumer != nil && !slices.ContainsFunc(n.consumers, isStarting)
+// awaitConsumers waits until Run has started the consumers, and each has registered in the database or was
+// stopped. It returns false if ctx ends first. ctx must end with the run, which a refused consumer stops.
+func (n *Node) awaitConsumers(ctx context.Context) bool {
+	select {
+	case <-n.consumersStarted:
+	case <-ctx.Done():
+		return false
+	}
+
+	for _, c := range n.listConsumers() {
+		select {
+		case <-private.Of(c.Consumer).Registered():
+		case <-c.done:
+			if c.runErr != nil {
+				<-ctx.Done()
+			}
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return ctx.Err() == nil
 }
 
 // refuseNewConsumers makes further calls of Handle fail with ErrClosed.

@@ -51,7 +51,7 @@ func (n *Node) openMirror(brokerOpts broker.Options) (err error) {
 	opts.Logger = n.opts.logger("mirror")
 	n.tap = &mirrorSource{
 		Tap:            n.broker.Tap(),
-		awaitConsumers: func(ctx context.Context) { pollUntil(ctx, n.areConsumersRunning) },
+		awaitConsumers: func(ctx context.Context) { n.awaitConsumers(ctx) },
 	}
 	n.mirror, err = mirror.New(n.db, n.log, n.tap, opts)
 	return err

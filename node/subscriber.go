@@ -87,7 +87,7 @@ func (n *Node) startSubscriptions(importStage, brokerStage *stage) {
 	}
 	for _, s := range n.subscriber.subscriptions {
 		importStage.run(func(ctx context.Context) {
-			pollUntil(ctx, n.areConsumersRunning) // A new consumer that starts now must miss nothing.
+			n.awaitConsumers(ctx) // A new consumer that starts now must miss nothing.
 			s.Run(ctx)
 		})
 	}

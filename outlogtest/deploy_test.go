@@ -1,11 +1,16 @@
 package outlogtest_test
 
 import (
+	"context"
+	"fmt"
 	"testing"
 	"testing/fstest"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/consumer"
 	"outlog/node"
 	"outlog/outlogtest"
 	"outlog/store"
@@ -36,4 +41,41 @@ func TestDeployMigratesOnceAndReplacesTheSetup(t *testing.T) {
 	require.NoError(t, n.Store().Reader().QueryRow(`SELECT group_concat(text || mark) FROM notes`).Scan(&notes))
 	require.Equal(t, "old!,next!", notes)
 	require.Equal(t, []string{"old", "next", "next", "old"}, started)
+}
+
+func TestStartWaitsForTheConsumers(t *testing.T) {
+	ignore := func(context.Context, consumer.Event[int]) error { return nil }
+	release := func(routes ...consumer.Route) []outlogtest.Option {
+		return []outlogtest.Option{
+			outlogtest.With(node.Options{NoBroker: true}),
+			outlogtest.Handle(consumer.Options{Name: "jobs", Start: consumer.Now, Routes: routes}),
+		}
+	}
+	first := release(jobRequested.Do(ignore))
+
+	t.Run("the next release gets an unread event, and no time passes", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			startedAt := time.Now()
+			n := outlogtest.New(t, first...)
+			require.NoError(t, n.StopConsumer(t.Context(), "jobs"))
+			n.MustAppend(jobRequested.Event("1", 0))
+
+			n.Deploy(t.Context(), first...)
+
+			require.Zero(t, time.Since(startedAt))
+			n.Drain(t.Context())
+			n.Applied("jobs", jobRequested.Event("1", 0))
+		})
+	})
+
+	t.Run("a refused release fails at once", func(t *testing.T) {
+		tb := &failureRecordingTB{TB: t}
+		n := outlogtest.New(tb, first...)
+		n.MustAppend(jobTimedOut.Event("1", 0), jobRequested.Event("1", 0))
+		n.Drain(t.Context())
+
+		n.Deploy(t.Context(), release(jobRequested.Do(ignore), jobTimedOut.Do(ignore))...)
+
+		require.Regexp(t, "outlogtest: deploy: .*"+consumer.ErrNewTypes.Error(), fmt.Sprint(tb.takeMessages()))
+	})
 }

@@ -5,6 +5,9 @@ import "context"
 // Reopen restarts the node on the same files. If CrashAt was called, Reopen first waits
 // for that crash. It fails the test if ctx ends before it, or after a minute if ctx has no deadline.
 // Without CrashAt, Reopen stops the node cleanly. No other goroutine may use n meanwhile.
+//
+// It returns when the consumers of the options Handle and Setup are stored, and fails the test if one
+// is refused. A consumer that the test has added with n.Handle must be added again.
 func (n *Node) Reopen(ctx context.Context) {
 	n.t.Helper()
 	n.closeForRestart(ctx)

@@ -8,8 +8,9 @@ import (
 
 // Node is the Field of a node.Node.
 type Node struct {
-	// Started is closed once the node has started to run.
-	Started <-chan struct{}
+	// AwaitConsumers waits until the node runs, and has stored its consumers. It returns false if ctx ends
+	// first. ctx must end with the run, which a refused consumer stops.
+	AwaitConsumers func(ctx context.Context) bool
 
 	// AwaitStream waits until clients can read the embedded stream, or ctx ends.
 	AwaitStream func(ctx context.Context)
