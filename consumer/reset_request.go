@@ -35,7 +35,8 @@ var (
 	ErrNoClear = errors.New("consumer has no Clear and cannot be reset to an earlier position")
 	// ErrAppends is returned when a reset is refused because the consumer's handlers
 	// append events. Set ResetRequest.Force to reset it anyway.
-	ErrAppends = errors.New("consumer appends events; force the reset")
+	ErrAppends = errors.New("consumer appends events, and a replay stores each one again that now differs, " +
+		"for example by a new field or a timestamp; if its handlers still append the same events, use --force")
 	// ErrEffectsRunning is returned for a reset when running Do handlers do not return in
 	// time. The caller should try again.
 	ErrEffectsRunning = errors.New("external effects are running")

@@ -23,9 +23,10 @@ import (
 // ignored.
 //
 // An event that a handler appends without an ID is a repeat if an earlier call of that
-// handler, for the same event, has appended an equal one. This comparison also ignores
-// NotBefore. Any other event is new, and never causes ErrEventConflict. Items that must each
-// count therefore need something in their events that tells them apart.
+// handler, for the same event, has appended an equal one, even if retention has deleted that
+// since. This comparison also ignores NotBefore. Any other event is new, and never causes
+// ErrEventConflict. Items that must each count therefore need something in their events that
+// tells them apart.
 //
 // A retried Do handler can still move, cancel and set its own delayed events. In an aggregate
 // in which it uses Supersedes, an equal earlier event counts only if it still has the same
@@ -103,39 +104,35 @@ func (l *Log) appendOne(ctx context.Context, tx Execer, event Event, now time.Ti
 	}
 
 	switch {
-	case prepared.ID != "":
-		result, err = l.checkDuplicate(ctx, tx, prepared, now)
-	case call != nil:
-		result, err = l.findRepeatOrDeriveID(ctx, tx, call, &prepared, now)
-	default:
+	case prepared.ID == "" && call == nil:
 		prepared.ID = l.db.NewID()
+		return l.insert(ctx, tx, prepared, now)
+	case prepared.ID == "":
+		return call.historyIn(l).append(ctx, tx, prepared, now)
+	case call != nil && call.isForwarding(&prepared):
+		return l.forward(ctx, tx, call, prepared, now)
 	}
-	if err != nil {
+
+	if result, err = l.checkDuplicate(ctx, tx, prepared, now); err != nil {
 		return result, err
 	}
 	if result.Repeat {
 		return result, nil
 	}
-
-	// Record that this consumer appends events, so that a reset is refused unless it is forced.
 	if call != nil {
-		const query = `UPDATE outlog_consumers SET appends = 1 WHERE name = ? AND appends = 0`
-		if _, err := tx.ExecContext(ctx, query, call.ids.Consumer); err != nil {
-			return result, err
-		}
+		return l.insertForHandler(ctx, tx, call.ids.Consumer, prepared, now)
 	}
 	return l.insert(ctx, tx, prepared, now)
 }
 
 // automaticHeaders returns the headers that Append adds beyond the limits, or nil. call may be nil.
 func automaticHeaders(call *handlerCall, traceparent string) map[string]string {
-	isReply := call != nil && call.ids.IsShared
-	if !isReply && traceparent == "" {
+	if call == nil && traceparent == "" {
 		return nil
 	}
 
 	headers := map[string]string{}
-	if isReply {
+	if call != nil {
 		headers[derivedid.ReplyHeader] = "true"
 	}
 	if traceparent != "" {

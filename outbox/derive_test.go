@@ -102,7 +102,6 @@ func TestRepeatsAreRecognizedAfterRollbacks(t *testing.T) {
 		require.Equal(t, asRepeats(first...), handler.callWithRollbacks(t, 1))
 	})
 
-	// The log cannot know the outcome of an sql.Tx that has only repeats, so the second call retries nothing.
 	t.Run("sql.Tx", func(t *testing.T) {
 		pool := f.db.OpenSQL()
 		defer pool.Close()
@@ -121,6 +120,7 @@ func TestRepeatsAreRecognizedAfterRollbacks(t *testing.T) {
 
 		require.Len(t, first, eventsPerCall)
 		require.Equal(t, asRepeats(first...), handler.callWithRollbacks(t, 0))
+		require.Equal(t, asRepeats(first...), handler.callWithRollbacks(t, 1))
 	})
 }
 
@@ -190,7 +190,10 @@ func TestCausationAndCorrelationHeaders(t *testing.T) {
 		e := orderPlaced("x")
 		e.Headers = headers
 		appended := f.appendAsConsumer(t, "billing", input, e)
-		return headersOf(t, f.get(t, appended[0].ID))
+		stored := headersOf(t, f.get(t, appended[0].ID))
+		require.Equal(t, "true", stored["outlog_reply"])
+		delete(stored, "outlog_reply")
+		return stored
 	}
 
 	t.Run("both default to the id of the input", func(t *testing.T) {

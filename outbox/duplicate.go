@@ -28,12 +28,13 @@ func (l *Log) checkDuplicate(ctx context.Context, tx Execer, event preparedEvent
 
 	// Only new ids are checked. A repeat must be recognised even if the clock was changed
 	// meanwhile.
-	return Appended{}, checkIDTime(ctx, tx, event.ID, now)
+	return Appended{}, checkIDTime(ctx, tx, event.ID, time.Time{}, now)
 }
 
 // checkIDTime returns an error if the timestamp in a new event id is too far in the future, or if
-// the id could belong to an event that has been pruned.
-func checkIDTime(ctx context.Context, tx Execer, id string, now time.Time) error {
+// the id could belong to an event that has been pruned. The event's age counts from dueAt, if that is
+// later than the timestamp.
+func checkIDTime(ctx context.Context, tx Execer, id string, dueAt, now time.Time) error {
 	const query = `SELECT pruned_created_at, EXISTS (SELECT 1 FROM outlog_pruned_ids WHERE event_id = ?)
 		FROM outlog_meta`
 
@@ -49,7 +50,7 @@ func checkIDTime(ctx context.Context, tx Execer, id string, now time.Time) error
 		return invalidField("ID", id, "lies more than %v in the future", maxIDTimeAhead)
 	case wasPruned:
 		return fmt.Errorf("%w: the event %s was pruned", ErrEventTooOld, id)
-	case timestamp.UnixMicro() <= cutoffMicros:
+	case max(timestamp.UnixMicro(), dueAt.UnixMicro()) <= cutoffMicros:
 		return fmt.Errorf("%w: %s has the timestamp %s, and events up to %s are pruned", ErrEventTooOld,
 			id, timestamp.Format(time.RFC3339), time.UnixMicro(cutoffMicros).UTC().Format(time.RFC3339))
 	}

@@ -28,3 +28,10 @@ func (v engineView) StoreReceived(ctx context.Context, tx *store.Tx, source stri
 
 // SetService names the service that owns the log. Call it before the log is shared between goroutines.
 func (v engineView) SetService(name string) { v.log.service = name }
+
+// BackfillReceipts must be called before events are pruned, because an older version may have appended them
+// without receipts. after is the last position of an earlier call whose events were then pruned, or 0.
+// update runs a transaction.
+func (v engineView) BackfillReceipts(ctx context.Context, after int64, events []Extent, update func(func(*store.Tx) error) error) error {
+	return v.log.backfillBeforePruning(ctx, after, events, update)
+}

@@ -22,6 +22,10 @@ func TestStoredHashes(t *testing.T) {
 	assert.Equal(t, "819bea8fba85dba483089b5b07a3bfe64112a841bc2d5d974f147d279f17494a",
 		fmt.Sprintf("%x", hashContent(record)))
 
+	receipt := newReceipt("01JABCDEFGHJKMNPQRSTVWXYZ0", record, hashContent(record))
+	assert.Equal(t, int64(2948659644352198140), receipt.AggregateHash)
+	assert.Equal(t, int64(-9107427918396138588), receipt.ContentHash)
+
 	record.RawHeaders = `{"user":"anna","occurred_at":"2026-01-01T00:00:00Z","not_before":"2026-02-01T00:00:00Z",` +
 		`"outlog_supersedes":"2026-01-01T00:00:00Z","source_event_id":"7","source_row":"7",` +
 		`"traceparent":"00-1-2-01","tracestate":"a=b"}`

@@ -3,6 +3,7 @@ package outbox
 import (
 	"context"
 	"maps"
+	"strings"
 	"time"
 
 	"outlog/internal/base/private"
@@ -33,6 +34,15 @@ func headersWithSupersedes(event *Event, now time.Time) (map[string]string, erro
 	headers := map[string]string{private.SupersedesHeader: now.UTC().Format(time.RFC3339Nano)}
 	maps.Copy(headers, event.Headers)
 	return headers, nil
+}
+
+// supersedes reports whether the event supersedes the pending timers of its aggregate.
+func (r *Record) supersedes() bool {
+	if !strings.Contains(r.RawHeaders, private.SupersedesHeader) {
+		return false
+	}
+	headers, _ := r.Headers() // Damaged headers supersede nothing.
+	return headers[private.SupersedesHeader] != ""
 }
 
 // ignoreSupersedesTime prepares headers for a comparison. A repeated append has a later time, but

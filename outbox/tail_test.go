@@ -192,6 +192,9 @@ func TestReadIsPlannedOnce(t *testing.T) {
 	l, err := Open(t.Context(), db)
 	require.NoError(t, err)
 
+	_, err = l.Head(t.Context()) // The reader loads the schema again, because Open has added a table.
+	require.NoError(t, err)
+
 	// SQLite calls the authorizer whenever it plans a statement.
 	plans := 0
 	countPlans := func(action sqlite.AuthorizerActionCode, _, _, _, _ string) sqlite.AuthorizerReturnCode {

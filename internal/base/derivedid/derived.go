@@ -29,19 +29,23 @@ type Input struct {
 	EventID   string
 	CreatedAt time.Time
 
-	// IsShared is true if the event was received from another service, or results from such an event.
+	// IsShared is true if the event was received from another service, or has ReplyHeader.
 	IsShared bool
 }
 
-// ReplyHeader marks an event that results from a received one, over any number of handlers.
+// ReplyHeader marks an event that a handler has appended. Version 0.9 sets it only on events that result from
+// a received one, but derives the same ids from every event that has it.
 const ReplyHeader = "outlog_reply"
+
+// IsReply reports whether an event's stored headers have ReplyHeader.
+func IsReply(rawHeaders string) bool { return strings.Contains(rawHeaders, `"`+ReplyHeader+`":"true"`) }
 
 // For completes in with its event's stored aggregate id and headers.
 //
-// A shared event gets the time of its id. A restored service appends its replies again at a later time, and
-// the events that result from them must keep their ids, or other services would apply them twice.
+// A shared event gets the time of its id. After a restore, handlers append their events again at a later time,
+// and the events that result from those must keep their ids, or receivers would apply them twice.
 func (in Input) For(aggregateKey, rawHeaders string) Input {
-	in.IsShared = received.Is(aggregateKey) || strings.Contains(rawHeaders, `"`+ReplyHeader+`":"true"`)
+	in.IsShared = received.Is(aggregateKey) || IsReply(rawHeaders)
 	if !in.IsShared {
 		return in
 	}
@@ -76,6 +80,9 @@ func (in Input) ID(content ContentHash, occurrence uint64) string {
 func (in Input) Range() (first, last string) {
 	return in.idWithSuffix(0), in.idWithSuffix(math.MaxUint32)
 }
+
+// TimePrefix returns the text with which the ids of all consumers for this input begin.
+func (in Input) TimePrefix() string { return in.ulid(nil)[:10] }
 
 func (in Input) idWithSuffix(suffix uint32) string {
 	sum := sha256.Sum256(in.hashInput())

@@ -20,6 +20,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -139,13 +140,12 @@ func buildTemplate(ctx context.Context, migrations []store.Migrations) (template
 	}
 	template.hasWarnings = warnings.Len() > 0
 
-	var id string
-	err = private.Reader(db).QueryRowContext(ctx, `SELECT log_id FROM outlog_meta`).Scan(&id)
+	log, err := outbox.Open(ctx, db) // It adds a table.
 	if err != nil {
 		_ = db.Close()
 		return template, err
 	}
-	template.logID = []byte(id)
+	template.logID = []byte(log.ID())
 
 	// Closing moves the write-ahead log into the database file.
 	if err := db.Close(); err != nil {
@@ -155,7 +155,7 @@ func buildTemplate(ctx context.Context, migrations []store.Migrations) (template
 		return template, err
 	}
 	if bytes.Count(template.content, template.logID) != 1 {
-		return template, fmt.Errorf("the log's id %s does not occur exactly once in the file", id)
+		return template, fmt.Errorf("the log's id %s does not occur exactly once in the file", log.ID())
 	}
 	return template, nil
 }

@@ -29,6 +29,8 @@ func openMigrated(t *testing.T) *store.DB {
 		Synchronous: "NORMAL", Migrations: []store.Migrations{orders.Migrations(), intake.Migrations, headquarters.Migrations, subscription.Migrations}})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
+	_, err = outbox.Open(t.Context(), db) // It adds the receipts.
+	require.NoError(t, err)
 	return db
 }
 

@@ -146,6 +146,15 @@ var recordTables = []recordTable{{
 	isExpiredSQL: `event_id IS NOT NULL AND coalesce(read_s, (SELECT read_s FROM intake_undated)) <= ?2 / 1000000 + 1`,
 }}
 
+// foreignReceipts are the receipts of events that handlers of other nodes have appended. Pruning deletes only
+// those whose input is in this log. The receipt of a forwarded event stays until Append refuses it by its age.
+var foreignReceipts = recordTable{
+	table:      "outlog_receipts",
+	keyColumns: []string{"input_id", "handler", "event_id"},
+	isExpiredSQL: `input_elsewhere AND position <= ?1 AND NOT EXISTS (SELECT 1 FROM outbox WHERE position = r.position)
+		AND (event_id <> input_id OR created_at <= (SELECT pruned_created_at FROM outlog_meta))`,
+}
+
 // forgetRecords deletes the records that have outlived the pruned events up to mark, such as
 // aggregate versions and dedup keys, and returns their number. It also clears the stored errors and
 // responses of those events, and other texts from before textCutoff.
@@ -159,7 +168,7 @@ func forgetRecords(
 		return 0, nil // No pruned event is old enough.
 	}
 
-	for _, t := range recordTables {
+	for _, t := range append(slices.Clip(recordTables), foreignReceipts) {
 		deleted, err := t.forget(ctx, db, mark, throttle)
 		total += deleted
 		if err != nil {

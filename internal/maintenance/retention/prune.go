@@ -96,6 +96,9 @@ type pruneState struct {
 	// revisitAfter is the position after which revisitKept continues.
 	revisitAfter int64
 
+	// backfilledThrough is the position up to which the follow-ups of all kept events have receipts.
+	backfilledThrough int64
+
 	// maxKeptPerRun ends revisitKept once it has seen this many events that must still be kept.
 	// Zero means no limit.
 	maxKeptPerRun int64

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/engine/consumerstate"
 	"outlog/outbox"
 	"outlog/relay"
@@ -67,6 +68,11 @@ func (r *pruneRun) deleteChunk(ctx context.Context, events []outbox.Extent) (dur
 		return 0, nil
 	}
 
+	update := func(fn func(*store.Tx) error) error { return updateRetryingIfFull(ctx, r.db, fn) }
+	if err := private.Of(r.log).BackfillReceipts(ctx, r.backfilledThrough, events, update); err != nil {
+		return 0, err
+	}
+
 	lastPosition := events[len(events)-1].Position
 	err = updateRetryingIfFull(ctx, r.db, func(tx *store.Tx) error {
 		start := time.Now()
@@ -111,7 +117,12 @@ func (r *pruneRun) deleteChunk(ctx context.Context, events []outbox.Extent) (dur
 		_, err := shrinkOneStep(ctx, tx)
 		return err
 	})
-	return duration, err
+	if err != nil {
+		return duration, err
+	}
+
+	r.backfilledThrough = max(r.backfilledThrough, lastPosition)
+	return duration, nil
 }
 
 // deleteDependentData deletes the data that must go together with pruned events: their inbox rows,

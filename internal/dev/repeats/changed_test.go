@@ -1,0 +1,79 @@
+package repeats
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/consumer"
+	"outlog/event"
+	"outlog/node"
+	"outlog/outbox"
+)
+
+func TestHandlerChangesBetweenItsCalls(t *testing.T) {
+	const sales, changed, incomparable = 3, "a replay appends a different event", "cannot be compared"
+	sold, payoutV1 := event.Define[int]("sale", "Sold"), event.Define[int]("payout", "Paid")
+	payoutV2 := event.Upgrade(payoutV1, 2, func(euros int) (int, error) { return 100 * euros, nil })
+	original, upgraded, other := payoutV1.Event("1", 5), payoutV2.Event("1", 500), payoutV1.Event("1", 6)
+
+	for name, c := range map[string]struct {
+		appends     []outbox.Event // after the change
+		steps       string
+		wantPerSale int
+		wantWarning string
+	}{
+		"same event in a replay":        {[]outbox.Event{original}, "replay", 1, ""},
+		"upcast event in a replay":      {[]outbox.Event{upgraded}, "replay", 1, ""},
+		"further event in a replay":     {[]outbox.Event{original, other}, "replay", 2, ""},
+		"different event in a replay":   {[]outbox.Event{other}, "replay", 2, changed},
+		"different event in a retry":    {[]outbox.Event{other}, "retry", 2, ""},
+		"newer version after pruning":   {[]outbox.Event{upgraded}, "prune retry", 2, incomparable},
+		"compared before it was pruned": {[]outbox.Event{upgraded}, "retry prune retry", 1, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var log strings.Builder
+				s := openService(t, node.Options{NoBroker: true, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+				appends := []outbox.Event{original}
+				s.handle("sales", sold.Do(func(ctx context.Context, _ consumer.Event[int]) error {
+					return consumer.Permanent(cmp.Or(s.commit(ctx, appends...), errors.New("no mail address")))
+				}))
+				s.book("Paid")
+				s.start()
+				for sale := range sales {
+					require.NoError(t, s.commit(t.Context(), sold.Event(fmt.Sprint(sale), 5)))
+				}
+				s.drain()
+
+				appends = c.appends
+				actions := map[string]func(){
+					"replay": func() { s.replay("sales") },
+					"retry":  s.retryDeadLetters,
+					"prune":  func() { s.prune(time.Millisecond, 0) },
+				}
+				for step := range strings.FieldsSeq(c.steps) {
+					time.Sleep(time.Second)
+					actions[step]()
+					s.drain()
+				}
+
+				require.Len(t, s.column(`SELECT id FROM books`), sales*c.wantPerSale)
+				require.NoError(t, s.Close())
+				if c.wantWarning == "" {
+					require.NotContains(t, log.String(), "both count")
+				} else {
+					require.Equal(t, 1, strings.Count(log.String(), c.wantWarning))
+				}
+			})
+		})
+	}
+}
