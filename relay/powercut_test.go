@@ -15,17 +15,30 @@ import (
 	"outlog/store"
 )
 
-// newPowerCutFixture returns a fixture whose files are copied at each sync, until powerIsOff is set.
-// The function reboot opens the last copy.
-func newPowerCutFixture(t *testing.T, synchronous string) (
-	f *relayFixture, powerIsOff *atomic.Bool, reboot func() *relayFixture,
-) {
-	dir, disk := t.TempDir(), t.TempDir()
-	powerIsOff = &atomic.Bool{}
+// powerSupply copies a fixture's files at each sync, until isOff is set.
+type powerSupply struct {
+	t           *testing.T
+	synchronous string
+	isOff       *atomic.Bool
+	disk        string // the last copy
+}
+
+func newPowerCutFixture(t *testing.T, synchronous string) (*relayFixture, *powerSupply) {
+	power := &powerSupply{t: t, synchronous: synchronous, disk: t.TempDir()}
+	return power.reboot(), power
+}
+
+// reboot opens the last copy.
+func (p *powerSupply) reboot() *relayFixture {
+	t, dir := p.t, p.disk
+	disk, isOff := t.TempDir(), &atomic.Bool{}
+	p.disk, p.isOff = disk, isOff
+	require.NoError(t, os.CopyFS(disk, os.DirFS(dir)))
+
 	copyOnSync := failpoint.At(failpoint.StoreSync, 0, func() error {
 		for _, name := range []string{"outlog.db", "outlog.db-wal"} {
 			b, err := os.ReadFile(filepath.Join(dir, name))
-			if err == nil && !powerIsOff.Load() {
+			if err == nil && !isOff.Load() {
 				err = os.WriteFile(filepath.Join(disk, name), b, 0o600)
 			}
 			if err != nil {
@@ -35,19 +48,16 @@ func newPowerCutFixture(t *testing.T, synchronous string) (
 		return nil
 	})
 
-	open := func(dir string) *relayFixture {
-		db, err := store.Open(t.Context(), store.Options{
-			Failpoint:   copyOnSync,
-			Path:        filepath.Join(dir, "outlog.db"),
-			Synchronous: synchronous,
-		})
-		require.NoError(t, err)
-		t.Cleanup(func() { db.Close() })
-		log, err := outbox.Open(t.Context(), db)
-		require.NoError(t, err)
-		return &relayFixture{t: t, dir: dir, db: db, log: log}
-	}
-	return open(dir), powerIsOff, func() *relayFixture { return open(disk) }
+	db, err := store.Open(t.Context(), store.Options{
+		Failpoint:   copyOnSync,
+		Path:        filepath.Join(dir, "outlog.db"),
+		Synchronous: p.synchronous,
+	})
+	require.NoError(t, err)
+	t.Cleanup(func() { db.Close() })
+	log, err := outbox.Open(t.Context(), db)
+	require.NoError(t, err)
+	return &relayFixture{t: t, dir: dir, db: db, log: log}
 }
 
 // requireRecovery starts a relay after the power cut, and expects it to recover by itself.
@@ -65,13 +75,13 @@ func (f *relayFixture) requireRecovery(publisher relay.Publisher, opts relay.Opt
 // The power fails after a/1 is parked and b/1 is published. The relay must still know why a/1
 // is missing from the stream, because it may not rebuild an external one.
 func TestPowerCutAfterParking(t *testing.T) {
-	f, powerIsOff, reboot := newPowerCutFixture(t, "NORMAL")
+	f, power := newPowerCutFixture(t, "NORMAL")
 	stream := &fakeStream{}
 	publisher := &faultyPublisher{Publisher: stream, fault: func(m *relay.Message) error {
 		if m.Record.AggregateID == "a" {
 			return refuseAsTooLarge(m)
 		}
-		powerIsOff.Store(true) // with b/1 on the stream
+		power.isOff.Store(true) // with b/1 on the stream
 		return nil
 	}}
 	opts := hourlyRetries
@@ -83,7 +93,7 @@ func TestPowerCutAfterParking(t *testing.T) {
 	stop()
 
 	publisher.setFault(nil)
-	reboot().requireRecovery(publisher, opts, 2)
+	power.reboot().requireRecovery(publisher, opts, 2)
 }
 
 // The power fails after a lost stream was recreated and refilled. The relay must still know
@@ -91,11 +101,11 @@ func TestPowerCutAfterParking(t *testing.T) {
 func TestPowerCutAfterRecreate(t *testing.T) {
 	for _, synchronous := range []string{"NORMAL", "FULL"} {
 		t.Run(synchronous, func(t *testing.T) {
-			f, powerIsOff, reboot := newPowerCutFixture(t, synchronous)
+			f, power := newPowerCutFixture(t, synchronous)
 			stream := &fakeStream{}
 			var refilling atomic.Bool
 			publisher := &faultyPublisher{Publisher: stream, fault: func(m *relay.Message) error {
-				powerIsOff.Store(refilling.Load())
+				power.isOff.Store(refilling.Load())
 				return nil
 			}}
 			opts := hourlyRetries
@@ -113,7 +123,7 @@ func TestPowerCutAfterRecreate(t *testing.T) {
 			waitUntil(t, func() bool { return stream.messageCount() == 3 })
 			stop()
 
-			reboot().requireRecovery(publisher, opts, 3)
+			power.reboot().requireRecovery(publisher, opts, 3)
 		})
 	}
 }

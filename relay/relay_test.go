@@ -213,7 +213,8 @@ func TestRebuildCountsFromPublication(t *testing.T) {
 				f.appendTo("new")
 				f.publishAll(stream, opts)
 
-				require.Equal(t, []string{"a/1", "behind/1", "new/1"}, f.verifiedStream(stream))
+				want := map[string][]string{"delayed event": {"a", "new"}, "long outage": {"a", "behind", "new"}}
+				require.Equal(t, want[name], aggregatesOf(stream.msgs))
 			})
 		})
 	}
@@ -245,7 +246,8 @@ func TestRebuildSkipsExpiredEventsAfterAnOldReminder(t *testing.T) {
 				f.appendEvents(1)
 				f.publishAll(stream, opts)
 
-				require.Equal(t, recent+1, stream.messageCount())
+				require.Equal(t, recent+2, stream.messageCount())
+				require.Equal(t, "reminder", stream.msgs[0].Record.AggregateID)
 				require.EqualValues(t, oldEvents, stream.msgs[0].Prev, "a mirror must see what it lacks")
 			})
 		})

@@ -16,7 +16,7 @@ import (
 // Each message carries it, so that a subscriber can prove that it has missed none.
 //
 // An event is added when the stream has stored it, and withdrawn only when a repair queues it again. So an
-// event that has expired, was pruned or was left out of a rebuild stays in it.
+// event that has expired or was pruned stays in it.
 //
 // It is stored as relayrow.Tally. A log without that row keeps no tally.
 type publishedTally struct {

@@ -10,6 +10,7 @@ type Document string
 
 // The documents, each with the file that defines it.
 const (
+	Replay          Document = replayRow    // relay/replay.go
 	Tally           Document = tallyRow     // relay/tally.go
 	MirrorCursor    Document = mirrorRow    // mirror/cursor.go
 	MirrorBeginning Document = beginningRow // mirror/beginning.go

@@ -6,6 +6,7 @@
 //	main        Relay, Claim        always
 //	upstream    Relay, Site         in the log of a site
 //	takeover    Takeover            once the log may continue an external stream
+//	replay      Document            once a repair has moved the main cursor back
 //	tally       Document            once the log has had a NATS.Name
 //	subscriber  Subscriber          once the log has had a subscription
 //	mirror      Mirror, Document    in a mirror
@@ -25,6 +26,7 @@ const (
 	mainRow       = "main"
 	upstreamRow   = "upstream"
 	takeoverRow   = "takeover"
+	replayRow     = "replay"
 	tallyRow      = "tally"
 	subscriberRow = "subscriber"
 	mirrorRow     = "mirror"

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -22,6 +23,49 @@ func DiscardedAtRelay(consumer string) string {
 func (q Queue) Count(ctx context.Context, reader store.Querier) (n int, err error) {
 	err = reader.QueryRowContext(ctx, `SELECT count(*) FROM outlog_parked WHERE consumer = ?`, q.Consumer).Scan(&n)
 	return n, err
+}
+
+// lostReason marks the rows of ParkLost, in every release. A failure replaces it.
+const lostReason = "the stream has lost it"
+
+// ParkLost parks a published event that the stream has lost, for an immediate retry.
+func (q Queue) ParkLost(ctx context.Context, tx *store.Tx, event *outbox.Record) error {
+	return q.Park(ctx, tx, event, Wait{State: Retrying, Reason: lostReason})
+}
+
+// LostPositions returns the first events of ParkLost up to a position, which may be sent in that order.
+// It leaves out those that must wait for a parked event of another kind.
+func (q Queue) LostPositions(ctx context.Context, reader store.Querier, through int64, limit int) (positions []int64, err error) {
+	// The loop below handles the state 'retrying'. A subquery would read all earlier lost events of the aggregate.
+	query := `
+		SELECT position, aggregate_type, aggregate_id, last_error = ?2 AND NOT EXISTS (` + selectSameAggregate("k") + `
+			AND e.state IN ('blocked', 'delayed', iif(?4, '', 'dead')) AND e.position < k.position)
+		FROM outlog_parked k INDEXED BY outlog_parked_waiting
+		WHERE consumer = ?1 AND state = 'retrying' AND position <= ?3
+		ORDER BY position`
+
+	rows, err := reader.QueryContext(ctx, query, q.Consumer, lostReason, through, q.SkipDead)
+	if err != nil {
+		return nil, err
+	}
+	defer rows.Close()
+
+	isBlocked := map[outbox.Aggregate]bool{}
+	for len(positions) < limit && rows.Next() {
+		var position int64
+		var aggregate outbox.Aggregate
+		var isReady bool
+		if err := rows.Scan(&position, &aggregate.Type, &aggregate.ID, &isReady); err != nil {
+			return nil, err
+		}
+
+		if isReady && !isBlocked[aggregate] {
+			positions = append(positions, position)
+		} else {
+			isBlocked[aggregate] = true
+		}
+	}
+	return positions, rows.Err()
 }
 
 // Obstacle says why a relay must not publish an event that it reads from the log.

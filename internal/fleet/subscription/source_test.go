@@ -39,7 +39,7 @@ func TestSourceChangesItsHistory(t *testing.T) {
 	})
 }
 
-func TestTimerThatARebuildLeavesOutIsAGap(t *testing.T) {
+func TestRebuildRepeatsAnOldTimer(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		orders := f.define("orders")
 		orders.opts.Relay.WindowRows = 8
@@ -51,10 +51,7 @@ func TestTimerThatARebuildLeavesOutIsAGap(t *testing.T) {
 		orders.advanceClock(10 * day)
 		orders.rebuildStream()
 		orders.append(job("1"))
-		stock.start().requireState(subscription.Gap)
-
-		orders.lengthenAndRebuildStream()
-		stock.requireEffects("old", "1")
+		stock.start().requireEffects("old", "1")
 	})
 }
 
