@@ -56,19 +56,12 @@ const sqlCreateReceipts = `
 const sqlHasReceipts = `(SELECT count(*) = 4 FROM main.sqlite_schema WHERE name IN
 	('outlog_receipts', 'outlog_receipts_timers', 'outlog_receipts_pruned', 'outlog_receipts_superseded'))`
 
-// createReceipts creates the table of receipts when the log is opened. A full disk is no error, because
-// only an open log can be pruned.
-func (l *Log) createReceipts(ctx context.Context) error {
-	if l.hasReceipts || !l.hasSuperseded {
-		return nil
+// createReceipts tries to create the table of receipts when the log is opened. After a failure, ensureReceipts
+// tries again where the table is needed, because a log must open on a full disk to be pruned.
+func (l *Log) createReceipts(ctx context.Context) {
+	if l.hasSuperseded && !l.hasReceipts {
+		l.hasReceipts = l.db.Update(ctx, func(tx *store.Tx) error { return l.ensureReceipts(ctx, tx) }) == nil
 	}
-
-	err := l.db.Update(ctx, func(tx *store.Tx) error { return l.ensureReceipts(ctx, tx) })
-	l.hasReceipts = err == nil
-	if store.IsUnavailable(err) {
-		return nil
-	}
-	return err
 }
 
 // ensureReceipts creates the table of receipts in tx, unless the log was opened with it.
