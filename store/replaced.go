@@ -67,6 +67,11 @@ func (db *DB) Replaced() error {
 
 // isReplaced reports whether a file is known to have been removed, replaced or emptied.
 func (db *DB) isReplaced(file openedFile) bool {
+	isMainFile := file.path == db.opts.Path
+	if !isMainFile && file.isKnownInPlace() {
+		return false
+	}
+
 	current, err := os.Stat(file.path)
 	if err != nil {
 		return errors.Is(err, fs.ErrNotExist)
@@ -75,7 +80,6 @@ func (db *DB) isReplaced(file openedFile) bool {
 		return true
 	}
 
-	isMainFile := file.path == db.opts.Path
 	if !isMainFile {
 		return false
 	}
