@@ -246,6 +246,19 @@ func (q *writeQueue) lastProgress() time.Time {
 	return q.movedAt
 }
 
+// isApplicationWriting reports whether a sync runs, or a writer other than background work is in the queue.
+func (db *DB) isApplicationWriting() bool {
+	db.syncState.mu.Lock()
+	isSyncing := db.syncState.running != nil
+	db.syncState.mu.Unlock()
+
+	q := &db.writer.queue
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	isForeground := func(t *ticket) bool { return t != nil && !t.isBackground }
+	return isSyncing || q.isSyncing || isForeground(q.holder) || slices.ContainsFunc(q.waiters, isForeground)
+}
+
 // The callers of the following methods must hold q.mu.
 
 // recordLockTime charges the time for which a writer has held SQLite's lock.

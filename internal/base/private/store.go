@@ -28,6 +28,9 @@ type Store struct {
 	// IsApplicationCommit reports whether the current commit has an Update of the application. Only the
 	// failpoints before and after that commit may call it.
 	IsApplicationCommit func() bool
+
+	// IsApplicationWriting reports whether a write other than background work is under way.
+	IsApplicationWriting func() bool
 }
 
 // ErrSyncFailed matches all errors that follow from a failed sync, whether or not their write is stored.
