@@ -20,7 +20,14 @@ func (o options) appendConcurrently(ctx context.Context, s system, r *result) er
 	return o.append(ctx, s, manyCallers, &r.appendConcurrently)
 }
 
-// append places orders for o.duration, with no worker running, and adds their rate to rates.
+func (o options) appendWithWorkers(ctx context.Context, s system, r *result) error {
+	if err := s.Work(ctx, func(int) {}); err != nil {
+		return err
+	}
+	return o.append(ctx, s, 1, &r.appendWithWorkers)
+}
+
+// append places orders for o.duration, and adds their rate to rates.
 func (o options) append(ctx context.Context, s system, callers int, rates *[]float64) error {
 	var next atomic.Int64
 	errs := make([]error, callers)
@@ -44,14 +51,30 @@ func (o options) append(ctx context.Context, s system, callers int, rates *[]flo
 // that many within a measurement.
 const backlog = 50_000
 
+func (o options) drainAtOnce(ctx context.Context, s system, r *result) error {
+	return o.drain(ctx, s, func(context.Context) error { return nil }, &r.drainAtOnce)
+}
+
+// drainPublished lets a system with a stream publish its backlog first. It skips the other systems.
+func (o options) drainPublished(ctx context.Context, s system, r *result) error {
+	publisher, hasStream := s.(interface{ AwaitPublished(context.Context) error })
+	if !hasStream {
+		return nil
+	}
+	return o.drain(ctx, s, publisher.AwaitPublished, &r.drainPublished)
+}
+
 // drain measures how fast the workers process a backlog. It stops after o.duration, or when the
 // backlog is empty.
-func (o options) drain(ctx context.Context, s system, r *result) error {
+func (o options) drain(ctx context.Context, s system, afterFill func(context.Context) error, rates *[]float64) error {
 	orders := make([]order, backlog)
 	for i := range orders {
 		orders[i] = newOrder(i)
 	}
 	if err := s.Fill(ctx, orders); err != nil {
+		return err
+	}
+	if err := afterFill(ctx); err != nil {
 		return err
 	}
 
@@ -71,7 +94,7 @@ func (o options) drain(ctx context.Context, s system, r *result) error {
 	case <-allDone:
 	case <-time.After(o.duration):
 	}
-	r.drain = append(r.drain, float64(done.Load())/time.Since(start).Seconds())
+	*rates = append(*rates, float64(done.Load())/time.Since(start).Seconds())
 	return nil
 }
 

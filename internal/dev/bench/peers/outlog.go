@@ -66,6 +66,9 @@ func (s *outlogSystem) Fill(ctx context.Context, orders []order) error {
 	})
 }
 
+// AwaitPublished returns when the relay has copied the log to the stream. Call it before Work.
+func (s *outlogSystem) AwaitPublished(ctx context.Context) error { return s.node.Drain(ctx) }
+
 // Work starts a consumer that calls done with each order's sequence number once its effect is
 // committed.
 func (s *outlogSystem) Work(_ context.Context, done func(int)) error {
