@@ -15,4 +15,10 @@ func TestStoredHashes(t *testing.T) {
 	}
 
 	assert.Equal(t, int64(-497491660), Checksum(values))
+
+	// The driver of version 0.9 returned an empty payload as a nil slice.
+	values[payloadIndex] = []byte(nil)
+	ofNil := Checksum(values)
+	values[payloadIndex] = []byte{}
+	assert.Equal(t, ofNil, Checksum(values))
 }

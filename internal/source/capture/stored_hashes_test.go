@@ -21,4 +21,9 @@ func TestStoredHashes(t *testing.T) {
 	assert.Equal(t, "~44f8354494a5ba03ba1792a8d3e9c534", strings.TrimLeft(longID, "x"))
 	assert.Equal(t, 400, len(longID))
 	assert.Equal(t, "640555c64d0fcd6f9d5f7c828093857e3fdfda68478bb4e9bd24d481ef391c7804e8", hex.EncodeToString(pack(nil, digestOf([]byte("photo")), false)))
+
+	// The driver of version 0.9 returned an empty BLOB as a nil slice.
+	for _, emptyBlob := range [][]byte{nil, {}} {
+		assert.Equal(t, "6200", hex.EncodeToString(pack(nil, emptyBlob, true)))
+	}
 }
