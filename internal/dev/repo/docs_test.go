@@ -122,9 +122,7 @@ func TestNamedTestsExist(t *testing.T) {
 			}
 		}
 	}
-	schema, err := os.ReadFile("schema.sql")
-	require.NoError(t, err)
-	texts["schema.sql"] = string(schema)
+	texts["schema.sql"] = readSchemaFiles(t)
 	for _, page := range []string{"docs/guide/08-tests.md", "clients/python/README.md", "docs/tutorials/django.md", "docs/tutorials/fastapi.md"} {
 		texts[page] = strings.NewReplacer("TestCase", "", "TestClient", "").Replace(texts[page]) // classes of unittest, Django and FastAPI
 	}
@@ -276,9 +274,7 @@ func TestLogLinesAreLogged(t *testing.T) {
 // TestStatesOfParkedEvents: the states that consumer/README.md lists are
 // those that the schema allows.
 func TestStatesOfParkedEvents(t *testing.T) {
-	schema, err := os.ReadFile("schema.sql")
-	require.NoError(t, err)
-	check := regexp.MustCompile(`outlog_parked_state CHECK \(state IN \(([^)]*)\)`).FindStringSubmatch(string(schema))
+	check := regexp.MustCompile(`outlog_parked_state CHECK \(state IN \(([^)]*)\)`).FindStringSubmatch(readSchemaFiles(t))
 	require.NotNil(t, check)
 	allowed := strings.Split(strings.ReplaceAll(check[1], "'", ""), ", ")
 	_, table, ok := strings.Cut(documents(t)["consumer/README.md"], "| state | meaning |\n|---|---|\n")

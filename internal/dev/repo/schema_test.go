@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -34,19 +35,34 @@ func openMigrated(t *testing.T) *store.DB {
 	return db
 }
 
-// TestSchemaFile proves that schema.sql is what the migrations and the first target make.
+// readSchemaFiles returns the text of all files named schema.sql, in an order in which they can run.
+func readSchemaFiles(t *testing.T) string {
+	var all strings.Builder
+	for _, dir := range []string{
+		".", "internal/source/intake", "internal/source/capture", "internal/fleet/headquarters", "internal/fleet/subscription",
+	} {
+		text, err := os.ReadFile(filepath.Join(dir, "schema.sql"))
+		require.NoError(t, err)
+		all.Write(text)
+	}
+	return all.String()
+}
+
+func TestSchemaFilesHaveShortLines(t *testing.T) {
+	require.Empty(t, regexp.MustCompile(`.{121,}`).FindAllString(readSchemaFiles(t), -1))
+}
+
+// TestSchemaFile proves that the schema files are what the migrations and the first target make.
 func TestSchemaFile(t *testing.T) {
 	db := openMigrated(t)
 	deployment := consumerstate.Deployment{Targets: consumerstate.TargetTypes{"mail": {"*"}}, At: db.Now()}
 	require.NoError(t, consumerstate.RecordDeployment(t.Context(), db, deployment))
 	want := schemaOf(t, db.Reader())
 
-	text, err := os.ReadFile("schema.sql")
-	require.NoError(t, err)
 	plain, err := sql.Open("sqlite", filepath.Join(t.TempDir(), "plain.db"))
 	require.NoError(t, err)
 	defer plain.Close()
-	_, err = plain.Exec(string(text))
+	_, err = plain.Exec(readSchemaFiles(t))
 	require.NoError(t, err)
 	got := schemaOf(t, plain)
 

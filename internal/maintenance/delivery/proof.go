@@ -16,7 +16,7 @@ import (
 // Horizon that are not parked.
 //
 // A damaged page can lose a parked row, which would make an unfinished event look finished. So a
-// Proof is only returned if the parked rows agree with their control totals. schema.sql explains
+// Proof is only returned if the parked rows agree with their control totals. The intake's schema.sql explains
 // those totals, which are in the columns named tally.
 type Proof struct {
 	// Horizon is the lowest cursor of all consumers and relays, or -1 if the log has none.
@@ -56,7 +56,7 @@ func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
 	}
 
 	// The log's own control total (tally) is the sum of a number for each consumer, and of the total
-	// for the relays' parked events. The formula is that of the triggers in schema.sql.
+	// for the relays' parked events. The formula is that of the triggers in the intake's schema.sql.
 	const selectHorizonAndRelayTotal = `
 		SELECT
 			coalesce((` + SelectHorizon + `), -1),
@@ -110,7 +110,7 @@ type controlTotal struct {
 func (p *Proof) addParkedRows(
 	ctx context.Context, q store.Querier, total controlTotal, description, condition string,
 ) error {
-	// The second column is the weight, a hash of the position, as in the triggers of schema.sql.
+	// The second column is the weight, a hash of the position, as in the triggers of the intake's schema.sql.
 	query := `
 		SELECT coalesce(position, 0), coalesce(position * 1588635695 % 2147483647 * position % 1000000007 + 1, 0)
 		FROM outlog_parked NOT INDEXED

@@ -82,7 +82,7 @@ func (t Table) Note() string {
 // Component returns the name of a table in health reports.
 func Component(table string) string { return health.Stage(health.TableStage, table) }
 
-// Record is a table's row in capture_tables; schema.sql explains each column.
+// Record is a table's row in capture_tables; capture/schema.sql explains each column.
 type Record struct {
 	Table
 	ID                   int64
