@@ -57,8 +57,8 @@ func (p *publisher) appendReserved(
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stopWatchingDenial := context.AfterFunc(conn.denied, cancel)
-	defer stopWatchingDenial()
+	stopWatchingConn := context.AfterFunc(conn.failed, cancel)
+	defer stopWatchingConn()
 
 	if continuesLastAppend && p.broker.hasSingleWriter() {
 		stored, err = p.sendWithOneAck(ctx, conn, base, msgs)
@@ -68,6 +68,7 @@ func (p *publisher) appendReserved(
 
 	if stored > 0 {
 		p.broker.recordPublishAck()
+		p.broker.leader.recordSign(conn)
 	}
 	if err != nil {
 		return stored, p.classify(msgs[stored].Record.Position, conn.explainError(err))

@@ -23,6 +23,9 @@ const (
 	codeNoMemory                jetstream.ErrorCode = 10028
 	codeAccountFull             jetstream.ErrorCode = 10002
 	codeStreamTooLarge          jetstream.ErrorCode = 10122
+	codeNoTier                  jetstream.ErrorCode = 10120
+	codeAckPendingTooHigh       jetstream.ErrorCode = 10121
+	codeInactiveTooLong         jetstream.ErrorCode = 10153
 )
 
 // outageError wraps the error of an operation in relay.ErrOutage.

@@ -6,29 +6,49 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// connection is one of the broker's two client connections. It is closed when the embedded server
-// stops, but reconnects to an external server automatically.
+// connection is one of the broker's two client connections.
 type connection struct {
-	nc     *nats.Conn
-	js     jetstream.JetStream
-	socket *socket
+	broker *Broker
+	name   string // relayConnName or consumerConnName
 
-	// denied ends when the server reports a missing permission, which its cause names. The client
-	// library does not fail the request in that case, and would wait until it times out.
-	denied context.Context
+	session     *session
+	nc          *nats.Conn
+	js          jetstream.JetStream
+	socket      *socket
+	serverID    string
+	isClustered bool
+
+	// failed ends when the connection is lost or the server reports a missing permission, and its cause
+	// says which. The client library would let a request wait for its timeout in these cases.
+	failed context.Context
+	fail   context.CancelCauseFunc
 }
 
-// explainError replaces err with the missing permission, if the server has reported one.
-// Otherwise it adds a hint to err.
+// explainError replaces err with the reason why the connection has failed, if it has. Otherwise it adds
+// a hint to err.
 func (c *connection) explainError(err error) error {
-	return cmp.Or(context.Cause(c.denied), withHint(err))
+	return cmp.Or(context.Cause(c.failed), withHint(err))
+}
+
+func (c *connection) isDenied() bool {
+	return errors.Is(context.Cause(c.failed), nats.ErrPermissionViolation)
+}
+
+// checkOpen returns ErrDown with the reason if the connection is lost.
+func (c *connection) checkOpen() error {
+	if cause := context.Cause(c.session.ctx); cause != nil {
+		return fmt.Errorf("%w: a connection was lost: %v", ErrDown, cause)
+	}
+	return nil
 }
 
 // withHint adds advice to those errors of the client library that a wrong setting can cause.
@@ -40,7 +60,8 @@ func withHint(err error) error {
 		return fmt.Errorf("no response from the server: %w", err)
 	}
 	if errors.Is(err, nats.ErrNoResponders) {
-		return fmt.Errorf("%w; JetStream is starting, or is off for this server or account (nats-server -js)", err)
+		return fmt.Errorf("%w; JetStream is starting, or is off for this server or account (nats-server -js); "+
+			"a leaf node needs default_js_domain", err)
 	}
 	return err
 }
@@ -74,7 +95,7 @@ func externalDialer(ctx context.Context, timeout time.Duration) dialFunc {
 		if err != nil {
 			return nil, err
 		}
-		return closeWithContext(ctx, conn), nil
+		return &readToEndConn{closeWithContext(ctx, conn)}, nil
 	}
 }
 
@@ -100,60 +121,71 @@ func (c *contextConn) Close() error {
 // until its first messages are acknowledged.
 const maxPendingAcks = 8192
 
-// openConnection connects to the server. The name is relayConnName or consumerConnName.
-func (b *Broker) openConnection(name string) (*connection, error) {
-	url := "nats://outlog.invalid" // dialEmbedded ignores the address.
-	baseOptions := b.inProcessOptions
-	dial := b.dial
-	publishTimeout := b.opts.PublishTimeout
-	pingInterval := 10 * time.Second
-	reconnectWait := 100 * time.Millisecond // awaitReconnect cuts this wait short.
-	if b.isExternal() {
-		url = b.opts.NATS.URL
-		baseOptions = b.externalOptions
-		dial = b.sockets[name].track(dial)
-		publishTimeout = 0 // See watchExchange.
-		pingInterval = nats.DefaultPingInterval
-		reconnectWait = b.opts.BackoffMax
-	}
+// openConnection connects to a server. The name is relayConnName or consumerConnName.
+func (b *Broker) openConnection(ctx context.Context, name string) (*connection, error) {
+	c := &connection{broker: b, name: name}
+	c.failed, c.fail = context.WithCancelCause(context.Background())
 
-	denied, deny := context.WithCancelCause(context.Background())
-	nc, err := nats.Connect(url, append(baseOptions(),
-		nats.Name(name),
-		nats.SetCustomDialer(dial),
-		nats.MaxReconnects(-1),
-		nats.PingInterval(pingInterval),
-		// A publish must fail at once while the server is down. A buffered message could arrive
-		// after its timeout, when the relay assumes that it was not stored.
-		nats.ReconnectBufSize(-1),
-		nats.ReconnectWait(reconnectWait),
-		nats.ReconnectJitter(10*time.Millisecond, 0),
-		nats.Timeout(b.opts.PublishTimeout),
-		nats.FlusherTimeout(publishTimeout),
-		nats.DisconnectErrHandler(func(*nats.Conn, error) {
-			b.requestHealthCheck(checkRequest{reason: "a connection was lost"})
-		}),
-		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
-			b.log.Debug("connection", "name", name, "error", err)
-			if errors.Is(err, nats.ErrPermissionViolation) && !b.isDeniedCleanup(err) {
-				deny(fmt.Errorf("a permission is missing on the NATS server: %w", err))
-			}
-		}),
-	)...)
+	connector := connector{nats: b.opts.NATS, servers: b.servers, owner: c, maxSilence: b.opts.PublishTimeout}
+	sess, err := connector.connectToAny(ctx)
 	if err != nil {
-		deny(err)
-		return nil, withHint(err)
+		return nil, err
 	}
+	b.servers.addAnnounced(sess.url, sess.conn.DiscoveredServers())
 
-	js, err := jetstream.New(nc,
-		jetstream.WithPublishAsyncTimeout(publishTimeout),
+	c.session = sess
+	c.nc = sess.conn
+	c.socket = sess.socket
+	c.serverID = c.nc.ConnectedServerId()
+	c.isClustered = c.nc.ConnectedClusterName() != ""
+	context.AfterFunc(sess.ctx, func() {
+		c.fail(c.checkOpen())
+		b.requestHealthCheck(checkRequest{reason: "a connection was lost"})
+	})
+
+	c.js, err = jetstream.New(c.nc,
+		jetstream.WithPublishAsyncTimeout(b.fixedPublishTimeout()),
 		jetstream.WithPublishAsyncMaxPending(maxPendingAcks),
 		jetstream.WithDefaultTimeout(b.opts.PublishTimeout))
 	if err != nil {
-		nc.Close()
+		c.nc.Close()
 		return nil, err
 	}
-	return &connection{nc: nc, js: js, socket: b.sockets[name], denied: denied}, nil
+	return c, nil
+}
+
+// fixedPublishTimeout returns 0 for an external server, where watchExchange replaces the timeout.
+func (b *Broker) fixedPublishTimeout() time.Duration {
+	if b.isExternal() {
+		return 0
+	}
+	return b.opts.PublishTimeout
+}
+
+func (c *connection) dial(ctx context.Context, host string, _ bool) (net.Conn, error) {
+	conn, err := c.broker.dial("tcp", host)
+	if err != nil {
+		return nil, err
+	}
+	return closeWithContext(ctx, conn), nil
+}
+
+func (c *connection) connectOptions(sess *session) []nats.Option {
+	b := c.broker
+	opts := b.inProcessOptions()
+	if b.isExternal() {
+		opts = b.externalOptions(sess)
+	}
+
+	return append(opts,
+		nats.Name(c.name),
+		nats.FlusherTimeout(b.fixedPublishTimeout()),
+		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
+			b.log.Debug("connection", "name", c.name, "error", err)
+			if errors.Is(err, nats.ErrPermissionViolation) && !b.isDeniedCleanup(err) {
+				c.fail(fmt.Errorf("a permission is missing on the NATS server: %w", err))
+			}
+		}))
 }
 
 // The relay and the consumers each have a connection, because sharing one would lower throughput
@@ -163,7 +195,7 @@ const (
 	consumerConnName = "outlog consumers"
 )
 
-// connect opens both connections if necessary, and waits until the server responds on each.
+// connect opens both connections if necessary.
 func (b *Broker) connect(ctx context.Context) error {
 	b.connMu.Lock()
 	defer b.connMu.Unlock()
@@ -172,35 +204,39 @@ func (b *Broker) connect(ctx context.Context) error {
 	}
 
 	for _, name := range []string{relayConnName, consumerConnName} {
-		conn, err := b.ensureConnection(name)
-		if err != nil {
-			return err
+		if old := b.connections[name]; old != nil && old.checkOpen() != nil {
+			b.servers.tryLast(old.session.url)
+			delete(b.connections, name)
 		}
-
-		requestCtx, done := b.withRequestTimeout(ctx, conn)
-		err = conn.awaitReconnect(requestCtx)
-		done()
-		if err != nil {
+		if _, err := b.ensureConnection(ctx, name); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// withRequestTimeout returns a context that ends when the response to a small request is overdue.
+// withRequestTimeout returns a context that ends when the response to a small request is overdue, or
+// when the connection fails.
 func (b *Broker) withRequestTimeout(ctx context.Context, conn *connection) (_ context.Context, done func()) {
-	if !b.isExternal() || !conn.nc.IsConnected() {
-		return context.WithTimeout(ctx, b.opts.PublishTimeout)
+	var markSent, cancel func()
+	if b.isExternal() {
+		ctx, markSent, cancel = b.watchExchange(ctx, conn)
+		markSent()
+	} else {
+		ctx, cancel = context.WithTimeout(ctx, b.opts.PublishTimeout)
 	}
 
-	ctx, markSent, done := b.watchExchange(ctx, conn)
-	markSent()
-	return ctx, done
+	stopWatching := context.AfterFunc(conn.failed, cancel)
+	return ctx, func() {
+		cancel()
+		stopWatching()
+	}
 }
 
 // connection returns the connection with the given name, or ErrDown if the server is not up.
 func (b *Broker) connection(name string) (*connection, error) {
-	if _, err := b.upContext(); err != nil {
+	upCtx, err := b.upContext()
+	if err != nil {
 		return nil, err
 	}
 
@@ -209,62 +245,42 @@ func (b *Broker) connection(name string) (*connection, error) {
 	if b.connections == nil {
 		return nil, ErrDown
 	}
-	return b.ensureConnection(name)
+
+	// Only Run replaces a lost connection to an external server, after its backoff.
+	if conn := b.connections[name]; b.isExternal() && conn != nil {
+		if err := conn.checkOpen(); err != nil {
+			return nil, err
+		}
+	}
+	return b.ensureConnection(upCtx, name)
 }
 
-// ensureConnection returns the named connection, and opens it if it is missing or unusable. The
+// ensureConnection returns the named connection, and opens it if it is missing or has failed. The
 // caller holds b.connMu.
 //
-// A connection becomes unusable in two ways. The client library closes it permanently if the
-// server rejects it twice. And the server drops a subscription that lacks a permission, and does
-// not restore it when the permission is granted later.
-func (b *Broker) ensureConnection(name string) (*connection, error) {
+// A missing permission requires a new connection too, because the server drops a subscription that
+// lacks one, and does not restore it when the permission is granted later.
+func (b *Broker) ensureConnection(ctx context.Context, name string) (*connection, error) {
 	old := b.connections[name]
-	isUsable := old != nil && !old.nc.IsClosed() && old.denied.Err() == nil
-	if isUsable {
+	if old != nil && old.failed.Err() == nil {
 		return old, nil
 	}
+	if old != nil {
+		old.nc.Close() // The account may have no connection to spare.
+	}
 
-	conn, err := b.openConnection(name)
+	conn, err := b.openConnection(ctx, name)
 	if err != nil {
 		return nil, err
-	}
-	if old != nil {
-		old.nc.Close()
 	}
 	b.connections[name] = conn
 	return conn, nil
 }
 
-// awaitReconnect blocks until the server responds to a ping, or until ctx ends. The connection's
-// status is not enough, because it may not have noticed a restart of the server yet. The client
-// library requires ctx to have a deadline.
-func (c *connection) awaitReconnect(ctx context.Context) error {
-	status := c.nc.StatusChanged()
-	defer c.nc.RemoveStatusListener(status)
-
-	for {
-		switch {
-		case c.nc.IsClosed():
-			return nats.ErrConnectionClosed
-		case c.nc.IsReconnecting():
-			if err := c.nc.ForceReconnect(); err != nil {
-				return err
-			}
-		default:
-			// Conn.FlushTimeout would use a global timer pool, which a testing/synctest bubble must
-			// not share.
-			if err := c.nc.FlushWithContext(ctx); err == nil {
-				return nil
-			}
-		}
-
-		select {
-		case <-status:
-		case <-ctx.Done():
-			return nats.ErrTimeout
-		}
-	}
+func (b *Broker) currentConnections() []*connection {
+	b.connMu.Lock()
+	defer b.connMu.Unlock()
+	return slices.Collect(maps.Values(b.connections))
 }
 
 func (b *Broker) closeConnections() {
@@ -292,11 +308,9 @@ func (b *Broker) beginRequest(
 
 	requestCtx, cancel := b.withRequestTimeout(ctx, conn)
 	stopWatchingServer := context.AfterFunc(upCtx, cancel)
-	stopWatchingDenial := context.AfterFunc(conn.denied, cancel)
 	done = func() {
 		cancel()
 		stopWatchingServer()
-		stopWatchingDenial()
 	}
 	return conn, requestCtx, done, nil
 }

@@ -7,10 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
-	"net"
 	"net/url"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -27,10 +24,9 @@ import (
 //
 // For packages internal/fleet, internal/fleet/headquarters, internal/service/run and node of this module.
 type Line struct {
-	nats  NATS
+	connector
 	name  string
 	log   *slog.Logger
-	login hubLogin // zero unless the server is a Hub
 	hub   *Hub     // set if the server runs in this process
 	proxy *url.URL // If set, it overrides HTTPS_PROXY.
 
@@ -71,27 +67,10 @@ func (l *Line) recordRejection(err error) {
 	l.lastRejection.Store(r)
 }
 
-// session is a Line's connection to one server. The Line replaces it after a disconnect.
-type session struct {
-	url  string
-	conn *nats.Conn
-
-	// ctx ends when the connection is lost or the server denies a permission, and its cause says
-	// why. Cancelling it closes the connection.
-	ctx    context.Context
-	cancel context.CancelCauseFunc
-
-	inbox replyInbox
-}
-
 const (
 	dialTimeout = 10 * time.Second
 
-	// connectTimeout limits an attempt to connect to one server. With TLS and a login, a link
-	// with a round trip of 1.5 s needs 7 s.
-	connectTimeout = 25 * time.Second
-
-	// pongTimeout is how long a server may take to respond to a ping before it counts as gone.
+	// pongTimeout is how long a server may stay silent after a ping before it counts as gone.
 	pongTimeout = 15 * time.Second
 )
 
@@ -109,7 +88,13 @@ func NewLine(n NATS, name string, logger *slog.Logger) (*Line, error) {
 	if err := n.validate(); err != nil {
 		return nil, err
 	}
-	return &Line{nats: n, name: name, log: platform.LoggerOrDefault(logger)}, nil
+	return newLine(n, name, platform.LoggerOrDefault(logger)), nil
+}
+
+func newLine(n NATS, name string, log *slog.Logger) *Line {
+	l := &Line{name: name, log: log}
+	l.connector = connector{nats: n, servers: newServerList(n.URL), owner: l, maxSilence: connectTimeout}
+	return l
 }
 
 // LogIn sets the secret for logging in at a Hub. The user name is NATS.Name. Call LogIn
@@ -143,8 +128,8 @@ func (l *Line) describeServers() string {
 	return "NATS server " + strings.Join(hosts, ", ")
 }
 
-// connect returns the current session, or opens a new one if that has ended. It tries the servers
-// in random order, except that the server of the previous session comes last.
+// connect returns the current session, or opens a new one if that has ended. It tries the server
+// of the previous session last.
 func (l *Line) connect(ctx context.Context) (*session, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -153,96 +138,31 @@ func (l *Line) connect(ctx context.Context) (*session, error) {
 		return l.session, nil
 	}
 
-	urls := strings.Split(l.nats.URL, ",")
-	rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
-	if l.session != nil {
-		urls = slices.DeleteFunc(urls, func(u string) bool { return u == l.session.url })
-		urls = append(urls, l.session.url)
+	if l.session == nil {
+		l.servers = newServerList(l.nats.URL) // Each first attempt has a new random order.
+	} else {
+		l.servers.tryLast(l.session.url)
 	}
 
-	var rejectedErr, unreachableErr error
-	for _, u := range urls {
-		sess, rejected, err := l.openSession(ctx, u)
-		switch {
-		case err == nil:
-			l.session = sess
-			return sess, nil
-		case ctx.Err() != nil:
-			return nil, ctx.Err()
-		case rejected:
-			rejectedErr = err
-		default:
-			unreachableErr = err
-		}
-	}
-
-	// Back off only if all servers rejected the Line. An unreachable one may be back at any moment.
-	if unreachableErr == nil {
-		l.recordRejection(rejectedErr)
-	}
-	return nil, cmp.Or(rejectedErr, unreachableErr)
-}
-
-// openSession connects to one server. If it fails, rejected is true if the server was reachable and
-// refused the session.
-func (l *Line) openSession(ctx context.Context, address string) (_ *session, rejected bool, err error) {
-	// sess is not a named result, because "return nil" would clear it while callbacks still use it.
-	sess := &session{url: address}
-	sess.ctx, sess.cancel = context.WithCancelCause(context.Background())
-
-	// The client library accepts no context, and has no timeout for the TLS handshake. So the
-	// timeout cancels the session, which closes the socket.
-	timeoutErr := fmt.Errorf("the server did not complete the connection within %v", connectTimeout)
-	connectCtx, cancel := context.WithTimeoutCause(ctx, connectTimeout, timeoutErr)
-	defer cancel()
-	stopTimeout := context.AfterFunc(connectCtx, func() { sess.cancel(context.Cause(connectCtx)) })
-
-	var reachedServer bool
-	var dialErr error
-	dial := func(_, host string) (net.Conn, error) {
-		conn, err := l.dial(sess.ctx, host, isWebSocket(address))
-		dialErr = err
-		if err == nil {
-			reachedServer = true
-		}
-		return conn, err
-	}
-
-	startedAt := time.Now()
-	sess.conn, err = nats.Connect(address, append(l.connectOptions(sess), nats.SetCustomDialer(dialFunc(dial)))...)
-	if errors.Is(err, nats.ErrNoServers) && dialErr != nil {
-		err = fmt.Errorf("%w: %w", err, dialErr) // The client library hides "connection refused".
-	}
-	if timedOut := !stopTimeout(); timedOut {
-		err = context.Cause(connectCtx)
-		reachedServer = false
-	}
-
-	if sess.conn != nil {
-		context.AfterFunc(sess.ctx, sess.conn.Close)
+	sess, err := l.connectToAny(ctx)
+	if isRejected(err) {
+		l.recordRejection(err)
 	}
 	if err != nil {
-		sess.cancel(err)
-		// A failed WebSocket upgrade may come from a reverse proxy whose server is down.
-		rejected = reachedServer && !isUpgradeFailure(err)
-		return nil, rejected, l.explainConnectError(err, reachedServer, time.Since(startedAt))
+		return nil, err
 	}
-	return sess, false, nil
+	l.session = sess
+	return sess, nil
 }
 
 // connectOptions returns the client library's options for a new session.
 func (l *Line) connectOptions(sess *session) []nats.Option {
 	opts := append(l.nats.connectOptions(),
 		nats.Name(l.name),
-		nats.NoReconnect(),
-		nats.Timeout(connectTimeout),
 		// Ask and Answer detect a dead connection themselves. The library's pings and write
 		// deadline would abort a slow upload, and pings cost traffic.
 		nats.PingInterval(0),
 		nats.FlusherTimeout(0),
-		nats.ClosedHandler(func(conn *nats.Conn) {
-			sess.cancel(cmp.Or(conn.LastError(), nats.ErrConnectionClosed))
-		}),
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 			l.log.Debug("connection", "name", l.name, "error", err)
 
@@ -278,22 +198,5 @@ func pinnedTLSConfig(pin string) *tls.Config {
 			}
 			return nil
 		},
-	}
-}
-
-// respondsToPing reports whether the server responds in time. A connection still looks open after
-// the server has lost power, or after a mobile link has changed its address.
-func (s *session) respondsToPing(ctx context.Context, timeout time.Duration) bool {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-
-	// The ping needs a goroutine, because it ignores ctx while another write is blocked.
-	done := make(chan error, 1)
-	go func() { done <- s.conn.FlushWithContext(ctx) }()
-	select {
-	case err := <-done:
-		return err == nil
-	case <-ctx.Done():
-		return false
 	}
 }

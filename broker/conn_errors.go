@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"time"
 
-	"github.com/nats-io/jwt/v2"
 	"github.com/nats-io/nats.go"
+
+	"outlog/internal/maintenance/health"
 )
 
 var errPinMismatch = errors.New("the server's key is not the one in the token: " +
@@ -28,11 +28,11 @@ func isUpgradeFailure(err error) bool {
 }
 
 // explainConnectError adds the likely cause and its fix to the error of a connection attempt.
-// reachedServer is true if the TCP connection was established.
-func (l *Line) explainConnectError(err error, reachedServer bool, elapsed time.Duration) error {
+// reachedServer is true if the server has sent anything.
+func (c *connector) explainConnectError(err error, reachedServer bool, elapsed time.Duration) error {
 	certErr, isInvalidCert := errors.AsType[x509.CertificateInvalidError](err)
 	isUnauthorized := errors.Is(err, nats.ErrAuthorization)
-	usesHub := l.login.user != ""
+	usesHub := c.login.user != ""
 
 	switch {
 	case isUpgradeFailure(err):
@@ -42,9 +42,9 @@ func (l *Line) explainConnectError(err error, reachedServer bool, elapsed time.D
 		return fmt.Errorf("%w; check this machine's clock, and the server's certificate", err)
 	case isUnauthorized && usesHub:
 		return fmt.Errorf("%w: headquarters has revoked or replaced this token, or does not know it; "+
-			"get a new one with `outlog sites add %s --replace` at headquarters", err, l.login.user)
-	case isUnauthorized && l.nats.Creds != "":
-		return l.explainRejectedCredentials(err)
+			"get a new one with `outlog sites add %s --replace` at headquarters", err, c.login.user)
+	case isUnauthorized && c.nats.Creds != "":
+		return c.explainRejectedCredentials(err)
 	case reachedServer && !usesHub && looksLikeHandshakeTimeout(err, elapsed):
 		return fmt.Errorf("%w after %v; on a slow link, "+
 			"raise `timeout` in the server's `tls` and `authorization` blocks from 2 to 20",
@@ -54,15 +54,13 @@ func (l *Line) explainConnectError(err error, reachedServer bool, elapsed time.D
 }
 
 // explainRejectedCredentials adds to err whether the credentials file has expired.
-func (l *Line) explainRejectedCredentials(err error) error {
-	expiresAt := l.Expires()
-	hasExpired := !expiresAt.IsZero() && expiresAt.Before(time.Now())
-	if hasExpired {
-		return fmt.Errorf("%w: the credentials in %s expired at %s; replace the file",
-			err, l.nats.Creds, expiresAt.Format(time.RFC3339))
+func (c *connector) explainRejectedCredentials(err error) error {
+	file, now := health.CredentialsValidity(c.nats.Creds), time.Now()
+	if hasExpired := file.EndsWithin(0, now); hasExpired {
+		return fmt.Errorf("%w: %s; replace the file", err, file.Describe(now))
 	}
 	return fmt.Errorf("%w: the credentials in %s have not expired, "+
-		"so they were revoked or the server does not know their account", err, l.nats.Creds)
+		"so they were revoked or the server does not know their account", err, c.nats.Creds)
 }
 
 // looksLikeHandshakeTimeout reports whether the server probably closed the connection because the
@@ -91,22 +89,4 @@ func (l *Line) TokenRejected() bool {
 
 // Expires returns when the credentials of NATS.Creds expire. It returns the zero time if they never
 // expire, or if the file cannot be read.
-func (l *Line) Expires() time.Time {
-	if l.nats.Creds == "" {
-		return time.Time{}
-	}
-	text, err := os.ReadFile(l.nats.Creds)
-	if err != nil {
-		return time.Time{}
-	}
-
-	token, _ := jwt.ParseDecoratedJWT(text) // After an error, decoding the empty token fails.
-	claims, err := jwt.DecodeUserClaims(token)
-	if err != nil {
-		return time.Time{}
-	}
-	if claims.Expires == 0 {
-		return time.Time{}
-	}
-	return time.Unix(claims.Expires, 0).UTC()
-}
+func (l *Line) Expires() time.Time { return health.CredentialsValidity(l.nats.Creds).ExpiresAt }

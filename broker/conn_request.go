@@ -19,9 +19,6 @@ const (
 
 	// timeoutRoundTrips sets the next timeout as a multiple of the last response time.
 	timeoutRoundTrips = 10
-
-	// slowestLinkBytesPerSecond determines how much extra time a large upload gets.
-	slowestLinkBytesPerSecond = 4 << 10
 )
 
 // ErrTooLarge is returned by Ask for a request that exceeds the server's maximum payload.
@@ -55,8 +52,7 @@ func (l *Line) Ask(ctx context.Context, subject string, request []byte) ([]byte,
 
 	baseTimeout := l.currentTimeout()
 	startedAt := time.Now()
-	uploadTime := time.Duration(len(request)) * time.Second / slowestLinkBytesPerSecond
-	timeout := baseTimeout + uploadTime
+	timeout := baseTimeout + slowestUpload(int64(len(request)))
 	timeoutErr := fmt.Errorf("%w within %v", ErrNoResponse, timeout.Round(time.Second))
 	requestCtx, cancel := context.WithTimeoutCause(ctx, timeout, timeoutErr)
 	defer cancel()
@@ -83,7 +79,7 @@ func (l *Line) Ask(ctx context.Context, subject string, request []byte) ([]byte,
 		if timedOut := ctx.Err() == nil; timedOut {
 			// Give the next request more time, and a new connection if this one is dead.
 			l.adjustTimeout(2 * baseTimeout)
-			if !sess.respondsToPing(ctx, min(timeout, pongTimeout)) {
+			if err := sess.ping(ctx, min(timeout, pongTimeout)); err != nil {
 				sess.cancel(cause)
 			}
 		}

@@ -81,8 +81,8 @@ func (l *Line) Answer(ctx context.Context, subjects []string, a Answers) error {
 // returns nil if ctx ends between two pings.
 func (s *session) keepPinging(ctx context.Context, onFirstPong func()) error {
 	for isFirst := true; ; isFirst = false {
-		if !s.respondsToPing(ctx, pongTimeout) {
-			return fmt.Errorf("the server did not respond to a ping within %v", pongTimeout)
+		if err := s.ping(ctx, pongTimeout); err != nil {
+			return fmt.Errorf("the server did not respond to a ping: %w", err)
 		}
 		if isFirst {
 			onFirstPong()

@@ -3,25 +3,56 @@ package broker
 import (
 	"context"
 	"fmt"
+	"math"
+	"math/rand/v2"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"outlog/internal/base/private"
 )
 
-// runExternal connects to the external server, and blocks until a connection is lost. It returns
-// nil when ctx ends. The client library reconnects automatically to any server of the cluster,
-// and Run calls runExternal again to find out whether it has succeeded.
+// runExternal connects to an external server, and blocks until a connection is lost. It returns
+// nil when ctx ends.
 func (b *Broker) runExternal(ctx context.Context) error {
-	if err := b.connect(ctx); err != nil {
-		return fmt.Errorf("NATS server %s: %w", b.Server(), err)
-	}
-
-	b.markUp()
-	if err := b.monitor(ctx, b.checkConnections); err != nil {
+	if err := b.connectAndWatch(ctx); err != nil {
 		return fmt.Errorf("NATS server %s: %w", b.Server(), err)
 	}
 	return nil
+}
+
+func (b *Broker) connectAndWatch(ctx context.Context) error {
+	if err := b.connect(ctx); err != nil {
+		return err
+	}
+	for _, conn := range b.currentConnections() { // One that was kept may not have noticed a restart yet.
+		if err := b.ping(ctx, conn); err != nil {
+			return conn.explainError(err)
+		}
+	}
+	if err := b.confirmLeader(ctx); err != nil {
+		return err
+	}
+
+	b.markUp()
+	go b.watchLeader(ctx) // It is not awaited, because a slow upload can block its request.
+	return b.monitor(ctx, b.checkConnections)
+}
+
+// maxRejectedDelay is how far the delay grows while the servers reject the broker, even if BackoffMax is lower.
+const maxRejectedDelay = 10 * time.Second
+
+// reconnectDelay returns the delay after the nth failure in a row. It grows by only a quarter each time, so
+// that the wait for a server that is back is short compared with its outage.
+func (b *Broker) reconnectDelay(n int, err error) time.Duration {
+	limit := b.opts.BackoffMax
+	if isRejected(err) {
+		limit = max(limit, maxRejectedDelay)
+	}
+
+	bound := min(float64(b.opts.BackoffMin)*math.Pow(1.25, float64(n-1)), float64(limit))
+	half := time.Duration(bound / 2)
+	return half + rand.N(half)
 }
 
 // checkConnections is the health check for an external server. It fails if a connection is lost.
@@ -31,17 +62,19 @@ func (b *Broker) checkConnections(context.Context) error {
 	b.connMu.Lock()
 	defer b.connMu.Unlock()
 	for _, conn := range b.connections {
-		if !conn.nc.IsConnected() {
-			return fmt.Errorf("a connection was lost: %w", ErrDown)
+		if err := conn.checkOpen(); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
 // externalOptions returns the options of the connections to an external server.
-func (b *Broker) externalOptions() []nats.Option {
+func (b *Broker) externalOptions(sess *session) []nats.Option {
 	settings := b.opts.NATS
-	opts := settings.connectOptions()
+	opts := append(settings.connectOptions(),
+		nats.MaxPingsOutstanding(math.MaxInt), // A pong may be queued behind a slow batch; see watchExchange.
+		nats.DiscoveredServersHandler(func(nc *nats.Conn) { b.servers.addAnnounced(sess.url, nc.DiscoveredServers()) }))
 
 	// A node's listener expects the token as a password. A server that expects a token ignores that.
 	if private.Of(&b.opts).MayBeListener && settings.Token != "" && settings.Creds == "" {

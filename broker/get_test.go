@@ -4,6 +4,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -71,9 +72,11 @@ func TestRandomRangesOfHeaders(t *testing.T) {
 		}
 	}
 
-	info, err := stream.Info(deadline(t))
-	require.NoError(t, err)
-	require.Zero(t, info.State.Consumers)
+	// On a busy machine, a deletion may outlast the reader's wait for it. A leaked consumer would stay for longer.
+	require.Eventually(t, func() bool {
+		info, err := stream.Info(t.Context())
+		return err == nil && info.State.Consumers == 0
+	}, inactiveThreshold*2/3, 10*time.Millisecond)
 }
 
 func TestReadAfterAFailure(t *testing.T) {

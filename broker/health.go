@@ -37,7 +37,7 @@ func (b *Broker) requestHealthCheck(request checkRequest) {
 // health checks return to their normal interval.
 func (b *Broker) recordPublishAck() {
 	b.stalls.Store(0)
-	b.hasPublished.Store(true)
+	b.hasWorked.Store(true)
 
 	if b.isIdle.Swap(false) {
 		select {

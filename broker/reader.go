@@ -21,7 +21,7 @@ const (
 	prefetchMessages = 1024
 
 	// heartbeatInterval is how often the server signals an idle reader. The reader fails after two
-	// missed heartbeats.
+	// missed heartbeats, unless a message is still arriving.
 	heartbeatInterval = 2 * time.Second
 
 	// inactiveThreshold is how long the server keeps an ephemeral consumer that sends no requests.
@@ -94,7 +94,40 @@ func (b *Broker) replaceConsumer(
 			return nil, err
 		}
 	}
-	return js.CreateConsumer(ctx, b.streamName, config)
+	return b.createWithinLimits(ctx, js, config)
+}
+
+// createWithinLimits creates a consumer, and gives up each setting that the stream or the account does not
+// allow. Only the server's refusal shows an account's limits, because reading them needs another permission.
+func (b *Broker) createWithinLimits(
+	ctx context.Context, js jetstream.JetStream, config jetstream.ConsumerConfig,
+) (jetstream.Consumer, error) {
+	consumer, err := js.CreateConsumer(ctx, b.streamName, config)
+	refusal, isRefused := errors.AsType[*jetstream.APIError](err)
+	if !isRefused {
+		return consumer, err
+	}
+
+	// The server replaces a zero with its limit.
+	switch {
+	case refusal.ErrorCode == codeInactiveTooLong && config.InactiveThreshold != 0:
+		config.InactiveThreshold = 0
+	case refusal.ErrorCode == codeAckPendingTooHigh && config.MaxAckPending != 0:
+		config.MaxAckPending = 0
+	case refusal.ErrorCode == codeNoTier:
+		stream, err := js.Stream(ctx, b.streamName)
+		if err != nil {
+			return nil, err
+		}
+		replicas := stream.CachedInfo().Config.Replicas
+		if config.Replicas == replicas {
+			return nil, refusal
+		}
+		config.Replicas = replicas
+	default:
+		return nil, err
+	}
+	return b.createWithinLimits(ctx, js, config)
 }
 
 // consumerSubject returns the subject of a request about a consumer.
@@ -102,20 +135,29 @@ func consumerSubject(operation string, consumer *jetstream.ConsumerInfo) string 
 	return jetstream.DefaultAPIPrefix + "CONSUMER." + operation + "." + consumer.Stream + "." + consumer.Name
 }
 
-// deleteIfTemporary asks the server to delete a consumer with a random name. If that fails, the
-// consumer expires after inactiveThreshold.
+// deleteIfTemporary deletes a consumer with a random name. It waits up to a second for the response, because
+// the next reader may need its place in max_consumers. If it fails, the consumer expires after inactiveThreshold.
 func (c *connection) deleteIfTemporary(consumer *jetstream.ConsumerInfo) {
 	if !strings.HasPrefix(consumer.Name, temporaryPrefix) {
 		return
 	}
-	if err := c.nc.PublishRequest(consumerSubject("DELETE", consumer), c.nc.NewInbox(), nil); err != nil {
+	ctx, cancel := context.WithTimeout(c.session.ctx, time.Second)
+	defer cancel()
+
+	inbox, err := c.nc.SubscribeSync(c.nc.NewInbox())
+	if err != nil {
+		return
+	}
+	defer func() { _ = inbox.Unsubscribe() }() // The connection may be closed.
+	if err := c.nc.PublishRequest(consumerSubject("DELETE", consumer), inbox.Subject, nil); err != nil {
 		return
 	}
 
-	// Wait until the request has arrived. Without the permission, no response would come.
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
+	// Without the permission no response comes, which the server reports before its pong.
 	_ = c.nc.FlushWithContext(ctx)
+	if !errors.Is(c.nc.LastError(), nats.ErrPermissionViolation) {
+		_, _ = inbox.NextMsgWithContext(ctx)
+	}
 }
 
 // isDeniedCleanup reports whether a permission error is about deleteIfTemporary, which a reader can
@@ -128,11 +170,11 @@ func (b *Broker) isDeniedCleanup(err error) bool {
 // openReader starts a reader, which outlives ctx, and stops when the server goes down. An external
 // server may create a consumer and yet refuse to serve it, so openReader waits for its first response.
 func (b *Broker) openReader(ctx context.Context, bind bindFunc, opts readerOptions) (*streamReader, error) {
-	conn, consumer, err := b.bindConsumer(ctx, bind)
+	upCtx, err := b.upContext()
 	if err != nil {
 		return nil, err
 	}
-	upCtx, err := b.upContext()
+	conn, consumer, err := b.bindConsumer(ctx, bind)
 	if err != nil {
 		return nil, err
 	}

@@ -1,11 +1,13 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -45,6 +47,7 @@ type pullRequest struct {
 	MaxBytes  int           `json:"max_bytes,omitempty"`
 	Expires   time.Duration `json:"expires"`
 	Heartbeat time.Duration `json:"idle_heartbeat,omitempty"`
+	NoWait    bool          `json:"no_wait,omitempty"`
 }
 
 // puller passes the messages of a NATS consumer to a streamReader, one request at a time.
@@ -60,6 +63,9 @@ type puller struct {
 	inbox     string
 	responses chan *nats.Msg
 	received  uint64 // messages so far
+
+	// bytesWhenWaiting is the socket's receivedBytes when a request was last known to be open on the server.
+	bytesWhenWaiting atomic.Int64
 }
 
 // run pulls until the reader stops or fails, and returns the reason.
@@ -76,11 +82,33 @@ func (p *puller) run() error {
 	}
 	defer func() { _ = subscription.Unsubscribe() }() // The connection may be closed.
 
+	if threshold := p.consumer.Config.InactiveThreshold; threshold > 0 && p.conn.broker.isExternal() {
+		go p.keepConsumer(threshold / 3)
+	}
+
 	err = p.pullFirst()
 	for err == nil {
 		err = p.pull(p.pullRequest)
 	}
 	return err
+}
+
+// keepConsumer keeps the consumer from expiring during a slow batch, until the reader stops. The server counts
+// it as inactive once it has sent the batch, so this sends requests that are too small for any message.
+func (p *puller) keepConsumer(interval time.Duration) {
+	unreadInbox := p.conn.nc.NewInbox()
+	for retry.Sleep(p.reader.ctx, interval) {
+		if p.conn.socket.receivedBytes.Load() != p.bytesWhenWaiting.Load() {
+			_ = p.send(pullRequest{Batch: 1, MaxBytes: 1, NoWait: true}, unreadInbox) // pull notices a failure.
+		}
+	}
+}
+
+func (p *puller) markWaiting() { p.bytesWhenWaiting.Store(p.conn.socket.receivedBytes.Load()) }
+
+func (p *puller) send(request pullRequest, inbox string) error {
+	body, _ := json.Marshal(request) // Numbers always encode.
+	return p.conn.nc.PublishRequest(consumerSubject("MSG.NEXT", p.consumer), inbox, body)
 }
 
 // pullFirst makes a request that expires soon.
@@ -97,8 +125,8 @@ func (p *puller) pullFirst() error {
 
 // pull sends one request, and handles the responses until the request is complete or has expired.
 func (p *puller) pull(request pullRequest) error {
-	body, _ := json.Marshal(request) // Numbers always encode.
-	if err := p.conn.nc.PublishRequest(consumerSubject("MSG.NEXT", p.consumer), p.inbox, body); err != nil {
+	p.markWaiting()
+	if err := p.send(request, p.inbox); err != nil {
 		return err
 	}
 
@@ -132,19 +160,41 @@ func (p *puller) pull(request pullRequest) error {
 	return nil
 }
 
-// awaitResponse returns the next message or status. It fails after two missed heartbeats.
+// awaitResponse returns the next message or status.
 func (p *puller) awaitResponse(silence *time.Timer) (*nats.Msg, error) {
 	silence.Reset(2 * p.Heartbeat)
 	select {
 	case response := <-p.responses:
 		return response, nil
 	case <-silence.C:
-		return nil, jetstream.ErrNoHeartbeat
-	case <-p.conn.denied.Done():
-		return nil, context.Cause(p.conn.denied)
+		return p.awaitLateResponse()
+	case <-p.conn.failed.Done():
+		return nil, context.Cause(p.conn.failed)
 	case <-p.reader.ctx.Done():
 		return nil, context.Cause(p.reader.ctx)
 	}
+}
+
+// awaitLateResponse continues the wait after two missed heartbeats, because a large message may still be
+// arriving. A pong queues behind it, and so ends the wait only if nothing is on its way.
+func (p *puller) awaitLateResponse() (*nats.Msg, error) {
+	ctx, cancel := context.WithCancel(p.reader.ctx)
+	defer cancel()
+	go func() {
+		defer cancel()
+		_ = p.conn.broker.ping(ctx, p.conn) // The connection has the reason for a failure.
+	}()
+
+	select {
+	case response := <-p.responses:
+		return response, nil
+	case <-ctx.Done():
+	}
+
+	if len(p.responses) > 0 {
+		return <-p.responses, nil
+	}
+	return nil, cmp.Or[error](p.conn.checkOpen(), jetstream.ErrNoHeartbeat)
 }
 
 // deliver adds a message to the reader's buffer. It blocks while the buffer is full, which delays
@@ -162,6 +212,7 @@ func (p *puller) deliver(m *nats.Msg) error {
 	}
 
 	p.onResponse()
+	p.conn.broker.leader.recordSign(p.conn)
 	select {
 	case p.reader.messages <- m:
 		return nil
@@ -202,6 +253,7 @@ func (p *puller) handleHeartbeat(header nats.Header) error {
 		return errLostInTransit
 	}
 
+	p.markWaiting()
 	select {
 	case p.reader.heartbeats <- struct{}{}:
 	default:

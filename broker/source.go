@@ -288,7 +288,7 @@ func (s *Source) bindDurable(ctx context.Context, js jetstream.JetStream) (jetst
 		return c, err
 	}
 	exists := err == nil
-	if exists && !s.mustSkip && isCompatibleConsumer(c.CachedInfo().Config, want) {
+	if exists && !s.mustSkip && s.isCompatibleConsumer(c.CachedInfo().Config, want) {
 		return c, nil
 	}
 
@@ -301,7 +301,11 @@ func (s *Source) bindDurable(ctx context.Context, js jetstream.JetStream) (jetst
 
 // isCompatibleConsumer reports whether an existing consumer delivers every message, and does so
 // with the wanted settings.
-func isCompatibleConsumer(have, want jetstream.ConsumerConfig) bool {
+func (s *Source) isCompatibleConsumer(have, want jetstream.ConsumerConfig) bool {
+	if s.broker.isExternal() && have.MaxAckPending > 0 { // See createWithinLimits.
+		want.MaxAckPending = min(want.MaxAckPending, have.MaxAckPending)
+	}
+
 	hasSameAcks := have.AckPolicy == want.AckPolicy &&
 		have.AckWait == want.AckWait &&
 		have.MaxDeliver == want.MaxDeliver &&

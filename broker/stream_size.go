@@ -66,7 +66,7 @@ func (b *Broker) isLimitOwnerUnknown(stream *jetstream.StreamInfo) bool {
 
 	// A stream that an administrator has created in advance has no record either. But it has had no
 	// message yet, and lacks outlog's unusual duplicate window.
-	return stream.State.LastSeq > 0 || config.Duplicates == minDuplicateWindow
+	return stream.State.LastSeq >= max(config.FirstSeq, 1) || config.Duplicates == minDuplicateWindow
 }
 
 // unknownLimitRecord returns the value of ownLimitKey for a limit whose owner is unknown.
@@ -180,7 +180,7 @@ func (b *Broker) raiseSizeLimit(ctx context.Context, required, wanted int64) (fr
 		recordLimit(&larger, true)
 
 		err := b.updateStream(ctx, conn, stream.Config, larger)
-		isRefused := isOutOfSpace(err) || conn.denied.Err() != nil
+		isRefused := isOutOfSpace(err) || conn.isDenied()
 		switch {
 		case err == nil:
 			stream.Config = larger

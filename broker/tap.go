@@ -5,6 +5,8 @@ import (
 	"errors"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"outlog/internal/base/private"
 	"outlog/mirror"
 	"outlog/outbox"
@@ -38,7 +40,7 @@ func (v tapView) Pending() uint64 { return v.tap.pending }
 
 // Tail returns where the stream ends, and when it was created.
 func (v tapView) Tail(ctx context.Context) (tail relay.Tail, createdAt time.Time, err error) {
-	tail, err = v.tap.stream.Tail(ctx)
+	tail, err = v.tap.tail(ctx)
 	return tail, v.tap.stream.createdAt, err
 }
 
@@ -79,6 +81,7 @@ func (t *Tap) Fetch(ctx context.Context, place outbox.Place, max int) ([]mirror.
 		return t.Fetch(ctx, place, max)
 	}
 	t.backoff.reset()
+	t.broker.hasWorked.Store(true)
 
 	out := make([]mirror.Message, len(msgs))
 	var seq, pending uint64
@@ -111,9 +114,9 @@ func (t *Tap) Close() { t.Restart() }
 
 // Last returns the stream's last message; see mirror.Source.
 //
-// Errors: relay.ErrOutage, ErrNoStream.
+// Errors: relay.ErrOutage, ErrNoStream, and the last error of Fetch while the Tap backs off.
 func (t *Tap) Last(ctx context.Context) (mirror.Message, error) {
-	tail, err := t.stream.Tail(ctx)
+	tail, err := t.tail(ctx)
 	if err != nil {
 		return mirror.Message{}, err
 	}
@@ -125,7 +128,25 @@ func (t *Tap) Last(ctx context.Context) (mirror.Message, error) {
 	if errors.Is(err, relay.ErrNoMessage) { // The message has expired.
 		err = nil
 	}
+	if err != nil {
+		t.backoff.fail(ctx, err, maxReaderDelay)
+	}
 	return tapped(m, tail.LastSeq), err
+}
+
+// tail returns where the stream ends. Each attempt to read begins with it, so during a backoff it returns the
+// previous error instead.
+func (t *Tap) tail(ctx context.Context) (relay.Tail, error) {
+	if err := t.backoff.check(); err != nil {
+		return relay.Tail{}, err
+	}
+
+	// A denial costs a new connection. Other failures cost little, and are usual while a server starts.
+	tail, err := t.stream.Tail(ctx)
+	if errors.Is(err, nats.ErrPermissionViolation) {
+		t.backoff.fail(ctx, err, maxReaderDelay)
+	}
+	return tail, err
 }
 
 // connect opens a reader. During a backoff it returns the previous error instead.

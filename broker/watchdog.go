@@ -2,8 +2,7 @@ package broker
 
 import (
 	"context"
-	"net"
-	"sync/atomic"
+	"errors"
 	"time"
 
 	"outlog/internal/base/retry"
@@ -21,59 +20,6 @@ const (
 	maxExchangeTime = 3 * time.Hour
 )
 
-// socket is the current TCP connection below a NATS connection. The watchdog uses it directly,
-// because the client library holds its lock while a write is blocked.
-type socket struct {
-	conn  atomic.Pointer[countingConn]
-	reads atomic.Int64
-
-	// uploadBytes is the largest payload that awaits its acknowledgement.
-	uploadBytes atomic.Int64
-}
-
-type countingConn struct {
-	net.Conn
-	reads *atomic.Int64
-}
-
-func (c *countingConn) Read(p []byte) (int, error) {
-	n, err := c.Conn.Read(p)
-	if n > 0 {
-		c.reads.Add(1)
-	}
-	return n, err
-}
-
-// track wraps dial, so that s always refers to the latest connection and counts its reads.
-func (s *socket) track(dial dialFunc) dialFunc {
-	return func(network, address string) (net.Conn, error) {
-		conn, err := dial(network, address)
-		if err != nil {
-			return nil, err
-		}
-
-		counting := &countingConn{Conn: conn, reads: &s.reads}
-		s.conn.Store(counting)
-		return counting, nil
-	}
-}
-
-// interruptAfter closes the connection if the caller has not called finished within grace after ctx
-// has ended. Nothing else ends a blocked write, because the client library ignores ctx.
-func (s *socket) interruptAfter(ctx context.Context, grace time.Duration) (finished func()) {
-	running, cancel := context.WithCancel(context.Background())
-	stop := context.AfterFunc(ctx, func() {
-		if retry.Sleep(running, grace) {
-			_ = s.conn.Load().Close() // It may be closed already.
-		}
-	})
-
-	return func() {
-		stop()
-		cancel()
-	}
-}
-
 // watchExchange returns the context for an exchange with an external server. A fixed timeout
 // would fail on a slow link. So the context ends when the connection is dead, or when the
 // server has had the request for PublishTimeout.
@@ -83,9 +29,7 @@ func (b *Broker) watchExchange(ctx context.Context, conn *connection) (_ context
 	ctx, cancel := context.WithTimeout(ctx, maxExchangeTime)
 	go func() {
 		defer cancel()
-		if b.awaitSilence(ctx, conn.socket) {
-			b.dropConnections(conn.socket)
-		}
+		b.leaveIfSilent(conn, conn.socket.awaitSilence(ctx, b.maxSilence()))
 	}()
 
 	markSent = func() {
@@ -97,22 +41,13 @@ func (b *Broker) watchExchange(ctx context.Context, conn *connection) (_ context
 	return ctx, markSent, cancel
 }
 
-// awaitSilence returns true once the server has sent nothing for too long, and false when ctx
-// ends. A server is silent while it receives a message, and buffers on the way hide how far
-// that has got. So a large message gets the time that it needs on the slowest link.
-func (b *Broker) awaitSilence(ctx context.Context, s *socket) bool {
-	reads, silentSince := s.reads.Load(), time.Now()
-	for retry.Sleep(ctx, b.opts.PublishTimeout/checksPerTimeout) {
-		if current := s.reads.Load(); current != reads {
-			reads, silentSince = current, time.Now()
-		}
+func (b *Broker) maxSilence() time.Duration { return deadAfterTimeouts * b.opts.PublishTimeout }
 
-		uploadTime := time.Duration(s.uploadBytes.Load()) * time.Second / slowestLinkBytesPerSecond
-		if time.Since(silentSince) > deadAfterTimeouts*b.opts.PublishTimeout+uploadTime {
-			return true
-		}
-	}
-	return false
+// ping waits until all has arrived that the server has sent so far. It leaves a server that stays silent.
+func (b *Broker) ping(ctx context.Context, conn *connection) error {
+	err := conn.session.ping(ctx, b.maxSilence())
+	b.leaveIfSilent(conn, err)
+	return err
 }
 
 // awaitOverdue returns when a response is overdue, or when ctx or the connection ends. Pings
@@ -137,15 +72,21 @@ func (b *Broker) awaitOverdue(ctx context.Context, conn *connection) {
 	retry.Sleep(ctx, min(roundTrip, b.opts.PublishTimeout))
 }
 
-// dropConnections closes all connections to the server of a dead socket. The client library
-// then reconnects, and tries the cluster's other servers first.
-func (b *Broker) dropConnections(dead *socket) {
-	server := dead.conn.Load().RemoteAddr().String()
-	b.log.Warn("the NATS server does not respond; reconnecting", "server", server)
+// leaveIfSilent calls leaveServer if err is errSilent.
+func (b *Broker) leaveIfSilent(conn *connection, err error) {
+	if errors.Is(err, errSilent) {
+		b.log.Warn("the NATS server does not respond; reconnecting", "server", conn.socket.RemoteAddr().String())
+		b.leaveServer(conn, err)
+	}
+}
 
-	for _, s := range b.sockets {
-		if conn := s.conn.Load(); conn != nil && conn.RemoteAddr().String() == server {
-			_ = conn.Close() // It may be closed already.
+// leaveServer closes all connections to the server of conn. Run then tries the cluster's other servers first.
+func (b *Broker) leaveServer(conn *connection, cause error) {
+	conn.session.cancel(cause) // This comes first, because a holder of connMu may wait for a blocked write.
+
+	for _, other := range b.currentConnections() {
+		if other.serverID == conn.serverID {
+			other.session.cancel(cause)
 		}
 	}
 }

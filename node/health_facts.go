@@ -130,6 +130,7 @@ func (n *Node) addUpstreamFacts(ctx context.Context, facts *health.Facts, status
 func (n *Node) addStreamFacts(ctx context.Context, facts *health.Facts, status Status) {
 	if n.broker != nil && !status.BrokerUp {
 		facts.BrokerError = cmp.Or(status.BrokerReason, "it is down")
+		facts.BrokerRejected = private.Of(n.broker).IsRejected()
 	}
 
 	switch {

@@ -93,11 +93,12 @@ func (n *Node) drainMirror(ctx context.Context) error {
 	}
 
 	// The stream may lose its last messages meanwhile. Heartbeats then end the wait, but the first one
-	// may have been on its way already.
+	// may have been on its way already. They count only after a response of the leader, because a
+	// cut-off server sends them too.
 	idleAt := n.tap.heartbeats.Load() + 2
 	var tail relay.Tail
 	isDrained := pollUntil(ctx, func() bool {
-		if n.isMirrorInOutage() || n.tap.heartbeats.Load() >= idleAt {
+		if n.isMirrorInOutage() || (tail.Exists && n.tap.heartbeats.Load() >= idleAt) {
 			return true
 		}
 		if !tail.Exists {

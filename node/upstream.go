@@ -52,10 +52,9 @@ func (n *Node) connectUpstream(opts Options) error {
 	return nil
 }
 
-// upstreamReasons reports the connection problems that the relay cannot see: credentials that
-// expire, two headquarters that both respond, and a site that has never connected.
-func (n *Node) upstreamReasons(ctx context.Context) []Reason {
-	reasons := fleet.ExpiryReasons(n.upstream.Connection(), time.Now())
+// upstreamReasons reports the connection problems that the relay cannot see: two headquarters that
+// both respond, and a site that has never connected.
+func (n *Node) upstreamReasons(ctx context.Context) (reasons []Reason) {
 	if names := n.upstream.Rivals(); names != nil {
 		reasons = append(reasons, fleet.TwoHeadquartersReason(n.opts.Site, names))
 	}

@@ -49,10 +49,13 @@ func (n *Network) Check() error {
 }
 
 // certificateFile is a configured PEM file. Its path is "" if the setting is absent.
-type certificateFile struct{ settingKey, path string }
+type certificateFile struct {
+	settingKey, path string
+	readValidity     func(path string) health.Validity
+}
 
 func (n *Network) certificateFiles() []certificateFile {
-	return []certificateFile{{"ca", n.CA}, {"cert", n.Cert}}
+	return []certificateFile{{"ca", n.CA, health.AuthoritiesValidity}, {"cert", n.Cert, health.ChainValidity}}
 }
 
 // CheckWithoutTLS validates the settings for a connection without TLS. It returns an error if a
@@ -99,44 +102,17 @@ type Expiry struct {
 // expire within two weeks.
 func (n *Network) ExpiringCertificates(now time.Time) (list []Expiry) {
 	for _, file := range n.certificateFiles() {
-		cert := file.limitingCertificate()
-		if cert == nil || cert.NotAfter.Sub(now) >= expiryWarningPeriod {
+		validity := file.readValidity(file.path)
+		if validity.ExpiresAt.IsZero() || validity.ExpiresAt.Sub(now) >= expiryWarningPeriod {
 			continue
 		}
 
-		verb := "expires"
-		if cert.NotAfter.Before(now) {
-			verb = "expired"
-		}
-		text := fmt.Sprintf("the certificate in %s %s at %s", file.path, verb, cert.NotAfter.UTC().Format(time.RFC3339))
 		list = append(list, Expiry{
-			SettingError: kind.SettingError{Key: file.settingKey, Text: text},
-			Overdue:      health.IsRenewalOverdue(cert.NotBefore, cert.NotAfter, now),
+			SettingError: kind.SettingError{Key: file.settingKey, Text: validity.Describe(now)},
+			Overdue:      health.IsRenewalOverdue(validity.IssuedAt, validity.ExpiresAt, now),
 		})
 	}
 	return list
-}
-
-// limitingCertificate returns the certificate whose expiry makes the file useless, or nil if
-// the file has no certificate. That is the first to expire in a client's chain, and the last to
-// expire in a list of authorities.
-func (f certificateFile) limitingCertificate() *x509.Certificate {
-	var certs []*x509.Certificate
-	text, _ := readPEM(f.settingKey, f.path) // Check reports the errors.
-	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		if cert, err := x509.ParseCertificate(block.Bytes); err == nil {
-			certs = append(certs, cert)
-		}
-	}
-	if len(certs) == 0 {
-		return nil
-	}
-
-	byExpiry := func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
-	if f.settingKey == "ca" {
-		return slices.MaxFunc(certs, byExpiry)
-	}
-	return slices.MinFunc(certs, byExpiry)
 }
 
 // TLSConfig reads the certificate files, and returns a TLS configuration that uses them.

@@ -86,7 +86,7 @@ func siteWarningReasons(sites []Site, now time.Time) (reasons []health.Reason) {
 	return reasons
 }
 
-// reportOutageAndLinks reports an outage, links that are down, and expiring credentials.
+// reportOutageAndLinks reports an outage, and links that are down.
 func (h *Headquarters) reportOutageAndLinks(r *health.Report) {
 	totalOutage := h.Outage() // All links are down, or the database fails.
 	if totalOutage != nil {
@@ -105,7 +105,6 @@ func (h *Headquarters) reportOutageAndLinks(r *health.Report) {
 				"the events of those sites wait in their logs, and other sites keep sending; "+
 					"remove the setting if no site uses it any more"))
 		}
-		r.Add(fleet.ExpiryReasons(l.conn, time.Now())...)
 	}
 }
 

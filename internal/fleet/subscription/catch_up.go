@@ -29,7 +29,7 @@ func (s *Subscription) AwaitContact(ctx context.Context) {
 // attempt fails, or the subscription has stopped at a gap.
 func (s *Subscription) CatchUp(ctx context.Context) error {
 	// The stream may lose its last messages meanwhile. Heartbeats then end the wait, but the first one may have
-	// been on its way already.
+	// been on its way already. They count only after a response of the leader, because a cut-off server sends them too.
 	idleAt := s.snapshot().heartbeats + 2
 
 	var tail relay.Tail
@@ -43,7 +43,7 @@ func (s *Subscription) CatchUp(ctx context.Context) error {
 		}
 
 		reached = p.link
-		hasReadAll := p.heartbeats >= idleAt || (tail.Exists && (tail.Msgs == 0 || p.readSeq >= tail.LastSeq))
+		hasReadAll := tail.Exists && (tail.Msgs == 0 || p.readSeq >= tail.LastSeq || p.heartbeats >= idleAt)
 		isLookingAhead := p.isHeld && p.link.State == Receiving
 		return hasReadAll && !isLookingAhead
 	})

@@ -132,7 +132,7 @@ var (
 	SiteStopped     = fault("site stopped", SymptomSiteStalled, Degraded)
 	SiteBlocked     = note("site held up", SymptomNotUploaded)
 	SiteOffline     = note("offline", SymptomNotUploaded, after(time.Minute))
-	CredentialsOld  = note("old credentials", SymptomNotUploaded)
+	CredentialsOld  = note("old credentials", SymptomExpiring)
 	LoginRejected   = note("login rejected", SymptomLoginRejected)
 	SiteCopied      = note("site copied", SymptomDuplicateSite)
 	IDReused        = note("id reused", SymptomIDReused)

@@ -19,6 +19,8 @@ type Facts struct {
 
 	// BrokerError says why the stream's server is down.
 	BrokerError string
+	// BrokerRejected is true if that server is reachable, and rejects the connection.
+	BrokerRejected bool
 	// StreamReadOutage is set while consumers cannot read from the stream.
 	StreamReadOutage Outage
 	// Relay describes the relay, or the mirror.

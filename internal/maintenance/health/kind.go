@@ -183,11 +183,3 @@ func LegacyReason(component, detail string) Reason {
 	}
 	return kind.Reason(component, detail, "look at the service's log")
 }
-
-// IsRenewalOverdue reports whether a certificate or credential expires within a week, or within a
-// tenth of its lifetime if that is shorter. validFrom is zero if it is not known.
-func IsRenewalOverdue(validFrom, expiresAt, now time.Time) bool {
-	const week = 7 * 24 * time.Hour
-	lifetime := expiresAt.Sub(validFrom)
-	return expiresAt.Sub(now) < min(week, lifetime/10)
-}

@@ -19,7 +19,9 @@ func (f *Facts) reportRelays(report *Report) {
 
 	if f.BrokerError != "" {
 		advice := "local deliveries continue; search the service's log for errors of the NATS server"
-		if f.Relay.External {
+		if f.BrokerRejected {
+			advice = "local deliveries continue; check the credentials and certificates, and the NATS server's limits"
+		} else if f.Relay.External {
 			advice = "local deliveries continue; check the NATS server and the link to it; " +
 				"if the server logs a slow consumer, raise its write_deadline"
 		}

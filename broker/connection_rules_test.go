@@ -1,0 +1,111 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+	"outlog/outbox"
+)
+
+// services.TestConnections tests these rules with whole nodes.
+
+func TestReconnectDelay(t *testing.T) {
+	b, err := New(Options{LogID: "log", NATS: NATS{URL: "nats://127.0.0.1:1"}, BackoffMax: 2 * time.Second})
+	require.NoError(t, err)
+
+	var outage time.Duration
+	for n := 1; n < 10_000; n++ {
+		delay := b.reconnectDelay(n, io.EOF)
+		require.Positive(t, delay)
+		require.LessOrEqual(t, delay, min(b.opts.BackoffMin+outage/2, b.opts.BackoffMax))
+		outage += delay
+	}
+
+	require.Greater(t, b.reconnectDelay(30, rejectedError{nats.ErrAuthorization}), b.opts.BackoffMax)
+}
+
+func TestServerListForgetsOnlyAnnouncedServers(t *testing.T) {
+	const configured = "tls://user:password@a.invalid:4222"
+	l := newServerList(configured)
+	l.addAnnounced(configured, []string{"tls://b.invalid:4222", "tls://c.invalid:4222"})
+
+	l.passOver(l.inOrder()[:2])
+
+	require.Equal(t, []string{"tls://user:password@c.invalid:4222", configured}, l.inOrder())
+}
+
+func TestShortTimeWithoutALeaderKeepsTheServer(t *testing.T) {
+	t.Parallel()
+	s := plainServer(t)
+	o := fastOptions(t)
+	o.NATS.URL = s.ClientURL()
+	b, err := New(o)
+	require.NoError(t, err)
+	b.dial = externalDialer(t.Context(), testkit.Limit)
+	conn, err := b.openConnection(t.Context(), relayConnName)
+	require.NoError(t, err)
+
+	// A real election is too short to be sure that a request falls into it.
+	leader := ""
+	_, err = conn.nc.Subscribe("$JS.API.STREAM.INFO.*", func(request *nats.Msg) {
+		_ = request.Respond([]byte(`{"config": {"num_replicas": 3}, "cluster": {"leader": "` + leader + `"}}`))
+		leader = "elected"
+	})
+	require.NoError(t, err)
+
+	require.NoError(t, b.requireLeader(t.Context(), conn, electionTime))
+	require.NoError(t, conn.checkOpen())
+	require.False(t, b.leader.isDue(conn), "the response counts for the next 15 s")
+}
+
+func TestListenerIgnoresAHalfWrittenChain(t *testing.T) {
+	l := &listenerTLS{}
+	l.certFile, l.keyFile = testkit.SelfSigned(t, "old")
+	servedName := func() string {
+		config, err := l.config(nil)
+		require.NoError(t, err)
+		return config.Certificates[0].Leaf.Subject.CommonName
+	}
+	require.Equal(t, "old", servedName())
+	newCert, newKey := testkit.SelfSigned(t, "new")
+	leaf, err := os.ReadFile(newCert)
+	require.NoError(t, errors.Join(err, os.Rename(newKey, l.keyFile)))
+
+	require.NoError(t, os.WriteFile(l.certFile, append(leaf, leaf[:100]...), 0o600))
+	require.Equal(t, "old", servedName())
+
+	require.NoError(t, os.WriteFile(l.certFile, append(leaf, leaf...), 0o600))
+	require.Equal(t, "new", servedName())
+}
+
+func TestReadersKeepToTheStreamsConsumerLimits(t *testing.T) {
+	t.Parallel()
+	limits := jetstream.StreamConsumerLimits{InactiveThreshold: 20 * time.Second, MaxAckPending: 5}
+	p, _ := publisherAfterFailedRead(t, jetstream.StreamConfig{ConsumerLimits: limits})
+
+	tap := p.broker.Tap()
+	defer tap.Close()
+	requireTapped(t, tapMany(t, tap, outbox.Place{}, publishedBeforeFailure), 1, 1)
+
+	source := p.broker.Source("mine", func(context.Context) (uint64, error) { return 0, nil })
+	defer source.Close()
+	_, err := source.Fetch(deadline(t), 1)
+	require.NoError(t, err)
+}
+
+func TestPreparedStreamWithAFirstSequenceHasItsAdministratorsLimit(t *testing.T) {
+	prepared := &jetstream.StreamInfo{
+		Config: jetstream.StreamConfig{FirstSeq: 1000, MaxBytes: 1 << 20},
+		State:  jetstream.StreamState{LastSeq: 999},
+	}
+	require.False(t, new(Broker).isLimitOwnerUnknown(prepared))
+}

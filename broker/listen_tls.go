@@ -1,0 +1,119 @@
+package broker
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"os"
+	"sync"
+	"time"
+)
+
+// listenerTLS reads a listener's TLS files for each handshake, so that a renewal needs no restart. While
+// the key pair or the CA file is invalid, it keeps using the last valid one.
+type listenerTLS struct {
+	certFile, keyFile, caFile string
+
+	mu           sync.Mutex
+	pair         *tls.Certificate
+	authorities  *x509.CertPool
+	invalidSince time.Time // zero while the files are valid
+}
+
+// config returns the configuration for a handshake. It fails only if the files have never been valid.
+func (l *listenerTLS) config(*tls.ClientHelloInfo) (*tls.Config, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	err := l.reload()
+	if !l.hasLoaded() {
+		return nil, err
+	}
+
+	config := &tls.Config{
+		MinVersion:             tls.VersionTLS12,
+		Certificates:           []tls.Certificate{*l.pair},
+		GetConfigForClient:     l.config,
+		SessionTicketsDisabled: true, // A resumed session would outlast the files that it was verified with.
+	}
+	if l.caFile != "" {
+		config.ClientAuth = tls.RequireAndVerifyClientCert
+		config.ClientCAs = l.authorities
+	}
+	return config, nil
+}
+
+// check returns why, and since when, the listener uses earlier files than the current ones.
+func (l *listenerTLS) check() (since time.Time, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.hasLoaded() {
+		return time.Time{}, nil // There is no listener with TLS, or its start reports the error.
+	}
+
+	err = l.reload()
+	return l.invalidSince, err
+}
+
+func (l *listenerTLS) hasLoaded() bool {
+	return l.pair != nil && (l.caFile == "" || l.authorities != nil)
+}
+
+func (l *listenerTLS) reload() error {
+	err := cmp.Or(l.reloadPair(), l.reloadAuthorities())
+	if err == nil {
+		l.invalidSince = time.Time{}
+	} else if l.invalidSince.IsZero() {
+		l.invalidSince = time.Now()
+	}
+	return err
+}
+
+func (l *listenerTLS) reloadPair() error {
+	cert, certErr := l.readPEM(l.certFile)
+	key, keyErr := l.readPEM(l.keyFile)
+	if err := cmp.Or(certErr, keyErr); err != nil {
+		return err
+	}
+
+	pair, err := tls.X509KeyPair(cert, key)
+	if err != nil {
+		return fmt.Errorf("%s and %s: %w", l.certFile, l.keyFile, err)
+	}
+	l.pair = &pair
+	return nil
+}
+
+func (l *listenerTLS) reloadAuthorities() error {
+	if l.caFile == "" {
+		return nil
+	}
+	text, err := l.readPEM(l.caFile)
+	if err != nil {
+		return err
+	}
+
+	authorities := x509.NewCertPool()
+	if !authorities.AppendCertsFromPEM(text) {
+		return fmt.Errorf("%s contains no certificate in PEM format", l.caFile)
+	}
+	l.authorities = authorities
+	return nil
+}
+
+// readPEM reads a file, and rejects a renewed one that ends within a block. Package tls would use the
+// part of a chain or bundle that is written so far.
+func (l *listenerTLS) readPEM(path string) ([]byte, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+
+	isCutOff := bytes.LastIndex(text, []byte("-----BEGIN")) > bytes.LastIndex(text, []byte("-----END"))
+	if isCutOff && l.hasLoaded() {
+		return nil, fmt.Errorf("%s is incomplete", path)
+	}
+	return text, nil
+}
