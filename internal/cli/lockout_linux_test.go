@@ -67,4 +67,22 @@ func TestGroupLockoutIsReported(t *testing.T) {
 
 	create("app.db-shm", deploy, nil)
 	require.Regexp(t, `WARNING +source app.db: the group .* but not app.db-shm`, outputOf("status"))
+
+	// A setgid folder helps only if the umask lets the group write.
+	for _, pattern := range []string{"*-shm", "*-wal"} {
+		paths, err := filepath.Glob(filepath.Join(dir, pattern))
+		require.NoError(t, err)
+		for _, path := range paths {
+			require.NoError(t, os.Remove(path))
+		}
+	}
+	require.NoError(t, os.Chmod(dir, 0o775|os.ModeSetgid))
+	statusWithUmask := func(mask string) string {
+		cmd := asDeploy("-c", "umask "+mask+"; exec ./outlog status")
+		cmd.Path = "/bin/sh"
+		out, _ := cmd.CombinedOutput()
+		return string(out)
+	}
+	require.Contains(t, statusWithUmask("077"), "UMask=0007")
+	require.NotContains(t, statusWithUmask("007"), "the group")
 }

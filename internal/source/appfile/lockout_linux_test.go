@@ -29,7 +29,7 @@ func TestFindLockout(t *testing.T) {
 		wantBlocking string
 	}{
 		{name: "new files get another group", wantLockout: true},
-		{name: "the folder passes its group on", changes: []file{setgidFolder}},
+		{name: "the folder passes its group on, and the service's umask is unknown", changes: []file{setgidFolder}},
 		{name: "outlog runs in the file's group", changes: []file{{"log", deploy, web, 0o600}}},
 		{name: "outlog runs as root", changes: []file{{"log", 0, 0, 0o600}, {"app.db", 0, web, 0o664}}},
 		{name: "only the owner may write", changes: []file{{"app.db", deploy, web, 0o644}}},

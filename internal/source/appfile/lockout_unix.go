@@ -3,19 +3,21 @@
 package appfile
 
 import (
+	"fmt"
 	"io/fs"
 	"os"
 	"os/user"
 	"path/filepath"
 	"runtime"
 	"strconv"
+	"strings"
 	"syscall"
 
 	"outlog/internal/base/platform"
 )
 
 // FindLockout reports whether outlog can lock an application out of its file, and returns nil if
-// not. It opens no file, because closing one would release SQLite's locks.
+// not. It never opens that file, because closing it would release SQLite's locks.
 //
 // The service passes no logPath. A command passes the path of the log: if another user runs the
 // command, the log's owner stands for the service.
@@ -36,10 +38,35 @@ func FindLockout(path, logPath string) *Lockout {
 
 	path = platform.Resolve(path)
 	blocking := blockingFile(path, file)
-	if blocking == "" && groupOfNewFile(filepath.Dir(path), service.gid) == file.gid {
-		return nil
+	lockout := &Lockout{Path: path, Group: groupName(file.gid), Blocking: blocking}
+	if blocking != "" || groupOfNewFile(filepath.Dir(path), service.gid) != file.gid {
+		return lockout
 	}
-	return &Lockout{Path: path, Group: groupName(file.gid), Blocking: blocking}
+
+	// SQLite sets a new file's mode only after creating it, so the umask applies for a moment.
+	// Another user's umask says nothing about the service's.
+	reliesOnFolder := service.gid != file.gid
+	if reliesOnFolder && service.uid == os.Geteuid() && umask()&groupMayWrite != 0 {
+		lockout.isFromUmask = true
+		return lockout
+	}
+	return nil
+}
+
+// umask returns the process's umask, or 0 where /proc does not show it. syscall.Umask would change
+// it for a moment, while other goroutines create files.
+func umask() fs.FileMode {
+	status, err := os.ReadFile("/proc/self/status")
+	if err != nil {
+		return 0
+	}
+
+	_, value, _ := strings.Cut(string(status), "\nUmask:")
+	var mask fs.FileMode
+	if _, err := fmt.Sscanf(value, "%o", &mask); err != nil {
+		return 0
+	}
+	return mask
 }
 
 // blockingFile returns the path of a -wal or -shm that belongs to the database's owner, and that
