@@ -76,7 +76,8 @@ conda() {
 
 # python_tools prints the directory of a Python with its linters and the libraries under test.
 python_tools() {
-  conda python=3.12.15 ruff=0.16.9 mypy=1.20.0 pytest=9.1.1 shellcheck=0.11.0 django=6.0.3 sqlalchemy=2.1.4 alembic=1.18.4 aiosqlite=0.22.1 greenlet=3.5.6
+  conda python=3.12.15 ruff=0.16.9 mypy=1.20.0 pytest=9.1.1 shellcheck=0.11.0 django=6.0.3 sqlalchemy=2.1.4 alembic=1.18.4 aiosqlite=0.22.1 greenlet=3.5.6 \
+    flask-sqlalchemy=3.1.1 wrapt=1.17.3
 }
 
 # node_client builds a copy of clients/node, and prints its directory. Its node_modules also
@@ -93,6 +94,21 @@ node_client() {
       ln -s .. "$dir/node_modules/outlog" || return
   fi
   npm run --prefix "$dir" --silent build >&2 && echo "$dir"
+}
+
+# npm_packages CLIENT PACKAGE@VERSION… installs packages once, and prints their node_modules. No install
+# script runs, so better-sqlite3 gets the SQLite that node_client has compiled in CLIENT.
+npm_packages() {
+  local client=$1 dir
+  shift
+  dir=$tools/npm-$(echo "$*" | cksum | cut -d ' ' -f 1)
+  if [[ ! -e $dir/installed ]]; then
+    mkdir -p "$dir"
+    echo '{"overrides": {"better-sqlite3": "12.11.1"}}' >"$dir/package.json"
+    npm install --prefix "$dir" --no-audit --no-fund --silent --save-exact --ignore-scripts better-sqlite3@12.11.1 "$@" >&2 &&
+      cp -r "$client/node_modules/better-sqlite3/build" "$dir/node_modules/better-sqlite3" && touch "$dir/installed" || return
+  fi
+  echo "$dir/node_modules"
 }
 
 # race_test GO-TEST-ARGUMENT… runs tests with the race detector. SQLite's translated C code is not

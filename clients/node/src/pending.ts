@@ -1,24 +1,28 @@
-// Shows whether code that a handler has started is still waiting, as after a timeout or a failed Promise.all.
+// Shows whether the code that called once may still be waiting, as after a timeout or a failed Promise.all.
 import * as v8 from 'node:v8'
 
-/** The unsettled promises that some code has created since the construction. Each await creates one. */
-export class PendingPromises {
-  readonly #promises = new Set<Promise<unknown>>()
-  readonly stop?: () => void
-
-  /** isWatched reports whether the code that is running now counts. */
-  constructor(isWatched: () => boolean) {
-    try {
-      this.stop = v8.promiseHooks.createHook({
-        init: (promise) => void (isWatched() && this.#promises.add(promise)),
-        settled: (promise) => void this.#promises.delete(promise),
-      }) as () => void
-    } catch {
-      // Other runtimes lack these hooks, so no promise counts as pending there.
-    }
-  }
-
-  get size(): number {
-    return this.#promises.size
+/**
+ * Adds the promise of each await or then to a set until it settles, and returns a function that stops this. Of a resumed
+ * function, only the last promise counts, which is its next await. The others may never settle, as in an unread fetch.
+ */
+export function watchAwaits(pending: Set<unknown>, isWatched: () => boolean): (() => void) | undefined {
+  let resumed: { by: unknown; last?: unknown } | undefined
+  try {
+    return v8.promiseHooks.createHook({
+      init(promise, parent: unknown) {
+        if (!parent || !isWatched()) return
+        pending.delete(resumed?.last)
+        pending.add(promise)
+        if (resumed) resumed.last = promise
+      },
+      before: (promise) => void (resumed = { by: promise }),
+      after: () => void (resumed = undefined),
+      settled(promise) {
+        pending.delete(promise)
+        if (promise !== resumed?.by) pending.delete(resumed?.last) // The function has continued or ended, so that was no await.
+      },
+    }) as () => void
+  } catch {
+    return undefined // Other runtimes lack these hooks, so no promise counts as pending there.
   }
 }

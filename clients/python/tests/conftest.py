@@ -15,14 +15,15 @@ from outlog.testing import binary
 
 LIMIT = 120  # seconds; it only guards against a hang
 
-django.conf.settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3"}})
+django.conf.settings.configure(DATABASES={alias: {"ENGINE": "django.db.backends.sqlite3"} for alias in ("default", "other")})
 django.setup()
 
 
-def django_connection(path: Path) -> Any:
-    django.db.connection.close()
-    django.db.connection.settings_dict["NAME"] = path
-    return django.db.connection
+def django_connection(path: Path, alias: str = "default") -> Any:
+    connection = django.db.connection if alias == "default" else django.db.connections[alias]
+    connection.close()
+    connection.settings_dict.update(NAME=path, OPTIONS={"timeout": LIMIT})
+    return connection
 
 
 class Service:
