@@ -55,7 +55,7 @@ func TestNotifications(t *testing.T) {
 		{
 			eventID: placed.EventID,
 			kind:    "order_created",
-			body:    "Dear ada, your order " + placed.OrderID + " over 17.19 was received: 3 line(s).",
+			body:    "Dear ada, we have received your order " + placed.OrderID + ". Its total is 17.19.",
 		},
 		{
 			eventID: cancelled.EventID,

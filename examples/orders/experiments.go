@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"html/template"
+	"net/http"
 	"net/url"
 	"slices"
 	"strings"
@@ -15,8 +16,9 @@ import (
 	"outlog/store"
 )
 
-// This file has the page's experiments, which make a handler fail on purpose. The page stores its choice
-// in a header of the order's event, and all that it shows afterwards is read from outlog's tables.
+// This file has the page's experiments, which make a handler fail on purpose, or offer it an event twice. The
+// page stores the choice of a failure in a header of the order's event, and all that it shows afterwards is
+// read from outlog's tables.
 //
 // Delete this file and its test in your own service.
 
@@ -32,7 +34,7 @@ type experiment struct {
 var experiments = []experiment{
 	{
 		ID:       "repeat",
-		Title:    "A repeated delivery",
+		Title:    "A rollback and a retry",
 		Consumer: Inventory,
 		Explanation: "The first attempt reserves the stock, and then fails. Its reservation and its inbox row " +
 			"are undone together, so the second attempt reserves nothing twice.",
@@ -45,7 +47,7 @@ var experiments = []experiment{
 	},
 	{
 		ID:       "backoff",
-		Title:    "A passing failure",
+		Title:    "A temporary failure",
 		Consumer: Notifications,
 		Explanation: "The notification fails three times, and each pause is twice as long. Cancel this order " +
 			"meanwhile: that notification waits for the first. Other orders pass.",
@@ -161,11 +163,22 @@ func (extras) orderFields(form url.Values) (template.HTML, error) {
 	return renderExperiment("fields", map[string]any{"Experiments": experiments, "Chosen": form.Get("experiment")})
 }
 
-func (extras) orderDetails(ctx context.Context, q store.Querier, order View) (template.HTML, error) {
-	const selectChoice = `SELECT iif(json_valid(headers), headers ->> ?, NULL) FROM outbox WHERE position = ?`
+func (extras) orderDetails(ctx context.Context, q store.Querier, order View, query url.Values, mayAct bool) (template.HTML, error) {
 	if len(order.Events) == 0 {
 		return "", nil
 	}
+
+	failure, err := describeFailure(ctx, q, order)
+	if err != nil {
+		return "", err
+	}
+	duplicate, err := describeDuplicate(ctx, q, order, query, mayAct)
+	return failure + duplicate, err
+}
+
+// describeFailure shows the attempts of an order's experiment, if it has one.
+func describeFailure(ctx context.Context, q store.Querier, order View) (template.HTML, error) {
+	const selectChoice = `SELECT iif(json_valid(headers), headers ->> ?, NULL) FROM outbox WHERE position = ?`
 
 	event := order.Events[0]
 	var id sql.NullString
@@ -196,6 +209,73 @@ func (extras) orderDetails(ctx context.Context, q store.Querier, order View) (te
 	})
 }
 
+// canOfferAgainSQL holds if the inbox of the consumer c would refuse the event of its row i, and all later ones
+// that it has passed. Old inbox rows are deleted, and events that an operator has skipped have none.
+const canOfferAgainSQL = `
+	i.position > max(c.inbox_through, c.start_position, (SELECT pruned_through FROM outlog_meta))
+	AND NOT EXISTS (SELECT 1 FROM outlog_skips WHERE consumer = c.name AND through_position >= i.position)`
+
+// submit offers an applied event to the inventory again, as if that consumer had lost its cursor.
+//
+// No application should write to outlog's tables like this. To replay events, use `outlog targets reset`.
+func (extras) submit(r *http.Request, db *store.DB, next *url.URL) error {
+	// ahead_through keeps the old cursor, and a new generation stops a batch that has begun with it.
+	const loseCursor = `
+		UPDATE outlog_consumers AS c
+		SET position = min(c.position, i.position - 1),
+			ahead_through = max(c.ahead_through, c.position),
+			generation = c.generation + 1
+		FROM outlog_inbox i
+		WHERE c.name = ?1 AND i.consumer = ?1 AND i.event_id = ?2 AND ` + canOfferAgainSQL
+
+	if r.PostForm.Get("do") != "duplicate" {
+		return errUnknownForm
+	}
+	eventID := r.PostForm.Get("event")
+	next.RawQuery = url.Values{"order": {r.PostForm.Get("id")}, "duplicate": {eventID}}.Encode()
+	next.Fragment = "orders"
+
+	return db.Update(r.Context(), func(tx *store.Tx) error {
+		count, err := store.Affected(tx.ExecContext(r.Context(), loseCursor, Inventory, eventID))
+		if err != nil {
+			return err
+		}
+		if count == 0 {
+			return badRequest("event", "is not applied yet, or is too old to be offered again")
+		}
+		return nil
+	})
+}
+
+// describeDuplicate shows the button that offers an order's first event again, and what has come of that.
+func describeDuplicate(ctx context.Context, q store.Querier, order View, query url.Values, mayAct bool) (template.HTML, error) {
+	const selectInboxRow = `
+		SELECT i.applied_at, c.position, c.ahead_through, ` + canOfferAgainSQL + `
+		FROM outlog_consumers c JOIN outlog_inbox i ON i.consumer = c.name
+		WHERE c.name = ? AND i.event_id = ?`
+
+	event := order.Events[0]
+	var appliedAt, cursor, lostCursor int64
+	var canOffer bool
+	isApplied, err := store.Found(q.QueryRowContext(ctx, selectInboxRow, Inventory, event.ID), &appliedAt, &cursor, &lostCursor, &canOffer)
+	if err != nil {
+		return "", err
+	}
+	if !isApplied {
+		return "", nil
+	}
+
+	return renderExperiment("duplicate", map[string]any{
+		"Order":      order,
+		"Event":      event,
+		"AppliedAt":  timeFromMicros(appliedAt),
+		"Cursor":     cursor,
+		"HasButton":  canOffer && mayAct,
+		"WasOffered": query.Get("duplicate") == event.ID && lostCursor >= event.Position,
+		"WasRefused": cursor >= event.Position,
+	})
+}
+
 func renderExperiment(name string, data map[string]any) (template.HTML, error) {
 	var html strings.Builder
 	err := experimentTemplates().ExecuteTemplate(&html, name, data)
@@ -214,6 +294,30 @@ var experimentTemplates = sync.OnceValue(func() *template.Template {
       {{end}}
     </select>
   </label>
+{{end}}
+
+{{define "duplicate"}}
+  {{if .WasOffered}}
+    <aside>
+      <p><b>A duplicate.</b> The cursor of inventory was moved back before position {{.Event.Position}}, as if it had been lost.</p>
+      {{if .WasRefused}}
+        <p class="good">Inventory has read the event again, and its inbox has refused it. The cursor is at {{.Cursor}}.</p>
+      {{else}}
+        <p class="waiting">Waiting for inventory to read the event again. The cursor is at {{.Cursor}}.</p>
+      {{end}}
+      <p>
+        The inbox row for <code>{{.Event.ID}}</code> is from {{clock .AppliedAt}}.
+        Reserved for this order: {{range .Order.Reservations}}{{.Qty}} × {{.SKU}}. {{else}}nothing.{{end}}
+      </p>
+    </aside>
+  {{end}}
+  {{if .HasButton}}
+    <form method="post" action="shop">
+      <input type="hidden" name="id" value="{{.Order.OrderID}}">
+      <input type="hidden" name="event" value="{{.Event.ID}}">
+      <p><button id="duplicate-{{.Event.ID}}" name="do" value="duplicate">Offer {{.Event.Type}} to inventory again</button></p>
+    </form>
+  {{end}}
 {{end}}
 
 {{define "details"}}

@@ -26,7 +26,7 @@ func (s *servedShop) placeExperiment(id string) string {
 	return next.Query().Get("order")
 }
 
-func TestRepeatedDeliveryReservesOnce(t *testing.T) {
+func TestRetryAfterARollbackReservesOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServedShop(t)
 
@@ -39,7 +39,37 @@ func TestRepeatedDeliveryReservesOnce(t *testing.T) {
 	})
 }
 
-func TestPassingFailureHoldsBackOnlyItsOrder(t *testing.T) {
+func TestInboxRefusesADuplicate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newServedShop(t)
+		order, err := s.Show(t.Context(), s.placeExperiment(""))
+		require.NoError(t, err)
+		_, err = s.Cancel(t.Context(), "", s.placeExperiment("repeat"))
+		require.NoError(t, err)
+		s.node.Drain(t.Context())
+		offer := func(eventID string) *httptest.ResponseRecorder {
+			return s.send(formRequest(url.Values{"do": {"duplicate"}, "id": {order.OrderID}, "event": {eventID}}))
+		}
+		require.Contains(t, s.get("/shop"), "Offer OrderCreated to inventory again")
+		require.Equal(t, http.StatusBadRequest, offer("unknown").Code)
+		require.NoError(t, s.node.StopConsumer(t.Context(), Inventory))
+
+		next, err := offer(order.Events[0].ID).Result().Location()
+
+		require.NoError(t, err)
+		require.Contains(t, s.get("/shop?"+next.RawQuery), "read the event again. The cursor is at 0.")
+
+		require.NoError(t, s.node.Handle(Consumers()[0]))
+		s.node.Drain(t.Context())
+		require.Contains(t, s.get("/shop?"+next.RawQuery), "its inbox has refused it. The cursor is at 3.")
+		require.Contains(t, s.get("/inventory"), `"reserved":2`)
+		unchanged, err := s.Show(t.Context(), order.OrderID)
+		require.NoError(t, err)
+		require.Equal(t, order, unchanged)
+	})
+}
+
+func TestTemporaryFailureHoldsBackOnlyItsOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServedShop(t)
 		_, err := s.Cancel(t.Context(), "", s.placeExperiment("backoff"))

@@ -3,6 +3,7 @@ package orders
 import (
 	"context"
 	"html/template"
+	"net/http"
 	"net/url"
 
 	"outlog/consumer"
@@ -28,9 +29,12 @@ func (noExtras) eventHeaders(url.Values) (map[string]string, error) { return nil
 // wrap returns the handler that a consumer runs for OrderCreated.
 func (noExtras) wrap(_ string, handler createdHandler) createdHandler { return handler }
 
-// orderDetails returns more to show about an order.
-func (noExtras) orderDetails(context.Context, store.Querier, View) (template.HTML, error) {
+// orderDetails returns more to show about an order, on the page with the given query.
+func (noExtras) orderDetails(_ context.Context, _ store.Querier, _ View, query url.Values, mayAct bool) (template.HTML, error) {
 	return "", nil
 }
+
+// submit carries out a form that the shop does not know, and points next at its result.
+func (noExtras) submit(_ *http.Request, _ *store.DB, next *url.URL) error { return errUnknownForm }
 
 type createdHandler = func(context.Context, *store.Tx, consumer.Event[OrderCreated]) error

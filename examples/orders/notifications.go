@@ -16,8 +16,8 @@ func notifyCreated(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCrea
 		return err
 	}
 
-	body := fmt.Sprintf("Dear %s, your order %s over %s was received: %d line(s).",
-		e.Data.CustomerID, e.AggregateID, formatCents(e.Data.TotalCents), len(e.Data.Lines))
+	body := fmt.Sprintf("Dear %s, we have received your order %s. Its total is %s.",
+		e.Data.CustomerID, e.AggregateID, formatCents(e.Data.TotalCents))
 	return insertNotification(ctx, tx, e.ID, e.AggregateID, "order_created", e.Data.CustomerID, body)
 }
 

@@ -134,8 +134,10 @@ func (s *Service) submit(w http.ResponseWriter, r *http.Request, next *url.URL) 
 		_, err = s.setStock(r.Context(), r.PostForm.Get("sku"), onHand)
 		return err
 	}
-	return badRequest("do", "must be place, cancel or stock")
+	return extras{}.submit(r, s.node.Store(), next)
 }
+
+var errUnknownForm = badRequest("do", "must be place, cancel or stock")
 
 func (s *Service) submitOrder(r *http.Request, next *url.URL) (err error) {
 	key := r.PostForm.Get("key")
@@ -184,11 +186,6 @@ func formNumber(r *http.Request, field string) (int64, error) {
 }
 
 func (s *Service) renderShop(w http.ResponseWriter, r *http.Request, status int, page shopPage) {
-	if err := s.readShop(r, &page); err != nil {
-		s.writeError(w, r, err)
-		return
-	}
-
 	page.Nonce = rand.Text()
 	page.PID = os.Getpid()
 	page.URL = pageURL(r).String()
@@ -197,6 +194,10 @@ func (s *Service) renderShop(w http.ResponseWriter, r *http.Request, status int,
 	if host, ok := s.node.(pageHost); ok {
 		page.MayAct = host.MayAct(r)
 		page.ConsoleURL = host.ConsoleURL()
+	}
+	if err := s.readShop(r, &page); err != nil {
+		s.writeError(w, r, err)
+		return
 	}
 
 	var body bytes.Buffer
@@ -255,7 +256,7 @@ func (page *shopPage) readOrders(ctx context.Context, q store.Querier, query url
 		if err != nil {
 			return err
 		}
-		details, err := extras{}.orderDetails(ctx, q, view)
+		details, err := extras{}.orderDetails(ctx, q, view, query, page.MayAct)
 		if err != nil {
 			return err
 		}

@@ -134,17 +134,24 @@ func TestExamples(t *testing.T) {
 		shop.operate(outlog, "verify")
 	})
 
-	t.Run("the shop shows a shortfall", func(t *testing.T) {
+	t.Run("the inbox refuses a duplicate", func(t *testing.T) {
 		shop := startExample(t, outlog)
 		page := openPage(t, exampleDesktopWidth, shop.url("/shop"))
-		placeExperiment(t, page, "repeat")
+		placeExperiment(t, page, "")
 		awaitText(t, page, "tea\t0\t2\t2")
+		require.Zero(t, resultOf(t, page, chromedp.Evaluate[int](`document.querySelectorAll('main .bad').length`)))
+		keyboard(t, page, button("Set the stock"), "")
+		awaitText(t, page, "tea\t10\t2\t0")
 
-		shop.operate(outlog, "pause", "inventory")
 		keyboard(t, page, field("customer_id"), "c2")
-		keyboard(t, page, button("Place the order"), "")
-		awaitText(t, page, "Waiting for inventory\nApplied by notifications")
+		placeExperiment(t, page, "repeat")
+		awaitText(t, page, "tea\t10\t4\t0")
+		keyboard(t, page, `(//button[@value="duplicate"])[2]`, "")
+
+		awaitText(t, page, "its inbox has refused it")
+		awaitText(t, page, "tea\t10\t4\t0")
 		checkLayout(t, page, "shop") // the picture of examples/orders/README.md
+		shop.operate(outlog, "verify")
 	})
 
 	t.Run("a post reaches its follower", func(t *testing.T) {
