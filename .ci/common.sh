@@ -153,5 +153,9 @@ main() {
     echo "== FAILED after $SECONDS s; to repeat: $0 ${failed[*]}"
     exit 1
   fi
+  if [[ -s $scratch/not-tested ]]; then
+    echo "== passed in $SECONDS s, but some parts were NOT TESTED; see above"
+    return
+  fi
   echo "== passed in $SECONDS s"
 }

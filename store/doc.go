@@ -10,8 +10,8 @@
 //
 // # Invariants and what checks them
 //
-//  1. A callback runs at most once, and its changes are stored if and only if its
-//     Update returned nil (TestUpdateHostileGroup).
+//  1. A callback runs at most once. Its changes are stored if its Update returned nil or
+//     ErrNotSynced, and undone after any other error (TestUpdateHostileGroup).
 //  2. A Tx does nothing after its callback returned (TestTxRevoked).
 //  3. The writer never runs a statement outside of a transaction. After SQLite has
 //     rolled one back by itself, statements fail until the writer begins the next
