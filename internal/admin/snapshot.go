@@ -66,7 +66,7 @@ func (r Row) IsRelay() bool { return parked.IsRelay(r.Name) }
 // Rows returns the lines of the status table: first the relays that exist, and then the consumers.
 func (s Snapshot) Rows() (rows []Row) {
 	addRelay := func(queue string, r *health.Relay, stages ...string) {
-		c := health.Consumer{Name: queue, Position: r.Position, Backlog: r.Backlog, Running: true}
+		c := health.Consumer{Name: queue, Position: r.Position, Backlog: r.Backlog, Running: true, LastSuccess: health.LastPublication(r)}
 		rows = append(rows, Row{c, health.StagesVerdict(s.Health, stages...)})
 	}
 

@@ -24,6 +24,10 @@ func reportUsageError(parser *kong.Kong, err error, out output) int {
 
 	parser.Stdout = out.Err
 	if parseErr, ok := errors.AsType[*kong.ParseError](err); ok {
+		if len(parseErr.Context.Args) == 0 {
+			_ = printCommands(out.Err, parser.Model, false)
+			return exitUsage
+		}
 		if parseErr.Context.Selected() == nil && mistake.advice == "" {
 			_ = printCommands(out.Err, parser.Model, false)
 		} else {

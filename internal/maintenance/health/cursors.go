@@ -23,17 +23,21 @@ type Cursors struct {
 // Relay is the stored state of a relay. In the database of a mirror it describes the mirror
 // instead, which has no backlog.
 type Relay struct {
-	Mirror    bool   `json:"mirror,omitempty"`
-	Position  int64  `json:"position"`
-	StreamSeq uint64 `json:"stream_seq"`
-	Token     int64  `json:"token"` // The fencing token counts how often the database has changed owners.
-	isRetired bool
+	Mirror      bool   `json:"mirror,omitempty"`
+	Position    int64  `json:"position"`
+	StreamSeq   uint64 `json:"stream_seq"`
+	Token       int64  `json:"token"` // The fencing token counts how often the database has changed owners.
+	isRetired   bool
+	publishedAt *time.Time
 	delivery.Backlog
 }
 
 // Exists reports whether the relay or mirror is still in use. It is false once nothing publishes
 // the log any more.
 func (r *Relay) Exists() bool { return !r.isRetired }
+
+// LastPublication returns when a relay last published an event, or nil if the log no longer knows that.
+func LastPublication(r *Relay) *time.Time { return r.publishedAt }
 
 // Consumer is the stored state of a consumer, with the counts of its backlog.
 type Consumer struct {
@@ -117,7 +121,7 @@ func ReadCursors(ctx context.Context, q store.Querier, hasOwner bool) (Cursors, 
 }
 
 func (c *Cursors) read(ctx context.Context, q store.Querier, hasOwner bool) error {
-	relay, err := readRelay(ctx, q, `name IN ('main', 'mirror')`, parked.Relay)
+	relay, err := readRelay(ctx, q, `name IN ('main', 'mirror')`, parked.Relay, "outlog_publications")
 	if err != nil {
 		return err
 	}
@@ -125,7 +129,7 @@ func (c *Cursors) read(ctx context.Context, q store.Querier, hasOwner bool) erro
 		c.Relay = *relay
 	}
 
-	if c.Upstream, err = readRelay(ctx, q, `name = 'upstream'`, parked.Upstream); err != nil {
+	if c.Upstream, err = readRelay(ctx, q, `name = 'upstream'`, parked.Upstream, "outlog_upstream_publications"); err != nil {
 		return err
 	}
 	c.Consumers, err = readConsumers(ctx, q, hasOwner)
@@ -134,21 +138,35 @@ func (c *Cursors) read(ctx context.Context, q store.Querier, hasOwner bool) erro
 
 // readRelay reads the relay whose row meets a condition, or returns nil if there is none. It
 // prefers a mirror's row to the main relay's. queue is the name under which the relay parks events.
-func readRelay(ctx context.Context, q store.Querier, condition, queue string) (*Relay, error) {
+func readRelay(ctx context.Context, q store.Querier, condition, queue, publications string) (*Relay, error) {
 	query := `
-		SELECT name = 'mirror' AS mirror, position, stream_seq, max(token, 0), token < 0 AS is_retired
+		SELECT name = 'mirror' AS mirror, position, stream_seq, max(token, 0), token < 0 AS is_retired, event_id
 		FROM outlog_relay
 		WHERE ` + condition + `
 		ORDER BY mirror DESC`
 
 	var r Relay
+	var lastEventID string
 	row := q.QueryRowContext(ctx, query)
-	found, err := store.Found(row, &r.Mirror, &r.Position, &r.StreamSeq, &r.Token, &r.isRetired)
+	found, err := store.Found(row, &r.Mirror, &r.Position, &r.StreamSeq, &r.Token, &r.isRetired, &lastEventID)
 	if err != nil {
 		return nil, err
 	}
 	if !found {
 		return nil, nil
+	}
+
+	// The last event may be a late one, far below the cursor.
+	var publishedAt int64
+	row = q.QueryRowContext(ctx, `
+		SELECT published_at FROM `+publications+`
+		WHERE first_position <= (SELECT position FROM outbox WHERE event_id = ?)
+		ORDER BY first_position DESC LIMIT 1`, lastEventID)
+	if found, err = store.Found(row, &publishedAt); err != nil {
+		return nil, err
+	}
+	if found {
+		r.publishedAt = new(time.UnixMicro(publishedAt).UTC())
 	}
 
 	_, err = r.ReadParked(ctx, q, queue)
