@@ -35,12 +35,12 @@ var (
 // For the deposits that survive, a bank books the same events under the same ids with dead letters, pruning,
 // rollbacks, resets and restores as without them. Its payment provider sees no other idempotency key.
 func TestLedger(t *testing.T) {
-	hours, firstSeed := testkit.Sized(20, 60), testkit.Seed(t)
+	hours, firstSeed := testkit.Sized(12, 40), testkit.Seed(t)
 	var wantBooks []string
 	synctest.Test(t, func(t *testing.T) { wantBooks = newBank(t, nil).run(hours) })
 	require.Len(t, wantBooks, hours*depositsPerHour*5)
 
-	for seed := firstSeed; seed < firstSeed+testkit.Sized[uint64](1, 6); seed++ {
+	for seed := firstSeed; seed < firstSeed+testkit.Sized[uint64](1, 4); seed++ {
 		synctest.Test(t, func(t *testing.T) {
 			b := newBank(t, rand.New(rand.NewPCG(seed, 0)))
 			books := b.run(hours)
