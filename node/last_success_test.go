@@ -19,7 +19,9 @@ func TestRelaysLastSuccessIsItsLatestPublication(t *testing.T) {
 		lastSuccess := func() *time.Time {
 			cursors, err := health.ReadCursors(t.Context(), n.Store().Reader(), true /* hasOwner */)
 			require.NoError(t, err)
-			return admin.Snapshot{Relay: cursors.Relay}.Rows()[0].LastSuccess
+			var snapshot admin.Snapshot
+			snapshot.Cursors = cursors
+			return snapshot.Rows()[0].LastSuccess
 		}
 		require.Nil(t, lastSuccess())
 
