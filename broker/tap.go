@@ -44,6 +44,9 @@ func (v tapView) Tail(ctx context.Context) (tail relay.Tail, createdAt time.Time
 	return tail, v.tap.stream.createdAt, err
 }
 
+// InitialSeq returns the first sequence that the stream of the last Tail ever had.
+func (v tapView) InitialSeq() uint64 { return v.tap.stream.initialSeq }
+
 var _ mirror.Source = (*Tap)(nil)
 
 // Tap returns a Tap, which reads the stream without changing it. The caller must close it.
