@@ -122,7 +122,7 @@ func (n *Node) admitReceived(ctx context.Context, bytes int) error {
 	return n.checkOwnsStream(ctx)
 }
 
-// checkOwnsStream returns subscription.ErrCopy if the node's external stream belongs to another database. That
+// checkOwnsStream returns an error if the node's external stream belongs to another database. That
 // reveals a copy even if it is the same file, as on a cloned disk. A server that is down holds nothing back.
 func (n *Node) checkOwnsStream(ctx context.Context) error {
 	if !n.relayOptions.External || (n.subscriber.ownsStream.Load() && !n.relay.Status().NeedsPerson) {
@@ -137,7 +137,7 @@ func (n *Node) checkOwnsStream(ctx context.Context) error {
 		return err
 	}
 	if plan, _ := planner.Plan(ctx); plan.Refused { // The relay reports an error.
-		return subscription.ErrCopy
+		return subscription.ErrForeignStream
 	}
 	n.subscriber.ownsStream.Store(true)
 	return nil

@@ -68,6 +68,9 @@ func (r SourceRow) Omissions() (lines []string) {
 	add(r.Missing, "at least %s missing from the stream when the subscription began")
 	add(r.Skipped, "at least %s skipped, because the subscription began with consumer.Now")
 	add(r.GivenUp, "at least %s given up by an operator")
+	if r.UncountedGaps > 0 {
+		lines = append(lines, "an operator has accepted "+human.Count(r.UncountedGaps, "gap", "gaps")+" with an unknown number of events")
+	}
 
 	var drops []string
 	for _, drop := range r.Dropped {

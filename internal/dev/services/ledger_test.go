@@ -17,8 +17,11 @@ import (
 // and each order must get all its effects, unless a restore of the order service has erased it.
 func TestRandomFaultsOnACluster(t *testing.T) {
 	t.Parallel()
-	s := startShop(t)
+	s := startShop(t, testkit.Sized(0, historyDays))
 	s.settle()
+	if testkit.Whole() {
+		s.liveThroughWeeks()
+	}
 
 	// All services have read what is pruned here, and so have their backups. So no event goes missing.
 	for _, service := range s.services {
@@ -56,18 +59,18 @@ type shop struct {
 	services                    []*service
 	orders, inventory, payments *service
 
-	isRestored map[string]bool // by service
+	troubles map[string]trouble // by service
 
 	orderCount int
 	surviving  []string // the orders that must get all effects
 	backedUp   []string // those in the order service's backup
 }
 
-func startShop(t *testing.T) *shop {
-	s := &shop{t: t, random: rand.New(rand.NewPCG(testkit.Seed(t), 0)), cluster: startCluster(t), isRestored: map[string]bool{}}
-	s.orders = startServiceProcess(t, s.cluster.natsOptions("orders"))
-	s.inventory = startServiceProcess(t, s.cluster.natsOptions("inventory"))
-	s.payments = startServiceProcess(t, s.cluster.natsOptions("payments"))
+func startShop(t *testing.T, daysAgo int) *shop {
+	s := &shop{t: t, random: rand.New(rand.NewPCG(testkit.Seed(t), 0)), cluster: startCluster(t), troubles: map[string]trouble{}}
+	s.orders = startServiceProcess(t, s.cluster.natsOptions("orders"), daysAgo)
+	s.inventory = startServiceProcess(t, s.cluster.natsOptions("inventory"), daysAgo)
+	s.payments = startServiceProcess(t, s.cluster.natsOptions("payments"), daysAgo)
 	s.services = []*service{s.orders, s.inventory, s.payments}
 	return s
 }
@@ -88,7 +91,7 @@ func (s *shop) chooseFaults() (faults []fault) {
 			fault{"kill " + service.name, func() { s.restart(service.process) }},
 			fault{"back up " + service.name, func() { s.backUp(service) }},
 			fault{"restore " + service.name, func() { s.restore(service) }},
-			fault{"delete the stream of " + service.name, func() { deleteStream(s.t, s.cluster.admin, service.name) }},
+			fault{"delete the stream of " + service.name, func() { s.loseStream(service) }},
 		)
 	}
 	faults = testkit.SampleEvery(5, faults)
@@ -119,7 +122,7 @@ func (s *shop) backUp(service *service) {
 
 func (s *shop) restore(service *service) {
 	service.restore()
-	s.isRestored[service.name] = true
+	s.troubles[service.name] |= wasRestored
 	if service == s.orders {
 		s.surviving = slices.Clone(s.backedUp)
 	}
@@ -148,25 +151,13 @@ func (s *shop) settle() {
 		}
 		for _, service := range s.services {
 			statuses := service.call("status", "").Subscriptions
-			s.followAdvice(statuses)
+			s.followAdvice(service, statuses)
 			err = fmt.Errorf("%w\n%s: %s", err, service.name, toJSON(s.t, statuses))
 		}
 		return err
 	})
-	clear(s.isRestored)
+	clear(s.troubles)
 	s.log("all orders are complete")
-}
-
-// followAdvice rebuilds the stream of a restored source once, if a subscriber keeps reporting a gap. No tally can prove
-// a state that the subscriber has never read. Every other stop fails the test.
-func (s *shop) followAdvice(statuses []subscription.Status) {
-	for _, status := range statuses {
-		if status.State == subscription.Gap && s.isRestored[status.Name] && time.Since(status.Since) > 10*time.Second {
-			s.log("rebuild the stream of " + status.Name + ", because " + status.Reason)
-			deleteStream(s.t, s.cluster.admin, status.Name)
-			delete(s.isRestored, status.Name)
-		}
-	}
 }
 
 func (s *shop) readLedger(services ...*service) ledger {

@@ -27,6 +27,9 @@ import (
 type serviceSettings struct {
 	Dir  string
 	NATS broker.NATS
+
+	DaysAgo int    // sets the clock back
+	DiesAt  string // a failpoint
 }
 
 // request is what a customer or an operator asks of a service.
@@ -34,6 +37,7 @@ type request struct{ Command, Argument string }
 
 type response struct {
 	Error         string
+	Advice        string
 	Effects       []effect
 	Subscriptions []subscription.Status
 }
@@ -48,6 +52,13 @@ func runService(settingsJSON string) error {
 	opts := node.Options{
 		Dir:  settings.Dir,
 		NATS: settings.NATS,
+		Now:  func() time.Time { return time.Now().Add(-time.Duration(settings.DaysAgo) * day) },
+		Failpoint: func(point string) error {
+			if point == settings.DiesAt {
+				os.Exit(3)
+			}
+			return nil
+		},
 		// With this Poll, an idle relay notices a deleted stream after 3 s instead of 5 minutes.
 		Relay:  relay.Options{Poll: 10 * time.Millisecond, BackoffMax: 200 * time.Millisecond},
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)).With("service", settings.NATS.Name),
@@ -85,10 +96,20 @@ func execute(n *node.Node, req request) (resp response, err error) {
 	switch req.Command {
 	case "place":
 		err = placeOrder(ctx, n, req.Argument)
+	case "book":
+		err = placeOrderWithDelay(ctx, n, req.Argument, longReminder)
+	case "drain":
+		err = n.Drain(ctx)
 	case "effects":
 		resp.Effects, err = readEffects(ctx, n)
 	case "status":
 		resp.Subscriptions, err = subscription.ReadStatuses(ctx, n.Store().Reader())
+	case "advice":
+		for _, reason := range n.Health(ctx) {
+			if reason.Component == "subscription "+req.Argument {
+				resp.Advice = reason.Advice
+			}
+		}
 	case "backup":
 		err = n.Store().Backup(ctx, req.Argument)
 	case "keep":
@@ -111,11 +132,19 @@ type service struct {
 	*process
 	name, dir string
 	backup    string // the latest
+	config    serviceSettings
 }
 
-func startServiceProcess(t *testing.T, nats broker.NATS) *service {
-	dir := filepath.Join(t.TempDir(), nats.Name)
-	return &service{process: startProcess(t, "service", toJSON(t, serviceSettings{Dir: dir, NATS: nats})), name: nats.Name, dir: dir}
+func startServiceProcess(t *testing.T, nats broker.NATS, daysAgo int) *service {
+	config := serviceSettings{Dir: filepath.Join(t.TempDir(), nats.Name), NATS: nats, DaysAgo: daysAgo}
+	return &service{process: startProcess(t, "service", toJSON(t, config)), name: nats.Name, dir: config.Dir, config: config}
+}
+
+// restartWithConfig restarts the service after a change of its config.
+func (s *service) restartWithConfig() {
+	s.kill()
+	s.settings = toJSON(s.t, s.config)
+	s.start()
 }
 
 func (s *service) try(command, argument string) (resp response, err error) {

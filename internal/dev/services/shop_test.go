@@ -85,10 +85,14 @@ func recordEffect(ctx context.Context, tx *store.Tx, e consumer.Event[string]) e
 }
 
 func placeOrder(ctx context.Context, n *node.Node, order string) error {
+	return placeOrderWithDelay(ctx, n, order, 100*time.Millisecond)
+}
+
+func placeOrderWithDelay(ctx context.Context, n *node.Node, order string, reminderDelay time.Duration) error {
 	return n.Update(ctx, func(tx *store.Tx) error {
 		reminder := orderEvent("ReminderDue", order, "")
 		reminder.AggregateType = "reminder"
-		reminder.NotBefore = time.Now().Add(100 * time.Millisecond)
+		reminder.NotBefore = tx.Now().Add(reminderDelay)
 		if _, err := n.Append(ctx, tx, orderEvent("OrderCreated", order, ""), reminder); err != nil {
 			return err
 		}

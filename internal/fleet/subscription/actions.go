@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"outlog/internal/base/human"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -21,6 +22,8 @@ type Accepted struct {
 	Reason   string `json:"reason"`
 	LogID    string `json:"log_id"`
 	Sequence uint64 `json:"sequence"` // 0 means the first unread message
+
+	missing int64 // a lower bound
 }
 
 func (a Accepted) String() string {
@@ -28,7 +31,11 @@ func (a Accepted) String() string {
 	if a.Sequence > 0 {
 		start = fmt.Sprint("sequence ", a.Sequence)
 	}
-	return fmt.Sprintf("continues at %s, although %s", start, a.Reason)
+	count := "unknown"
+	if a.missing > 0 {
+		count = "at least " + human.Number(a.missing)
+	}
+	return fmt.Sprintf("continues at %s, although %s; events given up: %s", start, a.Reason, count)
 }
 
 // Accept lets a subscription continue after the gap or with the new log that it has reported. It continues at a
@@ -48,6 +55,7 @@ func Accept(ctx context.Context, tx *store.Tx, name string, sequence uint64) (Ac
 			name, sequence, stop.Seq, stop.LastSeq+1)
 	}
 
+	missing := r.cursor.knownMissing()
 	r.cursor.accept(sequence)
 	if r.link.State == state {
 		r.link.wait(Connecting, "")
@@ -56,7 +64,7 @@ func Accept(ctx context.Context, tx *store.Tx, name string, sequence uint64) (Ac
 		return Accepted{}, err
 	}
 
-	accepted := Accepted{Name: name, State: state, Reason: reason, LogID: r.cursor.LogID, Sequence: sequence}
+	accepted := Accepted{Name: name, State: state, Reason: reason, LogID: r.cursor.LogID, Sequence: sequence, missing: missing}
 	return accepted, recordAction(ctx, tx, name, "resumed", accepted.String())
 }
 

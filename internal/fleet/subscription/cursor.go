@@ -8,10 +8,12 @@ type cursor struct {
 	Seq     uint64 `json:"seq,omitzero"`
 	EventID string `json:"event_id,omitzero"`
 
-	Position int64 `json:"position,omitzero"` // of that message in the source's log; only for advice
+	Position int64 `json:"position,omitzero"` // of that message in the source's log; only for operators
 
 	LogID  string      `json:"log_id,omitzero"` // of the source; "" before its first message
 	Latest tally.Tally `json:"latest,omitzero"` // the source's tally with the last message
+
+	IsOnServer bool `json:"on_server,omitzero"` // The stream is not embedded in its source; only for advice.
 
 	HasContact bool  `json:"has_contact,omitzero"`
 	Start      start `json:"start,omitzero"`
@@ -21,6 +23,8 @@ type cursor struct {
 	Missing int64 `json:"missing,omitzero"`  // before Beginning
 	Skipped int64 `json:"skipped,omitzero"`  // before Now
 	GivenUp int64 `json:"given_up,omitzero"` // in accepted gaps
+
+	UncountedGaps int64 `json:"uncounted_gaps,omitzero"` // accepted gaps of unknown size
 }
 
 // start says at which message a subscription will settle its first tally. It is zero once that has happened.
@@ -71,6 +75,8 @@ func (m message) after() tally.Tally { return m.before.Plus(tally.Of(m.eventID))
 type streamEnd struct {
 	exists, isEmpty bool
 	createdAt       int64 // tells the stream from its replacement
+	isRebuilt       bool  // It did not begin at sequence 1.
+	hasMark         bool  // Its source has claimed it, which it does only on a server.
 	last            message
 }
 
@@ -94,6 +100,12 @@ func (c *cursor) begin(m memory, cause startCause, end streamEnd) {
 	}
 }
 
+// mustFixNowAt reports whether Now, which has found no stream at its first contact, means this stream's end. A
+// source's first stream has only new events. A rebuilt one begins with the source's history.
+func (c *cursor) mustFixNowAt(end streamEnd) bool {
+	return c.Start.Cause == atNow && c.Start.Stream == 0 && end.isRebuilt
+}
+
 // resume returns the cursor for a new reader of an existing stream.
 func (c cursor) resume(end streamEnd) cursor {
 	// Another stream may use the same sequences again, so a fixed start needs all of it.
@@ -102,6 +114,9 @@ func (c cursor) resume(end streamEnd) cursor {
 	}
 	if c.isStarting() {
 		c.Start.Stream = end.createdAt
+	}
+	if end.hasMark || !end.isEmpty { // An empty stream may not be claimed yet.
+		c.IsOnServer = end.hasMark
 	}
 
 	// If the stream ends with the cursor's message, a stop was about another stream, such as a wrong server's.
@@ -114,6 +129,7 @@ func (c cursor) resume(end streamEnd) cursor {
 // accept gives up what the stop has reported. Reading continues at a sequence, or if that is 0, at the first
 // unread message.
 func (c *cursor) accept(seq uint64) {
+	c.UncountedGaps++ // until startAt has counted its events
 	if c.LogID != c.Stop.LogID {
 		c.LogID, c.Latest = c.Stop.LogID, tally.Tally{}
 	}
@@ -143,6 +159,9 @@ func (c *cursor) startAt(m memory, t tally.Tally) {
 		c.Skipped += unread
 	case afterAccept:
 		c.GivenUp += unread
+		if unread > 0 {
+			c.UncountedGaps = max(c.UncountedGaps-1, 0) // An earlier release may have accepted it.
+		}
 	}
 
 	m.unsettleAll()

@@ -29,6 +29,7 @@ type follower struct {
 	*Subscription
 	reading  reading
 	stored   row
+	end      streamEnd // when the reader was opened; no longer empty once a message has arrived
 	isWanted func(eventType string) bool
 }
 
@@ -61,7 +62,8 @@ func (f *follower) open(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if !f.reading.HasContact {
+	f.end = end
+	if !f.reading.HasContact || f.reading.mustFixNowAt(end) {
 		if err := f.begin(ctx, end); err != nil {
 			return err
 		}
@@ -96,7 +98,14 @@ func (f *follower) readEnd(ctx context.Context) (streamEnd, error) {
 		return streamEnd{}, nil
 	}
 
-	end := streamEnd{exists: true, isEmpty: tail.Msgs == 0, createdAt: createdAt.UnixNano(), last: message{seq: tail.LastSeq}}
+	end := streamEnd{
+		exists:    true,
+		isEmpty:   tail.Msgs == 0,
+		createdAt: createdAt.UnixNano(),
+		isRebuilt: private.Of(f.tap).InitialSeq() > 1,
+		hasMark:   tail.Mark != "",
+		last:      message{seq: tail.LastSeq},
+	}
 	if end.isEmpty {
 		return end, nil
 	}
@@ -112,13 +121,27 @@ func (f *follower) begin(ctx context.Context, end streamEnd) error {
 		cause = atNow
 	}
 
+	isLate := f.reading.HasContact
 	if err := f.update(ctx, func(m *storedMemory) { f.reading.begin(m, cause, end) }); err != nil {
 		return err
 	}
 	if err := f.db.Sync(); err != nil {
 		return fmt.Errorf("%w: %w", errNotStored, err)
 	}
+
+	if isLate {
+		f.opts.Logger.Warn("the source's stream has appeared with its history, so the subscription begins at its end",
+			"skipped", countOrUnknown(f.reading.Skipped))
+	}
 	return nil
+}
+
+// countOrUnknown returns a lower bound for the log. A bound of 0 says nothing.
+func countOrUnknown(events int64) any {
+	if events == 0 {
+		return "unknown"
+	}
+	return events
 }
 
 func (f *follower) fetch(ctx context.Context) ([]mirror.Message, error) {
@@ -193,6 +216,7 @@ func (f *follower) handleHeartbeat(ctx context.Context) error {
 
 // storeBatch stores events, their ids and the cursor in one transaction. pending is the number of later messages.
 func (f *follower) storeBatch(ctx context.Context, batch []mirror.Message, pending uint64) (mustReread bool, err error) {
+	f.end.isEmpty = false
 	hasStored := false
 	err = f.update(ctx, func(m *storedMemory) {
 		for i := range batch {
@@ -268,8 +292,9 @@ func (f *follower) update(ctx context.Context, fn func(*storedMemory)) error {
 	if missing := f.reading.Missing - before.Missing; missing > 0 {
 		f.opts.Logger.Warn("the subscription begins without earlier events that the source's stream no longer has", "events", missing)
 	}
-	if givenUp := f.reading.GivenUp - before.GivenUp; givenUp > 0 {
-		f.opts.Logger.Warn("the subscription continues without the events of an accepted gap", "events", givenUp)
+	if before.Start.Cause == afterAccept && !f.reading.isStarting() {
+		f.opts.Logger.Warn("the subscription continues without the events of an accepted gap",
+			"events", countOrUnknown(f.reading.GivenUp-before.GivenUp))
 	}
 	return nil
 }
@@ -277,7 +302,7 @@ func (f *follower) update(ctx context.Context, fn func(*storedMemory)) error {
 // linkWithLag returns the link of a working reader that has pending messages left.
 func (f *follower) linkWithLag(pending uint64) Link {
 	link := f.snapshot().link
-	link.update(f.reading.cursor, f.reading.heldCount+pending)
+	link.update(f.reading.cursor, f.reading.heldCount+pending, f.end, f.db.Now())
 	return link
 }
 

@@ -2,6 +2,7 @@ package subscription
 
 import (
 	"fmt"
+	"time"
 
 	"outlog/internal/base/human"
 	"outlog/internal/maintenance/health"
@@ -20,6 +21,10 @@ func (s Status) Reasons() (reasons []health.Reason) {
 		reasons = append(reasons, health.SubscriptionHeld.ReasonSince(component, s.Since, s.Reason, s.advice()))
 	case s.State.isWaiting(): // Even a gap may close by itself, while the source is rebuilding its stream.
 		reasons = append(reasons, health.SubscriptionWaits.ReasonSince(component, s.Since, s.Reason, s.advice()))
+	case s.State == Receiving && s.MayHaveExpired:
+		reasons = append(reasons, health.SubscriptionUnsure.Reason(component,
+			"the source's stream is empty and ends after the last message that was read, so unread messages may have expired",
+			"let the source append any event before its retention prunes them; the subscription then continues, or reports a gap"))
 	}
 
 	for _, drop := range s.Dropped {
@@ -46,25 +51,45 @@ func (s Status) advice() string {
 	case NoSpace, NotStored:
 		return "free some disk space, prune the log or raise MaxDisk; the events wait on the source's stream until they expire"
 	case Gap:
-		return s.gapAdvice(accept)
+		return s.gapAdvice(accept, time.Now())
 	case OtherLog:
 		return "check that this is the right server; if the source's database was replaced on purpose, run " + accept
 	case Copy:
 		return "if the original is gone for good, run `outlog identity keep`; " +
-			"if it still runs, stop this copy, run `outlog identity new`, and give it its own NATS.Name and Subject; " +
+			"if it still runs, stop this service, run `outlog identity new`, and give it its own NATS.Name and Subject; " +
 			"both then handle each event"
 	}
 	return "check the NATS server or the source's listener, and the credentials; the subscription continues by itself"
 }
 
 // gapAdvice says when a rebuild helps. It can also delete the only copy of an event, or bring back old history.
-func (s Status) gapAdvice(accept string) string {
-	rebuild := fmt.Sprintf("if the source has pruned nothing after its position %d, raise its StreamMaxAge and StreamMaxBytes "+
-		"and delete its stream, which it then rebuilds", s.Position)
+func (s Status) gapAdvice(accept string, now time.Time) string {
+	const day, timeToAct = 24 * time.Hour, time.Hour
 
-	if s.isGapCertain {
-		return rebuild + "; otherwise keep the stream, and run " + accept + " to continue with what it has"
+	since, age := "this service's outage began", "the outage's length"
+	if !s.CaughtUpAt.IsZero() {
+		since = s.CaughtUpAt.Format(time.RFC3339)
+		days := (max(now.Sub(s.CaughtUpAt), 0)+timeToAct)/day + 1
+		age = human.Count(int64(days), "day", "days")
 	}
-	return "if the source was restored or rolled back, and no unread message has expired, keep the stream and run " + accept +
-		"; otherwise, " + rebuild
+
+	advice := fmt.Sprintf("if the source has pruned nothing that it has published since %s, not even an old reminder, %s; "+
+		"otherwise, or if the gap stays, keep the stream and run %s, after which earlier history may arrive",
+		since, s.rebuildSteps(age), accept)
+	if !s.isGapCertain {
+		advice = fmt.Sprintf("if the source was restored or rolled back, and its stream has lost no message since %s, "+
+			"keep the stream and run %s; else, %s", since, accept, advice)
+	}
+	return advice
+}
+
+// rebuildSteps says how to make the source repeat the events of an age. A subscriber cannot tell a Go program
+// from `outlog run`, so the steps for a server work for both.
+func (s Status) rebuildSteps(age string) string {
+	if s.isOnServer {
+		return "stop it, replace its stream with an empty one that is large enough, with the maximum age raised to " + age +
+			" if it is lower, and start it (this drops any message that a restore has removed from its log)"
+	}
+	return "stop it, delete jetstream/ in its data directory, and start it (in a Go program, with enough StreamMaxBytes " +
+		"and StreamMaxAge raised to " + age + " if it is lower; `outlog run` can repeat only 7 days)"
 }

@@ -20,6 +20,7 @@ type eventState int
 const (
 	unsent eventState = iota
 	waiting
+	lostByStream // It is parked for a replay.
 	published
 	cancelled
 )
@@ -33,6 +34,8 @@ type modelEvent struct {
 	publishedAt, published      int // the latter counts publications
 	seq                         uint64
 }
+
+func (e *modelEvent) isParked() bool { return e.state == waiting || e.state == lostByStream }
 
 type modelMessage struct {
 	modelEvent
@@ -58,6 +61,7 @@ type modelDatabase struct {
 	log                   string
 	events                []modelEvent
 	cursor, prunedThrough int
+	replayThrough         int
 	seq                   uint64
 	lastID                string
 	tally                 tally.Tally
@@ -122,8 +126,15 @@ func (s *modelSource) append(e modelEvent) {
 	s.events = append(s.events, e)
 }
 
-// relay handles one window: first the log's next events, then the parked ones that are due.
+// relay handles one window: first the log's next events, then the parked ones that are due. A replay
+// begins with the lost ones, and the others wait for its end.
 func (s *modelSource) relay() {
+	for i := range s.events[:s.cursor] {
+		if e := &s.events[i]; e.state == lostByStream {
+			s.publishOrPark(e)
+		}
+	}
+
 	passed := s.cursor
 	for ; s.cursor < min(len(s.events), passed+modelWindow); s.cursor++ {
 		if e := &s.events[s.cursor]; e.state == unsent {
@@ -131,7 +142,7 @@ func (s *modelSource) relay() {
 		}
 	}
 	for i := range s.events[:passed] {
-		if e := &s.events[i]; e.state == waiting {
+		if e := &s.events[i]; e.state == waiting && passed >= s.replayThrough {
 			s.publishOrPark(e)
 		}
 	}
@@ -156,7 +167,7 @@ func (s *modelSource) publishOrPark(e *modelEvent) {
 	for i := range s.events[:e.position-1] {
 		switch earlier := &s.events[i]; {
 		case earlier.aggregate != e.aggregate:
-		case earlier.state == waiting:
+		case earlier.isParked():
 			return
 		case earlier.state == published:
 			follows = earlier.id
@@ -182,7 +193,7 @@ func (s *modelSource) expire() {
 func (s *modelSource) prune(through int) {
 	s.prunedThrough = max(s.prunedThrough, min(through, s.cursor))
 	for i := range s.events[:s.prunedThrough] {
-		s.events[i].isPruned = s.events[i].state != waiting
+		s.events[i].isPruned = !s.events[i].isParked()
 	}
 }
 
@@ -197,7 +208,7 @@ func (s *modelSource) at(seq uint64) *modelMessage {
 func (s *modelSource) unpublish(e *modelEvent) {
 	s.tally, s.isPublished[e.number] = s.tally.Minus(tally.Of(e.id)), false
 	if e.state = unsent; e.position <= s.cursor {
-		e.state = waiting
+		e.state = lostByStream
 	}
 }
 
@@ -212,24 +223,19 @@ func (s *modelSource) rebuild() {
 
 // republish follows cursorForRebuild and truncateAfterPosition of package relay.
 func (s *modelSource) republish() {
-	expired := 0
-	for _, e := range s.events {
-		if e.state == published && !e.isPruned && e.publishedAt < s.now-s.maxAge {
-			expired = e.position
-		}
-	}
-	for _, e := range s.events {
-		if e.state == published && !e.isPruned && e.publishedAt >= s.now-s.maxAge && e.position > expired+1-modelWindow {
-			s.cursor = min(s.cursor, e.position-1)
+	isRecent := func(e *modelEvent) bool { return e.publishedAt >= s.now-s.maxAge }
+
+	s.replayThrough, s.cursor = max(s.replayThrough, s.cursor), s.prunedThrough
+	for _, e := range s.events[s.prunedThrough:] {
+		if e.state == published && !isRecent(&e) {
+			s.cursor = e.position
 		}
 	}
 	s.isTallyStale = s.isOldVersion
-	s.cursor, s.seq, s.lastID = max(s.cursor, s.prunedThrough), s.lastSeq, ""
+	s.seq, s.lastID = s.lastSeq, ""
 
 	for i := range s.events {
-		switch e := &s.events[i]; {
-		case e.state != published:
-		case e.position > s.cursor || (e.position <= s.prunedThrough && !e.isPruned):
+		if e := &s.events[i]; e.state == published && !e.isPruned && isRecent(e) {
 			s.unpublish(e)
 		}
 	}
@@ -250,6 +256,7 @@ func (s *modelSource) loseTail(count int) {
 	s.incarnation++
 	s.stream = slices.Clone(s.stream[:len(s.stream)-count])
 	last := s.stream[len(s.stream)-1]
+	s.replayThrough = max(s.replayThrough, s.cursor)
 	s.lastSeq, s.seq, s.lastID, s.cursor = last.seq, last.seq, last.id, s.prunedThrough
 	for _, e := range s.events {
 		if e.state == published && e.published <= last.published {

@@ -18,17 +18,18 @@ import (
 var historyCount = flag.Int("histories", testkit.Sized(40, 500), "random histories for each scenario of TestModel")
 
 // TestModel runs the rule through histories that are dense with faults. An oracle that knows what the source has
-// published judges the result, and plays the operator who accepts each stop.
+// published judges the result, and plays the operator who follows the advice at each stop.
 func TestModel(t *testing.T) {
 	const allFaults = "transit purge prune rebuild limits restore recover subscriber"
 	scenarios := []struct {
-		faults    string
-		neverStop bool // No event is ever missing, so each stop would be needless.
+		faults      string
+		neverStop   bool // No event is ever missing, so each stop would be needless.
+		neverAccept bool // The source's log has everything, so the advice must close each gap.
 	}{
 		{faults: "transit subscriber unlimited", neverStop: true},
 		{faults: "transit rebuild unlimited", neverStop: true},
 		{faults: "rollback unlimited", neverStop: true},
-		{faults: "purge subscriber"},
+		{faults: "purge subscriber rebuild outages", neverAccept: true},
 		{faults: "rebuild prune"},
 		{faults: "restore recover"},
 		{faults: "rebuild prune limits late"},
@@ -42,7 +43,10 @@ func TestModel(t *testing.T) {
 	for _, scenario := range scenarios {
 		for number := range uint64(*historyCount) {
 			for found := range newHistory(seed, number, scenario.faults).run() {
-				isFault := scenario.neverStop || slices.Contains([]finding{lost, doubled, disordered, stuck}, found)
+				isFault := slices.Contains([]finding{lost, doubled, disordered, stuck, unsaid}, found)
+				if found != sameSequenceStop {
+					isFault = isFault || scenario.neverStop || (scenario.neverAccept && found != healedStop)
+				}
 				require.False(t, isFault, "%s in history %d with %s", found, number, scenario.faults)
 				totals[found]++
 			}
@@ -62,10 +66,15 @@ const (
 	doubled    finding = "an event is stored twice"
 	disordered finding = "an aggregate's events are out of order"
 	stuck      finding = "accepting does not end a stop"
+	unsaid     finding = "following the advice loses or repeats events without saying so"
 
+	healedStop   finding = "stop that the advised rebuild ends"
 	trueStop     finding = "stop with missing events"
 	newLogStop   finding = "stop at a new log"
 	needlessStop finding = "stop without need"
+
+	// A stream has lost its tail, and the cursor's event has got the same sequence again, now after an unread one.
+	sameSequenceStop finding = "stop at a reused sequence, which the advised rebuild ends"
 
 	// The manual states these exceptions.
 	erasedUnread       finding = "exception: a restore erases unread events from both log and stream"
@@ -86,11 +95,13 @@ const (
 // modelSubscriber is what a backup of the subscriber contains, with the oracle's notes.
 type modelSubscriber struct {
 	reading reading
+	link    Link
 	ids     map[string]bool
 	settled map[tally.Tally]bool
 
 	fates       map[string]fate
 	hasAccepted bool
+	isWarned    bool // that earlier history may arrive
 }
 
 func (s *modelSubscriber) hasID(id string) bool         { return s.ids[id] }
@@ -106,6 +117,8 @@ func (s *modelSubscriber) addID(id string) (isNew bool) {
 func (s *modelSubscriber) clone() *modelSubscriber {
 	return &modelSubscriber{
 		reading:     reading{cursor: s.reading.cursor},
+		link:        s.link,
+		isWarned:    s.isWarned,
 		ids:         maps.Clone(s.ids),
 		settled:     maps.Clone(s.settled),
 		fates:       maps.Clone(s.fates),
@@ -129,6 +142,8 @@ type history struct {
 	incarnation int
 
 	startHadNoTally bool
+	subscribedAt    int
+	wasSetBack      bool // The source was restored or rolled back.
 }
 
 func newHistory(seed, number uint64, faults string) *history {
@@ -165,7 +180,7 @@ func (h *history) run() map[finding]bool {
 	for step := 1; step <= 150; step++ {
 		h.stepSource()
 		switch n := h.IntN(100); {
-		case n < 3 || (isAway && n < 10):
+		case n < 3 || (isAway != h.has("outages") && n < 10):
 			isAway, h.nextSeq = !isAway, 0
 		case n >= 96:
 			backup = h.subscriber.clone()
@@ -188,6 +203,7 @@ func (h *history) subscribe(cause startCause) {
 		fates[id] = erased
 	}
 
+	h.subscribedAt = s.now
 	end := s.end()
 	isEarlier := s.isPublished
 	h.startHadNoTally = end.isEmpty
@@ -236,6 +252,7 @@ func (h *history) stepSource() {
 		}
 	case n < 43 && h.has("rollback"):
 		s.deploy(!s.isOldVersion)
+		h.wasSetBack = true
 	case n < 70:
 		s.relay()
 	case n < 84:
@@ -277,6 +294,7 @@ func (h *history) injectFault(fault string) {
 }
 
 func (h *history) startOtherDatabase() {
+	h.wasSetBack = true
 	h.source.deploy(h.source.isOldVersion)
 	if h.IntN(2) == 0 {
 		h.source.rebuild()
@@ -323,6 +341,7 @@ func (h *history) read(count int, losesMessages bool) {
 		m := s.at(max(h.nextSeq, s.firstSeq()))
 		if m == nil {
 			r.reachEnd()
+			h.subscriber.link.update(r.cursor, r.heldCount, s.end(), h.now())
 			return
 		}
 
@@ -347,6 +366,8 @@ func (h *history) read(count int, losesMessages bool) {
 func (h *history) judgeStored(m *modelMessage) {
 	fates := h.subscriber.fates
 	switch fate := fates[m.id]; {
+	case fate == skipped && h.subscriber.hasAccepted && !h.subscriber.isWarned:
+		h.findings[unsaid] = true
 	case fate == givenUp, fate == skipped && h.subscriber.hasAccepted:
 		h.findings[historyAfterAccept] = true
 	case fate == skipped && h.startHadNoTally:
@@ -359,7 +380,7 @@ func (h *history) judgeStored(m *modelMessage) {
 	fates[m.id] = stored
 }
 
-// audit lets both sides come to rest, accepts each stop, and then looks for lost events.
+// audit lets both sides come to rest, follows the advice at each stop, and then looks for lost events.
 func (h *history) audit() {
 	h.publishAll()
 	for range 20 {
@@ -367,7 +388,7 @@ func (h *history) audit() {
 			h.findLosses()
 			return
 		}
-		h.acceptStop()
+		h.followAdvice()
 	}
 	h.findings[stuck] = true
 }
@@ -411,5 +432,12 @@ func (h *history) acceptStop() {
 
 	h.findings[kind] = true
 	subscriber.hasAccepted, h.nextSeq = true, 0
+	before := h.status()
 	subscriber.reading.accept(0)
+	h.read(unlimited, false)
+
+	after := h.status()
+	if kind == trueStop && after.GivenUp == before.GivenUp && after.UncountedGaps == before.UncountedGaps {
+		h.findings[unsaid] = true
+	}
 }

@@ -18,8 +18,10 @@ import (
 	"outlog/internal/fleet/subscription"
 	"outlog/mirror"
 	"outlog/node"
+	"outlog/outbox"
 	"outlog/outlogtest"
 	"outlog/relay"
+	"outlog/store"
 	"outlog/target"
 )
 
@@ -115,4 +117,53 @@ func TestOlderStateOfTheSameFileReceivesNothing(t *testing.T) {
 	require.NoError(t, relay.KeepStream(ctx, stock.Store()))
 	stock.Drain(ctx)
 	stock.Appended(job("own"), job("received"))
+}
+
+func TestNowBeforeTheSourceHasAStream(t *testing.T) {
+	cases := []struct {
+		name        string
+		hasHistory  bool
+		want        []outbox.Event
+		wantSkipped int64
+	}{
+		{name: "skips the history of a source that moves to the server", hasHistory: true, want: []outbox.Event{job("2")}, wantSkipped: 2},
+		{name: "reads all of a new source", want: []outbox.Event{job("1"), job("2")}},
+	}
+	for _, c := range testkit.SampleEvery(2, cases) {
+		t.Run(c.name, func(t *testing.T) {
+			ctx, url, dir := testkit.Limited(t), startServer(t), t.TempDir()
+			stock := outlogtest.New(t, outlogtest.With(node.Options{
+				Subscribe: []node.Subscription{{Name: "orders", Start: consumer.Now, NATS: broker.NATS{URL: url}}},
+			}))
+			status := func() subscription.Status { return must(subscription.ReadStatuses(ctx, stock.Store().Reader()))[0] }
+			awaitState := func(state subscription.State) {
+				require.Eventually(t, func() bool { return status().State == state }, testkit.Limit, time.Millisecond)
+			}
+			publish := func(nats broker.NATS, events ...outbox.Event) {
+				orders := must(node.Open(ctx, node.Options{Dir: dir, NATS: nats}))
+				defer orders.Close()
+				require.NoError(t, orders.Start(ctx))
+				require.NoError(t, orders.Update(ctx, func(tx *store.Tx) error {
+					_, err := orders.Append(ctx, tx, events...)
+					return err
+				}))
+				require.NoError(t, orders.Drain(ctx))
+			}
+			awaitState(subscription.NoStream)
+			require.NoError(t, stock.Close())
+
+			onServer := broker.NATS{URL: url, Name: "orders", Subject: "orders"}
+			if c.hasHistory {
+				publish(broker.NATS{}, job("old"))
+			}
+			publish(onServer, job("1"))
+			stock.Reopen(ctx)
+			awaitState(subscription.Receiving)
+			publish(onServer, job("2"))
+			stock.Drain(ctx)
+
+			stock.Appended(c.want...)
+			require.Equal(t, c.wantSkipped, status().Skipped)
+		})
+	}
 }

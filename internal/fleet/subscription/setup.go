@@ -32,6 +32,9 @@ func HasSubscribed(ctx context.Context, q store.Querier) (bool, error) {
 // ErrCopy means that the original of this database may still handle the same events.
 var ErrCopy = errors.New("this database is a copy or a restored backup")
 
+// ErrForeignStream has the same effect as ErrCopy. The database may also be a new one under an old name.
+var ErrForeignStream = errors.New("this service's own stream was written by another database, or by a later state of this one")
+
 // DetectCopy holds all subscriptions if the database is an unused backup, or another file than at the last
 // start. relay.KeepStream and relay.NewStream release them.
 func DetectCopy(ctx context.Context, db *store.DB, isBackup bool) error {

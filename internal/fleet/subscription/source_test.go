@@ -14,6 +14,7 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/fleet/subscription"
+	"outlog/internal/maintenance/health"
 	"outlog/outbox"
 	"outlog/relay"
 )
@@ -49,9 +50,14 @@ func TestRebuildRepeatsAnOldTimer(t *testing.T) {
 		stock.stop()
 
 		orders.advanceClock(10 * day)
+		stock.advanceClock(10 * day)
 		orders.rebuildStream()
 		orders.append(job("1"))
 		stock.start().requireEffects("old", "1")
+
+		timerPosition := stock.records()[20].Position
+		lag := health.OldestPendingAge(f.Context(), stock.Store().Reader(), timerPosition-1, stock.Store().Now())
+		require.Less(f, lag, time.Hour, "the timer's delay is no lag")
 	})
 }
 

@@ -53,6 +53,13 @@ type Link struct {
 	Since       time.Time  `json:"since"` // when it began to receive, or to wait for any reason
 	Lag         *uint64    `json:"lag"`   // the unread messages; nil if that is unknown
 	LastContact *time.Time `json:"last_contact"`
+
+	// CaughtUpAt is when the subscription last had read all that its source had published, or zero.
+	CaughtUpAt time.Time `json:"caught_up_at,omitzero"`
+
+	// MayHaveExpired says that the stream is empty, and ends after the cursor. Either unread messages have
+	// expired, or the stream was rebuilt.
+	MayHaveExpired bool `json:"may_have_expired,omitzero"`
 }
 
 func (l *Link) setState(state State, reason string) {
@@ -65,14 +72,24 @@ func (l *Link) setState(state State, reason string) {
 // wait sets a state in which the stream is not read.
 func (l *Link) wait(state State, reason string) {
 	l.setState(state, reason)
-	l.Lag = nil
+	l.Lag, l.MayHaveExpired = nil, false
 }
 
 // update records that the stream was just read, with lag messages left after the cursor.
-func (l *Link) update(c cursor, lag uint64) {
+func (l *Link) update(c cursor, lag uint64, end streamEnd, now time.Time) {
 	l.setState(c.describe())
 	l.Lag = &lag
 	l.LastContact = new(time.Now().UTC())
+
+	l.MayHaveExpired = end.isEmpty && end.last.seq > c.Seq
+	if l.MayHaveExpired {
+		l.Lag = nil
+	}
+
+	endsAtCursor := lag == 0 && (!end.isEmpty || end.last.seq == c.Seq)
+	if l.State == Receiving && endsAtCursor {
+		l.CaughtUpAt = now.UTC()
+	}
 }
 
 // describe returns the state of a subscription that can read its stream.
@@ -94,9 +111,9 @@ func (c cursor) describe() (state State, reason string) {
 	return Receiving, ""
 }
 
-// knownMissing returns how many events a gap certainly lacks. If that is 0, only the proof may have failed.
+// knownMissing returns how many events a gap certainly lacks. If that is 0, their number is unknown.
 func (c cursor) knownMissing() int64 {
-	if c.LogID == "" {
+	if c.LogID != c.Stop.LogID {
 		return 0
 	}
 	return max(c.Stop.Earlier-c.Latest.Count, 0)
@@ -115,9 +132,13 @@ type Status struct {
 	Skipped int64 `json:"skipped"`  // by consumer.Now
 	GivenUp int64 `json:"given_up"` // in accepted gaps
 
+	// UncountedGaps is the number of accepted gaps whose events could not be counted.
+	UncountedGaps int64 `json:"uncounted_gaps,omitzero"`
+
 	Dropped []Drop `json:"dropped"`
 
 	isGapCertain bool
+	isOnServer   bool
 }
 
 // Drop counts the events of one type that the option Types has dropped.
@@ -150,21 +171,27 @@ func ReadStatuses(ctx context.Context, q store.Querier, running ...*Subscription
 		if err != nil {
 			return nil, err
 		}
-		statuses = append(statuses, Status{
-			Name:     r.name,
-			Link:     r.link,
-			LogID:    r.cursor.LogID,
-			Sequence: r.cursor.Seq,
-			Position: r.cursor.Position,
-			Missing:  r.cursor.Missing,
-			Skipped:  r.cursor.Skipped,
-			GivenUp:  r.cursor.GivenUp,
-			Dropped:  dropped,
-
-			isGapCertain: r.cursor.knownMissing() > 0,
-		})
+		statuses = append(statuses, r.status(dropped))
 	}
 	return statuses, nil
+}
+
+func (r row) status(dropped []Drop) Status {
+	return Status{
+		Name:          r.name,
+		Link:          r.link,
+		LogID:         r.cursor.LogID,
+		Sequence:      r.cursor.Seq,
+		Position:      r.cursor.Position,
+		Missing:       r.cursor.Missing,
+		Skipped:       r.cursor.Skipped,
+		GivenUp:       r.cursor.GivenUp,
+		UncountedGaps: r.cursor.UncountedGaps,
+		Dropped:       dropped,
+
+		isGapCertain: r.cursor.knownMissing() > 0,
+		isOnServer:   r.cursor.IsOnServer,
+	}
 }
 
 func readRows(ctx context.Context, q store.Querier) ([]row, error) {

@@ -30,7 +30,7 @@ type Options struct {
 	// and is nil until the nodes are connected.
 	Source func() *broker.Broker
 
-	// Admit returns ErrNoSpace or ErrCopy if the node must not store a batch of that size now.
+	// Admit returns ErrNoSpace or ErrForeignStream if the node must not store a batch of that size now.
 	Admit func(ctx context.Context, bytes int) error
 
 	// OnStored is called after a commit with new events.
@@ -159,7 +159,7 @@ func (s *Subscription) explain(err error) (state State, reason string) {
 	switch {
 	case errors.Is(err, errCursorChanged):
 		return Connecting, ""
-	case errors.Is(err, ErrCopy):
+	case errors.Is(err, ErrCopy), errors.Is(err, ErrForeignStream):
 		return Copy, "nothing is received, because " + err.Error()
 	case errors.Is(err, ErrNoSpace):
 		return NoSpace, err.Error()
@@ -211,8 +211,8 @@ func (s *Subscription) saveLink(ctx context.Context) error {
 			return err
 		}
 
-		if link.LastContact == nil { // It is from an earlier run.
-			link.LastContact = stored.link.LastContact
+		if link.LastContact == nil { // These are from an earlier run.
+			link.LastContact, link.CaughtUpAt = stored.link.LastContact, stored.link.CaughtUpAt
 		}
 		stored.link = link
 		return stored.write(ctx, tx)
@@ -231,10 +231,13 @@ func (l Link) resembles(stored Link) bool {
 	if l.State != stored.State || l.Reason != stored.Reason {
 		return false
 	}
+	if l.LastContact != nil && stored.LastContact != nil && l.LastContact.Sub(*stored.LastContact).Abs() >= contactSaveInterval {
+		return false
+	}
 	if l.Lag == nil || stored.Lag == nil {
 		return l.Lag == stored.Lag
 	}
-	return *l.Lag == *stored.Lag && l.LastContact.Sub(*stored.LastContact).Abs() < contactSaveInterval
+	return *l.Lag == *stored.Lag
 }
 
 func (s *Subscription) snapshot() progress {

@@ -15,6 +15,7 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/fleet/subscription"
+	"outlog/internal/maintenance/health"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -95,7 +96,7 @@ func TestGap(t *testing.T) {
 		stock.start().requireState(subscription.Gap, "1")
 		require.Contains(f, stock.status().Reason, "the stream lacks at least 1 unread event before sequence 3,")
 		require.EqualValues(f, 2, *stock.status().Lag)
-		require.Contains(f, stock.reasons()[0].Advice, "nothing after its position 1,")
+		require.Contains(f, stock.reasons()[0].Advice, "StreamMaxAge raised to 1 day if")
 		return orders, stock
 	}
 
@@ -119,6 +120,7 @@ func TestGap(t *testing.T) {
 			orders.lengthenAndRebuildStream()
 			stock.requireEffects("1", "3", "4")
 			require.EqualValues(f, 1, stock.status().GivenUp)
+			require.Zero(f, stock.status().UncountedGaps)
 			require.Len(f, stock.column(`SELECT DISTINCT epoch FROM outlog_subscription_tallies`), 1)
 		})
 	})
@@ -128,6 +130,48 @@ func TestGap(t *testing.T) {
 			require.ErrorContains(f, stock.accept(40), "from 3 to 5")
 			require.NoError(f, stock.accept(4))
 			stock.requireEffects("1", "4")
+		})
+	})
+}
+
+func TestEmptyStream(t *testing.T) {
+	startAfterExpiry := func(f *fixture, whileAway func(orders *service)) (orders, stock *service) {
+		orders, stock = f.startShortStream(), f.define("stock", "orders").start()
+		orders.append(job("1"))
+		stock.stop()
+		whileAway(orders)
+		time.Sleep(shortStreamAge)
+
+		stock.start().requireEffects("1")
+		require.NoError(f, stock.Drain(f.Context()))
+		return orders, stock
+	}
+
+	t.Run("has an unknown lag until a message shows the gap", func(t *testing.T) {
+		runFixture(t, func(f *fixture) {
+			orders, stock := startAfterExpiry(f, func(orders *service) { orders.append(job("missed")) })
+			require.Nil(f, stock.status().Lag)
+			require.Equal(f, health.OK, stock.reasons()[0].Level())
+			require.Contains(f, stock.reasons()[0].Detail, "may have expired")
+
+			orders.append(job("3"))
+			stock.requireState(subscription.Gap, "1")
+			require.Greater(f, time.Since(stock.status().CaughtUpAt), shortStreamAge)
+		})
+	})
+	t.Run("has no note once all is known to be read", func(t *testing.T) {
+		testkit.OnlyWhole(t)
+		runFixture(t, func(f *fixture) {
+			orders, stock := startAfterExpiry(f, func(*service) {})
+			require.Empty(f, stock.reasons())
+
+			orders.rebuildStream()
+			require.Nil(f, stock.status().Lag)
+
+			orders.append(job("2"))
+			stock.requireEffects("1", "2")
+			require.Zero(f, *stock.status().Lag)
+			require.Empty(f, stock.reasons())
 		})
 	})
 }
@@ -176,6 +220,8 @@ func TestSourceOfAnOldVersion(t *testing.T) {
 		require.Regexp(f, "^if the source was restored or rolled back", stock.reasons()[0].Advice)
 		require.NoError(f, stock.accept(0))
 		stock.requireEffects("1", "2", "3", "4", "5", "6")
+		require.EqualValues(f, 1, stock.status().UncountedGaps)
+		require.Len(f, stock.column(`SELECT error FROM outlog_attempts WHERE error LIKE '%events given up: unknown%'`), 1)
 	})
 }
 

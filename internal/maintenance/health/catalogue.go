@@ -141,10 +141,11 @@ var (
 
 // Faults of subscriptions. None is critical, because the service still handles its own events.
 var (
-	SubscriptionWaits = fault("subscription waits", SymptomNotReceived, Degraded, after(rules.StallTimeout), noteAtFirst)
-	SubscriptionHeld  = fault("subscription held", SymptomNotReceived, Degraded)
-	RoutedTypeDropped = fault("routed type dropped", SymptomTypeDropped, Degraded, warningSeverity)
-	SubscriptionLeft  = note("former source", SymptomNotReceived)
+	SubscriptionWaits  = fault("subscription waits", SymptomNotReceived, Degraded, after(rules.StallTimeout), noteAtFirst)
+	SubscriptionHeld   = fault("subscription held", SymptomNotReceived, Degraded)
+	RoutedTypeDropped  = fault("routed type dropped", SymptomTypeDropped, Degraded, warningSeverity)
+	SubscriptionLeft   = note("former source", SymptomNotReceived)
+	SubscriptionUnsure = note("empty source stream", SymptomNotReceived)
 )
 
 // Only `outlog doctor` reports these kinds.
