@@ -197,6 +197,20 @@ func TestRebuildUsesTheAdministratorsLongerAge(t *testing.T) {
 	})
 }
 
+func TestRewindAmongOldRemindersRepeatsNothingExpired(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t)
+		_, opts := f.loseOldReminders()
+		stream := &fakeStream{exists: true, firstSeq: 1} // It uses the sequences of the expired events again.
+		f.publishForAMinute(stream, opts)
+
+		stream.truncate(1)
+		f.publishForAMinute(stream, opts)
+
+		require.Equal(t, []string{"a", "a", "b", "new"}, aggregatesOf(stream.msgs))
+	})
+}
+
 func positionsOf(messages []relay.Message) (positions []int64) {
 	for _, m := range messages {
 		positions = append(positions, m.Record.Position)
