@@ -59,7 +59,8 @@ func AsStored(ctx context.Context, q store.Querier, specs []Spec) ([]Spec, error
 // target must come from AsStored, if there is a log. Formerly matters if the log is new, as after a recovery.
 func (s Spec) SecretOwner(dir string) string {
 	hasSecret := func(name string) bool { return platform.Exists(targetfile.Path(dir, targetfile.Secret, name)) }
-	if s.Formerly != "" && !hasSecret(s.Name) && hasSecret(s.Formerly) {
+	hasSigned := platform.Exists(targetfile.Path(dir, targetfile.Signed, s.Name)) // A deleted secret must not return.
+	if s.Formerly != "" && !hasSigned && !hasSecret(s.Name) && hasSecret(s.Formerly) {
 		return s.Formerly
 	}
 	return s.Name
@@ -201,10 +202,10 @@ func (s *Set) copySecret(from, to string) error {
 	if s.ForgetSecret != nil {
 		s.ForgetSecret(to)
 	}
-	if err := s.copyFile(targetfile.Signed, from, to); err != nil {
+	if err := s.copyFile(targetfile.Secret, from, to); err != nil {
 		return err
 	}
-	return s.copyFile(targetfile.Secret, from, to)
+	return s.copyFile(targetfile.Signed, from, to)
 }
 
 // copyFile replaces a file of the name `to` with that of `from`, or deletes it if `from` has none.
