@@ -27,7 +27,7 @@ type handover struct {
 	lost     lossTime
 
 	decidedAt int64 // Unix microseconds
-	head      int64 // the log's last position at that time
+	head      int64 // the log's last position at that time; see also markDone
 
 	isDone bool    // whether `to` has stored the reminders
 	kept   []int64 // positions that `from` was still sending then, or had as dead letters

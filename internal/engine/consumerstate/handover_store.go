@@ -150,9 +150,12 @@ func (all Handovers) write(ctx context.Context, tx *store.Tx) error {
 
 // markDone stores that the new target has taken over, except for the reminders at the kept positions.
 func (h handover) markDone(ctx context.Context, tx *store.Tx, kept []int64) error {
-	// This changes no row if a reload has interrupted the handover meanwhile.
+	// This changes no row if a reload has interrupted the handover meanwhile. Imports continue during a reload,
+	// so the backlog of a replaced target ends only where the new one has started.
 	const query = `
-		UPDATE outlog_handovers SET done = 1, kept = ?
+		UPDATE outlog_handovers
+		SET done = 1, kept = ?, head = max(head,
+			coalesce((SELECT start_position FROM outlog_consumers WHERE name = new_target AND lost = 'same change'), 0))
 		WHERE old_target = ? AND new_target = ? AND pattern = ? AND decided_at = ? AND NOT done`
 
 	_, err := tx.ExecContext(ctx, query, jsonArray(kept), h.from, h.to, h.pattern, h.decidedAt)

@@ -21,9 +21,11 @@ type LeftReminders struct {
 	CoveredTypes  []string
 	CoveredBy     []string
 	AwaitsGain    bool // whether one of CoveredBy has yet to gain them
+
+	Backlog LeftBacklog // its other events; only CountLeftReminders counts them
 }
 
-// CountLeftReminders returns the counts of each target that has left reminders in a deployment, ordered by name.
+// CountLeftReminders returns the counts of each target that has left events in a deployment, ordered by name.
 func CountLeftReminders(ctx context.Context, q store.Querier, d Deployment) (counts []LeftReminders, err error) {
 	all, err := PlanHandovers(ctx, q, d)
 	if err != nil {
@@ -34,22 +36,28 @@ func CountLeftReminders(ctx context.Context, q store.Querier, d Deployment) (cou
 		if err != nil {
 			return nil, err
 		}
-		if left.Stranded+left.Covered > 0 {
+		// Until a handover is done, the old target may still be sending.
+		if left.Backlog, err = all.countBacklog(ctx, q, target, true /* isDone */); err != nil {
+			return nil, err
+		}
+		if left.Stranded+left.Covered+left.Backlog.Unsent > 0 {
 			counts = append(counts, left)
 		}
 	}
 	return counts, nil
 }
 
+// selectFirstUnfinished selects the position up to which target ?1 has finished all events.
+const selectFirstUnfinished = `
+	SELECT min(position) FROM (
+		SELECT position FROM outlog_consumers WHERE name = ?1
+		UNION ALL SELECT position - 1 FROM outlog_parked WHERE consumer = ?1)`
+
 // CountLeft counts the reminders that a target with the given types has left. A removed target has no types.
 // CountLeft reads the log from the oldest event that may be one.
 func (all Handovers) CountLeft(ctx context.Context, q store.Querier, target string, types []string) (LeftReminders, error) {
 	const selectFirstSetAside = `
 		SELECT min(position) - 1 FROM outlog_parked INDEXED BY outlog_parked_due WHERE consumer = ?1 AND ` + parked.IsUnrouted
-	const selectFirstUnfinished = `
-		SELECT min(position) FROM (
-			SELECT position FROM outlog_consumers WHERE name = ?1
-			UNION ALL SELECT position - 1 FROM outlog_parked WHERE consumer = ?1)`
 
 	left := LeftReminders{Target: target, IsRemoved: len(types) == 0}
 	query := selectFirstSetAside

@@ -3,6 +3,7 @@ package consumerstate
 import (
 	"context"
 	"database/sql"
+	"math"
 	"slices"
 
 	"outlog/internal/base/typepattern"
@@ -192,18 +193,33 @@ func positionsOf(events []reminder) []int64 {
 // isValidReminder is the SQL condition that the event o mentions a not_before, and is not superseded.
 const isValidReminder = `iif(` + parked.MentionsNotBefore + `, NOT ` + parked.IsSuperseded + `, false)`
 
-// positionsPerScan bounds one query of scanReminders, so that no snapshot stays open for long.
+// positionsPerScan bounds one query of a scan, so that no snapshot stays open for long.
 const positionsPerScan = 10_000
 
-// scanReminders calls visit for each valid and wanted reminder after a position, in log order. It
-// leaves out the reminders of replaced tenants, which are never sent.
+// scanReminders calls visit for each valid and wanted reminder after a position, in log order.
 func (r stateReader) scanReminders(
 	ctx context.Context, q store.Querier, after int64, wants func(reminder) bool, visit func(reminder, statesByTarget),
 ) error {
-	const selectNext = `SELECT position FROM outbox WHERE position > ? ORDER BY position LIMIT 1`
-	const selectRange = `
+	isWantedReminder := func(event reminder) bool { return event.dueAt != 0 && wants(event) }
+	return r.scan(ctx, q, eventRange{after: after, through: math.MaxInt64, condition: isValidReminder}, isWantedReminder, visit)
+}
+
+// eventRange selects the events o with after < position <= through that meet an SQL condition.
+type eventRange struct {
+	after, through int64
+	condition      string
+	args           []any // from ?3 on
+}
+
+// scan calls visit for each wanted event of a range, in log order. It leaves out the events of replaced
+// tenants, which are never sent.
+func (r stateReader) scan(
+	ctx context.Context, q store.Querier, rest eventRange, wants func(reminder) bool, visit func(reminder, statesByTarget),
+) error {
+	const selectNext = `SELECT position FROM outbox WHERE position > ? AND position <= ? ORDER BY position LIMIT 1`
+	selectRange := `
 		SELECT ` + reminderColumns + ` FROM outbox o
-		WHERE o.position BETWEEN ? AND ? AND ` + isValidReminder + `
+		WHERE o.position BETWEEN ?1 AND ?2 AND ` + rest.condition + `
 		ORDER BY o.position`
 
 	successions, err := parked.ReadSuccessions(ctx, q)
@@ -213,21 +229,21 @@ func (r stateReader) scanReminders(
 
 	for {
 		var first int64
-		found, err := store.Found(q.QueryRowContext(ctx, selectNext, after), &first)
+		found, err := store.Found(q.QueryRowContext(ctx, selectNext, rest.after, rest.through), &first)
 		if err != nil {
 			return err
 		}
 		if !found {
 			return nil
 		}
-		after = first + positionsPerScan
+		rest.after = min(first+positionsPerScan, rest.through)
 
-		events, err := store.All(ctx, q, scanReminder, selectRange, first, after)
+		events, err := store.All(ctx, q, scanReminder, selectRange, append([]any{first, rest.after}, rest.args...)...)
 		if err != nil {
 			return err
 		}
 		events = slices.DeleteFunc(events, func(event reminder) bool {
-			return event.dueAt == 0 || !wants(event) || successions.BelongsToPredecessor(event.record())
+			return !wants(event) || successions.BelongsToPredecessor(event.record())
 		})
 
 		states, err := r.read(ctx, q, events)

@@ -46,6 +46,7 @@ var (
 	SubscriberMissing  = note("no subscriber", SymptomNoSubscriber, routine)
 	TargetUnconfigured = note("left over", SymptomPruningBlocked)
 	RemindersStranded  = fault("reminders stranded", SymptomRemindersLeft, Degraded, warningSeverity)
+	BacklogStranded    = fault("backlog stranded", SymptomBacklogLeft, Degraded, warningSeverity)
 	RemindersCovered   = note("reminders covered", SymptomRemindersLeft, routine)
 	RemindersOvertaken = note("reminders overtaken", SymptomRemindersOvertaken)
 	FailingNotRunning  = finding("failed while not running", SymptomFailingEvent, Degraded, warningSeverity)

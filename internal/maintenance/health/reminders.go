@@ -17,10 +17,13 @@ import (
 func (r *Report) AddLeftReminders(ctx context.Context, q store.Querier, counts []consumerstate.LeftReminders) error {
 	for _, left := range counts {
 		component := ConsumerComponent(left.Target)
-		if left.Stranded > 0 {
-			if left.IsRemoved { // The reminders of a removed type are reported as dead events.
-				r.Add(StrandedReason(left))
-			}
+		if left.Backlog.Unsent > 0 {
+			r.Add(leftBacklogReason(left.Target, left.Backlog))
+		}
+		if left.Stranded > 0 && left.IsRemoved { // The reminders of a removed type are reported as dead events.
+			r.Add(StrandedReason(left))
+		}
+		if left.Stranded+left.Backlog.Unsent > 0 {
 			continue
 		}
 
@@ -80,6 +83,16 @@ func StrandedReason(left consumerstate.LeftReminders) Reason {
 	return RemindersStranded.Reason(ConsumerComponent(left.Target), detail, advice)
 }
 
+// leftBacklogReason describes the events that a target had not sent when it was replaced.
+func leftBacklogReason(target string, backlog consumerstate.LeftBacklog) Reason {
+	name, successors := human.Printable(target), joinNames(backlog.Successors)
+	detail := fmt.Sprintf("%s was replaced with %s, which %s will not send",
+		name, human.Count(backlog.Unsent, "event still unsent", "events still unsent"), successors)
+	advice := fmt.Sprintf("to send them, configure %s again until it has caught up, which also repeats the events of %s "+
+		"since the change; to discard them, run `outlog targets remove %s`", name, successors, human.ShellQuote(target))
+	return BacklogStranded.Reason(ConsumerComponent(target), detail, advice)
+}
+
 func coveredReason(left consumerstate.LeftReminders) Reason {
 	if left.AwaitsGain {
 		detail := fmt.Sprintf("%s keeps %s, which a new target or type has yet to gain",
@@ -91,12 +104,15 @@ func coveredReason(left consumerstate.LeftReminders) Reason {
 	detail := fmt.Sprintf("%s keeps %s for a rollback; %s",
 		human.Printable(left.Target), countDelayed(left.Covered), OthersHaveThem(left.CoveredBy))
 
-	commands := []string{"`outlog targets remove " + human.ShellQuote(left.Target) + "`"}
-	if !left.IsRemoved {
-		commands = nil
-		for _, eventType := range left.CoveredTypes {
-			commands = append(commands, parked.DiscardDelayedCommand(left.Target, eventType))
-		}
+	if left.IsRemoved {
+		advice := fmt.Sprintf("once you will not go back, run `outlog targets remove %s`; "+
+			"besides these copies, that gives up its dead letters and any events that only it takes", human.ShellQuote(left.Target))
+		return RemindersCovered.Reason(ConsumerComponent(left.Target), detail, advice)
+	}
+
+	var commands []string
+	for _, eventType := range left.CoveredTypes {
+		commands = append(commands, parked.DiscardDelayedCommand(left.Target, eventType))
 	}
 	advice := "once you will not go back, delete these copies with " + strings.Join(commands, " and ")
 	return RemindersCovered.Reason(ConsumerComponent(left.Target), detail, advice)

@@ -1,16 +1,21 @@
 package check
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/deliver"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
+	"outlog/store"
 )
 
-// TargetChange describes a change of the targets, in the same words for `outlog check` and `outlog reload`.
+// TargetChange describes a change of the targets, in the same words for `outlog check`, a reload and a start.
 type TargetChange struct {
 	Targets     []deliver.Spec
 	AsStored    []deliver.Spec // the result of deliver.AsStored for Targets
@@ -33,6 +38,28 @@ func (c TargetChange) Warnings(index int, overdueFrom map[string]int64) (warning
 			target.Name, events, old, c.overdueAdvice(old, isNew)))
 	}
 	return warnings
+}
+
+// backlogWarnings warns of the events that the replaced targets would leave behind. db is nil before the first start.
+func (c TargetChange) backlogWarnings(ctx context.Context, db *store.DB) (warnings []string, err error) {
+	if db == nil {
+		return nil, nil
+	}
+	backlogs, err := consumerstate.PreviewLeftBacklogs(ctx, private.Reader(db), deliver.DeploymentOf(c.AsStored, db.Now()))
+	if err != nil {
+		return nil, err
+	}
+
+	for _, old := range slices.Sorted(maps.Keys(backlogs)) {
+		backlog := backlogs[old]
+		advice := "let it send them before this change"
+		if len(backlog.Successors) == 1 && !slices.Contains(c.StoredNames, backlog.Successors[0]) {
+			advice += ", or add `formerly: " + old + "` if it is the same target"
+		}
+		warnings = append(warnings, fmt.Sprintf("%s has %s that %s will not get; %s", old,
+			human.Count(backlog.Unsent+backlog.Dead, "unsent event", "unsent events"), strings.Join(backlog.Successors, " and "), advice))
+	}
+	return warnings, nil
 }
 
 func (c TargetChange) overdueAdvice(old string, isNew bool) string {

@@ -107,7 +107,7 @@ func (r *Runner) reportUnconfiguredTargets(ctx context.Context, report *health.R
 				human.Printable(name)+" is no longer a configured target, but events are still kept for it, "+
 					"and so are their rows in the application's table",
 				"`outlog targets remove "+human.ShellQuote(name)+
-					"` forgets it; if you configure it again instead, it resumes where it stopped"))
+					"` forgets it, and gives up its unsent events; if you configure it again instead, it resumes where it stopped"))
 		}
 	}
 	return err

@@ -33,6 +33,7 @@ func (r *Runner) openTargets(ctx context.Context) error {
 
 	// The start continues after an error here, so that the node can report an unreadable log.
 	warnings, _ := r.unsentBacklogWarnings(ctx, stored)
+	r.warnOfUnknownFormerNames(ctx, stored)
 	if _, err := r.applyTargets(ctx, targets, warnings); err != nil {
 		return err
 	}
@@ -45,6 +46,17 @@ func (r *Runner) openTargets(ctx context.Context) error {
 	r.node.AddReasons(r.reloadReasons)
 	r.node.Watch().SetLimits(func(name string) health.Limit { return r.currentConfig().HealthLimit(name) })
 	return nil
+}
+
+// warnOfUnknownFormerNames logs each `formerly` that renames nothing. stored must come from deliver.AsStored.
+func (r *Runner) warnOfUnknownFormerNames(ctx context.Context, stored []Target) {
+	names, _ := consumerstate.Names(ctx, r.reader) // The node itself reports an unreadable log.
+	change := check.TargetChange{Targets: r.currentConfig().Targets, AsStored: stored, StoredNames: names}
+	for i := range stored {
+		for _, text := range change.Warnings(i, nil /* overdueFrom */) {
+			r.log.Warn("a target's former name is unknown", "detail", text)
+		}
+	}
 }
 
 // applyTargets makes the given targets the running ones. If that succeeds, it logs the warnings,
