@@ -142,21 +142,23 @@ func prepareForRestore(ctx context.Context, backup *sql.DB) error {
 	if err != nil {
 		return err
 	}
-	return markSiteBackup(ctx, backup)
+	return markBackup(ctx, backup)
 }
 
-// markSiteBackup marks the backup of a site, so that the site notices a restore even if the backup
-// is written over the original file in place. Other databases are not updated, because their
-// schema may be too old to have the column.
-func markSiteBackup(ctx context.Context, backup *sql.DB) error {
-	var isSite bool
-	err := backup.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'upstream')`).Scan(&isSite)
+// markBackup marks the backup of a site or a subscriber, so that it notices a restore even if the backup
+// is written over the original file in place, and a command opens it first. Other databases are not updated,
+// because their schema may be too old to have the column.
+func markBackup(ctx context.Context, backup *sql.DB) error {
+	const hasFileID = `name IN ('upstream', 'subscriber')`
+
+	var needsMark bool
+	err := backup.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_relay WHERE `+hasFileID+`)`).Scan(&needsMark)
 	if err != nil {
 		return err
 	}
 
-	if isSite {
-		_, err = backup.ExecContext(ctx, `UPDATE outlog_relay SET file = 'backup' WHERE name = 'upstream'`)
+	if needsMark {
+		_, err = backup.ExecContext(ctx, `UPDATE outlog_relay SET file = 'backup' WHERE `+hasFileID)
 	}
 	return err
 }
