@@ -127,9 +127,11 @@ func (u *routeUpdater) apply(ctx context.Context, tx *store.Tx, change routeChan
 		return effects, err
 	}
 	if u.routes.isTarget() {
-		err = consumerstate.ConfirmTypes(ctx, tx, u.opts.Name)
+		return effects, consumerstate.ConfirmTypes(ctx, tx, u.opts.Name)
 	}
-	return effects, err
+
+	// On a running node, the subscriptions have continued since the consumer was added.
+	return effects, consumerstate.SetAsideLateArrivals(ctx, tx, u.headWhenAdded)
 }
 
 // reconfigureTarget plans, applies and logs the change of a running target.

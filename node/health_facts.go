@@ -83,11 +83,12 @@ func (n *Node) addDiskFacts(ctx context.Context, facts *health.Facts) {
 // diskFacts describes a disk and the state of a budget, which may be nil, for a health check.
 func diskFacts(budget *diskBudget, state budgetState, space platform.Space) health.Disk {
 	disk := health.Disk{
-		Free:               space.Free,
-		Total:              space.Total,
-		LeavesHeadroom:     budget != nil && budget.sharesDisk,
-		LimitedByFreeSpace: state.diskIsLimit,
-		RecordBytes:        state.recordBytes,
+		Free:                  space.Free,
+		Total:                 space.Total,
+		LeavesHeadroom:        budget != nil && budget.sharesDisk,
+		LimitedByFreeSpace:    state.diskIsLimit,
+		RecordBytes:           state.recordBytes,
+		FilledBySubscriptions: state.isFilledBySubscriptions,
 	}
 
 	switch state.level {

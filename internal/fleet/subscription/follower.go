@@ -217,12 +217,16 @@ func (f *follower) handleHeartbeat(ctx context.Context) error {
 // storeBatch stores events, their ids and the cursor in one transaction. pending is the number of later messages.
 func (f *follower) storeBatch(ctx context.Context, batch []mirror.Message, pending uint64) (mustReread bool, err error) {
 	f.end.isEmpty = false
-	hasStored := false
+	var storedCount int64
 	err = f.update(ctx, func(m *storedMemory) {
+		defer func() { m.setAsideLateArrivals(storedCount) }()
+
 		for i := range batch {
 			switch f.reading.judge(m, summarize(&batch[i])) {
 			case take:
-				hasStored = f.storeEvent(m, &batch[i].Record) || hasStored
+				if f.storeEvent(m, &batch[i].Record) {
+					storedCount++
+				}
 			case reread:
 				mustReread = true
 				return
@@ -238,7 +242,7 @@ func (f *follower) storeBatch(ctx context.Context, batch []mirror.Message, pendi
 		return false, err
 	}
 
-	if hasStored {
+	if storedCount > 0 {
 		f.opts.OnStored()
 	}
 	if !mustReread {

@@ -49,13 +49,14 @@ func (s Status) advice() string {
 	case NoTally:
 		return "upgrade the source to outlog 0.9, and let it append any event; the waiting events then arrive too"
 	case NoSpace, NotStored:
-		return "free some disk space, prune the log or raise MaxDisk; the events wait on the source's stream until they expire"
+		return "free some disk space or raise MaxDisk; the events wait on the source's stream until they expire"
 	case Gap:
 		return s.gapAdvice(accept, time.Now())
 	case OtherLog:
 		return "check that this is the right server; if the source's database was replaced on purpose, run " + accept
 	case Copy:
-		return "if the original is gone for good, run `outlog identity keep`; " +
+		return "if the original is gone for good, pause any consumer of timeouts until the others have caught up " +
+			"(see \"Restoring a service\" in docs/go/services.md), and run `outlog identity keep`; " +
 			"if it still runs, stop this service, run `outlog identity new`, and give it its own NATS.Name and Subject; " +
 			"both then handle each event"
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"outlog/internal/base/tally"
+	"outlog/internal/engine/consumerstate"
 	"outlog/store"
 )
 
@@ -53,6 +54,16 @@ func (r *row) write(ctx context.Context, tx *store.Tx) error {
 	}
 	_, err := tx.ExecContext(ctx, query, string(cursorJSON), string(linkJSON), r.id)
 	return err
+}
+
+// MeasureRecords returns the size of all stored ids and tallies, which pruning does not delete. It reads all their pages.
+func MeasureRecords(ctx context.Context, q store.Querier) (bytes int64, err error) {
+	const query = `
+		SELECT coalesce((SELECT pgsize FROM dbstat WHERE name = 'outlog_subscription_ids' AND aggregate = 1), 0)
+			+ coalesce((SELECT pgsize FROM dbstat WHERE name = 'outlog_subscription_tallies' AND aggregate = 1), 0)`
+
+	err = q.QueryRowContext(ctx, query).Scan(&bytes)
+	return bytes, err
 }
 
 // storedMemory implements memory within one transaction, which must be rolled back if err is set.
@@ -104,6 +115,19 @@ func (m *storedMemory) wasReadUnderOtherName(logID, eventID string) bool {
 func (m *storedMemory) countDrop(eventType string) {
 	const query = `INSERT INTO outlog_subscription_drops VALUES (?, ?, 1) ON CONFLICT DO UPDATE SET events = events + 1`
 	m.change(query, m.subscription, eventType)
+}
+
+// setAsideLateArrivals sets aside those of the log's last count events that a removed route should have handled.
+func (m *storedMemory) setAsideLateArrivals(count int64) {
+	if m.err != nil || count == 0 {
+		return
+	}
+
+	var head int64
+	if m.err = m.tx.QueryRowContext(m.ctx, `SELECT max(position) FROM outbox`).Scan(&head); m.err != nil {
+		return
+	}
+	m.err = consumerstate.SetAsideLateArrivals(m.ctx, m.tx, head-count)
 }
 
 func (m *storedMemory) exists(query string, args ...any) (found bool) {

@@ -1,6 +1,7 @@
 package subscription_test
 
 import (
+	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -272,10 +273,28 @@ func TestImportLeavesSpaceForOwnEvents(t *testing.T) {
 		stock.opts.MaxDisk = 64 << 20
 		stock.start()
 		require.Equal(f, subscription.NoSpace, stock.status().State)
+		require.NotContains(f, fmt.Sprint(stock.Health(f.Context())), "records of subscriptions")
 		stock.append(newEvent("Own", "1"))
 
 		stock.opts.MaxDisk = 0
 		require.Len(f, stock.start().effects(), count)
+	})
+}
+
+func TestRecordsThatFillMaxDiskAreNamed(t *testing.T) {
+	testkit.OnlyWhole(t)
+	runFixture(t, func(f *fixture) {
+		orders, stock := f.startPair()
+		stock.exec(`INSERT INTO outlog_subscription_ids SELECT id, zeroblob(58 << 20) FROM outlog_subscriptions`)
+		stock.opts.MaxDisk = 64 << 20
+		stock.start()
+
+		orders.append(job("1"))
+		time.Sleep(time.Minute)
+
+		stock.requireState(subscription.NoSpace)
+		require.Contains(f, stock.reasons()[0].Detail, "58 MiB of them by the records of subscriptions")
+		require.NotRegexp(f, `\bprune\b`, fmt.Sprint(stock.Health(f.Context())))
 	})
 }
 

@@ -92,6 +92,8 @@ type Disk struct {
 	// RecordBytes is the size of the records that only the setting `forget` deletes. It is zero
 	// unless they use a large part of MaxDisk.
 	RecordBytes int64
+	// FilledBySubscriptions is true if the records of subscriptions take most of MaxDisk.
+	FilledBySubscriptions bool
 }
 
 // RelayFacts is the stored and the live state of a relay.

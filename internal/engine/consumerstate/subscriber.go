@@ -1,0 +1,73 @@
+package consumerstate
+
+import (
+	"context"
+	"database/sql"
+
+	"outlog/internal/base/received"
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// This file has the rules for consumers whose log receives the events of other services.
+
+// selectLateArrivals selects the received events after position ?2 that were created before consumer ?1 lost
+// their route. A route that is now limited to another aggregate type does not count as lost.
+var selectLateArrivals = `
+	SELECT DISTINCT o.type, o.position
+	FROM outlog_consumers c
+	CROSS JOIN json_each(c.retired) route
+	CROSS JOIN json_each(c.retired_at) removal ON removal.key = route.key
+	CROSS JOIN outbox o
+	WHERE c.name = ?1 AND o.position > max(?2, c.position) AND o.created_at < removal.value AND ` + received.IsSQL + `
+		AND ` + RoutesEvent("o", "json_array(route.key)") + ` AND NOT ` + RoutesEvent("o", "c.types") + `
+		AND (` + RoutesTypePair("o", "json_array(route.key)") + ` OR NOT ` + RoutesType("o.type", "c.types") + `)
+		AND NOT ` + parked.IsFinishedOrParked
+
+// SetAsideLateArrivals sets aside the received events after a position that were still at their source when a
+// consumer lost their route. Call it in the transaction that stores them, before a cursor can pass them.
+func SetAsideLateArrivals(ctx context.Context, tx *store.Tx, after int64) error {
+	names, err := store.All(ctx, tx, scanName, `SELECT name FROM outlog_consumers WHERE retired <> '{}'`)
+	if err != nil {
+		return err
+	}
+
+	scan := func(rows *sql.Rows, event *outbox.Record) error { return rows.Scan(&event.Type, &event.Position) }
+	for _, name := range names {
+		events, err := store.All(ctx, tx, scan, selectLateArrivals, name, after)
+		if err != nil {
+			return err
+		}
+
+		queue := parked.Queue{Consumer: name}
+		for _, event := range events {
+			if err := queue.ExtendAhead(ctx, tx, event.Position); err != nil {
+				return err
+			}
+			if err := queue.SetAside(ctx, tx, event.Type, []int64{event.Position}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// ResetWarning returns the risk of a reset to before a consumer's start on a subscriber, and otherwise "". The
+// log does not say whether another service has handled those events. to is "beginning", "now" or a position.
+func ResetWarning(ctx context.Context, q store.Querier, name, to string) (string, error) {
+	const query = `
+		SELECT 1 FROM outlog_consumers c, outlog_meta m
+		WHERE c.name = ?1 AND ?2 <> 'now' AND c.start_position > iif(?2 = 'beginning', m.pruned_through, CAST(?2 AS INTEGER))
+			AND EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'outlog_subscriptions')`
+
+	precedesStart, err := store.Found(q.QueryRowContext(ctx, query, name, to), new(int))
+	if err != nil {
+		return "", err
+	}
+	if !precedesStart {
+		return "", nil
+	}
+	return "the reset replays events from before the consumer's start; if it was moved here from another service, " +
+		"it repeats their effects, and other services get its replies again under new ids; `outlog pause` stops the replay", nil
+}
