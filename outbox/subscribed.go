@@ -54,7 +54,8 @@ func prepareReceived(source string, original *Record, now time.Time) (event prep
 
 	event.headersJSON = withHeader(original.RawHeaders, received.SourceHeader, source)
 	if original.Wait(now) > 0 { // The source has found it due, and its clock decides.
-		event.headersJSON = withHeader(event.headersJSON, NotBefore, "")
+		dueAt := now.UTC().Truncate(time.Millisecond) // SQL could round a finer time up.
+		event.headersJSON = withHeader(event.headersJSON, NotBefore, dueAt.Format(time.RFC3339Nano))
 	}
 
 	// A time far ahead would keep retention from deleting this event and all later ones.
@@ -64,8 +65,8 @@ func prepareReceived(source string, original *Record, now time.Time) (event prep
 	return event, original.CreatedAt
 }
 
-// withHeader sets one of the stored headers, or removes it if value is "". Invalid headers stay as they are,
-// so that their event becomes a dead letter.
+// withHeader sets one of the stored headers. Invalid headers stay as they are, so that their event
+// becomes a dead letter.
 func withHeader(headersJSON, name, value string) string {
 	headers, err := (&Record{RawHeaders: headersJSON}).Headers()
 	if err != nil {
@@ -76,9 +77,6 @@ func withHeader(headersJSON, name, value string) string {
 	}
 
 	headers[name] = value
-	if value == "" {
-		delete(headers, name)
-	}
 	encoded, _ := json.Marshal(headers) // Strings always encode.
 	return string(encoded)
 }

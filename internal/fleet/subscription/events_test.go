@@ -1,6 +1,7 @@
 package subscription_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -174,5 +175,44 @@ func TestTypesApplyToUnreadEvents(t *testing.T) {
 		stock.requireEffects("1")
 		require.Empty(f, stock.reasons())
 		require.Len(f, stock.status().Dropped, 2)
+	})
+}
+
+func TestReceivedReminderKeepsADueTime(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		orders, stock := f.startPair()
+		punctual := timer("punctual", time.Second)
+
+		orders.append(punctual, timer("fast clock", time.Hour))
+		sentAt := time.Now()
+		orders.advanceClock(day)
+
+		stock.requireEffects("punctual", "fast clock")
+		require.WithinDuration(f, punctual.NotBefore, must(stock.records()[0].NotBefore()), 0)
+		require.WithinRange(f, must(stock.records()[1].NotBefore()), sentAt, time.Now())
+	})
+}
+
+func TestRemovedRouteSetsAsideEventsOnTheirWay(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		orders, stock := f.define("orders").start(), f.define("stock", "orders")
+		withRoute := map[string]string{"Placed": "Job"}
+		stock.replies = withRoute
+		stock.start().stop()
+		reminder := newEvent("Placed", "reminder")
+		reminder.NotBefore = time.Now().Add(time.Hour)
+		orders.append(newEvent("Placed", "unread"), newEvent("NeverRouted", "1"), reminder, job("routed"))
+
+		stock.replies = nil
+		stock.start()
+		orders.append(newEvent("Placed", "after the removal"))
+		orders.advanceClock(time.Hour)
+
+		stock.requireEffects("routed")
+		require.Equal(f, []string{"dead", "dead"}, stock.column(`SELECT state FROM outlog_parked`))
+		require.Contains(f, fmt.Sprint(stock.Health(f.Context())), "Placed")
+
+		stock.replies = withRoute
+		stock.start().requireEffects("routed", "unread", "reminder")
 	})
 }
