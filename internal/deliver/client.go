@@ -131,11 +131,16 @@ func (c *client) sendBatch(ctx context.Context, events []dispatch.Event) dispatc
 	return result
 }
 
+// skipsAsReceived reports whether the target skips an event because it is from another service. A target for
+// all types may be older than the subscription, and must not send out that service's data.
+func (c *client) skipsAsReceived(record *outbox.Record) bool {
+	return len(c.spec.Types) == 0 && received.Is(record.AggregateID)
+}
+
 // prepare encodes and transforms an event. If the event is skipped or cannot be sent, it
 // returns the delivery's result instead.
 func (c *client) prepare(record outbox.Record) (kind.Event, *dispatch.Result) {
-	// A target for all types may be older than the subscription, and must not send out another service's data.
-	if len(c.spec.Types) == 0 && received.Is(record.AggregateID) {
+	if c.skipsAsReceived(&record) {
 		return kind.Event{}, new(skippedResult)
 	}
 

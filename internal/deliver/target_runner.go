@@ -28,11 +28,12 @@ type targetRunner struct {
 	env kind.Env
 	log *slog.Logger
 
-	settings         atomic.Pointer[dispatch.Settings]
-	adopted          atomic.Pointer[dispatch.Settings] // those of the dispatcher, or nil while there is none
-	settingsChanged  chan struct{}                     // It holds at most one pending signal.
-	credentialsStale atomic.Bool                       // An operator has resumed the target since its last attempt.
-	skippedCount     atomic.Int64                      // It counts the events that `when` has skipped.
+	settings          atomic.Pointer[dispatch.Settings]
+	adopted           atomic.Pointer[dispatch.Settings] // those of the dispatcher, or nil while there is none
+	settingsChanged   chan struct{}                     // It holds at most one pending signal.
+	credentialsStale  atomic.Bool                       // An operator has resumed the target since its last attempt.
+	skippedCount      atomic.Int64                      // It counts the events that `when` has skipped.
+	hasLoggedReceived atomic.Bool                       // see logFirstReceived
 
 	// refreshMu blocks new attempts while stale credentials are being replaced.
 	refreshMu sync.Mutex
@@ -122,6 +123,7 @@ func (t *targetRunner) Send(ctx context.Context, events []dispatch.Event) (resul
 		}
 	}()
 
+	t.logFirstReceived(c, events)
 	result = c.sendBatch(ctx, events)
 	if result.Unauthorized && t.rereadSecrets(c) {
 		result.Verdict = dispatch.Requeued // Retry with the new credentials, without using an attempt.
@@ -389,4 +391,15 @@ func (t *targetRunner) pause(ctx context.Context, reason string) error {
 		retry.Sleep(ctx, parked.PauseLatency)
 	}
 	return nil
+}
+
+// logFirstReceived logs the first event since the start that the target skips because it is from another service.
+func (t *targetRunner) logFirstReceived(c *client, events []dispatch.Event) {
+	for i := range events {
+		event := &events[i].Record
+		if c.skipsAsReceived(event) && !t.hasLoggedReceived.Swap(true) {
+			t.log.Warn("the target skips the events of other services, because it has no Types",
+				"event_id", event.EventID, "type", event.Type, "advice", `list the types that it must send; "*" means all`)
+		}
+	}
 }

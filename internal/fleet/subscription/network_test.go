@@ -2,6 +2,7 @@ package subscription_test
 
 import (
 	"encoding/json"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -48,15 +49,17 @@ func TestTargetGetsReceivedEventsOnlyIfItListsTypes(t *testing.T) {
 		to := target.Webhook{URL: receiver.URL + "/" + name, Secrets: []string{"whsec_" + strings.Repeat("abcd", 8)}}
 		return target.Options{Name: name, Start: consumer.Beginning, Types: types, To: to}
 	}
-	orders, stock := connectPair(t, node.Options{})
+	var logged testkit.Lines
+	orders, stock := connectPair(t, node.Options{Logger: slog.New(slog.NewTextHandler(&logged, nil))})
 	t.Cleanup(must(target.Add(t.Context(), stock.Node, webhook("all"), webhook("jobs", "Job"))).Close)
 
-	orders.MustAppend(job("received"))
+	orders.MustAppend(job("received"), newEvent("Other", "received"))
 	stock.MustAppend(job("own"))
 	stock.Drain(testkit.Limited(t))
 
 	require.Len(t, requests, 3)
 	require.ElementsMatch(t, []string{"/all own", "/jobs own", "/jobs received"}, []string{<-requests, <-requests, <-requests})
+	require.Equal(t, 1, strings.Count(logged.String(), "skips the events of other services"))
 }
 
 func TestMirrorOfASubscriberSeesNoGap(t *testing.T) {
