@@ -36,7 +36,8 @@ var (
 	// ErrAppends is returned when a reset is refused because the consumer's handlers
 	// append events. Set ResetRequest.Force to reset it anyway.
 	ErrAppends = errors.New("consumer appends events, and a replay stores each one again that now differs, " +
-		"for example by a new field or a timestamp; if its handlers still append the same events, force the reset with `outlog targets reset NAME --force`")
+		"for example by a new field or a timestamp; a consumer that was moved here from another service also repeats " +
+		"its replies from before the move; if neither applies, force the reset with `outlog targets reset NAME --force`")
 	// ErrEffectsRunning is returned for a reset when running Do handlers do not return in
 	// time. The caller should try again.
 	ErrEffectsRunning = errors.New("external effects are running")

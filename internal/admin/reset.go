@@ -25,14 +25,17 @@ type ResetResult struct {
 
 	// Reached is the highest position that the consumer had worked on, which may be after From.
 	Reached int64 `json:"-"`
+	// Warning names a risk of the reset, or is empty.
+	Warning string `json:"-"`
 }
 
 // PendingReset is a reset that has been requested, but may not have run yet.
 type PendingReset struct {
-	ID     int64 // the request's id in outlog_requests
-	db     *store.DB
-	reader private.ReadPool
-	name   string
+	ID      int64  // the request's id in outlog_requests
+	Warning string // as in ResetResult
+	db      *store.DB
+	reader  private.ReadPool
+	name    string
 
 	// These fields hold the consumer's state before the reset; see ResetResult.
 	from          int64
@@ -79,6 +82,9 @@ func RequestResetAsOf(
 
 	err = db.Update(ctx, func(tx *store.Tx) (err error) {
 		if err := CheckKnown(ctx, tx, name); err != nil {
+			return err
+		}
+		if pending.Warning, err = consumerstate.ResetWarning(ctx, tx, name, request.To); err != nil {
 			return err
 		}
 		if pending.ID, err = consumer.RequestReset(ctx, tx, name, request, tx.Now()); err != nil {
@@ -155,7 +161,7 @@ func (p *PendingReset) awaitOrWithdraw(ctx context.Context) error {
 
 // readResult describes the completed reset.
 func (p *PendingReset) readResult(ctx context.Context) (ResetResult, error) {
-	result := ResetResult{Consumer: p.name, From: p.from, Reached: p.reached}
+	result := ResetResult{Consumer: p.name, From: p.from, Reached: p.reached, Warning: p.Warning}
 	err := p.reader.QueryRowContext(ctx, `
 		SELECT q.argument ->> 'position', c.generation
 		FROM outlog_requests q

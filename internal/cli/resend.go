@@ -18,7 +18,7 @@ type resendCmd struct {
 	jsonFlag
 	EventID string  `arg:"" optional:"" name:"event-id" help:"Id of the event, a prefix of that id, the application's own id, or an aggregate such as order/17."`
 	Target  string  `required:"" predictor:"consumer" placeholder:"NAME" help:"The target that gets the events again."`
-	Since   timeArg `placeholder:"TIME" help:"Replay the delivered events that were stored or due at or after this time: 2026-12-01, '2026-12-01 03:10' (UTC), or 2h for two hours ago."`
+	Since   timeArg `placeholder:"TIME" help:"Replay the delivered events that were stored or due at or after this time: 2026-12-01, '2026-12-01 03:10' (UTC), or 2h for two hours ago. An event from a subscription counts with its time at the source."`
 	Until   timeArg `placeholder:"TIME" help:"With --since, only events stored or due up to this time."`
 	Yes     bool    `help:"With --since, send the events. Without this flag the command is a dry run, which only counts them."`
 	Reason  string  `placeholder:"TEXT" help:"Reason to record in the history."`

@@ -356,3 +356,30 @@ func TestSiteExpectsToSendOnlyItsOwnEvents(t *testing.T) {
 	startGoService(t, opts).add("o-2", "Noted")
 	awaitPrinted(t, "sites --dir hq", `shop +\S+ +2 +0 +- +current`)
 }
+
+func TestResetBeforeTheStartWarnsOnASubscriber(t *testing.T) {
+	testkit.OnlyWhole(t)
+	enterWorkingDir(t, nil)
+	address := testkit.FreeAddress(t)
+	orders := startOrders(t, address)
+	stock := startGoService(t, subscriberOptions("data", address))
+	for _, service := range []goService{orders, stock} {
+		service.add("o-1", "Viewed")
+		for _, name := range []string{"first", "second"} {
+			require.NoError(t, service.Handle(consumer.Options{
+				Name:   name,
+				Start:  consumer.Now,
+				Routes: []consumer.Route{consumer.Do("Viewed", func(context.Context, consumer.Event[int]) error { return nil })},
+				Clear:  func(context.Context, *store.Tx, int64) error { return nil },
+			}))
+			require.NoError(t, service.WaitApplied(testkit.Limited(t), name, 0))
+		}
+	}
+
+	const risk = "before the consumer's start"
+	require.Contains(t, succeed(t, "targets reset first --to 0 --dir data"), risk)
+	require.Contains(t, succeed(t, "targets reset second --to beginning --no-wait --dir data"), risk)
+
+	t.Chdir(filepath.Dir(orders.Store().Path()))
+	require.NotContains(t, succeed(t, "targets reset first --to 0 --dir ."), risk, "orders is no subscriber")
+}
