@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -85,6 +86,27 @@ func TestEarlyRefusalWaitsForItsOrder(t *testing.T) {
 		stock.Drain(t.Context())
 
 		stock.Appended(event(PaymentRefused), event(OrderPlaced), event(StockReserved), event(StockReleased))
+	})
+}
+
+func TestOnlyAnOpenOrderBecomesOverdue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var skew atomic.Int64
+		now := func() time.Time { return time.Now().Add(time.Duration(skew.Load())) }
+		orders := outlogtest.New(t, outlogtest.With(node.Options{Migrations: migrations("orders"), Now: now, NoBroker: true}))
+		saga := Saga{Node: orders.Node}
+		require.NoError(t, saga.Handle("orders"))
+		require.NoError(t, saga.Place(t.Context(), "shipped", Order{}))
+		require.NoError(t, saga.Place(t.Context(), "stuck", Order{}))
+		orders.MustAppend(outbox.Event{AggregateType: "order", AggregateID: "shipped", Type: OrderShipped, Data: Order{}})
+		orders.Drain(t.Context())
+
+		skew.Store(int64(sagaTimeout))
+		orders.Drain(t.Context())
+
+		var overdue string
+		require.NoError(t, orders.Store().Reader().QueryRow(`SELECT group_concat(id) FROM orders WHERE overdue`).Scan(&overdue))
+		require.Equal(t, "stuck", overdue)
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"embed"
 	"fmt"
+	"slices"
 	"time"
 
 	"outlog/consumer"
@@ -61,17 +62,20 @@ func migrations(services ...string) (all []store.Migrations) {
 	return all
 }
 
-// Place stores an order and the event that begins its saga.
+// Place stores an order, its timer and the event that begins its saga.
 func (s Saga) Place(ctx context.Context, orderID string, order Order) error {
 	return s.Update(ctx, func(tx *store.Tx) error {
 		if _, err := tx.ExecContext(ctx, `INSERT INTO orders (id, state) VALUES (?, 'open')`, orderID); err != nil {
 			return fmt.Errorf("place: %w", err)
 		}
+		if err := s.setDeadline(ctx, tx, orderID); err != nil {
+			return err
+		}
 		return s.appendEvent(ctx, tx, orderID, OrderPlaced, order)
 	})
 }
 
-// Handle adds one consumer to the node for each of these services.
+// Handle adds one consumer to the node for each of these services, and one for the timeouts of orders.
 func (s Saga) Handle(services ...string) error {
 	// Each step has the event that triggers it, its work, and the event to append if it gives up.
 	routes := map[string][]consumer.Route{
@@ -106,6 +110,10 @@ func (s Saga) Handle(services ...string) error {
 		if err != nil {
 			return err
 		}
+	}
+
+	if slices.Contains(services, "orders") {
+		return s.handleTimeouts()
 	}
 	return nil
 }

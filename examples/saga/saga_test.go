@@ -135,7 +135,7 @@ func TestCompensation(t *testing.T) {
 			require.NoError(t, saga().Place(t.Context(), "1", tc.order))
 			n.Drain(t.Context())
 
-			var want []outbox.Event
+			want := []outbox.Event{{AggregateID: "1", Type: "DeadlinePassed"}}
 			for _, eventType := range tc.want {
 				want = append(want, outbox.Event{AggregateID: "1", Type: eventType})
 			}
@@ -179,7 +179,8 @@ func TestChecksSeeHalfASaga(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			ctx := t.Context()
+			ctx, cancel := context.WithTimeout(t.Context(), time.Hour) // Drain must not wait for the order's timer.
+			defer cancel()
 			s := Saga{}
 			require.NoError(t, demo{}.withNode(ctx, t.TempDir(), &s, func() error {
 				require.NoError(t, s.seedDatabase(ctx, 10, allServices...))

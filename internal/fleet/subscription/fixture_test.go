@@ -45,6 +45,8 @@ type service struct {
 	opts    node.Options
 	replies map[string]string // the type of the reply, by the type of the event
 	skew    atomic.Int64
+
+	consumers []consumer.Options // besides "main"
 }
 
 // define returns a service that has not started yet.
@@ -87,6 +89,9 @@ func (s *service) start() *service {
 	s.Node = must(node.Open(ctx, s.opts))
 	s.exec(`CREATE TABLE IF NOT EXISTS effects (aggregate_id TEXT)`) // It has no key, so a doubled effect shows.
 	require.NoError(s.f, s.Handle(consumer.Options{Name: "main", Start: consumer.Beginning, Routes: s.routes()}))
+	for _, opts := range s.consumers {
+		require.NoError(s.f, s.Handle(opts))
+	}
 	require.NoError(s.f, s.Start(context.Background()))
 
 	s.f.brokers.Store(s.opts.NATS.Name, s.Broker())

@@ -147,6 +147,29 @@ func TestGuideEarlyEvent(t *testing.T) {
 	require.Equal(t, "1", queryText(t, inventory, `SELECT paid FROM reservations`))
 }
 
+func TestGuideFakeClock(t *testing.T) {
+	testkit.OnlyWhole(t)
+	var elapsed atomic.Int64
+	ctx, start := testkit.Limited(t), time.Now()
+	withClock := func(opts node.Options) outlogtest.Option {
+		opts.Now = func() time.Time { return start.Add(time.Duration(elapsed.Load())) }
+		return outlogtest.With(opts)
+	}
+	orders := outlogtest.New(t, withClock(optionsOf("orders")))
+	payments := outlogtest.New(t, withClock(optionsOf("payments")))
+	inventory := outlogtest.New(t, withClock(optionsOf("inventory", "orders", "payments")),
+		withReservations, withInventory(consumer.Beginning, 0, 1))
+	outlogtest.Connect(orders, payments, inventory)
+
+	payments.MustAppend(orderPaid.Event("42", Order{}))
+	orders.MustAppend(orderPlaced.Event("42", Order{}))
+	inventory.Drain(ctx)            // The payment may have come first.
+	elapsed.Add(int64(time.Minute)) // Options.Now adds this to a fixed time.
+	inventory.Drain(ctx)
+
+	require.Equal(t, "1", queryText(t, inventory, `SELECT paid FROM reservations`))
+}
+
 func TestGuideSplit(t *testing.T) {
 	var skew atomic.Int64
 	ctx, opts := testkit.Limited(t), optionsOf("")
