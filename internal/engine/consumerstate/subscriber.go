@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/received"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
@@ -69,5 +70,6 @@ func ResetWarning(ctx context.Context, q store.Querier, name, to string) (string
 		return "", nil
 	}
 	return "the reset replays events from before the consumer's start; if it was moved here from another service, " +
-		"it repeats their effects, and other services get its replies again under new ids; `outlog pause` stops the replay", nil
+		"it repeats their effects, and other services get its replies again under new ids; " +
+		"`outlog pause " + human.ShellQuote(name) + "` stops the replay", nil
 }

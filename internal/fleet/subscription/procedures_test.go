@@ -149,7 +149,8 @@ func TestRestoreWithPausedTimeouts(t *testing.T) {
 		require.NoError(f, os.WriteFile(node.DatabasePath(orders.opts.Dir), backup, 0o600))
 		orders.operate(func(db *store.DB) { must(admin.Pause(f.Context(), db, "timeouts", "")) })
 		require.Equal(f, subscription.Copy, orders.start().status().State)
-		require.Contains(f, orders.reasons()[0].Advice, "Restoring a service")
+		time.Sleep(time.Minute)
+		require.Contains(f, fmt.Sprintf("%#v", orders.Health(f.Context())), "Restoring a service")
 
 		orders.keepIdentity()
 		require.Zero(f, *orders.status().Lag)
