@@ -152,7 +152,7 @@ const longPostponement = 24 * time.Hour
 func (c *ConsumerFacts) postponedNote(now time.Time) Reason {
 	wait := c.Pending.Delay.PostponedFor
 	detail := fmt.Sprintf("%s postpones an event that has waited for %s", human.Printable(c.Name), human.Duration(wait))
-	advice := "`outlog deliveries --state waiting` shows it and the reason; discard it if what it waits for will never come"
+	advice := "`outlog deliveries --state waiting` shows it and the reason; discard it by its id if what it waits for will never come"
 	return EventPostponed.ReasonSince(ConsumerComponent(c.Name), now.Add(-wait), detail, advice)
 }
 
