@@ -294,7 +294,7 @@ func TestRecordsThatFillMaxDiskAreNamed(t *testing.T) {
 
 		stock.requireState(subscription.NoSpace)
 		require.Contains(f, stock.reasons()[0].Detail, "58 MiB of them by the records of subscriptions")
-		require.NotRegexp(f, `\bprune\b`, fmt.Sprint(stock.Health(f.Context())))
+		require.NotRegexp(f, `\bprune\b`, fmt.Sprintf("%#v", stock.Health(f.Context())))
 	})
 }
 

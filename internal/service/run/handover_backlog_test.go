@@ -98,7 +98,7 @@ func TestLeftBacklog(t *testing.T) {
 
 		require.Equal(t, health.Degraded, reason.Level())
 		require.Contains(t, reason.Detail, "1 event still unsent")
-		require.NotContains(t, fmt.Sprint(healthtest.Reasons(t, s.node)), "copies")
+		require.NotContains(t, fmt.Sprintf("%#v", healthtest.Reasons(t, s.node)), "copies")
 	})
 
 	t.Run("check suggests formerly", func(t *testing.T) {
