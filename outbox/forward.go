@@ -2,6 +2,7 @@ package outbox
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"outlog/internal/base/derivedid"
@@ -20,7 +21,9 @@ func (c *handlerCall) isForwarding(event *preparedEvent) bool {
 // renews itself. So a receipt says whether the event was pruned, and its age counts from when it became due.
 // Retention forgets that receipt only once the event is too old by this measure.
 func (l *Log) forward(ctx context.Context, tx Execer, call *handlerCall, event preparedEvent, now time.Time) (Appended, error) {
-	const query = `SELECT position, version FROM outlog_receipts WHERE input_id = ?1 AND handler = '' AND event_id = ?1`
+	const query = `
+		SELECT position, version, content_hash FROM outlog_receipts
+		WHERE input_id = ?1 AND handler = '' AND event_id = ?1`
 
 	existing, isStored, err := l.findByID(ctx, tx, event)
 	if err != nil {
@@ -33,13 +36,17 @@ func (l *Log) forward(ctx context.Context, tx Execer, call *handlerCall, event p
 	if err := l.ensureReceipts(ctx, tx); err != nil {
 		return Appended{}, err
 	}
-	pruned := Appended{ID: event.ID, Repeat: true}
-	wasPruned, err := store.Found(tx.QueryRowContext(ctx, query, event.ID), &pruned.Position, &pruned.Version)
+	pruned := appendReceipt{Appended: Appended{ID: event.ID, Repeat: true}}
+	wasPruned, err := store.Found(tx.QueryRowContext(ctx, query, event.ID), &pruned.Position, &pruned.Version, &pruned.ContentHash)
 	if err != nil {
 		return Appended{}, err
 	}
+	contentHash := shortHash(hashContent(event.asRecord(now)))
+	if wasPruned && pruned.ContentHash != contentHash {
+		return Appended{}, fmt.Errorf("%w: the event %s was pruned, and had a different content", ErrEventTooOld, event.ID)
+	}
 	if wasPruned {
-		return pruned, nil
+		return pruned.Appended, nil
 	}
 
 	dueAt := call.CreatedAt
@@ -55,5 +62,6 @@ func (l *Log) forward(ctx context.Context, tx Execer, call *handlerCall, event p
 		return Appended{}, err
 	}
 	receipts := receiptSet{ids: derivedid.Input{EventID: event.ID}, isInputElsewhere: true}
-	return stored, receipts.store(ctx, tx, &appendReceipt{Appended: stored, CreatedAt: dueAt.UnixMicro()}, noCall)
+	receipt := &appendReceipt{Appended: stored, CreatedAt: dueAt.UnixMicro(), ContentHash: contentHash}
+	return stored, receipts.store(ctx, tx, receipt, noCall)
 }

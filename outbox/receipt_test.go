@@ -163,9 +163,9 @@ func TestForwardingAHandlersEvent(t *testing.T) {
 	second.append(t, orderPlaced("own"))
 	second.pruneThrough(t, 1)
 	lastYear := time.Now().AddDate(-1, 0, 0)
+	event := orderPlaced("forwarded")
 	forward := func(id string, createdAt time.Time) ([]outbox.Appended, error) {
 		input := outbox.Record{EventID: id, CreatedAt: createdAt, RawHeaders: `{"outlog_reply":"true"}`}
-		event := orderPlaced("forwarded")
 		event.ID = id
 		return second.tryAppendContext(outbox.WithInput(t.Context(), "copier", &input), event)
 	}
@@ -180,6 +180,10 @@ func TestForwardingAHandlersEvent(t *testing.T) {
 
 		require.NoError(t, err)
 		require.Equal(t, asRepeats(first...), again)
+
+		event.Type = "Different"
+		_, err = forward(id, createdAt)
+		require.ErrorIs(t, err, outbox.ErrEventTooOld)
 	})
 
 	t.Run("an old event is refused", func(t *testing.T) {
