@@ -278,6 +278,13 @@ func (n *Node) awaitConsumers(ctx context.Context) bool {
 	return ctx.Err() == nil
 }
 
+// startTogether implements private.Node.StartTogether.
+func (n *Node) startTogether() {
+	for _, c := range n.listConsumers() {
+		private.Of(c.Consumer).AfterRegistering(func(ctx context.Context) { n.awaitConsumers(ctx) })
+	}
+}
+
 // refuseNewConsumers makes further calls of Handle fail with ErrClosed.
 func (n *Node) refuseNewConsumers() {
 	n.mu.Lock()

@@ -68,6 +68,27 @@ func TestStartWaitsForTheConsumers(t *testing.T) {
 		})
 	})
 
+	t.Run("a handler may wait until Deploy has returned", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			n := outlogtest.New(t, first...)
+			n.MustAppend(jobRequested.Event("1", 0))
+			deployed, startedAt := make(chan struct{}), time.Now()
+			wait := jobRequested.Apply(func(context.Context, *store.Tx, consumer.Event[int]) error {
+				<-deployed
+				return nil
+			})
+			next := release(jobRequested.Do(ignore))
+			for i := range 12 {
+				next = append(next, withConsumer(fmt.Sprint("waiter-", i), wait))
+			}
+
+			n.Deploy(t.Context(), next...)
+			close(deployed)
+
+			require.Less(t, time.Since(startedAt), time.Second)
+		})
+	})
+
 	t.Run("a refused release fails at once", func(t *testing.T) {
 		tb := &failureRecordingTB{TB: t}
 		n := outlogtest.New(tb, first...)

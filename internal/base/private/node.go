@@ -12,6 +12,10 @@ type Node struct {
 	// first. ctx must end with the run, which a refused consumer stops.
 	AwaitConsumers func(ctx context.Context) bool
 
+	// StartTogether keeps the consumers that were added so far from handling events until all are stored. An
+	// Apply handler that waits for its test would otherwise block the others' writes. Call it before Run.
+	StartTogether func()
+
 	// AwaitStream waits until clients can read the embedded stream, or ctx ends.
 	AwaitStream func(ctx context.Context)
 
