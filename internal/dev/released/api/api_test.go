@@ -112,7 +112,11 @@ func TestProgramsStillCompile(t *testing.T) {
 			incompatible, _ := changes(t, []byte(moved.Replace(string(archive))), today)
 			for _, change := range incompatible {
 				// This constant promises the version of the embedded server, and not one value.
-				if !strings.HasPrefix(change, "outlog/broker: ServerVersion: value changed") {
+				isServerVersion := strings.HasPrefix(change, "outlog/broker: ServerVersion: value changed")
+				// These types are the contents of a private.Field, which no other module can read.
+				isPrivate := strings.HasPrefix(change, "outlog/internal/base/private: Node.") ||
+					strings.HasPrefix(change, "outlog/internal/base/private: Store.")
+				if !isServerVersion && !isPrivate {
 					t.Error(change)
 				}
 			}
