@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -85,6 +86,20 @@ func TestListenerIgnoresAHalfWrittenChain(t *testing.T) {
 
 	require.NoError(t, os.WriteFile(l.certFile, append(leaf, leaf...), 0o600))
 	require.Equal(t, "new", servedName())
+}
+
+func TestListenerKeepsAValidCertificateForAnExpiredOne(t *testing.T) {
+	l := &listenerTLS{}
+	l.certFile, l.keyFile = testkit.SelfSigned(t, "valid")
+	require.NoError(t, l.reload())
+
+	synctest.Test(t, func(t *testing.T) { // It is the year 2000 there.
+		cert, key := testkit.SelfSigned(t, "expired")
+		require.NoError(t, errors.Join(os.Rename(cert, l.certFile), os.Rename(key, l.keyFile)))
+	})
+
+	require.ErrorContains(t, l.reload(), "has expired")
+	require.Equal(t, "valid", l.pair.Leaf.Subject.CommonName)
 }
 
 func TestReadersKeepToTheStreamsConsumerLimits(t *testing.T) {

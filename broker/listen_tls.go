@@ -82,8 +82,20 @@ func (l *listenerTLS) reloadPair() error {
 	if err != nil {
 		return fmt.Errorf("%s and %s: %w", l.certFile, l.keyFile, err)
 	}
+	if l.pair != nil && isValidNow(l.pair) && !isValidNow(&pair) {
+		return fmt.Errorf("the certificate in %s has expired, or is not valid yet", l.certFile)
+	}
 	l.pair = &pair
 	return nil
+}
+
+func isValidNow(pair *tls.Certificate) bool {
+	leaf, err := x509.ParseCertificate(pair.Certificate[0]) // A program's GODEBUG may leave pair.Leaf nil.
+	if err != nil {
+		return false
+	}
+	now := time.Now()
+	return !now.Before(leaf.NotBefore) && !now.After(leaf.NotAfter)
 }
 
 func (l *listenerTLS) reloadAuthorities() error {

@@ -36,7 +36,7 @@ func (n *Node) credentialReasons(context.Context) (reasons []Reason) {
 	if n.broker != nil {
 		if since, err := private.Of(n.broker).CheckListenerFiles(); err != nil && now.Sub(since) >= maxRenewalTime {
 			details[health.ExpiresSoon] = append(details[health.ExpiresSoon],
-				"the NATS listener still uses its earlier certificate files, and its next start would fail: "+err.Error())
+				"the NATS listener still uses its earlier certificate files, but cannot after a restart: "+err.Error())
 		}
 	}
 
