@@ -23,7 +23,7 @@ func (s Status) Reasons() (reasons []health.Reason) {
 		reasons = append(reasons, health.SubscriptionWaits.ReasonSince(component, s.Since, s.Reason, s.advice()))
 	case s.State == Receiving && s.MayHaveExpired:
 		reasons = append(reasons, health.SubscriptionUnsure.Reason(component,
-			"the source's stream is empty and ends after the last message that was read, so unread messages may have expired",
+			"the source's stream is empty and does not end at the last message that was read, so unread messages may have expired",
 			"let the source append any event before its retention prunes them; the subscription then continues, or reports a gap"))
 	}
 

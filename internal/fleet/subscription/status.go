@@ -57,7 +57,7 @@ type Link struct {
 	// CaughtUpAt is when the subscription last had read all that its source had published, or zero.
 	CaughtUpAt time.Time `json:"caught_up_at,omitzero"`
 
-	// MayHaveExpired says that the stream is empty, and ends after the cursor. Either unread messages have
+	// MayHaveExpired says that the stream is empty, and does not end at the cursor. Either unread messages have
 	// expired, or the stream was rebuilt.
 	MayHaveExpired bool `json:"may_have_expired,omitzero"`
 }
@@ -81,13 +81,12 @@ func (l *Link) update(c cursor, lag uint64, end streamEnd, now time.Time) {
 	l.Lag = &lag
 	l.LastContact = new(time.Now().UTC())
 
-	l.MayHaveExpired = end.isEmpty && end.last.seq > c.Seq
+	l.MayHaveExpired = end.isEmpty && end.last.seq != c.Seq
 	if l.MayHaveExpired {
 		l.Lag = nil
 	}
 
-	endsAtCursor := lag == 0 && (!end.isEmpty || end.last.seq == c.Seq)
-	if l.State == Receiving && endsAtCursor {
+	if l.State == Receiving && lag == 0 && !l.MayHaveExpired {
 		l.CaughtUpAt = now.UTC()
 	}
 }
