@@ -89,8 +89,9 @@ func (s Status) gapAdvice(accept string, now time.Time) string {
 func (s Status) rebuildSteps(age string) string {
 	if s.isOnServer {
 		return "stop it, replace its stream with an empty one that is large enough, with the maximum age raised to " + age +
-			" if it is lower, and start it (this drops any message that a restore has removed from its log)"
+			" if it is lower, do the same for any such limit in its own settings, " +
+			"and start it (this drops any message that a restore has removed from its log)"
 	}
 	return "stop it, delete jetstream/ in its data directory, and start it (in a Go program, with enough StreamMaxBytes " +
-		"and StreamMaxAge raised to " + age + " if it is lower; `outlog run` can repeat only 7 days)"
+		"and StreamMaxAge raised to " + age + " if it is lower; a source that is no Go program can repeat only 7 days)"
 }

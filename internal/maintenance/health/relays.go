@@ -75,6 +75,9 @@ func (f *Facts) reportPublishing(report *Report, stage string) {
 
 	if since := relay.Outage.Since; !since.IsZero() {
 		advice := "it resumes by itself when the cause ends"
+		if f.Relay.External {
+			advice += "; check the NATS server's log, and restart that server if its disk was full"
+		}
 		if relay.Mirror {
 			advice = "no new events arrive; check the source, and the NATS server's permissions and limits; " + advice
 		}

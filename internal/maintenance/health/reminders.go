@@ -18,7 +18,7 @@ func (r *Report) AddLeftReminders(ctx context.Context, q store.Querier, counts [
 	for _, left := range counts {
 		component := ConsumerComponent(left.Target)
 		if left.Backlog.Unsent > 0 {
-			r.Add(leftBacklogReason(left.Target, left.Backlog))
+			r.Add(LeftBacklogReason(left.Target, left.Backlog))
 		}
 		if left.Stranded > 0 && left.IsRemoved { // The reminders of a removed type are reported as dead events.
 			r.Add(StrandedReason(left))
@@ -83,8 +83,8 @@ func StrandedReason(left consumerstate.LeftReminders) Reason {
 	return RemindersStranded.Reason(ConsumerComponent(left.Target), detail, advice)
 }
 
-// leftBacklogReason describes the events that a target had not sent when it was replaced.
-func leftBacklogReason(target string, backlog consumerstate.LeftBacklog) Reason {
+// LeftBacklogReason describes the events that a target had not sent when it was replaced.
+func LeftBacklogReason(target string, backlog consumerstate.LeftBacklog) Reason {
 	name, successors := human.Printable(target), joinNames(backlog.Successors)
 	detail := fmt.Sprintf("%s was replaced with %s, which %s will not send",
 		name, human.Count(backlog.Unsent, "event still unsent", "events still unsent"), successors)

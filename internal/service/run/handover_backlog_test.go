@@ -98,6 +98,7 @@ func TestLeftBacklog(t *testing.T) {
 
 		require.Equal(t, health.Degraded, reason.Level())
 		require.Contains(t, reason.Detail, "1 event still unsent")
+		require.Regexp(t, "the new configuration does not send.*1 event still unsent", s.logged.String())
 		require.NotContains(t, fmt.Sprintf("%#v", healthtest.Reasons(t, s.node)), "copies")
 	})
 

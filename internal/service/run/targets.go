@@ -33,6 +33,7 @@ func (r *Runner) openTargets(ctx context.Context) error {
 
 	// The start continues after an error here, so that the node can report an unreadable log.
 	warnings, _ := r.unsentBacklogWarnings(ctx, stored)
+	warnings = append(warnings, r.leftBacklogWarnings(ctx, stored)...)
 	r.warnOfUnknownFormerNames(ctx, stored)
 	if _, err := r.applyTargets(ctx, targets, warnings); err != nil {
 		return err
@@ -46,6 +47,20 @@ func (r *Runner) openTargets(ctx context.Context) error {
 	r.node.AddReasons(r.reloadReasons)
 	r.node.Watch().SetLimits(func(name string) health.Limit { return r.currentConfig().HealthLimit(name) })
 	return nil
+}
+
+// leftBacklogWarnings describes the events that this start leaves with replaced targets. Health reports them
+// too, but `run --once` may end before its first check. stored must come from deliver.AsStored.
+func (r *Runner) leftBacklogWarnings(ctx context.Context, stored []Target) (warnings []string) {
+	deployment := deliver.DeploymentOf(stored, r.node.Store().Now())
+	backlogs, _ := consumerstate.PreviewLeftBacklogs(ctx, r.reader, deployment) // The node itself reports an unreadable log.
+	for target, backlog := range backlogs {
+		if backlog.Unsent > 0 {
+			reason := health.LeftBacklogReason(target, backlog)
+			warnings = append(warnings, reason.Detail+"; "+reason.Advice)
+		}
+	}
+	return warnings
 }
 
 // warnOfUnknownFormerNames logs each `formerly` that renames nothing. stored must come from deliver.AsStored.
