@@ -65,7 +65,7 @@ func (r SourceRow) Omissions() (lines []string) {
 			lines = append(lines, fmt.Sprintf(format, human.Count(events, "event was", "events were")))
 		}
 	}
-	add(r.Missing, "at least %s missing from the stream when the subscription began")
+	add(r.Missing, "at least %s missing from the stream before the first message that was read")
 	add(r.Skipped, "at least %s skipped, because the subscription began with consumer.Now")
 	add(r.GivenUp, "at least %s given up by an operator")
 	if r.UncountedGaps > 0 {

@@ -67,7 +67,7 @@ func (s Status) advice() string {
 func (s Status) gapAdvice(accept string, now time.Time) string {
 	const day, timeToAct = 24 * time.Hour, time.Hour
 
-	since, age := "this service's outage began", "the outage's length"
+	since, age := "this service's outage began, or its restored backup was made", "the time since then"
 	if !s.CaughtUpAt.IsZero() {
 		since = s.CaughtUpAt.Format(time.RFC3339)
 		days := (max(now.Sub(s.CaughtUpAt), 0)+timeToAct)/day + 1

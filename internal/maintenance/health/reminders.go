@@ -88,7 +88,7 @@ func LeftBacklogReason(target string, backlog consumerstate.LeftBacklog) Reason 
 	name, successors := human.Printable(target), joinNames(backlog.Successors)
 	detail := fmt.Sprintf("%s was replaced with %s, which %s will not send",
 		name, human.Count(backlog.Unsent, "event still unsent", "events still unsent"), successors)
-	advice := fmt.Sprintf("to send them, configure %s again until it has caught up, which also repeats the events of %s "+
+	advice := fmt.Sprintf("to send them, configure %s again, unpaused, until it has caught up, which also repeats the events of %s "+
 		"since the change; to discard them, run `outlog targets remove %s`", name, successors, human.ShellQuote(target))
 	return BacklogStranded.Reason(ConsumerComponent(target), detail, advice)
 }
