@@ -1,7 +1,6 @@
 package consumer
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -48,7 +47,8 @@ func decode[T any](record *outbox.Record, attempt int) (*Event[T], error) {
 	}
 
 	if raw, wantsBytes := any(&event.Data).(*[]byte); wantsBytes {
-		*raw = bytes.Clone(record.Payload) // Other consumers share the record.
+		// Other consumers share the record. An empty payload is nil, because the ids of a handler's events depend on its input.
+		*raw = append([]byte(nil), record.Payload...)
 	} else if err := fastjson.Unmarshal(record.Payload, &event.Data); err != nil {
 		return nil, fmt.Errorf("decode payload of %s %s: %w", record.Type, record.EventID, err)
 	}
