@@ -211,8 +211,9 @@ func describeFailure(ctx context.Context, q store.Querier, order View) (template
 
 // canOfferAgainSQL holds if the inbox of the consumer c would refuse the event of its row i, and all later ones
 // that it has passed. Old inbox rows are deleted, and events that an operator has skipped have none.
+// A paused consumer would keep the lost cursor, and a reset could then record applied events as skipped.
 const canOfferAgainSQL = `
-	i.position > max(c.inbox_through, c.start_position, (SELECT pruned_through FROM outlog_meta))
+	NOT c.paused AND i.position > max(c.inbox_through, c.start_position, (SELECT pruned_through FROM outlog_meta))
 	AND NOT EXISTS (SELECT 1 FROM outlog_skips WHERE consumer = c.name AND through_position >= i.position)`
 
 // submit offers an applied event to the inventory again, as if that consumer had lost its cursor.
@@ -241,7 +242,7 @@ func (extras) submit(r *http.Request, db *store.DB, next *url.URL) error {
 			return err
 		}
 		if count == 0 {
-			return badRequest("event", "is not applied yet, or is too old to be offered again")
+			return badRequest("event", "is not applied yet or too old, or inventory is paused")
 		}
 		return nil
 	})

@@ -13,6 +13,7 @@ import (
 
 	"outlog/ops"
 	"outlog/outbox"
+	"outlog/store"
 )
 
 // placeExperiment places an order through the page's form, and returns its id a second later.
@@ -66,6 +67,24 @@ func TestInboxRefusesADuplicate(t *testing.T) {
 		unchanged, err := s.Show(t.Context(), order.OrderID)
 		require.NoError(t, err)
 		require.Equal(t, order, unchanged)
+	})
+}
+
+func TestPausedInventoryIsOfferedNoDuplicate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newServedShop(t)
+		order, err := s.Show(t.Context(), s.placeExperiment(""))
+		require.NoError(t, err)
+		s.node.Drain(t.Context())
+		require.NoError(t, s.node.Update(t.Context(), func(tx *store.Tx) error {
+			_, err := tx.ExecContext(t.Context(), `UPDATE outlog_consumers SET paused = 1 WHERE name = ?`, Inventory)
+			return err
+		}))
+
+		response := s.send(formRequest(url.Values{"do": {"duplicate"}, "id": {order.OrderID}, "event": {order.Events[0].ID}}))
+
+		require.Equal(t, http.StatusBadRequest, response.Code)
+		require.NotContains(t, s.get("/shop"), "to inventory again")
 	})
 }
 
