@@ -138,8 +138,12 @@ func (b *batch) handleDuplicate(msg *Message, stored outbox.Place) {
 }
 
 func (b *batch) advance(msg *Message, isRepeating bool) {
-	b.cursor = msg.cursor()
-	b.cursor.IsRepeating = isRepeating
+	next := msg.cursor()
+	if isRepeating {
+		next.IsRepeating = true
+		next.ReadThrough = b.cursor.highestSeq()
+	}
+	b.cursor = next
 	b.hasReadAgain = false
 }
 

@@ -91,7 +91,8 @@ func (e *evidence) wasPrunedOrSkipped(msg *Message) bool {
 
 	// The exception to that order is a dead event that the relay has skipped and now publishes. It
 	// arrives out of log order, and with a new sequence.
-	isRetriedDead := msg.Prev > position && msg.Seq > e.Seq && !isReminder(&msg.Record)
+	hasNewSeq := msg.Seq > max(e.Seq, e.cursor.highestSeq())
+	isRetriedDead := msg.Prev > position && hasNewSeq && !isReminder(&msg.Record)
 	return position <= e.Pruned && !isRetriedDead
 }
 

@@ -25,6 +25,9 @@ type cursor struct {
 	// truncation. That ends with an event beyond all that the mirror has had.
 	IsRepeating bool `json:"repeating,omitempty"`
 
+	// ReadThrough is the highest sequence that the mirror has read before, while IsRepeating is true.
+	ReadThrough uint64 `json:"read_through,omitempty"`
+
 	// IsVoid is true if the messages before the cursor have changed, and must be read again.
 	IsVoid bool `json:"void,omitempty"`
 
@@ -42,6 +45,9 @@ func (c *cursor) resumeAfter() outbox.Place {
 
 // nextSeq returns the sequence of the first unread message.
 func (c *cursor) nextSeq() uint64 { return c.Seq + c.Foreign + 1 }
+
+// highestSeq returns the highest sequence that was read. It is above Seq while a truncated stream is read again.
+func (c *cursor) highestSeq() uint64 { return max(c.Seq, c.ReadThrough) }
 
 // jumpsTo reports whether messages are missing before msg. A mirror that has read nothing may begin
 // at any sequence.

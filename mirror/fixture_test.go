@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"math"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -36,9 +37,12 @@ type fakeStream struct {
 	at          int // index of the next message to return, -1: find it
 	isConnected bool
 	lostSeq     uint64 // this message is lost once on its way
+	batchSize   int    // the most messages that Fetch returns
 }
 
-func newFakeStream() *fakeStream { return &fakeStream{changed: make(chan struct{}), at: -1} }
+func newFakeStream() *fakeStream {
+	return &fakeStream{changed: make(chan struct{}), at: -1, batchSize: math.MaxInt}
+}
 
 func (s *fakeStream) do(fn func()) {
 	s.mu.Lock()
@@ -97,7 +101,7 @@ func (s *fakeStream) Fetch(ctx context.Context, place outbox.Place, max int) ([]
 			s.mu.Unlock()
 			return nil, nil
 		}
-		n := min(max, len(s.msgs)-s.at)
+		n := min(max, s.batchSize, len(s.msgs)-s.at)
 		out := s.msgs[s.at : s.at+n]
 		s.at += n
 		if i := slices.IndexFunc(out, func(m mirror.Message) bool { return m.Seq == s.lostSeq }); i >= 0 && i < n-1 {

@@ -377,6 +377,28 @@ func TestTruncatedStreamIsRefilledInAnotherOrder(t *testing.T) {
 	})
 }
 
+func TestTruncatedStreamIsReadAgainInSmallBatches(t *testing.T) {
+	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
+		// Position 2 has waited behind a reminder, so it looks like a retried dead event.
+		reminder, blocked, dead := f.reminder(1, "a", 1, time.Hour), f.event(2, "a", 2), f.event(3, "b", 1)
+		kept := []outbox.Record{f.event(4, "b", 2), reminder, f.event(5, "c", 1), blocked, f.event(6, "a", 3)}
+		lost := f.event(7, "d", 1)
+		f.stream.publish(append(kept, lost)...)
+		require.NoError(t, f.run(mirror.Options{}))
+		f.prune()
+
+		f.stream = newFakeStream()
+		f.stream.batchSize = 1
+		f.stream.publish(kept...)
+		require.NoError(t, f.run(mirror.Options{}))
+		require.Empty(t, f.storedPositions())
+
+		f.stream.publish(lost, dead)
+		require.NoError(t, f.run(mirror.Options{}))
+		require.Equal(t, []int64{dead.Position}, f.storedPositions(), "an event with a new sequence is new")
+	})
+}
+
 func TestPurgedRangeEndsWithAnOldReminder(t *testing.T) {
 	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
 		events := f.publishHistory()
