@@ -187,6 +187,8 @@ func (s *receiptSet) isIDUsed(ctx context.Context, tx Execer, eventID string) (b
 
 // read returns either the receipts of withdrawn timers or the others, and the highest position that it
 // has left out. CreatedAt and NotBefore are not set.
+//
+// Two logs may have a consumer of the same name and an event with the same id, so it matters where the input is.
 func (s *receiptSet) read(ctx context.Context, tx Execer, withdrawn bool) (receipts []*appendReceipt, lastLeftOut int64, err error) {
 	const query = `
 		SELECT
@@ -195,9 +197,12 @@ func (s *receiptSet) read(ctx context.Context, tx Execer, withdrawn bool) (recei
 				'AggregateHash', aggregate_hash, 'ContentHash', content_hash, 'UpcastHash', upcast_hash,
 				'Supersedes', json(iif(supersedes, 'true', 'false')))) FILTER (WHERE is_wanted),
 			coalesce(max(position) FILTER (WHERE NOT is_wanted), 0)
-		FROM (SELECT *, (` + sqlIsWithdrawn + `) = ?6 AS is_wanted FROM outlog_receipts o WHERE ` + sqlIsInSet + `)`
+		FROM (
+			SELECT *, (` + sqlIsWithdrawn + `) = ?6 AS is_wanted
+			FROM outlog_receipts o
+			WHERE ` + sqlIsInSet + ` AND input_elsewhere = ?7)`
 
-	err = scanJSON(tx.QueryRowContext(ctx, query, s.sqlArgs(withdrawn)...), &receipts, &lastLeftOut)
+	err = scanJSON(tx.QueryRowContext(ctx, query, s.sqlArgs(withdrawn, s.isInputElsewhere)...), &receipts, &lastLeftOut)
 	return receipts, lastLeftOut, err
 }
 

@@ -158,6 +158,33 @@ func TestHandlerAppendsToTwoLogs(t *testing.T) {
 	require.Equal(t, asRepeats(first...), handle())
 }
 
+func TestConsumersOfTwoLogsHaveTheSameName(t *testing.T) {
+	for name, headers := range map[string]map[string]string{
+		"an application's event": nil,
+		"a handler's event":      {"outlog_reply": "true"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			first, second := newLogFixture(t, store.Options{}), newLogFixture(t, store.Options{})
+			event := orderPlaced("1")
+			event.Headers = headers
+			original := first.get(t, first.append(t, event)[0].ID)
+			event.ID = original.EventID
+			copied := second.get(t, second.append(t, event)[0].ID)
+			handle := func(input *outbox.Record) []outbox.Appended {
+				appended, err := second.tryAppendContext(outbox.WithInput(t.Context(), "audit", input), orderPlaced("seen"))
+				require.NoError(t, err)
+				return appended
+			}
+
+			ofFirst, ofSecond := handle(&original), handle(&copied)
+
+			require.False(t, ofSecond[0].Repeat, "another consumer has appended the equal event")
+			require.Equal(t, asRepeats(ofFirst...), handle(&original))
+			require.Equal(t, asRepeats(ofSecond...), handle(&copied))
+		})
+	}
+}
+
 func TestForwardingAHandlersEvent(t *testing.T) {
 	second := newLogFixture(t, store.Options{})
 	second.append(t, orderPlaced("own"))
