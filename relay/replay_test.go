@@ -95,11 +95,14 @@ func (h *reminderHistory) interruptRebuild(power *powerSupply) {
 	}
 }
 
-const rebuildWindow = 2
+const (
+	rebuildWindow = 2
+	rebuildAge    = 65 * time.Minute
+)
 
 // publishUntilDeath runs a relay that publishes and saves nothing more after a number of failpoints.
 func (h *reminderHistory) publishUntilDeath(failpoints int, onDeath func()) {
-	opts := relay.Options{MaxAge: 65 * time.Minute, WindowRows: rebuildWindow, External: true, Logger: slog.New(slog.DiscardHandler)}
+	opts := relay.Options{MaxAge: rebuildAge, WindowRows: rebuildWindow, External: true, Logger: slog.New(slog.DiscardHandler)}
 	opts.Failpoint = func(string) error {
 		failpoints--
 		if failpoints >= 0 {

@@ -64,6 +64,27 @@ func (r Relay) AcquireToken(ctx context.Context, tx Tx) (token int64, err error)
 	return token, err
 }
 
+// PrunedSeq marks the last message of the stream that pruning has made impossible to repeat. A repair repeats a
+// kept event only if it was published later. Otherwise a mirror that has that event would not notice that it
+// lacks the pruned ones after it.
+type PrunedSeq uint64
+
+// PrunedSeqSQL is the stored PrunedSeq, or 0.
+const PrunedSeqSQL = `coalesce((SELECT stream_seq FROM outlog_relay WHERE name = '` + prunedRow + `'), 0)`
+
+// Raise stores s, unless a higher value is stored.
+func (s PrunedSeq) Raise(ctx context.Context, tx Tx) error {
+	if s == 0 {
+		return nil
+	}
+	return upsert(ctx, tx, prunedRow, `stream_seq = max(stream_seq, ?)`, int64(s))
+}
+
+// Lower stores s if a higher value is stored, because a repaired stream uses the later sequences again.
+func (s PrunedSeq) Lower(ctx context.Context, tx Tx) error {
+	return update(ctx, tx, prunedRow, `stream_seq = min(stream_seq, ?)`, int64(s))
+}
+
 // Site is what the upstream relay knows about headquarters, apart from its cursor.
 type Site struct {
 	LogName     string // of the site log at headquarters

@@ -7,6 +7,7 @@
 //	upstream    Relay, Site         in the log of a site
 //	takeover    Takeover            once the log may continue an external stream
 //	replay      Document            once a repair has moved the main cursor back
+//	pruned      PrunedSeq           once a published event has been pruned
 //	tally       Document            once the log has had a NATS.Name
 //	subscriber  Subscriber          once the log has had a subscription
 //	mirror      Mirror, Document    in a mirror
@@ -27,6 +28,7 @@ const (
 	upstreamRow   = "upstream"
 	takeoverRow   = "takeover"
 	replayRow     = "replay"
+	prunedRow     = "pruned"
 	tallyRow      = "tally"
 	subscriberRow = "subscriber"
 	mirrorRow     = "mirror"

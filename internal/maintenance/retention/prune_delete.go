@@ -6,8 +6,8 @@ import (
 
 	"outlog/internal/base/private"
 	"outlog/internal/engine/consumerstate"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
-	"outlog/relay"
 	"outlog/store"
 )
 
@@ -95,7 +95,7 @@ func (r *pruneRun) deleteChunk(ctx context.Context, events []outbox.Extent) (dur
 		if err := r.log.Prune(ctx, tx, events, r.Needs); err != nil {
 			return err
 		}
-		if err := relay.Forget(ctx, tx, lastPosition); err != nil {
+		if err := parked.ForgetPublications(ctx, tx, events[0].Position, lastPosition); err != nil {
 			return err
 		}
 		if err := r.forgetUploads(ctx, tx, events); err != nil {
