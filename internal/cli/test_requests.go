@@ -148,7 +148,7 @@ func (c *testRequestsCmd) requireCommitted(ctx context.Context) error {
 		}
 		if hasOpenWrite {
 			return fmt.Errorf("a transaction on %s is still open, and outlog cannot see its rows; "+
-				"commit it first, and do not wrap the test in a transaction", path)
+				"commit it first, also in each handler, and do not wrap the test in a transaction", path)
 		}
 	}
 	return nil
