@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
 	"os"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
@@ -100,6 +103,62 @@ func TestListenerKeepsAValidCertificateForAnExpiredOne(t *testing.T) {
 
 	require.ErrorContains(t, l.reload(), "has expired")
 	require.Equal(t, "valid", l.pair.Leaf.Subject.CommonName)
+}
+
+// stalledConn stops reading until a channel is closed, once that is set.
+type stalledConn struct {
+	net.Conn
+	until atomic.Pointer[chan struct{}]
+}
+
+func (c *stalledConn) Read(p []byte) (int, error) {
+	if until := c.until.Load(); until != nil {
+		<-*until
+	}
+	return c.Conn.Read(p)
+}
+
+func TestListenerWaitsForASlowReaderExceptAtTheStop(t *testing.T) {
+	o := fastOptions(t)
+	o.NATS = NATS{Listen: "127.0.0.1:0", Token: testToken}
+	o.NATS.Cert, o.NATS.Key = selfSigned(t)
+	b, p, stop := startBroker(t, o)
+	large := messages(1, 1)
+	large[0].Record.Payload = make([]byte, 700<<10)
+	_, err := p.Append(deadline(t), 0, large)
+	require.NoError(t, err)
+
+	var link stalledConn
+	dial := func(network, address string) (_ net.Conn, err error) {
+		link.Conn, err = net.Dial(network, address)
+		return &link, err
+	}
+	conn, err := nats.Connect("tls://"+b.Listening(), nats.UserInfo(clientUser, testToken), nats.RootCAs(o.NATS.Cert),
+		nats.SetCustomDialer(dialFunc(dial)), nats.NoReconnect())
+	require.NoError(t, err)
+	defer conn.Close()
+	inbox, err := conn.SubscribeSync(conn.NewInbox())
+	require.NoError(t, err)
+	requestMoreThanBuffersHold := func() (resume chan struct{}) {
+		resume = make(chan struct{})
+		link.until.Store(&resume)
+		for range 16 {
+			require.NoError(t, conn.PublishRequest("$JS.API.STREAM.MSG.GET."+b.StreamName(), inbox.Subject, []byte(`{"seq":1}`)))
+		}
+		return resume
+	}
+
+	resume := requestMoreThanBuffersHold()
+	time.Sleep(testkit.Sized(time.Second, server.DEFAULT_FLUSH_DEADLINE+3*time.Second))
+	close(resume)
+	for range 16 {
+		_, err := inbox.NextMsgWithContext(deadline(t))
+		require.NoError(t, err)
+	}
+
+	defer close(requestMoreThanBuffersHold())
+	time.Sleep(time.Second)
+	stop() // It fails the test if the server does not stop in time.
 }
 
 func TestReadersKeepToTheStreamsConsumerLimits(t *testing.T) {

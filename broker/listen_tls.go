@@ -6,8 +6,11 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"net"
 	"os"
+	"slices"
 	"sync"
+	"syscall"
 	"time"
 )
 
@@ -19,13 +22,18 @@ type listenerTLS struct {
 	mu           sync.Mutex
 	pair         *tls.Certificate
 	authorities  *x509.CertPool
-	invalidSince time.Time // zero while the files are valid
+	invalidSince time.Time  // zero while the files are valid
+	clients      []net.Conn // Some may be closed.
 }
 
 // config returns the configuration for a handshake. It fails only if the files have never been valid.
-func (l *listenerTLS) config(*tls.ClientHelloInfo) (*tls.Config, error) {
+func (l *listenerTLS) config(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
+	if hello != nil {
+		l.clients = append(slices.DeleteFunc(l.clients, isClosed), hello.Conn)
+	}
 
 	err := l.reload()
 	if !l.hasLoaded() {
@@ -43,6 +51,27 @@ func (l *listenerTLS) config(*tls.ClientHelloInfo) (*tls.Config, error) {
 		config.ClientCAs = l.authorities
 	}
 	return config, nil
+}
+
+// closeClients ends the clients' connections. The server's shutdown would wait for each write to a slow one.
+func (l *listenerTLS) closeClients() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	for _, conn := range l.clients {
+		_ = conn.Close() // It may be closed already.
+	}
+	l.clients = nil
+}
+
+// isClosed reports whether a connection is closed, or is no socket.
+func isClosed(conn net.Conn) bool {
+	socket, ok := conn.(syscall.Conn)
+	if !ok {
+		return true
+	}
+	raw, err := socket.SyscallConn()
+	return err != nil || raw.Control(func(uintptr) {}) != nil
 }
 
 // check returns why, and since when, the listener uses earlier files than the current ones.
