@@ -242,7 +242,7 @@ func (extras) submit(r *http.Request, db *store.DB, next *url.URL) error {
 			return err
 		}
 		if count == 0 {
-			return badRequest("event", "is not applied yet or too old, or inventory is paused")
+			return badRequest("event", "is not applied yet or too old, or inventory is paused or has skipped a later event")
 		}
 		return nil
 	})
