@@ -7,8 +7,10 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"time"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
 )
 
@@ -32,6 +34,12 @@ func (db *DB) truncateDelay() time.Duration {
 	size, _ := db.WALBytes() // truncateWAL handles an error.
 	areWritesFailing := db.writer.oldestFailure().err != nil
 	if size > db.maxIdleWALBytes.Load() || areWritesFailing {
+		return idleDelay
+	}
+
+	// If another program fills the disk, the WAL checkpoint must fit into the space of the reserve file.
+	disk, _ := platform.SpaceOf(filepath.Dir(db.opts.Path)) // zero if the system does not report it
+	if disk.Total > 0 && size > disk.FullReserve()/2 {
 		return idleDelay
 	}
 	return smallWALIdleDelay

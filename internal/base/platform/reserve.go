@@ -54,10 +54,13 @@ func EnsureReserve(database string) error {
 	return nil
 }
 
+// FullReserve returns the size of a reserve on this disk.
+func (s Space) FullReserve() int64 { return min(maxReserveBytes, s.Total/reserveDivisor) }
+
 // reserveSize returns the size of the reserve for a disk. It returns 0 if the disk is so full that
 // the reserve itself could stop imports.
 func reserveSize(disk Space) int64 {
-	size := min(maxReserveBytes, disk.Total/reserveDivisor)
+	size := disk.FullReserve()
 	if disk.Free < disk.Headroom()+reserveSafetyFactor*size {
 		return 0
 	}

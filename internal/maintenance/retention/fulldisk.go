@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
@@ -25,6 +26,15 @@ func UseReserve(dbPath string, logger *slog.Logger) bool {
 		logger.Warn("the disk is full, so the reserve file was deleted to let retention work")
 	}
 	return deleted
+}
+
+// checkpointIfDiskIsFull empties the write-ahead log if little more than the reserve's space is free. Its
+// pending pages may enlarge the database file, and the first deletions would take the space for that.
+func checkpointIfDiskIsFull(ctx context.Context, db *store.DB) {
+	disk, _ := spaceOf(filepath.Dir(db.Path())) // zero if the system does not report it
+	if disk.Free < 2*disk.FullReserve() {
+		private.Of(db).TruncateWAL(ctx)
+	}
 }
 
 // isDatabaseDiskFull reports whether err is a lack of space for the database, and not for an

@@ -13,6 +13,10 @@ import (
 
 // deleteInChunks deletes events in short transactions, and pauses after each.
 func (r *pruneRun) deleteInChunks(ctx context.Context, events []outbox.Extent) error {
+	if len(events) > 0 && !r.DryRun {
+		checkpointIfDiskIsFull(ctx, r.db)
+	}
+
 	for len(events) > 0 {
 		chunk := firstChunk(events, r.nextChunkRows)
 		duration, err := r.deleteChunk(ctx, chunk)
