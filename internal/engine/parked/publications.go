@@ -16,14 +16,15 @@ import (
 // of the stream can repeat it. That ends once a later message can no longer be repeated; see relayrow.PrunedSeq.
 func ForgetPublications(ctx context.Context, tx *store.Tx, first, last int64) error {
 	// The lower bound saves each call from reading the records of all kept events.
-	const fromRange = `
-		FROM outlog_publications
-		WHERE first_position BETWEEN
-			coalesce((SELECT max(first_position) FROM outlog_publications WHERE first_position <= ?1), 0) AND ?2`
+	const isInRange = `first_position BETWEEN
+		coalesce((SELECT max(first_position) FROM outlog_publications WHERE first_position <= ?1), 0) AND ?2`
 	const isOfKeptEvent = `(first_position = last_position AND EXISTS (SELECT 1 FROM outbox WHERE position = first_position))`
-	const selectPrunedSeq = `SELECT coalesce(max(first_stream_seq), 0) ` + fromRange + ` AND NOT ` + isOfKeptEvent
+	const selectPrunedSeq = `
+		SELECT coalesce(max(first_stream_seq), 0) FROM outlog_publications
+		WHERE ` + isInRange + ` AND NOT ` + isOfKeptEvent
 	const deleteRecords = `
-		DELETE ` + fromRange + ` AND last_position <= ?2
+		DELETE FROM outlog_publications
+		WHERE ` + isInRange + ` AND last_position <= ?2
 			AND NOT (` + isOfKeptEvent + ` AND first_stream_seq > ` + relayrow.PrunedSeqSQL + `);
 		DELETE FROM outlog_skips WHERE consumer IN (?3, ?4) AND through_position <= ?2`
 
