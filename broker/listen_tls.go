@@ -71,7 +71,10 @@ func isClosed(conn net.Conn) bool {
 		return true
 	}
 	raw, err := socket.SyscallConn()
-	return err != nil || raw.Control(func(uintptr) {}) != nil
+	if err != nil {
+		return true
+	}
+	return raw.Control(func(uintptr) {}) != nil // Unlike a write, this does not wait for a blocked one.
 }
 
 // check returns why, and since when, the listener uses earlier files than the current ones.
