@@ -224,6 +224,27 @@ func TestSlowCallbackIsNamed(t *testing.T) {
 	})
 }
 
+// panickingWriter stands for a broken log handler.
+type panickingWriter struct{}
+
+func (panickingWriter) Write([]byte) (int, error) { panic("the log is closed") }
+
+func TestPanicInTheWarningAboutASlowCallback(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		handler := slog.NewTextHandler(panickingWriter{}, &slog.HandlerOptions{Level: slog.LevelWarn})
+		db := openWithTable(t, store.Options{Logger: slog.New(handler)})
+		insertSlowly := func(tx *store.Tx) error {
+			time.Sleep(time.Second)
+			return insertRow(tx, 1)
+		}
+
+		require.PanicsWithValue(t, "the log is closed", func() { _ = db.Update(t.Context(), insertSlowly) })
+
+		require.NoError(t, db.Update(t.Context(), inserting(2)))
+		require.Equal(t, []int{2}, storedIDs(t, db))
+	})
+}
+
 func TestFailedCommitFailsTheGroup(t *testing.T) {
 	fail := false
 	injected := errors.New("injected")
