@@ -3,6 +3,7 @@ package outlogtest_test
 import (
 	"context"
 	"fmt"
+	"io"
 	"log"
 	"os"
 	"slices"
@@ -39,6 +40,8 @@ type exampleTest struct {
 
 func (*exampleTest) Helper()                           {}
 func (*exampleTest) Failed() bool                      { return false }
+func (*exampleTest) Output() io.Writer                 { return os.Stderr }
+func (*exampleTest) Logf(format string, args ...any)   { log.Printf(format, args...) }
 func (*exampleTest) Errorf(format string, args ...any) { log.Fatalf(format, args...) }
 func (*exampleTest) Fatalf(format string, args ...any) { log.Fatalf(format, args...) }
 func (t *exampleTest) Cleanup(f func())                { t.cleanups = append(t.cleanups, f) }
