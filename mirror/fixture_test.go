@@ -82,9 +82,9 @@ func (s *fakeStream) Fetch(ctx context.Context, place outbox.Place, max int) ([]
 	for {
 		s.mu.Lock()
 		changed := s.changed
-		if s.err != nil {
+		if err := s.err; err != nil {
 			s.mu.Unlock()
-			return nil, s.err
+			return nil, err
 		}
 		if s.at < 0 && s.isConnected {
 			s.mu.Unlock()
