@@ -6,30 +6,38 @@ import (
 	"fmt"
 	"io"
 	"os"
-
-	"outlog/internal/dev/chaos"
 )
 
-// chaosTest has what demo and torture share. Both inject faults into a service in a directory
-// of its own, and then check every guarantee.
-type chaosTest struct {
+// ChaosTest injects faults into a service in dir, and then checks every guarantee. It draws its
+// progress on bar.
+type ChaosTest func(ctx context.Context, dir string, bar io.Writer) (ChaosResult, error)
+
+// ChaosResult is the outcome of a ChaosTest, and the document of --json.
+type ChaosResult interface {
+	Passed() bool
+	// Print explains the outcome. keptDir is "" if the directory was removed.
+	Print(w io.Writer, keptDir string) error
+}
+
+// chaosRun has what demo and torture share.
+type chaosRun struct {
 	jsonFlag
 	name       string
 	reproFlags string // The flags with which the user can repeat this run.
 	dir        string // If it is empty, a temporary directory is used.
-	run        func(ctx context.Context, dir string, bar io.Writer) (chaos.Result, error)
+	test       ChaosTest
 }
 
 // runAndReport runs the test and prints its result. After a failure it keeps a temporary
 // directory for inspection.
-func (t chaosTest) runAndReport(ctx context.Context, out output) error {
+func (t chaosRun) runAndReport(ctx context.Context, out output) error {
 	dir, isTemporary, err := createEmptyDir(t.name, t.dir)
 	if err != nil {
 		return err
 	}
 
 	fmt.Fprintf(out.Err, "outlog %s: %s, directory %s\n", t.name, t.reproFlags, dir)
-	result, err := t.run(ctx, dir, out.Err)
+	result, err := t.test(ctx, dir, out.Err)
 	hasPassed := err == nil && result.Passed()
 	wasInterrupted := ctx.Err() != nil
 
@@ -56,7 +64,7 @@ func (t chaosTest) runAndReport(ctx context.Context, out output) error {
 		return err
 	}
 	if !result.Passed() {
-		return errReported
+		return ErrReported
 	}
 	return nil
 }

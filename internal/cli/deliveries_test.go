@@ -35,7 +35,7 @@ func TestTwoErrorPagesAreTwoGroups(t *testing.T) {
 	require.NoError(t, app.Close())
 	outlog := func(args ...string) string {
 		var out strings.Builder
-		Main(append(args, "--file", file), &out, &out)
+		Main(TestExtras, append(args, "--file", file), &out, &out)
 		return out.String()
 	}
 	ran := outlog("run", "--once")

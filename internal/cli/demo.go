@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-
-	"outlog/internal/dev/chaos"
 )
 
 type demoCmd struct {
@@ -33,12 +31,12 @@ func (c *demoCmd) Validate() error {
 // from outside the service.
 func (c *demoCmd) Run(ctx context.Context, out output) error {
 	c.Seed = cmp.Or(c.Seed, rand.Uint64())
-	demo := chaosTest{
+	demo := chaosRun{
 		jsonFlag:   c.jsonFlag,
 		name:       "demo",
 		reproFlags: fmt.Sprintf("--seed %d", c.Seed),
 		dir:        c.Dir,
-		run:        chaos.Demo{Orders: c.Orders, Kills: c.Kills, Seed: c.Seed}.Run,
+		test:       extrasOf(ctx).Demo(c.Orders, c.Kills, c.Seed),
 	}
 	return demo.runAndReport(ctx, out)
 }

@@ -36,7 +36,7 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 		Config:           config,
 		ConfigError:      settingsErr,
 		IgnoredVariables: process.IgnoredVariables(),
-		Example:          orderService(""),
+		Example:          shopOf(ctx),
 	})
 	if err != nil {
 		return errors.Join(err, checkChosenDir(out.Err, c.request(), config.Dir))
@@ -54,7 +54,7 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 	if d.Healthy {
 		return nil
 	}
-	return errReported
+	return ErrReported
 }
 
 func (d doctorDocument) print(w io.Writer) error {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"slices"
@@ -11,15 +12,37 @@ import (
 	"outlog/internal/service/settings"
 )
 
-// description introduces outlog in its help and its man page.
-const description = `A transactional outbox for SQLite: this program, or the Go library outlog/node.
-Try "outlog demo" (a crash test) or "outlog serve" (an example order service).`
+// overview is what `outlog --help` shows. It fits a screen of 24 lines.
+type overview struct {
+	description  string // It also begins the man page.
+	mainCommands []string
+}
 
-// mainCommands are the commands that `outlog --help` lists. They fill a screen of 24 lines.
-var mainCommands = []string{
-	"init", "check", "run", "reload", "send-test",
-	"status", "targets", "deliveries", "explain", "doctor",
-	"retry", "discard", "resend", "pause", "resume",
+var standaloneOverview = overview{
+	description: `A transactional outbox for SQLite: this program, or the Go library outlog/node.
+Try "outlog demo" (a crash test) or "outlog serve" (an example order service).`,
+	mainCommands: []string{
+		"init", "check", "run", "reload", "send-test",
+		"status", "targets", "deliveries", "explain", "doctor",
+		"retry", "discard", "resend", "pause", "resume",
+	},
+}
+
+var carriedOverview = overview{
+	description: `Inspect and repair this program's events, whether or not it is running.
+The commands call a consumer a target.`,
+	mainCommands: []string{
+		"status", "targets", "deliveries", "explain", "doctor", "events", "history",
+		"retry", "discard", "resend", "pause", "resume",
+		"backup", "prune", "verify",
+	},
+}
+
+func overviewOf(ctx context.Context) overview {
+	if isCarried(ctx) {
+		return carriedOverview
+	}
+	return standaloneOverview
 }
 
 // mainSettings are the settings that a command's help shows as flags. It accepts the others too.
@@ -35,11 +58,11 @@ var mainSettings = map[string][]string{
 
 // helpPrinter returns the printer for --help. Unless showAll is set, it shows only the main
 // commands and settings.
-func helpPrinter(showAll bool) kong.HelpPrinter {
+func helpPrinter(ctx context.Context, showAll bool) kong.HelpPrinter {
 	return func(options kong.HelpOptions, parsed *kong.Context) error {
 		command := parsed.Selected()
 		if command == nil {
-			return printCommands(parsed.Stdout, parsed.Model, showAll)
+			return printCommands(ctx, parsed.Stdout, parsed.Model, showAll)
 		}
 
 		hidden := 0
@@ -80,7 +103,7 @@ func hideMinorSettings(command *kong.Node) (n int) {
 }
 
 // printCommands lists the main commands, or all of them, each with the first sentence of its help.
-func printCommands(w io.Writer, app *kong.Application, showAll bool) error {
+func printCommands(ctx context.Context, w io.Writer, app *kong.Application, showAll bool) error {
 	var text strings.Builder
 	fmt.Fprintf(&text, "Usage: outlog <command>\n%s\n", app.Help)
 
@@ -91,6 +114,9 @@ func printCommands(w io.Writer, app *kong.Application, showAll bool) error {
 	}
 
 	for _, parent := range app.Children {
+		if !showAll && !slices.Contains(overviewOf(ctx).mainCommands, parent.Name) {
+			continue
+		}
 		for _, command := range commandsToList(parent, showAll) {
 			if parent.Group.Title != group {
 				if showAll || group == "" {
@@ -116,7 +142,7 @@ func printCommands(w io.Writer, app *kong.Application, showAll bool) error {
 // command itself, or its subcommands.
 func commandsToList(command *kong.Node, showAll bool) []*kong.Node {
 	switch {
-	case command.Hidden, !showAll && !slices.Contains(mainCommands, command.Name):
+	case command.Hidden:
 		return nil
 	case showAll && len(command.Children) > 0:
 		return command.Leaves(true)

@@ -21,7 +21,7 @@ func TestHelpFitsTheScreen(t *testing.T) {
 	for line := range strings.Lines(short + all) {
 		assert.LessOrEqual(t, len(line), 81, line)
 	}
-	for _, name := range mainCommands {
+	for _, name := range standaloneOverview.mainCommands {
 		assert.Contains(t, short, "\n  "+name+" ")
 	}
 	for _, leaf := range newParser(t.Context(), &commands{}, output{}, nil).Model.Leaves(true) {

@@ -63,6 +63,9 @@ func errorLine(ctx context.Context, err error) string {
 	}
 
 	line := human.Printable(fleet.HideTokens(strings.ReplaceAll(err.Error(), "\n", "; ")))
+	if isCarried(ctx) && errors.Is(err, store.ErrMissing) {
+		return line + "; the program creates one at its first start, and --dir selects another directory"
+	}
 	for _, h := range errorHints {
 		if h.matches(err) {
 			return fmt.Sprintf("%s; %s", line, h.hint)

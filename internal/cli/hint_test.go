@@ -31,7 +31,7 @@ func TestErrorLine(t *testing.T) {
 		"one; two; three": errors.Join(errors.New("one\ntwo"), errors.New("three")),
 		"":                wrap(&fs.PathError{Op: "write", Path: "/dev/stdout", Err: syscall.EPIPE}),
 	} {
-		require.Equal(t, want, errorLine(t.Context(), err))
+		require.Equal(t, want, errorLine(withExtras(t.Context(), TestExtras), err))
 	}
 	enterWorkingDir(t, func(dir string) { createSettledDir(t, dir) })
 	require.NoError(t, os.Mkdir("data/outlog.db-wal", 0o700)) // SQLite cannot open that, even as root

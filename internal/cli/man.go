@@ -20,7 +20,7 @@ type manCmd struct {
 
 // Run writes the pages.
 func (c *manCmd) Run(ctx context.Context, out output) error {
-	app := newParser(ctx, &commands{}, out, nil)
+	app := newParser(ctx, newGrammar(commandFields(ctx)...), out, nil)
 	if err := os.MkdirAll(c.Dir, 0o755); err != nil {
 		return err
 	}

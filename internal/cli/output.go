@@ -30,7 +30,7 @@ func (f jsonFlag) write(w io.Writer, document any, printText func(io.Writer) err
 }
 
 // stderrBuffer collects the stderr of a command with --json, because scripts often treat any
-// text there as an error. The text is printed only if the command fails with errReported.
+// text there as an error. The text is printed only if the command fails with ErrReported.
 type stderrBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer

@@ -68,7 +68,7 @@ func (c *schemaCheckCmd) Run(out output) error {
 		return err
 	}
 	if !r.Compatible {
-		return errReported
+		return ErrReported
 	}
 	return nil
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/cli"
+	"outlog/internal/cli/standalone"
 	"outlog/internal/dev/testkit"
 )
 
@@ -132,7 +132,7 @@ func invokeHere(ts *testscript.TestScript, args []string) outcome {
 	var stdout, stderr bytes.Buffer
 	log.SetOutput(&stderr) // of slog's default logger too
 	defer log.SetOutput(os.Stderr)
-	status := cli.Main(args, &stdout, &stderr)
+	status := standalone.Main(args, &stdout, &stderr)
 	return outcome{status, stdout.String(), stderr.String()}
 }
 

@@ -19,6 +19,7 @@ import (
 	"outlog/examples/orders"
 	"outlog/internal/base/platform"
 	"outlog/internal/cli"
+	"outlog/internal/cli/standalone"
 	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"
@@ -26,10 +27,13 @@ import (
 
 // programs are on the PATH of the tests.
 var programs = map[string]func(){
-	"outlog": func() { os.Exit(cli.Main(os.Args[1:], os.Stdout, os.Stderr)) },
+	"outlog": func() { os.Exit(standalone.Main(os.Args[1:], os.Stdout, os.Stderr)) },
 }
 
-func TestMain(m *testing.M) { testscript.Main(m, programs) }
+func TestMain(m *testing.M) {
+	cli.TestExtras = standalone.Extras{}
+	testscript.Main(m, programs)
+}
 
 // TestScripts runs testdata/*.txtar, which also document the commands.
 func TestScripts(t *testing.T) {

@@ -23,7 +23,7 @@ func TestCommandsWarnOfAnotherSecret(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, []byte("dir: data\ndeliver: { crm: { webhook: "+srv.URL+" } }\n"), 0o600))
 	stderr := func(args ...string) string {
 		var out, errs strings.Builder
-		require.Zero(t, Main(append(args, "--file", file), &out, &errs), errs.String())
+		require.Zero(t, Main(TestExtras, append(args, "--file", file), &out, &errs), errs.String())
 		require.NotContains(t, errs.String(), "whsec_")
 		return errs.String()
 	}
@@ -59,7 +59,7 @@ func TestSendTestOfHeartbeat(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "outlog.yaml")
 		require.NoError(t, os.WriteFile(file, []byte("dir: data\n"+strings.ReplaceAll(c.settings, "URL", srv.URL)), 0o600))
 		var out strings.Builder
-		status := Main([]string{"send-test", "heartbeat", "--file", file}, &out, &out)
+		status := Main(TestExtras, []string{"send-test", "heartbeat", "--file", file}, &out, &out)
 		require.Contains(t, out.String(), c.want, c.settings)
 		require.Equal(t, c.status, status, c.settings)
 		require.NotRegexp(t, "/known|/deleted", out.String())

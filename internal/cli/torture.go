@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"time"
-
-	"outlog/internal/dev/chaos"
 )
 
 type tortureCmd struct {
@@ -30,12 +28,12 @@ func (c *tortureCmd) Validate() error {
 // guarantee from outside the service.
 func (c *tortureCmd) Run(ctx context.Context, out output) error {
 	c.Seed = cmp.Or(c.Seed, rand.Uint64())
-	torture := chaosTest{
+	torture := chaosRun{
 		jsonFlag:   c.jsonFlag,
 		name:       "torture",
 		reproFlags: fmt.Sprintf("--seed %d --for %v", c.Seed, c.For),
 		dir:        c.Dir,
-		run:        chaos.Torture{Duration: c.For, Seed: c.Seed}.Run,
+		test:       extrasOf(ctx).Torture(c.For, c.Seed),
 	}
 	return torture.runAndReport(ctx, out)
 }

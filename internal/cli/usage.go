@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"regexp"
@@ -19,17 +20,17 @@ import (
 
 // reportUsageError prints how the command is used, followed by the mistake. If the user has given
 // no command, or one for which there is no suggestion, it lists the main commands.
-func reportUsageError(parser *kong.Kong, err error, out output) int {
-	mistake := explainUsageError(err)
+func reportUsageError(ctx context.Context, parser *kong.Kong, err error, out output) int {
+	mistake := explainUsageError(ctx, err)
 
 	parser.Stdout = out.Err
 	if parseErr, ok := errors.AsType[*kong.ParseError](err); ok {
 		if len(parseErr.Context.Args) == 0 {
-			_ = printCommands(out.Err, parser.Model, false)
+			_ = printCommands(ctx, out.Err, parser.Model, false)
 			return exitUsage
 		}
 		if parseErr.Context.Selected() == nil && mistake.advice == "" {
-			_ = printCommands(out.Err, parser.Model, false)
+			_ = printCommands(ctx, out.Err, parser.Model, false)
 		} else {
 			_ = kong.DefaultShortHelpPrinter(kong.HelpOptions{}, parseErr.Context)
 		}
@@ -57,7 +58,7 @@ func (m usageMistake) String() string {
 var kongSuggestion = regexp.MustCompile(`, did you mean (one of )?".*"\?$`)
 
 // explainUsageError rewords an error of the parser, and adds advice.
-func explainUsageError(err error) usageMistake {
+func explainUsageError(ctx context.Context, err error) usageMistake {
 	problem := kongSuggestion.ReplaceAllString(fleet.HideTokens(err.Error()), "")
 	if message := firstHint(missingValueMessages, problem); message != "" {
 		return usageMistake{problem: message}
@@ -76,6 +77,9 @@ func explainUsageError(err error) usageMistake {
 	}
 
 	if word, ok := strings.CutPrefix(problem, "unexpected argument "); ok {
+		if lacksCommand(ctx, word) {
+			return usageMistake{"this program does not have the command " + word, "use the separate outlog binary"}
+		}
 		advice := suggest.Advice(word, suggestableCommands(parsed.Model.Node), commandSynonyms)
 		return usageMistake{"unknown command " + word, advice}
 	}

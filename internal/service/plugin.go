@@ -15,6 +15,7 @@ type Plugin struct {
 	Title      string // Its name in messages, such as "the order service".
 	Command    string // The outlog command that runs it.
 	Migrations store.Migrations
+	Configure  func(*node.Options) // It adjusts the options of the node that runs it.
 	Consumers  func() []consumer.Options
 	Routes     func(mux *http.ServeMux, n *node.Node, log *slog.Logger)
 	Checks     func() []store.Check // Additional checks for `outlog verify`.

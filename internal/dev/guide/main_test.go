@@ -13,7 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/cli"
+	"outlog/internal/cli/standalone"
 	"outlog/internal/dev/testkit"
 )
 
@@ -22,7 +22,7 @@ const root = "../../.."
 // TestMain acts as outlog if it is called by that name.
 func TestMain(m *testing.M) {
 	if filepath.Base(os.Args[0]) == "outlog" {
-		os.Exit(cli.Main(os.Args[1:], os.Stdout, os.Stderr))
+		os.Exit(standalone.Main(os.Args[1:], os.Stdout, os.Stderr))
 	}
 	os.Exit(m.Run())
 }

@@ -16,7 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/cli"
+	"outlog/internal/cli/standalone"
 	"outlog/internal/dev/testkit"
 )
 
@@ -37,7 +37,7 @@ const asOutlog = "LIVES_AS_OUTLOG"
 
 func TestMain(m *testing.M) {
 	if os.Getenv(asOutlog) != "" {
-		os.Exit(cli.Main(os.Args[1:], os.Stdout, os.Stderr))
+		os.Exit(standalone.Main(os.Args[1:], os.Stdout, os.Stderr))
 	}
 	os.Exit(m.Run())
 }

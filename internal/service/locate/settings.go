@@ -209,7 +209,7 @@ func (r Request) flagsWithDataDir() map[string][]string {
 
 // ExplicitDir returns --dir or its variable, or "".
 func (r Request) ExplicitDir() string {
-	return cmp.Or(strings.Join(r.Flags["dir"], ""), os.Getenv(dirVariable))
+	return cmp.Or(strings.Join(r.Flags["dir"], ""), os.Getenv(DirVariable))
 }
 
 // IsWholeService reports whether the command line describes a whole service. A file that happens to

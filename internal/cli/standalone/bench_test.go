@@ -1,4 +1,4 @@
-package cli
+package standalone
 
 import (
 	"strings"
@@ -20,4 +20,16 @@ func TestBenchPrintsMeasurementsAndFloors(t *testing.T) {
 		_, table, _ := strings.Cut(out.String(), "\n")
 		require.Equal(t, want, strings.Join(strings.Fields(table), " "))
 	}
+}
+
+// TestBenchSpeaksJSON: a report is one line.
+func TestBenchSpeaksJSON(t *testing.T) {
+	var b benchmarks
+	b.flags.JSON = true
+	var out strings.Builder
+
+	require.NoError(t, b.printReport(&out, bench.Report{Figures: []bench.Figure{{Scenario: "append"}, {Scenario: "relay"}}}))
+
+	require.JSONEq(t, out.String(), strings.TrimSuffix(out.String(), "\n"))
+	require.Equal(t, 1, strings.Count(out.String(), "\n"))
 }
