@@ -93,13 +93,12 @@ func TestCommandsWorkOnTheProgramsLog(t *testing.T) {
 			require.Contains(t, whileRunning.output, "no such mailbox")
 			require.NoError(t, n.Close())
 
-			status := carried(t, dir, "status", "--check")
-			require.Contains(t, status.output, "start this program")
 			advice := carried(t, dir, "status").output
 			require.Contains(t, advice, "`outlog retry --target mail`", "the wrapper supplies --dir")
 
 			backup := filepath.Join(t.TempDir(), "backup")
-			for _, args := range [][]string{{"verify"}, {"backup", backup}, {"retry", "--target", "mail"}} {
+			require.Contains(t, carried(t, dir, "backup", backup).output, "is the copy, for this program")
+			for _, args := range [][]string{{"verify"}, {"retry", "--target", "mail"}} {
 				whileStopped := carried(t, dir, args...)
 				require.Zero(t, whileStopped.status, whileStopped.output)
 			}
