@@ -24,6 +24,9 @@
 //
 // # Faults
 //
+// RepeatHandlers calls each handler twice for each event, as a crash can, and so finds those
+// that are not safe to repeat.
+//
 // DuplicateDeliveries, LoseAcks, FailAppend, FailCommit and LoseBroker inject failures.
 // CrashAt simulates a crash at a [Point] of the write path, and Reopen opens the node
 // again on the same files. After a simulated crash, nothing more is stored or published,
