@@ -127,3 +127,58 @@ func TestCommandGetsSIGTERMFirst(t *testing.T) {
 	require.Equal(t, dispatch.Failed, r.Verdict)
 	require.Contains(t, r.Response, "cleaned up")
 }
+
+func TestBackgroundJobSurvivesItsOutput(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	require.NoError(t, syscall.Mkfifo(filepath.Join(dir, "resume"), 0o600))
+	// The job writes more than a pipe holds, so it also depends on being read.
+	c := shellSender(t, `cd "$0"; echo started; (cat resume && printf %0200000d 0 && echo >&2 && : > finished) &`, dir)
+
+	result := c.Send(t.Context(), event)
+	require.Equal(t, dispatch.Delivered, result.Verdict)
+	require.Equal(t, "started\n", result.Response)
+
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "resume"), nil, 0o600))
+	require.Eventually(t, func() bool {
+		_, err := os.Stat(filepath.Join(dir, "finished"))
+		return err == nil
+	}, testkit.Limit, 10*time.Millisecond)
+}
+
+func TestScriptFromWindowsIsExplained(t *testing.T) {
+	testkit.NeedsPrograms(t, "/bin/sh")
+	direct := []string{"./hook"}
+	tests := []struct {
+		name, script string
+		args         []string
+		want         string
+	}{
+		{name: "CRLF", script: "#!/bin/sh\r\ntrue\r\n", args: direct, want: "CRLF"},
+		{name: "CRLF after env", script: "#!/usr/bin/env python3\r\n", args: direct, want: "CRLF"},
+		{name: "CRLF in a shell's script", script: "true\r\n", args: []string{"/bin/sh", "-e", "hook"}, want: "CRLF"},
+		{name: "a byte order mark", script: "\uFEFF#!/bin/sh\n", args: direct, want: "byte order mark"},
+		{name: "LF", script: "#!/bin/sh\nprintf 'a\r\n'\n", args: direct},
+		{name: "perl ignores the CR", script: "#!/usr/bin/perl -w\r\n", args: direct},
+		{name: "CRLF in a script's input", script: "a,b\r\n", args: []string{"/bin/sh", "-c", "cat $0", "hook"}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			c := &Command{Args: test.args, Dir: t.TempDir()}
+			require.NoError(t, os.WriteFile(filepath.Join(c.Dir, "hook"), []byte(test.script), 0o700))
+
+			if test.want == "" {
+				require.Empty(t, c.Warning())
+			} else {
+				require.Contains(t, c.Warning(), test.want)
+			}
+		})
+	}
+
+	t.Run("the attempt names the cause too", func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "hook")
+		require.NoError(t, os.WriteFile(path, []byte("#!/bin/sh\r\n"), 0o700))
+
+		require.Contains(t, (&sender{path: path}).Send(t.Context(), event).Status, "CRLF")
+	})
+}

@@ -62,6 +62,7 @@ func (d *decoder) decodeDestination(row *Row, v *yamlValue, field *kind.Target) 
 		d.warnOfLiterals(row.Key, spec)
 		d.warnOfRequests(row.Key, spec)
 	}
+	d.warnOfScript(row.Key, target)
 
 	*field = target
 	return nil

@@ -13,6 +13,7 @@ import (
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/command"
 	"outlog/internal/deliver/jq"
+	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mqtt"
 	"outlog/internal/deliver/placeholder"
 	"outlog/internal/deliver/webhook"
@@ -121,6 +122,17 @@ func (c *Config) warnOfRequests(section string, spec deliver.Spec) {
 	}
 	for _, e := range spec.ExpiringCertificates(time.Now()) {
 		c.warnf(keyBelow(section, e.Key), "%s; %s", e.Text, deliver.RenewalAdvice)
+	}
+}
+
+// warnOfScript warns of a command whose script cannot run as it was saved.
+func (c *Config) warnOfScript(key string, target kind.Target) {
+	program, ok := target.(*command.Command)
+	if !ok {
+		return
+	}
+	if warning := program.Warning(); warning != "" {
+		c.warnf(key, "%s", warning)
 	}
 }
 
