@@ -17,6 +17,8 @@ import (
 
 	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
 	"google.golang.org/protobuf/proto"
+
+	"outlog/internal/base/platform"
 )
 
 // otlpClient sends spans over OTLP/HTTP, in Protobuf. It replaces otlptracehttp as the
@@ -156,7 +158,7 @@ func parseHeaders(text string) (http.Header, bool) {
 func otlpTLS() (*tls.Config, error) {
 	config := &tls.Config{}
 	if variable, file := otlpVariable("CERTIFICATE"); file != "" {
-		pem, err := os.ReadFile(file)
+		pem, err := platform.ReadPEM(file)
 		if err != nil {
 			return config,
 				fmt.Errorf("%w: %s must be a file with certificates in PEM: %v", errTracingVariable, variable, err)
@@ -171,7 +173,7 @@ func otlpTLS() (*tls.Config, error) {
 	variable, file := otlpVariable("CLIENT_CERTIFICATE")
 	_, key := otlpVariable("CLIENT_KEY")
 	if file != "" || key != "" {
-		pair, err := tls.LoadX509KeyPair(file, key)
+		pair, err := platform.ReadKeyPair(file, key)
 		if err != nil {
 			return config, fmt.Errorf("%w: %s and its key must be files in PEM: %w", errTracingVariable, variable, err)
 		}
