@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"unicode"
 	"unicode/utf16"
 	"unicode/utf8"
@@ -31,7 +32,14 @@ const (
 )
 
 // Mask has one pattern for each known secret, and for each sensitive part of a secret.
-type Mask []*regexp.Regexp
+type Mask []lazyPattern
+
+// lazyPattern is compiled only for a text that is long enough to match. A compiled pattern takes
+// hundreds of times the memory of its secret, which may be a whole file.
+type lazyPattern struct {
+	minLength int
+	compile   func() *regexp.Regexp
+}
 
 // New returns a mask for secret values. Receivers often quote only a part of a value,
 // such as the token after "Bearer" or the path of a URL, and escape it for JSON, HTML or a URL.
@@ -43,7 +51,10 @@ func New(secrets []string) (m Mask) {
 
 	slices.Sort(parts)
 	for _, part := range slices.Compact(parts) {
-		m = append(m, escapeTolerantPattern(part))
+		m = append(m, lazyPattern{
+			minLength: utf8.RuneCountInString(part),
+			compile:   sync.OnceValue(func() *regexp.Regexp { return escapeTolerantPattern(part) }),
+		})
 	}
 	return m
 }
@@ -143,8 +154,8 @@ func (m Mask) findAll(text string) []span {
 	var matches []span
 	for _, pattern := range m {
 		offset := 0
-		for {
-			match := pattern.FindStringIndex(text[offset:])
+		for len(text)-offset >= pattern.minLength {
+			match := pattern.compile().FindStringIndex(text[offset:])
 			if match == nil {
 				break
 			}

@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"html"
 	"net/url"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -38,4 +39,12 @@ func TestEscapedSecretsAreMasked(t *testing.T) {
 	} {
 		require.Equal(t, "a [secret] b", m.Apply("a "+echoed+" b"))
 	}
+}
+
+func TestHugeSecretIsNotCompiledForShortTexts(t *testing.T) {
+	secret := strings.Repeat("a/", 10_000)
+
+	allocations := testing.AllocsPerRun(1, func() { New([]string{secret}).Apply("https://crm.example") })
+
+	require.Less(t, allocations, 100.0)
 }
