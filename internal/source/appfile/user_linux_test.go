@@ -19,6 +19,9 @@ func TestFileOfAnotherUser(t *testing.T) {
 	testkit.NeedsRoot(t)
 	fixture := newAppFixture(t)
 	fixture.insertEvent(1, `{}`)
+	wal, err := os.ReadFile(fixture.path + "-wal")
+	require.NoError(t, err)
+	walWithoutCommit := wal[:100]
 	fixture.disconnect()
 	require.NoError(t, os.Chown(fixture.path, 4711, 4711))
 
@@ -27,9 +30,9 @@ func TestFileOfAnotherUser(t *testing.T) {
 	require.False(t, exists(fixture.path+"-shm") || exists(fixture.path+"-wal"))
 
 	// Otherwise root gives SQLite's files to the owner.
-	require.NoError(t, os.WriteFile(fixture.path+"-wal", []byte("no frame"), 0o600))
+	require.NoError(t, os.WriteFile(fixture.path+"-wal", walWithoutCommit, 0o600))
 	f := fixture.newFile(appfile.Options{})
-	_, err := f.Read(t.Context(), 1)
+	_, err = f.Read(t.Context(), 1)
 	require.NoError(t, err)
 	info, err := os.Stat(fixture.path + "-shm")
 	require.NoError(t, err)
