@@ -22,14 +22,16 @@ var (
 )
 
 // GapError describes a range of stream messages that a mirror has missed. The missing
-// messages lie between the sequences AfterSeq and Seq. The log positions in the error are
-// only a guide, because events can be published out of log order.
+// messages lie between the sequences AfterSeq and Seq, unless the stream was rebuilt since.
+// The log positions in the error are only a guide, because events can be published out of
+// log order.
 type GapError struct {
 	// After is the highest position in the mirror.
 	After int64
 	// Before is the position of the first message after the gap.
 	Before int64
-	// Prev is the log position of the last missing event, just before the end of the gap.
+	// Prev is the log position of the event before that message. It is the last missing
+	// event, unless the stream was rebuilt.
 	Prev int64
 	// AfterSeq is the last sequence that the mirror has seen.
 	AfterSeq uint64
@@ -38,9 +40,9 @@ type GapError struct {
 }
 
 func (e *GapError) Error() string {
-	return fmt.Sprintf("%v: the messages between sequences %d and %d are gone; the mirror ends at position %d, "+
-		"but the next event, at position %d, follows position %d; to skip the missing events, set AcceptGap to %d",
-		ErrGap, e.AfterSeq, e.Seq, e.After, e.Before, e.Prev, e.Before)
+	return fmt.Sprintf("%v: the mirror has read through sequence %d and position %d, but lacks events that were published "+
+		"before sequence %d (position %d, which follows position %d); to skip the missing events, set AcceptGap to %d",
+		ErrGap, e.AfterSeq, e.After, e.Seq, e.Before, e.Prev, e.Before)
 }
 
 func (e *GapError) Unwrap() error { return ErrGap }
