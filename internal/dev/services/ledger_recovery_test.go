@@ -1,6 +1,7 @@
 package services
 
 import (
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -123,10 +124,24 @@ func (s *shop) followAdvice(subscriber *service, statuses []subscription.Status)
 
 func (s *shop) replaceStream(source *service, maxAge time.Duration) {
 	source.kill()
+	var lastSeq uint64
+	await(s.t, func() error {
+		stream, err := s.cluster.admin.Stream(s.t.Context(), "OUTLOG_"+source.name)
+		if errors.Is(err, jetstream.ErrStreamNotFound) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		lastSeq = stream.CachedInfo().State.LastSeq
+		return nil
+	})
+
 	s.loseStream(source)
 	await(s.t, func() error {
 		_, err := s.cluster.admin.CreateStream(s.t.Context(), jetstream.StreamConfig{
 			Name:     "OUTLOG_" + source.name,
+			FirstSeq: lastSeq + 10_000,
 			Subjects: []string{source.name + ".>"},
 			Replicas: len(s.cluster.servers),
 			MaxAge:   maxAge,
