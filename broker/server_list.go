@@ -9,7 +9,8 @@ import (
 	"sync"
 )
 
-// serverList has the URLs of a cluster's servers, in the order in which a client tries them.
+// serverList has the URLs of a cluster's servers, in the order in which a client tries them. The
+// server of the last connection is the first, unless the client has left it on purpose.
 type serverList struct {
 	mu   sync.Mutex
 	urls []string
