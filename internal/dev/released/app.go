@@ -72,7 +72,15 @@
 //
 // Its gained.tar.gz has a stored handover.
 //
-// All of it is written by ./write in a clone of that version. The latest one, c157a863 (0.9), has
+// A version that has receipts also has:
+//
+//	receipts.tar.gz        two dead letters, and the receipt of an event that one of them has appended
+//	                       and retention has pruned
+//	rebuilt.tar.gz         a log whose stream was rebuilt after pruning, and begins with an old reminder
+//	rebuilt-mirror.tar.gz  its mirror, which has read that stream
+//	behind-mirror.tar.gz   the same mirror before the rebuild
+//
+// All of it is written by ./write in a clone of that version. The latest one, 3630cb66 (0.10), has
 // format 12 of the log (13 in a subscriber), format 12 of the intake, format 4 of headquarters,
 // format 2 of the orders and format 1 of subscriptions.
 //
