@@ -138,9 +138,17 @@ func (f *Feed) latestFanOuts(ctx context.Context) ([]fanOutProgress, error) {
 		if micros.Valid {
 			p.IsDone = true
 			p.Pages++ // The last page appends no event.
-			p.Duration = (time.Duration(micros.V) * time.Microsecond).Round(100 * time.Microsecond)
+			p.Duration = roundForDisplay(time.Duration(micros.V) * time.Microsecond)
 		}
 		return nil
 	}
 	return store.All(ctx, f.Store().Reader(), scan, query, pageRows)
+}
+
+// roundForDisplay keeps one decimal of a duration's seconds or milliseconds.
+func roundForDisplay(d time.Duration) time.Duration {
+	if d >= time.Second {
+		return d.Round(100 * time.Millisecond)
+	}
+	return d.Round(100 * time.Microsecond)
 }
