@@ -40,7 +40,8 @@ var stock = consumer.Options{Name: "stock", Start: consumer.Beginning, Routes: [
 }}
 
 func TestOrderReservesStock(t *testing.T) {
-	n := outlogtest.New(t, outlogtest.Schema(createTables), outlogtest.Handle(stock))
+	n := outlogtest.New(t, outlogtest.Schema(createTables), outlogtest.Handle(stock),
+		outlogtest.RepeatHandlers()) // Each handler runs twice, as after a crash.
 	require.NoError(t, placeOrder(t.Context(), n.Node, "42", 2))
 	n.Drain(t.Context())
 	n.Applied("stock", outbox.Event{AggregateID: "42"})

@@ -28,7 +28,7 @@ func newNodeWith(t testing.TB, checks ...store.Check) *outlogtest.Node {
 		return nil
 	}
 	options := node.Options{Migrations: []store.Migrations{Migrations()}}
-	return outlogtest.New(t, outlogtest.With(options), outlogtest.Setup(setup))
+	return outlogtest.New(t, outlogtest.With(options), outlogtest.Setup(setup), outlogtest.RepeatHandlers())
 }
 
 // TestOnANode verifies again and again while a real node applies the events.

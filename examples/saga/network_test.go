@@ -30,7 +30,7 @@ func connectServices(t *testing.T, injectFailure failureInjector) map[string]*ou
 	nodes := map[string]*outlogtest.Node{}
 	for _, service := range allServices {
 		handle := func(n *node.Node) error { return Saga{Node: n, InjectFailure: injectFailure}.Handle(service) }
-		n := outlogtest.New(t, outlogtest.With(network{}.options(service)), outlogtest.Setup(handle))
+		n := outlogtest.New(t, outlogtest.With(network{}.options(service)), outlogtest.Setup(handle), outlogtest.RepeatHandlers())
 		require.NoError(t, Saga{Node: n.Node}.seedDatabase(t.Context(), 20, service))
 		nodes[service] = n
 	}
@@ -73,7 +73,7 @@ func TestEarlyRefusalWaitsForItsOrder(t *testing.T) {
 		}
 		orders, payments := newSource("orders"), newSource("payments")
 		handle := func(n *node.Node) error { return Saga{Node: n}.Handle("stock") }
-		stock := outlogtest.New(t, outlogtest.With(network{}.options("stock")), outlogtest.Setup(handle))
+		stock := outlogtest.New(t, outlogtest.With(network{}.options("stock")), outlogtest.Setup(handle), outlogtest.RepeatHandlers())
 		require.NoError(t, Saga{Node: stock.Node}.seedDatabase(t.Context(), 10, "stock"))
 		outlogtest.Connect(orders, payments, stock)
 		event := func(eventType string) outbox.Event {
@@ -93,7 +93,8 @@ func TestOnlyAnOpenOrderBecomesOverdue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var skew atomic.Int64
 		now := func() time.Time { return time.Now().Add(time.Duration(skew.Load())) }
-		orders := outlogtest.New(t, outlogtest.With(node.Options{Migrations: migrations("orders"), Now: now, NoBroker: true}))
+		orders := outlogtest.New(t, outlogtest.With(node.Options{Migrations: migrations("orders"), Now: now, NoBroker: true}),
+			outlogtest.RepeatHandlers())
 		saga := Saga{Node: orders.Node}
 		require.NoError(t, saga.Handle("orders"))
 		require.NoError(t, saga.Place(t.Context(), "shipped", Order{}))

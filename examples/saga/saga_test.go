@@ -29,7 +29,7 @@ func newSaga(t *testing.T, injectFailure failureInjector) (*outlogtest.Node, fun
 		return Saga{Node: n, InjectFailure: injectFailure}.Handle(allServices...)
 	}
 	options := node.Options{Migrations: migrations(allServices...)}
-	n := outlogtest.New(t, outlogtest.With(options), outlogtest.Setup(setup))
+	n := outlogtest.New(t, outlogtest.With(options), outlogtest.Setup(setup), outlogtest.RepeatHandlers())
 	return n, func() Saga { return Saga{Node: n.Node} }
 }
 

@@ -64,13 +64,13 @@ func TestGuideIsTheQuickstart(t *testing.T) {
 	require.Contains(t, documents(t)["docs/go/quickstart.md"], string(tables))
 }
 
-// TestTestingIsTheExample: the tests in docs/go/testing.md are those that
+// TestTestingIsTheExample: the first tests in docs/go/testing.md are those that
 // outlogtest runs.
 func TestTestingIsTheExample(t *testing.T) {
 	tests, err := os.ReadFile("outlogtest/example_test.go")
 	require.NoError(t, err)
 	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(documents(t)["docs/go/testing.md"], -1)
-	require.Len(t, blocks, 1)
+	require.NotEmpty(t, blocks)
 	require.Equal(t, string(tests), blocks[0][1], "copy outlogtest/example_test.go into docs/go/testing.md")
 }
 
