@@ -67,7 +67,7 @@ func printHistory(w io.Writer, list []health.HistoryEntry) error {
 
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", formatTime(entry.At), entry.Kind,
 			cmp.Or(human.Printable(entry.Consumer), "-"),
-			cmp.Or(human.Printable(entry.User), "-"),
+			cmp.Or(human.Printable(entry.Actor()), "-"),
 			cmp.Or(truncateCell(w, entry.Detail), "-"),
 			cmp.Or(human.Printable(entry.EventID), "-"))
 	}

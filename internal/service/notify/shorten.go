@@ -20,10 +20,10 @@ var fallbackSizes = []int{4000, 2000, 1000}
 // shortenedNotice ends a text that was shortened.
 const shortenedNotice = "Shortened; `outlog status` shows everything."
 
-// sendMessage adds the time and the host name to a message, and sends it. While the recipient
-// refuses it in a way that may mean "too large", sendMessage tries shorter versions. shortenedTo is
+// SendMessage adds the time and the host name to a message, and sends it. While the recipient
+// refuses it in a way that may mean "too large", SendMessage tries shorter versions. shortenedTo is
 // the size in bytes of the last version, or 0 if the message was not shortened.
-func (r *Recipient) sendMessage(ctx context.Context, msg message) (shortenedTo int, err error) {
+func (r *Recipient) SendMessage(ctx context.Context, msg Message) (shortenedTo int, err error) {
 	msg.At = time.Now().UTC()
 	msg.Host, _ = os.Hostname() // The message is useful without it.
 
@@ -46,18 +46,18 @@ func (r *Recipient) sendMessage(ctx context.Context, msg message) (shortenedTo i
 }
 
 // document encodes the message. It appends a line with the host and the log's path to the text.
-func (m message) document() Document {
+func (m Message) document() Document {
 	m.Text += "\n" + strings.Trim(m.Host+", "+m.Log, ", ")
 	if m.Health == nil {
 		m.Health = []node.Reason{}
 	}
 	body, _ := json.Marshal(utc.Times(m)) // A message always encodes.
-	return Document{JSON: body, Text: m.Text, BypassWhen: m.Test}
+	return Document{Message: m, JSON: body, BypassWhen: m.Test}
 }
 
 // documentWithin shortens the message in steps of 10%, until its JSON has at most maxBytes. The
 // result is larger only if the parts that cannot be shortened, such as the log's path, need more.
-func (m message) documentWithin(maxBytes int) Document {
+func (m Message) documentWithin(maxBytes int) Document {
 	for textBytes := maxBytes; ; textBytes = textBytes * 9 / 10 {
 		d := m.shortened(textBytes).document()
 		if len(d.JSON) <= maxBytes || textBytes == 0 {
@@ -69,7 +69,7 @@ func (m message) documentWithin(maxBytes int) Document {
 // shortened returns a copy of the message whose text is cut to textBytes. The other fields get
 // smaller shares, because people read the text. Cutting at the end is safe, because both the text
 // and the list of reasons begin with the most important part.
-func (m message) shortened(textBytes int) message {
+func (m Message) shortened(textBytes int) Message {
 	if len(m.Text) > textBytes {
 		m.Text = truncate(m.Text, textBytes) + "\n" + shortenedNotice
 	}

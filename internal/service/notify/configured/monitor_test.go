@@ -1,4 +1,4 @@
-package notify
+package configured
 
 import (
 	"crypto/tls"
@@ -11,6 +11,7 @@ import (
 
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/service/notify"
 )
 
 func TestPingReadsTheResponse(t *testing.T) {
@@ -23,8 +24,8 @@ func TestPingReadsTheResponse(t *testing.T) {
 		{status: 200, body: `{"ok":true}`},
 		{status: 200, body: "<p>An earlier request got OK (not found).</p>"},
 		{status: 201, body: "Created"},
-		{status: 200, body: "OK (not found)\n", want: ErrUnknownCheck.Error()},
-		{status: 200, body: "OK (rate limited)", want: ErrRateLimited.Error()},
+		{status: 200, body: "OK (not found)\n", want: notify.ErrUnknownCheck.Error()},
+		{status: 200, body: "OK (rate limited)", want: notify.ErrRateLimited.Error()},
 		{status: 404, body: `{"ok":false}`, want: "answered 404 Not Found\n" + `{"ok":false}`},
 	} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -54,12 +55,12 @@ func TestPingIsAPlainGet(t *testing.T) {
 
 // forBoth runs a test for notify and for heartbeat. send makes one request with a value of the setting.
 func forBoth(t *testing.T, test func(t *testing.T, send func(value string) error)) {
-	t.Run(RecipientKey, func(t *testing.T) {
+	t.Run(notify.RecipientKey, func(t *testing.T) {
 		test(t, func(value string) error {
 			return NewRecipient(configOf(t, "notify: %s", value), webhook.NewSecret()).Send(t.Context(), allClear)
 		})
 	})
-	t.Run(MonitorKey, func(t *testing.T) {
+	t.Run(notify.MonitorKey, func(t *testing.T) {
 		test(t, func(value string) error {
 			return NewMonitor(configOf(t, "heartbeat: %s", value)).Ping(t.Context())
 		})

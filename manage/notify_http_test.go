@@ -1,0 +1,26 @@
+package manage
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+)
+
+func TestPostReachesARealServer(t *testing.T) {
+	received := make(chan string, 1)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		received <- r.Method + " " + r.Header.Get("Content-Type") + " " + string(body)
+		w.WriteHeader(http.StatusNoContent)
+	}))
+	defer server.Close()
+
+	require.NoError(t, post(t.Context(), server.URL, []byte(`{"alarm":true}`)))
+
+	require.Equal(t, `POST application/json {"alarm":true}`, testkit.Receive(t, received))
+}
