@@ -10,7 +10,7 @@
 // span. Pages only tell the caller where to look: the values in events are always read with SQL.
 //
 // Retention also uses this package, to erase deleted data from the log's own file. See
-// Header.ZeroUnusedSpace.
+// Header.ZeroUnusedSpace. SeekFrom makes a query read only the pages of its range.
 //
 // The README of package capture lists the rules that make this correct, and their tests.
 package pages

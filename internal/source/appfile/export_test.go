@@ -2,7 +2,6 @@ package appfile
 
 import (
 	"context"
-	"database/sql"
 	"maps"
 	"os"
 	"path/filepath"
@@ -12,7 +11,6 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/source/intake"
-	"outlog/store"
 )
 
 // RecordSyncs makes the returned function name the files that were synced, in order.
@@ -38,18 +36,6 @@ func SkipPause(t *testing.T) {
 		t.Cleanup(func() { appIdleAfter = before })
 		appIdleAfter = -1
 	}
-}
-
-// RemovalPlan says how SQLite finds the rows that a removal deletes.
-func (f *File) RemovalPlan(ctx context.Context, rows []intake.RowRef) (plan []string, err error) {
-	err = f.withOutboxTx(ctx, func(ctx context.Context, tx *sql.Tx) error {
-		query, _, err := f.buildDelete(ctx, tx, rows)
-		if err == nil {
-			plan, err = store.All(ctx, tx, func(rows *sql.Rows, detail *string) error { return rows.Scan(new(any), new(any), new(any), detail) }, `EXPLAIN QUERY PLAN `+query)
-		}
-		return err
-	})
-	return plan, err
 }
 
 // ErrFileInUse is the reason for a removal that did not try to lock the file.

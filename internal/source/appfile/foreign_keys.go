@@ -3,6 +3,7 @@ package appfile
 import (
 	"context"
 	"database/sql"
+	"encoding/json"
 	"fmt"
 
 	"outlog/store"
@@ -46,17 +47,18 @@ func (t *outboxTable) loadForeignKeys(ctx context.Context, q store.Querier) (err
 }
 
 // checkUnreferenced returns an error if a foreign key refers to one of the rows with the given
-// numbers, which are separated by commas.
-func (t *outboxTable) checkUnreferenced(ctx context.Context, q store.Querier, numbers string) error {
+// numbers.
+func (t *outboxTable) checkUnreferenced(ctx context.Context, q store.Querier, numbers []int64) error {
+	numbersJSON, _ := json.Marshal(numbers) // Numbers always encode.
 	for _, key := range t.foreignKeys {
 		query := fmt.Sprintf(`
 			SELECT parent.%[1]s
 			FROM %[2]s parent JOIN %[3]s child ON %[4]s
-			WHERE parent.%[1]s IN (%[5]s)
-			LIMIT 1`, t.quotedKey, t.quotedName, quoteIdentifier(key.childTable), key.joinCondition, numbers)
+			WHERE parent.%[1]s IN (SELECT value FROM json_each(?))
+			LIMIT 1`, t.quotedKey, t.quotedName, quoteIdentifier(key.childTable), key.joinCondition)
 
 		var number int64
-		found, err := store.Found(q.QueryRowContext(ctx, query), &number)
+		found, err := store.Found(q.QueryRowContext(ctx, query, string(numbersJSON)), &number)
 		if err != nil {
 			return fmt.Errorf("check the foreign key of the table %s: %w", key.childTable, err)
 		}

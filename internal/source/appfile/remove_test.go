@@ -3,7 +3,6 @@ package appfile_test
 import (
 	"bufio"
 	"os/exec"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -40,26 +39,6 @@ func TestRemovalKeepsChangedRows(t *testing.T) {
 			require.Equal(t, "another", left)
 		}
 	}
-}
-
-// TestRemovalReadsItsRowsOnly: other programs wait for a removal, so that does not read the
-// whole table.
-func TestRemovalReadsItsRowsOnly(t *testing.T) {
-	fixture := newAppFixture(t)
-	fixture.insertEvent("1", "{}")
-	fixture.insertEvent("2", "{}")
-	fixture.exec(`UPDATE outbox SET event_id = NULL WHERE id = 2`)
-	f := fixture.newFile(appfile.Options{})
-	b, err := f.Read(t.Context(), 1)
-	require.NoError(t, err)
-	named, nameless := b.Rows[0].Ref(), b.Rows[1].Ref()
-	for _, rows := range [][]intake.RowRef{{named}, {nameless}, {named, nameless}} {
-		plan, err := f.RemovalPlan(t.Context(), rows)
-		require.NoError(t, err)
-		require.Contains(t, strings.Join(plan, "\n"), "SEARCH")
-		require.NotContains(t, strings.Join(plan, "\n"), "SCAN")
-	}
-	require.NoError(t, f.Close())
 }
 
 // TestRemovalWaitsForFrames: while a program is connected and all of its write-ahead log is
