@@ -34,6 +34,12 @@ func (s *tableSchema) spanClauses(span pages.Span) []rangeClause {
 		conditions = append(conditions, row+` <= `+bound)
 	}
 
+	if s.isInRowidOrder {
+		for i := range conditions {
+			conditions[i] = pages.SeekBound(conditions[i])
+		}
+	}
+
 	if conditions == nil {
 		return []rangeClause{{sql: s.orderBy}}
 	}

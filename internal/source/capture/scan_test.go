@@ -127,9 +127,37 @@ func TestKeys(t *testing.T) {
 			}
 			for query, arguments := range queries {
 				plan := testkit.QueryPlan(t, f.app, query, make([]any, arguments)...)
+				plan = withoutSeekRow(plan)
 				require.True(t, len(plan) == 1 && strings.HasPrefix(plan[0], "SEARCH"), "%s: %v", query, plan)
 			}
 		})
+	}
+}
+
+// withoutSeekRow removes the steps that find the one row of pages.SeekFrom from a plan.
+func withoutSeekRow(plan []string) []string {
+	return slices.DeleteFunc(plan, func(step string) bool {
+		return strings.HasPrefix(step, "SEARCH sqlite_schema") || strings.HasPrefix(step, "SCALAR SUBQUERY")
+	})
+}
+
+// The application may have analyzed a table while it was nearly empty.
+func TestRangesAreSoughtDespiteStatistics(t *testing.T) {
+	for _, table := range []string{`(id INTEGER PRIMARY KEY, name)`, `(id TEXT PRIMARY KEY, name)`, `(id TEXT PRIMARY KEY, name) WITHOUT ROWID`} {
+		for _, analyzedRows := range []int{1, 5} {
+			f := newCaptureFixture(t, `CREATE TABLE t `+table+`; CREATE INDEX t_all ON t (name, id);`+fill(1, analyzedRows)+`ANALYZE`)
+			f.start()
+			schema := f.table().schema
+			bound := pages.Bound{Key: []any{nil}}
+			planOf := func(span pages.Span) []string {
+				clause := schema.spanClauses(span)[0]
+				return withoutSeekRow(testkit.QueryPlan(t, f.app, schema.selectAll+clause.sql, clause.args...))
+			}
+
+			require.Regexp(t, `^SEARCH t .*>\? AND \w+<\?\)$`, strings.Join(planOf(pages.Span{After: bound, Through: bound}), ";"))
+			require.Regexp(t, `^SEARCH t .*>\?\)$`, strings.Join(planOf(pages.Span{After: bound}), ";"))
+			require.Equal(t, []string{"SCAN t"}, planOf(pages.Span{}), "the whole table needs no sorting")
+		}
 	}
 }
 
