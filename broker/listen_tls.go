@@ -7,11 +7,12 @@ import (
 	"crypto/x509"
 	"fmt"
 	"net"
-	"os"
 	"slices"
 	"sync"
 	"syscall"
 	"time"
+
+	"outlog/internal/base/platform"
 )
 
 // listenerTLS reads a listener's TLS files for each handshake, so that a renewal needs no restart. While
@@ -150,7 +151,7 @@ func (l *listenerTLS) reloadAuthorities() error {
 // readPEM reads a file, and rejects a renewed one that ends within a block. Package tls would use the
 // part of a chain or bundle that is written so far.
 func (l *listenerTLS) readPEM(path string) ([]byte, error) {
-	text, err := os.ReadFile(path)
+	text, err := platform.ReadPEM(path)
 	if err != nil {
 		return nil, err
 	}

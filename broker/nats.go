@@ -181,11 +181,8 @@ func (n NATS) connectOptions() (opts []nats.Option) {
 	if n.Token != "" {
 		opts = append(opts, nats.Token(n.Token))
 	}
-	if n.CA != "" {
-		opts = append(opts, nats.RootCAs(n.CA))
-	}
-	if n.Cert != "" {
-		opts = append(opts, nats.ClientCert(n.Cert, n.Key))
+	if n.CA != "" || n.Cert != "" {
+		opts = append(opts, n.tlsFilesOption())
 	}
 
 	// The addresses that a cluster announces would bypass a reverse proxy.

@@ -6,11 +6,11 @@ import (
 	"encoding/json"
 	"encoding/pem"
 	"fmt"
-	"io"
-	"os"
 	"regexp"
 	"slices"
 	"time"
+
+	"outlog/internal/base/platform"
 )
 
 // Validity is the lifetime of a file with certificates or credentials. It is zero if the file never expires,
@@ -97,17 +97,11 @@ func CredentialsValidity(path string) Validity {
 	}
 }
 
-// readIfPossible returns up to 4 MiB of a file, or nil.
+// readIfPossible returns the text of a file with certificates or credentials, or nil.
 func readIfPossible(path string) []byte {
 	if path == "" {
 		return nil
 	}
-	file, err := os.Open(path)
-	if err != nil {
-		return nil
-	}
-	defer file.Close()
-
-	text, _ := io.ReadAll(io.LimitReader(file, 4<<20))
+	text, _ := platform.ReadPEM(path)
 	return text
 }
