@@ -103,6 +103,8 @@ func (o observation) notRecoveredReason(key rules.Key, incident rules.Incident, 
 	case incident.HasUnfinishedWork:
 		detail = subject + " has not finished the events of " + theIncident
 		advice = "the incident ends when they are delivered or discarded"
+	case stageFacts.AwaitsRun:
+		advice = "the incident ends when a run of its schedule succeeds"
 	}
 
 	reason := NotRecovered.ReasonSince(key.Stage, incident.Since, detail, advice)

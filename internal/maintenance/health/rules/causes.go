@@ -77,6 +77,8 @@ const (
 	DiskSpaceTopic Topic = "room"  // The disk or the disk budget is running out.
 )
 
+func (t Topic) isAboutEvents() bool { return t == FlowTopic || t == OperatorTopic }
+
 // Cause is a kind of problem. The saved State has copies of it, so its JSON is a stored format.
 type Cause struct {
 	Name string `json:"name"`
@@ -139,6 +141,9 @@ type Facts struct {
 
 	// Redriving is true while formerly dead events are being retried. They may die again.
 	Redriving bool
+
+	// AwaitsRun is true if a schedule's run was given up, and none of its later runs has succeeded yet.
+	AwaitsRun bool
 
 	// Failing counts the events that will be retried, and Dead those that wait for an operator.
 	Failing, Dead int64

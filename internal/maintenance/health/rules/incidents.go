@@ -246,9 +246,8 @@ func (i *Incident) updateUnfinishedWork(topic Topic, facts *Facts) {
 	}
 	i.AffectedThrough = min(i.AffectedThrough, facts.Head) // The log may have been restored from a backup.
 
-	isAboutEvents := topic == FlowTopic || topic == OperatorTopic
 	hasAffectedBacklog := facts.FirstUndelivered != 0 && facts.FirstUndelivered <= i.AffectedThrough
-	i.HasUnfinishedWork = i.Open && isAboutEvents && hasAffectedBacklog
+	i.HasUnfinishedWork = i.Open && topic.isAboutEvents() && hasAffectedBacklog
 }
 
 // updateCounts records how many dead, failing or late events the incident affects. A tenfold
@@ -288,7 +287,8 @@ func (i Incident) hasRecovered(topic Topic, facts *Facts) bool {
 	awaitsSuccess := i.NeedsSuccess && facts.Successes == i.Successes
 	// Events that die leave the backlog, but that is no recovery.
 	hasStuckEvents := topic == FlowTopic && facts.Stuck > 0
-	return !i.HasUnfinishedWork && !awaitsSuccess && !hasStuckEvents
+	awaitsRun := topic.isAboutEvents() && facts.AwaitsRun
+	return !i.HasUnfinishedWork && !awaitsSuccess && !hasStuckEvents && !awaitsRun
 }
 
 // raise lifts the incident to the level of a timer's cause. serial numbers this rise, so that it

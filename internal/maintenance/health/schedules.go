@@ -1,0 +1,78 @@
+package health
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"outlog/internal/base/human"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health/rules"
+	"outlog/store"
+)
+
+// A schedule gives up a failed run when the next one is due. That is no recovery, so the run counts as failing or
+// dead at its consumer until a later run succeeds. All failed runs in a row are then one incident.
+
+func addScheduleFailures(ctx context.Context, q store.Querier, consumers []Consumer) error {
+	failures, err := delivery.ScheduleFailures(ctx, q)
+	if err != nil {
+		return err
+	}
+
+	for _, failure := range failures {
+		if i := slices.IndexFunc(consumers, func(c Consumer) bool { return c.Name == failure.Consumer }); i >= 0 {
+			consumers[i].scheduleFailures = append(consumers[i].scheduleFailures, failure)
+		}
+	}
+	return nil
+}
+
+// addScheduleFacts adds the runs that were given up to the input of the health rules. A run that an
+// operator has discarded needs no further attention, but still keeps the incidents open.
+func (c *ConsumerFacts) addScheduleFacts(facts *rules.Facts, now time.Time) {
+	for _, failure := range c.scheduleFailures {
+		facts.AwaitsRun = true
+		switch failure.State {
+		case delivery.RunDead:
+			facts.Dead++
+		case delivery.RunFailing:
+			facts.Failing++
+			facts.FailingFor = max(facts.FailingFor, now.Sub(failure.Since).Abs()) // The clock may have been set back.
+		}
+	}
+}
+
+// withScheduleFailures adds the runs that were given up to the reasons about a consumer's failed events.
+func (c *ConsumerFacts) withScheduleFailures(reasons []Reason, now time.Time) []Reason {
+	for _, failure := range c.scheduleFailures {
+		kind := c.kindOf(failure)
+		if kind == nil {
+			continue
+		}
+
+		since := fmt.Sprintf("no run of schedule %s has succeeded since %s",
+			human.Printable(failure.Schedule), formatTime(failure.Since, now))
+		if i := slices.IndexFunc(reasons, kind.Is); i >= 0 {
+			reasons[i].Detail += "; " + since
+			continue
+		}
+		reasons = append(reasons, kind.ReasonSince(ConsumerComponent(c.Name), failure.Since,
+			since+": "+human.Printable(failure.Error), "fix the cause; the next run then ends this"))
+	}
+	return reasons
+}
+
+// kindOf returns the kind that a parked event in the same state would have, or nil if it needs no reason.
+func (c *ConsumerFacts) kindOf(failure delivery.ScheduleFailure) *Kind {
+	switch {
+	case failure.State == delivery.RunDead:
+		return EventsDead
+	case failure.State == delivery.RunDiscarded, c.Paused:
+		return nil
+	case c.Live == nil:
+		return FailingNotRunning
+	}
+	return EventsFail
+}
