@@ -79,7 +79,7 @@ func TestTestingIsTheExample(t *testing.T) {
 func TestCodeInManualRuns(t *testing.T) {
 	examples := ""
 	for _, file := range goFiles(t) {
-		if name := filepath.Base(file); strings.HasSuffix(name, "example_test.go") || name == "guide_test.go" || file == "examples/quickstart/main.go" {
+		if name := filepath.Base(file); strings.HasSuffix(name, "example_test.go") || name == "guide_test.go" || isManualsProgram(file) {
 			b, err := os.ReadFile(file)
 			require.NoError(t, err)
 			examples += unindented(strings.ReplaceAll(string(b), "testdata/", "")) // where the examples have their files
@@ -96,6 +96,11 @@ func TestCodeInManualRuns(t *testing.T) {
 		}
 	}
 	require.Greater(t, blocks, 10)
+}
+
+// isManualsProgram reports whether a file belongs to a program that the manual walks through.
+func isManualsProgram(file string) bool {
+	return file == "examples/quickstart/main.go" || filepath.Dir(file) == "examples/coldstore"
 }
 
 // unindented is a text without white space at the beginning of its lines.
