@@ -62,8 +62,8 @@ func (b *applyBreaker) recordBatch(plan batchPlan, result batchResult, wallTime 
 		b.stats.RecordSuccess(applied, parked.Response{At: wallTime, Duration: now.Sub(result.startedAt)}, recovered)
 	}
 	if result.failure != nil {
-		b.flow.RecordFailure(now, &result.failure.Failure)
-		b.stats.RecordFailure(&result.failure.Failure, wallTime)
+		b.flow.RecordFailure(now, result.failure)
+		b.stats.RecordFailure(result.failure, wallTime)
 	}
 	b.publishState()
 }

@@ -61,6 +61,6 @@ func checkInventory(ctx context.Context, q store.Querier) (string, error) {
 	var reservations, skus int64
 	err = q.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM reservations), (SELECT count(*) FROM inventory)`).
 		Scan(&reservations, &skus)
-	return fmt.Sprintf("%d reservations of %d SKUs, %d events not applied",
-		reservations, skus, progress.unappliedEvents), err
+	return fmt.Sprintf("%s of %s, %s not applied",
+		counted(reservations, "reservation"), counted(skus, "SKU"), counted(progress.unappliedEvents, "event")), err
 }

@@ -80,5 +80,5 @@ func checkNotifications(ctx context.Context, q store.Querier) (string, error) {
 		return "", fmt.Errorf("%d notifications for %d events, of which %d are not applied",
 			notifications, events, progress.unappliedEvents)
 	}
-	return fmt.Sprintf("%d notifications, %d events not applied", notifications, progress.unappliedEvents), nil
+	return fmt.Sprintf("%s, %s not applied", counted(notifications, "notification"), counted(progress.unappliedEvents, "event")), nil
 }

@@ -2,7 +2,6 @@ package orders
 
 import (
 	"context"
-	"fmt"
 
 	"outlog/store"
 )
@@ -67,5 +66,5 @@ func checkOrders(ctx context.Context, q store.Querier) (string, error) {
 
 	var orders, events int64
 	err := q.QueryRowContext(ctx, `SELECT count(*), coalesce(sum(version), 0) FROM orders`).Scan(&orders, &events)
-	return fmt.Sprintf("%d orders with %d events", orders, events), err
+	return counted(orders, "order") + " with " + counted(events, "event"), err
 }

@@ -123,3 +123,11 @@ func readProgress(ctx context.Context, q store.Querier, consumer string) (p cons
 	p.hasRun = true
 	return p, nil
 }
+
+// counted returns a number with its noun, such as "1 order" or "2 orders".
+func counted(number int64, noun string) string {
+	if number == 1 {
+		return "1 " + noun
+	}
+	return fmt.Sprintf("%d %ss", number, noun)
+}

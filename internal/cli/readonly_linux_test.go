@@ -80,7 +80,7 @@ func TestReadOnlyDisk(t *testing.T) {
 			require.NoError(t, chaos.AwaitCaughtUp(testkit.Limited(t), dir, time.Hour))
 			checks, err := exec.Command("outlog", "verify", "--dir", dir).Output()
 			require.NoError(t, err, string(checks))
-			found := regexp.MustCompile(`(\d+) orders with`).FindSubmatch(checks)
+			found := regexp.MustCompile(`(\d+) orders? with`).FindSubmatch(checks)
 			require.NotNil(t, found, string(checks))
 			orders, err := strconv.Atoi(string(found[1]))
 			require.NoError(t, err)
