@@ -1,44 +1,37 @@
-// Package consumer passes the events of a log to handlers. Each event is applied once, and
-// the events of an aggregate are applied in order.
+// Package consumer passes events to your handlers. A consumer has a name, and a route for each event
+// type that it handles. It gets the events of an aggregate in order, and resumes after a restart.
 //
-// # Model
+//	reserve := orderPlaced.Apply(func(ctx context.Context, tx *store.Tx, e consumer.Event[Order]) error {
+//		_, err := tx.ExecContext(ctx, `INSERT INTO reservations VALUES (?, ?)`, e.AggregateID, e.Data.Qty)
+//		return err
+//	})
+//	err := n.Handle(consumer.Options{Name: "stock", Start: consumer.Beginning, Routes: []consumer.Route{reserve}})
 //
-// A consumer reads events from the log, after its own cursor. A delivery from the stream
-// only wakes it up. So a message that is not in the log is never applied, whatever the
-// stream contains. If the stream is down, the consumer keeps working, and is woken by each
-// commit instead.
+// Most programs need only these names:
 //
-// A batch is one transaction, in which the handlers' effects, the inbox rows and the
-// cursor commit together. The inbox is the table that records which events a consumer has
-// applied. Deliveries are acknowledged only after the commit.
+//   - [Options] gives a consumer its name, its start and its routes. Pass it to
+//     [outlog/node.Node.Handle].
+//   - [Apply] routes events to a handler that writes to the node's database. Its writes through tx
+//     commit together with the record that the event is applied, so they happen exactly once. The
+//     handler itself may run again, and all other writers wait for it, so call no other service there.
+//   - [Do] routes events to a handler that acts elsewhere, for example by sending a mail. It runs
+//     outside of any transaction, and at least once. Pass the event's ID on as the idempotency key.
+//   - [Event] is what a handler gets.
 //
-// An event that fails is parked: it gets a row that schedules its retry. An event counts as
-// applied if it is not parked, and it either has an inbox row or the cursor is past it.
+// The types of package [outlog/event] have Apply and Do as methods, which check the payload's type.
 //
-// # Invariants and what checks them
+// # When a handler fails
 //
-//  1. The cursor is past an event only if it is applied, parked, discarded, left
-//     out by a reset, or of a type without a route (check "consumers agree").
-//  2. An event with an inbox row is never handled again (TestRedeliveryIsNotASecondEffect).
-//  3. While an event is parked, no later event of its aggregate is handled
-//     (TestParkedAggregateWaitsInOrder, TestMixedRoutesKeepOrder).
-//  4. A batch commits only if the consumer's row in the database has not changed since
-//     the batch was read (TestTwoInstancesApplyOnce, TestStaleBatchIsNotApplied).
-//  5. Only deliveries that are finished are acked (TestAckComesAfterCommit).
-//  6. Only a handler's own failure counts as an attempt. Outages, database errors,
-//     stops and crashes do not (TestOutageInTheMiddleOfABatch,
-//     TestHiddenDatabaseErrorUsesNoAttempt, TestStopCountsNoAttempt).
-//  7. An event that is marked as running, but that this run is not handling, becomes
-//     due again within Options.Poll (TestCommitThatReportsAnErrorLeavesNothingRunning).
-//  8. Crashes make an event dead only if the process has crashed three times while that
-//     event ran alone (TestLongDoHandlerIsNotBlamedForCrashes, TestEventThatEndsTheProcessIsIsolated).
+// After an error or a panic, the event is retried with a growing delay. Later events of its aggregate
+// wait, and all others continue. After [Options.MaxAttempts], the event is a dead letter, which stays
+// until an operator or package [outlog/manage] retries or discards it. Wrap the error to choose
+// otherwise:
 //
-// TestModel checks all of these invariants with random histories, and TestScheduleModel
-// checks the rules of scheduling.
+//   - [Outage] says that a service is down, and that the event is not at fault. The consumer waits for
+//     the service, and no event uses up attempts.
+//   - [Permanent] says that no retry can help. The event is dead at once.
+//   - [Later] postpones the event without a failure.
 //
-// # Where to start
-//
-// The ordinary path is loop.go, which waits, plans a batch, commits it and acknowledges, and then
-// batch.go, which has the transaction. dispatch.go passes the events of Do routes to package
-// dispatch. README.md lists the other parts.
+// Package node runs the consumers, so programs rarely need [New], [Consumer], or the functions that take
+// a database. README.md explains how a consumer works.
 package consumer

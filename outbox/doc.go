@@ -1,24 +1,19 @@
-// Package outbox implements the event log. Events are rows of the table outbox, and are
-// written in the same transaction as the business rows that they describe.
+// Package outbox is the event log. Events are rows of the table outbox, and are written in the same
+// transaction as the business rows that they describe.
 //
-// # Model
+//	err := n.Update(ctx, func(tx *store.Tx) error {
+//		// Insert the order through tx, and then its event:
+//		_, err := n.Append(ctx, tx, outbox.Event{AggregateType: "order", AggregateID: "42", Type: "OrderPlaced", Data: order})
+//		return err
+//	})
 //
-// An event's position is its rowid, which orders the log. SQLite has one writer at a time,
-// so rows become visible in the order of their positions. A reader that remembers the last
-// position it has seen (a cursor) therefore cannot skip an event. This is not true of
-// databases with concurrent writers. Gaps between positions are normal.
+// Most programs need only these names:
 //
-// # Invariants and what checks them
+//   - [Event] is what you append. Its fields can also delay it, or expect a version of its aggregate.
+//     Package [outlog/event] makes events whose payload the compiler checks.
+//   - [Appended] has the id and the position that an event got. Positions order the log, and may have gaps.
+//   - [ErrVersionConflict] says that the aggregate was not at the expected version.
+//   - [Record] is a stored event, as [Log.Read] returns it.
 //
-//  1. An event is in the log if and only if its transaction committed
-//     (TestRollbackExposesNothing).
-//  2. A position is never used twice, even after all events were pruned
-//     (TestSequenceOutlivesPruning; trigger outbox_after_insert).
-//  3. Versions of an aggregate are contiguous from 1, even after pruning, unless
-//     node.Options.Forget is set (trigger outbox_after_insert; check "contiguous versions").
-//  4. Rows are never changed, and removed only up to pruned_through
-//     (triggers outbox_no_update, outbox_no_delete).
-//  5. Append is idempotent per event id (TestAppendSameID).
-//
-// Start reading at append.go.
+// Package node opens the log, so programs rarely need [Open]. README.md has the log's invariants.
 package outbox

@@ -8,6 +8,12 @@
 //	n.Appended(outbox.Event{Type: "OrderPlaced", Data: order})
 //	n.Applied("stock", outbox.Event{Type: "OrderPlaced"})
 //
+// Most tests need only these names:
+//
+//   - [New] starts a node, with the tables of [Schema] and the consumers of [Handle].
+//   - [Node.Drain] waits until the consumers have finished.
+//   - [Node.Appended] and [Node.Applied] assert that an event was stored, or handled.
+//
 // The schema is migrated once in a process, and then copied for each
 // node. Any number of nodes may run at once (t.Parallel). When the test
 // ends, the node is stopped and every check of its store is run.
@@ -32,6 +38,4 @@
 // again on the same files. After a simulated crash, nothing more is stored or published,
 // so the files are left as after SIGKILL. The test's own goroutines keep running, and
 // their writes return ErrCrashed.
-//
-// Start reading at New.
 package outlogtest

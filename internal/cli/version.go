@@ -57,7 +57,7 @@ func readVersions() versions {
 }
 
 // release is the version of this source. Raise it with the first change after a release, and
-// give it a section in upgrading.md.
+// list its steps in upgrading.md.
 const release = "v0.11.0"
 
 // applyBuildInfo sets the version and the revision from Go's build information. outlog may be

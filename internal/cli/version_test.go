@@ -41,5 +41,5 @@ func TestVersionOfEachBuild(t *testing.T) {
 func TestUpgradingHasThisVersion(t *testing.T) {
 	page, err := os.ReadFile("../../docs/reference/upgrading.md")
 	require.NoError(t, err)
-	require.Contains(t, string(page), "\n## "+release[1:strings.LastIndex(release, ".")]+"\n")
+	require.Contains(t, string(page), " to "+release[1:strings.LastIndex(release, ".")]+"\n", "the heading of its steps")
 }
