@@ -8,6 +8,9 @@ const nested = {
   rollBack: 'ROLLBACK TO outlog_block; RELEASE outlog_block',
 }
 
+/** The databases on which an outermost block is running. */
+const inBlock = new WeakSet<object>()
+
 const advice = 'await before or after the transaction, and not inside it'
 
 /**
@@ -23,7 +26,19 @@ export function transaction<Database extends { exec(sql: string): unknown }, T>(
     throw new TypeError("unsupported connection; pass a database of node:sqlite, or use your library's own transactions")
   requireSynchronous(work)
 
-  const statements = isInTransaction(db) ? nested : outermost
+  if (isInTransaction(db)) return runBlock(db, nested, work)
+  if (inBlock.has(db))
+    throw new Error('SQLite has rolled the outer transaction back; let the earlier error leave the outer block')
+
+  inBlock.add(db)
+  try {
+    return runBlock(db, outermost, work)
+  } finally {
+    inBlock.delete(db)
+  }
+}
+
+function runBlock<Database extends { exec(sql: string): unknown }, T>(db: Database, statements: typeof nested, work: (db: Database) => T): T {
   db.exec(statements.begin)
   try {
     const result = work(db)

@@ -63,6 +63,18 @@ const behaviours: Record<string, (db: DB) => void> = {
     assertCommitted(db, [1, 3])
   },
 
+  'commits no inner block after SQLite has rolled the outer one back'(db) {
+    const work = (): void => {
+      insert(db, 1)
+      assert.throws(() => transaction(db, () => db.exec('INSERT OR ROLLBACK INTO done (id) VALUES (1)')), /UNIQUE/)
+      transaction(db, () => insert(db, 2))
+    }
+
+    assert.throws(() => transaction(db, work), /rolled the outer transaction back/)
+    transaction(db, () => insert(db, 3))
+    assertCommitted(db, [3])
+  },
+
   'refuses an async function or a generator without calling it'(db) {
     let calls = 0
     const asynchronous = async (): Promise<number> => await Promise.resolve(++calls)
