@@ -260,3 +260,27 @@ func TestFailuresOfAnUnknownConsumer(t *testing.T) {
 	require.Len(t, errs, 1)
 	requireLibraryError(t, errs[0], consumer.ErrUnknown)
 }
+
+// In a bubble only sleeps take time, so a consumer that waits for its poll would show.
+func TestActionsTakeEffectAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var isFixed atomic.Bool
+		route := placed.Apply(func(context.Context, *store.Tx, consumer.Event[int]) error {
+			if isFixed.Load() {
+				return nil
+			}
+			return consumer.Permanent(errors.New("no such article"))
+		})
+		n := outlogtest.New(t, noBroker, outlogtest.Handle(consumer.Options{
+			Name: "stock", Start: consumer.Beginning, Poll: time.Minute, Routes: []consumer.Route{route},
+		}))
+		id := n.MustAppend(placed.Event("1", 1))[0].ID
+		n.Drain(t.Context())
+		isFixed.Store(true)
+
+		require.NoError(t, manage.Retry(t.Context(), n.Node, "stock", id))
+		synctest.Wait()
+
+		n.Applied("stock", placed.Event("1", 1))
+	})
+}
