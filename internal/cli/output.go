@@ -74,7 +74,6 @@ var (
 	writeJSON       = terminal.WriteJSON
 	newTable        = terminal.NewTable
 	newList         = terminal.NewList
-	newProgress     = terminal.NewProgress
 	newByteProgress = terminal.NewByteProgress
 	newSpinner      = terminal.NewSpinner
 )
