@@ -15,7 +15,15 @@ import (
 // A schedule gives up a failed run when the next one is due. That is no recovery, so the run counts as failing or
 // dead at its consumer until a later run succeeds. All failed runs in a row are then one incident.
 
-func addScheduleFailures(ctx context.Context, q store.Querier, consumers []Consumer) error {
+func readScheduleFacts(ctx context.Context, q store.Querier, consumers []Consumer) error {
+	inAJob, err := delivery.ConsumersInAJob(ctx, q)
+	if err != nil {
+		return err
+	}
+	for i := range consumers {
+		consumers[i].isInAJob = slices.Contains(inAJob, consumers[i].Name)
+	}
+
 	failures, err := delivery.ScheduleFailures(ctx, q)
 	if err != nil {
 		return err
@@ -27,6 +35,19 @@ func addScheduleFailures(ctx context.Context, q store.Querier, consumers []Consu
 		}
 	}
 	return nil
+}
+
+// MarkRunWithheld reports that a schedule's run is overdue while a consumer of it is paused. That pause
+// then causes a reminder, although no event waits.
+func (r *Report) MarkRunWithheld(consumer string) {
+	r.withholdingRuns = append(r.withholdingRuns, consumer)
+}
+
+// isWorkingOnAJob reports whether a slow attempt may be that of a schedule's run. That is no stall, even
+// after a failure.
+func (c *ConsumerFacts) isWorkingOnAJob() bool {
+	isWorking := c.Live.HandlingFor > 0 && !c.Live.Overdue
+	return isWorking && (c.isInAJob || len(c.scheduleFailures) > 0)
 }
 
 // addScheduleFacts adds the runs that were given up to the input of the health rules. A run that an

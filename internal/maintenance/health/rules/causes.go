@@ -144,6 +144,8 @@ type Facts struct {
 
 	// AwaitsRun is true if a schedule's run was given up, and none of its later runs has succeeded yet.
 	AwaitsRun bool
+	// WithholdsRun is true if a schedule appends no run, because this stage is paused.
+	WithholdsRun bool
 
 	// Failing counts the events that will be retried, and Dead those that wait for an operator.
 	Failing, Dead int64
@@ -196,7 +198,7 @@ func (f Facts) Causes() []Cause {
 		{Failing, isActive && f.Failing > 0},
 		{Late, isActive && f.MaxDelay > 0 && f.OldestAge > f.MaxDelay},
 		{NeedsOperator, f.Dead > 0},
-		{PausedWithBacklog, f.Paused && !f.Removed && f.FirstUndelivered != 0},
+		{PausedWithBacklog, f.Paused && !f.Removed && (f.FirstUndelivered != 0 || f.WithholdsRun)},
 	}
 
 	causes := slices.Clone(f.Faults)

@@ -212,6 +212,9 @@ func (i Incident) advance(topic Topic, worst *Timer, facts *Facts, elapsed time.
 	case facts.Paused:
 		// A pause acknowledges the incident. It stays open, even at the level OK.
 		i.Level = causeLevel
+	case topic == OperatorTopic && worst == nil && facts.AwaitsRun && !i.HasUnfinishedWork:
+		// So does the discard of a dead run. The next dead event then causes an alarm of its own.
+		i.Level = OK
 	case facts.Removed || i.ImprovedFor >= SettleTime:
 		// A critical incident falls to Degraded, unless its cause is still critical.
 		i.Level = max(causeLevel, min(previous.Level, Degraded))
