@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptrace"
 	"net/url"
+	"sync/atomic"
 
 	"outlog/internal/service/notify"
 )
@@ -54,6 +56,8 @@ func (s statusError) mayMeanTooLarge() bool {
 // request returns the beginning of the response's body. It follows no redirect, because a login page would
 // look like a success.
 func request(ctx context.Context, method, address string, body []byte) (string, error) {
+	var hasResponded atomic.Bool
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotFirstResponseByte: func() { hasResponded.Store(true) }})
 	req, err := http.NewRequestWithContext(ctx, method, address, bytes.NewReader(body))
 	if err != nil {
 		return "", err
@@ -65,6 +69,9 @@ func request(ctx context.Context, method, address string, body []byte) (string, 
 
 	client := http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	response, err := client.Do(req)
+	if err != nil && hasResponded.Load() { // The error may quote an echo of the secret URL.
+		return "", errors.New("the server's response is incomplete, or is not valid HTTP")
+	}
 	if err != nil {
 		return "", err
 	}

@@ -24,3 +24,17 @@ func TestPostReachesARealServer(t *testing.T) {
 
 	require.Equal(t, `POST application/json {"alarm":true}`, testkit.Receive(t, received))
 }
+
+func TestEchoOfTheURLIsNotQuoted(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
+			_, _ = io.WriteString(conn, "GET "+r.URL.Path+" HTTP/1.1\r\n\r\n")
+			_ = conn.Close()
+		}
+	}))
+	defer server.Close()
+
+	err := ping(t.Context(), server.URL+"/secret")
+
+	require.EqualError(t, err, "the server's response is incomplete, or is not valid HTTP")
+}

@@ -234,3 +234,34 @@ func TestURLAndHeartbeat(t *testing.T) {
 		require.NotContains(t, log.String(), "secret")
 	})
 }
+
+// The recipient's last message may be from after the backup, so the first start reports the state again.
+func TestRestoredLogReportsItsState(t *testing.T) {
+	for name, hasDeadEvent := range map[string]bool{"healthy": false, "with a dead event": true} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var mail mailer
+				mail.isFixed.Store(!hasDeadEvent)
+				original := outlogtest.New(t, noBroker, mail.option(), notifying(newPager().options()))
+				original.MustAppend(placed.Event("1", 1))
+				time.Sleep(time.Minute)
+				dir := t.TempDir()
+				require.NoError(t, original.Store().Backup(t.Context(), node.DatabasePath(dir)))
+
+				pager := newPager()
+				for range 2 {
+					n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true})
+					require.NoError(t, err)
+					require.NoError(t, errors.Join(n.Handle(mail.consumer()), manage.Notify(n, pager.options()), n.Start(t.Context())))
+					time.Sleep(3 * time.Minute)
+					require.NoError(t, n.Close())
+				}
+
+				require.Len(t, pager.messages, 1)
+				message := <-pager.messages
+				require.Equal(t, hasDeadEvent, message.Alarm)
+				require.Equal(t, !hasDeadEvent, message.AllClear)
+			})
+		})
+	}
+}
