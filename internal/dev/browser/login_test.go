@@ -46,7 +46,7 @@ func TestLoginBehindAProxy(t *testing.T) {
 	mouse(t, tab, button("Give up…"), "")
 	mouse(t, tab, field("reason"), "sold out")
 	mouse(t, tab, button("Give up"), "")
-	do(t, tab, chromedp.Query(`//*[@role="status"]`, chromedp.NodeVisible), chromedp.Click(`//a[.="History"]`), chromedp.Query(`//tr[td[normalize-space()="Ada"]]/td[normalize-space()="sold out"]`, chromedp.NodeVisible))
+	do(t, tab, chromedp.Query(`//*[@role="status"]`, chromedp.NodeVisible), chromedp.Click(`//a[.="History"]`), chromedp.Query(`//tr[td[normalize-space()="Ada (console)"]]/td[normalize-space()="sold out"]`, chromedp.NodeVisible))
 
 	do(t, tab, chromedp.Navigate(proxy.URL+"/shop/cart"))
 	require.Equal(t, "cookies:", resultOf(t, tab, chromedp.Evaluate[string](`document.body.innerText`)), "the shop on the same host does not get the login")
