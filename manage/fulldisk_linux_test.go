@@ -28,9 +28,9 @@ func fillDisk(t *testing.T, dir string) (free func()) {
 	return func() { require.NoError(t, os.Remove(filler.Name())) }
 }
 
+// The test is not parallel, because SQLite may put the temporary files of other nodes on its disk.
 func TestFullDisk(t *testing.T) {
 	testkit.NeedsRoot(t)
-	t.Parallel()
 	ctx := testkit.Limited(t)
 	disk := t.TempDir()
 	testkit.MountTmpfs(t, disk, "size=16m")
