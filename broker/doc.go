@@ -2,7 +2,7 @@
 // stream to which the log's events are published.
 //
 // Programs rarely import it. By default the server is inside the process and opens no port. To let other
-// machines read the stream, or to use your own server, set [NATS] in the node's options:
+// programs read the stream, or to use your own server, set [NATS] in the node's options:
 //
 //	n, err := node.Open(ctx, node.Options{
 //		Dir:  "data",

@@ -9,11 +9,11 @@
 //	}
 //	count, err := manage.RetryAll(ctx, n, "mail")
 //
-// Most programs need only three names:
+// Most programs need only these names:
 //
 //   - [Notify] sends an alarm when events stop flowing, and an all-clear afterwards.
 //   - [Failures] lists the dead and the failing events, for a page of your own.
-//   - [Retry] tries one of them again.
+//   - [Retry] tries one of them again, and [RetryAll] all of a consumer's.
 //
 // # Rules for all actions
 //

@@ -4,8 +4,8 @@
 //
 //	stats, err := node.Open(ctx, node.Options{
 //		Dir:    "data",
-//		NATS:   broker.NATS{URL: sourceURL},
-//		Mirror: mirror.Options{Log: sourceLogID}, // `outlog status` shows the id at the source.
+//		NATS:   broker.NATS{URL: sourceURL, Name: "orders"}, // The source has this Name.
+//		Mirror: mirror.Options{Log: sourceLogID},            // `outlog status` shows the id at the source.
 //	})
 //
 // Most programs need only these names:

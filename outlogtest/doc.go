@@ -3,7 +3,7 @@
 // the test ends.
 //
 //	n := outlogtest.New(t, outlogtest.Schema(tables), outlogtest.Handle(stock()))
-//	place(t.Context(), n, order)          // The code under test calls n.Update and n.Append.
+//	place(t.Context(), n.Node, order)     // The code under test calls n.Update and n.Append.
 //	n.Drain(t.Context())                  // Wait until the node is idle.
 //	n.Appended(outbox.Event{Type: "OrderPlaced", Data: order})
 //	n.Applied("stock", outbox.Event{Type: "OrderPlaced"})
@@ -12,7 +12,7 @@
 //
 //   - [New] starts a node, with the tables of [Schema] and the consumers of [Handle].
 //   - [Node.Drain] waits until the consumers have finished.
-//   - [Node.Appended] and [Node.Applied] assert that an event was stored, or handled.
+//   - [Node.Appended] and [Node.Applied] assert exactly which events were stored, or handled.
 //
 // The schema is migrated once in a process, and then copied for each
 // node. Any number of nodes may run at once (t.Parallel). When the test
@@ -26,7 +26,8 @@
 //	synctest.Test(t, func(t *testing.T) {
 //		n := outlogtest.New(t, …)
 //
-// For tests in real time, Handle shortens the backoff of a consumer that sets none.
+// Handle shortens the backoff of a consumer that sets none. In real time, all other consumers
+// and targets get that short backoff too.
 //
 // # Faults
 //
