@@ -1,0 +1,72 @@
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"outlog/internal/maintenance/health/rules"
+)
+
+// A Go program adds checks of its own with node.Node.AddReasons. Their reasons have no kind.
+
+// The component and the symptom of a program's reason that names none.
+const (
+	defaultOwnComponent = "program"
+	defaultOwnSymptom   = "A check of the program fails"
+)
+
+// AddOwn adds a reason that a program may have created, and fills in what an alarm needs. Such reasons are one
+// problem if their component, symptom and level are equal, so their details are joined.
+func (r *Report) AddOwn(reason Reason) {
+	if reason.kind != nil {
+		r.Add(reason)
+		return
+	}
+
+	reason.Component = cmp.Or(reason.Component, defaultOwnComponent)
+	reason.Symptom = cmp.Or(reason.Symptom, defaultOwnSymptom)
+	reason.Detail = cmp.Or(reason.Detail, reason.Symptom)
+
+	i := slices.IndexFunc(r.reasons, func(other Reason) bool {
+		return other.kind == nil && other.id() == reason.id() && other.Level() == reason.Level()
+	})
+	if i < 0 {
+		r.Add(reason)
+		return
+	}
+	r.reasons[i].Detail = joinDistinct(r.reasons[i].Detail, reason.Detail)
+	r.reasons[i].Advice = joinDistinct(r.reasons[i].Advice, reason.Advice)
+}
+
+// joinDistinct appends a text to a list of texts, unless it is empty or listed already.
+func joinDistinct(list, text string) string {
+	const separator = "; "
+	if list == "" {
+		return text
+	}
+	if text == "" || strings.Contains(separator+list+separator, separator+text+separator) {
+		return list
+	}
+	return list + separator + text
+}
+
+// ownCause returns the cause of a reason without a kind. Its name is stored, and differs for each level.
+func ownCause(symptom string, level Level) rules.Cause {
+	return rules.Cause{Name: fmt.Sprint(symptom, " ", level), Topic: rules.Topic(symptom), Level: rules.Level(level)}
+}
+
+// shortCauseName returns the name of an incident's cause for people. That of a program's check is its symptom.
+func shortCauseName(incident rules.Key, storedName string) string {
+	symptom := incident.Name
+	if storedName == ownCause(symptom, Degraded).Name || storedName == ownCause(symptom, Critical).Name {
+		return symptom
+	}
+	return storedName
+}
+
+// IsInManual reports whether the troubleshooting page has a symptom. It lacks those of a program's checks.
+func IsInManual(symptom string) bool {
+	return slices.ContainsFunc(catalogue, func(k *Kind) bool { return k.symptom == symptom })
+}
