@@ -80,7 +80,13 @@
 //	rebuilt-mirror.tar.gz  its mirror, which has read that stream
 //	behind-mirror.tar.gz   the same mirror before the rebuild
 //
-// All of it is written by ./write in a clone of that version. The latest one, 3630cb66 (0.10), has
+// A version that has schedules also has:
+//
+//	schedules.tar.gz           two runs, which wait at a paused consumer; at another, the second has
+//	                           replaced the first, has appended an event, and is dead
+//	schedules-finished.tar.gz  the same log after the version has retried and resumed them
+//
+// All of it is written by ./write in a clone of that version. The latest one, 441882ac (0.11), has
 // format 12 of the log (13 in a subscriber), format 12 of the intake, format 4 of headquarters,
 // format 2 of the orders and format 1 of subscriptions.
 //
