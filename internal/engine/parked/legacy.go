@@ -23,6 +23,11 @@ func HasTable(ctx context.Context, q store.Querier, name string) (bool, error) {
 	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM main.sqlite_schema WHERE name = ?`, name), new(int))
 }
 
+// HasColumn reports whether a table of the file has a column. That is false if the table is missing.
+func HasColumn(ctx context.Context, q store.Querier, table, column string) (bool, error) {
+	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM pragma_table_info(?, 'main') WHERE name = ?`, table, column), new(int))
+}
+
 // execUnlessLegacy runs statements that need the tables or columns of format 3. On an older log it
 // does nothing, and returns a nil result.
 func execUnlessLegacy(ctx context.Context, tx *store.Tx, statements string, args ...any) (sql.Result, error) {

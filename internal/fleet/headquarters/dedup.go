@@ -289,3 +289,26 @@ func renamedID(site string, id ulid.ULID) ulid.ULID {
 	_ = id.SetEntropy(sum[:10]) // It fails only if the length is not 10.
 	return id
 }
+
+// HasImported reports whether an event of the log has come from a site. Its headers alone do not prove that,
+// because a handler may have copied them.
+func HasImported(ctx context.Context, q store.Querier, event *outbox.Record) (bool, error) {
+	headers, _ := event.Headers() // The event's route reports the error.
+	if headers[LogHeader] == "" {
+		return false, nil
+	}
+
+	isHeadquarters, err := IsHeadquarters(ctx, q)
+	if err != nil {
+		return false, err
+	}
+	if !isHeadquarters {
+		return false, nil
+	}
+
+	id, err := ulid.ParseStrict(event.EventID)
+	if err != nil {
+		return false, err
+	}
+	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM fleet_known WHERE event_id = ?`, id[:]), new(int))
+}

@@ -43,6 +43,28 @@ func (r *Report) MarkRunWithheld(consumer string) {
 	r.withholdingRuns = append(r.withholdingRuns, consumer)
 }
 
+type scheduleAtConsumer struct{ schedule, consumer string }
+
+// MarkRunsOrdinary reports that a consumer handles the runs of a schedule like any other events, as a wildcard or
+// a target does. The log does not show that.
+func (r *Report) MarkRunsOrdinary(schedule, consumer string) {
+	r.ordinaryRuns = append(r.ordinaryRuns, scheduleAtConsumer{schedule, consumer})
+}
+
+// withoutOrdinaryDiscards returns c without the discarded runs that are ordinary events, whose discard is final.
+func (c *ConsumerFacts) withoutOrdinaryDiscards(gathered *Report) *ConsumerFacts {
+	isFinal := func(f delivery.ScheduleFailure) bool {
+		return f.State == delivery.RunDiscarded && slices.Contains(gathered.ordinaryRuns, scheduleAtConsumer{f.Schedule, c.Name})
+	}
+	if !slices.ContainsFunc(c.scheduleFailures, isFinal) {
+		return c
+	}
+
+	without := *c
+	without.scheduleFailures = slices.DeleteFunc(slices.Clone(c.scheduleFailures), isFinal)
+	return &without
+}
+
 // isWorkingOnAJob reports whether a slow attempt may be that of a schedule's run. That is no stall, even
 // after a failure.
 func (c *ConsumerFacts) isWorkingOnAJob() bool {
