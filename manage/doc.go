@@ -14,6 +14,7 @@
 //   - [Notify] sends an alarm when events stop flowing, and an all-clear afterwards.
 //   - [Failures] lists the dead and the failing events, for a page of your own.
 //   - [Retry] tries one of them again, and [RetryAll] all of a consumer's.
+//   - [RunNow] runs the job of a schedule.
 //
 // # Rules for all actions
 //

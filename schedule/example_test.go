@@ -18,6 +18,7 @@ import (
 var finesDue = event.Define[schedule.Run]("job", "FinesDue")
 
 // chargeFines does all that is due up to At, so it does not matter how many nights were missed.
+// Give a bank a business key, such as the loan's id, and not e.ID: after a restore, another run may do this work.
 func chargeFines(ctx context.Context, tx *store.Tx, e consumer.Event[schedule.Run]) error {
 	_, err := tx.ExecContext(ctx, `UPDATE loans SET fined = 1 WHERE NOT fined AND due_on < ?`, e.Data.At.Format(time.DateOnly))
 	return err
