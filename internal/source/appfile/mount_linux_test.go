@@ -11,6 +11,8 @@ import (
 
 	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
+	"outlog/internal/source/intake"
+	"outlog/store"
 )
 
 // TestMountOfTheFileAlone: a file whose -wal is out of sight is refused, and mounted with its
@@ -41,4 +43,32 @@ func TestMountOfTheFileAlone(t *testing.T) {
 	require.ErrorIs(t, err, appfile.ErrMountedAlone)
 	require.ErrorContains(t, err, "mount its directory instead")
 	require.NoError(t, read(filepath.Join(whole, "app.db")))
+}
+
+func TestFullDiskWithoutSHMIsWaitedFor(t *testing.T) {
+	volume := t.TempDir()
+	testkit.MountTmpfs(t, volume, "size=1m")
+	fixture := newAppFixture(t)
+	fixture.exec(`PRAGMA journal_mode = wal`)
+	fixture.insertEvent(1, `{}`)
+	path, filler := filepath.Join(volume, "app.db"), filepath.Join(volume, "filler")
+	for _, suffix := range []string{"", "-wal"} {
+		content, err := os.ReadFile(fixture.path + suffix)
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(path+suffix, content, 0o600))
+	}
+	require.Error(t, os.WriteFile(filler, make([]byte, 1<<20), 0o600))
+	f, err := appfile.New(appfile.Options{Path: path})
+	require.NoError(t, err)
+	defer f.Close()
+
+	_, err = f.Read(t.Context(), 1)
+	require.ErrorIs(t, err, intake.ErrBusy)
+	require.ErrorContains(t, err, "the application's volume")
+	require.False(t, store.IsFull(err), "that would get the advice for the log's disk")
+
+	require.NoError(t, os.Remove(filler))
+	batch, err := f.Read(t.Context(), 1)
+	require.NoError(t, err)
+	require.Len(t, batch.Rows, 1)
 }
