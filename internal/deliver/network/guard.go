@@ -143,8 +143,8 @@ func (g Guard) check(ip netip.Addr) error {
 	if isConfigured || fitsLocalName {
 		return nil
 	}
-	return fmt.Errorf("%w; if %s is the right address, list it in this receiver's allow key in outlog.yaml",
-		errPrivateAddress, ip)
+	return fmt.Errorf("%w; if %s is the right address, "+
+		"list it in this receiver's allow key in outlog.yaml (in Go, Webhook.Allow)", errPrivateAddress, ip)
 }
 
 // Precheck returns an error if it is clear, without resolving the host, that the guard will
@@ -155,7 +155,8 @@ func (g Guard) Precheck() error {
 		return g.check(g.hostIP)
 	case g.plaintext && !g.hostIsLocalName && len(g.allow) == 0:
 		return fmt.Errorf("%w, or, if the name belongs to a private network, "+
-			"list that network in this receiver's allow key in outlog.yaml, such as allow: [10.0.0.0/8]", errPlaintext)
+			"list that network in this receiver's allow key in outlog.yaml, such as allow: [10.0.0.0/8] "+
+			"(in Go, Webhook.Allow)", errPlaintext)
 	}
 	return nil
 }

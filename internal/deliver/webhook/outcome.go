@@ -43,7 +43,8 @@ var defaultRules = []defaultRule{
 	{
 		statuses: []string{"207"},
 		outcome:  dispatch.Failed,
-		advice:   "a part of the request may have failed, so set `outcome` or `success` to say what this response means",
+		advice: "a part of the request may have failed, so set `outcome` or `success` to say what this response means " +
+			"(only in outlog.yaml)",
 	},
 	{statuses: []string{"2xx"}, outcome: dispatch.Delivered},
 	{

@@ -89,13 +89,13 @@ func (o observation) notRecoveredReason(key rules.Key, incident rules.Incident, 
 	advice := "the incident ends with its next success"
 	switch {
 	case nodeFacts.Stopped:
-		advice = "start outlog to check whether it has recovered"
+		advice = "start outlog or the Go program to check whether it has recovered"
 	case stageFacts == nil:
 		detail = subject + " has not been seen to recover from " + theIncident
 		advice = "the incident ends when a check finds it working"
 	case stageFacts.Removed && isConsumer:
 		detail = subject + " is not running, and has not recovered from " + theIncident
-		advice = "configure it again, or give up its events with `outlog targets remove " +
+		advice = "add it again, or give up its events with `outlog targets remove " +
 			human.ShellQuote(subject) + "`"
 	case stageFacts.Paused:
 		detail += "; the incident is acknowledged"

@@ -8,7 +8,7 @@ import (
 )
 
 const adviceSlowReceiver = "if the receiver or the link is only slow, " +
-	"lower the target's `concurrency` or raise its `timeout`"
+	"lower the target's `concurrency` or raise its `timeout` (in Go, Concurrency and Timeout or HandlerTimeout)"
 
 // hasTimeouts reports whether timeouts still hold events back.
 func (c *ConsumerFacts) hasTimeouts() bool {

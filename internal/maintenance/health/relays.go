@@ -126,7 +126,7 @@ func (f *Facts) reportUpstream(report *Report) {
 	switch {
 	case upstream.Removed:
 		detail := "this node is no longer a site, and events stay in the log for headquarters"
-		advice := "start it with its join or upstream settings again; or stop it, and " +
+		advice := "start it with its join or upstream settings (in Go, Join or Upstream) again; or stop it, and " +
 			"`outlog targets remove " + human.ShellQuote(parked.Upstream) + "` forgets headquarters"
 		report.Add(NoLongerASite.Reason(LinkStage, detail, advice))
 	case hasOutage && upstream.NeedsOperator:
