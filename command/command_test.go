@@ -147,7 +147,7 @@ func TestHelpListsOnlyWhatItCanRun(t *testing.T) {
 	require.Zero(t, carried(t, "data", "man", pages).status)
 
 	for _, name := range standaloneCommands {
-		require.NotRegexp(t, regexp.MustCompile(`(?m)(^  |outlog )`+name+`\b`), short+all)
+		require.NotRegexp(t, regexp.MustCompile(`(?m)(^  |outlog )`+name+`[^\w-]`), short+all)
 		require.NoFileExists(t, filepath.Join(pages, "outlog-"+name+".1"))
 	}
 	for _, name := range []string{"status", "backup", "verify", "retry"} {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"strings"
@@ -24,10 +25,13 @@ type configDocument struct {
 }
 
 // Run prints the settings as JSON, one per line unless --json is given.
-func (c *configCmd) Run(out output) error {
+func (c *configCmd) Run(ctx context.Context, out output) error {
 	if c.Schema {
 		_, err := io.WriteString(out.Out, settings.Schema())
 		return err
+	}
+	if log, found := findGoProgram(ctx, c.request()); found {
+		return goProgramError(log, "its options are in its code, so it has no settings to show")
 	}
 
 	config, err := c.loadSettings()

@@ -67,8 +67,15 @@ func (d doctorDocument) print(w io.Writer) error {
 
 	for _, f := range d.Findings {
 		text := d.Words.DescribeReason(f)
-		fmt.Fprintf(t, "\n%s\t%s\n\t%s\n\tsee docs/reference/troubleshooting.md: %s\n",
-			health.LevelLabel(f.Level()), human.Printable(text), f.Advice, d.Words.Term(f.Symptom))
+		fmt.Fprintf(t, "\n%s\t%s\n", health.LevelLabel(f.Level()), human.Printable(text))
+
+		// A program's own check may have no advice, and the manual does not know it.
+		if f.Advice != "" {
+			fmt.Fprintf(t, "\t%s\n", f.Advice)
+		}
+		if health.IsInManual(f.Symptom) {
+			fmt.Fprintf(t, "\tsee docs/reference/troubleshooting.md: %s\n", d.Words.Term(f.Symptom))
+		}
 	}
 	if len(d.Findings) == 0 {
 		fmt.Fprint(t, "\nhealthy\tnothing to do\n")

@@ -26,6 +26,11 @@ type Extras interface {
 // executable, which would be that program.
 var standaloneCommands = []string{"run", "serve", "demo", "torture", "bench", "completion"}
 
+// runOnlyCommands concern only `outlog run`. A user's program has them, but its help leaves them out.
+var runOnlyCommands = []string{
+	"init", "check", "reload", "secret", "config", "intake", "tenants", "capture", "trim", "clear",
+}
+
 // extrasKey is the context key for the Extras of the binary that runs a command.
 type extrasKey struct{}
 
@@ -58,9 +63,14 @@ func shopOf(ctx context.Context) *service.Plugin {
 // commandFields returns the fields of the type commands that this binary has.
 func commandFields(ctx context.Context) (fields []reflect.StructField) {
 	for field := range reflect.TypeFor[commands]().Fields() {
-		if !lacksCommand(ctx, strings.ToLower(field.Name)) {
-			fields = append(fields, field)
+		name := strings.ToLower(field.Name)
+		if lacksCommand(ctx, name) {
+			continue
 		}
+		if isCarried(ctx) && slices.Contains(runOnlyCommands, name) {
+			field.Tag += ` hidden:""`
+		}
+		fields = append(fields, field)
 	}
 	return fields
 }

@@ -33,7 +33,7 @@ const directoryComponent = "directory"
 func probeDirectories(config *settings.Config) (dirs []Directory) {
 	log := locate.Log(config.Dir)
 	paths := []string{log.Folder()}
-	if config.NATS.URL == "" {
+	if config.NATS.URL == "" && !config.NoBroker {
 		paths = append(paths, log.Stream())
 	}
 	if config.Archive != "" {
