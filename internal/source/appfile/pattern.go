@@ -82,6 +82,12 @@ func (p *Pattern) Files(excluded []string) (map[string]string, error) {
 	return files, search.firstErr
 }
 
+// PathOf returns the absolute path that a tenant's file has, whether or not it exists.
+func (p *Pattern) PathOf(tenant string) string {
+	path := platform.Absolute(p.text)
+	return path[:p.prefixLen] + filepath.FromSlash(tenant) + path[len(path)-p.suffixLen:]
+}
+
 // CheckFolder returns an error if the folder before the first * does not exist.
 func (p *Pattern) CheckFolder() error {
 	info, err := os.Stat(p.root)
