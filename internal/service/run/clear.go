@@ -11,6 +11,7 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/deliver/targetfile"
 	"outlog/internal/engine/consumerstate"
+	"outlog/node"
 )
 
 // DeleteLog deletes a log's database, its stream, and the files that refer to its events. The
@@ -21,27 +22,53 @@ func DeleteLog(lock *platform.Lock, database, stream string) error {
 		return err
 	}
 
-	dir := filepath.Dir(stream)
-	return deleteAll(
-		database, database+"-wal", database+"-shm",
-		damage.MarkerPath(database),
-		preconditionsPath(database),
-		consumerstate.StreamClaimPath(database),
-		recoveryPath(dir),
-		marksPath(dir),
-		migrationWaitPath(dir),
-		overlapPath(dir),
-	)
+	return deleteAll(slices.Concat([]string{database, database + "-wal", database + "-shm"}, recordFiles(database, stream))...)
 }
 
-// deleteDerivedFiles deletes the leases, the ack logs, the stream and the pruning progress. They
-// refer to the old log's events, and would mislead a new log.
-func deleteDerivedFiles(lock *platform.Lock, database, stream string) error {
-	leases, err := pathsWithPrefix(filepath.Join(filepath.Dir(stream), targetfile.Leases+"-"))
-	if err != nil {
-		return err
+// FilesAboutLog returns the paths next to a log that describe its state, and would mislead another log in its place.
+// Some of them may not exist.
+func FilesAboutLog(database, stream string) ([]string, error) {
+	paths, err := derivedFiles(database, stream)
+	return append(paths, recordFiles(database, stream)...), err
+}
+
+// recordFiles returns the files that must stay for as long as the database does.
+func recordFiles(database, stream string) []string {
+	paths := []string{damage.MarkerPath(database), preconditionsPath(database), consumerstate.StreamClaimPath(database)}
+	if dir := dataDirOf(database, stream); dir != "" {
+		paths = append(paths, recoveryPath(dir), marksPath(dir), migrationWaitPath(dir), overlapPath(dir))
 	}
-	ackLogs, err := pathsWithPrefix(database + "-tail-")
+	return paths
+}
+
+// derivedFiles returns the leases, the ack logs, the stream and the pruning progress, which refer to the log's events.
+func derivedFiles(database, stream string) ([]string, error) {
+	paths, err := pathsWithPrefix(database + "-tail-")
+	if err != nil {
+		return nil, err
+	}
+	paths = append(paths, stream, database+".pruning", database+targetfile.DirSuffix)
+
+	dir := dataDirOf(database, stream)
+	if dir == "" {
+		return paths, nil
+	}
+	leases, err := pathsWithPrefix(filepath.Join(dir, targetfile.Leases+"-"))
+	return append(leases, paths...), err
+}
+
+// dataDirOf returns the data directory of a log, or "" if its database has another name than in a data directory.
+func dataDirOf(database, stream string) string {
+	dir := filepath.Dir(stream)
+	if realPath(node.DatabasePath(dir)) != realPath(database) {
+		return ""
+	}
+	return dir
+}
+
+// deleteDerivedFiles deletes the files that would mislead a new log.
+func deleteDerivedFiles(lock *platform.Lock, database, stream string) error {
+	paths, err := derivedFiles(database, stream)
 	if err != nil {
 		return err
 	}
@@ -53,7 +80,7 @@ func deleteDerivedFiles(lock *platform.Lock, database, stream string) error {
 			return err
 		}
 	}
-	return deleteAll(slices.Concat(leases, ackLogs, []string{stream, database + ".pruning"})...)
+	return deleteAll(paths...)
 }
 
 func deleteAll(paths ...string) error {
