@@ -103,26 +103,11 @@ func ensureDataDir(dir string) error {
 	return nil
 }
 
-// CopySecrets copies the generated secrets to another data directory, so that receivers
-// accept the webhooks of a restored backup.
-func CopySecrets(from, to string) error {
-	names, err := fs.Glob(os.DirFS(from), "secret-"+strings.Repeat("[0-9a-f]", 16))
-	if err != nil {
-		return err
+// SecretFiles returns the paths of the generated secrets in a data directory.
+func SecretFiles(dir string) ([]string, error) {
+	paths, err := fs.Glob(os.DirFS(dir), "secret-"+strings.Repeat("[0-9a-f]", 16))
+	for i, name := range paths {
+		paths[i] = filepath.Join(dir, name)
 	}
-
-	for _, name := range names {
-		text, err := os.ReadFile(filepath.Join(from, name))
-		if err != nil {
-			return err
-		}
-		s, err := ParseSecret(string(text))
-		if err != nil {
-			return fmt.Errorf("%s: %w", name, err)
-		}
-		if err := createSecretFile(to, filepath.Join(to, name), s); err != nil {
-			return fmt.Errorf("%s: %w", name, err)
-		}
-	}
-	return nil
+	return paths, err
 }

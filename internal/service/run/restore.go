@@ -20,7 +20,7 @@ const restoreQuietTime = 3 * time.Second
 
 var errAwaitsRestore = errors.New("the data directory or its log has disappeared, " +
 	"and outlog does not replace it with an empty one; " +
-	"it continues a few seconds after you put a backup there; " +
+	"it continues a few seconds after `outlog restore` has put a backup there; " +
 	"to begin a new log instead, run `outlog recover` or restart outlog")
 
 // restoreWatch keeps a waiting outlog out of a data directory that has disappeared, because an

@@ -113,6 +113,13 @@ func (p *Pattern) Within(folder string) bool {
 	return filepath.IsLocal(relative)
 }
 
+// MayReach reports whether a folder is below the pattern's root. It only compares the paths, so it does not hang if the
+// folder is on a dead network disk.
+func (p *Pattern) MayReach(folder string) bool {
+	relative, _ := filepath.Rel(p.root, platform.Absolute(folder)) // "" after an error, which is not local
+	return filepath.IsLocal(relative)
+}
+
 // patternSearch is one walk through the folders of a pattern. The keys of its maps are paths with
 // symbolic links resolved, and a match's value is the path through which it was reached.
 type patternSearch struct {

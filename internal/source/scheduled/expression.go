@@ -37,6 +37,11 @@ var fields = []field{
 	{name: "weekday (0-7 or sun-sat)"},
 }
 
+// ParseTimes returns a function that finds the first time of an expression after a given one.
+func ParseTimes(expression string, zone *time.Location) (func(after time.Time) time.Time, error) {
+	return parseTimes(expression, zone)
+}
+
 // parseTimes returns the times of an expression in a zone.
 func parseTimes(expression string, zone *time.Location) (times, error) {
 	expression = normalize(expression)
