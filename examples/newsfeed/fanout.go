@@ -8,6 +8,31 @@ import (
 	"outlog/store"
 )
 
+// deliverPage adds a post to the feeds of one page of followers, and appends the event for the next
+// page. Both commit together with the consumer's cursor, so a crash cannot skip or repeat a page.
+func (f *Feed) deliverPage(ctx context.Context, tx *store.Tx, e consumer.Event[pageCursor]) error {
+	page := e.Data
+	exists, err := store.Found(tx.QueryRowContext(ctx, `SELECT 1 FROM posts WHERE id = ?`, page.PostID), new(int))
+	if err != nil {
+		return err
+	}
+	if !exists {
+		return nil // The post was deleted, so its fan-out ends here.
+	}
+
+	followers, lastFollower, err := f.insertEntries(ctx, tx, page)
+	if err != nil {
+		return err
+	}
+
+	if followers == f.pageSize {
+		next := pageCursor{PostID: page.PostID, AuthorID: page.AuthorID, After: lastFollower}
+		return f.appendEvent(ctx, tx, FanOutContinued, next)
+	}
+	_, err = tx.ExecContext(ctx, `UPDATE posts SET delivered_at = ? WHERE id = ?`, tx.Now().UnixMicro(), page.PostID)
+	return err
+}
+
 // fromFollowersPage is a FROM clause for the next ?3 followers of author ?1, after follower ?2. It
 // includes those who followed after the post, so that the limit bounds the rows that are scanned.
 const fromFollowersPage = `
@@ -18,25 +43,12 @@ const fromFollowersPage = `
 		ORDER BY follower_id
 		LIMIT ?3)`
 
-// deliverPage adds a post to the feeds of one page of followers, and appends the event for the next
-// page. Both commit together with the consumer's cursor, so a crash cannot skip or repeat a page.
-func (f *Feed) deliverPage(ctx context.Context, tx *store.Tx, e consumer.Event[pageCursor]) error {
-	page := e.Data
-	var exists bool
-	err := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM posts WHERE id = ?)`, page.PostID).Scan(&exists)
-	if err != nil {
-		return err
-	}
-	if !exists {
-		return nil // The post was deleted, so its fan-out ends here.
-	}
-
-	var followers int
-	var lastFollower string
+// insertEntries adds a post to the feeds of a page's followers. It returns their number, and the last of them.
+func (f *Feed) insertEntries(ctx context.Context, tx *store.Tx, page pageCursor) (followers int, last string, err error) {
 	err = tx.QueryRowContext(ctx, `SELECT count(*), coalesce(max(follower_id), '')`+fromFollowersPage,
-		page.AuthorID, page.After, f.pageSize).Scan(&followers, &lastFollower)
+		page.AuthorID, page.After, f.pageSize).Scan(&followers, &last)
 	if err != nil {
-		return fmt.Errorf("page of followers: %w", err)
+		return 0, "", fmt.Errorf("page of followers: %w", err)
 	}
 
 	// The post (?4) goes only to those who followed the author before it was written (since_post).
@@ -47,24 +59,13 @@ func (f *Feed) deliverPage(ctx context.Context, tx *store.Tx, e consumer.Event[p
 		WHERE since_post < ?4
 		ON CONFLICT DO NOTHING`, page.AuthorID, page.After, f.pageSize, page.PostID)
 	if err != nil {
-		return fmt.Errorf("deliver: %w", err)
+		return 0, "", fmt.Errorf("deliver: %w", err)
 	}
+
 	if f.afterPage != nil {
-		if err := f.afterPage(ctx, tx, page); err != nil {
-			return err
-		}
+		err = f.afterPage(ctx, tx, page)
 	}
-
-	if mayHaveMore := followers == f.pageSize; mayHaveMore {
-		next := pageCursor{PostID: page.PostID, AuthorID: page.AuthorID, After: lastFollower}
-		return f.appendEvent(ctx, tx, FanOutContinued, next)
-	}
-
-	_, err = tx.ExecContext(ctx, `UPDATE posts SET delivered_at = ? WHERE id = ?`, tx.Now().UnixMicro(), page.PostID)
-	if err != nil {
-		return fmt.Errorf("mark the post as delivered: %w", err)
-	}
-	return nil
+	return followers, last, err
 }
 
 // removePage removes a deleted post from one page of feeds, and appends the event for the next
