@@ -55,8 +55,8 @@ func TestJobThatKeepsReturningLater(t *testing.T) {
 			job: postponingJob{delay: minute, until: 25 * minute}, alarmAfter: 15 * minute,
 		},
 		{
-			name: "in slow attempts", period: 5 * minute,
-			job: postponingJob{work: 25 * time.Second, delay: 5 * time.Second, until: 25 * minute}, alarmAfter: 15 * minute,
+			name: "in slow attempts without a delay", period: 5 * minute, restarts: true,
+			job: postponingJob{work: 19 * time.Second, until: 25 * minute}, alarmAfter: 15 * minute,
 		},
 		{
 			name: "while an audit trail gets the later runs", period: 5 * minute, hasAuditTrail: true,
