@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -16,6 +17,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -487,4 +489,35 @@ func TestChildOfProcess1(t *testing.T) {
 	p.requireExit(143)
 	require.Equal(t, 40, p.delivered())
 	require.NotRegexp(t, `WARN|ERROR`, p.out.String())
+}
+
+// A server such as Node's waits for its open connections when it stops.
+func TestStopSignalEndsTheReuseOfConnections(t *testing.T) {
+	t.Parallel()
+	var open, requests atomic.Int32
+	receiver := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { requests.Add(1) }))
+	receiver.Config.ConnState = func(_ net.Conn, state http.ConnState) {
+		open.Add(map[http.ConnState]int32{http.StateNew: 1, http.StateClosed: -1}[state])
+	}
+	receiver.Start()
+	defer receiver.Close()
+	const awaitFile = "until [ -e %s ]; do sleep 0.05; done; "
+	script := "trap : TERM; " + emitCommand(1) + fmt.Sprintf(awaitFile, "more") + emitCommand(1) + fmt.Sprintf(awaitFile, "end") + "exit 0"
+	p := newParent(t, "deliver: { own: { webhook: '"+receiver.URL+"' } }", script)
+	reaches := func(count *atomic.Int32, want int32) {
+		t.Helper()
+		require.Eventually(t, func() bool { return count.Load() == want }, time.Minute, 5*time.Millisecond, "%s", &p.out)
+	}
+	p.start()
+	reaches(&requests, 1)
+	require.EqualValues(t, 1, open.Load())
+
+	p.signal(syscall.SIGTERM)
+	reaches(&open, 0)
+	p.shell("touch more")
+	reaches(&requests, 2)
+	reaches(&open, 0)
+
+	p.shell("touch end")
+	p.requireExit(0)
 }
