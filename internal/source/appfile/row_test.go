@@ -66,7 +66,7 @@ func TestReadIsBounded(t *testing.T) {
 	}
 	rows := fixture.readRows(appfile.Options{})
 	require.Len(t, rows, 2+3)
-	require.Equal(t, "headers has 1000000 bytes, the limit is 786432", rows[0].Invalid)
+	require.Equal(t, "headers has 1000000 bytes, the limit is 16384", rows[0].Invalid)
 	require.Equal(t, "payload has 1000000 bytes, the limit is 786432", rows[1].Invalid)
 	require.Empty(t, rows[1].Event.Payload)
 }
