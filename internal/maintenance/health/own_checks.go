@@ -1,8 +1,6 @@
 package health
 
 import (
-	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -25,10 +23,7 @@ func (r *Report) AddOwn(reason Reason) {
 		return
 	}
 
-	reason.Component = cmp.Or(reason.Component, defaultOwnComponent)
-	reason.Symptom = cmp.Or(reason.Symptom, defaultOwnSymptom)
-	reason.Detail = cmp.Or(reason.Detail, reason.Symptom)
-
+	reason = reason.withOwnDefaults()
 	i := slices.IndexFunc(r.reasons, func(other Reason) bool {
 		return other.kind == nil && other.id() == reason.id() && other.Level() == reason.Level()
 	})
@@ -50,11 +45,6 @@ func joinDistinct(list, text string) string {
 		return list
 	}
 	return list + separator + text
-}
-
-// ownCause returns the cause of a reason without a kind. Its name is stored, and differs for each level.
-func ownCause(symptom string, level Level) rules.Cause {
-	return rules.Cause{Name: fmt.Sprint(symptom, " ", level), Topic: rules.Topic(symptom), Level: rules.Level(level)}
 }
 
 // shortCauseName returns the name of an incident's cause for people. That of a program's check is its symptom.
