@@ -21,6 +21,7 @@ import (
 // stored, so a swap is finished exactly when its staged file is gone.
 type plan struct {
 	Source    string    `json:"source,omitempty"`
+	SourceID  string    `json:"source_id,omitempty"`
 	StartedAt time.Time `json:"started_at,omitzero"`
 	Swaps     []swap    `json:"swaps,omitempty"` // empty while the files are staged
 	Advice    []string  `json:"advice,omitempty"`
@@ -116,7 +117,7 @@ func (r *restorer) resume(ctx context.Context, earlier plan) (err error) {
 		return err
 	}
 
-	if r.source.path() != earlier.Source {
+	if r.source.id() != earlier.SourceID {
 		return fmt.Errorf("that has finished the restore of %s; run this command again to restore %s", earlier.Source, r.source.path())
 	}
 	return nil

@@ -33,6 +33,11 @@ type source struct {
 
 func (s source) path() string { return cmp.Or(s.folder, s.file) }
 
+// id identifies the copy, wherever its disk is mounted.
+func (s source) id() string {
+	return fmt.Sprintln(filepath.Base(s.path()), s.info.Size(), s.LogID, s.Head)
+}
+
 // time returns a time at which the original is known to have had the copy's state.
 func (s source) time() time.Time {
 	if s.manifest != nil {
