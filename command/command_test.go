@@ -97,7 +97,7 @@ func TestCommandsWorkOnTheProgramsLog(t *testing.T) {
 			require.Contains(t, advice, "`outlog retry --target mail`", "the wrapper supplies --dir")
 
 			backup := filepath.Join(t.TempDir(), "backup")
-			require.Contains(t, carried(t, dir, "backup", backup).output, "is the copy, for this program")
+			require.Contains(t, carried(t, dir, "backup", backup).output, "stop this program, and run `outlog restore ")
 			for _, args := range [][]string{{"verify"}, {"retry", "--target", "mail"}} {
 				whileStopped := carried(t, dir, args...)
 				require.Zero(t, whileStopped.status, whileStopped.output)
@@ -105,6 +105,11 @@ func TestCommandsWorkOnTheProgramsLog(t *testing.T) {
 
 			require.NotContains(t, carried(t, dir, "deliveries", "--state", "dead").output, "order/17")
 			require.Contains(t, carried(t, dir, "deliveries", "--state", "dead", "--dir", backup).output, "order/17")
+
+			require.NoError(t, os.RemoveAll(dir))
+			restored := carried(t, dir, "restore", backup, "--yes")
+			require.Zero(t, restored.status, restored.output)
+			require.Contains(t, carried(t, dir, "deliveries", "--state", "dead").output, "order/17")
 		})
 	}
 }
