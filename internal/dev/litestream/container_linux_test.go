@@ -1,0 +1,112 @@
+package litestream
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+)
+
+// container runs examples/container without Docker. Its directory stands for the image.
+type container struct {
+	*machine
+	volume string
+}
+
+func newContainer(t *testing.T, volume string) *container {
+	testkit.NeedsPrograms(t, "python3", "flock")
+	c := &container{machine: &machine{dir: testkit.RealTempDir(t)}, volume: volume}
+	paths := strings.NewReplacer(
+		"/data/", volume+"/", "/etc/", c.dir+"/", "/app/", c.dir+"/",
+		"/tmp/litestream.sock", testkit.SocketPath(t), "3000", strconv.Itoa(testkit.FreePort(t)))
+
+	for _, file := range []string{
+		"container/start.sh", "container/app.sh", "container/outlog.yaml", "container/litestream.yml",
+		"python/shop.py", "python/receiver.py", "python/migration.sql",
+	} {
+		text, err := os.ReadFile("../../../examples/" + file)
+		require.NoError(t, err)
+		c.write(t, filepath.Base(file), paths.Replace(string(text)))
+	}
+
+	require.NoError(t, os.CopyFS(c.path("outlog"), os.DirFS("../../../clients/python/outlog")))
+	return c
+}
+
+// start runs a command with the image's environment.
+func (c *container) start(t *testing.T, b bucket, command ...string) *process {
+	path := filepath.Dir(outlogProgram) + ":" + filepath.Dir(litestreamProgram) + ":" + os.Getenv("PATH")
+	env := []string{
+		"env", "PATH=" + path, "REPLICA_URL=" + b.url(appFile), "OUTLOG_HTTP=127.0.0.1:0",
+		"WEBHOOK_SECRET=whsec_" + strings.Repeat("AAAA", 8),
+	}
+	p := startProcess(t, c.volume, append(env, command...)...)
+
+	// The loop that trims outlives a clean stop, which in a container would end it.
+	t.Cleanup(func() { _ = syscall.Kill(-p.pid, syscall.SIGKILL) })
+	return p
+}
+
+// awaitOrders waits until the volume has that many orders, and the log shows all as delivered.
+func (c *container) awaitOrders(t *testing.T, orders int) {
+	t.Helper()
+	eventually(t, fmt.Sprint(orders, " orders are delivered"), func() bool {
+		output, _ := c.run(outlogProgram, "deliveries", "--state", "delivered", "--json", "--dir", c.volume+"/app.db.outlog")
+		return strings.Count(output, `"event_id"`) == orders
+	})
+}
+
+// Each start of the example places one order.
+func TestContainerRecoversUnattended(t *testing.T) {
+	t.Parallel()
+	b := newBucket(t)
+
+	// This container replicates only the application's file, which the example must take over.
+	plain := newContainer(t, testkit.RealTempDir(t))
+	plain.write(t, "plain.yaml", "database: "+plain.volume+"/app.db\ndeliver: { crm: { command: [\"true\"] } }")
+	p := plain.start(t, b, "litestream", "replicate", "-exec",
+		fmt.Sprintf("outlog run --file %s --from beginning -- sh %s", plain.path("plain.yaml"), plain.path("app.sh")),
+		plain.volume+"/app.db", b.url(appFile))
+	plain.awaitOrders(t, 1)
+	eventually(t, "the file has a replica", func() bool {
+		_, err := plain.run(litestreamProgram, "restore", "-o", "copy.db", b.url(appFile))
+		return err == nil
+	})
+	p.stop(t)
+
+	// An order that was delivered is in the replicas, so each new volume has all earlier ones.
+	for orders := 2; orders <= 3; orders++ {
+		c := newContainer(t, testkit.RealTempDir(t))
+		p := c.start(t, b, "sh", c.path("start.sh"))
+		c.awaitOrders(t, orders)
+		require.NoError(t, syscall.Kill(p.pid, syscall.SIGKILL))
+		p.kill()
+	}
+}
+
+func TestOverlappingContainersTakeTurns(t *testing.T) {
+	t.Parallel()
+	b, volume := newBucket(t), testkit.RealTempDir(t)
+	old, next := newContainer(t, volume), newContainer(t, volume)
+	oldProcess := old.start(t, b, "sh", old.path("start.sh"))
+	old.awaitOrders(t, 1)
+
+	nextProcess := next.start(t, b, "sh", next.path("start.sh"))
+	eventually(t, "the new container waits for the lock", func() bool {
+		locks, err := os.ReadFile("/proc/locks")
+		require.NoError(t, err)
+		return strings.Contains(strings.Join(strings.Fields(string(locks)), " "),
+			fmt.Sprintf("-> FLOCK ADVISORY WRITE %d ", nextProcess.pid))
+	})
+
+	oldProcess.stop(t)
+	next.awaitOrders(t, 2)
+	nextProcess.stop(t)
+}

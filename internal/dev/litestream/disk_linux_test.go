@@ -1,0 +1,67 @@
+package litestream
+
+import (
+	"crypto/rand"
+	"encoding/base64"
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+	"outlog/node"
+)
+
+func incompressible(size int) string {
+	data := make([]byte, size*3/4)
+	_, _ = rand.Read(data)
+	return base64.StdEncoding.EncodeToString(data)
+}
+
+// fillBudget places orders until the node refuses them, at a pace that Litestream can follow.
+func fillBudget(t *testing.T, n *node.Node) {
+	for i := 0; ; i++ {
+		_, err := placeOrder(t.Context(), n, rand.Text(), incompressible(20_000))
+		if errors.Is(err, node.ErrDiskBudget) {
+			return
+		}
+		require.NoError(t, err)
+		if i%50 == 0 {
+			eventually(t, "Litestream has the orders", func() bool { return n.WaitReplicated(t.Context()) == nil })
+		}
+	}
+}
+
+// The WAL cannot be reused until Litestream has copied it, and never shrinks while Litestream runs. If pruning
+// outruns Litestream, the WAL takes the space that pruning should free.
+func TestPruningFreesSpaceNextToLitestream(t *testing.T) {
+	for name, diskSize := range map[string]string{"MaxDisk is used up": "", "the disk is nearly full": "size=200m"} {
+		t.Run(name, func(t *testing.T) {
+			m := newMachine(t, newBucket(t), logFile)
+			m.monitorInterval = time.Hour // Pruning outruns Litestream on a machine of any speed.
+			dir := filepath.Dir(m.path(logFile))
+			opts := node.Options{MaxDisk: 64 << 20, Synchronous: "NORMAL"}
+			if diskSize != "" {
+				testkit.OnlyWhole(t)
+				testkit.MountTmpfs(t, dir, diskSize)
+				opts.MaxDisk = 1 << 30
+			}
+			m.startLitestream(t)
+			n := m.startProgram(t, opts)
+			fillBudget(t, n)
+
+			m.mustRun(t, outlogProgram, "prune", "--older-than", "1ms", "--dir", dir)
+			wal, err := os.Stat(m.path(logFile) + "-wal")
+			require.NoError(t, err)
+			require.Less(t, wal.Size(), int64(16<<20))
+
+			eventually(t, "an order is accepted and replicated", func() bool {
+				time.Sleep(100 * time.Millisecond)
+				return confirmOrder(t.Context(), n, &ledger{}) == nil
+			})
+		})
+	}
+}

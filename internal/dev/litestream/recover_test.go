@@ -1,0 +1,79 @@
+//go:build unix
+
+package litestream
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// TestRecoverySteps follows docs/reference/machine-dies.md.
+func TestRecoverySteps(t *testing.T) {
+	t.Parallel()
+	seen := &ledger{}
+	settings := "deliver: { crm: { webhook: " + startWebhook(t, func(e event) error {
+		seen.record(e.AggregateID, e)
+		return nil
+	}) + " } }"
+
+	// The application confirms an order once Litestream has it, and the machine dies before its delivery.
+	old := newShop(t, newMachine(t, newBucket(t), appFile, logFile))
+	litestream, outlog := old.startLitestream(t), old.startOutlog(t, settings)
+	delivered, err := old.placeOrder()
+	require.NoError(t, err)
+	seen.awaitMore(t, 0, delivered)
+	outlog.kill()
+	confirmed, err := old.placeOrder()
+	require.NoError(t, err)
+	old.mustRun(t, litestreamProgram, "sync", "-wait", "-socket", old.socket, old.path(appFile))
+	litestream.kill()
+
+	m := newMachine(t, newBucket(t), appFile, logFile) // Its replicas have new paths.
+	require.NoError(t, os.Remove(filepath.Dir(m.path(logFile))))
+	m.write(t, "outlog.yaml", "database: app.db\n"+settings)
+	m.mustRun(t, litestreamProgram, "restore", "-o", "copy-of-app.db", old.bucket.url(appFile))
+	m.mustRun(t, litestreamProgram, "restore", "-o", "copy-of-log.db", old.bucket.url(logFile))
+	m.mustRun(t, outlogProgram, "restore", "copy-of-app.db", "--yes")
+	m.mustRun(t, outlogProgram, "restore", "copy-of-log.db", "--yes")
+
+	s := newShop(t, m)
+	s.startLitestream(t)
+	s.startOutlog(t, settings)
+	const skippedPositions = 500_000
+	seen.awaitMore(t, skippedPositions, confirmed)
+	require.Len(t, seen.events(delivered), 1, "a repeat has the same id")
+	s.mustRun(t, outlogProgram, "status", "--check")
+}
+
+// One Litestream serves two releases of outlog, whose deployments overlap.
+func TestOverlapWithOneLitestream(t *testing.T) {
+	t.Parallel()
+	seen := &ledger{}
+	settings := "deliver: { crm: { webhook: " + startWebhook(t, func(e event) error {
+		seen.record("crm", e)
+		return nil
+	}) + " } }"
+	s := newShop(t, newMachine(t, newBucket(t), appFile, logFile))
+	litestream, old := s.startLitestream(t), s.startOutlog(t, settings)
+	users := newClients(t)
+	s.startLoad(users)
+
+	startProcess(t, s.dir, outlogProgram, "run", "--", "sh", "-c", "touch started; exec sleep 600")
+	eventually(t, "the new application runs", func() bool {
+		_, err := os.Stat(s.path("started"))
+		return err == nil
+	})
+	seen.awaitMore(t, 0, "crm")
+	old.stop(t)
+	log := openDatabase(t, s.path(logFile))
+	seen.awaitMore(t, int64(count(t, log, "outbox")), "crm")
+	litestream.kill()
+	users.stop()
+
+	successor := newMachine(t, s.bucket, appFile, logFile)
+	successor.restore(t)
+	newShop(t, successor).requireConsistent(t, seen, []string{"crm"})
+}
