@@ -71,6 +71,14 @@ groups:
           summary: "An event has waited for the stream for {{ $value | humanizeDuration }}"
           action: "outlog status shows the cause. Local deliveries continue without the stream."
 
+      - alert: OutlogReplicaBehind
+        expr: outlog_replica_lag_seconds > 60
+        for: 1m
+        labels: {severity: info}
+        annotations:
+          summary: "Litestream has not confirmed {{ $labels.file }} on {{ $labels.instance }} for {{ $value | humanizeDuration }}"
+          action: "outlog status shows the cause. A dead machine would lose everything since then."
+
       - alert: OutlogWALGrows
         expr: outlog_wal_bytes > 268435456
         for: 10m

@@ -16,6 +16,17 @@ tests:
         eval_time: 8m
         exp_samples: [{ labels: '{alertname="OutlogDown",instance="a"}', value: 1 }]
 
+  - name: only the file whose replica is behind has an alert
+    interval: 1m
+    input_series:
+      - { series: 'outlog_start_time_seconds{instance="a"}', values: "1x5" }
+      - { series: 'outlog_replica_lag_seconds{instance="a",file="app.db"}', values: "0+60x5" }
+      - { series: 'outlog_replica_lag_seconds{instance="a",file="outlog.db"}', values: "0.2x5" }
+    promql_expr_test:
+      - expr: count by (alertname, file) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{ labels: '{alertname="OutlogReplicaBehind",file="app.db"}', value: 1 }]
+
   - name: each level of a reason has its alert
     interval: 1m
     input_series:
