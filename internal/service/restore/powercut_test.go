@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/deliver/targetfile"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/backups"
 )
@@ -21,7 +22,7 @@ import (
 const powerCutDir = "OUTLOG_TEST_POWER_CUT_DIR"
 
 // backUpAndRestore makes two backups, of which the second displaces the first, and then restores it over later
-// orders. It says when each step has ended.
+// orders and a lost secret. It says when each step has ended.
 func backUpAndRestore(m machine) error {
 	// With one backup every second, the second start finds one due.
 	if err := m.install(strings.Replace(defaultSettings, "1000000h", "1s", 1)); err != nil {
@@ -34,7 +35,8 @@ func backUpAndRestore(m machine) error {
 		}
 		fmt.Println("backed up", order)
 	}
-	if err := m.placeOrder("app.db", "cocoa"); err != nil {
+	secret := targetfile.Path(m.path("app.db.outlog"), targetfile.Secret, "crm")
+	if err := errors.Join(m.placeOrder("app.db", "cocoa"), os.Remove(secret)); err != nil {
 		return err
 	}
 	fmt.Println("restoring")
@@ -121,6 +123,8 @@ func checkRestoreAfterCut(t *testing.T, m machine, wasConfirmed bool) {
 	if isLogRestored {
 		require.Equal(t, []string{"tea", "coffee"}, ordersIn(t, m.path("app.db")))
 		require.FileExists(t, database+".last-restore")
+		secret := targetfile.Path(m.path("app.db.outlog"), targetfile.Secret, "crm")
+		require.True(t, hasSameBytes(secret, m.glob(t, "backups/2*/secret-*")[0]))
 	} else {
 		require.Equal(t, []string{"tea", "coffee", "cocoa"}, ordersIn(t, m.path("app.db")))
 	}
