@@ -234,11 +234,52 @@ def steering() -> None:
     kill()
     assert "not running" in outlog("reload", status=1)
     shutil.rmtree("app.db.outlog")
-    shutil.copytree("copy", "app.db.outlog")
+    outlog("restore", "copy", "--yes")
     emit(db, 3)
     outlog("run", "--once")
     assert payloads("steer")[-1] == 3 and outlog("secret", "crm") == secret
     db.close()
+
+
+def backups() -> None:
+    """Backups are made during writes, and bring back both kinds of file, on this machine and on a new one."""
+    def finished() -> set[Path]:
+        return set(Path("copies").glob("2*"))
+
+    files = {mode: application(f"{mode}.db", mode) for mode in ("wal", "delete")}
+    os.mkdir("copies")
+    configure(database=["wal.db", "delete.db"], dir="data", deliver={"crm": {"webhook": f"{HOOK}/backups"}},
+              backups={"dir": "copies", "cron": "@every 2s", "keep": 2})
+    start()
+    for db in files.values():
+        db.execute("CREATE TABLE orders AS SELECT 'tea'")
+    made = earlier = finished()
+    deadline = time.monotonic() + LIMIT
+    while len(made - earlier) < 4:
+        assert time.monotonic() < deadline, "still waiting for backups"
+        for db in files.values():
+            emit(db, "before")
+        time.sleep(0.5)
+        made = made | finished()
+    kill()
+    assert len(finished()) <= 3, "old backups are deleted"
+    assert "in use" in outlog("restore", "copies", "--app", "replace", "--yes", status=1)
+    for db in files.values():
+        db.close()
+
+    outlog("restore", "copies", "--app", "replace", "--yes")
+    shutil.rmtree("data")
+    for mode in files:
+        os.remove(f"{mode}.db")
+    outlog("restore", "copies", "--yes")
+    start()
+    for mode in files:
+        db = application(f"{mode}.db", mode)
+        assert db.execute("SELECT * FROM orders").fetchall() == [("tea",)]
+        emit(db, mode)
+        arrives("backups", mode)
+        db.close()
+    assert received["backups"][-1]["position"] > 500_000 and int(received["backups"][-1]["headers"]["source_row"]) > 1_000_000
 
 
 def kills() -> None:
@@ -260,22 +301,45 @@ def kills() -> None:
 
 
 def fleet() -> None:
-    """A site's event reaches a target at headquarters through the built-in hub."""
+    """A site's event reaches a target at headquarters through the built-in hub, also after both are restored."""
     with http.server.HTTPServer(("127.0.0.1", 0), Receiver) as free:
         hub = f"127.0.0.1:{free.server_port}"
-    start("--dir", "hq", "--collect", "--hub", hub, "--webhook", f"{HOOK}/fleet", "--http", "127.0.0.1:0")
+    os.mkdir("copies")
+    shared = {"http": "127.0.0.1:0", "backups": {"dir": "copies", "cron": "@every 2s", "keep": 100}}
+    Path("hq.yaml").write_text(json.dumps({**shared, "dir": "hq", "deliver": {"crm": {"webhook": f"{HOOK}/fleet"}}}))
+    Path("shop.yaml").write_text(json.dumps({**shared, "database": "app.db", "join": "file:token"}))
+    start("--file", "hq.yaml", "--collect", "--hub", hub)
     Path("token").write_text(outlog("sites", "add", "shop", "--url", f"wss://{hub}", "--dir", "hq"))
     db = application()
-    start("--db", "app.db", "--join", "file:token", "--http", "127.0.0.1:0")
+    start("--file", "shop.yaml")
     emit(db, "sold")
     until("headquarters delivers it", lambda: payloads("fleet") == ["sold"])
+    db.close()
+
+    def last_backup(file: str) -> str:
+        return str(json.loads(outlog("status", "--json", "--file", file)).get("last_backup", {}).get("path"))
+
+    def next_backup(file: str) -> str:
+        earlier = last_backup(file)
+        until(f"{file} has a new backup", lambda: last_backup(file) != earlier, 1)
+        return last_backup(file)
+
+    chosen = {file: next_backup(file) for file in ("hq.yaml", "shop.yaml")}
+    kill()
+    assert "several logs" in outlog("restore", "copies", "--file", "hq.yaml", "--yes", status=1)
+    assert "Restoring headquarters" in outlog("restore", chosen["hq.yaml"], "--file", "hq.yaml", "--yes")
+    outlog("restore", chosen["shop.yaml"], "--file", "shop.yaml", "--app", "replace", "--yes")
+    start("--file", "hq.yaml", "--collect", "--hub", hub)
+    start("--file", "shop.yaml")
+    emit(db := application(), "sold again")
+    arrives("fleet", "sold again")
     db.close()
 
 
 def main() -> None:
     threading.Thread(target=receiver.serve_forever, daemon=True).start()
     home = os.getcwd()
-    for step in journals, own_file, targets, capture, steering, kills, fleet:
+    for step in journals, own_file, targets, capture, steering, backups, kills, fleet:
         began = time.monotonic()
         os.chdir(folder := tempfile.mkdtemp(prefix="outlog tour "))
         try:
