@@ -20,7 +20,17 @@ type inputMethod func(t *testing.T, tab context.Context, at, text string)
 
 func mouse(t *testing.T, tab context.Context, at, text string) {
 	t.Helper()
-	do(t, tab, chromedp.Click(at, chromedp.NodeVisible))
+	ctx, cancel := context.WithTimeout(tab, stepTimeout)
+	defer cancel()
+
+	// A page that refreshes itself may replace the element after it was found. Click then fails without clicking.
+	err := chromedp.Do(ctx, chromedp.Click(at, chromedp.NodeVisible))
+	for err != nil && ctx.Err() == nil {
+		time.Sleep(50 * time.Millisecond)
+		err = chromedp.Do(ctx, chromedp.Click(at, chromedp.NodeVisible))
+	}
+	require.NoError(t, err)
+
 	if text != "" {
 		typeOver(t, tab, text)
 	}

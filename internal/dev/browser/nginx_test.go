@@ -88,6 +88,9 @@ func TestExamplesBehindNginx(t *testing.T) {
 		shop.start()
 		awaitText(t, page, fmt.Sprint("kill -9 ", shop.process.Process.Pid))
 
+		// The order must have stopped changing, or its link may be replaced while the mouse button is down.
+		awaitText(t, page, "Published to the stream")
+		awaitText(t, page, "Applied by notifications")
 		mouse(t, page, `//a[.="OrderCreated"]`, "")
 		mouse(t, page, `(//button[starts-with(normalize-space(), "Retry")])[1]`, "")
 		do(t, page, chromedp.Query(`//*[@role="status"]`, chromedp.NodeVisible))
