@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"math/rand/v2"
 	"path/filepath"
+	"runtime"
 	"testing"
 	"time"
 
@@ -22,7 +23,11 @@ const accountsSchema = `
 
 // transferUntil moves money in bursts until ctx ends. It has no busy timeout, so any lock of outlog fails it.
 func transferUntil(ctx context.Context, path string, random *rand.Rand) error {
-	db, err := sql.Open("sqlite", "file:"+path+"?_pragma=synchronous(0)")
+	pragmas := "?_pragma=synchronous(0)"
+	if runtime.GOOS == "windows" {
+		pragmas += "&_pragma=busy_timeout(5000)" // platforms.md requires it there.
+	}
+	db, err := sql.Open("sqlite", "file:"+path+pragmas)
 	if err != nil {
 		return err
 	}
