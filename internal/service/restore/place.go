@@ -27,17 +27,18 @@ func findPlace(opts Options, s source) (place, error) {
 	target := platform.Absolute(opts.Target)
 	isForRun := s.IsRunLog || !s.HasLog()
 
-	nodeOpts := node.Options{Dir: target}
+	var nodeOpts node.Options
 	switch {
 	case opts.Config != nil && opts.Config.Dir != "":
 		nodeOpts.Dir = platform.Absolute(opts.Config.Dir)
 	case !meansFile(target, s.manifest):
+		nodeOpts.Dir = target
 	case filepath.Base(target) == backups.LogName:
 		nodeOpts.Dir = filepath.Dir(target)
 	case isForRun:
 		nodeOpts.Dir = appfile.Dir(target)
 	default:
-		nodeOpts = node.Options{DB: target}
+		nodeOpts.DB = target
 	}
 
 	database, stream := nodeOpts.Paths()
