@@ -84,6 +84,23 @@ func ReadContents(ctx context.Context, path string) (Contents, error) {
 	return c, err
 }
 
+// ReadSequence returns the highest number that a table has given out, or 0 if it is missing or has no AUTOINCREMENT.
+func ReadSequence(ctx context.Context, path, table string) (sequence int64, err error) {
+	db, err := OpenToRead(path)
+	if err != nil {
+		return 0, err
+	}
+	defer db.Close()
+
+	tables, err := TableNames(ctx, db)
+	if err != nil || !slices.Contains(tables, "sqlite_sequence") {
+		return 0, err
+	}
+	const query = `SELECT coalesce(max(seq), 0) FROM sqlite_sequence WHERE name = ? COLLATE NOCASE`
+	err = db.QueryRowContext(ctx, query, table).Scan(&sequence)
+	return sequence, err
+}
+
 // TableNames returns the tables of a database.
 func TableNames(ctx context.Context, db *sql.DB) ([]string, error) {
 	return QueryTexts(ctx, db, `SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY name`)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"time"
 
 	"outlog/internal/base/platform"
@@ -71,6 +72,24 @@ func restoreMarkPath(database string) string { return platform.Resolve(database)
 // does not suffice: some file systems have none, and a copy over the file keeps it.
 func MarkRestored(database string) error {
 	return platform.ReplaceFileDurably(restoreMarkPath(database), []byte(rand.Text()))
+}
+
+// RecordRestored gives a log that has lost its record the backup from which it was restored. Without that, it would
+// not notice that the backups' disk is no longer mounted.
+func RecordRestored(database string, from Manifest) error {
+	if ReadRecord(database).Last != nil {
+		return nil
+	}
+	return recordOf(database, from).save(database)
+}
+
+// recordOf returns the record of a log whose last sound backup is last.
+func recordOf(database string, last Manifest) Record {
+	dir := filepath.Dir(last.Path)
+	return Record{
+		Last:  &Last{Path: last.Path, At: last.At, IsSameDisk: platform.IsSameVolume(dir, database)},
+		Mount: mountOf(dir),
+	}
 }
 
 // originOf returns the origin of the backups that a log makes now.

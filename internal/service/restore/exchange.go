@@ -113,7 +113,7 @@ func (r *restorer) resume(ctx context.Context, earlier plan) (err error) {
 	for _, staged := range unwanted {
 		removeDatabase(staged)
 	}
-	if err := r.exchange(); err != nil {
+	if err := r.exchange(earlier.Swaps); err != nil {
 		return err
 	}
 
@@ -142,21 +142,22 @@ func (r *restorer) reconsider(ctx context.Context, s *swap) (isWanted bool, err 
 	return len(chosen) > 0, err
 }
 
-// exchange moves the old files aside and the staged ones in, and removes the marker.
-func (r *restorer) exchange() error {
-	var asides []string
+// exchange moves the old files aside and the staged ones in, and removes the marker. allSwaps includes those that an
+// interrupted run has made.
+func (r *restorer) exchange(allSwaps []swap) error {
 	for _, s := range r.plan.Swaps {
-		aside, err := r.swapIn(s)
-		if err != nil {
+		if err := r.swapIn(s); err != nil {
 			return fmt.Errorf("the restore has not finished, so nothing can start; remove the cause, and repeat this command: %w", err)
-		}
-		if aside != "" && !slices.Contains(asides, aside) {
-			asides = append(asides, aside)
 		}
 	}
 
 	if err := backups.MarkRestored(r.place.database); err != nil {
 		return err
+	}
+	if r.isOriginalPlace() {
+		if err := backups.RecordRestored(r.place.database, *r.source.manifest); err != nil {
+			return err
+		}
 	}
 	if err := os.Remove(backups.RestoringPath(r.place.database)); err != nil {
 		return err
@@ -165,30 +166,30 @@ func (r *restorer) exchange() error {
 		return err
 	}
 
-	r.printResult(asides)
+	r.printResult(r.existingAsides(allSwaps))
 	return nil
 }
 
-// swapIn makes one swap, or the rest of an interrupted one. It returns the folder of the old files, or "" if there
-// were none.
-func (r *restorer) swapIn(s swap) (aside string, err error) {
+// swapIn makes one swap, or the rest of an interrupted one.
+func (r *restorer) swapIn(s swap) error {
 	folder := filepath.Dir(s.Path)
 	if oldNames := s.oldNames(); len(oldNames) > 0 {
-		if aside, err = r.asideFor(s, oldNames); err != nil {
-			return "", err
+		aside, err := r.asideFor(s, oldNames)
+		if err != nil {
+			return err
 		}
 		if err := r.moveAside(folder, oldNames, aside); err != nil {
-			return "", err
+			return err
 		}
 	}
 
 	if err := platform.Failpoint(r.opts.failpoint, "restore.before-rename"); err != nil {
-		return "", err
+		return err
 	}
 	if err := platform.Rename(stagedPath(s.Path), s.Path); err != nil {
-		return "", err
+		return err
 	}
-	return aside, platform.SyncDir(folder)
+	return platform.SyncDir(folder)
 }
 
 // oldNames returns the files that are to be moved aside, and exist. The database is the first, because SQLite
@@ -215,6 +216,20 @@ func (s swap) oldNames() []string {
 // asideFor returns the folder for a swap's old files, and creates it if necessary. After an interruption that is
 // the same folder, so that a database and its -wal stay together, unless a new file has taken the place meanwhile.
 func (r *restorer) asideFor(s swap, oldNames []string) (string, error) {
+	aside := r.asidePath(s, 1)
+	isTaken := func(name string) bool { return platform.Exists(filepath.Join(aside, name)) }
+	for n := 2; slices.ContainsFunc(oldNames, isTaken); n++ {
+		aside = r.asidePath(s, n)
+	}
+
+	if platform.Exists(aside) {
+		return aside, nil
+	}
+	return aside, makeFolderLike(aside, 0o700, r.ownerFor(s.Path))
+}
+
+// asidePath returns the path of the nth folder for a swap's old files.
+func (r *restorer) asidePath(s swap, n int) string {
 	prefix := s.Path
 	switch {
 	case s.IsHidden:
@@ -223,16 +238,22 @@ func (r *restorer) asideFor(s swap, oldNames []string) (string, error) {
 		prefix = r.place.database // The old log's folder is then a whole data directory.
 	}
 
-	aside := prefix + ".before-restore-" + r.plan.StartedAt.Format("20060102T150405Z")
-	isTaken := func(name string) bool { return platform.Exists(filepath.Join(aside, name)) }
-	for first, n := aside, 2; slices.ContainsFunc(oldNames, isTaken); n++ {
-		aside = fmt.Sprint(first, "-", n)
+	path := prefix + ".before-restore-" + r.plan.StartedAt.Format("20060102T150405Z")
+	if n == 1 {
+		return path
 	}
+	return fmt.Sprint(path, "-", n)
+}
 
-	if platform.Exists(aside) {
-		return aside, nil
+// existingAsides returns the folders that have the old files of the swaps.
+func (r *restorer) existingAsides(swaps []swap) (asides []string) {
+	for _, s := range swaps {
+		for n := 1; platform.Exists(r.asidePath(s, n)); n++ {
+			asides = append(asides, r.asidePath(s, n))
+		}
 	}
-	return aside, makeFolderLike(aside, 0o700, r.ownerFor(s.Path))
+	slices.Sort(asides)
+	return slices.Compact(asides)
 }
 
 func (r *restorer) moveAside(folder string, names []string, aside string) error {

@@ -54,13 +54,64 @@ func chooseSource(ctx context.Context, path string, out io.Writer) (s source, er
 		return source{}, err
 	}
 
-	s.file = path
 	if info.IsDir() {
-		if s, err = chooseFolder(ctx, path, out); err != nil {
-			return source{}, err
+		s, err = chooseFolder(ctx, path, out)
+	} else {
+		s.file, err = path, checkSumOfFile(ctx, path)
+	}
+	if err != nil {
+		return source{}, err
+	}
+
+	if s.folder != "" {
+		s.siblings = listSiblings(ctx, s.folder)
+	}
+	err = s.read(ctx)
+	return s, err
+}
+
+// checkSumOfFile refuses a file of a backup that has changed. Any other file has no sum.
+func checkSumOfFile(ctx context.Context, path string) error {
+	manifest, _ := backups.ReadManifest(filepath.Dir(path))
+	if manifest.Sums[filepath.Base(path)] == "" {
+		return nil
+	}
+	if err := manifest.CheckSum(ctx, filepath.Base(path)); err != nil {
+		return fmt.Errorf("%w; if you have no better copy, restore a copy of it from another folder", err)
+	}
+	return nil
+}
+
+// listSiblings returns the other backups next to a folder, including those of `outlog backup`. It leaves out what it
+// cannot read, because they only add to what is said and skipped.
+func listSiblings(ctx context.Context, folder string) []backups.Manifest {
+	dir := filepath.Dir(folder)
+	siblings, _, _ := backups.List(dir)
+
+	for _, name := range manualBackups(dir) {
+		path := filepath.Join(dir, name)
+		if contents, err := backups.ReadContents(ctx, node.DatabasePath(path)); err == nil {
+			siblings = append(siblings, describeManual(path, contents))
 		}
 	}
-	return s, s.read(ctx)
+	return slices.DeleteFunc(siblings, func(other backups.Manifest) bool { return other.Path == folder })
+}
+
+// manualBackups returns the names of a directory's folders that have a log, but were not made by a node.
+func manualBackups(dir string) (names []string) {
+	logs, _ := fs.Glob(os.DirFS(dir), "*/"+backups.LogName) // Glob fails only for an invalid pattern.
+	for _, log := range logs {
+		if name := filepath.Dir(log); !backups.HasBackupName(name) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// describeManual returns what is known of a backup without a manifest.
+func describeManual(folder string, c backups.Contents) backups.Manifest {
+	origin := backups.Origin{LogID: c.LogID, Database: node.DatabasePath(folder)}
+	return backups.Manifest{Path: folder, Origin: origin, Progress: c.Progress, IsMirror: c.IsMirror}
 }
 
 // chooseFolder returns the backup that a folder is, or else the newest sound one that it has.
@@ -68,8 +119,7 @@ func chooseFolder(ctx context.Context, dir string, out io.Writer) (source, error
 	manifest, err := backups.ReadManifest(dir)
 	switch {
 	case err == nil:
-		siblings, _, _ := backups.List(filepath.Dir(dir)) // They only add to what is said and skipped.
-		return sourceOf(manifest, siblings), manifest.CheckSums(ctx)
+		return sourceOf(manifest), manifest.CheckSums(ctx)
 	case !errors.Is(err, fs.ErrNotExist):
 		return source{}, err
 	case backups.HasBackupName(dir):
@@ -85,6 +135,10 @@ func chooseNewest(ctx context.Context, dir string, out io.Writer) (source, error
 	if err != nil {
 		return source{}, err
 	}
+	// A backup that this user may not read is not damaged, and may be the right one.
+	if err := errors.Join(unreadable...); errors.Is(err, fs.ErrPermission) {
+		return source{}, fmt.Errorf("%s has backups that this user may not read; run this as their owner or as root, or name one", dir)
+	}
 	if err := checkOneLog(dir, all); err != nil {
 		return source{}, err
 	}
@@ -95,24 +149,18 @@ func chooseNewest(ctx context.Context, dir string, out io.Writer) (source, error
 	for _, manifest := range all {
 		err := manifest.CheckSums(ctx)
 		if err == nil {
-			return sourceOf(manifest, all), nil
+			return sourceOf(manifest), nil
 		}
-		if ctx.Err() != nil {
-			return source{}, ctx.Err()
+		if ctx.Err() != nil || errors.Is(err, fs.ErrPermission) {
+			return source{}, err
 		}
 		fmt.Fprintln(out, "Skipping a damaged backup:", human.Printable(err.Error()))
 	}
 	return source{}, noBackupError(dir)
 }
 
-func sourceOf(manifest backups.Manifest, all []backups.Manifest) source {
-	isChosen := func(other backups.Manifest) bool { return other.Path == manifest.Path }
-	return source{
-		file:     node.DatabasePath(manifest.Path),
-		folder:   manifest.Path,
-		manifest: &manifest,
-		siblings: slices.DeleteFunc(slices.Clone(all), isChosen),
-	}
+func sourceOf(manifest backups.Manifest) source {
+	return source{file: node.DatabasePath(manifest.Path), folder: manifest.Path, manifest: &manifest}
 }
 
 // checkOneLog refuses a directory with the backups of several logs. The newest may be of another node, or of an
@@ -163,18 +211,11 @@ func noBackupError(dir string) error {
 		return fmt.Errorf("%s has only a copy that has failed its checks; if you have no better one, restore %s", dir, failed)
 	}
 
-	logs, _ := fs.Glob(os.DirFS(dir), "*/"+backups.LogName) // Glob fails only for an invalid pattern.
-	var names []string
-	for _, log := range logs {
-		if name := filepath.Dir(log); !backups.HasBackupName(name) {
-			names = append(names, name)
-		}
-	}
-	if len(names) > 0 {
+	if names := manualBackups(dir); len(names) > 0 {
 		return fmt.Errorf("%s has no sound backup that outlog has made by itself; name one of its folders: %s",
 			dir, strings.Join(names, ", "))
 	}
-	return fmt.Errorf("%s has no sound backup", dir)
+	return fmt.Errorf("%s has no sound backup; check that its disk is mounted, or name a database file", dir)
 }
 
 // read finds out what the copy's database has.
@@ -206,8 +247,13 @@ func (s source) isLastResort() bool { return strings.HasSuffix(s.file, backups.F
 
 // laterSibling returns the other backup with the latest events, if it has events that the copy lacks.
 func (s source) laterSibling() (latest backups.Manifest, found bool) {
+	own := describeManual(s.folder, s.Contents)
+	if s.manifest != nil {
+		own = *s.manifest
+	}
+
 	for _, other := range s.siblings {
-		if !hasLaterEvents(other, *s.manifest) {
+		if !hasLaterEvents(other, own) {
 			continue
 		}
 		if !found || hasLaterEvents(other, latest) {
@@ -215,6 +261,19 @@ func (s source) laterSibling() (latest backups.Manifest, found bool) {
 		}
 	}
 	return latest, found
+}
+
+// siblingWithFormerFile returns the newest earlier backup of a file whose place another file has taken in the copy.
+func (s source) siblingWithFormerFile() (sibling backups.Manifest, file backups.App, found bool) {
+	for _, other := range s.siblings {
+		if s.manifest == nil || other.Origin != s.manifest.Origin || other.Order > s.manifest.Order {
+			continue
+		}
+		if replaced := other.ReplacedFiles(*s.manifest); len(replaced) > 0 {
+			return other, replaced[0], true
+		}
+	}
+	return backups.Manifest{}, backups.App{}, false
 }
 
 // hasLaterEvents compares two backups of one log or one place. Positions decide where they can, because clocks

@@ -2,6 +2,7 @@ package intake
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -149,6 +150,10 @@ func (r *remover) nextFinishedRows(ctx context.Context) (rows []RowRef, proofDel
 // through the ledger. A failed deletion must not stop the import, so it goes only into the status.
 func (r *remover) deleteRows(ctx context.Context, rows []RowRef) error {
 	deleted, err := r.record.current().removeRows(ctx, r.db, r.source, rows)
+	if errors.Is(err, errBackupKeepsRows) { // That is no failure, so the status does not report it.
+		r.retryPassLater(deleted)
+		return nil
+	}
 	if err != nil {
 		r.status.recordFailedRemoval(len(rows), deleted, err)
 		r.retryPassLater(deleted)

@@ -49,7 +49,7 @@ func parseTimes(expression string, zone *time.Location) (times, error) {
 		return parseInterval(interval, zone)
 	}
 	if strings.Contains(expression, "=") {
-		return nil, errors.New("must not have a time zone; set Location instead")
+		return nil, errors.New("must not have a time zone; a schedule has Location for that, and backups use the machine's")
 	}
 
 	parsed, _ := parser.Parse(expression) // Its errors name options that a user cannot set.

@@ -1,0 +1,32 @@
+package platform
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+
+	"github.com/gofrs/flock"
+)
+
+// rowsLockPath returns the file that is locked while a log's backup copies the application's files.
+func rowsLockPath(dbPath string) string { return Resolve(dbPath) + ".keep-rows" }
+
+// KeepRows makes AreRowsKept true in every process, until release is called or this process ends.
+func KeepRows(ctx context.Context, dbPath string) (release func(), err error) {
+	lock := flock.New(rowsLockPath(dbPath), flock.SetPermissions(0o600))
+	if _, err := lock.TryLockContext(ctx, lockRetryInterval); err != nil {
+		return nil, errors.Join(err, lock.Close())
+	}
+	return func() { _ = lock.Close() }, nil
+}
+
+// AreRowsKept reports whether a backup forbids deleting the rows that a log has imported.
+func AreRowsKept(dbPath string) (bool, error) {
+	probe := flock.New(rowsLockPath(dbPath), flock.SetFlag(os.O_RDONLY))
+	isFree, err := probe.TryRLock()
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return !isFree, errors.Join(err, probe.Close())
+}
