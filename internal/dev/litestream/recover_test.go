@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/node"
 )
 
 // TestRecoverySteps follows docs/reference/machine-dies.md.
@@ -76,4 +78,28 @@ func TestOverlapWithOneLitestream(t *testing.T) {
 	successor := newMachine(t, s.bucket, appFile, logFile)
 	successor.restore(t)
 	newShop(t, successor).requireConsistent(t, seen, []string{"crm"})
+}
+
+// Litestream keeps the old file open, mixes it with the new one's WAL, and reports success.
+func TestLogIsReplacedNextToLitestream(t *testing.T) {
+	t.Parallel()
+	m, seen := newMachine(t, newBucket(t), logFile), &ledger{}
+	litestream, n := m.startLitestream(t), m.startProgram(t, node.Options{})
+	require.NoError(t, n.Store().Backup(t.Context(), m.path("backup.db")))
+	eventually(t, "an order is confirmed", func() bool { return confirmOrder(t.Context(), n, &ledger{}) == nil })
+	require.NoError(t, n.Close())
+
+	m.mustRun(t, "sh", "-c", `rm -f "$0-wal" "$0-shm"; mv backup.db "$0"`, logFile)
+	n = m.startProgram(t, node.Options{})
+	require.ErrorContains(t, confirmOrder(t.Context(), n, seen), "replaced while Litestream ran")
+
+	litestream.kill()
+	require.NoError(t, os.RemoveAll(m.path("app.db.outlog/.outlog.db-litestream")))
+	m.bucket = newBucket(t)
+	m.startLitestream(t)
+	eventually(t, "an order is confirmed again", func() bool { return confirmOrder(t.Context(), n, seen) == nil })
+
+	successor := newMachine(t, m.bucket, logFile)
+	successor.restore(t)
+	seen.requireInLog(t, openDatabase(t, successor.path(logFile)), "confirmed")
 }

@@ -27,9 +27,10 @@ type FakeLitestream struct {
 
 // LitestreamState says how a FakeLitestream behaves.
 type LitestreamState struct {
-	Version  string   // "v0.5.18" if empty
-	Files    []string // the files that it replicates
-	IsAbsent bool     // It closes each connection without a response.
+	Version   string   // "v0.5.18" if empty
+	StartedAt string   // It tells one process from another.
+	Files     []string // the files that it replicates
+	IsAbsent  bool     // It closes each connection without a response.
 
 	// OnSync is called for each upload, and may block. Its error is the upload's. It may be nil.
 	OnSync func(path string) error
@@ -90,6 +91,7 @@ func (l *FakeLitestream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch r.URL.Path {
 	case "/info":
 		response["version"] = state.Version
+		response["started_at"] = state.StartedAt
 	case "/list":
 		var databases []map[string]string
 		for _, path := range state.Files {

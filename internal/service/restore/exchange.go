@@ -14,6 +14,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/maintenance/backups"
+	"outlog/internal/maintenance/replica"
 	"outlog/internal/source/appfile"
 )
 
@@ -201,7 +202,7 @@ func (s swap) oldNames() []string {
 		for _, suffix := range companionSuffixes {
 			names = append(names, name+suffix)
 		}
-		names = append(names, "."+name+"-litestream") // It describes the old file's replica.
+		names = append(names, replica.FolderOf(name)) // It describes the old file's replica.
 	}
 	for _, other := range s.Others {
 		names = append(names, filepath.Base(other))
