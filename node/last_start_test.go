@@ -85,6 +85,22 @@ func TestLastStartHasTheOptions(t *testing.T) {
 		require.False(t, program.record().Options.Archives)
 	})
 
+	t.Run("with the archive, until a start without it is not refused", func(t *testing.T) {
+		log := newRecordedLog(t)
+		archiving := log
+		archiving.opts.Archive, archiving.opts.Retention = t.TempDir(), time.Hour
+		archiving.run(t.Context())
+
+		synctest.Test(t, func(t *testing.T) {
+			log.t = t
+			require.NoError(t, log.open(t.Context()).Start(t.Context()))
+			require.True(t, log.record().Options.Archives)
+
+			time.Sleep(2 * refusalGrace)
+			require.False(t, log.record().Options.Archives)
+		})
+	})
+
 	t.Run("until a release without the record has run", func(t *testing.T) {
 		log := newRecordedLog(t)
 		log.run(t.Context())
