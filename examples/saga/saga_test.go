@@ -38,9 +38,15 @@ func newSaga(t *testing.T, injectFailure failureInjector) (*outlogtest.Node, fun
 func TestEverySagaEnds(t *testing.T) {
 	points := []outlogtest.Point{outlogtest.BeforeCommit, outlogtest.AfterCommit, outlogtest.BeforePublish,
 		outlogtest.AfterPublish, outlogtest.BeforeCursor, outlogtest.AfterHandler, outlogtest.AfterApply}
+	wantReasons := []string{"shipped", "sold out", "not enough money", "no address", "gave up after 3 attempts"}
 	reasons := map[string]bool{}
 
-	for seed := range uint64(3) {
+	// The number of orders depends on when the node crashes, so some ways to end may need further seeds.
+	const minSeeds, maxSeeds = 3, 30
+	for seed := range uint64(maxSeeds) {
+		if seed >= minSeeds && len(reasons) >= len(wantReasons) {
+			break
+		}
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 			defer cancel()
@@ -80,7 +86,7 @@ func TestEverySagaEnds(t *testing.T) {
 		})
 	}
 
-	for _, reason := range []string{"shipped", "sold out", "not enough money", "no address", "gave up after 3 attempts"} {
+	for _, reason := range wantReasons {
 		require.True(t, reasons[reason], "no saga ended by %q: %v", reason, reasons)
 	}
 }
