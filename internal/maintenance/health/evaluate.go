@@ -104,7 +104,7 @@ func (o observation) notRecoveredReason(key rules.Key, incident rules.Incident, 
 		detail = subject + " has not finished the events of " + theIncident
 		advice = "the incident ends when they are delivered or discarded"
 	case stageFacts.AwaitsRun:
-		advice = "the incident ends when a run of its schedule succeeds"
+		advice = "the incident ends when a run of its schedule succeeds; `outlog run-now NAME` requests one"
 	}
 
 	reason := NotRecovered.ReasonSince(key.Stage, incident.Since, detail, advice)

@@ -19,6 +19,7 @@ import (
 	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/backups"
 	"outlog/internal/service/run"
+	"outlog/internal/source/appfile"
 )
 
 func TestMain(m *testing.M) {
@@ -92,10 +93,19 @@ func (m machine) serve(isDone func() bool) error {
 		stop()
 	}()
 	err = errors.Join(service.Run(ctx, func(string) error { return nil }), service.Close())
+	awaitClosed(filepath.Join(config.Dir, backups.LogName))
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return errors.Join(err, ctx.Err())
 	}
 	return err
+}
+
+// awaitClosed stands for the end of the process. database/sql closes the connection of a cancelled transaction in
+// the background, which may be after the node's Close.
+func awaitClosed(database string) {
+	for deadline := time.Now().Add(testkit.Limit); appfile.IsInUse(database) && time.Now().Before(deadline); {
+		time.Sleep(5 * time.Millisecond)
+	}
 }
 
 func (m machine) record() backups.Record {
