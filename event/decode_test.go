@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"log/slog"
 	"os"
 	"testing"
 
@@ -155,6 +156,37 @@ func TestEveryWayOfReadingWithholdsAChangedEvent(t *testing.T) {
 			intact, _, err := paymentV2.Decode(records[1])
 			require.NoError(t, err)
 			require.Equal(t, paidInCents{5}, intact)
+		})
+	}
+}
+
+func TestConsumerParksAnEventWhoseTypesHaveChanged(t *testing.T) {
+	booked := event.Define[int]("wallet", "Booked")
+	for original, changed := range map[string]string{"wallet": "wallat", "Booked": "Bookad"} {
+		t.Run(original, func(t *testing.T) {
+			ctx, opts := t.Context(), node.Options{Dir: t.TempDir(), NoBroker: true, Logger: slog.New(slog.DiscardHandler)}
+			n, err := node.Open(ctx, opts)
+			require.NoError(t, err)
+			require.NoError(t, n.Update(ctx, func(tx *store.Tx) error {
+				_, err := n.Append(ctx, tx, booked.Event("1", 5))
+				return err
+			}))
+			require.NoError(t, n.Close())
+
+			file, err := os.ReadFile(node.DatabasePath(opts.Dir))
+			require.NoError(t, err)
+			require.NoError(t, os.WriteFile(node.DatabasePath(opts.Dir), bytes.ReplaceAll(file, []byte(original), []byte(changed)), 0o600))
+
+			apply := booked.Apply(func(context.Context, *store.Tx, consumer.Event[int]) error { return nil })
+			for range 2 { // The dead letter outlasts a restart.
+				n, err = node.Open(ctx, opts)
+				require.NoError(t, err)
+				require.NoError(t, n.Handle(consumer.Options{Name: "books", Start: consumer.Beginning, Routes: []consumer.Route{apply}}))
+				require.NoError(t, n.Start(ctx))
+
+				require.ErrorIs(t, n.WaitApplied(ctx, "books", 1), consumer.ErrParked)
+				require.NoError(t, n.Close())
+			}
 		})
 	}
 }
