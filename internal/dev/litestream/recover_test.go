@@ -89,6 +89,10 @@ func TestLogIsReplacedNextToLitestream(t *testing.T) {
 	eventually(t, "an order is confirmed", func() bool { return confirmOrder(t.Context(), n, &ledger{}) == nil })
 	require.NoError(t, n.Close())
 
+	output, err := m.run(outlogProgram, "restore", "backup.db", "--dir", filepath.Dir(logFile), "--yes")
+	require.Error(t, err)
+	require.Contains(t, output, "Litestream is running")
+
 	m.mustRun(t, "sh", "-c", `rm -f "$0-wal" "$0-shm"; mv backup.db "$0"`, logFile)
 	n = m.startProgram(t, node.Options{})
 	require.ErrorContains(t, confirmOrder(t.Context(), n, seen), "replaced while Litestream ran")
@@ -102,4 +106,20 @@ func TestLogIsReplacedNextToLitestream(t *testing.T) {
 	successor := newMachine(t, m.bucket, logFile)
 	successor.restore(t)
 	seen.requireInLog(t, openDatabase(t, successor.path(logFile)), "confirmed")
+}
+
+func TestLogIsNotRemovedNextToLitestream(t *testing.T) {
+	t.Parallel()
+	s := newShop(t, newMachine(t, newBucket(t), appFile, logFile))
+	outlog := s.startOutlog(t, `deliver: { crm: { command: ["true"] } }`)
+	s.startLitestream(t)
+	eventually(t, "the replica begins", func() bool { return s.countUploads(t) > 0 })
+	outlog.stop(t)
+
+	for _, args := range [][]string{{outlogProgram, "clear", "--yes"}, {outlogProgram, "recover", "--force", "--yes"}} {
+		output, err := s.run(args...)
+		require.Error(t, err)
+		require.Contains(t, output, "Litestream is running")
+	}
+	require.FileExists(t, s.path(logFile))
 }

@@ -15,6 +15,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlcode"
 	"outlog/internal/maintenance/backups"
 	"outlog/internal/source/appfile"
 	"outlog/node"
@@ -234,12 +235,20 @@ func (s *source) read(ctx context.Context) (err error) {
 	}
 
 	if s.Contents, err = backups.ReadContents(ctx, s.file); err != nil {
-		return fmt.Errorf("%s is damaged, or is not an SQLite file: %w", s.file, err)
+		return fmt.Errorf("%s is damaged, or is not an SQLite file: %w", s.file, ofCopy(err))
 	}
 	if len(s.Tables) == 0 {
 		return fmt.Errorf("%s is empty", s.file)
 	}
 	return nil
+}
+
+// ofCopy keeps the damage of a copy from counting as that of the log, for which the commands have other advice.
+func ofCopy(err error) error {
+	if !sqlcode.IsDamaged(err) {
+		return err
+	}
+	return fmt.Errorf("%v; restore another copy, such as an earlier state of the replica", err)
 }
 
 // isLastResort reports whether the user has named a copy that is known to fail its checks.
