@@ -157,21 +157,28 @@ func TestChildOutlivesItsLog(t *testing.T) {
 	p.requireExit(0)
 }
 
-// TestManualRestoresInAContainer runs the commands of backup.md and upgrading.md next to the application.
-func TestManualRestoresInAContainer(t *testing.T) {
+// Users' scripts may still replace the data directory next to the running application, as 0.11's manual said.
+func TestRestoreByHandInAContainer(t *testing.T) {
 	testkit.OnlyWhole(t)
-	for _, page := range []string{"backup.md", "upgrading.md"} {
-		t.Run(page, func(t *testing.T) {
+	for name, steps := range map[string]string{
+		"a backup": `rm -rf app.db.outlog.restored
+			cp -a monday app.db.outlog.restored &&
+			  mv -T app.db.outlog app.db.outlog.old-$(date +%s) &&
+			  mv -T app.db.outlog.restored app.db.outlog`,
+		"the copy from before a migration": `rm -rf app.db.outlog.restored
+			cp -a app.db.outlog app.db.outlog.restored &&
+			  rm -f app.db.outlog.restored/outlog.db-* app.db.outlog.restored/leases-* &&
+			  mv app.db.outlog.restored/outlog.db.before-migration-TIME app.db.outlog.restored/outlog.db &&
+			  mv -T app.db.outlog app.db.outlog.new-$(date +%s) &&
+			  mv -T app.db.outlog.restored app.db.outlog`,
+	} {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			text, err := os.ReadFile("../../docs/reference/" + page)
-			require.NoError(t, err)
-			steps := regexp.MustCompile("(?s)# In a container.*?```sh\n(.*?)```").FindStringSubmatch(string(text))[1]
-
 			p := newParent(t, toFile, untilEnd)
 			p.awaitOutput(serving)
 			p.shell(`outlog pause crm; outlog backup monday; outlog resume crm
 				cp monday/outlog.db app.db.outlog/outlog.db.before-migration-TIME`)
-			p.shell(strings.ReplaceAll(steps, "/mnt/backup/", ""))
+			p.shell(steps)
 			p.awaitOutput(`(?s)has disappeared.*` + isReady)
 			require.Contains(t, p.shell("outlog verify; outlog targets"), "paused")
 			p.shell("touch end")
