@@ -76,7 +76,7 @@ func TestMigrationTimeOutlastsARestart(t *testing.T) {
 	a.exec(`ALTER TABLE outbox RENAME TO later`)
 	c := a.config("")
 	start := func() (expected bool) {
-		r, err := Open(t.Context(), c, Options{Application: &Application{}, Logger: slog.New(slog.DiscardHandler)})
+		r, err := Open(t.Context(), c, Options{Application: &Application{untilStopSignal: t.Context()}, Logger: slog.New(slog.DiscardHandler)})
 		require.NoError(t, err)
 		defer r.Close()
 		require.NoError(t, r.beginSources(t.Context()))
