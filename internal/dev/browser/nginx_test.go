@@ -90,7 +90,7 @@ func TestExamplesBehindNginx(t *testing.T) {
 
 		// The order must have stopped changing, or its link may be replaced while the mouse button is down.
 		awaitText(t, page, "Published to the stream")
-		awaitText(t, page, "Applied by notifications")
+		awaitText(t, page, "Applied by inventory")
 		mouse(t, page, `//a[.="OrderCreated"]`, "")
 		mouse(t, page, `(//button[starts-with(normalize-space(), "Retry")])[1]`, "")
 		do(t, page, chromedp.Query(`//*[@role="status"]`, chromedp.NodeVisible))
