@@ -44,21 +44,24 @@ func (sim *simulation) postHealthy() int {
 
 // checkHealthyAggregate checks that a new aggregate's event reaches every receiver that accepts
 // it, however many other events and targets fail. The manual has one exception: Retry-After for
-// several aggregates in a row may hold the whole target, and that must then be reported.
-func (sim *simulation) checkHealthyAggregate() {
+// several aggregates in a row may hold the whole target, and that must then be reported. It returns
+// the targets that are held in this way, which depends on the order of their responses.
+func (sim *simulation) checkHealthyAggregate() (held []*receiver) {
 	n := sim.postHealthy()
 	for _, r := range sim.targets {
 		if b := r.current(); b.cause == "" {
 			sim.await(fmt.Sprintf("event %d at %s", n, r.name), testkit.Limit, func() bool {
 				_, arrived := r.acceptedEvents()[n]
-				held := !arrived && b.lingers && sim.isStalled(r)
-				if held {
+				isHeld := !arrived && b.lingers && sim.isStalled(r)
+				if isHeld {
 					sim.t.Logf("event %d waits for a hold of %s", n, r.name)
+					held = append(held, r)
 				}
-				return arrived || held
+				return arrived || isHeld
 			})
 		}
 	}
+	return held
 }
 
 // isStalled reports whether outlog says that a target's deliveries stand still.
@@ -89,8 +92,9 @@ func TestStandstillsAreReported(t *testing.T) {
 	for range 5 {
 		sim.commit()
 	}
+	var held []*receiver
 	sim.await("an alarm for every stalled target", testkit.Limit, func() bool {
-		sim.checkHealthyAggregate()
+		held = sim.checkHealthyAggregate()
 		time.Sleep(time.Second)
 		return slices.ContainsFunc(sim.pager.allArrivals(), func(a arrival) bool {
 			return !slices.ContainsFunc(stalled, func(r *receiver) bool { return !strings.Contains(a.Summary, r.name) })
@@ -104,6 +108,10 @@ func TestStandstillsAreReported(t *testing.T) {
 	status, doctor := sim.requireExit(0, "status"), sim.requireExit(1, "doctor")
 	require.Regexp(t, `^CRITICAL - `, sim.requireExit(2, "status", "--check"))
 	for _, r := range sim.targets {
+		if slices.Contains(held, r) {
+			require.Regexp(t, r.name+" .*answered 429.*asked outlog to wait", strings.ReplaceAll(doctor, "\n", " "))
+			continue
+		}
 		if !slices.Contains(stalled, r) {
 			require.Contains(t, metrics, fmt.Sprintf("outlog_consumer_stalled{consumer=%q} 0\n", r.name))
 			continue
