@@ -85,7 +85,7 @@ func ReadContents(ctx context.Context, path string) (Contents, error) {
 }
 
 // ReadSequence returns the highest number that a table has given out, or 0 if it is missing or has no AUTOINCREMENT.
-func ReadSequence(ctx context.Context, path, table string) (sequence int64, err error) {
+func ReadSequence(ctx context.Context, path, table string) (int64, error) {
 	db, err := OpenToRead(path)
 	if err != nil {
 		return 0, err
@@ -93,9 +93,17 @@ func ReadSequence(ctx context.Context, path, table string) (sequence int64, err 
 	defer db.Close()
 
 	tables, err := TableNames(ctx, db)
-	if err != nil || !slices.Contains(tables, "sqlite_sequence") {
+	if err != nil {
 		return 0, err
 	}
+	if !slices.Contains(tables, "sqlite_sequence") {
+		return 0, nil
+	}
+	return QuerySequence(ctx, db, table)
+}
+
+// QuerySequence is like ReadSequence for an open database that has the table sqlite_sequence.
+func QuerySequence(ctx context.Context, db *sql.DB, table string) (sequence int64, err error) {
 	const query = `SELECT coalesce(max(seq), 0) FROM sqlite_sequence WHERE name = ? COLLATE NOCASE`
 	err = db.QueryRowContext(ctx, query, table).Scan(&sequence)
 	return sequence, err

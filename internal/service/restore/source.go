@@ -58,7 +58,8 @@ func chooseSource(ctx context.Context, path string, out io.Writer) (s source, er
 	if info.IsDir() {
 		s, err = chooseFolder(ctx, path, out)
 	} else {
-		s.file, err = path, checkSumOfFile(ctx, path)
+		s.file = path
+		err = checkSumOfFile(ctx, path)
 	}
 	if err != nil {
 		return source{}, err
