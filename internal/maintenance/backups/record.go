@@ -74,6 +74,20 @@ func MarkRestored(database string) error {
 	return platform.ReplaceFileDurably(restoreMarkPath(database), []byte(rand.Text()))
 }
 
+func unstartedPath(database string) string { return platform.Resolve(database) + ".unstarted" }
+
+// MarkUnstarted records that a log was restored, and has not run since. Its journal mode cannot say that, because
+// Litestream or a command may open the log before its node does.
+func MarkUnstarted(database string) error {
+	return platform.ReplaceFileDurably(unstartedPath(database), nil)
+}
+
+// IsUnstarted reports whether MarkUnstarted was called for a log, and MarkStarted not yet.
+func IsUnstarted(database string) bool { return platform.Exists(unstartedPath(database)) }
+
+// MarkStarted records that a log has run. If that fails, the next start only reports the log's health once more.
+func MarkStarted(database string) { _ = os.Remove(unstartedPath(database)) }
+
 // RecordRestored gives a log that has lost its record the backup from which it was restored. Without that, it would
 // not notice that the backups' disk is no longer mounted.
 func RecordRestored(database string, from Manifest) error {

@@ -40,6 +40,8 @@ type swap struct {
 	IsHidden   bool   `json:"hidden,omitempty"` // The folder of the old files must not match a pattern of tenants.
 }
 
+func (s swap) isLog() bool { return s.IsDatabase && s.Table == "" }
+
 func (p plan) save(database string) error {
 	p.Swaps = slices.Clone(p.Swaps)
 	for i, s := range p.Swaps {
@@ -79,7 +81,7 @@ func readPlan(database string) (p plan, err error) {
 
 // resume finishes the plan of an interrupted run.
 func (r *restorer) resume(ctx context.Context, earlier plan) (err error) {
-	r.printf("The restore of %s was interrupted, and is finished now.\n", human.Printable(earlier.Source))
+	r.printf("The restore of %s was interrupted. This command finishes it.\n", human.Printable(earlier.Source))
 	r.plan = plan{Source: earlier.Source, StartedAt: earlier.StartedAt, Advice: earlier.Advice}
 	r.stagedAt = time.Now()
 
@@ -134,8 +136,13 @@ func (r *restorer) reconsider(ctx context.Context, s *swap) (isWanted bool, err 
 	stamp := appfile.Stamp(s.Path)
 	hasChanged := stamp != s.Stamp && platform.Exists(s.Path)
 	s.Stamp = stamp
-	if s.Table == "" || !hasChanged {
+	if !hasChanged {
 		r.printf("%s is restored.", human.Printable(s.Path))
+		return true, nil
+	}
+	if s.isLog() { // An earlier release ignores the marker, and may have run it.
+		r.printf("%s has CHANGED since the interruption, and is replaced.\n  LOST: all its changes since the copy was made, "+
+			"including those new ones.", human.Printable(s.Path))
 		return true, nil
 	}
 
@@ -154,6 +161,11 @@ func (r *restorer) exchange(allSwaps []swap) error {
 
 	if err := backups.MarkRestored(r.place.database); err != nil {
 		return err
+	}
+	if slices.ContainsFunc(allSwaps, swap.isLog) {
+		if err := backups.MarkUnstarted(r.place.database); err != nil {
+			return err
+		}
 	}
 	if r.isOriginalPlace() {
 		if err := backups.RecordRestored(r.place.database, *r.source.manifest); err != nil {
