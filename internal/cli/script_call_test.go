@@ -26,9 +26,11 @@ import (
 
 // A script writes `call outlog …` for a short command, which runs in the test's process. It needs `exec` for a
 // command that runs in the background, reads its input, completes a line, or meets a lock of the script's own.
+// It also needs `exec` for a command that opens a database just before a restore. The children that other scripts
+// start share the test's descriptors for a moment, and a restore refuses a file that any process has open.
 
-// ownProcess are the commands that always get a process: the services, and those that start one.
-var ownProcess = []string{"run", "serve", "demo", "torture", "bench", "test-requests"}
+// ownProcess are the commands that always get a process: the services, those that start one, and restore.
+var ownProcess = []string{"run", "serve", "demo", "torture", "bench", "test-requests", "restore"}
 
 // surroundings guards the process's directory, environment and log, which a call borrows for its script.
 var surroundings sync.Mutex

@@ -14,8 +14,10 @@ import (
 )
 
 // A data directory has the layout of `outlog backup`. A restore does not migrate it, so that it also serves for going back.
+//
+// This test must not run alongside those that start programs. A child process shares every descriptor until it runs
+// its program, so the restore would find the copy in use.
 func TestRestoreOfEachVersion(t *testing.T) {
-	t.Parallel()
 	eachVersion(t, func(t *testing.T, version string) {
 		source, target := unpack(t, version, "log"), filepath.Join(t.TempDir(), "data")
 		before, err := backups.ReadContents(t.Context(), node.DatabasePath(source))
