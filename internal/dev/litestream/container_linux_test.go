@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
@@ -28,7 +29,7 @@ func newContainer(t *testing.T, volume string) *container {
 		"/tmp/litestream.sock", testkit.SocketPath(t), "3000", strconv.Itoa(testkit.FreePort(t)))
 
 	for _, file := range []string{
-		"container/start.sh", "container/app.sh", "container/outlog.yaml", "container/litestream.yml",
+		"container/start.sh", "container/restore.sh", "container/app.sh", "container/outlog.yaml", "container/litestream.yml",
 		"python/shop.py", "python/receiver.py", "python/migration.sql",
 	} {
 		text, err := os.ReadFile("../../../examples/" + file)
@@ -63,6 +64,31 @@ func (c *container) awaitOrders(t *testing.T, orders int) {
 	})
 }
 
+// overtakeUploads leaves a replica as a machine does that dies after a snapshot, but before the uploads that lead to it.
+func (c *container) overtakeUploads(t *testing.T, file, url string) {
+	t.Helper()
+	uploads := filepath.Join(strings.TrimPrefix(url, "file://"), "ltx", "0", "*.ltx")
+	arrived, err := filepath.Glob(uploads)
+	require.NoError(t, err)
+	require.NotEmpty(t, arrived)
+
+	const lostUploads = 6
+	path := filepath.Join(c.volume, file)
+	db := openDatabase(t, path)
+	for range lostUploads {
+		_, err := db.Exec(`INSERT INTO _litestream_seq VALUES (1, 1) ON CONFLICT DO UPDATE SET seq = seq + 1`)
+		require.NoError(t, err)
+		c.mustRun(t, litestreamProgram, "replicate", "-once", "-force-snapshot", path, url)
+	}
+
+	all, err := filepath.Glob(uploads)
+	require.NoError(t, err)
+	require.GreaterOrEqual(t, len(all), len(arrived)+lostUploads)
+	for _, lost := range all[len(arrived):] {
+		require.NoError(t, os.Remove(lost))
+	}
+}
+
 // Each start of the example places one order.
 func TestContainerRecoversUnattended(t *testing.T) {
 	t.Parallel()
@@ -80,6 +106,7 @@ func TestContainerRecoversUnattended(t *testing.T) {
 		return err == nil
 	})
 	p.stop(t)
+	plain.overtakeUploads(t, appFile, b.url(appFile))
 
 	// An order that was delivered is in the replicas, so each new volume has all earlier ones.
 	for orders := 2; orders <= 3; orders++ {
@@ -91,6 +118,35 @@ func TestContainerRecoversUnattended(t *testing.T) {
 	}
 }
 
+// Litestream alone would reuse the numbers that the snapshot covers, and a later restore would skip those uploads.
+func TestContainerContinuesAfterASnapshotOvertookTheUploads(t *testing.T) {
+	t.Parallel()
+	b := newBucket(t)
+	replicas := []struct{ file, url, table string }{
+		{file: appFile, url: b.url(appFile), table: "orders"},
+		{file: logFile, url: b.url(appFile) + "-outlog", table: "outbox"},
+	}
+	placeOrder := func(number int) *container {
+		c := newContainer(t, testkit.RealTempDir(t))
+		p := c.start(t, b, "sh", c.path("start.sh"))
+		c.awaitOrders(t, number)
+		p.stop(t)
+		return c
+	}
+
+	first := placeOrder(1)
+	for _, replica := range replicas {
+		first.overtakeUploads(t, replica.file, replica.url)
+	}
+	second := placeOrder(2)
+
+	for _, replica := range replicas {
+		restored := filepath.Join(t.TempDir(), "copy.db")
+		second.mustRun(t, litestreamProgram, "restore", "-integrity-check", "full", "-o", restored, replica.url)
+		require.Equal(t, 2, count(t, openDatabase(t, restored), replica.table), replica.file)
+	}
+}
+
 func TestOverlappingContainersTakeTurns(t *testing.T) {
 	t.Parallel()
 	b, volume := newBucket(t), testkit.RealTempDir(t)
@@ -98,12 +154,15 @@ func TestOverlappingContainersTakeTurns(t *testing.T) {
 	oldProcess := old.start(t, b, "sh", old.path("start.sh"))
 	old.awaitOrders(t, 1)
 
+	var lock syscall.Stat_t
+	require.NoError(t, syscall.Stat(volume+"/litestream.lock", &lock))
+	waiter := regexp.MustCompile(fmt.Sprintf(`-> FLOCK .*:%d `, lock.Ino))
+
 	nextProcess := next.start(t, b, "sh", next.path("start.sh"))
 	eventually(t, "the new container waits for the lock", func() bool {
 		locks, err := os.ReadFile("/proc/locks")
 		require.NoError(t, err)
-		return strings.Contains(strings.Join(strings.Fields(string(locks)), " "),
-			fmt.Sprintf("-> FLOCK ADVISORY WRITE %d ", nextProcess.pid))
+		return waiter.Match(locks)
 	})
 
 	oldProcess.stop(t)
