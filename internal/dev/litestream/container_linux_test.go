@@ -41,11 +41,11 @@ func newContainer(t *testing.T, volume string) *container {
 	return c
 }
 
-// start runs a command with the image's environment.
+// start runs a command with the image's environment. The replica's URL has a query, as those of many buckets do.
 func (c *container) start(t *testing.T, b bucket, command ...string) *process {
 	path := filepath.Dir(outlogProgram) + ":" + filepath.Dir(litestreamProgram) + ":" + os.Getenv("PATH")
 	env := []string{
-		"env", "PATH=" + path, "REPLICA_URL=" + b.url(appFile), "OUTLOG_HTTP=127.0.0.1:0",
+		"env", "PATH=" + path, "REPLICA_URL=" + b.url(appFile) + "?region=us-east-1", "OUTLOG_HTTP=127.0.0.1:0",
 		"WEBHOOK_SECRET=whsec_" + strings.Repeat("AAAA", 8),
 	}
 	p := startProcess(t, c.volume, append(env, command...)...)
@@ -145,6 +145,29 @@ func TestContainerContinuesAfterASnapshotOvertookTheUploads(t *testing.T) {
 		second.mustRun(t, litestreamProgram, "restore", "-integrity-check", "full", "-o", restored, replica.url)
 		require.Equal(t, 2, count(t, openDatabase(t, restored), replica.table), replica.file)
 	}
+}
+
+func TestContainerSetsAsideTheWALOfADeletedFile(t *testing.T) {
+	t.Parallel()
+	b, c := newBucket(t), newContainer(t, testkit.RealTempDir(t))
+	p := c.start(t, b, "sh", c.path("start.sh"))
+	c.awaitOrders(t, 1)
+	p.stop(t)
+	app := filepath.Join(c.volume, appFile)
+	c.mustRun(t, "python3", "-c", `import os, sqlite3, sys
+db = sqlite3.connect(sys.argv[1])
+db.executescript("DELETE FROM orders")
+os._exit(0)`, app)
+	require.NoError(t, os.Remove(app))
+
+	p = c.start(t, b, "sh", c.path("start.sh"))
+	c.awaitOrders(t, 2)
+	p.stop(t)
+
+	require.Equal(t, 2, count(t, openDatabase(t, app), "orders"))
+	setAside, err := filepath.Glob(app + "-wal.before-restore-*")
+	require.NoError(t, err)
+	require.Len(t, setAside, 1)
 }
 
 func TestOverlappingContainersTakeTurns(t *testing.T) {
