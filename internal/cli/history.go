@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"math"
-	"strings"
 
 	"outlog/internal/base/human"
 	"outlog/internal/maintenance/health"
@@ -52,14 +51,8 @@ func printHistory(w io.Writer, list []health.HistoryEntry) error {
 	fmt.Fprintln(t, "AT\tWHAT\tTARGET\tUSER\tDETAIL\tEVENT")
 	for _, entry := range list {
 		entry.Kind = displayAction(entry.Kind)
-		if entry.Kind == "trouble" || entry.Kind == "recovered" {
-			// An entry from an earlier release has no incident, but its detail begins with the
-			// component.
-			part, _, _ := strings.Cut(entry.Detail, ": ")
-			if entry.Incident != nil {
-				part = entry.Incident.Component
-			}
-			entry.Detail = health.ShortenConsumerPrefix(part, entry.Detail)
+		if entry.Incident != nil {
+			entry.Detail = health.ShortenConsumerPrefix(entry.Incident.Component, entry.Detail)
 		}
 		if entry.Events > 0 {
 			entry.Kind += fmt.Sprint(" ", entry.Events)

@@ -1,10 +1,8 @@
 package console
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
-	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -27,7 +25,7 @@ type historyPage struct {
 
 // incident is a problem in the node's history.
 type incident struct {
-	// To is zero if the incident is ongoing, or if an older version of outlog stopped during it.
+	// To is zero if the incident is ongoing, or its end is not recorded.
 	From, To     time.Time
 	Detail       string
 	Ongoing      bool
@@ -55,12 +53,9 @@ func (c *console) readHistory(ctx context.Context) (historyPage, error) {
 func newHistoryPage(entries []health.HistoryEntry) (page historyPage) {
 	ongoing := map[health.Key]int{} // The values are indexes into page.Incidents.
 	for _, entry := range entries {
-		// Older versions stored no key. Their detail begins with the component.
-		component, _, _ := strings.Cut(entry.Detail, ": ")
-		key := *cmp.Or(entry.Incident, &health.Key{Component: component, Level: health.Critical})
-
 		switch entry.Kind {
 		case "trouble":
+			key := *entry.Incident
 			ongoing[key] = len(page.Incidents)
 			page.Incidents = append(page.Incidents, incident{
 				From:      entry.At,
@@ -70,15 +65,11 @@ func newHistoryPage(entries []health.HistoryEntry) (page historyPage) {
 			})
 			continue
 		case "recovered":
-			if i, ok := ongoing[key]; ok {
+			if i, ok := ongoing[*entry.Incident]; ok {
 				page.Incidents[i].To = entry.At
-				delete(ongoing, key)
+				delete(ongoing, *entry.Incident)
 			}
 			continue
-		case "started", "stopped":
-			// Older versions recorded no recovery when their process stopped, so their incidents
-			// end here. Only their keys have no Kind.
-			maps.DeleteFunc(ongoing, func(k health.Key, _ int) bool { return k.Kind == "" })
 		case "paused":
 			// An operator's pause acknowledges the target's incidents. A target also pauses itself,
 			// when its receiver is gone.

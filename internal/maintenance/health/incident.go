@@ -70,7 +70,7 @@ type Incident struct {
 	// Notified is true if an alarm was sent for the incident.
 	Notified bool
 
-	topic rules.Topic // empty if the entry was written in an earlier format
+	topic rules.Topic
 }
 
 // Change is the beginning or the end of an Incident.
@@ -80,30 +80,7 @@ type Change struct {
 }
 
 // incidentKey returns the key of the rules.Incident that this history entry belongs to.
-func (i Incident) incidentKey() rules.Key {
-	topic := i.topic
-	if topic == "" {
-		topic = inferTopic(i.Key)
-	}
-	return rules.IncidentKey(i.Component, topic)
-}
-
-// inferTopic returns the topic of a history entry that an older version has stored without one. A
-// topic groups the causes that share an incident, such as all those about disk space. k.Kind is
-// "stall", "late" or a symptom.
-func inferTopic(k Key) rules.Topic {
-	if k.Kind == IncidentStall || k.Kind == incidentLate {
-		return rules.FlowTopic
-	}
-
-	for _, kind := range catalogue {
-		isMatch := kind.symptom == k.Kind && Level(kind.cause.Level) == k.Level
-		if isMatch && kind.cause.Topic != "" {
-			return kind.cause.Topic
-		}
-	}
-	return rules.Topic(k.Kind)
-}
+func (i Incident) incidentKey() rules.Key { return rules.IncidentKey(i.Component, i.topic) }
 
 // updateOpenEntries returns the beginnings and ends of incidents that the history must record after
 // a health check. The history has an entry for each level that an incident has reached, and

@@ -48,22 +48,17 @@ func leaveSchedules(ctx context.Context, dir string) error {
 	return os.Rename(finished, filepath.Join(dir, "finished"))
 }
 
-// leaveRunNow leaves a run that waits for its paused consumers, and a request for another run that waits for it.
+// leaveRunNow leaves a request for a run, which waits for the paused consumers.
 func leaveRunNow(ctx context.Context, dir string) error {
-	err := liveAtNoon(ctx, dir, 0, nil, func(n *node.Node) error {
-		return errors.Join(n.Drain(ctx), manage.Pause(ctx, n, released.Reports, ""), manage.Pause(ctx, n, released.Invoices, ""))
-	})
-	if err != nil {
-		return err
-	}
-
-	return liveAtNoon(ctx, dir, 1, nil, func(n *node.Node) error {
+	return liveAtNoon(ctx, dir, 0, nil, func(n *node.Node) error {
 		if _, err := released.Append(ctx, n, "0", time.Time{}, released.Fact{N: 1}); err != nil {
 			return err
 		}
-		if err := reaches(ctx, n.Store(), `SELECT count(*) = 1 FROM outlog_schedules WHERE next_at > `+fmt.Sprint(noonOf(1).UnixMicro())); err != nil {
+		err := errors.Join(n.Drain(ctx), manage.Pause(ctx, n, released.Reports, ""), manage.Pause(ctx, n, released.Invoices, ""))
+		if err != nil {
 			return err
 		}
+
 		if err := manage.RunNow(ctx, n, "nightly"); err != nil {
 			return err
 		}
@@ -71,14 +66,10 @@ func leaveRunNow(ctx context.Context, dir string) error {
 	})
 }
 
-// noonOf returns noon on a day of the last week.
-func noonOf(day int) time.Time {
-	return time.Now().UTC().Truncate(24*time.Hour).AddDate(0, 0, day-7).Add(12 * time.Hour)
-}
-
 // liveAtNoon runs both consumers of the schedule on a day of the last week, long after that night's time.
 func liveAtNoon(ctx context.Context, dir string, day int, invoicesResult error, do func(*node.Node) error) error {
-	opts := node.Options{Dir: dir, StreamMaxAge: forever, Now: shiftedBy(time.Until(noonOf(day))), Schedules: released.Nightly()}
+	noon := time.Now().UTC().Truncate(24*time.Hour).AddDate(0, 0, day-7).Add(12 * time.Hour)
+	opts := node.Options{Dir: dir, StreamMaxAge: forever, Now: shiftedBy(time.Until(noon)), Schedules: released.Nightly()}
 
 	return liveWith(ctx, released.App{Options: opts}, func(n *node.Node) error {
 		invoicesErr := n.Handle(released.NightlyJob(n, released.Invoices, invoicesResult))
