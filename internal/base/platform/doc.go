@@ -1,6 +1,7 @@
 // Package platform wraps what the other packages need from the operating system and the Go runtime.
 //
 //   - lock.go makes one process the owner of a database.
+//   - connections.go keeps the process from releasing the locks of its own SQLite connections.
 //   - filesystem.go, resolve.go and space.go find a file's file system, real path and free space.
 //   - reserve.go sets space aside for recovering from a full disk.
 //   - replace.go replaces small files atomically, also on Windows.

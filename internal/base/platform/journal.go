@@ -10,14 +10,13 @@ const (
 )
 
 // JournalFormat returns the write version in an SQLite file's header: 1 for a rollback journal, 2
-// for WAL, or 0 if the file cannot be read. This process must not have the database open, because
-// closing the file here would release SQLite's locks.
+// for WAL, or 0 if the file cannot be read.
 func JournalFormat(path string) byte {
 	f, err := os.Open(path)
 	if err != nil {
 		return 0
 	}
-	defer f.Close()
+	defer CloseDatabaseFile(path, f)
 
 	var version [1]byte
 	_, _ = f.ReadAt(version[:], writeVersionOffset)

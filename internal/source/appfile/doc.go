@@ -28,11 +28,14 @@
 //     TestPollsOnlyForAWriter).
 //  5. A read is short. It stops after 500 rows or 2 MiB, and its transaction ends before the rows
 //     are imported (TestReadIsBounded).
-//  6. Rows are deleted only while no other process reads the file
-//     (TestApplicationIsNotDisturbed). Windows cannot keep new readers out meanwhile, so
+//  6. Rows are deleted only while no other process reads the latest commit
+//     (TestApplicationIsNotDisturbed, TestRemovalNextToOtherReads).
+//     Windows cannot keep new readers out meanwhile, so
 //     there the application must also be idle (TestRemovalWaitsForAPauseOnWindows).
 //  7. Only one outlog process reads a file, whatever path leads to it. That process holds a lock
 //     called the claim (TestOneReaderPerFile).
+//  8. Nothing in the process releases the locks of one of its connections, as closing a descriptor
+//     of the -shm would (platform.UseDatabase; TestOwnReadKeepsItsLock, TestCopyDuringImports).
 //
 // Start reading at read.go for the outbox table, and at reader.go for other tables.
 package appfile

@@ -4,12 +4,15 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 
 	"github.com/fsnotify/fsnotify"
+
+	"outlog/internal/base/platform"
 )
 
 // sharedWatcher receives the operating system's notifications for all files of the process. It is
@@ -208,8 +211,23 @@ func unwatchFolder(folder string) {
 	sharedWatcher.listeners[folder]--
 	if sharedWatcher.listeners[folder] == 0 {
 		delete(sharedWatcher.listeners, folder)
-		_ = sharedWatcher.Remove(folder) // This fails if the folder is gone.
+		stopWatching([]string{folder}, func() {
+			_ = sharedWatcher.Remove(folder) // This fails if the folder is gone.
+		})
 	}
+}
+
+// watcherOpensFiles is true where the watcher uses kqueue, which has a descriptor of each file in a watched folder.
+const watcherOpensFiles = !platform.Linux && runtime.GOOS != "windows"
+
+// stopWatching calls stop, unless closing the watcher's descriptors would release the locks of a connection to a file
+// in one of the folders. Those folders then stay watched until a later call. It reports whether it has called stop.
+func stopWatching(folders []string, stop func()) bool {
+	if !watcherOpensFiles {
+		stop()
+		return true
+	}
+	return platform.WhileUnused(func(database string) bool { return slices.Contains(folders, filepath.Dir(database)) }, stop)
 }
 
 // isWatching reports whether s watches path, and its folder has not been moved or replaced. s may
@@ -229,17 +247,20 @@ func (s *subscription) close() {
 	}
 
 	sharedWatcher.Lock()
-	watcher, dispatchDone := sharedWatcher.Watcher, sharedWatcher.dispatchDone
+	defer sharedWatcher.Unlock()
+
 	wasLast := subscriptions.remove(s)
-	if wasLast {
-		sharedWatcher.Watcher = nil
-	} else if !s.isMuted {
+	if wasLast && stopWatching(sharedWatcher.WatchList(), closeWatcher) {
+		return
+	}
+	if !s.isMuted {
 		unwatchFolder(filepath.Dir(s.path))
 	}
-	sharedWatcher.Unlock()
+}
 
-	if wasLast {
-		_ = watcher.Close()
-		<-dispatchDone
-	}
+// closeWatcher ends the shared watcher. The caller holds its lock.
+func closeWatcher() {
+	_ = sharedWatcher.Close()
+	<-sharedWatcher.dispatchDone
+	sharedWatcher.Watcher = nil
 }

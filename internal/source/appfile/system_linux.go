@@ -7,6 +7,8 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"outlog/internal/base/platform"
 )
 
 // isOpenAnywhere reports whether any process has a file open. It asks for a write lease, which the
@@ -16,7 +18,7 @@ func isOpenAnywhere(path string) (isOpen, isCertain bool) {
 	if err != nil {
 		return false, os.IsNotExist(err)
 	}
-	defer f.Close()
+	defer platform.CloseDatabaseFile(path, f)
 
 	_, err = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_WRLCK)
 	if errors.Is(err, unix.EAGAIN) {
