@@ -77,7 +77,8 @@ func serve(ctx context.Context, dir, listen string, out io.Writer) (err error) {
 func (f *Feed) handler() http.Handler {
 	mux := http.NewServeMux()
 	f.Routes(mux)
-	mux.Handle(opsPrefix+"/", http.StripPrefix(opsPrefix, ops.Handler(f.Node)))
+	// The example has no accounts. A real service puts its login in front of Authorized, or leaves that out.
+	mux.Handle(opsPrefix+"/", ops.Authorized(http.StripPrefix(opsPrefix, ops.Handler(f.Node))))
 
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !isLoopback(r.Host) {

@@ -1,11 +1,12 @@
 <?php
 // Ask outlog for events and work on them, one after the other.
 //
-//     php worker.php http://127.0.0.1:7117/pull/reports
+//     OUTLOG_TOKEN=$(cat app.db.outlog/outlog.db.token) php worker.php http://127.0.0.1:7117/pull/reports
 
 function post(string $url, array $document = []): array
 {
     $options = ['method' => 'POST', 'content' => json_encode((object) $document), 'timeout' => 60, 'ignore_errors' => true];
+    $options['header'] = ['Content-Type: application/json', 'Authorization: Bearer ' . getenv('OUTLOG_TOKEN')];
     while (($answer = @file_get_contents($url, false, stream_context_create(['http' => $options]))) === false) {
         sleep(1); // outlog restarts: the lease outlasts that
     }
@@ -18,7 +19,7 @@ function work(array $event): void
 }
 
 while (true) {
-    foreach (post("$argv[1]?max=10&wait=30s&lease=60s")['events'] ?? throw new Exception('outlog refuses: see its log') as $event) {
+    foreach (post("$argv[1]?max=10&wait=30s&lease=60s")['events'] ?? throw new Exception('outlog refuses: check OUTLOG_TOKEN and the URL') as $event) {
         $receipts = ['receipts' => [$event['receipt']]];
         try {
             work($event);

@@ -320,8 +320,9 @@ func TestLeasedEventComesAgainAfterOneThatTheOverlapMissed(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
 	type leased struct{ Type, Receipt string }
+	var token string
 	post := func(url, body string) (response struct{ Events []leased }) {
-		r, err := http.Post(url, "application/json", strings.NewReader(body))
+		r, err := http.Post(strings.Replace(url, "//", "//:"+token+"@", 1), "application/json", strings.NewReader(body))
 		require.NoError(t, err)
 		defer r.Body.Close()
 		require.NoError(t, json.NewDecoder(r.Body).Decode(&response))
@@ -336,6 +337,7 @@ func TestLeasedEventComesAgainAfterOneThatTheOverlapMissed(t *testing.T) {
 
 	old := newParent(t, "deliver:\n  jobs: { pull: true, types: [Old] }\n", untilEnd)
 	oldURL := old.awaitOutput(serving)[0]
+	token = platform.GeneratedToken(filepath.Join(old.Dir, "app.db.outlog", "outlog.db"))
 	old.replaceInFile("outlog.yaml", "Old", "Old, New")
 	next := newParent(t, "", `echo "serving $OUTLOG_URL"; exec sleep 600`)
 	next.Dir = old.Dir

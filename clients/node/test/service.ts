@@ -8,6 +8,9 @@ import type { TestContext } from 'node:test'
 import Database from 'better-sqlite3'
 import { emit } from 'outlog'
 
+/** The folder in which a program can import 'outlog'. */
+export const packageFolder = process.cwd()
+
 /** An `outlog run` with a configuration of the test's choice, which can be killed and restarted. */
 export class Service {
   readonly #cwd = mkdtempSync(join(tmpdir(), 'outlog-test-'))
@@ -19,7 +22,9 @@ export class Service {
   constructor(t: TestContext, settings: string) {
     this.#db.exec('PRAGMA journal_mode = wal;' + this.command('init', 'app.db'))
     writeFileSync(join(this.#cwd, 'outlog.yaml'), 'database: app.db\n' + settings)
+    process.chdir(this.#cwd) // Workers find the token there.
     t.after(async () => {
+      process.chdir(packageFolder)
       await this.kill()
       this.#db.close()
       rmSync(this.#cwd, { recursive: true })

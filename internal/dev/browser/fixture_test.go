@@ -46,7 +46,9 @@ type shop struct {
 
 func newShop(t *testing.T, o ops.Options) *shop {
 	o.Listen = freeAddress(t)
-	n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir(), NoBroker: true, Logger: slog.New(slog.DiscardHandler)})
+	options := node.Options{Dir: t.TempDir(), NoBroker: true, Logger: slog.New(slog.DiscardHandler)}
+	options.Engine.TrustsRequests = true // Without o.Token, the browser need not log in.
+	n, err := node.Open(t.Context(), options)
 	require.NoError(t, err)
 	s := &shop{t: t, node: n, url: "http://" + o.Listen + "/status"}
 	take := func(ctx context.Context, tx *store.Tx, e consumer.Event[string]) error {

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -73,6 +74,10 @@ func newService(t *testing.T, tab context.Context) *service {
 	t.Cleanup(s.stop)
 	var ready struct{ HTTP string }
 	require.NoError(t, json.NewDecoder(out).Decode(&ready))
+	token, err := os.ReadFile(filepath.Join(dir, "app.db.outlog", "outlog.db.token"))
+	require.NoError(t, err)
+	loginLink := "http://" + ready.HTTP + "/status/?token=" + strings.TrimSpace(string(token))
+	require.NoError(t, chromedp.Run(tab, chromedp.Navigate(loginLink)))
 	s.operatorSession = &operatorSession{&shop{url: "http://" + ready.HTTP + "/status"}, tab, mouse}
 	return s
 }

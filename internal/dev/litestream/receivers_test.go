@@ -138,7 +138,7 @@ func (s *shop) work(ctx context.Context, l *ledger) error {
 
 // readFeed records the response of GET /events with a query.
 func (s *shop) readFeed(ctx context.Context, l *ledger, way, query string) error {
-	request, err := http.NewRequestWithContext(ctx, "GET", "http://"+s.address+"/events?"+query, nil)
+	request, err := http.NewRequestWithContext(ctx, "GET", s.url()+"/events?"+query, nil)
 	if err != nil {
 		return err
 	}

@@ -13,6 +13,8 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -88,7 +90,7 @@ func (s *shop) postEvent(ctx context.Context, subject string) error {
 
 func (s *shop) request(ctx context.Context, method, path string, input any) (status int, body []byte, err error) {
 	text, _ := json.Marshal(input)
-	request, err := http.NewRequestWithContext(ctx, method, "http://"+s.address+path, bytes.NewReader(text))
+	request, err := http.NewRequestWithContext(ctx, method, s.url()+path, bytes.NewReader(text))
 	if err != nil {
 		return 0, nil, err
 	}
@@ -153,4 +155,10 @@ func (c *clients) repeat(pause time.Duration, step func(context.Context) error) 
 func (c *clients) stop() {
 	c.cancel()
 	c.running.Wait()
+}
+
+// url returns the service's address, with its generated token as password.
+func (s *shop) url() string {
+	token, _ := os.ReadFile(filepath.Join(s.dir, "app.db.outlog", "outlog.db.token")) // It is missing until the first start.
+	return "http://:" + strings.TrimSpace(string(token)) + "@" + s.address
 }

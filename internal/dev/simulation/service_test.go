@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
 )
 
@@ -67,11 +68,15 @@ func (sim *simulation) launch(args ...string) (awaitReady func()) {
 	sim.t.Cleanup(func() { _ = cmd.Wait() }) // the test's context has killed it
 	lines := json.NewDecoder(out)
 	return func() {
-		var ready struct{ HTTP string }
+		var ready struct{ HTTP, Dir string }
 		read := make(chan error, 1)
 		go func() { read <- lines.Decode(&ready) }()
 		require.NoError(sim.t, testkit.Receive(sim.t, read), "outlog did not start")
-		sim.service = &service{sim.t, cmd, "http://" + ready.HTTP}
+		if !filepath.IsAbs(ready.Dir) {
+			ready.Dir = filepath.Join(cmd.Dir, ready.Dir)
+		}
+		token := platform.GeneratedToken(filepath.Join(ready.Dir, "outlog.db"))
+		sim.service = &service{sim.t, cmd, "http://:" + token + "@" + ready.HTTP}
 	}
 }
 

@@ -87,7 +87,9 @@ def arrives(path: str, payload: object) -> None:
 
 
 def post(url: str, body: object = None) -> Any:
-    with urllib.request.urlopen(url, json.dumps(body or {}).encode(), LIMIT) as response:
+    token = Path("app.db.outlog/outlog.db.token").read_text().strip()
+    request = urllib.request.Request(url, json.dumps(body or {}).encode(), {"Authorization": f"Bearer {token}"})
+    with urllib.request.urlopen(request, timeout=LIMIT) as response:
         return json.loads(response.read() or "null")
 
 

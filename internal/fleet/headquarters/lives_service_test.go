@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/service/run"
 	"outlog/internal/source/capturestate"
@@ -80,7 +81,7 @@ func (sim *fleetSimulation) startServiceSite(dir string) {
 		require.NoError(sim.t, r.Close())
 	})
 	sim.t.Cleanup(t.stop)
-	t.address = testkit.Receive(sim.t, ready)
+	t.address = ":" + platform.GeneratedToken(node.DatabasePath(dir)) + "@" + testkit.Receive(sim.t, ready)
 	db, err := store.OpenReader(sim.t.Context(), node.DatabasePath(dir))
 	require.NoError(sim.t, err)
 	defer db.Close()

@@ -55,7 +55,7 @@ func (s *runningService) page(path string, form url.Values) string {
 	if form != nil {
 		request = func(address string) (*http.Response, error) { return http.PostForm(address, form) }
 	}
-	response, err := request("http://" + s.address + "/status/" + path)
+	response, err := request(s.url() + "/status/" + path)
 	require.NoError(s.t, err)
 	defer response.Body.Close()
 	body, err := io.ReadAll(response.Body)

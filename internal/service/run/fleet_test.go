@@ -67,7 +67,7 @@ func TestSiteAndHeadquarters(t *testing.T) {
 		t.Fatal("no event at headquarters")
 	}
 	for path, want := range map[string]string{"/metrics": `outlog_site_events_total{site="shop-1"} 1`, "/status/sites": "<b>shop-1</b>", "/status/": `href="./sites"`} {
-		r, err := http.Get("http://" + hq.address + path)
+		r, err := http.Get(hq.url() + path)
 		require.NoError(t, err)
 		text, err := io.ReadAll(r.Body)
 		require.NoError(t, errors.Join(err, r.Body.Close()))

@@ -153,8 +153,9 @@ func runServiceRound(dir, crm string, app *sql.DB, round int) error {
 	if err != nil {
 		return err
 	}
+	token := platform.GeneratedToken(node.DatabasePath(filepath.Join(dir, "app.db.outlog")))
 	go func() {
-		if events, err := http.Get("http://" + strings.Fields(ready)[1] + "/events?follow=true&payload=true"); err == nil {
+		if events, err := http.Get("http://:" + token + "@" + strings.Fields(ready)[1] + "/events?follow=true&payload=true"); err == nil {
 			_, _ = io.Copy(io.Discard, events.Body)
 		}
 	}()

@@ -117,7 +117,7 @@ func TestOnceLeavesLeasesAlone(t *testing.T) {
 	a := newApp(t)
 	a.emit("1", "Placed", `{}`)
 	post := func(s *runningService, path, body string, answer any) {
-		response, err := http.Post("http://"+s.address+"/pull/jobs"+path, "application/json", strings.NewReader(body))
+		response, err := http.Post(s.url()+"/pull/jobs"+path, "application/json", strings.NewReader(body))
 		require.NoError(t, err)
 		defer response.Body.Close()
 		require.Less(t, response.StatusCode, 300)

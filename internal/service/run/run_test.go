@@ -109,6 +109,9 @@ func launch(t *testing.T, c *Config) *runningService {
 	return s
 }
 
+// url returns the address of the HTTP server, with the token as password.
+func (s *runningService) url() string { return "http://:" + s.access.Token + "@" + s.address }
+
 // reloadTo reloads with a configuration that was already read.
 func (s *runningService) reloadTo(c *Config) error {
 	_, err := s.Reload(s.t.Context(), func() (*Config, error) { return c, nil })
@@ -307,7 +310,7 @@ type leasedEvents struct {
 
 // workerRequest sends a request of a worker for reports.
 func (s *runningService) workerRequest(path, body string) (answer leasedEvents) {
-	resp, err := http.Post("http://"+s.address+"/pull/reports"+path, "application/json", strings.NewReader(body))
+	resp, err := http.Post(s.url()+"/pull/reports"+path, "application/json", strings.NewReader(body))
 	require.NoError(s.t, err)
 	defer resp.Body.Close()
 	require.Equal(s.t, 200, resp.StatusCode)
@@ -467,7 +470,7 @@ func TestReadyWhileTheTableIsRebuilt(t *testing.T) {
 	answers := func(status int, text string) {
 		t.Helper()
 		require.Eventually(t, func() bool {
-			answer, err := http.Get("http://" + s.address + "/readyz")
+			answer, err := http.Get(s.url() + "/readyz")
 			if err != nil {
 				return false
 			}
@@ -551,7 +554,7 @@ func TestTargetWithoutWorkers(t *testing.T) {
 	require.False(t, waits())
 	a.emit("1", "OrderPlaced", "{}")
 	require.Eventually(t, waits, testkit.Limit, 10*time.Millisecond)
-	answer, err := http.Post("http://"+s.address+"/pull/reports", "", nil)
+	answer, err := http.Post(s.url()+"/pull/reports", "", nil)
 	require.NoError(t, err)
 	require.NoError(t, answer.Body.Close())
 	require.Eventually(t, func() bool { return !waits() }, testkit.Limit, 10*time.Millisecond)

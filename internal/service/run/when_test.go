@@ -129,7 +129,7 @@ func TestServiceCountsSkippedEventsAndWarns(t *testing.T) {
 	}
 	s.awaitPageText("target/crm", "10 delivered, 20 skipped by <code>when</code>")
 	require.EventuallyWithT(t, func(t *assert.CollectT) {
-		metrics := body(http.Get("http://" + s.address + "/metrics"))
+		metrics := body(http.Get(s.url() + "/metrics"))
 		for _, line := range []string{`applied_total{consumer="crm"} 10`, `skipped_total{consumer="crm"} 20`, `apply_seconds_count{consumer="crm"} 10`,
 			`applied_total{consumer="typo"} 0`, `skipped_total{consumer="typo"} 35`} {
 			require.Contains(t, metrics, "outlog_consumer_"+line+"\n")
@@ -139,7 +139,7 @@ func TestServiceCountsSkippedEventsAndWarns(t *testing.T) {
 	replay, err := admin.Replay{Consumer: "crm", Since: time.Now().Add(-time.Hour)}.Preview(ctx, s.node.Store())
 	require.NoError(t, err)
 	require.Equal(t, []int{30, 20}, []int{replay.Len(), replay.Skipped})
-	require.Contains(t, body(http.PostForm("http://"+s.address+"/status/act", url.Values{"do": {"replay"}, "consumer": {"crm"}, "since": {"1h"}})), "10 were delivered and 20 were skipped")
+	require.Contains(t, body(http.PostForm(s.url()+"/status/act", url.Values{"do": {"replay"}, "consumer": {"crm"}, "since": {"1h"}})), "10 were delivered and 20 were skipped")
 
 	suspect := func() []node.Reason {
 		require.NoError(t, s.scanFilters(ctx, s.currentConfig()))
