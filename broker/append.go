@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outlog/internal/maintenance/natsconn"
 	"outlog/relay"
 )
 
@@ -25,7 +26,7 @@ func (p *publisher) Append(ctx context.Context, base uint64, msgs []relay.Messag
 	for stored < len(msgs) {
 		count, err := p.reserve(ctx, msgs[stored:])
 		if err != nil {
-			return stored, outageError("append", err)
+			return stored, natsconn.OutageError("append", err)
 		}
 
 		acknowledged, err := p.appendReserved(ctx, base+uint64(stored), msgs[stored:stored+count])
@@ -44,7 +45,7 @@ func (p *publisher) appendReserved(
 ) (stored int, err error) {
 	conn, err := p.broker.connection(relayConnName)
 	if err != nil {
-		return 0, outageError("append", err)
+		return 0, natsconn.OutageError("append", err)
 	}
 
 	if !p.isWriter {
@@ -172,12 +173,12 @@ func (p *publisher) sendWindowWithWatchdog(
 	for i := range msgs {
 		largestPayload = max(largestPayload, len(msgs[i].Record.Payload))
 	}
-	conn.socket.uploadBytes.Store(int64(largestPayload))
-	defer conn.socket.uploadBytes.Store(0)
+	conn.socket.UploadBytes.Store(int64(largestPayload))
+	defer conn.socket.UploadBytes.Store(0)
 
 	ctx, markSent, done := p.broker.watchExchange(ctx, conn)
 	defer done()
-	finished := conn.socket.interruptAfter(ctx, p.broker.opts.PublishTimeout/checksPerTimeout)
+	finished := conn.socket.InterruptAfter(ctx, p.broker.opts.PublishTimeout/checksPerTimeout)
 	defer finished()
 
 	sendErr := p.publishAsync(ctx, conn, base, msgs)

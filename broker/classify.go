@@ -7,6 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outlog/internal/maintenance/natsconn"
 	"outlog/relay"
 )
 
@@ -24,14 +25,8 @@ const (
 	codeAccountFull             jetstream.ErrorCode = 10002
 	codeStreamTooLarge          jetstream.ErrorCode = 10122
 	codeNoTier                  jetstream.ErrorCode = 10120
-	codeAckPendingTooHigh       jetstream.ErrorCode = 10121
 	codeInactiveTooLong         jetstream.ErrorCode = 10153
 )
-
-// outageError wraps the error of an operation in relay.ErrOutage.
-func outageError(operation string, err error) error {
-	return fmt.Errorf("%s: %w: %w", operation, relay.ErrOutage, err)
-}
 
 // classify turns the first failure of an append into a conflict, a refusal or an outage, which
 // the relay handles differently. A failure is a refusal only if the message itself is known to be
@@ -56,13 +51,13 @@ func (p *publisher) classify(position int64, err error) error {
 	case errors.Is(err, jetstream.ErrAsyncPublishTimeout), errors.Is(err, jetstream.ErrTooManyStalledMsgs):
 		p.broker.requestHealthCheck(checkRequest{reason: err.Error(), isStall: true})
 	}
-	return outageError("append", err)
+	return natsconn.OutageError("append", err)
 }
 
 // classifyAPIError is classify for an error response of the server.
 func (p *publisher) classifyAPIError(position int64, apiErr *jetstream.APIError) error {
 	if p.broker.isExternal() && isOutOfSpace(apiErr) {
-		return outageError("append", streamFullError(apiErr, adviceMoreStorage))
+		return natsconn.OutageError("append", streamFullError(apiErr, adviceMoreStorage))
 	}
 
 	// A stream that discards new messages reports its limit as a failure of its store.
@@ -71,7 +66,7 @@ func (p *publisher) classifyAPIError(position int64, apiErr *jetstream.APIError)
 		if p.broker.explicit.maxBytes {
 			advice = "raise StreamMaxBytes"
 		}
-		return outageError("append", streamFullError(apiErr, advice))
+		return natsconn.OutageError("append", streamFullError(apiErr, advice))
 	}
 
 	switch apiErr.ErrorCode {
@@ -82,5 +77,5 @@ func (p *publisher) classifyAPIError(position int64, apiErr *jetstream.APIError)
 	case codeStoreFailed, codeNoResources, codeNoStorage:
 		p.broker.requestHealthCheck(checkRequest{reason: apiErr.Description})
 	}
-	return outageError("append", apiErr)
+	return natsconn.OutageError("append", apiErr)
 }

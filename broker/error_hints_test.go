@@ -28,8 +28,4 @@ func TestUnknownAuthorityNamesTheSetting(t *testing.T) {
 	b, _ := run(t, o)
 	require.Eventually(t, func() bool { return strings.Contains(b.State().Reason, "--nats-ca") }, testkit.Limit, time.Millisecond)
 
-	line, err := NewLine(o.NATS, "site", nil)
-	require.NoError(t, err)
-	_, err = line.Ask(deadline(t), "up.site", nil)
-	require.ErrorContains(t, err, "--nats-ca")
 }

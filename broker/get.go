@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outlog/internal/maintenance/natsconn"
 	"outlog/relay"
 )
 
@@ -21,13 +22,13 @@ import (
 func (p *publisher) Get(ctx context.Context, seq uint64) (relay.Message, error) {
 	conn, ctx, done, err := p.broker.beginRequest(ctx, relayConnName)
 	if err != nil {
-		return relay.Message{}, outageError("get", err)
+		return relay.Message{}, natsconn.OutageError("get", err)
 	}
 	defer done()
 
 	messages := make([]*relay.Message, 1)
 	if err := p.fillWithWholeMessages(ctx, conn, seq, messages); err != nil {
-		return relay.Message{}, outageError("get", conn.explainError(err))
+		return relay.Message{}, natsconn.OutageError("get", conn.explainError(err))
 	}
 	if messages[0] == nil {
 		return relay.Message{}, fmt.Errorf("get sequence %d: %w", seq, relay.ErrNoMessage)
@@ -46,7 +47,7 @@ func (p *publisher) Get(ctx context.Context, seq uint64) (relay.Message, error) 
 func (p *publisher) GetRange(ctx context.Context, firstSeq uint64, count int) ([]*relay.Message, error) {
 	conn, ctx, done, err := p.broker.beginRequest(ctx, relayConnName)
 	if err != nil {
-		return nil, outageError("get", err)
+		return nil, natsconn.OutageError("get", err)
 	}
 	defer done()
 
@@ -65,7 +66,7 @@ func (p *publisher) GetRange(ctx context.Context, firstSeq uint64, count int) ([
 		if gap := slices.Index(messages, nil); gap >= 0 {
 			messages = messages[:gap]
 		}
-		return messages, outageError("get", conn.explainError(err))
+		return messages, natsconn.OutageError("get", conn.explainError(err))
 	}
 	return messages, nil
 }

@@ -3,13 +3,8 @@ package broker
 import (
 	"fmt"
 	"net"
-	"net/netip"
-	"net/url"
-	"regexp"
-	"slices"
-	"strings"
 
-	"github.com/nats-io/nats.go"
+	"outlog/internal/maintenance/natsconn"
 )
 
 // NATS configures how a Broker uses the network. Set NATS.URL to use an external server,
@@ -60,50 +55,6 @@ const (
 	maxTokenLength = 72 // bcrypt hashes no more bytes than this.
 )
 
-var (
-	subjectPattern = regexp.MustCompile(`^[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$`)
-	tokenPattern   = regexp.MustCompile(`^[!-~]*$`)
-)
-
-const urlForms = "nats://host:port, tls://host:port or wss://host:port"
-
-// inboxPrefix returns the prefix of the reply subjects for the client with this NATS.Name.
-func inboxPrefix(name string) string { return "_INBOX_" + name }
-
-func (n NATS) validate() error {
-	invalidOption := func(field, value, want string) error {
-		return fmt.Errorf("%w: NATS.%s is %s, want %s", ErrInvalidOption, field, value, want)
-	}
-
-	switch {
-	case n.URL != "" && n.Listen != "":
-		return invalidOption("Listen", fmt.Sprintf("%q", n.Listen),
-			"nothing, because with NATS.URL there is no embedded server")
-	case n.Replicas < 1 || n.Replicas > 5:
-		return invalidOption("Replicas", fmt.Sprint(n.Replicas), "1 to 5")
-	case n.Replicas > 1 && n.URL == "":
-		return invalidOption("Replicas", fmt.Sprint(n.Replicas), "1, because the embedded server is alone")
-	case len(n.Subject) > 64 || !subjectPattern.MatchString(n.Subject):
-		return invalidOption("Subject", fmt.Sprintf("%q", n.Subject),
-			"1 to 64 letters, digits, '-' and '_', tokens separated by dots")
-	case !tokenPattern.MatchString(n.Token):
-		return invalidOption("Token", "invalid", "printable ASCII without spaces") // The value is a secret.
-	case (n.Cert == "") != (n.Key == ""):
-		return invalidOption("Cert", "incomplete", "both Cert and Key, or neither")
-	case n.Name != "" && !namePattern.MatchString(n.Name):
-		return invalidOption("Name", fmt.Sprintf("%q", n.Name), "1 to 64 letters, digits, '-' and '_'")
-	case n.Creds != "" && n.URL == "":
-		return invalidOption("Creds", "set", "it empty unless NATS.URL is set")
-	}
-
-	if n.URL != "" {
-		if _, err := n.hosts(); err != nil {
-			return invalidOption("URL", "invalid", urlForms+", several separated by commas")
-		}
-	}
-	return n.validateListener()
-}
-
 // validateListener rejects a listener that would let unauthorized clients read the log.
 func (n NATS) validateListener() error {
 	if n.Listen == "" {
@@ -120,86 +71,16 @@ func (n NATS) validateListener() error {
 	case len(n.Token) > maxTokenLength:
 		return fmt.Errorf("%w: NATS.Token has %d characters, want at most %d to listen",
 			ErrInvalidOption, len(n.Token), maxTokenLength)
-	case n.Cert == "" && !isLoopback(host):
+	case n.Cert == "" && !natsconn.IsLoopback(host):
 		return fmt.Errorf("%w: %s is not a loopback address, so it needs a certificate and its key; "+
 			"without TLS, others on the network could read the token and the events", ErrInsecure, n.Listen)
 	}
 	return nil
 }
 
-// hosts returns the host:port of each server in n.URL. The result is safe to show in messages.
-func (n NATS) hosts() (hosts []string, err error) {
-	for _, s := range strings.Split(n.URL, ",") {
-		u, err := url.Parse(strings.TrimSpace(s))
-		if err != nil {
-			return nil, ErrInvalidOption // The original error would reveal the password.
-		}
-		if u.Host == "" || !slices.Contains([]string{"nats", "tls", "ws", "wss"}, u.Scheme) {
-			return nil, ErrInvalidOption
-		}
-		hosts = append(hosts, u.Host)
+func (n NATS) validate() error {
+	if err := natsconn.Options(n).Validate(); err != nil {
+		return err
 	}
-	return hosts, nil
-}
-
-// exposesSecret reports whether n.URL would send a token or password to another machine without
-// TLS.
-func (n NATS) exposesSecret() bool {
-	for _, s := range strings.Split(n.URL, ",") {
-		u, err := url.Parse(strings.TrimSpace(s))
-		if err != nil {
-			continue
-		}
-
-		usesTLS := u.Scheme == "tls" || u.Scheme == "wss"
-		hasSecret := n.Token != "" || u.User != nil
-		if hasSecret && !usesTLS && !isLoopback(u.Hostname()) {
-			return true
-		}
-	}
-	return false
-}
-
-// isLoopback reports whether host is "localhost" or a loopback address. It resolves no names. The
-// empty host means every interface, and is not loopback.
-func isLoopback(host string) bool {
-	ip, err := netip.ParseAddr(host)
-	if err != nil {
-		return strings.EqualFold(host, "localhost")
-	}
-	return ip.Unmap().IsLoopback()
-}
-
-// connectOptions returns the options of a connection to the server at URL.
-func (n NATS) connectOptions() (opts []nats.Option) {
-	if n.Name != "" {
-		opts = append(opts, nats.CustomInboxPrefix(inboxPrefix(n.Name)))
-	}
-	if n.Creds != "" {
-		opts = append(opts, nats.UserCredentials(n.Creds))
-	}
-	if n.Token != "" {
-		opts = append(opts, nats.Token(n.Token))
-	}
-	if n.CA != "" || n.Cert != "" {
-		opts = append(opts, n.tlsFilesOption())
-	}
-
-	// The addresses that a cluster announces would bypass a reverse proxy.
-	if isWebSocket(n.URL) {
-		opts = append(opts, nats.IgnoreDiscoveredServers())
-	}
-
-	hasSecret := n.Token != "" || strings.Contains(n.URL, "@")
-	switch {
-	case n.exposesSecret():
-		// Require TLS, so that the client disconnects from a plain server before sending the
-		// secret.
-		opts = append(opts, nats.Secure())
-	case hasSecret && !strings.Contains(n.URL, "tls://"):
-		// The configured servers are on loopback. But their cluster may announce servers on other
-		// machines, which would get the secret without TLS.
-		opts = append(opts, nats.IgnoreDiscoveredServers())
-	}
-	return opts
+	return n.validateListener()
 }

@@ -2,11 +2,9 @@ package broker
 
 import (
 	"context"
-	"fmt"
 	"testing"
 
 	"github.com/nats-io/nats-server/v2/server"
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
 
@@ -52,30 +50,6 @@ func TestBrokerReconnectsToTheLastServerUnlessItHasLeftIt(t *testing.T) {
 	require.NotContains(t, connect(), original[0])
 }
 
-func TestLineReconnectsToTheLastServerUnlessItHasLeftIt(t *testing.T) {
-	t.Parallel()
-	first, second := plainServer(t), plainServer(t)
-	line, err := NewLine(NATS{URL: first.ClientURL() + "," + second.ClientURL(), Name: "shop"}, "shop", nil)
-	require.NoError(t, err)
-	defer line.Close()
-	connect := func() *session {
-		sess, err := line.connect(t.Context())
-		require.NoError(t, err)
-		return sess
-	}
-	original := connect()
-
-	resetConnections(t, first, second)
-	testkit.Receive(t, original.ctx.Done())
-	require.Equal(t, original.url, connect().url)
-
-	for _, cause := range []error{errSilent, ErrNoResponse, nats.ErrPermissionViolation} {
-		left := connect()
-		left.cancel(fmt.Errorf("left: %w", cause))
-		require.NotEqual(t, left.url, connect().url, cause)
-	}
-}
-
 func TestOnlyATapAsksForTheLeaderWhileIdle(t *testing.T) {
 	b, err := New(Options{LogID: "log", NATS: NATS{URL: "nats://127.0.0.1:1"}})
 	require.NoError(t, err)
@@ -97,4 +71,14 @@ func TestOnlyATapAsksForTheLeaderWhileIdle(t *testing.T) {
 
 	defer b.Tap().Close()
 	require.True(t, isDueAfterResponse("b"))
+}
+
+// plainServer runs a NATS server without JetStream until the test ends.
+func plainServer(t *testing.T) *server.Server {
+	s, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true})
+	require.NoError(t, err)
+	s.Start()
+	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
+	require.True(t, s.ReadyForConnections(testkit.Limit))
+	return s
 }

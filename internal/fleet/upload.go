@@ -6,7 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 
-	"outlog/broker"
+	"outlog/internal/fleet/uplink"
 )
 
 // sendInPieces uploads the payload of the request's only event in pieces, and then sends the
@@ -24,7 +24,7 @@ func (u *Upstream) sendInPieces(ctx context.Context, req Request, eventPosition 
 
 		// If earlier pieces have arrived, retry a timeout once here. The relay counts the timeouts
 		// that it sees, and might park the event.
-		timedOut := errors.Is(err, broker.ErrNoResponse) && ctx.Err() == nil
+		timedOut := errors.Is(err, uplink.ErrNoResponse) && ctx.Err() == nil
 		if timedOut && piecesSent > 0 {
 			resp, err = u.sendNextPiece(ctx, &req, eventPosition)
 		}

@@ -14,8 +14,8 @@ import (
 	"strconv"
 	"strings"
 
-	"outlog/broker"
 	"outlog/internal/fleet"
+	"outlog/internal/fleet/uplink"
 	"outlog/store"
 )
 
@@ -51,7 +51,7 @@ func ParseHub(text string) (a HubAddress, err error) {
 // StartHub starts a hub for sites with tokens, and returns the address on which it listens.
 // Call it before Run, and call Close when Run has returned.
 func (h *Headquarters) StartHub(ctx context.Context, listen HubAddress) (address string, err error) {
-	opts := broker.HubOptions{
+	opts := uplink.HubOptions{
 		Host:    listen.Host,
 		Port:    listen.Port,
 		Subject: fleet.Subject,
@@ -82,7 +82,7 @@ func (h *Headquarters) StartHub(ctx context.Context, listen HubAddress) (address
 		return "", err
 	}
 
-	if h.hub, err = broker.StartHub(opts); err != nil {
+	if h.hub, err = uplink.StartHub(opts); err != nil {
 		return "", err
 	}
 	h.links = append(h.links, &link{name: "the hub", conn: h.hub.Line(), subjects: allSites})

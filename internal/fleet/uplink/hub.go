@@ -1,4 +1,4 @@
-package broker
+package uplink
 
 import (
 	"bytes"
@@ -19,11 +19,13 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/maintenance/natsconn"
 )
 
 // HubOptions configures a Hub.
@@ -56,7 +58,7 @@ type HubOptions struct {
 type Hub struct {
 	opts    HubOptions
 	log     *slog.Logger
-	server  embeddedServer
+	server  hubServer
 	address string
 	secret  string // the password of headquartersUser
 
@@ -133,7 +135,7 @@ func StartHub(opts HubOptions) (*Hub, error) {
 		return nil, fmt.Errorf("start the hub: %w", err)
 	}
 
-	log := &hubLogger{serverLogger: serverLogger{log: hub.log}, hub: hub}
+	log := &hubLogger{hub: hub}
 	hub.server = s
 	s.SetLoggerV2(log, false, false, false)
 
@@ -187,9 +189,9 @@ func (h *Hub) Address() string { return h.address }
 // Line returns an in-process connection to the hub. Call Line.Answer on it to serve the
 // sites' requests.
 func (h *Hub) Line() *Line {
-	l := newLine(NATS{URL: "nats://hub.invalid"}, "outlog headquarters", h.log)
+	l := newLine(natsconn.Options{URL: "nats://hub.invalid"}, "outlog headquarters", h.log)
 	l.hub = h
-	l.login = hubLogin{user: headquartersUser, secret: h.secret}
+	l.setLogin(hubLogin{user: headquartersUser, secret: h.secret})
 	return l
 }
 
@@ -268,7 +270,7 @@ func (h hubAuthenticator) Check(client server.ClientAuthentication) bool {
 	h.reportLogin(ctx, user, clientHash[:], fmt.Sprint(client.RemoteAddress()))
 
 	// The name becomes part of the permissions, where a wildcard would match all sites.
-	if !namePattern.MatchString(user) {
+	if !natsconn.NamePattern.MatchString(user) {
 		return false
 	}
 
@@ -284,7 +286,7 @@ func (h hubAuthenticator) Check(client server.ClientAuthentication) bool {
 
 	client.RegisterUser(&server.User{Username: user, Permissions: &server.Permissions{
 		Publish:   &server.SubjectPermission{Allow: []string{h.opts.Subject + "." + user}},
-		Subscribe: &server.SubjectPermission{Allow: []string{inboxPrefix(user) + ".>"}},
+		Subscribe: &server.SubjectPermission{Allow: []string{natsconn.InboxPrefix(user) + ".>"}},
 	}})
 	obsoleteIDs := h.recordLogin(user, validHash, client.GetID())
 	h.disconnect(obsoleteIDs)
@@ -325,8 +327,8 @@ func (h *Hub) recordLogin(site string, hash []byte, id uint64) (toClose []uint64
 
 // hubLogger logs the server's messages at debug level, and keeps the first fatal one.
 type hubLogger struct {
-	serverLogger
-	hub *Hub
+	hub        *Hub
+	firstFatal atomic.Pointer[string]
 }
 
 // rejectedKeyPattern matches the server's log line for a site whose token pins a different key.
@@ -334,7 +336,10 @@ type hubLogger struct {
 var rejectedKeyPattern = regexp.MustCompile(
 	`^websocket: *TLS handshake error from (\S+): remote error: tls: bad certificate`)
 
-func (l *hubLogger) Warnf(format string, v ...any) { l.Noticef(format, v...) }
+func (l *hubLogger) Noticef(format string, v ...any) { l.hub.log.Debug(fmt.Sprintf(format, v...)) }
+func (l *hubLogger) Debugf(string, ...any)           {}
+func (l *hubLogger) Tracef(string, ...any)           {}
+func (l *hubLogger) Warnf(format string, v ...any)   { l.Noticef(format, v...) }
 
 func (l *hubLogger) Errorf(format string, v ...any) {
 	if m := rejectedKeyPattern.FindStringSubmatch(fmt.Sprintf(format, v...)); m != nil {
@@ -345,4 +350,13 @@ func (l *hubLogger) Errorf(format string, v ...any) {
 
 func (l *hubLogger) Fatalf(format string, v ...any) {
 	l.firstFatal.CompareAndSwap(nil, new(fmt.Sprintf(format, v...)))
+}
+
+// hubServer is the part of *server.Server that Hub uses. A field of the server's own type would make every importer
+// compile the server's generic code again.
+type hubServer interface {
+	InProcessConn() (net.Conn, error)
+	DisconnectClientByID(id uint64) error
+	Shutdown()
+	WaitForShutdown()
 }

@@ -1,6 +1,7 @@
-package broker
+package natsconn
 
 import (
+	"context"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -11,12 +12,11 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"outlog/internal/maintenance/health"
+	"outlog/relay"
 )
 
-var errPinMismatch = errors.New("the server's key is not the one in the token: " +
-	"the token is from another headquarters, or this one has lost its database; " +
-	"make a new token at headquarters; " +
-	"if a proxy ends TLS in front of the hub, run `outlog sites add --no-pin` at headquarters")
+// ErrInvalidOption is broker.ErrInvalidOption.
+var ErrInvalidOption = errors.New("invalid broker option")
 
 // serverHandshakeTimeout is a NATS server's default timeout for a TLS handshake, and for a login.
 const serverHandshakeTimeout = 2 * time.Second
@@ -29,10 +29,10 @@ func isUpgradeFailure(err error) bool {
 
 // explainConnectError adds the likely cause and its fix to the error of a connection attempt.
 // reachedServer is true if the server has sent anything.
-func (c *connector) explainConnectError(err error, reachedServer bool, elapsed time.Duration) error {
+func (c *Connector) explainConnectError(err error, reachedServer bool, elapsed time.Duration) error {
 	certErr, isInvalidCert := errors.AsType[x509.CertificateInvalidError](err)
 	isUnauthorized := errors.Is(err, nats.ErrAuthorization)
-	usesHub := c.login.user != ""
+	usesHub := c.HubUser != ""
 
 	switch {
 	case isUpgradeFailure(err):
@@ -42,25 +42,25 @@ func (c *connector) explainConnectError(err error, reachedServer bool, elapsed t
 		return fmt.Errorf("%w; check this machine's clock, and the server's certificate", err)
 	case isUnauthorized && usesHub:
 		return fmt.Errorf("%w: headquarters has revoked or replaced this token, or does not know it; "+
-			"get a new one with `outlog sites add %s --replace` at headquarters", err, c.login.user)
-	case isUnauthorized && c.nats.Creds != "":
+			"get a new one with `outlog sites add %s --replace` at headquarters", err, c.HubUser)
+	case isUnauthorized && c.Options.Creds != "":
 		return c.explainRejectedCredentials(err)
 	case reachedServer && !usesHub && looksLikeHandshakeTimeout(err, elapsed):
 		return fmt.Errorf("%w after %v; on a slow link, "+
 			"raise `timeout` in the server's `tls` and `authorization` blocks from 2 to 20",
 			err, elapsed.Round(100*time.Millisecond))
 	}
-	return withHint(err)
+	return WithHint(err)
 }
 
 // explainRejectedCredentials adds to err whether the credentials file has expired.
-func (c *connector) explainRejectedCredentials(err error) error {
-	file, now := health.CredentialsValidity(c.nats.Creds), time.Now()
+func (c *Connector) explainRejectedCredentials(err error) error {
+	file, now := health.CredentialsValidity(c.Options.Creds), time.Now()
 	if hasExpired := file.EndsWithin(0, now); hasExpired {
 		return fmt.Errorf("%w: %s; replace the file", err, file.Describe(now))
 	}
 	return fmt.Errorf("%w: the credentials in %s have not expired, "+
-		"so they were revoked or the server does not know their account", err, c.nats.Creds)
+		"so they were revoked or the server does not know their account", err, c.Options.Creds)
 }
 
 // looksLikeHandshakeTimeout reports whether the server probably closed the connection because the
@@ -76,17 +76,22 @@ func looksLikeHandshakeTimeout(err error, elapsed time.Duration) bool {
 		strings.Contains(strings.ToLower(err.Error()), "authentication timeout")
 }
 
-// TokenRejected reports whether the latest login failed because the Hub refused the
-// secret, or because the Hub's key did not match the pin. Unlike an outage, this usually
-// needs an operator.
-func (l *Line) TokenRejected() bool {
-	r := l.lastRejection.Load()
-	if r == nil || l.login.user == "" {
-		return false
+// WithHint adds advice to those errors of the client library that a wrong setting can cause.
+func WithHint(err error) error {
+	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
+		return fmt.Errorf("%w; set the CA certificate with --nats-ca, ca in outlog.yaml, or NATS.CA", err)
 	}
-	return errors.Is(r.err, nats.ErrAuthorization) || errors.Is(r.err, errPinMismatch)
+	if errors.Is(err, context.Canceled) {
+		return fmt.Errorf("no response from the server: %w", err)
+	}
+	if errors.Is(err, nats.ErrNoResponders) {
+		return fmt.Errorf("%w; JetStream is starting, or is off for this server or account (nats-server -js); "+
+			"a leaf node needs default_js_domain", err)
+	}
+	return err
 }
 
-// Expires returns when the credentials of NATS.Creds expire. It returns the zero time if they never
-// expire, or if the file cannot be read.
-func (l *Line) Expires() time.Time { return health.CredentialsValidity(l.nats.Creds).ExpiresAt }
+// OutageError wraps the error of an operation in relay.ErrOutage.
+func OutageError(operation string, err error) error {
+	return fmt.Errorf("%s: %w: %w", operation, relay.ErrOutage, err)
+}

@@ -1,4 +1,4 @@
-package broker
+package uplink
 
 import (
 	"bufio"
@@ -10,23 +10,18 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"strings"
-	"syscall"
+
+	"outlog/internal/maintenance/natsconn"
 )
 
-func isWebSocket(address string) bool {
-	address = strings.ToLower(strings.TrimSpace(address))
-	return strings.HasPrefix(address, "ws://") || strings.HasPrefix(address, "wss://")
-}
-
-// dial opens a connection that is closed when ctx ends. A WebSocket connection goes through the
+// Dial opens a connection that is closed when ctx ends. A WebSocket connection goes through the
 // proxy of HTTPS_PROXY, which the client library ignores.
-func (l *Line) dial(ctx context.Context, host string, webSocket bool) (conn net.Conn, err error) {
+func (l *Line) Dial(ctx context.Context, host string, webSocket bool) (conn net.Conn, err error) {
 	if l.hub != nil {
 		if conn, err = l.hub.server.InProcessConn(); err != nil {
 			return nil, err
 		}
-		return closeWithContext(ctx, conn), nil
+		return natsconn.CloseWithContext(ctx, conn), nil
 	}
 
 	proxy := l.proxy
@@ -68,24 +63,7 @@ func dialThroughProxy(ctx context.Context, proxy *url.URL, host string) (net.Con
 // dialTCP opens a TCP connection without keep-alive probes, which would cost a site more
 // traffic than all its requests.
 func dialTCP(ctx context.Context, host string) (net.Conn, error) {
-	conn, err := (&net.Dialer{Timeout: dialTimeout, KeepAlive: -1}).DialContext(ctx, "tcp", host)
-	if err != nil {
-		return nil, err
-	}
-	return &readToEndConn{closeWithContext(ctx, conn)}, nil
-}
-
-// readToEndConn ignores write errors after the server has closed the connection. A server does
-// that right after rejecting a login, while the client may still be writing. The client would
-// otherwise report a broken pipe, and never read the reason for the rejection.
-type readToEndConn struct{ net.Conn }
-
-func (c *readToEndConn) Write(p []byte) (int, error) {
-	n, err := c.Conn.Write(p)
-	if errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
-		return len(p), nil
-	}
-	return n, err
+	return natsconn.DialTCP(ctx, &net.Dialer{Timeout: dialTimeout, KeepAlive: -1}, host)
 }
 
 // openTunnel asks the HTTP proxy on conn to connect it to host. user may be nil.

@@ -1,4 +1,4 @@
-package broker
+package uplink
 
 import (
 	"bufio"
@@ -24,6 +24,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/stretchr/testify/require"
 
+	"outlog/broker"
 	"outlog/internal/dev/testkit"
 )
 
@@ -69,7 +70,7 @@ func startTestHub(t *testing.T) *testHub {
 }
 
 func (h *testHub) line(site, secret, pin string) *Line {
-	l, err := NewLine(NATS{URL: "wss://" + h.Address(), Name: site}, "test", nil)
+	l, err := NewLine(broker.NATS{URL: "wss://" + h.Address(), Name: site}, "test", nil)
 	require.NoError(h.t, err)
 	l.LogIn(secret, pin)
 	h.t.Cleanup(l.Close)
@@ -87,7 +88,7 @@ func (h *testHub) client(user, secret string) (*nats.Conn, error) {
 }
 
 func echo(t *testing.T, l *Line) error {
-	response, err := l.Ask(t.Context(), "up."+l.nats.Name, []byte("hello"))
+	response, err := l.Ask(t.Context(), "up."+l.connector.Options.Name, []byte("hello"))
 	if err == nil {
 		require.Equal(t, "hello", string(response))
 	}
@@ -213,7 +214,7 @@ func TestLineThroughAProxy(t *testing.T) {
 	defer proxy.Close()
 	through := func(password string) error {
 		l := h.line("a", "secret-a", h.pin)
-		l.nats.URL = "wss://hq.invalid"
+		l.connector.Options.URL = "wss://hq.invalid"
 		l.proxy = &url.URL{Scheme: "http", Host: proxy.Listener.Addr().String(), User: url.UserPassword("shop", password)}
 		return echo(t, l)
 	}

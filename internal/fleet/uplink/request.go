@@ -1,4 +1,4 @@
-package broker
+package uplink
 
 import (
 	"context"
@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"outlog/internal/maintenance/natsconn"
 
 	"github.com/nats-io/nats.go"
 )
@@ -35,57 +37,57 @@ var ErrNoResponse = errors.New("no response")
 // permission that is missing.
 func (l *Line) Ask(ctx context.Context, subject string, request []byte) ([]byte, error) {
 	if r := l.lastRejection.Load(); r != nil && time.Now().Before(r.retryAt) {
-		return nil, outageError(l.describeServers(), r.err)
+		return nil, natsconn.OutageError(l.describeServers(), r.err)
 	}
 
 	sess, err := l.connect(ctx)
 	if err != nil {
-		return nil, outageError(l.describeServers(), err)
+		return nil, natsconn.OutageError(l.describeServers(), err)
 	}
-	if limit := sess.conn.MaxPayload(); int64(len(request)) > limit {
+	if limit := sess.Conn.MaxPayload(); int64(len(request)) > limit {
 		return nil, fmt.Errorf("a request of %d bytes is %w; the limit is %d", len(request), ErrTooLarge, limit)
 	}
 
 	baseTimeout := l.currentTimeout()
 	startedAt := time.Now()
-	timeout := baseTimeout + slowestUpload(int64(len(request)))
+	timeout := baseTimeout + natsconn.SlowestUpload(int64(len(request)))
 	timeoutErr := fmt.Errorf("%w within %v", ErrNoResponse, timeout.Round(time.Second))
 	requestCtx, cancel := context.WithTimeoutCause(ctx, timeout, timeoutErr)
 	defer cancel()
 
 	response, err := l.send(requestCtx, sess, subject, request)
 	if err != nil {
-		sess.cancel(err) // The select below returns the error.
+		sess.Cancel(err) // The select below returns the error.
 	}
 
 	select {
 	case m := <-response:
 		l.lastRejection.Store(nil)
 		if isNoResponders(m) {
-			return nil, outageError(l.describeServers(), errors.New("headquarters does not listen there"))
+			return nil, natsconn.OutageError(l.describeServers(), errors.New("headquarters does not listen there"))
 		}
 		l.adjustTimeout(timeoutRoundTrips * time.Since(startedAt))
 		return m.Data, nil
 
-	case <-sess.ctx.Done():
-		return nil, outageError(l.describeServers(), sess.disconnectError())
+	case <-sess.Ctx.Done():
+		return nil, natsconn.OutageError(l.describeServers(), sess.disconnectError())
 
 	case <-requestCtx.Done():
 		cause := context.Cause(requestCtx)
 		if timedOut := ctx.Err() == nil; timedOut {
 			// Give the next request more time, and a new connection if this one is dead.
 			l.adjustTimeout(2 * baseTimeout)
-			if err := sess.ping(ctx, min(timeout, pongTimeout)); err != nil {
-				sess.cancel(cause)
+			if err := sess.Ping(ctx, min(timeout, pongTimeout)); err != nil {
+				sess.Cancel(cause)
 			}
 		}
-		return nil, outageError(l.describeServers(), cause)
+		return nil, natsconn.OutageError(l.describeServers(), cause)
 	}
 }
 
 // disconnectError returns the error for a request that was in flight when the session ended.
-func (s *session) disconnectError() error {
-	cause := context.Cause(s.ctx)
+func (s *lineSession) disconnectError() error {
+	cause := context.Cause(s.Ctx)
 	if errors.Is(cause, nats.ErrPermissionViolation) || errors.Is(cause, ErrNoResponse) {
 		return cause
 	}
@@ -93,16 +95,16 @@ func (s *session) disconnectError() error {
 }
 
 // send publishes a request, and returns the channel for its response.
-func (l *Line) send(ctx context.Context, sess *session, subject string, request []byte) (<-chan *nats.Msg, error) {
+func (l *Line) send(ctx context.Context, sess *lineSession, subject string, request []byte) (<-chan *nats.Msg, error) {
 	// A write to a dead connection blocks, and only closing the connection interrupts it.
-	stopWatching := context.AfterFunc(ctx, func() { sess.cancel(context.Cause(ctx)) })
+	stopWatching := context.AfterFunc(ctx, func() { sess.Cancel(context.Cause(ctx)) })
 	defer stopWatching()
 
-	reply, response, err := sess.inbox.register(sess.conn, l.reportSecondResponse)
+	reply, response, err := sess.inbox.register(sess.Conn, l.reportSecondResponse)
 	if err != nil {
 		return nil, err
 	}
-	return response, sess.conn.PublishRequest(subject, reply, request)
+	return response, sess.Conn.PublishRequest(subject, reply, request)
 }
 
 // currentTimeout returns how long the next request may take, not counting its upload.

@@ -1,4 +1,4 @@
-package broker
+package natsconn
 
 import (
 	"crypto/tls"
@@ -12,7 +12,7 @@ import (
 
 // tlsFilesOption reads CA, Cert and Key for each connection. Unlike nats.RootCAs and nats.ClientCert,
 // it accepts a byte order mark.
-func (n NATS) tlsFilesOption() nats.Option {
+func (n Options) tlsFilesOption() nats.Option {
 	var readKeyPair nats.TLSCertHandler
 	if n.Cert != "" {
 		readKeyPair = n.readKeyPair
@@ -24,7 +24,7 @@ func (n NATS) tlsFilesOption() nats.Option {
 	return nats.ClientTLSConfig(readKeyPair, readAuthorities)
 }
 
-func (n NATS) readKeyPair() (tls.Certificate, error) {
+func (n Options) readKeyPair() (tls.Certificate, error) {
 	pair, err := platform.ReadKeyPair(n.Cert, n.Key)
 	if err != nil {
 		return pair, fmt.Errorf("read the client certificate: %w", err)
@@ -32,7 +32,7 @@ func (n NATS) readKeyPair() (tls.Certificate, error) {
 	return pair, nil
 }
 
-func (n NATS) readAuthorities() (*x509.CertPool, error) {
+func (n Options) readAuthorities() (*x509.CertPool, error) {
 	text, err := platform.ReadPEM(n.CA)
 	if err != nil {
 		return nil, fmt.Errorf("read the certificate authorities: %w", err)

@@ -1,4 +1,4 @@
-package broker
+package natsconn
 
 import (
 	"math/rand/v2"
@@ -9,9 +9,9 @@ import (
 	"sync"
 )
 
-// serverList has the URLs of a cluster's servers, in the order in which a client tries them. The
+// ServerList has the URLs of a cluster's servers, in the order in which a client tries them. The
 // server of the last connection is the first, unless the client has left it on purpose.
-type serverList struct {
+type ServerList struct {
 	mu   sync.Mutex
 	urls []string
 
@@ -20,9 +20,9 @@ type serverList struct {
 	announcedBy map[string]*url.URL
 }
 
-// newServerList returns the servers of NATS.URL in random order.
-func newServerList(configured string) *serverList {
-	l := &serverList{announcedBy: map[string]*url.URL{}}
+// NewServerList returns the servers of NATS.URL in random order.
+func NewServerList(configured string) *ServerList {
+	l := &ServerList{announcedBy: map[string]*url.URL{}}
 	for address := range strings.SplitSeq(configured, ",") {
 		l.urls = append(l.urls, strings.TrimSpace(address))
 	}
@@ -30,14 +30,14 @@ func newServerList(configured string) *serverList {
 	return l
 }
 
-func (l *serverList) inOrder() []string {
+func (l *ServerList) inOrder() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Clone(l.urls)
 }
 
-// tryLast moves a server to the end of the list.
-func (l *serverList) tryLast(address string) {
+// TryLast moves a server to the end of the list.
+func (l *ServerList) TryLast(address string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if i := slices.Index(l.urls, address); i >= 0 {
@@ -47,7 +47,7 @@ func (l *serverList) tryLast(address string) {
 
 // passOver records that servers have failed while another one works. Configured servers move to the end.
 // The others are forgotten, because the cluster announces them again if they still exist.
-func (l *serverList) passOver(failed []string) {
+func (l *ServerList) passOver(failed []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
@@ -60,9 +60,9 @@ func (l *serverList) passOver(failed []string) {
 	}
 }
 
-// addAnnounced adds the servers that the server at address has announced, with its scheme and password.
+// AddAnnounced adds the servers that the server at address has announced, with its scheme and password.
 // They stay when it withdraws them, as it does when it is cut off from them.
-func (l *serverList) addAnnounced(address string, announced []string) {
+func (l *ServerList) AddAnnounced(address string, announced []string) {
 	address, _ = l.resolve(address)
 	announcer, _ := url.Parse(address) // It has served for a connection.
 
@@ -80,7 +80,7 @@ func (l *serverList) addAnnounced(address string, announced []string) {
 
 // resolve returns the URL for the client library, and the host to dial if that differs. A cluster announces
 // IP addresses, which certificates rarely have. So such a server is verified under its announcer's name.
-func (l *serverList) resolve(address string) (connectURL, dialHost string) {
+func (l *ServerList) resolve(address string) (connectURL, dialHost string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 

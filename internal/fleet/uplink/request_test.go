@@ -1,4 +1,4 @@
-package broker
+package uplink
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"outlog/broker"
 	"outlog/internal/dev/testkit"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -15,8 +16,15 @@ import (
 )
 
 // plainServer runs a NATS server without JetStream until the test ends.
-func plainServer(t *testing.T) *server.Server {
-	s, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true})
+func plainServer(t *testing.T) *server.Server { return startServer(t, &server.Options{}) }
+
+func startServer(t *testing.T, opts *server.Options) *server.Server {
+	opts.Host = "127.0.0.1"
+	opts.Port = server.RANDOM_PORT
+	opts.NoSigs = true
+	opts.NoLog = true
+
+	s, err := server.NewServer(opts)
 	require.NoError(t, err)
 	s.Start()
 	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
@@ -38,7 +46,7 @@ func TestRejectedConnectionsBackOff(t *testing.T) {
 			_ = c.Close()
 		}
 	}()
-	l, err := NewLine(NATS{URL: "nats://" + ln.Addr().String()}, "test", nil)
+	l, err := NewLine(broker.NATS{URL: "nats://" + ln.Addr().String()}, "test", nil)
 	require.NoError(t, err)
 	ask := func() {
 		t.Helper()
@@ -63,14 +71,14 @@ func TestRejectedConnectionsBackOff(t *testing.T) {
 // another site's inbox.
 func TestResponsesGoToInboxesOnly(t *testing.T) {
 	s := plainServer(t)
-	l, err := NewLine(NATS{URL: s.ClientURL()}, "test", nil)
+	l, err := NewLine(broker.NATS{URL: s.ClientURL()}, "test", nil)
 	require.NoError(t, err)
 	defer l.Close()
 	site, err := nats.Connect(s.ClientURL(), nats.CustomInboxPrefix("_INBOX_shop"))
 	require.NoError(t, err)
 	defer site.Close()
 
-	ctx, stop := context.WithCancel(deadline(t))
+	ctx, stop := context.WithCancel(testkit.Limited(t))
 	defer stop()
 	asked := make(chan string, 8)
 	_ = l.Answer(ctx, []string{"up.*"}, Answers{Room: 1 << 10, // returns once all that it took is answered
@@ -93,7 +101,7 @@ func TestRequestOverCapacityGetsBusyResponse(t *testing.T) {
 	t.Parallel()
 	s := plainServer(t)
 	line := func() *Line {
-		l, err := NewLine(NATS{URL: s.ClientURL(), Name: "q"}, t.Name(), nil)
+		l, err := NewLine(broker.NATS{URL: s.ClientURL(), Name: "q"}, t.Name(), nil)
 		require.NoError(t, err)
 		t.Cleanup(l.Close)
 		return l

@@ -1,4 +1,4 @@
-package broker
+package uplink
 
 import (
 	"cmp"
@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"outlog/internal/maintenance/natsconn"
 
 	"github.com/nats-io/nats.go"
 )
@@ -40,7 +42,7 @@ const (
 func (l *Line) Answer(ctx context.Context, subjects []string, a Answers) error {
 	sess, err := l.connect(ctx)
 	if err != nil {
-		return outageError(l.describeServers(), err)
+		return natsconn.OutageError(l.describeServers(), err)
 	}
 
 	r := &responder{Answers: a, line: l, inFlightBySender: map[string]int{}}
@@ -48,16 +50,16 @@ func (l *Line) Answer(ctx context.Context, subjects []string, a Answers) error {
 
 	// fail ends the session. If the session has ended already, it reports that earlier cause.
 	fail := func(err error) error {
-		sess.cancel(err)
+		sess.Cancel(err)
 		if ctx.Err() != nil {
 			return nil
 		}
-		return outageError(l.describeServers(), context.Cause(sess.ctx))
+		return natsconn.OutageError(l.describeServers(), context.Cause(sess.Ctx))
 	}
 
 	var subscribeErr error
 	for _, subject := range subjects {
-		sub, err := sess.conn.Subscribe(subject, func(m *nats.Msg) { r.handleRequest(ctx, m) })
+		sub, err := sess.Conn.Subscribe(subject, func(m *nats.Msg) { r.handleRequest(ctx, m) })
 		if err != nil {
 			subscribeErr = cmp.Or(subscribeErr, err)
 			continue
@@ -77,9 +79,9 @@ func (l *Line) Answer(ctx context.Context, subjects []string, a Answers) error {
 
 // keepPinging pings the server until a ping fails or the session ends, and returns the reason. It
 // returns nil if ctx ends between two pings.
-func (s *session) keepPinging(ctx context.Context, onFirstPong func()) error {
+func (s *lineSession) keepPinging(ctx context.Context, onFirstPong func()) error {
 	for isFirst := true; ; isFirst = false {
-		if err := s.ping(ctx, pongTimeout); err != nil {
+		if err := s.Ping(ctx, pongTimeout); err != nil {
 			return fmt.Errorf("the server did not respond to a ping: %w", err)
 		}
 		if isFirst {
@@ -89,8 +91,8 @@ func (s *session) keepPinging(ctx context.Context, onFirstPong func()) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-s.ctx.Done():
-			return context.Cause(s.ctx)
+		case <-s.Ctx.Done():
+			return context.Cause(s.Ctx)
 		case <-time.After(responderPingInterval):
 		}
 	}
@@ -140,7 +142,7 @@ func (r *responder) handleRequest(ctx context.Context, request *nats.Msg) {
 // mayReply reports whether the reply subject belongs to the sender. Permissions do not cover
 // reply subjects, so a sender could otherwise make this connection publish anywhere.
 func (l *Line) mayReply(sender, reply string) bool {
-	isSendersInbox := strings.HasPrefix(reply, inboxPrefix(sender)+".")
+	isSendersInbox := strings.HasPrefix(reply, natsconn.InboxPrefix(sender)+".")
 
 	// An external server replaces the inbox with "_R_.…" when a request crosses accounts.
 	isFromOtherAccount := l.hub == nil && strings.HasPrefix(reply, "_R_.")

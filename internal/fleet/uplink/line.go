@@ -1,4 +1,6 @@
-package broker
+// Package uplink connects a site with its headquarters by requests and responses, through any NATS server or
+// through the built-in hub.
+package uplink
 
 import (
 	"cmp"
@@ -15,23 +17,26 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"outlog/broker"
 	"outlog/internal/base/platform"
+	"outlog/internal/maintenance/natsconn"
 )
 
 // Line is a NATS connection for requests and responses. It does not need JetStream. It
 // connects on first use, and reconnects on the next use after a disconnect. It never
 // retries in the background: the caller gets the error and decides when to try again.
 type Line struct {
-	connector
-	name  string
-	log   *slog.Logger
-	hub   *Hub     // set if the server runs in this process
-	proxy *url.URL // If set, it overrides HTTPS_PROXY.
+	connector natsconn.Connector
+	login     hubLogin // zero unless the server is a Hub
+	name      string
+	log       *slog.Logger
+	hub       *Hub     // set if the server runs in this process
+	proxy     *url.URL // If set, it overrides HTTPS_PROXY.
 
 	onSecondResponse atomic.Pointer[func(first, second []byte)]
 
 	mu             sync.Mutex
-	session        *session
+	session        *lineSession
 	requestTimeout time.Duration // See adjustTimeout.
 
 	// lastRejection is nil if no server has rejected the Line since the last response.
@@ -74,22 +79,23 @@ const (
 
 // NewLine returns a Line to the servers of n.URL. name is the connection's name on the
 // server. NewLine does no I/O, and returns ErrInvalidOption if n is not valid.
-func NewLine(n NATS, name string, logger *slog.Logger) (*Line, error) {
+func NewLine(settings broker.NATS, name string, logger *slog.Logger) (*Line, error) {
+	n := natsconn.Options(settings)
 	n.Replicas = cmp.Or(n.Replicas, 1)
 	n.Subject = cmp.Or(n.Subject, "outlog")
 
 	if n.URL == "" {
-		return nil, fmt.Errorf("%w: NATS.URL is empty, want %s", ErrInvalidOption, urlForms)
+		return nil, fmt.Errorf("%w: NATS.URL is empty, want %s", broker.ErrInvalidOption, natsconn.URLForms)
 	}
-	if err := n.validate(); err != nil {
+	if err := n.Validate(); err != nil {
 		return nil, err
 	}
 	return newLine(n, name, platform.LoggerOrDefault(logger)), nil
 }
 
-func newLine(n NATS, name string, log *slog.Logger) *Line {
+func newLine(n natsconn.Options, name string, log *slog.Logger) *Line {
 	l := &Line{name: name, log: log}
-	l.connector = connector{nats: n, servers: newServerList(n.URL), owner: l, maxSilence: connectTimeout}
+	l.connector = natsconn.Connector{Options: n, Servers: natsconn.NewServerList(n.URL), Owner: l, MaxSilence: natsconn.ConnectTimeout}
 	return l
 }
 
@@ -99,7 +105,12 @@ func newLine(n NATS, name string, log *slog.Logger) *Line {
 // pin is an optional fingerprint of the hub's key; see Pin. If pin is set, the Line
 // accepts only that key, and ignores the certificate's issuer, names and dates.
 func (l *Line) LogIn(secret, pin string) {
-	l.login = hubLogin{user: l.nats.Name, secret: secret, pin: pin}
+	l.setLogin(hubLogin{user: l.connector.Options.Name, secret: secret, pin: pin})
+}
+
+func (l *Line) setLogin(login hubLogin) {
+	l.login = login
+	l.connector.HubUser = login.user
 }
 
 // Close closes the connection. The Line reconnects if it is used again.
@@ -107,14 +118,14 @@ func (l *Line) Close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.session != nil {
-		l.session.cancel(nats.ErrConnectionClosed)
+		l.session.Cancel(nats.ErrConnectionClosed)
 		l.session = nil
 	}
 }
 
 // describeServers returns the servers' addresses for error messages, without any credentials.
 func (l *Line) describeServers() string {
-	hosts, _ := l.nats.hosts()
+	hosts, _ := l.connector.Options.Hosts()
 	switch {
 	case l.hub != nil:
 		return "hub " + l.hub.Address()
@@ -126,41 +137,41 @@ func (l *Line) describeServers() string {
 
 // connect returns the current session, or opens a new one if that has ended. It tries the server
 // of the previous session first, unless the Line has left that server.
-func (l *Line) connect(ctx context.Context) (*session, error) {
+func (l *Line) connect(ctx context.Context) (*lineSession, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	if l.session != nil && l.session.ctx.Err() == nil {
+	if l.session != nil && l.session.Ctx.Err() == nil {
 		return l.session, nil
 	}
 
 	if l.session == nil {
-		l.servers = newServerList(l.nats.URL) // Each first attempt has a new random order.
+		l.connector.Servers = natsconn.NewServerList(l.connector.Options.URL) // Each first attempt has a new random order.
 	} else if l.session.wasLeft() {
-		l.servers.tryLast(l.session.url)
+		l.connector.Servers.TryLast(l.session.URL)
 	}
 
-	sess, err := l.connectToAny(ctx)
-	if isRejected(err) {
+	sess, err := l.connector.ConnectToAny(ctx)
+	if natsconn.IsRejected(err) {
 		l.recordRejection(err)
 	}
 	if err != nil {
 		return nil, err
 	}
-	l.session = sess
-	return sess, nil
+	l.session = &lineSession{Session: sess}
+	return l.session, nil
 }
 
 // wasLeft reports whether a Line has ended the session on purpose, because its server was silent or
 // has denied a permission.
-func (s *session) wasLeft() bool {
-	cause := context.Cause(s.ctx)
-	return errors.Is(cause, errSilent) || errors.Is(cause, ErrNoResponse) || errors.Is(cause, nats.ErrPermissionViolation)
+func (s *lineSession) wasLeft() bool {
+	cause := context.Cause(s.Ctx)
+	return errors.Is(cause, natsconn.ErrSilent) || errors.Is(cause, ErrNoResponse) || errors.Is(cause, nats.ErrPermissionViolation)
 }
 
-// connectOptions returns the client library's options for a new session.
-func (l *Line) connectOptions(sess *session) []nats.Option {
-	opts := append(l.nats.connectOptions(),
+// ConnectOptions returns the client library's options for a new session.
+func (l *Line) ConnectOptions(sess *natsconn.Session) []nats.Option {
+	opts := append(l.connector.Options.ConnectOptions(),
 		nats.Name(l.name),
 		// Ask and Answer detect a dead connection themselves. The library's pings and write
 		// deadline would abort a slow upload, and pings cost traffic.
@@ -174,11 +185,11 @@ func (l *Line) connectOptions(sess *session) []nats.Option {
 			if errors.Is(err, nats.ErrPermissionViolation) {
 				err = fmt.Errorf("a permission is missing: %w", err)
 				l.recordRejection(err)
-				sess.cancel(err)
+				sess.Cancel(err)
 			}
 		}))
 
-	if isWebSocket(sess.url) || l.hub != nil {
+	if natsconn.IsWebSocket(sess.URL) || l.hub != nil {
 		opts = append(opts, nats.SkipHostLookup()) // The dialer or a proxy resolves the name.
 	}
 	if l.login.user != "" {
@@ -202,4 +213,26 @@ func pinnedTLSConfig(pin string) *tls.Config {
 			return nil
 		},
 	}
+}
+
+var errPinMismatch = errors.New("the server's key is not the one in the token: " +
+	"the token is from another headquarters, or this one has lost its database; " +
+	"make a new token at headquarters; " +
+	"if a proxy ends TLS in front of the hub, run `outlog sites add --no-pin` at headquarters")
+
+// TokenRejected reports whether the latest login failed because the Hub refused the
+// secret, or because the Hub's key did not match the pin. Unlike an outage, this usually
+// needs an operator.
+func (l *Line) TokenRejected() bool {
+	r := l.lastRejection.Load()
+	if r == nil || l.login.user == "" {
+		return false
+	}
+	return errors.Is(r.err, nats.ErrAuthorization) || errors.Is(r.err, errPinMismatch)
+}
+
+// lineSession is a connection of a Line, with the inbox for its responses.
+type lineSession struct {
+	*natsconn.Session
+	inbox replyInbox
 }
