@@ -41,6 +41,7 @@ type migrator struct {
 	// migration if it was written with foreign keys off.
 	foreignKeysOff bool
 	orphansBefore  int64
+	afterwards     string // See pendingMigration.
 }
 
 func newMigrator(db *sql.DB, set Migrations) (m *migrator, err error) {
@@ -58,12 +59,13 @@ func newMigrator(db *sql.DB, set Migrations) (m *migrator, err error) {
 }
 
 // run runs one file, which must be the next of its set.
-func (m *migrator) run(ctx context.Context, file *goose.Source) error {
+func (m *migrator) run(ctx context.Context, file *goose.Source, afterwards string) error {
 	text, err := fs.ReadFile(m.files, file.Path)
 	if err != nil {
 		return err
 	}
 
+	m.afterwards = afterwards
 	m.foreignKeysOff = mayRebuild(string(text))
 	if _, err := m.db.ExecContext(ctx, fmt.Sprint("PRAGMA foreign_keys = ", !m.foreignKeysOff)); err != nil {
 		return err
@@ -113,6 +115,12 @@ func (m *migrator) Insert(ctx context.Context, tx database.DBTxConn, request dat
 				"a migration that drops a table runs without ON DELETE actions, "+
 				"so delete rows in a file of their own, and rebuild a table by creating the new one first",
 				ErrForeignKey, orphans, m.orphansBefore)
+		}
+	}
+	// goose also calls Insert when it creates its table, with the version 0.
+	if m.afterwards != "" && request.Version > 0 {
+		if _, err := tx.ExecContext(ctx, m.afterwards); err != nil {
+			return err
 		}
 	}
 	return m.Store.Insert(ctx, tx, request)
