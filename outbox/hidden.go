@@ -1,0 +1,115 @@
+package outbox
+
+import (
+	"bytes"
+	"encoding"
+	"encoding/json"
+	"reflect"
+)
+
+// checkNothingHidden refuses data that has lost a value in its JSON encoding: a struct that is not zero, but was
+// encoded as {} because it has no exported field.
+func checkNothingHidden(data any, encoded []byte) error {
+	if !bytes.Contains(encoded, []byte("{}")) {
+		return nil
+	}
+
+	search := hiddenSearch{visited: map[visitedPointer]bool{}}
+	if hidden := search.find(reflect.ValueOf(data), false); hidden != nil {
+		return invalidField("Data", "", "has a value of type %s, which would be stored as {}; "+
+			`export its fields, give it a MarshalJSON method, or tag the field with json:"-"`, hidden)
+	}
+	return nil
+}
+
+// hiddenSearch visits the values that encoding/json has encoded.
+type hiddenSearch struct {
+	visited map[visitedPointer]bool // Embedded pointers may form a cycle that encoding/json does not follow.
+}
+
+type visitedPointer struct {
+	address uintptr
+	reflect.Type
+}
+
+// find returns the type of the first hidden value in v, or nil.
+func (s hiddenSearch) find(v reflect.Value, isEmbedded bool) reflect.Type {
+	if !v.IsValid() || v.IsZero() || encodesItself(v) {
+		return nil
+	}
+
+	switch v.Kind() {
+	case reflect.Pointer:
+		pointer := visitedPointer{v.Pointer(), v.Type()}
+		if s.visited[pointer] {
+			return nil
+		}
+		s.visited[pointer] = true
+		return s.find(v.Elem(), isEmbedded)
+	case reflect.Interface:
+		return s.find(v.Elem(), false)
+	case reflect.Slice, reflect.Array, reflect.Map:
+		return s.findInElements(v)
+	case reflect.Struct:
+		return s.findInStruct(v, isEmbedded)
+	}
+	return nil
+}
+
+func (s hiddenSearch) findInElements(v reflect.Value) reflect.Type {
+	kind := v.Type().Elem().Kind()
+	if isScalar := kind <= reflect.Complex128 || kind == reflect.String; isScalar {
+		return nil
+	}
+
+	for _, element := range v.Seq2() {
+		if hidden := s.find(element, false); hidden != nil {
+			return hidden
+		}
+	}
+	return nil
+}
+
+// findInStruct passes over the unexported fields of an embedded struct, such as a mutex, which gets no {} of its own.
+func (s hiddenSearch) findInStruct(v reflect.Value, isEmbedded bool) reflect.Type {
+	var hasExported, hasHiddenValue bool
+	for field, value := range v.Fields() {
+		switch {
+		case field.Tag.Get("json") == "-":
+			continue
+		case field.Tag.Get("protogen") == "open.v1": // Such a message of protobuf hides only caches.
+			hasExported = true
+		case field.IsExported() || isEmbeddedStruct(field):
+			hasExported = true
+			if hidden := s.find(value, isEmbeddedStruct(field) && field.Tag.Get("json") == ""); hidden != nil {
+				return hidden
+			}
+		default:
+			hasHiddenValue = hasHiddenValue || !value.IsZero()
+		}
+	}
+
+	if hasHiddenValue && !hasExported && !isEmbedded {
+		return v.Type()
+	}
+	return nil
+}
+
+func isEmbeddedStruct(field reflect.StructField) bool {
+	t := field.Type
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	return field.Anonymous && t.Kind() == reflect.Struct
+}
+
+var (
+	jsonMarshaler = reflect.TypeFor[json.Marshaler]()
+	textMarshaler = reflect.TypeFor[encoding.TextMarshaler]()
+)
+
+// encodesItself reports whether encoding/json calls a method of v. It calls that of a pointer only if v has an address.
+func encodesItself(v reflect.Value) bool {
+	isMarshaler := func(t reflect.Type) bool { return t.Implements(jsonMarshaler) || t.Implements(textMarshaler) }
+	return isMarshaler(v.Type()) || (v.CanAddr() && isMarshaler(reflect.PointerTo(v.Type())))
+}
