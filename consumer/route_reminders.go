@@ -77,7 +77,7 @@ func (u *routeUpdater) findAndStoreGain(ctx context.Context, target deployedTarg
 	if err != nil {
 		return nil, err
 	}
-	gain, err := consumerstate.NewGain(ctx, u.reader, u.opts.Name, deployment, handovers, u.opts.Start == Beginning)
+	gain, err := consumerstate.NewGain(ctx, u.reader, u.opts.Name, deployment, handovers, u.opts.Start.isFromFirstEvent())
 	if err != nil {
 		return nil, err
 	}
@@ -169,6 +169,9 @@ func (u *routeUpdater) beginGain(ctx context.Context, tx *store.Tx, gain *consum
 			return err
 		}
 		if _, err := tx.ExecContext(ctx, createRow, u.opts.Name, cursor, u.opts.OnDead.String(), tx.Now().UnixMicro()); err != nil {
+			return err
+		}
+		if _, err := u.renames.pauseIfNeeded(ctx, tx); err != nil {
 			return err
 		}
 	}

@@ -44,9 +44,10 @@ type start struct {
 type startCause string
 
 const (
-	atBeginning startCause = "beginning"
-	atNow       startCause = "now"
-	afterAccept startCause = "accept"
+	atFirstEvent startCause = "first"     // Nothing that the source has ever published may be missing.
+	atBeginning  startCause = "beginning" // of the stream
+	atNow        startCause = "now"
+	afterAccept  startCause = "accept"
 )
 
 // stop describes the first message that the subscription could not pass. It outlasts that message, so that a
@@ -83,9 +84,11 @@ type streamEnd struct {
 // begin fixes the start of a new subscription, at its first contact with the source's server.
 func (c *cursor) begin(m memory, cause startCause, end streamEnd) {
 	c.HasContact = true
-	c.Start = start{Cause: cause, Stream: end.createdAt}
+	c.Start, c.Stop = start{Cause: cause, Stream: end.createdAt}, stop{}
 
 	switch {
+	case cause == atFirstEvent:
+		c.Start.NeedsAll = true
 	case cause == atBeginning && !end.isEmpty:
 		// The oldest message may expire before it is read, so any message will do.
 	case end.last.hasTally:
@@ -146,7 +149,7 @@ func (c *cursor) isStarting() bool { return c.Start != start{} }
 
 // mayStartAt reports whether a pending start allows the message with this sequence.
 func (c *cursor) mayStartAt(seq uint64) bool {
-	return c.isStarting() && (!c.Start.IsFixed || seq == c.Seq+1)
+	return c.isStarting() && c.Start.Cause != atFirstEvent && (!c.Start.IsFixed || seq == c.Seq+1)
 }
 
 // startAt gives up the unread events of a tally, and counts them.

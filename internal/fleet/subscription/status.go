@@ -136,8 +136,9 @@ type Status struct {
 
 	Dropped []Drop `json:"dropped"`
 
-	isGapCertain bool
-	isOnServer   bool
+	isGapCertain    bool
+	needsFirstEvent bool
+	isOnServer      bool
 }
 
 // Drop counts the events of one type that the option Types has dropped.
@@ -188,8 +189,9 @@ func (r row) status(dropped []Drop) Status {
 		UncountedGaps: r.cursor.UncountedGaps,
 		Dropped:       dropped,
 
-		isGapCertain: r.cursor.knownMissing() > 0,
-		isOnServer:   r.cursor.IsOnServer,
+		needsFirstEvent: r.cursor.Start.Cause == atFirstEvent,
+		isGapCertain:    r.cursor.knownMissing() > 0,
+		isOnServer:      r.cursor.IsOnServer,
 	}
 }
 
