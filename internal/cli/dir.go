@@ -14,7 +14,7 @@ import (
 
 // dataDir is the flag of all commands that work on an existing directory.
 type dataDir struct {
-	Dir string `aliases:"db" default:"${dir}" predictor:"dir" placeholder:"DIR" help:"Data directory. You can also give the application's SQLite file, or the database of a Go program that embeds outlog (${default})."`
+	Dir string `default:"${dir}" predictor:"dir" placeholder:"DIR" help:"Data directory. You can also give the application's SQLite file, or the database of a Go program that embeds outlog (${default})."`
 }
 
 func (d dataDir) log() locate.Log { return locate.Log(d.Dir) }

@@ -38,8 +38,8 @@ func TestVersionOfEachBuild(t *testing.T) {
 	}
 }
 
-func TestUpgradingHasThisVersion(t *testing.T) {
-	page, err := os.ReadFile("../../docs/reference/upgrading.md")
+func TestChangelogHasThisVersion(t *testing.T) {
+	page, err := os.ReadFile("../../CHANGELOG.md")
 	require.NoError(t, err)
-	require.Contains(t, string(page), " to "+release[1:strings.LastIndex(release, ".")]+"\n", "the heading of its steps")
+	require.Contains(t, string(page), "## "+release[1:strings.LastIndex(release, ".")]+"\n", "the heading of its steps")
 }

@@ -1,7 +1,6 @@
 package fleet
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -119,8 +118,7 @@ func (u *Upstream) Rivals() []string {
 }
 
 // recordSecondResponse handles two responses to one request. Only one headquarters should serve a
-// site, so if two different ones have responded, it stores their names in r.rivals for a warning. It
-// cannot tell two older headquarters apart, because they send no name.
+// site, so if two different ones have responded, it stores their names in r.rivals for a warning.
 func (r *reportState) recordSecondResponse(first, second []byte) {
 	var names []string
 	for _, data := range [][]byte{first, second} {
@@ -130,7 +128,7 @@ func (r *reportState) recordSecondResponse(first, second []byte) {
 		if !ok || resp.Error == CodeUnavailable {
 			return
 		}
-		names = append(names, cmp.Or(resp.Responder, "one with an older version"))
+		names = append(names, resp.Responder)
 	}
 
 	slices.Sort(names)

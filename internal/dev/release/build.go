@@ -91,7 +91,7 @@ func (f file) archived() string { return f.folder + filepath.Base(f.source) }
 // manual returns the pages that messages of the program name, such as docs/reference/run.md, and the
 // parts of the manual outside docs/.
 func manual(root string) (files []file, err error) {
-	names := []string{"SECURITY.md", "clients/node/README.md", "clients/python/README.md", "examples/orders/shop.png"}
+	names := []string{"CHANGELOG.md", "SECURITY.md", "clients/node/README.md", "clients/python/README.md", "examples/orders/shop.png"}
 	err = fs.WalkDir(os.DirFS(root), "docs", func(name string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err

@@ -1,16 +1,16 @@
 // Package released records the compatibility promises of released versions, and
 // tests the current code against them.
 //
-// testdata has a directory for each released version:
+// testdata has a directory for each released version, with its data directories as *.tar.gz. The latest also has
+// what it promises to programs and scripts:
 //
-//	api.txtar     the declarations that other modules can use; the module ./api tests them
-//	commands.txt  commands with their flags and environment variables
-//	surface.txt   exit statuses, JSON keys, routes and metrics
-//	*.tar.gz      data directories
+//	programs.txtar  its example programs and the Go of its manual; the module ./api runs them
+//	commands.txt    commands with their flags and environment variables
+//	surface.txt     exit statuses, JSON keys, routes and metrics
+//	settings.txt    the keys of outlog.yaml
 //
 // A version that has `outlog run` also has:
 //
-//	settings.txt    the keys of outlog.yaml
 //	run.tar.gz      an application's folder, left by a kill, with events in every state
 //	fleet.tar.gz    a site and its headquarters, with events that are not sent yet
 //	run.json        the documents that the version delivered when it resumed from run.tar.gz
@@ -86,12 +86,20 @@
 //	                           replaced the first, has appended an event, and is dead
 //	schedules-finished.tar.gz  the same log after the version has retried and resumed them
 //
-// All of it is written by ./write in a clone of that version. The latest one, 441882ac (0.11), has
+// A version that has backups also has:
+//
+//	backup.tar.gz      an application's folder with a regular backup, and one event after it
+//	restored.tar.gz    the same folder after a restore of that backup, before its first start
+//	run-now.tar.gz     a request for a schedule's run, which waits for paused consumers
+//	unfinished.tar.gz  a takeover of a stream, a gain of reminders and a reset that have not finished
+//	newcomer.tar.gz    a mirror that has not reached its source, with a consumer that starts at Now
+//
+// All of it is written by ./write in a clone of that version. The latest one, 4afa9f9f (0.12), has
 // format 12 of the log (13 in a subscriber), format 12 of the intake, format 4 of headquarters,
 // format 2 of the orders and format 1 of subscriptions.
 //
 // Additions are allowed. A missing or changed item fails the tests. A new release adds a
-// directory of its own; the older ones stay.
+// directory of its own; the older ones keep their data.
 package released
 
 import (

@@ -4,9 +4,8 @@ package released
 const ConfigWithoutBackups = `
 database: app.db
 http: 127.0.0.1:0
-targets:
-  crm:
-    url: ${CRM}
+deliver:
+  crm: { webhook: "env:CRM" }
 `
 
 // BackupConfig is the outlog.yaml of the installations "backup" and "restored".

@@ -40,3 +40,23 @@ func idsOf(events []outbox.Record) (ids []string) {
 	}
 	return ids
 }
+
+func TestRequestedRunStillWaits(t *testing.T) {
+	eachVersionWith(t, "run-now", func(t *testing.T, version string) {
+		state := readOriginalState(t, version, "run-now")
+		n, _ := runApp(t, node.Options{Dir: unpack(t, version, "run-now"), Now: state.clock.now, Schedules: Nightly()})
+		require.NoError(t, n.Handle(NightlyJob(n, Invoices, nil)))
+		require.NoError(t, n.Handle(NightlyJob(n, Reports, nil)))
+		count := func(eventType string) int {
+			return query[int](t, n, `SELECT count(*) FROM outbox WHERE type = ?`, eventType)
+		}
+		require.Zero(t, count("NightlyDue"))
+
+		require.NoError(t, manage.Resume(t.Context(), n, Invoices))
+		require.NoError(t, manage.Resume(t.Context(), n, Reports))
+		drain(t, n)
+
+		require.Equal(t, 1, count("NightlyDue"))
+		require.Equal(t, 2, count("Done"))
+	})
+}

@@ -19,7 +19,7 @@ import (
 // package's README.md, is found without a change to this file.
 func documents(t *testing.T) map[string]string {
 	t.Helper()
-	names := []string{"README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "SECURITY.md"}
+	names := []string{"README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"}
 	for _, pattern := range []string{"docs/*.md", "docs/*/*.md", "*/README.md", "clients/*/README.md", "internal/*/README.md", "internal/*/*/README.md"} {
 		found, err := filepath.Glob(pattern)
 		require.NoError(t, err)
