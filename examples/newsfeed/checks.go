@@ -8,6 +8,9 @@ import (
 	"outlog/store"
 )
 
+// These checks, and the page's progress of a fan-out, audit outlog's own tables. A program should not, because only
+// outbox, outbox_status and outbox_append are promised to stay.
+
 // checks are invariants that hold after every transaction, even during a fan-out. The demo and the
 // tests run them.
 var checks = []store.Check{

@@ -10,6 +10,9 @@ import (
 	"outlog/store"
 )
 
+// The shop's checks, its experiments and its reset audit outlog's own tables. A program should not, because only
+// outbox, outbox_status and outbox_append are promised to stay.
+
 // Checks returns the service's consistency checks, which `outlog verify` runs. Each check
 // reads one snapshot, so it is exact even while a node runs. It uses the cursor, the inbox
 // and the parked rows to tell which events a consumer has applied. The checks scan each

@@ -8,6 +8,9 @@ import (
 	"outlog/store"
 )
 
+// The switch and the consistency check read outlog's own tables. A program should not, because only outbox,
+// outbox_status and outbox_append are promised to stay.
+
 // ErrBehind is returned by Switch when the new version has applied less than
 // the old one; the caller should let it catch up and try again.
 var ErrBehind = errors.New("the new version is behind the old one")

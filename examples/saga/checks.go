@@ -8,6 +8,9 @@ import (
 	"outlog/store"
 )
 
+// These checks and the report audit outlog's own tables. A program should not, because only outbox, outbox_status
+// and outbox_append are promised to stay.
+
 // checks are invariants that hold even in the middle of a saga, because every step is one
 // transaction.
 var checks = []store.Check{
