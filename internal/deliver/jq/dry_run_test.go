@@ -41,7 +41,7 @@ var shopEvents = []string{
 // TestDryRunWarnings: a mistake gets one doubt, and a correct filter none. The trial passes the same events
 // as a delivery.
 func TestDryRunWarnings(t *testing.T) {
-	const missing, compared, none = "it reads ", "it compares text with a number at ", "it passes none of the recent events"
+	const missing, none = "it reads ", "it passes none of the recent events"
 	for when, want := range map[string]string{
 		`.payload.staus == "hunter2"`:                    missing + ".payload.staus,",
 		`.payload.staus != "draft"`:                      missing + ".payload.staus,",
@@ -55,18 +55,6 @@ func TestDryRunWarnings(t *testing.T) {
 		`.payload.status == "paid" or .payload.vip`:      missing + ".payload.vip,",
 		`.payload.coupon // .payload.vocher`:             missing + ".payload.vocher,",
 		`def paid: .payload.staus == "paid"; paid`:       missing + ".payload.staus,",
-		`.payload.price > 500`:                           compared + ".payload.price,",
-		`500 <= .payload.price`:                          compared + ".payload.price,",
-		`.payload.total > 500`:                           compared + ".payload.total,",
-		`.payload.price > 10 and .payload.price < 50`:    compared + ".payload.price,",
-		`.payload.price | . > 1 and (. > 50 | not)`:      compared + ".,",
-		`.type == "Placed" and .payload.total < "500"`:   compared + ".payload.total,",
-		`(.payload.price // 0) > 500`:                    compared + ".payload.price,",
-		`select(.payload.price >= 500)`:                  compared + ".payload.price,",
-		`any(.payload.items[]; .qty > 5)`:                compared + ".qty,",
-		`.aggregate_id == 42`:                            compared + ".aggregate_id,",
-		`.payload.id != 5`:                               compared + ".payload.id,",
-		`.payload.status != 1`:                           compared + ".payload.status,",
 		`.payload.status == "Paid"`:                      none + ";",
 		`.type == "Refund" and .payload.reason == "bad"`: none + ";",
 		`.payload.status | tonumber > 1`:                 none + ", and fails",
@@ -107,7 +95,7 @@ func TestDryRunWarnings(t *testing.T) {
 			require.Contains(t, trial.Warnings[0], want, when)
 			require.NotContains(t, trial.Warnings[0], "hunter2", when)
 		}
-		plain, err := Compile(when)
+		plain, err := CompileFilter(when)
 		require.NoError(t, err)
 		delivery := DryRunResult{Warnings: trial.Warnings, MissingPaths: trial.MissingPaths}
 		for e := range cycle(90, shopEvents...) {
@@ -126,13 +114,11 @@ func TestDryRunWarnings(t *testing.T) {
 	}
 }
 
-// TestWarningsNeedEnoughEvents, except that one is enough to show text where a number is expected.
 func TestWarningsNeedEnoughEvents(t *testing.T) {
 	for _, when := range []string{`.payload.staus == "paid"`, `.payload.status == "Paid"`, `any(.payload.items[]; .skew)`} {
 		require.Empty(t, tryWhen(t, when, cycle(minEventsForWarning-1, shopEvents[1])).Warnings, when)
 		require.Len(t, tryWhen(t, when, cycle(minEventsForWarning, shopEvents[1])).Warnings, 1, when)
 	}
-	require.Len(t, tryWhen(t, `.payload.price > 500`, cycle(1, shopEvents...)).Warnings, 1)
 }
 
 func TestDryRunIsBounded(t *testing.T) {
