@@ -103,9 +103,9 @@ func TestSlashesInAPath(t *testing.T) {
 	origin, got := startRecordingServer(t)
 	for _, setting := range []string{"", webhook.EncodeSlashes, webhook.RefuseSlashes} {
 		hook := &webhook.Webhook{URL: origin + "/users/{aggregate_id}?next={type}", Slashes: setting}
-		require.Equal(t, setting == "", len(hook.Warnings(nil)) > 0)
+		require.Empty(t, hook.Warnings(nil))
 		c := open(t, Spec{To: hook})
-		for id, allowed := range map[string]bool{"bob": true, "a/keys": setting != "refuse", `a\keys`: setting != "refuse", "/bob": false, "bob/": false} {
+		for id, allowed := range map[string]bool{"bob": true, "a/keys": setting == "encode", `a\keys`: setting == "encode", "/bob": false, "bob/": false} {
 			e := withPayload(`{}`)
 			e.AggregateID, e.Type = id, "/in/a/query/"
 			r := c.sendUnlogged(t.Context(), e)
@@ -118,7 +118,6 @@ func TestSlashesInAPath(t *testing.T) {
 		}
 	}
 	require.Empty(t, got)
-	require.Empty(t, (&webhook.Webhook{URL: origin + "/{event_id}?id={aggregate_id}"}).Warnings(nil))
 }
 
 // TestHiddenPartsOfAURL cuts random URLs into a part from the file and a part from a variable. No word

@@ -53,7 +53,7 @@ func (d *decoder) decodeDestination(row *Row, v *yamlValue, field *kind.Target) 
 	}
 
 	if hook, ok := target.(*webhook.Webhook); ok {
-		// Send a slash in a placeholder's value as %2F, without the warning that a target gets.
+		// Send a slash in a placeholder's value as %2F, which a target refuses by default.
 		// That is safe here, because no placeholder gets its value from an application's event.
 		hook.Slashes = webhook.EncodeSlashes
 	}
