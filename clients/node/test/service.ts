@@ -50,6 +50,10 @@ export class Service {
     if (this.#child?.kill('SIGKILL')) await once(this.#child, 'exit')
   }
 
+  emitJSON(payload: string) {
+    this.#db.prepare(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', 1, 'OrderPlaced', ?)`).run(payload)
+  }
+
   emit(...payloads: unknown[]) {
     this.#db.transaction(() => payloads.forEach((payload) => emit(this.#db, 'order', 1, 'OrderPlaced', payload))).immediate()
   }
