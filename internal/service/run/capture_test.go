@@ -126,9 +126,8 @@ func TestKnownTableDoesNotPreventAStart(t *testing.T) {
 	a.exec(`ALTER TABLE users DROP COLUMN name; PRAGMA wal_checkpoint(TRUNCATE)`)
 	require.NoError(t, os.Chtimes(filepath.Join(a.dir, "app.db"), time.Time{}, time.Now().Add(-time.Minute))) // the migration is over
 	s := launch(t, c)
-	reason := s.awaitSymptom(health.SymptomPartlyCaptured)
-	require.Equal(t, health.Degraded, reason.Level())
-	require.Contains(t, reason.Detail, "have left the table: name")
+	reason := s.awaitSymptom(health.SymptomNotCaptured)
+	require.Contains(t, reason.Detail, "has lost the captured column name")
 	s.stop()
 
 	s = launch(t, a.config("capture: { users: { columns: id, where: name > 0 } }\n"))

@@ -108,7 +108,7 @@ func (r *tableReader) buildEvents(
 ) (events []outbox.Event, err error) {
 	if schema.lookups == nil || len(changes) == 0 {
 		for _, change := range changes {
-			events = append(events, r.buildEvent(change, schema.liveColumns, nil))
+			events = append(events, r.buildEvent(change, schema.Columns, nil))
 		}
 		return events, nil
 	}
@@ -121,7 +121,7 @@ func (r *tableReader) buildEvents(
 			if err != nil {
 				return err
 			}
-			events = append(events, r.buildEvent(change, schema.liveColumns, results))
+			events = append(events, r.buildEvent(change, schema.Columns, results))
 
 			if time.Since(startedAt) >= maxLookupTxTime {
 				break
@@ -139,7 +139,7 @@ func (r *tableReader) runLookups(
 ) ([]byte, error) {
 	object := []byte{'{'}
 	for _, l := range schema.lookups {
-		values, err := l.run(ctx, snap, change.latestImage(), schema.liveColumns, r.limits.lookupTimeout)
+		values, err := l.run(ctx, snap, change.latestImage(), schema.Columns, r.limits.lookupTimeout)
 
 		// A deleted row's values may make the query fail. The user cannot correct a deleted row, so use
 		// null as the result. Run the query again with NULL parameters, to check that it works at all.

@@ -31,7 +31,7 @@ func containsAllColumns(columns, names []string) bool {
 
 // hasColumn reports whether the table has a column, captured or not.
 func (s *tableSchema) hasColumn(name string) bool {
-	return containsColumn(s.liveColumns, name) || containsColumn(s.uncapturedColumns, name)
+	return containsColumn(s.Columns, name) || containsColumn(s.uncapturedColumns, name)
 }
 
 // matchesLayout reports whether a layout has the table's current columns, and no recorded renames.

@@ -235,8 +235,7 @@ func TestColumnsComeAndGo(t *testing.T) {
 
 	f.exec(`ALTER TABLE t RENAME COLUMN name TO title; UPDATE t SET title = '' WHERE id = 3`)
 	s := f.runRound()
-	require.Equal(t, []string{"name"}, s.Dropped)
-	require.Contains(t, s.Reason, "have left the table: name")
+	require.Contains(t, s.Reason, "has lost the captured column name")
 	require.Equal(t, s.Reason, f.stored().Reason)
 	require.Equal(t, []string{"updated 3"}, f.changes(`ALTER TABLE t RENAME COLUMN title TO name`))
 
