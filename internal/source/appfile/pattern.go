@@ -88,6 +88,23 @@ func (p *Pattern) PathOf(tenant string) string {
 	return path[:p.prefixLen] + filepath.FromSlash(tenant) + path[len(path)-p.suffixLen:]
 }
 
+// Resolved returns the folder before the first *, with its links resolved, and the pattern that begins there.
+func (p *Pattern) Resolved() (root, pattern string) {
+	root = platform.Resolve(p.root)
+	return root, filepath.Join(root, filepath.Join(p.segments...))
+}
+
+// Matches reports whether the pattern matches an absolute path, without following links.
+func (p *Pattern) Matches(path string) bool {
+	for _, segment := range slices.Backward(p.segments) {
+		if !matchesSegment(strings.Split(segment, "*"), filepath.Base(path)) {
+			return false
+		}
+		path = filepath.Dir(path)
+	}
+	return path == p.root
+}
+
 // CheckFolder returns an error if the folder before the first * does not exist.
 func (p *Pattern) CheckFolder() error {
 	info, err := os.Stat(p.root)
