@@ -153,7 +153,7 @@ func runServiceRound(dir, crm string, app *sql.DB, round int) error {
 	if err != nil {
 		return err
 	}
-	token := platform.GeneratedToken(node.DatabasePath(filepath.Join(dir, "app.db.outlog")))
+	token := platform.GeneratedToken(node.DatabasePath(filepath.Join(dir, "data")))
 	go func() {
 		if events, err := http.Get("http://:" + token + "@" + strings.Fields(ready)[1] + "/events?follow=true&payload=true"); err == nil {
 			_, _ = io.Copy(io.Discard, events.Body)

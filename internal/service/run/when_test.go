@@ -103,8 +103,8 @@ func TestOnceCountsSkippedEventsAndWarns(t *testing.T) {
 	s, err := r.Once(t.Context())
 	require.NoError(t, err)
 	require.NoError(t, r.Close())
-	require.Equal(t, []TargetSummary{{Name: "a", Delivered: 10, Skipped: 20}, {Name: "b", Delivered: 10, Skipped: 20}, {Name: "c", Delivered: 35}}, s.Targets)
-	require.Contains(t, logged.String(), "deliver.c.when: it compares text with a number at .payload.total")
+	require.Equal(t, []TargetSummary{{Name: "a", Delivered: 10, Skipped: 20}, {Name: "b", Delivered: 10, Skipped: 20}, {Name: "c", Skipped: 35}}, s.Targets)
+	require.Contains(t, logged.String(), "deliver.c.when: it passes none of the recent events")
 	require.NotContains(t, logged.String(), "12.50")
 }
 
