@@ -55,7 +55,7 @@ func newShop(t *testing.T, m *machine) *shop {
 func (s *shop) startOutlog(t *testing.T, settings string, args ...string) *process {
 	t.Helper()
 	s.write(t, "outlog.yaml", fmt.Sprintf(
-		"database: app.db\nhttp: %s\nlitestream: { socket: %q, hold_deliveries: true }\n%s", s.address, s.socket, settings))
+		"database: app.db\nhttp: %s\nlitestream: { socket: %q }\n%s", s.address, s.socket, settings))
 
 	p := startProcess(t, s.dir, append([]string{outlogProgram, "run"}, args...)...)
 	eventually(t, "outlog answers", func() bool {

@@ -1,7 +1,9 @@
 package testkit
 
 import (
+	"encoding/binary"
 	"encoding/json"
+	"fmt"
 	"net"
 	"net/http"
 	"os"
@@ -9,11 +11,13 @@ import (
 	"runtime"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
 
-// FakeLitestream answers on a control socket as Litestream does, and replicates nothing. It scripts the faults
+// FakeLitestream answers on a control socket as Litestream does, and replicates nothing. Each of its processes
+// claims to have begun with a whole copy. It scripts the faults
 // of tests in virtual time; internal/dev/litestream has the tests with the real program.
 //
 // Create it outside a synctest bubble. The bubble's clock then stands still during each request.
@@ -23,18 +27,33 @@ type FakeLitestream struct {
 	mu    sync.Mutex
 	state LitestreamState
 	syncs map[string]int
+
+	lastCopies map[string]fakeCopy // by the database's path
+}
+
+// fakeCopy is the last LTX file of a database.
+type fakeCopy struct {
+	id       uint64
+	restarts int
+	salts    [2]uint32
 }
 
 // LitestreamState says how a FakeLitestream behaves.
 type LitestreamState struct {
-	Version   string   // "v0.5.18" if empty
-	StartedAt string   // It tells one process from another.
-	Files     []string // the files that it replicates
-	IsAbsent  bool     // It closes each connection without a response.
+	Version  string   // "v0.5.18" if empty
+	Restarts int      // It tells one process from another.
+	Files    []string // the files that it replicates
+	IsAbsent bool     // It closes each connection without a response.
+
+	// LastID is the LTX file that each upload reports. If it is set, the fake writes no such files.
+	LastID uint64
 
 	// OnSync is called for each upload, and may block. Its error is the upload's. It may be nil.
 	OnSync func(path string) error
 }
+
+// StartedAt returns the time at which the present process claims to have started.
+func (s LitestreamState) StartedAt() time.Time { return time.Unix(int64(s.Restarts)*3600, 0).UTC() }
 
 // NewFakeLitestream starts a FakeLitestream that replicates some files, until the test ends.
 func NewFakeLitestream(t testing.TB, files ...string) *FakeLitestream {
@@ -44,6 +63,7 @@ func NewFakeLitestream(t testing.TB, files ...string) *FakeLitestream {
 	}
 
 	l := &FakeLitestream{Socket: SocketPath(t), state: LitestreamState{Files: files}, syncs: map[string]int{}}
+	l.lastCopies = map[string]fakeCopy{}
 	listener, err := net.Listen("unix", l.Socket)
 	require.NoError(t, err)
 
@@ -91,7 +111,7 @@ func (l *FakeLitestream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch r.URL.Path {
 	case "/info":
 		response["version"] = state.Version
-		response["started_at"] = state.StartedAt
+		response["started_at"] = state.StartedAt()
 	case "/list":
 		var databases []map[string]string
 		for _, path := range state.Files {
@@ -99,7 +119,9 @@ func (l *FakeLitestream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		response["databases"] = databases
 	case "/sync":
-		if err := l.sync(r, state); err != nil {
+		lastID, err := l.sync(r, state)
+		response["txid"] = lastID
+		if err != nil {
 			w.WriteHeader(http.StatusInternalServerError)
 			response["error"] = err.Error()
 		}
@@ -107,18 +129,93 @@ func (l *FakeLitestream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(w).Encode(response)
 }
 
-func (l *FakeLitestream) sync(r *http.Request, state LitestreamState) error {
+func (l *FakeLitestream) sync(r *http.Request, state LitestreamState) (lastID uint64, err error) {
 	var request struct{ Path string }
 	if err := json.NewDecoder(r.Body).Decode(&request); err != nil {
-		return err
+		return 0, err
 	}
 
 	l.mu.Lock()
 	l.syncs[request.Path]++
 	l.mu.Unlock()
 
-	if state.OnSync == nil {
-		return nil
+	if state.OnSync != nil {
+		if err := state.OnSync(request.Path); err != nil {
+			return 0, err
+		}
 	}
-	return state.OnSync(request.Path)
+	if state.LastID > 0 {
+		return state.LastID, nil
+	}
+	return l.ensureCopy(request.Path, state)
+}
+
+// ensureCopy writes a whole copy of a database, unless the present process has done so for the present -wal.
+func (l *FakeLitestream) ensureCopy(database string, state LitestreamState) (lastID uint64, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	last, salts := l.lastCopies[database], saltsOf(database)
+	isCurrent := last.restarts == state.Restarts && last.salts == salts
+	if _, err := os.Stat(LTX{ID: last.id}.Path(database)); err == nil && isCurrent {
+		return last.id, nil
+	}
+
+	whole := LTX{ID: last.id + 1, MadeAt: state.StartedAt().Add(time.Second), Pages: []uint32{1}, FilePages: 1}
+	whole.Salts = salts
+	l.lastCopies[database] = fakeCopy{id: whole.ID, restarts: state.Restarts, salts: salts}
+	return whole.ID, whole.Write(database)
+}
+
+// saltsOf returns the salts in the header of a database's -wal, or zeros.
+func saltsOf(database string) [2]uint32 {
+	var salts [8]byte
+	if wal, err := os.Open(database + "-wal"); err == nil {
+		_, _ = wal.ReadAt(salts[:], 16)
+		_ = wal.Close()
+	}
+	return [2]uint32{binary.BigEndian.Uint32(salts[:]), binary.BigEndian.Uint32(salts[4:])}
+}
+
+// LTX describes a file in Litestream's folder, without the contents of its pages.
+type LTX struct {
+	ID         uint64
+	MadeAt     time.Time
+	Salts      [2]uint32
+	Start, End int64 // in the -wal
+
+	Pages                []uint32
+	PageBytes, FilePages uint32
+}
+
+// Path returns where Litestream keeps the file.
+func (l LTX) Path(database string) string {
+	folder := "." + filepath.Base(database) + "-litestream"
+	return filepath.Join(filepath.Dir(database), folder, "ltx", "0", fmt.Sprintf("%016x-%016x.ltx", l.ID, l.ID))
+}
+
+// Write writes the file's header and its index of pages.
+func (l LTX) Write(database string) error {
+	content := make([]byte, 100)
+	copy(content, "LTX1")
+	binary.BigEndian.PutUint32(content[8:], l.PageBytes)
+	binary.BigEndian.PutUint32(content[12:], l.FilePages)
+	binary.BigEndian.PutUint64(content[32:], uint64(l.MadeAt.UnixMilli()))
+	binary.BigEndian.PutUint64(content[48:], uint64(l.Start))
+	binary.BigEndian.PutUint64(content[56:], uint64(l.End-l.Start))
+	binary.BigEndian.PutUint32(content[64:], l.Salts[0])
+	binary.BigEndian.PutUint32(content[68:], l.Salts[1])
+
+	var index []byte
+	for _, page := range l.Pages {
+		index = append(binary.AppendUvarint(index, uint64(page)), 0, 0) // without an offset and a size
+	}
+	index = append(index, 0)
+	content = binary.BigEndian.AppendUint64(append(content, index...), uint64(len(index)))
+	content = append(content, make([]byte, 16)...) // the trailer
+
+	if err := os.MkdirAll(filepath.Dir(l.Path(database)), 0o700); err != nil {
+		return err
+	}
+	return os.WriteFile(l.Path(database), content, 0o600)
 }

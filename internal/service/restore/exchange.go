@@ -14,7 +14,6 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/maintenance/backups"
-	"outlog/internal/maintenance/replica"
 	"outlog/internal/source/appfile"
 )
 
@@ -214,7 +213,7 @@ func (s swap) oldNames() []string {
 		for _, suffix := range companionSuffixes {
 			names = append(names, name+suffix)
 		}
-		names = append(names, replica.FolderOf(name)) // It describes the old file's replica.
+		names = append(names, platform.LitestreamFolder(name)) // It describes the old file's replica.
 	}
 	for _, other := range s.Others {
 		names = append(names, filepath.Base(other))
