@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"strings"
 
-	sqlite3 "modernc.org/sqlite/lib"
+	"outlog/internal/base/integrity"
 )
 
 // Querier runs queries on a database or in a transaction. When Verify passes a Querier to
@@ -101,64 +101,50 @@ func (db *DB) Verify(ctx context.Context) ([]Result, error) {
 }
 
 // integrityCheck runs SQLite's own checks of pages, indexes and constraints.
-var integrityCheck = Check{Name: "database integrity", Run: runIntegrityCheck}
-
-func runIntegrityCheck(ctx context.Context, q Querier) (detail string, err error) {
-	const passed = "integrity_check and foreign_key_check ok"
-
-	err = checkIntegrity(ctx, q, "")
-	if primaryCode(err) != sqlite3.SQLITE_ERROR {
-		return passed, err
-	}
-
-	// SQLITE_ERROR means that some table uses a collation or function that only the application
-	// has. The other tables can still be checked one by one.
-	tables, err := All(ctx, q, scanColumn[string], `SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY name`)
+var integrityCheck = Check{Name: "database integrity", Run: func(ctx context.Context, q Querier) (string, error) {
+	report, err := checkIntegrity(ctx, q)
 	if err != nil {
 		return "", err
 	}
+	if report.Violation != "" {
+		return "", errors.New(report.Violation)
+	}
+	return describeIntegrity(report), nil
+}}
 
-	var skipped []string
-	for _, table := range tables {
-		err := checkIntegrity(ctx, q, table)
-		if primaryCode(err) == sqlite3.SQLITE_ERROR {
-			skipped = append(skipped, table)
-			continue
-		}
+// AcceptViolations lets Verify pass although the program's own tables violate a constraint. It passes that finding,
+// and the others that mean no damage, to onFindings.
+func (db *Engine) AcceptViolations(onFindings func(string)) {
+	db.checks[0].Run = func(ctx context.Context, q Querier) (string, error) {
+		report, err := checkIntegrity(ctx, q)
 		if err != nil {
 			return "", err
 		}
+		onFindings(report.Findings())
+		return describeIntegrity(report), nil
 	}
-	return passed + ", except for tables that only the application can check: " + strings.Join(skipped, ", "), nil
 }
 
-// checkIntegrity returns the first problem that SQLite finds in a table. If table is empty, it
-// checks the whole database.
-func checkIntegrity(ctx context.Context, q Querier, table string) error {
-	integrityQuery := "PRAGMA main.integrity_check(1)" // Stop at the first problem.
-	foreignKeyQuery := "PRAGMA main.foreign_key_check"
-	if table != "" {
-		quotedTable := `"` + strings.ReplaceAll(table, `"`, `""`) + `"`
-		integrityQuery = "PRAGMA main.integrity_check(" + quotedTable + ")"
-		foreignKeyQuery = "PRAGMA main.foreign_key_check(" + quotedTable + ")"
+func checkIntegrity(ctx context.Context, q Querier) (integrity.Report, error) {
+	report, err := integrity.Check(ctx, q)
+	if integrity.IsDamage(err) {
+		return report, fmt.Errorf("integrity_check: %w", err)
 	}
-
-	var result string
-	if err := q.QueryRowContext(ctx, integrityQuery).Scan(&result); err != nil {
-		return err
-	}
-	if result != "ok" {
-		return fmt.Errorf("integrity_check: %s", result)
-	}
-
-	var child, parent string
-	var rowid, keyID sql.NullInt64
-	isViolated, err := Found(q.QueryRowContext(ctx, foreignKeyQuery), &child, &rowid, &parent, &keyID)
 	if err != nil {
-		return err
+		return report, err
 	}
-	if isViolated {
-		return fmt.Errorf("foreign key of %s row %d to %s is violated", child, rowid.Int64, parent)
+
+	err = report.AddForeignKeys(ctx, q)
+	return report, err
+}
+
+func describeIntegrity(report integrity.Report) string {
+	text := "integrity_check and foreign_key_check ok"
+	if len(report.Skipped) > 0 {
+		text += ", except for tables that only the application can check: " + strings.Join(report.Skipped, ", ")
 	}
-	return nil
+	if findings := report.Findings(); findings != "" {
+		text += ", except for what can depend on the application: " + findings
+	}
+	return text
 }

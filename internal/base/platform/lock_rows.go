@@ -14,6 +14,12 @@ func rowsLockPath(dbPath string) string { return Resolve(dbPath) + ".keep-rows" 
 
 // KeepRows makes AreRowsKept true in every process, until release is called or this process ends.
 func KeepRows(ctx context.Context, dbPath string) (release func(), err error) {
+	// The service must be able to open a file that root's command has created. TryLockContext reports other errors.
+	if file, err := os.OpenFile(rowsLockPath(dbPath), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600); err == nil {
+		giveToFolderOwner(file)
+		_ = file.Close()
+	}
+
 	lock := flock.New(rowsLockPath(dbPath), flock.SetPermissions(0o600))
 	if _, err := lock.TryLockContext(ctx, lockRetryInterval); err != nil {
 		return nil, errors.Join(err, lock.Close())

@@ -124,13 +124,16 @@ func QueryTexts(ctx context.Context, db *sql.DB, query string) ([]string, error)
 func QuoteName(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }
 
 // OpenToRead opens any SQLite file. It takes no lock that could block a writer, and creates no -wal.
-func OpenToRead(path string) (*sql.DB, error) {
+func OpenToRead(path string) (*sql.DB, error) { return open(path, ReadOnlyMode(path)) }
+
+// ReadOnlyMode returns the parameters of the URI with which OpenToRead opens a file.
+func ReadOnlyMode(path string) string {
 	// SQLite would delete the -wal of an empty file.
 	hasWAL := platform.Exists(platform.Resolve(path)+"-wal") && platform.JournalFormat(path) > platform.RollbackJournal
 	if hasWAL {
-		return open(path, "mode=ro")
+		return "mode=ro"
 	}
-	return open(path, "mode=ro&immutable=1")
+	return "mode=ro&immutable=1"
 }
 
 // OpenToWrite opens any SQLite file that exists.

@@ -166,7 +166,7 @@ func (r *restorer) exchange(allSwaps []swap) error {
 			return err
 		}
 	}
-	if r.isOriginalPlace() {
+	if r.isOriginalPlace() && backups.HasBackupName(r.source.folder) {
 		if err := backups.RecordRestored(r.place.database, *r.source.manifest); err != nil {
 			return err
 		}
@@ -240,6 +240,9 @@ func (r *restorer) asideFor(s swap, oldNames []string) (string, error) {
 	return aside, makeFolderLike(aside, 0o700, r.ownerFor(s.Path))
 }
 
+// asideInfix is in the name of each folder with old files.
+const asideInfix = ".before-restore-"
+
 // asidePath returns the path of the nth folder for a swap's old files.
 func (r *restorer) asidePath(s swap, n int) string {
 	prefix := s.Path
@@ -250,7 +253,7 @@ func (r *restorer) asidePath(s swap, n int) string {
 		prefix = r.place.database // The old log's folder is then a whole data directory.
 	}
 
-	path := prefix + ".before-restore-" + r.plan.StartedAt.Format("20060102T150405Z")
+	path := prefix + asideInfix + r.plan.StartedAt.Format("20060102T150405Z")
 	if n == 1 {
 		return path
 	}

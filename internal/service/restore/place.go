@@ -107,7 +107,8 @@ func (r *restorer) placeApps() ([]app, error) {
 		}
 		if path == "" || isTaken[path] {
 			return nil, fmt.Errorf("the backup has %s, and the settings for %s name no place for it; "+
-				"list it in `database` under the same file name, and give those settings with --file", original.Path, r.place.dataDir)
+				"list it in `database` under the same file name, and give those settings with --file, or restore only %s",
+				original.Path, r.place.dataDir, r.source.file)
 		}
 		isTaken[path] = true
 

@@ -28,7 +28,7 @@ type source struct {
 	folder string // "" if the user has named a database file
 	backups.Contents
 
-	manifest *backups.Manifest  // nil unless a node has made the backup by itself
+	manifest *backups.Manifest  // nil for a database file, a data directory, and an old copy of `outlog backup`
 	siblings []backups.Manifest // the other backups in the same directory
 }
 
@@ -126,7 +126,7 @@ func chooseFolder(ctx context.Context, dir string, out io.Writer) (source, error
 		return source{}, err
 	case backups.HasBackupName(dir):
 		return source{}, fmt.Errorf("the backup is incomplete: %w", err)
-	case platform.Exists(node.DatabasePath(dir)): // `outlog backup` has made it, or it is a data directory.
+	case platform.Exists(node.DatabasePath(dir)): // It is a data directory, or an old copy of `outlog backup`.
 		return source{file: node.DatabasePath(dir), folder: dir}, nil
 	}
 	return chooseNewest(ctx, dir, out)
@@ -230,7 +230,7 @@ func (s *source) read(ctx context.Context) (err error) {
 	}
 
 	// A node's own backups never change, and a tool that uploads them may have them open.
-	if s.manifest == nil && appfile.IsInUse(platform.Resolve(s.file)) {
+	if !backups.HasBackupName(s.folder) && appfile.IsInUse(platform.Resolve(s.file)) {
 		return fmt.Errorf("%s is in use, so a copy of it could be corrupt; stop the program that has it open, "+
 			"or restore a backup of it", s.file)
 	}
