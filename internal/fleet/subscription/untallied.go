@@ -37,6 +37,10 @@ func (r *reading) judgeUntallied(m memory, msg message) verdict {
 // endUntalliedRun decides about the waiting messages, given the first later one that has a tally or another log.
 func (r *reading) endUntalliedRun(msg message) verdict {
 	run := r.untallied
+	if r.Start.Cause == atFirstEvent && msg.hasTally && msg.before.Count == run.unread.Count {
+		r.Start.Cause = atBeginning // The run has the source's first event.
+	}
+
 	isComplete := r.mayStartAt(run.first) || msg.before == r.Latest.Plus(run.unread)
 	if isComplete && r.obstacle.State == NoTally {
 		r.cleared = run.seqRange
