@@ -106,28 +106,30 @@ func TestWhichRouteReadsWhichEvent(t *testing.T) {
 		route          consumer.Route
 		want, waits    string
 	}{
-		"chain":                  {event: v1, route: reads(paid4, &got), want: "4 {1 5000 0}"},
-		"newer version":          {event: v3, route: reads(paid2, &got), waits: "knows 1 to 2"},
-		"first definition":       {event: v2, route: reads(paid1, &got), waits: needsV2},
-		"added field":            {event: v4, route: reads(paid3, &got), want: "4 {1 5000}"},
-		"added after a change":   {event: v4, route: reads(paid2, &got), waits: "knows 1 to 2"},
-		"added to the first":     {event: added, route: reads(paid1, &got), want: "2 {1 5}"},
-		"removed version":        {event: v1, route: reads(plain2.AtVersion(2), &got), waits: "knows 2 to 2"},
-		"writer without history": {event: plain2.AtVersion(2).Event("a", paidV2{}), route: reads(paid1, &got), waits: needsV2},
-		"copied header":          {event: copiedHeader, route: reads(paid1, &got), waits: needsV2},
-		"by hand":                {event: byHand, route: reads(plain2, &got), want: "2 {1 500}"},
-		"by hand, older reader":  {event: byHand, route: reads(paid1.AtVersion(1), &got), waits: "knows 1 to 1"},
-		"DoAny":                  {event: v2, route: consumer.DoAny(nil, forward), want: storedV2},
-		"bytes":                  {event: v2, route: consumer.Do("Paid", forward), want: storedV2},
-		"raw JSON":               {event: v2, route: consumer.Do("Paid", forwardJSON), want: storedV2},
-		"map":                    {event: v2, route: reads(event.Define[map[string]int]("invoice", "Paid"), &got), waits: needsV2},
+		"chain":                   {event: v1, route: reads(paid4, &got), want: "4 {1 5000 0}"},
+		"newer version":           {event: v3, route: reads(paid2, &got), waits: "knows 1 to 2"},
+		"first definition":        {event: v2, route: reads(paid1, &got), waits: needsV2},
+		"added field":             {event: v4, route: reads(paid3, &got), want: "4 {1 5000}"},
+		"added after a change":    {event: v4, route: reads(paid2, &got), waits: "knows 1 to 2"},
+		"added to the first":      {event: added, route: reads(paid1, &got), want: "2 {1 5}"},
+		"removed version":         {event: v1, route: reads(plain2.AtVersion(2), &got), waits: "knows 2 to 2"},
+		"writer without history":  {event: plain2.AtVersion(2).Event("a", paidV2{}), route: reads(paid1, &got), waits: needsV2},
+		"copied header":           {event: copiedHeader, route: reads(paid1, &got), waits: needsV2},
+		"by hand":                 {event: byHand, route: reads(plain2, &got), waits: needsV2},
+		"by hand, with AtVersion": {event: byHand, route: reads(plain2.AtVersion(2), &got), want: "2 {1 500}"},
+		"by hand, older reader":   {event: byHand, route: reads(paid1.AtVersion(1), &got), waits: "knows 1 to 1"},
+		"DoAny":                   {event: v2, route: consumer.DoAny(nil, forward), want: storedV2},
+		"bytes":                   {event: v2, route: consumer.Do("Paid", forward), want: storedV2},
+		"raw JSON":                {event: v2, route: consumer.Do("Paid", forwardJSON), want: storedV2},
+		"map":                     {event: v2, route: reads(event.Define[map[string]int]("invoice", "Paid"), &got), waits: needsV2},
 
 		"registry converts for bytes":  {event: v1, reader: converting, route: consumer.Do("Paid", forward), want: storedV2},
 		"registry knows the change":    {event: v2, reader: converting, route: reads(plain2, &got), want: "2 {1 500}"},
 		"registry only validates":      {event: v2, reader: validating, route: reads(paid1, &got), waits: needsV2},
 		"definition wins for a route":  {event: v1, reader: validating, route: reads(paid2, &got), want: "2 {1 500}"},
 		"definition wins for an event": {writer: converting, event: paid1.AtVersion(1).Event("a", paidV1{1, 5}), route: reads(paid2, &got), want: "2 {1 500}"},
-		"registry writes no header":    {writer: converting, event: plain2.Event("a", paidV2{1, 500}), route: reads(plain2, &got), want: "2 {1 500}"},
+		"registry of the writer":       {writer: converting, event: plain2.Event("a", paidV2{1, 500}), route: reads(paid1, &got), waits: needsV2},
+		"registry only adds fields":    {writer: validating, event: paid1.Event("a", paidV1{1, 5}), route: reads(paid1, &got), want: "2 {1 5}"},
 		"schema of one aggregate type": {writer: scoped, event: wage, reader: scoped, route: reads(salaryPaid, &got), want: "1 {1 990}"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -146,8 +148,6 @@ func TestWhichRouteReadsWhichEvent(t *testing.T) {
 }
 
 func TestDoubtfulVersionsAreLoggedOnce(t *testing.T) {
-	byHand := plain2.Event("a", paidV2{})
-	byHand.SchemaVersion = 2
 	ignores := func(context.Context, consumer.Event[paidV2]) error { return nil }
 	wage := salaryPaid.Event("e", salary{})
 
@@ -157,11 +157,10 @@ func TestDoubtfulVersionsAreLoggedOnce(t *testing.T) {
 		route    consumer.Route
 		warning  string
 	}{
-		"version set by hand": {event: byHand, route: plain2.Do(ignores), warning: "a route without versions"},
-		"shared name":         {registry: registryOf(t, "", nil), event: wage, route: plain2.Do(ignores), warning: "two aggregate types"},
-		"old definition":      {registry: registryOf(t, "", nil), event: paid1.Event("a", paidV1{}), route: paid2.Do(ignores), warning: "call AtVersion"},
-		"scoped name":         {registry: registryOf(t, "invoice", nil), event: wage, route: plain2.Do(ignores)},
-		"definitions":         {event: paid2.Event("a", paidV2{}), route: paid2.Do(ignores)},
+		"shared name":    {registry: registryOf(t, "", nil), event: wage, route: plain2.Do(ignores), warning: "two aggregate types"},
+		"old definition": {registry: registryOf(t, "", nil), event: paid1.Event("a", paidV1{}), route: paid2.Do(ignores), warning: "call AtVersion"},
+		"scoped name":    {registry: registryOf(t, "invoice", nil), event: wage, route: plain2.Do(ignores)},
+		"definitions":    {event: paid2.Event("a", paidV2{}), route: paid2.Do(ignores)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var log testkit.Lines
@@ -208,6 +207,24 @@ func TestRepeatAfterAnUpcasterOverAMap(t *testing.T) {
 	}))))
 
 	require.True(t, n.MustAppend(repeat)[0].Repeat)
+}
+
+// A record of outbox.AggregateFrom does not know the log's registry.
+func TestRecordIsDecodedAfterUpcast(t *testing.T) {
+	registry := registryOf(t, "", outbox.Upcaster(toV2))
+	n := outlogtest.New(t, with(registry))
+	n.MustAppend(plain2.Event("a", paidV2{1, 500}))
+	records, err := outbox.AggregateFrom(t.Context(), n.Store().Reader(), outbox.Aggregate{Type: "invoice", ID: "a"})
+	require.NoError(t, err)
+
+	_, _, err = plain2.Decode(records[0])
+	require.ErrorIs(t, err, outbox.ErrUnknownVersion)
+
+	upcast, err := registry.Upcast(&records[0])
+	require.NoError(t, err)
+	data, _, err := plain2.Decode(upcast)
+	require.NoError(t, err)
+	require.Equal(t, paidV2{1, 500}, data)
 }
 
 func TestUpgradeChecksItsNumber(t *testing.T) {

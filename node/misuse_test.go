@@ -78,7 +78,7 @@ func TestMisuse(t *testing.T) {
 			return n.Handle(o)
 		}, consumer.ErrInvalidOption, "with a handler"},
 		"no start": {func(t *testing.T, n *node.Node) error { return n.Handle(forgotten) },
-			consumer.ErrInvalidOption, "consumer.Beginning, consumer.Now or consumer.At"},
+			consumer.ErrInvalidOption, "consumer.Beginning, consumer.Oldest, consumer.Now or consumer.At"},
 		"wait without Run": {func(t *testing.T, n *node.Node) error {
 			require.NoError(t, n.Handle(recorder("a", "Placed")))
 			return n.WaitApplied(testkit.Limited(t), "a", 1)

@@ -13,7 +13,7 @@ import (
 func TestInvalidSubscriptions(t *testing.T) {
 	changesByMessage := map[string]func(*node.Options){
 		"needs the Start":      func(o *node.Options) { o.Subscribe[0].Start = consumer.Start{} },
-		"Beginning or":         func(o *node.Options) { o.Subscribe[0].Start = consumer.At(5) },
+		"Oldest or":            func(o *node.Options) { o.Subscribe[0].Start = consumer.At(5) },
 		"each needs a Name":    func(o *node.Options) { o.Subscribe[0].Name = "nats://user:secret@host" },
 		"node's own NATS.Name": func(o *node.Options) { o.Subscribe[0].Name = "stock" },
 		"is listed twice":      func(o *node.Options) { o.Subscribe = append(o.Subscribe, o.Subscribe[0]) },

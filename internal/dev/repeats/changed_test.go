@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -20,7 +21,7 @@ import (
 )
 
 func TestHandlerChangesBetweenItsCalls(t *testing.T) {
-	const sales, changed, incomparable = 3, "a replay appends a different event", "cannot be compared"
+	const sales = 3
 	sold, payoutV1 := event.Define[int]("sale", "Sold"), event.Define[int]("payout", "Paid")
 	payoutV2 := event.Upgrade(payoutV1, 2, func(euros int) (int, error) { return 100 * euros, nil })
 	original, upgraded, other := payoutV1.Event("1", 5), payoutV2.Event("1", 500), payoutV1.Event("1", 6)
@@ -29,23 +30,27 @@ func TestHandlerChangesBetweenItsCalls(t *testing.T) {
 		appends     []outbox.Event // after the change
 		steps       string
 		wantPerSale int
-		wantWarning string
+		wantRefused bool
 	}{
-		"same event in a replay":        {[]outbox.Event{original}, "replay", 1, ""},
-		"upcast event in a replay":      {[]outbox.Event{upgraded}, "replay", 1, ""},
-		"further event in a replay":     {[]outbox.Event{original, other}, "replay", 2, ""},
-		"different event in a replay":   {[]outbox.Event{other}, "replay", 2, changed},
-		"different event in a retry":    {[]outbox.Event{other}, "retry", 2, ""},
-		"newer version after pruning":   {[]outbox.Event{upgraded}, "prune retry", 2, incomparable},
-		"compared before it was pruned": {[]outbox.Event{upgraded}, "retry prune retry", 1, ""},
+		"same event in a replay":        {[]outbox.Event{original}, "replay", 1, false},
+		"upcast event in a replay":      {[]outbox.Event{upgraded}, "replay", 1, false},
+		"further event in a replay":     {[]outbox.Event{original, other}, "replay", 2, false},
+		"different event in a replay":   {[]outbox.Event{other}, "replay", 1, true},
+		"different event in a retry":    {[]outbox.Event{other}, "retry", 2, false},
+		"newer version after pruning":   {[]outbox.Event{upgraded}, "prune retry", 1, true},
+		"compared before it was pruned": {[]outbox.Event{upgraded}, "retry prune retry", 1, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var log strings.Builder
-				s := openService(t, node.Options{NoBroker: true, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+				var isRefused atomic.Bool
+				s := openService(t, node.Options{NoBroker: true, Logger: slog.New(slog.DiscardHandler)})
 				appends := []outbox.Event{original}
 				s.handle("sales", sold.Do(func(ctx context.Context, _ consumer.Event[int]) error {
-					return consumer.Permanent(cmp.Or(s.commit(ctx, appends...), errors.New("no mail address")))
+					err := s.commit(ctx, appends...)
+					if errors.Is(err, outbox.ErrEventConflict) {
+						isRefused.Store(true)
+					}
+					return consumer.Permanent(cmp.Or(err, errors.New("no mail address")))
 				}))
 				s.book("Paid")
 				s.start()
@@ -67,12 +72,7 @@ func TestHandlerChangesBetweenItsCalls(t *testing.T) {
 				}
 
 				require.Len(t, s.column(`SELECT id FROM books`), sales*c.wantPerSale)
-				require.NoError(t, s.Close())
-				if c.wantWarning == "" {
-					require.NotContains(t, log.String(), "both count")
-				} else {
-					require.Equal(t, 1, strings.Count(log.String(), c.wantWarning))
-				}
+				require.Equal(t, c.wantRefused, isRefused.Load())
 			})
 		})
 	}

@@ -60,28 +60,59 @@ func (s *service) lengthenAndRebuildStream() {
 
 func TestStart(t *testing.T) {
 	runFixture(t, func(f *fixture) {
-		startNow := func(name string) *service {
+		startAt := func(start consumer.Start, name string) *service {
 			s := f.define(name, "orders")
-			s.opts.Subscribe[0].Start = consumer.Now
+			s.opts.Subscribe[0].Start = start
 			return s.start()
 		}
 		orders := f.startShortStream()
 		orders.append(job("expired"))
 		time.Sleep(shortStreamAge)
 
-		onEmptyStream := startNow("quiet")
+		onEmptyStream := startAt(consumer.Now, "quiet")
 		orders.append(job("1"))
-		fromBeginning, fromNow := f.define("stock", "orders").start(), startNow("mail")
+		fromOldest, fromNow := startAt(consumer.Oldest, "stock"), startAt(consumer.Now, "mail")
 		fromNow.stop()
 		orders.append(job("2"))
 		orders.lengthenAndRebuildStream()
 		fromNow.start()
 
 		onEmptyStream.requireEffects("1", "2")
-		fromBeginning.requireEffects("1", "2")
+		fromOldest.requireEffects("1", "2")
 		fromNow.requireEffects("2")
-		require.EqualValues(f, 1, fromBeginning.status().Missing)
+		require.EqualValues(f, 1, fromOldest.status().Missing)
 		require.EqualValues(f, 2, fromNow.status().Skipped)
+	})
+}
+
+func TestBeginningWaitsIfTheStreamHasLostEvents(t *testing.T) {
+	run := func(name string, test func(f *fixture, orders, stock *service)) {
+		t.Run(name, func(t *testing.T) {
+			runFixture(t, func(f *fixture) {
+				orders := f.startShortStream()
+				orders.append(job("expired"))
+				time.Sleep(shortStreamAge)
+				orders.append(job("1"))
+
+				stock := f.define("stock", "orders").start()
+				stock.requireState(subscription.Gap)
+				require.Contains(f, stock.reasons()[0].Advice, "consumer.Oldest")
+				test(f, orders, stock)
+			})
+		})
+	}
+
+	run("until a rebuild", func(_ *fixture, orders, stock *service) {
+		orders.lengthenAndRebuildStream()
+		stock.requireEffects("expired", "1")
+	})
+	run("until the gap is accepted", func(f *fixture, _, stock *service) {
+		require.NoError(f, stock.accept(0))
+		stock.requireEffects("1")
+	})
+	run("until it gets Oldest", func(_ *fixture, _, stock *service) {
+		stock.opts.Subscribe[0].Start = consumer.Oldest
+		stock.start().requireEffects("1")
 	})
 }
 
