@@ -18,7 +18,7 @@ var pageText string
 var pageTemplate = template.Must(template.New("page").Parse(pageText))
 
 func (m *monitor) routes() http.Handler {
-	mux := http.NewServeMux() // http.DefaultServeMux would also serve /debug/pprof/.
+	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", m.showPage)
 	mux.HandleFunc("POST /address", m.setAddress)
 	mux.HandleFunc("POST /retry/{id}", m.retryMail)
