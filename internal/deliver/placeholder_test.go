@@ -52,7 +52,7 @@ func TestPlaceholdersKeepTheirPlace(t *testing.T) {
 	origin, got := startRecordingServer(t)
 	for _, name := range []string{"type", "aggregate_type", "aggregate_id", "event_id", "payload.a.b"} {
 		p := "{" + name + "}"
-		c := open(t, Spec{Body: ".payload.a", To: &webhook.Webhook{URL: origin + "/v1/{x y}/" + p + "/end?first=1&q=" + p + "&last={2}", Headers: map[string]string{"X-Value": p, "X-Json": `{"a":1}`}}})
+		c := open(t, Spec{Body: ".payload.a", To: &webhook.Webhook{URL: origin + "/v1/{x y}/" + p + "/end?first=1&q=" + p + "&last={2}", Headers: map[string]string{"X-Value": p, "X-Json": `{"a":1}`}, Slashes: webhook.EncodeSlashes}})
 		sent := 0
 		for range 500 {
 			var value string

@@ -65,6 +65,7 @@ class Service:
 @pytest.fixture
 def service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Service]:
     monkeypatch.chdir(tmp_path)  # workers find the token there
+    monkeypatch.setenv("PYTHONPATH", str(Path(outlog.__file__).parent.parent))  # for those in a subprocess
     running = Service(tmp_path)
     yield running
     running.kill()
