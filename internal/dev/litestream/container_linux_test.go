@@ -48,11 +48,7 @@ func (c *container) start(t *testing.T, b bucket, command ...string) *process {
 		"env", "PATH=" + path, "REPLICA_URL=" + b.url(appFile) + "?region=us-east-1", "OUTLOG_HTTP=127.0.0.1:0",
 		"WEBHOOK_SECRET=whsec_" + strings.Repeat("AAAA", 8),
 	}
-	p := startProcess(t, c.volume, append(env, command...)...)
-
-	// The loop that trims outlives a clean stop, which in a container would end it.
-	t.Cleanup(func() { _ = syscall.Kill(-p.pid, syscall.SIGKILL) })
-	return p
+	return startProcess(t, c.volume, append(env, command...)...)
 }
 
 // awaitOrders waits until the volume has that many orders, and the log shows all as delivered.
@@ -168,6 +164,25 @@ os._exit(0)`, app)
 	setAside, err := filepath.Glob(app + "-wal.before-restore-*")
 	require.NoError(t, err)
 	require.Len(t, setAside, 1)
+}
+
+func TestContainerRefusesALogWithoutItsApplicationFile(t *testing.T) {
+	t.Parallel()
+	b, first := newBucket(t), newContainer(t, testkit.RealTempDir(t))
+	p := first.start(t, b, "sh", first.path("start.sh"))
+	first.awaitOrders(t, 1)
+	p.stop(t)
+	requireRefusal := func(c *container) {
+		testkit.Receive(t, c.start(t, b, "sh", c.path("start.sh")).exited)
+		require.NoFileExists(t, filepath.Join(c.volume, logFile))
+	}
+
+	withNewFile := newContainer(t, testkit.RealTempDir(t))
+	require.NoError(t, os.WriteFile(filepath.Join(withNewFile.volume, appFile), nil, 0o600))
+	requireRefusal(withNewFile)
+
+	require.NoError(t, os.RemoveAll(strings.TrimPrefix(b.url(appFile), "file://")))
+	requireRefusal(newContainer(t, testkit.RealTempDir(t)))
 }
 
 func TestOverlappingContainersTakeTurns(t *testing.T) {
