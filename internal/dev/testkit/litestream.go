@@ -163,6 +163,7 @@ func (l *FakeLitestream) ensureCopy(database string, state LitestreamState) (las
 
 	whole := LTX{ID: last.id + 1, MadeAt: state.StartedAt().Add(time.Second), Pages: []uint32{1}, FilePages: 1}
 	whole.Salts = salts
+	whole.End = int64(state.Restarts) // Two processes never make the same file.
 	l.lastCopies[database] = fakeCopy{id: whole.ID, restarts: state.Restarts, salts: salts}
 	return whole.ID, whole.Write(database)
 }

@@ -339,7 +339,6 @@ func (p powerRecord) check(t *testing.T, dir string, moment int) {
 		secret, err := webhook.GeneratedSecret(data, "crm")
 		require.NoError(t, err)
 		require.Equal(t, p.secret, secret.Reveal())
-		require.NoError(t, CheckSecret(data, "crm"))
 	}
 
 	// The application changes a captured row before the service is up again.

@@ -75,9 +75,6 @@ func (r *Runner) fileReasons() (reasons []node.Reason) {
 
 	for _, target := range config.Targets {
 		checkFiles("deliver."+target.Name, target)
-		if UsesGeneratedSecret(target) {
-			reasons = append(reasons, r.keys.reasons("deliver."+target.Name, target.Name)...)
-		}
 	}
 	for _, target := range config.Destinations() {
 		checkFiles(target.Name, target)
