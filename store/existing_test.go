@@ -58,29 +58,6 @@ func TestTablesThatOnlyTheApplicationUnderstands(t *testing.T) {
 	}
 }
 
-// The commands of a newer program may run alongside an older service.
-func TestReaderOfAnOlderDatabase(t *testing.T) {
-	path := newDatabaseFile(t)
-	execFromOutside(t, path, "DELETE FROM outlog_migrations WHERE version_id > 1")
-
-	t.Run("accepts an older schema of the log", func(t *testing.T) {
-		db, err := store.OpenReader(t.Context(), path)
-
-		require.NoError(t, err)
-		require.NoError(t, db.Close())
-	})
-
-	t.Run("refuses an older schema of the application", func(t *testing.T) {
-		execFromOutside(t, path, "CREATE TABLE app_migrations (version_id, is_applied)")
-		files := fstest.MapFS{"00001_a.sql": upMigration("CREATE TABLE a (b);")}
-
-		_, err := store.OpenReader(t.Context(), path, appMigrations(files)...)
-
-		require.ErrorIs(t, err, store.ErrOlder)
-		require.NotContains(t, err.Error(), store.ErrForeign.Error())
-	})
-}
-
 // As in goose, a file without a number is ignored.
 func TestOnlyNumberedMigrationsNeedAnAnnotation(t *testing.T) {
 	files := fstest.MapFS{

@@ -78,17 +78,17 @@ func TestReadOnlyDirectory(t *testing.T) {
 		mountSmall(t, dir, "size=512m")
 		createUsedDir(t, dir, func(string) {})
 		if !killed {
-			require.Zero(t, run(t.Context(), []string{"consumers", "pause", "inventory", "--dir", dir}, output{t.Output(), t.Output()})) // the last to close it
+			require.Zero(t, run(t.Context(), []string{"pause", "inventory", "--dir", dir}, output{t.Output(), t.Output()})) // the last to close it
 			require.NoFileExists(t, filepath.Join(dir, "outlog.db-shm"))
 		}
 		require.NoError(t, syscall.Mount("", dir, "", syscall.MS_REMOUNT|syscall.MS_RDONLY, ""))
 		for _, args := range [][]string{
-			{"status"}, {"events", "--payload"}, {"dead", "list"}, {"consumers", "list"}, {"verify", "--no-stream"},
+			{"status"}, {"events", "--payload"}, {"deliveries", "--state", "dead"}, {"targets", "list"}, {"verify", "--no-stream"},
 		} {
 			require.Zero(t, run(t.Context(), append(args, "--dir", dir), output{t.Output(), t.Output()}), "killed %v: %s", killed, args)
 		}
 		var refusal bytes.Buffer
-		require.NotZero(t, run(t.Context(), []string{"consumers", "resume", "notifications", "--dir", dir}, output{t.Output(), &refusal}))
+		require.NotZero(t, run(t.Context(), []string{"resume", "notifications", "--dir", dir}, output{t.Output(), &refusal}))
 		require.Contains(t, refusal.String(), health.AdviceReadOnly)
 		var examined bytes.Buffer
 		require.Equal(t, exitFailed, run(t.Context(), []string{"doctor", "--dir", dir}, output{&examined, t.Output()}))

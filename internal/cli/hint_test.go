@@ -46,10 +46,10 @@ func TestErrorLine(t *testing.T) {
 
 // TestAdviceIncludesDirFlag: a suggested command names the directory unless the command finds it by default.
 func TestAdviceIncludesDirFlag(t *testing.T) {
-	const text = "`outlog dead list` shows them, `outlog prune --help` how; look at `fuser x`"
+	const text = "`outlog targets list` shows them, `outlog prune --help` how; look at `fuser x`"
 	require.Equal(t, text, withDirFlag(text, "./outlog-data"))
 	require.Equal(t, text, withDirFlag(text, ""))
-	require.Equal(t, "`outlog dead list --dir 'my data'` shows them, `outlog prune --help` how; look at `fuser x`", withDirFlag(text, "my data"))
+	require.Equal(t, "`outlog targets list --dir 'my data'` shows them, `outlog prune --help` how; look at `fuser x`", withDirFlag(text, "my data"))
 	require.Equal(t, "`outlog serve --dir new`", withDirFlag("`outlog serve --dir new`", "old"))
 	t.Setenv("OUTLOG_DIR", "my data")
 	require.Equal(t, text, withDirFlag(text, "my data"))

@@ -29,7 +29,7 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 		return nil
 	}))
 	require.NoError(t, db.Close())
-	for _, line := range []string{"events --payload", "explain 4", "explain \x1b", "dead list", "dead list --group", "consumers list", "status", "doctor", "prune --through 4 --dry-run"} {
+	for _, line := range []string{"events --payload", "explain 4", "explain \x1b", "deliveries", "deliveries --group", "targets list", "status", "doctor", "prune --through 4 --dry-run"} {
 		c := call(t, t.Context(), line+" --dir data")
 		said := c.stdout + c.stderr
 		require.NotContains(t, said, "\x1b", line)

@@ -162,7 +162,6 @@ var usageHints = []usageHint{
 	{`^(unknown flag -+(config|c|f)|unexpected argument \S+\.ya?ml)$`, "name the configuration with --file"},
 	{`^unexpected argument \S+\.(db|sqlite3?)$`, "name the application's file with --db"},
 	{`^unexpected argument \S+\.outlog/?$`, "name the data directory with --dir"},
-	{`^unknown flag --consumer$`, "--target also names a Go consumer"},
 }
 
 // commandHints apply to single commands. They match "COMMAND: PROBLEM".

@@ -43,7 +43,8 @@ func TestGuessesAndTyposGetASuggestion(t *testing.T) {
 		"events --folow":    "unknown flag --folow; did you mean --follow?",
 		"run app.db":        "name the application's file with --db",
 		"--dir a status":    "write the command first",
-		"dead replay":       "`outlog resend`",
+		"dead list":         "`outlog deliveries --state dead`",
+		"consumers pause a": "did you mean targets?",
 		"run --port 80":     "did you mean --http?",
 	} {
 		usage, message := wrongUsage(t, line)

@@ -13,15 +13,16 @@ import (
 // overlap. A trouble that ended with its process has no end time.
 func TestHistoryPairsIncidents(t *testing.T) {
 	at := func(minute int) time.Time { return time.Date(2026, 12, 1, 2, minute, 0, 0, time.UTC) }
+	relay := &health.Key{Component: "relay", Level: health.Critical}
+	consumer := &health.Key{Component: "consumer a", Level: health.Critical}
 	p := newHistoryPage([]health.HistoryEntry{
-		{At: at(1), Kind: "trouble", Detail: "relay: held up for 5s: no server"},
-		{At: at(2), Kind: "trouble", Detail: "consumer a: held up"},
-		{At: at(3), Kind: "recovered", Detail: "relay: held up for 2m: no server"},
+		{At: at(1), Kind: "trouble", Incident: relay, Detail: "relay: held up for 5s: no server"},
+		{At: at(2), Kind: "trouble", Incident: consumer, Detail: "consumer a: held up"},
+		{At: at(3), Kind: "recovered", Incident: relay, Detail: "relay: held up for 2m: no server"},
 		{At: at(4), Kind: "started", Detail: "pid 1"},
-		{At: at(5), Kind: "recovered", Detail: "consumer a: of another process"},
 		{At: at(6), Kind: "reset", Consumer: "a", Detail: `{"to":"now","position":7,"reason":"Ann: new stock"}`},
 	})
-	require.Equal(t, []incident{{From: at(2), Detail: "consumer a: held up", component: "consumer a"}, {From: at(1), To: at(3), Detail: "relay: held up for 5s: no server", component: "relay"}}, p.Incidents)
+	require.Equal(t, []incident{{From: at(2), Detail: "consumer a: held up", Ongoing: true, component: "consumer a"}, {From: at(1), To: at(3), Detail: "relay: held up for 5s: no server", component: "relay"}}, p.Incidents)
 	require.Equal(t, []string{"to now, Ann: new stock", "pid 1"}, []string{p.Actions[0].Detail, p.Actions[1].Detail})
 }
 

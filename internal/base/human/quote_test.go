@@ -22,8 +22,8 @@ func TestShellQuote(t *testing.T) {
 
 // TestAddDirFlag: a suggested command names the directory.
 func TestAddDirFlag(t *testing.T) {
-	require.Equal(t, "`outlog dead list --dir 'my data'` shows them, `outlog prune --help` how; look at `fuser x`",
-		AddDirFlag("`outlog dead list` shows them, `outlog prune --help` how; look at `fuser x`", "my data"))
+	require.Equal(t, "`outlog targets list --dir 'my data'` shows them, `outlog prune --help` how; look at `fuser x`",
+		AddDirFlag("`outlog targets list` shows them, `outlog prune --help` how; look at `fuser x`", "my data"))
 	require.Equal(t, "`outlog init` prints it", AddDirFlag("`outlog init` prints it", "old"))
 	require.Equal(t, "`outlog serve --dir new`", AddDirFlag("`outlog serve --dir new`", "old"))
 	const elsewhere = "`outlog status` at the site, `outlog sites add a` at headquarters"

@@ -125,6 +125,6 @@ func (h Hub) Resume() (surface []string) {
 		surface = append(surface, "site: "+line)
 	}
 	site.Stop()
-	h.Do("verify --db app.db")
+	h.Do("verify --dir app.db")
 	return append(unique(surface), stopHeadquarters(h.Installation, hq)...)
 }

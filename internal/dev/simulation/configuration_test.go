@@ -215,7 +215,7 @@ func (d *deployment) addTarget() {
 func (d *deployment) drainAndPause(tgt *target) {
 	if !tgt.held {
 		d.checkpoint()
-		d.outlog(d.folder, "consumers", "pause", tgt.name)
+		d.outlog(d.folder, "pause", tgt.name)
 		tgt.held, tgt.cursor = true, len(d.log)
 	}
 }
@@ -227,7 +227,7 @@ func (d *deployment) resumeTarget(tgt *target) {
 	}
 	if tgt.held {
 		tgt.held = false
-		d.outlog(d.folder, "consumers", "resume", tgt.name)
+		d.outlog(d.folder, "resume", tgt.name)
 	}
 }
 
@@ -235,7 +235,7 @@ func (d *deployment) resumeTarget(tgt *target) {
 func (d *deployment) removeTarget(tgt *target) {
 	d.drainAndPause(tgt)
 	d.whileStopped(func() {
-		d.outlog(d.folder, "consumers", "remove", tgt.name)
+		d.outlog(d.folder, "targets", "remove", tgt.name)
 		d.known = slices.DeleteFunc(d.known, func(other *target) bool { return other == tgt })
 		tgt.owed = slices.DeleteFunc(tgt.owed, func(n int) bool { return slices.Contains(d.log[tgt.cursor:], n) })
 	})

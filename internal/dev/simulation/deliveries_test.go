@@ -30,7 +30,7 @@ func (sim *simulation) changeBehaviour(r *receiver, b behaviour) {
 		_, metrics := sim.get("/metrics")
 		return strings.Contains(metrics, fmt.Sprintf("outlog_consumer_handling_seconds{consumer=%q} 0\n", r.name))
 	})
-	sim.outlog(sim.folder, "consumers", "resume", r.name)
+	sim.outlog(sim.folder, "resume", r.name)
 }
 
 // postHealthy posts the only event of a new aggregate, which every target wants, and returns its

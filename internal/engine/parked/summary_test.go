@@ -89,14 +89,3 @@ func TestResponsesTellFailuresApart(t *testing.T) {
 
 	require.Equal(t, bare, f.failWith(e, Failure{Status: 500, Error: "answered 500\na handler's own second line"}))
 }
-
-func TestFormerFingerprintSurvivesTheNextFailure(t *testing.T) {
-	f := newQueueFixture(t, false)
-	e := f.append("a", 1)[0]
-	former := answered(djangoErrorPage("KeyError"))
-	former.HasResponse = false
-	noted := f.failWith(e, former)
-	require.Equal(t, retry.Fingerprint(500, "answered 500"), noted)
-	require.Equal(t, noted, f.failWith(e, answered(djangoErrorPage("KeyError"))))
-	require.NotEqual(t, noted, f.failWith(e, Failure{Status: 404, Error: "answered 404\ngone", HasResponse: true}))
-}

@@ -29,7 +29,7 @@
 //  4. An event is a duplicate only if its content matches too, and a site is not current while
 //     headquarters knows that it lacks an event (TestRandomFleetLives).
 //  5. An event gets its site's name from the subject, which the site's token or credentials
-//     guard (TestHubFiles, broker.TestHubConfinesASite).
+//     guard (TestHubFiles, uplink.TestHubConfinesASite).
 //  6. Nothing that a site sends makes headquarters unready (TestOneSiteIsNoOutage).
 //  7. A login changes a site's state only if it uses a current or former secret of that site
 //     (TestRandomFleetLives).

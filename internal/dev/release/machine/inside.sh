@@ -94,7 +94,7 @@ order() {
 	curl --silent --fail http://127.0.0.1:8080/orders -H 'Content-Type: application/json' -H "Idempotency-Key: $1" \
 		-d '{"customer_id":"c1","lines":[{"sku":"tea","qty":2,"unit_price_cents":450}]}'
 }
-applied() { [ "$(outlog consumers list --dir /orders --json | grep --only-matching "\"position\":$1," | wc -l)" = 2 ]; }
+applied() { [ "$(outlog status --dir /orders --json | grep --only-matching "\"position\":$1,\"generation\"" | wc -l)" = 2 ]; }
 
 second() {
 	check "the service starts with the machine" until_true running
