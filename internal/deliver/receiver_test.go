@@ -90,6 +90,21 @@ func TestMQTTReportsNoSubscriber(t *testing.T) {
 	})
 }
 
+func TestMQTTWaitsForSubscribersAfterARestart(t *testing.T) {
+	t.Parallel()
+	broker := newMosquitto(t, "")
+	sender := open(t, Spec{To: broker.target("shop/orders")})
+	require.NoError(t, sender.sendUnlogged(t.Context(), event).Err())
+	broker.kill()
+	require.Error(t, sender.sendUnlogged(t.Context(), event).Err())
+
+	broker.start()
+
+	require.Equal(t, dispatch.Later, sender.sendUnlogged(t.Context(), event).Verdict)
+	broker.subscribe()
+	require.NoError(t, sender.sendUnlogged(t.Context(), event).Err())
+}
+
 func TestEventsWithoutASubscriberAreANote(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const events = 3

@@ -8,10 +8,9 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
-	"outlog/internal/engine/parked"
+	"outlog/internal/maintenance/delivery"
 	"outlog/internal/maintenance/health"
 	"outlog/node"
-	"outlog/store"
 )
 
 // maxWaitBehindReminder is how long an undelayed event may have to wait for a reminder before health warns.
@@ -43,21 +42,9 @@ func (r *Runner) heldUpReporter() health.Reporter {
 }
 
 func (r *Runner) findHeldUpEvents(ctx context.Context) (reasons []node.Reason, err error) {
-	// k is a blocked event of target ?1, and d is the reminder that blocks it until after ?2. An event that a
-	// receiver has postponed has a cause.
-	query := `
-		SELECT d.event_id FROM outlog_parked k INDEXED BY outlog_parked_due
-		CROSS JOIN outbox o ON o.position = k.position
-		CROSS JOIN outlog_parked d INDEXED BY outlog_parked_aggregate ON ` + parked.Blocks("d", "k") + `
-		WHERE k.consumer = ?1 AND k.state = 'blocked' AND NOT ` + parked.HasNotBefore + `
-			AND d.state = 'delayed' AND d.cause = '' AND d.next_attempt_at > ?2
-			AND NOT EXISTS (SELECT 1 FROM outlog_superseded WHERE position = d.position)
-		LIMIT 1`
-
-	dueAfter := r.node.Store().Now().Add(maxWaitBehindReminder).UnixMicro()
+	dueAfter := r.node.Store().Now().Add(maxWaitBehindReminder)
 	for _, target := range r.currentConfig().Targets {
-		var reminderID string
-		found, err := store.Found(r.reader.QueryRowContext(ctx, query, target.Name, dueAfter), &reminderID)
+		reminderID, found, err := delivery.FindBlockingReminder(ctx, r.reader, target.Name, dueAfter)
 		if err != nil {
 			return nil, err
 		}
