@@ -12,6 +12,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/base/failpoint"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/wakeup"
 	"outlog/store"
 )
 
@@ -23,12 +24,12 @@ func TestAckComesAfterCommit(t *testing.T) {
 	gate := failpoint.NewGate()
 	defer gate.Open()
 	opts := withPoll(recordingOptions("c"), time.Minute)
-	opts.Failpoint = failpoint.At(failpoint.ConsumerAfterHandler, 1, gate.Wait)
+	opts.Engine.Failpoint = failpoint.At(failpoint.ConsumerAfterHandler, 1, gate.Wait)
 	c, _ := f.run(src, opts)
 	f.waitForCount(1, `outlog_consumers`)
 
 	last := f.appendPlaced("a")
-	send(t, src.deliveries, []consumer.Delivery{src.delivery(f, 1, last)})
+	send(t, src.deliveries, []wakeup.Delivery{src.delivery(f, 1, last)})
 	testkit.Receive(t, gate.Reached())
 	require.Zero(t, src.acked.Load())
 
@@ -48,7 +49,7 @@ func TestInstanceKilledBetweenEffectAndAck(t *testing.T) {
 		dying := opts
 		var dies atomic.Bool
 		committed, killed := make(chan struct{}, 10), make(chan struct{})
-		dying.Failpoint = func(point string) error {
+		dying.Engine.Failpoint = func(point string) error {
 			if point != failpoint.ConsumerAfterCommit || !dies.Load() {
 				return nil
 			}
@@ -66,7 +67,7 @@ func TestInstanceKilledBetweenEffectAndAck(t *testing.T) {
 		// The dying instance handles one event normally.
 		c, stop := f.run(first, dying)
 		last = f.appendPlaced("y")
-		send(t, first.deliveries, []consumer.Delivery{first.delivery(f, 2, last)})
+		send(t, first.deliveries, []wakeup.Delivery{first.delivery(f, 2, last)})
 		require.NoError(t, f.waitApplied(c, last))
 		require.Eventually(t, func() bool { return first.acked.Load() == 2 }, time.Minute, time.Millisecond)
 		synctest.Wait()
@@ -74,7 +75,7 @@ func TestInstanceKilledBetweenEffectAndAck(t *testing.T) {
 		// It commits the next event, and is killed before the ack.
 		dies.Store(true)
 		last = f.appendPlaced("a")
-		send(t, first.deliveries, []consumer.Delivery{first.delivery(f, 3, last)})
+		send(t, first.deliveries, []wakeup.Delivery{first.delivery(f, 3, last)})
 		receive(t, committed)
 		stopped := make(chan struct{})
 		go func() {
@@ -87,11 +88,11 @@ func TestInstanceKilledBetweenEffectAndAck(t *testing.T) {
 		require.Equal(t, int64(2), first.acked.Load())
 
 		// The stream redelivers the event to the survivor.
-		send(t, second.deliveries, []consumer.Delivery{second.delivery(f, 3, last)})
+		send(t, second.deliveries, []wakeup.Delivery{second.delivery(f, 3, last)})
 		require.NoError(t, f.waitApplied(survivor, last))
 		require.Eventually(t, func() bool { return second.acked.Load() == 3 }, time.Minute, time.Millisecond)
 		require.Equal(t, "z1 y1 a1", f.effects("c"))
-		require.Zero(t, survivor.Status().Strays)
+		require.Zero(t, survivor.Status().Engine.Strays)
 	})
 }
 
@@ -108,7 +109,7 @@ func TestStaleBatchIsNotApplied(t *testing.T) {
 
 		last := f.appendPlaced("b")
 		require.NoError(t, f.db.Update(t.Context(), func(tx *store.Tx) error {
-			send(t, src.deliveries, []consumer.Delivery{src.delivery(f, 2, last)})
+			send(t, src.deliveries, []wakeup.Delivery{src.delivery(f, 2, last)})
 			synctest.Wait() // it has read b, and waits for the writer
 			for _, q := range []string{
 				`UPDATE outlog_consumers SET position = 0, generation = generation + 1`,

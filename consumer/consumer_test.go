@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/engine/wakeup"
 )
 
 func TestAppliesInOrderWithoutStream(t *testing.T) {
@@ -31,7 +32,7 @@ func TestRedeliveryIsNotASecondEffect(t *testing.T) {
 	c, stop := f.run(src, recordingOptions("c"))
 
 	for range 3 {
-		send(t, src.deliveries, []consumer.Delivery{src.delivery(f, 1, 1), src.delivery(f, 1, 1), src.delivery(f, 2, 2)})
+		send(t, src.deliveries, []wakeup.Delivery{src.delivery(f, 1, 1), src.delivery(f, 1, 1), src.delivery(f, 2, 2)})
 	}
 	require.NoError(t, f.waitApplied(c, 2))
 	stop()
@@ -43,7 +44,7 @@ func TestRedeliveryIsNotASecondEffect(t *testing.T) {
 	stop()
 
 	require.Equal(t, "a1 b1", f.effects("c"))
-	require.Zero(t, c.Status().Strays)
+	require.Zero(t, c.Status().Engine.Strays)
 }
 
 // TestParkedAggregateWaitsInOrder: while a's first event fails, a's later events

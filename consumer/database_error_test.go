@@ -18,6 +18,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/base/failpoint"
+	"outlog/internal/base/private"
 	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
@@ -45,13 +46,13 @@ func TestDatabaseErrorUsesNoAttempt(t *testing.T) {
 	})))
 
 	require.Eventually(t, func() bool {
-		return calls.Load() >= 5 && !c.Status().TroubleSince.IsZero()
+		return calls.Load() >= 5 && !c.Status().Engine.TroubleSince.IsZero()
 	}, testkit.Limit, time.Millisecond)
 	f.waitForCount(0, `outlog_parked`)
 
 	full.Store(false)
 	require.NoError(t, f.waitApplied(c, 1))
-	require.Eventually(t, func() bool { return c.Status().TroubleSince.IsZero() }, testkit.Limit, time.Millisecond)
+	require.Eventually(t, func() bool { return c.Status().Engine.TroubleSince.IsZero() }, testkit.Limit, time.Millisecond)
 	require.Equal(t, "a1", f.effects("c"))
 }
 
@@ -82,7 +83,7 @@ func TestHiddenDatabaseErrorUsesNoAttempt(t *testing.T) {
 					return recordEffect(ctx, tx, "c", e)
 				}))
 
-			require.Eventually(t, func() bool { return !c.Status().TroubleSince.IsZero() }, testkit.Limit, time.Millisecond)
+			require.Eventually(t, func() bool { return !c.Status().Engine.TroubleSince.IsZero() }, testkit.Limit, time.Millisecond)
 			require.Contains(t, c.Status().LastError, "full")
 			f.waitForCount(0, `outlog_parked`)
 			require.Zero(t, f.count(`outlog_attempts`))
@@ -189,12 +190,12 @@ func TestLockErrorOfOwnPoolUsesNoAttempt(t *testing.T) {
 func TestCommitThatReportsAnErrorLeavesNothingRunning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var armed atomic.Bool
-		f := newFixtureWithStore(t, store.Options{Failpoint: func(point string) error {
+		f := newFixtureWithStore(t, store.Options{Engine: private.StoreOptions{Failpoint: func(point string) error {
 			if point == "store.after-commit" && armed.CompareAndSwap(true, false) {
 				return errors.New("who knows")
 			}
 			return nil
-		}})
+		}}})
 		endpoint := &fakeEndpoint{}
 		_, stop := f.run(unavailableSource{}, doOptions(endpoint))
 		f.waitForCount(1, `outlog_consumers`)
@@ -223,7 +224,7 @@ func TestUnstoredResultIsLoggedOnce(t *testing.T) {
 	failures := 0 // of one effect, so of one goroutine
 	opts := doOptions(&fakeEndpoint{})
 	opts.Logger = slog.New(slog.NewTextHandler(&out, nil))
-	opts.Failpoint = func(point string) error {
+	opts.Engine.Failpoint = func(point string) error {
 		if point == failpoint.ConsumerAfterHandler {
 			failures++
 			if failures <= failedCommits {

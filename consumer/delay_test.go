@@ -80,7 +80,7 @@ func TestDelayedEvent(t *testing.T) {
 				require.NoError(t, f.waitApplied(c, inOneHour))
 				require.Less(t, time.Since(due), time.Second)
 				f.waitForValue("a1 a2 a3 b1 b2 b3", selectEffects)
-				require.Less(t, c.Status().Latency.Sum, 1.5*3600,
+				require.Less(t, c.Status().Engine.Latency.Sum, 1.5*3600,
 					"only the blocked event's hour counts as latency, not the delayed one's")
 				require.ErrorIs(t, f.waitApplied(c, inTwoHours), consumer.ErrParked)
 
@@ -186,7 +186,7 @@ func TestClockMovesDuringACheckpoint(t *testing.T) {
 
 		opts := baseOptions("c")
 		opts.Routes = []consumer.Route{doRoute(succeed)}
-		opts.Failpoint = func(point string) error {
+		opts.Engine.Failpoint = func(point string) error {
 			if point == "consumer.after-handler" {
 				elapsed.Store(int64(time.Hour))
 			}

@@ -192,7 +192,7 @@ func TestEffectIsCalledAgainAfterACrash(t *testing.T) {
 		return ctx.Err()
 	}}
 	opts := doOptions(endpoint)
-	opts.Failpoint = failpoint.At(failpoint.ConsumerAfterHandler, 0, func() error { return errors.New("dead") })
+	opts.Engine.Failpoint = failpoint.At(failpoint.ConsumerAfterHandler, 0, func() error { return errors.New("dead") })
 	opts.DrainTimeout = 10 * time.Millisecond
 
 	_, stop := f.run(unavailableSource{}, opts)
@@ -202,7 +202,7 @@ func TestEffectIsCalledAgainAfterACrash(t *testing.T) {
 	require.Equal(t, []string{"a1", "a2"}, endpoint.calls)
 
 	f.markCrashed()
-	opts.Failpoint = nil
+	opts.Engine.Failpoint = nil
 	_, stop = f.run(unavailableSource{}, opts)
 	f.waitForCount(3, `outlog_inbox`)
 	stop()

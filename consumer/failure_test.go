@@ -30,8 +30,8 @@ func TestFailuresAreRecorded(t *testing.T) {
 
 	const attempts = 3 * 2 // three events fail twice each
 	require.Equal(t, int64(attempts), c.Status().Failed)
-	require.Zero(t, c.Status().Latency.Count, "nothing was applied")
-	require.GreaterOrEqual(t, c.Status().Handlers.Count, uint64(attempts))
+	require.Zero(t, c.Status().Engine.Latency.Count, "nothing was applied")
+	require.GreaterOrEqual(t, c.Status().Engine.Handlers.Count, uint64(attempts))
 	f.waitForValue("2 2 2",
 		`SELECT group_concat(n, ' ') FROM (SELECT count(*) AS n FROM outlog_attempts WHERE outcome = 'failed' GROUP BY event_id)`)
 	f.waitForCount(4, `outlog_attempts
@@ -182,5 +182,5 @@ func TestEffectFailuresAreRecorded(t *testing.T) {
 	require.Eventually(t, func() bool {
 		return c.Status().Failed == attempts
 	}, testkit.Limit, time.Millisecond, "counted after the commit that others have seen")
-	require.Equal(t, uint64(attempts), c.Status().Handlers.Count)
+	require.Equal(t, uint64(attempts), c.Status().Engine.Handlers.Count)
 }

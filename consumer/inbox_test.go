@@ -23,7 +23,7 @@ func TestBatchThatEndsEarly(t *testing.T) {
 	}))
 	opts.BatchTime = time.Millisecond
 	var commits, inboxRows, position int64
-	opts.Failpoint = func(point string) error {
+	opts.Engine.Failpoint = func(point string) error {
 		if point == "consumer.after-commit" && inboxRows == position {
 			commits++
 			const selectProgress = `SELECT (SELECT count(*) FROM outlog_inbox), position FROM outlog_consumers`
@@ -62,7 +62,7 @@ func TestSlowSearchServesManyEvents(t *testing.T) {
 		park + `SELECT 'x', printf('%026d', i), i, 'other', i, 'retrying', 1, 1, 3 FROM n`)
 
 	applied := map[int]bool{} // how many events each commit has left applied
-	opts.Failpoint = func(point string) error {
+	opts.Engine.Failpoint = func(point string) error {
 		if point != "consumer.after-commit" {
 			return nil
 		}

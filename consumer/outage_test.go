@@ -15,6 +15,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/base/failpoint"
+	"outlog/internal/base/private"
 	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
@@ -51,8 +52,8 @@ func TestOutageInTheMiddleOfABatch(t *testing.T) {
 		// One probe every 10 s (maxProbeInterval) makes 360 calls in an hour, and the first ones come faster.
 		require.Less(t, calls, 400, "the pauses grow to 10 s")
 		require.Equal(t, int64(calls), c.Status().Outages)
-		require.Equal(t, uint64(4), c.Status().Latency.Count)
-		require.Greater(t, c.Status().Latency.Sum, (2 * time.Hour).Seconds(), "two of them waited")
+		require.Equal(t, uint64(4), c.Status().Engine.Latency.Count)
+		require.Greater(t, c.Status().Engine.Latency.Sum, (2 * time.Hour).Seconds(), "two of them waited")
 	})
 }
 
@@ -187,7 +188,7 @@ func TestOutageIsOneBackoff(t *testing.T) {
 			time.Sleep(syncTime)
 			return nil
 		})
-		f := newFixtureWithStore(t, store.Options{Failpoint: slowSync})
+		f := newFixtureWithStore(t, store.Options{Engine: private.StoreOptions{Failpoint: slowSync}})
 		var out testkit.Lines
 		opts := withPoll(doOptions(&fakeEndpoint{respond: func(context.Context, placedEvent) error {
 			time.Sleep(requestTimeout)

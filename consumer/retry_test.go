@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/engine/wakeup"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -99,9 +100,9 @@ func TestImmediateRetriesDoNotBlockNewEvents(t *testing.T) {
 		synctest.Wait() // the first poll is over
 
 		f.appendPlaced("a", "b")
-		send(t, src.deliveries, []consumer.Delivery{src.delivery(f, 1, 1)})
+		send(t, src.deliveries, []wakeup.Delivery{src.delivery(f, 1, 1)})
 		time.Sleep(time.Second)
-		send(t, src.deliveries, []consumer.Delivery{src.delivery(f, 2, 2)})
+		send(t, src.deliveries, []wakeup.Delivery{src.delivery(f, 2, 2)})
 		require.NoError(t, f.waitApplied(c, 2))
 	})
 }

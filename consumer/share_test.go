@@ -9,13 +9,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/consumer"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/wakeup"
 	"outlog/outbox"
 )
 
 // positions returns the log positions of deliveries.
-func positions(deliveries []consumer.Delivery) (result []int64) {
+func positions(deliveries []wakeup.Delivery) (result []int64) {
 	for _, d := range deliveries {
 		result = append(result, d.Record.Position)
 	}
@@ -26,20 +26,20 @@ func TestSharedSourceGivesEachConsumerAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		src := newFakeSource()
 		deliver := func(positions ...int64) {
-			var deliveries []consumer.Delivery
+			var deliveries []wakeup.Delivery
 			for _, position := range positions {
 				ack := func() error {
 					src.acked.Store(position)
 					return nil
 				}
-				deliveries = append(deliveries, consumer.Delivery{Record: outbox.Record{Position: position}, Ack: ack})
+				deliveries = append(deliveries, wakeup.Delivery{Record: outbox.Record{Position: position}, Ack: ack})
 			}
 			src.deliveries <- deliveries
 		}
-		shared := consumer.Share(src)
+		shared := wakeup.Share(src)
 		a, b, slow := shared.Source(), shared.Source(), shared.Source()
-		got := make(chan []consumer.Delivery, 2)
-		for _, s := range []consumer.Source{a, b} {
+		got := make(chan []wakeup.Delivery, 2)
+		for _, s := range []wakeup.Source{a, b} {
 			go func() {
 				deliveries, err := s.Fetch(t.Context(), 10)
 				require.NoError(t, err)
@@ -85,14 +85,14 @@ type failingSource struct{ calls atomic.Int64 }
 
 var errNoStream = errors.New("no stream here")
 
-func (s *failingSource) Fetch(context.Context, int) ([]consumer.Delivery, error) {
+func (s *failingSource) Fetch(context.Context, int) ([]wakeup.Delivery, error) {
 	s.calls.Add(1)
 	return nil, errNoStream
 }
 
 func TestSharedSourceFailsForEachConsumer(t *testing.T) {
 	src := &failingSource{}
-	shared := consumer.Share(src)
+	shared := wakeup.Share(src)
 
 	for range 3 {
 		_, err := shared.Source().Fetch(testkit.Limited(t), 1)
@@ -106,11 +106,11 @@ func TestSharedSourceFailsForEachConsumer(t *testing.T) {
 // later.
 func TestSharedSourceGivesEachConsumerAnEmptyFetch(t *testing.T) {
 	src := newFakeSource()
-	shared := consumer.Share(src)
+	shared := wakeup.Share(src)
 	a, b := shared.Source(), shared.Source()
 
 	go func() { src.deliveries <- nil }()
-	for _, s := range []consumer.Source{a, b} {
+	for _, s := range []wakeup.Source{a, b} {
 		deliveries, err := s.Fetch(testkit.Limited(t), 1)
 		require.NoError(t, err)
 		require.Empty(t, deliveries)
@@ -120,14 +120,14 @@ func TestSharedSourceGivesEachConsumerAnEmptyFetch(t *testing.T) {
 // A consumer that is paused for long costs no more memory for that.
 func TestSharedSourceBoundsTheBufferOfAPausedConsumer(t *testing.T) {
 	src := newFakeSource()
-	shared := consumer.Share(src)
+	shared := wakeup.Share(src)
 	busy, paused := shared.Source(), shared.Source()
 
 	const batchSize, batches = 1000, 50
 	for i := range int64(batches) {
-		deliveries := make([]consumer.Delivery, batchSize)
+		deliveries := make([]wakeup.Delivery, batchSize)
 		for j := range deliveries {
-			deliveries[j] = consumer.Delivery{
+			deliveries[j] = wakeup.Delivery{
 				Record: outbox.Record{Position: i*batchSize + int64(j) + 1},
 				Ack:    func() error { return nil },
 			}

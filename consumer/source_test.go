@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/engine/wakeup"
 )
 
 // TestDeliveryWakesAConsumer: it reads the log to its end long before Poll has passed, and
@@ -27,13 +28,13 @@ func TestDeliveryWakesAConsumer(t *testing.T) {
 
 		last := f.appendPlaced("d", "e")
 		began := time.Now()
-		send(t, src.deliveries, []consumer.Delivery{src.delivery(f, 1, 4)})
+		send(t, src.deliveries, []wakeup.Delivery{src.delivery(f, 1, 4)})
 		require.NoError(t, f.waitApplied(c, last))
 		require.Zero(t, time.Since(began))
 		synctest.Wait()
 		require.Equal(t, int64(1), src.acked.Load())
 
-		send(t, src.deliveries, []consumer.Delivery{src.delivery(f, 2, 5)})
+		send(t, src.deliveries, []wakeup.Delivery{src.delivery(f, 2, 5)})
 		synctest.Wait()
 		require.Equal(t, int64(2), src.acked.Load(), "the delivery of an event that is already applied is acknowledged too")
 	})
@@ -54,7 +55,7 @@ func TestStaleDeliveriesDoNotDelayThePoll(t *testing.T) {
 		foreign := src.forgedDelivery(f, 1, 0, "")
 		foreign.LogID = ""
 		for range 10 {
-			send(t, src.deliveries, []consumer.Delivery{foreign, src.delivery(f, 2, 1)})
+			send(t, src.deliveries, []wakeup.Delivery{foreign, src.delivery(f, 2, 1)})
 			time.Sleep(300 * time.Millisecond)
 		}
 
@@ -83,7 +84,7 @@ func TestStraysAreNeverApplied(t *testing.T) {
 		ofOtherLog := src.forgedDelivery(f, 2, 50, unknownID)
 		ofOtherLog.LogID = "0123456789abcdef"
 
-		send(t, src.deliveries, []consumer.Delivery{
+		send(t, src.deliveries, []wakeup.Delivery{
 			foreign,
 			ofOtherLog,
 			src.forgedDelivery(f, 3, 2, unknownID),
@@ -91,11 +92,11 @@ func TestStraysAreNeverApplied(t *testing.T) {
 		})
 		require.NoError(t, f.waitApplied(c, 2))
 		require.Eventually(t, func() bool { return src.acked.Load() == 4 }, time.Minute, time.Millisecond)
-		require.Equal(t, int64(4), c.Status().Strays)
+		require.Equal(t, int64(4), c.Status().Engine.Strays)
 		require.Equal(t, "z1 a1", f.effects("c"))
 
 		last := f.appendPlaced("b") // an event that later gets the stray's position is not affected
-		send(t, src.deliveries, []consumer.Delivery{src.delivery(f, 5, last)})
+		send(t, src.deliveries, []wakeup.Delivery{src.delivery(f, 5, last)})
 		require.NoError(t, f.waitApplied(c, last))
 		stop()
 		require.Equal(t, "z1 a1 b1", f.effects("c"))

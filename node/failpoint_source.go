@@ -3,19 +3,19 @@ package node
 import (
 	"context"
 
-	"outlog/consumer"
+	"outlog/internal/engine/wakeup"
 )
 
 // repeatingSource injects duplicate deliveries, for tests. The failpoint "source.duplicate" repeats
 // a delivery at once. "source.ack" repeats a whole batch at the next Fetch, as a server would after
 // a lost acknowledgement.
 type repeatingSource struct {
-	consumer.Source
+	wakeup.Source
 	hook    func(point string) error
-	unacked []consumer.Delivery
+	unacked []wakeup.Delivery
 }
 
-func (s *repeatingSource) Fetch(ctx context.Context, max int) (out []consumer.Delivery, err error) {
+func (s *repeatingSource) Fetch(ctx context.Context, max int) (out []wakeup.Delivery, err error) {
 	if s.unacked != nil {
 		out = s.unacked
 		s.unacked = nil

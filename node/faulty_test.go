@@ -6,16 +6,16 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/consumer"
 	"outlog/internal/base/failpoint"
+	"outlog/internal/engine/wakeup"
 )
 
 // pairSource is a source that delivers the next two sequences with each Fetch.
 type pairSource struct{ seq uint64 }
 
-func (s *pairSource) Fetch(context.Context, int) ([]consumer.Delivery, error) {
+func (s *pairSource) Fetch(context.Context, int) ([]wakeup.Delivery, error) {
 	s.seq += 2
-	return []consumer.Delivery{{Seq: s.seq - 1}, {Seq: s.seq}}, nil
+	return []wakeup.Delivery{{Seq: s.seq - 1}, {Seq: s.seq}}, nil
 }
 
 // TestFaultySource doubles the second delivery and loses the first acknowledgement.

@@ -124,7 +124,7 @@ func TestIdleConsumersSeeTheStreamAgain(t *testing.T) {
 		require.Eventually(t, func() bool {
 			got := 0
 			for _, c := range n.Status().Consumers {
-				if c.SourceDown {
+				if c.Engine.SourceDown {
 					got++
 				}
 			}

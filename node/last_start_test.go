@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/base/private"
 	"outlog/internal/dev/dbtemplate"
 	"outlog/internal/maintenance/laststart"
 	"outlog/store"
@@ -46,10 +45,9 @@ func (l recordedLog) run(ctx context.Context) {
 }
 
 func (l recordedLog) read() (record laststart.Record, found bool) {
-	db, err := store.OpenReader(l.t.Context(), DatabasePath(l.opts.Dir))
+	record, found, err := laststart.Read(DatabasePath(l.opts.Dir))
 	require.NoError(l.t, err)
-	defer db.Close()
-	return laststart.ReadCurrent(l.t.Context(), db)
+	return record, found
 }
 
 func (l recordedLog) record() laststart.Record {
@@ -78,7 +76,9 @@ func TestLastStartHasTheOptions(t *testing.T) {
 		require.True(t, want.Archives)
 
 		require.NoError(t, script.open(t.Context()).Close())
-		require.NoError(t, script.open(private.AsCommand(t.Context())).Close())
+		command := script
+		command.opts.Engine.IsCommand = true
+		require.NoError(t, command.open(t.Context()).Close())
 		require.Equal(t, want, program.record().Options)
 
 		script.run(t.Context())
@@ -100,16 +100,6 @@ func TestLastStartHasTheOptions(t *testing.T) {
 			require.False(t, log.record().Options.Archives)
 		})
 	})
-
-	t.Run("until a release without the record has run", func(t *testing.T) {
-		log := newRecordedLog(t)
-		log.run(t.Context())
-
-		log.run(private.AsCommand(t.Context())) // It adds a start to the history, and leaves the file.
-
-		_, found := log.read()
-		require.False(t, found)
-	})
 }
 
 func TestLastStartHasTheRefusal(t *testing.T) {
@@ -121,7 +111,8 @@ func TestLastStartHasTheRefusal(t *testing.T) {
 	} {
 		t.Run("of Open: "+want, func(t *testing.T) {
 			log := newRecordedLog(t)
-			log.run(private.AsCommand(t.Context())) // The previous release wrote no record.
+			log.run(t.Context())
+			require.NoError(t, os.Remove(laststart.Path(DatabasePath(log.opts.Dir))))
 			spoiled := log.opts
 			spoil(&spoiled)
 
@@ -163,7 +154,7 @@ func TestLastStartHasTheRefusal(t *testing.T) {
 	t.Run("without secrets", func(t *testing.T) {
 		log := newRecordedLog(t)
 		log.run(t.Context())
-		log.opts.Failpoint = func(string) error {
+		log.opts.Engine.Failpoint = func(string) error {
 			return errors.New(`get "https://ann:hunter2@vault.example/hunter2?key=hunter2" refused`)
 		}
 

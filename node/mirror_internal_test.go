@@ -31,6 +31,6 @@ func TestMirrorReportsNoMissingSource(t *testing.T) {
 	require.NoError(t, n.Handle(consumer.Options{Name: "stats", Start: consumer.Beginning, Routes: []consumer.Route{route}}))
 	require.NoError(t, n.Start(t.Context()))
 
-	require.Eventually(t, func() bool { return n.Status().Consumers[0].SourceDown }, testkit.Limit, time.Millisecond)
+	require.Eventually(t, func() bool { return n.Status().Consumers[0].Engine.SourceDown }, testkit.Limit, time.Millisecond)
 	require.Zero(t, n.gatherFacts(t.Context(), time.Now()).StreamReadOutage)
 }

@@ -19,6 +19,7 @@ import (
 	"outlog/broker"
 	"outlog/internal/base/failpoint"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/host"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/relay"
@@ -45,7 +46,7 @@ func stoppedOwner(dir, url, point string) int {
 		_, err := os.Stdin.Read(make([]byte, 1))
 		return err
 	})
-	o := node.Options{Dir: dir, NATS: broker.NATS{URL: url}, Failpoint: stop}
+	o := node.Options{Dir: dir, NATS: broker.NATS{URL: url}, Engine: host.Options{Failpoint: stop}}
 	o.Relay.WindowRows = 10
 	n, err := node.Open(ctx, o)
 	if err == nil {

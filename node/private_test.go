@@ -13,6 +13,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/base/failpoint"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/host"
 	"outlog/node"
 )
 
@@ -42,7 +43,7 @@ func TestEventsAreSyncedBeforeTheyLeave(t *testing.T) {
 				return nil
 			})
 			mailer := consumer.Options{Name: "mailer", Start: consumer.Beginning, Routes: []consumer.Route{sendMail}}
-			options := node.Options{Failpoint: blockSync, Synchronous: "NORMAL", NATS: nats}
+			options := node.Options{Engine: host.Options{Failpoint: blockSync}, Synchronous: "NORMAL", NATS: nats}
 			n, _ := start(t, options, recorder("a", "Placed"), mailer)
 			unblockSyncs := sync.OnceFunc(func() { close(release) })
 			t.Cleanup(unblockSyncs) // before the node is stopped

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/host"
 	"outlog/internal/maintenance/health"
 	"outlog/node"
 	"outlog/store"
@@ -28,12 +29,12 @@ func TestBlockedLoopIsNotReady(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var hangs atomic.Bool
 				release := make(chan struct{})
-				n, _ := start(t, node.Options{Failpoint: func(at string) error {
+				n, _ := start(t, node.Options{Engine: host.Options{Failpoint: func(at string) error {
 					if at == point && hangs.Load() {
 						<-release
 					}
 					return nil
-				}}, recorder("a", "Placed"))
+				}}}, recorder("a", "Placed"))
 				appendOne(t, n, "1", "Placed", 1)
 				require.NoError(t, n.Drain(t.Context()))
 				time.Sleep(time.Minute) // of idleness, which is no reason

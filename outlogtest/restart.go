@@ -1,6 +1,10 @@
 package outlogtest
 
-import "context"
+import (
+	"context"
+
+	"outlog/internal/base/private"
+)
 
 // Reopen restarts the node on the same files. If CrashAt was called, Reopen first waits
 // for that crash. It fails the test if ctx ends before it, or after a minute if ctx has no deadline.
@@ -11,7 +15,7 @@ import "context"
 func (n *Node) Reopen(ctx context.Context) {
 	n.t.Helper()
 	n.closeForRestart(ctx)
-	if err := n.start(context.Background()); err != nil {
+	if err := n.start(private.Template{}); err != nil {
 		n.t.Fatalf("outlogtest: reopen: %v", err)
 	}
 }
@@ -26,7 +30,7 @@ func (n *Node) Deploy(ctx context.Context, opts ...Option) {
 	n.t.Helper()
 	n.closeForRestart(ctx)
 	n.configure(n.config.nodeOptions.Dir, opts)
-	if err := n.start(context.Background()); err != nil {
+	if err := n.start(private.Template{}); err != nil {
 		n.t.Fatalf("outlogtest: deploy: %v", err)
 	}
 }

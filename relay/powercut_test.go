@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/failpoint"
+	"outlog/internal/base/private"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"
@@ -49,7 +50,7 @@ func (p *powerSupply) reboot() *relayFixture {
 	})
 
 	db, err := store.Open(t.Context(), store.Options{
-		Failpoint:   copyOnSync,
+		Engine:      private.StoreOptions{Failpoint: copyOnSync},
 		Path:        filepath.Join(dir, "outlog.db"),
 		Synchronous: p.synchronous,
 	})

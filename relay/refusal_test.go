@@ -309,7 +309,7 @@ func TestCrashAfterEveryPublish(t *testing.T) {
 	f := newFixtureWithBroker(t)
 	opts := fastRetries
 	opts.WindowRows = 3
-	opts.Failpoint = failpoint.At(failpoint.RelayAfterPublish, 0, failpoint.Fail(errors.New("crash")))
+	opts.Engine.Failpoint = failpoint.At(failpoint.RelayAfterPublish, 0, failpoint.Fail(errors.New("crash")))
 	publisher := &faultyPublisher{Publisher: f.broker.Publisher(), fault: onlyForEvent("a", 2, refuseAsTooLarge)}
 	f.appendTo("a", "a", "b", "a", "c", "b", "a")
 	opts.MaxAttempts = 1
@@ -422,7 +422,7 @@ func runRandomFaults(t *testing.T, seed uint64) {
 	publisher := &faultyPublisher{Publisher: &lossyStream{fakeStream: stream, random: relayRandom}}
 	opts := fastRetries
 	opts.MaxAttempts, opts.WindowRows = 3, 1+random.IntN(12)
-	opts.Failpoint = func(point string) error {
+	opts.Engine.Failpoint = func(point string) error {
 		if point != failpoint.RelayAfterPublish {
 			return nil
 		}
@@ -467,7 +467,7 @@ func runRandomFaults(t *testing.T, seed uint64) {
 	}
 
 	publisher.setFault(nil)
-	opts.Failpoint = nil
+	opts.Engine.Failpoint = nil
 	opts.Logger = slog.New(slog.NewTextHandler(t.Output(), nil))
 	_, stop := f.startRelay(stream, opts)
 	f.exec(redriveAll)

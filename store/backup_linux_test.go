@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/private"
 	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
@@ -61,7 +62,7 @@ func TestBackupThatDoesNotFit(t *testing.T) {
 			}
 			return nil
 		}
-		db := openWithTable(t, store.Options{Failpoint: fill})
+		db := openWithTable(t, store.Options{Engine: private.StoreOptions{Failpoint: fill}})
 		require.NoError(t, execInUpdate(t, db, `INSERT INTO sqlite_sequence VALUES ('outbox', 1)`))
 
 		err := db.Backup(t.Context(), filepath.Join(disk, "copy.db"))

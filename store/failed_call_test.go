@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/failpoint"
+	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -70,12 +71,12 @@ func TestDuplicateOfALostRowIsNoDuplicate(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var failsCommit atomic.Bool
-				db := openWithTable(t, store.Options{Failpoint: failpoint.At(failpoint.StoreBeforeCommit, 0, func() error {
+				db := openWithTable(t, store.Options{Engine: private.StoreOptions{Failpoint: failpoint.At(failpoint.StoreBeforeCommit, 0, func() error {
 					if failsCommit.Load() {
 						return errors.New("the disk is full")
 					}
 					return nil
-				})})
+				})}})
 				failsCommit.Store(c.failsCommit)
 
 				original, duplicate := joinInsertOfRow1(t, db, func() error { return execInUpdate(t, db, c.statement) })

@@ -24,7 +24,7 @@ func belongsToGoProgram(ctx context.Context, log locate.Log) bool {
 		return isCarried(ctx) // The program has not started yet.
 	}
 
-	db, err := log.OpenReader(ctx)
+	db, err := log.OpenAnyVersion(ctx)
 	if err != nil {
 		return false
 	}

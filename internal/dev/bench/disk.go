@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"outlog/internal/base/failpoint"
+	"outlog/internal/host"
 	"outlog/node"
 )
 
@@ -24,7 +25,7 @@ func (b *Bench) benchSlowDisk(ctx context.Context) error {
 				time.Sleep(slowSync)
 				return nil
 			})
-			nd, err := openNode(ctx, dir, node.Options{Failpoint: slowSyncHook})
+			nd, err := openNode(ctx, dir, node.Options{Engine: host.Options{Failpoint: slowSyncHook}})
 			if err != nil {
 				return s, err
 			}

@@ -87,7 +87,7 @@ func (t *effectTracker) trackedConsumer(name string, handle handler) consumer.Op
 		return handle(ctx, tx, e)
 	})
 
-	opts.Failpoint = func(point string) error {
+	opts.Engine.Failpoint = func(point string) error {
 		if point == "consumer.after-commit" {
 			t.recordCommit(batch)
 			batch = batch[:0]

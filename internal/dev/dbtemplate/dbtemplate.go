@@ -38,39 +38,37 @@ type dbTemplate struct {
 
 // Open is like store.Open, but starts from a template if the file does not exist yet.
 func Open(ctx context.Context, opts store.Options) (*store.DB, error) {
-	ctx, err := CreateIfMissing(ctx, opts.Path, opts.Migrations...)
-	if err != nil {
+	var err error
+	if opts.Engine.Template, err = CreateIfMissing(ctx, opts.Path, opts.Migrations...); err != nil {
 		return nil, err
 	}
 	return store.Open(ctx, opts)
 }
 
 // CreateIfMissing is like Create, but leaves an existing file as it is.
-func CreateIfMissing(ctx context.Context, path string, migrations ...store.Migrations) (context.Context, error) {
+func CreateIfMissing(ctx context.Context, path string, migrations ...store.Migrations) (private.Template, error) {
 	if platform.Exists(path) {
-		return ctx, nil
+		return private.Template{}, nil
 	}
 	return Create(ctx, path, migrations...)
 }
 
-// Create writes a migrated database with a new log id to path. It returns the context with which to
-// open that database.
-func Create(ctx context.Context, path string, migrations ...store.Migrations) (context.Context, error) {
+// Create writes a migrated database with a new log id to path. It returns the value of Options.Engine.Template
+// with which to open that database.
+func Create(ctx context.Context, path string, migrations ...store.Migrations) (private.Template, error) {
 	template, err := cachedTemplate(ctx, migrations)
 	if err != nil {
-		return nil, fmt.Errorf("template database: %w", err)
+		return private.Template{}, fmt.Errorf("template database: %w", err)
 	}
 
 	// Open may skip its checks of the copy, unless they log warnings that each test should show.
-	if !template.hasWarnings {
-		ctx = private.WithFreshCopy(ctx, len(migrations))
-	}
+	copied := private.Template{IsFreshCopy: !template.hasWarnings, MigrationSets: len(migrations)}
 
 	newLogID := make([]byte, len(template.logID)/2)
 	_, _ = rand.Read(newLogID) // It never fails.
 	content := bytes.Replace(template.content, template.logID, []byte(hex.EncodeToString(newLogID)), 1)
 
-	return ctx, errors.Join(os.WriteFile(path, content, 0o600), platform.DisableReserve(path))
+	return copied, errors.Join(os.WriteFile(path, content, 0o600), platform.DisableReserve(path))
 }
 
 // cachedTemplate returns the template for migrations, and builds it on first use.

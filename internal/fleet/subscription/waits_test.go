@@ -333,7 +333,7 @@ func TestFailedCommitsLoseNothing(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		var isFailing atomic.Bool
 		orders, stock := f.define("orders").start(), f.define("stock", "orders")
-		stock.opts.Failpoint = func(point string) error {
+		stock.opts.Engine.Failpoint = func(point string) error {
 			if point == failpoint.StoreBeforeCommit && isFailing.Load() {
 				return store.ErrUnavailable
 			}

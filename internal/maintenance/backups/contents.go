@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/base/relayrow"
 	"outlog/store"
 )
@@ -76,7 +77,7 @@ func ReadContents(ctx context.Context, path string) (Contents, error) {
 		c.LastEventAt = time.UnixMicro(lastEventAt.Int64).UTC()
 	}
 
-	c.IsRunLog = c.HasTable("intake_sources")
+	c.IsRunLog = c.HasTable(private.RunLogTable)
 	if !c.IsRunLog {
 		return c, nil
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/base/private"
 	"outlog/internal/maintenance/delivery"
 	"outlog/store"
 )
@@ -63,7 +64,7 @@ func TestCostIsBounded(t *testing.T) {
 	q := planChecker{db.Reader(), t}
 	cursors, err := ReadCursors(ctx, q, true)
 	require.NoError(t, err)
-	c := ConsumerFacts{Consumer: cursors.Consumers[0], Live: &consumer.Status{ActiveSince: now}, Limit: Limit{MaxDelay: time.Minute, SilentAfter: time.Minute}}
+	c := ConsumerFacts{Consumer: cursors.Consumers[0], Live: &consumer.Status{Engine: private.ConsumerStatus{ActiveSince: now}}, Limit: Limit{MaxDelay: time.Minute, SilentAfter: time.Minute}}
 	require.NoError(t, c.ReadPending(ctx, q, now))
 	require.Equal(t, []int64{delivery.CountLimit + 1, delivery.CountLimit + 1, 2}, []int64{c.Retrying, c.Failing, c.Dead})
 	require.Equal(t, "3", c.LongestFailing.EventID)

@@ -68,7 +68,7 @@ func (c *ConsumerFacts) withoutOrdinaryDiscards(gathered *Report) *ConsumerFacts
 // isWorkingOnAJob reports whether a slow attempt may be that of a schedule's run. That is no stall, even
 // after a failure.
 func (c *ConsumerFacts) isWorkingOnAJob() bool {
-	isWorking := c.Live.HandlingFor > 0 && !c.Live.Overdue
+	isWorking := c.Live.Engine.HandlingFor > 0 && !c.Live.Engine.Overdue
 	return isWorking && (c.isInAJob || len(c.scheduleFailures) > 0)
 }
 

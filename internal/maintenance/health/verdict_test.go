@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/base/private"
 )
 
 func TestVerdictOfATargetDuringAStorageProblem(t *testing.T) {
@@ -28,7 +29,7 @@ func TestVerdictOfATargetDuringAStorageProblem(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			c.facts.Consumers = []ConsumerFacts{{
 				Consumer: Consumer{Name: "crm", Paused: c.isPaused},
-				Live:     &consumer.Status{ActiveSince: ago(time.Hour)},
+				Live:     &consumer.Status{Engine: private.ConsumerStatus{ActiveSince: ago(time.Hour)}},
 			}}
 
 			reasons := reasonsAfter(time.Minute, c.facts)

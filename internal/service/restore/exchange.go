@@ -135,13 +135,8 @@ func (r *restorer) reconsider(ctx context.Context, s *swap) (isWanted bool, err 
 	stamp := appfile.Stamp(s.Path)
 	hasChanged := stamp != s.Stamp && platform.Exists(s.Path)
 	s.Stamp = stamp
-	if !hasChanged {
+	if !hasChanged || s.isLog() {
 		r.printf("%s is restored.", human.Printable(s.Path))
-		return true, nil
-	}
-	if s.isLog() { // An earlier release ignores the marker, and may have run it.
-		r.printf("%s has CHANGED since the interruption, and is replaced.\n  LOST: all its changes since the copy was made, "+
-			"including those new ones.", human.Printable(s.Path))
 		return true, nil
 	}
 

@@ -169,7 +169,7 @@ func ClassifyOpenError(dir string, err error) error {
 	if isLogFileEmpty(dir) {
 		return newDamagedError(dir, errEmptyLogFile)
 	}
-	if errors.Is(err, store.ErrForeign) && !errors.Is(err, store.ErrOlder) {
+	if errors.Is(err, store.ErrForeign) {
 		return newDamagedError(dir, health.AsDamage(err))
 	}
 	return err

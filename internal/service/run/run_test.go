@@ -550,7 +550,7 @@ func TestRefusedRowIsNamed(t *testing.T) {
 func TestTargetWithoutWorkers(t *testing.T) {
 	a := newApp(t)
 	s := launch(t, a.config("deliver: { reports: { pull: true } }\n"))
-	waits := func() bool { return s.node.Status().Consumers[0].NoRoom }
+	waits := func() bool { return s.node.Status().Consumers[0].Engine.NoRoom }
 	require.False(t, waits())
 	a.emit("1", "OrderPlaced", "{}")
 	require.Eventually(t, waits, testkit.Limit, 10*time.Millisecond)

@@ -1,4 +1,5 @@
-package consumer
+// Package wakeup carries the messages with which a stream tells consumers to read the log.
+package wakeup
 
 import (
 	"context"
@@ -7,6 +8,10 @@ import (
 
 	"outlog/outbox"
 )
+
+// MaxDeliveries limits both the size of one fetch and the number of unacknowledged deliveries at which a consumer
+// stops accepting more.
+const MaxDeliveries = 1024
 
 // Delivery is one message that a Source has read from the stream.
 type Delivery struct {
@@ -82,7 +87,7 @@ func (b *sharedSource) buffer(deliveries []Delivery) {
 	deliveries = slices.Clip(deliveries) // All consumers get this slice, so an append must copy it.
 	select {
 	case before := <-b.buffered:
-		if len(before) < maxDeliveries {
+		if len(before) < MaxDeliveries {
 			deliveries = append(before, deliveries...)
 		}
 	default:
