@@ -67,13 +67,14 @@ func TestWaitsAndContinues(t *testing.T) {
 	}) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p := newParent(t, toFile, untilEnd)
+			p := newParent(t, toFile, `echo "token $OUTLOG_TOKEN"; `+untilEnd)
 			p.shell(c.cause)
+			token := p.awaitOutput(`token (\w+)\n`)[0]
 			url := p.awaitOutput(serving)[0]
 			p.awaitOutput(`"level":"ERROR".*outlog waits.*` + c.reason)
 			status, _, _ := get(t, url+"/healthz", "")
 			require.Equal(t, http.StatusOK, status)
-			status, retryAfter, body := get(t, url+"/readyz", "")
+			status, retryAfter, body := get(t, url+"/readyz", token)
 			require.Equal(t, http.StatusServiceUnavailable, status)
 			require.NotEmpty(t, retryAfter)
 			require.Regexp(t, c.reason, body)
