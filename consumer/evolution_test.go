@@ -30,9 +30,9 @@ func registryWithVersions(t *testing.T, n int) *outbox.Registry {
 // appendWithSchemaVersion appends one event of a schema version, as another program would.
 func (f *consumerFixture) appendWithSchemaVersion(aggregate string, version int) (position int64) {
 	f.t.Helper()
-	logWithoutRegistry, err := outbox.Open(f.t.Context(), f.db)
+	logWithoutRegistry, err := outbox.Open(f.t.Context(), f.db.DB)
 	require.NoError(f.t, err)
-	otherProgram := &consumerFixture{t: f.t, db: f.db, log: logWithoutRegistry}
+	otherProgram := &consumerFixture{t: f.t, db: f.db.DB.Engine(), log: logWithoutRegistry.Engine()}
 
 	event := orderEvent(aggregate, "Placed")
 	event.SchemaVersion = version

@@ -37,6 +37,10 @@ type migrator struct {
 	files    fs.FS
 	provider *goose.Provider
 
+	// isCore is true for the log's own set. No foreign key refers to the tables that it drops, so the application's
+	// keys need not be checked.
+	isCore bool
+
 	// These fields describe the running migration. A database can have violations before the
 	// migration if it was written with foreign keys off.
 	foreignKeysOff bool
@@ -45,7 +49,7 @@ type migrator struct {
 }
 
 func newMigrator(db *sql.DB, set Migrations) (m *migrator, err error) {
-	m = &migrator{db: db}
+	m = &migrator{db: db, isCore: set.Table == coreTable}
 	if m.files, err = set.files(); err != nil {
 		return nil, err
 	}
@@ -66,7 +70,7 @@ func (m *migrator) run(ctx context.Context, file *goose.Source, afterwards strin
 	}
 
 	m.afterwards = afterwards
-	m.foreignKeysOff = mayRebuild(string(text))
+	m.foreignKeysOff = !m.isCore && mayRebuild(string(text))
 	if _, err := m.db.ExecContext(ctx, fmt.Sprint("PRAGMA foreign_keys = ", !m.foreignKeysOff)); err != nil {
 		return err
 	}

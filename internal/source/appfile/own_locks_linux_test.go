@@ -144,7 +144,7 @@ func TestCopyDuringImports(t *testing.T) {
 			fixture := newAppFixture(t, ddl, bankSchema)
 			fixture.disconnect()
 			file := fixture.newFile(appfile.Options{})
-			in, err := intake.New(fixture.db.Engine(), fixture.log.Engine(), file, intake.Options{From: intake.Beginning})
+			in, err := intake.New(fixture.db, fixture.log.Engine(), file, intake.Options{From: intake.Beginning})
 			require.NoError(t, err)
 			fixture.run(in)
 

@@ -24,7 +24,7 @@ func TestSeveralFiles(t *testing.T) {
 	var want int64 = 1
 	var intakes []*intake.Intake
 	for _, fixture := range []*appFixture{first, second, third} {
-		fixture.db, fixture.log = first.db, first.log
+		fixture.db, fixture.log = first.db.DB.Engine(), first.log
 		in := fixture.intake(intake.Options{Remove: new(false)})
 		intakes = append(intakes, in)
 		fixture.run(in)

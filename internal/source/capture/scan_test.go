@@ -425,7 +425,7 @@ func TestCopyIsReadOnlyWhereItDiffers(t *testing.T) {
 	f.exec(`UPDATE t SET name = '' WHERE id = 1`)
 	require.Contains(t, f.runRound().Reason, "its copy is damaged")
 	for query, index := range map[string]string{selectByIDs: " AND id", selectMissing: "position=? AND id", selectAfterID: " AND id", selectSpan: " AND position"} {
-		plan := strings.Join(testkit.QueryPlan(t, f.db.Reader(), query, []any{1, "[]", 0, 0}[:2+2*strings.Count(query, "?4")]...), "\n")
+		plan := strings.Join(testkit.QueryPlan(t, f.db.Reader().DB, query, []any{1, "[]", 0, 0}[:2+2*strings.Count(query, "?4")]...), "\n")
 		require.Contains(t, plan, index, query)
 		require.NotContains(t, plan, "TEMP B-TREE", query)
 	}
