@@ -182,46 +182,21 @@ func (s *orderSimulation) widenTypes() {
 	s.setTypes("*")
 	var reloaded struct{ Warnings []string }
 	require.NoError(s.t, json.Unmarshal([]byte(s.outlog(s.folder, "reload", "--json")), &reloaded))
-	passed := s.queryInt(`SELECT coalesce(max(through_position), 0) FROM outlog_skips`) // on a slow machine, the cursor may have got there
-	for n, e := range s.ledger[first:] {
-		e.mayLack = e.kind == "Placed"
-		s.withheld[first+n] = e.mayLack && int64(first+n) < passed
-	}
-	s.drain()
 	s.checkOrder()
 
-	var leftOut, passedOver []int
-	got := s.crm.acceptedEvents()
-	for n := first; n < len(s.ledger); n++ {
-		if _, arrived := got[n]; !arrived && s.withheld[n] {
-			passedOver = append(passedOver, n)
-		} else if !arrived {
-			leftOut = append(leftOut, n)
-		}
-	}
-	if at := slices.IndexFunc(reloaded.Warnings, func(w string) bool { return strings.Contains(w, "`outlog targets reset") }); at < 0 {
-		require.Empty(s.t, passedOver, "no warning counts the events that the cursor had passed")
-	} else {
-		var counted int
-		_, err := fmt.Sscanf(reloaded.Warnings[at], "crm leaves out %d earlier", &counted)
-		require.NoError(s.t, err)
-		require.GreaterOrEqual(s.t, counted, len(passedOver))
-		require.LessOrEqual(s.t, counted, len(s.ledger)-len(got), "it may count what earlier steps have left out, but nothing that has arrived")
-		reloaded.Warnings = slices.Delete(reloaded.Warnings, at, at+1)
-	}
-	if len(leftOut) == 0 {
+	dead := s.queryInt(`SELECT count(*) FROM outlog_parked WHERE state = 'dead'`)
+	if dead == 0 {
 		require.Empty(s.t, reloaded.Warnings)
+		s.drain()
 		return
 	}
 	require.Len(s.t, reloaded.Warnings, 1)
-	require.Contains(s.t, reloaded.Warnings[0], fmt.Sprintf("leaves out %d event", len(leftOut)))
+	require.Contains(s.t, reloaded.Warnings[0], fmt.Sprintf("keeps %d earlier event", dead))
+
+	for n, e := range s.ledger[first:] {
+		s.resent[first+n] = e.kind == "Placed"
+	}
 	advice := strings.Fields(strings.Split(reloaded.Warnings[0], "`")[1])
-	for n := range s.ledger { // the period begins at a whole second
-		s.resent[n] = true
-	}
-	for _, n := range leftOut {
-		s.ledger[n].mayLack = false
-	}
 	s.outlog(s.folder, advice[1:]...)
 	s.drain()
 }
