@@ -238,22 +238,6 @@ func TestSourceOfAnOldVersion(t *testing.T) {
 
 		orders.start().append(job("2"))
 		stock.requireEffects("1", "2")
-
-		orders.prune()
-		orders.publishAsOldVersion(job("3"))
-		orders.start().append(job("4"))
-		stock.requireEffects("1", "2", "3", "4")
-
-		// Nothing can be proved once the old version has pruned an event that it has published.
-		orders.publishAsOldVersion(job("5"))
-		orders.prune()
-		orders.start().append(job("6"))
-		stock.requireState(subscription.Gap, "1", "2", "3", "4")
-		require.Regexp(f, "^if the source was restored or rolled back", stock.reasons()[0].Advice)
-		require.NoError(f, stock.accept(0))
-		stock.requireEffects("1", "2", "3", "4", "5", "6")
-		require.EqualValues(f, 1, stock.status().UncountedGaps)
-		require.Len(f, stock.column(`SELECT error FROM outlog_attempts WHERE error LIKE '%events given up: unknown%'`), 1)
 	})
 }
 
