@@ -77,7 +77,8 @@ func newService(t *testing.T, tab context.Context) *service {
 	token, err := os.ReadFile(filepath.Join(dir, "app.db.outlog", "outlog.db.token"))
 	require.NoError(t, err)
 	loginLink := "http://" + ready.HTTP + "/status/?token=" + strings.TrimSpace(string(token))
-	require.NoError(t, chromedp.Run(tab, chromedp.Navigate(loginLink)))
+	_, err = chromedp.Run(tab, chromedp.Navigate(loginLink))
+	require.NoError(t, err)
 	s.operatorSession = &operatorSession{&shop{url: "http://" + ready.HTTP + "/status"}, tab, mouse}
 	return s
 }
