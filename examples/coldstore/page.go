@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	_ "embed"
 	"errors"
 	"html/template"
@@ -20,29 +21,39 @@ var pageTemplate = template.Must(template.New("page").Parse(pageText))
 func (m *monitor) routes() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", m.showPage)
+	mux.HandleFunc("GET /live", m.streamState)
 	mux.HandleFunc("POST /address", m.setAddress)
 	mux.HandleFunc("POST /retry/{id}", m.retryMail)
 	return http.NewCrossOriginProtection().Handler(mux)
 }
 
-func (m *monitor) showPage(w http.ResponseWriter, r *http.Request) {
-	var page struct {
-		Celsius  *float64
-		Address  *string
-		Failures []manage.Failure
-	}
+// pageData is what page.html shows.
+type pageData struct {
+	Celsius  *float64
+	Address  *string
+	Failures []manage.Failure
+}
+
+func (m *monitor) readPage(ctx context.Context) (page pageData, err error) {
 	const query = `SELECT (SELECT celsius FROM readings ORDER BY id DESC LIMIT 1), (SELECT value FROM settings WHERE name = 'address')`
-	if err := m.node.Store().Reader().QueryRowContext(r.Context(), query).Scan(&page.Celsius, &page.Address); err != nil {
-		http.Error(w, err.Error(), http.StatusInternalServerError)
-		return
+	if err := m.node.Store().Reader().QueryRowContext(ctx, query).Scan(&page.Celsius, &page.Address); err != nil {
+		return page, err
 	}
 
-	for failure, err := range manage.Failures(r.Context(), m.node, manage.Filter{Consumer: "mail"}) {
+	for failure, err := range manage.Failures(ctx, m.node, manage.Filter{Consumer: "mail"}) {
 		if err != nil {
-			http.Error(w, err.Error(), http.StatusInternalServerError)
-			return
+			return page, err
 		}
 		page.Failures = append(page.Failures, failure)
+	}
+	return page, nil
+}
+
+func (m *monitor) showPage(w http.ResponseWriter, r *http.Request) {
+	page, err := m.readPage(r.Context())
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
 	}
 
 	if err := pageTemplate.Execute(w, page); err != nil {

@@ -18,7 +18,7 @@ const fanCount = 100_000
 func (f *Feed) serveForm(w http.ResponseWriter, r *http.Request) {
 	page := f.newPage(r)
 	author, err := f.submit(w, r, page.User)
-	hasUnsentPost := r.PostForm.Get("do") == "fans" && r.PostForm.Get("body") != ""
+	hasUnsentPost := r.PostForm.Get("do") != "post" && r.PostForm.Get("body") != ""
 	if err == nil {
 		page.Author = author
 		if !hasUnsentPost {

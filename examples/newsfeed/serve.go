@@ -2,16 +2,12 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
-	"log/slog"
 	"net"
 	"net/http"
 	"net/url"
-	"os"
-	"time"
 
+	"outlog/command"
 	"outlog/node"
 	"outlog/ops"
 	"outlog/store"
@@ -20,56 +16,20 @@ import (
 // opsPrefix is the path of the console, the health checks and the metrics.
 const opsPrefix = "/outlog"
 
-// serve runs the service and its HTTP server until ctx ends.
-func serve(ctx context.Context, dir, listen string, out io.Writer) (err error) {
-	if !isLoopback(listen) {
-		return fmt.Errorf("listen on %q: the example has no accounts or token; use an address such as 127.0.0.1:8081",
-			listen)
-	}
+// newProgram returns the service as a program.
+func newProgram(dir, listen string) command.Program {
+	return command.Program{
+		Node:   node.Options{Dir: dir, Migrations: []store.Migrations{migrations()}},
+		Listen: listen,
+		Setup: func(_ context.Context, n *node.Node) (http.Handler, error) {
+			if !isLoopback(listen) {
+				return nil, fmt.Errorf("listen on %q: the example has no accounts; use an address such as 127.0.0.1:8081", listen)
+			}
 
-	n, err := node.Open(ctx, node.Options{
-		Dir:        dir,
-		Migrations: []store.Migrations{migrations()},
-		Logger:     slog.New(slog.NewTextHandler(os.Stderr, nil)),
-	})
-	if err != nil {
-		return err
+			f, err := New(n)
+			return f.handler(), err
+		},
 	}
-	defer func() { err = errors.Join(err, n.Close()) }()
-
-	f, err := New(n)
-	if err != nil {
-		return err
-	}
-	ln, err := net.Listen("tcp", listen)
-	if err != nil {
-		return err
-	}
-	defer ln.Close()
-	if err := n.Announce(ln.Addr().String() + opsPrefix); err != nil { // for commands such as `outlog verify`
-		n.Logger("http").Warn("the outlog command cannot find this server", "error", err)
-	}
-	fmt.Fprintf(out, "http://%s\n", ln.Addr())
-
-	server := &http.Server{
-		Handler:      f.handler(),
-		ReadTimeout:  30 * time.Second,
-		WriteTimeout: time.Minute,
-		BaseContext:  func(net.Listener) context.Context { return ctx }, // ends the clients that follow the log
-	}
-	results := make(chan error, 2)
-
-	// The node must outlive the last request, so the deferred Close stops it instead of ctx.
-	go func() { results <- n.Run(context.WithoutCancel(ctx)) }()
-	go func() { results <- server.Serve(ln) }()
-	select {
-	case err = <-results:
-	case <-ctx.Done():
-	}
-
-	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
-	defer cancel()
-	return errors.Join(err, server.Shutdown(shutdownCtx))
 }
 
 // handler returns the service's routes. It rejects unknown host names, so

@@ -18,7 +18,7 @@ import (
 // TestCommandsDoNotInheritAnIgnoredSIGPIPE: a pipeline in a command would never end.
 func TestCommandsDoNotInheritAnIgnoredSIGPIPE(t *testing.T) {
 	testkit.NeedsPrograms(t, "sh")
-	_, stop := handleSignals(false)
+	_, stop := HandleSignals(false)
 	defer stop()
 	require.EqualError(t, exec.CommandContext(t.Context(), "sh", "-c", "kill -PIPE $$").Run(), "signal: broken pipe")
 }

@@ -157,8 +157,11 @@ func TestExamples(t *testing.T) {
 	t.Run("a post reaches its follower", func(t *testing.T) {
 		feed := startExample(t, buildProgram(t, "./examples/newsfeed"))
 		page := openPage(t, examplePhoneWidth, feed.url("/"))
+		resultOf(t, page, chromedp.Evaluate[string](`document.querySelector('[name=body]').value = 'half a thought'`))
 		keyboard(t, page, button("Follow"), "")
 		awaitText(t, page, "reader follows star")
+		require.Equal(t, "half a thought", resultOf(t, page, chromedp.Evaluate[string](`document.querySelector('[name=body]').value`)))
+		resultOf(t, page, chromedp.Evaluate[string](`document.querySelector('[name=body]').value = ''`))
 		keyboard(t, page, button("Give the author 100,000 followers"), "")
 		awaitText(t, page, "made-up followers")
 

@@ -1,4 +1,5 @@
-package outbox
+// Package hidden finds the values that encoding/json drops without an error.
+package hidden
 
 import (
 	"bytes"
@@ -7,19 +8,18 @@ import (
 	"reflect"
 )
 
-// checkNothingHidden refuses data that has lost a value in its JSON encoding: a struct that is not zero, but was
-// encoded as {} because it has no exported field.
-func checkNothingHidden(data any, encoded []byte) error {
+// Advice says what to do about a hidden value.
+const Advice = `export its fields, give it a MarshalJSON method, or tag the field with json:"-"`
+
+// Find returns the type of a value that data has lost in its JSON encoding, or nil. That is a struct that is
+// not zero, but was encoded as {} because it has no exported field.
+func Find(data any, encoded []byte) reflect.Type {
 	if !bytes.Contains(encoded, []byte("{}")) {
 		return nil
 	}
 
 	search := hiddenSearch{visited: map[visitedPointer]bool{}}
-	if hidden := search.find(reflect.ValueOf(data), false); hidden != nil {
-		return invalidField("Data", "", "has a value of type %s, which would be stored as {}; "+
-			`export its fields, give it a MarshalJSON method, or tag the field with json:"-"`, hidden)
-	}
-	return nil
+	return search.find(reflect.ValueOf(data), false)
 }
 
 // hiddenSearch visits the values that encoding/json has encoded.
