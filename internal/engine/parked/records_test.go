@@ -134,7 +134,7 @@ func TestStatsAreBounded(t *testing.T) {
 
 // TestUntriedIsSearchedFromTheNewest: the search reads the end of an index, and sorts nothing.
 func TestUntriedIsSearchedFromTheNewest(t *testing.T) {
-	plan := strings.Join(testkit.QueryPlan(t, newQueueFixture(t, false).db.Reader(), selectUntried, "c", 1, 10, 3, "", false), "\n")
+	plan := strings.Join(testkit.QueryPlan(t, newQueueFixture(t, false).db.Reader(), selectUntried.ofAll, "c", 1, 10, 3), "\n")
 	require.Contains(t, plan, "outlog_parked_waiting (consumer=? AND state=?)")
 	require.NotContains(t, plan, "TEMP B-TREE")
 }
