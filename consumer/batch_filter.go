@@ -35,8 +35,10 @@ func (f *pageFilter) block(aggregate outbox.Aggregate) {
 // and those that wait for a parked event. It returns errRowChanged if the log has gained an event
 // within the page since the page was read, as a mirror's log can.
 func (f *pageFilter) load(
-	ctx context.Context, tx *store.Tx, opts *Options, row consumerRow, page []outbox.Record, anyParked bool,
+	ctx context.Context, tx *store.Tx, opts *Options, row consumerRow, plan *batchPlan, anyParked bool,
 ) error {
+	page := plan.page
+
 	// The inbox is sorted by event id. If it has no id between the page's lowest and highest, no
 	// event of the page was applied, and the events need not be looked up one by one.
 	lowestID, highestID := page[0].EventID, page[0].EventID
@@ -48,7 +50,7 @@ func (f *pageFilter) load(
 	args := []any{opts.Name, row.position, page[len(page)-1].Position}
 	var isComplete, overlapsInbox bool
 	err := tx.Scan(ctx, selectPageSummary, append(args, lowestID, highestID), func(columns []driver.Value) bool {
-		isComplete = columns[0] == int64(len(page))
+		isComplete = plan.isSparse || columns[0] == int64(len(page))
 		overlapsInbox = columns[1] != int64(0)
 		return true
 	})

@@ -2,6 +2,7 @@ package dispatch
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"outlog/internal/engine/parked"
@@ -17,6 +18,9 @@ const (
 
 	// joinTime is how long a shared transaction waits for other members whose timers have fired too.
 	joinTime = 5 * time.Millisecond
+
+	// cursorJoinTime replaces it for the consumers that one append has woken.
+	cursorJoinTime = 3 * time.Millisecond
 )
 
 // flushSchedule is a series of evenly spaced times. With an interval of 0, any time is on schedule.
@@ -58,38 +62,66 @@ func (g *Group) commit(ctx context.Context, work func(*store.Tx) error) error {
 	if g.targets.Load() < 2 {
 		return g.db.UpdateLazy(ctx, work)
 	}
+	return g.checkpoints.commit(ctx, g.db, work, func() { time.Sleep(joinTime) })
+}
 
+// HasManyMembers reports whether sharing transactions saves enough writes to be worth a wait.
+func (g *Group) HasManyMembers() bool {
 	g.mu.Lock()
-	shared := g.openTx
+	defer g.mu.Unlock()
+	return len(g.members) > parked.FewTargets
+}
+
+// CommitCursorMove is like commit, for a consumer that only passes events of other types. A value from
+// appends ends the wait for other members, so that it does not delay a new event.
+func (g *Group) CommitCursorMove(ctx context.Context, work func(*store.Tx) error, appends <-chan struct{}) error {
+	return g.cursorMoves.commit(ctx, g.db, work, func() {
+		select {
+		case <-appends:
+		case <-time.After(cursorJoinTime):
+		}
+	})
+}
+
+// txSharer gathers the work of concurrent callers into one transaction.
+type txSharer struct {
+	mu   sync.Mutex
+	open *sharedTx // the transaction that callers can still join, or nil
+}
+
+// commit runs work in a shared transaction. Others can join while the first caller is in awaitOthers.
+func (s *txSharer) commit(ctx context.Context, db *store.Engine, work func(*store.Tx) error, awaitOthers func()) error {
+	s.mu.Lock()
+	shared := s.open
 	isLeader := shared == nil
 	if isLeader {
 		shared = &sharedTx{done: make(chan struct{})}
-		g.openTx = shared
+		s.open = shared
 	}
 	shared.work = append(shared.work, work)
-	g.mu.Unlock()
+	s.mu.Unlock()
 
 	if isLeader {
-		g.runSharedTx(context.WithoutCancel(ctx), shared)
+		awaitOthers()
+		s.run(context.WithoutCancel(ctx), db, shared)
 	}
 	<-shared.done
 
 	if shared.workFailed {
-		return g.db.UpdateLazy(ctx, work)
+		return db.UpdateLazy(ctx, work)
 	}
 	return shared.err
 }
 
-// runSharedTx waits for other members to join a transaction, and then runs it.
-func (g *Group) runSharedTx(ctx context.Context, shared *sharedTx) {
+// run closes a transaction to further callers, and commits it.
+func (s *txSharer) run(ctx context.Context, db *store.Engine, shared *sharedTx) {
 	defer close(shared.done)
 
-	time.Sleep(joinTime)
-	g.mu.Lock()
-	g.openTx = nil
-	g.mu.Unlock()
+	s.mu.Lock()
+	s.open = nil
+	s.mu.Unlock()
 
-	shared.err = g.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+	shared.err = db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		for _, work := range shared.work {
 			if err := work(tx); err != nil {
 				shared.workFailed = true
