@@ -42,11 +42,15 @@ func (t *pruneThrottle) recordRound(duration, interval time.Duration) {
 // shortenPauses shortens the pauses until a round ends within its interval.
 func (t *pruneThrottle) shortenPauses() { t.slowRounds = max(t.slowRounds, slowRoundsUntilCatchUp) }
 
+// isOnlyWriter reports whether a command prunes while no service runs.
+func (t *pruneThrottle) isOnlyWriter() bool {
+	return t.commandDBPath != "" && !platform.MayBeOwned(t.commandDBPath)
+}
+
 // pause leaves the database to other writers after a transaction of the given duration. It sleeps
 // for a multiple of that duration, up to a second. A command does not pause if no service runs.
 func (t *pruneThrottle) pause(ctx context.Context, duration time.Duration) error {
-	isOnlyWriter := t.commandDBPath != "" && !platform.MayBeOwned(t.commandDBPath)
-	if isOnlyWriter {
+	if t.isOnlyWriter() {
 		return ctx.Err()
 	}
 
