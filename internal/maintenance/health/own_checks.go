@@ -35,6 +35,14 @@ func (r *Report) AddOwn(reason Reason) {
 	r.reasons[i].Advice = joinDistinct(r.reasons[i].Advice, reason.Advice)
 }
 
+// AddOwn adds the reasons of a program's checks to those that Gather has stored, and returns all of them.
+func (f *Facts) AddOwn(reasons []Reason) []Reason {
+	for _, reason := range reasons {
+		f.gathered.AddOwn(reason)
+	}
+	return f.gathered.reasons
+}
+
 // joinDistinct appends a text to a list of texts, unless it is empty or listed already.
 func joinDistinct(list, text string) string {
 	const separator = "; "
