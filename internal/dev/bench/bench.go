@@ -43,6 +43,9 @@ type Size struct {
 	growthCounts   []int    // numbers of targets, and of captured tables
 	fileCounts     []int    // numbers of application files
 	scenarios      []string // the default for Options.Only
+
+	operationEvents  []int // log sizes for the scenario operations
+	operationRepeats int   // how often that scenario repeats a single call
 }
 
 // These are the available sizes.
@@ -72,6 +75,9 @@ var (
 		growthCounts:   []int{1, 10, 100},
 		fileCounts:     []int{10, 100},
 		scenarios:      Scenarios(),
+
+		operationEvents:  []int{2000, 20_000},
+		operationRepeats: 50,
 	}
 
 	// Full has the longest rounds, and the largest logs and tables.
@@ -90,6 +96,9 @@ var (
 		growthCounts:   []int{1, 10, 100},
 		fileCounts:     []int{10, 100, 1000},
 		scenarios:      Scenarios(),
+
+		operationEvents:  []int{10_000, 100_000},
+		operationRepeats: 200,
 	}
 )
 
@@ -129,6 +138,7 @@ func (b *Bench) allScenarios() []scenario {
 		{"quiet", 1, b.benchQuiet},
 		{"capture", 2 * len(b.size.capturedRows), b.benchCapture},
 		{"growth", 2 + len(b.size.fileCounts), b.benchGrowth},
+		{"operations", len(operations) * len(b.size.operationEvents), b.benchOperations},
 		{"idle", 1, b.benchIdle},
 		{"pending", 1, b.benchPending},
 		{"large", 2, b.benchLarge},

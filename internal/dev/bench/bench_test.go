@@ -82,10 +82,10 @@ func runBeside(ctx context.Context, dir string) (Process, error) {
 	}
 }
 
-// TestEveryScenarioMeasures runs all but idle, which is long for a test, and growth, which has its own.
+// TestEveryScenarioMeasures runs all but idle, which is long for a test, and those that have their own.
 func TestEveryScenarioMeasures(t *testing.T) {
 	testkit.OnlyWhole(t)
-	names := slices.DeleteFunc(Scenarios(), func(name string) bool { return name == "idle" || name == "growth" })
+	names := slices.DeleteFunc(Scenarios(), func(name string) bool { return name == "idle" || name == "growth" || name == "operations" })
 	b, err := New(Options{Dir: t.TempDir(), Size: tiny, Only: names, Service: shopService(), StartRun: runBeside})
 	require.NoError(t, err)
 	steps := 0
@@ -130,6 +130,29 @@ func TestGrowthMeasures(t *testing.T) {
 	require.Contains(t, values, "growth with targets: written per day of outage, with 2")
 	require.Positive(t, values["growth with captured tables: written per event, with 2"])
 	require.Positive(t, values["growth with files: restart: time to an event of every file, with 3 / with 2"])
+}
+
+func TestOperationsMeasure(t *testing.T) {
+	size := Size{operationEvents: []int{100, 200}, operationRepeats: 2}
+	b, err := New(Options{Dir: t.TempDir(), Size: size, Only: []string{"operations"}})
+	require.NoError(t, err)
+
+	steps := 0
+	report, err := b.Run(testkit.Limited(t), func() { steps++ })
+	require.NoError(t, err)
+
+	require.Equal(t, b.Steps(), steps)
+	values := map[string]float64{}
+	for _, f := range report.Figures {
+		require.NotContains(t, values, f.Name)
+		values[f.Name] = f.Value
+	}
+	for _, op := range operations {
+		if runtime.GOOS == "linux" { // Elsewhere a cost may be too small to see, or not be counted.
+			require.Positive(t, values[op.name+", with 200 / "+op.baseline], op.name)
+			require.Positive(t, values[op.name+", with 200 / with 100"], op.name)
+		}
+	}
 }
 
 // TestGrowthComparesLastWithFirstCount, unless the first is zero, because JSON has no infinity.
