@@ -42,7 +42,7 @@ var operations = []operation{
 	{"WaitApplied for a Do route, by the clock", "µs", "Apply", measureWaitForDo},
 	{"prune", "µs", "DELETE", measurePrune},
 	{"resend", "µs", "a copy of the rows", measureResend},
-	{"a Parquet archive", "KB", "NDJSON", measureParquet},
+	{"an event of 18 KB in a Parquet archive", "KB", "NDJSON", measureParquet},
 	{"/metrics with a backlog", "µs", "no backlog", measureMetrics},
 	{"the delivered list of a consumer of a rare type", "µs", "WHERE", measureDeliveredList},
 	{"Node.Follow", "µs", "SELECT", measureFollow},

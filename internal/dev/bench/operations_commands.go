@@ -158,6 +158,6 @@ func measureParquet(ctx context.Context, w *workbench, n int) (cost, baseline fl
 			}
 			kilobytes += float64(info.Size()) / 1000
 		}
-		return kilobytes, nil
+		return kilobytes / float64(n/packed), nil
 	})
 }
