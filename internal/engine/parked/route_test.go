@@ -2,6 +2,9 @@ package parked
 
 import (
 	"context"
+	"os"
+	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -57,4 +60,25 @@ func TestParkedEventsFollowTheStoredTypes(t *testing.T) {
 	forApply, forDo = dueWith(`["Placed", "Placed\u001forder"]`, "b")
 	require.Zero(t, forApply, "the pair is an exception to its type")
 	require.Equal(t, 3, forDo)
+}
+
+// A row without its route would never become due for a consumer with both kinds of routes.
+func TestEveryInsertSetsTheRoute(t *testing.T) {
+	files, err := filepath.Glob("*.go")
+	require.NoError(t, err)
+
+	inserts := 0
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		require.NoError(t, err)
+		if strings.HasSuffix(file, "_test.go") {
+			continue
+		}
+
+		for _, columns := range regexp.MustCompile(`INTO outlog_parked \([^)]*\)`).FindAllString(string(text), -1) {
+			require.Contains(t, columns, "route)", file)
+			inserts++
+		}
+	}
+	require.Positive(t, inserts)
 }
