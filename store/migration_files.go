@@ -3,6 +3,7 @@ package store
 import (
 	"fmt"
 	"io/fs"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -22,8 +23,8 @@ func (o Options) checkMigrationFiles() error {
 	return nil
 }
 
-// checkSharedTables refuses two sets that record the same number in one table, because only one of the two files
-// would run.
+// checkSharedTables refuses two sets that record different files under one number in one table, because only
+// one of the two would run.
 func (o Options) checkSharedTables() error {
 	sets := o.migrationSets()
 	for i, set := range sets {
@@ -40,17 +41,17 @@ func (o Options) checkSharedTables() error {
 }
 
 func checkNoSharedVersion(a, b Migrations) error {
-	versionsA, err := fileVersions(a)
+	filesA, err := readMigrationFiles(a)
 	if err != nil {
 		return err
 	}
-	versionsB, err := fileVersions(b)
+	filesB, err := readMigrationFiles(b)
 	if err != nil {
 		return err
 	}
 
-	for _, version := range versionsA {
-		if version > 0 && slices.Contains(versionsB, version) {
+	for _, version := range slices.Sorted(maps.Keys(filesA)) {
+		if other, isShared := filesB[version]; isShared && other != filesA[version] {
 			return invalidOptionError("Migrations.Table", a.Table,
 				fmt.Sprintf("different for each set, because two sets have a file with the number %d", version))
 		}
@@ -64,6 +65,14 @@ var gooseUpPattern = regexp.MustCompile(`(?mi)^\s*--\s*\+goose\s+Up\b`)
 // fileVersions returns the versions of a migration set's files. The result always includes 0, so
 // that it has a maximum.
 func fileVersions(set Migrations) ([]int64, error) {
+	files, err := readMigrationFiles(set)
+	return slices.AppendSeq([]int64{0}, maps.Keys(files)), err
+}
+
+type migrationFile struct{ name, text string }
+
+// readMigrationFiles returns the files of a migration set by their versions.
+func readMigrationFiles(set Migrations) (map[int64]migrationFile, error) {
 	files, err := set.files()
 	if err != nil {
 		return nil, fmt.Errorf("migrations of %s: %w", set.Table, err)
@@ -73,7 +82,7 @@ func fileVersions(set Migrations) ([]int64, error) {
 		return nil, err
 	}
 
-	versions := []int64{0}
+	byVersion := map[int64]migrationFile{}
 	for _, name := range names {
 		version, err := goose.NumericComponent(name)
 		if err != nil {
@@ -87,7 +96,7 @@ func fileVersions(set Migrations) ([]int64, error) {
 		if !gooseUpPattern.Match(text) {
 			return nil, invalidOptionError("Migrations", name, "a file with the line `-- +goose Up` above its statements")
 		}
-		versions = append(versions, version)
+		byVersion[version] = migrationFile{name: name, text: string(text)}
 	}
-	return versions, nil
+	return byVersion, nil
 }
