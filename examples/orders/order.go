@@ -62,6 +62,8 @@ func checkName(field, value string) error {
 	switch {
 	case strings.TrimSpace(value) == "":
 		return badRequest(field, "must not be empty")
+	case strings.Trim(value, " ") != value:
+		return badRequest(field, "must not begin or end with a space")
 	case len(value) > MaxNameBytes:
 		return badRequest(field, fmt.Sprintf("has %d bytes, the limit is %d", len(value), MaxNameBytes))
 	case strings.ContainsFunc(value, isForbidden):

@@ -114,6 +114,11 @@ func (s *Service) submit(w http.ResponseWriter, r *http.Request, next *url.URL) 
 		return badRequest("body", fmt.Sprintf("must be a URL-encoded form of at most %d bytes", maxBodyBytes))
 	}
 
+	// A phone's keyboard adds a space after a word.
+	for _, values := range r.PostForm {
+		values[0] = strings.TrimSpace(values[0])
+	}
+
 	switch r.PostForm.Get("do") {
 	case "place":
 		return s.submitOrder(r, next)
