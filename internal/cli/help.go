@@ -34,7 +34,7 @@ The commands call a consumer a target.`,
 	mainCommands: []string{
 		"status", "targets", "deliveries", "explain", "doctor", "events", "history",
 		"retry", "discard", "resend", "pause", "resume",
-		"backup", "prune", "verify",
+		"backup", "restore", "prune", "verify",
 	},
 }
 

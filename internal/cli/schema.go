@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"os"
 
 	"outlog/internal/admin/schemadiff"
 	"outlog/internal/base/human"
+	"outlog/internal/base/platform"
 )
 
 type schemaCmd struct {
@@ -33,7 +33,7 @@ func (c *schemaCheckCmd) AfterApply() (err error) {
 }
 
 func readSchema(path string) (schemadiff.Schema, error) {
-	text, err := os.ReadFile(path)
+	text, err := platform.ReadText(path)
 	if err != nil {
 		return schemadiff.Schema{}, err
 	}

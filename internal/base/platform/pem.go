@@ -10,9 +10,9 @@ import (
 // maxPEMBytes limits how much of a certificate file is read.
 const maxPEMBytes = 4 << 20
 
-// ReadPEM reads a file with certificates or keys. It removes the byte order marks of editors on
-// Windows, because package pem skips a block that follows one. A bundle that was concatenated from
-// such files has one before each block.
+// ReadPEM reads a file with certificates or keys, as TextReader does. It also removes byte order marks inside the
+// file, because package pem skips a block that follows one. A bundle that was concatenated from several files has
+// one before each block.
 func ReadPEM(path string) ([]byte, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -20,7 +20,7 @@ func ReadPEM(path string) ([]byte, error) {
 	}
 	defer file.Close()
 
-	text, err := io.ReadAll(io.LimitReader(file, maxPEMBytes))
+	text, err := io.ReadAll(io.LimitReader(TextReader(file), maxPEMBytes))
 	if err != nil {
 		return nil, err
 	}

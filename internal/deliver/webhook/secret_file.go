@@ -33,7 +33,7 @@ func GeneratedSecret(dir, target string) (Secret, error) {
 // readOrCreateSecretFile returns the contents of a secret file. If the file is missing, it is
 // created with a new secret.
 func readOrCreateSecretFile(dir, path string) ([]byte, error) {
-	text, err := os.ReadFile(path)
+	text, err := platform.ReadText(path)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return text, err
 	}
@@ -41,7 +41,7 @@ func readOrCreateSecretFile(dir, path string) ([]byte, error) {
 	if err := createSecretFile(dir, path, NewSecret()); err != nil {
 		return nil, err
 	}
-	return os.ReadFile(path) // Another process may have created the file first.
+	return platform.ReadText(path) // Another process may have created the file first.
 }
 
 // generatedSecretFor returns the generated secret that a target signs with.

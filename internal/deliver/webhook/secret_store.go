@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 
 	"outlog/internal/base/platform"
@@ -119,7 +118,7 @@ func readStoredSecrets(ctx context.Context, q store.Querier) (map[string]string,
 }
 
 func readSecretFile(path string) (s Secret, isValid bool) {
-	text, err := os.ReadFile(path)
+	text, err := platform.ReadText(path)
 	if err != nil {
 		return Secret{}, false
 	}

@@ -124,7 +124,7 @@ func (n Options) ConnectOptions() (opts []nats.Option) {
 		opts = append(opts, nats.CustomInboxPrefix(InboxPrefix(n.Name)))
 	}
 	if n.Creds != "" {
-		opts = append(opts, nats.UserCredentials(n.Creds))
+		opts = append(opts, n.credentialsOption())
 	}
 	if n.Token != "" {
 		opts = append(opts, nats.Token(n.Token))

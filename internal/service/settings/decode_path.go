@@ -3,7 +3,6 @@ package settings
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -25,7 +24,7 @@ func (d *decoder) decodePath(text string, mustExist, allowsGlob bool) (string, e
 	if isMangledByEscapes(literalPath) {
 		return "", errMangledPath
 	}
-	if exists(literalPath) {
+	if platform.Exists(literalPath) {
 		return literalPath, nil
 	}
 
@@ -40,7 +39,7 @@ func (d *decoder) decodePath(text string, mustExist, allowsGlob bool) (string, e
 	switch {
 	case d.service == Serve:
 		return path, nil // The checks below apply only to `outlog run`.
-	case exists(path), isPlainGlob:
+	case platform.Exists(path), isPlainGlob:
 		return path, nil
 	case unexpandedPath.MatchString(text):
 		return "", errUnexpandedPath
@@ -73,11 +72,6 @@ func (d *decoder) resolvePath(path string) string {
 		return path
 	}
 	return platform.FromDir(filepath.Dir(d.File), path)
-}
-
-func exists(path string) bool {
-	_, err := os.Stat(path)
-	return !errors.Is(err, fs.ErrNotExist)
 }
 
 // decodeCommand returns a program and its arguments. It expands variables only in the program's

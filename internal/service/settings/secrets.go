@@ -101,11 +101,7 @@ func (d *decoder) readSecretFile(name string) (string, error) {
 		return "", err
 	}
 
-	if slices.Contains(text, 0) {
-		return "", fmt.Errorf("%s is binary or UTF-16; save it as UTF-8 text", name)
-	}
-	// Editors on Windows add a byte order mark.
-	value := strings.TrimSpace(strings.TrimPrefix(string(text), "\uFEFF"))
+	value := strings.TrimSpace(string(text))
 	if value == "" {
 		return "", fmt.Errorf("%s is empty", name)
 	}
