@@ -5,6 +5,8 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+
+	"outlog/internal/base/sqlcode"
 )
 
 // AddForeignKeys checks the foreign keys too. The error is a Damage if one of outlog's own tables violates one.
@@ -34,7 +36,7 @@ func (r *Report) AddForeignKeys(ctx context.Context, q Querier) error {
 
 // findOrphan describes the first row of a table that violates a foreign key, or returns "".
 func findOrphan(ctx context.Context, q Querier, table string) (violation string, err error) {
-	rows, err := q.QueryContext(ctx, `PRAGMA main.foreign_key_check(`+quote(table)+`)`)
+	rows, err := q.QueryContext(ctx, `PRAGMA main.foreign_key_check(`+sqlcode.QuoteName(table)+`)`)
 	if err != nil {
 		return "", err
 	}

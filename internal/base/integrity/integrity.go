@@ -98,7 +98,7 @@ type checker struct {
 // checkEachTable checks the tables one by one, because some need the application.
 func (c *checker) checkEachTable(ctx context.Context) error {
 	for _, table := range c.schema.tables {
-		err := forEachFinding(ctx, c.q, `integrity_check(`+quote(table)+`)`, c.judge)
+		err := forEachFinding(ctx, c.q, `integrity_check(`+sqlcode.QuoteName(table)+`)`, c.judge)
 		if NeedsApplication(err) && !c.schema.isOwn[table] {
 			c.report.Skipped = append(c.report.Skipped, table)
 			err = c.checkPagesOf(ctx, table)
@@ -112,7 +112,7 @@ func (c *checker) checkEachTable(ctx context.Context) error {
 
 // checkPagesOf checks a table without its indexes' values, unless even that needs the application.
 func (c *checker) checkPagesOf(ctx context.Context, table string) error {
-	err := forEachFinding(ctx, c.q, `quick_check(`+quote(table)+`)`, checkPages)
+	err := forEachFinding(ctx, c.q, `quick_check(`+sqlcode.QuoteName(table)+`)`, checkPages)
 	if NeedsApplication(err) {
 		return nil
 	}
@@ -181,8 +181,6 @@ func forEachRow(ctx context.Context, q Querier, query string, visit func(*sql.Ro
 	}
 	return rows.Err()
 }
-
-func quote(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }
 
 // IsDamage reports whether an error of this package proves damage.
 func IsDamage(err error) bool {

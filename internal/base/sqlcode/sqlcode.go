@@ -1,4 +1,4 @@
-// Package sqlcode reads SQLite's result code from an error.
+// Package sqlcode reads SQLite's result code from an error, and quotes its identifiers.
 package sqlcode
 
 import (

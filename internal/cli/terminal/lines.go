@@ -6,6 +6,8 @@ import (
 	"os"
 	"strings"
 
+	"outlog/internal/base/platform"
+
 	"golang.org/x/term"
 )
 
@@ -59,7 +61,7 @@ func terminalOf(w io.Writer) *os.File {
 	if s, ok := w.(*Screen); ok {
 		w = s.file
 	}
-	if f, ok := w.(*os.File); ok && IsFile(f) {
+	if f, ok := w.(*os.File); ok && platform.IsTerminal(f) {
 		return f
 	}
 	return nil

@@ -4,6 +4,8 @@ import (
 	"io"
 	"os"
 
+	"outlog/internal/base/platform"
+
 	"github.com/schollz/progressbar/v3"
 )
 
@@ -25,7 +27,7 @@ func NewSpinner(w io.Writer, description string) Progress { return newBar(w, -1,
 
 func newBar(w io.Writer, total int, description string, options ...progressbar.Option) Progress {
 	f, ok := w.(*os.File)
-	if !ok || !IsFile(f) {
+	if !ok || !platform.IsTerminal(f) {
 		return Progress{}
 	}
 

@@ -3,10 +3,7 @@ package terminal
 import (
 	"encoding/json"
 	"io"
-	"os"
 	"text/tabwriter"
-
-	"github.com/mattn/go-isatty"
 
 	"outlog/internal/base/utc"
 )
@@ -24,8 +21,3 @@ func NewTable(w io.Writer) *tabwriter.Writer { return tabwriter.NewWriter(w, 0, 
 // NewList is NewTable for many rows under a heading. Put the least important columns last: a
 // narrow terminal cuts them off.
 func NewList(w io.Writer) *tabwriter.Writer { return NewTable(Truncate(w)) }
-
-// IsFile reports whether a file is a terminal.
-func IsFile(f *os.File) bool {
-	return isatty.IsTerminal(f.Fd()) || isatty.IsCygwinTerminal(f.Fd())
-}

@@ -121,9 +121,6 @@ func QueryTexts(ctx context.Context, db *sql.DB, query string) ([]string, error)
 	return store.All(ctx, db, scan, query)
 }
 
-// QuoteName quotes the name of a table for SQL.
-func QuoteName(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }
-
 // OpenToRead opens any SQLite file. It takes no lock that could block a writer, and creates no -wal.
 func OpenToRead(path string) (*sql.DB, error) { return open(path, ReadOnlyMode(path)) }
 

@@ -100,7 +100,7 @@ func ignoredFileWarnings(usedFile string) []string {
 		return []string{fmt.Sprintf("%s is not read, because the flags describe the service; "+
 			"add --file %[1]s to combine both", localFile)}
 	}
-	if usedFile == run.FileName && exists(shortFileName) {
+	if usedFile == run.FileName && isVisible(shortFileName) {
 		return []string{"outlog.yml is not read, because outlog.yaml exists; remove one of them"}
 	}
 	return nil
@@ -255,5 +255,5 @@ func isMissingLocally(err error) bool {
 	if err == nil {
 		return false
 	}
-	return errors.Is(err, fs.ErrNotExist) || !exists(".")
+	return errors.Is(err, fs.ErrNotExist) || !isVisible(".")
 }

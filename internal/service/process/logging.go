@@ -6,11 +6,9 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"os"
 	"time"
 
-	"github.com/mattn/go-isatty"
-
+	"outlog/internal/base/platform"
 	"outlog/internal/service/program"
 	"outlog/internal/service/settings"
 )
@@ -66,6 +64,5 @@ func isTerminal(w io.Writer) bool {
 	if q, ok := w.(*LogQueue); ok {
 		w = q.out
 	}
-	f, isFile := w.(*os.File)
-	return isFile && (isatty.IsTerminal(f.Fd()) || isatty.IsCygwinTerminal(f.Fd()))
+	return platform.IsTerminal(w)
 }

@@ -5,6 +5,8 @@ import (
 	"database/sql"
 	"fmt"
 
+	"outlog/internal/base/sqlcode"
+
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/maintenance/backups"
@@ -60,7 +62,7 @@ func copyCaptureTables(ctx context.Context, db *sql.DB, oldPath string) error {
 
 	script := `BEGIN;`
 	for _, table := range tables {
-		script += fmt.Sprintf(`DELETE FROM main.%[1]s; INSERT INTO main.%[1]s SELECT * FROM old.%[1]s;`, backups.QuoteName(table))
+		script += fmt.Sprintf(`DELETE FROM main.%[1]s; INSERT INTO main.%[1]s SELECT * FROM old.%[1]s;`, sqlcode.QuoteName(table))
 	}
 	_, err = db.ExecContext(ctx, script+`COMMIT`)
 	return err

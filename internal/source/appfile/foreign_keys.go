@@ -6,6 +6,8 @@ import (
 	"encoding/json"
 	"fmt"
 
+	"outlog/internal/base/sqlcode"
+
 	"outlog/store"
 )
 
@@ -55,7 +57,7 @@ func (t *outboxTable) checkUnreferenced(ctx context.Context, q store.Querier, nu
 			SELECT parent.%[1]s
 			FROM %[2]s parent JOIN %[3]s child ON %[4]s
 			WHERE parent.%[1]s IN (SELECT value FROM json_each(?))
-			LIMIT 1`, t.quotedKey, t.quotedName, quoteIdentifier(key.childTable), key.joinCondition)
+			LIMIT 1`, t.quotedKey, t.quotedName, sqlcode.QuoteName(key.childTable), key.joinCondition)
 
 		var number int64
 		found, err := store.Found(q.QueryRowContext(ctx, query, string(numbersJSON)), &number)

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"outlog/internal/base/sqlcode"
+
 	"outlog/internal/base/pages"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capturestate"
@@ -77,7 +79,7 @@ func keyIndexSchema(
 	// Keys with NULL are left out, because any number of rows can share such an id.
 	var conditions []string
 	for _, name := range rowKey.columns {
-		conditions = append(conditions, quoteName(name)+` IS NOT NULL`)
+		conditions = append(conditions, sqlcode.QuoteName(name)+` IS NOT NULL`)
 	}
 	if where != "" {
 		conditions = append(conditions, where)

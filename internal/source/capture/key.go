@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"outlog/internal/base/sqlcode"
+
 	"outlog/internal/source/capturestate"
 	"outlog/store"
 )
@@ -131,7 +133,7 @@ func (k uniqueKey) hasExactly(columns []string) bool {
 func (k uniqueKey) matchSQL() string {
 	var terms []string
 	for i, name := range k.columns {
-		terms = append(terms, quoteName(name)+" IS ? COLLATE "+quoteName(k.collations[i]))
+		terms = append(terms, sqlcode.QuoteName(name)+" IS ? COLLATE "+sqlcode.QuoteName(k.collations[i]))
 	}
 	return strings.Join(terms, " AND ")
 }
@@ -292,7 +294,7 @@ func (r *tableReader) findsCopiedRows(ctx context.Context, q store.Querier, cand
 		return false, err
 	}
 
-	query := `SELECT 1 FROM ` + quoteName(r.Table) + ` WHERE ` + candidateKey.matchSQL()
+	query := `SELECT 1 FROM ` + sqlcode.QuoteName(r.Table) + ` WHERE ` + candidateKey.matchSQL()
 	var matches int64
 	for _, values := range sample {
 		found, err := store.Found(q.QueryRowContext(ctx, query, values...), new(int))

@@ -39,7 +39,7 @@ func tokenize(text string) (tokens []string, err error) {
 		case token == "'", token == `"`, token == "`", token == "[", token == "\x00":
 			return nil, errors.New("a quote is not closed")
 		case token[0] == '"':
-			token = quoteName(strings.ReplaceAll(token[1:len(token)-1], `""`, `"`))
+			token = sqlcode.QuoteName(strings.ReplaceAll(token[1:len(token)-1], `""`, `"`))
 		case token == "(":
 			depth++
 		case token == ")":
@@ -149,10 +149,10 @@ func checkAsPartialIndex(ctx context.Context, table string, columns []string, wh
 
 	var quoted []string
 	for _, name := range columns {
-		quoted = append(quoted, quoteName(name))
+		quoted = append(quoted, sqlcode.QuoteName(name))
 	}
-	_, err = db.ExecContext(ctx, `CREATE TABLE `+quoteName(table)+` (`+strings.Join(quoted, ", ")+`);
-		CREATE INDEX `+quoteName(table+" where")+` ON `+quoteName(table)+` (`+quoted[0]+`) WHERE `+where)
+	_, err = db.ExecContext(ctx, `CREATE TABLE `+sqlcode.QuoteName(table)+` (`+strings.Join(quoted, ", ")+`);
+		CREATE INDEX `+sqlcode.QuoteName(table+" where")+` ON `+sqlcode.QuoteName(table)+` (`+quoted[0]+`) WHERE `+where)
 	return err
 }
 
