@@ -8,10 +8,12 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"golang.org/x/text/unicode/norm"
 )
 
-// foldCase normalizes text for a case-insensitive comparison.
-func foldCase(text []byte) []byte { return bytes.ToLower(bytes.ToUpper(text)) }
+// foldCase normalizes text for a comparison that ignores letter case, and whether an accent is a character of its own.
+func foldCase(text []byte) []byte { return norm.NFC.Bytes(bytes.ToLower(bytes.ToUpper(text))) }
 
 // jsonEscapes matches a run of JSON escape sequences, so that a surrogate pair is never split.
 var jsonEscapes = regexp.MustCompile(`(?:\\u[0-9a-fA-F]{4}|\\["\\/bfnrt])+`)

@@ -56,7 +56,8 @@ func (s Snapshot) Headline() string {
 // relay's name is parked.Relay or parked.Upstream.
 type Row struct {
 	health.Consumer
-	Verdict health.Verdict
+	Verdict       health.Verdict
+	AwaitsReplica bool // Its new events are held until the replica has caught up.
 }
 
 // IsRelay reports whether the row describes the stream's relay, the mirror, or the link to
@@ -67,7 +68,7 @@ func (r Row) IsRelay() bool { return parked.IsRelay(r.Name) }
 func (s Snapshot) Rows() (rows []Row) {
 	addRelay := func(queue string, r *health.Relay, stages ...string) {
 		c := health.Consumer{Name: queue, Position: r.Position, Backlog: r.Backlog, Running: true, LastSuccess: health.LastPublication(r)}
-		rows = append(rows, Row{c, health.StagesVerdict(s.Health, stages...)})
+		rows = append(rows, Row{Consumer: c, Verdict: health.StagesVerdict(s.Health, stages...)})
 	}
 
 	if s.Relay.Exists() || s.Relay.Dead > 0 {
@@ -78,7 +79,12 @@ func (s Snapshot) Rows() (rows []Row) {
 	}
 
 	for _, c := range s.Consumers {
-		rows = append(rows, Row{c, health.ConsumerVerdict(s.Health, c.Name)})
+		row := Row{Consumer: c, Verdict: health.ConsumerVerdict(s.Health, c.Name)}
+		row.AwaitsReplica = s.ReplicaLag.IsHolding() && c.HasDoRoutes && c.Running
+		if row.AwaitsReplica && row.Verdict.State == health.Healthy {
+			row.Verdict.State = health.AwaitsReplica // The replica has the reason, so that one cause gives one alarm.
+		}
+		rows = append(rows, row)
 	}
 	return rows
 }

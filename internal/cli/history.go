@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"strings"
 
 	"outlog/internal/base/human"
 	"outlog/internal/maintenance/health"
@@ -53,6 +54,9 @@ func printHistory(w io.Writer, list []health.HistoryEntry) error {
 		entry.Kind = displayAction(entry.Kind)
 		if entry.Incident != nil {
 			entry.Detail = health.ShortenConsumerPrefix(entry.Incident.Component, entry.Detail)
+		}
+		if entry.IsCorrection {
+			entry.Detail = strings.TrimSuffix("with a corrected payload: "+entry.Detail, ": ")
 		}
 		if entry.Events > 0 {
 			entry.Kind += fmt.Sprint(" ", entry.Events)

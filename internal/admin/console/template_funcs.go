@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"html/template"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -180,17 +181,11 @@ func formatShortTime(now, t time.Time) string {
 	return t.UTC().Format("2006-01-02 15:04")
 }
 
+var inlineCode = regexp.MustCompile("`([^`]+)`")
+
 // renderInlineCode renders text between backticks as code.
 func renderInlineCode(text string) template.HTML {
-	var b strings.Builder
-	for i, part := range strings.Split(text, "`") {
-		part = template.HTMLEscapeString(part)
-		if i%2 == 1 {
-			part = "<code>" + part + "</code>"
-		}
-		b.WriteString(part)
-	}
-	return template.HTML(b.String())
+	return template.HTML(inlineCode.ReplaceAllString(template.HTMLEscapeString(text), "<code>$1</code>"))
 }
 
 // favicon returns a green, red or yellow dot, according to the symbol that begins the page's

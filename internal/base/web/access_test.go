@@ -150,6 +150,15 @@ func TestWrongTokensAreSlowedAndLogged(t *testing.T) {
 	})
 }
 
+func TestWrongTokenKeepsTheName(t *testing.T) {
+	h := Guard(whoami, Access{Addr: "127.0.0.1:80", Token: actToken})
+
+	form := logIn(h, "/status/?login", "gue55", "").Body.String()
+
+	require.Contains(t, form, `name="name" value="Ada"`)
+	require.NotContains(t, form, "gue55")
+}
+
 func TestAuthorizationHeaderOfAProxy(t *testing.T) {
 	for authorization, formStatus := range map[string]int{"Basic c3RhZmY6c2VjcmV0": 403, "Bearer of-a-sign-on-proxy": 401} {
 		t.Run(authorization, func(t *testing.T) {

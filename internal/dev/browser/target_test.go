@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -24,10 +25,13 @@ import (
 // service is `outlog run` with one webhook, whose retries are an hour apart.
 type service struct {
 	*operatorSession
-	app      *sql.DB
-	status   atomic.Int64 // of the receiver's responses
-	accepted atomic.Int64
-	stop     func()
+	dir        string
+	app        *sql.DB
+	lastBody   atomic.Value // of the last request, as a string
+	responding sync.Mutex   // held to delay the receiver's responses
+	status     atomic.Int64 // of the receiver's responses
+	accepted   atomic.Int64
+	stop       func()
 }
 
 // binary builds outlog, unless OUTLOG_TEST_BINARY names it.
@@ -43,10 +47,19 @@ func binary(t *testing.T) string {
 	return path
 }
 
-func newService(t *testing.T, tab context.Context) *service {
-	s, dir := &service{}, t.TempDir()
+func newService(t *testing.T, tab context.Context) *service { return newServiceWith(t, tab, "") }
+
+// newServiceWith adds lines to outlog.yaml.
+func newServiceWith(t *testing.T, tab context.Context, settings string) *service {
+	dir := t.TempDir()
+	s := &service{dir: dir}
 	s.status.Store(http.StatusOK)
-	receiver := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	receiver := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		s.responding.Lock()
+		defer s.responding.Unlock()
+
+		body, _ := io.ReadAll(r.Body)
+		s.lastBody.Store(string(body))
 		status := int(s.status.Load())
 		if status == http.StatusOK {
 			s.accepted.Add(1)
@@ -62,7 +75,7 @@ func newService(t *testing.T, tab context.Context) *service {
 	s.exec(t, `CREATE TABLE outbox (id INTEGER PRIMARY KEY AUTOINCREMENT, event_id TEXT NOT NULL DEFAULT (lower(hex(randomblob(16)))),
 		aggregate_type TEXT NOT NULL, aggregate_id TEXT NOT NULL, type TEXT NOT NULL, payload TEXT NOT NULL, created_at TEXT DEFAULT CURRENT_TIMESTAMP)`)
 	file := filepath.Join(dir, "outlog.yaml")
-	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, "database: app.db\nhttp: 127.0.0.1:0\ndeliver:\n  crm: { webhook: '%s', backoff: 1h }\n", receiver.URL), 0o600))
+	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, "database: app.db\nhttp: 127.0.0.1:0\ndeliver:\n  crm: { webhook: '%s', backoff: 1h }\n%s", receiver.URL, settings), 0o600))
 	cmd := exec.Command(binary(t), "run", "--file", file)
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)

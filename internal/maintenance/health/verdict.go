@@ -11,13 +11,14 @@ type Verdict struct {
 
 // Other packages test for these values of Verdict.State.
 const (
-	Healthy      = "healthy"
-	Stalled      = "stalled"
-	Blocked      = "blocked" // by a log that cannot be written
-	NotConnected = "not connected yet"
-	Offline      = "offline"
-	Paused       = "paused"
-	Failing      = "failing"
+	Healthy       = "healthy"
+	Stalled       = "stalled"
+	Blocked       = "blocked" // by a log that cannot be written
+	NotConnected  = "not connected yet"
+	Offline       = "offline"
+	Paused        = "paused"
+	Failing       = "failing"
+	AwaitsReplica = "waiting for the replica"
 )
 
 // stateBySymptom gives the state of a stage that is not critical. The first matching row wins.

@@ -1,10 +1,14 @@
 // Refreshes the page in place every five seconds, and says so when the node stops responding.
 const byId = (id, page = document) => page.getElementById(id);
 
-// Replacing the page would lose a selection or typed text.
+const initialValue = (field) => field.defaultValue ?? (field.querySelector("[selected]") ?? field.options[0]).value;
+
+// Replacing the page would lose a selection, or what the user has entered.
 const isUserBusy = () =>
   String(getSelection()) !== "" ||
-  [...document.querySelectorAll("main input:not([type=hidden])")].some((f) => f === document.activeElement || f.value !== f.defaultValue);
+  [...document.querySelectorAll("main input:not([type=hidden]), main select")].some(
+    (field) => field === document.activeElement || field.value !== initialValue(field),
+  );
 
 function updatePage(page) {
   document.title = page.title;
@@ -17,15 +21,21 @@ function updatePage(page) {
     return;
   }
 
-  // Open details and the keyboard focus carry over to the new content.
+  // Open details, scrolled texts and the keyboard focus carry over to the new content.
   const findInBoth = (selector) => [[...old.querySelectorAll(selector)], fresh.querySelectorAll(selector)];
   const [oldDetails, newDetails] = findInBoth("details");
   oldDetails.forEach((d, i) => newDetails[i]?.toggleAttribute("open", d.open));
+  const [oldTexts, newTexts] = findInBoth("pre");
+  const scrollPositions = oldTexts.map((text) => [text.scrollLeft, text.scrollTop]);
   const [oldControls, newControls] = findInBoth("a, button, summary");
   const focusIndex = oldControls.indexOf(document.activeElement);
   const signature = (e) => e?.outerHTML + (e?.form?.innerHTML ?? "");
 
   if (old.innerHTML !== fresh.innerHTML) old.replaceWith(fresh);
+  oldTexts.forEach((text, i) => {
+    const shifted = newTexts.length - oldTexts.length; // New attempts appear above the payload.
+    [newTexts[i], newTexts[i + shifted]].find((e) => e?.textContent === text.textContent)?.scrollTo(...scrollPositions[i]);
+  });
   // The focus must not move to the button of another event.
   if (focusIndex >= 0) [...newControls].find((e) => signature(e) === signature(oldControls[focusIndex]))?.focus({ preventScroll: true });
   byId("updated").textContent = byId("updated", page).textContent;

@@ -1,0 +1,66 @@
+package console
+
+import (
+	"net/http"
+	"net/url"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/node"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+func appendInvoice(t *testing.T, n *node.Node, id, text string) (eventID string) {
+	require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
+		events, err := n.Append(t.Context(), tx, outbox.Event{AggregateType: "invoice", AggregateID: id, Type: "Sent", Data: text})
+		if err != nil {
+			return err
+		}
+		eventID = events[0].ID
+		return nil
+	}))
+	return eventID
+}
+
+func TestFind(t *testing.T) {
+	n, pages, _, _ := startShop(t)
+	fourth := appendInvoice(t, n, "other", "for Ame\u0301lie")
+	withID := appendInvoice(t, n, "77", "for Zoë")
+	withText := appendInvoice(t, n, "third", "for customer 77")
+
+	t.Run("a number is no position", func(t *testing.T) {
+		response, page := get(t, pages, "/status/find?q=4")
+
+		require.Equal(t, http.StatusNotFound, response.StatusCode)
+		require.NotContains(t, page, fourth)
+	})
+
+	t.Run("a number is searched for in ids and texts", func(t *testing.T) {
+		_, page := get(t, pages, "/status/find?q=77")
+
+		require.Regexp(t, "(?s)With this id.*"+withID+".*Other events.*"+withText, page)
+	})
+
+	t.Run("a single hit links to the other matches", func(t *testing.T) {
+		response, _ := get(t, pages, "/status/find?q=other")
+		_, page := get(t, pages, "/status/"+response.Header.Get("Location"))
+
+		require.Contains(t, page, fourth)
+		require.Contains(t, page, `href="./../find?text=other"`)
+	})
+
+	t.Run("an accent matches in both of its forms", func(t *testing.T) {
+		for text, want := range map[string]string{"Am\u00e9lie": fourth, "ZOE\u0308": withID} {
+			_, page := get(t, pages, "/status/find?q="+url.QueryEscape(text))
+
+			require.Contains(t, page, want, text)
+		}
+	})
+}
+
+func TestInlineCode(t *testing.T) {
+	require.EqualValues(t, "run <code>outlog &lt;x&gt;</code>, and keep a single ` too",
+		renderInlineCode("run `outlog <x>`, and keep a single ` too"))
+}
