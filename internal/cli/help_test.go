@@ -58,11 +58,10 @@ func TestNoTextNamesAHiddenCommand(t *testing.T) {
 		for _, page := range pages {
 			text, err := os.ReadFile(page)
 			require.NoError(t, err)
-			current, _, _ := strings.Cut(string(text), "\n## Earlier names of commands\n")
-			texts[page] = []string{current}
+			texts[page] = []string{string(text)}
 		}
 	}
-	exempt := []string{"aliases.go", "aliases_dead.go", "usage.go", "client.go"} // the last names a NATS connection
+	exempt := []string{"CHANGELOG.md", "usage.go", "client.go"} // the last names a NATS connection
 	for file, list := range texts {
 		if name := filepath.Base(file); !slices.Contains(exempt, name) {
 			assert.Empty(t, old.FindAllString(strings.Join(list, "\n"), -1), file)

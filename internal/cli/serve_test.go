@@ -62,6 +62,8 @@ func TestSecondSignalExitsAtOnce(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, owned)
 	require.Empty(t, owner.Address, "another program may have the port now")
+
+	time.Sleep(200 * time.Millisecond) // Two signals within 100 ms count as one.
 	require.Contains(t, s.end(syscall.SIGTERM), "exit status 1 ")
 }
 

@@ -124,7 +124,7 @@ func TestWaitsForItsPort(t *testing.T) {
 	require.NoError(t, taken.Close())
 	p.awaitDelivered(153) // no --from was needed when the application started
 	for _, url := range []string{own, configured} {
-		_, _, body := get(t, url+"/events", "")
+		_, _, body := get(t, url+"/events", platform.GeneratedToken(filepath.Join(p.Dir, "app.db.outlog", "outlog.db")))
 		require.Contains(t, body, "OrderPlaced")
 	}
 	p.shell("touch end")

@@ -93,11 +93,7 @@ type Hub struct {
 
 // NewHub starts the receiver, and chooses a free port for the hub.
 func NewHub(in Installation) Hub {
-	r := NewReceiver(in.T, nil)
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(in.T, err)
-	require.NoError(in.T, l.Close())
-	return Hub{in, r, l.Addr().String()}
+	return Hub{in, NewReceiver(in.T, nil), testkit.FreeAddress(in.T)}
 }
 
 // URL returns the address at which sites reach the hub.

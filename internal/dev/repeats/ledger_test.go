@@ -119,6 +119,7 @@ func (b *bank) disturb() {
 	if b.oneIn(8) { // Version 0.9 has appended the events that are in the log.
 		b.drain()
 		b.exec(`DELETE FROM outlog_receipts WHERE event_id IN (SELECT event_id FROM outbox)`)
+		b.exec(`UPDATE outlog_meta SET receipts_after = coalesce((SELECT max(position) FROM outbox), receipts_after)`)
 	}
 	if b.oneIn(2) {
 		b.prune(90*time.Minute, 2*time.Hour)

@@ -5,7 +5,6 @@ import (
 	"os"
 	"strconv"
 	"sync/atomic"
-	"testing"
 
 	"github.com/stretchr/testify/require"
 )
@@ -20,11 +19,16 @@ const (
 // connect to it.
 var triedPorts atomic.Int32
 
+// portUser is a test, or a program that records a released version.
+type portUser interface {
+	require.TestingT
+	Cleanup(func())
+}
+
 // FreePort returns a TCP port of 127.0.0.1 on which nothing listens, for a server that cannot be
 // given port 0. No other test gets it until this one ends, even in another process: the UDP port
 // with the same number serves as a lock.
-func FreePort(t testing.TB) int {
-	t.Helper()
+func FreePort(t portUser) int {
 	for range portCount {
 		port := firstPort + (os.Getpid()+int(triedPorts.Add(1)))%portCount
 		lock, err := net.ListenPacket("udp", loopbackAddress(port))
@@ -40,13 +44,12 @@ func FreePort(t testing.TB) int {
 		require.NoError(t, listener.Close())
 		return port
 	}
-	t.Fatal("no port is free")
+	require.FailNow(t, "no port is free")
 	return 0
 }
 
 // FreeAddress returns 127.0.0.1 with a FreePort.
-func FreeAddress(t testing.TB) string {
-	t.Helper()
+func FreeAddress(t portUser) string {
 	return loopbackAddress(FreePort(t))
 }
 

@@ -236,7 +236,7 @@ def steering() -> None:
     kill()
     assert "not running" in outlog("reload", status=1)
     shutil.rmtree("app.db.outlog")
-    outlog("restore", "copy", "--yes")
+    outlog("restore", "copy", "--yes", "--app", "keep")
     emit(db, 3)
     outlog("run", "--once")
     assert payloads("steer")[-1] == 3 and outlog("secret", "crm") == secret
