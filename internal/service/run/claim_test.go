@@ -38,6 +38,22 @@ func TestOneDirectoryDeletesRows(t *testing.T) {
 		})
 	}
 
+	t.Run("a log in the default directory counts before it has claimed anything", func(t *testing.T) {
+		a := newApp(t)
+		deliverTwo(a, "")
+		require.NoError(t, os.Remove(filepath.Join(a.dir, "app.db.outlog", ".outlog-claims")))
+
+		require.False(t, deliverTwo(a, "dir: trial"))
+		require.True(t, deliverTwo(a, ""))
+	})
+
+	t.Run("a default directory without a target claims nothing", func(t *testing.T) {
+		a := newApp(t)
+		once(t, a.config(""))
+
+		require.True(t, deliverTwo(a, "dir: state"))
+	})
+
 	t.Run("a claim ends with its log", func(t *testing.T) {
 		a := newApp(t)
 		deliverTwo(a, "dir: state")
