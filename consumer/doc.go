@@ -10,7 +10,7 @@
 // Most programs need only these names:
 //
 //   - [Options] gives a consumer its name, its start and its routes. Pass it to
-//     [outlog/node.Node.Handle].
+//     [outlog/node.Node.Handle]. A start is [Beginning], [Oldest], [Now] or [At].
 //   - [Apply] routes events to a handler that writes to the node's database. Its writes through tx
 //     commit together with the record that the event is applied, so they happen exactly once. The
 //     handler itself may run again, and all other writers wait for it, so call no other service there.

@@ -35,9 +35,10 @@ var (
 	ErrNoClear = errors.New("consumer has no Clear and cannot be reset to an earlier position")
 	// ErrAppends is returned when a reset is refused because the consumer's handlers
 	// append events. Set ResetRequest.Force to reset it anyway.
-	ErrAppends = errors.New("consumer appends events, and a replay stores each one again that now differs, " +
-		"for example by a new field or a timestamp; a consumer that was moved here from another service also repeats " +
-		"its replies from before the move; if neither applies, force the reset with `outlog targets reset NAME --force`")
+	ErrAppends = errors.New("consumer appends events; if one now differs, for example by a new field or a timestamp, " +
+		"its handler fails, and the replay cannot finish; one of another type or aggregate is stored in addition; " +
+		"a consumer that was moved here from another service also repeats its replies from before the move; " +
+		"if none of this applies, force the reset with `outlog targets reset NAME --force`")
 	// ErrEffectsRunning is returned for a reset when running Do handlers do not return in
 	// time. The caller should try again.
 	ErrEffectsRunning = errors.New("external effects are running")

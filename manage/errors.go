@@ -35,7 +35,7 @@ func (r refusedReset) Unwrap() []error { return []error{r.refused, r.cause} }
 
 func (r refusedReset) Error() string {
 	if errors.Is(r.cause, consumer.ErrAppends) { // Its own text recommends a flag.
-		return "the consumer appends events, and a replay stores each one again that now differs; " +
+		return "the consumer appends events, and its replay cannot finish if one now differs; " +
 			"set ResetRequest.Force to reset it anyway"
 	}
 	return r.refused.Error()

@@ -36,6 +36,7 @@ func TestBeginningNeedsThePrunedEventsOfItsApplyRoutes(t *testing.T) {
 			projection("sales", consumer.Beginning, "Placed"), projection("feed", consumer.Oldest, "Placed"))
 		appendOne(t, n, "1", "Placed", 1)
 		time.Sleep(8 * time.Minute)
+		require.ErrorIs(t, manage.Reset(t.Context(), n, "sales", toBeginning), consumer.ErrPruned, "all is pruned")
 		appendOne(t, n, "1", "Placed", 2)
 
 		err := n.Handle(projection("late", consumer.Beginning, "Placed"))

@@ -14,6 +14,7 @@ package derivedid
 import (
 	"crypto/sha256"
 	"encoding/binary"
+	"errors"
 	"math"
 	"strings"
 	"time"
@@ -104,3 +105,6 @@ func (in Input) ulid(entropy []byte) string {
 	_ = u.SetEntropy(entropy)
 	return u.String()
 }
+
+// ErrChanged matches the refusal of an event that differs from the one that its handler has appended before.
+var ErrChanged = errors.New("the handler's event has changed")

@@ -16,6 +16,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/event"
+	"outlog/internal/admin"
 	"outlog/node"
 	"outlog/outbox"
 )
@@ -76,4 +77,28 @@ func TestHandlerChangesBetweenItsCalls(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestResendOfAChangedEventRepeatsItsEffectOnce(t *testing.T) {
+	signedUp, mailSent := event.Define[int]("user", "SignedUp"), event.Define[int64]("mail", "Sent")
+
+	synctest.Test(t, func(t *testing.T) {
+		var mails atomic.Int64
+		s := openService(t, node.Options{NoBroker: true, Logger: slog.New(slog.DiscardHandler)})
+		s.handle("mailer", signedUp.Do(func(ctx context.Context, _ consumer.Event[int]) error {
+			return s.commit(ctx, mailSent.Event("1", mails.Add(1)))
+		}))
+		s.start()
+		require.NoError(t, s.commit(t.Context(), signedUp.Event("1", 1)))
+		s.drain()
+
+		time.Sleep(time.Second)
+		id := s.column(`SELECT event_id FROM outbox WHERE type = 'SignedUp'`)[0]
+		_, err := admin.Resend(t.Context(), s.Store().Engine(), "mailer", id, "")
+		require.NoError(t, err)
+		time.Sleep(time.Minute)
+
+		require.EqualValues(t, 2, mails.Load())
+		require.Equal(t, []string{"dead"}, s.column(`SELECT state FROM outlog_parked`))
+	})
 }
