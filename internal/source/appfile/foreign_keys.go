@@ -7,7 +7,6 @@ import (
 	"fmt"
 
 	"outlog/internal/base/sqlcode"
-
 	"outlog/store"
 )
 

@@ -6,9 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"outlog/internal/base/sqlcode"
-
 	"outlog/internal/base/pages"
+	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capturestate"
 	"outlog/store"

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"outlog/internal/base/sqlcode"
-
 	"outlog/internal/source/capturestate"
 	"outlog/store"
 )
