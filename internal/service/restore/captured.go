@@ -5,10 +5,9 @@ import (
 	"database/sql"
 	"fmt"
 
-	"outlog/internal/base/sqlcode"
-
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlcode"
 	"outlog/internal/maintenance/backups"
 )
 
