@@ -8,6 +8,7 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/base/sqlcode"
 	"outlog/store"
 )
@@ -43,7 +44,10 @@ var (
 // ClassifyError returns the kind of a database error, and what to do about it. The kind is nil if
 // the error does not come from the database.
 func ClassifyError(err error) (kind *Kind, advice string) {
+	_, isBeforeMigration := errors.AsType[private.MigrationSpaceError](err)
 	switch {
+	case isBeforeMigration:
+		return DiskFull, "free space outside the data directory, or remove old events with the previous version's `outlog prune`"
 	case errors.Is(err, store.ErrReplaced):
 		return LogReplaced, AdviceReplaced
 	case store.IsFull(err):
