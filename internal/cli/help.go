@@ -32,7 +32,7 @@ var carriedOverview = overview{
 	description: `Inspect and repair this program's events, whether or not it is running.
 The commands call a consumer a target.`,
 	mainCommands: []string{
-		"status", "targets", "deliveries", "explain", "doctor", "events", "history",
+		"status", "targets", "deliveries", "explain", "doctor", "history",
 		"retry", "discard", "resend", "pause", "resume",
 		"backup", "restore", "prune", "verify",
 	},

@@ -6,9 +6,9 @@ import (
 	"os"
 	"strings"
 
-	"outlog/internal/base/platform"
-
 	"golang.org/x/term"
+
+	"outlog/internal/base/platform"
 )
 
 // Alarm is a marker that makes a line red. It goes at the very end of the line. Only the

@@ -4,9 +4,9 @@ import (
 	"io"
 	"os"
 
-	"outlog/internal/base/platform"
-
 	"github.com/schollz/progressbar/v3"
+
+	"outlog/internal/base/platform"
 )
 
 // Progress is a progress bar. Its methods do nothing if the output is not a terminal.

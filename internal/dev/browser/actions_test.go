@@ -97,7 +97,7 @@ func (session *operatorSession) open(t *testing.T, path string) {
 func (session *operatorSession) checkPage(t *testing.T) {
 	t.Helper()
 	require.NotEqual(t, "hacked", resultOf(t, session.tab, chromedp.Evaluate[string](`document.title`)))
-	require.LessOrEqual(t, resultOf(t, session.tab, chromedp.Evaluate[int](`document.documentElement.scrollWidth`)), 390, "nothing is outside of the screen")
+	require.LessOrEqual(t, resultOf(t, session.tab, chromedp.Evaluate[int](`document.documentElement.scrollWidth - document.documentElement.clientWidth`)), 0, "nothing is outside of the screen")
 	require.Empty(t, resultOf(t, session.tab, chromedp.Evaluate[string](`[...document.querySelectorAll("h1, h2, h3")].filter((h, i, all) => h.tagName[1] - (all[i - 1]?.tagName[1] ?? 0) > 1).map(h => h.innerText).join()`)), "no heading skips a level")
 	require.Empty(t, resultOf(t, session.tab, chromedp.Evaluate[string](`[...document.querySelectorAll("input:not([type=hidden]), textarea")].filter(f => !f.labels.length && !f.ariaLabel).map(f => f.name).join()`)), "each field has a label")
 }

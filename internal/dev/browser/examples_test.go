@@ -138,7 +138,7 @@ func TestExamples(t *testing.T) {
 		shop := startExample(t, outlog)
 		page := openPage(t, exampleDesktopWidth, shop.url("/shop"))
 		placeExperiment(t, page, "")
-		awaitText(t, page, "tea\t0\t2\tno stock is set yet")
+		awaitText(t, page, "tea\t0\t2\t2 (none on hand)")
 		require.Zero(t, resultOf(t, page, chromedp.Evaluate[int](`document.querySelectorAll('main .bad').length`)))
 		keyboard(t, page, button("Set the stock"), "")
 		awaitText(t, page, "tea\t10\t2\t0")

@@ -132,9 +132,9 @@ func (sim *simulation) resolveInvalidRows() {
 		switch {
 		case h.State != "dead":
 		case at >= 0 && len(sim.apps[at].column(fmt.Sprint(`SELECT id FROM outbox WHERE id = `, h.Number))) > 0:
-			sim.outlog(sim.folder, "intake", "redrive", h.EventID)
+			sim.outlog(sim.folder, "retry", h.EventID)
 		default:
-			sim.outlog(sim.folder, "intake", "discard", h.EventID, "--reason", "delivered before the restore")
+			sim.outlog(sim.folder, "discard", h.EventID, "--reason", "delivered before the restore")
 		}
 	}
 }
