@@ -24,7 +24,7 @@ import (
 func TestPost(t *testing.T) {
 	n := outlogtest.New(t, outlogtest.With(node.Options{Migrations: []store.Migrations{intake.Migrations}}))
 	mux := http.NewServeMux()
-	posted.RegisterHandler(mux, n.Store(), n.Log(), slog.New(slog.DiscardHandler))
+	posted.RegisterHandler(mux, n.Engine().Store(), n.Engine().Log(), slog.New(slog.DiscardHandler))
 	server := httptest.NewServer(mux)
 	defer server.Close()
 
