@@ -19,9 +19,9 @@ import (
 // not use. They default to "program" and "A check of the program fails". Detail defaults to Symptom.
 //
 // Call AddReasons before Start; otherwise a restart may end an open problem. f runs every 5 seconds and
-// for each call of Health, possibly concurrently. Its context ends after 5 seconds, or after 1 second for
-// Health. If f takes longer or panics, that is a problem, and the other checks continue.
-// AddReasons is safe for concurrent use.
+// for each call of Health, possibly concurrently. If f takes over 5 seconds or panics, that is a problem, and
+// the other checks continue. Health waits only for 1 second, and then uses f's last result. Each limit ends f's
+// context. AddReasons is safe for concurrent use.
 func (n *Node) AddReasons(f func(ctx context.Context) []Reason) { n.ownChecks.add(f) }
 
 // ownChecks are the health checks of the program. Each runs in its own goroutine, so that a slow one delays
@@ -38,7 +38,8 @@ func (o *ownChecks) add(f func(context.Context) []Reason) {
 }
 
 // start begins all checks, and returns a function that waits for their reasons, at most until the timeout.
-func (o *ownChecks) start(ctx context.Context, timeout time.Duration) (wait func() []Reason) {
+// A check that misses the timeout of a regular run is a problem.
+func (o *ownChecks) start(ctx context.Context, timeout time.Duration, isRegular bool) (wait func() []Reason) {
 	o.mu.Lock()
 	checks := o.checks
 	o.mu.Unlock()
@@ -46,7 +47,7 @@ func (o *ownChecks) start(ctx context.Context, timeout time.Duration) (wait func
 	results := make([][]Reason, len(checks))
 	var running sync.WaitGroup
 	for i, check := range checks {
-		running.Go(func() { results[i] = check.run(ctx, timeout) })
+		running.Go(func() { results[i] = check.run(ctx, timeout, isRegular) })
 	}
 
 	return func() []Reason {
@@ -59,6 +60,7 @@ func (o *ownChecks) start(ctx context.Context, timeout time.Duration) (wait func
 type ownCheck struct {
 	call         func(context.Context) []Reason
 	runningCalls atomic.Int32
+	lastResult   atomic.Pointer[[]Reason] // nil before the first
 }
 
 // maxRunningCalls limits the concurrent calls of one check. A check that hangs would otherwise leak a goroutine
@@ -66,7 +68,8 @@ type ownCheck struct {
 const maxRunningCalls = 100
 
 // run calls the check, and returns its reasons, or the reason that it has missed its deadline.
-func (c *ownCheck) run(ctx context.Context, timeout time.Duration) []Reason {
+// A run that is not regular has less time, so it prefers the last result to that reason.
+func (c *ownCheck) run(ctx context.Context, timeout time.Duration, isRegular bool) []Reason {
 	if c.runningCalls.Load() >= maxRunningCalls {
 		return []Reason{health.OwnCheckTimedOut()}
 	}
@@ -86,12 +89,17 @@ func (c *ownCheck) run(ctx context.Context, timeout time.Duration) []Reason {
 	case <-callCtx.Done():
 	}
 
+	last := c.lastResult.Load()
 	switch {
 	case ctx.Err() != nil: // The caller has given up, which is not the check's fault.
 		return nil
+	case callCtx.Err() != nil && !isRegular && last != nil:
+		return *last
 	case callCtx.Err() != nil:
-		return []Reason{health.OwnCheckTimedOut()}
+		reasons = []Reason{health.OwnCheckTimedOut()}
 	}
+
+	c.lastResult.Store(&reasons)
 	return reasons
 }
 
