@@ -21,6 +21,9 @@ var (
 	// ErrCorrect is returned for a corrected payload that is not for exactly one consumer.
 	ErrCorrect = errors.New("a corrected payload is for one event at one consumer")
 
+	// ErrAttemptRunning is returned for a correction that came too late for the present attempt.
+	ErrAttemptRunning = errors.New("an attempt is running, so the payload was not corrected; try again when it has ended")
+
 	// ErrResend is returned for a consumer that cannot get an event twice; the caller should
 	// reset it instead.
 	ErrResend = errors.New("events cannot be sent again")

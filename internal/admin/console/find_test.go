@@ -43,6 +43,21 @@ func TestFind(t *testing.T) {
 		require.Regexp(t, "(?s)With this id.*"+withID+".*Other events.*"+withText, page)
 	})
 
+	t.Run("a number is not searched for in the headers of an import", func(t *testing.T) {
+		imported := outbox.Event{AggregateType: "invoice", AggregateID: "x", Type: "Sent", Data: "",
+			Headers: map[string]string{outbox.SourceRow: "9055", "customer": "9066"}}
+		require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
+			_, err := n.Append(t.Context(), tx, imported)
+			return err
+		}))
+
+		byRow, _ := get(t, pages, "/status/find?q=9055")
+		byCustomer, _ := get(t, pages, "/status/find?q=9066")
+
+		require.Equal(t, http.StatusNotFound, byRow.StatusCode)
+		require.Equal(t, http.StatusOK, byCustomer.StatusCode)
+	})
+
 	t.Run("a single hit links to the other matches", func(t *testing.T) {
 		response, _ := get(t, pages, "/status/find?q=other")
 		_, page := get(t, pages, "/status/"+response.Header.Get("Location"))
