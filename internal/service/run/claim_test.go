@@ -38,6 +38,15 @@ func TestOneDirectoryDeletesRows(t *testing.T) {
 		})
 	}
 
+	t.Run("a trial with a copy of remove_rows keeps the rows", func(t *testing.T) {
+		a := newApp(t)
+		deliverTwo(a, "")
+		require.True(t, deliverTwo(a, "remove_rows: true"))
+
+		require.False(t, deliverTwo(a, "dir: trial\nremove_rows: true"))
+		require.True(t, deliverTwo(a, "remove_rows: true"))
+	})
+
 	t.Run("a log in the default directory counts before it has claimed anything", func(t *testing.T) {
 		a := newApp(t)
 		deliverTwo(a, "")
