@@ -22,6 +22,10 @@ func residentMiB(t *testing.T) float64 {
 
 func TestPageCacheStaysWithinItsLimit(t *testing.T) {
 	testkit.OnlyWhole(t)
+	if ranInOwnProcess(t) { // The memory that other tests have freed would distort the measurement.
+		return
+	}
+
 	const cacheMiB, toleranceMiB = 32.0, 8.0
 	const create60MBTable = `
 		CREATE TABLE large AS WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 60000)
