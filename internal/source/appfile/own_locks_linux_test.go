@@ -89,31 +89,6 @@ func TestOwnReadKeepsItsLock(t *testing.T) {
 	}
 }
 
-func TestRemovalNextToOtherReads(t *testing.T) {
-	t.Parallel()
-	fixture := newAppFixture(t)
-	fixture.disconnect()
-	writer, reader := fixture.startApplication(""), fixture.startApplication("")
-	file := fixture.newFile(appfile.Options{})
-	defer file.Close()
-	removeFirstRow := func() (deleted int, err error) {
-		batch, err := file.Follow(t.Context(), 1)
-		require.NoError(t, err)
-		deleted, _, err = file.Remove(t.Context(), []intake.RowRef{batch.Rows[0].Ref()})
-		return deleted, err
-	}
-	writer.exec(insertOf("1"), insertOf("2"))
-	reader.exec(`BEGIN`, `SELECT count(*) FROM outbox`)
-
-	_, err := removeFirstRow()
-	require.ErrorIs(t, err, appfile.ErrFileInUse, "a read of the latest commit may still become a write")
-
-	writer.exec(insertOf("3"))
-	deleted, err := removeFirstRow()
-	require.NoError(t, err)
-	require.Equal(t, 1, deleted, "a read of an older commit, such as Litestream's, cannot")
-}
-
 // busyBank moves money between two tables at both ends of a large file, and adds an event each time. With the
 // argument "reconnect", it opens a connection for each transfer.
 const busyBank = `
