@@ -24,6 +24,9 @@ func createDataDir(dir string) error {
 		if _, err := os.Stat(d); !errors.Is(err, fs.ErrNotExist) {
 			break
 		}
+		if err := platform.CheckLink(d); err != nil {
+			return err
+		}
 		newDirs = append(newDirs, d)
 	}
 

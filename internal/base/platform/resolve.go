@@ -2,6 +2,7 @@ package platform
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -37,6 +38,16 @@ func Resolve(path string) string {
 		path = target
 	}
 	return filepath.Clean(path)
+}
+
+// CheckLink returns an error if path is a symbolic link whose destination is missing. Creating a directory there
+// would only report "file exists".
+func CheckLink(path string) error {
+	destination, err := os.Readlink(path)
+	if err != nil || Exists(path) {
+		return nil
+	}
+	return fmt.Errorf("%s is a link to %s, which does not exist; mount its disk, or create it", path, destination)
 }
 
 // Absolute is like filepath.Abs, but returns path unchanged if it is empty or if the working
