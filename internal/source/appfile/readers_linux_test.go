@@ -84,6 +84,21 @@ func TestRemovalNextToOtherReads(t *testing.T) {
 		require.ErrorIs(t, err, appfile.ErrFileInUse)
 	})
 
+	t.Run("next to Litestream, waits while older reads hold all marks", func(t *testing.T) {
+		f := newRemovalFixture(t)
+		f.createLitestreamFolder()
+		for range walReadMarks {
+			f.beginRead()
+			f.writer.exec(insertOf("3"))
+		}
+		reader := f.beginRead()
+
+		_, err := f.removeFirstRow()
+
+		require.ErrorIs(t, err, appfile.ErrFileInUse)
+		reader.exec(insertOf("4"), `COMMIT`)
+	})
+
 	t.Run("next to Litestream, waits for a reader that is about to update an old mark", func(t *testing.T) {
 		f := newRemovalFixture(t)
 		f.createLitestreamFolder()
@@ -101,7 +116,7 @@ func TestRemovalNextToOtherReads(t *testing.T) {
 		require.ErrorIs(t, err, appfile.ErrFileInUse)
 	})
 
-	t.Run("next to Litestream, passes a read of an older commit", func(t *testing.T) {
+	t.Run("next to Litestream, passes one read of an older commit", func(t *testing.T) {
 		f := newRemovalFixture(t)
 		f.createLitestreamFolder()
 		f.beginRead()
