@@ -29,6 +29,7 @@ type FakeLitestream struct {
 	syncs map[string]int
 
 	lastCopies map[string]fakeCopy // by the database's path
+	isStopped  bool
 }
 
 // fakeCopy is the last LTX file of a database.
@@ -69,8 +70,18 @@ func NewFakeLitestream(t testing.TB, files ...string) *FakeLitestream {
 
 	server := &http.Server{Handler: l}
 	go func() { _ = server.Serve(listener) }()
-	t.Cleanup(func() { _ = server.Close() })
+	t.Cleanup(func() {
+		_ = server.Close()
+		l.stop()
+	})
 	return l
+}
+
+// stop keeps the requests that are still running from writing into a directory that the test is about to remove.
+func (l *FakeLitestream) stop() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.isStopped = true
 }
 
 // SocketPath returns a free path for a Unix socket. One in t.TempDir could exceed the limit of about 100 bytes.
@@ -154,6 +165,9 @@ func (l *FakeLitestream) sync(r *http.Request, state LitestreamState) (lastID ui
 func (l *FakeLitestream) ensureCopy(database string, state LitestreamState) (lastID uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.isStopped {
+		return 0, http.ErrServerClosed
+	}
 
 	last, salts := l.lastCopies[database], saltsOf(database)
 	isCurrent := last.restarts == state.Restarts && last.salts == salts
