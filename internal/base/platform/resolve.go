@@ -43,9 +43,13 @@ func Resolve(path string) string {
 // CheckLink returns an error if path is a symbolic link whose destination is missing. Creating a directory there
 // would only report "file exists".
 func CheckLink(path string) error {
-	destination, err := os.Readlink(path)
-	if err != nil || Exists(path) {
+	if Exists(path) {
 		return nil
+	}
+
+	destination, err := os.Readlink(path)
+	if err != nil {
+		return nil // The path is missing, and is not a link.
 	}
 	return fmt.Errorf("%s is a link to %s, which does not exist; mount its disk, or create it", path, destination)
 }

@@ -47,6 +47,15 @@ func (f *removalFixture) beginRead() *application {
 	return reader
 }
 
+// holdAllReadMarks begins one read for each mark. Each reads another commit, and none reads the latest.
+func (f *removalFixture) holdAllReadMarks() (readers []*application) {
+	for range walReadMarks {
+		readers = append(readers, f.beginRead())
+		f.writer.exec(insertOf("3"))
+	}
+	return readers
+}
+
 func (f *removalFixture) removeFirstRow() (deleted int, err error) {
 	batch, err := f.file.Follow(f.t.Context(), 1)
 	require.NoError(f.t, err)
@@ -58,11 +67,7 @@ func (f *removalFixture) removeFirstRow() (deleted int, err error) {
 func TestRemovalNextToOtherReads(t *testing.T) {
 	t.Run("waits for a read of the latest commit that shares an old mark", func(t *testing.T) {
 		f := newRemovalFixture(t)
-		var earlier []*application
-		for range walReadMarks {
-			earlier = append(earlier, f.beginRead())
-			f.writer.exec(insertOf("3"))
-		}
+		earlier := f.holdAllReadMarks()
 		reader := f.beginRead()
 		for _, other := range earlier {
 			other.exec(`COMMIT`)
@@ -87,10 +92,7 @@ func TestRemovalNextToOtherReads(t *testing.T) {
 	t.Run("next to Litestream, waits while older reads hold all marks", func(t *testing.T) {
 		f := newRemovalFixture(t)
 		f.createLitestreamFolder()
-		for range walReadMarks {
-			f.beginRead()
-			f.writer.exec(insertOf("3"))
-		}
+		f.holdAllReadMarks()
 		reader := f.beginRead()
 
 		_, err := f.removeFirstRow()
