@@ -19,13 +19,14 @@ func createDataDir(dir string) error {
 		return err
 	}
 
+	if err := platform.CheckLink(dir); err != nil {
+		return err
+	}
+
 	var newDirs []string
 	for d := dir; ; d = filepath.Dir(d) {
 		if _, err := os.Stat(d); !errors.Is(err, fs.ErrNotExist) {
 			break
-		}
-		if err := platform.CheckLink(d); err != nil {
-			return err
 		}
 		newDirs = append(newDirs, d)
 	}

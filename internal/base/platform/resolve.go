@@ -40,16 +40,17 @@ func Resolve(path string) string {
 	return filepath.Clean(path)
 }
 
-// CheckLink returns an error if path is a symbolic link whose destination is missing. Creating a directory there
-// would only report "file exists".
+// CheckLink returns an error if path is, or is below, a symbolic link whose destination is missing. Creating a
+// directory there would only report "file exists".
 func CheckLink(path string) error {
-	if Exists(path) {
+	parent := filepath.Dir(path)
+	if Exists(path) || parent == path {
 		return nil
 	}
 
 	destination, err := os.Readlink(path)
 	if err != nil {
-		return nil // The path is missing, and is not a link.
+		return CheckLink(parent) // The path is missing, and is not a link.
 	}
 	return fmt.Errorf("%s is a link to %s, which does not exist; mount its disk, or create it", path, destination)
 }
