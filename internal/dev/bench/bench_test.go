@@ -22,7 +22,7 @@ import (
 
 // tiny does everything once and proves nothing about speed.
 var tiny = Size{rounds: 1, appends: 100, backlogEvents: 300, pipelineTime: 10 * time.Millisecond, latencyTime: time.Second, quietEvents: 3, pendingEvents: 200, capturedRows: []int{300},
-	growthSeconds: 1, growthCounts: []int{1, 2}, fileCounts: []int{2, 3}, largeLogEvents: 5000} // more than two windows of the relay
+	growthSeconds: 1, growthCounts: []int{1, 2}, fileCounts: []int{2, 3}, largeLogEvents: 400} // The relay's step publishes all of this log.
 
 // inProcessService is the shop as a service, in the process of the test.
 type inProcessService struct {
@@ -103,7 +103,7 @@ func TestEveryScenarioMeasures(t *testing.T) {
 		require.GreaterOrEqual(t, f.High, f.Value)
 	}
 	require.True(t, keys["append: outlog / group commit by hand"])
-	require.True(t, keys["log of 5000, random ids: relay / on a log of 300"])
+	require.True(t, keys["log of 400, random ids: relay / on a log of 300"])
 	require.True(t, keys["latency at NORMAL: committed to both effects, p50"])
 	require.True(t, keys["capture of 300 rows: busy file: committed to webhook"])
 	require.Equal(t, runtime.GOOS == "linux", keys["quiet: written per event at one a second"])

@@ -106,6 +106,12 @@ func (b *Bench) measureLargeLog(ctx context.Context, dir string, newID idMaker) 
 		}
 	}
 
+	// A relay step stops late on a busy machine, and may have left the service nothing to publish.
+	unusedID := func(nd *node.Node, seq int) string { return newID(nd, b.size.largeLogEvents+seq) }
+	if _, err := b.fillServiceLog(ctx, largeDir, 1, unusedID); err != nil {
+		return result, err
+	}
+
 	result.service, err = b.measureDrain(ctx, largeDir, eventsPerRound)
 	return result, err
 }
