@@ -159,7 +159,7 @@ func TestTargetButtons(t *testing.T) {
 	s.pressAndConfirm(t, inList("Resend…"), "Resend")
 	s.awaitAccepted(t, 4)
 	s.openWith(t, "/find?q=order/1", 1, `//h2[.="Payload"]`)
-	s.openWith(t, delivered, 4, `//td//button[.="Resend…"]`)
+	s.openWith(t, delivered, 3, `//td//button[.="Resend…"]`) // The resent event is back, and is listed once.
 	s.input(t, s.tab, field("since"), "1h")
 	s.pressAndConfirm(t, button("Resend a period…"), "Resend a period")
 	s.awaitAccepted(t, 7)
