@@ -79,6 +79,10 @@ var changes = []struct {
 		d.resumeTarget(tgt)
 		d.checkpoint()
 		d.apply(func() { d.chooseFilter(tgt) })
+
+		// The earlier events of an added type may now be dead letters, which the ledger does not owe.
+		d.checkpoint()
+		d.outlog(d.folder, "discard", "--target", tgt.name, "--reason", "before the type was added")
 	})},
 	{"add a file", (*deployment).addFile},
 	{"remove a file", (*deployment).removeFile},
