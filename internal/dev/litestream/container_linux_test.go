@@ -110,6 +110,7 @@ func TestContainerRecoversUnattended(t *testing.T) {
 		p := c.start(t, b, "sh", c.path("start.sh"))
 		c.awaitOrders(t, orders)
 		require.NoError(t, syscall.Kill(p.pid, syscall.SIGKILL))
+		_ = syscall.Kill(-p.pid, syscall.SIGKILL) // p.kill spares the children of a process that has already exited.
 		p.kill()
 	}
 }
