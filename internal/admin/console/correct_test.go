@@ -1,12 +1,17 @@
 package console
 
 import (
+	"context"
+	"errors"
 	"net/http"
 	"net/url"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/consumer"
+	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -37,15 +42,25 @@ func TestFormRefusesAPayloadThatItWouldChange(t *testing.T) {
 }
 
 func TestCorrectionDuringAnAttemptKeepsItsText(t *testing.T) {
-	n, pages, placed, _ := startShop(t)
+	var hasFailed atomic.Bool
+	retried := make(chan string, 1)
+	failThenHang := func(_ context.Context, e consumer.Event[string]) error {
+		if !hasFailed.Swap(true) {
+			return errors.New("no tea")
+		}
+		retried <- e.ID
+		<-t.Context().Done()
+		return nil
+	}
+	n, pages := startConsumer(t, consumer.Do("Placed", failThenHang))
 	require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
-		const rerun = `UPDATE outlog_parked SET state = 'running', failing_since = failed_at WHERE position = ?`
-		_, err := tx.ExecContext(t.Context(), rerun, placed[2].Position)
+		_, err := n.Append(t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: "1", Type: "Placed", Data: "green"})
 		return err
 	}))
+	id := testkit.Receive(t, retried)
 
 	response := post(pages, url.Values{
-		"do": {"correct"}, "consumer": {"stock & co"}, "event": {placed[2].ID}, "payload": {"12345"}, "confirm": {"yes"},
+		"do": {"correct"}, "consumer": {"stock & co"}, "event": {id}, "payload": {"12345"}, "confirm": {"yes"},
 	})
 
 	require.Equal(t, http.StatusUnprocessableEntity, response.Code)
