@@ -109,8 +109,7 @@ func TestContainerRecoversUnattended(t *testing.T) {
 		c := newContainer(t, testkit.RealTempDir(t))
 		p := c.start(t, b, "sh", c.path("start.sh"))
 		c.awaitOrders(t, orders)
-		require.NoError(t, syscall.Kill(p.pid, syscall.SIGKILL))
-		_ = syscall.Kill(-p.pid, syscall.SIGKILL) // p.kill spares the children of a process that has already exited.
+		require.False(t, p.hasExited())
 		p.kill()
 	}
 }
