@@ -90,6 +90,9 @@ func (s State) advanceTimers(result CheckResult) map[Key]Timer {
 		for _, cause := range facts.Causes() {
 			key := TimerKey(stage, cause)
 			timer, isRunning := s.Timers[key]
+			if !isRunning {
+				timer, isRunning = s.takeOverTimer(stage, cause, facts)
+			}
 			if isRunning && !timer.shouldRestart(facts) {
 				timer.HeldFor += result.Elapsed
 			} else {
@@ -100,6 +103,29 @@ func (s State) advanceTimers(result CheckResult) map[Key]Timer {
 		}
 	}
 	return timers
+}
+
+// takeOverTimer returns the timer that a new cause continues, if another cause of its topic and level has just ended.
+// An outage whose cause changes would otherwise end its incident, or never open one. The topics about events are left
+// out, because their incidents last until the events are delivered.
+func (s State) takeOverTimer(stage string, cause Cause, facts *Facts) (longest Timer, ok bool) {
+	if cause.Topic == "" || cause.Topic.isAboutEvents() {
+		return Timer{}, false
+	}
+
+	for key, timer := range s.Timers {
+		isSameProblem := key.Stage == stage && timer.Cause.Topic == cause.Topic && timer.Cause.Level == cause.Level
+		if !isSameProblem || facts.Has(timer.Cause) {
+			continue
+		}
+		if timer.timeUntilConfirmed() <= 0 {
+			timer.HeldFor = max(timer.HeldFor, cause.VisibleAfter)
+		}
+		if !ok || timer.HeldFor > longest.HeldFor {
+			longest, ok = timer, true
+		}
+	}
+	return longest, ok
 }
 
 // recordFacts updates the timer that measures how long a problem has lasted. It stores the stage's

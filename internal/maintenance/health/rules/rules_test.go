@@ -291,6 +291,32 @@ func TestSuccessBetweenRefusalsIsNoStall(t *testing.T) {
 	require.Empty(t, s.Incidents)
 }
 
+func TestNewCauseContinuesATimer(t *testing.T) {
+	immediate := Cause{Name: "immediate", Topic: "link", Level: Degraded}
+	patient := Cause{Name: "patient", Topic: "link", Level: Degraded, VisibleAfter: LongFailureTime}
+	worse := Cause{Name: "worse", Topic: "link", Level: Critical, VisibleAfter: StallTimeout}
+	other := Cause{Name: "other", Topic: "disk", Level: Degraded, VisibleAfter: StallTimeout}
+	cases := []struct {
+		name        string
+		first       Cause
+		firstChecks int
+		second      Cause
+		want        Level
+	}{
+		{"of an incident", immediate, 10, patient, Degraded},
+		{"but a blip shortens no wait", immediate, 1, patient, OK},
+		{"but not at another level", patient, 10, worse, OK},
+		{"nor with another topic", immediate, 10, other, OK},
+	}
+	for _, c := range cases {
+		t.Run(c.name, func(t *testing.T) {
+			s := stateAfterChecks(State{}, c.firstChecks, func(int64) Facts { return Facts{Faults: []Cause{c.first}} })
+			s = stateAfterChecks(s, 1, func(int64) Facts { return Facts{Faults: []Cause{c.second}} })
+			require.Equal(t, c.want, s.Level())
+		})
+	}
+}
+
 // TestRestoredLogIgnoresLostPositions: new events that get the positions of lost ones keep no incident open.
 func TestRestoredLogIgnoresLostPositions(t *testing.T) {
 	flow := Key{"crm", string(FlowTopic)}
