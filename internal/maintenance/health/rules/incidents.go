@@ -105,27 +105,33 @@ func (s State) advanceTimers(result CheckResult) map[Key]Timer {
 	return timers
 }
 
-// takeOverTimer returns the timer that a new cause continues, if another cause of its topic and level has just ended.
-// An outage whose cause changes would otherwise end its incident, or never open one. The topics about events are left
-// out, because their incidents last until the events are delivered.
+// takeOverTimer returns the timer that a new cause continues, if a cause of its topic has just ended that was at least
+// as bad. An outage whose cause changes would otherwise end its incident, or never open one. The topics about events are
+// left out, because their incidents last until the events are delivered.
 func (s State) takeOverTimer(stage string, cause Cause, facts *Facts) (longest Timer, ok bool) {
 	if cause.Topic == "" || cause.Topic.isAboutEvents() {
 		return Timer{}, false
 	}
 
 	for key, timer := range s.Timers {
-		isSameProblem := key.Stage == stage && timer.Cause.Topic == cause.Topic && timer.Cause.Level == cause.Level
-		if !isSameProblem || facts.Has(timer.Cause) {
-			continue
-		}
-		if timer.timeUntilConfirmed() <= 0 {
-			timer.HeldFor = max(timer.HeldFor, cause.VisibleAfter)
-		}
-		if !ok || timer.HeldFor > longest.HeldFor {
+		isSameProblem := key.Stage == stage && timer.Cause.Topic == cause.Topic && timer.Cause.Level >= cause.Level
+		if isSameProblem && !facts.Has(timer.Cause) && (!ok || timer.HeldFor > longest.HeldFor) {
 			longest, ok = timer, true
 		}
 	}
-	return longest, ok
+	return longest.continuedFor(cause), ok
+}
+
+// continuedFor adapts a timer to the cause that takes it over. After a confirmed cause, the new one is visible at once.
+// Otherwise a less patient cause gets its whole wait, unless the former cause would have been visible earlier.
+func (t Timer) continuedFor(cause Cause) Timer {
+	if t.timeUntilConfirmed() <= 0 {
+		t.HeldFor = max(t.HeldFor, cause.VisibleAfter)
+	}
+
+	formerWait := t.Cause.VisibleAfter + t.Grace
+	t.Grace = max(0, min(t.HeldFor, formerWait-cause.VisibleAfter))
+	return t
 }
 
 // recordFacts updates the timer that measures how long a problem has lasted. It stores the stage's

@@ -294,6 +294,7 @@ func TestSuccessBetweenRefusalsIsNoStall(t *testing.T) {
 func TestNewCauseContinuesATimer(t *testing.T) {
 	immediate := Cause{Name: "immediate", Topic: "link", Level: Degraded}
 	patient := Cause{Name: "patient", Topic: "link", Level: Degraded, VisibleAfter: LongFailureTime}
+	hasty := Cause{Name: "hasty", Topic: "link", Level: Degraded, VisibleAfter: StallTimeout}
 	worse := Cause{Name: "worse", Topic: "link", Level: Critical, VisibleAfter: StallTimeout}
 	other := Cause{Name: "other", Topic: "disk", Level: Degraded, VisibleAfter: StallTimeout}
 	cases := []struct {
@@ -304,8 +305,11 @@ func TestNewCauseContinuesATimer(t *testing.T) {
 		want        Level
 	}{
 		{"of an incident", immediate, 10, patient, Degraded},
+		{"of a worse incident", worse, 10, patient, Degraded},
+		{"but gets its own wait", patient, 20, hasty, OK},
+		{"unless the former wait ends", patient, 60, hasty, Degraded},
 		{"but a blip shortens no wait", immediate, 1, patient, OK},
-		{"but not at another level", patient, 10, worse, OK},
+		{"but not at a higher level", patient, 10, worse, OK},
 		{"nor with another topic", immediate, 10, other, OK},
 	}
 	for _, c := range cases {
