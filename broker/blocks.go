@@ -3,9 +3,13 @@ package broker
 import (
 	"bytes"
 	"encoding/binary"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
 )
 
 // The server stores a stream's messages as records in block files. A record with headers has these fields:
@@ -15,6 +19,7 @@ import (
 // The checksum leaves out the header length. If that is wrong, the server still counts the message, but skips it
 // or delivers it with a wrong payload.
 const (
+	sequenceOffset      = 4
 	subjectLengthOffset = 20
 	subjectOffset       = 22
 	headerLengthBytes   = 4
@@ -25,12 +30,9 @@ const (
 // truncateDamagedBlocks cuts each block of a stream before its first record with a wrong header length. The server
 // does the same for a wrong checksum, and the relay then publishes the lost events again.
 func (d storeDir) truncateDamagedBlocks(stream string) error {
-	dir := d.messagesPath(stream)
-	names, _ := fs.Glob(os.DirFS(dir), "*.blk") // Glob fails only if the pattern is malformed.
-
 	var block bytes.Buffer // One buffer for all blocks halves the time.
-	for _, name := range names {
-		path := filepath.Join(dir, name)
+	for _, number := range d.blockNumbers(stream) {
+		path := d.blockPath(stream, number)
 		if err := readBlock(path, &block); err != nil {
 			continue // The server meets the same error, and a start that keeps failing quarantines the store.
 		}
@@ -42,6 +44,22 @@ func (d storeDir) truncateDamagedBlocks(stream string) error {
 		}
 	}
 	return nil
+}
+
+// blockNumbers returns the numbers of a stream's blocks, the oldest first.
+func (d storeDir) blockNumbers(stream string) (numbers []int) {
+	names, _ := fs.Glob(os.DirFS(d.messagesPath(stream)), "*.blk") // Glob fails only if the pattern is malformed.
+	for _, name := range names {
+		if number, err := strconv.Atoi(strings.TrimSuffix(name, ".blk")); err == nil {
+			numbers = append(numbers, number)
+		}
+	}
+	slices.Sort(numbers)
+	return numbers
+}
+
+func (d storeDir) blockPath(stream string, number int) string {
+	return filepath.Join(d.messagesPath(stream), fmt.Sprintf("%d.blk", number))
 }
 
 // readBlock replaces the buffer's content with the file's.
