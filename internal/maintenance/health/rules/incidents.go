@@ -91,7 +91,8 @@ func (s State) advanceTimers(result CheckResult) map[Key]Timer {
 			key := TimerKey(stage, cause)
 			timer, isRunning := s.Timers[key]
 			if !isRunning {
-				timer, isRunning = s.takeOverTimer(stage, cause, facts)
+				timer, isRunning = s.replacedTimer(stage, cause, facts)
+				timer.continueFor(cause, result.Elapsed)
 			}
 			if isRunning && !timer.shouldRestart(facts) {
 				timer.HeldFor += result.Elapsed
@@ -105,10 +106,10 @@ func (s State) advanceTimers(result CheckResult) map[Key]Timer {
 	return timers
 }
 
-// takeOverTimer returns the timer that a new cause continues, if a cause of its topic has just ended that was at least
+// replacedTimer returns the timer that a new cause continues, if a cause of its topic has just ended that was at least
 // as bad. An outage whose cause changes would otherwise end its incident, or never open one. The topics about events are
 // left out, because their incidents last until the events are delivered.
-func (s State) takeOverTimer(stage string, cause Cause, facts *Facts) (longest Timer, ok bool) {
+func (s State) replacedTimer(stage string, cause Cause, facts *Facts) (longest Timer, ok bool) {
 	if cause.Topic == "" || cause.Topic.isAboutEvents() {
 		return Timer{}, false
 	}
@@ -119,19 +120,18 @@ func (s State) takeOverTimer(stage string, cause Cause, facts *Facts) (longest T
 			longest, ok = timer, true
 		}
 	}
-	return longest.continuedFor(cause), ok
+	return longest, ok
 }
 
-// continuedFor adapts a timer to the cause that takes it over. After a confirmed cause, the new one is visible at once.
+// continueFor adapts a timer to the cause that takes it over. After a confirmed cause, the new one is visible at once.
 // Otherwise a less patient cause gets its whole wait, unless the former cause would have been visible earlier.
-func (t Timer) continuedFor(cause Cause) Timer {
+func (t *Timer) continueFor(cause Cause, elapsed time.Duration) {
 	if t.timeUntilConfirmed() <= 0 {
 		t.HeldFor = max(t.HeldFor, cause.VisibleAfter)
 	}
 
 	formerWait := t.Cause.VisibleAfter + t.Grace
-	t.Grace = max(0, min(t.HeldFor, formerWait-cause.VisibleAfter))
-	return t
+	t.Grace = max(0, min(t.HeldFor+elapsed, formerWait-cause.VisibleAfter))
 }
 
 // recordFacts updates the timer that measures how long a problem has lasted. It stores the stage's

@@ -306,8 +306,7 @@ func TestNewCauseContinuesATimer(t *testing.T) {
 	}{
 		{"of an incident", immediate, 10, patient, Degraded},
 		{"of a worse incident", worse, 10, patient, Degraded},
-		{"but gets its own wait", patient, 20, hasty, OK},
-		{"unless the former wait ends", patient, 60, hasty, Degraded},
+		{"whose wait ends now", patient, 60, hasty, Degraded},
 		{"but a blip shortens no wait", immediate, 1, patient, OK},
 		{"but not at a higher level", patient, 10, worse, OK},
 		{"nor with another topic", immediate, 10, other, OK},
@@ -319,6 +318,21 @@ func TestNewCauseContinuesATimer(t *testing.T) {
 			require.Equal(t, c.want, s.Level())
 		})
 	}
+}
+
+func TestLessPatientCauseGetsItsWholeWait(t *testing.T) {
+	holds := func(name string, wait time.Duration) func(int64) Facts {
+		return func(int64) Facts {
+			return Facts{Faults: []Cause{{Name: name, Topic: "link", Level: Degraded, VisibleAfter: wait}}}
+		}
+	}
+	s := stateAfterChecks(State{}, 20, holds("patient", LongFailureTime))
+
+	s = stateAfterChecks(s, int(StallTimeout/CheckInterval), holds("hasty", StallTimeout))
+	require.Equal(t, OK, s.Level())
+
+	s = stateAfterChecks(s, 1, holds("hasty", StallTimeout))
+	require.Equal(t, Degraded, s.Level())
 }
 
 // TestRestoredLogIgnoresLostPositions: new events that get the positions of lost ones keep no incident open.
