@@ -14,9 +14,9 @@ import (
 // compressedPrefix begins a block that the server has compressed, because an operator has asked for that.
 const compressedPrefix = "cmp"
 
-// removeBlocksAfterDamagedStart removes all blocks of a stream whose very first record is damaged, so that the relay
+// removeBlocksIfFirstIsDamaged removes all blocks of a stream whose very first record is damaged, so that the relay
 // publishes their events again. The server would drop only the first block, which looks as if its messages had expired.
-func (d storeDir) removeBlocksAfterDamagedStart(stream string) error {
+func (d storeDir) removeBlocksIfFirstIsDamaged(stream string) error {
 	numbers := d.blockNumbers(stream)
 	if len(numbers) < 2 { // Without its only block, the stream has lost its tail, which the relay notices.
 		return nil

@@ -124,7 +124,7 @@ func (s State) replacedTimer(stage string, cause Cause, facts *Facts) (longest T
 }
 
 // continueFor adapts a timer to the cause that takes it over. After a confirmed cause, the new one is visible at once.
-// Otherwise a less patient cause gets its whole wait, unless the former cause would have been visible earlier.
+// Otherwise a shorter VisibleAfter counts from this check, unless the former cause would have been visible earlier.
 func (t *Timer) continueFor(cause Cause, elapsed time.Duration) {
 	if t.timeUntilConfirmed() <= 0 {
 		t.HeldFor = max(t.HeldFor, cause.VisibleAfter)
