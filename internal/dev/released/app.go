@@ -94,8 +94,18 @@
 //	unfinished.tar.gz  a takeover of a stream, a gain of reminders and a reset that have not finished
 //	newcomer.tar.gz    a mirror that has not reached its source, with a consumer that starts at Now
 //
-// All of it is written by ./write in a clone of that version. The latest one, 4afa9f9f (0.12), has
-// format 12 of the log (13 in a subscriber), format 12 of the intake, format 4 of headquarters,
+// From 0.13 on, a version also has:
+//
+//	timers.tar.gz         a Go program with pending, moved, cancelled, overdue, blocking, discarded and
+//	                      early-sent reminders
+//	timers-mirror.tar.gz  its mirror
+//	timers-run.tar.gz     the same reminders in an application's folder, left by a kill, with a paused target
+//	timers-site.tar.gz    the same reminders at a site, and its headquarters
+//	routes.tar.gz         a Go program after the three RouteReleases
+//	types.tar.gz          an application's folder after the three TypeReleases
+//
+// All of it is written by ./write in a clone of that version. The latest one, 03c139e3 (0.13), has
+// format 14 of the log, format 12 of the intake, format 4 of headquarters,
 // format 2 of the orders and format 1 of subscriptions.
 //
 // Additions are allowed. A missing or changed item fails the tests. A new release adds a

@@ -17,14 +17,12 @@ const checkout = "../../../.."
 // upgradeStep is a change that CHANGELOG.md asks of a recorded program.
 type upgradeStep struct{ file, before, after string }
 
-var upgradeSteps = []upgradeStep{
-	{"ops/example_test.go", "/events/unknown 404", "/events/unknown 401"}, // It needs a token.
-}
+var upgradeSteps = []upgradeStep{}
 
 // TestDocumentedProgramsStillWork builds the example programs of the latest release with today's packages, and runs
 // its Example functions and the tests of its manual.
 func TestDocumentedProgramsStillWork(t *testing.T) {
-	archive, err := txtar.ParseFile("../testdata/4afa9f9f/programs.txtar")
+	archive, err := txtar.ParseFile("../testdata/03c139e3/programs.txtar")
 	require.NoError(t, err)
 	applyUpgradeSteps(t, archive)
 	dir := newModule(t, archive)
