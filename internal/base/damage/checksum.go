@@ -15,6 +15,10 @@ import (
 const EventColumns = `position, event_id, aggregate_type, aggregate_id, aggregate_version, previous_position,
 	type, schema_version, content_type, payload, headers, created_at`
 
+// TimerColumns are the EventColumns of a row of outlog_timers, which has no position and no version.
+const TimerColumns = `0 AS position, event_id, aggregate_type, aggregate_id, 0 AS aggregate_version, 0 AS previous_position,
+	type, schema_version, content_type, payload, headers, created_at`
+
 // Indexes into an event's values.
 const (
 	positionIndex         = 0
