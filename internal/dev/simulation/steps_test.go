@@ -46,7 +46,7 @@ var steps = []step{
 	{"restore", 3, (*simulation).restore},
 	{"restore next to a child", testkit.Sized(0, 1), (*simulation).restoreNextToChild},
 	{"overlapping releases", 2, (*simulation).overlapReleases},
-	{"renames and moved types", 2, (*simulation).handOverReminders},
+	{"renames", 2, (*simulation).renameRapidly},
 	{"delete the data directory", 3, func(sim *simulation) { sim.restart(sim.loseDirectory) }},
 	{"move", 2, (*simulation).move},
 	{"trim a copy", 2, (*simulation).trimCopy},

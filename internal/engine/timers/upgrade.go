@@ -8,7 +8,6 @@ import (
 	"math"
 	"slices"
 	"strings"
-	"time"
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
@@ -19,23 +18,29 @@ import (
 // Before the migration that added the timers, an event waited behind a delayed one of its aggregate. An application
 // may rely on that, so the upgrade's start and `outlog check` name the types that did wait.
 
-// MigratedAt returns the second in which the log got its timers, or the zero time if it has none yet.
-func MigratedAt(ctx context.Context, q store.Querier) (time.Time, error) {
-	const query = `SELECT unixepoch(tstamp) FROM outlog_migrations WHERE version_id = 15`
+// IsJustUpgraded reports whether the last event of a migrated log is older than the timers.
+func IsJustUpgraded(ctx context.Context, q store.Querier) (bool, error) {
+	const query = `SELECT 1 FROM outlog_meta WHERE waited_through = (SELECT max(position) FROM outbox)`
+	return store.Found(q.QueryRowContext(ctx, query), new(int))
+}
 
-	var seconds int64
-	found, err := store.Found(q.QueryRowContext(ctx, query), &seconds)
+// lastWaitedPosition returns the position up to which events may have waited.
+func lastWaitedPosition(ctx context.Context, q store.Querier) (position int64, err error) {
+	const selectIsMigrated = `SELECT 1 FROM sqlite_schema WHERE name = 'outlog_timers'`
+
+	isMigrated, err := store.Found(q.QueryRowContext(ctx, selectIsMigrated), new(int))
 	if err != nil {
-		return time.Time{}, err
+		return 0, err
 	}
-	if !found {
-		return time.Time{}, nil
+	if !isMigrated {
+		return math.MaxInt64, nil
 	}
-	return time.Unix(seconds, 0), nil
+	err = q.QueryRowContext(ctx, `SELECT waited_through FROM outlog_meta`).Scan(&position)
+	return position, err
 }
 
 // WholeLog is the limit with which OrderWarning searches all events.
-const WholeLog = math.MaxInt64
+const WholeLog int64 = math.MaxInt64
 
 // OrderWarning names the types that have waited behind a delayed event, among the last limit positions of a log.
 // It returns "" if none has. The log need not be migrated.
@@ -70,19 +75,14 @@ func findWaits(ctx context.Context, q store.Querier, limit int64) ([]string, err
 	query := `
 		SELECT aggregate_type, aggregate_id, type, created_at, ` + headerTimeSQL(outbox.NotBefore) + `, ` + headerTimeSQL(private.SupersedesHeader) + `
 		FROM outbox
-		WHERE position > (SELECT max(position) FROM outbox) - ? AND created_at < ?
+		WHERE position > (SELECT max(position) FROM outbox) - ? AND position <= ?
 		ORDER BY position`
 
-	migratedAt, err := MigratedAt(ctx, q)
+	through, err := lastWaitedPosition(ctx, q)
 	if err != nil {
 		return nil, err
 	}
-	appendedBefore := int64(math.MaxInt64)
-	if !migratedAt.IsZero() {
-		appendedBefore = migratedAt.Add(time.Second).UnixMicro()
-	}
-
-	rows, err := q.QueryContext(ctx, query, limit, appendedBefore)
+	rows, err := q.QueryContext(ctx, query, limit, through)
 	if err != nil {
 		return nil, err
 	}

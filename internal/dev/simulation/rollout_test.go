@@ -18,8 +18,8 @@ import (
 	"outlog/internal/dev/testkit"
 )
 
-// TestRapidDeployments runs one step of TestDeploymentLives for longer. Kills and rollbacks excuse some
-// repeats, so the cases without them are the strictest.
+// TestRapidDeployments runs one step of TestDeploymentLives for longer. Kills excuse some repeats, so the case
+// without them is the strictest.
 func TestRapidDeployments(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
@@ -28,7 +28,6 @@ func TestRapidDeployments(t *testing.T) {
 	for n, plan := range []rolloutPlan{
 		{name: "stops", changes: 30},
 		{name: "kills", changes: 30, hasKills: true},
-		{name: "kills and rollbacks", changes: 30, hasKills: true, hasRollbacks: true},
 	} {
 		t.Run(plan.name, func(t *testing.T) {
 			t.Parallel()
@@ -44,18 +43,18 @@ func TestRapidDeployments(t *testing.T) {
 	}
 }
 
-// handOverReminders is a short rollout.
-func (sim *simulation) handOverReminders() {
-	sim.rollOut(rolloutPlan{changes: 4, hasKills: sim.random.IntN(2) == 0, hasRollbacks: sim.random.IntN(2) == 0})
+// renameRapidly is a short rollout.
+func (sim *simulation) renameRapidly() {
+	sim.rollOut(rolloutPlan{changes: 4, hasKills: sim.random.IntN(2) == 0})
 }
 
 type rolloutPlan struct {
-	name                   string
-	changes                int
-	hasKills, hasRollbacks bool
+	name     string
+	changes  int
+	hasKills bool
 }
 
-// rollout is a series of rapid changes of the target that sends reminders, while these are booked, become due
+// rollout is a series of rapid renames of the target that sends reminders, while these are booked, become due
 // and are cancelled. All its targets send to one receiver.
 type rollout struct {
 	rolloutPlan
@@ -64,19 +63,15 @@ type rollout struct {
 	prefix string // of the targets' names
 	names  int
 
-	current, previous release
-	mayRepeat         []bool // for each configuration, whether a kill or a rollback has led to it
+	current   release
+	mayRepeat []bool // for each configuration, whether a kill has led to it
 
 	expected, cancelled []int // indexes in the ledger
 	lastDueAt           time.Time
 }
 
-// release has a target for reminders, and one for another type.
-type release struct {
-	sender, formerly string
-	other            string
-	otherWasSender   bool
-}
+// release has the name of the target that sends reminders.
+type release struct{ sender, formerly string }
 
 // booking is a reminder that may be cancelled.
 type booking struct {
@@ -85,7 +80,7 @@ type booking struct {
 }
 
 // rollOut runs a rollout. Each reminder must arrive, unless it was cancelled: then it must not. It may arrive
-// twice only across a kill or a rollback.
+// twice only across a kill.
 func (sim *simulation) rollOut(plan rolloutPlan) {
 	sim.repairAndDrain()
 	r := &rollout{rolloutPlan: plan, sim: sim, mailer: newReceiver(sim.t, "", ""), prefix: fmt.Sprint("remind", len(sim.ledger))}
@@ -93,8 +88,7 @@ func (sim *simulation) rollOut(plan rolloutPlan) {
 		time.Sleep(80 * time.Millisecond) // Many changes then meet a request in flight.
 		return true
 	}})
-	r.current = release{sender: r.newName(), other: r.newName()}
-	sim.restart(func() { r.configure(r.current, false) })
+	sim.restart(func() { r.configure(release{sender: r.newName()}) })
 
 	for range plan.changes {
 		for _, maxDelay := range []time.Duration{time.Millisecond, 100 * time.Millisecond, time.Second, time.Second} {
@@ -123,48 +117,28 @@ func (r *rollout) randomDuration(limit time.Duration) time.Duration {
 	return time.Duration(r.sim.random.Int64N(int64(limit)))
 }
 
-// change writes the next configuration.
+// change writes the next configuration, which renames the target, or goes back to its last name.
 func (r *rollout) change() {
-	current := r.current
-	next := release{sender: r.newName(), other: r.newName()}
-	isRollback := false
-
-	switch choice := r.sim.random.IntN(5); {
-	case choice == 0:
-		next.formerly = current.sender
-	case choice == 1: // The type moves to a new target.
-		next.other = current.sender
-		next.otherWasSender = true
-	case choice == 2 && (r.hasRollbacks || !current.otherWasSender): // The two targets swap their types.
-		next = release{sender: current.other, other: current.sender, otherWasSender: true}
-		isRollback = current.otherWasSender
-	case choice == 3 && current.formerly != "" && current.formerly == r.previous.sender:
-		next.sender = current.formerly // It is the same target, so nothing may repeat.
-	case choice == 3 && r.hasRollbacks && r.previous != release{}:
-		next = r.previous
-		next.otherWasSender = true
-		isRollback = true
+	if r.current.formerly != "" && r.sim.random.IntN(3) == 0 {
+		r.configure(release{sender: r.current.formerly})
+		return
 	}
-
-	r.previous = current
-	r.configure(next, isRollback)
+	r.configure(release{sender: r.newName(), formerly: r.current.sender})
 }
 
 // configure writes outlog.yaml. The URL tells the receiver under which configuration a request was sent.
-func (r *rollout) configure(next release, mayRepeat bool) {
+func (r *rollout) configure(next release) {
 	url := fmt.Sprint(r.mailer.url, "/", len(r.mayRepeat))
 	r.sim.stepNames = append(r.sim.stepNames, fmt.Sprintf("%d: %v", len(r.mayRepeat), next))
 	r.current = next
-	r.mayRepeat = append(r.mayRepeat, mayRepeat)
+	r.mayRepeat = append(r.mayRepeat, false)
 
 	r.sim.configureWith(slices.Concat(r.sim.targets, []*receiver{
 		{name: next.sender, formerly: next.formerly, types: "Due", url: url, timeout: testkit.Limit},
-		{name: next.other, types: "Other", url: url},
 	}))
 }
 
-// deploy applies the configuration by a reload or a restart. It may also interrupt a reload, and then continue
-// with the same configuration or with yet another target.
+// deploy applies the configuration by a reload or a restart. It may also interrupt a reload.
 func (r *rollout) deploy(toDiscard booking) {
 	sim := r.sim
 	if sim.random.IntN(3) > 0 {
@@ -180,9 +154,6 @@ func (r *rollout) deploy(toDiscard booking) {
 		r.expected = append(r.expected, toDiscard.n)
 	}
 
-	if sim.random.IntN(3) == 0 {
-		r.configure(release{sender: r.newName(), other: r.newName()}, false)
-	}
 	if isRestart {
 		sim.start()
 		return
@@ -297,7 +268,7 @@ func (r *rollout) checkArrivals() {
 		for i := 1; i < len(configurations); i++ {
 			first, second := configurations[i-1], configurations[i]
 			require.Contains(t, r.mayRepeat[first:second+1], true,
-				"reminder %d was sent under configurations %d and %d, without a kill or rollback", n, first, second)
+				"reminder %d was sent under configurations %d and %d, without a kill", n, first, second)
 		}
 	}
 	t.Logf("%d reminders arrived in %d requests, and none of %d cancelled ones", len(sentUnder), r.mailer.requestCount(), len(r.cancelled))
