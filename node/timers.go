@@ -11,7 +11,7 @@ import (
 func (n *Node) openTimers(ctx context.Context) {
 	logger := n.opts.logger("timers")
 	n.timers = timers.NewLoop(n.log, logger)
-	health.Register(&n.watch, health.TimerReporter(n.reader, n.timers))
+	health.Register(&n.watch, health.TimerReporter(n.db, n.timers))
 
 	// Health reports a log that cannot be read.
 	if isJustUpgraded, _ := timers.IsJustUpgraded(ctx, n.reader); !isJustUpgraded {

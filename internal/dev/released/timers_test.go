@@ -126,6 +126,10 @@ func TestRunsRemindersSurviveTheUpgrade(t *testing.T) {
 		stayInPlace(t, in)
 		keepRemindersPending(in)
 
+		in.Exec(logFile, `UPDATE outlog_timers SET due_at = ? WHERE aggregate_id = 'blocking'`, time.Now().Add(48*time.Hour).UnixMicro())
+		const blocked = "crm has events that will wait for more than a day behind a reminder"
+		require.Contains(t, in.Do("status"), blocked)
+
 		service := in.Start("run")
 		changeReminders(in, receiver, "crm", "")
 
@@ -135,6 +139,8 @@ func TestRunsRemindersSurviveTheUpgrade(t *testing.T) {
 		in.Until("audit has caught up", receiver.Has("audit", want...))
 		service.Stop()
 		require.ElementsMatch(t, want, namesAt(receiver, "audit"))
+		require.NotContains(t, in.Do("status"), blocked)
+		require.NotContains(t, in.Do("explain order/pending"), "`when`")
 		in.Do("verify")
 	})
 }
@@ -168,6 +174,7 @@ func TestUpgradeNamesTheTypesThatHaveWaited(t *testing.T) {
 		t.Parallel()
 		in := currentInstallation(t, unpack(t, latest, "timers-run")).Sending(NewReceiver(t, nil))
 		require.Contains(t, output(t, in, "check"), warning)
+		require.NotContains(t, output(t, in, "check"), "which it does not take")
 		require.Contains(t, output(t, in, "run", "--once"), warning)
 		require.Contains(t, output(t, in, "check"), warning)
 
@@ -181,5 +188,28 @@ func TestUpgradeNamesTheTypesThatHaveWaited(t *testing.T) {
 		in := currentInstallation(t, unpack(t, latest, "rollback")).Sending(NewReceiver(t, nil))
 		require.NoError(t, os.Remove(filepath.Join(in.Dir, logFile+".overlap")))
 		require.NotContains(t, output(t, in, "check"), "before the upgrade")
+	})
+
+	t.Run("reminders that would stay behind", func(t *testing.T) {
+		t.Parallel()
+		in := currentInstallation(t, unpack(t, latest, "timers-run")).Sending(NewReceiver(t, nil))
+		in.Write("outlog.yaml", TypesConfig("erp: Reminded", "audit: Reminded"))
+		require.Contains(t, output(t, in, "check"), "crm has 4 reminders of type Reminded, which it does not take")
+
+		in.Write("outlog.yaml", TypesConfig("erp formerly crm: Reminded", "audit: Reminded"))
+		require.NotContains(t, output(t, in, "check"), "which it does not take")
+	})
+}
+
+func TestRetrySendsAStoredReminderThatIsSetAside(t *testing.T) {
+	eachVersionWith(t, "types", func(t *testing.T, version string) {
+		receiver := NewReceiver(t, nil)
+		in := currentInstallation(t, unpack(t, version, "types")).Sending(receiver)
+		keepRemindersPending(in)
+
+		in.Do("retry " + in.Explain("order/reminder")[0].EventID)
+		in.Start("run")
+
+		in.Until("the reminder has arrived", receiver.Has("crm", "reminder-1"))
 	})
 }

@@ -3,15 +3,21 @@ package health
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"outlog/internal/base/human"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/timers"
+	"outlog/internal/maintenance/delivery"
 	"outlog/internal/maintenance/health/rules"
 	"outlog/store"
 )
 
-// TimerReporter reports the delayed events that are overdue or set aside.
-func TimerReporter(q store.Querier, loop *timers.Loop) Reporter {
+// maxWaitBehindReminder is how long an undelayed event may have to wait for a reminder in the log before health warns.
+const maxWaitBehindReminder = 24 * time.Hour
+
+// TimerReporter reports the delayed events that are overdue, are set aside, or block other events.
+func TimerReporter(db *store.Engine, loop *timers.Loop) Reporter {
 	return func(ctx context.Context, report *Report) error {
 		lag, err := loop.Lag(ctx)
 		if err != nil {
@@ -21,10 +27,42 @@ func TimerReporter(q store.Querier, loop *timers.Loop) Reporter {
 			report.Add(overdueTimersReason(loop.Failure()))
 		}
 
-		setAside, err := SetAsideTimerReasons(ctx, q)
-		report.Add(setAside...)
+		stored, err := StoredTimerReasons(ctx, db)
+		report.Add(stored...)
 		return err
 	}
+}
+
+// StoredTimerReasons returns the reasons about delayed events that also hold while no node runs.
+func StoredTimerReasons(ctx context.Context, db *store.Engine) ([]Reason, error) {
+	setAside, err := setAsideTimerReasons(ctx, db.Reader())
+	if err != nil {
+		return nil, err
+	}
+	blocking, err := blockingReminderReasons(ctx, db.Reader(), db.Now().Add(maxWaitBehindReminder))
+	return append(setAside, blocking...), err
+}
+
+// blockingReminderReasons has one reason if undelayed events wait behind a reminder that is due after a time.
+func blockingReminderReasons(ctx context.Context, q store.Querier, dueAfter time.Time) ([]Reason, error) {
+	consumers, err := consumerstate.Names(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, name := range consumers {
+		reminderID, found, err := delivery.FindBlockingReminder(ctx, q, name, dueAfter)
+		if err != nil {
+			return nil, err
+		}
+		if found {
+			detail := human.Printable(name) + " has events that will wait for more than a day behind a reminder from before the upgrade"
+			advice := fmt.Sprintf("`outlog retry %[1]s` sends one such reminder now, and `outlog discard %[1]s --reason TEXT` cancels it; "+
+				"a reminder that the application writes again, with supersedes, blocks nothing", reminderID)
+			return []Reason{HeldUpByReminder.Reason(TimerStage, detail, advice)}, nil
+		}
+	}
+	return nil, nil
 }
 
 func overdueTimersReason(failure string) Reason {
@@ -37,8 +75,8 @@ func overdueTimersReason(failure string) Reason {
 		"they follow by themselves; `outlog deliveries --state delayed` lists them")
 }
 
-// SetAsideTimerReasons has one reason for the delayed events of all tenants whose names new tenants have taken.
-func SetAsideTimerReasons(ctx context.Context, q store.Querier) ([]Reason, error) {
+// setAsideTimerReasons has one reason for the delayed events of all tenants whose names new tenants have taken.
+func setAsideTimerReasons(ctx context.Context, q store.Querier) ([]Reason, error) {
 	counts, err := timers.CountSetAside(ctx, q)
 	if err != nil {
 		return nil, err
