@@ -136,6 +136,7 @@ func (b *Bench) allScenarios() []scenario {
 		{"run", 1 + 2*n, b.benchRun},
 		{"deliveries", 6 * n, b.benchDeliveries},
 		{"quiet", 1, b.benchQuiet},
+		{"reminders", 1, b.benchReminders},
 		{"capture", 2 * len(b.size.capturedRows), b.benchCapture},
 		{"growth", 2 + len(b.size.fileCounts), b.benchGrowth},
 		{"operations", len(operations) * len(b.size.operationEvents), b.benchOperations},
