@@ -92,7 +92,7 @@ func leaveTimersRun(in released.Installation) {
 	service := in.Start("run")
 	in.Do("pause audit")
 	emitEveryReminder(in, "", func(name string) func() bool { return receiver.Has("crm", name) })
-	in.Until("the successes are stored", holds(in, logFile, `SELECT count(*) = 3 FROM outlog_inbox WHERE consumer = 'crm' AND applied_at > 0`))
+	in.Until("the successes are stored", holds(in, logFile, `SELECT count(*) = 4 FROM outlog_inbox WHERE consumer = 'crm' AND applied_at > 0`))
 	service.Kill()
 	require.False(in.T, receiver.Has("crm", "overdue-1")(), "a reminder became due before the kill")
 }
