@@ -1,6 +1,6 @@
 package ops
 
-// collectReplicaLags has one sample for each file that Litestream must replicate.
+// collectReplicaLags has one sample for each file that is replicated.
 func collectReplicaLags(s *snapshot, emit emitFunc) {
 	for file, lag := range s.replicaLags {
 		emit(lag.Seconds(), file)

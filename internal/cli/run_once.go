@@ -33,6 +33,9 @@ func runOnce(ctx context.Context, r *runner.Runner, config *runner.Config, out o
 	if summary.ReadError != nil {
 		return false, &rewordedError{summary.ReadError, func(text string) string { return withDirFlag(text, config.Dir) }}
 	}
+	if summary.ReplicaError != nil {
+		return false, fmt.Errorf("the files are not replicated: %w", summary.ReplicaError)
+	}
 	return summary.OK(), nil
 }
 

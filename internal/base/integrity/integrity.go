@@ -58,10 +58,15 @@ var (
 
 // Check checks the pages, the indexes and the constraints of a database, apart from its foreign keys. The error is a
 // Damage if pages are damaged, a plain index contradicts its table, or one of outlog's own tables has any finding.
-func Check(ctx context.Context, q Querier) (Report, error) {
-	c := &checker{q: q}
+func Check(ctx context.Context, q Querier) (Report, error) { return check(ctx, q, "integrity_check") }
+
+// QuickCheck is like Check, but does not compare the indexes with their tables.
+func QuickCheck(ctx context.Context, q Querier) (Report, error) { return check(ctx, q, "quick_check") }
+
+func check(ctx context.Context, q Querier, pragma string) (Report, error) {
+	c := &checker{q: q, pragma: pragma}
 	isSound := true
-	err := forEachFinding(ctx, q, `integrity_check(1)`, func(finding string) error { // It stops at the first.
+	err := forEachFinding(ctx, q, pragma+`(1)`, func(finding string) error { // It stops at the first.
 		isSound = false
 		return checkPages(finding)
 	})
@@ -75,7 +80,7 @@ func Check(ctx context.Context, q Querier) (Report, error) {
 	if c.schema, err = readSchema(ctx, q); err != nil {
 		return Report{}, err
 	}
-	err = forEachFinding(ctx, q, `integrity_check(2147483647)`, c.judge) // A harmless finding must hide no other.
+	err = forEachFinding(ctx, q, pragma+`(2147483647)`, c.judge) // A harmless finding must hide no other.
 	if NeedsApplication(err) {
 		err = c.checkEachTable(ctx)
 	}
@@ -91,6 +96,7 @@ func NeedsApplication(err error) bool {
 // checker judges the findings of a file that has some.
 type checker struct {
 	q      Querier
+	pragma string
 	schema schema
 	report Report
 }
@@ -98,7 +104,7 @@ type checker struct {
 // checkEachTable checks the tables one by one, because some need the application.
 func (c *checker) checkEachTable(ctx context.Context) error {
 	for _, table := range c.schema.tables {
-		err := forEachFinding(ctx, c.q, `integrity_check(`+sqlcode.QuoteName(table)+`)`, c.judge)
+		err := forEachFinding(ctx, c.q, c.pragma+`(`+sqlcode.QuoteName(table)+`)`, c.judge)
 		if NeedsApplication(err) && !c.schema.isOwn[table] {
 			c.report.Skipped = append(c.report.Skipped, table)
 			err = c.checkPagesOf(ctx, table)

@@ -77,7 +77,7 @@ func MarkRestored(database string) error {
 func unstartedPath(database string) string { return platform.Resolve(database) + ".unstarted" }
 
 // MarkUnstarted records that a log was restored, and has not run since. Its journal mode cannot say that, because
-// Litestream or a command may open the log before its node does.
+// A command may open the log before its node does.
 func MarkUnstarted(database string) error {
 	return platform.ReplaceFileDurably(unstartedPath(database), nil)
 }

@@ -35,6 +35,10 @@ func (r *restorer) keepCapturedTables(ctx context.Context, staged string, old ol
 
 // keepsListedFile reports whether one of the backup's files that are listed by name stays as it is.
 func (r *restorer) keepsListedFile(restored []app) bool {
+	if r.source.isReplica() {
+		return len(restored) < len(r.source.replica.apps)
+	}
+
 	count := 0
 	for _, original := range r.source.manifest.Apps {
 		if original.Tenant == "" {

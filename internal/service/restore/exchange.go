@@ -109,7 +109,7 @@ func (r *restorer) resume(ctx context.Context, earlier plan) (err error) {
 	if !r.opts.Confirm() {
 		return errDeclined
 	}
-	if err := r.watchUnused(ctx); err != nil {
+	if err := r.watchUnused(ctx, r.plan.Swaps); err != nil {
 		return err
 	}
 	for _, staged := range unwanted {

@@ -1,6 +1,7 @@
 package restore
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -9,6 +10,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/maintenance/backups"
+	"outlog/internal/maintenance/replica"
 	"outlog/internal/source/appfile"
 	"outlog/node"
 )
@@ -22,16 +24,16 @@ type place struct {
 
 func (p place) folder() string { return filepath.Dir(p.database) }
 
-// findPlace works out whether the target is a Dir or a DB, also on a machine that has neither yet.
-func findPlace(opts Options, s source) (place, error) {
+// findPlace works out whether the target is a Dir or a DB, also on a machine that has neither yet. manifest may
+// be nil.
+func findPlace(opts Options, isForRun bool, manifest *backups.Manifest) (place, error) {
 	target := platform.Absolute(opts.Target)
-	isForRun := s.IsRunLog || !s.HasLog()
 
 	var nodeOpts node.Options
 	switch {
 	case opts.Config != nil && opts.Config.Dir != "":
 		nodeOpts.Dir = platform.Absolute(opts.Config.Dir)
-	case !meansFile(target, s.manifest):
+	case !meansFile(target, manifest):
 		nodeOpts.Dir = target
 	case filepath.Base(target) == backups.LogName:
 		nodeOpts.Dir = filepath.Dir(target)
@@ -43,13 +45,25 @@ func findPlace(opts Options, s source) (place, error) {
 
 	database, stream := nodeOpts.Paths()
 	p := place{dataDir: nodeOpts.Dir, database: platform.Resolve(database), stream: platform.Resolve(stream)}
-	if p.database == platform.Resolve(s.file) {
-		return place{}, fmt.Errorf("%s is in the log's place already; move it elsewhere first", s.file)
-	}
 	if _, err := backups.ReadManifest(p.folder()); err == nil {
 		return place{}, fmt.Errorf("%s is a backup; restore to another directory", p.folder())
 	}
 	return p, nil
+}
+
+// findExistingLog returns the place of the target's log, of whichever kind that is. A log that cannot be read exists
+// too. Without a log, the place is that of a Go program, unless there are settings; it is zero if there is none.
+func findExistingLog(ctx context.Context, opts Options) (p place, exists bool) {
+	for _, isForRun := range []bool{true, false} {
+		p, _ = findPlace(opts, isForRun, nil) // The restore itself reports why there is no place.
+		if p.database == "" || replica.IsEmpty(p.database) {
+			continue
+		}
+		if log := readOldLog(ctx, p.database); log.HasLog() || log.readErr != nil {
+			return p, true
+		}
+	}
+	return p, false
 }
 
 // meansFile reports whether a path names a database, and not a data directory. If the path does not exist, the
@@ -78,21 +92,29 @@ func (r *restorer) isOriginalPlace() bool {
 
 // listedFiles returns the real paths of the application's files at this place, without the tenants.
 func (r *restorer) listedFiles() (paths []string) {
-	if r.opts.Config != nil {
-		paths = r.opts.Config.Files()
-	} else if path, isNextToFile := strings.CutSuffix(r.place.dataDir, appfile.DirSuffix); isNextToFile {
-		paths = []string{path}
-	}
-
-	for i, path := range paths {
-		paths[i] = platform.Resolve(platform.Absolute(path))
+	for _, path := range r.listedPaths() {
+		paths = append(paths, platform.RealPath(path))
 	}
 	return paths
+}
+
+// listedPaths is like listedFiles, but does not follow links.
+func (r *restorer) listedPaths() []string {
+	if r.opts.Config != nil {
+		return r.opts.Config.Files()
+	}
+	if path, isNextToFile := strings.CutSuffix(r.place.dataDir, appfile.DirSuffix); isNextToFile {
+		return []string{path}
+	}
+	return nil
 }
 
 // placeApps decides where each of the backup's application files goes. Only at the original place does it follow
 // the backup's own paths, so that a rehearsal cannot reach the real files.
 func (r *restorer) placeApps() ([]app, error) {
+	if r.source.isReplica() {
+		return r.source.replica.apps, nil
+	}
 	manifest := r.source.manifest
 	if manifest == nil {
 		return nil, nil

@@ -30,12 +30,24 @@ type source struct {
 
 	manifest *backups.Manifest  // nil for a database file, a data directory, and an old copy of `outlog backup`
 	siblings []backups.Manifest // the other backups in the same directory
+
+	replica *replicaSource // nil unless the copy is downloaded
 }
 
-func (s source) path() string { return cmp.Or(s.folder, s.file) }
+func (s source) isReplica() bool { return s.replica != nil }
+
+func (s source) path() string {
+	if s.isReplica() {
+		return s.replica.address.String()
+	}
+	return cmp.Or(s.folder, s.file)
+}
 
 // id identifies the copy, wherever its disk is mounted.
 func (s source) id() string {
+	if s.isReplica() {
+		return fmt.Sprintln(s.path(), s.replica.generation.At.Unix())
+	}
 	return fmt.Sprintln(filepath.Base(s.path()), s.info.Size(), s.LogID, s.Head)
 }
 
@@ -249,7 +261,7 @@ func ofCopy(err error) error {
 	if !sqlcode.IsDamaged(err) {
 		return err
 	}
-	return fmt.Errorf("%v; restore another copy, such as an earlier state of the replica", err)
+	return fmt.Errorf("%v; restore another copy, such as an earlier state of the replica with --at", err)
 }
 
 // isLastResort reports whether the user has named a copy that is known to fail its checks.

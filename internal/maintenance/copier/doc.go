@@ -1,0 +1,13 @@
+// Package copier replicates a node's files with Litestream's library, in Litestream's format. It starts none of
+// Litestream's loops: package replica decides when it works. README.md has the rules, and what each crash leaves behind.
+//
+//	copier.go       the order of a round, and when a new generation begins
+//	owner.go        which machine has the replica; claim.go and state.go store that
+//	file.go         when a file is compared, followed or released
+//	compare.go      the copy of the pages that the replica lacks; sums.go says which those are
+//	follower.go     the copies of later commits
+//	upload.go       uploads, and whether this disk has made the replica's last copy
+//	maintenance.go  compaction and deletion; snapshot.go has the daily snapshot
+//	remote.go       the restore
+//	storage.go      the objects in a bucket or a folder; s3.go and stall.go have the client of S3
+package copier

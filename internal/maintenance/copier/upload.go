@@ -1,0 +1,171 @@
+package copier
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/benbjohnson/litestream"
+	"github.com/superfly/ltx"
+
+	"outlog/internal/maintenance/replica"
+)
+
+func (f *file) client(ctx context.Context) (litestream.ReplicaClient, error) {
+	return f.copier.storage.fileClient(ctx, f.generation, f.name)
+}
+
+// findUpload finds the replica's last copy. It returns replica.ErrTaken if another disk has made that, and a
+// brokenError if the replica or the local folder has lost something.
+func (f *file) findUpload(ctx context.Context) error {
+	client, err := f.client(ctx)
+	if err != nil {
+		return err
+	}
+	objects, err := listFile(ctx, client)
+	if err != nil {
+		return err
+	}
+
+	last := objects.last(uploadLevel)
+	if snapshot := objects.last(snapshotLevel); last == nil || (snapshot != nil && snapshot.MaxTXID > last.MaxTXID) {
+		last = snapshot
+	}
+	if last == nil && f.wasUploaded {
+		return errObjectsLost
+	}
+	if last == nil {
+		return nil
+	}
+
+	if err := f.checkMadeHere(ctx, client, last); err != nil {
+		return err
+	}
+	if objects.restorableThrough() != last.MaxTXID {
+		return errObjectsLost
+	}
+	f.uploaded.Store(uint64(last.MaxTXID))
+	return nil
+}
+
+// checkMadeHere compares an object with the local copy of the same number.
+func (f *file) checkMadeHere(ctx context.Context, client litestream.ReplicaClient, last object) error {
+	ids, err := f.folder.list()
+	if err != nil {
+		return err
+	}
+	if len(ids) == 0 {
+		return errCopiesLost
+	}
+	if last.MaxTXID < ids[0] { // The last upload is always kept here.
+		return errObjectsLost
+	}
+
+	errOlderDisk := takenError("this disk is an older copy of the one that has written it")
+	if last.MaxTXID > ids[len(ids)-1] {
+		return errOlderDisk
+	}
+
+	local, err := verifyCopy(f.folder.copyPath(last.MaxTXID))
+	if err != nil {
+		return err
+	}
+	remote, err := litestream.FetchLTXHeader(ctx, client, last)
+	if err != nil {
+		return fmt.Errorf("read the replica's last copy: %w", err)
+	}
+
+	// A daily snapshot has a header of its own.
+	isSnapshotOfLocal := last.Level == snapshotLevel && saltsOf(remote) == saltsOf(local) && remote.Commit == local.Commit
+	if remote != local && !isSnapshotOfLocal {
+		return errOlderDisk
+	}
+	return nil
+}
+
+// copyAndUpload uploads all earlier commits. If they cannot be copied, it still uploads the copies that wait, because
+// those may be what fills the disk.
+func (f *file) copyAndUpload(ctx context.Context) error {
+	last, copyErr := f.copy(ctx)
+	if isBroken(copyErr) {
+		return copyErr
+	}
+
+	uploadErr := f.upload(ctx, last)
+	if isBroken(uploadErr) || errors.Is(uploadErr, replica.ErrTaken) {
+		return uploadErr
+	}
+	return cmp.Or(copyErr, uploadErr)
+}
+
+// upload uploads the copies up to last, in order.
+func (f *file) upload(ctx context.Context, last ltx.TXID) error {
+	if err := f.uploadLock.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer f.uploadLock.Release(1)
+	defer f.pruneCopies(ctx)
+
+	for id := f.lastUploaded() + 1; id <= last; id++ {
+		if _, err := verifyCopy(f.folder.copyPath(id)); err != nil {
+			return err
+		}
+		if err := f.copier.owner.checkUnlessRecent(ctx); err != nil {
+			return err
+		}
+
+		level := uploadLevel
+		if id == 1 { // It has every page. As a snapshot, no compaction uploads it again.
+			level = snapshotLevel
+		}
+		if err := f.uploadObject(ctx, f.folder.copyPath(id), level, id, id); err != nil {
+			return err
+		}
+		f.uploaded.Store(uint64(id))
+	}
+	return nil
+}
+
+func (f *file) uploadObject(ctx context.Context, path string, level int, first, last ltx.TXID) error {
+	client, err := f.client(ctx)
+	if err != nil {
+		return err
+	}
+	local, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer local.Close()
+
+	if _, err := client.WriteLTXFile(ctx, level, first, last, local); err != nil {
+		return fmt.Errorf("upload: %w", err)
+	}
+	return nil
+}
+
+// pruneCopies deletes the local copies that the replica and the sums have, once a compaction has had its chance to
+// read them. The last upload stays, as the proof that this disk has made it. The caller holds f.uploadLock.
+func (f *file) pruneCopies(ctx context.Context) {
+	if time.Since(f.prunedAt) < f.copier.times.compaction[1] || f.copyLock.Acquire(ctx, 1) != nil {
+		return
+	}
+	f.saveSums()
+	firstKept := min(f.saved, f.lastUploaded())
+	f.copyLock.Release(1)
+	f.prunedAt = time.Now()
+
+	ids, _ := f.folder.list() // The next round tries again.
+	for _, id := range ids {
+		info, err := os.Stat(f.folder.copyPath(id))
+		if id >= firstKept || err != nil {
+			return
+		}
+		if id > 1 && time.Since(info.ModTime()).Abs() < f.copier.times.localCopies {
+			return
+		}
+		_ = os.Remove(f.folder.copyPath(id))
+	}
+}
