@@ -10,7 +10,7 @@ import (
 
 // A handler confirms an order only once the replica has it.
 func ExampleNode_WaitReplicated() {
-	var n *node.Node // opened with Options.Litestream
+	var n *node.Node // opened with Options.Replica
 
 	http.HandleFunc("POST /orders", func(w http.ResponseWriter, r *http.Request) {
 		// Store the order with n.Update here.

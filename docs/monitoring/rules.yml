@@ -76,7 +76,7 @@ groups:
         for: 1m
         labels: {severity: info}
         annotations:
-          summary: "Litestream has not confirmed {{ $labels.file }} on {{ $labels.instance }} for {{ $value | humanizeDuration }}"
+          summary: "The replica has not confirmed {{ $labels.file }} on {{ $labels.instance }} for {{ $value | humanizeDuration }}"
           action: "outlog status shows the cause. A dead machine would lose everything since then."
 
       - alert: OutlogWALGrows

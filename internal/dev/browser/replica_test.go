@@ -5,69 +5,42 @@ package browser
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strings"
-	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"outlog/internal/dev/testkit"
 )
 
-// litestreamProgram builds the Litestream whose version the module next to this one pins.
-func litestreamProgram(t *testing.T) string {
-	path, err := exec.Command("go", "-C", "../litestream", "tool", "-n", "litestream").Output()
-	require.NoError(t, err)
-	return strings.TrimSpace(string(path))
-}
-
-// startLitestream replicates the service's two databases into a directory, until stop is called or the test ends.
-func (s *service) startLitestream(t *testing.T, program, socket, replicas string) (stop func()) {
-	config := fmt.Sprintf("socket: { enabled: true, path: %q }\ndbs:\n", socket)
-	for _, file := range []string{"app.db", "app.db.outlog/outlog.db"} {
-		config += fmt.Sprintf("  - { path: %q, replica: { path: %q } }\n",
-			filepath.Join(s.dir, file), filepath.Join(replicas, filepath.Base(file)))
-	}
-	configFile := filepath.Join(s.dir, "litestream.yml")
-	require.NoError(t, os.WriteFile(configFile, []byte(config), 0o600))
-
-	litestream := exec.Command(program, "replicate", "-config", configFile)
-	require.NoError(t, litestream.Start())
-	stop = sync.OnceFunc(func() {
-		require.NoError(t, litestream.Process.Signal(os.Interrupt))
-		_ = litestream.Wait()
-	})
-	t.Cleanup(stop)
-	return stop
-}
-
-// TestReplicaStates follows open pages while the real Litestream is absent, works, stops and returns.
+// TestReplicaStates follows open pages while the replica is unreachable, works, fails and returns.
 func TestReplicaStates(t *testing.T) {
 	tab := openTab(t, startBrowser(t), exampleDesktopWidth, true)
-	program, socket, replicas := litestreamProgram(t), testkit.SocketPath(t), t.TempDir()
-	s := newServiceWith(t, tab, fmt.Sprintf("litestream: { socket: %q }\n", socket))
+	link, folder := filepath.Join(t.TempDir(), "link"), t.TempDir()
+	linkTo := func(target string) {
+		require.NoError(t, os.Symlink(target, link+".new"))
+		require.NoError(t, os.Rename(link+".new", link))
+	}
 
-	// Litestream has not started yet.
+	// It is unreachable.
+	linkTo(os.DevNull)
+	s := newServiceWith(t, tab, fmt.Sprintf("replica: %q\n", "file://"+link))
 	s.insert(t, "1", "{}")
 	s.open(t, "/target/crm")
 	awaitText(t, tab, "crm waiting for the replica")
 	awaitText(t, tab, "when the replica has caught up")
-	awaitText(t, tab, "check that Litestream runs")
+	awaitText(t, tab, "check the link to the replica")
 	checkLayout(t, tab, "replica-target-waits")
 	require.Zero(t, s.accepted.Load())
 
 	// It works.
-	stop := s.startLitestream(t, program, socket, replicas)
+	linkTo(folder)
 	s.awaitAccepted(t, 1)
 	awaitText(t, tab, "crm healthy")
 	s.open(t, "")
 	awaitText(t, tab, "Replica\nconfirmed")
 	checkLayout(t, tab, "replica-confirmed")
 
-	// It stops.
-	stop()
+	// It fails.
+	linkTo(os.DevNull)
 	s.insert(t, "2", "{}")
 	awaitText(t, tab, "Replica\nbehind for")
 	awaitText(t, tab, "waiting for the replica")
@@ -75,7 +48,7 @@ func TestReplicaStates(t *testing.T) {
 	require.EqualValues(t, 1, s.accepted.Load())
 
 	// It returns.
-	s.startLitestream(t, program, socket, replicas)
+	linkTo(folder)
 	s.awaitAccepted(t, 2)
 	awaitText(t, tab, "Replica\nconfirmed")
 }

@@ -46,14 +46,19 @@ func openBucket(ctx context.Context, address replica.Address) (*bucket, error) {
 		return nil, err
 	}
 
-	sdkClient := (*awss3.Client)(reflect.ValueOf(template).Elem().FieldByName("s3").UnsafePointer())
-	httpClient := sdkClient.Options().HTTPClient.(*http.Client)
+	httpClient := httpClientOf(template)
 	transport := httpClient.Transport.(*http.Transport)
 	if authorities != nil && !template.SkipVerify {
 		transport.TLSClientConfig = &tls.Config{RootCAs: authorities}
 	}
 	httpClient.Transport = stallGuard{next: transport, timeout: stallTimeout}
 	return &bucket{template: template, transport: transport}, nil
+}
+
+// httpClientOf returns what an initialized client sends its requests with.
+func httpClientOf(client *s3.ReplicaClient) *http.Client {
+	sdkClient := (*awss3.Client)(reflect.ValueOf(client).Elem().FieldByName("s3").UnsafePointer())
+	return sdkClient.Options().HTTPClient.(*http.Client)
 }
 
 // client returns the client for a path in the bucket. All share the template's connections and credentials.

@@ -18,7 +18,7 @@ import (
 	"outlog/internal/source/intake"
 )
 
-// beginOwnRead opens a read transaction in the test's process, as a backup or the replica's hold does.
+// beginOwnRead opens a read transaction in the test's process, as a backup does.
 func (fixture *appFixture) beginOwnRead() (end func()) {
 	endUse := platform.UseDatabase(platform.RealPath(fixture.path))
 	db, err := sql.Open("sqlite", platform.FileURI(fixture.path)+"?mode=ro")

@@ -1,6 +1,6 @@
 //go:build unix
 
-package litestream
+package replicas
 
 import (
 	"context"

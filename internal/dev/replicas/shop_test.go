@@ -1,6 +1,6 @@
 //go:build unix
 
-package litestream
+package replicas
 
 import (
 	"bytes"
@@ -51,11 +51,14 @@ func newShop(t *testing.T, m *machine) *shop {
 	return s
 }
 
+func (s *shop) writeSettings(t *testing.T, more string) {
+	s.write(t, "outlog.yaml", fmt.Sprintf("database: app.db\nhttp: %s\nreplica: %q\n%s", s.address, s.bucket.url(""), more))
+}
+
 // startOutlog starts the service with further settings and arguments, and waits until it answers.
 func (s *shop) startOutlog(t *testing.T, settings string, args ...string) *process {
 	t.Helper()
-	s.write(t, "outlog.yaml", fmt.Sprintf(
-		"database: app.db\nhttp: %s\nlitestream: { socket: %q }\n%s", s.address, s.socket, settings))
+	s.writeSettings(t, settings)
 
 	p := startProcess(t, s.dir, append([]string{outlogProgram, "run"}, args...)...)
 	eventually(t, "outlog answers", func() bool {
@@ -70,6 +73,23 @@ func (s *shop) placeOrder() (id string, err error) {
 	id = rand.Text()
 	_, err = s.db.Exec(`INSERT INTO orders VALUES (?)`, id)
 	return id, err
+}
+
+// recordingTarget returns the settings of a target that records each order as a way of its own.
+func recordingTarget(t *testing.T, seen *ledger) string {
+	return "deliver: { crm: { webhook: " + startWebhook(t, func(e event) error {
+		seen.record(e.AggregateID, e)
+		return nil
+	}) + " } }"
+}
+
+// deliverOrder places an order, and waits until recordingTarget has it.
+func (s *shop) deliverOrder(t *testing.T, seen *ledger) (id string) {
+	t.Helper()
+	id, err := s.placeOrder()
+	require.NoError(t, err)
+	seen.awaitMore(t, 0, id)
+	return id
 }
 
 // recordWork is what a receiver does for an order. It commits before it answers.

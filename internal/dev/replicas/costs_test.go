@@ -1,6 +1,6 @@
 //go:build unix
 
-package litestream
+package replicas
 
 import (
 	"context"
@@ -18,14 +18,15 @@ import (
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
 	"outlog/node"
+	"outlog/replica"
 )
 
-var measuresCosts = flag.Bool("costs", false, "measure the table of docs/reference/machine-dies.md")
+var measuresCosts = flag.Bool("costs", false, "measure the figures of docs/reference/benchmarks.md")
 
 // level is how much a program relies on its replica.
 type level struct {
-	name                    string
-	hasSocket, holds, waits bool
+	name         string
+	holds, waits bool
 }
 
 // costs are the sums of several machines' lives at one level.
@@ -55,10 +56,9 @@ func TestCosts(t *testing.T) {
 	const deaths = 5
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 3))
 	levels := []level{
-		{name: "Litestream alone"},
-		{name: "a socket", hasSocket: true},
-		{name: "held deliveries", hasSocket: true, holds: true},
-		{name: "WaitReplicated", hasSocket: true, holds: true, waits: true},
+		{name: "hold_deliveries: false"},
+		{name: "held deliveries", holds: true},
+		{name: "WaitReplicated", holds: true, waits: true},
 	}
 
 	// The levels alternate, so that a busy machine affects all of them.
@@ -85,11 +85,10 @@ func TestCosts(t *testing.T) {
 
 // measureLife runs a machine with four customers, and kills it after a time.
 func (c *costs) measureLife(t *testing.T, l level, lifetime time.Duration) {
-	m := newMachine(t, newBucket(t), logFile)
+	m := newMachine(t, newFolder(t))
 	opts := node.Options{Dir: filepath.Dir(m.path(logFile)), NoBroker: true}
-	if l.hasSocket {
-		opts.Litestream = node.Litestream{Socket: m.socket, NoHold: !l.holds}
-	}
+	opts.Replica = replica.At(m.bucket.url(""))
+	opts.Replica.NoHold = !l.holds
 	n, err := node.Open(t.Context(), opts)
 	require.NoError(t, err)
 	defer n.Close()
@@ -101,8 +100,7 @@ func (c *costs) measureLife(t *testing.T, l level, lifetime time.Duration) {
 		return nil
 	})
 	require.NoError(t, n.Handle(consumer.Options{Name: "crm", Start: consumer.Beginning, Routes: []consumer.Route{send}}))
-	litestream := m.startLitestream(t)
-	eventually(t, "the replica begins", func() bool { return m.countUploads(t) > 0 })
+	require.NoError(t, n.WaitReplicated(t.Context()))
 	require.NoError(t, n.Start(t.Context()))
 
 	uploadsBefore := m.countUploads(t)
@@ -113,13 +111,13 @@ func (c *costs) measureLife(t *testing.T, l level, lifetime time.Duration) {
 	time.Sleep(lifetime)
 
 	confirmed, delivered := seen.events("confirmed"), seen.events("delivered")
-	litestream.kill()
+	m.bucket.cutOff(t, logName)
 	users.stop()
+	require.NoError(t, n.Close())
 	c.lifetime += lifetime
 	c.uploads += m.countUploads(t) - uploadsBefore
 
-	successor := newMachine(t, m.bucket, logFile)
-	successor.restore(t)
+	successor := m.newSuccessor(t)
 	survivors := queryMap(t, openDatabase(t, successor.path(logFile)), `SELECT event_id, position FROM outbox`)
 	c.confirmed += len(confirmed)
 	c.lost += countMissing(confirmed, survivors)
@@ -143,9 +141,9 @@ func (c *costs) serveCustomer(ctx context.Context, n *node.Node, l level, seen *
 	return nil
 }
 
-// countUploads counts the files of commits in the log's replica. Litestream's compactions are not among them.
+// countUploads counts the files of commits in the log's replica. Compactions are not among them.
 func (m *machine) countUploads(t *testing.T) int {
-	files, err := filepath.Glob(m.bucket.link(logFile) + "/replica/ltx/0/*.ltx")
+	files, err := filepath.Glob(m.bucket.(folder).links(logName)[0] + ".data/ltx/0/*.ltx")
 	require.NoError(t, err)
 	return len(files)
 }
@@ -157,4 +155,24 @@ func countMissing(events, survivors map[string]int64) (missing int) {
 		}
 	}
 	return missing
+}
+
+// TestCostsWhenIdle counts the requests of `outlog run` with two files, once the maintenance of its start has ended.
+func TestCostsWhenIdle(t *testing.T) {
+	if !*measuresCosts {
+		testkit.RunsElsewhere(t, "it is a benchmark; use -costs")
+	}
+	const settling, measured, month = 7 * time.Minute, 10 * time.Minute, 30 * 24 * time.Hour
+	b, seen := newS3Bucket(t), &ledger{}
+	s := newShop(t, newMachine(t, b))
+	s.startOutlog(t, recordingTarget(t, seen))
+	s.deliverOrder(t, seen)
+	time.Sleep(settling)
+
+	before := b.requests.Load()
+	time.Sleep(measured)
+
+	requests := b.requests.Load() - before
+	t.Logf("%d requests in %v, or %d a month", requests, measured, requests*int64(month/measured))
+	s.mustRun(t, outlogProgram, "status", "--check")
 }

@@ -1,12 +1,12 @@
 //go:build unix
 
-// Package litestream tests outlog next to the real Litestream, whose version go.mod pins. Each replica is a
-// directory, so no test uses the network.
-package litestream
+// Package replicas lets machines die, and restores their replica with outlog and with the stock Litestream, whose
+// version go.mod pins. No test leaves loopback.
+package replicas
 
 import (
 	"bytes"
-	"cmp"
+	"crypto/sha256"
 	"database/sql"
 	"fmt"
 	"log"
@@ -21,6 +21,7 @@ import (
 	"github.com/stretchr/testify/require"
 	_ "modernc.org/sqlite"
 
+	"outlog/internal/base/sqlcode"
 	"outlog/internal/dev/testkit"
 )
 
@@ -28,7 +29,16 @@ import (
 var outlogProgram, litestreamProgram string
 
 func TestMain(m *testing.M) {
-	dir, err := os.MkdirTemp("", "outlog-litestream")
+	if role := os.Getenv(roleVariable); role != "" {
+		if err := roles[role](os.Args[1:]); err != nil {
+			log.Fatal(err)
+		}
+		return
+	}
+
+	useOnlyTestKeys()
+	testkit.Overlap()
+	dir, err := os.MkdirTemp("", "outlog-replicas")
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -38,6 +48,24 @@ func TestMain(m *testing.M) {
 	goCommand("-C", "../../..", "build", "-o", outlogProgram, ".")
 	litestreamProgram = goCommand("tool", "-n", "litestream")
 	m.Run()
+}
+
+// useOnlyTestKeys keeps the clients of S3 from using this machine's settings, and from asking for credentials.
+func useOnlyTestKeys() {
+	for _, variable := range os.Environ() {
+		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "AWS_") || strings.HasPrefix(name, "LITESTREAM_") {
+			_ = os.Unsetenv(name)
+		}
+	}
+
+	for name, value := range map[string]string{
+		"AWS_EC2_METADATA_DISABLED": "true", "AWS_ACCESS_KEY_ID": s3Key, "AWS_SECRET_ACCESS_KEY": s3Secret,
+		"AWS_CONFIG_FILE": os.DevNull, "AWS_SHARED_CREDENTIALS_FILE": os.DevNull,
+	} {
+		if err := os.Setenv(name, value); err != nil {
+			log.Fatal(err)
+		}
+	}
 }
 
 func goCommand(args ...string) (output string) {
@@ -114,51 +142,20 @@ func (p *process) stop(t *testing.T) {
 	testkit.Receive(t, p.exited)
 }
 
-// bucket has the replicas, and outlives the machines. Each replica is behind a link, which a fault redirects.
-type bucket string
-
-func newBucket(t *testing.T) bucket {
-	b := bucket(t.TempDir())
-	for _, file := range []string{appFile, logFile} {
-		require.NoError(t, os.Mkdir(b.link(file)+".data", 0o700))
-		b.repair(t, file)
-	}
-	return b
-}
-
-func (b bucket) link(file string) string { return filepath.Join(string(b), filepath.Base(file)) }
-
-func (b bucket) url(file string) string { return "file://" + b.link(file) + "/replica" }
-
-// cutOff makes all uploads of a file fail.
-func (b bucket) cutOff(t *testing.T, file string) { b.redirect(t, file, os.DevNull) }
-
-func (b bucket) repair(t *testing.T, file string) { b.redirect(t, file, b.link(file)+".data") }
-
-func (b bucket) redirect(t *testing.T, file, target string) {
-	require.NoError(t, os.Symlink(target, b.link(file)+".new"))
-	require.NoError(t, os.Rename(b.link(file)+".new", b.link(file)))
-}
-
 // These are the databases in a machine's directory.
 const (
 	appFile = "app.db"
 	logFile = "app.db.outlog/outlog.db"
 )
 
-// machine is a directory whose databases Litestream replicates.
+// machine is a directory with the databases of one replica.
 type machine struct {
-	dir, socket string
-	bucket      bucket
-	files       []string
-
-	monitorInterval time.Duration // how often Litestream copies a WAL by itself; 0 for its default
+	dir    string
+	bucket bucket
 }
 
-func newMachine(t *testing.T, b bucket, files ...string) *machine {
-	m := &machine{dir: testkit.RealTempDir(t), socket: testkit.SocketPath(t), bucket: b, files: files}
-	require.NoError(t, os.Mkdir(filepath.Dir(m.path(logFile)), 0o700))
-	return m
+func newMachine(t *testing.T, b bucket) *machine {
+	return &machine{dir: testkit.RealTempDir(t), bucket: b}
 }
 
 func (m *machine) path(file string) string { return filepath.Join(m.dir, file) }
@@ -182,23 +179,27 @@ func (m *machine) mustRun(t *testing.T, args ...string) string {
 	return output
 }
 
-// restore puts the newest state of each replica in its file's place, if the replica has one.
-func (m *machine) restore(t *testing.T) {
+// newSuccessor returns a new machine that has restored a dead one's replica.
+func (m *machine) newSuccessor(t *testing.T) *machine {
 	t.Helper()
-	for _, file := range m.files {
-		m.bucket.repair(t, file)
-		m.mustRun(t, litestreamProgram, "restore", "-if-replica-exists", "-o", file, m.bucket.url(file))
-	}
+	successor := newMachine(t, m.bucket)
+	successor.restoreFrom(t, m)
+	return successor
 }
 
-func (m *machine) startLitestream(t *testing.T) *process {
-	config := fmt.Sprintf("socket: { enabled: true, path: %q }\ndbs:\n", m.socket)
-	for _, file := range m.files {
-		config += fmt.Sprintf("  - { path: %q, monitor-interval: %v, replica: { url: %q } }\n",
-			m.path(file), cmp.Or(m.monitorInterval, time.Second), m.bucket.url(file))
+// restoreFrom recovers as the manual says: with the old machine's settings, or with a Go program's directory.
+func (m *machine) restoreFrom(t *testing.T, old *machine) {
+	t.Helper()
+	m.bucket.repair(t)
+	command := []string{outlogProgram, "restore", m.bucket.url(""), "--yes"}
+
+	settings, err := os.ReadFile(old.path("outlog.yaml"))
+	if err == nil {
+		m.write(t, "outlog.yaml", string(settings))
+	} else {
+		command = append(command, "--dir", filepath.Dir(logFile))
 	}
-	m.write(t, "litestream.yml", config)
-	return startProcess(t, m.dir, litestreamProgram, "replicate", "-config", "litestream.yml")
+	m.mustRun(t, command...)
 }
 
 // openDatabase opens a file as an application would.
@@ -232,4 +233,42 @@ func count(t *testing.T, db *sql.DB, from string) (n int) {
 	t.Helper()
 	require.NoError(t, db.QueryRow("SELECT count(*) FROM "+from).Scan(&n))
 	return n
+}
+
+// rowsOf returns a sum of the rows of each table of a database.
+func rowsOf(t *testing.T, path string) map[string]string {
+	t.Helper()
+	db := openDatabase(t, path)
+	defer db.Close()
+	_, err := db.Exec(`BEGIN`)
+	require.NoError(t, err)
+
+	sums := map[string]string{}
+	for table := range queryMap(t, db, `SELECT name, 1 FROM sqlite_schema WHERE type = 'table'`) {
+		sums[table] = sumOfRows(t, db, table)
+	}
+	return sums
+}
+
+func sumOfRows(t *testing.T, db *sql.DB, table string) string {
+	rows, err := db.Query(`SELECT * FROM ` + sqlcode.QuoteName(table))
+	require.NoError(t, err)
+	defer rows.Close()
+	columns, err := rows.Columns()
+	require.NoError(t, err)
+
+	values := make([]any, len(columns))
+	for i := range values {
+		values[i] = new(sql.RawBytes)
+	}
+	sum := sha256.New()
+	for rows.Next() {
+		require.NoError(t, rows.Scan(values...))
+		for _, value := range values {
+			text := *value.(*sql.RawBytes)
+			fmt.Fprintf(sum, "%d:%s", len(text), text)
+		}
+	}
+	require.NoError(t, rows.Err())
+	return string(sum.Sum(nil))
 }

@@ -1,6 +1,6 @@
 //go:build unix
 
-package litestream
+package replicas
 
 import (
 	"context"
@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"path/filepath"
-	"syscall"
 	"testing"
 	"time"
 
@@ -19,57 +18,36 @@ import (
 	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
+	"outlog/replica"
 	"outlog/store"
 )
 
-// A fault precedes the death of a machine. It leaves time for events to leave that the replicas lack.
-type fault string
-
-const (
-	noFault          fault = "none"
-	litestreamFrozen fault = "Litestream is frozen"
-	logCutOff        fault = "the log's uploads fail"
-	appCutOff        fault = "the application's uploads fail"
-)
+// noFault stands for a name in the replica if nothing is cut off before a machine dies.
+const noFault = "nothing"
 
 // history returns each fault at least once, in a random order.
-func history(random *rand.Rand, faults ...fault) (deaths []fault) {
-	for range testkit.Sized(1, 3) {
-		deaths = append(deaths, faults...)
+func history(random *rand.Rand, faults ...string) (steps []string) {
+	for range testkit.Sized(1, 2) {
+		steps = append(steps, faults...)
 	}
-	random.Shuffle(len(deaths), func(i, j int) { deaths[i], deaths[j] = deaths[j], deaths[i] })
-	return deaths
+	random.Shuffle(len(steps), func(i, j int) { steps[i], steps[j] = steps[j], steps[i] })
+	return steps
 }
 
-// killLitestream lets a fault strike at a random time, and then ends all uploads.
-func (m *machine) killLitestream(t *testing.T, litestream *process, f fault, random *rand.Rand) {
-	t.Log("fault:", f)
+// precedeDeath cuts off a name at a random time, and leaves time for events to leave that the replica lacks.
+func (m *machine) precedeDeath(t *testing.T, name string, random *rand.Rand) {
+	t.Log("cut off:", name)
 	time.Sleep(time.Duration(random.IntN(500)) * time.Millisecond)
 
-	switch f {
-	case litestreamFrozen:
-		require.NoError(t, syscall.Kill(litestream.pid, syscall.SIGSTOP))
-	case logCutOff:
-		m.bucket.cutOff(t, logFile)
-	case appCutOff:
-		m.bucket.cutOff(t, appFile)
-	}
-	if f != noFault {
+	if name != noFault {
+		m.bucket.cutOff(t, name)
 		time.Sleep(time.Second)
 	}
-	litestream.kill()
 }
 
-// newSuccessor recovers as the manual says: it restores a dead machine's replicas, and continues under new paths.
-func (m *machine) newSuccessor(t *testing.T) *machine {
-	successor := newMachine(t, m.bucket, m.files...)
-	successor.restore(t)
-	successor.bucket = newBucket(t)
-	return successor
-}
-
-// TestMachineDies kills machines under load. Each successor begins with only the replicas.
+// TestMachineDies kills machines under load. Each successor begins with only the replica.
 func TestMachineDies(t *testing.T) {
+	t.Parallel()
 	t.Run("outlog run", testServiceDies)
 	t.Run("Go program", testProgramDies)
 }
@@ -107,11 +85,10 @@ deliver:
 		return outlog
 	}
 
-	s := newShop(t, newMachine(t, newBucket(t), appFile, logFile))
+	s := newShop(t, newMachine(t, newBucket(t)))
 	var head int64
-	for _, f := range history(random, noFault, litestreamFrozen, logCutOff, appCutOff) {
+	for _, f := range history(random, noFault, claimsName, logName, appName) {
 		users := newClients(t)
-		litestream := s.startLitestream(t)
 		outlog := startReceivers(s, users)
 		s.startLoad(users)
 		eventually(t, "headquarters has a new event", func() bool {
@@ -121,7 +98,7 @@ deliver:
 		})
 		seen.awaitMore(t, head, "webhook", "worker", "mqtt", "stream", "feed", "followed feed")
 
-		s.killLitestream(t, litestream, f, random)
+		s.precedeDeath(t, f, random)
 		outlog.kill()
 		users.stop()
 		hq.record(t, seen)
@@ -131,7 +108,6 @@ deliver:
 	}
 
 	// No delivery counts as done whose work was lost.
-	s.startLitestream(t)
 	startReceivers(s, newClients(t))
 	eventually(t, "every order has the work of both receivers", func() bool {
 		return count(t, s.db, "work") == 2*count(t, s.db, "orders")
@@ -173,10 +149,9 @@ func testProgramDies(t *testing.T) {
 	ways := []string{"Do", "Do next to Apply", "confirmed"}
 	seen := &ledger{}
 
-	m := newMachine(t, newBucket(t), logFile)
+	m := newMachine(t, newBucket(t))
 	var head int64
-	for _, f := range history(random, noFault, litestreamFrozen, logCutOff) {
-		litestream := m.startLitestream(t)
+	for _, f := range history(random, noFault, claimsName, logName) {
 		n := m.startProgram(t, node.Options{})
 		require.NoError(t, n.Handle(recordingConsumer("plain", "Do", seen)))
 		mixed := recordingConsumer("mixed", "Do next to Apply", seen)
@@ -196,8 +171,9 @@ func testProgramDies(t *testing.T) {
 		}
 		seen.awaitMore(t, head, ways...)
 
-		// The program outlives Litestream a little, which must let nothing more out.
-		m.killLitestream(t, litestream, f, random)
+		// A stop stands for the death, so its last upload must fail.
+		m.precedeDeath(t, f, random)
+		m.bucket.cutOff(t, logName)
 		users.stop()
 		require.NoError(t, n.Close())
 
@@ -215,7 +191,7 @@ func (m *machine) startProgram(t *testing.T, opts node.Options) *node.Node {
 	opts.Dir = filepath.Dir(m.path(logFile))
 	opts.NoBroker = true
 	opts.Logger = slog.New(slog.DiscardHandler)
-	opts.Litestream = node.Litestream{Socket: m.socket}
+	opts.Replica = replica.At(m.bucket.url(""))
 
 	n, err := node.Open(t.Context(), opts)
 	require.NoError(t, err)

@@ -1,6 +1,6 @@
 //go:build unix
 
-package litestream
+package replicas
 
 import (
 	"encoding/json"
@@ -19,10 +19,11 @@ import (
 	"outlog/node"
 )
 
-// While Litestream is absent, each way of asking says what an event waits for.
+// While the replica is unreachable, each way of asking says what an event waits for.
 func TestOutageIsExplained(t *testing.T) {
 	t.Parallel()
-	s := newShop(t, newMachine(t, newBucket(t), appFile, logFile))
+	s := newShop(t, newMachine(t, newBucket(t)))
+	s.bucket.cutOff(t, claimsName)
 	var requests atomic.Int64
 	webhook := startWebhook(t, func(event) error {
 		requests.Add(1)
@@ -55,14 +56,14 @@ func TestOutageIsExplained(t *testing.T) {
 	}
 
 	_, metrics := get("/metrics")
-	for _, file := range s.files {
+	for _, file := range []string{appFile, logFile} {
 		require.Regexp(t, `outlog_replica_lag_seconds\{file=".*`+regexp.QuoteMeta(file)+`"\} [1-9]`, metrics)
 	}
 	status, _ := get("/events?limit=1")
 	require.Equal(t, http.StatusServiceUnavailable, status)
 	require.Zero(t, requests.Load())
 
-	s.startLitestream(t)
+	s.bucket.repair(t)
 	eventually(t, "both events are delivered", func() bool { return requests.Load() == 2 })
 	eventually(t, "status is healthy", func() bool {
 		output, err := s.run(outlogProgram, "status", "--check")
@@ -73,7 +74,8 @@ func TestOutageIsExplained(t *testing.T) {
 // The commands cannot ask a program that serves no HTTP, and know of its replica anyway.
 func TestOutageOfAProgramIsExplained(t *testing.T) {
 	t.Parallel()
-	m := newMachine(t, newBucket(t), logFile)
+	m := newMachine(t, newBucket(t))
+	m.bucket.cutOff(t, claimsName)
 	dir := filepath.Dir(logFile)
 	n := m.startProgram(t, node.Options{})
 	require.NoError(t, n.Handle(recordingConsumer("crm", "Do", &ledger{})))
@@ -86,7 +88,7 @@ func TestOutageOfAProgramIsExplained(t *testing.T) {
 	})
 	require.Contains(t, m.mustRun(t, outlogProgram, "explain", placed.ID, "--dir", dir), "it waits for the replica")
 
-	m.startLitestream(t)
+	m.bucket.repair(t)
 	require.NoError(t, n.Drain(testkit.Limited(t)))
 	require.NotContains(t, m.mustRun(t, outlogProgram, "status", "--dir", dir), "replica")
 }
@@ -94,9 +96,10 @@ func TestOutageOfAProgramIsExplained(t *testing.T) {
 // Without the replica, a stop could wait for the application's last events until drain_timeout is over.
 func TestStopIsPromptDuringAnOutage(t *testing.T) {
 	t.Parallel()
-	s := newShop(t, newMachine(t, newBucket(t), appFile, logFile))
+	s := newShop(t, newMachine(t, newBucket(t)))
 	_, err := s.placeOrder()
 	require.NoError(t, err)
+	s.bucket.cutOff(t, claimsName)
 	outlog := s.startOutlog(t, "drain_timeout: 10m\ndeliver: { crm: { command: [\"true\"] } }", "--", "sleep", "600")
 	require.ErrorContains(t, s.postEvent(t.Context(), "home"), "not yet replicated")
 	eventually(t, "the event waits for the replica", func() bool {
@@ -110,7 +113,7 @@ func TestStopIsPromptDuringAnOutage(t *testing.T) {
 // A success that waits for the application's replica survives a stop, commands and a start, and is not repeated.
 func TestSuccessWaitsInTheAckLog(t *testing.T) {
 	t.Parallel()
-	s := newShop(t, newMachine(t, newBucket(t), appFile, logFile))
+	s := newShop(t, newMachine(t, newBucket(t)))
 	var requests atomic.Int64
 	received, answer := make(chan struct{}, 10), make(chan struct{})
 	settings := fmt.Sprintf("deliver: { crm: { webhook: %s } }", startWebhook(t, func(e event) error {
@@ -119,14 +122,13 @@ func TestSuccessWaitsInTheAckLog(t *testing.T) {
 		<-answer
 		return s.recordWork("crm", e)
 	}))
-	s.startLitestream(t)
 	outlog := s.startOutlog(t, settings)
 	log := openDatabase(t, s.path(logFile))
 
 	_, err := s.placeOrder()
 	require.NoError(t, err)
 	testkit.Receive(t, received)
-	s.bucket.cutOff(t, appFile)
+	s.bucket.cutOff(t, appName)
 	close(answer)
 	eventually(t, "the work is done", func() bool { return count(t, s.db, "work") == 1 })
 
@@ -135,12 +137,12 @@ func TestSuccessWaitsInTheAckLog(t *testing.T) {
 	s.mustRun(t, outlogProgram, "resume", "crm")
 	s.startOutlog(t, settings).stop(t)
 	s.startOutlog(t, settings)
-	require.NoError(t, s.postEvent(t.Context(), "home"), "the start does not wait for the replica")
+	require.ErrorContains(t, s.postEvent(t.Context(), "home"), "not yet replicated", "the start does not wait for the replica")
 	eventually(t, "the target runs", func() bool { return count(t, log, "outlog_consumers WHERE running") == 1 })
 	require.Zero(t, count(t, log, "outlog_inbox"))
 
 	time.Sleep(500 * time.Millisecond) // A wrong repeat would be sent now.
-	s.bucket.repair(t, appFile)
+	s.bucket.repair(t)
 	eventually(t, "both successes are stored", func() bool { return count(t, log, "outlog_inbox") == 2 })
 	require.EqualValues(t, 2, requests.Load())
 }
@@ -149,13 +151,12 @@ func TestSuccessWaitsInTheAckLog(t *testing.T) {
 func TestLongOutageBlamesOnlyTheReplica(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
-	s := newShop(t, newMachine(t, newBucket(t), appFile, logFile))
+	s := newShop(t, newMachine(t, newBucket(t)))
 	seen := &ledger{}
 	webhook := startWebhook(t, func(e event) error {
 		seen.record(e.AggregateID, e)
 		return nil
 	})
-	s.startLitestream(t)
 	s.startOutlog(t, "deliver: { crm: { webhook: "+webhook+", max_delay: 1m } }")
 	remind := func(visit string, after time.Duration) {
 		now := time.Now().UTC()
@@ -169,7 +170,7 @@ func TestLongOutageBlamesOnlyTheReplica(t *testing.T) {
 	remind("moved", 70*time.Second)
 	remind("first", 0)
 	seen.awaitMore(t, 0, "first")
-	s.bucket.cutOff(t, appFile)
+	s.bucket.cutOff(t, appName)
 	remind("moved", 24*time.Hour)
 	require.NoError(t, s.postEvent(t.Context(), "home"))
 	require.NoError(t, s.postEvent(t.Context(), "home"))
@@ -184,7 +185,7 @@ func TestLongOutageBlamesOnlyTheReplica(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, http.StatusServiceUnavailable, code)
 
-	s.bucket.repair(t, appFile)
+	s.bucket.repair(t)
 	remind("last", 0)
 	seen.awaitMore(t, 0, "last")
 	require.Empty(t, seen.events("moved"), "the reminder was moved before it was due")

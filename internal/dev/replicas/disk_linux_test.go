@@ -1,4 +1,4 @@
-package litestream
+package replicas
 
 import (
 	"crypto/rand"
@@ -21,7 +21,7 @@ func incompressible(size int) string {
 	return base64.StdEncoding.EncodeToString(data)
 }
 
-// fillBudget places orders until the node refuses them, at a pace that Litestream can follow.
+// fillBudget places orders until the node refuses them, at a pace that the replica can follow.
 func fillBudget(t *testing.T, n *node.Node) {
 	for i := 0; ; i++ {
 		_, err := placeOrder(t.Context(), n, rand.Text(), incompressible(20_000))
@@ -30,7 +30,7 @@ func fillBudget(t *testing.T, n *node.Node) {
 		}
 		require.NoError(t, err)
 		if i%50 == 0 {
-			eventually(t, "Litestream has the orders", func() bool { return n.WaitReplicated(t.Context()) == nil })
+			eventually(t, "the replica has the orders", func() bool { return n.WaitReplicated(t.Context()) == nil })
 		}
 	}
 }
@@ -41,21 +41,20 @@ func (m *machine) walSize(t *testing.T) int64 {
 	return wal.Size()
 }
 
-// The WAL cannot be reused until Litestream has copied it, and never shrinks while Litestream runs. If pruning
-// outruns Litestream, the WAL takes the space that pruning should free.
-func TestPruningFreesSpaceNextToLitestream(t *testing.T) {
+// The WAL cannot be reused until the replica has copied it. If pruning outruns that, the WAL takes the space that
+// pruning should free.
+func TestPruningFreesSpace(t *testing.T) {
 	for name, diskSize := range map[string]string{"MaxDisk is used up": "", "the disk is nearly full": "size=200m"} {
 		t.Run(name, func(t *testing.T) {
-			m := newMachine(t, newBucket(t), logFile)
-			m.monitorInterval = time.Hour // Pruning outruns Litestream on a machine of any speed.
+			m := newMachine(t, newBucket(t))
 			dir := filepath.Dir(m.path(logFile))
+			require.NoError(t, os.Mkdir(dir, 0o700))
 			opts := node.Options{MaxDisk: 64 << 20, Synchronous: "NORMAL"}
 			if diskSize != "" {
 				testkit.OnlyWhole(t)
 				testkit.MountTmpfs(t, dir, diskSize)
 				opts.MaxDisk = 1 << 30
 			}
-			m.startLitestream(t)
 			n := m.startProgram(t, opts)
 			fillBudget(t, n)
 			walLimit := max(m.walSize(t), 16<<20) // The orders alone can exceed that on a busy machine.
