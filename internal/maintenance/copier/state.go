@@ -62,7 +62,7 @@ func (s state) nextNumber() uint64 {
 // judge returns nil if the log has the replica, which is so if every claim with the highest number is its own.
 func (s state) judge(claims []claim) error {
 	if s.IsLost {
-		return takenError("an earlier check has found that")
+		return takenError("this disk was refused before")
 	}
 
 	var highest uint64
