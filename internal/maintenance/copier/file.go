@@ -186,13 +186,16 @@ func (f *file) close() {
 }
 
 func (p *pause) afterFailure(err error, path string, took time.Duration) {
-	length := min(minFailurePause<<min(p.failures, 10), maxFailurePause)
+	length := max(min(minFailurePause<<min(p.failures, 10), maxFailurePause), restFactor*took)
 	if integrity.IsDamage(err) {
-		length = damagePause
+		length = max(length, damagePause)
+	}
+	if isWriterBusy(err) { // The attempt has only waited.
+		length = minFailurePause
 	}
 
 	p.err = err
-	p.until = time.Now().Add(max(length, restFactor*took))
+	p.until = time.Now().Add(length)
 	p.file, _ = os.Stat(path)
 	p.failures++
 }

@@ -189,9 +189,7 @@ func (f *follower) checkpoint() error {
 	}
 
 	err := f.litestream.Checkpoint(context.Background(), litestream.CheckpointModePassive)
-	code := sqlcode.Of(err)
-	isWriterBusy := code == sqlite3.SQLITE_BUSY || code == sqlite3.SQLITE_BUSY_SNAPSHOT
-	if err != nil && !isWriterBusy {
+	if err != nil && !isWriterBusy(err) {
 		return err
 	}
 
@@ -200,6 +198,12 @@ func (f *follower) checkpoint() error {
 	}
 	f.checkpointAt = walEnd(f.last) + checkpointBytes
 	return nil
+}
+
+// isWriterBusy reports whether a statement has failed only because another connection is writing.
+func isWriterBusy(err error) bool {
+	code := sqlcode.Of(err)
+	return code == sqlite3.SQLITE_BUSY || code == sqlite3.SQLITE_BUSY_SNAPSHOT
 }
 
 // accept checks Litestream's new copies. Each must begin where the last has ended. Only a checkpoint, which keeps
@@ -262,7 +266,7 @@ func (f *follower) saveSums() ltx.TXID {
 	return f.sums.saved
 }
 
-// leftWAL returns the -wal of the followed file, if another file has taken its place, or is about to.
+// leftWAL returns the -wal of the followed file, if another file has taken its place.
 func (f *follower) leftWAL() os.FileInfo {
 	now := identityOf(f.configuredPath)
 	if os.SameFile(now.file, f.opened.file) || !os.SameFile(now.wal, f.opened.wal) {

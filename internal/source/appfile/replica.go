@@ -31,32 +31,38 @@ func CheckShared(path string, allowNetworkFS bool) error {
 	return nil
 }
 
-// checkNoForeignLocks waits for a moment in which this process has no connection to the file. Its own reads would
-// look like an application with the default locks.
+// checkNoForeignLocks waits for a moment in which this process has no connection to the file, because its own reads
+// would look like an application with the default locks. During a long read, as for a backup, it accepts only an
+// application whose lock it sees.
 func checkNoForeignLocks(path string) (err error) {
 	const attempts = 200
 	for range attempts {
 		done := platform.UseDatabase(path)
-		isAlone := platform.WhileSoleConnection(path, func() { err = findForeignLocks(path) })
+		isAlone := platform.WhileSoleConnection(path, func() { err = findForeignLocks(path, false) })
 		done()
 		if isAlone {
 			return err
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
-	return errors.New("outlog is still reading it, and tries again")
+	return findForeignLocks(path, true)
 }
 
-func findForeignLocks(path string) error {
+func findForeignLocks(path string, isOwnReadOpen bool) error {
 	h, err := observe(path)
 	if err != nil {
 		return err
 	}
 	defer h.release()
 
+	h.isConnected = isOwnReadOpen
 	h.readState()
 	if err := h.checkForeignWriter(); err != nil {
 		return err
+	}
+
+	if isOwnReadOpen && !h.hasOtherConnection() {
+		return errors.New("outlog is still reading it, and tries again")
 	}
 	if isOpen, _ := h.isWALOpenWithoutLock(); isOpen {
 		return errOpenWithoutLock

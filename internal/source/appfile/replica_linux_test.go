@@ -41,10 +41,12 @@ func TestCheckShared(t *testing.T) {
 		require.NoError(t, appfile.CheckShared(newClosedFixture(t).path, false))
 	})
 
-	t.Run("accepts an application with the default locks", func(t *testing.T) {
+	t.Run("accepts an application with the default locks, also during a read of outlog", func(t *testing.T) {
 		fixture := newClosedFixture(t)
 		fixture.startApplication("").exec(`BEGIN`, insertOf("1"))
+		require.NoError(t, appfile.CheckShared(fixture.path, false))
 
+		defer fixture.beginOwnRead()()
 		require.NoError(t, appfile.CheckShared(fixture.path, false))
 	})
 
