@@ -162,7 +162,7 @@ func TestCostsWhenIdle(t *testing.T) {
 	if !*measuresCosts {
 		testkit.RunsElsewhere(t, "it is a benchmark; use -costs")
 	}
-	const settling, measured, month = 7 * time.Minute, 10 * time.Minute, 30 * 24 * time.Hour
+	const settling, measured, month = 12 * time.Minute, 6 * time.Minute, 30 * 24 * time.Hour
 	b, seen := newS3Bucket(t), &ledger{}
 	s := newShop(t, newMachine(t, b))
 	s.startOutlog(t, recordingTarget(t, seen))
