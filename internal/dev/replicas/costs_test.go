@@ -157,12 +157,12 @@ func countMissing(events, survivors map[string]int64) (missing int) {
 	return missing
 }
 
-// TestCostsWhenIdle counts the requests of `outlog run` with two files, once the maintenance of its start has ended.
+// TestCostsWhenIdle counts the requests of `outlog run` with two files, between two hourly maintenances.
 func TestCostsWhenIdle(t *testing.T) {
 	if !*measuresCosts {
 		testkit.RunsElsewhere(t, "it is a benchmark; use -costs")
 	}
-	const settling, measured, month = 12 * time.Minute, 6 * time.Minute, 30 * 24 * time.Hour
+	const settling, measured, month = 15 * time.Minute, 6 * time.Minute, 30 * 24 * time.Hour
 	b, seen := newS3Bucket(t), &ledger{}
 	s := newShop(t, newMachine(t, b))
 	s.startOutlog(t, recordingTarget(t, seen))
