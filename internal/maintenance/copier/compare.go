@@ -63,8 +63,11 @@ func (f *follower) beginRead(ctx context.Context) (read *sql.Tx, err error) {
 	return read, nil
 }
 
-// explain says what it means if the file is damaged.
+// explain says what it means if the file is locked or damaged.
 func (f *follower) explain(err error) error {
+	if isWriterBusy(err) {
+		return fmt.Errorf("the replica continues when another program has ended its long write to %s: %w", f.path, err)
+	}
 	if !integrity.IsDamage(err) && !sqlcode.IsDamaged(err) {
 		return fmt.Errorf("compare %s: %w", f.path, err)
 	}

@@ -40,6 +40,7 @@ type file struct {
 	uploadLock *semaphore.Weighted
 	uploaded   atomic.Uint64 // the last copy that the replica has
 	prunedAt   time.Time
+	keptBytes  int64 // of the local copies that this process has uploaded
 
 	copyLock *semaphore.Weighted // It guards the fields below.
 	follower *follower           // nil while the file is released

@@ -9,6 +9,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/maintenance/replica"
 )
 
 const day = 24 * time.Hour
@@ -163,4 +166,23 @@ func TestIdleReplicaIsListedHourly(t *testing.T) {
 	require.True(t, isDue(0, 30*time.Second))
 	require.False(t, isDue(day, 50*time.Minute))
 	require.True(t, isDue(day, time.Hour))
+}
+
+func TestLargeCopiesAreDeletedAtOnce(t *testing.T) {
+	t.Parallel()
+	m := newMachine(t).start()
+
+	for range 4 {
+		execIn(t, m.app(), `REPLACE INTO rows VALUES (1000, randomblob(5000000))`)
+		m.confirm()
+	}
+
+	size, err := platform.DiskUsage(replica.StateFolder(m.log()))
+	require.NoError(t, err)
+	require.Less(t, size, int64(maxKeptBytes+1<<20))
+
+	m.age(time.Minute)
+	require.NoError(t, m.maintain())
+	require.Len(t, m.inBucket("1/app.db/ltx/1/*"), 1, "the compaction has downloaded them")
+	m.requireRestorable()
 }

@@ -4,6 +4,7 @@ package copier
 
 import (
 	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -140,6 +141,20 @@ func TestOneMachineHasTheReplica(t *testing.T) {
 		m.stop()
 		require.ErrorIs(t, m.start().upload(), errGone)
 	})
+}
+
+func TestUnmountedDiskIsNoEmptyReplica(t *testing.T) {
+	t.Parallel()
+	m := newMachine(t)
+	mountPoint := m.setup.Address.Path
+	m.setup.Address.Path = filepath.Join(mountPoint, "shop")
+
+	require.ErrorContains(t, findError(t, m), "mount its disk")
+	require.ErrorContains(t, m.start().upload(), "mount its disk")
+	require.NoDirExists(t, mountPoint)
+
+	require.NoError(t, os.Mkdir(mountPoint, 0o700))
+	m.confirm()
 }
 
 func TestJudge(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	folderclient "github.com/benbjohnson/litestream/file"
 	"github.com/superfly/ltx"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/maintenance/replica"
 )
 
@@ -45,6 +46,10 @@ type storage struct {
 func (s *storage) client(ctx context.Context, below string) (litestream.ReplicaClient, error) {
 	fullPath := path.Join(s.address.Path, below)
 	if s.address.Bucket == "" {
+		// Litestream would create the parents too, and so put the replica of an unmounted disk on this machine's own.
+		if parent := path.Dir(s.address.Path); !platform.Exists(parent) {
+			return nil, replica.BlockedError{Err: fmt.Errorf("%s is missing; mount its disk, or create it", parent)}
+		}
 		client := folderclient.NewReplicaClient(fullPath)
 		client.SetLogger(silent)
 		return client, nil

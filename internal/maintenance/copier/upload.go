@@ -124,6 +124,9 @@ func (f *file) upload(ctx context.Context, last ltx.TXID) error {
 		if err := f.uploadObject(ctx, f.folder.copyPath(id), level, id, id); err != nil {
 			return err
 		}
+		if info, err := os.Stat(f.folder.copyPath(id)); err == nil {
+			f.keptBytes += info.Size()
+		}
 		f.uploaded.Store(uint64(id))
 	}
 	return nil
@@ -146,10 +149,16 @@ func (f *file) uploadObject(ctx context.Context, path string, level int, first, 
 	return nil
 }
 
+// maxKeptBytes limits a file's uploaded copies on this disk. A compaction downloads those that are gone.
+const maxKeptBytes = 8 << 20
+
 // pruneCopies deletes the local copies that the replica and the sums have, once a compaction has had its chance to
-// read them. The last upload stays, as the proof that this disk has made it. The caller holds f.uploadLock.
+// read them, or they take too much space. The last upload stays, as the proof that this disk has made it. The caller
+// holds f.uploadLock.
 func (f *file) pruneCopies(ctx context.Context) {
-	if time.Since(f.prunedAt) < f.copier.times.compaction[1] || f.copyLock.Acquire(ctx, 1) != nil {
+	isTooLarge := f.keptBytes > maxKeptBytes
+	isDue := isTooLarge || time.Since(f.prunedAt) >= f.copier.times.compaction[1]
+	if !isDue || f.copyLock.Acquire(ctx, 1) != nil {
 		return
 	}
 	f.saveSums()
@@ -163,9 +172,11 @@ func (f *file) pruneCopies(ctx context.Context) {
 		if id >= firstKept || err != nil {
 			return
 		}
-		if id > 1 && time.Since(info.ModTime()).Abs() < f.copier.times.localCopies {
+		if id > 1 && !isTooLarge && time.Since(info.ModTime()).Abs() < f.copier.times.localCopies {
 			return
 		}
-		_ = os.Remove(f.folder.copyPath(id))
+		if os.Remove(f.folder.copyPath(id)) == nil {
+			f.keptBytes = max(f.keptBytes-info.Size(), 0)
+		}
 	}
 }

@@ -101,6 +101,7 @@ type Purpose struct {
 
 // StateFile is the local record of a claim.
 type StateFile struct {
-	Name    string
-	Content []byte
+	Name       string
+	Content    []byte
+	Generation uint64 // the one that is claimed
 }

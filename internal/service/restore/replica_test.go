@@ -209,6 +209,24 @@ func TestReplicaFlags(t *testing.T) {
 		require.NoError(t, s.runOnce(t))
 	})
 
+	t.Run("--at uses no position of a later generation", func(t *testing.T) {
+		s := newReplicatedShop(t)
+		beforeRestore := time.Now()
+		headAfterRestore := func(at time.Time) int64 {
+			m := newMachine(t, s.settings)
+			_, err := m.restore(Options{Source: s.address, Replica: ReplicaOptions{At: at}})
+			require.NoError(t, err)
+			require.NoError(t, m.placeOrder("app.db", "coffee"))
+			require.NoError(t, m.runOnce(t))
+			return readOldLog(t.Context(), m.path("data", "outlog.db")).Head
+		}
+
+		second := headAfterRestore(time.Time{})
+		third := headAfterRestore(beforeRestore)
+
+		require.Greater(t, third, second+100_000)
+	})
+
 	t.Run("--app keep restores only the log", func(t *testing.T) {
 		s := newReplicatedShop(t)
 		require.NoError(t, s.placeOrder("app.db", "coffee"))
