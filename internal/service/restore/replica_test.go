@@ -180,6 +180,18 @@ func TestReplicaFlags(t *testing.T) {
 		require.Contains(t, out, "outlog.db exists")
 	})
 
+	t.Run("--if-missing refuses a log whose application's file is lost", func(t *testing.T) {
+		s := newReplicatedShop(t)
+		s.remove(t, "app.db")
+
+		_, err := s.restore(Options{Source: s.address, Replica: ReplicaOptions{IfMissing: true}})
+		require.ErrorContains(t, err, "app.db is missing")
+
+		_, err = s.restore(Options{Source: s.address, App: Keep})
+		require.NoError(t, err)
+		require.Equal(t, []string{"tea"}, ordersIn(t, s.path("app.db")))
+	})
+
 	t.Run("--if-missing accepts an empty replica", func(t *testing.T) {
 		m, opts := newMachine(t, defaultSettings), Options{Source: "file://" + t.TempDir()}
 		_, err := m.restore(opts)
