@@ -1,0 +1,161 @@
+package consumerstate
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+
+	"outlog/internal/engine/parked"
+	"outlog/internal/engine/timers"
+	"outlog/store"
+)
+
+// This file has the columns of outlog_consumers that a release reads and writes. Package deploy has the rules.
+
+// Origin says whose work a consumer does for the routes that it has taken over.
+type Origin struct {
+	Routes []string `json:"routes"` // An event must match all of them.
+	Name   string   `json:"name"`   // the first name of the consumer that began the work
+
+	// TimersAfter is the id up to which that consumer skipped timers.
+	TimersAfter int64 `json:"timers_after"`
+}
+
+// Stored is a consumer's row. schema.sql explains the columns.
+type Stored struct {
+	Name       string
+	Names      []string // See Identity.All.
+	Types      []string
+	ApplyTypes string
+	Origins    []Origin // The first that matches an event counts.
+
+	Start, Cursor, AheadThrough int64
+	TimersAfter                 int64
+
+	IsRunning    bool
+	HasDied      bool // A crash has ended its last run.
+	IsPaused     bool
+	IsResendable bool
+	IsFirstRun   bool // A release has stored it, and it has yet to run.
+
+	IsWaiting bool // It is paused because it would repeat the events of WaitedFor.
+	WaitedFor []string
+}
+
+const selectStored = `
+	SELECT name, iif(names = '[]', json_array(name), names), types, apply_types, origins,
+		start_position, position, ahead_through, timers_after,
+		running, died, paused, resendable, is_new, may_be_renamed, waited_for
+	FROM outlog_consumers`
+
+func scanStored(rows *sql.Rows, s *Stored) error {
+	var names, types, origins, waitedFor []byte
+	err := rows.Scan(&s.Name, &names, &types, &s.ApplyTypes, &origins, &s.Start, &s.Cursor, &s.AheadThrough, &s.TimersAfter,
+		&s.IsRunning, &s.HasDied, &s.IsPaused, &s.IsResendable, &s.IsFirstRun, &s.IsWaiting, &waitedFor)
+	if err != nil {
+		return err
+	}
+
+	return errors.Join(json.Unmarshal(names, &s.Names), json.Unmarshal(types, &s.Types),
+		json.Unmarshal(origins, &s.Origins), json.Unmarshal(waitedFor, &s.WaitedFor))
+}
+
+// ReadAll returns all stored consumers, sorted by name.
+func ReadAll(ctx context.Context, q store.Querier) ([]Stored, error) {
+	return store.All(ctx, q, scanStored, selectStored+` ORDER BY name`)
+}
+
+// Read returns the consumer that is stored under a name.
+func Read(ctx context.Context, q store.Querier, name string) (stored Stored, found bool, err error) {
+	rows, err := store.All(ctx, q, scanStored, selectStored+` WHERE name = ?`, name)
+	if err != nil || len(rows) == 0 {
+		return Stored{}, false, err
+	}
+	return rows[0], true, nil
+}
+
+// ReadBasis returns a text that changes when a consumer is added, renamed, reset or removed, or its routes change.
+func ReadBasis(ctx context.Context, q store.Querier) (basis string, err error) {
+	const query = `
+		SELECT json_group_array(json_array(name, generation, may_be_renamed, types, origins))
+			|| (SELECT count(*) || ' ' || total(ended) FROM outlog_routes)
+		FROM outlog_consumers`
+
+	err = q.QueryRowContext(ctx, query).Scan(&basis)
+	return basis, err
+}
+
+// NewConsumer is what Create stores.
+type NewConsumer struct {
+	Name  string
+	Names []string // See Identity.All.
+	Start int64
+
+	// SkipsEarlierTimers keeps it from getting the timers that were set before Start.
+	SkipsEarlierTimers bool
+}
+
+// Create stores a consumer without routes. The caller must then call StoreRoutes.
+func Create(ctx context.Context, tx *store.Tx, c NewConsumer) error {
+	query := `
+		INSERT INTO outlog_consumers (name, names, position, start_position, timers_after, types, is_new, created_at, updated_at)
+		VALUES (?1, ?2, ?3, ?3, iif(?4, ` + timers.LastIDThroughSQL("?3") + `, 0), '[]', 1, ?5, ?5)`
+
+	_, err := tx.ExecContext(ctx, query, c.Name, jsonList(c.Names), c.Start, c.SkipsEarlierTimers, tx.Now().UnixMicro())
+	return err
+}
+
+// StoreRoutes stores what a consumer takes. If applyTypes changes, the caller must then call parked.Queue.Settle
+// for all its parked events.
+func StoreRoutes(ctx context.Context, tx *store.Tx, name string, types []string, applyTypes string, origins []Origin) error {
+	const query = `UPDATE outlog_consumers SET types = ?2, apply_types = ?3, origins = ?4 WHERE name = ?1`
+
+	_, err := tx.ExecContext(ctx, query, name, jsonList(types), applyTypes, jsonList(origins))
+	return err
+}
+
+// MoveStart makes a consumer that has read no event begin after a position, whatever its Start says.
+func MoveStart(ctx context.Context, tx *store.Tx, name string, position int64) error {
+	const query = `UPDATE outlog_consumers SET position = ?2, start_position = ?2, is_new = 0 WHERE name = ?1`
+
+	_, err := tx.ExecContext(ctx, query, name, position)
+	return err
+}
+
+// BeginWait pauses a new consumer because it would repeat the events of others. Any pause or resume ends the wait.
+func BeginWait(ctx context.Context, tx *store.Tx, name string, others []string) error {
+	const query = `UPDATE outlog_consumers SET may_be_renamed = 1, waited_for = ?2 WHERE name = ?1`
+
+	queue := parked.Queue{Consumer: name}
+	if _, err := queue.SetPaused(ctx, tx, true, "it is new, and would repeat what another consumer has finished"); err != nil {
+		return err
+	}
+	_, err := tx.ExecContext(ctx, query, name, jsonList(others))
+	return err
+}
+
+// AnyWaits reports whether BeginWait is in force for any consumer.
+func AnyWaits(ctx context.Context, q store.Querier) (bool, error) {
+	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM outlog_consumers WHERE may_be_renamed`), new(int))
+}
+
+// CountWaiting counts the events up to a position that a consumer has neither finished nor given up as dead. One
+// that waits has no such events.
+func CountWaiting(ctx context.Context, q store.Querier, name string, through int64) (count int64, err error) {
+	query := `
+		SELECT (SELECT count(*) FROM outlog_parked WHERE consumer = ?1 AND state IN ('running', 'retrying', 'blocked', 'delayed'))
+			+ count(*)
+		FROM outlog_consumers c CROSS JOIN outbox o
+		WHERE c.name = ?1 AND NOT c.may_be_renamed AND o.position > c.position AND o.position <= ?2
+			AND ` + RoutesEvent("o", "c.types") + `
+			AND (o.position > c.ahead_through OR NOT ` + parked.IsFinishedOrParked + `)`
+
+	err = q.QueryRowContext(ctx, query, name, through).Scan(&count)
+	return count, err
+}
+
+func jsonList[T string | Origin](values []T) string {
+	list, _ := json.Marshal(append([]T{}, values...)) // These types always encode.
+	return string(list)
+}

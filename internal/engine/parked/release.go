@@ -1,0 +1,114 @@
+package parked
+
+import (
+	"context"
+
+	"outlog/store"
+)
+
+// This file has the statements with which a release moves events. Each takes a batch of positions.
+
+// LeftOut is outlog_inbox.applied_at of an event that a release has handed over to another consumer, or has left out.
+const (
+	LeftOut   = "-1"
+	leftOutAt = -1
+)
+
+const deleteListed = `DELETE FROM outlog_parked WHERE ` + isAtListedPosition
+
+// LeaveOut finishes events as LeftOut. The caller must then call Settle for the later events of their aggregates.
+func (q Queue) LeaveOut(ctx context.Context, tx *store.Tx, positions []int64) error {
+	if err := execForList(ctx, tx, positions, deleteListed, q.Consumer); err != nil {
+		return err
+	}
+	return execForList(ctx, tx, positions, insertInbox, q.Consumer, leftOutAt)
+}
+
+// Admit queues events that are set aside, left out or not parked at all. They become blocked, so the caller must
+// then call Settle. An event without attempts loses the failure time that Hold gave it.
+func (q Queue) Admit(ctx context.Context, tx *store.Tx, positions []int64) error {
+	const restore = `
+		UPDATE outlog_parked
+		SET state = 'blocked', set_aside = '', last_error = '` + BlockedReason + `', fingerprint = '',
+			failed_at = iif(attempts = 0, 0, failed_at)
+		WHERE ` + isAtListedPosition
+
+	if err := execForList(ctx, tx, positions, forgetLeftOut+";"+restore, q.Consumer); err != nil {
+		return err
+	}
+	return q.ParkBlocked(ctx, tx, positions)
+}
+
+// ParkUnread is ParkBlocked for those events that are neither finished nor parked. The caller must then call Settle.
+func (q Queue) ParkUnread(ctx context.Context, tx *store.Tx, positions []int64) error {
+	const query = `
+		SELECT o.position FROM json_each(?2) j CROSS JOIN outbox o ON o.position = j.value
+		WHERE NOT ` + IsFinishedOrParked
+
+	var unread []int64
+	collect := func(position int64) { unread = append(unread, position) }
+	if err := scanPositions(ctx, tx, collect, query, q.Consumer, jsonOf(positions)); err != nil {
+		return err
+	}
+	return q.ParkBlocked(ctx, tx, unread)
+}
+
+// Settle makes those parked events due that nothing blocks any more, and gives each the kind of its route.
+func (q Queue) Settle(ctx context.Context, tx *store.Tx, positions []int64) error {
+	route := routeSQL("k.position")
+	setRoutes := `UPDATE outlog_parked AS k SET route = ` + route + ` WHERE ` + isAtListedPosition + ` AND route IS NOT ` + route
+
+	if err := execForList(ctx, tx, positions, setRoutes, q.Consumer); err != nil {
+		return err
+	}
+	return execForList(ctx, tx, positions, q.queryText(unblockListed), q.Consumer, q.dueCutoff(tx.Now()).UnixMicro())
+}
+
+var unblockListed = orderedQueryOf(`
+	UPDATE outlog_parked AS k SET state = 'retrying', next_attempt_at = ?3, delay_us = 0
+	WHERE ` + isAtListedPosition + ` AND +state = 'blocked' AND NOT ` + isOutOfOrder("k"))
+
+// CopyDead gives the consumer the dead letters that another one has at some positions.
+func (q Queue) CopyDead(ctx context.Context, tx *store.Tx, from string, positions []int64) error {
+	const columns = `event_id, position, aggregate_type, aggregate_id, state, attempts, last_error, fingerprint,
+		failed_at, parked_at, status, duration_us, set_aside`
+	copyRows := `
+		INSERT INTO outlog_parked (consumer, ` + columns + `, route)
+		SELECT ?1, ` + columns + `, ` + routeSQL("k.position") + ` FROM outlog_parked k
+		WHERE consumer = ?3 AND event_id IN (SELECT event_id FROM json_each(?2) j CROSS JOIN outbox ON position = j.value)`
+
+	if err := execForList(ctx, tx, positions, forgetLeftOut+";"+deleteListed, q.Consumer); err != nil {
+		return err
+	}
+	return execForList(ctx, tx, positions, copyRows, q.Consumer, from)
+}
+
+// ScanCorrected visits the positions of the events for which the consumer has a corrected payload.
+func (q Queue) ScanCorrected(ctx context.Context, from Scanner, visit func(position int64)) error {
+	const query = `SELECT position FROM outlog_attempts WHERE consumer = ? AND payload IS NOT NULL`
+
+	return scanPositions(ctx, from, visit, query, q.Consumer)
+}
+
+// CopyCorrections gives the consumer the latest corrected payloads that another one has at some positions. They
+// count as an AutomaticEntry, because the operator's action is in the history already.
+func (q Queue) CopyCorrections(ctx context.Context, tx *store.Tx, from string, positions []int64) error {
+	const query = `
+		INSERT INTO outlog_attempts (consumer, event_id, position, outcome, error, at, payload, actor, via, part_of)
+		SELECT ?1, event_id, position, outcome, error, ?4, payload, actor, via, -1 FROM outlog_attempts
+		WHERE id IN (
+			SELECT max(id) FROM outlog_attempts
+			WHERE consumer = ?3 AND payload IS NOT NULL AND position IN (SELECT value FROM json_each(?2))
+			GROUP BY position)`
+
+	return execForList(ctx, tx, positions, query, q.Consumer, from, tx.Now().UnixMicro())
+}
+
+// DiscardedAfter returns the positions of the discarded events after a position.
+func (q Queue) DiscardedAfter(ctx context.Context, from Scanner, after int64) (map[int64]bool, error) {
+	const query = `SELECT position FROM outlog_attempts WHERE consumer = ? AND outcome = 'discarded' AND position > ?`
+
+	discarded := map[int64]bool{}
+	err := scanPositions(ctx, from, func(position int64) { discarded[position] = true }, query, q.Consumer, after)
+	return discarded, err
+}
