@@ -14,7 +14,7 @@ import (
 	"outlog/store"
 )
 
-// Member is a consumer that takes part in a release. Package consumer implements it.
+// Member is a consumer that takes part in a release. Package consumer implements it. Members are compared with ==.
 type Member interface {
 	// Names returns the names that the program gives the consumer.
 	Names() []string
