@@ -423,7 +423,7 @@ func TestMovedEventKeepsItsCorrectedPayload(t *testing.T) {
 		r.release("office Ended:receipt", "payouts Formerly:office Paid:payout")
 		require.Equal(r, 1, r.retryEach("payouts"))
 		r.requireDone("payout", 101, 102)
-		r.requireQuiet()
+		verify(r.T, r.Node)
 	})
 }
 

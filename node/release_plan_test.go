@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"cmp"
 	"database/sql"
 	"fmt"
 	"slices"
@@ -49,8 +50,9 @@ func (r *rig) readStates() storedStates {
 }
 
 // requirePlanIsApplied stores the prepared release with a kill after some commits. It requires that nothing has
-// changed, or that the release can be finished and then has exactly its planned effects.
-func (r *rig) requirePlanIsApplied(commits int64) {
+// changed, or that the release can be finished and then has exactly its planned effects. workOf is the
+// author's knowledge of what a consumer does with a type.
+func (r *rig) requirePlanIsApplied(commits int64, workOf func(consumer, eventType string) string) {
 	releases := r.Engine().Releases()
 	plan, err := releases.Preview(r.Context(), r.members)
 	require.NoError(r, err)
@@ -68,7 +70,16 @@ func (r *rig) requirePlanIsApplied(commits int64) {
 
 	r.stop()
 	require.NoError(r, r.Engine().Releases().Finish(r.Context()))
-	require.Equal(r, r.countPlanned(plan.Effects()), countApplied(before, r.readStates()), "%v", plan.Effects())
+	consumers, err := consumerstate.ReadAll(r.Context(), r.Store().Reader())
+	require.NoError(r, err)
+	workAt := func(d storedDelivery) (work string) {
+		i := slices.IndexFunc(consumers, func(c consumerstate.Stored) bool { return c.Names[0] == d.consumer })
+		for _, name := range consumers[i].Names {
+			work = cmp.Or(work, workOf(name, d.eventType))
+		}
+		return work
+	}
+	require.Equal(r, r.countPlanned(plan.Effects()), countApplied(before, r.readStates(), workAt), "%v", plan.Effects())
 }
 
 // effectCounts has the number of events by "CONSUMER TYPE KIND".
@@ -93,21 +104,22 @@ func (r *rig) countPlanned(effects []deploy.Effect) effectCounts {
 	return counts
 }
 
-func countApplied(before, after storedStates) effectCounts {
+func countApplied(before, after storedStates, workAt func(storedDelivery) string) effectCounts {
 	counts := effectCounts{}
 	for d, state := range after {
-		if kind := appliedKind(before[d], state, handedOverStates(before, after, d)); kind != "" {
+		if kind := appliedKind(before[d], state, handedOverStates(before, after, d, workAt)); kind != "" {
 			counts.add(d.consumer, d.eventType, kind, 1)
 		}
 	}
 	return counts
 }
 
-// handedOverStates returns the earlier states of an event at the other consumers that no longer owe it.
-func handedOverStates(before, after storedStates, d storedDelivery) (states []string) {
+// handedOverStates returns the earlier states of an event at the other consumers with the same work that no longer
+// owe it.
+func handedOverStates(before, after storedStates, d storedDelivery, workAt func(storedDelivery) string) (states []string) {
 	for other, state := range before {
 		isElsewhere := other.position == d.position && other.consumer != d.consumer
-		if isElsewhere && state != "left out" && after[other] == "left out" {
+		if isElsewhere && state != "left out" && after[other] == "left out" && workAt(other) == workAt(d) {
 			states = append(states, state)
 		}
 	}
