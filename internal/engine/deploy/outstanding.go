@@ -1,10 +1,8 @@
 package deploy
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
-	"slices"
 
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
@@ -25,11 +23,7 @@ func Outstanding(ctx context.Context, q store.Querier) (effects []Effect, err er
 	if err != nil {
 		return nil, err
 	}
-	effects = append(effects, kept...)
-
-	// Health joins the effects of a consumer that follow each other.
-	slices.SortStableFunc(effects, func(a, b Effect) int { return cmp.Compare(a.Consumer, b.Consumer) })
-	return effects, nil
+	return append(effects, kept...), nil
 }
 
 // countKept counts the events that each missing consumer had not finished when it left.
