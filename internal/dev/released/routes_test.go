@@ -104,6 +104,8 @@ func TestRoutesSurviveTheUpgrade(t *testing.T) {
 
 func TestRouteThatWasRemovedBeforeTheUpgradeMoves(t *testing.T) {
 	last := RouteReleases[len(RouteReleases)-1]
+	const awaitingTimers = `SELECT consumer FROM outlog_parked WHERE consumer <> 'relay' AND ` + parked.AwaitsTimer
+
 	refunds := Consumer{Name: "refunds", Formerly: "shop", Types: []string{"Refunded"}}
 
 	eachVersionWith(t, "routes", func(t *testing.T, version string) {
@@ -114,7 +116,7 @@ func TestRouteThatWasRemovedBeforeTheUpgradeMoves(t *testing.T) {
 		require.NoError(t, p.drain())
 		require.Equal(t, []string{"refunds aside-1", "refunds overtaken-1"}, p.handled())
 		require.Equal(t, []string{"refunds absent-1 route absent", "refunds dead-1", "shop gap-1 route absent"}, p.texts(heldEvents))
-		require.Equal(t, []string{"refunds"}, p.texts(`SELECT consumer FROM outlog_parked WHERE `+parked.AwaitsTimer), "the reminder has moved")
+		require.Equal(t, []string{"refunds"}, p.texts(awaitingTimers), "the reminder has moved")
 	})
 }
 
@@ -136,8 +138,8 @@ func TestTypesSurviveTheUpgrade(t *testing.T) {
 
 		require.Empty(t, runOnce(unchanged))
 		require.Equal(t, []string{
-			"crm aside-1 route removed", "crm dead-1", "crm gap-1 route absent", "crm overtaken-1 route removed",
-			"crm reminder-1 route removed", "crm untaken-1 route absent",
+			"crm aside-1 route removed", "crm dead-1", "crm gap-1 route absent", "crm moved-1 route removed",
+			"crm overtaken-1 route removed", "crm reminder-1 route removed", "crm untaken-1 route absent",
 		}, readHeld(in))
 		status, _ := in.Try("status")
 		require.Contains(t, status, "audit is no longer configured, and keeps 1 waiting event")
@@ -145,8 +147,8 @@ func TestTypesSurviveTheUpgrade(t *testing.T) {
 		returned := TypesConfig("crm: Placed, Refunded, Shipped, Welcomed", "bulk: Invoiced", "picky: Offered, Reminded", "audit: Audited")
 		require.ElementsMatch(t, []string{"crm aside-1", "audit backlog-1"}, runOnce(returned))
 		require.Equal(t, []string{
-			"crm absent-1 route absent", "crm dead-1", "crm gap-1 route absent", "crm overtaken-1 overtaken",
-			"crm untaken-1 route absent",
+			"crm absent-1 route absent", "crm dead-1", "crm gap-1 route absent", "crm moved-1 route removed",
+			"crm overtaken-1 overtaken", "crm untaken-1 route absent",
 		}, readHeld(in))
 		in.Do("verify")
 	})
