@@ -8,7 +8,9 @@ import (
 	"fmt"
 	"time"
 
+	"outlog/internal/base/logrow"
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -57,13 +59,12 @@ func RequestReset(ctx context.Context, tx outbox.Execer, name string, request Re
 	// much later.
 	const query = `
 		INSERT INTO outlog_requests (consumer, verb, argument, requested_at)
-		SELECT name, 'reset',
-			json_set(?,
-				'$.head', max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)),
+		SELECT ?3, 'reset',
+			json_set(?1,
+				'$.head', ` + logrow.HeadSQL + `,
 				'$.history', coalesce((SELECT max(id) FROM outlog_attempts), 0)),
-			?
-		FROM outlog_consumers, outlog_meta
-		WHERE name = ?
+			?2
+		WHERE ?3 IN (` + parked.SelectConsumers + `)
 		RETURNING id`
 	found, err := store.Found(tx.QueryRowContext(ctx, query, string(argument), now.UnixMicro(), name), &id)
 	if err != nil {

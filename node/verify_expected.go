@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 
+	"outlog/internal/base/logrow"
 	"outlog/store"
 )
 
@@ -42,7 +43,7 @@ func readExpectedEvents(ctx context.Context, db *sql.DB) (*expectedEvents, error
 	expected := &expectedEvents{db: db}
 	err = tx.QueryRowContext(ctx, `
 		SELECT stream_seq, pruned_through
-		FROM outlog_relay, outlog_meta
+		FROM outlog_relay, `+logrow.RowSQL+`
 		WHERE name = 'main'`).Scan(&expected.cursorSeq, &expected.prunedThrough)
 	if err != nil {
 		return nil, err
@@ -110,7 +111,7 @@ func (e *expectedEvents) loadNextPage(ctx context.Context) (err error) {
 		SELECT position, event_id
 		FROM outbox
 		WHERE position BETWEEN ? AND ?
-			AND position > (SELECT pruned_through FROM outlog_meta)
+			AND position > `+logrow.PrunedThroughSQL+`
 		ORDER BY position`, pub.firstPosition, pub.lastPosition)
 
 	// Count back from the last event, because the first ones may have been pruned.

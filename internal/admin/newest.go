@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/logrow"
 	"outlog/internal/base/received"
 	"outlog/internal/maintenance/delivery"
 	"outlog/outbox"
@@ -23,7 +24,7 @@ func NewestFirst(ctx context.Context, q store.Querier, a outbox.Aggregate) iter.
 	if a == (outbox.Aggregate{}) {
 		return readSummaries(ctx, q, selectSummary+`
 			FROM outbox
-			WHERE position > (SELECT pruned_through FROM outlog_meta)
+			WHERE position > `+logrow.PrunedThroughSQL+`
 			ORDER BY position DESC`)
 	}
 

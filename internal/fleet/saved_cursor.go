@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 
+	"outlog/internal/base/logrow"
 	"outlog/internal/base/relayrow"
 	"outlog/store"
 )
@@ -60,7 +61,7 @@ func readSavedCursor(ctx context.Context, q store.Querier) (saved savedCursor, e
 	row := q.QueryRowContext(ctx, `
 		SELECT r.position, m.pruned_through, r.stream_seq,
 			r.event_id, coalesce((SELECT created_at FROM outbox WHERE event_id = r.event_id), 0)
-		FROM outlog_relay r, outlog_meta m
+		FROM outlog_relay r, `+logrow.RowSQL+` m
 		WHERE r.name = ?`, string(relayrow.Upstream))
 	_, err = store.Found(row,
 		&saved.position, &saved.prunedThrough, &saved.seq,

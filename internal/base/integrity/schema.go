@@ -3,6 +3,8 @@ package integrity
 import (
 	"context"
 	"database/sql"
+
+	"outlog/internal/base/logrow"
 )
 
 // schema says which findings of a database mean damage.
@@ -26,7 +28,7 @@ func readSchema(ctx context.Context, q Querier) (schema, error) {
 func (s *schema) readTables(ctx context.Context, q Querier) error {
 	const query = `
 		WITH present AS (SELECT name FROM main.sqlite_schema)
-		SELECT name, 'outlog_meta' IN present AND (
+		SELECT name, '` + logrow.Table + `' IN present AND (
 			name = 'outbox' OR name GLOB 'outlog_*'
 			OR ((name GLOB 'intake_*' OR name GLOB 'capture_*') AND 'intake_known' IN present)
 			OR (name GLOB 'fleet_*' AND 'fleet_migrations' IN present))

@@ -102,6 +102,19 @@ func TestRoutesSurviveTheUpgrade(t *testing.T) {
 	})
 }
 
+// TestUpgradeDropsColumnsNextToABrokenView: SQLite checks all views of the application when it drops a column.
+func TestUpgradeDropsColumnsNextToABrokenView(t *testing.T) {
+	eachVersionWith(t, "routes", func(t *testing.T, version string) {
+		p := newUpgradedProgram(t, version)
+		Installation{T: t, Dir: p.dir}.Exec("outlog.db", `CREATE VIEW report AS SELECT total FROM dropped_table`)
+
+		p.release(RouteReleases[0]...)
+
+		require.Empty(t, p.texts(`SELECT name FROM pragma_table_info('outlog_consumers') WHERE name LIKE 'retired%'`))
+		require.Equal(t, []string{"report"}, p.texts(`SELECT name FROM sqlite_schema WHERE name = 'report'`))
+	})
+}
+
 func TestRouteThatWasRemovedBeforeTheUpgradeMoves(t *testing.T) {
 	last := RouteReleases[len(RouteReleases)-1]
 	const awaitingTimers = `SELECT consumer FROM outlog_parked WHERE consumer <> 'relay' AND ` + parked.AwaitsTimer

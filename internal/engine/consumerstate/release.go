@@ -2,9 +2,7 @@ package consumerstate
 
 import (
 	"context"
-	"database/sql"
 	"encoding/json"
-	"errors"
 
 	"outlog/internal/engine/parked"
 	"outlog/internal/engine/timers"
@@ -12,68 +10,6 @@ import (
 )
 
 // This file has the columns of outlog_consumers that a release reads and writes. Package deploy has the rules.
-
-// Origin says whose work a consumer does for the routes that it has taken over.
-type Origin struct {
-	Routes []string `json:"routes"` // An event must match all of them.
-	Name   string   `json:"name"`   // the first name of the consumer that began the work
-
-	// TimersAfter is the id up to which that consumer skipped timers.
-	TimersAfter int64 `json:"timers_after"`
-}
-
-// Stored is a consumer's row. schema.sql explains the columns.
-type Stored struct {
-	Name       string
-	Names      []string // See Identity.All.
-	Types      []string
-	ApplyTypes string
-	Origins    []Origin // The first that matches an event counts.
-
-	Start, Cursor, AheadThrough int64
-	TimersAfter                 int64
-
-	IsRunning    bool
-	HasDied      bool // A crash has ended its last run.
-	IsPaused     bool
-	IsResendable bool
-	IsFirstRun   bool // A release has stored it, and it has yet to run.
-
-	IsWaiting bool // It is paused because it would repeat the events of WaitedFor.
-	WaitedFor []string
-}
-
-const selectStored = `
-	SELECT name, iif(names = '[]', json_array(name), names), types, apply_types, origins,
-		start_position, position, ahead_through, timers_after,
-		running, died, paused, resendable, is_new, may_be_renamed, waited_for
-	FROM outlog_consumers`
-
-func scanStored(rows *sql.Rows, s *Stored) error {
-	var names, types, origins, waitedFor []byte
-	err := rows.Scan(&s.Name, &names, &types, &s.ApplyTypes, &origins, &s.Start, &s.Cursor, &s.AheadThrough, &s.TimersAfter,
-		&s.IsRunning, &s.HasDied, &s.IsPaused, &s.IsResendable, &s.IsFirstRun, &s.IsWaiting, &waitedFor)
-	if err != nil {
-		return err
-	}
-
-	return errors.Join(json.Unmarshal(names, &s.Names), json.Unmarshal(types, &s.Types),
-		json.Unmarshal(origins, &s.Origins), json.Unmarshal(waitedFor, &s.WaitedFor))
-}
-
-// ReadAll returns all stored consumers, sorted by name.
-func ReadAll(ctx context.Context, q store.Querier) ([]Stored, error) {
-	return store.All(ctx, q, scanStored, selectStored+` ORDER BY name`)
-}
-
-// Read returns the consumer that is stored under a name.
-func Read(ctx context.Context, q store.Querier, name string) (stored Stored, found bool, err error) {
-	rows, err := store.All(ctx, q, scanStored, selectStored+` WHERE name = ?`, name)
-	if err != nil || len(rows) == 0 {
-		return Stored{}, false, err
-	}
-	return rows[0], true, nil
-}
 
 // ReadBasis returns a text that changes when a consumer is added, renamed, reset or removed, or its routes change.
 func ReadBasis(ctx context.Context, q store.Querier) (basis string, err error) {

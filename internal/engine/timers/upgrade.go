@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/logrow"
 	"outlog/internal/base/private"
 	"outlog/outbox"
 	"outlog/store"
@@ -20,7 +21,7 @@ import (
 
 // IsJustUpgraded reports whether the last event of a migrated log is older than the timers.
 func IsJustUpgraded(ctx context.Context, q store.Querier) (bool, error) {
-	const query = `SELECT 1 FROM outlog_meta WHERE waited_through = (SELECT max(position) FROM outbox)`
+	const query = `SELECT 1 WHERE ` + logrow.WaitedThroughSQL + ` = (SELECT max(position) FROM outbox)`
 	return store.Found(q.QueryRowContext(ctx, query), new(int))
 }
 
@@ -35,7 +36,7 @@ func lastWaitedPosition(ctx context.Context, q store.Querier) (position int64, e
 	if !isMigrated {
 		return math.MaxInt64, nil
 	}
-	err = q.QueryRowContext(ctx, `SELECT waited_through FROM outlog_meta`).Scan(&position)
+	err = q.QueryRowContext(ctx, `SELECT `+logrow.WaitedThroughSQL).Scan(&position)
 	return position, err
 }
 

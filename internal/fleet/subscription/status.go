@@ -209,9 +209,7 @@ func readRows(ctx context.Context, q store.Querier) ([]row, error) {
 // readDrops returns what a subscription has dropped. A route for all types, as of an audit log, does not count.
 func readDrops(ctx context.Context, q store.Querier, r row) ([]Drop, error) {
 	query := `
-		SELECT d.type, d.events, coalesce((
-			SELECT min(c.name) FROM outlog_consumers c
-			WHERE ` + consumerstate.RoutesType("d.type", `replace(c.types, '"*"', '""')`) + `), '')
+		SELECT d.type, d.events, coalesce(` + consumerstate.FirstNamingType("d.type") + `, '')
 		FROM outlog_subscription_drops d
 		WHERE d.subscription = ?
 		ORDER BY d.type`

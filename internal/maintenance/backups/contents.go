@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/logrow"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
 	"outlog/internal/base/relayrow"
@@ -56,7 +57,7 @@ func ReadContents(ctx context.Context, path string) (Contents, error) {
 	if c.Tables, err = TableNames(ctx, db); err != nil {
 		return Contents{}, err
 	}
-	if !c.HasTable("outlog_meta") {
+	if !c.HasTable(logrow.Table) {
 		return c, nil
 	}
 
@@ -65,7 +66,7 @@ func ReadContents(ctx context.Context, path string) (Contents, error) {
 			max(coalesce((SELECT max(position) FROM outbox), 0), pruned_through),
 			(SELECT created_at FROM outbox ORDER BY position DESC LIMIT 1),
 			coalesce((SELECT max(seq) FROM sqlite_sequence WHERE name = 'outbox'), 0)
-		FROM outlog_meta`
+		FROM ` + logrow.RowSQL
 	var createdAt int64
 	var lastEventAt sql.NullInt64
 	err = db.QueryRowContext(ctx, query).Scan(&c.LogID, &createdAt, &c.IsMirror, &c.Head, &lastEventAt, &c.Sequence)

@@ -1,0 +1,82 @@
+package consumerstate
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+
+	"outlog/store"
+)
+
+// Origin says whose work a consumer does for the routes that it has taken over.
+type Origin struct {
+	Routes []string `json:"routes"` // An event must match all of them.
+	Name   string   `json:"name"`   // the first name of the consumer that began the work
+
+	// TimersAfter is the id up to which that consumer skipped timers.
+	TimersAfter int64 `json:"timers_after"`
+}
+
+// Stored is a consumer's row. schema.sql explains the columns.
+type Stored struct {
+	Name       string
+	Names      []string // See Identity.All.
+	Types      []string
+	ApplyTypes string
+	Origins    []Origin // The first that matches an event counts.
+	OnDead     string
+
+	Start, Cursor, AheadThrough int64
+	Generation                  int64
+	TimersAfter                 int64
+
+	IsRunning       bool // It stays true after a kill.
+	HasDied         bool // A crash has ended its last run.
+	IsResendable    bool
+	Appends         bool
+	IsFirstRun      bool // A release has stored it, and it has yet to run.
+	HasPendingReset bool
+
+	IsPaused     bool
+	PausedAt     sql.Null[int64] // in Unix microseconds
+	PausedReason string
+	IsWaiting    bool // It is paused because it would repeat the events of WaitedFor.
+	WaitedFor    []string
+}
+
+const selectStored = `
+	SELECT name, iif(names = '[]', json_array(name), names), types, apply_types, origins, on_dead,
+		start_position, position, ahead_through, generation, timers_after,
+		running, died, resendable, appends, is_new,
+		EXISTS (SELECT 1 FROM outlog_requests WHERE consumer = name AND done_at = 0),
+		paused, nullif(paused_at, 0), paused_reason, may_be_renamed, waited_for
+	FROM outlog_consumers`
+
+func scanStored(rows *sql.Rows, s *Stored) error {
+	var names, types, origins, waitedFor []byte
+	err := rows.Scan(&s.Name, &names, &types, &s.ApplyTypes, &origins, &s.OnDead,
+		&s.Start, &s.Cursor, &s.AheadThrough, &s.Generation, &s.TimersAfter,
+		&s.IsRunning, &s.HasDied, &s.IsResendable, &s.Appends, &s.IsFirstRun, &s.HasPendingReset,
+		&s.IsPaused, &s.PausedAt, &s.PausedReason, &s.IsWaiting, &waitedFor)
+	if err != nil {
+		return err
+	}
+
+	return errors.Join(json.Unmarshal(names, &s.Names), json.Unmarshal(types, &s.Types),
+		json.Unmarshal(origins, &s.Origins), json.Unmarshal(waitedFor, &s.WaitedFor))
+}
+
+// ReadAll returns all stored consumers, sorted by name.
+func ReadAll(ctx context.Context, q store.Querier) ([]Stored, error) {
+	return store.All(ctx, q, scanStored, selectStored+` ORDER BY name`)
+}
+
+// Read returns the consumer that is stored under a name.
+func Read(ctx context.Context, q store.Querier, name string) (stored Stored, found bool, err error) {
+	rows, err := store.All(ctx, q, scanStored, selectStored+` WHERE name = ?`, name)
+	if err != nil || len(rows) == 0 {
+		return Stored{}, false, err
+	}
+	return rows[0], true, nil
+}
