@@ -375,17 +375,20 @@ func TestNewConsumerRunsAfterARouteWasRetired(t *testing.T) {
 	})
 }
 
-// TestReminderOfARemovedRouteRunsWhenItReturns: it becomes due while the route is absent.
+// TestReminderOfARemovedRouteRunsWhenItReturns: one becomes due just before the start, and one after it.
 func TestReminderOfARemovedRouteRunsWhenItReturns(t *testing.T) {
 	runRig(t, func(r *rig) {
 		r.release("office Ended:receipt Paid:payout")
 		r.remind("Paid", "a", 5*time.Minute)
+		r.remind("Paid", "b", 10*time.Minute)
+		r.stop()
+		time.Sleep(6 * time.Minute)
 
 		r.release("office Ended:receipt")
-		require.Contains(r, r.health(), "office sets aside 1 event of type Paid")
+		require.Contains(r, r.health(), "office sets aside 2 events of type Paid")
 
 		r.release("office Ended:receipt Paid:payout")
-		r.requireDone("payout", 1)
+		r.requireDone("payout", 1, 2)
 		r.requireQuiet()
 	})
 }
@@ -412,4 +415,34 @@ func TestInterruptedReleaseKeepsItsEvents(t *testing.T) {
 		r.requireDone("payout", 1, 2, 3)
 		r.requireQuiet()
 	})
+}
+
+// TestUndeclaredSplitAfterARunWithoutConsumersWaits: a script has opened the database between the two releases.
+func TestUndeclaredSplitAfterARunWithoutConsumersWaits(t *testing.T) {
+	split := []string{"office Beginning Ended:receipt", "payouts Beginning Paid:payout"}
+	starts := map[string]func(r *rig){
+		"added before the start": func(r *rig) { r.release(split...) },
+		"added after the start": func(r *rig) {
+			r.release()
+			for _, text := range split {
+				require.NoError(r, r.Handle(r.consumer(text)))
+				time.Sleep(time.Minute)
+			}
+		},
+	}
+
+	for name, start := range starts {
+		t.Run(name, func(t *testing.T) {
+			runRig(t, func(r *rig) {
+				r.release("office Beginning Ended:receipt Paid:payout")
+				r.add("Paid", "a")
+				r.release()
+
+				start(r)
+
+				r.requireDone("payout", 1)
+				require.Contains(r, r.health(), "payouts is new, and waits")
+			})
+		})
+	}
 }

@@ -21,3 +21,16 @@ func (n *Node) openTimers(ctx context.Context) {
 		logger.Warn("the order of some events changes with this version", "detail", warning)
 	}
 }
+
+// runTimers fires the delayed events.
+func (n *Node) runTimers(ctx context.Context) {
+	if n.awaitRoutes(ctx) {
+		n.timers.Run(ctx)
+	}
+}
+
+// awaitRoutes waits until the start's routes are stored, because they decide who gets or keeps a timer. It returns
+// false if ctx ends first.
+func (n *Node) awaitRoutes(ctx context.Context) bool {
+	return n.opts.Engine.IsCommand || n.releases.AwaitStart(ctx)
+}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/logrow"
 	"outlog/internal/base/relayrow"
 	"outlog/internal/engine/parked"
 	"outlog/store"
@@ -36,8 +37,8 @@ var inconsistencies = []struct{ description, query string }{
 	{"is applied although it is not in the log", `
 		SELECT i.consumer, i.position
 		FROM outlog_inbox i
-		LEFT JOIN outbox o ON o.event_id = i.event_id, outlog_meta m
-		WHERE i.position > m.pruned_through AND o.position IS NOT i.position`},
+		LEFT JOIN outbox o ON o.event_id = i.event_id
+		WHERE i.position > ` + logrow.PrunedThroughSQL + ` AND o.position IS NOT i.position`},
 
 	{"is parked although it is not in the log", `
 		SELECT k.consumer, k.position

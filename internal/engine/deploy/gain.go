@@ -76,9 +76,11 @@ func (c *Change) isContinued(a *account, kind eventKind) bool {
 
 // removes reports whether it is this release that takes a lost route from a consumer, in the sense of rule 4.
 func (c *Change) removes(p party) bool {
-	if c.release.CountsMissingAsRemoved && p.isMissing() && p.isInTypes {
+	// It had the route when it last ran, even if it has been missing since.
+	if p.isInTypes && (!p.isMissing() || c.release.CountsMissingAsRemoved) {
 		return true
 	}
+
 	number := cmp.Or(c.release.StartNumber, c.number)
 	return slices.ContainsFunc(p.spans, func(s span) bool { return s.ended >= number })
 }

@@ -183,6 +183,15 @@ func (c *Change) Effects() (effects []Effect) {
 	return effects
 }
 
+// startNumber returns the StartNumber for the consumers that are added after this release. A start without consumers
+// that follows another one continues it, because the first has already ended all routes.
+func (c *Change) startNumber() int64 {
+	if len(c.release.Consumers) == 0 && c.isEmpty() {
+		return c.number - 1
+	}
+	return c.number
+}
+
 // isEmpty reports whether there is nothing to store.
 func (c *Change) isEmpty() bool {
 	return !slices.ContainsFunc(c.accounts, func(a *account) bool { return a.isChanged() || a.Name != a.newName() })

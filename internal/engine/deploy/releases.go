@@ -48,7 +48,7 @@ type Releases struct {
 	startNumber    int64    // See Release.StartNumber.
 
 	refused     Member        // the one that has kept the pending start from being stored, if any
-	startStored chan struct{} // closed once the start is no longer pending
+	startStored chan struct{} // closed once the pending start is stored
 }
 
 // NewReleases returns the Releases of a database.
@@ -78,6 +78,16 @@ func (r *Releases) Expect(members []Member) {
 // StoreStart stores the start that Expect has announced, unless a consumer has done that.
 func (r *Releases) StoreStart(ctx context.Context) error {
 	return r.locked(ctx, func() error { return r.storeStart(ctx) })
+}
+
+// AwaitStart waits until the start that Expect has announced is stored. It returns false if ctx ends first.
+func (r *Releases) AwaitStart(ctx context.Context) bool {
+	select {
+	case <-r.startStored:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // Join returns once the release of a starting consumer is stored and carried out. The first consumer of a start
@@ -268,7 +278,7 @@ func (r *Releases) store(ctx context.Context, req request) (*Change, error) {
 		}
 
 		if !req.isPartial {
-			r.startNumber = change.number
+			r.startNumber = change.startNumber()
 		}
 		return change, nil
 	}
@@ -352,11 +362,11 @@ func (r *Releases) apply(ctx context.Context, change *Change) error {
 		return err
 	}
 
-	r.log(ctx, change)
+	r.log(change)
 	return nil
 }
 
-func (r *Releases) log(ctx context.Context, change *Change) {
+func (r *Releases) log(change *Change) {
 	for _, a := range change.accounts {
 		if a.Name != a.newName() {
 			r.opts.Logger.Info("the consumer was renamed, and continues at its cursor", "consumer", a.newName(), "formerly", a.Name)
@@ -365,10 +375,10 @@ func (r *Releases) log(ctx context.Context, change *Change) {
 
 	mayAddConsumersLater := len(change.release.Consumers) == 0
 	for _, effect := range change.Effects() {
-		level := slog.LevelWarn
 		if effect.isRoutine() || mayAddConsumersLater {
-			level = slog.LevelInfo
+			r.opts.Logger.Info("the change of routes concerns earlier events", "detail", effect.String())
+		} else {
+			r.opts.Logger.Warn("the change of routes concerns earlier events", "detail", effect.String())
 		}
-		r.opts.Logger.Log(ctx, level, "the change of routes concerns earlier events", "detail", effect.String())
 	}
 }
