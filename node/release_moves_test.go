@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"time"
@@ -8,9 +9,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/event"
 	"outlog/internal/admin"
 	"outlog/internal/engine/consumerstate"
+	"outlog/internal/engine/parked"
 	"outlog/manage"
+	"outlog/store"
 )
 
 // This file tests rule 3: a declared move. docs/reference/releases.md has the rules.
@@ -496,5 +500,29 @@ func TestMoveOfAWildcard(t *testing.T) {
 		r.release("a Ended:receipt", "b P*:payout Formerly:c")
 		r.requireDone("payout", 1, 2)
 		r.requireQuiet()
+	})
+}
+
+// TestResendAtAnHeirIsAReplay: its handler must then not append other content for the same fact.
+func TestResendAtAnHeirIsAReplay(t *testing.T) {
+	runRig(t, func(r *rig) {
+		r.appendsReceipts = true
+		r.release("office Ended:receipt Paid:payout")
+		r.release("office Ended:receipt", "payouts Formerly:office Paid:payout")
+		r.add("Paid", "a")
+		r.stop()
+
+		changed := event.Define[int64]("rental", "Paid").Do(func(ctx context.Context, e consumer.Event[int64]) error {
+			return r.send(ctx, "payout", e.Data+100)
+		})
+		require.NoError(r, r.Handle(consumer.Options{Name: "payouts", Start: consumer.Now, Routes: []consumer.Route{changed}}))
+		require.NoError(r, r.Start(r.Context()))
+		require.NoError(r, r.Store().Engine().Update(r.Context(), func(tx *store.Tx) error {
+			_, err := parked.Queue{Consumer: "payouts"}.Resend(r.Context(), tx, parked.HistoryEntry{}, 1)
+			return err
+		}))
+
+		r.requireDone("payout", 1)
+		require.Contains(r, r.health(), "with other content")
 	})
 }

@@ -157,6 +157,7 @@ func TestTypesSurviveTheUpgrade(t *testing.T) {
 		status, _ := in.Try("status")
 		require.Contains(t, status, "audit is no longer configured, and keeps 1 waiting event")
 
+		in.Do("resume audit")
 		returned := TypesConfig("crm: Placed, Refunded, Shipped, Welcomed", "bulk: Invoiced", "picky: Offered, Reminded", "audit: Audited")
 		require.ElementsMatch(t, []string{"crm aside-1", "audit backlog-1"}, runOnce(returned))
 		require.Equal(t, []string{

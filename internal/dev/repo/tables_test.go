@@ -17,9 +17,8 @@ import (
 // that a change of a table has few places. The examples and internal/dev stand for users' programs, and do not count.
 var tableUsers = map[string][]string{
 	"outlog_aggregates": {
-		"internal/admin", "internal/engine/consumerstate",
-		"internal/maintenance/delivery", "internal/maintenance/retention", "mirror", "outbox",
-		"store",
+		"internal/admin", "internal/engine/consumerstate", "internal/maintenance/delivery",
+		"internal/maintenance/retention", "mirror", "outbox", "store",
 	},
 	"outlog_attempts": {
 		"consumer", "internal/admin", "internal/engine/consumerstate", "internal/engine/deploy",
