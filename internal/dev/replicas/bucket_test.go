@@ -114,7 +114,11 @@ func newS3Bucket(t *testing.T) *s3Bucket {
 		program, "server", "--quiet", "--certs-dir", "certs", "--address", address, "data")
 	eventually(t, "MinIO is ready", func() bool {
 		response, err := http.Get("http://" + address + "/minio/health/cluster")
-		return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
+		if err != nil {
+			return false
+		}
+		defer response.Body.Close()
+		return response.StatusCode == http.StatusOK
 	})
 
 	server := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: address})

@@ -96,7 +96,10 @@ func playProgram(args []string) error {
 			_, err := n.Append(ctx, tx, outbox.Event{AggregateType: "order", AggregateID: id, Type: "Placed", Data: ""})
 			return err
 		})
-		if err != nil || n.WaitReplicated(ctx) != nil {
+		if err != nil {
+			return
+		}
+		if n.WaitReplicated(ctx) != nil {
 			return
 		}
 

@@ -75,8 +75,11 @@ func ReadAll(ctx context.Context, q store.Querier) ([]Stored, error) {
 // Read returns the consumer that is stored under a name.
 func Read(ctx context.Context, q store.Querier, name string) (stored Stored, found bool, err error) {
 	rows, err := store.All(ctx, q, scanStored, selectStored+` WHERE name = ?`, name)
-	if err != nil || len(rows) == 0 {
+	if err != nil {
 		return Stored{}, false, err
+	}
+	if len(rows) == 0 {
+		return Stored{}, false, nil
 	}
 	return rows[0], true, nil
 }

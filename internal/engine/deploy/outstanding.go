@@ -57,8 +57,11 @@ func countKept(ctx context.Context, q store.Querier) (effects []Effect, err erro
 // again or was removed, so that the wait can end.
 func Waiting(ctx context.Context, q store.Querier) (effects []Effect, err error) {
 	anyWaits, err := consumerstate.AnyWaits(ctx, q)
-	if err != nil || !anyWaits {
+	if err != nil {
 		return nil, err
+	}
+	if !anyWaits {
+		return nil, nil
 	}
 	accounts, err := readAccounts(ctx, q)
 	if err != nil {

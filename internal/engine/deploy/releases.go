@@ -207,8 +207,11 @@ func (r *Releases) Preview(ctx context.Context, members []Member) (*Change, erro
 // Finish carries out the remaining steps of the last release, if there are any.
 func (r *Releases) Finish(ctx context.Context) error {
 	isUnfinished, err := hasSteps(ctx, r.db.Reader())
-	if err != nil || !isUnfinished {
+	if err != nil {
 		return err
+	}
+	if !isUnfinished {
+		return nil
 	}
 	return r.locked(ctx, func() error { return r.finish(ctx) })
 }

@@ -27,7 +27,7 @@ type search struct {
 // planGains is rules 3 to 6. A route whose origin changes counts as gained.
 func (c *Change) planGains(ctx context.Context, q Reader, a *account) error {
 	s := &search{account: a, change: c, byKind: map[eventKind]*gain{}, firstOwn: c.release.Head + 1}
-	if !a.IsWaiting || len(a.declared) == 0 { // Otherwise all its routes decide whether it goes on waiting.
+	if !a.IsWaiting || len(a.declared) == 0 { // Otherwise all its routes decide whether it keeps waiting.
 		s.kept = without(a.openRoutes(), a.declared)
 	}
 	s.gained = without(a.routes, s.kept)

@@ -146,8 +146,11 @@ func carryOutBatch(ctx context.Context, tx *store.Tx, batchSize int) (hasMore bo
 		var s step
 		var positions []byte
 		found, err := store.Found(tx.QueryRowContext(ctx, takeFirst), &s.consumer, &s.action, &s.eventType, &s.other, &s.dueBy, &positions)
-		if err != nil || !found {
+		if err != nil {
 			return false, err
+		}
+		if !found {
+			return false, nil
 		}
 		if err := json.Unmarshal(positions, &s.positions); err != nil {
 			return false, err

@@ -229,5 +229,8 @@ func (p *pause) check(path string) error {
 
 func isUnchanged(earlier os.FileInfo, path string) bool {
 	info, err := os.Stat(path)
-	return err == nil && os.SameFile(info, earlier) && info.ModTime().Equal(earlier.ModTime())
+	if err != nil {
+		return false
+	}
+	return os.SameFile(info, earlier) && info.ModTime().Equal(earlier.ModTime())
 }

@@ -127,7 +127,11 @@ func (g *spaceGuard) Write(p []byte) (int, error) {
 
 	g.unchecked = 0
 	folder := filepath.Dir(g.file.Name())
-	if space, err := platform.SpaceOf(folder); err == nil && space.Free < space.Headroom() {
+	space, err := platform.SpaceOf(folder)
+	if err != nil { // Some file systems do not tell.
+		return g.file.Write(p)
+	}
+	if space.Free < space.Headroom() {
 		return 0, fmt.Errorf("%s has no space for a compressed copy of the file", folder)
 	}
 	return g.file.Write(p)

@@ -94,7 +94,8 @@ func readState(folder string) (state, error) {
 	}
 
 	var s state
-	if err := json.Unmarshal(text, &s); err != nil || s.Generation == 0 {
+	isValid := json.Unmarshal(text, &s) == nil && s.Generation > 0
+	if !isValid {
 		return state{}, fmt.Errorf("%s is damaged; %s", path, bothWaysAdvice)
 	}
 	return s, nil

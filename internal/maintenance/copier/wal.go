@@ -50,5 +50,8 @@ func hasWALReached(wal string, last ltx.Header, offset int64) bool {
 	frameStart := litestream.WALHeaderSize + offset/frameBytes*frameBytes
 
 	salts, err := readSaltsAt(wal, frameStart+frameSaltsOffset)
-	return err == nil && salts == saltsOf(last)
+	if err != nil {
+		return false
+	}
+	return salts == saltsOf(last)
 }

@@ -31,7 +31,7 @@ func ParseAddress(text string) (Address, error) {
 	}
 
 	u, err := url.Parse(text)
-	if err != nil || u.Fragment != "" {
+	if err != nil {
 		return Address{}, errInvalid
 	}
 	if u.User != nil {
@@ -46,7 +46,7 @@ func ParseAddress(text string) (Address, error) {
 	address := Address{Bucket: u.Host, Path: path.Clean("/" + u.Path), Query: query}
 	isBucket := u.Scheme == "s3" && u.Host != ""
 	isFolder := u.Scheme == "file" && u.Host == "" && address.Path != "/"
-	if !isBucket && !isFolder {
+	if (!isBucket && !isFolder) || u.Fragment != "" {
 		return Address{}, errInvalid
 	}
 	return address, nil
