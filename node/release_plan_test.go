@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"database/sql"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/stretchr/testify/require"
@@ -79,7 +80,16 @@ func (r *rig) requirePlanIsApplied(commits int64, workOf func(consumer, eventTyp
 		}
 		return work
 	}
-	require.Equal(r, r.countPlanned(plan.Effects()), countApplied(before, r.readStates(), workAt), "%v", plan.Effects())
+
+	// A missing consumer's cursor stays behind events that others hand over among themselves.
+	after := r.readStates()
+	maps.DeleteFunc(after, func(d storedDelivery, state string) bool {
+		isOwnName := func(c consumerstate.Stored) bool { return c.Names[0] == d.consumer }
+		name := consumers[slices.IndexFunc(consumers, isOwnName)].Name
+		isMember := slices.ContainsFunc(r.members, func(m deploy.Member) bool { return m.Names()[0] == name })
+		return state == "unread" && !isMember
+	})
+	require.Equal(r, r.countPlanned(plan.Effects()), countApplied(before, after, workAt), "%v", plan.Effects())
 }
 
 // effectCounts has the number of events by "CONSUMER TYPE KIND".

@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"outlog/internal/engine/deploy"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
@@ -19,6 +20,12 @@ func (s Selector) selectsManyDead() bool {
 func (s Selector) findOvertakings(ctx context.Context, db *store.Engine) (deploy.Overtakings, error) {
 	if !s.selectsManyDead() {
 		return deploy.Overtakings{}, nil
+	}
+	if s.Aggregate != nil { // This spares a pass over all dead events.
+		hasMissed, err := parked.HasMissed(ctx, db.Reader(), s.Aggregate.Type, s.Aggregate.ID)
+		if !hasMissed {
+			return deploy.Overtakings{}, err
+		}
 	}
 	return deploy.FindOvertakings(ctx, db.Reader(), s.Consumer)
 }

@@ -167,3 +167,21 @@ func TestTypesSurviveTheUpgrade(t *testing.T) {
 		in.Do("verify")
 	})
 }
+
+func TestFormerlyAfterAnEarlierChangeOfTypes(t *testing.T) {
+	const notMoved = "picky takes over no events of type Reminded from crm"
+	const beginAfterTheChange = `
+		UPDATE outlog_consumers SET start_position = (SELECT retired ->> 'Reminded' FROM outlog_consumers WHERE name = 'crm')
+		WHERE name = 'picky'`
+
+	check := func(change string) string {
+		in := currentInstallation(t, unpack(t, "testdata/03c139e3", "types")).Sending(NewReceiver(t, nil /* failures */))
+		in.Exec(logFile, change)
+		in.migrateRunLog()
+		in.Write("outlog.yaml", TypesConfig("crm: Placed, Shipped, Welcomed", "bulk: Invoiced", "picky formerly crm: Offered, Reminded"))
+		return in.Do("check")
+	}
+
+	require.Contains(t, check(`SELECT 1`), notMoved, "both may have had the type at once")
+	require.NotContains(t, check(beginAfterTheChange), notMoved)
+}

@@ -115,13 +115,18 @@ const selectTotals = `
 			WHERE NOT EXISTS (SELECT 1 FROM outlog_inbox i WHERE i.consumer = c.name AND i.event_id = o.event_id)
 				AND NOT EXISTS (SELECT 1 FROM outlog_parked k WHERE k.consumer = c.name AND k.event_id = o.event_id))`
 
+// selectFirstSettled leaves out the consumers whose rows a release is still writing.
+const selectFirstSettled = `
+	WITH found (consumer, position) AS (%s)
+	SELECT consumer, position FROM found WHERE consumer NOT IN (SELECT consumer FROM outlog_steps) LIMIT 1`
+
 // Check returns the first inconsistency between the consumers' tables and the log as an
 // error. If there is none, it returns a summary.
 func Check(ctx context.Context, q store.Querier) (string, error) {
 	for _, c := range inconsistencies {
 		var name string
 		var position int64
-		found, err := store.Found(q.QueryRowContext(ctx, c.query+" LIMIT 1"), &name, &position)
+		found, err := store.Found(q.QueryRowContext(ctx, fmt.Sprintf(selectFirstSettled, c.query)), &name, &position)
 		if err != nil {
 			return "", err
 		}

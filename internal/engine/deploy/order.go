@@ -33,6 +33,13 @@ func (s *search) holdOvertaken(ctx context.Context, q Reader) error {
 	if err != nil {
 		return err
 	}
+	if s.hasKin && own.count > 0 {
+		earlier, err := findEarlier(ctx, q, own.first-1, s.change.release.Head, s.isFinishedByKin)
+		if err != nil {
+			return err
+		}
+		overtakenOwn.addAll(own.filter(earlier.has))
+	}
 
 	// A moved event had no common order with the consumer's other routes.
 	gainedRoute := func(e event) bool { return e.matchesAny(s.gained) }
@@ -54,6 +61,12 @@ func (s *search) holdOvertaken(ctx context.Context, q Reader) error {
 		}
 	}
 	return nil
+}
+
+// isFinishedByKin reports whether a consumer that counts as this one has finished an event of a gained route.
+func (s *search) isFinishedByKin(e event) bool {
+	g := s.byKind[e.eventKind]
+	return g != nil && firstWith(g.kin, e, finished, inFlight) != nil
 }
 
 // findOvertaken returns those candidates of whose aggregate the consumer has finished a newer event that counts.

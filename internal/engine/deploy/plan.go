@@ -93,12 +93,8 @@ func Plan(ctx context.Context, q Reader, release Release) (*Change, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the stored routes: %w", err)
 	}
-	isUnfinished, err := hasSteps(ctx, q)
-	if err != nil {
+	if err := CheckFinished(ctx, q); err != nil {
 		return nil, err
-	}
-	if isUnfinished {
-		return nil, ErrUnfinished
 	}
 
 	for _, a := range change.accounts {
@@ -178,7 +174,7 @@ func (c *Change) Effects() (effects []Effect) {
 		for _, g := range a.groups.list {
 			effects = append(effects, g.effectAt(a))
 		}
-		effects = append(effects, a.gaps...)
+		effects = append(effects, a.warnings...)
 	}
 	return effects
 }

@@ -2,6 +2,7 @@ package deploy
 
 import (
 	"context"
+	"database/sql"
 	"slices"
 
 	"outlog/internal/engine/consumerstate"
@@ -133,9 +134,13 @@ func (s *search) skipHistory() {
 	}
 }
 
-// findGaps reports each returning route of which retention has deleted events in its absence.
+// findGaps reports each returning route of which retention has deleted events while neither the consumer nor its
+// kin had it.
 func (s *search) findGaps(ctx context.Context, q Reader) error {
-	query := `SELECT 1 FROM outlog_pruned_types o WHERE last_position > ?2 AND ` + consumerstate.RoutesEvent("o", "?1")
+	query := `
+		SELECT type, aggregate_type, last_position FROM outlog_pruned_types o
+		WHERE last_position > ?2 AND ` + consumerstate.RoutesEvent("o", "?1")
+	scanLast := func(rows *sql.Rows, e *event) error { return rows.Scan(&e.eventType, &e.aggregateType, &e.position) }
 
 	absentAfter := map[string]int64{}
 	for _, span := range s.spans {
@@ -148,13 +153,21 @@ func (s *search) findGaps(ctx context.Context, q Reader) error {
 			continue
 		}
 
-		hasGap, err := store.Found(q.QueryRowContext(ctx, query, jsonList([]string{route}), after), new(int))
+		lastPruned, err := store.All(ctx, q, scanLast, query, jsonList([]string{route}), after)
 		if err != nil {
 			return err
 		}
-		if hasGap {
-			s.gaps = append(s.gaps, Effect{Kind: Pruned, Consumer: s.newName(), Type: TypeOf(route), First: after + 1})
+		if len(slices.DeleteFunc(lastPruned, s.wasRoutedToKin)) > 0 {
+			s.warn(Effect{Kind: Pruned, Consumer: s.newName(), Type: TypeOf(route), First: after + 1})
 		}
 	}
 	return nil
+}
+
+// wasRoutedToKin reports whether a consumer that counts as this one had the route when an event was appended.
+func (s *search) wasRoutedToKin(e event) bool {
+	covers := func(during span) bool { return during.after < e.position && e.position <= during.through }
+	return slices.ContainsFunc(s.change.accounts, func(other *account) bool {
+		return other.originOf(e.eventKind) == s.originOf(e.eventKind) && slices.ContainsFunc(other.partyFor(e.eventKind).spans, covers)
+	})
 }

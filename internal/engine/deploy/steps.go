@@ -127,6 +127,15 @@ func hasSteps(ctx context.Context, q store.Querier) (bool, error) {
 	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM outlog_steps LIMIT 1`), new(int))
 }
 
+// CheckFinished returns ErrUnfinished while steps are left.
+func CheckFinished(ctx context.Context, q store.Querier) error {
+	isUnfinished, err := hasSteps(ctx, q)
+	if isUnfinished {
+		return ErrUnfinished
+	}
+	return err
+}
+
 // step is a row of outlog_steps.
 type step struct {
 	consumer, eventType, other string

@@ -98,8 +98,12 @@ func (c *Config) redactReasons(reasons []node.Reason) []node.Reason {
 // have a cursor in the log.
 func (r *Runner) reportUnconfiguredTargets(ctx context.Context, report *health.Report) error {
 	names, err := consumerstate.Names(ctx, r.reader)
-	for _, name := range names {
-		if !r.targets.Has(name) {
+	for _, name := range slices.DeleteFunc(names, r.targets.Has) {
+		isInRelease, err := consumerstate.IsInRelease(ctx, r.reader, name)
+		if err != nil {
+			return err
+		}
+		if !isInRelease {
 			report.Add(health.TargetUnconfigured.Reason(health.ConsumerComponent(name),
 				human.Printable(name)+" is no longer a configured target, but events are still kept for it, "+
 					"and so are their rows in the application's table",
