@@ -21,7 +21,7 @@ import (
 )
 
 // TestOrderLives has an operator steer one target during backlogs and failures. No event is accepted
-// after a newer one of its aggregate unless the operator has resent it, no event is missing that the
+// after a newer one of its aggregate unless it was delayed or resent, no event is missing that the
 // operator has not skipped, and no delayed event arrives before the operator has asked for it.
 func TestOrderLives(t *testing.T) {
 	onlyWholeOrSoak(t)
@@ -114,25 +114,30 @@ func (s *orderSimulation) commit() {
 	s.app.exec(`COMMIT`)
 }
 
-// queryInt reads a number from the log.
-func (s *orderSimulation) queryInt(query string) (n int64) {
+// query reads one value from the log.
+func (s *orderSimulation) query(value any, query string, args ...any) {
 	db, err := sql.Open("sqlite", "file:"+filepath.Join(s.dataDir(), "outlog.db")+"?mode=ro&_pragma=busy_timeout(60000)")
 	require.NoError(s.t, err)
 	defer db.Close()
-	require.NoError(s.t, db.QueryRow(query).Scan(&n))
+	require.NoError(s.t, db.QueryRow(query, args...).Scan(value))
+}
+
+func (s *orderSimulation) queryInt(query string) (n int64) {
+	s.query(&n, query)
 	return n
 }
 
+const eventsAndTimers = `(SELECT event_id, payload FROM outbox UNION ALL SELECT event_id, payload FROM outlog_timers)`
+
 func (s *orderSimulation) awaitImport() {
-	s.await("the import", testkit.Limit, func() bool { return s.queryInt(`SELECT count(*) FROM outbox`) == int64(len(s.ledger)) })
+	s.await("the import", testkit.Limit, func() bool { return s.queryInt(`SELECT count(*) FROM `+eventsAndTimers) == int64(len(s.ledger)) })
 }
 
-// idOf returns the id of the ledger's event n, which is at position n+1 of the log.
-func (s *orderSimulation) idOf(n int) string {
+// idOf returns the id of the ledger's event n.
+func (s *orderSimulation) idOf(n int) (id string) {
 	s.awaitImport()
-	var e arrival
-	require.NoError(s.t, json.Unmarshal([]byte(s.outlog(s.folder, "events", "--json", "--after", fmt.Sprint(n), "--limit", "1")), &e))
-	return e.EventID
+	s.query(&id, `SELECT event_id FROM `+eventsAndTimers+` WHERE CAST(payload AS TEXT) ->> 'n' = ?`, n)
+	return id
 }
 
 // drain repairs the receiver, ends all delays, and waits until the target has finished every event.
@@ -143,7 +148,10 @@ func (s *orderSimulation) drain() {
 	}
 	s.awaitImport()
 	s.await("the target to finish", testkit.Limit, func() bool {
-		return s.queryInt(`SELECT position - (SELECT count(*) FROM outlog_parked) FROM outlog_consumers`) == int64(len(s.ledger))
+		return s.queryInt(`
+			SELECT position = (SELECT count(*) FROM outbox) AND NOT EXISTS (SELECT 1 FROM outlog_parked)
+				AND NOT EXISTS (SELECT 1 FROM outlog_timers WHERE cancelled_at IS NULL)
+			FROM outlog_consumers`) == 1
 	})
 	require.Empty(s.t, s.missingEvents())
 }
@@ -191,7 +199,7 @@ func (s *orderSimulation) widenTypes() {
 		return
 	}
 	require.Len(s.t, reloaded.Warnings, 1)
-	require.Contains(s.t, reloaded.Warnings[0], fmt.Sprintf("keeps %d earlier event", dead))
+	require.Contains(s.t, reloaded.Warnings[0], fmt.Sprintf("holds %d earlier event", dead))
 
 	for n, e := range s.ledger[first:] {
 		s.resent[first+n] = e.kind == "Placed"
@@ -209,10 +217,9 @@ func (s *orderSimulation) reset() {
 	s.commit()
 	s.awaitImport()
 	s.outlog(s.folder, "targets", "reset", "crm", "--to", "now", "--no-wait")
-	for _, e := range s.ledger {
-		e.mayLack = true
+	for n, e := range s.ledger {
+		e.mayLack = !slices.Contains(s.delayed, n)
 	}
-	s.delayed = nil
 	s.commit()
 	s.awaitImport()
 	close(free)
@@ -244,7 +251,7 @@ func (s *orderSimulation) resend() {
 	s.await("another aggregate's event", testkit.Limit, func() bool { _, ok := s.crm.acceptedEvents()[other]; return ok })
 }
 
-// delay commits an event for next week, with others behind it, and checks that no selection of many
+// delay commits an event for next week, with another after it, and checks that no selection of many
 // events takes it.
 func (s *orderSimulation) delay() {
 	n, e := s.addToLedger(s.app)
@@ -273,6 +280,7 @@ func (s *orderSimulation) endDelay() {
 	}
 	s.checkOrder()
 	s.withheld[n] = false
+	s.resent[n] = true
 	require.Equal(s.t, "1 retried\n", s.outlog(s.folder, "retry", s.idOf(n)))
 }
 
