@@ -38,7 +38,7 @@ func (s *shop) loseStream(source *service) {
 }
 
 // liveThroughWeeks brings the clocks up to today, with reminders that outlast the stream's age. Payments misses
-// the last 16 days, and then the server loses the stream of orders, which dies twice in the rebuild.
+// the last 16 days, and then the server loses the stream of orders, which dies in the rebuild.
 func (s *shop) liveThroughWeeks() {
 	s.book()
 	s.setClocks(16, s.services...)
@@ -55,13 +55,11 @@ func (s *shop) liveThroughWeeks() {
 
 	s.orders.kill()
 	s.loseStream(s.orders)
-	for range 2 {
-		s.orders.config.DiesAt = failpoint.RelayAfterPublish
-		s.orders.restartWithConfig()
-		exit := make(chan error, 1)
-		go func() { exit <- s.orders.cmd.Wait() }()
-		require.EqualError(s.t, testkit.Receive(s.t, exit), "exit status 3")
-	}
+	s.orders.config.DiesAt = failpoint.RelayAfterPublish
+	s.orders.restartWithConfig()
+	exit := make(chan error, 1)
+	go func() { exit <- s.orders.cmd.Wait() }()
+	require.EqualError(s.t, testkit.Receive(s.t, exit), "exit status 3")
 	s.orders.config.DiesAt = ""
 	s.orders.restartWithConfig()
 

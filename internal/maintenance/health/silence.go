@@ -68,7 +68,8 @@ func (c *ConsumerFacts) readLastActivity(
 	if c.Failing != 0 {
 		lastAttempt = progress.SucceededAt
 	}
-	return slices.MaxFunc([]time.Time{lastArrival, lastAttempt, c.lastSuccessAt(now)}, time.Time.Compare), nil
+	lastEvent := slices.MaxFunc([]time.Time{lastArrival, lastAttempt, c.lastSuccessAt(now)}, time.Time.Compare)
+	return delivery.LastTimerAfter(ctx, q, c.Name, lastEvent)
 }
 
 // silentReason describes a target that has had no new event for longer than SilentAfter.
