@@ -3,6 +3,7 @@ package appfile_test
 import (
 	"database/sql"
 	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -79,9 +80,12 @@ func TestRemovalNextToTheReplica(t *testing.T) {
 		return deleted, err
 	}
 
-	t.Run("keeps its read", func(t *testing.T) {
+	t.Run("keeps its read, also if the path has a link", func(t *testing.T) {
 		fixture := newAppFixture(t)
 		fixture.disconnect()
+		link := filepath.Join(t.TempDir(), "link")
+		require.NoError(t, os.Symlink(filepath.Dir(fixture.path), link))
+		fixture.path = filepath.Join(link, filepath.Base(fixture.path))
 		app := fixture.startApplication("")
 		app.exec(insertOf("1"), insertOf("2"))
 		fixture.connectAsReplica(beginRead)
