@@ -83,12 +83,13 @@ func (r *rig) requirePlanIsApplied(commits int64, workOf func(consumer, eventTyp
 
 	// A missing consumer's cursor stays behind events that others hand over among themselves.
 	after := r.readStates()
-	maps.DeleteFunc(after, func(d storedDelivery, state string) bool {
-		isOwnName := func(c consumerstate.Stored) bool { return c.Names[0] == d.consumer }
-		name := consumers[slices.IndexFunc(consumers, isOwnName)].Name
-		isMember := slices.ContainsFunc(r.members, func(m deploy.Member) bool { return m.Names()[0] == name })
-		return state == "unread" && !isMember
-	})
+	for _, c := range consumers {
+		isInRelease, err := consumerstate.IsInRelease(r.Context(), r.Store().Reader(), c.Name)
+		require.NoError(r, err)
+		if !isInRelease {
+			maps.DeleteFunc(after, func(d storedDelivery, state string) bool { return d.consumer == c.Names[0] && state == "unread" })
+		}
+	}
 	require.Equal(r, r.countPlanned(plan.Effects()), countApplied(before, after, workAt), "%v", plan.Effects())
 }
 
