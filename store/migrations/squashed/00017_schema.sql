@@ -91,7 +91,7 @@ CREATE TABLE outlog_consumers (
     created_at INTEGER NOT NULL,
     updated_at INTEGER NOT NULL
 , died INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_died CHECK (died IN (0, 1)), nudged_at INTEGER NOT NULL DEFAULT 0, ahead_through INTEGER NOT NULL DEFAULT 0, resendable INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_resendable CHECK (resendable IN (0, 1)), checkpoint INTEGER NOT NULL DEFAULT 0, tally INTEGER, names TEXT NOT NULL DEFAULT '[]', newcomer_since INTEGER, newcomer_end_seq INTEGER, may_be_renamed INTEGER NOT NULL DEFAULT 0
-    CONSTRAINT outlog_consumers_may_be_renamed CHECK (may_be_renamed IN (0, 1)), apply_types TEXT NOT NULL DEFAULT '', timers_after INTEGER NOT NULL DEFAULT 0, origins TEXT NOT NULL DEFAULT '[]', waited_for TEXT NOT NULL DEFAULT '[]', is_new INTEGER NOT NULL DEFAULT 0) STRICT, WITHOUT ROWID;
+    CONSTRAINT outlog_consumers_may_be_renamed CHECK (may_be_renamed IN (0, 1)), apply_types TEXT NOT NULL DEFAULT '', timers_after INTEGER NOT NULL DEFAULT 0, origins TEXT NOT NULL DEFAULT '[]', waited_for TEXT NOT NULL DEFAULT '[]', is_new INTEGER NOT NULL DEFAULT 0, has_endings INTEGER NOT NULL DEFAULT 0) STRICT, WITHOUT ROWID;
 
 CREATE TABLE outlog_inbox (
     consumer TEXT NOT NULL,
@@ -114,7 +114,7 @@ CREATE TABLE outlog_parked (
     last_error TEXT NOT NULL DEFAULT '',
     fingerprint TEXT NOT NULL DEFAULT '',
     failed_at INTEGER NOT NULL DEFAULT 0,
-    parked_at INTEGER NOT NULL, deaths INTEGER NOT NULL DEFAULT 0, alone INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_parked_alone CHECK (alone IN (0, 1)), failing_since INTEGER NOT NULL DEFAULT 0, cause TEXT NOT NULL DEFAULT '' CONSTRAINT outlog_parked_cause CHECK (cause = '' OR cause = 'failed' OR cause = 'outage' OR cause = 'throttled' OR cause = 'later'), status INTEGER NOT NULL DEFAULT 0, duration_us INTEGER NOT NULL DEFAULT 0, started_at INTEGER NOT NULL DEFAULT 0, set_aside TEXT NOT NULL DEFAULT '', route TEXT,
+    parked_at INTEGER NOT NULL, deaths INTEGER NOT NULL DEFAULT 0, alone INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_parked_alone CHECK (alone IN (0, 1)), failing_since INTEGER NOT NULL DEFAULT 0, cause TEXT NOT NULL DEFAULT '' CONSTRAINT outlog_parked_cause CHECK (cause = '' OR cause = 'failed' OR cause = 'outage' OR cause = 'throttled' OR cause = 'later'), status INTEGER NOT NULL DEFAULT 0, duration_us INTEGER NOT NULL DEFAULT 0, started_at INTEGER NOT NULL DEFAULT 0, set_aside TEXT NOT NULL DEFAULT '', route TEXT, reacted INTEGER NOT NULL DEFAULT 0,
     PRIMARY KEY (consumer, event_id)
 ) STRICT, WITHOUT ROWID;
 
@@ -703,5 +703,5 @@ INSERT INTO outlog_meta (id, log_id, created_at)
 VALUES (1, lower(hex(randomblob(8))), CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER));
 INSERT INTO outlog_relay (name) VALUES ('main');
 INSERT INTO outlog_stream (id) VALUES (1);
-INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (6, 1), (7, 1), (8, 1), (9, 1), (10, 1), (11, 1), (12, 1), (13, 1), (14, 1), (15, 1);
+INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (6, 1), (7, 1), (8, 1), (9, 1), (10, 1), (11, 1), (12, 1), (13, 1), (14, 1), (15, 1), (16, 1);
 -- +goose StatementEnd
