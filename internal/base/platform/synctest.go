@@ -1,18 +1,16 @@
 package platform
 
 import (
-	"bytes"
 	"runtime"
 	"sync"
+	"time"
 )
 
-// InBubble reports whether the calling goroutine is in a testing/synctest bubble. The only sign of
-// that is in the first line of the goroutine's stack trace.
+// InBubble reports whether the calling goroutine is in a testing/synctest bubble.
 func InBubble() bool {
-	var header [128]byte
-	n := runtime.Stack(header[:], false)
-	line, _, _ := bytes.Cut(header[:n], []byte("\n"))
-	return bytes.Contains(line, []byte("synctest bubble"))
+	// Round(0) strips the monotonic clock reading. Only a time inside a bubble has none.
+	now := time.Now()
+	return now == now.Round(0)
 }
 
 // OutsideBubble runs fn outside any testing/synctest bubble, and waits for it. The runtime runs

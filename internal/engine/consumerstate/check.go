@@ -32,7 +32,8 @@ var inconsistencies = []struct{ description, query string }{
 	{"is both applied and parked", `
 		SELECT k.consumer, k.position
 		FROM outlog_parked k
-		JOIN outlog_inbox i ON i.consumer = k.consumer AND i.event_id = k.event_id`},
+		JOIN outlog_inbox i ON i.consumer = k.consumer AND i.event_id = k.event_id
+		WHERE NOT ` + parked.AwaitsCheckpoint},
 
 	{"is applied although it is not in the log", `
 		SELECT i.consumer, i.position
@@ -90,7 +91,7 @@ var inconsistencies = []struct{ description, query string }{
 		JOIN outbox o ON o.position = a.last_position AND o.position > k.position
 		JOIN outlog_inbox i ON i.consumer = k.consumer AND i.event_id = o.event_id AND i.applied_at <> ` + parked.LeftOut + `
 		JOIN outlog_consumers c ON c.name = k.consumer AND c.on_dead = 'block' AND o.position > c.unordered_through
-		WHERE NOT ` + parked.IsSetAside + ` AND NOT ` + wasResent + `
+		WHERE NOT ` + parked.IsSetAside + ` AND NOT ` + wasResent + ` AND NOT ` + parked.AwaitsCheckpoint + `
 			AND NOT EXISTS (
 				SELECT 1 FROM outlog_attempts d
 				WHERE d.consumer = i.consumer AND d.event_id = i.event_id AND d.outcome = 'discarded')`},

@@ -33,7 +33,8 @@ type Stored struct {
 
 	IsRunning       bool // It stays true after a kill.
 	HasDied         bool // A crash has ended its last run.
-	IsResendable    bool
+	IsResendable    bool // All its routes are Do routes. admin.CheckResend has the other conditions.
+	HasEndings      bool
 	Appends         bool
 	IsFirstRun      bool // A release has stored it, and it has yet to run.
 	HasPendingReset bool
@@ -48,7 +49,7 @@ type Stored struct {
 const selectStored = `
 	SELECT name, iif(names = '[]', json_array(name), names), types, apply_types, origins, on_dead,
 		start_position, position, ahead_through, generation, timers_after,
-		running, died, resendable, appends, is_new,
+		running, died, resendable, has_endings, appends, is_new,
 		EXISTS (SELECT 1 FROM outlog_requests WHERE consumer = name AND done_at = 0),
 		paused, nullif(paused_at, 0), paused_reason, may_be_renamed, waited_for
 	FROM outlog_consumers`
@@ -57,7 +58,7 @@ func scanStored(rows *sql.Rows, s *Stored) error {
 	var names, types, origins, waitedFor []byte
 	err := rows.Scan(&s.Name, &names, &types, &s.ApplyTypes, &origins, &s.OnDead,
 		&s.Start, &s.Cursor, &s.AheadThrough, &s.Generation, &s.TimersAfter,
-		&s.IsRunning, &s.HasDied, &s.IsResendable, &s.Appends, &s.IsFirstRun, &s.HasPendingReset,
+		&s.IsRunning, &s.HasDied, &s.IsResendable, &s.HasEndings, &s.Appends, &s.IsFirstRun, &s.HasPendingReset,
 		&s.IsPaused, &s.PausedAt, &s.PausedReason, &s.IsWaiting, &waitedFor)
 	if err != nil {
 		return err

@@ -71,7 +71,7 @@ var unblockListed = orderedQueryOf(`
 // CopyDead gives the consumer the dead letters that another one has at some positions.
 func (q Queue) CopyDead(ctx context.Context, tx *store.Tx, from string, positions []int64) error {
 	const columns = `event_id, position, aggregate_type, aggregate_id, state, attempts, last_error, fingerprint,
-		failed_at, parked_at, status, duration_us, set_aside`
+		failed_at, parked_at, status, duration_us, set_aside, reacted`
 	copyRows := `
 		INSERT INTO outlog_parked (consumer, ` + columns + `, route)
 		SELECT ?1, ` + columns + `, ` + routeSQL("k.position") + ` FROM outlog_parked k

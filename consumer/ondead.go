@@ -1,0 +1,98 @@
+package consumer
+
+import (
+	"context"
+	"errors"
+
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/dispatch"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// OnDead returns a Do route that reacts when one of its events becomes a dead letter. reaction is an Apply route for
+// the same events. It runs in the transaction that stores the dead letter, and finds the cause in Event.LastError:
+//
+//	rentalEnded.Do(charge).OnDead(rentalEnded.Apply(markUnpaid))
+//
+// It runs once for an event, even if that dies again after an operator's retry. If it fails, its writes are undone,
+// the dead letter's error says so, and it runs at the event's next death. It does not run for an event that is dead
+// because it has crashed the process, or that an operator discards.
+//
+// A dead event's effect may have happened, for example if only the responses were lost.
+func (r Route) OnDead(reaction Route) Route {
+	r.onDead = &reaction
+	return r
+}
+
+// hasValidOnDead reports whether a route has no OnDead, or one that fits it.
+func (r Route) hasValidOnDead() bool {
+	reaction := r.onDead
+	if reaction == nil {
+		return true
+	}
+
+	takesAggregateType := reaction.aggregateType == "" || reaction.aggregateType == r.aggregateType
+	takesSameEvents := reaction.eventType == r.eventType && takesAggregateType
+	return r.isExternal && r.target == nil && reaction.isApply() && reaction.onDead == nil && takesSameEvents
+}
+
+// lastErrorKey is the context key of Event.LastError.
+type lastErrorKey struct{}
+
+// deathReactor calls the OnDead routes of one Run.
+type deathReactor struct {
+	routes   *routeTable
+	handlers *handlerRunner
+	queue    parked.Queue
+	stop     context.Context // It ends at a shutdown.
+}
+
+// react implements dispatch.Options.OnDead.
+func (r deathReactor) react(ctx context.Context, tx *store.Tx, death *dispatch.Failure) error {
+	reaction := r.routes.routeOf(death.Event).onDead
+	if reaction == nil {
+		return nil
+	}
+	if isDue, err := r.queue.MarkReacted(ctx, tx, death.Event.EventID); !isDue {
+		return err
+	}
+
+	event := *death.Event
+	if err := r.queue.Load(ctx, tx, &event); err != nil {
+		return err
+	}
+
+	ctx = context.WithValue(ctx, lastErrorKey{}, retry.TruncateError(death.Text()))
+	err := r.call(ctx, invocation{route: reaction, isReaction: true, tx: tx, attempt: death.Attempt, event: &event})
+	isDatabaseError := asEventFailure(err) == nil && !isAbandoned(err)
+	if err == nil || isDatabaseError {
+		return err
+	}
+
+	cause := retry.FirstLine(err.Error())
+	r.handlers.opts.Logger.Error("the OnDead of a dead event has failed", "type", event.Type, "event", event.EventID, "error", cause)
+	return &dispatch.ReactionError{Cause: cause}
+}
+
+// call runs a reaction with the protections of an Apply handler.
+func (r deathReactor) call(ctx context.Context, call invocation) error {
+	failed := make(chan *failure, 1)
+	err := r.handlers.supervise(r.stop, func() error {
+		r.handlers.callInTx(ctx, call, func(f *failure, span *callSpan) {
+			if span != nil {
+				span.end(false /* rolledBack */)
+			}
+			failed <- f
+		})
+		return nil
+	})
+	if err != nil && !errors.Is(err, errGoexit) {
+		return err
+	}
+
+	if f := <-failed; f != nil {
+		return f
+	}
+	return nil
+}
