@@ -30,6 +30,27 @@ func TestCheckFindsDisagreement(t *testing.T) {
 			damage: park + `SELECT 'c', event_id, position, 'order', 'x', 'dead', 0 FROM outbox WHERE position = 1`,
 			want:   "both applied and parked",
 		},
+		"applied and running, without endings": {
+			damage: `UPDATE outlog_consumers SET running = 1; ` +
+				park + `SELECT 'c', event_id, position, 'order', 'x', 'running', 0 FROM outbox WHERE position = 1`,
+			want: "both applied and parked",
+		},
+		"applied and running, with endings after a clean stop": {
+			damage: `UPDATE outlog_consumers SET has_endings = 1; ` +
+				park + `SELECT 'c', event_id, position, 'order', 'x', 'running', 0 FROM outbox WHERE position = 1`,
+			want: "both applied and parked",
+		},
+		"applied and dead, with endings": {
+			damage: `UPDATE outlog_consumers SET has_endings = 1, running = 1; ` +
+				park + `SELECT 'c', event_id, position, 'order', 'x', 'dead', 0 FROM outbox WHERE position = 1`,
+			want: "both applied and parked",
+		},
+		"overtaken, with endings": {
+			damage: `UPDATE outlog_consumers SET has_endings = 1, running = 1; ` +
+				park + `SELECT 'c', event_id, position, 'order', aggregate_id, 'running', 0 FROM outbox
+				WHERE position = 1; DELETE FROM outlog_inbox WHERE position = 1`,
+			want: "earlier event of its aggregate is parked",
+		},
 		"applied, not in log": {
 			damage: `UPDATE outlog_inbox SET event_id = '` + strings.Repeat("0", 26) + `' WHERE position = 3`,
 			want:   "position 3",

@@ -1,7 +1,9 @@
 package consumer_test
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -12,6 +14,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
 	"outlog/outbox"
+	"outlog/store"
 )
 
 func TestWaitAppliedDoesNotWaitForTheNextCheckpoint(t *testing.T) {
@@ -81,4 +84,32 @@ func TestFailuresDoNotRereadTheBacklog(t *testing.T) {
 	})
 
 	require.Less(t, bytes, 6*events*payloadBytes)
+}
+
+func TestEventsFromAfterACrashShareTransactions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const followUps = 200
+		f := newFixture(t)
+		transactions := map[*store.Tx]bool{}
+		opts := applyOptions("c", func(ctx context.Context, tx *store.Tx, e placedEvent) error {
+			transactions[tx] = true
+			for i := 0; e.AggregateID == "first" && i < followUps; i++ {
+				if _, err := f.log.Append(ctx, tx, orderEvent(fmt.Sprint(i), "Placed")); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		_, stop := f.run(nil, opts)
+		synctest.Wait()
+		stop()
+		f.exec(`UPDATE outlog_consumers SET running = 1`) // as after a kill
+		f.appendPlaced("first")
+
+		_, stop = f.run(nil, opts)
+		f.waitForCount(1+followUps, `outlog_inbox`)
+		stop()
+
+		require.Less(t, len(transactions), 5)
+	})
 }

@@ -16,6 +16,7 @@
 //     handler itself may run again, and all other writers wait for it, so call no other service there.
 //   - [Do] routes events to a handler that acts elsewhere, for example by sending a mail. It runs
 //     outside of any transaction, and at least once. Pass the event's ID on as the idempotency key.
+//     [Then] records its result exactly once, and [Route.OnDead] reacts to a final failure.
 //   - [Event] is what a handler gets.
 //
 // The types of package [outlog/event] have Apply and Do as methods, which check the payload's type.

@@ -3,6 +3,7 @@ package outlogtest_test
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"testing"
 	"testing/fstest"
 	"testing/synctest"
@@ -41,6 +42,16 @@ func TestDeployMigratesOnceAndReplacesTheSetup(t *testing.T) {
 	require.NoError(t, n.Store().Reader().QueryRow(`SELECT group_concat(text || mark) FROM notes`).Scan(&notes))
 	require.Equal(t, "old!,next!", notes)
 	require.Equal(t, []string{"old", "next", "next", "old"}, started)
+}
+
+func TestHandlerIsThatOfTheLastSetup(t *testing.T) {
+	setUp := func(context.Context, *node.Node) (http.Handler, error) { return http.NotFoundHandler(), nil }
+
+	n := outlogtest.New(t, withoutBroker, outlogtest.Setup(setUp))
+	require.HTTPStatusCode(t, n.Handler.ServeHTTP, http.MethodGet, "/", nil, http.StatusNotFound)
+
+	n.Deploy(t.Context(), withoutBroker)
+	require.Nil(t, n.Handler)
 }
 
 func TestStartWaitsForTheConsumers(t *testing.T) {
