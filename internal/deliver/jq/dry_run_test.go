@@ -140,3 +140,23 @@ func TestAssignment(t *testing.T) {
 		require.Empty(t, FindAssignment(when), when)
 	}
 }
+
+func TestDryRunNoticesConvertedValues(t *testing.T) {
+	const order = `Placed {"flag": 0, "on": 1, "paid": false, "net": "19.99", "tax": "3.80", "name": "Ada"}`
+
+	for when, want := range map[string]bool{
+		`.payload.flag`:                                 true,
+		`.payload.on == true`:                           true,
+		`.payload.net + .payload.tax > 20`:              true,
+		`[.payload.net, .payload.tax] | max == "19.99"`: true,
+		`.payload.on and .payload.flag == 0`:            false,
+		`.payload.paid or .payload.net > 10`:            false,
+		`.payload.flag and .payload.flag < 5`:           false,
+		`[.payload.name, .payload.net] | max == "Ada"`:  false,
+	} {
+		result, err := DryRunWhen(when, cycle(1, order), time.Now().Add(time.Minute))
+
+		require.NoError(t, err)
+		require.Equal(t, want, result.MeetsConvertedValue, when)
+	}
+}
