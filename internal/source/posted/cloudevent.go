@@ -294,13 +294,37 @@ func (a attributes) toEvent(data []byte) (e event, err error) {
 			continue // These attributes were handled above.
 		case "id", "source":
 			e.Headers["ce-"+name] = value
+		case "notbefore":
+			err = a.copyTime(name, outbox.NotBefore, e.Headers)
+		case "outlogsupersedes":
+			err = a.copyTime(name, outbox.Supersedes, e.Headers)
 		default:
 			if value != "" {
 				e.Headers[name] = value
 			}
 		}
+		if err != nil {
+			return e, err
+		}
 	}
 	return e, nil
+}
+
+// copyTime stores an extension with a time as one of outlog's headers, whose underscore CloudEvents forbids.
+func (a attributes) copyTime(extension, header string, headers map[string]string) error {
+	if a[extension] == "" {
+		return nil
+	}
+	if a[header] != "" {
+		return web.BadRequest(extension, "cannot be combined with "+header+"; send one of them")
+	}
+
+	t, err := parseTime(a[extension])
+	if err != nil {
+		return web.BadRequest(extension, "is not an RFC 3339 time")
+	}
+	headers[header] = t.Format(time.RFC3339Nano)
+	return nil
 }
 
 // parseTime parses an RFC 3339 time. Unlike time.Parse, it accepts lower case and leap seconds.
