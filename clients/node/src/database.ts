@@ -3,6 +3,7 @@ import { randomUUID } from 'node:crypto'
 import { channel } from 'node:diagnostics_channel'
 import { types } from 'node:util'
 import { chain, driverOf, fileOf, type AsyncConnection, type Connection, type Driver, type Result } from './driver.js'
+import { isUnsafeInteger } from './event.js'
 
 /** All options require the column headers in the table outbox. */
 export interface EmitOptions {
@@ -126,7 +127,7 @@ export function payloadText(payload: unknown): string {
   return text
 }
 
-/** Writes a bigint as a string, and throws for a value that JSON.stringify would silently turn into {} or null. */
+/** Writes a bigint as a string, and throws for a value that would silently arrive as {}, null or text. */
 function encode(this: Record<string, unknown>, key: string, value: unknown): unknown {
   // instanceof would miss the values of another realm, such as Jest's.
   if (types.isPromise(value)) throw new TypeError('the payload contains a Promise; await it first')
@@ -134,6 +135,10 @@ function encode(this: Record<string, unknown>, key: string, value: unknown): unk
     throw new TypeError('the payload contains a Map or a Set; convert it to an object or an array')
   if (typeof value === 'number' && !Number.isFinite(value))
     throw new RangeError(`the payload contains ${value}, which JSON cannot represent`)
+  if (typeof value === 'number' && Math.abs(value) > Number.MAX_SAFE_INTEGER && isUnsafeInteger(String(value)))
+    throw new RangeError(
+      `the payload's number at ${JSON.stringify(key)} is above 2^53, and would arrive as text; pass a bigint`,
+    )
   if (value === null && types.isDate(this[key])) throw new RangeError('the payload contains an invalid Date')
   return typeof value === 'bigint' ? String(value) : value
 }

@@ -44,7 +44,7 @@ test('emit accepts only what outlog delivers, and only in a transaction', async 
   assert.throws(() => emit(drizzle(outbox.db), ...largest), /there is no transaction/)
   assert.throws(() => emit({} as Connection, ...largest), /unsupported connection/)
   const invalid: [number, unknown][] = [...largest.map((value, i): [number, string] => [i, value + 'x']), [0, ''], [1, undefined], [2, 'a\nb'], [3, undefined]]
-  invalid.push([1, NaN], [1, 2 ** 53], [3, Promise.resolve({})], [3, { total: NaN }], [3, { tags: new Set(['a']) }])
+  invalid.push([1, NaN], [1, 2 ** 53], [3, Promise.resolve({})], [3, { total: NaN }], [3, { at: Date.now() * 1e6 }], [3, { tags: new Set(['a']) }])
   outbox.db.transaction(() => {
     for (const [i, value] of invalid) {
       assert.throws(() => emit(outbox.db, ...(Object.assign([...largest], { [i]: value }) as typeof largest)), /RangeError|TypeError/)
