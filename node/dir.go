@@ -31,7 +31,7 @@ func createDataDir(dir string) error {
 		newDirs = append(newDirs, d)
 	}
 
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := platform.MkdirAllPrivate(dir); err != nil {
 		return err
 	}
 	for _, newDir := range newDirs {

@@ -66,7 +66,7 @@ func createEmptyDir(command, name string) (dir string, isTemporary bool, err err
 	if dir, err = filepath.Abs(name); err != nil {
 		return "", false, err
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := platform.MkdirAllPrivate(dir); err != nil {
 		return "", false, err
 	}
 

@@ -60,7 +60,7 @@ func OpenArchive(path, logID string, format Format) (*Archive, error) {
 		archive.extension, archive.encode = "parquet", writeParquet
 	}
 
-	if err := os.MkdirAll(path, 0o700); err != nil {
+	if err := platform.MkdirAllPrivate(path); err != nil {
 		return nil, fmt.Errorf("archive directory: %w", err)
 	}
 	return archive, nil

@@ -23,7 +23,7 @@ func (r *restorer) downloadOnly(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(folder, 0o700); err != nil {
+	if err := platform.MkdirAllPrivate(folder); err != nil {
 		return err
 	}
 

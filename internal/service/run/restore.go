@@ -88,7 +88,7 @@ func listFiles(dir string) string {
 // --from, and "" means beginning.
 func AllowNewLog(dir, from string) error {
 	if !platform.Exists(dir) {
-		if err := os.MkdirAll(dir, 0o700); err != nil {
+		if err := platform.MkdirAllPrivate(dir); err != nil {
 			return err
 		}
 		platform.IgnoreInGit(dir)
