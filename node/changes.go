@@ -16,20 +16,21 @@ import (
 // One turn can stand for many commits. The pause between turns grows with the number of open loops and with the
 // time that the body takes, up to a second.
 //
-// The loop ends with ctx, and when the node begins to stop. For the context of an HTTP request, it also ends at
-// the beginning of the server's shutdown.
+// The loop ends with ctx, and when the node begins to stop. In a task of [Node.Go], the task's context ends first.
+// For the context of an HTTP request, the loop also ends at the beginning of the server's shutdown.
 func (n *Node) Changes(ctx context.Context) iter.Seq[struct{}] {
 	return func(yield func(struct{}) bool) {
+		stop := n.stopFor(ctx)
 		ctx, release := stopping.Context(ctx)
 		defer release()
-		defer context.AfterFunc(n.stopping, release)()
+		defer context.AfterFunc(stop, release)()
 
 		commits, unsubscribe := n.db.SubscribeAll() // This precedes the first turn, or a commit could be missed.
 		defer unsubscribe()
 		n.changeLoops.Add(1)
 		defer n.changeLoops.Add(-1)
 
-		for ctx.Err() == nil && n.stopping.Err() == nil {
+		for ctx.Err() == nil && stop.Err() == nil {
 			startedAt := time.Now()
 			if !yield(struct{}{}) {
 				return

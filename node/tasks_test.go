@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/node"
+	"outlog/outbox"
 )
 
 // runWithTask runs a node with one task for a minute.
@@ -75,4 +76,45 @@ func TestStuckTaskIsNamed(t *testing.T) {
 		require.ErrorContains(t, runWithTask(t, readForAnHour), "readForAnHour: it has not returned 5s after")
 		time.Sleep(time.Hour)
 	})
+}
+
+func TestLoopsOfATaskEndAfterItsContext(t *testing.T) {
+	loops := map[string]func(context.Context, *node.Node) error{
+		"Changes": func(ctx context.Context, n *node.Node) error {
+			for range n.Changes(ctx) {
+				continue
+			}
+			return fmt.Errorf("watch: %w", ctx.Err())
+		},
+		"Follow during the stop": func(ctx context.Context, n *node.Node) (err error) {
+			<-n.Engine().Stopping().Done()
+			for _, err = range n.Follow(ctx, "", outbox.Filter{}) {
+				continue
+			}
+			return err
+		},
+	}
+
+	for name, loop := range loops {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n, err := node.Open(t.Context(), node.Options{Dir: t.TempDir(), NoBroker: true, Logger: slog.New(slog.DiscardHandler)})
+				require.NoError(t, err)
+				n.Go(func(ctx context.Context) error { return loop(ctx, n) })
+
+				// The tasks are cancelled only after the server's last request.
+				n.Engine().Serve(func(ctx context.Context) error {
+					<-ctx.Done()
+					time.Sleep(time.Second)
+					return nil
+				})
+				result := make(chan error, 1)
+				go func() { result <- n.Run(t.Context()) }()
+				time.Sleep(time.Minute)
+
+				require.NoError(t, n.Close())
+				require.NoError(t, <-result)
+			})
+		})
+	}
 }

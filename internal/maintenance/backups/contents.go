@@ -45,6 +45,18 @@ func (c Contents) HasTable(name string) bool {
 	return slices.ContainsFunc(c.Tables, func(table string) bool { return strings.EqualFold(table, name) })
 }
 
+// MayHaveLog reports whether a file has the log with an id. It also returns true if the file cannot be read.
+func MayHaveLog(ctx context.Context, path, logID string) bool {
+	if !platform.Exists(path) {
+		return false
+	}
+	contents, err := ReadContents(ctx, path)
+	if err != nil {
+		return true
+	}
+	return contents.LogID == logID
+}
+
 // ReadContents describes an SQLite file without changing it.
 func ReadContents(ctx context.Context, path string) (Contents, error) {
 	db, err := OpenToRead(path)

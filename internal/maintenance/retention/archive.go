@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	"outlog/internal/base/platform"
 	"outlog/outbox"
 )
 
