@@ -9,6 +9,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/platform"
 	"outlog/internal/service/locate"
 )
 
