@@ -10,7 +10,9 @@ import (
 // An append that splits several b-trees can exceed the default of 64 KiB. The journal then stays in a file for the
 // rest of the transaction, so that each further append writes 17 KB there. temp_store = MEMORY would end that too,
 // but would give a large UPDATE or sort no limit.
-const statementJournalBytes = 256 << 10
+//
+// SQLite moves the journal to its file with one write, which fails unless it has less than 128 KiB.
+const statementJournalBytes = 124 << 10
 
 // The setting applies to the whole process. SQLite refuses it after its first use, which only costs time.
 func init() {
