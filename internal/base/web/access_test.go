@@ -194,3 +194,37 @@ func TestRefreshAfterALogoutKeepsAProxysPassword(t *testing.T) {
 	require.Equal(t, http.StatusForbidden, response.Code, "a 401 would make the browser ask for it again")
 	require.NotEmpty(t, response.Header().Get("WWW-Authenticate"))
 }
+
+func TestLoginKeepsTheFormOfAnAction(t *testing.T) {
+	h := Guard(whoami, Access{Addr: "127.0.0.1:80", Token: actToken, ReadToken: readToken})
+	browser := http.Header{"Content-Type": {"application/x-www-form-urlencoded"}, "Accept": {"text/html"}}
+	const keptPayload = `<input type="hidden" name="payload" value="{&#34;qty&#34;: 2}">`
+	action := url.Values{"do": {"correct"}, "payload": {`{"qty": 2}`}, "confirm": {"yes"}}
+	logInWith := func(token string) *httptest.ResponseRecorder {
+		return serveRequest(h, "POST", "/status/?login", browser, action.Encode()+"&next=act&token="+token)
+	}
+
+	t.Run("the login form has the fields, but no confirmation", func(t *testing.T) {
+		page := serveRequest(h, "POST", "/status/act", browser, action.Encode()).Body.String()
+
+		require.Contains(t, page, keptPayload)
+		require.NotContains(t, page, `name="confirm"`)
+	})
+
+	t.Run("a token that cannot act leaves them there", func(t *testing.T) {
+		for _, token := range []string{"guess", readToken} {
+			w := logInWith(token)
+
+			require.Empty(t, w.Result().Cookies())
+			require.Contains(t, w.Body.String(), keptPayload)
+			require.NotContains(t, w.Body.String(), token)
+		}
+	})
+
+	t.Run("the browser posts them again after the login", func(t *testing.T) {
+		w := logInWith(actToken)
+
+		require.Equal(t, http.StatusTemporaryRedirect, w.Code)
+		require.Equal(t, "./act", w.Header().Get("Location"))
+	})
+}
