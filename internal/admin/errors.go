@@ -24,8 +24,8 @@ var (
 	// ErrAttemptRunning is returned for a correction that came too late for the present attempt.
 	ErrAttemptRunning = errors.New("an attempt is running, so the payload was not corrected; try again when it has ended")
 
-	// ErrResend is returned for a consumer that cannot get an event twice; the caller should
-	// reset it instead.
+	// ErrResend is returned if a consumer cannot get an event twice. The text says why, and what the
+	// caller can do instead.
 	ErrResend = errors.New("events cannot be sent again")
 
 	// ErrInUse is returned for an attempt to remove a running consumer; the caller should stop the

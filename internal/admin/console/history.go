@@ -10,6 +10,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/base/human"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
 	"outlog/internal/maintenance/health"
 )
@@ -21,6 +22,14 @@ const maxHistoryEntries = 2000
 type historyPage struct {
 	Incidents []incident
 	Actions   []health.HistoryEntry
+
+	consumers []string // those that exist now
+}
+
+// HasPage reports whether the name in a history entry can be a link. A removed target has no page, and
+// neither has a captured table.
+func (p historyPage) HasPage(name string) bool {
+	return slices.Contains(p.consumers, name) || parked.IsRelay(name) || name == parked.InvalidRows
 }
 
 // incident is a problem in the node's history.
@@ -32,14 +41,25 @@ type incident struct {
 	Degraded     bool // The level was degraded, and not critical.
 	Acknowledged bool // An operator paused the target during the incident.
 	component    string
+	kind         string
+
+	// Current says what is true now, if the incident is ongoing and Detail is out of date.
+	Current string
 }
 
 func (c *console) handleHistory(w http.ResponseWriter, r *http.Request) {
-	page, err := c.readHistory(r.Context())
+	ctx := r.Context()
+	page, err := c.readHistory(ctx)
 	if err != nil {
 		c.renderError(w, r, err)
 		return
 	}
+	if page.consumers, err = consumerstate.Names(ctx, c.node.Store().Reader()); err != nil {
+		c.renderError(w, r, err)
+		return
+	}
+	page.updateOngoing(c.node.Health(ctx))
+
 	c.render(w, r, http.StatusOK, "history", "History – outlog", page)
 }
 
@@ -62,6 +82,7 @@ func newHistoryPage(entries []health.HistoryEntry) (page historyPage) {
 				Detail:    entry.Detail,
 				Degraded:  key.Level == health.Degraded,
 				component: key.Component,
+				kind:      key.Kind,
 			})
 			continue
 		case "recovered":
@@ -82,6 +103,9 @@ func newHistoryPage(entries []health.HistoryEntry) (page historyPage) {
 		}
 
 		entry.Detail = formatDetail(entry)
+		if entry.Kind == "discarded" && entry.Events == 1 {
+			entry = withDiscardedEvent(entry)
+		}
 		page.Actions = append(page.Actions, entry)
 	}
 
@@ -91,6 +115,42 @@ func newHistoryPage(entries []health.HistoryEntry) (page historyPage) {
 	slices.SortStableFunc(page.Incidents, func(a, b incident) int { return b.From.Compare(a.From) })
 	slices.Reverse(page.Actions)
 	return page
+}
+
+// updateOngoing compares the ongoing incidents with the present health. The history has only the text with which
+// each began, and an incident lasts until its events are delivered.
+func (p historyPage) updateOngoing(reasons []health.Reason) {
+	for i := range p.Incidents {
+		incident := &p.Incidents[i]
+		if !incident.Ongoing {
+			continue
+		}
+
+		index := slices.IndexFunc(reasons, func(r health.Reason) bool {
+			return r.Component == incident.component && r.Key().Kind == incident.kind
+		})
+		if index < 0 {
+			incident.Current = "Its first cause no longer applies. The overview says why the incident has not ended."
+		} else if reason := reasons[index]; incident.Detail != reason.Component+": "+reason.Detail {
+			incident.Current = reason.String()
+		}
+	}
+}
+
+// withDiscardedEvent gives a discard its event back, if a resend, a reset or a removal has moved the id into the text.
+func withDiscardedEvent(entry health.HistoryEntry) health.HistoryEntry {
+	reason, eventID, isUndone := parked.CutDiscardedEvent(entry.Detail)
+	if eventID == "" {
+		return entry
+	}
+
+	entry.EventID = eventID
+	entry.Events = 0
+	entry.Detail = reason
+	if isUndone {
+		entry.Detail += " (undone later)"
+	}
+	return entry
 }
 
 // formatDetail returns the text for a history entry. A reset's detail is stored as JSON.

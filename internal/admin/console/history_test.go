@@ -32,3 +32,19 @@ func TestSizes(t *testing.T) {
 	require.Equal(t, []string{"0", "999", "1,000", "-12,345", "1,234,567"}, []string{number(0), number(999), number(int64(1000)), number(-12345), number(uint64(1234567))})
 	require.Equal(t, []string{"unknown", "0\u00a0B", "1.5\u00a0KiB", "150\u00a0MiB", "2.0\u00a0TiB"}, []string{size(-1), size(0), size(1536), size(150 << 20), size(2 << 40)})
 }
+
+func TestOngoingIncidentSaysWhatIsTrueNow(t *testing.T) {
+	key := &health.Key{Component: "consumer a", Kind: health.SymptomDeadEvent, Level: health.Degraded}
+	current := func(reasons ...health.Reason) string {
+		page := newHistoryPage([]health.HistoryEntry{{Kind: "trouble", Incident: key, Detail: "consumer a: 6 dead events"}})
+		page.updateOngoing(reasons)
+		return page.Incidents[0].Current
+	}
+	dead := func(detail string) health.Reason {
+		return health.Reason{Component: key.Component, Symptom: key.Kind, Detail: detail}
+	}
+
+	require.Empty(t, current(dead("6 dead events")))
+	require.Contains(t, current(dead("2 dead events")), "2 dead events")
+	require.Contains(t, current(), "no longer applies")
+}

@@ -27,9 +27,10 @@ type claimPlan struct {
 	preferredIDs       []string // These events are claimed before any other due ones.
 	prefersOldestFresh bool     // preferredIDs begins with the fresh event that has waited longest.
 
-	isProbe       bool
-	isOneBatch    bool
-	allowsSuspect bool // A suspected poison event may be claimed if nothing else is due.
+	isProbe        bool
+	isOneBatch     bool
+	followsCommand bool // It is the first claim since an operator has ended the backoff.
+	allowsSuspect  bool // A suspected poison event may be claimed if nothing else is due.
 
 	isByTenant bool
 	tenants    []tenantClaim // They are in round-robin order.
@@ -73,6 +74,10 @@ type untriedCandidates struct {
 // takeChanges collects the writes.
 func (s *scheduler) parkAndPlanClaim(now Now, capacity int, untried untriedCandidates) claimPlan {
 	plan := s.claimLimits(now, capacity)
+	if plan.maxAggregates > 0 {
+		plan.followsCommand = s.followsCommand
+		s.followsCommand = false
+	}
 	if s.sendsFromMemory() {
 		return plan
 	}

@@ -59,6 +59,7 @@ func (s *scheduler) resetFlowControl() {
 	s.flow.Reset()
 	s.concurrency.reset(s.concurrency.maxSlots)
 	s.tenants.resetBreakers()
+	s.followsCommand = true
 }
 
 // setParkedDue tells the scheduler when parked events become due, overall and for each tenant.
