@@ -6,11 +6,13 @@ import (
 	"errors"
 	"html/template"
 	"log"
+	"net"
 	"net/http"
 	"net/mail"
+	"net/url"
+	"strings"
 
 	"outlog/manage"
-	"outlog/store"
 )
 
 //go:embed page.html
@@ -24,19 +26,43 @@ func (m *monitor) routes() http.Handler {
 	mux.HandleFunc("GET /live", m.streamState)
 	mux.HandleFunc("POST /address", m.setAddress)
 	mux.HandleFunc("POST /retry/{id}", m.retryMail)
-	return http.NewCrossOriginProtection().Handler(mux)
+	return m.checkHost(http.NewCrossOriginProtection().Handler(mux))
 }
+
+// checkHost refuses unknown host names. Another website could otherwise point its own name at this
+// machine, and use the page through a visitor's browser.
+func (m *monitor) checkHost(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		host := hostName(r.Host)
+		isKnown := net.ParseIP(host) != nil || host == "localhost" || host == hostName(m.listen)
+		if !isKnown {
+			http.Error(w, "Use this machine's IP address, or the name in -listen.", http.StatusMisdirectedRequest)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+func hostName(address string) string { return strings.ToLower((&url.URL{Host: address}).Hostname()) }
 
 // pageData is what page.html shows.
 type pageData struct {
-	Celsius  *float64
-	Address  *string
-	Failures []manage.Failure
+	Reading    reading
+	MaxCelsius float64
+	Address    string
+	Console    string
+	Failures   []manage.Failure
 }
 
 func (m *monitor) readPage(ctx context.Context) (page pageData, err error) {
-	const query = `SELECT (SELECT celsius FROM readings ORDER BY id DESC LIMIT 1), (SELECT value FROM settings WHERE name = 'address')`
-	if err := m.node.Store().Reader().QueryRowContext(ctx, query).Scan(&page.Celsius, &page.Address); err != nil {
+	const selectAddress = `SELECT coalesce((SELECT value FROM settings WHERE name = 'address'), '')`
+
+	page = pageData{MaxCelsius: maxCelsius, Console: m.console}
+	reader := m.node.Store().Reader()
+	if page.Reading, err = lastReading(ctx, reader); err != nil {
+		return page, err
+	}
+	if err := reader.QueryRowContext(ctx, selectAddress).Scan(&page.Address); err != nil {
 		return page, err
 	}
 
@@ -68,10 +94,7 @@ func (m *monitor) setAddress(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	returnToPage(w, r, m.node.Update(r.Context(), func(tx *store.Tx) error {
-		_, err := tx.ExecContext(r.Context(), `INSERT OR REPLACE INTO settings VALUES ('address', ?)`, address.Address)
-		return err
-	}))
+	returnToPage(w, r, m.saveAddress(r.Context(), address.Address))
 }
 
 func (m *monitor) retryMail(w http.ResponseWriter, r *http.Request) {
