@@ -14,6 +14,9 @@ import (
 // fanCount is how many made-up followers the page can give an author, so that a fan-out takes a while.
 const fanCount = 100_000
 
+// resultAnchors lead to the results that a phone shows far from their forms.
+var resultAnchors = map[string]string{"post": "#fan-outs", "fans": "#post"}
+
 // serveForm carries out a form, and redirects to the page, so that a reload repeats nothing.
 func (f *Feed) serveForm(w http.ResponseWriter, r *http.Request) {
 	page := f.newPage(r)
@@ -23,11 +26,13 @@ func (f *Feed) serveForm(w http.ResponseWriter, r *http.Request) {
 		page.Author = author
 		if !hasUnsentPost {
 			// http.Redirect would make the URL absolute, and so lose a proxy's prefix.
-			w.Header().Set("Location", "./?"+url.Values{"user": {page.User}, "author": {author}}.Encode())
+			w.Header().Set("Location", page.URL()+resultAnchors[r.PostForm.Get("do")])
 			w.WriteHeader(http.StatusSeeOther)
 			return
 		}
 	}
+
+	page.AnswersForm = true
 
 	// Show the form again as it was filled in. After an outage it keeps its key, because the post may
 	// have been stored.
@@ -50,14 +55,14 @@ func (f *Feed) submit(w http.ResponseWriter, r *http.Request, user string) (auth
 	ctx, form := r.Context(), r.PostForm
 	switch action := form.Get("do"); action {
 	case "post":
-		author = form.Get("author_id")
+		author = nameIn(form, "author_id")
 		body := strings.ReplaceAll(form.Get("body"), "\r\n", "\n") // Browsers send CRLF.
 		return author, f.submitPost(ctx, form["key"], author, body)
 	case "fans":
-		author = form.Get("author_id")
+		author = nameIn(form, "author_id")
 		return author, f.addFans(ctx, author)
 	case "follow", "unfollow":
-		author = form.Get("followee")
+		author = nameIn(form, "followee")
 		if err := checkFollow(user, author); err != nil {
 			return "", err
 		}
@@ -68,6 +73,9 @@ func (f *Feed) submit(w http.ResponseWriter, r *http.Request, user string) (auth
 	}
 	return "", badRequest("do", "must be post, follow, unfollow or fans")
 }
+
+// nameIn returns a user's name from a form or a query. A phone's keyboard adds a space after a word.
+func nameIn(values url.Values, field string) string { return strings.TrimSpace(values.Get(field)) }
 
 func (f *Feed) submitPost(ctx context.Context, keys []string, author, body string) error {
 	key, keyErr := parseKey("key", keys)

@@ -20,10 +20,10 @@ import (
 
 // Limits of what clients may send.
 const (
-	maxPostBytes    = 10_000
-	maxRequestBytes = 64 << 10
-	maxNameBytes    = 64
-	maxPageEntries  = 100
+	maxPostCharacters = 10_000
+	maxRequestBytes   = 1 << 20 // far above any post, so that a form shows too long a text again
+	maxNameBytes      = 64
+	maxPageEntries    = 100
 )
 
 const defaultPageEntries = 20
@@ -225,8 +225,8 @@ func checkFollow(follower, followee string) error {
 
 func checkText(body string) error {
 	isText := utf8.ValidString(body) && !strings.ContainsRune(body, 0)
-	if !isText || strings.TrimSpace(body) == "" || len(body) > maxPostBytes {
-		return badRequest("body", fmt.Sprintf("must be text of 1 to %d bytes, and not only spaces", maxPostBytes))
+	if !isText || strings.TrimSpace(body) == "" || utf8.RuneCountInString(body) > maxPostCharacters {
+		return badRequest("body", fmt.Sprintf("must be text of 1 to %d characters, and not only spaces", maxPostCharacters))
 	}
 	return nil
 }

@@ -32,11 +32,19 @@ type webPage struct {
 	Form     url.Values
 	Problem  string // why a form was refused, or ""
 
+	// AnswersForm is set if the page is the response to a POST, whose address lacks the author.
+	AnswersForm bool
+
 	User, Author         string // the reader, and the user whom the last form has named
 	IsFollowing, HasFans bool
 	Entries              []Entry
 	Older                int64 // the cursor of the next page, or 0
 	FanOuts              []fanOutProgress
+}
+
+// URL returns the relative address at which GET shows the same user and author.
+func (p *webPage) URL() string {
+	return "./?" + url.Values{"user": {p.User}, "author": {p.Author}}.Encode()
 }
 
 // fanOutProgress says how far a post has come.
@@ -54,11 +62,11 @@ type fanOutProgress struct {
 
 // newPage returns a page with empty forms. Its idempotency key makes a form that is sent twice post once.
 func (f *Feed) newPage(r *http.Request) *webPage {
-	author := cmp.Or(r.URL.Query().Get("author"), "star")
+	author := cmp.Or(nameIn(r.URL.Query(), "author"), "star")
 	return &webPage{
 		Nonce:    rand.Text(),
 		PageSize: f.pageSize,
-		User:     cmp.Or(r.URL.Query().Get("user"), "reader"),
+		User:     cmp.Or(nameIn(r.URL.Query(), "user"), "reader"),
 		Author:   author,
 		Form:     url.Values{"key": {f.Store().NewID()}, "author_id": {author}, "followee": {author}},
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"net/url"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -111,4 +112,27 @@ func TestButtonForFollowersKeepsATypedPost(t *testing.T) {
 
 	require.Contains(t, page, "half a thought</textarea>")
 	require.Contains(t, page, "made-up followers")
+}
+
+func TestFormIgnoresSpacesAroundAName(t *testing.T) {
+	t.Parallel()
+	f := newServedFeed(t)
+
+	_, page := f.send(t, "POST", "/?user=ada+", formType, "do=follow&followee=+bob+")
+
+	require.Contains(t, page, "ada follows bob.")
+}
+
+func TestPostIsLimitedInCharacters(t *testing.T) {
+	t.Parallel()
+	f := newServedFeed(t)
+	longest := strings.Repeat("語", maxPostCharacters)
+
+	status, _ := f.send(t, "POST", "/", formType, postForm(f.feed.Store().NewID(), longest))
+	_, refused := f.send(t, "POST", "/", formType, postForm(f.feed.Store().NewID(), longest+longest))
+
+	require.Equal(t, http.StatusOK, status)
+	require.Len(t, f.fanOuts(t), 1)
+	require.Contains(t, refused, "Not done: body")
+	require.Contains(t, refused, longest+longest+"</textarea>")
 }

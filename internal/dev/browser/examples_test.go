@@ -154,8 +154,27 @@ func TestExamples(t *testing.T) {
 		shop.operate(outlog, "verify")
 	})
 
+	newsfeed := buildProgram(t, "./examples/newsfeed")
+
+	t.Run("a refresh keeps the followee", func(t *testing.T) {
+		feed := startExample(t, newsfeed)
+		page := openPage(t, examplePhoneWidth, feed.url("/"))
+		resultOf(t, page, chromedp.Evaluate[string](`document.querySelector('[name=body]').value = 'half a thought'`))
+		resultOf(t, page, chromedp.Evaluate[string](`document.querySelector('[name=followee]').value = 'bob'`))
+		keyboard(t, page, button("Follow"), "")
+		awaitText(t, page, "reader follows bob")
+
+		unfollow, err := http.NewRequest(http.MethodDelete, feed.url("/follows/reader/bob"), nil)
+		require.NoError(t, err)
+		response, err := http.DefaultClient.Do(unfollow)
+		require.NoError(t, err)
+		require.NoError(t, response.Body.Close())
+
+		awaitText(t, page, "reader does not follow bob")
+	})
+
 	t.Run("a post reaches its follower", func(t *testing.T) {
-		feed := startExample(t, buildProgram(t, "./examples/newsfeed"))
+		feed := startExample(t, newsfeed)
 		page := openPage(t, examplePhoneWidth, feed.url("/"))
 		resultOf(t, page, chromedp.Evaluate[string](`document.querySelector('[name=body]').value = 'half a thought'`))
 		keyboard(t, page, button("Follow"), "")
@@ -169,6 +188,8 @@ func TestExamples(t *testing.T) {
 		keyboard(t, page, field("body"), hostileText)
 		keyboard(t, page, button("Post"), "")
 		awaitText(t, page, "On its way")
+		const resultIsOnScreen = `document.querySelector('#fan-outs article').getBoundingClientRect().bottom <= innerHeight`
+		require.True(t, resultOf(t, page, chromedp.Evaluate[bool](resultIsOnScreen)))
 		feed.operate(outlog, "resume", "feeds")
 		awaitText(t, page, "Pages: 201")
 		awaitText(t, page, hostileText)
