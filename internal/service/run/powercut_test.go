@@ -279,6 +279,7 @@ func TestPowerCut(t *testing.T) {
 	recording, err := testkit.LoadRecording(trace, dir)
 	require.NoError(t, err)
 	record := readPowerRecord(t, recording, dir)
+	require.NoError(t, os.RemoveAll(dir)) // Next to its original, a copy would be paused.
 
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	cuts := testkit.Sized(1, 40)
