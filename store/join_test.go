@@ -84,10 +84,15 @@ func TestOtherReadersSeeOnlyCommits(t *testing.T) {
 		require.NoError(t, err)
 		defer snapshot.Rollback()
 
+		hasInserted, counts := make(chan struct{}), make(chan int)
+		go func() {
+			<-hasInserted
+			counts <- queryValue[int](t, pool, countRows)
+		}()
+
 		afterInsert(t, db, func(*store.Tx) {
-			counts := make(chan int)
-			go func() { counts <- queryValue[int](t, pool, countRows) }()
-			require.Zero(t, testkit.Receive(t, counts), "another goroutine")
+			close(hasInserted)
+			require.Zero(t, testkit.Receive(t, counts), "an older goroutine")
 
 			go afterInsert(t, other, func(*store.Tx) { counts <- queryValue[int](t, pool, countRows) })
 			require.Zero(t, testkit.Receive(t, counts), "a callback of another database")
