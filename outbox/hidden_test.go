@@ -45,6 +45,22 @@ func TestAppendRefusesHiddenValues(t *testing.T) {
 		})
 	}
 
+	type customerRef struct{ ID int }
+	type orderRef struct{ ID int }
+	t.Run("refuses embedded structs that cancel out", func(t *testing.T) {
+		err := tryAppend([]struct {
+			customerRef
+			*orderRef
+		}{{customerRef: customerRef{7}}})
+
+		require.ErrorContains(t, err, "would be stored as {}; several of its embedded structs have the field ID")
+	})
+	type taggedRefs struct {
+		customerRef `json:"customer"`
+		orderRef    `json:"order"`
+		Options     struct{}
+	}
+
 	type cart struct {
 		sync.Mutex
 		Total  printedMoney
@@ -59,6 +75,7 @@ func TestAppendRefusesHiddenValues(t *testing.T) {
 
 	for name, data := range map[string]any{
 		"an empty struct":                   struct{}{},
+		"embedded structs with tags":        taggedRefs{customerRef: customerRef{7}},
 		"fields that lose nothing":          locked,
 		"a cycle that is not being encoded": cycle,
 	} {

@@ -361,7 +361,35 @@ func TestVersionsOutlivePruning(t *testing.T) {
 	e.Version = 3
 	appended := f.append(t, e)
 	require.Equal(t, int64(3), appended[0].Version)
-	require.Len(t, f.orderHistory(t, "1"), 1)
+}
+
+func TestCutHistoryReturnsErrPruned(t *testing.T) {
+	f := newLogFixture(t, store.Options{Synchronous: "NORMAL"})
+	f.append(t, orderPlaced("cut"), orderPlaced("gone"), orderPlaced("cut"), orderPlaced("whole"))
+	f.pruneThrough(t, 2)
+
+	for _, tc := range []struct {
+		orderID       string
+		wantPositions []int64
+		wantErr       error
+	}{
+		{orderID: "cut", wantPositions: []int64{3}, wantErr: outbox.ErrPruned},
+		{orderID: "gone", wantErr: outbox.ErrPruned},
+		{orderID: "whole", wantPositions: []int64{4}},
+		{orderID: "unknown"},
+	} {
+		t.Run(tc.orderID, func(t *testing.T) {
+			order := outbox.Aggregate{Type: "order", ID: tc.orderID}
+
+			records, err := f.log.Aggregate(t.Context(), order)
+			require.ErrorIs(t, err, tc.wantErr)
+			require.Equal(t, tc.wantPositions, positionsOf(records))
+
+			records, err = outbox.AggregateFrom(t.Context(), f.db.Reader(), order)
+			require.ErrorIs(t, err, tc.wantErr)
+			require.Equal(t, tc.wantPositions, positionsOf(records))
+		})
+	}
 }
 
 // TestSequenceOutlivesPruning prunes everything and loses SQLite's own

@@ -69,6 +69,26 @@ func TestFileKeepsItsFormOfTimes(t *testing.T) {
 	})
 }
 
+func TestZoneOfStoredTimes(t *testing.T) {
+	noon := time.Date(2027, 3, 1, 12, 0, 0, 0, time.FixedZone("CET", 3600))
+	const inUTC, inOwnZone = "2027-03-01 11:00:00+00:00", "2027-03-01 12:00:00+01:00"
+	storedText := func(opts store.Options) (text string) {
+		db := mustOpen(t, opts)
+		defer db.Close()
+		require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
+			return tx.QueryRowContext(t.Context(), `SELECT ?`, noon).Scan(&text)
+		}))
+		return text
+	}
+
+	created := tempPath(t)
+	require.Equal(t, inUTC, storedText(store.Options{Path: created}))
+	require.Equal(t, inUTC, storedText(store.Options{Path: created, SQLiteTimes: true}), "at the next start")
+
+	existing := createWithoutLog(t)
+	require.Equal(t, inOwnZone, storedText(store.Options{Path: existing, SQLiteTimes: true}), "next to the times of an existing file")
+}
+
 func TestDriversTimesCanBeScanned(t *testing.T) {
 	db := openWithTable(t, store.Options{Path: createWithoutLog(t)})
 

@@ -113,7 +113,7 @@ func readEvents(ctx context.Context, q store.Querier, orderID string) ([]EventVi
 	const selectPublishedAt = `SELECT published_at FROM outbox_status WHERE position = ?`
 
 	events, err := outbox.AggregateFrom(ctx, q, orderAggregate(orderID))
-	if err != nil {
+	if err != nil && !errors.Is(err, outbox.ErrPruned) { // The remaining events are enough.
 		return nil, err
 	}
 

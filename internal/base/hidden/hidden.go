@@ -5,14 +5,23 @@ import (
 	"bytes"
 	"encoding"
 	"encoding/json"
+	"fmt"
 	"reflect"
+	"slices"
+
+	"outlog/internal/base/shape"
 )
 
-// Advice says what to do about a hidden value.
-const Advice = `export its fields, give it a MarshalJSON method, or tag the field with json:"-"`
+// Advice says what to do about a type that Find has returned.
+func Advice(lost reflect.Type) string {
+	if _, ambiguous := shape.Members(lost); len(ambiguous) > 0 {
+		return fmt.Sprintf("several of its embedded structs have the field %s, so give each of them a json tag", ambiguous[0].Name)
+	}
+	return `export its fields, give it a MarshalJSON method, or tag the field with json:"-"`
+}
 
 // Find returns the type of a value that data has lost in its JSON encoding, or nil. That is a struct that is
-// not zero, but was encoded as {} because it has no exported field.
+// not zero, but was encoded as {} because it has no exported field, or because its embedded structs cancel out.
 func Find(data any, encoded []byte) reflect.Type {
 	if !bytes.Contains(encoded, []byte("{}")) {
 		return nil
@@ -72,6 +81,10 @@ func (s hiddenSearch) findInElements(v reflect.Value) reflect.Type {
 
 // findInStruct passes over the unexported fields of an embedded struct, such as a mutex, which gets no {} of its own.
 func (s hiddenSearch) findInStruct(v reflect.Value, isEmbedded bool) reflect.Type {
+	if !isEmbedded && cancelsOut(v) {
+		return v.Type()
+	}
+
 	var hasExported, hasHiddenValue bool
 	for field, value := range v.Fields() {
 		switch {
@@ -93,6 +106,21 @@ func (s hiddenSearch) findInStruct(v reflect.Value, isEmbedded bool) reflect.Typ
 		return v.Type()
 	}
 	return nil
+}
+
+// cancelsOut reports whether a struct is encoded as {}, although a field whose name is ambiguous has a value.
+func cancelsOut(v reflect.Value) bool {
+	hasValue := func(member shape.Member) bool {
+		field, err := v.FieldByIndexErr(member.Index)
+		if err != nil {
+			return false // It is behind a nil pointer.
+		}
+		return !field.IsZero()
+	}
+	isWritten := func(member shape.Member) bool { return !member.IsOptional || hasValue(member) }
+
+	encoded, ambiguous := shape.Members(v.Type())
+	return slices.ContainsFunc(ambiguous, hasValue) && !slices.ContainsFunc(encoded, isWritten)
 }
 
 func isEmbeddedStruct(field reflect.StructField) bool {

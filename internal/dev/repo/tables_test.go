@@ -28,6 +28,7 @@ var tableUsers = map[string][]string{
 	"outlog_consumers": {
 		"internal/engine/consumerstate", "internal/engine/parked", "internal/maintenance/delivery", "outbox",
 	},
+	"outlog_fields": {"outbox"},
 	"outlog_health": {"internal/maintenance/health", "ops"},
 	"outlog_inbox": {
 		"consumer", "internal/engine/consumerstate", "internal/engine/deploy", "internal/engine/parked",

@@ -8,8 +8,8 @@ CREATE TABLE outlog_meta (
     pruned_through INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_meta_pruned CHECK (pruned_through >= 0),
     pruned_created_at INTEGER NOT NULL DEFAULT 0,
     created_at INTEGER NOT NULL
-, tally INTEGER, receipts_after INTEGER NOT NULL DEFAULT 0, time_form TEXT NOT NULL DEFAULT 'driver'
-    CONSTRAINT outlog_meta_time_form CHECK (time_form IN ('driver', 'sqlite')), waited_through INTEGER NOT NULL DEFAULT 0) STRICT;
+, tally INTEGER, receipts_after INTEGER NOT NULL DEFAULT 0, waited_through INTEGER NOT NULL DEFAULT 0, time_form TEXT NOT NULL DEFAULT 'driver'
+    CONSTRAINT outlog_meta_time_form CHECK (time_form = 'driver' OR time_form = 'sqlite' OR time_form = 'utc')) STRICT;
 
 CREATE TABLE outlog_aggregates (
     aggregate_type TEXT NOT NULL,
@@ -699,9 +699,21 @@ BEGIN
     ON CONFLICT DO NOTHING;
 END;
 
+CREATE TABLE outlog_fields (
+    id INTEGER PRIMARY KEY,
+    aggregate_type TEXT NOT NULL,
+    type TEXT NOT NULL,
+    schema_version INTEGER NOT NULL,
+    go_type TEXT NOT NULL,
+    fields TEXT NOT NULL,
+    first_after INTEGER NOT NULL,
+    resumed_after INTEGER NOT NULL,
+    UNIQUE (aggregate_type, type, schema_version, go_type, fields)
+) STRICT;
+
 INSERT INTO outlog_meta (id, log_id, created_at)
 VALUES (1, lower(hex(randomblob(8))), CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER));
 INSERT INTO outlog_relay (name) VALUES ('main');
 INSERT INTO outlog_stream (id) VALUES (1);
-INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (6, 1), (7, 1), (8, 1), (9, 1), (10, 1), (11, 1), (12, 1), (13, 1), (14, 1), (15, 1), (16, 1);
+INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (6, 1), (7, 1), (8, 1), (9, 1), (10, 1), (11, 1), (12, 1), (13, 1), (14, 1), (15, 1), (16, 1), (17, 1);
 -- +goose StatementEnd

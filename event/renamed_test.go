@@ -1,0 +1,174 @@
+package event_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/consumer"
+	"outlog/event"
+	"outlog/outbox"
+	"outlog/outlogtest"
+	"outlog/store"
+)
+
+// The types called Charged stand for one type in several releases.
+
+// chargedBeforeRename returns an event of the release in which Charged has the field Amount.
+func chargedBeforeRename(id string, amount int) outbox.Event {
+	type Charged struct{ N, Amount int }
+	return event.Define[Charged]("card", "Charged").Event(id, Charged{1, amount})
+}
+
+// collects returns a route that adds each payload to got.
+func collects[T any](definition event.Type[T], got *[]string) consumer.Route {
+	return definition.Do(func(_ context.Context, e consumer.Event[T]) error {
+		*got = append(*got, fmt.Sprint(e.Data))
+		return nil
+	})
+}
+
+func TestRenamedFieldWaitsForAnUpgrade(t *testing.T) {
+	type Charged struct{ N, Cents int }
+	charged := event.Define[Charged]("card", "Charged")
+	ctx, n := t.Context(), outlogtest.New(t, with(nil))
+	n.MustAppend(chargedBeforeRename("a", 900))
+	var got []string
+
+	n.Deploy(ctx, with(nil), handle("ledger", collects(charged, &got)))
+	n.MustAppend(charged.Event("b", Charged{2, 700}))
+	n.Drain(ctx)
+
+	require.Equal(t, []string{"{2 700}"}, got)
+	require.Contains(t, fmt.Sprint(n.Health(ctx)),
+		`the field "Amount", but event_test.Charged now has "Cents"; convert it with event.Upgrade`)
+
+	type ChargedV1 struct{ N, Amount, Cents int }
+	upgraded := event.Upgrade(event.Define[ChargedV1]("card", "Charged"), 2, func(old ChargedV1) (Charged, error) {
+		return Charged{old.N, old.Amount + old.Cents}, nil
+	})
+	n.Deploy(ctx, with(nil), handle("ledger", collects(upgraded, &got)))
+	n.Drain(ctx)
+
+	require.Equal(t, []string{"{2 700}", "{1 900}"}, got)
+}
+
+func TestRenamedFieldOfASecondProgramWaits(t *testing.T) {
+	type Charged struct{ N, Cents int }
+	charged := event.Define[Charged]("card", "Charged")
+	var got []string
+	route := charged.Apply(func(_ context.Context, _ *store.Tx, e consumer.Event[Charged]) error {
+		got = append(got, fmt.Sprint(e.Data))
+		return nil
+	})
+	ctx, n := t.Context(), outlogtest.New(t, with(nil), handle("ledger", route))
+	n.MustAppend(charged.Event("a", Charged{1, 700}))
+	n.Drain(ctx)
+
+	second, err := outbox.Open(ctx, n.Store())
+	require.NoError(t, err)
+	require.NoError(t, n.Update(ctx, func(tx *store.Tx) error {
+		_, err := second.Append(ctx, tx, chargedBeforeRename("b", 900))
+		return err
+	}))
+	n.Drain(ctx)
+
+	require.Equal(t, []string{"{1 700}"}, got)
+}
+
+func TestDecodeRefusesARenamedField(t *testing.T) {
+	type Charged struct{ N, Cents int }
+	charged, card := event.Define[Charged]("card", "Charged"), outbox.Aggregate{Type: "card", ID: "a"}
+	ctx, n := t.Context(), outlogtest.New(t, with(nil))
+
+	// The fields are recorded again after a rollback.
+	require.Error(t, n.Update(ctx, func(tx *store.Tx) error {
+		_, err := n.Append(ctx, tx, chargedBeforeRename("a", 1), chargedBeforeRename("a", 2))
+		return errors.Join(err, errors.New("declined"))
+	}))
+	n.MustAppend(chargedBeforeRename("a", 900))
+
+	for name, read := range map[string]func() ([]outbox.Record, error){
+		"Aggregate":     func() ([]outbox.Record, error) { return n.Log().Aggregate(ctx, card) },
+		"AggregateFrom": func() ([]outbox.Record, error) { return outbox.AggregateFrom(ctx, n.Store().Reader(), card) },
+		"Reader": func() ([]outbox.Record, error) {
+			records, _, err := n.Log().NewReader(0, outbox.Filter{}).Next(ctx)
+			return records, err
+		},
+		"Read": func() ([]outbox.Record, error) { return n.Log().Read(ctx, 0, outbox.Page{}) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			records, err := read()
+			require.NoError(t, err)
+
+			_, _, err = charged.Decode(records[0])
+
+			require.ErrorIs(t, err, outbox.ErrUnknownVersion)
+		})
+	}
+}
+
+// Charged reads its former field by itself.
+type Charged struct{ N, Cents int }
+
+func (c *Charged) UnmarshalJSON(payload []byte) error {
+	var both struct{ N, Amount, Cents int }
+	err := json.Unmarshal(payload, &both)
+	*c = Charged{both.N, both.Amount + both.Cents}
+	return err
+}
+
+func TestChangesThatAreNoRename(t *testing.T) {
+	// requireDecodes checks that T reads the first of some events.
+	requireDecodes := func(t *testing.T, decode func(outbox.Record) error, events ...outbox.Event) {
+		n := outlogtest.New(t, with(nil))
+		record, err := n.Log().Get(t.Context(), n.MustAppend(events...)[0].ID)
+		require.NoError(t, err)
+		require.NoError(t, decode(record))
+	}
+	old := chargedBeforeRename("a", 900)
+
+	t.Run("a new field", func(t *testing.T) {
+		type Charged struct{ N, Amount, Fee int }
+		requireDecodes(t, decoderOf[Charged], old)
+	})
+	t.Run("a removed field", func(t *testing.T) {
+		type Charged struct{ N int }
+		requireDecodes(t, decoderOf[Charged], old)
+	})
+	t.Run("another case", func(t *testing.T) {
+		type Charged struct {
+			N     int
+			Cents int `json:"amount"`
+		}
+		requireDecodes(t, decoderOf[Charged], old)
+	})
+	t.Run("a reader's own type", func(t *testing.T) {
+		type summary struct{ N, Note int }
+		requireDecodes(t, decoderOf[summary], old)
+	})
+	t.Run("a type that decodes itself", func(t *testing.T) { requireDecodes(t, decoderOf[Charged], old) })
+
+	type Charged struct{ N, Cents int }
+	t.Run("an event without a value in the field", func(t *testing.T) {
+		requireDecodes(t, decoderOf[Charged], chargedBeforeRename("a", 0))
+	})
+	renamed := decoderOf[Charged]
+	t.Run("a release has had both fields", func(t *testing.T) {
+		type Charged struct{ N, Amount, Cents int }
+		requireDecodes(t, renamed, old, event.Define[Charged]("card", "Charged").Event("b", Charged{}))
+	})
+	t.Run("a release in between has had neither", func(t *testing.T) {
+		type Charged struct{ N int }
+		requireDecodes(t, renamed, old, event.Define[Charged]("card", "Charged").Event("b", Charged{}))
+	})
+}
+
+func decoderOf[T any](record outbox.Record) error {
+	_, _, err := event.Define[T]("card", "Charged").Decode(record)
+	return err
+}
