@@ -60,3 +60,16 @@ def test_worker_waits_for_the_token(service: Service, monkeypatch: pytest.Monkey
 
     (warning,) = warnings
     assert "outlog.db.token" in warning
+
+
+def test_found_where_the_header_says(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write_data_directory(tmp_path / "project/var/große daten/state")
+    write_data_directory(tmp_path / "other/var/state", token="Z" * 26)
+    (tmp_path / "project/outlog.yaml").touch()
+    monkeypatch.chdir(tmp_path / "project")
+    hint = "var/gro%C3%9Fe%20daten/state/outlog.db.token"
+
+    assert generated_token(ADDRESS, hint) == TOKEN
+    assert generated_token("127.0.0.1:7118", hint) is None, "another server must not get the token"
+    assert generated_token(ADDRESS, "../other/var/state/outlog.db.token") is None
+    assert generated_token(ADDRESS, str(tmp_path / "other/var/state/outlog.db.token")) is None

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -36,5 +37,53 @@ func TestSeveralFilesWithoutDirGetAWarning(t *testing.T) {
 		c, err := Read(path)
 		require.NoError(t, err)
 		require.Len(t, c.Warnings, want, text)
+	}
+}
+
+func TestStartLeavesOnlyAFinishedLogOfAVariable(t *testing.T) {
+	url := newReceiver(t).url
+	withOwnSecret := "{ webhook: " + url + ", secrets: env:SECRET }"
+	tomorrow := time.Now().Add(24 * time.Hour).Format(time.RFC3339)
+	t.Setenv("SECRET", "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw")
+
+	for _, tc := range []struct {
+		name, target, headers string
+		isWrittenPlainly      bool
+		isRefused             bool
+	}{
+		{name: "all is delivered", target: withOwnSecret},
+		{name: "a plain rename", target: withOwnSecret, isWrittenPlainly: true, isRefused: true},
+		{name: "an undelivered event", target: "{ pull: true }", isRefused: true},
+		{name: "a generated secret", target: "{ webhook: " + url + " }", isRefused: true},
+		{name: "a pending reminder", target: withOwnSecret, headers: `{"not_before":"` + tomorrow + `"}`, isRefused: true},
+		{name: "an invalid row", target: withOwnSecret, headers: `{broken`, isRefused: true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			a := newApp(t)
+			a.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, headers) VALUES ('order', 1, 'Due', 1, nullif(?, ''))`, tc.headers)
+			a.exec(`VACUUM INTO ?`, filepath.Join(a.dir, "first.db"))
+			configFor := func(file string) *Config {
+				t.Setenv("DB", file)
+				if !tc.isWrittenPlainly {
+					file = "${DB}"
+				}
+				path := filepath.Join(a.dir, FileName)
+				require.NoError(t, os.WriteFile(path, []byte("database: "+file+"\ndeliver:\n  crm: "+tc.target+"\n"), 0o600))
+				c, err := Read(path)
+				require.NoError(t, err)
+				return c
+			}
+			once(t, configFor("first.db"))
+			require.NoError(t, os.Remove(filepath.Join(a.dir, "first.db")))
+
+			err := configFor("app.db").preflight(t.Context(), false /* hasChild */)
+
+			if !tc.isRefused {
+				require.NoError(t, err)
+				return
+			}
+			require.ErrorContains(t, err, "outlog.yaml:1:1: database: ")
+			require.ErrorContains(t, err, "would abandon")
+		})
 	}
 }

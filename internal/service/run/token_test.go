@@ -98,3 +98,19 @@ func TestGeneratedToken(t *testing.T) {
 		}
 	})
 }
+
+func TestRefusalNamesTheTokenFileWithinTheProject(t *testing.T) {
+	t.Parallel()
+	for dir, want := range map[string]string{
+		"var/große daten": "var/gro%C3%9Fe%20daten/outlog.db.token",
+		t.TempDir():       "outlog.db.token",
+	} {
+		s := launch(t, newApp(t).config("dir: '"+dir+"'\n"))
+
+		response, err := http.Get("http://" + s.address + "/events")
+		require.NoError(t, err)
+		require.NoError(t, response.Body.Close())
+
+		require.Equal(t, want, response.Header.Get("Outlog-Token-File"))
+	}
+}
