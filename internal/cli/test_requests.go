@@ -48,6 +48,8 @@ type testRequestsDocument struct {
 	// HasResponseRules is true if the target has `success` or `outcome`. The helper must then run
 	// test-response for each response.
 	HasResponseRules bool `json:"judged,omitempty"`
+	// Timeout is that of a pull target, in seconds. The helper applies it to the handler.
+	Timeout float64 `json:"timeout,omitempty"`
 }
 
 type testRequest struct {
@@ -114,6 +116,7 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	d.HasResponseRules = hasResponseRules
+	d.Timeout = config.WorkerTimeout().Seconds()
 
 	// An empty result may be a mistake in the test, so check for the two usual ones.
 	if len(d.Requests) == 0 && d.Undelivered == "" {

@@ -59,6 +59,12 @@ func ImportSecretFiles(ctx context.Context, db *store.Engine, dir string) error 
 	return nil
 }
 
+// HasStoredSecrets reports whether the log has any generated secret.
+func HasStoredSecrets(ctx context.Context, q store.Querier) (bool, error) {
+	stored, err := readStoredSecrets(ctx, q)
+	return len(stored) > 0, err
+}
+
 // RepairSecretFiles writes each secret of the log whose file is missing or differs, and returns those files.
 func RepairSecretFiles(ctx context.Context, q store.Querier, dir string) (repaired []string, err error) {
 	stored, err := readStoredSecrets(ctx, q)

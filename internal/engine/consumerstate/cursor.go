@@ -11,11 +11,14 @@ import (
 
 // This file has the consumers' cursors. parked.Queue.SaveCursor stores that of a dispatcher.
 
-// These SQL expressions are about all stored consumers. They work on a log of any version.
+// LowestCursorSQL is the lowest cursor, or NULL without consumers. It works on a log of any version.
+const LowestCursorSQL = `(SELECT min(position) FROM outlog_consumers)`
+
+// These SQL expressions are about the consumers of the application's events. They leave out the own targets of
+// schedules, and work on a log of any version.
 const (
-	AnyExistsSQL    = `EXISTS (SELECT 1 FROM outlog_consumers)`
-	LowestStartSQL  = `(SELECT min(start_position) FROM outlog_consumers)` // NULL without consumers
-	LowestCursorSQL = `(SELECT min(position) FROM outlog_consumers)`       // NULL without consumers
+	AnyExistsSQL   = `EXISTS (SELECT 1 FROM outlog_consumers c WHERE NOT ` + IsJobSQL + `)`
+	LowestStartSQL = `(SELECT min(start_position) FROM outlog_consumers c WHERE NOT ` + IsJobSQL + `)` // NULL without any
 )
 
 // Cursor is the part of a consumer's row that a batch of Apply handlers depends on. It is zero if there is no row.

@@ -77,14 +77,18 @@ func AnyWaits(ctx context.Context, q store.Querier) (bool, error) {
 }
 
 // CountWaiting counts the events up to a position that a consumer has neither finished nor given up as dead. One
-// that waits has no such events.
+// that waits has no such events. The runs at the own target of a schedule do not count, because they end with it.
 func CountWaiting(ctx context.Context, q store.Querier, name string, through int64) (count int64, err error) {
+	const isJob = `(SELECT ` + IsJobSQL + ` FROM outlog_consumers c WHERE name = ?1)`
 	query := `
-		SELECT (SELECT count(*) FROM outlog_parked WHERE consumer = ?1 AND state IN ('running', 'retrying', 'blocked', 'delayed'))
+		SELECT (
+				SELECT count(*) FROM outlog_parked k
+				WHERE consumer = ?1 AND state IN ('running', 'retrying', 'blocked', 'delayed')
+					AND NOT (` + isJob + ` AND ` + IsRunSQL("k") + `))
 			+ count(*)
 		FROM outlog_consumers c CROSS JOIN outbox o
 		WHERE c.name = ?1 AND NOT c.may_be_renamed AND o.position > c.position AND o.position <= ?2
-			AND ` + RoutesEvent("o", "c.types") + `
+			AND ` + RoutesEvent("o", "c.types") + ` AND NOT (` + isJob + ` AND ` + IsRunSQL("o") + `)
 			AND (o.position > c.ahead_through OR NOT ` + parked.IsFinishedOrParked + `)`
 
 	err = q.QueryRowContext(ctx, query, name, through).Scan(&count)

@@ -157,6 +157,8 @@ func (g *gain) decidePassed(e event) {
 	switch {
 	case cameDuringWait:
 		g.search.firstOwn = min(g.search.firstOwn, e.position)
+	case e.isRun():
+		g.decideRun(e)
 	case e.position > g.wantedAfter && !isLeftOutByKin:
 		g.decideOverlap(e)
 	case e.position > g.since && !isLeftOutByKin: // Rule 5
@@ -171,6 +173,19 @@ func (g *gain) decidePassed(e event) {
 		g.decideUnread(e)
 	case e.position > g.Start:
 		g.decideEarlier(e)
+	}
+}
+
+// decideRun plans an earlier run of a schedule. A waiting run moves with its job. The others are never missed,
+// because only the latest time counts.
+func (g *gain) decideRun(e event) {
+	if giver := firstWith(g.removed, e, queued, unread); giver != nil {
+		giver.handedOver.add(e.position)
+		g.propose(Moved, e, giver)
+		return
+	}
+	if g.wouldRead(e) || e.position > g.Start {
+		g.groups.add(groupKey{kind: LeftOut, eventType: e.eventType, areRuns: true}, e.position)
 	}
 }
 
@@ -257,10 +272,10 @@ func (g *gain) isTaken(e event) bool {
 
 // record gives an event its effect.
 func (g *gain) record(kind Kind, e event, other *account) {
-	g.groups.add(groupKey{kind, e.eventType, other}, e.position)
+	g.groups.add(groupKey{kind: kind, eventType: e.eventType, other: other}, e.position)
 }
 
 // propose gives an event an effect that rule 6 may replace.
 func (g *gain) propose(kind Kind, e event, other *account) {
-	g.search.candidates.add(groupKey{kind, e.eventType, other}, e.position)
+	g.search.candidates.add(groupKey{kind: kind, eventType: e.eventType, other: other}, e.position)
 }

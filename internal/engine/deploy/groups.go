@@ -5,6 +5,7 @@ type groupKey struct {
 	kind      Kind
 	eventType string   // "" for Kept and Waits
 	other     *account // See Effect.Other.
+	areRuns   bool     // They are earlier runs of a schedule, which need no report.
 }
 
 type group struct {

@@ -1,6 +1,11 @@
 package deploy
 
-import "context"
+import (
+	"context"
+	"slices"
+
+	"outlog/internal/engine/consumerstate"
+)
 
 // planLosses is rule 2, for the routes that a consumer loses. It leaves out the events that planGains has moved.
 func (c *Change) planLosses(ctx context.Context, q Reader, a *account) error {
@@ -25,10 +30,14 @@ func (c *Change) planLosses(ctx context.Context, q Reader, a *account) error {
 			return
 		}
 
-		if a.wanted == nil {
-			a.groups.add(groupKey{kind: Kept}, e.position)
-		} else {
+		if a.wanted != nil {
 			a.groups.add(groupKey{kind: SetAside, eventType: e.eventType}, e.position)
+			return
+		}
+
+		endsWithSchedule := e.isRun() && slices.Contains(a.Types, consumerstate.JobRoute(a.Name))
+		if !endsWithSchedule {
+			a.groups.add(groupKey{kind: Kept}, e.position)
 		}
 	})
 }

@@ -172,7 +172,9 @@ func (c *Change) find(name string) *account {
 func (c *Change) Effects() (effects []Effect) {
 	for _, a := range c.accounts {
 		for _, g := range a.groups.list {
-			effects = append(effects, g.effectAt(a))
+			if !g.areRuns {
+				effects = append(effects, g.effectAt(a))
+			}
 		}
 		effects = append(effects, a.warnings...)
 	}

@@ -3,9 +3,9 @@ package deploy
 import (
 	"math"
 	"slices"
-	"strings"
 
 	"outlog/internal/base/typepattern"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
 )
 
@@ -22,16 +22,12 @@ type span struct {
 // eventKind is all that a route knows of an event.
 type eventKind struct{ eventType, aggregateType string }
 
-// matches is consumerstate.RoutesEvent for one route.
 func (k eventKind) matches(route string) bool {
-	if eventType, aggregateType, isPair := parked.CutTypePair(route); isPair {
-		return k == eventKind{eventType, aggregateType}
-	}
-	if strings.Contains(route, "[*]") { // The route takes its * literally.
-		return route == typepattern.ExactGlob(k.eventType)
-	}
-	return typepattern.Match(typepattern.FromGlob(route), k.eventType)
+	return consumerstate.RouteMatches(route, k.eventType, k.aggregateType)
 }
+
+// isRun reports whether the events are the runs of a schedule in outlog.yaml.
+func (k eventKind) isRun() bool { return k.aggregateType == consumerstate.RunAggregateType }
 
 func (k eventKind) matchesAny(routes []string) bool { return slices.ContainsFunc(routes, k.matches) }
 

@@ -86,8 +86,8 @@ func (s *search) prepare(ctx context.Context, q Reader) (after int64, err error)
 		}
 	}
 
-	if isAddition { // The search only says what no consumer has taken recently.
-		return s.change.lastAddition(), nil
+	if isAddition { // The search only says what no consumer has taken recently, and leaves out earlier runs.
+		return min(s.change.lastAddition(), s.Start), nil
 	}
 	if isReturn && len(s.declared) == 0 {
 		after = never
@@ -139,7 +139,7 @@ func (s *search) skipHistory() {
 func (s *search) findGaps(ctx context.Context, q Reader) error {
 	query := `
 		SELECT type, aggregate_type, last_position FROM outlog_pruned_types o
-		WHERE last_position > ?2 AND ` + consumerstate.RoutesEvent("o", "?1")
+		WHERE last_position > ?2 AND NOT ` + consumerstate.IsRunSQL("o") + ` AND ` + consumerstate.RoutesEvent("o", "?1")
 	scanLast := func(rows *sql.Rows, e *event) error { return rows.Scan(&e.eventType, &e.aggregateType, &e.position) }
 
 	absentAfter := map[string]int64{}

@@ -10,6 +10,8 @@ import (
 type Schedule struct {
 	// Types lists the event types, in which * stands for any text. None means all.
 	Types []string
+	// IsJob marks the own target of a schedule in outlog.yaml, whose only type is the name of both.
+	IsJob bool
 	// Concurrency limits the calls in flight, and Batch the events of one call.
 	Concurrency, Batch int
 	// MaxAttempts is the number of failed attempts after which an event is dead.

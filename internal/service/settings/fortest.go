@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"outlog/internal/base/typepattern"
 	"outlog/internal/source/capture"
@@ -64,8 +65,13 @@ func LoadTest(opts TestOptions) (c *Config, usesCapture bool, err error) {
 		return nil, false, err
 	}
 
+	keys := testTargetKeys
+	if target.get("pull") != nil {
+		keys = append(slices.Clone(keys), "timeout") // See WorkerTimeout.
+	}
+
 	// With a concurrency of 1, the contents of a batch do not depend on timing.
-	testTarget := filterKeys(target, testTargetKeys)
+	testTarget := filterKeys(target, keys)
 	testTarget.pairs = append(testTarget.pairs,
 		yamlPair{position: target.position, key: "webhook", value: url},
 		yamlPair{key: "concurrency", value: &yamlValue{text: "1"}},
@@ -87,6 +93,15 @@ func LoadTest(opts TestOptions) (c *Config, usesCapture bool, err error) {
 		return c, false, err
 	}
 	return c, matchesCapturedEvents(root, c.Targets[0].Types), nil
+}
+
+// WorkerTimeout returns the `timeout` of the pull target that LoadTest has read, or 0.
+func (c *Config) WorkerTimeout() time.Duration {
+	target := c.Targets[0]
+	if c.raw[targetKey(target.Name, "timeout")] == nil {
+		return 0
+	}
+	return target.Timeout
 }
 
 // matchesCapturedEvents reports whether a target's types match any event type of the file's
