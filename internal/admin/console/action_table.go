@@ -100,6 +100,13 @@ var actionTypes = map[string]actionType{
 		run:               action.sendSnapshot,
 		returnsToOverview: true,
 	},
+	"run": {
+		label:             "Run now",
+		check:             action.checkSchedule,
+		preview:           (*action).previewRun,
+		run:               action.runNow,
+		returnsToOverview: true,
+	},
 }
 
 // checkConsumer accepts a target or a consumer.
