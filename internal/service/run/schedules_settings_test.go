@@ -1,0 +1,92 @@
+package run
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/service/check"
+)
+
+// readSchedules reads a file whose fourth line is the first below the key schedules.
+func (a *app) readSchedules(text string) (*Config, error) {
+	path := filepath.Join(a.dir, FileName)
+	require.NoError(a.t, os.WriteFile(path, []byte("database: app.db\nhttp: 127.0.0.1:0\nschedules:\n"+text), 0o600))
+	return Read(path)
+}
+
+func TestInvalidScheduleIsRefusedWithItsLine(t *testing.T) {
+	t.Parallel()
+	a := newApp(t)
+
+	for _, tc := range []struct{ name, text, want string }{
+		{"an hour out of range", "  a:\n    pull: true\n    cron: 30 25 * * *", `:6:5: schedules.a.cron: "25" is not a valid hour`},
+		{"a day that never comes", "  a: { cron: 0 0 30 2 *, pull: true }", ":4:8: schedules.a.cron: no year has this day"},
+		{"a zone in the expression", "  a: { cron: TZ=UTC 0 0 * * *, pull: true }", "a schedule has timezone for that"},
+		{"a star without quotes", "  a:\n    cron: */5 * * * *", "quotes"},
+		{"no expression", "  a: { pull: true }", ":4:3: schedules.a: cron is missing"},
+		{"an unknown zone", "  a:\n    cron: '@daily'\n    pull: true\n    timezone: Berlin", `:7:5: schedules.a.timezone: unknown time zone "Berlin"`},
+		{"a name with a space", "  a b: { cron: '@daily' }", ":4:3: schedules.a b: the name must have"},
+		{"a name that no target may have", "  relay: { cron: '@daily', pull: true }", ":4:3: schedules.relay: "},
+		{"a list", "  - cron: '@daily'", ":3:1: schedules: write each schedule as a key"},
+		{"types", "  a: { cron: '@daily', pull: true, types: b }", "unknown key schedules.a.types"},
+		{"an invalid key of its target", "  a:\n    cron: '@daily'\n    pull: true\n    attempts: 0", ":7:5: schedules.a.attempts: "},
+		{"a target's key without a target", "  a: { cron: '@daily', timeout: 1m }", ":4:3: schedules.a: timeout belongs to a target"},
+		{"the name of a target", "  a: { cron: '@daily', pull: true }\ndeliver:\n  a: { pull: true }", ":4:3: schedules.a: another target has this name"},
+		{"only a pattern takes it", "  a: { cron: '@daily' }\ndeliver:\n  b: { pull: true, types: '*' }", ":4:3: schedules.a: nothing does this job"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			_, err := a.readSchedules(tc.text + "\n")
+
+			require.ErrorContains(t, err, tc.want)
+			require.Regexp(t, `outlog\.yaml:\d+:`, err.Error())
+			require.NotContains(t, err.Error(), "deliver.")
+		})
+	}
+}
+
+func TestScheduleWithATargetOfItsOwn(t *testing.T) {
+	t.Parallel()
+	config := newApp(t).config(`
+schedules:
+  ping: { cron: "30 2 * * *", timezone: Europe/Berlin, webhook: "https://crm.invalid/hunter2" }
+  work: { cron: "@daily", pull: true }
+`)
+	ping, work := config.Targets[0], config.Targets[1]
+
+	require.Equal(t, []string{"ping"}, ping.Types)
+	require.Equal(t, 24*time.Hour, ping.Timeout)
+	require.Zero(t, work.Timeout)
+
+	shown := fmt.Sprint(config.Settings())
+	require.Contains(t, shown, "schedules.ping.cron 30 2 * * *")
+	require.Contains(t, shown, "schedules.ping.webhook")
+	require.NotContains(t, shown, "hunter2")
+
+	report, err := check.Config(t.Context(), config.Config)
+	require.NoError(t, err)
+	require.Empty(t, report.Warnings)
+	require.Len(t, report.Schedules["ping"], 3)
+	require.Equal(t, "02:30 Europe/Berlin", report.Schedules["ping"][0].Format("15:04 ")+report.Schedules["ping"][0].Location().String())
+}
+
+func TestRefusedReloadKeepsSchedulesAndTargets(t *testing.T) {
+	t.Parallel()
+	a := newApp(t)
+	s := launch(t, a.config("schedules:\n  kept: { cron: '@daily', pull: true }\n"))
+
+	for _, invalid := range []string{"cron: 61 * * * *", "cron: '@daily', from: 999"} {
+		a.emit("1", "OrderPlaced", "1")
+		require.Eventually(t, func() bool { return s.count(`SELECT count(*) FROM outbox`) > 0 }, time.Minute, time.Millisecond)
+
+		_, err := s.Reload(t.Context(), func() (*Config, error) { return a.readSchedules("  other: { pull: true, " + invalid + " }\n") })
+
+		require.Error(t, err)
+		require.Equal(t, "kept", s.node.Status().Schedules[0].Name)
+		require.Equal(t, []string{"kept"}, s.targets.Names())
+	}
+}
