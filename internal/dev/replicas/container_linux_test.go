@@ -31,7 +31,9 @@ func newContainer(t *testing.T, b bucket, volume string) *container {
 		return paths.Replace(string(text))
 	}
 
-	for _, file := range []string{"container/app.sh", "container/outlog.yaml", "python/shop.py", "python/receiver.py", "python/migration.sql"} {
+	for _, file := range []string{
+		"container/app.sh", "container/outlog.yaml", "container/report.py", "python/shop.py", "python/receiver.py", "python/migration.sql",
+	} {
 		c.write(t, filepath.Base(file), read(file))
 	}
 	require.NoError(t, os.CopyFS(c.path("outlog"), os.DirFS("../../../clients/python/outlog")))
