@@ -461,14 +461,21 @@ func TestIdleSchedulesWriteNothing(t *testing.T) {
 	require.Len(t, f.node.Status().Schedules, 100)
 }
 
-func TestLeasedRunIsNotSkippedAfterARestart(t *testing.T) {
+func TestLeasedRunIsNotSkippedAfterAKill(t *testing.T) {
 	f := newJobFixture(t)
 	const text = hourlyJob + "deliver:\n  reports: { pull: true, types: report }\n"
 	f.start(text)
 	f.nextHour()
 	first := f.workerRequest("?wait=1m&lease=1h", "")
 	f.requireLatestRun(f.job)
+	f.await(func() bool { return f.count(`SELECT position FROM outlog_consumers WHERE name = 'report'`) == 1 })
+
+	// A copy of the running service's directory is what a kill leaves.
+	dir := f.currentConfig().Dir
+	require.NoError(t, os.CopyFS(dir+".killed", os.DirFS(dir)))
 	f.stop()
+	require.NoError(t, os.RemoveAll(dir))
+	require.NoError(t, os.Rename(dir+".killed", dir))
 
 	// The other target is ready, so the next run is appended while the worker still has the first.
 	f.pass(time.Hour)
