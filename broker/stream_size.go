@@ -11,7 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outlog/internal/base/human"
-	"outlog/internal/base/private"
+	"outlog/internal/base/relayrow"
 	"outlog/relay"
 )
 
@@ -248,5 +248,5 @@ const (
 )
 
 func streamFullError(cause error, advice string) error {
-	return fmt.Errorf("%w: %w; events wait in the log until you %s", private.ErrStreamFull, cause, advice)
+	return fmt.Errorf("%w: %w; events wait in the log until you %s", relayrow.ErrStreamFull, cause, advice)
 }

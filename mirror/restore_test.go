@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/base/private"
+	"outlog/internal/base/logrow"
 	"outlog/mirror"
 	"outlog/store"
 )
@@ -28,7 +28,7 @@ func TestRestoredBackupOnARebuiltStream(t *testing.T) {
 				f.stream.publish(history[:c.mirrored]...)
 				require.NoError(t, f.run(mirror.Options{}))
 
-				next := int64(c.backedUp + private.BackupPositionGap + 1)
+				next := int64(c.backedUp + logrow.BackupPositionGap + 1)
 				f.stream.rebuild(0, slices.Concat(history[:c.backedUp], f.events(next, 1))...)
 
 				require.ErrorIs(t, f.run(mirror.Options{}), c.want)
@@ -40,7 +40,7 @@ func TestRestoredBackupOnARebuiltStream(t *testing.T) {
 
 func TestOldReminderIsNotMistakenForABackup(t *testing.T) {
 	withFixture(t, store.Options{}, func(t *testing.T, f *mirrorFixture) {
-		const head = 2 * private.BackupPositionGap
+		const head = 2 * logrow.BackupPositionGap
 		history := f.events(head, 1)
 		f.stream.publish(history...)
 		require.NoError(t, f.run(mirror.Options{}))

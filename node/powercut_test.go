@@ -222,6 +222,7 @@ func recordPower(t *testing.T, synchronous string) *powerRecording {
 		recorded[synchronous] = trace
 		env := []string{childDir + "=" + filepath.Join(dir, "data"), powerMode + "=" + synchronous, "GOMAXPROCS=2"}
 		require.NoError(t, testkit.Record(trace, t.Output(), env, os.Args[0]))
+		require.NoError(t, os.RemoveAll(filepath.Join(dir, "data"))) // Next to its original, a copy would be paused.
 	}
 	t.Logf("OUTLOG_TEST_TRACE=%s", trace)
 	seed := testkit.Seed(t)

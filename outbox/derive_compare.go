@@ -5,7 +5,7 @@ import (
 	"reflect"
 	"slices"
 
-	"outlog/internal/base/private"
+	"outlog/internal/base/ownheader"
 	"outlog/internal/base/shape"
 )
 
@@ -80,8 +80,8 @@ func compareEvents(old, current decodedEvent, change shapeChange) likeness {
 			return otherFact
 		}
 	}
-	_, oldSupersedes := old.headers[private.SupersedesHeader]
-	if _, supersedes := current.headers[private.SupersedesHeader]; supersedes != oldSupersedes {
+	_, oldSupersedes := old.headers[ownheader.Supersedes]
+	if _, supersedes := current.headers[ownheader.Supersedes]; supersedes != oldSupersedes {
 		return otherFact
 	}
 

@@ -9,8 +9,8 @@ import (
 	"syscall"
 
 	"outlog/broker"
+	"outlog/internal/base/diskerr"
 	"outlog/internal/base/human"
-	"outlog/internal/base/private"
 	"outlog/internal/fleet"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/service"
@@ -42,7 +42,7 @@ var errorHints = []struct {
 		"the rows wait in the application's table; free some space, raise max_disk, or see `outlog prune --help`",
 	},
 	{
-		errorIs(private.ErrSyncFailed),
+		errorIs(diskerr.ErrSyncFailed),
 		"check the disk, which failed to write; committed events are available again after a restart, unless the power fails first",
 	},
 	{func(err error) bool { return errors.As(err, new(*service.ListenError)) }, "--http 127.0.0.1:0 picks a free port"},

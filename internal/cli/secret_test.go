@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/datadir"
 	"outlog/internal/deliver/targetfile"
 )
 
@@ -28,7 +29,7 @@ func TestSecretComesFromTheLog(t *testing.T) {
 	beforeTheFirstStart := stdout("secret", "crm")
 	stdout("run", "--once")
 
-	require.NoError(t, os.Remove(targetfile.Path(filepath.Join(dir, "data"), targetfile.Secret, "crm")))
+	require.NoError(t, os.Remove(targetfile.Path(filepath.Join(dir, "data"), datadir.Secret, "crm")))
 
 	require.Equal(t, beforeTheFirstStart, stdout("secret", "crm"))
 }

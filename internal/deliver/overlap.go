@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/logrow"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver/targetfile"
@@ -56,7 +57,7 @@ func positionBefore(ctx context.Context, q store.Querier, at time.Time) (positio
 // endOvertakingLeases ends a target's leases on the events that follow one with which it catches up, so that they
 // are delivered again after that one. The target must not be open yet.
 func (s *Set) endOvertakingLeases(ctx context.Context, change *deploy.Change, name, storedName string) error {
-	path := targetfile.Path(s.dir, targetfile.Leases, storedName)
+	path := targetfile.Path(s.dir, datadir.Leases, storedName)
 	leases, err := targetfile.ReadLeases(path, nil /* visit */)
 	if err != nil {
 		return err

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/sqlcode"
 )
@@ -43,7 +44,7 @@ func (m *Marker) Err() error {
 }
 
 // MarkerPath returns the path of a database's damage marker.
-func MarkerPath(database string) string { return database + ".suspect" }
+func MarkerPath(database string) string { return datadir.Suspect.Of(database) }
 
 // ReadMarker returns a database's damage marker, or nil if there is none.
 func ReadMarker(database string) *Marker {

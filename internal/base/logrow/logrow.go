@@ -76,3 +76,10 @@ func RenewID(ctx context.Context, tx Querier) (logID string, err error) {
 	err = tx.QueryRowContext(ctx, `UPDATE outlog_meta SET log_id = lower(hex(randomblob(8))) RETURNING log_id`).Scan(&logID)
 	return logID, err
 }
+
+// BackupPositionGap is how many positions a restored backup skips. The log accepts a gap of up to
+// a million.
+const BackupPositionGap = 500_000
+
+// RunLogTable is the table that only a log of `outlog run` has, in every format.
+const RunLogTable = "intake_sources"

@@ -48,15 +48,9 @@ type WALReader struct {
 }
 
 const (
-	walHeaderSize      = 32
 	walIndexHeaderSize = 48 // The -shm file starts with two copies of this header.
 	maxFrameSize       = 2 * maxPageSize
 )
-
-// frameHeader is the header of a WAL frame. Its checksum also covers all earlier frames.
-type frameHeader [24]byte
-
-func (h frameHeader) salt() []byte { return h[8:16] }
 
 // Read returns the changes since the last call. Call it after a commit, before the pages are read.
 //
@@ -85,16 +79,15 @@ func (r *WALReader) read(wal io.ReaderAt, dbInfo fs.FileInfo, walIndex []byte) (
 	*r = WALReader{}
 
 	frames := frameReader{wal: wal, changes: Changes{Incomplete: true, pages: map[uint32]bool{}}}
-	var header [walHeaderSize]byte
+	var header WALHeader
 	frames.readAt(header[:], 0)
-	pageSize := bigEndian.Uint32(header[8:])
-	salt := header[16:24]
-	frames.frameSize = int64(pageSize) + int64(len(frameHeader{}))
+	salts := header.Salts()
+	frames.frameSize = frameSize(header.pageSize())
 
 	// Without a usable WAL index, any frame may be committed.
-	frameCount, ok := committedFrames(walIndex, salt)
+	frameCount, ok := committedFrames(walIndex, salts)
 	if !ok {
-		frames.collectPages(0, math.MaxUint32, salt)
+		frames.collectPages(0, math.MaxUint32, salts)
 		return frames.changes, frames.err
 	}
 
@@ -102,7 +95,7 @@ func (r *WALReader) read(wal io.ReaderAt, dbInfo fs.FileInfo, walIndex []byte) (
 	// replaces frames, and a restore can even keep the salt.
 	canResume := previous.frameCount > 0 &&
 		previous.frameCount <= frameCount &&
-		bytes.Equal(previous.lastFrame.salt(), salt) &&
+		previous.lastFrame.salts() == salts &&
 		frames.headerAt(previous.frameCount) == previous.lastFrame
 	var resumeAfter int64
 	if canResume {
@@ -112,7 +105,7 @@ func (r *WALReader) read(wal io.ReaderAt, dbInfo fs.FileInfo, walIndex []byte) (
 	}
 
 	lastFrame := frames.headerAt(frameCount)
-	foundAll := frames.collectPages(resumeAfter, frameCount, salt)
+	foundAll := frames.collectPages(resumeAfter, frameCount, salts)
 	readFailed := frames.err != nil
 	if !foundAll || readFailed {
 		frames.changes.Incomplete = true
@@ -125,15 +118,14 @@ func (r *WALReader) read(wal io.ReaderAt, dbInfo fs.FileInfo, walIndex []byte) (
 
 // committedFrames returns the number of committed frames according to the WAL index. ok is false if
 // the index is missing, is being written, or belongs to a WAL with another salt.
-func committedFrames(walIndex, salt []byte) (count int64, ok bool) {
+func committedFrames(walIndex []byte, salts WALSalts) (count int64, ok bool) {
 	if len(walIndex) < 2*walIndexHeaderSize {
 		return 0, false
 	}
 
 	header := walIndex[:walIndexHeaderSize]
 	secondCopy := walIndex[walIndexHeaderSize : 2*walIndexHeaderSize]
-	indexSalt := header[32:40]
-	if !bytes.Equal(header, secondCopy) || !bytes.Equal(indexSalt, salt) {
+	if !bytes.Equal(header, secondCopy) || saltsIn(header[32:]) != salts {
 		return 0, false
 	}
 	return int64(binary.NativeEndian.Uint32(header[16:])), true
@@ -161,7 +153,7 @@ func (r *frameReader) headerAt(n int64) (header frameHeader) {
 	if n < 1 || r.frameSize > maxFrameSize {
 		return frameHeader{}
 	}
-	if !r.readAt(header[:], walHeaderSize+(n-1)*r.frameSize) {
+	if !r.readAt(header[:], WALHeaderSize+(n-1)*r.frameSize) {
 		return frameHeader{}
 	}
 	return header
@@ -169,10 +161,10 @@ func (r *frameReader) headerAt(n int64) (header frameHeader) {
 
 // collectPages adds the pages of the frames in the range (after, through] to r.changes. It stops
 // and returns false at a frame that is missing or has another salt.
-func (r *frameReader) collectPages(after, through int64, salt []byte) bool {
+func (r *frameReader) collectPages(after, through int64, salts WALSalts) bool {
 	for n := after + 1; n <= through; n++ {
 		header := r.headerAt(n)
-		if header == (frameHeader{}) || !bytes.Equal(header.salt(), salt) {
+		if header == (frameHeader{}) || header.salts() != salts {
 			return false
 		}
 		pageNumber := bigEndian.Uint32(header[:])

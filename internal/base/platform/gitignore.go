@@ -3,14 +3,15 @@ package platform
 import (
 	"errors"
 	"os"
-	"path/filepath"
+
+	"outlog/internal/base/datadir"
 )
 
 // IgnoreInGit makes git ignore a directory that holds only outlog's files, because these include
 // signing secrets. It keeps an existing .gitignore. A failure is ignored: outlog works without
 // the file.
 func IgnoreInGit(dir string) {
-	f, err := os.OpenFile(filepath.Join(dir, ".gitignore"), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+	f, err := os.OpenFile(datadir.GitIgnore.In(dir), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
 	if err != nil {
 		return
 	}

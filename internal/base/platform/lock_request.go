@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"sync"
 	"time"
+
+	"outlog/internal/base/datadir"
 )
 
 // A command signals the database's owner through a request file next to the database.
@@ -15,8 +17,8 @@ const (
 	maxRequestAge = 10 * time.Second
 )
 
-func interruptFile(dbPath string) string { return Resolve(dbPath) + ".waiting" }
-func releaseFile(dbPath string) string   { return Resolve(dbPath) + ".release" }
+func interruptFile(dbPath string) string { return datadir.Waiting.Of(Resolve(dbPath)) }
+func releaseFile(dbPath string) string   { return datadir.Release.Of(Resolve(dbPath)) }
 
 // RequestInterrupt asks the owner to interrupt a stuck handler that blocks an operator's write. The
 // request is made only if the write takes more than a second. Call done after the write.

@@ -7,10 +7,12 @@ import (
 	"os"
 
 	"github.com/gofrs/flock"
+
+	"outlog/internal/base/datadir"
 )
 
 // rowsLockPath returns the file that is locked while a log's backup copies the application's files.
-func rowsLockPath(dbPath string) string { return Resolve(dbPath) + ".keep-rows" }
+func rowsLockPath(dbPath string) string { return datadir.KeepRows.Of(Resolve(dbPath)) }
 
 // KeepRows makes AreRowsKept true in every process, until release is called or this process ends.
 func KeepRows(ctx context.Context, dbPath string) (release func(), err error) {

@@ -8,6 +8,8 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+
+	"outlog/internal/base/datadir"
 )
 
 // The reserve is a ballast file next to a database. SQLite needs free space even to delete rows. So
@@ -23,7 +25,7 @@ const (
 	reserveSafetyFactor = 3
 )
 
-func reservePath(database string) string { return database + ".reserve" }
+func reservePath(database string) string { return datadir.Reserve.Of(database) }
 
 // EnsureReserve creates a database's reserve file, unless it exists. It does nothing if the disk's
 // free space is low or unknown.

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/base/datadir"
 )
 
 func serveRequest(h http.Handler, method, target string, header http.Header, body string) *httptest.ResponseRecorder {
@@ -59,7 +61,7 @@ func TestLogin(t *testing.T) {
 			for _, path := range []string{"/events", "/pull/w", "/statuses", "/internal/status", "/status%2Fx"} {
 				require.Equal(t, 401, serveRequest(h, "GET", path, kept, "").Code, path)
 			}
-			stored, err := os.ReadFile(filepath.Join(access.Dir, sessionsFile))
+			stored, err := os.ReadFile(datadir.Logins.In(access.Dir))
 			require.NoError(t, err)
 			require.NotContains(t, string(stored), cookie.Value)
 

@@ -9,16 +9,16 @@ import (
 	"errors"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"time"
+
+	"outlog/internal/base/datadir"
 )
 
 const (
 	sessionLifetime = 30 * 24 * time.Hour
 	maxSessions     = 1000 // Beyond this limit, a login ends the oldest session.
-	sessionsFile    = "logins.json"
 )
 
 // session is the login of one browser.
@@ -45,7 +45,7 @@ func loadSessions(access Access) *sessionStore {
 		return s
 	}
 
-	text, err := os.ReadFile(filepath.Join(access.Dir, sessionsFile))
+	text, err := os.ReadFile(datadir.Logins.In(access.Dir))
 	if err != nil {
 		return s
 	}
@@ -122,7 +122,7 @@ func (s *sessionStore) save() {
 		return
 	}
 
-	path := filepath.Join(s.access.Dir, sessionsFile)
+	path := datadir.Logins.In(s.access.Dir)
 	err := writeSessions(path, s.list)
 	if err == nil {
 		return

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/datadir"
 	"outlog/internal/deliver/targetfile"
 	"outlog/internal/dev/testkit"
 )
@@ -24,7 +25,7 @@ func TestSecretMadeByRoot(t *testing.T) {
 		dir := filepath.Join(folder, name)
 		_, err := GeneratedSecret(dir, "crm")
 		require.NoError(t, err)
-		for _, path := range []string{dir, targetfile.Path(dir, targetfile.Secret, "crm")} {
+		for _, path := range []string{dir, targetfile.Path(dir, datadir.Secret, "crm")} {
 			info, err := os.Stat(path)
 			require.NoError(t, err)
 			require.Equal(t, owner, info.Sys().(*syscall.Stat_t).Uid, path)

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/platform"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/targetfile"
@@ -17,7 +18,7 @@ import (
 // GeneratedSecret returns the signing secret for a target that has no configured secrets. The
 // first call generates it and stores it in the data directory.
 func GeneratedSecret(dir, target string) (Secret, error) {
-	path := targetfile.Path(dir, targetfile.Secret, target)
+	path := targetfile.Path(dir, datadir.Secret, target)
 	text, err := readOrCreateSecretFile(dir, path)
 	if err != nil {
 		return Secret{}, fmt.Errorf("signing secret of %s: %w", target, err)
@@ -105,7 +106,7 @@ func ensureDataDir(dir string) error {
 
 // SecretFiles returns the paths of the generated secrets in a data directory.
 func SecretFiles(dir string) ([]string, error) {
-	paths, err := fs.Glob(os.DirFS(dir), "secret-"+strings.Repeat("[0-9a-f]", 16))
+	paths, err := fs.Glob(os.DirFS(dir), datadir.Secret.Name+strings.Repeat("[0-9a-f]", 16))
 	for i, name := range paths {
 		paths[i] = filepath.Join(dir, name)
 	}

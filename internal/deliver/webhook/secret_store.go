@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"path/filepath"
 
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/platform"
 	"outlog/internal/deliver/targetfile"
 	"outlog/store"
@@ -16,7 +17,7 @@ import (
 // before the first start, and for the new log that replaces a damaged one. Where the two differ, the log decides.
 
 // secretFileName returns the key of a name's secret in outlog_secrets.
-func secretFileName(name string) string { return targetfile.Path("", targetfile.Secret, name) }
+func secretFileName(name string) string { return targetfile.Path("", datadir.Secret, name) }
 
 // StoredSecret returns the generated secret that the log has for a name.
 func StoredSecret(ctx context.Context, q store.Querier, name string) (s Secret, found bool, err error) {
@@ -90,7 +91,7 @@ func CopySecret(ctx context.Context, db *store.Engine, dir, from, to string) err
 		return err
 	}
 	if !found {
-		secret, found = readSecretFile(targetfile.Path(dir, targetfile.Secret, from))
+		secret, found = readSecretFile(targetfile.Path(dir, datadir.Secret, from))
 	}
 	if !found {
 		return nil
@@ -104,7 +105,7 @@ func CopySecret(ctx context.Context, db *store.Engine, dir, from, to string) err
 	if err != nil {
 		return err
 	}
-	return platform.ReplaceFileDurably(targetfile.Path(dir, targetfile.Secret, to), []byte(secret.Reveal()+"\n"))
+	return platform.ReplaceFileDurably(targetfile.Path(dir, datadir.Secret, to), []byte(secret.Reveal()+"\n"))
 }
 
 // readStoredSecrets returns the log's secrets by the names of their files.

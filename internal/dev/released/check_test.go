@@ -22,6 +22,7 @@ func TestCheckTriesFiltersBeforeTheMigration(t *testing.T) {
 dir: log
 deliver:
   filter: { pull: true, when: .position > 0 }
+  zero: { pull: true, when: .position * 0 }
   typo: { pull: true, types: NoSuchType }
   batch: { webhook: "http://127.0.0.1:1/", batch: 5, batch_body: .type }
   path: { webhook: "http://127.0.0.1:1/{payload.missing_field}" }
@@ -41,6 +42,8 @@ deliver:
 		warnings := strings.Join(report.Warnings, "\n")
 		require.Contains(t, warnings, "the next start migrates the log")
 		require.Contains(t, warnings, "NoSuchType")
+		require.Contains(t, warnings, "deliver.zero.when: it reads 0")
+		require.NotContains(t, warnings, "deliver.filter.when")
 		require.Contains(t, warnings, "deliver.batch.batch_body: it fails for a recent event")
 		require.Contains(t, warnings, "deliver.path: a recent event would be dead")
 

@@ -11,7 +11,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/logrow"
-	"outlog/internal/base/private"
+	"outlog/internal/base/ownheader"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -74,7 +74,7 @@ type loggedEvent struct {
 // findWaits returns sorted phrases such as "OrderCancelled behind OrderPlaced".
 func findWaits(ctx context.Context, q store.Querier, limit int64) ([]string, error) {
 	query := `
-		SELECT aggregate_type, aggregate_id, type, created_at, ` + headerTimeSQL(outbox.NotBefore) + `, ` + headerTimeSQL(private.SupersedesHeader) + `
+		SELECT aggregate_type, aggregate_id, type, created_at, ` + headerTimeSQL(outbox.NotBefore) + `, ` + headerTimeSQL(ownheader.Supersedes) + `
 		FROM outbox
 		WHERE position > (SELECT max(position) FROM outbox) - ? AND position <= ?
 		ORDER BY position`

@@ -270,6 +270,7 @@ func TestCopyReceivesNothing(t *testing.T) {
 			orders, stock := f.startPair()
 			stock.stop()
 			require.NoError(f, os.CopyFS(dir, os.DirFS(stock.opts.Dir)))
+			require.NoError(f, os.RemoveAll(stock.opts.Dir))
 			stock.opts.Dir = dir
 			requireHeld(orders, stock)
 		})

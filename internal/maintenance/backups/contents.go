@@ -9,7 +9,6 @@ import (
 
 	"outlog/internal/base/logrow"
 	"outlog/internal/base/platform"
-	"outlog/internal/base/private"
 	"outlog/internal/base/relayrow"
 	"outlog/store"
 )
@@ -90,7 +89,7 @@ func ReadContents(ctx context.Context, path string) (Contents, error) {
 		c.LastEventAt = time.UnixMicro(lastEventAt.Int64).UTC()
 	}
 
-	c.IsRunLog = c.HasTable(private.RunLogTable)
+	c.IsRunLog = c.HasTable(logrow.RunLogTable)
 	if !c.IsRunLog {
 		return c, nil
 	}

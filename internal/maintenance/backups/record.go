@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/platform"
 )
 
@@ -42,7 +43,7 @@ type Failure struct {
 	Advice string `json:"advice"`
 }
 
-func recordPath(database string) string { return platform.Resolve(database) + ".last-backup" }
+func recordPath(database string) string { return datadir.LastBackup.Of(platform.Resolve(database)) }
 
 // ReadRecord returns the record of a log, or the zero value if it has none that can be read.
 func ReadRecord(database string) Record {
@@ -66,7 +67,9 @@ func (r Record) save(database string) error {
 	return platform.ReplaceFileDurably(recordPath(database), text)
 }
 
-func restoreMarkPath(database string) string { return platform.Resolve(database) + ".last-restore" }
+func restoreMarkPath(database string) string {
+	return datadir.LastRestore.Of(platform.Resolve(database))
+}
 
 // MarkRestored gives a log a new origin, so that it never deletes the backups from before its restore. The file's id
 // does not suffice: some file systems have none, and a copy over the file keeps it.
@@ -74,7 +77,7 @@ func MarkRestored(database string) error {
 	return platform.ReplaceFileDurably(restoreMarkPath(database), []byte(rand.Text()))
 }
 
-func unstartedPath(database string) string { return platform.Resolve(database) + ".unstarted" }
+func unstartedPath(database string) string { return datadir.Unstarted.Of(platform.Resolve(database)) }
 
 // MarkUnstarted records that a log was restored, and has not run since. Its journal mode cannot say that, because
 // A command may open the log before its node does.
@@ -116,7 +119,7 @@ func originOf(database, logID string) (Origin, error) {
 }
 
 // RestoringPath returns the file that exists while a restore has left a mixture of old and restored files.
-func RestoringPath(database string) string { return platform.Resolve(database) + ".restoring" }
+func RestoringPath(database string) string { return datadir.Restoring.Of(platform.Resolve(database)) }
 
 // CheckNotRestoring returns an error if a restore has begun, and has not finished.
 func CheckNotRestoring(database string) error {

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"outlog/internal/base/integrity"
+	"outlog/internal/base/pages"
 	"outlog/internal/maintenance/replica"
 )
 
@@ -58,7 +59,7 @@ type pause struct {
 	file     os.FileInfo // Another file at the path ends the pause.
 	failures int
 
-	wal      walSalts // as at walSince, during a batch job
+	wal      pages.WALSalts // as at walSince, during a batch job
 	walSince time.Time
 
 	staleWAL os.FileInfo // the -wal that a replaced file has left behind, or nil

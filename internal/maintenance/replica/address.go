@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"strings"
 
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/platform"
 )
 
@@ -67,7 +68,7 @@ func (a Address) StateName() string {
 }
 
 // StateFolder returns the folder in which a log keeps its claims and its local copies, for each address.
-func StateFolder(database string) string { return platform.RealPath(database) + ".replica" }
+func StateFolder(database string) string { return datadir.Replica.Of(platform.RealPath(database)) }
 
 // These parts of a URL may hold credentials.
 var (

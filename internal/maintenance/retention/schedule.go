@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"os"
 	"time"
+
+	"outlog/internal/base/datadir"
 )
 
 // schedule is the progress of the periodic work. It is saved in a file next to the database, so
@@ -24,7 +26,7 @@ type schedule struct {
 	RevisitAfter int64  `json:"revisit"` // See pruneState.revisitAfter.
 }
 
-func (l *Loop) schedulePath() string { return l.db.Path() + ".pruning" }
+func (l *Loop) schedulePath() string { return datadir.Pruning.Of(l.db.Path()) }
 
 // loadSchedule restores how far the previous process got with its periodic work, from a file.
 func (l *Loop) loadSchedule() {

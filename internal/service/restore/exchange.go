@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/maintenance/backups"
@@ -235,9 +236,6 @@ func (r *restorer) asideFor(s swap, oldNames []string) (string, error) {
 	return aside, makeFolderLike(aside, 0o700, r.ownerFor(s.Path))
 }
 
-// asideInfix is in the name of each folder with old files.
-const asideInfix = ".before-restore-"
-
 // asidePath returns the path of the nth folder for a swap's old files.
 func (r *restorer) asidePath(s swap, n int) string {
 	prefix := s.Path
@@ -248,7 +246,7 @@ func (r *restorer) asidePath(s swap, n int) string {
 		prefix = r.place.database // The old log's folder is then a whole data directory.
 	}
 
-	path := prefix + asideInfix + r.plan.StartedAt.Format("20060102T150405Z")
+	path := datadir.RestoreAside.Of(prefix) + r.plan.StartedAt.Format("20060102T150405Z")
 	if n == 1 {
 		return path
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/datadir"
 	"outlog/internal/deliver/targetfile"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/backups"
@@ -35,7 +36,7 @@ func backUpAndRestore(m machine) error {
 		}
 		fmt.Println("backed up", order)
 	}
-	secret := targetfile.Path(m.path("app.db.outlog"), targetfile.Secret, "crm")
+	secret := targetfile.Path(m.path("app.db.outlog"), datadir.Secret, "crm")
 	if err := errors.Join(m.placeOrder("app.db", "cocoa"), os.Remove(secret)); err != nil {
 		return err
 	}
@@ -123,7 +124,7 @@ func checkRestoreAfterCut(t *testing.T, m machine, wasConfirmed bool) {
 	if isLogRestored {
 		require.Equal(t, []string{"tea", "coffee"}, ordersIn(t, m.path("app.db")))
 		require.FileExists(t, database+".last-restore")
-		secret := targetfile.Path(m.path("app.db.outlog"), targetfile.Secret, "crm")
+		secret := targetfile.Path(m.path("app.db.outlog"), datadir.Secret, "crm")
 		require.True(t, hasSameBytes(secret, m.glob(t, "backups/2*/secret-*")[0]))
 	} else {
 		require.Equal(t, []string{"tea", "coffee", "cocoa"}, ordersIn(t, m.path("app.db")))

@@ -4,13 +4,9 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"slices"
-	"strings"
 
-	"outlog/internal/base/damage"
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/platform"
-	"outlog/internal/deliver/targetfile"
-	"outlog/internal/engine/consumerstate"
 	"outlog/node"
 )
 
@@ -22,39 +18,14 @@ func DeleteLog(lock *platform.Lock, database, stream string) error {
 		return err
 	}
 
-	return deleteAll(slices.Concat([]string{database, database + "-wal", database + "-shm"}, recordFiles(database, stream))...)
+	sqliteFiles := []string{database, database + "-wal", database + "-shm"}
+	return deleteFiles(database, stream, sqliteFiles, datadir.DatabaseFile, datadir.History)
 }
 
 // FilesAboutLog returns the paths next to a log that describe its state, and would mislead another log in its place.
 // Some of them may not exist.
 func FilesAboutLog(database, stream string) ([]string, error) {
-	paths, err := derivedFiles(database, stream)
-	return append(paths, recordFiles(database, stream)...), err
-}
-
-// recordFiles returns the files that must stay for as long as the database does.
-func recordFiles(database, stream string) []string {
-	paths := []string{damage.MarkerPath(database), preconditionsPath(database), consumerstate.StreamClaimPath(database)}
-	if dir := dataDirOf(database, stream); dir != "" {
-		paths = append(paths, recoveryPath(dir), marksPath(dir), migrationWaitPath(dir), overlapPath(dir))
-	}
-	return paths
-}
-
-// derivedFiles returns the leases, the ack logs, the stream and the pruning progress, which refer to the log's events.
-func derivedFiles(database, stream string) ([]string, error) {
-	paths, err := pathsWithPrefix(database + "-tail-")
-	if err != nil {
-		return nil, err
-	}
-	paths = append(paths, stream, database+".pruning", database+targetfile.DirSuffix)
-
-	dir := dataDirOf(database, stream)
-	if dir == "" {
-		return paths, nil
-	}
-	leases, err := pathsWithPrefix(filepath.Join(dir, targetfile.Leases+"-"))
-	return append(leases, paths...), err
+	return datadir.Paths(database, dataDirOf(database, stream), datadir.Events, datadir.DatabaseFile, datadir.History)
 }
 
 // dataDirOf returns the data directory of a log, or "" if its database has another name than in a data directory.
@@ -68,11 +39,6 @@ func dataDirOf(database, stream string) string {
 
 // deleteDerivedFiles deletes the files that would mislead a new log.
 func deleteDerivedFiles(lock *platform.Lock, database, stream string) error {
-	paths, err := derivedFiles(database, stream)
-	if err != nil {
-		return err
-	}
-
 	// Windows cannot delete an open file, so the lock must be released first. That is safe: if
 	// another process takes the lock now, Windows refuses to delete the files that it has open.
 	if runtime.GOOS == "windows" {
@@ -80,27 +46,20 @@ func deleteDerivedFiles(lock *platform.Lock, database, stream string) error {
 			return err
 		}
 	}
-	return deleteAll(paths...)
+	return deleteFiles(database, stream, nil, datadir.Events)
 }
 
-func deleteAll(paths ...string) error {
-	for _, path := range paths {
+// deleteFiles deletes some paths, and then a log's files of some scopes.
+func deleteFiles(database, stream string, first []string, scopes ...datadir.Scope) error {
+	paths, err := datadir.Paths(database, dataDirOf(database, stream), scopes...)
+	if err != nil {
+		return err
+	}
+
+	for _, path := range append(first, paths...) {
 		if err := os.RemoveAll(path); err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-// pathsWithPrefix returns the existing paths that begin with prefix. Unlike filepath.Glob, it
-// treats no character as special.
-func pathsWithPrefix(prefix string) (paths []string, err error) {
-	dir := filepath.Dir(prefix)
-	entries, err := os.ReadDir(dir)
-	for _, entry := range entries {
-		if strings.HasPrefix(entry.Name(), filepath.Base(prefix)) {
-			paths = append(paths, filepath.Join(dir, entry.Name()))
-		}
-	}
-	return paths, err
 }

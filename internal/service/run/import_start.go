@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/platform"
 	"outlog/internal/source/intake"
-	"outlog/node"
 )
 
 // This file decides where the import starts in an application's file that is new to the log. Two
@@ -23,7 +23,7 @@ import (
 // without a mark, the intake uses the timestamps of the rows instead.
 const markTimeout = 10 * time.Second
 
-func marksPath(dir string) string { return node.DatabasePath(dir) + ".marks" }
+func marksPath(dir string) string { return datadir.Marks.In(dir) }
 
 // readMarks returns the stored marks, or nil.
 func readMarks(dir string) *intake.Marks {

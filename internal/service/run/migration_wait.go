@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/retry"
 	"outlog/internal/source/capture"
 	"outlog/internal/source/intake"
-	"outlog/node"
 )
 
 // migrationGracePeriod is how long an application may take to create its file or its tables, summed
@@ -27,7 +27,7 @@ type migrationWait struct {
 	Time time.Duration `json:"nanoseconds"`
 }
 
-func migrationWaitPath(dir string) string { return node.DatabasePath(dir) + ".awaited" }
+func migrationWaitPath(dir string) string { return datadir.Awaited.In(dir) }
 
 func readMigrationWait(dir string) time.Duration {
 	var wait migrationWait

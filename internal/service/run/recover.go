@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"outlog/internal/base/damage"
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/platform"
 	"outlog/internal/maintenance/health"
 	"outlog/internal/source/intake"
@@ -30,7 +31,7 @@ type recoveryRecord struct {
 	Unreported bool `json:"unreported,omitempty"`
 }
 
-func recoveryPath(dir string) string { return node.DatabasePath(dir) + ".recovered" }
+func recoveryPath(dir string) string { return datadir.Recovered.In(dir) }
 
 // readRecovery returns the zero value if there is no record.
 func readRecovery(dir string) (r recoveryRecord) {
@@ -73,7 +74,7 @@ func QuarantineLog(lock *platform.Lock, dir string) (string, error) {
 func quarantineLog(lock *platform.Lock, dir string, automatic bool) (string, error) {
 	_, stream := node.Options{Dir: dir}.Paths()
 	database, now := resolvedLogPath(dir), time.Now()
-	newPath := database + ".damaged-" + now.UTC().Format("20060102T150405.000")
+	newPath := datadir.Damaged.Of(database) + now.UTC().Format("20060102T150405.000")
 
 	record := recoveryRecord{
 		At:         now,
@@ -98,7 +99,7 @@ func quarantineLog(lock *platform.Lock, dir string, automatic bool) (string, err
 		}
 	}
 
-	if err := deleteAll(database+"-shm", damage.MarkerPath(database), preconditionsPath(database)); err != nil {
+	if err := deleteFiles(database, stream, []string{database + "-shm"}, datadir.DatabaseFile); err != nil {
 		return "", err
 	}
 	return newPath, platform.SyncDir(filepath.Dir(database))

@@ -13,6 +13,7 @@ import (
 
 	"github.com/gofrs/flock"
 
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/platform"
 	"outlog/internal/maintenance/health"
 	"outlog/node"
@@ -32,7 +33,7 @@ type waitStatus struct {
 // the byte that is locked.
 const lockedByte = "\n"
 
-func waitStatusPrefix(dir string) string { return node.DatabasePath(dir) + ".waiter-" }
+func waitStatusPrefix(dir string) string { return datadir.Waiter.In(dir) }
 
 func temporaryWaitStatusPrefix(dir string) string {
 	hash := sha256.Sum256([]byte(platform.Resolve(platform.Absolute(dir))))
@@ -55,7 +56,7 @@ func (s waitStatus) publish(dir string) (*flock.Flock, error) {
 // process is alive. It first deletes the unlocked files with that prefix, which killed processes
 // have left behind.
 func (s waitStatus) write(prefix string) (*flock.Flock, error) {
-	others, _ := pathsWithPrefix(prefix) // CreateTemp reports a missing folder.
+	others, _ := datadir.Expand(prefix) // CreateTemp reports a missing folder.
 	for _, path := range others {
 		if platform.IsTrusted(path) && !isLocked(path) {
 			_ = os.Remove(path)
@@ -109,8 +110,8 @@ func readWaitStatuses(dir string) (statuses []waitStatus) {
 	if dir == "" {
 		return nil
 	}
-	paths, _ := pathsWithPrefix(waitStatusPrefix(dir)) // The directory may be missing.
-	temporary, _ := pathsWithPrefix(temporaryWaitStatusPrefix(dir))
+	paths, _ := datadir.Expand(waitStatusPrefix(dir)) // The directory may be missing.
+	temporary, _ := datadir.Expand(temporaryWaitStatusPrefix(dir))
 	// Any user can write to the temporary folder, so accept only the files of this user and of
 	// root.
 	temporary = slices.DeleteFunc(temporary, func(path string) bool { return !platform.IsTrusted(path) })

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/base/private"
+	"outlog/internal/base/ownheader"
 	"outlog/outbox"
 )
 
@@ -16,7 +16,7 @@ import (
 // timeHeaders are the headers that hold such a time, each with SQL that yields a valid one.
 var timeHeaders = []struct{ name, exampleSQL string }{
 	{outbox.NotBefore, `strftime('%Y-%m-%dT%H:%M:%fZ', 'now', '+1 day')`},
-	{private.SupersedesHeader, `strftime('%Y-%m-%dT%H:%M:%fZ', 'now')`},
+	{ownheader.Supersedes, `strftime('%Y-%m-%dT%H:%M:%fZ', 'now')`},
 }
 
 // layoutsWithoutZone often hold a local time. Read as UTC, it would send or cancel a reminder hours off.
@@ -36,7 +36,7 @@ const minYearOfNumber = 2020
 func normalizeTimeHeaders(headers map[string]string) error {
 	for _, header := range timeHeaders {
 		value, isSet := headers[header.name]
-		if !isSet || private.IsSQLiteTime(value) {
+		if !isSet || ownheader.IsSQLiteTime(value) {
 			continue
 		}
 

@@ -1,21 +1,11 @@
 package appfile
 
 import (
-	"encoding/binary"
 	"errors"
 	"io"
-	"math/bits"
 	"os"
-)
 
-// Sizes, offsets and values in the header of a -wal.
-const (
-	walHeaderSize     = 32
-	walMagic          = 0x377f0682 // The lowest bit varies with the byte order of the checksums.
-	walPageSizeOffset = 8
-
-	minPageSize = 512
-	maxPageSize = 65536
+	"outlog/internal/base/pages"
 )
 
 // walMayHaveCommits reports whether SQLite would search the -wal for commits. It ignores a -wal that
@@ -24,7 +14,7 @@ const (
 // modePrivateIndex cannot read such a file. SQLite takes the header that it has ignored for a sign of
 // a new writer, and tries again for ten seconds before it fails with SQLITE_PROTOCOL.
 func (h *fileHandles) walMayHaveCommits(stamp fileStamp) bool {
-	if stamp.walSize <= walHeaderSize {
+	if stamp.walSize <= pages.WALHeaderSize {
 		return false
 	}
 
@@ -35,13 +25,9 @@ func (h *fileHandles) walMayHaveCommits(stamp fileStamp) bool {
 	}
 	defer wal.Close()
 
-	var header [walHeaderSize]byte
-	if _, err := wal.ReadAt(header[:], 0); err != nil {
+	header, err := pages.ReadWALHeader(wal)
+	if err != nil {
 		return !errors.Is(err, io.EOF)
 	}
-
-	magic := binary.BigEndian.Uint32(header[:]) &^ 1
-	pageSize := binary.BigEndian.Uint32(header[walPageSizeOffset:])
-	isPageSizeValid := pageSize >= minPageSize && pageSize <= maxPageSize && bits.OnesCount32(pageSize) == 1
-	return magic == walMagic && isPageSizeValid
+	return header.IsValid()
 }

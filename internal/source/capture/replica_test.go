@@ -7,11 +7,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/base/private"
+	"outlog/internal/base/replicagate"
 )
 
 // unreachableReplica confirms no file.
-type unreachableReplica struct{ private.HoldingReplica }
+type unreachableReplica struct{ replicagate.HoldingReplica }
 
 func (unreachableReplica) AwaitFile(context.Context, string) error {
 	return errors.New("no route to the bucket")

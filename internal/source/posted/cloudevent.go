@@ -15,7 +15,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"outlog/internal/base/private"
+	"outlog/internal/base/ownheader"
 	"outlog/internal/base/web"
 	"outlog/outbox"
 )
@@ -298,7 +298,7 @@ func (a attributes) toEvent(data []byte) (e event, err error) {
 		case "notbefore":
 			err = a.copyTime(name, outbox.NotBefore, e.Headers)
 		case "outlogsupersedes":
-			err = a.copyTime(name, private.SupersedesHeader, e.Headers)
+			err = a.copyTime(name, ownheader.Supersedes, e.Headers)
 		default:
 			if value != "" {
 				e.Headers[name] = value

@@ -1,9 +1,17 @@
-package private
+// Package ownheader names headers that outlog itself sets on an event, and checks their values.
+package ownheader
 
 import (
 	"regexp"
 	"time"
 )
+
+// Supersedes is the header that outbox.Event.Supersedes sets. Its value is the writer's time.
+const Supersedes = "outlog_supersedes"
+
+// ReaderVersion has the schema version that a reader of the event must know: the last one that
+// changed more than adding fields. Only the events of a versioned definition have it, from version 2 on.
+const ReaderVersion = "outlog_reader_version"
 
 // sqliteTimePattern excludes the forms that time.Parse accepts and SQLite cannot read, such as a
 // decimal comma.

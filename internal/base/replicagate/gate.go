@@ -1,4 +1,5 @@
-package private
+// Package replicagate says what may leave this machine, for the packages that must not depend on the replica.
+package replicagate
 
 import (
 	"context"

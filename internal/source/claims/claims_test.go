@@ -1,4 +1,4 @@
-package settings
+package claims
 
 import (
 	"os"
@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/node"
+	"outlog/internal/base/datadir"
 )
 
 // claimAs creates a log in dir, which claims a table of the file app.db in folder.
@@ -15,11 +15,11 @@ func claimAs(t *testing.T, folder, table, dir string) {
 	t.Helper()
 	require.NoError(t, os.MkdirAll(folder, 0o700))
 	require.NoError(t, os.MkdirAll(dir, 0o700))
-	require.NoError(t, os.WriteFile(node.DatabasePath(dir), nil, 0o600))
+	require.NoError(t, os.WriteFile(datadir.Database.In(dir), nil, 0o600))
 
-	config := &Config{Databases: []string{filepath.Join(folder, "app.db")}, Table: table}
-	config.Dir = dir
-	require.NoError(t, config.ClaimRows(true))
+	claimant, file := Claimant{Dir: dir, Table: table}, filepath.Join(folder, "app.db")
+	require.NoError(t, claimant.EnsureOwnList([]string{file}))
+	require.NoError(t, claimant.ClaimFile(file))
 }
 
 // A volume has another path inside a container, as a folder has after a move.
@@ -32,7 +32,7 @@ func TestClaimFollowsItsFolder(t *testing.T) {
 
 			require.NoError(t, os.Rename(before, after))
 
-			require.Equal(t, filepath.Join(after, "app", dir), OtherClaimant(filepath.Join(after, "app", "app.db"), "", "trial"))
+			require.Equal(t, filepath.Join(after, "app", dir), OtherDir(filepath.Join(after, "app", "app.db"), "", "trial"))
 		})
 	}
 }
@@ -44,8 +44,8 @@ func TestClaimIgnoresACopyWithoutItsDirectory(t *testing.T) {
 
 	require.NoError(t, os.CopyFS(copied, os.DirFS(original)))
 
-	require.Empty(t, OtherClaimant(filepath.Join(copied, "app.db"), "", "trial"))
-	require.NotEmpty(t, OtherClaimant(filepath.Join(original, "app.db"), "", "trial"))
+	require.Empty(t, OtherDir(filepath.Join(copied, "app.db"), "", "trial"))
+	require.NotEmpty(t, OtherDir(filepath.Join(original, "app.db"), "", "trial"))
 }
 
 func TestClaimCoversOneTable(t *testing.T) {
@@ -54,6 +54,6 @@ func TestClaimCoversOneTable(t *testing.T) {
 
 	claimAs(t, folder, "Events", dir)
 
-	require.Equal(t, dir, OtherClaimant(file, "events", "trial"))
-	require.Empty(t, OtherClaimant(file, "", "trial"))
+	require.Equal(t, dir, OtherDir(file, "events", "trial"))
+	require.Empty(t, OtherDir(file, "", "trial"))
 }

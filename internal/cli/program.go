@@ -1,0 +1,33 @@
+package cli
+
+import (
+	"context"
+	"io"
+
+	"github.com/alecthomas/kong"
+)
+
+// Program is a user's program that carries the commands. Its values replace the variables OUTLOG_DIR and
+// OUTLOG_TOKEN, so only a flag overrides them. Each may be empty.
+type Program struct{ Dir, Token string }
+
+type programKey struct{}
+
+// Main runs the command line and returns the exit status.
+func (p Program) Main(args []string, stdout, stderr io.Writer) int {
+	return p.run(nil /* extras */, args, output{stdout, stderr})
+}
+
+// carrierOf returns the zero value in outlog's own binary.
+func carrierOf(ctx context.Context) Program {
+	program, _ := ctx.Value(programKey{}).(Program)
+	return program
+}
+
+// resolveFlag gives kong the value of a flag that the command line lacks.
+func (p Program) resolveFlag(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (any, error) {
+	if value := map[string]string{"dir": p.Dir, "token": p.Token}[flag.Name]; value != "" {
+		return value, nil
+	}
+	return nil, nil
+}
