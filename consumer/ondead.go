@@ -16,11 +16,14 @@ import (
 //	rentalEnded.Do(charge).OnDead(rentalEnded.Apply(markUnpaid))
 //
 // It runs once for an event, even if that dies again after an operator's retry. If it fails, its writes are undone,
-// the dead letter's error says so, and it runs at the event's next death. It does not run for an event that is dead
-// because it has crashed the process, or that an operator discards.
+// the dead letter's error says so, and it runs at the event's next death. It does not run for an event that an operator
+// discards, or that is dead because it has crashed the process or conflicts with what an earlier call has appended.
 //
 // A dead event's effect may have happened, for example if only the responses were lost.
 func (r Route) OnDead(reaction Route) Route {
+	if r.onDead != nil {
+		reaction = Route{} // Handle refuses a second reaction.
+	}
 	r.onDead = &reaction
 	return r
 }
@@ -51,7 +54,7 @@ type deathReactor struct {
 // react implements dispatch.Options.OnDead.
 func (r deathReactor) react(ctx context.Context, tx *store.Tx, death *dispatch.Failure) error {
 	reaction := r.routes.routeOf(death.Event).onDead
-	if reaction == nil {
+	if reaction == nil || death.HasChangedEvent { // An earlier call has had the effect, and recorded it.
 		return nil
 	}
 	if isDue, err := r.queue.MarkReacted(ctx, tx, death.Event.EventID); !isDue {
@@ -63,7 +66,7 @@ func (r deathReactor) react(ctx context.Context, tx *store.Tx, death *dispatch.F
 		return err
 	}
 
-	ctx = context.WithValue(ctx, lastErrorKey{}, retry.TruncateError(death.Text()))
+	ctx = context.WithValue(ctx, lastErrorKey{}, retry.TruncateError(death.Status))
 	err := r.call(ctx, invocation{route: reaction, isReaction: true, tx: tx, attempt: death.Attempt, event: &event})
 	isDatabaseError := asEventFailure(err) == nil && !isAbandoned(err)
 	if err == nil || isDatabaseError {

@@ -12,6 +12,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -53,6 +54,31 @@ func TestOnDead(t *testing.T) {
 		require.Equal(t, "a", event.Data)
 	})
 
+	runInBubble(t, "does not take a conflict with an earlier success for a failure", func(t *testing.T) {
+		f := newFixture(t)
+		opts := reactingOptions(recordThen("c", succeed))
+		pay := consumer.Do("Placed", func(ctx context.Context, e placedEvent) error {
+			return consumer.Then(ctx, func(ctx context.Context, tx *store.Tx) error {
+				_, err := f.log.Append(ctx, tx, outbox.Event{AggregateType: "payment", AggregateID: e.AggregateID, Type: "Paid", Data: tx.Now()})
+				return err
+			})
+		})
+		opts.Routes = []consumer.Route{pay.OnDead(consumer.Apply("Placed", recordThen("c", succeed)))}
+		opts.Clear = func(context.Context, *store.Tx, int64) error { return nil }
+		f.run(nil, opts)
+		f.appendPlaced("a")
+		time.Sleep(time.Second)
+
+		require.NoError(t, f.db.Update(t.Context(), func(tx *store.Tx) error {
+			_, err := consumer.RequestReset(t.Context(), tx, "c", consumer.ResetRequest{To: "beginning", Force: true}, tx.Now())
+			return err
+		}))
+		time.Sleep(5 * time.Second)
+
+		require.Equal(t, 1, f.count(`outlog_parked WHERE state = 'dead' AND last_error LIKE '%with other content%'`))
+		require.Empty(t, f.effects("c"))
+	})
+
 	for name, fail := range handlerFailures {
 		runInBubble(t, "runs at the next death after it has failed by "+name, func(t *testing.T) {
 			f := newFixture(t)
@@ -88,6 +114,7 @@ func TestOnDead(t *testing.T) {
 
 		for name, route := range map[string]consumer.Route{
 			"Do as the reaction":      do.OnDead(do),
+			"two reactions":           do.OnDead(apply).OnDead(apply),
 			"no reaction":             do.OnDead(consumer.Route{}),
 			"Apply as the receiver":   apply.OnDead(apply),
 			"another type":            do.OnDead(consumer.Apply("Cancelled", ignore)),

@@ -172,3 +172,46 @@ func decoderOf[T any](record outbox.Record) error {
 	_, _, err := event.Define[T]("card", "Charged").Decode(record)
 	return err
 }
+
+func TestUpcasterThatDropsTheRenamedFieldWaits(t *testing.T) {
+	type Charged struct{ N, Cents int }
+	type ChargedV1 struct{ N, Amount int }
+	ctx, n := t.Context(), outlogtest.New(t, with(nil))
+	n.MustAppend(chargedBeforeRename("a", 900))
+	n.MustAppend(event.Define[Charged]("card", "Charged").Event("b", Charged{2, 700}))
+	upgraded := event.Upgrade(event.Define[ChargedV1]("card", "Charged"), 2, func(old ChargedV1) (Charged, error) {
+		return Charged{old.N, old.Amount}, nil
+	})
+	var got []string
+
+	n.Deploy(ctx, with(nil), handle("ledger", collects(upgraded, &got)))
+	n.Drain(ctx)
+
+	require.Equal(t, []string{"{1 900}"}, got)
+	require.Contains(t, fmt.Sprint(n.Health(ctx)), `the field "Cents", which its upcaster drops`)
+}
+
+func TestFieldOfARolledBackReleaseIsNotRenamed(t *testing.T) {
+	withNote := func() outbox.Event {
+		type Charged struct {
+			N, Amount int
+			Note      string `json:",omitempty"`
+		}
+		return event.Define[Charged]("card", "Charged").Event("b", Charged{2, 700, "late"})
+	}
+	type Charged struct {
+		N, Amount int
+		Coupon    string `json:",omitempty"`
+	}
+	ctx, n := t.Context(), outlogtest.New(t, with(nil))
+	for _, appended := range []outbox.Event{chargedBeforeRename("a", 900), withNote(), chargedBeforeRename("c", 500)} {
+		n.MustAppend(appended)
+		n.Deploy(ctx, with(nil))
+	}
+	var got []string
+
+	n.Deploy(ctx, with(nil), handle("ledger", collects(event.Define[Charged]("card", "Charged"), &got)))
+	n.Drain(ctx)
+
+	require.Len(t, got, 3)
+}

@@ -28,7 +28,8 @@ func (n *Node) pauseIfCopy(ctx context.Context) error {
 		return fmt.Errorf("pause the copy of %s: %w", original, err)
 	}
 	n.opts.logger("node").Warn("this log is a copy whose original still exists, so all deliveries are paused",
-		"original", original, "advice", "run `outlog resume` once the original has stopped for good, or the copy has other receivers")
+		"original", original, "advice",
+		"once the original has stopped for good, or the copy has other receivers, run `outlog resume NAME` for each one in `outlog status`")
 	return nil
 }
 

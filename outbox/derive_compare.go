@@ -88,7 +88,7 @@ func compareEvents(old, current decodedEvent, change shapeChange) likeness {
 	diff := payloadDiff{change: change}
 	diff.compare(old.payload, current.payload, old.shape, current.shape)
 	switch {
-	case diff.hasOtherValue, diff.addsKey && diff.dropsKey:
+	case diff.hasOtherValue, diff.addsKey && diff.dropsKey && !diff.dropsField:
 		return otherFact
 	case diff.addsKey, diff.dropsKey, diff.fillsEmptyField, change == fieldsReplaced:
 		return unclear
@@ -102,6 +102,7 @@ type payloadDiff struct {
 
 	hasOtherValue     bool // in a field that both know
 	addsKey, dropsKey bool // Only one payload has the key, and no type shows whether it could have had it.
+	dropsField        bool // A dropped key is none that the current struct could write, so it may be renamed.
 	fillsEmptyField   bool // The upcaster may not have known its value.
 }
 
@@ -153,6 +154,7 @@ func (d *payloadDiff) compareObjects(old, current map[string]any, oldShape, curr
 			d.compareOmitted(oldValue, oldShape[key])
 		default:
 			d.dropsKey = true
+			d.dropsField = d.dropsField || currentShape.IsStruct()
 		}
 	}
 }

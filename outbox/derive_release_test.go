@@ -111,6 +111,7 @@ func TestEventOfAnotherRelease(t *testing.T) {
 		{"rename without a version", paid(first), paid(renamedItem{1, 5}), "refused"},
 		{"field that the upcaster cannot know", v1.Event("7", first), extends.Event("7", extendedItem{1, 5, "EUR"}), "refused"},
 		{"rollback of an upcaster", renames.Event("7", renamedItem{1, 500}), v1.Event("7", first), "refused"},
+		{"rename after a payload without fields", paid(keys{"Line": 1, "Cents": 5}), paid(renamedItem{1, 5}), "refused"},
 		{"further key", paid(keys{"cents": 5}), paid(keys{"cents": 5, "fee": 1}), "refused"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -213,7 +214,8 @@ func TestFieldsAreRecordedOnce(t *testing.T) {
 
 	var rows string
 	require.NoError(t, f.db.Reader().QueryRow(`SELECT group_concat(go_type || fields, ' ' ORDER BY id) FROM outlog_fields`).Scan(&rows))
-	require.Equal(t, `outbox_test.item{"Cents":{},"Line":{"optional":true}} outbox_test.itemWithLine{"Cents":{},"Line":{}}`, rows)
+	require.Equal(t,
+		`outlog/outbox_test.item{"Cents":{},"Line":{"optional":true}} outlog/outbox_test.itemWithLine{"Cents":{},"Line":{}}`, rows)
 }
 
 // BenchmarkRepeatInAnotherForm shows that the cost of an item does not grow with their number.

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -32,24 +33,30 @@ type typedKind struct {
 	goType reflect.Type
 }
 
-// goTypeName returns the name under which a type is recorded, or "" for nil or a struct without a name.
+// goTypeName returns the name under which a type is recorded, or "" for nil or a struct without a name. It has the
+// import path, because the producer's events.Paid and a consumer's need not be one type.
 func goTypeName(t reflect.Type) string {
-	if t == nil {
+	if t == nil || strings.Contains(t.String(), "struct {") {
 		return ""
 	}
-	name := strings.TrimLeft(t.String(), "*")
-	if strings.Contains(name, "struct {") {
-		return ""
+
+	named := t
+	for named.Name() == "" && slices.Contains(containerKinds, named.Kind()) {
+		named = named.Elem()
 	}
-	return name
+	return strings.Replace(shortName(t), named.String(), named.PkgPath()+"."+named.Name(), 1)
 }
+
+var containerKinds = []reflect.Kind{reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map}
+
+func shortName(t reflect.Type) string { return strings.TrimLeft(t.String(), "*") }
 
 // shape returns the fields of the type from which the payload was made, or nil.
 func (e *preparedEvent) shape() shape.Shape { return shape.Encoded(e.goType) }
 
 // shapeRow is a row of outlog_fields.
 type shapeRow struct {
-	goType                   string
+	goType, fields           string
 	firstAfter, resumedAfter int64
 	shape                    func() shape.Shape // It decodes the column once.
 }
@@ -61,8 +68,8 @@ type shapeTable struct {
 	lastID int64
 }
 
-func decodeShape(fields []byte) (decoded shape.Shape) {
-	_ = json.Unmarshal(fields, &decoded) // A damaged row has no fields.
+func decodeShape(fields string) (decoded shape.Shape) {
+	_ = json.Unmarshal([]byte(fields), &decoded) // A damaged row has no fields.
 	return decoded
 }
 
@@ -78,22 +85,23 @@ func readShapes(ctx context.Context, q store.Querier, aggregateType string) (*sh
 	table := &shapeTable{rows: map[payloadKind][]shapeRow{}, named: map[payloadKind]recordedFields{}}
 	add := func(rows *sql.Rows, row *shapeRow) error {
 		var kind payloadKind
-		var fields []byte
 		err := rows.Scan(&table.lastID, &kind.aggregateType, &kind.eventType, &kind.version,
-			&row.goType, &fields, &row.firstAfter, &row.resumedAfter)
+			&row.goType, &row.fields, &row.firstAfter, &row.resumedAfter)
 		if err != nil {
 			return err
 		}
 
+		fields := row.fields
 		row.shape = sync.OnceValue(func() shape.Shape { return decodeShape(fields) })
 		table.rows[kind] = append(table.rows[kind], *row)
-		if row.goType != "" {
-			table.named[kind] = table.named[kind].with(row.goType, fields)
-		}
 		return nil
 	}
 	if _, err := store.All(ctx, q, add, query, args...); err != nil {
 		return nil, fmt.Errorf("read the fields of payloads: %w", err)
+	}
+
+	for kind, rows := range table.rows {
+		table.named[kind] = recordedFieldsOf(rows)
 	}
 	return table, nil
 }

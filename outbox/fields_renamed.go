@@ -2,10 +2,12 @@ package outbox
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 
@@ -16,12 +18,19 @@ import (
 // If the Go type that has appended an event has since lost one field and gained another, its routes would read a
 // stored value as zero. Such an event waits like one of an unknown version.
 
-// recordedFields has a line for each shape with which a named Go type has appended a kind of payload, oldest first:
-// the name, a tab, and the fields. It is a text, so that a Record stays a plain value that tests can compare.
+// recordedFields has a line for each shape with which a named Go type has appended a kind of payload: the name, a tab,
+// and the fields. It is a text, so that a Record stays a plain value that tests can compare.
 type recordedFields string
 
-func (f recordedFields) with(goType string, fields []byte) recordedFields {
-	return f + recordedFields(goType+"\t"+string(fields)+"\n")
+// recordedFieldsOf orders the shapes by when their use last began, so that a rollback counts like a later release.
+func recordedFieldsOf(rows []shapeRow) (recorded recordedFields) {
+	byLastStart := func(a, b shapeRow) int { return cmp.Compare(a.resumedAfter, b.resumedAfter) }
+	for _, row := range slices.SortedStableFunc(slices.Values(rows), byLastStart) {
+		if row.goType != "" {
+			recorded += recordedFields(row.goType + "\t" + row.fields + "\n")
+		}
+	}
+	return recorded
 }
 
 // CheckFields returns ErrUnknownVersion if decoding an event as goType would lose a value to a renamed field. converted
@@ -45,17 +54,27 @@ func (l *Engine) CheckFields(ctx context.Context, tx *store.Tx, stored, converte
 // check is Engine.CheckFields for known fields.
 func (f recordedFields) check(stored, converted *Record, goType reflect.Type) error {
 	renames := f.renamesIn(goType)
-	if len(renames) == 0 || !bytes.Equal(stored.Payload, converted.Payload) { // An upcaster declares the change.
+	if len(renames) == 0 {
 		return nil
 	}
 
-	var payload any
+	var payload, upcast any
 	_ = json.Unmarshal(stored.Payload, &payload) // The route reports invalid JSON.
+	isUpcast := !bytes.Equal(stored.Payload, converted.Payload)
+	if isUpcast {
+		_ = json.Unmarshal(converted.Payload, &upcast)
+	}
+
 	for _, rename := range renames {
-		if rename.Affects(payload) {
+		// An upcaster declares the change. But it also gets the events that have the new field already.
+		if isUpcast && rename.Gained.HasValueIn(payload) && !rename.Gained.HasValueIn(upcast) {
+			return fmt.Errorf("%w: %s was stored with the field %q, which its upcaster drops; convert it from a type that has both %q and %[3]q",
+				ErrUnknownVersion, stored.Type, rename.Gained, rename.Lost)
+		}
+		if !isUpcast && rename.Affects(payload) {
 			return fmt.Errorf("%w: %s was stored with the field %q, but %s now has %q; "+
 				"convert it with event.Upgrade, from a type that has both fields",
-				ErrUnknownVersion, stored.Type, rename.Lost, goTypeName(goType), rename.Gained)
+				ErrUnknownVersion, stored.Type, rename.Lost, shortName(goType), rename.Gained)
 		}
 	}
 	return nil
@@ -81,7 +100,7 @@ func (f recordedFields) renamesIn(goType reflect.Type) []shape.Rename {
 	var recorded []shape.Shape
 	for line := range strings.Lines(string(f)) {
 		if name, fields, _ := strings.Cut(line, "\t"); name == goTypeName(goType) {
-			recorded = append(recorded, decodeShape([]byte(fields)))
+			recorded = append(recorded, decodeShape(fields))
 		}
 	}
 	renames := shape.Decoded(goType).Renames(recorded)

@@ -10,7 +10,8 @@ import (
 // that has started the write without waiting for it has returned by then.
 const maxWaitForOwnHandler = time.Second
 
-var errWaitsForOwnHandler = fmt.Errorf("%w, or context.WithoutCancel if the handler does not wait for this write", ErrNested)
+var errWaitsForOwnHandler = fmt.Errorf(
+	"%w, or context.WithoutCancel without a timeout if the handler does not wait for this write", ErrNested)
 
 // handlerContext is the context of a handler that runs inside a callback. It ends with that handler.
 type handlerContext struct {

@@ -24,7 +24,7 @@ func whyNoResends(ctx context.Context, q store.Querier, name string) (string, er
 		return "", err
 	}
 
-	const advice = "; `outlog targets reset` can move it back"
+	advice := "; `outlog targets reset " + human.ShellQuote(name) + " --to POSITION` can move it back"
 	switch {
 	case !stored.IsResendable:
 		return name + " applies events in the database" + advice, nil

@@ -16,7 +16,13 @@ import (
 // dataDir is the flag of all commands that work on an existing directory.
 type dataDir struct {
 	Dir string `default:"${dir}" predictor:"dir" placeholder:"DIR" help:"Data directory. You can also give the application's SQLite file, or the database of a Go program that embeds outlog (${default})."`
+
+	carrier Program
 }
+
+func (d *dataDir) setCarrier(program Program) { d.carrier = program }
+
+func (d dataDir) hintDir() string { return d.carrier.hintDir(d.Dir) }
 
 func (d dataDir) log() locate.Log { return locate.Log(d.Dir) }
 

@@ -44,7 +44,7 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 	for i := range report.Findings {
 		f := &report.Findings[i]
 		f.Detail = config.Redact(f.Detail)
-		f.Advice = config.Redact(withDirFlag(f.Advice, config.Dir))
+		f.Advice = config.Redact(withDirFlag(f.Advice, carrierOf(ctx).hintDir(config.Dir)))
 	}
 
 	d := doctorDocument{report, readVersions()}

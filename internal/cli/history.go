@@ -42,7 +42,7 @@ func (c *historyCmd) Run(ctx context.Context, out output) error {
 	}
 	if len(list) > limit {
 		list = list[1:]
-		defer out.note(c.Dir, "there are older entries; --limit 0 shows all")
+		defer out.note(c.hintDir(), "there are older entries; --limit 0 shows all")
 	}
 	return writeList(out.Out, c.JSON, list, printHistory)
 }

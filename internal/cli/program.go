@@ -24,6 +24,14 @@ func carrierOf(ctx context.Context) Program {
 	return program
 }
 
+// hintDir returns the directory that advice must name with --dir, or "" if the program supplies it.
+func (p Program) hintDir(dir string) string {
+	if dir == p.Dir {
+		return ""
+	}
+	return dir
+}
+
 // resolveFlag gives kong the value of a flag that the command line lacks.
 func (p Program) resolveFlag(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (any, error) {
 	if value := map[string]string{"dir": p.Dir, "token": p.Token}[flag.Name]; value != "" {

@@ -112,6 +112,8 @@ func applyServiceSettings(ctx context.Context, parsed *kong.Context) error {
 		return nil
 	}
 
+	command.Target.Addr().Interface().(interface{ setCarrier(Program) }).setCarrier(carrierOf(ctx))
+
 	// --dir and --file select the service.
 	dir := findFlag(command, "dir")
 	file := findFlag(command, "file").Target.String()

@@ -42,9 +42,9 @@ func (c *subscriptionsAcceptCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 
-	out.note(c.Dir, "earlier history may arrive: this service handles each event on the stream that it has never read, however old")
+	out.note(c.hintDir(), "earlier history may arrive: this service handles each event on the stream that it has never read, however old")
 	if c.isKnownToBeStopped() {
-		out.note(c.Dir, "the service is not running, so this takes effect at its next start")
+		out.note(c.hintDir(), "the service is not running, so this takes effect at its next start")
 	}
 	return c.writef(out.Out, accepted, "subscription %s: %s\n", c.Name, accepted)
 }

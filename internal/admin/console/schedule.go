@@ -32,5 +32,5 @@ func (a *action) previewRun(context.Context, *store.Engine) error {
 // runNow requests a run of a schedule.
 func (a action) runNow(ctx context.Context, db *store.Engine) (flashMessage, error) {
 	const text = "%s is due. It runs within five seconds, unless its %s is paused, or its previous run has not ended."
-	return successMessage(text, a.Consumer, a.kind), scheduled.RequestRun(ctx, db, a.Consumer)
+	return successMessage(text, a.Consumer, a.kind), scheduled.RequestRun(ctx, db, a.Consumer, a.Reason)
 }

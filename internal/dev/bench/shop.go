@@ -13,6 +13,7 @@ import (
 	"testing/fstest"
 	"time"
 
+	"outlog/internal/base/datadir"
 	"outlog/consumer"
 	"outlog/internal/base/retry"
 	"outlog/node"
@@ -259,5 +260,10 @@ func runConcurrently(goroutines, n int, fn func(i int) error) error {
 	return errors.Join(errs...)
 }
 
-// copyLog copies a data directory that is not in use.
-func copyLog(from, to string) error { return os.CopyFS(to, os.DirFS(from)) }
+// copyLog copies a data directory that is not in use. The copy forgets where it comes from, or it would be paused.
+func copyLog(from, to string) error {
+	if err := os.CopyFS(to, os.DirFS(from)); err != nil {
+		return err
+	}
+	return os.RemoveAll(datadir.LastStart.Of(datadir.Database.In(to)))
+}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"outlog/internal/base/datadir"
 	"outlog/broker"
 	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/retry"
@@ -57,6 +58,10 @@ func (f *faultInjector) startCopy(ctx context.Context, random *rand.Rand) (err e
 	defer clone.Kill()
 	clone.orders = slices.Clone(original.orders)
 	if err := os.CopyFS(clone.dir, os.DirFS(original.dir)); err != nil {
+		return err
+	}
+	// As on another machine, the copy does not find its original, and so is not paused.
+	if err := os.RemoveAll(datadir.LastStart.Of(datadir.Database.In(clone.dir))); err != nil {
 		return err
 	}
 

@@ -112,6 +112,7 @@ func record(t *testing.T) *testkit.Recording {
 	env := []string{recordedDirVariable + "=" + filepath.Join(root, "data"), "GOMAXPROCS=2"}
 	require.NoError(t, testkit.Record(trace, t.Output(), env, os.Args[0]))
 
+	require.NoError(t, os.RemoveAll(filepath.Join(root, "data"))) // Next to its original, a copy would be paused.
 	recording, err := testkit.LoadRecording(trace, root)
 	require.NoError(t, err)
 	return recording

@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/deliver"
+	"outlog/internal/deliver/kind"
 	"outlog/internal/service/check"
 )
 
@@ -37,6 +39,9 @@ func TestInvalidScheduleIsRefusedWithItsLine(t *testing.T) {
 		{"an invalid key of its target", "  a:\n    cron: '@daily'\n    pull: true\n    attempts: 0", ":7:5: schedules.a.attempts: "},
 		{"a target's key without a target", "  a: { cron: '@daily', timeout: 1m }", ":4:3: schedules.a: timeout belongs to a target"},
 		{"the name of a target", "  a: { cron: '@daily', pull: true }\ndeliver:\n  a: { pull: true }", ":4:3: schedules.a: another target has this name"},
+		{"a variable", "  a: { cron: '@daily', command: cp a $BUCKET }", ":4:3: schedules.a: the command runs without a shell"},
+		{"a substitution", "  a:\n    cron: '@daily'\n    command: touch \"$(date +%F).sql\"", "without a shell"},
+		{"a pattern of files", "  a: { cron: '@daily', command: gzip *.db }", "without a shell"},
 		{"only a pattern takes it", "  a: { cron: '@daily' }\ndeliver:\n  b: { pull: true, types: '*' }", ":4:3: schedules.a: nothing does this job"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -47,6 +52,24 @@ func TestInvalidScheduleIsRefusedWithItsLine(t *testing.T) {
 			require.NotContains(t, err.Error(), "deliver.")
 		})
 	}
+}
+
+func TestJobsCommandMayHaveQuotedPatternsAndScripts(t *testing.T) {
+	t.Parallel()
+	_, err := newApp(t).readSchedules(`  a: { cron: "@daily", command: find . -name "*.tmp" -o -name '$a' }
+  b: { cron: "@daily", command: sh -c "gzip $HOME/*.db" }
+`)
+	require.NoError(t, err)
+}
+
+func TestJobIsNotRunAsATest(t *testing.T) {
+	t.Parallel()
+	config, err := newApp(t).readSchedules(`  a: { cron: "@daily", command: go version }` + "\n")
+	require.NoError(t, err)
+
+	_, err = deliver.SendOnce(t.Context(), config.Targets[0], config.Dir, kind.Event{})
+
+	require.ErrorContains(t, err, "`outlog run-now a`")
 }
 
 func TestScheduleWithATargetOfItsOwn(t *testing.T) {

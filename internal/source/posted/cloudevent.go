@@ -295,7 +295,7 @@ func (a attributes) toEvent(data []byte) (e event, err error) {
 			continue // These attributes were handled above.
 		case "id", "source":
 			e.Headers["ce-"+name] = value
-		case "notbefore":
+		case "notbefore", "notBefore": // The second is the Node client's spelling.
 			err = a.copyTime(name, outbox.NotBefore, e.Headers)
 		case "outlogsupersedes":
 			err = a.copyTime(name, ownheader.Supersedes, e.Headers)
