@@ -48,6 +48,7 @@ type billing struct {
 // open opens the node, and leaves it to the caller to start it.
 func (b *billing) open(ctx context.Context) (err error) {
 	b.opts.NoBroker, b.opts.Logger = true, slog.New(slog.DiscardHandler)
+	b.opts.InboxWindow = -1 // The checks read the inbox, and two restores skip more positions than the default keeps.
 	if b.Node, err = node.Open(ctx, b.opts); err != nil {
 		return err
 	}
