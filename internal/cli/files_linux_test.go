@@ -118,7 +118,7 @@ func TestBackupNeedsFreeSpace(t *testing.T) {
 // much it writes, if the running service leaves checkpoints to another program.
 func TestWritersRespectExternalCheckpoint(t *testing.T) {
 	dir := t.TempDir()
-	d := dataDir{dir}
+	d := dataDir{Dir: dir}
 	createUsedDir(t, dir, func(string) {})
 	written := func() int64 {
 		db, err := d.log().OpenWriter(t.Context())

@@ -13,8 +13,8 @@ import (
 	"testing/fstest"
 	"time"
 
-	"outlog/internal/base/datadir"
 	"outlog/consumer"
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/retry"
 	"outlog/node"
 	"outlog/outbox"

@@ -14,9 +14,9 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
-	"outlog/internal/base/datadir"
 	"outlog/broker"
 	"outlog/internal/admin/serviceclient"
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/retry"
 	"outlog/internal/cli/terminal"
 	"outlog/node"

@@ -8,7 +8,6 @@ import (
 
 	"modernc.org/libc"
 	sqlite3 "modernc.org/sqlite/lib"
-
 )
 
 // counts has an amount for each of kinds.
