@@ -26,6 +26,7 @@ func TestShapeHasTheKeysOfEncodingJSON(t *testing.T) {
 		note    `json:"note"`
 		Name    string
 		Skipped int `json:"-"`
+		//lint:ignore SA5008 encoding/json names this field "-".
 		Dash    int `json:"-,"`
 		private int
 	}
