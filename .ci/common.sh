@@ -81,7 +81,7 @@ python_tools() {
 }
 
 # node_client builds a copy of clients/node, and prints its directory. Its node_modules also
-# has the client itself. SQLite is compiled without optimization, which saves two minutes.
+# has the client itself.
 node_client() {
   local dir
   dir=$tools/node-$(cksum <clients/node/package-lock.json | cut -d ' ' -f 1)
@@ -90,23 +90,21 @@ node_client() {
   (cd clients/node && sources . | tar -cf - -T -) | tar -C "$dir" -xf -
   if [[ ! -e $dir/node_modules/outlog ]]; then
     npm ci --prefix "$dir" --ignore-scripts --no-audit --no-fund >&2 &&
-      CFLAGS=-O0 CXXFLAGS=-O0 npm rebuild --prefix "$dir" better-sqlite3 >&2 &&
       ln -s .. "$dir/node_modules/outlog" || return
   fi
   npm run --prefix "$dir" --silent build >&2 && echo "$dir"
 }
 
-# npm_packages CLIENT PACKAGE@VERSION… installs packages once, and prints their node_modules. No install
-# script runs, so better-sqlite3 gets the SQLite that node_client has compiled in CLIENT.
+# npm_packages PACKAGE@VERSION… installs packages once, and prints their node_modules. No install script
+# runs, so all get the release of better-sqlite3 that includes its binaries.
 npm_packages() {
-  local client=$1 dir
-  shift
+  local dir
   dir=$tools/npm-$(echo "$*" | cksum | cut -d ' ' -f 1)
   if [[ ! -e $dir/installed ]]; then
     mkdir -p "$dir"
-    echo '{"overrides": {"better-sqlite3": "12.11.1"}}' >"$dir/package.json"
-    npm install --prefix "$dir" --no-audit --no-fund --silent --save-exact --ignore-scripts better-sqlite3@12.11.1 "$@" >&2 &&
-      cp -r "$client/node_modules/better-sqlite3/build" "$dir/node_modules/better-sqlite3" && touch "$dir/installed" || return
+    echo '{"overrides": {"better-sqlite3": "13.3.0"}}' >"$dir/package.json"
+    npm install --prefix "$dir" --no-audit --no-fund --silent --save-exact --ignore-scripts better-sqlite3@13.3.0 "$@" >&2 &&
+      touch "$dir/installed" || return
   fi
   echo "$dir/node_modules"
 }

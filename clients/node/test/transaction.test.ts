@@ -1,13 +1,12 @@
 import assert from 'node:assert/strict'
-import { createRequire, isBuiltin } from 'node:module'
+import { DatabaseSync } from 'node:sqlite'
 import { test } from 'node:test'
 import Database from 'better-sqlite3'
 import { once, transaction } from 'outlog'
 
 type DB = Database.Database
 
-const require = createRequire(import.meta.url)
-const NodeSQLite = isBuiltin('node:sqlite') ? (require('node:sqlite') as { DatabaseSync: typeof Database }).DatabaseSync : undefined
+const NodeSQLite = DatabaseSync as unknown as typeof Database
 
 const outage = new Error('the carrier is down')
 
@@ -101,8 +100,8 @@ const behaviours: Record<string, (db: DB) => void> = {
 
 for (const [library, Driver] of Object.entries({ 'better-sqlite3': Database, 'node:sqlite': NodeSQLite })) {
   for (const [name, check] of Object.entries(behaviours)) {
-    test(`${library}: transaction ${name}`, { skip: !Driver }, (t) => {
-      const db = new Driver!(':memory:')
+    test(`${library}: transaction ${name}`, (t) => {
+      const db = new Driver(':memory:')
       t.after(() => db.close())
       db.exec('CREATE TABLE done (id INTEGER PRIMARY KEY, parent REFERENCES done DEFERRABLE INITIALLY DEFERRED)')
 

@@ -3,11 +3,9 @@ package fastjson
 
 import (
 	"encoding/json"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"time"
-
-	jsonv2 "github.com/go-json-experiment/json"
-	jsonv1 "github.com/go-json-experiment/json/v1"
 )
 
 // Unmarshal does what json.Unmarshal does for a zero value, in less than half the time. It tries the
@@ -22,9 +20,9 @@ func Unmarshal[T any](payload []byte, data *T) error {
 }
 
 var encodingJSONRules = jsonv2.JoinOptions(
-	jsonv1.DefaultOptionsV1(),
-	jsonv1.ReportErrorsWithLegacySemantics(false), // It would read each payload twice.
-	jsonv1.StringifyWithLegacySemantics(false),    // It would accept "NaN" as a number.
+	json.DefaultOptionsV1(),
+	json.ReportErrorsWithLegacySemantics(false), // It would read each payload twice.
+	json.StringifyWithLegacySemantics(false),    // It would accept "NaN" as a number.
 	jsonv2.WithUnmarshalers(jsonv2.JoinUnmarshalers(
 		jsonv2.UnmarshalFunc(func([]byte, *json.Number) error { return errNumber }),
 		jsonv2.UnmarshalFunc(func(b []byte, t *time.Time) error { return t.UnmarshalJSON(b) }),

@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	jsonv1 "github.com/go-json-experiment/json/v1"
 	"github.com/stretchr/testify/require"
 )
 
@@ -58,7 +57,6 @@ func FuzzUnmarshal(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, name string, value []byte) {
-		require.Equal(t, json.Valid(value), jsonv1.Valid(value), "Append relies on it")
 		sameAsStandard[any](t, value)
 		sameAsStandard[everyKind](t, value)
 		for _, form := range []string{`{%q:%s}`, `{%q:%s,%[1]q:null}`, `{%q:{"a":{"e":3},"k":4},%[1]q:%s}`} {
@@ -77,7 +75,7 @@ func sameAsStandard[T any](t *testing.T, payload []byte) {
 	}
 }
 
-// replaceNaNs makes a decoded value equal to itself. From Go 1.27 on, a quoted number may be "NaN".
+// replaceNaNs makes a decoded value equal to itself. A quoted number may be "NaN".
 func replaceNaNs(decoded any) {
 	value, _ := decoded.(*everyKind)
 	if value == nil {

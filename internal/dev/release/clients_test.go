@@ -110,7 +110,7 @@ func followPython(t *testing.T, release string) {
 }
 
 // followNode installs the two packages and runs the test of clients/node/README.md. It borrows the
-// compiled better-sqlite3 from OUTLOG_TEST_NODE_MODULES.
+// better-sqlite3 from OUTLOG_TEST_NODE_MODULES.
 func followNode(t *testing.T, release string) {
 	modules := os.Getenv("OUTLOG_TEST_NODE_MODULES")
 	if modules == "" {

@@ -45,7 +45,7 @@ func (b *binary) writeClientPackage(work, out string) error {
 		cmd := exec.Command("npm", args...)
 		cmd.Dir = dir
 		if text, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("compile the npm package, which requires Node 20 or later: npm %s: %w: %s", args[0], err, text)
+			return fmt.Errorf("compile the npm package, which requires Node 26 or later: npm %s: %w: %s", args[0], err, text)
 		}
 	}
 	delete(manifest, "scripts")

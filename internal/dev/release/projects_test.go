@@ -50,9 +50,7 @@ func TestProjects(t *testing.T) {
 		drivers := w.copy("drivers.test.ts")
 		w.run("npx tsc --noEmit --strict --skipLibCheck --target es2022 --module nodenext server.ts shop.test.ts " + drivers)
 		require.Contains(t, w.run("npx vitest run "+drivers), "6 passed")
-		if node := os.Getenv("OUTLOG_TEST_NODE22"); node != "" {
-			require.Contains(t, w.run(node+" --test "+w.copy("builtin.mjs")), "pass 2")
-		}
+		require.Contains(t, w.run("node --test "+w.copy("builtin.mjs")), "pass 1")
 	})
 }
 

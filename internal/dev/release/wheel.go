@@ -10,14 +10,14 @@ import (
 )
 
 // wheelPlatforms are the platform tags of the wheels. The Linux binaries are static, so they
-// run with both glibc and musl. Go 1.26 requires macOS 12.
+// run with both glibc and musl. Go 1.27 requires macOS 13.
 var wheelPlatforms = map[string]string{
 	"linux/amd64":   "manylinux_2_17_x86_64.musllinux_1_1_x86_64",
 	"linux/arm64":   "manylinux_2_17_aarch64.musllinux_1_1_aarch64",
 	"linux/arm":     "linux_armv6l.manylinux_2_17_armv7l.musllinux_1_1_armv7l",
 	"linux/386":     "manylinux_2_17_i686.musllinux_1_1_i686",
-	"darwin/arm64":  "macosx_12_0_arm64",
-	"darwin/amd64":  "macosx_12_0_x86_64",
+	"darwin/arm64":  "macosx_13_0_arm64",
+	"darwin/amd64":  "macosx_13_0_x86_64",
 	"windows/amd64": "win_amd64",
 }
 
