@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/url"
 	"sync"
 	"sync/atomic"
@@ -48,9 +49,7 @@ func TestThen(t *testing.T) {
 	})
 
 	failures := map[string]func() error{"nil pointer": func() error { return (*url.Error)(nil) }}
-	for name, fail := range handlerFailures {
-		failures[name] = fail
-	}
+	maps.Copy(failures, handlerFailures)
 	for name, fail := range failures {
 		runInBubble(t, "undoes a record that fails by "+name+", and calls the handler again", func(t *testing.T) {
 			f := newFixture(t)

@@ -22,11 +22,11 @@ func TestErrorLine(t *testing.T) {
 	wrap := func(err error) error { return fmt.Errorf("open it: %w", err) }
 	for want, err := range map[string]error{
 		"open it: no database here; `outlog run` creates one, and --dir selects another directory": wrap(store.ErrMissing),
-		"open it: not an outlog database":                                     wrap(store.ErrForeign), // those say it themselves
-		"open it: no such event; `outlog events` lists the events in the log": wrap(outbox.ErrNotFound),
-		"open it: database unavailable; " + health.AdviceDisk:                 wrap(store.ErrUnavailable),
-		"open it: read-only file system; " + health.AdviceReadOnly:            wrap(syscall.EROFS),
-		"open it: permission denied; " + health.AdviceOwner:                   wrap(syscall.EACCES),
+		"open it: not an outlog database":                                                                                                  wrap(store.ErrForeign), // those say it themselves
+		"open it: no such event; `outlog events` lists the events in the log":                                                              wrap(outbox.ErrNotFound),
+		"open it: database unavailable; " + health.AdviceDisk:                                                                              wrap(store.ErrUnavailable),
+		"open it: read-only file system; " + health.AdviceReadOnly:                                                                         wrap(syscall.EROFS),
+		"open it: permission denied; " + health.AdviceOwner:                                                                                wrap(syscall.EACCES),
 		"open it: insecure listener; set the token with --nats-token or its variable, and the certificate with --nats-cert and --nats-key": wrap(broker.ErrInsecure),
 		"one; two; three": errors.Join(errors.New("one\ntwo"), errors.New("three")),
 		"":                wrap(&fs.PathError{Op: "write", Path: "/dev/stdout", Err: syscall.EPIPE}),

@@ -56,7 +56,7 @@ func TestGuessesAndTyposGetASuggestion(t *testing.T) {
 func TestUnrelatedWordsGetTheListOfCommands(t *testing.T) {
 	t.Chdir(t.TempDir())
 	help := call(t, t.Context(), "--help").stdout
-	for _, word := range strings.Fields("nonsense clean print trip try parse edit del discover rm read") {
+	for word := range strings.FieldsSeq("nonsense clean print trip try parse edit del discover rm read") {
 		usage, message := wrongUsage(t, word)
 		assert.Equal(t, "unknown command "+word, message)
 		assert.Equal(t, help, usage, word)
@@ -81,7 +81,7 @@ func TestSynonymsAreNotAliases(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for _, synonym := range commandSynonyms {
 		want := cmp.Or(synonym.Advice, "did you mean "+synonym.Word+"?")
-		for _, guess := range strings.Fields(synonym.Guesses) {
+		for guess := range strings.FieldsSeq(synonym.Guesses) {
 			_, message := wrongUsage(t, guess)
 			assert.Equal(t, "unknown command "+guess+"; "+want, message)
 		}

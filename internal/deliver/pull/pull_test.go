@@ -340,7 +340,7 @@ func TestLeasedEventsCostNoMemory(t *testing.T) {
 		answered := make(chan []string)
 		go func() { got, _ := f.pull(t, "?max=100"); answered <- got }()
 		var documents []weak.Pointer[byte]
-		for i := 0; i < 100; i++ {
+		for i := range 100 {
 			if synctest.Wait(); f.Capacity() == 0 {
 				break
 			}

@@ -77,7 +77,7 @@ func (n Options) Validate() error {
 
 // Hosts returns the host:port of each server in n.URL. The result is safe to show in messages.
 func (n Options) Hosts() (hosts []string, err error) {
-	for _, s := range strings.Split(n.URL, ",") {
+	for s := range strings.SplitSeq(n.URL, ",") {
 		u, err := url.Parse(strings.TrimSpace(s))
 		if err != nil {
 			return nil, ErrInvalidOption // The original error would reveal the password.
@@ -93,7 +93,7 @@ func (n Options) Hosts() (hosts []string, err error) {
 // exposesSecret reports whether n.URL would send a token or password to another machine without
 // TLS.
 func (n Options) exposesSecret() bool {
-	for _, s := range strings.Split(n.URL, ",") {
+	for s := range strings.SplitSeq(n.URL, ",") {
 		u, err := url.Parse(strings.TrimSpace(s))
 		if err != nil {
 			continue
