@@ -64,12 +64,7 @@ def _flatten($depth): flatten($depth); def flatten($depth): _fits | _flatten($de
 def _join($s): join($s); def join($s): _repeats($s; length) | _fits | _join($s);
 def _tojson: tojson; def tojson: _fits | _tojson;
 def _tostring: tostring; def tostring: _fits | _tostring;
-def _csv: _tocsv; def _tocsv: _fits | _csv;
-def _tsv: _totsv; def _totsv: _fits | _tsv;
-def _html: _tohtml; def _tohtml: _fits | _html;
-def _uri: _touri; def _touri: _fits | _uri;
-def _sh: _tosh; def _tosh: _fits | _sh;
-def _base64: _tobase64; def _tobase64: _fits | _base64;
+def _format($name): format($name); def format($name): _fits | _format($name);
 def _put($path; $v): setpath($path; $v); def setpath($path; $v): _put($path | _indexes; $v);
 def _times(l; r): r as $r | l as $l | _repeats($l; $r) | _repeats($r; $l) | $l * $r;
 def _scale(path; r): r as $r | path |= _times(.; $r);
@@ -139,6 +134,8 @@ func guardOperators(node any, inAssignmentTarget bool) {
 		index.Start = &gojq.Query{Left: index.Start, Op: gojq.OpPipe, Right: &gojq.Query{Term: callTerm("_indexes")}}
 	}
 
+	guardFormats(node)
+
 	// Multiplying a string repeats it.
 	if isQuery {
 		switch query.Op {
@@ -146,6 +143,25 @@ func guardOperators(node any, inAssignmentTarget bool) {
 			*query = gojq.Query{FuncDefs: query.FuncDefs, Term: callTerm("_times", query.Left, query.Right)}
 		case gojq.OpUpdateMul:
 			*query = gojq.Query{FuncDefs: query.FuncDefs, Term: callTerm("_scale", query.Left, query.Right)}
+		}
+	}
+}
+
+// guardFormats checks the input of a format such as @csv, and of each interpolation in a string. Those call
+// gojq's own functions, which cannot be redefined.
+func guardFormats(node any) {
+	switch node := node.(type) {
+	case *gojq.Term:
+		if node.Type == gojq.TermTypeFormat && node.Str == nil {
+			guarded := pipeTerm(callTerm("_fits"), &gojq.Term{Type: gojq.TermTypeFormat, Format: node.Format})
+			guarded.SuffixList = node.SuffixList
+			*node = *guarded
+		}
+	case *gojq.String:
+		for _, part := range node.Queries {
+			if part.Term.Str == nil {
+				part.Term = pipeTerm(part.Term, callTerm("_fits"))
+			}
 		}
 	}
 }
