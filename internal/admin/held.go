@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"outlog/internal/engine/deploy"
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -27,6 +28,8 @@ func (s Selector) findOvertakings(ctx context.Context, db *store.Engine) (deploy
 			return deploy.Overtakings{}, err
 		}
 	}
+
+	dispatch.Flush(ctx, db) // The latest successes may be only in memory.
 	return deploy.FindOvertakings(ctx, db.Reader(), s.Consumer)
 }
 
