@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jmoiron/sqlx"
 	"github.com/stretchr/testify/require"
@@ -163,6 +164,38 @@ func TestAppendInTheTransactionOf(t *testing.T) {
 			n.Applied("parcels", placed("kept"), once)
 			require.Equal(t, []string{"again", "kept", "once"}, ids(t, n.Store().Reader(), `SELECT id FROM orders ORDER BY id`))
 			require.Equal(t, []string{"kept", "once"}, ids(t, n.Store().Reader(), `SELECT order_id FROM parcels ORDER BY order_id`))
+		})
+	}
+}
+
+// TestHandlersTimersInTheTransactionOf runs the statements that a plain event does not need.
+func TestHandlersTimersInTheTransactionOf(t *testing.T) {
+	type visit struct{ Doctor string }
+
+	for name, place := range libraries {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := outlogtest.New(t, outlogtest.Schema(`CREATE TABLE orders (id TEXT PRIMARY KEY, qty INTEGER) STRICT`))
+			db := n.Store().OpenSQL()
+			defer db.Close()
+			booked := outbox.Event{AggregateType: "visit", AggregateID: "1", Type: "Booked", Data: visit{"Ada"}}
+			n.MustAppend(booked)
+			input, err := n.Log().Read(t.Context(), 0, outbox.Page{})
+			require.NoError(t, err)
+
+			reminder := outbox.Event{AggregateType: "visit", AggregateID: "1", Type: "Due", Data: visit{"Ada"}, NotBefore: time.Now().Add(time.Hour)}
+			moved := reminder
+			moved.NotBefore, moved.Supersedes = reminder.NotBefore.Add(time.Hour), true
+			for _, attempt := range []string{"first", "retry"} {
+				ctx := outbox.WithInput(t.Context(), "visits", &input[0])
+				require.NoError(t, place(ctx, db, order{ID: attempt}, func(tx outbox.Execer) error {
+					_, err := n.Append(ctx, tx, booked, reminder, moved)
+					return err
+				}))
+			}
+
+			require.Len(t, ids(t, n.Store().Reader(), `SELECT event_id FROM outbox`), 2)
+			require.Len(t, ids(t, n.Store().Reader(), `SELECT event_id FROM outlog_timers WHERE cancelled_at IS NULL`), 1)
 		})
 	}
 }
