@@ -112,6 +112,7 @@ func (l *ledger) pay(count int) {
 			l.node.MustAppend(l.eventOf(p, p.version))
 		}
 		l.payments = append(l.payments, p)
+		time.Sleep(time.Until(p.notBefore)) // Until it is due, a later event may overtake it.
 
 		if old := l.payments[l.random.IntN(len(l.payments))]; old.version > 0 && old.version <= l.release {
 			version := old.version + l.random.IntN(l.release-old.version+1)
