@@ -179,6 +179,7 @@ func (s *shop) loseUnreadEvents() {
 	lost := s.place(3)
 	s.surviving = s.surviving[:len(s.surviving)-len(lost)]
 	awaitReserved(lost)
+	s.orders.awaitTimers()
 	s.orders.prune()
 	awaitReserved(s.place(1)) // So inventory has read all that was pruned.
 	deleteStream(s.t, s.cluster.admin, "orders")
