@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/base/datadir"
 	"outlog/internal/base/retry"
+	"outlog/internal/maintenance/laststart"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -265,5 +265,5 @@ func copyLog(from, to string) error {
 	if err := os.CopyFS(to, os.DirFS(from)); err != nil {
 		return err
 	}
-	return os.RemoveAll(datadir.LastStart.Of(datadir.Database.In(to)))
+	return os.RemoveAll(laststart.Path(node.DatabasePath(to)))
 }

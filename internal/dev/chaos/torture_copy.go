@@ -16,9 +16,9 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/admin/serviceclient"
-	"outlog/internal/base/datadir"
 	"outlog/internal/base/retry"
 	"outlog/internal/cli/terminal"
+	"outlog/internal/maintenance/laststart"
 	"outlog/node"
 )
 
@@ -61,7 +61,7 @@ func (f *faultInjector) startCopy(ctx context.Context, random *rand.Rand) (err e
 		return err
 	}
 	// As on another machine, the copy does not find its original, and so is not paused.
-	if err := os.RemoveAll(datadir.LastStart.Of(datadir.Database.In(clone.dir))); err != nil {
+	if err := os.RemoveAll(laststart.Path(node.DatabasePath(clone.dir))); err != nil {
 		return err
 	}
 
