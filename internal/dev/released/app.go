@@ -104,8 +104,14 @@
 //	routes.tar.gz         a Go program after the three RouteReleases
 //	types.tar.gz          an application's folder after the three TypeReleases
 //
-// All of it is written by ./write in a clone of that version. The latest one, 03c139e3 (0.13), has
-// format 14 of the log, format 12 of the intake, format 4 of headquarters,
+// From 0.14 on, a version also has:
+//
+//	payments.tar.gz  a Go program after a split, with the records and receipts of Then and OnDead
+//	moves.tar.gz     an application's folder after the two MoveReleases, with a dead event, a backlog and a reminder
+//	replica.tar.gz   an application's folder, and its replica in the folder bucket
+//
+// All of it is written by ./write in a clone of that version. The latest one, 189138c4 (0.14), has
+// format 18 of the log, format 13 of the intake, format 4 of headquarters,
 // format 2 of the orders and format 1 of subscriptions.
 //
 // Additions are allowed. A missing or changed item fails the tests. A new release adds a

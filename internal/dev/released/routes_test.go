@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/private"
@@ -63,6 +64,11 @@ func (p *upgradedProgram) texts(query string, args ...any) []string {
 	return queryTexts(p, p.node.Store().Reader(), query, args...)
 }
 
+// requireEventually waits until a query returns some texts.
+func (p *upgradedProgram) requireEventually(query string, want ...string) {
+	require.EventuallyWithT(p, func(c *assert.CollectT) { assert.Equal(c, want, p.texts(query)) }, testkit.Limit, 10*time.Millisecond)
+}
+
 // handled returns what the current release has handled, as "CONSUMER NAME".
 func (p *upgradedProgram) handled() []string {
 	return p.texts(`SELECT consumer || ' ' || name FROM handled WHERE n > ? ORDER BY consumer, n`, p.handledBefore)
@@ -85,10 +91,11 @@ func TestRoutesSurviveTheUpgrade(t *testing.T) {
 		p.release(last...)
 		require.ErrorContains(t, p.drain(), "billing is new, and waits because it would repeat events that invoices has finished")
 		require.Empty(t, p.handled())
-		require.Equal(t, []string{
-			"shop aside-1 route removed", "shop dead-1", "shop gap-1 route absent",
-			"shop overtaken-1 route removed", "shop reminder-1 route removed",
-		}, p.texts(heldEvents))
+		wantHeld := []string{"shop aside-1 route removed", "shop dead-1", "shop gap-1 route absent", "shop overtaken-1 route removed"}
+		if !hasTimers(version) {
+			wantHeld = append(wantHeld, "shop reminder-1 route removed")
+		}
+		require.Equal(t, wantHeld, p.texts(heldEvents))
 
 		// The removed route and the missing consumer return, and the one that waits gets its former name.
 		shop.Types = []string{"Placed", "Refunded", "Shipped"}
@@ -118,6 +125,7 @@ func TestUpgradeDropsColumnsNextToABrokenView(t *testing.T) {
 func TestRouteThatWasRemovedBeforeTheUpgradeMoves(t *testing.T) {
 	last := RouteReleases[len(RouteReleases)-1]
 	const awaitingTimers = `SELECT consumer FROM outlog_parked WHERE consumer <> 'relay' AND ` + parked.AwaitsTimer
+	const takingTimers = `SELECT consumer FROM outlog_timer_readers WHERE has_route AND NOT is_skipped`
 
 	refunds := Consumer{Name: "refunds", Formerly: "shop", Types: []string{"Refunded"}}
 
@@ -129,7 +137,7 @@ func TestRouteThatWasRemovedBeforeTheUpgradeMoves(t *testing.T) {
 		require.NoError(t, p.drain())
 		require.Equal(t, []string{"refunds aside-1", "refunds overtaken-1"}, p.handled())
 		require.Equal(t, []string{"refunds absent-1 route absent", "refunds dead-1", "shop gap-1 route absent"}, p.texts(heldEvents))
-		require.Equal(t, []string{"refunds"}, p.texts(awaitingTimers), "the reminder has moved")
+		require.Equal(t, []string{"refunds"}, p.texts(ifTimers(version, takingTimers, awaitingTimers)), "the reminder has moved")
 	})
 }
 
@@ -138,6 +146,9 @@ func TestTypesSurviveTheUpgrade(t *testing.T) {
 		receiver := NewReceiver(t, nil /* failures */)
 		in := currentInstallation(t, unpack(t, version, "types")).Sending(receiver)
 		stayInPlace(t, in)
+		if hasTimers(version) {
+			keepRemindersPending(in)
+		}
 		runOnce := func(config string) (arrived []string) {
 			before := len(receiver.Arrivals())
 			in.Write("outlog.yaml", config)
@@ -150,20 +161,20 @@ func TestTypesSurviveTheUpgrade(t *testing.T) {
 		unchanged := TypeReleases[len(TypeReleases)-1]
 
 		require.Empty(t, runOnce(unchanged))
-		require.Equal(t, []string{
-			"crm aside-1 route removed", "crm dead-1", "crm gap-1 route absent", "crm moved-1 route removed",
-			"crm overtaken-1 route removed", "crm reminder-1 route removed", "crm untaken-1 route absent",
-		}, readHeld(in))
+		require.ElementsMatch(t, append(
+			ifTimers(version, nil, []string{"crm moved-1 route removed", "crm reminder-1 route removed"}),
+			"crm aside-1 route removed", "crm dead-1", "crm gap-1 route absent", "crm overtaken-1 route removed", "crm untaken-1 route absent",
+		), readHeld(in))
 		status, _ := in.Try("status")
 		require.Contains(t, status, "audit is no longer configured, and keeps 1 waiting event")
 
 		in.Do("resume audit")
 		returned := TypesConfig("crm: Placed, Refunded, Shipped, Welcomed", "bulk: Invoiced", "picky: Offered, Reminded", "audit: Audited")
 		require.ElementsMatch(t, []string{"crm aside-1", "audit backlog-1"}, runOnce(returned))
-		require.Equal(t, []string{
-			"crm absent-1 route absent", "crm dead-1", "crm gap-1 route absent", "crm moved-1 route removed",
-			"crm overtaken-1 overtaken", "crm untaken-1 route absent",
-		}, readHeld(in))
+		require.ElementsMatch(t, append(
+			ifTimers(version, nil, []string{"crm moved-1 route removed"}),
+			"crm absent-1 route absent", "crm dead-1", "crm gap-1 route absent", "crm overtaken-1 overtaken", "crm untaken-1 route absent",
+		), readHeld(in))
 		in.Do("verify")
 	})
 }
@@ -175,7 +186,7 @@ func TestFormerlyAfterAnEarlierChangeOfTypes(t *testing.T) {
 		WHERE name = 'picky'`
 
 	check := func(change string) string {
-		in := currentInstallation(t, unpack(t, "testdata/03c139e3", "types")).Sending(NewReceiver(t, nil /* failures */))
+		in := currentInstallation(t, unpack(t, lastWithoutTimers, "types")).Sending(NewReceiver(t, nil /* failures */))
 		in.Exec(logFile, change)
 		in.migrateRunLog()
 		in.Write("outlog.yaml", TypesConfig("crm: Placed, Shipped, Welcomed", "bulk: Invoiced", "picky formerly crm: Offered, Reminded"))

@@ -32,7 +32,9 @@ func TestProgramsRemindersSurviveTheUpgrade(t *testing.T) {
 			Dir: unpack(t, version, "timers-mirror"), Now: original.clock.now, Mirror: mirror.Options{Log: n.Log().ID()},
 			NATS: broker.NATS{URL: "nats://outlog:" + token + "@" + n.Broker().Listening()},
 		})
-		const appliedBefore = "cancelled/2 early/1 last/1"
+		appliedBefore := ifTimers(version, "blocking/1 cancelled/1 early/1 last/1", "cancelled/2 early/1 last/1")
+		cancelled := ifTimers(version, " pending/1", " pending/2") // A reminder outside the log has no version.
+		unblocked := ifTimers(version, " blocking/2", " blocking/1 blocking/2")
 		requireEffects := func(want string) {
 			t.Helper()
 			for _, each := range []*node.Node{n, m} {
@@ -52,16 +54,16 @@ func TestProgramsRemindersSurviveTheUpgrade(t *testing.T) {
 		}
 		_, err := AppendAll(t.Context(), n, change("pending", 0), change("moved", time.Hour))
 		require.NoError(t, err)
-		requireEffects("overdue/1 pending/2")
+		requireEffects("overdue/1" + cancelled)
 
-		blocking := query[string](t, n, `SELECT event_id FROM outbox WHERE aggregate_id = 'blocking' AND aggregate_version = 1`)
+		blocking := query[string](t, n, `SELECT event_id FROM outlog_timers WHERE aggregate_id = 'blocking'`)
 		_, err = admin.Retry(t.Context(), n.Store().Engine(), admin.Selector{EventID: blocking}, "")
 		require.NoError(t, err)
-		requireEffects("overdue/1 pending/2 blocking/1 blocking/2")
+		requireEffects("overdue/1" + cancelled + unblocked)
 
 		original.clock.ahead.Store(int64(2 * outbox.MaxDelay))
 		drain(t, n)
-		requireEffects("overdue/1 pending/2 blocking/1 blocking/2 moved/3")
+		requireEffects("overdue/1" + cancelled + unblocked + ifTimers(version, " moved/1", " moved/3"))
 		requireWhole(t, n, original)
 	})
 }
@@ -92,7 +94,7 @@ func keepRemindersPending(in Installation) {
 }
 
 // changeReminders moves, cancels and sends a stored reminder, and requires what then arrives at a target.
-func changeReminders(in Installation, receiver *Receiver, target, flags string, alsoWanted ...string) {
+func changeReminders(in Installation, version string, receiver *Receiver, target, flags string) {
 	const insert = `
 		INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, headers)
 		VALUES ('order', ?, 'Reminded', json_object('name', ?), json_patch(json_object('outlog_supersedes', unixepoch()), ?))`
@@ -100,14 +102,26 @@ func changeReminders(in Installation, receiver *Receiver, target, flags string, 
 	in.Until("the overdue reminder has arrived", receiver.Has(target, "overdue-1"))
 	in.Exec("app.db", insert, "pending", "pending-2", `{}`)
 	in.Exec("app.db", insert, "moved", "moved-3", `{"not_before":"`+time.Now().Add(time.Second).UTC().Format(time.RFC3339)+`"}`)
-	in.Do("retry " + in.Explain("order/blocking" + flags)[0].EventID + flags)
+	in.Do("retry " + reminderOf(in, "blocking") + flags)
 	in.Emit("Reminded", "cancelled-3")
 
-	want := append([]string{"overdue-1", "pending-2", "moved-3", "blocking-1", "blocking-2", "cancelled-3"}, alsoWanted...)
+	want := []string{"overdue-1", "pending-2", "moved-3", "blocking-1", "cancelled-3"}
+	if !hasTimers(version) {
+		want = append(want, "blocking-2")
+	}
 	in.Until("the target has caught up", receiver.Has(target, want...))
 	got := namesAt(receiver, target)
 	require.ElementsMatch(in.T, want, got)
-	require.Less(in.T, slices.Index(got, "blocking-1"), slices.Index(got, "blocking-2"))
+	if !hasTimers(version) {
+		require.Less(in.T, slices.Index(got, "blocking-1"), slices.Index(got, "blocking-2"))
+	}
+}
+
+// reminderOf returns the id of an aggregate's reminder in a migrated log.
+func reminderOf(in Installation, aggregate string) string {
+	db := in.Open(logFile)
+	defer db.Close()
+	return queryTexts(in.T, db, `SELECT event_id FROM outlog_timers WHERE aggregate_id = ?`, aggregate)[0]
 }
 
 func namesAt(receiver *Receiver, target string) (names []string) {
@@ -128,14 +142,17 @@ func TestRunsRemindersSurviveTheUpgrade(t *testing.T) {
 
 		in.Exec(logFile, `UPDATE outlog_timers SET due_at = ? WHERE aggregate_id = 'blocking'`, time.Now().Add(48*time.Hour).UnixMicro())
 		const blocked = "crm has events that will wait for more than a day behind a reminder"
-		require.Contains(t, in.Do("status"), blocked)
+		require.Equal(t, !hasTimers(version), strings.Contains(in.Do("status"), blocked))
 
 		service := in.Start("run")
-		changeReminders(in, receiver, "crm", "")
+		changeReminders(in, version, receiver, "crm", "")
 
 		// The paused target has read none of them.
 		in.Do("resume audit")
 		want := append(namesAt(receiver, "crm"), "cancelled-2", "early-1", "last-1")
+		if hasTimers(version) {
+			want = append(want, "blocking-2")
+		}
 		in.Until("audit has caught up", receiver.Has("audit", want...))
 		service.Stop()
 		require.ElementsMatch(t, want, namesAt(receiver, "audit"))
@@ -152,7 +169,7 @@ func TestSitesRemindersSurviveTheUpgrade(t *testing.T) {
 		keepRemindersPending(f.Installation)
 
 		headquarters, site := f.StartHeadquarters(), f.StartSite()
-		changeReminders(f.Installation, f.Receiver, "webhook", " --dir app.db")
+		changeReminders(f.Installation, version, f.Receiver, "webhook", " --dir app.db")
 
 		site.Stop()
 		headquarters.Stop()
@@ -172,7 +189,7 @@ func TestUpgradeNamesTheTypesThatHaveWaited(t *testing.T) {
 
 	t.Run("an event behind a reminder", func(t *testing.T) {
 		t.Parallel()
-		in := currentInstallation(t, unpack(t, latest, "timers-run")).Sending(NewReceiver(t, nil))
+		in := currentInstallation(t, unpack(t, lastWithoutTimers, "timers-run")).Sending(NewReceiver(t, nil))
 		require.Contains(t, output(t, in, "check"), warning)
 		require.NotContains(t, output(t, in, "check"), "which it does not take")
 		require.Contains(t, output(t, in, "run", "--once"), warning)
@@ -185,14 +202,14 @@ func TestUpgradeNamesTheTypesThatHaveWaited(t *testing.T) {
 
 	t.Run("reminders that were only moved and cancelled", func(t *testing.T) {
 		t.Parallel()
-		in := currentInstallation(t, unpack(t, latest, "rollback")).Sending(NewReceiver(t, nil))
+		in := currentInstallation(t, unpack(t, lastWithoutTimers, "rollback")).Sending(NewReceiver(t, nil))
 		require.NoError(t, os.Remove(filepath.Join(in.Dir, logFile+".overlap")))
 		require.NotContains(t, output(t, in, "check"), "before the upgrade")
 	})
 
 	t.Run("reminders that would stay behind", func(t *testing.T) {
 		t.Parallel()
-		in := currentInstallation(t, unpack(t, latest, "timers-run")).Sending(NewReceiver(t, nil))
+		in := currentInstallation(t, unpack(t, lastWithoutTimers, "timers-run")).Sending(NewReceiver(t, nil))
 		in.Write("outlog.yaml", TypesConfig("erp: Reminded", "audit: Reminded"))
 		require.Contains(t, output(t, in, "check"), "crm has 4 reminders of type Reminded, which it does not take")
 
@@ -202,14 +219,13 @@ func TestUpgradeNamesTheTypesThatHaveWaited(t *testing.T) {
 }
 
 func TestRetrySendsAStoredReminderThatIsSetAside(t *testing.T) {
-	eachVersionWith(t, "types", func(t *testing.T, version string) {
-		receiver := NewReceiver(t, nil)
-		in := currentInstallation(t, unpack(t, version, "types")).Sending(receiver)
-		keepRemindersPending(in)
+	t.Parallel()
+	receiver := NewReceiver(t, nil)
+	in := currentInstallation(t, unpack(t, lastWithoutTimers, "types")).Sending(receiver)
+	keepRemindersPending(in)
 
-		in.Do("retry " + in.Explain("order/reminder")[0].EventID)
-		in.Start("run")
+	in.Do("retry " + reminderOf(in, "reminder"))
+	in.Start("run")
 
-		in.Until("the reminder has arrived", receiver.Has("crm", "reminder-1"))
-	})
+	in.Until("the reminder has arrived", receiver.Has("crm", "reminder-1"))
 }

@@ -38,6 +38,11 @@ func leaveSchedules(ctx context.Context, dir string) error {
 	if err := os.CopyFS(finished, os.DirFS(dir)); err != nil {
 		return err
 	}
+
+	hidden := dir + "-hidden" // A copy is paused while it finds its original.
+	if err := os.Rename(dir, hidden); err != nil {
+		return err
+	}
 	err = liveAtNoon(ctx, finished, 2, nil, func(n *node.Node) error {
 		_, retryErr := manage.RetryAll(ctx, n, released.Invoices)
 		return errors.Join(retryErr, manage.Resume(ctx, n, released.Reports), n.Drain(ctx))
@@ -45,7 +50,7 @@ func leaveSchedules(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
-	return os.Rename(finished, filepath.Join(dir, "finished"))
+	return errors.Join(os.Rename(hidden, dir), os.Rename(finished, filepath.Join(dir, "finished")))
 }
 
 // leaveRunNow leaves a request for a run, which waits for the paused consumers.
