@@ -3,17 +3,23 @@ package deliver
 import (
 	"encoding/json"
 	"io"
+	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"runtime"
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/datadir"
 	"outlog/internal/deliver/pull"
+	"outlog/internal/deliver/targetfile"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
 )
 
 // pullClient is the HTTP interface of the pull targets, called without a network.
@@ -70,4 +76,105 @@ func TestLeasesHoldNoPayloads(t *testing.T) {
 		require.Len(t, leased, 1)
 	}
 	require.Less(t, heap()-before, int64(events*size/2))
+}
+
+// leasedEvent is what the tests read of an event in a poll's response.
+type leasedEvent struct {
+	Receipt  string
+	Position int64
+	Attempt  int
+}
+
+// next acknowledges the previous event, if there is one, and returns the next.
+func (client *pullClient) next(t *testing.T, previous leasedEvent) leasedEvent {
+	t.Helper()
+	path := "/pull/reports/ack?max=1&wait=2m"
+	if previous.Receipt == "" {
+		path = "/pull/reports?wait=2m"
+	}
+
+	status, text := client.post(t, path, receipts(previous.Receipt))
+	require.Equal(t, 200, status, text)
+	var response struct{ Events []leasedEvent }
+	require.NoError(t, json.Unmarshal([]byte(text), &response))
+	require.Len(t, response.Events, 1)
+	return response.Events[0]
+}
+
+func TestOneWorkerGetsEventsInCommitOrder(t *testing.T) {
+	t.Parallel()
+	const events = 200
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	f := start(t)
+	for range events {
+		f.emit(strconv.Itoa(random.IntN(12)), 0)
+	}
+	f.apply(Spec{Name: "reports", To: &pull.Pull{}})
+
+	var event leasedEvent
+	for position := range int64(events) {
+		event = f.next(t, event)
+		require.Equal(t, position+1, event.Position)
+	}
+}
+
+// TestRetryOvertakesABacklog also checks that claims end with the worker's requests.
+func TestRetryOvertakesABacklog(t *testing.T) {
+	t.Parallel()
+	const events, failures = 300, 3
+	f := start(t)
+	for i := range events {
+		f.emit(strconv.Itoa(i), 0)
+	}
+	backoff := dispatch.Schedule{BackoffMin: time.Millisecond, BackoffMax: time.Millisecond}
+	f.apply(Spec{Name: "reports", To: &pull.Pull{}, Schedule: backoff})
+	failed, _ := f.pull(t, "?max="+strconv.Itoa(failures))
+	f.post(t, "/pull/reports/nack", receipts(failed...))
+	f.awaitQuery(strconv.Itoa(failures), `SELECT count(*) FROM outlog_parked WHERE attempts = 1`)
+
+	event := f.next(t, leasedEvent{})
+	for event.Attempt == 1 {
+		require.Less(t, event.Position, int64(events), "the retry has waited for the whole backlog")
+		time.Sleep(time.Millisecond) // the job
+		event = f.next(t, event)
+	}
+
+	f.post(t, "/pull/reports/ack", receipts(event.Receipt))
+	f.awaitQuery("0", `SELECT count(*) FROM outlog_parked WHERE state = 'running'`)
+}
+
+// TestLeaseWithoutARow starts as after a kill in a job's first second: only the lease file knows of the job.
+func TestLeaseWithoutARow(t *testing.T) {
+	t.Parallel()
+	startWithLease := func(t *testing.T, position int64) *setFixture {
+		f := start(t)
+		f.emit("1", 1)
+		f.emit("1", 2)
+
+		lease := targetfile.Lease{Receipt: "before", Since: time.Now(), Until: time.Now().Add(time.Hour)}
+		row := f.node.Store().Reader().QueryRow(`SELECT event_id FROM outbox WHERE position = ?`, position)
+		require.NoError(t, row.Scan(&lease.EventID))
+		line, err := json.Marshal(lease)
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(targetfile.Path(f.dir, datadir.Leases, "reports"), line, 0o600))
+
+		f.apply(Spec{Name: "reports", To: &pull.Pull{}})
+		return f
+	}
+
+	t.Run("its ack is stored although no worker asks", func(t *testing.T) {
+		f := startWithLease(t, 1)
+		f.awaitQuery("1", `SELECT position FROM outlog_parked WHERE state = 'running'`)
+
+		status, text := f.post(t, "/pull/reports/ack", receipts("before"))
+		require.Equal(t, 200, status, text)
+		f.awaitQuery("1", `SELECT position FROM outlog_consumers WHERE position = 1 UNION ALL SELECT position FROM outlog_inbox`)
+		require.EqualValues(t, 2, f.next(t, leasedEvent{}).Position)
+	})
+	t.Run("it does not overtake an unfinished event", func(t *testing.T) {
+		f := startWithLease(t, 2)
+
+		require.EqualValues(t, 1, f.next(t, leasedEvent{}).Position)
+		f.awaitQuery("0", `SELECT count(*) FROM outlog_parked WHERE position = 2 AND state = 'running'`)
+	})
 }

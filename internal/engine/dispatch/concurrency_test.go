@@ -15,9 +15,9 @@ func TestLoweredConcurrencyEndsWithoutTimeouts(t *testing.T) {
 	timedOutAt := time.Now()
 	s.concurrency.recordTimeout(timedOutAt, &request{startedAt: timedOutAt.Add(-timeout)}, &s.inFlight, false)
 
-	s.tick(Now{Monotonic: timedOutAt.Add(19 * time.Minute)}, 0)
+	s.tick(Now{Monotonic: timedOutAt.Add(19 * time.Minute)})
 	require.Equal(t, 1, s.concurrency.slots)
 
-	s.tick(Now{Monotonic: timedOutAt.Add(21 * time.Minute)}, 0)
+	s.tick(Now{Monotonic: timedOutAt.Add(21 * time.Minute)})
 	require.Equal(t, 8, s.concurrency.slots)
 }
