@@ -3,6 +3,8 @@ package command
 import (
 	"bufio"
 	"context"
+	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -29,8 +31,11 @@ func shellSender(t *testing.T, script string, args ...string) kind.Sender {
 	return sender
 }
 
+// senderOf returns a sender without checking its program.
+func senderOf(args ...string) *sender { return &sender{command: &Command{Args: args}} }
+
 func TestMissingProgramIsAnOutage(t *testing.T) {
-	r := (&sender{path: "/no/such/program"}).Send(t.Context(), event)
+	r := senderOf("/no/such/program").Send(t.Context(), event)
 	require.Equal(t, dispatch.Outage, r.Verdict)
 	require.Contains(t, r.Status, "cannot start: ")
 }
@@ -82,7 +87,7 @@ func requireEnds(t *testing.T, alive *os.File) {
 func TestCommandDiesWithThisProcess(t *testing.T) {
 	testkit.NeedsPrograms(t, "/bin/sleep")
 	if os.Getenv("OUTLOG_TEST_SLEEPS") != "" {
-		_ = (&sender{path: "/bin/sleep", args: []string{"60"}}).Send(t.Context(), event)
+		_ = senderOf("/bin/sleep", "60").Send(t.Context(), event)
 		return
 	}
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run", "^TestCommandDiesWithThisProcess$")
@@ -110,6 +115,56 @@ func TestCommandDiesWithThisProcess(t *testing.T) {
 		stat, err := os.ReadFile("/proc/" + strconv.Itoa(child) + "/stat")
 		return err != nil || strings.Contains(string(stat), ") Z ")
 	}, testkit.Limit, time.Millisecond)
+}
+
+func TestKillEndsOnlyTheGroupOfARunningCommand(t *testing.T) {
+	if dir := os.Getenv("OUTLOG_TEST_FIFOS"); dir != "" {
+		_ = shellSender(t, `(cat "$0/resume" > "$0/survivor") >/dev/null 2>&1 &`, dir).Send(t.Context(), event)
+		_ = shellSender(t, `(trap "" TERM HUP IO; sleep 600) > "$0/running"; true`, dir).Send(t.Context(), event)
+		return
+	}
+
+	t.Parallel()
+	testkit.NeedsPrograms(t, "/bin/sh", "cat", "sleep")
+	dir := t.TempDir()
+	for _, name := range []string{"resume", "survivor", "running"} {
+		require.NoError(t, syscall.Mkfifo(filepath.Join(dir, name), 0o600))
+	}
+	owner := exec.CommandContext(t.Context(), os.Args[0], "-test.run", "^"+t.Name()+"$")
+	owner.Env = append(os.Environ(), "OUTLOG_TEST_FIFOS="+dir)
+	require.NoError(t, owner.Start())
+	survivor, err := os.Open(filepath.Join(dir, "survivor"))
+	require.NoError(t, err)
+	defer survivor.Close()
+	running, err := os.Open(filepath.Join(dir, "running"))
+	require.NoError(t, err)
+	defer running.Close()
+
+	// The group is tied just after its start, when both ends of a pipe get O_ASYNC.
+	require.Eventually(t, func() bool { return countAsyncFiles(owner.Process.Pid) == 2 }, testkit.Limit, time.Millisecond)
+	require.NoError(t, owner.Process.Kill())
+	_ = owner.Wait()
+
+	requireEnds(t, running)
+	go os.WriteFile(filepath.Join(dir, "resume"), []byte("alive"), 0o600)
+	output, err := io.ReadAll(survivor)
+	require.NoError(t, err)
+	require.Equal(t, "alive", string(output), "the background job of a finished command stays")
+}
+
+// countAsyncFiles returns how many open files of a process have the flag O_ASYNC.
+func countAsyncFiles(pid int) (count int) {
+	paths, _ := filepath.Glob("/proc/" + strconv.Itoa(pid) + "/fdinfo/*")
+	for _, path := range paths {
+		info, _ := os.ReadFile(path)
+		_, text, _ := strings.Cut(string(info), "flags:")
+		var flags int
+		_, _ = fmt.Sscanf(text, "%o", &flags)
+		if flags&syscall.O_ASYNC != 0 {
+			count++
+		}
+	}
+	return count
 }
 
 // TestCommandGetsSIGTERMFirst: its trap runs, and the attempt fails although the trap exits with 0.
@@ -179,6 +234,6 @@ func TestScriptFromWindowsIsExplained(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "hook")
 		require.NoError(t, os.WriteFile(path, []byte("#!/bin/sh\r\n"), 0o700))
 
-		require.Contains(t, (&sender{path: path}).Send(t.Context(), event).Status, "CRLF")
+		require.Contains(t, senderOf(path).Send(t.Context(), event).Status, "CRLF")
 	})
 }

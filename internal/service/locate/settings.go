@@ -34,6 +34,8 @@ type Request struct {
 	Purpose Purpose
 	File    string              // The value of --file.
 	Flags   map[string][]string // The given flags that are settings, by name.
+
+	HasApplication bool // see settings.Input
 }
 
 // precedence lists the possible sources of settings. Find uses the first source that applies to the
@@ -76,6 +78,7 @@ func Load(req Request) (*run.Config, error) {
 		return nil, ErrNoSettings
 	}
 
+	input.HasApplication = req.HasApplication
 	config, err := run.Load(input)
 	if config == nil && errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%w; --file names the configuration, which is %s by default", err, run.FileName)

@@ -85,11 +85,25 @@ func (r *Runner) scanFilters(ctx context.Context, config *Config) error {
 		warn(warning, "correct the expression and run `outlog reload`; "+
 			"`outlog resend --target NAME --since TIME` can then send the events that it has skipped")
 	}
+	reasons = append(reasons, config.filteredScheduleReasons(db.Now())...)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.filterWarnings = reasons
 	return nil
+}
+
+// filteredScheduleReasons reports the schedules whose runs no `when` accepts, like those without a route.
+func (c *Config) filteredScheduleReasons(now time.Time) (reasons []node.Reason) {
+	kind := health.ScheduleUnrouted
+	if c.IsSite() || c.HasStream() {
+		kind = health.ScheduleUnroutedHere // Another node may do the job.
+	}
+
+	for _, s := range check.FilteredSchedules(c.Config, now) {
+		reasons = append(reasons, kind.Reason(health.Stage(health.ScheduleStage, s.Name), s.Detail, s.Advice))
+	}
+	return reasons
 }
 
 // filterReasons returns the warnings of the last scan.

@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/deliver"
+	"outlog/internal/deliver/command"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/maintenance/health"
@@ -64,6 +65,11 @@ func (r *Runner) fileReasons() (reasons []node.Reason) {
 			add(health.SettingSuspicious, *problem,
 				"put the file back; outlog may still work with what it has read, but its next start fails")
 		}
+		if to, isCommand := target.To.(*command.Command); isCommand && to.MayBeMissing {
+			for _, problem := range kind.SettingErrors(to.CheckFiles()) {
+				add(health.CommandMissing, *problem, "put it in place, or correct outlog.yaml and run `outlog reload`")
+			}
+		}
 		for _, problem := range target.ExpiringCertificates(time.Now()) {
 			reasonKind := health.SettingSuspicious
 			if problem.Overdue {
@@ -74,7 +80,11 @@ func (r *Runner) fileReasons() (reasons []node.Reason) {
 	}
 
 	for _, target := range config.Targets {
-		checkFiles("deliver."+target.Name, target)
+		section := "deliver."
+		if target.IsJob {
+			section = "schedules."
+		}
+		checkFiles(section+target.Name, target)
 	}
 	for _, target := range config.Destinations() {
 		checkFiles(target.Name, target)

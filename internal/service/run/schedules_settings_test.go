@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/service/check"
+	"outlog/internal/source/scheduled"
 )
 
 // readSchedules reads a file whose fourth line is the first below the key schedules.
@@ -39,9 +41,9 @@ func TestInvalidScheduleIsRefusedWithItsLine(t *testing.T) {
 		{"an invalid key of its target", "  a:\n    cron: '@daily'\n    pull: true\n    attempts: 0", ":7:5: schedules.a.attempts: "},
 		{"a target's key without a target", "  a: { cron: '@daily', timeout: 1m }", ":4:3: schedules.a: timeout belongs to a target"},
 		{"the name of a target", "  a: { cron: '@daily', pull: true }\ndeliver:\n  a: { pull: true }", ":4:3: schedules.a: another target has this name"},
-		{"a variable", "  a: { cron: '@daily', command: cp a $BUCKET }", ":4:3: schedules.a: the command runs without a shell"},
-		{"a substitution", "  a:\n    cron: '@daily'\n    command: touch \"$(date +%F).sql\"", "without a shell"},
-		{"a pattern of files", "  a: { cron: '@daily', command: gzip *.db }", "without a shell"},
+		{"a start instead of a time", "  a: { cron: '@reboot', pull: true }", "run that command before outlog starts"},
+		{"dir for workdir", "  a: { cron: '@daily', command: go version, dir: app }", "write workdir"},
+		{"a missing workdir", "  a: { cron: '@daily', command: go version, workdir: app }", "schedules.a.workdir: there is no directory"},
 		{"only a pattern takes it", "  a: { cron: '@daily' }\ndeliver:\n  b: { pull: true, types: '*' }", ":4:3: schedules.a: nothing does this job"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -54,12 +56,61 @@ func TestInvalidScheduleIsRefusedWithItsLine(t *testing.T) {
 	}
 }
 
-func TestJobsCommandMayHaveQuotedPatternsAndScripts(t *testing.T) {
+func TestSpellingsOfACrontabUser(t *testing.T) {
 	t.Parallel()
-	_, err := newApp(t).readSchedules(`  a: { cron: "@daily", command: find . -name "*.tmp" -o -name '$a' }
-  b: { cron: "@daily", command: sh -c "gzip $HOME/*.db" }
-`)
-	require.NoError(t, err)
+	config := newApp(t).config("schedules:\n  a: { cron: '@every 1d', timezone: utc, pull: true }\n")
+
+	times := scheduled.NextTimes(config.Schedules[0], time.Now(), 2)
+
+	require.Equal(t, 24*time.Hour, times[1].Sub(times[0]))
+	require.Equal(t, time.UTC, times[0].Location())
+}
+
+func TestExplicitTimeoutRaisesMaxDelay(t *testing.T) {
+	t.Parallel()
+	for keys, want := range map[string]time.Duration{
+		"command: go version":                             15 * time.Minute,
+		"command: go version, timeout: 1m":                15 * time.Minute,
+		"command: go version, timeout: 2h":                2 * time.Hour,
+		"command: go version, timeout: 2h, max_delay: 1m": time.Minute,
+		"pull: true, timeout: 2h":                         2 * time.Hour,
+	} {
+		t.Run(keys, func(t *testing.T) {
+			limit := newApp(t).config("schedules:\n  a: { cron: '@daily', " + keys + " }\n").HealthLimit("a")
+
+			require.Equal(t, want, limit.MaxDelay)
+			require.False(t, limit.Patient, "a missing worker is still reported soon")
+		})
+	}
+}
+
+func TestScheduleThatEveryFilterRejectsIsReported(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name, targets string
+		isReported    bool
+	}{
+		{name: "a filter for orders", targets: "when: .payload.total > 100 }", isReported: true},
+		{name: "a filter that fails", targets: "when: .payload.at + 1 > 2 }", isReported: true},
+		{name: "a filter that lets runs pass", targets: `when: '.type == "digest" or .payload.total > 100' }`},
+		{name: "a filter for one day of the month", targets: `when: '.payload.at[8:10] == "15"' }`},
+		{name: "another target does the job", targets: "when: .payload.total > 100 }\n  other: { pull: true, types: digest }"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			config := newApp(t).config("schedules:\n  digest: { cron: '@daily' }\n" +
+				"deliver:\n  jobs: { pull: true, types: [digest, OrderPlaced], " + test.targets + "\n")
+			s := launch(t, config)
+
+			report, err := check.Config(t.Context(), config.Config)
+			require.NoError(t, err)
+			require.NoError(t, s.scanFilters(t.Context(), config))
+
+			const problem = "nothing does the job digest"
+			require.Equal(t, test.isReported, strings.Contains(fmt.Sprint(report.Warnings), problem))
+			require.Equal(t, test.isReported, strings.Contains(fmt.Sprint(s.filterReasons(t.Context())), problem))
+		})
+	}
 }
 
 func TestJobIsNotRunAsATest(t *testing.T) {

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	cron "github.com/netresearch/go-cron"
+
+	"outlog/internal/base/units"
 )
 
 // everyPrefix begins an expression that is an interval.
@@ -47,6 +49,10 @@ func parseTimes(expression string, zone *time.Location) (times, error) {
 	expression = normalize(expression)
 	if interval, isInterval := strings.CutPrefix(expression, everyPrefix); isInterval {
 		return parseInterval(interval, zone)
+	}
+	if expression == "@reboot" {
+		return nil, errors.New("@reboot is not a time; run that command before outlog starts, " +
+			"for example in the container's entry point, or with ExecStartPre in its systemd unit")
 	}
 	if strings.Contains(expression, "=") {
 		return nil, errors.New("must not have a time zone; a schedule has Location for that, and backups use the machine's")
@@ -96,8 +102,8 @@ func explainRefusal(expression string) error {
 }
 
 func parseInterval(text string, zone *time.Location) (times, error) {
-	errInvalid := errors.New("@every needs a whole number of seconds, with the units s, m or h, such as 90s or 48h")
-	interval, err := time.ParseDuration(text)
+	errInvalid := errors.New("@every needs a whole number of seconds, with a unit, such as 90s, 12h or 1d")
+	interval, err := units.ParseDuration(text)
 	if err != nil {
 		return nil, errInvalid
 	}
