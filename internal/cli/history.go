@@ -52,6 +52,9 @@ func printHistory(w io.Writer, list []health.HistoryEntry) error {
 	fmt.Fprintln(t, "AT\tWHAT\tTARGET\tUSER\tDETAIL\tEVENT")
 	for _, entry := range list {
 		entry.Kind = displayAction(entry.Kind)
+		if entry.IsRunNow() {
+			entry.Kind = "run now"
+		}
 		if entry.Incident != nil {
 			entry.Detail = health.ShortenConsumerPrefix(entry.Incident.Component, entry.Detail)
 		}

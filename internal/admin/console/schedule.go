@@ -4,11 +4,44 @@ import (
 	"context"
 	"slices"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/web"
 	"outlog/internal/maintenance/delivery"
 	"outlog/internal/source/scheduled"
 	"outlog/store"
 )
+
+// scheduleCard is a schedule, as the overview shows it.
+type scheduleCard struct {
+	delivery.Schedule
+	Target *consumerCard // nil unless it has a target of its own
+}
+
+// scheduleCards returns a card for each schedule, with that of its own target.
+func scheduleCards(schedules []delivery.Schedule, targets []consumerCard) (cards []scheduleCard) {
+	for _, s := range schedules {
+		card := scheduleCard{Schedule: s}
+		index := slices.IndexFunc(targets, func(target consumerCard) bool { return target.Name == s.Name })
+		if s.HasOwnTarget && index >= 0 {
+			card.Target = new(targets[index])
+		}
+		cards = append(cards, card)
+	}
+	return cards
+}
+
+// ResultClass returns the CSS class of the last run's result.
+func (c scheduleCard) ResultClass() string {
+	return map[delivery.State]string{delivery.Dead: classBad, delivery.Failing: classWarn}[c.Result.State]
+}
+
+// Took returns the duration of the last run, or "".
+func (c scheduleCard) Took() string {
+	if c.Result.Duration == 0 {
+		return ""
+	}
+	return human.Duration(c.Result.Duration)
+}
 
 // checkSchedule accepts a schedule.
 func (a action) checkSchedule(ctx context.Context, db *store.Engine) error {

@@ -14,7 +14,9 @@ var ErrAbandoned = errors.New("its call ignores its context and is left behind")
 // requests in flight, and asks the loop to wait for them. The second time, it abandons them.
 func (d *Dispatcher) cancelInFlight() (keepWaiting bool) {
 	var events []string
+	var usesAttempt bool
 	d.shared.with(func(s *scheduler) {
+		usesAttempt = s.settings.CountsBegunRuns
 		for req := range s.inFlight.all {
 			events = append(events, req.entries[0].Type+" "+req.entries[0].EventID)
 		}
@@ -30,6 +32,10 @@ func (d *Dispatcher) cancelInFlight() (keepWaiting bool) {
 		d.abandoned = events
 		d.opts.Logger.Error("a handler ignores its context and is left behind", "events", events)
 		return false
+	}
+	if usesAttempt {
+		d.opts.Logger.Warn("the job did not end within drain_timeout; it is stopped, and has used an attempt", "events", events)
+		return true
 	}
 	d.opts.Logger.Warn("deliveries did not end in time; they are cut off and repeated at the next start", "events", events)
 	return true

@@ -102,7 +102,8 @@ func (c *ConsumerFacts) withScheduleFailures(reasons []Reason, now time.Time) []
 			continue
 		}
 		reasons = append(reasons, kind.ReasonSince(ConsumerComponent(c.Name), failure.Since,
-			since+": "+human.Printable(failure.Error), "fix the cause; the next run then ends this"))
+			since+": "+human.Printable(failure.Error),
+			"fix the cause; the next run then ends this, and `outlog run-now "+failure.Schedule+"` starts one"))
 	}
 	return reasons
 }
@@ -112,7 +113,7 @@ func (c *ConsumerFacts) kindOf(failure delivery.ScheduleFailure) *Kind {
 	switch {
 	case failure.State == delivery.RunDead:
 		return EventsDead
-	case failure.State == delivery.RunDiscarded, c.Paused:
+	case failure.State == delivery.RunDiscarded, failure.State == delivery.RunExpired, c.Paused:
 		return nil
 	case c.Live == nil:
 		return FailingNotRunning

@@ -66,6 +66,15 @@ func (f *jobFixture) reload(text string) serviceclient.ReloadResult {
 	return result
 }
 
+// kill stops the service, and leaves its directory as it was while it ran.
+func (f *jobFixture) kill() {
+	dir := f.currentConfig().Dir
+	require.NoError(f.t, os.CopyFS(dir+".killed", os.DirFS(dir)))
+	f.stop()
+	require.NoError(f.t, os.RemoveAll(dir))
+	require.NoError(f.t, os.Rename(dir+".killed", dir))
+}
+
 // nextHour lets an hour pass, and the schedules notice it.
 func (f *jobFixture) nextHour() {
 	f.pass(time.Hour)
@@ -198,6 +207,40 @@ func TestOnlyTheLatestTimeRuns(t *testing.T) {
 			return f.count(`SELECT (SELECT count(*) FROM outlog_parked) + (SELECT count(*) FROM outlog_schedule_failures)`) == 0
 		})
 	})
+}
+
+func TestMissedTimeIsAnnouncedUnlessItHasExpired(t *testing.T) {
+	for expires, wantRuns := range map[string]int{"": 1, "20m": 1, "5m": 0} {
+		t.Run("expires "+expires, func(t *testing.T) {
+			f := newJobFixture(t)
+			text := "schedules:\n  report: { cron: '@hourly', webhook: JOB, expires: '" + expires + "' }\n"
+			f.start(text)
+			f.reload("")
+			f.pass(time.Hour)
+
+			result := f.reload(text)
+			f.settle()
+
+			require.Len(t, f.job.got, wantRuns)
+			require.Equal(t, wantRuns, strings.Count(fmt.Sprint(result.Warnings), "so it runs at once"))
+			require.Equal(t, wantRuns, strings.Count(f.logged.String(), "so it runs at once"))
+		})
+	}
+}
+
+func TestRunThatExpiresDuringDowntimeIsNoProblem(t *testing.T) {
+	f := newJobFixture(t)
+	const text = "schedules:\n  report: { cron: '@hourly', webhook: JOB, expires: 5m }\n"
+	f.start(text)
+	f.stop()
+	f.pass(time.Hour)
+
+	f.start(text)
+	f.settle()
+
+	require.Empty(t, f.job.got)
+	require.Contains(t, f.logged.String(), "the run has expired")
+	require.Zero(t, f.count(`SELECT count(*) FROM outlog_schedule_failures`))
 }
 
 func TestRunIsABatchOfItsOwn(t *testing.T) {
@@ -418,6 +461,7 @@ func TestConsoleRunsAScheduleNow(t *testing.T) {
 
 	_, overview := requestTo(t, f.url(), "GET /status/")
 	require.Contains(t, overview, `value="run">Run now`)
+	require.Equal(t, 1, strings.Count(overview, ">report<"), "the schedule and its own target share a card")
 
 	require.Equal(t, http.StatusBadRequest, act("unknown", "yes"))
 	require.Equal(t, http.StatusOK, act("report", ""))
@@ -427,6 +471,9 @@ func TestConsoleRunsAScheduleNow(t *testing.T) {
 	require.Equal(t, http.StatusOK, act("report", "yes"))
 	f.settle()
 	require.Len(t, f.job.got, 1)
+
+	_, history := requestTo(t, f.url(), "GET /status/history")
+	require.Contains(t, history, "run now")
 }
 
 func TestIdleSchedulesWriteNothing(t *testing.T) {
@@ -470,12 +517,7 @@ func TestLeasedRunIsNotSkippedAfterAKill(t *testing.T) {
 	f.requireLatestRun(f.job)
 	f.await(func() bool { return f.count(`SELECT position FROM outlog_consumers WHERE name = 'report'`) == 1 })
 
-	// A copy of the running service's directory is what a kill leaves.
-	dir := f.currentConfig().Dir
-	require.NoError(t, os.CopyFS(dir+".killed", os.DirFS(dir)))
-	f.stop()
-	require.NoError(t, os.RemoveAll(dir))
-	require.NoError(t, os.Rename(dir+".killed", dir))
+	f.kill()
 
 	// The other target is ready, so the next run is appended while the worker still has the first.
 	f.pass(time.Hour)

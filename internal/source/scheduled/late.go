@@ -2,14 +2,21 @@ package scheduled
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
+	"github.com/oklog/ulid/v2"
+
+	"outlog/internal/base/human"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health"
+	"outlog/outbox"
 	"outlog/schedule"
 	"outlog/store"
 )
 
-// This file has the rules for a run that is late: it runs at once, unless it has expired.
+// This file has the rules for a run that is late: it runs at once, unless it has a successor or has expired.
 
 // MissedTime returns the latest time that a schedule has missed, if that runs at once. Check must have passed.
 func MissedTime(ctx context.Context, q store.Querier, opts schedule.Options, now time.Time) (at time.Time, runsAtOnce bool, err error) {
@@ -40,4 +47,79 @@ func (s *Set) logMissedTimes(ctx context.Context) {
 				"schedule", src.opts.Name, "missed", at.Format(TimeLayout))
 		}
 	}
+}
+
+// isTooLate reports whether a Do route skips a run. If that is because it has expired, it records that.
+func (s *source) isTooLate(ctx context.Context, consumer string, run *outbox.Record) (bool, error) {
+	reader := s.host.DB.Reader()
+	isStale, err := delivery.IsStaleRun(ctx, reader, consumer, run)
+	if err != nil {
+		return false, err
+	}
+	if isStale {
+		return true, nil
+	}
+
+	at := ulid.MustParse(run.EventID).Timestamp().In(zoneOf(s.opts)) // See runID.
+	if !isPastExpiry(s.opts, at, s.host.DB.Now()) {
+		return false, nil
+	}
+	canExpire, err := delivery.CanExpire(ctx, reader, consumer, run)
+	if err != nil {
+		return false, err
+	}
+	if !canExpire {
+		return false, nil
+	}
+
+	if err := s.recordExpiry(ctx, consumer, at.Add(s.opts.Expires)); err != nil {
+		return false, err
+	}
+	s.host.Logger.Warn("the run has expired, and is skipped",
+		"schedule", s.opts.Name, "consumer", consumer, "event", run.EventID, "due", at.Format(TimeLayout))
+	return true, nil
+}
+
+// recordExpiry makes health warn until a run succeeds, unless downtime or a pause explains the expiry.
+func (s *source) recordExpiry(ctx context.Context, consumer string, expiredAt time.Time) error {
+	if expiredAt.Before(s.activeSince) {
+		return nil
+	}
+	wasActive, err := delivery.WasActiveAt(ctx, s.host.DB.Reader(), consumer, expiredAt)
+	if err != nil {
+		return err
+	}
+	if !wasActive {
+		return nil
+	}
+
+	// An earlier failure is reported already, and says more.
+	const upsert = `
+		INSERT INTO outlog_schedule_failures (schedule, consumer, state, since, error) VALUES (?, ?, 'expired', ?, '')
+		ON CONFLICT DO UPDATE SET state = excluded.state, since = excluded.since WHERE state = 'discarded'`
+	return s.host.DB.Update(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, upsert, s.opts.Name, consumer, expiredAt.UnixMicro())
+		return err
+	})
+}
+
+// reportExpiries reports the consumers at which no run has succeeded since one expired.
+func (s *Set) reportExpiries(ctx context.Context, report *health.Report) error {
+	if len(s.sources()) == 0 {
+		return nil
+	}
+	failures, err := delivery.ScheduleFailures(ctx, s.host.DB.Reader())
+	if err != nil {
+		return err
+	}
+
+	for _, f := range failures {
+		if f.State != delivery.RunExpired {
+			continue
+		}
+		detail := fmt.Sprintf("a run has expired before %s could begin it, and none has succeeded since", human.Printable(f.Consumer))
+		advice := "find out what delays the job, or raise expires (in Go, Expires); `outlog run-now " + f.Schedule + "` runs it"
+		report.Add(health.RunExpired.ReasonSince(health.Stage(health.ScheduleStage, f.Schedule), f.Since, detail, advice))
+	}
+	return nil
 }
