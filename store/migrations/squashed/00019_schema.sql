@@ -114,7 +114,7 @@ CREATE TABLE outlog_parked (
     last_error TEXT NOT NULL DEFAULT '',
     fingerprint TEXT NOT NULL DEFAULT '',
     failed_at INTEGER NOT NULL DEFAULT 0,
-    parked_at INTEGER NOT NULL, deaths INTEGER NOT NULL DEFAULT 0, alone INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_parked_alone CHECK (alone IN (0, 1)), failing_since INTEGER NOT NULL DEFAULT 0, cause TEXT NOT NULL DEFAULT '' CONSTRAINT outlog_parked_cause CHECK (cause = '' OR cause = 'failed' OR cause = 'outage' OR cause = 'throttled' OR cause = 'later'), status INTEGER NOT NULL DEFAULT 0, duration_us INTEGER NOT NULL DEFAULT 0, started_at INTEGER NOT NULL DEFAULT 0, set_aside TEXT NOT NULL DEFAULT '', route TEXT, reacted INTEGER NOT NULL DEFAULT 0,
+    parked_at INTEGER NOT NULL, deaths INTEGER NOT NULL DEFAULT 0, alone INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_parked_alone CHECK (alone IN (0, 1)), failing_since INTEGER NOT NULL DEFAULT 0, cause TEXT NOT NULL DEFAULT '' CONSTRAINT outlog_parked_cause CHECK (cause = '' OR cause = 'failed' OR cause = 'outage' OR cause = 'throttled' OR cause = 'later'), status INTEGER NOT NULL DEFAULT 0, duration_us INTEGER NOT NULL DEFAULT 0, started_at INTEGER NOT NULL DEFAULT 0, set_aside TEXT NOT NULL DEFAULT '', route TEXT, reacted INTEGER NOT NULL DEFAULT 0, begun INTEGER NOT NULL DEFAULT 0,
     PRIMARY KEY (consumer, event_id)
 ) STRICT, WITHOUT ROWID;
 
@@ -357,15 +357,6 @@ CREATE TABLE outlog_schedules (
     requested_at INTEGER,
     recovered TEXT NOT NULL DEFAULT '[]',
     owners TEXT NOT NULL DEFAULT '[]'
-) STRICT, WITHOUT ROWID;
-
-CREATE TABLE outlog_schedule_failures (
-    schedule TEXT NOT NULL,
-    consumer TEXT NOT NULL,
-    state TEXT NOT NULL CONSTRAINT outlog_schedule_failures_state CHECK (state IN ('failing', 'dead', 'discarded')),
-    since INTEGER NOT NULL,
-    error TEXT NOT NULL,
-    PRIMARY KEY (schedule, consumer)
 ) STRICT, WITHOUT ROWID;
 
 CREATE TABLE outlog_receipts (
@@ -711,9 +702,19 @@ CREATE TABLE outlog_fields (
     UNIQUE (aggregate_type, type, schema_version, go_type, fields)
 ) STRICT;
 
+CREATE TABLE outlog_schedule_failures (
+    schedule TEXT NOT NULL,
+    consumer TEXT NOT NULL,
+    state TEXT NOT NULL
+        CONSTRAINT outlog_schedule_failures_state CHECK (state IN ('failing', 'dead', 'discarded', 'expired')),
+    since INTEGER NOT NULL,
+    error TEXT NOT NULL,
+    PRIMARY KEY (schedule, consumer)
+) STRICT, WITHOUT ROWID;
+
 INSERT INTO outlog_meta (id, log_id, created_at)
 VALUES (1, lower(hex(randomblob(8))), CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER));
 INSERT INTO outlog_relay (name) VALUES ('main');
 INSERT INTO outlog_stream (id) VALUES (1);
-INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (6, 1), (7, 1), (8, 1), (9, 1), (10, 1), (11, 1), (12, 1), (13, 1), (14, 1), (15, 1), (16, 1), (17, 1);
+INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (6, 1), (7, 1), (8, 1), (9, 1), (10, 1), (11, 1), (12, 1), (13, 1), (14, 1), (15, 1), (16, 1), (17, 1), (18, 1);
 -- +goose StatementEnd
