@@ -32,7 +32,13 @@ func (f *jobFixture) awaitParked(condition string) {
 	f.await(func() bool { return f.count(`SELECT count(*) FROM outlog_parked WHERE `+condition) == 1 })
 }
 
-func (f *jobFixture) health() string { return fmt.Sprint(healthtest.Reasons(f.t, f.node)) }
+// health returns the node's health reasons with their advice.
+func (f *jobFixture) health() (text string) {
+	for _, reason := range healthtest.Reasons(f.t, f.node) {
+		text += fmt.Sprintln(reason, reason.Advice)
+	}
+	return text
+}
 
 func TestFailedCommandIsNotRepeated(t *testing.T) {
 	f := newJobFixture(t)
@@ -47,7 +53,7 @@ func TestFailedCommandIsNotRepeated(t *testing.T) {
 }
 
 func TestInterruptedCommandHasUsedAnAttempt(t *testing.T) {
-	const firstRunHangs = "test $(wc -c < starts) -gt 1 || sleep 600"
+	const firstRunHangs = "test $(wc -c < starts) -gt 1 || exec sleep 600"
 	tests := []struct {
 		name, keys string
 		interrupt  func(*jobFixture)
@@ -55,10 +61,10 @@ func TestInterruptedCommandHasUsedAnAttempt(t *testing.T) {
 		wantStarts int
 	}{
 		{name: "a stop", keys: "backoff: 1ms", interrupt: func(f *jobFixture) { f.stop() }, wantError: "stopped by outlog", wantStarts: 1},
-		{name: "a kill", keys: "backoff: 1ms", interrupt: (*jobFixture).kill, wantError: "outlog was killed", wantStarts: 1},
+		{name: "a kill", keys: "backoff: 1ms", interrupt: (*jobFixture).kill, wantError: "outlog ended", wantStarts: 1},
 		{
 			name: "a kill with a further attempt", keys: "backoff: 1ms, attempts: 2, expires: 20m",
-			interrupt: (*jobFixture).kill, wantError: "outlog was killed", wantStarts: 2,
+			interrupt: (*jobFixture).kill, wantError: "outlog ended", wantStarts: 2,
 		},
 	}
 	for _, test := range tests {
