@@ -2,6 +2,7 @@ package dispatch
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -50,7 +51,7 @@ func (g *Group) flushInterval() time.Duration {
 
 // sharedTx is one transaction with the work of several members.
 type sharedTx struct {
-	work       []func(*store.Tx) error
+	work       []txWork
 	done       chan struct{} // closed when the fields below are set
 	err        error
 	workFailed bool // err came from one member's work, so nothing was committed.
@@ -58,12 +59,14 @@ type sharedTx struct {
 
 // commit is like store.DB.UpdateLazy, but shares the transaction with other members that call it at about
 // the same time. If the work of one member fails, each member repeats its own work alone.
-func (g *Group) commit(ctx context.Context, work func(*store.Tx) error) error {
+func (g *Group) commit(ctx context.Context, work txWork) error {
 	if g.targets.Load() < 2 {
-		return g.db.UpdateLazy(ctx, work)
+		return g.commitAlone(ctx, work)
 	}
 	return g.checkpoints.commit(ctx, g.db, work, func() { time.Sleep(joinTime) })
 }
+
+func (g *Group) commitAlone(ctx context.Context, work txWork) error { return work.commit(ctx, g.db) }
 
 // HasManyMembers reports whether sharing transactions saves enough writes to be worth a wait.
 func (g *Group) HasManyMembers() bool {
@@ -75,12 +78,25 @@ func (g *Group) HasManyMembers() bool {
 // CommitCursorMove is like commit, for a consumer that only passes events of other types. A value from
 // appends ends the wait for other members, so that it does not delay a new event.
 func (g *Group) CommitCursorMove(ctx context.Context, work func(*store.Tx) error, appends <-chan struct{}) error {
-	return g.cursorMoves.commit(ctx, g.db, work, func() {
+	return g.cursorMoves.commit(ctx, g.db, txWork{run: work}, func() {
 		select {
 		case <-appends:
 		case <-time.After(cursorJoinTime):
 		}
 	})
+}
+
+// txWork is the body of a transaction.
+type txWork struct {
+	run       func(*store.Tx) error
+	isRoutine bool // See store.Engine.UpdateRoutine.
+}
+
+func (w txWork) commit(ctx context.Context, db *store.Engine) error {
+	if w.isRoutine {
+		return db.UpdateRoutine(ctx, w.run)
+	}
+	return db.UpdateLazy(ctx, w.run)
 }
 
 // txSharer gathers the work of concurrent callers into one transaction.
@@ -90,7 +106,7 @@ type txSharer struct {
 }
 
 // commit runs work in a shared transaction. Others can join while the first caller is in awaitOthers.
-func (s *txSharer) commit(ctx context.Context, db *store.Engine, work func(*store.Tx) error, awaitOthers func()) error {
+func (s *txSharer) commit(ctx context.Context, db *store.Engine, work txWork, awaitOthers func()) error {
 	s.mu.Lock()
 	shared := s.open
 	isLeader := shared == nil
@@ -108,7 +124,7 @@ func (s *txSharer) commit(ctx context.Context, db *store.Engine, work func(*stor
 	<-shared.done
 
 	if shared.workFailed {
-		return db.UpdateLazy(ctx, work)
+		return work.commit(ctx, db)
 	}
 	return shared.err
 }
@@ -121,13 +137,15 @@ func (s *txSharer) run(ctx context.Context, db *store.Engine, shared *sharedTx) 
 	s.open = nil
 	s.mu.Unlock()
 
-	shared.err = db.UpdateLazy(ctx, func(tx *store.Tx) error {
+	runAll := func(tx *store.Tx) error {
 		for _, work := range shared.work {
-			if err := work(tx); err != nil {
+			if err := work.run(tx); err != nil {
 				shared.workFailed = true
 				return err
 			}
 		}
 		return nil
-	})
+	}
+	isRoutine := !slices.ContainsFunc(shared.work, func(work txWork) bool { return !work.isRoutine })
+	shared.err = txWork{run: runAll, isRoutine: isRoutine}.commit(ctx, db)
 }

@@ -127,7 +127,7 @@ func (s *Stats) Close(ctx context.Context) error {
 	if !needsFlush {
 		return nil
 	}
-	return s.flush(ctx, s.db.UpdateLazy)
+	return s.flush(ctx, func(ctx context.Context, work txWork) error { return work.commit(ctx, s.db) })
 }
 
 // requestFlush asks Run to store all statistics now. It returns a channel that is closed when that
@@ -144,11 +144,14 @@ func (s *Stats) requestFlush() <-chan struct{} {
 }
 
 // flush stores the statistics that are due. After an error, they are due again in a second.
-func (s *Stats) flush(ctx context.Context, update func(context.Context, func(*store.Tx) error) error) error {
+func (s *Stats) flush(ctx context.Context, update func(context.Context, txWork) error) error {
 	due, waiters := s.takeDue()
 	defer waiters.fire()
 
-	err := update(ctx, func(tx *store.Tx) error { return s.queue.SaveStats(ctx, tx, due) })
+	err := update(ctx, txWork{
+		run:       func(tx *store.Tx) error { return s.queue.SaveStats(ctx, tx, due) },
+		isRoutine: !due.Progress.Last.Failed && len(due.UncountedFailures) == 0 && len(due.FailedAgain) == 0,
+	})
 	if err != nil {
 		s.putBack(due)
 	}
