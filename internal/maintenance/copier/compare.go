@@ -45,6 +45,7 @@ func (f *follower) beginRead(ctx context.Context) (read *sql.Tx, err error) {
 		return nil, replica.BlockedError{Err: replica.NotInWALMode(f.path)}
 	}
 	f.opened = identityOf(f.path)
+	f.locks = lockWatch{shm: f.opened.shm}
 
 	// After the checkpoint, the commit usually restarts the -wal, all of which Litestream copies.
 	if _, err := f.own.ExecContext(ctx, limitWAL+`; PRAGMA wal_checkpoint(PASSIVE);`+firstCommit); err != nil {

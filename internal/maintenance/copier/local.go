@@ -45,7 +45,20 @@ func (l localFolder) list() (ids []ltx.TXID, err error) {
 	return ids, nil
 }
 
-// readCopy passes each page of an LTX file to visit, verifies the file's checksum, and returns its header.
+// open opens the copies from first to last.
+func (l localFolder) open(first, last ltx.TXID) (copies []io.ReadCloser, err error) {
+	for id := first; id <= last; id++ {
+		file, err := os.Open(l.copyPath(id))
+		if err != nil {
+			closeAll(copies)
+			return nil, asLost(err)
+		}
+		copies = append(copies, file)
+	}
+	return copies, nil
+}
+
+// readCopy is decodePages for a local file.
 func readCopy(path string, visit func(number uint32, data []byte)) (ltx.Header, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -53,28 +66,14 @@ func readCopy(path string, visit func(number uint32, data []byte)) (ltx.Header, 
 	}
 	defer file.Close()
 
-	decoder := ltx.NewDecoder(bufio.NewReader(file))
-	if err := decoder.DecodeHeader(); err != nil {
+	header, err := decodePages(file, func(number uint32, data []byte) error {
+		visit(number, data)
+		return nil
+	})
+	if err != nil {
 		return ltx.Header{}, errCopiesLost
 	}
-
-	data := make([]byte, decoder.Header().PageSize)
-	for {
-		var page ltx.PageHeader
-		err := decoder.DecodePage(&page, data)
-		if err == io.EOF {
-			break
-		}
-		if err != nil {
-			return ltx.Header{}, errCopiesLost
-		}
-		visit(page.Pgno, data)
-	}
-
-	if err := decoder.Close(); err != nil {
-		return ltx.Header{}, errCopiesLost
-	}
-	return decoder.Header(), nil
+	return header, nil
 }
 
 // verifyCopy returns errCopiesLost unless an LTX file is whole.

@@ -66,6 +66,60 @@ func TestOneMachineHasTheReplica(t *testing.T) {
 		owner.confirm()
 	})
 
+	t.Run("a replica that was never complete is refused, until an operator takes it", func(t *testing.T) {
+		first, other := newMachine(t), newMachine(t)
+		other.setup.Address = first.setup.Address
+		first.claim()
+
+		require.ErrorIs(t, findError(t, other), replica.ErrUnfinished)
+		for range 2 {
+			require.ErrorIs(t, other.tryStart(), replica.ErrUnfinished)
+		}
+
+		other.claim()
+		other.start().confirm()
+	})
+
+	t.Run("a copy is refused while its original exists", func(t *testing.T) {
+		original := newOwner(t)
+		copied := original.copyDisk()
+		copied.setup.Original = original.log()
+
+		require.ErrorIs(t, copied.tryStart(), replica.ErrTaken)
+		require.NoError(t, original.upload())
+
+		copied.setup.Original = ""
+		copied.start().confirm()
+		require.EqualValues(t, 1, copied.generation(), "a moved service continues its replica")
+	})
+
+	t.Run("unless an operator gives it the replica, or another address", func(t *testing.T) {
+		original := newOwner(t)
+		granted, staging := original.copyDisk(), original.copyDisk()
+		granted.claim()
+		staging.setup.Address.Path += " for staging"
+
+		for _, m := range []*machine{granted, staging, granted, staging} {
+			m.setup.Original = original.log()
+			m.start().confirm()
+			m.stop()
+		}
+	})
+
+	t.Run("an upload of several copies is not mistaken for those of another disk", func(t *testing.T) {
+		original := newOwner(t)
+		older := original.copyDisk().start()
+		for _, m := range []*machine{original, older} {
+			m.copyApp(1)
+			m.copyApp(1)
+			m.copyApp(1)
+		}
+		require.NoError(t, original.upload())
+
+		requireTaken(t, older.upload())
+		original.confirm()
+	})
+
 	t.Run("a new log in place of the owner's is refused", func(t *testing.T) {
 		m := newOwner(t)
 		m.stop()

@@ -51,7 +51,7 @@ func (f *file) renewSnapshot(ctx context.Context) error {
 	if err := f.copier.owner.check(ctx); err != nil {
 		return err
 	}
-	return f.uploadObject(ctx, temp, snapshotLevel, 1, s.through)
+	return f.uploadFile(ctx, temp, snapshotLevel, 1, s.through)
 }
 
 // writeSnapshot writes to the disk first, because no checkpoint is possible until Litestream has read all pages.

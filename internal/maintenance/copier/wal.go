@@ -1,6 +1,7 @@
 package copier
 
 import (
+	"io"
 	"os"
 
 	"github.com/superfly/ltx"
@@ -43,4 +44,21 @@ func hasWALReached(wal string, last ltx.Header, offset int64) bool {
 		return false
 	}
 	return salts == saltsOf(last)
+}
+
+// doesWALEndAt reports whether nothing was written to the -wal after a copy. After an error it returns false.
+func doesWALEndAt(wal string, last ltx.Header) bool {
+	file, err := os.Open(wal)
+	if err != nil {
+		return false
+	}
+	defer file.Close()
+
+	next, err := pages.ReadFrameSalts(file, last.PageSize, walEnd(last)-pages.WALHeaderSize)
+	if (err != nil && err != io.EOF) || next == saltsOf(last) {
+		return false
+	}
+
+	header, err := pages.ReadWALHeader(file) // This comes second, because a restart of the -wal would hide the frame.
+	return err == nil && header.Salts() == saltsOf(last)
 }
