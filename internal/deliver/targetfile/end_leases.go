@@ -1,8 +1,6 @@
 package targetfile
 
 import (
-	"bytes"
-	"encoding/json"
 	"errors"
 	"os"
 	"slices"
@@ -16,16 +14,13 @@ func EndLeases(path string, eventIDs []string) error {
 		return err
 	}
 
-	var endings bytes.Buffer
+	var endings []byte
 	for receipt, lease := range leases {
-		if !slices.Contains(eventIDs, lease.EventID) {
-			continue
-		}
-		if err := json.NewEncoder(&endings).Encode(Lease{Receipt: receipt}); err != nil {
-			return err
+		if slices.Contains(eventIDs, lease.EventID) {
+			endings = Lease{Receipt: receipt}.AppendLine(endings)
 		}
 	}
-	if endings.Len() == 0 {
+	if len(endings) == 0 {
 		return nil
 	}
 
@@ -33,6 +28,6 @@ func EndLeases(path string, eventIDs []string) error {
 	if err != nil {
 		return err
 	}
-	_, err = file.WriteString("\n" + endings.String()) // A kill may have cut off the last line.
+	_, err = file.WriteString("\n" + string(endings)) // A kill may have cut off the last line.
 	return errors.Join(err, file.Close())
 }
