@@ -20,7 +20,7 @@ def connect(path="app.db"):
 
 
 def place(db, customer, qty):
-    with db:  # commits both rows, or neither
+    with outlog.transaction(db):  # commits both rows, or neither
         order = db.execute("INSERT INTO orders (customer, qty) VALUES (?, ?)", (customer, qty)).lastrowid
         outlog.emit(db, "order", order, "OrderPlaced", {"customer": customer, "qty": qty})
     return order

@@ -1,6 +1,8 @@
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import type { ClientRequest } from 'node:http'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
@@ -54,6 +56,13 @@ export class Service {
     this.#db.prepare(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', 1, 'OrderPlaced', ?)`).run(payload)
   }
 
+  /** Emits the numbers below count, each for an aggregate of its own. */
+  emitIndependent(count: number) {
+    this.#db.transaction(() => {
+      for (let n = 0; n < count; n++) emit(this.#db, 'order', n, 'OrderPlaced', n)
+    }).immediate()
+  }
+
   emit(...payloads: unknown[]) {
     this.#db.transaction(() => payloads.forEach((payload) => emit(this.#db, 'order', 1, 'OrderPlaced', payload))).immediate()
   }
@@ -68,4 +77,13 @@ export function recordReports(t: TestContext): string[] {
   t.mock.method(console, 'warn', record)
   t.mock.method(console, 'error', record)
   return messages
+}
+
+/** Returns a list that collects the path of each request, with its parameter max. */
+export function recordRequests(t: TestContext): string[] {
+  const paths: string[] = []
+  const record = (message: unknown) => paths.push((message as { request: ClientRequest }).request.path.replace(/(&|\?request).*/, ''))
+  subscribe('http.client.request.created', record)
+  t.after(() => unsubscribe('http.client.request.created', record))
+  return paths
 }

@@ -25,6 +25,7 @@ test('the signal of an event aborts at the timeout', async (t) => {
 
   assert.deepEqual(events.map((event) => [event.attempt, event.signal?.aborted]), [[1, true], [2, false]])
   assert.doesNotMatch(JSON.stringify(events), /signal|timeout/)
+  assert.match(service.command('explain', 'order/1'), /timed out after 1s.*TimeoutError: the handler did not finish/s)
 })
 
 test('a handler that ignores the signal is given up', async (t) => {
@@ -45,5 +46,5 @@ test('the test helper applies the timeout', async (t) => {
 
   const delivery = outbox.deliver((event) => sleep(minute, undefined, { signal: event.signal }), { config, target: 'jobs', attempts: 1 })
 
-  await assert.rejects(delivery, (error: Error) => /timeout of 1 s/.test(String(error.cause)))
+  await assert.rejects(delivery, /TimeoutError: .* timeout of 1 s/)
 })

@@ -8,11 +8,30 @@ import ssl
 import threading
 import time
 import weakref
+from typing import Any
 from urllib.parse import SplitResult
 
 # A proxy or a firewall may drop an idle connection without notice, and the next request would wait for its timeout.
 _MAX_IDLE_SECONDS = 4
 _pools: "weakref.WeakSet[ConnectionPool]" = weakref.WeakSet()
+
+
+class _Connection(http.client.HTTPConnection):
+    """Sends a request with one write. http.client takes a second one for the body, and each wakes outlog."""
+
+    _unsent = b""
+
+    def send(self, data: Any) -> None:
+        self._unsent += data
+
+    def getresponse(self) -> http.client.HTTPResponse:
+        request, self._unsent = self._unsent, b""
+        super().send(request)
+        return super().getresponse()
+
+
+class _SecureConnection(_Connection, http.client.HTTPSConnection):
+    pass
 
 
 class ConnectionPool:
@@ -54,9 +73,9 @@ class ConnectionPool:
     def _new(self, timeout: float) -> http.client.HTTPConnection:
         # Unlike urllib, http.client follows no redirects and uses no proxy, so the token goes nowhere else.
         if self._url.scheme == "http":
-            return http.client.HTTPConnection(self._url.netloc, timeout=timeout)
+            return _Connection(self._url.netloc, timeout=timeout)
         self._tls = self._tls or ssl._create_default_https_context()  # http.client's default; see PEP 476
-        return http.client.HTTPSConnection(self._url.netloc, timeout=timeout, context=self._tls)
+        return _SecureConnection(self._url.netloc, timeout=timeout, context=self._tls)
 
     def reload_authorities(self) -> None:
         """Have the next connection read the trusted certificates again, which may have been replaced."""

@@ -56,10 +56,10 @@ class Service:
             self.process.communicate()
             self.process = None
 
-    def emit(self, *payloads: object) -> None:
-        with closing(sqlite3.connect(self.directory / "app.db", timeout=LIMIT)) as db, db:
-            for payload in payloads:
-                outlog.emit(db, "order", 1, "OrderPlaced", payload)
+    def emit(self, *payloads: object, shares_aggregate: bool = True) -> None:
+        with closing(sqlite3.connect(self.directory / "app.db", timeout=LIMIT)) as db, outlog.transaction(db):
+            for number, payload in enumerate(payloads):
+                outlog.emit(db, "order", 1 if shares_aggregate else number, "OrderPlaced", payload)
 
 
 @pytest.fixture

@@ -18,5 +18,5 @@ def send_reminder(db: sqlite3.Connection, server: str, event: outlog.Event) -> N
     with smtplib.SMTP(server, timeout=30) as smtp:
         smtp.send_message(mail)
 
-    with db:
+    with outlog.transaction(db):
         db.execute("UPDATE visits SET reminder_sent = ? WHERE id = ?", [event.event_id, event.aggregate_id])

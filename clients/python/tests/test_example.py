@@ -5,7 +5,8 @@ from outlog.testing import Outbox
 
 
 def test_order_is_shipped_after_a_failure(outbox: Outbox) -> None:
-    with sqlite3.connect(outbox.database) as db:  # in your test: call your application
+    db = sqlite3.connect(outbox.database)
+    with outlog.transaction(db):  # in your test: call your application
         outlog.emit(db, "order", 42, "OrderPlaced", {"qty": 2})
     calls = []
 

@@ -19,11 +19,11 @@ def outbox_headers() -> bool:
 
 def test_reminders_are_moved_and_cancelled(outbox: Outbox) -> None:
     with closing(sqlite3.connect(outbox.database)) as db:
-        with db:
+        with outlog.transaction(db):
             outlog.emit(db, "reminder", 1, "Due", "first", delay=3600)
             outlog.emit(db, "reminder", 2, "Due", "second", delay=3600)
         assert outbox.deliver() == []
-        with db:
+        with outlog.transaction(db):
             outlog.emit(db, "reminder", 1, "Due", "moved", delay=7200, supersedes=True)
             outlog.emit(db, "reminder", 2, "Cancelled", "cancelled", supersedes=True)
     assert [event.payload for event in outbox.deliver(ahead=3600)] == ["cancelled"]

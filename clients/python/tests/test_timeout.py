@@ -5,6 +5,7 @@ import signal
 import sqlite3
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -64,6 +65,34 @@ def test_an_async_handler_has_ended_before_its_retry(service: Service) -> None:
     assert steps == ["begins", "has cleaned up", "begins"]
 
 
+@pytest.mark.parametrize("kind", ["future", "map", "future of a task"])
+def test_returned_work_is_awaited_inside_the_limit(service: Service, kind: str) -> None:
+    service.start(LIMITED)
+    service.emit("hangs")
+    stop = threading.Event()
+    queued: list[str] = []
+
+    def handler(event: outlog.Event) -> object:
+        if event.attempt > 1:
+            stop.set()
+            return None
+        if kind == "map":
+            return pool.map(lambda job: job(), [stop.wait, lambda: queued.append("has run")])
+        return [pool.submit(stop.wait), pool.submit(queued.append, "has run")]
+
+    async def async_handler(event: outlog.Event) -> object:
+        return handler(event)
+
+    with ThreadPoolExecutor(1) as pool:
+        if kind == "future of a task":
+            outlog.work("jobs", async_handler, url=service.url, stop=stop, concurrency=2)
+        else:
+            outlog.work("jobs", handler, url=service.url, stop=stop)
+
+    assert queued == [], "work that has not begun is cancelled"
+    assert "timeout of 1 s" in service.command("explain", "order/1", "--json")
+
+
 def test_the_signal_is_left_alone_without_a_timeout(service: Service) -> None:
     service.start("deliver: { jobs: { pull: true } }\n")
     service.emit("job")
@@ -92,7 +121,7 @@ def test_the_test_helper_applies_the_timeout(tmp_path: Path) -> None:
     config.write_text("deliver:\n  jobs: { pull: true, timeout: 1s }\n  hook: { webhook: 'https://crm.invalid', timeout: 1s }\n")
 
     with Outbox() as outbox:
-        with closing(sqlite3.connect(outbox.database)) as db, db:
+        with closing(sqlite3.connect(outbox.database)) as db, outlog.transaction(db):
             outlog.emit(db, "order", 1, "OrderPlaced", {})
 
         with pytest.raises(TimeoutError, match="timeout of 1 s"):

@@ -53,7 +53,7 @@ def test_worker_waits_for_the_token(service: Service, monkeypatch: pytest.Monkey
         warnings.append(message % arguments)
         hidden.rename(token_file)
 
-    monkeypatch.setattr("outlog.worker._log.warning", reveal_token)
+    monkeypatch.setattr("outlog._queue._log.warning", reveal_token)
     stop = threading.Event()
 
     outlog.work("jobs", lambda event: stop.set(), url=service.url, stop=stop)

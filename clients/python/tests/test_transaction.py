@@ -1,0 +1,86 @@
+"""outlog.transaction, in each mode of sqlite3."""
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import outlog
+
+MODES: dict[str, dict[str, Any]] = {
+    "default": {},
+    "no isolation level": {"isolation_level": None},
+    "autocommit": {"autocommit": True},
+    "always in a transaction": {"autocommit": False},
+}
+
+
+@pytest.fixture
+def other(tmp_path: Path) -> Iterator[sqlite3.Connection]:
+    """A second connection, which sees only what is committed."""
+    with closing(sqlite3.connect(tmp_path / "app.db", timeout=0)) as other:
+        other.executescript("PRAGMA journal_mode = wal; CREATE TABLE outbox (aggregate_type, aggregate_id, type, payload)")
+        yield other
+
+
+@pytest.fixture(params=MODES)
+def db(request: pytest.FixtureRequest, tmp_path: Path, other: sqlite3.Connection) -> Iterator[sqlite3.Connection]:
+    with closing(sqlite3.connect(tmp_path / "app.db", **MODES[request.param])) as db:
+        yield db
+
+
+def emit(db: sqlite3.Connection, event_type: str) -> None:
+    outlog.emit(db, "order", 1, event_type, {})
+
+
+def types(db: sqlite3.Connection) -> list[str]:
+    return [event_type for (event_type,) in db.execute("SELECT type FROM outbox")]
+
+
+def test_it_takes_the_write_lock_and_commits(db: sqlite3.Connection, other: sqlite3.Connection) -> None:
+    was_in_transaction = db.in_transaction
+
+    with outlog.transaction(db):
+        with pytest.raises(sqlite3.OperationalError, match="locked"):
+            other.execute("BEGIN IMMEDIATE")
+        emit(db, "Placed")
+
+    assert types(other) == ["Placed"]
+    assert db.in_transaction == was_in_transaction
+
+
+def test_an_exception_rolls_back_only_its_own_block(db: sqlite3.Connection, other: sqlite3.Connection) -> None:
+    with pytest.raises(KeyError), outlog.transaction(db):
+        with outlog.transaction(db):
+            emit(db, "UndoneWithItsOuterBlock")
+        raise KeyError
+
+    with outlog.transaction(db):
+        emit(db, "Kept")
+        with pytest.raises(KeyError), outlog.transaction(db):
+            emit(db, "Undone")
+            raise KeyError
+
+    assert types(other) == ["Kept"]
+
+
+def test_a_transaction_that_ends_inside_its_block_is_an_error(db: sqlite3.Connection, other: sqlite3.Connection) -> None:
+    with pytest.raises(RuntimeError, match="has ended inside its block"), outlog.transaction(db):
+        db.execute("ROLLBACK")  # as SQLite does after some errors
+        db.execute("BEGIN")
+        emit(db, "SecondHalf")
+
+    assert types(other) == []
+
+
+def test_emit_needs_an_open_transaction(other: sqlite3.Connection) -> None:
+    with pytest.raises(RuntimeError, match=r"with outlog.transaction\(db\):"), other:
+        emit(other, "First")
+
+    with other:
+        other.execute("DELETE FROM outbox")
+        emit(other, "AfterAWrite")
+    assert types(other) == ["AfterAWrite"]
