@@ -1,37 +1,65 @@
 package store
 
-import "context"
+import (
+	"context"
+	"fmt"
+)
 
 // UpdateRoutine is like UpdateLazy, for a write whose loss would only repeat work, such as the record of a delivery.
 // A replica may wait with its upload.
 func (db *Engine) UpdateRoutine(ctx context.Context, fn func(*Tx) error) error {
-	return db.writer.update(ctx, fn, ticket{isOwn: true, isBackground: true, isRoutine: true})
+	if hasReplica := db.Gate.CopyWAL != nil; !hasReplica {
+		return db.UpdateLazy(ctx, fn)
+	}
+
+	return db.UpdateLazy(ctx, func(tx *Tx) error {
+		var before, after int64
+		if err := tx.QueryRowContext(ctx, `SELECT total_changes()`).Scan(&before); err != nil {
+			return err
+		}
+		if err := fn(tx); err != nil {
+			return err
+		}
+		if err := tx.QueryRowContext(ctx, `SELECT total_changes()`).Scan(&after); err != nil {
+			return err
+		}
+
+		db.writer.routineChanges.Add(after - before)
+		return nil
+	})
 }
 
-// CommitMark changes with each commit to the file by any process, unless UpdateRoutine has made all of it.
-type CommitMark struct {
-	dataVersion string // of the writer's connection, so it covers all others; "" if it is unknown
-	ownCommits  int64
-}
+// CommitMark changes with each change of the file by any process, unless UpdateRoutine has made it. It is "" if it is
+// unknown.
+type CommitMark string
+
+// selectMark runs on the writer's connection, whose data_version covers all other connections. Its own changes are
+// those of rows, of the schema and of the file's header.
+const selectMark = `
+	SELECT concat_ws(' ', data_version, total_changes() - %d, schema_version, user_version, application_id)
+	FROM pragma_data_version, pragma_schema_version, pragma_user_version, pragma_application_id`
 
 // CommitMark returns the present mark. It never waits for the writer, so the mark is unknown during an update.
-func (db *Engine) CommitMark(ctx context.Context) (mark CommitMark) {
+func (db *Engine) CommitMark(ctx context.Context) CommitMark {
 	w := db.writer
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.activeCalls > 0 || w.closed {
-		return CommitMark{}
+		return ""
 	}
 
-	mark.ownCommits = w.nonRoutineCommits.Load()
-	_ = w.withConn(func(conn *conn) (err error) { // An error leaves the mark unknown.
-		mark.dataVersion, err = conn.queryText(context.WithoutCancel(ctx), "PRAGMA data_version")
+	var mark string
+	err := w.withConn(func(conn *conn) (err error) {
+		mark, err = conn.queryText(context.WithoutCancel(ctx), fmt.Sprintf(selectMark, w.routineChanges.Load()))
 		return err
 	})
-	return mark
+	if err != nil {
+		return ""
+	}
+	return CommitMark(mark)
 }
 
-// HasOnlyRoutineSince reports whether all commits after a mark are known to be those of UpdateRoutine.
+// HasOnlyRoutineSince reports whether all changes after a mark are known to be those of UpdateRoutine.
 func (db *Engine) HasOnlyRoutineSince(ctx context.Context, mark CommitMark) bool {
-	return mark.dataVersion != "" && db.CommitMark(ctx) == mark
+	return mark != "" && db.CommitMark(ctx) == mark
 }
