@@ -16,7 +16,7 @@ func TestFailedFlushKeepsTheTimesOfProbes(t *testing.T) {
 	s := NewStats(nil, parked.Queue{}, nil)
 	s.unstored.FailedAgain = map[string]time.Time{"a": before, "b": before}
 
-	err := s.flush(t.Context(), func(context.Context, func(*store.Tx) error) error {
+	err := s.flush(t.Context(), func(context.Context, txWork) error {
 		s.unstored.FailedAgain = map[string]time.Time{"b": during}
 		return store.ErrUnavailable
 	})
