@@ -24,6 +24,51 @@ func (f *setFixture) reasonOf(kind *health.Kind) health.Reason {
 	return health.Reason{}
 }
 
+func TestBusySlotsAreNotedOnlyWhileTheBacklogGrows(t *testing.T) {
+	for _, c := range []struct {
+		name               string
+		backlog, perSecond int
+		wantNote           bool
+	}{
+		{name: "more events than the slots can take", perSecond: 4, wantNote: true},
+		{name: "a backlog that shrinks", backlog: 200, perSecond: 1},
+		{name: "enough slots", perSecond: 1},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				receiver := newScriptedTarget()
+				f := start(t, Spec{Name: "crm", To: receiver, Schedule: dispatch.Schedule{Concurrency: 2}})
+				go func() { // Each request takes a little less than a second.
+					for {
+						select {
+						case a := <-receiver.Attempts:
+							time.AfterFunc(900*time.Millisecond, func() { a.result <- accepted })
+						case <-t.Context().Done():
+							return
+						}
+					}
+				}()
+
+				for i := range c.backlog {
+					f.emit(fmt.Sprint("old", i), i)
+				}
+				for i := range 30 * c.perSecond {
+					f.emit(fmt.Sprint(i), i)
+					time.Sleep(time.Second / time.Duration(c.perSecond))
+				}
+
+				note := f.reasonOf(health.ConcurrencyTooLow)
+				if !c.wantNote {
+					require.Zero(t, note)
+					return
+				}
+				require.Contains(t, note.Advice, "raise its `concurrency`")
+				require.Equal(t, health.OK, note.Level())
+			})
+		})
+	}
+}
+
 func TestRequestsThatAllTimeOut(t *testing.T) {
 	const timeout, aggregates = time.Minute, 10
 	scenario := func(name string, spec Spec, test func(*testing.T, *setFixture, Spec)) {

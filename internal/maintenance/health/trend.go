@@ -10,6 +10,7 @@ const (
 	trendUnknown Trend = iota
 	catchingUp
 	notCatchingUp
+	growing
 )
 
 // A backlog is compared with a sample that is at least minTrendPeriod old. A new sample is kept
@@ -44,20 +45,22 @@ func (t *trendTracker) add(sample backlogSample) Trend {
 		return trendUnknown
 	case sample.size < t.older.size:
 		return catchingUp
+	case sample.size > t.older.size:
+		return growing
 	}
 	return notCatchingUp
 }
 
-// trendTrackers has a tracker for each consumer whose delay is near its MaxDelay, by name.
+// trendTrackers has a tracker for each consumer whose delay is near its MaxDelay, or that lacks slots, by name.
 type trendTrackers map[string]*trendTracker
 
-// update works out whether each consumer that is late, or nearly so, is catching up, and sets its
+// update works out whether each consumer that is nearly late or lacks slots is catching up, and sets its
 // Trend. It returns the trackers of those consumers for the next check, and drops all others.
 func (t trendTrackers) update(facts *Facts) trendTrackers {
 	next := trendTrackers{}
 	for i := range facts.Consumers {
 		c := &facts.Consumers[i]
-		if !c.isNearMaxDelay() || c.Paused {
+		if !c.needsTrend() || c.Paused {
 			continue
 		}
 
@@ -70,6 +73,8 @@ func (t trendTrackers) update(facts *Facts) trendTrackers {
 	}
 	return next
 }
+
+func (c *ConsumerFacts) needsTrend() bool { return c.isNearMaxDelay() || c.lacksSlots() }
 
 // isNearMaxDelay reports whether the target's delay is at least half of its MaxDelay.
 func (c *ConsumerFacts) isNearMaxDelay() bool {
