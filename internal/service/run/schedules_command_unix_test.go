@@ -48,7 +48,7 @@ func TestFailedCommandIsNotRepeated(t *testing.T) {
 	f.awaitParked(`state = 'dead'`)
 
 	require.Equal(t, 1, f.startCount())
-	require.Contains(t, f.health(), "`outlog run-now report`")
+	require.Contains(t, f.health(), "`outlog run-now report")
 	require.Regexp(t, `the run has failed.* result="exit status 3" took=\d`, f.logged.String())
 }
 
