@@ -5,8 +5,10 @@ import (
 	"errors"
 
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -14,6 +16,8 @@ import (
 // the same events. It runs in the transaction that stores the dead letter, and finds the cause in Event.LastError:
 //
 //	rentalEnded.Do(charge).OnDead(rentalEnded.Apply(markUnpaid))
+//
+// It also runs when the next run of a schedule replaces a failing one, in that transaction.
 //
 // It runs once for an event, even if that dies again after an operator's retry. If it fails, its writes are undone,
 // the dead letter's error says so, and it runs at the event's next death. It does not run for an event that an operator
@@ -98,4 +102,34 @@ func (r deathReactor) call(ctx context.Context, call invocation) error {
 		return f
 	}
 	return nil
+}
+
+// ReactToReplacement calls the OnDead of a schedule's failing run, which the next run is about to replace in tx. The
+// consumer need not run yet. After a *dispatch.ReactionError, the caller must roll tx back.
+func (e Engine) ReactToReplacement(ctx context.Context, tx *store.Tx, storedName, eventID string) error {
+	c := e.consumer
+	queue := parked.Queue{Consumer: storedName}
+	items, err := queue.Get(ctx, tx, eventID)
+	if err != nil {
+		return err
+	}
+	stored, _, err := consumerstate.Read(ctx, tx, storedName)
+	if err != nil {
+		return err
+	}
+	if len(items) == 0 || items[0].Missing {
+		return nil
+	}
+	run := &items[0]
+
+	c.handlers.names.CompareAndSwap(nil, &idNames{first: stored.Names[0], origins: stored.Origins})
+	reactor := deathReactor{routes: c.routes, handlers: c.handlers, queue: queue, stop: ctx}
+	death := &dispatch.Failure{Event: &run.Record, Attempt: run.Attempts}
+	death.Status = retry.FirstLine(run.Reason) // The other lines may be a response.
+	return reactor.react(context.WithoutCancel(ctx), tx, death)
+}
+
+// HasOnDead reports whether the route for an event has an OnDead.
+func (e Engine) HasOnDead(event outbox.Event) bool {
+	return e.consumer.routes.lookup(event.Type, event.AggregateType).onDead != nil
 }

@@ -22,7 +22,8 @@ type ResetRequest struct {
 	To string `json:"to"`
 	// Force allows the reset even if the consumer's handlers append events. The events
 	// that they appended earlier stay in the log. A handler that produces the same events
-	// again creates no duplicates.
+	// again creates no duplicates. It also allows a reset that clears what the runs of a
+	// schedule have recorded with Then, although only the latest run is repeated.
 	Force bool `json:"force,omitempty"`
 	// KeepDiscarded makes the consumer still skip the events that an operator has
 	// discarded. By default, a reset delivers them again.

@@ -17,6 +17,7 @@ import (
 var (
 	orderPaid      = event.Define[string]("order", "OrderPaid")
 	errUnreachable = errors.New("the payment service does not answer")
+	errDeclined    = errors.New("the card is declined")
 )
 
 // A Do handler records its result once, and the program reacts to a final failure.
@@ -26,7 +27,7 @@ func ExampleThen() {
 	defer end()
 	charge := func(_ context.Context, _ string, qty int) (chargeID string, err error) {
 		if qty > 10 {
-			return "", consumer.Permanent(errors.New("the card is declined"))
+			return "", consumer.Permanent(errors.New("the amount is invalid"))
 		}
 		return "ch_1", nil
 	}
@@ -66,7 +67,35 @@ func ExampleThen() {
 	fmt.Println(order, "is unpaid:", detail)
 	// Output:
 	// 17 is paid: ch_1
-	// 18 is unpaid: the card is declined
+	// 18 is unpaid: the amount is invalid
+}
+
+// A failure that the program settles is a result, so the order's later events continue.
+func ExampleThen_declined() {
+	ctx := context.Background()
+	n, end := openShop(ctx)
+	defer end()
+	charge := func(context.Context, string, int) (chargeID string, err error) { return "", errDeclined }
+
+	pay := orderPlaced.Do(func(ctx context.Context, e consumer.Event[OrderPlaced]) error {
+		_, err := charge(ctx, e.ID, e.Data.Qty)
+		if errors.Is(err, errDeclined) {
+			return consumer.Then(ctx, func(ctx context.Context, tx *store.Tx) error {
+				_, err := tx.ExecContext(ctx, `INSERT INTO unpaid VALUES (?, 'declined')`, e.AggregateID)
+				return err
+			})
+		}
+		return err
+	})
+
+	must(n.Handle(consumer.Options{Name: "payments", Start: consumer.Beginning, Routes: []consumer.Route{pay}}))
+	appendAll(ctx, n, orderPlaced.Event("17", OrderPlaced{"tea", 2}))
+	must(n.Drain(ctx))
+
+	var order, reason string
+	must(n.Store().Reader().QueryRowContext(ctx, `SELECT * FROM unpaid`).Scan(&order, &reason))
+	fmt.Println(order, "is unpaid:", reason)
+	// Output: 17 is unpaid: declined
 }
 
 // Many triggers that wait together cause one run of a job.

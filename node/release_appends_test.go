@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -25,6 +26,7 @@ func TestMovedRetryAppendsOnce(t *testing.T) {
 		r.fail(nil)
 
 		r.release("office Ended:receipt", "payouts Formerly:office Paid:payout")
+		time.Sleep(2 * time.Hour) // its backoff
 		r.requireDone("payout", 1)
 		require.Len(r, r.receiptIDs("payout", 1), 1)
 		r.requireQuiet()

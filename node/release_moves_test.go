@@ -194,7 +194,7 @@ func TestMoveTakesUnreadEventsAlong(t *testing.T) {
 }
 
 // TestMoveTakesRetriesAlong: a payout fails, and a second one of that rental waits behind it. The route moves to a
-// new consumer. Both are paid, in order.
+// new consumer. Both are paid, in order, when the retry is due.
 func TestMoveTakesRetriesAlong(t *testing.T) {
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout")
@@ -204,7 +204,8 @@ func TestMoveTakesRetriesAlong(t *testing.T) {
 		r.fail(nil)
 
 		r.release("office Beginning Ended:receipt", "payouts Formerly:office Paid:payout")
-		r.requireDone("payout", 1, 2)
+		r.requireDone("payout")
+		time.Sleep(2 * time.Hour)
 		require.Equal(r, []int64{1, 2}, r.doneFor("payout"))
 		r.requireQuiet()
 	})
@@ -326,7 +327,7 @@ func TestRollbackOfAMoveTakesTheBacklogBack(t *testing.T) {
 }
 
 // TestMoveToAConsumerWithFromNowTakesTheBacklog: a route moves to an existing consumer with NewTypes: FromNow, while
-// the old one is paused. The backlog moves along.
+// the old one is paused. The backlog and the pause move along.
 func TestMoveToAConsumerWithFromNowTakesTheBacklog(t *testing.T) {
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout", "bank Beginning Refunded:refund")
@@ -336,6 +337,10 @@ func TestMoveToAConsumerWithFromNowTakesTheBacklog(t *testing.T) {
 
 		r.release("office Beginning Ended:receipt", "bank Beginning FromNow Formerly:office Refunded:refund Paid:payout")
 		r.add("Paid", "d")
+		r.requireDone("payout", 1)
+		require.Contains(r, r.health(), "outlog resume bank")
+
+		require.NoError(r, manage.Resume(r.Context(), r.Node, "bank"))
 		r.requireDone("payout", 1, 2, 3, 4)
 	})
 }
@@ -390,7 +395,7 @@ func TestMovedEventKeepsItsCorrectedPayload(t *testing.T) {
 		r.fail(nil)
 
 		r.release("office Ended:receipt", "payouts Formerly:office Paid:payout")
-		require.Equal(r, 1, r.retryEach("payouts"))
+		require.Equal(r, 2, r.retryEach("payouts"))
 		r.requireDone("payout", 101, 102)
 		verify(r.T, r.Node)
 	})

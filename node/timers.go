@@ -12,6 +12,7 @@ func (n *Node) openTimers(ctx context.Context) {
 	logger := n.opts.logger("timers")
 	n.timers = timers.NewLoop(n.log, logger)
 	health.Register(&n.watch, health.TimerReporter(n.db, n.timers))
+	health.Register(&n.watch, n.reportUnreadableReminders)
 
 	// Health reports a log that cannot be read.
 	if isJustUpgraded, _ := timers.IsJustUpgraded(ctx, n.reader); !isJustUpgraded {

@@ -67,7 +67,9 @@ func commandFields(ctx context.Context) (fields []reflect.StructField) {
 		if lacksCommand(ctx, name) {
 			continue
 		}
-		if isCarried(ctx) && slices.Contains(runOnlyCommands, name) {
+		if name == "check" && carrierOf(ctx).Rehearse != nil {
+			field = programCheckField
+		} else if isCarried(ctx) && slices.Contains(runOnlyCommands, name) {
 			field.Tag += ` hidden:""`
 		}
 		fields = append(fields, field)

@@ -34,7 +34,7 @@ The commands call a consumer a target.`,
 	mainCommands: []string{
 		"status", "targets", "deliveries", "explain", "doctor", "history",
 		"retry", "discard", "resend", "pause", "resume",
-		"backup", "restore", "prune", "verify",
+		"check", "backup", "restore", "prune", "verify",
 	},
 }
 

@@ -5,11 +5,18 @@ import (
 	"io"
 
 	"github.com/alecthomas/kong"
+
+	"outlog/internal/host"
 )
 
 // Program is a user's program that carries the commands. Its values replace the variables OUTLOG_DIR and
 // OUTLOG_TOKEN, so only a flag overrides them. Each may be empty.
-type Program struct{ Dir, Token string }
+type Program struct {
+	Dir, Token string
+
+	// Rehearse starts the program on a copy of a database, for `check`. It is nil if the program runs its node itself.
+	Rehearse func(ctx context.Context, database string) (host.Rehearsal, error)
+}
 
 type programKey struct{}
 

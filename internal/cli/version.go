@@ -58,7 +58,7 @@ func readVersions() versions {
 
 // release is the version of this source. Raise it with the first change after a release, and
 // list its steps in CHANGELOG.md.
-const release = "v0.14.0"
+const release = "v0.15.0"
 
 // applyBuildInfo sets the version and the revision from Go's build information. outlog may be
 // the main module or a dependency. If it was replaced by a directory, it has no version.

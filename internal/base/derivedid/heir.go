@@ -14,3 +14,13 @@ func HeirOf(ctx context.Context) string {
 	name, _ := ctx.Value(heirKey{}).(string)
 	return name
 }
+
+type reactionKey struct{}
+
+// WithReaction says that the context is that of a route's OnDead, and not of its handler.
+func WithReaction(ctx context.Context) context.Context {
+	return context.WithValue(ctx, reactionKey{}, true)
+}
+
+// IsReaction reports whether the context comes from WithReaction.
+func IsReaction(ctx context.Context) bool { return ctx.Value(reactionKey{}) != nil }

@@ -83,8 +83,8 @@ var tableUsers = map[string][]string{
 	"outlog_subscriber":  {"internal/base/relayrow", "internal/engine/consumerstate", "relay"},
 	"outlog_successions": {"internal/engine/parked"},
 	"outlog_timers": {
-		"internal/admin", "internal/base/damage", "internal/engine/parked", "internal/engine/pruning",
-		"internal/engine/timers", "internal/maintenance/delivery", "internal/service/check",
+		"internal/admin", "internal/base/damage", "internal/engine/consumerstate", "internal/engine/parked",
+		"internal/engine/pruning", "internal/engine/timers", "internal/maintenance/delivery", "internal/service/check",
 		"internal/service/doctor", "internal/service/restore", "internal/service/run", "internal/source/intake",
 		"outbox", "outlogtest",
 	},

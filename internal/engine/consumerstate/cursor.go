@@ -60,18 +60,15 @@ func Advance(ctx context.Context, tx *store.Tx, name string, generation, from, t
 // Reset stores the cursor after a reset. The new generation keeps any batch or checkpoint that began earlier from
 // committing.
 func Reset(ctx context.Context, tx *store.Tx, name string, position, aheadThrough int64) error {
-	// A backward reset also lowers the positions that must not exceed the cursor. Among them are the ends of the
-	// routes that the consumer has lost.
+	// A backward reset also lowers the positions that must not exceed the cursor. The events that stay finished after it
+	// have not waited for the replayed ones.
 	const query = `
 		UPDATE outlog_consumers
 		SET position = ?2, ahead_through = ?3, generation = generation + 1, updated_at = ?4,
 			start_position = min(start_position, ?2),
 			inbox_through = min(inbox_through, ?2),
-			unordered_through = min(unordered_through, ?2)
-		WHERE name = ?1;
-
-		UPDATE outlog_routes SET through_position = ?2, after_position = min(after_position, ?2)
-		WHERE consumer = ?1 AND through_position > ?2`
+			unordered_through = iif(?3 > ?2, ?3, min(unordered_through, ?2))
+		WHERE name = ?1`
 
 	_, err := tx.ExecContext(ctx, query, name, position, aheadThrough, tx.Now().UnixMicro())
 	return err

@@ -2,6 +2,7 @@ package consumerstate
 
 import (
 	"context"
+	"database/sql"
 	"encoding/json"
 
 	"outlog/internal/engine/parked"
@@ -11,10 +12,10 @@ import (
 
 // This file has the columns of outlog_consumers that a release reads and writes. Package deploy has the rules.
 
-// ReadBasis returns a text that changes when a consumer is added, renamed, reset or removed, or its routes change.
+// ReadBasis returns a text that changes when a consumer is added, renamed, paused, reset or removed, or its routes change.
 func ReadBasis(ctx context.Context, q store.Querier) (basis string, err error) {
 	const query = `
-		SELECT json_group_array(json_array(name, generation, may_be_renamed, types, origins))
+		SELECT json_group_array(json_array(name, generation, paused, may_be_renamed, types, origins))
 			|| (SELECT count(*) || ' ' || total(ended) FROM outlog_routes)
 		FROM outlog_consumers`
 
@@ -95,7 +96,26 @@ func CountWaiting(ctx context.Context, q store.Querier, name string, through int
 	return count, err
 }
 
-func jsonList[T string | Origin](values []T) string {
+// Unfinished is an event of the log that a consumer has yet to handle.
+type Unfinished struct {
+	Position int64
+	IsDead   bool
+}
+
+// ListUnfinished returns the unfinished events of a consumer's routes, in log order.
+func ListUnfinished(ctx context.Context, q store.Querier, name string) ([]Unfinished, error) {
+	query := `
+		SELECT o.position, k.state = 'dead' FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position
+		WHERE k.consumer = ?1 AND ` + HasRouteSQL + `
+		UNION ALL
+		SELECT o.position, false FROM outlog_consumers c CROSS JOIN outbox o
+		WHERE c.name = ?1 AND o.position > c.position AND ` + HasRouteSQL + ` AND NOT ` + parked.IsFinishedOrParked + `
+		ORDER BY 1`
+
+	return store.All(ctx, q, func(rows *sql.Rows, u *Unfinished) error { return rows.Scan(&u.Position, &u.IsDead) }, query, name)
+}
+
+func jsonList[T string | int64 | Origin](values []T) string {
 	list, _ := json.Marshal(append([]T{}, values...)) // These types always encode.
 	return string(list)
 }

@@ -3,7 +3,7 @@
 //
 //  1. A release is stored whole or not at all (apply.go, steps.go).
 //  2. Removed work is kept (loss.go).
-//  3. A move is declared, and then nothing runs twice (origin.go, gain.go).
+//  3. A move is declared, and then nothing runs twice (origin.go, family.go, gain.go, handover.go).
 //  4. Without a declaration nothing moves, and a newcomer that would repeat work waits (gain.go).
 //  5. Earlier events never run unasked (gain.go).
 //  6. An overtaken event is held (order.go, overtaken.go).

@@ -7,21 +7,20 @@ import (
 
 // gain has the facts about one kind of event that a consumer gains.
 type gain struct {
-	party
+	family
 	search *search
 	policy Policy
 
 	since       int64 // The consumer or its kin first had the route after this position.
 	wantedAfter int64 // See Wanted.WantedAfter.
 
-	kin     []party // They have the same origin, and so count as this consumer.
-	others  []party // all other consumers that have or had the route
+	others  []party // the consumers other than its kin that have or had the route
 	removed []party // those of others that lose it in this release, without an heir
 	retired []party // those of others that have lost it earlier, without an heir
 }
 
 func (s *search) newGain(kind eventKind) *gain {
-	g := &gain{party: s.partyFor(kind), search: s, since: never, wantedAfter: never}
+	g := &gain{family: familyOf(s.account, kind, s.change.accounts), search: s, since: never, wantedAfter: never}
 	if s.wanted.Policy != nil {
 		g.policy = s.wanted.Policy(kind.eventType, kind.aggregateType)
 	}
@@ -36,11 +35,6 @@ func (s *search) newGain(kind eventKind) *gain {
 			g.include(p, kind)
 		}
 	}
-
-	g.isReplaced = slices.ContainsFunc(g.kin, g.isFollowedBy)
-	for i, p := range g.kin {
-		g.kin[i].isReplaced = p.isFollowedBy(g.party) || slices.ContainsFunc(g.kin, p.isFollowedBy)
-	}
 	return g
 }
 
@@ -48,9 +42,6 @@ func (s *search) newGain(kind eventKind) *gain {
 func (g *gain) include(p party, kind eventKind) {
 	if p.originOf(kind) == g.originOf(kind) {
 		g.since = min(g.since, p.spans[0].after)
-		if p.account != g.account {
-			g.kin = append(g.kin, p)
-		}
 		return
 	}
 
@@ -94,10 +85,11 @@ func (g *gain) decide(e event) {
 	}
 
 	own := g.stateOf(e)
-	if own.countsAsFinished() {
+	finisher := g.finisherOf(e)
+	if finisher == g.account {
 		return
 	}
-	if finisher := firstWith(g.kin, e, finished, inFlight); finisher != nil { // Rule 3
+	if finisher != nil { // Rule 3
 		needsRecord := own == passed && e.position > g.Start
 		if own.isParked() || g.wouldRead(e) || needsRecord {
 			g.record(Done, e, finisher)
@@ -110,12 +102,16 @@ func (g *gain) decide(e event) {
 
 	if giver := firstWith(g.kin, e, dead, held); giver != nil { // Rule 3
 		g.record(MovedDead, e, giver)
-		g.keepCorrection(e, giver)
+		g.takeOver(e, giver)
 		return
 	}
 	if giver := firstWith(g.kin, e, queued, setAside, unread); giver != nil {
-		g.propose(Moved, e, giver)
-		g.keepCorrection(e, giver)
+		if g.earlierFinisherOf(e) != nil { // An operator has asked for it, although newer events may be finished.
+			g.record(Moved, e, giver)
+		} else {
+			g.propose(Moved, e, giver)
+		}
+		g.takeOver(e, giver)
 		return
 	}
 
@@ -249,10 +245,17 @@ func (g *gain) decideOverlap(e event) {
 	}
 }
 
-// keepCorrection moves an event's corrected payload along, if it has one.
-func (g *gain) keepCorrection(e event, giver *account) {
+// takeOver lets a moved event keep its corrected payload, its attempts and its due time. In a replay, it also drops
+// the consumer's earlier result.
+func (g *gain) takeOver(e event, giver *account) {
 	if giver.corrected.has(e.position) {
 		g.corrections.add(groupKey{other: giver}, e.position)
+	}
+	if mark := giver.marks.get(e.position); mark == queued || mark == setAside {
+		g.tried.add(groupKey{kind: Moved, other: giver}, e.position)
+	}
+	if g.stateOf(e) == finished {
+		g.replayed.add(e.position)
 	}
 }
 

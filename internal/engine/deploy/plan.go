@@ -101,9 +101,9 @@ func Plan(ctx context.Context, q Reader, release Release) (*Change, error) {
 		change.declare(a)
 	}
 
-	// planLosses comes last, because it counts the events that have not moved.
+	// planLosses follows planGains, because it counts the events that have not moved.
 	stages := []func(context.Context, Reader, *account) error{
-		change.checkOneOwner, change.checkHistory, change.planGains, change.planLosses,
+		change.checkOneOwner, change.checkHistory, change.planGains, change.planLosses, change.planPause, change.planRetirement,
 	}
 	for _, stage := range stages {
 		for _, a := range change.accounts {
@@ -192,5 +192,7 @@ func (c *Change) startNumber() int64 {
 
 // isEmpty reports whether there is nothing to store.
 func (c *Change) isEmpty() bool {
-	return !slices.ContainsFunc(c.accounts, func(a *account) bool { return a.isChanged() || a.Name != a.newName() })
+	return !slices.ContainsFunc(c.accounts, func(a *account) bool {
+		return a.isChanged() || a.Name != a.newName() || len(a.retiredTypes) > 0
+	})
 }

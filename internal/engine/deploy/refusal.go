@@ -61,7 +61,7 @@ func (c *Change) checkHistory(ctx context.Context, q Reader, a *account) error {
 	}
 
 	for _, kind := range pruned {
-		if a.wanted.NeedsHistory(kind.eventType, kind.aggregateType) && !c.hasKin(a, kind) {
+		if a.wanted.NeedsHistory(kind.eventType, kind.aggregateType) && len(familyOf(a, kind, c.accounts).kin) == 0 {
 			text := "retention has deleted events of type " + human.Printable(kind.eventType)
 			return &Refusal{Cause: PrunedEvents, Consumer: a.Name, Type: kind.eventType, First: a.Start + 1, text: text}
 		}

@@ -26,7 +26,9 @@ const (
 	actHoldMissed      action = "hold missed"
 	actHoldRepeated    action = "hold repeated"
 	actHoldOvertaken   action = "hold overtaken"
+	actForget          action = "forget"
 	actAdmit           action = "admit"
+	actCopyAttempts    action = "copy attempts"
 	actCopyDead        action = "copy dead"
 	actCopyCorrections action = "copy corrections"
 	actLeaveOut        action = "leave out"
@@ -48,8 +50,10 @@ type plannedStep struct {
 
 // ownSteps returns the steps for the consumer's effects.
 func (a *account) ownSteps() []plannedStep {
+	admitted := a.admitted()
 	steps := []plannedStep{
-		{action: actAdmit, positions: a.admitted()},
+		{action: actForget, positions: &a.replayed},
+		{action: actAdmit, positions: admitted},
 		{action: actResend, positions: a.groups.positions(CaughtUp, Resent)},
 		{action: actLeaveOut, positions: a.groups.positions(LeftOut, Done).filter(a.needsMark)},
 	}
@@ -64,6 +68,9 @@ func (a *account) ownSteps() []plannedStep {
 		}
 	}
 
+	for _, g := range a.tried.list {
+		steps = append(steps, plannedStep{actCopyAttempts, g.positions.filter(admitted.has), g.effectAt(a)})
+	}
 	for _, g := range a.corrections.list {
 		steps = append(steps, plannedStep{actCopyCorrections, &g.positions, g.effectAt(a)})
 	}
@@ -183,8 +190,12 @@ func (s step) carryOut(ctx context.Context, tx *store.Tx) error {
 	}
 
 	switch s.action {
+	case actForget:
+		return queue.Forget(ctx, tx, s.positions)
 	case actAdmit:
 		return queue.Admit(ctx, tx, s.positions)
+	case actCopyAttempts:
+		return queue.CopyAttempts(ctx, tx, s.other, s.positions)
 	case actCopyDead:
 		return queue.CopyDead(ctx, tx, s.other, s.positions)
 	case actCopyCorrections:

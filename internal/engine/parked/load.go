@@ -66,8 +66,8 @@ func recordOf(v []driver.Value, corrected any) outbox.Record {
 }
 
 // ScanBlockedAfter yields up to limit events that wait behind the given blocker, in order and with
-// their payloads. It stops before an event that has been tried or is damaged, and when yield
-// returns false.
+// their payloads. It stops before an event that has been tried, is damaged or has Item.IsOrderPending,
+// and when yield returns false.
 func (q Queue) ScanBlockedAfter(ctx context.Context, scanner Scanner, blocker *outbox.Record, limit int, yield func(*outbox.Record) bool) error {
 	args := []any{q.Consumer, blocker.AggregateType, blocker.AggregateID, blocker.Position, limit}
 	return scanner.Scan(ctx, q.queryText(selectBlockedEvents), args, func(v []driver.Value) bool {
@@ -78,7 +78,7 @@ func (q Queue) ScanBlockedAfter(ctx context.Context, scanner Scanner, blocker *o
 }
 
 var selectBlockedEvents = orderedQueryOf(`
-	SELECT ` + eventColumns + `, o.position IS NOT NULL AND k.failed_at = 0 AND k.deaths = 0
+	SELECT ` + eventColumns + `, o.position IS NOT NULL AND k.failed_at = 0 AND k.deaths = 0 AND k.order_pending_since = 0
 	FROM outlog_parked k INDEXED BY outlog_parked_aggregate
 	LEFT JOIN outbox o ON o.position = k.position AND o.event_id = k.event_id
 	WHERE ` + isBlockedAfter)

@@ -114,7 +114,7 @@ CREATE TABLE outlog_parked (
     last_error TEXT NOT NULL DEFAULT '',
     fingerprint TEXT NOT NULL DEFAULT '',
     failed_at INTEGER NOT NULL DEFAULT 0,
-    parked_at INTEGER NOT NULL, deaths INTEGER NOT NULL DEFAULT 0, alone INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_parked_alone CHECK (alone IN (0, 1)), failing_since INTEGER NOT NULL DEFAULT 0, cause TEXT NOT NULL DEFAULT '' CONSTRAINT outlog_parked_cause CHECK (cause = '' OR cause = 'failed' OR cause = 'outage' OR cause = 'throttled' OR cause = 'later'), status INTEGER NOT NULL DEFAULT 0, duration_us INTEGER NOT NULL DEFAULT 0, started_at INTEGER NOT NULL DEFAULT 0, set_aside TEXT NOT NULL DEFAULT '', route TEXT, reacted INTEGER NOT NULL DEFAULT 0, begun INTEGER NOT NULL DEFAULT 0,
+    parked_at INTEGER NOT NULL, deaths INTEGER NOT NULL DEFAULT 0, alone INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_parked_alone CHECK (alone IN (0, 1)), failing_since INTEGER NOT NULL DEFAULT 0, cause TEXT NOT NULL DEFAULT '' CONSTRAINT outlog_parked_cause CHECK (cause = '' OR cause = 'failed' OR cause = 'outage' OR cause = 'throttled' OR cause = 'later'), status INTEGER NOT NULL DEFAULT 0, duration_us INTEGER NOT NULL DEFAULT 0, started_at INTEGER NOT NULL DEFAULT 0, set_aside TEXT NOT NULL DEFAULT '', route TEXT, reacted INTEGER NOT NULL DEFAULT 0, begun INTEGER NOT NULL DEFAULT 0, order_pending_since INTEGER NOT NULL DEFAULT 0,
     PRIMARY KEY (consumer, event_id)
 ) STRICT, WITHOUT ROWID;
 
@@ -197,7 +197,7 @@ CREATE TABLE outlog_attempts (
     actor TEXT NOT NULL DEFAULT '',
     events INTEGER NOT NULL DEFAULT 0,
     part_of INTEGER NOT NULL DEFAULT 0
-, incident TEXT NOT NULL DEFAULT '', request TEXT NOT NULL DEFAULT '', via TEXT NOT NULL DEFAULT '') STRICT;
+, incident TEXT NOT NULL DEFAULT '', request TEXT NOT NULL DEFAULT '', via TEXT NOT NULL DEFAULT '', reacted INTEGER) STRICT;
 
 CREATE INDEX outlog_attempts_event ON outlog_attempts (consumer, event_id);
 
@@ -375,7 +375,7 @@ CREATE TABLE outlog_receipts (
     upcast_hash INTEGER,
     not_before TEXT,
     supersedes INTEGER NOT NULL,
-    superseded_by TEXT,
+    superseded_by TEXT, appender TEXT NOT NULL DEFAULT '',
     PRIMARY KEY (input_id, handler, event_id)
 ) STRICT, WITHOUT ROWID;
 
@@ -646,50 +646,6 @@ CREATE TABLE outlog_steps (
     positions TEXT NOT NULL
 ) STRICT;
 
-CREATE VIEW outlog_timer_readers AS
-SELECT t.id, t.event_id, c.name AS consumer,
-       EXISTS (SELECT 1 FROM json_each(c.types) r
-                WHERE t.type GLOB r.value OR t.type || char(31) || t.aggregate_type = r.value) AS has_route,
-       EXISTS (SELECT 1 FROM outlog_routes r WHERE r.consumer = c.name AND t.id <= r.through_timer
-                  AND (t.type GLOB r.route OR t.type || char(31) || t.aggregate_type = r.route)) AS has_lost_route,
-       EXISTS (SELECT 1 FROM outlog_routes r WHERE r.consumer = c.name AND t.id <= r.after_timer AND r.route <> '*'
-                  AND (t.type GLOB r.route OR t.type || char(31) || t.aggregate_type = r.route)
-                  AND r.route IN (SELECT value FROM json_each(c.types))) AS has_gained_route,
-       coalesce(origin.value ->> 'name', c.names ->> 0, c.name) AS origin,
-       t.id <= coalesce(origin.value ->> 'timers_after', c.timers_after) AS is_skipped
-  FROM outlog_timers t CROSS JOIN outlog_consumers c
-  LEFT JOIN json_each(c.origins) origin ON origin.key = (
-       SELECT min(e.key) FROM json_each(c.origins) e WHERE NOT EXISTS (
-              SELECT 1 FROM json_each(e.value, '$.routes') r
-               WHERE NOT (t.type GLOB r.value OR t.type || char(31) || t.aggregate_type = r.value)));
-
-CREATE VIEW outlog_timer_exceptions AS
-SELECT id, event_id, consumer, is_skipped
-  FROM outlog_timer_readers own
- WHERE CASE
-       WHEN has_route THEN is_skipped
-       WHEN has_lost_route THEN is_skipped OR NOT EXISTS (
-            SELECT 1 FROM outlog_timer_readers other
-             WHERE other.id = own.id AND other.has_route AND NOT other.is_skipped
-               AND (other.has_gained_route OR other.origin = own.origin))
-       END;
-
-CREATE TRIGGER outlog_timer_exceptions_insert INSTEAD OF INSERT ON outlog_timer_exceptions
-BEGIN
-    UPDATE outlog_consumers SET ahead_through = (SELECT max(position) FROM outbox) WHERE name = NEW.consumer;
-    INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
-    SELECT NEW.consumer, event_id, position, -1 FROM outbox WHERE NEW.is_skipped AND event_id = NEW.event_id
-    ON CONFLICT DO NOTHING;
-    INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, set_aside, last_error,
-                               fingerprint, failed_at, parked_at, route)
-    SELECT c.name, event_id, o.position, aggregate_type, aggregate_id, 'dead', 'route removed',
-           'the type ' || type || ' was removed before this delayed event was due; it is kept until that type returns',
-           lower(hex(type)), o.created_at, o.created_at, iif(c.apply_types = '', NULL, 'do')
-      FROM outbox o, outlog_consumers c
-     WHERE NOT NEW.is_skipped AND event_id = NEW.event_id AND c.name = NEW.consumer
-    ON CONFLICT DO NOTHING;
-END;
-
 CREATE TABLE outlog_fields (
     id INTEGER PRIMARY KEY,
     aggregate_type TEXT NOT NULL,
@@ -711,6 +667,59 @@ CREATE TABLE outlog_schedule_failures (
     error TEXT NOT NULL,
     PRIMARY KEY (schedule, consumer)
 ) STRICT, WITHOUT ROWID;
+
+CREATE INDEX outlog_parked_order_pending ON outlog_parked (consumer, order_pending_since) WHERE order_pending_since > 0;
+
+CREATE VIEW outlog_timer_readers AS
+SELECT t.id, t.event_id, c.name AS consumer,
+       EXISTS (SELECT 1 FROM json_each(c.types) r
+                WHERE t.type GLOB r.value OR t.type || char(31) || t.aggregate_type = r.value) AS has_route,
+       EXISTS (SELECT 1 FROM outlog_routes r WHERE r.consumer = c.name AND t.id <= r.through_timer
+                  AND (t.type GLOB r.route OR t.type || char(31) || t.aggregate_type = r.route)) AS has_lost_route,
+       EXISTS (SELECT 1 FROM outlog_routes r WHERE r.consumer = c.name AND t.id <= r.after_timer AND r.route <> '*'
+                  AND (t.type GLOB r.route OR t.type || char(31) || t.aggregate_type = r.route)
+                  AND r.route IN (SELECT value FROM json_each(c.types))) AS has_gained_route,
+       coalesce(json_extract(origin.value, '$.name'), json_extract(c.names, '$[0]'), c.name) AS origin,
+       t.id <= coalesce(json_extract(origin.value, '$.timers_after'), c.timers_after) AS is_skipped
+  FROM outlog_timers t CROSS JOIN outlog_consumers c
+  LEFT JOIN json_each(c.origins) origin ON origin.key = (
+       SELECT min(e.key) FROM json_each(c.origins) e WHERE NOT EXISTS (
+              SELECT 1 FROM json_each(e.value, '$.routes') r
+               WHERE NOT (t.type GLOB r.value OR t.type || char(31) || t.aggregate_type = r.value)));
+
+CREATE VIEW outlog_timer_exceptions AS
+SELECT id, event_id, consumer, CASE
+       WHEN NOT is_skipped THEN 'route removed'
+       WHEN has_route AND NOT EXISTS (
+            SELECT 1 FROM outlog_timer_readers other
+             WHERE other.id = own.id AND (other.has_route OR other.has_lost_route) AND NOT other.is_skipped)
+       THEN 'route absent' END AS set_aside
+  FROM outlog_timer_readers own
+ WHERE CASE
+       WHEN has_route THEN is_skipped
+       WHEN has_lost_route THEN is_skipped OR NOT EXISTS (
+            SELECT 1 FROM outlog_timer_readers other
+             WHERE other.id = own.id AND other.has_route AND NOT other.is_skipped
+               AND (other.has_gained_route OR other.origin = own.origin))
+       END;
+
+CREATE TRIGGER outlog_timer_exceptions_insert INSTEAD OF INSERT ON outlog_timer_exceptions
+BEGIN
+    UPDATE outlog_consumers SET ahead_through = (SELECT max(position) FROM outbox) WHERE name = NEW.consumer;
+    INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
+    SELECT NEW.consumer, event_id, position, -1 FROM outbox WHERE NEW.set_aside IS NULL AND event_id = NEW.event_id
+    ON CONFLICT DO NOTHING;
+    INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, set_aside, last_error,
+                               fingerprint, failed_at, parked_at, route)
+    SELECT c.name, event_id, o.position, aggregate_type, aggregate_id, 'dead', NEW.set_aside,
+           iif(NEW.set_aside = 'route absent', 'the event was set before this target began, and no other takes it',
+           'the type ' || type || ' was removed before this delayed event was due; it is kept until that type returns'),
+           lower(hex(type)) || iif(NEW.set_aside = 'route absent', '00', ''), o.created_at, o.created_at,
+           iif(c.apply_types = '', NULL, 'do')
+      FROM outbox o, outlog_consumers c
+     WHERE NEW.set_aside IS NOT NULL AND event_id = NEW.event_id AND c.name = NEW.consumer
+    ON CONFLICT DO NOTHING;
+END;
 
 INSERT INTO outlog_meta (id, log_id, created_at)
 VALUES (1, lower(hex(randomblob(8))), CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER));

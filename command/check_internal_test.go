@@ -1,0 +1,194 @@
+package command
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/consumer"
+	"outlog/event"
+	"outlog/internal/cli"
+	"outlog/manage"
+	"outlog/node"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+type joined struct{ First string }
+
+var (
+	joinedV1     = event.Define[string]("customer", "Joined")
+	joinedV2     = event.Upgrade(joinedV1, 2, func(name string) (joined, error) { return joined{name}, nil })
+	onlyJoinedV2 = event.Define[joined]("customer", "Joined").AtVersion(2)
+	left         = event.Define[string]("customer", "Left")
+)
+
+// shop is a program whose first release keeps running, with its consumer "mail" paused.
+type shop struct {
+	*testing.T
+	opts    node.Options
+	running *node.Node
+	calls   atomic.Int64 // of any handler or task
+	tempDir string
+}
+
+func runShop(t *testing.T) *shop {
+	s := &shop{T: t, opts: node.Options{Dir: t.TempDir(), NoBroker: true, Logger: slog.New(slog.DiscardHandler)}, tempDir: t.TempDir()}
+	t.Setenv("TMPDIR", s.tempDir)
+
+	s.start(mail(route(s, joinedV1), route(s, left)))
+	require.NoError(t, manage.Pause(t.Context(), s.running, "mail", ""))
+	return s
+}
+
+func (s *shop) start(c consumer.Options) {
+	n, err := node.Open(s.Context(), s.opts)
+	require.NoError(s, err)
+	s.Cleanup(func() { _ = n.Close() })
+	require.NoError(s, n.Handle(c))
+	require.NoError(s, n.Start(s.Context()))
+	s.running = n
+}
+
+func route[T any](s *shop, definition event.Type[T]) consumer.Route {
+	return definition.Do(func(context.Context, consumer.Event[T]) error {
+		s.calls.Add(1)
+		return nil
+	})
+}
+
+func mail(routes ...consumer.Route) consumer.Options {
+	return consumer.Options{Name: "mail", Start: consumer.Beginning, Routes: routes}
+}
+
+func (s *shop) append(e outbox.Event) (id string) {
+	require.NoError(s, s.running.Update(s.Context(), func(tx *store.Tx) error {
+		appended, err := s.running.Append(s.Context(), tx, e)
+		if err != nil {
+			return err
+		}
+		id = appended[0].ID
+		return nil
+	}))
+	return id
+}
+
+func (s *shop) remindInAYear() (id string) {
+	reminder := joinedV1.Event("7", "Ada")
+	reminder.NotBefore = time.Now().AddDate(0, 0, 360)
+	return s.append(reminder)
+}
+
+// check rehearses a release, and requires that this leaves no trace.
+func (s *shop) check(consumers ...consumer.Options) (status int, output string) {
+	program := Program{Node: s.opts, Setup: func(ctx context.Context, n *node.Node) (http.Handler, error) {
+		n.Go(func(context.Context) error {
+			s.calls.Add(1)
+			return nil
+		})
+		require.ErrorIs(s, n.Drain(ctx), node.ErrNotRunning)
+		for _, c := range consumers {
+			if err := n.Handle(c); err != nil {
+				return nil, err
+			}
+		}
+		return nil, nil
+	}}
+	before := s.storedState()
+
+	var out strings.Builder
+	status = cli.Program{Dir: s.opts.Dir, Rehearse: program.rehearse}.Main([]string{"check"}, &out, &out)
+	s.Log(out.String())
+
+	require.Equal(s, before, s.storedState())
+	require.Zero(s, s.calls.Load())
+	copies, err := os.ReadDir(s.tempDir)
+	require.NoError(s, err)
+	require.Empty(s, copies)
+	return status, out.String()
+}
+
+func (s *shop) storedState() string {
+	const query = `SELECT json_array(count(*), (SELECT json_group_array(name || types) FROM outlog_consumers)) FROM sqlite_schema`
+
+	var state string
+	require.NoError(s, s.running.Store().Reader().QueryRowContext(s.Context(), query).Scan(&state))
+	folders, err := filepath.Glob(filepath.Join(s.opts.Dir, "*", "*"))
+	require.NoError(s, err)
+	return fmt.Sprint(state, folders)
+}
+
+func migrations(statement string) fs.FS {
+	return fstest.MapFS{"00001_shop.sql": {Data: []byte("-- +goose Up\n" + statement)}}
+}
+
+func TestCheckPrintsThePlan(t *testing.T) {
+	s := runShop(t)
+	s.append(left.Event("7", "Ada"))
+	s.remindInAYear()
+	s.opts.Standby = true
+	s.opts.Migrations = []store.Migrations{{FS: migrations(`CREATE TABLE letters (id);`), Table: "shop_migrations"}}
+
+	status, output := s.check(mail(route(s, joinedV2), route(s, left)))
+	require.Zero(t, status)
+	require.Contains(t, output, "concerns no earlier events")
+
+	farewell := consumer.Options{Name: "farewell", Formerly: "mail", Start: consumer.Beginning, Routes: []consumer.Route{route(s, left)}}
+	status, output = s.check(mail(route(s, joinedV2)), farewell)
+	require.Zero(t, status)
+	require.Contains(t, output, "farewell takes over 1 event of type Left from mail")
+	require.Contains(t, output, "outlog resume farewell")
+}
+
+func TestCheckFailsIfTheStartWouldBeRefused(t *testing.T) {
+	s := runShop(t)
+
+	twin := consumer.Options{Name: "twin", Formerly: "mail", Start: consumer.Beginning, Routes: []consumer.Route{route(s, left)}}
+	status, output := s.check(mail(route(s, joinedV1), route(s, left)), twin)
+	require.Equal(t, 1, status)
+	require.Contains(t, output, "would not start")
+	require.Contains(t, output, "both take Left")
+
+	s.opts.Migrations = []store.Migrations{{FS: migrations(`ALTER TABLE missing ADD note;`), Table: "shop_migrations"}}
+	status, output = s.check(mail(route(s, joinedV1), route(s, left)))
+	require.Equal(t, 1, status)
+	require.Contains(t, output, "no such table: missing")
+}
+
+func TestRemovedUpcasterShowsBeforeTheReminderIsDue(t *testing.T) {
+	s := runShop(t)
+	waiting, reminder := s.append(joinedV1.Event("8", "Bob")), s.remindInAYear()
+	withoutUpcaster := mail(route(s, onlyJoinedV2), route(s, left))
+
+	status, output := s.check(withoutUpcaster)
+	require.Equal(t, 1, status)
+	require.Contains(t, output, "mail cannot read 1 waiting event of type Joined, such as "+waiting)
+	require.Contains(t, output, "mail cannot read 1 delayed event of type Joined, such as "+reminder)
+
+	require.NoError(t, s.running.Close())
+	s.start(withoutUpcaster)
+	require.Contains(t, fmt.Sprint(s.running.Health(t.Context())), "mail cannot read 1 delayed event")
+
+	cancellation := left.Event("7", "Ada")
+	cancellation.Supersedes = true
+	s.append(cancellation)
+	require.Eventually(t, func() bool {
+		return !strings.Contains(fmt.Sprint(s.running.Health(t.Context())), "cannot read 1 delayed event")
+	}, time.Minute, 50*time.Millisecond)
+}
+
+func TestCheckLeavesTheDiskItsHeadroom(t *testing.T) {
+	require.NoError(t, checkSpace(1, t.TempDir()))
+	require.ErrorContains(t, checkSpace(1<<60, t.TempDir()), "set TMPDIR")
+}

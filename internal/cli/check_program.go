@@ -1,0 +1,89 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"reflect"
+	"strings"
+
+	"outlog/internal/base/human"
+	"outlog/internal/host"
+)
+
+// RefusedStart is the error of a rehearsal whose start would fail.
+type RefusedStart struct{ Err error }
+
+func (e RefusedStart) Error() string { return e.Err.Error() }
+
+// programCheckField replaces the command check in a program that can rehearse its start.
+var programCheckField = reflect.StructField{
+	Name: "Check",
+	Type: reflect.TypeFor[programCheckCmd](),
+	Tag:  `cmd:"" group:"Set up:" help:"Rehearse this binary's start on a private copy of the database."`,
+}
+
+// programCheckCmd shows what the start of a command.Program would do.
+type programCheckCmd struct {
+	jsonFlag
+	dataDir
+}
+
+// Help is the long text of --help.
+func (*programCheckCmd) Help() string {
+	return "Run it with the new binary, next to the running one. It copies the database to TMPDIR, migrates the copy, and calls Setup. " +
+		"It prints what the release does to events, and which waiting, dead or delayed events its routes cannot read. " +
+		"The exit status is 1 if the start would be refused, or an event that is not dead would be unreadable.\n\n" +
+		"outlog runs no handler, task, schedule, alarm or listener, and changes none of its files. " +
+		"But the program's main and Setup really run, with the connections that they open and the calls that they make."
+}
+
+// rehearsalDocument is the output of programCheckCmd.
+type rehearsalDocument struct {
+	OK      bool   `json:"ok"`
+	Refusal string `json:"refusal,omitempty"`
+	host.Rehearsal
+}
+
+// Run rehearses the start, and fails unless that is safe.
+func (c *programCheckCmd) Run(ctx context.Context, out output) (err error) {
+	var document rehearsalDocument
+	document.Rehearsal, err = carrierOf(ctx).Rehearse(ctx, c.log().Database())
+	if refusal, isRefused := errors.AsType[RefusedStart](err); isRefused {
+		document.Refusal = refusal.Error()
+	} else if err != nil {
+		return err
+	}
+
+	document.OK = document.Refusal == "" && !document.BreaksEvents()
+	if err := c.write(out.Out, document, document.print); err != nil {
+		return err
+	}
+	if !document.OK {
+		return ErrReported
+	}
+	return nil
+}
+
+func (d rehearsalDocument) print(w io.Writer) error {
+	var paragraphs []string
+	switch {
+	case d.Refusal != "":
+		paragraphs = []string{"This release would not start: " + human.Printable(d.Refusal)}
+	case !d.OK:
+		paragraphs = []string{"This release would start, but cannot read some events."}
+	case len(d.Plan) == 0:
+		paragraphs = []string{"This release can start, and concerns no earlier events."}
+	default:
+		paragraphs = []string{"This release can start."}
+	}
+
+	paragraphs = append(paragraphs, d.Plan...)
+	for _, unreadable := range d.Unreadable {
+		reason := unreadable.Reason()
+		paragraphs = append(paragraphs, reason.Detail+"; "+reason.Advice)
+	}
+	_, err := fmt.Fprintln(w, strings.Join(paragraphs, "\n\n"))
+	return err
+}

@@ -1,0 +1,19 @@
+package host
+
+import (
+	"slices"
+
+	"outlog/internal/maintenance/health"
+)
+
+// Rehearsal is what a start of a Go program would do.
+type Rehearsal struct {
+	Consumers  []string            `json:"consumers,omitempty"`
+	Plan       []string            `json:"plan,omitempty"` // the sentences that the start would log
+	Unreadable []health.Unreadable `json:"unreadable,omitempty"`
+}
+
+// BreaksEvents reports whether an event that is not dead yet would be unreadable.
+func (r Rehearsal) BreaksEvents() bool {
+	return slices.ContainsFunc(r.Unreadable, func(u health.Unreadable) bool { return u.State != health.UnreadableDead })
+}
