@@ -1,0 +1,99 @@
+package model
+
+import (
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/node"
+)
+
+// kill restarts the program on its files as they are now. Whatever the old one does while it closes does not count.
+func (w *world) kill() {
+	synctest.Wait()
+	w.readRecords(w.ctx, w.node.Store().Reader())
+	w.say("kill")
+
+	dir, image := w.nodeOpts.Dir, w.t.TempDir()
+	require.NoError(w.t, os.CopyFS(image, os.DirFS(dir)))
+	require.NoError(w.t, os.Remove(node.DatabasePath(image)+"-shm"))
+	w.abandon()
+
+	require.NoError(w.t, os.Rename(image, dir))
+	w.mustStart(w.release)
+}
+
+// abandon ends the program without a further effect, and deletes its files.
+func (w *world) abandon() {
+	w.isKilled.Store(true)
+	w.stop()
+	require.NoError(w.t, os.RemoveAll(w.nodeOpts.Dir))
+}
+
+// backup is a copy of the database, with all that the author and the operator knew when it was made.
+type backup struct {
+	path   string
+	events []fact
+
+	release           release
+	earlier           []release
+	lastOwner, paused map[string]string
+	firstName         map[string]string
+	retired           map[string]bool
+	lastSeq           int64
+}
+
+func (w *world) backUp() {
+	w.observe()
+	w.say("back up")
+
+	b := &backup{path: filepath.Join(w.t.TempDir(), "outlog.db")}
+	require.NoError(w.t, w.node.Store().Backup(w.ctx, b.path))
+	w.locked(func() {
+		b.release, b.earlier, b.lastSeq = w.release, slices.Clone(w.earlier), w.lastSeq
+		b.lastOwner, b.paused = maps.Clone(w.lastOwner), maps.Clone(w.paused)
+		b.firstName, b.retired = maps.Clone(w.firstName), maps.Clone(w.retired)
+
+		for _, e := range w.events {
+			saved := *e
+			saved.trail, saved.isRunning = append(slices.Clone(e.trail), "restored"), false
+
+			// backup.md: "outlog stores the results of deliveries up to a few seconds later", so they are repeated.
+			hasNoRecord := e.work != "book" && e.work != "pay"
+			if hasNoRecord && e.doneBy != "" && time.Since(e.doneAt) < storeDelay {
+				saved.doneBy, saved.mayBeLost, saved.mayOvertake = "", true, true
+			}
+			b.events = append(b.events, saved)
+		}
+	})
+	w.backup = b
+}
+
+// restore puts the last backup in place, together with the release that has made it.
+func (w *world) restore() {
+	b := w.backup
+	if b == nil {
+		return
+	}
+	w.backup = nil
+	w.say("restore%s", b.release)
+
+	w.abandon()
+	require.NoError(w.t, os.Mkdir(w.nodeOpts.Dir, 0o700))
+	require.NoError(w.t, os.Rename(b.path, node.DatabasePath(w.nodeOpts.Dir)))
+
+	w.locked(func() {
+		w.release, w.earlier, w.lastSeq = b.release, b.earlier, b.lastSeq
+		w.lastOwner, w.paused, w.firstName, w.retired = b.lastOwner, b.paused, b.firstName, b.retired
+		w.events = nil
+		for i := range b.events {
+			w.events = append(w.events, &b.events[i])
+		}
+	})
+	w.mustStart(b.release)
+}
