@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"outlog/internal/base/platform"
+	"outlog/internal/base/replicagate"
 )
 
 // While an import waits for the replica, it counts at most maxCountedBatches in each countInterval.
@@ -44,7 +44,7 @@ func (imp *importer) awaitReplica(ctx context.Context) error {
 // rowCounter counts each row of a source once.
 type rowCounter struct {
 	countedThrough int64
-	kinds          []platform.WaitingRows
+	kinds          []replicagate.WaitingRows
 }
 
 func (c *rowCounter) countNewRows(ctx context.Context, source Source) {
@@ -69,12 +69,12 @@ func (c *rowCounter) add(row Row) {
 		return
 	}
 
-	index := slices.IndexFunc(c.kinds, func(kind platform.WaitingRows) bool {
+	index := slices.IndexFunc(c.kinds, func(kind replicagate.WaitingRows) bool {
 		return kind.Type == row.Event.Type && kind.AggregateType == row.Event.AggregateType
 	})
 	if index >= 0 {
 		c.kinds[index].Count++
 	} else if len(c.kinds) < maxCountedKinds {
-		c.kinds = append(c.kinds, platform.WaitingRows{Type: row.Event.Type, AggregateType: row.Event.AggregateType, Count: 1})
+		c.kinds = append(c.kinds, replicagate.WaitingRows{Type: row.Event.Type, AggregateType: row.Event.AggregateType, Count: 1})
 	}
 }
