@@ -4,6 +4,9 @@ package replicas
 
 import (
 	"fmt"
+	"io"
+	"log"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -17,6 +20,9 @@ import (
 	"testing"
 	"time"
 
+	awss3 "github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/benbjohnson/litestream"
+	"github.com/benbjohnson/litestream/s3"
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
@@ -94,6 +100,9 @@ type s3Bucket struct {
 	endpoint string
 	requests atomic.Int64
 	fault    atomic.Pointer[proxyFault]
+
+	proxy    http.Handler
+	silences atomic.Int64 // how often all open connections have gone silent
 }
 
 // proxyFault handles a request. It may pass it to the server.
@@ -124,18 +133,72 @@ func newS3Bucket(t *testing.T) *s3Bucket {
 	server := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: address})
 	server.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, _ error) { w.WriteHeader(http.StatusBadGateway) }
 	b := &s3Bucket{}
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	b.proxy = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		b.requests.Add(1)
 		if fault := b.fault.Load(); fault != nil {
 			(*fault)(w, r, server)
 		} else {
 			server.ServeHTTP(w, r)
 		}
-	}))
-	t.Cleanup(proxy.Close)
-
-	b.endpoint = proxy.URL
+	})
+	b.listen(t, (*httptest.Server).Start)
 	return b
+}
+
+// useHTTP2 gives the bucket another endpoint, with TLS.
+func (b *s3Bucket) useHTTP2(t *testing.T) {
+	b.listen(t, func(server *httptest.Server) {
+		server.EnableHTTP2 = true
+		server.StartTLS()
+	})
+	b.endpoint += "&skipVerify=true"
+}
+
+func (b *s3Bucket) listen(t *testing.T, start func(*httptest.Server)) {
+	server := httptest.NewUnstartedServer(b.proxy)
+	server.Listener = router{Listener: server.Listener, silences: &b.silences}
+	server.Config.ErrorLog = log.New(io.Discard, "", 0)
+	start(server)
+	t.Cleanup(server.Close)
+	b.endpoint = server.URL
+}
+
+// router can forget its connections without a reset.
+type router struct {
+	net.Listener
+	silences *atomic.Int64
+}
+
+func (r router) Accept() (net.Conn, error) {
+	conn, err := r.Listener.Accept()
+	return routedConn{Conn: conn, silences: r.silences, silencesBefore: r.silences.Load()}, err
+}
+
+type routedConn struct {
+	net.Conn
+	silences       *atomic.Int64
+	silencesBefore int64
+}
+
+func (c routedConn) Write(p []byte) (int, error) {
+	if c.silences.Load() > c.silencesBefore {
+		return len(p), nil
+	}
+	return c.Conn.Write(p)
+}
+
+// sdk returns a client for the bucket's settings.
+func (b *s3Bucket) sdk(t *testing.T) *awss3.Client {
+	leaser, err := clientAt(t, b, "").(*s3.ReplicaClient).NewLeaser(t.Context())
+	require.NoError(t, err)
+	return leaser.Client().(*awss3.Client)
+}
+
+// clientAt returns Litestream's client for a path below the replica's address.
+func clientAt(t *testing.T, b bucket, below string) litestream.ReplicaClient {
+	client, err := litestream.NewReplicaClientFromURL(b.url(below))
+	require.NoError(t, err)
+	return client
 }
 
 func (b *s3Bucket) url(below string) string {

@@ -157,22 +157,38 @@ func countMissing(events, survivors map[string]int64) (missing int) {
 	return missing
 }
 
-// TestCostsWhenIdle counts the requests of `outlog run` with two files, between two hourly maintenances.
-func TestCostsWhenIdle(t *testing.T) {
+// TestCostsInRequests counts the requests of `outlog run` with two files and a webhook, for one period of the
+// maintenance's listings.
+func TestCostsInRequests(t *testing.T) {
 	if !*measuresCosts {
 		testkit.RunsElsewhere(t, "it is a benchmark; use -costs")
 	}
-	const settling, measured, month = 15 * time.Minute, 6 * time.Minute, 30 * 24 * time.Hour
-	b, seen := newS3Bucket(t), &ledger{}
-	s := newShop(t, newMachine(t, b))
-	s.startOutlog(t, recordingTarget(t, seen))
-	s.deliverOrder(t, seen)
-	time.Sleep(settling)
+	const settling, measured, month = 70 * time.Second, 10 * time.Minute, 30 * 24 * time.Hour
+	gaps := map[string]time.Duration{"idle": 0, "one a minute": time.Minute, "one a second": time.Second, "20 a second": 50 * time.Millisecond}
 
-	before := b.requests.Load()
-	time.Sleep(measured)
+	var shops sync.WaitGroup // They mostly wait, so -parallel must not limit them.
+	defer shops.Wait()
+	for name, gap := range gaps {
+		shops.Go(func() {
+			t.Run(name, func(t *testing.T) {
+				b, seen := newS3Bucket(t), &ledger{}
+				s := newShop(t, newMachine(t, b))
+				s.startOutlog(t, recordingTarget(t, seen))
+				s.deliverOrder(t, seen)
+				time.Sleep(settling)
 
-	requests := b.requests.Load() - before
-	t.Logf("%d requests in %v, or %d a month", requests, measured, requests*int64(month/measured))
-	s.mustRun(t, outlogProgram, "status", "--check")
+				before, beganAt, orders := b.requests.Load(), time.Now(), 0
+				for ; gap > 0 && time.Since(beganAt) < measured; orders++ {
+					_, err := s.placeOrder()
+					require.NoError(t, err)
+					time.Sleep(time.Until(beganAt.Add(time.Duration(orders+1) * gap)))
+				}
+				time.Sleep(measured - time.Since(beganAt))
+
+				requests := b.requests.Load() - before
+				t.Logf("%d requests for %d orders, or %d a month", requests, orders, requests*int64(month/measured))
+				s.mustRun(t, outlogProgram, "status", "--check")
+			})
+		})
+	}
 }

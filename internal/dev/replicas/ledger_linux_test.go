@@ -52,12 +52,18 @@ func TestConfirmedIsRestorable(t *testing.T) {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
 			b := newBusiness(t, kind == "Go program", mathrand.New(mathrand.NewPCG(testkit.Seed(t), uint64(i))))
+			b.liveWithEarlierRelease()
 			b.start()
 
-			for _, name := range history(b.random, slices.Sorted(maps.Keys(disturbances))...) {
+			all := maps.Clone(disturbances)
+			maps.Copy(all, situations)
+			names := append(history(b.random, slices.Sorted(maps.Keys(disturbances))...), slices.Sorted(maps.Keys(situations))...)
+			b.random.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
+
+			for _, name := range names {
 				t.Log(name)
 				b.awaitOrders()
-				disturbances[name](b)
+				all[name](b)
 				b.awaitOrders()
 				b.requireAllRows()
 			}
@@ -65,6 +71,8 @@ func TestConfirmedIsRestorable(t *testing.T) {
 		})
 	}
 }
+
+const workerTarget = ", worker: { pull: true }"
 
 func newBusiness(t *testing.T, isGoProgram bool, random *mathrand.Rand) *business {
 	b := &business{t: t, random: random, confirmed: &ledger{}, loadFile: filepath.Join(t.TempDir(), "load")}
@@ -74,10 +82,13 @@ func newBusiness(t *testing.T, isGoProgram bool, random *mathrand.Rand) *busines
 	})
 
 	volume := testkit.RealTempDir(t)
-	if b.isOnTmpfs = syscall.Mount("tmpfs", volume, "tmpfs", 0, "size=400m") == nil; b.isOnTmpfs {
+	if b.isOnTmpfs = syscall.Mount("tmpfs", volume, "tmpfs", 0, "size=800m") == nil; b.isOnTmpfs {
 		t.Cleanup(func() { _ = syscall.Unmount(volume, syscall.MNT_DETACH) })
 	}
 	b.machine = &machine{dir: filepath.Join(volume, "first"), bucket: newBucket(t)}
+	if s3, isS3 := b.bucket.(*s3Bucket); isS3 && !isGoProgram {
+		s3.useHTTP2(t)
+	}
 	require.NoError(t, os.Mkdir(b.dir, 0o700))
 
 	if isGoProgram {
@@ -88,10 +99,9 @@ func newBusiness(t *testing.T, isGoProgram bool, random *mathrand.Rand) *busines
 	}
 
 	s := newShop(t, b.machine)
-	s.address = "127.0.0.1:0"
-	s.writeSettings(t, "deliver: { crm: { webhook: "+receiver+" } }")
+	s.writeSettings(t, "deliver: { crm: { webhook: "+receiver+" }"+workerTarget+" }")
 	require.NoError(t, s.db.Close())
-	b.commands = [][]string{{outlogProgram, "run", "--from", "beginning"}, roleCommand("application", b.loadFile)}
+	b.commands = [][]string{{outlogProgram, "run", "--from", "beginning"}, roleCommand("application", b.loadFile), roleCommand("worker", s.address, receiver)}
 	b.files = map[string]string{logName: logFile, appName: appFile}
 	b.ordersName = appName
 	return b
@@ -149,12 +159,19 @@ func (b *business) cutPower() {
 		return
 	}
 	b.killAll()
+
+	// A recording does not model the appends to a worker's leases, so this life has no worker.
+	commands := b.commands[:min(len(b.commands), 2)]
+	settings, _ := os.ReadFile(b.path("outlog.yaml")) // A Go program has none.
+	if settings != nil {
+		b.write(t, "outlog.yaml", strings.Replace(string(settings), workerTarget, "", 1))
+	}
 	before := b.dir + "-" + rand.Text()
 	require.NoError(t, os.Rename(b.dir, before))
 	require.NoError(t, os.Mkdir(b.dir, 0o700))
 
 	var script strings.Builder
-	for _, command := range b.commands {
+	for _, command := range commands {
 		for _, word := range command {
 			script.WriteString(human.ShellQuote(word) + " ")
 		}
@@ -179,6 +196,9 @@ func (b *business) cutPower() {
 	require.NoError(t, disk.Cut(b.dir, testkit.AnyLoss(b.random), b.random))
 
 	b.requireConfirmedOrders()
+	if settings != nil {
+		b.write(t, "outlog.yaml", string(settings))
+	}
 	b.start()
 }
 
@@ -234,8 +254,7 @@ func (b *business) slowBucket() {
 func (b *business) replaceMachine() {
 	t := b.t
 	old, oldProcesses := b.machine, b.processes
-	b.machine = &machine{dir: filepath.Join(filepath.Dir(old.dir), rand.Text()), bucket: old.bucket}
-	require.NoError(t, os.Mkdir(b.dir, 0o700))
+	b.machine = b.newNeighbour()
 	b.restoreFrom(t, old)
 
 	testkit.Receive(t, oldProcesses[0].exited)
@@ -245,7 +264,17 @@ func (b *business) replaceMachine() {
 	b.killAll()
 
 	b.requireOrdersIn(b.path(b.files[b.ordersName]), b.confirmed.events("order"))
+	log := openDatabase(t, b.path(logFile))
+	b.requireOrdersIn(b.path(b.files[b.ordersName]), queryMap(t, log, `SELECT aggregate_id, 1 FROM outbox`))
+	require.NoError(t, log.Close())
 	b.start()
+}
+
+// newNeighbour returns an empty folder on the same volume.
+func (b *business) newNeighbour() *machine {
+	m := &machine{dir: filepath.Join(filepath.Dir(b.dir), rand.Text()), bucket: b.bucket}
+	require.NoError(b.t, os.Mkdir(m.dir, 0o700))
+	return m
 }
 
 // download restores each file with outlog and with the stock Litestream, and returns both paths for each name.

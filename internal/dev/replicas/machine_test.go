@@ -188,10 +188,10 @@ func (m *machine) newSuccessor(t *testing.T) *machine {
 }
 
 // restoreFrom recovers as the manual says: with the old machine's settings, or with a Go program's directory.
-func (m *machine) restoreFrom(t *testing.T, old *machine) {
+func (m *machine) restoreFrom(t *testing.T, old *machine, flags ...string) {
 	t.Helper()
 	m.bucket.repair(t)
-	command := []string{outlogProgram, "restore", m.bucket.url(""), "--yes"}
+	command := append([]string{outlogProgram, "restore", m.bucket.url(""), "--yes"}, flags...)
 
 	settings, err := os.ReadFile(old.path("outlog.yaml"))
 	if err == nil {

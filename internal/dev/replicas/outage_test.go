@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -43,6 +44,10 @@ func TestOutageIsExplained(t *testing.T) {
 		output, _ := s.run(outlogProgram, "status")
 		return strings.Contains(output, "events wait for the replica")
 	})
+
+	table, _ := s.run(outlogProgram, "status")
+	require.Regexp(t, `crm +waiting for the replica +2 `, table, "the order's row counts as waiting")
+	require.Equal(t, os.Getenv("OUTLOG_TEST_MINIO") != "", strings.Contains(table, "its keys"), "a folder has no keys")
 
 	require.Contains(t, s.mustRun(t, outlogProgram, "explain", "home"), "it waits for the replica")
 	output, _ := s.run(outlogProgram, "explain", order)

@@ -32,6 +32,7 @@ var roles = map[string]func(args []string) error{
 	"application": playApplication,
 	"program":     playProgram,
 	"recorded":    playRecordedMachine,
+	"worker":      playWorker,
 }
 
 // roleCommand returns the command line of a role.
@@ -99,16 +100,29 @@ func playProgram(args []string) error {
 		if err != nil {
 			return
 		}
-		if n.WaitReplicated(ctx) != nil {
-			return
-		}
-
-		response, err := http.Post(args[2], "application/json", strings.NewReader(fmt.Sprintf(`{"aggregate_id": %q}`, id)))
-		if err == nil {
-			_ = response.Body.Close()
+		if n.WaitReplicated(ctx) == nil {
+			_ = tellOfOrder(args[2], id) // The test has ended.
 		}
 	})
 	return errors.Join(n.Run(ctx), n.Close())
+}
+
+// playWorker tells a URL of each event of the target worker. Its arguments are outlog's address and that URL.
+func playWorker(args []string) error {
+	s := &shop{machine: &machine{dir: "."}, address: args[0]}
+	tell := func(e event) error { return tellOfOrder(args[1], e.AggregateID) }
+	for {
+		_ = s.pull(context.Background(), tell) // outlog may be down.
+		time.Sleep(20 * time.Millisecond)
+	}
+}
+
+func tellOfOrder(url, id string) error {
+	response, err := http.Post(url, "application/json", strings.NewReader(fmt.Sprintf(`{"aggregate_id": %q}`, id)))
+	if err != nil {
+		return err
+	}
+	return response.Body.Close()
 }
 
 // playRecordedMachine fills an empty directory from another, and runs a shell script there until a file appears. It

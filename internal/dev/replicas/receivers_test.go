@@ -115,6 +115,13 @@ func serveMQTT(conn net.Conn, l *ledger) {
 
 // work fetches events of the target worker, does their work, and acknowledges them.
 func (s *shop) work(ctx context.Context, l *ledger) error {
+	return s.pull(ctx, func(e event) error {
+		l.record("worker", e)
+		return s.recordWork("worker", e)
+	})
+}
+
+func (s *shop) pull(ctx context.Context, handle func(event) error) error {
 	_, body, err := s.request(ctx, "POST", "/pull/worker?max=50&wait=1s", nil)
 	if err != nil {
 		return err
@@ -126,8 +133,7 @@ func (s *shop) work(ctx context.Context, l *ledger) error {
 
 	var receipts []string
 	for _, e := range response.Events {
-		l.record("worker", e)
-		if err := s.recordWork("worker", e); err != nil {
+		if err := handle(e); err != nil {
 			return err
 		}
 		receipts = append(receipts, e.Receipt)

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	awss3 "github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/stretchr/testify/require"
 )
 
@@ -68,4 +69,51 @@ func TestBucketRefusesDeletions(t *testing.T) {
 	b.repair(t)
 	eventually(t, "the maintenance works again", func() bool { return !isReported() })
 	s.mustRun(t, outlogProgram, "restore", b.url(""), "--to", filepath.Join(t.TempDir(), "trial"))
+}
+
+func TestBucketWithObjectLock(t *testing.T) {
+	t.Parallel()
+	b, seen := newS3Bucket(t), &ledger{}
+	_, err := b.sdk(t).DeleteBucket(t.Context(), &awss3.DeleteBucketInput{Bucket: new("bucket")})
+	require.NoError(t, err)
+	_, err = b.sdk(t).CreateBucket(t.Context(), &awss3.CreateBucketInput{Bucket: new("bucket"), ObjectLockEnabledForBucket: new(true)})
+	require.NoError(t, err)
+
+	// MinIO itself does not insist on the checksum, but it verifies one.
+	b.setFault(func(w http.ResponseWriter, r *http.Request, server http.Handler) {
+		if r.Method == http.MethodPut && r.Header.Get("Content-MD5") == "" {
+			w.WriteHeader(http.StatusBadRequest)
+			return
+		}
+		server.ServeHTTP(w, r)
+	})
+	s := newShop(t, newMachine(t, b))
+	_, err = s.db.Exec(`CREATE TABLE photos AS SELECT randomblob(6000000) AS photo`)
+	require.NoError(t, err)
+
+	s.startOutlog(t, recordingTarget(t, seen))
+	s.deliverOrder(t, seen)
+
+	for _, command := range []string{"status", "doctor"} {
+		eventually(t, command+" names the lifecycle rule", func() bool {
+			output, _ := s.run(outlogProgram, command)
+			return strings.Contains(output, "NoncurrentVersionExpiration")
+		})
+	}
+}
+
+func TestBucketIsTriedByCheck(t *testing.T) {
+	t.Parallel()
+	b, seen := newS3Bucket(t), &ledger{}
+	s := newShop(t, newMachine(t, b))
+	s.startOutlog(t, recordingTarget(t, seen))
+	s.deliverOrder(t, seen)
+
+	require.NotContains(t, s.mustRun(t, outlogProgram, "check"), "trial")
+	s.deliverOrder(t, seen)
+
+	b.cutOff(t, "check")
+	output, err := s.run(outlogProgram, "check")
+	require.Error(t, err)
+	require.Contains(t, output, "a trial object was refused")
 }
