@@ -11,10 +11,6 @@ import (
 const adviceSlowReceiver = "if the receiver or the link is only slow, " +
 	"lower the target's `concurrency` or raise its `timeout` (in Go, Concurrency and Timeout or HandlerTimeout)"
 
-const SymptomSlotsBusy = "A backlog grows while all slots are busy"
-
-var ConcurrencyTooLow = note("concurrency too low", SymptomSlotsBusy, routine)
-
 // hasTimeouts reports whether timeouts still hold events back.
 func (c *ConsumerFacts) hasTimeouts() bool {
 	return c.Receiver.LoweredConcurrency > 0 || (c.Receiver.TimedOut && c.Failing > 0)
@@ -39,7 +35,7 @@ func (c *ConsumerFacts) concurrencyNote() Reason {
 		human.Printable(c.Name), c.Live.Running, c.backlogSuffix())
 	advice := "if its receiver can take more at once, raise its `concurrency` (in Go, Concurrency)"
 	if !c.Live.Engine.AllSlotsBusy {
-		advice = "raise the `concurrency` of its workers, or start more of them"
+		advice = "start more workers, or raise the concurrency option of each"
 	}
 	return ConcurrencyTooLow.Reason(ConsumerComponent(c.Name), detail, advice)
 }
