@@ -1,0 +1,191 @@
+"""Compares outlog's Python and Node workers with Huey and plainjob, which also use SQLite. run.sh prepares its environment."""
+
+import argparse
+import json
+import os
+import re
+import sqlite3
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+HERE = Path(__file__).absolute().parent
+COMMANDS = {"Python": [sys.executable, "-B", str(HERE / "worker.py")], "Node": ["node", str(HERE / "worker.mjs")]}
+PEERS = {"Python": "huey", "Node": "plainjob"}
+INSERT = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('job', ?, 'Job', ?)"
+LATENCY_JOBS = 200
+
+
+class Case(NamedTuple):
+    label: str
+    work: str  # nothing, write, or a time to wait such as 2ms
+    concurrency: int
+    jobs: int
+    has_one_aggregate: bool = False
+    has_replica: bool = False
+
+
+CASES = [
+    Case("does nothing", "nothing", 1, 10_000),
+    Case("writes a row", "write", 1, 4000),
+    Case("waits 2 ms", "2ms", 1, 800),
+    Case("waits 2 ms", "2ms", 16, 8000),
+    Case("waits 20 ms", "20ms", 100, 10_000),
+    Case("does nothing, one aggregate", "nothing", 1, 10_000, has_one_aggregate=True),
+    Case("does nothing, with a replica", "nothing", 1, 10_000, has_replica=True),
+]
+
+
+class Rate(NamedTuple):
+    jobs_per_second: float
+    worker_micros: float  # processor time for each job
+    service_micros: float
+    early_mebibytes: float  # the worker's resident memory after a tenth of the jobs
+    final_mebibytes: float
+
+
+@contextmanager
+def started(command: list[str], folder: str, url: str = "") -> Iterator[subprocess.Popen[str]]:
+    with open(Path(folder) / "stderr", "a") as errors:
+        process = subprocess.Popen(command, cwd=folder, env=os.environ | {"OUTLOG_URL": url}, stdout=subprocess.PIPE, stderr=errors, text=True)
+    with process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def read_line(process: subprocess.Popen[str], folder: str) -> str:
+    assert process.stdout
+    if line := process.stdout.readline():
+        return str(line)
+    sys.exit((Path(folder) / "stderr").read_text())
+
+
+def processor_seconds(process: subprocess.Popen[str]) -> float:
+    user, system = Path(f"/proc/{process.pid}/stat").read_text().rsplit(")")[-1].split()[11:13]
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
+
+def resident_mebibytes(process: subprocess.Popen[str]) -> float:
+    return int(Path(f"/proc/{process.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 2**20
+
+
+def create_database(folder: str) -> sqlite3.Connection:
+    db = sqlite3.connect(Path(folder) / "app.db", timeout=30)
+    db.executescript("PRAGMA journal_mode = wal; CREATE TABLE effects (n);" + subprocess.check_output(["outlog", "init"], text=True))
+    return db
+
+
+@contextmanager
+def service(folder: str, case: Case, backlog: int) -> Iterator[tuple[subprocess.Popen[str], str]]:
+    """Yield `outlog run` and its address, once it has imported the backlog."""
+    replica = f"replica: file://{folder}/replica\n" if case.has_replica else ""
+    (Path(folder) / "outlog.yaml").write_text("database: app.db\ndeliver: { jobs: { pull: true } }\n" + replica)
+
+    with started(["outlog", "run", "--from", "beginning", "--http", "127.0.0.1:0"], folder) as process:
+        url = "http://" + json.loads(read_line(process, folder))["http"]
+        with closing(sqlite3.connect(Path(folder) / "app.db.outlog" / "outlog.db", timeout=30)) as log:
+            while log.execute("SELECT coalesce(max(position), 0) FROM outbox").fetchall()[0][0] < backlog:
+                time.sleep(0.1)
+        yield process, url
+
+
+def measure_rate(language: str, queue: str, case: Case) -> Rate:
+    """Time a backlog from its first job to its last."""
+    with tempfile.TemporaryDirectory() as folder, closing(create_database(folder)) as db, ExitStack() as stack:
+        outlog, url = None, ""
+        if queue == "outlog":
+            with db:
+                db.executemany(INSERT, ((0 if case.has_one_aggregate else n, json.dumps({"n": n})) for n in range(case.jobs)))
+            outlog, url = stack.enter_context(service(folder, case, case.jobs))
+
+        worker = stack.enter_context(started([*COMMANDS[language], queue, case.work, str(case.jobs), str(case.concurrency)], folder, url))
+
+        def await_milestone() -> tuple[float, float, float, float]:
+            at = float(read_line(worker, folder))
+            return at, processor_seconds(worker), processor_seconds(outlog) if outlog else 0, resident_mebibytes(worker)
+
+        first, early, last = await_milestone(), await_milestone(), await_milestone()
+    seconds, in_worker, in_service, _ = (end - start for start, end in zip(first, last, strict=True))
+    return Rate(case.jobs / seconds, in_worker / case.jobs * 1e6, in_service / case.jobs * 1e6, early[-1], last[-1])
+
+
+def measure_latency(language: str, has_replica: bool) -> list[float]:
+    """Return the milliseconds from the end of each commit to its handler, for an idle worker."""
+    case = Case("", "clock", 1, LATENCY_JOBS // 10 if has_replica else LATENCY_JOBS, has_replica=has_replica)
+    delays = []
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        closing(create_database(folder)) as db,
+        service(folder, case, backlog=0) as (_, url),
+        started([*COMMANDS[language], "outlog", case.work, "0", "1"], folder, url) as worker,
+    ):
+        for n in range(case.jobs + 1):
+            with db:
+                db.execute(INSERT, (n, json.dumps({"n": n})))
+            committed_at = time.monotonic()
+            delays.append((float(read_line(worker, folder)) - committed_at) * 1000)
+            time.sleep(0.02)
+    return delays[1:]  # the first job has waited for the worker's start
+
+
+def print_rates(rounds: int, only: str) -> None:
+    print("| | a job | at once | outlog | Huey or plainjob | ratio | µs in the worker | µs in outlog |\n" + "|---" * 8 + "|")
+    for language, peer in PEERS.items():
+        for case in CASES:
+            row = f"| {language} | {case.label} | {case.concurrency} |"
+            if not re.search(only, row):
+                continue
+
+            # Huey's threads take far longer than outlog's tasks, and need fewer jobs for a steady rate.
+            peer_case = case._replace(jobs=case.jobs // 4) if peer == "huey" and case.concurrency > 1 else case
+            pairs = [(measure_rate(language, "outlog", case), measure_rate(language, peer, peer_case)) for _ in range(rounds)]
+            own = Rate(*map(statistics.median, zip(*(own for own, _ in pairs), strict=True)))
+            other = statistics.median(other.jobs_per_second for _, other in pairs)
+            print(
+                f"{row} {own.jobs_per_second:,.0f} | {other:,.0f} | {own.jobs_per_second / other:.2f} |",
+                f"{own.worker_micros:,.0f} | {own.service_micros:,.0f} |",
+                flush=True,
+            )
+
+
+def print_latencies() -> None:
+    print("\n| ms from commit to handler | median | 95th percentile |\n|---|---|---|")
+    for language in PEERS:
+        for has_replica in (False, True):
+            delays = measure_latency(language, has_replica)
+            label = f"{language}, with a replica" if has_replica else language
+            print(f"| {label} | {statistics.median(delays):.1f} | {statistics.quantiles(delays, n=20)[-1]:.1f} |", flush=True)
+
+
+def print_memory(jobs: int) -> None:
+    print(f"| MiB of a worker with 100 slots | after {jobs // 10:,} jobs | after {jobs:,} |\n|---|---|---|")
+    for language in PEERS:
+        rate = measure_rate(language, "outlog", Case("", "0ms", 100, jobs))
+        print(f"| {language} | {rate.early_mebibytes:.0f} | {rate.final_mebibytes:.0f} |", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--only", default="", metavar="REGEX", help="measure only these rows of the first table")
+    parser.add_argument("--memory", type=int, metavar="JOBS", help="measure only a worker's memory over so many jobs")
+    arguments = parser.parse_args()
+
+    if arguments.memory:
+        print_memory(arguments.memory)
+        return
+    print_rates(arguments.rounds, arguments.only)
+    if not arguments.only:
+        print_latencies()
+
+
+if __name__ == "__main__":
+    main()
