@@ -8,11 +8,16 @@ import (
 // UpdateRoutine is like UpdateLazy, for a write whose loss would only repeat work, such as the record of a delivery.
 // A replica may wait with its upload.
 func (db *Engine) UpdateRoutine(ctx context.Context, fn func(*Tx) error) error {
+	return db.UpdateLazy(ctx, db.AsRoutine(ctx, fn))
+}
+
+// AsRoutine returns a callback whose changes count like those of UpdateRoutine.
+func (db *Engine) AsRoutine(ctx context.Context, fn func(*Tx) error) func(*Tx) error {
 	if hasReplica := db.Gate.CopyWAL != nil; !hasReplica {
-		return db.UpdateLazy(ctx, fn)
+		return fn
 	}
 
-	return db.UpdateLazy(ctx, func(tx *Tx) error {
+	return func(tx *Tx) error {
 		var before, after int64
 		if err := tx.QueryRowContext(ctx, `SELECT total_changes()`).Scan(&before); err != nil {
 			return err
@@ -26,12 +31,8 @@ func (db *Engine) UpdateRoutine(ctx context.Context, fn func(*Tx) error) error {
 
 		db.writer.routineChanges.Add(after - before)
 		return nil
-	})
+	}
 }
-
-// CommitMark changes with each change of the file by any process, unless UpdateRoutine has made it. It is "" if it is
-// unknown.
-type CommitMark string
 
 // selectMark runs on the writer's connection, whose data_version covers all other connections. Its own changes are
 // those of rows, of the schema and of the file's header.
@@ -39,8 +40,9 @@ const selectMark = `
 	SELECT concat_ws(' ', data_version, total_changes() - %d, schema_version, user_version, application_id)
 	FROM pragma_data_version, pragma_schema_version, pragma_user_version, pragma_application_id`
 
-// CommitMark returns the present mark. It never waits for the writer, so the mark is unknown during an update.
-func (db *Engine) CommitMark(ctx context.Context) CommitMark {
+// CommitMark returns a text that changes with each change of the file by any process, unless UpdateRoutine has made it.
+// It never waits for the writer, so it returns "" during an update.
+func (db *Engine) CommitMark(ctx context.Context) string {
 	w := db.writer
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -56,10 +58,10 @@ func (db *Engine) CommitMark(ctx context.Context) CommitMark {
 	if err != nil {
 		return ""
 	}
-	return CommitMark(mark)
+	return mark
 }
 
 // HasOnlyRoutineSince reports whether all changes after a mark are known to be those of UpdateRoutine.
-func (db *Engine) HasOnlyRoutineSince(ctx context.Context, mark CommitMark) bool {
+func (db *Engine) HasOnlyRoutineSince(ctx context.Context, mark string) bool {
 	return mark != "" && db.CommitMark(ctx) == mark
 }
