@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -158,14 +159,122 @@ func TestChangesThatAreNoRename(t *testing.T) {
 		requireDecodes(t, decoderOf[Charged], chargedBeforeRename("a", 0))
 	})
 	renamed := decoderOf[Charged]
-	t.Run("a release has had both fields", func(t *testing.T) {
+	t.Run("an event that has both fields", func(t *testing.T) {
 		type Charged struct{ N, Amount, Cents int }
-		requireDecodes(t, renamed, old, event.Define[Charged]("card", "Charged").Event("b", Charged{}))
+		requireDecodes(t, renamed, event.Define[Charged]("card", "Charged").Event("b", Charged{1, 900, 0}), old)
 	})
 	t.Run("a release in between has had neither", func(t *testing.T) {
 		type Charged struct{ N int }
 		requireDecodes(t, renamed, old, event.Define[Charged]("card", "Charged").Event("b", Charged{}))
 	})
+}
+
+func TestNewTagsOnAListAndItsItemsAreARename(t *testing.T) {
+	n := outlogtest.New(t, with(nil))
+	untagged := func() outbox.Event {
+		type Charged struct{ Lines []struct{ UnitPrice int } }
+		return event.Define[Charged]("card", "Charged").Event("a", Charged{[]struct{ UnitPrice int }{{250}}})
+	}
+	record, err := n.Log().Get(t.Context(), n.MustAppend(untagged())[0].ID)
+	require.NoError(t, err)
+	type Charged struct {
+		Lines []struct {
+			UnitPrice int `json:"unit_price"`
+		} `json:"lines"`
+	}
+
+	require.ErrorContains(t, decoderOf[Charged](record), `"Lines.UnitPrice", but event_test.Charged now has "lines.unit_price"`)
+}
+
+// chargedHistory returns an event of each release of a type that has only gained fields.
+func chargedHistory() (events []outbox.Event) {
+	events = append(events, chargedBeforeRename("a", 900))
+	{
+		type Charged struct {
+			N, Amount int
+			Note      string
+			Tags      []string
+		}
+		events = append(events, event.Define[Charged]("card", "Charged").Event("b", Charged{2, 700, "late", nil}))
+	}
+	{
+		type Charged struct {
+			N, Amount int
+			Note      string
+			Tags      []string
+			Tip       int `json:",omitempty"`
+			At        time.Time
+			Lines     []struct{ Qty int }
+		}
+		events = append(events, event.Define[Charged]("card", "Charged").Event("c", Charged{N: 3, Amount: 500}))
+	}
+	{
+		type Charged struct {
+			N, Amount, Cents int
+			Note             string
+			Tags             []string
+			Tip              int `json:",omitempty"`
+			At               time.Time
+			Lines            []struct{ Qty, Price int }
+		}
+		events = append(events, event.Define[Charged]("card", "Charged").Event("d", Charged{N: 4, Amount: 300, Cents: 300}))
+	}
+	return events
+}
+
+func TestRemovalAfterALongHistory(t *testing.T) {
+	// deploy starts a consumer after that history, and returns the payloads that it has got.
+	deploy := func(t *testing.T, route func(got *[]string) consumer.Route) (n *outlogtest.Node, got []string) {
+		n = outlogtest.New(t, with(nil))
+		n.MustAppend(chargedHistory()...)
+		n.Deploy(t.Context(), with(nil), handle("ledger", route(&got)))
+		n.Drain(t.Context())
+		return n, got
+	}
+
+	t.Run("later fields that are optional, of other kinds or in an empty list block nothing", func(t *testing.T) {
+		type Charged struct {
+			N     int
+			Note  string
+			Tags  []string
+			Tip   int `json:",omitempty"`
+			At    time.Time
+			Lines []struct{ Qty, Price int }
+		}
+
+		_, got := deploy(t, func(got *[]string) consumer.Route { return collects(event.Define[Charged]("card", "Charged"), got) })
+
+		require.Len(t, got, 4)
+	})
+
+	type Charged struct{ N, Cents int }
+	charged := event.Define[Charged]("card", "Charged")
+
+	t.Run("the events from before a field of the same kind wait", func(t *testing.T) {
+		n, got := deploy(t, func(got *[]string) consumer.Route { return collects(charged, got) })
+
+		require.Equal(t, []string{"{4 300}"}, got)
+		require.Contains(t, fmt.Sprint(n.Health(t.Context())),
+			"func(old event_test.Charged) (event_test.Charged, error) { return old, nil }")
+	})
+
+	t.Run("the upcaster of the message declares the fields unrelated", func(t *testing.T) {
+		upgraded := event.Upgrade(charged, 2, func(old Charged) (Charged, error) { return old, nil })
+
+		_, got := deploy(t, func(got *[]string) consumer.Route { return collects(upgraded, got) })
+
+		require.ElementsMatch(t, []string{"{1 0}", "{2 0}", "{3 0}", "{4 300}"}, got)
+	})
+}
+
+func TestRepeatOfCutTextThatAnOlderGoHasEncoded(t *testing.T) {
+	n := outlogtest.New(t, with(nil))
+	stored := outbox.Event{ID: n.Store().NewID(), AggregateType: "note", AggregateID: "1", Type: "Noted", Payload: []byte(`"caf\ufffd"`)}
+	n.MustAppend(stored)
+	repeat := stored
+	repeat.Payload, repeat.Data = nil, "café"[:4]
+
+	require.True(t, n.MustAppend(repeat)[0].Repeat)
 }
 
 func decoderOf[T any](record outbox.Record) error {

@@ -73,7 +73,8 @@ func (f recordedFields) check(stored, converted *Record, goType reflect.Type) er
 		}
 		if !isUpcast && rename.Affects(payload) {
 			return fmt.Errorf("%w: %s was stored with the field %q, but %s now has %q; "+
-				"convert it with event.Upgrade, from a type that has both fields",
+				"convert it with event.Upgrade, from a type that has both fields, or if they are unrelated, "+
+				"with func(old %[4]s) (%[4]s, error) { return old, nil }",
 				ErrUnknownVersion, stored.Type, rename.Lost, shortName(goType), rename.Gained)
 		}
 	}

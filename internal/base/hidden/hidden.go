@@ -3,8 +3,6 @@ package hidden
 
 import (
 	"bytes"
-	"encoding"
-	"encoding/json"
 	"fmt"
 	"reflect"
 	"slices"
@@ -94,7 +92,7 @@ func (s hiddenSearch) findInStruct(v reflect.Value, isEmbedded bool) reflect.Typ
 			hasExported = true
 		case field.IsExported() || isEmbeddedStruct(field):
 			hasExported = true
-			if hidden := s.find(value, isEmbeddedStruct(field) && field.Tag.Get("json") == ""); hidden != nil {
+			if hidden := s.find(value, shape.IsEmbedded(field)); hidden != nil {
 				return hidden
 			}
 		default:
@@ -131,13 +129,7 @@ func isEmbeddedStruct(field reflect.StructField) bool {
 	return field.Anonymous && t.Kind() == reflect.Struct
 }
 
-var (
-	jsonMarshaler = reflect.TypeFor[json.Marshaler]()
-	textMarshaler = reflect.TypeFor[encoding.TextMarshaler]()
-)
-
 // encodesItself reports whether encoding/json calls a method of v. It calls that of a pointer only if v has an address.
 func encodesItself(v reflect.Value) bool {
-	isMarshaler := func(t reflect.Type) bool { return t.Implements(jsonMarshaler) || t.Implements(textMarshaler) }
-	return isMarshaler(v.Type()) || (v.CanAddr() && isMarshaler(reflect.PointerTo(v.Type())))
+	return shape.EncodesItself(v.Type()) || (v.CanAddr() && shape.EncodesItself(reflect.PointerTo(v.Type())))
 }

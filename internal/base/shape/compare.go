@@ -29,42 +29,6 @@ func (s Shape) Without(other Shape) (paths []Path) {
 	return paths
 }
 
-// decodes reports whether s has a field, ignoring case as decoding does.
-func (s Shape) decodes(path Path) bool {
-	for name, field := range s {
-		if strings.EqualFold(name, path[0]) && (len(path) == 1 || field.Shape.decodes(path[1:])) {
-			return true
-		}
-	}
-	return false
-}
-
-// Rename is a field that a type has lost, and one that it may have gained in its place.
-type Rename struct{ Lost, Gained Path }
-
-// Renames returns the possible renames between the recorded shapes of a type, oldest first, and s.
-func (s Shape) Renames(recorded []Shape) (renames []Rename) {
-	for i, old := range recorded {
-		gainedFields := slices.DeleteFunc(s.Without(old), old.decodes)
-		for _, lost := range slices.DeleteFunc(old.Without(s), s.decodes) {
-			for _, gained := range gainedFields {
-				// Two fields are unrelated if a release has had both, or if one was gone before the other came.
-				hasBoth := func(other Shape) bool { return other.decodes(lost) && other.decodes(gained) }
-				hasNeither := func(other Shape) bool { return !other.decodes(lost) && !other.decodes(gained) }
-				if !slices.ContainsFunc(recorded, hasBoth) && !slices.ContainsFunc(recorded[i+1:], hasNeither) {
-					renames = append(renames, Rename{lost, gained})
-				}
-			}
-		}
-	}
-	return renames
-}
-
-// Affects reports whether a decoded payload has a value in the lost field, and lacks the gained one.
-func (r Rename) Affects(payload any) bool {
-	return r.Lost.HasValueIn(payload) && len(r.Gained.valuesIn(payload)) == 0
-}
-
 // HasValueIn reports whether a decoded payload has a value in this field that is not empty.
 func (p Path) HasValueIn(payload any) bool {
 	return slices.ContainsFunc(p.valuesIn(payload), func(value any) bool { return !IsEmpty(value) })

@@ -2,9 +2,9 @@ package shape
 
 import (
 	"cmp"
+	"encoding/json/jsontext"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 )
 
@@ -15,6 +15,7 @@ type Member struct {
 	Type       reflect.Type
 	IsOptional bool // It is left out if it is empty.
 	isTagged   bool
+	isQuoted   bool
 }
 
 type memberSet struct{ encoded, ambiguous []Member }
@@ -41,32 +42,53 @@ func collectMembers(structType reflect.Type, parent Member, enclosing []reflect.
 	enclosing = append(enclosing, structType)
 
 	for field := range structType.Fields() {
-		tag := field.Tag.Get("json")
-		target := field.Type
-		if target.Kind() == reflect.Pointer {
-			target = target.Elem()
-		}
-		embedsStruct := field.Anonymous && target.Kind() == reflect.Struct
-		if tag == "-" || (!field.IsExported() && !embedsStruct) {
+		tag, target := readTag(field.Tag), withoutPointer(field.Type)
+		isEmbeddedInGo := field.Anonymous && target.Kind() == reflect.Struct
+		if tag.isIgnored || (!field.IsExported() && !isEmbeddedInGo) {
 			continue
 		}
 
-		name, options, _ := strings.Cut(tag, ",")
 		member := Member{
-			Name:       cmp.Or(name, field.Name),
+			Name:       cmp.Or(tag.name, field.Name),
 			Index:      slices.Concat(parent.Index, field.Index),
 			Type:       field.Type,
-			IsOptional: parent.IsOptional || strings.Contains(options, "omitempty") || strings.Contains(options, "omitzero"),
-			isTagged:   name != "",
+			IsOptional: parent.IsOptional || tag.isOptional,
+			isTagged:   tag.name != "",
+			isQuoted:   tag.isQuoted,
 		}
-		if embedsStruct && !member.isTagged {
+		switch {
+		case IsEmbedded(field):
 			member.IsOptional = parent.IsOptional || field.Type.Kind() == reflect.Pointer
 			members = append(members, collectMembers(target, member, enclosing)...)
+		case tag.isEmbed && holdsOtherKeys(target):
 			continue
+		default:
+			members = append(members, member)
 		}
-		members = append(members, member)
 	}
 	return members
+}
+
+// IsEmbedded reports whether a field is a struct whose members are written into the object around it.
+func IsEmbedded(field reflect.StructField) bool {
+	if withoutPointer(field.Type).Kind() != reflect.Struct {
+		return false
+	}
+
+	tag := readTag(field.Tag)
+	return tag.isEmbed || (field.Anonymous && tag.name == "")
+}
+
+// holdsOtherKeys reports whether a field of this type, with the option embed, has the keys that no member has.
+func holdsOtherKeys(t reflect.Type) bool {
+	return t == reflect.TypeFor[jsontext.Value]() || (t.Kind() == reflect.Map && t.Key().Kind() == reflect.String)
+}
+
+func withoutPointer(t reflect.Type) reflect.Type {
+	if t.Kind() == reflect.Pointer {
+		return t.Elem()
+	}
+	return t
 }
 
 // resolveNames gives each name to the member that is least deeply embedded, and among those to the tagged one.

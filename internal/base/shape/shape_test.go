@@ -2,6 +2,7 @@ package shape_test
 
 import (
 	"encoding/json"
+	"encoding/json/jsontext"
 	"fmt"
 	"maps"
 	"reflect"
@@ -40,6 +41,47 @@ func TestShapeHasTheKeysOfEncodingJSON(t *testing.T) {
 	require.Equal(t, slices.Sorted(maps.Keys(object)), slices.Sorted(maps.Keys(fields)))
 }
 
+func TestEmbedHasTheKeysOfEncodingJSON(t *testing.T) {
+	type address struct{ Street, City int }
+
+	// The tags are not in the source of a type, because linters refuse some of them.
+	for _, tag := range []string{"", ",embed", "to,embed", ",embed,omitzero", ",omitempty", "to", "-", "-,", "a b", `a"b`, ",inline"} {
+		for _, value := range []any{address{1, 2}, &address{1, 2}, 7, map[int]int{1: 2}, map[string]int{"other": 1}, jsontext.Value(`{"other": 1}`)} {
+			payload := reflect.New(reflect.StructOf([]reflect.StructField{
+				{Name: "City", Type: reflect.TypeFor[int]()},
+				{Name: "To", Type: reflect.TypeOf(value), Tag: reflect.StructTag(fmt.Sprintf("json:%q", tag))},
+			})).Elem()
+			payload.Field(1).Set(reflect.ValueOf(value))
+			encoded, err := json.Marshal(payload.Interface())
+			require.NoError(t, err)
+			var object map[string]any
+			require.NoError(t, json.Unmarshal(encoded, &object))
+			delete(object, "other") // A key of a map is no field.
+
+			fields := shape.Encoded(payload.Type())
+
+			require.Equal(t, slices.Sorted(maps.Keys(object)), slices.Sorted(maps.Keys(fields)), "%T with the tag %s", value, tag)
+		}
+	}
+}
+
+type (
+	marshalerTo     struct{ Cents int }
+	textAppender    struct{ Cents int }
+	unmarshalerFrom struct{ Cents int }
+)
+
+func (marshalerTo) MarshalJSONTo(*jsontext.Encoder) error          { return nil }
+func (textAppender) AppendText(text []byte) ([]byte, error)        { return text, nil }
+func (*unmarshalerFrom) UnmarshalJSONFrom(*jsontext.Decoder) error { return nil }
+
+func TestTypeWithItsOwnMethodHasNoShape(t *testing.T) {
+	require.Nil(t, shape.Encoded(reflect.TypeFor[marshalerTo]()))
+	require.Nil(t, shape.Encoded(reflect.TypeFor[textAppender]()))
+	require.Nil(t, shape.Decoded(reflect.TypeFor[unmarshalerFrom]()))
+	require.NotNil(t, shape.Encoded(reflect.TypeFor[unmarshalerFrom]()))
+}
+
 func TestRenameInAListAndAMap(t *testing.T) {
 	type before struct {
 		Carts map[string][]struct{ Qty int }
@@ -54,7 +96,9 @@ func TestRenameInAListAndAMap(t *testing.T) {
 
 	renames := shape.Decoded(reflect.TypeFor[after]()).Renames([]shape.Shape{shape.Encoded(reflect.TypeFor[before]())})
 
-	require.Equal(t, "[{Carts.*.Qty Carts.*.Count}]", fmt.Sprint(renames))
+	require.Len(t, renames, 1)
+	require.Equal(t, "Carts.*.Qty", renames[0].Lost.String())
+	require.Equal(t, "Carts.*.Count", renames[0].Gained.String())
 	require.True(t, renames[0].Affects(decode(`{"Carts": {"ada": [{"Qty": 0}, {"Qty": 2}]}}`)))
 	require.False(t, renames[0].Affects(decode(`{"Carts": {"ada": [{"Qty": 0}]}}`)))
 	require.False(t, renames[0].Affects(decode(`{"Carts": {"ada": [{"Count": 2}]}}`)))
