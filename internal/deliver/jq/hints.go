@@ -37,7 +37,7 @@ func (h hints) addOperation(q *gojq.Query) {
 	mayCompareFlags := isEquality(q) && !isLiteral(q.Left) && !isLiteral(q.Right)
 	for _, operand := range []*gojq.Query{withoutParentheses(q.Left), withoutParentheses(q.Right)} {
 		if operand.Op == gojq.OpAdd {
-			h.textOperations[operand] = isOnText && (q.Op == gojq.OpAdd || isEquality(q))
+			h.textOperations[operand] = isOnText && q.Op == gojq.OpAdd
 		}
 		if path := leadingPath(operand); path != "" && !mayCompareFlags {
 			h.quantities[path] = true
