@@ -240,3 +240,41 @@ func ids(t *testing.T, db *sql.DB, query string) (out []string) {
 	require.NoError(t, rows.Err())
 	return out
 }
+
+// cancelsAtQuery cancels a request just before one of its queries.
+type cancelsAtQuery struct {
+	outbox.Execer
+	remaining int
+	cancel    context.CancelFunc
+}
+
+func (c *cancelsAtQuery) Commit() error { return nil }
+
+func (c *cancelsAtQuery) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
+	if c.remaining--; c.remaining == 0 {
+		c.cancel()
+	}
+	return c.Execer.QueryRowContext(ctx, query, args...)
+}
+
+func TestCancelledAppendWithPreparedStatements(t *testing.T) {
+	for name, query := range map[string]int{"at the first query": 1, "at a later query": 2} {
+		t.Run(name, func(t *testing.T) {
+			n := outlogtest.New(t)
+			db := n.Store().OpenSQL()
+			defer db.Close()
+			orm, err := gorm.Open(sqlite.Dialector{Conn: db}, &gorm.Config{PrepareStmt: true, Logger: logger.Discard})
+			require.NoError(t, err)
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+
+			err = orm.WithContext(ctx).Transaction(func(tx *gorm.DB) error {
+				placed := outbox.Event{AggregateType: "order", AggregateID: "7", Type: "Placed", Data: 1}
+				_, err := n.Append(ctx, &cancelsAtQuery{tx.Statement.ConnPool, query, cancel}, placed)
+				return err
+			})
+
+			require.ErrorIs(t, err, context.Canceled)
+		})
+	}
+}
