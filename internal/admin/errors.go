@@ -3,6 +3,8 @@ package admin
 import (
 	"errors"
 	"fmt"
+
+	"outlog/internal/engine/parked"
 )
 
 var (
@@ -16,7 +18,7 @@ var (
 
 	// ErrNoReason is returned for a discard without a reason, and for any reason
 	// that is too long.
-	ErrNoReason = fmt.Errorf("a reason of 1 to %d bytes is required", MaxReasonBytes)
+	ErrNoReason = fmt.Errorf("a reason of 1 to %d characters is required", parked.MaxReasonLength)
 
 	// ErrCorrect is returned for a corrected payload that is not for exactly one consumer.
 	ErrCorrect = errors.New("a corrected payload is for one event at one consumer")

@@ -62,6 +62,12 @@ func ParseSince(text string, now time.Time) (time.Time, error) {
 		"invalid time %q; write 2026-12-01, 2026-12-01 03:10 (UTC), or a duration such as 10m", text)
 }
 
+// IsDate reports whether ParseSince reads a text as a date without a time.
+func IsDate(text string) bool {
+	_, err := time.Parse(time.DateOnly, strings.TrimSuffix(strings.TrimSpace(text), " UTC"))
+	return err == nil
+}
+
 // ParseStatus parses a status code such as 422, or a class such as 5xx, into an inclusive range.
 func ParseStatus(text string) (lowest, highest int, err error) {
 	text = strings.ToLower(strings.TrimSpace(text))

@@ -60,7 +60,7 @@ var templateFuncs = template.FuncMap{
 	"rowStatus":        newRowStatus,
 	"holdsDeletions":   holdsDeletions,
 	"responseOf":       health.ResponseOf,
-	"hasButton":        func(r health.Reason) bool { return slices.Contains(symptomsWithButtons, r.Symptom) },
+	"hasButton":        hasButton,
 	"isAboutRows":      func(r health.Reason) bool { return r.Symptom == health.SymptomInvalidRows },
 	"isAboutDeletions": func(r health.Reason) bool { return r.Symptom == health.SymptomTableEmptied },
 
@@ -87,6 +87,13 @@ var symptomsWithButtons = []string{
 	health.SymptomFailingEvent,
 	health.SymptomDeadEvent,
 	health.SymptomInvalidRows,
+}
+
+// hasButton reports whether the pages have buttons for a reason's advice. Those for the events that a release has
+// held or set aside are next to their consumer's errors.
+func hasButton(r health.Reason) bool {
+	_, isConsumer := health.ConsumerName(r.Component)
+	return slices.Contains(symptomsWithButtons, r.Symptom) || (isConsumer && r.Symptom == health.SymptomTypeUnrouted)
 }
 
 // stateClasses maps the state of a delivery, or the outcome of an attempt, to its status class.
@@ -173,9 +180,9 @@ func escapeBidiControls(page string) string {
 	return b.String()
 }
 
-// formatShortTime formats t in UTC. It omits the date unless t is at least a day in the past.
+// formatShortTime formats t in UTC. It omits the date if that is today.
 func formatShortTime(now, t time.Time) string {
-	if now.Sub(t) < 24*time.Hour {
+	if t.UTC().Format(time.DateOnly) == now.UTC().Format(time.DateOnly) {
 		return t.UTC().Format("15:04:05")
 	}
 	return t.UTC().Format("2006-01-02 15:04")
