@@ -52,6 +52,14 @@ type pageData struct {
 	Address    string
 	Console    string
 	Failures   []manage.Failure
+
+	Form addressForm
+}
+
+// addressForm is the result of the form.
+type addressForm struct {
+	IsSaved, IsRefused bool
+	Typed              string // the refused text
 }
 
 func (m *monitor) readPage(ctx context.Context) (page pageData, err error) {
@@ -76,25 +84,32 @@ func (m *monitor) readPage(ctx context.Context) (page pageData, err error) {
 }
 
 func (m *monitor) showPage(w http.ResponseWriter, r *http.Request) {
+	m.renderPage(w, r, http.StatusOK, addressForm{IsSaved: r.URL.Query().Has("saved")})
+}
+
+func (m *monitor) renderPage(w http.ResponseWriter, r *http.Request, status int, form addressForm) {
 	page, err := m.readPage(r.Context())
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}
 
+	page.Form = form
+	w.WriteHeader(status)
 	if err := pageTemplate.Execute(w, page); err != nil {
 		log.Print(err)
 	}
 }
 
 func (m *monitor) setAddress(w http.ResponseWriter, r *http.Request) {
-	address, err := mail.ParseAddress(r.PostFormValue("address"))
+	typed := r.PostFormValue("address")
+	address, err := mail.ParseAddress(typed)
 	if err != nil {
-		http.Error(w, "That is not a mail address.", http.StatusBadRequest)
+		m.renderPage(w, r, http.StatusBadRequest, addressForm{IsRefused: true, Typed: typed})
 		return
 	}
 
-	returnToPage(w, r, m.saveAddress(r.Context(), address.Address))
+	returnToPage(w, r, "/?saved#address", m.saveAddress(r.Context(), address.Address))
 }
 
 func (m *monitor) retryMail(w http.ResponseWriter, r *http.Request) {
@@ -102,13 +117,13 @@ func (m *monitor) retryMail(w http.ResponseWriter, r *http.Request) {
 	if errors.Is(err, manage.ErrNotFailed) {
 		err = nil // A second click finds the mail sent.
 	}
-	returnToPage(w, r, err)
+	returnToPage(w, r, "/", err)
 }
 
-func returnToPage(w http.ResponseWriter, r *http.Request, err error) {
+func returnToPage(w http.ResponseWriter, r *http.Request, path string, err error) {
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}
-	http.Redirect(w, r, "/", http.StatusSeeOther)
+	http.Redirect(w, r, path, http.StatusSeeOther)
 }
