@@ -20,7 +20,7 @@ var resultAnchors = map[string]string{"post": "#fan-outs", "fans": "#post"}
 // serveForm carries out a form, and redirects to the page, so that a reload repeats nothing.
 func (f *Feed) serveForm(w http.ResponseWriter, r *http.Request) {
 	page := f.newPage(r)
-	author, err := f.submit(w, r, page.User)
+	author, err := f.submit(w, r, page)
 	hasUnsentPost := r.PostForm.Get("do") != "post" && r.PostForm.Get("body") != ""
 	if err == nil {
 		page.Author = author
@@ -45,8 +45,8 @@ func (f *Feed) serveForm(w http.ResponseWriter, r *http.Request) {
 	f.renderPage(w, r, page, err)
 }
 
-// submit carries out a form of the user's page, and returns the author whom it concerns.
-func (f *Feed) submit(w http.ResponseWriter, r *http.Request, user string) (author string, err error) {
+// submit carries out a form, and returns the author whom it concerns. If the form names a user, the page shows that one.
+func (f *Feed) submit(w http.ResponseWriter, r *http.Request, page *webPage) (author string, err error) {
 	r.Body = http.MaxBytesReader(w, r.Body, maxRequestBytes)
 	if err := r.ParseForm(); err != nil {
 		return "", badRequest("request", fmt.Sprintf("must be a URL-encoded form of at most %d bytes", maxRequestBytes))
@@ -63,6 +63,10 @@ func (f *Feed) submit(w http.ResponseWriter, r *http.Request, user string) (auth
 		return author, f.addFans(ctx, author)
 	case "follow", "unfollow":
 		author = nameIn(form, "followee")
+		if form.Has("user") {
+			page.User = nameIn(form, "user")
+		}
+		user := page.User
 		if err := checkFollow(user, author); err != nil {
 			return "", err
 		}

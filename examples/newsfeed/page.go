@@ -12,6 +12,7 @@ import (
 	"html/template"
 	"net/http"
 	"net/url"
+	"strings"
 	"time"
 
 	"outlog/store"
@@ -77,11 +78,20 @@ func (f *Feed) servePage(w http.ResponseWriter, r *http.Request) {
 	f.renderPage(w, r, page, errors.Join(checkName("user", page.User), checkName("author", page.Author)))
 }
 
+// fieldLabels has the page's names for the fields of the API.
+var fieldLabels = map[string]string{
+	"user": "User", "follower": "User", "followee": "Followee", "author": "Author", "author_id": "Author", "body": "Body",
+}
+
 // renderPage responds with the page. It shows requestErr, unless that is nil.
 func (f *Feed) renderPage(w http.ResponseWriter, r *http.Request, page *webPage, requestErr error) {
 	status := http.StatusOK
 	if requestErr != nil {
-		status, page.Problem, _ = problemOf(requestErr)
+		var field string
+		status, page.Problem, field = problemOf(requestErr)
+		if label, hasLabel := fieldLabels[field]; hasLabel {
+			page.Problem = label + strings.TrimPrefix(page.Problem, field)
+		}
 	}
 	if err := f.readPage(r, page); err != nil {
 		writeError(w, err)

@@ -46,15 +46,16 @@ func TestBadFormNamesItsFieldAndStoresNothing(t *testing.T) {
 	f := newServedFeed(t)
 
 	for field, form := range map[string]string{
-		"body":      postForm(f.feed.Store().NewID(), "\xff"),
-		"key":       postForm("not an id", "hello"),
-		"author_id": "do=fans&author_id=a+b",
-		"followee":  "do=follow&followee=reader",
-		"do":        "",
+		"Body":     postForm(f.feed.Store().NewID(), "\xff"),
+		"key":      postForm("not an id", "hello"),
+		"Author":   "do=fans&author_id=a+b",
+		"User":     "do=follow&followee=star&user=",
+		"Followee": "do=follow&followee=reader",
+		"do":       "",
 	} {
 		t.Run(field, func(t *testing.T) {
 			_, page := f.send(t, "POST", "/", formType, form)
-			require.Contains(t, page, "Not done: "+field)
+			require.Contains(t, page, "Not done: "+field+" ")
 		})
 	}
 	require.Empty(t, f.fanOuts(t))
@@ -133,6 +134,17 @@ func TestPostIsLimitedInCharacters(t *testing.T) {
 
 	require.Equal(t, http.StatusOK, status)
 	require.Len(t, f.fanOuts(t), 1)
-	require.Contains(t, refused, "Not done: body")
+	require.Contains(t, refused, "Not done: Body")
 	require.Contains(t, refused, longest+longest+"</textarea>")
+}
+
+func TestFollowActsForTheTypedUser(t *testing.T) {
+	t.Parallel()
+	f := newServedFeed(t)
+
+	_, page := f.send(t, "POST", "/?user=ada", formType, "do=follow&followee=star&user=bob")
+	_, previous := f.send(t, "GET", "/?user=ada", "", "")
+
+	require.Contains(t, page, "bob follows star.")
+	require.Contains(t, previous, "ada does not follow star.")
 }

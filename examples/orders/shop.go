@@ -57,7 +57,8 @@ type shopPage struct {
 
 	Orders                 []shownOrder
 	Stock                  []stockLevel
-	OlderOrders, MoreStock string // the cursors of the next pages, or ""
+	JustSet                *stockLevel // nil unless the page confirms the form "Set the stock"
+	OlderOrders, MoreStock string      // the cursors of the next pages, or ""
 }
 
 type shownOrder struct {
@@ -66,10 +67,11 @@ type shownOrder struct {
 	Details  template.HTML
 }
 
-// pageURL returns the URL of a request's page, without a question that it asks.
+// pageURL returns the URL of a request's page, without its question or its confirmation.
 func pageURL(r *http.Request) *url.URL {
 	query := r.URL.Query()
 	query.Del("ask")
+	query.Del("set")
 	return &url.URL{Path: "shop", RawQuery: query.Encode()}
 }
 
@@ -80,6 +82,11 @@ func newForm() url.Values {
 		"key": {rand.Text()}, "customer_id": {"c1"}, "sku": {"tea"}, "qty": {"2"}, "unit_price_cents": {"450"},
 		"on_hand": {"10"},
 	}
+}
+
+// fieldLabels has the page's names for the fields of the API.
+var fieldLabels = map[string]string{
+	"customer_id": "Customer", "sku": "SKU", "qty": "Qty", "unit_price_cents": "Unit price in cents", "on_hand": "On hand",
 }
 
 func (s *Service) serveShop(w http.ResponseWriter, r *http.Request) {
@@ -99,6 +106,9 @@ func (s *Service) serveShopForm(w http.ResponseWriter, r *http.Request) {
 	// Show the form again as it was filled in. After an outage it keeps its key, because the order may
 	// have been stored.
 	page := shopPage{Form: newForm(), Problem: new(s.problemOf(r, err))}
+	if label, hasLabel := fieldLabels[page.Problem.Field]; hasLabel {
+		page.Problem.Detail = label + strings.TrimPrefix(page.Problem.Detail, page.Problem.Field)
+	}
 	for name, values := range r.PostForm {
 		if name != "key" || page.Problem.Status >= http.StatusInternalServerError {
 			page.Form[name] = values
@@ -132,12 +142,7 @@ func (s *Service) submit(w http.ResponseWriter, r *http.Request, next *url.URL) 
 		}
 		return err
 	case "stock":
-		onHand, err := formNumber(r, "on_hand")
-		if err != nil {
-			return err
-		}
-		_, err = s.setStock(r.Context(), r.PostForm.Get("sku"), onHand)
-		return err
+		return s.submitStock(r, next)
 	}
 	return extras{}.submit(r, s.node.Store(), next)
 }
@@ -176,6 +181,23 @@ func (s *Service) submitOrder(r *http.Request, next *url.URL) (err error) {
 
 	next.RawQuery = "order=" + receipt.OrderID
 	next.Fragment = "orders"
+	return nil
+}
+
+func (s *Service) submitStock(r *http.Request, next *url.URL) error {
+	onHand, err := formNumber(r, "on_hand")
+	if err != nil {
+		return err
+	}
+	level, err := s.setStock(r.Context(), r.PostForm.Get("sku"), onHand)
+	if err != nil {
+		return err
+	}
+
+	query := next.Query()
+	query.Set("set", level.SKU)
+	next.RawQuery = query.Encode()
+	next.Fragment = "stock"
 	return nil
 }
 
@@ -233,6 +255,17 @@ func (s *Service) readShop(r *http.Request, page *shopPage) error {
 	if page.Stock, page.MoreStock, err = readStock(ctx, tx, query.Get("after"), shopRows); err != nil {
 		return err
 	}
+
+	var level stockLevel
+	row := tx.QueryRowContext(ctx, `SELECT sku, on_hand FROM inventory WHERE sku = ?`, query.Get("set"))
+	found, err := store.Found(row, &level.SKU, &level.OnHand)
+	if err != nil {
+		return err
+	}
+	if found {
+		page.JustSet = &level
+	}
+
 	page.ExtraFields, err = extras{}.orderFields(page.Form)
 	return err
 }

@@ -110,8 +110,12 @@ func TestExamples(t *testing.T) {
 		page := openPage(t, examplePhoneWidth, shop.url("/"))
 		keyboard(t, page, `//nav//a[.="Shop"]`, "")
 		awaitText(t, page, "There are no orders yet")
+		keyboard(t, page, field("customer_id"), "ada")
 		keyboard(t, page, button("Set the stock"), "")
 		awaitText(t, page, "tea\t10\t0\t0")
+		awaitText(t, page, "The stock is set: tea has 10 on hand.")
+		require.Equal(t, "ada", resultOf(t, page, chromedp.Evaluate[string](`document.querySelector('[name=customer_id]').value`)))
+		checkLayout(t, page, "shop-stock-phone")
 
 		shop.operate(outlog, "pause", "inventory")
 		keyboard(t, page, field("customer_id"), hostileText)
@@ -171,6 +175,25 @@ func TestExamples(t *testing.T) {
 		require.NoError(t, response.Body.Close())
 
 		awaitText(t, page, "reader does not follow bob")
+	})
+
+	t.Run("a draft outlasts the other forms", func(t *testing.T) {
+		feed := startExample(t, newsfeed)
+		page := openPage(t, examplePhoneWidth, feed.url("/"))
+		draft := chromedp.Evaluate[string](`document.querySelector('[name=body]').value`)
+		keyboard(t, page, field("body"), "half a thought")
+
+		keyboard(t, page, field("user"), "ada")
+		keyboard(t, page, button("Show this feed"), "")
+		awaitText(t, page, "The feed of ada")
+		keyboard(t, page, field("user"), "bob")
+		keyboard(t, page, button("Follow"), "")
+		awaitText(t, page, "bob follows star")
+		require.Equal(t, "half a thought", resultOf(t, page, draft))
+
+		keyboard(t, page, button("Post"), "")
+		awaitText(t, page, "Delivered to all followers")
+		require.Empty(t, resultOf(t, page, draft))
 	})
 
 	t.Run("a post reaches its follower", func(t *testing.T) {
