@@ -68,11 +68,11 @@ var tableUsers = map[string][]string{
 	},
 	"outlog_routes":            {"internal/engine/consumerstate", "internal/engine/deploy"},
 	"outlog_schedule_failures": {"internal/maintenance/delivery", "internal/source/scheduled"},
-	"outlog_schedules":         {"internal/maintenance/delivery", "internal/source/scheduled"},
+	"outlog_schedules":         {"internal/engine/consumerstate", "internal/maintenance/delivery", "internal/source/scheduled"},
 	"outlog_secrets":           {"internal/deliver/webhook", "internal/service/restore"},
 	"outlog_site":              {"internal/base/relayrow"},
 	"outlog_skips": {
-		"consumer", "internal/admin", "internal/engine/consumerstate", "internal/engine/deploy",
+		"internal/admin", "internal/engine/consumerstate", "internal/engine/deploy",
 		"internal/engine/parked", "internal/maintenance/delivery", "mirror", "relay",
 	},
 	"outlog_steps": {

@@ -26,7 +26,7 @@ func TestOnDeadRunsForAReplacedRun(t *testing.T) {
 	}
 
 	inVirtualTime(t, "that is failing", func(t *testing.T) {
-		require.Equal(t, []string{"00:10", "00:20"}, reactionsTo(t, errDevice))
+		require.Equal(t, []string{"00:10"}, reactionsTo(t, errDevice), "a retry of the second run succeeds")
 	})
 	inVirtualTime(t, "that is dead, but only once", func(t *testing.T) {
 		require.Equal(t, []string{"00:10", "00:20"}, reactionsTo(t, consumer.Permanent(errDevice)))
