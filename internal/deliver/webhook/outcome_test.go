@@ -100,7 +100,7 @@ func TestOutcomes(t *testing.T) {
 		{sampleURL, reply{503, "7", ""}, result{Verdict: dispatch.Throttled, After: wait}, ""},
 
 		{mapped, reply{207, "", ""}, result{Verdict: dispatch.Delivered}, ""},
-		{mapped, reply{403, "", ""}, result{Verdict: dispatch.RateLimited}, "(`outcome: limit`)"},
+		{mapped, reply{403, "", ""}, result{Verdict: dispatch.RateLimited}, "(outcome: limit)"},
 		{mapped, reply{403, "7", ""}, result{Verdict: dispatch.RateLimited, After: wait}, ""},
 		{mapped, reply{404, "", ""}, result{Verdict: dispatch.Later}, ""},
 		{mapped, reply{404, "7", ""}, result{Verdict: dispatch.Later, After: wait}, ""},
