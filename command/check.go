@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"time"
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
@@ -20,7 +21,8 @@ import (
 // rehearse implements `outlog check`. It starts the program on a private copy of a database, as far as no event is
 // handled. The error of a start that would be refused is a cli.RefusedStart.
 func (p Program) rehearse(ctx context.Context, database string) (rehearsal host.Rehearsal, err error) {
-	folder, err := os.MkdirTemp("", "outlog-check-")
+	removeLeftCopies()
+	folder, err := os.MkdirTemp("", copyFolderPattern)
 	if err != nil {
 		return rehearsal, err
 	}
@@ -49,6 +51,19 @@ func (p Program) rehearse(ctx context.Context, database string) (rehearsal host.
 		return rehearsal, cli.RefusedStart{Err: err}
 	}
 	return rehearsal, err
+}
+
+const copyFolderPattern = "outlog-check-*"
+
+// removeLeftCopies removes the copies of checks that were killed, or whose Setup has ended the process. No check lasts
+// an hour.
+func removeLeftCopies() {
+	folders, _ := filepath.Glob(filepath.Join(os.TempDir(), copyFolderPattern)) // The pattern is valid.
+	for _, folder := range folders {
+		if info, err := os.Lstat(folder); err == nil && time.Since(info.ModTime()) > time.Hour {
+			_ = os.RemoveAll(folder) // It may be another user's.
+		}
+	}
 }
 
 // copyDatabase copies a database of any version, which its owner may be using.

@@ -192,3 +192,71 @@ func TestCheckLeavesTheDiskItsHeadroom(t *testing.T) {
 	require.NoError(t, checkSpace(1, t.TempDir()))
 	require.ErrorContains(t, checkSpace(1<<60, t.TempDir()), "set TMPDIR")
 }
+
+func TestCheckRemovesTheCopyOfAKilledOne(t *testing.T) {
+	s := runShop(t)
+	left := filepath.Join(s.tempDir, "outlog-check-1")
+	require.NoError(t, os.Mkdir(left, 0o700))
+	require.NoError(t, os.Chtimes(left, time.Time{}, time.Now().Add(-2*time.Hour)))
+
+	s.check(mail(route(s, joinedV1)))
+
+	require.NoDirExists(t, left)
+}
+
+func TestCheckKnowsOfAPendingReset(t *testing.T) {
+	s := runShop(t)
+	require.NoError(t, manage.Resume(t.Context(), s.running, "mail"))
+	s.append(joinedV1.Event("8", "Bob"))
+	require.NoError(t, s.running.Drain(t.Context()))
+	require.NoError(t, s.running.StopConsumer(t.Context(), "mail"))
+	s.calls.Store(0)
+	require.NoError(t, s.running.Update(t.Context(), func(tx *store.Tx) error {
+		_, err := consumer.RequestReset(t.Context(), tx, "mail", consumer.ResetRequest{To: "beginning"}, time.Now())
+		return err
+	}))
+	next := mail(route(s, onlyJoinedV2), route(s, left))
+	next.Clear = func(context.Context, *store.Tx, int64) error { return nil }
+
+	status, output := s.check(next)
+
+	require.Equal(t, 1, status)
+	require.Contains(t, output, "mail has a pending reset")
+	require.Contains(t, output, "mail cannot read 1 waiting event")
+}
+
+func TestResetThatWillBeRefusedSettlesNoNewType(t *testing.T) {
+	s := runShop(t)
+	require.NoError(t, manage.Resume(t.Context(), s.running, "mail"))
+	moved := event.Define[string]("customer", "Moved")
+	s.append(moved.Event("8", "Bob"))
+	s.append(left.Event("8", "Bob"))
+	require.NoError(t, s.running.Drain(t.Context()))
+	require.NoError(t, s.running.StopConsumer(t.Context(), "mail"))
+	s.calls.Store(0)
+	require.NoError(t, s.running.Update(t.Context(), func(tx *store.Tx) error {
+		_, err := consumer.RequestReset(t.Context(), tx, "mail", consumer.ResetRequest{To: "0"}, time.Now())
+		return err
+	}))
+	next := mail(route(s, joinedV1), route(s, left), route(s, moved))
+
+	status, _ := s.check(next)
+	require.Equal(t, 1, status, "it has no Clear")
+
+	next.Clear = func(context.Context, *store.Tx, int64) error { return nil }
+	status, _ = s.check(next)
+	require.Zero(t, status)
+}
+
+func TestCheckExplainsItself(t *testing.T) {
+	program := Program{Node: node.Options{Dir: filepath.Join(t.TempDir(), "misspelt"), NoBroker: true}}
+	program.Setup = func(context.Context, *node.Node) (http.Handler, error) { return nil, nil }
+	run := func(args ...string) string {
+		var out strings.Builder
+		cli.Program{Dir: program.Node.Dir, Rehearse: program.rehearse}.Main(args, &out, &out)
+		return strings.Join(strings.Fields(out.String()), " ")
+	}
+
+	require.Contains(t, run("check", "--help"), "main and Setup really run")
+	require.Contains(t, run("check"), "There is no database at")
+}

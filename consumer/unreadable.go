@@ -3,7 +3,6 @@ package consumer
 import (
 	"cmp"
 	"context"
-
 	"math"
 
 	"outlog/internal/base/retry"
@@ -67,10 +66,15 @@ func (e Engine) ScanTimers(ctx context.Context, after, through int64, limit int,
 	return min(through, after+int64(limit)), nil
 }
 
-// ScanUnfinished visits the events in the log that the consumer has yet to handle, with their corrected payloads.
+// ScanUnfinished visits the events in the log that the consumer has yet to handle, also for a pending reset. They
+// have their corrected payloads.
 func (e Engine) ScanUnfinished(ctx context.Context, visit func(event *outbox.Record, isDead bool) error) error {
 	c := e.consumer
-	unfinished, err := consumerstate.ListUnfinished(ctx, c.reader, c.opts.Name)
+	_, replayAfter, err := resetGuard{name: c.opts.Name, opts: c.opts, routes: c.routes}.foresee(ctx, c.reader)
+	if err != nil {
+		return err
+	}
+	unfinished, err := consumerstate.ListUnfinished(ctx, c.reader, c.opts.Name, replayAfter)
 	if err != nil {
 		return err
 	}

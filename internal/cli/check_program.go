@@ -5,10 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os/signal"
 	"reflect"
 	"strings"
+	"syscall"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/platform"
 	"outlog/internal/host"
 )
 
@@ -36,20 +39,29 @@ func (*programCheckCmd) Help() string {
 		"It prints what the release does to events, and which waiting, dead or delayed events its routes cannot read. " +
 		"The exit status is 1 if the start would be refused, or an event that is not dead would be unreadable.\n\n" +
 		"outlog runs no handler, task, schedule, alarm or listener, and changes none of its files. " +
-		"But the program's main and Setup really run, with the connections that they open and the calls that they make."
+		"But the program's main and Setup really run, with the connections that they open and the calls that they make.\n\n" +
+		"For example:\n\n" + indent("outlog check")
 }
 
 // rehearsalDocument is the output of programCheckCmd.
 type rehearsalDocument struct {
 	OK      bool   `json:"ok"`
 	Refusal string `json:"refusal,omitempty"`
+
+	IsFirstStart bool `json:"first_start,omitempty"`
 	host.Rehearsal
+
+	database string
 }
 
 // Run rehearses the start, and fails unless that is safe.
 func (c *programCheckCmd) Run(ctx context.Context, out output) (err error) {
-	var document rehearsalDocument
-	document.Rehearsal, err = carrierOf(ctx).Rehearse(ctx, c.log().Database())
+	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP) // A closed terminal must not leave the copy behind.
+	defer stop()
+
+	document := rehearsalDocument{database: c.log().Database()}
+	document.IsFirstStart = !platform.Exists(document.database)
+	document.Rehearsal, err = carrierOf(ctx).Rehearse(ctx, document.database)
 	if refusal, isRefused := errors.AsType[RefusedStart](err); isRefused {
 		document.Refusal = refusal.Error()
 	} else if err != nil {
@@ -73,6 +85,8 @@ func (d rehearsalDocument) print(w io.Writer) error {
 		paragraphs = []string{"This release would not start: " + human.Printable(d.Refusal)}
 	case !d.OK:
 		paragraphs = []string{"This release would start, but cannot read some events."}
+	case d.IsFirstStart:
+		paragraphs = []string{"There is no database at " + human.Printable(d.database) + ", so this release would begin with an empty one."}
 	case len(d.Plan) == 0:
 		paragraphs = []string{"This release can start, and concerns no earlier events."}
 	default:

@@ -102,17 +102,19 @@ type Unfinished struct {
 	IsDead   bool
 }
 
-// ListUnfinished returns the unfinished events of a consumer's routes, in log order.
-func ListUnfinished(ctx context.Context, q store.Querier, name string) ([]Unfinished, error) {
+// ListUnfinished returns the unfinished events of a consumer's routes, in log order. All events after replayAfter
+// count as unread.
+func ListUnfinished(ctx context.Context, q store.Querier, name string, replayAfter int64) ([]Unfinished, error) {
 	query := `
 		SELECT o.position, k.state = 'dead' FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position
-		WHERE k.consumer = ?1 AND ` + HasRouteSQL + `
+		WHERE k.consumer = ?1 AND k.position <= ?2 AND ` + HasRouteSQL + `
 		UNION ALL
 		SELECT o.position, false FROM outlog_consumers c CROSS JOIN outbox o
-		WHERE c.name = ?1 AND o.position > c.position AND ` + HasRouteSQL + ` AND NOT ` + parked.IsFinishedOrParked + `
+		WHERE c.name = ?1 AND o.position > min(c.position, ?2) AND ` + HasRouteSQL + `
+			AND (o.position > ?2 OR NOT ` + parked.IsFinishedOrParked + `)
 		ORDER BY 1`
 
-	return store.All(ctx, q, func(rows *sql.Rows, u *Unfinished) error { return rows.Scan(&u.Position, &u.IsDead) }, query, name)
+	return store.All(ctx, q, func(rows *sql.Rows, u *Unfinished) error { return rows.Scan(&u.Position, &u.IsDead) }, query, name, replayAfter)
 }
 
 func jsonList[T string | int64 | Origin](values []T) string {

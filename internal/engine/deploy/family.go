@@ -3,6 +3,8 @@ package deploy
 import (
 	"context"
 	"slices"
+
+	"outlog/store"
 )
 
 // family is a consumer together with its kin, for one kind of event. consumerstate.ResultSQL has its rule for a
@@ -106,4 +108,41 @@ func filterEarlier(ctx context.Context, q Reader, candidates *positionSet, throu
 // lastFinished returns a position after which the consumer has finished no event. It needs readMarks.
 func (a *account) lastFinished() int64 {
 	return max(a.Cursor, a.marks.positions(finished, inFlight).last)
+}
+
+// Past is what a reset of a consumer may undo. It includes what its kin have done with the routes that it has now.
+type Past struct {
+	Start               int64
+	Appends, HasEndings bool // See consumerstate.Stored.
+}
+
+// ReadPast returns the zero value for an unknown consumer.
+func ReadPast(ctx context.Context, q store.Querier, name string) (past Past, err error) {
+	accounts, err := readAccounts(ctx, q)
+	if err != nil {
+		return past, err
+	}
+	a := (&Change{accounts: accounts}).find(name)
+	if a == nil {
+		return past, nil
+	}
+
+	past.Start = a.Start
+	for _, other := range accounts {
+		if other == a || a.continues(other) {
+			past.Start = min(past.Start, other.Start)
+			past.Appends = past.Appends || other.Appends
+			past.HasEndings = past.HasEndings || other.HasEndings
+		}
+	}
+	return past, nil
+}
+
+// continues reports whether the consumer has any work that another has done.
+func (a *account) continues(other *account) bool {
+	return slices.ContainsFunc(other.spans, func(s span) bool {
+		return slices.ContainsFunc(a.Types, func(route string) bool {
+			return overlap(route, s.route) && haveSameOrigin(a, other, route, s.route)
+		})
+	})
 }

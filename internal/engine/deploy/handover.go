@@ -3,6 +3,7 @@ package deploy
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"outlog/internal/base/typepattern"
 	"outlog/internal/engine/consumerstate"
@@ -11,7 +12,8 @@ import (
 
 // This file has what moves with a route, apart from its events.
 
-// planPause pauses a consumer that takes a route over from one that is paused.
+// planPause pauses a consumer that takes a route over from one that is paused. It also does if that one has a pending
+// reset, which will no longer cover the route.
 func (c *Change) planPause(_ context.Context, _ Reader, a *account) error {
 	if a.IsPaused && !a.IsWaiting {
 		return nil
@@ -19,11 +21,19 @@ func (c *Change) planPause(_ context.Context, _ Reader, a *account) error {
 
 	for _, route := range slices.Concat(without(a.routes, a.openRoutes()), a.declared) {
 		for _, giver := range c.accounts {
-			if giver != a && giver.hasMovablePause() && c.isLastHolder(giver, a, route) {
-				a.pausedGiver = giver
-				a.warn(Effect{Kind: PauseMoved, Consumer: a.newName(), Other: giver.newName(), Type: TypeOf(route)})
-				return nil
+			isHalted := giver.hasMovablePause() || giver.HasPendingReset
+			if giver == a || !isHalted || !c.isLastHolder(giver, a, route) {
+				continue
 			}
+
+			kind := PauseMoved
+			a.pauseReason = strings.TrimSuffix("it has taken over paused work from "+giver.newName()+": "+giver.PausedReason, ": ")
+			if giver.HasPendingReset {
+				kind = ResetMissed
+				a.pauseReason = "it has taken over work from " + giver.newName() + ", whose pending reset does not cover it"
+			}
+			a.warn(Effect{Kind: kind, Consumer: a.newName(), Other: giver.newName(), Type: TypeOf(route)})
+			return nil
 		}
 	}
 	return nil

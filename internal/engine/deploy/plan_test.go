@@ -41,6 +41,7 @@ func TestPlan(t *testing.T) {
 		"a pause moves back":       {"release a:A,B" + split + "; pause b", "a:A,B", []string{"a pause moved 0 B b"}},
 		"a pause moves only once":  {"release a:A,B" + split + "; pause a", "a:A b:B<a", nil},
 		"a pause is for its route": {"release a:A,B; pause a", "a:A,B c:C<a", nil},
+		"a pending reset pauses":   {"release a:A,B; request a", "a:A b:B<a", []string{"b reset missed 0 B a"}},
 		"a 410 stays":              {"release a:A,B; pause a " + parked.GoneReason, "a:A b:B<a", nil},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -73,4 +74,18 @@ func TestTheSameWorkHasOneOwner(t *testing.T) {
 			require.Equal(t, SharedRoute, refusal.Cause)
 		})
 	}
+}
+
+func TestPastMovesWithItsRoute(t *testing.T) {
+	r := newRig(t)
+	r.play("release a:A,B; append B/x; work a; release a:A b:B<a c:B2")
+	r.exec(`UPDATE outlog_consumers SET appends = 1 WHERE name = 'a'`)
+	pastOf := func(name string) Past {
+		past, err := ReadPast(t.Context(), r.db.Reader(), name)
+		require.NoError(t, err)
+		return past
+	}
+
+	require.Equal(t, Past{Start: 0, Appends: true}, pastOf("b"))
+	require.False(t, pastOf("c").Appends)
 }

@@ -48,6 +48,7 @@ func newRig(t *testing.T) *rig {
 //	fail a 2              the event at position 2 is dead at a
 //	discard a 2
 //	reset a 1             a replays the events after position 1
+//	request a             a has a pending reset
 //	pause a REASON
 func (r *rig) play(steps string) {
 	for step := range strings.SplitSeq(steps, ";") {
@@ -69,6 +70,8 @@ func (r *rig) play(steps string) {
 			r.discard(name, position)
 		case "reset":
 			r.reset(name, position)
+		case "request":
+			r.exec(`INSERT INTO outlog_requests (consumer, verb, argument, requested_at) VALUES (?, 'reset', '{"to": "now"}', 1)`, name)
 		case "pause":
 			r.exec(`UPDATE outlog_consumers SET paused = 1, paused_reason = ? WHERE name = ?`, argument, name)
 		default:

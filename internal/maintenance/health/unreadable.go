@@ -31,6 +31,9 @@ func (u Unreadable) Reason() Reason {
 	events := human.Count(u.Events, string(u.State)+" event", string(u.State)+" events")
 	detail := fmt.Sprintf("%s cannot read %s of type %s, such as %s: %s",
 		human.Printable(u.Consumer), events, human.Printable(u.Type), u.FirstID, human.Printable(u.Problem))
-	advice := "give the route an upcaster for that payload, or give each event up with `outlog discard ID --reason TEXT`"
+	advice := "give the route an upcaster for that payload"
+	if u.State != UnreadableWaiting {
+		advice += ", or give each event up with `outlog discard ID --reason TEXT`"
+	}
 	return RemindersUnreadable.Reason(TimerStage, detail, advice)
 }
