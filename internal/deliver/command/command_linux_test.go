@@ -152,6 +152,24 @@ func TestKillEndsOnlyTheGroupOfARunningCommand(t *testing.T) {
 	require.Equal(t, "alive", string(output), "the background job of a finished command stays")
 }
 
+func TestStopEndsAChildWithAGroupOfItsOwn(t *testing.T) {
+	t.Parallel()
+	testkit.NeedsPrograms(t, "/bin/sh", "timeout", "sleep")
+	fifo := filepath.Join(t.TempDir(), "running")
+	require.NoError(t, syscall.Mkfifo(fifo, 0o600))
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	sender := shellSender(t, `timeout 600 sh -c 'exec sleep 600 > "$0"' "$0"; true`, fifo)
+	go sender.Send(ctx, event)
+	running, err := os.Open(fifo)
+	require.NoError(t, err)
+	defer running.Close()
+
+	stop()
+
+	requireEnds(t, running)
+}
+
 // countAsyncFiles returns how many open files of a process have the flag O_ASYNC.
 func countAsyncFiles(pid int) (count int) {
 	paths, _ := filepath.Glob("/proc/" + strconv.Itoa(pid) + "/fdinfo/*")

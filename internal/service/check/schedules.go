@@ -5,12 +5,15 @@ import (
 	"encoding/json"
 	"fmt"
 	"iter"
+	"os/exec"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/oklog/ulid/v2"
 
+	"outlog/internal/base/retry"
+	"outlog/internal/deliver/command"
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/jq"
 	"outlog/internal/engine/consumerstate"
@@ -102,9 +105,31 @@ func MissedTimeWarnings(ctx context.Context, db *store.Engine, schedules []sched
 	for _, s := range schedules {
 		// An older log may lack the table, and other checks report an unreadable one.
 		at, runsAtOnce, _ := scheduled.MissedTime(ctx, db.Reader(), s, db.Now())
-		if runsAtOnce {
-			warnings = append(warnings, fmt.Sprintf("schedule %s has missed %s, so it runs at once; `expires` skips a late run",
-				s.Name, at.Format(scheduled.TimeLayout)))
+		if !runsAtOnce {
+			continue
+		}
+
+		warning := fmt.Sprintf("schedule %s has missed %s, so it runs at once, unless its target is paused or busy",
+			s.Name, at.Format(scheduled.TimeLayout))
+		if s.Expires == 0 {
+			warning += "; `expires` skips a late run"
+		}
+		warnings = append(warnings, warning)
+	}
+	return warnings
+}
+
+// shellSyntaxWarnings lets the shell read each shell line, without running it.
+func shellSyntaxWarnings(ctx context.Context, config *settings.Config) (warnings []string) {
+	for _, target := range config.Targets {
+		to, isCommand := target.To.(*command.Command)
+		if !isCommand || !to.IsShellLine {
+			continue
+		}
+
+		output, err := exec.CommandContext(ctx, command.Shell, "-nc", to.Args[len(to.Args)-1]).CombinedOutput()
+		if err != nil {
+			warnings = append(warnings, "the shell cannot read the command of "+target.Name+": "+retry.FirstLine(string(output)))
 		}
 	}
 	return warnings

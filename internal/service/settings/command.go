@@ -187,9 +187,20 @@ func shellArgs(text string) ([]string, error) {
 // quotedPercent matches a format of date with a crontab's \% in quotes, where a shell keeps the backslash.
 var quotedPercent = regexp.MustCompile(`(['"]\+|\+['"])[^'"]*\\%`)
 
-// warnOfCrontabEscapes warns of an escape that cron removes, and outlog does not.
-func (c *Config) warnOfCrontabEscapes(key string) {
-	if raw := c.raw[key]; raw != nil && quotedPercent.MatchString(raw.value.text) {
+// filePattern matches a word with ? or [ that is no URL.
+var filePattern = regexp.MustCompile(`\s[^\s:=]*[?[]`)
+
+// warnOfCrontabSyntax warns of what cron and its shell would read, and outlog passes on unchanged.
+func (c *Config) warnOfCrontabSyntax(key string) {
+	raw := c.raw[key]
+	if raw == nil {
+		return
+	}
+
+	if !c.isShellLine(key) && filePattern.MatchString(shellSyntax(raw.value.text)) {
+		c.warnf(key, "the command runs without a shell, so ? and [ match no files; end it with ; to get a shell, or put quotes around them")
+	}
+	if quotedPercent.MatchString(raw.value.text) {
 		c.warnf(key, `only a crontab needs \%%, and in quotes the command gets the backslash too; write %%`)
 	}
 }

@@ -96,3 +96,13 @@ func TestQuotedEscapeOfACrontabGetsAWarning(t *testing.T) {
 	require.Len(t, config.Warnings, 1)
 	require.Contains(t, config.Warnings[0], "write %")
 }
+
+func TestPatternWithoutAShellGetsAWarning(t *testing.T) {
+	for text, warnings := range map[string]int{
+		"env rm app.log.[0-9]": 1, "env rm app.?": 1, "env rm app.?;": 0, "env rm 'app.?'": 0, "env curl http://localhost/?job=1": 0,
+	} {
+		config, err := loadCommand(t, belowSchedules, text)
+		require.NoError(t, err)
+		require.Len(t, config.Warnings, warnings, text)
+	}
+}
