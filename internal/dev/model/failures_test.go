@@ -66,7 +66,7 @@ func (w *world) backUp() {
 			// backup.md: "outlog stores the results of deliveries up to a few seconds later", so they are repeated.
 			hasNoRecord := e.work != "book" && e.work != "pay"
 			if hasNoRecord && e.doneBy != "" && time.Since(e.doneAt) < storeDelay {
-				saved.doneBy, saved.mayBeLost, saved.mayOvertake = "", true, true
+				saved.doneBy, saved.mayBeLost, saved.mayOvertake, saved.mayBeStored = "", true, true, true
 			}
 			b.events = append(b.events, saved)
 		}
