@@ -20,26 +20,48 @@ type Rename struct {
 // Renames returns the possible renames between the recorded shapes of a type, oldest first, and s, which is a result
 // of Decoded.
 func (s Shape) Renames(recorded []Shape) (renames []Rename) {
-	for i, old := range recorded {
+	for i, old := range slices.Backward(recorded) {
+		laterRenames := renames
 		gainedFields := s.notDecodedBy(old)
 		for _, lost := range old.notDecodedBy(s) {
 			for _, gained := range gainedFields {
-				// Two fields are unrelated if one was gone before the other came.
-				hasNeither := func(other Shape) bool { return !other.decodes(lost) && !other.decodes(gained) }
-				if slices.ContainsFunc(recorded[i+1:], hasNeither) {
-					continue
+				mayBeRename, hadBoth := mayReplace(recorded[i+1:], lost, gained), anyHasBoth(recorded, lost, gained)
+
+				// The field may have had another name in between.
+				for _, second := range laterRenames {
+					if !mayBeRename && slices.Equal(second.Gained, gained) && !old.decodes(second.Lost) {
+						mayBeRename = mayReplace(recorded[i+1:], lost, second.Lost)
+						hadBoth = second.hadBoth || anyHasBoth(recorded, lost, second.Lost)
+					}
 				}
 
-				hasBoth := func(other Shape) bool { return other.decodes(lost) && other.decodes(gained) }
-				if !slices.ContainsFunc(recorded, hasBoth) {
+				field, _ := s.find(gained)
+				if mayBeRename && !hadBoth {
 					renames = append(renames, Rename{Lost: lost, Gained: gained})
-				} else if field, _ := s.find(gained); !field.IsOptional {
+				} else if mayBeRename && !field.IsOptional {
 					renames = append(renames, Rename{Lost: lost, Gained: gained, hadBoth: true, gainedKind: field.member.kind()})
 				}
 			}
 		}
 	}
 	return renames
+}
+
+// mayReplace is false if one field was gone before the other came, in the shapes after one that has only the first.
+func mayReplace(later []Shape, lost, gained Path) bool {
+	for _, other := range later {
+		if other.decodes(gained) {
+			return true
+		}
+		if !other.decodes(lost) {
+			return false
+		}
+	}
+	return true
+}
+
+func anyHasBoth(shapes []Shape, lost, gained Path) bool {
+	return slices.ContainsFunc(shapes, func(other Shape) bool { return other.decodes(lost) && other.decodes(gained) })
 }
 
 // Affects reports whether a decoded payload has a value in the lost field, and lacks the gained one.

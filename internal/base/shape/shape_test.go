@@ -82,6 +82,34 @@ func TestTypeWithItsOwnMethodHasNoShape(t *testing.T) {
 	require.NotNil(t, shape.Encoded(reflect.TypeFor[unmarshalerFrom]()))
 }
 
+func TestSecondRenameAffectsTheOldestEvents(t *testing.T) {
+	type (
+		amount  struct{ Amount int }
+		both    struct{ Amount, Cents int }
+		cents   struct{ Cents int }
+		neither struct{ Note bool }
+		total   struct{ Total int }
+	)
+	affectsOldest := func(history ...any) bool {
+		var recorded []shape.Shape
+		for _, payload := range history {
+			recorded = append(recorded, shape.Encoded(reflect.TypeOf(payload)))
+		}
+		renames := shape.Decoded(reflect.TypeFor[total]()).Renames(recorded)
+		return slices.ContainsFunc(renames, func(r shape.Rename) bool { return r.Affects(map[string]any{"Amount": 5.0}) })
+	}
+
+	require.True(t, affectsOldest(amount{}, cents{}))
+	require.True(t, affectsOldest(amount{}, both{}, cents{}))
+	require.False(t, affectsOldest(struct {
+		amount
+		neither
+	}{}, neither{}, struct {
+		cents
+		neither
+	}{}), "Amount was gone before Cents came")
+}
+
 func TestRenameInAListAndAMap(t *testing.T) {
 	type before struct {
 		Carts map[string][]struct{ Qty int }
