@@ -1,12 +1,14 @@
 """outlog.transaction, in each mode of sqlite3."""
 
 import sqlite3
+import threading
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
+from conftest import Service
 
 import outlog
 
@@ -84,3 +86,28 @@ def test_emit_needs_an_open_transaction(other: sqlite3.Connection) -> None:
         other.execute("DELETE FROM outbox")
         emit(other, "AfterAWrite")
     assert types(other) == ["AfterAWrite"]
+
+
+def test_a_worker_acknowledges_no_block_in_a_forgotten_transaction(service: Service) -> None:
+    service.start("deliver: { jobs: { pull: true, backoff: 1ms } }\n")
+    service.emit("fails", "forgotten", "nested")
+    shop, stop = sqlite3.connect("shop.db"), threading.Event()
+    shop.execute("CREATE TABLE done (job NOT NULL)")
+
+    def handler(event: outlog.Event) -> None:
+        if event.payload == "fails":
+            with suppress(sqlite3.IntegrityError):
+                shop.execute("INSERT INTO done VALUES (NULL)")
+            return
+        if event.payload == "nested":
+            shop.execute("BEGIN")
+        with outlog.transaction(shop):
+            shop.execute("INSERT INTO done VALUES (?)", [f"{event.payload} {event.attempt}"])
+        if event.payload == "nested":
+            shop.commit()
+            stop.set()
+
+    outlog.work("jobs", handler, url=service.url, stop=stop)
+
+    with closing(shop):
+        assert shop.execute("SELECT job FROM done").fetchall() == [("forgotten 2",), ("nested 1",)]
