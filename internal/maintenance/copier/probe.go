@@ -53,7 +53,8 @@ func probeFolder(folder string) error {
 	if err != nil {
 		return replica.BlockedError{Err: err}
 	}
-	return errors.Join(file.Close(), os.Remove(file.Name()))
+	_, err = file.WriteString(probePath) // A full disk still takes an empty file.
+	return errors.Join(err, file.Close(), os.Remove(file.Name()))
 }
 
 // markRefusal returns a replica.BlockedError if the store has answered that it will not do something.
