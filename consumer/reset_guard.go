@@ -52,7 +52,8 @@ func (g resetGuard) check(ctx context.Context, q store.Querier, newCursor int64,
 			ErrPruned, g.name, prunedThrough+1)
 	case unreplayedSchedule != "":
 		return fmt.Errorf("%w: Clear would undo what the runs of the schedule %s have recorded, but a reset repeats only the latest; "+
-			"if Clear keeps those records, repeat the reset with --force", ErrInvalidOption, human.Printable(unreplayedSchedule))
+			"if Clear keeps those records, run `outlog targets reset %s --to %s --force`",
+			ErrInvalidOption, human.Printable(unreplayedSchedule), human.ShellQuote(g.name), request.To)
 	case past.Appends && !request.Force:
 		return fmt.Errorf("%s: %w", g.name, ErrAppends)
 	case request.To == resetToBeginning && g.opts.Start != Oldest:

@@ -41,7 +41,7 @@ var (
 	ErrAppends = errors.New("consumer appends events; if one now differs, for example by a new field or a timestamp, " +
 		"its handler fails, and the replay cannot finish; one of another type or aggregate is stored in addition; " +
 		"a consumer that was moved here from another service also repeats its replies from before the move; " +
-		"if none of this applies, repeat the reset with --force")
+		"if none of this applies, force the reset with `outlog targets reset NAME --to POSITION --force`")
 	// ErrEffectsRunning is returned for a reset when running Do handlers do not return in
 	// time. The caller should try again.
 	ErrEffectsRunning = errors.New("external effects are running")

@@ -338,7 +338,7 @@ func TestMoveToAConsumerWithFromNowTakesTheBacklog(t *testing.T) {
 		r.release("office Beginning Ended:receipt", "bank Beginning FromNow Formerly:office Refunded:refund Paid:payout")
 		r.add("Paid", "d")
 		r.requireDone("payout", 1)
-		require.Contains(r, r.health(), "outlog resume bank")
+		require.Contains(r, r.health(), "bank was paused: it has taken over paused work from office")
 
 		require.NoError(r, manage.Resume(r.Context(), r.Node, "bank"))
 		r.requireDone("payout", 1, 2, 3, 4)

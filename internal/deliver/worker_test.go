@@ -128,7 +128,11 @@ func TestRetryOvertakesABacklog(t *testing.T) {
 	}
 	backoff := dispatch.Schedule{BackoffMin: time.Millisecond, BackoffMax: time.Millisecond}
 	f.apply(Spec{Name: "reports", To: &pull.Pull{}, Schedule: backoff})
-	failed, _ := f.pull(t, "?max="+strconv.Itoa(failures))
+	var failed []string
+	for len(failed) < failures { // A poll may respond with fewer events than it has asked for.
+		more, _ := f.pull(t, "?max="+strconv.Itoa(failures-len(failed)))
+		failed = append(failed, more...)
+	}
 	f.post(t, "/pull/reports/nack", receipts(failed...))
 	f.awaitQuery(strconv.Itoa(failures), `SELECT count(*) FROM outlog_parked WHERE attempts = 1`)
 
