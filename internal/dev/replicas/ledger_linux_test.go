@@ -317,6 +317,7 @@ func (b *business) requireAllRows() {
 	b.t.Helper()
 	require.NoError(b.t, os.Remove(b.loadFile))
 	eventually(b.t, "the replica has all rows", func() bool {
+		b.touchLog()
 		time.Sleep(time.Second)
 		for name, paths := range b.download() {
 			want := rowsOf(b.t, b.path(b.files[name]))
@@ -327,4 +328,16 @@ func (b *business) requireAllRows() {
 		return true
 	})
 	b.requireOrdersIn(b.path(b.files[b.ordersName]), b.confirmed.events("order"))
+}
+
+// touchLog commits to the log without changing a row. Its routine commits then do not wait a minute for their upload.
+func (b *business) touchLog() {
+	b.t.Helper()
+	log := openDatabase(b.t, b.path(logFile))
+	defer log.Close()
+
+	var version string
+	require.NoError(b.t, log.QueryRow(`PRAGMA user_version`).Scan(&version))
+	_, err := log.Exec(`PRAGMA user_version = ` + version)
+	require.NoError(b.t, err)
 }
