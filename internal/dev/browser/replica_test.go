@@ -27,7 +27,7 @@ func TestReplicaStates(t *testing.T) {
 	s.open(t, "/target/crm")
 	awaitText(t, tab, "crm waiting for the replica")
 	awaitText(t, tab, "when the replica has caught up")
-	awaitText(t, tab, "check the link to the replica")
+	awaitText(t, tab, "disk is mounted")
 	checkLayout(t, tab, "replica-target-waits")
 	require.Zero(t, s.accepted.Load())
 
