@@ -92,6 +92,9 @@ func (f file) archived() string { return f.folder + filepath.Base(f.source) }
 // parts of the manual outside docs/.
 func manual(root string) (files []file, err error) {
 	names := []string{"CHANGELOG.md", "SECURITY.md", "clients/node/README.md", "clients/python/README.md", "examples/orders/shop.png"}
+	for _, tutorial := range []string{"django", "express", "fastapi", "prisma"} {
+		names = append(names, "examples/tutorials/"+tutorial+".md")
+	}
 	err = fs.WalkDir(os.DirFS(root), "docs", func(name string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestProjects follows the pages of the manual on four frameworks from an empty folder, and then
+// TestProjects follows the tutorials on four frameworks from an empty folder, and then
 // runs the files of testdata in those projects. The section projects of .ci/full sets its variables.
 func TestProjects(t *testing.T) {
 	python, modules := os.Getenv("OUTLOG_TEST_FRAMEWORKS"), os.Getenv("OUTLOG_TEST_PROJECT_MODULES")
@@ -79,7 +79,7 @@ func newPythonWalkthrough(t *testing.T, release, python string) *walkthrough {
 	if python == "" {
 		t.Skip("OUTLOG_TEST_FRAMEWORKS is not set")
 	}
-	w, venv := newWalkthrough(t, release, "8000", "tutorials/django.md", "tutorials/fastapi.md", "guide/03-python.md"), t.TempDir()
+	w, venv := newWalkthrough(t, release, "8000", "../examples/tutorials/django.md", "../examples/tutorials/fastapi.md", "guide/03-python.md"), t.TempDir()
 	w.env = []string{"PIP_NO_INDEX=1", "PATH=" + venv + "/bin:" + filepath.Dir(python) + ":" + os.Getenv("PATH")}
 	w.run(python + " -m venv --system-site-packages " + venv)
 	w.run(w.find(`(?m)^(pip install \./dist.*)$`))
@@ -91,7 +91,7 @@ func newNodeWalkthrough(t *testing.T, release, modules string) *walkthrough {
 	if modules == "" {
 		t.Skip("OUTLOG_TEST_PROJECT_MODULES is not set")
 	}
-	w := newWalkthrough(t, release, "3000", "tutorials/express.md", "tutorials/prisma.md", "guide/04-node.md")
+	w := newWalkthrough(t, release, "3000", "../examples/tutorials/express.md", "../examples/tutorials/prisma.md", "guide/04-node.md")
 	require.NoError(t, os.Symlink(modules, filepath.Join(filepath.Dir(w.dir), "node_modules")))
 	// With the last two, Prisma neither reports its use nor downloads an engine.
 	w.env = []string{"npm_config_yes=false", "npm_config_audit=false", "npm_config_prefer_offline=true", "NO_COLOR=1", "CHECKPOINT_DISABLE=1", "PRISMA_SCHEMA_ENGINE_BINARY=/bin/false"}

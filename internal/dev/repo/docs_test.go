@@ -20,7 +20,7 @@ import (
 func documents(t *testing.T) map[string]string {
 	t.Helper()
 	names := []string{"README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"}
-	for _, pattern := range []string{"docs/*.md", "docs/*/*.md", "*/README.md", "clients/*/README.md", "internal/*/README.md", "internal/*/*/README.md"} {
+	for _, pattern := range []string{"docs/*.md", "docs/*/*.md", "*/README.md", "clients/*/README.md", "examples/tutorials/*.md", "internal/*/README.md", "internal/*/*/README.md"} {
 		found, err := filepath.Glob(pattern)
 		require.NoError(t, err)
 		names = append(names, found...)
@@ -128,7 +128,7 @@ func TestNamedTestsExist(t *testing.T) {
 		}
 	}
 	texts["schema.sql"] = readSchemaFiles(t)
-	for _, page := range []string{"docs/guide/08-tests.md", "clients/python/README.md", "docs/tutorials/django.md", "docs/tutorials/fastapi.md"} {
+	for _, page := range []string{"docs/guide/08-tests.md", "clients/python/README.md", "examples/tutorials/django.md", "examples/tutorials/fastapi.md"} {
 		texts[page] = strings.NewReplacer("TestCase", "", "TestClient", "").Replace(texts[page]) // classes of unittest, Django and FastAPI
 	}
 	for name, text := range texts {

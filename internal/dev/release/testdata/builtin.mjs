@@ -1,4 +1,4 @@
-// Runs in the Prisma project of docs/tutorials/prisma.md.
+// Runs in the Prisma project of examples/tutorials/prisma.md.
 import assert from 'node:assert/strict'
 import { DatabaseSync } from 'node:sqlite'
 import { test } from 'node:test'

@@ -1,4 +1,4 @@
-// Is type-checked as CommonJS in the Express project of docs/tutorials/express.md.
+// Is type-checked as CommonJS in the Express project of examples/tutorials/express.md.
 import Database from 'better-sqlite3'
 import { once } from 'outlog'
 import { makeEvent } from 'outlog/testing'

@@ -1,4 +1,4 @@
-// Is type-checked and runs in the Prisma project of docs/tutorials/prisma.md.
+// Is type-checked and runs in the Prisma project of examples/tutorials/prisma.md.
 import { execFileSync } from 'node:child_process'
 import { createClient } from '@libsql/client'
 import { PrismaBetterSqlite3 } from '@prisma/adapter-better-sqlite3'

@@ -1,4 +1,4 @@
-"""Runs with pytest-django in the Django project of docs/tutorials/django.md."""
+"""Runs with pytest-django in the Django project of examples/tutorials/django.md."""
 
 import pytest
 from django.db import connection

@@ -1,4 +1,4 @@
-"""Runs in the FastAPI project of docs/tutorials/fastapi.md."""
+"""Runs in the FastAPI project of examples/tutorials/fastapi.md."""
 
 import asyncio
 
