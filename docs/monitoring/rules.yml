@@ -16,8 +16,8 @@ groups:
           summary: "outlog does not respond {{ $labels.instance }}"
           action: "Run outlog doctor on that machine."
 
-      # These five report what outlog status reports. Each symptom is a heading
-      # of docs/reference/troubleshooting.md.
+      # These five report what outlog status reports. That command shows
+      # the cause of each symptom, and what to do.
       - alert: OutlogNotReady
         expr: outlog_health_level == 2
         for: 15s

@@ -69,7 +69,7 @@ func (d doctorDocument) print(w io.Writer) error {
 		text := d.Words.DescribeReason(f)
 		fmt.Fprintf(t, "\n%s\t%s\n", health.LevelLabel(f.Level()), human.Printable(text))
 
-		// A program's own check may have no advice, and the manual does not know it.
+		// A program's own check may have no advice.
 		if f.Advice != "" {
 			fmt.Fprintf(t, "\t%s\n", f.Advice)
 		}

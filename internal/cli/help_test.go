@@ -61,7 +61,7 @@ func TestNoTextNamesAHiddenCommand(t *testing.T) {
 			texts[page] = []string{string(text)}
 		}
 	}
-	exempt := []string{"CHANGELOG.md", "usage.go", "client.go"} // the last names a NATS connection
+	exempt := []string{"older-releases.md", "usage.go", "client.go"} // the last names a NATS connection
 	for file, list := range texts {
 		if name := filepath.Base(file); !slices.Contains(exempt, name) {
 			assert.Empty(t, old.FindAllString(strings.Join(list, "\n"), -1), file)

@@ -1,6 +1,5 @@
 // Package datadir declares each file that outlog keeps next to a log, with its scope. The scope says whether clear,
-// recover and restore take the file along. docs/reference/data-directory.md describes the files, and a test compares
-// that page with this package.
+// recover and restore take the file along. README.md describes the files, and a test compares it with this package.
 //
 // A name that ends with a hyphen stands for all names that begin like it. No name may change, because users have
 // those files.

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestManualListsEachFile(t *testing.T) {
+func TestReadmeListsEachFile(t *testing.T) {
 	declared := []string{DatabaseName + "-wal", DatabaseName + "-shm"} // SQLite's own
 	for _, c := range companions {
 		declared = append(declared, c.Of(DatabaseName))
@@ -19,7 +19,7 @@ func TestManualListsEachFile(t *testing.T) {
 		declared = append(declared, e.Name)
 	}
 
-	page, err := os.ReadFile("../../../docs/reference/data-directory.md")
+	page, err := os.ReadFile("README.md")
 	require.NoError(t, err)
 	var listed []string
 	for _, firstCell := range regexp.MustCompile("(?m)^\\| `[^|]*").FindAllString(string(page), -1) {

@@ -63,7 +63,7 @@ func (w *world) backUp() {
 			saved := *e
 			saved.trail, saved.isRunning = append(slices.Clone(e.trail), "restored"), false
 
-			// backup.md: "outlog stores the results of deliveries up to a few seconds later", so they are repeated.
+			// outlog stores the results of deliveries up to a few seconds later, so they are repeated.
 			hasNoRecord := e.work != "book" && e.work != "pay"
 			if hasNoRecord && e.doneBy != "" && time.Since(e.doneAt) < storeDelay {
 				saved.doneBy, saved.mayBeLost, saved.mayOvertake, saved.mayBeStored = "", true, true, true

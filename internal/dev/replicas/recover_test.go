@@ -15,7 +15,7 @@ import (
 // skippedPositions is the gap after which a restored log continues.
 const skippedPositions = 500_000
 
-// TestRecoverySteps follows docs/reference/machine-dies.md.
+// TestRecoverySteps follows docs/reference/recovery.md.
 func TestRecoverySteps(t *testing.T) {
 	t.Parallel()
 	seen := &ledger{}

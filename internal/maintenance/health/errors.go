@@ -19,7 +19,7 @@ const (
 	AdviceFull = "free space outside the data directory, or remove old events with `outlog prune`, " +
 		"which works until its reserve is used up: docs/reference/retention.md, A full disk"
 	AdviceDamaged = "run `outlog recover`, which checks the file again and says how to continue: " +
-		"docs/reference/damage.md"
+		"docs/reference/recovery.md, A corrupt log"
 	AdviceReplaced = "find the file and put it back before you start anything on this directory; " +
 		"if it is gone for good, see docs/reference/troubleshooting.md, The database file is gone"
 	AdviceReadOnly = "the data directory cannot be written; commands that only read still work"

@@ -64,7 +64,3 @@ func shortCauseName(incident rules.Key, storedName string) string {
 	return storedName
 }
 
-// IsInManual reports whether the troubleshooting page has a symptom. It lacks those of a program's checks.
-func IsInManual(symptom string) bool {
-	return slices.ContainsFunc(catalogue, func(k *Kind) bool { return k.symptom == symptom })
-}

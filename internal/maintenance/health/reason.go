@@ -15,7 +15,7 @@ const (
 
 // Reason is one problem or warning.
 type Reason struct {
-	// Symptom is a heading on the manual's troubleshooting page.
+	// Symptom names the kind of problem, in words that stay the same between releases.
 	Symptom string `json:"symptom"`
 	// Severity is "problem" or "warning".
 	Severity string `json:"severity"`

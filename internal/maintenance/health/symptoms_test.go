@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestSymptomsAreHeadings of docs/reference/troubleshooting.md, each of them and no other.
+// TestSymptomsAreHeadings checks that doctor sends its readers to each section of the troubleshooting page, and to no other.
 func TestSymptomsAreHeadings(t *testing.T) {
 	text, err := os.ReadFile("../../../docs/reference/troubleshooting.md")
 	require.NoError(t, err)
@@ -19,7 +19,7 @@ func TestSymptomsAreHeadings(t *testing.T) {
 	for _, m := range regexp.MustCompile(`(?m)^### (.*)$`).FindAllSubmatch(text, -1) {
 		headings = append(headings, string(m[1]))
 	}
-	require.ElementsMatch(t, symptoms(t), headings)
+	require.ElementsMatch(t, symptomsInManual, headings)
 }
 
 // symptoms returns the constants of symptoms.go.
