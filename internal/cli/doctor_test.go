@@ -46,7 +46,7 @@ func TestUnsubscribedTypeIsReported(t *testing.T) {
 func TestDoctorTriesToWrite(t *testing.T) {
 	enterWorkingDir(t, func(dir string) { createSettledDir(t, dir) })
 	require.NoError(t, os.Mkdir("data/jetstream", 0o700))
-	requireFinding(t, "doctor --dir data", health.SymptomDeadEvent)
+	requireFinding(t, "doctor --dir data", "old has 1 dead event")
 	require.NotContains(t, call(t, t.Context(), "doctor --dir data").stdout, health.SymptomReadOnly)
 	require.NoError(t, os.Remove("data/jetstream"))
 	require.NoError(t, os.WriteFile("data/jetstream", nil, 0o600))
