@@ -249,7 +249,7 @@ func TestLimitsInManual(t *testing.T) {
 
 func kib(n int) string { return fmt.Sprintf("%d KiB", n>>10) }
 
-// TestLogLinesAreLogged: the messages that troubleshooting.md explains are those of
+// TestLogLinesAreLogged: the messages that the README of package health explains are those of
 // the code, at their level.
 func TestLogLinesAreLogged(t *testing.T) {
 	logged := map[string]bool{}
@@ -269,10 +269,10 @@ func TestLogLinesAreLogged(t *testing.T) {
 			logged["WARN `"+string(m[1])+"`"], logged["INFO `"+string(m[2])+"`"] = true, true
 		}
 	}
-	explained := regexp.MustCompile("(?m)^\\| ((?:INFO|WARN|ERROR) `[^`]+`) \\|").FindAllStringSubmatch(documents(t)["docs/reference/troubleshooting.md"], -1)
+	explained := regexp.MustCompile("(?m)^\\| ((?:INFO|WARN|ERROR) `[^`]+`) \\|").FindAllStringSubmatch(documents(t)["internal/maintenance/health/README.md"], -1)
 	require.Greater(t, len(explained), 15)
 	for _, m := range explained {
-		assert.True(t, logged[m[1]], "troubleshooting.md explains %s, which the code does not log", m[1])
+		assert.True(t, logged[m[1]], "the README of package health explains %s, which the code does not log", m[1])
 	}
 }
 
