@@ -24,6 +24,14 @@ import (
 // discards, or that is dead because it has crashed the process or conflicts with what an earlier call has appended.
 //
 // A dead event's effect may have happened, for example if only the responses were lost.
+//
+// Nor does the reaction run for an event that is set aside, that was dead before the route had OnDead, or that is
+// a schedule's run which was never tried, was skipped or has expired. A crash in the reaction counts like one in
+// the handler.
+//
+// An event that the reaction appends to the same aggregate waits behind the dead letter, if this consumer has a
+// route for it. It is never a repeat of the handler's event. As with Then, an operator can resend only the
+// consumer's discarded events.
 func (r Route) OnDead(reaction Route) Route {
 	if r.onDead != nil {
 		reaction = Route{} // Handle refuses a second reaction.

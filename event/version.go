@@ -40,6 +40,38 @@ func (h *history) version() int { return h.schemas[len(h.schemas)-1].Version }
 //
 // Upgrade panics unless version follows that of previous, which is 1 for a result of Define.
 // So removing an old definition cannot renumber the others; see Type.AtVersion.
+//
+// An upcast that takes []byte gets the stored payload. Its result is always encoded as JSON. outlog does not check
+// that a version with a nil upcast only adds fields.
+//
+// # Which events a route reads
+//
+// From version 2 on, an event has the header outlog_reader_version, which handlers do not see. It names the last
+// version that had an upcaster, or that of AtVersion. A route reads a newer event if it knows that version. If you
+// set a version by hand or with SQL, a route must know that very version. A route of a plain Define knows version
+// 1, and so does consumer.Apply or consumer.Do with any decoded type, even a map.
+//
+// DoAny, a target, and a plain route for []byte or json.RawMessage get each event as it is stored. So do NATS
+// clients, with the version in the header outlog-schema-version. Watermill subscribers get no version, so give a
+// changed payload a new type for them.
+//
+// An event that waits for its version uses no attempt, but the commands list it as failing, and it counts towards
+// Rate. A consumer that can read none of its events counts as stalled.
+//
+// # A renamed field
+//
+// Append records the JSON fields of each Go type. If that type later loses one field and gains another, an event
+// with a value in the lost field waits, also if an upcaster drops that value. Dropping one field and adding an
+// unrelated one looks the same, and needs an upcaster that returns its argument.
+//
+// The two changes may be in different releases. If a field is dropped first, the events wait only if the release
+// that dropped it has never appended the type. If a field is added first, the events from before the addition
+// wait, unless the added field is optional (omitempty or omitzero), or has another kind of JSON value than the
+// lost one, such as a text instead of a number.
+//
+// outlog cannot notice a changed unit, or a type that is renamed or moved together with its field. Nor can it
+// notice a rename in another service's events, in a mirror, in a struct without a name, or in a type that has not
+// been appended since outlog began to record fields.
 func Upgrade[Old, New any](previous Type[Old], version int, upcast func(Old) (New, error)) Type[New] {
 	if previous.history == nil {
 		previous = previous.AtVersion(1)

@@ -14,7 +14,7 @@ import (
 	"outlog/manage"
 )
 
-// This file tests the releases that declare no move. docs/reference/releases.md has the rules.
+// This file tests the releases that declare no move. The README of package deploy has the rules.
 
 // TestBacklogOfARemovedRouteRunsAfterTheRollback: a release removes a route with a backlog, and is rolled back.
 // Health warns meanwhile, and the backlog then runs.

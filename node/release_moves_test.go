@@ -13,7 +13,7 @@ import (
 	"outlog/manage"
 )
 
-// This file tests rule 3: a declared move. docs/reference/releases.md has the rules.
+// This file tests rule 3: a declared move. The README of package deploy has the rules.
 
 // TestFormerlyMayComeAReleaseLate: a consumer with Beginning and a dead letter is renamed, and gets Formerly only in
 // the next release. Nothing is repeated or lost, and the dead letter stays dead.

@@ -39,4 +39,28 @@
 // again on the same files. After a simulated crash, nothing more is stored or published,
 // so the files are left as after SIGKILL. The test's own goroutines keep running, and
 // their writes return ErrCrashed.
+//
+// A simulated crash is like a killed process, and not like a power cut. Injected failures and crashes do not
+// affect the pool of OpenSQL.
+//
+// # Which test finds which mistake
+//
+//   - RepeatHandlers finds a missing or random idempotency key, and an Apply handler that changes memory or calls
+//     a service. It also finds a Do handler that, outside Then, increments or inserts a row, appends without its
+//     ctx, or appends a timestamp that changes between two quick calls.
+//   - CrashAt(AfterEffect, 1) finds a Do handler that remembers its work only in memory, if Setup creates that
+//     memory.
+//   - CrashAt with BeforeCommit or AfterCommit finds a Do handler that records its effect in an Update of its own,
+//     and a row whose event is in a second transaction.
+//   - A fake that fails once after its effect finds a key that contains Attempt.
+//
+// # Alarms and fake clocks
+//
+// An alarm needs at least 10 seconds and its all-clear a minute, and the health checks ignore Options.Now. So test
+// alarms inside testing/synctest, as alarm_example_test.go does. Virtual days are slow there, because the node
+// polls every second; use Options.Now for those.
+//
+// With Options.Now, Drain still waits for a consumer's Rate, so leave that out. An event that is postponed with
+// Later waits until you move the clock and drain again. With several sources, either may come first, so do that
+// before you assert.
 package outlogtest

@@ -1,5 +1,5 @@
 // Package deploy decides what a release does to events. A release is a start or a reload, with the consumers and
-// routes that it has. docs/reference/releases.md has the rules, and the comments use their numbers:
+// routes that it has. README.md has the rules, and the comments use their numbers:
 //
 //  1. A release is stored whole or not at all (apply.go, steps.go).
 //  2. Removed work is kept (loss.go).

@@ -45,7 +45,7 @@ func writeCertificates(t *testing.T, dir string, more ...net.IP) {
 	}
 }
 
-// writeAccounts does what the commands in docs/fleet/own-servers.md do: a role for sites, and
+// writeAccounts does what the commands in docs/fleet/connections.md do: a role for sites, and
 // credentials.
 func writeAccounts(t *testing.T, dir string, sites ...string) {
 	pair := func(make func() (nkeys.KeyPair, error)) (nkeys.KeyPair, string) {

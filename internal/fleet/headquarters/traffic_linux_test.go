@@ -153,7 +153,7 @@ func TestDeadConnection(t *testing.T) {
 }
 
 // TestTraffic measures what sites cost that have nothing to send, or cannot: with TLS and
-// credentials, as in docs/fleet/own-servers.md.
+// credentials, as in docs/fleet/connections.md.
 func TestTraffic(t *testing.T) {
 	t.Parallel() // it mostly waits
 	pace, lasts := time.Duration(20), 12*time.Second
