@@ -27,8 +27,8 @@ bench: build
 soak: build
 	./outlog torture --for 10m
 	./outlog demo --orders 200000 --kills 20
-	go test -timeout 60m -run TestLivesOfASource ./internal/source/intake -lives 150
-	go test -timeout 60m -run TestRandomHistories ./internal/source/capture -histories 200
+	go test -timeout 60m -run TestLivesOfASource ./internal/run/intake -lives 150
+	go test -timeout 60m -run TestRandomHistories ./internal/run/capture -histories 200
 	go test -timeout 4h ./internal/dev/simulation -lives 300
 	go test -timeout 90m -v -run TestYear ./internal/dev/simulation -year 1h
 	OUTLOG_SOAK=1 OUTLOG_TEST_SEED=$$(date +%s) CI=true go test -timeout 60m -run TestModel ./consumer

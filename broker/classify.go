@@ -7,7 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outlog/internal/maintenance/natsconn"
+	"outlog/internal/engine/natsconn"
 	"outlog/relay"
 )
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"net"
 
-	"outlog/internal/maintenance/natsconn"
+	"outlog/internal/engine/natsconn"
 )
 
 // NATS configures how a Broker uses the network. Set NATS.URL to use an external server,

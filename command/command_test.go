@@ -16,7 +16,7 @@ import (
 	"outlog/command"
 	"outlog/consumer"
 	"outlog/event"
-	"outlog/internal/service/child"
+	"outlog/internal/run/child"
 	"outlog/node"
 	"outlog/store"
 )

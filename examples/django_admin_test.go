@@ -20,7 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/service/run"
+	"outlog/internal/run"
 	"outlog/node"
 )
 

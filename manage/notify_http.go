@@ -11,7 +11,7 @@ import (
 	"net/url"
 	"sync/atomic"
 
-	"outlog/internal/service/notify"
+	"outlog/internal/health/notify"
 )
 
 // This file makes the requests of NotifyOptions.URL and Heartbeat with net/http alone. The webhooks of

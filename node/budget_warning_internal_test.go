@@ -9,8 +9,8 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/maintenance/health"
-	"outlog/internal/maintenance/health/rules"
+	"outlog/internal/health"
+	"outlog/internal/health/rules"
 )
 
 // diskHealth returns the health level of a node whose log has usedBytes on the given disk.

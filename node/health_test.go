@@ -16,7 +16,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/maintenance/health/rules"
+	"outlog/internal/health/rules"
 	"outlog/node"
 	"outlog/relay"
 	"outlog/store"

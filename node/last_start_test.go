@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/base/laststart"
 	"outlog/internal/dev/dbtemplate"
-	"outlog/internal/maintenance/laststart"
 	"outlog/store"
 )
 

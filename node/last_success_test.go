@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 	"outlog/outbox"
 	"outlog/outlogtest"
 )

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 )
 
 // AddReasons adds a health check of the program's own: Health then includes the reasons

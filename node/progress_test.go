@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/health"
 	"outlog/internal/host"
-	"outlog/internal/maintenance/health"
 	"outlog/node"
 	"outlog/store"
 )

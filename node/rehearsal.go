@@ -6,8 +6,8 @@ import (
 	"fmt"
 
 	"outlog/internal/engine/deploy"
+	"outlog/internal/health"
 	"outlog/internal/host"
-	"outlog/internal/maintenance/health"
 )
 
 // A rehearsal opens a private copy of a database with a new release's options, and stores that release without running it.

@@ -9,8 +9,8 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/pruning"
-	"outlog/internal/maintenance/delivery"
 	"outlog/manage"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"outlog/internal/engine/timers"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 )
 
 // openTimers creates the loop that fires the delayed events.

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"outlog/internal/engine/timers"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 	"outlog/outbox"
 )
 

@@ -1,6 +1,6 @@
 package ops
 
-import "outlog/internal/source/capturestate"
+import "outlog/internal/admin/capturestate"
 
 // perTableGauge returns a gauge with one sample for each table that is configured for capture.
 func perTableGauge(name, help string, read func(capturestate.Table) float64) metric {

@@ -18,7 +18,7 @@ import (
 // Open ends with the schema of an untouched one.
 func TestDroppedObjectsAreRestored(t *testing.T) {
 	const objects = `SELECT sql FROM sqlite_schema WHERE type IN ('view', 'trigger') ORDER BY name`
-	intake := store.Migrations{Table: "intake_migrations", FS: os.DirFS("../internal/source/intake/migrations")}
+	intake := store.Migrations{Table: "intake_migrations", FS: os.DirFS("../internal/run/intake/migrations")}
 	schemaAfterOpen := func(path string) (schema []string, log *testkit.Lines) {
 		log = &testkit.Lines{}
 		db := mustOpen(t, store.Options{

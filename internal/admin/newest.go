@@ -8,7 +8,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/logrow"
 	"outlog/internal/base/received"
-	"outlog/internal/maintenance/delivery"
+	"outlog/internal/engine/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -3,9 +3,9 @@ package admin
 import (
 	"slices"
 
+	"outlog/internal/admin/capturestate"
 	"outlog/internal/engine/parked"
-	"outlog/internal/maintenance/health"
-	"outlog/internal/source/capturestate"
+	"outlog/internal/health"
 )
 
 // Snapshot is a status together with the node's health. Commands, pages and metrics display it,

@@ -7,7 +7,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/fleet/subscription"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 	"outlog/store"
 )
 

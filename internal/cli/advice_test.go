@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/service/settings"
+	"outlog/internal/run/settings"
 )
 
 var (

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/source/intake"
+	"outlog/internal/run/intake"
 	"outlog/node"
 	"outlog/store"
 )

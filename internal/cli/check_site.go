@@ -5,9 +5,9 @@ import (
 
 	"outlog/internal/admin/serviceclient"
 	"outlog/internal/fleet"
-	"outlog/internal/maintenance/health"
-	"outlog/internal/service/check"
-	runner "outlog/internal/service/run"
+	"outlog/internal/health"
+	runner "outlog/internal/run"
+	"outlog/internal/run/check"
 	"outlog/node"
 )
 

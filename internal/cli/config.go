@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"outlog/internal/base/human"
-	"outlog/internal/service/locate"
-	"outlog/internal/service/settings"
+	"outlog/internal/cli/locate"
+	"outlog/internal/run/settings"
 )
 
 // configCmd prints the effective settings. It accepts the flags of run and serve, so that users

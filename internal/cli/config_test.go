@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/service/settings"
+	"outlog/internal/run/settings"
 )
 
 // configOf runs config and returns its settings by name, and all it printed.

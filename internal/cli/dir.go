@@ -10,7 +10,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
-	"outlog/internal/service/locate"
+	"outlog/internal/cli/locate"
 )
 
 // dataDir is the flag of all commands that work on an existing directory.

@@ -7,9 +7,9 @@ import (
 	"io"
 
 	"outlog/internal/base/human"
-	"outlog/internal/maintenance/health"
-	"outlog/internal/service/doctor"
-	"outlog/internal/service/process"
+	"outlog/internal/cli/doctor"
+	"outlog/internal/health"
+	"outlog/internal/run/process"
 )
 
 // doctorCmd accepts the flags of run and serve, because it checks the settings too.

@@ -11,7 +11,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

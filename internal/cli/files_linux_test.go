@@ -19,10 +19,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/cli/status"
 	"outlog/internal/dev/chaos"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/maintenance/health"
-	"outlog/internal/service/status"
+	"outlog/internal/health"
 	"outlog/store"
 )
 

@@ -8,8 +8,8 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"outlog/internal/service/locate"
-	"outlog/internal/service/settings"
+	"outlog/internal/cli/locate"
+	"outlog/internal/run/settings"
 )
 
 // settingFlags gives a command a flag for each row of the settings table. It only collects the

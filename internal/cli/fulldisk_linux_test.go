@@ -16,7 +16,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/dev/chaos"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 
 	"github.com/stretchr/testify/require"
 )

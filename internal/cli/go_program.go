@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/service/locate"
+	"outlog/internal/cli/locate"
 )
 
 // This file keeps the commands of `outlog run` from giving wrong answers about a user's Go program.

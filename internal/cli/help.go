@@ -9,7 +9,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"outlog/internal/service/settings"
+	"outlog/internal/run/settings"
 )
 
 // overview is what `outlog --help` shows. It fits a screen of 24 lines.

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 	"outlog/outbox"
 	"outlog/store"
 )

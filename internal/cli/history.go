@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"outlog/internal/base/human"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 )
 
 type historyCmd struct {

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"outlog/internal/base/human"
-	"outlog/internal/source/appfile"
-	"outlog/internal/source/intake"
+	"outlog/internal/run/appfile"
+	"outlog/internal/run/intake"
 )
 
 // initCmd prints the migration that creates an application's outbox table.

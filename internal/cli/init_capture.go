@@ -11,8 +11,8 @@ import (
 	"strings"
 
 	"outlog/internal/base/human"
-	"outlog/internal/source/appfile"
-	"outlog/internal/source/capture"
+	"outlog/internal/run/appfile"
+	"outlog/internal/run/capture"
 )
 
 // printCaptureSettings writes an outlog.yaml that captures the tables of a file. The option

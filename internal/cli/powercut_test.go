@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/source/appfile"
+	"outlog/internal/run/appfile"
 )
 
 // TestStartAfterPowerCut starts outlog before the application, on an outbox, a captured table and a tenant's file.

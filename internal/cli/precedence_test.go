@@ -11,8 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/cli/locate"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/service/locate"
 	"outlog/node"
 )
 

@@ -17,9 +17,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
+	"outlog/internal/cli/locate"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/service/locate"
-	runner "outlog/internal/service/run"
+	runner "outlog/internal/run"
 	"outlog/node"
 )
 

@@ -9,8 +9,8 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/cli/terminal"
-	"outlog/internal/maintenance/health"
-	runner "outlog/internal/service/run"
+	"outlog/internal/health"
+	runner "outlog/internal/run"
 )
 
 // runOnce makes one pass and prints its summary. ok is false if events are failing, dead or invalid.

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"io"
 
-	"outlog/internal/admin/schemadiff"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/cli/schemadiff"
 )
 
 type schemaCmd struct {

@@ -20,8 +20,8 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/cli/standalone"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/run/standalone"
 )
 
 // A script writes `call outlog …` for a short command, which runs in the test's process. It needs `exec` for a

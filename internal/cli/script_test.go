@@ -19,8 +19,8 @@ import (
 	"outlog/examples/orders"
 	"outlog/internal/base/platform"
 	"outlog/internal/cli"
-	"outlog/internal/cli/standalone"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/run/standalone"
 	"outlog/outbox"
 	"outlog/store"
 )

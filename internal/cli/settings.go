@@ -13,9 +13,9 @@ import (
 	"github.com/alecthomas/kong"
 
 	"outlog/internal/base/web"
-	"outlog/internal/service/locate"
-	runner "outlog/internal/service/run"
-	"outlog/internal/service/settings"
+	"outlog/internal/cli/locate"
+	runner "outlog/internal/run"
+	"outlog/internal/run/settings"
 )
 
 // This file loads the settings for a command line. Package locate decides which ones apply.

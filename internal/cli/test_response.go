@@ -7,7 +7,7 @@ import (
 	"os"
 
 	"outlog/internal/deliver/webhook"
-	"outlog/internal/service/settings"
+	"outlog/internal/run/settings"
 )
 
 // testResponseCmd is run by the test helpers in clients/, for a target that has `success` or

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/service/process"
+	"outlog/internal/run/process"
 )
 
 // startTraced runs `outlog serve` with spans for an endpoint, places an order, and

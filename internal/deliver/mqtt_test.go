@@ -21,10 +21,10 @@ import (
 	"github.com/eclipse/paho.golang/paho"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/deliver/mqtt"
 	"outlog/internal/deliver/network"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
+	"outlog/internal/run/mqtt"
 )
 
 // mosquitto is a real broker on a loopback port.

@@ -12,7 +12,7 @@ import (
 	"outlog/internal/dev/healthtest"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 )
 
 // reasonOf returns the node's health reason of a kind, or the zero value.

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"outlog/internal/base/human"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 )
 
 // CredentialsComponent is the health component of the credentials and certificates of NATS connections.

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/maintenance/delivery"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/engine/delivery"
+	"outlog/internal/health"
 )
 
 // rivalsWarningPeriod is how long a site keeps reporting that two headquarters have responded

@@ -3,7 +3,7 @@ package host
 import (
 	"slices"
 
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 )
 
 // Rehearsal is what a start of a Go program would do.

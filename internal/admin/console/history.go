@@ -12,7 +12,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 )
 
 // maxHistoryEntries limits the entries that are read for a page.

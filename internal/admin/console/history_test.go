@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 
 	"github.com/stretchr/testify/require"
 )

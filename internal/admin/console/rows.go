@@ -5,7 +5,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/engine/parked"
-	"outlog/internal/source/intake"
+	"outlog/internal/run/intake"
 )
 
 // rowsPage lists the application's rows that cannot become events.

@@ -6,8 +6,8 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/web"
-	"outlog/internal/maintenance/delivery"
-	"outlog/internal/source/scheduled"
+	"outlog/internal/engine/delivery"
+	"outlog/internal/scheduled"
 	"outlog/store"
 )
 

@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"outlog/internal/admin"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/dispatch"
-	"outlog/internal/maintenance/delivery"
 )
 
 // Target describes a target of `outlog run`. It holds no secret.

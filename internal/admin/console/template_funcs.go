@@ -18,9 +18,9 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
 	"outlog/internal/deliver/document"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/parked"
-	"outlog/internal/maintenance/delivery"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 )
 
 // templateFuncs are the functions that the templates can call.

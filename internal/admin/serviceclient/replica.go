@@ -5,9 +5,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"outlog/internal/base/laststart"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
-	"outlog/internal/maintenance/laststart"
 	"outlog/store"
 )
 

@@ -12,7 +12,7 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/targetfile"
-	"outlog/internal/source/appfile"
+	"outlog/internal/run/appfile"
 )
 
 // GeneratedSecret returns the signing secret for a target that has no configured secrets. The

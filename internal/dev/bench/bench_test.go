@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/service/run"
+	"outlog/internal/run"
 	"outlog/node"
 	"outlog/outbox"
 )

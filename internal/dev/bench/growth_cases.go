@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/source/appfile"
+	"outlog/internal/run/appfile"
 )
 
 // This file has the measurements of the scenario growth.

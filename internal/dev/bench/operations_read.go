@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/maintenance/delivery"
+	"outlog/internal/engine/delivery"
 	"outlog/manage"
 	"outlog/node"
 	"outlog/ops"

@@ -19,7 +19,7 @@ import (
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/webhook"
-	"outlog/internal/source/appfile"
+	"outlog/internal/run/appfile"
 	"outlog/node"
 	"outlog/outbox"
 )

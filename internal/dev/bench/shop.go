@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/base/laststart"
 	"outlog/internal/base/retry"
-	"outlog/internal/maintenance/laststart"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/examples/orders"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 )
 
 // correctHistory returns a history without violations: order a with two lines of one SKU, order b

@@ -16,9 +16,9 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/admin/serviceclient"
+	"outlog/internal/base/laststart"
 	"outlog/internal/base/retry"
 	"outlog/internal/cli/terminal"
-	"outlog/internal/maintenance/laststart"
 	"outlog/node"
 )
 

@@ -12,8 +12,8 @@ import (
 	cehttp "github.com/cloudevents/sdk-go/v2/protocol/http"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/source/intake"
-	"outlog/internal/source/posted"
+	"outlog/internal/run/intake"
+	"outlog/internal/run/posted"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/outlogtest"

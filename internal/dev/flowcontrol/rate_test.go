@@ -13,7 +13,7 @@ import (
 	"outlog/internal/deliver"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 )
 
 func accepts(float64, int, []dispatch.Event) (time.Duration, dispatch.Result) { return rtt, ok }

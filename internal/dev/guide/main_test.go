@@ -13,8 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/cli/standalone"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/run/standalone"
 )
 
 const root = "../../.."

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 )
 
 // Node is the part of a node.Node that reports its health.

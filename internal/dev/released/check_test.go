@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/service/check"
-	runner "outlog/internal/service/run"
+	runner "outlog/internal/run"
+	"outlog/internal/run/check"
 	"outlog/node"
 )
 

@@ -7,8 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/cli/restore"
 	"outlog/internal/maintenance/backups"
-	"outlog/internal/service/restore"
 	"outlog/node"
 	"outlog/store"
 )

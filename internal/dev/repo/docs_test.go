@@ -269,7 +269,7 @@ func TestLogLinesAreLogged(t *testing.T) {
 			logged["WARN `"+string(m[1])+"`"], logged["INFO `"+string(m[2])+"`"] = true, true
 		}
 	}
-	explained := regexp.MustCompile("(?m)^\\| ((?:INFO|WARN|ERROR) `[^`]+`) \\|").FindAllStringSubmatch(documents(t)["internal/maintenance/health/README.md"], -1)
+	explained := regexp.MustCompile("(?m)^\\| ((?:INFO|WARN|ERROR) `[^`]+`) \\|").FindAllStringSubmatch(documents(t)["internal/health/README.md"], -1)
 	require.Greater(t, len(explained), 15)
 	for _, m := range explained {
 		assert.True(t, logged[m[1]], "the README of package health explains %s, which the code does not log", m[1])

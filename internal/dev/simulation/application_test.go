@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/source/appfile"
+	"outlog/internal/run/appfile"
 	"outlog/store"
 )
 

@@ -16,8 +16,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/cli/standalone"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/run/standalone"
 )
 
 var simulationCount = flag.Int("lives", testkit.Sized(1, 6), "how many lives TestDeploymentLives runs; TestConfigurationLives and TestCaptureLives run up to 4, or a third and a tenth")

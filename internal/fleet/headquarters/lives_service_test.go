@@ -14,10 +14,10 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/admin/capturestate"
 	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/service/run"
-	"outlog/internal/source/capturestate"
+	"outlog/internal/run"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

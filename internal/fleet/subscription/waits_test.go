@@ -16,7 +16,7 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/fleet/subscription"
-	"outlog/internal/maintenance/health"
+	"outlog/internal/health"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

@@ -11,7 +11,7 @@ import (
 	"net/http"
 	"net/url"
 
-	"outlog/internal/maintenance/natsconn"
+	"outlog/internal/engine/natsconn"
 )
 
 // Dial opens a connection that is closed when ctx ends. A WebSocket connection goes through the

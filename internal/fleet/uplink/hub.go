@@ -25,7 +25,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/maintenance/natsconn"
+	"outlog/internal/engine/natsconn"
 )
 
 // HubOptions configures a Hub.

@@ -19,7 +19,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/base/platform"
-	"outlog/internal/maintenance/natsconn"
+	"outlog/internal/engine/natsconn"
 )
 
 // Line is a NATS connection for requests and responses. It does not need JetStream. It

@@ -12,7 +12,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/maintenance/natsconn"
+	"outlog/internal/engine/natsconn"
 )
 
 // TestOneSenderCannotUseAllCapacity keeps a site's requests from ending, and sends one more.

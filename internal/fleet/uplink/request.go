@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/maintenance/natsconn"
+	"outlog/internal/engine/natsconn"
 
 	"github.com/nats-io/nats.go"
 )

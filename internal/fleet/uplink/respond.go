@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"outlog/internal/maintenance/natsconn"
+	"outlog/internal/engine/natsconn"
 
 	"github.com/nats-io/nats.go"
 )

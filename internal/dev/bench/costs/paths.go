@@ -15,7 +15,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/event"
-	"outlog/internal/cli/standalone"
+	"outlog/internal/run/standalone"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
