@@ -57,10 +57,13 @@ debian() {
 
 # apt_install PACKAGE… installs packages in the versions of the machine's Debian release.
 apt_install() {
-  if [[ ! -e $scratch/apt-updated ]]; then
-    apt-get update -qq && touch "$scratch/apt-updated"
-  fi
-  DEBIAN_FRONTEND=noninteractive apt-get install -qqy --no-install-recommends "$@" >/dev/null
+  {
+    flock 9 # apt fails while another section uses it
+    if [[ ! -e $scratch/apt-updated ]]; then
+      apt-get update -qq && touch "$scratch/apt-updated"
+    fi
+    DEBIAN_FRONTEND=noninteractive apt-get install -qqy --no-install-recommends "$@" >/dev/null 9>&-
+  } 9>"$scratch/apt-lock"
 }
 
 # conda PACKAGE=VERSION… installs packages from conda-forge once, and prints their directory.
@@ -119,10 +122,37 @@ race_test() {
     -gcflags 'modernc.org/sqlite/lib=-race=false -l -dwarf=false' "$@"
 }
 
-# main SECTIONS [NAME…] runs the named sections, or all of them. A failed section does not
-# stop the others, so one run shows everything that is wrong.
+# run_section NAME runs a section, and records its time and whether it has failed.
+run_section() {
+  local name=$1 start=$SECONDS status
+  echo "== $name"
+  set +e # in an if, or before ||, bash would ignore set -e inside the section
+  (set -e; "section_$name")
+  status=$?
+  set -e
+
+  if ((status != 0)); then
+    echo "$name" >>"$scratch/failed"
+    echo "== FAILED: $name"
+  fi
+  echo "-- $name: $((SECONDS - start)) s" | tee -a "$scratch/times"
+}
+
+# run_alongside NAME OTHER… runs a section while the others run in turn, and prints its output last.
+run_alongside() {
+  local name output=$scratch/$1.log
+  (trap - INT; run_section "$1") >"$output" 2>&1 & # without the trap, it would ignore Ctrl-C
+  for name in "${@:2}"; do
+    run_section "$name"
+  done
+  wait "$!"
+  cat "$output"
+}
+
+# main SECTIONS [NAME…] runs the named sections, or all of them. In SECTIONS, a+b+c runs a alongside
+# b and c. A failed section does not stop the others, so one run shows everything that is wrong.
 main() {
-  local all=$1 name start status failed=()
+  local steps=$1 all=${1//+/ } name step names
   shift
   for name in "$@"; do
     if [[ " $all " != *" $name "* ]]; then
@@ -130,25 +160,22 @@ main() {
       exit 2
     fi
   done
-  (($# > 0)) && all=$*
-  for name in $all; do
-    echo "== $name"
-    start=$SECONDS
-    set +e # in an if, or before ||, bash would ignore set -e inside the section
-    (set -e; "section_$name")
-    status=$?
-    set -e
-    if ((status != 0)); then
-      failed+=("$name")
-      echo "== FAILED: $name"
+
+  (($# > 0)) && steps=$*
+  for step in $steps; do
+    IFS=+ read -ra names <<<"$step"
+    if ((${#names[@]} > 1)); then
+      run_alongside "${names[@]}"
+    else
+      run_section "$step"
     fi
-    echo "-- $name: $((SECONDS - start)) s" | tee -a "$scratch/times"
   done
+
   echo "== summary"
   cat "$scratch/times"
   [[ ! -e $scratch/not-tested ]] || cat "$scratch/not-tested"
-  if ((${#failed[@]} > 0)); then
-    echo "== FAILED after $SECONDS s; to repeat: $0 ${failed[*]}"
+  if [[ -e $scratch/failed ]]; then
+    echo "== FAILED after $SECONDS s; to repeat: $0 $(paste -sd ' ' "$scratch/failed")"
     exit 1
   fi
   if [[ -s $scratch/not-tested ]]; then
