@@ -139,6 +139,7 @@ func TestIdleConsumersSeeTheStreamAgain(t *testing.T) {
 // TestStuckHandlerDoesNotHoldUpTheStop: a handler that never returns is named,
 // and Run and Close end within the drain time with an error.
 func TestStuckHandlerDoesNotHoldUpTheStop(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Parallel()
 	release := make(chan struct{})
 	defer close(release)

@@ -14,6 +14,7 @@ import (
 
 	"outlog/broker"
 	"outlog/consumer"
+	"outlog/internal/dev/testkit"
 	"outlog/manage"
 	"outlog/node"
 	"outlog/store"
@@ -70,6 +71,7 @@ func streamFilesHave(t *testing.T, dir, text string) (has bool) {
 }
 
 func TestPrunedEventsLeaveOnlyAPrivateStream(t *testing.T) {
+	testkit.OnlyInCI(t)
 	for name, nats := range map[string]broker.NATS{"private": {}, "named": {Name: "shop"}} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -90,6 +92,7 @@ func TestPrunedEventsLeaveOnlyAPrivateStream(t *testing.T) {
 }
 
 func TestEmptiedStreamIsRebuiltForItsFirstReaders(t *testing.T) {
+	testkit.OnlyInCI(t)
 	dir := t.TempDir()
 	var now time.Time
 	synctest.Test(t, func(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/event"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -18,6 +19,7 @@ import (
 
 // TestMovedRetryAppendsOnce: a handler appends an event and then fails. Its heir retries it, and appends nothing new.
 func TestMovedRetryAppendsOnce(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.appendsReceipts = true
 		r.release("office Ended:receipt Paid:payout")

@@ -9,6 +9,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/pruning"
 	"outlog/manage"
@@ -57,6 +58,7 @@ func TestConsumersAreAddedAfterTheStart(t *testing.T) {
 // TestNewProjectionAfterAnOldMove: a route has moved to another consumer. Later a projection with Beginning is added
 // for that type. It gets the history, and health is quiet.
 func TestNewProjectionAfterAnOldMove(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout")
 		r.add("Paid", "a")
@@ -74,6 +76,7 @@ func TestNewProjectionAfterAnOldMove(t *testing.T) {
 // operator resumes. Later the release is rolled back. The new one gets all events in order, and the old one catches
 // up.
 func TestReplacedProjectionIsRebuiltAndRolledBack(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("v1 Beginning Paid:table1")
 		r.add("Paid", "a")
@@ -95,6 +98,7 @@ func TestReplacedProjectionIsRebuiltAndRolledBack(t *testing.T) {
 // TestRetiredConsumerCatchesUpAfterARollback: a consumer is retired, and comes back a month later. Health is quiet,
 // and it catches up.
 func TestRetiredConsumerCatchesUpAfterARollback(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout", "stats Beginning Paid:table")
 		r.add("Paid", "a")
@@ -113,6 +117,7 @@ func TestRetiredConsumerCatchesUpAfterARollback(t *testing.T) {
 // TestRouteSwitchedOffForAnImportStaysOff: a route is removed for one release, during an import. The imported events
 // do not run by themselves, whether or not the consumer has read them.
 func TestRouteSwitchedOffForAnImportStaysOff(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout")
 		r.release("office Beginning Ended:receipt")
@@ -163,6 +168,7 @@ func TestTypeIsAddedBeforeItsFirstEvents(t *testing.T) {
 // TestUnrelatedReplacementIsRolledBack: one release retires a projection, and adds an unrelated consumer with Now
 // for the same type. It is rolled back. The projection gets the events in between, if only after a retry.
 func TestUnrelatedReplacementIsRolledBack(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("stats Beginning Paid:table")
 		r.add("Paid", "a")
@@ -199,6 +205,7 @@ func TestRouteForAnOldTypeNeedsADecision(t *testing.T) {
 // TestRefusedStartLeavesNoTrace: a release removes a route, and adds a projection that is refused because the log is
 // pruned. The previous release starts again. The refused one has left no trace.
 func TestRefusedStartLeavesNoTrace(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.options.Retention = time.Hour
 		r.release("office Beginning Ended:receipt Paid:payout")
@@ -232,6 +239,7 @@ func TestHealthReportsTheBacklogOfARetiredConsumer(t *testing.T) {
 // TestRetryOfAllLeavesOutWhatWasOvertakenSinceTheHold: a route returns, and two events of its absence are held. A
 // newer event of one rental then runs. A retry of all runs only the other rental's event.
 func TestRetryOfAllLeavesOutWhatWasOvertakenSinceTheHold(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout")
 		r.release("office Beginning Ended:receipt")
@@ -254,6 +262,7 @@ func TestRetryOfAllLeavesOutWhatWasOvertakenSinceTheHold(t *testing.T) {
 // TestReturningRouteHoldsAnOvertakenEvent: a route is removed with a backlog. A newer event of the same rental is
 // handled, and the route returns. The older event is held.
 func TestReturningRouteHoldsAnOvertakenEvent(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("sync Placed:sync Cancelled:sync")
 		r.stop()
@@ -271,6 +280,7 @@ func TestReturningRouteHoldsAnOvertakenEvent(t *testing.T) {
 // TestLateRollbackStarts: a release removes a route, and is rolled back after eight days. It starts and asks, as
 // after six.
 func TestLateRollbackStarts(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout")
 		r.release("office Beginning Ended:receipt")
@@ -288,6 +298,7 @@ func TestLateRollbackStarts(t *testing.T) {
 // TestRollbackOfAnUndeclaredMoveRepeatsNothing: a route moves to a new consumer with Beginning, and the release is
 // rolled back when health complains. Each payout is made once, after one retry.
 func TestRollbackOfAnUndeclaredMoveRepeatsNothing(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout")
 		r.add("Paid", "a")
@@ -308,6 +319,7 @@ func TestRollbackOfAnUndeclaredMoveRepeatsNothing(t *testing.T) {
 // TestUndeclaredMoveToALaggingConsumerIsHeld: a route moves without Formerly to a consumer that has been paused. The
 // payouts that the old one has made are held, and a retry of all leaves them out. A later Formerly settles them.
 func TestUndeclaredMoveToALaggingConsumerIsHeld(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout", "bank Refunded:refund")
 		require.NoError(r, manage.Pause(r.Context(), r.Node, "bank", ""))
@@ -329,6 +341,7 @@ func TestUndeclaredMoveToALaggingConsumerIsHeld(t *testing.T) {
 // TestUndeclaredSplitAfterTheStartWaits: a program adds its consumers after Start. One release moves a route to a
 // new consumer with Beginning, without Formerly. It waits.
 func TestUndeclaredSplitAfterTheStartWaits(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		before := []string{"office Beginning Ended:receipt Paid:payout"}
 		after := []string{"office Beginning Ended:receipt", "payouts Beginning Paid:payout"}
@@ -347,6 +360,7 @@ func TestUndeclaredSplitAfterTheStartWaits(t *testing.T) {
 
 // TestRenameOverTwoReleasesWaits: a missing consumer counts as removed by each release, until an operator removes it.
 func TestRenameOverTwoReleasesWaits(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Ended:receipt", "mail Beginning Paid:mail")
 		r.add("Paid", "a")
@@ -364,6 +378,7 @@ func TestRenameOverTwoReleasesWaits(t *testing.T) {
 
 // TestNewConsumerRunsAfterARouteWasRetired: unlike a missing consumer, a route of an earlier release delays nothing.
 func TestNewConsumerRunsAfterARouteWasRetired(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Ended:receipt Paid:payout")
 		r.add("Paid", "a")
@@ -377,6 +392,7 @@ func TestNewConsumerRunsAfterARouteWasRetired(t *testing.T) {
 
 // TestReminderOfARemovedRouteRunsWhenItReturns: one becomes due just before the start, and one after it.
 func TestReminderOfARemovedRouteRunsWhenItReturns(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Ended:receipt Paid:payout")
 		r.remind("Paid", "a", 5*time.Minute)
@@ -419,6 +435,7 @@ func TestInterruptedReleaseKeepsItsEvents(t *testing.T) {
 
 // TestUndeclaredSplitAfterARunWithoutConsumersWaits: a script has opened the database between the two releases.
 func TestUndeclaredSplitAfterARunWithoutConsumersWaits(t *testing.T) {
+	testkit.OnlyInCI(t)
 	split := []string{"office Beginning Ended:receipt", "payouts Beginning Paid:payout"}
 	starts := map[string]func(r *rig){
 		"added before the start": func(r *rig) { r.release(split...) },

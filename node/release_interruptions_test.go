@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/deploy"
 	"outlog/internal/engine/parked"
 	"outlog/store"
@@ -36,6 +37,7 @@ func TestUnfinishedMoveIsNeitherDamageNorRemovable(t *testing.T) {
 
 // TestRollbackHoldsWhatTheHeirHasOvertaken: a request was in flight during the move, and has then failed.
 func TestRollbackHoldsWhatTheHeirHasOvertaken(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Ended:receipt Paid:payout")
 		r.stop()
@@ -60,6 +62,7 @@ func TestRollbackHoldsWhatTheHeirHasOvertaken(t *testing.T) {
 }
 
 func TestPruningAtTheHeirIsNoGap(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		hasGapAtRollback := func() bool {
 			r.add("Paid", "a")

@@ -9,6 +9,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/consumerstate"
 	"outlog/manage"
 )
@@ -18,6 +19,7 @@ import (
 // TestFormerlyMayComeAReleaseLate: a consumer with Beginning and a dead letter is renamed, and gets Formerly only in
 // the next release. Nothing is repeated or lost, and the dead letter stays dead.
 func TestFormerlyMayComeAReleaseLate(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("mail Beginning Paid:mail")
 		r.add("Paid", "a")
@@ -61,6 +63,7 @@ func TestDeclaredRouteInBothIsRefused(t *testing.T) {
 // its own. It is added before the old one, rolled back, and deployed again. Each payout is made once, and it gets
 // the whole history of its own route.
 func TestDeclaredSplitWithBeginningRepeatsNothing(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout")
 		r.add("Paid", "a")
@@ -86,6 +89,7 @@ func TestDeclaredSplitWithBeginningRepeatsNothing(t *testing.T) {
 // TestLaggingHeirLeavesOutWhatTheGiverHasDone: a route moves to a consumer that has been paused for a while. On its
 // resume it leaves out the payouts that the old consumer has made.
 func TestLaggingHeirLeavesOutWhatTheGiverHasDone(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout", "bank Refunded:refund")
 		require.NoError(r, manage.Pause(r.Context(), r.Node, "bank", ""))
@@ -119,6 +123,7 @@ func TestMergerKeepsBothBacklogs(t *testing.T) {
 // TestMergerIsRolledBackAndForward: two consumers are merged with Formerly, parted by a rollback and merged again,
 // each time with a backlog. Each event is handled once, and health is quiet.
 func TestMergerIsRolledBackAndForward(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		apart := []string{"a Ended:receipt", "b Paid:payout"}
 		merged := []string{"a Formerly:b Ended:receipt Paid:payout"}
@@ -159,6 +164,7 @@ func TestMoveIsRolledBackAndForward(t *testing.T) {
 // TestFormerlyEndsTheWaitOfAMove: a route moves to a new consumer with Beginning. The next release adds Formerly. It
 // waits until then, and pays each event once.
 func TestFormerlyEndsTheWaitOfAMove(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout")
 		r.add("Paid", "a")
@@ -196,6 +202,7 @@ func TestMoveTakesUnreadEventsAlong(t *testing.T) {
 // TestMoveTakesRetriesAlong: a payout fails, and a second one of that rental waits behind it. The route moves to a
 // new consumer. Both are paid, in order, when the retry is due.
 func TestMoveTakesRetriesAlong(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout")
 		r.fail(errors.New("bank"))
@@ -214,6 +221,7 @@ func TestMoveTakesRetriesAlong(t *testing.T) {
 // TestMovedDeadLetterKeepsBlocking: a payout is dead when its route moves. It stays dead, blocks its rental at the
 // new consumer, and can be retried there.
 func TestMovedDeadLetterKeepsBlocking(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout")
 		r.fail(consumer.Permanent(errors.New("closed")))
@@ -233,6 +241,7 @@ func TestMovedDeadLetterKeepsBlocking(t *testing.T) {
 // TestGapOfAMovedRouteIsHeld: a move is rolled back. Later the route is switched off twice, and returns first to the
 // old consumer and then to the new one. The events of each gap are held.
 func TestGapOfAMovedRouteIsHeld(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout")
 		r.release("office Beginning Ended:receipt", "payouts Formerly:office Paid:payout")
@@ -258,6 +267,7 @@ func TestGapOfAMovedRouteIsHeld(t *testing.T) {
 // TestLateFormerlyMovesAKeptBacklog: a consumer with Now is renamed without Formerly. Health reports the backlog,
 // which a later Formerly moves.
 func TestLateFormerlyMovesAKeptBacklog(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("mail Paid:mail")
 		r.add("Paid", "a")
@@ -293,6 +303,7 @@ func TestRetryOfAllRepeatsNoMovedEvent(t *testing.T) {
 // TestRollbackOfALateRenameRepeatsNothing: a consumer is retired with a failing event. A later release adds its work
 // under a new name with Formerly, and is rolled back by two. The event is done once.
 func TestRollbackOfALateRenameRepeatsNothing(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt", "mail Paid:mail")
 		r.fail(errors.New("down"))
@@ -313,6 +324,7 @@ func TestRollbackOfALateRenameRepeatsNothing(t *testing.T) {
 // TestRollbackOfAMoveTakesTheBacklogBack: a move is rolled back while the new consumer has a backlog. The old one
 // pays it, and health is quiet.
 func TestRollbackOfAMoveTakesTheBacklogBack(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout")
 		r.release("office Beginning Ended:receipt", "payouts Formerly:office Paid:payout")
@@ -329,6 +341,7 @@ func TestRollbackOfAMoveTakesTheBacklogBack(t *testing.T) {
 // TestMoveToAConsumerWithFromNowTakesTheBacklog: a route moves to an existing consumer with NewTypes: FromNow, while
 // the old one is paused. The backlog and the pause move along.
 func TestMoveToAConsumerWithFromNowTakesTheBacklog(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Beginning Ended:receipt Paid:payout", "bank Beginning Refunded:refund")
 		r.add("Paid", "a")
@@ -379,6 +392,7 @@ func TestSplitDividesTheBacklog(t *testing.T) {
 
 // TestMovedEventKeepsItsCorrectedPayload: an operator has corrected two events, of which one is dead again.
 func TestMovedEventKeepsItsCorrectedPayload(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		correct := func(number int64, payload string, failure error) {
 			r.fail(failure)
@@ -403,6 +417,7 @@ func TestMovedEventKeepsItsCorrectedPayload(t *testing.T) {
 
 // TestHeirWithBeginningNeedsNoPrunedEvents: only a route of its own makes retention refuse it.
 func TestHeirWithBeginningNeedsNoPrunedEvents(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.options.Retention = time.Hour
 		r.release("office Beginning Ended:receipt Paid:table")
@@ -424,6 +439,7 @@ func TestHeirWithBeginningNeedsNoPrunedEvents(t *testing.T) {
 // TestHeirLeavesOutRetainedEvents: retention has kept finished events behind another consumer's dead letter. A new
 // consumer with Beginning gets those of its own route only.
 func TestHeirLeavesOutRetainedEvents(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.options.Retention = time.Hour
 		r.release("office Ended:receipt Paid:payout", "audit Viewed:audit")
@@ -441,6 +457,7 @@ func TestHeirLeavesOutRetainedEvents(t *testing.T) {
 
 // TestRollbackAfterTheInboxWasTrimmed: the old consumer must still know that it has not finished a moved dead letter.
 func TestRollbackAfterTheInboxWasTrimmed(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("office Ended:receipt Paid:payout")
 		r.fail(consumer.Permanent(errors.New("closed")))
@@ -459,6 +476,7 @@ func TestRollbackAfterTheInboxWasTrimmed(t *testing.T) {
 
 // TestMoveOfAWildcard: two consumers have each had a part of it, which was no shared work.
 func TestMoveOfAWildcard(t *testing.T) {
+	testkit.OnlyInCI(t)
 	runRig(t, func(r *rig) {
 		r.release("a Paid:payout", "b Placed:payout")
 		r.release("a P*:payout Formerly:b")

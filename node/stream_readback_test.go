@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
 )
 
 // unreadableBytes is the size of a payload that startImpatientServer's server stores, but cannot send
@@ -22,6 +24,7 @@ func startImpatientServer(t *testing.T) *natsServers {
 }
 
 func TestRelayContinuesAfterAMessageThatItCannotDownload(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Parallel()
 	c := startImpatientServer(t)
 	options := c.shopOptions()

@@ -444,6 +444,7 @@ func flipBit(t *testing.T, dir, text string) {
 // TestDamagedEventIsRepairedFromItsRow: it is read from its row again, whether it was unread, failing or behind another one. Without
 // its row it is dead, and the events of other aggregates continue.
 func TestDamagedEventIsRepairedFromItsRow(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Parallel()
 	for _, text := range testkit.SampleEvery(4, []string{`"amount":1250`, `"amount":2250`, "Invoiced", `"source_row":"2`}) {
 		for _, failed := range []bool{false, true} {

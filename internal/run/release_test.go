@@ -18,6 +18,7 @@ import (
 )
 
 func TestMoveTakesRemindersAlong(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Parallel()
 	const before = "mail [Note, Remind]"
 	moved := []string{"mail [Note]", "reminders [Remind], formerly: mail, from: now"}

@@ -70,6 +70,7 @@ func TestReloadWarnsOfEventsThatItLeavesOut(t *testing.T) {
 
 // TestReloadIsRefusedIfItCannotStore its effects, and then changes no target.
 func TestReloadIsRefusedIfItCannotStore(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Parallel()
 	a := newApp(t)
 	crm := "deliver:\n  crm: { pull: true }\n"

@@ -144,6 +144,7 @@ func (f *reminderFixture) reload(s *runningService, targets ...string) servicecl
 // TestRandomDeploymentsKeepReminders renames, removes and restores targets and moves a type between them, while
 // reminders are booked, superseded and discarded.
 func TestRandomDeploymentsKeepReminders(t *testing.T) {
+	testkit.OnlyInCI(t)
 	f := newReminderFixture(t)
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	names := []string{"a", "b", "c", "d"}
@@ -223,6 +224,7 @@ func TestReminderPrecedesACancellationThatCameTooLate(t *testing.T) {
 
 // The target mail loses the type of a pending reminder, which becomes due before the type returns.
 func TestReminderOfALostType(t *testing.T) {
+	testkit.OnlyInCI(t)
 	cases := []struct {
 		name              string
 		before, meanwhile []string
@@ -258,6 +260,7 @@ func TestReminderOfALostType(t *testing.T) {
 }
 
 func TestTargetFromNowSkipsEarlierReminders(t *testing.T) {
+	testkit.OnlyInCI(t)
 	f := newReminderFixture(t)
 	f.remindTomorrow("earlier")
 	f.deploy("archive Note")
@@ -285,6 +288,7 @@ func TestTargetFromNowSkipsEarlierReminders(t *testing.T) {
 }
 
 func TestReminderBehindAnInvalidRowKeepsItsRow(t *testing.T) {
+	testkit.OnlyInCI(t)
 	f := newReminderFixture(t)
 	f.emit("1", "Note", `{"cut off":`)
 	f.remindTomorrow("1")
@@ -304,6 +308,7 @@ func TestReminderBehindAnInvalidRowKeepsItsRow(t *testing.T) {
 }
 
 func TestRecoveryKnowsOfAReminderWithoutARow(t *testing.T) {
+	testkit.OnlyInCI(t)
 	f := newReminderFixture(t)
 	hasEventsWithoutRows := func() bool {
 		f.deploy("mail Remind")
@@ -323,6 +328,7 @@ func TestRecoveryKnowsOfAReminderWithoutARow(t *testing.T) {
 }
 
 func TestRemovalCountsTheRemindersThatNoTargetTakes(t *testing.T) {
+	testkit.OnlyInCI(t)
 	f := newReminderFixture(t)
 	f.remindTomorrow("1")
 	f.deploy("mail Remind", "sms Remind", "crm Note")

@@ -64,6 +64,7 @@ func TestDueReminderWaitsForItsCancellationInABacklog(t *testing.T) {
 
 // TestRandomRollbacksKeepReminders removes and restores a target's type while reminders are moved and cancelled.
 func TestRandomRollbacksKeepReminders(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Parallel()
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	a, mail := newApp(t), newReceiver(t)

@@ -348,6 +348,7 @@ func TestJobMoves(t *testing.T) {
 }
 
 func TestOwnTargetEndsWithItsSchedule(t *testing.T) {
+	testkit.OnlyInCI(t)
 	const crm = "deliver:\n  crm: { webhook: OTHER, types: OrderPlaced }\n"
 	const withWaitingRun = "schedules:\n  report: { cron: '@hourly', pull: true }\n" + crm
 
@@ -414,6 +415,7 @@ func TestOwnTargetEndsWithItsSchedule(t *testing.T) {
 }
 
 func TestOwnTargetIsNotTheApplicationsFirst(t *testing.T) {
+	testkit.OnlyInCI(t)
 	const crm = "deliver:\n  crm: { webhook: OTHER }\n"
 	const prunesAtOnce = "retention: 1m\n"
 

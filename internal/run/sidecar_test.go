@@ -14,6 +14,7 @@ import (
 
 // Only the intake's check notices a lost event. Without it, the node would dismiss the suspicion.
 func TestNodeConfirmsThatARowHasLostItsEvent(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Parallel()
 	a := newApp(t)
 	config := a.config("remove_rows: false\ndeliver: { crm: { webhook: " + newReceiver(t).url + " } }\n")

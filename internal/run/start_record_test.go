@@ -41,6 +41,7 @@ func TestSeveralFilesWithoutDirGetAWarning(t *testing.T) {
 }
 
 func TestStartLeavesOnlyAFinishedLogOfAVariable(t *testing.T) {
+	testkit.OnlyInCI(t)
 	url := newReceiver(t).url
 	withOwnSecret := "{ webhook: " + url + ", secrets: env:SECRET }"
 	tomorrow := time.Now().Add(24 * time.Hour).Format(time.RFC3339)

@@ -9,8 +9,20 @@ import (
 )
 
 // Whole reports whether long tests run to their full length: where the variable CI is set,
-// as .ci/run does. Elsewhere they take a sample.
-func Whole() bool { return os.Getenv("CI") != "" }
+// as .ci/run does. They take a sample elsewhere, and with CI=samples, which is for slow
+// environments such as the race detector and emulators.
+func Whole() bool { return isCI() && os.Getenv("CI") != "samples" }
+
+func isCI() bool { return os.Getenv("CI") != "" }
+
+// OnlyInCI skips a costly test unless the variable CI is set. A cheaper test must cover the same
+// feature. Unlike OnlyWhole, it lets the test run with CI=samples.
+func OnlyInCI(t testing.TB) {
+	t.Helper()
+	if !isCI() {
+		RunsElsewhere(t, "it is costly; CI=true runs it")
+	}
+}
 
 // Sized returns whole where tests run to their full length, and else sample.
 func Sized[T any](sample, whole T) T {
