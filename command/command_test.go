@@ -17,6 +17,7 @@ import (
 	"outlog/consumer"
 	"outlog/event"
 	"outlog/internal/run/child"
+	"outlog/internal/run/intake"
 	"outlog/node"
 	"outlog/store"
 )
@@ -125,7 +126,10 @@ func TestMissingLogIsNotCreated(t *testing.T) {
 	require.NoDirExists(t, dir)
 }
 
-var standaloneCommands = []string{"run", "serve", "demo", "torture", "bench", "completion"}
+var standaloneCommands = []string{
+	"run", "serve", "demo", "torture", "bench", "completion",
+	"init", "reload", "secret", "config", "intake", "tenants", "capture", "trim", "clear",
+}
 
 func TestStandaloneCommandsAreRefused(t *testing.T) {
 	t.Parallel()
@@ -142,6 +146,48 @@ func TestStandaloneCommandsAreRefused(t *testing.T) {
 
 	keeper := carried(t, dir, child.KeeperArg, "--", "true")
 	require.Equal(t, 2, keeper.status, "the hidden command that starts an application is missing too")
+}
+
+// The program lacks the code that reads an application's files, so its answers about such a log would be incomplete.
+func TestLogOfOutlogRunIsRefused(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	database := node.DatabasePath(dir)
+	db, err := store.Open(t.Context(), store.Options{Path: database, Migrations: []store.Migrations{intake.Migrations}})
+	require.NoError(t, err)
+	require.NoError(t, db.Close())
+
+	for _, args := range [][]string{
+		{"status"}, {"doctor"}, {"verify"}, {"recover"}, {"retry", "--all"}, {"prune", "--through", "1"},
+		{"backup", filepath.Join(t.TempDir(), "backup")},
+		{"restore", database, "--dir", t.TempDir(), "--yes"},
+	} {
+		got := carried(t, dir, args...)
+
+		require.Equal(t, 1, got.status, got.output)
+		require.Contains(t, got.output, "it belongs to outlog run, and not to a Go program; use the separate outlog binary")
+	}
+
+	require.NoError(t, runWithDeadLetter(t, node.Options{Dir: dir}).Close())
+	for _, args := range [][]string{{"status"}, {"verify"}, {"pause", "mail"}, {"backup", filepath.Join(t.TempDir(), "backup")}} {
+		got := carried(t, dir, args...)
+		require.Zero(t, got.status, "the program has taken the log over: %s", got.output)
+	}
+	require.Contains(t, carried(t, dir, "doctor").output, "mail")
+}
+
+func TestProgramExaminesItsOwnLog(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	require.NoError(t, runWithDeadLetter(t, node.Options{Dir: dir, Synchronous: "NORMAL"}).Close())
+
+	doctor := carried(t, dir, "doctor").output
+	require.Contains(t, doctor, "synchronous normal", "the options come from the last start")
+	require.Contains(t, doctor, "`outlog retry --target mail`")
+
+	require.Equal(t, result{0, "The log is sound, so it stays as it is.\n"}, carried(t, dir, "recover"))
+	require.Contains(t, carried(t, dir, "send-test", "notify").output, "it is not running; start it")
+	require.Contains(t, carried(t, dir, "check").output, "only a command.Program can rehearse its start")
 }
 
 func TestHelpListsOnlyWhatItCanRun(t *testing.T) {

@@ -29,8 +29,8 @@ var programCheckField = reflect.StructField{
 
 // programCheckCmd shows what the start of a command.Program would do.
 type programCheckCmd struct {
-	jsonFlag
-	dataDir
+	JSONFlag
+	DataDir
 }
 
 // Help is the long text of --help.
@@ -55,11 +55,11 @@ type rehearsalDocument struct {
 }
 
 // Run rehearses the start, and fails unless that is safe.
-func (c *programCheckCmd) Run(ctx context.Context, out output) (err error) {
+func (c *programCheckCmd) Run(ctx context.Context, out Output) (err error) {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP) // A closed terminal must not leave the copy behind.
 	defer stop()
 
-	document := rehearsalDocument{database: c.log().Database()}
+	document := rehearsalDocument{database: c.Log().Database()}
 	document.IsFirstStart = !platform.Exists(document.database)
 	document.Rehearsal, err = carrierOf(ctx).Rehearse(ctx, document.database)
 	if refusal, isRefused := errors.AsType[RefusedStart](err); isRefused {
@@ -69,7 +69,7 @@ func (c *programCheckCmd) Run(ctx context.Context, out output) (err error) {
 	}
 
 	document.OK = document.Refusal == "" && !document.BreaksEvents()
-	if err := c.write(out.Out, document, document.print); err != nil {
+	if err := c.Show(out.Out, document, document.print); err != nil {
 		return err
 	}
 	if !document.OK {

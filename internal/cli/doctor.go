@@ -2,53 +2,42 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 
 	"outlog/internal/base/human"
 	"outlog/internal/cli/doctor"
+	"outlog/internal/cli/terminal"
 	"outlog/internal/health"
-	"outlog/internal/run/process"
 )
 
-// doctorCmd accepts the flags of run and serve, because it checks the settings too.
+// doctorCmd examines a Go program's log. The outlog binary replaces it with a command that checks the settings too.
 type doctorCmd struct {
-	jsonFlag
-	anyServiceFlags
+	DataDir
+	TokenFlag
+	JSONFlag
 }
 
-// doctorDocument is the output of doctor.
-type doctorDocument struct {
-	doctor.Report
-	Versions versions `json:"versions"`
-}
-
-// Run examines the data directory, whether or not a node is running, and leaves no files
-// behind. It fails if a finding needs attention.
-func (c *doctorCmd) Run(ctx context.Context, out output) error {
-	config, settingsErr := c.loadSettings()
-	if config == nil || config.Dir == "" || isUsageError(settingsErr) {
-		return settingsErr
-	}
-
-	report, err := doctor.Examine(ctx, doctor.Request{
-		Config:           config,
-		ConfigError:      settingsErr,
-		IgnoredVariables: process.IgnoredVariables(),
-		Example:          shopOf(ctx),
-	})
+// Run examines the data directory, whether or not a node is running, and leaves no files behind.
+func (c *doctorCmd) Run(ctx context.Context, out Output) error {
+	request := doctor.Request{Log: c.Log(), Token: c.Token, Options: c.Log().Options()}
+	report, err := doctor.Examine(ctx, request)
 	if err != nil {
-		return errors.Join(err, checkChosenDir(out.Err, c.request(), config.Dir))
+		return err
 	}
+	return c.ShowDiagnosis(ctx, out, request, report)
+}
+
+// ShowDiagnosis prints a report of doctor, and fails if a finding needs attention.
+func (f JSONFlag) ShowDiagnosis(ctx context.Context, out Output, request doctor.Request, report doctor.Report) error {
 	for i := range report.Findings {
-		f := &report.Findings[i]
-		f.Detail = config.Redact(f.Detail)
-		f.Advice = config.Redact(withDirFlag(f.Advice, carrierOf(ctx).hintDir(config.Dir)))
+		finding := &report.Findings[i]
+		finding.Detail = request.Settings.Redact(finding.Detail)
+		finding.Advice = request.Settings.Redact(WithDirFlag(finding.Advice, carrierOf(ctx).HintDir(request.Log.Path)))
 	}
 
-	d := doctorDocument{report, readVersions()}
-	if err := c.write(out.Out, d, d.print); err != nil {
+	d := doctorDocument{report, ReadVersions()}
+	if err := f.Show(out.Out, d, d.print); err != nil {
 		return err
 	}
 	if d.Healthy {
@@ -57,8 +46,14 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 	return ErrReported
 }
 
+// doctorDocument is the output of doctor.
+type doctorDocument struct {
+	doctor.Report
+	Versions versions `json:"versions"`
+}
+
 func (d doctorDocument) print(w io.Writer) error {
-	t := newTable(w)
+	t := terminal.NewTable(w)
 	fmt.Fprintf(t, "guarantee\t%s\n", d.Guarantee)
 	fmt.Fprintf(t, "version\toutlog %s, SQLite %s, nats-server %s\n",
 		d.Versions.Version, d.Versions.SQLite, d.Versions.NATSServer)

@@ -8,8 +8,6 @@ import (
 	"strings"
 
 	"github.com/alecthomas/kong"
-
-	"outlog/internal/run/settings"
 )
 
 // overview is what `outlog --help` shows. It fits a screen of 24 lines.
@@ -45,17 +43,6 @@ func overviewOf(ctx context.Context) overview {
 	return standaloneOverview
 }
 
-// mainSettings are the settings that a command's help shows as flags. It accepts the others too.
-var mainSettings = map[string][]string{
-	"run":       {"db", "webhook", "table", "from", "dir", "http", "token", "join", "hub", "log-level"},
-	"check":     {"db", "webhook", "table", "from", "dir"},
-	"send-test": {"db", "webhook", "dir", "notify", "heartbeat"},
-	"secret":    {"db", "dir"},
-	"config":    {"db", "dir"},
-	"doctor":    {"db", "dir", "token"},
-	"serve":     {"dir", "http", "token", "retention", "max-disk", "nats-url", "nats-listen", "log-level"},
-}
-
 // helpPrinter returns the printer for --help. Unless showAll is set, it shows only the main
 // commands and settings.
 func helpPrinter(ctx context.Context, showAll bool) kong.HelpPrinter {
@@ -66,8 +53,8 @@ func helpPrinter(ctx context.Context, showAll bool) kong.HelpPrinter {
 		}
 
 		hidden := 0
-		if !showAll {
-			hidden = hideMinorSettings(command)
+		if !showAll && !isCarried(ctx) {
+			hidden = carrierOf(ctx).Standalone.HideMinorSettings(command)
 		}
 		err := kong.DefaultHelpPrinter(options, parsed)
 		if err != nil {
@@ -79,27 +66,6 @@ func helpPrinter(ctx context.Context, showAll bool) kong.HelpPrinter {
 		}
 		return err
 	}
-}
-
-// hideMinorSettings hides the flags of the settings that are not in mainSettings, and returns
-// how many it has hidden.
-func hideMinorSettings(command *kong.Node) (n int) {
-	cmd, ok := command.Target.Addr().Interface().(settingsCommand)
-	if !ok {
-		return 0
-	}
-
-	for _, s := range cmd.services() {
-		for _, r := range settings.Rows(s) {
-			f := findFlag(command, r.Flag)
-			isMain := slices.Contains(mainSettings[command.Name], r.Flag)
-			if f != nil && !f.Hidden && !isMain {
-				f.Hidden = true
-				n++
-			}
-		}
-	}
-	return n
 }
 
 // printCommands lists the main commands, or all of them, each with the first sentence of its help.
@@ -126,7 +92,7 @@ func printCommands(ctx context.Context, w io.Writer, app *kong.Application, show
 				fmt.Fprintln(&text, group)
 			}
 			summary, _, _ := strings.Cut(command.Help, ". ")
-			fmt.Fprintf(&text, "  %-*s %s.\n", width, commandName(command), strings.TrimSuffix(summary, "."))
+			fmt.Fprintf(&text, "  %-*s %s.\n", width, CommandName(command), strings.TrimSuffix(summary, "."))
 		}
 	}
 

@@ -9,8 +9,8 @@ import (
 	"syscall"
 
 	"outlog/broker"
-	"outlog/internal/base/diskerr"
 	"outlog/internal/base/human"
+	"outlog/internal/base/platform"
 	"outlog/internal/cli/locate"
 	"outlog/internal/fleet"
 	"outlog/internal/health"
@@ -42,7 +42,7 @@ var errorHints = []struct {
 		"the rows wait in the application's table; free some space, raise max_disk, or see `outlog prune --help`",
 	},
 	{
-		errorIs(diskerr.ErrSyncFailed),
+		errorIs(platform.ErrSyncFailed),
 		"check the disk, which failed to write; committed events are available again after a restart, unless the power fails first",
 	},
 	{func(err error) bool { return errors.As(err, new(*service.ListenError)) }, "--http 127.0.0.1:0 picks a free port"},
@@ -77,21 +77,24 @@ func errorLine(ctx context.Context, err error) string {
 	return line
 }
 
-// withDirFlag adds --dir to each outlog command that text recommends, so that the user can
-// paste the command. It changes nothing if dir is the default, or is "" because `outlog run`
-// derives it from the application's file.
-func withDirFlag(text, dir string) string {
-	if dir == "" || dir == locate.DefaultDir() {
+// WithDirFlag adds --dir to each outlog command that text recommends, so that the user can
+// paste the command. It changes nothing if dir is "", which Program.HintDir returns for the default.
+func WithDirFlag(text, dir string) string {
+	if dir == "" {
 		return text
 	}
 	return human.AddDirFlag(text, dir)
 }
 
-// rewordedError changes the text of an error, and keeps its type for errors.As.
-type rewordedError struct {
-	error
-	reword func(string) string
+// AdviseIfLocked adds advice to the error that another process owns the data directory. It
+// returns any other error unchanged.
+func AdviseIfLocked(err error, advice string) error {
+	if owned, ok := errors.AsType[*platform.OwnedError](err); ok && !owned.OtherName {
+		// The error is not wrapped, so that callers further up do not replace this advice.
+		return fmt.Errorf("%s; %s", owned.Error(), advice)
+	}
+	return err
 }
 
-func (e *rewordedError) Error() string { return e.reword(e.error.Error()) }
-func (e *rewordedError) Unwrap() error { return e.error }
+// ErrorLine formats an error as a command of the program would.
+func (p Program) ErrorLine(ctx context.Context, err error) string { return errorLine(p.bind(ctx), err) }

@@ -10,12 +10,13 @@ import (
 	"strings"
 
 	"outlog/internal/base/human"
+	"outlog/internal/cli/terminal"
 	"outlog/internal/health"
 )
 
 type historyCmd struct {
-	dataDir
-	jsonFlag
+	DataDir
+	JSONFlag
 	Limit int `default:"100" placeholder:"N" help:"Number of latest entries to show, or 0 for all (${default})."`
 }
 
@@ -28,8 +29,8 @@ func (c *historyCmd) Validate() error {
 }
 
 // Run prints the latest incidents, starts, stops and actions of operators.
-func (c *historyCmd) Run(ctx context.Context, out output) error {
-	db, err := c.log().OpenReader(ctx)
+func (c *historyCmd) Run(ctx context.Context, out Output) error {
+	db, err := c.Log().OpenReader(ctx)
 	if err != nil {
 		return err
 	}
@@ -42,13 +43,13 @@ func (c *historyCmd) Run(ctx context.Context, out output) error {
 	}
 	if len(list) > limit {
 		list = list[1:]
-		defer out.note(c.hintDir(), "there are older entries; --limit 0 shows all")
+		defer out.Note(c.HintDir(), "there are older entries; --limit 0 shows all")
 	}
 	return writeList(out.Out, c.JSON, list, printHistory)
 }
 
 func printHistory(w io.Writer, list []health.HistoryEntry) error {
-	t := newList(w)
+	t := terminal.NewList(w)
 	fmt.Fprintln(t, "AT\tWHAT\tTARGET\tUSER\tDETAIL\tEVENT")
 	for _, entry := range list {
 		entry.Kind = displayAction(entry.Kind)

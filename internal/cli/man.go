@@ -19,15 +19,15 @@ type manCmd struct {
 }
 
 // Run writes the pages.
-func (c *manCmd) Run(ctx context.Context, out output) error {
-	app := newParser(ctx, newGrammar(commandFields(ctx)...), out, nil)
+func (c *manCmd) Run(ctx context.Context, out Output) error {
+	app := carrierOf(ctx).Parser(out)
 	if err := os.MkdirAll(c.Dir, 0o755); err != nil {
 		return err
 	}
 
 	pages := map[string]func(io.Writer){"outlog": func(w io.Writer) { writeManOverview(w, app.Model) }}
 	for _, leaf := range app.Model.Leaves(true) {
-		name := "outlog-" + strings.ReplaceAll(commandName(leaf), " ", "-")
+		name := "outlog-" + strings.ReplaceAll(CommandName(leaf), " ", "-")
 		pages[name] = func(w io.Writer) { writeManPage(w, leaf) }
 	}
 
@@ -37,7 +37,7 @@ func (c *manCmd) Run(ctx context.Context, out output) error {
 			return err
 		}
 		fmt.Fprintf(f, ".TH %s 1 \"\" \"outlog %s\"\n",
-			escapeRoff(strings.ToUpper(name)), escapeRoff(readVersions().Version))
+			escapeRoff(strings.ToUpper(name)), escapeRoff(ReadVersions().Version))
 		write(f)
 		if err := errors.Join(f.Sync(), f.Close()); err != nil {
 			return err
@@ -55,13 +55,13 @@ func writeManOverview(w io.Writer, app *kong.Application) {
 
 	fmt.Fprint(w, ".SH COMMANDS\n")
 	for _, leaf := range app.Leaves(true) {
-		fmt.Fprintf(w, ".TP\n.B %s\n%s\n", escapeRoff(commandName(leaf)), escapeRoff(leaf.Help))
+		fmt.Fprintf(w, ".TP\n.B %s\n%s\n", escapeRoff(CommandName(leaf)), escapeRoff(leaf.Help))
 	}
 	fmt.Fprint(w, ".SH EXIT STATUS\n0 for success, 1 for a failure, 2 for wrong usage.\n")
 }
 
 func writeManPage(w io.Writer, leaf *kong.Node) {
-	command := commandName(leaf)
+	command := CommandName(leaf)
 	fmt.Fprintf(w, ".SH NAME\noutlog\\-%s \\- %s\n",
 		escapeRoff(strings.ReplaceAll(command, " ", "-")), escapeRoff(strings.TrimSuffix(leaf.Help, ".")))
 	fmt.Fprintf(w, ".SH SYNOPSIS\n%s\n.SH OPTIONS\n",
@@ -81,7 +81,7 @@ func writeManPage(w io.Writer, leaf *kong.Node) {
 	}
 
 	fmt.Fprint(w, ".SH EXAMPLES\n.nf\n")
-	for _, line := range examples[command] {
+	for _, line := range Examples[command] {
 		fmt.Fprintln(w, escapeRoff(line))
 	}
 	fmt.Fprint(w, ".fi\n.SH SEE ALSO\n.BR outlog (1)\n")

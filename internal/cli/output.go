@@ -16,15 +16,15 @@ import (
 	"outlog/internal/cli/terminal"
 )
 
-// jsonFlag is the flag of all commands that can print JSON.
-type jsonFlag struct {
+// JSONFlag is the flag of all commands that can print JSON.
+type JSONFlag struct {
 	JSON bool `name:"json" help:"Print one line of JSON per document."`
 }
 
-// write prints a document as JSON if --json is set. Otherwise it calls printText.
-func (f jsonFlag) write(w io.Writer, document any, printText func(io.Writer) error) error {
+// Show prints a document as JSON if --json is set. Otherwise it calls printText.
+func (f JSONFlag) Show(w io.Writer, document any, printText func(io.Writer) error) error {
 	if f.JSON {
-		return writeJSON(w, document)
+		return terminal.WriteJSON(w, document)
 	}
 	return printText(w)
 }
@@ -51,32 +51,23 @@ func (b *stderrBuffer) printTo(w io.Writer) {
 // shouldBufferStderr reports whether the command has --json. Commands that run for minutes are
 // exempt, so that they still print their progress and their random seed.
 func shouldBufferStderr(command *kong.Context) bool {
-	flag := findFlag(command.Selected(), "json")
+	flag := FindFlag(command.Selected(), "json")
 	isLong := slices.Contains([]string{"demo", "torture", "bench"}, command.Selected().Name)
 	return flag != nil && flag.Target.Bool() && !isLong
 }
 
-// note prints a message for people on stderr. It adds --dir to the commands in the message.
-func (o output) note(dir, text string) {
-	fmt.Fprintln(o.Err, "outlog:", withDirFlag(text, dir))
+// Note prints a message for people on stderr. It adds --dir to the commands in the message.
+func (o Output) Note(dir, text string) {
+	fmt.Fprintln(o.Err, "outlog:", WithDirFlag(text, dir))
 }
 
-// writef prints a document as JSON if --json is set. Otherwise it prints the formatted text.
-func (f jsonFlag) writef(w io.Writer, document any, format string, args ...any) error {
-	return f.write(w, document, func(w io.Writer) error {
+// Showf prints a document as JSON if --json is set. Otherwise it prints the formatted text.
+func (f JSONFlag) Showf(w io.Writer, document any, format string, args ...any) error {
+	return f.Show(w, document, func(w io.Writer) error {
 		_, err := fmt.Fprintf(w, format, args...)
 		return err
 	})
 }
-
-// Output helpers of the commands.
-var (
-	writeJSON       = terminal.WriteJSON
-	newTable        = terminal.NewTable
-	newList         = terminal.NewList
-	newByteProgress = terminal.NewByteProgress
-	newSpinner      = terminal.NewSpinner
-)
 
 // formatTimeMillis formats a time in UTC, with milliseconds.
 func formatTimeMillis(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000Z") }
@@ -89,13 +80,13 @@ func formatSeconds(seconds float64) string {
 	return human.Duration(time.Duration(seconds * float64(time.Second)))
 }
 
-// formatAggregate returns TYPE/ID, with unprintable characters escaped.
-func formatAggregate(aggregateType, id string) string {
+// FormatAggregate returns TYPE/ID, with unprintable characters escaped.
+func FormatAggregate(aggregateType, id string) string {
 	return human.Printable(aggregateType) + "/" + human.Printable(id)
 }
 
-// nonNil returns a copy of a list that JSON encodes as [], and not as null, if it is empty.
-func nonNil[T any](list []T) []T { return append([]T{}, list...) }
+// NonNil returns a copy of a list that JSON encodes as [], and not as null, if it is empty.
+func NonNil[T any](list []T) []T { return append([]T{}, list...) }
 
 // formatRate formats a number per second, with decimals only if it is below 10.
 func formatRate(rate float64) string {
@@ -112,7 +103,7 @@ func writeList[T any](w io.Writer, asJSON bool, documents []T, printText func(io
 		return printText(w, documents)
 	}
 	for _, d := range documents {
-		if err := writeJSON(w, d); err != nil {
+		if err := terminal.WriteJSON(w, d); err != nil {
 			return err
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/cli/schemadiff"
+	"outlog/internal/cli/terminal"
 )
 
 type schemaCmd struct {
@@ -15,7 +16,7 @@ type schemaCmd struct {
 }
 
 type schemaCheckCmd struct {
-	jsonFlag
+	JSONFlag
 	Old string `arg:"" help:"File with the JSON Schema of the old version."`
 	New string `arg:"" help:"File with the JSON Schema of the new version."`
 
@@ -53,7 +54,7 @@ type schemaReport struct {
 }
 
 // Run prints the differences and fails when one is breaking.
-func (c *schemaCheckCmd) Run(out output) error {
+func (c *schemaCheckCmd) Run(out Output) error {
 	r := schemaReport{Changes: []schemadiff.Change{}}
 	for _, change := range schemadiff.Compare(c.old, c.new) {
 		r.Changes = append(r.Changes, change)
@@ -63,7 +64,7 @@ func (c *schemaCheckCmd) Run(out output) error {
 	}
 	r.Compatible = r.Breaking == 0
 
-	err := c.write(out.Out, r, r.print)
+	err := c.Show(out.Out, r, r.print)
 	if err != nil {
 		return err
 	}
@@ -74,7 +75,7 @@ func (c *schemaCheckCmd) Run(out output) error {
 }
 
 func (r schemaReport) print(w io.Writer) error {
-	t := newTable(w)
+	t := terminal.NewTable(w)
 	verdict := "compatible: the new schema accepts every payload that the old one accepts"
 	for _, c := range r.Changes {
 		kind := "ok"

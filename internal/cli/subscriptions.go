@@ -7,6 +7,7 @@ import (
 	"io"
 
 	"outlog/internal/base/human"
+	"outlog/internal/cli/terminal"
 	"outlog/internal/fleet/subscription"
 	"outlog/internal/health"
 	"outlog/store"
@@ -18,21 +19,21 @@ type subscriptionsCmd struct {
 }
 
 type subscriptionsAcceptCmd struct {
-	dataDir
-	jsonFlag
+	DataDir
+	JSONFlag
 	Name     string `arg:"" help:"Name of the source."`
 	Sequence uint64 `placeholder:"N" help:"Continue at this sequence of the source's stream, instead of at the first unread message."`
 }
 
 // Run lets a subscription continue that waits for an operator's decision.
-func (c *subscriptionsAcceptCmd) Run(ctx context.Context, out output) error {
-	db, err := c.log().OpenWriter(ctx)
+func (c *subscriptionsAcceptCmd) Run(ctx context.Context, out Output) error {
+	db, err := c.Log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
 
-	ctx = withCurrentUser(ctx)
+	ctx = WithCurrentUser(ctx)
 	var accepted subscription.Accepted
 	err = db.Update(ctx, func(tx *store.Tx) (err error) {
 		accepted, err = subscription.Accept(ctx, tx, c.Name, c.Sequence)
@@ -42,28 +43,28 @@ func (c *subscriptionsAcceptCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 
-	out.note(c.hintDir(), "earlier history may arrive: this service handles each event on the stream that it has never read, however old")
+	out.Note(c.HintDir(), "earlier history may arrive: this service handles each event on the stream that it has never read, however old")
 	if c.isKnownToBeStopped() {
-		out.note(c.hintDir(), "the service is not running, so this takes effect at its next start")
+		out.Note(c.HintDir(), "the service is not running, so this takes effect at its next start")
 	}
-	return c.writef(out.Out, accepted, "subscription %s: %s\n", c.Name, accepted)
+	return c.Showf(out.Out, accepted, "subscription %s: %s\n", c.Name, accepted)
 }
 
 type subscriptionsRemoveCmd struct {
-	dataDir
-	jsonFlag
+	DataDir
+	JSONFlag
 	Name string `arg:"" help:"Name of the source."`
 }
 
 // Run deletes the cursor of a former source, and the ids that were read from it.
-func (c *subscriptionsRemoveCmd) Run(ctx context.Context, out output) error {
-	db, err := c.log().OpenWriter(ctx)
+func (c *subscriptionsRemoveCmd) Run(ctx context.Context, out Output) error {
+	db, err := c.Log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
 
-	ctx = withCurrentUser(ctx)
+	ctx = WithCurrentUser(ctx)
 	if err := db.Update(ctx, func(tx *store.Tx) error { return subscription.Remove(ctx, tx, c.Name) }); err != nil {
 		return err
 	}
@@ -72,7 +73,7 @@ func (c *subscriptionsRemoveCmd) Run(ctx context.Context, out output) error {
 	}
 
 	document := map[string]string{"removed": c.Name}
-	return c.writef(out.Out, document, "removed subscription %s; its events stay in the log, "+
+	return c.Showf(out.Out, document, "removed subscription %s; its events stay in the log, "+
 		"but a new subscription to it would repeat those that were pruned here\n", c.Name)
 }
 
@@ -83,7 +84,7 @@ func (d *statusDocument) printSources(w io.Writer) error {
 	}
 
 	var omissions string
-	t := newList(w)
+	t := terminal.NewList(w)
 	fmt.Fprintln(t, "SOURCE\tSTATE\tBEHIND\tLAST CONTACT\tSEQUENCE\tLOG\tSERVER")
 	for _, r := range d.SourceRows() {
 		contact := "never"
@@ -91,7 +92,7 @@ func (d *statusDocument) printSources(w io.Writer) error {
 			contact = human.Duration(max(0, d.At.Sub(*r.LastContact))) + " ago"
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%d\t%s\t%s%s\n", r.Name, r.Label(), r.LagText(), contact, r.Sequence,
-			cmp.Or(human.Printable(r.LogID), "-"), human.Printable(r.Server), alarmIf(r.Level != health.OK))
+			cmp.Or(human.Printable(r.LogID), "-"), human.Printable(r.Server), AlarmIf(r.Level != health.OK))
 
 		for _, line := range r.Omissions() {
 			omissions += r.Name + ": " + line + "\n"

@@ -20,14 +20,14 @@ import (
 
 // reportUsageError prints how the command is used, followed by the mistake. If the user has given
 // no command, or one for which there is no suggestion, it lists the main commands.
-func reportUsageError(ctx context.Context, parser *kong.Kong, err error, out output) int {
+func reportUsageError(ctx context.Context, parser *kong.Kong, err error, out Output) int {
 	mistake := explainUsageError(ctx, err)
 
 	parser.Stdout = out.Err
 	if parseErr, ok := errors.AsType[*kong.ParseError](err); ok {
 		if len(parseErr.Context.Args) == 0 {
 			_ = printCommands(ctx, out.Err, parser.Model, false)
-			return exitUsage
+			return ExitUsage
 		}
 		if parseErr.Context.Selected() == nil && mistake.advice == "" {
 			_ = printCommands(ctx, out.Err, parser.Model, false)
@@ -37,7 +37,7 @@ func reportUsageError(ctx context.Context, parser *kong.Kong, err error, out out
 	}
 
 	fmt.Fprintf(out.Err, "\noutlog: %s\n", mistake)
-	return exitUsage
+	return ExitUsage
 }
 
 // usageMistake says what is wrong with a command line, and what to do if that is known.
@@ -77,10 +77,14 @@ func explainUsageError(ctx context.Context, err error) usageMistake {
 	}
 
 	if word, ok := strings.CutPrefix(problem, "unexpected argument "); ok {
+		if word == "check" && lacksCommand(ctx, word) {
+			return usageMistake{"this program does not have the command check",
+				"only a command.Program can rehearse its start, and `outlog doctor` examines the log"}
+		}
 		if lacksCommand(ctx, word) {
 			return usageMistake{"this program does not have the command " + word, "use the separate outlog binary"}
 		}
-		advice := suggest.Advice(word, suggestableCommands(parsed.Model.Node), commandSynonyms)
+		advice := suggest.Advice(word, suggestableCommands(parsed.Model.Node), CommandSynonyms)
 		return usageMistake{"unknown command " + word, advice}
 	}
 	if strings.HasPrefix(problem, "unknown flag ") && len(parsed.Args) > 1 {
@@ -92,7 +96,7 @@ func explainUsageError(ctx context.Context, err error) usageMistake {
 // adviceWithinCommand returns advice for a mistake that follows a valid command, or "".
 func adviceWithinCommand(parsed *kong.Context, problem string) string {
 	command := parsed.Selected()
-	hint := firstHint(commandHints, commandName(command)+": "+problem)
+	hint := firstHint(commandHints, CommandName(command)+": "+problem)
 
 	if flag, ok := strings.CutPrefix(problem, "unknown flag "); ok {
 		return cmp.Or(suggest.Advice(flag, flagNames(command), flagSynonyms), hint)
@@ -116,7 +120,7 @@ func adviceWithinCommand(parsed *kong.Context, problem string) string {
 func suggestableCommands(parent *kong.Node) (names []string) {
 	for _, command := range parent.Children {
 		isHidden := parent.Hidden || command.Hidden
-		if !isHidden && !slices.Contains(destructiveCommands, commandName(command)) {
+		if !isHidden && !slices.Contains(DestructiveCommands, CommandName(command)) {
 			names = append(names, command.Name)
 		}
 	}
@@ -186,3 +190,6 @@ var commandHints = []usageHint{
 		"select the events of one response with --fingerprint; see `outlog deliveries --help`",
 	},
 }
+
+// UsageAdvice returns what to do about a problem that the parser could have reported for any command, or "".
+func UsageAdvice(problem string) string { return firstHint(usageHints, problem) }

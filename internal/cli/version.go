@@ -10,10 +10,11 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/base/platform"
+	"outlog/internal/cli/terminal"
 )
 
 type versionCmd struct {
-	jsonFlag
+	JSONFlag
 }
 
 // versions is the output of version.
@@ -26,13 +27,13 @@ type versions struct {
 }
 
 // Run prints the versions.
-func (c *versionCmd) Run(out output) error {
-	v := readVersions()
+func (c *versionCmd) Run(out Output) error {
+	v := ReadVersions()
 	if c.JSON {
-		return writeJSON(out.Out, v)
+		return terminal.WriteJSON(out.Out, v)
 	}
 
-	t := newTable(out.Out)
+	t := terminal.NewTable(out.Out)
 	fmt.Fprintf(t, "outlog\t%s\n", v.Version)
 	if v.Revision != "" {
 		fmt.Fprintf(t, "revision\t%s\n", v.Revision)
@@ -43,7 +44,7 @@ func (c *versionCmd) Run(out output) error {
 	return t.Flush()
 }
 
-func readVersions() versions {
+func ReadVersions() versions {
 	v := versions{
 		Version:    release,
 		Go:         runtime.Version(),

@@ -7,7 +7,6 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
-	"outlog/internal/base/diskerr"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/sqlcode"
 	"outlog/store"
@@ -44,7 +43,7 @@ var (
 // ClassifyError returns the kind of a database error, and what to do about it. The kind is nil if
 // the error does not come from the database.
 func ClassifyError(err error) (kind *Kind, advice string) {
-	_, isBeforeMigration := errors.AsType[diskerr.MigrationSpaceError](err)
+	_, isBeforeMigration := errors.AsType[platform.MigrationSpaceError](err)
 	switch {
 	case isBeforeMigration:
 		return DiskFull, "free space outside the data directory, or remove old events with the previous version's `outlog prune`"

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/base/expiry"
 	"outlog/internal/base/observe"
 	"outlog/internal/base/private"
 	"outlog/internal/dev/testkit"
@@ -315,9 +316,11 @@ func TestKindsSurviveJSON(t *testing.T) {
 
 func TestRenewalOverdue(t *testing.T) {
 	const day = 24 * time.Hour
-	overdue := func(life, left time.Duration) bool { return IsRenewalOverdue(now.Add(left-life), now.Add(left), now) }
+	overdue := func(life, left time.Duration) bool {
+		return expiry.IsRenewalOverdue(now.Add(left-life), now.Add(left), now)
+	}
 	require.Equal(t, []bool{false, true, false, true, true}, []bool{overdue(365*day, 8*day), overdue(365*day, 6*day), overdue(day, 3*time.Hour), overdue(day, 2*time.Hour), overdue(day, -day)})
-	require.True(t, IsRenewalOverdue(time.Time{}, now.Add(6*day), now))
+	require.True(t, expiry.IsRenewalOverdue(time.Time{}, now.Add(6*day), now))
 }
 
 func TestStoppedTargetHasNoNextAttempt(t *testing.T) {

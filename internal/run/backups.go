@@ -12,10 +12,9 @@ import (
 	"time"
 	"weak"
 
-	"outlog/internal/base/datadir"
-	"outlog/internal/base/platform"
+	"outlog/internal/admin/intakestate"
 	"outlog/internal/base/retry"
-	"outlog/internal/deliver/webhook"
+	"outlog/internal/cli/locate"
 	"outlog/internal/maintenance/backups"
 	"outlog/internal/run/appfile"
 	"outlog/internal/run/intake"
@@ -45,27 +44,11 @@ func (c *Config) checkBackups() error {
 	return c.Errorf(backupKeys[refusal.Field], "%s", refusal.Reason)
 }
 
-// FilesForBackup returns the files of a data directory that a backup has besides the log: the generated secrets, the
-// settings of the last start, and the times from which new targets catch up after a rolling deployment.
-func FilesForBackup(dir string) ([]string, error) {
-	paths, err := webhook.SecretFiles(dir)
-	if err != nil {
-		return nil, err
-	}
-
-	for _, path := range []string{datadir.StartRecord.In(dir), overlapPath(dir)} {
-		if platform.Exists(path) {
-			paths = append(paths, path)
-		}
-	}
-	return paths, nil
-}
-
 // backupService returns what the node's backups have besides the log.
 func (r *Runner) backupService() *backups.Service {
 	return &backups.Service{
 		AppFiles:   r.appFilesForBackup,
-		SmallFiles: func() ([]string, error) { return FilesForBackup(r.currentConfig().Dir) },
+		SmallFiles: func() ([]string, error) { return locate.FilesForBackup(r.currentConfig().Dir) },
 		Checks:     []store.Check{intake.Check},
 	}
 }
@@ -113,7 +96,7 @@ func (c *Config) appFiles(
 		files = append(files, backups.AppFile{
 			Path:   path,
 			Tenant: tenant,
-			Table:  cmp.Or(c.Table, appfile.DefaultTable),
+			Table:  cmp.Or(c.Table, intakestate.DefaultTable),
 			CopyTo: func(ctx context.Context, to string) error { return copyFile(ctx, path, to) },
 		})
 	}

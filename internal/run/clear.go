@@ -2,12 +2,11 @@ package run
 
 import (
 	"os"
-	"path/filepath"
 	"runtime"
 
 	"outlog/internal/base/datadir"
 	"outlog/internal/base/platform"
-	"outlog/node"
+	"outlog/internal/cli/locate"
 )
 
 // DeleteLog deletes a log's database, its stream, and the files that refer to its events. The
@@ -20,21 +19,6 @@ func DeleteLog(lock *platform.Lock, database, stream string) error {
 
 	sqliteFiles := []string{database, database + "-wal", database + "-shm"}
 	return deleteFiles(database, stream, sqliteFiles, datadir.DatabaseFile, datadir.History)
-}
-
-// FilesAboutLog returns the paths next to a log that describe its state, and would mislead another log in its place.
-// Some of them may not exist.
-func FilesAboutLog(database, stream string) ([]string, error) {
-	return datadir.Paths(database, dataDirOf(database, stream), datadir.Events, datadir.DatabaseFile, datadir.History)
-}
-
-// dataDirOf returns the data directory of a log, or "" if its database has another name than in a data directory.
-func dataDirOf(database, stream string) string {
-	dir := filepath.Dir(stream)
-	if realPath(node.DatabasePath(dir)) != realPath(database) {
-		return ""
-	}
-	return dir
 }
 
 // deleteDerivedFiles deletes the files that would mislead a new log.
@@ -51,7 +35,7 @@ func deleteDerivedFiles(lock *platform.Lock, database, stream string) error {
 
 // deleteFiles deletes some paths, and then a log's files of some scopes.
 func deleteFiles(database, stream string, first []string, scopes ...datadir.Scope) error {
-	paths, err := datadir.Paths(database, dataDirOf(database, stream), scopes...)
+	paths, err := datadir.Paths(database, locate.DataDirOf(database, stream), scopes...)
 	if err != nil {
 		return err
 	}

@@ -120,7 +120,7 @@ const (
 // Runner must be closed. HandleExit returns:
 //
 //   - ErrStartAgain, if the service stopped for a recovery, or the guard has recovered the log;
-//   - a *DamagedError, if the log is damaged and was not replaced;
+//   - a *damage.LogError, if the log is damaged and was not replaced;
 //   - err, if the log is not damaged.
 func (g *DamageGuard) HandleExit(ctx context.Context, config *Config, log *slog.Logger, err error) error {
 	if errors.Is(err, errStopForRecovery) {
@@ -248,7 +248,7 @@ func isStopForRecovery(err error) bool {
 	return errors.Is(err, errStopForRecovery) || errors.Is(err, errStopForCommand)
 }
 
-// confirmedDamage returns a *DamagedError if the node has confirmed that its log is damaged.
+// confirmedDamage returns a *damage.LogError if the node has confirmed that its log is damaged.
 func (r *Runner) confirmedDamage() error {
 	marker := damage.ReadMarker(r.node.Store().Path())
 	if marker == nil || !marker.Confirmed {

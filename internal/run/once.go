@@ -11,6 +11,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/admin/capturestate"
+	"outlog/internal/admin/intakestate"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
@@ -313,7 +314,7 @@ func (r *Runner) liveStatus(name string) consumer.Status {
 
 // summarize counts what this run has done, and what is left.
 func (r *Runner) summarize(ctx context.Context) (summary Summary, err error) {
-	held, err := intake.CountHeld(ctx, r.node.Store())
+	held, err := intakestate.CountHeld(ctx, r.node.Store())
 	if err != nil {
 		return summary, err
 	}

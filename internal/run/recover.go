@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -147,22 +146,13 @@ func ReleasesOnRequest(dir string) bool {
 	return record.HasChild
 }
 
-// DamagedError says that a log is damaged.
-type DamagedError struct {
-	Database string
-	Cause    error // It matches sqlcode.ErrDamaged.
-}
-
-func (e *DamagedError) Error() string { return fmt.Sprintf("%s is damaged: %v", e.Database, e.Cause) }
-func (e *DamagedError) Unwrap() error { return e.Cause }
-
 func newDamagedError(dir string, cause error) error {
-	return &DamagedError{node.DatabasePath(dir), cause}
+	return &damage.LogError{Database: node.DatabasePath(dir), Cause: cause}
 }
 
 // ClassifyOpenError refines an error from opening the log in a directory. If `outlog run` has used
 // the directory, a file that is empty or not recognized as a log must be damaged, so the result is
-// a *DamagedError. Any other error is returned unchanged.
+// a *damage.LogError. Any other error is returned unchanged.
 func ClassifyOpenError(dir string, err error) error {
 	if !HasRunIn(dir) {
 		return err

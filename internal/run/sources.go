@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"outlog/internal/base/damage"
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/run/appfile"
@@ -25,7 +26,7 @@ import (
 func defaultDataDir(databases []string) (string, error) {
 	var dirsWithLog []string
 	for _, path := range databases {
-		dir := appfile.Dir(platform.Absolute(path))
+		dir := platform.DataDirOf(platform.Absolute(path))
 		if platform.Exists(node.DatabasePath(dir)) && !slices.Contains(dirsWithLog, dir) {
 			dirsWithLog = append(dirsWithLog, dir)
 		}
@@ -35,7 +36,7 @@ func defaultDataDir(databases []string) (string, error) {
 	case 0:
 		// This must be the same string that the loop finds once the log exists, because a reload
 		// compares the two.
-		return appfile.Dir(platform.Absolute(databases[0])), nil
+		return platform.DataDirOf(platform.Absolute(databases[0])), nil
 	case 1:
 		return dirsWithLog[0], nil
 	}
@@ -53,13 +54,13 @@ func (c *Config) warnOfSymlinks() {
 	isFirstStart := !platform.Exists(node.DatabasePath(c.Dir))
 
 	for _, path := range c.Files() {
-		dirNextToRealFile := realPath(realPath(path) + appfile.DirSuffix)
+		dirNextToRealFile := realPath(realPath(path) + datadir.DirSuffix)
 		if dir != dirNextToRealFile {
 			continue
 		}
 
 		// A link to the file does no harm if the directory next to that link also leads to dir.
-		dirNextToLink := realPath(path + appfile.DirSuffix)
+		dirNextToLink := realPath(path + datadir.DirSuffix)
 		for _, link := range symlinksInPath(path) {
 			dependsOnFileLink := link == path && dir != dirNextToLink
 			if isFirstStart || dependsOnFileLink {

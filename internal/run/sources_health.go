@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/admin/intakestate"
 	"outlog/internal/base/human"
 	"outlog/internal/engine/parked"
 	"outlog/internal/health"
@@ -36,7 +37,7 @@ func (r *Runner) reportSources(ctx context.Context, report *health.Report) error
 
 	config := r.currentConfig()
 	db := r.node.Store()
-	heldByFile, err := intake.CountHeld(ctx, db)
+	heldByFile, err := intakestate.CountHeld(ctx, db)
 	if err != nil {
 		return err
 	}
@@ -105,7 +106,7 @@ type sourceHealth struct {
 	intake.Status
 	stage         string
 	stepStartedAt *time.Time // nil unless a step of the import is running
-	heldRows      intake.HeldCount
+	heldRows      intakestate.HeldCount
 	progress      intake.Progress
 	isClaimed     bool // by another data directory
 }

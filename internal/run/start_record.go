@@ -16,7 +16,6 @@ import (
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/timers"
-	"outlog/internal/run/appfile"
 	"outlog/internal/run/settings"
 	"outlog/node"
 	"outlog/store"
@@ -196,7 +195,7 @@ func (c *Config) warnOfFormerLogs() {
 // that log is still needed.
 func (c *Config) RefuseAbandonedLog(ctx context.Context) error {
 	isDefaultDir := slices.ContainsFunc(c.Files(), func(file string) bool {
-		return realPath(c.Dir) == realPath(appfile.Dir(platform.Absolute(file)))
+		return realPath(c.Dir) == realPath(platform.DataDirOf(platform.Absolute(file)))
 	})
 	if !isDefaultDir { // The user or a test helper has chosen it.
 		return nil
@@ -205,7 +204,7 @@ func (c *Config) RefuseAbandonedLog(ctx context.Context) error {
 	// A variable may name a new file for each run. After a rename, even a finished log knows which rows were sent.
 	isFromVariable := c.HasVariable("database")
 	for _, dir := range c.formerLogs() {
-		file, wasDefault := strings.CutSuffix(dir, appfile.DirSuffix)
+		file, wasDefault := strings.CutSuffix(dir, datadir.DirSuffix)
 		if !wasDefault || platform.Exists(file) {
 			continue
 		}

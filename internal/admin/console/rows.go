@@ -4,13 +4,13 @@ import (
 	"net/http"
 
 	"outlog/internal/admin"
+	"outlog/internal/admin/intakestate"
 	"outlog/internal/engine/parked"
-	"outlog/internal/run/intake"
 )
 
 // rowsPage lists the application's rows that cannot become events.
 type rowsPage struct {
-	Rows  []intake.HeldRow
+	Rows  []intakestate.HeldRow
 	Total int
 }
 

@@ -103,3 +103,6 @@ func UpgradeCopies(database string) []string {
 	paths, _ := Expand(UpgradeCopy.Of(database))
 	return paths
 }
+
+// DirSuffix is appended to an application's file name to name its default data directory.
+const DirSuffix = ".outlog"

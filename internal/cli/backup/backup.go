@@ -14,8 +14,8 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/laststart"
 	"outlog/internal/base/platform"
+	"outlog/internal/cli/locate"
 	"outlog/internal/maintenance/backups"
-	"outlog/internal/run"
 	"outlog/node"
 	"outlog/store"
 )
@@ -310,7 +310,7 @@ func copyDatabase(ctx context.Context, db *store.Engine, path string, progress f
 
 // copySmallFiles copies the files next to a log that belong in its backup.
 func copySmallFiles(database, to string) error {
-	paths, err := run.FilesForBackup(filepath.Dir(database))
+	paths, err := locate.FilesForBackup(filepath.Dir(database))
 	if err != nil {
 		return err
 	}

@@ -20,8 +20,8 @@ func (r Request) examineBackups(ctx context.Context, db *store.Engine, snapshot 
 		return nil, err
 	}
 
-	if r.Config.Backups.Dir == "" {
-		hasReplica := r.Config.Replica.URL != "" || hasLitestreamTable
+	if r.Options.Backups.Dir == "" {
+		hasReplica := r.Options.Replica.URL != "" || hasLitestreamTable
 		if hasReplica || snapshot.Program.IsExample() { // The example has no such settings.
 			return nil, nil
 		}

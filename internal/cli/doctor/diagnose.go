@@ -72,7 +72,7 @@ func diagnoseDisk(snapshot *status.Document, forecast admin.Forecast) (findings 
 	add := func(kind *health.Kind, detail, advice string) {
 		findings = append(findings, kind.Reason(health.DiskStage, detail, advice))
 	}
-	log := locate.Log(snapshot.Dir)
+	log := locate.Log{Path: snapshot.Dir}
 
 	if snapshot.Bytes.WAL > largeWALBytes {
 		detail := "the write-ahead log has " + human.Size(snapshot.Bytes.WAL)

@@ -12,7 +12,7 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/cli/locate"
 	"outlog/internal/health"
-	"outlog/internal/run/settings"
+	"outlog/node"
 	"outlog/store"
 )
 
@@ -30,8 +30,7 @@ const directoryComponent = "directory"
 
 // probeDirectories tries a write in each existing directory that the service writes to, and
 // identifies its file system.
-func probeDirectories(config *settings.Config) (dirs []Directory) {
-	log := locate.Log(config.Dir)
+func probeDirectories(log locate.Log, config node.Options) (dirs []Directory) {
 	paths := []string{log.Folder()}
 	if config.NATS.URL == "" && !config.NoBroker {
 		paths = append(paths, log.Stream())

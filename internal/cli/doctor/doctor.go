@@ -9,32 +9,36 @@ import (
 	"io/fs"
 	"os"
 	"slices"
-	"strings"
 
 	"outlog/internal/admin"
-	"outlog/internal/admin/serviceclient"
 	"outlog/internal/cli/locate"
 	"outlog/internal/cli/program"
+	"outlog/internal/cli/sidecar"
 	"outlog/internal/cli/status"
 	"outlog/internal/fleet"
 	"outlog/internal/health"
 	"outlog/internal/maintenance/retention"
-	"outlog/internal/run"
-	"outlog/internal/run/check"
-	"outlog/internal/run/settings"
 	"outlog/internal/service"
+	"outlog/node"
 	"outlog/store"
 )
 
 // Request says what to examine.
 type Request struct {
-	Config           *settings.Config
-	ConfigError      error           // The error from loading the settings, or nil.
-	IgnoredVariables error           // It lists the OpenTelemetry variables that are ignored, or is nil.
-	Example          *service.Plugin // The built-in application, to which the log may belong.
-}
+	Log     locate.Log
+	Token   string          // The token for the HTTP server of the log's service.
+	Example *service.Plugin // The built-in application, to which the log may belong.
 
-func (r Request) log() locate.Log { return locate.Log(r.Config.Dir) }
+	// Options are those of the settings. Unless IsRun is set, the record of the last start fills in the unset ones.
+	Options  node.Options
+	Settings *sidecar.Settings // nil in a Go program's binary
+	IsRun    bool              // The settings of an `outlog run` were found.
+
+	// These findings come from the settings. FindingsIfStopped are those that a running service reports itself, and
+	// ExamineFilters may be nil.
+	Findings, FindingsIfStopped []health.Reason
+	ExamineFilters              func(context.Context, *store.Engine) ([]health.Reason, error)
+}
 
 // Report is the result of Examine.
 type Report struct {
@@ -53,13 +57,13 @@ func Examine(ctx context.Context, req Request) (Report, error) {
 	report := Report{Findings: []health.Reason{}, Words: program.Embedding().Words}
 	owner := req.readLogOwner(ctx)
 	if !owner.isUsersProgram { // A Go program reads neither outlog's settings nor its variables.
-		report.Findings = req.examineSettings()
+		report.Findings = append(report.Findings, req.Findings...)
 	}
 
 	if owner.options != nil {
-		adoptOptions(req.Config, *owner.options)
+		adoptOptions(&req.Options, *owner.options)
 	}
-	report.Guarantee, _ = req.Config.Guarantee()
+	report.Guarantee, _ = req.Options.Guarantee()
 	if owner.isUsersProgram && owner.options == nil {
 		report.Guarantee = unknownGuarantee
 	}
@@ -72,12 +76,12 @@ func Examine(ctx context.Context, req Request) (Report, error) {
 	} else if err := req.examineLog(ctx, &report); err != nil {
 		findings := req.explainUnreadable(err)
 		if len(findings) == 0 {
-			return report, errors.Join(req.ConfigError, err)
+			return report, err
 		}
 		report.Findings = append(report.Findings, findings...)
 	}
 
-	report.Directories = probeDirectories(req.Config)
+	report.Directories = probeDirectories(req.Log, req.Options)
 	report.Findings = append(report.Findings, diagnoseDirectories(report.Directories)...)
 	report.Healthy = health.WorstLevel(report.Findings) == health.OK
 	return report, nil
@@ -86,7 +90,7 @@ func Examine(ctx context.Context, req Request) (Report, error) {
 // explainUnreadable returns the findings for a log that could not be examined, or none if the cause
 // is unknown.
 func (r Request) explainUnreadable(err error) (findings []health.Reason) {
-	if waiting := run.WhyWaiting(r.Config.Dir); waiting != nil && waiting.Level() == health.Critical {
+	if waiting := r.Log.WhyWaiting(); waiting != nil && waiting.Level() == health.Critical {
 		findings = append(findings, *waiting)
 	}
 	if kind, advice := health.ClassifyError(err); kind != nil {
@@ -97,81 +101,27 @@ func (r Request) explainUnreadable(err error) (findings []health.Reason) {
 
 // isUnstartedSite reports whether the settings describe a site of a fleet that has no log yet.
 func (r Request) isUnstartedSite() bool {
-	if run.WhyWaiting(r.Config.Dir) != nil {
+	if r.Log.WhyWaiting() != nil {
 		return false
 	}
 
-	isSite := r.Config.Site != "" || r.Config.Join != ""
-	_, err := os.Stat(r.log().Database())
+	isSite := r.Options.Site != "" || r.Options.Join != ""
+	_, err := os.Stat(r.Log.Database())
 	return isSite && errors.Is(err, fs.ErrNotExist)
-}
-
-// examineSettings turns the errors and warnings of the settings into findings.
-func (r Request) examineSettings() []health.Reason {
-	findings := []health.Reason{}
-	if r.ConfigError != nil {
-		kind := health.SettingsRefused
-		advice := "`outlog config` shows where each setting comes from"
-
-		// A running service may have access to variables and files that this command lacks.
-		isRunning := serviceclient.IsRunning(r.log().Database())
-		errs := settings.Errors(r.ConfigError)
-		hasOtherError := slices.ContainsFunc(errs, func(e *settings.Error) bool { return !e.Unavailable })
-		onlyLacksAccess := len(errs) > 0 && !hasOtherError
-		if isRunning && onlyLacksAccess {
-			kind = health.SettingSuspicious
-			advice = "ignore this if the service has its own variables, working directory or user; " +
-				"otherwise its next start fails"
-		}
-		findings = append(findings, kind.Reason(health.SettingsStage, oneLine(r.ConfigError), advice))
-	}
-
-	findings = append(findings, warningsToFindings(r.Config.Warnings)...)
-	if r.IgnoredVariables != nil {
-		findings = append(findings, health.VariableIgnored.Reason(health.SettingsStage, oneLine(r.IgnoredVariables),
-			"if it is meant for other programs, leave it; else see docs/reference/metrics.md, Tracing"))
-	}
-	return findings
-}
-
-// examinePattern reports a glob in `database` whose folder is missing. It is only needed if the
-// service is not running, because a running service reports that itself.
-func (r Request) examinePattern() []health.Reason {
-	config := r.Config
-	if config.Pattern == nil {
-		return nil
-	}
-
-	if err := config.Pattern.CheckFolder(); err != nil {
-		stage := health.Stage(health.SourceStage, config.Redact(config.Pattern.String()))
-		return []health.Reason{health.FileUnreadable.Reason(stage, config.Redact(err.Error()),
-			"create it, or correct database in the configuration")}
-	}
-	return nil
-}
-
-func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }
-
-func warningsToFindings(warnings []string) (findings []health.Reason) {
-	for _, warning := range warnings {
-		findings = append(findings, health.SettingSuspicious.Reason(health.SettingsStage, warning,
-			"change the setting if this is not what you meant"))
-	}
-	return findings
 }
 
 // examineLog adds the findings from the log, and from its node if that is running.
 func (r Request) examineLog(ctx context.Context, report *Report) error {
-	db, err := r.log().OpenReader(ctx)
+	db, err := r.Log.OpenReader(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
 
 	snapshot, err := status.Read(ctx, db, status.Request{
-		Log:     r.log(),
-		Token:   r.Config.Access.Token,
-		Config:  &run.Config{Config: r.Config},
+		Log:     r.Log,
+		Token:   r.Token,
+		Config:  r.Settings,
 		Example: r.Example,
 	})
 	if err != nil {
@@ -182,21 +132,17 @@ func (r Request) examineLog(ctx context.Context, report *Report) error {
 	if snapshot.Running != nil {
 		report.Guarantee = snapshot.Running.Guarantee // The node may have been started with other settings.
 	} else {
-		report.Findings = append(report.Findings, r.examinePattern()...)
+		report.Findings = append(report.Findings, r.FindingsIfStopped...)
 	}
 
 	if err := r.addForecast(ctx, db, &snapshot, report); err != nil {
 		return err
 	}
 
-	filterWarnings, err := check.FilterWarnings(ctx, db, r.Config.Targets)
+	filterFindings, err := r.newFilterFindings(ctx, db, snapshot.Health)
 	if err != nil {
 		return err
 	}
-	// Drop the warnings that the running service already reports.
-	filterWarnings = slices.DeleteFunc(filterWarnings, func(warning string) bool {
-		return slices.ContainsFunc(snapshot.Health, func(r health.Reason) bool { return r.Detail == warning })
-	})
 
 	startAdvice, err := snapshot.Program.StartAdvice(ctx, db)
 	if err != nil {
@@ -204,9 +150,9 @@ func (r Request) examineLog(ctx context.Context, report *Report) error {
 	}
 	report.Findings = slices.Concat(
 		report.Findings,
-		warningsToFindings(filterWarnings),
+		filterFindings,
 		diagnose(&snapshot, report.Forecast, startAdvice),
-		snapshot.RateAdvice(r.Config.Targets),
+		snapshot.RateAdvice(r.Settings),
 	)
 
 	backupFindings, err := r.examineBackups(ctx, db, &snapshot)
@@ -215,11 +161,23 @@ func (r Request) examineLog(ctx context.Context, report *Report) error {
 	}
 	report.Findings = append(report.Findings, backupFindings...)
 
-	checker := logChecker{db: db, reader: db.Reader(), folder: r.log().Folder(), words: report.Words}
+	checker := logChecker{db: db, reader: db.Reader(), log: r.Log, words: report.Words}
 	checker.isUsersProgram = snapshot.Program.IsUsersProgram(ctx, db)
 	findings, err := checker.checkAll(ctx)
 	report.Findings = append(report.Findings, findings...)
 	return err
+}
+
+// newFilterFindings returns the findings about the targets' filters that the running service does not report yet.
+func (r Request) newFilterFindings(ctx context.Context, db *store.Engine, reported []health.Reason) ([]health.Reason, error) {
+	if r.ExamineFilters == nil {
+		return nil, nil
+	}
+
+	findings, err := r.ExamineFilters(ctx, db)
+	return slices.DeleteFunc(findings, func(finding health.Reason) bool {
+		return slices.ContainsFunc(reported, func(r health.Reason) bool { return r.Detail == finding.Detail })
+	}), err
 }
 
 // addForecast estimates when the disk will be full, and adds that to the report.
@@ -229,7 +187,7 @@ func (r Request) addForecast(ctx context.Context, db *store.Engine, snapshot *st
 		return err
 	}
 
-	config := r.Config
+	config := r.Options
 	usedBytes := snapshot.Bytes.Database
 	if snapshot.Relay.Exists() { // A former stream does not grow, and no limit counts it.
 		usedBytes += snapshot.Bytes.Stream

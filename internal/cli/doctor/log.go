@@ -15,11 +15,11 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/base/received"
 	"outlog/internal/base/sqlcode"
+	"outlog/internal/cli/locate"
 	"outlog/internal/cli/program"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/delivery"
 	"outlog/internal/health"
-	"outlog/internal/run/intake"
 	"outlog/store"
 )
 
@@ -27,7 +27,7 @@ import (
 type logChecker struct {
 	db     *store.Engine
 	reader store.ReadPool
-	folder string
+	log    locate.Log
 	words  program.Words
 
 	isUsersProgram bool // Only a Go program has tables of its own in the file.
@@ -56,30 +56,12 @@ func (c logChecker) checkAll(ctx context.Context) (all []health.Reason, err erro
 	return all, nil
 }
 
-// checkUnofferedRows reports the rows that stay in the application's outbox tables because all
-// targets started after their events, so that none has delivered them.
-func (c logChecker) checkUnofferedRows(ctx context.Context) (findings []health.Reason, err error) {
-	if !c.db.IsRunLog() {
+// checkUnofferedRows reports the rows that stay in the application's outbox tables.
+func (c logChecker) checkUnofferedRows(ctx context.Context) ([]health.Reason, error) {
+	if !c.log.SeesImports(c.db) {
 		return nil, nil
 	}
-
-	files, err := intake.KnownSources(ctx, c.db)
-	if err != nil {
-		return findings, err
-	}
-	for _, file := range files {
-		_, unoffered, err := file.Remaining(ctx, c.db)
-		if err != nil {
-			return findings, err
-		}
-		if unoffered > 0 && !file.KeepsRows {
-			findings = append(findings, health.RowsKept.Reason(health.Stage(health.SourceStage, file.Path),
-				human.Count(unoffered, "row stays", "rows stay")+", because no target was offered the events",
-				"a new target with `from: beginning` gets those that are still in the log; "+
-					"delete the rows yourself if no target needs them"))
-		}
-	}
-	return findings, nil
+	return c.log.Sidecar.KeptRows(ctx, c.db)
 }
 
 // checkPages runs SQLite's quick check, which reads the whole file.
@@ -168,7 +150,7 @@ func (c logChecker) checkClock(ctx context.Context) ([]health.Reason, error) {
 
 // checkPermissions reports a data directory that other users can access.
 func (c logChecker) checkPermissions(context.Context) ([]health.Reason, error) {
-	info, err := os.Stat(c.folder)
+	info, err := os.Stat(c.log.Folder())
 	if err != nil {
 		return nil, err
 	}
@@ -177,14 +159,14 @@ func (c logChecker) checkPermissions(context.Context) ([]health.Reason, error) {
 		return nil, nil
 	}
 
-	detail := fmt.Sprintf("%s has mode %#o", c.folder, info.Mode().Perm())
-	advice := "`chmod 700 " + human.ShellQuote(c.folder) + "`"
+	detail := fmt.Sprintf("%s has mode %#o", c.log.Folder(), info.Mode().Perm())
+	advice := "`chmod 700 " + human.ShellQuote(c.log.Folder()) + "`"
 	return []health.Reason{health.DirectoryExposed.Reason(directoryComponent, detail, advice)}, nil
 }
 
 // checkUpgradeCopies lists the copies of the log that upgrades have left, with their sizes.
 func (c logChecker) checkUpgradeCopies(context.Context) (findings []health.Reason, err error) {
-	for _, path := range datadir.UpgradeCopies(filepath.Join(c.folder, filepath.Base(c.db.Path()))) {
+	for _, path := range datadir.UpgradeCopies(filepath.Join(c.log.Folder(), filepath.Base(c.db.Path()))) {
 		size, err := platform.DiskUsage(path)
 		if err != nil {
 			return nil, err

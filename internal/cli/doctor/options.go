@@ -6,7 +6,7 @@ import (
 
 	"outlog/internal/base/laststart"
 	"outlog/internal/cli/program"
-	"outlog/internal/run/settings"
+	"outlog/node"
 )
 
 // logOwner is what the log says about the program that runs it.
@@ -18,15 +18,15 @@ type logOwner struct {
 // readLogOwner finds out whose log it is, unless the settings of an `outlog run` were found. If the log cannot be
 // read, it relies on the record of the last start alone.
 func (r Request) readLogOwner(ctx context.Context) (owner logOwner) {
-	if r.Config.Service() == settings.Run {
+	if r.IsRun {
 		return owner
 	}
 
-	if record, found, _ := laststart.Read(r.log().Database()); found {
+	if record, found, _ := laststart.Read(r.Log.Database()); found {
 		owner.options = &record.Options
 	}
 
-	db, err := r.log().OpenAnyVersion(ctx)
+	db, err := r.Log.OpenAnyVersion(ctx)
 	if err != nil {
 		return owner
 	}
@@ -39,10 +39,8 @@ func (r Request) readLogOwner(ctx context.Context) (owner logOwner) {
 }
 
 // adoptOptions fills the settings that the command line has not given with the options of the last start.
-func adoptOptions(config *settings.Config, options laststart.Options) {
-	if !config.IsSet("--synchronous") {
-		config.Synchronous = cmp.Or(options.Synchronous, config.Synchronous)
-	}
+func adoptOptions(config *node.Options, options laststart.Options) {
+	config.Synchronous = cmp.Or(config.Synchronous, options.Synchronous)
 	config.AllowNetworkFS = config.AllowNetworkFS || options.AllowNetworkFS
 	config.NoBroker = options.NoBroker
 	config.Retention = cmp.Or(config.Retention, options.Retention)

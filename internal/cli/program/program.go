@@ -7,7 +7,6 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/base/laststart"
-	"outlog/internal/run/intake"
 	"outlog/internal/service"
 	"outlog/store"
 )
@@ -17,8 +16,6 @@ type Program struct {
 	Words Words
 	// IsRun is true for `outlog run`; see store.Engine.IsRunLog.
 	IsRun bool
-	// Checks are the consistency checks for the tables of `outlog run`.
-	Checks []store.Check
 
 	// Title and Migrations are set only if the built-in example has marked the log as its own.
 	Title      string
@@ -55,7 +52,7 @@ func (p Program) IsUsersProgram(ctx context.Context, db *store.Engine) bool {
 
 // Run returns the program `outlog run`.
 func Run() Program {
-	return Program{Words: targetWords, IsRun: true, Checks: []store.Check{intake.Check}}
+	return Program{Words: targetWords, IsRun: true}
 }
 
 // Embedding returns the description of an unknown Go program that embeds outlog.

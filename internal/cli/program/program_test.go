@@ -63,7 +63,6 @@ func TestDetect(t *testing.T) {
 			require.Equal(t, c.getsShopChecks, len(p.BusinessChecks) > 0)
 			require.Equal(t, c.hasShopTables, p.HasExampleTables())
 			require.Equal(t, c.hasShopTables, p.CheckUsableByRun("data") != nil)
-			require.Equal(t, c.isRun, len(p.Checks) > 0)
 
 			finished, start, idle := "applied", "outlog serve", "if no program has it"
 			if c.isRun {

@@ -28,7 +28,7 @@ const (
 
 // hadReplica reports whether this place is known to have a replica, or the copy's original to have had one.
 func (r *restorer) hadReplica() bool {
-	isConfigured := r.opts.Config != nil && r.opts.Config.Replica.URL != ""
+	isConfigured := r.opts.Config != nil && r.opts.Config.ReplicaURL != ""
 	return isConfigured || platform.Exists(replica.StateFolder(r.place.database)) || r.source.HasTable(backups.LitestreamTable)
 }
 

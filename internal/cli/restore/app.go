@@ -13,13 +13,14 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/admin/intakestate"
 	"outlog/internal/base/datadir"
 	"outlog/internal/base/human"
 	"outlog/internal/base/integrity"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/sqlcode"
+	"outlog/internal/base/sqlitefile"
 	"outlog/internal/maintenance/backups"
-	"outlog/internal/run/appfile"
 )
 
 // rowGap is how many numbers the outbox table of a restored file skips. A receiver that orders events by source_row
@@ -67,7 +68,7 @@ func (r *restorer) stageLoneApp(ctx context.Context) error {
 func (r *restorer) placeLoneApp() (app, error) {
 	s := r.source
 	config := r.opts.Config
-	a := app{copy: s.file, table: appfile.DefaultTable, mode: 0o600}
+	a := app{copy: s.file, table: intakestate.DefaultTable, mode: 0o600}
 
 	a.path, a.isTenant = r.pathOfLoneApp()
 	if a.path == "" {
@@ -81,10 +82,7 @@ func (r *restorer) placeLoneApp() (app, error) {
 	tables := []string{a.table}
 	if config != nil {
 		a.table = cmp.Or(config.Table, a.table)
-		tables = []string{a.table}
-		for _, captured := range config.Capture {
-			tables = append(tables, captured.Table)
-		}
+		tables = append([]string{a.table}, config.CapturedTables...)
 	}
 	if slices.ContainsFunc(tables, s.HasTable) {
 		return a, nil
@@ -106,7 +104,7 @@ func (r *restorer) pathOfLoneApp() (path string, isTenant bool) {
 	}
 
 	listed, config := r.listedFiles(), r.opts.Config
-	hasTenants := config != nil && config.Pattern != nil
+	hasTenants := config != nil && config.Tenants != nil
 	if len(listed) == 1 && !hasTenants {
 		return listed[0], false
 	}
@@ -118,7 +116,7 @@ func (r *restorer) pathOfLoneApp() (path string, isTenant bool) {
 
 	candidates := slices.Clone(listed)
 	if hasTenants {
-		tenants, err := config.TenantFiles()
+		tenants, err := config.Tenants.Files()
 		if err != nil {
 			return "", false
 		}
@@ -135,7 +133,7 @@ func (r *restorer) pathOfLoneApp() (path string, isTenant bool) {
 func (r *restorer) chooseApps(ctx context.Context, apps []app) (chosen []app, err error) {
 	var existing, missingTenants []app
 	for _, a := range apps {
-		a.stamp = appfile.Stamp(a.path)
+		a.stamp = sqlitefile.ReadStamp(a.path).Text()
 		if !platform.Exists(a.path) && a.isTenant && r.source.HasLog() {
 			missingTenants = append(missingTenants, a)
 			continue

@@ -3,9 +3,6 @@ package restore
 import (
 	"context"
 	"database/sql"
-	"encoding/json"
-	"errors"
-	"math"
 	"slices"
 	"time"
 
@@ -13,8 +10,6 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/maintenance/backups"
-	"outlog/internal/run/appfile"
-	"outlog/internal/run/intake"
 	"outlog/store"
 )
 
@@ -26,7 +21,7 @@ import (
 type importedFile struct {
 	id     int64
 	app    backups.App // its name, path and tenant when the copy was made
-	layout intake.Layout
+	layout string      // as JSON
 
 	deletesRows bool
 }
@@ -74,7 +69,7 @@ func (r *restorer) discardFinishedDelaysOf(ctx context.Context, db *sql.DB, file
 		return nil
 	}
 
-	finished, err := withoutRows(ctx, path, file.layout, waiting)
+	finished, err := r.withoutRows(ctx, path, file.layout, waiting)
 	if err != nil {
 		r.printf("  Delayed events that were cancelled since the copy was made may be delivered, because %s cannot be read: %s",
 			human.Printable(path), human.Printable(err.Error()))
@@ -100,54 +95,24 @@ func readImportedFiles(ctx context.Context, db *sql.DB) ([]importedFile, error) 
 		WHERE s.listed`
 
 	return store.All(ctx, db, func(rows *sql.Rows, file *importedFile) error {
-		var layout string
-		if err := rows.Scan(&file.id, &file.app.Path, &file.app.Tenant, &layout, &file.deletesRows); err != nil {
-			return err
-		}
+		err := rows.Scan(&file.id, &file.app.Path, &file.app.Tenant, &file.layout, &file.deletesRows)
 		file.app.Name = file.app.Path
-		if layout == "" {
-			return nil
-		}
-		return json.Unmarshal([]byte(layout), &file.layout)
+		return err
 	}, query)
 }
 
 // withoutRows returns the events whose rows outlog has deleted from an application's file.
-func withoutRows(ctx context.Context, path string, layout intake.Layout, events []delayedEvent) (gone []delayedEvent, err error) {
-	file, err := appfile.New(appfile.Options{
-		Path: path, Table: layout.Table, Columns: layout.Columns, AllowNetworkFS: true, Trim: true,
-	})
+func (r *restorer) withoutRows(ctx context.Context, path, layout string, events []delayedEvent) ([]delayedEvent, error) {
+	var numbers []int64
+	for _, event := range events {
+		numbers = append(numbers, event.row)
+	}
+
+	isDeleted, err := r.opts.Sidecar.DeletedRows(ctx, path, layout, numbers)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, file.Close()) }()
-
-	end, err := file.Follow(ctx, math.MaxInt64)
-	if err != nil {
-		return nil, err
-	}
-
-	// outlog never deletes the newest row, so a file without a later one is older than the log, or another one.
-	events = slices.DeleteFunc(slices.Clone(events), func(e delayedEvent) bool { return e.row >= end.Last })
-	for len(events) > 0 {
-		const rowsPerRead = 500
-		var numbers []int64
-		for _, event := range events[:min(len(events), rowsPerRead)] {
-			numbers = append(numbers, event.row)
-		}
-
-		rows, err := file.Find(ctx, numbers)
-		if err != nil {
-			return nil, err
-		}
-		for i, row := range rows {
-			if row == nil {
-				gone = append(gone, events[i])
-			}
-		}
-		events = events[len(rows):]
-	}
-	return gone, nil
+	return slices.DeleteFunc(events, func(e delayedEvent) bool { return !isDeleted[e.row] }), nil
 }
 
 // delayStore says how a log keeps its delayed events. The staged copy has not been migrated.

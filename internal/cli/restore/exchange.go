@@ -14,8 +14,8 @@ import (
 	"outlog/internal/base/datadir"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlitefile"
 	"outlog/internal/maintenance/backups"
-	"outlog/internal/run/appfile"
 )
 
 // plan is the content of the marker that stops every start. All its files are staged and synced before it is
@@ -133,7 +133,7 @@ func (r *restorer) reconsider(ctx context.Context, s *swap) (isWanted bool, err 
 		return true, nil
 	}
 
-	stamp := appfile.Stamp(s.Path)
+	stamp := sqlitefile.ReadStamp(s.Path).Text()
 	hasChanged := stamp != s.Stamp && platform.Exists(s.Path)
 	s.Stamp = stamp
 	if !hasChanged || s.isLog() {

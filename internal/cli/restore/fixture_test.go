@@ -16,10 +16,11 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
+	"outlog/internal/base/sqlitefile"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/backups"
 	"outlog/internal/run"
-	"outlog/internal/run/appfile"
+	"outlog/internal/run/installation"
 )
 
 func TestMain(m *testing.M) {
@@ -103,7 +104,7 @@ func (m machine) serve(isDone func() bool) error {
 // awaitClosed stands for the end of the process. database/sql closes the connection of a cancelled transaction in
 // the background, which may be after the node's Close.
 func awaitClosed(database string) {
-	for deadline := time.Now().Add(testkit.Limit); appfile.IsInUse(database) && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(testkit.Limit); sqlitefile.IsInUse(database) && time.Now().Before(deadline); {
 		time.Sleep(5 * time.Millisecond)
 	}
 }
@@ -129,7 +130,7 @@ func (m machine) restore(opts Options) (string, error) {
 		return "", err
 	}
 
-	opts.Config = config
+	opts.Config = installation.Describe(config)
 	if opts.Source == "" {
 		opts.Source = m.path("backups")
 	}
@@ -139,6 +140,7 @@ func (m machine) restore(opts Options) (string, error) {
 func restoreWith(opts Options) (string, error) {
 	var out strings.Builder
 	opts.Out = &out
+	opts.Sidecar = installation.Sidecar{}
 	opts.quietTime = time.Nanosecond
 	if opts.Confirm == nil {
 		opts.Confirm = func() bool { return true }

@@ -18,14 +18,14 @@ import (
 	"outlog/internal/base/logrow"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/relayrow"
+	"outlog/internal/base/sqlitefile"
+	"outlog/internal/cli/locate"
+	"outlog/internal/cli/sidecar"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/health"
 	"outlog/internal/maintenance/backups"
 	"outlog/internal/maintenance/replica"
-	"outlog/internal/run"
-	"outlog/internal/run/appfile"
-	"outlog/internal/run/intake"
 	"outlog/store"
 )
 
@@ -38,7 +38,7 @@ type oldLog struct {
 }
 
 func readOldLog(ctx context.Context, database string) oldLog {
-	old := oldLog{stamp: appfile.Stamp(database)}
+	old := oldLog{stamp: sqlitefile.ReadStamp(database).Text()}
 	if platform.Exists(database) {
 		old.Contents, old.readErr = backups.ReadContents(ctx, database)
 	}
@@ -57,9 +57,8 @@ func (r *restorer) checkBelongs(old oldLog) error {
 		return fmt.Errorf("%s is the backup of a mirror, which cannot take the place of its source, %s; "+
 			"restore a backup of the source", s.path(), database)
 	}
-	if r.opts.Config != nil && !s.IsRunLog {
-		return fmt.Errorf("%s is the log of a Go program, but these settings are for `outlog run`; "+
-			"name the program's directory with --dir", s.path())
+	if err := r.checkProduct(s.path(), s.IsRunLog); err != nil {
+		return err
 	}
 	if len(old.Tables) == 0 {
 		return nil
@@ -165,7 +164,7 @@ func (r *restorer) describeOldLog(ctx context.Context, old oldLog) {
 
 // stageLog prepares the log, and verifies it. restored has the application's files that are restored with it.
 func (r *restorer) stageLog(ctx context.Context, old oldLog, restored []app) error {
-	others, err := run.FilesAboutLog(r.place.database, r.place.stream)
+	others, err := locate.FilesAboutLog(r.place.database, r.place.stream)
 	if err != nil {
 		return err
 	}
@@ -254,10 +253,22 @@ func nextSequence(copied, later backups.Progress) int64 {
 	return sequence
 }
 
+// checkProduct refuses a Go program's copy for `outlog run`, and the reverse.
+func (r *restorer) checkProduct(source string, isRunLog bool) error {
+	if isRunLog && r.opts.Sidecar == nil {
+		return fmt.Errorf("cannot restore %s: %w", source, sidecar.ErrNotLinked)
+	}
+	if !isRunLog && r.opts.Config != nil {
+		return fmt.Errorf("%s has the log of a Go program, but these settings are for `outlog run`; "+
+			"name the program's directory with --dir", source)
+	}
+	return nil
+}
+
 func (r *restorer) verifyLog(ctx context.Context, staged string) error {
 	var checks []store.Check
 	if r.source.IsRunLog {
-		checks = append(checks, intake.Check)
+		checks = append(checks, r.opts.Sidecar.ImportCheck())
 	}
 
 	verified, err := backups.VerifyLog(ctx, staged, checks)
@@ -336,7 +347,7 @@ func (r *restorer) smallFiles() (places map[string]string, secrets []string, err
 		return places, nil, nil
 	}
 
-	paths, err := run.FilesForBackup(folder)
+	paths, err := locate.FilesForBackup(folder)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -8,10 +8,10 @@ import (
 	"slices"
 	"strings"
 
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/platform"
 	"outlog/internal/maintenance/backups"
 	"outlog/internal/maintenance/replica"
-	"outlog/internal/run/appfile"
 	"outlog/node"
 )
 
@@ -38,7 +38,7 @@ func findPlace(opts Options, isForRun bool, manifest *backups.Manifest) (place, 
 	case filepath.Base(target) == backups.LogName:
 		nodeOpts.Dir = filepath.Dir(target)
 	case isForRun:
-		nodeOpts.Dir = appfile.Dir(target)
+		nodeOpts.Dir = platform.DataDirOf(target)
 	default:
 		nodeOpts.DB = target
 	}
@@ -101,9 +101,9 @@ func (r *restorer) listedFiles() (paths []string) {
 // listedPaths is like listedFiles, but does not follow links.
 func (r *restorer) listedPaths() []string {
 	if r.opts.Config != nil {
-		return r.opts.Config.Files()
+		return r.opts.Config.Files
 	}
-	if path, isNextToFile := strings.CutSuffix(r.place.dataDir, appfile.DirSuffix); isNextToFile {
+	if path, isNextToFile := strings.CutSuffix(r.place.dataDir, datadir.DirSuffix); isNextToFile {
 		return []string{path}
 	}
 	return nil
@@ -155,10 +155,10 @@ func (r *restorer) placeApps() ([]app, error) {
 func (r *restorer) configuredPath(manifest backups.Manifest, original backups.App) string {
 	if original.Tenant != "" {
 		config := r.opts.Config
-		if config == nil || config.Pattern == nil || !filepath.IsLocal("tenant"+original.Tenant) {
+		if config == nil || config.Tenants == nil || !filepath.IsLocal("tenant"+original.Tenant) {
 			return ""
 		}
-		return platform.Resolve(config.Pattern.PathOf(original.Tenant))
+		return platform.Resolve(config.Tenants.PathOf(original.Tenant))
 	}
 
 	listed := r.listedFiles()

@@ -9,11 +9,12 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/admin/intakestate"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlitefile"
 	"outlog/internal/maintenance/backups"
 	"outlog/internal/maintenance/replica"
-	"outlog/internal/run/appfile"
 )
 
 // ReplicaOptions are the choices that only the restore of a replica has.
@@ -72,7 +73,7 @@ func addressOf(opts Options) (replica.Address, error) {
 		return address, nil
 	}
 
-	configured, _ := replica.ParseAddress(opts.Config.Replica.URL) // The settings may have none.
+	configured, _ := replica.ParseAddress(opts.Config.ReplicaURL) // The settings may have none.
 	if configured.String() == address.String() {
 		return configured, nil
 	}
@@ -198,9 +199,8 @@ func (r *restorer) fetchReplica(ctx context.Context) (err error) {
 func (r *restorer) confirmClaim(ctx context.Context) error {
 	from := r.source.replica
 	old := readOldLog(ctx, r.place.database)
-	if r.opts.Config != nil && !from.generation.IsRunLog {
-		return fmt.Errorf("%s has the log of a Go program, but these settings are for `outlog run`; "+
-			"name the program's directory with --dir", from.address)
+	if err := r.checkProduct(from.address.String(), from.generation.IsRunLog); err != nil {
+		return err
 	}
 	if len(old.Tables) > 0 && (!old.HasLog() || old.IsRunLog != from.generation.IsRunLog) {
 		return fmt.Errorf("%s is not a replica of %s; to restore it anyway, move the present file away, or choose another --dir",
@@ -221,7 +221,7 @@ func (r *restorer) confirmClaim(ctx context.Context) error {
 		return err
 	}
 	for _, a := range replaced {
-		swaps = append(swaps, swap{Path: a.path, Stamp: appfile.Stamp(a.path), IsDatabase: true})
+		swaps = append(swaps, swap{Path: a.path, Stamp: sqlitefile.ReadStamp(a.path).Text(), IsDatabase: true})
 	}
 
 	for _, s := range swaps {
@@ -262,7 +262,7 @@ func (r *restorer) chooseBeforeClaim(ctx context.Context, apps []app) (restored 
 // placeReplicaApps matches the replica's files with the listed ones by their names. A listed file that the replica
 // never had is skipped.
 func (r *restorer) placeReplicaApps() (apps []app, err error) {
-	table := appfile.DefaultTable
+	table := intakestate.DefaultTable
 	listed := r.listedPaths()
 	if r.opts.Config != nil && r.opts.Config.Table != "" {
 		table = r.opts.Config.Table

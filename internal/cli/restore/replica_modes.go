@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/cli/sidecar"
 	"outlog/internal/maintenance/backups"
 	"outlog/internal/maintenance/replica"
 )
@@ -29,6 +30,9 @@ func (r *restorer) downloadOnly(ctx context.Context) error {
 
 	// The log comes first. A running machine uploads a row before its event, so the later files have those rows.
 	r.printf("%s has generation %d.", human.Printable(from.address.String()), generation.Number)
+	if generation.IsRunLog && r.opts.Sidecar == nil {
+		return fmt.Errorf("cannot verify %s: %w", r.source.replica.address, sidecar.ErrNotLinked)
+	}
 	r.source.IsRunLog = generation.IsRunLog
 	if err := r.downloadAndVerify(ctx, generation, replica.LogName, folder); err != nil {
 		return err

@@ -24,9 +24,9 @@ import (
 
 	"outlog/internal/base/datadir"
 	"outlog/internal/base/platform"
+	"outlog/internal/cli/sidecar"
 	"outlog/internal/maintenance/backups"
 	"outlog/internal/maintenance/replica"
-	"outlog/internal/run"
 )
 
 // AppChoice says what happens to an application's file that exists.
@@ -45,8 +45,10 @@ type Options struct {
 	Source string
 	// Target is a data directory, the database of a Go program, or the application's file. It need not exist.
 	Target string
-	Config *run.Config // nil if there are no settings
 	App    AppChoice
+
+	Config  *sidecar.Settings // nil if there are no settings
+	Sidecar sidecar.Service   // nil in a Go program's binary
 
 	Replica ReplicaOptions
 

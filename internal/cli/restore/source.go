@@ -16,8 +16,8 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/sqlcode"
+	"outlog/internal/base/sqlitefile"
 	"outlog/internal/maintenance/backups"
-	"outlog/internal/run/appfile"
 	"outlog/node"
 )
 
@@ -242,7 +242,7 @@ func (s *source) read(ctx context.Context) (err error) {
 	}
 
 	// A node's own backups never change, and a tool that uploads them may have them open.
-	if !backups.HasBackupName(s.folder) && appfile.IsInUse(platform.Resolve(s.file)) {
+	if !backups.HasBackupName(s.folder) && sqlitefile.IsInUse(platform.Resolve(s.file)) {
 		return fmt.Errorf("%s is in use, so a copy of it could be corrupt; stop the program that has it open, "+
 			"or restore a backup of it", s.file)
 	}

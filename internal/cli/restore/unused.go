@@ -9,7 +9,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
-	"outlog/internal/run/appfile"
+	"outlog/internal/base/sqlitefile"
 )
 
 // defaultQuietTime is how long the old files must stay unchanged. An application that opens a connection for each
@@ -39,7 +39,7 @@ func (s swap) checkUnused() error {
 	if !s.IsDatabase {
 		return nil
 	}
-	if appfile.IsInUse(s.Path) || appfile.Stamp(s.Path) != s.Stamp {
+	if sqlitefile.IsInUse(s.Path) || sqlitefile.ReadStamp(s.Path).Text() != s.Stamp {
 		return fmt.Errorf("%s is in use, so nothing was restored; stop the application and its workers first", s.Path)
 	}
 	return nil

@@ -11,11 +11,10 @@ import (
 	"outlog/internal/base/damage"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
+	"outlog/internal/cli/sidecar"
 	"outlog/internal/engine/deploy"
 	"outlog/internal/fleet"
 	"outlog/internal/health"
-	"outlog/internal/run"
-	"outlog/internal/run/check"
 	"outlog/store"
 )
 
@@ -23,7 +22,7 @@ import (
 // combines the health state that the node last saved with the log's current content. owner is nil
 // if no node is running.
 func savedReasons(
-	ctx context.Context, db *store.Engine, status admin.Status, owner *platform.Owner, config *run.Config,
+	ctx context.Context, db *store.Engine, status admin.Status, owner *platform.Owner, config *sidecar.Settings,
 ) ([]health.Reason, error) {
 	reader := db.Reader()
 	savedState, _, err := health.ReadSavedState(ctx, reader)
@@ -64,7 +63,9 @@ func savedReasons(
 			// other events wait.
 			consumerFacts.Live = &consumer.Status{Engine: private.ConsumerStatus{ActiveSince: owner.StartedAt}, Running: int(consumerFacts.Executing)}
 			consumerFacts.IsLiveAssumed = true
-			consumerFacts.Limit = config.HealthLimit(consumerFacts.Name)
+			if target, found := config.Target(consumerFacts.Name); found {
+				consumerFacts.Limit = target.HealthLimit()
+			}
 		}
 		if err := consumerFacts.ReadPending(ctx, reader, facts.Now); err != nil {
 			return nil, err
@@ -101,7 +102,7 @@ func savedReasons(
 
 	var lockouts []health.Reason
 	if config != nil {
-		lockouts = check.Lockouts(config.Config)
+		lockouts = config.Lockouts()
 	}
 	replicaReasons := health.ReplicaReasons(replicaLag, time.Now())
 	reasons := slices.Concat(replicaReasons, fleetReasons, timerReasons, health.ReleaseReasons(outstanding), lockouts)

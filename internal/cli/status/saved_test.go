@@ -38,7 +38,7 @@ func TestSavedHealth(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				log := locate.Log(t.TempDir())
+				log := locate.Log{Path: t.TempDir()}
 				n, stop := runOneEvent(t, log, c.result)
 				time.Sleep(time.Second)
 				if c.pause {
@@ -60,7 +60,7 @@ var errNoWorker = errors.New("no worker")
 
 // runOneEvent runs a node with one event, whose handler returns result.
 func runOneEvent(t *testing.T, log locate.Log, result error) (n *node.Node, stop func()) {
-	n, err := node.Open(t.Context(), node.Options{Dir: string(log), NoBroker: true, Logger: slog.New(slog.DiscardHandler)})
+	n, err := node.Open(t.Context(), node.Options{Dir: log.Path, NoBroker: true, Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(t, err)
 	o := consumer.Options{Name: "mail", Start: consumer.Beginning, MaxAttempts: 100,
 		Routes: []consumer.Route{consumer.Do("Placed", func(context.Context, consumer.Event[int]) error { return result })}}

@@ -20,12 +20,10 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/cli/locate"
 	"outlog/internal/cli/program"
-	"outlog/internal/deliver"
+	"outlog/internal/cli/sidecar"
 	"outlog/internal/health"
 	"outlog/internal/maintenance/backups"
 	"outlog/internal/maintenance/retention"
-	"outlog/internal/run"
-	"outlog/internal/run/intake"
 	"outlog/internal/service"
 	"outlog/store"
 )
@@ -33,9 +31,9 @@ import (
 // Request says which log to read.
 type Request struct {
 	Log     locate.Log
-	Token   string          // The token for the HTTP server of the log's service.
-	Config  *run.Config     // nil if the settings are unknown
-	Example *service.Plugin // The built-in application, to which the log may belong.
+	Token   string            // The token for the HTTP server of the log's service.
+	Config  *sidecar.Settings // nil if the settings are unknown
+	Example *service.Plugin   // The built-in application, to which the log may belong.
 }
 
 // Document is the output of `outlog status`.
@@ -48,8 +46,8 @@ type Document struct {
 	RunningError string                `json:"running_error,omitempty"`
 	admin.Snapshot
 	// Tenants counts the tenants in each state.
-	Tenants map[intake.State]int64 `json:"tenants,omitempty"`
-	Bytes   Sizes                  `json:"bytes"`
+	Tenants map[string]int64 `json:"tenants,omitempty"`
+	Bytes   Sizes            `json:"bytes"`
 	// WAL describes the write-ahead log, including the running node's oldest open read.
 	WAL observe.WAL `json:"wal"`
 	// LastBackup is the last sound backup that the node has made by itself, or nil.
@@ -73,7 +71,7 @@ type Sizes struct {
 
 // Read returns the status of a log. db must be that log's database.
 func Read(ctx context.Context, db *store.Engine, req Request) (Document, error) {
-	doc := Document{Dir: string(req.Log), At: time.Now(), LastBackup: backups.ReadRecord(db.Path()).Last}
+	doc := Document{Dir: req.Log.Path, At: time.Now(), LastBackup: backups.ReadRecord(db.Path()).Last}
 	stored, err := readStoredStatus(ctx, db, req.Log)
 	if err != nil {
 		return doc, err
@@ -106,7 +104,7 @@ func Read(ctx context.Context, db *store.Engine, req Request) (Document, error) 
 		return doc, err
 	}
 
-	doc.Waiting = run.WhyWaiting(req.Log.Options().Dir)
+	doc.Waiting = req.Log.WhyWaiting()
 	if doc.Waiting != nil {
 		reasons = slices.Insert(reasons, 0, *doc.Waiting)
 		slices.SortStableFunc(reasons, func(a, b health.Reason) int { return cmp.Compare(b.Level(), a.Level()) })
@@ -118,8 +116,10 @@ func Read(ctx context.Context, db *store.Engine, req Request) (Document, error) 
 		doc.Relay.LagEvents = lag
 	}
 
-	if doc.Tenants, err = countTenants(ctx, db, reasons, req.Config); err != nil {
-		return doc, err
+	if req.Log.SeesImports(db) {
+		if doc.Tenants, err = req.Log.Sidecar.CountTenants(ctx, db, reasons, req.Config); err != nil {
+			return doc, err
+		}
 	}
 	if doc.Bytes, err = SizesOf(req.Log); err != nil {
 		return doc, err
@@ -134,26 +134,6 @@ func Read(ctx context.Context, db *store.Engine, req Request) (Document, error) 
 	return doc, err
 }
 
-// countTenants counts the tenants in each state. A tenant counts as failing if one of the health
-// reasons says that its file cannot be read. config is nil if the settings are unknown.
-func countTenants(
-	ctx context.Context, db *store.Engine, reasons []health.Reason, config *run.Config,
-) (map[intake.State]int64, error) {
-	// The reasons name files by their redacted paths, so the tenants' paths must be redacted to
-	// match.
-	redact := func(path string) string { return path }
-	if config != nil {
-		redact = config.Redact
-	}
-
-	stored, err := intake.ListTenants(ctx, db)
-	counts := map[intake.State]int64{}
-	for _, t := range admin.TenantsWithHealth(stored, reasons, redact) {
-		counts[t.State]++
-	}
-	return counts, err
-}
-
 // readStoredStatus reads a log's status from its database, and corrects how far the log can be
 // pruned. Unless it has an archive, `outlog run` also keeps the events that still wait for the
 // log's first target, which admin.ReadStatus does not take into account.
@@ -162,7 +142,7 @@ func readStoredStatus(ctx context.Context, db *store.Engine, log locate.Log) (ad
 	if err != nil {
 		return status, err
 	}
-	if !status.IsRunLog || run.UsesArchive(log.Folder()) {
+	if !status.IsRunLog || log.HasRunWithArchive() {
 		return status, nil
 	}
 
@@ -228,11 +208,11 @@ func SizesOf(log locate.Log) (sizes Sizes, err error) {
 }
 
 // RateAdvice returns a note for each target that has recently hit its receiver's rate limit, unless
-// its configured `rate` is below that limit.
-func (d *Document) RateAdvice(targets []deliver.Spec) (notes []health.Reason) {
+// its configured `rate` is below that limit. config may be nil.
+func (d *Document) RateAdvice(config *sidecar.Settings) (notes []health.Reason) {
 	for _, c := range d.Consumers {
-		if i := slices.IndexFunc(targets, func(t deliver.Spec) bool { return t.Name == c.Name }); i >= 0 {
-			notes = append(notes, health.RateAdvice(c, targets[i].Rate.PerSecond, d.At)...)
+		if target, found := config.Target(c.Name); found {
+			notes = append(notes, health.RateAdvice(c, target.Rate.PerSecond, d.At)...)
 		}
 	}
 	return notes

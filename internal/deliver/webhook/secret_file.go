@@ -12,7 +12,6 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/targetfile"
-	"outlog/internal/run/appfile"
 )
 
 // GeneratedSecret returns the signing secret for a target that has no configured secrets. The
@@ -94,7 +93,7 @@ func ensureDataDir(dir string) error {
 	}
 
 	referencePath := filepath.Dir(dir)
-	if appFile, ok := strings.CutSuffix(dir, appfile.DirSuffix); ok {
+	if appFile, ok := strings.CutSuffix(dir, datadir.DirSuffix); ok {
 		if _, err := os.Stat(appFile); err == nil {
 			referencePath = appFile
 		}

@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/cli/restore"
 	"outlog/internal/maintenance/backups"
+	"outlog/internal/run/installation"
 	"outlog/node"
 	"outlog/store"
 )
@@ -23,7 +24,9 @@ func TestRestoreOfEachVersion(t *testing.T) {
 		before, err := backups.ReadContents(t.Context(), node.DatabasePath(source))
 		require.NoError(t, err)
 
-		err = restore.Run(t.Context(), restore.Options{Source: source, Target: target, Out: io.Discard, Confirm: func() bool { return true }})
+		err = restore.Run(t.Context(), restore.Options{
+			Source: source, Target: target, Sidecar: installation.Sidecar{}, Out: io.Discard, Confirm: func() bool { return true },
+		})
 
 		require.NoError(t, err)
 		after, err := backups.ReadContents(t.Context(), node.DatabasePath(target))

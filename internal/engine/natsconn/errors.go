@@ -11,7 +11,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"outlog/internal/health"
+	"outlog/internal/base/expiry"
 	"outlog/relay"
 )
 
@@ -55,7 +55,7 @@ func (c *Connector) explainConnectError(err error, reachedServer bool, elapsed t
 
 // explainRejectedCredentials adds to err whether the credentials file has expired.
 func (c *Connector) explainRejectedCredentials(err error) error {
-	file, now := health.CredentialsValidity(c.Options.Creds), time.Now()
+	file, now := expiry.CredentialsValidity(c.Options.Creds), time.Now()
 	if hasExpired := file.EndsWithin(0, now); hasExpired {
 		return fmt.Errorf("%w: %s; replace the file", err, file.Describe(now))
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"time"
@@ -171,7 +170,7 @@ func copyUnlocked(ctx context.Context, path, to string) error {
 	}
 
 	copyErr := platform.CopyFile(ctx, path, to)
-	if before.walSize > 0 {
+	if before.WALSize > 0 {
 		copyErr = errors.Join(copyErr, platform.CopyFile(ctx, path+"-wal", to+"-wal"))
 	}
 
@@ -206,30 +205,4 @@ func observe(path string) (*fileHandles, error) {
 		return nil, err
 	}
 	return h, nil
-}
-
-// IsInUse reports whether a program is seen to have an SQLite file open. The caller must not have it open.
-func IsInUse(path string) bool {
-	if isOpen, isCertain := isOpenAnywhere(path); isCertain {
-		return isOpen
-	}
-
-	// Without WAL, an idle connection holds no lock, and is not seen here.
-	h, err := observe(path)
-	if err != nil {
-		return false
-	}
-	defer h.release()
-
-	h.readState()
-	return h.hasOtherConnection() || h.isWriteLocked()
-}
-
-// Stamp returns a text that changes with each commit to an SQLite file. It is "" if the file is missing.
-func Stamp(path string) string {
-	stamp := readStamp(path)
-	if stamp == (fileStamp{}) {
-		return ""
-	}
-	return fmt.Sprint(stamp)
 }

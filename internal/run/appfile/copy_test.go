@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/sqlitefile"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/run/appfile"
 )
@@ -89,10 +90,10 @@ func TestCopyDuringWrites(t *testing.T) {
 func TestIsInUse(t *testing.T) {
 	testkit.NeedsOwnLocksVisible(t)
 	fixture := newAppFixture(t)
-	require.True(t, appfile.IsInUse(fixture.path))
+	require.True(t, sqlitefile.IsInUse(fixture.path))
 
 	fixture.disconnect()
 
-	require.False(t, appfile.IsInUse(fixture.path))
-	require.False(t, appfile.IsInUse(fixture.path+".missing"))
+	require.False(t, sqlitefile.IsInUse(fixture.path))
+	require.False(t, sqlitefile.IsInUse(fixture.path+".missing"))
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlitefile"
 	"outlog/internal/run/intake"
 )
 
@@ -40,8 +41,8 @@ type File struct {
 	isSchemaChecked bool   // The open connection has compared schemaSQL with the file.
 
 	isWAL             bool
-	appWroteAt        time.Time // When another program last changed the files.
-	stampAfterRemoval fileStamp // It tells outlog's own last write from a write of the application.
+	appWroteAt        time.Time        // When another program last changed the files.
+	stampAfterRemoval sqlitefile.Stamp // It tells outlog's own last write from a write of the application.
 }
 
 // New returns the source for a file. It does no I/O.
@@ -165,11 +166,11 @@ func (f *File) chooseReadMode() (string, fileState, error) {
 	h := &f.handles
 	for hasWaited := false; h.isWAL(); hasWaited = true {
 		state := h.readState()
-		isQuiet := state.isUnchangedFor(quietPeriod)
+		isQuiet := state.IsUnchangedFor(quietPeriod)
 		appIsConnected := h.hasOtherConnection()
-		appJustRemovedWAL := !appIsConnected && !isQuiet && state.walSize == 0
+		appJustRemovedWAL := !appIsConnected && !isQuiet && state.WALSize == 0
 		appJustClosedFile := h.hasClosingConnection() || appJustRemovedWAL
-		needsWAL := appIsConnected || h.walMayHaveCommits(state.fileStamp)
+		needsWAL := appIsConnected || h.walMayHaveCommits(state.Stamp)
 
 		switch {
 		case appJustClosedFile && !hasWaited:
@@ -206,7 +207,7 @@ func (f *File) chooseReadMode() (string, fileState, error) {
 func (h *fileHandles) waitForQuiet() {
 	for deadline := time.Now().Add(2 * quietPeriod); time.Now().Before(deadline); {
 		time.Sleep(fastPollInterval)
-		if h.readState().isUnchangedFor(quietPeriod) {
+		if h.readState().IsUnchangedFor(quietPeriod) {
 			return
 		}
 	}
@@ -310,7 +311,7 @@ func (f *File) cleanUpWAL() {
 		if _, err := f.takeReadLock(ctx, f.conn); err != nil {
 			return err
 		}
-		if h.stamp().walSize == 0 {
+		if h.stamp().WALSize == 0 {
 			return nil
 		}
 		if err := h.checkNotReplaced(); err != nil {

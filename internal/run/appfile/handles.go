@@ -4,47 +4,15 @@ import (
 	"encoding/binary"
 	"io/fs"
 	"os"
-	"time"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlitefile"
 )
-
-// fileStamp has the sizes and modification times of the file and its -wal, so it changes with each
-// write. An empty -wal counts as missing, because every reader creates one.
-type fileStamp struct{ size, modTime, walSize, walModTime int64 }
-
-// readStamp returns the sizes and modification times of a database file and its -wal. They are zero
-// for a missing file, and for an empty -wal, which any reader may have created.
-func readStamp(path string) (s fileStamp) {
-	if info, err := os.Stat(path); err == nil {
-		s.size, s.modTime = info.Size(), info.ModTime().UnixNano()
-	}
-
-	wal, err := os.Stat(path + "-wal")
-	if err != nil {
-		return s
-	}
-	if wal.Size() > 0 {
-		s.walSize, s.walModTime = wal.Size(), wal.ModTime().UnixNano()
-	}
-	return s
-}
-
-func (s fileStamp) lastWriteTime() time.Time { return time.Unix(0, max(s.modTime, s.walModTime)) }
-
-// isUnchangedFor reports whether the last write is more than d ago.
-func (s fileStamp) isUnchangedFor(d time.Duration) bool {
-	// A time in whole seconds comes from a file system whose resolution may be two seconds.
-	if s.lastWriteTime().Nanosecond() == 0 {
-		d += 2 * time.Second
-	}
-	return time.Since(s.lastWriteTime()).Abs() > d
-}
 
 // fileState holds the values that reveal another connection's commit, and can be read without a
 // lock.
 type fileState struct {
-	fileStamp
+	sqlitefile.Stamp
 	changeCounter [4]byte  // From the database header. It changes with each commit in rollback mode.
 	shmHeader     [48]byte // It changes with each commit in WAL mode.
 	isReplaced    bool     // The configured path no longer leads to the open file.
@@ -64,7 +32,7 @@ const (
 // creates such a -shm by merely opening the file, and that must not look like a commit.
 func (s fileState) normalized() fileState {
 	commitCount := binary.NativeEndian.Uint32(s.shmHeader[commitCountOffset:])
-	if s.walSize == 0 && commitCount == 0 {
+	if s.WALSize == 0 && commitCount == 0 {
 		clear(s.shmHeader[:])
 	}
 	return s
@@ -156,7 +124,7 @@ func leadsTo(path string, info fs.FileInfo) bool {
 	return os.SameFile(current, info)
 }
 
-func (h *fileHandles) stamp() fileStamp { return readStamp(h.path) }
+func (h *fileHandles) stamp() sqlitefile.Stamp { return sqlitefile.ReadStamp(h.path) }
 
 // isWAL reports whether the file's header says that it has a write-ahead log.
 func (h *fileHandles) isWAL() bool {
@@ -183,7 +151,7 @@ func (h *fileHandles) readState() (state fileState) {
 		_, _ = h.shm.ReadAt(state.shmHeader[:], 0)
 	}
 
-	state.fileStamp = h.updateProof()
+	state.Stamp = h.updateProof()
 	return state
 }
 

@@ -3,6 +3,8 @@ package appfile
 import (
 	"os"
 	"time"
+
+	"outlog/internal/base/sqlitefile"
 )
 
 // Not every program shares SQLite's locks with outlog: some builds make a directory app.db.lock,
@@ -27,9 +29,7 @@ import (
 // The bytes of the database file that SQLite locks. In rollback mode, a writer locks the reserved
 // byte when it begins, and the whole range to commit. Readers share a lock on the last 510 bytes.
 const (
-	lockRangeStart   = 0x40000000
-	lockRangeSize    = 512
-	reservedByte     = lockRangeStart + 1
+	reservedByte     = sqlitefile.LockRangeStart + 1
 	sharedRangeStart = reservedByte + 1
 	sharedRangeSize  = 510
 )
@@ -53,11 +53,11 @@ const (
 
 // lockProof is the evidence that the application uses the same locks as outlog.
 type lockProof struct {
-	stamp          fileStamp     // The files at the last check.
-	sawLock        bool          // A lock was seen before the latest change.
-	lockAge        time.Duration // How long before that change the lock was seen.
-	lastLockAt     time.Time     // When another process last held a lock.
-	wasWriteLocked bool          // Another process held the write lock at the last check.
+	stamp          sqlitefile.Stamp // The files at the last check.
+	sawLock        bool             // A lock was seen before the latest change.
+	lockAge        time.Duration    // How long before that change the lock was seen.
+	lastLockAt     time.Time        // When another process last held a lock.
+	wasWriteLocked bool             // Another process held the write lock at the last check.
 }
 
 // holdsWithin reports whether a lock was seen at most d before the latest known change.
@@ -66,7 +66,7 @@ func (p *lockProof) holdsWithin(d time.Duration) bool { return p.sawLock && p.lo
 // updateProof updates the lock proof, and returns the files' current sizes and modification times.
 // If the files have changed since the last call, it records whether another program held one of
 // SQLite's locks before that change, and how long before.
-func (h *fileHandles) updateProof() fileStamp {
+func (h *fileHandles) updateProof() sqlitefile.Stamp {
 	if !h.canObserveLocks() {
 		// outlog's own connection hides other locks. A later call examines the files' changes.
 		return h.stamp()
@@ -85,9 +85,9 @@ func (h *fileHandles) updateProof() fileStamp {
 
 	// Read the stamp after checking the locks, so that it includes the lock holder's changes.
 	stamp := h.stamp()
-	databaseFileChanged := stamp.size != proof.stamp.size || stamp.modTime != proof.stamp.modTime
+	databaseFileChanged := stamp.Size != proof.stamp.Size || stamp.ModTime != proof.stamp.ModTime
 	switch {
-	case databaseFileChanged && stamp.walSize > 0 && !isLocked:
+	case databaseFileChanged && stamp.WALSize > 0 && !isLocked:
 		// The database file has changed while no program was connected, so no WAL checkpoint explains
 		// that. A backup may have been copied over the file.
 		proof.sawLock = false
@@ -151,7 +151,7 @@ func (h *fileHandles) isWALOpenWithoutLock() (isOpen, isCertain bool) {
 		}
 
 		// The replica has the -wal open itself. It has made this check before, in CheckShared.
-		if isOpen, isCertain = isOpenAnywhere(h.path + "-wal"); !isOpen || h.isReplicated() {
+		if isOpen, isCertain = sqlitefile.IsOpenAnywhere(h.path + "-wal"); !isOpen || h.isReplicated() {
 			return false, isCertain
 		}
 		time.Sleep(time.Millisecond)

@@ -2,17 +2,14 @@ package appfile
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
-	"outlog/internal/base/platform"
+	"outlog/internal/admin/intakestate"
 )
 
 // Options configures a File. The zero value of each field but Path is its default.
@@ -20,7 +17,7 @@ type Options struct {
 	// Path is the application's SQLite file. It need not exist yet. Symbolic links in it are
 	// followed at each read. Required.
 	Path string
-	// Table is the name of the outbox table. Empty: DefaultTable.
+	// Table is the name of the outbox table. Empty: intakestate.DefaultTable.
 	Table string
 	// Columns maps the column names of `outlog init` to the table's own names, where they differ:
 	// for example aggregate_id: order_id. A value in single quotes is a constant:
@@ -62,7 +59,7 @@ func (o Options) withDefaults() (Options, error) {
 	return o, nil
 }
 
-func (o Options) tableName() string { return cmp.Or(o.Table, DefaultTable) }
+func (o Options) tableName() string { return cmp.Or(o.Table, intakestate.DefaultTable) }
 
 // columnName returns the table's own name for one of outlog's columns, or a constant in quotes.
 func (o Options) columnName(name string) string { return cmp.Or(o.Columns[name], name) }
@@ -74,33 +71,3 @@ func parseConstant(value string) (text string, ok bool) {
 	}
 	return value[1 : len(value)-1], true
 }
-
-// Dir returns the default data directory for an application's file: app.db.outlog for app.db.
-// If path is a symbolic link, the directory is named after either the link or its target.
-func Dir(path string) string {
-	target := platform.Resolve(path)
-	if _, err := os.Readlink(path); err != nil { // The path is not a link.
-		return target + DirSuffix
-	}
-
-	// Keep using a directory that exists, preferably the target's.
-	if _, err := os.Lstat(target + DirSuffix); !errors.Is(err, fs.ErrNotExist) {
-		return target + DirSuffix
-	}
-
-	link := filepath.Join(platform.Resolve(filepath.Dir(path)), filepath.Base(path))
-	if _, err := os.Lstat(link + DirSuffix); err == nil {
-		return link + DirSuffix
-	}
-
-	// Create the new directory in the target's folder, because a deployment may replace the link's
-	// folder. Use the link's name only if both are in the same folder.
-	folderOf := func(file string) string { return platform.Resolve(platform.Absolute(filepath.Dir(file))) }
-	if folderOf(link) == folderOf(target) {
-		return link + DirSuffix
-	}
-	return target + DirSuffix
-}
-
-// DirSuffix is appended to the file's name to name its default data directory.
-const DirSuffix = ".outlog"

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlitefile"
 )
 
 // The last connection to close removes the -wal. If the application closes the file while outlog is
@@ -120,7 +121,7 @@ func (o orphanedWAL) hasNewerFile() bool {
 // isSafeToMove reports whether the -wal is certainly unused, its file is still gone, and the
 // quarantine path is free.
 func (o orphanedWAL) isSafeToMove() bool {
-	inUse, isCertain := isOpenAnywhere(o.filePath + "-wal")
+	inUse, isCertain := sqlitefile.IsOpenAnywhere(o.filePath + "-wal")
 	isUnused := o.appSharesLocks && isCertain && !inUse
 	return isUnused && o.quarantinePath != "" && isGone(o.filePath) && isGone(o.quarantinePath)
 }

@@ -13,6 +13,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
+	"outlog/internal/base/sqlitefile"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/run/appfile"
 	"outlog/internal/run/intake"
@@ -63,7 +64,7 @@ func TestOwnReadKeepsItsLock(t *testing.T) {
 		},
 		"a look at the header": func(t *testing.T, fixture *appFixture, _ *appfile.File) {
 			require.False(t, platform.IsBackup(fixture.path))
-			require.True(t, appfile.IsInUse(fixture.path))
+			require.True(t, sqlitefile.IsInUse(fixture.path))
 		},
 	}
 

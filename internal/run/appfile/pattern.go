@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 
+	"outlog/internal/base/datadir"
 	"outlog/internal/base/platform"
 )
 
@@ -228,7 +229,7 @@ var superJournal = regexp.MustCompile(`-mj[0-9A-F]{9}$`)
 func isInternalEntry(entry fs.DirEntry) bool {
 	name := entry.Name()
 	if entry.IsDir() {
-		return strings.HasSuffix(name, DirSuffix) || name == "lost+found"
+		return strings.HasSuffix(name, datadir.DirSuffix) || name == "lost+found"
 	}
 	return trimCompanionSuffix(name) != name || superJournal.MatchString(name)
 }

@@ -98,7 +98,7 @@ func (r *Reader) withSnapshot(do func(context.Context, Snapshot) error) readFunc
 		snapshot := Snapshot{
 			Querier:    tx,
 			Schema:     start.schemaVersion,
-			Modified:   f.handles.stamp().lastWriteTime(),
+			Modified:   f.handles.stamp().LastWriteTime(),
 			WAL:        f.isWAL,
 			Locked:     !f.handles.proof.lastLockAt.IsZero(),
 			file:       f,

@@ -106,10 +106,10 @@ func (f *File) updateAppWriteTime() {
 	if current == f.stampAfterRemoval {
 		return // The last write was outlog's own.
 	}
-	if delaysNotifications && !current.lastWriteTime().After(f.appWroteAt) {
+	if delaysNotifications && !current.LastWriteTime().After(f.appWroteAt) {
 		return // Modification times lag on Windows, and appWroteAt is at least as recent.
 	}
-	f.appWroteAt = current.lastWriteTime()
+	f.appWroteAt = current.LastWriteTime()
 }
 
 // removeInBatches deletes rows on the open write connection, with one transaction for each batch.

@@ -112,7 +112,7 @@ func (f *File) mayBeTorn(before fileState) bool {
 	after := h.readState()
 	if f.mode != modeReadOnly {
 		// Only modeReadOnly makes this reader visible to a writer. Otherwise any write may tear the read.
-		return after.fileStamp != before.fileStamp
+		return after.Stamp != before.Stamp
 	}
 
 	// A writer that updates the -shm, and was recently seen with a lock, respects this reader.
@@ -122,7 +122,7 @@ func (f *File) mayBeTorn(before fileState) bool {
 	}
 
 	// Any other change is safe only if the writer's lock was seen immediately before it.
-	hasChanged := after.fileStamp != before.fileStamp || after.changeCounter != before.changeCounter
+	hasChanged := after.Stamp != before.Stamp || after.changeCounter != before.changeCounter
 	return hasChanged && !h.sawLockWithin(shortProofWindow)
 }
 

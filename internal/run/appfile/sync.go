@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlitefile"
 )
 
 // sync flushes the file, its -wal or -journal, and their folder to the disk. A commit in WAL mode
@@ -48,7 +49,7 @@ func syncIfChanged(lastSync *fs.FileInfo, stat func() (fs.FileInfo, error), sync
 
 	// Remember the state only if the last write is not very recent. Otherwise a further write might
 	// get the same modification time. Check that before the sync, because the sync takes time.
-	isQuiet := fileStamp{modTime: current.ModTime().UnixNano()}.isUnchangedFor(quietPeriod)
+	isQuiet := sqlitefile.Stamp{ModTime: current.ModTime().UnixNano()}.IsUnchangedFor(quietPeriod)
 
 	*lastSync = nil
 	if err := sync(); err != nil {

@@ -6,7 +6,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"io"
 	"math"
 	"os"
 	"runtime"
@@ -14,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlitefile"
 	"outlog/internal/run/intake"
 )
 
@@ -54,7 +54,7 @@ func openClaimed(path string, access int) (*os.File, error) {
 		return nil, err
 	}
 
-	lock := byteRangeLock(unix.F_WRLCK, claimByte, 1)
+	lock := sqlitefile.ByteRangeLock(unix.F_WRLCK, claimByte, 1)
 	if access == os.O_RDONLY {
 		lock.Type = unix.F_RDLCK // A read-only descriptor cannot take an exclusive lock.
 	}
@@ -62,7 +62,7 @@ func openClaimed(path string, access int) (*os.File, error) {
 
 	// Two shared locks do not conflict, so check for another holder even after a success.
 	isRefused := errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES)
-	if isRefused || hasConflictingLock(f, getOFDLock, unix.F_WRLCK, claimByte, 1) {
+	if isRefused || sqlitefile.HasConflictingLock(f, getOFDLock, unix.F_WRLCK, claimByte, 1) {
 		unlockAndClose(f)
 		return nil, ownedError(path)
 	}
@@ -83,48 +83,30 @@ func openForTrim(path string) (*os.File, error) {
 	}
 
 	// On a system without OFD locks, the command runs without a marker.
-	_ = unix.FcntlFlock(f.Fd(), setOFDLock, byteRangeLock(unix.F_RDLCK, trimMarkerByte, 1))
+	_ = unix.FcntlFlock(f.Fd(), setOFDLock, sqlitefile.ByteRangeLock(unix.F_RDLCK, trimMarkerByte, 1))
 	return f, nil
 }
 
 // unlockAndClose releases the claim or the trim marker, and closes the file. Closing alone is not
 // enough, because a child process shares the descriptor and its locks between fork and exec.
 func unlockAndClose(f *os.File) {
-	_ = unix.FcntlFlock(f.Fd(), setOFDLock, byteRangeLock(unix.F_UNLCK, claimByte, trimMarkerByte-claimByte+1))
+	_ = unix.FcntlFlock(f.Fd(), setOFDLock, sqlitefile.ByteRangeLock(unix.F_UNLCK, claimByte, trimMarkerByte-claimByte+1))
 	platform.CloseDatabaseFile(f.Name(), f)
 }
 
 // isTrimRunning reports whether `outlog trim` has the file open.
 func (h *fileHandles) isTrimRunning() bool {
-	return hasConflictingLock(h.file, getOFDLock, unix.F_WRLCK, trimMarkerByte, 1)
-}
-
-// hasConflictingLock reports whether another owner's lock would prevent a lock of lockType on a
-// range of bytes. It takes no lock itself. command is getLock or a similar fcntl command.
-func hasConflictingLock(f *os.File, command int, lockType int16, start, count int64) bool {
-	if f == nil {
-		return false
-	}
-
-	lock := byteRangeLock(lockType, start, count)
-	if err := unix.FcntlFlock(f.Fd(), command, lock); err != nil {
-		return false
-	}
-	return lock.Type != unix.F_UNLCK
-}
-
-func byteRangeLock(lockType int16, start, count int64) *unix.Flock_t {
-	return &unix.Flock_t{Type: lockType, Whence: io.SeekStart, Start: start, Len: count}
+	return sqlitefile.HasConflictingLock(h.file, getOFDLock, unix.F_WRLCK, trimMarkerByte, 1)
 }
 
 // isWriteLocked reports whether another connection is writing with SQLite's default locks.
 func (h *fileHandles) isWriteLocked() bool {
 	isAnyLocked := func() bool {
-		return hasConflictingLock(h.file, getLock, unix.F_RDLCK, lockRangeStart, lockRangeSize) ||
-			hasConflictingLock(h.shm, getLock, unix.F_RDLCK, walWriteLockStart, walWriteLockSize)
+		return sqlitefile.HasConflictingLock(h.file, sqlitefile.GetLock, unix.F_RDLCK, sqlitefile.LockRangeStart, sqlitefile.LockRangeSize) ||
+			sqlitefile.HasConflictingLock(h.shm, sqlitefile.GetLock, unix.F_RDLCK, walWriteLockStart, walWriteLockSize)
 	}
 	return h.ignoringReplica(isAnyLocked, func() bool {
-		return hasConflictingLock(h.shm, unix.F_GETLK, unix.F_RDLCK, walWriteLockStart, walWriteLockSize)
+		return sqlitefile.HasConflictingLock(h.shm, unix.F_GETLK, unix.F_RDLCK, walWriteLockStart, walWriteLockSize)
 	})
 }
 
@@ -142,7 +124,7 @@ func (h *fileHandles) ignoringReplica(inAnyProcess, inOtherProcess func() bool) 
 
 // isWALWriteLocked reports whether another connection has a write transaction open in WAL mode.
 func (h *fileHandles) isWALWriteLocked() bool {
-	return hasConflictingLock(h.shm, getLock, unix.F_RDLCK, walWriteLockStart, 1)
+	return sqlitefile.HasConflictingLock(h.shm, sqlitefile.GetLock, unix.F_RDLCK, walWriteLockStart, 1)
 }
 
 // canObserveLocks reports whether other programs' locks can be distinguished from outlog's own.
@@ -154,25 +136,27 @@ func (h *fileHandles) hasOtherConnection() bool {
 	if h.isConnected {
 		return h.isOpenInOtherProcess()
 	}
-	isAnyLocked := func() bool { return hasConflictingLock(h.file, getLock, unix.F_WRLCK, lockRangeStart, lockRangeSize) }
+	isAnyLocked := func() bool {
+		return sqlitefile.HasConflictingLock(h.file, sqlitefile.GetLock, unix.F_WRLCK, sqlitefile.LockRangeStart, sqlitefile.LockRangeSize)
+	}
 	return h.ignoringReplica(isAnyLocked, h.isOpenInOtherProcess)
 }
 
 // isOpenInOtherProcess is like hasOtherConnection, but ignores all connections of this process, as F_GETLK does.
 func (h *fileHandles) isOpenInOtherProcess() bool {
-	return hasConflictingLock(h.shm, unix.F_GETLK, unix.F_WRLCK, connectionLockByte, 1)
+	return sqlitefile.HasConflictingLock(h.shm, unix.F_GETLK, unix.F_WRLCK, connectionLockByte, 1)
 }
 
 // hasClosingConnection reports whether another connection has the whole file locked. In WAL mode,
 // the last connection does that while it closes.
 func (h *fileHandles) hasClosingConnection() bool {
-	return hasConflictingLock(h.file, getLock, unix.F_RDLCK, sharedRangeStart, sharedRangeSize)
+	return sqlitefile.HasConflictingLock(h.file, sqlitefile.GetLock, unix.F_RDLCK, sharedRangeStart, sharedRangeSize)
 }
 
 // hasOtherReader reports whether another program reads a file in rollback mode. outlog's own
 // connection must not be reading.
 func (h *fileHandles) hasOtherReader() bool {
-	return hasConflictingLock(h.file, getLock, unix.F_WRLCK, sharedRangeStart, sharedRangeSize)
+	return sqlitefile.HasConflictingLock(h.file, sqlitefile.GetLock, unix.F_WRLCK, sharedRangeStart, sharedRangeSize)
 }
 
 // removeInWALMode deletes rows from a file in WAL mode while it keeps other readers out. Otherwise
@@ -262,7 +246,7 @@ func (h *fileHandles) blockReaders() bool {
 }
 
 func (h *fileHandles) lockReadMark(mark int64, lockType int16) bool {
-	return unix.FcntlFlock(h.shm.Fd(), unix.F_SETLK, byteRangeLock(lockType, readMarksStart+mark, 1)) == nil
+	return unix.FcntlFlock(h.shm.Fd(), unix.F_SETLK, sqlitefile.ByteRangeLock(lockType, readMarksStart+mark, 1)) == nil
 }
 
 // shareOldReadMark takes a shared lock on a read mark, and reports whether the mark is before the latest commit.
@@ -307,7 +291,7 @@ func (h *fileHandles) findKeptMarks() bool {
 	}
 
 	for mark := range int64(readMarkCount) {
-		lock := byteRangeLock(unix.F_WRLCK, readMarksStart+mark, 1)
+		lock := sqlitefile.ByteRangeLock(unix.F_WRLCK, readMarksStart+mark, 1)
 		if unix.FcntlFlock(h.shm.Fd(), getOFDLock, lock) != nil {
 			return false
 		}

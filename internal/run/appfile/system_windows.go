@@ -146,25 +146,6 @@ func (h *fileHandles) isTrimRunning() bool {
 	return true
 }
 
-// isOpenAnywhere reports whether any process has a file open. Only then does Windows refuse to open
-// it without sharing.
-func isOpenAnywhere(path string) (isOpen, isCertain bool) {
-	name, err := windows.UTF16PtrFromString(path)
-	if err != nil {
-		return false, false
-	}
-
-	fd, err := windows.CreateFile(name, windows.GENERIC_READ, 0, nil, windows.OPEN_EXISTING, 0, 0)
-	if errors.Is(err, windows.ERROR_SHARING_VIOLATION) {
-		return true, true
-	}
-	if err != nil {
-		return false, errors.Is(err, fs.ErrNotExist)
-	}
-	_ = windows.CloseHandle(fd)
-	return false, true
-}
-
 // Kinds of lock.
 const sharedLock, exclusiveLock = 0, windows.LOCKFILE_EXCLUSIVE_LOCK
 

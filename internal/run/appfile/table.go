@@ -19,9 +19,6 @@ import (
 	"outlog/store"
 )
 
-// DefaultTable is the default name of the outbox table.
-const DefaultTable = "outbox"
-
 // SharedBySettings is the value of intake.Batch.Shared if Options.Table or Options.Columns is set.
 const SharedBySettings = "table or columns is set"
 

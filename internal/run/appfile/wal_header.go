@@ -6,6 +6,7 @@ import (
 	"os"
 
 	"outlog/internal/base/pages"
+	"outlog/internal/base/sqlitefile"
 )
 
 // walMayHaveCommits reports whether SQLite would search the -wal for commits. It ignores a -wal that
@@ -13,8 +14,8 @@ import (
 //
 // modePrivateIndex cannot read such a file. SQLite takes the header that it has ignored for a sign of
 // a new writer, and tries again for ten seconds before it fails with SQLITE_PROTOCOL.
-func (h *fileHandles) walMayHaveCommits(stamp fileStamp) bool {
-	if stamp.walSize <= pages.WALHeaderSize {
+func (h *fileHandles) walMayHaveCommits(stamp sqlitefile.Stamp) bool {
+	if stamp.WALSize <= pages.WALHeaderSize {
 		return false
 	}
 

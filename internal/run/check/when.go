@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"time"
 
+	"outlog/internal/admin/intakestate"
 	"outlog/internal/base/mediatype"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver"
@@ -110,7 +111,7 @@ func waitingRows(ctx context.Context, config *settings.Config) eventSample {
 			for _, path := range paths {
 				batch, _ := FirstRows(ctx, config, path) // checkSource reports a file that cannot be read.
 				for _, row := range batch.Rows {
-					row.Event = intake.WithTenant(row.Event, tenantOf[path])
+					row.Event = intakestate.WithTenant(row.Event, tenantOf[path])
 					event, valid := previewEvent(row)
 					aggregate := outbox.Aggregate{Type: event.AggregateType, ID: event.AggregateID}
 					versions[aggregate]++

@@ -18,7 +18,6 @@ import (
 	"os"
 	"os/exec"
 	"strings"
-	"syscall"
 	"time"
 
 	"golang.org/x/term"
@@ -40,18 +39,13 @@ type Command struct {
 	LimitStopTime bool
 }
 
-// IsStopSignal reports whether a signal asks a process to end.
-func IsStopSignal(sig os.Signal) bool {
-	return sig == syscall.SIGINT || sig == syscall.SIGTERM || sig == syscall.SIGQUIT
-}
-
 // StartError is returned when the application cannot be started.
 type StartError struct{ Err error }
 
 func (e *StartError) Error() string { return "cannot start the application: " + e.Err.Error() }
 
-// Status returns the exit status that a shell has for the same failure.
-func (e *StartError) Status() int {
+// ExitStatus returns the exit status that a shell has for the same failure.
+func (e *StartError) ExitStatus() int {
 	if errors.Is(e.Err, exec.ErrNotFound) || errors.Is(e.Err, fs.ErrNotExist) {
 		return statusNotFound
 	}

@@ -12,6 +12,8 @@ import (
 	"slices"
 	"syscall"
 	"time"
+
+	"outlog/internal/base/platform"
 )
 
 const (
@@ -78,7 +80,7 @@ func RunKeeper(args []string) int {
 	if err := cmd.Start(); err != nil {
 		failure := &StartError{err}
 		fmt.Fprintln(os.Stderr, "outlog:", failure)
-		return failure.Status()
+		return failure.ExitStatus()
 	}
 
 	k := keeper{
@@ -164,7 +166,7 @@ func (k *keeper) supervise(childExits, directSignals <-chan os.Signal) {
 // recordStopRequest remembers that outlog has received a stop signal, and starts the grace period
 // if the application's stop time is limited. It ignores other signals.
 func (k *keeper) recordStopRequest(sig syscall.Signal) {
-	if !IsStopSignal(sig) {
+	if !platform.IsStopSignal(sig) {
 		return
 	}
 	k.stopRequests[sig] = true
@@ -188,7 +190,7 @@ func (k *keeper) forward(sig syscall.Signal) {
 
 	for _, pid := range signalRecipients(k.appPID, sig) {
 		// Remember the request, so that stopOrphans does not send this process a second one.
-		if IsStopSignal(sig) && !ignoresSignal(pid, sig) {
+		if platform.IsStopSignal(sig) && !ignoresSignal(pid, sig) {
 			k.askedToStop[pid] = true
 		}
 		if k.gotFromTerminal(pid, sig, directSignalMaxAge) {
@@ -218,7 +220,7 @@ func (k *keeper) gotFromTerminal(pid int, sig syscall.Signal, within time.Durati
 func (k *keeper) stopOrphans() {
 	// The status is 128+n after death by signal n. Any other status matches no stop signal.
 	fatalSignal := syscall.Signal(k.appStatus - statusSignalBase)
-	wasStoppedByTerminal := IsStopSignal(fatalSignal) && !k.receivedDirectlyAt[fatalSignal].IsZero()
+	wasStoppedByTerminal := platform.IsStopSignal(fatalSignal) && !k.receivedDirectlyAt[fatalSignal].IsZero()
 	wasWrapper := k.stopRequests[fatalSignal] || wasStoppedByTerminal
 
 	anyHonorsSIGTERM := false

@@ -10,6 +10,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"outlog/internal/base/platform"
 )
 
 // executable returns a path of this program that also works after an upgrade has replaced its file.
@@ -74,7 +76,7 @@ func signalRecipients(appPID int, sig syscall.Signal) []int {
 	// A shell defers SIGINT until its command has exited, and may ignore SIGQUIT. So these signals
 	// go to its commands too.
 	pids := append(descendantsBehindShells(appPID), appPID)
-	if IsStopSignal(sig) {
+	if platform.IsStopSignal(sig) {
 		return pids
 	}
 

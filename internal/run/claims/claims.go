@@ -88,7 +88,7 @@ func readClaims(folder string) (claims []claim, err error) {
 // claimIn returns the claim in a folder that covers a file's table, or the zero value.
 func claimIn(folder, file, table string) claim {
 	claims, err := readClaims(folder)
-	if errors.Is(err, fs.ErrPermission) && folder == appfile.Dir(file) { // It is another user's data directory.
+	if errors.Is(err, fs.ErrPermission) && folder == platform.DataDirOf(file) { // It is another user's data directory.
 		return claim{Dir: folder}
 	}
 
@@ -109,7 +109,7 @@ func claimOf(file, table string) claim {
 		}
 	}
 
-	defaultDir := appfile.Dir(file)
+	defaultDir := platform.DataDirOf(file)
 	if platform.Exists(datadir.Database.In(defaultDir)) && !platform.Exists(datadir.Claims.In(defaultDir)) {
 		return claim{Dir: defaultDir}
 	}
@@ -142,7 +142,7 @@ func (c Claimant) YieldsTo(file string) string {
 // EnsureOwnList gives the default data directory of one of the files an empty list, so that its log alone is no claim.
 func (c Claimant) EnsureOwnList(files []string) error {
 	dir := resolved(c.Dir)
-	isDefaultDir := slices.ContainsFunc(files, func(file string) bool { return appfile.Dir(resolved(file)) == dir })
+	isDefaultDir := slices.ContainsFunc(files, func(file string) bool { return platform.DataDirOf(resolved(file)) == dir })
 
 	path := datadir.Claims.In(dir)
 	if !isDefaultDir || platform.Exists(path) {
@@ -163,7 +163,7 @@ func (c Claimant) ClaimFile(file string) error {
 		return nil
 	case current.Dir == dir:
 		return c.store(current.Folder, file)
-	case current.Dir == "" && dir == appfile.Dir(file):
+	case current.Dir == "" && dir == platform.DataDirOf(file):
 		return c.store(dir, file)
 	}
 	return c.store(filepath.Dir(file), file)

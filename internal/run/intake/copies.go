@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"outlog/internal/admin/intakestate"
 	"outlog/internal/base/platform"
 	"outlog/store"
 )
@@ -35,7 +36,7 @@ const movedAside = 2
 // fingerprint hashes a row's key, time and content. The result is odd, so it is never 0 or
 // movedAside.
 func fingerprint(row *Row) int64 {
-	return hash64(row.Key, formatMillis(row.CreatedAt), strconv.FormatInt(hashContent(&row.Event), 10)) | 1
+	return intakestate.Hash64(row.Key, formatMillis(row.CreatedAt), strconv.FormatInt(hashContent(&row.Event), 10)) | 1
 }
 
 // findOriginal detects that a tenant's file is a copy, such as a backup, by checking whether its

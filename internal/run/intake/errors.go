@@ -24,8 +24,6 @@ var (
 	ErrNotHeld = errors.New("no such invalid row")
 	// ErrNoTenant is returned by AcceptTenants and RemoveTenants for a name that no tenant has.
 	ErrNoTenant = errors.New("no such tenant")
-	// ErrNoReason is returned by Discard without a reason, or with one that is too long.
-	ErrNoReason = errors.New("a discard needs a reason of at most 1000 characters")
 )
 
 // FromError says which source has rows that may have been delivered before.

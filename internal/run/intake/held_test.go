@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/admin/intakestate"
 	"outlog/internal/run/intake"
 	"outlog/store"
 )
@@ -61,7 +62,7 @@ func TestHeldCopiesStayWithinQuota(t *testing.T) {
 	require.NoError(t, err)
 	f.importAll()
 	require.Len(t, f.events(), 20)
-	held, err := intake.ListHeld(t.Context(), f.db, 0)
+	held, err := intakestate.ListHeld(t.Context(), f.db, 0)
 	require.NoError(t, err)
 	require.Len(t, held, 1)
 	require.Contains(t, held[0].Reason, "deleted from the table")

@@ -4,14 +4,13 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
-	"fmt"
 	"math"
 	"slices"
 	"time"
 
 	"github.com/oklog/ulid/v2"
 
-	"outlog/internal/engine/parked"
+	"outlog/internal/admin/intakestate"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -52,7 +51,7 @@ func (r *sourceRecord) readKeyHistory(
 
 	usedIDs, err := store.All(ctx, tx, func(rows *sql.Rows, id *string) error {
 		var scope int64
-		err := rows.Scan(ulidScanner{id}, &scope)
+		err := rows.Scan(intakestate.ULIDScanner{Dest: id}, &scope)
 		isOwnOrShared := scope == r.id || scope == minScope
 		history.isKeyReused = history.isKeyReused || isOwnOrShared
 		return err
@@ -67,7 +66,7 @@ func (r *sourceRecord) readKeyHistory(
 	// Another tenant's row is never a duplicate, so search only r.id and minScope, which is either
 	// sharedScope or r.id again.
 	duplicate := tx.QueryRowContext(ctx, selectDuplicate, identity.key, minScope, r.id, identity.content)
-	history.isDuplicate, err = store.Found(duplicate, ulidScanner{&history.eventID})
+	history.isDuplicate, err = store.Found(duplicate, intakestate.ULIDScanner{Dest: &history.eventID})
 	history.isKeyReused = history.isKeyReused && !history.isDuplicate
 
 	isListCutOff := len(usedIDs) == maxKeyUses
@@ -155,7 +154,7 @@ func (t *importTx) findEarlierRow(
 	var createdAt sql.Null[int64]
 	var key, content int64
 	result := t.tx.QueryRowContext(ctx, selectEarlier, identity.key, identity.scope, identity.content)
-	if found, err = store.Found(result, ulidScanner{&earlier.eventID}, &createdAt, &key, &content); err != nil {
+	if found, err = store.Found(result, intakestate.ULIDScanner{Dest: &earlier.eventID}, &createdAt, &key, &content); err != nil {
 		return earlier, false, err
 	}
 
@@ -207,48 +206,4 @@ func addToHistory(ctx context.Context, tx *store.Tx, row importedRow) error {
 	_, err := tx.ExecContext(ctx, insert, row.identity.key, row.identity.scope, row.identity.content,
 		idBytes, row.identity.createdAt, tx.Now().Unix())
 	return err
-}
-
-// ulidScanner scans the 16 bytes of a ULID as its text, and NULL as "".
-type ulidScanner struct{ dest *string }
-
-// Scan implements sql.Scanner.
-func (s ulidScanner) Scan(value any) error {
-	*s.dest = ""
-	if b, ok := value.([]byte); ok && len(b) == len(ulid.ULID{}) {
-		*s.dest = ulid.ULID(b).String()
-	}
-	return nil
-}
-
-// maxEventIDs bounds the result of EventIDs.
-const maxEventIDs = 100
-
-// EventIDs translates an application's own event_id, key, to the ids of up to 100 events in the
-// log. There are several if rows have reused the key. It returns none for a log without an intake.
-func EventIDs(ctx context.Context, db *store.Engine, key string) ([]string, error) {
-	reader := db.Reader()
-	hasTable, err := parked.HasTable(ctx, reader, "intake_imported")
-	if err != nil {
-		return nil, err
-	}
-	if !hasTable || key == "" {
-		return nil, nil
-	}
-
-	// Early releases stored only event ids, in intake_known. Such an id has six bytes of time, and
-	// the rest is derived from the key.
-	const query = `
-		SELECT event_id FROM intake_imported WHERE key = ?1 AND event_id IS NOT NULL
-		UNION
-		SELECT event_id FROM intake_known WHERE substr(event_id, 7) = ?2
-		LIMIT ?3`
-	canonical, _ := canonicalKey(key)
-	legacySuffix := eventIDFromKey(key, time.Time{}).Entropy()
-	scan := func(rows *sql.Rows, id *string) error { return rows.Scan(ulidScanner{id}) }
-	ids, err := store.All(ctx, reader, scan, query, hash64(canonical), legacySuffix, maxEventIDs)
-	if err != nil {
-		return nil, fmt.Errorf("find the events of an application's id: %w", err)
-	}
-	return ids, nil
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"outlog/internal/admin/intakestate"
 	"outlog/internal/base/retry"
 	"outlog/store"
 )
@@ -30,11 +31,6 @@ type rowCopy struct {
 	Row
 	Partial bool `json:",omitempty"` // The copy has only the row's number, and at most a payload preview.
 }
-
-// previewBytes is how much of an invalid row's payload operators can always see.
-const previewBytes = 1024
-
-func payloadPreview(payload []byte) []byte { return payload[:min(len(payload), previewBytes)] }
 
 // heldOverhead is about how many bytes a held row takes in the log without its copy.
 const heldOverhead = 300
@@ -84,7 +80,7 @@ func (t *importTx) encodeCopy(row *Row, state heldState) ([]byte, error) {
 
 	partialCopy := rowCopy{Row: Row{Number: row.Number}, Partial: true}
 	if state != heldBlocked {
-		partialCopy.Event.Payload = payloadPreview(row.Event.Payload)
+		partialCopy.Event.Payload = intakestate.PayloadPreview(row.Event.Payload)
 	}
 	return json.Marshal(partialCopy)
 }

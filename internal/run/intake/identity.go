@@ -1,16 +1,13 @@
 package intake
 
 import (
-	"crypto/sha256"
-	byteorder "encoding/binary"
-	"encoding/hex"
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/oklog/ulid/v2"
 
+	"outlog/internal/admin/intakestate"
 	"outlog/outbox"
 )
 
@@ -33,10 +30,10 @@ func (r *Row) Ref() RowRef {
 
 // keyHash hashes the row's key. Unless the key is globally unique, the hash includes createdAt.
 func (r *Row) keyHash(createdAt time.Time) int64 {
-	if _, isGlobal := canonicalKey(r.KeyText); isGlobal {
-		return hash64(r.Key, "")
+	if _, isGlobal := intakestate.CanonicalKey(r.KeyText); isGlobal {
+		return intakestate.Hash64(r.Key, "")
 	}
-	return hash64(r.Key, formatMillis(createdAt))
+	return intakestate.Hash64(r.Key, formatMillis(createdAt))
 }
 
 // format3KeyHash returns the hash as format 3 stored it. That format could parse fewer kinds of
@@ -58,37 +55,7 @@ func (r *Row) hasTimedIntegerKey() bool {
 }
 
 func hashContent(e *outbox.Event) int64 {
-	return hash64(e.AggregateType, e.AggregateID, e.Type, string(e.Payload))
-}
-
-// canonicalKey normalizes the spelling of a key. isGlobal reports whether the key is globally
-// unique, which is assumed of a ULID, a UUID and any 32 hexadecimal digits.
-func canonicalKey(key string) (text string, isGlobal bool) {
-	if id, ok := parseULID(key); ok {
-		return id.String(), true
-	}
-
-	digits := key
-	hasUUIDDashes := len(key) == 36 && key[8] == '-' && key[13] == '-' && key[18] == '-' && key[23] == '-'
-	if hasUUIDDashes {
-		digits = strings.ReplaceAll(key, "-", "")
-	}
-	if len(digits) != 32 {
-		return key, false
-	}
-	if _, err := hex.DecodeString(digits); err != nil {
-		return key, false
-	}
-	return strings.ToLower(digits), true
-}
-
-// parseULID accepts either case.
-func parseULID(key string) (ulid.ULID, bool) {
-	if utf8.RuneCountInString(key) != ulid.EncodedSize { // This saves a copy of any other key.
-		return ulid.ULID{}, false
-	}
-	id, err := ulid.ParseStrict(strings.ToUpper(key))
-	return id, err == nil
+	return intakestate.Hash64(e.AggregateType, e.AggregateID, e.Type, string(e.Payload))
 }
 
 // rowIdentity is a row's dedup key: rows with the same key, scope and content are the same event.
@@ -111,9 +78,9 @@ const sharedScope = 0
 // identify returns the values by which a row is deduplicated: hashes of its key (the application's
 // event_id) and of its content, and the scope within which they count, which is usually the source.
 func (r *sourceRecord) identify(row *Row, contentHash int64) rowIdentity {
-	key, isGlobal := canonicalKey(row.KeyText)
+	key, isGlobal := intakestate.CanonicalKey(row.KeyText)
 	identity := rowIdentity{
-		key:              hash64(key),
+		key:              intakestate.Hash64(key),
 		scope:            r.id,
 		content:          contentHash,
 		isGloballyUnique: isGlobal,
@@ -124,7 +91,7 @@ func (r *sourceRecord) identify(row *Row, contentHash int64) rowIdentity {
 		identity.scope = sharedScope
 	}
 	if key == "" { // The row's number and time stand in for a missing key.
-		identity.key = hash64(strconv.FormatInt(row.Number, 10), formatMillis(row.IDTime))
+		identity.key = intakestate.Hash64(strconv.FormatInt(row.Number, 10), formatMillis(row.IDTime))
 	}
 
 	// The application may reuse an integer key, or a tenant's key that is not globally unique. Keep
@@ -134,18 +101,9 @@ func (r *sourceRecord) identify(row *Row, contentHash int64) rowIdentity {
 		identity.createdAt = row.CreatedAt.UnixMilli()
 	}
 	if row.isRecurrence { // Only the time distinguishes this row from an earlier one.
-		identity.content = hash64(strconv.FormatInt(contentHash, 10), formatMillis(row.CreatedAt))
+		identity.content = intakestate.Hash64(strconv.FormatInt(contentHash, 10), formatMillis(row.CreatedAt))
 	}
 	return identity
-}
-
-// eventIDFromKey returns the event id for a globally unique key. A ULID is kept. Any other key is
-// hashed, and prefixed with the row's time, because ascending ids keep their indexes dense.
-func eventIDFromKey(key string, createdAt time.Time) ulid.ULID {
-	if id, ok := parseULID(key); ok {
-		return id
-	}
-	return makeULID(createdAt, sha256.Sum256([]byte(key)))
 }
 
 // eventIDFromContent derives an event id from a hash of the row, for a row whose key (the
@@ -156,7 +114,7 @@ func (r *sourceRecord) eventIDFromContent(row *Row) ulid.ULID {
 	discriminator := ""
 	idTime := time.Time{}
 
-	key, isGlobal := canonicalKey(row.KeyText)
+	key, isGlobal := intakestate.CanonicalKey(row.KeyText)
 	switch {
 	case isGlobal && r.tenant == "":
 		// The application has reused a UUID or ULID. A copy of the file must produce the same id.
@@ -170,31 +128,7 @@ func (r *sourceRecord) eventIDFromContent(row *Row) ulid.ULID {
 	}
 
 	e := &row.Event
-	return makeULID(idTime, hash(label, key, discriminator, e.AggregateType, e.AggregateID, e.Type, string(e.Payload)))
-}
-
-// makeULID builds a ULID from a time, which may be zero, and the first 80 bits of a hash.
-func makeULID(at time.Time, sum [sha256.Size]byte) (id ulid.ULID) {
-	if ms := at.UnixMilli(); ms > 0 {
-		_ = id.SetTime(uint64(ms)) // After the year 10889 this fails, and leaves the time 0.
-	}
-	_ = id.SetEntropy(sum[:10]) // This fails only for a wrong length.
-	return id
+	return intakestate.MakeULID(idTime, intakestate.Hash(label, key, discriminator, e.AggregateType, e.AggregateID, e.Type, string(e.Payload)))
 }
 
 func formatMillis(t time.Time) string { return strconv.FormatInt(t.UnixMilli(), 10) }
-
-// hash returns the SHA-256 of some strings. It prefixes each with its length, so that ("ab", "c")
-// differs from ("a", "bc").
-func hash(parts ...string) [sha256.Size]byte {
-	text := make([]byte, 0, 512) // This stays on the stack.
-	for _, part := range parts {
-		text = append(byteorder.BigEndian.AppendUint64(text, uint64(len(part))), part...)
-	}
-	return sha256.Sum256(text)
-}
-
-func hash64(parts ...string) int64 {
-	sum := hash(parts...)
-	return int64(byteorder.BigEndian.Uint64(sum[:]))
-}

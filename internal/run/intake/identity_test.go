@@ -15,6 +15,7 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/admin/intakestate"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/run/appfile"
 	"outlog/internal/run/intake"
@@ -55,7 +56,7 @@ func TestIDsOfUniqueKeys(t *testing.T) {
 	require.Equal(t, []string{strings.ToLower(aULID), aUUID, digits, "00ff" + strings.Repeat("01", 14)},
 		column(t, f.db.Reader(), `SELECT headers ->> 'source_event_id' FROM outbox ORDER BY position`))
 	for key, want := range map[string]int{strings.ToUpper(aUUID): 1, "00ff0101-0101-0101-0101-010101010101": 3} {
-		ids, err := intake.EventIDs(t.Context(), f.db, key)
+		ids, err := intakestate.EventIDs(t.Context(), f.db, key)
 		require.NoError(t, err)
 		require.Equal(t, f.ids()[want:want+1], ids)
 	}
@@ -174,7 +175,7 @@ func TestRowsOfFormatOne(t *testing.T) {
 			f.insertWithID("last", `5`)
 			f.importAll()
 			require.Equal(t, []string{`0`, `1`, `2`, `4`, `3`, `5`}, f.events())
-			ids, err := intake.EventIDs(t.Context(), f.db, aUUID)
+			ids, err := intakestate.EventIDs(t.Context(), f.db, aUUID)
 			require.NoError(t, err)
 			require.Equal(t, f.ids()[:1], ids)
 		})

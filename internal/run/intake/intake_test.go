@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/admin/intakestate"
 	"outlog/internal/base/private"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/run/intake"
@@ -52,7 +53,7 @@ func TestInvalidRowHoldsItsAggregate(t *testing.T) {
 	f.insert("a", `{"n":6}`)
 	f.importAll()
 	require.Equal(t, []string{`{"n":1}`, `{"n":4}`}, f.events())
-	held, err := intake.ListHeld(t.Context(), f.db, 0)
+	held, err := intakestate.ListHeld(t.Context(), f.db, 0)
 	require.NoError(t, err)
 	require.Len(t, held, 2)
 	require.Equal(t, int64(2), held[0].Waiting)
@@ -60,7 +61,7 @@ func TestInvalidRowHoldsItsAggregate(t *testing.T) {
 	require.Regexp(t, `^payload ".*content_type`, held[0].Reason)
 	require.Equal(t, "aggregate_id is empty", held[1].Reason)
 	require.Equal(t, `{"n":2`, held[0].Payload)
-	counts, err := intake.CountHeld(t.Context(), f.db)
+	counts, err := intakestate.CountHeld(t.Context(), f.db)
 	require.NoError(t, err)
 	require.Equal(t, []int64{4, 2}, []int64{f.intake.Status().Held, counts[f.path].Dead})
 
@@ -81,7 +82,7 @@ func TestInvalidRowHoldsItsAggregate(t *testing.T) {
 
 	// A person gives the other one up.
 	_, err = intake.Discard(t.Context(), f.db, held[1].EventID, " ")
-	require.ErrorIs(t, err, intake.ErrNoReason)
+	require.ErrorIs(t, err, intakestate.ErrNoReason)
 	_, err = intake.Discard(t.Context(), f.db, held[1].EventID, "test data")
 	require.NoError(t, err)
 	_, err = intake.Discard(t.Context(), f.db, held[1].EventID, "test data")

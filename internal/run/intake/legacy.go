@@ -10,6 +10,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"outlog/internal/admin/intakestate"
 	"outlog/internal/engine/delivery"
 	"outlog/outbox"
 	"outlog/store"
@@ -77,7 +78,7 @@ func (t *importTx) findLegacyEvent(
 
 	// For any other row, derive the id that it would have got, and look for that.
 	for _, key := range legacyKeys(row) {
-		expectedID := eventIDFromKey(key, row.IDTime)
+		expectedID := intakestate.EventIDFromKey(key, row.IDTime)
 		scan := func(rows *sql.Rows, storedID *ulid.ULID) error { return rows.Scan(storedID) }
 		ids, err := store.All(ctx, t.tx, scan, selectIDs, expectedID.Entropy(), expectedID[:], maxKeyUses)
 		if err != nil {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sort"
 
+	"outlog/internal/admin/intakestate"
 	"outlog/internal/base/platform"
 	"outlog/store"
 )
@@ -166,7 +167,7 @@ func (r *resolver) isConclusiveMatch(
 	}
 
 	// A UUID or ULID is proof enough, and so is the same file on disk.
-	if _, isGlobal := canonicalKey(row.KeyText); isGlobal || isSameFile {
+	if _, isGlobal := intakestate.CanonicalKey(row.KeyText); isGlobal || isSameFile {
 		return true, nil
 	}
 

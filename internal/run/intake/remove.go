@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"outlog/internal/admin/intakestate"
 	"outlog/internal/base/damage"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
@@ -156,7 +157,7 @@ func (s *ledgerSweep) scanLedger(
 		}
 		s.nextRow = candidate.number + 1
 
-		aggregate := hash64(candidate.aggregateType, candidate.aggregateID)
+		aggregate := intakestate.Hash64(candidate.aggregateType, candidate.aggregateID)
 		_, isAggregateUnfinished := s.unfinishedAggregates[aggregate]
 		followsUnfinishedRow := isAggregateUnfinished && candidate.aggregateID != ""
 		if !candidate.isFinished(s.proof) || followsUnfinishedRow {

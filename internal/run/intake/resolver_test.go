@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/admin/intakestate"
 	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/run/appfile"
@@ -122,7 +123,7 @@ func TestRowsThatNoTargetWasOffered(t *testing.T) {
 	target("old", 2, 4)
 	_, err := consumer.Remove(t.Context(), f.db, "old")
 	require.NoError(t, err)
-	after, none, err := intake.FirstTargetStart(t.Context(), f.db)
+	after, none, err := intakestate.FirstTargetStart(t.Context(), f.db)
 	require.NoError(t, err)
 	require.True(t, none)
 	require.EqualValues(t, 4, after)

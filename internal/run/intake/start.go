@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"outlog/internal/admin/intakestate"
 )
 
 // maxRowsWithoutAsking is the number of rows above which a first start asks where to begin.
@@ -168,13 +170,13 @@ func (r *resolver) anyKeyImported(ctx context.Context, rows []Row) (isKnown bool
 			OR EXISTS (SELECT 1 FROM intake_known WHERE event_id = ?)`
 
 	for _, row := range rows {
-		key, isGlobal := canonicalKey(row.KeyText)
+		key, isGlobal := intakestate.CanonicalKey(row.KeyText)
 		if !isGlobal {
 			continue
 		}
 
-		id := eventIDFromKey(row.Key, row.IDTime)
-		if err := r.reader.QueryRowContext(ctx, query, hash64(key), id[:]).Scan(&isKnown); err != nil {
+		id := intakestate.EventIDFromKey(row.Key, row.IDTime)
+		if err := r.reader.QueryRowContext(ctx, query, intakestate.Hash64(key), id[:]).Scan(&isKnown); err != nil {
 			return false, err
 		}
 		if isKnown {

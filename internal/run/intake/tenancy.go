@@ -4,37 +4,14 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"maps"
 	"slices"
 	"strings"
 
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/parked"
 	"outlog/internal/engine/timers"
-	"outlog/outbox"
 	"outlog/store"
 )
-
-// TenantHeader is the header that has the name of an event's tenant.
-const TenantHeader = "tenant"
-
-// WithTenant marks an event as a tenant's. It sets TenantHeader, and turns an aggregate id such as
-// "7" into "acme:7". It changes nothing if tenant is "".
-func WithTenant(event outbox.Event, tenant string) outbox.Event {
-	if tenant == "" {
-		return event
-	}
-
-	headers := map[string]string{}
-	maps.Copy(headers, event.Headers)
-	headers[TenantHeader] = tenant
-	event.Headers = headers
-
-	if event.AggregateID != "" {
-		event.AggregateID = tenant + ":" + event.AggregateID
-	}
-	return event
-}
 
 // tenancy is a source's row in intake_tenants; schema.sql explains each column. It is zero for a
 // listed file.

@@ -247,24 +247,3 @@ func recordTenantAction(ctx context.Context, tx *store.Tx, name, outcome, descri
 	_, err := (parked.Queue{}).RecordBulkAction(ctx, tx, outcome, "tenant "+name+": "+description, 0)
 	return err
 }
-
-// IsRemoved reports whether a name has belonged to a tenant, and belongs to none now.
-func IsRemoved(ctx context.Context, db *store.Engine, name string) (bool, error) {
-	reader := db.Reader()
-	hasTable, err := parked.HasTable(ctx, reader, "intake_tenants")
-	if err != nil {
-		return false, err
-	}
-	if !hasTable {
-		return false, nil
-	}
-
-	// The name must have records, of which none is still active (listed).
-	const query = `
-		SELECT 1
-		FROM intake_tenants CROSS JOIN intake_sources ON id = source
-		WHERE tenant = ?
-		GROUP BY tenant
-		HAVING NOT max(listed)`
-	return store.Found(reader.QueryRowContext(ctx, query, name), new(int))
-}

@@ -24,8 +24,8 @@ func TestBenchPrintsMeasurementsAndFloors(t *testing.T) {
 
 // TestBenchSpeaksJSON: a report is one line.
 func TestBenchSpeaksJSON(t *testing.T) {
-	var b benchmarks
-	b.flags.JSON = true
+	var b benchCmd
+	b.JSON = true
 	var out strings.Builder
 
 	require.NoError(t, b.printReport(&out, bench.Report{Figures: []bench.Figure{{Scenario: "append"}, {Scenario: "relay"}}}))

@@ -11,8 +11,9 @@ import (
 	"outlog/node"
 )
 
-// Shop returns the example order service.
-func (Extras) Shop(fault string) *service.Plugin {
+// shop returns the example order service. fault names a fault that the service injects into itself for
+// `outlog torture`, and is normally "".
+func shop(fault string) *service.Plugin {
 	return &service.Plugin{
 		Title:      "the order service",
 		Command:    "serve",
@@ -22,9 +23,9 @@ func (Extras) Shop(fault string) *service.Plugin {
 		Configure:  func(opts *node.Options) { chaos.Inject(fault, opts) },
 		Routes: func(mux *http.ServeMux, n *node.Node, log *slog.Logger) {
 			addShop := func(mux *http.ServeMux, consoleURL string) {
-				shop := orders.New(shopHost{chaos.Wrap(fault, n), consoleURL}, log.With("component", "orders"))
-				shop.Routes(mux)
-				shop.ShopRoutes(mux)
+				pages := orders.New(shopHost{chaos.Wrap(fault, n), consoleURL}, log.With("component", "orders"))
+				pages.Routes(mux)
+				pages.ShopRoutes(mux)
 			}
 			addShop(mux, "status/")
 

@@ -1,35 +1,87 @@
-// Package standalone is the outlog binary: the commands of package cli, together with the example
-// shop, its chaos tests and the benchmarks. Only main.go imports it, so that a user's program which
-// carries the commands contains none of those.
+// Package standalone is the outlog binary. It adds `outlog run` and its commands, the example shop, the chaos tests and
+// the benchmarks to the commands of package cli. Only main.go imports it, so a user's program contains none of those.
+//
+// flags.go adds a flag for each row of the settings table, and settings.go loads the settings that a command line
+// refers to. Each other file has one command. The scripts in testdata show each command of the binary in use.
 package standalone
 
 import (
 	"context"
 	"io"
-	"time"
+	"os"
+	"reflect"
+	"slices"
 
 	"outlog/internal/cli"
-	"outlog/internal/dev/chaos"
+	"outlog/internal/deliver/command"
+	"outlog/internal/run/child"
+	"outlog/internal/run/installation"
+	"outlog/internal/run/process"
+	"outlog/internal/service"
 )
+
+// commands has the types of the commands that package cli lacks, or has only in part. Their order and their help are there.
+type commands struct {
+	Init     initCmd
+	Check    checkCmd
+	Run      runCmd
+	Reload   reloadCmd
+	SendTest sendTestCmd
+	Secret   secretCmd
+	Config   configCmd
+
+	Doctor  doctorCmd
+	Intake  intakeCmd
+	Tenants tenantsCmd
+	Capture captureCmd
+	Trim    trimCmd
+	Clear   clearCmd
+	Recover recoverCmd
+
+	Serve   serveCmd
+	Demo    demoCmd
+	Torture tortureCmd
+	Bench   benchCmd
+
+	Completion   completionCmd
+	HelpSettings helpSettingsCmd
+	TestRequests testRequestsCmd
+	TestResponse testResponseCmd
+}
 
 // Main runs the command line of the outlog binary, and returns the exit status.
 func Main(args []string, stdout, stderr io.Writer) int {
-	return cli.Main(Extras{}, args, stdout, stderr)
-}
-
-// Extras implements cli.Extras.
-type Extras struct{}
-
-// Demo returns the test of `outlog demo`.
-func (Extras) Demo(orders, kills int, seed uint64) cli.ChaosTest {
-	return func(ctx context.Context, dir string, bar io.Writer) (cli.ChaosResult, error) {
-		return chaos.Demo{Orders: orders, Kills: kills, Seed: seed}.Run(ctx, dir, bar)
+	// outlog also runs itself as the keeper process that supervises an application.
+	if len(args) > 0 && args[0] == child.KeeperArg {
+		return child.RunKeeper(args[1:])
 	}
+
+	process.FilterStandardLog()
+	var forChild []os.Signal
+	if slices.Contains(args, "--") && args[0] == "run" {
+		forChild = child.ForwardedSignals
+	}
+	ctx, stop := cli.HandleSignals(forChild...)
+	defer stop()
+
+	untilExit, stopReaping := context.WithCancel(context.Background())
+	defer stopReaping()
+	go command.ReapOrphans(untilExit)
+
+	status := Program().Execute(ctx, args, cli.Output{Out: stdout, Err: stderr})
+	if ctx.Err() != nil {
+		child.ReraiseStopSignal(status)
+	}
+	return status
 }
 
-// Torture returns the test of `outlog torture`.
-func (Extras) Torture(duration time.Duration, seed uint64) cli.ChaosTest {
-	return func(ctx context.Context, dir string, bar io.Writer) (cli.ChaosResult, error) {
-		return chaos.Torture{Duration: duration, Seed: seed}.Run(ctx, dir, bar)
-	}
-}
+// Program returns the commands of the outlog binary, without their effects on the process.
+func Program() cli.Program { return cli.Program{Standalone: binary{}} }
+
+// binary implements cli.Standalone.
+type binary struct{ installation.Sidecar }
+
+func (binary) Commands() reflect.Type      { return reflect.TypeFor[commands]() }
+func (binary) Shop() *service.Plugin       { return shop("") }
+func (binary) FindDir() string             { return installation.FindDir() }
+func (binary) IsUsageError(err error) bool { return isUsageError(err) }
