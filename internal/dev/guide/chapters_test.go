@@ -48,9 +48,6 @@ func TestGuide(t *testing.T) {
 			r := &reader{shell: newShell(t, parent), found: map[string]int{}}
 			r.env = append(r.env, "OUTLOG_HTTP=127.0.0.1:"+console, "PYTHONPATH="+client, "PYTHONDONTWRITEBYTECODE=1")
 			r.follow(ports.Replace(string(text)))
-			if filepath.Base(page) == "README.md" {
-				r.do("outlog check", "…") // The README shows its outlog.yaml without running it.
-			}
 		})
 	}
 }

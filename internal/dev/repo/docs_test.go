@@ -20,7 +20,7 @@ import (
 func documents(t *testing.T) map[string]string {
 	t.Helper()
 	names := []string{"README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"}
-	for _, pattern := range []string{"docs/*.md", "docs/*/*.md", "*/README.md", "clients/*/README.md", "examples/tutorials/*.md", "internal/*/README.md", "internal/*/*/README.md"} {
+	for _, pattern := range []string{"docs/*.md", "docs/*/*.md", "*/README.md", "clients/*/README.md", "examples/tutorials/*.md", "internal/*/README.md", "internal/*/*/*.md"} {
 		found, err := filepath.Glob(pattern)
 		require.NoError(t, err)
 		names = append(names, found...)
