@@ -12,6 +12,7 @@ import (
 	"outlog/internal/engine/pruning"
 	"outlog/internal/maintenance/retention"
 	"outlog/node"
+	_ "outlog/node/parquet" // One operation archives as Parquet.
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
-	"strings"
 
 	"outlog/internal/base/platform"
 	"outlog/outbox"
@@ -25,8 +24,7 @@ const (
 )
 
 var (
-	// ErrFormat is returned by OpenArchive for a format that is neither NDJSON nor
-	// Parquet, and for Parquet in a program that was built without it.
+	// ErrFormat is returned by OpenArchive for a format that is neither NDJSON nor Parquet.
 	ErrFormat = errors.New("archive format must be ndjson or parquet")
 
 	// ErrNotStored is returned when an archive file could not be written completely, for example on
@@ -54,11 +52,11 @@ func OpenArchive(path, logID string, format Format) (*Archive, error) {
 	if format != NDJSON && format != Parquet {
 		return nil, fmt.Errorf("%w: %q", ErrFormat, format)
 	}
+	if err := CheckParquet(path, format); err != nil {
+		return nil, err
+	}
 	if format == Parquet {
-		if errNoParquet != nil { // The program was built without Parquet.
-			return nil, errNoParquet
-		}
-		archive.extension, archive.encode = "parquet", writeParquet
+		archive.extension, archive.encode = "parquet", LinkedParquet.Write
 	}
 
 	if err := platform.MkdirAllPrivate(path); err != nil {
@@ -100,16 +98,16 @@ func (a *Archive) FileContaining(position int64) (file ArchiveFile, ok bool, err
 	return file, ok, nil
 }
 
-// archivedEvent has the columns that are read back from a file to compare it with the log.
-type archivedEvent struct {
+// ArchivedEvent has the columns that are read back from a file to compare it with the log.
+type ArchivedEvent struct {
 	Position int64  `json:"position" parquet:"position"`
 	EventID  string `json:"event_id" parquet:"event_id"`
 }
 
 // readEvents returns the events of the file, in log order.
-func (f ArchiveFile) readEvents() ([]archivedEvent, error) {
+func (f ArchiveFile) readEvents() ([]ArchivedEvent, error) {
 	read := readNDJSON
-	if strings.HasSuffix(f.Path, ".parquet") {
+	if isParquetFile(f.Path) {
 		read = readParquet
 	}
 

@@ -7,8 +7,8 @@ import (
 	"outlog/outbox"
 )
 
-// commonColumns are the fields of an event that both formats write in the same way.
-type commonColumns struct {
+// CommonColumns are the fields of an event that both formats write in the same way.
+type CommonColumns struct {
 	Position         int64  `json:"position" parquet:"position"`
 	EventID          string `json:"event_id" parquet:"event_id"`
 	AggregateType    string `json:"aggregate_type" parquet:"aggregate_type,dict"`
@@ -21,11 +21,11 @@ type commonColumns struct {
 	Headers          string `json:"headers" parquet:"headers"` // a JSON object of strings
 }
 
-// columnsOf returns an event's columns. Another program may have stored invalid UTF-8, which
+// ColumnsOf returns an event's columns. Another program may have stored invalid UTF-8, which
 // neither JSON nor a Parquet string can hold, so such bytes are replaced by U+FFFD. raw has the
 // original bytes of the affected columns by name, and is nil if there are none.
-func columnsOf(event *outbox.Record) (columns commonColumns, raw map[string][]byte) {
-	columns = commonColumns{
+func ColumnsOf(event *outbox.Record) (columns CommonColumns, raw map[string][]byte) {
+	columns = CommonColumns{
 		Position:         event.Position,
 		EventID:          event.EventID,
 		AggregateType:    event.AggregateType,

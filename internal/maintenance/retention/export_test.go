@@ -29,6 +29,14 @@ func ReadIDs(path string) (out map[int64]string, err error) {
 	return out, err
 }
 
+// row is a row of a Parquet file.
+type row struct {
+	CommonColumns
+	CreatedAt int64  `parquet:"created_at,timestamp(microsecond)"`
+	Payload   []byte `parquet:"payload"`
+	Raw       string `parquet:"raw"`
+}
+
 // ReadArchive returns a file's events with all that is in it.
 func ReadArchive(path string) (out []outbox.Record, err error) {
 	f, err := os.Open(path)

@@ -16,7 +16,7 @@ import (
 // ndjsonEvent is one line of an NDJSON file. A payload that is valid UTF-8 is stored unchanged in
 // payload, and any other in payload_base64.
 type ndjsonEvent struct {
-	commonColumns
+	CommonColumns
 	CreatedAt     time.Time `json:"created_at"`
 	Payload       *string   `json:"payload,omitempty"`
 	PayloadBase64 []byte    `json:"payload_base64,omitempty"`
@@ -34,7 +34,7 @@ func writeNDJSON(w io.Writer, records iter.Seq[*outbox.Record]) error {
 
 	for r := range records {
 		line := ndjsonEvent{CreatedAt: r.CreatedAt}
-		line.commonColumns, line.Raw = columnsOf(r)
+		line.CommonColumns, line.Raw = ColumnsOf(r)
 		if utf8.Valid(r.Payload) {
 			line.Payload = new(string(r.Payload))
 		} else {
@@ -48,7 +48,7 @@ func writeNDJSON(w io.Writer, records iter.Seq[*outbox.Record]) error {
 	return compressor.Close()
 }
 
-func readNDJSON(path string) (events []archivedEvent, err error) {
+func readNDJSON(path string) (events []ArchivedEvent, err error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
@@ -63,7 +63,7 @@ func readNDJSON(path string) (events []archivedEvent, err error) {
 
 	decoder := json.NewDecoder(decompressor)
 	for {
-		var e archivedEvent
+		var e ArchivedEvent
 		err := decoder.Decode(&e)
 		if err == io.EOF {
 			return events, nil

@@ -1,3 +1,7 @@
 package standalone
 
-import _ "outlog/replica" // `outlog run` and `outlog restore` need it. A user's program chooses for itself.
+// The binary has both optional parts. A user's program chooses for itself.
+import (
+	_ "outlog/node/parquet"
+	_ "outlog/replica"
+)
