@@ -1,5 +1,5 @@
 // Package logrow owns the log's own row in outlog_meta. Only store, outbox and pruning name that table too.
-// schema.sql explains the columns.
+// store/schema.sql explains the columns.
 package logrow
 
 import (

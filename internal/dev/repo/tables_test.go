@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// tableUsers lists the packages whose SQL may name each table of schema.sql. Any other package asks one of them, so
+// tableUsers lists the packages whose SQL may name each table of the library. Any other package asks one of them, so
 // that a change of a table has few places. The examples and internal/dev stand for users' programs, and do not count.
 var tableUsers = map[string][]string{
 	"outlog_aggregates": {
@@ -108,9 +108,11 @@ func TestEachTableHasItsUsers(t *testing.T) {
 		}
 	}
 
-	schema, err := os.ReadFile("schema.sql")
+	pattern, err := os.ReadFile("schema.sql")
 	require.NoError(t, err)
-	tables := regexp.MustCompile(`(?m)^CREATE TABLE (outlog_\w+)`).FindAllStringSubmatch(string(schema), -1)
+	rest, err := os.ReadFile("store/schema.sql")
+	require.NoError(t, err)
+	tables := regexp.MustCompile(`(?m)^CREATE TABLE (outlog_\w+)`).FindAllStringSubmatch(string(pattern)+string(rest), -1)
 	require.Len(t, tableUsers, len(tables))
 	for _, match := range tables {
 		table := match[1]

@@ -18,7 +18,7 @@ type Origin struct {
 	TimersAfter int64 `json:"timers_after"`
 }
 
-// Stored is a consumer's row. schema.sql explains the columns.
+// Stored is a consumer's row. store/schema.sql explains the columns.
 type Stored struct {
 	Name       string
 	Names      []string // See Identity.All.

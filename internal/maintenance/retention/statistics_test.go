@@ -78,7 +78,10 @@ func TestFailureToDropStatisticsIsOnlyLogged(t *testing.T) {
 
 func TestStatisticsOfEveryOwnTableAreDropped(t *testing.T) {
 	ownTable := regexp.MustCompile(`(?m)^CREATE TABLE ((?:outbox|outlog_|fleet_)\w*)`)
-	for _, path := range []string{"../../../schema.sql", "../../fleet/subscription/schema.sql", "../../fleet/headquarters/schema.sql"} {
+	for _, path := range []string{
+		"../../../schema.sql", "../../../store/schema.sql",
+		"../../fleet/subscription/schema.sql", "../../fleet/headquarters/schema.sql",
+	} {
 		schema, err := os.ReadFile(path)
 		require.NoError(t, err)
 
