@@ -60,7 +60,11 @@ const copyFolderPattern = "outlog-check-*"
 func removeLeftCopies() {
 	folders, _ := filepath.Glob(filepath.Join(os.TempDir(), copyFolderPattern)) // The pattern is valid.
 	for _, folder := range folders {
-		if info, err := os.Lstat(folder); err == nil && time.Since(info.ModTime()) > time.Hour {
+		info, err := os.Lstat(folder)
+		if err != nil {
+			continue // Another check has removed it.
+		}
+		if time.Since(info.ModTime()) > time.Hour {
 			_ = os.RemoveAll(folder) // It may be another user's.
 		}
 	}

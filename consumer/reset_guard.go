@@ -103,19 +103,30 @@ func (g resetGuard) foresee(ctx context.Context, q store.Querier) (willAccept bo
 			continue
 		}
 
-		newCursor, err := parseCursor(ctx, q, request.To)
-		if err == nil && newCursor < stored.Cursor {
-			err = g.check(ctx, q, newCursor, request)
-		}
+		newCursor, err := g.checkPending(ctx, q, request, stored.Cursor)
 		if store.IsUnavailable(err) || ctx.Err() != nil {
 			return false, 0, errors.Join(err, ctx.Err())
 		}
-		if err == nil {
-			willAccept = true
-			replayAfter = min(replayAfter, newCursor)
+		if err != nil {
+			continue // The start will refuse this request.
 		}
+
+		willAccept = true
+		replayAfter = min(replayAfter, newCursor)
 	}
 	return willAccept, replayAfter, nil
+}
+
+// checkPending returns the cursor that a request asks for. It fails if the request would be refused.
+func (g resetGuard) checkPending(ctx context.Context, q store.Querier, request ResetRequest, cursor int64) (int64, error) {
+	newCursor, err := parseCursor(ctx, q, request.To)
+	if err != nil {
+		return 0, err
+	}
+	if newCursor >= cursor {
+		return newCursor, nil // No event is replayed.
+	}
+	return newCursor, g.check(ctx, q, newCursor, request)
 }
 
 func scanResetRequest(rows *sql.Rows, request *ResetRequest) error {
