@@ -43,7 +43,7 @@ func (r *Runner) Position(ctx context.Context, eventID string) (position int64, 
 
 // HasEventsForTarget reports whether the log has an event of one of the target's types.
 func (r *Runner) HasEventsForTarget(ctx context.Context) (bool, error) {
-	types, err := store.All(ctx, r.reader, scanText, `SELECT type FROM outbox UNION SELECT type FROM outlog_timers`)
+	types, err := store.All(ctx, r.reader, scanText, `SELECT type FROM outbox UNION `+timers.TypesSQL)
 	return slices.ContainsFunc(types, typepattern.Matcher(r.currentConfig().Targets[0].Types...)), err
 }
 
@@ -80,5 +80,5 @@ func (r *Runner) errorFromHistory(ctx context.Context, eventID, target string) (
 
 // HasDelayed reports whether an event waits for its time.
 func (r *Runner) HasDelayed(ctx context.Context) (bool, error) {
-	return store.Found(r.reader.QueryRowContext(ctx, `SELECT 1 FROM outlog_timers LIMIT 1`), new(int))
+	return store.Found(r.reader.QueryRowContext(ctx, timers.AnySQL), new(int))
 }

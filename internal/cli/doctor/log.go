@@ -19,6 +19,7 @@ import (
 	"outlog/internal/cli/program"
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/delivery"
+	"outlog/internal/engine/timers"
 	"outlog/internal/health"
 	"outlog/store"
 )
@@ -112,7 +113,7 @@ func (c logChecker) checkUnroutedTypes(ctx context.Context) ([]health.Reason, er
 		SELECT coalesce(group_concat(e.type, ', '), '')
 		FROM (
 			SELECT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000)
-			UNION SELECT type FROM (SELECT type FROM outlog_timers ORDER BY id DESC LIMIT 10000)
+			UNION `+timers.RecentTypesSQL("10000")+`
 			ORDER BY type) e
 		WHERE NOT `+consumerstate.AnyRoutesType("e.type")).Scan(&types)
 	if err != nil {

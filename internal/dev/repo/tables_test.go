@@ -83,10 +83,8 @@ var tableUsers = map[string][]string{
 	"outlog_subscriber":  {"internal/base/relayrow", "internal/engine/consumerstate", "relay"},
 	"outlog_successions": {"internal/engine/parked"},
 	"outlog_timers": {
-		"internal/admin", "internal/base/damage", "internal/engine/consumerstate", "internal/engine/parked",
-		"internal/engine/pruning", "internal/engine/timers", "internal/engine/delivery", "internal/run/check",
-		"internal/cli/doctor", "internal/cli/restore", "internal/run", "internal/run/intake",
-		"outbox", "outlogtest",
+		"internal/base/damage", "internal/engine/consumerstate", "internal/engine/parked", "internal/engine/pruning",
+		"internal/engine/timers", "internal/engine/delivery", "internal/cli/restore", "internal/run/intake", "outbox",
 	},
 	"outlog_upstream_publications": {
 		"internal/admin", "internal/fleet", "internal/health", "internal/maintenance/retention", "relay",

@@ -13,6 +13,7 @@ import (
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/engine/parked"
+	"outlog/internal/engine/timers"
 	"outlog/store"
 )
 
@@ -60,14 +61,14 @@ func FindUnmatched(ctx context.Context, db *store.Engine, targets []deliver.Spec
 
 // readRecentTypes returns the types of the recent events and timers, sorted. The log need not be migrated.
 func readRecentTypes(ctx context.Context, q store.Querier) ([]string, error) {
-	hasTimers, err := parked.HasTable(ctx, q, "outlog_timers")
+	hasTimers, err := parked.HasTable(ctx, q, timers.Table)
 	if err != nil {
 		return nil, err
 	}
 
 	query := `SELECT DISTINCT type FROM ` + recentEventsSQL
 	if hasTimers {
-		query += ` UNION SELECT type FROM (SELECT type FROM outlog_timers ORDER BY id DESC LIMIT ?1)`
+		query += ` UNION ` + timers.RecentTypesSQL("?1")
 	}
 	return store.All(ctx, q, scanText, query+` ORDER BY type`, recentLimit)
 }

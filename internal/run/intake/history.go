@@ -11,6 +11,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"outlog/internal/admin/intakestate"
+	"outlog/internal/engine/timers"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -148,7 +149,7 @@ func (t *importTx) findEarlierRow(
 			WHERE key = ? AND scope = ? AND content = ?`
 		selectHeader = `
 			SELECT coalesce(headers ->> ?1, '') FROM outbox WHERE event_id = ?2
-			UNION ALL SELECT coalesce(headers ->> ?1, '') FROM outlog_timers WHERE event_id = ?2`
+			UNION ALL SELECT coalesce(headers ->> ?1, '') FROM ` + timers.EventsSQL + ` WHERE event_id = ?2`
 	)
 
 	var createdAt sql.Null[int64]

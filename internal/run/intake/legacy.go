@@ -12,6 +12,7 @@ import (
 
 	"outlog/internal/admin/intakestate"
 	"outlog/internal/engine/delivery"
+	"outlog/internal/engine/timers"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -117,7 +118,7 @@ func (t *importTx) matchLegacyID(
 ) (eventID string, found bool, err error) {
 	const selectEvent = `
 		SELECT aggregate_type, aggregate_id, type, payload FROM outbox WHERE event_id = ?1
-		UNION ALL SELECT aggregate_type, aggregate_id, type, payload FROM outlog_timers WHERE event_id = ?1`
+		UNION ALL SELECT aggregate_type, aggregate_id, type, payload FROM ` + timers.EventsSQL + ` WHERE event_id = ?1`
 	var event outbox.Event
 	isInLog, err := store.Found(t.tx.QueryRowContext(ctx, selectEvent, storedID.String()),
 		&event.AggregateType, &event.AggregateID, &event.Type, &event.Payload)

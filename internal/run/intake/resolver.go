@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/engine/timers"
 	"outlog/store"
 )
 
@@ -99,7 +100,7 @@ func (r *resolver) register(ctx context.Context) error {
 	isOtherLogFile := result.logFileID != "" && result.logFileID != logFileID
 	isLogCopied := !result.isNew && (r.isLogRestored || isOtherLogFile)
 
-	const query = `SELECT EXISTS (SELECT 1 FROM outbox) OR EXISTS (SELECT 1 FROM outlog_timers)`
+	const query = `SELECT EXISTS (SELECT 1 FROM outbox) OR EXISTS (` + timers.AnySQL + `)`
 	var logHasEvents bool
 	if err := r.reader.QueryRowContext(ctx, query).Scan(&logHasEvents); err != nil {
 		return err
