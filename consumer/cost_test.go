@@ -61,6 +61,7 @@ func TestConsumersOfOtherTypesShareACommit(t *testing.T) {
 }
 
 func TestFailuresDoNotRereadTheBacklog(t *testing.T) {
+	testkit.OnlyInCI(t)
 	const events, payloadBytes = 600, 20_000
 	f := newFixture(t)
 	var backlog []outbox.Event

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/wakeup"
 	"outlog/outbox"
 	"outlog/store"
@@ -41,6 +42,7 @@ func TestRetryAfterIsKept(t *testing.T) {
 // TestDueEventsAreReadOnlyOnce: of many large events that are due together, a batch
 // reads those it has time for.
 func TestDueEventsAreReadOnlyOnce(t *testing.T) {
+	testkit.OnlyInCI(t)
 	if testing.Short() {
 		t.Skip("much work of one goroutine")
 	}

@@ -30,6 +30,7 @@ func fillDisk(t *testing.T, dir string) (free func()) {
 
 // The test is not parallel, because SQLite may put the temporary files of other nodes on its disk.
 func TestFullDisk(t *testing.T) {
+	testkit.OnlyInCI(t)
 	testkit.NeedsRoot(t)
 	ctx := testkit.Limited(t)
 	disk := t.TempDir()

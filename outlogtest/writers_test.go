@@ -145,6 +145,7 @@ func (c *randomClient) writeThroughPool(ctx context.Context, order *pendingOrder
 
 // Each call that returns nil has exactly its row and its events, and the other calls have none.
 func TestRandomWriters(t *testing.T) {
+	testkit.OnlyInCI(t)
 	const clientCount, failingEvery = 12, 25
 	ordersPerClient := testkit.Sized(40, 300)
 

@@ -15,6 +15,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/parked"
 	"outlog/node"
 	"outlog/store"
@@ -25,7 +26,7 @@ import (
 func TestNamedEventGoesBeforeAFailingBacklog(t *testing.T) {
 	const backlog, corrected, poll = 300, "corrected", time.Second
 
-	for _, test := range []struct {
+	for _, test := range testkit.Sample([]struct {
 		name       string
 		isApply    bool
 		failedFor  time.Duration
@@ -37,7 +38,7 @@ func TestNamedEventGoesBeforeAFailingBacklog(t *testing.T) {
 		{name: "with a slow receiver", failedFor: 6 * time.Minute, latency: 5 * time.Second},
 		{name: "during a Retry-After", failedFor: 25 * time.Minute, retryAfter: 10 * time.Minute},
 		{name: "with an Apply handler", isApply: true, failedFor: 40 * time.Second},
-	} {
+	}) {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var hasArrived atomic.Bool

@@ -141,6 +141,7 @@ func TestMQTTOverTLS(t *testing.T) {
 // TestMQTTBrokerIsKilled while it has unacknowledged messages: they are sent again, in order per
 // aggregate, and use up no attempt.
 func TestMQTTBrokerIsKilled(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Parallel()
 	m := newMosquitto(t, "")
 	spec := Spec{Name: "cloud", To: m.target("shop/{aggregate_id}"), Timeout: time.Hour,

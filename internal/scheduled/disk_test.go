@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/failpoint"
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outlogtest"
 	"outlog/store"
@@ -64,6 +65,7 @@ func TestFirstScheduleOnAFullDisk(t *testing.T) {
 }
 
 func TestOneRunAnHourPassesMaxDisk(t *testing.T) {
+	testkit.OnlyInCI(t)
 	synctest.Test(t, func(t *testing.T) {
 		var clock skippingClock
 		var job job

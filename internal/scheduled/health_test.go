@@ -128,6 +128,7 @@ func TestBriefFailuresRaiseNoAlarm(t *testing.T) {
 }
 
 func TestNoAllClearBeforeASuccess(t *testing.T) {
+	testkit.OnlyInCI(t)
 	setUp := func(t *testing.T) (*outlogtest.Node, *skippingClock, *job, *list[manage.Message]) {
 		clock, job, messages := new(skippingClock), failingJob(consumer.Permanent(errDevice)), new(list[manage.Message])
 		opts := polling(eachNight)
@@ -440,6 +441,7 @@ func dieAndDiscard(t *testing.T, routes map[string]consumer.Route) (*outlogtest.
 }
 
 func TestAlarmOfADiscardedRunEnds(t *testing.T) {
+	testkit.OnlyInCI(t)
 	const settleTime = 7 * time.Minute
 	byHand := pollDue.Event("poll", schedule.Run{})
 

@@ -35,6 +35,7 @@ func (j *postponingJob) handle(ctx context.Context, _ run) error {
 }
 
 func TestJobThatKeepsReturningLater(t *testing.T) {
+	testkit.OnlyInCI(t)
 	const minute, noAlarm = time.Minute, time.Duration(0)
 	cases := []struct {
 		name          string

@@ -8,12 +8,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/dev/testkit"
 	"outlog/manage"
 	"outlog/outlogtest"
 	"outlog/store"
 )
 
 func TestOnDeadRunsForAReplacedRun(t *testing.T) {
+	testkit.OnlyInCI(t)
 	reactionsTo := func(t *testing.T, failure error) []string {
 		poll, reaction := failingJob(failure), new(job)
 		react := pollDue.Apply(func(ctx context.Context, _ *store.Tx, e run) error { return reaction.handle(ctx, e) })

@@ -124,6 +124,7 @@ type history struct {
 }
 
 func TestRandomBackupsAndRestores(t *testing.T) {
+	testkit.OnlyInCI(t)
 	for run := range testkit.Sized(1, 12) {
 		t.Run(fmt.Sprint(run), func(t *testing.T) {
 			h := &history{

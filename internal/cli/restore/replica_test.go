@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/run"
 	"outlog/node"
 	_ "outlog/replica"
@@ -144,6 +145,7 @@ func TestRefusalsPrecedeTheClaim(t *testing.T) {
 }
 
 func TestInterruptedRestoreOfAReplica(t *testing.T) {
+	testkit.OnlyInCI(t)
 	s := newReplicatedShop(t)
 	for interruption := 1; ; interruption++ {
 		renames := 0

@@ -235,6 +235,7 @@ func TestDeclinedRestoreCreatesNoLog(t *testing.T) {
 }
 
 func TestRestoreOverALogThatBeganLater(t *testing.T) {
+	testkit.OnlyInCI(t)
 	m := newShop(t)
 	m.remove(t, "app.db.outlog")
 	require.NoError(t, os.Rename(m.path("backups"), m.path("saved")))
@@ -292,6 +293,7 @@ func TestRehearsal(t *testing.T) {
 }
 
 func TestAdviceAppliesToTheCopy(t *testing.T) {
+	testkit.OnlyInCI(t)
 	cases := []struct{ name, statement, wantText string }{
 		{"a pause", `UPDATE outlog_consumers SET paused = 1`, "a pause for crm"},
 		{"a replica", `CREATE TABLE _litestream_seq (id)`, "may be NEWER"},
@@ -320,6 +322,7 @@ func TestAdviceAppliesToTheCopy(t *testing.T) {
 }
 
 func TestOtherBackupsAreNamed(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Run("a later one that was made by hand", func(t *testing.T) {
 		m := newShop(t)
 		database := m.path("app.db.outlog", backups.LogName)
@@ -388,6 +391,7 @@ func TestInterruptedRestore(t *testing.T) {
 }
 
 func TestApplicationStartsDuringAnInterruption(t *testing.T) {
+	testkit.OnlyInCI(t)
 	m := newShop(t)
 	killOnceTheFileIsGone := func(point string) error {
 		if strings.HasSuffix(point, "before-rename") && !platform.Exists(m.path("app.db")) {

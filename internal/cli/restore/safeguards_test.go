@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/maintenance/backups"
 	"outlog/internal/run"
 )
@@ -47,6 +48,7 @@ func TestBackupOfAnotherApplicationIsRefused(t *testing.T) {
 }
 
 func TestUndoOfARestoreOverANewLog(t *testing.T) {
+	testkit.OnlyInCI(t)
 	m := newShop(t)
 	backup := m.record().Last.Path
 	m.remove(t, "app.db.outlog")
@@ -78,6 +80,7 @@ func TestFileFromAReplicaIsPrivate(t *testing.T) {
 }
 
 func TestDanglingLinkToTheDataDirectory(t *testing.T) {
+	testkit.OnlyInCI(t)
 	m := newShop(t)
 	m.remove(t, "app.db.outlog")
 	if err := os.Symlink(m.path("disk", "log"), m.path("app.db.outlog")); err != nil {
@@ -90,6 +93,7 @@ func TestDanglingLinkToTheDataDirectory(t *testing.T) {
 }
 
 func TestMissingTenant(t *testing.T) {
+	testkit.OnlyInCI(t)
 	newMachineWithoutAcme := func(t *testing.T) machine {
 		m := newMachine(t, "database: tenants/*.db\ndir: log\nhttp: 127.0.0.1:0\nbackups: { dir: backups }")
 		require.NoError(t, m.placeOrder("tenants/acme.db", "tea"))
@@ -147,6 +151,7 @@ func TestRehearsalIsPaused(t *testing.T) {
 }
 
 func TestDelayedEventWhoseRowIsGone(t *testing.T) {
+	testkit.OnlyInCI(t)
 	// The backup has reminders for the orders 1 and 2. The first has been cancelled since, and its row deleted.
 	newReminders := func(t *testing.T, moreSettings string) machine {
 		m := newMachine(t, strings.Replace(defaultSettings, "Never", "Remind", 1)+moreSettings)

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/dev/testkit"
 	"outlog/manage"
 	"outlog/node"
 )
@@ -37,6 +38,7 @@ func TestPaymentsSurviveTheUpgrade(t *testing.T) {
 }
 
 func TestMovedTypeSurvivesTheUpgrade(t *testing.T) {
+	testkit.OnlyInCI(t)
 	eachVersionWith(t, "moves", func(t *testing.T, version string) {
 		receiver := NewReceiver(t, nil /* failures */)
 		in := currentInstallation(t, unpack(t, version, "moves")).Sending(receiver)

@@ -111,6 +111,7 @@ func TestRoutesSurviveTheUpgrade(t *testing.T) {
 
 // TestUpgradeDropsColumnsNextToABrokenView: SQLite checks all views of the application when it drops a column.
 func TestUpgradeDropsColumnsNextToABrokenView(t *testing.T) {
+	testkit.OnlyInCI(t)
 	eachVersionWith(t, "routes", func(t *testing.T, version string) {
 		p := newUpgradedProgram(t, version)
 		Installation{T: t, Dir: p.dir}.Exec("outlog.db", `CREATE VIEW report AS SELECT total FROM dropped_table`)
@@ -123,6 +124,7 @@ func TestUpgradeDropsColumnsNextToABrokenView(t *testing.T) {
 }
 
 func TestRouteThatWasRemovedBeforeTheUpgradeMoves(t *testing.T) {
+	testkit.OnlyInCI(t)
 	last := RouteReleases[len(RouteReleases)-1]
 	const awaitingTimers = `SELECT consumer FROM outlog_parked WHERE consumer <> 'relay' AND ` + parked.AwaitsTimer
 	const takingTimers = `SELECT consumer FROM outlog_timer_readers WHERE has_route AND NOT is_skipped`
@@ -180,6 +182,7 @@ func TestTypesSurviveTheUpgrade(t *testing.T) {
 }
 
 func TestFormerlyAfterAnEarlierChangeOfTypes(t *testing.T) {
+	testkit.OnlyInCI(t)
 	const notMoved = "picky takes over no events of type Reminded from crm"
 	const beginAfterTheChange = `
 		UPDATE outlog_consumers SET start_position = (SELECT retired ->> 'Reminded' FROM outlog_consumers WHERE name = 'crm')

@@ -163,6 +163,7 @@ func TestRunsRemindersSurviveTheUpgrade(t *testing.T) {
 }
 
 func TestSitesRemindersSurviveTheUpgrade(t *testing.T) {
+	testkit.OnlyInCI(t)
 	eachVersionWith(t, "timers-site", func(t *testing.T, version string) {
 		f := NewFleet(currentInstallation(t, unpack(t, version, "timers-site")))
 		stayInPlace(t, f.Installation)
@@ -178,6 +179,7 @@ func TestSitesRemindersSurviveTheUpgrade(t *testing.T) {
 }
 
 func TestUpgradeNamesTheTypesThatHaveWaited(t *testing.T) {
+	testkit.OnlyInCI(t)
 	const warning = "as these did before the upgrade: Reminded behind Reminded;"
 	output := func(t *testing.T, in Installation, args ...string) string {
 		cmd := in.command(args...)
@@ -219,6 +221,7 @@ func TestUpgradeNamesTheTypesThatHaveWaited(t *testing.T) {
 }
 
 func TestRetrySendsAStoredReminderThatIsSetAside(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Parallel()
 	receiver := NewReceiver(t, nil)
 	in := currentInstallation(t, unpack(t, lastWithoutTimers, "types")).Sending(receiver)

@@ -86,6 +86,7 @@ func TestStart(t *testing.T) {
 }
 
 func TestBeginningWaitsIfTheStreamHasLostEvents(t *testing.T) {
+	testkit.OnlyInCI(t)
 	run := func(name string, test func(f *fixture, orders, stock *service)) {
 		t.Run(name, func(t *testing.T) {
 			runFixture(t, func(f *fixture) {
@@ -242,6 +243,7 @@ func TestSourceOfAnOldVersion(t *testing.T) {
 }
 
 func TestCopyReceivesNothing(t *testing.T) {
+	testkit.OnlyInCI(t)
 	requireHeld := func(orders, stock *service) {
 		orders.append(job("1"))
 		stock.start()

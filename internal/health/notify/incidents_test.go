@@ -192,6 +192,7 @@ func TestIncidentOutlivesPauseAndRestart(t *testing.T) {
 // TestRetryEndsNoIncident: the incident of a dead event lasts until that event is delivered, although
 // others are delivered meanwhile, and although outlog restarts.
 func TestRetryEndsNoIncident(t *testing.T) {
+	testkit.OnlyInCI(t)
 	synctest.Test(t, func(t *testing.T) {
 		f := newNodeFixture(t, health.Limit{})
 		f.setAnswer(0, consumer.Permanent(errors.New("refused")))
@@ -400,6 +401,7 @@ func TestHealthyLogWritesNothing(t *testing.T) {
 // knows only what the receiver did: each lasting outage has one alarm, each all-clear follows the last of its
 // events, and healthy times have no message.
 func TestRandomOutages(t *testing.T) {
+	testkit.OnlyInCI(t)
 	for round := range uint64(testkit.Sized(1, 3)) {
 		synctest.Test(t, func(t *testing.T) {
 			sim := &incidentSimulation{nodeFixture: newNodeFixture(t, health.Limit{}), random: rand.New(rand.NewPCG(testkit.Seed(t), round))}

@@ -139,6 +139,7 @@ func TestWALWithoutLocks(t *testing.T) {
 // TestUnreadableFileIsReported: an exclusive lock and the journal of a crashed application are
 // reported with their cause, and reading resumes by itself.
 func TestUnreadableFileIsReported(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Parallel()
 	t.Run("exclusive", func(t *testing.T) {
 		t.Parallel()

@@ -64,6 +64,7 @@ func TestWALLeavesAndReturnsWithItsFile(t *testing.T) {
 }
 
 func TestWALStaysIfItMayBeInUse(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Parallel()
 	for name, options := range map[string]string{"it is open": "", "its writer took no locks": "vfs=unix-none"} {
 		t.Run(name, func(t *testing.T) {

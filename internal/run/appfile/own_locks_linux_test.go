@@ -109,6 +109,7 @@ while True:
 
 // The application commits and checkpoints, while outlog imports, deletes rows, and reads a table as a capture does.
 func TestCopyDuringImports(t *testing.T) {
+	testkit.OnlyInCI(t)
 	testkit.NeedsPrograms(t, "python3")
 	const bankSchema = `
 		CREATE TABLE payer (balance); INSERT INTO payer VALUES (0);

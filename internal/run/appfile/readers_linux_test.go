@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/run/appfile"
 	"outlog/internal/run/intake"
 )
@@ -65,6 +66,7 @@ func (f *removalFixture) removeFirstRow() (deleted int, err error) {
 }
 
 func TestRemovalNextToOtherReads(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Run("waits for a read of the latest commit that shares an old mark", func(t *testing.T) {
 		f := newRemovalFixture(t)
 		earlier := f.holdAllReadMarks()
