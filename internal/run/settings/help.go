@@ -56,6 +56,14 @@ func (r *Row) helpEntry(prefix, appliedBy string) HelpEntry {
 // FindHelp returns the entries that a word means: a key with or without its section, a whole section, a flag or a
 // variable. Any name stands for NAME and TABLE.
 func FindHelp(entries []HelpEntry, word string) (found []HelpEntry) {
+	// In deliver.rate, the user has left out the target's name.
+	if section, key, _ := strings.Cut(word, "."); key != "" {
+		isMeant := func(e HelpEntry) bool { return strings.HasPrefix(e.Key, section+".") && e.Name == key }
+		if i := slices.IndexFunc(entries, isMeant); i >= 0 {
+			return entries[i : i+1]
+		}
+	}
+
 	path := strings.Split(word, ".")
 	for _, entry := range entries {
 		isAlias := slices.Contains([]string{entry.Name, entry.Flag, entry.Variable}, word) || entry.Flag == "--"+word
@@ -64,8 +72,7 @@ func FindHelp(entries []HelpEntry, word string) (found []HelpEntry) {
 		}
 	}
 
-	// A schedule also has the keys of a target.
-	if rest, isOfSchedule := strings.CutPrefix(word, "schedules."); isOfSchedule && len(found) == 0 {
+	if rest, isOfSchedule := strings.CutPrefix(word, "schedules."); isOfSchedule && len(found) == 0 { // It has a target's keys too.
 		return FindHelp(entries, "deliver."+rest)
 	}
 	return found
