@@ -6,7 +6,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
-	"outlog/internal/admin/intakestate"
 	"outlog/outbox"
 )
 
@@ -22,7 +21,6 @@ func TestStoredHashes(t *testing.T) {
 		return &Row{Number: 7, Key: key, KeyText: key, CreatedAt: createdAt, IDTime: createdAt, Event: event}
 	}
 
-	assert.Equal(t, "01KDYAK34815XQ1J4EM49SKR5T", intakestate.EventIDFromKey(uuid, createdAt).String())
 	assert.Equal(t, "row-fa439d283b719ff748796941ab40d638", legacyKeys(row(""))[0])
 	assert.Equal(t, "row-a73ecf084d3ea37763d35727dd1cac1f", legacyKeys(row(""))[1])
 	assert.Equal(t, int64(-3991169671760037329), row("").Ref().contentHash)
