@@ -47,7 +47,7 @@ func (c *secretCmd) Run(ctx context.Context, out cli.Output) error {
 	})
 }
 
-// request returns the command line for package locate. With --dir or --db, the working directory does not count.
+// request returns the command line for package installation. With --dir or --db, the working directory does not count.
 func (c *secretCmd) request() installation.Request {
 	request := installation.Request{Purpose: installation.Operate, File: c.File}
 	switch {
