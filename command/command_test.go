@@ -159,6 +159,7 @@ func TestLogOfOutlogRunIsRefused(t *testing.T) {
 
 	for _, args := range [][]string{
 		{"status"}, {"doctor"}, {"verify"}, {"recover"}, {"retry", "--all"}, {"prune", "--through", "1"},
+		{"reconcile"}, {"send-test", "notify"},
 		{"backup", filepath.Join(t.TempDir(), "backup")},
 		{"restore", database, "--dir", t.TempDir(), "--yes"},
 	} {
@@ -166,7 +167,9 @@ func TestLogOfOutlogRunIsRefused(t *testing.T) {
 
 		require.Equal(t, 1, got.status, got.output)
 		require.Contains(t, got.output, "it belongs to outlog run, and not to a Go program; use the separate outlog binary")
+		require.NotContains(t, got.output, "damaged")
 	}
+	require.NoDirExists(t, filepath.Join(dir, "jetstream"))
 
 	require.NoError(t, runWithDeadLetter(t, node.Options{Dir: dir}).Close())
 	for _, args := range [][]string{{"status"}, {"verify"}, {"pause", "mail"}, {"backup", filepath.Join(t.TempDir(), "backup")}} {

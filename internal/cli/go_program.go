@@ -34,7 +34,7 @@ func BelongsToGoProgram(ctx context.Context, log locate.Log) bool {
 
 // GoProgramError refuses a command that applies only to `outlog run`. explanation continues the sentence.
 func GoProgramError(log locate.Log, explanation string) error {
-	return fmt.Errorf("the log in %s belongs to a Go program, and not to `outlog run`; %s", log, explanation)
+	return fmt.Errorf("the log in %s belongs to a Go program, and not to outlog run; %s", log, explanation)
 }
 
 // ProgramOf returns the program that a log belongs to.

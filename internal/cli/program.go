@@ -31,7 +31,7 @@ type Program struct {
 type Standalone interface {
 	sidecar.Service
 
-	// Commands returns a struct type. The types of its fields replace those of the same name in the grammar.
+	// Commands returns a struct type. Its fields replace those of the same name in the grammar.
 	Commands() reflect.Type
 	// Shop returns the example order service.
 	Shop() *service.Plugin

@@ -82,7 +82,8 @@ func explainUsageError(ctx context.Context, err error) usageMistake {
 				"only a command.Program can rehearse its start, and `outlog doctor` examines the log"}
 		}
 		if lacksCommand(ctx, word) {
-			return usageMistake{"this program does not have the command " + word, "use the separate outlog binary"}
+			return usageMistake{"this program does not have the command " + strings.Replace(word, "help-", "help ", 1),
+				"only the separate outlog binary has it, and it does not apply to a Go program"}
 		}
 		advice := suggest.Advice(word, suggestableCommands(parsed.Model.Node), CommandSynonyms)
 		return usageMistake{"unknown command " + word, advice}

@@ -30,6 +30,19 @@ func (l Log) OpenWriter(ctx context.Context) (*store.Engine, error) {
 	return l.accept(serviceclient.OpenTables(ctx, l.Database()))
 }
 
+// CheckProduct returns sidecar.ErrNotLinked if this binary cannot work on the log. It leaves all other problems of
+// the log to the command.
+func (l Log) CheckProduct(ctx context.Context) error {
+	db, err := l.OpenAnyVersion(ctx)
+	if errors.Is(err, sidecar.ErrNotLinked) {
+		return err
+	}
+	if err != nil {
+		return nil
+	}
+	return db.Close()
+}
+
 // accept passes on an open log, unless this binary cannot work on it.
 func (l Log) accept(db *store.Engine, err error) (*store.Engine, error) {
 	if err != nil {

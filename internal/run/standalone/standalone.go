@@ -20,13 +20,14 @@ import (
 	"outlog/internal/service"
 )
 
-// commands has the types of the commands that package cli lacks, or has only in part. Their order and their help are there.
+// commands has the types of the commands that package cli lacks, or has only in part. Their order is there,
+// and so is their help, unless a tag here replaces it.
 type commands struct {
 	Init     initCmd
 	Check    checkCmd
 	Run      runCmd
 	Reload   reloadCmd
-	SendTest sendTestCmd
+	SendTest sendTestCmd `cmd:"" group:"Set up:" help:"Send a test event to a target, or test the alarms. For a Go program, only notify and heartbeat can be tested, and the running program sends the test."`
 	Secret   secretCmd
 	Config   configCmd
 
@@ -36,7 +37,7 @@ type commands struct {
 	Capture captureCmd
 	Trim    trimCmd
 	Clear   clearCmd
-	Recover recoverCmd
+	Recover recoverCmd `cmd:"" group:"Maintain:" help:"Replace a damaged (corrupt) log. The new log starts from the application's rows, and the signing secrets are kept. An intact log is not changed, and a Go program's log is only checked."`
 
 	Serve   serveCmd
 	Demo    demoCmd
