@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"sync"
 	"testing"
 	"time"
 
@@ -27,7 +28,10 @@ func chargedBeforeRename(id string, amount int) outbox.Event {
 
 // collects returns a route that adds each payload to got.
 func collects[T any](definition event.Type[T], got *[]string) consumer.Route {
+	var mu sync.Mutex // The events of different aggregates are handled at once.
 	return definition.Do(func(_ context.Context, e consumer.Event[T]) error {
+		mu.Lock()
+		defer mu.Unlock()
 		*got = append(*got, fmt.Sprint(e.Data))
 		return nil
 	})
