@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -236,7 +237,8 @@ func (s *Server) stderrAsError() error {
 	return nil
 }
 
-// tailBuffer is a writer that only keeps the last tailBufferSize bytes.
+// tailBuffer is a writer that only keeps the last tailBufferSize bytes. Of Go's report of a crash it keeps the
+// first ones, which have the cause.
 type tailBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -244,13 +246,19 @@ type tailBuffer struct {
 
 const tailBufferSize = 16 << 10
 
+var crashReport = regexp.MustCompile(`(?m)^(panic|fatal error): `)
+
 func (b *tailBuffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
 	b.buf.Write(p)
 	if excess := b.buf.Len() - tailBufferSize; excess > 0 {
+		if crash := crashReport.FindIndex(b.buf.Bytes()); crash != nil {
+			excess = min(excess, crash[0])
+		}
 		b.buf.Next(excess)
+		b.buf.Truncate(tailBufferSize)
 	}
 	return len(p), nil
 }
