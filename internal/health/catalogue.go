@@ -41,6 +41,7 @@ var (
 	TargetSilent       = fault("no events", SymptomNoEvents, Degraded)
 	HandlerHoldsWriter = finding("holds the writer", SymptomHandlerHangs, Critical) // The database has the incident.
 	TargetPaused       = note("paused", SymptomNoProgress)
+	PausedByRelease    = fault("paused by a release", SymptomNoProgress, Degraded)
 	CopyPaused         = fault("copy paused", SymptomNoProgress, Critical, flowTopic)
 	CopyWithOriginal   = finding("copy with an original", SymptomNoProgress, Critical) // The alarms are the original's.
 	CopyKeptPaused     = note("copy kept paused", SymptomNoProgress)

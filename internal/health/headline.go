@@ -9,7 +9,7 @@ import (
 // there are none. It contains no numbers or times, so the same problem always has the same summary.
 func summarizeProblems(reasons []Reason) string {
 	// These collect the names of the affected stages, for one sentence each.
-	var stalled, unreadable, refused, uncaptured, failing, behind, unrecovered, dead, silent, sources []string
+	var paused, stalled, unreadable, refused, uncaptured, failing, behind, unrecovered, dead, silent, sources []string
 	var otherSentences []string
 
 	for _, r := range NeedingAttention(reasons) {
@@ -21,6 +21,8 @@ func summarizeProblems(reasons []Reason) string {
 			return r.Symptom + "."
 		case r.refusesNewEvents():
 			return "New events cannot be stored. Stored events are safe."
+		case PausedByRelease.Is(r), CopyPaused.Is(r), CopyWithOriginal.Is(r):
+			paused = append(paused, name)
 		case isConsumer && r.NotReady:
 			stalled = append(stalled, name)
 		case RowsAllInvalid.Is(r):
@@ -60,6 +62,7 @@ func summarizeProblems(reasons []Reason) string {
 		sentenceAbout("All new rows of ", refused, " are refused."),
 		sentenceAbout("Changes of ", uncaptured, " are not captured."),
 		sentenceAbout("Deliveries to ", stalled, " are stalled."),
+		sentenceAbout("Deliveries to ", paused, " are paused."),
 		sentenceAbout("Some deliveries to ", failing, " keep failing."),
 		sentenceAbout("Deliveries to ", behind, " are late."),
 		sentenceAbout("Deliveries to ", unrecovered, " have not recovered yet."),

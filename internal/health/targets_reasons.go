@@ -13,6 +13,7 @@ import (
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/deploy"
+	"outlog/internal/engine/parked"
 	"outlog/internal/health/rules"
 )
 
@@ -257,17 +258,21 @@ func (c *ConsumerFacts) reasonForPause(now time.Time) Reason {
 	}
 
 	advice := "`outlog resume " + human.ShellQuote(c.Name) + "`"
+	keepAdvice := "; to keep it paused, `outlog pause " + human.ShellQuote(c.Name) + "`"
 	if strings.HasPrefix(c.PausedReason, CopyReason) { // No operator has asked for this pause.
 		kind := CopyPaused
 		if c.HasOriginal {
 			kind = CopyWithOriginal
 		}
-		advice = "if the original has stopped for good, or this copy has other receivers, " + advice +
-			"; to keep it paused, `outlog pause " + human.ShellQuote(c.Name) + "`"
+		advice = "if the original has stopped for good, or this copy has other receivers, " + advice + keepAdvice
 		return kind.ReasonSince(ConsumerComponent(c.Name), timeOrZero(c.PausedSince), detail, advice)
 	}
 	if c.HasOriginal {
 		return CopyKeptPaused.ReasonSince(ConsumerComponent(c.Name), timeOrZero(c.PausedSince), detail, advice)
+	}
+	if strings.HasSuffix(c.PausedReason, parked.MissedResetReason) && c.Live != nil { // Nor for this one.
+		advice = "reset it too if you want that, and then " + advice + keepAdvice
+		return PausedByRelease.ReasonSince(ConsumerComponent(c.Name), timeOrZero(c.PausedSince), detail, advice)
 	}
 	if c.MayBeRenamed {
 		advice = "if it was renamed, set Formerly, because a resume would repeat or miss events; otherwise " + advice

@@ -30,7 +30,7 @@ func (c *Change) planPause(_ context.Context, _ Reader, a *account) error {
 			a.pauseReason = strings.TrimSuffix("it has taken over paused work from "+giver.newName()+": "+giver.PausedReason, ": ")
 			if giver.HasPendingReset {
 				kind = ResetMissed
-				a.pauseReason = "it has taken over work from " + giver.newName() + ", whose pending reset does not cover it"
+				a.pauseReason = "it has taken over work from " + giver.newName() + ", " + parked.MissedResetReason
 			}
 			a.warn(Effect{Kind: kind, Consumer: a.newName(), Other: giver.newName(), Type: TypeOf(route)})
 			return nil

@@ -509,6 +509,23 @@ func TestPauseAcknowledgesA410(t *testing.T) {
 	})
 }
 
+func TestPauseThatAReleaseHasCausedIsAProblem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newNodeFixture(t, health.Limit{})
+		time.Sleep(time.Second)
+		for _, c := range []struct {
+			reason string
+			level  health.Level
+		}{{"it has taken over work from shop, " + parked.MissedResetReason, health.Degraded}, {"it stays paused", health.OK}} {
+			_, err := admin.Pause(t.Context(), f.Store().Engine(), "crm", c.reason)
+			require.NoError(t, err)
+			time.Sleep(5 * time.Minute)
+			require.Equal(t, c.level, health.WorstLevel(f.Health(t.Context())))
+		}
+		require.Equal(t, rules.Alarm, f.messageKinds()[0])
+	})
+}
+
 // A copy for staging has production's recipient. A service that was moved by copying must not stay paused unnoticed.
 func TestPausedCopyAlarmsOnceItsOriginalIsGone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -522,6 +539,7 @@ func TestPausedCopyAlarmsOnceItsOriginalIsGone(t *testing.T) {
 		f.start()
 		time.Sleep(5 * time.Minute)
 		require.Equal(t, health.Critical, health.WorstLevel(f.Health(t.Context())))
+		require.Equal(t, "Deliveries to crm are paused.", health.Headline(f.Health(t.Context())))
 		require.Empty(t, f.messageKinds())
 
 		require.NoError(t, os.RemoveAll(original))
