@@ -113,5 +113,5 @@ func IsInManual(symptom string) bool { return slices.Contains(symptomsInManual, 
 // distinguishes that pause from an operator's.
 const GoneReason = parked.GoneReason
 
-// CopyReason is the stored reason of the pause of a copied log, followed by the path of its original.
-const CopyReason = "copied from "
+// CopyReason marks the stored reason of the pause of a copied log.
+const CopyReason = parked.CopyReason

@@ -258,17 +258,17 @@ func (c *ConsumerFacts) reasonForPause(now time.Time) Reason {
 	}
 
 	advice := "`outlog resume " + human.ShellQuote(c.Name) + "`"
+	copyAdvice := "if the original has stopped for good, or this copy has other receivers, " + advice
 	keepAdvice := "; to keep it paused, `outlog pause " + human.ShellQuote(c.Name) + "`"
 	if strings.HasPrefix(c.PausedReason, CopyReason) { // No operator has asked for this pause.
 		kind := CopyPaused
 		if c.HasOriginal {
 			kind = CopyWithOriginal
 		}
-		advice = "if the original has stopped for good, or this copy has other receivers, " + advice + keepAdvice
-		return kind.ReasonSince(ConsumerComponent(c.Name), timeOrZero(c.PausedSince), detail, advice)
+		return kind.ReasonSince(ConsumerComponent(c.Name), timeOrZero(c.PausedSince), detail, copyAdvice+keepAdvice)
 	}
 	if c.HasOriginal {
-		return CopyKeptPaused.ReasonSince(ConsumerComponent(c.Name), timeOrZero(c.PausedSince), detail, advice)
+		return CopyKeptPaused.ReasonSince(ConsumerComponent(c.Name), timeOrZero(c.PausedSince), detail, copyAdvice)
 	}
 	if strings.HasSuffix(c.PausedReason, parked.MissedResetReason) && c.Live != nil { // Nor for this one.
 		advice = "reset it too if you want that, and then " + advice + keepAdvice

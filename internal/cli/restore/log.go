@@ -23,7 +23,6 @@ import (
 	"outlog/internal/cli/sidecar"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/engine/consumerstate"
-	"outlog/internal/health"
 	"outlog/internal/maintenance/backups"
 	"outlog/internal/maintenance/replica"
 	"outlog/store"
@@ -202,7 +201,7 @@ func (r *restorer) stageLog(ctx context.Context, old oldLog, restored []app) err
 
 // pauseAll keeps a rehearsal from delivering to the real receivers.
 func (r *restorer) pauseAll(ctx context.Context, db *sql.DB) error {
-	return consumerstate.PauseAll(ctx, db, health.CopyReason+r.source.manifest.Database, time.Now())
+	return consumerstate.PauseAsCopy(ctx, db, r.source.manifest.Database, time.Now())
 }
 
 // markAsBackup gives any copy of a log the properties that store.DB.Backup gives to its own.

@@ -553,6 +553,28 @@ func TestPausedCopyAlarmsOnceItsOriginalIsGone(t *testing.T) {
 	})
 }
 
+func TestCopyOfAPausedTargetIsKnownAsOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newNodeFixture(t, health.Limit{})
+		time.Sleep(time.Minute)
+		_, err := admin.Pause(t.Context(), f.Store().Engine(), "crm", "maintenance")
+		require.NoError(t, err)
+		f.stop()
+		original := f.dir
+		f.dir = t.TempDir()
+		require.NoError(t, os.CopyFS(f.dir, os.DirFS(original)))
+
+		f.start()
+		time.Sleep(time.Minute)
+
+		reasons := f.Health(t.Context())
+		require.True(t, health.IsOfPausedCopy(reasons))
+		pause := reasons[slices.IndexFunc(reasons, health.CopyKeptPaused.Is)]
+		require.Contains(t, pause.Detail, "maintenance; copied from ")
+		require.Contains(t, pause.Advice, "if the original has stopped for good")
+	})
+}
+
 func TestCopyStaysSilentAfterItsPauseIsConfirmed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newNodeFixture(t, health.Limit{})
