@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"outlog/internal/base/human"
 	"outlog/internal/engine/consumerstate"
@@ -35,6 +36,10 @@ func (s Selector) findOvertakings(ctx context.Context, db *store.Engine) (deploy
 
 	dispatch.Flush(ctx, db) // The latest successes may be only in memory.
 	return deploy.FindOvertakings(ctx, db.Reader(), s.Consumer)
+}
+
+func withoutOvertaken(selected []selectedDelivery, overtakings deploy.Overtakings) []selectedDelivery {
+	return slices.DeleteFunc(selected, func(e selectedDelivery) bool { return overtakings.Has(e.consumer, e.position) })
 }
 
 // findLate returns those of the selected deliveries that are overtaken, and that the operator has named anyway.
