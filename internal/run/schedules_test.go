@@ -57,7 +57,11 @@ func (f *jobFixture) settings(text string) *Config {
 	return config
 }
 
-func (f *jobFixture) start(text string) { f.runningService = launch(f.t, f.settings(text)) }
+// start returns once the schedules have stored their first times, which may be just after the ready line.
+func (f *jobFixture) start(text string) {
+	f.runningService = launch(f.t, f.settings(text))
+	require.True(f.t, f.node.AwaitConsumers(testkit.Limited(f.t)))
+}
 
 func (f *jobFixture) reload(text string) serviceclient.ReloadResult {
 	config := f.settings(text)
