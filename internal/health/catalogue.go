@@ -188,7 +188,7 @@ var (
 	ScheduleUnroutedHere = note("schedule unrouted here", SymptomScheduleIdle)
 )
 
-// CommandMissing is the fault of a program or directory that was missing when `outlog run -- COMMAND` started.
+// CommandMissing is the fault of a command that cannot start, although outlog runs.
 var CommandMissing = fault("command missing", SymptomSuspiciousSetting, Degraded, warningSeverity)
 
 // BackupFails is the fault of a backup that is due, and fails or hangs.

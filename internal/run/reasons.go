@@ -34,18 +34,19 @@ func mergeReason(reasons []node.Reason, reason node.Reason) []node.Reason {
 	return reasons
 }
 
-// cacheForAMinute returns a function that calls read at most once a minute, and otherwise returns
+// cacheForAMinute returns a function that calls read once a minute and after each reload, and otherwise returns
 // the last result.
-func cacheForAMinute(read func() []node.Reason) func(context.Context) []node.Reason {
+func (r *Runner) cacheForAMinute(read func() []node.Reason) func(context.Context) []node.Reason {
 	var mu sync.Mutex
 	var reasons []node.Reason
 	var readAt time.Time
+	var readFor *Config
 
 	return func(context.Context) []node.Reason {
 		mu.Lock()
 		defer mu.Unlock()
-		if time.Since(readAt) >= time.Minute {
-			reasons, readAt = read(), time.Now()
+		if config := r.currentConfig(); config != readFor || time.Since(readAt) >= time.Minute {
+			reasons, readAt, readFor = read(), time.Now(), config
 		}
 		return slices.Clone(reasons)
 	}
@@ -66,8 +67,8 @@ func (r *Runner) fileReasons() (reasons []node.Reason) {
 				"put the file back; outlog may still work with what it has read, but its next start fails")
 		}
 		if to, isCommand := target.To.(*command.Command); isCommand && to.MayBeMissing {
-			for _, problem := range kind.SettingErrors(to.CheckFiles()) {
-				add(health.CommandMissing, *problem, "put it in place, or correct outlog.yaml and run `outlog reload`")
+			for _, problem := range kind.SettingErrors(to.CheckStart()) {
+				add(health.CommandMissing, *problem, "correct it, and run `outlog reload` if you have changed outlog.yaml")
 			}
 		}
 		for _, problem := range target.ExpiringCertificates(time.Now()) {

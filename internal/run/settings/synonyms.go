@@ -23,6 +23,8 @@ var keySynonyms = []suggest.Synonym{
 	{Guesses: "url uri endpoint", Word: "webhook"},
 	{Guesses: "cmd exec run script", Word: "command"},
 	{Guesses: "cwd cd chdir directory working_dir working_directory", Word: "workdir"},
+	{Guesses: "environment variables vars", Word: "env"},
+	{Guesses: "shell", Word: "env", Advice: "write env: { SHELL: /bin/bash }"},
 	{Guesses: "event events event_types", Word: "types"},
 	{Guesses: "filter if where condition", Word: "when"},
 	{Guesses: "transform template payload", Word: "body"},

@@ -195,6 +195,8 @@ func (c *Config) warnOfPlaceholders(section string) {
 
 var (
 	bracedVariable = regexp.MustCompile(`\$\{[A-Za-z_]\w*\}`)
+	// unexpandedVariable matches a value such as "$HOME/bin" or "env:TOKEN".
+	unexpandedVariable = regexp.MustCompile(`\$[A-Za-z_]|^env:\w+$`)
 	// shellVariable matches a header such as "$KEY" or "Bearer $KEY".
 	shellVariable = regexp.MustCompile(`^(\w+ )?\$[A-Z_][A-Z0-9_]*$`)
 )
@@ -213,6 +215,15 @@ func (c *Config) warnOfLiterals(section string, spec deliver.Spec) {
 		if !isScript && slices.ContainsFunc(command.Args[1:], bracedVariable.MatchString) {
 			c.warnf(keyBelow(section, "command"), "the command receives ${NAME} in an argument as typed; "+
 				"let it read the variable, which it inherits, or write %s", shellExample)
+		}
+	}
+
+	if raw := c.raw[keyBelow(section, "env")]; raw != nil {
+		for _, entry := range raw.value.pairs {
+			if unexpandedVariable.MatchString(entry.value.text) {
+				c.warnf(keyBelow(section, "env."+entry.key), "the command gets this value as typed; "+
+					"only ${NAME} is expanded, and not $NAME or env:NAME")
+			}
 		}
 	}
 

@@ -139,6 +139,11 @@ func printCheckedSources(t io.Writer, r check.Report) {
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(r.Schedules)) {
+		if slices.Contains(r.BrokenSchedules, name) {
+			fmt.Fprintf(t, "schedule\t%s\tcannot run; a warning below says why\n", name)
+			continue
+		}
+
 		label := "schedule\t" + name
 		for _, at := range r.Schedules[name] {
 			fmt.Fprintf(t, "%s\t%s\n", label, at.Format(scheduled.TimeLayout))
