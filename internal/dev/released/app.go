@@ -110,8 +110,12 @@
 //	moves.tar.gz     an application's folder after the two MoveReleases, with a dead event, a backlog and a reminder
 //	replica.tar.gz   an application's folder, and its replica in the folder bucket
 //
-// All of it is written by ./write in a clone of that version. The latest one, 189138c4 (0.14), has
-// format 18 of the log, format 13 of the intake, format 4 of headquarters,
+// From 0.15 on, a version also has:
+//
+//	actions.tar.gz  an application's folder with discards, a correction, pauses and leases, and a paused copy of it
+//
+// All of it is written by ./write in a clone of that version. The latest one, 69062f7e (0.15), has
+// format 19 of the log, format 13 of the intake, format 4 of headquarters,
 // format 2 of the orders and format 1 of subscriptions.
 //
 // Additions are allowed. A missing or changed item fails the tests. A new release adds a

@@ -22,7 +22,7 @@ var upgradeSteps = []upgradeStep{}
 // TestDocumentedProgramsStillWork builds the example programs of the latest release with today's packages, and runs
 // its Example functions and the tests of its manual.
 func TestDocumentedProgramsStillWork(t *testing.T) {
-	archive, err := txtar.ParseFile("../testdata/189138c4/programs.txtar")
+	archive, err := txtar.ParseFile("../testdata/69062f7e/programs.txtar")
 	require.NoError(t, err)
 	applyUpgradeSteps(t, archive)
 	dir := newModule(t, archive)
