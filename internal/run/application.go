@@ -36,8 +36,9 @@ type Application struct {
 
 	untilStopSignal context.Context
 	untilChildExit  context.Context
-	markChildExited func() // It cancels untilChildExit.
-	childErr        error  // valid once untilChildExit is done
+	untilStop       context.Context // It ends with the first of these two.
+	markChildExited func()          // It cancels untilChildExit, and then untilStop.
+	childErr        error           // valid once untilChildExit is done
 
 	// Only the goroutine in Run uses the remaining fields.
 	config *Config
@@ -70,7 +71,13 @@ func (a *Application) Run(ctx context.Context, config *Config) error {
 		a.generatedToken = access.Token
 	}
 	a.untilStopSignal = ctx
-	a.untilChildExit, a.markChildExited = context.WithCancel(context.Background())
+	untilStop, markStop := context.WithCancel(ctx)
+	untilChildExit, markExit := context.WithCancel(context.Background())
+	a.untilStop, a.untilChildExit = untilStop, untilChildExit
+	a.markChildExited = func() {
+		markExit()
+		markStop()
+	}
 	defer a.markChildExited()
 
 	a.setFallbackReason(betweenRunsReason)
@@ -139,7 +146,7 @@ func (a *Application) serveOnce() error {
 		// After the child has exited, the service gets drain_timeout to become ready and deliver
 		// its events.
 		timeout := a.config.DrainTimeout
-		a.disarmAbort = context.AfterFunc(a.untilChildExit, func() { time.AfterFunc(timeout, abort) })
+		a.disarmAbort = context.AfterFunc(a.untilChildExit, func() { time.AfterFunc(a.timeForStep(timeout), abort) })
 	} else {
 		a.disarmAbort = context.AfterFunc(a.untilStopSignal, abort)
 	}
@@ -174,8 +181,18 @@ func (a *Application) onStopSignal(do func()) (cancel func() bool) {
 	return context.AfterFunc(a.untilStopSignal, do)
 }
 
-func (a *Application) isStopping() bool {
-	return a.untilStopSignal.Err() != nil || a.untilChildExit.Err() != nil
+// hasCrashed reports whether the child has failed without a signal to stop.
+func (a *Application) hasCrashed() bool {
+	return a.untilChildExit.Err() != nil && a.childErr != nil && a.untilStopSignal.Err() == nil
+}
+
+// timeForStep returns the time limit of a step that follows the child's exit. After a crash it is short, because the
+// host starts the application again only once outlog has exited.
+func (a *Application) timeForStep(drainTimeout time.Duration) time.Duration {
+	if a.hasCrashed() {
+		return min(drainTimeout, child.CrashTimeout)
+	}
+	return drainTimeout
 }
 
 func (a *Application) hasChildStarted() bool { return a.marks != nil }

@@ -79,7 +79,7 @@ func (c *Config) checkOnceSupported() error {
 // Once implements `outlog run --once`: it imports the committed rows, attempts each due delivery
 // once, prunes, and stops. It opens no port. The Runner must have been opened with Options.Once.
 func (r *Runner) Once(ctx context.Context) (Summary, error) {
-	runCtx, stop := context.WithCancel(ctx)
+	runCtx, stop := r.untilJobsEnd(ctx)
 	defer stop()
 	r.stopping = runCtx.Done()
 

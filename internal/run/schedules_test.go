@@ -421,7 +421,7 @@ func TestOwnTargetEndsWithItsSchedule(t *testing.T) {
 func TestOwnTargetIsNotTheApplicationsFirst(t *testing.T) {
 	testkit.OnlyInCI(t)
 	const crm = "deliver:\n  crm: { webhook: OTHER }\n"
-	const prunesAtOnce = "retention: 1m\n"
+	const prunesAtOnce = "retention: 60s\n"
 
 	for name, between := range map[string]string{"while it exists": hourlyJob, "after it has ended": ""} {
 		t.Run(name, func(t *testing.T) {
@@ -444,7 +444,7 @@ func TestOwnTargetIsNotTheApplicationsFirst(t *testing.T) {
 func TestRunsArePrunedWithoutATargetForTheApplication(t *testing.T) {
 	f := newJobFixture(t)
 	for range 4 {
-		once(t, f.settings("retention: 1m\n"+hourlyJob))
+		once(t, f.settings("retention: 60s\n"+hourlyJob))
 		f.pass(time.Hour)
 	}
 

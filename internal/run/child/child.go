@@ -27,12 +27,15 @@ import (
 // must call RunKeeper with the remaining arguments.
 const KeeperArg = "keep-child"
 
+// CrashTimeout limits each step of the stop that follows a crash of the application.
+const CrashTimeout = 5 * time.Second
+
 // Command describes how to run an application.
 type Command struct {
 	Args []string // The program and its arguments.
 	Env  []string // These variables are added to outlog's own environment.
 	// GracePeriod is how long the processes that the application leaves behind may take to stop,
-	// before they are killed.
+	// before they are killed. After a crash it is at most CrashTimeout.
 	GracePeriod time.Duration
 	// LimitStopTime also kills the application itself if it is still running GracePeriod after the
 	// first stop signal. On Windows that always happens.

@@ -233,6 +233,10 @@ func (k *keeper) stopOrphans() {
 		anyHonorsSIGTERM = anyHonorsSIGTERM || !ignoresSignal(pid, syscall.SIGTERM)
 	}
 
+	hasCrashed := k.appStatus != 0 && len(k.stopRequests) == 0 && !wasStoppedByTerminal
+	if hasCrashed {
+		k.gracePeriod = min(k.gracePeriod, CrashTimeout)
+	}
 	waitsWithoutLimit := wasWrapper && anyHonorsSIGTERM
 	if !waitsWithoutLimit {
 		k.startGracePeriod()

@@ -328,17 +328,39 @@ func TestWarnings(t *testing.T) {
 		"deliver: { a: { command: [sh, run.sh, '{type}'] } }":      "{type} is used as typed",
 		"deliver: { a: { command: [sh, -c, 'jq {type}'] } }":       "",
 		"deliver: { a: { webhook: 'https://a.example?to=#ops' } }": "write %23",
-		"retention: 6m":   "write 180d if you meant months",
-		"retention: 6min": "",
-		"retention: 90m":  "",
-		"deliver: { a: { pull: true, types: Placed Paid } }": "write [Placed, Paid]",
-		"deliver: { a: { pull: true, types: [all] } }":       "does not match every type",
-		"deliver: { a: { pull: true, types: 'Order*' } }":    "",
+		"deliver: { a: { pull: true, types: Placed Paid } }":       "write [Placed, Paid]",
+		"deliver: { a: { pull: true, types: [all] } }":             "does not match every type",
+		"deliver: { a: { pull: true, types: 'Order*' } }":          "",
 	} {
 		warnings := strings.Join(mustLoad(t, text).Warnings, "\n")
 		require.Contains(t, warnings, want, text)
 		require.Equal(t, want == "", warnings == "", text)
 	}
+}
+
+func TestBareMIsRefusedWhereItMayMeanMonths(t *testing.T) {
+	for _, key := range []string{"retention", "forget"} {
+		for value, want := range map[string]string{
+			"6m":     "write 180d for months, or 360s for minutes",
+			"6 m":    "write 180d",
+			"1.5m":   "write 45d",
+			"120m":   "write 3600d",
+			"1m 15d": "write 30d",
+		} {
+			_, err := Load(Input{Service: Run, Flags: map[string][]string{key: {value}}})
+			require.ErrorContains(t, err, want, "%s: %s", key, value)
+		}
+		for _, value := range []string{"180d", "360s", "6min", "6 minutes", "1h30m", "6m0s", "90000ms", "0m"} {
+			require.Empty(t, mustLoad(t, key+": "+value).Warnings)
+		}
+	}
+}
+
+func TestOnlyJobsGetMoreThanTenMinutesAtAStop(t *testing.T) {
+	config := mustLoad(t, "drain_timeout: 24h")
+
+	require.Equal(t, 24*time.Hour, config.JobDrainTimeout)
+	require.Equal(t, 10*time.Minute, config.DrainTimeout)
 }
 
 // FuzzParse: no text makes the parser panic, and every error says where it is.

@@ -19,18 +19,8 @@ import (
 	"outlog/internal/run/mqtt"
 )
 
-// fewMinutes matches a number of minutes that was probably meant as months.
-var fewMinutes = regexp.MustCompile(`^([12]?\d|3[0-6]) ?m$`)
-
 // addWarnings warns of likely mistakes outside the targets.
 func (c *Config) addWarnings() {
-	if raw := c.raw["retention"]; raw != nil && fewMinutes.MatchString(raw.value.text) {
-		n := int(c.Retention.Minutes())
-		c.warnf("retention",
-			"%s means minutes, not months; write %dd if you meant months, or %dmin to silence this warning",
-			raw.value.text, 30*n, n)
-	}
-
 	c.warnOfReusedToken("read_token", c.Access.ReadToken)
 	c.warnOfReusedToken("post_token", c.PostToken)
 	c.warnOfUnknownVariables()

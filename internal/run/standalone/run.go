@@ -146,6 +146,7 @@ func (c *runCmd) start(
 			TracerProvider: env.traces,
 			Reloads:        reloads,
 			Read:           reload,
+			OnRepeatedStop: func(do func()) func() { return cli.OnRepeatedStop(ctx, do) },
 		}
 		if process.IsInteractive(out.Err, config.Config) {
 			feed := process.NewFeed(env.logger)
