@@ -57,12 +57,22 @@ debian() {
 
 # apt_install PACKAGE… installs packages in the versions of the machine's Debian release.
 apt_install() {
+  apt_get install --no-install-recommends "$@"
+}
+
+# apt_unpack DIRECTORY PACKAGE unpacks a package into a new directory, and installs nothing.
+apt_unpack() {
+  mkdir "$1" && (cd "$1" && apt_get download "$2" && dpkg --extract ./*.deb .)
+}
+
+# apt_get ARGUMENT… runs apt-get with current lists of packages.
+apt_get() {
   {
     flock 9 # apt fails while another section uses it
     if [[ ! -e $scratch/apt-updated ]]; then
       apt-get update -qq && touch "$scratch/apt-updated"
     fi
-    DEBIAN_FRONTEND=noninteractive apt-get install -qqy --no-install-recommends "$@" >/dev/null 9>&-
+    DEBIAN_FRONTEND=noninteractive apt-get -qqy "$@" >/dev/null 9>&-
   } 9>"$scratch/apt-lock"
 }
 

@@ -70,7 +70,7 @@ const (
 // samples are all commands: TestSamplesAreAllCommands.
 var samples = map[string]sample{
 	"serve":     {needs: makes, asks: true, forms: []string{"--http 127.0.0.1:0"}, wrong: []string{"--synchronous off", "--drain-timeout soon"}},
-	"init":      {needs: nothing, forms: []string{"", "--for rails", "app.db"}, wrong: []string{"--capture", "app.db --capture --for rails", "--for hibernate", "app.db surplus"}},
+	"init":      {needs: nothing, forms: []string{"", "--for rails", "app.db"}, wrong: []string{"--capture", "app.db --capture --for rails", "--for hibernate", "app.db surplus", "app.db --crontab", "--user shop"}},
 	"run":       {needs: makes, asks: true, forms: []string{"--http 127.0.0.1:0"}, wrong: []string{"--from yesterday", "surplus", "--once -- true"}},
 	"check":     {needs: nothing, forms: []string{"--file shop.yaml"}, wrong: []string{"surplus"}},
 	"send-test": {needs: nothing, forms: []string{"mail --file shop.yaml"}, wrong: []string{"", "mail surplus"}},
