@@ -78,6 +78,33 @@ def test_a_transaction_that_ends_inside_its_block_is_an_error(db: sqlite3.Connec
     assert types(other) == []
 
 
+@pytest.mark.parametrize("mode", [{}, {"autocommit": False}, {"autocommit": False, "isolation_level": None}])
+def test_a_transaction_that_a_write_has_left_open_is_an_error(tmp_path: Path, other: sqlite3.Connection, mode: dict[str, Any]) -> None:
+    with closing(sqlite3.connect(tmp_path / "app.db", **mode)) as db:
+        db.execute("INSERT INTO outbox (rowid, type) VALUES (1, 'Earlier')")
+        with suppress(sqlite3.IntegrityError):
+            db.execute("INSERT INTO outbox (rowid) VALUES (1)")
+
+        with pytest.raises(RuntimeError, match=r"db.commit\(\) or db.rollback\(\)"), outlog.transaction(db):
+            emit(db, "NeverCommitted")
+
+        db.commit()
+        with outlog.transaction(db):
+            emit(db, "Later")
+    assert types(other) == ["Earlier", "Later"]
+
+
+@pytest.mark.parametrize("db", ["no isolation level", "autocommit"], indirect=True)
+def test_it_nests_in_the_callers_own_begin(db: sqlite3.Connection, other: sqlite3.Connection) -> None:
+    db.execute("BEGIN")
+    with outlog.transaction(db):
+        emit(db, "Nested")
+    assert types(other) == []
+
+    db.execute("COMMIT")
+    assert types(other) == ["Nested"]
+
+
 def test_emit_needs_an_open_transaction(other: sqlite3.Connection) -> None:
     with pytest.raises(RuntimeError, match=r"with outlog.transaction\(db\):"), other:
         emit(other, "First")
