@@ -83,6 +83,8 @@ type leasedEvent struct {
 	Receipt  string
 	Position int64
 	Attempt  int
+
+	IsLastAttempt bool `json:"last_attempt"`
 }
 
 // next acknowledges the previous event, if there is one, and returns the next.
@@ -181,4 +183,46 @@ func TestLeaseWithoutARow(t *testing.T) {
 		require.EqualValues(t, 1, f.next(t, leasedEvent{}).Position)
 		f.awaitQuery("0", `SELECT count(*) FROM outlog_parked WHERE position = 2 AND state = 'running'`)
 	})
+}
+
+// TestLateAck checks the answers of a worker whose lease has expired, while no other worker asks.
+func TestLateAck(t *testing.T) {
+	t.Parallel()
+	expire := func(t *testing.T, attempts int) (*setFixture, string) {
+		t.Parallel()
+		f := start(t, Spec{Name: "reports", To: &pull.Pull{}, MaxAttempts: attempts})
+		f.emit("1", 1)
+		f.emit("1", 2)
+
+		leased, _ := f.pull(t, "?wait=2m&lease=1s")
+		f.awaitQuery("1", `SELECT count(*) FROM outlog_parked WHERE attempts = 1`)
+		return f, receipts(leased...)
+	}
+
+	t.Run("finishes a job that waits for its retry", func(t *testing.T) {
+		f, body := expire(t, 2)
+
+		status, text := f.post(t, "/pull/reports/ack", body)
+		require.Equal(t, 200, status, text)
+		f.awaitQuery("0", `SELECT count(*) FROM outlog_parked WHERE position = 1`)
+		require.EqualValues(t, 2, f.next(t, leasedEvent{}).Position)
+	})
+	t.Run("is refused for a dead job", func(t *testing.T) {
+		f, body := expire(t, 1)
+
+		status, text := f.post(t, "/pull/reports/ack", body)
+		require.Equal(t, 409, status, text)
+	})
+}
+
+func TestOnlyTheLastAttemptIsMarked(t *testing.T) {
+	t.Parallel()
+	f := start(t, Spec{Name: "reports", To: &pull.Pull{}, MaxAttempts: 2, BackoffMin: time.Millisecond})
+	f.emit("1", 1)
+
+	first := f.next(t, leasedEvent{})
+	require.False(t, first.IsLastAttempt)
+
+	f.post(t, "/pull/reports/nack", receipts(first.Receipt))
+	require.True(t, f.next(t, leasedEvent{}).IsLastAttempt)
 }

@@ -77,6 +77,13 @@ func (r *Runner) timeForJobs() (limit time.Duration, reason error) {
 	return limit, errDrainTimeout
 }
 
+// awaitWorkers waits for the results of the jobs that workers hold. It follows the wait for the schedules' commands,
+// during which workers still get jobs.
+func (r *Runner) awaitWorkers(ctx context.Context) {
+	limit, _ := r.timeForJobs()
+	r.targets.AwaitWorkers(ctx, limit)
+}
+
 // awaitChildExit waits for the application, if outlog has one.
 func (r *Runner) awaitChildExit(ctx context.Context) {
 	if app := r.opts.Application; app != nil {
