@@ -78,6 +78,10 @@ func (Sidecar) ExplainOpenError(path, dir string, err error) error {
 
 	foundNothing := path == locate.FallbackDir && localConfigFile() == "" && len(localLogDirs()) == 0
 	if foundNothing {
+		// The packaged unit's reload gets here if the installed file does not say where its log is.
+		if _, err := run.FindDir(InstalledFile); len(settings.Errors(err)) > 0 {
+			return err
+		}
 		return locate.ErrNothingHere
 	}
 

@@ -52,6 +52,19 @@ func TestInstalledServiceIsFound(t *testing.T) {
 	require.Equal(t, "mine", installation.FindDir(), "the configuration here comes first")
 }
 
+func TestReloadNamesTheSyntaxErrorOfTheInstalledFile(t *testing.T) {
+	enterWorkingDir(t, nil)
+	installed := installation.InstalledFile
+	t.Cleanup(func() { installation.InstalledFile = installed })
+	installation.InstalledFile = filepath.Join(t.TempDir(), "outlog.yaml")
+	require.NoError(t, os.WriteFile(installation.InstalledFile, []byte("dir: events\ndeliver: [\n"), 0o600))
+
+	reload := call(t, t.Context(), "reload")
+
+	require.Equal(t, 1, reload.status)
+	require.Contains(t, reload.stderr, installation.InstalledFile+":3:")
+}
+
 // withForbiddenWorkingDir calls fn as a user who may read the folder open, and may not enter the working directory.
 func withForbiddenWorkingDir(t *testing.T, open string, fn func()) {
 	here, err := os.Getwd()
