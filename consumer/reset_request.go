@@ -56,15 +56,10 @@ func RequestReset(ctx context.Context, tx outbox.Execer, name string, request Re
 		return 0, err
 	}
 
-	// The request also records where the log and the history end now, because it may be executed
-	// much later.
+	// The request also records where the log ends now, because it may be executed much later.
 	const query = `
 		INSERT INTO outlog_requests (consumer, verb, argument, requested_at)
-		SELECT ?3, 'reset',
-			json_set(?1,
-				'$.head', ` + logrow.HeadSQL + `,
-				'$.history', coalesce((SELECT max(id) FROM outlog_attempts), 0)),
-			?2
+		SELECT ?3, 'reset', json_set(?1, '$.head', ` + logrow.HeadSQL + `), ?2
 		WHERE ?3 IN (` + parked.SelectConsumers + `)
 		RETURNING id`
 	found, err := store.Found(tx.QueryRowContext(ctx, query, string(argument), now.UnixMicro(), name), &id)

@@ -181,8 +181,8 @@ func TestNoActionReachesAnEventThatWaitsForItsTime(t *testing.T) {
 			}
 
 			require.Empty(t, allFailures(t, n))
+			require.ErrorIs(t, manage.Retry(ctx, n.Node, "mail", waiting[0].ID), manage.ErrNotFailed, "the reminder")
 			for _, e := range waiting {
-				require.ErrorIs(t, manage.Retry(ctx, n.Node, "mail", e.ID), manage.ErrNotFailed)
 				require.ErrorIs(t, manage.Discard(ctx, n.Node, "mail", e.ID, "a reason"), manage.ErrNotFailed)
 			}
 			count, err := manage.RetryAll(ctx, n.Node, "mail")

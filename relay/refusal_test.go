@@ -170,8 +170,8 @@ func TestDiscarded(t *testing.T) {
 	_, stop := f.startRelay(publisher, opts)
 	f.waitForValue(1, countDead)
 
-	f.exec(`INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at)
-		SELECT consumer, event_id, position, attempts, 'discarded', 'by hand', 0 FROM outlog_parked WHERE state = 'dead'`)
+	f.exec(`INSERT INTO outlog_discards (consumer, event_id, position, kind, at)
+		SELECT consumer, event_id, position, 'discarded', 0 FROM outlog_parked WHERE state = 'dead'`)
 	f.exec(`DELETE FROM outlog_parked WHERE state = 'dead'`)
 	f.waitForValue(3, countPublished)
 	stop()

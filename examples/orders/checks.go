@@ -54,7 +54,7 @@ func withUnapplied(consumer string) string {
 // pruned_left_out has the parts of those ranges that are no longer in the log.
 const unappliedSQL = `
 WITH left_out (after_position, through_position, type) AS MATERIALIZED (
-SELECT position - 1, position, '' FROM outlog_attempts WHERE consumer = '$consumer' AND outcome = 'discarded'
+SELECT position - 1, position, '' FROM outlog_discards WHERE consumer = '$consumer'
 UNION ALL
 SELECT after_position, through_position, type FROM outlog_skips WHERE consumer = '$consumer'),
 pruned_left_out (after_position, through_position, type) AS MATERIALIZED (

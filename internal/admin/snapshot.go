@@ -2,7 +2,6 @@ package admin
 
 import (
 	"slices"
-	"strings"
 
 	"outlog/internal/admin/capturestate"
 	"outlog/internal/engine/parked"
@@ -85,14 +84,10 @@ func (s Snapshot) Rows() (rows []Row) {
 		if row.AwaitsReplica && row.Verdict.State == health.Healthy {
 			row.Verdict.State = health.AwaitsReplica // The replica has the reason, so that one cause gives one alarm.
 		}
-		if row.Verdict.State == health.Stalled && isPausedAsCopy(c) {
+		if row.Verdict.State == health.Stalled && c.PausedBy == parked.ByCopy {
 			row.Verdict.State = health.Paused // It stays critical until an operator confirms that pause.
 		}
 		rows = append(rows, row)
 	}
 	return rows
-}
-
-func isPausedAsCopy(c health.Consumer) bool {
-	return c.Paused && strings.HasPrefix(c.PausedReason, health.CopyReason)
 }

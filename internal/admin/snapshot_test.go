@@ -6,12 +6,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
+	"outlog/internal/engine/parked"
 	"outlog/internal/health"
 )
 
 func TestPausedCopyIsNotCalledStalled(t *testing.T) {
 	status := admin.Status{Consumers: []health.Consumer{
-		{Name: "crm", Paused: true, PausedReason: health.CopyReason + "/srv/shop/outlog.db"},
+		{Name: "crm", Paused: true, PausedBy: parked.ByCopy},
 	}}
 	reason := health.CopyWithOriginal.Reason(health.ConsumerComponent("crm"), "crm was paused", "`outlog resume crm`")
 

@@ -52,10 +52,7 @@ func printHistory(w io.Writer, list []health.HistoryEntry) error {
 	t := terminal.NewList(w)
 	fmt.Fprintln(t, "AT\tWHAT\tTARGET\tUSER\tDETAIL\tEVENT")
 	for _, entry := range list {
-		entry.Kind = displayAction(entry.Kind)
-		if entry.IsRunNow() {
-			entry.Kind = "run now"
-		}
+		entry.Kind = strings.ReplaceAll(displayAction(entry.Kind), "_", " ")
 		if entry.Incident != nil {
 			entry.Detail = health.ShortenConsumerPrefix(entry.Incident.Component, entry.Detail)
 		}

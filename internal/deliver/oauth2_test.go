@@ -88,7 +88,7 @@ func TestReloadAndResumeDropTheToken(t *testing.T) {
 	require.Equal(t, []string{"Bearer 1", "Bearer 1"}, []string{next(), next()})
 	f.apply(spec)
 	require.Equal(t, []string{"Bearer 2", "Bearer 2"}, []string{next(), next()})
-	_, _, err := admin.ResumeAndRetry(t.Context(), f.node.Store(), "erp", "")
+	_, err := admin.Resume(t.Context(), f.node.Store(), "erp", "")
 	require.NoError(t, err)
 	require.Eventually(t, f.runner("erp").credentialsStale.Load, testkit.Limit, time.Millisecond)
 	require.Equal(t, []string{"Bearer 3", "Bearer 3"}, []string{next(), next()})

@@ -48,8 +48,12 @@ type Consumer struct {
 	// Paused is true after a pause by an operator, or after the receiver has answered 410 Gone.
 	Paused bool `json:"paused"`
 	// PausedSince is nil if the consumer is not paused, or if the time is not known.
-	PausedSince  *time.Time `json:"paused_since"`
-	PausedReason string     `json:"paused_reason"`
+	PausedSince  *time.Time    `json:"paused_since"`
+	PausedReason string        `json:"paused_reason"`
+	PausedBy     parked.Pauser `json:"-"`
+	// CopyOf is the path of the original, if the consumer was paused in a copy of a log.
+	CopyOf    string `json:"-"`
+	resumedAt *time.Time
 
 	delivery.Backlog
 
@@ -198,7 +202,10 @@ func readConsumers(ctx context.Context, q store.Querier, hasOwner bool) ([]Consu
 		c.Generation = s.Generation
 		c.Paused = s.IsPaused
 		c.PausedSince = NullTime(s.PausedAt)
-		c.PausedReason = s.PausedReason
+		c.PausedReason = s.Pause.Reason
+		c.PausedBy = s.Pause.By
+		c.CopyOf = s.Pause.CopyOf
+		c.resumedAt = NullTime(s.ResumedAt)
 		c.Running = s.IsRunning && hasOwner // A killed process leaves the column set.
 		c.OnDead = s.OnDead
 		c.HasDoRoutes = s.IsResendable || s.ApplyTypes != ""

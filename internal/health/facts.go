@@ -137,7 +137,7 @@ type ConsumerFacts struct {
 	RateInterval time.Duration
 	// Trend is set by the Watch.
 	Trend Trend
-	// HasOriginal is true if the consumer was paused with CopyReason, and the original still exists.
+	// HasOriginal is true if the consumer has a CopyOf, which still exists.
 	HasOriginal bool
 
 	awaitsReplica bool // See AwaitReplica.

@@ -131,9 +131,9 @@ func (w *Watch) updateOpenEntries(reasons []Reason, now time.Time) (changes []Ch
 	return changes
 }
 
-// stateFromHistory rebuilds the state of the rules from the history's open entries, for a log that
+// stateOfIncidents rebuilds the state of the rules from the open incidents, for a log that
 // has no saved state. Each incident gets the highest level among its entries.
-func stateFromHistory(openEntries []Incident) rules.State {
+func stateOfIncidents(openEntries []Incident) rules.State {
 	state := rules.State{
 		Incidents: map[rules.Key]rules.Incident{},
 		Notified:  map[rules.Key]rules.Incident{},

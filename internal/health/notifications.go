@@ -1,11 +1,13 @@
 package health
 
 import (
+	"context"
 	"maps"
 	"slices"
 	"time"
 
 	"outlog/internal/health/rules"
+	"outlog/outbox"
 )
 
 // NotificationState tracks which incidents have been reported to the recipient of a node's
@@ -105,7 +107,7 @@ func (n NotificationState) MarkSent(message Message, at time.Time, summary strin
 
 	n.watch.state = n.watch.state.AfterMessage(message.fromRules)
 	n.watch.save.notified = n.watch.state.Notified
-	n.watch.save.enqueueText(at, entryKindNotified, summary)
+	n.watch.save.enqueue(func(ctx context.Context, tx outbox.Execer) error { return storeNotification(ctx, tx, at, summary) })
 }
 
 // MarkSkipped records that the recipient does not want a message. That is not saved, so the next

@@ -69,13 +69,11 @@ func (c *ConsumerFacts) ReadPending(ctx context.Context, q store.Querier, now ti
 		return err
 	}
 	if c.MaxDelay > 0 && pending.Delay.Age > c.MaxDelay {
-		if pending.ResumedAt, err = readLastResume(ctx, q, c.Name); err != nil {
-			return err
-		}
+		pending.ResumedAt = timeOrZero(c.resumedAt)
 	}
 
 	// The remaining facts matter only for a consumer that should be delivering events.
-	isPausedByOperator := c.Paused && c.PausedReason != GoneReason
+	isPausedByOperator := c.Paused && c.PausedBy != parked.ByReceiver
 	isCaughtUp := pending.Delay.FirstUndelivered == 0 && c.Parked+c.Dead == 0
 	if c.Live == nil || isPausedByOperator || isCaughtUp {
 		return nil

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"os"
 	"sync"
 	"time"
 
@@ -48,11 +47,9 @@ func (s *saveState) enqueue(entry entryWriter) {
 	}
 }
 
-// enqueueText queues a history entry that belongs to no incident.
-func (s *saveState) enqueueText(at time.Time, kind, detail string) {
-	s.enqueue(func(ctx context.Context, tx outbox.Execer) error {
-		return AppendHistory(ctx, tx, at, kind, detail)
-	})
+// enqueueAt queues a write that needs only its time.
+func (s *saveState) enqueueAt(at time.Time, write func(context.Context, outbox.Execer, time.Time) error) {
+	s.enqueue(func(ctx context.Context, tx outbox.Execer) error { return write(ctx, tx, at) })
 }
 
 // ReadSavedState returns the saved state of the rules. found is false if the log has no saved
@@ -73,9 +70,9 @@ func ReadSavedState(ctx context.Context, q store.Querier) (state rules.State, fo
 	return state, true, nil
 }
 
-// Start loads the saved state into w, queues the history entry "started", and returns the open
+// Start loads the saved state into w, queues the record of the start, and returns the open
 // incidents. Even after an error, w is ready for regular checks. The caller must then call Save.
-func Start(ctx context.Context, db *store.Engine, w *Watch) ([]Incident, error) {
+func Start(ctx context.Context, db *store.Engine, w *Watch, isRestored bool) ([]Incident, error) {
 	// The read ignores cancellation. Otherwise a shutdown at this moment would replace the saved
 	// state by an empty one.
 	state, openIncidents, err := readInitialState(context.WithoutCancel(ctx), db.Reader())
@@ -84,7 +81,10 @@ func Start(ctx context.Context, db *store.Engine, w *Watch) ([]Incident, error) 
 	w.state = state
 	w.save.lastSaved = state
 	w.save.notified = state.Notified
-	w.save.enqueueText(db.Now(), "started", fmt.Sprintf("pid %d", os.Getpid()))
+	if isRestored {
+		w.save.enqueueAt(db.Now(), storeRestore)
+	}
+	w.save.enqueueAt(db.Now(), StoreStart)
 	w.mu.Unlock()
 
 	w.Begin(time.Now(), openIncidents)
@@ -92,9 +92,9 @@ func Start(ctx context.Context, db *store.Engine, w *Watch) ([]Incident, error) 
 }
 
 // readInitialState returns the saved state and the open incidents. If there is no saved state, it
-// rebuilds one from the history.
+// rebuilds one from those.
 func readInitialState(ctx context.Context, q store.Querier) (rules.State, []Incident, error) {
-	openIncidents, err := ReadOpenIncidents(ctx, q)
+	openIncidents, err := readOpenIncidents(ctx, q)
 	if err != nil {
 		return rules.State{}, nil, err
 	}
@@ -105,26 +105,17 @@ func readInitialState(ctx context.Context, q store.Querier) (rules.State, []Inci
 	if found {
 		return state, openIncidents, nil
 	}
-
-	state = stateFromHistory(openIncidents)
-	wasAlarm, err := lastMessageWasAlarm(ctx, q)
-	if err != nil {
-		return state, openIncidents, err
-	}
-	if wasAlarm && len(state.Notified) == 0 {
-		state.Notified[earlierAlarmKey] = rules.Incident{} // The recipient still waits for an all-clear.
-	}
-	return state, openIncidents, nil
+	return stateOfIncidents(openIncidents), openIncidents, nil
 }
 
-// Stop ends the regular checks, and queues the history entry "stopped". Without that entry, the
+// Stop ends the regular checks, and queues the record of the stop. Without that, the
 // process counts as crashed. The caller must then call Save.
 func Stop(db *store.Engine, w *Watch) {
 	w.End()
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.save.enqueueText(db.Now(), "stopped", fmt.Sprintf("pid %d", os.Getpid()))
+	w.save.enqueueAt(db.Now(), StoreStop)
 }
 
 // Save writes the queued history entries and the state of the rules, unless nothing needs saving.

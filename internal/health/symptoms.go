@@ -2,8 +2,6 @@ package health
 
 import (
 	"slices"
-
-	"outlog/internal/engine/parked"
 )
 
 // These are the values of Reason.Symptom. They are released, and stored with incidents.
@@ -108,10 +106,3 @@ var symptomsInManual = []string{
 
 // IsInManual reports whether the troubleshooting page has a section for a symptom.
 func IsInManual(symptom string) bool { return slices.Contains(symptomsInManual, symptom) }
-
-// GoneReason is the stored reason of a pause that a receiver has caused by answering 410. It
-// distinguishes that pause from an operator's.
-const GoneReason = parked.GoneReason
-
-// CopyReason marks the stored reason of the pause of a copied log.
-const CopyReason = parked.CopyReason

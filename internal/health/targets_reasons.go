@@ -132,7 +132,8 @@ func (c *ConsumerFacts) stalledAdvice(now time.Time) string {
 		return advice
 	}
 	if progress := c.Pending.Progress; isWaitingForRetryAfter(progress, now) {
-		return fmt.Sprintf("the receiver has asked outlog to wait until %s; `outlog resume %s` ends that; %s",
+		return fmt.Sprintf("the receiver has asked outlog to wait until %s; `outlog resume %s` ends that, "+
+			"except for the events that got this response, which need `outlog retry --target %[2]s`; %[3]s",
 			formatTime(progress.NextProbeAt, now), human.ShellQuote(c.Name), adviceOutcome)
 	}
 	return c.failingAdvice()
@@ -245,7 +246,7 @@ func (c *ConsumerFacts) explainDelay(now time.Time) (cause, advice string) {
 
 // reasonForPause describes a paused target or consumer.
 func (c *ConsumerFacts) reasonForPause(now time.Time) Reason {
-	if c.PausedReason == GoneReason {
+	if c.PausedBy == parked.ByReceiver {
 		return c.receiverGoneReason(now)
 	}
 
@@ -260,7 +261,7 @@ func (c *ConsumerFacts) reasonForPause(now time.Time) Reason {
 	advice := "`outlog resume " + human.ShellQuote(c.Name) + "`"
 	copyAdvice := "if the original has stopped for good, or this copy has other receivers, " + advice
 	keepAdvice := "; to keep it paused, `outlog pause " + human.ShellQuote(c.Name) + "`"
-	if strings.HasPrefix(c.PausedReason, CopyReason) { // No operator has asked for this pause.
+	if c.PausedBy == parked.ByCopy { // No operator has asked for this pause.
 		kind := CopyPaused
 		if c.HasOriginal {
 			kind = CopyWithOriginal
@@ -270,7 +271,7 @@ func (c *ConsumerFacts) reasonForPause(now time.Time) Reason {
 	if c.HasOriginal {
 		return CopyKeptPaused.ReasonSince(ConsumerComponent(c.Name), timeOrZero(c.PausedSince), detail, copyAdvice)
 	}
-	if strings.HasSuffix(c.PausedReason, parked.MissedResetReason) && c.Live != nil { // Nor for this one.
+	if c.PausedBy == parked.ByMissedReset && c.Live != nil { // Nor for this one.
 		advice = "reset it too if you want that, and then " + advice + keepAdvice
 		return PausedByRelease.ReasonSince(ConsumerComponent(c.Name), timeOrZero(c.PausedSince), detail, advice)
 	}
@@ -290,10 +291,10 @@ func IsOfPausedCopy(reasons []Reason) bool {
 func (c *ConsumerFacts) receiverGoneReason(now time.Time) Reason {
 	since := timeOrZero(c.PausedSince)
 	detail := fmt.Sprintf("%s %s at %s, so outlog has stopped sending to it%s",
-		human.Printable(c.Name), GoneReason, formatTime(cmp.Or(since, now), now), c.backlogSuffix())
+		human.Printable(c.Name), parked.GoneReason, formatTime(cmp.Or(since, now), now), c.backlogSuffix())
 
 	advice := "correct the URL or the receiver, then `outlog resume " + human.ShellQuote(c.Name) + "`"
-	if event := c.LongestFailing; event != nil && event.Error == GoneReason {
+	if event := c.LongestFailing; event != nil && event.Error == parked.GoneReason {
 		advice += fmt.Sprintf("; if the receiver refuses only that one event, "+
 			"first give it up with `outlog discard %s --target %s --reason TEXT`",
 			human.ShellQuote(event.EventID), human.ShellQuote(c.Name))

@@ -11,6 +11,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/base/private"
 	"outlog/internal/engine/delivery"
+	"outlog/internal/engine/parked"
 	"outlog/internal/health/rules"
 )
 
@@ -46,7 +47,7 @@ func TestFactsOfATarget(t *testing.T) {
 		"an attempt is running":  {func(c *ConsumerFacts) { untried(c); c.Live.Running, c.Live.Engine.HandlingFor = 1, time.Minute }, OK, ""},
 		"paused":                 {func(c *ConsumerFacts) { untried(c); c.Paused = true }, OK, "crm was paused"},
 		"gone": {func(c *ConsumerFacts) {
-			c.Paused, c.PausedReason, c.PausedSince, c.Pending.Waiting = true, GoneReason, &minute, 1
+			c.Paused, c.PausedBy, c.PausedSince, c.Pending.Waiting = true, parked.ByReceiver, &minute, 1
 		}, Critical,
 			"crm answered 410 Gone at 03:03 UTC, so outlog has stopped sending to it; 1 event is waiting"},
 		"no worker": {func(c *ConsumerFacts) { untried(c); c.Live.Engine.NoRoom = true }, Critical,

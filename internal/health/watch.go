@@ -166,7 +166,7 @@ func (w *Watch) Update(facts Facts, otherReasons []Reason) []Change {
 
 	changes := w.updateOpenEntries(observed.reasonsToReport(w.state, &facts), facts.Now)
 	for _, c := range changes {
-		w.save.enqueue(c.AppendToHistory)
+		w.save.enqueue(c.store)
 	}
 	return changes
 }

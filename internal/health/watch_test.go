@@ -280,7 +280,7 @@ func TestStateIsRebuiltFromHistory(t *testing.T) {
 		{Key: Key{"disk", SymptomDiskFilling, Degraded}, topic: rules.DiskSpaceTopic, Notified: true},
 	}
 	c := checkerAt(now)
-	c.state = stateFromHistory(open)
+	c.state = stateOfIncidents(open)
 	c.Begin(c.at, open)
 	f := waitingTarget
 	f.Disk.BudgetLow = "58 MiB are used"

@@ -16,6 +16,7 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/delivery"
+	"outlog/internal/engine/parked"
 	"outlog/internal/engine/timers"
 	"outlog/internal/health"
 	"outlog/internal/run/claims"
@@ -47,6 +48,8 @@ type TargetSummary struct {
 
 	// LastError is the first line of the error of this run's last attempt, if that attempt failed.
 	LastError string
+
+	isGone bool // Its receiver has paused it.
 }
 
 // OK reports whether every file was read, no row is invalid, every captured table was scanned, and
@@ -54,7 +57,7 @@ type TargetSummary struct {
 // Pull targets are ignored.
 func (s Summary) OK() bool {
 	for _, t := range s.Targets {
-		hasFailed := t.Failing > 0 || t.Dead > 0 || t.PauseReason == health.GoneReason
+		hasFailed := t.Failing > 0 || t.Dead > 0 || t.isGone
 		if hasFailed && !t.IsPull {
 			return false
 		}
@@ -351,6 +354,7 @@ func (r *Runner) summarize(ctx context.Context) (summary Summary, err error) {
 			target.Dead = backlog.Dead
 			if backlog.Paused {
 				target.PauseReason = cmp.Or(backlog.PausedReason, "no reason given")
+				target.isGone = backlog.PausedBy == parked.ByReceiver
 			}
 		}
 		summary.Targets = append(summary.Targets, target)

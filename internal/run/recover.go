@@ -12,6 +12,7 @@ import (
 	"outlog/internal/base/damage"
 	"outlog/internal/base/datadir"
 	"outlog/internal/base/platform"
+	"outlog/internal/engine/parked"
 	"outlog/internal/health"
 	"outlog/internal/run/intake"
 	"outlog/node"
@@ -118,7 +119,7 @@ func (r *Runner) addRecoveryToHistory(ctx context.Context) {
 		detail = "a new log has replaced the one in " + record.File
 	}
 	err := r.node.Store().Update(ctx, func(tx *store.Tx) error {
-		return health.AppendHistory(ctx, tx, record.At, "recovered", detail)
+		return health.AppendHistory(ctx, tx, record.At, parked.VerbLogReplaced, detail)
 	})
 	if err != nil {
 		r.log.Warn("could not add the recovery to the history", "error", err)

@@ -170,7 +170,7 @@ func TestOnlyTheLatestTimeRuns(t *testing.T) {
 		f.nextHour()
 		f.nextHour()
 
-		_, _, err := admin.ResumeAndRetry(t.Context(), f.node.Store(), "report", "test")
+		_, err := admin.Resume(t.Context(), f.node.Store(), "report", "test")
 		require.NoError(t, err)
 		f.settle()
 
@@ -190,7 +190,7 @@ func TestOnlyTheLatestTimeRuns(t *testing.T) {
 			})
 		}
 
-		_, _, err := admin.ResumeAndRetry(t.Context(), f.node.Store(), "slow", "test")
+		_, err := admin.Resume(t.Context(), f.node.Store(), "slow", "test")
 		require.NoError(t, err)
 
 		f.requireLatestRun(f.other)

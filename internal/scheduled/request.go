@@ -28,7 +28,7 @@ func RequestRun(ctx context.Context, db *store.Engine, name, reason string) erro
 		}
 
 		text := strings.TrimSuffix("schedule "+name+": asked for a run: "+reason, ": ")
-		_, err := parked.Queue{}.RecordBulkAction(ctx, tx, "resent", text, 0)
+		_, err := parked.Queue{}.RecordAction(ctx, tx, parked.Action{Verb: parked.VerbRunNow, Reason: text})
 		return err
 	})
 }
@@ -61,7 +61,7 @@ func (s *Set) RunNow(ctx context.Context, name string) error {
 	if !requested.result.Load().isConfigured {
 		s.step(ctx, isRequested)
 	}
-	err := s.host.DB.Update(ctx, func(tx *store.Tx) error { return storeRequest(ctx, tx, name) })
+	err := RequestRun(ctx, s.host.DB, name, "" /* reason */)
 	if errors.Is(err, ErrUnknown) {
 		return errors.Join(errors.New("the schedule cannot run"), requested.result.Load().err)
 	}

@@ -72,7 +72,7 @@ func Accept(ctx context.Context, db *store.Engine, table string, shown int64, re
 			return err
 		}
 		action := "accepted the deletion of " + human.Count(accepted, "row", "rows")
-		return recordAction(ctx, tx, r, "resumed", action, reason)
+		return recordAction(ctx, tx, r, parked.VerbAccepted, action, reason)
 	})
 	return accepted, err
 }
@@ -89,7 +89,7 @@ func Resend(ctx context.Context, db *store.Engine, table, reason string) error {
 		if err != nil {
 			return err
 		}
-		return recordAction(ctx, tx, r, "resent", "asked for a snapshot", reason)
+		return recordAction(ctx, tx, r, parked.VerbSnapshot, "asked for a snapshot", reason)
 	})
 }
 
@@ -114,7 +114,7 @@ func Remove(ctx context.Context, db *store.Engine, table string) error {
 			if _, err := tx.ExecContext(ctx, `DELETE FROM capture_tables WHERE id = ?`, r.ID); err != nil {
 				return err
 			}
-			return recordAction(ctx, tx, r, "removed", "deleted the copy", "")
+			return recordAction(ctx, tx, r, parked.VerbRemoved, "deleted the copy", "")
 		})
 		if err != nil {
 			return err
@@ -155,11 +155,11 @@ func withRecord(ctx context.Context, db *store.Engine, table string, do func(*st
 }
 
 // recordAction adds an entry to the history of operator actions.
-func recordAction(ctx context.Context, tx *store.Tx, r Record, outcome, action, reason string) error {
+func recordAction(ctx context.Context, tx *store.Tx, r Record, verb parked.Verb, action, reason string) error {
 	text := "captured table " + r.Name + ": " + action
 	if reason != "" {
 		text += ": " + reason
 	}
-	_, err := parked.Queue{}.RecordBulkAction(ctx, tx, outcome, text, 0)
+	_, err := parked.Queue{}.RecordAction(ctx, tx, parked.Action{Verb: verb, Reason: text})
 	return err
 }

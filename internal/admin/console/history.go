@@ -94,7 +94,7 @@ func newHistoryPage(entries []health.HistoryEntry) (page historyPage) {
 		case "paused":
 			// An operator's pause acknowledges the target's incidents. A target also pauses itself,
 			// when its receiver is gone.
-			isByOperator := entry.Detail != health.GoneReason
+			isByOperator := entry.Actor() != ""
 			for k, i := range ongoing {
 				if isByOperator && k.Component == health.ConsumerComponent(entry.Consumer) {
 					page.Incidents[i].Acknowledged = true
@@ -103,9 +103,6 @@ func newHistoryPage(entries []health.HistoryEntry) (page historyPage) {
 		}
 
 		entry.Detail = formatDetail(entry)
-		if entry.Kind == "discarded" && entry.Events == 1 {
-			entry = withDiscardedEvent(entry)
-		}
 		page.Actions = append(page.Actions, entry)
 	}
 
@@ -135,22 +132,6 @@ func (p historyPage) updateOngoing(reasons []health.Reason) {
 			incident.Current = reason.String()
 		}
 	}
-}
-
-// withDiscardedEvent gives a discard its event back, if a resend, a reset or a removal has moved the id into the text.
-func withDiscardedEvent(entry health.HistoryEntry) health.HistoryEntry {
-	reason, eventID, isUndone := parked.CutDiscardedEvent(entry.Detail)
-	if eventID == "" {
-		return entry
-	}
-
-	entry.EventID = eventID
-	entry.Events = 0
-	entry.Detail = reason
-	if isUndone {
-		entry.Detail += " (undone later)"
-	}
-	return entry
 }
 
 // formatDetail returns the text for a history entry. A reset's detail is stored as JSON.

@@ -163,7 +163,7 @@ func TestGiveUpAndResendAppearAsTheyHappened(t *testing.T) {
 
 	eventPage := s.page("/status/event/" + event.ID)
 	require.NotContains(t, eventPage, ">reset<")
-	require.Regexp(t, `>gave up</span>.{0,80}test order \(undone later\)`, eventPage)
+	require.Regexp(t, `>resent</span>.*>gave up</span>.{0,80}test order`, eventPage)
 	require.Regexp(t, `gave up <a href="./event/`+event.ID+`">`, s.page("/status/history"))
 }
 

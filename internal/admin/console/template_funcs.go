@@ -51,7 +51,7 @@ var templateFuncs = template.FuncMap{
 	"attemptSummary": attemptSummary,
 	"changedCount":   formatChangedCount,
 	"consumerLabel":  consumerLabel,
-	"historyLabel":   func(kind string) string { return cmp.Or(historyLabels[kind], kind) },
+	"historyLabel":   func(kind string) string { return cmp.Or(historyLabels[kind], strings.ReplaceAll(kind, "_", " ")) },
 
 	// Deliveries and health reasons.
 	"timeline":         newTimeline,

@@ -129,7 +129,7 @@ func CountHeld(ctx context.Context, db *store.Engine) (map[string]HeldCount, err
 // RedriveRows asks the running intake to read invalid rows again. It ignores ids that no invalid row has.
 func RedriveRows(ctx context.Context, db *store.Engine, ids []string, reason string) (int64, error) {
 	const update = `UPDATE intake_held SET state = 'retrying' WHERE state = 'dead'`
-	return applyOperatorAction(ctx, db, ids, "redriven", reason, update)
+	return applyOperatorAction(ctx, db, ids, parked.VerbRedriven, reason, update)
 }
 
 // DiscardRows gives up invalid rows for good. It ignores ids that no invalid row has.
@@ -141,13 +141,13 @@ func DiscardRows(ctx context.Context, db *store.Engine, ids []string, reason str
 
 	// applyOperatorAction limits the update to ids, and binds the reason as ?2.
 	const update = `UPDATE intake_held SET state = 'discarded', reason = ?2 WHERE state IN ('dead', 'retrying')`
-	return applyOperatorAction(ctx, db, ids, "discarded", reason, update)
+	return applyOperatorAction(ctx, db, ids, parked.VerbDiscarded, reason, update)
 }
 
 // applyOperatorAction runs update on the held rows with the given event ids, and adds one entry to
 // the history of actions. update must end in a WHERE clause, and may use the reason as ?2.
 func applyOperatorAction(
-	ctx context.Context, db *store.Engine, ids []string, outcome, reason, update string,
+	ctx context.Context, db *store.Engine, ids []string, verb parked.Verb, reason, update string,
 ) (count int64, err error) {
 	idsJSON, err := json.Marshal(ids)
 	if err != nil {
@@ -164,7 +164,7 @@ func applyOperatorAction(
 			return err
 		}
 		if count > 0 {
-			_, err = parked.Queue{Consumer: parked.InvalidRows}.RecordBulkAction(ctx, tx, outcome, reason, count)
+			_, err = parked.Queue{Consumer: parked.InvalidRows}.RecordAction(ctx, tx, parked.Action{Verb: verb, Reason: reason, Events: count})
 		}
 		return err
 	})

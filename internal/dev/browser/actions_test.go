@@ -135,7 +135,7 @@ func (session *operatorSession) awaitQuery(t *testing.T, want, query string, arg
 
 const (
 	dead      = `SELECT count(*) FROM outlog_parked WHERE state = 'dead'`
-	discarded = `SELECT count(*) FROM outlog_attempts WHERE outcome = 'discarded' AND event_id <> ''`
+	discarded = `SELECT count(*) FROM outlog_discards`
 )
 
 func (session *operatorSession) performActions(t *testing.T) {

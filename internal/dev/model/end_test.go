@@ -133,7 +133,7 @@ func (w *world) finish() {
 			isBroken[e.aggregate] = isBroken[e.aggregate] || slices.Contains(e.trail, "reported")
 			switch {
 			case w.release.owners[e.work] == "", isBroken[e.aggregate]:
-			case e.isOpen() && !e.mayBeLost:
+			case e.isOpen() && !e.mayBeLost && (e.work != "job" || !w.mayBeLeftOut(e, w.options["expires"])):
 				w.violate("lost", e)
 			case e.work == "job" && e.isOpen() && e.hasFailed && !e.wasDead && !e.wasHandledByOperator():
 				w.violate("OnDead has not run for a failed run", e)

@@ -5,27 +5,43 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"outlog/node"
+	"outlog/store"
 )
 
 // kill restarts the program on its files as they are now. Whatever the old one does while it closes does not count.
 func (w *world) kill() {
-	synctest.Wait()
-	w.readRecords(w.ctx, w.node.Store().Reader())
-	w.say("kill")
-
 	dir, image := w.nodeOpts.Dir, w.t.TempDir()
-	require.NoError(w.t, os.CopyFS(image, os.DirFS(dir)))
+
+	// The transaction keeps the database from changing during the copy.
+	require.NoError(w.t, w.node.Update(w.ctx, func(tx *store.Tx) error {
+		w.isKilled.Store(true)
+		w.locked(func() {
+			w.note("kill")
+			w.forgetLastResults()
+		})
+		return os.CopyFS(image, os.DirFS(dir))
+	}))
 	require.NoError(w.t, os.Remove(node.DatabasePath(image)+"-shm"))
 	w.abandon()
 
 	require.NoError(w.t, os.Rename(image, dir))
 	w.mustStart(w.release)
+}
+
+// forgetLastResults follows guarantees.md: a call is repeated if the process ends before its result is stored.
+func (o *oracle) forgetLastResults() {
+	for _, e := range o.events {
+		if e.calledAt.Equal(time.Now()) {
+			e.mark("killed")
+			e.waitUntil, e.hasFailed, e.awaitsReceiver = time.Time{}, false, false
+			e.mayRepeat = e.mayRepeat || e.doneBy != "" && e.work != "book"
+		}
+	}
 }
 
 // abandon ends the program without a further effect, and deletes its files.

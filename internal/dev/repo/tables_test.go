@@ -20,16 +20,20 @@ var tableUsers = map[string][]string{
 		"internal/admin", "internal/engine/consumerstate", "internal/engine/delivery",
 		"internal/maintenance/retention", "mirror", "outbox", "store",
 	},
-	"outlog_attempts": {
-		"consumer", "internal/admin", "internal/engine/consumerstate", "internal/engine/deploy",
-		"internal/engine/parked", "internal/engine/delivery", "internal/health",
-		"internal/maintenance/retention", "outbox",
+	"outlog_attempts": { // They write the history, or show it to people. The model deletes it after each step.
+		"internal/admin", "internal/engine/consumerstate", "internal/engine/parked", "internal/engine/delivery",
+		"internal/health", "internal/maintenance/retention",
 	},
 	"outlog_consumers": {
 		"internal/engine/consumerstate", "internal/engine/parked", "internal/engine/delivery", "outbox",
 	},
-	"outlog_fields": {"outbox"},
-	"outlog_health": {"internal/health", "ops"},
+	"outlog_corrections":       {"internal/engine/consumerstate", "internal/engine/parked"},
+	"outlog_delivery_requests": {"internal/engine/consumerstate", "internal/engine/parked", "outbox"},
+	"outlog_discards":          {"internal/engine/consumerstate", "internal/engine/deploy", "internal/engine/parked", "internal/engine/delivery"},
+	"outlog_incidents":         {"internal/health"},
+	"outlog_starts":            {"internal/health"},
+	"outlog_fields":            {"outbox"},
+	"outlog_health":            {"internal/health", "ops"},
 	"outlog_inbox": {
 		"consumer", "internal/engine/consumerstate", "internal/engine/deploy", "internal/engine/parked",
 		"internal/engine/delivery",

@@ -65,7 +65,8 @@ func BeginWait(ctx context.Context, tx *store.Tx, name string, others []string) 
 	const query = `UPDATE outlog_consumers SET may_be_renamed = 1, waited_for = ?2 WHERE name = ?1`
 
 	queue := parked.Queue{Consumer: name}
-	if _, err := queue.SetPaused(ctx, tx, true, "it is new, and would repeat what another consumer has finished"); err != nil {
+	pause := parked.Pause{By: parked.ByRelease, Reason: "it is new, and would repeat what another consumer has finished"}
+	if _, err := queue.Pause(ctx, tx, pause); err != nil {
 		return err
 	}
 	_, err := tx.ExecContext(ctx, query, name, jsonList(others))

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
@@ -39,11 +40,12 @@ type Stored struct {
 	IsFirstRun      bool // A release has stored it, and it has yet to run.
 	HasPendingReset bool
 
-	IsPaused     bool
-	PausedAt     sql.Null[int64] // in Unix microseconds
-	PausedReason string
-	IsWaiting    bool // It is paused because it would repeat the events of WaitedFor.
-	WaitedFor    []string
+	IsPaused  bool
+	Pause     parked.Pause    // zero unless IsPaused
+	PausedAt  sql.Null[int64] // in Unix microseconds
+	ResumedAt sql.Null[int64]
+	IsWaiting bool // It is paused because it would repeat the events of WaitedFor.
+	WaitedFor []string
 }
 
 const selectStored = `
@@ -51,7 +53,8 @@ const selectStored = `
 		start_position, position, ahead_through, generation, timers_after,
 		running, died, resendable, has_endings, appends, is_new,
 		EXISTS (SELECT 1 FROM outlog_requests WHERE consumer = name AND done_at = 0),
-		paused, nullif(paused_at, 0), paused_reason, may_be_renamed, waited_for
+		paused, paused_by, paused_reason, copy_of, iif(paused, nullif(paused_at, 0), NULL), nullif(resumed_at, 0),
+		may_be_renamed, waited_for
 	FROM outlog_consumers`
 
 func scanStored(rows *sql.Rows, s *Stored) error {
@@ -59,7 +62,8 @@ func scanStored(rows *sql.Rows, s *Stored) error {
 	err := rows.Scan(&s.Name, &names, &types, &s.ApplyTypes, &origins, &s.OnDead,
 		&s.Start, &s.Cursor, &s.AheadThrough, &s.Generation, &s.TimersAfter,
 		&s.IsRunning, &s.HasDied, &s.IsResendable, &s.HasEndings, &s.Appends, &s.IsFirstRun, &s.HasPendingReset,
-		&s.IsPaused, &s.PausedAt, &s.PausedReason, &s.IsWaiting, &waitedFor)
+		&s.IsPaused, &s.Pause.By, &s.Pause.Reason, &s.Pause.CopyOf, &s.PausedAt, &s.ResumedAt,
+		&s.IsWaiting, &waitedFor)
 	if err != nil {
 		return err
 	}

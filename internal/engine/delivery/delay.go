@@ -43,18 +43,14 @@ const oldestSampleSize = 20
 // of a reminder that has waited in the log, once the time ?3 has passed it.
 var selectOldestParked = `
 	SELECT
-		max(o.created_at, coalesce((
-			SELECT max(at) FROM outlog_attempts
-			WHERE consumer = ?1 AND event_id = k.event_id AND outcome = 'resent'), 0), coalesce((
+		max(o.created_at, ` + parked.RequestTime("?1", "k.position", parked.IsResend) + `, coalesce((
 			SELECT at FROM (SELECT unixepoch(iif(json_valid(o.headers), o.headers ->> 'not_before', NULL)) * 1000000 AS at)
 			WHERE at <= ?3), 0)),
 		o.position,
 		iif(k.failing_since > 0, k.last_error, ''),
 		k.cause = 'later',
 		k.parked_at,
-		k.failed_at > 0 AND EXISTS (
-			SELECT 1 FROM outlog_attempts
-			WHERE consumer = ?1 AND event_id = k.event_id AND outcome = 'redriven')
+		k.failed_at > 0 AND ` + parked.HasRequest("?1", "k.position", parked.IsRedrive) + `
 	FROM (
 		SELECT * FROM (
 			SELECT event_id FROM outlog_parked INDEXED BY outlog_parked_waiting

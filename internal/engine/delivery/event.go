@@ -3,7 +3,6 @@ package delivery
 import (
 	"context"
 	"database/sql"
-	"time"
 
 	"outlog/consumer"
 	"outlog/internal/engine/parked"
@@ -32,6 +31,7 @@ func ConsumerEntries(ctx context.Context, q store.Querier, eventID, consumer str
 		LEFT JOIN outlog_parked k ON k.consumer = p.consumer AND k.event_id = ?1
 		WHERE (?2 = '' OR p.consumer = ?2)
 			AND (k.event_id IS NOT NULL
+				OR EXISTS (SELECT 1 FROM outlog_discards d WHERE d.consumer = p.consumer AND d.event_id = ?1)
 				OR EXISTS (SELECT 1 FROM outlog_attempts h WHERE h.consumer = p.consumer AND h.event_id = ?1))
 		ORDER BY p.consumer`
 
@@ -112,32 +112,6 @@ func ParkedIDs(ctx context.Context, q store.Querier, prefix string, limit int) (
 		LIMIT ?2`
 
 	return store.All(ctx, q, scanOne[string], query, prefix, limit)
-}
-
-// LeaseRevokedPrefix begins the text of the history entry with which an operator ends a worker's
-// lease.
-const LeaseRevokedPrefix = "ended the worker's lease"
-
-// RevokedLeases finds those of a target's leased events whose lease an operator has asked to end. It
-// returns the time of the latest such request by event id.
-func RevokedLeases(ctx context.Context, q store.Querier, target string, leasedIDs []string) (map[string]time.Time, error) {
-	// Such a request is a history entry "retried", whose text begins with LeaseRevokedPrefix.
-	const query = `
-		SELECT h.event_id, h.at
-		FROM json_each(?3)
-		CROSS JOIN outlog_attempts h ON h.consumer = ?1 AND h.event_id = value
-		WHERE h.outcome = 'retried' AND instr(h.error, ?2) = 1
-		ORDER BY h.id`
-
-	revokedAt := map[string]time.Time{}
-	collect := func(rows *sql.Rows, eventID *string) error {
-		var micros int64
-		err := rows.Scan(eventID, &micros)
-		revokedAt[*eventID] = fromMicros(micros)
-		return err
-	}
-	_, err := store.All(ctx, q, collect, query, target, LeaseRevokedPrefix, jsonList(leasedIDs))
-	return revokedAt, err
 }
 
 // IsUntried reports whether a consumer or relay has yet to make its first attempt for the event at

@@ -78,7 +78,7 @@ func (h *history) readAsService() (facts health.ConsumerFacts) {
 		// The alarm about a receiver that is gone always quotes the count.
 		facts = health.ConsumerFacts{Consumer: cursors.Consumers[0], Live: &consumer.Status{}}
 		facts.Paused = true
-		facts.PausedReason = health.GoneReason
+		facts.PausedBy = parked.ByReceiver
 		require.NoError(h.t, facts.ReadLag(ctx, q, "crm", facts.Position, h.now(), false))
 		return facts.ReadPending(ctx, q, h.now())
 	})

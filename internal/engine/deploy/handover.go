@@ -27,10 +27,12 @@ func (c *Change) planPause(_ context.Context, _ Reader, a *account) error {
 			}
 
 			kind := PauseMoved
-			a.pauseReason = strings.TrimSuffix("it has taken over paused work from "+giver.newName()+": "+giver.PausedReason, ": ")
+			reason := strings.TrimSuffix("it has taken over paused work from "+giver.newName()+": "+giver.Pause.Reason, ": ")
+			a.newPause = parked.Pause{By: parked.ByRelease, Reason: reason, CopyOf: giver.Pause.CopyOf}
 			if giver.HasPendingReset {
 				kind = ResetMissed
-				a.pauseReason = "it has taken over work from " + giver.newName() + ", " + parked.MissedResetReason
+				a.newPause.By = parked.ByMissedReset
+				a.newPause.Reason = "it has taken over work from " + giver.newName() + ", whose pending reset does not cover it"
 			}
 			a.warn(Effect{Kind: kind, Consumer: a.newName(), Other: giver.newName(), Type: TypeOf(route)})
 			return nil
@@ -41,7 +43,7 @@ func (c *Change) planPause(_ context.Context, _ Reader, a *account) error {
 
 // hasMovablePause reports whether the consumer's work is paused. A wait and a 410 concern only the consumer itself.
 func (a *account) hasMovablePause() bool {
-	return a.IsPaused && !a.IsWaiting && a.PausedReason != parked.GoneReason
+	return a.IsPaused && !a.IsWaiting && a.Pause.By != parked.ByReceiver
 }
 
 // isLastHolder reports whether the giver was the last to do some of the work that its heir gets with a route.

@@ -42,7 +42,7 @@ func TestPlan(t *testing.T) {
 		"a pause moves only once":  {"release a:A,B" + split + "; pause a", "a:A b:B<a", nil},
 		"a pause is for its route": {"release a:A,B; pause a", "a:A,B c:C<a", nil},
 		"a pending reset pauses":   {"release a:A,B; request a", "a:A b:B<a", []string{"b reset missed 0 B a"}},
-		"a 410 stays":              {"release a:A,B; pause a " + parked.GoneReason, "a:A b:B<a", nil},
+		"a 410 stays":              {"release a:A,B; pause a " + string(parked.ByReceiver), "a:A b:B<a", nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t)

@@ -49,7 +49,7 @@ func newRig(t *testing.T) *rig {
 //	discard a 2
 //	reset a 1             a replays the events after position 1
 //	request a             a has a pending reset
-//	pause a REASON
+//	pause a PAUSER
 func (r *rig) play(steps string) {
 	for step := range strings.SplitSeq(steps, ";") {
 		verb, rest, _ := strings.Cut(strings.TrimSpace(step), " ")
@@ -73,7 +73,7 @@ func (r *rig) play(steps string) {
 		case "request":
 			r.exec(`INSERT INTO outlog_requests (consumer, verb, argument, requested_at) VALUES (?, 'reset', '{"to": "now"}', 1)`, name)
 		case "pause":
-			r.exec(`UPDATE outlog_consumers SET paused = 1, paused_reason = ? WHERE name = ?`, argument, name)
+			r.exec(`UPDATE outlog_consumers SET paused = 1, paused_by = ? WHERE name = ?`, argument, name)
 		default:
 			r.Fatal("unknown step", step)
 		}
@@ -144,7 +144,7 @@ func (r *rig) fail(name string, position int64) {
 func (r *rig) discard(name string, position int64) {
 	const isDead = ` FROM outlog_parked WHERE consumer = ?1 AND position = ?2 AND state = 'dead';`
 	r.exec(`
-		INSERT INTO outlog_attempts (consumer, event_id, position, outcome, at) SELECT consumer, event_id, position, 'discarded', 1`+isDead+`
+		INSERT INTO outlog_discards (consumer, event_id, position, kind, at) SELECT consumer, event_id, position, 'discarded', 1`+isDead+`
 		INSERT INTO outlog_inbox SELECT consumer, event_id, position, 1`+isDead+`
 		DELETE`+isDead, name, position)
 }

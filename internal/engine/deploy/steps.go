@@ -203,7 +203,8 @@ func (s step) carryOut(ctx context.Context, tx *store.Tx) error {
 	case actLeaveOut:
 		return queue.LeaveOut(ctx, tx, s.positions)
 	case actResend:
-		return resend(ctx, tx, queue, s.positions)
+		const reason = "the previous release had passed events of a new type while deployments overlapped"
+		return queue.ResendAsOneAction(ctx, tx, reason, s.positions)
 	case actParkUnread:
 		return queue.ParkUnread(ctx, tx, s.positions)
 	case actSettle:
@@ -216,16 +217,4 @@ func (s step) carryOut(ctx context.Context, tx *store.Tx) error {
 		}
 	}
 	return fmt.Errorf("unknown action %q", s.action)
-}
-
-// resend parks events as `outlog resend` would.
-func resend(ctx context.Context, tx *store.Tx, queue parked.Queue, positions []int64) error {
-	const reason = "the previous release had passed events of a new type while deployments overlapped"
-
-	entryID, err := queue.RecordBulkAction(ctx, tx, "resent", reason, int64(len(positions)))
-	if err != nil {
-		return err
-	}
-	_, err = queue.Resend(ctx, tx, parked.HistoryEntry{Reason: reason, PartOf: entryID}, positions...)
-	return err
 }

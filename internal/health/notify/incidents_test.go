@@ -178,7 +178,7 @@ func TestIncidentOutlivesPauseAndRestart(t *testing.T) {
 		require.Empty(t, f.history("recovered"))
 
 		f.setAnswer(0, nil)
-		_, _, err = admin.ResumeAndRetry(t.Context(), f.Store().Engine(), "crm", "")
+		_, err = admin.Resume(t.Context(), f.Store().Engine(), "crm", "")
 		require.NoError(t, err)
 		reasons, messages = f.stateAfter(2 * time.Minute)
 		require.Equal(t, "[]", reasons)
@@ -493,11 +493,15 @@ func TestPauseAcknowledgesA410(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newNodeFixture(t, health.Limit{})
 		time.Sleep(time.Second)
+		f.pause(parked.Pause{By: parked.ByReceiver, Reason: parked.GoneReason})
+		time.Sleep(5 * time.Minute)
+		require.Equal(t, health.Critical, health.WorstLevel(f.Health(t.Context())))
+
 		for _, c := range []struct {
 			reason  string
 			changed bool
 			level   health.Level
-		}{{health.GoneReason, true, health.Critical}, {"known", true, health.OK}, {"again", false, health.OK}} {
+		}{{parked.GoneReason, true, health.OK}, {"again", false, health.OK}} {
 			changed, err := admin.Pause(t.Context(), f.Store().Engine(), "crm", c.reason)
 			require.NoError(t, err)
 			require.Equal(t, c.changed, changed)
@@ -509,19 +513,26 @@ func TestPauseAcknowledgesA410(t *testing.T) {
 	})
 }
 
+// pause pauses crm as outlog itself does.
+func (f *nodeFixture) pause(pause parked.Pause) {
+	require.NoError(f.t, f.Update(f.t.Context(), func(tx *store.Tx) error {
+		_, err := parked.Queue{Consumer: "crm"}.Pause(f.t.Context(), tx, pause)
+		return err
+	}))
+}
+
 func TestPauseThatAReleaseHasCausedIsAProblem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newNodeFixture(t, health.Limit{})
 		time.Sleep(time.Second)
-		for _, c := range []struct {
-			reason string
-			level  health.Level
-		}{{"it has taken over work from shop, " + parked.MissedResetReason, health.Degraded}, {"it stays paused", health.OK}} {
-			_, err := admin.Pause(t.Context(), f.Store().Engine(), "crm", c.reason)
-			require.NoError(t, err)
-			time.Sleep(5 * time.Minute)
-			require.Equal(t, c.level, health.WorstLevel(f.Health(t.Context())))
-		}
+		f.pause(parked.Pause{By: parked.ByMissedReset})
+		time.Sleep(5 * time.Minute)
+		require.Equal(t, health.Degraded, health.WorstLevel(f.Health(t.Context())))
+
+		_, err := admin.Pause(t.Context(), f.Store().Engine(), "crm", "it stays paused")
+		require.NoError(t, err)
+		time.Sleep(5 * time.Minute)
+		require.Equal(t, health.OK, health.WorstLevel(f.Health(t.Context())))
 		require.Equal(t, rules.Alarm, f.messageKinds()[0])
 	})
 }

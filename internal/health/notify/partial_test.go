@@ -212,7 +212,7 @@ func TestLateCountsFromTheResume(t *testing.T) {
 		f.setAnswer(15*time.Second, nil)
 		time.Sleep(time.Second)
 		f.pauseFor(10 * time.Minute)
-		_, _, err := admin.ResumeAndRetry(t.Context(), f.Store().Engine(), "crm", "")
+		_, err := admin.Resume(t.Context(), f.Store().Engine(), "crm", "")
 		require.NoError(t, err)
 		time.Sleep(2 * time.Minute)
 		f.restart()

@@ -186,7 +186,7 @@ func RemoveTenants(ctx context.Context, db *store.Engine, names []string, reason
 		}
 		return deactivateRecord(ctx, tx, t.id)
 	}
-	return actOnTenants(ctx, db, names, "removed", "confirmed that its file is gone", reason, remove)
+	return actOnTenants(ctx, db, names, parked.VerbRemoved, "confirmed that its file is gone", reason, remove)
 }
 
 // AcceptTenants allows the import of files that outlog has refused as copies of other files. A copy
@@ -200,14 +200,14 @@ func AcceptTenants(ctx context.Context, db *store.Engine, names []string, reason
 		_, err := tx.ExecContext(ctx, `UPDATE intake_tenants SET accepted = 1 WHERE source = ?`, t.id)
 		return err
 	}
-	return actOnTenants(ctx, db, names, "resumed", "accepted its file", reason, accept)
+	return actOnTenants(ctx, db, names, parked.VerbAccepted, "accepted its file", reason, accept)
 }
 
 // actOnTenants calls action for each named tenant in one transaction. For each call, the history of
-// operators' actions gets an entry with historyOutcome and the text "tenant NAME: description:
+// operators' actions gets an entry with the verb and the text "tenant NAME: description:
 // reason".
 func actOnTenants(
-	ctx context.Context, db *store.Engine, names []string, historyOutcome, description, reason string,
+	ctx context.Context, db *store.Engine, names []string, verb parked.Verb, description, reason string,
 	action func(*store.Tx, Tenant) error,
 ) error {
 	hasTable, err := parked.HasTable(ctx, db.Reader(), "intake_tenants")
@@ -232,7 +232,7 @@ func actOnTenants(
 			if err := action(tx, found[0]); err != nil {
 				return err
 			}
-			if err := recordTenantAction(ctx, tx, name, historyOutcome, description, reason); err != nil {
+			if err := recordTenantAction(ctx, tx, name, verb, description, reason); err != nil {
 				return err
 			}
 		}
@@ -240,10 +240,10 @@ func actOnTenants(
 	})
 }
 
-func recordTenantAction(ctx context.Context, tx *store.Tx, name, outcome, description, reason string) error {
+func recordTenantAction(ctx context.Context, tx *store.Tx, name string, verb parked.Verb, description, reason string) error {
 	if reason != "" {
 		description += ": " + reason
 	}
-	_, err := (parked.Queue{}).RecordBulkAction(ctx, tx, outcome, "tenant "+name+": "+description, 0)
+	_, err := parked.Queue{}.RecordAction(ctx, tx, parked.Action{Verb: verb, Reason: "tenant " + name + ": " + description})
 	return err
 }
