@@ -56,7 +56,7 @@ func TestHistoryKeepsItsEntries(t *testing.T) {
 		verbs := strings.NewReplacer(`["`, "", `"]`, "").Replace(strings.Join(readRows(t, in, logFile, selectListed), " "))
 		require.Equal(t, "started paused discarded discarded resent redriven discarded discarded sent_early "+
 			"reset paused paused run_now stopped retried", verbs)
-		require.Contains(t, in.Do("explain order/undone"), "discarded by")
+		require.Regexp(t, `discarded 1 by .*: mistaken\n.* resent by`, in.Do("explain order/undone"))
 		require.Regexp(t, `sent early by`, in.Do("explain order/early"))
 		require.Regexp(t, `discarded by .*: withdrawn`, in.Do("explain order/cancelled"))
 	})
