@@ -56,6 +56,7 @@ type circuitBreaker struct {
 	state            breakerState
 	probes           probeSchedule                 // zero while the breaker is closed
 	failedAggregates map[outbox.Aggregate]struct{} // A success clears it.
+	failedTenants    map[string]struct{}           // the same for the prefixes of tenants; see recordTenantFailure
 
 	// These two outlast a closing, because a rate-limited receiver accepts one probe and then trips the
 	// breaker again.
@@ -96,8 +97,10 @@ func (b *circuitBreaker) recordFailure(now time.Time, f *Failure, limit rateLimi
 	if wasProbe && f.isFirstOfEvent() {
 		b.probes.untriedFailures++
 	}
-	if f.blame == blameReceiver {
-		b.countFailedAggregate(f.dedupKey)
+	if f.tenant != nil {
+		addUpToThreshold(&b.failedTenants, f.tenant.prefix)
+	} else if f.blame == blameReceiver {
+		b.countFailedAggregate(f.Event.Aggregate())
 	}
 
 	switch {
@@ -120,14 +123,15 @@ func (b *circuitBreaker) asksAllEventsToWait(f *Failure) bool {
 		return false
 	}
 
-	// The user has declared this response a rate limit, or the breaker trips anyway.
-	if f.Verdict == RateLimited || b.hasReachedThreshold(f) {
-		return true
+	if b.hasReachedThreshold(f) {
+		return true // The breaker trips anyway.
+	}
+	if f.tenant != nil {
+		return false // The tenant's own breaker handles the failure.
 	}
 
-	// Otherwise a few failed aggregates are enough, unless a tenant's own breaker handles the
-	// failure.
-	return len(b.failedAggregates) >= throttledAggregatesToOpen && !f.handledByTenant
+	// The user has declared this response a rate limit, or a few aggregates have got it.
+	return f.Verdict == RateLimited || len(b.failedAggregates) >= throttledAggregatesToOpen
 }
 
 // shouldTrip reports whether the receiver seems down after a failure.
@@ -138,25 +142,33 @@ func (b *circuitBreaker) shouldTrip(f *Failure) bool {
 	return f.blame == blameConnection || b.hasReachedThreshold(f)
 }
 
-// hasReachedThreshold reports whether enough aggregates have failed to trip the breaker.
+// hasReachedThreshold reports whether enough aggregates have failed to trip the breaker. For a failure that a tenant's
+// own breaker handles, it takes as many tenants.
 func (b *circuitBreaker) hasReachedThreshold(latest *Failure) bool {
+	threshold := failedAggregatesToTrip
 	if latest.isOverload() {
-		return len(b.failedAggregates) >= overloadedAggregatesToTrip
+		threshold = overloadedAggregatesToTrip
 	}
-	return b.hasManyFailures()
+
+	if latest.tenant != nil {
+		return len(b.failedTenants) >= threshold
+	}
+	return len(b.failedAggregates) >= threshold || latest.isPartOfOutage
 }
 
-// countFailedAggregate adds an aggregate to the set of those that have failed since the last
-// success. The set stops growing at failedAggregatesToTrip, because no threshold is higher.
+// countFailedAggregate adds an aggregate to the set of those that have failed since the last success.
 func (b *circuitBreaker) countFailedAggregate(aggregate outbox.Aggregate) {
-	if b.hasManyFailures() {
-		return
-	}
+	addUpToThreshold(&b.failedAggregates, aggregate)
+}
 
-	if b.failedAggregates == nil {
-		b.failedAggregates = map[outbox.Aggregate]struct{}{}
+// addUpToThreshold adds a key to a set, which stops growing at failedAggregatesToTrip, because no threshold is higher.
+func addUpToThreshold[K comparable](set *map[K]struct{}, key K) {
+	if *set == nil {
+		*set = map[K]struct{}{}
 	}
-	b.failedAggregates[aggregate] = struct{}{}
+	if len(*set) < failedAggregatesToTrip {
+		(*set)[key] = struct{}{}
+	}
 }
 
 // trip restricts sending to probes, if the breaker is still closed. In any case, the latest failure
@@ -227,6 +239,7 @@ func (b *circuitBreaker) close() {
 
 func (b *circuitBreaker) closeAndForgetFailures() {
 	clear(b.failedAggregates)
+	clear(b.failedTenants)
 	b.close()
 }
 

@@ -70,7 +70,7 @@ func (c *FlowControl) updateThrottle(now time.Time, f *Failure) {
 		c.lastOverloadCode = f.Code
 	}
 
-	if f.Verdict == RateLimited {
+	if f.Verdict == RateLimited && f.rateLimited {
 		c.throttle.confirmLimit(now, f.Code)
 	}
 	if f.increasesInterval {
