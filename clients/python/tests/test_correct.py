@@ -16,8 +16,8 @@ from django.db import connections
 
 from outlog import RetryAfter
 from outlog._attempt import Runner
+from outlog._loop import Loop, awaited
 from outlog.testing import make_event
-from outlog.worker import _awaited, _Loop
 
 ORDERS = range(12)
 TABLES = "CREATE TABLE done (id PRIMARY KEY); CREATE TABLE outbox (aggregate_type, aggregate_id, type, payload)"
@@ -32,9 +32,9 @@ def test_correct_style(tmp_path: Path, caplog: pytest.LogCaptureFixture, name: s
 
     def work(orders: range, shared_loop: asyncio.AbstractEventLoop) -> None:
         def wait_in_shared_loop(awaitable: Awaitable[Any]) -> Any:
-            return asyncio.run_coroutine_threadsafe(_awaited(awaitable), shared_loop).result()
+            return asyncio.run_coroutine_threadsafe(awaited(awaitable), shared_loop).result()
 
-        with closing(_Loop()) as own_loop:
+        with closing(Loop()) as own_loop:
             runner = Runner("jobs", handler, wait_in_shared_loop if style.shares_loop else own_loop.finish)
             for order in orders:
                 event = make_event("OrderPlaced", order)

@@ -14,7 +14,7 @@ from conftest import LIMIT, Service
 
 import outlog
 from outlog._limit import Limit
-from outlog.testing import Outbox
+from outlog.testing import Outbox, make_event
 
 LIMITED = "deliver: { jobs: { pull: true, timeout: 1s, backoff: 1ms } }\n"
 
@@ -109,8 +109,7 @@ def test_the_signal_is_left_alone_without_a_timeout(service: Service) -> None:
 
 def test_another_alarm_continues_after_the_handler() -> None:
     signal.setitimer(signal.ITIMER_REAL, 100)
-    with Limit(1).on_call():
-        pass
+    Limit(make_event("OrderPlaced", {}), 1).on_call(lambda: None)
     remaining, _ = signal.setitimer(signal.ITIMER_REAL, 0)
 
     assert 90 < remaining <= 100
