@@ -1,0 +1,89 @@
+package deliver
+
+import (
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/deliver/pull"
+	"outlog/internal/deliver/webhook"
+	"outlog/internal/dev/testkit"
+)
+
+func TestLeasedJobMovesWithItsRoute(t *testing.T) {
+	t.Parallel()
+	orders := []string{"OrderPlaced"}
+	workers := func(name string, types ...string) Spec { return Spec{Name: name, To: &pull.Pull{}, Types: types} }
+	books := workers("books", orders...)
+	books.Formerly = "reports"
+
+	// leaseFirst leases the first of an order's two events at the target reports.
+	leaseFirst := func(t *testing.T, others ...Spec) (_ *setFixture, body string) {
+		t.Parallel()
+		f := start(t)
+		f.HasAllTargets = true
+		f.apply(append(others, workers("reports", "OrderPlaced", "Other"))...)
+		f.emit("1", 1)
+		f.emit("1", 2)
+		return f, receipts(f.next(t, leasedEvent{}).Receipt)
+	}
+	poll := func(t *testing.T, f *setFixture, path string) []leasedEvent {
+		status, text := f.post(t, path, "")
+		require.Equal(t, 200, status, text)
+		var response struct{ Events []leasedEvent }
+		require.NoError(t, json.Unmarshal([]byte(text), &response))
+		return response.Events
+	}
+	requireAccepted := func(t *testing.T, f *setFixture, path, body string) {
+		status, text := f.post(t, path, body)
+		require.Equal(t, 200, status, text)
+	}
+
+	t.Run("it blocks its aggregate, and its receipt counts", func(t *testing.T) {
+		f, body := leaseFirst(t)
+		f.apply(workers("reports", "Other"), books)
+
+		require.Empty(t, poll(t, f, "/pull/books?wait=100ms"))
+		requireAccepted(t, f, "/pull/reports/extend", body)
+		requireAccepted(t, f, "/pull/reports/ack?max=1&wait=0s", body)
+		require.EqualValues(t, 2, poll(t, f, "/pull/books?wait=2m")[0].Position)
+	})
+	t.Run("a rollback takes it back from a target that is gone", func(t *testing.T) {
+		f, body := leaseFirst(t)
+		f.apply(workers("reports", "Other"), books)
+		f.apply(workers("reports", "OrderPlaced", "Other"))
+
+		requireAccepted(t, f, "/pull/books/ack", body)
+		require.EqualValues(t, 2, f.next(t, leasedEvent{}).Position)
+	})
+	t.Run("a webhook waits for it, and gets it after a failure", func(t *testing.T) {
+		received := make(chan leasedEvent, 2)
+		server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			var event leasedEvent
+			if json.NewDecoder(r.Body).Decode(&event) == nil && r.Header.Get("Outlog-Target") == "books" {
+				received <- event
+			}
+		}))
+		t.Cleanup(server.Close)
+		hook := books
+		hook.To = &webhook.Webhook{URL: server.URL}
+
+		f, body := leaseFirst(t)
+		f.apply(workers("reports", "Other"), hook)
+		f.awaitQuery("running", `SELECT state FROM outlog_parked WHERE consumer = 'books' AND position = 1`)
+		require.Empty(t, received)
+
+		requireAccepted(t, f, "/pull/reports/nack", body[:len(body)-1]+`,"after":"0s"}`)
+		require.EqualValues(t, 1, testkit.Receive(t, received).Position)
+		require.EqualValues(t, 2, testkit.Receive(t, received).Position)
+	})
+	t.Run("a lease that has not moved counts only at its own target", func(t *testing.T) {
+		f, body := leaseFirst(t, workers("audit", orders...))
+
+		status, text := f.post(t, "/pull/audit/ack", body)
+		require.Equal(t, 409, status, text)
+	})
+}
