@@ -6,7 +6,7 @@
 // The test keeps its own ledger of committed rows, and compares it with what the
 // receivers got and with the application's files. The lives of configuration_test.go change the
 // targets, their filters and the list of files instead, those of order_test.go have an operator steer
-// one target during backlogs, and year_test.go compresses a year of one service.
+// one target during backlogs, workers_test.go adds the real clients, and year_test.go compresses a year of one service.
 //
 // To add a step, add a method and a line to steps in steps_test.go. To repeat a life:
 //
