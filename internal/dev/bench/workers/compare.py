@@ -4,6 +4,7 @@ import argparse
 import json
 import os
 import re
+import signal
 import sqlite3
 import statistics
 import subprocess
@@ -11,7 +12,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -20,6 +21,8 @@ COMMANDS = {"Python": [sys.executable, "-B", str(HERE / "worker.py")], "Node": [
 PEERS = {"Python": "huey", "Node": "plainjob"}
 INSERT = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('job', ?, 'Job', ?)"
 LATENCY_JOBS = 200
+PROCESSES = 4
+JOBS_BY_MILLISECONDS = {0: 6000, 2: 4000, 20: 600}  # for the workers with processes
 
 
 class Case(NamedTuple):
@@ -53,12 +56,14 @@ class Rate(NamedTuple):
 @contextmanager
 def started(command: list[str], folder: str, url: str = "") -> Iterator[subprocess.Popen[str]]:
     with open(Path(folder) / "stderr", "a") as errors:
-        process = subprocess.Popen(command, cwd=folder, env=os.environ | {"OUTLOG_URL": url}, stdout=subprocess.PIPE, stderr=errors, text=True)
+        environment = os.environ | {"OUTLOG_URL": url}
+        process = subprocess.Popen(command, cwd=folder, env=environment, stdout=subprocess.PIPE, stderr=errors, text=True, process_group=0)
     with process:
         try:
             yield process
         finally:
-            process.kill()
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)  # Huey's children would outlive it
 
 
 def read_line(process: subprocess.Popen[str], folder: str) -> str:
@@ -75,6 +80,13 @@ def processor_seconds(process: subprocess.Popen[str]) -> float:
 
 def resident_mebibytes(process: subprocess.Popen[str]) -> float:
     return int(Path(f"/proc/{process.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 2**20
+
+
+def family_mebibytes(pid: int) -> float:
+    """Return the memory of a process and its descendants. A shared page counts in equal parts for its users."""
+    children = [int(child) for path in Path(f"/proc/{pid}/task").glob("*/children") for child in path.read_text().split()]
+    [kibibytes] = re.findall(r"^Pss: +(\d+)", Path(f"/proc/{pid}/smaps_rollup").read_text(), re.MULTILINE)
+    return int(kibibytes) / 1024 + sum(map(family_mebibytes, children))
 
 
 def create_database(folder: str) -> sqlite3.Connection:
@@ -97,15 +109,22 @@ def service(folder: str, case: Case, backlog: int) -> Iterator[tuple[subprocess.
         yield process, url
 
 
+def prepare(stack: ExitStack, queue: str, case: Case) -> tuple[str, subprocess.Popen[str] | None, str]:
+    """Return a folder for a worker. For outlog, also return the service that has the backlog, and its address."""
+    folder = stack.enter_context(tempfile.TemporaryDirectory())
+    db = stack.enter_context(closing(create_database(folder)))
+    if queue != "outlog":
+        return folder, None, ""
+
+    with db:
+        db.executemany(INSERT, ((0 if case.has_one_aggregate else n, json.dumps({"n": n})) for n in range(case.jobs)))
+    return folder, *stack.enter_context(service(folder, case, case.jobs))
+
+
 def measure_rate(language: str, queue: str, case: Case) -> Rate:
     """Time a backlog from its first job to its last."""
-    with tempfile.TemporaryDirectory() as folder, closing(create_database(folder)) as db, ExitStack() as stack:
-        outlog, url = None, ""
-        if queue == "outlog":
-            with db:
-                db.executemany(INSERT, ((0 if case.has_one_aggregate else n, json.dumps({"n": n})) for n in range(case.jobs)))
-            outlog, url = stack.enter_context(service(folder, case, case.jobs))
-
+    with ExitStack() as stack:
+        folder, outlog, url = prepare(stack, queue, case)
         worker = stack.enter_context(started([*COMMANDS[language], queue, case.work, str(case.jobs), str(case.concurrency)], folder, url))
 
         def await_milestone() -> tuple[float, float, float, float]:
@@ -115,6 +134,16 @@ def measure_rate(language: str, queue: str, case: Case) -> Rate:
         first, early, last = await_milestone(), await_milestone(), await_milestone()
     seconds, in_worker, in_service, _ = (end - start for start, end in zip(first, last, strict=True))
     return Rate(case.jobs / seconds, in_worker / case.jobs * 1e6, in_service / case.jobs * 1e6, early[-1], last[-1])
+
+
+def measure_processes(queue: str, milliseconds: int, jobs: int) -> tuple[float, float]:
+    """Return the jobs a second of a worker with processes, and its MiB."""
+    command = [sys.executable, "-B", str(HERE / "processes.py"), queue, str(milliseconds), str(jobs), str(PROCESSES)]
+    with ExitStack() as stack:
+        folder, _, url = prepare(stack, queue, Case("", "", PROCESSES, jobs))
+        worker = stack.enter_context(started(command, folder, url))
+        first, last = float(read_line(worker, folder)), float(read_line(worker, folder))
+        return (jobs - jobs // 5) / (last - first), family_mebibytes(worker.pid)
 
 
 def measure_latency(language: str, has_replica: bool) -> list[float]:
@@ -156,6 +185,14 @@ def print_rates(rounds: int, only: str) -> None:
             )
 
 
+def print_processes(rounds: int) -> None:
+    print(f"\n| a job in {PROCESSES} processes waits | outlog | Huey | ratio | MiB of outlog's worker | MiB of Huey |\n" + "|---" * 6 + "|")
+    for milliseconds, jobs in JOBS_BY_MILLISECONDS.items():
+        results = [(*measure_processes("outlog", milliseconds, jobs), *measure_processes("huey", milliseconds, jobs)) for _ in range(rounds)]
+        own, own_memory, other, other_memory = map(statistics.median, zip(*results, strict=True))
+        print(f"| {milliseconds} ms | {own:,.0f} | {other:,.0f} | {own / other:.2f} | {own_memory:.0f} | {other_memory:.0f} |", flush=True)
+
+
 def print_latencies() -> None:
     print("\n| ms from commit to handler | median | 95th percentile |\n|---|---|---|")
     for language in PEERS:
@@ -177,13 +214,18 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--only", default="", metavar="REGEX", help="measure only these rows of the first table")
     parser.add_argument("--memory", type=int, metavar="JOBS", help="measure only a worker's memory over so many jobs")
+    parser.add_argument("--processes", action="store_true", help="measure only the Python workers with processes")
     arguments = parser.parse_args()
 
     if arguments.memory:
         print_memory(arguments.memory)
         return
+    if arguments.processes:
+        print_processes(arguments.rounds)
+        return
     print_rates(arguments.rounds, arguments.only)
     if not arguments.only:
+        print_processes(arguments.rounds)
         print_latencies()
 
 

@@ -26,7 +26,7 @@ def count() -> None:
         print(time.monotonic(), flush=True)
 
 
-def job(number: int, is_new: Callable[[], bool] = lambda: True) -> None:
+def job(number: int, is_new: Callable[[], bool]) -> None:
     if work == "write":
         with db:
             if is_new():
@@ -41,9 +41,19 @@ async def async_job(_: outlog.Event) -> None:
     count()
 
 
+def record(number: int) -> bool:
+    """Store a record against repeats, as once does."""
+    return db.execute("INSERT OR IGNORE INTO seen VALUES ('jobs', ?, CURRENT_TIMESTAMP)", (f"{number:026}",)).rowcount == 1
+
+
+def huey_job(number: int) -> None:
+    job(number, lambda: record(number))
+
+
 if queue == "huey":
+    db.execute("CREATE TABLE seen (handler, event_id, seen_at, PRIMARY KEY (handler, event_id)) WITHOUT ROWID")
     huey = importlib.import_module("huey").SqliteHuey(filename="huey.db", results=False, timeout=30)
-    enqueue = huey.task()(job)
+    enqueue = huey.task()(huey_job)
     for number in range(jobs):
         enqueue(number)
     huey.create_consumer(workers=concurrency, periodic=False).run()
