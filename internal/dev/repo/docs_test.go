@@ -228,7 +228,7 @@ func TestVariablesAreConfiguration(t *testing.T) {
 	texts := documents(t)
 	for name, text := range texts {
 		for _, variable := range regexp.MustCompile(`\bOUTLOG_[A-Z_]*[A-Z]\b`).FindAllString(text, -1) {
-			if !strings.HasPrefix(variable, "OUTLOG_TEST_") && variable != "OUTLOG_URL" { // outlog sets that one, and does not read it
+			if !strings.HasPrefix(variable, "OUTLOG_TEST_") && variable != "OUTLOG_URL" && variable != "OUTLOG_PARENT" { // Only the clients read these.
 				assert.True(t, strings.Contains(texts["docs/reference/settings.md"], "| `"+variable+"` |"), "%s names %s, which docs/reference/settings.md lacks", name, variable)
 			}
 		}
