@@ -228,3 +228,14 @@ BEGIN
            ), pruned_own);
 END;
 -- +goose StatementEnd
+
+CREATE TABLE outlog_failing_tenants (
+    consumer TEXT NOT NULL,
+    prefix TEXT NOT NULL,
+    failing_since INTEGER NOT NULL,
+    overtaken INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_failing_tenants_overtaken CHECK (overtaken IN (0, 1)),
+    down INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_failing_tenants_down CHECK (down IN (0, 1)),
+    PRIMARY KEY (consumer, prefix)
+) STRICT, WITHOUT ROWID;
+
+ALTER TABLE outlog_consumers ADD COLUMN has_tenants INTEGER NOT NULL DEFAULT 0;

@@ -32,6 +32,7 @@ var tableUsers = map[string][]string{
 	"outlog_discards":          {"internal/engine/consumerstate", "internal/engine/deploy", "internal/engine/parked", "internal/engine/delivery"},
 	"outlog_incidents":         {"internal/health"},
 	"outlog_starts":            {"internal/health"},
+	"outlog_failing_tenants":   {"internal/engine/consumerstate", "internal/engine/parked"},
 	"outlog_fields":            {"outbox"},
 	"outlog_health":            {"internal/health", "ops"},
 	"outlog_inbox": {
