@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/deploy"
 	"outlog/internal/health"
 	"outlog/internal/host"
@@ -56,5 +57,25 @@ func (n *Engine) Rehearse(ctx context.Context) (rehearsal host.Rehearsal, err er
 		}
 		rehearsal.Unreadable = append(rehearsal.Unreadable, unreadable...)
 	}
-	return rehearsal, nil
+
+	rehearsal.Warnings, err = n.tenantWarnings(ctx, consumers)
+	return rehearsal, err
+}
+
+// tenantWarnings returns a warning for each consumer with TenantConcurrency whose recent events belong to no tenant.
+func (n *Engine) tenantWarnings(ctx context.Context, consumers []*managedConsumer) (warnings []string, err error) {
+	for _, c := range consumers {
+		if !c.hasTenants {
+			continue
+		}
+
+		lacksTenants, err := delivery.LacksTenants(ctx, n.db.Reader(), c.Name())
+		if err != nil {
+			return nil, fmt.Errorf("read the events of %s: %w", c.Name(), err)
+		}
+		if lacksTenants {
+			warnings = append(warnings, health.NoTenantIDsWarning("The TenantConcurrency of "+c.Name()))
+		}
+	}
+	return warnings, nil
 }

@@ -98,6 +98,7 @@ func (d rehearsalDocument) print(w io.Writer) error {
 		reason := unreadable.Reason()
 		paragraphs = append(paragraphs, reason.Detail+"; "+reason.Advice)
 	}
+	paragraphs = append(paragraphs, d.Warnings...)
 	_, err := fmt.Fprintln(w, strings.Join(paragraphs, "\n\n"))
 	return err
 }

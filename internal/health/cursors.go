@@ -86,6 +86,8 @@ type Consumer struct {
 	ThrottledRate float64 `json:"pace_per_second,omitempty"`
 	// Recent is nil unless the consumer is a target, and a command has counted its recent events.
 	Recent *delivery.RecentCounts `json:"recent,omitempty"`
+	// Tenants is nil unless the consumer has tenants, and ReadTenants was called.
+	Tenants *TenantReport `json:"tenants,omitempty"`
 
 	successes int64
 	rates     parked.Rates

@@ -34,6 +34,11 @@ type PendingWork struct {
 	// not parked. They are read only if a reason may show them.
 	Waiting, Running, Unread int64
 
+	// BrokenTenants are the newest first. UntriedSince, RetryOverdueSince, NewFailureTimes and Stuck leave out the events of
+	// the tenants in excused.
+	BrokenTenants []parked.FailingTenant
+	excused       []string
+
 	// Delay describes the oldest undelivered event.
 	Delay delivery.Delay
 	// ResumedAt is when an operator last resumed the consumer. It is read only if the delay exceeds
@@ -79,7 +84,9 @@ func (c *ConsumerFacts) ReadPending(ctx context.Context, q store.Querier, now ti
 		return nil
 	}
 
-	pending.UntriedSince = pending.Delay.UnreadSince
+	if err := c.readUnreadSince(ctx, q); err != nil {
+		return err
+	}
 	lastSuccess := c.lastSuccessAt(now)
 
 	if pending.Progress, err = parked.ReadProgress(ctx, q, c.Name); err != nil {
@@ -95,6 +102,23 @@ func (c *ConsumerFacts) ReadPending(ctx context.Context, q store.Querier, now ti
 		return err
 	}
 	return c.readBacklogSize(ctx, q, lastSuccess, now)
+}
+
+// readUnreadSince finds the broken tenants, and sets Pending.UntriedSince from the unread events of the others.
+func (c *ConsumerFacts) readUnreadSince(ctx context.Context, q store.Querier) (err error) {
+	pending := &c.Pending
+	if c.Failing+c.Dead > 0 {
+		if pending.BrokenTenants, err = readBrokenTenants(ctx, q, c.Name); err != nil {
+			return err
+		}
+	}
+
+	pending.excused = c.excusedPrefixes()
+	pending.UntriedSince = pending.Delay.UnreadSince
+	if len(pending.excused) > 0 && !pending.UntriedSince.IsZero() {
+		pending.UntriedSince, err = delivery.UnreadSinceExcept(ctx, q, c.Name, pending.excused)
+	}
+	return err
 }
 
 // readBacklogSize counts the waiting events as the status does. That is the costliest step of a
@@ -135,7 +159,7 @@ func (c *ConsumerFacts) readDueTimes(ctx context.Context, q store.Querier, now t
 		if count == 0 {
 			continue
 		}
-		untriedDueAt, retryDueAt, err := delivery.DueSince(ctx, q, c.Name, state, now)
+		untriedDueAt, retryDueAt, err := delivery.DueSince(ctx, q, c.Name, state, now, pending.excused)
 		if err != nil {
 			return err
 		}
@@ -169,10 +193,10 @@ func (c *ConsumerFacts) readFailures(ctx context.Context, q store.Querier, lastS
 		}
 	}
 
-	if pending.NewFailureTimes, err = delivery.FirstFailureTimes(ctx, q, c.Name, lastSuccess); err != nil {
+	if pending.NewFailureTimes, err = delivery.FirstFailureTimes(ctx, q, c.Name, lastSuccess, pending.excused); err != nil {
 		return err
 	}
-	pending.Stuck, err = delivery.CountStuck(ctx, q, c.Name, lastSuccess)
+	pending.Stuck, err = delivery.CountStuck(ctx, q, c.Name, lastSuccess, pending.excused)
 	return err
 }
 

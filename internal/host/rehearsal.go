@@ -11,6 +11,7 @@ type Rehearsal struct {
 	Consumers  []string            `json:"consumers,omitempty"`
 	Plan       []string            `json:"plan,omitempty"` // the sentences that the start would log
 	Unreadable []health.Unreadable `json:"unreadable,omitempty"`
+	Warnings   []string            `json:"warnings,omitempty"` // about options that may be mistakes
 }
 
 // BreaksEvents reports whether an event that is not dead yet would be unreadable.

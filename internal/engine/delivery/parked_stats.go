@@ -57,24 +57,31 @@ func NextAttempt(ctx context.Context, q store.Querier, name string) (time.Time, 
 // DueSince returns since when a consumer's parked events in a state have been due, which shows
 // whether it is stalled. It returns the earliest due time of the events that have not failed, and
 // of those that have; each is zero if no such event is due. It examines the first 1,000 events.
+//
+// It leaves out the tenants with the prefixes in except. Theirs may be all of the first events, so it then examines the last.
 func DueSince(
-	ctx context.Context, q store.Querier, name string, state parked.State, now time.Time,
+	ctx context.Context, q store.Querier, name string, state parked.State, now time.Time, except []string,
 ) (waiting, failing time.Time, err error) {
 	dueAtSQL := "next_attempt_at"
 	if state == parked.Running { // An event that was parked while in flight has no next_attempt_at.
 		dueAtSQL = "coalesce(next_attempt_at, parked_at)"
 	}
+	direction := "ASC"
+	if len(except) > 0 {
+		direction = "DESC"
+	}
 	query := `
 		SELECT min(at) FILTER (WHERE failing_since = 0), min(at) FILTER (WHERE failing_since > 0)
 		FROM (
-			SELECT ` + dueAtSQL + ` AS at, failing_since
+			SELECT ` + dueAtSQL + ` AS at, failing_since, aggregate_id
 			FROM outlog_parked INDEXED BY outlog_parked_due
-			WHERE consumer = ? AND state = ? AND ` + dueAtSQL + ` <= ?
-			ORDER BY next_attempt_at
-			LIMIT 1000)`
+			WHERE consumer = ?1 AND state = ?2 AND ` + dueAtSQL + ` <= ?3
+			ORDER BY next_attempt_at ` + direction + `
+			LIMIT 1000)
+		WHERE ` + exceptTenantsSQL("?4")
 
 	var waitingMicros, failingMicros sql.Null[int64]
-	err = q.QueryRowContext(ctx, query, name, state, now.UnixMicro()).Scan(&waitingMicros, &failingMicros)
+	err = q.QueryRowContext(ctx, query, name, state, now.UnixMicro(), jsonList(except)).Scan(&waitingMicros, &failingMicros)
 	if err != nil {
 		return time.Time{}, time.Time{}, err
 	}
@@ -108,17 +115,17 @@ func FailedInOutage(ctx context.Context, q store.Querier, name string, failedAt 
 }
 
 // FirstFailureTimes returns when the first two aggregates began to fail after a time. Two are
-// enough to tell a failing receiver from a single bad event.
-func FirstFailureTimes(ctx context.Context, q store.Querier, name string, after time.Time) ([]time.Time, error) {
+// enough to tell a failing receiver from a single bad event. It leaves out the tenants with the prefixes in except.
+func FirstFailureTimes(ctx context.Context, q store.Querier, name string, after time.Time, except []string) ([]time.Time, error) {
 	// failing_since is the end of the first failed attempt, which is long after its start if it timed
 	// out. So the last attempt's duration is subtracted as an estimate. The partial index needs the
 	// condition failing_since > 0.
-	const query = `
+	query := `
 		SELECT min(failing_since - duration_us) AS at
 		FROM (
 			SELECT failing_since, duration_us, aggregate_type, aggregate_id
 			FROM outlog_parked INDEXED BY outlog_parked_failing
-			WHERE consumer = ? AND failing_since > 0 AND failing_since > ?
+			WHERE consumer = ?1 AND failing_since > 0 AND failing_since > ?2 AND ` + exceptTenantsSQL("?3") + `
 			ORDER BY failing_since
 			LIMIT 100)
 		GROUP BY aggregate_type, aggregate_id
@@ -131,7 +138,7 @@ func FirstFailureTimes(ctx context.Context, q store.Querier, name string, after 
 		*startedAt = time.UnixMicro(at)
 		return err
 	}
-	return store.All(ctx, q, scan, query, name, max(after.UnixMicro(), 0))
+	return store.All(ctx, q, scan, query, name, max(after.UnixMicro(), 0), jsonList(except))
 }
 
 // CountLongFailing counts the events that have been failing since cutoff or longer, up to
@@ -150,23 +157,25 @@ func CountLongFailing(ctx context.Context, q store.Querier, name string, cutoff 
 }
 
 // CountStuck counts the events that got stuck after a time. An event is stuck if it is failing,
-// dead, or blocked by a failing or dead event. At most 100 events of each kind are examined.
-func CountStuck(ctx context.Context, q store.Querier, name string, after time.Time) (n int64, err error) {
-	const countFailing = `
+// dead, or blocked by a failing or dead event. At most 100 events of each kind are examined. It leaves out the tenants with
+// the prefixes in except.
+func CountStuck(ctx context.Context, q store.Querier, name string, after time.Time, except []string) (n int64, err error) {
+	isIncluded := exceptTenantsSQL("?3")
+	countFailing := `
 		SELECT count(*)
 		FROM (
 			SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_failing
-			WHERE consumer = ?1 AND failing_since > 0 AND failing_since > ?2
+			WHERE consumer = ?1 AND failing_since > 0 AND failing_since > ?2 AND ` + isIncluded + `
 			LIMIT 100)`
 
-	const countDead = `
+	countDead := `
 		SELECT count(*)
 		FROM (
-			SELECT parked_at FROM outlog_parked INDEXED BY outlog_parked_dead
+			SELECT parked_at, aggregate_id FROM outlog_parked INDEXED BY outlog_parked_dead
 			WHERE consumer = ?1 AND state = 'dead'
 			ORDER BY position DESC
 			LIMIT 100)
-		WHERE parked_at > ?2`
+		WHERE parked_at > ?2 AND ` + isIncluded
 
 	countBlocked := `
 		SELECT count(*)
@@ -175,13 +184,13 @@ func CountStuck(ctx context.Context, q store.Querier, name string, after time.Ti
 			WHERE consumer = ?1 AND state = 'blocked'
 			ORDER BY position DESC
 			LIMIT 100) b
-		WHERE parked_at > ?2 AND EXISTS (
+		WHERE parked_at > ?2 AND ` + isIncluded + ` AND EXISTS (
 			SELECT 1 FROM outlog_parked k INDEXED BY outlog_parked_aggregate
 			WHERE ` + parked.Blocks("k", "b") + `
 				AND k.state IN ('dead', 'retrying', 'running', 'delayed')
 				AND (k.state = 'dead' OR k.failing_since > 0))`
 
 	query := `SELECT (` + countFailing + `) + (` + countDead + `) + (` + countBlocked + `)`
-	err = q.QueryRowContext(ctx, query, name, max(after.UnixMicro(), 0)).Scan(&n)
+	err = q.QueryRowContext(ctx, query, name, max(after.UnixMicro(), 0), jsonList(except)).Scan(&n)
 	return n, err
 }

@@ -10,6 +10,7 @@ const maxWindowSpan = 8192
 type logWindow struct {
 	cursor      int64
 	readThrough int64
+	maxSpan     int
 	mayHaveMore bool // The log may have events after readThrough.
 
 	// fresh has the events that were added as fresh, in log order. Some may be finished or parked by now.

@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"time"
 
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 )
 
@@ -63,7 +64,7 @@ func (s *scheduler) markTenantsFailed(now Now, req *request, blamed *tenant, f *
 	case isDown, !isEventsFault && (f.CanUseAttempt() || f.isOverload()):
 		s.tenants.failures.add(blamed.prefix, now.Wall, s.inFlight.lastSequence, isDown)
 	}
-	f.isOfBrokenTenant = s.tenants.failures.isOvertaken(blamed.prefix)
+	f.isOfBrokenTenant = s.tenants.failures.isBroken(blamed.prefix)
 }
 
 // recordTenantFailure passes a failure to a tenant's own flow control, and reports whether the tenant's breaker has just
@@ -97,8 +98,9 @@ func (s *scheduler) recordTenantFailure(now time.Time, t *tenant, f *Failure) (j
 
 	// The rate limit of a single receiver rejects some requests of every tenant, so that all of them look broken.
 	mayBeCommonLimit := f.isOverload() && !s.hasReceiverPerTenant()
+	isOvertaken := s.tenants.failures.isOvertaken(t.prefix)
 	f.tenant = t
-	if wasTripped || (f.isOfBrokenTenant && !mayBeCommonLimit) || tenantView.blame == ignoredByBreaker {
+	if wasTripped || (isOvertaken && !mayBeCommonLimit) || tenantView.blame == ignoredByBreaker {
 		f.blame = ignoredByBreaker
 	} else if f.blame == blameConnection {
 		f.blame = blameReceiver // Only the outages of many tenants trip the consumer's breaker.
@@ -172,8 +174,13 @@ func (s *tenantScheduler) earlyProbeTime(now time.Time, t *tenant, f *Failure) t
 	return earlier(lastDueAt, now).Add(interval)
 }
 
-// restoreFailures counts aggregates that have failed in an earlier run towards their tenants' breakers.
-func (s *tenantScheduler) restoreFailures(aggregates []outbox.Aggregate) {
+// restoreFailures takes over the tenants that have failed in an earlier run, and counts aggregates towards their breakers.
+func (s *tenantScheduler) restoreFailures(tenants []parked.FailingTenant, aggregates []outbox.Aggregate) {
+	if !s.enabled {
+		return // A reload has turned tenants off again.
+	}
+
+	s.failures.restore(tenants)
 	for _, aggregate := range aggregates {
 		t := s.ownerOf(aggregate)
 		t.flow.breaker.countFailedAggregate(aggregate)

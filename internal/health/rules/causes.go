@@ -157,6 +157,10 @@ type Facts struct {
 	// 0.
 	Late int64
 
+	// NewestBrokenTenant is when the latest of the tenants began to fail that have been broken for LongFailureTime, in Unix
+	// microseconds, or 0. The rules only test whether it has risen.
+	NewestBrokenTenant int64
+
 	// OldestAge is the age of the backlog's oldest event, but at most the time since the last
 	// resume.
 	OldestAge time.Duration
@@ -172,6 +176,9 @@ type Facts struct {
 	Grace time.Duration
 	// LastAttemptFailed is true if the last attempt has failed or exceeded its timeout.
 	LastAttemptFailed bool
+	// AwaitsLongAttempt is true if an attempt is running that is expected to succeed despite that failure. It excuses
+	// the lack of a success for as long as it runs.
+	AwaitsLongAttempt bool
 
 	MaxDelay time.Duration // Zero means no limit.
 	Paused   bool

@@ -155,6 +155,9 @@ func (t *Timer) recordFacts(cause Cause, facts *Facts) {
 	if cause.VisibleAfter > 0 {
 		t.Grace = max(t.Grace, facts.Grace)
 	}
+	if facts.AwaitsLongAttempt && (cause == Stalled || cause == AllFailing) {
+		t.Grace = max(t.Grace, t.HeldFor)
+	}
 }
 
 // shouldRestart reports whether the stage has made progress that contradicts the timer's cause.
@@ -296,6 +299,7 @@ func (i *Incident) updateCounts(topic Topic, facts *Facts, isRising bool) {
 		}
 	case FlowTopic:
 		i.Late = facts.Late
+		i.NewestBrokenTenant = max(i.NewestBrokenTenant, facts.NewestBrokenTenant)
 
 		// The count follows the failing events downwards at once. It goes up only with the level, or if
 		// ten times as many events have each failed for a long time, so brief failures cause no message.

@@ -14,7 +14,7 @@ type MessageKind string
 const (
 	Alarm    MessageKind = "alarm"     // An incident has opened, or has come back.
 	Flapping MessageKind = "flapping"  // An incident keeps coming back.
-	Worse    MessageKind = "worse"     // An incident's level has risen, or it affects ten times as many events.
+	Worse    MessageKind = "worse"     // An incident's level has risen, or it affects ten times as many events, or another tenant.
 	Reminder MessageKind = "reminder"  // An incident continues, or a pause holds events back.
 	Update   MessageKind = "update"    // An incident has ended or fallen, and others remain.
 	AllClear MessageKind = "all-clear" // All incidents have ended.
@@ -165,7 +165,8 @@ func (s State) neededMessageKind(key Key) MessageKind {
 	lastReport, wasNotified := s.Notified[key]
 	hasMoreEvents := lastReport.Level == Degraded &&
 		(hasMultiplied(incident.Count, lastReport.Count) || hasMultiplied(incident.Late, lastReport.Late))
-	isWorse := incident.Level > lastReport.Level || hasMoreEvents
+	hasAnotherTenant := lastReport.Level == Degraded && incident.NewestBrokenTenant > lastReport.NewestBrokenTenant
+	isWorse := incident.Level > lastReport.Level || hasMoreEvents || hasAnotherTenant
 	hasNotRisenAgain := incident.Serial == lastReport.Serial
 	isSameOrBetter := hasNotRisenAgain || incident.Level < lastReport.Level
 

@@ -107,6 +107,8 @@ type Incident struct {
 	Count int64 `json:"count,omitempty"`
 	// Late is the latest Facts.Late.
 	Late int64 `json:"late,omitempty"`
+	// NewestBrokenTenant is the highest Facts.NewestBrokenTenant so far.
+	NewestBrokenTenant int64 `json:"broken_tenant,omitempty"`
 
 	// Serial identifies the latest rise of the level, so that a relapse differs from the rise that
 	// was already reported. It is 0 once the incident has fallen or ended.

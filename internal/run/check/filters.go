@@ -45,6 +45,7 @@ func checkFilters(
 	}
 
 	dryRuns, whenWarnings, err := dryRunWhens(targets, samples...)
-	warnings = slices.Concat(warnings, whenWarnings, dryRunBatchBodies(targets, samples...), dryRunPlaceholders(targets, samples))
+	warnings = slices.Concat(warnings, whenWarnings, dryRunBatchBodies(targets, samples...), dryRunPlaceholders(targets, samples),
+		checkTenantIDs(targets, samples))
 	return dryRuns, warnings, err
 }
