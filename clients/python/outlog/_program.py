@@ -19,15 +19,16 @@ def _find() -> Program | None:
     arguments = list(sys.orig_argv)
     index, kind = _find_code(arguments)
     main_file = getattr(sys.modules.get("__main__"), "__file__", None)
-    if not sys.executable or not kind or (kind == "script" and not main_file):
+    if not sys.executable or not kind:
         return None
 
     # The program may have changed its directory. Python has made these paths absolute before that.
     directory = os.getcwd()
     if kind == "module" and main_file:
         directory = _directory_of_module(main_file) or directory
-    if kind == "script" and main_file:
+    if kind == "script":
         script = arguments[index]
+        main_file = main_file or ""  # sitecustomize may import this module before the script runs
         path = main_file if script.endswith("__main__.py") else main_file.removesuffix("/__main__.py")  # a zip file or a folder
         if not os.path.isabs(script) and path.endswith("/" + script):
             directory = path.removesuffix(script)

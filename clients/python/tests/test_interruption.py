@@ -82,7 +82,10 @@ def next_event(service: Service) -> outlog.Event:
         events.append(event)
         stop.set()
 
+    give_up = threading.Timer(LIMIT, stop.set)
+    give_up.start()
     outlog.work("jobs", handler, url=service.url, stop=stop)
+    give_up.cancel()
     return events[0]
 
 
