@@ -84,6 +84,8 @@ type Consumer struct {
 	// ThrottledRate is the requests per second to which the adaptive throttle has slowed the
 	// consumer, or 0 if it is not throttled.
 	ThrottledRate float64 `json:"pace_per_second,omitempty"`
+	// ProbeFailure is the error of the last request while the circuit breaker is tripped, and otherwise "".
+	ProbeFailure string `json:"-"`
 	// Recent is nil unless the consumer is a target, and a command has counted its recent events.
 	Recent *delivery.RecentCounts `json:"recent,omitempty"`
 	// Tenants is nil unless the consumer has tenants, and ReadTenants was called.
@@ -245,6 +247,9 @@ func (c *Consumer) readBacklogAndProgress(ctx context.Context, q store.Querier) 
 	c.rates = progress.Rates
 	if c.Running {
 		c.ThrottledRate = throttledRate(progress, time.Now())
+	}
+	if progress.Last.Failed && !progress.NextProbeAt.IsZero() {
+		c.ProbeFailure = progress.Last.Answer
 	}
 	return nil
 }
