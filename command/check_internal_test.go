@@ -260,3 +260,18 @@ func TestCheckExplainsItself(t *testing.T) {
 	require.Contains(t, run("check", "--help"), "main and Setup really run")
 	require.Contains(t, run("check"), "There is no database at")
 }
+
+func TestCheckWarnsOfIDsWithoutTenants(t *testing.T) {
+	s := runShop(t)
+	s.append(left.Event("7", "Ada"))
+	release := mail(route(s, joinedV1), route(s, left))
+	release.TenantConcurrency = 2
+
+	status, output := s.check(release)
+	require.Zero(t, status)
+	require.Contains(t, output, "TenantConcurrency of mail has no effect")
+
+	s.append(left.Event("acme:8", "Ada"))
+	_, output = s.check(release)
+	require.NotContains(t, output, "has no effect")
+}

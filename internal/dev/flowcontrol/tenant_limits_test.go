@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/dispatch"
 )
 
@@ -194,4 +196,54 @@ func TestFailingMainFileHoldsNoTenant(t *testing.T) {
 		advanceTime(time.Millisecond)
 		require.Len(t, to.acceptedIDs(), 5)
 	})
+}
+
+func TestLargestBacklogsOfALongLogAreEstimated(t *testing.T) {
+	testkit.OnlyInCI(t)
+	f := newLogFixture(t)
+	_, stop := f.handle(consumer.Options{TenantConcurrency: 4}, func(context.Context, string) error { return nil })
+	require.Eventually(t, func() bool { return f.count(`outlog_consumers WHERE has_tenants`) == 1 }, testkit.Limit, time.Millisecond)
+	stop()
+	f.appendEvents(slices.Concat(interleaved("early", 3, 12_000), aggregates(3000), interleaved("late", 1, 7000)))
+
+	backlogs, err := delivery.LargestBacklogs(t.Context(), f.db.Reader(), "c", 0, 5)
+
+	require.NoError(t, err)
+	require.Len(t, backlogs, 4)
+	require.Equal(t, "late0", backlogs[0].Name)
+	require.InEpsilon(t, 7000, backlogs[0].Events, 0.1)
+	for _, early := range backlogs[1:] {
+		require.InEpsilon(t, 4000, early.Events, 0.1)
+	}
+}
+
+// A checkpoint must not read the due time of every tenant.
+func TestWaitingTenantsCostTheOthersLittle(t *testing.T) {
+	testkit.OnlyInCI(t)
+	costNextTo := func(waiting int) (cost time.Duration) {
+		synctest.Test(t, func(t *testing.T) {
+			f := newLogFixture(t)
+			f.appendEvents(interleaved("waits", waiting, waiting))
+			_, stop := f.handle(consumer.Options{TenantConcurrency: 4}, func(_ context.Context, id string) error {
+				if strings.HasPrefix(id, "waits") {
+					return consumer.Later(nil, time.Hour)
+				}
+				return nil
+			})
+			defer stop()
+			advanceTime(time.Second)
+
+			before := testkit.ProcessorTime(t)
+			for _, id := range interleaved("healthy", 1, 200) {
+				f.appendEvents([]string{id})
+				advanceTime(200 * time.Millisecond)
+			}
+			cost = testkit.ProcessorTime(t) - before
+		})
+		return cost
+	}
+
+	few, many := costNextTo(5), costNextTo(5000)
+	t.Log("next to 5 tenants:", few, "and next to 5,000:", many)
+	require.Less(t, many, 3*few)
 }
