@@ -51,7 +51,7 @@ func ReplicaMaintenanceReason(since time.Time, cause string, isFolder bool) Reas
 
 // VersionsReason reports a bucket that only hides what is deleted. isOverdue says that erased events are among that.
 func VersionsReason(isOverdue bool) Reason {
-	const advice = "add a lifecycle rule that deletes noncurrent versions after a few days (NoncurrentVersionExpiration)"
+	const advice = "add a lifecycle rule that deletes noncurrent versions after a few days (NoncurrentVersionExpiration, with ExpiredObjectDeleteMarker)"
 	if isOverdue {
 		return VersionsKept.Reason(ReplicaStage,
 			"the bucket keeps deleted versions that are over a week old, and so the events that retention has erased", advice)

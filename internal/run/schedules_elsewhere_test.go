@@ -18,7 +18,7 @@ import (
 func TestHeldRunWaitsForTheReplica(t *testing.T) {
 	f := newJobFixture(t)
 	disk := filepath.Join(testkit.RealTempDir(t), "disk")
-	require.NoError(t, os.Mkdir(disk, 0o700))
+	require.NoError(t, os.MkdirAll(filepath.Join(disk, "shop"), 0o700))
 	f.start("replica: file://" + disk + "/shop\n" + hourlyJob)
 	f.nextHour()
 	f.requireLatestRun(f.job)

@@ -211,7 +211,8 @@ func (r *restorer) confirmClaim(ctx context.Context) error {
 		return err
 	}
 
-	r.printf("%s has generation %d.\n", human.Printable(from.address.String()), from.generation.Number)
+	r.describeGeneration(from.generation)
+	r.printf("")
 	swaps := []swap{{Path: r.place.database, Stamp: old.stamp, IsDatabase: true}}
 	if len(old.Tables) > 0 || old.readErr != nil {
 		r.printf("%s exists, and is moved aside.", human.Printable(r.place.database))
@@ -235,6 +236,20 @@ func (r *restorer) confirmClaim(ctx context.Context) error {
 		return errDeclined
 	}
 	return r.watchUnused(ctx, swaps)
+}
+
+// describeGeneration says what was found, and with --at how old each file's state is.
+func (r *restorer) describeGeneration(generation replica.Generation) {
+	r.printf("%s has generation %d.", human.Printable(r.source.replica.address.String()), generation.Number)
+	if generation.At.IsZero() {
+		return
+	}
+
+	const layout = time.DateTime + " MST"
+	for _, name := range generation.Names {
+		r.printf("The last state of %s before %s is that of %s.",
+			human.Printable(name), generation.At.UTC().Format(layout), generation.StateTimes[name].UTC().Format(layout))
+	}
 }
 
 // chooseBeforeClaim settles r.opts.App, and returns the application's files that will be restored.

@@ -29,7 +29,7 @@ func (r *restorer) downloadOnly(ctx context.Context) error {
 	}
 
 	// The log comes first. A running machine uploads a row before its event, so the later files have those rows.
-	r.printf("%s has generation %d.", human.Printable(from.address.String()), generation.Number)
+	r.describeGeneration(generation)
 	if generation.IsRunLog && r.opts.Sidecar == nil {
 		return fmt.Errorf("cannot verify %s: %w", r.source.replica.address, sidecar.ErrNotLinked)
 	}

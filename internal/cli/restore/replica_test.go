@@ -27,7 +27,7 @@ type replicatedShop struct {
 }
 
 func newReplicatedShop(t *testing.T) replicatedShop {
-	s := replicatedShop{bucket: filepath.Join(t.TempDir(), "bucket")}
+	s := replicatedShop{bucket: t.TempDir()}
 	s.address = "file://" + s.bucket
 	s.settings = "database: [app.db, eu/shop.db]\ndir: data\nreplica: '" + s.address + "'\n" +
 		`deliver: { crm: { webhook: "http://127.0.0.1:9/", types: Never } }`
@@ -206,6 +206,14 @@ func TestReplicaFlags(t *testing.T) {
 		require.NoDirExists(t, m.path("app.db.outlog"))
 	})
 
+	t.Run("--if-missing refuses a folder whose disk is not mounted", func(t *testing.T) {
+		opts := Options{Source: "file://" + t.TempDir() + "/shop", Replica: ReplicaOptions{IfMissing: true}}
+
+		_, err := newMachine(t, defaultSettings).restore(opts)
+
+		require.ErrorContains(t, err, "mount its disk")
+	})
+
 	t.Run("--to and --at leave the owner running", func(t *testing.T) {
 		s := newReplicatedShop(t)
 		beforeCoffee := time.Now()
@@ -213,8 +221,11 @@ func TestReplicaFlags(t *testing.T) {
 		require.NoError(t, s.runOnce(t))
 		download := func(at time.Time) []string {
 			folder := filepath.Join(t.TempDir(), "trial")
-			_, err := restoreWith(Options{Source: s.address, Replica: ReplicaOptions{To: folder, At: at}})
+			out, err := restoreWith(Options{Source: s.address, Replica: ReplicaOptions{To: folder, At: at}})
 			require.NoError(t, err)
+			if !at.IsZero() {
+				require.Regexp(t, `state of app.db before .* UTC is that of 2\d{3}-.* UTC`, out)
+			}
 			return ordersIn(t, filepath.Join(folder, "app.db"))
 		}
 
@@ -274,6 +285,7 @@ func TestReplicaFlags(t *testing.T) {
 		s.remove(t, "data/outlog.db")
 		require.ErrorIs(t, s.runOnce(t), node.ErrReplicaTaken)
 		require.NoError(t, os.RemoveAll(s.bucket))
+		require.NoError(t, os.Mkdir(s.bucket, 0o700))
 
 		_, err := s.restore(Options{Source: s.address, Replica: ReplicaOptions{KeepLocal: true}})
 

@@ -31,7 +31,15 @@ const (
 // compactLevel merges each run of objects into a level, if that is worth it, and its oldest object is due.
 func (f *file) compactLevel(ctx context.Context, level int) error {
 	t := f.copier.times
-	for _, run := range findRuns(f.memory.refresh().plan(), level, t.span) {
+	runs := findRuns(f.memory.refresh().plan(), level, t.span)
+	if level == 1 {
+		var err error
+		if runs, err = f.splitByCopyTimes(ctx, runs); err != nil {
+			return fmt.Errorf("compact the replica: %w", err)
+		}
+	}
+
+	for _, run := range runs {
 		isWorthIt := len(run) >= minUploads || (level > 1 && len(run) > 0)
 		if !isWorthIt || time.Since(run[0].CreatedAt) < t.compaction[level] {
 			continue
@@ -43,8 +51,55 @@ func (f *file) compactLevel(ctx context.Context, level int) error {
 		if err := f.compact(ctx, run, level); err != nil {
 			return cmp.Or(f.findDamage(ctx, run), fmt.Errorf("compact the replica: %w", err))
 		}
+		f.memory.forgetPeriods(run[0].MinTXID, run[len(run)-1].MaxTXID)
 	}
 	return nil
+}
+
+// splitByCopyTimes splits runs of uploads so that the copies of each were made within a span. The uploads after an
+// outage arrive together, and merging them would delete its states.
+func (f *file) splitByCopyTimes(ctx context.Context, runs [][]object) (split [][]object, err error) {
+	for _, run := range runs {
+		if len(run) < minUploads {
+			continue
+		}
+
+		var from time.Time
+		for i, upload := range run {
+			made, err := f.periodOf(ctx, upload)
+			if err != nil {
+				return nil, err
+			}
+			if i == 0 || made.to.Sub(from) >= f.copier.times.span {
+				split = append(split, nil)
+				from = made.from
+			}
+			split[len(split)-1] = append(split[len(split)-1], upload)
+		}
+	}
+	return split, nil
+}
+
+// periodOf makes a request only for an earlier process's upload whose copies are gone.
+func (f *file) periodOf(ctx context.Context, upload object) (period, error) {
+	if made, isKnown := f.memory.periodOf(upload); isKnown {
+		return made, nil
+	}
+	from, fromErr := f.folder.timeOf(upload.MinTXID)
+	to, toErr := f.folder.timeOf(upload.MaxTXID)
+	if fromErr == nil && toErr == nil {
+		return period{from: from, to: to}, nil
+	}
+
+	client, err := f.client(ctx)
+	if err != nil {
+		return period{}, err
+	}
+	if to, err = fetchTime(ctx, client, upload); err != nil {
+		return period{}, cmp.Or(f.findDamage(ctx, []object{upload}), err)
+	}
+	f.memory.recordPeriod(upload.MaxTXID, period{from: to, to: to})
+	return period{from: to, to: to}, nil
 }
 
 // findRuns returns the neighbours in a plan that one compaction into a level could merge. A run may be empty.

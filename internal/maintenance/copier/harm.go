@@ -5,14 +5,13 @@ import (
 	"os"
 	"time"
 
+	"github.com/superfly/ltx"
+
 	"outlog/internal/base/platform"
 )
 
 const (
-	// maxBacklogAge is how long a file is followed while its upload fails or lasts.
-	maxBacklogAge = 30 * time.Second
-
-	// minBacklogAge replaces it if the copies take too much space. It lets a prompt upload end.
+	// minBacklogAge is how long a round must make no progress before its copies' space counts. It lets a prompt upload end.
 	minBacklogAge = 2 * time.Second
 
 	// A checkpoint counts as waiting if it has both of its locks in lockSamples samples, lockSampleInterval apart.
@@ -24,7 +23,7 @@ const (
 )
 
 var (
-	errBacklog         = errors.New("its copies wait for their upload")
+	errBacklog         = errors.New("its copies wait for their upload, and take too much space")
 	errCheckpointWaits = errors.New("another connection's checkpoint keeps all writers out until the replica's read ends")
 )
 
@@ -43,25 +42,43 @@ func (f *file) findHarm() error {
 	return nil
 }
 
-// isBacklogged reports whether the copies have waited too long for their upload, or take too much space.
+// isBacklogged reports whether an upload fails or lasts, and the waiting copies take too much space.
 func (f *file) isBacklogged() bool {
 	since := f.awaitedSince.Load()
-	if since == nil || time.Since(*since) < minBacklogAge || f.last <= f.lastUploaded() {
+	return since != nil && time.Since(*since) >= minBacklogAge && f.lacksSpaceForCopies()
+}
+
+// lacksSpaceForCopies reports whether copies wait, and outgrow the file or the disk. The caller holds f.copyLock.
+func (f *file) lacksSpaceForCopies() bool {
+	uploaded := f.lastUploaded()
+	if f.last <= uploaded {
 		return false
-	}
-	if time.Since(*since) >= maxBacklogAge {
-		return true
 	}
 	if space, err := platform.SpaceOf(string(f.folder)); err == nil && space.Free < space.Headroom() {
 		return true
 	}
+	return f.backlog.measure(f.folder, uploaded, f.last) > max(maxKeptBytes, sizeOf(f.path))
+}
 
-	var waitingBytes int64
-	for id := f.lastUploaded() + 1; id <= f.last; id++ {
-		waitingBytes += sizeOf(f.folder.copyPath(id))
+// backlog is the size of a range of local copies. It spares a long outage from reading all their sizes each second.
+type backlog struct {
+	after, through ltx.TXID
+	bytes          int64
+}
+
+// measure returns the size of the local copies in a range. Its end never moves back.
+func (b *backlog) measure(folder localFolder, after, through ltx.TXID) int64 {
+	if b.after != after || b.through == 0 {
+		*b = backlog{after: after, through: after}
+		if ids, _ := folder.list(); len(ids) > 0 { // After a restart, the last upload is unknown, and after is 0.
+			b.through = max(after, ids[0]-1)
+		}
 	}
-	fileBytes := int64(f.follower.last.Commit) * int64(f.follower.last.PageSize)
-	return waitingBytes > max(maxKeptBytes, fileBytes)
+
+	for ; b.through < through; b.through++ {
+		b.bytes += sizeOf(folder.copyPath(b.through + 1))
+	}
+	return b.bytes
 }
 
 // isInTheWayOfACheckpoint reports whether the read must end for a checkpoint that waits, such as TRUNCATE. A file is

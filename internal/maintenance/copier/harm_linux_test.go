@@ -2,6 +2,7 @@ package copier
 
 import (
 	"os"
+	"regexp"
 	"runtime"
 	"testing"
 	"time"
@@ -13,59 +14,111 @@ import (
 	"outlog/internal/maintenance/replica"
 )
 
-func TestOutageEndsTheCopies(t *testing.T) {
+// beginOutage returns a machine whose uploads have failed for an hour.
+func beginOutage(t *testing.T) (m *machine, repair func()) {
+	m = newMachine(t).start()
+	m.confirm()
+	repair = m.cutOff()
+	m.failForAnHour()
+	return m, repair
+}
+
+func (m *machine) failForAnHour() {
+	require.Error(m.t, m.upload())
+	m.appFile().awaitedSince.Store(new(time.Now().Add(-time.Hour)))
+}
+
+// outgrowTheFile writes until the waiting copies take too much space.
+func (m *machine) outgrowTheFile() {
+	for range 5 {
+		execIn(m.t, m.app(), `REPLACE INTO rows VALUES (1000, randomblob(3000000))`)
+		_, _ = m.copier.Copy(m.t.Context(), m.app())
+	}
+}
+
+func TestOutageKeepsItsStates(t *testing.T) {
 	t.Parallel()
-	beginOutage := func(t *testing.T, age time.Duration) (m *machine, repair func()) {
-		m = newMachine(t).start()
+	const span = 20 * time.Millisecond
+
+	for _, restartsAfterwards := range []bool{false, true} {
+		m, repair := beginOutage(t)
+		var times []time.Time
+		for i := range 6 {
+			if i == 3 {
+				m.stop()
+				m.start().failForAnHour()
+			}
+			m.copyApp(1)
+			time.Sleep(span)
+			times = append(times, time.Now())
+		}
+
+		repair()
+		m.copier.times.span = span
 		m.confirm()
-		repair = m.cutOff()
-		require.Error(t, m.upload())
-		m.appFile().awaitedSince.Store(new(time.Now().Add(-age)))
-		return m, repair
+		if restartsAfterwards {
+			m.stop()
+			m.start().confirm()
+			copies := m.localCopies(appName)
+			removeAll(t, copies[:len(copies)-1])
+			m.copier.times.span = span
+		}
+		uploads := m.inBucket("1/app.db/ltx/0/*")
+		require.NoError(t, m.maintain())
+		for _, o := range m.appFile().memory.refresh()[uploadLevel] { // as in a bucket, which lists the times of the uploads
+			o.CreatedAt = time.Now().Add(-m.copier.times.compaction[1]).Truncate(time.Second)
+		}
+		require.NoError(t, m.maintainFromMemory())
+
+		for _, o := range m.appFile().memory.refresh()[1] {
+			require.Less(t, int(o.MaxTXID-o.MinTXID), len(uploads)-3, "the first level would delete the outage's states")
+		}
+		for i, at := range times {
+			require.Equal(t, i+2, numberIn(t, m.download(appName, at), `SELECT count(*) FROM rows`))
+		}
+	}
+}
+
+func TestOutageEndsTheCopiesIfTheyOutgrowTheFile(t *testing.T) {
+	t.Parallel()
+	m, repair := beginOutage(t)
+
+	m.outgrowTheFile()
+	releasedBy := time.Now()
+	m.stop()
+	m.start().failForAnHour()
+	m.outgrowTheFile()
+
+	size, err := platform.DiskUsage(replica.StateFolder(m.log()))
+	require.NoError(t, err)
+	require.Less(t, size, int64(maxKeptBytes+4<<20))
+
+	inTheGap := nextSecond(releasedBy).Add(time.Millisecond)
+	time.Sleep(time.Until(inTheGap))
+	repair()
+	m.copier.times.span = time.Millisecond
+	m.confirm()
+	m.requireRestorable()
+
+	_, err = Connect(m.setup.Address).Find(t.Context(), inTheGap)
+	require.ErrorContains(t, err, "no state of app.db between")
+	sides := regexp.MustCompile(`\d\S+Z`).FindAllString(err.Error(), -1)
+	require.Len(t, sides, 2)
+	for i, wantRows := range []int{2, 3} {
+		at, err := time.Parse(time.RFC3339, sides[i])
+		require.NoError(t, err)
+		require.Equal(t, wantRows, numberIn(t, m.download(appName, at), `SELECT count(*) FROM rows`))
 	}
 
-	t.Run("after 30 seconds, also across restarts", func(t *testing.T) {
-		m, repair := beginOutage(t, maxBacklogAge)
-		before := len(m.localCopies(appName))
-
-		for range 3 {
-			m.copyApp(10)
-			m.copyApp(10)
-			m.stop()
-			require.Error(t, m.start().upload())
-		}
-
-		require.Len(t, m.localCopies(appName), before+1)
-		repair()
+	m.stop()
+	m.start().confirm()
+	m.download(appName, time.Now().Add(time.Hour)) // A mere lack of copies is no gap.
+	for range 3 {
+		m.age(m.copier.times.day)
 		m.confirm()
-		m.requireRestorable()
-	})
-
-	t.Run("sooner if they are larger than the file", func(t *testing.T) {
-		m, repair := beginOutage(t, minBacklogAge)
-
-		for range 8 {
-			execIn(t, m.app(), `REPLACE INTO rows VALUES (1000, randomblob(3000000))`)
-			_, _ = m.copier.Copy(t.Context(), m.app())
-		}
-
-		size, err := platform.DiskUsage(replica.StateFolder(m.log()))
-		require.NoError(t, err)
-		require.Less(t, size, int64(maxKeptBytes+4<<20))
-		repair()
-		m.confirm()
-		m.requireRestorable()
-	})
-
-	t.Run("but not during a short one", func(t *testing.T) {
-		m, _ := beginOutage(t, minBacklogAge)
-		followed := m.appFile().follower
-
-		m.copyApp(10)
-		m.copyApp(10)
-
-		require.Same(t, followed, m.appFile().follower)
-	})
+		require.NoError(t, m.maintain())
+	}
+	require.Empty(t, m.inBucket("1/app.db/gaps/ltx/0/*"), "the record expires with the states around it")
 }
 
 // beginCheckpoint runs a checkpoint that waits for all readers. The result says whether it has given up.

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/superfly/ltx"
 
@@ -25,6 +26,8 @@ func (l localFolder) copyPath(id ltx.TXID) string {
 }
 
 func (l localFolder) sumsPath() string { return filepath.Join(string(l), "sums") }
+
+func (l localFolder) gapsPath() string { return filepath.Join(string(l), "gaps.json") }
 
 // tempPath returns where a large file is prepared. Litestream deletes such files when it opens the database.
 func (l localFolder) tempPath(name string) string { return filepath.Join(string(l), name+".tmp") }
@@ -56,6 +59,21 @@ func (l localFolder) open(first, last ltx.TXID) (copies []io.ReadCloser, err err
 		copies = append(copies, file)
 	}
 	return copies, nil
+}
+
+// timeOf returns when a copy was made. It reads only the header.
+func (l localFolder) timeOf(id ltx.TXID) (time.Time, error) {
+	file, err := os.Open(l.copyPath(id))
+	if err != nil {
+		return time.Time{}, asLost(err)
+	}
+	defer file.Close()
+
+	header, _, err := ltx.PeekHeader(file)
+	if err != nil {
+		return time.Time{}, errCopiesLost
+	}
+	return time.UnixMilli(header.Timestamp), nil
 }
 
 // readCopy is decodePages for a local file.

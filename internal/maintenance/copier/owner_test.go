@@ -4,7 +4,6 @@ package copier
 
 import (
 	"os"
-	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -98,6 +97,7 @@ func TestOneMachineHasTheReplica(t *testing.T) {
 		granted, staging := original.copyDisk(), original.copyDisk()
 		granted.claim()
 		staging.setup.Address.Path += " for staging"
+		require.NoError(t, os.Mkdir(staging.setup.Address.Path, 0o700))
 
 		for _, m := range []*machine{granted, staging, granted, staging} {
 			m.setup.Original = original.log()
@@ -189,26 +189,12 @@ func TestOneMachineHasTheReplica(t *testing.T) {
 
 	t.Run("a replica without claims confirms nothing", func(t *testing.T) {
 		m := newOwner(t)
-		require.NoError(t, os.RemoveAll(m.setup.Address.Path))
+		removeAll(t, m.inBucket("*"))
 
 		require.ErrorIs(t, m.upload(), errGone)
 		m.stop()
 		require.ErrorIs(t, m.start().upload(), errGone)
 	})
-}
-
-func TestUnmountedDiskIsNoEmptyReplica(t *testing.T) {
-	t.Parallel()
-	m := newMachine(t)
-	mountPoint := m.setup.Address.Path
-	m.setup.Address.Path = filepath.Join(mountPoint, "shop")
-
-	require.ErrorContains(t, findError(t, m), "mount its disk")
-	require.ErrorContains(t, m.start().upload(), "mount its disk")
-	require.NoDirExists(t, mountPoint)
-
-	require.NoError(t, os.Mkdir(mountPoint, 0o700))
-	m.confirm()
 }
 
 func TestJudge(t *testing.T) {
@@ -231,4 +217,26 @@ func TestJudge(t *testing.T) {
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) { require.ErrorIs(t, s.judge(c.claims), c.want) })
 	}
+}
+
+func TestUnmountedDiskIsNoEmptyReplica(t *testing.T) {
+	t.Parallel()
+	m := newMachine(t)
+	folder := m.setup.Address.Path
+	require.NoError(t, os.Remove(folder))
+
+	require.ErrorContains(t, m.tryStart(), "mount its disk")
+	require.ErrorContains(t, findError(t, m), "mount its disk")
+	_, err := Connect(m.setup.Address).Claim(t.Context(), replica.Purpose{Log: m.log()})
+	require.ErrorContains(t, err, "mount its disk")
+
+	require.NoError(t, os.Mkdir(folder, 0o700))
+	m.start().confirm()
+	m.stop()
+	require.NoError(t, os.Rename(folder, folder+".away"))
+	require.ErrorContains(t, m.start().upload(), "mount its disk", "for a log that has used it, this is an outage")
+
+	require.NoError(t, os.Rename(folder+".away", folder))
+	m.confirm()
+	m.requireRestorable()
 }

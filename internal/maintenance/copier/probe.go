@@ -3,14 +3,12 @@ package copier
 import (
 	"context"
 	"errors"
-	"io/fs"
 	"net/http"
 	"os"
-	"path"
+	"slices"
 
 	smithyhttp "github.com/aws/smithy-go/transport/http"
 
-	"outlog/internal/base/platform"
 	"outlog/internal/maintenance/replica"
 )
 
@@ -20,7 +18,7 @@ const probePath = "check"
 // Probe implements replica.Remote.
 func (r remote) Probe(ctx context.Context) error {
 	if r.storage.address.Bucket == "" {
-		return probeFolder(r.storage.address.Path)
+		return probeFolder(r.storage.address)
 	}
 
 	client, err := r.storage.client(ctx, probePath)
@@ -32,24 +30,24 @@ func (r remote) Probe(ctx context.Context) error {
 		return markRefusal(err)
 	}
 
-	_, readErr := getClaim(ctx, client, own)
 	objects, listErr := listLevel(ctx, client, uploadLevel)
+	_, readErr := getClaim(ctx, client, own)
 	deleteErr := deleteObjects(ctx, client, append(objects, own.object())) // The others are those of killed probes.
 	if err := errors.Join(listErr, readErr); err != nil {
 		return markRefusal(err)
+	}
+	if !slices.ContainsFunc(objects, func(o object) bool { return o.MaxTXID == own.object().MaxTXID }) {
+		return replica.ErrLateListing
 	}
 	return deleteErr
 }
 
 // probeFolder creates no folder, because it would belong to this user, who need not be the service's.
-func probeFolder(folder string) error {
-	if !platform.Exists(folder) {
-		folder = path.Dir(folder)
+func probeFolder(address replica.Address) error {
+	if err := checkFolder(address); err != nil {
+		return err
 	}
-	file, err := os.CreateTemp(folder, probePath)
-	if errors.Is(err, fs.ErrNotExist) {
-		return errors.New(folder + " is missing; mount its disk, or create it")
-	}
+	file, err := os.CreateTemp(address.Path, probePath)
 	if err != nil {
 		return replica.BlockedError{Err: err}
 	}

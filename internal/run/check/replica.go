@@ -33,6 +33,9 @@ func Replica(ctx context.Context, config *settings.Config) (warnings []string, e
 	if err == nil {
 		return nil, nil
 	}
+	if errors.Is(err, replica.ErrLateListing) {
+		return nil, config.Errorf("replica", "%v", err)
+	}
 	cause := retry.FirstLine(replica.HideCredentials(err.Error()))
 	if _, isRefused := errors.AsType[replica.BlockedError](err); isRefused {
 		return nil, config.Errorf("replica", "a trial object was refused, so check the address, and the rights to list, read and write: %s", cause)

@@ -98,6 +98,7 @@ def create_database(folder: str) -> sqlite3.Connection:
 @contextmanager
 def service(folder: str, case: Case, backlog: int) -> Iterator[tuple[subprocess.Popen[str], str]]:
     """Yield `outlog run` and its address, once it has imported the backlog."""
+    (Path(folder) / "replica").mkdir(exist_ok=True)
     replica = f"replica: file://{folder}/replica\n" if case.has_replica else ""
     (Path(folder) / "outlog.yaml").write_text("database: app.db\ndeliver: { jobs: { pull: true } }\n" + replica)
 

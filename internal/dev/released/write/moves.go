@@ -4,8 +4,12 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
 	"outlog/internal/dev/released"
@@ -88,6 +92,7 @@ func leaveReplica(in released.Installation) {
 	in.CreateTable()
 	in.Exec("app.db", `PRAGMA journal_mode = WAL`)
 	in.Write("outlog.yaml", released.ReplicaConfig(in.Dir))
+	require.NoError(in.T, os.Mkdir(filepath.Join(in.Dir, "bucket"), 0o700))
 
 	service := in.Start("run")
 	in.Emit("OrderPlaced", "delivered-1")
