@@ -62,6 +62,63 @@ func TestRenamedFieldWaitsForAnUpgrade(t *testing.T) {
 	require.Equal(t, []string{"{2 700}", "{1 900}"}, got)
 }
 
+// refundedInPackage is a producer's definition that stays in every release.
+var refundedInPackage = event.Define[refund]("card", "Refunded")
+
+type refund struct{ N, Amount int }
+
+func TestFieldThatIsRenamedWithItsType(t *testing.T) {
+	type Payment struct{ N, Cents int }
+	payment := event.Define[Payment]("card", "Charged")
+	deploy := func(t *testing.T, stored outbox.Event, routes ...consumer.Route) *outlogtest.Node {
+		n := outlogtest.New(t, with(nil))
+		n.MustAppend(stored)
+		options := []outlogtest.Option{with(nil)}
+		for i, route := range routes {
+			options = append(options, handle(fmt.Sprint("reader", i), route))
+		}
+		n.Deploy(t.Context(), options...)
+		return n
+	}
+
+	t.Run("waits", func(t *testing.T) {
+		var got []string
+		n := deploy(t, chargedBeforeRename("a", 900), collects(payment, &got))
+		n.MustAppend(payment.Event("b", Payment{2, 700}))
+		n.Drain(t.Context())
+
+		require.Equal(t, []string{"{2 700}"}, got)
+		records, err := n.Log().Read(t.Context(), 0, outbox.Page{})
+		require.NoError(t, err)
+		require.ErrorContains(t, decoderOf[Payment](records[0]), `the field "Amount", but event_test.Payment now has "Cents"`)
+	})
+
+	t.Run("but a type that is only renamed is read", func(t *testing.T) {
+		type Payment struct{ N, Amount int }
+		var got []string
+		deploy(t, chargedBeforeRename("a", 900), collects(event.Define[Payment]("card", "Charged"), &got)).Drain(t.Context())
+
+		require.Equal(t, []string{"{1 900}"}, got)
+	})
+
+	t.Run("and so is a reader's own type, while a package has the producer's", func(t *testing.T) {
+		var got []string
+		route := collects(event.Define[Payment]("card", "Refunded"), &got)
+		deploy(t, refundedInPackage.Event("a", refund{1, 900}), route).Drain(t.Context())
+
+		require.Equal(t, []string{"{1 0}"}, got)
+	})
+
+	t.Run("or while another route has it", func(t *testing.T) {
+		type Charged struct{ N, Amount int }
+		var got, ignored []string
+		producers := collects(event.Define[Charged]("card", "Charged"), &ignored)
+		deploy(t, chargedBeforeRename("a", 900), producers, collects(payment, &got)).Drain(t.Context())
+
+		require.Equal(t, []string{"{1 0}"}, got)
+	})
+}
+
 func TestRenamedFieldOfASecondProgramWaits(t *testing.T) {
 	type Charged struct{ N, Cents int }
 	charged := event.Define[Charged]("card", "Charged")

@@ -69,9 +69,11 @@ func (h *history) version() int { return h.schemas[len(h.schemas)-1].Version }
 // wait, unless the added field is optional (omitempty or omitzero), or has another kind of JSON value than the
 // lost one, such as a text instead of a number.
 //
-// outlog cannot notice a changed unit, or a type that is renamed or moved together with its field. Nor can it
-// notice a rename in another service's events, in a mirror, in a struct without a name, or in a type that has not
-// been appended since outlog began to record fields.
+// A type that is renamed or moved is still compared, once the program has no definition with its former name. A
+// definition counts if it is a package's variable, or if the node has a route of it or has appended it.
+//
+// outlog cannot notice a changed unit. Nor can it notice a rename in another service's events, in a mirror, in a
+// struct without a name, or in a type that has not been appended since outlog began to record fields.
 func Upgrade[Old, New any](previous Type[Old], version int, upcast func(Old) (New, error)) Type[New] {
 	if previous.history == nil {
 		previous = previous.AtVersion(1)

@@ -8,6 +8,7 @@ import (
 	"reflect"
 	"slices"
 
+	"outlog/internal/base/shape"
 	"outlog/store"
 )
 
@@ -217,7 +218,7 @@ func newEarlierContent(stored, converted *Record, position int64, rows []shapeRo
 	if writer, isKnown := writerOf(rows, position, content.event.payload); isKnown {
 		content.event.shape = writer.shape()
 
-		currentName := goTypeName(current.goType)
+		currentName := shape.TypeName(current.goType)
 		content.hasOtherWriter = writer.goType != currentName && slices.ContainsFunc(rows, func(row shapeRow) bool {
 			return stored.SchemaVersion == current.SchemaVersion && row.goType == currentName && row.firstAfter < position
 		})

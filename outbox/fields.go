@@ -6,8 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"reflect"
-	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -33,24 +31,6 @@ type typedKind struct {
 	goType reflect.Type
 }
 
-// goTypeName returns the name under which a type is recorded, or "" for nil or a struct without a name. It has the
-// import path, because the producer's events.Paid and a consumer's need not be one type.
-func goTypeName(t reflect.Type) string {
-	if t == nil || strings.Contains(t.String(), "struct {") {
-		return ""
-	}
-
-	named := t
-	for named.Name() == "" && slices.Contains(containerKinds, named.Kind()) {
-		named = named.Elem()
-	}
-	return strings.Replace(shortName(t), named.String(), named.PkgPath()+"."+named.Name(), 1)
-}
-
-var containerKinds = []reflect.Kind{reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map}
-
-func shortName(t reflect.Type) string { return strings.TrimLeft(t.String(), "*") }
-
 // shape returns the fields of the type from which the payload was made, or nil.
 func (e *preparedEvent) shape() shape.Shape { return shape.Encoded(e.goType) }
 
@@ -64,7 +44,7 @@ type shapeRow struct {
 // shapeTable is a copy of outlog_fields. Its rows never change.
 type shapeTable struct {
 	rows   map[payloadKind][]shapeRow // oldest first
-	named  map[payloadKind]recordedFields
+	named  map[payloadKind]namedShapes
 	lastID int64
 }
 
@@ -82,7 +62,7 @@ func readShapes(ctx context.Context, q store.Querier, aggregateType string) (*sh
 		query, args = columns+` WHERE aggregate_type = ? ORDER BY id`, []any{aggregateType}
 	}
 
-	table := &shapeTable{rows: map[payloadKind][]shapeRow{}, named: map[payloadKind]recordedFields{}}
+	table := &shapeTable{rows: map[payloadKind][]shapeRow{}, named: map[payloadKind]namedShapes{}}
 	add := func(rows *sql.Rows, row *shapeRow) error {
 		var kind payloadKind
 		err := rows.Scan(&table.lastID, &kind.aggregateType, &kind.eventType, &kind.version,
@@ -101,7 +81,7 @@ func readShapes(ctx context.Context, q store.Querier, aggregateType string) (*sh
 	}
 
 	for kind, rows := range table.rows {
-		table.named[kind] = recordedFieldsOf(rows)
+		table.named[kind] = namedShapesOf(rows)
 	}
 	return table, nil
 }
@@ -116,7 +96,7 @@ func (l *Log) loadShapes(ctx context.Context) (err error) {
 	}
 
 	if !l.db.IsRunLog() {
-		l.shapes = newShapeCache(l.shapesAtStart, l.recorder.headAtStart)
+		l.shapes = newShapeCache(l.shapesAtStart, l.recorder.headAtStart, &l.recorder.used)
 	}
 	return nil
 }
@@ -126,6 +106,7 @@ type shapeRecorder struct {
 	db          *store.Engine
 	headAtStart int64    // The events up to this position may come from another release.
 	writes      sync.Map // has a *shapeWrite for each typedKind
+	used        usedTypes
 }
 
 // shapeWrite follows one row until it is known to be committed. From then on, an append costs no statement for it.
@@ -148,6 +129,7 @@ func (r *shapeRecorder) record(ctx context.Context, tx Execer, event *preparedEv
 	entry, isKnown := r.writes.Load(kind)
 	if !isKnown {
 		entry, _ = r.writes.LoadOrStore(kind, new(shapeWrite))
+		r.used.add(event.Type, event.goType)
 	}
 	write := entry.(*shapeWrite)
 	if write.isSettled.Load() {
@@ -197,6 +179,6 @@ func (r *shapeRecorder) upsert(ctx context.Context, tx Execer, kind typedKind) (
 
 	fields, _ := json.Marshal(shape.Encoded(kind.goType)) // A Shape always encodes.
 	count, err := store.Affected(tx.ExecContext(ctx, query,
-		kind.aggregateType, kind.eventType, kind.version, goTypeName(kind.goType), string(fields), r.headAtStart))
+		kind.aggregateType, kind.eventType, kind.version, shape.TypeName(kind.goType), string(fields), r.headAtStart))
 	return count > 0, err
 }

@@ -13,10 +13,11 @@ import (
 type shapeCache struct {
 	table   atomic.Pointer[shapeTable]
 	through atomic.Int64 // The copy has the rows for the events up to this position.
+	used    *usedTypes
 }
 
-func newShapeCache(table *shapeTable, head int64) *shapeCache {
-	c := &shapeCache{}
+func newShapeCache(table *shapeTable, head int64, used *usedTypes) *shapeCache {
+	c := &shapeCache{used: used}
 	c.table.Store(table)
 	c.through.Store(head)
 	return c
@@ -75,12 +76,12 @@ func (c *shapeCache) attach(ctx context.Context, q store.Querier, records []Reco
 	if err != nil {
 		return err
 	}
-	table.attach(records)
+	table.attach(records, c.used)
 	return nil
 }
 
-func (t *shapeTable) attach(records []Record) {
+func (t *shapeTable) attach(records []Record, used *usedTypes) {
 	for i := range records {
-		records[i].fields = t.named[records[i].payloadKind()]
+		records[i].fields = t.fieldsOf(&records[i], used)
 	}
 }

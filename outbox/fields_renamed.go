@@ -17,20 +17,71 @@ import (
 
 // If the Go type that has appended an event has since lost one field and gained another, its routes would read a
 // stored value as zero. Such an event waits like one of an unknown version.
+//
+// The type is recognised by its name. If the program no longer has a recorded name, the type was renamed or moved, so
+// its fields are compared with those of any reader. Otherwise a reader with another name has chosen its own fields.
 
-// recordedFields has a line for each shape with which a named Go type has appended a kind of payload: the name, a tab,
-// and the fields. It is a text, so that a Record stays a plain value that tests can compare.
-type recordedFields string
+// recordedFields describes the Go types that have appended a kind of payload. It has only texts, so that a Record stays
+// a plain value that tests can compare.
+type recordedFields struct {
+	shapes    string // a line for each shape of a named type: the name, a tab, and the fields
+	goneNames string // those that the program no longer has, separated by tabs
+}
 
-// recordedFieldsOf orders the shapes by when their use last began, so that a rollback counts like a later release.
-func recordedFieldsOf(rows []shapeRow) (recorded recordedFields) {
+// namedShapes is the part of recordedFields that depends only on the table.
+type namedShapes struct {
+	shapes string
+	names  []string
+}
+
+// namedShapesOf orders the shapes by when their use last began, so that a rollback counts like a later release.
+func namedShapesOf(rows []shapeRow) (named namedShapes) {
 	byLastStart := func(a, b shapeRow) int { return cmp.Compare(a.resumedAfter, b.resumedAfter) }
 	for _, row := range slices.SortedStableFunc(slices.Values(rows), byLastStart) {
-		if row.goType != "" {
-			recorded += recordedFields(row.goType + "\t" + row.fields + "\n")
+		if row.goType == "" {
+			continue
+		}
+		named.shapes += row.goType + "\t" + row.fields + "\n"
+		if !slices.Contains(named.names, row.goType) {
+			named.names = append(named.names, row.goType)
 		}
 	}
-	return recorded
+	return named
+}
+
+// fieldsOf returns the recorded fields for an event. used is nil without a Log.
+func (t *shapeTable) fieldsOf(event *Record, used *usedTypes) recordedFields {
+	named := t.named[event.payloadKind()]
+
+	var gone []string
+	for _, name := range named.names {
+		if !used.isInProgram(shape.Definition{EventType: event.Type, TypeName: name}) {
+			gone = append(gone, name)
+		}
+	}
+	return recordedFields{shapes: named.shapes, goneNames: strings.Join(gone, "\t")}
+}
+
+// usedTypes has a shape.Definition for each Go type that a Log has appended, or that one of its routes reads.
+type usedTypes struct{ definitions sync.Map }
+
+func (u *usedTypes) add(eventType string, goType reflect.Type) {
+	u.definitions.Store(shape.Definition{EventType: eventType, TypeName: shape.TypeName(goType)}, true)
+}
+
+// isInProgram reports whether the running release has a definition. If u is nil, any of the process counts.
+func (u *usedTypes) isInProgram(definition shape.Definition) bool {
+	isMade, isInPackage := definition.Lookup()
+	if u == nil || isInPackage {
+		return isMade
+	}
+	_, isUsed := u.definitions.Load(definition)
+	return isUsed
+}
+
+// RecordPayloadType notes the Go type into which a route decodes an event type.
+func (l *Engine) RecordPayloadType(eventType string, goType reflect.Type) {
+	l.recorder.used.add(eventType, goType)
 }
 
 // CheckFields returns ErrUnknownVersion if decoding an event as goType would lose a value to a renamed field. converted
@@ -48,7 +99,7 @@ func (l *Engine) CheckFields(ctx context.Context, tx *store.Tx, stored, converte
 	if err != nil {
 		return err
 	}
-	return table.named[stored.payloadKind()].check(stored, converted, goType)
+	return table.fieldsOf(stored, &l.recorder.used).check(stored, converted, goType)
 }
 
 // check is Engine.CheckFields for known fields.
@@ -75,7 +126,7 @@ func (f recordedFields) check(stored, converted *Record, goType reflect.Type) er
 			return fmt.Errorf("%w: %s was stored with the field %q, but %s now has %q; "+
 				"convert it with event.Upgrade, from a type that has both fields, or if they are unrelated, "+
 				"with func(old %[4]s) (%[4]s, error) { return old, nil }",
-				ErrUnknownVersion, stored.Type, rename.Lost, shortName(goType), rename.Gained)
+				ErrUnknownVersion, stored.Type, rename.Lost, shape.ShortName(goType), rename.Gained)
 		}
 	}
 	return nil
@@ -91,7 +142,7 @@ type renameKey struct {
 
 // renamesIn returns the possible renames in a Go type since it was recorded.
 func (f recordedFields) renamesIn(goType reflect.Type) []shape.Rename {
-	if f == "" {
+	if f.shapes == "" {
 		return nil
 	}
 	if cached, isCached := renameCache.Load(renameKey{f, goType}); isCached {
@@ -99,8 +150,9 @@ func (f recordedFields) renamesIn(goType reflect.Type) []shape.Rename {
 	}
 
 	var recorded []shape.Shape
-	for line := range strings.Lines(string(f)) {
-		if name, fields, _ := strings.Cut(line, "\t"); name == goTypeName(goType) {
+	comparedNames := append(strings.Split(f.goneNames, "\t"), shape.TypeName(goType))
+	for line := range strings.Lines(f.shapes) {
+		if name, fields, _ := strings.Cut(line, "\t"); slices.Contains(comparedNames, name) {
 			recorded = append(recorded, decodeShape(fields))
 		}
 	}
