@@ -40,17 +40,30 @@ func (p Program) rehearse(ctx context.Context, database string) (rehearsal host.
 	}
 
 	copyPath, _ := opts.Paths()
+	var migratesLog bool
 	if copyPath != "" && platform.Exists(database) {
 		if err := copyDatabase(ctx, database, copyPath); err != nil {
 			return rehearsal, fmt.Errorf("copy the database: %w", err)
 		}
+		migratesLog = hasOlderLog(ctx, copyPath)
 	}
 
 	rehearsal, err = p.startOnCopy(ctx, opts)
+	rehearsal.MigratesLog = migratesLog
 	if err != nil && ctx.Err() == nil {
 		return rehearsal, cli.RefusedStart{Err: err}
 	}
 	return rehearsal, err
+}
+
+// hasOlderLog reports whether a database has an earlier version of outlog's schema. The start reports other errors.
+func hasOlderLog(ctx context.Context, path string) bool {
+	db, err := store.OpenReader(ctx, path)
+	if err != nil {
+		return errors.Is(err, store.ErrOlder)
+	}
+	_ = db.Close() // It was only read.
+	return false
 }
 
 const copyFolderPattern = "outlog-check-*"

@@ -2,6 +2,8 @@ package command
 
 import (
 	"context"
+	"database/sql"
+	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
@@ -14,6 +16,7 @@ import (
 	"testing/fstest"
 	"time"
 
+	"github.com/pressly/goose/v3"
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
@@ -143,6 +146,7 @@ func TestCheckPrintsThePlan(t *testing.T) {
 	status, output := s.check(mail(route(s, joinedV2), route(s, left)))
 	require.Zero(t, status)
 	require.Contains(t, output, "concerns no earlier events")
+	require.NotContains(t, output, "migrates the log")
 
 	farewell := consumer.Options{Name: "farewell", Formerly: "mail", Start: consumer.Beginning, Routes: []consumer.Route{route(s, left)}}
 	status, output = s.check(mail(route(s, joinedV2)), farewell)
@@ -175,6 +179,7 @@ func TestRemovedUpcasterShowsBeforeTheReminderIsDue(t *testing.T) {
 	require.Equal(t, 1, status)
 	require.Contains(t, output, "mail cannot read 1 waiting event of type Joined, such as "+waiting)
 	require.Contains(t, output, "mail cannot read 1 delayed event of type Joined, such as "+reminder)
+	require.Contains(t, output, "give the route an upcaster")
 
 	require.NoError(t, s.running.Close())
 	s.start(withoutUpcaster)
@@ -186,6 +191,36 @@ func TestRemovedUpcasterShowsBeforeTheReminderIsDue(t *testing.T) {
 	require.Eventually(t, func() bool {
 		return !strings.Contains(fmt.Sprint(s.running.Health(t.Context())), "cannot read 1 delayed event")
 	}, time.Minute, 50*time.Millisecond)
+}
+
+func TestCheckOfARollbackSaysThatEventsWait(t *testing.T) {
+	s := runShop(t)
+	s.append(joinedV2.Event("8", joined{"Bob"}))
+
+	for _, older := range []event.Type[string]{joinedV1, joinedV1.AtVersion(1)} {
+		_, output := s.check(mail(route(s, older), route(s, left)))
+
+		require.Contains(t, output, "runs when that release returns")
+		require.NotContains(t, output, "upcaster")
+	}
+}
+
+func TestCheckAnnouncesTheMigrationOfTheLog(t *testing.T) {
+	dir := t.TempDir()
+	db, err := sql.Open("sqlite", filepath.Join(dir, "outlog.db"))
+	require.NoError(t, err)
+	previous, err := goose.NewProvider(goose.DialectSQLite3, db, os.DirFS("../store/migrations"), goose.WithTableName("outlog_migrations"))
+	require.NoError(t, err)
+	_, err = previous.UpTo(t.Context(), 1)
+	require.NoError(t, errors.Join(err, db.Close()))
+	program := Program{Node: node.Options{Dir: dir, NoBroker: true}}
+	program.Setup = func(context.Context, *node.Node) (http.Handler, error) { return nil, nil }
+
+	var out strings.Builder
+	status := cli.Program{Dir: dir, Rehearse: program.rehearse}.Main([]string{"check"}, &out, &out)
+
+	require.Zero(t, status, out.String())
+	require.Contains(t, out.String(), "the previous release then no longer starts")
 }
 
 func TestCheckLeavesTheDiskItsHeadroom(t *testing.T) {

@@ -3,6 +3,7 @@ package consumer
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math"
 
 	"outlog/internal/base/retry"
@@ -16,7 +17,8 @@ import (
 
 // TryReading returns why the route for an event, or its OnDead, could not convert or decode it. It calls the upcasters,
 // and no handler. err is an error of the database.
-func (e Engine) TryReading(ctx context.Context, event *outbox.Record) (problem string, err error) {
+// isNewer is true if the event's version is above those that the route knows.
+func (e Engine) TryReading(ctx context.Context, event *outbox.Record) (problem string, isNewer bool, err error) {
 	defer func() {
 		if recovered := recover(); recovered != nil {
 			problem = retry.FirstLine(panicError(recovered).Error())
@@ -27,13 +29,13 @@ func (e Engine) TryReading(ctx context.Context, event *outbox.Record) (problem s
 	for ; route != nil && route.isForOneType(); route = route.onDead {
 		err := route.tryReading(ctx, e.consumer.log, event)
 		if store.IsUnavailable(err) || ctx.Err() != nil {
-			return "", cmp.Or(ctx.Err(), err)
+			return "", false, cmp.Or(ctx.Err(), err)
 		}
 		if err != nil {
-			return retry.FirstLine(err.Error()), nil
+			return retry.FirstLine(err.Error()), errors.As(err, new(interface{ IsOfNewerRelease() })), nil
 		}
 	}
-	return "", nil
+	return "", false, nil
 }
 
 func (r *Route) tryReading(ctx context.Context, log *outbox.Engine, event *outbox.Record) error {

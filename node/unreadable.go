@@ -27,7 +27,7 @@ type unreadableGroup struct {
 
 // try adds an event to its group if the consumer cannot read it. timerID is 0 for an event in the log.
 func (s *unreadableSet) try(ctx context.Context, c *managedConsumer, event *outbox.Record, state health.UnreadableState, timerID int64) error {
-	problem, err := c.Engine().TryReading(ctx, event)
+	problem, isNewer, err := c.Engine().TryReading(ctx, event)
 	if err != nil {
 		return err
 	}
@@ -40,7 +40,7 @@ func (s *unreadableSet) try(ctx context.Context, c *managedConsumer, event *outb
 	})
 	if i < 0 {
 		i = len(*s)
-		first := health.Unreadable{Consumer: c.Name(), Type: event.Type, State: state, FirstID: event.EventID, Problem: problem}
+		first := health.Unreadable{Consumer: c.Name(), Type: event.Type, State: state, FirstID: event.EventID, Problem: problem, IsNewer: isNewer}
 		*s = append(*s, &unreadableGroup{Unreadable: first, schemaVersion: event.SchemaVersion})
 	}
 

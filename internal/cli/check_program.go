@@ -93,6 +93,10 @@ func (d rehearsalDocument) print(w io.Writer) error {
 		paragraphs = []string{"This release can start."}
 	}
 
+	if d.MigratesLog && d.Refusal == "" {
+		paragraphs = append(paragraphs, "Its start migrates the log, and the previous release then no longer starts. "+
+			"To go back, you must restore the copy from before the migration, which loses all changes since then, also in your own tables.")
+	}
 	paragraphs = append(paragraphs, d.Plan...)
 	for _, unreadable := range d.Unreadable {
 		reason := unreadable.Reason()

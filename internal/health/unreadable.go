@@ -14,6 +14,8 @@ type Unreadable struct {
 	Events   int64           `json:"events"`
 	FirstID  string          `json:"first_event_id"`
 	Problem  string          `json:"error"` // that of the first
+
+	IsNewer bool `json:"-"` // A later release has appended them, as after a rollback.
 }
 
 // UnreadableState says where unreadable events are.
@@ -32,7 +34,12 @@ func (u Unreadable) Reason() Reason {
 	detail := fmt.Sprintf("%s cannot read %s of type %s, such as %s: %s",
 		human.Printable(u.Consumer), events, human.Printable(u.Type), u.FirstID, human.Printable(u.Problem))
 	advice := "give the route an upcaster for that payload"
-	if u.State != UnreadableWaiting {
+	if u.IsNewer && u.State == UnreadableDead {
+		advice = "a newer release has appended that version, so retry each event once that release runs again"
+	} else if u.IsNewer {
+		advice = "a newer release has appended that version; each event waits without using attempts, and runs when that release returns"
+	}
+	if u.State != UnreadableWaiting && !u.IsNewer {
 		advice += ", or give each event up with `outlog discard ID --reason TEXT`"
 	}
 	return RemindersUnreadable.Reason(TimerStage, detail, advice)

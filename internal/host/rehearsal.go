@@ -8,6 +8,9 @@ import (
 
 // Rehearsal is what a start of a Go program would do.
 type Rehearsal struct {
+	// MigratesLog is true if the start changes outlog's own schema, after which the previous release no longer starts.
+	MigratesLog bool `json:"migrates_log,omitempty"`
+
 	Consumers  []string            `json:"consumers,omitempty"`
 	Plan       []string            `json:"plan,omitempty"` // the sentences that the start would log
 	Unreadable []health.Unreadable `json:"unreadable,omitempty"`
