@@ -53,11 +53,12 @@ type pageData struct {
 	Console    string
 	Failures   []manage.Failure
 
-	Form addressForm
+	Form formResult
 }
 
-// addressForm is the result of the form.
-type addressForm struct {
+// formResult is the result of the form that was sent last.
+type formResult struct {
+	IsRetried          bool
 	IsSaved, IsRefused bool
 	Typed              string // the refused text
 }
@@ -84,10 +85,11 @@ func (m *monitor) readPage(ctx context.Context) (page pageData, err error) {
 }
 
 func (m *monitor) showPage(w http.ResponseWriter, r *http.Request) {
-	m.renderPage(w, r, http.StatusOK, addressForm{IsSaved: r.URL.Query().Has("saved")})
+	query := r.URL.Query()
+	m.renderPage(w, r, http.StatusOK, formResult{IsSaved: query.Has("saved"), IsRetried: query.Has("retried")})
 }
 
-func (m *monitor) renderPage(w http.ResponseWriter, r *http.Request, status int, form addressForm) {
+func (m *monitor) renderPage(w http.ResponseWriter, r *http.Request, status int, form formResult) {
 	page, err := m.readPage(r.Context())
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
@@ -105,7 +107,7 @@ func (m *monitor) setAddress(w http.ResponseWriter, r *http.Request) {
 	typed := r.PostFormValue("address")
 	address, err := mail.ParseAddress(typed)
 	if err != nil {
-		m.renderPage(w, r, http.StatusBadRequest, addressForm{IsRefused: true, Typed: typed})
+		m.renderPage(w, r, http.StatusBadRequest, formResult{IsRefused: true, Typed: typed})
 		return
 	}
 
@@ -117,7 +119,7 @@ func (m *monitor) retryMail(w http.ResponseWriter, r *http.Request) {
 	if errors.Is(err, manage.ErrNotFailed) {
 		err = nil // A second click finds the mail sent.
 	}
-	returnToPage(w, r, "/", err)
+	returnToPage(w, r, "/?retried", err)
 }
 
 func returnToPage(w http.ResponseWriter, r *http.Request, path string, err error) {

@@ -25,8 +25,13 @@ func (f *Feed) serveForm(w http.ResponseWriter, r *http.Request) {
 	if err == nil {
 		page.Author = author
 		if !hasUnsentPost {
+			location := page.URL()
+			if r.PostForm.Get("do") == "post" { // This lets the page's script clear its draft.
+				location += "&posted=" + url.QueryEscape(r.PostForm.Get("key"))
+			}
+
 			// http.Redirect would make the URL absolute, and so lose a proxy's prefix.
-			w.Header().Set("Location", page.URL()+resultAnchors[r.PostForm.Get("do")])
+			w.Header().Set("Location", location+resultAnchors[r.PostForm.Get("do")])
 			w.WriteHeader(http.StatusSeeOther)
 			return
 		}

@@ -21,6 +21,9 @@ import (
 // The page shows this many posts of the feed, and this many fan-outs.
 const pageRows = 5
 
+// maxListedFollowees limits the page's list of whom the user follows.
+const maxListedFollowees = 100
+
 //go:embed page.html
 var pageHTML string
 
@@ -38,6 +41,8 @@ type webPage struct {
 
 	User, Author         string // the reader, and the user whom the last form has named
 	IsFollowing, HasFans bool
+	Followees            []string
+	HasMoreFollowees     bool
 	Entries              []Entry
 	Older                int64 // the cursor of the next page, or 0
 	FanOuts              []fanOutProgress
@@ -127,8 +132,24 @@ func (f *Feed) readPage(r *http.Request, page *webPage) (err error) {
 		return err
 	}
 
+	if page.Followees, err = f.followees(ctx, page.User, maxListedFollowees+1); err != nil {
+		return err
+	}
+	if len(page.Followees) > maxListedFollowees {
+		page.HasMoreFollowees = true
+		page.Followees = page.Followees[:maxListedFollowees]
+	}
+
 	row := f.Store().Reader().QueryRowContext(ctx, selectFollows, page.Author, page.User, fanCount)
 	return row.Scan(&page.IsFollowing, &page.HasFans)
+}
+
+// followees returns the users whom a user follows.
+func (f *Feed) followees(ctx context.Context, user string, limit int) ([]string, error) {
+	const query = `SELECT followee_id FROM follows WHERE follower_id = ? ORDER BY followee_id LIMIT ?`
+
+	scan := func(rows *sql.Rows, name *string) error { return rows.Scan(name) }
+	return store.All(ctx, f.Store().Reader(), scan, query, user, limit)
 }
 
 // latestFanOuts returns the progress of the newest posts. Each full page appends one event to its post,

@@ -148,3 +148,17 @@ func TestFollowActsForTheTypedUser(t *testing.T) {
 	require.Contains(t, page, "bob follows star.")
 	require.Contains(t, previous, "ada does not follow star.")
 }
+
+func TestPageListsWhomTheUserFollows(t *testing.T) {
+	t.Parallel()
+	f := newServedFeed(t)
+	for _, form := range []string{"user=ada&followee=bob", "user=ada&followee=cleo", "user=dan&followee=eve"} {
+		f.send(t, "POST", "/", formType, "do=follow&"+form)
+	}
+
+	_, page := f.send(t, "POST", "/?user=ada", formType, "do=unfollow&followee=bob")
+
+	require.Contains(t, page, `aria-label="Unfollow cleo"`)
+	require.NotContains(t, page, `aria-label="Unfollow bob"`)
+	require.NotContains(t, page, `aria-label="Unfollow eve"`)
+}

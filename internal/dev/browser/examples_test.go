@@ -196,6 +196,45 @@ func TestExamples(t *testing.T) {
 		require.Empty(t, resultOf(t, page, draft))
 	})
 
+	t.Run("another user's page keeps the followee", func(t *testing.T) {
+		page := openPage(t, examplePhoneWidth, startExample(t, newsfeed).url("/"))
+		resultOf(t, page, chromedp.Evaluate[string](`document.querySelector('[name=followee]').value = 'bob'`))
+		keyboard(t, page, button("Follow"), "")
+		awaitText(t, page, "Followed by reader")
+		checkLayout(t, page, "newsfeed-followees-phone")
+
+		keyboard(t, page, field("user"), "ada")
+		keyboard(t, page, button("Show this feed"), "")
+
+		awaitText(t, page, "ada does not follow bob")
+	})
+
+	t.Run("a draft is cleared once its post is confirmed", func(t *testing.T) {
+		feed := startExample(t, newsfeed)
+		page := openPage(t, examplePhoneWidth, feed.url("/"))
+		await := func(condition string) {
+			require.Eventually(t, func() bool {
+				holds, err := chromedp.Run(page, chromedp.Evaluate[bool]("document.readyState === 'complete' && "+condition))
+				return err == nil && holds
+			}, testkit.Limit, 50*time.Millisecond, condition)
+		}
+		goBack := chromedp.Evaluate[bool](`setTimeout(() => history.back()) > 0`)
+		keyboard(t, page, field("body"), "a thought")
+
+		feed.kill()
+		resultOf(t, page, chromedp.Evaluate[bool](`setTimeout(() => document.querySelector('[value=post]').click()) > 0`))
+		await(`location.protocol === 'chrome-error:'`)
+		feed.start()
+		do(t, page, chromedp.Navigate(feed.url("/")))
+		await(`document.querySelector('[name=body]').value === 'a thought'`)
+
+		keyboard(t, page, button("Post"), "")
+		awaitText(t, page, "Delivered to all followers")
+		resultOf(t, page, goBack)
+		await(`!location.search.includes('posted') && document.body.innerText.includes('Post 1')`)
+		require.Empty(t, resultOf(t, page, chromedp.Evaluate[string](`document.querySelector('[name=body]').value`)))
+	})
+
 	t.Run("a post reaches its follower", func(t *testing.T) {
 		feed := startExample(t, newsfeed)
 		page := openPage(t, examplePhoneWidth, feed.url("/"))
