@@ -23,9 +23,23 @@ const (
 )
 
 // Summary shortens a stored error to one line: its first line, followed by the main message of the
-// receiver's response.
+// receiver's response. A failed command has that at the end of its output.
 func Summary(text string) string {
 	outcome, response, _ := strings.Cut(text, "\n")
+	if endOfCommand.MatchString(outcome) {
+		response = lastLines(strings.TrimSpace(response))
+	}
+	return summarize(outcome, response)
+}
+
+// groupedLine is the line from which an error's fingerprint is made. Fingerprints are stored, so it has the start of a
+// command's output, too.
+func groupedLine(text string) string {
+	outcome, response, _ := strings.Cut(text, "\n")
+	return summarize(outcome, response)
+}
+
+func summarize(outcome, response string) string {
 	words := strings.Fields(messageOf(strings.TrimSpace(response)))
 	if len(words) == 0 {
 		return outcome
@@ -42,6 +56,45 @@ func Summary(text string) string {
 	return outcome + ": " + string(message)
 }
 
+var (
+	// endOfCommand matches the first line of the stored error of a command that has run.
+	endOfCommand = regexp.MustCompile(`^(exit status |signal: |stopped by outlog)`)
+
+	// stackLine matches what Node, Java, Ruby and PHP print after an error's message.
+	stackLine = regexp.MustCompile(`^(\s+(at |from |\.\.\. \d+ more|thrown in |\w+: )|#\d+ |Stack trace:|Node\.js v|}?\s*$)`)
+)
+
+// lastLines returns the last lines of a command's output that fit into a summary, without a stack trace. Output that
+// is one document stays whole.
+func lastLines(output string) string {
+	if strings.HasPrefix(output, "<") || json.Valid([]byte(output)) {
+		return output
+	}
+
+	lines := slices.DeleteFunc(strings.Split(output, "\n"), stackLine.MatchString)
+	isGoPanic := func(line string) bool { return strings.HasPrefix(line, "panic: ") }
+	if index := slices.IndexFunc(lines, isGoPanic); index >= 0 {
+		return lines[index]
+	}
+	if len(lines) == 0 {
+		return output
+	}
+
+	first := len(lines) - 1
+	if strings.HasPrefix(lines[first], "{") || strings.Contains(output, pythonTraceback) {
+		return lines[first]
+	}
+	for ; first > 0; first-- {
+		longer := strings.Join(lines[first-1:], " ")
+		if len(strings.Fields(longer)) > summaryWords || utf8.RuneCountInString(longer) > summaryRunes {
+			break
+		}
+	}
+	return strings.Join(lines[first:], "\n")
+}
+
+const pythonTraceback = "Traceback (most recent call last):"
+
 // messageOf returns the part of a response that names the error, or all of it if its format has no such part.
 func messageOf(response string) string {
 	switch {
@@ -49,7 +102,7 @@ func messageOf(response string) string {
 		return titleOf(response)
 	case strings.HasPrefix(response, "{"), strings.HasPrefix(response, "["):
 		return jsonMessageOf(response)
-	case strings.Contains(response, "Traceback (most recent call last):"): // Python names the exception last
+	case strings.Contains(response, pythonTraceback): // Python names the exception last
 		return response[strings.LastIndexByte(response, '\n')+1:]
 	}
 	return response
@@ -110,7 +163,7 @@ var mailAddress = regexp.MustCompile(`[\pL\pN._+-]+@[\pL\pN.-]+`)
 
 // responseFingerprint returns the fingerprint of an error that has a response. A mail address counts as an id.
 func responseFingerprint(status int, text string) string {
-	return retry.Fingerprint(status, mailAddress.ReplaceAllString(Summary(text), "0"))
+	return retry.Fingerprint(status, mailAddress.ReplaceAllString(groupedLine(text), "0"))
 }
 
 // wildcard stands for the text in which the members of a group differ.
@@ -130,7 +183,7 @@ func (l *Label) Add(text string) { l.addLine(Summary(text)) }
 func (l *Label) AddSimilar(text string, status int, fingerprint string) {
 	line := Summary(text)
 	fingerprintIgnoresResponse := fingerprint != responseFingerprint(status, text)
-	if fingerprintIgnoresResponse {
+	if fingerprintIgnoresResponse || line != groupedLine(text) {
 		line = Summary(retry.FirstLine(text) + "\n" + wildcard)
 	}
 	l.addLine(retry.Pattern(status, mailAddress.ReplaceAllString(line, wildcard)))

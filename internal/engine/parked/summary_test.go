@@ -89,3 +89,19 @@ func TestResponsesTellFailuresApart(t *testing.T) {
 
 	require.Equal(t, bare, f.failWith(e, Failure{Status: 500, Error: "answered 500\na handler's own second line"}))
 }
+
+func TestSummaryOfACommandHasItsEnd(t *testing.T) {
+	progress := strings.Repeat("[info] copying the next of the many files that this job has to copy before it can report any result\n", 5)
+	cases := []struct{ name, output, want string }{
+		{name: "a short output", output: "copying\nno space left\n", want: "copying no space left"},
+		{name: "progress, then the error", output: progress + "cp: no space left\n", want: "cp: no space left"},
+		{name: "Node", output: progress + "Error: no space left\n    at copy (job.js:1:7) {\n  code: 'ENOSPC'\n}\n\nNode.js v26.0.0\n", want: "Error: no space left"},
+		{name: "Go", output: progress + "panic: no space left\n\ngoroutine 1 [running]:\nmain.main()\n\t/job.go:4 +0x25\n", want: "panic: no space left"},
+		{name: "lines of JSON", output: `{"msg": "copying"}` + "\n" + `{"msg": "no space left"}`, want: "no space left"},
+	}
+
+	for _, c := range cases {
+		t.Run(c.name, func(t *testing.T) { require.Equal(t, "exit status 1: "+c.want, Summary("exit status 1\n"+c.output)) })
+	}
+	require.NotContains(t, Summary("answered 500\n"+progress+"the end"), "the end", "a response has its message first")
+}
