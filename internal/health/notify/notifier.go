@@ -59,6 +59,7 @@ func Run(ctx context.Context, n *node.Engine, recipient *Recipient, opts Options
 	}
 	defer sender.sendLastAlarm(ctx)
 	n.AddCheck(func(context.Context) []node.Reason { return sender.lastFailure.Load().reasons(recipient.Name) })
+	n.SetRecipientTest(sender.sendTest)
 
 	for {
 		check, ok := n.Watch().Next(ctx)
@@ -94,11 +95,12 @@ func (n *notifier) handleCheck(ctx context.Context, check health.Check) {
 	if due.Kind == "" {
 		// Nothing is due, so a message that failed earlier is obsolete.
 		if last := n.lastFailure.Load(); last != nil {
-			n.lastFailure.Store(&sendFailure{at: last.at, err: last.err, willRetry: false})
+			n.lastFailure.CompareAndSwap(last, &sendFailure{at: last.at, err: last.err, willRetry: false})
 		}
 		return
 	}
-	if check.At.Before(n.retryAt) {
+	hasTestPassed := n.lastFailure.Load() == nil
+	if check.At.Before(n.retryAt) && !hasTestPassed {
 		return
 	}
 
@@ -120,6 +122,19 @@ func (n *notifier) handleCheck(ctx context.Context, check health.Check) {
 		n.retryDelay = min(max(2*n.retryDelay, minRetryDelay), maxRetryDelay)
 		n.retryAt = check.At.Add(n.retryDelay)
 	}
+}
+
+// sendTest sends a test message. Its success ends the report of an earlier failure, and the wait for the next attempt.
+func (n *notifier) sendTest(ctx context.Context) error {
+	if _, err := n.recipient.SendTest(ctx); err != nil {
+		return err
+	}
+
+	// A test has other fields than an alarm, so it proves nothing about an expression.
+	if last := n.lastFailure.Load(); last != nil && !errors.Is(last.err, ErrWhen) && !errors.Is(last.err, ErrBody) {
+		n.lastFailure.CompareAndSwap(last, nil)
+	}
+	return nil
 }
 
 // send makes one attempt. It logs a message that was sent or skipped, and leaves failures to the
@@ -180,7 +195,7 @@ type sendFailure struct {
 //
 // While the notification is being retried, the node counts as degraded. If its problem ends first,
 // the retries stop. The failure is then still shown as a note, because the next alarm would
-// probably fail too.
+// probably fail too. A successful test ends it.
 func (f *sendFailure) reasons(recipient string) []node.Reason {
 	if f == nil || time.Since(f.at) > failureLifetime {
 		return nil
@@ -191,7 +206,7 @@ func (f *sendFailure) reasons(recipient string) []node.Reason {
 		kind = health.NotifyRetrying // This makes the node degraded.
 	}
 
-	advice := "fix the webhook, command or function that receives notifications"
+	advice := "fix the webhook, command or function that receives notifications, and confirm that with `outlog send-test notify`"
 	if errors.Is(f.err, ErrWhen) {
 		advice = "correct notify_when and restart"
 	} else if errors.Is(f.err, ErrBody) {

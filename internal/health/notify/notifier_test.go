@@ -72,6 +72,15 @@ func TestFailedNotificationShows(t *testing.T) {
 		broken.Store(true)
 		require.Empty(t, after(20*time.Second))
 		require.EqualValues(t, 1, sent.Load())
+
+		refuse.Store(true)
+		broken.Store(false)
+		require.NotEmpty(t, after(10*time.Minute), "the all-clear fails")
+		require.Error(t, n.Engine().SendTest(ctx, RecipientKey))
+		require.NotEmpty(t, after(0))
+		refuse.Store(false)
+		require.NoError(t, n.Engine().SendTest(ctx, RecipientKey))
+		require.Empty(t, after(0), "a successful test ends the notice")
 	})
 }
 

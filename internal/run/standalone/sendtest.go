@@ -8,17 +8,22 @@ import (
 	"fmt"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/retry"
 	"outlog/internal/cli"
 	"outlog/internal/deliver"
+	"outlog/internal/health"
 	"outlog/internal/health/notify"
 	runner "outlog/internal/run"
 	"outlog/internal/run/alarms"
 	"outlog/internal/run/installation"
+	"outlog/node"
 )
 
 // sendTestCmd sends a test event to a target, without storing it in the log.
@@ -46,8 +51,7 @@ func (c *sendTestCmd) attempt(ctx context.Context, out cli.Output) (result deliv
 		receiverFlags = []string{c.Target}
 	}
 	if log, found := findGoProgram(ctx, c.request(installation.Check), receiverFlags...); found {
-		token := cmp.Or(strings.Join(c.values["token"], ""), os.Getenv("OUTLOG_TOKEN"))
-		return cli.SendThroughProgram(ctx, log, c.Target, token)
+		return cli.SendThroughProgram(ctx, log, c.Target, c.token())
 	}
 	c.noteUntestedProgram(ctx, out)
 
@@ -56,6 +60,28 @@ func (c *sendTestCmd) attempt(ctx context.Context, out cli.Output) (result deliv
 		return result, err
 	}
 	return c.send(ctx, out, config)
+}
+
+func (c *sendTestCmd) token() string {
+	return cmp.Or(strings.Join(c.values["token"], ""), os.Getenv("OUTLOG_TOKEN"))
+}
+
+// retestInService lets a service whose last notification has failed send a test too. Only that shows that its own
+// settings and environment work again.
+func (c *sendTestCmd) retestInService(ctx context.Context, out cli.Output, config *runner.Config) {
+	owner, _ := serviceclient.Owner(node.DatabasePath(config.Dir)) // Without an owner, there are no reasons.
+	token := cmp.Or(c.token(), config.Token)
+	isOfNotify := func(reason node.Reason) bool { return reason.Symptom == health.SymptomNotifyFails }
+	if !slices.ContainsFunc(serviceclient.HealthReasons(ctx, owner, token), isOfNotify) {
+		return
+	}
+
+	failure, err := serviceclient.PeerOf(*owner, token).SendTest(ctx, notify.RecipientKey)
+	if err := cmp.Or(failure, err); err != nil {
+		fmt.Fprintln(out.Err, "warning: the running service still cannot send a notification:", human.Printable(retry.FirstLine(err.Error())))
+		return
+	}
+	fmt.Fprintln(out.Err, "The running service has sent a test too, because its last notification had failed.")
 }
 
 // loadSettings returns the settings. It tolerates missing secrets, except those of the tested
@@ -93,7 +119,10 @@ func (c *sendTestCmd) send(ctx context.Context, out cli.Output, config *runner.C
 		return result, fmt.Errorf("the service was started with --%s, "+
 			"whose value is not recorded because it may hold a secret; give this command the same --%[1]s", c.Target)
 	case isSetting && c.Target == notify.RecipientKey:
-		return sendTestNotification(ctx, out, config)
+		if result, err = sendTestNotification(ctx, out, config); err == nil && result.OK() {
+			c.retestInService(ctx, out, config)
+		}
+		return result, err
 	case isSetting:
 		return sendTestHeartbeat(ctx, config)
 	case err != nil:
