@@ -117,6 +117,26 @@ func (g resetGuard) foresee(ctx context.Context, q store.Querier) (willAccept bo
 	return willAccept, replayAfter, nil
 }
 
+// CheckReset returns the error with which the consumer would refuse a reset now, or nil. It changes nothing.
+func (e Engine) CheckReset(ctx context.Context, request ResetRequest) error {
+	if request.To == resetToNow {
+		return nil
+	}
+
+	c := e.consumer
+	stored, _, err := consumerstate.Read(ctx, c.reader, c.opts.Name)
+	if err != nil {
+		return err
+	}
+	reached := stored.Cursor
+	if c.opts.Clear != nil { // The reset then also undoes the events that were finished out of order.
+		reached = max(reached, stored.AheadThrough)
+	}
+
+	_, err = resetGuard{name: c.opts.Name, opts: c.opts, routes: c.routes}.checkPending(ctx, c.reader, request, reached)
+	return err
+}
+
 // checkPending returns the cursor that a request asks for. It fails if the request would be refused.
 func (g resetGuard) checkPending(ctx context.Context, q store.Querier, request ResetRequest, cursor int64) (int64, error) {
 	newCursor, err := parseCursor(ctx, q, request.To)

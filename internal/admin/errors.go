@@ -26,6 +26,11 @@ var (
 	// ErrAttemptRunning is returned for a correction that came too late for the present attempt.
 	ErrAttemptRunning = errors.New("an attempt is running, so the payload was not corrected; try again when it has ended")
 
+	// ErrArrivesLate is returned for a retry that would send an event late, although its preview has not said so. The
+	// caller should show a new preview.
+	ErrArrivesLate = errors.New("nothing was sent, because a newer event of the same aggregate has been handled meanwhile; " +
+		"confirm again to send the older one late")
+
 	// ErrResend is returned if a consumer cannot get an event twice. The text says why, and what the
 	// caller can do instead.
 	ErrResend = errors.New("events cannot be sent again")

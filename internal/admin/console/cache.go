@@ -60,3 +60,17 @@ func (c *expiringCache[T]) get(key string) (value T, ok bool) {
 	}
 	return value, false
 }
+
+// take is like get, but removes the value.
+func (c *expiringCache[T]) take(key string) (value T, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	index := slices.IndexFunc(c.entries, func(e cacheEntry[T]) bool { return e.key == key && time.Now().Before(e.expiresAt) })
+	if index < 0 {
+		return value, false
+	}
+	value = c.entries[index].value
+	c.entries = slices.Delete(c.entries, index, index+1)
+	return value, true
+}

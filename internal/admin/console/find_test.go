@@ -1,9 +1,15 @@
 package console
 
 import (
+	"cmp"
+	"fmt"
+	"html"
 	"net/http"
 	"net/url"
+	"regexp"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -78,4 +84,37 @@ func TestFind(t *testing.T) {
 func TestInlineCode(t *testing.T) {
 	require.EqualValues(t, "run <code>outlog &lt;x&gt;</code>, and keep a single ` too",
 		renderInlineCode("run `outlog <x>`, and keep a single ` too"))
+}
+
+func TestFindDelayedEvents(t *testing.T) {
+	n, pages, _, _ := startShop(t)
+	const reminders = 260 // more than one read, and than one page
+	var first string
+	require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
+		for i := range reminders {
+			appended, err := n.Append(t.Context(), tx, outbox.Event{AggregateType: "trial", AggregateID: fmt.Sprint("t", i),
+				Type: "TrialEnds", Data: fmt.Sprintf("user%d@example.com", i), NotBefore: time.Now().Add(time.Hour)})
+			if err != nil {
+				return err
+			}
+			first = cmp.Or(first, appended[0].ID)
+		}
+		_, err := n.Append(t.Context(), tx, outbox.Event{AggregateType: "trial", AggregateID: "t1", Type: "Paid", Data: 1, Supersedes: true})
+		return err
+	}))
+
+	_, pending := get(t, pages, "/status/find?q=USER0@")
+	require.Regexp(t, "(?s)"+first+".*>delayed<", pending)
+	_, cancelled := get(t, pages, "/status/find?q=user1@")
+	require.Contains(t, cancelled, ">cancelled<")
+	_, outsideThePeriod := get(t, pages, "/status/find?type=Trial*&until=1h")
+	require.Contains(t, outsideThePeriod, "Nothing found")
+
+	var listed int
+	for query := "type=Trial*"; query != ""; {
+		_, page := get(t, pages, "/status/find?"+query)
+		listed += strings.Count(page, ">TrialEnds<")
+		query = html.UnescapeString(regexp.MustCompile(`before=[^"]*`).FindString(page))
+	}
+	require.Equal(t, reminders, listed)
 }

@@ -3,6 +3,7 @@ package console
 import (
 	"context"
 	"slices"
+	"time"
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/web"
@@ -41,6 +42,19 @@ func (c scheduleCard) Took() string {
 		return ""
 	}
 	return human.Duration(c.Result.Duration)
+}
+
+// NextRunState says why the next run has no time, or returns "".
+func (c scheduleCard) NextRunState(now time.Time) string {
+	switch {
+	case c.Target != nil && c.Target.Paused:
+		return "when resumed"
+	case c.IsRequested:
+		return "requested"
+	case c.Next.Before(now):
+		return "due, waiting"
+	}
+	return ""
 }
 
 // checkSchedule accepts a schedule.
