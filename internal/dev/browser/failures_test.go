@@ -92,3 +92,34 @@ func TestSearchForANumber(t *testing.T) {
 	awaitText(t, tab, "order/13")
 	checkLayout(t, tab, "find-number")
 }
+
+func TestBackAfterAnAction(t *testing.T) {
+	tab := openTab(t, startBrowser(t), 390, true)
+	session := &operatorSession{newShop(t, ops.Options{}), tab, mouse}
+	session.open(t, "/event/"+session.append("1", "bad")[0])
+	session.pressAndConfirm(t, button("Give up…"), "Give up", "reason", "sold out")
+
+	resultOf(t, tab, chromedp.Evaluate[bool](`setTimeout(() => history.back()) > 0`))
+
+	awaitText(t, tab, "Nothing to do")
+	checkLayout(t, tab, "back-after-action")
+}
+
+func TestPausedScheduleFitsAPhone(t *testing.T) {
+	tab := openTab(t, startBrowser(t), 390, true)
+	s := newServiceWith(t, tab, `schedules:
+  nightly_report_for_the_accounting_department:
+    cron: '@every 1s'
+    command: 'seq 1 60; echo "the report cannot be written to the shared folder of the accounting department"; exit 3'
+`)
+	s.open(t, "")
+	awaitText(t, tab, "exit status 3")
+	checkLayout(t, tab, "schedule-failed-phone")
+
+	s.open(t, "/target/nightly_report_for_the_accounting_department")
+	s.pressAndConfirm(t, button("Pause…"), "Pause")
+	s.open(t, "")
+
+	awaitText(t, tab, "when resumed")
+	checkLayout(t, tab, "schedule-paused-phone")
+}
