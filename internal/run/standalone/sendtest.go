@@ -70,7 +70,7 @@ func (c *sendTestCmd) token() string {
 // settings and environment work again.
 func (c *sendTestCmd) retestInService(ctx context.Context, out cli.Output, config *runner.Config) {
 	owner, _ := serviceclient.Owner(node.DatabasePath(config.Dir)) // Without an owner, there are no reasons.
-	token := c.token()
+	token := cmp.Or(c.token(), config.Access.Token)
 	isOfNotify := func(reason node.Reason) bool { return reason.Symptom == health.SymptomNotifyFails }
 	if !slices.ContainsFunc(serviceclient.HealthReasons(ctx, owner, token), isOfNotify) {
 		return
