@@ -136,7 +136,7 @@ func TestAttemptsThatKeepFailingExcuseNoStall(t *testing.T) {
 		within     time.Duration
 	}{
 		{name: "timeouts", jobs: 40, failsAfter: time.Hour, within: 50 * time.Second},
-		{name: "slow errors", jobs: 40, failsAfter: 7 * time.Second, err: errPlain, within: 45 * time.Second},
+		{name: "slow errors", jobs: 40, failsAfter: 7300 * time.Millisecond, err: errPlain, within: 45 * time.Second},
 		{name: "a slow outage of one event", jobs: 1, failsAfter: 9 * time.Second, err: errRefused, within: 50 * time.Second},
 	}) {
 		t.Run(c.name, func(t *testing.T) {
@@ -146,7 +146,10 @@ func TestAttemptsThatKeepFailingExcuseNoStall(t *testing.T) {
 				})
 
 				n.add("doc-", c.jobs)
-				require.True(t, n.stallsWithin(c.within))
+				time.Sleep(c.within)
+				for range 6 {
+					require.True(t, n.stallsWithin(5*time.Second))
+				}
 			})
 		})
 	}

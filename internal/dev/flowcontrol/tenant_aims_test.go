@@ -141,7 +141,8 @@ func deathsInSharedOutage(t *testing.T, perTenant int, ids []string) (dead int, 
 	f := newLogFixture(t)
 	var isBack atomic.Bool
 	var failed atomic.Int64
-	opts := consumer.Options{TenantConcurrency: perTenant, MaxAttempts: 4}
+	// An event has used its attempts before the next one comes, so the jitter of its backoff decides nothing.
+	opts := consumer.Options{TenantConcurrency: perTenant, MaxAttempts: 4, BackoffMin: 10 * time.Millisecond}
 	_, stop := f.handle(opts, func(context.Context, string) error {
 		if isBack.Load() {
 			return nil
