@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 
 	"outlog/internal/base/datadir"
 	"outlog/internal/base/retry"
@@ -64,11 +67,65 @@ func (m *leaseMoves) findAll(ctx context.Context) error {
 		return nil // The release meets the same error, and says what it means.
 	}
 
+	if !m.set.hasApplied {
+		if err := m.undoInterrupted(ctx, heirs); err != nil {
+			return fmt.Errorf("find the leases of an interrupted move: %w", err)
+		}
+	}
+
 	for _, giver := range heirs.Givers() {
 		if err := m.find(ctx, heirs, giver); err != nil {
 			return fmt.Errorf("find the leases of %s: %w", giver, err)
 		}
 	}
+	return nil
+}
+
+// undoInterrupted gives back the leases of a move whose release an earlier process has not stored. Their heir may be
+// unknown to the log, so this reads all lease files.
+func (m *leaseMoves) undoInterrupted(ctx context.Context, heirs deploy.Heirs) error {
+	entries, _ := os.ReadDir(m.set.dir) // Without the directory, there are no leases.
+	for _, entry := range entries {
+		path := filepath.Join(m.set.dir, entry.Name())
+		if !strings.HasPrefix(path, datadir.Leases.In(m.set.dir)) {
+			continue
+		}
+
+		leases, _ := targetfile.ReadLeases(path, nil /* visit */) // Its target reports a file that cannot be read.
+		for _, lease := range leases {
+			if err := m.undoIfInterrupted(ctx, heirs, lease); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (m *leaseMoves) undoIfInterrupted(ctx context.Context, heirs deploy.Heirs, lease targetfile.Lease) error {
+	move := lease.Move
+	if move == nil {
+		return nil
+	}
+	event, err := outbox.GetFrom(ctx, m.set.reader, lease.EventID)
+	if errors.Is(err, outbox.ErrNotFound) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if heirs.HadRoute(move.To, event.Type, event.AggregateType) || !heirs.HadRoute(move.From, event.Type, event.AggregateType) {
+		return nil
+	}
+
+	heir, err := m.queueOf(move.To)
+	if err != nil {
+		return err
+	}
+	giver, err := m.queueOf(move.From)
+	if err != nil {
+		return err
+	}
+	pull.Move(heir, giver, []string{lease.EventID})
 	return nil
 }
 

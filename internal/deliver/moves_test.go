@@ -80,6 +80,20 @@ func TestLeasedJobMovesWithItsRoute(t *testing.T) {
 		require.EqualValues(t, 1, testkit.Receive(t, received).Position)
 		require.EqualValues(t, 2, testkit.Receive(t, received).Position)
 	})
+	t.Run("a start takes it back if a kill has prevented the release", func(t *testing.T) {
+		f, body := leaseFirst(t)
+		giver := f.runner("reports").leases()
+		heir, err := openLeases(f.newEnv("books"))
+		require.NoError(t, err)
+		pull.Move(giver, heir, pull.OpenEvents(giver))
+		heir.Close()
+
+		f.hasApplied = false
+		f.apply(workers("reports", "OrderPlaced", "Other"))
+
+		requireAccepted(t, f, "/pull/reports/ack", body)
+		require.EqualValues(t, 2, f.next(t, leasedEvent{}).Position)
+	})
 	t.Run("a lease that has not moved counts only at its own target", func(t *testing.T) {
 		f, body := leaseFirst(t, workers("audit", orders...))
 

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"outlog/internal/deliver/kind"
+	"outlog/internal/deliver/targetfile"
 	"outlog/internal/engine/dispatch"
 )
 
@@ -49,7 +50,7 @@ func Move(from, to kind.Puller, eventIDs []string) {
 			giver.finishLease(l, resultMoved)
 		}
 		if !heir.leaseFile.open[record.Receipt].IsOpen() { // A kill may have interrupted an earlier move.
-			record.IsMoved = true
+			record.Move = &targetfile.Move{From: giver.env.Name, To: heir.env.Name}
 			heir.leaseFile.write(record)
 			heir.restore(record)
 		}
@@ -99,7 +100,7 @@ func applyToMoved(pullers func() []kind.Puller, receipts []string, action receip
 		q.mu.Lock()
 		receipts = slices.DeleteFunc(receipts, func(receipt string) bool {
 			record := q.leaseFile.open[receipt]
-			mayBeMoved := record.IsMoved || !record.IsOpen() // An ended one can only be a repeat.
+			mayBeMoved := record.Move != nil || !record.IsOpen() // An ended one can only be a repeat.
 			return mayBeMoved && action(q, receipt)
 		})
 		q.unlock()

@@ -42,6 +42,7 @@ type lease struct {
 	renewedAt time.Time // and has last renewed it after this one
 
 	answer        string // "ack" or "nack" once the worker has sent one
+	answeredAt    time.Time
 	stepsAtAnswer int64
 	isAccepted    bool // outlog has responded to its ack with 200.
 }
@@ -58,6 +59,11 @@ func (j *job) hasAck() bool {
 // mayBeOver reports whether outlog may regard the lease as ended.
 func (l *lease) mayBeOver() bool {
 	return l.answer != "" || time.Since(l.renewedAt) >= workerLease || l.askedAt.Before(l.job.revokedBefore)
+}
+
+func (l *lease) String() string {
+	return fmt.Sprintf("(from %s after %s, %q at %s, accepted: %t)",
+		l.target, l.askedAt.Format(time.StampMilli), l.answer, l.answeredAt.Format(time.StampMilli), l.isAccepted)
 }
 
 func (l *lease) steps() int64 {
@@ -148,6 +154,7 @@ func (p *workerProxy) noteRequest(action string, receipts []string) {
 		}
 
 		l.answer = action
+		l.answeredAt = time.Now()
 		l.stepsAtAnswer = l.steps()
 		if action == "ack" && !platform.Exists(l.trace+".done") {
 			p.faultf("%s is acknowledged, but has not finished", l.job.id)
@@ -226,7 +233,7 @@ func (p *workerProxy) checkEnd() []string {
 	for _, j := range p.jobs {
 		for i, l := range j.leases {
 			if l.isAccepted && i < len(j.leases)-1 {
-				p.faultf("%s has run again after its result was accepted", j.id)
+				p.faultf("%s has run again after its result was accepted: %v", j.id, j.leases)
 			}
 			if l.answer != "" && l.steps() > l.stepsAtAnswer {
 				p.faultf("an attempt of %s has continued after its %s", j.id, l.answer)

@@ -55,6 +55,12 @@ func (h Heirs) Of(giver, eventType, aggregateType string) string {
 	return ""
 }
 
+// HadRoute reports whether a consumer has the route of an event in the stored release.
+func (h Heirs) HadRoute(name, eventType, aggregateType string) bool {
+	a := h.change.find(name)
+	return a != nil && eventKind{eventType, aggregateType}.matchesAny(a.openRoutes())
+}
+
 // IsSettled reports whether the tables show the release with which the consumers run. They do not before the start is
 // stored, and while a release has steps left.
 func (r *Releases) IsSettled(ctx context.Context) (bool, error) {
