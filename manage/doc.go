@@ -1,5 +1,5 @@
 // Package manage lets a program operate its own node, without the outlog command. It lists, retries and
-// discards failed events, pauses and resets consumers, and sends alarms.
+// discards failed events, cancels jobs, pauses and resets consumers, and sends alarms.
 //
 //	for failure, err := range manage.Failures(ctx, n, manage.Filter{Consumer: "mail"}) {
 //		if err != nil {

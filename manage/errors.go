@@ -19,6 +19,8 @@ func inLibraryTerms(err error) error {
 		return consumer.ErrUnknown
 	case errors.Is(err, admin.ErrNotFound):
 		return ErrNotFailed
+	case errors.As(err, new(*admin.CannotCancelError)):
+		return fmt.Errorf("%w: %v", consumer.ErrInvalidOption, err)
 	case errors.Is(err, admin.ErrNoReason):
 		return fmt.Errorf("%w: %v", consumer.ErrInvalidOption, admin.ErrNoReason)
 	}

@@ -22,7 +22,7 @@ Try "outlog demo" (a crash test) or "outlog serve" (an example order service).`,
 	mainCommands: []string{
 		"init", "check", "run", "reload", "send-test",
 		"status", "targets", "deliveries", "explain", "doctor",
-		"retry", "discard", "resend", "pause", "resume",
+		"retry", "discard", "cancel", "resend", "pause", "resume",
 	},
 }
 
@@ -31,7 +31,7 @@ var carriedOverview = overview{
 The commands call a consumer a target.`,
 	mainCommands: []string{
 		"status", "targets", "deliveries", "explain", "doctor", "history",
-		"retry", "discard", "resend", "pause", "resume",
+		"retry", "discard", "cancel", "resend", "pause", "resume",
 		"check", "backup", "restore", "prune", "verify",
 	},
 }

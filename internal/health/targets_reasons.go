@@ -174,18 +174,10 @@ func (c *ConsumerFacts) backlogSuffix() string {
 		}
 	}
 
-	add(WithoutRunning(c.Pending.Waiting, c.Pending.Running), delivery.Waiting)
+	add(delivery.WithoutRunning(c.Pending.Waiting, c.Pending.Running), delivery.Waiting)
 	add(c.Pending.Running, delivery.Running)
 	add(c.Failing, delivery.Failing)
 	return strings.Join(parts, " and ")
-}
-
-// WithoutRunning returns how many waiting events are not running. A count that has reached its limit stays there.
-func WithoutRunning(waiting, running int64) int64 {
-	if waiting > delivery.CountLimit {
-		return waiting
-	}
-	return waiting - running
 }
 
 // lateReason describes a target whose oldest undelivered event is older than MaxDelay.

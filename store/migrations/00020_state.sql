@@ -16,7 +16,7 @@ CREATE TABLE outlog_discards (
     reacted INTEGER,
     PRIMARY KEY (consumer, event_id)
 ) STRICT, WITHOUT ROWID;
-CREATE INDEX outlog_discards_automatic ON outlog_discards (at) WHERE kind = 'automatic';
+CREATE INDEX outlog_discards_expiring ON outlog_discards (at) WHERE kind <> 'discarded';
 
 INSERT OR REPLACE INTO outlog_discards (consumer, event_id, position, kind, at, reacted)
 SELECT consumer, event_id, position, iif(part_of = -1, 'automatic', 'discarded'), at, reacted FROM outlog_attempts
@@ -32,6 +32,17 @@ CREATE TABLE outlog_corrections (
 
 INSERT OR REPLACE INTO outlog_corrections (position, consumer, payload)
 SELECT position, consumer, payload FROM outlog_attempts WHERE payload IS NOT NULL ORDER BY id;
+
+CREATE TABLE outlog_cancellations (
+    id INTEGER PRIMARY KEY AUTOINCREMENT,
+    consumer TEXT NOT NULL,
+    event_id TEXT NOT NULL,
+    reason TEXT NOT NULL,
+    actor TEXT NOT NULL,
+    via TEXT NOT NULL,
+    UNIQUE (event_id, consumer)
+) STRICT;
+CREATE INDEX outlog_cancellations_consumer ON outlog_cancellations (consumer);
 
 -- 2. Requests for a delivery. Their order among resets and successions followed from the ids of the history.
 

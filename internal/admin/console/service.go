@@ -6,10 +6,12 @@ import (
 	"net/http"
 	"regexp"
 	"strings"
+	"time"
 
 	"outlog/internal/admin"
 	"outlog/internal/engine/delivery"
 	"outlog/internal/engine/dispatch"
+	"outlog/node"
 )
 
 // Target describes a target of `outlog run`. It holds no secret.
@@ -29,10 +31,19 @@ func (t Target) refine(explanation admin.DeliveryExplanation) admin.DeliveryExpl
 }
 
 // refineStatuses updates the status of each delivery according to its target's settings.
-func refineStatuses(ctx context.Context, list []delivery.Delivery) {
+func refineStatuses(ctx context.Context, n *node.Engine, list []delivery.Delivery) {
 	for i, d := range list {
 		list[i].Status = findTarget(ctx, d.Consumer).refine(admin.ExplainDelivery(d, false)).Status
+		list[i].RenewedAt = leaseRenewedAt(n, d.Consumer, d.EventID)
 	}
+}
+
+// leaseRenewedAt returns when a worker last renewed its lease on an event, or the zero time.
+func leaseRenewedAt(n *node.Engine, target, eventID string) time.Time {
+	if c := n.Consumer(target); c != nil {
+		return c.Engine().LeaseRenewedAt(eventID)
+	}
+	return time.Time{}
 }
 
 // Service is what the console needs from `outlog run`, in addition to its node.

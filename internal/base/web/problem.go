@@ -9,9 +9,9 @@ import (
 	"outlog/internal/base/utc"
 )
 
-// problem is an RFC 9457 problem document. Field is an extension: the part of
+// Problem is an RFC 9457 problem document. Field is an extension: the part of
 // the request that was refused.
-type problem struct {
+type Problem struct {
 	Type   string `json:"type"`
 	Title  string `json:"title"`
 	Status int    `json:"status"`
@@ -25,8 +25,17 @@ type problem struct {
 // occurrence, and should say what to do. field is the invalid part of the request, such as
 // "lines[0].qty", and may be empty.
 func WriteProblem(w http.ResponseWriter, status int, title, detail, field string) {
-	title = cmp.Or(title, http.StatusText(status))
-	writeJSONAs(w, status, "application/problem+json", problem{"about:blank", title, status, detail, field})
+	WriteExtendedProblem(w, status, NewProblem(status, title, detail, field))
+}
+
+// NewProblem returns the document that WriteProblem writes.
+func NewProblem(status int, title, detail, field string) Problem {
+	return Problem{"about:blank", cmp.Or(title, http.StatusText(status)), status, detail, field}
+}
+
+// WriteExtendedProblem responds with a struct that embeds a Problem, and has further members.
+func WriteExtendedProblem(w http.ResponseWriter, status int, problem any) {
+	writeJSONAs(w, status, "application/problem+json", problem)
 }
 
 // WriteJSON responds with v as an application/json document, with its times in UTC.
@@ -52,7 +61,7 @@ func writeJSONAs(w http.ResponseWriter, status int, contentType string, v any) {
 
 // ProblemDetail returns the detail of a problem document, or the quoted body if it is not one.
 func ProblemDetail(body []byte) string {
-	var p problem
+	var p Problem
 	if json.Unmarshal(body, &p) == nil && p.Detail != "" {
 		return p.Detail
 	}

@@ -2,6 +2,7 @@ package model
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/node"
+	"outlog/outbox"
 )
 
 // look compares what outlog says with what has happened.
@@ -38,6 +40,9 @@ func (w *world) lookAt(name string, e *fact, isSettled bool) {
 	defer cancel()
 	isAwaited := !isSettled && w.node.WaitApplied(ctx, name, position) == nil
 	outcomes, err := consumer.Outcomes(w.ctx, w.node.Store().Reader(), e.id, position, e.work)
+	if errors.Is(err, outbox.ErrPruned) {
+		return // It is a reminder. If it is still owed, the end reports it as lost.
+	}
 	require.NoError(w.t, err)
 	w.readRecords(w.ctx, w.node.Store().Reader())
 	i := slices.IndexFunc(outcomes, func(o consumer.Outcome) bool { return o.Name == name })

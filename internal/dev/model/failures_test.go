@@ -16,27 +16,26 @@ import (
 // kill restarts the program on its files as they are now. Whatever the old one does while it closes does not count.
 func (w *world) kill() {
 	dir, image := w.nodeOpts.Dir, w.t.TempDir()
+	killedAt := time.Now()
 
 	// The transaction keeps the database from changing during the copy.
 	require.NoError(w.t, w.node.Update(w.ctx, func(tx *store.Tx) error {
 		w.isKilled.Store(true)
-		w.locked(func() {
-			w.note("kill")
-			w.forgetLastResults()
-		})
+		w.say("kill")
 		return os.CopyFS(image, os.DirFS(dir))
 	}))
 	require.NoError(w.t, os.Remove(node.DatabasePath(image)+"-shm"))
 	w.abandon()
+	w.locked(func() { w.forgetLastResults(killedAt) })
 
 	require.NoError(w.t, os.Rename(image, dir))
 	w.mustStart(w.release)
 }
 
 // forgetLastResults follows guarantees.md: a call is repeated if the process ends before its result is stored.
-func (o *oracle) forgetLastResults() {
+func (o *oracle) forgetLastResults(killedAt time.Time) {
 	for _, e := range o.events {
-		if e.calledAt.Equal(time.Now()) {
+		if e.calledAt.Equal(killedAt) {
 			e.mark("killed")
 			e.waitUntil, e.hasFailed, e.awaitsReceiver = time.Time{}, false, false
 			e.mayRepeat = e.mayRepeat || e.doneBy != "" && e.work != "book"
@@ -77,7 +76,8 @@ func (w *world) backUp() {
 
 		for _, e := range w.events {
 			saved := *e
-			saved.trail, saved.isRunning = append(slices.Clone(e.trail), "restored"), false
+			saved.trail = append(slices.Clone(e.trail), "restored")
+			saved.endCall()
 
 			// outlog stores the results of deliveries up to a few seconds later, so they are repeated.
 			hasNoRecord := e.work != "book" && e.work != "pay"

@@ -29,6 +29,7 @@ var tableUsers = map[string][]string{
 	},
 	"outlog_corrections":       {"internal/engine/consumerstate", "internal/engine/parked"},
 	"outlog_delivery_requests": {"internal/engine/consumerstate", "internal/engine/parked", "outbox"},
+	"outlog_cancellations":     {"internal/engine/consumerstate", "internal/engine/parked", "internal/engine/delivery"},
 	"outlog_discards":          {"internal/engine/consumerstate", "internal/engine/deploy", "internal/engine/parked", "internal/engine/delivery"},
 	"outlog_incidents":         {"internal/health"},
 	"outlog_starts":            {"internal/health"},

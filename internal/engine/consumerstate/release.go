@@ -52,6 +52,12 @@ func StoreRoutes(ctx context.Context, tx *store.Tx, name string, types []string,
 	return err
 }
 
+// StoreResendable stores whether all routes of a consumer are Do routes, so that this is known before it runs.
+func StoreResendable(ctx context.Context, tx *store.Tx, name string, isResendable bool) error {
+	_, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET resendable = ?2 WHERE name = ?1`, name, isResendable)
+	return err
+}
+
 // MoveStart makes a consumer that has read no event begin after a position, whatever its Start says.
 func MoveStart(ctx context.Context, tx *store.Tx, name string, position int64) error {
 	const query = `UPDATE outlog_consumers SET position = ?2, start_position = ?2, is_new = 0 WHERE name = ?1`

@@ -49,6 +49,8 @@ type Backlog struct {
 	NextDue time.Time `json:"next_due,omitzero"`
 	// InFlight counts the waiting events that are Running. ReadLag sets it.
 	InFlight int64 `json:"running_events,omitempty"`
+	// InFlightAgain counts the failing events that are Running. ReadLag sets it.
+	InFlightAgain int64 `json:"-"`
 
 	// LongestFailing is the event that has been failing the longest, or nil.
 	LongestFailing *FailedEvent `json:"-"`
@@ -62,6 +64,26 @@ type Backlog struct {
 	// IsInterrupted tells ReadLag that events were in flight when the consumer's process ended. They
 	// are no longer running.
 	IsInterrupted bool `json:"-"`
+}
+
+// JobCounts is how people are shown a backlog. Each event is in one of the counts.
+type JobCounts struct{ Waiting, Running, Failing int64 }
+
+// Jobs returns the counts for people. ReadLag must have been called.
+func (b Backlog) Jobs() JobCounts {
+	return JobCounts{
+		Waiting: WithoutRunning(b.Waiting, b.InFlight),
+		Running: b.InFlight + b.InFlightAgain,
+		Failing: WithoutRunning(b.Failing, b.InFlightAgain),
+	}
+}
+
+// WithoutRunning returns how many of some events are not running. A count that has reached its limit stays there.
+func WithoutRunning(count, running int64) int64 {
+	if count > CountLimit {
+		return count
+	}
+	return count - running
 }
 
 // FailedEvent is a failing or dead event.

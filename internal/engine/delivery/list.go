@@ -55,13 +55,16 @@ type Page struct {
 	Filter
 	Offset, Limit int
 
-	// LeasedIDs has the events that workers hold. With the state Running, the page lists only these, if there are any.
+	// LeasedIDs has the events that workers hold. If there are any, only these count as running.
 	LeasedIDs []string
+
+	// OmitsRunning leaves the running events out of the states Waiting and Failing, as JobCounts does.
+	OmitsRunning bool
 }
 
 // The queries of a Page have these parameters: ?1 is the consumer, ?2 the fingerprint, ?3 the
-// limit, ?4 the offset, ?5 to ?10 the Filter, ?11 whether the consumer is stopped, and ?12 the
-// LeasedIDs. They all return the columns that scanDelivery reads.
+// limit, ?4 the offset, ?5 to ?10 the Filter, ?11 whether the consumer is stopped, ?12 the
+// LeasedIDs, and ?13 OmitsRunning. They all return the columns that scanDelivery reads.
 const (
 	eventColumns = `o.event_id, o.position, o.type, o.aggregate_type, o.aggregate_id, o.aggregate_version, o.created_at`
 
@@ -72,6 +75,11 @@ const (
 	noAttemptColumns = `0, 0, 0, '', NULL`
 
 	limitToPage = ` LIMIT ?3 OFFSET ?4`
+
+	isLeasedSQL = `o.event_id IN (SELECT value FROM json_each(?12))`
+
+	// isOmittedSQL is the condition that OmitsRunning leaves out the parked row k.
+	isOmittedSQL = `(?13 AND NOT ?11 AND iif(?12 = '[]', k.state = 'running', ` + isLeasedSQL + `))`
 )
 
 // selectParked returns a query for a Page's parked events that meet a condition, ordered by sortKey.
@@ -93,6 +101,7 @@ func selectParked(condition, sortKey string) string {
 var selectUnread = `
 	SELECT ` + eventColumns + notParkedColumns + `, 'waiting', ` + noAttemptColumns + `, o.position AS sort_key
 	` + fromConsumerAndLogWhere + isUnreadSQL + ` AND ` + matchesFilterSQL("0") + `
+		AND NOT (?13 AND NOT ?11 AND ` + isLeasedSQL + `)
 	ORDER BY sort_key`
 
 // mergeIntoPage merges sorted queries, and takes only enough rows of each to fill the page.
@@ -107,7 +116,7 @@ func mergeIntoPage(queries ...string) string {
 // selectWaitingPage returns the query for the waiting deliveries, in log order.
 func selectWaitingPage() string {
 	inState := func(state string) string {
-		return selectParked(`k.state = '`+state+`' AND k.failing_since = 0 AND NOT `+parked.AwaitsTimer, `k.position`)
+		return selectParked(`k.state = '`+state+`' AND k.failing_since = 0 AND NOT `+parked.AwaitsTimer+` AND NOT `+isOmittedSQL, `k.position`)
 	}
 	return mergeIntoPage(inState("running"), inState("retrying"), inState("blocked"), inState("delayed"), selectUnread)
 }
@@ -124,10 +133,9 @@ var selectDelayedPage = mergeIntoPage(selectParked(`k.state = 'delayed' AND `+pa
 // runningSinceSQL is when the attempt of the row k began. An event that was parked as running has no started_at.
 const runningSinceSQL = `coalesce(nullif(k.started_at, 0), k.parked_at)`
 
-// selectLeasedPage lists the leased events that have not failed before. An event has no parked row in the first
-// second of its lease.
+// selectLeasedPage lists the leased events. An event has no parked row in the first second of its lease.
 var selectLeasedPage = mergeIntoPage(
-	selectParked(`k.event_id IN (SELECT value FROM json_each(?12)) AND k.failing_since = 0 AND NOT ?11`, `k.position`), `
+	selectParked(`k.event_id IN (SELECT value FROM json_each(?12)) AND k.state <> 'dead' AND NOT ?11`, `k.position`), `
 	SELECT `+eventColumns+notParkedColumns+`, 'running', `+noAttemptColumns+`, o.position AS sort_key
 	FROM json_each(?12)
 	CROSS JOIN outbox o ON o.event_id = value
@@ -138,8 +146,8 @@ var selectLeasedPage = mergeIntoPage(
 // pageQueries has the query for each state. The conditions on k choose an index.
 var pageQueries = map[State]string{
 	Dead:      selectParked(`k.state = 'dead'`, `k.position`) + limitToPage,
-	Failing:   selectParked(`k.failing_since > 0`, `k.failing_since`) + limitToPage,
-	Running:   selectParked(`k.state = 'running' AND delivery_state = 'running'`, runningSinceSQL) + `, k.position` + limitToPage,
+	Failing:   selectParked(`k.failing_since > 0 AND NOT `+isOmittedSQL, `k.failing_since`) + limitToPage,
+	Running:   selectParked(`k.state = 'running' AND NOT ?11`, runningSinceSQL) + `, k.position` + limitToPage,
 	Delayed:   selectDelayedPage,
 	Waiting:   selectWaitingPage(),
 	Delivered: selectLatestDelivered,
@@ -243,7 +251,7 @@ func (p Page) read(ctx context.Context, db *store.Engine) ([]Delivery, error) {
 		return scanDelivery(rows, d, now)
 	}
 	args := append([]any{p.Consumer, p.Fingerprint, p.Limit, p.Offset}, p.Filter.args()...)
-	return store.All(ctx, reader, scan, query, append(args, isStopped, jsonList(p.LeasedIDs))...)
+	return store.All(ctx, reader, scan, query, append(args, isStopped, jsonList(p.LeasedIDs), p.OmitsRunning)...)
 }
 
 // isConsumerStopped reports whether no live process runs a consumer or relay.
@@ -309,8 +317,10 @@ func scanDelivery(rows *sql.Rows, d *Delivery, now time.Time) error {
 
 // ListAcross is like List for several consumers and states, and ignores p.Consumer and p.State. The
 // result is grouped by state, in the given order. It reads up to Offset+Limit deliveries for each
-// combination, because the offset applies to the merged list.
-func (p Page) ListAcross(ctx context.Context, db *store.Engine, consumers []string, states []State) ([]Delivery, error) {
+// combination, because the offset applies to the merged list. leasedIDs has each consumer's Page.LeasedIDs.
+func (p Page) ListAcross(
+	ctx context.Context, db *store.Engine, consumers []string, states []State, leasedIDs map[string][]string,
+) ([]Delivery, error) {
 	end := p.Offset + p.Limit
 	part := p
 	part.Offset = 0
@@ -322,6 +332,7 @@ func (p Page) ListAcross(ctx context.Context, db *store.Engine, consumers []stri
 		for _, consumer := range consumers {
 			part.State = state
 			part.Consumer = consumer
+			part.LeasedIDs = leasedIDs[consumer]
 			deliveries, err := part.List(ctx, db)
 			if err != nil {
 				return nil, err

@@ -52,3 +52,13 @@ func countParkedStates(ctx context.Context, q store.Querier, name string, isStop
 		return total, nil
 	})
 }
+
+// countRunningAgain counts a consumer's failing events whose next attempt is running. Concurrency limits their number.
+func countRunningAgain(ctx context.Context, q store.Querier, name string) (count int64, err error) {
+	const query = `
+		SELECT count(*) FROM outlog_parked INDEXED BY outlog_parked_due
+		WHERE consumer = ? AND state = 'running' AND failing_since > 0`
+
+	err = q.QueryRowContext(ctx, query, name).Scan(&count)
+	return count, err
+}

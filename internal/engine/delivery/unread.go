@@ -266,6 +266,12 @@ func (b *Backlog) ReadLag(
 			return err
 		}
 	}
+	if b.Failing > 0 && !b.IsInterrupted {
+		if b.InFlightAgain, err = countRunningAgain(ctx, q, name); err != nil {
+			return err
+		}
+		b.InFlightAgain = min(b.InFlightAgain, b.Failing) // The two were read at different times.
+	}
 	b.InFlight = states.running
 	b.Waiting = counts.unread + states.waiting + states.running
 	b.Due = b.Waiting + b.Failing

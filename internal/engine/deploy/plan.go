@@ -55,6 +55,8 @@ type Wanted struct {
 	InFlight   []string  // the ids of the events that workers hold
 	ApplyTypes string    // See parked.Queue.Types.
 	DueBy      time.Time // See parked.Queue.DueBy.
+
+	HasOnlyDoRoutes bool
 }
 
 // Policy lets a Go consumer answer rules 5 and 6 in advance.

@@ -73,6 +73,7 @@ func (q Queue) DropUnwanted(ctx context.Context, tx *store.Tx, condition string,
 func (q Queue) Remove(ctx context.Context, tx *store.Tx) (events int64, err error) {
 	const forgetActions = `
 		DELETE FROM outlog_discards WHERE consumer = ?1;
+		DELETE FROM outlog_cancellations WHERE consumer = ?1;
 		DELETE FROM outlog_corrections WHERE consumer = ?1;
 		DELETE FROM outlog_delivery_requests WHERE consumer = ?1`
 	const beforeAllPositions = -1

@@ -14,18 +14,34 @@ import (
 // turning the EXISTS into a join.
 const IsDiscarded = `EXISTS (SELECT 1 FROM outlog_discards WHERE consumer = ?1 AND event_id = o.event_id) > 0`
 
+// IsCancellation is the SQL condition that a row of outlog_discards records a cancelled job.
+const IsCancellation = `kind = 'cancelled'`
+
+// IsCancelled is IsDiscarded for a cancelled job.
+const IsCancelled = `EXISTS (SELECT 1 FROM outlog_discards WHERE consumer = ?1 AND event_id = o.event_id AND ` + IsCancellation + `) > 0`
+
 // discardKind returns the value of outlog_discards.kind.
 func (e HistoryEntry) discardKind() string {
-	if e.IsAutomatic {
+	switch {
+	case e.isCancellation:
+		return "cancelled"
+	case e.IsAutomatic:
 		return "automatic"
 	}
 	return "discarded"
 }
 
+func (e HistoryEntry) discardVerb() Verb {
+	if e.isCancellation {
+		return VerbCancelled
+	}
+	return VerbDiscarded
+}
+
 // Discard gives up events that meet a condition (such as IsDead or AwaitsRetry) for good, and
 // makes the next event of each aggregate due.
 func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, entry HistoryEntry, eventIDs ...string) (int, error) {
-	idsJSON, count, err := q.recordOutcomes(ctx, tx, eventIDs, condition, VerbDiscarded, entry)
+	idsJSON, count, err := q.recordOutcomes(ctx, tx, eventIDs, condition, entry.discardVerb(), entry)
 	if err != nil {
 		return 0, err
 	}
@@ -66,9 +82,10 @@ func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, entr
 // check that the event is unfinished and untried.
 func (q Queue) DiscardUntried(ctx context.Context, tx *store.Tx, entry HistoryEntry, event *outbox.Record) error {
 	const insert = `
-		INSERT OR REPLACE INTO outlog_discards (consumer, event_id, position, kind, at, reacted) VALUES (?, ?, ?, ?, ?, 0)`
+		INSERT INTO outlog_discards (consumer, event_id, position, kind, at, reacted) VALUES (?, ?, ?, ?, ?, 0)
+		ON CONFLICT DO UPDATE SET kind = excluded.kind, at = excluded.at`
 
-	if err := q.RecordOutcome(ctx, tx, event, VerbDiscarded, entry); err != nil {
+	if err := q.RecordOutcome(ctx, tx, event, entry.discardVerb(), entry); err != nil {
 		return err
 	}
 	_, err := tx.ExecContext(ctx, insert, q.Consumer, event.EventID, event.Position, entry.discardKind(), tx.Now().UnixMicro())
@@ -104,8 +121,8 @@ func (q Queue) DiscardedAfter(ctx context.Context, from Scanner, after int64) (m
 	return discarded, err
 }
 
-// selectExpiredDiscards selects up to ?3 automatic discards from before the time ?1 whose events are pruned.
+// selectExpiredDiscards selects up to ?3 automatic discards and cancellations from before the time ?1 whose events are pruned.
 const selectExpiredDiscards = `
-	SELECT consumer, event_id FROM outlog_discards d INDEXED BY outlog_discards_automatic
-	WHERE kind = 'automatic' AND at < ?1 AND NOT EXISTS (SELECT 1 FROM outbox WHERE position = d.position)
+	SELECT consumer, event_id FROM outlog_discards d INDEXED BY outlog_discards_expiring
+	WHERE kind <> 'discarded' AND at < ?1 AND NOT EXISTS (SELECT 1 FROM outbox WHERE position = d.position)
 	LIMIT ?3`

@@ -10,6 +10,7 @@ const (
 	VerbRedriven  Verb = "redriven" // retried as a dead letter
 	VerbResent    Verb = "resent"
 	VerbDiscarded Verb = "discarded"
+	VerbCancelled Verb = "cancelled"
 	VerbSentEarly Verb = "sent_early" // a delayed event
 )
 
