@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -101,7 +102,11 @@ func TestBackAfterAnAction(t *testing.T) {
 
 	resultOf(t, tab, chromedp.Evaluate[bool](`setTimeout(() => history.back()) > 0`))
 
-	awaitText(t, tab, "Nothing to do")
+	// The browser either loads the confirmation page again, or has kept it.
+	require.Eventually(t, func() bool {
+		title, err := chromedp.Run(tab, chromedp.Evaluate[string](`location.pathname.endsWith('/act') ? document.title : ''`))
+		return err == nil && (strings.HasPrefix(title, "Nothing to do") || strings.HasPrefix(title, "Give up 1 event?"))
+	}, stepTimeout, 50*time.Millisecond)
 	checkLayout(t, tab, "back-after-action")
 }
 
