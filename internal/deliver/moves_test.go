@@ -4,10 +4,13 @@ import (
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/admin"
 	"outlog/internal/deliver/pull"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
@@ -50,6 +53,20 @@ func TestLeasedJobMovesWithItsRoute(t *testing.T) {
 		requireAccepted(t, f, "/pull/reports/extend", body)
 		requireAccepted(t, f, "/pull/reports/ack?max=1&wait=0s", body)
 		require.EqualValues(t, 2, poll(t, f, "/pull/books?wait=2m")[0].Position)
+	})
+	t.Run("its cancellation moves too, and waits for the worker", func(t *testing.T) {
+		f, body := leaseFirst(t)
+		require.Equal(t, admin.CancelUndecided, f.cancel("reports", 1, 0))
+		f.apply(workers("reports", "Other"), books)
+
+		require.Empty(t, poll(t, f, "/pull/books?wait=300ms"))
+		require.Eventually(t, func() bool {
+			_, text := f.post(t, "/pull/reports/extend", body)
+			return strings.Contains(text, "cancelled")
+		}, testkit.Limit, time.Millisecond)
+		requireAccepted(t, f, "/pull/reports/nack", body)
+		require.EqualValues(t, 2, poll(t, f, "/pull/books?wait=2m")[0].Position)
+		f.awaitQuery("books", `SELECT consumer FROM outlog_discards`)
 	})
 	t.Run("a rollback takes it back from a target that is gone", func(t *testing.T) {
 		f, body := leaseFirst(t)

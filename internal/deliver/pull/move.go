@@ -12,7 +12,7 @@ import (
 // This file moves leases to another target's queue. Their workers keep using the route of the first one. The pullers
 // must come from Pull.Open.
 
-var resultMoved = dispatch.Result{Verdict: dispatch.Requeued, Status: "its lease has moved to another target"}
+var resultMoved = dispatch.Result{Verdict: dispatch.Requeued, Status: "its lease has moved to another target", KeepsLease: true}
 
 // OpenEvents returns the events for which a worker may still answer, or has an answer that is not recorded.
 func OpenEvents(puller kind.Puller) (eventIDs []string) {

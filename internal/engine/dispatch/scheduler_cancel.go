@@ -89,7 +89,7 @@ func (s *scheduler) recordCancelledAttempts(req *request, result Result, eventCo
 func (s *scheduler) knowsMoreOf(request *parked.Cancellation) bool {
 	queue := s.queues.byAggregate[request.Aggregate()]
 	hasSucceeded := slices.ContainsFunc(s.pending.changes.completed, func(c completion) bool { return c.eventID == request.EventID })
-	isWithWorker := s.hasWorkers() && s.cancelled.leftToWorkers[request.EventID]
+	isWithWorker := s.settings.Leased != nil && s.cancelled.leftToWorkers[request.EventID]
 
 	return queue.has(request.EventID) || s.pending.isTouched[queue] || hasSucceeded || isWithWorker || s.inFlight.preResetRequests > 0
 }
