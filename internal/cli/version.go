@@ -59,7 +59,7 @@ func ReadVersions() versions {
 
 // release is the version of this source. Raise it with the first change after a release, and
 // list its steps in CHANGELOG.md.
-const release = "v0.15.0"
+const release = "v0.16.0"
 
 // applyBuildInfo sets the version and the revision from Go's build information. outlog may be
 // the main module or a dependency. If it was replaced by a directory, it has no version.
