@@ -12,6 +12,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -30,7 +31,12 @@ type job struct {
 	next     *job
 	leases   []*lease
 
+	isInvoice bool
+
 	revokedBefore time.Time // An operator may have ended the leases that began before.
+
+	isCancelled bool // An operator may have cancelled it.
+	maxLeases   int  // It is 0 until `outlog cancel` has called the job given up.
 }
 
 // lease is what the proxy knows about one attempt.
@@ -46,6 +52,9 @@ type lease struct {
 	stepsAtAnswer int64
 	isAccepted    bool // outlog has responded to its ack with 200.
 }
+
+// mayBeFinished reports whether the job is acknowledged or cancelled.
+func (j *job) mayBeFinished() bool { return j.isCancelled || j.hasAck() }
 
 func (j *job) hasAck() bool {
 	for _, l := range j.leases {
@@ -198,7 +207,7 @@ func (p *workerProxy) noteLeases(target string, text []byte, askedAt time.Time) 
 
 // checkMayBegin checks the order of a job's aggregate, and that none of its attempts may still be running.
 func (p *workerProxy) checkMayBegin(j *job) {
-	if j.previous != nil && !j.previous.hasAck() {
+	if j.previous != nil && !j.previous.mayBeFinished() {
 		p.faultf("%s has overtaken an earlier job", j.id)
 	}
 	if j.next != nil && len(j.next.leases) > 0 {
@@ -231,6 +240,10 @@ func (p *workerProxy) checkEnd() []string {
 	defer p.mu.Unlock()
 
 	for _, j := range p.jobs {
+		isAccepted := slices.ContainsFunc(j.leases, func(l *lease) bool { return l.isAccepted })
+		if j.maxLeases > 0 && (len(j.leases) > j.maxLeases || isAccepted) {
+			p.faultf("%s is given up, but has run again or was accepted: %v", j.id, j.leases)
+		}
 		for i, l := range j.leases {
 			if l.isAccepted && i < len(j.leases)-1 {
 				p.faultf("%s has run again after its result was accepted: %v", j.id, j.leases)

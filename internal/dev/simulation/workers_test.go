@@ -4,6 +4,7 @@ package simulation
 
 import (
 	"database/sql"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -24,7 +25,7 @@ import (
 
 // TestWorkerLives runs the real clients against the real service, while both are stopped and killed, and a route moves
 // back and forth. workerProxy checks that each aggregate's jobs run in order, that their attempts overlap only after an
-// expired or revoked lease, and that no job runs again whose result was accepted.
+// expired or revoked lease, and that no job runs again whose result was accepted or that was given up.
 func TestWorkerLives(t *testing.T) {
 	t.Parallel()
 	testkit.NeedsPrograms(t, "python3")
@@ -57,7 +58,7 @@ func TestWorkerLives(t *testing.T) {
 	}
 }
 
-// workerSteps has what can happen in a life. A step that ends a job without an ack must tell job.hasAck.
+// workerSteps has what can happen in a life. A step that ends a job without an ack must tell job.mayBeFinished.
 var workerSteps = []struct {
 	name string
 	run  func(*workerLife)
@@ -66,6 +67,8 @@ var workerSteps = []struct {
 	{"kill a worker", func(l *workerLife) { l.signalWorker(syscall.SIGKILL) }},
 	{"cut a worker off", (*workerLife).cutWorkerOff},
 	{"end a lease", (*workerLife).revokeLease},
+	{"cancel a job", func(l *workerLife) { l.cancelJob(true /* waits */) }},
+	{"cancel a job without waiting", func(l *workerLife) { l.cancelJob(false /* waits */) }},
 	{"restart outlog", func(l *workerLife) { l.service.stop(); l.startService() }},
 	{"kill outlog", func(l *workerLife) { l.service.kill(); l.startService() }},
 	{"move by a reload", func(l *workerLife) { l.moveRoute(); l.outlog(l.folder, "reload") }},
@@ -156,7 +159,8 @@ func (l *workerLife) addJobs() {
 
 	for range 1 + l.random.IntN(5) {
 		aggregate := l.random.IntN(6)
-		j := &job{previous: l.lastJobs[aggregate]}
+		eventType := types[aggregate%len(types)]
+		j := &job{previous: l.lastJobs[aggregate], isInvoice: eventType == "Invoice"}
 		l.lastJobs[aggregate] = j
 
 		var number int
@@ -167,7 +171,7 @@ func (l *workerLife) addJobs() {
 				j.previous.next = j
 			}
 		})
-		_, err := l.app.Exec(insert, aggregate, types[aggregate%len(types)], strconv.Itoa(number))
+		_, err := l.app.Exec(insert, aggregate, eventType, strconv.Itoa(number))
 		require.NoError(l.t, err)
 	}
 }
@@ -250,14 +254,49 @@ func (l *workerLife) revokeLease() {
 	l.proxy.with(func() { chosen.job.revokedBefore = time.Now() })
 }
 
-// drain waits until each job is acknowledged, and outlog has none left.
+// cancelJob runs `outlog cancel` for a job that is running.
+func (l *workerLife) cancelJob(waits bool) {
+	var chosen *job
+	args := []string{"cancel", "--json"}
+	l.proxy.with(func() {
+		running := slices.DeleteFunc(slices.Collect(maps.Values(l.proxy.leases)), (*lease).mayBeOver)
+		if len(running) == 0 {
+			return
+		}
+
+		chosen = running[0].job
+		chosen.isCancelled = true
+		target := "jobs"
+		if l.hasBooks && chosen.isInvoice {
+			target = "books"
+		}
+		args = append(args, chosen.id, "--target", target)
+	})
+	if chosen == nil {
+		return
+	}
+	if !waits {
+		args = append(args, "--no-wait")
+	}
+
+	output, _ := l.command(l.folder, args...).Output() // The job may have succeeded meanwhile.
+	var result struct{ State string }
+	require.NoError(l.t, json.Unmarshal(output, &result), "%v: %s", args, output)
+	if result.State == "given up" {
+		l.proxy.with(func() { chosen.maxLeases = len(chosen.leases) })
+	}
+}
+
+// drain waits until each job is acknowledged or cancelled, and outlog has none left.
 func (l *workerLife) drain() {
 	l.proxy.with(func() { l.proxy.isCalm = true })
 
-	isDone := func() (allHaveAcks bool) {
+	isDone := func() (areAllFinished bool) {
 		l.startMissingWorkers()
-		l.proxy.with(func() { allHaveAcks = !slices.ContainsFunc(l.proxy.jobs, func(j *job) bool { return !j.hasAck() }) })
-		return allHaveAcks && l.outlog(l.folder, "deliveries", "--json") == ""
+		l.proxy.with(func() {
+			areAllFinished = !slices.ContainsFunc(l.proxy.jobs, func(j *job) bool { return !j.mayBeFinished() })
+		})
+		return areAllFinished && l.outlog(l.folder, "deliveries", "--json") == ""
 	}
 	for deadline := time.Now().Add(testkit.Limit); !isDone(); time.Sleep(200 * time.Millisecond) {
 		if time.Now().After(deadline) {
