@@ -32,7 +32,7 @@ The commands call a consumer a target.`,
 	mainCommands: []string{
 		"status", "targets", "deliveries", "explain", "doctor", "history",
 		"retry", "discard", "cancel", "resend", "pause", "resume",
-		"check", "backup", "restore", "prune", "verify",
+		"check", "backup", "restore", "verify",
 	},
 }
 
