@@ -49,7 +49,7 @@ func requireProblem(t *testing.T, res *http.Response, body string, status int, f
 	t.Helper()
 	require.Equal(t, status, res.StatusCode, body)
 	require.Equal(t, "application/problem+json", res.Header.Get("Content-Type"))
-	var p problem
+	var p Problem
 	require.NoError(t, json.Unmarshal([]byte(body), &p))
 	require.Equal(t, status, p.Status)
 	require.NotEmpty(t, p.Title)
