@@ -19,15 +19,19 @@ import (
 
 const selectCancelled = `SELECT group_concat(position ORDER BY position) FROM outlog_discards WHERE kind = 'cancelled'`
 
-// cancel cancels the event at a position, and waits for the decision for at most patience.
-func (f *setFixture) cancel(name string, position int64, patience time.Duration) admin.CancelState {
+func (f *setFixture) eventIDAt(position int64) string {
 	f.t.Helper()
 	event, err := outbox.AtFrom(f.t.Context(), f.node.Store().Reader(), position)
 	require.NoError(f.t, err)
+	return event.EventID
+}
 
+// cancel cancels the event at a position, and waits for the decision for at most patience.
+func (f *setFixture) cancel(name string, position int64, patience time.Duration) admin.CancelState {
+	f.t.Helper()
 	wait, stopWaiting := context.WithTimeout(f.t.Context(), patience)
 	defer stopWaiting()
-	result, err := admin.Cancel(f.t.Context(), wait, f.node.Store(), name, event.EventID, "")
+	result, err := admin.Cancel(f.t.Context(), wait, f.node.Store(), name, f.eventIDAt(position), "")
 	require.NoError(f.t, err)
 	return result.State
 }

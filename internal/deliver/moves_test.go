@@ -68,6 +68,18 @@ func TestLeasedJobMovesWithItsRoute(t *testing.T) {
 		require.EqualValues(t, 2, poll(t, f, "/pull/books?wait=2m")[0].Position)
 		f.awaitQuery("books", `SELECT consumer FROM outlog_discards`)
 	})
+	t.Run("its cancellation moves although another target has a lease on the event", func(t *testing.T) {
+		f, body := leaseFirst(t, workers("audit", orders...))
+		require.Len(t, poll(t, f, "/pull/audit?wait=2m"), 1)
+		require.Equal(t, admin.CancelUndecided, f.cancel("reports", 1, 0))
+		f.apply(workers("reports", "Other"), books, workers("audit", orders...))
+
+		f.awaitQuery("books", `SELECT consumer FROM outlog_cancellations`)
+		_, err := admin.Cancel(t.Context(), t.Context(), f.node.Store(), "reports", f.eventIDAt(1), "")
+		require.ErrorContains(t, err, "reports does not receive this event")
+		requireAccepted(t, f, "/pull/reports/nack", body)
+		require.EqualValues(t, 2, poll(t, f, "/pull/books?wait=2m")[0].Position)
+	})
 	t.Run("a rollback takes it back from a target that is gone", func(t *testing.T) {
 		f, body := leaseFirst(t)
 		f.apply(workers("reports", "Other"), books)

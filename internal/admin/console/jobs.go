@@ -44,6 +44,7 @@ func (a action) cancel(ctx context.Context, db *store.Engine) (flashMessage, err
 func (a *action) previewRevocation(_ context.Context, db *store.Engine) error {
 	a.Question = "End this worker's lease?"
 	a.Effect = "Do this only if the worker has died. The next worker gets the event, so the job may run twice at the same time."
+	a.Since = a.leaseStart(db)
 
 	if renewedAt := leaseRenewedAt(a.node, a.Consumer, a.EventID); !renewedAt.IsZero() {
 		a.Effect = "The worker last renewed its lease " + human.Duration(max(db.Now().Sub(renewedAt), 0)) + " ago. " + a.Effect
@@ -51,10 +52,18 @@ func (a *action) previewRevocation(_ context.Context, db *store.Engine) error {
 	return nil
 }
 
+// leaseStart tells the event's current lease from earlier ones.
+func (a action) leaseStart(db *store.Engine) string {
+	return admin.LeasedSince(db, a.Consumer, a.EventID).UTC().Format(time.RFC3339Nano)
+}
+
 // revokeLease takes an event away from its worker.
 func (a action) revokeLease(ctx context.Context, db *store.Engine) (flashMessage, error) {
 	if !admin.IsLeasedAt(db, a.Consumer, a.EventID) {
 		return warningMessage("No worker holds the event any more, so nothing changed."), nil
+	}
+	if a.Since != a.leaseStart(db) {
+		return warningMessage("Another worker has got the event meanwhile, so nothing changed."), nil
 	}
 
 	selector := admin.Selector{Consumer: a.Consumer, EventID: a.EventID, States: admin.Retrying}

@@ -105,6 +105,12 @@ func TestEndingALeaseNeedsAConfirmation(t *testing.T) {
 		post(q.pages, hiddenFields(question))
 		synctest.Sleep(5 * time.Second)
 		require.Equal(t, http.StatusConflict, q.request("/extend?lease=1h", job.Receipt).Code)
+
+		// The confirmation was about the first lease.
+		next := q.lease()
+		post(q.pages, hiddenFields(question))
+		synctest.Sleep(5 * time.Second)
+		require.Equal(t, http.StatusOK, q.request("/extend?lease=1h", next.Receipt).Code)
 	})
 }
 

@@ -142,7 +142,7 @@ func (r *restorer) describeOldLog(ctx context.Context, old oldLog) {
 		lastCommon = 0
 	}
 
-	lost := "the record of deliveries, retries and pauses since the backup. " +
+	lost := "the record of deliveries, retries, cancellations and pauses since the backup. " +
 		"Rows that are still in the application's table are imported again."
 	if !old.IsRunLog {
 		lost = "all changes to the program's own tables since the backup."
