@@ -200,6 +200,25 @@ func TestWhichFailuresOfTenantsAreAStall(t *testing.T) {
 	}
 }
 
+func TestJobFromBeforeAnOutageDoesNotHideIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		opts := consumer.Options{TenantConcurrency: 4, HandlerTimeout: time.Minute}
+		n := startJobNode(t, opts, func(ctx context.Context, e consumer.Event[int]) error {
+			if e.AggregateID == "early:0" {
+				return after(ctx, 12*time.Second, nil)
+			}
+			return errRefused
+		})
+
+		n.add("early:", 1)
+		for _, prefix := range []string{"acme:", "globex:", "initech:"} {
+			n.add(prefix, 3)
+		}
+
+		require.True(t, n.stallsWithin(time.Minute))
+	})
+}
+
 func TestHangingTenantWithUnreadBacklogIsNoStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startJobNode(t, withTenants, failingUnlessHealthy(time.Hour, nil))

@@ -19,7 +19,7 @@ import (
 )
 
 // changeBehaviour gives a receiver another behaviour. If that repairs a failure that lingers, the operator
-// runs one command.
+// resumes the target and retries its events.
 func (sim *simulation) changeBehaviour(r *receiver, b behaviour) {
 	r.setBehaviour(b)
 	if b.cause != "" || !r.lingered {
@@ -31,6 +31,7 @@ func (sim *simulation) changeBehaviour(r *receiver, b behaviour) {
 		return strings.Contains(metrics, fmt.Sprintf("outlog_consumer_handling_seconds{consumer=%q} 0\n", r.name))
 	})
 	sim.outlog(sim.folder, "resume", r.name)
+	sim.outlog(sim.folder, "retry", "--target", r.name) // The events that got Retry-After keep their own wait.
 }
 
 // postHealthy posts the only event of a new aggregate, which every target wants, and returns its
@@ -72,7 +73,7 @@ func (sim *simulation) isStalled(r *receiver) bool {
 
 // TestStandstillsAreReported gives each way of failing a target of its own, next to a healthy
 // one. Every tool reports each standstill with its cause, and so does an alarm.
-// After the repair and one command, everything arrives and nothing is reported any more.
+// After the repair, a resume and a retry, everything arrives and nothing is reported any more.
 func TestStandstillsAreReported(t *testing.T) {
 	testkit.OnlyWhole(t) // it waits for 45 s
 	t.Parallel()

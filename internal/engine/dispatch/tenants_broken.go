@@ -11,7 +11,7 @@ import (
 // next start.
 //
 // A call that was running already at a tenant's first failure proves little, because all may have gone down at that
-// moment. Its success counts only until another tenant begins to fail.
+// moment. Its success counts only while one tenant fails alone.
 type tenantFailures struct {
 	byPrefix     map[string]*tenantFailure
 	notOvertaken int
@@ -119,10 +119,12 @@ func (s *tenantFailures) setOvertaken(failure *tenantFailure, isOvertaken bool) 
 // overtake records the success of a request. It returns the prefixes of the tenants for which this is the first success of
 // a request that began after their failure.
 func (s *tenantFailures) overtake(sequence int) (prefixes []string) {
-	for _, failure := range s.newest {
-		s.setOvertaken(failure, true)
+	if s.notOvertaken == 1 {
+		for _, failure := range s.newest {
+			s.setOvertaken(failure, true)
+		}
+		s.tentative = append(s.tentative, s.newest...)
 	}
-	s.tentative = append(s.tentative, s.newest...)
 	s.newest = nil
 
 	for len(s.unproven) > 0 && s.unproven[0].lastSequence < sequence {
