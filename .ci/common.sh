@@ -90,7 +90,7 @@ conda() {
 # python_tools prints the directory of a Python with its linters and the libraries under test.
 python_tools() {
   conda python=3.12.15 ruff=0.16.9 mypy=1.20.0 pytest=9.1.1 shellcheck=0.11.0 django=6.0.3 sqlalchemy=2.1.4 alembic=1.18.4 aiosqlite=0.22.1 greenlet=3.5.6 \
-    flask-sqlalchemy=3.1.1 wrapt=1.17.3
+    flask-sqlalchemy=3.1.1 wrapt=1.17.3 flit-core=3.12.0
 }
 
 # node_client builds a copy of clients/node, and prints its directory. Its node_modules also

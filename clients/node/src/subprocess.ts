@@ -29,7 +29,8 @@ export function runOutlog(args: string[], options: CommandOptions = {}): Promise
 
   return new Promise((resolve, reject) => {
     const child = execFile(packagedBinary() ?? 'outlog', args, execOptions, (error, stdout, stderr) => {
-      if (error) reject(new Error(stderr.trim() || error.message))
+      if (error?.code === 'ENOENT') reject(new Error('the outlog command was not found; put the binary on PATH, or install its package'))
+      else if (error) reject(new Error(stderr.trim() || error.message))
       else resolve(stdout)
     })
     child.stdin?.on('error', () => {}) // The callback reports a command that has ended early.

@@ -102,7 +102,7 @@ func followPython(t *testing.T, release string) {
 	p := newProject(t, release, "guide/03-python.md", "../clients/python/README.md")
 	p.sh(python + " -m venv --system-site-packages venv")
 	const activate = ". venv/bin/activate; "
-	p.sh(activate + p.find(`(?m)^(pip install .*)$`))
+	p.sh(activate + p.find(`(?m)^(pip install \./dist.*)$`))
 	require.Contains(t, p.sh(activate+"outlog version"), "v1.98.7")
 	require.Contains(t, p.sh("cat venv/lib/*/site-packages/outlog-*/METADATA"), "\n\n# outlog for Python\n")
 	p.save("test_orders.py", "def test_order_is_shipped")
@@ -117,7 +117,7 @@ func followNode(t *testing.T, release string) {
 		t.Skip("OUTLOG_TEST_NODE_MODULES is not set")
 	}
 	p := newProject(t, release, "guide/04-node.md", "../clients/node/README.md")
-	p.sh(`echo '{"type": "module"}' >package.json; export npm_config_offline=true; ` + p.find(`(?m)^(npm install .*)$`))
+	p.sh(`echo '{"type": "module"}' >package.json; export npm_config_offline=true; ` + p.find(`(?m)^(npm install \./dist.*)$`))
 	require.Contains(t, p.sh(p.find(`(?m)^(npx .*version)$`)), "v1.98.7")
 	require.FileExists(t, filepath.Join(p.dir, "node_modules", "outlog", "README.md"))
 	require.Equal(t, "2\n", p.sh("node_modules/.bin/outlog no-such-command 2>/dev/null || echo $?"))

@@ -50,6 +50,8 @@ func (b *binary) writeClientPackage(work, out string) error {
 	}
 	delete(manifest, "scripts")
 	delete(manifest, "devDependencies")
+	manifest["description"] = "The outlog command, and a client for the transactional outbox"
+	manifest["bin"] = map[string]string{"outlog": "dist/command.js"} // In a clone, it would hide the one on PATH.
 
 	readme, err := clientReadme(b.root, "node")
 	if err != nil {
