@@ -175,7 +175,7 @@ func TestEachStateHasItsTab(t *testing.T) {
 
 	require.Equal(t, []string{"order/leased"}, listedIn("running", 1))
 	require.Equal(t, []string{"order/reminder"}, listedIn("delayed", 1))
-	require.Equal(t, []string{"order/leased", "order/queued"}, listedIn("waiting", 2))
+	require.Equal(t, []string{"order/queued"}, listedIn("waiting", 1))
 
 	s.stop()
 	s = launch(t, a.config("deliver: { reports: { pull: true } }\n"))
