@@ -32,7 +32,7 @@ The commands call a consumer a target.`,
 	mainCommands: []string{
 		"status", "targets", "deliveries", "explain", "doctor", "history",
 		"retry", "discard", "cancel", "resend", "pause", "resume",
-		"check", "backup", "restore", "verify",
+		"check", "backup", "restore", "prune", "verify",
 	},
 }
 
@@ -85,7 +85,7 @@ func printCommands(ctx context.Context, w io.Writer, app *kong.Application, show
 		}
 		for _, command := range commandsToList(parent, showAll) {
 			if parent.Group.Title != group {
-				if showAll || group == "" {
+				if showAll {
 					text.WriteString("\n")
 				}
 				group = parent.Group.Title

@@ -116,7 +116,9 @@ func TestOperatorEndsALease(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, explained.Consumers[0].Explanation.Advice(), "`outlog retry "+id+" --target reports` ends the lease")
 
-	pressed, err := http.PostForm(s.url()+"/status/act", url.Values{"do": {"redrive"}, "consumer": {"reports"}, "event": {id}, "confirm": {"yes"}})
+	leasedSince := admin.LeasedSince(s.node.Store(), "reports", id).UTC().Format(time.RFC3339Nano)
+	form := url.Values{"do": {"revoke"}, "consumer": {"reports"}, "event": {id}, "since": {leasedSince}, "confirm": {"yes"}}
+	pressed, err := http.PostForm(s.url()+"/status/act", form)
 	require.NoError(t, err)
 	require.NoError(t, pressed.Body.Close())
 	require.Len(t, s.workerRequest(ask, "").Events, 1)

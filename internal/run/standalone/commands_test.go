@@ -92,6 +92,8 @@ var samples = map[string]sample{
 	"retry": {needs: settled, forms: []string{"--all", "--target old", sampleID}, unknown: []string{unknownID, "--target nobody"}, wrong: []string{"", "--all --target old", "--all --payload -"}},
 	"discard": {needs: settled, forms: []string{"--target old --reason broken", sampleID + " --reason broken"}, unknown: []string{unknownID + " --reason broken", "--target nobody --reason broken"},
 		wrong: []string{"--target old", "--reason broken"}},
+	"cancel": {needs: settled, forms: []string{sampleID + " --target old"}, unknown: []string{unknownID + " --target old", sampleID + " --target nobody"},
+		wrong: []string{"", sampleID + " surplus"}},
 	"resend": {needs: settled, forms: []string{"--target old " + sampleID, "--target old --since 1h"}, unknown: []string{"--target nobody " + sampleID, "--target old " + unknownID},
 		wrong: []string{sampleID, "--target old", "--target old --since 1h " + sampleID, "--target old --until 1h " + sampleID}},
 	"pause":          {needs: settled, forms: []string{"old"}, unknown: []string{"nobody"}, wrong: []string{"", "old surplus"}},

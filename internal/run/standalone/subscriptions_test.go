@@ -176,7 +176,7 @@ func TestOperatorResolvesSubscription(t *testing.T) {
 	awaitPrinted(t, "status --dir data", `orders +former`)
 	require.JSONEq(t, `{"removed": "orders"}`, succeed(t, "subscriptions remove orders --dir data --json"))
 	require.NotContains(t, succeed(t, "status --dir data"), "SOURCE")
-	require.Regexp(t, `(?s)resumed +- +ada \(command\) +subscription orders.*removed +- +ada \(command\) +subscription orders`, succeed(t, "history --dir data"))
+	require.Regexp(t, `(?s)accepted +- +ada \(command\) +subscription orders.*removed +- +ada \(command\) +subscription orders`, succeed(t, "history --dir data"))
 
 	// The backup is started.
 	opts.Dir = "copy"

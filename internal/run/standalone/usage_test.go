@@ -32,7 +32,6 @@ func TestGuessesAndTyposGetASuggestion(t *testing.T) {
 		"tail -f":           "`outlog events --follow`",
 		"help tail":         "`outlog events --follow`",
 		"logs":              "log to stderr",
-		"cancel order/17":   "never sent, see `outlog discard --help`",
 		"replay":            "`outlog resend`",
 		"stauts":            "did you mean status?",
 		"send_test crm":     "did you mean send-test?",
