@@ -68,7 +68,7 @@ func TestLeasedJobMovesWithItsRoute(t *testing.T) {
 		require.EqualValues(t, 2, poll(t, f, "/pull/books?wait=2m")[0].Position)
 		f.awaitQuery("books", `SELECT consumer FROM outlog_discards`)
 	})
-	t.Run("its cancellation moves although another target has a lease on the event", func(t *testing.T) {
+	t.Run("the target that has handed it over refuses a cancellation", func(t *testing.T) {
 		f, body := leaseFirst(t, workers("audit", orders...))
 		require.Len(t, poll(t, f, "/pull/audit?wait=2m"), 1)
 		require.Equal(t, admin.CancelUndecided, f.cancel("reports", 1, 0))

@@ -108,6 +108,7 @@ func TestEndingALeaseNeedsAConfirmation(t *testing.T) {
 
 		// The confirmation was about the first lease.
 		next := q.lease()
+		synctest.Sleep(5 * time.Second)
 		post(q.pages, hiddenFields(question))
 		synctest.Sleep(5 * time.Second)
 		require.Equal(t, http.StatusOK, q.request("/extend?lease=1h", next.Receipt).Code)
