@@ -9,6 +9,8 @@
 // The spans of the leaves cover all possible positions, so a deleted row is always in some leaf's
 // span. Pages only tell the caller where to look: the values in events are always read with SQL.
 //
+// A TableEnd answers a narrower question without a connection: whether a table may have a new last row.
+//
 // Retention also uses this package, to erase deleted data from the log's own file. See
 // Header.ZeroUnusedSpace. SeekFrom makes a query read only the pages of its range.
 //

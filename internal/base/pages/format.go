@@ -24,6 +24,7 @@ const (
 const (
 	reservedBytesOffset = 20
 	pageCountOffset     = 28
+	schemaVersionOffset = 40
 	autoVacuumOffset    = 52
 	lockByteOffset      = 1 << 30
 )

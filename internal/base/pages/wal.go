@@ -1,8 +1,6 @@
 package pages
 
 import (
-	"bytes"
-	"encoding/binary"
 	"errors"
 	"io"
 	"io/fs"
@@ -47,10 +45,7 @@ type WALReader struct {
 	dbInfo     fs.FileInfo // The state of the database file at the last read.
 }
 
-const (
-	walIndexHeaderSize = 48 // The -shm file starts with two copies of this header.
-	maxFrameSize       = 2 * maxPageSize
-)
+const maxFrameSize = 2 * maxPageSize
 
 // Read returns the changes since the last call. Call it after a commit, before the pages are read.
 //
@@ -85,11 +80,12 @@ func (r *WALReader) read(wal io.ReaderAt, dbInfo fs.FileInfo, walIndex []byte) (
 	frames.frameSize = frameSize(header.pageSize())
 
 	// Without a usable WAL index, any frame may be committed.
-	frameCount, ok := committedFrames(walIndex, salts)
-	if !ok {
+	committed, ok := committedPosition(walIndex)
+	if !ok || committed.salts != salts {
 		frames.collectPages(0, math.MaxUint32, salts)
 		return frames.changes, frames.err
 	}
+	frameCount := committed.frameCount
 
 	// Resume after the last frame seen, but only if that frame is still there. A reset or a restore
 	// replaces frames, and a restore can even keep the salt.
@@ -114,21 +110,6 @@ func (r *WALReader) read(wal io.ReaderAt, dbInfo fs.FileInfo, walIndex []byte) (
 
 	*r = WALReader{frameCount: frameCount, lastFrame: lastFrame, dbInfo: dbInfo}
 	return frames.changes, nil
-}
-
-// committedFrames returns the number of committed frames according to the WAL index. ok is false if
-// the index is missing, is being written, or belongs to a WAL with another salt.
-func committedFrames(walIndex []byte, salts WALSalts) (count int64, ok bool) {
-	if len(walIndex) < 2*walIndexHeaderSize {
-		return 0, false
-	}
-
-	header := walIndex[:walIndexHeaderSize]
-	secondCopy := walIndex[walIndexHeaderSize : 2*walIndexHeaderSize]
-	if !bytes.Equal(header, secondCopy) || saltsIn(header[32:]) != salts {
-		return 0, false
-	}
-	return int64(binary.NativeEndian.Uint32(header[16:])), true
 }
 
 // frameReader reads the frames of a write-ahead log, which its writer may reset at any time.

@@ -20,7 +20,7 @@ type Options struct {
 	Service Service
 
 	// StartRun starts `outlog run` with the outlog.yaml in dir, from the beginning of its database,
-	// and returns when it is ready. The scenarios run, deliveries, quiet, capture and growth use it.
+	// and returns when it is ready. The scenarios run, deliveries, quiet, busy, capture and growth use it.
 	StartRun func(ctx context.Context, dir string) (Process, error)
 
 	// Only lists the scenarios to run. If it is empty, Size selects them.
@@ -136,6 +136,7 @@ func (b *Bench) allScenarios() []scenario {
 		{"run", 1 + 2*n, b.benchRun},
 		{"deliveries", 6 * n, b.benchDeliveries},
 		{"quiet", 1, b.benchQuiet},
+		{"busy", len(busyApplications) * len(busyRates) * n, b.benchBusy},
 		{"reminders", 1, b.benchReminders},
 		{"capture", 2 * len(b.size.capturedRows), b.benchCapture},
 		{"growth", 2 + len(b.size.fileCounts), b.benchGrowth},

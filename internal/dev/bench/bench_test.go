@@ -106,6 +106,7 @@ func TestEveryScenarioMeasures(t *testing.T) {
 	require.True(t, keys["log of 400, random ids: relay / on a log of 300"])
 	require.True(t, keys["latency at NORMAL: committed to both effects, p50"])
 	require.True(t, keys["capture of 300 rows: busy file: committed to webhook"])
+	require.True(t, keys["busy: a connection per commit, up to 50 a second"])
 	require.Equal(t, runtime.GOOS == "linux", keys["quiet: written per event at one a second"])
 	require.Positive(t, report.Machine.SyncMS)
 }

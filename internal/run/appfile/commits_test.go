@@ -23,8 +23,8 @@ type lateWakeCounter struct {
 	lateWakes atomic.Int64
 }
 
-func (c *lateWakeCounter) Wait(ctx context.Context) {
-	c.File.Wait(ctx)
+func (c *lateWakeCounter) Wait(ctx context.Context, observer intake.WaitObserver) {
+	c.File.Wait(ctx, observer)
 	timedOut := errors.Is(ctx.Err(), context.DeadlineExceeded)
 	if c.WaitedForIdlePoll() || (timedOut && c.Changed()) {
 		c.lateWakes.Add(1)

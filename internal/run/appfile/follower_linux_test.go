@@ -11,6 +11,7 @@ import (
 
 	"outlog/internal/dev/testkit"
 	"outlog/internal/run/appfile"
+	"outlog/internal/run/intake"
 )
 
 // followedFile returns a file that has just read a commit of an application that stays connected.
@@ -30,7 +31,7 @@ func followedFile(t *testing.T) (*appFixture, *application, *appfile.File) {
 // startWait calls Wait. The channel is closed when that returns.
 func startWait(t *testing.T, f *appfile.File) <-chan struct{} {
 	done := make(chan struct{})
-	go func() { defer close(done); f.Wait(t.Context()) }()
+	go func() { defer close(done); f.Wait(t.Context(), nil) }()
 	t.Cleanup(func() { <-done })
 	return done
 }
@@ -100,4 +101,39 @@ func TestCommitAfterItsNotification(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestDueEventWaitsForTheNextPoll: while polls replace the notifications, a delayed event must not
+// pass a row that was committed before it became due.
+func TestDueEventWaitsForTheNextPoll(t *testing.T) {
+	t.Parallel()
+	fixture := newAppFixture(t, createVisits, ddl)
+	group := intake.NewGroup(fixture.db, []string{fixture.path})
+	in := fixture.intake(intake.Options{Group: group, Remove: new(false)})
+	fixture.run(in)
+	fixture.eventually(func() bool { return in.Status().State == intake.Following }, "the import begins")
+
+	isMuted := func() bool { return !appfile.Watches(filepath.Dir(fixture.path)) }
+	commitUntilMuted := func() {
+		fixture.eventually(func() bool {
+			fixture.exec(`INSERT INTO visits (data) VALUES (1)`)
+			return isMuted()
+		}, "the notifications are muted")
+	}
+
+	for rows, unnotifiedRows := int64(1), 0; unnotifiedRows < 5; rows++ {
+		commitUntilMuted()
+		fixture.insertEvent(rows, `{}`)
+		due := time.Now()
+
+		if isMuted() {
+			unnotifiedRows++
+			fixture.eventually(func() bool { return group.ImportWait(due) == 0 }, "the event need not wait any longer")
+			require.Equal(t, rows, in.Status().Imported)
+		}
+		fixture.eventually(func() bool { return in.Status().Imported == rows }, "the row is imported")
+	}
+
+	commitUntilMuted()
+	fixture.eventually(func() bool { return group.ImportWait(time.Now()) == 0 }, "no event waits for an idle file")
 }

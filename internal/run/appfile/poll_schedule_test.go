@@ -39,3 +39,34 @@ func TestPollsOnlyForAWriter(t *testing.T) {
 		require.LessOrEqual(t, polls, c.polls, name)
 	}
 }
+
+// TestPollsReplaceNotificationsWhileCommitsAreSkipped checks when a file counts as busy.
+func TestPollsReplaceNotificationsWhileCommitsAreSkipped(t *testing.T) {
+	const ms = time.Millisecond
+	start := time.Now()
+	scheduleAfterSkips := func(skips ...time.Duration) *pollSchedule {
+		var schedule pollSchedule
+		for _, at := range skips {
+			schedule.recordSkip(start.Add(at))
+		}
+		return &schedule
+	}
+	isBusyAt := func(schedule *pollSchedule, at time.Duration) bool {
+		pause, isBusy := schedule.nextPoll(start.Add(at), writerState{isLockVisible: true})
+		require.Equal(t, isBusy, pause == busyPollInterval)
+		return isBusy
+	}
+
+	require.False(t, isBusyAt(scheduleAfterSkips(0), ms), "a single commit does not delay the event after it")
+	require.False(t, isBusyAt(scheduleAfterSkips(0, 60*ms), 61*ms), "nor do rare commits")
+	require.True(t, isBusyAt(scheduleAfterSkips(0, 40*ms), 89*ms))
+	require.False(t, isBusyAt(scheduleAfterSkips(0, 40*ms), 90*ms), "the application has paused")
+
+	doubtful := scheduleAfterSkips(0, 40*ms)
+	doubtful.recordDoubt()
+	require.False(t, isBusyAt(doubtful, 41*ms))
+
+	steady := scheduleAfterSkips(0, 500*ms, 999*ms)
+	require.False(t, steady.isSkippedReadDue(start.Add(999*ms)))
+	require.True(t, steady.isSkippedReadDue(start.Add(time.Second)), "later commits do not postpone the read")
+}

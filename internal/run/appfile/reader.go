@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"time"
 
+	"outlog/internal/base/platform"
 	"outlog/store"
 )
 
@@ -25,6 +26,16 @@ func (r *Reader) Name() string { return r.file.Name() }
 
 // Sync ensures that a power cut cannot undo what was read.
 func (r *Reader) Sync() error { return r.file.Sync() }
+
+// Changed reports whether the files have changed since the last Follow. If so, it mutes the
+// notifications until the next Wait, because the reader of a busy file does not get to wait for them.
+func (r *Reader) Changed() bool {
+	hasChanged := r.follower.Changed()
+	if hasChanged && platform.Linux {
+		r.setMuted(true)
+	}
+	return hasChanged
+}
 
 // Snapshot is a read transaction on committed data.
 type Snapshot struct {

@@ -230,7 +230,7 @@ func TestCooldownAfterARead(t *testing.T) {
 		ended = time.Now()
 		return nil
 	}))
-	reader.Wait(t.Context())
+	reader.Wait(t.Context(), nil)
 	require.GreaterOrEqual(t, time.Since(ended), 4*read)
 	require.False(t, reader.WaitedForIdlePoll())
 }

@@ -457,5 +457,5 @@ func (c *Capture) waitForWork(ctx context.Context, commits <-chan struct{}, dead
 		case <-ctx.Done():
 		}
 	})
-	c.file.Wait(ctx)
+	c.file.Wait(ctx, nil)
 }

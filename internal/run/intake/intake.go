@@ -248,14 +248,14 @@ func (in *Intake) backOff(ctx context.Context, err error, wasReported bool) {
 	case errors.Is(err, errCopy) || isTenantWithoutTable:
 		// Another step is useless until the tenant's file changes.
 		retry.Sleep(ctx, busyRetryDelay)
-		in.waitForSource(ctx, noTimeout)
+		in.waitForSource(ctx, noTimeout, nil)
 	case in.isHarmlessAbsence(err): // An optional source is missing or busy.
 		retry.Sleep(ctx, unusedRetryDelay)
 		if errors.Is(err, ErrAbsent) {
-			in.waitForSource(ctx, noTimeout)
+			in.waitForSource(ctx, noTimeout, nil)
 		}
 	case !wasReported: // The source has been busy only briefly.
-		in.waitForSource(ctx, busyRetryDelay)
+		in.waitForSource(ctx, busyRetryDelay, nil)
 		retry.Sleep(ctx, time.Millisecond)
 	default:
 		if !retry.Sleep(ctx, retryDelay) {
@@ -263,7 +263,7 @@ func (in *Intake) backOff(ctx context.Context, err error, wasReported bool) {
 		}
 		isTransient := store.IsUnavailable(err) || errors.Is(err, ErrBusy)
 		if !isTransient {
-			in.waitForSource(ctx, unchangedRetryDelay)
+			in.waitForSource(ctx, unchangedRetryDelay, nil)
 		}
 	}
 }
@@ -366,7 +366,7 @@ func (in *Intake) onLogCommit() {
 func (in *Intake) waitForWork(ctx context.Context, timeout time.Duration, commits <-chan struct{}) {
 	waitsForLog := in.importer.hasHeldRows() || in.remover.waitsForLogCommit()
 	if !waitsForLog {
-		in.waitForSource(ctx, timeout)
+		in.waitForSource(ctx, timeout, in.lag)
 		return
 	}
 
@@ -384,21 +384,22 @@ func (in *Intake) waitForWork(ctx context.Context, timeout time.Duration, commit
 		}
 	}()
 
-	in.waitForSource(ctx, timeout)
+	in.waitForSource(ctx, timeout, in.lag)
 	cancel()
 	if <-committed {
 		in.onLogCommit()
 	}
 }
 
-// waitForSource blocks until the source changes or the timeout passes, which may be noTimeout.
-func (in *Intake) waitForSource(ctx context.Context, timeout time.Duration) {
+// waitForSource blocks until the source changes or the timeout passes, which may be noTimeout. The
+// observer is nil after a failed step.
+func (in *Intake) waitForSource(ctx context.Context, timeout time.Duration, observer WaitObserver) {
 	if timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
-	in.source.Wait(ctx)
+	in.source.Wait(ctx, observer)
 }
 
 // step does a bounded amount of each of the intake's jobs: it imports new rows, audits the rows

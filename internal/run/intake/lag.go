@@ -100,6 +100,19 @@ func (t *lagTracker) endStep(isIdle bool, err error) {
 	}
 }
 
+// Lags makes due events wait while the import is complete, but would notice a new row late.
+func (t *lagTracker) Lags(unchangedAt time.Time) {
+	t.lag = importLag{importedThrough: t.db.Now().Add(-time.Since(unchangedAt))}
+	t.delayDueEvents()
+}
+
+// Watches ends the wait that Lags has begun.
+func (t *lagTracker) Watches() {
+	if !t.lag.isIdle {
+		t.endStep(true, nil)
+	}
+}
+
 // delayDueEvents delays the events that have become due since the import was last complete.
 func (t *lagTracker) delayDueEvents() {
 	t.lag.updatedAt = time.Now()

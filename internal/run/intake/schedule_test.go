@@ -47,7 +47,7 @@ func (s *countedSource) Remove(ctx context.Context, rows []intake.RowRef) (delet
 
 func (s *countedSource) Changed() bool { return len(s.written) > 0 }
 
-func (s *countedSource) Wait(ctx context.Context) {
+func (s *countedSource) Wait(ctx context.Context, _ intake.WaitObserver) {
 	s.waits++
 	select {
 	case <-s.written:

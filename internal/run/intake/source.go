@@ -24,16 +24,25 @@ type Source interface {
 	Find(ctx context.Context, numbers []int64) ([]*Row, error)
 	// Sync ensures that a power cut cannot undo the rows that were just read.
 	Sync() error
-	// Changed reports whether the source may have changed since Follow.
+	// Changed reports whether the source may have changed since Follow. It reports a new last row at
+	// once, and other changes within a second.
 	Changed() bool
-	// Wait returns when Changed is true, or ctx ends.
-	Wait(ctx context.Context)
+	// Wait returns when Changed is true, or ctx ends. The observer may be nil.
+	Wait(ctx context.Context, observer WaitObserver)
 	// Remove deletes the given rows if they are unchanged, as long as that harms no other program.
 	// It returns how many rows it has deleted, and how many from the start of the list it has
 	// examined. If it has not examined all of them, the error says why.
 	Remove(ctx context.Context, rows []RowRef) (deleted, examined int, err error)
 	// Close releases the source. It may be read again afterwards.
 	Close() error
+}
+
+// WaitObserver learns whether a waiting Source would report a new row at once.
+type WaitObserver interface {
+	// Lags means that it would not, and that it had no new row at the given time.
+	Lags(unchangedAt time.Time)
+	// Watches means that it would, and that it has none.
+	Watches()
 }
 
 // Row is a row of an outbox table. Held rows are stored as JSON, so the field names must not
