@@ -88,24 +88,25 @@ type file struct {
 // archived is the file's name in an archive.
 func (f file) archived() string { return f.folder + filepath.Base(f.source) }
 
-// manual returns the pages that messages of the program name, such as docs/reference/run.md, and the
-// parts of the manual outside docs/.
+// manual returns the files that files/manual.txt lists, with all files of the folders in that list. They are
+// the pages that messages of the program name, such as docs/reference/run.md, and whatever those link to.
 func manual(root string) (files []file, err error) {
-	names := []string{"CHANGELOG.md", "SECURITY.md", "clients/node/README.md", "clients/python/README.md", "examples/orders/shop.png"}
-	for _, tutorial := range []string{"django", "express", "fastapi", "prisma"} {
-		names = append(names, "examples/tutorials/"+tutorial+".md")
-	}
-	err = fs.WalkDir(os.DirFS(root), "docs", func(name string, d fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		if !d.IsDir() {
-			names = append(names, name)
-		}
-		return nil
-	})
+	list, err := os.ReadFile(ownFile(root, "manual.txt"))
 	if err != nil {
 		return nil, err
+	}
+
+	var names []string
+	for entry := range strings.FieldsSeq(string(list)) {
+		err := fs.WalkDir(os.DirFS(root), entry, func(name string, d fs.DirEntry, err error) error {
+			if err == nil && !d.IsDir() {
+				names = append(names, name)
+			}
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
 	}
 
 	for _, name := range names {
