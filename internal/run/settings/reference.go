@@ -54,14 +54,27 @@ func Reference() string {
 		}
 	}
 
+	writeServeSection(&b)
+	return b.String()
+}
+
+// writeServeSection explains the flags of `outlog serve`, and only lists those that the section of `outlog run` explains.
+func writeServeSection(b *strings.Builder) {
 	b.WriteString("\n## outlog serve\n\nThe example order service reads no file.\n\n" +
 		"| flag | variable | default | meaning |\n|---|---|---|---|\n")
+	var shared strings.Builder
 	for _, row := range Rows(Serve) {
-		if row.Flag != "" {
-			writeRow(&b, row, row.flagCell(), inlineCode(row.Variable(Serve)))
+		switch {
+		case row.Flag == "":
+		case row.Only == "":
+			fmt.Fprintf(&shared, "| %s | %s |\n", row.flagCell(), inlineCode(row.Variable(Serve)))
+		default:
+			writeRow(b, row, row.flagCell(), inlineCode(row.Variable(Serve)))
 		}
 	}
-	return b.String()
+
+	b.WriteString("\nIts other flags are those of [`outlog run`](#outlog-run), with these variables:\n\n" +
+		"| flag | variable |\n|---|---|\n" + shared.String())
 }
 
 func (r *Row) flagCell() string {
